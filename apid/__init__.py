@@ -1,1 +1,1 @@
-"""The control plane's one process: every API under its prefix on one port."""
+"""The control plane process, which serves every API on one port by URL prefix."""

@@ -1,4 +1,7 @@
-"""Who comes with a name and a secret in each request (RFC 7617), as Grafana and Prometheus do: an access key, or an application credential."""
+"""HTTP Basic authentication (RFC 7617) for clients such as Grafana and Prometheus.
+
+The user name and password are an access key or an application credential.
+"""
 
 from __future__ import annotations
 
@@ -20,22 +23,25 @@ from core.errors import Unavailable
 from core.http.server import Request
 
 REMEMBERED_US = (
-    60_000_000  # for which a secret is not hashed again; its token is looked at each time
+    # How long a verified secret is cached to avoid rehashing it. Its token is still validated on
+    # every request.
+    60_000_000
 )
 REMEMBERED_MAX = 1000
 
 
 def basic_authenticator(authority: Service, by_token: Authenticate) -> Authenticate:
-    """Tokens as everywhere, and `Authorization: Basic`."""
-    remembered: OrderedDict[bytes, tuple[int, str]] = OrderedDict()  # tokens by what was sent
+    """Return an authenticator that accepts `Authorization: Basic` as well as tokens."""
+    # Tokens, keyed by a hash of the submitted credentials.
+    remembered: OrderedDict[bytes, tuple[int, str]] = OrderedDict()
 
     async def token_of(name: str, secret: str, request: Request) -> str:
         key = hashlib.sha256(f"{name}\0{secret}".encode()).digest()
         until_us, token = remembered.get(key, (0, ""))
         if until_us > authority.now_us():
             return token
-        given = {"id": name, "secret": secret}
-        proof = await application_credential(authority, given, Attempt(request.peer))
+        credential = {"id": name, "secret": secret}
+        proof = await application_credential(authority, credential, Attempt(request.peer))
         async with authority.database.read() as db:
             token = tokens.sealed(
                 authority, await tokens.identity_for(authority, db, proof, Scope())
@@ -55,13 +61,14 @@ def basic_authenticator(authority: Service, by_token: Authenticate) -> Authentic
             raise unauthorized() from None
         if not colon or not name or "\0" in name + secret:
             raise unauthorized()
-        found = await signer_of(authority, name)
-        if found is not None:
-            if not hmac.compare_digest(found[0].encode(), secret.encode()):
+        signer = await signer_of(authority, name)
+        if signer is not None:
+            if not hmac.compare_digest(signer[0].encode(), secret.encode()):
                 raise unauthorized()
-            if not found[1].access_limited:
-                return found[1]
-            token = tokens.sealed(authority, found[1])  # whose rules are asked there
+            if not signer[1].access_limited:
+                return signer[1]
+            # Token authentication enforces the access rules.
+            token = tokens.sealed(authority, signer[1])
         else:
             try:
                 token = await token_of(name, secret, request)
@@ -70,7 +77,7 @@ def basic_authenticator(authority: Service, by_token: Authenticate) -> Authentic
                     raise unauthorized() from None
                 raise Unavailable(
                     "Busy", fault.message
-                ) from None  # a Prometheus drops what gets a 429
+                ) from None  # Use 503, because Prometheus drops samples after a 429.
         request.headers[b"x-auth-token"] = token.encode()
         return await by_token(request)
 

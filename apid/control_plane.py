@@ -1,6 +1,7 @@
-"""The control plane put together: every service on one database, over whatever keeps its data and runs its machines.
+"""Assembly of the control plane: all services on one database.
 
-The API process gives it the daemons of a cloud, the simulator what stands for them.
+The caller supplies the storage and compute backends. The API process passes the real daemons, and
+the simulator passes simulated ones.
 """
 
 from __future__ import annotations
@@ -28,19 +29,25 @@ from meterd.collection.requests import Requests
 
 
 class ControlPlane(NamedTuple):
-    """Every API, what runs beside them until it is cancelled, and who compares what they say."""
+    """All APIs, their background loops and the consistency checker.
+
+    The loops run until they are cancelled.
+    """
 
     apps: Sequence[App]
     loops: Sequence[Callable[[], Awaitable[None]]]
     checker: Checker
     consoles: ConsoleProxy
-    requests: Requests  # for who mounts the APIs
+    requests: Requests  # For the caller that mounts the APIs.
 
 
 async def compose(
     authority: Service, remote: Remote, installation: Installation, config: Config
 ) -> ControlPlane:
-    """Bring the tables of all services up to date and put them together; `loops` are the caller's to run."""
+    """Migrate the tables of all services and assemble the control plane.
+
+    The caller must run the returned `loops`.
+    """
     local, callbacks = InProcessClient(), Callbacks()
     network_service = await network.open_networks(authority, installation, config, callbacks)
     image_service = await image.open_images(authority, remote, installation, config, callbacks)

@@ -1,4 +1,4 @@
-"""What the control plane reaches outside its process: the daemons of a cloud, or what stands for them in the simulator."""
+"""The control plane's external dependencies: real daemons or simulated ones."""
 
 from __future__ import annotations
 
@@ -19,9 +19,15 @@ from volume.contract import Volumes
 
 
 class Remote(NamedTuple):
-    """The volumes that a service keeps, by its name; the nodes that serve them; where backups go; the agents of hosts; points of metrics.
+    """Clients for everything outside the API process.
 
-    And what projects keep as objects, where there is an object store.
+    Attributes:
+        volumes_of: Returns the volumes of a service, by service name.
+        nodes: The nodes that serve volumes.
+        chunks: The backup storage.
+        daemons: The host agents.
+        measures: The store of metric points.
+        account_of: Returns a project's object usage, if there is an object store.
     """
 
     volumes_of: Callable[[str], Volumes]
@@ -33,9 +39,9 @@ class Remote(NamedTuple):
 
 
 def open_chunks(authority: Service, installation: Installation, config: Config) -> Chunks:
-    """Where backups go: the cloud's own object store, unless the operator names another."""
+    """Return the backup storage: the cloud's object store, or a configured target."""
     target = settings.load(installation.policy / settings.FILE).backup_target
     if target is not None:
         return S3Chunks(authority.env, target)
-    own = near_url(config, config.object_port)
-    return SwiftChunks(own, ServiceIdentity(authority.env, authority.keyring))
+    local_url = near_url(config, config.object_port)
+    return SwiftChunks(local_url, ServiceIdentity(authority.env, authority.keyring))

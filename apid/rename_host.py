@@ -1,7 +1,8 @@
-"""A machine's name as the services have it in their rows: changed in one transaction, while the cloud is down.
+"""Renaming of a host in the database, in one transaction while the cloud is down.
 
-Servers and attachments carry it further, into what hosts and clients were told; so, as in Nova, a host that has any keeps its name.
-What has happened (migrations, actions, measurements) stays under the former one.
+Servers and attachments pass the name on to hosts and clients. As in Nova, a host that has any
+therefore cannot be renamed. Historical records (migrations, actions, measurements) keep the old
+name.
 """
 
 from __future__ import annotations
@@ -14,15 +15,15 @@ from core.errors import Conflict
 from core.sql import rows
 from core.sql.database import Connection
 
-NAMED = {  # table: its column with a host's name
+NAMED = {  # The column that holds a host name, by table.
     "block_service": "host",
     "compute_host": "name",
     "compute_provider": "name",
     "compute_told": "host",
     **dict.fromkeys(
         (
-            f"network_{one}"
-            for one in ("agent", "dhcp", "host", "port", "quarantine", "router", "told")
+            f"network_{suffix}"
+            for suffix in ("agent", "dhcp", "host", "port", "quarantine", "router", "told")
         ),
         "host",
     ),
@@ -38,15 +39,17 @@ ATTACHMENTS = sa.table(
 
 
 async def check_rename(db: Connection, old: str, new: str) -> None:
-    """Raises Conflict when something lives on the host, or another one has the new name."""
-    there = await _tables(db)
-    held = sa.or_(SERVERS.c.host == old, SERVERS.c.old_host == old), SERVERS.c.deleted_us == 0
-    if SERVERS.name in there and await rows.count(db, SERVERS, *held):
+    """Raise Conflict if the host has servers or attachments, or `new` is in use."""
+    table_names = await _tables(db)
+    on_host = sa.or_(SERVERS.c.host == old, SERVERS.c.old_host == old), SERVERS.c.deleted_us == 0
+    if SERVERS.name in table_names and await rows.count(db, SERVERS, *on_host):
         way = "shelve them (`openstack server shelve`), and unshelve them under the new name"
         raise Conflict("InUse", f"servers are on {old}: {way}")
-    if ATTACHMENTS.name in there and await rows.count(db, ATTACHMENTS, ATTACHMENTS.c.host == old):
+    if ATTACHMENTS.name in table_names and await rows.count(
+        db, ATTACHMENTS, ATTACHMENTS.c.host == old
+    ):
         raise Conflict("InUse", f"volumes are attached to {old}: detach them first")
-    for table, column, end in _columns(there):
+    for table, column, end in _columns(table_names):
         if await rows.count(db, table, column == new + end):
             raise Conflict(
                 "NameTaken", f"this cloud knows another host as {new}: choose another name"
@@ -54,32 +57,36 @@ async def check_rename(db: Connection, old: str, new: str) -> None:
 
 
 async def rename(db: Connection, old: str, new: str) -> None:
-    """After `check_rename`. May be repeated."""
-    there = await _tables(db)
-    for table, column, end in _columns(there):
+    """Rename a host in all tables. Call `check_rename` first. The operation is idempotent."""
+    table_names = await _tables(db)
+    for table, column, end in _columns(table_names):
         await db.execute(table.update().where(column == old + end).values({column: new + end}))
-    for row in await rows.fetch_all(db, sa.select(AGGREGATES)) if AGGREGATES.name in there else ():
-        hosts = [new if one == old else one for one in row["hosts"]]
+    for row in (
+        await rows.fetch_all(db, sa.select(AGGREGATES)) if AGGREGATES.name in table_names else ()
+    ):
+        hosts = [new if host == old else host for host in row["hosts"]]
         await db.execute(
             AGGREGATES.update().where(AGGREGATES.c.id == row["id"]).values(hosts=hosts)
         )
-    # what it serves to other machines, or holds for shelved servers, it goes on serving
+    # The node continues to serve its exports for other machines and for shelved servers.
     for row in (
-        await rows.fetch_all(db, sa.select(ATTACHMENTS)) if ATTACHMENTS.name in there else ()
+        await rows.fetch_all(db, sa.select(ATTACHMENTS)) if ATTACHMENTS.name in table_names else ()
     ):
         if node_of(row) == old:
-            told = {**row["connection"], "data": {**row["connection"]["data"], "node": new}}
+            connection = {**row["connection"], "data": {**row["connection"]["data"], "node": new}}
             await db.execute(
-                ATTACHMENTS.update().where(ATTACHMENTS.c.id == row["id"]).values(connection=told)
+                ATTACHMENTS.update()
+                .where(ATTACHMENTS.c.id == row["id"])
+                .values(connection=connection)
             )
 
 
 async def _tables(db: Connection) -> set[str]:
-    """A cloud that has never run has none."""
+    """Return the existing table names. A cloud that has never run has none."""
     return set(await db.run_sync(lambda connection: sa.inspect(connection).get_table_names()))
 
 
-def _columns(there: set[str]) -> list[tuple[sa.TableClause, sa.ColumnClause[str], str]]:
-    """Each with what follows the name in it."""
-    tables = [sa.table(name, sa.column(NAMED[name])) for name in sorted(NAMED.keys() & there)]
+def _columns(table_names: set[str]) -> list[tuple[sa.TableClause, sa.ColumnClause[str], str]]:
+    """Return (table, host name column, name suffix) for each existing table."""
+    tables = [sa.table(name, sa.column(NAMED[name])) for name in sorted(NAMED.keys() & table_names)]
     return [(table, table.c[0], end) for table in tables for end in ENDS.get(table.name, ("",))]

@@ -1,4 +1,4 @@
-"""The object cluster as the API process uses it: one client, and the volumes on it, for all services that keep data."""
+"""The API process's object cluster client and volumes, shared by all services."""
 
 from __future__ import annotations
 
@@ -15,19 +15,23 @@ from volume.manager import volumes_on
 
 
 async def account_in(store: Store, project_id: str) -> Account:
-    """What a project keeps in a store; mostly one listing tells it all. Raises Unavailable."""
+    """Return a project's object usage, usually from a single listing.
+
+    Raises:
+        Unavailable: The store does not respond.
+    """
     account = ACCOUNT_PREFIX + project_id
     page = await store.list_containers(account, ListQuery(limit=BUCKETS_MAX))
-    buckets = {name: (one.object_count, one.bytes_used) for name, one in page.rows if one}
+    buckets = {name: (stats.object_count, stats.bytes_used) for name, stats in page.rows if stats}
     if page.truncated:
-        found = await store.get_account(account)
-        return Account(found.container_count, found.object_count, found.bytes_used, buckets)
-    objects, size = (sum(one[at] for one in buckets.values()) for at in (0, 1))
+        totals = await store.get_account(account)
+        return Account(totals.container_count, totals.object_count, totals.bytes_used, buckets)
+    objects, size = (sum(usage[at] for usage in buckets.values()) for at in (0, 1))
     return Account(len(buckets), objects, size, buckets)
 
 
 class Storage:
-    """Links that come up by themselves, and what is built on them."""
+    """Automatic connections to the cluster, and the store and volumes that use them."""
 
     def __init__(self, installation: Installation, env: Env) -> None:
         self.cluster = connect(installation, env)
@@ -35,13 +39,17 @@ class Storage:
         self._volumes = volumes_on(env, self._store, installation.volume_keys)
 
     def volumes_of(self, service: str) -> Volumes:
-        """The volumes that a service keeps."""
+        """Return the volumes of a service."""
         return self._volumes.for_service(service)
 
     async def account_of(self, project_id: str) -> Account:
-        """What a project keeps as objects. Raises Unavailable."""
+        """Return a project's object usage.
+
+        Raises:
+            Unavailable: The store does not respond.
+        """
         return await account_in(self._store, project_id)
 
     def close(self) -> None:
-        """Let go of the links."""
+        """Close the cluster connections."""
         self.cluster.close()

@@ -1,4 +1,4 @@
-"""The identity service put together: tables brought up to date, bootstrap, routes."""
+"""Assembly of the identity service: migrations, bootstrap and routes."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ TYPE = "identity"
 async def open_authority(
     env: Env, database: Database, keyring: Keyring, *, policy_file: Path, federation_file: Path
 ) -> Service:
-    """Bring the tables up to date and read what must be in memory."""
+    """Migrate the tables, load the in-memory state and return the identity service."""
     await migrate(database, SCHEMA)
     policy = Policy(RULES, policy_file)
     familiar = KnownAddresses()
@@ -57,17 +57,20 @@ async def open_authority(
     return authority
 
 
-NOT_BUILT = ("v3/OS-OAUTH1", "v3/OS-SIMPLE-CERT")  # docs/reference/conformance-identity.md
+NOT_BUILT = ("v3/OS-OAUTH1", "v3/OS-SIMPLE-CERT")  # See docs/reference/conformance-identity.md.
 
 
 def routes_of(authority: Service) -> list[Route]:
-    """Every operation of the Identity API."""
+    """Return all routes of the Identity API."""
     routes = [route for resource in RESOURCES for route in resource(authority).routes()]
     return routes + Discovery(routes).routes()
 
 
 def make_app(authority: Service, address: str) -> App:
-    """The API over an authority. `address` is where it is when a client does not say (`http://host:port`)."""
+    """Create the Identity API application.
+
+    `address` (`http://host:port`) is the default for requests that do not name one.
+    """
     return App(
         authority.env,
         RouteTable(routes_of(authority), not_built=NOT_BUILT),

@@ -1,6 +1,7 @@
-"""Who comes in to any of the services, this one included: a token that holds, and is not restricted to other requests.
+"""Token authentication for all API services, including the identity service.
 
-Daemons of the cloud bring no token: their link has proved who they are. A token of an application credential with access rules opens a service only for the requests that its rules name.
+The cloud's daemons send no token, because their connection is already authenticated. A token from
+an application credential with access rules is valid only for the requests that those rules allow.
 """
 
 from __future__ import annotations
@@ -17,13 +18,16 @@ from core.http.server import Request
 from core.rpc.service_server import caller_of
 
 CREDENTIALS_MAX = 10_000
-# A token can always be looked at, whatever its rules say (Keystone's middleware has the same exception): programs read their own
-# to learn their project.
+# Token validation is allowed regardless of access rules, as in Keystone's middleware. Clients
+# validate their token to find their project.
 VALIDATION = ("identity", "GET", "/v3/auth/tokens")
 
 
 def token_of(request: Request) -> str | None:
-    """The token in `X-Auth-Token`, or else in `Authorization: Bearer` (RFC 6750); None without one. An empty header is none."""
+    """Return the token in `X-Auth-Token` or `Authorization: Bearer` (RFC 6750).
+
+    Return None if there is no token. An empty `X-Auth-Token` is ignored.
+    """
     token = request.header("x-auth-token")
     if token:
         return token
@@ -32,18 +36,19 @@ def token_of(request: Request) -> str | None:
 
 
 def authenticator(authority: Service, service_type: str, prefix: str) -> Authenticate:
-    """How a service below `prefix`, of a type as the catalog names it, knows its callers."""
+    """Return the authenticator for a service with this catalog type and URL prefix."""
     verifier = Authenticator(authority.env, authority.keyring, authority.revoked)
-    remembered: dict[str, tuple[AccessRule, ...]] = {}  # rules never change
+    # Access rules are immutable, so they can be cached.
+    remembered: dict[str, tuple[AccessRule, ...]] = {}
 
     async def rules_of(credential: str) -> tuple[AccessRule, ...]:
         if credential not in remembered:
             async with authority.database.read() as db:
-                found = await access_rules_of(db, credential)
+                rule_rows = await access_rules_of(db, credential)
             if len(remembered) >= CREDENTIALS_MAX:
                 remembered.clear()
             remembered[credential] = tuple(
-                AccessRule(row["service"], row["method"], row["path"]) for row in found
+                AccessRule(row["service"], row["method"], row["path"]) for row in rule_rows
             )
         return remembered[credential]
 
@@ -58,8 +63,8 @@ def authenticator(authority: Service, service_type: str, prefix: str) -> Authent
         if identity.access_limited:
             rules = await rules_of(identity.application_credential_id)
             path = request.path.removeprefix(prefix)
-            asked = (service_type, request.method, path)
-            if asked != VALIDATION and not permits(rules, *asked):
+            operation = (service_type, request.method, path)
+            if operation != VALIDATION and not permits(rules, *operation):
                 raise unauthorized()
         return identity
 

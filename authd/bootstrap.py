@@ -1,7 +1,8 @@
-"""What a new cloud begins with: a domain, projects, users, the default roles and the catalog of what is there.
+"""Initial data of a new cloud: a domain, projects, users, roles and the catalog.
 
-Runs at each start and adds only what a new database lacks; it never puts back what an operator changed. Endpoints of the
-cloud's own services follow the machine to another address.
+Bootstrap runs at every start and adds only the data that a new database lacks. It never reverts an
+operator's changes. If the machine's address changes, the endpoints of the cloud's services are
+updated.
 """
 
 from __future__ import annotations
@@ -23,18 +24,18 @@ from authd.tables import catalog, project
 from core.sql import rows
 from core.sql.database import Connection
 
-# Each implies the next.
+# Each role implies the next one.
 PERSONAS = ("admin", "manager", "member", "reader")
 OTHER_ROLES = ("service", "ResellerAdmin")
 
 
 NEWER = frozenset(
     {"alarming", "cloudformation", "metric", "metric-storage", "operate", "orchestration"}
-)  # services that came after the first release
+)  # Services added after the first release.
 
 
 class Plan(NamedTuple):
-    """What an installation wants its cloud to begin with; ids and passwords come from its secrets."""
+    """The initial data for a cloud. IDs and passwords come from the installation's secrets."""
 
     admin_name: str
     admin_password: str
@@ -45,8 +46,8 @@ class Plan(NamedTuple):
     demo_password: str
     region: str
     identity_url: str
-    object_url: str  # with `$(project_id)s`
-    image_url: str = ""  # "" when there is no such service
+    object_url: str  # Contains `$(project_id)s`.
+    image_url: str = ""  # "" if the service is not present.
     volume_url: str = ""
     network_url: str = ""
     compute_url: str = ""
@@ -60,7 +61,7 @@ class Plan(NamedTuple):
 
 
 async def bootstrap(authority: Service, plan: Plan) -> None:
-    """Fill an empty database, in one transaction. Another process may be quicker."""
+    """Populate an empty database in one transaction, unless another process did."""
     async with authority.database.read() as db:
         if await _is_filled(db):
             return
@@ -85,7 +86,7 @@ async def bootstrap(authority: Service, plan: Plan) -> None:
             ("project", demo_project_id),
         ):
             await grants.grant(db, admin, target, role_ids["admin"])
-        # the cloud's owner may look after every account of the object store
+        # The cloud's owner may administer every object store account.
         owned = ("project", plan.admin_project_id)
         await grants.grant(db, admin, owned, role_ids["ResellerAdmin"])
         await grants.grant(db, demo, ("project", demo_project_id), role_ids["member"])
@@ -100,30 +101,38 @@ async def _is_filled(db: Connection) -> bool:
 
 
 async def add_new_services(authority: Service, plan: Plan) -> None:
-    """A cloud that an earlier release has made has its newer services in the catalog as well; one that an operator disabled stays so."""
+    """Add newer services to the catalog of a cloud created by an earlier release.
+
+    A service that an operator disabled stays disabled.
+    """
     kinds = sa.select(catalog.service.c.type)
     async with authority.database.read() as db:
-        known = set((await db.execute(kinds)).scalars())
-    if not NEWER - known:
+        existing_types = set((await db.execute(kinds)).scalars())
+    if not NEWER - existing_types:
         return
     async with authority.database.write() as db:
-        known = set((await db.execute(kinds)).scalars())
+        existing_types = set((await db.execute(kinds)).scalars())
         for kind, name, url in _services(plan):
-            if kind in NEWER - known:
+            if kind in NEWER - existing_types:
                 await _add_service(authority, db, plan.region, kind, name, url)
 
 
 async def follow_address(authority: Service, plan: Plan, former: Collection[str]) -> None:
-    """Correct endpoints that lead to a `former` HOST:PORT of this cloud; others are an operator's."""
+    """Update the endpoints that point to a `former` HOST:PORT of this cloud.
+
+    Other endpoints were set by an operator and stay unchanged.
+    """
     planned = {kind: url for kind, _, url in _services(plan)}
     endpoint, service = catalog.endpoint, catalog.service
     joined = endpoint.join(service, service.c.id == endpoint.c.service_id)
     statement = sa.select(endpoint.c.id, endpoint.c.url, service.c.type).select_from(joined)
     async with authority.database.read() as db:
-        found = await rows.fetch_all(db, statement.where(endpoint.c.region_id == plan.region))
+        endpoint_rows = await rows.fetch_all(
+            db, statement.where(endpoint.c.region_id == plan.region)
+        )
     moved = {
         row["id"]: planned[row["type"]]
-        for row in found
+        for row in endpoint_rows
         if row["type"] in planned and is_moved(row["url"], planned[row["type"]], former)
     }
     if moved:
@@ -132,9 +141,9 @@ async def follow_address(authority: Service, plan: Plan, former: Collection[str]
                 await rows.update(db, endpoint, endpoint_id, {"url": url})
 
 
-def is_moved(known: str, planned: str, former: Collection[str]) -> bool:
-    """An address is that of a former place of what is now `planned` elsewhere. Pure."""
-    old, new = urlsplit(known), urlsplit(planned)
+def is_moved(current: str, planned: str, former: Collection[str]) -> bool:
+    """Return True if `current` is the `planned` URL at a former address. Pure."""
+    old, new = urlsplit(current), urlsplit(planned)
     is_other = (old.scheme, old.netloc) != (new.scheme, new.netloc)
     return old.path == new.path and old.netloc in former and is_other
 
@@ -151,8 +160,8 @@ def _project(project_id: str, name: str, description: str) -> rows.Row:
 
 
 async def _add_project(db: Connection, project_id: str, name: str) -> None:
-    place = {"domain_id": domains.DEFAULT, "parent_id": domains.DEFAULT}
-    await projects.create(db, {**_project(project_id, name, ""), **place})
+    hierarchy = {"domain_id": domains.DEFAULT, "parent_id": domains.DEFAULT}
+    await projects.create(db, {**_project(project_id, name, ""), **hierarchy})
 
 
 async def _roles(authority: Service, db: Connection) -> dict[str, str]:
@@ -202,7 +211,7 @@ async def _user(authority: Service, db: Connection, name: str, hashed: str) -> s
 
 
 async def _access_key(authority: Service, db: Connection, plan: Plan, user_id: str) -> None:
-    """The admin's first S3 key: an EC2 credential like any other."""
+    """Create the administrator's first S3 key as an ordinary EC2 credential."""
     blob = {"access": plan.access_key, "secret": plan.secret_key}
     await credentials.create(
         db,
@@ -219,7 +228,10 @@ async def _access_key(authority: Service, db: Connection, plan: Plan, user_id: s
 
 
 def _services(plan: Plan) -> list[tuple[str, str, str]]:
-    """Type, name and address of each service; block storage is listed under its old type as well."""
+    """Return the type, name and URL of each service.
+
+    Block storage is also listed under its legacy type.
+    """
     services = [
         ("identity", "keystone", plan.identity_url),
         ("object-store", "swift", plan.object_url),
@@ -263,7 +275,7 @@ async def _catalog(authority: Service, db: Connection, plan: Plan) -> None:
 async def _add_service(
     authority: Service, db: Connection, region: str, kind: str, name: str, url: str
 ) -> None:
-    """A service with its three endpoints."""
+    """Add a service with its public, internal and admin endpoints."""
     service_id = authority.new_id()
     await rows.insert(
         db,

@@ -1,4 +1,4 @@
-"""What the identity service does beside answering: old revocations go when every token they concern has expired."""
+"""Background purge of revocations after all affected tokens have expired."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ EVERY_S = 600.0
 
 
 async def tidy(authority: Service) -> int:
-    """Forget what no longer matters; returns how many rows went."""
+    """Delete obsolete revocations and return the number of deleted rows."""
     before_us = authority.now_us() - REVOCATION_KEPT_US
     async with authority.database.write() as db:
         gone = await revocations.forget_before(db, before_us)
@@ -27,7 +27,7 @@ async def tidy(authority: Service) -> int:
 
 
 async def run_for_ever(authority: Service) -> None:
-    """Tidy now and then; a failure is logged and tried again."""
+    """Purge periodically. A failure is logged, and the next run tries again."""
     while True:
         await asyncio.sleep(EVERY_S)
         try:

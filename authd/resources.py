@@ -1,4 +1,4 @@
-"""Every kind of resource of the Identity API: what is in this list is served."""
+"""The list of all resource types that the Identity API serves."""
 
 from __future__ import annotations
 

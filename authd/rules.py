@@ -1,7 +1,8 @@
-"""The policy rules of the Identity API with their documented defaults.
+"""Default policy rules of the Identity API.
 
-Names, check strings and scopes are those of Keystone's policy reference, so that overrides written for it mean the
-same here. `"X:%(target.…)s"` compares an attribute of the caller with one of what is acted on.
+Names, check strings and scopes follow Keystone's policy reference, so overrides written for
+Keystone have the same meaning here. `"X:%(target.…)s"` compares an attribute of the caller with an
+attribute of the target.
 """
 
 from __future__ import annotations
@@ -16,7 +17,8 @@ ADMIN = "rule:admin_required"
 ADMIN_OR_READER = "rule:admin_required or (role:reader and system_scope:all)"
 
 RULES = (
-    # services of the cloud administer all but this: whoever has one of their tokens makes nobody an administrator
+    # The cloud's services are administrators everywhere except here, so a service token cannot
+    # create an administrator.
     Rule("admin_required", f"(role:admin and not user_id:{USER_ID}) or is_admin:1"),
     Rule("service_role", "role:service"),
     Rule("service_or_admin", "rule:admin_required or rule:service_role"),
@@ -159,7 +161,8 @@ RULES = (
         "(rule:admin_required) or ((role:admin and domain_id:%(target.user.domain_id)s and domain_id:%(target.project.domain_id)s) or (role:admin and domain_id:%(target.user.domain_id)s and domain_id:%(target.domain.id)s) or (role:admin and domain_id:%(target.group.domain_id)s and domain_id:%(target.project.domain_id)s) or (role:admin and domain_id:%(target.group.domain_id)s and domain_id:%(target.domain.id)s)) and (domain_id:%(target.role.domain_id)s or None:%(target.role.domain_id)s) or ((role:manager and domain_id:%(target.user.domain_id)s and domain_id:%(target.project.domain_id)s) or (role:manager and domain_id:%(target.user.domain_id)s and domain_id:%(target.domain.id)s) or (role:manager and domain_id:%(target.group.domain_id)s and domain_id:%(target.project.domain_id)s) or (role:manager and domain_id:%(target.group.domain_id)s and domain_id:%(target.domain.id)s)) and rule:domain_managed_target_role",
         ALL,
     ),
-    # Not one of Keystone's: for each role of a user or group that somebody changes, see `authd.assignment.escalation`
+    # Not a Keystone rule. It is checked for each role of a changed user or group; see
+    # `authd.assignment.escalation`.
     Rule("identity:change_holder", "rule:identity:create_grant", ALL),
     Rule(
         "identity:revoke_grant",
@@ -379,7 +382,7 @@ RULES = (
         "(rule:admin_required) or (role:reader and system_scope:all) or (role:reader and domain_id:%(target.domain_id)s and not None:%(target.domain_id)s)",
         ALL,
     ),
-    # whoever could ask would guess passwords without being counted
+    # Restricted, because this call would allow password guessing without a failure count.
     Rule("identity:check_password", f"user_id:{MACHINE_ID}", ALL),
     Rule("identity:s3tokens_validate", "rule:service_or_admin", ALL),
     Rule("identity:ec2tokens_validate", "rule:service_or_admin", ALL),

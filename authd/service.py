@@ -1,4 +1,4 @@
-"""What every part of the identity service works with: clock, database, policy, keys, settings."""
+"""Shared state of the identity service: clock, database, policy, keys, settings."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ TREE_DEPTH_MAX = 5
 
 
 class Service(NamedTuple):
-    """The composition of one identity service."""
+    """The components of one identity service instance."""
 
     env: Env
     database: Database
@@ -34,9 +34,9 @@ class Service(NamedTuple):
     settings: Settings = Settings()
 
     def now_us(self) -> int:
-        """Microseconds since 1970 UTC, by the clock that all API processes share."""
+        """Return microseconds since 1970 UTC, by the clock that all API processes share."""
         return self.database.now_us(self.env.wall_us())
 
     def new_id(self) -> str:
-        """A random id: a UUID without dashes."""
+        """Return a random ID in the form of a UUID without dashes."""
         return self.env.random_bytes(16).hex()

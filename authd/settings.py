@@ -1,7 +1,7 @@
-"""What an operator may set about the identity service, in `DATA/policy/identity-settings.json`.
+"""Operator settings in `DATA/policy/identity-settings.json`.
 
-Every value has the default that Keystone documents for its counterpart; 0 switches a rule off. An unknown name or a
-value of the wrong type stops the start.
+Each value defaults to that of its Keystone counterpart, and 0 disables a rule. An unknown name or a
+value of the wrong type prevents start-up.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ Count = Annotated[int, msgspec.Meta(ge=0, le=10**6)]
 
 
 class Settings(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """Password rules, lockout and the model by which limits are checked."""
+    """Password rules, lockout settings and the limit enforcement model."""
 
     lockout_failure_attempts: Count = 0
     lockout_duration_s: Count = 1800
@@ -34,7 +34,11 @@ class Settings(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
 
 def load(path: Path) -> Settings:
-    """The settings in a file; defaults when there is none. Raises Corrupt."""
+    """Load the settings from a file, or return the defaults if it does not exist.
+
+    Raises:
+        Corrupt: The file is invalid.
+    """
     try:
         settings = msgspec.json.decode(path.read_bytes(), type=Settings)
         re.compile(settings.password_regex)

@@ -1,4 +1,4 @@
-"""Times as the Identity API writes them. Pure."""
+"""Timestamp formats of the Identity API. Pure."""
 
 from __future__ import annotations
 
@@ -8,17 +8,20 @@ EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
 
 
 def instant(us: int) -> str:
-    """Microseconds since 1970 as `2026-01-31T12:00:00.000000Z`."""
+    """Format microseconds since 1970 as `2026-01-31T12:00:00.000000Z`."""
     return (EPOCH + timedelta(microseconds=us)).strftime("%Y-%m-%dT%H:%M:%S.%fZ")
 
 
 def instant_or_none(us: int | None) -> str | None:
-    """The same, and None for None."""
+    """Format a time like `instant`, or return None for None."""
     return None if us is None else instant(us)
 
 
 def parsed(text: str) -> int | None:
-    """Microseconds since 1970 of an ISO 8601 time (UTC when it names no zone), or None when it is none."""
+    """Parse an ISO 8601 time to microseconds since 1970, or return None if invalid.
+
+    A time without a zone is UTC.
+    """
     try:
         moment = datetime.fromisoformat(text)
     except ValueError:

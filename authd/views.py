@@ -1,8 +1,8 @@
-"""Bodies of validated tokens, remembered until anything changes.
+"""Cache of the response bodies of validated tokens.
 
-Services validate the same tokens again and again; what a token shows changes only when the database does. Every
-commit of this process forgets them all; with a database that other processes write to, they also grow old
-quickly. Whether a token holds at all is decided anew each time.
+Services validate the same tokens repeatedly, and a token's body changes only when the database
+does. Every commit by this process clears the cache. If other processes share the database, entries
+also expire after `FRESH_US`. A token's validity is still checked on every request.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ Key = tuple[str, bool]
 
 
 class Views:
-    """Bodies by token and whether the catalog is in them."""
+    """Cached token bodies, keyed by the token and whether they include the catalog."""
 
     def __init__(self, authority: Service) -> None:
         self._authority = authority
@@ -29,18 +29,18 @@ class Views:
         self._bodies.clear()
 
     def get(self, key: Key) -> bytes | None:
-        """The body, if it still is what it was."""
-        found = self._bodies.get(key)
-        if found is None:
+        """Return the cached body, or None if it is missing or expired."""
+        entry = self._bodies.get(key)
+        if entry is None:
             return None
-        body, made_us = found
+        body, made_us = entry
         shared = not self._authority.database.sqlite
         if shared and self._authority.now_us() - made_us > FRESH_US:
             return None
         return body
 
     def keep(self, key: Key, body: bytes, generation: int) -> None:
-        """Remember a body that was read when the generation was this; nothing if it has passed since."""
+        """Cache a body that was read in `generation`, unless a commit has happened since."""
         if generation != self.generation:
             return
         if len(self._bodies) >= KEPT_MAX:

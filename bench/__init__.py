@@ -1,1 +1,1 @@
-"""Load benchmarks, peers side by side."""
+"""Load benchmarks that compare Ringstack with other servers."""

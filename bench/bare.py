@@ -1,6 +1,6 @@
-"""The barest HTTP server there can be, to find how much client, kernel and loopback take by themselves.
+"""A minimal HTTP server for measuring client, kernel and loopback overhead.
 
-`python -m bench.bare PORT` answers every request without a body with the same 4 KiB.
+`python -m bench.bare PORT` responds to every bodiless request with the same 4 KiB.
 """
 
 from __future__ import annotations
@@ -16,14 +16,13 @@ ANSWER = b"HTTP/1.1 200 OK\r\nContent-Length: %d\r\n\r\n" % len(BODY) + BODY
 
 
 class Bare(asyncio.Protocol):
-    """One connection; a request that comes in two pieces is answered at its end."""
+    """One connection. A request split across packets is answered when its end arrives."""
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        """Keep the transport."""
         self._transport = cast("asyncio.Transport", transport)
 
     def data_received(self, data: bytes) -> None:
-        """Answer."""
+        """Send the response when the request's headers are complete."""
         if data.endswith(b"\r\n\r\n"):
             self._transport.write(ANSWER)
 

@@ -1,8 +1,10 @@
-"""`ringstack bench block`: a volume beside other NBD servers, on the same disk, in the same run.
+"""`ringstack bench block`: a comparison of a volume with other NBD servers.
 
-fio's NBD engine makes the requests. The floor is what a file on the disk gives through `qemu-nbd` and `nbdkit`, without
-replicas; any other server that is reached by an NBD address (a Ceph image through `qemu-nbd`, say) can be
-named as a peer. The servers take turns case by case, so that what disturbs the machine disturbs all of them.
+All servers use the same disk in the same run, and fio's NBD engine generates the load. The baseline
+is an unreplicated file served by `qemu-nbd` and `nbdkit`. Any NBD address can be added as a peer,
+such as a Ceph image behind `qemu-nbd`.
+
+The servers take turns in each case, so that system noise affects all of them equally.
 """
 
 from __future__ import annotations
@@ -28,13 +30,14 @@ Announce = Callable[[str], None]
 
 
 class Case(NamedTuple):
-    """What is done, and fio's words for it."""
+    """A workload's title and its fio options."""
 
     title: str
     words: str
 
 
-# streams and reads of a volume that was written in order, then random writes, then reads of what they have left
+# First sequential I/O and reads of a sequentially written volume, then random writes, then reads of
+# the resulting data.
 CASES = (
     Case("write 1 MiB, 4 at once", "--rw=write --bs=1m --iodepth=4"),
     Case("read 1 MiB, 4 at once", "--rw=read --bs=1m --iodepth=4"),
@@ -54,7 +57,7 @@ CASES = (
 
 
 class Server(NamedTuple):
-    """An NBD export and the processes behind it (none: their CPU is not known)."""
+    """An NBD export and its process IDs. Without process IDs, CPU usage is not measured."""
 
     name: str
     uri: str
@@ -62,7 +65,10 @@ class Server(NamedTuple):
 
 
 class Line(NamedTuple):
-    """One case on one server. Rates in requests a second, times in milliseconds."""
+    """The result of one case on one server.
+
+    Rates are in requests per second and times in milliseconds.
+    """
 
     server: str
     case: str
@@ -73,14 +79,14 @@ class Line(NamedTuple):
 
 
 class BlockReport(NamedTuple):
-    """Everything that one run measured."""
+    """All measurements of one run."""
 
     lines: list[Line]
     memory: dict[str, int]
     setting: dict[str, Any]
 
     def to_json(self) -> dict[str, Any]:
-        """Plain data."""
+        """Return the report as plain data."""
         return {
             "setting": self.setting,
             "memory_bytes": self.memory,
@@ -89,7 +95,7 @@ class BlockReport(NamedTuple):
 
 
 def check_tools() -> None:
-    """Raises Refused with what to install."""
+    """Raise Refused with the packages to install if a required tool is missing."""
     missing = sorted({TOOLS[tool] for tool in TOOLS if shutil.which(tool) is None})
     if missing:
         raise Refused("NoTools", f"this benchmark needs: apt-get install {' '.join(missing)}")
@@ -97,9 +103,9 @@ def check_tools() -> None:
 
 @contextmanager
 def floors(root: Path, size: int) -> Iterator[list[Server]]:
-    """Local files behind qemu-nbd and nbdkit."""
+    """Start the baseline servers, qemu-nbd and nbdkit, on local files."""
     with ExitStack() as stack:
-        found = []
+        servers = []
         for name, words in (
             ("qemu-nbd, local file", ["qemu-nbd", "-t", "-e", "8", "-f", "raw", "-x", "d", "-k"]),
             ("nbdkit, local file", ["nbdkit", "-f", "-e", "d", "-U"]),
@@ -111,8 +117,8 @@ def floors(root: Path, size: int) -> Iterator[list[Server]]:
             process = subprocess.Popen([*words, str(socket), *rest])
             stack.callback(_end, process)
             _wait_for(socket)
-            found.append(Server(name, f"nbd+unix:///d?socket={socket}", [process.pid]))
-        yield found
+            servers.append(Server(name, f"nbd+unix:///d?socket={socket}", [process.pid]))
+        yield servers
 
 
 def _end(process: subprocess.Popen[bytes]) -> None:
@@ -129,7 +135,7 @@ def _wait_for(socket: Path) -> None:
 
 
 def fio(uri: str, words: str, size: int, seconds: float, scratch: Path) -> dict[str, Any]:
-    """Run fio and return its job. Raises Unavailable with what it said."""
+    """Run fio and return its job result, or raise Unavailable with its output."""
     done = subprocess.run(
         [
             "fio", "--name=bench", "--ioengine=nbd", f"--uri={uri}", f"--size={size}",
@@ -156,29 +162,30 @@ def measure(
     scratch: Path,
     announce: Announce,
 ) -> tuple[list[Line], dict[str, int]]:
-    """Fill every server once, then each case on each, in several rounds; the middle one counts.
+    """Fill each server, then run every case on each and keep the median round.
 
-    Lines in the order of cases, and memory at the end.
+    Returns:
+        The results in case order, and each server's final memory usage in bytes.
     """
     for server in servers:
         announce(f"filling {server.name}")
         fio(server.uri, "--rw=write --bs=1m --iodepth=4 --end_fsync=1", size, 0, scratch)
     lines = []
     for case in CASES:
-        found: dict[str, list[Line]] = {server.name: [] for server in servers}
+        results: dict[str, list[Line]] = {server.name: [] for server in servers}
         for _ in range(rounds):
             for server in servers:
                 announce(f"{case.title}: {server.name}")
-                found[server.name].append(_measured(server, case, size, seconds, scratch))
+                results[server.name].append(_measured(server, case, size, seconds, scratch))
         lines += [
-            sorted(some, key=lambda line: line.rate)[len(some) // 2] for some in found.values()
+            sorted(runs, key=lambda line: line.rate)[len(runs) // 2] for runs in results.values()
         ]
     return lines, {server.name: memory_bytes(server.pids) for server in servers if server.pids}
 
 
 def _measured(server: Server, case: Case, size: int, seconds: float, scratch: Path) -> Line:
-    """One case on one server."""
-    os.sync()  # what another one has left in the page cache would be written meanwhile
+    """Run one case on one server."""
+    os.sync()  # Otherwise the previous server's dirty pages would be flushed during this run.
     before = cpu_seconds(server.pids)
     job = fio(server.uri, case.words, size, seconds, scratch)
     used_s = cpu_seconds(server.pids) - before
@@ -200,20 +207,20 @@ def _measured(server: Server, case: Case, size: int, seconds: float, scratch: Pa
 
 
 def show(report: BlockReport) -> None:
-    """One table for each server, ours first, with its ratios to the others behind."""
-    ours = report.lines[0].server
+    """Print one table per server, Ringstack first with its ratios to the others."""
+    ringstack_name = report.lines[0].server
     by = {(line.server, line.case): line for line in report.lines}
     names = list(dict.fromkeys(line.server for line in report.lines))
     heads = ["case", "/s", "MB/s", "p99 ms", "CPU ms", *(f"to {name}" for name in names[1:])]
     rows = []
     for case in CASES:
-        mine = by[ours, case.title]
-        row = [case.title, *cells(mine)]
+        ringstack_line = by[ringstack_name, case.title]
+        row = [case.title, *cells(ringstack_line)]
         for name in names[1:]:
-            theirs = by[name, case.title]
-            row.append(f"{mine.rate / theirs.rate:.2f} x" if theirs.rate else "-")
+            peer_line = by[name, case.title]
+            row.append(f"{ringstack_line.rate / peer_line.rate:.2f} x" if peer_line.rate else "-")
         rows.append(row)
-    show_table(ours, heads, rows)
+    show_table(ringstack_name, heads, rows)
     for name in names[1:]:
         show_table(name, heads[:5], [[case.title, *cells(by[name, case.title])] for case in CASES])
     for name, size in report.memory.items():
@@ -221,6 +228,6 @@ def show(report: BlockReport) -> None:
 
 
 def cells(line: Line) -> list[str]:
-    """Figures of a line as text."""
+    """Format a result's figures as table cells."""
     cpu = "-" if line.cpu_ms is None else f"{line.cpu_ms:.3f}"
     return [number_text(line.rate), number_text(line.megabytes_s), number_text(line.p99_ms), cpu]

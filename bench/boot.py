@@ -1,8 +1,8 @@
-"""How long a server takes from being asked for to running, and to being gone again; for small and large images.
+"""Benchmark of server boot and delete times for small and large images.
 
-The method is that of Rally's `NovaServers.boot_and_delete_server`, by which Nova's own figures are published: one server after
-the other, from POST until ACTIVE, then DELETE until 404; nothing in between. A server is ACTIVE once its machine runs, so the
-first instruction of its guest lies before the end of the first figure.
+The method is that of Rally's `NovaServers.boot_and_delete_server`, which Nova's published figures
+use. Servers run one at a time: POST until ACTIVE, then immediately DELETE until 404. A server is
+ACTIVE once its guest runs, so the boot time includes the guest's first instruction.
 """
 
 from __future__ import annotations
@@ -18,11 +18,11 @@ from core.errors import NotFound, Refused
 COMPUTE, NETWORK, IMAGES = "/compute/v2.1", "/network/v2.0", "/image/v2/images"
 VOLUMES = "/volume/v3/volumes"
 STEP_S = 120.0
-NOVA_S = 8.6  # median of boot and delete that Nova's own gate publishes
+NOVA_S = 8.6  # Median boot plus delete time published by Nova's CI.
 
 
 class Figure(NamedTuple):
-    """One size of image, which the root disk has too. Seconds."""
+    """The times in seconds for one image size, which is also the root disk size."""
 
     image_gb: int
     servers: int
@@ -31,12 +31,16 @@ class Figure(NamedTuple):
     both_p50_s: float
 
     def to_json(self) -> dict[str, Any]:
-        """As `--json` prints it."""
+        """Return the figure as `--json` prints it."""
         return self._asdict()
 
 
 async def bench(cloud: OpenStack, sizes_gb: tuple[int, ...], count: int) -> list[Figure]:
-    """Boot and delete `count` servers from an image of each size. Raises RingstackError."""
+    """Boot and delete `count` servers from an image of each size.
+
+    Raises:
+        RingstackError: An API call or a boot fails.
+    """
     await cloud.log_in()
     guest = await _id(cloud, IMAGES, "images", IMAGE)
     network = await _id(cloud, f"{NETWORK}/networks", "networks", PRIVATE)
@@ -49,7 +53,7 @@ async def bench(cloud: OpenStack, sizes_gb: tuple[int, ...], count: int) -> list
         finally:
             await cloud.call("DELETE", f"{COMPUTE}/flavors/{flavor}")
             await cloud.call("DELETE", f"{IMAGES}/{image}")
-        boots, both = [one[0] for one in times], [sum(one) for one in times]
+        boots, both = [durations[0] for durations in times], [sum(durations) for durations in times]
         figures.append(
             Figure(
                 size_gb,
@@ -63,16 +67,16 @@ async def bench(cloud: OpenStack, sizes_gb: tuple[int, ...], count: int) -> list
 
 
 async def _id(cloud: OpenStack, path: str, kind: str, name: str) -> str:
-    found = await cloud.named(path, kind, name)
-    if found is None:
+    resource = await cloud.named(path, kind, name)
+    if resource is None:
         raise NotFound("NoSuchThing", f"the cloud has no {name} among its {kind}")
-    return str(found["id"])
+    return str(resource["id"])
 
 
 async def _larger(cloud: OpenStack, guest: str, size_gb: int) -> str:
-    """An image of this size that boots as the small one does, made by way of a volume."""
-    wanted = {"name": "bench", "size": size_gb, "imageRef": guest}
-    volume = (await cloud.call("POST", VOLUMES, {"volume": wanted}))["volume"]["id"]
+    """Create a copy of the guest image with the given size, by way of a volume."""
+    attributes = {"name": "bench", "size": size_gb, "imageRef": guest}
+    volume = (await cloud.call("POST", VOLUMES, {"volume": attributes}))["volume"]["id"]
 
     async def is_(path: str, status: str) -> bool | None:
         body = await cloud.call("GET", path)
@@ -84,8 +88,8 @@ async def _larger(cloud: OpenStack, guest: str, size_gb: int) -> str:
     path = f"{VOLUMES}/{volume}"
     await until(lambda: is_(path, "available"), "a volume of the image", STEP_S)
     upload = {"image_name": "bench", "disk_format": "raw", "container_format": "bare"}
-    made = await cloud.call("POST", f"{path}/action", {"os-volume_upload_image": upload})
-    image = str(made["os-volume_upload_image"]["image_id"])
+    response = await cloud.call("POST", f"{path}/action", {"os-volume_upload_image": upload})
+    image = str(response["os-volume_upload_image"]["image_id"])
     await until(lambda: is_(f"{IMAGES}/{image}", "active"), "the image", STEP_S)
     await until(lambda: is_(path, "available"), "the volume", STEP_S)
     await cloud.call("DELETE", path)
@@ -93,22 +97,22 @@ async def _larger(cloud: OpenStack, guest: str, size_gb: int) -> str:
 
 
 async def _flavor(cloud: OpenStack, disk_gb: int) -> str:
-    wanted = {"name": f"bench-{disk_gb}", "vcpus": 1, "ram": 192, "disk": disk_gb}
-    body = await cloud.call("POST", f"{COMPUTE}/flavors", {"flavor": wanted})
+    attributes = {"name": f"bench-{disk_gb}", "vcpus": 1, "ram": 192, "disk": disk_gb}
+    body = await cloud.call("POST", f"{COMPUTE}/flavors", {"flavor": attributes})
     return str(body["flavor"]["id"])
 
 
 async def _once(cloud: OpenStack, image: str, flavor: str, network: str) -> tuple[float, float]:
-    """Seconds to boot, and to delete."""
-    wanted = {
+    """Boot and delete one server, and return both durations in seconds."""
+    attributes = {
         "name": "bench",
         "imageRef": image,
         "flavorRef": flavor,
         "networks": [{"uuid": network}],
     }
     began = time.monotonic()
-    made = await cloud.call("POST", f"{COMPUTE}/servers", {"server": wanted})
-    path = f"{COMPUTE}/servers/{made['server']['id']}"
+    response = await cloud.call("POST", f"{COMPUTE}/servers", {"server": attributes})
+    path = f"{COMPUTE}/servers/{response['server']['id']}"
 
     async def active() -> bool | None:
         server = (await cloud.call("GET", path))["server"]
@@ -133,14 +137,14 @@ async def _once(cloud: OpenStack, image: str, flavor: str, network: str) -> tupl
 
 
 def show(figures: list[Figure]) -> None:
-    """A table for a person."""
+    """Print the results as a table."""
     print(
         f"{'image':>10} {'servers':>8} {'boot p50':>10} {'boot max':>10} {'boot + delete p50':>18}"
     )
-    for one in figures:
+    for figure in figures:
         print(
-            f"{one.image_gb:>7} GB {one.servers:>8} {one.boot_p50_s:>8.2f} s {one.boot_max_s:>8.2f} s"
-            f" {one.both_p50_s:>16.2f} s"
+            f"{figure.image_gb:>7} GB {figure.servers:>8} {figure.boot_p50_s:>8.2f} s {figure.boot_max_s:>8.2f} s"
+            f" {figure.both_p50_s:>16.2f} s"
         )
     print(
         f"Nova's own gate publishes a median of {NOVA_S} s for boot + delete, by the same method."

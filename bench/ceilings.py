@@ -1,6 +1,7 @@
-"""What this machine could do at most: disk, checksums and loopback, measured without our server.
+"""Upper bounds of this machine's disk, checksum and loopback performance.
 
-Short and rough on purpose: they are there to be divided by, in the same run as what they bound.
+The measurements do not involve Ringstack and are deliberately short and rough. They serve as
+denominators for the results of the same run.
 """
 
 from __future__ import annotations
@@ -31,7 +32,7 @@ START_TRIES = 200
 
 
 def measure(directory: Path, *, seconds: float = 0.5) -> Ceilings:
-    """Every ceiling, with temporary files in `directory`."""
+    """Measure all upper bounds, using temporary files in `directory`."""
     path = directory / "ceiling"
     try:
         return Ceilings(
@@ -48,7 +49,7 @@ def measure(directory: Path, *, seconds: float = 0.5) -> Ceilings:
 
 
 def synced_blocks(path: Path, seconds: float) -> float:
-    """4 KiB blocks per second appended to one file, 64 with each fdatasync."""
+    """Return the 4 KiB blocks per second appended to a file, with 64 per fdatasync."""
     group = os.urandom(BLOCK * BLOCKS_PER_SYNC)
     count = 0
     with path.open("wb", buffering=0) as file:
@@ -61,7 +62,7 @@ def synced_blocks(path: Path, seconds: float) -> float:
 
 
 def sequential_write(path: Path) -> float:
-    """MB/s of one stream into a new file, synced at the end."""
+    """Return the MB/s of one sequential write to a new file, synced at the end."""
     path.unlink(missing_ok=True)
     piece = os.urandom(MIB)
     started = time.perf_counter()
@@ -73,7 +74,7 @@ def sequential_write(path: Path) -> float:
 
 
 def cached_read(path: Path) -> float:
-    """MB/s of reading back the file that was just written."""
+    """Return the MB/s of reading back the file that was just written."""
     piece = bytearray(MIB)
     started = time.perf_counter()
     with path.open("rb", buffering=0) as file:
@@ -83,7 +84,7 @@ def cached_read(path: Path) -> float:
 
 
 def digest_speed(make: Callable[[bytes], object], seconds: float) -> float:
-    """MB/s of one core, in pieces of 64 KiB."""
+    """Return the MB/s of a hash function on one core, with 64 KiB inputs."""
     piece = os.urandom(64 * 1024)
     count = 0
     started = time.perf_counter()
@@ -95,7 +96,7 @@ def digest_speed(make: Callable[[bytes], object], seconds: float) -> float:
 
 
 def bare_answers(seconds: float) -> float:
-    """4 KiB answers per second of a server that does nothing, to our client on 16 connections."""
+    """Return the 4 KiB responses per second of a no-op server over 16 connections."""
     (port,) = free_ports(1)
     server = subprocess.Popen(
         [sys.executable, "-m", "bench.bare", str(port)], cwd=Path(__file__).parent.parent
@@ -112,7 +113,7 @@ async def _ask_bare(port: int, seconds: float) -> float:
         await _answers(client)
         tally = await load.run(
             lambda _number: client.get("bucket", "name"),
-            lambda _number, answer: None if len(answer.body) == BLOCK else "short",
+            lambda _number, response: None if len(response.body) == BLOCK else "short",
             count(),
             connections=16,
             seconds=seconds,
@@ -121,7 +122,7 @@ async def _ask_bare(port: int, seconds: float) -> float:
 
 
 async def _answers(client: S3Client) -> Answer:
-    """Wait for the server. Raises Failed when it does not come up."""
+    """Wait for the server's first response, or raise Failed if it does not start."""
     for _ in range(START_TRIES):
         try:
             return await client.get("bucket", "name")
@@ -131,12 +132,12 @@ async def _answers(client: S3Client) -> Answer:
 
 
 def file_system_of(path: Path) -> str:
-    """Type of the file system below a directory (proc(5): mountinfo); empty when it is not known."""
+    """Return a directory's file system type, or "" if unknown (proc(5): mountinfo)."""
     best, kind = "", ""
-    wanted = f"{path.resolve()}/"
+    resolved = f"{path.resolve()}/"
     for line in Path("/proc/self/mountinfo").read_text().splitlines():
-        place, _, rest = line.partition(" - ")
-        mounted = place.split()[4].rstrip("/") + "/"
-        if wanted.startswith(mounted) and len(mounted) >= len(best):
+        mount_fields, _, rest = line.partition(" - ")
+        mounted = mount_fields.split()[4].rstrip("/") + "/"
+        if resolved.startswith(mounted) and len(mounted) >= len(best):
             best, kind = mounted, rest.split()[0]
     return kind

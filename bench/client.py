@@ -1,14 +1,14 @@
-"""Two small object-store clients, S3 and Swift, cheap enough to measure a server beside them.
+"""Lightweight S3 and Swift clients for benchmarking a server on the same machine.
 
-Both have the same verbs, so that a benchmark is written once: `put`, `get`, `head`, `delete`, `list`,
-`page` (one request of a listing, not parsed), `stream` (a download piece by piece) and `make_container`.
-Bodies are bytes or iterators of bytes. Every verb returns the Answer whatever its status is, so that
-errors can be counted; `answer.expect()` turns a bad one into `Failed`.
+Both have the same methods, so each benchmark is written once: `put`, `get`, `head`, `delete`,
+`list`, `page` (one unparsed listing request), `stream` (a chunked download) and `make_container`.
+Bodies are bytes or iterators of bytes.
 
-    async with S3Client(endpoint, access_key, secret_key, "us-east-1") as client:
-        (await client.put("bucket", "name", b"...")).expect()
-        async with client.stream("bucket", "name") as download:
-            async for piece in download: ...
+Requests return the Answer for any status, so that errors can be counted. `Answer.expect()` raises
+`Failed` for a bad status.
+
+Open a client with `async with S3Client(endpoint, access_key, secret_key, "us-east-1") as client`.
+To stream, use `async with client.stream("bucket", "name") as download` and iterate over `download`.
 """
 
 from __future__ import annotations
@@ -36,14 +36,14 @@ XML_NAMESPACE = "{http://s3.amazonaws.com/doc/2006-03-01/}"
 
 
 class Listed(NamedTuple):
-    """One line of a listing."""
+    """One entry of a listing."""
 
     name: str
     size_bytes: int
 
 
 class Client(Protocol):
-    """What both clients can do; a container is S3's bucket."""
+    """The interface of both clients. A container is a bucket in S3."""
 
     page_max: int
 
@@ -76,7 +76,7 @@ class Client(Protocol):
 
 
 class _Clock:
-    """The time of a signature, formatted once a second."""
+    """The signature timestamp, formatted at most once a second."""
 
     second = -1
     text = ""
@@ -91,7 +91,10 @@ class _Clock:
 
 
 class S3Client:
-    """Path-style S3 with signed headers; bytes are signed by SHA-256, streams as UNSIGNED-PAYLOAD."""
+    """A path-style S3 client with signed headers.
+
+    Byte bodies are signed by SHA-256, and streams as UNSIGNED-PAYLOAD.
+    """
 
     page_max = S3_PAGE_MAX
 
@@ -135,7 +138,7 @@ class S3Client:
         size: int | None = None,
         headers: Headers = None,
     ) -> Answer:
-        """Store an object; S3 must be told the `size` (bytes) of a stream."""
+        """Store an object. S3 requires the `size` in bytes for a stream."""
         path = encode_path(f"/{container}/{name}")
         return await self._send("PUT", path, body, size=size, headers=headers)
 
@@ -153,24 +156,24 @@ class S3Client:
         body: bytes | None = None,
         headers: Headers = None,
     ) -> Answer:
-        """Any other request on a bucket, or on an object of it."""
+        """Send an arbitrary request for a bucket or one of its objects."""
         path = encode_path(f"/{container}/{name}" if name else f"/{container}")
         return await self._send(
             method, path, body, query=encode_query(dict(query or {})), headers=headers
         )
 
     async def head(self, container: str, name: str) -> Answer:
-        """Metadata of an object."""
+        """Fetch an object's metadata."""
         return await self._send("HEAD", encode_path(f"/{container}/{name}"))
 
     async def delete(self, container: str, name: str, *, headers: Headers = None) -> Answer:
-        """Delete an object; S3 answers 204 whether it was there or not."""
+        """Delete an object. S3 returns 204 even if it did not exist."""
         return await self._send("DELETE", encode_path(f"/{container}/{name}"), headers=headers)
 
     async def page(
         self, container: str, *, after: str = "", prefix: str = "", limit: int = 0
     ) -> Answer:
-        """One ListObjectsV2 request of at most `limit` names (default and most: 1,000)."""
+        """Send one ListObjectsV2 request. `limit` defaults to its maximum of 1,000 names."""
         query = {"list-type": "2"}
         if after:
             query["start-after"] = after
@@ -181,7 +184,7 @@ class S3Client:
         return await self._send("GET", encode_path(f"/{container}"), query=encode_query(query))
 
     def names_in(self, page: Answer) -> Sequence[Listed]:
-        """The lines of a page."""
+        """Parse the entries of a listing page."""
         root = etree.fromstring(page.body, etree.XMLParser(resolve_entities=False))
         return [
             Listed(
@@ -192,14 +195,14 @@ class S3Client:
         ]
 
     async def list(self, container: str, *, prefix: str = "") -> Sequence[Listed]:
-        """Every name. Raises Failed."""
+        """List all objects with the prefix, or raise Failed."""
         return await _all_pages(self, container, prefix)
 
     @asynccontextmanager
     async def stream(
         self, container: str, name: str, *, headers: Headers = None
     ) -> AsyncIterator[Download]:
-        """Read an object piece by piece."""
+        """Download an object in chunks."""
         path = encode_path(f"/{container}/{name}")
         head = self._head("GET", path, payload_hash=EMPTY_SHA256, headers=headers)
         async with _download(self._pool, head + b"\r\n\r\n") as download:
@@ -243,12 +246,12 @@ class S3Client:
         )
 
     def _hash_of(self, body: bytes) -> str:
-        """SHA-256, remembered for bodies that are sent again and again."""
+        """Return the SHA-256 of a body, cached for bodies that are sent repeatedly."""
         if not body:
             return EMPTY_SHA256
-        known = self._hashes.get(id(body))
-        if known is not None and known[0] is body:
-            return known[1]
+        cached = self._hashes.get(id(body))
+        if cached is not None and cached[0] is body:
+            return cached[1]
         digest = hashlib.sha256(body).hexdigest()
         if len(self._hashes) >= 256:
             self._hashes.clear()
@@ -257,7 +260,7 @@ class S3Client:
 
 
 class SwiftClient:
-    """Swift's API with a token from its own log-in (`/auth/v1.0`), or with one that is given."""
+    """A Swift client that logs in at `/auth/v1.0` or uses a given token."""
 
     page_max = SWIFT_PAGE_MAX
 
@@ -268,11 +271,11 @@ class SwiftClient:
         self._resend = resend
         self._pool = Pool(auth_url)
         self._base = ""
-        self._lines = ""  # the header lines of every request
+        self._lines = ""  # The header lines common to all requests.
 
     @classmethod
     def of(cls, values: Mapping[str, str]) -> Self:
-        """The client that these environment variables ask for, as `swift` reads them."""
+        """Create a client from environment variables, as the `swift` command does."""
         client = cls(values["ST_AUTH"], values["ST_USER"], values["ST_KEY"])
         if token := values.get("OS_AUTH_TOKEN"):
             client._enter(values["OS_STORAGE_URL"], token)
@@ -291,7 +294,7 @@ class SwiftClient:
         self._pool.close()
 
     async def log_in(self) -> None:
-        """Get a token. Raises Failed."""
+        """Obtain a token, or raise Failed."""
         parts = urlsplit(self._auth_url)
         head = (
             f"GET {parts.path} HTTP/1.1\r\nhost: {parts.netloc}\r\n"
@@ -324,7 +327,7 @@ class SwiftClient:
         size: int | None = None,
         headers: Headers = None,
     ) -> Answer:
-        """Store an object; a stream without `size` (bytes) goes chunked."""
+        """Store an object. A stream without a `size` in bytes uses chunked encoding."""
         return await self._send("PUT", container, name, body, size=size, headers=headers)
 
     async def get(self, container: str, name: str, *, headers: Headers = None) -> Answer:
@@ -332,7 +335,7 @@ class SwiftClient:
         return await self._send("GET", container, name, headers=headers)
 
     async def head(self, container: str, name: str) -> Answer:
-        """Metadata of an object."""
+        """Fetch an object's metadata."""
         return await self._send("HEAD", container, name)
 
     async def delete(self, container: str, name: str) -> Answer:
@@ -342,26 +345,26 @@ class SwiftClient:
     async def page(
         self, container: str, *, after: str = "", prefix: str = "", limit: int = 0
     ) -> Answer:
-        """One JSON listing of at most `limit` names (default and most: 10,000)."""
+        """Fetch one page of a JSON listing. `limit` defaults to its maximum of 10,000 names."""
         query = {"format": "json", "marker": after, "prefix": prefix}
         if limit:
             query["limit"] = str(limit)
-        wanted = {name: text for name, text in query.items() if text}
-        return await self._send("GET", container, None, query=encode_query(wanted))
+        parameters = {name: text for name, text in query.items() if text}
+        return await self._send("GET", container, None, query=encode_query(parameters))
 
     def names_in(self, page: Answer) -> Sequence[Listed]:
-        """The lines of a page."""
+        """Parse the entries of a listing page."""
         return [Listed(entry["name"], entry["bytes"]) for entry in json.loads(page.body or b"[]")]
 
     async def list(self, container: str, *, prefix: str = "") -> Sequence[Listed]:
-        """Every name. Raises Failed."""
+        """List all objects with the prefix, or raise Failed."""
         return await _all_pages(self, container, prefix)
 
     @asynccontextmanager
     async def stream(
         self, container: str, name: str, *, headers: Headers = None
     ) -> AsyncIterator[Download]:
-        """Read an object piece by piece."""
+        """Download an object in chunks."""
         head = self._head("GET", container, name, headers=headers)
         async with _download(self._pool, f"{head}\r\n\r\n".encode()) as download:
             yield download
@@ -420,11 +423,11 @@ async def _download(pool: Pool, head: bytes) -> AsyncIterator[Download]:
 async def _all_pages(
     client: S3Client | SwiftClient, container: str, prefix: str
 ) -> Sequence[Listed]:
-    found: list[Listed] = []
+    entries: list[Listed] = []
     while True:
-        after = found[-1].name if found else ""
+        after = entries[-1].name if entries else ""
         page = (await client.page(container, after=after, prefix=prefix)).expect()
         names = client.names_in(page)
-        found += names
+        entries += names
         if len(names) < client.page_max:
-            return found
+            return entries

@@ -1,8 +1,10 @@
-"""A thousand hosts and ten thousand servers in one database: how long scheduling and listing take.
+"""Benchmark of scheduling and listing with 1,000 hosts and 10,000 servers.
 
-`python -m bench.compute [--hosts N] [--servers N]`. In this process, on SQLite in a temporary directory: hosts are rows that report
-once, servers are rows with their claims. A schedule is what a request's transaction does for it: read all hosts, choose, claim, keep the
-reasons. A list is `GET /servers/detail?limit=1000` through the API, whole answer.
+Run `python -m bench.compute [--hosts N] [--servers N]`. It runs in one process, on SQLite in a
+temporary directory. Hosts are rows with one heartbeat, and servers are rows with their allocations.
+
+Scheduling covers the work in a request's transaction: read all hosts, choose one, claim it and
+store the reasons. Listing is a complete `GET /servers/detail?limit=1000` through the API.
 """
 
 from __future__ import annotations
@@ -48,7 +50,7 @@ PROJECT = "d" * 32
 
 
 def identity(env: RealEnv) -> Identity:
-    """A member of the one project, who is an administrator too."""
+    """Return an administrator identity in the benchmark's project."""
     now_us = env.wall_us()
     return Identity(
         user_id="u" * 32,
@@ -65,8 +67,8 @@ def flavor_row(service: Service) -> Row:
 
 
 def server_row(service: Service, number: int, host: str, flavor: Row) -> Row:
-    """A server that runs."""
-    wanted = transaction.CreateRequest(
+    """Return the row of a running server."""
+    spec = transaction.CreateRequest(
         {"name": f"server-{number}"},
         flavor,
         None,
@@ -81,7 +83,7 @@ def server_row(service: Service, number: int, host: str, flavor: Row) -> Row:
         1,
     )
     caller = _Caller(identity(service.env))  # type: ignore[arg-type]
-    row = transaction.server_row(service, caller, wanted, name=f"server-{number}", keypair=None)  # type: ignore[arg-type]
+    row = transaction.server_row(service, caller, spec, name=f"server-{number}", keypair=None)  # type: ignore[arg-type]
     return row | {
         "number": number,
         "launch_index": 0,
@@ -97,16 +99,16 @@ def server_row(service: Service, number: int, host: str, flavor: Row) -> Row:
 
 
 class _Caller:
-    """As much of a call as a row needs."""
+    """The subset of an API request that building a server row needs."""
 
     microversion = (2, 96)
 
-    def __init__(self, who: Identity) -> None:
-        self.identity = who
+    def __init__(self, caller_identity: Identity) -> None:
+        self.identity = caller_identity
 
 
 async def fill(service: Service, host_count: int, server_count: int) -> None:
-    """Hosts, and servers spread over them with their claims."""
+    """Insert hosts, and servers with allocations spread evenly across them."""
     flavor = flavor_row(service)
     capacity = Capacity(64, 65536, 1000, "fake", 1, "h")
     async with service.database.write() as db:
@@ -125,14 +127,14 @@ async def fill(service: Service, host_count: int, server_count: int) -> None:
 async def _add(
     db: Connection, service: Service, numbers: range, ids: list[str], flavor: Row
 ) -> None:
-    """Many servers in few statements: what is measured is not how they came."""
-    found: dict[sa.Table, list[Row]] = {}
+    """Insert servers in bulk, because their creation is not being measured."""
+    rows_by_table: dict[sa.Table, list[Row]] = {}
     for number in numbers:
         at = number % len(ids)
         row = server_row(service, number + 1, f"host-{at:04}", flavor)
         for table, part in parts_of(service, row, ids[at]):
-            found.setdefault(table, []).append(part)
-    for table, parts in found.items():
+            rows_by_table.setdefault(table, []).append(part)
+    for table, parts in rows_by_table.items():
         await db.execute(sa.insert(table), parts)
     used = providers.inventory.c.used
     for name, amount in CLAIM.items():
@@ -145,15 +147,15 @@ async def _add(
 
 
 def parts_of(service: Service, row: Row, host_id: str) -> Iterator[tuple[sa.Table, Row]]:
-    """A server's rows: itself, its claims, one interface, one disk."""
+    """Yield the rows of a server, its allocations, one interface and one disk."""
     now_us = service.now_us()
     yield servers.TABLE, row
     owner = {"project_id": PROJECT, "user_id": "u", "kind": "INSTANCE", "generation": 1}
     yield providers.consumer, {"id": row["id"], "updated_us": now_us, **owner}
     for name, used in CLAIM.items():
         claim = {"consumer_id": row["id"], "provider_id": host_id, "resource_class": name}
-        whole = {"id": service.new_id(), "used": used, "updated_us": now_us, **claim}
-        yield providers.allocation, whole
+        allocation_row = {"id": service.new_id(), "used": used, "updated_us": now_us, **claim}
+        yield providers.allocation, allocation_row
     nic = create_request.nic_row(service, "n" * 32, network_name="private", mac="fa:16:3e:00:00:01")
     nic |= {
         "server_id": row["id"],
@@ -168,30 +170,30 @@ def parts_of(service: Service, row: Row, host_id: str) -> Iterator[tuple[sa.Tabl
 
 
 async def schedules(service: Service) -> list[float]:
-    """Milliseconds of each of many schedules."""
-    flavor, found = flavor_row(service), []
+    """Schedule `ROUNDS` servers and return each duration in milliseconds."""
+    flavor, durations_ms = flavor_row(service), []
     for number in range(ROUNDS):
         row = server_row(service, 10**6 + number, "", flavor) | {"host": None}
         async with service.database.write() as db:
             await insert(db, servers.TABLE, row)
             start = time.perf_counter()
-            ask = await select_host.build_request_spec(db, row)
-            verdict = await select_host.select_and_claim(db, service, row, ask)
-            found.append((time.perf_counter() - start) * 1e3)
+            spec = await select_host.build_request_spec(db, row)
+            verdict = await select_host.select_and_claim(db, service, row, spec)
+            durations_ms.append((time.perf_counter() - start) * 1e3)
             assert verdict.host is not None
             await update(db, servers.TABLE, row["id"], {"host": verdict.host.name})
-    return found
+    return durations_ms
 
 
 async def lists(service: Service) -> list[float]:
-    """Milliseconds of each of some lists of a thousand servers."""
+    """List 1,000 servers repeatedly and return each duration in milliseconds."""
     caller = identity(service.env)  # type: ignore[arg-type]
 
     async def authenticate(request: Request) -> Identity:
         del request
         return caller
 
-    app, found = make_app(service, authenticate, "http://cloud:5000"), []
+    app, durations_ms = make_app(service, authenticate, "http://cloud:5000"), []
     for _ in range(LIST_ROUNDS):
         headers = {b"host": b"cloud:5000", b"openstack-api-version": b"compute 2.96"}
         request = Request("GET", "/compute/v2.1/servers/detail", "limit=1000", headers)
@@ -199,13 +201,13 @@ async def lists(service: Service) -> list[float]:
         request.body.finish()
         start = time.perf_counter()
         response: Response = await app.handle(request)
-        found.append((time.perf_counter() - start) * 1e3)
+        durations_ms.append((time.perf_counter() - start) * 1e3)
         assert response.status == 200
-    return found
+    return durations_ms
 
 
 def quantile(values: list[float], share: float) -> float:
-    """The value below which that share of them lies."""
+    """Return the quantile of the values at `share`, between 0 and 1."""
     ordered = sorted(values)
     return ordered[min(len(ordered) - 1, int(share * len(ordered)))]
 
@@ -238,7 +240,7 @@ def main() -> None:
     parser.add_argument("--servers", type=int, default=10_000)
     options = parser.parse_args()
     with tempfile.TemporaryDirectory() as directory:
-        collect_rarely()  # as in the daemon
+        collect_rarely()  # As in the daemon.
         uvloop.run(measure(Path(directory), options.hosts, options.servers))
 
 

@@ -1,9 +1,11 @@
-"""Kept-alive HTTP connections of a load generator: a head and a body out, an answer in.
+"""Keep-alive HTTP connections for the load generator.
 
-Built on bare asyncio protocols, because the client must cost little beside the server it measures on
-the same machine. A pool opens as many connections as there are requests at once and uses the one that
-was free last. A request that meets a connection which the server has closed meanwhile is sent
-again, once, if its body can be; nothing else is ever retried, so every failure is seen.
+They use bare asyncio protocols, because the client shares a machine with the measured server and
+must be cheap. A pool opens one connection per concurrent request and reuses the most recently freed
+one.
+
+If the server has closed an idle connection, the request is resent once, provided that its body can
+be replayed. Nothing else is retried, so every failure is visible.
 """
 
 from __future__ import annotations
@@ -18,16 +20,16 @@ from core.errors import RingstackError, describe
 
 Body = bytes | AsyncIterator[bytes] | Iterable[bytes]
 
-TIMEOUT_S = 120.0  # without any progress
+TIMEOUT_S = 120.0  # Maximum time without progress.
 BUFFER_BYTES_HIGH = 4 * 1024 * 1024
 
 
 class Failed(RingstackError):
-    """A request was not answered, or not as its caller expected."""
+    """A request got no response, or an unexpected one."""
 
 
 class Answer(NamedTuple):
-    """A whole response. `head` is as it was sent, `fields` parses it."""
+    """A complete response. `head` is the raw header block, which `fields` parses."""
 
     status: int
     head: bytes
@@ -35,11 +37,14 @@ class Answer(NamedTuple):
 
     @property
     def fields(self) -> dict[str, str]:
-        """Headers by name in lower case."""
+        """The headers by lower-case name."""
         return header_fields(self.head)
 
     def expect(self, *statuses: int) -> Answer:
-        """This answer, if its status is one of those (default: any 2xx). Raises Failed."""
+        """Return this response, or raise Failed if its status is not in `statuses`.
+
+        By default, any 2xx status is accepted.
+        """
         good = self.status in statuses if statuses else 200 <= self.status < 300
         if not good:
             line = self.head.partition(b"\r\n")[0].decode("latin-1")
@@ -49,12 +54,12 @@ class Answer(NamedTuple):
 
 
 class Connection(asyncio.Protocol):
-    """One connection and at most one request at a time."""
+    """An HTTP connection that carries one request at a time."""
 
     def __init__(self) -> None:
         self.parser = ResponseParser()
         self.closed = False
-        self.used = False  # for an earlier request, so the server may have closed it meanwhile
+        self.used = False  # Reused from an earlier request, so the server may have closed it.
         self._transport: asyncio.Transport | None = None
         self._wake: asyncio.Future[None] | None = None
         self._error: Exception | None = None
@@ -64,12 +69,12 @@ class Connection(asyncio.Protocol):
         self._streaming = False
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        """Keep the transport."""
+        """Store the transport and set its write buffer limit."""
         self._transport = cast("asyncio.Transport", transport)
         self._transport.set_write_buffer_limits(high=1 << 20)
 
     def data_received(self, data: bytes) -> None:
-        """Feed the parser and wake whoever waits."""
+        """Feed the parser and wake the waiting task."""
         parser = self.parser
         try:
             parser.feed(data)
@@ -86,7 +91,7 @@ class Connection(asyncio.Protocol):
             self._awake()
 
     def connection_lost(self, exc: Exception | None) -> None:
-        """Whatever was waited for has ended or failed."""
+        """Signal end of input to the parser and wake all waiting tasks."""
         self.closed = True
         try:
             self.parser.eof()
@@ -97,17 +102,17 @@ class Connection(asyncio.Protocol):
             self._writable.set_result(None)
 
     def pause_writing(self) -> None:
-        """The server reads slower than we write."""
+        """Block the sender while the write buffer is full."""
         self._writable = asyncio.get_running_loop().create_future()
 
     def resume_writing(self) -> None:
-        """The server caught up."""
+        """Unblock the sender."""
         if self._writable is not None and not self._writable.done():
             self._writable.set_result(None)
         self._writable = None
 
     def close(self) -> None:
-        """Close now."""
+        """Abort the connection immediately."""
         self.closed = True
         if self._transport is not None:
             self._transport.abort()
@@ -117,7 +122,7 @@ class Connection(asyncio.Protocol):
             self._wake.set_result(None)
 
     async def _progress(self) -> None:
-        """Wait for the next thing to happen. Raises Failed after TIMEOUT_S without any."""
+        """Wait for the next event, or record a timeout error after `TIMEOUT_S`."""
         loop = asyncio.get_running_loop()
         self._wake = wake = loop.create_future()
         timer = loop.call_later(TIMEOUT_S, self._expire)
@@ -133,7 +138,7 @@ class Connection(asyncio.Protocol):
         self._awake()
 
     async def exchange(self, head: bytes, body: Body, *, bodyless: bool) -> Answer:
-        """Send a request and take the whole answer. Raises Failed."""
+        """Send a request and return the complete response, or raise Failed."""
         parser = self.parser
         await self._send(head, body, bodyless=bodyless)
         while not parser.complete:
@@ -148,7 +153,7 @@ class Connection(asyncio.Protocol):
         )
 
     async def open(self, head: bytes, body: Body) -> Download:
-        """Send a request and take the head of the answer; its body is read from the Download."""
+        """Send a request, wait for the response headers and return a Download."""
         self._streaming = True
         self._held_bytes = 0
         await self._send(head, body, bodyless=False)
@@ -159,7 +164,11 @@ class Connection(asyncio.Protocol):
         return Download(self)
 
     async def next_pieces(self) -> list[bytes]:
-        """Pieces of a streamed body as they come; empty at its end. Raises Failed."""
+        """Return the next chunks of a streamed body, or [] at its end.
+
+        Raises:
+            Failed: The connection failed or timed out.
+        """
         while True:
             pieces = self.parser.take()
             if pieces:
@@ -178,7 +187,7 @@ class Connection(asyncio.Protocol):
             await self._progress()
 
     async def _send(self, head: bytes, body: Body, *, bodyless: bool) -> None:
-        """Write head and body; stops early when the server answers before the end of the body."""
+        """Write the request, stopping early if the server responds before the body ends."""
         assert self._transport is not None
         self.parser.start(bodyless=bodyless)
         self._error = None
@@ -205,7 +214,7 @@ class Connection(asyncio.Protocol):
 
 
 def failure(error: Exception) -> Failed:
-    """Any reason why a connection ended, as the one error of this module."""
+    """Convert any connection error to `Failed`."""
     return error if isinstance(error, Failed) else Failed("ConnectionFailed", describe(error))
 
 
@@ -221,7 +230,7 @@ async def _pieces_of(body: AsyncIterator[bytes] | Iterable[bytes]) -> AsyncItera
 
 
 class Download:
-    """A response whose body is read piece by piece: `async for piece in download`."""
+    """A response with a streamed body, read by `async for piece in download`."""
 
     def __init__(self, connection: Connection) -> None:
         self._connection = connection
@@ -231,22 +240,22 @@ class Download:
 
     @property
     def fields(self) -> dict[str, str]:
-        """Headers by name in lower case."""
+        """The headers by lower-case name."""
         return header_fields(self.head)
 
     async def __aiter__(self) -> AsyncIterator[bytes]:
-        """Pieces of the body as they arrive."""
+        """Yield the chunks of the body as they arrive."""
         while pieces := await self._connection.next_pieces():
             for piece in pieces:
                 yield piece
 
 
 class Pool:
-    """Connections to one endpoint."""
+    """A pool of connections to one endpoint."""
 
     def __init__(self, endpoint: str, *, resend: bool = True) -> None:
         parts = urlsplit(endpoint)
-        self._resend = resend  # off where a history must know of every attempt
+        self._resend = resend  # Disabled where a recorded history must include every attempt.
         if parts.scheme != "http" or parts.hostname is None:
             raise Failed("BadEndpoint", f"{endpoint!r} is not an http:// address")
         self.host = parts.netloc
@@ -255,10 +264,10 @@ class Pool:
         self._all: set[Connection] = set()
 
     async def exchange(self, head: bytes, body: Body = b"", *, bodyless: bool = False) -> Answer:
-        """Send a request on a free connection. Raises Failed."""
+        """Send a request on a free connection and return the response, or raise Failed."""
         connection = await self._acquire()
         try:
-            answer = await connection.exchange(head, body, bodyless=bodyless)
+            response = await connection.exchange(head, body, bodyless=bodyless)
         except Failed as error:
             stale = connection.used and not connection.parser.begun
             if (
@@ -270,14 +279,18 @@ class Pool:
                 raise
             self._release(connection)
             connection = await self._fresh()
-            answer = await connection.exchange(head, body, bodyless=bodyless)
+            response = await connection.exchange(head, body, bodyless=bodyless)
         finally:
             self._release(connection)
-        return answer
+        return response
 
     async def open(self, head: bytes, body: Body = b"") -> tuple[Connection, Download]:
-        """Send a request; the caller gives the connection back with `done`. Raises Failed."""
-        connection = await self._fresh()  # a stale one could not be told from a failure
+        """Start a streaming request, or raise Failed.
+
+        The caller must release the connection with `done`.
+        """
+        # A stale connection would be indistinguishable from a failure.
+        connection = await self._fresh()
         try:
             return connection, await connection.open(head, body)
         except BaseException:
@@ -285,7 +298,7 @@ class Pool:
             raise
 
     def done(self, connection: Connection) -> None:
-        """Take a connection back; one in the middle of a response is closed."""
+        """Release a connection, closing it if its response is incomplete."""
         self._release(connection)
 
     def close(self) -> None:

@@ -1,7 +1,7 @@
-"""One measured case: what was done, how fast, at what cost. Pure.
+"""The result of one benchmark case: the operation, its speed and its CPU cost. Pure.
 
-Rates count good answers only; everything else is in `errors` by its reason. CPU time is that of the
-server's processes, the client's beside it. MB are 10^6 bytes.
+Rates count only successful responses; all others are counted in `errors` by reason. CPU time is
+reported separately for the server's processes and the client. One MB is 10^6 bytes.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ STREAM_BYTES = 256 * MIB
 
 
 class Case(NamedTuple):
-    """An operation, the size of its object (bytes) or listing (names), and how many at once."""
+    """An operation, its size (object bytes or listed names) and its concurrency."""
 
     operation: str
     size: int
@@ -28,14 +28,14 @@ class Case(NamedTuple):
 
     @property
     def title(self) -> str:
-        """For a table."""
+        """The case's label in a table."""
         if self.operation in {LIST, LIST_CHANGED}:
             return f"{self.operation} {self.size:,} names"
         return f"{self.operation} {size_text(self.size)}"
 
     @property
     def streamed(self) -> bool:
-        """Measured in MB/s."""
+        """Whether the case is a stream, which is measured in MB/s."""
         return self.operation in {PUT_STREAM, GET_STREAM}
 
 
@@ -62,16 +62,16 @@ class Figure(NamedTuple):
 
     @property
     def cpu_ms(self) -> float:
-        """CPU milliseconds of the server for each operation."""
+        """The server's CPU milliseconds per operation."""
         return 1000 * self.cpu_seconds / self.operations if self.operations else 0.0
 
     @property
     def client_cpu_ms(self) -> float:
-        """CPU milliseconds of the load generator for each operation."""
+        """The load generator's CPU milliseconds per operation."""
         return 1000 * self.client_cpu_seconds / self.operations if self.operations else 0.0
 
     def to_json(self) -> dict[str, Any]:
-        """Plain data."""
+        """Return the figure as plain data."""
         return {
             "target": self.target,
             **self.case._asdict(),
@@ -87,7 +87,7 @@ class Figure(NamedTuple):
 
 
 class Ceilings(NamedTuple):
-    """What the machine could do at most: blocks of 4 KiB, MB of 10^6 bytes."""
+    """The machine's upper bounds. A block is 4 KiB, and one MB is 10^6 bytes."""
 
     synced_blocks_per_second: float
     write_mb_per_second: float
@@ -99,7 +99,7 @@ class Ceilings(NamedTuple):
 
 
 def size_text(size: int) -> str:
-    """Bytes in the largest unit that divides them."""
+    """Format a byte count in the largest unit that divides it exactly."""
     if size >= MIB and size % MIB == 0:
         return f"{size // MIB} MiB"
     return f"{size // KIB} KiB" if size >= KIB and size % KIB == 0 else f"{size} B"

@@ -1,8 +1,10 @@
-"""Log-ins, validations and offline verifications per second; Keystone beside us when there is one.
+"""Benchmark of logins, token validations and offline verifications per second.
 
-Log-ins and validations go over HTTP to a running service, whole answers with the catalog. Offline verification is
-what every other service does with a token: no HTTP, no look-up; it is measured in this process, each token once,
-so that nothing is remembered.
+Keystone is measured too, if it is available. Logins and validations use HTTP against a running
+service, with full responses including the catalog.
+
+Offline verification is the check that other services perform, without HTTP or a lookup. It runs in
+this process and verifies each token once, so that no cache applies.
 """
 
 from __future__ import annotations
@@ -31,7 +33,7 @@ REVOCATIONS = 1_000
 
 
 class Account(NamedTuple):
-    """A service, and who logs in to it. `url` is below which /v3 is."""
+    """An identity service and the credentials for it. `url` is the base URL, without `/v3`."""
 
     name: str
     url: str
@@ -42,7 +44,7 @@ class Account(NamedTuple):
 
 
 class Figure(NamedTuple):
-    """One case of one service."""
+    """The result of one case on one service."""
 
     service: str
     case: str
@@ -50,15 +52,15 @@ class Figure(NamedTuple):
     p50_ms: float
     p99_ms: float
     errors: int
-    cpu_share: float  # cores in use
+    cpu_share: float  # Average number of cores in use.
 
     def to_json(self) -> dict[str, Any]:
-        """As `--json` prints it."""
+        """Return the figure as `--json` prints it."""
         return self._asdict()
 
 
 def login_body(account: Account) -> bytes:
-    """A password log-in with a project scope."""
+    """Return the body of a project-scoped password login."""
     domain = {"id": "default"}
     user = {"name": account.user, "domain": domain, "password": account.password}
     return json.dumps(
@@ -72,7 +74,7 @@ def login_body(account: Account) -> bytes:
 
 
 class Client:
-    """Log-ins and validations at one service."""
+    """A client that logs in and validates tokens at one service."""
 
     def __init__(self, account: Account) -> None:
         self._pool = Pool(account.url)
@@ -85,17 +87,17 @@ class Client:
         ).encode()
 
     async def login(self, number: int) -> Answer:
-        """One log-in."""
+        """Send one login request."""
         del number
         return await self._pool.exchange(self._login_head, self._body)
 
     async def tokens(self, count: int) -> list[str]:
-        """New tokens. Raises Failed."""
+        """Obtain `count` new tokens, or raise Failed."""
         answers = [await self.login(number) for number in range(count)]
-        return [answer.expect(201).fields["x-subject-token"] for answer in answers]
+        return [response.expect(201).fields["x-subject-token"] for response in answers]
 
     def validation(self, tokens: list[str]) -> Callable[[int], Any]:
-        """Validate the tokens in turn, each with itself."""
+        """Return an action that validates the tokens in turn, each authorized by the same token."""
         heads = [
             (
                 f"GET {self._path} HTTP/1.1\r\nHost: {self._pool.host}\r\n"
@@ -114,18 +116,22 @@ class Client:
         self._pool.close()
 
 
-def status_is(wanted: int) -> Callable[[int, Answer], str | None]:
-    """Count answers of one status."""
+def status_is(expected: int) -> Callable[[int, Answer], str | None]:
+    """Return a check that accepts only responses with the `expected` status."""
 
-    def check(number: int, answer: Answer) -> str | None:
+    def check(number: int, response: Answer) -> str | None:
         del number
-        return None if answer.status == wanted else f"status {answer.status}"
+        return None if response.status == expected else f"status {response.status}"
 
     return check
 
 
 async def measure(account: Account, *, seconds: float, connections: int) -> list[Figure]:
-    """Both cases at one service. Raises Failed when it does not work at all."""
+    """Measure logins and validations at one service.
+
+    Raises:
+        Failed: No request succeeds.
+    """
     client = Client(account)
     try:
         tokens = await client.tokens(8)
@@ -133,7 +139,7 @@ async def measure(account: Account, *, seconds: float, connections: int) -> list
             ("log-in", client.login, 201),
             ("validation", client.validation(tokens), 200),
         )
-        found = []
+        figures = []
         for case, action, status in cases:
             await run(
                 action,
@@ -151,22 +157,22 @@ async def measure(account: Account, *, seconds: float, connections: int) -> list
                 seconds=seconds,
             )
             used = (cpu_seconds(account.pids) - cpu) / tally.seconds
-            found.append(figure(account.name, case, tally, used))
+            figures.append(figure(account.name, case, tally, used))
     finally:
         client.close()
-    if not any(one.rate for one in found):
+    if not any(result.rate for result in figures):
         raise Failed("NoAnswers", f"{account.name} answered nothing")
-    return found
+    return figures
 
 
 def figure(service: str, case: str, tally: Tally, cpu_share: float) -> Figure:
-    """A tally as a figure."""
+    """Convert a tally to a figure."""
     p50_ms, p99_ms = percentiles_ms(tally.latencies)
     return Figure(service, case, tally.rate, p50_ms, p99_ms, sum(tally.errors.values()), cpu_share)
 
 
 class _Keys(Keyring):
-    """A keyring of one key that is in no file."""
+    """An in-memory keyring with one key."""
 
     def __init__(self, secret: bytes) -> None:
         super().__init__(Path("/nonexistent"))
@@ -175,7 +181,10 @@ class _Keys(Keyring):
 
 
 def offline(env: Env, count: int = OFFLINE_COUNT) -> list[Figure]:
-    """Verify `count` different tokens once each, and one token as often, in this process on one core."""
+    """Measure offline verification in this process, on one core.
+
+    One case verifies `count` distinct tokens, and the other verifies one token `count` times.
+    """
     keys = _Keys(env.random_bytes(32))
     revoked = RevocationList()
     for number in range(REVOCATIONS):
@@ -201,7 +210,7 @@ def offline(env: Env, count: int = OFFLINE_COUNT) -> list[Figure]:
 
 
 def typical(env: Env, now_us: int) -> Identity:
-    """A project member's token."""
+    """Return the identity of a typical project member."""
     return Identity(
         user_id=env.random_bytes(16).hex(),
         user_name="somebody",
@@ -218,40 +227,40 @@ def typical(env: Env, now_us: int) -> Identity:
 
 
 class Report(NamedTuple):
-    """All figures of a run, and what the services weigh."""
+    """All figures of a run, and the memory usage of each service in bytes."""
 
     figures: list[Figure]
     memory: dict[str, int]
 
     @property
     def errors(self) -> int:
-        """Requests that were not answered as they should be."""
-        return sum(one.errors for one in self.figures)
+        """The number of failed requests."""
+        return sum(result.errors for result in self.figures)
 
     def ratio(self, case: str, peer: str) -> float | None:
-        """How many times the peer's rate ours is."""
-        rates = {one.service: one.rate for one in self.figures if one.case == case}
+        """Return Ringstack's rate divided by the peer's, or None if either is missing."""
+        rates = {result.service: result.rate for result in self.figures if result.case == case}
         if not rates.get(peer) or "ringstack" not in rates:
             return None
         return rates["ringstack"] / rates[peer]
 
     def to_json(self) -> dict[str, Any]:
-        """As `--json` prints it."""
+        """Return the report as `--json` prints it."""
         return {
-            "figures": [one.to_json() for one in self.figures],
+            "figures": [result.to_json() for result in self.figures],
             "memory_bytes": self.memory,
         }
 
 
 def bench(env: Env, accounts: list[Account], *, seconds: float, connections: int) -> Report:
-    """Measure every service in turn, then verification in this process."""
+    """Measure each service in turn, then offline verification in this process."""
     import uvloop
 
     async def everybody() -> list[Figure]:
-        found: list[Figure] = []
+        results: list[Figure] = []
         for account in accounts:
-            found += await measure(account, seconds=seconds, connections=connections)
-        return found
+            results += await measure(account, seconds=seconds, connections=connections)
+        return results
 
     figures = uvloop.run(everybody())
     memory = {account.name: memory_bytes(account.pids) for account in accounts}
@@ -259,26 +268,28 @@ def bench(env: Env, accounts: list[Account], *, seconds: float, connections: int
 
 
 def show(report: Report) -> None:
-    """A table."""
+    """Print the report as a table."""
     from rich.console import Console
     from rich.table import Table
 
     table = Table(box=None)
     for name in ("service", "case", "per second", "p50 ms", "p99 ms", "cores", "errors"):
         table.add_column(name, justify="left" if name in {"service", "case"} else "right")
-    for one in report.figures:
+    for result in report.figures:
         table.add_row(
-            one.service,
-            one.case,
-            f"{one.rate:,.0f}" if one.rate >= 100 else f"{one.rate:.1f}",
-            f"{one.p50_ms:.3f}",
-            f"{one.p99_ms:.3f}",
-            f"{one.cpu_share:.2f}",
-            str(one.errors),
+            result.service,
+            result.case,
+            f"{result.rate:,.0f}" if result.rate >= 100 else f"{result.rate:.1f}",
+            f"{result.p50_ms:.3f}",
+            f"{result.p99_ms:.3f}",
+            f"{result.cpu_share:.2f}",
+            str(result.errors),
         )
     console = Console()
     console.print(table)
-    for peer in dict.fromkeys(one.service for one in report.figures if one.service != "ringstack"):
+    for peer in dict.fromkeys(
+        result.service for result in report.figures if result.service != "ringstack"
+    ):
         for case in ("log-in", "validation"):
             ratio = report.ratio(case, peer)
             if ratio is not None:

@@ -1,7 +1,7 @@
-"""The keys of the mixed load: their names, sizes and bytes all follow from their number. Pure.
+"""Keys of the mixed workload, with name, size and content derived from a number. Pure.
 
-So any client can check what it reads without remembering who wrote it. Sizes are mixed as they are in
-most stores: many small objects, few large ones, most bytes in the large ones.
+Any client can therefore verify a read without knowing the writer. The size mix is typical of object
+stores: many small objects, and a few large ones that hold most of the bytes.
 """
 
 from __future__ import annotations
@@ -18,12 +18,12 @@ VARIANTS = 8
 
 
 def key_name(number: int) -> str:
-    """Name of a key."""
+    """Return the object name of a key."""
     return f"key-{number:06}"
 
 
 def key_size(number: int) -> int:
-    """Bytes of a key's object: spread over the keys so that popular ones are of every size."""
+    """Return a key's object size in bytes, hashed so that popular keys vary in size."""
     draw = hashlib.blake2b(number.to_bytes(4, "big"), digest_size=4).digest()
     percent = int.from_bytes(draw, "big") % 100
     if percent < SMALL_PERCENT:
@@ -32,7 +32,7 @@ def key_size(number: int) -> int:
 
 
 def key_body(number: int) -> bytes:
-    """The object of a key."""
+    """Return the object content of a key."""
     return _body(key_size(number), number % VARIANTS)
 
 

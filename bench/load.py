@@ -1,8 +1,8 @@
-"""A closed loop: each connection sends its next request when the last is answered.
+"""Closed-loop load generation, with one outstanding request per connection.
 
-A run ends after `seconds` or when there is nothing left to do; requests under way then are finished
-and counted, and the time is taken to the last of them. Only answers that pass their check count as
-operations; every other one is counted by its reason.
+A run ends after `seconds` or when the work is exhausted. Requests in flight then complete and are
+counted, and the time runs until the last one. Only responses that pass their check count as
+operations; the others are counted by reason.
 """
 
 from __future__ import annotations
@@ -22,21 +22,21 @@ FAILURES_IN_A_ROW_MAX = 50
 
 
 class Tally:
-    """Latencies (seconds) of good answers, and why the others were bad."""
+    """The latencies of successful responses in seconds, and error counts by reason."""
 
     def __init__(self) -> None:
         self.latencies = array("d")
         self.errors: Counter[str] = Counter()
         self.seconds = 0.0
-        self.done: list[int] = []  # what succeeded, by its number
+        self.done: list[int] = []  # The numbers of the successful operations.
 
     @property
     def rate(self) -> float:
-        """Good operations per second."""
+        """Successful operations per second."""
         return len(self.latencies) / self.seconds if self.seconds else 0.0
 
     def add(self, other: Tally) -> None:
-        """Join another round of the same case."""
+        """Merge another round of the same case into this tally."""
         self.latencies.extend(other.latencies)
         self.errors.update(other.errors)
         self.seconds += other.seconds
@@ -46,7 +46,7 @@ class Tally:
 async def run(
     action: Action, check: Check, numbers: Iterator[int], *, connections: int, seconds: float
 ) -> Tally:
-    """Do `action` with each of `numbers` until `seconds` are over."""
+    """Run `action` for each of `numbers` until `seconds` have elapsed."""
     tally = Tally()
     started = time.perf_counter()
     workers = [
@@ -65,14 +65,14 @@ async def _work(
     for number in numbers:
         began = clock()
         try:
-            answer = await action(number)
+            response = await action(number)
         except Failed as error:
             tally.errors[error.code] += 1
             failures += 1
             ended = clock()
         else:
             ended = clock()
-            problem = check(number, answer)
+            problem = check(number, response)
             if problem is None:
                 failures = 0
                 tally.latencies.append(ended - began)

@@ -1,9 +1,11 @@
-"""A mixed load for locust: 70 % GET, 20 % PUT, 5 % LIST, 5 % DELETE, half through each API.
+"""A mixed workload for locust: 70 % GET, 20 % PUT, 5 % LIST and 5 % DELETE.
 
-Both APIs work on the same names, which are drawn by Zipf's law. Every object's bytes follow from its
-name, so each GET is compared byte for byte; a name that somebody has just deleted answers 404, which is
-counted apart and is no failure. The environment says where: as `ringstack env` prints it, and
-BENCH_CONTAINER. `ringstack bench mixed` does all that.
+Half of the requests use each API, on the same names drawn by Zipf's law. An object's content is
+derived from its name, so each GET is compared byte for byte. A 404 for a recently deleted name is
+counted separately and is not a failure.
+
+The target comes from the environment variables that `ringstack env` prints, plus BENCH_CONTAINER.
+`ringstack bench mixed` sets them.
 """
 
 # mypy: disable-error-code="misc,arg-type,no-any-unimported,untyped-decorator"
@@ -31,7 +33,7 @@ GONE = 404
 
 
 class Mixed(FastHttpUser):
-    """The mix; each API says how a request is made."""
+    """The request mix. Subclasses build the requests for each API."""
 
     abstract = True
     host = ENDPOINT
@@ -41,7 +43,7 @@ class Mixed(FastHttpUser):
     def send(
         self, method: str, name: str, body: bytes = b"", query: Mapping[str, str] | None = None
     ) -> tuple[str, dict[str, str]]:
-        """Path and headers of a request."""
+        """Return the path and headers of a request."""
         raise NotImplementedError
 
     def ask(
@@ -53,7 +55,10 @@ class Mixed(FastHttpUser):
         body: bytes = b"",
         query: Mapping[str, str] | None = None,
     ) -> None:
-        """Send it and let `judge` say what is wrong with the answer."""
+        """Send a request and record the result.
+
+        `judge` returns an error message for a bad response, or "".
+        """
         path, headers = self.send(method, name, body, query)
         kind = "LIST" if query else method
         with self.client.request(
@@ -63,64 +68,64 @@ class Mixed(FastHttpUser):
             headers=headers,
             name=f"{kind} {self.api}",
             catch_response=True,
-        ) as answer:
-            problem = judge(answer)
+        ) as response:
+            problem = judge(response)
             if problem:
-                answer.failure(problem)
+                response.failure(problem)
             else:
-                answer.success()
+                response.success()
 
     @task(70)
     def get(self) -> None:
         """Read a popular object."""
         number = KEYS.rank(random.random())
 
-        def judge(answer: Any) -> str:
-            if answer.status_code == GONE:
-                answer.request_meta["name"] = f"GET {self.api} (deleted)"
+        def judge(response: Any) -> str:
+            if response.status_code == GONE:
+                response.request_meta["name"] = f"GET {self.api} (deleted)"
                 return ""
-            if answer.status_code != 200:
-                return f"status {answer.status_code}"
-            return "" if answer.content == key_body(number) else "wrong bytes"
+            if response.status_code != 200:
+                return f"status {response.status_code}"
+            return "" if response.content == key_body(number) else "wrong bytes"
 
         self.ask("GET", key_name(number), judge=judge)
 
     @task(20)
     def put(self) -> None:
-        """Write one."""
+        """Write a popular object."""
         number = KEYS.rank(random.random())
         self.ask("PUT", key_name(number), body=key_body(number), judge=_stored)
 
     @task(5)
     def list(self) -> None:
-        """A short listing from anywhere."""
+        """List a short page from a random position."""
         after = key_name(random.randrange(KEY_COUNT))
         self.ask("GET", "", query=self.listing(after), judge=_listed)
 
     @task(5)
     def delete(self) -> None:
-        """Delete one; somebody else may have been quicker."""
+        """Delete a popular object, which may already be deleted."""
         self.ask("DELETE", key_name(KEYS.rank(random.random())), judge=_deleted)
 
     def listing(self, after: str) -> Mapping[str, str]:
-        """Query of a listing."""
+        """Return the query parameters for a listing."""
         raise NotImplementedError
 
 
-def _stored(answer: Any) -> str:
-    return "" if answer.status_code in {200, 201} else f"status {answer.status_code}"
+def _stored(response: Any) -> str:
+    return "" if response.status_code in {200, 201} else f"status {response.status_code}"
 
 
-def _listed(answer: Any) -> str:
-    return "" if answer.status_code == 200 else f"status {answer.status_code}"
+def _listed(response: Any) -> str:
+    return "" if response.status_code == 200 else f"status {response.status_code}"
 
 
-def _deleted(answer: Any) -> str:
-    return "" if answer.status_code in {204, GONE} else f"status {answer.status_code}"
+def _deleted(response: Any) -> str:
+    return "" if response.status_code in {204, GONE} else f"status {response.status_code}"
 
 
 class S3User(Mixed):
-    """Signed S3 requests."""
+    """A user that sends signed S3 requests."""
 
     api = "s3"
     signer = Signer(
@@ -133,7 +138,7 @@ class S3User(Mixed):
     def send(
         self, method: str, name: str, body: bytes = b"", query: Mapping[str, str] | None = None
     ) -> tuple[str, dict[str, str]]:
-        """Signed by SHA-256 of the body."""
+        """Return the path and headers, signed with the SHA-256 of the body."""
         path = f"/{CONTAINER}/{name}" if name else f"/{CONTAINER}"
         text = encode_query(query or {})
         fields = self.signer.fields(
@@ -146,38 +151,38 @@ class S3User(Mixed):
         return f"{path}?{text}" if text else path, fields
 
     def listing(self, after: str) -> Mapping[str, str]:
-        """ListObjectsV2."""
+        """Return the query parameters for ListObjectsV2."""
         return {"list-type": "2", "start-after": after, "max-keys": str(LIST_LIMIT)}
 
 
 class SwiftUser(Mixed):
-    """Swift requests with a token."""
+    """A user that sends Swift requests with a token."""
 
     api = "swift"
 
     def on_start(self) -> None:
-        """Log in, or use the token that is given."""
+        """Use the token from the environment, or else log in."""
         if token := os.environ.get("OS_AUTH_TOKEN"):
             self.fields = {"X-Auth-Token": token}
             self.base = os.environ["OS_STORAGE_URL"].removeprefix(ENDPOINT)
             return
-        answer = requests.get(
+        response = requests.get(
             os.environ["ST_AUTH"],
             headers={"X-Auth-User": os.environ["ST_USER"], "X-Auth-Key": os.environ["ST_KEY"]},
             timeout=30,
         )
-        answer.raise_for_status()
-        self.fields = {"X-Auth-Token": answer.headers["X-Auth-Token"]}
-        self.base = answer.headers["X-Storage-Url"].removeprefix(ENDPOINT)
+        response.raise_for_status()
+        self.fields = {"X-Auth-Token": response.headers["X-Auth-Token"]}
+        self.base = response.headers["X-Storage-Url"].removeprefix(ENDPOINT)
 
     def send(
         self, method: str, name: str, body: bytes = b"", query: Mapping[str, str] | None = None
     ) -> tuple[str, dict[str, str]]:
-        """With the token."""
+        """Return the path and the headers with the token."""
         del method, body
         path = f"{self.base}/{CONTAINER}/{name}" if name else f"{self.base}/{CONTAINER}"
         return f"{path}?{encode_query(query)}" if query else path, self.fields
 
     def listing(self, after: str) -> Mapping[str, str]:
-        """A JSON listing."""
+        """Return the query parameters for a JSON listing."""
         return {"format": "json", "marker": after, "limit": str(LIST_LIMIT)}

@@ -1,7 +1,10 @@
-"""Whether S3 notices telemetry: small objects through S3, with and without a thousand servers that are measured once a minute.
+"""Benchmark of the effect of telemetry on small-object S3 performance.
 
-`python -m bench.metering [--servers N] [--hosts N] [--seconds S] [--rounds N] [--scratch DIR]`. The cloud is one of its own. Servers are rows
-of its database; their hosts, in a process of their own, sign and send all meters as hosts with guests do, of numbers that are made up.
+It runs with and without 1,000 servers that are metered once a minute. Run `python -m bench.metering
+[--servers N] [--hosts N] [--seconds S] [--rounds N] [--scratch DIR]`.
+
+The benchmark starts a temporary cloud, in which servers are only database rows. A separate process
+plays their hosts, signing and sending all meters with synthetic values.
 """
 
 from __future__ import annotations
@@ -43,30 +46,30 @@ from networkd.contract import tap_name
 SIZE = 4 * KIB
 CONNECTIONS = 4
 CONTAINER = "bench-metering"
-INTERVAL_S = 60  # in which each host reports once, by the cloud's own settings
+INTERVAL_S = 60  # Each host's reporting interval, per the cloud's settings.
 BEGIN_S = 5
-Taps = Mapping[str, str]  # of servers, by their ids
+Taps = Mapping[str, str]  # Tap device names by server ID.
 
 
 async def fill(installation: Installation, host_count: int, server_count: int) -> dict[str, Taps]:
-    """Put servers into a cloud's database; what runs on each host."""
+    """Insert servers into a cloud's database, and return their taps by host."""
     env, nobody = RealEnv(), None
     database = Database(f"sqlite+aiosqlite:///{installation.data}/cloud.db")
     policy = Policy(RULES, installation.data / "compute.yaml")
     service = Service(env, database, policy, *[nobody] * 6)  # type: ignore[arg-type]
     await compute.fill(service, host_count, server_count)
-    found: dict[str, dict[str, str]] = defaultdict(dict)
+    taps_by_host: dict[str, dict[str, str]] = defaultdict(dict)
     joined = sa.join(servers.TABLE, servers.NICS, servers.NICS.c.server_id == servers.TABLE.c.id)
-    wanted = sa.select(servers.TABLE.c.host, servers.TABLE.c.id, servers.NICS.c.port_id)
+    query = sa.select(servers.TABLE.c.host, servers.TABLE.c.id, servers.NICS.c.port_id)
     async with database.read() as db:
-        for host, server_id, port_id in await db.execute(wanted.select_from(joined)):
-            found[host][server_id] = tap_name(port_id)
+        for host, server_id, port_id in await db.execute(query.select_from(joined)):
+            taps_by_host[host][server_id] = tap_name(port_id)
     await database.close()
-    return dict(found)
+    return dict(taps_by_host)
 
 
 def statistics_of(tap: str) -> Statistics:
-    """What libvirt says of a guest that does a little."""
+    """Return synthetic libvirt statistics for a lightly loaded guest."""
     now = time.monotonic_ns() // 10
     return {
         "state.state": 1,
@@ -85,7 +88,7 @@ def statistics_of(tap: str) -> Statistics:
 
 
 def report(data: Path, hosts: Mapping[str, Taps]) -> None:
-    """Be these hosts until killed."""
+    """Send meters as these hosts until the process is killed."""
     uvloop.run(_report(Installation(data), hosts))
 
 
@@ -93,19 +96,19 @@ async def _report(installation: Installation, hosts: Mapping[str, Taps]) -> None
     env = RealEnv()
     link = ServiceLink.to_api(env, installation)
 
-    async def one(host: str, taps: Taps) -> None:
-        async def look() -> dict[str, Statistics]:
+    async def run_host(host: str, taps: Taps) -> None:
+        async def poll_statistics() -> dict[str, Statistics]:
             return {server_id: statistics_of(tap) for server_id, tap in taps.items()}
 
-        kept = installation.data / "hosts" / host
-        await open_meters(env, host, look, link, kept, installation).run_for_ever()
+        state_path = installation.data / "hosts" / host
+        await open_meters(env, host, poll_statistics, link, state_path, installation).run_for_ever()
 
-    await asyncio.gather(*(one(host, taps) for host, taps in hosts.items()))
+    await asyncio.gather(*(run_host(host, taps) for host, taps in hosts.items()))
 
 
 @contextmanager
 def reporting(installation: Installation, hosts: Mapping[str, Taps]) -> Iterator[None]:
-    """Hosts that measure their guests meanwhile."""
+    """Run the simulated hosts in a subprocess for the duration of the context."""
     spawn = multiprocessing.get_context("spawn")
     process = spawn.Process(target=report, args=(installation.data, hosts), daemon=True)
     process.start()
@@ -117,12 +120,12 @@ def reporting(installation: Installation, hosts: Mapping[str, Taps]) -> Iterator
 
 
 class Figure(NamedTuple):
-    """Of one round, or in the middle of several."""
+    """The result of one round, or the median of several."""
 
     per_second: float
     p50_ms: float
     p99_ms: float
-    cpu_ms: float  # of all processes of the cloud, for each operation
+    cpu_ms: float  # Per operation, over all of the cloud's processes.
 
     def __str__(self) -> str:
         return (
@@ -132,7 +135,7 @@ class Figure(NamedTuple):
 
 
 class Comparison:
-    """Rounds of PUT and GET, by operation and by whether servers are measured meanwhile."""
+    """Results of PUT and GET rounds, by operation and by whether telemetry is on."""
 
     def __init__(self, target: Target, seconds: float) -> None:
         bodies = [random.Random(seed).randbytes(SIZE) for seed in range(16)]
@@ -141,7 +144,11 @@ class Comparison:
         self._figures: dict[tuple[str, str], list[Figure]] = defaultdict(list)
 
     async def round(self, beside: str) -> None:
-        """New objects, then any of those that are there. Raises Failed when one was not stored or read as it should be."""
+        """Run one round of PUTs of new objects, then GETs of random existing ones.
+
+        Raises:
+            Failed: An object was not stored or read correctly.
+        """
         for operation in (PUT, GET):
             self._target.client.disconnect()
             before_s = self._target.cpu_seconds()
@@ -154,7 +161,7 @@ class Comparison:
             print(f"  {operation} {beside}: {figure}", flush=True)
 
     def show(self) -> None:
-        """Medians of all rounds."""
+        """Print the medians of all rounds."""
         for (operation, beside), figures in sorted(self._figures.items()):
             middle = Figure(*map(statistics.median, zip(*figures, strict=True)))
             print(f"{operation} {beside}: {middle}")
@@ -167,11 +174,12 @@ async def measure(
     rounds: Sequence[bool],
     seconds: float,
 ) -> None:
-    """One round after the other; `rounds` says in which of them servers are measured."""
+    """Run the rounds in order. Each entry of `rounds` is True if telemetry is on."""
     async with target.client:
         (await target.client.make_container(CONTAINER)).expect()
         comparison = Comparison(target, seconds)
-        with reporting(installation, hosts):  # what is new costs more than what is known
+        # Warm up, because the first report costs more than later ones.
+        with reporting(installation, hosts):
             await asyncio.sleep(INTERVAL_S + BEGIN_S)
         for measured in rounds:
             if measured:

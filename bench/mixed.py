@@ -1,6 +1,7 @@
-"""`ringstack bench mixed`: prepares the objects, runs locust without its page, sums up what it saw.
+"""`ringstack bench mixed`: runs headless locust and summarises its results.
 
-locust keeps latencies rounded (to two figures above 100 ms), which is enough for percentiles.
+The benchmark first stores the objects. Locust rounds latencies (to two digits above 100 ms), which
+is precise enough for percentiles.
 """
 
 from __future__ import annotations
@@ -33,7 +34,7 @@ STOP_S = 60
 
 
 class Line(NamedTuple):
-    """One kind of request through one API; latencies in ms."""
+    """The results for one request type on one API. Latencies are in milliseconds."""
 
     what: str
     requests: int
@@ -44,7 +45,7 @@ class Line(NamedTuple):
 
 
 class MixedReport(NamedTuple):
-    """What the run came to; CPU of the server's processes."""
+    """The results of a run. `cpu_ms` is the server processes' CPU time per request."""
 
     lines: list[Line]
     seconds: float
@@ -55,11 +56,11 @@ class MixedReport(NamedTuple):
 
     @property
     def failures(self) -> int:
-        """Requests that went wrong."""
+        """The number of failed requests."""
         return sum(line.failures for line in self.lines)
 
     def to_json(self) -> dict[str, Any]:
-        """Plain data."""
+        """Return the report as plain data."""
         return {
             "clients": self.clients,
             "seconds": self.seconds,
@@ -73,22 +74,24 @@ class MixedReport(NamedTuple):
 
 
 def has_locust() -> bool:
-    """It can be imported."""
+    """Return True if locust can be imported."""
     return importlib.util.find_spec("locust") is not None
 
 
 def install_locust() -> None:
-    """Install the pinned versions into this virtual environment. Raises Failed."""
-    wanted = ["-r", str(REQUIREMENTS)] if REQUIREMENTS.exists() else ["locust"]
+    """Install the pinned locust version into the virtual environment, or raise Failed."""
+    pip_arguments = ["-r", str(REQUIREMENTS)] if REQUIREMENTS.exists() else ["locust"]
     if sys.prefix == sys.base_prefix:
-        raise Failed("NoLocust", f"locust is missing: pip install {' '.join(wanted)}")
+        raise Failed("NoLocust", f"locust is missing: pip install {' '.join(pip_arguments)}")
     command = [sys.executable, "-m", "pip", "install", "-q", "--disable-pip-version-check"]
-    if subprocess.run([*command, *wanted], check=False).returncode:
-        raise Failed("NoLocust", f"locust could not be installed: pip install {' '.join(wanted)}")
+    if subprocess.run([*command, *pip_arguments], check=False).returncode:
+        raise Failed(
+            "NoLocust", f"locust could not be installed: pip install {' '.join(pip_arguments)}"
+        )
 
 
 async def fill(client: Client, container: str) -> None:
-    """Store every key once. Raises Failed."""
+    """Store every key once, or raise Failed."""
     (await client.make_container(container)).expect()
 
     async def put(number: int) -> Answer:
@@ -96,7 +99,7 @@ async def fill(client: Client, container: str) -> None:
 
     tally = await load.run(
         put,
-        lambda _number, _answer: None,
+        lambda _number, _response: None,
         iter(range(KEY_COUNT)),
         connections=FILL_CONNECTIONS,
         seconds=600,
@@ -106,26 +109,26 @@ async def fill(client: Client, container: str) -> None:
 
 
 async def prepare(target: Target, container: str) -> None:
-    """Fill a container. Raises Failed."""
+    """Connect to the target and fill a container, or raise Failed."""
     async with target.client as client:
         await fill(client, container)
 
 
 async def clean(target: Target, container: str) -> None:
-    """Remove it."""
+    """Empty and delete the container."""
     async with target.client:
         await remove(target, container)
 
 
 def new_container() -> str:
-    """A name that nobody has."""
+    """Return a random container name."""
     return f"bench-mixed-{secrets.token_hex(4)}"
 
 
 def run(
     installation: Installation, target: Target, container: str, *, seconds: float, clients: int
 ) -> MixedReport:
-    """Run locust on a filled container. Raises Failed."""
+    """Run locust on a filled container and return the report, or raise Failed."""
     cpu = target.cpu_seconds()
     entries, reasons = run_locust(installation, container, seconds=seconds, clients=clients)
     cpu = target.cpu_seconds() - cpu
@@ -138,7 +141,11 @@ def run(
 def run_locust(
     installation: Installation, container: str, *, seconds: float, clients: int
 ) -> tuple[list[dict[str, Any]], dict[str, int]]:
-    """What locust counted for each kind of request, and its failures. Raises Failed."""
+    """Run locust and return its statistics per request type and its failure counts.
+
+    Raises:
+        Failed: Locust produced no readable results.
+    """
     command = [sys.executable, "-m", "locust", "-f", str(ROOT / "bench" / "locustfile.py")]
     command += ["--headless", "--json", "--only-summary", "--loglevel", "ERROR"]
     command += ["-u", str(clients), "-r", str(clients), "-t", f"{max(1, round(seconds))}s"]
@@ -168,7 +175,7 @@ def run_locust(
 
 
 def failures_in(path: Path) -> dict[str, int]:
-    """Locust's list of failures: how often each reason was met."""
+    """Parse locust's failure CSV into counts by reason."""
     with path.open(newline="") as file:
         return {
             f"{row['Name']}: {row['Error']}": int(row["Occurrences"])
@@ -177,7 +184,7 @@ def failures_in(path: Path) -> dict[str, int]:
 
 
 def line_of(entry: dict[str, Any]) -> Line:
-    """A line of the report from an entry of locust's."""
+    """Convert a locust statistics entry to a report line."""
     requests = int(entry["num_requests"])
     span = float(entry["last_request_timestamp"] or 0) - float(entry["start_time"] or 0)
     times = {float(ms): int(number) for ms, number in entry["response_times"].items()}
@@ -192,7 +199,7 @@ def line_of(entry: dict[str, Any]) -> Line:
 
 
 def quantile_of(times: dict[float, int], share: float) -> float:
-    """Nearest rank in counted values."""
+    """Return the nearest-rank quantile of a histogram of values."""
     rank = share * sum(times.values())
     passed = 0
     for value in sorted(times):

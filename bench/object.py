@@ -1,8 +1,8 @@
-"""`ringstack bench object`: both APIs of a cloud, beside a peer if wanted, case by case.
+"""`ringstack bench object`: benchmarks both APIs, optionally against a peer.
 
-Each case runs in short rounds that alternate between the targets, so that whatever else the machine
-does falls on all of them; every other round goes through them in the opposite order. Every round
-begins with new connections. What was stored is removed at the end.
+Each case runs in short rounds that alternate between the targets, so that system noise affects all
+of them. Every second round reverses their order, and every round opens new connections. The stored
+objects are deleted at the end.
 """
 
 from __future__ import annotations
@@ -48,7 +48,7 @@ Announce = Callable[[str], None]
 
 
 class Plan(NamedTuple):
-    """Length of a round (s), rounds of each case, which of OPERATIONS and of SIZES."""
+    """The round length in seconds, rounds per case, and chosen operations and sizes."""
 
     seconds: float = 1.0
     rounds: int = 2
@@ -57,7 +57,7 @@ class Plan(NamedTuple):
 
 
 class _Sum:
-    """The rounds of one case on one target."""
+    """The accumulated rounds of one case on one target."""
 
     def __init__(self) -> None:
         self.tally = Tally()
@@ -65,7 +65,7 @@ class _Sum:
         self.client_cpu_seconds = 0.0
 
     def figure(self, target: Target, case: Case) -> Figure:
-        """What they come to."""
+        """Return the figure for the accumulated rounds."""
         p50_ms, p99_ms = percentiles_ms(self.tally.latencies)
         return Figure(
             target.name,
@@ -81,7 +81,7 @@ class _Sum:
 
 
 class ObjectBench:
-    """Runs every case on every target."""
+    """A runner of every case on every target."""
 
     def __init__(self, targets: Sequence[Target], plan: Plan, announce: Announce) -> None:
         self._targets = targets
@@ -97,7 +97,7 @@ class ObjectBench:
         }
 
     async def run(self) -> list[Figure]:
-        """Every figure, case by case. Raises Failed when a target cannot be used at all."""
+        """Run all cases and return their figures, or raise Failed for an unusable target."""
         async with AsyncExitStack() as stack:
             for target in self._targets:
                 await stack.enter_async_context(target.client)
@@ -115,12 +115,12 @@ class ObjectBench:
                 works = {target: self._small(target, size, connections) for target in self._targets}
                 cases = [Case(name, size, connections) for name in self._small_operations()]
                 figures += await self._cases(cases, works)
-        wanted = self._plan.operations
-        if "stream" in wanted:
+        selected = self._plan.operations
+        if "stream" in selected:
             streams = {t: StreamWork(t, c, STREAM_BYTES) for t, c in self._containers.items()}
             cases = [Case(name, STREAM_BYTES, 1) for name in (PUT_STREAM, GET_STREAM)]
             figures += await self._cases(cases, streams)
-        if "list" in wanted:
+        if "list" in selected:
             listings = {
                 t: ListingWork(t, f"{c}-list", LISTED_NAMES) for t, c in self._containers.items()
             }
@@ -146,9 +146,9 @@ class ObjectBench:
         )
 
     def _small_operations(self) -> list[str]:
-        """In the order in which they need each other: what is read must have been written."""
-        wanted = [name for name in (GET, HEAD, DELETE) if name.lower() in self._plan.operations]
-        return [PUT, *wanted] if wanted or "put" in self._plan.operations else []
+        """Return the selected operations in dependency order, starting with PUT."""
+        selected = [name for name in (GET, HEAD, DELETE) if name.lower() in self._plan.operations]
+        return [PUT, *selected] if selected or "put" in self._plan.operations else []
 
     async def _cases(self, cases: Sequence[Case], works: Mapping[Target, Work]) -> list[Figure]:
         if not cases:
@@ -169,15 +169,15 @@ class ObjectBench:
 
     async def _round(self, target: Target, work: Work, case: Case, total: _Sum) -> None:
         target.client.disconnect()
-        cpu, own = target.cpu_seconds(), time.process_time()
+        cpu, client_cpu = target.cpu_seconds(), time.process_time()
         tally = await work.round(case, self._plan.seconds)
-        total.client_cpu_seconds += time.process_time() - own
+        total.client_cpu_seconds += time.process_time() - client_cpu
         total.cpu_seconds += target.cpu_seconds() - cpu
         total.tally.add(tally)
 
 
 async def remove(target: Target, container: str) -> None:
-    """Empty and delete a container, if it is there. Raises Failed."""
+    """Empty and delete a container if it exists, or raise Failed."""
     client = target.client
     first = await client.page(container, limit=1)
     if first.status == 404:

@@ -1,4 +1,4 @@
-"""What every peer on this machine has in common: started on entering, stopped and removed on leaving."""
+"""Base class for local peer servers, managed as a context."""
 
 from __future__ import annotations
 
@@ -8,15 +8,18 @@ from typing import Self
 
 
 class Peer(ABC):
-    """Another program's servers, for as long as a `with` lasts. What fails half-way is taken back."""
+    """Another product's servers, running for the duration of a `with` block.
+
+    A failed start is cleaned up.
+    """
 
     @abstractmethod
     def start(self) -> None:
-        """Start everything and wait until it serves."""
+        """Start all servers and wait until they are ready."""
 
     @abstractmethod
     def stop(self) -> None:
-        """End every process and remove the directory."""
+        """Stop all processes and remove the data directory."""
 
     def __enter__(self) -> Self:
         try:

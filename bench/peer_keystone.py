@@ -1,7 +1,8 @@
-"""OpenStack Keystone on this machine, as a peer to measure beside us.
+"""A local OpenStack Keystone for comparative benchmarks.
 
-Fernet tokens, SQLite, one domain and one admin, as `keystone-manage bootstrap` makes them, served by uWSGI with one
-process for each core (or as asked for). Password hashes cost what Keystone's defaults make them cost.
+It uses Fernet tokens, SQLite, and the one domain and administrator that `keystone-manage bootstrap`
+creates. uWSGI serves it with one process per core, unless another count is given. Password hashing
+uses Keystone's default costs.
 """
 
 from __future__ import annotations
@@ -29,7 +30,10 @@ STOP_TIMEOUT_S = 10.0
 
 
 class KeystonePeer(Peer):
-    """Started on entering, stopped and removed on leaving. `python` belongs to an environment that has Keystone."""
+    """A temporary Keystone server, managed as a context.
+
+    `python` is the interpreter of an environment that has Keystone installed.
+    """
 
     def __init__(self, python: Path, directory: Path, processes: int) -> None:
         self._bin = python.absolute().parent
@@ -41,21 +45,19 @@ class KeystonePeer(Peer):
 
     @property
     def url(self) -> str:
-        """Its address, below which is /v3."""
+        """The base URL, without `/v3`."""
         return f"http://127.0.0.1:{self._port}"
 
     @property
     def pids(self) -> list[int]:
-        """The server's first process."""
+        """The PID of the server's main process, if it is running."""
         return [] if self._process is None else [self._process.pid]
 
     def start(self) -> None:
-        """See the base."""
         self._configure()
         self._spawn()
 
     def stop(self) -> None:
-        """End every process and remove the directory."""
         if self._process is not None:
             signal_group(self._process, signal.SIGTERM)
             with contextlib.suppress(subprocess.TimeoutExpired):
@@ -154,7 +156,11 @@ class KeystonePeer(Peer):
 
 
 def install(directory: Path) -> Path:
-    """A Python with Keystone in `directory`, made when it is not there. Returns it. Raises Failed."""
+    """Install Keystone in a virtual environment if needed, and return its Python.
+
+    Raises:
+        Failed: The installation fails.
+    """
     python = directory / "bin" / "python"
     if (directory / "bin" / "keystone-manage").exists():
         return python

@@ -1,7 +1,8 @@
-"""The little of memcached's text protocol that the peer needs, for machines without memcached.
+"""A minimal memcached for the Swift peer, on machines without the real one.
 
-Swift's log-in keeps its tokens there and its proxies their knowledge of containers. Nothing expires and
-nothing is evicted: it serves one benchmark.
+Swift stores its login tokens and cached container information there. Nothing expires or is evicted,
+because the server lives for only one benchmark.
+
 Reference: memcached's protocol.txt.
 """
 
@@ -13,22 +14,21 @@ from typing import cast
 
 import uvloop
 
-VALUES: dict[bytes, tuple[bytes, bytes]] = {}  # key: flags, value
+VALUES: dict[bytes, tuple[bytes, bytes]] = {}  # Flags and value, by key.
 
 
 class Memcache(asyncio.Protocol):
-    """One client."""
+    """One client connection."""
 
     def __init__(self) -> None:
         self._held = b""
         self._transport: asyncio.Transport | None = None
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        """Keep the transport."""
         self._transport = cast("asyncio.Transport", transport)
 
     def data_received(self, data: bytes) -> None:
-        """Answer every command that is there as a whole."""
+        """Respond to each complete command in the buffer."""
         assert self._transport is not None
         self._held += data
         while (end := self._held.find(b"\r\n")) >= 0:
@@ -38,17 +38,17 @@ class Memcache(asyncio.Protocol):
                 size = int(words[4])
                 if len(rest) < size + 2:
                     return
-                answer = store(words, rest[:size])
+                reply = store(words, rest[:size])
                 rest = rest[size + 2 :]
             else:
-                answer = command(words)
+                reply = command(words)
             self._held = rest
             if words[-1] != b"noreply":
-                self._transport.write(answer)
+                self._transport.write(reply)
 
 
 def store(words: list[bytes], value: bytes) -> bytes:
-    """`set` and `add`."""
+    """Handle the `set` and `add` commands."""
     if words[0] == b"add" and words[1] in VALUES:
         return b"NOT_STORED\r\n"
     VALUES[words[1]] = (words[2], value)
@@ -56,11 +56,11 @@ def store(words: list[bytes], value: bytes) -> bytes:
 
 
 def command(words: list[bytes]) -> bytes:
-    """`get`, `incr`, `decr`, `delete`."""
+    """Handle the `get`, `incr`, `decr` and `delete` commands."""
     name, key = words[0], words[1] if len(words) > 1 else b""
     if name == b"get":
-        found = [(key, *VALUES[key]) for key in words[1:] if key in VALUES]
-        lines = [b"VALUE %s %s %d\r\n%s\r\n" % (key, f, len(v), v) for key, f, v in found]
+        hits = [(key, *VALUES[key]) for key in words[1:] if key in VALUES]
+        lines = [b"VALUE %s %s %d\r\n%s\r\n" % (key, f, len(v), v) for key, f, v in hits]
         return b"".join(lines) + b"END\r\n"
     if name == b"delete":
         return b"NOT_FOUND\r\n" if VALUES.pop(key, None) is None else b"DELETED\r\n"

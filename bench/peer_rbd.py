@@ -1,8 +1,8 @@
-"""A Ceph cluster on this machine with one RBD image, as a peer to measure volumes beside.
+"""A local Ceph cluster with one RBD image, for comparative volume benchmarks.
 
-One monitor and three OSDs (BlueStore on files of one file system), three replicas, its defaults otherwise, and `qemu-nbd`
-with a write-back cache over librbd. No manager: nothing here needs one. All of it lives in one directory that is
-removed afterwards.
+It has one monitor, three OSDs (BlueStore on files of one file system), three replicas and no
+manager, which is not needed. Other settings are Ceph's defaults. `qemu-nbd` serves the image over
+librbd with a write-back cache. All files are in one directory, which is removed afterwards.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ from bench.peer_swift import free_ports
 from core.errors import Refused, Unavailable, failure_reason
 
 TOOLS = {"ceph-mon": "ceph-mon", "ceph-osd": "ceph-osd", "rbd": "ceph-common"}
-PLUGIN = "qemu-block-extra"  # with which qemu-nbd speaks RBD
+PLUGIN = "qemu-block-extra"  # The package that adds RBD support to qemu-nbd.
 OSDS = 3
 START_S = 60.0
 STOP_S = 20.0
@@ -44,7 +44,7 @@ bluestore block size = {osd_bytes}
 
 
 def check_tools() -> None:
-    """Raises Refused with what to install."""
+    """Raise Refused with the packages to install if a Ceph tool is missing."""
     missing = [package for tool, package in TOOLS.items() if shutil.which(tool) is None]
     if missing:
         words = " ".join([*missing, PLUGIN])
@@ -54,7 +54,7 @@ def check_tools() -> None:
 
 
 class RbdPeer(Peer):
-    """Started on entering, stopped and removed on leaving."""
+    """A temporary Ceph cluster, managed as a context."""
 
     def __init__(self, directory: Path, image_bytes: int) -> None:
         self._directory = directory
@@ -64,16 +64,15 @@ class RbdPeer(Peer):
 
     @property
     def uri(self) -> str:
-        """Where the image is."""
+        """The NBD URI of the image."""
         return f"nbd+unix:///d?socket={self._directory / 'nbd.sock'}"
 
     @property
     def pids(self) -> list[int]:
-        """Of all its processes."""
+        """The PIDs of all the cluster's processes."""
         return [process.pid for process in self._processes]
 
     def start(self) -> None:
-        """See the base."""
         self._start_monitor()
         for number in range(OSDS):
             self._start_osd(number)
@@ -83,7 +82,7 @@ class RbdPeer(Peer):
         self._serve()
 
     def stop(self) -> None:
-        """End every process, the image's first, and remove the directory."""
+        """Stop all processes, starting with qemu-nbd, and remove the directory."""
         for process in reversed(self._processes):
             process.terminate()
             try:
@@ -95,7 +94,7 @@ class RbdPeer(Peer):
         shutil.rmtree(self._directory, ignore_errors=True)
 
     def _run(self, *words: str) -> None:
-        """Run a tool of Ceph's to its end. Raises Unavailable with what it said."""
+        """Run a Ceph tool to completion, or raise Unavailable with its error output."""
         done = subprocess.run(
             words,
             env={**os.environ, "CEPH_CONF": str(self._configuration)},

@@ -1,9 +1,10 @@
-"""OpenStack Swift on this machine, as a peer to measure beside us.
+"""A local OpenStack Swift for comparative benchmarks.
 
-Four devices on one filesystem, three replicas, synced as it does by default, two proxy and two object
-workers, its sample pipeline and log-in, no background daemons. It runs from a Python that has the
-`swift` distribution and lives in one directory that is removed afterwards. memcached is used when
-the machine has it; otherwise a small stand-in, because the log-in keeps its tokens there.
+It has four devices on one file system, three replicas, default sync settings, two proxy workers and
+two object workers. It uses the sample pipeline and authentication, and no background daemons.
+
+It runs from a Python with the `swift` distribution, in one directory that is removed afterwards.
+Its login stores tokens in memcached, so a small substitute runs if the machine has none.
 """
 
 from __future__ import annotations
@@ -91,7 +92,7 @@ print(found)
 
 
 class SwiftPeer(Peer):
-    """Started on entering, stopped and removed on leaving."""
+    """A temporary Swift cluster, managed as a context."""
 
     def __init__(self, python: Path, directory: Path) -> None:
         self.python = python
@@ -105,16 +106,15 @@ class SwiftPeer(Peer):
 
     @property
     def auth_url(self) -> str:
-        """Where to log in."""
+        """The login URL."""
         return f"http://127.0.0.1:{self._ports['proxy']}/auth/v1.0"
 
     @property
     def pids(self) -> list[int]:
-        """The servers' first processes; memcached is not counted."""
+        """The PIDs of the servers' main processes, excluding memcached."""
         return [process.pid for process in self._processes]
 
     def start(self) -> None:
-        """See the base."""
         self._configure()
         self._start_memcache()
         for kind in WORKERS:
@@ -123,7 +123,6 @@ class SwiftPeer(Peer):
             self._wait(kind)
 
     def stop(self) -> None:
-        """End every process and remove the directory."""
         running = [*self._processes, *([self._memcache] if self._memcache else [])]
         for process in running:
             signal_group(process, signal.SIGTERM)
@@ -136,16 +135,16 @@ class SwiftPeer(Peer):
         shutil.rmtree(self.directory, ignore_errors=True)
 
     def fill_listing(self, container: str, count: int, *, size_bytes: int) -> None:
-        """Put `count` names of five digits into an existing container's databases.
+        """Insert `count` five-digit names into an existing container's databases.
 
-        Storing that many objects would take Swift minutes, and a listing reads nothing else.
+        Storing that many objects would take Swift minutes, and a listing reads only the databases.
         """
-        found = self._python(
+        output = self._python(
             FILL_LISTING, str(self.directory), container, str(count), str(size_bytes)
         )
-        if found.strip() != "3":
+        if output.strip() != "3":
             raise Failed(
-                "PeerFailed", f"Swift has {found.strip()} databases of its container, not 3"
+                "PeerFailed", f"Swift has {output.strip()} databases of its container, not 3"
             )
 
     def _python(self, script: str, *arguments: str) -> str:
@@ -216,7 +215,7 @@ class SwiftPeer(Peer):
 
 
 def common_configuration(kind: str, port: int, directory: Path) -> str:
-    """What the four servers' files share, and the application of the three storage servers."""
+    """Return a server's shared settings, plus the pipeline for a storage server."""
     text = (
         f"[DEFAULT]\nbind_ip = 127.0.0.1\nbind_port = {port}\nworkers = {WORKERS[kind]}\n"
         f"user = {owner()}\nswift_dir = {directory}\ndevices = {directory}/devices\n"
@@ -232,7 +231,7 @@ def common_configuration(kind: str, port: int, directory: Path) -> str:
 
 
 def proxy_configuration(peer: SwiftPeer) -> str:
-    """The sample pipeline with one administrator."""
+    """Return the proxy configuration: the sample pipeline with one administrator."""
     text = (
         f"[pipeline:main]\npipeline = {PROXY_PIPELINE}\n"
         "[app:proxy-server]\nuse = egg:swift#proxy\naccount_autocreate = true\n"
@@ -246,14 +245,14 @@ def proxy_configuration(peer: SwiftPeer) -> str:
 
 
 def owner() -> str:
-    """The user that runs this."""
+    """Return the name of the current user."""
     import pwd
 
     return pwd.getpwuid(os.geteuid()).pw_name
 
 
 def signal_group(process: subprocess.Popen[bytes], number: signal.Signals) -> None:
-    """Signal a process that leads its own session, and its workers."""
+    """Send a signal to a session leader and its workers."""
     try:
         os.killpg(process.pid, number)
     except ProcessLookupError:
@@ -261,7 +260,7 @@ def signal_group(process: subprocess.Popen[bytes], number: signal.Signals) -> No
 
 
 def free_ports(count: int) -> list[int]:
-    """Ports that nobody uses now."""
+    """Return `count` TCP ports that are currently free."""
     probes = [socket.create_server(("127.0.0.1", 0)) for _ in range(count)]
     ports = [int(probe.getsockname()[1]) for probe in probes]
     for probe in probes:
@@ -270,7 +269,11 @@ def free_ports(count: int) -> list[int]:
 
 
 def install(directory: Path) -> Path:
-    """Make a virtual environment with Swift, once; its Python. Raises Failed."""
+    """Install Swift in a virtual environment if needed, and return its Python.
+
+    Raises:
+        Failed: The installation fails.
+    """
     python = directory / "bin" / "python"
     marker = directory / f".{DISTRIBUTION}"
     if marker.exists():

@@ -1,8 +1,8 @@
-"""What processes cost: CPU time and memory of a whole tree, read from /proc.
+"""CPU time and memory usage of a process tree, read from /proc.
 
-CPU time of a process is its user and system time and that of children it has reaped (proc(5): stat,
-fields 14 to 17), so that short-lived children count too. The kernel's own threads (write-back, the
-journal) are in no tree and are not counted, for anybody.
+A process's CPU time is its user and system time plus that of its reaped children (proc(5): stat,
+fields 14 to 17). Short-lived children therefore count. Kernel threads, such as write-back and the
+journal, are in no tree and are not counted for any target.
 """
 
 from __future__ import annotations
@@ -16,13 +16,16 @@ TICKS_PER_SECOND = os.sysconf("SC_CLK_TCK")
 
 
 def parse_stat(text: str) -> tuple[int, int]:
-    """Parent's id and CPU ticks of a line of /proc/<pid>/stat; the name may hold anything."""
+    """Return the parent PID and CPU ticks from a /proc/<pid>/stat line.
+
+    The process name in the line may contain any character.
+    """
     fields = text[text.rindex(")") + 2 :].split()
     return int(fields[1]), sum(int(field) for field in fields[11:15])
 
 
 def tree(roots: list[int]) -> dict[int, int]:
-    """CPU ticks of each live process that is one of `roots` or descends from one."""
+    """Return the CPU ticks by PID of the `roots` and their live descendants."""
     parents: dict[int, int] = {}
     ticks: dict[int, int] = {}
     for entry in Path("/proc").iterdir():
@@ -33,22 +36,22 @@ def tree(roots: list[int]) -> dict[int, int]:
             parents[int(entry.name)], ticks[int(entry.name)] = parse_stat(line)
         except (OSError, ValueError):
             continue
-    wanted: dict[int, int] = {}
+    members: dict[int, int] = {}
     for pid, used in ticks.items():
-        above, seen = pid, set[int]()
-        while above not in roots and above in parents and above not in seen:
-            seen.add(above)
+        above, visited = pid, set[int]()
+        while above not in roots and above in parents and above not in visited:
+            visited.add(above)
             above = parents[above]
         if above in roots:
-            wanted[pid] = used
-    return wanted
+            members[pid] = used
+    return members
 
 
 def cpu_seconds(roots: list[int]) -> float:
-    """CPU time that a tree has used so far; compare two readings."""
+    """Return a process tree's cumulative CPU time. Subtract two readings for an interval."""
     return sum(tree(roots).values()) / TICKS_PER_SECOND
 
 
 def memory_bytes(roots: list[int]) -> int:
-    """Proportional set size of a tree: shared pages are counted once in all."""
+    """Return a process tree's proportional set size, counting shared pages once."""
     return sum(pss_bytes(pid) for pid in tree(roots))

@@ -1,7 +1,7 @@
-"""Percentiles of measured latencies. Pure.
+"""Nearest-rank percentiles of measured latencies. Pure.
 
-Nearest rank: the smallest measured value that at least that share of the values does not exceed. So a
-percentile is always something that happened, and p100 is the slowest.
+A percentile is the smallest measured value that at least that share of the values does not exceed.
+It is therefore always an observed value, and p100 is the slowest.
 """
 
 from __future__ import annotations
@@ -11,7 +11,7 @@ from collections.abc import Iterable, Sequence
 
 
 def quantile(ordered: Sequence[float], share: float) -> float:
-    """Value at `share` (0 to 1) of values in ascending order; 0 when there are none."""
+    """Return the quantile at `share` (0 to 1) of sorted values, or 0 if empty."""
     if not ordered:
         return 0.0
     if not 0 <= share <= 1:
@@ -20,6 +20,6 @@ def quantile(ordered: Sequence[float], share: float) -> float:
 
 
 def percentiles_ms(seconds: Iterable[float]) -> tuple[float, float]:
-    """p50 and p99 in milliseconds of latencies in seconds."""
+    """Return p50 and p99 in milliseconds, given latencies in seconds."""
     ordered = sorted(seconds)
     return quantile(ordered, 0.50) * 1000, quantile(ordered, 0.99) * 1000

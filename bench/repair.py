@@ -1,9 +1,11 @@
-"""How fast a lost device is filled again, and how fast equal devices are compared.
+"""Benchmark of rebuilding a lost device and of comparing identical devices.
 
-`python -m bench.repair [--directory DIR] [--mib N] [--registers N]`: five storage processes on unix sockets, one
-of which loses everything; the agent of its node fills it, beside the disk's own sequential rate measured in the
-same run, and once more beside clients, whose latency is compared with what it was before. Then two devices
-with equal registers are compared through their tables.
+Run `python -m bench.repair [--directory DIR] [--mib N] [--registers N]`. It starts five storage
+processes on Unix sockets, and one of them loses all data. Its node's agent rebuilds it, and the
+rate is compared with the disk's sequential rate in the same run.
+
+The rebuild is repeated under client load, and client latency is compared with its earlier value.
+Finally, two devices with identical registers are compared through their tables.
 """
 
 from __future__ import annotations
@@ -54,11 +56,11 @@ STRIPE = 4 * MIB
 IN_FLIGHT = 4
 CLIENT_CALLS_S = 60.0
 CLIENT_S = 8.0
-RANGES = 1000  # index ranges the registers are spread over
+RANGES = 1000  # Number of index ranges that the registers are spread over.
 
 
 def make_epoch(root: Path) -> Epoch:
-    """One device to a node."""
+    """Build a ring with one device per node."""
     devices = tuple(
         RingDevice(n, f"d{n}", 1, 1, f"n{n}", f"unix:{root}/o{n}.sock", f"/d{n}", 1.0)
         for n in range(NODES)
@@ -67,7 +69,7 @@ def make_epoch(root: Path) -> Epoch:
 
 
 def open_device(root: Path, number: int) -> Device:
-    """A device below `root`."""
+    """Open device `number` under `root`."""
     path = root / f"d{number}"
     path.mkdir(exist_ok=True)
     identity = DeviceIdentity(number, f"d{number}", "bench", PART_POWER, SEED)
@@ -75,7 +77,7 @@ def open_device(root: Path, number: int) -> Device:
 
 
 async def serve(root: Path, number: int) -> None:
-    """One storage process."""
+    """Run one storage process."""
     placement = Placement(make_epoch(root), lambda _: None)
     server = ObjectServer(RealEnv(), KEY, {number: open_device(root, number)}, placement)
     await server.frames.listen(f"unix:{root}/o{number}.sock")
@@ -85,31 +87,31 @@ async def serve(root: Path, number: int) -> None:
 
 
 class Storage:
-    """The storage processes."""
+    """Manager of the storage subprocesses."""
 
     def __init__(self, root: Path) -> None:
         self._root = root
         self._running: dict[int, subprocess.Popen[bytes]] = {}
 
     def start(self, number: int) -> None:
-        """Start one."""
+        """Start a storage process."""
         command = [sys.executable, "-m", "bench.repair", "--serve", str(number)]
         self._running[number] = subprocess.Popen([*command, "--directory", str(self._root)])
 
     def kill(self, number: int) -> None:
-        """End one at once."""
+        """Kill a storage process."""
         running = self._running.pop(number)
         running.kill()
         running.wait()
 
     def close(self) -> None:
-        """End all."""
+        """Kill all storage processes."""
         for number in list(self._running):
             self.kill(number)
 
 
 async def rebuild(root: Path, policy: Policy, mib: int) -> dict[str, float]:
-    """Fill the cloud with stripes of one policy, lose device 0, fill it again."""
+    """Store stripes under one policy, wipe device 0, and measure its rebuild."""
     storage = Storage(root)
     cluster = Cluster(RealEnv(), make_epoch(root), KEY)
     try:
@@ -135,7 +137,7 @@ async def rebuild(root: Path, policy: Policy, mib: int) -> dict[str, float]:
 
 
 async def load(root: Path, storage: Storage, cluster: Cluster, policy: Policy, mib: int) -> None:
-    """Start everything and store so much under a policy."""
+    """Start the cluster and store `mib` MiB under a policy."""
     del root
     for number in range(NODES):
         storage.start(number)
@@ -153,16 +155,16 @@ async def load(root: Path, storage: Storage, cluster: Cluster, policy: Policy, m
 
 
 async def lose(root: Path, storage: Storage, cluster: Cluster) -> None:
-    """Device 0 comes back empty."""
+    """Restart device 0 with no data."""
     storage.kill(0)
     shutil.rmtree(root / "d0")
     storage.start(0)
-    await asyncio.sleep(1)  # the loss of the link is noticed
+    await asyncio.sleep(1)  # Let the cluster notice the lost connection.
     assert await cluster.wait_up(20)
 
 
 def clear(root: Path, storage: Storage, cluster: Cluster) -> None:
-    """End everything."""
+    """Stop all processes and delete the devices."""
     cluster.close()
     storage.close()
     for number in range(NODES):
@@ -170,19 +172,19 @@ def clear(root: Path, storage: Storage, cluster: Cluster) -> None:
 
 
 async def client(root: Path, seconds: float) -> None:
-    """Clients that write and read 64 KiB, at a steady rate; prints their latencies."""
+    """Write and read 64 KiB blobs at a steady rate, and print the latencies."""
     cluster = Cluster(RealEnv(), make_epoch(root), KEY)
     cluster.start()
     assert await cluster.wait_up(20)
     store = ClusterStore(cluster)
-    taken: list[float] = []
+    latencies: list[float] = []
     data = os.urandom(64 * 1024)
 
     async def call() -> None:
         began = time.perf_counter()
         written = await store.blobs.write(POLICIES[0], bytes(16), data)
         await store.blobs.read(written.extent, 0, len(data))
-        taken.append(time.perf_counter() - began)
+        latencies.append(time.perf_counter() - began)
 
     end = time.perf_counter() + seconds
     calls = set()
@@ -190,25 +192,25 @@ async def client(root: Path, seconds: float) -> None:
         calls.add(asyncio.get_running_loop().create_task(call()))
         await asyncio.sleep(1 / CLIENT_CALLS_S)
     await asyncio.gather(*calls)
-    taken.sort()
-    p50, p99 = taken[len(taken) // 2], taken[len(taken) * 99 // 100]
-    print(json.dumps({"calls": len(taken), "p50_ms": p50 * 1e3, "p99_ms": p99 * 1e3}))
+    latencies.sort()
+    p50, p99 = latencies[len(latencies) // 2], latencies[len(latencies) * 99 // 100]
+    print(json.dumps({"calls": len(latencies), "p50_ms": p50 * 1e3, "p99_ms": p99 * 1e3}))
     cluster.close()
 
 
 async def run_client(root: Path, seconds: float) -> dict[str, float]:
-    """Clients in a process of their own."""
+    """Run the client load in a subprocess and return its latencies."""
     command = [sys.executable, "-m", "bench.repair", "--client", str(seconds)]
     running = await asyncio.create_subprocess_exec(
         *command, "--directory", str(root), stdout=subprocess.PIPE
     )
     output, _ = await running.communicate()
-    found: dict[str, float] = json.loads(output)
-    return found
+    latencies: dict[str, float] = json.loads(output)
+    return latencies
 
 
 async def beside_clients(root: Path, mib: int) -> dict[str, object]:
-    """Clients alone, and beside the repair of a lost device that gives way to them."""
+    """Measure client latency alone and during a rebuild that yields to clients."""
     storage = Storage(root)
     cluster = Cluster(RealEnv(), make_epoch(root), KEY, background=True)
     try:
@@ -233,7 +235,7 @@ async def beside_clients(root: Path, mib: int) -> dict[str, object]:
 
 
 async def compare(root: Path, count: int) -> dict[str, float]:
-    """Two devices with the same registers: seconds until they are known to be equal."""
+    """Measure how long it takes to verify that two devices have identical registers."""
     epoch = make_epoch(root)
     servers = []
     loading_s = time.perf_counter()
@@ -262,7 +264,7 @@ async def compare(root: Path, count: int) -> dict[str, float]:
 
 
 def fill(device: Device, count: int) -> None:
-    """Registers straight into the index, as the log would bring them."""
+    """Insert registers directly into a device's index, as log replay would."""
     from objectd.log import record as records
     from objectd.log.record import LogPosition, RecordHeader, RegisterHead
     from objectd.log.segment_scanner import Scanned
@@ -274,13 +276,13 @@ def fill(device: Device, count: int) -> None:
         name = b"object-%09d" % number
         encoded = records.encode_head(head)
         header = RecordHeader(records.REGISTER, 16 + len(name), len(encoded), len(body), 0, b"")
-        place = LogPosition(1, number * 300, 300)
-        device.apply(Scanned(place, header, range_id + name, encoded), body)
+        position = LogPosition(1, number * 300, 300)
+        device.apply(Scanned(position, header, range_id + name, encoded), body)
     device.commit_index()
 
 
 def main() -> None:
-    """Measure and print JSON."""
+    """Run the benchmark and print the results as JSON."""
     parser = argparse.ArgumentParser(prog="bench.repair")
     parser.add_argument("--directory", type=Path)
     parser.add_argument("--mib", type=int, default=512)

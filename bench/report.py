@@ -1,6 +1,6 @@
-"""The result of `ringstack bench object` as tables, plain lines or JSON.
+"""Output of `ringstack bench object` as tables, plain lines or JSON.
 
-Ratios come first, because they are what one run can say; the figures behind them follow.
+Ratios come first, because only they are meaningful in a single run. The underlying figures follow.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ MEMORY_FILE_SYSTEMS = {"tmpfs", "ramfs"}
 
 
 class Report(NamedTuple):
-    """Everything that one run measured. `memory` is in bytes, by target."""
+    """All measurements of one run. `memory` is in bytes, by target."""
 
     figures: list[Figure]
     ceilings: Ceilings
@@ -34,22 +34,22 @@ class Report(NamedTuple):
 
     @property
     def ours(self) -> list[str]:
-        """Our targets, in order."""
+        """The names of Ringstack's targets, in order."""
         return [name for name in self.memory if name != self.peer]
 
     @property
     def verdicts(self) -> list[Verdict]:
-        """Floors beside the peer; empty without one."""
+        """The ratios to the peer and their required minimums; empty without a peer."""
         return verdicts(by_case(self.figures), self.ours, self.peer)
 
     @property
     def shares(self) -> list[Share]:
-        """Parts of the machine's ceilings."""
+        """The fractions of the machine's upper bounds that were reached."""
         return shares(by_case(self.figures), self.ours, self.ceilings)
 
     @property
     def errors(self) -> dict[str, int]:
-        """Bad answers by target and reason."""
+        """Error counts by target, case and reason."""
         return {
             f"{figure.target}: {figure.case.title}: {reason}": number
             for figure in self.figures
@@ -57,7 +57,7 @@ class Report(NamedTuple):
         }
 
     def to_json(self) -> dict[str, Any]:
-        """Plain data."""
+        """Return the report as plain data."""
         return {
             "setting": self.setting,
             "peer": self.peer,
@@ -71,7 +71,7 @@ class Report(NamedTuple):
 
 
 def setting(seconds: float, rounds: int, **more: Any) -> dict[str, Any]:
-    """What a reader must know to repeat the run."""
+    """Return the environment and parameters needed to reproduce the run."""
     return {
         "cpus": os.cpu_count(),
         "python": platform.python_version(),
@@ -83,7 +83,7 @@ def setting(seconds: float, rounds: int, **more: Any) -> dict[str, Any]:
 
 
 def show(report: Report) -> None:
-    """Print the tables; on anything but a terminal, plain lines of the same cells."""
+    """Print the report as tables on a terminal, or as plain lines otherwise."""
     if report.setting.get("file_system") in MEMORY_FILE_SYSTEMS:
         print("The data lies in memory here: choose a directory on a disk with --scratch.\n")
     if report.verdicts:
@@ -98,8 +98,8 @@ def show(report: Report) -> None:
             show_table(target, figure_heads(report, target), rows)
     for target, size in report.memory.items():
         print(f"memory of {target}: {size / MIB:.0f} MiB")
-    for what, number in report.errors.items():
-        print(f"ERRORS {number} of {what}")
+    for label, number in report.errors.items():
+        print(f"ERRORS {number} of {label}")
 
 
 def show_mixed(report: MixedReport) -> None:
@@ -119,12 +119,12 @@ def show_mixed(report: MixedReport) -> None:
     show_table(f"Mixed load, {report.clients} clients, {report.seconds:g} s", heads, rows)
     print(f"server CPU per request: {number_text(report.cpu_ms)} ms")
     print(f"memory: {report.memory_bytes / MIB:.0f} MiB")
-    for what, number in report.reasons.items():
-        print(f"ERRORS {number} of {what}")
+    for label, number in report.reasons.items():
+        print(f"ERRORS {number} of {label}")
 
 
-def verdict_rows(found: Sequence[Verdict]) -> Rows:
-    """One row for each floor."""
+def verdict_rows(results: Sequence[Verdict]) -> Rows:
+    """Return one table row for each comparison with the peer."""
     return [
         [
             verdict.what,
@@ -135,12 +135,12 @@ def verdict_rows(found: Sequence[Verdict]) -> Rows:
             f"{verdict.floor:g} x",
             "ok" if verdict.met else "below",
         ]
-        for verdict in found
+        for verdict in results
     ]
 
 
-def share_rows(found: Sequence[Share]) -> Rows:
-    """One row for each ceiling."""
+def share_rows(results: Sequence[Share]) -> Rows:
+    """Return one table row for each upper bound."""
     return [
         [
             share.what,
@@ -149,18 +149,18 @@ def share_rows(found: Sequence[Share]) -> Rows:
             number_text(share.ceiling),
             f"{100 * share.ratio:.1f} %",
         ]
-        for share in found
+        for share in results
     ]
 
 
 def figure_heads(report: Report, target: str) -> list[str]:
-    """Columns of a target's table."""
+    """Return the column headings of a target's table."""
     heads = ["case", "at once", "/s", "p50 ms", "p99 ms", "CPU ms"]
     return heads + (["to peer", "CPU to peer"] if report.peer not in {"", target} else [])
 
 
 def figure_rows(report: Report, target: str) -> Rows:
-    """One row for each case, with the peer's ratio when there is one."""
+    """Return one table row per case, with the ratios to the peer if there is one."""
     figures = by_case(report.figures)
     rows = []
     for figure in report.figures:
@@ -184,7 +184,7 @@ def figure_rows(report: Report, target: str) -> Rows:
 
 
 def number_text(value: float) -> str:
-    """Three figures that matter."""
+    """Format a number with about three significant digits."""
     if value >= 1000:
         return f"{value:,.0f}"
     if value >= 100:
@@ -193,7 +193,10 @@ def number_text(value: float) -> str:
 
 
 def show_table(title: str, heads: Sequence[str], rows: Rows) -> None:
-    """A table on a terminal, aligned plain lines elsewhere; the first two columns are words."""
+    """Print a table on a terminal, or aligned plain lines otherwise.
+
+    The first two columns hold text.
+    """
     if sys.stdout.isatty():
         table = Table(title=title, title_justify="left", title_style="bold", box=None)
         for number, head in enumerate(heads):
@@ -203,7 +206,7 @@ def show_table(title: str, heads: Sequence[str], rows: Rows) -> None:
         Console().print(table)
         print()
         return
-    widths = [max(len(row[place]) for row in [list(heads), *rows]) for place in range(len(heads))]
+    widths = [max(len(row[column]) for row in [list(heads), *rows]) for column in range(len(heads))]
     print(title)
     for row in [list(heads), *rows]:
         cells = [row[0].ljust(widths[0])]

@@ -1,9 +1,10 @@
-"""An incremental parser of HTTP/1.1 responses, as small as a load generator wants it. Pure.
+"""A minimal incremental HTTP/1.1 response parser for the load generator. Pure.
 
-It takes bytes as they come and yields the status, the head as it was sent and the body in pieces.
-It knows the framings of RFC 9112 section 6.3: no body (1xx, 204, 304, answers to HEAD), chunked,
-Content-Length, and a body that the end of the connection ends. Bytes after the end of a response
-are an error, because its user never sends a second request before the first is answered.
+It consumes bytes as they arrive and yields the status, the raw headers and the body in chunks. It
+supports the framings of RFC 9112 section 6.3: no body (1xx, 204, 304, responses to HEAD), chunked,
+Content-Length, and close-delimited.
+
+Bytes after the end of a response are an error, because the client never pipelines requests.
 """
 
 from __future__ import annotations
@@ -18,20 +19,23 @@ HEAD, COUNTED, CHUNK_SIZE, CHUNK, CHUNK_END, TRAILER, ENDLESS, DONE = range(8)
 
 
 class BadResponse(Exception):
-    """The server broke HTTP's framing, or went away in the middle of a response."""
+    """The server violated HTTP framing or closed the connection mid-response."""
 
 
 class ResponseParser:
-    """One response at a time: `start`, `feed` until `complete`, `take` the pieces of the body."""
+    """A parser for one response at a time.
+
+    Call `start`, then `feed` until `complete`, and `take` the body chunks.
+    """
 
     def __init__(self) -> None:
         self.start()
 
     def start(self, *, bodyless: bool = False) -> None:
-        """Begin the next response; `bodyless` for the answer to a HEAD."""
+        """Reset the parser for the next response. Set `bodyless` for a response to HEAD."""
         self.status = 0
         self.head = b""
-        self.length: int | None = None  # of the whole body, when the head says it
+        self.length: int | None = None  # The Content-Length, if the response has one.
         self.keep_alive = True
         self.body_bytes = 0
         self._bodyless = bodyless
@@ -42,26 +46,26 @@ class ResponseParser:
 
     @property
     def complete(self) -> bool:
-        """The whole response has been fed."""
+        """Whether the whole response has been parsed."""
         return self._state == DONE
 
     @property
     def headed(self) -> bool:
-        """Status and head are known."""
+        """Whether the status and headers have been parsed."""
         return self._state != HEAD
 
     @property
     def begun(self) -> bool:
-        """Some of the response has arrived."""
+        """Whether any part of the response has arrived."""
         return self._state != HEAD or bool(self._held)
 
     def take(self) -> list[bytes]:
-        """Pieces of body that came since the last call."""
+        """Return the body chunks received since the last call."""
         pieces, self._pieces = self._pieces, []
         return pieces
 
     def feed(self, data: bytes) -> None:
-        """Take bytes. Raises BadResponse."""
+        """Parse received bytes, or raise BadResponse."""
         while data:
             state = self._state
             if state == COUNTED:
@@ -85,7 +89,7 @@ class ResponseParser:
                 data = self._take_line(data)
 
     def eof(self) -> None:
-        """The connection ended. Raises BadResponse unless that ends the response too."""
+        """Handle the end of the connection, raising BadResponse if it cuts a response."""
         self.keep_alive = False
         if self._state == ENDLESS:
             self._state = DONE
@@ -115,7 +119,7 @@ class ResponseParser:
             raise BadResponse(f"not a status line: {head[:80]!r}")
         status = int(match[1])
         if status < 200:
-            return  # an interim response; the real one follows
+            return  # An interim response; the final one follows.
         self.status = status
         self.head = head
         lower = head.lower()
@@ -174,7 +178,10 @@ class ResponseParser:
 
 
 def _field(lower: bytes, name: bytes) -> bytes | None:
-    """Value of a header in a head of lower case; `name` with line break and colon."""
+    """Return a header's value from a lower-cased header block, or None.
+
+    `name` includes the leading line break and the colon.
+    """
     at = lower.find(name)
     if at < 0:
         return None
@@ -184,7 +191,7 @@ def _field(lower: bytes, name: bytes) -> bytes | None:
 
 
 def header_fields(head: bytes) -> dict[str, str]:
-    """Headers by name in lower case; a repeated one is joined with commas."""
+    """Return the headers by lower-case name, joining repeated ones with commas."""
     fields: dict[str, str] = {}
     for line in head.split(b"\r\n")[1:]:
         raw_name, _, raw_value = line.partition(b":")

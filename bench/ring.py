@@ -1,10 +1,11 @@
-"""`ringstack bench ring`: building and rebalancing a large ring, beside Swift's builder if given.
+"""`ringstack bench ring`: builds and rebalances a large ring.
 
-The ring has 2^18 partitions, 3 replicas and 1,000 equal devices: 5 zones of 20 nodes of 10. Three
-things are measured: the first build, ten devices joining in one new node, and two joining in each
-zone. Each builder runs in a process of its own; balance, dispersion and the number of moved
-replicas are computed here, with the same code for both. The least that must move is the sum of
-what each device gains by its share.
+Swift's builder is measured too, if given. The ring has 2^18 partitions, 3 replicas and 1,000 equal
+devices: 5 zones of 20 nodes with 10 devices each. The cases are the first build, adding ten devices
+in one new node, and adding two in each zone.
+
+Each builder runs in a separate process. The same code computes balance, dispersion and moved
+replicas for both. The minimum movement is the sum of the increases in each device's share.
 """
 
 from __future__ import annotations
@@ -49,12 +50,12 @@ def main(argv: Sequence[str] | None = None) -> int:
 
 
 def measure(part_power: int, seed: int, *, peer_python: Path | None) -> dict[str, Any]:
-    """All figures, ours and the peer's, from one run."""
+    """Run Ringstack's builder and the peer's, and return all figures."""
     task: dict[str, Any] = {
         "part_power": part_power,
         "replicas": REPLICAS,
         "seed": seed,
-        "devices": [_fields(*place) for place in _places()],
+        "devices": [_fields(*location) for location in _places()],
         "changes": {"10 in a new node": _new_node(), "2 in each zone": _two_per_zone()},
     }
     builders = {"ringstack": _run([sys.executable, "-m", "bench.ring_ours"], task)}
@@ -69,7 +70,7 @@ def measure(part_power: int, seed: int, *, peer_python: Path | None) -> dict[str
 
 
 def _run(command: list[str], task: dict[str, Any]) -> dict[str, Any]:
-    """Run one builder and measure the tables it leaves."""
+    """Run one builder and evaluate the tables that it writes."""
     with tempfile.TemporaryDirectory() as directory:
         done = subprocess.run(
             command,
@@ -93,17 +94,20 @@ def _run(command: list[str], task: dict[str, Any]) -> dict[str, Any]:
 def judge(
     devices: Sequence[Device], table: array[int], *, before: array[int] | None
 ) -> dict[str, float]:
-    """Balance and dispersion in percent; with `before`, moved replicas and their least number."""
+    """Return balance and dispersion in percent.
+
+    If `before` is given, also return the moved replicas and the minimum possible number.
+    """
     part_count = len(table) // REPLICAS
     weights = [device.weight for device in devices]
-    wanted = [float(share * part_count) for share in weight_shares(weights, REPLICAS)]
-    held = Counter(table)
-    worst = max(abs(held[place] - share) / share for place, share in enumerate(wanted))
+    ideal = [float(share * part_count) for share in weight_shares(weights, REPLICAS)]
+    counts = Counter(table)
+    worst = max(abs(counts[index] - share) / share for index, share in enumerate(ideal))
     crowded = count_crowded(table, REPLICAS, grow(devices), weights)
     result = {"balance_percent": 100 * worst, "dispersion_percent": 100 * crowded / part_count}
     if before is not None:
         had = Counter(before)
-        least = sum(max(0.0, share - had[place]) for place, share in enumerate(wanted))
+        least = sum(max(0.0, share - had[index]) for index, share in enumerate(ideal))
         moved = sum(
             len(set(new) - set(old)) for old, new in zip(_rows(before), _rows(table), strict=True)
         )
@@ -122,7 +126,7 @@ def _read(path: Path) -> array[int]:
 
 
 def _places() -> list[tuple[int, int, int]]:
-    """(id, zone, node) of each device."""
+    """Return the (ID, zone, node) of each device."""
     return [
         (number, number // (NODES * DEVICES), number // DEVICES % NODES)
         for number in range(ZONES * NODES * DEVICES)

@@ -1,7 +1,8 @@
-"""Child process of `bench.ring`: builds the benchmark's rings with Ringstack.
+"""Child process of `bench.ring` that builds the rings with Ringstack.
 
-Reads a JSON task from standard input, writes each ring's table as raw 16-bit numbers, partition by
-partition, and prints JSON with times and peak memory. `bench.ring_swift` does the same with Swift.
+It reads a JSON task from standard input and writes each ring's table as raw 16-bit numbers, by
+partition. It then prints JSON with times and peak memory. `bench.ring_swift` does the same with
+Swift.
 """
 
 from __future__ import annotations

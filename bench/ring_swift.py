@@ -1,7 +1,7 @@
-"""Child process of `bench.ring`: builds the benchmark's rings with Swift's RingBuilder.
+"""Child process of `bench.ring` that builds the rings with Swift's RingBuilder.
 
-Runs under the peer's own Python, so it imports nothing of ours. Same input and output as
-`bench.ring_ours`.
+It runs under the peer's Python, so it imports nothing from Ringstack. Its input and output are the
+same as those of `bench.ring_ours`.
 """
 
 from __future__ import annotations

@@ -1,8 +1,9 @@
-"""AWS Signature Version 4 as a client writes it, with everything cached that can be. Pure.
+"""Client-side AWS Signature Version 4 for the load generator. Pure.
 
-Only what a load generator needs: header signing of one region and service, `x-amz-content-sha256`
-either of the body or UNSIGNED-PAYLOAD. The scope and the signing key are made once a day, so a
-request costs two SHA-256 and one HMAC.
+It supports only header signing for one region and service. `x-amz-content-sha256` is the body's
+hash or UNSIGNED-PAYLOAD. The signing key is derived once a day, so a request costs two SHA-256
+hashes and one HMAC.
+
 Reference: Amazon S3 API, "Authenticating Requests (AWS Signature Version 4)".
 """
 
@@ -21,7 +22,7 @@ UNSIGNED_PAYLOAD = "UNSIGNED-PAYLOAD"
 
 @lru_cache(maxsize=16)
 def signing_key(secret: str, date: str, region: str, service: str) -> bytes:
-    """The key of one day (`YYYYMMDD`), region and service."""
+    """Derive the signing key for a date (`YYYYMMDD`), region and service."""
     key = b"AWS4" + secret.encode()
     for part in (date, region, service, "aws4_request"):
         key = hmac.digest(key, part.encode(), "sha256")
@@ -29,18 +30,18 @@ def signing_key(secret: str, date: str, region: str, service: str) -> bytes:
 
 
 def encode_path(path: str) -> str:
-    """A decoded path as it goes on the wire and into the signature."""
+    """Percent-encode a path for the request line and the signature."""
     return quote(path, safe="/-._~")
 
 
 def encode_query(query: Mapping[str, str]) -> str:
-    """Sorted and encoded, which is both a valid query and the canonical one."""
+    """Encode a sorted query string, which is also the canonical query string."""
     pairs = [(quote(name, safe="-._~"), quote(text, safe="-._~")) for name, text in query.items()]
     return "&".join([f"{name}={text}" for name, text in sorted(pairs)])
 
 
 class Signer:
-    """Makes request heads for one endpoint and key pair."""
+    """A builder of signed request headers for one endpoint and key pair."""
 
     def __init__(self, host: str, access_key: str, secret_key: str, *, region: str) -> None:
         self._host = host
@@ -58,9 +59,10 @@ class Signer:
         query: str = "",
         headers: Mapping[str, str] | None = None,
     ) -> dict[str, str]:
-        """Every header of a signed request, names in lower case.
+        """Return all headers of a signed request, with lower-case names.
 
-        `path` and `query` are encoded, `timestamp` is `YYYYMMDDTHHMMSSZ`; `headers` are signed too.
+        `path` and `query` must be encoded, and `timestamp` is `YYYYMMDDTHHMMSSZ`. Any extra
+        `headers` are signed too.
         """
         fields = {
             "host": self._host,
@@ -86,7 +88,7 @@ class Signer:
         return fields
 
     def head(self, method: str, path: str, *, query: str = "", **rest: Any) -> bytes:
-        """Request line and `fields`, without the empty line that ends them."""
+        """Return the request line and signed headers, without the final empty line."""
         fields = self.fields(method, path, query=query, **rest)
         target = f"{path}?{query}" if query else path
         sent = "\r\n".join([f"{name}: {value}" for name, value in fields.items()])

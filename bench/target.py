@@ -1,7 +1,7 @@
-"""What is measured: a client of one API, and the processes behind it.
+"""Benchmark targets: a client for one API, and the server processes behind it.
 
-A cloud of our own is started in a directory that is removed afterwards, or a running one is used and
-left as it was found. The two APIs of one cloud are two targets with the same processes.
+The benchmark either starts a temporary cloud or uses a running one and leaves it unchanged. The two
+APIs of one cloud are two targets with the same processes.
 """
 
 from __future__ import annotations
@@ -29,7 +29,7 @@ FillListing = Callable[[str, int], None]
 
 
 class Target:
-    """A client, the roots of its server's processes, and how its names look in a listing."""
+    """A client, its server's root PIDs, and the marker of a name in its listings."""
 
     def __init__(
         self,
@@ -44,28 +44,28 @@ class Target:
         self.name = name
         self.client = client
         self.name_mark = name_mark
-        self.disposable = disposable  # the whole store is removed afterwards
+        self.disposable = disposable  # True if the whole store is deleted afterwards.
         self.fill_listing = fill_listing
         self._pids = pids
 
     def cpu_seconds(self) -> float:
-        """CPU time of the server's processes so far."""
+        """Return the cumulative CPU time of the server's processes."""
         return cpu_seconds(self._pids)
 
     def memory_bytes(self) -> int:
-        """Memory of the server's processes (proportional set size)."""
+        """Return the proportional set size of the server's processes."""
         return memory_bytes(self._pids)
 
 
 def target_name(api: str) -> str:
-    """What a cloud of ours is called in figures."""
+    """Return the display name of a Ringstack target."""
     return f"ringstack {api}"
 
 
 def targets_of(
     installation: Installation, apis: tuple[str, ...], *, disposable: bool
 ) -> list[Target]:
-    """The wanted APIs of a running cloud. Raises Failed when it is down."""
+    """Return a target for each of `apis` of a cloud, or raise Failed if it is down."""
     pid = installation.supervisor_pid()
     if pid is None:
         raise Failed(
@@ -97,7 +97,7 @@ def targets_of(
 
 
 def target_of_peer(peer: SwiftPeer) -> Target:
-    """The started peer."""
+    """Return the target for a running Swift peer."""
     return Target(
         PEER_SWIFT,
         SwiftClient(peer.auth_url, peer.user, peer.key),
@@ -109,9 +109,13 @@ def target_of_peer(peer: SwiftPeer) -> Target:
 
 
 def target_of_endpoint(endpoint: str, pids: list[int], variables: Mapping[str, str]) -> Target:
-    """Any S3 service, with PEER_ACCESS_KEY_ID, PEER_SECRET_ACCESS_KEY and PEER_REGION.
+    """Return the target for an arbitrary S3 service.
 
-    Without the processes it runs in, its CPU time and memory stay 0. Raises Failed.
+    `variables` provides PEER_ACCESS_KEY_ID, PEER_SECRET_ACCESS_KEY and PEER_REGION. If `pids` is
+    empty, CPU time and memory are reported as 0.
+
+    Raises:
+        Failed: The credentials are missing.
     """
     try:
         access_key, secret = variables["PEER_ACCESS_KEY_ID"], variables["PEER_SECRET_ACCESS_KEY"]
@@ -123,7 +127,11 @@ def target_of_endpoint(endpoint: str, pids: list[int], variables: Mapping[str, s
 
 @contextmanager
 def own_cloud(directory: Path) -> Iterator[Installation]:
-    """A cloud of four devices in `directory`, stopped and removed at the end. Raises Failed."""
+    """Run a four-device cloud in `directory`, and delete it on exit.
+
+    Raises:
+        Failed: The cloud does not start or stop.
+    """
     installation = Installation(directory)
     ports = ("--object-port", "0", "--api-port", "0")
     try:

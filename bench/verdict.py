@@ -1,7 +1,8 @@
-"""Ratios: ourselves beside the peer, and beside what the machine could do at most. Pure.
+"""Ratios of Ringstack's results to a peer's and to the machine's upper bounds. Pure.
 
-A floor says how many times the peer's rate ours has to be; for CPU time, how many times the peer's cost
-of an operation ours must fit into. Only figures of one run are compared.
+A floor is the minimum required ratio of Ringstack's rate to the peer's. For CPU time, it is the
+minimum ratio of the peer's cost per operation to Ringstack's. Only figures from the same run are
+compared.
 """
 
 from __future__ import annotations
@@ -43,7 +44,10 @@ COPIES = 3
 
 
 class Verdict(NamedTuple):
-    """`ratio` is ours over theirs, or theirs over ours where less is better."""
+    """A comparison with the peer.
+
+    `ratio` is Ringstack's value over the peer's, or the inverse where lower is better.
+    """
 
     what: str
     target: str
@@ -54,11 +58,11 @@ class Verdict(NamedTuple):
 
     @property
     def met(self) -> bool:
-        """The ratio reaches the floor."""
+        """Whether the ratio reaches the required minimum."""
         return self.ratio >= self.floor
 
     def to_json(self) -> dict[str, Any]:
-        """Plain data."""
+        """Return the comparison as plain data."""
         fields = {
             name: round(v, 3) if isinstance(v, float) else v for name, v in self._asdict().items()
         }
@@ -66,7 +70,7 @@ class Verdict(NamedTuple):
 
 
 class Share(NamedTuple):
-    """How much of a ceiling is reached: `ours` of `ceiling`, in the same unit."""
+    """A measured value (`ours`) and its upper bound (`ceiling`), in the same unit."""
 
     what: str
     target: str
@@ -75,11 +79,11 @@ class Share(NamedTuple):
 
     @property
     def ratio(self) -> float:
-        """Share of the ceiling."""
+        """The fraction of the upper bound that was reached."""
         return self.ours / self.ceiling if self.ceiling else 0.0
 
     def to_json(self) -> dict[str, Any]:
-        """Plain data."""
+        """Return the share as plain data."""
         return {
             "what": self.what,
             "target": self.target,
@@ -90,33 +94,35 @@ class Share(NamedTuple):
 
 
 def by_case(figures: Iterable[Figure]) -> Figures:
-    """Figures by target and case."""
+    """Index figures by target and case."""
     return {(figure.target, figure.case): figure for figure in figures}
 
 
 def verdicts(figures: Figures, targets: Iterable[str], peer: str) -> list[Verdict]:
-    """Each floor, for each of our targets that was measured beside the peer."""
-    found = []
+    """Compare each target with the peer, for each case that has a required ratio."""
+    results = []
     targets = list(targets)
     for case, floor in RATE_FLOORS:
         for target in targets:
-            ours, theirs = figures.get((target, case)), figures.get((peer, case))
-            if ours and theirs and theirs.rate:
-                what = f"{case.title}, {at_once(case)}"
-                ratio = ours.rate / theirs.rate
-                found.append(Verdict(what, target, ours.rate, theirs.rate, ratio, floor))
+            figure, peer_figure = figures.get((target, case)), figures.get((peer, case))
+            if figure and peer_figure and peer_figure.rate:
+                label = f"{case.title}, {at_once(case)}"
+                ratio = figure.rate / peer_figure.rate
+                results.append(Verdict(label, target, figure.rate, peer_figure.rate, ratio, floor))
     for case, floor in CPU_FLOORS:
         for target in targets:
-            ours, theirs = figures.get((target, case)), figures.get((peer, case))
-            if ours and theirs and ours.cpu_ms:
-                what = f"CPU ms per {case.title}"
-                ratio = theirs.cpu_ms / ours.cpu_ms
-                found.append(Verdict(what, target, ours.cpu_ms, theirs.cpu_ms, ratio, floor))
-    return found
+            figure, peer_figure = figures.get((target, case)), figures.get((peer, case))
+            if figure and peer_figure and figure.cpu_ms:
+                label = f"CPU ms per {case.title}"
+                ratio = peer_figure.cpu_ms / figure.cpu_ms
+                results.append(
+                    Verdict(label, target, figure.cpu_ms, peer_figure.cpu_ms, ratio, floor)
+                )
+    return results
 
 
 def shares(figures: Figures, targets: Iterable[str], ceilings: Ceilings) -> list[Share]:
-    """What each target reaches of the machine's own ceilings, with three copies of all data."""
+    """Compare each target with the machine's upper bounds, assuming three replicas."""
     bounds = (
         ("4 KiB PUTs of synced appends", SMALL_PUT, ceilings.synced_blocks_per_second / COPIES),
         ("4 KiB GETs of a bare server's", SMALL_GET, ceilings.bare_answers_per_second),
@@ -125,13 +131,13 @@ def shares(figures: Figures, targets: Iterable[str], ceilings: Ceilings) -> list
         ("256 MiB GET of cached reads", STREAM_OUT, ceilings.read_mb_per_second),
     )
     return [
-        Share(what, target, figures[target, case].rate, bound)
-        for what, case, bound in bounds
+        Share(label, target, figures[target, case].rate, bound)
+        for label, case, bound in bounds
         for target in targets
         if (target, case) in figures
     ]
 
 
 def at_once(case: Case) -> str:
-    """How many connections, in words."""
+    """Describe a case's connection count in words."""
     return "1 connection" if case.connections == 1 else f"{case.connections} connections"

@@ -1,9 +1,10 @@
-"""What a round of each kind of case does on one target, and how its answers are checked.
+"""The workload and response checks of each benchmark case type.
 
-Small objects: PUT writes new names, GET and HEAD choose among what was written, DELETE removes it in
-the order of writing and ends early when nothing is left. A listing is read page by page to its end;
-"changed" ones each follow a PUT, so that none can be answered from what the last one left behind.
-A stream is one object that is written or read once in a round.
+For small objects, PUT writes new names, and GET and HEAD pick random stored ones. DELETE removes
+them in write order and ends early when none are left.
+
+A listing is read page by page to its end. Each "changed" listing follows a PUT, so that it cannot
+be served from a cache. A stream is one object that is written or read once per round.
 """
 
 from __future__ import annotations
@@ -30,7 +31,7 @@ from bench.figure import (
 from bench.load import Tally
 from bench.target import Target
 
-COMPARED_BYTES_MAX = 64 * 1024  # of larger bodies, one of COMPARED_EVERY
+COMPARED_BYTES_MAX = 64 * 1024  # Of larger bodies, only one in COMPARED_EVERY is compared.
 COMPARED_EVERY = 8
 FILL_CONNECTIONS = 16
 LISTED_BODY = b"x"
@@ -38,14 +39,14 @@ STREAM_NAME = "stream"
 
 
 class Work(Protocol):
-    """Cases of one kind on one target."""
+    """The workload for one type of case on one target."""
 
     async def prepare(self) -> None:
-        """Make what the rounds need. Raises Failed."""
+        """Create the data that the rounds need, or raise Failed."""
         ...
 
     async def round(self, case: Case, seconds: float) -> Tally:
-        """One round."""
+        """Run one round of a case."""
         ...
 
 
@@ -66,10 +67,9 @@ class SmallWork:
         self._stored: list[int] = []
 
     async def prepare(self) -> None:
-        """Nothing: the first case writes."""
+        """Do nothing, because the first case writes the objects."""
 
     async def round(self, case: Case, seconds: float) -> Tally:
-        """One round."""
         action, check, numbers = {
             PUT: (self._put, self._check_put, self._fresh),
             GET: (self._get, self._check_get, self._any_stored()),
@@ -111,33 +111,33 @@ class SmallWork:
     async def _delete(self, number: int) -> Answer:
         return await self._client.delete(self._container, self._name(number))
 
-    def _check_put(self, number: int, answer: Answer) -> str | None:
+    def _check_put(self, number: int, response: Answer) -> str | None:
         del number
-        return None if answer.status in {200, 201} else f"PUT answered {answer.status}"
+        return None if response.status in {200, 201} else f"PUT answered {response.status}"
 
-    def _check_get(self, number: int, answer: Answer) -> str | None:
-        if answer.status != 200:
-            return f"GET answered {answer.status}"
-        if len(answer.body) != self._size:
+    def _check_get(self, number: int, response: Answer) -> str | None:
+        if response.status != 200:
+            return f"GET answered {response.status}"
+        if len(response.body) != self._size:
             return "GET of a wrong length"
         if self._size > COMPARED_BYTES_MAX and number % COMPARED_EVERY:
             return None
-        return None if answer.body == self._body(number) else "GET of wrong bytes"
+        return None if response.body == self._body(number) else "GET of wrong bytes"
 
-    def _check_head(self, number: int, answer: Answer) -> str | None:
+    def _check_head(self, number: int, response: Answer) -> str | None:
         del number
-        if answer.status != 200:
-            return f"HEAD answered {answer.status}"
-        good = self._length_line in answer.head.lower() + b"\r\n"
+        if response.status != 200:
+            return f"HEAD answered {response.status}"
+        good = self._length_line in response.head.lower() + b"\r\n"
         return None if good else "HEAD of a wrong length"
 
-    def _check_delete(self, number: int, answer: Answer) -> str | None:
+    def _check_delete(self, number: int, response: Answer) -> str | None:
         del number
-        return None if answer.status == 204 else f"DELETE answered {answer.status}"
+        return None if response.status == 204 else f"DELETE answered {response.status}"
 
 
 class ListingWork:
-    """Whole listings of a container that holds nothing else."""
+    """Complete listings of a dedicated container."""
 
     def __init__(self, target: Target, container: str, size: int) -> None:
         self._target = target
@@ -146,7 +146,7 @@ class ListingWork:
         self._names = [f"{number:05}" for number in range(size)]
 
     async def prepare(self) -> None:
-        """Make and fill the container. Raises Failed."""
+        """Create and fill the container, or raise Failed."""
         (await self._client.make_container(self._container)).expect()
         if self._target.fill_listing is not None:
             self._target.fill_listing(self._container, len(self._names))
@@ -165,7 +165,6 @@ class ListingWork:
             raise Failed("WrongListing", f"{self._target.name} lists {len(listed)} other names")
 
     async def round(self, case: Case, seconds: float) -> Tally:
-        """One round."""
         if case.operation == LIST_CHANGED:
             return await self._changed(seconds)
         return await load.run(
@@ -173,7 +172,10 @@ class ListingWork:
         )
 
     async def _changed(self, seconds: float) -> Tally:
-        """PUT and LIST in turns; the time is that of the listings, the CPU time that of both."""
+        """Alternate PUT and LIST.
+
+        The elapsed time covers only the listings, but the CPU time covers both.
+        """
         total = Tally()
         deadline = time.perf_counter() + seconds
         while True:
@@ -207,18 +209,18 @@ class ListingWork:
         return page
 
 
-def _check_stored(number: int, answer: Answer) -> str | None:
+def _check_stored(number: int, response: Answer) -> str | None:
     del number
-    return None if answer.status in {200, 201} else f"PUT answered {answer.status}"
+    return None if response.status in {200, 201} else f"PUT answered {response.status}"
 
 
-def _check_listed(number: int, answer: Answer) -> str | None:
-    del number, answer
-    return None  # every page was checked when it came
+def _check_listed(number: int, response: Answer) -> str | None:
+    del number, response
+    return None  # Each page was checked on arrival.
 
 
 class StreamWork:
-    """One large object, written and read as a stream of the same mebibyte again and again."""
+    """Streamed writes and reads of one large object that repeats one MiB of data."""
 
     def __init__(self, target: Target, container: str, size: int = STREAM_BYTES) -> None:
         self._client = target.client
@@ -227,11 +229,11 @@ class StreamWork:
         self._piece = random.Random(1).randbytes(MIB)
 
     async def prepare(self) -> None:
-        """Make the container. Raises Failed."""
+        """Create the container, or raise Failed."""
         (await self._client.make_container(self._container)).expect()
 
     async def round(self, case: Case, seconds: float) -> Tally:
-        """One round, however long it takes."""
+        """Transfer the object once, ignoring the time limit."""
         del seconds
         tally = Tally()
         started = time.perf_counter()
@@ -249,8 +251,8 @@ class StreamWork:
 
     async def _put(self) -> None:
         pieces = repeat(self._piece, self._size // MIB)
-        answer = await self._client.put(self._container, STREAM_NAME, pieces, size=self._size)
-        answer.expect()
+        response = await self._client.put(self._container, STREAM_NAME, pieces, size=self._size)
+        response.expect()
 
     async def _get(self) -> None:
         piece = self._piece * 2

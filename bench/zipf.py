@@ -1,6 +1,7 @@
-"""Keys drawn as people ask for them: few often, most seldom. Pure.
+"""Zipf-distributed key selection, in which a few keys get most requests. Pure.
 
-Rank r (from 1) has weight 1 / r^s. The cumulative weights are made once, a draw is one binary search.
+Rank r (from 1) has weight 1 / r^s. The cumulative weights are computed once, and each draw is one
+binary search.
 """
 
 from __future__ import annotations
@@ -10,7 +11,10 @@ from itertools import accumulate
 
 
 class Zipf:
-    """Ranks 0 to `count` - 1; `exponent` 0 is uniform, 1 is Zipf's own law."""
+    """A Zipf distribution over ranks 0 to `count` - 1.
+
+    An `exponent` of 0 is uniform, and 1 is the classic Zipf law.
+    """
 
     def __init__(self, count: int, exponent: float = 1.0) -> None:
         if count < 1 or exponent < 0:
@@ -19,10 +23,10 @@ class Zipf:
         self._sums = list(accumulate(weights))
 
     def rank(self, chance: float) -> int:
-        """The rank that a uniform `chance` (0 <= chance < 1) falls on."""
+        """Map a uniform random `chance` (0 <= chance < 1) to a rank."""
         return min(bisect_right(self._sums, chance * self._sums[-1]), len(self._sums) - 1)
 
     def share(self, rank: int) -> float:
-        """The probability of a rank."""
+        """Return the probability of a rank."""
         before = self._sums[rank - 1] if rank else 0.0
         return (self._sums[rank] - before) / self._sums[-1]

@@ -1,4 +1,7 @@
-"""Who may see a thing: its project and administrators; to everybody else it is not there."""
+"""Visibility of resources, which only their project and administrators can see.
+
+All other callers get a 404.
+"""
 
 from __future__ import annotations
 
@@ -17,45 +20,49 @@ PROJECT = re.compile(r"[A-Za-z0-9_-]{1,64}")
 
 
 def about(row: Row) -> dict[str, str]:
-    """A row as policy rules see it."""
+    """Return a row's attributes for policy checks."""
     return {"project_id": row["project_id"], "user_id": row.get("user_id") or ""}
 
 
 async def row_of(
-    db: Connection, context: RequestContext, table: sa.Table, name: str, what: str
+    db: Connection, context: RequestContext, table: sa.Table, name: str, resource_type: str
 ) -> Row:
-    """A row that the caller may see. Raises Fault 404; a 404 of ours never turns into 403."""
+    """Return a row that the caller may see.
+
+    Raises:
+        Fault: The row is missing or invisible (404). This is never converted to a 403.
+    """
     context.absence_is_open = True
     row = await rows.by_id(db, table, name)
     if row is None or not visible(context, row):
-        raise absent(what, name[:80])
+        raise absent(resource_type, name[:80])
     return row
 
 
 async def allowed(
-    db: Connection, context: RequestContext, table: sa.Table, name: str, what: str
+    db: Connection, context: RequestContext, table: sa.Table, name: str, resource_type: str
 ) -> Row:
-    """The same, and the route's rule is passed for it."""
-    row = await row_of(db, context, table, name, what)
+    """Return a visible row like `row_of`, and enforce the route's policy rule on it."""
+    row = await row_of(db, context, table, name, resource_type)
     context.allow(of=about(row))
     return row
 
 
 def visible(context: RequestContext, row: Row) -> bool:
-    """Whether a caller may know of a row."""
+    """Return True if the caller is in the row's project or is an administrator."""
     return row["project_id"] == context.identity.project_id or context.may("context_is_admin")
 
 
 def named_project(context: RequestContext) -> str:
-    """The project that a path is about (`target_id`). Raises Fault 400 for what is no id."""
-    found = context.variables["target_id"]
-    if not PROJECT.fullmatch(found):
-        raise Fault(400, f"'{found[:80]}' is not the id of a project.")
-    return found
+    """Return the project ID in the path (`target_id`), or raise a 400 Fault."""
+    project_id = context.variables["target_id"]
+    if not PROJECT.fullmatch(project_id):
+        raise Fault(400, f"'{project_id[:80]}' is not the id of a project.")
+    return project_id
 
 
 def own_project(context: RequestContext) -> str:
-    """The project that a new thing belongs to. Raises Fault 400 for a token without a project."""
+    """Return the project for a new resource, or raise a 400 Fault if the token has none."""
     if not context.identity.project_id:
         raise Fault(400, "Malformed request url: the token has no project.")
     return context.identity.project_id

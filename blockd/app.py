@@ -1,4 +1,4 @@
-"""Block storage put together: tables brought up to date, default types, routes."""
+"""Block Storage application setup: schema migration, default types and routes."""
 
 from __future__ import annotations
 
@@ -24,14 +24,14 @@ __all__ = ["PREFIX", "make_app", "prepare", "routes_of", "worker_of"]
 
 PREFIX = "/volume"
 ROOTS = frozenset({f"{PREFIX}/", f"{PREFIX}/v3/"})
-NOT_BUILT = (  # docs/reference/conformance-block.md
+NOT_BUILT = (  # See docs/reference/conformance-block.md.
     "v3/consistencygroups",
     "v3/cgsnapshots",
 )
 
 
 async def prepare(service: Service) -> None:
-    """Bring the tables up to date, add the default types, and hear of images."""
+    """Migrate the schema, create the default types and subscribe to image events."""
     image_changed = partial(uploads.image_changed, service)
     service.callbacks.subscribe(image_changed, "image", Event.AFTER_UPDATE)
     service.callbacks.subscribe(uploads.check_image_unread, "image", Event.BEFORE_DELETE)
@@ -42,23 +42,28 @@ async def prepare(service: Service) -> None:
 
 
 def routes_of(service: Service) -> list[Route]:
-    """Every operation of the Block Storage API."""
-    found = [route for resource in RESOURCES for route in resource(service).routes()]
-    return found + Discovery().routes()
+    """Return all routes of the Block Storage API."""
+    resource_routes = [route for resource in RESOURCES for route in resource(service).routes()]
+    return resource_routes + Discovery().routes()
 
 
 class BlockApp(App):
-    """The API. A path that ends where a name should be leads nowhere."""
+    """The Block Storage API application.
+
+    It returns 404 for a path with a trailing slash, except for the API roots.
+    """
 
     async def handle(self, request: Request) -> Response:
-        """Answer a request."""
         if request.path.endswith("/") and request.path not in ROOTS:
             return refusal(Fault(404, "The resource could not be found."))
         return await super().handle(request)
 
 
 def make_app(service: Service, authenticate: Authenticate, address: str) -> App:
-    """The API over a service. `address` is where it is when a client does not say (`http://host:port`)."""
+    """Create the Block Storage API application for a service.
+
+    `address` (`http://host:port`) is the base URL used when a request does not supply one.
+    """
     return BlockApp(
         service.env,
         RouteTable(routes_of(service), not_built=NOT_BUILT),

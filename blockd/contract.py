@@ -1,7 +1,9 @@
-"""What the Block Storage API needs of what is remote: exports of volumes on hosts, and a place for backups.
+"""Contracts for the remote dependencies of block storage: exports and backups.
 
-Each has a real maker and one in memory for tests. Errors are those of core.errors: Refused and its kinds when asking
-again changes nothing, Unavailable when it may.
+Each contract has a real implementation and an in-memory one for tests.
+
+Errors come from core.errors. Refused and its subclasses are permanent. Unavailable means that a
+retry may succeed.
 """
 
 from __future__ import annotations
@@ -13,7 +15,10 @@ import msgspec
 
 
 class Limits(msgspec.Struct, frozen=True):
-    """What a volume may do in a second; 0 is no limit. Bursts are allowed for a second's worth each."""
+    """Per-second I/O limits of a volume, where 0 means unlimited.
+
+    Each limit allows a burst of one second's allowance.
+    """
 
     read_iops: int = 0
     write_iops: int = 0
@@ -24,19 +29,19 @@ class Limits(msgspec.Struct, frozen=True):
 
 
 class ExportInfo(msgspec.Struct, frozen=True):
-    """Where a client finds an export: over TCP, and on the node that serves it through a unix socket as well."""
+    """The address of an export: TCP, and a Unix socket on the serving node."""
 
-    export: str  # the NBD export name
+    export: str  # The NBD export name.
     host: str
     port: int
     tls: bool = False
     unix_socket: str = ""
-    node: str = ""  # that has the volume's writer
-    via: str = ""  # that has the socket, when it is another
+    node: str = ""  # The node that runs the volume's writer.
+    via: str = ""  # The node that has the socket, if different from `node`.
 
 
 class ExportRow(msgspec.Struct, frozen=True):
-    """An export as `ringstack volume exports` shows it."""
+    """An export as listed by `ringstack volume exports`."""
 
     name: str
     volume_id: str
@@ -47,87 +52,114 @@ class ExportRow(msgspec.Struct, frozen=True):
 
 
 class Exports(Protocol):
-    """Volumes as NBD exports of one node. All attachments of one volume share its one writer. Every verb may be repeated.
+    """The NBD exports of one node.
 
-    Each raises Unavailable, with the code "NoNode" when the whole node does not answer.
+    All attachments of a volume share a single writer, and every method is idempotent.
+
+    Every method raises Unavailable with the code "NoNode" if the node does not respond.
     """
 
     async def open(
         self, volume_id: str, attachment_id: str, *, read_only: bool, limits: Limits, after: str
     ) -> ExportInfo:
-        """Serve a volume to one attachment. Raises NotFound, Unavailable.
+        """Export a volume for one attachment.
 
-        `after`: the writer whom `describe` has named. Heard after another one has come, however late, it takes nothing from him.
+        `after` is the writer that `describe` returned. If another writer has taken over since, the
+        request does not displace it, however late the request arrives.
+
+        Raises:
+            NotFound: The volume does not exist.
+            Unavailable: The volume cannot be exported now.
         """
         ...
 
     async def relay(self, attachment_id: str, info: ExportInfo) -> ExportInfo:
-        """Have an export of another node at a socket of this one, for guests that reach no other. `close` ends it."""
+        """Relay another node's export through a socket on this node.
+
+        This serves guests that cannot reach other nodes. `close` ends the relay.
+        """
         ...
 
     async def close(self, attachment_id: str) -> None:
-        """End an attachment: its clients are disconnected, what they flushed stays."""
+        """Close an attachment's export and disconnect its clients. Flushed writes are kept."""
         ...
 
     async def flush(self, volume_id: str) -> None:
-        """Make durable what the clients of a volume have written; nothing when it is not exported."""
+        """Make all client writes to a volume durable. Do nothing if the volume is not exported."""
         ...
 
     async def snapshot_together(self, pairs: Sequence[tuple[str, str]]) -> None:
-        """One cut through several volumes, each (volume id, snapshot id).
+        """Snapshot several volumes at the same point in time.
 
-        Writes of their clients are held, everything before is durable and remembered, then they go on.
+        `pairs` holds (volume ID, snapshot ID) tuples. Client writes are paused, all earlier writes
+        are made durable and recorded in the snapshots, and then writes resume.
         """
         ...
 
     async def hold(self, volume_ids: Sequence[str]) -> None:
-        """Let no write to these volumes begin until `release`, for some seconds at most."""
+        """Block new writes to these volumes until `release`, for a few seconds at most."""
         ...
 
     async def release(self, volume_ids: Sequence[str]) -> None:
-        """End a hold. Raises Conflict("HoldOver") when it had ended by itself: others have written since."""
+        """Resume writes after `hold`.
+
+        Raise Conflict("HoldOver") if the hold has already expired, because clients may have written
+        since.
+        """
         ...
 
     async def resize(self, volume_id: str, size: int) -> None:
-        """Grow an exported volume to `size` bytes, and tell its clients. Raises Conflict("Shrink")."""
+        """Grow an exported volume to `size` bytes and notify its clients.
+
+        Raise Conflict("Shrink") if `size` is smaller than the current size.
+        """
         ...
 
     async def rows(self) -> Sequence[ExportRow]:
-        """What the node serves."""
+        """List the exports of this node."""
         ...
 
 
 class Nodes(Protocol):
-    """The machines of the cluster, each of which serves volumes to its own guests."""
+    """The nodes of the cluster, each of which exports volumes to its local guests."""
 
     def near(self, host: str) -> str:
-        """The node that serves volumes to a host: itself, if it is one of ours, otherwise the API's own."""
+        """Return the node that exports volumes to a host.
+
+        This is the host itself if it is a cluster node, and otherwise the API's node.
+        """
         ...
 
     def names(self) -> Sequence[str]:
-        """All of them."""
+        """Return the names of all nodes."""
         ...
 
     def exports(self, node: str) -> Exports:
-        """What a node serves; "" is the API's own. Raises NotFound("NoNode")."""
+        """Return the exports of a node, where "" means the API's node.
+
+        Raise NotFound("NoNode") if the node is unknown.
+        """
         ...
 
 
 class Chunks(Protocol):
-    """Objects of backups: names below a container, contents of some MiB."""
+    """Storage for backup objects, which are a few MiB each and grouped in containers."""
 
     async def put(self, container: str, name: str, data: bytes) -> None:
-        """Store an object, making the container if need be."""
+        """Store an object, creating the container if necessary."""
         ...
 
     async def get(self, container: str, name: str) -> bytes:
-        """Contents of an object. Raises NotFound."""
+        """Return the contents of an object, or raise NotFound."""
         ...
 
     async def names(self, container: str, prefix: str) -> list[str]:
-        """Names of objects that begin so, some thousands at most: the first ones, in order."""
+        """Return the first object names that start with `prefix`, in sorted order.
+
+        The result holds a few thousand names at most.
+        """
         ...
 
     async def delete(self, container: str, name: str) -> None:
-        """Remove an object; one that is not there is no error."""
+        """Delete an object if it exists."""
         ...

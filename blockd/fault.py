@@ -1,4 +1,7 @@
-"""Refusals in the Block Storage API's form: {"badRequest": {"code", "message"}}. Pure."""
+"""Error responses of the Block Storage API. Pure.
+
+The body has the form `{"badRequest": {"code": ..., "message": ...}}`.
+"""
 
 from __future__ import annotations
 
@@ -23,7 +26,7 @@ NAMES = {
 
 
 def refusal(fault: Fault) -> Response:
-    """The response to a refusal."""
+    """Convert a Fault to an HTTP response."""
     detail: dict[str, object] = {"code": fault.status, "message": fault.message}
     if fault.status in {413, 429}:
         detail["retryAfter"] = "0"
@@ -31,13 +34,13 @@ def refusal(fault: Fault) -> Response:
     return Response(fault.status, [JSON, *fault.headers], body)
 
 
-def absent(what: str, name: str) -> Fault:
-    """404 as Cinder words it."""
-    return Fault(404, f"{what} {name} could not be found.")
+def absent(resource_type: str, name: str) -> Fault:
+    """Return a 404 Fault with Cinder's wording."""
+    return Fault(404, f"{resource_type} {name} could not be found.")
 
 
 def over_quota(resource: str, *, wanted: int, used: int, limit: int) -> Fault:
-    """413: a quota would be exceeded."""
+    """Return the 413 Fault for a request that would exceed a quota."""
     return Fault(
         413,
         f"Requested {resource} exceed the allowed quota: requested {wanted}, used {used}, limit {limit}.",
@@ -45,6 +48,6 @@ def over_quota(resource: str, *, wanted: int, used: int, limit: int) -> Fault:
     )
 
 
-def wrong_status(what: str, name: str, status: str, allowed: str) -> Fault:
-    """400: an operation that a status forbids."""
-    return Fault(400, f"Invalid {what}: {name} is {status}; it must be {allowed}.")
+def wrong_status(resource_type: str, name: str, status: str, allowed: str) -> Fault:
+    """Return the 400 Fault for an operation that the current status forbids."""
+    return Fault(400, f"Invalid {resource_type}: {name} is {status}; it must be {allowed}.")

@@ -1,7 +1,9 @@
-"""The policy rules of the Block Storage API with their documented defaults.
+"""Policy rules of the Block Storage API, with their documented defaults.
 
-Names are those of Cinder's policy reference, so that overrides written for it mean the same here; so do the three
-personas: administrators, members of the project and readers of it. `%(project_id)s` is the project of what is acted on.
+The rule names match Cinder's policy reference, so overrides written for Cinder have the same
+effect. The three personas also match: administrator, project member and project reader.
+
+`%(project_id)s` is the project of the target resource.
 """
 
 from __future__ import annotations

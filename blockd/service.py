@@ -1,4 +1,4 @@
-"""What every part of block storage works with: tables, policy, the volume library, images, and who hears of what."""
+"""Shared dependencies of block storage: database, policy, volumes and images."""
 
 from __future__ import annotations
 
@@ -14,14 +14,14 @@ from core.sql.database import Database
 from imaged.image_api import ImageAPI
 from volume.contract import Volumes
 
-ZONE = "nova"  # the one availability zone, by the name that clients expect of a cloud with one
+ZONE = "nova"  # The single availability zone, under the default name that clients expect.
 BACKEND = "ringstack"
 GIB = 1 << 30
 
 
 @dataclass(frozen=True)
 class Service:
-    """One Block Storage service."""
+    """Dependencies and state of one Block Storage service."""
 
     env: Env
     database: Database
@@ -36,22 +36,22 @@ class Service:
 
     @property
     def host(self) -> str:
-        """The one backend, as administrators see it."""
+        """The name of the single backend, as shown to administrators."""
         return f"{self.node}@{BACKEND}"
 
     @property
     def pool(self) -> str:
-        """The one pool of it: the object store."""
+        """The name of the backend's single pool, which is the object store."""
         return f"{self.host}#{BACKEND}"
 
     def now_us(self) -> int:
-        """Microseconds since 1970 UTC, by the clock that all API processes share."""
+        """Return microseconds since the Unix epoch, on the clock of all API processes."""
         return self.database.now_us(self.env.wall_us())
 
     def new_id(self) -> str:
-        """A fresh UUID."""
+        """Return a new UUID."""
         return uuid_text(self.env)
 
     def wake(self) -> None:
-        """There is new work: called after the transaction that wrote it."""
+        """Wake the job worker. Call this after the transaction that queued a job."""
         self.woken.set()

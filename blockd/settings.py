@@ -1,7 +1,9 @@
-"""What an operator may set about block storage, in `DATA/policy/block-settings.json`.
+"""Operator settings for block storage, in `DATA/policy/block-settings.json`.
 
-`backup_target` sends backups to a bucket of any S3 service instead of this cloud's own object store. The file then holds
-a secret, so nobody but its owner may read it. An unknown name or a value of the wrong type stops the start.
+`backup_target` sends backups to a bucket of any S3 service instead of this cloud's object store.
+The file then contains a secret and must be readable only by its owner.
+
+An unknown key or a value of the wrong type prevents startup.
 """
 
 from __future__ import annotations
@@ -20,7 +22,7 @@ Bucket = Annotated[str, msgspec.Meta(pattern=r"^[a-z0-9][a-z0-9.-]{1,61}[a-z0-9]
 
 
 class BackupTarget(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """A bucket of an S3 service, addressed by path."""
+    """An S3 bucket, accessed with path-style requests."""
 
     endpoint: Endpoint
     bucket: Bucket
@@ -30,13 +32,20 @@ class BackupTarget(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
 
 class Settings(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """Where backups go; None is this cloud's object store."""
+    """Block storage settings.
+
+    If `backup_target` is None, backups go to this cloud's object store.
+    """
 
     backup_target: BackupTarget | None = None
 
 
 def load(path: Path) -> Settings:
-    """The settings in a file; defaults when there is none. Raises Corrupt."""
+    """Load the settings from a file, or return the defaults if it does not exist.
+
+    Raises:
+        Corrupt: The file is invalid, or holds a secret and is accessible to other users.
+    """
     try:
         settings = msgspec.json.decode(path.read_bytes(), type=Settings)
         open_to_others = path.stat().st_mode & 0o077

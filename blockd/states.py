@@ -1,7 +1,10 @@
-"""States of volumes, snapshots, attachments and backups: {event: in which states it may happen, what it leads to}. Pure.
+"""State machines for volumes, snapshots, attachments and backups. Pure.
 
-A volume that nothing is being done with is AT_REST: its attachments say whether it is `available`, `reserved`, `attaching`, `detaching`
-or `in-use` (`resting`). So what ends well ends there, whatever has been attached or detached meanwhile.
+Each event defines its target status and the statuses in which it is allowed.
+
+A volume with no operation in progress is AT_REST. Its attachments then determine whether it is
+`available`, `reserved`, `attaching`, `detaching` or `in-use` (see `resting`). Successful operations
+end in AT_REST, so attachment changes made meanwhile are reflected.
 """
 
 from __future__ import annotations
@@ -15,7 +18,7 @@ AT_REST = "at rest"
 RESTING = ("available", "reserved", "attaching", "detaching", "in-use")
 USABLE = ("available", "in-use")
 DELETABLE = ("available", "error", "error_restoring", "error_extending", "error_managing")
-STATUSES = (  # that an administrator may set by hand
+STATUSES = (  # Statuses that an administrator may set with a status reset.
     *RESTING,
     *DELETABLE[1:],
     *("creating", "deleting", "error_deleting", "managing", "maintenance", "awaiting-transfer"),
@@ -31,7 +34,7 @@ SNAPSHOT_STATUSES = (
 
 
 class VolumeEvent(Enum):
-    """What happens to a volume."""
+    """Status transitions of a volume."""
 
     CREATED = step(AT_REST, "creating")
     NOT_CREATED = step("error", "creating")
@@ -44,7 +47,8 @@ class VolumeEvent(Enum):
     REIMAGE = step("downloading", "available", "error", "reserved")
     REIMAGED = step(AT_REST, "downloading")
     NOT_REIMAGED = step("error", "downloading")
-    # a service above has asked, and sees by itself that nothing came of it: its user needs the volume as it was
+    # Failure of an operation that another service requested. That service detects the failure, and
+    # the volume must stay usable.
     UNCHANGED = step(AT_REST, "extending", "downloading")
     UPLOAD = step("uploading", *USABLE)
     UPLOADED = step(AT_REST, "uploading")
@@ -65,7 +69,7 @@ class VolumeEvent(Enum):
 
 
 class SnapshotEvent(Enum):
-    """What happens to a snapshot."""
+    """Status transitions of a snapshot."""
 
     CREATED = step("available", "creating")
     NOT_CREATED = step("error", "creating")
@@ -80,7 +84,10 @@ class SnapshotEvent(Enum):
 
 
 class AttachmentEvent(Enum):
-    """What happens to an attachment. One that nobody has completed ends before its export does."""
+    """Status transitions of an attachment.
+
+    An incomplete attachment is marked as expired before its export is closed.
+    """
 
     CONNECTED = step("attaching", "reserved", "attaching")
     COMPLETED = step("attached", "reserved", "attaching", "attached")
@@ -88,7 +95,7 @@ class AttachmentEvent(Enum):
 
 
 class BackupEvent(Enum):
-    """What happens to a backup."""
+    """Status transitions of a backup."""
 
     CREATED = step("available", "creating")
     NOT_CREATED = step("error", "creating")
@@ -102,11 +109,11 @@ class BackupEvent(Enum):
 
 
 def resting(attachments: Iterable[str]) -> str:
-    """The status of a volume at rest, from those of its attachments."""
-    held = set(attachments)
-    if not held:
+    """Return the status of an idle volume, given the statuses of its attachments."""
+    statuses = set(attachments)
+    if not statuses:
         return "available"
-    for status, shown in (("attached", "in-use"), ("attaching", "attaching")):
-        if status in held:
-            return shown
-    return "reserved" if "reserved" in held else "detaching"
+    for status, volume_status in (("attached", "in-use"), ("attaching", "attaching")):
+        if status in statuses:
+            return volume_status
+    return "reserved" if "reserved" in statuses else "detaching"

@@ -1,4 +1,7 @@
-"""Times as the Block Storage API writes them: ISO 8601 with microseconds, UTC, no zone. Pure."""
+"""Timestamps of the Block Storage API: ISO 8601 in UTC, with microseconds. Pure.
+
+The format has no time zone suffix.
+"""
 
 from __future__ import annotations
 
@@ -8,17 +11,20 @@ EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
 
 
 def instant(us: int) -> str:
-    """Microseconds since 1970 as `2026-01-31T12:00:00.000000`."""
+    """Format microseconds since the Unix epoch as `2026-01-31T12:00:00.000000`."""
     return (EPOCH + timedelta(microseconds=us)).strftime("%Y-%m-%dT%H:%M:%S.%f")
 
 
 def instant_or_none(us: int | None) -> str | None:
-    """The same, and None for None."""
+    """Format a timestamp like `instant`, or return None for None."""
     return None if us is None else instant(us)
 
 
 def parsed(text: str) -> int | None:
-    """Microseconds since 1970 of an ISO 8601 time (UTC when it names no zone), or None when it is none."""
+    """Parse an ISO 8601 time into microseconds since the Unix epoch.
+
+    A time without a zone is UTC. Return None if the string is invalid.
+    """
     try:
         moment = datetime.fromisoformat(text.replace(" ", "+") if "T" in text else text)
     except ValueError:

@@ -1,4 +1,4 @@
-"""The microversions of the Block Storage API that are spoken here. Pure."""
+"""The supported microversions of the Block Storage API. Pure."""
 
 from __future__ import annotations
 

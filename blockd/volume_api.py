@@ -1,8 +1,14 @@
-"""Volumes for the services above: functions inside the caller's transaction, as `cinder.volume.API` has them.
+"""In-process volume API for other services, modelled on `cinder.volume.API`.
 
-Rows change in the caller's transaction; what the ring has to do is a job written in the same one. What a daemon has to do (`open_export`,
-`close_export`) has no `db`, may be repeated, and is never called inside a transaction. Whoever asks comes as a context: a volume that is not
-his (any more) is not there. Refusals are those of `core.errors`: NotFound, Conflict, Refused, with a message for the caller's client.
+Methods change rows in the caller's transaction, and queue jobs for storage operations in the same
+transaction.
+
+`open_export` and `close_export` call a block daemon. They take no `db`, are idempotent, and must
+not be called inside a transaction.
+
+The request context identifies the caller, and a volume that the caller does not own is treated as
+missing. Errors are NotFound, Conflict and Refused from `core.errors`, with messages suitable for
+the caller's client.
 """
 
 from __future__ import annotations
@@ -29,11 +35,14 @@ from imaged.image_api import Location
 
 log = logging.getLogger("ringstack.block")
 
-DEFERRED_S = 86_400  # longer than any job that starts or deletes a deferred snapshot
+DEFERRED_S = 86_400  # Longer than any job that starts or deletes a deferred snapshot.
 
 
 class Volume(msgspec.Struct, frozen=True):
-    """A volume. `size_gb` is GiB; `contents_id` is another one after each image that it was given."""
+    """A volume as other services see it.
+
+    `size_gb` is in GiB. `contents_id` changes with every reimage.
+    """
 
     id: str
     status: str
@@ -48,18 +57,23 @@ class Volume(msgspec.Struct, frozen=True):
 
 
 class VolumeRequest(msgspec.Struct, frozen=True):
-    """A volume to be made. `size_gb` is GiB."""
+    """Parameters for creating a volume. `size_gb` is in GiB."""
 
     name: str
     size_gb: int
     image_id: str = ""
     snapshot_id: str = ""
     volume_type: str = ""
-    filesystem: Filesystem | None = None  # only for a volume without an image or a snapshot
+    # Only for a volume that has no source image or snapshot.
+    filesystem: Filesystem | None = None
 
 
 class Snapshot(msgspec.Struct, frozen=True):
-    """A snapshot. `size_gb` is GiB; `location` is where an image that is made of it begins (`imaged.image_api`)."""
+    """A snapshot as other services see it.
+
+    `size_gb` is in GiB. `location` is the source for an image created from the snapshot (see
+    `imaged.image_api`).
+    """
 
     id: str
     status: str
@@ -69,7 +83,7 @@ class Snapshot(msgspec.Struct, frozen=True):
 
 
 class VolumeAPI:
-    """Block storage for services of the same process."""
+    """Block storage API for services in the same process."""
 
     def __init__(self, service: Service) -> None:
         self._service = service
@@ -78,20 +92,24 @@ class VolumeAPI:
         return context.under(self._service.policy, rule)
 
     async def volume(self, db: Connection, context: RequestContext, volume_id: str) -> Volume:
-        """A volume that the caller may see. Raises NotFound."""
+        """Return a volume that the caller may see, or raise NotFound."""
         with refusals():
-            asked = self._asked(context, "volume:get")
-            return await _volume(db, await _allowed(db, asked, volume_id))
+            block_context = self._asked(context, "volume:get")
+            return await _volume(db, await _allowed(db, block_context, volume_id))
 
     async def create(
         self, db: Connection, context: RequestContext, request: VolumeRequest
     ) -> Volume:
-        """A new volume of the caller's project, and the job that makes it.
+        """Create a volume in the caller's project and queue its creation job.
 
-        Counts against the project's quota, unless the service itself asks. Raises Refused ("OverQuota"), NotFound.
+        The volume counts against the project's quota, unless the caller is the service identity.
+
+        Raises:
+            Refused: The request is invalid or exceeds the quota (code "OverQuota").
+            NotFound: The source or type does not exist.
         """
-        asked = self._asked(context, "volume:create")
-        given = {
+        block_context = self._asked(context, "volume:create")
+        body = {
             "name": request.name,
             "size": request.size_gb,
             "imageRef": request.image_id,
@@ -99,38 +117,48 @@ class VolumeAPI:
             "volume_type": request.volume_type,
         }
         with refusals():
-            own = {"project_id": own_project(asked), "user_id": asked.identity.user_id}
-            asked.allow(of=own)
+            target = {
+                "project_id": own_project(block_context),
+                "user_id": block_context.identity.user_id,
+            }
+            block_context.allow(of=target)
             row = await create_volume.begin(
-                db, self._service, asked, given, filesystem=request.filesystem
+                db, self._service, block_context, body, filesystem=request.filesystem
             )
             return await _volume(db, row)
 
     async def delete(self, db: Connection, context: RequestContext, volume_id: str) -> None:
-        """Begin to remove a volume of the caller's, whether it is still being made or not.
+        """Start deleting one of the caller's volumes, even if it is still being created.
 
-        Nothing when it is gone, another project's by now (whatever the caller may do there), attached to something else, or has
-        snapshots: what anybody names stays. One that is only busy goes when that is over.
+        Do nothing if the volume is gone, is attached elsewhere or has snapshots. Also do nothing if
+        it now belongs to another project, regardless of the caller's roles there.
+
+        A volume that is only busy is deleted when it becomes idle.
         """
         await delete_volume.let_go(db, self._service, context, volume_id)
 
     async def extend(
         self, db: Connection, context: RequestContext, volume_id: str, size_gb: int
     ) -> None:
-        """Begin to enlarge a volume, attached or not; nothing when it is as large already. Raises NotFound, Refused.
+        """Start extending a volume, attached or not, unless it is already large enough.
 
-        Its size tells whether that has ended well: one that could not be enlarged is what it was.
+        The caller checks the size to detect success, because a failed extend leaves the volume
+        unchanged.
+
+        Raises:
+            NotFound: The volume does not exist.
+            Refused: The volume cannot be extended.
         """
-        asked = self._asked(context, "volume:extend")
+        block_context = self._asked(context, "volume:extend")
         with refusals():
-            row = await _allowed(db, asked, volume_id)
+            row = await _allowed(db, block_context, volume_id)
             if row["size"] < size_gb:
                 await volumes.begin(db, self._service, row, VolumeEvent.EXTEND)
                 wait_s, job = await references.patience_s(db, row["engine_id"]), "volume.extend"
                 await job_queue.add(
                     db,
                     self._service,
-                    asked,
+                    block_context,
                     job,
                     volume_id,
                     deadline_s=wait_s,
@@ -141,24 +169,32 @@ class VolumeAPI:
     async def attachment_create(
         self, db: Connection, context: RequestContext, volume_id: str, server_id: str
     ) -> str:
-        """Reserve a volume for a server; the attachment's id. The volume may still be being made.
+        """Reserve a volume for a server and return the new attachment's ID.
 
-        Each call is a new attachment. Raises NotFound, Refused: another has it, or its state forbids it.
+        The volume may still be `creating`. Every call creates a new attachment.
+
+        Raises:
+            NotFound: The volume does not exist.
+            Refused: The volume is attached elsewhere or its status forbids it.
         """
-        asked = self._asked(context, "volume:attachment_create")
+        block_context = self._asked(context, "volume:attachment_create")
         with refusals():
-            volume = await _allowed(db, asked, volume_id)
+            volume = await _allowed(db, block_context, volume_id)
             if volume["multiattach"] and volume["bootable"]:
-                asked.allow("volume:multiattach_bootable_volume", of=about(volume))
+                block_context.allow("volume:multiattach_bootable_volume", of=about(volume))
             row = await attachments.reserve(
                 db, self._service, volume, instance_id=server_id, unmade=True
             )
         return str(row["id"])
 
     async def open_export(self, attachment_id: str, host: str, device: str) -> dict[str, Any]:
-        """Have a daemon serve the volume to a host as `device` (`vdb`); what `attachment_connected` is to remember.
+        """Export the volume to a host as `device`, such as `vdb`.
 
-        Outside any transaction. Raises NotFound, Unavailable (also while the volume is being made).
+        Call this outside any transaction, and pass the result to `attachment_connected`.
+
+        Raises:
+            NotFound: The attachment has ended.
+            Unavailable: The daemon is unreachable or the volume is still being created.
         """
         with refusals():
             async with self._service.database.read() as db:
@@ -169,9 +205,11 @@ class VolumeAPI:
     async def attachment_connected(
         self, db: Connection, attachment_id: str, host: str, device: str, export: dict[str, Any]
     ) -> dict[str, Any]:
-        """Remember what `open_export` gave; the connection info for the host.
+        """Record the result of `open_export` and return the host's connection info.
 
-        Raises NotFound when the attachment is over, Unavailable when the export has to be opened again.
+        Raises:
+            NotFound: The attachment has ended.
+            Unavailable: The export must be opened again.
         """
         with refusals():
             row = await attachments.get(db, attachment_id)
@@ -179,19 +217,22 @@ class VolumeAPI:
         return attachments.info_of(export["connection"])
 
     async def without_way(self, db: Connection, attachment_ids: Sequence[str]) -> set[str]:
-        """Of these attachments those that no daemon serves: the node that did has died."""
-        found = await rows.filter_in(db, attachments.TABLE, "id", attachment_ids)
-        return {row["id"] for row in found if row["connection"] is None}
+        """Return the IDs of attachments that have no export, such as after node failure."""
+        attachment_rows = await rows.filter_in(db, attachments.TABLE, "id", attachment_ids)
+        return {row["id"] for row in attachment_rows if row["connection"] is None}
 
     async def attachment_complete(self, db: Connection, attachment_id: str) -> None:
-        """The machine has it: the volume is in use. Raises NotFound."""
+        """Mark an attachment as attached and its volume as in use, or raise NotFound."""
         with refusals():
             await attachments.complete(db, self._service, await attachments.get(db, attachment_id))
 
     async def close_export(self, attachment_id: str, host: str = "") -> None:
-        """Have no daemon serve it any more, to the `host` it was for; nothing when the attachment is over.
+        """Close an attachment's export to `host`, unless the attachment is gone.
 
-        Outside any transaction. Raises Unavailable.
+        Call this outside any transaction.
+
+        Raises:
+            Unavailable: The block daemon is unreachable.
         """
         async with self._service.database.read() as db:
             row = await rows.by_id(db, attachments.TABLE, attachment_id)
@@ -199,29 +240,32 @@ class VolumeAPI:
             await export_placement.close_export(self._service, row, host)
 
     async def attachments_leave(self, db: Connection, attachment_ids: Sequence[str]) -> None:
-        """A server is going: of these, none that is still on its way is served to it any more."""
+        """Expire the pending attachments of a server that is being deleted."""
         await attachments.leave(db, attachment_ids)
 
     async def attachment_replace(self, db: Connection, attachment_id: str) -> str:
-        """The same server has the volume somewhere else from now on: a new attachment, with no moment between in which it is free.
+        """Replace an attachment when its server moves, and return the new ID.
 
-        Its export is closed already. Raises NotFound.
+        The volume is never free in between. The old export must already be closed.
+
+        Raises:
+            NotFound: The attachment does not exist.
         """
         with refusals():
             row = await attachments.get(db, attachment_id)
             return str((await attachments.replace(db, self._service, row))["id"])
 
     async def attachment_delete(self, db: Connection, attachment_id: str) -> None:
-        """The attachment is over (its export is closed already); nothing when it is gone."""
+        """Delete an attachment whose export is closed. Do nothing if it is gone."""
         row = await rows.by_id(db, attachments.TABLE, attachment_id)
         if row is not None:
             await attachments.remove(db, self._service, row)
 
     async def snapshot(self, db: Connection, context: RequestContext, snapshot_id: str) -> Snapshot:
-        """A snapshot that the caller may see. Raises NotFound."""
-        asked = self._asked(context, "volume:get_snapshot")
+        """Return a snapshot that the caller may see, or raise NotFound."""
+        block_context = self._asked(context, "volume:get_snapshot")
         with refusals():
-            row = await allowed(db, asked, snapshots.TABLE, snapshot_id, "Snapshot")
+            row = await allowed(db, block_context, snapshots.TABLE, snapshot_id, "Snapshot")
             return _snapshot(row, await volumes.get(db, row["volume_id"]))
 
     async def snapshot_create(
@@ -233,16 +277,22 @@ class VolumeAPI:
         *,
         deferred: bool = False,
     ) -> Snapshot:
-        """Begin a snapshot of a volume, attached or not. Raises NotFound, Refused ("OverQuota").
+        """Start a snapshot of a volume, attached or not.
 
-        A `deferred` snapshot counts against the quota at once, but waits for `snapshots_start`.
+        A `deferred` snapshot counts against the quota immediately, but waits for `snapshots_start`.
+
+        Raises:
+            NotFound: The volume does not exist.
+            Refused: The status forbids it or the quota is exceeded (code "OverQuota").
         """
-        asked = self._asked(context, "volume:create_snapshot")
+        block_context = self._asked(context, "volume:create_snapshot")
         with refusals():
-            volume = await _allowed(db, asked, volume_id)
-            given = {"name": name}
+            volume = await _allowed(db, block_context, volume_id)
+            body = {"name": name}
             delay_s = DEFERRED_S if deferred else 0
-            row = await snapshots.create(db, self._service, asked, volume, given, delay_s=delay_s)
+            row = await snapshots.create(
+                db, self._service, block_context, volume, body, delay_s=delay_s
+            )
             return _snapshot(row, volume)
 
     async def snapshots_start(self, db: Connection, snapshot_ids: Sequence[str]) -> None:
@@ -253,28 +303,33 @@ class VolumeAPI:
     async def snapshot_delete(
         self, db: Connection, context: RequestContext, snapshot_id: str
     ) -> None:
-        """Begin to remove a snapshot, whether it is still being taken or not.
+        """Start deleting a snapshot, even if it is still being created.
 
-        Nothing when it is gone, or something else is being done with it: what anybody uses stays.
+        Do nothing if the snapshot is gone or another operation is using it.
         """
         row = await rows.by_id(db, snapshots.TABLE, snapshot_id)
-        asked = self._asked(context, "volume:delete_snapshot")
-        if row is None or row["status"] == "deleting" or not visible(asked, row):
+        block_context = self._asked(context, "volume:delete_snapshot")
+        if row is None or row["status"] == "deleting" or not visible(block_context, row):
             return
         try:
-            asked.allow(of=about(row))
-            await snapshots.delete(db, self._service, asked, row, SnapshotEvent.GIVE_UP)
+            block_context.allow(of=about(row))
+            await snapshots.delete(db, self._service, block_context, row, SnapshotEvent.GIVE_UP)
         except Refused as error:
             log.info("snapshot %s stays: %s", snapshot_id, error.message)
 
     async def check_reimage(
         self, db: Connection, context: RequestContext, volume_id: str, image_id: str
     ) -> None:
-        """Raise now what `reimage` would, once the one server that has the volume has let go of the way to it: NotFound, Refused."""
-        asked = self._asked(context, "volume:reimage")
+        """Raise the error that `reimage` would raise after the server has disconnected.
+
+        Raises:
+            NotFound: The volume does not exist.
+            Refused: The image or status is unsuitable, or several servers use the volume.
+        """
+        block_context = self._asked(context, "volume:reimage")
         with refusals():
-            row = await _allowed(db, asked, volume_id)
-            await reimage.fitting_image(db, self._service, asked, row, image_id)
+            row = await _allowed(db, block_context, volume_id)
+            await reimage.fitting_image(db, self._service, block_context, row, image_id)
             volumes.check_status(row, *RESTING, "error")
         if len(await volumes.attachments_of(db, volume_id)) > 1:
             raise Refused("Shared", f"Volume {volume_id} is attached to several servers.")
@@ -282,23 +337,30 @@ class VolumeAPI:
     async def reimage(
         self, db: Connection, context: RequestContext, volume_id: str, image_id: str
     ) -> str:
-        """Begin to write a volume anew from an image; it is `downloading` meanwhile. Raises NotFound, Refused (too large an image).
+        """Start reimaging a volume, which has the status `downloading` meanwhile.
 
-        A server may hold it, as long as no host is told the way to it. Returns the `contents_id` that it has if that ends well;
-        otherwise it is what it was.
+        A server may have reserved the volume, but no host may be connected to it. A failed reimage
+        leaves the volume unchanged.
+
+        Returns:
+            The `contents_id` that the volume will have on success.
+
+        Raises:
+            NotFound: The volume does not exist.
+            Refused: The volume cannot be reimaged, for example because the image is too large.
         """
-        asked = self._asked(context, "volume:reimage")
+        block_context = self._asked(context, "volume:reimage")
         with refusals():
-            row = await _allowed(db, asked, volume_id)
-            asked.allow("volume:reimage_reserved", of=about(row))
+            row = await _allowed(db, block_context, volume_id)
+            block_context.allow("volume:reimage_reserved", of=about(row))
             return await reimage.begin(
-                db, self._service, asked, row, image_id, reserved=True, unmarked=True
+                db, self._service, block_context, row, image_id, reserved=True, unmarked=True
             )
 
     async def give_up_reimage(
         self, db: Connection, context: RequestContext, contents_id: str
     ) -> None:
-        """The volume that `reimage` has promised these contents does not get them any more; nothing when it has them."""
+        """Cancel the reimage that returned `contents_id`, unless it has completed."""
         await reimage.call_off(db, self._service, context, contents_id)
 
 
@@ -323,9 +385,9 @@ async def _volume(db: Connection, row: Row) -> Volume:
 
 
 def _snapshot(row: Row, parent: Row) -> Snapshot:
-    place = Location(row["engine_id"], row["engine_snapshot_id"])
+    location = Location(row["engine_id"], row["engine_snapshot_id"])
     about = parent["image_metadata"] or {}
-    return Snapshot(row["id"], row["status"], row["size"], place, about)
+    return Snapshot(row["id"], row["status"], row["size"], location, about)
 
 
 def _connector(host: str, device: str) -> Row:

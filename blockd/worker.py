@@ -1,4 +1,4 @@
-"""Does what block storage promised with 202; see core/jobs/worker.py."""
+"""Worker for the jobs of requests accepted with 202. See core/jobs/worker.py."""
 
 from __future__ import annotations
 
@@ -9,5 +9,5 @@ from core.jobs.worker import Worker
 
 
 def worker_of(service: Service) -> Worker[Service]:
-    """One process's share of the work."""
+    """Create the block storage job worker for this process."""
     return Worker(service, job_queue.JOBS, HANDLERS, tidy=messages.forget_before)

@@ -1,1 +1,1 @@
-"""The `ringstack` command: one file for each noun."""
+"""The `ringstack` command, with one module per noun."""

@@ -1,4 +1,7 @@
-"""The cloud's own APIs as its administrator uses them from a command: one token, plain calls, errors in the services' words."""
+"""Minimal client that CLI commands use to call the cloud's APIs as administrator.
+
+It uses one token and raises errors with the services' own messages.
+"""
 
 from __future__ import annotations
 
@@ -30,13 +33,13 @@ Body = dict[str, Any]
 
 
 class OpenStack:
-    """Calls below `/network/v2.0`, `/compute/v2.1` and the like. `log_in` first."""
+    """Client for paths such as `/network/v2.0` and `/compute/v2.1`. Call `log_in` first."""
 
     def __init__(self, installation: Installation) -> None:
         config = installation.config()
         self._secrets = installation.secrets()
         self._keys = installation.keys
-        # what makes somebody an administrator never goes to another machine in clear
+        # Never send administrator tokens to another machine unencrypted.
         self._client: Client | ServiceLink = (
             Client(near_url(config, config.api_port))
             if identity_place(installation, config).here
@@ -48,9 +51,14 @@ class OpenStack:
         self.administrator = Identity(user_id="")
 
     async def log_in(self) -> None:
-        """As the administrator, in the administrator's project, whatever has become of that password: whoever may read the machine's keys may.
+        """Create an administrator token for the admin project from this machine's keys.
 
-        Raises NotFound when nobody administers that project any more, Refused, Unavailable.
+        No password is needed, because read access to the keys grants administrator rights.
+
+        Raises:
+            NotFound: The project has no administrator.
+            Refused: The identity service rejected the request.
+            Unavailable: The cloud has not started or is unreachable.
         """
         if not self._keys.exists():
             raise Unavailable("NoKeys", "this cloud has not started yet")
@@ -63,16 +71,29 @@ class OpenStack:
         self.token = service.sealed(self.administrator, LOG_IN_US)
 
     async def _find_administrator(self) -> Identity:
-        """Whoever has the role on the project that the cloud began with; of several the one who had it first, if still called so."""
+        """Return a user with the admin role on the cloud's initial project.
+
+        If there are several, prefer the user with the original administrator's name.
+        """
         path = f"/identity/v3/role_assignments?include_names&scope.project.id={self.project_id}"
-        found = (await self.call("GET", path, as_machine=True))["role_assignments"]
-        people = [one for one in found if "user" in one and one["role"]["name"] == "admin"]
+        assignments = (await self.call("GET", path, as_machine=True))["role_assignments"]
+        people = [
+            assignment
+            for assignment in assignments
+            if "user" in assignment and assignment["role"]["name"] == "admin"
+        ]
         if not people:
             text = f"nobody has the role admin on the project {self.project_id} any more"
             raise NotFound("NoAdministrator", text)
         first = self._secrets.user.rpartition(":")[2]
-        one = min(people, key=lambda one: (one["user"]["name"] != first, one["user"]["name"]))
-        user, project = one["user"], one["scope"]["project"]
+        chosen = min(
+            people,
+            key=lambda assignment: (
+                assignment["user"]["name"] != first,
+                assignment["user"]["name"],
+            ),
+        )
+        user, project = chosen["user"], chosen["scope"]["project"]
         return Identity(
             user_id=user["id"],
             user_name=user["name"],
@@ -86,9 +107,15 @@ class OpenStack:
     async def call(
         self, method: str, path: str, body: Any = None, *, as_machine: bool = False
     ) -> Body:
-        """The body of a success, `{}` when it has none. Raises NotFound, Conflict, Refused, Unavailable.
+        """Send a request and return the response body, or `{}` if it has none.
 
-        `as_machine`: not as the administrator, but as `MACHINE_ID`.
+        With `as_machine`, the request is sent as `MACHINE_ID` instead of as the administrator.
+
+        Raises:
+            NotFound: Status 404.
+            Conflict: Status 409.
+            Refused: Another client error.
+            Unavailable: A server error or no response.
         """
         service = path.split("/")[1]
         headers = {
@@ -99,33 +126,38 @@ class OpenStack:
         return answered(await self._client.call(method, path, body, headers=headers))
 
     async def named(self, path: str, kind: str, name: str) -> Body | None:
-        """The first of a collection that has this name, or None."""
+        """Return the first item of a collection with this name, or None."""
         joint = "&" if "?" in path else "?"
-        found = await self.call("GET", f"{path}{joint}name={quote(name, safe='')}")
-        rows: list[Body] = found[kind]
+        listing = await self.call("GET", f"{path}{joint}name={quote(name, safe='')}")
+        rows: list[Body] = listing[kind]
         return next((row for row in rows if row["name"] == name), None)
 
     async def host_is_up(self, name: str) -> bool | None:
-        """True once this host takes servers, for `until`. Raises Conflict while somebody has declared it down."""
+        """Return True if the compute host is up, else None, for use with `until`.
+
+        Raises:
+            Conflict: An operator has forced the host down.
+        """
         path = f"/compute/v2.1/os-services?binary=nova-compute&host={quote(name, safe='')}"
         services = (await self.call("GET", path))["services"]
-        if any(one["forced_down"] for one in services):
+        if any(service["forced_down"] for service in services):
             again = f"openstack compute service set --up {name} nova-compute"
             raise Conflict("DeclaredDown", f"this host was declared down; to undo that: {again}")
-        return True if any(one["state"] == "up" for one in services) else None
+        return True if any(service["state"] == "up" for service in services) else None
 
 
 def answered(reply: Reply) -> Body:
-    """The body of a success. Raises an error with the service's own words."""
+    """Return a successful reply's body, or raise an error with the service's message."""
     decoded = reply.json()
     body: Body = decoded if isinstance(decoded, dict) else {}
     if reply.status < 300:
         return body
     inner: Any = next(iter(body.values()), None)
     source = inner if isinstance(inner, dict) else body
-    said = source.get("message") or source.get("description")  # telemetry's word for it
-    said = said.get("reason") if isinstance(said, dict) else said
-    message = str(said or f"the service answers {reply.status}")
+    # The telemetry API uses `description`.
+    detail = source.get("message") or source.get("description")
+    detail = detail.get("reason") if isinstance(detail, dict) else detail
+    message = str(detail or f"the service answers {reply.status}")
     if reply.status == 404:
         raise NotFound("NotFound", message)
     if reply.status >= 500:
@@ -133,13 +165,17 @@ def answered(reply: Reply) -> Body:
     raise (Conflict if reply.status == 409 else Refused)("Service", message)
 
 
-async def until(look: Callable[[], Awaitable[T | None]], what: str, timeout_s: float) -> T:
-    """What `look` finds, once it finds something. Raises Unavailable when that takes too long."""
+async def until(poll: Callable[[], Awaitable[T | None]], what: str, timeout_s: float) -> T:
+    """Call a polling function until it returns a value other than None, and return it.
+
+    Raises:
+        Unavailable: No value was returned within `timeout_s` seconds.
+    """
     began = time.monotonic()
     while True:
-        found = await look()
-        if found is not None:
-            return found
+        result = await poll()
+        if result is not None:
+            return result
         if time.monotonic() - began > timeout_s:
             raise Unavailable("TooSlow", f"{what} takes longer than {timeout_s:.0f} s")
         await asyncio.sleep(LOOK_S)

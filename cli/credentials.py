@@ -1,7 +1,7 @@
-"""The administrator's credentials as they count now.
+"""The administrator's current credentials.
 
-Their owner is the identity service. `secrets.json` has those that the cloud began with, and the only copy of the password: there is none
-to be had from its hash.
+The identity service is authoritative. `secrets.json` holds the initial credentials and the only
+plaintext copy of the password, which cannot be recovered from its hash.
 """
 
 from __future__ import annotations
@@ -15,14 +15,17 @@ from cli.api_client import OpenStack
 from core.errors import Unavailable
 from core.installation import Installation, Secrets
 
-RIGHT = "right"  # what the identity service says of a password that logs in
+RIGHT = "right"  # The identity service's result for a valid password.
 REASONS = {"expired": "the password of {} has expired", "disabled": "the user {} is disabled"}
 
 
 class Credentials(NamedTuple):
-    """`secrets` with the user, the project and the S3 key of now; `token` is the administrator's, "" while nobody can be asked.
+    """The administrator's current credentials and the state of the password.
 
-    `trouble` says why the password does not count.
+    Attributes:
+        secrets: The secrets with the current user, project and S3 key.
+        token: An administrator token, or "" if the identity service is unreachable.
+        trouble: The reason that the password may not work, or "".
     """
 
     secrets: Secrets
@@ -31,7 +34,10 @@ class Credentials(NamedTuple):
 
 
 def credentials_of(installation: Installation) -> Credentials:
-    """What counts now; while the cloud does not run, what counted last. Raises as `OpenStack.log_in`."""
+    """Return the current credentials, or the stored ones if the cloud is down.
+
+    Raises the same errors as `OpenStack.log_in`.
+    """
     if installation.supervisor_pid() is None:
         return Credentials(installation.secrets())
     return asyncio.run(_ask(installation))
@@ -45,42 +51,57 @@ async def _ask(installation: Installation) -> Credentials:
     except Unavailable as error:
         return Credentials(secrets, "", f"nobody could say whether these count: {error.message}")
     access, secret = await _access_key(cloud, secrets.access_key)
-    who = cloud.administrator
+    admin = cloud.administrator
     secrets = msgspec.structs.replace(
         secrets,
-        user=f"{who.project_name}:{who.user_name}",
+        user=f"{admin.project_name}:{admin.user_name}",
         access_key=access,
         secret_key=secret,
     )
     state = await state_of_password(cloud, secrets.key)
-    return Credentials(secrets, cloud.token, _trouble(installation, who.user_name, state))
+    return Credentials(secrets, cloud.token, _trouble(installation, admin.user_name, state))
 
 
-async def _access_key(cloud: OpenStack, known: str) -> tuple[str, str]:
-    """The key that is known, while it is there; else another one of the administrator, who gets one if there is none."""
+async def _access_key(cloud: OpenStack, stored_access_key: str) -> tuple[str, str]:
+    """Return an S3 key pair of the administrator, preferring the stored key.
+
+    A new pair is created if the administrator has none.
+    """
     path = f"/identity/v3/users/{cloud.administrator.user_id}/credentials/OS-EC2"
     listed = (await cloud.call("GET", path))["credentials"]
-    own = [one for one in listed if one["tenant_id"] == cloud.project_id]
-    if not own:
-        own = [(await cloud.call("POST", path, {"tenant_id": cloud.project_id}))["credential"]]
-    one = min(own, key=lambda one: (one["access"] != known, one["access"]))
-    return one["access"], one["secret"]
+    project_keys = [
+        credential for credential in listed if credential["tenant_id"] == cloud.project_id
+    ]
+    if not project_keys:
+        project_keys = [
+            (await cloud.call("POST", path, {"tenant_id": cloud.project_id}))["credential"]
+        ]
+    chosen = min(
+        project_keys,
+        key=lambda credential: (credential["access"] != stored_access_key, credential["access"]),
+    )
+    return chosen["access"], chosen["secret"]
 
 
 async def state_of_password(cloud: OpenStack, password: str) -> str:
-    """`RIGHT`, "wrong" or one of `REASONS`: would it log the administrator in?"""
+    """Check a password for the administrator without logging in.
+
+    Returns:
+        `RIGHT`, "wrong" or a key of `REASONS`.
+    """
     path = f"/identity/v3/users/{cloud.administrator.user_id}/password/check"
-    found = await cloud.call("POST", path, {"user": {"password": password}}, as_machine=True)
-    return str(found["password"])
+    response = await cloud.call("POST", path, {"user": {"password": password}}, as_machine=True)
+    return str(response["password"])
 
 
 def _trouble(installation: Installation, name: str, state: str) -> str:
     if state == RIGHT:
         return ""
-    from cli.cloud.up import command_line_for  # much to load, for a rare day
+    # Imported here because it is slow to load and rarely needed.
+    from cli.cloud.up import command_line_for
 
     new = f"`{command_line_for(installation)('password')}` makes a new one"
     if state in REASONS:
         return f"{REASONS[state].format(name)}: {new}"
-    ask = f"`{command_line_for(installation)('password --ask')}` has this machine know it"
-    return f"the password of {name} has been changed: {ask}, {new}"
+    store_hint = f"`{command_line_for(installation)('password --ask')}` has this machine know it"
+    return f"the password of {name} has been changed: {store_hint}, {new}"

@@ -1,14 +1,18 @@
-"""A socket that listens where `--listen` says, in whichever family that is."""
+"""Listening sockets for `--listen` addresses, in IPv4 or IPv6."""
 
 from __future__ import annotations
 
 import socket
 
-EVERY_ADDRESS = "::"  # those of IPv4 too: the machine's own programs come by 127.0.0.1
+EVERY_ADDRESS = "::"  # Also accepts IPv4, because local programs connect to 127.0.0.1.
 
 
 def listener_at(host: str, port: int, backlog: int | None = None) -> socket.socket:
-    """Raises OSError when the port is taken, or the address is not this machine's."""
+    """Create a listening socket.
+
+    Raises:
+        OSError: The port is in use or the address is not on this machine.
+    """
     return socket.create_server(
         (host, port),
         family=socket.AF_INET6 if ":" in host else socket.AF_INET,

@@ -17,46 +17,60 @@ from core.errors import Conflict
 from core.installation import Installation
 
 VARIABLE = "RINGSTACK_DATA"
-HOME_DATA = Path(".local/share/ringstack")  # below the home directory: where a new cloud is made
-MACHINE_NOTE = Path("/etc/ringstack/data")  # the cloud that the machine starts
+# Default location of a new cloud, relative to the home directory.
+HOME_DATA = Path(".local/share/ringstack")
+# File that holds the data directory of the cloud started at boot.
+MACHINE_NOTE = Path("/etc/ringstack/data")
 
 
 def default_data() -> Path:
-    """The directory of the cloud that is meant, or where a new one would be."""
-    if named := os.environ.get(VARIABLE):
-        return expanded(Path(named))
+    """Return the data directory of the selected cloud, or the default for a new one."""
+    if from_environment := os.environ.get(VARIABLE):
+        return expanded(Path(from_environment))
     return next((data for data in _candidates() if _is_cloud(data)), default_data_dir())
 
 
-def expanded(named: Path) -> Path:
-    """A directory as somebody has named it; with `sudo`, `~` is the home of whoever called that, as in their shell."""
+def expanded(directory: Path) -> Path:
+    """Expand `~` in a path and make it absolute.
+
+    Under `sudo`, `~` is the invoking user's home directory, as in their shell.
+    """
     *_, home = _homes()
-    path = home.joinpath(*named.parts[1:]) if named.parts[:1] == ("~",) else named.expanduser()
+    path = (
+        home.joinpath(*directory.parts[1:])
+        if directory.parts[:1] == ("~",)
+        else directory.expanduser()
+    )
     return path.absolute()
 
 
 def as_it_runs(data: Path) -> Path:
-    """A directory by the name under which its cloud runs: processes and namespaces are known by that, and links give it others.
+    """Return the data directory under the path that its running cloud uses.
 
-    Raises Conflict when it was moved from under its cloud.
+    Processes and namespaces are identified by that path, and symlinks can give the directory other
+    paths.
+
+    Raises:
+        Conflict: The directory was moved while its cloud was running.
     """
     installation = Installation(data)
     try:
         process = Path(f"/proc/{int(installation.pid_file.read_text())}")
         words = (process / "cmdline").read_bytes().split(b"\0")
         began = words.index(b"cli.supervisor")
-        named = Path(os.fsdecode(words[words.index(b"--data", began) + 1]))
+        running_path = Path(os.fsdecode(words[words.index(b"--data", began) + 1]))
         if process.stat().st_uid != installation.pid_file.stat().st_uid:
-            return data  # the id has gone to somebody else, who may call anything so
-        if named.exists() and named.samefile(data):
-            return named
-        held = {os.path.realpath(one) for one in (process / "fd").iterdir()}
-    except (OSError, ValueError, IndexError):  # no cloud runs that we may look at
+            # Another user's process has reused the PID, so its arguments are untrusted.
+            return data
+        if running_path.exists() and running_path.samefile(data):
+            return running_path
+        open_files = {os.path.realpath(descriptor) for descriptor in (process / "fd").iterdir()}
+    except (OSError, ValueError, IndexError):  # No running cloud is visible to this user.
         return data
-    if str((installation.run / "lock").resolve()) in held:
+    if str((installation.run / "lock").resolve()) in open_files:
         raise Conflict(
             "MovedRunning",
-            f"the cloud in {data} still runs, as {named}: move it back there, `ringstack down`, and move it then",
+            f"the cloud in {data} still runs, as {running_path}: move it back there, `ringstack down`, and move it then",
         )
     return data
 
@@ -67,7 +81,7 @@ def meaning(data: Path) -> dict[str, str]:
 
 
 def _is_cloud(data: Path) -> bool:
-    """Whether one is there that we may look at: the machine's is its owner's."""
+    """Return True if a directory holds a cloud that this user can access."""
     try:
         return Installation(data).exists
     except PermissionError:
@@ -75,7 +89,11 @@ def _is_cloud(data: Path) -> bool:
 
 
 def default_data_dir() -> Path:
-    """Where this user's first cloud is made; with `sudo` that of whoever called it, who is to use it without."""
+    """Return the directory for this user's first cloud.
+
+    Under `sudo`, it is in the invoking user's home directory, so that they can use the cloud
+    without `sudo`.
+    """
     *_, home = _homes()
     return home / HOME_DATA
 
@@ -86,7 +104,7 @@ def _candidates() -> Iterator[Path]:
 
 
 def _homes() -> Iterator[Path]:
-    """The user's own; for `sudo` also that of whoever called it."""
+    """Yield this user's home directory and, under `sudo`, the invoking user's."""
     yield Path.home()
     caller = os.environ.get("SUDO_USER")
     if caller and os.geteuid() == 0:

@@ -1,4 +1,4 @@
-"""The `ringstack` command. Each subcommand is imported only when it is used, so that start-up is quick."""
+"""Entry point of the `ringstack` command. Subcommands are imported lazily to keep startup fast."""
 
 from __future__ import annotations
 
@@ -54,38 +54,41 @@ SYSTEM_TOOLS = ("/usr/local/sbin", "/usr/sbin", "/sbin")
 
 
 def find_system_tools() -> None:
-    """Have this process and those that it starts find them, also for who became root by `su`, which keeps the PATH of a user."""
-    known = os.environ.get("PATH", os.defpath).split(":")
-    os.environ["PATH"] = ":".join(dict.fromkeys((*known, *SYSTEM_TOOLS)))
+    """Add the sbin directories to the PATH of this process and its children.
+
+    This is needed after `su`, which keeps the unprivileged user's PATH.
+    """
+    directories = os.environ.get("PATH", os.defpath).split(":")
+    os.environ["PATH"] = ":".join(dict.fromkeys((*directories, *SYSTEM_TOOLS)))
 
 
 class RootRequired(Refused):
-    """The files and daemons of the cloud in `data` are root's."""
+    """Error raised when root owns the files and daemons of the cloud in `data`."""
 
-    def __init__(self, why: str, data: Path) -> None:
-        super().__init__("OfRoot", f"{why} {data}: call this with `sudo`")
+    def __init__(self, reason: str, data: Path) -> None:
+        super().__init__("OfRoot", f"{reason} {data}: call this with `sudo`")
         self.data = data
 
 
 def again_as_root(arguments: list[str], data: Path) -> None:
-    """Become the same command under `sudo`, which decides whether this user may. Returns where there is none."""
+    """Re-execute this command under `sudo`, or return if `sudo` is not installed."""
     from cli.locate_data_dir import VARIABLE
 
     if sudo := shutil.which("sudo"):
         click.echo("the cloud is root's: going on with sudo", err=True)
-        # Its path lacks this program, and it drops what the shell says of the cloud.
+        # The PATH of sudo lacks this program, and sudo drops the variable that selects the cloud.
         os.execv(sudo, ["sudo", "env", f"{VARIABLE}={data}", sys.executable, *arguments])  # noqa: S606
 
 
 class LazyGroup(click.Group):
-    """A group that knows its commands by name and imports them when asked."""
+    """A command group that imports each subcommand on demand."""
 
     def __call__(self) -> Any:
-        """Run as the program of this process, whose arguments are the context's `obj`."""
+        """Run as the main program, passing the original arguments as the context's `obj`."""
         return self.main(obj=sys.orig_argv[1:])
 
     def list_commands(self, ctx: click.Context) -> list[str]:
-        """Names in the order of use."""
+        """Return the command names in their typical order of use."""
         del ctx
         return list(COMMANDS)
 
@@ -99,13 +102,13 @@ class LazyGroup(click.Group):
         return command
 
     def format_commands(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
-        """List commands without importing them."""
+        """List the commands without importing them."""
         del ctx
         with formatter.section("Commands"):
             formatter.write_dl([(name, text) for name, (_, text) in COMMANDS.items()])
 
     def invoke(self, ctx: click.Context) -> Any:
-        """Show our own errors as one line and exit code 1."""
+        """Run a subcommand, and report expected errors as one line with exit code 1."""
         try:
             return super().invoke(ctx)
         except RingstackError as error:
@@ -115,12 +118,10 @@ class LazyGroup(click.Group):
         except PermissionError as error:
             if not os.geteuid():
                 raise
-            what = f"{error.filename}: " if error.filename else ""
-            text = f"{what}{error.strerror}; what root runs or has made needs `sudo ringstack {ctx.invoked_subcommand} …`"
+            path_prefix = f"{error.filename}: " if error.filename else ""
+            text = f"{path_prefix}{error.strerror}; what root runs or has made needs `sudo ringstack {ctx.invoked_subcommand} …`"
             raise click.ClickException(text) from error
-        except (
-            OSError
-        ) as error:  # a disk that is full or can only be read, a path that leads nowhere
+        except OSError as error:  # For example, a full or read-only disk, or a missing path.
             if error.errno in {errno.ENOSPC, errno.EDQUOT} and not error.filename:
                 raise click.ClickException(f"{error.strerror}: make some room first") from error
             if isinstance(error, TimeoutError):
@@ -135,10 +136,11 @@ class LazyGroup(click.Group):
 @click.version_option(package_name="ringstack")
 def main() -> None:
     """Ringstack: a small private cloud with S3, Swift and OpenStack-compatible APIs."""
-    # numpy would begin with a thread for each processor that turns for a tenth of a second, here and in every daemon
+    # Otherwise numpy starts one thread per CPU, each spinning for 0.1 s, in this process and every
+    # daemon.
     os.environ.setdefault("OPENBLAS_NUM_THREADS", "1")
     find_system_tools()
-    # what a command has started goes with it, also when it is told to stop
+    # Exit normally on SIGTERM, so that the command's child processes are also stopped.
     signal.signal(signal.SIGTERM, lambda number, _: sys.exit(128 + number))
 
 

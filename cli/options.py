@@ -1,4 +1,4 @@
-"""Options that many commands share."""
+"""Options shared by many commands."""
 
 from __future__ import annotations
 
@@ -19,12 +19,15 @@ Command = TypeVar("Command", bound=Callable[..., Any])
 
 
 def data_option(command: Command) -> Command:
-    """`--data DIR`: the directory of the cloud, whose files and daemons the command uses."""
+    """Add `--data DIR` to a command that uses the cloud's files and daemons."""
     return _data_option(command, _own_data)
 
 
 def credentials_option(command: Command) -> Command:
-    """The same for what needs no more than credentials, and is its owner's also while root runs the cloud."""
+    """Add `--data DIR` to a command that needs only the credentials.
+
+    The cloud's owner can run such a command even while root runs the cloud.
+    """
     return _data_option(command, _data)
 
 
@@ -42,7 +45,10 @@ def _data_option(
 
 
 def _data(context: click.Context, _option: click.Parameter, value: Path) -> Path:
-    """The directory; what root makes in it is its owner's when the command has ended."""
+    """Resolve the data directory.
+
+    When running as root, give new files to the directory's owner after the command ends.
+    """
     data = as_it_runs(expanded(value))
     if not os.geteuid():
         context.call_on_close(partial(hand_over_after, data))
@@ -56,12 +62,12 @@ def _own_data(context: click.Context, option: click.Parameter, value: Path) -> P
 
 
 def json_option(command: Command) -> Command:
-    """`--json`: plain data instead of a table."""
+    """Add `--json`, which prints JSON instead of a table."""
     return click.option("--json", "as_json", is_flag=True, help="Print JSON.")(command)
 
 
 def without_option(command: Command) -> Command:
-    """`--without compute`."""
+    """Add the `--without compute` option."""
     return click.option(
         "--without",
         multiple=True,

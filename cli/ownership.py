@@ -1,7 +1,10 @@
-"""Whose the files of a cloud are: its owner's, also when root has run it or a command of it.
+"""File ownership of a cloud that root runs on behalf of another user.
 
-So the owner can go on without root after `sudo ringstack …`. What is replaced while daemons may read it is the owner's from the
-beginning (`core.real.write_durably`); the rest is handed over when root has done.
+Files belong to the cloud's owner, so that the owner can continue without root after `sudo ringstack
+…`.
+
+Files that are replaced while daemons may read them are created with the right owner
+(`core.real.write_durably`). All other files are handed over when root has finished.
 """
 
 from __future__ import annotations
@@ -17,53 +20,67 @@ from core.installation import Installation
 
 
 def hand_over(installation: Installation) -> None:
-    """Give what root has made in somebody's cloud to that somebody; by anybody but root nothing is done."""
+    """Give root-owned files in a user's cloud to that user. Do nothing unless running as root."""
     if os.geteuid() or not installation.exists or not installation.data.stat().st_uid:
         return
-    from noded.device_cluster_record import device_paths  # which takes a while to load
+    # Imported here because it is slow to load.
+    from noded.device_cluster_record import device_paths
 
     places = {installation.data}
     with contextlib.suppress(RingstackError):
-        places |= set(device_paths(installation))  # the ring may name any place, as a device's
-    for place in places:
+        # The ring may place devices outside the data directory.
+        places |= set(device_paths(installation))
+    for directory in places:
         with contextlib.suppress(FileNotFoundError):
-            owner = place.stat()
+            owner = directory.stat()
             if owner.st_uid:
-                _give(place, owner.st_uid, owner.st_gid)
+                _give(directory, owner.st_uid, owner.st_gid)
 
 
 def hand_over_after(data: Path) -> None:
-    """What a command of root's has made; while root runs the cloud, that is left to the supervisor's end."""
+    """Hand over the files that a root command created.
+
+    While root runs the cloud, the supervisor does this when it exits.
+    """
     installation = Installation(data)
     if installation.supervisor_pid() is None or installation.pid_file.stat().st_uid:
         hand_over(installation)
 
 
-def _give(place: Path, user: int, group: int) -> None:
-    for _, directories, files, parent in os.fwalk(place):
+def _give(directory: Path, user: int, group: int) -> None:
+    for _, directories, files, parent in os.fwalk(directory):
         for name in (*directories, *files):
-            with contextlib.suppress(OSError):  # it has gone, or is the device of a volume
-                found = os.stat(name, dir_fd=parent, follow_symlinks=False)
-                # another name of a file may be elsewhere, and not this user's
-                if not found.st_uid and (stat.S_ISDIR(found.st_mode) or found.st_nlink == 1):
+            # The file was deleted, or is a volume's device.
+            with contextlib.suppress(OSError):
+                file_stat = os.stat(name, dir_fd=parent, follow_symlinks=False)
+                # Skip files with other hard links, which may be outside this user's directory.
+                if not file_stat.st_uid and (
+                    stat.S_ISDIR(file_stat.st_mode) or file_stat.st_nlink == 1
+                ):
                     os.chown(name, user, group, dir_fd=parent, follow_symlinks=False)
 
 
 def check_ours(installation: Installation) -> None:
-    """Raises OfRoot for others than root where root runs this cloud, or ran it when it was cut off: files and daemons are root's.
+    """Raise an error if the cloud's files and daemons belong to root and not this user.
 
-    Then the command goes on as root unasked; so where another user has a hand in the place, Refused is raised instead.
+    This applies while root runs the cloud, and after such a run was interrupted.
+
+    Raises:
+        RootRequired: The command must re-run as root, which happens without confirmation.
+        Refused: Another user owns part of the path, so re-running as root would be unsafe.
     """
     with contextlib.suppress(FileNotFoundError):
         if os.geteuid() in {0, installation.pid_file.stat().st_uid}:
             return
-        place = installation.pid_file
-        ways = (place, *place.parents, *place.resolve().parents)
-        if theirs := next(
-            (one for one in ways if one.lstat().st_uid not in {0, os.geteuid()}), None
+        pid_path = installation.pid_file
+        ways = (pid_path, *pid_path.parents, *pid_path.resolve().parents)
+        if foreign_path := next(
+            (component for component in ways if component.lstat().st_uid not in {0, os.geteuid()}),
+            None,
         ):
             raise Refused(
-                "OfAnother", f"{theirs} is another user's: if you trust them, call this with `sudo`"
+                "OfAnother",
+                f"{foreign_path} is another user's: if you trust them, call this with `sudo`",
             )
         runs = installation.supervisor_pid() is not None
         text = "runs the cloud in" if runs else "ran, when it was cut off, the cloud in"

@@ -1,1 +1,1 @@
-"""Servers: the Compute and Placement APIs, the scheduler, and the agent that runs guests on a host."""
+"""Compute service: the Compute and Placement APIs, scheduler and host agent."""

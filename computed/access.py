@@ -1,4 +1,8 @@
-"""Who may see a thing: its project and administrators; to everybody else it is not there."""
+"""Visibility checks for compute resources.
+
+A resource is visible to its project and to administrators, and appears not to exist to other
+callers.
+"""
 
 from __future__ import annotations
 
@@ -12,22 +16,26 @@ from core.sql.rows import Row
 
 
 def policy_target(row: Row) -> dict[str, str]:
-    """A row as policy rules see it."""
+    """Return the policy target for a row."""
     return {"project_id": row["project_id"], "user_id": row.get("user_id") or ""}
 
 
 def is_admin(call: ApiRequest) -> bool:
-    """Whether an administrator asks."""
+    """Return True if the caller is an administrator."""
     return call.may("context_is_admin")
 
 
 def visible(call: ApiRequest, row: Row) -> bool:
-    """Whether a caller may know of a row."""
+    """Return True if the caller may see a row."""
     return row["project_id"] == call.identity.project_id or is_admin(call)
 
 
 async def get_visible_server(db: Connection, call: ApiRequest, name: str | None = None) -> Row:
-    """The server of the path (`server_id`) if the caller may see it. Raises Fault 404, which never turns into 403."""
+    """Return the server named by `name` or the path's `server_id`, if it is visible.
+
+    Raises:
+        Fault: 404 if the server is missing or not visible. This is never converted to 403.
+    """
     call.absence_is_open = True
     server_id = name or call.variables["server_id"]
     row = await rows.by_id(db, servers.TABLE, server_id)
@@ -37,19 +45,19 @@ async def get_visible_server(db: Connection, call: ApiRequest, name: str | None 
 
 
 async def get_authorized_server(db: Connection, call: ApiRequest) -> Row:
-    """The same, and the route's rule is passed for it."""
+    """Return the visible server of the path, after enforcing the route's policy rule."""
     row = await get_visible_server(db, call)
     call.allow(of=policy_target(row))
     return row
 
 
 def caller_project(call: ApiRequest) -> str:
-    """The project that a new thing belongs to. Raises Fault 400 for a token without a project."""
+    """Return the caller's project ID, or raise a 400 Fault if the token has none."""
     if not call.identity.project_id:
         raise bad_request("Malformed request url: the token has no project.")
     return call.identity.project_id
 
 
 def authorize_for_project(call: ApiRequest) -> None:
-    """Pass the route's rule for the caller's own project."""
+    """Enforce the route's policy rule against the caller's project."""
     call.allow(of={"project_id": caller_project(call), "user_id": call.identity.user_id})

@@ -1,4 +1,4 @@
-"""The compute service put together: tables brought up to date, routes."""
+"""Assembly of the compute service: schema migration, routes and the HTTP app."""
 
 from __future__ import annotations
 
@@ -21,25 +21,29 @@ __all__ = ["PREFIX", "make_app", "prepare", "routes_of", "worker_of"]
 PREFIX = "/compute"
 ROOTS = frozenset({f"{PREFIX}/", f"{PREFIX}/v2.1/", f"{PREFIX}/v2/"})
 OLD_HEADER = "x-openstack-nova-api-version"
-NOT_BUILT = ("v2.1/os-assisted-volume-snapshots",)  # docs/reference/conformance-compute.md
+NOT_BUILT = ("v2.1/os-assisted-volume-snapshots",)  # See docs/reference/conformance-compute.md.
 
 
 async def prepare(service: Service) -> None:
-    """Bring the tables up to date."""
+    """Migrate the compute tables to the current schema."""
     await migrate(service.database, SCHEMA)
 
 
 def routes_of(service: Service) -> list[Route]:
-    """Every operation of the Compute API."""
-    found = [route for resource in RESOURCES for route in resource(service).routes()]
-    return found + Discovery().routes()
+    """Return all routes of the Compute API."""
+    resource_routes = [route for resource in RESOURCES for route in resource(service).routes()]
+    return resource_routes + Discovery().routes()
 
 
 class ComputeApp(App):
-    """The API. Its microversion has an older header too; a path that ends where a name should be leads nowhere."""
+    """The Compute API application.
+
+    It also supports Nova's legacy microversion header. A path that ends in a slash where a name is
+    expected returns 404.
+    """
 
     async def handle(self, request: Request) -> Response:
-        """Answer a request."""
+        """Handle a request, translating legacy `/v2` paths and microversion headers."""
         path = request.path
         if path.endswith("/") and path not in ROOTS and not path.startswith(f"{PREFIX}/metadata/"):
             return error_response(Fault(404, "The resource could not be found."))
@@ -61,7 +65,10 @@ class ComputeApp(App):
 
 
 def make_app(service: Service, authenticate: Authenticate, address: str) -> App:
-    """The API over a service. `address` is where it is when a client does not say (`http://host:port`)."""
+    """Create the Compute API application for a service.
+
+    `address` (`http://host:port`) is the base URL used when a request does not indicate one.
+    """
     return ComputeApp(
         service.env,
         RouteTable(routes_of(service), not_built=NOT_BUILT),

@@ -1,8 +1,12 @@
-"""Consoles of guests for browsers, at the address of the APIs: the screen and the serial line of a server, wherever it runs.
+"""Browser proxy for the VNC and serial consoles of servers on any host.
 
-`GET /screen/vnc_lite.html` is a page with noVNC; a WebSocket at `/screen/vnc?token=…` (or `/screen/serial?token=…`) is joined to the
-machine that the token was made for, as long as the log-in holds that asked for it. A browser must come from our own page, not from another's (CVE-2015-0259).
-Files are served from noVNC's own directory alone, and paths never lead out of it (CVE-2021-3654).
+The proxy is served at the same address as the APIs. `GET /screen/vnc_lite.html` returns a noVNC
+page. A WebSocket at `/screen/vnc?token=…` or `/screen/serial?token=…` is connected to the guest
+that the token was issued for. The connection lasts as long as the login that requested the token
+remains valid.
+
+Browsers must connect from a page of the same origin (CVE-2015-0259). noVNC files are served only
+from its directory, and paths cannot escape it (CVE-2021-3654).
 """
 
 from __future__ import annotations
@@ -28,7 +32,7 @@ from core.http.websocket import WebSocket
 
 log = logging.getLogger("ringstack.console")
 
-# Debian's package, or its JavaScript alone as `make setup` puts it there
+# Debian's package, or only its JavaScript as installed by `make setup`.
 NOVNC = (Path("/usr/share/novnc"), Path("/usr/local/share/ringstack/novnc"))
 OWN = {
     "console.js": Path(__file__).with_name("console.js"),
@@ -46,22 +50,25 @@ POLICY = (
     "default-src 'none'; script-src 'self'; style-src 'self' 'unsafe-inline'; img-src 'self' data:; "
     "connect-src 'self' ws: wss:; base-uri 'none'; frame-ancestors 'self'"
 )
-JOINED_MAX = 4  # by one token: the page, its next try, and somebody who looks on
-LOOK_S = 2.0  # between two looks at whether somebody still may
+JOINED_MAX = 4  # Connections per token: the page, its reconnect attempt and an observer.
+LOOK_S = 2.0  # Interval between checks for a revoked login.
 
 IsRevoked = Callable[[Identity], bool]
 
 
 class ConsoleProxy:
-    """Answers all requests below `consoles.PATH`. `is_revoked`: whether a log-in does not count any more."""
+    """Handler for all requests below `consoles.PATH`.
+
+    The `is_revoked` callback returns True if a login is no longer valid.
+    """
 
     def __init__(self, service: Service, is_revoked: IsRevoked, *, look_s: float = LOOK_S) -> None:
         self._service = service
         self._is_revoked, self._look_s = is_revoked, look_s
-        self._joined: Counter[str] = Counter()  # by token
+        self._joined: Counter[str] = Counter()  # Open connections per token.
 
     async def handle(self, request: Request) -> Response:
-        """A page's file, or a WebSocket."""
+        """Serve a static file or upgrade the request to a WebSocket."""
         path = request.path.removeprefix(consoles.PATH).removeprefix("/")
         try:
             if not websocket.is_offered(request):
@@ -74,7 +81,7 @@ class ConsoleProxy:
         return _answer(403, "text/plain", b"another site's page opens no console")
 
     async def _join(self, kind: str, token: str, client: WebSocket) -> None:
-        """Join a client to a machine until one of both goes."""
+        """Relay data between a client and a guest console until either side disconnects."""
         if self._joined[token] >= JOINED_MAX:
             await client.close(websocket.LATER, "the console is open too often")
             return
@@ -95,10 +102,10 @@ class ConsoleProxy:
             await client.close(websocket.REFUSED, "the token opens no console now")
         finally:
             self._joined[token] -= 1
-            self._joined += Counter()  # forgets tokens that nobody uses
+            self._joined += Counter()  # Drop tokens whose count is zero.
 
     def _check(self, identity: Identity) -> None:
-        """Raise Refused when somebody has lost what he opened a console with."""
+        """Raise Refused if the login that opened the console has been revoked."""
         if self._is_revoked(identity):
             raise Refused("Revoked", "whoever opened it may not any more")
 
@@ -119,13 +126,13 @@ async def _tell(client: WebSocket, line: ConsoleLine) -> None:
         await line.write(data)
 
 
-async def _until_one_ends(*several: Coroutine[None, None, None]) -> None:
-    """Do all at once until one has ended. Raises what that one raises."""
-    tasks = [asyncio.create_task(one) for one in several]
+async def _until_one_ends(*coroutines: Coroutine[None, None, None]) -> None:
+    """Run coroutines concurrently until one finishes, and propagate its exception."""
+    tasks = [asyncio.create_task(coroutine) for coroutine in coroutines]
     try:
         done, _ = await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
-        for one in done:
-            one.result()
+        for finished in done:
+            finished.result()
     finally:
         for task in tasks:
             task.cancel()
@@ -133,9 +140,12 @@ async def _until_one_ends(*several: Coroutine[None, None, None]) -> None:
 
 
 def is_own_page(request: Request) -> bool:
-    """The page that opens a WebSocket is of this address, port included; none is told by clients that are no browsers.
+    """Return True if the `Origin` header matches this host and port, or is absent.
 
-    The object store serves what tenants write on another port of the same host.
+    Non-browser clients send no `Origin`.
+
+    The port matters because the object store serves tenant content on another port of the same
+    host.
     """
     origin = request.header("origin")
     if origin is None:
@@ -147,12 +157,16 @@ def is_own_page(request: Request) -> bool:
 
 
 def token_of(request: Request) -> str:
-    """The token that a request names; empty when none."""
+    """Return the console token in the query string, or an empty string."""
     return parse_qs(request.query).get("token", [""])[0]
 
 
 def file_of(path: str) -> tuple[str, bytes]:
-    """Type and contents of our page, or of one of noVNC's files. Raises NotFound."""
+    """Return the content type and bytes of the console page or of a noVNC file.
+
+    Raises:
+        NotFound: The path does not name a file that may be served.
+    """
     if path in OWN:
         return KINDS[OWN[path].suffix], OWN[path].read_bytes()
     parts = [part for part in path.split("/") if part]
@@ -160,9 +174,9 @@ def file_of(path: str) -> tuple[str, bytes]:
     if kind is None or not parts or any(part.startswith(".") for part in parts):
         raise NotFound("NoPage", "there is no such page")
     for root in NOVNC:
-        found = root.joinpath(*parts)
-        if found.is_file() and found.resolve().is_relative_to(root.resolve()):
-            return kind, found.read_bytes()
+        file_path = root.joinpath(*parts)
+        if file_path.is_file() and file_path.resolve().is_relative_to(root.resolve()):
+            return kind, file_path.read_bytes()
     raise NotFound("NoPage", "there is no such page")
 
 

@@ -1,10 +1,15 @@
-"""What a host's compute agent is told and what it tells, and what it asks of a hypervisor.
+"""Messages between the compute service and host agents, and the hypervisor API.
 
-The agent asks for all the servers of its host (`GET /compute/host/HOST?seen=VERSION&wait_s=S`, which answers when they
-differ from the version seen), compares them with what the hypervisor runs, takes one idempotent step after another,
-and reports (`POST /compute/host/HOST`). What is wanted is complete; what must happen once (a reboot)
-is an order with an id, which the agent remembers durably. What is to go is named as well: a machine or a device that is in no list is
-left alone and reported, because whoever made the list may know less than the host. Both sides are of the role `service`.
+The agent long-polls for all servers of its host with `GET
+/compute/host/HOST?seen=VERSION&wait_s=S`, which responds when the desired state differs from that
+version. The agent compares it with the hypervisor's state, applies idempotent steps one at a time,
+and reports with `POST /compute/host/HOST`.
+
+The desired state is complete. An action that must happen only once, such as a reboot, is an order
+with an ID, which the agent stores durably.
+
+Deletion is explicit. A guest or device that appears in no list is reported but left alone, because
+the service may have less information than the host. Both sides use the role `service`.
 """
 
 from __future__ import annotations
@@ -16,33 +21,33 @@ from typing import Any, Protocol
 import msgspec
 
 RUNNING, STOPPED, PAUSED, SUSPENDED, ABSENT = "running", "stopped", "paused", "suspended", "absent"
-SCREEN, SERIAL = "vnc", "serial"  # kinds of consoles
-CRASHED = "crashed"  # only observed: off, and neither its guest nor anybody here turned it off
+SCREEN, SERIAL = "vnc", "serial"  # Console types.
+CRASHED = "crashed"  # Observed only: powered off, but not by the guest or by this service.
 FREEZE_TIMEOUT_S = 60  # for the guest agent, which first writes all dirty pages to the disks
 THAW_TIMEOUT_S = 20
 
 
 class Disk(msgspec.Struct, frozen=True):
-    """A volume as an NBD export, by the unix socket of this host's block daemon or over TCP."""
+    """A volume exported over NBD, through the local block daemon's Unix socket or TCP."""
 
     volume_id: str
     attachment_id: str
-    device: str  # vda
+    device: str  # For example, vda.
     export: str
     unix_socket: str = ""
     host: str = ""
     port: int = 0
     size_bytes: int = 0
     read_only: bool = False
-    boot_index: int = -1  # 0 is booted from
+    boot_index: int = -1  # The disk with index 0 is the boot disk.
     bus: str = "virtio"
-    kind: str = "disk"  # or cdrom
+    kind: str = "disk"  # Either disk or cdrom.
     tag: str = ""
     serial_chars: int | None = None  # The serial number is this prefix of `volume_id`; None: all.
 
 
 class Interface(msgspec.Struct, frozen=True):
-    """A network port; its tap is made by the network agent of this host."""
+    """A network port, whose tap device is created by the host's network agent."""
 
     port_id: str
     mac: str
@@ -53,56 +58,66 @@ class Interface(msgspec.Struct, frozen=True):
 
 
 class Domain(msgspec.Struct, frozen=True):
-    """The machine of a server."""
+    """The virtual machine definition of a server."""
 
     server_id: str
-    name: str  # instance-00000001
+    name: str  # For example, instance-00000001.
     memory_mb: int
     vcpus: int
     disks: tuple[Disk, ...] = ()
     interfaces: tuple[Interface, ...] = ()
-    config_drive: dict[str, str] = {}  # path: base64 of its contents; no drive when empty
-    machine: str = ""  # machine type of the image's properties; the driver's default when empty
-    firmware: str = ""  # uefi when the image asks
-    guest_agent: bool = False  # the image promises that QEMU's listens in the guest
+    # Maps paths to Base64 contents. Empty means no config drive.
+    config_drive: dict[str, str] = {}
+    # Machine type from the image properties. Empty means the driver's default.
+    machine: str = ""
+    firmware: str = ""  # Set to uefi if the image requires it.
+    # The image declares that the QEMU guest agent runs in the guest.
+    guest_agent: bool = False
     project_id: str = ""
     user_id: str = ""
     display_name: str = ""
     flavor_name: str = ""
-    config_drive_copies: dict[str, str] = {}  # path: the path in `config_drive` that it repeats
+    # Maps a path to the path in `config_drive` that it duplicates.
+    config_drive_copies: dict[str, str] = {}
     config_drive_bus: str = "ide"
     local_time: bool = False  # The real-time clock shows the host's local time instead of UTC.
 
 
 class Order(msgspec.Struct, frozen=True):
-    """Something that happens once."""
+    """An action that the agent must perform exactly once."""
 
-    id: int  # of one server, growing
-    kind: str  # start, reboot (guest is asked first), reset, resize_disk (argument: attachment id)
+    id: int  # Increases per server.
+    # One of start, reboot (tries a graceful shutdown first), reset or resize_disk (`argument` is
+    # the attachment ID).
+    kind: str
     argument: str = ""
 
 
 class DesiredServer(msgspec.Struct, frozen=True):
-    """What one server should be here. Without a domain nothing of it may remain on the host."""
+    """The desired state of one server on a host.
+
+    If `domain` is None, the host must remove everything that belongs to the server.
+    """
 
     server_id: str
     domain: Domain | None
     power: str = RUNNING
     orders: tuple[Order, ...] = ()
-    stop_s: int = 60  # how long a guest may take to power itself off
-    gone: tuple[str, ...] = ()  # attachments and ports that it was to have and is to have no more
+    stop_s: int = 60  # Time allowed for the guest to shut down.
+    # IDs of attachments and ports that were desired earlier and must now be removed.
+    gone: tuple[str, ...] = ()
 
     @property
     def devices(self) -> set[str]:
-        """Ids of the attachments and ports that it is to have."""
+        """IDs of the desired attachments and ports."""
         if self.domain is None:
             return set()
-        disks = {one.attachment_id for one in self.domain.disks}
-        return disks | {one.port_id for one in self.domain.interfaces}
+        disks = {disk.attachment_id for disk in self.domain.disks}
+        return disks | {interface.port_id for interface in self.domain.interfaces}
 
 
 class DesiredHostState(msgspec.Struct, frozen=True):
-    """All servers of a host."""
+    """The desired state of all servers on a host."""
 
     version: str
     host: str
@@ -110,31 +125,31 @@ class DesiredHostState(msgspec.Struct, frozen=True):
 
 
 class Observed(msgspec.Struct, frozen=True):
-    """What one server is."""
+    """The observed state of one server."""
 
     server_id: str
     power: str
-    order_done: int = 0  # the highest id of an order carried out
-    fault: str = ""  # why the wanted state cannot be reached; the agent goes on trying
-    disks: tuple[str, ...] = ()  # attachment ids in the machine
-    interfaces: tuple[str, ...] = ()  # port ids in the machine
+    order_done: int = 0  # Highest ID of a completed order.
+    fault: str = ""  # Why the desired state cannot be reached. The agent keeps retrying.
+    disks: tuple[str, ...] = ()  # IDs of the attachments plugged into the guest.
+    interfaces: tuple[str, ...] = ()  # IDs of the ports plugged into the guest.
     vnc_port: int = 0
-    started_us: int = 0  # when the guest's first instruction ran, wall clock
+    started_us: int = 0  # Wall-clock time of the guest's first instruction.
 
 
 class Remembered(msgspec.Struct, frozen=True):
-    """What the UEFI of a machine remembers, compressed; nothing when it is new."""
+    """A guest's compressed UEFI variables, which are empty for a new guest."""
 
     variables: bytes = b""
 
 
 class Capacity(msgspec.Struct, frozen=True):
-    """What a host offers."""
+    """The resources and capabilities of a host."""
 
     vcpus: int
     memory_mb: int
     disk_gb: int
-    hypervisor_type: str  # QEMU, KVM, fake
+    hypervisor_type: str  # QEMU, KVM or fake.
     hypervisor_version: int
     hostname: str
     host_ip: str = ""
@@ -143,125 +158,149 @@ class Capacity(msgspec.Struct, frozen=True):
 
 
 class HostReport(msgspec.Struct, frozen=True):
-    """What a host has, all of it. `version` is the one that was wanted when it was observed."""
+    """The complete observed state of a host.
+
+    `version` is the version of the desired state at the time of the observation.
+    """
 
     version: str
     capacity: Capacity
     servers: tuple[Observed, ...] = ()
-    busy: tuple[
-        str, ...
-    ] = ()  # servers for which something was under way: it may have come or gone since
+    # Servers with an operation in progress, which may have appeared or disappeared since.
+    busy: tuple[str, ...] = ()
 
 
 class Hypervisor(Protocol):
-    """What makes machines: libvirt, or the fake in memory. Every verb may be repeated.
+    """Contract for hypervisor drivers: libvirt and the in-memory fake.
 
-    Raises NotFound for a server it does not have (but `destroy` of one is done), Refused for what it cannot do, Unavailable
-    when trying again may help.
+    Every method is idempotent. Methods raise NotFound for an unknown server, except `destroy`,
+    which succeeds. They raise Refused for an impossible operation and Unavailable if a retry may
+    help.
     """
 
     async def capacity(self) -> Capacity:
-        """What the host offers."""
+        """Return the host's resources and capabilities."""
         ...
 
     async def observe(self) -> dict[str, Observed]:
-        """Every machine of this cloud on the host, by server id."""
+        """Return the observed state of this cloud's guests on the host, by server ID."""
         ...
 
     async def define(self, domain: Domain) -> None:
-        """Make the machine's definition what is wanted; one that runs keeps running and changes at its next start."""
+        """Create or update a guest's definition.
+
+        A running guest keeps running, and the change takes effect at its next start.
+        """
         ...
 
     async def start(self, server_id: str) -> None:
-        """Power on; nothing when it runs."""
+        """Power the guest on, unless it is already running."""
         ...
 
     async def shutdown(self, server_id: str) -> None:
-        """Ask the guest to power itself off."""
+        """Request a graceful shutdown from the guest."""
         ...
 
     async def stop(self, server_id: str) -> None:
-        """Power off."""
+        """Power the guest off immediately."""
         ...
 
     async def reset(self, server_id: str) -> None:
-        """The reset button."""
+        """Hard-reset the guest."""
         ...
 
     async def pause(self, server_id: str) -> None:
-        """Stop the processors."""
+        """Pause the guest's virtual CPUs."""
         ...
 
     async def resume(self, server_id: str, disks: Sequence[Disk] = ()) -> None:
-        """Let the processors go on, of a paused or a suspended machine; a suspended one finds these disks where they are now."""
+        """Resume a paused or suspended guest.
+
+        A suspended guest reconnects to `disks` at their current locations.
+        """
         ...
 
     async def suspend(self, server_id: str) -> None:
-        """Keep its memory in a file and power off."""
+        """Save the guest's memory to a file and power it off."""
         ...
 
     async def destroy(self, server_id: str) -> None:
-        """Power off and forget, with all its files."""
+        """Power the guest off and delete its definition and all its files."""
         ...
 
     async def attach_disk(self, server_id: str, disk: Disk) -> None:
-        """Plug a disk into the machine, running or not."""
+        """Attach a disk to a running or stopped guest."""
         ...
 
     async def detach_disk(self, server_id: str, attachment_id: str) -> None:
-        """Unplug it; returns when the guest has let go."""
+        """Detach a disk and wait until the guest has released it."""
         ...
 
     async def resize_disk(self, server_id: str, disk: Disk) -> None:
-        """Tell the guest that a disk has grown."""
+        """Notify the guest that a disk has grown."""
         ...
 
     async def attach_interface(self, server_id: str, interface: Interface) -> None:
-        """Plug an interface into the machine."""
+        """Attach a network interface to the guest."""
         ...
 
     async def detach_interface(self, server_id: str, port_id: str) -> None:
-        """Unplug it."""
+        """Detach a network interface from the guest."""
         ...
 
     async def console_log(self, server_id: str) -> bytes:
-        """What the guest has written to its serial console, the last 1 MiB."""
+        """Return the last 1 MiB of the guest's serial console output."""
         ...
 
     async def console(self, server_id: str, kind: str) -> socket.socket:
-        """A connection to its SCREEN (by VNC's protocol, RFC 6143) or its SERIAL line. Raises NotFound also for one that is off."""
+        """Connect to the guest's SCREEN (VNC protocol, RFC 6143) or SERIAL console.
+
+        Raises:
+            NotFound: The guest is unknown or powered off.
+        """
         ...
 
     async def screenshot(self, server_id: str) -> bytes:
-        """The screen as a portable pixmap."""
+        """Return a screenshot as a portable pixmap (PPM)."""
         ...
 
     async def set_password(self, server_id: str, user: str, password: str) -> None:
-        """Ask the guest's agent to set a password. Raises Unavailable when it does not answer."""
+        """Set a user's password through the guest agent.
+
+        Raises:
+            Unavailable: The guest agent does not respond.
+        """
         ...
 
     async def freeze(self, server_id: str) -> int:
-        """Flush and freeze the guest's file systems through its agent, and return their number.
+        """Flush and freeze the guest's file systems through its agent; return their count.
 
-        Raises Unavailable if the agent fails or does not respond. The guest may still freeze
-        after such an error, so the caller must thaw it in either case.
+        The guest may still freeze after an error, so the caller must thaw it in either case.
+
+        Raises:
+            Unavailable: The agent fails or does not respond.
         """
         ...
 
     async def thaw(self, server_id: str) -> int:
-        """Thaw the guest's file systems and return how many were frozen (0 if it is powered off).
+        """Thaw the guest's file systems and return how many were frozen.
 
-        Raises Unavailable if the agent does not respond, or the guest is paused or suspended.
+        The count is 0 if the guest is powered off.
+
+        Raises:
+            Unavailable: The agent does not respond, or the guest is paused or suspended.
         """
         ...
 
     async def diagnostics(self, server_id: str) -> dict[str, object]:
-        """Counters, in the form of Compute's microversion 2.48."""
+        """Return the guest's counters in the format of Compute microversion 2.48."""
         ...
 
     async def statistics(self) -> dict[str, dict[str, Any]]:
-        """Counters of all machines by server id, in one look and in the form of libvirt's `virConnectGetAllDomainStats`.
+        """Return the counters of all guests by server ID, collected in one query.
 
-        A machine that is busy is not waited for: some of its counters may be missing.
+        The format is that of libvirt's `virConnectGetAllDomainStats`.
+
+        The call does not wait for a busy guest, so some of its counters may be missing.
         """
         ...

@@ -1,7 +1,11 @@
-"""Hosts without machines: the agent of `computed.agent` over a hypervisor in memory, against a real cloud.
+"""Fake compute hosts, for whole-cloud and scale tests.
 
-`python -m computed.fakehost --data DIR [--host NAME] [--count N] [--memory-mb M] [--vcpus V]`. For tests of whole clouds and of scale; a
-guest of such a host runs as soon as it is told to, and its serial console says so.
+Each runs the `computed.agent` agent with an in-memory hypervisor against a real cloud.
+
+Usage: `python -m computed.fakehost --data DIR [--host NAME] [--count N] [--memory-mb M] [--vcpus
+V]`.
+
+A fake guest runs as soon as it is started and reports that on its serial console.
 """
 
 from __future__ import annotations
@@ -28,7 +32,7 @@ from core.runtime import daemon
 
 
 async def serve(options: argparse.Namespace) -> None:
-    """Run until told to stop."""
+    """Run the fake hosts until a termination signal arrives."""
     installation = Installation(options.data)
     config, env = installation.config(), RealEnv()
     directory = installation.data / "fakehosts"
@@ -44,31 +48,41 @@ async def serve(options: argparse.Namespace) -> None:
         raise NotFound("NoMachine", "there is no such machine")
 
     link = ServiceLink.to_api(env, installation)
-    asked = await listen(env, installation, names, AgentRpc(env, holder))
+    rpc_listener = await listen(env, installation, names, AgentRpc(env, holder))
     loops: list[Coroutine[Any, Any, None]] = []
-    for one in names:
+    for host_name in names:
         capacity = Capacity(
-            options.vcpus, options.memory_mb, 1000, "QEMU", 7002000, one, host_of(config)
+            options.vcpus, options.memory_mb, 1000, "QEMU", 7002000, host_name, host_of(config)
         )
         fakes.append(FakeHypervisor(env, capacity))
-        orders = Orders(directory / f"{one}.json")
-        reach = LinkedApi(link, one)
-        loops.append(Agent(one, fakes[-1], reach, orders).run_for_ever())
-        kept, look = directory / f"{one}.meters", fakes[-1].statistics
-        meters = partial(open_meters, env, one, look, link, kept, installation)
+        orders = Orders(directory / f"{host_name}.json")
+        reach = LinkedApi(link, host_name)
+        loops.append(Agent(host_name, fakes[-1], reach, orders).run_for_ever())
+        meters_path, read_statistics = directory / f"{host_name}.meters", fakes[-1].statistics
+        meters = partial(
+            open_meters, env, host_name, read_statistics, link, meters_path, installation
+        )
         loops.append(measure_for_ever(meters))
-    tasks = [asyncio.create_task(one) for one in loops]
+    tasks = [asyncio.create_task(loop) for loop in loops]
     daemon.report_ready({})
     await daemon.while_running(asyncio.create_task(daemon.wait_for_signal(asyncio.Event())), tasks)
     for task in tasks:
         task.cancel()
     await asyncio.gather(*tasks, return_exceptions=True)
-    asked.close()
+    rpc_listener.close()
     link.close()
 
 
 def check_rights(installation: Installation, user: int) -> None:
-    """The sockets of a cloud are for who runs it: anybody else would knock for ever. Raises NotFound, Refused, PermissionError."""
+    """Check that `user` is root or the user running the cloud.
+
+    Any other user cannot open the cloud's sockets and would retry forever.
+
+    Raises:
+        NotFound: There is no installation.
+        Refused: Another user runs the cloud.
+        PermissionError: The installation is not readable.
+    """
     installation.config()
     if installation.supervisor_pid() and user not in {0, installation.pid_file.stat().st_uid}:
         text = f"another user runs the cloud in {installation.data}: call this with `sudo`"
@@ -76,7 +90,7 @@ def check_rights(installation: Installation, user: int) -> None:
 
 
 def main() -> None:
-    """Parse arguments and serve."""
+    """Parse the command line and run the fake hosts."""
     parser = argparse.ArgumentParser(prog="computed.fakehost")
     parser.add_argument("--data", type=Path, required=True)
     parser.add_argument("--host", default="")

@@ -1,4 +1,4 @@
-"""Refusals in the Compute API's form: {"badRequest": {"code", "message"}}. Pure."""
+"""Errors in the Compute API format, such as `{"badRequest": {"code", "message"}}`. Pure."""
 
 from __future__ import annotations
 
@@ -25,24 +25,24 @@ NAMES = {
 
 
 def error_response(fault: Fault) -> Response:
-    """The response to a refusal."""
+    """Return the HTTP response for a fault."""
     detail = {"code": fault.status, "message": fault.message}
     body = msgspec.json.encode({NAMES.get(fault.status, "computeFault"): detail})
     return Response(fault.status, [JSON, *fault.headers], body)
 
 
-def absent(what: str, name: str) -> Fault:
-    """404 as Nova words it."""
-    return Fault(404, f"{what} {name[:80]} could not be found.")
+def absent(resource_type: str, name: str) -> Fault:
+    """Return a 404 fault with Nova's wording."""
+    return Fault(404, f"{resource_type} {name[:80]} could not be found.")
 
 
-def not_built(what: str) -> Fault:
-    """501: documented, and not built here."""
-    return Fault(501, f"{what} is not built.")
+def not_built(feature: str) -> Fault:
+    """Return a 501 fault for a documented feature that is not implemented."""
+    return Fault(501, f"{feature} is not built.")
 
 
 def error_message(body: Any, otherwise: str = "The request was refused.") -> str:
-    """The message of a refusal by another service, whatever its form."""
+    """Extract the message from another service's error body, in any API's format."""
     while isinstance(body, dict):
         if isinstance(body.get("message"), str):
             return str(body["message"])

@@ -1,7 +1,7 @@
-"""What is forgotten in time: deleted servers with their records, and consoles' tokens that have expired.
+"""Purging of deleted servers, their records and expired console tokens.
 
-A deleted server is remembered for a month, if it is among its project's last `KEPT_MAX`: whoever makes and deletes servers all
-day long does not make lists slow for ever.
+A deleted server is kept for 30 days, provided that it is among its project's latest `KEPT_MAX`. The
+cap keeps lists fast for projects that constantly create and delete servers.
 """
 
 from __future__ import annotations
@@ -15,27 +15,27 @@ from core.sql.database import Connection
 
 KEPT_US = 30 * 86_400 * 1_000_000
 KEPT_MAX = 5000
-AT_ONCE = 1000  # in one statement
+AT_ONCE = 1000  # Servers per DELETE statement.
 
 
 async def forget(db: Connection, now_us: int, kept_max: int = KEPT_MAX) -> None:
-    """Remove what is old, and deleted servers of a project beyond so many."""
+    """Delete expired tokens and old deleted servers, keeping `kept_max` per project."""
     console, table = tables.console, servers.TABLE
     await rows.delete(db, console, console.c.expires_us < now_us)
-    place = sa.func.row_number().over(
+    rank = sa.func.row_number().over(
         partition_by=table.c.project_id, order_by=table.c.deleted_us.desc()
     )
     gone = (
-        sa.select(table.c.id, table.c.deleted_us, place.label("place"))
+        sa.select(table.c.id, table.c.deleted_us, rank.label("place"))
         .where(table.c.deleted_us > 0)
         .subquery()
     )
     old = sa.select(gone.c.id).where(
         (gone.c.deleted_us < now_us - KEPT_US) | (gone.c.place > kept_max)
     )
-    every = [row["id"] for row in await rows.fetch_all(db, old)]
-    for start in range(0, len(every), AT_ONCE):
-        ids = every[start : start + AT_ONCE]
+    expired_ids = [row["id"] for row in await rows.fetch_all(db, old)]
+    for start in range(0, len(expired_ids), AT_ONCE):
+        ids = expired_ids[start : start + AT_ONCE]
         await rows.delete(db, servers.ACTIONS, servers.ACTIONS.c.server_id.in_(ids))
         await rows.delete(db, tables.verdict, tables.verdict.c.id.in_(ids))
         await rows.delete(db, table, table.c.id.in_(ids))

@@ -1,7 +1,7 @@
-"""What servers need of what is really remote: the agents of hosts.
+"""Contracts for calls from the compute service to host agents.
 
-There is one over links and one in memory for tests. Errors are those of core.errors: Refused and its kinds when
-asking again changes nothing, Unavailable when it may.
+One implementation uses service links, and an in-memory one is for tests. Errors come from
+`core.errors`: Refused and its subclasses are permanent, and Unavailable may succeed on retry.
 """
 
 from __future__ import annotations
@@ -11,48 +11,78 @@ from typing import Any, Protocol
 
 
 class ConsoleLine(Protocol):
-    """The screen or the serial line of a machine, as bytes."""
+    """A byte stream to a guest's VNC or serial console."""
 
     async def read(self) -> bytes:
-        """What the machine says, perhaps nothing for now. Raises NotFound at its end, Unavailable."""
+        """Read console output, which may be empty if none is available yet.
+
+        Raises:
+            NotFound: The console has closed.
+            Unavailable: The agent is unreachable.
+        """
         ...
 
     async def write(self, data: bytes) -> None:
-        """Tell the machine. Raises NotFound, Unavailable."""
+        """Send input to the console.
+
+        Raises:
+            NotFound: The console has closed.
+            Unavailable: The agent is unreachable.
+        """
         ...
 
 
 class Daemons(Protocol):
-    """The agents of hosts, by the hosts' names."""
+    """Operations on host agents, addressed by host name."""
 
     async def log(self, host: str, server_id: str) -> bytes:
-        """The last of a server's serial console. Raises NotFound, Unavailable."""
+        """Return the tail of a server's serial console output.
+
+        Raises:
+            NotFound: The host has no such guest.
+            Unavailable: The agent is unreachable.
+        """
         ...
 
     def console(
         self, host: str, server_id: str, kind: str
     ) -> AbstractAsyncContextManager[ConsoleLine]:
-        """A machine's console (SCREEN or SERIAL), while the block runs. Raises NotFound, Unavailable."""
+        """Open a guest's SCREEN or SERIAL console for the duration of the context.
+
+        Raises:
+            NotFound: The guest has no such console.
+            Unavailable: The agent is unreachable.
+        """
         ...
 
     async def diagnostics(self, host: str, server_id: str) -> dict[str, Any]:
-        """Counters of a machine."""
+        """Return a guest's diagnostic counters."""
         ...
 
     async def set_password(self, host: str, server_id: str, user: str, password: str) -> None:
-        """Have the guest's agent set a password. Raises Unavailable when none answers."""
+        """Set a user's password through the guest agent.
+
+        Raises:
+            Unavailable: No guest agent responds.
+        """
         ...
 
     async def freeze(self, host: str, server_id: str, lease_id: str) -> None:
-        """Freeze the guest's file systems until `thaw`, or until the host's lease expires.
+        """Freeze the guest's file systems until `thaw` or until the host's lease expires.
 
-        Raises NotFound or Unavailable. After an error, the host agent thaws the guest.
+        After an error, the host agent thaws the guest.
+
+        Raises:
+            NotFound: The host has no such guest.
+            Unavailable: The freeze failed or timed out.
         """
         ...
 
     async def thaw(self, host: str, server_id: str, lease_id: str) -> bool:
-        """Thaw the guest, and return True if it stayed frozen since `freeze` with this lease.
+        """Thaw the guest; return True if it stayed frozen since `freeze` with this lease.
 
-        Raises NotFound or Unavailable.
+        Raises:
+            NotFound: The host has no such guest.
+            Unavailable: The thaw failed or timed out.
         """
         ...

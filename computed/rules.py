@@ -1,7 +1,7 @@
-"""The policy rules of the Compute and Placement APIs with their documented defaults.
+"""Policy rules of the Compute and Placement APIs, with their documented defaults.
 
-Names are those of Nova's policy reference, so that overrides written for it mean the same here. `%(project_id)s` is the
-project of what is acted on.
+The names follow Nova's policy reference, so overrides written for Nova have the same meaning here.
+`%(project_id)s` is the project of the target resource.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ BASE = (
     Rule("project_member_or_admin", "rule:project_member_api or rule:context_is_admin"),
     Rule("project_reader_or_admin", "rule:project_reader_api or rule:context_is_admin"),
     Rule("owner_or_admin", "rule:context_is_admin or user_id:%(user_id)s"),
-    # a trust or credential that was given the role `reader` alone changes nothing of its user's
+    # A trust or credential with only the `reader` role must not change its user's resources.
     Rule(
         "owning_member_or_admin", "rule:context_is_admin or (role:member and user_id:%(user_id)s)"
     ),
@@ -236,7 +236,7 @@ OTHERS = (
     Rule(f"{API}os-server-external-events:create", "rule:service_or_admin"),
     Rule("network:attach_external_network", ADMIN),
     Rule("placement:usages", "rule:service_or_admin or rule:project_reader_api"),
-    # between a service and the daemons of its hosts
+    # Internal calls between the service and its host daemons.
     Rule("ringstack:compute:host", "rule:service_role"),
     Rule("ringstack:compute:metadata", "rule:service_role"),
     Rule("ringstack:compute:console", "rule:service_role"),

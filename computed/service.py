@@ -1,4 +1,7 @@
-"""What every part of the compute service works with: tables, policy, the services below, and whom to wake."""
+"""Shared dependencies of the compute service.
+
+These include the database, the policy, the underlying services and change notifications.
+"""
 
 from __future__ import annotations
 
@@ -20,13 +23,13 @@ from core.sql.outage import HEARTBEAT_TIMEOUT_US
 from imaged.image_api import ImageAPI
 from networkd.port_api import PortAPI
 
-ZONE = "nova"  # the zone of hosts that no aggregate gives another
-DOWN_AFTER_US = HEARTBEAT_TIMEOUT_US  # a host that has not reported for so long is down
+ZONE = "nova"  # Zone of hosts that no aggregate assigns to another zone.
+DOWN_AFTER_US = HEARTBEAT_TIMEOUT_US  # A host that has not reported for this long is down.
 
 
 @dataclass(frozen=True)
 class Service:
-    """One compute service."""
+    """The dependencies and notification state of one compute service."""
 
     env: Env
     database: Database
@@ -35,26 +38,34 @@ class Service:
     volumes: VolumeAPI
     images: ImageAPI
     daemons: Daemons
-    apps: InProcessClient  # of the neighbours, for what Compute only passes on
-    vault: Vault  # encrypts the secrets of config drives
+    apps: InProcessClient  # Client for the other APIs, used by the proxy endpoints.
+    vault: Vault  # Encrypts config drive secrets.
     node: str = "localhost"
     woken: asyncio.Event = field(default_factory=asyncio.Event)
-    wanted: Feeds = field(default_factory=Feeds)  # what a host is to have has changed
-    reported: Feeds = field(default_factory=Feeds)  # a host has reported something new of a server
+    # Signals that a host's desired state has changed.
+    wanted: Feeds = field(default_factory=Feeds)
+    # Signals that a server's observed state has changed.
+    reported: Feeds = field(default_factory=Feeds)
 
     def context(self, project_id: str = "", user_id: str = "") -> RequestContext:
-        """For what a user's request goes on to do without him, with no more rights than a member's; or for what the service does itself."""
+        """Return a context for background work on a user's behalf, with member rights.
+
+        Without `project_id`, return the service's own context.
+        """
         identity = on_behalf(project_id, user_id) if project_id else SERVICE
         return RequestContext(self.policy, identity)
 
     def now_us(self) -> int:
-        """Microseconds since 1970 UTC, by the clock that all API processes share."""
+        """Return microseconds since the Unix epoch, on the clock shared by API processes."""
         return self.database.now_us(self.env.wall_us())
 
     def new_id(self) -> str:
-        """A fresh UUID."""
+        """Return a new random UUID."""
         return uuid_text(self.env)
 
     def wake(self) -> None:
-        """There is new work: called after the transaction that wrote it. Hosts hear of changes of servers by `servers.change`."""
+        """Wake the job worker; call this after committing a transaction that adds a job.
+
+        Hosts are notified separately, by `servers.change`.
+        """
         self.woken.set()

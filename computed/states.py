@@ -1,7 +1,8 @@
-"""The life of a server as a table: which action is allowed when, what it is called meanwhile, and where it leads. Pure.
+"""The server state machine: allowed actions, their task states and their results. Pure.
 
-`vm_state` is where a server is, `task_state` what is being done with it. The drawing in docs/guides/servers.md is made of
-ACTIONS; names and allowed states are those that the Compute API documents.
+`vm_state` is a server's stable state, and `task_state` is the operation in progress. The diagram in
+docs/guides/servers.md is generated from `ACTIONS`. Names and allowed states follow the Compute API
+documentation.
 """
 
 from __future__ import annotations
@@ -24,13 +25,17 @@ LIVING = (ACTIVE, BUILDING, PAUSED, SUSPENDED, STOPPED, RESCUED, RESIZED, SHELVE
 
 
 class Action(NamedTuple):
-    """An action: allowed in these states while nothing else is being done, its name meanwhile, and its end ("": where it began)."""
+    """A transition of the server state machine.
+
+    The action is allowed in `states` while no task is running. `task` is its task state, and `end`
+    its resulting state, or empty if the state does not change.
+    """
 
     name: str
     states: tuple[str, ...]
     task: str = ""
     end: str = ""
-    during: tuple[str, ...] = ()  # task states in which it is allowed beside none
+    during: tuple[str, ...] = ()  # Task states during which the action is also allowed.
 
 
 ACTIONS: dict[str, Action] = {
@@ -78,7 +83,8 @@ ACTIONS: dict[str, Action] = {
     )
 }
 
-# the words for all steps of one action, so that nobody who waits for its end takes a step for it
+# Every step of an action maps to the same status, so that a polling client does not mistake a step
+# for the end.
 REBUILD = dict.fromkeys(
     ("rebuilding", "rebuild_block_device_mapping", "rebuild_spawning"), "REBUILD"
 )
@@ -120,32 +126,36 @@ POWER_NUMBERS = {
 
 
 def status_of(vm_state: str, task_state: str | None) -> str:
-    """The one word that clients see."""
+    """Return the `status` that clients see for a VM state and task state."""
     words = STATUSES[vm_state]
     return words.get(task_state or "", words[""])
 
 
 def states_of(status: str) -> list[str]:
-    """The vm states that may be shown as a status; none for a word that is no status."""
-    wanted = status.upper()
-    return [state for state, words in STATUSES.items() if wanted in words.values()]
+    """Return the VM states that can map to a status, or none for an unknown status."""
+    normalized = status.upper()
+    return [state for state, words in STATUSES.items() if normalized in words.values()]
 
 
 def refusal_of(action: str, vm_state: str, task_state: str | None, server_id: str) -> Fault | None:
-    """Why an action is not allowed now, or None when it is."""
+    """Return a 409 fault if the current state forbids an action, otherwise None."""
     entry = ACTIONS[action]
-    shown = {"reboot_hard": "reboot", "detach_interface": "detach_interface"}.get(action, action)
+    action_name = {"reboot_hard": "reboot", "detach_interface": "detach_interface"}.get(
+        action, action
+    )
     if vm_state not in entry.states:
-        return conflict(f"Cannot '{shown}' instance {server_id} while it is in vm_state {vm_state}")
+        return conflict(
+            f"Cannot '{action_name}' instance {server_id} while it is in vm_state {vm_state}"
+        )
     if task_state and task_state not in entry.during and action != "delete":
         return conflict(
-            f"Cannot '{shown}' instance {server_id} while it is in task_state {task_state}"
+            f"Cannot '{action_name}' instance {server_id} while it is in task_state {task_state}"
         )
     return None
 
 
 def drawing() -> str:
-    """The table as a Mermaid state diagram."""
+    """Return the state machine as a Mermaid state diagram."""
     lines = ["stateDiagram-v2"]
     edges: dict[tuple[str, str], list[str]] = {}
     for action in ACTIONS.values():

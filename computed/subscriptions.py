@@ -1,4 +1,7 @@
-"""What follows for servers when things of the services below change: in the transaction in which they do (`core.sql.callbacks`)."""
+"""Reactions of servers to changes in ports, volumes and attachments.
+
+The callbacks run in the transaction that makes the change (`core.sql.callbacks`).
+"""
 
 from __future__ import annotations
 
@@ -18,7 +21,7 @@ from core.sql.database import Connection, after_commit
 
 
 def subscribe(service: Service, callbacks: Callbacks) -> None:
-    """Have servers hear of their ports and attachments."""
+    """Register the compute service's callbacks for ports, volumes and attachments."""
     for event in (Event.AFTER_UPDATE, Event.AFTER_DELETE):
         callbacks.subscribe(partial(ports_changed, service), "port", event)
     callbacks.subscribe(partial(volumes_extended, service), "volume", Event.AFTER_UPDATE)
@@ -26,18 +29,21 @@ def subscribe(service: Service, callbacks: Callbacks) -> None:
 
 
 async def ports_changed(service: Service, db: Connection, port_ids: Sequence[str]) -> None:
-    """Interfaces show the addresses that their ports have; one whose port is gone goes as well, and the machine loses it."""
+    """Update the addresses of the interfaces whose ports changed.
+
+    An interface whose port is gone is deleted and removed from the guest.
+    """
     if service.env.quirk("ports-not-heard"):
         return
     nics = servers.NICS
-    held = await rows.fetch_all(db, sa.select(nics).where(nics.c.port_id.in_(port_ids)))
-    found = await ports_of(db, service, held)
+    nic_rows = await rows.fetch_all(db, sa.select(nics).where(nics.c.port_id.in_(port_ids)))
+    ports_by_id = await ports_of(db, service, nic_rows)
     server = servers.TABLE
-    homes = sa.select(server.c.host).where(server.c.id.in_([nic["server_id"] for nic in held]))
-    for host in (await db.execute(homes)).scalars() if held else ():
+    homes = sa.select(server.c.host).where(server.c.id.in_([nic["server_id"] for nic in nic_rows]))
+    for host in (await db.execute(homes)).scalars() if nic_rows else ():
         notify_host(db, service, host)
-    for nic in held:
-        port = found.get(nic["port_id"])
+    for nic in nic_rows:
+        port = ports_by_id.get(nic["port_id"])
         if port is None:
             await rows.delete(db, nics, nics.c.id == nic["id"])
         else:
@@ -45,7 +51,7 @@ async def ports_changed(service: Service, db: Connection, port_ids: Sequence[str
 
 
 async def volumes_extended(service: Service, db: Connection, volume_ids: Sequence[str]) -> None:
-    """Guests are to hear that disks of theirs have grown."""
+    """Record the new sizes of extended volumes and start jobs to notify the guests."""
     attached = (DISKS.c.volume_id.in_(volume_ids), DISKS.c.attachment_id.is_not(None))
     for disk in await rows.fetch_all(db, sa.select(DISKS).where(*attached)):
         row = await rows.by_id(db, servers.TABLE, disk["server_id"])
@@ -53,20 +59,23 @@ async def volumes_extended(service: Service, db: Connection, volume_ids: Sequenc
             continue
         volume = await service.volumes.volume(db, service.context(), disk["volume_id"])
         await rows.update(db, DISKS, disk["id"], {"size_gb": volume.size_gb})
-        if disk["hidden"]:  # grown while its machine is off
+        if disk["hidden"]:  # Local disks grow only while the guest is off.
             continue
-        wish = servers.power_request_columns(
+        columns = servers.power_request_columns(
             row, row["power"], "resize_disk", disk["attachment_id"]
         )
         owner = service.context(row["project_id"], row["user_id"])
         doing = ActionStart("extend_volume", "disk.grow", row["task_state"])
-        number = wish["order_number"]
-        await servers.begin(db, service, owner, row, doing, wish, number=number)
+        number = columns["order_number"]
+        await servers.begin(db, service, owner, row, doing, columns, number=number)
         after_commit(db, "compute", service.wake)
 
 
 async def keep_attached(db: Connection, attachment_ids: Sequence[str]) -> None:
-    """CVE-2023-2088: what a server uses is detached by Compute, not behind its back. Raises Fault 409."""
+    """Raise Fault 409 if a server uses an attachment that is about to be deleted.
+
+    Such a volume must be detached through the Compute API (CVE-2023-2088).
+    """
     used = await rows.fetch_one(
         db, sa.select(DISKS).where(DISKS.c.attachment_id.in_(attachment_ids))
     )

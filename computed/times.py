@@ -1,4 +1,7 @@
-"""Times as the Compute API writes them: ISO 8601 in UTC, mostly in whole seconds with a Z. Pure."""
+"""Timestamps in the Compute API's format: ISO 8601 in UTC. Pure.
+
+Most use whole seconds and a trailing Z.
+"""
 
 from __future__ import annotations
 
@@ -9,24 +12,30 @@ SECOND_US = 1_000_000
 
 
 def instant(us: int) -> str:
-    """Microseconds since 1970 as `2026-01-31T12:00:00Z`."""
+    """Format microseconds since the Unix epoch as `2026-01-31T12:00:00Z`."""
     return (EPOCH + timedelta(seconds=us // SECOND_US)).isoformat()[:19] + "Z"
 
 
 def precise(us: int | None) -> str | None:
-    """`2026-01-31T12:00:00.000000`; None for None."""
+    """Format microseconds as `2026-01-31T12:00:00.000000`, or return None for None."""
     if us is None:
         return None
     return (EPOCH + timedelta(microseconds=us)).isoformat(timespec="microseconds")[:26]
 
 
 def end_of(us: int) -> int:
-    """The last microsecond that a time means which somebody wrote: a whole second is all of it, as times are shown without fractions."""
+    """Return the last microsecond that a client's timestamp covers.
+
+    A whole-second value covers that entire second, because times are displayed without fractions.
+    """
     return us if us % SECOND_US else us + SECOND_US - 1
 
 
 def parsed(text: str) -> int | None:
-    """Microseconds since 1970 of an ISO 8601 time (UTC when it names no zone), or None when it is none."""
+    """Parse an ISO 8601 time into microseconds since the Unix epoch.
+
+    A time without a zone is UTC. Return None if the text is invalid.
+    """
     try:
         moment = datetime.fromisoformat(text.replace(" ", "+") if "T" in text else text)
     except ValueError:

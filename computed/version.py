@@ -1,4 +1,4 @@
-"""The microversions of the Compute and Placement APIs that are spoken here. Pure."""
+"""The supported microversion ranges of the Compute and Placement APIs. Pure."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Does what servers were promised with 202; see core/jobs/worker.py."""
+"""Worker for the compute jobs of requests accepted with 202. See core/jobs/worker.py."""
 
 from __future__ import annotations
 
@@ -8,9 +8,10 @@ from computed.purge import forget
 from computed.service import Service
 from core.jobs.worker import Worker
 
-SIDE_BY_SIDE = 128  # half of it for one project; most of it waits for hosts
+# Concurrent jobs, at most half per project. Most of them just wait for hosts.
+SIDE_BY_SIDE = 128
 
 
 def worker_of(service: Service) -> Worker[Service]:
-    """One process's share of the work."""
+    """Create the compute job worker for this process."""
     return Worker(service, servers.JOBS, HANDLERS, tidy=forget, side_by_side=SIDE_BY_SIDE)

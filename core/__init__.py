@@ -1,1 +1,4 @@
-"""The shared kernel: environment, errors, frames, links, HTTP. Imports nothing of ours."""
+"""Shared foundations: environment, errors, frames, links and HTTP.
+
+This package imports no other Ringstack package.
+"""

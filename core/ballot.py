@@ -1,9 +1,14 @@
-"""Ballots: hybrid logical timestamps that order every round on every register. Pure.
+"""Ballots: hybrid logical timestamps that order all rounds on all registers. Pure.
 
-A ballot is 16 bytes, ordered as bytes: config (3, the epoch in which the replicas of the range last
-changed), stage (3, how often the range was fenced), clock (7, microseconds, never behind the wall
-clock nor behind anything seen), proposer (3, drawn by each process run). Config and stage are the most
-significant parts, so that a range that has moved or was fenced outranks every older request.
+A ballot is 16 bytes and compares bytewise. Its fields are, in order:
+
+- config (3 bytes): the epoch in which the range's replicas last changed.
+- stage (3 bytes): how many times the range was fenced.
+- clock (7 bytes): microseconds, never behind the wall clock or any observed value.
+- proposer (3 bytes): chosen at random by each process run.
+
+Config and stage are most significant, so a ballot from after a move or fence outranks every older
+request.
 """
 
 from __future__ import annotations
@@ -14,42 +19,42 @@ BALLOT_BYTES = 16
 CONFIG_MAX = STAGE_MAX = PROPOSER_MAX = 2**24 - 1
 CLOCK_MAX_US = 2**56 - 1
 ZERO = bytes(BALLOT_BYTES)
-_PROPOSER = 13  # offset
+_PROPOSER = 13  # Byte offset of the proposer field.
 _ALL = b"\xff\xff\xff"
 
 
 def make_ballot(stage: int, clock_us: int, proposer: int, config: int = 0) -> bytes:
-    """Pack a ballot."""
+    """Pack the fields of a ballot into 16 bytes."""
     return ((((config << 24 | stage) << 56) | clock_us) << 24 | proposer).to_bytes(16, "big")
 
 
 def config_of(ballot: bytes) -> int:
-    """The epoch of the replica set a ballot is for."""
+    """Return the epoch of the replica set that a ballot is for."""
     return int.from_bytes(ballot[:3], "big")
 
 
 def stage_of(ballot: bytes) -> int:
-    """The range stage a ballot belongs to."""
+    """Return the range stage of a ballot."""
     return int.from_bytes(ballot[3:6], "big")
 
 
 def clock_of(ballot: bytes) -> int:
-    """Clock part, microseconds."""
+    """Return the clock field of a ballot, in microseconds."""
     return int.from_bytes(ballot[6:13], "big")
 
 
 def had_by_all(floor: bytes) -> bytes:
-    """The floor of a range that says of itself that every replica has had it."""
+    """Return a range floor with the marker that every replica has received it."""
     return floor[:_PROPOSER] + _ALL
 
 
 def is_had_by_all(floor: bytes) -> bool:
-    """See `had_by_all`."""
+    """Return True if a range floor has the marker set by `had_by_all`."""
     return floor[_PROPOSER:] == _ALL
 
 
 def is_reached(floor: bytes, by: bytes) -> bool:
-    """A replica whose floor is `by` has had this one."""
+    """Return True if a replica whose range floor is `by` has reached `floor`."""
     return floor[:_PROPOSER] <= by[:_PROPOSER]
 
 
@@ -58,10 +63,11 @@ def _never() -> float:
 
 
 class HybridClock:
-    """Strictly increasing microseconds that follow the wall clock and everything observed.
+    """A strictly increasing microsecond clock that follows wall and observed time.
 
-    A wall clock that was once years ahead leaves ballots that are, and with them everybody's next ones. So that their age can be
-    told all the same, time goes on from there: `steady_s` is any clock that only passes, in seconds.
+    A wall clock that was once years ahead leaves ballots in the future, and all later ballots
+    follow them. To keep ballot ages measurable, the clock advances from that value at the rate of
+    `steady_s`, a monotonic clock in seconds.
     """
 
     def __init__(
@@ -71,20 +77,20 @@ class HybridClock:
         self._steady_s = steady_s
         self.proposer = proposer & PROPOSER_MAX
         self.last_us = 0
-        self._last_s = 0.0  # when that was
+        self._last_s = 0.0  # Monotonic time at which `last_us` was set.
 
     def now_us(self) -> int:
-        """The time by which ballots are made: what was made an hour ago is an hour behind it."""
+        """Return the current ballot time, which an hour-old ballot trails by an hour."""
         passed_us = int((self._steady_s() - self._last_s) * 1e6)
         return max(self._wall_us(), self.last_us + passed_us)
 
     def tick(self) -> int:
-        """Next clock value."""
+        """Advance the clock and return its new value."""
         self._set(max(self.last_us + 1, self.now_us()))
         return self.last_us
 
     def observe(self, clock_us: int) -> None:
-        """Never fall behind a value seen elsewhere."""
+        """Advance the clock to at least a value observed elsewhere."""
         if clock_us > self.last_us:
             self._set(max(clock_us, self.now_us()))
 
@@ -92,5 +98,5 @@ class HybridClock:
         self.last_us, self._last_s = clock_us, self._steady_s()
 
     def ballot(self, stage: int, config: int = 0) -> bytes:
-        """A fresh ballot above all earlier ones of this config and stage."""
+        """Return a new ballot above all earlier ones with this config and stage."""
         return make_ballot(stage, self.tick(), self.proposer, config)

@@ -1,6 +1,6 @@
-"""xxh3-128 of the blocks of a body, so that any part of a blob can be verified alone. Pure.
+"""Per-block xxh3-128 checksums, so that any part of a blob can be verified alone. Pure.
 
-Older blobs have a checksum for each 16 or 64 KiB; how many there are tells which blobs those are.
+Older blobs use 16 or 64 KiB blocks. The number of checksums identifies their block size.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ OLD_BLOCKS_BYTES = (16 * KIB, 64 * KIB)
 
 
 class Blocks(NamedTuple):
-    """Bytes [start, end) of a body, which are whole blocks, and their checksums."""
+    """A block-aligned byte range [start, end) of a body, with its checksums."""
 
     start: int
     end: int
@@ -26,7 +26,7 @@ class Blocks(NamedTuple):
 def block_sums(
     data: bytes | memoryview | bytearray, *, block_bytes: int = SUM_BLOCK_BYTES
 ) -> bytes:
-    """Checksums of each block of `data` (the last may be short), joined."""
+    """Return the concatenated checksums of all blocks; the last block may be short."""
     if len(data) <= block_bytes:
         return xxhash.xxh3_128_digest(data) if len(data) else b""
     view = memoryview(data)
@@ -39,12 +39,15 @@ def block_sums(
 
 
 def sums_match(data: bytes | memoryview | bytearray, sums: bytes) -> bool:
-    """True when every block of `data` has its checksum."""
+    """Return True if every block of `data` matches its checksum."""
     return block_sums(data, block_bytes=block_bytes_of(len(data), sums)) == sums
 
 
 def blocks_around(size: int, sums: bytes, start: int, end: int) -> Blocks:
-    """The blocks of a body of `size` bytes that have some of [start, end), given the checksums of all of it."""
+    """Return the blocks that overlap [start, end) in a body of `size` bytes.
+
+    `sums` holds the checksums of the entire body.
+    """
     block_bytes = block_bytes_of(size, sums)
     first, last = start // block_bytes, -(-min(size, end) // block_bytes)
     return Blocks(
@@ -55,7 +58,10 @@ def blocks_around(size: int, sums: bytes, start: int, end: int) -> Blocks:
 
 
 def block_bytes_of(size: int, sums: bytes) -> int:
-    """What each checksum of so many bytes covers. Up to one block it makes no difference."""
+    """Infer the block size from a body's size and its number of checksums.
+
+    For a body of at most one block, the block size is irrelevant.
+    """
     count = len(sums) // SUM_BYTES
     for block_bytes in OLD_BLOCKS_BYTES:
         if count == -(-size // block_bytes) < -(-size // SUM_BLOCK_BYTES):

@@ -1,7 +1,8 @@
 """Small JSON files with a checksum in their last field, `sum`. Pure.
 
-What is right in a file tells nothing of the rest: one flipped bit makes another number of a number, or a field that nobody knows. It is found
-and turned back, as in records. Files of older releases have no checksum and are taken as they stand.
+Parsing alone does not detect corruption, since a flipped bit can change a number or a field name.
+As in records, a single flipped bit is located and corrected. Files from older releases have no
+checksum and are accepted unchanged.
 """
 
 from __future__ import annotations
@@ -13,11 +14,11 @@ from core.errors import Corrupt
 _START, _END = b',"sum":"', b'"}'
 _SUM_CHARS = 32
 _TAIL_BYTES = len(_START) + _SUM_CHARS + len(_END)
-TRIED_BYTES_MAX = 256 * 1024  # to try each of their bits takes most of a minute
+TRIED_BYTES_MAX = 256 * 1024  # Trying every bit of a file this large takes most of a minute.
 
 
 def with_sum(data: bytes) -> bytes:
-    """A JSON object with its checksum."""
+    """Return an encoded JSON object with its `sum` field appended."""
     assert data.endswith(b"}"), "it is an object"
     return data[:-1] + _tail_of(data)
 
@@ -27,7 +28,11 @@ def _tail_of(data: bytes | bytearray) -> bytes:
 
 
 def without_sum(data: bytes, name: str) -> bytes:
-    """The JSON object as it was written. Raises Corrupt when it is wrong and no single bit makes it right."""
+    """Verify and strip the checksum, and return the original JSON object.
+
+    Raises:
+        Corrupt: The checksum is wrong, and no single bit flip repairs the data.
+    """
     rest, tail = bytearray(data[:-_TAIL_BYTES] + b"}"), data[-_TAIL_BYTES:]
     if (int.from_bytes(tail) ^ int.from_bytes(_tail_of(rest))).bit_count() <= 1:
         return bytes(rest)

@@ -1,8 +1,10 @@
-"""Long work in an event loop that everybody shares: it is done in slices, between which others go on.
+"""Cooperative yielding for long computations on the shared event loop.
 
-All requests are answered in one thread. Whoever goes through many rows there says after how many of them others may have their turn,
-so that a slice takes a few milliseconds at most. However many do so at once, there is one such slice in each round of the loop, and
-the slices go round among projects. Who gives way holds no connection to the database: there are few of them.
+All requests run in one thread. Code that processes many rows yields after a chosen number of them,
+so that each slice takes at most a few milliseconds.
+
+Only one such slice runs per loop iteration, and slices rotate among projects. A task must not hold
+a database connection while it yields, because connections are scarce.
 """
 
 from __future__ import annotations
@@ -20,14 +22,14 @@ _LINES: WeakKeyDictionary[asyncio.AbstractEventLoop, FairLock] = WeakKeyDictiona
 
 
 async def give_way() -> None:
-    """Let others go on, and wait in line with those who do long work as well."""
+    """Yield to the event loop, queueing fairly with other long computations."""
     line = _LINES.setdefault(asyncio.get_running_loop(), FairLock())
     async with line:
         await asyncio.sleep(0)
 
 
 async def in_turns(items: Iterable[T], at_once: int) -> AsyncIterator[T]:
-    """The same items; after each `at_once` of them others go on."""
+    """Iterate over `items`, yielding to other tasks after every `at_once` items."""
     for number, item in enumerate(items, 1):
         yield item
         if number % at_once == 0:

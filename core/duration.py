@@ -1,18 +1,18 @@
-"""Times as people say them. Pure."""
+"""Human-readable formatting of durations. Pure."""
 
 from __future__ import annotations
 
 
 def duration(seconds: float) -> str:
-    """75 as 1 min 15 s."""
-    whole = round(seconds)
-    days = whole // 86_400
+    """Format a number of seconds for display, such as 75 as `1 min 15 s`."""
+    rounded = round(seconds)
+    days = rounded // 86_400
     if days >= 60:
         return f"{days // 30} months"
     if days >= 2:
         return f"{days} days"
-    if whole < 60:
-        return f"{whole} s"
-    if whole < 3600:
-        return f"{whole // 60} min {whole % 60} s"
-    return f"{whole // 3600} h {whole % 3600 // 60} min"
+    if rounded < 60:
+        return f"{rounded} s"
+    if rounded < 3600:
+        return f"{rounded // 60} min {rounded % 60} s"
+    return f"{rounded // 3600} h {rounded % 3600 // 60} min"

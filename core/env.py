@@ -1,8 +1,8 @@
-"""The one door to the outside world: clock, chance, disk and blocking work.
+"""The contract for the outside world: clock, randomness, disk and blocking work.
 
-Everything the data plane needs beyond asyncio (timers and sockets, which the simulator replaces by
-swapping the event loop) enters through `Env`. Two makers exist: `core.real` on the operating
-system and `sim.env` for the simulator. Code that takes an `Env` runs in both, from the same source.
+The data plane accesses everything except asyncio through `Env`. The simulator replaces timers and
+sockets by swapping the event loop. `core.real` implements `Env` on the operating system and
+`sim.env` in the simulator, so the same code runs in both.
 """
 
 from __future__ import annotations
@@ -17,184 +17,241 @@ T = TypeVar("T")
 class File(Protocol):
     """An append-only file open for writing and reading.
 
-    `append_synced` returns only when the bytes and the file's new length are on stable storage
-    (fdatasync); when it raises, an unknown prefix of them may be. Offsets and lengths are bytes.
+    `append_synced` returns only when the data and the new length are on stable storage (fdatasync).
+    If it raises, an unknown prefix of the data may have been stored. Offsets and lengths are in
+    bytes.
     """
 
     @property
     def size(self) -> int:
-        """Length as this handle sees it, bytes."""
+        """The file's length in bytes, as seen by this handle."""
         ...
 
     async def append_synced(self, buffers: Sequence[Buffer]) -> None:
-        """Append all buffers in order and sync. Raises OSError (ENOSPC, EIO, EROFS)."""
+        """Append all buffers in order and sync them.
+
+        Raises:
+            OSError: The write failed (ENOSPC, EIO or EROFS).
+        """
         ...
 
     def append_now(self, buffers: Sequence[Buffer]) -> bool:
-        """The same before it returns, if the disk is so fast and idle that waiting costs less; else nothing, and False."""
+        """Append and sync inline, if the disk is fast and idle enough to make that cheaper.
+
+        Otherwise write nothing and return False.
+        """
         ...
 
     def read_cached(self, offset: int, length: int) -> bytes | None:
-        """Read without blocking; None when the bytes are not all in memory. May return fewer at the end."""
+        """Read without blocking, or return None if the data is not all in memory.
+
+        The result may be shorter at the end of the file.
+        """
         ...
 
     def will_read(self, offset: int, length: int) -> None:
-        """Have bytes on their way into memory: whoever reads several places waits for all of them at once."""
+        """Start readahead of a range, so that several reads can wait concurrently."""
         ...
 
     async def read(self, offset: int, length: int) -> bytes:
-        """Read, waiting for the device; shorter than `length` only at the end of the file."""
+        """Read from the device; the result is short only at the end of the file."""
         ...
 
     def read_now(self, offset: int, length: int) -> bytes:
-        """Read, blocking: for recovery, before a node serves."""
+        """Read with a blocking call, for use in recovery before a node serves requests."""
         ...
 
     def settle(self, offset: int) -> None:
-        """Have what is in memory from `offset` on written, and then forgotten: what is read next is what the disk has. Raises OSError."""
+        """Flush and evict cached data from `offset` on, so that reads come from the disk.
+
+        Raises:
+            OSError: The flush failed.
+        """
         ...
 
     async def punch(self, holes: Sequence[tuple[int, int]]) -> bool:
-        """Give back the space of (offset, length), where zeros are read from now on; False when the file system cannot. Raises OSError."""
+        """Punch holes at (offset, length) ranges, which then read as zeros.
+
+        Returns:
+            False if the file system does not support holes.
+
+        Raises:
+            OSError: The operation failed.
+        """
         ...
 
     async def seal(self) -> None:
-        """Nothing more will be appended: cut off what lies ahead of its end, and sync. Raises OSError."""
+        """Finish appending: trim the space preallocated past the end, and sync.
+
+        Raises:
+            OSError: The operation failed.
+        """
         ...
 
     def named(self) -> bool:
-        """Its name still leads to it: it was not removed, moved, or hidden by another file system."""
+        """Return True if the file's path still refers to it.
+
+        That is not the case after it is removed, moved or hidden by a mount.
+        """
         ...
 
     def truncate(self, length: int) -> None:
-        """Cut the file to `length` bytes (recovery of a torn tail) and sync."""
+        """Truncate the file to `length` bytes and sync, to recover from a torn tail."""
         ...
 
     def close(self) -> None:
-        """Release the handle; unsynced bytes keep their fate."""
+        """Close the handle without syncing pending data."""
         ...
 
 
 class SharedFile(Protocol):
-    """A file that another process of this machine writes, open for reading."""
+    """A read-only handle to a file that another local process writes."""
 
     @property
     def removed(self) -> bool:
-        """It has no name any more: the space it takes is free once everybody has closed it."""
+        """True if the file is unlinked; its space is freed when all handles close."""
         ...
 
     def fill(self, offset: int, target: bytearray | memoryview) -> bool:
-        """Read from `offset` on without blocking; False, with anything in the target, unless all of it is in memory."""
+        """Fill `target` from `offset` without blocking.
+
+        Return False if the data is not all in memory, in which case `target` holds arbitrary bytes.
+        """
         ...
 
     def close(self) -> None:
-        """Release the handle."""
+        """Close the handle."""
         ...
 
 
 class SharedMemory(Protocol):
-    """Memory of this process that others of this machine can read. `handle` is what `Env.open_memory` takes there."""
+    """Memory of this process that other local processes can read.
+
+    They pass `handle` to `Env.open_memory`.
+    """
 
     @property
     def handle(self) -> str:
-        """Its name for others."""
+        """The name by which other processes open this memory."""
         ...
 
     def put(self, data: bytes | memoryview) -> None:
-        """Write from its beginning on."""
+        """Write `data` at the start of the memory."""
         ...
 
     def close(self, *, unused: bool) -> None:
-        """Let go. `unused`: nobody reads it any more, so it is free at once, whoever still has it open."""
+        """Release the memory.
+
+        Set `unused` if it has no readers left, which frees it immediately even if other processes
+        still have it open.
+        """
         ...
 
 
 class Disk(Protocol):
-    """One directory tree of a device. Paths are relative, made by us, never from a user's name."""
+    """One directory tree of a device.
+
+    Paths are relative and generated internally, never derived from user-supplied names.
+    """
 
     def make_directory(self, path: str) -> None:
-        """Create a directory and its parents; existing ones are fine."""
+        """Create a directory and its parents, ignoring those that exist."""
         ...
 
     def list_directory(self, path: str) -> list[str]:
-        """Entries, sorted; empty when the directory is missing."""
+        """Return the sorted entries, or an empty list if the directory is missing."""
         ...
 
     def shared_path(self, path: str) -> str:
-        """What `Env.open_shared` of another process on this machine takes; empty where there is none."""
+        """Return the path that another local process passes to `Env.open_shared`.
+
+        The result is empty if the file cannot be shared.
+        """
         ...
 
     def open_append(self, path: str) -> File:
-        """Open or create a file for appending; a new name is durable with the first piece."""
+        """Open or create a file for appending; a new name is durable after the first append."""
         ...
 
     def remove(self, path: str) -> None:
-        """Unlink a file; missing is fine."""
+        """Unlink a file, ignoring a missing one."""
         ...
 
     def read_file(self, path: str) -> bytes | None:
-        """Whole small file, or None when missing."""
+        """Return the contents of a small file, or None if it is missing."""
         ...
 
     def write_file(self, path: str, data: bytes) -> None:
-        """Replace a small file atomically and durably (temporary file, sync, rename, sync directory)."""
+        """Replace a small file atomically and durably.
+
+        The steps are: write a temporary file, sync it, rename it, and sync the directory.
+        """
         ...
 
     def free_bytes(self) -> int:
-        """Space left for unprivileged writers, bytes; 0 when that cannot be found out."""
+        """Return the bytes available to unprivileged writers, or 0 if unknown."""
         ...
 
     def file_system(self) -> str:
-        """What tells it from others of the machine: trees of one share its free space. "" when that cannot be found out."""
+        """Return an identifier of the file system, or an empty string if unknown.
+
+        Trees with the same identifier share their free space.
+        """
         ...
 
     def set_aside(self) -> int:
-        """Have some room left for small writes when others have filled the disk; how much there is of it now, bytes."""
+        """Reserve space for small writes on a full disk; return the bytes now reserved."""
         ...
 
     def stalled(self) -> bool:
-        """A write has been under way for long: whoever touches the disk now may have to wait as well."""
+        """Return True if a write is taking so long that other disk access may block too."""
         ...
 
 
 class Env(Protocol):
-    """Clock, chance and blocking work of one process."""
+    """The clock, randomness and blocking work of one process."""
 
     def wall_us(self) -> int:
-        """Wall clock, microseconds since 1970 UTC. May jump; never trusted for safety."""
+        """Return wall-clock microseconds since the Unix epoch.
+
+        The clock may jump, so safety must never depend on it.
+        """
         ...
 
     def random_bytes(self, count: int) -> bytes:
-        """Unpredictable bytes (ids, nonces)."""
+        """Return unpredictable bytes, for IDs and nonces."""
         ...
 
     def random(self) -> float:
-        """Uniform in [0, 1): jitter and sampling only."""
+        """Return a uniform value in [0, 1), only for jitter and sampling."""
         ...
 
     async def offload(self, function: Callable[[], T], *, idle: bool = False) -> T:
         """Run a blocking or long pure function without stalling the event loop.
 
-        `idle`: nobody waits for it, so it gives way to everything else on the machine.
+        Set `idle` for background work, which then runs at the lowest priority on the machine.
         """
         ...
 
     def step_aside(self) -> None:
-        """Let others use this processor: what was just sent to them is what everybody waits for."""
+        """Yield the CPU, so that the process that was just sent a message can handle it."""
         ...
 
     def open_shared(self, path: str) -> SharedFile | None:
-        """A file of another process's disk, or None when it cannot be read from here."""
+        """Open a file of another process's disk, or return None if it is inaccessible."""
         ...
 
     def share_memory(self, size: int) -> SharedMemory | None:
-        """Memory for others of this machine to read, or None when there is none to be had."""
+        """Allocate memory that other local processes can read, or return None if unavailable."""
         ...
 
     def open_memory(self, handle: str) -> memoryview | None:
-        """What another process shares, or None when it cannot be read from here."""
+        """Map another process's shared memory, or return None if it is inaccessible."""
         ...
 
     def quirk(self, name: str) -> bool:
-        """Whether the rule of this name is left out, to prove that the simulator notices; False in production."""
+        """Return True if the named rule is disabled to prove that the simulator notices.
+
+        This is always False in production.
+        """
         ...

@@ -1,9 +1,13 @@
-"""The error tree: it says whose fault it is and what to do next. Pure.
+"""The exception hierarchy, which indicates the cause of an error and the response. Pure.
 
-Four families, translated into a protocol's own form only at the border:
-`Refused` (the caller's fault, do not retry), `Unavailable` (retry elsewhere or later),
-`Corrupt` (quarantine what was read), `Bug` (stop the process). Every error carries a stable code
-from the lists below and a message that a person can act on.
+There are four families, which are translated to protocol errors only at the API boundary:
+
+- `Refused`: the caller's fault; do not retry.
+- `Unavailable`: retry elsewhere or later.
+- `Corrupt`: quarantine the data that was read.
+- `Bug`: stop the process.
+
+Every error carries a stable code and an actionable message.
 """
 
 from __future__ import annotations
@@ -14,9 +18,10 @@ E = TypeVar("E", bound=BaseException)
 
 
 def copy_error(error: E) -> E:
-    """An error that is kept, to be raised once more.
+    """Return a copy of a stored exception, to be raised again.
 
-    The same one would gather the frames of everybody who has met it, and with them whatever those had in memory.
+    Raising the same object repeatedly would accumulate traceback frames and keep their variables in
+    memory.
     """
     fresh = type(error).__new__(type(error), *error.args)
     vars(fresh).update(vars(error))
@@ -24,7 +29,7 @@ def copy_error(error: E) -> E:
 
 
 class RingstackError(Exception):
-    """Root of the tree. `code` is stable and machine-readable, `message` is for a person."""
+    """Base class of all errors, with a stable `code` and a human-readable `message`."""
 
     def __init__(self, code: str, message: str = "") -> None:
         super().__init__(message or code)
@@ -33,35 +38,35 @@ class RingstackError(Exception):
 
 
 class Refused(RingstackError):
-    """The caller asked for something that cannot be done; asking again changes nothing."""
+    """The request cannot be carried out, and retrying it will not help."""
 
 
 class NotFound(Refused):
-    """The named thing does not exist (never did, was deleted, or has expired)."""
+    """The resource does not exist: it never did, was deleted or has expired."""
 
 
 class Conflict(Refused):
-    """The thing is in a state that forbids the change (exists already, not empty, in use)."""
+    """The resource's state forbids the change: it exists, is not empty or is in use."""
 
 
 class PreconditionFailed(Refused):
-    """A condition of the request was decided and does not hold; the record it rests on is confirmed."""
+    """A request's precondition is false, based on a confirmed record."""
 
 
 class Unavailable(RingstackError):
-    """Not enough healthy copies answered in time; nothing was promised, retry later."""
+    """Too few healthy replicas responded in time; nothing is guaranteed, retry later."""
 
 
 class UnknownOutcome(Unavailable):
-    """A change was sent and may or may not take effect; only a later read can tell."""
+    """A change was sent and may or may not take effect; only a later read shows which."""
 
 
 class Full(Unavailable):
-    """No device has room for the data (507); reads go on."""
+    """No device has free space for the data (507); reads still work."""
 
 
 class Stale(Unavailable):
-    """The caller used an older stage of a range than its replicas have seen; refresh and retry."""
+    """The caller used an older range stage than the replicas have; refresh and retry."""
 
     def __init__(self, stage: int) -> None:
         super().__init__("Fenced", f"the range is fenced at stage {stage}")
@@ -69,7 +74,7 @@ class Stale(Unavailable):
 
 
 class Moved(Unavailable):
-    """The range has other replicas than the caller's ring says; learn `epoch`, then ask again."""
+    """The range's replicas differ from the caller's ring; fetch `epoch` and retry."""
 
     def __init__(self, epoch: int) -> None:
         super().__init__("Moved", f"the replicas of the range have changed by epoch {epoch}")
@@ -77,15 +82,15 @@ class Moved(Unavailable):
 
 
 class Corrupt(RingstackError):
-    """Bytes do not verify; they are quarantined and another copy is used."""
+    """Data failed verification; it is quarantined and another copy is used."""
 
 
 class Bug(RingstackError):
-    """An invariant of our own is broken; the process stops rather than guess."""
+    """An internal invariant is broken, so the process stops instead of guessing."""
 
 
 def describe(error: BaseException) -> str:
-    """Return the text of an exception, or a description of its type if the text is empty.
+    """Return the text of an exception, or a description of its type if that is empty.
 
     Timeouts and several connection errors have no text. `error or "..."` does not detect that,
     because every exception is truthy.

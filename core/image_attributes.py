@@ -1,7 +1,8 @@
-"""Images of the Image API are flat: which names are attributes, and which are free for anybody's text. Pure.
+"""Separation of an image's attributes from its free-form properties. Pure.
 
-Services make images from what tenants wrote: metadata of servers and volumes. That may become properties only: an `id`, an
-`owner` or a `visibility` among it would otherwise be the new image's.
+The Image API keeps both in one flat namespace, and services create images from tenant-written
+server and volume metadata. That metadata must become properties only. Otherwise a tenant could set
+the new image's `id`, `owner` or `visibility`.
 """
 
 from __future__ import annotations
@@ -20,7 +21,7 @@ RESERVED_PREFIX = "os_glance_"
 
 
 def properties_of(texts: Mapping[str, Any]) -> dict[str, str]:
-    """The properties among the names of an image, or of what somebody wants to be noted in one."""
+    """Return the entries that are free-form properties, not attributes or reserved."""
     return {
         name: value
         for name, value in texts.items()
@@ -31,5 +32,8 @@ def properties_of(texts: Mapping[str, Any]) -> dict[str, str]:
 
 
 def new_image(texts: Mapping[str, Any], attributes: Mapping[str, Any]) -> dict[str, Any]:
-    """A request for an image with the `attributes` that a service chose, and a tenant's `texts` as properties."""
+    """Return an image-create body from trusted `attributes` and a tenant's `texts`.
+
+    The tenant's entries can only become properties.
+    """
     return {**properties_of(texts), **attributes}

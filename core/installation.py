@@ -1,7 +1,8 @@
-"""The data directory of one installation: where things are, its settings and its secrets.
+"""The data directory of an installation: its layout, settings and secrets.
 
-`--data DIR` holds everything; deleting it forgets the cloud. Secrets are made at random when the directory
-is made, live in one file that only the owner can read, and have no default.
+`--data DIR` holds all state, so deleting it deletes the cloud. Secrets are generated randomly when
+the directory is created and have no defaults. They are stored in one file that only the owner can
+read.
 """
 
 from __future__ import annotations
@@ -19,9 +20,10 @@ from core.real import is_empty, write_durably
 
 CONFIG = "config.json"
 SECRETS = "secrets.json"
-RENAMING = "renaming"  # the former name and zone, until all else has those of the settings: see `cli.cluster.rename`
-IDENTITY = "device.json"  # at the root of each device
-NOT_FOR_DEVICES = frozenset(  # of the data directory
+# Holds the former name and zone until a rename is complete; see `cli.cluster.rename`.
+RENAMING = "renaming"
+IDENTITY = "device.json"  # File at the root of each device.
+NOT_FOR_DEVICES = frozenset(  # Subdirectories of the data directory that cannot hold devices.
     {"block", "compute", "devices", "identity", "keys", "known", "logs", "policy"}
     | {"ring", "run", "scratch", "tls"}
 )
@@ -30,21 +32,28 @@ T = TypeVar("T")
 
 
 class Config(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """Settings of one machine's cloud. An unknown key is an error.
+    """The settings of one machine.
 
-    `node` is this machine's name in the ring, where its devices are listed; `zone` and `ring_region` are
-    its place there. `cluster_listen` (HOST:PORT) is where other nodes reach its noded: None means that
-    there are no others and that everything stays on unix sockets. `plain_links` turns TLS off between
-    the data paths of nodes. `objectd_count` bounds the storage processes; None is one for each device.
-    `without` names what this machine does not run: `compute` is guests and their networks. `former` are addresses (HOST:PORT) at which
-    clients reached it before: the catalog may still have them.
+    An unknown key is an error.
 
-    `public_url` and `public_object_url` are where clients find the APIs and the object store when that is not this machine's own
-    address (SCHEME://HOST[:PORT]); `trusted_proxies` are addresses and networks whose X-Forwarded headers count. `certificate` and
-    `certificate_key` are PEM files for HTTPS, empty for none.
-
-    `data_format` is not a setting: it records the version of the stored data (`core.data_format`).
-    Releases that predate the version reject the file because they do not know the key.
+    Attributes:
+        node: This machine's name in the ring, which lists its devices.
+        zone: This machine's zone in the ring.
+        ring_region: This machine's region in the ring.
+        cluster_listen: HOST:PORT at which other nodes reach this noded. None means a single node
+            that uses only Unix sockets.
+        plain_links: Disables TLS on the data path between nodes.
+        objectd_count: The maximum number of storage processes. None means one per device.
+        without: Components that this machine does not run. `compute` covers guests and their
+            networks.
+        former: Previous client addresses (HOST:PORT), which the catalog may still list.
+        public_url: The APIs' address (SCHEME://HOST[:PORT]) if it is not this machine's own.
+        public_object_url: The same for the object store.
+        trusted_proxies: Addresses and networks whose X-Forwarded headers are trusted.
+        certificate: The PEM certificate file for HTTPS, or empty for none.
+        certificate_key: The PEM key file for HTTPS, or empty for none.
+        data_format: Not a setting, but the version of the stored data (`core.data_format`).
+            Releases that predate it reject the file because the key is unknown to them.
     """
 
     installation: str
@@ -60,36 +69,36 @@ class Config(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     cluster_listen: str | None = None
     plain_links: bool = False
     objectd_count: int | None = None
-    identity: str = ""  # address of the identity service's API when it runs on another node
+    identity: str = ""  # Address of the identity API if it runs on another node.
     without: tuple[str, ...] = ()
     former: tuple[str, ...] = ()
-    database: str = ""  # SQLAlchemy address of the control plane's database; "" is SQLite in DATA
+    # SQLAlchemy URL of the control-plane database. Empty means SQLite in the data directory.
+    database: str = ""
     public_url: str = ""
     public_object_url: str = ""
     trusted_proxies: tuple[str, ...] = ()
     certificate: str = ""
     certificate_key: str = ""
-    lifecycle_day_s: int = (
-        86_400  # how long a day of a bucket's lifecycle rules is: shorter for tests
-    )
-    encrypt_objects: bool = False  # also those of containers that do not ask for it
-    storage_classes: dict[str, str] = {}  # of S3, each with the storage policy that it means here
+    lifecycle_day_s: int = 86_400  # Length of a day in bucket lifecycle rules; tests shorten it.
+    # Encrypt objects even in containers that do not request it.
+    encrypt_objects: bool = False
+    storage_classes: dict[str, str] = {}  # Maps S3 storage classes to storage policies.
     data_format: int = UNVERSIONED
 
 
 def host_of(config: Config) -> str:
-    """The address that clients of this machine use, as it stands in a URL."""
+    """Return this machine's client address in URL form."""
     host = "127.0.0.1" if config.listen in {"0.0.0.0", "::"} else config.listen  # noqa: S104
     return f"[{host}]" if ":" in host else host
 
 
 def api_url(config: Config) -> str:
-    """Where clients find the APIs of this machine."""
+    """Return the public URL of this machine's APIs."""
     return config.public_url or _own_url(config, config.api_port)
 
 
 def object_url(config: Config) -> str:
-    """Where clients find the object store."""
+    """Return the public URL of the object store."""
     return config.public_object_url or _own_url(config, config.object_port)
 
 
@@ -98,19 +107,20 @@ def _own_url(config: Config, port: int) -> str:
 
 
 def near_url(config: Config, port: int) -> str:
-    """Where programs on the machine itself find one of its two ports; they need no HTTPS."""
+    """Return the plain HTTP URL at which local programs reach a port of this machine."""
     return f"http://{host_of(config)}:{port}"
 
 
 def doors_of(config: Config) -> tuple[str, ...]:
-    """HOST:PORT of the object store and of the other APIs, as clients know them."""
+    """Return the public HOST:PORT of the object store and of the other APIs."""
     return tuple(urlsplit(url).netloc for url in (object_url(config), api_url(config)))
 
 
 def reach_of(config: Config) -> str:
-    """The address at which other machines reach this one's daemons, as it stands in a URL.
+    """Return the address at which other machines reach this one's daemons, in URL form.
 
-    Usually that of clients; a node whose clients are all on the machine itself is reached where other nodes reach it.
+    This is usually the client address. If that is a loopback address, the cluster address is used
+    instead.
     """
     host = host_of(config)
     if config.cluster_listen is None or not is_loopback(host):
@@ -119,24 +129,24 @@ def reach_of(config: Config) -> str:
 
 
 def binding_of(config: Config) -> str:
-    """Where daemons listen that other machines reach."""
+    """Return the bind address for daemons that other machines connect to."""
     if config.listen in {"0.0.0.0", "::"}:  # noqa: S104
         return config.listen
     return reach_of(config).strip("[]")
 
 
 def is_loopback(host: str) -> bool:
-    """Whether a host in a URL is the machine itself, for whoever asks."""
+    """Return True if a URL's host is a loopback name or address."""
     return host.strip("[]") in {"localhost", "::1"} or host.startswith("127.")
 
 
 def identity_url(config: Config) -> str:
-    """Where the identity service's API is."""
+    """Return the URL of the identity API."""
     return config.identity or f"{api_url(config)}/identity"
 
 
 class Secrets(msgspec.Struct, frozen=True):
-    """Root credentials and keys of one installation; bytes are base64 in the file."""
+    """The root credentials and keys of an installation; bytes are stored as Base64."""
 
     cluster_key: bytes
     token_key: bytes
@@ -145,11 +155,12 @@ class Secrets(msgspec.Struct, frozen=True):
     user: str
     key: str
     account: str
-    demo_key: str = ""  # password of the user `demo`; clouds made by the first versions have none
+    # Password of the user `demo`. Empty in clouds created by the earliest versions.
+    demo_key: str = ""
 
 
 class Installation:
-    """Paths below a data directory, and its two files."""
+    """The paths in a data directory, and access to its settings and secrets files."""
 
     def __init__(self, data: Path) -> None:
         self.data = data.expanduser().absolute()
@@ -159,31 +170,36 @@ class Installation:
         self.devices = self.data / "devices"
         self.keys = self.data / "keys" / "token"
         self.policy = self.data / "policy"
-        self.api_socket = f"unix:{self.run}/apid.sock"  # services follow the identity service here
-        self.block_socket = f"unix:{self.run}/blockd.sock"  # verbs of this node's block daemon
+        # Where services connect to the identity service.
+        self.api_socket = f"unix:{self.run}/apid.sock"
+        # RPC socket of this node's block daemon.
+        self.block_socket = f"unix:{self.run}/blockd.sock"
         self.meter_socket = (
-            f"unix:{self.run}/meterd.sock"  # points of metrics, where the identity service is
+            # Receives metric measures, on the node that runs the identity service.
+            f"unix:{self.run}/meterd.sock"
         )
-        self.volume_sockets = self.run / "nbd"  # by which this machine reaches volumes
+        # Sockets through which this machine accesses volumes.
+        self.volume_sockets = self.run / "nbd"
         self.volume_keys = self.data / "keys" / "volume"
-        self.object_keys = self.data / "keys" / "objects"  # master keys of encrypted objects
+        self.object_keys = self.data / "keys" / "objects"  # Master keys of encrypted objects.
         self.known = self.data / "known"
         self.identity = self.data / "identity"
         self.own_certificate = (self.data / "tls" / "own.crt", self.data / "tls" / "own.key")
         self.pid_file = self.run / "supervisor.pid"
         self.state_file = self.run / "state.json"
-        self.stopping_file = self.run / "stopping"  # the supervisor has been told to end
+        # Exists after the supervisor has received a stop request.
+        self.stopping_file = self.run / "stopping"
 
     @property
     def exists(self) -> bool:
-        """The directory has been set up."""
+        """True if the directory has been initialized."""
         return (self.data / CONFIG).exists()
 
     def config(self) -> Config:
         """Return the settings.
 
-        Every daemon reads the settings before it opens a device or a database, so this is also
-        the check of the data format version.
+        Every daemon reads them before it opens a device or a database, so this also checks the data
+        format version.
 
         Raises:
             NotFound: The directory holds no cloud.
@@ -196,7 +212,10 @@ class Installation:
         return self._with_files(config, lambda path: self.data / path)
 
     def secrets(self) -> Secrets:
-        """Secrets. Raises as `config`, and Corrupt when others may read the file."""
+        """Return the secrets.
+
+        This raises the same errors as `config`, and Corrupt if other users can read the file.
+        """
         path = self.data / SECRETS
         if path.exists() and path.stat().st_mode & 0o077:
             raise Corrupt("OpenSecrets", f"{path} can be read by others: chmod 600 it")
@@ -217,20 +236,24 @@ class Installation:
             raise Corrupt("BadFile", f"{path}: {error}") from None
 
     def write(self, config: Config, secrets: Secrets) -> None:
-        """Store both files durably; the configuration last, because it marks the directory as set up."""
+        """Write both files durably, the settings last because they mark setup as complete."""
         self._write(SECRETS, secrets)
         self.write_config(config)
 
     def write_config(self, config: Config) -> None:
-        """Replace the settings alone. Files below the directory are named from there: it may be moved."""
+        """Replace the settings file.
+
+        Paths inside the data directory are stored as relative paths, so that the directory can be
+        moved.
+        """
         if config.certificate:
             config = self._with_files(config, self._from_here)
         self._write(CONFIG, msgspec.structs.replace(config, data_format=DATA_FORMAT))
 
     def upgrade_data_format(self) -> None:
-        """Record this release's data format durably, so that older releases refuse the directory.
+        """Durably record this release's data format, so that older releases reject the data.
 
-        Call this before writing to a device or a database. Raises OSError and the errors of
+        Call this before writing to a device or a database. It raises OSError and the errors of
         `config`.
         """
         config = self.config()
@@ -240,10 +263,11 @@ class Installation:
     def _from_here(self, path: Path) -> Path:
         return path.relative_to(self.data) if path.is_relative_to(self.data) else path
 
-    def _with_files(self, config: Config, place: Callable[[Path], Path]) -> Config:
-        """Settings whose files stand somewhere else, or are written in another way."""
+    def _with_files(self, config: Config, transform: Callable[[Path], Path]) -> Config:
+        """Return the settings with a function applied to the certificate and key paths."""
         certificate, key = (
-            str(place(Path(one))) for one in (config.certificate, config.certificate_key)
+            str(transform(Path(file_path)))
+            for file_path in (config.certificate, config.certificate_key)
         )
         return msgspec.structs.replace(config, certificate=certificate, certificate_key=key)
 
@@ -252,53 +276,57 @@ class Installation:
         write_durably(self.data / name, text)
 
     def listens(self, config: Config) -> str:
-        """Where objectd of this node are given addresses from: see `ring.new_devices`."""
+        """Return the base address for this node's objectd processes; see `ring.new_devices`."""
         if config.cluster_listen is None:
             return f"unix:{self.run}"
         return ("tcp:" if config.plain_links else "tls:") + config.cluster_listen
 
-    def device_path(self, told: str) -> Path:
-        """Directory of a device by its path in the ring.
+    def device_path(self, ring_path: str) -> Path:
+        """Return the directory of a device, given its path in the ring.
 
-        What lay in a data directory that was moved or copied since has come along: it is looked for here first, so that nobody goes on
-        writing to an original that is about to be removed.
+        If the data directory was moved or copied, its devices came with it. The device is looked up
+        in the current data directory first, so that writes never go to an original that is about to
+        be removed.
         """
-        path = self.data / told
+        path = self.data / ring_path
         if path.is_relative_to(self.data):
             return path
         parts = path.parts[1:]
         ends = (self.data.joinpath(*parts[start:]) for start in range(len(parts)))
-        return next((one for one in ends if (one / IDENTITY).exists()), path)
+        return next((candidate for candidate in ends if (candidate / IDENTITY).exists()), path)
 
     def takes_device(self, path: Path, begun: tuple[str, ...] = ()) -> bool:
-        """Whether a new device may be made there: among the cloud's own ones, or in an empty directory that is not for its other files.
+        """Return True if a new device may be created at `path`, following symlinks.
 
-        Whoever may change the ring names such places, also those of other machines. Links are followed. `begun`: names of files that
-        one who died before it was marked may have left.
+        It must be directly in `devices`, or an empty directory that is not reserved for other
+        files.
+
+        The check is needed because ring administrators choose these paths, including on other
+        machines. `begun` lists files that an interrupted device creation may have left.
         """
-        place, data = path.resolve(), self.data.resolve()
-        if place.parent == self.devices.resolve():
+        resolved, data = path.resolve(), self.data.resolve()
+        if resolved.parent == self.devices.resolve():
             return True
-        ours = place.is_relative_to(data) and place.relative_to(data).parts[:1]
-        return is_empty(place, begun) and not (ours and ours[0] in NOT_FOR_DEVICES)
+        top_level = resolved.is_relative_to(data) and resolved.relative_to(data).parts[:1]
+        return is_empty(resolved, begun) and not (top_level and top_level[0] in NOT_FOR_DEVICES)
 
-    def volume_socket(self, told: str) -> str:
-        """A volume's socket of this cloud, whatever directory the cloud was in when somebody was told of it.
+    def volume_socket(self, recorded_path: str) -> str:
+        """Return a recorded volume socket path, rebased onto the current data directory.
 
-        What was copied would otherwise write to the volumes of the original.
+        Otherwise a copied cloud would write to the original's volumes.
         """
-        return str(self.volume_sockets / Path(told).name) if told else ""
+        return str(self.volume_sockets / Path(recorded_path).name) if recorded_path else ""
 
     def socket(self, name: str) -> str:
-        """Address of a daemon of this machine on its unix socket."""
+        """Return the Unix socket address of a local daemon."""
         return f"unix:{self.run}/{name}.sock"
 
     def host_socket(self, host: str) -> str:
-        """Where the agent of a host answers, on the machine that it runs on."""
+        """Return the socket address of a host's agent, on the machine that runs it."""
         return self.socket(f"compute-{quote(host, safe='')}")
 
     def supervisor_pid(self) -> int | None:
-        """Process id of the running supervisor, or None. A stale file is ignored."""
+        """Return the PID of the running supervisor, or None; a stale PID file is ignored."""
         try:
             pid = int(self.pid_file.read_text())
         except (FileNotFoundError, ValueError):
@@ -306,15 +334,15 @@ class Installation:
         return pid if self.process_runs(pid, "cli.supervisor") else None
 
     def settled(self) -> bool:
-        """The supervisor, if there is one, is neither starting nor stopping."""
+        """Return True unless a supervisor is currently starting or stopping."""
         is_there = self.supervisor_pid() is not None
         return not is_there or (self.state_file.exists() and not self.stopping_file.exists())
 
     def process_runs(self, pid: int, module: str) -> bool:
-        """A live process of that id runs this module for this data directory.
+        """Return True if process `pid` is running `module` for this data directory.
 
-        Ids are used again (after a restart of the machine often for the same kind of process), so the id
-        alone says nothing.
+        The PID alone is not enough, because PIDs are reused, after a reboot often by the same kind
+        of process.
         """
         try:
             command = Path(f"/proc/{pid}/cmdline").read_bytes().split(b"\0")

@@ -1,24 +1,31 @@
-"""A clock that is not believed when it leaps ahead, until it has stayed there for a while. Pure.
+"""A clock that ignores a forward jump of the wall clock until it has persisted. Pure.
 
-Whoever removes what is old by the wall clock asks here: a clock that was wrong for a moment would have him remove everything.
+Code that deletes data by age uses it, because a briefly wrong clock would otherwise expire
+everything.
 """
 
 from __future__ import annotations
 
 LASTING_S = 3600.0
 SECOND_US = 1_000_000
-NO_LEAP_US = SECOND_US  # between two looks: clocks are never read at quite the same moment
+# Tolerance between readings, since the two clocks are never read at exactly the same moment.
+NO_LEAP_US = SECOND_US
 
 
 class JumpSafeClock:
-    """`known_us`: what time it has been for certain when the steady clock, which only measures, showed `steady_s`."""
+    """A wall clock that accepts forward jumps only after `LASTING_S`.
+
+    `known_us` is a trusted time, taken when the monotonic clock showed `steady_s`.
+    """
 
     def __init__(self, known_us: int, steady_s: float) -> None:
-        self._ahead_us = known_us - int(steady_s * SECOND_US)  # of the steady clock
-        self._leap: tuple[int, float] | None = None  # how far ahead it is since, and since when
+        # Offset from the monotonic clock.
+        self._ahead_us = known_us - int(steady_s * SECOND_US)
+        # The offset after a pending jump, and when the jump was first observed.
+        self._leap: tuple[int, float] | None = None
 
     def read_us(self, wall_us: int, steady_s: float) -> int:
-        """The time, never later than `wall_us`."""
+        """Return the trusted time, which is never later than `wall_us`."""
         steady_us = int(steady_s * SECOND_US)
         ahead_us = wall_us - steady_us
         if ahead_us > self._ahead_us + NO_LEAP_US:

@@ -1,8 +1,10 @@
-"""Waking those who wait for something new, within one process.
+"""In-process change notifications for long polls.
 
-A long poll remembers the mark, looks, and waits here until something has changed since that mark, or its time is over; then it
-looks for itself. A wake-up tells nothing but to look, so one too many does no harm, and one from another process that
-never comes costs no more than the wait.
+A long poll reads the mark, checks the state, and waits for a change after that mark or a timeout.
+Then it checks the state again.
+
+A wake-up carries no data, so a spurious one is harmless. A change in another process sends no
+wake-up, which only costs the wait.
 """
 
 from __future__ import annotations
@@ -14,7 +16,7 @@ from core.observability.trace import TRACE
 
 
 class Notifier:
-    """Something that changes."""
+    """A change counter that tasks can wait on."""
 
     def __init__(self) -> None:
         self._changed = asyncio.Event()
@@ -22,17 +24,17 @@ class Notifier:
 
     @property
     def mark(self) -> int:
-        """How often it has changed: to be read before looking."""
+        """The number of changes so far; read it before checking the state."""
         return self._mark
 
     def wake(self) -> None:
-        """It has changed: everybody who waits looks again."""
+        """Record a change and wake all waiters."""
         self._mark += 1
         self._changed.set()
         self._changed = asyncio.Event()
 
     async def wait(self, timeout_s: float, mark: int | None = None) -> bool:
-        """Until the next change, or the first one after a mark; False when none came in time."""
+        """Wait for the next change, or any change since `mark`; return False on timeout."""
         if mark is not None and mark != self._mark:
             return True
         began_s = asyncio.get_running_loop().time()
@@ -42,23 +44,24 @@ class Notifier:
         except TimeoutError:
             return False
         finally:
-            if (trace := TRACE.get()) is not None:  # who asked to hear of news was not kept waiting
+            # Time spent in a long poll does not count as request latency.
+            if (trace := TRACE.get()) is not None:
                 trace.rested_s += asyncio.get_running_loop().time() - began_s
         return True
 
 
 class Feeds:
-    """Things that change each by itself, by name. One that nobody has in hand is forgotten."""
+    """Independent notifiers by name, each dropped when it is no longer referenced."""
 
     def __init__(self) -> None:
         self._feeds = WeakValueDictionary[str, Notifier]()
 
     def of(self, name: str) -> Notifier:
-        """One of them."""
+        """Return the notifier for a name, creating it if needed."""
         return self._feeds.setdefault(name, Notifier())
 
     def wake(self, name: str | None) -> None:
-        """It has changed; None is no thing."""
+        """Wake the waiters of a named notifier; None is ignored."""
         feed = self._feeds.get(name or "")
         if feed is not None:
             feed.wake()

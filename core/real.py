@@ -1,8 +1,10 @@
-"""`Env` and `Disk` on the operating system: the only file that may use clocks, chance and threads.
+"""Implementations of `Env` and `Disk` on the operating system.
 
-`append_synced` runs writev + fdatasync in the device's own thread, so that the event loop goes on
-gathering the next group while the disk works. Reads try the page cache first (RWF_NOWAIT) and use a
-thread only when the bytes must come from the device.
+This is the only module that may use clocks, randomness and threads.
+
+`append_synced` runs writev and fdatasync in the device's own thread, so the event loop can gather
+the next group commit meanwhile. Reads try the page cache first (RWF_NOWAIT) and use a thread only
+if the data must come from the device.
 """
 
 from __future__ import annotations
@@ -33,33 +35,37 @@ from core.sql.fair_lock import FairLock
 
 T = TypeVar("T")
 IOV_MAX = 1024
-STREAMING_BYTES_MIN = 1024 * 1024  # a group of at least this much is not kept in the page cache
-SMALL_BYTES = 32 * 1024  # behind what is appended in such pieces, zeros are written ahead
-SWIFT_S = 0.001  # a sync that the event loop may wait for
+# Writes of at least this size are not kept in the page cache.
+STREAMING_BYTES_MIN = 1024 * 1024
+# Appends up to this size are small, and zeros are written ahead of them.
+SMALL_BYTES = 32 * 1024
+SWIFT_S = 0.001  # The longest sync that may block the event loop.
 STALLED_S = 0.05
-SMALL_COUNT = 8  # after so many in a row: between large ones they would only be written for nothing
+# Consecutive small appends before zeros are written ahead. Between large appends the zeros would be
+# wasted.
+SMALL_COUNT = 8
 ZEROS = bytes(512 * 1024)
 PAGE_BYTES = 4096
-AT_FDCWD = -100  # see statx(2)
+AT_FDCWD = -100  # See statx(2).
 STATX_MNT_ID_UNIQUE = 0x4000
-STATX_MNT_ID_AT = 0x90  # stx_mnt_id in struct statx
+STATX_MNT_ID_AT = 0x90  # Offset of stx_mnt_id in struct statx.
 BOOT_ID = Path("/proc/sys/kernel/random/boot_id")
 IDLE_NICE = 15
-PUNCH_HOLE = 0x03  # FALLOC_FL_PUNCH_HOLE, which wants FALLOC_FL_KEEP_SIZE as well
+PUNCH_HOLE = 0x03  # FALLOC_FL_PUNCH_HOLE with the required FALLOC_FL_KEEP_SIZE.
 TOKEN_BYTES = 8
 NOWAIT = getattr(os, "RWF_NOWAIT", 0)
 
 
 def worked_s() -> float:
-    """For how long this thread has had a processor; unlike the loop's clock, it goes on within one turn."""
+    """Return this thread's CPU time, which, unlike loop time, advances within an iteration."""
     return time.thread_time()
 
 
 class Faults:
-    """Faults that a fault test wants in a real process: a wrong clock, a slow, full or broken disk.
+    """Fault injection for real processes: clock skew, and slow, full or broken disks.
 
-    The file that RINGSTACK_FAULTS names is read again when it changes. Without that variable, as always
-    in production, there are none and nothing is looked at.
+    The file named by RINGSTACK_FAULTS is reloaded when it changes. If the variable is unset, as it
+    always is in production, no faults are injected and no file is read.
     """
 
     EVERY_S = 0.2
@@ -79,18 +85,18 @@ class Faults:
         with contextlib.suppress(OSError, msgspec.MsgspecError):
             stamp = self._path.stat().st_mtime_ns
             if stamp != self._stamp:
-                wanted = msgspec.json.decode(self._path.read_bytes(), type=FaultConfig)
-                self._clock_skew_us = int(wanted.clock_skew_s * 1e6)
-                self._disks = wanted.disks
+                fault_config = msgspec.json.decode(self._path.read_bytes(), type=FaultConfig)
+                self._clock_skew_us = int(fault_config.clock_skew_s * 1e6)
+                self._disks = fault_config.disks
                 self._stamp = stamp
 
     def clock_skew_us(self) -> int:
-        """What to add to the wall clock."""
+        """Return the offset to add to the wall clock, in microseconds."""
         self._look()
         return self._clock_skew_us
 
     def disk(self, path: str) -> FaultyDisk | None:
-        """What is wrong with the disk that a file is on."""
+        """Return the fault configured for the disk that holds `path`, if any."""
         self._look()
         for root, fault in self._disks.items():
             if path.startswith(root):
@@ -98,7 +104,7 @@ class Faults:
         return None
 
     def strike(self, path: str, *, writing: bool) -> None:
-        """Wait or fail as the disk of a file shall; called in threads that may block. Raises OSError."""
+        """Apply a disk's configured delay or OSError; call this only where blocking is safe."""
         fault = self.disk(path)
         if fault is None:
             return
@@ -110,7 +116,7 @@ class Faults:
 
 
 class FaultyDisk(msgspec.Struct, frozen=True):
-    """What is wrong with one device."""
+    """The injected faults of one device."""
 
     delay_s: float = 0.0
     full: bool = False
@@ -118,7 +124,7 @@ class FaultyDisk(msgspec.Struct, frozen=True):
 
 
 class FaultConfig(msgspec.Struct, frozen=True):
-    """The file: seconds added to the wall clock, and disks by the path that their files begin with."""
+    """The fault file's contents: the clock skew in seconds, and disk faults by path prefix."""
 
     clock_skew_s: float = 0.0
     disks: dict[str, FaultyDisk] = {}
@@ -129,73 +135,76 @@ _FAULTS = Faults(os.environ[FAULTS_FILE]) if FAULTS_FILE in os.environ else None
 
 
 class RealEnv:
-    """The operating system's clock, entropy and a small pool for blocking work."""
+    """The operating system's clock and entropy, and a small pool for blocking work."""
 
     def __init__(self, workers: int = 2) -> None:
         self._pool = ThreadPoolExecutor(workers, thread_name_prefix="offload")
-        # on Linux niceness is a thread's own
+        # On Linux, niceness is per thread.
         self._idle = ThreadPoolExecutor(1, "idle", initializer=os.nice, initargs=(IDLE_NICE,))
         self._turns = {self._pool: FairLock(workers), self._idle: FairLock()}
 
     def wall_us(self) -> int:
-        """Microseconds since 1970."""
+        """Return microseconds since the Unix epoch."""
         now_us = time.time_ns() // 1000
         return now_us if _FAULTS is None else now_us + _FAULTS.clock_skew_us()
 
     def random_bytes(self, count: int) -> bytes:
-        """Entropy from the kernel."""
+        """Return random bytes from the kernel."""
         return os.urandom(count)
 
     def random(self) -> float:
-        """Uniform in [0, 1)."""
+        """Return a uniform value in [0, 1)."""
         return random.random()
 
     async def offload(self, function: Callable[[], T], *, idle: bool = False) -> T:
-        """Run in the pool, or in a thread that is nicer than all others; places go round among those who ask."""
+        """Run a function in the pool, or in a low-priority thread if `idle` is set.
+
+        Threads are shared fairly among requesters.
+        """
         pool = self._idle if idle else self._pool
         async with self._turns[pool]:
             return await asyncio.get_running_loop().run_in_executor(pool, function)
 
     def step_aside(self) -> None:
-        """Whoever waits for this processor goes first; if nobody does, this costs next to nothing."""
+        """Yield the CPU to any runnable process, which is nearly free if there is none."""
         os.sched_yield()
 
     def open_shared(self, path: str) -> RealSharedFile | None:
-        """Only what is a file of ours."""
+        """Open another process's file, or return None if it is inaccessible."""
         try:
             return RealSharedFile(path)
         except OSError:
             return None
 
     def share_memory(self, size: int) -> RealSharedMemory | None:
-        """An anonymous file."""
+        """Allocate shared memory backed by an anonymous file, or return None on failure."""
         try:
             return RealSharedMemory(size, self.random_bytes(TOKEN_BYTES).hex())
         except OSError:
             return None
 
     def open_memory(self, handle: str) -> memoryview | None:
-        """Only what has a token that its process has told."""
+        """Map another process's memory, provided that the handle has its token."""
         return open_memory(handle)
 
     def quirk(self, name: str) -> bool:
-        """Production keeps every rule."""
+        """Return False, because production never disables a rule."""
         del name
         return False
 
 
 class _Streaming:
-    """Whether the kernel can write large data without keeping it in the page cache (Linux 6.14).
+    """Whether the kernel supports writes that bypass the page cache (Linux 6.14).
 
-    Filling fresh pages of the cache was three quarters of the cost of storing large objects here; pages
-    that are given back at once are recycled, at twice the speed for the whole path.
+    Filling new cache pages was three quarters of the cost of storing large objects. Pages that are
+    released immediately get recycled, which doubles the speed of the whole path.
     """
 
-    flag = 0x80  # RWF_DONTCACHE; 0 once the kernel or the file system has refused it
+    flag = 0x80  # RWF_DONTCACHE, or 0 after the kernel or file system has rejected it.
 
 
 def _write_all(fd: int, buffers: Sequence[Buffer], offset: int) -> None:
-    """Write every buffer at `offset`, in as few system calls as the kernel allows."""
+    """Write all buffers at `offset` in as few system calls as possible."""
     left = sum(map(len, buffers))
     large = left >= STREAMING_BYTES_MIN
     while left:
@@ -209,7 +218,7 @@ def _write_all(fd: int, buffers: Sequence[Buffer], offset: int) -> None:
 
 
 def _after(buffers: Sequence[Buffer], written: int) -> list[Buffer]:
-    """What follows the first so many bytes."""
+    """Return the buffers that remain after the first `written` bytes."""
     index = 0
     while written >= len(buffers[index]):
         written -= len(buffers[index])
@@ -233,23 +242,29 @@ def _always() -> bool:
 
 
 class Writer:
-    """One thread that syncs for a device, handing results straight back to the event loop.
+    """A device's sync thread, which passes results directly to the event loop.
 
-    Per commit it costs 8 µs of CPU where an executor costs 23, and 10 µs of delay where that costs 48. `alone`: the event loop
-    serves this disk only, so it may wait for it as well.
+    Per commit it costs 8 µs of CPU and 10 µs of latency, compared with 23 and 48 for an executor.
+    `alone` returns True if the event loop serves only this disk and so may block on it.
     """
 
     def __init__(self, alone: Callable[[], bool] = _always) -> None:
         self._alone = alone
-        self._began_s: float | None = None  # the work under way
+        self._began_s: float | None = None  # Start time of the running operation.
         self._queue: queue.SimpleQueue[tuple[asyncio.Future[None], Callable[[], None]]] = (
             queue.SimpleQueue()
         )
         self._thread: threading.Thread | None = None
-        self._ended_s = self._took_s = 0.0  # the last work
+        self._ended_s = self._took_s = 0.0  # End time and duration of the last operation.
 
     def run_now(self, work: Callable[[], None]) -> bool:
-        """Do `work` here, if the disk is fast and has been idle half of the time; else nothing. Raises OSError."""
+        """Run `work` inline if the disk is fast and idle at least half of the time.
+
+        Otherwise do nothing and return False.
+
+        Raises:
+            OSError: The operation failed.
+        """
         if self._took_s >= min(SWIFT_S, time.monotonic() - self._ended_s) or not self._alone():
             return False
         error = self._timed(work)
@@ -258,12 +273,12 @@ class Writer:
         return True
 
     def stalled(self) -> bool:
-        """What the thread does takes long."""
+        """Return True if the running operation has taken longer than `STALLED_S`."""
         began_s = self._began_s
         return began_s is not None and time.monotonic() - began_s > STALLED_S
 
     def submit(self, work: Callable[[], None]) -> asyncio.Future[None]:
-        """Run `work` in the thread; the future has its end or its exception."""
+        """Run `work` in the thread and return a future for its completion or exception."""
         if self._thread is None:
             self._thread = threading.Thread(target=self._run, name="sync", daemon=True)
             self._thread.start()
@@ -275,7 +290,7 @@ class Writer:
         while True:
             future, work = self._queue.get()
             error = self._timed(work)
-            with contextlib.suppress(RuntimeError):  # the loop was closed meanwhile
+            with contextlib.suppress(RuntimeError):  # The loop was closed in the meantime.
                 future.get_loop().call_soon_threadsafe(_finish, future, error)
 
     def _timed(self, work: Callable[[], None]) -> OSError | None:
@@ -287,7 +302,7 @@ class Writer:
 
 
 def _error_of(work: Callable[[], None]) -> OSError | None:
-    """Do it; whatever fails is an error of the disk, because somebody waits for every answer."""
+    """Run `work` and return any exception as an OSError, so that no waiter hangs."""
     try:
         work()
     except OSError as failure:
@@ -307,7 +322,11 @@ def _finish(future: asyncio.Future[None], error: OSError | None) -> None:
 
 
 def _fill_cached(fd: int, path: str, offset: int, target: bytearray | memoryview) -> bool:
-    """Read a stretch if all of it is in the page cache. Raises OSError."""
+    """Fill `target` if the whole range is in the page cache, and return True if so.
+
+    Raises:
+        OSError: The read failed.
+    """
     if _FAULTS is not None and _FAULTS.disk(path) is not None:
         return False
     try:
@@ -315,13 +334,14 @@ def _fill_cached(fd: int, path: str, offset: int, target: bytearray | memoryview
     except BlockingIOError:
         return False
     except OSError as error:
-        if error.errno == errno.EOPNOTSUPP:  # a file system without NOWAIT: let a thread do it
+        # The file system lacks NOWAIT, so fall back to a thread.
+        if error.errno == errno.EOPNOTSUPP:
             return False
         raise
 
 
 class RealSharedFile:
-    """A file of another process, read from the page cache only."""
+    """Another process's file, read only from the page cache."""
 
     def __init__(self, path: str) -> None:
         self._path = path
@@ -329,27 +349,24 @@ class RealSharedFile:
 
     @property
     def removed(self) -> bool:
-        """See the protocol."""
         return os.fstat(self._fd).st_nlink == 0
 
     def fill(self, offset: int, target: bytearray | memoryview) -> bool:
-        """See the protocol."""
         try:
             return _fill_cached(self._fd, self._path, offset, target)
         except OSError:
             return False
 
     def close(self) -> None:
-        """See the protocol."""
         os.close(self._fd)
 
 
 class RealFile:
-    """An append-only file; one writer at a time.
+    """An append-only file with one writer at a time.
 
-    Small pieces are written over zeros that lie there already: a sync that changes neither the file's length nor its
-    blocks needs nothing of the file system's journal, and takes half the time. Whoever opens the file after a
-    crash finds the rest of the zeros behind its end, and cuts them off.
+    Small appends overwrite zeros that were written ahead. A sync that changes neither the file's
+    length nor its blocks skips the file system's journal and takes half the time. After a crash,
+    recovery finds the remaining zeros after the data and truncates them.
     """
 
     def __init__(
@@ -363,18 +380,19 @@ class RealFile:
         self._ballast = ballast
         self._reading = 0
         self._appending = False
-        self._small = 0  # pieces in a row
+        self._small = 0  # Number of consecutive small appends.
         self._closing = False
-        # new, or made by a process that died before its name was durable: that it is with the first piece
+        # An empty file is new, or its creator died before the name was durable. The first append
+        # syncs the directory.
         self._nameless = not self._size
 
     @property
     def size(self) -> int:
-        """Bytes known to be in the file."""
+        """The number of bytes known to be in the file."""
         return self._size
 
     async def append_synced(self, buffers: Sequence[Buffer]) -> None:
-        """Append, then fdatasync, both in the writer's thread."""
+        """Append and fdatasync in the writer's thread."""
         total = sum(map(len, buffers))
         self._appending = True
         await self._writer.submit(lambda: self._append(buffers, total))
@@ -382,7 +400,6 @@ class RealFile:
         self._appending = False
 
     def append_now(self, buffers: Sequence[Buffer]) -> bool:
-        """See the protocol."""
         total = sum(map(len, buffers))
         done = self._writer.run_now(lambda: self._append(buffers, total))
         if done:
@@ -397,7 +414,8 @@ class RealFile:
         try:
             self._write(buffers, offset, total)
         except OSError as error:
-            small = total < STREAMING_BYTES_MIN  # it may be what makes room
+            # A small write may be a deletion that frees space.
+            small = total < STREAMING_BYTES_MIN
             if error.errno not in NO_ROOM or not small or not self._ballast.give():
                 raise
             self._write(buffers, offset, total)
@@ -408,7 +426,7 @@ class RealFile:
 
     def _write(self, buffers: Sequence[Buffer], offset: int, total: int) -> None:
         if offset + total <= self._filled:
-            # the last page is written in full: what is behind it need not be read for that
+            # Write the last page in full, so that the kernel need not read it first.
             rest = min(-(offset + total) % PAGE_BYTES, self._filled - offset - total)
             _write_all(self._fd, [*buffers, ZEROS[:rest]], offset)
         elif self._small < SMALL_COUNT:
@@ -417,7 +435,7 @@ class RealFile:
             self._write_ahead(buffers, offset, total)
 
     def _write_ahead(self, buffers: Sequence[Buffer], offset: int, total: int) -> None:
-        """Write, with zeros behind if there is room for them."""
+        """Write the buffers followed by zeros, omitting the zeros if the disk is full."""
         try:
             _write_all(self._fd, [*buffers, ZEROS], offset)
             self._filled = offset + total + len(ZEROS)
@@ -427,26 +445,25 @@ class RealFile:
             _write_all(self._fd, buffers, offset)
 
     def read_cached(self, offset: int, length: int) -> bytes | None:
-        """From the page cache only."""
+        """Read from the page cache only, or return None."""
         buffer = bytearray(self._within(offset, length))
         if not _fill_cached(self._fd, self._path, offset, buffer):
             return None
         return bytes(buffer) if length < 65536 else buffer  # type: ignore[return-value]
 
     def will_read(self, offset: int, length: int) -> None:
-        """See the protocol."""
         os.posix_fadvise(self._fd, offset, length, os.POSIX_FADV_WILLNEED)
 
     def _within(self, offset: int, length: int) -> int:
-        """How much of a stretch is before the end."""
+        """Return the length of a range after clipping it to the end of the file."""
         return max(0, min(length, self._size - offset))
 
     async def read(self, offset: int, length: int) -> bytes:
-        """In the reader pool."""
+        """Read in a thread of the reader pool."""
         return await self._in_pool(lambda: self.read_now(offset, length))
 
     async def _in_pool(self, work: Callable[[], T]) -> T:
-        """Have a thread use the descriptor, which stays open as long."""
+        """Run `work` in the reader pool, keeping the descriptor open until it ends."""
         self._reading += 1
         reading = asyncio.get_running_loop().run_in_executor(self._reader, work)
         reading.add_done_callback(self._read_ended)
@@ -454,13 +471,14 @@ class RealFile:
 
     def _read_ended(self, reading: asyncio.Future[Any]) -> None:
         if not reading.cancelled():
-            reading.exception()  # seen by whoever awaits it, if somebody still does
+            # Mark the exception as retrieved, in case the caller is no longer waiting.
+            reading.exception()
         self._reading -= 1
         if self._closing:
             self.close()
 
     def read_now(self, offset: int, length: int) -> bytes:
-        """Blocking read of up to `length` bytes."""
+        """Read up to `length` bytes with blocking calls."""
         if _FAULTS is not None:
             _FAULTS.strike(self._path, writing=False)
         length = self._within(offset, length)
@@ -475,43 +493,44 @@ class RealFile:
         return parts[0] if len(parts) == 1 else b"".join(parts)
 
     def settle(self, offset: int) -> None:
-        """See the protocol."""
         settle(self._fd, offset)
 
     async def punch(self, holes: Sequence[tuple[int, int]]) -> bool:
-        """In the reader pool."""
+        """Punch holes in a thread of the reader pool."""
         return await self._in_pool(lambda: all(_punch(self._fd, *hole) for hole in holes))
 
     async def seal(self) -> None:
-        """In the writer's thread: others are served while the disk takes its time."""
+        """Truncate and sync in the writer's thread, so that the event loop is not blocked."""
         await self._writer.submit(lambda: self.truncate(self._size))
 
     def named(self) -> bool:
-        """See the protocol."""
         try:
             return os.path.samestat(Path(self._path).stat(), os.fstat(self._fd))
         except OSError:
             return False
 
     def truncate(self, length: int) -> None:
-        """Cut and sync."""
         os.ftruncate(self._fd, length)
         os.fsync(self._fd)
         self._size = self._filled = length
 
     def close(self) -> None:
-        """Close the descriptor, after the last read: its number must not be used again before that."""
+        """Close the descriptor after the last read ends, so its number is not reused early."""
         self._closing = True
         if self._fd >= 0 and not self._reading:
             if self._filled > self._size and not self._appending:
-                with contextlib.suppress(OSError):  # the next one to open it does it
+                # If this fails, the next open truncates the zeros.
+                with contextlib.suppress(OSError):
                     os.ftruncate(self._fd, self._size)
             os.close(self._fd)
             self._fd = -1
 
 
 class RealDisk:
-    """A directory of the host. `root` comes from the operator; all paths below it are ours. `alone` as in `Writer`."""
+    """A `Disk` backed by a host directory.
+
+    The operator chooses `root`, and Ringstack owns all paths below it. See `Writer` for `alone`.
+    """
 
     def __init__(self, root: Path, alone: Callable[[], bool] = _always) -> None:
         self.root = root
@@ -520,38 +539,34 @@ class RealDisk:
         self._ballast = Ballast(root)
 
     def make_directory(self, path: str) -> None:
-        """Create with parents, private to the owner and durable."""
+        """Durably create a directory and its parents, accessible only to the owner."""
         make_directory(self.root / path)
 
     def list_directory(self, path: str) -> list[str]:
-        """Sorted entries."""
         try:
             return sorted(entry.name for entry in (self.root / path).iterdir())
         except FileNotFoundError:
             return []
 
     def shared_path(self, path: str) -> str:
-        """Its absolute name."""
+        """Return the absolute path."""
         return str((self.root / path).absolute())
 
     def open_append(self, path: str) -> RealFile:
-        """Open or create."""
         return RealFile(self.root / path, self._writer, self._reader, self._ballast)
 
     def remove(self, path: str) -> None:
-        """Unlink."""
         with contextlib.suppress(FileNotFoundError):
             (self.root / path).unlink()
 
     def read_file(self, path: str) -> bytes | None:
-        """Whole file or None."""
         try:
             return (self.root / path).read_bytes()
         except FileNotFoundError:
             return None
 
     def write_file(self, path: str, data: bytes) -> None:
-        """Atomic and durable replacement."""
+        """Replace a file atomically and durably, using reserved space if the disk is full."""
         try:
             write_durably(self.root / path, data)
         except OSError as error:
@@ -560,7 +575,7 @@ class RealDisk:
             write_durably(self.root / path, data)
 
     def free_bytes(self) -> int:
-        """From statvfs."""
+        """Return the available bytes according to statvfs."""
         fault = None if _FAULTS is None else _FAULTS.disk(str(self.root))
         if fault is not None and fault.full:
             return 0
@@ -571,24 +586,24 @@ class RealDisk:
         return status.f_bavail * status.f_frsize
 
     def file_system(self) -> str:
-        """From stat."""
+        """Return the file system's device number in hexadecimal."""
         try:
             return f"{self.root.stat().st_dev:x}"
         except OSError:
             return ""
 
     def set_aside(self) -> int:
-        """A file beside the others."""
+        """Rebalance the ballast file and return its size."""
         self._ballast.balance()
         return self._ballast.size
 
     def stalled(self) -> bool:
-        """What its thread writes takes long."""
+        """Return True if the writer thread's current operation is taking too long."""
         return self._writer.stalled()
 
 
 def _punch(fd: int, offset: int, length: int) -> bool:
-    """See `File.punch`; fallocate(2) is not in Python's library with its modes."""
+    """Implement `File.punch` through ctypes, since Python lacks fallocate(2) modes."""
     libc = ctypes.CDLL(None, use_errno=True)
     if not libc.fallocate(fd, PUNCH_HOLE, ctypes.c_int64(offset), ctypes.c_int64(length)):
         return True
@@ -599,51 +614,56 @@ def _punch(fd: int, offset: int, length: int) -> bool:
 
 
 def settle(fd: int, offset: int) -> None:
-    """Have what is in memory of a file from `offset` on written, and then forgotten. Raises OSError."""
+    """Flush a file and evict its cached pages from `offset` on.
+
+    Raises:
+        OSError: The flush failed.
+    """
     os.fsync(fd)
-    # pages that lie in it in part only would be kept
+    # Round down to a page boundary, because partially covered pages would stay cached.
     os.posix_fadvise(fd, offset - offset % PAGE_BYTES, 0, os.POSIX_FADV_DONTNEED)
 
 
 def boot_id() -> bytes:
-    """Identity of the running kernel; empty when it cannot be known."""
+    """Return the kernel's boot ID, or empty bytes if it is unavailable."""
     with contextlib.suppress(OSError):
         return BOOT_ID.read_bytes().strip()
     return b""
 
 
 def memory_id(path: Path) -> bytes:
-    """Identity of what the kernel has in memory of the directory `path`; empty when it cannot be known.
+    """Return an identifier of a directory's page cache, or empty bytes if unknown.
 
-    What processes wrote there without a sync is whole for as long as it stays the same, if no write has failed: the kernel runs, the
-    disk was not taken away, (since Linux 6.8) nothing was mounted anew, and this is no copy, which may have been made while they wrote.
+    Unsynced writes there are intact as long as the identifier is unchanged and no write has failed.
+    It changes after a reboot, a disk removal or, since Linux 6.8, a remount. It also differs for a
+    copy of the directory, which may have been made during writes.
     """
     status = path.stat()
     device = status.st_dev
     disk = Path(f"/sys/dev/block/{os.major(device)}:{os.minor(device)}/diskseq")
     try:
         number = disk.read_bytes().strip()
-    except OSError:  # no block device, or Linux before 5.15
+    except OSError:  # Not a block device, or Linux before 5.15.
         number = b""
     mount = _mount_number(path)
     boot = boot_id()
-    known = boot and (number or mount)
-    return b"%s %s %d %d" % (boot, number, mount, status.st_ino) if known else b""
+    is_identifiable = boot and (number or mount)
+    return b"%s %s %d %d" % (boot, number, mount, status.st_ino) if is_identifiable else b""
 
 
 def _mount_number(path: Path) -> int:
-    """Number of the mount, which the kernel never gives to another; 0 where it has none (before Linux 6.8)."""
+    """Return the mount's ID, which the kernel never reuses, or 0 before Linux 6.8."""
     buffer = ctypes.create_string_buffer(256)
     libc = ctypes.CDLL(None)
-    found = libc.statx(AT_FDCWD, os.fsencode(path), 0, STATX_MNT_ID_UNIQUE, buffer)
+    failed = libc.statx(AT_FDCWD, os.fsencode(path), 0, STATX_MNT_ID_UNIQUE, buffer)
     mask = int.from_bytes(buffer.raw[:4], sys.byteorder)
-    if found or not mask & STATX_MNT_ID_UNIQUE:
+    if failed or not mask & STATX_MNT_ID_UNIQUE:
         return 0
     return int.from_bytes(buffer.raw[STATX_MNT_ID_AT : STATX_MNT_ID_AT + 8], sys.byteorder)
 
 
 def check_writable(directory: Path) -> None:
-    """Raises Refused where the daemons, which run as whoever starts them, could store nothing."""
+    """Raise Refused if the current user, and so the daemons, cannot write to a directory."""
     if not os.access(directory, os.R_OK | os.W_OK | os.X_OK, effective_ids=True):
         raise Refused(
             "NoDevice", f"you cannot write to {directory}: `sudo chown $USER {directory}`"
@@ -651,17 +671,20 @@ def check_writable(directory: Path) -> None:
 
 
 def is_empty(directory: Path, but: tuple[str, ...] = ()) -> bool:
-    """It is there, and holds nothing but what a new file system does, and files of a few names (`*` is any end)."""
+    """Return True if a directory exists and is empty apart from `lost+found`.
+
+    Names that match the glob patterns in `but` are also ignored.
+    """
     usual = ("lost+found", *but)
     try:
-        names = [one.name for one in directory.iterdir()]
+        names = [entry.name for entry in directory.iterdir()]
     except OSError:
         return False
-    return all(any(fnmatchcase(name, one) for one in usual) for name in names)
+    return all(any(fnmatchcase(name, pattern) for pattern in usual) for name in names)
 
 
 def make_directory(path: Path) -> None:
-    """Create a directory and its parents, private to the owner; each new name is made durable."""
+    """Durably create a directory and its parents, accessible only to the owner."""
     if path.is_dir():
         return
     make_directory(path.parent)
@@ -671,13 +694,13 @@ def make_directory(path: Path) -> None:
 
 
 def leave_to_owner(path: Path, *, of: Path | None = None) -> None:
-    """What root has made in somebody's directory, or for the directory `of`, becomes that somebody's."""
+    """If running as root, give a new file to the owner of its directory, or of `of`."""
     if owner := _other_owner(of or path.parent):
         os.lchown(path, *owner)
 
 
 def sync_directory(path: Path) -> None:
-    """Make names created in or removed from `path` durable."""
+    """Make the creation and removal of names in a directory durable."""
     fd = os.open(path, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
     try:
         os.fsync(fd)
@@ -686,7 +709,11 @@ def sync_directory(path: Path) -> None:
 
 
 def _other_owner(directory: Path) -> tuple[int, int] | None:
-    """User and group whom root leaves what it makes in `directory`: theirs, so that their daemons can read it."""
+    """Return a directory's non-root (uid, gid) if running as root, otherwise None.
+
+    Files that root creates there must belong to that user, so that the user's daemons can read
+    them.
+    """
     if os.geteuid():
         return None
     status = directory.stat()
@@ -694,14 +721,17 @@ def _other_owner(directory: Path) -> tuple[int, int] | None:
 
 
 def write_durably(path: Path, data: bytes, mode: int = 0o600) -> None:
-    """Replace `path` with `data`: temporary file, fsync, rename, fsync of the directory.
+    """Replace a file atomically and durably; this is thread-safe.
 
-    Threads may do so at the same time. Raises OSError; what was there before is then still there, and nothing else is left behind.
+    It writes and syncs a temporary file, renames it, and syncs the directory.
+
+    Raises:
+        OSError: The write failed. The old file is intact, and no temporary file remains.
     """
     temporary = path.with_name(f".{path.name}.{os.getpid()}-{threading.get_native_id()}.tmp")
     temporary.unlink(
         missing_ok=True
-    )  # of an earlier process, or a link that would lead root astray
+    )  # Remove a leftover from an earlier process, or a symlink planted to mislead root.
     fd = os.open(temporary, os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, mode)
     try:
         try:

@@ -1,7 +1,8 @@
-"""Room that is set aside on a file system: others who fill it leave some for what has to be written all the same.
+"""Reserved disk space that keeps essential writes possible on a full file system.
 
-A deletion is a write as well, so on a disk without one free byte nobody could make room any more. A file that holds nothing takes up a few
-MiB and gives them back, a part at a time, once everything else is used up. It is filled again when there is plenty.
+A deletion is also a write, so a completely full disk could never be cleaned up. A ballast file
+occupies a few MiB and releases them in steps when all other space is used. It is refilled when
+there is plenty of space.
 """
 
 from __future__ import annotations
@@ -15,14 +16,14 @@ from core.limits import MIB
 
 NAME = "ballast"
 BYTES = 8 * MIB
-STEP_BYTES = 2 * MIB  # given back at a time
-LEFT_BYTES = 1 * MIB  # with less free space than this some is given back
+STEP_BYTES = 2 * MIB  # Released per step.
+LEFT_BYTES = 1 * MIB  # Ballast is released when free space falls below this.
 PLENTY_BYTES = 64 * MIB
 NO_ROOM = frozenset({errno.ENOSPC, errno.EDQUOT})
 
 
 class Ballast:
-    """The file in one directory. `size`: what is set aside now, bytes."""
+    """The ballast file of one directory; `size` is the reserved space in bytes."""
 
     def __init__(self, directory: Path) -> None:
         self._path = directory / NAME
@@ -34,20 +35,20 @@ class Ballast:
         return 0
 
     def balance(self) -> None:
-        """Give some back when there is nothing left, and set aside what is missing when there is plenty."""
+        """Release ballast if the disk is nearly full, or refill it if space is plentiful."""
         if self.size < BYTES:
             self._fill()
         if self.size and _free_bytes(self._path.parent) < LEFT_BYTES:
             self.give()
 
     def give(self) -> bool:
-        """Give some back; False when none is left."""
+        """Release one step of ballast; return False if none is left."""
         if not self.size:
             return False
         left = max(0, self.size - STEP_BYTES)
         try:
             os.truncate(self._path, left)
-        except OSError:  # somebody has removed it, which gave back all
+        except OSError:  # The file was removed, which released all of it.
             left = 0
         self.size = left
         return True
@@ -62,7 +63,7 @@ class Ballast:
             finally:
                 os.close(fd)
         except OSError:
-            pass  # the directory has gone, or the room has just been taken: another time
+            pass  # The directory is gone or the space was just taken, so try again later.
         self.size = self._measured()
 
 
@@ -70,5 +71,5 @@ def _free_bytes(path: Path) -> int:
     try:
         status = os.statvfs(path)
     except OSError:
-        return LEFT_BYTES  # nothing is known, so nothing is changed
+        return LEFT_BYTES  # Free space is unknown, so return a value that changes nothing.
     return status.f_bavail * status.f_frsize

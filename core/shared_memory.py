@@ -1,7 +1,8 @@
-"""Memory that other processes of this machine can read: anonymous files (memfd_create(2)), found through /proc.
+"""Shared memory between local processes, using memfd_create(2) and /proc.
 
-A handle names the process, its descriptor and a random token. Whoever opens one checks that he has got just that file, and that
-it cannot shrink under him. Where /proc shows another machine or another user, nothing can be opened.
+A handle consists of the PID, the descriptor number and a random token. A reader verifies that it
+opened exactly that file and that the file is sealed against shrinking. Handles from another machine
+or user cannot be opened.
 """
 
 from __future__ import annotations
@@ -16,10 +17,10 @@ PREFIX = "ringstack-"
 
 
 class RealSharedMemory:
-    """Memory of this process. `token`: what nobody can guess, of [0-9a-f]."""
+    """Shared memory owned by this process. `token` must be an unguessable lower-case hex string."""
 
     def __init__(self, size: int, token: str) -> None:
-        """Raises OSError."""
+        """Allocate `size` bytes, or raise OSError."""
         flags = os.MFD_CLOEXEC | os.MFD_ALLOW_SEALING
         self._fd = os.memfd_create(PREFIX + token, flags)
         try:
@@ -32,20 +33,19 @@ class RealSharedMemory:
         self.handle = f"{os.getpid()}/{self._fd}/{token}"
 
     def put(self, data: bytes | memoryview) -> None:
-        """See the protocol."""
         self._map[: len(data)] = data
 
     def close(self, *, unused: bool) -> None:
-        """See the protocol."""
         if unused:
-            with contextlib.suppress(OSError):  # then it is free when the last reader lets go
+            # On failure, the memory is freed when the last reader unmaps it.
+            with contextlib.suppress(OSError):
                 self._map.madvise(mmap.MADV_REMOVE)
         self._map.close()
         os.close(self._fd)
 
 
 def open_memory(handle: str) -> memoryview | None:
-    """All of another process's shared memory, to be read; None when there is no such memory to be seen from here."""
+    """Map another process's shared memory read-only, or return None if inaccessible."""
     pid, _, rest = handle.partition("/")
     number, _, token = rest.partition("/")
     if not (pid.isdecimal() and number.isdecimal()):
@@ -57,8 +57,8 @@ def open_memory(handle: str) -> memoryview | None:
     except OSError:
         return None
     try:
-        found = Path(f"/proc/self/fd/{fd}").readlink()
-        if found != Path(f"/memfd:{PREFIX}{token} (deleted)"):
+        target = Path(f"/proc/self/fd/{fd}").readlink()
+        if target != Path(f"/memfd:{PREFIX}{token} (deleted)"):
             return None
         if not fcntl.fcntl(fd, fcntl.F_GET_SEALS) & fcntl.F_SEAL_SHRINK:
             return None

@@ -1,1 +1,1 @@
-"""The console: web pages for the cloud, made by the server, in which a person does what their own token allows."""
+"""Server-rendered web console in which users act with their own token."""

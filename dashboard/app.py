@@ -1,8 +1,10 @@
-"""Everything below `/console`: which page a request means, who may see it, and what browsers may do with it.
+"""Routing, access control and security headers for everything under `/console`.
 
-A change must come from a page of our own: its `Origin` is this site's, port included. Cookies alone prove nothing, as every port of a host
-sends and sets them. Pages run no script but our own files, and are shown in no frame; what is here is no script or picture of other pages,
-nor do they keep a hold of a window that shows it.
+A state-changing request must have this site's `Origin`, including the port. Cookies alone prove
+nothing, because all ports of a host share them.
+
+Pages run only the console's own scripts and cannot be framed. Other sites cannot load console
+responses as scripts or images, or keep a reference to a console window.
 """
 
 from __future__ import annotations
@@ -163,23 +165,23 @@ WITHOUT_PROJECT = (
     "/group",
     "/project",
     "/user",
-)  # what is also for who is in no project
+)  # Pages that are also available to users without a project.
 POLICY = (
     "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self' data: {0}; media-src {0}; "
     "connect-src 'self' {0}; form-action 'self' {0}; base-uri 'none'; frame-ancestors 'none'"
 )
 SITE = re.compile(r"(https?://)(.*?)(:\d+)?")
-NAMED = re.compile(r"[A-Za-z0-9.-]+")  # hosts, in the grammar of such a policy
+NAMED = re.compile(r"[A-Za-z0-9.-]+")  # Host names that the CSP grammar can express.
 
 
 class Console:
-    """The pages, over the cloud's APIs."""
+    """Web console that renders its pages from the cloud's APIs."""
 
     def __init__(self, site: ConsoleContext) -> None:
         self._site = site
 
     async def handle(self, request: Request) -> Response:
-        """Answer a request of a browser."""
+        """Handle a browser request and add the security headers to the response."""
         visit = PageRequest(self._site, request, {})
         request_id = request.context["id"] = f"req-{uuid_text(self._site.env)}"
         try:
@@ -210,16 +212,16 @@ class Console:
         path = request.path.removeprefix(PREFIX)
         if path.startswith("/assets/"):
             stamp, _, name = path.removeprefix("/assets/").partition("/")
-            found = asset(name, stamp)
-            if found is None:
+            asset_response = asset(name, stamp)
+            if asset_response is None:
                 raise NotFound("NoPage", "There is no such file.")
-            return found
+            return asset_response
         method = "GET" if request.method == "HEAD" else request.method
         if path == "/ticket" and method == "POST":
             return await self._ticket(visit)
         if method != "GET" and not login.is_same_origin(request):
-            told = f"This was not sent by a page of the console at {request.site}{PREFIX}."
-            raise Refused("OtherOrigin", told)
+            message = f"This was not sent by a page of the console at {request.site}{PREFIX}."
+            raise Refused("OtherOrigin", message)
         if path == "/login":
             if method != "POST":
                 return _log_in_page(visit)
@@ -240,14 +242,15 @@ class Console:
             moved = await login.into_project(visit, session, visit.field("project"))
             if moved is None:
                 return login.led(f"{PREFIX}/overview")
-            await login.log_out(visit, session)  # or its token would outlive the log-out to come
+            # Revoke the old token, or it would outlive the next logout.
+            await login.log_out(visit, session)
             return login.led(f"{PREFIX}/overview", login.set_cookie_header(request, moved.token))
         if path in {"", "/"}:
             return login.led(f"{PREFIX}/overview")
         if (visit.field("shown_in") or visit.query.get("shown_in")) not in {None, session.mark}:
             now = f"you are {session.user_name} in {session.project_name or 'no project'} now"
-            told = f"Nothing was done: that page was of another log-in or project, and {now}."
-            raise Refused("OtherProject", told)
+            message = f"Nothing was done: that page was of another log-in or project, and {now}."
+            raise Refused("OtherProject", message)
         page, visit.place = page_of(method, path)
         if not session.project_id and not path.startswith(WITHOUT_PROJECT):
             return await show(visit, "nowhere.html")
@@ -256,14 +259,17 @@ class Console:
         return await page(visit)
 
     async def _log_in(self, visit: PageRequest) -> Response:
-        session, shown = await login.log_in(visit)
+        session, page_context = await login.log_in(visit)
         if session is None:
-            return _log_in_page(visit, 401, **shown)
+            return _log_in_page(visit, 401, **page_context)
         where = login.safe_redirect_target(visit.field("next"))
         return login.led(where, login.set_cookie_header(visit.request, session.token))
 
     async def _ticket(self, visit: PageRequest) -> Response:
-        """A link that logs in once, for who shows a token in a header, as no page of another site can."""
+        """Return a one-time login link for the token in the `X-Auth-Token` header.
+
+        Pages of other sites cannot send that header.
+        """
         token = visit.request.header("x-auth-token") or ""
         visit.enter(await login.session_of(visit, token))
         ticket = self._site.tickets.make(visit.session)
@@ -273,7 +279,10 @@ class Console:
         )
 
     def _enter(self, visit: PageRequest) -> Response:
-        """Following such a link asks first: nobody is logged in as somebody else behind his back."""
+        """Redeem a one-time login link after the user confirms.
+
+        The confirmation prevents a link from silently logging the user in to another account.
+        """
         is_sure = visit.request.method == "POST"
         ticket = visit.field("ticket") or visit.query.get("ticket", "")
         session = self._site.tickets.find(ticket)
@@ -287,7 +296,7 @@ class Console:
         )
 
     async def _failed(self, visit: PageRequest, error: RingstackError) -> Response:
-        """What went wrong, in the words of who knows; whoever is not logged in is led there."""
+        """Render the service's error message, or send a logged-out user to the login page."""
         request = visit.request
         if error.code == "LogIn":
             if request.path == f"{PREFIX}/logout":
@@ -302,32 +311,40 @@ class Console:
         status = 404 if missing else 400 if isinstance(error, Refused) else 503
         if error.code == "OtherProject":
             status = 409
-        shown = {"error": error, "missing": missing, "answers": getattr(error, "__notes__", ())}
+        page_context = {
+            "error": error,
+            "missing": missing,
+            "answers": getattr(error, "__notes__", ()),
+        }
         try:
-            return await show(visit, "failure.html", status, **shown)
-        except RingstackError:  # not logged in, or nobody answers
+            return await show(visit, "failure.html", status, **page_context)
+        except RingstackError:  # The user is not logged in, or the services are down.
             text = f"{error.message}\n".encode()
             return Response(status, [("Content-Type", "text/plain; charset=utf-8")], text)
 
 
-def _log_in_page(visit: PageRequest, status: int = 200, **shown: str) -> Response:
-    """The form, with what was already filled in; never the password."""
-    known = {name: visit.field(name) for name in ("name", "domain")}
+def _log_in_page(visit: PageRequest, status: int = 200, **page_context: str) -> Response:
+    """Render the login form, keeping the submitted values except the password."""
+    form_values = {name: visit.field(name) for name in ("name", "domain")}
     following = login.safe_redirect_target(visit.field("next") or visit.query.get("next", ""))
-    fixed = {"message": "", "receipt": "", "expired": "", "unsent": "", **shown}
-    return bare(visit, "login.html", status, **known, **fixed, next=following)
+    fixed = {"message": "", "receipt": "", "expired": "", "unsent": "", **page_context}
+    return bare(visit, "login.html", status, **form_values, **fixed, next=following)
 
 
 def source_of(site: str) -> str:
-    """A site as a policy names it. That has no way to write an address of IPv6 or a name with "_": then any host, at its port. Pure."""
-    found = SITE.fullmatch(site)
-    if found is None or NAMED.fullmatch(found[2]):
+    """Return a site as a Content-Security-Policy source expression.
+
+    CSP cannot express an IPv6 address or a name containing "_", so those become any host at the
+    same port.
+    """
+    match = SITE.fullmatch(site)
+    if match is None or NAMED.fullmatch(match[2]):
         return site
-    return f"{found[1]}*{found[3] or ''}"
+    return f"{match[1]}*{match[3] or ''}"
 
 
 def _page_before(request: Request) -> str:
-    """The page whose form a request brings; "" when that is not known, or was itself the answer to a form."""
+    """Return the page that submitted the form, or "" if it is unknown or not GET-able."""
     before = login.came_from(request)
     try:
         page_of("GET", before.partition("?")[0].removeprefix(PREFIX))
@@ -337,15 +354,21 @@ def _page_before(request: Request) -> str:
 
 
 def page_of(method: str, path: str) -> tuple[Page, dict[str, str]]:
-    """The page of a path below the prefix, and the path's variables. Raises NotFound."""
+    """Return the handler and path variables for a path below the console prefix.
+
+    Raises:
+        NotFound: No route matches.
+    """
     parts = path.strip("/").split("/")
-    for (known, pattern), page in PAGES.items():
-        wanted = pattern.strip("/").split("/")
-        pairs = list(zip(wanted, parts, strict=False))
-        if known != method or len(wanted) != len(parts):
+    for (route_method, pattern), page in PAGES.items():
+        pattern_parts = pattern.strip("/").split("/")
+        pairs = list(zip(pattern_parts, parts, strict=False))
+        if route_method != method or len(pattern_parts) != len(parts):
             continue
-        found = {one[1:-1]: unquote(part) for one, part in pairs if one.startswith("{")}
-        is_named = all(part and "/" not in part for part in found.values())
-        if is_named and all(one.startswith("{") or one == part for one, part in pairs):
-            return page, found
+        variables = {
+            segment[1:-1]: unquote(part) for segment, part in pairs if segment.startswith("{")
+        }
+        is_named = all(part and "/" not in part for part in variables.values())
+        if is_named and all(segment.startswith("{") or segment == part for segment, part in pairs):
+            return page, variables
     raise NotFound("NoPage", "There is no such page.")

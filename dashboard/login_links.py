@@ -1,4 +1,4 @@
-"""Links that log somebody in once: for whoever has just started a cloud and stands before an unknown password."""
+"""One-time login links, for opening the console of a new cloud without a password."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from core.env import Env
 from dashboard.session import Session
 
 LASTS_US = 600_000_000
-MOST_OF_ONE = 10  # of a person; the oldest go first
+MOST_OF_ONE = 10  # Per user; the oldest tickets are evicted first.
 
 
 class _Ticket(NamedTuple):
@@ -19,33 +19,42 @@ class _Ticket(NamedTuple):
 
 
 class LoginLinks:
-    """What tickets stand for, in this process alone: a restart ends them."""
+    """In-memory store of login tickets. A restart invalidates them all."""
 
     def __init__(self, env: Env) -> None:
         self._env = env
         self._tickets: dict[bytes, _Ticket] = {}
 
     def make(self, session: Session) -> str:
-        """A ticket for a log-in; nobody's tickets end because others make some."""
+        """Create a ticket for a session.
+
+        The limit is per user, so other users' tickets are never evicted.
+        """
         now_us = self._env.wall_us()
-        kept = {name: one for name, one in self._tickets.items() if one.until_us > now_us}
-        own = [name for name, one in kept.items() if one.session.user_id == session.user_id]
-        for name in own[::-1][MOST_OF_ONE - 1 :]:
-            del kept[name]
+        valid_tickets = {
+            name: entry for name, entry in self._tickets.items() if entry.until_us > now_us
+        }
+        user_tickets = [
+            name
+            for name, entry in valid_tickets.items()
+            if entry.session.user_id == session.user_id
+        ]
+        for name in user_tickets[::-1][MOST_OF_ONE - 1 :]:
+            del valid_tickets[name]
         ticket = base64.urlsafe_b64encode(self._env.random_bytes(24)).decode()
-        self._tickets = {**kept, _name(ticket): _Ticket(session, now_us + LASTS_US)}
+        self._tickets = {**valid_tickets, _name(ticket): _Ticket(session, now_us + LASTS_US)}
         return ticket
 
     def find(self, ticket: str) -> Session | None:
-        """The log-in of a ticket; None for one that is unknown or over."""
-        found = self._tickets.get(_name(ticket))
-        return found.session if found and found.until_us > self._env.wall_us() else None
+        """Return a ticket's session, or None if the ticket is unknown or expired."""
+        entry = self._tickets.get(_name(ticket))
+        return entry.session if entry and entry.until_us > self._env.wall_us() else None
 
     def end(self, ticket: str) -> None:
-        """It is worth nothing from now on."""
+        """Invalidate a ticket."""
         self._tickets.pop(_name(ticket), None)
 
 
 def _name(ticket: str) -> bytes:
-    """How a ticket is looked up, so that no comparison tells how near a guess was."""
+    """Hash a ticket for lookup, so that timing does not reveal how close a guess is."""
     return hashlib.sha256(ticket.encode()).digest()

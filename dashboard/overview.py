@@ -1,4 +1,7 @@
-"""The first page: what is here, what is full, what is wrong, and what to do next. Administrators see how the cloud is as well."""
+"""Overview page: resources, quota usage, problems and suggested actions.
+
+Administrators also see the health of the cloud.
+"""
 
 from __future__ import annotations
 
@@ -23,7 +26,7 @@ QUOTA = "x-account-meta-quota-bytes"
 
 
 class Todo(NamedTuple):
-    """Something that a person may want to do: the sign says how urgent it is."""
+    """Item in the "Needs attention" list. `sign` is its severity."""
 
     sign: str
     title: str
@@ -33,7 +36,7 @@ class Todo(NamedTuple):
 
 
 class Limit(NamedTuple):
-    """Something of which there is only so much."""
+    """Usage and maximum of a quota or a disk."""
 
     name: str
     used: float
@@ -42,21 +45,21 @@ class Limit(NamedTuple):
 
     @property
     def percent(self) -> float:
-        """How much of it is taken; at most 100."""
+        """Usage in percent, capped at 100."""
         return min(100.0, 100 * self.used / self.most) if self.most else 100.0
 
     @property
     def sign(self) -> str:
-        """Whether it needs a decision soon."""
+        """Severity: "bad" when full, "warn" when nearly full, otherwise ""."""
         return "bad" if self.percent >= 100 else "warn" if self.percent >= NEAR_PERCENT else ""
 
     @property
     def text(self) -> str:
-        """How much of how much."""
+        """Usage formatted as "N of M", or "" for a disk."""
         if self.unit == "disk":
             return ""
         scale = {"B": 1, "GB": 10**9}.get(self.unit)
-        if self.unit == "MiB":  # as sizes of servers are said
+        if self.unit == "MiB":  # Use the unit in which server sizes are shown.
             return f"{self.used:,.0f} of {self.most:,.0f} MB"
         if scale is None:
             return f"{self.used:,.0f} of {self.most:,.0f}"
@@ -64,7 +67,10 @@ class Limit(NamedTuple):
 
 
 async def overview(visit: PageRequest) -> Response:
-    """Everything that answers; the rest is named, unless the catalog does not have it."""
+    """Render the overview from the services that respond.
+
+    Failing services are listed, and services absent from the catalog are skipped.
+    """
     silent: list[str] = []
 
     async def tried(page: str, work: Callable[[], Awaitable[Any]]) -> Any:
@@ -117,7 +123,9 @@ async def overview(visit: PageRequest) -> Response:
         todos=todos[:SHOWN_MAX],
         more=max(0, len(todos) - SHOWN_MAX),
         here_now=here(account, compute, volumes),
-        limits=sorted((one for one in (*limits, *disks) if one.used), key=lambda one: -one.percent),
+        limits=sorted(
+            (limit for limit in (*limits, *disks) if limit.used), key=lambda limit: -limit.percent
+        ),
         ring=ring,
         drawing=ring_chart.ring(ring["places"], small=True) if ring else None,
         chart=ring_chart.space(ring["space"]["history"], ring["space"]["full_in_s"])
@@ -128,99 +136,104 @@ async def overview(visit: PageRequest) -> Response:
 
 async def _limits(visit: PageRequest, service: str, path: str) -> dict[str, int]:
     reply = raise_for_status(service, await visit.ask("GET", path))
-    found: dict[str, int] = reply.body["limits"]["absolute"]
-    return found
+    absolute_limits: dict[str, int] = reply.body["limits"]["absolute"]
+    return absolute_limits
 
 
 def limits_of(
     account: Reply | None, compute: dict[str, int], volumes: dict[str, int]
 ) -> list[Limit]:
-    """What is limited, the fullest first. Pure."""
-    known = [
+    """Return the project's finite quotas, fullest first."""
+    quota_fields = [
         ("Servers", compute, "totalInstancesUsed", "maxTotalInstances", ""),
         ("Processors", compute, "totalCoresUsed", "maxTotalCores", ""),
         ("Memory", compute, "totalRAMUsed", "maxTotalRAMSize", "MiB"),
         ("Volumes", volumes, "totalVolumesUsed", "maxTotalVolumes", ""),
         ("Disk space", volumes, "totalGigabytesUsed", "maxTotalVolumeGigabytes", "GB"),
     ]
-    found = [
-        Limit(name, told[used], told[most], unit)
-        for name, told, used, most, unit in known
-        if told.get(most, -1) >= 0
+    limits = [
+        Limit(name, values[used], values[most], unit)
+        for name, values, used, most, unit in quota_fields
+        if values.get(most, -1) >= 0
     ]
     headers = account.headers if account else {}
     if headers.get(QUOTA, "").isdecimal():
         stored = int(headers.get("x-account-bytes-used", 0))
-        found.append(Limit("Buckets", stored, int(headers[QUOTA]), "B"))
-    return sorted(found, key=lambda one: -one.percent)
+        limits.append(Limit("Buckets", stored, int(headers[QUOTA]), "B"))
+    return sorted(limits, key=lambda limit: -limit.percent)
 
 
 def disks_of(devices: Sequence[dict[str, Any]]) -> list[Limit]:
-    """The disks under the ring. Pure."""
+    """Return the disk usage of each ring device as a Limit."""
     return [
         Limit(
-            f"Disk {one['name']}", one["disk_bytes"] - one["free_bytes"], one["disk_bytes"], "disk"
+            f"Disk {device['name']}",
+            device["disk_bytes"] - device["free_bytes"],
+            device["disk_bytes"],
+            "disk",
         )
-        for one in devices
+        for device in devices
     ]
 
 
 def full(limits: Sequence[Limit]) -> list[Todo]:
-    """Limits that a decision is needed about. Pure."""
+    """Return attention items for the limits that are reached or nearly reached."""
     return [
         Todo(
-            one.sign,
-            f"{one.name}: {'none left' if one.percent >= 100 else 'nearly all taken'}",
-            f"{one.text}. Delete something, or ask an administrator for more.",
+            limit.sign,
+            f"{limit.name}: {'none left' if limit.percent >= 100 else 'nearly all taken'}",
+            f"{limit.text}. Delete something, or ask an administrator for more.",
         )
-        for one in limits
-        if one.sign and one.used
+        for limit in limits
+        if limit.sign and limit.used
     ]
 
 
 def todos_of(cloud: dict[str, Any]) -> list[Todo]:
-    """What an administrator should know, the worst first. Pure."""
-    ring, place = cloud["ring"], f"{PREFIX}/ring"
-    found = []
+    """Return an administrator's attention items for a health report, worst first."""
+    ring, ring_url = cloud["ring"], f"{PREFIX}/ring"
+    todos = []
     if ring["out_of_reach"]:
         text = "Too few of their disks answer. Bring back those that are away before anything else."
-        found.append(Todo("bad", headline(ring), text, place, "Look"))
+        todos.append(Todo("bad", headline(ring), text, ring_url, "Look"))
     gone = absent(ring["devices"])
     if ring["missing"] and not gone and not ring["out_of_reach"]:
         text = "Repair restores missing replicas automatically. If the number does not fall, run `ringstack doctor`."
-        found.append(Todo("warn", headline(ring), text, place, "View"))
-    known = {REDUNDANCY, *(f"node {one.name}" for one in gone if one.is_node)}
-    for away in (one for one in gone if one.is_node):
+        todos.append(Todo("warn", headline(ring), text, ring_url, "View"))
+    reported = {REDUNDANCY, *(f"node {outage.name}" for outage in gone if outage.is_node)}
+    for away in (outage for outage in gone if outage.is_node):
         disks = f"its {away.disks} disks" if away.disks > 1 else "its disk"
         text = f"Others stand in for {disks} until it is back. {away.missing:,} copies are missing."
-        found.append(Todo("bad", f"Node {away.name} is away", text, f"{PREFIX}/nodes", "Look"))
-    lone = {one.name for one in gone if not one.is_node}
-    for one in ring["devices"]:
-        state = STATES[one["state"]]
-        if state.sign and (one["state"] not in AWAY or one["name"] in lone):
-            lacking = f" {one['missing']:,} copies are missing." if one["missing"] else ""
-            link = (f"{place}/change", "Replace…") if one["state"] in AWAY else (place, "Look")
-            title = f"Disk {one['name']} {state.word[0].lower()}{state.word[1:]}"
-            found.append(Todo(state.sign, title, state.advice + lacking, *link))
-    for one in cloud["health"]["findings"]:
-        is_told = one["name"].startswith("device ") or one["name"] in known
-        if is_told or (one["good"] and not one["note"]):
+        todos.append(Todo("bad", f"Node {away.name} is away", text, f"{PREFIX}/nodes", "Look"))
+    lone = {outage.name for outage in gone if not outage.is_node}
+    for entry in ring["devices"]:
+        state = STATES[entry["state"]]
+        if state.sign and (entry["state"] not in AWAY or entry["name"] in lone):
+            lacking = f" {entry['missing']:,} copies are missing." if entry["missing"] else ""
+            link = (
+                (f"{ring_url}/change", "Replace…") if entry["state"] in AWAY else (ring_url, "Look")
+            )
+            title = f"Disk {entry['name']} {state.word[0].lower()}{state.word[1:]}"
+            todos.append(Todo(state.sign, title, state.advice + lacking, *link))
+    for entry in cloud["health"]["findings"]:
+        is_told = entry["name"].startswith("device ") or entry["name"] in reported
+        if is_told or (entry["good"] and not entry["note"]):
             continue
-        known.add(one["name"])
-        sign = "warn" if one["good"] else "bad"
-        found.append(Todo(sign, one["name"], one["text"], f"{PREFIX}/nodes", "Look"))
+        reported.add(entry["name"])
+        sign = "warn" if entry["good"] else "bad"
+        todos.append(Todo(sign, entry["name"], entry["text"], f"{PREFIX}/nodes", "Look"))
     if ring["staged"]:
         text = f"{'; '.join(ring['staged'][:3])}. Nothing of it is in force yet."
-        link = f"{place}/change", "See the plan"
-        found.append(Todo("warn", "Changes of the ring are staged", text, *link))
-    return sorted(found, key=lambda one: one.sign != "bad")
+        link = f"{ring_url}/change", "See the plan"
+        todos.append(Todo("warn", "Changes of the ring are staged", text, *link))
+    return sorted(todos, key=lambda todo: todo.sign != "bad")
 
 
 def summary(cloud: dict[str, Any] | None, attention_count: int, project: str) -> str:
-    """Return the page's headline. Pure.
+    """Return the page's headline.
 
     Args:
-        cloud: The operator API's health report; None for users who may not read it.
+        cloud: The operator API's health report; None for users without access to it.
         attention_count: The length of the "Needs attention" list. The headline uses no other
             source, so that it cannot contradict the list.
         project: The name of the current project.
@@ -233,7 +246,7 @@ def summary(cloud: dict[str, Any] | None, attention_count: int, project: str) ->
 
 
 class ResourceSummary(NamedTuple):
-    """Things of one kind, and what to do where there are none yet."""
+    """Summary of one resource type. `first` is the suggested action if there are none."""
 
     name: str
     page: str
@@ -244,19 +257,19 @@ class ResourceSummary(NamedTuple):
 def here(
     account: Reply | None, compute: dict[str, int] | None, volumes: dict[str, int] | None
 ) -> list[ResourceSummary]:
-    """What the project has. Pure."""
-    found = []
+    """Summarise the project's buckets, servers and volumes."""
+    summaries = []
     if account:
         count = int(account.headers.get("x-account-container-count", 0))
         stored = size(int(account.headers.get("x-account-bytes-used", 0)))
         text = f"{stored} in {count:,} bucket{'s' * (count != 1)}" if count else ""
-        found.append(ResourceSummary("Buckets", "buckets", text, "Store files"))
+        summaries.append(ResourceSummary("Buckets", "buckets", text, "Store files"))
     if compute:
         count, memory = compute["totalInstancesUsed"], compute["totalRAMUsed"]
         text = f"{count:,} with {memory:,} MB of memory" if count else ""
-        found.append(ResourceSummary("Servers", "servers", text, "Start one"))
+        summaries.append(ResourceSummary("Servers", "servers", text, "Start one"))
     if volumes:
         count, space = volumes["totalVolumesUsed"], volumes["totalGigabytesUsed"]
         text = f"{count:,} with {space:,} GB" if count else ""
-        found.append(ResourceSummary("Volumes", "volumes", text, "Make a disk"))
-    return found
+        summaries.append(ResourceSummary("Volumes", "volumes", text, "Make a disk"))
+    return summaries

@@ -1,4 +1,4 @@
-"""How pages are made: templates that escape all that they show, and the few words and figures that they share."""
+"""Page rendering with auto-escaping templates, and their shared filters."""
 
 from __future__ import annotations
 
@@ -24,8 +24,9 @@ KINDS = {".css": "text/css; charset=utf-8", ".js": "text/javascript; charset=utf
 ASSETS = {path.name: path.read_bytes() for path in sorted((HERE / "assets").iterdir())}
 STAMP = hashlib.sha256(b"".join(ASSETS.values())).hexdigest()[:12]
 PACKED_BYTES_MIN = 1000
-PACKED_LEVEL = 4  # a list of a hundred names: 0.6 ms
-# for what no client does; the token goes by a pipe, as everybody on a machine can read arguments
+PACKED_LEVEL = 4  # Takes 0.6 ms for a list of 100 names.
+# Example command prefix for calls that no CLI supports. The token is piped, because any local user
+# can read command arguments.
 CURL = """openstack token issue -f value -c id | sed 's/^/X-Auth-Token: /' |
   curl -fsS -H @- ${OS_CACERT:+--cacert "$OS_CACERT"} \\\n  """
 FORM = re.compile(r'<form [^>]*method="post"[^>]*>')
@@ -33,7 +34,7 @@ UNITS = ("B", "KB", "MB", "GB", "TB", "PB")
 
 
 def size(count: int) -> str:
-    """Bytes as people say them, to three figures: "2.1 KB", "612 MB"."""
+    """Format a byte count to three significant figures: "2.1 KB", "612 MB"."""
     value, step = float(count), 0
     while value >= 999.5 and step < len(UNITS) - 1:
         value, step = value / 1000, step + 1
@@ -42,52 +43,65 @@ def size(count: int) -> str:
 
 
 def took(us: int) -> str:
-    """Microseconds as people say them: "4.2 ms", "812 ms", "75.1 s"."""
+    """Format a duration in microseconds: "4.2 ms", "812 ms", "75.1 s"."""
     if us >= 10_000_000:
         return f"{us / 1e6:,.1f} s"
     return f"{us / 1000:,.{0 if us >= 99_950 else 1}f} ms"
 
 
 def moment(text: str) -> str:
-    """A time of the object store (ISO 8601, UTC) as people read it; the page's script turns it into their own time."""
-    found = dt.datetime.fromisoformat(text)
-    return f"{found.day} {found:%b %Y %H:%M} UTC"
+    """Format an ISO 8601 UTC time. The page's script converts it to local time."""
+    parsed = dt.datetime.fromisoformat(text)
+    return f"{parsed.day} {parsed:%b %Y %H:%M} UTC"
 
 
 def shell(text: str) -> str:
-    """A word for a shell, whatever is in it: a terminal acts on control characters before the shell sees any quotes."""
+    """Quote a string as one shell word.
+
+    Control characters are escaped, because a terminal interprets them before the shell sees any
+    quotes.
+    """
     if text.isprintable():
         return shlex.quote(text)
     escaped = (
-        one
-        if one.isprintable() and one not in "\\'"
-        else "".join(f"\\{byte:03o}" for byte in one.encode())
-        for one in text
+        char
+        if char.isprintable() and char not in "\\'"
+        else "".join(f"\\{byte:03o}" for byte in char.encode())
+        for char in text
     )
     return f"$'{''.join(escaped)}'"
 
 
-def aws(given: dict[str, Any]) -> str:
-    """Parameters for `aws s3api`. As an option, `file://…` would stand for what is in that file of who runs it; in JSON all stands for itself."""
-    if all(isinstance(one, str) and "://" not in one for one in given.values()):
-        options = (re.sub("(?=[A-Z])", "-", name).lower() for name in given)
-        pairs = zip(options, given.values(), strict=True)
+def aws(params: dict[str, Any]) -> str:
+    """Format parameters for an `aws s3api` command.
+
+    Values that contain "://" are passed as JSON, because as an option `file://…` would read the
+    user's local file.
+    """
+    if all(
+        isinstance(param_value, str) and "://" not in param_value for param_value in params.values()
+    ):
+        options = (re.sub("(?=[A-Z])", "-", name).lower() for name in params)
+        pairs = zip(options, params.values(), strict=True)
         return " \\\n  ".join(f"-{option}={shell(value)}" for option, value in pairs)
-    return f"--cli-input-json {shell(json.dumps(given))}"
+    return f"--cli-input-json {shell(json.dumps(params))}"
 
 
 def last(name: str) -> str:
-    """A name at the end of a command, where it is taken for no option."""
+    """Quote a final command argument, adding `--` if it looks like an option."""
     return f"-- {shell(name)}" if name.startswith("-") else shell(name)
 
 
 def is_harmless(name: str) -> bool:
-    """A program that is given this name takes it for no option, and stores nothing outside its directory."""
+    """Return True if a name cannot be read as an option or escape with ".."."""
     return not name.startswith("-") and ".." not in name.split("/")
 
 
 def is_reachable(name: str) -> bool:
-    """Browsers take "." and ".." in a URL for a way, not for a name, however they are written."""
+    """Return True if a browser can address this object name in a URL.
+
+    Browsers resolve "." and ".." segments regardless of how they are encoded.
+    """
     return not {".", ".."} & set(name.split("/"))
 
 
@@ -112,20 +126,23 @@ TEMPLATES.tests |= {"harmless": is_harmless, "reachable": is_reachable}
 TEMPLATES.globals |= {"prefix": PREFIX, "curl": CURL, "assets": f"{PREFIX}/assets/{STAMP}"}
 
 
-async def show(visit: PageRequest, template: str, status: int = 200, **shown: Any) -> Response:
-    """A page for who is logged in. `projects` are what they may change to, asked for unless told."""
+async def show(visit: PageRequest, template: str, status: int = 200, **context: Any) -> Response:
+    """Render a page for a logged-in user.
+
+    The `projects` for the project switcher are fetched unless the caller passes them.
+    """
     session = visit.session
-    if "projects" not in shown:
-        shown["projects"] = await projects_of(visit, session)
-    return bare(visit, template, status, session=session, **shown)
+    if "projects" not in context:
+        context["projects"] = await projects_of(visit, session)
+    return bare(visit, template, status, session=session, **context)
 
 
 async def confirm(visit: PageRequest, title: str, warning: str, button: str, back: str) -> Response:
-    """Say what a form is about to do: it comes back with `sure`, and otherwise as it was."""
+    """Render a confirmation page that resubmits the form with `sure` added."""
     return await show(
         visit,
         "certain.html",
-        fields=[(name, one) for name, values in visit.form.items() for one in values],
+        fields=[(name, value) for name, values in visit.form.items() for value in values],
         title=title,
         warning=warning,
         button=button,
@@ -133,20 +150,21 @@ async def confirm(visit: PageRequest, title: str, warning: str, button: str, bac
     )
 
 
-def bare(visit: PageRequest, template: str, status: int = 200, **shown: Any) -> Response:
-    """A page for anybody."""
-    text = TEMPLATES.get_template(template).render(visit=visit, **shown)
-    if "session" in shown:  # here, so that no form can forget it
-        mark = f'<input type="hidden" name="shown_in" value="{escape(shown["session"].mark)}">'
-        text = FORM.sub(lambda found: found[0] + mark, text)
+def bare(visit: PageRequest, template: str, status: int = 200, **context: Any) -> Response:
+    """Render a template without requiring a session."""
+    text = TEMPLATES.get_template(template).render(visit=visit, **context)
+    if "session" in context:  # Added here so that no form can omit it.
+        mark = f'<input type="hidden" name="shown_in" value="{escape(context["session"].mark)}">'
+        text = FORM.sub(lambda match: match[0] + mark, text)
     return Response(status, [("Content-Type", "text/html; charset=utf-8")], text.encode())
 
 
 def pack(request: Request, response: Response) -> None:
-    """Send an answer shorter to a browser that takes it so.
+    """Compress a response with gzip if the browser accepts it and it is safe.
 
-    The length of a page must not tell what is in it to who makes a browser open it with words of his own and listens on the way: nothing is
-    packed that another site has asked for, unless everybody on the way can read it anyway. Nor is what a form brings, with secrets in it.
+    Compressed length can leak page content to an attacker that injects text and observes the
+    traffic. Cross-site requests are therefore not compressed, except over plain HTTP, which is
+    readable anyway. Responses to form posts, which can contain secrets, are never compressed.
     """
     is_ours = request.scheme == "http" or request.header("sec-fetch-site") in {
         "same-origin",
@@ -162,10 +180,15 @@ def pack(request: Request, response: Response) -> None:
 
 
 def asset(name: str, stamp: str) -> Response | None:
-    """A style sheet or a script, kept for ever by browsers that asked by its stamp; None for what is not there."""
+    """Return a style sheet or script as an immutable, cacheable response.
+
+    Return None if the name is unknown or `stamp` is not the current asset hash.
+    """
     if name not in ASSETS or stamp != STAMP:
         return None
-    kept = "public, max-age=31536000, immutable"
+    cache_control = "public, max-age=31536000, immutable"
     return Response(
-        200, [("Content-Type", KINDS[Path(name).suffix]), ("Cache-Control", kept)], ASSETS[name]
+        200,
+        [("Content-Type", KINDS[Path(name).suffix]), ("Cache-Control", cache_control)],
+        ASSETS[name],
     )

@@ -1,6 +1,7 @@
-"""One request of a browser: who asks, what for, and the cloud's APIs with the visitor's own token.
+"""Per-request context of a console page, with API access using the user's token.
 
-A page can do nothing that its visitor could not do with any other client: it holds no rights of its own.
+The console has no privileges of its own: a page can do only the same things as the user with any
+other client.
 """
 
 from __future__ import annotations
@@ -20,27 +21,27 @@ from dashboard.login_links import LoginLinks
 from dashboard.session import Session
 
 PREFIX = "/console"
-DIGITS_MAX = 18  # of a number that somebody writes: Python reads no endless ones
-FORM_BYTES_MAX = 512 * 1024  # a hundred of the longest names
+DIGITS_MAX = 18  # Limit on numeric input, because Python rejects very long integer strings.
+FORM_BYTES_MAX = 512 * 1024  # Enough for 100 names of maximum length.
 REASONS = (
     "message",
     "faultstring",
     "description",
     "error",
     "reason",
-)  # where APIs say why they refuse
-FIELDS_MAX = 300  # each may cost a request or two: a page has a hundred rows
+)  # Keys under which APIs put their error message.
+FIELDS_MAX = 300  # Each field may cost one or two API calls; a page has 100 rows.
 JSON = "application/json"
 Apis = Callable[[Request], Awaitable[Response]]
 
 
 def sent(name: str) -> str:
-    """A name as the value of a form's field: browsers make other ends of lines of those in it."""
+    """Encode a name for a form field, because browsers normalise line endings."""
     return name.replace("%", "%25").replace("\r", "%0D").replace("\n", "%0A")
 
 
 class Reply(NamedTuple):
-    """An API's answer; names of headers are lower case, the body is None when it is no JSON."""
+    """API response with lower-case header names. `body` is None if it is not JSON."""
 
     status: int
     headers: dict[str, str]
@@ -48,9 +49,12 @@ class Reply(NamedTuple):
 
 
 class ConsoleContext(NamedTuple):
-    """What all visits share. `objects` reaches the object store from this machine.
+    """State shared by all console requests.
 
-    `object_url` is where browsers find it, if an operator has said so; otherwise at `object_port` of the host that they came to.
+    Attributes:
+        objects: The client for the object store on this machine.
+        object_url: The store's public URL, if configured.
+        object_port: Without `object_url`, browsers use this port on the console's host.
     """
 
     env: Env
@@ -63,34 +67,36 @@ class ConsoleContext(NamedTuple):
 
 
 def is_number(text: str) -> bool:
-    """Whether a field holds a whole number."""
+    """Return True if a field is a non-negative integer of at most `DIGITS_MAX` digits."""
     return text.isdecimal() and len(text) <= DIGITS_MAX
 
 
 class PageRequest:
-    """A request, with what its page needs."""
+    """Browser request with its query, form, session and API helpers."""
 
-    def __init__(self, site: ConsoleContext, request: Request, place: Mapping[str, str]) -> None:
+    def __init__(
+        self, site: ConsoleContext, request: Request, path_variables: Mapping[str, str]
+    ) -> None:
         self.site = site
         self.request = request
-        self.place = place  # variables of the path
+        self.place = path_variables  # Variables of the route's path.
         self.query = {name: values[0] for name, values in parse_qs(request.query).items()}
         self.form: dict[str, list[str]] = {}
         self._session: Session | None = None
 
     @property
     def session(self) -> Session:
-        """The visitor's. Raises Refused("LogIn") for who is not logged in."""
+        """The user's session. Raises Refused("LogIn") if the user is not logged in."""
         if self._session is None:
             raise Refused("LogIn", "Log in first.")
         return self._session
 
     def enter(self, session: Session | None) -> None:
-        """Remember who asks."""
+        """Set the session for this request."""
         self._session = session
 
     async def read_form(self, size_max: int = FORM_BYTES_MAX) -> None:
-        """Take in a form's fields. Raises Refused when they are too many."""
+        """Read and parse the form body, or raise Refused if it has too many fields."""
         raw = await self.request.body.read_all(size_max)
         try:
             self.form = parse_qs(raw.decode("utf-8", "replace"), max_num_fields=FIELDS_MAX)
@@ -98,16 +104,16 @@ class PageRequest:
             raise Refused("TooMany", "A form has a few hundred fields at most.") from None
 
     def field(self, name: str) -> str:
-        """A field of the form, "" when it is missing or empty."""
+        """Return a form field, or "" if it is missing or empty."""
         return self.form.get(name, [""])[0]
 
     def names(self, field: str) -> list[str]:
-        """Names of objects in a form, see `sent`."""
-        return [unquote(one) for one in self.form.get(field, []) if one]
+        """Return the object names in a form field, reversing the encoding of `sent`."""
+        return [unquote(value) for value in self.form.get(field, []) if value]
 
     @property
     def object_site(self) -> str:
-        """Where this browser finds the object store: SCHEME://HOST[:PORT]."""
+        """The object store's address for this browser, as SCHEME://HOST[:PORT]."""
         if self.site.object_url:
             return self.site.object_url
         scheme, _, host = self.request.site.partition("://")
@@ -115,7 +121,7 @@ class PageRequest:
         name = name if colon and port.isdecimal() else host
         return f"{scheme}://{name}:{self.site.object_port}"
 
-    # -- the cloud, with the visitor's token -----------------------------------------------------
+    # -- API calls with the user's token ----------------------------------------------------------
 
     async def ask(
         self,
@@ -125,9 +131,9 @@ class PageRequest:
         *,
         headers: Mapping[str, str] | None = None,
     ) -> Reply:
-        """One request to an API of the control plane; an answer of any status is an answer.
+        """Call a control plane API and return the response, regardless of its status.
 
-        `body` is anything that becomes JSON, or a stream that goes on as it comes.
+        `body` is a JSON-serialisable value, or a stream that is forwarded as it arrives.
         """
         path, _, query = target.partition("?")
         streamed = isinstance(body, Body)
@@ -139,7 +145,8 @@ class PageRequest:
             method, path, query, {n.lower().encode(): v.encode() for n, v in sent.items()}
         )
         request.peer, request.scheme = self.request.peer, self.request.scheme
-        if b"host" in self.request.headers:  # what an API tells of its address is for this browser
+        # URLs in API responses must use the host that the browser used.
+        if b"host" in self.request.headers:
             request.headers[b"host"] = self.request.headers[b"host"]
         if streamed:
             request.body = body
@@ -150,8 +157,8 @@ class PageRequest:
             request.body.finish()
         response = await self.site.apis(request)
         text = await whole(response)
-        told = {name.lower(): value for name, value in response.headers}
-        return Reply(response.status, told, msgspec.json.decode(text) if text else None)
+        response_headers = {name.lower(): value for name, value in response.headers}
+        return Reply(response.status, response_headers, msgspec.json.decode(text) if text else None)
 
     async def objects(
         self,
@@ -162,7 +169,10 @@ class PageRequest:
         body: bytes = b"",
         account: str = "",
     ) -> Reply:
-        """One request to an account of the object store, the visitor's unless told, by Swift's API. Raises as `raise_for_status`, and Unavailable."""
+        """Call the Swift API on the user's account, or on `account` if given.
+
+        Raises the errors of `raise_for_status`, or Unavailable if the store is unreachable.
+        """
         account = account or self.session.account
         path = "/".join(("/v1", account, *(quote(name) for name in names)))
         if query:
@@ -172,50 +182,58 @@ class PageRequest:
             "Accept": "application/json",
             **(headers or {}),
         }
-        found = await self.site.objects.call(method, path, body, headers=sent)
-        reply = Reply(found.status, found.headers, found.json())
-        return raise_for_status("The object store", reply, found.body.decode("utf-8", "replace"))
+        response = await self.site.objects.call(method, path, body, headers=sent)
+        reply = Reply(response.status, response.headers, response.json())
+        return raise_for_status("The object store", reply, response.body.decode("utf-8", "replace"))
 
 
 def reason_of(body: Any) -> str:
-    """Why a service refuses, from its answer, where it says so: on top, or below the name of its kind of errors. Pure."""
+    """Return the error message in a response body's top two levels, or ""."""
     if not isinstance(body, dict):
         return ""
-    several = (body, *(one for one in body.values() if isinstance(one, dict)))
-    said = (one.get(name) for one in several for name in REASONS)
-    return next((one for one in said if isinstance(one, str) and one), "")
+    containers = (body, *(value for value in body.values() if isinstance(value, dict)))
+    candidates = (container.get(name) for container in containers for name in REASONS)
+    return next(
+        (candidate for candidate in candidates if isinstance(candidate, str) and candidate), ""
+    )
 
 
 def raise_for_status(service: str, reply: Reply, text: str = "") -> Reply:
-    """An answer that is a success. Raises RingstackError in the service's own words."""
+    """Return a successful reply, or raise an error with the service's message.
+
+    Raises:
+        NotFound: The status is 404.
+        Unavailable: The status is 500 or above.
+        Refused: Any other status from 300. For 401, the code is "LogIn".
+    """
     if reply.status < 300:
         return reply
     if reply.status == 401:
         raise Refused("LogIn", "Your log-in has ended.")
     kinds: dict[int, type[RingstackError]] = {404: NotFound}
     kind = kinds.get(reply.status, Unavailable if reply.status >= 500 else Refused)
-    said = reason_of(reply.body) or text.strip()[:500] or "no reason given"
+    reason = reason_of(reply.body) or text.strip()[:500] or "no reason given"
     raise noted(
-        kind(str(reply.status), f"{service} answered {reply.status}: {said}"), reply.headers
+        kind(str(reply.status), f"{service} answered {reply.status}: {reason}"), reply.headers
     )
 
 
 def noted(error: RingstackError, headers: Mapping[str, str]) -> RingstackError:
-    """A refusal with the id of its answer as a note, for the page that tells of it."""
-    if found := headers.get("x-openstack-request-id") or headers.get("x-amz-request-id"):
-        error.add_note(found)
+    """Attach the response's request ID to an error as a note, for the error page."""
+    if request_id := headers.get("x-openstack-request-id") or headers.get("x-amz-request-id"):
+        error.add_note(request_id)
     return error
 
 
 async def delete_each(chosen: Sequence[str], end: Callable[[str], Awaitable[Any]]) -> None:
-    """Delete each of what was chosen; what has gone already is as wanted.
+    """Call `end` for each selected item, ignoring items that no longer exist.
 
-    All have their turn before a refusal of one is told. Raises the first one's RingstackError.
+    All items are attempted before the first RingstackError is raised.
     """
     refused: list[RingstackError] = []
-    for one in chosen:
+    for item in chosen:
         try:
-            await end(one)
+            await end(item)
         except NotFound:
             continue
         except RingstackError as error:

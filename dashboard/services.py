@@ -1,4 +1,4 @@
-"""Which services of the catalog a page cannot do without. Pure."""
+"""Catalog services that each console page requires. Pure."""
 
 from __future__ import annotations
 
@@ -8,7 +8,8 @@ from typing import Any
 
 from core.auth.access_rules import type_of
 
-# by how a path below the console's begins; what is not here needs identity alone
+# Patterns match the start of a path below the console prefix. Other pages need only the Identity
+# service.
 NEEDS = {
     "object-store": re.compile(r"buckets?\b"),
     "compute": re.compile(r"servers?\b"),
@@ -24,10 +25,10 @@ NEEDS = {
 
 
 def absent_from(catalog: Sequence[dict[str, Any]]) -> frozenset[str]:
-    """Types of the services that pages need and a token's catalog has no endpoint of."""
-    return frozenset(NEEDS) - {type_of(one["type"]) for one in catalog if one["endpoints"]}
+    """Return the required service types that have no endpoint in a token's catalog."""
+    return frozenset(NEEDS) - {type_of(entry["type"]) for entry in catalog if entry["endpoints"]}
 
 
 def lacking(path: str, absent: frozenset[str]) -> list[str]:
-    """Types of those absent services that the page at a path needs."""
+    """Return the service types in `absent` that the page at `path` requires."""
     return [kind for kind in sorted(absent) if NEEDS[kind].match(path.lstrip("/"))]

@@ -1,4 +1,4 @@
-"""Who is logged in. Pure."""
+"""Console login session. Pure."""
 
 from __future__ import annotations
 
@@ -10,19 +10,19 @@ WRITERS = frozenset({"admin", "manager", "member", "swiftoperator"})
 
 
 class Session(NamedTuple):
-    """Who a token stands for. `project_id` is empty for a person who is in no project."""
+    """User and scope of a token. `project_id` is empty if the token has no project."""
 
     token: str
     user_id: str
     user_name: str
     project_id: str
     project_name: str
-    domain_id: str = "default"  # the user's
+    domain_id: str = "default"  # The user's domain.
     roles: tuple[str, ...] = ()
-    absent: frozenset[str] = frozenset()  # types of services that the token's catalog lacks
+    absent: frozenset[str] = frozenset()  # Service types missing from the token's catalog.
 
     def offers(self, path: str) -> bool:
-        """Whether to show a page, and what leads to it: the services that it needs are there."""
+        """Return True if the services that a page needs exist, so it can be shown."""
         return not lacking(path, self.absent)
 
     @property
@@ -32,15 +32,15 @@ class Session(NamedTuple):
 
     @property
     def mark(self) -> str:
-        """Who and where: tabs share a log-in, so each page says for whom it was made."""
+        """User and project ID, embedded in each form because tabs share one login."""
         return f"{self.user_id}.{self.project_id}"
 
     @property
     def writes(self) -> bool:
-        """Whether to show what changes buckets; the object store decides who may."""
+        """True if bucket write controls should be shown. The object store enforces access."""
         return not WRITERS.isdisjoint(self.roles)
 
     @property
     def is_admin(self) -> bool:
-        """Whether to show what administrators do; the services decide who may do it."""
+        """True if administrator controls should be shown. The services enforce access."""
         return "admin" in self.roles

@@ -1,6 +1,7 @@
-"""What every operation on images needs: the image that the caller may know of, and the gate of policy in front of it.
+"""Image lookup and policy checks shared by all image operations.
 
-Who may not see an image is told that there is none; who sees it and may not do something is told so.
+A caller that may not see an image gets 404. A caller that can see it but may not perform the
+operation gets 403.
 """
 
 from __future__ import annotations
@@ -19,61 +20,65 @@ from imaged.service import Service
 
 
 def is_admin(context: RequestContext) -> bool:
-    """Whether an administrator asks."""
+    """Return True if the caller is an administrator."""
     return context.may("context_is_admin")
 
 
 def sees_everything(context: RequestContext) -> bool:
-    """Whether the images of all projects are there for the caller: an administrator, or a service of this cloud."""
+    """Return True for administrators and services, which see all projects' images."""
     return is_admin(context) or context.may("service_api")
 
 
 async def seen(context: RequestContext, db: Connection) -> VisibleImage:
-    """The image of the path. Raises Fault 404."""
+    """Return the image named in the path, or raise Fault 404 if it is not visible."""
     context.absence_is_open = True
     image_id = context.variables["image_id"]
     return await images.find(db, context.identity, image_id, everything=sees_everything(context))
 
 
-def allow(context: RequestContext, found: VisibleImage, rule: str | None = None) -> None:
-    """Pass a rule for an image. Raises Fault 403, or 404 for who may not see it."""
-    about = sight.target(found.row, context.identity, member=found.member)
+def allow(context: RequestContext, image: VisibleImage, rule: str | None = None) -> None:
+    """Enforce a policy rule on an image; the default is the route's rule.
+
+    Raises:
+        Fault: 403 if the rule fails, or 404 if the caller may not see the image.
+    """
+    about = sight.target(image.row, context.identity, member=image.member)
     name = rule or context.rule
     if not context.may(name, about):
         context.absence_is_open = True
         if name == "get_image" or not context.may("get_image", about):
-            raise images.absent(found.row["id"])
+            raise images.absent(image.row["id"])
         raise forbidden(f"You are not authorized to complete {name} action.")
     context.allow(name, about)
 
 
-def may(context: RequestContext, found: VisibleImage, rule: str) -> bool:
-    """Whether a rule would be passed."""
-    return context.may(rule, sight.target(found.row, context.identity, member=found.member))
+def may(context: RequestContext, image: VisibleImage, rule: str) -> bool:
+    """Return True if the caller passes a policy rule on an image."""
+    return context.may(rule, sight.target(image.row, context.identity, member=image.member))
 
 
 async def open_image(
     context: RequestContext, db: Connection, rule: str | None = None
 ) -> VisibleImage:
-    """The image of the path, with a rule passed for it. Raises Fault 403 or 404."""
-    found = await seen(context, db)
-    allow(context, found, rule)
-    return found
+    """Return the image in the path after enforcing a rule; raise Fault 403 or 404."""
+    image = await seen(context, db)
+    allow(context, image, rule)
+    return image
 
 
 def may_touch(library: Service, context: RequestContext, verb: str, name: str) -> bool:
-    """Whether property protection lets the caller do `verb` with a property."""
+    """Return True if property protection allows `verb` on the property."""
     return protection.may(library.settings.property_protection, verb, name, context.identity.roles)
 
 
 def check_touch(library: Service, context: RequestContext, verb: str, name: str) -> None:
-    """The same, or Fault 403."""
+    """Raise Fault 403 if property protection forbids `verb` on the property."""
     if not may_touch(library, context, verb, name):
         raise forbidden(f"Property '{name}' is protected")
 
 
 def check_visibility(context: RequestContext, row: Row, visibility: Any, *, member: bool) -> None:
-    """Making an image public or open to the community has rules of its own. Raises Fault 403."""
+    """Raise Fault 403 if policy forbids setting public or community visibility."""
     rule = {"public": "publicize_image", "community": "communitize_image"}.get(visibility)
     about = sight.target({**row, "visibility": visibility}, context.identity, member=member)
     if rule is not None and not context.may(rule, about):
@@ -81,5 +86,5 @@ def check_visibility(context: RequestContext, row: Row, visibility: Any, *, memb
 
 
 def not_ready(message: str) -> Fault:
-    """409: the image's state forbids it."""
+    """Return a 409 Fault for an operation that the image's status forbids."""
     return Fault(409, message)

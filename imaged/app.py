@@ -1,4 +1,4 @@
-"""The image service put together: tables brought up to date, routes, what runs beside them, refusals in Glance's form."""
+"""Assembly of the image service: migrations, routes, worker and error format."""
 
 from __future__ import annotations
 
@@ -51,7 +51,7 @@ async def open_library(
     node: str,
     callbacks: Callbacks,
 ) -> Library:
-    """Bring the tables up to date and read what must be in memory."""
+    """Migrate the tables, load the policy and settings, and return the shared state."""
     await migrate(database, SCHEMA)
     return Library(
         env,
@@ -68,7 +68,10 @@ async def open_library(
 
 
 class Service(NamedTuple):
-    """The API, what works beside it (`worker.run_for_ever`), and what both work with."""
+    """The API application, its background worker and their shared state.
+
+    Run the worker with `worker.run_for_ever`.
+    """
 
     app: App
     worker: Worker[Library]
@@ -76,10 +79,10 @@ class Service(NamedTuple):
 
 
 class ImageApp(App):
-    """The API with refusals as Glance sends them: JSON to who asks for JSON, a page to everybody else."""
+    """API application with Glance's errors: JSON if requested, otherwise HTML."""
 
     async def handle(self, request: Request) -> Response:
-        """Answer a request. A path that ends where a name should be leads nowhere."""
+        """Handle a request. A trailing slash gives 404, except on the root paths."""
         if request.path.endswith("/") and request.path not in ROOTS:
             response = refuse(Fault(404, "The resource could not be found."))
         else:
@@ -98,9 +101,9 @@ def _wants_json(request: Request) -> bool:
 def _as_page(response: Response) -> None:
     if not isinstance(response.body, bytes) or JSON not in response.headers:
         return
-    told = msgspec.json.decode(response.body)
-    # Clients show what stands between the tags as it is, so quotes stay quotes.
-    title, message = (html.escape(told[one], quote=False) for one in ("code", "message"))
+    error_body = msgspec.json.decode(response.body)
+    # Clients print the text between the tags verbatim, so do not escape quotes.
+    title, message = (html.escape(error_body[key], quote=False) for key in ("code", "message"))
     response.headers[response.headers.index(JSON)] = HTML
     response.body = (
         f"<html>\n <head>\n  <title>{title}</title>\n </head>\n <body>\n"
@@ -109,14 +112,17 @@ def _as_page(response: Response) -> None:
 
 
 def refuse(fault: Fault) -> Response:
-    """A refusal in Glance's JSON form."""
+    """Render a Fault in Glance's JSON error format."""
     title = HTTPStatus(fault.status).phrase
     body = {"message": fault.message, "code": f"{fault.status} {title}", "title": title}
     return Response(fault.status, [JSON, *fault.headers], msgspec.json.encode(body))
 
 
 def make_service(library: Library, authenticate: Authenticate, address: str) -> Service:
-    """The API over a library. `address` is where it is when a client does not say (`http://host:port`)."""
+    """Build the API application and its worker.
+
+    `address` (`http://host:port`) is the base URL for requests that do not name a host.
+    """
     worker, intake = worker_of(library)
     resources = (
         Info(library),

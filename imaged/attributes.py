@@ -1,7 +1,8 @@
-"""Attributes of an image: which there are, what each may be, and which a client must not touch. Pure.
+"""Image attributes: names, valid values, and read-only or reserved attributes. Pure.
 
-After the Image API's schema: everything that is not listed here is a property, a string under a name of at most 255
-characters. Refusals are Fault 400 for a wrong value and 403 for an attribute that is not the client's.
+The rules follow the Image API's schema. Any other attribute is a custom property: a string with a
+name of at most 255 characters. An invalid value raises Fault 400, and a read-only or reserved
+attribute raises Fault 403.
 """
 
 from __future__ import annotations
@@ -33,12 +34,12 @@ PROPERTY_COUNT_MAX = 128
 PROPERTY_CHARS_MAX = 65_535
 PROPERTIES_CHARS_MAX = (
     2 * PROPERTY_CHARS_MAX
-)  # of all properties of an image: lists hold a thousand images
+)  # Total over an image's properties, since a listing holds up to 1,000 images.
 NAME_CHARS_MAX = 255
 
 UUID = r"[0-9a-fA-F]{8}-[0-9a-fA-F]{4}-[0-9a-fA-F]{4}-[0-9a-fA-F]{4}-[0-9a-fA-F]{12}"
 
-# What a client may give, and what each may be.
+# Attributes that a client may set, with their validators.
 GIVEN: Attributes = {
     "id": text(36, 36, pattern=UUID),
     "name": nullable(text(0, NAME_CHARS_MAX)),
@@ -52,7 +53,7 @@ GIVEN: Attributes = {
     "min_disk": integer(0, NUMBER_MAX),
     "tags": array(text(0, NAME_CHARS_MAX)),
 }
-# An image always has these, so a patch replaces them and never removes them.
+# Every image has these attributes, so a patch can replace but not remove them.
 BASE = frozenset(GIVEN) - {"tags"} | {
     "status",
     "checksum",
@@ -87,7 +88,7 @@ _PROPERTY = text(0, PROPERTY_CHARS_MAX)
 
 
 def check_name(name: str, *, creating: bool = False) -> None:
-    """Refuse an attribute that is not the client's to set. Raises Fault 400 or 403."""
+    """Raise Fault 403 for a read-only or reserved name, or 400 for an invalid one."""
     if name in READ_ONLY and not (creating and name == "id"):
         raise forbidden(f"Attribute '{name}' is read-only.")
     if name in RESERVED or name.startswith(RESERVED_PREFIX):
@@ -97,22 +98,22 @@ def check_name(name: str, *, creating: bool = False) -> None:
 
 
 def check_value(name: str, value: Any) -> None:
-    """Refuse a value that an attribute cannot have. Raises Fault 400."""
+    """Raise Fault 400 if the value is invalid for the attribute."""
     GIVEN.get(name, _PROPERTY)(value, name)
 
 
-def split(given: dict[str, Any]) -> tuple[dict[str, Any], dict[str, str]]:
-    """The attributes and the properties of a request to create an image, checked."""
-    for name, value in given.items():
+def split(body: dict[str, Any]) -> tuple[dict[str, Any], dict[str, str]]:
+    """Validate a create request and split it into base attributes and properties."""
+    for name, value in body.items():
         check_name(name, creating=True)
         check_value(name, value)
-    base = {name: value for name, value in given.items() if name in GIVEN}
-    properties = {name: value for name, value in given.items() if name not in GIVEN}
+    base = {name: value for name, value in body.items() if name in GIVEN}
+    properties = {name: value for name, value in body.items() if name not in GIVEN}
     if "tags" in base:
         base["tags"] = unique(base["tags"])
     return base, properties
 
 
 def unique(tags: list[str]) -> list[str]:
-    """Tags without repetitions, in alphabetical order."""
+    """Return the tags deduplicated and sorted."""
     return sorted(set(tags))

@@ -1,7 +1,10 @@
-"""Images for the services above: functions inside the caller's transaction, as `glance` is to `nova` and `cinder`.
+"""In-process image API for other services, as `glance` is to `nova` and `cinder`.
 
-Rows change in the caller's transaction; reading or copying contents is a job written in the same one. Whoever asks comes as a context, and
-the image service's own policy decides. Refusals are those of `core.errors`: NotFound, Conflict, Refused, with a message for the caller's client.
+Rows change in the caller's transaction. Reading or copying data is a job queued in that same
+transaction. The caller passes a request context, and the image service's policy decides access.
+
+Errors are NotFound, Conflict and Refused from `core.errors`, with messages suitable for the
+caller's client.
 """
 
 from __future__ import annotations
@@ -33,7 +36,7 @@ __all__ = ["Image", "ImageAPI", "Location"]
 
 
 class Image(msgspec.Struct, frozen=True):
-    """An image. Sizes are bytes, `min_disk` GiB, `min_ram` MiB."""
+    """Image record. Sizes are in bytes, `min_disk` in GiB and `min_ram` in MiB."""
 
     id: str
     status: str
@@ -50,32 +53,37 @@ class Image(msgspec.Struct, frozen=True):
 
 
 class ImageAPI:
-    """Images for services of the same process."""
+    """Image operations for services in the same process."""
 
     def __init__(self, library: Service) -> None:
         self._library = library
 
     async def image(self, db: Connection, context: RequestContext, image: str) -> Image:
-        """An image that the caller may see, by id or by a name that only one has. Raises NotFound, Conflict."""
-        asked = context.under(self._library.policy, "get_image")
+        """Return a visible image by ID or by unique name.
+
+        Raises:
+            NotFound: No visible image matches.
+            Conflict: Several images have the name.
+        """
+        image_context = context.under(self._library.policy, "get_image")
         with refusals():
-            found = await self._find(db, asked, image)
-            access.allow(asked, found)
-        return self._shown(asked, found.row)
+            visible_image = await self._find(db, image_context, image)
+            access.allow(image_context, visible_image)
+        return self._shown(image_context, visible_image.row)
 
     async def _find(self, db: Connection, context: RequestContext, image: str) -> VisibleImage:
         everything = access.sees_everything(context)
         if re.fullmatch(UUID, image):
-            # never a name: anybody may give an image that of a deleted one's id
+            # Never treat a UUID as a name: any user could name an image after a deleted image's ID.
             return await images.find(db, context.identity, image.lower(), everything=everything)
-        named = await images.named(db, context.identity, image, everything=everything)
-        if len(named) > 1:
+        matches = await images.named(db, context.identity, image, everything=everything)
+        if len(matches) > 1:
             raise Conflict(
                 "Ambiguous", f"Multiple matches found for '{image[:80]}', use an ID instead."
             )
-        if not named:
+        if not matches:
             raise images.absent(image[:80])
-        return named[0]
+        return matches[0]
 
     def _shown(self, context: RequestContext, row: Row) -> Image:
         readable = {
@@ -83,12 +91,12 @@ class ImageAPI:
             for name, value in row["properties"].items()
             if access.may_touch(self._library, context, "read", name)
         }
-        given = {
+        attributes = {
             name: row[name]
             for name in Image.__struct_fields__
             if name != "properties" and row[name] is not None
         }
-        return Image(**given, properties=readable)
+        return Image(**attributes, properties=readable)
 
     async def create(
         self,
@@ -97,37 +105,50 @@ class ImageAPI:
         attributes: Mapping[str, Any],
         size_gb: int = 0,
     ) -> Image:
-        """A queued image of the caller's, with the attributes of `POST /v2/images`; `size_gb`: the GiB that `fill` will give it.
+        """Create a queued image for the caller from `POST /v2/images` attributes.
 
-        Raises Refused ("OverQuota"), Conflict.
+        `size_gb` is the size in GiB that `fill` will give it, and is checked against the quota.
+
+        Raises:
+            Refused: The request is not allowed, for example with code "OverQuota".
+            Conflict: The image ID is already in use.
         """
-        asked = context.under(self._library.policy, "add_image")
+        image_context = context.under(self._library.policy, "add_image")
         with refusals():
-            row = await registry.create(db, self._library, asked, attributes)
+            row = await registry.create(db, self._library, image_context, attributes)
             if size_gb:
-                await limits.check(db, asked, row["owner"], {quota.SIZE: size_gb * 1024})
-        return self._shown(asked, row)
+                await limits.check(db, image_context, row["owner"], {quota.SIZE: size_gb * 1024})
+        return self._shown(image_context, row)
 
     async def fill(self, db: Connection, image_id: str, location: Location) -> None:
-        """Begin to give a queued image the contents of a snapshot, without copying them.
+        """Start filling a queued image from a snapshot, without copying the data.
 
-        It is `active` at the end, or `killed`, in either case by a job of the image service. Raises NotFound, Conflict (not queued).
+        An image service job later sets the status to `active` or `killed`.
+
+        Raises:
+            NotFound: The image does not exist.
+            Conflict: The image is not queued.
         """
         with refusals():
             row = await self._row(db, image_id)
-            whose = on_behalf(row["owner"] or PROJECT_ID, USER_ID)
-            await locations.begin(db, self._library, row, location, identity=whose)
+            owner_identity = on_behalf(row["owner"] or PROJECT_ID, USER_ID)
+            await locations.begin(db, self._library, row, location, identity=owner_identity)
 
     async def fill_empty(self, db: Connection, image_id: str) -> None:
-        """A queued image gets no bytes and is active: what it is stands in its properties. Raises NotFound, Conflict."""
+        """Activate a queued image that has no data and is defined by its properties.
+
+        Raises:
+            NotFound: The image does not exist.
+            Conflict: The image is not queued or is being imported.
+        """
         with refusals():
             row = await self._row(db, image_id)
             if row["status"] != states.QUEUED or row["task_id"]:
                 raise Conflict(
                     "NotQueued", f"Image {image_id} has contents, or is being given some."
                 )
-            known = columns(Digests().stored())
-            await images.move(db, row, states.ACTIVE, self._library.now_us(), **known)
+            content_columns = columns(Digests().stored())
+            await images.move(db, row, states.ACTIVE, self._library.now_us(), **content_columns)
 
     async def _row(self, db: Connection, image_id: str) -> Row:
         row = await images.get(db, image_id)
@@ -138,18 +159,18 @@ class ImageAPI:
     async def update(
         self, db: Connection, context: RequestContext, image_id: str, properties: Mapping[str, str]
     ) -> None:
-        """Set properties of an image. Raises NotFound, Refused."""
-        asked = context.under(self._library.policy, "modify_image")
+        """Set properties of an image, or raise NotFound or Refused."""
+        image_context = context.under(self._library.policy, "modify_image")
         changes = [Change("add", name, value) for name, value in properties.items()]
         with refusals():
-            found = await self._find(db, asked, image_id)
-            access.allow(asked, found)
-            await registry.change(db, self._library, asked, found, changes)
+            visible_image = await self._find(db, image_context, image_id)
+            access.allow(image_context, visible_image)
+            await registry.change(db, self._library, image_context, visible_image, changes)
 
     async def delete(self, db: Connection, image_id: str) -> None:
-        """Remove an image of the services' own making that came to nothing, or served its end.
+        """Delete a service-created image that failed or is no longer needed.
 
-        Nothing when it is gone, or has contents that its owner has protected.
+        Do nothing if it is already deleted, or if it has data and its owner has protected it.
         """
         row = await images.get(db, image_id)
         if row is not None and not (row["protected"] and row["status"] in states.READABLE):
@@ -157,25 +178,34 @@ class ImageAPI:
                 await registry.delete(db, self._library, row)
 
     async def give_up(self, db: Connection, image_id: str) -> None:
-        """Remove an image of the services' own making that came to nothing.
+        """Delete a service-created image unless it has its data or is already deleted.
 
-        One that has its contents is its user's, who may see that before whoever made it does. Nothing when it is gone.
+        A completed image belongs to its user, and the user may see it complete before the creating
+        service does.
         """
         row = await images.get(db, image_id)
         if row is not None and row["status"] not in states.READABLE:
             await self.delete(db, image_id)
 
     async def location(self, image_id: str) -> Location:
-        """Where the bootable form of an image begins; asking makes it, which may take minutes.
+        """Return the location of an image's boot form, creating the form if necessary.
 
-        That of a deleted one is there as long as somebody refuses its end (`Event.BEFORE_DELETE`). Outside any transaction. Raises NotFound, Refused (no such form), Unavailable.
+        This may take minutes and must be called outside any transaction. A deleted image's location
+        stays available while a subscriber vetoes `Event.BEFORE_DELETE`.
+
+        Raises:
+            NotFound: The image does not exist.
+            Refused: The image has no boot form.
+            Unavailable: The boot form is temporarily unavailable.
         """
         with refusals():
             async with self._library.database.read() as db:
                 row = await rows.by_id(db, images.TABLE, image_id)
             if row is None:
                 raise images.absent(image_id)
-            found = locations.boot_location(await locations.with_boot_form(self._library, row))
-        if found is None:
+            boot_location = locations.boot_location(
+                await locations.with_boot_form(self._library, row)
+            )
+        if boot_location is None:
             raise Refused("NoLocation", f"Image {image_id} is not active.")
-        return found
+        return boot_location

@@ -1,7 +1,8 @@
-"""The image service's work that outlives its request; see core/jobs/queue.py. All functions run inside the caller's transaction.
+"""Background jobs of the image service; see core/jobs/queue.py.
 
-Every attempt to give an image its bytes has a volume of its own, which the image's row names as long as it may come to something. Where a
-row ceases to name one, a job is written that removes it, and asks once more whether anybody does.
+Jobs are added in the caller's transaction. Each upload attempt has its own volume, which the
+image's row names while the attempt can still succeed. When a row stops naming a volume, a job is
+queued that rechecks for references and deletes it.
 """
 
 from __future__ import annotations
@@ -18,9 +19,10 @@ from core.sql.database import Connection, after_commit
 from imaged.service import Service
 from imaged.tables import work
 
-DEADLINE_S = 7 * 86_400  # a slow client may take days, and so may the bytes of a large image
+DEADLINE_S = 7 * 86_400  # A slow client or a large image may take days.
 
-# Kinds of jobs. An intake is held by the request that brings the bytes: whoever else finds it undoes it.
+# Job kinds. The uploading request holds its intake job; a worker that acquires the job rolls the
+# upload back.
 INTAKE, IMPORT, ADOPT, CONVERT, HASH, REMOVE, DISCARD = (
     "image.intake",
     "image.import",
@@ -30,7 +32,8 @@ INTAKE, IMPORT, ADOPT, CONVERT, HASH, REMOVE, DISCARD = (
     "image.remove",
     "volume.discard",
 )
-SLOW = (CONVERT, HASH)  # take minutes, so that a project's other images would wait for them
+# These take minutes and would otherwise block the project's other images.
+SLOW = (CONVERT, HASH)
 JOBS = JobQueue(work.work, slow=[IMPORT])
 AT_BYTES = (INTAKE, IMPORT, ADOPT, CONVERT, HASH)
 
@@ -38,32 +41,38 @@ AT_BYTES = (INTAKE, IMPORT, ADOPT, CONVERT, HASH)
 def job(
     library: Service, kind: str, subject_id: str, project_id: str | None, **parameters: Any
 ) -> Job:
-    """Something to be done with an image, for the project that owns it. What is slow has its share of places as if it were one."""
-    whose = Requester(kind if kind in SLOW else project_id or "", "")
+    """Build a job for an image on behalf of its project.
+
+    Each slow job kind gets its own share of worker slots, as if it were a project.
+    """
+    requester = Requester(kind if kind in SLOW else project_id or "", "")
     now_us = library.now_us()
-    return Job(library.new_id(), kind, subject_id, whose, now_us, DEADLINE_S, parameters=parameters)
+    return Job(
+        library.new_id(), kind, subject_id, requester, now_us, DEADLINE_S, parameters=parameters
+    )
 
 
-async def add(db: Connection, library: Service, wanted: Job) -> None:
-    """Have it done, once for each thing and kind."""
-    if not await JOBS.has(db, wanted.subject_id, wanted.kind):
-        await JOBS.add(db, wanted)
+async def add(db: Connection, library: Service, new_job: Job) -> None:
+    """Queue a job unless one of the same kind exists for the same subject."""
+    if not await JOBS.has(db, new_job.subject_id, new_job.kind):
+        await JOBS.add(db, new_job)
     after_commit(db, "image", library.wake)
 
 
 async def discard(db: Connection, library: Service, volume_id: str) -> None:
-    """Have a volume removed that no image names any more; "" is none."""
+    """Queue the deletion of a volume that no image refers to. Do nothing for ""."""
     if volume_id:
         await add(db, library, job(library, DISCARD, volume_id, None))
 
 
 @contextlib.asynccontextmanager
 async def leaving_nothing(library: Service, volume_id: str) -> AsyncIterator[None]:
-    """Should the attempt that makes a volume in this block be over before its end, what it has made goes."""
+    """Discard the volume if the job attempt is lost or cancelled within the block."""
     try:
         yield
-        await attempt.confirm()  # whoever deletes the image from now on finds the volume
-    except (AttemptLost, asyncio.CancelledError):  # the worker ends what nobody wants any more
+        await attempt.confirm()  # From here on, deleting the image also finds the volume.
+    # The worker cancels jobs that are no longer needed.
+    except (AttemptLost, asyncio.CancelledError):
         with attempt.none():
             async with library.database.write() as db:
                 await discard(db, library, volume_id)

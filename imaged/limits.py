@@ -1,6 +1,8 @@
-"""Unified limits of projects: the identity service has them, in the same database, so they are asked where room is taken.
+"""Enforcement of projects' unified limits for images.
 
-Without a registered limit of the image service only the number of images is limited, which share a database with everything else. What the cloud's own services make counts against none.
+The identity service stores the limits in the same database, so they are checked in the transaction
+that consumes the quota. Without registered limits, only the number of images is limited, to protect
+the shared database. Images created by the cloud's services are exempt.
 """
 
 from __future__ import annotations
@@ -21,32 +23,39 @@ OF_PROJECT_MAX = 10_000
 
 
 async def of_project(db: Connection, project_id: str) -> dict[str, int]:
-    """Limits of a project by resource, those of `quota.RESOURCES` that there are; -1 is no limit."""
-    found = await limits.of_project(db, TYPE, project_id)
-    return {name: found[name] for name in quota.RESOURCES if name in found}
+    """Return a project's limits for `quota.RESOURCES`, if set. -1 means unlimited."""
+    all_limits = await limits.of_project(db, TYPE, project_id)
+    return {name: all_limits[name] for name in quota.RESOURCES if name in all_limits}
 
 
 async def check(
-    db: Connection, context: RequestContext, owner: str | None, wanted: Mapping[str, int]
+    db: Connection, context: RequestContext, owner: str | None, requested: Mapping[str, int]
 ) -> None:
-    """Let a project have so much more of some resources, or raise Fault 413."""
+    """Raise Fault 413 if the additional usage exceeds a quota. Services are exempt."""
     if not is_service(context.identity):
-        await check_room(db, owner, wanted)
+        await check_room(db, owner, requested)
 
 
-async def check_room(db: Connection, owner: str | None, wanted: Mapping[str, int]) -> None:
-    """The same whoever asks, as a job has to. Raises Fault 413."""
+async def check_room(db: Connection, owner: str | None, requested: Mapping[str, int]) -> None:
+    """Raise Fault 413 if the additional usage exceeds a quota, for any caller.
+
+    Jobs use this because they have no request context.
+    """
     if not owner or owner == PROJECT_ID:
         return
     limited = {quota.COUNT: OF_PROJECT_MAX, **await of_project(db, owner)}
-    if limited.keys() & wanted.keys():
+    if limited.keys() & requested.keys():
         used = quota.usage(await images.owned(db, owner))
-        for resource, more in wanted.items():
+        for resource, more in requested.items():
             quota.check(limited, used, resource, more)
 
 
 async def check_bytes(db: Connection, row: Row, size: int) -> float:
-    """Let an image whose bytes do not count yet have so many; how many it could have now. Raises Fault 413."""
+    """Check that `size` bytes not yet counted fit the quota, or raise Fault 413.
+
+    Returns:
+        The bytes remaining in the quota, or infinity if there is no limit.
+    """
     owner, resource = row["owner"], quota.bytes_of(row["status"])
     limited = await of_project(db, owner) if owner and owner != PROJECT_ID else {}
     if limited.get(resource, -1) < 0:

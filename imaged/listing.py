@@ -1,7 +1,7 @@
-"""Which images a list shows, in which order, and where its page ends. Pure.
+"""Filtering, sorting and pagination of image listings. Pure.
 
-Filters, comparison operators (`in:`, `gt:` …), both syntaxes of sorting, and the rules about visibility are those of the
-Image API. Rows come as they are stored; only what the caller may see is to be handed in.
+Filters, comparison operators (`in:`, `gt:` …), both sort syntaxes and the visibility rules follow
+the Image API. Rows are passed as stored. Callers must pass only rows that the requester may see.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ SORT_KEYS: Mapping[str, str] = {
     name: name for name in ("name", "status", "container_format", "disk_format", "size", "id")
 } | {"created_at": "created_us", "updated_at": "updated_us"}
 MEMBER_STATUSES = ("pending", "accepted", "rejected", "all")
-# Filters that are about something else than equality, or take no part in it.
+# Query parameters that are not equality filters.
 PAGING = frozenset({"limit", "marker", "sort", "sort_key", "sort_dir", "member_status", "tag"})
 LISTS = frozenset({"id", "name", "status", "container_format", "disk_format"})
 NUMBERS = frozenset({"min_ram", "min_disk", "size", "virtual_size"})
@@ -29,12 +29,12 @@ PLAIN = frozenset({"owner", "checksum", "os_hash_algo", "os_hash_value"})
 FLAGS = frozenset({"protected", "os_hidden"})
 TIMES = {"created_at": "created_us", "updated_at": "updated_us"}
 COMPARED: Mapping[str, Callable[[int, int], bool]] = {
-    "gt": lambda one, other: one > other,
-    "gte": lambda one, other: one >= other,
-    "lt": lambda one, other: one < other,
-    "lte": lambda one, other: one <= other,
-    "eq": lambda one, other: one == other,
-    "neq": lambda one, other: one != other,
+    "gt": lambda value, other: value > other,
+    "gte": lambda value, other: value >= other,
+    "lt": lambda value, other: value < other,
+    "lte": lambda value, other: value <= other,
+    "eq": lambda value, other: value == other,
+    "neq": lambda value, other: value != other,
 }
 
 Row = dict[str, Any]
@@ -42,14 +42,14 @@ Test = Callable[[Row], bool]
 
 
 class Order(NamedTuple):
-    """A column to sort by."""
+    """Sort column and direction."""
 
     column: str
     descending: bool
 
 
 class ListQuery(NamedTuple):
-    """What a list request asks for. `visibility`: None, one of the API's values, or `all`."""
+    """Parsed list request. `visibility` is None, an API visibility value or `all`."""
 
     tests: tuple[Test, ...]
     order: tuple[Order, ...]
@@ -57,11 +57,11 @@ class ListQuery(NamedTuple):
     marker: str | None
     visibility: str | None
     member_status: str
-    owner: str | None  # one of the tests, worth a filter in SQL
+    owner: str | None  # Also among the tests, but worth filtering in SQL.
 
 
 def wanted(query: Query) -> ListQuery:
-    """A request's query, checked. Raises Fault 400."""
+    """Parse and validate a list request's query, or raise Fault 400."""
     visibility = query.get("visibility")
     if visibility and visibility not in {*VISIBILITIES, "all"}:
         raise bad_request(f"Invalid visibility value: {visibility[:80]}")
@@ -94,7 +94,7 @@ def _filters(query: Query) -> dict[str, str]:
 
 
 def limit_of(query: Query) -> int:
-    """Rows of a page, at most. Raises Fault 400."""
+    """Return the page size, capped at `LIMIT_MAX`, or raise Fault 400."""
     raw = query.get("limit")
     if raw is None:
         return LIMIT_DEFAULT
@@ -108,7 +108,7 @@ def limit_of(query: Query) -> int:
 
 
 def order_of(query: Query, keys: Mapping[str, str]) -> tuple[Order, ...]:
-    """Columns to sort by: `sort=name:asc,size` or `sort_key=name&sort_dir=asc`. Raises Fault 400."""
+    """Parse `sort=name:asc,size` or `sort_key=name&sort_dir=asc`, or raise Fault 400."""
     combined = query.get("sort")
     names = [value.strip() for name, value in query.fields if name == "sort_key"]
     directions = [value.strip() for name, value in query.fields if name == "sort_dir"]
@@ -131,10 +131,10 @@ def order_of(query: Query, keys: Mapping[str, str]) -> tuple[Order, ...]:
             )
         if direction not in {"asc", "desc"}:
             raise bad_request(f"Invalid sort direction: {direction[:80]}")
-    found: dict[str, Order] = {}  # what is named again changes nothing any more
+    orders: dict[str, Order] = {}  # A repeated sort key has no effect.
     for name, direction in zip(names, directions, strict=True):
-        found.setdefault(name, Order(keys[name], direction == "desc"))
-    return tuple(found.values())
+        orders.setdefault(name, Order(keys[name], direction == "desc"))
+    return tuple(orders.values())
 
 
 def _test(name: str, value: str) -> Test:
@@ -187,42 +187,47 @@ def _listed(text: str) -> frozenset[str]:
     if text.count('"') % 2:
         raise bad_request(f"Invalid filter value {text[:80]}. The quote is not closed.")
     try:
-        (found,) = list(csv.reader([text], strict=True)) or [[]]
+        (values,) = list(csv.reader([text], strict=True)) or [[]]
     except (csv.Error, ValueError):
         raise bad_request(f"Invalid filter value {text[:80]}.") from None
-    return frozenset(found)
+    return frozenset(values)
 
 
 def shows(
     row: Row, request: ListQuery, *, project_id: str, admin: bool, status: str | None
 ) -> bool:
-    """Whether a list shows an image. `status`: the caller's project's as a member of it, or None."""
-    own = bool(project_id) and row["owner"] == project_id
-    if not admin and not own:
+    """Return True if an image belongs in a listing.
+
+    `status` is the member status of the caller's project, or None.
+    """
+    is_owner = bool(project_id) and row["owner"] == project_id
+    if not admin and not is_owner:
         shared = row["visibility"] == "shared" and (
             status is not None and request.member_status in {"all", status}
         )
         if not shared and row["visibility"] not in {"public", "community"}:
             return False
     if request.visibility == "all":
-        fits = True
+        visibility_matches = True
     elif request.visibility is not None:
-        fits = bool(row["visibility"] == request.visibility)
+        visibility_matches = bool(row["visibility"] == request.visibility)
     else:
-        fits = own or row["visibility"] != "community"
-    return fits and all(test(row) for test in request.tests)
+        visibility_matches = is_owner or row["visibility"] != "community"
+    return visibility_matches and all(test(row) for test in request.tests)
 
 
 class Page(NamedTuple):
-    """Rows of one page; `next`: the marker of the page after it, or None."""
+    """One page of rows. `next` is the marker for the next page, or None."""
 
     rows: list[Row]
     next: str | None
 
 
-def page(found: Iterable[Row], order: tuple[Order, ...], *, limit: int, marker: str | None) -> Page:
-    """Sort and cut. Raises Fault 400 when there is no row with the id `marker`."""
-    rows = list(found)
+def page(
+    candidates: Iterable[Row], order: tuple[Order, ...], *, limit: int, marker: str | None
+) -> Page:
+    """Sort rows and return the page after `marker`; raise Fault 400 if it is unknown."""
+    rows = list(candidates)
     last = order[-1].descending
     for column, descending in reversed((*order, Order("created_us", last), Order("id", last))):
         rows.sort(
@@ -231,7 +236,7 @@ def page(found: Iterable[Row], order: tuple[Order, ...], *, limit: int, marker: 
         )
     begin = 0
     if marker is not None:
-        places = [place for place, row in enumerate(rows) if row["id"] == marker]
+        places = [index for index, row in enumerate(rows) if row["id"] == marker]
         if not places:
             raise bad_request(f"Invalid marker: {marker[:80]} could not be found.")
         begin = places[0] + 1

@@ -1,9 +1,11 @@
-"""Images by location: frozen volumes that images are made of, and that volumes are made from, without copying a byte.
+"""Image locations: zero-copy cloning between images and volumes.
 
-An image that is given a snapshot of a volume begins a volume of its own there. That is a job, written in the transaction that asks for it,
-so it outlives every process; each attempt has a volume of its own, whose name counts once the image's row has it. At the end
-the image is `active` (or waits for its hash, when somebody said what that is), or `killed` when the snapshot cannot be had,
-or its project has no room for it.
+An image that is given a volume snapshot clones its own volume from it. A job does this; it is
+queued in the requesting transaction and survives restarts. Each attempt has its own volume, whose
+name is valid once the image's row has it.
+
+The image ends up `active`, or waits for verification if a hash was supplied. It is `killed` if the
+snapshot is unavailable or the project's quota is exceeded.
 """
 
 from __future__ import annotations
@@ -35,26 +37,27 @@ log = logging.getLogger("ringstack.imaged")
 
 OURS = re.compile(re.escape(SCHEME) + r"([A-Za-z0-9_-]{1,64})/([A-Za-z0-9_-]{1,64})")
 LOOK_EVERY_S = 0.2
-# whoever was promised a volume of an image gets it, though that is deleted meanwhile (`registry.check_unread`)
+# An accepted request for a volume from an image succeeds even if the image is deleted meanwhile
+# (`registry.check_unread`).
 THERE = frozenset({states.ACTIVE, states.DELETED})
 
 
 class Location(msgspec.Struct, frozen=True):
-    """Where the contents of an image begin: a snapshot of a volume in the library."""
+    """Location of an image's data: a snapshot of a volume in the volume library."""
 
     volume_id: str
     snapshot_id: str
 
     @property
     def url(self) -> str:
-        """As services write it."""
+        """The location as a `ringstack://` URL."""
         return location(self.volume_id, self.snapshot_id)
 
 
 def parsed(url: str) -> Location | None:
-    """The location that a URL names; None when it is no frozen volume of this cloud. Pure."""
-    found = OURS.fullmatch(url)
-    return None if found is None else Location(found[1], found[2])
+    """Parse a location URL, or return None if it is not a frozen volume URL."""
+    match = OURS.fullmatch(url)
+    return None if match is None else Location(match[1], match[2])
 
 
 async def begin(
@@ -67,34 +70,42 @@ async def begin(
     request_id: str = "",
     validation: str | None = None,
 ) -> None:
-    """Begin to give a queued image the contents of a snapshot. `validation`: their SHA-512, if it is to be proved first.
+    """Start filling a queued image from a snapshot.
 
-    Raises Fault 400 for another format than raw, 409 unless the image is queued and left alone.
+    `validation` is an optional SHA-512 to verify before activation.
+
+    Raises:
+        Fault: 400 if the image is not bare and raw, or 409 if it is not queued or has a task.
     """
     if row["status"] != states.QUEUED or row["task_id"]:
         raise conflict("Only images with status queued can be given a location.")
     if row["container_format"] != "bare" or row["disk_format"] != "raw":
         raise bad_request("A volume makes a bare, raw image.")
     now_us = library.now_us()
-    given = {"image_id": row["id"], "loc_url": source.url, "validation_data": validation}
+    task_input = {"image_id": row["id"], "loc_url": source.url, "validation_data": validation}
     task = tasks.new_row(
         library.new_id(),
         tasks.LOCATION,
-        given,
+        task_input,
         identity=identity,
         now_us=now_us,
         request_id=request_id,
     )
     await rows.insert(db, tasks.TABLE, {**task, "image_id": row["id"]})
     await images.move(db, row, states.IMPORTING, now_us, task_id=task["id"])
-    asked = {"task_id": task["id"], "url": source.url, "waits": validation is not None}
+    parameters = {"task_id": task["id"], "url": source.url, "waits": validation is not None}
     await job_queue.add(
-        db, library, job_queue.job(library, job_queue.ADOPT, row["id"], row["owner"], **asked)
+        db, library, job_queue.job(library, job_queue.ADOPT, row["id"], row["owner"], **parameters)
     )
 
 
 async def adopt(library: Service, job: Row) -> Finish:
-    """Begin a volume at the snapshot, one of this attempt's own. Raises Refused when it cannot be had, Unavailable."""
+    """Job handler that clones the source snapshot into a new volume for this attempt.
+
+    Raises:
+        Refused: The snapshot cannot be used.
+        Unavailable: Storage is temporarily unavailable.
+    """
     task, contents = job["parameters"], Contents(library)
     source = parsed(task["url"])
     assert source is not None, "it was checked when the job was written"
@@ -102,7 +113,8 @@ async def adopt(library: Service, job: Row) -> Finish:
         row = await images.get(db, job["subject_id"])
         if row is None:
             raise images.absent(job["subject_id"])
-        await job_queue.discard(db, library, row["volume_id"])  # of an attempt before
+        # The volume of an earlier attempt.
+        await job_queue.discard(db, library, row["volume_id"])
         volume_id = library.new_volume_id()
         await rows.update(db, images.TABLE, row["id"], {"volume_id": volume_id})
     async with job_queue.leaving_nothing(library, volume_id):
@@ -112,14 +124,16 @@ async def adopt(library: Service, job: Row) -> Finish:
         now = await images.get(db, row["id"])
         if now is None:
             return
-        try:  # here its size begins to count, and others may have taken the room
+        try:  # The size starts to count now, and other images may have used up the quota.
             await limits.check_room(db, now["owner"], {quota.SIZE: quota.mib(size)})
         except Fault as fault:
             await on_adopt_failure(library, db, job, fault.message)
             return
         status = states.IMPORTING if task["waits"] else states.ACTIVE
-        known = {"size": size, "virtual_size": size, "os_hash_algo": HASH_ALGORITHM}
-        await images.change(db, now, library.now_us(), status=status, task_id=None, **known)
+        content_columns = {"size": size, "virtual_size": size, "os_hash_algo": HASH_ALGORITHM}
+        await images.change(
+            db, now, library.now_us(), status=status, task_id=None, **content_columns
+        )
         await rows.update(db, tasks.TABLE, task["task_id"], {"status": states.PROCESSING})
         await job_queue.add(
             db, library, job_queue.job(library, job_queue.HASH, row["id"], row["owner"])
@@ -130,7 +144,7 @@ async def adopt(library: Service, job: Row) -> Finish:
 
 
 async def on_adopt_failure(library: Service, db: Connection, job: Row, reason: str) -> None:
-    """The image is killed, and its task says why."""
+    """Mark the image as killed and record the reason in its task."""
     log.warning("image %s does not get its contents: %s", job["subject_id"], reason)
     now_us = library.now_us()
     await tasks.finish(db, job["parameters"]["task_id"], now_us, message=reason)
@@ -142,7 +156,7 @@ async def on_adopt_failure(library: Service, db: Connection, job: Row, reason: s
 
 
 async def want_boot_form(db: Connection, library: Service, row: Row) -> None:
-    """Have an active image made into a form that volumes begin from."""
+    """Queue the conversion of an active image to its boot form."""
     await rows.update(db, images.TABLE, row["id"], {"boot_form": states.WANTED})
     await job_queue.add(
         db, library, job_queue.job(library, job_queue.CONVERT, row["id"], row["owner"])
@@ -150,14 +164,17 @@ async def want_boot_form(db: Connection, library: Service, row: Row) -> None:
 
 
 async def with_boot_form(library: Service, row: Row) -> Row:
-    """An active image as it is once the form that a volume begins from is there, or cannot be made. It may take minutes.
+    """Wait for an image's boot form, requesting it if needed, and return the row.
 
-    Raises Fault 404 when the image is deleted meanwhile, 409 when there can be no such form.
+    This may take minutes.
+
+    Raises:
+        Fault: 404 if the image is removed meanwhile, or 409 if no boot form is possible.
     """
     if row["status"] not in THERE:
         return row
-    wanted = form_of(row, again=True) == states.WANTED
-    while wanted:
+    pending = form_of(row, again=True) == states.WANTED
+    while pending:
         if row["boot_form"] != states.WANTED:
             async with library.database.write() as db:
                 await want_boot_form(db, library, row)
@@ -166,14 +183,17 @@ async def with_boot_form(library: Service, row: Row) -> Row:
             now = await rows.by_id(db, images.TABLE, row["id"])
         if now is None:
             raise images.absent(row["id"])
-        row, wanted = now, form_of(now) == states.WANTED
+        row, pending = now, form_of(now) == states.WANTED
     if form_of(row) == states.IMPOSSIBLE:
         raise conflict(_why_not(row))
     return row
 
 
 def form_of(row: Row, *, again: bool = False) -> str:
-    """Whether there is a form that a volume begins from; `again`: what could not be made is tried once more."""
+    """Return the state of an image's boot form.
+
+    With `again`, a failed conversion counts as WANTED so that it is retried.
+    """
     how = bootable(row["disk_format"], row["container_format"])
     if how is None:
         return states.IMPOSSIBLE
@@ -192,7 +212,10 @@ def _why_not(row: Row) -> str:
 
 
 def boot_location(row: Mapping[str, Any]) -> Location | None:
-    """Where a volume of an image begins; None while there is no such form, or the image is out of service. Pure."""
+    """Return the location to clone volumes from, or None if there is none yet.
+
+    A deactivated image also has none.
+    """
     if row["status"] not in THERE or not row["volume_id"]:
         return None
     if bootable(row["disk_format"], row["container_format"]) == "raw":
@@ -203,16 +226,19 @@ def boot_location(row: Mapping[str, Any]) -> Location | None:
 
 
 def shown(row: Row) -> list[dict[str, Any]]:
-    """Frozen volumes of an active image; `form` says what their bytes are. One that is out of service has none."""
+    """Return an active image's locations; `form` is the disk format of each.
+
+    An image in any other status has none.
+    """
     if row["status"] != states.ACTIVE or not row["volume_id"]:
         return []
     form = row["disk_format"] or "raw"
     volume_id, size = row["volume_id"], row["size"]
     metadata = {"store": STORE, "form": form, "size": size}
-    found = [{"url": location(volume_id, volume_id), "metadata": metadata}]
+    entries = [{"url": location(volume_id, volume_id), "metadata": metadata}]
     if bootable(row["disk_format"], row["container_format"]) == "raw":
         metadata["form"] = "raw"
     elif row["boot_form"] == states.READY:
         raw = {"store": STORE, "form": "raw", "size": row["virtual_size"]}
-        found.append({"url": location(raw_volume(volume_id), volume_id), "metadata": raw})
-    return found
+        entries.append({"url": location(raw_volume(volume_id), volume_id), "metadata": raw})
+    return entries

@@ -1,8 +1,8 @@
-"""Changes to an image as a client sends them, in either of the API's two forms of JSON patch. Pure.
+"""Parser for the Image API's two JSON patch formats. Pure.
 
-`application/openstack-images-v2.1-json-patch` is RFC 6902 with the operations add, remove and replace;
-`…-v2.0-json-patch` names the operation by its key (`{"replace": "/name", "value": …}`). A pointer (RFC 6901) names one
-attribute. Raises Fault 400, 403 or 415.
+`application/openstack-images-v2.1-json-patch` is RFC 6902 with the operations add, remove and
+replace. `…-v2.0-json-patch` uses the operation as the key (`{"replace": "/name", "value": …}`). A
+pointer (RFC 6901) names one attribute. Invalid patches raise Fault 400, 403 or 415.
 """
 
 from __future__ import annotations
@@ -20,17 +20,20 @@ CHANGE_COUNT_MAX = 1000
 
 
 class Change(NamedTuple):
-    """One operation on one attribute; `fresh_only`: adding refuses what is there (the old form)."""
+    """One operation on one attribute.
+
+    With `fresh_only` (the v2.0 format), adding an existing attribute fails.
+    """
 
     operation: str
     name: str
     value: Any = None
     fresh_only: bool = False
-    place: str = ""  # in `locations`
+    place: str = ""  # Index within `locations`.
 
 
 def parse(content_type: str, body: Any) -> list[Change]:
-    """All changes of a request, checked."""
+    """Parse and validate a patch request, or raise Fault 400, 403 or 415."""
     if content_type not in KINDS:
         allowed = ", ".join(KINDS)
         raise Fault(
@@ -42,7 +45,7 @@ def parse(content_type: str, body: Any) -> list[Change]:
         raise bad_request("Request body must be a JSON array of operation objects.")
     if len(body) > CHANGE_COUNT_MAX:
         raise bad_request("There are too many operations.")
-    return [_change(one, old=content_type == OLD) for one in body]
+    return [_change(raw_change, old=content_type == OLD) for raw_change in body]
 
 
 def _change(raw: Any, *, old: bool) -> Change:
@@ -51,16 +54,16 @@ def _change(raw: Any, *, old: bool) -> Change:
     operation, pointer = _old_operation(raw) if old else _operation(raw)
     if not isinstance(pointer, str):
         raise bad_request("A pointer must be a string.")
-    name, place = _attribute(operation, pointer)
+    name, location_index = _attribute(operation, pointer)
     if name != "locations":
         check_name(name)
     if operation == "remove":
-        return Change(operation, name, place=place)
+        return Change(operation, name, place=location_index)
     if "value" not in raw:
         raise bad_request(f'Operation "{operation}" requires a member named "value".')
     if name != "locations":
         check_value(name, raw["value"])
-    return Change(operation, name, raw["value"], old, place)
+    return Change(operation, name, raw["value"], old, location_index)
 
 
 def _operation(raw: dict[str, Any]) -> tuple[str, Any]:
@@ -76,12 +79,12 @@ def _operation(raw: dict[str, Any]) -> tuple[str, Any]:
 
 
 def _old_operation(raw: dict[str, Any]) -> tuple[str, Any]:
-    found = [name for name in OPERATIONS if name in raw]
-    if len(found) != 1:
+    operations = [name for name in OPERATIONS if name in raw]
+    if len(operations) != 1:
         raise bad_request(
             'Operation objects must contain exactly one member named "add", "remove", or "replace".'
         )
-    return found[0], raw[found[0]]
+    return operations[0], raw[operations[0]]
 
 
 def _attribute(operation: str, pointer: str) -> tuple[str, str]:
@@ -93,16 +96,16 @@ def _attribute(operation: str, pointer: str) -> tuple[str, str]:
 
 
 def pointed(pointer: str) -> list[str]:
-    """The steps of a JSON pointer, unescaped; never empty."""
-    shown = pointer[:80]
+    """Return the unescaped segments of a JSON pointer. The list is never empty."""
+    truncated = pointer[:80]
     if not pointer.startswith("/"):
-        raise bad_request(f'Pointer `{shown}` does not start with "/".')
+        raise bad_request(f'Pointer `{truncated}` does not start with "/".')
     if re.search(r"/\s*/", pointer[1:]):
-        raise bad_request(f'Pointer `{shown}` contains adjacent "/".')
+        raise bad_request(f'Pointer `{truncated}` contains adjacent "/".')
     if pointer.endswith("/"):
-        raise bad_request(f'Pointer `{shown}` end with "/".')
+        raise bad_request(f'Pointer `{truncated}` end with "/".')
     if re.search(r"~(?![01])", pointer):
         raise bad_request(
-            f'Pointer `{shown}` contains "~" not part of a recognized escape sequence.'
+            f'Pointer `{truncated}` contains "~" not part of a recognized escape sequence.'
         )
     return [part.replace("~1", "/").replace("~0", "~").strip() for part in pointer[1:].split("/")]

@@ -1,7 +1,8 @@
-"""Property protection: which roles may create, read, update and delete which properties of an image. Pure.
+"""Role-based protection of image properties. Pure.
 
-As Glance's property protections: rules in order, the first whose pattern fits the whole name decides; `@` lets
-everybody, `!` nobody. With rules, a property that none of them names is nobody's; without rules all is allowed.
+As in Glance, the first rule whose pattern matches the whole name decides which roles may create,
+read, update and delete the property. `@` allows all roles and `!` allows none. If rules exist, a
+property that matches none is inaccessible. Without rules, everything is allowed.
 """
 
 from __future__ import annotations
@@ -16,7 +17,7 @@ VERBS = ("create", "read", "update", "delete")
 
 
 class PropertyRule(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """A pattern of names (a regular expression), and the roles for each verb."""
+    """Regular expression for property names, with the roles allowed for each verb."""
 
     pattern: str
     create: tuple[str, ...] = (NOBODY,)
@@ -26,7 +27,7 @@ class PropertyRule(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
 
 def check_rules(rules: Iterable[PropertyRule]) -> None:
-    """Refuse a pattern that is none. Raises ValueError."""
+    """Raise ValueError if a rule's pattern is not a valid regular expression."""
     for rule in rules:
         try:
             re.compile(rule.pattern)
@@ -35,7 +36,7 @@ def check_rules(rules: Iterable[PropertyRule]) -> None:
 
 
 def may(rules: Sequence[PropertyRule], verb: str, name: str, roles: Iterable[str]) -> bool:
-    """Whether somebody with these roles may do `verb` (one of VERBS) with a property."""
+    """Return True if the roles allow `verb` (one of VERBS) on the named property."""
     if not rules:
         return True
     for rule in rules:

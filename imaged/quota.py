@@ -1,7 +1,8 @@
-"""Unified limits of the Image API: what a project has, and whether there is room for more. Pure.
+"""Usage calculation and checks for the Image API's unified limits. Pure.
 
-Names and units are Glance's: `image_size_total` and `image_stage_total` in MiB, `image_count_total` and
-`image_count_uploading` in pieces. A resource without a registered limit is not limited.
+Names and units are Glance's. `image_size_total` and `image_stage_total` are in MiB;
+`image_count_total` and `image_count_uploading` are counts. A resource without a registered limit is
+unlimited.
 """
 
 from __future__ import annotations
@@ -20,17 +21,17 @@ UNDER_WAY = frozenset({"saving", "uploading", "importing"})
 
 
 def mib(size: int) -> int:
-    """What so many bytes count for."""
+    """Convert bytes to MiB, rounding up."""
     return -(-size // MIB)
 
 
 def bytes_of(status: str) -> str:
-    """The resource that the bytes of an image in a state count against."""
+    """Return the quota resource that an image's data counts against in this status."""
     return STAGED if status == "uploading" else SIZE
 
 
 def usage(images: Iterable[Mapping[str, Any]]) -> dict[str, int]:
-    """What a project's images amount to."""
+    """Return the usage of each quota resource by a project's images."""
     rows = list(images)
     size = sum(row["size"] or 0 for row in rows if row["status"] in STORED)
     staged = sum(row["size"] or 0 for row in rows if row["status"] == "uploading")
@@ -43,7 +44,7 @@ def usage(images: Iterable[Mapping[str, Any]]) -> dict[str, int]:
 
 
 def check(limits: Mapping[str, int], used: Mapping[str, int], resource: str, more: int = 1) -> None:
-    """Refuse what goes beyond a limit. Raises Fault 413."""
+    """Raise Fault 413 if `more` units of a resource would exceed its limit."""
     limit = limits.get(resource, -1)
     if limit >= 0 and used[resource] + more > limit:
         raise Fault(

@@ -1,4 +1,4 @@
-"""The end of images and of volumes that came to nothing."""
+"""Job handlers that remove deleted images and unreferenced volumes."""
 
 from __future__ import annotations
 
@@ -12,7 +12,13 @@ from imaged.service import Service
 
 
 async def remove(library: Service, job: Row) -> Finish:
-    """Remove a deleted image's bytes, and then its row; its id is never given again. Raises Unavailable while somebody reads them."""
+    """Remove a deleted image's data, then its row.
+
+    Its ID is never reused.
+
+    Raises:
+        Unavailable: Another service still needs the data.
+    """
     image_id = job["subject_id"]
     await registry.check_unread(library, image_id)
     async with library.database.read() as db:
@@ -31,11 +37,15 @@ async def remove(library: Service, job: Row) -> Finish:
 
 
 async def discard(library: Service, job: Row) -> Finish:
-    """Remove a volume, unless an image names it. A name is given once, so nobody comes to name it after that."""
+    """Delete a volume unless an image refers to it.
+
+    Volume names are never reused, so no reference can appear after the check.
+    """
     table, volume_id = images.TABLE, job["subject_id"]
-    async with library.database.write() as db:  # whoever may still have been writing has ended
-        named = await rows.count(db, table, table.c.volume_id == volume_id)
-    if not named:
+    # Take the write lock, so that any concurrent writer has finished.
+    async with library.database.write() as db:
+        reference_count = await rows.count(db, table, table.c.volume_id == volume_id)
+    if not reference_count:
         await Contents(library).discard(volume_id)
 
     async def finish(db: Connection) -> None:

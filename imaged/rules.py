@@ -1,7 +1,8 @@
-"""The policy rules of the Image API with their documented defaults.
+"""Policy rules of the Image API with their documented defaults.
 
-Names, check strings and scopes are those of Glance's policy reference, so that overrides written for it mean the
-same here. A rule's target is an image (`owner`, `visibility`, `member_id`) or a metadata namespace.
+Names, check strings and scopes follow Glance's policy reference, so overrides written for Glance
+have the same meaning here. A rule's target is an image (`owner`, `visibility`, `member_id`) or a
+metadata namespace.
 """
 
 from __future__ import annotations
@@ -19,7 +20,8 @@ SEEN = (
     "(project_id:%(project_id)s or project_id:%(member_id)s or 'community':%(visibility)s or"
     " 'public':%(visibility)s or 'shared':%(visibility)s)"
 )
-# services of this cloud work for everybody, whomever the operator has made administrator of images
+# The cloud's services act for all projects, even if the operator redefines the image administrator
+# rule.
 SERVICE = "rule:service_api"
 ADMIN_OR_MEMBER = f"{SERVICE} or ({MEMBER})"
 ADMIN_OR_READER = f"{SERVICE} or ({READER})"
@@ -72,7 +74,7 @@ IMAGES = (
     Rule("get_tasks", ANYBODY, PROJECT),
     Rule("add_task", ANYBODY, PROJECT),
     Rule("tasks_api_access", ADMIN, PROJECT),
-    # Ours: asking for the form of an image that a volume can begin from.
+    # Ringstack extension for requesting an image's boot form.
     Rule("prepare_boot_form", "rule:service_api", PROJECT),
 )
 

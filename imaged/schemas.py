@@ -1,4 +1,4 @@
-"""JSON schemas of the Image API's resources, as `/v2/schemas` shows them to clients that build their models of them. Pure."""
+"""JSON schemas served at `/v2/schemas`, from which clients build their models. Pure."""
 
 from __future__ import annotations
 
@@ -161,12 +161,12 @@ COLLECTION_LINKS = [
 
 
 def whole(name: str, properties: Schema, **more: Any) -> Schema:
-    """A schema document that allows nothing else."""
+    """Return a schema document that forbids additional properties."""
     return {"name": name, "properties": properties, "additionalProperties": False, **more}
 
 
 def collection(name: str, item: Schema, *, by_name: bool = False) -> Schema:
-    """The schema of a list of things, or of a dictionary of them."""
+    """Return the schema of a list of items, or of a dictionary if `by_name` is set."""
     definitions = {"definitions": item["definitions"]} if "definitions" in item else {}
     item = {key: value for key, value in item.items() if key != "definitions"}
     many = (
@@ -179,7 +179,7 @@ def collection(name: str, item: Schema, *, by_name: bool = False) -> Schema:
 
 
 def image() -> Schema:
-    """An image: everything else in it is a property, a string."""
+    """Return the image schema, in which additional properties must be strings."""
     return {
         "name": "image",
         "properties": IMAGE,
@@ -189,7 +189,7 @@ def image() -> Schema:
 
 
 def documents() -> dict[str, Schema]:
-    """Every schema of images, members and tasks by its path below `/v2/schemas`."""
+    """Return the image, member and task schemas by their path below `/v2/schemas`."""
     member, task = whole("member", MEMBER), whole("task", TASK)
     return {
         "image": image(),

@@ -1,4 +1,4 @@
-"""What every part of the image service works with: clock, database, policy, volumes, settings, scratch space."""
+"""Shared state of the image service: database, policy, volumes and settings."""
 
 from __future__ import annotations
 
@@ -14,13 +14,14 @@ from core.sql.database import Database
 from imaged.settings import Settings
 from volume.contract import Volumes
 
-STORE = "ringstack"  # the one store there is, as the API names stores
+STORE = "ringstack"  # API name of the only store.
 
 
 class Service(NamedTuple):
-    """The composition of one image service.
+    """Dependencies of one image service process.
 
-    `node` is this machine; `owner` names this process among all that there ever were: what it has begun is its own until its lease ends.
+    `node` is this machine. `owner` uniquely identifies this process, which owns the jobs that it
+    starts until their leases expire.
     """
 
     env: Env
@@ -35,17 +36,17 @@ class Service(NamedTuple):
     woken: asyncio.Event
 
     def now_us(self) -> int:
-        """Microseconds since 1970 UTC, by the clock that all API processes share."""
+        """Return microseconds since 1970 UTC on the clock shared by all API processes."""
         return self.database.now_us(self.env.wall_us())
 
     def wake(self) -> None:
-        """There is something to do: called after the transaction that wrote it."""
+        """Wake the worker. Called after a transaction that queued a job commits."""
         self.woken.set()
 
     def new_id(self) -> str:
-        """A random UUID."""
+        """Return a random UUID."""
         return uuid_text(self.env)
 
     def new_volume_id(self) -> str:
-        """A name for a volume that is to hold an image's bytes. It has nothing to do with any id that clients know."""
+        """Return a new name for an image's volume, unrelated to any client-visible ID."""
         return f"image-{uuid_text(self.env)}"

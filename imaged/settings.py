@@ -1,7 +1,7 @@
-"""What an operator may set about the image service, in `DATA/policy/image-settings.json`.
+"""Operator settings of the image service, in `DATA/policy/image-settings.json`.
 
-An unknown name or a value of the wrong type stops the start. `download_allow` names networks
-(`10.1.0.0/16`) that an import from the web may reach although they are not public: a mirror inside the machine room.
+An unknown name or a value of the wrong type prevents start-up. `download_allow` lists non-public
+networks (such as `10.1.0.0/16`) that web imports may reach, for example for a local mirror.
 """
 
 from __future__ import annotations
@@ -23,9 +23,10 @@ Network = ipaddress.IPv4Network | ipaddress.IPv6Network
 
 
 class Settings(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """Limits, where imports may come from, and who may touch which properties.
+    """Size limits, allowed import sources and property protection rules.
 
-    `conversion_bytes_max`: of scratch space that conversions may take in all; a larger image stays in its own format.
+    `conversion_bytes_max` limits the scratch space of conversions. A larger image stays in its
+    original format.
     """
 
     image_bytes_max: Bytes = 1024 * GIB
@@ -37,12 +38,16 @@ class Settings(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     property_protection: tuple[PropertyRule, ...] = ()
 
     def networks(self) -> tuple[Network, ...]:
-        """`download_allow`, parsed. Raises ValueError."""
+        """Return `download_allow` as IP networks, or raise ValueError."""
         return tuple(ipaddress.ip_network(text) for text in self.download_allow)
 
 
 def load(path: Path) -> Settings:
-    """The settings in a file; defaults when there is none. Raises Corrupt."""
+    """Load the settings, or the defaults if the file is missing.
+
+    Raises:
+        Corrupt: The file is invalid.
+    """
     try:
         settings = msgspec.json.decode(path.read_bytes(), type=Settings)
         settings.networks()

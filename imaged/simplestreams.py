@@ -1,7 +1,10 @@
-"""Simple Streams: the index by which distributions publish their images, read without trusting a word of it. Pure.
+"""Parser for Simple Streams, the image index format that distributions publish. Pure.
 
-An index (`streams/v1/index.json`) names files of products; a product has versions, a version has items, and one of those is the disk.
-Paths are relative to the mirror's root and may not leave it. Raises Refused("BadStream").
+An index (`streams/v1/index.json`) lists product files. A product has versions, a version has items,
+and one item is the disk.
+
+All input is untrusted. Paths are relative to the mirror's root and must not leave it. Invalid input
+raises Refused("BadStream").
 """
 
 from __future__ import annotations
@@ -16,13 +19,13 @@ from core.errors import Refused
 
 INDEX, PRODUCTS = "index:1.0", "products:1.0"
 CONTENT = "image-downloads"
-# Disks that a server boots from, the best first.
+# Bootable disk types, in order of preference.
 KINDS = ("disk1.img", "disk-kvm.img", "disk.img", "qcow2", "uefi1.img", "disk.qcow2", "vmdk", "raw")
 ROOT = "streams/v1/"
 
 
 class Disk(NamedTuple):
-    """A disk image of a product: where it is, what it must hash to, and how large it is (0: not said)."""
+    """A product's disk image: path, SHA-256 and size in bytes (0 if not stated)."""
 
     product: str
     version: str
@@ -33,7 +36,7 @@ class Disk(NamedTuple):
 
 
 def document(raw: bytes) -> dict[str, Any]:
-    """An index or a file of products."""
+    """Parse an index or a product file, or raise Refused."""
     try:
         body = msgspec.json.decode(raw)
     except (msgspec.MsgspecError, RecursionError, UnicodeDecodeError):
@@ -43,29 +46,29 @@ def document(raw: bytes) -> dict[str, Any]:
     return body
 
 
-def bad(why: str) -> Refused:
-    """The refusal of a stream."""
-    return Refused("BadStream", f"this is no Simple Streams document: {why}")
+def bad(reason: str) -> Refused:
+    """Return the error for an invalid Simple Streams document."""
+    return Refused("BadStream", f"this is no Simple Streams document: {reason}")
 
 
 def root_of(url: str) -> str:
-    """The address of the mirror that a document belongs to; paths in it are relative to that."""
-    before, found, _ = url.rpartition(ROOT)
-    return before if found else urljoin(url, ".")
+    """Return the root URL of a document's mirror, which its paths are relative to."""
+    before, separator, _ = url.rpartition(ROOT)
+    return before if separator else urljoin(url, ".")
 
 
 def product_files(index: dict[str, Any]) -> list[str]:
-    """Paths of the files of products that an index names."""
-    found = [
+    """Return the paths of the product files listed in an index."""
+    paths = [
         entry.get("path")
         for entry in _entries(index.get("index"))
         if entry.get("datatype", CONTENT) == CONTENT and entry.get("format", PRODUCTS) == PRODUCTS
     ]
-    return [inside(path) for path in found if isinstance(path, str)]
+    return [inside(path) for path in paths if isinstance(path, str)]
 
 
 def inside(path: str) -> str:
-    """A path that stays below the mirror's root."""
+    """Return the path if it stays below the mirror's root, otherwise raise Refused."""
     parts = path.split("/")
     if not path or path.startswith("/") or ".." in parts or ":" in path or "\\" in path:
         raise bad(f"the path {path[:80]!r} leads elsewhere")
@@ -73,27 +76,30 @@ def inside(path: str) -> str:
 
 
 def disks(products: dict[str, Any], pattern: str = "*") -> list[Disk]:
-    """The newest disk of every product whose name or aliases fit a pattern, in order of names."""
-    found = []
-    named = products.get("products")
-    known: dict[str, Any] = named if isinstance(named, dict) else {}
-    for name, product in sorted(known.items(), key=lambda pair: pair[0]):
+    """Return the newest disk of each product whose name or alias matches a glob.
+
+    The result is sorted by product name.
+    """
+    matches = []
+    raw_products = products.get("products")
+    products_by_name: dict[str, Any] = raw_products if isinstance(raw_products, dict) else {}
+    for name, product in sorted(products_by_name.items(), key=lambda pair: pair[0]):
         if isinstance(product, dict) and _fits(name, product, pattern):
             disk = _newest(name, product)
             if disk is not None:
-                found.append(disk)
-    return found
+                matches.append(disk)
+    return matches
 
 
 def _fits(name: str, product: dict[str, Any], pattern: str) -> bool:
     aliases = product.get("aliases")
     names = [name, *(aliases.split(",") if isinstance(aliases, str) else ())]
-    return any(fnmatchcase(one, pattern) for one in names)
+    return any(fnmatchcase(candidate, pattern) for candidate in names)
 
 
 def _newest(name: str, product: dict[str, Any]) -> Disk | None:
-    given = product.get("versions")
-    versions: dict[str, Any] = given if isinstance(given, dict) else {}
+    raw_versions = product.get("versions")
+    versions: dict[str, Any] = raw_versions if isinstance(raw_versions, dict) else {}
     for version, body in sorted(versions.items(), key=lambda pair: pair[0], reverse=True):
         items = body.get("items") if isinstance(body, dict) else None
         by_kind = {str(item.get("ftype")): item for item in _entries(items)}

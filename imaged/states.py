@@ -1,6 +1,7 @@
-"""States of an image and of a task: which may follow which. Pure.
+"""Image and task statuses, and the allowed image transitions. Pure.
 
-The states are those of the Image API. One between two others is left by a job (`imaged.job_queue`).
+The statuses are those of the Image API. A job moves an image out of each transitional status
+(`imaged.job_queue`).
 """
 
 from __future__ import annotations
@@ -24,13 +25,13 @@ FOLLOWERS: Mapping[str, frozenset[str]] = {
     DELETED: frozenset(),
 }
 
-# The form that a volume begins from: none asked for, asked for, there, cannot be made.
+# States of the boot form that volumes are cloned from: not requested, requested, ready, impossible.
 NOT_ASKED, WANTED, READY, IMPOSSIBLE = "", "wanted", "ready", "impossible"
 
 PENDING, PROCESSING, SUCCESS, FAILURE = "pending", "processing", "success", "failure"
 
 
 def check_move(status: str, to: str) -> None:
-    """Refuse a change of state that the API does not have. Raises Fault 409."""
+    """Raise Fault 409 if the status transition is not allowed."""
     if to not in FOLLOWERS[status]:
         raise conflict(f"Image status transition from {status} to {to} is not allowed")

@@ -1,4 +1,4 @@
-"""Times as the Image API writes and reads them: microseconds since 1970 UTC inside, ISO 8601 outside. Pure."""
+"""Conversion between microseconds since 1970 UTC and the API's ISO 8601 times. Pure."""
 
 from __future__ import annotations
 
@@ -10,13 +10,13 @@ SECOND_US = 1_000_000
 
 
 def shown(time_us: int) -> str:
-    """`2026-11-22T17:13:06Z`."""
+    """Format a timestamp like `2026-11-22T17:13:06Z`."""
     moment = datetime.fromtimestamp(time_us // SECOND_US, UTC)
     return moment.strftime("%Y-%m-%dT%H:%M:%SZ")
 
 
 def parsed(text: str) -> int:
-    """Microseconds of an ISO 8601 time; UTC unless it says otherwise. Raises Fault 400."""
+    """Parse an ISO 8601 time, UTC by default, into microseconds; or raise Fault 400."""
     try:
         moment = datetime.fromisoformat(text.strip().replace(" ", "+"))
         if moment.tzinfo is None:

@@ -1,4 +1,4 @@
-"""Does what images were promised; see core/jobs/worker.py."""
+"""Job worker of the image service; see core/jobs/worker.py."""
 
 from __future__ import annotations
 
@@ -19,19 +19,19 @@ from imaged.ingest.importer import Importer
 from imaged.ingest.upload import Uploader
 from imaged.service import Service
 
-SIDE_BY_SIDE = 8  # half of it for one project
+SIDE_BY_SIDE = 8  # Concurrent jobs; one project may use half of the slots.
 
 
 def worker_of(library: Service) -> tuple[Worker[Service], Uploader]:
-    """One process's share of the work, and the intake of requests, which are attempts as well."""
+    """Return this process's worker and its uploader, whose uploads are job attempts."""
     handlers: dict[str, JobHandler[Service]] = {}
     worker = Worker(
         library, job_queue.JOBS, handlers, tidy=tasks.forget_expired, side_by_side=SIDE_BY_SIDE
     )
     contents = Contents(library)
-    taken = Uploader(library, contents, worker)
+    uploader = Uploader(library, contents, worker)
     allowed = GuardedClient(library.settings.networks(), library.settings.download_ports)
-    importer = Importer(library, taken, Fetcher(allowed))
+    importer = Importer(library, uploader, Fetcher(allowed))
     converter = Converter(library, contents)
 
     async def convert(_: Service, job: Row) -> Finish:
@@ -46,11 +46,16 @@ def worker_of(library: Service) -> tuple[Worker[Service], Uploader]:
         job_queue.REMOVE: JobHandler(removal.remove),
         job_queue.DISCARD: JobHandler(removal.discard),
     }
-    return worker, taken
+    return worker, uploader
 
 
 async def _convert(library: Service, converter: Converter, job: Row) -> Finish:
-    """Make the form of an image that volumes begin from. Raises Refused when there can be none, Unavailable."""
+    """Job handler that converts an image to its boot form.
+
+    Raises:
+        Refused: The image cannot be converted.
+        Unavailable: The conversion should be retried later.
+    """
     async with library.database.read() as db:
         row = await rows.by_id(db, images.TABLE, job["subject_id"])
     if row is None or row["status"] not in {*states.READABLE, states.DELETED}:
@@ -65,6 +70,6 @@ async def _convert(library: Service, converter: Converter, job: Row) -> Finish:
 
 
 async def on_convert_failure(library: Service, db: Connection, job: Row, reason: str) -> None:
-    """There is no such form; whoever asks again has it tried again."""
+    """Mark the boot form as impossible. A later request retries the conversion."""
     del library, reason
     await rows.update(db, images.TABLE, job["subject_id"], {"boot_form": states.IMPOSSIBLE})

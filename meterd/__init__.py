@@ -1,1 +1,1 @@
-"""Telemetry: what everything uses, kept on the ring; alarms on it."""
+"""Telemetry service: resource metrics stored on the ring, and alarms on them."""

@@ -1,7 +1,7 @@
-"""What the meter daemon calculates from points, by name: requests and answers are plain data (msgpack).
+"""Registry of the meter daemon's calculations, which exchange msgpack data.
 
-A calculation may take long; it runs in the daemon, never in the API process. It gives others a turn by itself
-(`await asyncio.sleep(0)` between metrics).
+A calculation may be slow, so it runs in the daemon and never in the API process. It must yield to
+other tasks with `await asyncio.sleep(0)` between metrics.
 """
 
 from __future__ import annotations

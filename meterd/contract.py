@@ -1,8 +1,10 @@
-"""Where the numbers of metrics are kept, as the API process sees it: one protocol, implemented by the meter daemon and in memory.
+"""Contract between the API process and the store of metric points.
 
-Promises: `write` returns when the points are durable, and whoever reads afterwards sees them, through whichever process. A metric has one
-value at each instant: a later write of the same instant replaces the earlier, so writing again what may have arrived changes nothing.
-When points arrive never matters, only their timestamps. Timestamps are nanoseconds since 1970 UTC.
+The meter daemon and an in-memory store implement it. `write` returns once the points are durable,
+and later reads through any process see them.
+
+A metric has one value per timestamp, and a later write replaces an earlier one, so writes are
+idempotent. Only timestamps matter, never arrival order. Timestamps are nanoseconds since 1970 UTC.
 """
 
 from __future__ import annotations
@@ -12,13 +14,15 @@ from typing import Any, Protocol
 
 import msgspec
 
-CALCULATED_AT_ONCE = 4  # by one daemon; each may have READ_POINTS_MAX points in memory
+# Per daemon. Each calculation may hold READ_POINTS_MAX points in memory.
+CALCULATED_AT_ONCE = 4
 
 
 class Incoming(msgspec.Struct, array_like=True, frozen=True):
-    """Points of one metric in any order.
+    """Points of one metric, in any order.
 
-    `keep_s`: what is older than the metric's newest point by more may be removed, and than now; the last write's counts.
+    A point may be deleted once it is more than `keep_s` seconds older than both the metric's newest
+    point and the current time. The latest write's `keep_s` applies.
     """
 
     timestamps: list[int]
@@ -26,11 +30,11 @@ class Incoming(msgspec.Struct, array_like=True, frozen=True):
     keep_s: int
 
 
-Batch = Mapping[str, Incoming]  # by the metric's id, a UUID in its usual form
+Batch = Mapping[str, Incoming]  # Keyed by metric ID, a UUID in canonical form.
 
 
 class SignedBatch(msgspec.Struct, array_like=True, frozen=True):
-    """What a host has measured at an instant, as it has signed it (`core.telemetry.batches`), and for how long it is to be kept."""
+    """A host's signed batch (`core.telemetry.batches`) and its retention in seconds."""
 
     host: str
     number: int
@@ -40,27 +44,39 @@ class SignedBatch(msgspec.Struct, array_like=True, frozen=True):
 
 
 class Measures(Protocol):
-    """The points of all metrics, and what can be calculated from them where they are."""
+    """Store of all metric points, which also runs calculations next to the data."""
 
     async def write(self, batch: Batch) -> None:
-        """Keep points. Raises Unavailable or Full: then any part of the batch may have been kept, and it is to be written again."""
+        """Store points durably.
+
+        After Unavailable or Full, any part of the batch may have been stored, and the caller must
+        write it again.
+        """
         ...
 
     async def forget(self, metric_ids: Sequence[str]) -> None:
-        """Remove all points of metrics that are no more. Raises Unavailable."""
+        """Delete all points of deleted metrics, or raise Unavailable."""
         ...
 
     async def keep_signed(self, batch: SignedBatch) -> None:
-        """Keep a batch so that it can be verified; once more does no harm. Raises Unavailable, Full."""
+        """Store a signed batch for later verification.
+
+        The call is idempotent, and raises Unavailable or Full on failure.
+        """
         ...
 
     async def metric_ids(self, after: str = "", limit: int = 1000) -> list[str]:
-        """Metrics that have points, in the order of their ids: who compares them with the rows finds what a crash has left."""
+        """Return a sorted page of the IDs of metrics that have points.
+
+        Comparing them with the metric rows finds points orphaned by a crash.
+        """
         ...
 
     async def calculate(self, name: str, request: Any) -> Any:
-        """What one of `meterd.calculations` makes of a request of plain data. Raises what it raises (Refused, NotFound), and Unavailable.
+        """Run one of `meterd.calculations` on a request of plain data.
 
-        When its caller is cancelled, the calculation stops.
+        Cancelling the caller stops the calculation.
+
+        Raises the calculation's errors (Refused, NotFound), or Unavailable.
         """
         ...

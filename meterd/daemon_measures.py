@@ -1,4 +1,7 @@
-"""`meterd.contract.Measures` by way of the meter daemon's socket: for the API process, which does not calculate itself."""
+"""Client of the meter daemon that implements `meterd.contract.Measures`.
+
+The API process uses it so that it never runs calculations itself.
+"""
 
 from __future__ import annotations
 
@@ -18,13 +21,13 @@ from core.sql.fair_lock import ASKER
 from meterd import wire
 from meterd.contract import CALCULATED_AT_ONCE, Batch, SignedBatch
 
-CALL_S = 70.0  # the daemon gives up before
+CALL_S = 70.0  # Longer than the daemon's own timeout.
 CONNECT_S = 5.0
-OWN_MAX = CALCULATED_AT_ONCE // 2  # calculations of one project at a time
+OWN_MAX = CALCULATED_AT_ONCE // 2  # Concurrent calculations per project.
 
 
 class DaemonMeasures:
-    """It connects at the first call, and again whenever the daemon has gone."""
+    """Meter daemon client that connects on first use and reconnects when needed."""
 
     def __init__(self, env: Env, address: str, key: bytes) -> None:
         self._link = Link(env, address, key)
@@ -33,46 +36,46 @@ class DaemonMeasures:
         self._answers: set[asyncio.Task[Any]] = set()
 
     def close(self) -> None:
-        """Let go of the connection."""
+        """Close the connection."""
         self._link.close()
 
     async def write(self, batch: Batch) -> None:
-        """See the contract."""
         for body in wire.bodies(batch):
             await self._ask(wire.WRITE, body)
 
     async def forget(self, metric_ids: Sequence[str]) -> None:
-        """See the contract."""
         await self._ask(wire.FORGET, wire.encode(list(metric_ids)))
 
     async def keep_signed(self, batch: SignedBatch) -> None:
-        """See the contract."""
         await self._ask(wire.KEEP_SIGNED, wire.encode(batch))
 
     async def metric_ids(self, after: str = "", limit: int = 1000) -> list[str]:
-        """See the contract."""
-        found: list[str] = await self._ask(wire.METRIC_IDS, wire.encode(wire.Page(after, limit)))
-        return found
+        ids: list[str] = await self._ask(wire.METRIC_IDS, wire.encode(wire.Page(after, limit)))
+        return ids
 
     async def calculate(self, name: str, request: Any) -> Any:
-        """See the contract. Who asks much at a time waits for himself, also until what he has given up has stopped."""
-        asker, ticket = ASKER.get(), next(self._tickets)
-        body = wire.encode(wire.Request(name, request, asker, ticket))
-        own = self._places.setdefault(asker, asyncio.Semaphore(OWN_MAX))
+        """Run a calculation in the daemon, with at most `OWN_MAX` per project at a time.
+
+        A cancelled calculation holds its slot until it has stopped.
+        """
+        requester, ticket = ASKER.get(), next(self._tickets)
+        body = wire.encode(wire.Request(name, request, requester, ticket))
+        project_slots = self._places.setdefault(requester, asyncio.Semaphore(OWN_MAX))
         await self._connect()
-        await own.acquire()
-        answer = asyncio.create_task(self._ask(wire.CALCULATE, body))
-        self._answers.add(answer)
+        await project_slots.acquire()
+        call_task = asyncio.create_task(self._ask(wire.CALCULATE, body))
+        self._answers.add(call_task)
 
         def ended(_: object) -> None:
-            own.release()
-            self._answers.discard(answer)
-            if not answer.cancelled():
-                answer.exception()  # nobody may be there to hear it
+            project_slots.release()
+            self._answers.discard(call_task)
+            if not call_task.cancelled():
+                # Retrieve the exception, as the caller may have been cancelled.
+                call_task.exception()
 
-        answer.add_done_callback(ended)
+        call_task.add_done_callback(ended)
         try:
-            return await asyncio.shield(answer)
+            return await asyncio.shield(call_task)
         except asyncio.CancelledError:
             self._link.tell(wire.GIVE_UP, 0, b"", wire.encode(ticket))
             raise
@@ -82,7 +85,10 @@ class DaemonMeasures:
             raise Unavailable("NoAnswer", "the meter daemon cannot be reached")
 
     async def _ask(self, operation: int, body: bytes) -> Any:
-        """The answer to a call. Raises what the daemon raised, and Unavailable when it cannot be asked."""
+        """Call the daemon and return the decoded reply.
+
+        Raises the daemon's error, or Unavailable if the daemon is unreachable.
+        """
         try:
             async with asyncio.timeout(CALL_S):
                 await self._connect()
@@ -96,7 +102,7 @@ class DaemonMeasures:
         return msgspec.msgpack.decode(pieces[0] if len(pieces) == 1 else b"".join(pieces))
 
     async def _piece(self, operation: int, body: bytes) -> tuple[int, bytes]:
-        """One frame there and one back: the number of what follows, 0 for nothing, and what there is of the answer."""
+        """Exchange one frame; return the continuation number (0 if none) and the chunk."""
         frame = await self._link.ask(operation, 0, b"", body)
         if frame.status == wire.FAILED:
             raise error_of(msgspec.msgpack.decode(frame.head, type=Failure))

@@ -1,4 +1,4 @@
-"""`meterd.contract.Measures` over points in the same process: in the meter daemon, and for tests."""
+"""In-process `meterd.contract.Measures`, used by the meter daemon and by tests."""
 
 from __future__ import annotations
 
@@ -14,61 +14,54 @@ from meterd.points import Points
 
 
 class SignedBatches(Protocol):
-    """Where batches are kept as hosts have signed them."""
+    """Store of the hosts' signed batches."""
 
     async def keep(self, batch: SignedBatch) -> None:
-        """Keep one."""
+        """Store one batch."""
         ...
 
 
 class MemorySigned:
-    """In memory, for tests."""
+    """In-memory store of signed batches, for tests."""
 
     def __init__(self) -> None:
         self.kept: dict[tuple[str, int], SignedBatch] = {}
 
     async def keep(self, batch: SignedBatch) -> None:
-        """Keep one."""
         self.kept[batch.host, batch.number] = batch
 
 
 class OwnMeasures:
-    """Calculates right here."""
+    """Measures implementation that stores and calculates in this process."""
 
     def __init__(self, points: Points, signed: SignedBatches) -> None:
         self.points, self.signed = points, signed
 
     async def write(self, batch: Batch) -> None:
-        """See the contract."""
         await self.points.write(batch)
 
     async def forget(self, metric_ids: Sequence[str]) -> None:
-        """See the contract."""
         await self.points.forget(metric_ids)
 
     async def keep_signed(self, batch: SignedBatch) -> None:
-        """See the contract."""
         await self.signed.keep(batch)
 
     async def metric_ids(self, after: str = "", limit: int = 1000) -> list[str]:
-        """See the contract."""
         return await self.points.metric_ids(after, limit)
 
     async def calculate(self, name: str, request: Any) -> Any:
-        """See the contract."""
         if name not in CALCULATIONS:
             raise Refused("NoSuchCalculation", f"there is no calculation {name!r}")
         return await CALCULATIONS[name](self.points, request)
 
 
 class LocalMeasures(OwnMeasures):
-    """Requests and answers go through msgpack, as they do on their way to the daemon: for tests."""
+    """Test implementation that passes calculations through msgpack, like the daemon."""
 
     def __init__(self, points: Points) -> None:
         super().__init__(points, MemorySigned())
 
     async def calculate(self, name: str, request: Any) -> Any:
-        """See the contract."""
         return _sent(await super().calculate(name, _sent(request)))
 
 

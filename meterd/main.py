@@ -1,7 +1,7 @@
-"""The meter daemon: keeps the points of all metrics on the ring, and calculates from them.
+"""Meter daemon, which stores all metric points on the ring and runs calculations.
 
-`python -m meterd.main --data DIR`. It may die at any time: what it acknowledged is on the ring. There may be one on each node; they
-work on the same points.
+Run it with `python -m meterd.main --data DIR`. It may crash at any time, because acknowledged
+points are already on the ring. Each node may run one; they all share the same points.
 """
 
 from __future__ import annotations
@@ -32,7 +32,7 @@ CONNECT_S = 5.0
 
 
 class LazyPointStore:
-    """The points, from the first call on. Before there are any, nobody needs what they take in memory."""
+    """Point store that is opened on first use, to save memory while it is unused."""
 
     def __init__(self, env: RealEnv, cluster: Cluster) -> None:
         self._env = env
@@ -42,7 +42,7 @@ class LazyPointStore:
         self._opened = asyncio.Event()
 
     def open(self) -> Measures:
-        """What answers the calls."""
+        """Open the store if necessary, and return the Measures that serves calls."""
         from meterd.local_measures import OwnMeasures
         from meterd.store.batches import RingBatches
         from meterd.store.points import RingPoints
@@ -54,7 +54,7 @@ class LazyPointStore:
         return OwnMeasures(self._points, self._signed)
 
     async def keep(self) -> None:
-        """For ever: keep them in order."""
+        """Run the store's background maintenance forever, once the store is in use."""
         if not await self._are_there():
             await self._opened.wait()
         self.open()
@@ -63,31 +63,35 @@ class LazyPointStore:
         await asyncio.gather(self._points.upkeep.run(), self._signed.run())
 
     async def _are_there(self) -> bool:
-        """An earlier process has written some: the first caller shall not wait until its log is read."""
+        """Return True if points already exist.
+
+        The store is then opened early, so that the first caller does not wait for its log to be
+        read.
+        """
         try:
             return bool((await self._store.list_containers(ACCOUNT, ListQuery(limit=1))).rows)
         except Unavailable:
             return False
 
     def figures(self) -> dict[str, float]:
-        """For operators."""
+        """Return the daemon's gauges for the metrics endpoint."""
         return {"meter_recent_points": self._points.recent_points if self._points else 0}
 
 
 async def serve(data: Path) -> None:
-    """Run until told to stop."""
+    """Run the daemon until it receives a stop signal."""
     installation = Installation(data)
     env = RealEnv()
     cluster = connect(installation, env)
-    keeper = LazyPointStore(env, cluster)
-    calls = Calls(env, installation.secrets().cluster_key, keeper.open)
+    point_store = LazyPointStore(env, cluster)
+    calls = Calls(env, installation.secrets().cluster_key, point_store.open)
     await calls.frames.listen(installation.meter_socket)
     await cluster.wait_up(CONNECT_S)
-    metrics_port = await daemon.serve_metrics(Metrics(keeper.figures))
+    metrics_port = await daemon.serve_metrics(Metrics(point_store.figures))
     daemon.report_ready({"metrics": metrics_port})
-    keeping = asyncio.create_task(keeper.keep())
-    told = asyncio.create_task(daemon.wait_for_signal(asyncio.Event()))
-    await daemon.while_running(told, [keeping])
+    keeping = asyncio.create_task(point_store.keep())
+    stop_task = asyncio.create_task(daemon.wait_for_signal(asyncio.Event()))
+    await daemon.while_running(stop_task, [keeping])
     keeping.cancel()
     calls.frames.close()
     cluster.close()

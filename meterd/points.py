@@ -1,6 +1,6 @@
-"""Points as calculations see them: arrays in order, from the ring or from memory.
+"""Metric points as sorted numpy arrays, stored in the ring or in memory.
 
-Only the meter daemon and tests import this: numpy costs each process 15 MB.
+Only the meter daemon and tests import this module, because numpy adds 15 MB to each process.
 """
 
 from __future__ import annotations
@@ -17,7 +17,10 @@ START_NS, END_NS = -(1 << 63), (1 << 63) - 1
 
 
 class Series(NamedTuple):
-    """Points of one metric: timestamps strictly ascending (int64, ns since 1970 UTC), and as many values (float64)."""
+    """The points of one metric, as two arrays of equal length.
+
+    Timestamps are strictly ascending int64 nanoseconds since 1970 UTC, and values are float64.
+    """
 
     timestamps: NDArray[np.int64]
     values: NDArray[np.float64]
@@ -27,33 +30,36 @@ NOTHING = Series(np.empty(0, np.int64), np.empty(0, np.float64))
 
 
 class Points(Protocol):
-    """What is kept. See `meterd.contract` for the promises."""
+    """Storage interface for metric points. See `meterd.contract` for the guarantees."""
 
     async def write(self, batch: Batch) -> None:
-        """Keep points."""
+        """Store a batch of points."""
         ...
 
     async def read(
         self, metric_ids: Collection[str], start_ns: int = START_NS, stop_ns: int = END_NS
     ) -> dict[str, Series]:
-        """Points with start_ns <= timestamp < stop_ns, of the metrics that have any there."""
+        """Return the points with start_ns <= timestamp < stop_ns, by metric ID.
+
+        Metrics with no points in that range are omitted.
+        """
         ...
 
     async def newest(self, metric_ids: Collection[str]) -> dict[str, int]:
-        """Timestamp of the last point of each metric that has one."""
+        """Return the timestamp of the last point of each metric that has points."""
         ...
 
     async def forget(self, metric_ids: Sequence[str]) -> None:
-        """Remove metrics."""
+        """Delete all points of the given metrics."""
         ...
 
     async def metric_ids(self, after: str = "", limit: int = 1000) -> list[str]:
-        """Metrics that have points, from the first id behind `after` on."""
+        """Return up to `limit` IDs of metrics that have points, starting after `after`."""
         ...
 
 
 def series_of(incoming: Incoming) -> Series:
-    """Points as they came, in order; of several at one instant the last."""
+    """Sort incoming points into a series. For duplicate timestamps, the last point wins."""
     return merged(
         NOTHING,
         np.array(incoming.timestamps, np.int64),
@@ -62,49 +68,49 @@ def series_of(incoming: Incoming) -> Series:
 
 
 def merged(old: Series, timestamps: NDArray[np.int64], values: NDArray[np.float64]) -> Series:
-    """A series with newer points, which may be in any order; they replace what was there at the same instant."""
-    every = np.concatenate((old.timestamps, timestamps))
-    if len(every) == 0:
+    """Merge new points, in any order, into a series.
+
+    A new point replaces an existing point with the same timestamp.
+    """
+    all_timestamps = np.concatenate((old.timestamps, timestamps))
+    if len(all_timestamps) == 0:
         return NOTHING
-    order = np.argsort(every, kind="stable")  # equal ones stay as they came
-    ordered = every[order]
+    order = np.argsort(all_timestamps, kind="stable")  # Equal timestamps keep their arrival order.
+    ordered = all_timestamps[order]
     last = np.append(ordered[1:] != ordered[:-1], True)
     return Series(ordered[last], np.concatenate((old.values, values))[order][last])
 
 
 def between(series: Series, start_ns: int, stop_ns: int) -> Series:
-    """Points with start_ns <= timestamp < stop_ns."""
+    """Return the points with start_ns <= timestamp < stop_ns."""
     first, end = np.searchsorted(series.timestamps, (start_ns, stop_ns))
     return Series(series.timestamps[first:end], series.values[first:end])
 
 
 class MemoryPoints:
-    """`Points` without a ring: for tests, and the model of what the ring does."""
+    """In-memory `Points` for tests, and the reference model of the ring's behaviour."""
 
     def __init__(self) -> None:
         self._series: dict[str, Series] = {}
 
     async def write(self, batch: Batch) -> None:
-        """See the protocol."""
         for metric_id, incoming in batch.items():
             new = series_of(incoming)
             if len(new.timestamps):
-                held = self._series.get(metric_id, NOTHING)
-                self._series[metric_id] = merged(held, new.timestamps, new.values)
+                stored = self._series.get(metric_id, NOTHING)
+                self._series[metric_id] = merged(stored, new.timestamps, new.values)
 
     async def read(
         self, metric_ids: Collection[str], start_ns: int = START_NS, stop_ns: int = END_NS
     ) -> dict[str, Series]:
-        """See the protocol."""
-        found = {}
+        series_by_id = {}
         for metric_id in metric_ids:
             part = between(self._series.get(metric_id, NOTHING), start_ns, stop_ns)
             if len(part.timestamps):
-                found[metric_id] = part
-        return found
+                series_by_id[metric_id] = part
+        return series_by_id
 
     async def newest(self, metric_ids: Collection[str]) -> dict[str, int]:
-        """See the protocol."""
         return {
             metric_id: int(self._series[metric_id].timestamps[-1])
             for metric_id in metric_ids
@@ -112,10 +118,8 @@ class MemoryPoints:
         }
 
     async def forget(self, metric_ids: Sequence[str]) -> None:
-        """See the protocol."""
         for metric_id in metric_ids:
             self._series.pop(metric_id, None)
 
     async def metric_ids(self, after: str = "", limit: int = 1000) -> list[str]:
-        """See the protocol."""
-        return sorted(one for one in self._series if one > after)[:limit]
+        return sorted(metric_id for metric_id in self._series if metric_id > after)[:limit]

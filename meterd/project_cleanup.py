@@ -1,6 +1,9 @@
-"""When a project is deleted its alarms fall silent in the same transaction; then they go, and all else that its users have brought here.
+"""Cleanup of telemetry data after a project is deleted.
 
-What the cloud has measured of its servers and volumes stays as long as it would have, as they do, and so does its usage.
+The transaction that deletes the project also disables its alarms. A job then deletes the alarms and
+all other data that the project's users created. The cloud's measurements of the project's servers
+and volumes keep their normal retention, because those resources remain. The usage records also
+remain.
 """
 
 from __future__ import annotations
@@ -21,13 +24,13 @@ from meterd.metrics import metrics, resources
 from meterd.service import Service
 
 KIND = "project.forget"
-ALARMS_AT_ONCE = 10  # in one transaction, each with its history
+ALARMS_AT_ONCE = 10  # Alarms deleted per transaction, each with its history.
 AT_ONCE = 200
 RESOURCES, METRICS, SERIES = tables.resource, tables.metric, tables.series
 
 
 def subscribe(service: Service) -> None:
-    """Hear of projects that are deleted."""
+    """Register a hook that starts the cleanup when a project is deleted."""
 
     async def hear(db: Connection, changes: Changes) -> None:
         for project_id in sorted(changes.get("project", ())):
@@ -49,7 +52,7 @@ async def _silence(service: Service, db: Connection, project_id: str) -> None:
 
 
 async def forget(service: Service, row: Row) -> Finish:
-    """Remove what a project has left, some in each transaction."""
+    """Delete the telemetry data of a project, one batch per transaction."""
     while True:
         async with service.database.write() as db:
             lost = await _remove_some(db, row["subject_id"])
@@ -59,28 +62,38 @@ async def forget(service: Service, row: Row) -> Finish:
 
 
 async def _remove_some(db: Connection, project_id: str) -> list[str] | None:
-    """Ids of the metrics that went with it; None when nothing is left. What it has measured for other projects is theirs."""
+    """Delete one batch of a project's data.
 
-    async def some(table: sa.Table, most: int, *conditions: sa.ColumnElement[bool]) -> list[str]:
-        found = await db.execute(sa.select(table.c.id).where(*conditions).limit(most))
-        return list(found.scalars())
+    Data that the project measured for other projects belongs to those projects and is kept.
 
-    if names := await some(alarms.TABLE, ALARMS_AT_ONCE, alarms.TABLE.c.project_id == project_id):
+    Returns:
+        The IDs of the deleted metrics, or None if nothing is left to delete.
+    """
+
+    async def select_ids(
+        table: sa.Table, most: int, *conditions: sa.ColumnElement[bool]
+    ) -> list[str]:
+        result = await db.execute(sa.select(table.c.id).where(*conditions).limit(most))
+        return list(result.scalars())
+
+    if names := await select_ids(
+        alarms.TABLE, ALARMS_AT_ONCE, alarms.TABLE.c.project_id == project_id
+    ):
         for name in names:
             await alarms.remove(db, name)
         return []
     is_own = sa.func.coalesce(RESOURCES.c.project_id, project_id) == project_id
-    made = RESOURCES.c.creator_project_id == project_id
-    if names := await some(RESOURCES, AT_ONCE, resources.CURRENT, made, is_own):
+    created_by_project = RESOURCES.c.creator_project_id == project_id
+    if names := await select_ids(RESOURCES, AT_ONCE, resources.CURRENT, created_by_project, is_own):
         return await resources.delete(db, names)
     of_others = sa.exists().where(
         RESOURCES.c.id == METRICS.c.resource_id, resources.CURRENT, ~is_own
     )
-    for table, own in (
+    for table, is_owned in (
         (METRICS, (METRICS.c.creator_project_id == project_id) & ~of_others),
         (SERIES, SERIES.c.project_id == project_id),
     ):
-        if names := await some(table, AT_ONCE, own):
+        if names := await select_ids(table, AT_ONCE, is_owned):
             await rows.delete(db, table, table.c.id.in_(names))
             return names
     return None

@@ -1,4 +1,4 @@
-"""Questions to the database whose conditions a client has written: nobody knows before what they cost."""
+"""Limits for database searches with client-supplied filters of unknown cost."""
 
 from __future__ import annotations
 
@@ -11,11 +11,14 @@ from core.errors import Unavailable
 from core.sql.database import Connection, Database
 from core.sql.fair_lock import ASKER
 
-SEARCH_S = 5.0  # with the time for which it waits
+SEARCH_S = 5.0  # Includes the time spent waiting.
 
 
 class Searches:
-    """A project's come one after the other, so that they take one connection of the few that there are."""
+    """Runner that serialises each project's searches.
+
+    A project therefore uses at most one of the few database connections.
+    """
 
     def __init__(self, most_s: float = SEARCH_S) -> None:
         self.most_s = most_s
@@ -23,11 +26,15 @@ class Searches:
 
     @contextlib.asynccontextmanager
     async def read(self, database: Database) -> AsyncIterator[Connection]:
-        """A snapshot to search in. Raises Unavailable when that takes too long."""
+        """Open a read snapshot for one search.
+
+        Raises:
+            Unavailable: Waiting and searching together take longer than `most_s` seconds.
+        """
         turn = self._turns.setdefault(ASKER.get(), asyncio.Lock())
         try:
             async with asyncio.timeout(self.most_s), turn, database.read() as db:
                 yield db
         except TimeoutError:
-            told = "The search takes too long: ask with fewer conditions, or less at a time."
-            raise Unavailable("TooSlow", told) from None
+            message = "The search takes too long: ask with fewer conditions, or less at a time."
+            raise Unavailable("TooSlow", message) from None

@@ -1,4 +1,4 @@
-"""The socket of the meter daemon: frames to verbs of `meterd.contract.Measures`."""
+"""RPC server of the meter daemon, which maps frames to `meterd.contract.Measures`."""
 
 from __future__ import annotations
 
@@ -23,12 +23,15 @@ from meterd.contract import CALCULATED_AT_ONCE, Incoming, Measures, SignedBatch
 log = logging.getLogger("ringstack.meter")
 
 CALL_S = 60.0
-REST_S = 30.0  # for which the rest of a long answer is kept
+REST_S = 30.0  # How long the remainder of a long reply is kept.
 Verb = Callable[[Any], Awaitable[Any]]
 
 
 class Calls:
-    """Answers callers who have proved the installation's key. `opened` gives the measures; the first call may take it longer."""
+    """RPC handler for callers that authenticated with the installation key.
+
+    `opened` returns the measures store, and may be slow on its first call.
+    """
 
     def __init__(self, env: Env, key: bytes, opened: Callable[[], Measures]) -> None:
         self.frames = FrameServer(env, key, self.handle)
@@ -37,7 +40,8 @@ class Calls:
         self._numbers = itertools.count(1)
         self._rests: dict[int, memoryview] = {}
         self._places = FairLock(CALCULATED_AT_ONCE)
-        self._deadlines: dict[tuple[ServerConnection, int], asyncio.Timeout] = {}  # by ticket
+        # Keyed by connection and ticket.
+        self._deadlines: dict[tuple[ServerConnection, int], asyncio.Timeout] = {}
         self._verbs: Mapping[int, tuple[Any, Verb]] = {
             wire.WRITE: (dict[str, Incoming], lambda batch: opened().write(batch)),
             wire.FORGET: (list[str], lambda metric_ids: opened().forget(metric_ids)),
@@ -47,7 +51,7 @@ class Calls:
         }
 
     def handle(self, connection: ServerConnection, call: Frame) -> None:
-        """Answer one frame, later."""
+        """Start a task that replies to one frame."""
         task = asyncio.get_running_loop().create_task(self._answer(connection, call))
         self._tasks.add(task)
         task.add_done_callback(self._tasks.discard)
@@ -58,7 +62,7 @@ class Calls:
             return await self._opened().calculate(call.name, call.request)
 
     def _give_up(self, connection: ServerConnection, ticket: int) -> None:
-        """The time of a calculation is over now, if it has not ended."""
+        """Expire the deadline of a calculation that is still running."""
         deadline = self._deadlines.get((connection, ticket))
         if deadline is not None and not deadline.expired():
             deadline.reschedule(0)
@@ -82,7 +86,7 @@ class Calls:
         ticket = (connection, argument.ticket if isinstance(argument, wire.Request) else 0)
         try:
             async with asyncio.timeout(CALL_S) as self._deadlines[ticket]:
-                answer = msgspec.msgpack.encode(await verb(argument))
+                reply = msgspec.msgpack.encode(await verb(argument))
         except RingstackError as error:
             self._refuse(connection, call, error)
         except TimeoutError:
@@ -91,7 +95,7 @@ class Calls:
             log.exception("a call failed")
             self._refuse(connection, call, Unavailable("Failed", "the meter daemon has failed"))
         else:
-            self._reply(connection, call, memoryview(answer))
+            self._reply(connection, call, memoryview(reply))
         finally:
             self._deadlines.pop(ticket, None)
 
@@ -99,15 +103,18 @@ class Calls:
     def _refuse(connection: ServerConnection, call: Frame, error: RingstackError) -> None:
         connection.reply(call, wire.FAILED, msgspec.msgpack.encode(failure_of(error)))
 
-    def _reply(self, connection: ServerConnection, call: Frame, answer: memoryview | None) -> None:
-        """Send what fits into a frame, and keep the rest for a while; None is a rest that is not there any more."""
-        if answer is None:
+    def _reply(self, connection: ServerConnection, call: Frame, reply: memoryview | None) -> None:
+        """Send one frame of a reply and keep the remainder for `REST_S` seconds.
+
+        None means that the requested remainder is no longer available.
+        """
+        if reply is None:
             self._refuse(connection, call, Unavailable("Gone", "the rest of the answer has gone"))
             return
         number = 0
-        if len(answer) > FRAME_BYTES_MAX:
+        if len(reply) > FRAME_BYTES_MAX:
             number = next(self._numbers)
-            self._rests[number] = answer[FRAME_BYTES_MAX:]
+            self._rests[number] = reply[FRAME_BYTES_MAX:]
             asyncio.get_running_loop().call_later(REST_S, self._rests.pop, number, None)
         head = msgspec.msgpack.encode(number)
-        connection.reply(call, wire.OK, head, answer[:FRAME_BYTES_MAX])
+        connection.reply(call, wire.OK, head, reply[:FRAME_BYTES_MAX])

@@ -1,4 +1,4 @@
-"""What every part of telemetry works with: tables, policies, the numbers, the APIs beside it, and whom to wake."""
+"""Shared dependencies of telemetry: database, policies, measures and API clients."""
 
 from __future__ import annotations
 
@@ -18,25 +18,28 @@ from core.sql.database import Connection, Database
 from meterd.contract import Measures
 from meterd.query_runner import Searches
 
-BUCKETS_MAX = 1000  # of a project, that are measured one by one
-RolesOf = Callable[[Connection, str, str], Awaitable[frozenset[str]]]  # in a project, of a user
+BUCKETS_MAX = 1000  # Maximum number of buckets per project that are measured individually.
+# Returns the roles of a user in a project.
+RolesOf = Callable[[Connection, str, str], Awaitable[frozenset[str]]]
 
 
 class Account(NamedTuple):
-    """What a project keeps in the object store."""
+    """A project's usage of the object store."""
 
     containers: int
     objects: int
     bytes: int
-    buckets: Mapping[str, tuple[int, int]]  # objects and bytes of the first `BUCKETS_MAX`, by name
+    # Object and byte counts of the first `BUCKETS_MAX` buckets, by name.
+    buckets: Mapping[str, tuple[int, int]]
 
 
-AccountOf = Callable[[str], Awaitable[Account]]  # of a project; raises Unavailable
+# Returns the usage of a project. Raises Unavailable.
+AccountOf = Callable[[str], Awaitable[Account]]
 
 
 @dataclass(frozen=True)
 class Service:
-    """One telemetry service."""
+    """The dependencies and shared state of the telemetry service."""
 
     env: Env
     database: Database
@@ -44,26 +47,27 @@ class Service:
     alarm_policy: Policy
     series_policy: Policy
     measures: Measures
-    apps: InProcessClient  # the other services, asked as a client asks them
-    roles_of: RolesOf  # none for who may change nothing in a project any more
+    apps: InProcessClient  # Calls the other services through their public APIs.
+    # Returns no roles for a user that has lost write access to the project.
+    roles_of: RolesOf
     node: str = "localhost"
-    choices: Path | None = None  # where operators say what is measured; None: nowhere
-    account_of: AccountOf | None = None  # None: there is no object store to be asked
+    choices: Path | None = None  # Operator settings for which meters are collected, or None.
+    account_of: AccountOf | None = None  # None if there is no object store.
     woken: asyncio.Event = field(default_factory=asyncio.Event)
     searches: Searches = field(default_factory=Searches)
 
     def context(self, project_id: str, user_id: str) -> RequestContext:
-        """For what an alarm does without its owner being there, with a member's rights."""
+        """Return a context with member rights, for alarm actions on the owner's behalf."""
         return RequestContext(self.alarm_policy, on_behalf(project_id, user_id))
 
     def now_us(self) -> int:
-        """Microseconds since 1970 UTC, by the clock that all API processes share."""
+        """Return microseconds since 1970 UTC from the clock shared by all API processes."""
         return self.database.now_us(self.env.wall_us())
 
     def new_id(self) -> str:
-        """A fresh UUID."""
+        """Return a new UUID."""
         return uuid_text(self.env)
 
     def wake(self) -> None:
-        """There is new work."""
+        """Wake the workers because a new job is available."""
         self.woken.set()

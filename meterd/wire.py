@@ -1,7 +1,8 @@
-"""Calls to the meter daemon, over the frames of `core.rpc.link`. Pure.
+"""Wire protocol of the meter daemon, over the frames of `core.rpc.link`. Pure.
 
-The body of a call is its argument in msgpack, that of a reply the answer. What does not fit into a frame is asked for, piece by piece, by
-the number that stands in the head of the reply before it. Every verb may be repeated. Failures are those of `core.rpc.wire_error`.
+The body of a call is its argument in msgpack, and the body of a reply is the result. If a result
+exceeds one frame, the client fetches each further piece with the number in the previous reply's
+header. Every operation is safe to retry. Failures use the format of `core.rpc.wire_error`.
 """
 
 from __future__ import annotations
@@ -15,7 +16,7 @@ from core.errors import Refused
 from core.limits import FRAME_BYTES_MAX, MIB
 from meterd.contract import Batch, Incoming
 
-# operations
+# Operation codes.
 WRITE = 112
 FORGET = 113
 METRIC_IDS = 114
@@ -23,26 +24,32 @@ CALCULATE = 115
 REST = 116
 KEEP_SIGNED = 117
 GIVE_UP = (
-    118  # a calculation, by its ticket: it is answered, with a failure, when it has come to a stop
+    # Cancels a calculation by its ticket. The calculation replies with a failure once it has
+    # stopped.
+    118
 )
 
-# statuses of replies
+# Reply status codes.
 OK = 0
 FAILED = 6
-BAD = 7  # the call is malformed
+BAD = 7  # The call is malformed.
 
-WRITE_BYTES_MAX = MIB  # some 55,000 points: as objects of Python they take four times as much
+# About 55,000 points, which take four times as much memory as Python objects.
+WRITE_BYTES_MAX = MIB
 
 
 class Page(msgspec.Struct, array_like=True, frozen=True):
-    """Of metrics that have points."""
+    """A request for one page of the IDs of metrics that have points."""
 
     after: str
     limit: int
 
 
 class Request(msgspec.Struct, array_like=True, frozen=True):
-    """What is to be calculated, of what, and for whom. `ticket` is its own among those of a connection."""
+    """A calculation request: its name, its argument and the requester.
+
+    `ticket` is unique within one connection.
+    """
 
     name: str
     request: Any
@@ -50,10 +57,14 @@ class Request(msgspec.Struct, array_like=True, frozen=True):
     ticket: int
 
 
-def encode(what: Any) -> bytes:
-    """The argument of a call. Raises Refused when it is too long, or has numbers that no computer word has."""
+def encode(argument: Any) -> bytes:
+    """Encode the argument of a call.
+
+    Raises:
+        Refused: The encoding exceeds one frame, or an integer needs more than 64 bits.
+    """
     try:
-        body = msgspec.msgpack.encode(what)
+        body = msgspec.msgpack.encode(argument)
     except OverflowError:
         raise Refused("BadNumber", "a number has more than 64 bits") from None
     if len(body) > FRAME_BYTES_MAX:
@@ -62,8 +73,11 @@ def encode(what: Any) -> bytes:
 
 
 def bodies(batch: Batch, bytes_max: int = WRITE_BYTES_MAX) -> Iterator[bytes]:
-    """A batch in as many calls as it needs. Raises as `encode`."""
-    points = sum(len(one.timestamps) for one in batch.values())
+    """Split a batch into as many encoded call bodies as needed.
+
+    The errors are those of `encode`.
+    """
+    points = sum(len(incoming.timestamps) for incoming in batch.values())
     body = encode(batch) if points * 9 <= FRAME_BYTES_MAX else b""
     if body and (len(body) <= bytes_max or points < 2):
         yield body
@@ -73,12 +87,12 @@ def bodies(batch: Batch, bytes_max: int = WRITE_BYTES_MAX) -> Iterator[bytes]:
 
 
 def _halves(batch: Batch) -> tuple[Batch, Batch]:
-    """Half of the metrics each, or of the points of a single one."""
+    """Split a batch in half by metrics, or by points if it has only one metric."""
     rows = list(batch.items())
     if len(rows) > 1:
         return dict(rows[: len(rows) // 2]), dict(rows[len(rows) // 2 :])
-    ((metric_id, one),) = rows
-    middle = len(one.timestamps) // 2
-    first = Incoming(one.timestamps[:middle], one.values[:middle], one.keep_s)
-    second = Incoming(one.timestamps[middle:], one.values[middle:], one.keep_s)
+    ((metric_id, incoming),) = rows
+    middle = len(incoming.timestamps) // 2
+    first = Incoming(incoming.timestamps[:middle], incoming.values[:middle], incoming.keep_s)
+    second = Incoming(incoming.timestamps[middle:], incoming.values[middle:], incoming.keep_s)
     return {metric_id: first}, {metric_id: second}

@@ -1,1 +1,1 @@
-"""Networks: the Networking API and the agent that makes them on a host."""
+"""Networking service: the Networking API and the agent that runs on each host."""

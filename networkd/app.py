@@ -1,4 +1,4 @@
-"""Networking put together: tables brought up to date, routes."""
+"""Assembly of the Networking API: schema migration and routes."""
 
 from __future__ import annotations
 
@@ -31,12 +31,12 @@ PREFIX = "/network"
 
 
 async def prepare(service: Service) -> None:
-    """Bring the tables up to date."""
+    """Migrate the database tables to the current schema."""
     await migrate(service.database, SCHEMA)
 
 
 def routes_of(service: Service) -> list[Route]:
-    """Every operation of the Networking API."""
+    """Return all routes of the Networking API."""
     networks, subnets, routers = Networks(service), Subnets(service), Routers(service)
     tagged: list[Resource] = [
         networks,
@@ -64,7 +64,10 @@ def routes_of(service: Service) -> list[Route]:
 
 
 def make_app(service: Service, authenticate: Authenticate, address: str) -> App:
-    """The API over a service. `address` is where it is when a client does not say (`http://host:port`)."""
+    """Create the Networking API application.
+
+    `address` (`http://host:port`) is the base URL to use when a request does not specify one.
+    """
     return App(
         service.env,
         RouteTable(routes_of(service)),

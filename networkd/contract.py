@@ -1,16 +1,18 @@
-"""What a host's network agent is told and what it tells: the whole state that a host should have, as plain values. Pure.
+"""Messages between the Networking API and host agents: desired state and reports. Pure.
 
-The agent asks for it again and again (`GET /network/host/HOST?seen=VERSION&wait_s=S`, which answers when the state differs
-from the version seen), makes the host so, and reports (`POST /network/host/HOST`). The state is complete, never a
-difference, so an agent that was away needs to know nothing. Both sides are of the role `service`.
+The agent repeatedly calls `GET /network/host/HOST?seen=VERSION&wait_s=S`, which returns when the
+state differs from that version. It applies the state and reports with `POST /network/host/HOST`.
+The state is always complete, never a diff, so an agent needs no history after downtime. Both sides
+have the `service` role.
 """
 
 from __future__ import annotations
 
 import msgspec
 
-TAP = "tap"  # + the first eleven characters of the port's id: what a guest's interface is called on its host
-SERVICE = "network:"  # how the owners of ports begin that are no guests
+# Prefix of a guest's interface name on its host. The first 11 characters of the port ID follow.
+TAP = "tap"
+SERVICE = "network:"  # Prefix of `device_owner` for ports that do not belong to guests.
 
 
 class Address(msgspec.Struct, frozen=True):
@@ -21,14 +23,17 @@ class Address(msgspec.Struct, frozen=True):
 
 
 class AllowedPair(msgspec.Struct, frozen=True):
-    """A source that a port may use beside its own; `cidr` is an address or a network."""
+    """An allowed address pair: an extra source that a port may use.
+
+    `cidr` is an address or a network.
+    """
 
     mac: str
     cidr: str
 
 
 class DhcpOption(msgspec.Struct, frozen=True):
-    """An option of a port for its guest, validated when it was stored (no control characters)."""
+    """An extra DHCP option of a port. The API has validated it, so it has no control characters."""
 
     name: str
     value: str
@@ -36,19 +41,19 @@ class DhcpOption(msgspec.Struct, frozen=True):
 
 
 class Route(msgspec.Struct, frozen=True):
-    """A route by way of an address."""
+    """A static route with a destination and a next hop."""
 
     destination: str
     nexthop: str
 
 
 class Subnet(msgspec.Struct, frozen=True):
-    """Addresses of a network."""
+    """An address range of a network, with its DHCP settings."""
 
     id: str
     cidr: str
     ip_version: int
-    gateway: str = ""  # none when empty
+    gateway: str = ""  # Empty if the subnet has no gateway.
     dhcp: bool = True
     nameservers: tuple[str, ...] = ()
     routes: tuple[Route, ...] = ()
@@ -57,13 +62,17 @@ class Subnet(msgspec.Struct, frozen=True):
 
 
 class Port(msgspec.Struct, frozen=True):
-    """An interface on a network. Guests' ports on this host get a tap; all ports are known to DHCP and name service."""
+    """An interface on a network.
+
+    Guest ports on this host get a tap, and all ports get DHCP and DNS entries.
+    """
 
     id: str
     network_id: str
     mac: str
     addresses: tuple[Address, ...] = ()
-    owner: str = ""  # device_owner, as the API shows it: compute:nova, network:dhcp, network:router_interface …
+    # The API's `device_owner`, such as compute:nova, network:dhcp or network:router_interface.
+    owner: str = ""
     device_id: str = ""
     host: str = ""
     up: bool = True  # admin_state_up
@@ -73,43 +82,44 @@ class Port(msgspec.Struct, frozen=True):
     options: tuple[DhcpOption, ...] = ()
     hostname: str = ""
     project_id: str = ""
-    named_us: int = 0  # since when it has its hostname
+    named_us: int = 0  # Time at which the hostname was set.
 
 
 def is_guest(port: Port, host: str) -> bool:
-    """The port is for a guest of this host."""
+    """Return True if the port belongs to a guest on `host`."""
     return port.host == host and bool(port.owner) and not port.owner.startswith(SERVICE)
 
 
 class Network(msgspec.Struct, frozen=True):
-    """A layer-2 network that has something on this host."""
+    """A layer-2 network that is in use on this host."""
 
     id: str
     kind: str  # vxlan, flat, local
-    number: int  # of the VXLAN; 0 for others
-    physical: str = ""  # name of the physical network of a flat one
+    number: int  # VXLAN ID, or 0 for other network types.
+    physical: str = ""  # Physical network name of a flat network.
     mtu: int = 1450
     external: bool = False
     project_id: str = ""
     subnets: tuple[Subnet, ...] = ()
-    ports: tuple[Port, ...] = ()  # all of the network, wherever they are
-    peers: tuple[str, ...] = ()  # tunnel addresses of other hosts that have ports of it
-    dhcp_port: str = ""  # id of the port that DHCP, name service and metadata of this host use
-    up: bool = True  # admin_state_up; nothing passes a network that is down
+    ports: tuple[Port, ...] = ()  # All ports of the network, on any host.
+    # Tunnel addresses of the other hosts with ports on the network.
+    peers: tuple[str, ...] = ()
+    dhcp_port: str = ""  # ID of the port used for DHCP, DNS and metadata on this host.
+    up: bool = True  # The API's `admin_state_up`. A network that is down carries no traffic.
 
 
 class RouterPort(msgspec.Struct, frozen=True):
-    """A leg of a router."""
+    """A router interface or gateway port."""
 
     port_id: str
     network_id: str
     mac: str
     addresses: tuple[tuple[str, int], ...]  # (address, prefix length)
-    cidrs: tuple[str, ...] = ()  # of the subnets behind it
+    cidrs: tuple[str, ...] = ()  # CIDRs of the subnets attached to this port.
 
 
 class FloatingAddress(msgspec.Struct, frozen=True):
-    """An outside address that is translated to an inside one, both ways."""
+    """A floating IP: a two-way translation between an external and an internal address."""
 
     id: str
     outside: str
@@ -117,7 +127,10 @@ class FloatingAddress(msgspec.Struct, frozen=True):
 
 
 class Forwarding(msgspec.Struct, frozen=True):
-    """An outside address and port (range) that is translated to an inside one: each port to its own, or all to one."""
+    """A port forwarding from an external port range to an internal address.
+
+    The ports map either one-to-one or all to a single internal port.
+    """
 
     id: str
     outside: str
@@ -128,16 +141,16 @@ class Forwarding(msgspec.Struct, frozen=True):
 
     @property
     def leads_to_one(self) -> bool:
-        """All outer ports lead to one inner port."""
+        """True if all external ports map to a single internal port."""
         return self.inside_ports[0] == self.inside_ports[1]
 
     def inner(self, outer: int) -> int:
-        """Where an outer port leads to."""
+        """Return the internal port to which an external port maps."""
         first = self.inside_ports[0]
         return first if self.leads_to_one else first + outer - self.outside_ports[0]
 
     def check(self) -> None:
-        """Raise ValueError for ranges that do not go together."""
+        """Raise ValueError if a port range is invalid or the two ranges are incompatible."""
         for low, high in (self.outside_ports, self.inside_ports):
             if not 1 <= low <= high <= 65_535:
                 raise ValueError(f"{low} to {high} is no range of ports")
@@ -146,13 +159,13 @@ class Forwarding(msgspec.Struct, frozen=True):
 
 
 class Router(msgspec.Struct, frozen=True):
-    """A router that lives on this host."""
+    """A router that is scheduled to this host."""
 
     id: str
     up: bool = True
     ports: tuple[RouterPort, ...] = ()
     gateway: RouterPort | None = None
-    gateway_addresses: tuple[str, ...] = ()  # next hops of the default routes
+    gateway_addresses: tuple[str, ...] = ()  # Next hops of the default routes.
     translate: bool = True  # enable_snat
     routes: tuple[Route, ...] = ()
     floating: tuple[FloatingAddress, ...] = ()
@@ -161,21 +174,23 @@ class Router(msgspec.Struct, frozen=True):
 
 
 class Rule(msgspec.Struct, frozen=True):
-    """What a security group lets through; empty or 0 is any."""
+    """A security group rule that allows traffic. An empty or 0 field matches anything."""
 
     direction: str  # ingress, egress
     ethertype: str  # IPv4, IPv6
-    protocol: str = ""  # a name of the API or a number
-    port_min: int | None = None  # of ICMP: the type
-    port_max: int | None = None  # of ICMP: the code
-    remote_cidrs: tuple[
-        str, ...
-    ] = ()  # of a prefix or an address group; with remote_group, its members
+    protocol: str = ""  # A protocol name from the API, or a protocol number.
+    port_min: int | None = None  # For ICMP, the type.
+    port_max: int | None = None  # For ICMP, the code.
+    # From a prefix or an address group. With `remote_group`, the addresses of its members.
+    remote_cidrs: tuple[str, ...] = ()
     remote_group: str = ""
 
 
 class Group(msgspec.Struct, frozen=True):
-    """A security group that a port of this host has. `members`: addresses of all ports that have it, by version."""
+    """A security group that is used by a port on this host.
+
+    Member addresses are in `HostState.members`.
+    """
 
     id: str
     stateful: bool = True
@@ -183,10 +198,14 @@ class Group(msgspec.Struct, frozen=True):
 
 
 class HostState(msgspec.Struct, frozen=True):
-    """All that a host should have. `members`: addresses and allowed pairs of the groups that rules name as remote.
+    """The complete desired state of a host.
 
-    `gone`: ports and routers that it is to have no more. Others that it has stay, though nothing is said of them: the database may have been
-    put back to an older copy. None is from an API that gives no such orders; there, what is not named is to go.
+    `members` holds the addresses and allowed address pairs of the groups that rules reference as
+    remote.
+
+    `gone` lists the ports and routers that the host must remove. The host keeps any others that the
+    state does not mention, because the database may have been restored from an older copy. None
+    comes from an API without explicit deletion, and then everything unlisted is removed.
     """
 
     version: str
@@ -199,14 +218,17 @@ class HostState(msgspec.Struct, frozen=True):
 
     @property
     def own(self) -> frozenset[str]:
-        """Ids of the guests' ports and the routers that are on this host."""
-        every = (port for network in self.networks for port in network.ports)
-        guests = {port.id for port in every if is_guest(port, self.host)}
+        """The IDs of the guest ports and routers on this host."""
+        all_ports = (port for network in self.networks for port in network.ports)
+        guests = {port.id for port in all_ports if is_guest(port, self.host)}
         return frozenset(guests | {router.id for router in self.routers})
 
 
 class RetainedPort(msgspec.Struct, frozen=True):
-    """A port that its host has, and was neither told to have nor to remove; `number` is that of its network's VXLAN."""
+    """A port that a host keeps although the desired state neither lists nor deletes it.
+
+    `number` is the VXLAN ID of its network.
+    """
 
     network_id: str
     number: int
@@ -216,22 +238,25 @@ class RetainedPort(msgspec.Struct, frozen=True):
 
 
 class HostReport(msgspec.Struct, frozen=True):
-    """What an agent has done. Ports are those of this host that are wired; every other one of it is down.
+    """An agent's report of its host's observed state.
 
-    `kept`: those of which the API knows nothing, by id. Their addresses, and the numbers of their networks, are nobody else's.
-    `mtus`: how large packets may be on their way to other hosts, by physical network, and in tunnels under the empty name.
+    `ports` lists the host's wired ports, and all its other ports are down. `kept` holds, by ID, the
+    ports that the API does not know. Their addresses and VXLAN IDs must not be allocated again.
+
+    `mtus` gives the MTU towards other hosts by physical network. The empty name stands for tunnels.
     """
 
-    version: str  # of the state that this is about
+    version: str  # Version of the desired state that this report refers to.
     tunnel_address: str = ""
     ports: tuple[str, ...] = ()
     routers: tuple[str, ...] = ()
-    physical: dict[str, str] = {}  # physical network that the machine carries: its bridge there
-    faults: dict[str, str] = {}  # id of what could not be made: why
+    physical: dict[str, str] = {}  # Bridge on the machine, by physical network name.
+    # Error message, by ID of the object that could not be set up.
+    faults: dict[str, str] = {}
     kept: dict[str, RetainedPort] = {}
     mtus: dict[str, int] = {}
 
 
 def tap_name(port_id: str) -> str:
-    """Name of a guest's interface on its host."""
+    """Return the name of a guest port's tap interface on its host."""
     return TAP + port_id[:11]

@@ -1,7 +1,7 @@
-"""Values of the API's attributes: what each may be, and its normal form. Pure.
+"""Validation and normalisation of Networking API attribute values. Pure.
 
-A converter takes the value and the attribute's name, and returns the normal form or raises Fault 400 (InvalidInput). As in
-Neutron, texts that read like numbers and booleans are taken for them.
+A converter takes a value and the attribute name. It returns the normalised value or raises a 400
+fault (InvalidInput). As in Neutron, strings that look like numbers or booleans are converted.
 """
 
 from __future__ import annotations
@@ -28,11 +28,11 @@ LIST_MAX = 1000
 
 
 class Required:
-    """Stands for the default of an attribute that must be given."""
+    """Sentinel default for an attribute that the client must specify."""
 
 
 class Unset:
-    """Stands for the default of an attribute that its resource decides about."""
+    """Sentinel default for an attribute whose value the resource handler chooses."""
 
 
 REQUIRED = Required()
@@ -40,7 +40,7 @@ UNSET = Unset()
 
 
 class Attribute(NamedTuple):
-    """One attribute that clients may set: how, when, and what it is when they do not."""
+    """An API attribute: its converter, its default, and whether POST and PUT accept it."""
 
     convert: Convert
     default: Any = UNSET
@@ -48,16 +48,21 @@ class Attribute(NamedTuple):
     put: bool = True
 
 
-def wrong(name: str, value: object, why: str) -> NetworkFault:
-    """The refusal of one value; long values are cut."""
-    shown = repr(value)
-    if len(shown) > 120:
-        shown = shown[:117] + "..."
-    return NetworkFault(400, "HTTPBadRequest", f"Invalid input for {name}. Reason: {shown} {why}.")
+def wrong(name: str, value: object, reason: str) -> NetworkFault:
+    """Return the 400 fault for an invalid value, truncating long values."""
+    value_text = repr(value)
+    if len(value_text) > 120:
+        value_text = value_text[:117] + "..."
+    return NetworkFault(
+        400, "HTTPBadRequest", f"Invalid input for {name}. Reason: {value_text} {reason}."
+    )
 
 
 def text(most: int = 255, *, least: int = 0) -> Convert:
-    """A string; without NUL and half characters, which no database keeps."""
+    """Return a converter for a string of bounded length.
+
+    NUL and surrogate characters are rejected, because databases cannot store them.
+    """
 
     def convert(value: Any, name: str) -> str:
         if not isinstance(value, str):
@@ -72,20 +77,23 @@ def text(most: int = 255, *, least: int = 0) -> Convert:
 
 
 def plain(most: int = 255) -> Convert:
-    """A string of one line without control characters: it may become a line of somebody's configuration."""
+    """Return a converter for a single-line string without control characters.
+
+    Such a value may be written into a configuration file.
+    """
     inner = text(most)
 
     def convert(value: Any, name: str) -> str:
-        found: str = inner(value, name)
-        if CONTROL.search(found):
+        string: str = inner(value, name)
+        if CONTROL.search(string):
             raise wrong(name, value, "holds a control character")
-        return found
+        return string
 
     return convert
 
 
 def optional(inner: Convert) -> Convert:
-    """The same, or null."""
+    """Wrap a converter so that it also accepts null."""
 
     def convert(value: Any, name: str) -> Any:
         return None if value is None else inner(value, name)
@@ -94,7 +102,7 @@ def optional(inner: Convert) -> Convert:
 
 
 def empty_or(inner: Convert) -> Convert:
-    """The same; null and the empty string are both the empty string."""
+    """Wrap a converter so that null and the empty string both become the empty string."""
 
     def convert(value: Any, name: str) -> Any:
         return "" if value is None or value == "" else inner(value, name)
@@ -103,7 +111,7 @@ def empty_or(inner: Convert) -> Convert:
 
 
 def boolean(value: Any, name: str) -> bool:
-    """True or false, or a text that reads so."""
+    """Convert a boolean, or a string or integer that represents one."""
     if isinstance(value, bool):
         return value
     if isinstance(value, int | str):
@@ -116,7 +124,7 @@ def boolean(value: Any, name: str) -> bool:
 
 
 def integer(least: int = 0, most: int = INTEGER_MAX) -> Convert:
-    """A whole number, or a text that reads like one."""
+    """Return a converter for an integer or integer string from `least` to `most`."""
 
     def convert(value: Any, name: str) -> int:
         number = value
@@ -132,7 +140,7 @@ def integer(least: int = 0, most: int = INTEGER_MAX) -> Convert:
 
 
 def choice(*values: Any) -> Convert:
-    """One of some values."""
+    """Return a converter that accepts only the given values."""
 
     def convert(value: Any, name: str) -> Any:
         if (
@@ -147,14 +155,14 @@ def choice(*values: Any) -> Convert:
 
 
 def uuid(value: Any, name: str) -> str:
-    """An id."""
+    """Validate a UUID."""
     if not isinstance(value, str) or not UUID.fullmatch(value):
         raise wrong(name, value, "is not a valid UUID")
     return value
 
 
 def address(value: Any, name: str) -> str:
-    """An IP address in its normal form, without a zone."""
+    """Normalise an IP address, rejecting a zone ID."""
     if isinstance(value, str) and "%" not in value:
         try:
             return str(ipaddress.ip_address(value))
@@ -164,7 +172,7 @@ def address(value: Any, name: str) -> str:
 
 
 def cidr(value: Any, name: str) -> str:
-    """A network in its normal form: host bits are dropped."""
+    """Normalise a CIDR, clearing its host bits."""
     if isinstance(value, str) and "%" not in value and "/" in value:
         prefix = value.rpartition("/")[2]
         try:
@@ -176,37 +184,41 @@ def cidr(value: Any, name: str) -> str:
 
 
 def address_or_cidr(value: Any, name: str) -> str:
-    """An address, or a network."""
+    """Normalise an IP address or a CIDR."""
     return cidr(value, name) if isinstance(value, str) and "/" in value else address(value, name)
 
 
 def mac(value: Any, name: str) -> str:
-    """A MAC address of one station, lower case with colons."""
-    found = value.lower().replace("-", ":") if isinstance(value, str) else ""
-    if not MAC.fullmatch(found) or int(found[:2], 16) & 1 or found == "00:00:00:00:00:00":
+    """Normalise a unicast MAC address to lower case with colons."""
+    normalised = value.lower().replace("-", ":") if isinstance(value, str) else ""
+    if (
+        not MAC.fullmatch(normalised)
+        or int(normalised[:2], 16) & 1
+        or normalised == "00:00:00:00:00:00"
+    ):
         raise wrong(name, value, "is not a valid MAC address")
-    return found
+    return normalised
 
 
 def dns_name(value: Any, name: str) -> str:
-    """A name of labels (RFC 1123), perhaps with the dot of the root; or empty."""
-    found: str = plain(255)(value, name)
-    labels = found.removesuffix(".").split(".")
-    if found and not all(LABEL.fullmatch(label) for label in labels):
+    """Validate and lower-case a DNS name (RFC 1123). It may be empty or end with a dot."""
+    hostname: str = plain(255)(value, name)
+    labels = hostname.removesuffix(".").split(".")
+    if hostname and not all(LABEL.fullmatch(label) for label in labels):
         raise wrong(name, value, "is not a valid name of the DNS")
-    return found.lower()
+    return hostname.lower()
 
 
 def dns_domain(value: Any, name: str) -> str:
-    """A name that ends with a dot; or empty."""
-    found = dns_name(value, name)
-    if found and not found.endswith("."):
+    """Validate a DNS domain, which must be empty or end with a dot."""
+    domain = dns_name(value, name)
+    if domain and not domain.endswith("."):
         raise wrong(name, value, "is not a fully qualified name: it ends without a dot")
-    return found
+    return domain
 
 
 def array(inner: Convert, *, most: int = LIST_MAX, unique: bool = True) -> Convert:
-    """A list of values; null is the empty one."""
+    """Return a converter for a list, which treats null as the empty list."""
 
     def convert(value: Any, name: str) -> list[Any]:
         if value is None:
@@ -215,16 +227,16 @@ def array(inner: Convert, *, most: int = LIST_MAX, unique: bool = True) -> Conve
             raise wrong(name, value, "is not a list")
         if len(value) > most:
             raise wrong(name, value, f"has more than {most} items")
-        found = [inner(item, name) for item in value]
-        if unique and len({repr(item) for item in found}) != len(found):
+        items = [inner(item, name) for item in value]
+        if unique and len({repr(item) for item in items}) != len(items):
             raise wrong(name, value, "has duplicate items")
-        return found
+        return items
 
     return convert
 
 
 def record(fields: Mapping[str, Convert], *required: str) -> Convert:
-    """An object of known attributes."""
+    """Return a converter for an object with a fixed set of attributes."""
 
     def convert(value: Any, name: str) -> dict[str, Any]:
         if not isinstance(value, dict):
@@ -241,7 +253,7 @@ def record(fields: Mapping[str, Convert], *required: str) -> Convert:
 
 
 def plain_object(value: Any, name: str) -> dict[str, Any]:
-    """Any object of moderate size; null is the empty one."""
+    """Validate a free-form object of limited size, treating null as empty."""
     if value is None:
         return {}
     if not isinstance(value, dict) or len(repr(value)) > 4096 or "\\x00" in repr(value):
@@ -250,61 +262,62 @@ def plain_object(value: Any, name: str) -> dict[str, Any]:
 
 
 def any_of(*inner: Convert) -> Convert:
-    """What the first of some converters takes."""
+    """Return a converter that uses the first of several converters that succeeds."""
 
     def convert(value: Any, name: str) -> Any:
-        for number, one in enumerate(inner):
+        for number, converter in enumerate(inner):
             try:
-                return one(value, name)
+                return converter(value, name)
             except NetworkFault:
                 if number == len(inner) - 1:
                     raise
-        raise wrong(name, value, "is not valid")  # no converters
+        raise wrong(name, value, "is not valid")  # Reached only if no converters were given.
 
     return convert
 
 
-def nothing_but(wanted: Any) -> Convert:
-    """One value: what else there might be is not built."""
+def nothing_but(supported: Any) -> Convert:
+    """Return a converter that accepts one value, because no others are implemented."""
 
     def convert(value: Any, name: str) -> Any:
-        if value != wanted:
-            raise wrong(name, value, f"is not supported, only {wanted!r} is")
-        return wanted
+        if value != supported:
+            raise wrong(name, value, f"is not supported, only {supported!r} is")
+        return supported
 
     return convert
 
 
 def decoded(
-    attributes: Mapping[str, Attribute], given: Mapping[str, Any], *, new: bool
+    attributes: Mapping[str, Attribute], body: Mapping[str, Any], *, new: bool
 ) -> dict[str, Any]:
-    """What a body says of a resource, in normal form, with defaults when it is new.
+    """Validate and normalise a resource body, adding defaults if `new` is true.
 
-    Raises Fault 400 for attributes that nobody knows, that may not be set, or that are missing.
+    Raises:
+        Fault: 400 for an attribute that is unknown, invalid, read-only or missing.
     """
-    found: dict[str, Any] = {}
-    unknown = sorted(set(given) - set(attributes))
+    values: dict[str, Any] = {}
+    unknown = sorted(set(body) - set(attributes))
     if unknown:
         raise malformed(f"Unrecognized attribute(s) '{', '.join(unknown)[:200]}'")
-    for name, value in given.items():
+    for name, value in body.items():
         attribute = attributes[name]
         if new and not attribute.post:
             raise malformed(f"Attribute '{name}' not allowed in POST")
         if not new and not attribute.put:
             raise malformed(f"Cannot update read-only attribute {name}")
-        found[name] = attribute.convert(value, name)
+        values[name] = attribute.convert(value, name)
     for name, attribute in attributes.items():
-        if not new or name in found or not attribute.post:
+        if not new or name in values or not attribute.post:
             continue
         if attribute.default is REQUIRED:
             raise malformed(f"Failed to parse request. Required attribute '{name}' not specified")
         if attribute.default is not UNSET:
-            found[name] = attribute.default
-    return found
+            values[name] = attribute.default
+    return values
 
 
 def read_only(value: Any, name: str) -> Any:
-    """For attributes that are only shown."""
+    """Reject any value. This is the converter for read-only attributes."""
     raise wrong(name, value, "cannot be set")
 
 

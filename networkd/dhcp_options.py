@@ -1,7 +1,8 @@
-"""DHCP options that a port may have for its guest: what the API takes is what dnsmasq can send. Pure.
+"""Validation of extra DHCP options, so that the API accepts only valid dnsmasq lines. Pure.
 
-A bad line in its file of options stands in dnsmasq's log and nowhere else, so names and values are judged by its own table
-(`dnsmasq --help dhcp`, `dhcp6`; its `dhcp-common.c` for those whose values are addresses).
+dnsmasq reports a bad line in its options file only in its own log. Names and values are therefore
+checked against dnsmasq's tables: `dnsmasq --help dhcp` and `dhcp6`, and `dhcp-common.c` for the
+options whose values are addresses.
 """
 
 from __future__ import annotations
@@ -92,68 +93,72 @@ NAMES: Mapping[int, Mapping[str, int]] = {
         "tzdb-timezone": 42,
     },
 }
-ADDRESSES = {  # of these dnsmasq takes addresses and nothing else
+ADDRESSES = {  # Options for which dnsmasq accepts only addresses.
     4: frozenset(
         {1, 3, 6, 7, 9, 16, 21, 28, 32, 33, 41, 42, 44, 45, 48, 49, 50, 54, 65, 68, 69, 70, 71, 74}
         | {150, 255}
     ),
     6: frozenset({22, 23, 27, 28, 31}),
 }
-# of version 4: texts whatever they look like; those that are no numbers; and what is taken for addresses everywhere else
+# For IPv4: options that are always strings, options that reject numbers, and the pattern that
+# dnsmasq reads as addresses in all other options.
 TEXTS = frozenset({12, 15, 17, 18, 40, 51, 58, 59, 64, 66, 67, 100, 101, 119})
 NOT_NUMBERS = frozenset({43, 52, 55, 56, 57, 61, 81, 82, 118})
 NUMERIC = re.compile(r"-?[0-9]+")
 NUMBER = re.compile(r"[0-9]{1,9}")
 LIKE_ADDRESSES = re.compile(r"(?=.*[0-9])(?=.*[./, ])[0-9./, ]+")
 NUMBER_MAX = {4: 254, 6: 65_535}
-MESSAGE_TYPE = 53  # is the protocol's own
+MESSAGE_TYPE = 53  # Reserved for the DHCP protocol itself.
 KINDS = {4: "option", 6: "option6"}
 VALUE = re.compile(r"[A-Za-z0-9 ._:/,;=+@%~()\[\]{}$?&!*-]{0,255}")
 
 
 class OtherVersion(ValueError):
-    """The value is an address of the other version of IP: nothing is wrong with it, and no guest is told.
+    """An option value that is an address of the other IP version.
 
-    Clients of networks with IPv6 send such options without saying for which version they are.
+    Such an option is accepted but is not sent to guests. Clients of IPv6 networks send these
+    options without specifying `ip_version`.
     """
 
 
 def number(name: str, version: int) -> int:
-    """An option's number, by its name or as a text. Raises ValueError."""
+    """Return an option's number from its name or numeric string, or raise ValueError."""
     if NUMBER.fullmatch(name) and 0 < int(name) <= NUMBER_MAX[version]:
-        found = int(name)
-        if version == 6 or found != MESSAGE_TYPE:
-            return found
+        code = int(name)
+        if version == 6 or code != MESSAGE_TYPE:
+            return code
     if name.lower() not in NAMES[version]:
         raise ValueError(f"{name[:80]!r} is no DHCP option of IPv{version}")
     return NAMES[version][name.lower()]
 
 
 def line(name: str, value: str, version: int) -> str:
-    """An option as dnsmasq's file has it. Raises ValueError for one that it does not know, or whose value it does not take.
+    """Return the dnsmasq options file line for a DHCP option.
 
-    Of those, `OtherVersion` is harmless.
+    Raises:
+        ValueError: dnsmasq does not know the option or would reject its value. The subclass
+            `OtherVersion` is harmless.
     """
-    found = number(name, version)
+    code = number(name, version)
     if not VALUE.fullmatch(value):
         raise ValueError(f"{value[:80]!r} is no value of a DHCP option")
-    if version == 4 and found in NOT_NUMBERS and NUMERIC.fullmatch(value):
+    if version == 4 and code in NOT_NUMBERS and NUMERIC.fullmatch(value):
         raise ValueError(f"{name} is no number")
-    if value and found in ADDRESSES[version]:
-        for one in value.split(","):
-            _check_address(one.strip(" []" if version == 6 else " "), name, version)
-    elif version == 4 and found not in TEXTS and LIKE_ADDRESSES.fullmatch(value):
-        for one in value.split(","):
-            _check_address(one.partition("/")[0].strip(), name, version)
-    named = name if name.isdecimal() and version == 4 else f"{KINDS[version]}:{name.lower()}"
-    return f"{named},{value}" if value else named
+    if value and code in ADDRESSES[version]:
+        for item in value.split(","):
+            _check_address(item.strip(" []" if version == 6 else " "), name, version)
+    elif version == 4 and code not in TEXTS and LIKE_ADDRESSES.fullmatch(value):
+        for item in value.split(","):
+            _check_address(item.partition("/")[0].strip(), name, version)
+    option_key = name if name.isdecimal() and version == 4 else f"{KINDS[version]}:{name.lower()}"
+    return f"{option_key},{value}" if value else option_key
 
 
 def _check_address(text: str, name: str, version: int) -> None:
-    wanted = f"{text[:80]!r} is no IPv{version} address, which {name} needs"
+    message = f"{text[:80]!r} is no IPv{version} address, which {name} needs"
     try:
-        found = ip_address(text)
+        parsed = ip_address(text)
     except ValueError:
-        raise ValueError(wanted) from None
-    if found.version != version:
-        raise OtherVersion(wanted)
+        raise ValueError(message) from None
+    if parsed.version != version:
+        raise OtherVersion(message)

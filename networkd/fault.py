@@ -1,6 +1,6 @@
-"""Refusals in the Networking API's form: {"NeutronError": {"type", "message", "detail"}}. Pure.
+"""Errors in the Networking API format: {"NeutronError": {"type", "message", "detail"}}. Pure.
 
-Types are the names of Neutron's exceptions, which clients look at.
+The types are the names of Neutron's exceptions, which clients inspect.
 """
 
 from __future__ import annotations
@@ -26,7 +26,10 @@ TYPES = {
 
 
 class NetworkFault(Fault):
-    """A refusal with the name of Neutron's exception, which is its code for services of the same process as well."""
+    """An API error with the name of a Neutron exception.
+
+    Services in the same process see that name as the error's `code`.
+    """
 
     def __init__(self, status: int, kind: str, message: str) -> None:
         super().__init__(status, message)
@@ -34,15 +37,15 @@ class NetworkFault(Fault):
 
 
 class Absent(NetworkFault, NotFound):
-    """404."""
+    """A 404 error for a resource that does not exist or is not visible."""
 
 
 class InUse(NetworkFault, Conflict):
-    """409, because of what there is: another request may have been first."""
+    """A 409 error caused by existing state, possibly from a concurrent request."""
 
 
 def refusal(fault: Fault) -> Response:
-    """The response to a refusal."""
+    """Convert a fault into a Neutron error response."""
     kind = TYPES.get(fault.status, "HTTPInternalServerError")
     if isinstance(fault, NetworkFault):
         kind = fault.kind
@@ -53,31 +56,34 @@ def refusal(fault: Fault) -> Response:
 
 
 def bad(message: str, kind: str = "BadRequest") -> NetworkFault:
-    """400: the request cannot be meant so."""
+    """Return a 400 fault for an invalid request."""
     return NetworkFault(400, kind, message)
 
 
 def invalid(message: str) -> NetworkFault:
-    """400: a value that does not fit, as Neutron words it."""
+    """Return a 400 InvalidInput fault with Neutron's wording."""
     return NetworkFault(400, "InvalidInput", f"Invalid input for operation: {message}")
 
 
 def malformed(message: str) -> NetworkFault:
-    """400: the body is not what the operation takes."""
+    """Return a 400 fault for a body that does not match the operation's schema."""
     return NetworkFault(400, "HTTPBadRequest", message)
 
 
 def in_use(kind: str, message: str) -> NetworkFault:
-    """409: something stands in the way."""
+    """Return a 409 fault for a conflict with existing state."""
     return InUse(409, kind, message)
 
 
-def absent(what: str, name: str) -> NetworkFault:
-    """404 as Neutron words it; `what` is a resource in words ("Security group")."""
-    kind = "".join(word.capitalize() if word.islower() else word for word in what.split())
-    return Absent(404, f"{kind}NotFound", f"{what} {name[:80]} could not be found.")
+def absent(resource_name: str, name: str) -> NetworkFault:
+    """Return a 404 fault with Neutron's wording.
+
+    `resource_name` is the readable resource type, such as "Security group".
+    """
+    kind = "".join(word.capitalize() if word.islower() else word for word in resource_name.split())
+    return Absent(404, f"{kind}NotFound", f"{resource_name} {name[:80]} could not be found.")
 
 
 def over_quota(*resources: str) -> NetworkFault:
-    """409: a quota would be exceeded."""
+    """Return a 409 OverQuota fault for the given resources."""
     return NetworkFault(409, "OverQuota", f"Quota exceeded for resources: {list(resources)}.")

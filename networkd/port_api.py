@@ -1,7 +1,8 @@
-"""Networks and ports for the services above: functions inside the caller's transaction, as `neutron` is to `nova`.
+"""In-process API for networks and ports, used as `nova` uses `neutron`.
 
-Every change is a row of the caller's transaction; hosts hear of it once that has been committed. Whoever asks comes as a context, and
-Networking's own policy decides. Refusals are those of `core.errors`: NotFound, Conflict, Refused, with a message for the caller's client.
+Every change is part of the caller's transaction, and hosts are notified after it commits. The
+caller passes a request context, which is checked against Networking's policy. Errors are NotFound,
+Conflict and Refused from `core.errors`, with messages meant for the caller's client.
 """
 
 from __future__ import annotations
@@ -34,7 +35,7 @@ from networkd.tables.port import port_group
 
 
 class Network(msgspec.Struct, frozen=True):
-    """A network as its user sees it. `mtu` is bytes."""
+    """A network as its user sees it. `mtu` is in bytes."""
 
     id: str
     name: str
@@ -45,7 +46,11 @@ class Network(msgspec.Struct, frozen=True):
 
 
 class Port(msgspec.Struct, frozen=True):
-    """A port. `addresses` are its fixed ones, (subnet id, address); `floating` those that lead to it."""
+    """A port.
+
+    `addresses` holds its fixed IPs as (subnet ID, address), and `floating` its associated floating
+    IPs.
+    """
 
     id: str
     network_id: str
@@ -60,16 +65,20 @@ class Port(msgspec.Struct, frozen=True):
 
 
 class Binding(msgspec.Struct, frozen=True):
-    """What has a port, and where: a server (`compute:ZONE`) on a host; no host while it is shelved."""
+    """The device and host of a port, such as a server (`compute:ZONE`).
+
+    The host is empty while the server is shelved.
+    """
 
     device_id: str
     device_owner: str
     host: str
-    hostname: str = ""  # in lower case; becomes the `dns_name` of a port that the device acquires
+    # Lower case. Becomes the `dns_name` of a port that the device acquires.
+    hostname: str = ""
 
 
 class PortAPI:
-    """Networking for services of the same process."""
+    """The Networking API for services in the same process."""
 
     def __init__(self, service: Service) -> None:
         self._service = service
@@ -78,62 +87,82 @@ class PortAPI:
     async def networks(
         self, db: Connection, context: RequestContext, ids: Sequence[str] = ()
     ) -> list[Network]:
-        """Those named that the caller may see; without names, all that servers of his project may be put on."""
-        asker, table = context.under(self._service.policy), networks.TABLE
-        own = table.c.project_id == asker.identity.project_id
-        usable = sa.and_(own | table.c.shared, table.c.admin_state_up, ~table.c.external)
-        wanted = table.c.id.in_(ids) if ids else usable
-        statement = sa.select(table).where(wanted).order_by(table.c.created_us, table.c.id)
-        found = [row for row in await rows.fetch_all(db, statement) if networks.may_see(asker, row)]
-        return [one for one in await _networks(db, found) if ids or one.subnet_ids]
+        """Return the networks in `ids` that the caller may see.
+
+        Without `ids`, return all networks on which the caller's project can place servers.
+        """
+        caller, table = context.under(self._service.policy), networks.TABLE
+        is_owned = table.c.project_id == caller.identity.project_id
+        usable = sa.and_(is_owned | table.c.shared, table.c.admin_state_up, ~table.c.external)
+        condition = table.c.id.in_(ids) if ids else usable
+        statement = sa.select(table).where(condition).order_by(table.c.created_us, table.c.id)
+        visible = [
+            row for row in await rows.fetch_all(db, statement) if networks.may_see(caller, row)
+        ]
+        return [
+            candidate for candidate in await _networks(db, visible) if ids or candidate.subnet_ids
+        ]
 
     async def network(self, db: Connection, network_id: str) -> Network:
-        """A network that something is on already, whoever may see it. Raises NotFound."""
+        """Return a network that is already in use, without checking access.
+
+        Raises:
+            NotFound: The network does not exist.
+        """
         return (await _networks(db, [await networks.get(db, network_id)]))[0]
 
     async def subnets(self, db: Connection, ids: Collection[str]) -> dict[str, Subnet]:
-        """Those of these subnets that are there, by id, whoever may see them."""
-        found = await rows.filter_in(db, network.subnet, "id", ids) if ids else []
-        return {row["id"]: subnet_of(row) for row in found}
+        """Return those of the given subnets that exist, by ID, without checking access."""
+        subnet_rows = await rows.filter_in(db, network.subnet, "id", ids) if ids else []
+        return {row["id"]: subnet_of(row) for row in subnet_rows}
 
     async def group_ids(
         self, db: Connection, context: RequestContext, names: Sequence[str]
     ) -> list[str]:
-        """Ids of security groups of the caller's project by id or name. Raises NotFound, Conflict (several of that name)."""
-        asker, table = context.under(self._service.policy), security_groups.TABLE
+        """Resolve security group names or IDs in the caller's project to IDs.
+
+        Raises:
+            NotFound: No group matches.
+            Conflict: Several groups have the name.
+        """
+        caller, table = context.under(self._service.policy), security_groups.TABLE
         statement = sa.select(table).where(
-            table.c.project_id == asker.identity.project_id,
+            table.c.project_id == caller.identity.project_id,
             table.c.id.in_(names) | table.c.name.in_(names),
         )
-        every = await rows.fetch_all(db, statement)
-        held = [row for row in every if asker.may("get_security_group", of=row)]
-        return [_group_id(held, name) for name in names]
+        candidates = await rows.fetch_all(db, statement)
+        visible = [row for row in candidates if caller.may("get_security_group", of=row)]
+        return [_group_id(visible, name) for name in names]
 
     async def group_names(
         self, db: Connection, context: RequestContext, ids: Sequence[str]
     ) -> dict[str, str]:
-        """Names, by id, of those security groups that the caller may see."""
-        asker = context.under(self._service.policy)
+        """Return the names of the given security groups that the caller may see, by ID."""
+        caller = context.under(self._service.policy)
         statement = sa.select(security_groups.TABLE).where(security_groups.TABLE.c.id.in_(ids))
-        every = await rows.fetch_all(db, statement) if ids else []
-        return {row["id"]: row["name"] for row in every if asker.may("get_security_group", of=row)}
+        group_rows = await rows.fetch_all(db, statement) if ids else []
+        return {
+            row["id"]: row["name"] for row in group_rows if caller.may("get_security_group", of=row)
+        }
 
     async def groups_of(
         self, db: Connection, context: RequestContext, port_ids: Collection[str]
     ) -> dict[str, set[str]]:
-        """Names of the security groups that these ports have and the caller may see, by port."""
-        held = port_group.c
-        statement = sa.select(held.port_id, held.group_id).where(held.port_id.in_(port_ids))
+        """Return the names of each port's visible security groups, by port ID."""
+        membership = port_group.c
+        statement = sa.select(membership.port_id, membership.group_id).where(
+            membership.port_id.in_(port_ids)
+        )
         pairs = (await db.execute(statement)).all() if port_ids else ()
         names = await self.group_names(db, context, sorted({group_id for _, group_id in pairs}))
-        found: dict[str, set[str]] = {port_id: set() for port_id in port_ids}
+        by_port: dict[str, set[str]] = {port_id: set() for port_id in port_ids}
         for port_id, group_id in pairs:
             if group_id in names:
-                found[port_id].add(names[group_id])
-        return found
+                by_port[port_id].add(names[group_id])
+        return by_port
 
     async def network_names(self, db: Connection, ids: Collection[str]) -> dict[str, str]:
-        """Names of networks that somebody is on already, by id."""
+        """Return the names of networks already in use, by ID, without checking access."""
         table = network.network
         statement = sa.select(table.c.id, table.c.name).where(table.c.id.in_(ids))
         return (
@@ -141,17 +170,18 @@ class PortAPI:
         )
 
     async def port(self, db: Connection, context: RequestContext, port_id: str) -> Port:
-        """A port that the caller may see. Raises NotFound."""
+        """Return a port that the caller may see, or raise NotFound."""
         _, view = await self._ports.seen(db, context.under(self._service.policy), port_id)
         return (await _ports(db, [view]))[0]
 
     async def ports(self, db: Connection, port_ids: Sequence[str]) -> list[Port]:
-        """Those of these ports that are there, whoever may see them, with the floating addresses that lead to them.
+        """Return the given ports that exist, with floating IPs, without checking access.
 
-        There is no question for the ports of a device: `device_id` is the word of a port's owner, who may name anybody's server.
+        There is deliberately no lookup by device. A port's owner can set `device_id` to any
+        server's ID.
         """
-        found = await rows.filter_in(db, ports.TABLE, "id", port_ids, "created_us", "id")
-        return await _ports(db, await self._ports.shown(db, found)) if found else []
+        port_rows = await rows.filter_in(db, ports.TABLE, "id", port_ids, "created_us", "id")
+        return await _ports(db, await self._ports.shown(db, port_rows)) if port_rows else []
 
     async def create_port(
         self,
@@ -164,25 +194,30 @@ class PortAPI:
         group_ids: Sequence[str] = (),
         address: str = "",
     ) -> Port:
-        """A new port of a project, bound already.
+        """Create a port in a project and bind it.
 
-        It is made with the caller's rights, so that he gets no more than he may have (an address of his choice in somebody else's
-        network, say), and counts against the project's quota. Raises Refused (no address left, quota), NotFound, Conflict.
+        The caller's permissions apply, so it cannot, for example, choose an address on another
+        project's network. The port counts against the project's quota.
+
+        Raises:
+            Refused: No address is left, or the quota is exceeded.
+            NotFound: The network or a group is not found.
+            Conflict: The request conflicts with existing state.
         """
-        asker = context.under(self._service.policy)
-        named: Row = {"network_id": network_id, "device_id": binding.device_id}
+        caller = context.under(self._service.policy)
+        body: Row = {"network_id": network_id, "device_id": binding.device_id}
         if binding.hostname:
-            named["dns_name"] = binding.hostname
+            body["dns_name"] = binding.hostname
         if group_ids:
-            named["security_groups"] = list(group_ids)
+            body["security_groups"] = list(group_ids)
         if address:
-            named["fixed_ips"] = [{"ip_address": address}]
-        given = {
-            **decoded(self._ports.attributes, named, new=True),
-            "project_id": own_project(asker, {"project_id": project_id}),
+            body["fixed_ips"] = [{"ip_address": address}]
+        values = {
+            **decoded(self._ports.attributes, body, new=True),
+            "project_id": own_project(caller, {"project_id": project_id}),
             **_bound(binding),
         }
-        (name,) = await self._ports.make(db, asker, [(given, list(named))])
+        (name,) = await self._ports.make(db, caller, [(values, list(body))])
         await tell(db, self._service, "port", name)
         row = await ports.get(db, name)
         addresses = (await ports.addresses_of(db, [name])).get(name, [])
@@ -192,27 +227,33 @@ class PortAPI:
     async def bind_port(
         self, db: Connection, context: RequestContext, port_id: str, binding: Binding
     ) -> Port:
-        """Give a port to a device on a host, or move it with its device. Raises NotFound, Conflict: another device has it."""
-        asker = context.under(self._service.policy)
-        row, view = await self._ports.seen(db, asker, port_id)
-        taken = row["device_id"] not in {"", binding.device_id}
-        if taken and not self._service.env.quirk("port-not-asked"):
+        """Bind a port to a device on a host, or move it with its device.
+
+        Raises:
+            NotFound: The port is not found.
+            Conflict: Another device has the port.
+        """
+        caller = context.under(self._service.policy)
+        row, view = await self._ports.seen(db, caller, port_id)
+        is_in_use = row["device_id"] not in {"", binding.device_id}
+        if is_in_use and not self._service.env.quirk("port-not-asked"):
             raise in_use("PortInUse", f"Port {port_id} is still in use.")
-        self._ports.permit_change(asker, target_of(view), {"device_id": binding.device_id})
+        self._ports.permit_change(caller, target_of(view), {"device_id": binding.device_id})
         bound = _bound(binding)
         if binding.hostname and row["device_id"] != binding.device_id:
             _check_dns_name(row, binding)
             bound["dns_name"] = binding.hostname
-        await self._change(db, asker, row, bound)
+        await self._change(db, caller, row, bound)
         status = view["status"] if binding.host == row["host"] else PortEvent.BOUND.value.to
         return (await _ports(db, [{**view, **bound, "status": status}]))[0]
 
     async def rename_port(
         self, db: Connection, port_id: str, binding: Binding, hostname: str
     ) -> None:
-        """Change the `dns_name` of a device's port from `binding.hostname` to `hostname`.
+        """Rename a device's port in DNS from `binding.hostname` to `hostname`.
 
-        Does nothing if the port is gone, belongs to another device, or was renamed by its owner.
+        Do nothing if the port no longer exists, belongs to another device, or was renamed by its
+        owner.
         """
         row = await rows.by_id(db, ports.TABLE, port_id)
         if row is None or row["device_id"] != binding.device_id:
@@ -223,7 +264,11 @@ class PortAPI:
     async def release_port(
         self, db: Connection, port_id: str, device_id: str, *, let_go: bool = False
     ) -> None:
-        """Take a port from a device; nothing when it is gone or another's. Its addresses rest, unless the device has `let_go` of them."""
+        """Unbind a port from a device.
+
+        Do nothing if it is gone or has another device. Its addresses are quarantined, unless
+        `let_go` confirms that the device released them.
+        """
         row = await rows.by_id(db, ports.TABLE, port_id)
         if row is not None and row["device_id"] == device_id:
             unbound = {**_bound(Binding("", "", "")), "dns_name": ""}
@@ -234,9 +279,12 @@ class PortAPI:
     async def delete_port(
         self, db: Connection, port_id: str, device_id: str, *, let_go: bool = True
     ) -> None:
-        """Remove the port of a device; nothing when it is gone or another's.
+        """Delete a device's port.
 
-        Its addresses are free at once when the device has `let_go` of them, and rest until its host says so otherwise.
+        Do nothing if it is gone or has another device.
+
+        If `let_go` is true, its addresses are free immediately. Otherwise they stay quarantined
+        until the host confirms their removal.
         """
         row = await rows.by_id(db, ports.TABLE, port_id)
         if row is not None and row["device_id"] == device_id:
@@ -246,7 +294,11 @@ class PortAPI:
                 await quarantine.lift(db, row)
 
     async def remove_kept(self, db: Connection, host: str, thing_id: str) -> None:
-        """Have a host remove a port or router that it keeps although nobody knows of it. Raises Conflict: somebody does."""
+        """Order a host to remove a retained port or router that the database lacks.
+
+        Raises:
+            Conflict: The port or router exists in the database.
+        """
         for table in (ports.TABLE, router.router):
             if await rows.by_id(db, table, thing_id) is not None:
                 raise in_use("PortInUse", f"{thing_id} is there.")
@@ -256,25 +308,30 @@ class PortAPI:
     async def set_groups(
         self, db: Connection, context: RequestContext, port_id: str, group_ids: Sequence[str]
     ) -> None:
-        """Put other security groups on a port. Raises NotFound, Refused."""
-        asker = context.under(self._service.policy)
-        row, view = await self._ports.seen(db, asker, port_id)
-        given = {"security_groups": list(group_ids)}
-        self._ports.permit_change(asker, target_of(view), given)
-        await self._change(db, asker, row, given)
+        """Replace the security groups of a port.
 
-    async def _change(self, db: Connection, asker: RequestContext, row: Row, given: Row) -> None:
+        Raises:
+            NotFound: The port or a group is not found.
+            Refused: The change is not allowed.
+        """
+        caller = context.under(self._service.policy)
+        row, view = await self._ports.seen(db, caller, port_id)
+        changes = {"security_groups": list(group_ids)}
+        self._ports.permit_change(caller, target_of(view), changes)
+        await self._change(db, caller, row, changes)
+
+    async def _change(self, db: Connection, caller: RequestContext, row: Row, changes: Row) -> None:
         async with changing(db, self._service, "port", row["id"]):
-            await self._ports.update(db, asker, row, given)
+            await self._ports.update(db, caller, row, changes)
         await touch(db, self._service, ports.TABLE, row["id"])
 
     def _own(self) -> RequestContext:
-        """What Networking does by itself."""
+        """Return the context for operations that Networking performs on its own behalf."""
         return RequestContext(self._service.policy, SERVICE)
 
 
 def _bound(binding: Binding) -> Row:
-    """A binding as attributes of a port."""
+    """Convert a binding to port attributes."""
     return {
         "device_id": binding.device_id,
         "device_owner": binding.device_owner,
@@ -293,10 +350,10 @@ def _check_dns_name(port: Row, binding: Binding) -> None:
         )
 
 
-def _group_id(held: Sequence[Row], name: str) -> str:
-    """The one group that a name or an id means. Raises NotFound, Conflict."""
-    fitting = [row["id"] for row in held if row["id"] == name] or [
-        row["id"] for row in held if row["name"] == name
+def _group_id(group_rows: Sequence[Row], name: str) -> str:
+    """Resolve a group name or ID, raising NotFound if absent or Conflict if ambiguous."""
+    fitting = [row["id"] for row in group_rows if row["id"] == name] or [
+        row["id"] for row in group_rows if row["name"] == name
     ]
     if not fitting:
         raise absent("Security group", name)
@@ -308,10 +365,10 @@ def _group_id(held: Sequence[Row], name: str) -> str:
     return str(fitting[0])
 
 
-async def _networks(db: Connection, found: Sequence[Row]) -> list[Network]:
-    """Networks with their subnets, oldest first."""
+async def _networks(db: Connection, network_rows: Sequence[Row]) -> list[Network]:
+    """Convert network rows to `Network` values, with subnets listed oldest first."""
     carried = await networks.carried(db)
-    subnets: dict[str, list[str]] = {row["id"]: [] for row in found}
+    subnets: dict[str, list[str]] = {row["id"]: [] for row in network_rows}
     for subnet in await rows.filter_in(
         db, network.subnet, "network_id", subnets, "created_us", "id"
     ):
@@ -325,12 +382,12 @@ async def _networks(db: Connection, found: Sequence[Row]) -> list[Network]:
             subnet_ids=tuple(subnets[row["id"]]),
             port_security=row["port_security_enabled"],
         )
-        for row in found
+        for row in network_rows
     ]
 
 
 async def _ports(db: Connection, views: Sequence[View]) -> list[Port]:
-    """Ports with the floating addresses that lead to them."""
+    """Convert port views to `Port` values with their floating IPs."""
     names = [view["id"] for view in views]
     leading: dict[str, list[str]] = {}
     for row in await rows.filter_in(db, router.floatingip, "port_id", names, "created_us", "id"):
@@ -347,7 +404,9 @@ def _port(view: View, floating: Sequence[str] = ()) -> Port:
         device_id=view["device_id"],
         device_owner=view["device_owner"],
         status=view["status"],
-        addresses=tuple((one["subnet_id"], one["ip_address"]) for one in view["fixed_ips"]),
+        addresses=tuple(
+            (fixed_ip["subnet_id"], fixed_ip["ip_address"]) for fixed_ip in view["fixed_ips"]
+        ),
         floating=tuple(floating),
         group_ids=tuple(view["security_groups"]),
     )

@@ -1,6 +1,7 @@
-"""Names of protocols in rules of security groups, and their numbers. Pure.
+"""Protocol names in security group rules, and their numbers. Pure.
 
-Source: the Networking API reference, "Create security group rule"; numbers are IANA's.
+The names come from the Networking API reference, "Create security group rule". The numbers are
+IANA's.
 """
 
 from __future__ import annotations

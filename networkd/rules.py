@@ -1,8 +1,9 @@
-"""The policy rules of the Networking API with their documented defaults.
+"""Policy rules of the Networking API, with their documented defaults.
 
-Names and meaning are those of Neutron's policy reference, so that overrides written for it hold here: rules of operations
-(`create_network`), of attributes (`create_network:shared`) and of parts of attributes
-(`create_port:fixed_ips:ip_address`). `field:networks:shared=True` compares an attribute of what is acted on.
+Names and meanings follow Neutron's policy reference, so overrides written for Neutron work here.
+There are rules for operations (`create_network`), attributes (`create_network:shared`) and
+sub-attributes (`create_port:fixed_ips:ip_address`). `field:networks:shared=True` compares an
+attribute of the target.
 """
 
 from __future__ import annotations
@@ -30,21 +31,24 @@ PARENT_READER = "(rule:admin_only) or (role:reader and rule:ext_parent_owner)"
 
 
 class FieldCheck(oslo.Check):
-    """`field:RESOURCE:ATTRIBUTE=VALUE` and `=~PATTERN`, about an attribute of the target (Neutron's own kind of check)."""
+    """Neutron's `field:RESOURCE:ATTRIBUTE=VALUE` check on an attribute of the target.
+
+    The form `=~PATTERN` matches a regular expression.
+    """
 
     def __call__(
         self, target: Mapping[str, Any], creds: Mapping[str, Any], *others: object, **more: object
     ) -> bool:
-        """Whether it holds."""
+        """Return True if the target's attribute matches."""
         del creds, others, more
         _, _, comparison = self.match.partition(":")
-        name, _, wanted = comparison.rpartition("=")
+        name, _, expected = comparison.rpartition("=")
         value = target.get(name)
         if value is None:
             return False
-        if wanted.startswith("~"):
-            return re.match(wanted[1:], str(value)) is not None
-        return str(value) == wanted
+        if expected.startswith("~"):
+            return re.match(expected[1:], str(value)) is not None
+        return str(value) == expected
 
 
 oslo.register("field", FieldCheck)

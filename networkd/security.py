@@ -1,7 +1,7 @@
-"""Rules of security groups: which combinations make sense. Pure.
+"""Validation of security group rules. Pure.
 
-A rule speaks of one direction, one version of IP, perhaps a protocol with its ports (of ICMP: type and code), and perhaps one
-remote: a prefix, another group or a group of addresses.
+A rule has one direction and one IP version. It may have a protocol with ports, or an ICMP type and
+code. It may also have one remote: a prefix, a security group or an address group.
 """
 
 from __future__ import annotations
@@ -33,7 +33,10 @@ SAME_ALL = (*SAME, "remote_group_id", "remote_address_group_id")
 
 
 def protocol(value: Any, name: str) -> str | None:
-    """A protocol's name or number as text; None for any. Raises Fault 400."""
+    """Normalise a protocol name or number to a string, or to None for any protocol.
+
+    An unsupported protocol raises a 400 fault.
+    """
     if value is None or (isinstance(value, str) and value in {"", "any"}):
         return None
     text = (
@@ -52,7 +55,7 @@ def protocol(value: Any, name: str) -> str | None:
 
 
 def port_value(value: Any, name: str) -> int | None:
-    """A port, or a type or code of ICMP. Raises Fault 400."""
+    """Validate a port number or an ICMP type or code, or raise a 400 fault."""
     if value is None:
         return None
     try:
@@ -62,20 +65,25 @@ def port_value(value: Any, name: str) -> int | None:
 
 
 def ethertype(value: Any, name: str) -> str:
-    """`IPv4` or `IPv6`, in any case. Raises Fault 400."""
-    found = {"ipv4": "IPv4", "ipv6": "IPv6"}.get(value.lower()) if isinstance(value, str) else None
-    if found is None:
+    """Normalise `IPv4` or `IPv6`, ignoring case. Other values raise a 400 fault."""
+    normalised = (
+        {"ipv4": "IPv4", "ipv6": "IPv6"}.get(value.lower()) if isinstance(value, str) else None
+    )
+    if normalised is None:
         del name
         raise bad(
             f"Security group rule for ethertype '{str(value)[:80]}' not supported. Allowed values are"
             " ['IPv4', 'IPv6'].",
             "SecurityGroupRuleInvalidEtherType",
         )
-    return found
+    return normalised
 
 
 def prefix(value: Any, name: str) -> str | None:
-    """A prefix; an address is one of full length. Raises Fault 400."""
+    """Validate a remote prefix, or raise a 400 fault.
+
+    A single address becomes a full-length prefix.
+    """
     if value is None or value == "":
         return None
     if isinstance(value, str) and "%" not in value:
@@ -88,12 +96,12 @@ def prefix(value: Any, name: str) -> str | None:
 
 
 def normal(text: str | None) -> str | None:
-    """A prefix without host bits."""
+    """Return a prefix with its host bits cleared."""
     return None if text is None else str(ipaddress.ip_network(text, strict=False))
 
 
 def check(rule: Mapping[str, Any]) -> None:
-    """Raise Fault 400 for a rule whose parts do not go together."""
+    """Raise a 400 fault if the fields of a rule are inconsistent."""
     kind = rule["protocol"]
     version = 4 if rule["ethertype"] == "IPv4" else 6
     if kind in ONLY_V6 and version == 4:
@@ -158,16 +166,16 @@ def _bad(kind: str, message: str) -> NetworkFault:
     return bad(message, f"SecurityGroup{kind}")
 
 
-def same(one: Mapping[str, Any], other: Mapping[str, Any]) -> bool:
-    """Whether two rules of a group say the same."""
-    return all(_shape(name, one) == _shape(name, other) for name in SAME_ALL)
+def same(rule: Mapping[str, Any], other: Mapping[str, Any]) -> bool:
+    """Return True if two rules of a group are equivalent."""
+    return all(_shape(name, rule) == _shape(name, other) for name in SAME_ALL)
 
 
 def _shape(name: str, rule: Mapping[str, Any]) -> Any:
     value = rule[name]
     if name == "remote_ip_prefix":
-        found = normal(value)
-        return None if found in {"0.0.0.0/0", "::/0"} else found
+        cidr = normal(value)
+        return None if cidr in {"0.0.0.0/0", "::/0"} else cidr
     if name == "protocol" and value is not None:
         # Neutron accepts `ip` beside a rule without a protocol, such as the default egress rule.
         number = number_of(value, rule["ethertype"])

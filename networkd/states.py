@@ -1,6 +1,6 @@
-"""States of ports: {event: in which states it may happen, what it leads to}. Pure.
+"""Port state machine: each event with its source states and its target state. Pure.
 
-A floating address has none of its own: it is up while the router is that it goes through.
+A floating IP has no state of its own. It is active while its router is up.
 """
 
 from __future__ import annotations
@@ -10,14 +10,12 @@ from enum import Enum
 from core.sql.states import step
 
 ACTIVE, DOWN, NOT_APPLICABLE = "ACTIVE", "DOWN", "N/A"
-ERROR = (
-    "ERROR"  # shown of what a host says that it cannot make as it should be; nothing is kept in it
-)
+ERROR = "ERROR"  # Displayed for a resource that a host failed to set up. It is never stored.
 
 
 class PortEvent(Enum):
-    """What happens to a port."""
+    """Events that change the status of a port."""
 
-    BOUND = step(DOWN, DOWN, ACTIVE)  # to another host, or to none
+    BOUND = step(DOWN, DOWN, ACTIVE)  # The port was bound to another host, or unbound.
     WIRED = step(ACTIVE, DOWN)
     UNWIRED = step(DOWN, ACTIVE)

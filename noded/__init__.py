@@ -1,1 +1,1 @@
-"""The daemon of a node: its background work and its membership of the cluster."""
+"""The node daemon, which runs background work and manages cluster membership."""

@@ -1,7 +1,7 @@
-"""The cluster's own certificate authority: made on the keeper, whose key never leaves it.
+"""The cluster's certificate authority, whose key never leaves the primary node.
 
-Ed25519 throughout. Certificates do not expire in practice: a node is put out by the list of nodes, at
-once, and not by a date that a wrong clock could bring early.
+All keys are Ed25519. Certificates effectively never expire. A node is revoked immediately through
+the membership list, not by a date that a wrong clock could reach early.
 """
 
 from __future__ import annotations
@@ -41,7 +41,7 @@ AFTER = dt.datetime(2200, 1, 1, tzinfo=dt.UTC)
 
 
 def make_authority(directory: Path, installation: str) -> None:
-    """A new authority: its certificate for everybody, its key for the keeper alone."""
+    """Create the authority's public certificate and the primary node's signing key."""
     make_directory(directory)
     key = Ed25519PrivateKey.generate()
     certificate = _certificate(
@@ -52,7 +52,7 @@ def make_authority(directory: Path, installation: str) -> None:
 
 
 def make_key(directory: Path) -> bytes:
-    """This node's own key, made once; returns its public half as PEM."""
+    """Create this node's private key if it is missing, and return the public key as PEM."""
     make_directory(directory)
     path = directory / KEY
     if not path.exists():
@@ -63,7 +63,11 @@ def make_key(directory: Path) -> bytes:
 
 
 def issue(directory: Path, name: str, public_pem: bytes) -> bytes:
-    """A certificate for a node, as PEM. Raises Refused for what is no Ed25519 key."""
+    """Issue a PEM certificate for a node.
+
+    Raises:
+        Refused: The public key is not a valid Ed25519 key, or this is not the primary node.
+    """
     try:
         public = load_pem_public_key(public_pem)
     except ValueError as error:
@@ -76,14 +80,14 @@ def issue(directory: Path, name: str, public_pem: bytes) -> bytes:
 
 
 def store_certificate(directory: Path, certificate: bytes, authority: bytes) -> None:
-    """Keep what a keeper has issued."""
+    """Store this node's certificate and the authority's certificate durably."""
     make_directory(directory)
     write_durably(directory / AUTHORITY, authority)
     write_durably(directory / CERTIFICATE, certificate)
 
 
 def fingerprint(authority_pem: bytes) -> bytes:
-    """SHA-256 of an authority's certificate. Raises Corrupt."""
+    """Return the SHA-256 digest of an authority certificate, or raise Corrupt."""
     try:
         certificate = x509.load_pem_x509_certificate(authority_pem)
     except ValueError as error:
@@ -92,12 +96,16 @@ def fingerprint(authority_pem: bytes) -> bytes:
 
 
 def sign(directory: Path, roster: Membership) -> Signed:
-    """Sign a list of nodes. Raises Refused on a node that is not the keeper."""
+    """Sign a membership list. Raises Refused on any node but the primary."""
     return Signed(roster, _load_key(directory / AUTHORITY_KEY).sign(signed_bytes(roster)))
 
 
 def verify(authority_pem: bytes, data: bytes | memoryview) -> Signed:
-    """Decode a list and check that the keeper has signed it. Raises Corrupt."""
+    """Decode a membership list and verify the primary node's signature.
+
+    Raises:
+        Corrupt: The list is malformed or the signature is invalid.
+    """
     signed = decode_signed(data)
     public = x509.load_pem_x509_certificate(authority_pem).public_key()
     assert isinstance(public, Ed25519PublicKey)
@@ -109,7 +117,7 @@ def verify(authority_pem: bytes, data: bytes | memoryview) -> Signed:
 
 
 def store_roster(directory: Path, signed: Signed) -> None:
-    """Replace the list of nodes, durably."""
+    """Replace the stored membership list durably."""
     write_durably(directory / ROSTER, encode_signed(signed))
 
 

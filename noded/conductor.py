@@ -1,4 +1,7 @@
-"""What the node daemon does about a change of the ring: on the keeper it leads it, everywhere it keeps to the throttle."""
+"""Ring changes in the node daemon.
+
+The primary node drives each change, and every node follows the throttle.
+"""
 
 from __future__ import annotations
 
@@ -19,7 +22,7 @@ IDLE_EVERY_S = 1.0
 
 
 class RingFiles:
-    """What the conductor keeps: the ring directory of this machine."""
+    """The conductor's persistent state, stored in this machine's ring directory."""
 
     def __init__(self, env: Env, store: RingStore) -> None:
         self._env = env
@@ -27,7 +30,7 @@ class RingFiles:
         self._newest: Epoch | None = None
 
     def newest(self) -> Epoch:
-        """The newest epoch on disk. Raises Corrupt without one."""
+        """Return the newest epoch on disk, raising Corrupt if there is none."""
         numbers = self._store.numbers()
         if self._newest is None or not numbers or numbers[-1] != self._newest.number:
             self._newest = self._store.current()
@@ -36,52 +39,66 @@ class RingFiles:
         return self._newest
 
     def publish(self, epoch: Epoch) -> None:
-        """Keep a new epoch durably. Raises OSError, Conflict."""
+        """Store a new epoch durably.
+
+        Raises:
+            OSError: The file cannot be written.
+            Conflict: The epoch conflicts with a stored one.
+        """
         self._store.publish(epoch)
 
     def keep(self, epoch: Epoch) -> None:
-        """Keep one that others had. Raises OSError, Conflict."""
+        """Store an epoch that was received from another node.
+
+        Raises:
+            OSError: The file cannot be written.
+            Conflict: The epoch conflicts with a stored one.
+        """
         self._store.keep(epoch)
 
     @property
     def active(self) -> bool:
-        """The operator has applied a ring that has not been reached."""
+        """True if the operator has applied a target ring that is not yet reached."""
         return self._store.goal() is not None
 
     @property
     def paused(self) -> bool:
-        """Nothing may move now."""
+        """True if data movement is paused."""
         return self._store.throttle().paused
 
     @property
     def turning_back(self) -> bool:
-        """The change was aborted."""
+        """True if the ring change was aborted and is being reverted."""
         goal = self._store.goal()
         return goal is not None and goal.back
 
     @property
     def wanted(self) -> set[int] | None:
-        """Ids of the devices that the goal gives data to; None without a goal."""
+        """The IDs of the devices with weight in the target ring, or None without a target."""
         goal = self._store.goal()
         if goal is None:
             return None
         return {device.id for device in goal.draft.devices if device.weight > 0}
 
     async def next_epoch(self) -> Epoch | None:
-        """The next epoch on the way; the goal ends with the last one."""
+        """Return the next epoch towards the target ring, or None if there is none.
+
+        Reaching the target also clears it.
+        """
         goal = self._store.goal()
         if goal is None:
             return None
         newest = self.newest()
 
         def build() -> Epoch | None:
-            from ring.build import next_epoch  # numpy, which only a change of the ring needs
+            # Imports numpy, which only a ring change needs.
+            from ring.build import next_epoch
 
             return next_epoch(goal.draft.as_wide_as(newest), newest)
 
         following = await self._env.offload(build)
         if following is None:
-            with self._store.locked():  # another goal may be set at this moment
+            with self._store.locked():  # A new target may be set concurrently.
                 if self._store.goal() == goal:
                     self._store.end_goal()
                     log.info("the ring has reached its goal with epoch %d", newest.number)
@@ -89,7 +106,7 @@ class RingFiles:
 
 
 async def conduct(conductor: Conductor) -> None:
-    """Step for ever."""
+    """Advance the conductor in a loop, forever."""
     last: Progress | None = None
     while True:
         try:
@@ -101,7 +118,7 @@ async def conduct(conductor: Conductor) -> None:
 
 
 async def follow_throttle(store: RingStore, agent: Agent) -> None:
-    """Let data move as fast as the operator wants."""
+    """Apply the operator's pause and rate limit to the repair agent, forever."""
     while True:
         try:
             throttle = store.throttle()

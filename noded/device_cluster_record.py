@@ -1,7 +1,8 @@
-"""What a machine's devices have with them of the cluster, for the day when its data directory is put back from an older copy.
+"""Copies of cluster state on devices, used after a data directory is restored.
 
-Each device keeps the ring that it has followed (`objectd.state`), and beside it the signed list of nodes. Before the daemons start, what the
-devices know better is taken from them: so the machine neither looks for nodes that are no more nor refuses those that it has forgotten.
+Each device stores the ring that it last followed (`objectd.state`) and the signed membership list.
+Before the daemons start, any newer state is taken from the devices. A machine restored from an
+older copy therefore neither contacts removed nodes nor rejects nodes that joined later.
 """
 
 from __future__ import annotations
@@ -26,7 +27,7 @@ from ring.store import RingStore
 log = logging.getLogger("ringstack.noded")
 
 EVERY_S = 1.0
-RING = "ring"  # of `objectd.state`, whose modules are not needed for it
+RING = "ring"  # File name from `objectd.state`, repeated here to avoid importing it.
 
 
 class _Identity(msgspec.Struct):
@@ -35,10 +36,10 @@ class _Identity(msgspec.Struct):
 
 
 def device_paths(installation: Installation) -> list[Path]:
-    """Directories of this machine's devices that are there, and are those of this cloud."""
+    """Return the directories of this machine's devices that exist and match this cloud."""
     config = installation.config()
     epoch = RingStore(installation.ring).current()
-    found = []
+    paths = []
     for device in devices_of(epoch.devices, config.node) if epoch else ():
         path = installation.device_path(device.path)
         try:
@@ -46,43 +47,52 @@ def device_paths(installation: Installation) -> list[Path]:
         except (OSError, msgspec.MsgspecError):
             continue
         if (identity.device, identity.installation) == (device.id, config.installation):
-            found.append(path)
-    return found
+            paths.append(path)
+    return paths
 
 
 def known_later(installation: Installation) -> Device | None:
-    """One of this machine's devices as the newest ring on them has it, when this directory is older than that ring."""
-    ours = RingStore(installation.ring).current()
-    if ours is None:
+    """Return a local device's entry in the newest ring stored on the devices.
+
+    Return None unless that ring is newer than the data directory's.
+    """
+    local_ring = RingStore(installation.ring).current()
+    if local_ring is None:
         return None
-    own = {(one.id, one.path) for one in devices_of(ours.devices, installation.config().node)}
-    newest = ours
+    local_devices = {
+        (device.id, device.path)
+        for device in devices_of(local_ring.devices, installation.config().node)
+    }
+    newest = local_ring
     for path in device_paths(installation):
-        with contextlib.suppress(Corrupt, OSError):  # `take_newer` says so
+        with contextlib.suppress(Corrupt, OSError):  # `take_newer` logs this error.
             ring = decode_epoch((path / RING).read_bytes(), f"the ring on {path}")
             newest = ring if ring.number > newest.number else newest
-    known = (one for one in newest.devices if (one.id, one.path) in own)
-    return None if newest is ours else next(known, None)
+    matches = (device for device in newest.devices if (device.id, device.path) in local_devices)
+    return None if newest is local_ring else next(matches, None)
 
 
-def older_than(installation: Installation, known: Device) -> str:
-    """What to do with a directory that is older than the ring on its devices."""
+def older_than(installation: Installation, device: Device) -> str:
+    """Return the error message for a data directory older than its devices' ring."""
     return (
-        f"{installation.data} is older than the ring on its devices, where this machine is {known.node}: "
-        f"start it so (`ringstack up --name {known.node} --zone {known.zone}`), or put back a later copy"
+        f"{installation.data} is older than the ring on its devices, where this machine is {device.node}: "
+        f"start it so (`ringstack up --name {device.node} --zone {device.zone}`), or put back a later copy"
     )
 
 
 def take_newer(installation: Installation) -> None:
-    """Take the newest ring and list of nodes that the devices have. What cannot be read is passed over: others may tell it.
+    """Adopt the newest ring and membership list that the devices hold.
 
-    Raises Refused when this directory is from before the cluster: without the authority's key nobody could be believed. So it does when it
-    is from before the machine took another name.
+    Unreadable copies are skipped, because other nodes can supply the same state.
+
+    Raises:
+        Refused: The data directory predates the cluster and so lacks the authority's key, or it
+            predates a rename of this machine.
     """
     store, trust = RingStore(installation.ring), Trust(installation.identity)
-    node, known = installation.config().node, known_later(installation)
-    if known is not None and known.node != node:
-        raise Refused("OlderThanName", older_than(installation, known))
+    node, newer_entry = installation.config().node, known_later(installation)
+    if newer_entry is not None and newer_entry.node != node:
+        raise Refused("OlderThanName", older_than(installation, newer_entry))
     for path in device_paths(installation):
         try:
             if (path / RING).exists():
@@ -92,7 +102,7 @@ def take_newer(installation: Installation) -> None:
                     sorted(nodes - {node}),
                     ring.number > max(store.numbers(), default=0),
                 )
-                # an older ring of one node may have this one's former name
+                # An older single-node ring may list this node under its former name.
                 if others and not trust.exists and (is_newer or len(nodes) > 1):
                     raise Refused(
                         "OlderThanCluster",
@@ -105,7 +115,8 @@ def take_newer(installation: Installation) -> None:
             if trust.exists and (path / ROSTER).exists():
                 signed = (path / ROSTER).read_bytes()
                 if decode_signed(signed).roster.version > trust.roster().version:
-                    from noded.gossip import take_roster  # much to load, for a rare day
+                    # Imported late, because it is expensive and rarely needed.
+                    from noded.gossip import take_roster
 
                     take_roster(trust, store, signed)
         except (Corrupt, Conflict, OSError) as error:
@@ -113,7 +124,7 @@ def take_newer(installation: Installation) -> None:
 
 
 def give(installation: Installation, data: bytes) -> None:
-    """Leave the list of nodes with every device that has an older one, or none."""
+    """Write the membership list to every device that has an older one or none."""
     version = decode_signed(data).roster.version
     for path in device_paths(installation):
         target = path / ROSTER
@@ -125,13 +136,13 @@ def give(installation: Installation, data: bytes) -> None:
 
 
 async def give_for_ever(installation: Installation, trust: Trust) -> None:
-    """Whenever the list or the ring has changed."""
-    given: tuple[int, int] | None = None
+    """Copy the membership list to the devices each time it or the ring changes."""
+    last_copied: tuple[int, int] | None = None
     while True:
         rings = RingStore(installation.ring).numbers()
         now = (trust.roster().version, max(rings, default=0))
-        if now != given:
+        if now != last_copied:
             data = (trust.directory / ROSTER).read_bytes()
             await asyncio.to_thread(give, installation, data)
-            given = now
+            last_copied = now
         await asyncio.sleep(EVERY_S)

@@ -1,10 +1,15 @@
-"""How rings, throttles, lists of nodes and keys reach every node: each asks all others for newer ones, again and again.
+"""Gossip of rings, throttles, membership lists and keys between nodes.
 
-Asking is enough: a node that was away catches up when it asks, and nobody has to know who needs what.
-What is fetched is checked (checksum of the ring file, the keeper's signature of the list) before it is
-stored. A node whose list was put back from an older copy does not know the others, and refuses their links: they
-tell it the newer one, which it believes for its signature. Daemons that talk to each other exchange rings too, with every frame that shows a difference; this
-is for nodes that nobody talks to, and for the list.
+Every node regularly polls all others for newer versions. Polling is sufficient: a node that was
+offline catches up on its next poll, and no node tracks the others' needs. Fetched data is verified
+before it is stored, using the ring file's checksum and the primary node's signature on the list.
+
+A node whose membership list was restored from an older copy does not know the newer nodes and
+rejects their connections. Those nodes push the newer list to it, and it trusts the list's
+signature.
+
+Daemons that communicate also exchange rings whenever a frame reveals a difference. Gossip covers
+nodes that receive no traffic, and the membership list.
 """
 
 from __future__ import annotations
@@ -35,9 +40,10 @@ TELL_S = 2.0
 
 
 class Gossip:
-    """Links to all other nodes, and what they have that is newer.
+    """Poller that fetches newer cluster state from all other nodes.
 
-    `on_return` is told the names of nodes that answer and did not before, again until it returns True.
+    `on_return` is called with the names of nodes that have become reachable again. The call is
+    repeated until it returns True.
     """
 
     def __init__(
@@ -57,42 +63,47 @@ class Gossip:
         self._key = installation.secrets().cluster_key
         self._store = RingStore(installation.ring)
         self._keys = SharedKeys(installation)
-        self._compared: dict[str, tuple[bytes, bytes]] = {}  # digests: theirs and ours
+        # Key digests at the last comparison, by node: the remote one and the local one.
+        self._compared: dict[str, tuple[bytes, bytes]] = {}
         self._links: dict[Member, Link] = {}
         self._telling: dict[str, asyncio.Task[None]] = {}
 
     async def run_for_ever(self) -> None:
-        """Ask everybody, about once a second."""
+        """Poll all other nodes about once a second, forever."""
         while True:
             await asyncio.sleep(EVERY_S * (0.75 + 0.5 * self._env.random()))
             await self.once()
 
     async def once(self) -> None:
-        """Ask every other node once; those that do not answer are asked again next time."""
-        if not self._answering:  # we were away: who counts is asked before anything is believed
+        """Poll every other node once. Unreachable nodes are retried in the next round."""
+        # This node was offline, so update the membership list before trusting any other data.
+        if not self._answering:
             await asyncio.gather(*map(self._ask_list, self._others()), return_exceptions=True)
         others = self._others()
         for member in set(self._links) - set(others):
             self._links.pop(member).close()
-        results = await asyncio.gather(*(self._ask(one) for one in others), return_exceptions=True)
-        answering = {one.name for one, good in zip(others, results, strict=True) if good is None}
+        results = await asyncio.gather(
+            *(self._ask(peer) for peer in others), return_exceptions=True
+        )
+        answering = {peer.name for peer, good in zip(others, results, strict=True) if good is None}
         fresh = answering - self._answering
         self._answering = answering if not fresh or self._on_return(fresh) else answering - fresh
         for member, result in zip(others, results, strict=True):
             if isinstance(result, RingstackError):
                 log.debug("node %s: %s", member.name, result.message)
                 self._begin_to_tell(member)
-            elif isinstance(result, OSError):  # a full disk, say, on which repair has to go on
+            # For example a full disk, which must not stop repair.
+            elif isinstance(result, OSError):
                 log.warning("what node %s has cannot be kept here: %s", member.name, result)
             elif result is not None:
                 raise result
 
     def _others(self) -> list[Member]:
         roster = self._trust.roster()
-        return [one for one in roster.members if one.name != self._node]
+        return [member for member in roster.members if member.name != self._node]
 
     async def _ask_list(self, member: Member) -> tuple[Link, wire.NodeStatus]:
-        """What a node has; its list is taken if it is newer."""
+        """Return a node's link and status, and adopt its membership list if it is newer."""
         link = self._links.get(member)
         if link is None:
             link = Link(self._env, member.address, self._key, trust=self._trust, node=member.name)
@@ -111,26 +122,32 @@ class Gossip:
         if standing.ring > (numbers[-1] if numbers else 0):
             body = await ask(link, wire.EPOCH, wire.encode(standing.ring))
             self._take_epoch(body, member.name)
-        keeper = self._trust.roster().keeper
-        if keeper in {member.name, self._node} and standing.keys not in {b"", self._keys.digest()}:
+        primary_name = self._trust.roster().keeper
+        if primary_name in {member.name, self._node} and standing.keys not in {
+            b"",
+            self._keys.digest(),
+        }:
             await self._compare_keys(link, member.name, standing.keys)
 
-    async def _compare_keys(self, link: Link, name: str, theirs: bytes) -> None:
-        """Take what a node has that we lack, once for what both have now."""
-        if self._compared.get(name) == (theirs, self._keys.digest()):
+    async def _compare_keys(self, link: Link, name: str, remote_digest: bytes) -> None:
+        """Fetch a node's keys and merge the missing ones, once per pair of digests."""
+        if self._compared.get(name) == (remote_digest, self._keys.digest()):
             return
         keys = wire.decode(await ask(link, wire.KEYS), dict[str, dict[int, bytes]])
         is_keeper = self._trust.roster().keeper == self._node
         changed = await self._env.offload(lambda: self._keys.take(keys, is_keeper=is_keeper))
         if changed:
             log.info("keys of %s from node %s", ", ".join(changed), name)
-        self._compared[name] = theirs, self._keys.digest()
+        self._compared[name] = remote_digest, self._keys.digest()
 
     async def _take_roster(self, data: bytes) -> None:
         await self._env.offload(lambda: take_roster(self._trust, self._store, data))
 
     def _begin_to_tell(self, member: Member) -> None:
-        """One that does not let us speak may be there all the same, and have an older list. Nobody waits for it."""
+        """Push the membership list to an unreachable node in the background.
+
+        The node may be running with an older list and rejecting this node's connections.
+        """
         if member.name not in self._telling:
             task = asyncio.create_task(self._tell_list(member))
             self._telling[member.name] = task
@@ -157,7 +174,7 @@ class Gossip:
         log.info("ring epoch %d from node %s", epoch.number, name)
 
     def close(self) -> None:
-        """Close all links."""
+        """Cancel pending pushes and close all links."""
         for task in self._telling.values():
             task.cancel()
         for link in self._links.values():
@@ -165,11 +182,16 @@ class Gossip:
 
 
 def take_roster(trust: Trust, store: RingStore, data: bytes) -> None:
-    """Keep a list of nodes if it is newer than ours, and signed. Raises Corrupt, and Conflict while ours is being changed."""
+    """Store a membership list if it is newer than the local one and correctly signed.
+
+    Raises:
+        Corrupt: The list or its signature is invalid.
+        Conflict: The local list is being changed.
+    """
     if decode_signed(data).roster.version <= trust.roster().version:
         return
     from noded import (
-        certificate_authority,  # loads the library of certificates, which is rarely needed
+        certificate_authority,  # Imports the certificate library, which is rarely needed.
     )
 
     signed = certificate_authority.verify((trust.directory / AUTHORITY).read_bytes(), data)
@@ -182,7 +204,12 @@ def take_roster(trust: Trust, store: RingStore, data: bytes) -> None:
 
 
 async def ask(link: Link, operation: int, body: bytes = b"") -> bytes:
-    """The body of an answer. Raises Unavailable, and Conflict when it is a refusal."""
+    """Send a request to a node and return the body of its reply.
+
+    Raises:
+        Unavailable: The node is unreachable or failed.
+        Conflict: The node rejected the request.
+    """
     try:
         async with asyncio.timeout(CALL_S):
             reply = await link.ask(operation, 0, b"", body)
@@ -193,5 +220,5 @@ async def ask(link: Link, operation: int, body: bytes = b"") -> bytes:
     if reply.status == wire.REFUSED:
         refusal = wire.decode(reply.body, wire.Refusal)
         raise Conflict(refusal.code, refusal.message)
-    what = "cannot be reached" if reply.status == LOST else f"answers {reply.status}"
-    raise Unavailable("NoAnswer", f"{link.address} {what}")
+    problem = "cannot be reached" if reply.status == LOST else f"answers {reply.status}"
+    raise Unavailable("NoAnswer", f"{link.address} {problem}")

@@ -1,4 +1,7 @@
-"""Small calls over TLS without a certificate, one to a connection: of a machine that wants to join, and to a node that does not know us."""
+"""TLS calls without a client certificate, with one call per connection.
+
+They are used by a joining node, and to reach a node that does not yet know this one.
+"""
 
 from __future__ import annotations
 
@@ -17,16 +20,21 @@ REDIRECTS_MAX = 2
 
 
 async def fetch_authority(address: str, fingerprint: bytes, *, wait_s: float = 0.0) -> bytes:
-    """The authority's certificate (PEM) from a node, if it is the one of the token. Raises Refused, Unavailable.
+    """Fetch the authority's PEM certificate and check it against a token's fingerprint.
 
-    A node that does not answer may just be starting: it is asked again for `wait_s`.
+    An unreachable node may still be starting, so the call is retried for `wait_s` seconds.
+
+    Raises:
+        Refused: The fingerprint does not match.
+        Unavailable: The node did not answer.
     """
     from noded import (
-        certificate_authority,  # loads the library of certificates, which is rarely needed
+        certificate_authority,  # Imports the certificate library, which is rarely needed.
     )
 
     context = _context()
-    context.verify_mode = ssl.CERT_NONE  # nothing is said before the fingerprint has been compared
+    # No secret is sent before the fingerprint has been compared.
+    context.verify_mode = ssl.CERT_NONE
     deadline = asyncio.get_running_loop().time() + wait_s
     while True:
         try:
@@ -43,7 +51,14 @@ async def fetch_authority(address: str, fingerprint: bytes, *, wait_s: float = 0
 
 
 async def join(address: str, pem: bytes, application: wire.JoinRequest) -> wire.JoinResponse:
-    """Apply at the keeper, which any node names. Raises Refused, Conflict, Unavailable, Corrupt."""
+    """Send a join request, following any node's redirect to the primary node.
+
+    Raises:
+        Refused: The server belongs to another cluster.
+        Conflict: The primary node rejected the request.
+        Unavailable: No primary node answered.
+        Corrupt: The reply is malformed.
+    """
     context = _context()
     context.load_verify_locations(cadata=pem.decode("ascii"))
     context.verify_mode = ssl.CERT_REQUIRED
@@ -56,7 +71,13 @@ async def join(address: str, pem: bytes, application: wire.JoinRequest) -> wire.
 
 
 async def tell_list(address: str, pem: bytes, signed: bytes) -> None:
-    """Give a node a list of nodes that may be newer than its own. Raises Refused, Conflict, Unavailable."""
+    """Send a node a signed membership list that may be newer than its own.
+
+    Raises:
+        Refused: The node belongs to another cluster.
+        Conflict: The node rejected the list.
+        Unavailable: The node did not answer.
+    """
     context = _context()
     context.load_verify_locations(cadata=pem.decode("ascii"))
     context.verify_mode = ssl.CERT_REQUIRED
@@ -66,7 +87,7 @@ async def tell_list(address: str, pem: bytes, signed: bytes) -> None:
 def _context() -> ssl.SSLContext:
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     context.minimum_version = ssl.TLSVersion.TLSv1_3
-    context.check_hostname = False  # certificates name nodes, not hosts
+    context.check_hostname = False  # Certificates identify nodes, not host names.
     return context
 
 

@@ -1,7 +1,7 @@
-"""Join tokens: text that lets one machine in, once, within a time.
+"""Join tokens: single-use, time-limited strings that admit one machine.
 
-A token carries the fingerprint of the authority, so that the machine knows whom it gives its secret to,
-and a secret, of which only a hash is kept.
+A token contains a secret, of which only a hash is stored. It also contains the authority's
+fingerprint, so that the machine can verify the cluster before sending the secret.
 """
 
 from __future__ import annotations
@@ -25,19 +25,19 @@ TOKENS_MAX = 1000
 
 
 class StoredToken(msgspec.Struct, frozen=True):
-    """What is stored of a token."""
+    """The stored form of a token: the secret's digest and the expiry time."""
 
     digest: bytes
     until_us: int
 
 
 def encode_token(fingerprint: bytes, secret: bytes) -> str:
-    """The text that a person copies."""
+    """Return the token string that the operator copies."""
     return PREFIX + base64.urlsafe_b64encode(fingerprint + secret).decode()
 
 
 def decode_token(text: str) -> tuple[bytes, bytes]:
-    """Fingerprint and secret. Raises Refused."""
+    """Return a token's fingerprint and secret, raising Refused if it is malformed."""
     try:
         data = base64.urlsafe_b64decode(text.strip().removeprefix(PREFIX))
     except (ValueError, binascii.Error):
@@ -48,25 +48,29 @@ def decode_token(text: str) -> tuple[bytes, bytes]:
 
 
 def keep(directory: Path, secret: bytes, *, until_us: int, now_us: int) -> None:
-    """Remember a token until it is used or too old. Raises Refused when there are very many."""
-    kept = [one for one in _load(directory) if one.until_us > now_us]
-    if len(kept) >= TOKENS_MAX:
+    """Store a token until it is used or expires.
+
+    Raises:
+        Refused: There are already `TOKENS_MAX` unused tokens.
+    """
+    unexpired = [token for token in _load(directory) if token.until_us > now_us]
+    if len(unexpired) >= TOKENS_MAX:
         raise Refused("TooManyTokens", "there are too many tokens that nobody has used")
-    _store(directory, [*kept, StoredToken(_digest(secret), until_us)])
+    _store(directory, [*unexpired, StoredToken(_digest(secret), until_us)])
 
 
 def check(directory: Path, secret: bytes, now_us: int) -> None:
-    """Raises Refused unless the token is known and fresh."""
+    """Raise Refused unless the token is stored and has not expired."""
     digest = _digest(secret)
-    known = [one for one in _load(directory) if hmac.compare_digest(one.digest, digest)]
-    if not any(one.until_us > now_us for one in known):
+    matches = [token for token in _load(directory) if hmac.compare_digest(token.digest, digest)]
+    if not any(token.until_us > now_us for token in matches):
         raise Refused("BadToken", "the token is unknown, used or too old: make another one")
 
 
 def use(directory: Path, secret: bytes) -> None:
-    """Forget a token."""
+    """Delete a token, so that it cannot be used again."""
     digest = _digest(secret)
-    _store(directory, [one for one in _load(directory) if one.digest != digest])
+    _store(directory, [token for token in _load(directory) if token.digest != digest])
 
 
 def _digest(secret: bytes) -> bytes:
@@ -80,5 +84,5 @@ def _load(directory: Path) -> list[StoredToken]:
         return []
 
 
-def _store(directory: Path, kept: list[StoredToken]) -> None:
-    write_durably(directory / FILE, msgspec.json.encode(kept))
+def _store(directory: Path, tokens: list[StoredToken]) -> None:
+    write_durably(directory / FILE, msgspec.json.encode(tokens))

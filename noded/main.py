@@ -1,8 +1,8 @@
-"""The node daemon: one for each machine, for all that no client waits for.
+"""Entry point of the node daemon, which runs each machine's background work.
 
-`python -m noded.main --data DIR`. It repairs the devices of its own node, fetches newer rings and lists of
-nodes from the others, lets machines join, and one of them sweeps the whole cluster. Nothing that a client
-is told depends on it: it may be down at any time, and the work waits.
+Run it with `python -m noded.main --data DIR`. It repairs its node's devices, fetches newer rings
+and membership lists, and admits joining nodes. One node daemon also sweeps the whole cluster. No
+client response depends on it: it may be down at any time, and its work is only delayed.
 """
 
 from __future__ import annotations
@@ -37,11 +37,11 @@ from store.sweep import agent as sweep
 
 log = logging.getLogger("ringstack.noded")
 
-NICE = 5  # its work gives way to that of clients, where processors are few
+NICE = 5  # Lower priority, so that client requests come first when CPUs are scarce.
 
 
 async def serve(data: Path) -> None:
-    """Run until told to stop."""
+    """Run the daemon until it is signalled to stop."""
     installation = Installation(data)
     config = installation.config()
     env = RealEnv()
@@ -82,7 +82,8 @@ async def serve(data: Path) -> None:
         asyncio.create_task(scrape_for_ever(env, installation)),
         asyncio.create_task(
             expiration.run_for_ever(
-                lambda: cluster.epoch.devices[0].node == config.node,  # one runner is enough
+                # Only one node needs to run expiration.
+                lambda: cluster.epoch.devices[0].node == config.node,
                 store.time.now_us,
             )
         ),
@@ -102,15 +103,19 @@ async def serve(data: Path) -> None:
         tasks.append(asyncio.create_task(daemon.watch_membership(trust, server.frames)))
         tasks.append(asyncio.create_task(device_cluster_record.give_for_ever(installation, trust)))
     daemon.report_ready({"metrics": metrics_port})
-    told = asyncio.create_task(daemon.wait_for_signal(asyncio.Event()))
-    await daemon.while_running(told, tasks)  # without repair nobody would miss what is lost
+    stop_signal = asyncio.create_task(daemon.wait_for_signal(asyncio.Event()))
+    # Exit if a task dies, because without repair no lost data would be noticed.
+    await daemon.while_running(stop_signal, tasks)
     for task in tasks:
         task.cancel()
     cluster.close()
 
 
 def welcome(rings: RingStore, nodes: set[str]) -> bool:
-    """On the keeper: nodes that were said to be lost have come back, and their devices are staged again. False to be asked again."""
+    """Stage the devices of returning nodes that were declared lost.
+
+    This takes effect on the primary node. Return False if the call should be retried.
+    """
     try:
         if rings.has_draft() and rings.take_back(nodes):
             log.warning("devices of nodes that were lost are back: see `ringstack ring plan`")
@@ -121,7 +126,7 @@ def welcome(rings: RingStore, nodes: set[str]) -> bool:
 
 
 def forget_old_devices(installation: Installation, epoch: Epoch) -> None:
-    """Devices that have left the ring for good may be used again as new ones."""
+    """Delete the records of devices that have left the ring, so they can be reused."""
     ids = {device.id for device in epoch.devices}
     for path in installation.known.glob("device-*"):
         number = path.name.removeprefix("device-").partition(".")[0]

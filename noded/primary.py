@@ -1,7 +1,7 @@
-"""What only the keeper does: make the cluster's authority, let machines in, put nodes out.
+"""Primary node operations: create the authority, and admit and remove nodes.
 
-The keeper is the node that made the cloud. Every change of the list of nodes is made under the ring's
-lock, next to the wanted state of the ring, so that two of them cannot cross.
+The primary node is the node that created the cloud. Every change to the membership list is made
+under the ring's lock, together with the staged ring, so that changes cannot interleave.
 """
 
 from __future__ import annotations
@@ -32,11 +32,14 @@ TOKEN_S = 3600
 
 
 def found(installation: Installation, config: Config) -> None:
-    """Make this node the keeper of a cluster of one, listed at the address that it has now. Needs `cluster_listen`."""
+    """Make this node the primary of a one-node cluster, listed at its current address.
+
+    `config.cluster_listen` must be set.
+    """
     directory, address = installation.identity, f"tls:{config.cluster_listen}"
     if (directory / ROSTER).exists():
         old = roster_of(installation)
-        if all(one.address != address for one in old.members):
+        if all(listed.address != address for listed in old.members):
             signed = certificate_authority.sign(directory, old.with_address(config.node, address))
             certificate_authority.store_roster(directory, signed)
         return
@@ -52,7 +55,10 @@ def found(installation: Installation, config: Config) -> None:
 
 
 def take_name(installation: Installation, config: Config) -> None:
-    """Have a keeper that is alone certified and listed with the name and the zone of these settings. May be repeated."""
+    """Certify and list a lone primary node under the name and zone in `config`.
+
+    The operation is idempotent.
+    """
     directory, old = installation.identity, roster_of(installation)
     (listed,) = old.members
     certificate = certificate_authority.issue(
@@ -65,7 +71,7 @@ def take_name(installation: Installation, config: Config) -> None:
 
 
 def make_token(installation: Installation, now_us: int, valid_s: int = TOKEN_S) -> str:
-    """A token for one machine. Raises Refused on a node that is not the keeper."""
+    """Create a join token for one machine. Raises Refused on any node but the primary."""
     directory = installation.identity
     require_keeper(installation)
     secret = secrets.token_bytes(join_token.SECRET_BYTES)
@@ -77,12 +83,12 @@ def make_token(installation: Installation, now_us: int, valid_s: int = TOKEN_S) 
 
 
 def authority_pem(directory: Path) -> bytes:
-    """The authority's certificate."""
+    """Return the authority's certificate as PEM."""
     return (directory / AUTHORITY).read_bytes()
 
 
 def roster_of(installation: Installation) -> Membership:
-    """The newest list on this node. Raises Refused before the node belongs to a cluster."""
+    """Return this node's membership list, or raise Refused if it is in no cluster."""
     try:
         return decode_signed((installation.identity / ROSTER).read_bytes()).roster
     except FileNotFoundError:
@@ -92,7 +98,7 @@ def roster_of(installation: Installation) -> Membership:
 
 
 def require_keeper(installation: Installation) -> None:
-    """Raises Refused naming the keeper when this is another node."""
+    """Raise Refused, naming the primary node, unless this node is the primary."""
     roster = roster_of(installation)
     if installation.config().node != roster.keeper:
         member = roster.member(roster.keeper)
@@ -101,24 +107,31 @@ def require_keeper(installation: Installation) -> None:
 
 
 def require_newest(roster: Membership, epoch: Epoch | None) -> None:
-    """Raises Refused when the ring names nodes that the list does not know: a newer list would be overwritten.
+    """Raise Refused if the ring has nodes that the membership list lacks.
 
-    So it is for a moment after this node was put back to an older copy; the others tell it theirs.
+    A change would then overwrite a newer list. This happens briefly after a restore from an older
+    copy, until another node pushes its list.
     """
-    known = {member.name for member in roster.members} | set(roster.removed)
-    strangers = sorted({one.node for one in epoch.devices} - known) if epoch else []
-    if strangers:
+    listed = {member.name for member in roster.members} | set(roster.removed)
+    unlisted = sorted({device.node for device in epoch.devices} - listed) if epoch else []
+    if unlisted:
         raise Refused(
             "OldList",
-            f"this node's list of nodes lacks {', '.join(strangers)}, which the ring names: it is an older copy. "
+            f"this node's list of nodes lacks {', '.join(unlisted)}, which the ring names: it is an older copy. "
             "Wait until one of them has told the newer one",
         )
 
 
 def admit(installation: Installation, application: JoinRequest, now_us: int) -> JoinResponse:
-    """Let a machine in: certificate, list, devices staged. Raises Refused, Conflict, Corrupt.
+    """Admit a joining node: issue its certificate, list it and stage its devices.
 
-    The token is looked at and used up under the ring's lock: of many that come with it, one gets in.
+    The token is checked and consumed under the ring's lock, so only one of several concurrent
+    requests succeeds.
+
+    Raises:
+        Refused: The token, key or data format is invalid, or this node cannot admit others.
+        Conflict: The node conflicts with an existing one.
+        Corrupt: A local file is damaged.
     """
     require_keeper(installation)
     directory, store = installation.identity, RingStore(installation.ring)
@@ -140,7 +153,7 @@ def admit(installation: Installation, application: JoinRequest, now_us: int) -> 
         )
         draft = with_devices(store.draft(), epoch, application)
         signed = certificate_authority.sign(directory, roster)
-        # before anything lets it in: should we die here, the token is lost and not good for another machine
+        # Consume the token first. After a crash here, it is lost and cannot admit a second machine.
         join_token.use(directory, application.secret)
         store.write_draft(draft)
         certificate_authority.store_roster(directory, signed)
@@ -186,13 +199,13 @@ def key_files(installation: Installation) -> dict[str, bytes]:
 
 
 def with_devices(draft: Draft, epoch: Epoch, application: JoinRequest) -> Draft:
-    """The wanted ring with a new node's devices; what an earlier try left of them is replaced."""
+    """Return the staged ring with a new node's devices, replacing any earlier attempt's."""
     member = application.member
     if devices_of(epoch.devices, member.name):
         raise Conflict("NodeHasDevices", f"the ring has devices of a node {member.name} already")
     for device in devices_of(draft.devices, member.name):
         draft = draft.without_device(device.id)
-    taken = [device.id for device in (*draft.devices, *draft.lost, *epoch.devices)]
+    used_ids = [device.id for device in (*draft.devices, *draft.lost, *epoch.devices)]
     listen = member.address.removeprefix("tls:")
     for device in new_devices(
         application.devices,
@@ -201,16 +214,21 @@ def with_devices(draft: Draft, epoch: Epoch, application: JoinRequest) -> Draft:
         region=member.ring_region,
         listen=("tcp:" if application.plain_links else "tls:") + listen,
         objectd_count=application.objectd_count,
-        first_id=1 + max(taken, default=-1),
+        first_id=1 + max(used_ids, default=-1),
     ):
         draft = draft.with_device(device)
     return draft
 
 
 def readdress(installation: Installation, name: str, address: str) -> Readdressed:
-    """Have everybody reach a node at another address (`tls:HOST:PORT`) from now on; nothing moves. May be repeated.
+    """Change a node's address (`tls:HOST:PORT`) without moving any data.
 
-    Its devices keep their ports. Raises Refused, NotFound, and Conflict while the ring changes.
+    Its devices keep their port numbers. The operation is idempotent.
+
+    Raises:
+        Refused: This is not the primary node, or its list is outdated.
+        NotFound: The node is unknown.
+        Conflict: A ring change is in progress, or the address is in use.
     """
     require_keeper(installation)
     directory, store = installation.identity, RingStore(installation.ring)
@@ -222,25 +240,31 @@ def readdress(installation: Installation, name: str, address: str) -> Readdresse
                 "RingChanges",
                 "the ring is being changed: wait for the end (`ringstack ring status`), or turn back (`ringstack ring abort`)",
             )
-        known = roster.member(name)
-        if known is not None and known.address != address:
+        member = roster.member(name)
+        if member is not None and member.address != address:
             signed = certificate_authority.sign(directory, roster.with_address(name, address))
 
-            held = [*draft.devices, *draft.lost, *epoch.devices]
-            moved = {one.id: beside(one.address, address) for one in held if one.node == name}
-            if address.partition(":")[2] in {one.partition(":")[2] for one in moved.values()}:
+            all_devices = [*draft.devices, *draft.lost, *epoch.devices]
+            moved = {
+                device.id: beside(device.address, address)
+                for device in all_devices
+                if device.node == name
+            }
+            if address.partition(":")[2] in {
+                device_address.partition(":")[2] for device_address in moved.values()
+            }:
                 raise Conflict("AddressTaken", f"a device of node {name} is served at {address}")
             store.write_draft(draft.readdressed(moved))
             epoch = epoch.readdressed(moved)
             store.publish(epoch)
             certificate_authority.store_roster(
                 directory, signed
-            )  # last: until then all this is done again
+            )  # Store the list last, so that a retry after a crash repeats all the steps.
     return Readdressed((directory / ROSTER).read_bytes(), encode_epoch(epoch))
 
 
 def beside(address: str, node: str) -> str:
-    """An address with its own port on the host of another. Pure."""
+    """Return `address` with its host replaced by the host of `node`."""
     host = node.partition(":")[2].rpartition(":")[0]
     return f"{address.partition(':')[0]}:{host}:{address.rpartition(':')[2]}"
 
@@ -253,12 +277,18 @@ def remove(
     accept_loss: bool = False,
     doubtful: Collection[int] = (),
 ) -> list[int]:
-    """Put a node out for good; returns the devices whose removal from the ring was staged.
+    """Remove a node permanently and return the IDs of the devices staged for removal.
 
-    While its devices hold data only a lost one may go. It stays on the list: should it come back whole, its devices
-    are staged again. `accept_loss`: where the others have no majority without it, they go on alone at once. `doubtful` devices
-    have to learn from others before they take part in decisions.
-    Raises Refused, NotFound, Conflict.
+    A node whose devices hold data can be removed only as `lost`. It then stays on the membership
+    list, and its devices are staged again if it returns intact.
+
+    With `accept_loss`, the other devices continue immediately even where they have no majority
+    without it. The `doubtful` devices must catch up from others before they take part in decisions.
+
+    Raises:
+        Refused: This is not the primary node, its list is outdated, or the removal is not allowed.
+        NotFound: The node is unknown.
+        Conflict: The node holds data or is about to receive data.
     """
     require_keeper(installation)
     store = RingStore(installation.ring)
@@ -292,7 +322,8 @@ def remove(
                 gone, ", ".join(sorted(nodes)), doubtful=doubtful, accept_loss=accept_loss
             )
         store.write_draft(draft)
-        if goal is not None and coming:  # nobody waits for it any more
+        # Stop the ring change in progress from waiting for this node.
+        if goal is not None and coming:
             store.write_goal(
                 msgspec.structs.replace(goal, draft=goal.draft.without_node(name, lost=False))
             )
@@ -303,11 +334,12 @@ def remove(
 
 
 def holders(epoch: Epoch, name: str) -> tuple[int, ...]:
-    """Devices of a node that any partition lives on."""
+    """Return the IDs of a node's devices that hold any partition."""
     used: Counter[int] = Counter()
     for table in epoch.tables.values():
         used.update(table)
-    for moved in epoch.sources.values():  # what has just moved away may still be there
+    # Data that has just been moved may still be on its source device.
+    for moved in epoch.sources.values():
         used.update(moved.positions)
     return tuple(
         device.id

@@ -1,6 +1,7 @@
-"""Once a minute, what the processes of this machine tell at `/metrics` is sent to the cloud's own metrics.
+"""Scraping of this machine's `/metrics` endpoints into the cloud's own metrics.
 
-So the state of the last month is there when somebody asks why. Only administrators see it. Nothing waits for it: what cannot be sent is left out.
+The scrape runs once a minute, so that a month of history is available for diagnosis. Only
+administrators can see it. Nothing depends on it, and samples that cannot be sent are dropped.
 """
 
 from __future__ import annotations
@@ -25,13 +26,13 @@ log = logging.getLogger("ringstack.noded")
 EVERY_S = 60.0
 TIMEOUT_S = 5.0
 PATH = "/prometheus/node/"
-METRICS = "metrics"  # the port's name in a daemon's state
+METRICS = "metrics"  # Name of the metrics port in a daemon's state.
 
 Read = Callable[[int], Awaitable[str]]
 
 
 async def exposition(port: int) -> str:
-    """What a process of this machine tells. Raises Unavailable."""
+    """Fetch `/metrics` from a local process, raising Unavailable on failure."""
     reply = await Client(f"http://127.0.0.1:{port}").call("GET", "/metrics", timeout_s=TIMEOUT_S)
     if reply.status != 200:
         raise Unavailable("NoMetrics", f"a process answers {reply.status} at /metrics")
@@ -39,25 +40,25 @@ async def exposition(port: int) -> str:
 
 
 async def scraped(states: Iterable[DaemonState], node: str, read: Read) -> list[Measured]:
-    """What all processes tell, and of each whether it does."""
-    found: list[Measured] = []
+    """Return the samples of all processes, plus each one's `up` and restart count."""
+    samples: list[Measured] = []
     for state in states:
         labels = {"node": node, "process": state.name}
         up = float(state.ready)
         if METRICS in state.ports:
             try:
-                found += measured(await read(state.ports[METRICS]), labels)
+                samples += measured(await read(state.ports[METRICS]), labels)
             except (RingstackError, ValueError) as error:
                 log.info("%s tells nothing of itself: %s", state.name, error)
                 up = 0.0
-        found.append(Measured({"__name__": "up", **labels}, up))
+        samples.append(Measured({"__name__": "up", **labels}, up))
         restarts = {"__name__": "ringstack_process_restarts_total", **labels}
-        found.append(Measured(restarts, float(state.restarts)))
-    return found
+        samples.append(Measured(restarts, float(state.restarts)))
+    return samples
 
 
 async def scrape_for_ever(env: Env, installation: Installation) -> None:
-    """Send it, again and again, until cancelled."""
+    """Scrape the processes and send their samples periodically, until cancelled."""
     node = installation.config().node
     link = ServiceLink.to_api(env, installation)
     try:

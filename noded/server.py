@@ -1,6 +1,6 @@
-"""What a node daemon answers: to other nodes, and to machines that want to join.
+"""RPC server of the node daemon, for other nodes and for joining nodes.
 
-It listens where `cluster_listen` says, over TLS, and on a unix socket for the commands of its own machine.
+It listens on `cluster_listen` over TLS, and on a Unix socket for local commands.
 """
 
 from __future__ import annotations
@@ -28,13 +28,13 @@ from ring.store import RingStore
 
 log = logging.getLogger("ringstack.noded")
 
-JOINS_MAX = 4  # at once
-BLOCK_S = 5.0  # a block daemon that was killed is back by then
-REQUEST_S = 3.0  # for the API process or an agent: who asks tries again
+JOINS_MAX = 4  # Maximum number of concurrent join requests.
+BLOCK_S = 5.0  # Long enough for a killed block daemon to restart.
+REQUEST_S = 3.0  # Time to wait for the API process or an agent. The caller retries.
 
 
 class NodeServer:
-    """Answers frames. The slow ones are answered from tasks."""
+    """Frame handler of the node daemon. Slow operations run in tasks."""
 
     def __init__(
         self,
@@ -65,13 +65,13 @@ class NodeServer:
         )
 
     async def listen(self) -> None:
-        """Be reachable."""
+        """Listen on the Unix socket and on the cluster address."""
         assert self._config.cluster_listen is not None
         await self.frames.listen(self._installation.socket("noded"))
         await self.frames.listen(f"tls:{self._config.cluster_listen}")
 
     def standing(self) -> wire.NodeStatus:
-        """What this node has now."""
+        """Return this node's current status."""
         numbers = self._store.numbers()
         return wire.NodeStatus(
             self._config.node,
@@ -82,7 +82,7 @@ class NodeServer:
         )
 
     def handle(self, connection: ServerConnection, call: Frame) -> None:
-        """Answer another node."""
+        """Handle a call from another node or from a local command."""
         if call.operation == wire.STANDING:
             self._answer(connection, call, lambda: wire.encode(self.standing()))
         elif call.operation == wire.EPOCH:
@@ -113,28 +113,31 @@ class NodeServer:
 
     @staticmethod
     def _relay(connection: ServerConnection, call: Frame, link: Link, failed: int) -> None:
-        """Pass a call on to a daemon of this node, and its answer back; `failed` when there is none."""
+        """Relay a call to a local daemon, replying with `failed` if the link is lost."""
 
-        def answer(frame: Frame) -> None:
+        def on_reply(frame: Frame) -> None:
             status = failed if frame.status == LOST else frame.status
             connection.reply(call, status, frame.head, frame.body)
 
-        link.call(call.operation, call.device, call.head, call.body, answer)
+        link.call(call.operation, call.device, call.head, call.body, on_reply)
 
     async def _relay_block(self, connection: ServerConnection, call: Frame) -> None:
-        """The same for the block daemon, which is waited for: it may just be starting."""
+        """Relay a call to the block daemon, first waiting in case it is starting."""
         await self._block.wait_up(BLOCK_S)
         self._relay(connection, call, self._block, LOST)
 
     async def _relay_request(self, connection: ServerConnection, call: Frame) -> None:
-        """A request to the API process of this node, or to the agent of a host of it; who asks is said by us."""
+        """Relay a request to the local API process or a host agent.
+
+        This node sets the caller's identity in the request.
+        """
         try:
             head = service_wire.call_of(call.head)
         except msgspec.MsgspecError:
             connection.reply(call, service_wire.BAD)
             return
-        asker = connection.peer or self._config.node
-        named = service_wire.encode(msgspec.structs.replace(head, node=asker))
+        caller_node = connection.peer or self._config.node
+        relayed_head = service_wire.encode(msgspec.structs.replace(head, node=caller_node))
         if call.operation == service_wire.CALL:
             link = self._identity
         else:
@@ -143,7 +146,7 @@ class NodeServer:
         try:
             frame = None
             if await link.wait_up(REQUEST_S):
-                frame = await link.ask(call.operation, call.device, named, call.body)
+                frame = await link.ask(call.operation, call.device, relayed_head, call.body)
         finally:
             if link is not self._identity:
                 link.close()
@@ -153,7 +156,7 @@ class NodeServer:
             connection.reply(call, frame.status, frame.head, frame.body)
 
     def handle_guest(self, connection: ServerConnection, call: Frame) -> None:
-        """Answer a machine that has no certificate."""
+        """Handle a call from a peer that has no certificate."""
         if call.operation == wire.AUTHORITY:
             self._answer(connection, call, (self._trust.directory / AUTHORITY).read_bytes)
         elif call.operation == wire.JOIN and len(self._tasks) < JOINS_MAX:
@@ -171,16 +174,17 @@ class NodeServer:
         *,
         anywhere: bool = False,
     ) -> None:
-        """Work that reads and writes files and loads libraries, outside the event loop, one after the other.
+        """Run blocking work in a thread, one job at a time, and always send a reply.
 
-        Whoever asks gets an answer. It is the keeper's work unless it can be done `anywhere`.
+        Unless `anywhere` is true, a node that is not the primary redirects the caller to the
+        primary.
         """
 
-        async def answer() -> None:
+        async def run_and_reply() -> None:
             roster = self._trust.roster()
-            keeper = roster.member(roster.keeper)
-            if not anywhere and roster.keeper != self._config.node and keeper is not None:
-                connection.reply(call, wire.ELSEWHERE, body=keeper.address.encode())
+            primary_member = roster.member(roster.keeper)
+            if not anywhere and roster.keeper != self._config.node and primary_member is not None:
+                connection.reply(call, wire.ELSEWHERE, body=primary_member.address.encode())
                 return
             try:
                 async with self._alone:
@@ -195,7 +199,7 @@ class NodeServer:
             else:
                 connection.reply(call, wire.OK, body=body)
 
-        _keep(answer(), self._tasks)
+        _keep(run_and_reply(), self._tasks)
 
     @staticmethod
     def _answer(connection: ServerConnection, call: Frame, work: Callable[[], bytes]) -> None:
@@ -205,7 +209,7 @@ class NodeServer:
             refuse(connection, call, error)
 
     def _token(self, call: Frame) -> bytes:
-        from noded import primary  # loads the library of certificates, which is rarely needed
+        from noded import primary  # Imports the certificate library, which is rarely needed.
 
         valid_s = wire.decode(call.body, int)
         return primary.make_token(self._installation, self._env.wall_us(), valid_s).encode()
@@ -234,13 +238,13 @@ class NodeServer:
 
 
 def _keep(work: Coroutine[None, None, None], tasks: set[asyncio.Task[None]]) -> None:
-    """Let it run, held by a set until it ends."""
+    """Start a task and hold a reference to it in `tasks` until it finishes."""
     task = asyncio.ensure_future(work)
     tasks.add(task)
     task.add_done_callback(tasks.discard)
 
 
 def refuse(connection: ServerConnection, call: Frame, error: RingstackError) -> None:
-    """Say why not."""
+    """Reply to a call with an error's code and message."""
     refusal = wire.Refusal(error.code, error.message)
     connection.reply(call, wire.REFUSED, body=wire.encode(refusal))

@@ -1,9 +1,13 @@
-"""Every node has the same keys, by itself: those of tokens, of stored credentials, of encrypted volumes and objects.
+"""Automatic replication of keys for tokens, credentials, volumes and objects.
 
-They are files of the installation (`core.auth.keyring`), never on a device. The keeper rotates them, and the others take its keys when they ask it for
-rings and lists (`noded.gossip`); from nobody else, since a machine that was put out may still be on the list of one that was away. What a key has
-sealed must stay readable, so a node gives a key up only for a ring that has it as well: where two nodes have made keys apart, or one was put back to
-an older copy, the keeper takes what it lacks, and what seals stays its own. Keys of tokens are the exception: old ones end.
+The keys are files of the installation (`core.auth.keyring`) and are never stored on a device. The
+primary node rotates them, and other nodes fetch them through `noded.gossip`. Nodes accept keys only
+from the primary, because a node that was offline may still list a removed machine.
+
+Encrypted data must stay readable, so a node replaces its keyring only with one that contains all
+its keys. If nodes created keys independently, or one was restored from an older copy, the primary
+adds the keys that it lacks and keeps its own active key. Token keys are the exception, because old
+ones expire.
 """
 
 from __future__ import annotations
@@ -23,21 +27,23 @@ log = logging.getLogger("ringstack.noded")
 
 TOKEN = "token"  # noqa: S105 - a directory
 KINDS = ("credential", "objects", TOKEN, "volume")
-Secrets = Mapping[int, bytes]  # 0 is staged, the highest seals
+# Key 0 is staged, and the highest number is the active encryption key.
+Secrets = Mapping[int, bytes]
 
 
 class SharedKeys:
-    """The keys of one machine as others see them."""
+    """The keyrings of one machine, as exchanged with other nodes."""
 
     def __init__(self, installation: Installation) -> None:
         self._root = installation.data / "keys"
         self._seen: list[keyring.Stamp] | None = None
         self._digest = b""
-        self._unread: dict[str, str] = {}  # kinds that cannot be read now, and why
+        # Error messages for the kinds that currently cannot be read.
+        self._unread: dict[str, str] = {}
 
     def read(self) -> dict[str, dict[int, bytes]]:
-        """Secrets by kind and number. Left out are kinds without any, and those that cannot be read."""
-        found = {}
+        """Return the secrets by kind and number, omitting empty and unreadable kinds."""
+        by_kind = {}
         for kind in KINDS:
             try:
                 secrets = keyring.read(self._root / kind)
@@ -48,62 +54,76 @@ class SharedKeys:
                 continue
             self._unread.pop(kind, None)
             if secrets:
-                found[kind] = secrets
-        return found
+                by_kind[kind] = secrets
+        return by_kind
 
     def digest(self) -> bytes:
-        """Tells whether two nodes have the same, and nothing else."""
-        seen = [keyring.stamp(self._root / kind) for kind in KINDS]
-        if seen != self._seen or self._unread:  # what could not be read is tried again
+        """Return a digest that reveals only whether two nodes have the same keys."""
+        stamps = [keyring.stamp(self._root / kind) for kind in KINDS]
+        if stamps != self._seen or self._unread:  # Retry kinds that could not be read.
             rows = [(kind, sorted(secrets.items())) for kind, secrets in self.read().items()]
             self._digest = hashlib.sha256(msgspec.msgpack.encode(rows)).digest()
-            self._seen = seen
+            self._seen = stamps
         return self._digest
 
-    def take(self, theirs: Mapping[str, Secrets], *, is_keeper: bool) -> list[str]:
-        """Keep what another node has and this one lacks: the keeper, or, if this is it, any other; the kinds that changed. Raises Corrupt, OSError."""
+    def take(self, remote: Mapping[str, Secrets], *, is_keeper: bool) -> list[str]:
+        """Merge another node's keys and return the kinds that changed.
+
+        The other node is the primary, or any node if this one is the primary.
+
+        Raises:
+            Corrupt: A received key is invalid.
+            OSError: A keyring cannot be written.
+        """
         changed = []
         for kind in KINDS:
-            given = theirs.get(kind)
-            if not given:
+            remote_keys = remote.get(kind)
+            if not remote_keys:
                 continue
-            if any(number < 0 or len(secret) != KEY_BYTES for number, secret in given.items()):
+            if any(
+                number < 0 or len(secret) != KEY_BYTES for number, secret in remote_keys.items()
+            ):
                 raise Corrupt("BadKey", f"another node has a key of {kind} that is none")
             directory = self._root / kind
             with keyring.locked(directory):
-                mine = self.read().get(kind, {})
+                local_keys = self.read().get(kind, {})
                 if kind in self._unread:
                     continue
-                wanted = succeeded(mine, given, ends=kind == TOKEN, is_keeper=is_keeper)
-                if wanted != mine:
-                    keyring.replace(directory, wanted)
+                merged = succeeded(local_keys, remote_keys, ends=kind == TOKEN, is_keeper=is_keeper)
+                if merged != local_keys:
+                    keyring.replace(directory, merged)
                     changed.append(kind)
         return changed
 
 
-def succeeded(mine: Secrets, theirs: Secrets, *, ends: bool, is_keeper: bool) -> Secrets:
-    """What a node has after it has seen the keeper's keys, or the keeper another's. Pure.
+def succeeded(local: Secrets, remote: Secrets, *, ends: bool, is_keeper: bool) -> Secrets:
+    """Return a node's keyring after an exchange between it and the primary node.
 
-    `ends`: old keys of this kind are given up in time, so the keeper's are all that count.
+    `is_keeper` is true if the local node is the primary. `ends` is true for kinds whose old keys
+    expire, where only the primary's keys count.
     """
-    held, given = set(mine.values()), set(theirs.values())
+    local_secrets, remote_secrets = set(local.values()), set(remote.values())
     if is_keeper:
-        return mine if ends or given <= held else joined(mine, theirs)
-    return theirs if ends or held <= given else mine  # the keeper takes ours first
+        return local if ends or remote_secrets <= local_secrets else joined(local, remote)
+    # Keep the local keys until the primary has merged them.
+    return remote if ends or local_secrets <= remote_secrets else local
 
 
-def joined(mine: Secrets, theirs: Secrets) -> Secrets:
-    """All keys of both; what seals and what comes next stay mine. No key gets a lower number than it had. Pure."""
+def joined(local: Secrets, remote: Secrets) -> Secrets:
+    """Return the union of two keyrings, keeping the local active and staged keys.
+
+    No key gets a lower number than it had.
+    """
     places: dict[bytes, int] = {}
-    for secrets in (theirs, mine):
+    for secrets in (remote, local):
         for number, secret in secrets.items():
             places[secret] = max(places.get(secret, 0), number)
-    sealing, staged = mine.get(max(mine, default=0)), mine.get(0)
-    found: dict[int, bytes] = {}
+    sealing, staged = local.get(max(local, default=0)), local.get(0)
+    merged: dict[int, bytes] = {}
     last = 0
-    order = sorted(places.items(), key=lambda one: (one[0] == sealing, one[1], one[0]))
+    order = sorted(places.items(), key=lambda item: (item[0] == sealing, item[1], item[0]))
     for secret, number in order:
         if secret != staged:
             last = max(last + 1, number)
-            found[last] = secret
-    return found if staged is None else found | {0: staged}
+            merged[last] = secret
+    return merged if staged is None else merged | {0: staged}

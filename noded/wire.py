@@ -1,7 +1,7 @@
-"""What node daemons say to each other, and to a machine that wants to join. Pure.
+"""Messages between node daemons, and between a node daemon and a joining node. Pure.
 
-Frames as everywhere (`core.rpc.frame`); bodies are msgpack. A guest (a peer without a certificate) may
-ask for AUTHORITY and JOIN only, and tell a LIST.
+They use the frames of `core.rpc.frame` with msgpack bodies. A peer without a certificate may call
+only AUTHORITY, JOIN and LIST.
 """
 
 from __future__ import annotations
@@ -16,43 +16,46 @@ from core.rpc.membership import Member
 from ring.goal import Throttle
 
 OK = 0
-REFUSED = 1  # the body is a Refusal
-ELSEWHERE = 2  # the body is the keeper's address
+REFUSED = 1  # The body is a `Refusal`.
+ELSEWHERE = 2  # The body is the primary node's address.
 BAD = 3
 
-STANDING = 1  # what is your newest ring and list? -> Standing
-EPOCH = 2  # body: number -> the ring file
-ROSTER = 3  # -> the signed list
-TOKEN = 4  # keeper only; body: seconds -> a token
-REPAIR = 5  # begin a pass of repair now
-READDRESS = 6  # keeper only; body: where the asking node is reached from now on -> Readdressed
-KEYS = 7  # -> secrets by kind and number, as `noded.shared_keys` has them
-AUTHORITY = 16  # guest: -> the authority's certificate
-JOIN = 17  # guest, keeper only; body: Application -> Welcome
-LIST = 18  # guest; body: a signed list, for a node whose own may be older: its signature says whether it counts
+STANDING = 1  # Returns a `NodeStatus` with the newest ring and list versions.
+EPOCH = 2  # Takes an epoch number and returns the ring file.
+ROSTER = 3  # Returns the signed membership list.
+TOKEN = 4  # Primary only. Takes a validity in seconds and returns a token.
+REPAIR = 5  # Starts a repair pass immediately.
+READDRESS = 6  # Primary only. Takes the caller's new address and returns a `Readdressed`.
+KEYS = 7  # Returns secrets by kind and number (see `noded.shared_keys`).
+AUTHORITY = 16  # No certificate needed. Returns the authority's certificate.
+# No certificate needed, primary only. Takes a `JoinRequest` and returns a `JoinResponse`.
+JOIN = 17
+# No certificate needed. Takes a signed list for a node whose own may be older. The signature
+# authenticates it.
+LIST = 18
 
 T = TypeVar("T")
 
 
 class NodeStatus(msgspec.Struct, array_like=True, frozen=True):
-    """What a node has: numbers of its newest ring and list, how fast it lets data move, and a digest of its keys."""
+    """A node's newest ring and membership versions, its throttle and its key digest."""
 
     node: str
     ring: int
     roster: int
     throttle: Throttle = Throttle()
-    keys: bytes = b""  # nothing is said of them
+    keys: bytes = b""  # Empty if the node does not report its keys.
 
 
 class Refusal(msgspec.Struct, array_like=True, frozen=True):
-    """Why not."""
+    """The error code and message of a rejected call."""
 
     code: str
     message: str
 
 
 class JoinRequest(msgspec.Struct, array_like=True, frozen=True):
-    """A machine that wants to join: who it is, its public key (PEM), and its devices' directories."""
+    """A joining node's token secret, identity, PEM public key and device directories."""
 
     secret: bytes
     member: Member
@@ -64,14 +67,14 @@ class JoinRequest(msgspec.Struct, array_like=True, frozen=True):
 
 
 class Readdressed(msgspec.Struct, array_like=True, frozen=True):
-    """The signed list and the ring that name a node's new address."""
+    """The signed membership list and the ring that contain a node's new address."""
 
     roster: bytes
     ring: bytes
 
 
 class JoinResponse(msgspec.Struct, array_like=True, frozen=True):
-    """Everything a new node needs: certificate, list, ring, and the installation's own files."""
+    """A new node's certificate, membership list, ring and installation settings."""
 
     certificate: bytes
     roster: bytes
@@ -81,18 +84,19 @@ class JoinResponse(msgspec.Struct, array_like=True, frozen=True):
     domains: tuple[str, ...]
     database: str
     secrets: bytes
-    keys: dict[str, bytes]  # files below DATA/keys: what seals tokens and stored credentials
-    identity: str  # address of the identity service's API
+    # Files under DATA/keys, which encrypt tokens and stored credentials.
+    keys: dict[str, bytes]
+    identity: str  # Address of the identity service's API.
     data_format: int = UNVERSIONED
 
 
 def encode(value: object) -> bytes:
-    """As msgpack."""
+    """Encode a message as msgpack."""
     return msgspec.msgpack.encode(value)
 
 
 def decode(body: bytes | memoryview, kind: type[T]) -> T:
-    """From msgpack. Raises Corrupt."""
+    """Decode a msgpack message, raising Corrupt if it is malformed."""
     try:
         return msgspec.msgpack.decode(body, type=kind)
     except msgspec.MsgspecError as error:

@@ -1,15 +1,19 @@
-"""The CASPaxos acceptor of a device: what it may promise, accept and answer. Pure.
+"""The CASPaxos acceptor of a device. Pure.
 
-Rules (checked by the register model and by the simulator, see ARCHITECTURE.md):
-- a *prepare* is granted only above everything promised and held; an *accept* only at or above both;
-- nothing is granted or accepted at or below the floor: after a restart the floor is the last synced
-  ceiling, because promises themselves are kept in memory only;
-- what is promised for a range counts for each of its names; such a promise is given for a *series* of names (those
-  that a writer will add) only while none of them is held, so the writer may store each with an *accept* alone;
-- a grant needs a ceiling above its clock that is already on disk (`needs_ceiling`);
-- requests of an older stage than the range has seen are refused as stale.
-The caller applies an accept only once its record is on stable storage, and holds back other calls on the
-same register until then.
+The register model and the simulator check these rules (see ARCHITECTURE.md):
+
+- A *prepare* is granted only above both the promised and the stored ballot. An *accept* is granted
+  only at or above both.
+- Nothing is granted or accepted at or below the promise floor. After a restart, the floor is the
+  last synced ceiling, because promises are kept only in memory.
+- A promise for a range applies to each of its names. It is given for a *series* of names that a
+  writer will add, and only while none of them is stored. The writer may then store each with an
+  *accept* alone.
+- A grant requires a ceiling above its clock to be on disk already (`needs_ceiling`).
+- Requests with an older ballot stage than the range has seen are rejected as stale.
+
+The caller applies an accept only once its record is on stable storage, and delays other calls on
+the same register until then.
 """
 
 from __future__ import annotations
@@ -18,36 +22,42 @@ from core.ballot import clock_of, make_ballot, stage_of
 from core.limits import CEILING_AHEAD_US
 
 PROMISES_MAX = 65_536
-RANGE_END = 17  # a register's key is one byte, the id of its range, its name
+RANGE_END = 17  # A register key consists of one byte, the range ID and the name.
 
 
 class Acceptor:
-    """Promises of one device. Ballots are 16 bytes, ordered as bytes; clocks are microseconds."""
+    """The promises of one device.
+
+    Ballots are 16 bytes and compare as bytes. Clocks are in microseconds.
+    """
 
     def __init__(self, floor_us: int) -> None:
         self.floor_us = floor_us
         self.ceiling_us = floor_us
         self._promised: dict[bytes, bytes] = {}
 
-    def refusal(self, key: bytes, ballot: bytes, held: bytes) -> bytes | None:
-        """Ballot in the way of a prepare at `ballot`, or None when it may be granted."""
-        blocking = max(self._promise_for(key), held)
+    def refusal(self, key: bytes, ballot: bytes, stored_ballot: bytes) -> bytes | None:
+        """Return the ballot that blocks a prepare, or None if it may be granted."""
+        blocking = max(self._promise_for(key), stored_ballot)
         if ballot <= blocking:
             return blocking
         return self._below_floor(ballot)
 
-    def series_refusal(self, range_id: bytes, ballot: bytes, held: bytes) -> bytes | None:
-        """The same for a prepare of a series. `held`: of some name in it, empty when there is none."""
-        return max(ballot, held) if held else self.refusal(range_id, ballot, b"")
+    def series_refusal(self, range_id: bytes, ballot: bytes, stored_ballot: bytes) -> bytes | None:
+        """Return the ballot that blocks a series prepare, or None if it may be granted.
+
+        `stored_ballot` belongs to any stored name in the series, and is empty if there is none.
+        """
+        return max(ballot, stored_ballot) if stored_ballot else self.refusal(range_id, ballot, b"")
 
     def _promise_for(self, key: bytes) -> bytes:
-        """The highest promise that counts for a register: its own, or that of its range."""
+        """Return the higher of a register's own promise and that of its range."""
         promised = self._promised
         return max(promised.get(key, b""), promised.get(key[1:RANGE_END], b""))
 
-    def accept_refusal(self, key: bytes, ballot: bytes, held: bytes) -> bytes | None:
-        """Ballot in the way of an accept at `ballot`, or None when it may be stored."""
-        blocking = max(self._promise_for(key), held)
+    def accept_refusal(self, key: bytes, ballot: bytes, stored_ballot: bytes) -> bytes | None:
+        """Return the ballot that blocks an accept, or None if it may be stored."""
+        blocking = max(self._promise_for(key), stored_ballot)
         if ballot < blocking:
             return blocking
         return self._below_floor(ballot)
@@ -58,22 +68,28 @@ class Acceptor:
         return None
 
     def needs_ceiling(self, ballot: bytes) -> int | None:
-        """Ceiling (µs) to sync before `ballot` may be promised, or None when it is covered."""
+        """Return the ceiling (µs) to sync before promising `ballot`, or None if covered."""
         clock_us = clock_of(ballot)
         return None if clock_us <= self.ceiling_us else clock_us + CEILING_AHEAD_US
 
     def wants_ceiling(self, clock_us: int) -> int | None:
-        """Ceiling to sync ahead of need, so that no promise has to wait for the disk."""
+        """Return a ceiling to sync in advance, so that promises need not wait for the disk.
+
+        Return None if the current ceiling is far enough ahead.
+        """
         if clock_us + CEILING_AHEAD_US // 2 <= self.ceiling_us:
             return None
         return clock_us + CEILING_AHEAD_US
 
     def ceiling_synced(self, ceiling_us: int) -> None:
-        """A ceiling is on disk."""
+        """Record that a ceiling is on disk."""
         self.ceiling_us = max(self.ceiling_us, ceiling_us)
 
     def promise(self, key: bytes, ballot: bytes) -> None:
-        """Record a granted prepare, of a register or (by its id) of a range. Old promises are folded into the floor when there are too many."""
+        """Record a granted prepare for a register key or a range ID.
+
+        If there are too many promises, the oldest are folded into the promise floor.
+        """
         assert clock_of(ballot) <= self.ceiling_us
         self._promised[key] = ballot
         if len(self._promised) > PROMISES_MAX:
@@ -82,10 +98,10 @@ class Acceptor:
                 self.floor_us = max(self.floor_us, clock_of(old))
 
     def accepting(self, key: bytes, ballot: bytes) -> None:
-        """An accept was let in: nothing lower may be promised or accepted while it is written."""
+        """Record an accept in progress, which blocks lower ballots while it is written."""
         self._promised[key] = ballot
 
     def stored(self, key: bytes, ballot: bytes) -> None:
-        """An accept is on disk; the record itself now carries the promise."""
+        """Drop the promise for an accept that is on disk, since its record now holds it."""
         if self._promised.get(key, b"") <= ballot:
             self._promised.pop(key, None)

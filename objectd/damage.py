@@ -1,9 +1,11 @@
-"""What a device has found not to verify: taken out of service, kept for inspection, and told to repair.
+"""Handling of corrupt data on a device: mark it, quarantine it and queue repair.
 
-A bad piece of a blob is marked in the index and counts as missing; its bytes are copied to the device's
-quarantine, which is bounded. Those of its blocks that verify can still be read, should all other copies be
-lost. A bad register is marked, too: that it was accepted is not forgotten, but what it was has to be
-learned again. Nothing that does not verify is ever served.
+A corrupt blob piece is marked in the index and counts as missing. Its bytes are copied to the
+device's quarantine, which has a size limit. Its intact blocks stay readable in case all other
+copies are lost.
+
+A corrupt register is also marked. The device still knows that it accepted a ballot, but must fetch
+the value again. Data that fails verification is never served.
 """
 
 from __future__ import annotations
@@ -32,33 +34,37 @@ log = logging.getLogger("ringstack.objectd")
 T = TypeVar("T")
 
 DIRECTORY = "quarantine"
-KEPT_MAX = 64  # records kept for inspection; the oldest go
-KEPT_FREE_BYTES = 256 * MIB  # with less free space nothing is kept
-READS_FAILED_MAX = 64  # of a device while it is open: more are not a few bad sectors
-GONE = frozenset(  # what a read says when its device or file system is no more
+KEPT_MAX = 64  # Records kept for inspection. The oldest are deleted first.
+KEPT_FREE_BYTES = 256 * MIB  # No records are quarantined below this amount of free space.
+# Read errors allowed while a device is open. More indicate a failing disk, not a few bad sectors.
+READS_FAILED_MAX = 64
+GONE = frozenset(  # Read errors that mean the device or its file system is gone.
     {errno.ENODEV, errno.ENXIO, errno.ESTALE, errno.EUCLEAN, errno.EBADMSG, errno.ESHUTDOWN}
 )
-TOLD_MAX = 10_000  # told to repair at once; of more the tallies tell
+# Maximum number of items queued for repair. The tallies reveal any further damage.
+TOLD_MAX = 10_000
 
 
 class Damage:
-    """The damage of one device."""
+    """The known damage on one device."""
 
     def __init__(self, device: Device) -> None:
         self._device = device
         self._tasks: set[asyncio.Task[None]] = set()
-        self.pieces: dict[bytes, wire.LostPiece] = {}  # by blob and fragment
-        self.registers: dict[bytes, wire.LostRegister] = {}  # by index key
-        self.found = 0  # since the process started
-        self.broken_segments: set[int] = set()  # whose records cannot all be told apart
-        self.put_off: dict[int, tuple[int, float]] = {}  # broken segments: living bytes, until when
-        self.scrubbed = 0.0  # share of the log behind the scrub in its round
+        self.pieces: dict[bytes, wire.LostPiece] = {}  # By blob ID and fragment.
+        self.registers: dict[bytes, wire.LostRegister] = {}  # By index key.
+        self.found = 0  # Corrupt items found since the process started.
+        # Segments whose record boundaries cannot all be determined.
+        self.broken_segments: set[int] = set()
+        # Postponed broken segments, with their live bytes and the time of the next attempt.
+        self.put_off: dict[int, tuple[int, float]] = {}
+        self.scrubbed = 0.0  # Fraction of the log that the current scrub round has covered.
         self.scrub_rounds = 0
         self.begin_scrub: Callable[[float | None], None] | None = None
         self._reads_failed = 0
 
     def piece(self, key: bytes, row: BlobRow) -> None:
-        """A piece does not verify where `row` says it is. `key` is blob id and fragment."""
+        """Mark the piece at `row` as corrupt. `key` is the blob ID and fragment."""
         blob, fragment = key[: wire.BLOB_ID_BYTES], key[-1]
         if row.bad or self._device.blob(blob, fragment) != row:
             return
@@ -76,12 +82,12 @@ class Damage:
         task.add_done_callback(self._tasks.discard)
 
     def register(self, range_id: bytes, name: bytes, row: RegisterRow) -> None:
-        """The record behind a row does not verify: from now on only its ballot counts."""
+        """Mark a register's record as corrupt, so that only its ballot remains valid."""
         key = rows.register_key(range_id, name)
         value = self._device.index.get(key)
         if value is None or rows.unpack_register(value) != row:
             return
-        if row.damaged:  # another process has found it, and its repair may not have heard
+        if row.damaged:  # An earlier process marked it, and may not have queued its repair.
             self.tell_register(range_id, name)
             return
         log.error(
@@ -96,76 +102,78 @@ class Damage:
         self.tell_register(range_id, name)
 
     def record(self, scanned: Scanned) -> None:
-        """A record of the log does not verify: what it holds is taken out of service if it counts."""
-        key, place = scanned.key, scanned.place
+        """Handle a corrupt log record by marking its piece or register, if it is still live."""
+        key, position = scanned.key, scanned.place
         if scanned.header.kind == records.BLOB:
             piece = self._device.blob(key[: wire.BLOB_ID_BYTES], key[-1])
-            if piece is not None and piece.place == place:
+            if piece is not None and piece.place == position:
                 self.piece(key, piece)
         elif scanned.header.kind == records.REGISTER:
             range_id, name = key[: wire.RANGE_BYTES], key[wire.RANGE_BYTES :]
             row = self._device.register(range_id, name)
-            if row is not None and row.place == place:
+            if row is not None and row.place == position:
                 self.register(range_id, name, row)
         elif scanned.header.kind != records.GROUP:
-            self.broken_segments.add(place.segment)  # written again before more of it goes
+            # Rewrite the segment before more of it is lost.
+            self.broken_segments.add(position.segment)
 
     def tell_register(self, range_id: bytes, name: bytes) -> None:
-        """A register is marked as damaged in the index."""
+        """Queue a register that is marked as damaged for repair."""
         if len(self.registers) < TOLD_MAX:
             key = rows.register_key(range_id, name)
             self.registers[key] = wire.LostRegister(range_id, name)
 
     def piece_gone(self, key: bytes) -> None:
-        """A good copy has been written, or nobody wants it any more."""
+        """Remove a piece from the repair queue after it was rewritten or deleted."""
         self.pieces.pop(key, None)
 
     def register_replaced(self, key: bytes) -> None:
-        """A good record has been written."""
+        """Remove a register from the repair queue after a valid record was written."""
         self.registers.pop(key, None)
 
     def read_failed(self, error: OSError) -> bool:
-        """A read ended in an error: True for a bad place on a disk that works.
+        """Record a read error, and return True if it is a bad sector on a working disk.
 
-        When there are too many of them, or the disk is not there any more, the device has failed.
+        The device is marked as failed after too many such errors, or if the disk is gone.
         """
         if error.errno == errno.EIO:
             self._reads_failed += 1
             if self._reads_failed <= READS_FAILED_MAX:
                 return True
         elif error.errno not in GONE:
-            return False  # out of memory or the like: nothing is known of the disk
+            # Errors such as running out of memory indicate nothing about the disk.
+            return False
         if self._device.log.failed is None:
             self._device.log.failed = error
         return False
 
     def told(self, limit: int) -> wire.Damages:
-        """Damage that has not been replaced; what was told longest ago comes first."""
+        """Return unrepaired damage, starting with the least recently reported items."""
         return wire.Damages(_rotated(self.pieces, limit), _rotated(self.registers, limit))
 
-    async def _keep(self, place: LogPosition) -> None:
+    async def _keep(self, position: LogPosition) -> None:
         device, disk = self._device, self._device.disk
         if disk.free_bytes() < KEPT_FREE_BYTES:
             return
         try:
-            raw = await device.log.read(place.segment, place.offset, place.length)
-            await device.env.offload(lambda: self._store(place, raw))
+            raw = await device.log.read(position.segment, position.offset, position.length)
+            await device.env.offload(lambda: self._store(position, raw))
         except (OSError, Corrupt) as error:
             log.warning("%s: no copy of it was kept: %s", device.identity.name, error)
 
-    def _store(self, place: LogPosition, raw: bytes) -> None:
+    def _store(self, position: LogPosition, raw: bytes) -> None:
         disk = self._device.disk
         disk.make_directory(DIRECTORY)
-        kept = [name for name in disk.list_directory(DIRECTORY) if name.endswith(".record")]
-        for name in kept[: max(0, len(kept) + 1 - KEPT_MAX)]:
+        existing = [name for name in disk.list_directory(DIRECTORY) if name.endswith(".record")]
+        for name in existing[: max(0, len(existing) + 1 - KEPT_MAX)]:
             disk.remove(f"{DIRECTORY}/{name}")
-        disk.write_file(f"{DIRECTORY}/{place.segment:08d}-{place.offset:010d}.record", raw)
+        disk.write_file(f"{DIRECTORY}/{position.segment:08d}-{position.offset:010d}.record", raw)
 
 
-def _rotated(told: dict[bytes, T], limit: int) -> list[T]:
-    """The first values, which become the last ones."""
-    first = list(itertools.islice(told.items(), limit))
+def _rotated(queue: dict[bytes, T], limit: int) -> list[T]:
+    """Return the first `limit` values and move them to the end of the queue."""
+    first = list(itertools.islice(queue.items(), limit))
     for key, value in first:
-        del told[key]
-        told[key] = value
+        del queue[key]
+        queue[key] = value
     return [value for _, value in first]

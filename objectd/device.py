@@ -1,9 +1,10 @@
-"""One device: a log, the index derived from it, and the acceptor of its registers.
+"""A storage device: its log, the index derived from it, and its register acceptor.
 
-`apply` is the single place where a record changes the index; it is used alike by live writes (after
-their group commit), by recovery (the log's tail after the last index commit) and by a rebuild (the whole
-log). It is idempotent and, for registers, independent of order: the highest ballot wins. On a full disk the
-index stays uncommitted until there is room again; the log has everything.
+`apply` is the only place where a record changes the index. It serves live writes (after their group
+commit), recovery (the log's tail since the last index commit) and rebuilds (the whole log). It is
+idempotent, and for registers it is order-independent because the highest ballot wins.
+
+On a full disk, the index stays uncommitted until space is free again. The log still holds all data.
 """
 
 from __future__ import annotations
@@ -52,17 +53,19 @@ POSITION_KEY = rows.META_TABLE + b"position"
 CEILING_KEY = rows.META_TABLE + b"ceiling"
 COUNTS_KEY = rows.META_TABLE + b"counts"
 LOG_KEY = rows.META_TABLE + b"log"
-FULL_RESERVE_BYTES = 64 * limits.MIB  # kept for tombstones, fences and compaction
-LOW_BYTES = 4 * FULL_RESERVE_BYTES  # with less free space what is dead is given back at once
-# nor may what was deleted stay for long when less than this part of what lives is free
+FULL_RESERVE_BYTES = 64 * limits.MIB  # Reserved for tombstones, fences and compaction.
+# Below this much free space, dead data is reclaimed immediately.
+LOW_BYTES = 4 * FULL_RESERVE_BYTES
+# Deleted data is also reclaimed promptly when free space is below the live bytes divided by this.
 LOW_SHARE = 20
-INDEX_ROOM_BYTES = 16 * limits.MIB  # below this the index is not committed
-CHECK_ROOM_BYTES = 2 * limits.MIB  # written between two looks at the free space
+# The index is not committed with less free space than this.
+INDEX_ROOM_BYTES = 16 * limits.MIB
+CHECK_ROOM_BYTES = 2 * limits.MIB  # Bytes written between two checks of the free space.
 COMMIT_RECORDS = 2048
 
 
 class DeviceIdentity(msgspec.Struct, frozen=True):
-    """Who this device is; a file at its root, checked at every start."""
+    """The identity of a device, stored in a file at its root and checked at every start."""
 
     device: int
     name: str
@@ -82,11 +85,13 @@ class Device:
         self.index = index
         self.identity = identity
         self.state = load_state(disk, env.random_bytes)
-        self.counted = read_state(disk) == self.state  # a full disk may not have taken it
+        # Whether the state was persisted, which a full disk can prevent.
+        self.counted = read_state(disk) == self.state
         self.log = Log(disk, self.state.log_key)
         self.log.on_failure = self._distrust_index
-        self._listed: tuple[list[int], int] | None = None  # segments, and the active one
-        self.lost: list[LogPosition] = []  # of the log, of which nothing is known any more
+        # The last written segment list, and the active segment.
+        self._listed: tuple[list[int], int] | None = None
+        self.lost: list[LogPosition] = []  # Regions of the log whose contents are lost.
         self._ranges = RangeStats(index, self.partition_of)
         self._segment_live: dict[int, int] = {}
         self._segments_dirty: set[int] = set()
@@ -97,48 +102,62 @@ class Device:
         self.register_count = 0
         self._free_bytes = disk.free_bytes()
         self._written_since_check = 0
-        self.aside_bytes = 0  # of room that others cannot take
+        self.aside_bytes = 0  # Reserved space that other users of the disk cannot take.
         self.recovered_records = 0
         self._stored_ceiling_us = 0
         self._recovering = False
-        self._broken = False  # the index does not follow the log any more; only a restart helps
-        self.behind = False  # it lacks something that may have been answered already
+        # The index no longer follows the log, and only a restart repairs it.
+        self._broken = False
+        # The index lacks a record that may already have been acknowledged.
+        self.behind = False
         self._dropping: Counter[bytes] = Counter()
         self._incoming: Counter[bytes] = Counter()
         self.damage = Damage(self)
         self.release: Callable[[], None] | None = None
-        self.note: Callable[[], Coroutine[None, None, None]] | None = None  # runs while it is open
+        # Background coroutine that runs while the device is open.
+        self.note: Callable[[], Coroutine[None, None, None]] | None = None
         self.reclaim = Reclaim(self)
         self.generation = Generation(self)
         self.rebuilding = False
-        self.unhinted: set[int] = set()  # sealed segments that need no hint made
-        self.stuck_segments: dict[int, int] = {}  # that cannot be copied out, by their living bytes
-        # bytes of state that compaction has written to segments, and until when it is not worth looking at again
+        self.unhinted: set[int] = set()  # Sealed segments that need no hint file.
+        # Segments that cannot be compacted, with their live bytes.
+        self.stuck_segments: dict[int, int] = {}
+        # By segment, the bytes of state that compaction carried into it, and the time before which
+        # it is not rechecked.
         self.carried: dict[int, tuple[int, float]] = {}
-        self.punched: dict[int, int] = {}  # living bytes of segments when their dead blobs went
+        # Live bytes of each segment when its dead blobs were last punched out.
+        self.punched: dict[int, int] = {}
         self.acceptor = Acceptor(self.state.doubt)
         try:
             self._recover(cut=True)
             self.list_segments()
         except Exception as error:
             if isinstance(error, Corrupt) and error.code in MADE_AGAIN:
-                index.distrust()  # the next start makes it again
-            self.log.close()  # it is tried again for as long as the process lives
+                index.distrust()  # The next start rebuilds the index.
+            # Avoid leaking files, because opening is retried for as long as the process runs.
+            self.log.close()
             raise
         self.acceptor = Acceptor(max(self._stored_ceiling_us, self.state.doubt))
 
     def follow(self, epoch: Epoch) -> None:
-        """Follow this ring from now on; it is on the device before anybody relies on it. Raises OSError."""
+        """Adopt a newer ring, storing it on the device before it is relied on.
+
+        Raises:
+            OSError: The ring cannot be stored.
+        """
         if epoch.number > self.state.epoch:
             self.log.require_place()
             keep_ring(self.disk, epoch)
             self._keep(epoch=epoch.number)
 
     def begin_doubt(self, promised_us: int = 0) -> None:
-        """The device may have forgotten registers: it takes part in no decision until it has learned all of them again.
+        """Mark the device as possibly missing registers.
 
-        `promised_us`: the highest clock that it is known to have promised anything for, if others know better. Raises OSError when the
-        doubt cannot be kept.
+        The device takes part in no decisions until it has fetched all its registers again.
+        `promised_us` is the highest clock for which other devices know it to have made a promise.
+
+        Raises:
+            OSError: The mark cannot be stored.
         """
         self.flush_stats()
         tops = [clock_of(self.stats(range_id).top) for range_id in self.ranges()]
@@ -150,7 +169,7 @@ class Device:
         self.acceptor = Acceptor(doubt)
 
     async def end_doubt(self) -> None:
-        """It has learned everything again. Raises OSError."""
+        """Clear the doubt mark once all registers are fetched again, or raise OSError."""
         done: asyncio.Future[OSError | None] = asyncio.get_running_loop().create_future()
         self.write_ceiling(self.state.doubt, done.set_result)
         error = await done
@@ -160,7 +179,11 @@ class Device:
         log.warning("%s takes part again", self.identity.name)
 
     def _keep(self, **change: int) -> None:
-        """Change what the device knows of itself. Threads do so as well: what another has changed meanwhile must not be lost. Raises OSError."""
+        """Persist a change to the device state, or raise OSError.
+
+        The write is retried if another thread changed the state concurrently, so that neither
+        change is lost.
+        """
         self.log.require_place()
         while True:
             before = self.state
@@ -170,13 +193,17 @@ class Device:
                 self.state = state
                 return
 
-    # -- recovery ------------------------------------------------------------------------------
+    # -- Recovery ---------------------------------------------------------------------------------
 
     def _recover(self, *, cut: bool) -> None:
-        """Bring the index up to the log: cut a torn tail, then replay what the index has not seen.
+        """Bring the index up to date: truncate a torn tail, then replay unindexed records.
 
-        When records are lost, the doubt is on the device before the index is: whoever trusts that does not look for them again.
-        Raises Corrupt when the index is not that of this log as it is now, so that the next start makes it again; and OSError.
+        If records are lost, the doubt mark is stored before the index is committed. A later start
+        that trusts the index would not detect the loss again.
+
+        Raises:
+            Corrupt: The index does not match the current log, and the next start rebuilds it.
+            OSError: The disk failed.
         """
         self._recovering = True
         self.lost.clear()
@@ -191,9 +218,10 @@ class Device:
             for scanned, front in self._logged(number, offset if number == segment else 0):
                 self.replay(scanned, front)
         if any(live for number, live in self._segment_live.items() if number not in sizes):
-            self._begin_again()  # or the index is from before a compaction: nobody can tell
-        for place in self.lost:
-            log.error("%s: segment %d, byte %d: %d bytes are lost", self.identity.name, *place)
+            # The index may instead predate a compaction, but the two cases cannot be distinguished.
+            self._begin_again()
+        for position in self.lost:
+            log.error("%s: segment %d, byte %d: %d bytes are lost", self.identity.name, *position)
         if self.lost:
             self.begin_doubt()
         self._recovering = self.rebuilding = False
@@ -201,7 +229,13 @@ class Device:
             self.commit_index()
 
     def _miss_segments(self, segment: int, offset: int) -> None:
-        """What was in segments that are gone or cut short is lost; the index has come so far. Raises Corrupt when it still has some of that."""
+        """Record missing or truncated segments as lost.
+
+        `segment` and `offset` give the index's position in the log.
+
+        Raises:
+            Corrupt: The index still refers to lost records.
+        """
         sizes = self.log.sizes
         self.lost += lost_places(self.disk, sizes)
         is_short = segment > self.log.active or offset > sizes.get(segment, offset)
@@ -209,26 +243,36 @@ class Device:
             self._begin_again()
 
     def _begin_again(self) -> NoReturn:
-        """The index has what the log has lost: that is noted, and the next start makes it again."""
+        """Set the doubt mark and raise Corrupt, so that the next start rebuilds the index."""
         self.begin_doubt()
         raise Corrupt(LOST_LOG, "some of the log is missing; the index is made again")
 
     def list_segments(self, *, without: int = 0) -> None:
-        """Note which segments there are; one that is to be removed is left out before. Raises OSError."""
+        """Write the list of existing segments, or raise OSError.
+
+        `without` names a segment to omit because it is about to be deleted.
+        """
         sizes = self.log.sizes
         active = max(sizes)
-        kept = {number: size for number, size in sizes.items() if size and number != without}
-        if (list(kept), active) == self._listed:
+        listed_sizes = {
+            number: size for number, size in sizes.items() if size and number != without
+        }
+        if (list(listed_sizes), active) == self._listed:
             return
         self._listed = None
-        if write_list(self.disk, kept, active):
-            self._listed = (list(kept), active)
-        elif without:  # space has to be given back all the same
+        if write_list(self.disk, listed_sizes, active):
+            self._listed = (list(listed_sizes), active)
+        elif without:  # The segment's space must be freed even if the list cannot be written.
             self.disk.remove(LIST_PATH)
 
     def _load(self) -> tuple[int, int]:
-        """Take over what the index says of itself; returns the place up to which it is complete. Raises Corrupt."""
-        if self.index.get(LOG_KEY) not in {None, self._log_row()}:  # earlier releases do not say
+        """Load the index's metadata and return the log position up to which it is complete.
+
+        Raises:
+            Corrupt: The index is damaged or belongs to another log.
+        """
+        # Earlier releases did not write this row.
+        if self.index.get(LOG_KEY) not in {None, self._log_row()}:
             raise Corrupt(BAD_ROW, "the index is that of another log; it is made again")
         self._ranges.forget()
         self._segments_dirty.clear()
@@ -255,7 +299,7 @@ class Device:
         return rows.pack_number(xxhash.xxh3_64_intdigest(self.state.log_key))
 
     def _logged(self, number: int, offset: int) -> Iterator[Hinted]:
-        """Records of a segment, by its hint if there is one that can be used."""
+        """Yield the records of a segment, from its hint file if that is usable."""
         if not offset and number != self.log.active:
             data = read_beside(self.disk, hint_path(number))
             hinted = read_hint(data, number, self.log.segment_bytes(number))
@@ -266,7 +310,7 @@ class Device:
             yield scanned, None
 
     def replay(self, scanned: Scanned, front: bytes | None = None) -> None:
-        """Apply one record of the log. `front`: summary and meta of a register, if known."""
+        """Apply one log record. `front` is a register's summary and meta, if already known."""
         self.recovered_records += 1
         body = front or b""
         if front is None and scanned.header.kind == records.REGISTER:
@@ -283,13 +327,14 @@ class Device:
     def _names(self, scanned: Scanned) -> tuple[str, int]:
         return self.identity.name, scanned.place.segment
 
-    # -- the single way into the index ---------------------------------------------------------
+    # -- Applying records to the index ------------------------------------------------------------
 
     def apply(self, scanned: Scanned, body: bytes) -> None:
-        """Make the index reflect a durable record. For registers `body` begins with summary + meta.
+        """Update the index for a durable record.
 
-        A register whose body is lost (b"" where there should be one) is kept as damaged: what it holds is
-        unknown, and that it was accepted must not be forgotten.
+        For a register, `body` starts with the summary and meta. If an expected body is empty, it
+        was lost and the register is stored as damaged. Its value is then unknown, but the accept
+        must not be forgotten.
         """
         kind = scanned.header.kind
         if kind == records.REGISTER:
@@ -297,8 +342,8 @@ class Device:
         elif kind == records.BLOB:
             self._apply_blob(scanned)
         elif kind in {records.DROP, records.DROP_PIECES}:
-            for what in records.pieces_of(kind, scanned.head):
-                self._apply_drop(scanned, what)
+            for target in records.pieces_of(kind, scanned.head):
+                self._apply_drop(scanned, target)
         elif kind == records.FENCE:
             self._apply_fence(scanned)
         elif kind == records.GENERATION:
@@ -321,21 +366,21 @@ class Device:
     def count_register(
         self, range_id: bytes, name: bytes, old: RegisterRow | None, new: RegisterRow | None
     ) -> None:
-        """Let the statistics of a range follow the replacement of one of its rows."""
+        """Update a range's statistics when one of its rows is replaced."""
         stats = self.stats(range_id)
         count, size = stats.live_count, stats.size_bytes
         digest = int.from_bytes(stats.digest, "big")
         for row, sign in ((old, -1), (new, 1)):
             if row is not None:
-                one = self.register_digest(name, row.ballot, damaged=row.damaged)
-                digest ^= int.from_bytes(one, "big")
+                row_digest = self.register_digest(name, row.ballot, damaged=row.damaged)
+                digest ^= int.from_bytes(row_digest, "big")
                 count += sign * bool(row.flags & wire.LIVE)
                 if row.flags & (wire.LIVE | wire.HIDDEN):
                     size = (size + sign * row.size) % rows.SIZES
         top = stats.top if new is None or new.ballot < stats.top else new.ballot
-        held = stats.held + (old is None) - (new is None)
+        stored_count = stats.held + (old is None) - (new is None)
         row_now = StatsRow(
-            count, size, digest.to_bytes(16, "big"), top, stats.stage, held, stats.floor
+            count, size, digest.to_bytes(16, "big"), top, stats.stage, stored_count, stats.floor
         )
         self._ranges.put(range_id, row_now)
 
@@ -369,17 +414,17 @@ class Device:
         self.account_segment(scanned.place, 1)
 
     def mark_bad(self, key: bytes, row: BlobRow) -> None:
-        """The piece behind a row does not verify: it counts as missing until it is written again."""
+        """Mark a piece as corrupt, so that it counts as missing until it is rewritten."""
         partition = self.partition_of(key[: wire.BLOB_ID_BYTES])
         partition_digest.count_piece(self.index, partition, key, row, sign=-1)
         self.index.put(rows.blob_prefix(partition, key), rows.pack_blob(row._replace(bad=True)))
         self._uncommitted += 1
 
-    def _apply_drop(self, scanned: Scanned, what: bytes) -> None:
-        """Forget a blob, or one piece of it, where it lies before the record's limit."""
+    def _apply_drop(self, scanned: Scanned, target: bytes) -> None:
+        """Remove a blob or piece from the index if it precedes the record's limit."""
         limit = records.drop_limit(scanned.key) or scanned.place
-        partition = self.partition_of(what[: wire.BLOB_ID_BYTES])
-        prefix = rows.blob_prefix(partition, what)
+        partition = self.partition_of(target[: wire.BLOB_ID_BYTES])
+        prefix = rows.blob_prefix(partition, target)
         for key, value in list(self.index.scan(prefix, prefix + b"\xff\xff")):
             row = rows.unpack_blob(value)
             if row.place < limit:
@@ -396,29 +441,29 @@ class Device:
         self._ranges.put(scanned.key, stats._replace(stage=max(stats.stage, stage)))
 
     def partition_of(self, placement_key: bytes) -> int:
-        """Ring partition of a blob id or range id."""
+        """Return the ring partition of a blob ID or range ID."""
         value: int = xxhash.xxh3_64_intdigest(placement_key, self.identity.seed)
         return value >> (64 - self.identity.part_power)
 
     def blob_key(self, blob: bytes, fragment: int) -> bytes:
-        """Key of a piece in this device's index."""
+        """Return the index key of a piece."""
         return rows.blob_key(self.partition_of(blob), blob, fragment)
 
-    def account_segment(self, place: LogPosition, sign: int) -> None:
-        """Count a record as living (sign 1) or dead (-1) in its segment."""
-        live = self._segment_live.get(place.segment, 0) + sign * place.length
-        self._segment_live[place.segment] = live
-        self._segments_dirty.add(place.segment)
+    def account_segment(self, position: LogPosition, sign: int) -> None:
+        """Add (`sign` 1) or subtract (`sign` -1) a record from its segment's live bytes."""
+        live = self._segment_live.get(position.segment, 0) + sign * position.length
+        self._segment_live[position.segment] = live
+        self._segments_dirty.add(position.segment)
 
     @property
     def stored_ceiling_us(self) -> int:
         """The highest promise ceiling in the log."""
         return self._stored_ceiling_us
 
-    # -- statistics ----------------------------------------------------------------------------
+    # -- Statistics -------------------------------------------------------------------------------
 
     def stats(self, range_id: bytes) -> StatsRow:
-        """Statistics and stage of a range."""
+        """Return the statistics and ballot stage of a range."""
         return self._ranges.get(range_id)
 
     def put_stats(self, range_id: bytes, row: StatsRow) -> None:
@@ -426,19 +471,19 @@ class Device:
         self._ranges.put(range_id, row)
 
     def ranges(self) -> list[bytes]:
-        """Ids of the ranges this device knows."""
+        """Return the IDs of all ranges on this device."""
         return self._ranges.known()
 
     def flush_stats(self) -> None:
-        """Write changed statistics to the index, so that a scan of them and their tallies is complete."""
+        """Write changed statistics and their tallies to the index, so that scans are complete."""
         self._ranges.flush()
 
     def segment_live(self, number: int) -> int:
-        """Bytes of a segment that the index still points to."""
+        """Return the number of bytes in a segment that the index still references."""
         return self._segment_live.get(number, 0)
 
     def remove_segment(self, number: int) -> None:
-        """Delete a sealed segment to which the index no longer points."""
+        """Delete a sealed segment that the index no longer references."""
         self._segment_live.pop(number, None)
         self.punched.pop(number, None)
         self.carried.pop(number, None)
@@ -450,14 +495,14 @@ class Device:
 
     @property
     def live_bytes(self) -> int:
-        """Bytes of all living records."""
+        """The total size of all live records in bytes."""
         return sum(self._segment_live.values())
 
     def commit_index(self) -> None:
-        """Let the index catch up with the log: everything applied so far, and how far that is.
+        """Commit all applied records to the index, together with the log position.
 
-        Without room for it nothing happens: the log has it all, and a later commit will do. When a commit
-        fails all the same, what the index lost is applied again from the log.
+        Do nothing if free space is too low, because the log holds the data and a later commit will
+        cover it. If the commit fails anyway, the rolled-back records are replayed from the log.
         """
         if self._recovering or self._broken or self.disk.free_bytes() < INDEX_ROOM_BYTES:
             return
@@ -474,7 +519,7 @@ class Device:
             self._recover_or_stop()
 
     def write_accounts(self) -> None:
-        """What is kept beside the rows, as it is now."""
+        """Write the current statistics, counters and log position to the index."""
         self.flush_stats()
         for number in sorted(self._segments_dirty):
             live = self._segment_live[number]
@@ -494,48 +539,54 @@ class Device:
             self._stop()
 
     def _distrust_index(self) -> None:
-        """The disk has failed: what it has of the index is unknown, whatever the kernel has in memory."""
-        with contextlib.suppress(OSError):  # it is tried again when the device is closed
+        """Distrust the index after a disk failure.
+
+        Its on-disk state is unknown, regardless of the kernel's page cache.
+        """
+        with contextlib.suppress(OSError):  # Closing the device retries this.
             self.index.distrust()
 
     def _stop(self) -> None:
-        """The index does not follow the log any more: no writes, no commits, until a restart."""
+        """Stop all writes and commits until a restart, because the index has diverged."""
         self._broken = True
         self.log.failed = OSError(errno.EIO, "the index does not follow the log")
 
     def index_is_bad(self, error: Corrupt) -> None:
-        """The index is not what was written: the device is opened again, with a new one made from the log."""
+        """Handle index corruption by stopping the device, which is reopened and rebuilt."""
         if not self._broken:
             log.error("%s: %s", self.identity.name, error.message)
         self.index.distrust()
         self._stop()
 
     def _applied_position(self) -> tuple[int, int]:
-        """Everything before this place is in the index.
+        """Return the log position before which all records are in the index.
 
-        Groups are applied in the loop turn that learns of their sync, so nothing durable is unapplied but
-        the record being applied right now and what follows it in its group.
+        A group is applied in the event loop iteration that observes its sync. The only durable but
+        unapplied records are therefore the current one and the rest of its group.
         """
         return self._applied if self._applied is not None else self.log.synced
 
-    def unseen(self, place: LogPosition) -> bool:
-        """The index as it is on the disk does not know of this record: a start applies it again, and may rely on it."""
-        return (place.segment, place.offset) >= self._committed
+    def unseen(self, position: LogPosition) -> bool:
+        """Return True if the committed index does not yet include a record.
+
+        A restart replays such a record and may depend on it.
+        """
+        return (position.segment, position.offset) >= self._committed
 
     @property
     def broken(self) -> bool:
-        """The index does not follow the log any more."""
+        """True if the index no longer follows the log."""
         return self._broken
 
     @property
     def uncommitted(self) -> int:
-        """Records applied since the last index commit."""
+        """The number of records applied since the last index commit."""
         return self._uncommitted
 
-    # -- writing -------------------------------------------------------------------------------
+    # -- Writing ----------------------------------------------------------------------------------
 
     def room_for(self, byte_count: int, kept_bytes: int = FULL_RESERVE_BYTES) -> bool:
-        """False when writing this much would eat into what is kept for other things."""
+        """Return False if writing `byte_count` bytes would use the reserved `kept_bytes`."""
         self._written_since_check += byte_count
         if self._written_since_check > CHECK_ROOM_BYTES or self._room_bytes <= kept_bytes:
             self._free_bytes = self.disk.free_bytes()
@@ -557,7 +608,7 @@ class Device:
         *,
         alone: bool = False,
     ) -> None:
-        """Append a record, call `durable` once it is that, apply it, then call `done`."""
+        """Append a record, call `durable` once it is synced, apply it, then call `done`."""
         body_bytes = sum(map(len, body))
         wall_us = self.env.wall_us()
         prefix = records.encode_prefix(kind, key, head, body_bytes, wall_us)
@@ -573,10 +624,10 @@ class Device:
         self.log.append(prefix, body, appended, durable, alone=alone)
 
     def _apply_written(self, scanned: Scanned, body: bytes) -> OSError | None:
-        """Apply what has just become durable; the error when the index cannot follow the log.
+        """Apply a newly durable record, and return an error if it cannot be indexed.
 
-        Then the device takes no more writes and the index is not committed again: what it holds by now is
-        unknown, and a restart brings it back from the last commit.
+        After an error, the device accepts no more writes and never commits the index, whose
+        contents are now unknown. A restart recovers it from the last commit.
         """
         if self._broken:
             return self.log.failed
@@ -603,7 +654,7 @@ class Device:
         body: bytes,
         done: Callable[[OSError | None], None],
     ) -> None:
-        """Append a record of an old segment again, unchanged (compaction)."""
+        """Append an unchanged copy of a record from an old segment, for compaction."""
 
         def appended(result: LogPosition | OSError) -> None:
             if isinstance(result, OSError):
@@ -621,7 +672,7 @@ class Device:
         done: Callable[[OSError | None], None],
         durable: Callable[[], None] | None = None,
     ) -> None:
-        """Make an accepted record durable."""
+        """Write an accepted register record durably."""
         head = records.encode_head(
             RegisterHead(
                 call.ballot,
@@ -639,7 +690,7 @@ class Device:
     def write_blob(
         self, call: wire.PutBlob, body: Buffer, done: Callable[[OSError | None], None]
     ) -> None:
-        """Make a blob durable."""
+        """Write a blob piece durably."""
         stamp = max(call.stamp, self.generation.number)
         head = records.encode_head(BlobHead(call.owner, call.total, call.sums, call.policy, stamp))
         written = while_counted(self._incoming, (call.blob,), done)
@@ -652,8 +703,8 @@ class Device:
         *,
         limit: LogPosition | None = None,
     ) -> None:
-        """Forget blobs; of each only copies before `limit` (the new record itself by default)."""
-        # a drop that is only written again concerns nothing that is appended now
+        """Delete the copies of blobs before `limit`, which defaults to the new record."""
+        # A rewritten drop has an old limit, so it does not affect new appends.
         written = while_counted(self._dropping, blobs, done) if limit is None else done
         key = b"" if limit is None else records.encode_drop_limit(limit)
         self.write(records.DROP, key, b"".join(blobs), (), written)
@@ -665,46 +716,49 @@ class Device:
         *,
         limit: LogPosition | None = None,
     ) -> None:
-        """Forget pieces (blob id and fragment), as `write_drop` forgets blobs."""
+        """Delete pieces (blob ID and fragment), as `write_drop` deletes blobs."""
         written = while_counted(self._dropping, pieces, done) if limit is None else done
         key = b"" if limit is None else records.encode_drop_limit(limit)
         self.write(records.DROP_PIECES, key, b"".join(pieces), (), written)
 
     def dropping(self, piece: bytes) -> bool:
-        """A drop of this piece is on its way to the log: what is appended now would come after it."""
+        """Return True if a drop of this piece is being written.
+
+        A record appended now would follow that drop.
+        """
         return piece in self._dropping or piece[: wire.BLOB_ID_BYTES] in self._dropping
 
     def has_good(self, blob: bytes, fragment: int) -> bool:
-        """A piece is held, and nobody has found it bad."""
+        """Return True if a piece is stored and is not marked as corrupt."""
         row = self.blob(blob, fragment)
         return row is not None and not row.bad
 
     def has_any(self, blob: bytes) -> bool:
-        """Some fragment of a blob is held, or on its way to the log."""
+        """Return True if any fragment of a blob is stored or being written."""
         return blob in self._incoming or bool(self.pieces(blob))
 
     def incoming(self, blob: bytes) -> bool:
-        """A piece of this blob is on its way to the log."""
+        """Return True if a piece of this blob is being written."""
         return blob in self._incoming
 
     def write_ceiling(self, ceiling_us: int, done: Callable[[OSError | None], None]) -> None:
-        """Make a promise ceiling durable."""
+        """Write a promise ceiling durably."""
         self.write(records.CEILING, b"", ceiling_us.to_bytes(8, "big"), (), done)
 
-    # -- reading -------------------------------------------------------------------------------
+    # -- Reading ----------------------------------------------------------------------------------
 
     def register(self, range_id: bytes, name: bytes) -> RegisterRow | None:
-        """Row of a register, or None when nothing is held."""
+        """Return the index row of a register, or None if it is not stored."""
         value = self.index.get(rows.register_key(range_id, name))
         return None if value is None else rows.unpack_register(value)
 
     def blob(self, blob: bytes, fragment: int) -> BlobRow | None:
-        """Row of a blob, or None."""
+        """Return the index row of a blob fragment, or None if it is not stored."""
         value = self.index.get(self.blob_key(blob, fragment))
         return None if value is None else rows.unpack_blob(value)
 
     def points_to(self, scanned: Scanned) -> bool:
-        """A record of the log is what the index has of its register or blob."""
+        """Return True if the index references this log record for its register or blob."""
         key = scanned.key
         row: RegisterRow | BlobRow | None = None
         if scanned.header.kind == records.REGISTER:
@@ -714,13 +768,13 @@ class Device:
         return row is not None and row.place == scanned.place
 
     def pieces(self, blob: bytes) -> list[tuple[bytes, BlobRow]]:
-        """Index keys and rows of all fragments held of a blob."""
+        """Return the index keys and rows of all stored fragments of a blob."""
         prefix = rows.blob_prefix(self.partition_of(blob), blob)
-        found = self.index.scan(prefix, prefix + b"\xff\xff")
-        return [(key, rows.unpack_blob(value)) for key, value in found]
+        entries = self.index.scan(prefix, prefix + b"\xff\xff")
+        return [(key, rows.unpack_blob(value)) for key, value in entries]
 
     def status(self) -> wire.DeviceStatus:
-        """The device in numbers."""
+        """Return the device's usage and health counters."""
         self._free_bytes = self.disk.free_bytes()
         self._written_since_check = 0
         return wire.DeviceStatus(
@@ -737,13 +791,13 @@ class Device:
             scrubbed=self.damage.scrubbed,
             scrub_rounds=self.damage.scrub_rounds,
             doubt=self.state.doubt,
-            low=self.log.failed is None  # of a disk that has gone nothing is known
+            low=self.log.failed is None  # The free space of a failed disk is unknown.
             and self._free_bytes < max(LOW_BYTES, self.live_bytes // LOW_SHARE),
             file_system=self.disk.file_system(),
         )
 
     def close(self, *, clean: bool) -> None:
-        """Commit the index and close everything, the device's lock last."""
+        """Commit the index and close the device, releasing its lock last."""
         self.commit_index()
         if self.log.failed is not None:
             self._distrust_index()

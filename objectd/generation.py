@@ -1,11 +1,14 @@
-"""The generation of a device: which passes of the orphan sweep it has heard of, and what it held when.
+"""The sweep generation of a device, which tracks passes of the orphan sweep.
 
-A pass begins by raising the generation of every device. From that moment (it counts once the record that says
-so is on its way) a record that names blobs is stored only if what it was built on was read in this generation,
-and the blobs it names anew were written or touched in this one or the one before. So whatever can ever name a blob
-that is older than that was held by some device when its generation rose. Until the pass has ended, records that are
-replaced are kept in a table of their own: the rows and this table together are at least what was held then. A
-device whose index had to be built again has lost that table, and says so.
+A pass starts by raising the generation of every device. The new generation applies as soon as its
+log record is queued. From then on, a record that references blobs is stored only if its basis was
+read in this generation. Its newly referenced blobs must have been written or touched in this
+generation or the previous one.
+
+Any record that can ever reference an older blob was therefore on some device when its generation
+rose. Until the pass ends, replaced records are kept in a separate table. That table and the current
+rows together cover everything that was stored at that time. A device whose index was rebuilt has
+lost the table and reports this.
 """
 
 from __future__ import annotations
@@ -27,33 +30,39 @@ if TYPE_CHECKING:
 Done = Callable[[OSError | None], None]
 STATE_KEY = rows.META_TABLE + b"generation"
 _STATE = struct.Struct(">IQQ?")
-REPLACED_MAX = 200_000  # records kept for one pass; with more it cannot be finished
-TIDIED_MAX = 5_000  # rows of old passes removed with one commit
+# Replaced records kept per pass. A pass that exceeds this cannot finish.
+REPLACED_MAX = 200_000
+TIDIED_MAX = 5_000  # Rows of old passes deleted per commit.
 
 
 class Named(NamedTuple):
-    """A key without its table, and the row there if it names blobs."""
+    """An index key without its table prefix, with the row if it references blobs."""
 
     key: bytes
     row: RegisterRow | None
 
 
 class Generation:
-    """The generation of one device. `number` is what its index says, `coming` may be ahead of it."""
+    """The sweep generation of one device.
+
+    `number` is the value in the index, and `coming` includes raises that are still being written.
+    """
 
     def __init__(self, device: Device) -> None:
         self._device = device
         self._touching: Counter[bytes] = Counter()
         self.number = 0
         self.coming = 0
-        self._rising = 0  # records that say so, on their way to the log
+        self._rising = 0  # Number of generation records being written.
         self.begun_us = 0
-        self.whole = False  # the table of replaced records has been kept since the generation rose
+        # True if the table of replaced records is complete since the generation rose.
+        self.whole = False
         self._replaced = 0
-        self.kept_segments: set[int] = set()  # with records of that table which are only in the log
+        # Segments that hold replaced records whose meta is only in the log.
+        self.kept_segments: set[int] = set()
 
     def load(self) -> None:
-        """Take over what the index says."""
+        """Load the generation state from the index."""
         value = self._device.index.get(STATE_KEY)
         state = (0, 0, 0, False) if value is None else _STATE.unpack(rows.without_sum(value))
         self.number, self.begun_us, self._replaced, self.whole = state
@@ -64,10 +73,14 @@ class Generation:
                 assert row is not None
                 self._keep(row)
 
-    # -- what the log says ---------------------------------------------------------------------
+    # -- Log records ------------------------------------------------------------------------------
 
     def apply(self, scanned: Scanned) -> None:
-        """The generation rose. `rebuilding`: what was held then can no longer be told."""
+        """Apply a generation record.
+
+        During a rebuild, the replaced records cannot be recovered, so the table is marked as
+        incomplete.
+        """
         number = int.from_bytes(scanned.head, "big")
         if number <= self.number:
             return
@@ -79,7 +92,7 @@ class Generation:
         self._store()
 
     def apply_touch(self, scanned: Scanned) -> None:
-        """Pieces are as good as written in a later generation."""
+        """Apply a touch record, which raises the generation stamp of blobs' pieces."""
         stamp = int.from_bytes(scanned.key, "big")
         device = self._device
         for blob in records.pieces_of(records.DROP, scanned.head):
@@ -88,7 +101,7 @@ class Generation:
                     device.index.put(key, rows.pack_blob(row._replace(stamp=stamp)))
 
     def replacing(self, old: RegisterRow) -> None:
-        """A record gives way to a newer one or is forgotten: keep it for the pass, if it names blobs."""
+        """Save a replaced or deleted record for the current pass, if it references blobs."""
         if not (self.whole and old.flags & wire.NAMES):
             return
         if self._replaced == REPLACED_MAX:
@@ -108,32 +121,34 @@ class Generation:
         state = _STATE.pack(self.number, self.begun_us, self._replaced, self.whole)
         self._device.index.put(STATE_KEY, rows.with_sum(state))
 
-    # -- passes --------------------------------------------------------------------------------
+    # -- Sweep passes -----------------------------------------------------------------------------
 
     def raise_to(self, number: int, done: Done) -> None:
-        """Make a higher generation durable; it counts at once, unless there is no room for it."""
+        """Write a higher generation durably.
+
+        It applies immediately, and is reverted if the write fails.
+        """
         self.coming = max(self.coming, number)
         self._rising += 1
 
         def written(error: OSError | None) -> None:
             self._rising -= 1
             if error is not None and not self._rising:
-                self.coming = (
-                    self.number
-                )  # else nothing that names blobs would be taken until the next pass
+                # Otherwise, records that reference blobs would be rejected until the next pass.
+                self.coming = self.number
             done(error)
 
         self._device.write(records.GENERATION, b"", number.to_bytes(4, "big"), (), written)
 
     def end(self, number: int) -> None:
-        """The pass of this generation is over, finished or not."""
+        """End the pass of generation `number`, whether or not it completed."""
         if number == self.number and self.whole:
             self.whole = False
             self.kept_segments.clear()
             self._store()
 
     def tidy(self) -> None:
-        """Remove some rows of passes that are over."""
+        """Delete a batch of replaced-record rows from passes that have ended."""
         end = _replaced_key(self.number, 0) if self.whole else rows.after_table(rows.REPLACED_TABLE)
         index = self._device.index
         old = []
@@ -145,26 +160,26 @@ class Generation:
             index.delete(key)
 
     def held(self, after: bytes) -> Iterator[Named]:
-        """Registers in the order of their keys, behind one."""
+        """Yield the current registers in key order, starting after `after`."""
         start = rows.REGISTER_TABLE + after + (b"\0" if after else b"")
         for key, value in self._device.index.scan(start, rows.after_table(rows.REGISTER_TABLE)):
             names = rows.peek_flags(value) & wire.NAMES
             yield Named(key[1:], rows.unpack_register(value) if names else None)
 
     def replaced(self, after: bytes) -> Iterator[Named]:
-        """Records that were replaced since the generation rose, behind one."""
+        """Yield the records replaced since the generation rose, starting after `after`."""
         first = _replaced_key(self.number, 0)
         start = rows.REPLACED_TABLE + after + b"\0" if after else first
         for key, value in self._device.index.scan(start, _replaced_key(self.number + 1, 0)):
             yield Named(key[1:], rows.unpack_register(value))
 
-    # -- stamps --------------------------------------------------------------------------------
+    # -- Generation stamps ------------------------------------------------------------------------
 
     def refusal(self, call: wire.Accept) -> int | None:
-        """Status that refuses a record which names blobs, or None.
+        """Return the status that rejects a record with blob references, or None.
 
-        REFUSED: look again, what it was built on was read before the generation rose. LATE: its blobs
-        may have been swept.
+        REFUSED means that its basis was read before the generation rose and must be read again.
+        LATE means that its blobs may already have been swept.
         """
         if not call.flags & wire.NAMES or not self.coming:
             return None
@@ -173,9 +188,10 @@ class Generation:
         return wire.LATE if call.stamp < self.coming - 1 else None
 
     def touch(self, blobs: Sequence[bytes], stamps: list[int | None], done: Done) -> None:
-        """Stamp blobs with the current generation, durably.
+        """Stamp blobs durably with the current generation.
 
-        `stamps` gets one of each, None of what is not held, before `done` is called.
+        Before `done` is called, one entry per blob is appended to `stamps`: the generation, or None
+        if the blob is not stored.
         """
         device, old = self._device, []
         for blob in blobs:
@@ -201,11 +217,11 @@ class Generation:
         device.write(records.TOUCH, stamp, b"".join(old), (), written)
 
     def stamp_of(self, blob: bytes, row: rows.BlobRow) -> int:
-        """The stamp that a copy of a piece must carry: that of its row, or one that is on its way."""
+        """Return the stamp for a copy of a piece, taking a pending touch into account."""
         return self.number if blob in self._touching else row.stamp
 
     def droppable(self, blobs: Sequence[bytes], below: int) -> list[bytes]:
-        """Those of which every piece here was stamped before generation `below`, and none is on its way."""
+        """Return the blobs whose pieces are all stamped below `below`, with none pending."""
         device = self._device
         return [
             blob

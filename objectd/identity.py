@@ -16,10 +16,10 @@ from objectd.device import DeviceIdentity
 
 
 class _IdentityFile(msgspec.Struct, frozen=True):
-    """The stored form of a `DeviceIdentity`.
+    """On-disk representation of a `DeviceIdentity`.
 
     Releases without a data format version ignore unknown keys here, but require `seed`. Storing it
-    as `ring_seed` makes them refuse the device, even under a `config.json` restored from a backup.
+    as `ring_seed` makes them reject the device, even with a `config.json` restored from a backup.
     """
 
     device: int
@@ -56,10 +56,10 @@ def write_identity(path: Path, identity: DeviceIdentity) -> None:
 
 
 def refresh_identity(path: Path, identity: DeviceIdentity) -> None:
-    """Rewrite the file if it has a correctable bit error or an older data format.
+    """Rewrite `device.json` if it has a correctable bit error or an older data format.
 
-    A full or read-only disk must still be served for reads and deletes, so a failed write is left
-    to the next start. Until then, `config.json` alone keeps older releases away from the device.
+    A full or read-only disk must still serve reads and deletes, so a failed write is retried at the
+    next start. Until then, only `config.json` stops older releases from opening the device.
     """
     if (path / IDENTITY).read_bytes() != _encode(identity):
         with contextlib.suppress(OSError):

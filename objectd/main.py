@@ -1,8 +1,9 @@
-"""The objectd process: devices of one machine, served at one address.
+"""The objectd process, which serves one machine's devices at one address.
 
-`python -m objectd.main --data DIR --name NAME`. The ring says which devices are this process's. A device is
-refused when it carries another identity than the ring expects, when it has lost the one it had, or when
-another process has it locked; it is tried again now and then, and the others serve meanwhile.
+Run it with `python -m objectd.main --data DIR --name NAME`. The ring assigns devices to this
+process. A device is rejected if its identity differs from the ring's, if it has lost its identity,
+or if another process holds its lock. Rejected devices are retried periodically while the others are
+served.
 """
 
 from __future__ import annotations
@@ -43,14 +44,18 @@ from ring.store import RingStore
 log = logging.getLogger("ringstack.objectd")
 
 COMMIT_S = 1.0
-LOCK_WAIT_S = 15.0  # a process that was told to stop may still be writing its last group
+LOCK_WAIT_S = 15.0  # A stopping process may still be writing its last group.
 LOCK_TRY_S = 0.05
 OPEN_AGAIN_S = (2.0, 5.0, 10.0, 30.0)
 FOLLOW_S = 1.0
 
 
 async def lock_device(path: Path, wait_s: float = LOCK_WAIT_S) -> int:
-    """Take the device's lock for the life of this process. Raises Conflict when another keeps it."""
+    """Lock a device for the lifetime of this process and return the descriptor.
+
+    Raises:
+        Conflict: Another process still holds the lock after `wait_s` seconds.
+    """
     fd = os.open(path / "lock", os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
     deadline = asyncio.get_running_loop().time() + wait_s
     while True:
@@ -64,54 +69,62 @@ async def lock_device(path: Path, wait_s: float = LOCK_WAIT_S) -> int:
         await asyncio.sleep(LOCK_TRY_S)
 
 
-def lost_device(path: Path, wanted: DeviceIdentity) -> Corrupt:
-    """What to do about a device that is not where it was."""
-    what = "is empty" if path.is_dir() else "is not there"
+def lost_device(path: Path, expected: DeviceIdentity) -> Corrupt:
+    """Return the error, with recovery instructions, for a missing device."""
+    condition = "is empty" if path.is_dir() else "is not there"
     return Corrupt(
         "LostDevice",
-        f"{path} {what}, but device {wanted.name} has held data: mount its disk there, or move its directory back. Only if the data are "
-        f"lost, have a new device in its place with `ringstack ring replace {wanted.name}` and `ringstack ring apply`",
+        f"{path} {condition}, but device {expected.name} has held data: mount its disk there, or move its directory back. Only if the data are "
+        f"lost, have a new device in its place with `ringstack ring replace {expected.name}` and `ringstack ring apply`",
     )
 
 
-def check_identity(path: Path, wanted: DeviceIdentity, known: Path) -> None:
-    """Mark a fresh device as ours, or make sure that it is the one we expect.
+def check_identity(path: Path, expected: DeviceIdentity, usage_marker: Path) -> None:
+    """Write the identity of a new device, or verify that of an existing one.
 
-    `known` is this machine's note that the device has been in use. A device that has promised and accepted
-    must not come back empty: it would vote as if it never had. Raises Corrupt.
+    `usage_marker` is the local file that records that the device has been in use. A device that has
+    promised and accepted ballots must not return empty, because it would vote as if it never had.
+
+    Raises:
+        Corrupt: The identity is missing, or belongs to another device or ring.
     """
     marker = path / IDENTITY
     if not marker.exists():
         if (path / "log").exists():
             raise Corrupt("NoIdentity", f"{path} has data but no {IDENTITY}: is it the right disk?")
-        if known.exists():
-            raise lost_device(path, wanted)
-        forget_notes(known)
-        write_identity(path, wanted)
-    found = read_identity(path)
-    if (found.device, found.installation) != (wanted.device, wanted.installation):
+        if usage_marker.exists():
+            raise lost_device(path, expected)
+        forget_notes(usage_marker)
+        write_identity(path, expected)
+    actual = read_identity(path)
+    if (actual.device, actual.installation) != (expected.device, expected.installation):
         raise Corrupt(
             "WrongDevice",
-            f"{path} belongs to device {found.device} of installation {found.installation}; "
-            f"device {wanted.device} of installation {wanted.installation} is expected there",
+            f"{path} belongs to device {actual.device} of installation {actual.installation}; "
+            f"device {expected.device} of installation {expected.installation} is expected there",
         )
-    if (found.part_power, found.seed) != (wanted.part_power, wanted.seed):
+    if (actual.part_power, actual.seed) != (expected.part_power, expected.seed):
         raise Corrupt("WrongRing", f"{path} was made for a ring of another part power or seed")
-    refresh_identity(path, found)
-    if not known.exists():
-        make_directory(known.parent)
-        write_durably(known, msgspec.json.encode(found))
+    refresh_identity(path, actual)
+    if not usage_marker.exists():
+        make_directory(usage_marker.parent)
+        write_durably(usage_marker, msgspec.json.encode(actual))
 
 
-def make_root(path: Path, identity: DeviceIdentity, known: Path) -> None:
-    """Make the directory of a new device; one in whose place there is nothing has lost its disk. Raises Corrupt, OSError."""
-    if known.exists() and not path.is_dir():
+def make_root(path: Path, identity: DeviceIdentity, usage_marker: Path) -> None:
+    """Create the directory of a new device.
+
+    Raises:
+        Corrupt: The device was in use and its directory is missing, so its disk is lost.
+        OSError: The directory cannot be created.
+    """
+    if usage_marker.exists() and not path.is_dir():
         raise lost_device(path, identity)
     make_directory(path)
 
 
 def check_place(installation: Installation, path: Path) -> None:
-    """Nothing is written where no new device may be. Raises Corrupt."""
+    """Raise Corrupt if `path` holds no device and is not suitable for a new one."""
     begun = ("lock", f".{IDENTITY}.*")
     if not (path / IDENTITY).exists() and not installation.takes_device(path, begun):
         text = f"{path} is no empty directory for a device: make one there, or mount a disk"
@@ -119,7 +132,11 @@ def check_place(installation: Installation, path: Path) -> None:
 
 
 async def _recovered(env: Env, disk: Disk, index: LmdbIndex, identity: DeviceIdentity) -> Device:
-    """The device on a disk. To read a long log takes minutes, in which others are served. Raises Corrupt, OSError."""
+    """Open and recover the device on a disk in a thread.
+
+    Reading a long log takes minutes, and other devices are served meanwhile. Raises Corrupt or
+    OSError on failure.
+    """
     try:
         return await env.offload(lambda: Device(env, disk, index, identity))
     except Exception:
@@ -131,25 +148,34 @@ async def open_device(
     env: Env,
     path: Path,
     identity: DeviceIdentity,
-    known: Path,
+    usage_marker: Path,
     *,
     alone: Callable[[], bool] = lambda: True,
 ) -> Device:
-    """Lock, check and recover one device. `alone`: this process serves no other one. Raises Conflict, Corrupt, OSError."""
-    make_root(path, identity, known)
+    """Lock, verify and recover one device.
+
+    `alone` returns True if this process serves no other device.
+
+    Raises:
+        Conflict: Another process holds the lock.
+        Corrupt: The identity or the data is invalid.
+        OSError: A disk operation failed.
+    """
+    make_root(path, identity, usage_marker)
     lock = await lock_device(path)
     try:
         disk = RealDisk(path, alone)
-        read_state(disk)  # what a newer release wrote is left as it is
-        check_identity(path, identity, known)
+        read_state(disk)  # Fail before modifying a device that a newer release wrote.
+        check_identity(path, identity, usage_marker)
         device = await _recovered(env, disk, LmdbIndex(path / "index"), identity)
         device.release = partial(os.close, lock)
-    except Exception:  # when the process ends meanwhile, a thread may still be at work
+    # Keep the lock if the process is exiting, because a thread may still be using the device.
+    except Exception:
         os.close(lock)
         raise
     log.info("device %s recovered %d records", identity.name, device.recovered_records)
     try:
-        note = RollbackMarker(device, known)
+        note = RollbackMarker(device, usage_marker)
         note.check()
     except BaseException:
         device.close(clean=False)
@@ -160,7 +186,7 @@ async def open_device(
 
 
 def let_go(note: RollbackMarker, lock: int) -> None:
-    """A device has been closed: note how far it came, and let others open it."""
+    """Save the rollback marker of a closed device and release its lock."""
     try:
         note.keep()
     except OSError as error:
@@ -169,9 +195,10 @@ def let_go(note: RollbackMarker, lock: int) -> None:
 
 
 class Opening:
-    """Opens the devices of this process, each until it can be opened.
+    """Opener of this process's devices, which retries each until it succeeds.
 
-    `opened` grows as devices come; `on_open` is told of each, and `on_left` of those that have left the ring.
+    Opened devices are appended to `opened` and passed to `on_open`. Devices that have left the ring
+    are passed to `on_left`.
     """
 
     def __init__(
@@ -188,13 +215,15 @@ class Opening:
         self._on_left = on_left
         self.opened: list[Device] = []
 
-    async def first(self, wanted: Sequence[RingDevice], settings: Settings) -> list[RingDevice]:
-        """Try each once; returns those that could not be opened."""
-        good = await asyncio.gather(*(self._open(device, settings) for device in wanted))
-        return [device for device, opened in zip(wanted, good, strict=True) if not opened]
+    async def first(
+        self, ring_devices: Sequence[RingDevice], settings: Settings
+    ) -> list[RingDevice]:
+        """Try to open each device once, and return the devices that failed."""
+        good = await asyncio.gather(*(self._open(device, settings) for device in ring_devices))
+        return [device for device, opened in zip(ring_devices, good, strict=True) if not opened]
 
     async def follow(self, name: str) -> None:
-        """Open what newer rings give to this process, and now and then what could not be opened."""
+        """Open devices assigned by newer rings, and periodically retry failed ones."""
         store = RingStore(self._installation.ring)
         number = 0
         attempt, waited_s = 0, 0.0
@@ -211,18 +240,21 @@ class Opening:
                 epoch = store.current()
                 if epoch is not None:
                     await self.take_up(epoch, name)
-            except OSError as error:  # no descriptors are left, perhaps
+            # For example, the process has run out of file descriptors.
+            except OSError as error:
                 log.error("the ring cannot be read now: %s", error)
 
     async def take_up(self, epoch: Epoch, name: str) -> None:
-        """Open what a ring gives to this process, and let go of what it has no more."""
-        wanted = served_by(epoch.devices, self._config.node, name)
-        ids = {device.id for device in wanted}
+        """Open the devices that a ring assigns to this process and release the others."""
+        assigned = served_by(epoch.devices, self._config.node, name)
+        ids = {device.id for device in assigned}
         for device in list(self.opened):
             if device.identity.device not in ids and device.state.epoch <= epoch.number:
                 self._on_left(device)
         have = {device.identity.device for device in self.opened}
-        await self.first([one for one in wanted if one.id not in have], epoch.settings)
+        await self.first(
+            [ring_device for ring_device in assigned if ring_device.id not in have], epoch.settings
+        )
 
     async def _open(self, device: RingDevice, settings: Settings) -> bool:
         installation = self._installation
@@ -234,19 +266,19 @@ class Opening:
             settings.seed,
         )
         path = installation.device_path(device.path)
-        known = installation.known / f"device-{device.id}"
+        usage_marker = installation.known / f"device-{device.id}"
         try:
-            if not known.exists():
+            if not usage_marker.exists():
                 check_place(installation, path)
-            # threads of its own: those that wait for a disk are no help to the others
-            opened = await open_device(RealEnv(), path, identity, known, alone=self._alone)
+            # Each device gets its own threads, so that a blocked disk does not starve the others.
+            opened = await open_device(RealEnv(), path, identity, usage_marker, alone=self._alone)
         except RingstackError as error:
             log.error("device %s is not served: %s", device.name, error.message)
             return False
         except (OSError, LmdbError) as error:
             log.error("device %s is not served: %s: %s", device.name, path, error)
             return False
-        except Exception:  # the others are served all the same
+        except Exception:  # Keep serving the other devices.
             log.exception("device %s is not served", device.name)
             return False
         self.opened.append(opened)
@@ -257,12 +289,20 @@ class Opening:
         return len(self.opened) < 2
 
     async def usable(self, device: Device) -> bool:
-        """Whether a device that has failed could be opened: the right one is there and takes writes."""
+        """Return True if a failed device is mounted again and accepts writes."""
         epoch = RingStore(self._installation.ring).current()
-        found = [one for one in epoch.devices if one.id == device.identity.device] if epoch else []
-        if not found:
+        matches = (
+            [
+                ring_device
+                for ring_device in epoch.devices
+                if ring_device.id == device.identity.device
+            ]
+            if epoch
+            else []
+        )
+        if not matches:
             return False
-        path = self._installation.device_path(found[0].path)
+        path = self._installation.device_path(matches[0].path)
         try:
             await self._env.offload(lambda: probe(path, device.identity))
         except (OSError, RingstackError) as error:
@@ -272,37 +312,46 @@ class Opening:
 
 
 def probe(path: Path, identity: DeviceIdentity) -> None:
-    """Write and sync a byte on a device. Raises OSError, or Corrupt when another is mounted there."""
-    found = read_identity(path)
-    if (found.device, found.installation) != (identity.device, identity.installation):
-        raise Corrupt("WrongDevice", f"{path} belongs to device {found.device}")
+    """Write and sync one byte on a device.
+
+    Raises:
+        Corrupt: A different device is mounted at `path`.
+        OSError: A disk operation failed.
+    """
+    actual = read_identity(path)
+    if (actual.device, actual.installation) != (identity.device, identity.installation):
+        raise Corrupt("WrongDevice", f"{path} belongs to device {actual.device}")
     write_durably(path / "probe", b"1")
 
 
 async def commit_often(devices: list[Device]) -> None:
-    """Let the indexes follow their logs, so that a restart has little to replay, and close the logs' last groups in quiet moments."""
+    """Periodically commit the indexes, so that a restart has little to replay.
+
+    When a device is idle, close the last group of its log.
+    """
     while True:
         await asyncio.sleep(COMMIT_S)
         for device in devices:
             try:
-                if device.uncommitted and not device.disk.stalled():  # others are served meanwhile
+                # Skip a stalled disk, so that the other devices are still served.
+                if device.uncommitted and not device.disk.stalled():
                     device.commit_index()
                 else:
                     device.log.close_group()
-            except Exception:  # the others need theirs all the same
+            except Exception:  # The other devices still need their commits.
                 log.exception("%s: its index is not committed", device.identity.name)
 
 
 async def serve(data: Path, name: str) -> None:
-    """Run until told to stop."""
+    """Serve the devices until a stop signal arrives."""
     installation = Installation(data)
     config, secrets = installation.config(), installation.secrets()
     store = RingStore(installation.ring)
-    found = store.newest()
-    epoch = found.epoch
+    newest = store.newest()
+    epoch = newest.epoch
     if epoch is None:
         raise Corrupt("NoRing", f"there is no valid ring in {installation.ring}")
-    for damage in found.damaged:
+    for damage in newest.damaged:
         log.error("a newer ring is damaged and is fetched again: %s", damage.message)
     env = RealEnv()
     trust = Trust(installation.identity) if config.cluster_listen else None
@@ -317,11 +366,11 @@ async def serve(data: Path, name: str) -> None:
 
     opening = Opening(env, installation, begin, leave)
     care = DeviceMaintenance(server, opening.opened, opening.usable)
-    wanted = served_by(epoch.devices, config.node, name)
-    await opening.first(wanted, epoch.settings)
-    own = installation.socket(name)
-    await server.frames.listen(own)
-    for address in sorted({device.address for device in wanted} - {own}):
+    assigned = served_by(epoch.devices, config.node, name)
+    await opening.first(assigned, epoch.settings)
+    socket_address = installation.socket(name)
+    await server.frames.listen(socket_address)
+    for address in sorted({device.address for device in assigned} - {socket_address}):
         if not address.startswith("unix:"):
             await server.frames.listen(address)
     port = await daemon.serve_metrics(Metrics(lambda: gauges(server)))
@@ -333,7 +382,7 @@ async def serve(data: Path, name: str) -> None:
     if trust is not None:
         tasks.append(asyncio.create_task(daemon.watch_membership(trust, server.frames)))
     served = len(opening.opened)
-    daemon.report_ready({"metrics": port, "served": served, "refused": len(wanted) - served})
+    daemon.report_ready({"metrics": port, "served": served, "refused": len(assigned) - served})
     await daemon.wait_for_signal(asyncio.Event())
     for task in tasks:
         task.cancel()
@@ -342,7 +391,7 @@ async def serve(data: Path, name: str) -> None:
 
 
 def gauges(server: ObjectServer) -> dict[str, float]:
-    """What a scrape shows of the devices."""
+    """Return the device gauges and call counts for a metrics scrape."""
     result: dict[str, float] = {}
     for number, device in server.devices.items():
         status = device.status()

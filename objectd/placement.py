@@ -1,8 +1,8 @@
-"""The ring epoch that this process obeys, and which range calls fit it.
+"""The ring epoch in force in this process, and validation of range calls.
 
-An epoch is kept durably before it is obeyed: obeying it means refusing calls that were made for an
-older replica set, for good. Calls for a newer one are refused too, until the caller has told us. A
-damaged file of a newer epoch counts as known: nothing older is obeyed in its place.
+An epoch is stored durably before it takes effect, because calls for an older replica set are then
+rejected permanently. Calls for a newer replica set are rejected until the caller has sent that
+epoch. A damaged file of a newer epoch counts as a known epoch, so no older epoch is used instead.
 """
 
 from __future__ import annotations
@@ -18,9 +18,10 @@ Keep = Callable[[Epoch], None]
 
 
 class Placement:
-    """The epoch in force. `keep` stores a newer one durably; it may raise OSError or Conflict.
+    """The ring epoch in force.
 
-    `least` is the lowest number that may be obeyed.
+    `keep` stores a newer epoch durably and may raise OSError or Conflict. `least` is the lowest
+    epoch number that may be used.
     """
 
     def __init__(self, epoch: Epoch, keep: Keep, *, least: int = 0) -> None:
@@ -30,7 +31,7 @@ class Placement:
         self._since: dict[bytes, int] = {}
 
     def install(self, epoch: Epoch) -> bool:
-        """Keep and obey a newer epoch; False when it is not newer."""
+        """Store and activate a newer epoch. Return False if it is not newer."""
         if epoch.number <= self.epoch.number:
             return False
         self._keep(epoch)
@@ -39,7 +40,7 @@ class Placement:
         return True
 
     def refusal(self, range_id: bytes, config: int) -> int | None:
-        """Status that refuses a call for the replica set of `config`, or None when it is the right one."""
+        """Return the error status for a call to replica set `config`, or None if valid."""
         if config == wire.ANY_CONFIG:
             return None
         if self.epoch.number < self._least:

@@ -1,6 +1,6 @@
-"""A device's files, opened to be looked at: nothing on the disk changes, whatever is done with it.
+"""Read-only access to a device's files, which never modifies the disk.
 
-What a recovery would cut off is cut off in memory only.
+Truncation by recovery takes effect in memory only.
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ from core.real import settle
 
 
 class ReadOnlyFile:
-    """A file that can be read; a missing one is empty."""
+    """A read-only file. A missing file reads as empty."""
 
     def __init__(self, path: Path) -> None:
         try:
@@ -26,94 +26,98 @@ class ReadOnlyFile:
 
     @property
     def size(self) -> int:
-        """Length, bytes."""
+        """Length in bytes."""
         return self._size
 
     async def append_synced(self, buffers: Sequence[Buffer]) -> None:
-        """Refused."""
+        """Raise OSError with EROFS."""
         del buffers
         raise OSError(errno.EROFS, "opened for reading only")
 
     def append_now(self, buffers: Sequence[Buffer]) -> bool:
-        """Never."""
+        """Return False, because nothing can be appended."""
         del buffers
         return False
 
     def read_cached(self, offset: int, length: int) -> bytes | None:
-        """There is nobody else to keep waiting."""
+        """Read synchronously, since there are no other clients to block."""
         return self.read_now(offset, length)
 
     def will_read(self, offset: int, length: int) -> None:
-        """Whoever reads here reads one place after the other anyway."""
+        """Do nothing, since reads here are sequential anyway."""
 
     async def read(self, offset: int, length: int) -> bytes:
-        """Read."""
         return self.read_now(offset, length)
 
     def read_now(self, offset: int, length: int) -> bytes:
-        """Read, as far as the file goes."""
+        """Read up to `length` bytes, stopping at the end of the file."""
         length = min(length, self._size - offset)
         return os.pread(self._fd, length, offset) if length > 0 else b""
 
     def settle(self, offset: int) -> None:
-        """What a failed write of a process that is gone left in memory is forgotten here as well."""
+        """Discard cached pages left by a failed write of a process that has exited."""
         if self._fd >= 0:
             settle(self._fd, offset)
 
     async def punch(self, holes: Sequence[tuple[int, int]]) -> bool:
-        """Never."""
+        """Return False, because holes cannot be punched."""
         del holes
         return False
 
     async def seal(self) -> None:
-        """Nothing is written."""
+        """Do nothing, because the file is read-only."""
 
     def named(self) -> bool:
-        """Nobody asks."""
+        """Return True, because read-only callers never rely on this check."""
         return True
 
     def truncate(self, length: int) -> None:
-        """Look no further than this."""
+        """Limit the visible length without changing the file."""
         self._size = min(self._size, length)
 
     def close(self) -> None:
-        """Close."""
         if self._fd >= 0:
             os.close(self._fd)
             self._fd = -1
 
 
 class ReadOnlyDisk:
-    """A directory tree of a device. `free_bytes` is what it says of its room: none keeps an index as it is."""
+    """A read-only view of a device's directory tree.
+
+    `free_bytes` is the free space to report; 0 leaves an index unchanged.
+    """
 
     def __init__(self, root: Path, free_bytes: int = 0) -> None:
         self._root = root
         self._free_bytes = free_bytes
 
     def make_directory(self, path: str) -> None:
-        """Nothing is made."""
+        """Do nothing, because the disk is read-only."""
 
     def list_directory(self, path: str) -> list[str]:
-        """Sorted entries."""
+        """Return the sorted entry names, or an empty list if the directory is missing."""
         try:
             return sorted(entry.name for entry in (self._root / path).iterdir())
         except FileNotFoundError:
             return []
 
     def shared_path(self, path: str) -> str:
-        """Nobody else needs it."""
+        """Return "", because no other process needs the file."""
         del path
         return ""
 
     def open_append(self, path: str) -> ReadOnlyFile:
-        """Open for reading."""
+        """Open the file for reading only."""
         return ReadOnlyFile(self._root / path)
 
     def remove(self, path: str) -> None:
-        """Nothing is removed."""
+        """Do nothing, because the disk is read-only."""
 
     def read_file(self, path: str) -> bytes | None:
-        """Whole file or None. Hints are left out: who only looks looks at the log itself."""
+        """Return a file's contents, or None if it is missing.
+
+        Hints are treated as missing, so that inspection reads the log directly.
+        """
         if path.endswith(".hint"):
             return None
         try:
@@ -122,20 +126,20 @@ class ReadOnlyDisk:
             return None
 
     def write_file(self, path: str, data: bytes) -> None:
-        """Nothing is written."""
+        """Do nothing, because the disk is read-only."""
 
     def free_bytes(self) -> int:
-        """As told."""
+        """Return the free space given to the constructor."""
         return self._free_bytes
 
     def file_system(self) -> str:
-        """Nobody adds it up."""
+        """Return "", because capacity is not totalled for read-only disks."""
         return ""
 
     def set_aside(self) -> int:
-        """Nothing is written."""
+        """Return 0, because no space is reserved for writes."""
         return 0
 
     def stalled(self) -> bool:
-        """Nothing is written."""
+        """Return False, because there are no writes that could stall."""
         return False

@@ -1,9 +1,11 @@
-"""Tombstones that may go: the floor of a range, and the names it forgets.
+"""Tombstone reclamation: the floor of each range and removal of names below it.
 
-Nothing at or below a range's floor is promised or accepted any more. Once every replica of a range has the
-floor, and all of them hold the same tombstone at or below it, nothing older can come back, and each may
-forget the name. The floor counts from the moment it is on its way to the disk; what was being accepted before
-is in the log before it. The one thing let in below a floor is a tombstone that a majority is known to hold.
+No ballot at or below a range's floor is promised or accepted. Once every replica has the floor and
+holds the same tombstone at or below it, no older value can return. Each replica may then remove the
+name.
+
+A floor applies as soon as its write is queued, and earlier accepts precede it in the log. The only
+value accepted below a floor is a tombstone that a majority is known to hold.
 """
 
 from __future__ import annotations
@@ -25,22 +27,25 @@ if TYPE_CHECKING:
     from objectd.device import Device
 
 Done = Callable[[OSError | None], None]
-Name = tuple[bytes, bytes]  # a name and its ballot
-SCANNED_MAX = 5000  # rows looked at for one page of tombstones
+Name = tuple[bytes, bytes]  # A name and its ballot.
+SCANNED_MAX = 5000  # Maximum rows scanned per page of tombstones.
 
 
 class Reclaim:
-    """Floors and forgotten names of one device."""
+    """The range floors and tombstone removal of one device."""
 
     def __init__(self, device: Device) -> None:
         self._device = device
         self._coming: dict[bytes, bytes] = {}
-        self._forgetting: Counter[bytes] = Counter()  # range and name
+        self._forgetting: Counter[bytes] = Counter()  # Keyed by range ID plus name.
 
-    # -- what the log says ---------------------------------------------------------------------
+    # -- Applying log records ---------------------------------------------------------------------
 
     def apply_floor(self, scanned: Scanned) -> None:
-        """A floor also fences: what it belongs to was promised at its stage."""
+        """Apply a FLOOR record.
+
+        A floor also acts as a fence, because its ballot was promised at its stage.
+        """
         floor = scanned.head
         stats = self._device.stats(scanned.key)
         self._device.put_stats(
@@ -53,10 +58,10 @@ class Reclaim:
         )
 
     def apply_forget(self, scanned: Scanned) -> None:
-        """Forget each name unless what is held is newer, or came later, than what was forgotten.
+        """Remove each listed name, unless its row has a newer ballot or later position.
 
-        An older record of the name may still be in an older segment, so it is not enough to look for
-        the tombstone itself.
+        An older segment may still hold an older record of the name, so matching only the tombstone
+        is not enough.
         """
         range_id = scanned.key[: wire.RANGE_BYTES]
         limit = records.drop_limit(scanned.key[wire.RANGE_BYTES :]) or scanned.place
@@ -66,7 +71,7 @@ class Reclaim:
                 self._remove(range_id, name, row)
 
     def _remove(self, range_id: bytes, name: bytes, row: RegisterRow) -> None:
-        """Take a row out of the index, as if the name had never been heard of."""
+        """Remove a row from the index as if the name had never existed."""
         device = self._device
         key = rows.register_key(range_id, name)
         device.index.delete(key)
@@ -78,16 +83,16 @@ class Reclaim:
         device.count_register(range_id, name, row, None)
         device.damage.register_replaced(key)
 
-    # -- writing -------------------------------------------------------------------------------
+    # -- Writing ----------------------------------------------------------------------------------
 
     def floor(self, range_id: bytes) -> bytes:
-        """The floor that counts for calls."""
+        """Return the floor that applies to calls, including one still being written."""
         stored = self._device.stats(range_id).floor
         coming = self._coming.get(range_id)
         return stored if coming is None else max(stored, coming)
 
     def write_floor(self, range_id: bytes, floor: bytes, done: Done) -> None:
-        """Make a floor durable; it counts at once."""
+        """Write a floor durably. It takes effect immediately."""
         self._coming[range_id] = max(floor, self._coming.get(range_id, ZERO))
 
         def written(error: OSError | None) -> None:
@@ -105,50 +110,60 @@ class Reclaim:
         *,
         limit: LogPosition | None = None,
     ) -> None:
-        """Forget names of a range held at these ballots or older, where they lie before `limit`.
+        """Write a FORGET record for names at these ballots or older, before `limit`.
 
-        The limit is the new record itself, but for one that compaction writes again.
+        The limit is the position of the new record, except when compaction rewrites a record.
         """
         head = records.encode_head(records.ForgetHead(list(names)))
         key = range_id + (b"" if limit is None else records.encode_drop_limit(limit))
-        # one that is only written again concerns nothing that is appended now
+        # A rewritten record does not affect records that are appended now.
         keys = [range_id + name for name, _ in names] if limit is None else []
         self._device.write(
             records.FORGET, key, head, (), while_counted(self._forgetting, keys, done)
         )
 
     def forgetting(self, key: bytes) -> bool:
-        """A name (behind its range's id) is being forgotten: what compaction appended now would come after that."""
+        """Return True if a FORGET record for `key` (range ID plus name) is in flight.
+
+        A copy appended by compaction now would land after that record.
+        """
         return key in self._forgetting
 
-    # -- calls ---------------------------------------------------------------------------------
+    # -- Calls ------------------------------------------------------------------------------------
 
     def reclaimable(self, range_id: bytes, names: Sequence[Name]) -> list[Name]:
-        """Those of the names that may be forgotten here: tombstones at just that ballot, below the floor."""
+        """Return the names held as tombstones at exactly their ballot, up to the floor."""
         floor = self._device.stats(range_id).floor
-        held = self.holds(range_id, names)
-        return [name for name, mine in zip(names, held, strict=True) if mine and name[1] <= floor]
+        tombstone_flags = self.holds(range_id, names)
+        return [
+            name
+            for name, is_tombstone in zip(names, tombstone_flags, strict=True)
+            if is_tombstone and name[1] <= floor
+        ]
 
     def holds(self, range_id: bytes, names: Sequence[Name]) -> list[bool]:
-        """Which of the names are held as tombstones at just that ballot."""
-        found = []
+        """Return, for each name, whether it is a tombstone at exactly that ballot."""
+        tombstone_flags = []
         for name, ballot in names:
             row = self._device.register(range_id, name)
             gone = row is not None and row.ballot == ballot and row.flags & wire.GONE
-            found.append(bool(gone))
-        return found
+            tombstone_flags.append(bool(gone))
+        return tombstone_flags
 
     def tombstones(self, message: wire.TombstonesCall) -> wire.Tombstones:
-        """A page of tombstones; `after` is a key, so that pages follow each other whatever changes."""
+        """Return a page of tombstones.
+
+        `after` is an index key, so paging is stable under concurrent changes.
+        """
         base = rows.REGISTER_TABLE + message.range_id
         start = base + message.after + (b"\0" if message.after else b"")
-        found: list[Name] = []
+        page: list[Name] = []
         last = b""
         scan = self._device.index.scan(start, base + b"\xff" * 24)
         for looked, (key, value) in enumerate(scan):
             if looked == SCANNED_MAX:
-                return wire.Tombstones(found, last)
+                return wire.Tombstones(page, last)
             last = key[len(base) :]
             if rows.peek_flags(value) & wire.GONE and rows.peek_ballot(value) <= message.upto:
-                found.append((rows.peek_name(value) or last, rows.peek_ballot(value)))
-        return wire.Tombstones(found, b"")
+                page.append((rows.peek_name(value) or last, rows.peek_ballot(value)))
+        return wire.Tombstones(page, b"")

@@ -1,7 +1,8 @@
-"""What a machine notes of a device beside it, by which an older copy of the device is known when it is put back.
+"""Markers stored outside a device to detect that an older copy was restored.
 
-How often the device was opened, and how far its log was synced: neither ever goes back. A copy has forgotten what it accepted and promised
-since, so it has to learn again. What was written in the last seconds before a crash may be missing in the note, never more than was synced.
+The markers record how often the device was opened and how far its log was synced. Neither value
+ever decreases. An older copy lacks later promises and accepts, so it must relearn them. A marker
+may lag by the last seconds before a crash, but is never ahead of the synced log.
 """
 
 from __future__ import annotations
@@ -26,13 +27,14 @@ from objectd.device import Device
 log = logging.getLogger("ringstack.objectd")
 
 NOTED_S = 10.0
-LASTED_TURNS = 6  # after a minute a process has not died of what it opened
+# After a minute, the data that the process opened has evidently not crashed it.
+LASTED_TURNS = 6
 
 
 class Noted(msgspec.Struct, frozen=True):
-    """How far the log of a device was synced, and the highest clock (µs) that it had promised not to go below.
+    """A device's synced log position and promised clock ceiling (µs).
 
-    `disk` tells it from others that had its number: 0 when that is unknown.
+    `disk` distinguishes the disk from others that had the same device number. It is 0 if unknown.
     """
 
     segment: int = 0
@@ -42,15 +44,19 @@ class Noted(msgspec.Struct, frozen=True):
 
 
 def noted_of(device: Device) -> Noted:
-    """What there is to note of a device that is open."""
+    """Return the current marker values of an open device."""
     disk = xxhash.xxh3_64_intdigest(device.state.log_key) if device.counted else 0
     return Noted(*device.log.synced, device.acceptor.ceiling_us, disk)
 
 
 def doubt_older_copy(device: Device, opened: int, noted: Noted) -> None:
-    """Have a device that was just opened learn again if more is known of it than it knows. Raises OSError.
+    """Make a newly opened device relearn its state if it is behind its markers.
 
-    `opened`: how often it had been opened. What a full disk did not let the device write down is not counted.
+    `opened` is the recorded number of times that the device was opened. An opening that the device
+    could not record on a full disk is not counted.
+
+    Raises:
+        OSError: The device's state cannot be written.
     """
     now = noted_of(device)
     if noted.disk and now.disk and noted.disk != now.disk:
@@ -61,27 +67,35 @@ def doubt_older_copy(device: Device, opened: int, noted: Noted) -> None:
     if opened_since or (noted.segment, noted.offset) > device.log.synced:
         log.error("device %s is an older copy of itself", device.identity.name)
         device.begin_doubt(noted.ceiling_us)
-    elif noted.ceiling_us > now.ceiling_us:  # damage has taken it, and the clock is behind
+    # Damage has destroyed the ceiling, and the clock is behind it.
+    elif noted.ceiling_us > now.ceiling_us:
         log.error("device %s has promised more than it knows", device.identity.name)
         device.begin_doubt(noted.ceiling_us)
 
 
 class RollbackMarker:
-    """The notes of one device; `known` is the file that says that this machine has had it."""
+    """The marker files of one device.
 
-    def __init__(self, device: Device, known: Path) -> None:
+    They are stored next to the file that records that this machine has used the device.
+    """
+
+    def __init__(self, device: Device, usage_marker: Path) -> None:
         self._device = device
-        self._opened = known.with_suffix(".opened")
-        self._synced = known.with_suffix(".synced")
+        self._opened = usage_marker.with_suffix(".opened")
+        self._synced = usage_marker.with_suffix(".synced")
         self._written: dict[Path, bytes] = {}
 
     def check(self) -> None:
-        """Cast doubt on a device that was put back to an older copy. Raises OSError."""
+        """Put the device in doubt if it was rolled back to an older copy.
+
+        Raises:
+            OSError: A write failed.
+        """
         doubt_older_copy(self._device, self._count(), self._read())
         self.keep()
 
     def keep(self) -> None:
-        """Note how far the log is synced by now. Raises OSError."""
+        """Record how far the log is synced. Raise OSError if the write fails."""
         self._keep(noted_of(self._device))
 
     def _keep(self, noted: Noted) -> None:
@@ -90,7 +104,7 @@ class RollbackMarker:
         self._write(self._synced, with_sum(msgspec.json.encode(noted)))
 
     async def run(self) -> None:
-        """Keep it for as long as the device is open."""
+        """Update the markers periodically while the device is open."""
         for turn in itertools.count():
             await asyncio.sleep(NOTED_S)
             now = noted_of(self._device)
@@ -113,7 +127,7 @@ class RollbackMarker:
         return Noted()
 
     def _write(self, path: Path, data: bytes) -> None:
-        """What a full disk does not take is written the next time."""
+        """Write a marker if it changed. On a full disk, leave it for the next attempt."""
         if self._written.get(path) == data:
             return
         try:
@@ -127,7 +141,10 @@ class RollbackMarker:
 
 
 def _replace(path: Path, data: bytes) -> None:
-    """Without room for another file, over the one that is there: it is less than a sector, which is written whole. Raises OSError."""
+    """Replace a file durably, overwriting it in place if the disk is full.
+
+    The file is smaller than a sector, so the overwrite is atomic. Raise OSError on failure.
+    """
     try:
         write_durably(path, data)
     except OSError as error:
@@ -138,7 +155,7 @@ def _replace(path: Path, data: bytes) -> None:
             os.fsync(file.fileno())
 
 
-def forget_notes(known: Path) -> None:
-    """A fresh device has no past, whoever had its number before."""
+def forget_notes(usage_marker: Path) -> None:
+    """Delete the markers left by an earlier device with the same number."""
     for suffix in (".opened", ".synced"):
-        known.with_suffix(suffix).unlink(missing_ok=True)
+        usage_marker.with_suffix(suffix).unlink(missing_ok=True)

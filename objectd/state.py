@@ -1,7 +1,7 @@
-"""What a device knows of itself: a small file at its root, written before anybody relies on it.
+"""The device state file, written at the device root before it is relied on.
 
-Whatever process opens the device, on whatever machine and however late, finds it there. Unknown fields are left alone, so that a newer
-release may add some.
+Any process that opens the device later, on any machine, finds the state there. Unknown fields are
+ignored, so that a newer release may add some.
 """
 
 from __future__ import annotations
@@ -23,14 +23,18 @@ from ring.file import decode_epoch, encode_epoch
 log = logging.getLogger("ringstack.objectd")
 
 STATE = "state.json"
-RING = "ring"  # the newest ring that the device has followed, whole
+RING = "ring"  # Full copy of the newest ring that the device has followed.
 
 
 class DeviceState(msgspec.Struct, frozen=True):
-    """`epoch`: the newest ring that the device has followed (0: nobody knows). `record_version`: the newest in its log.
+    """The persistent state of a device.
 
-    `log_key` is in every mark of its log, and nowhere else. `doubt`: 0, or the clock (µs) up to which the device may have forgotten
-    what it had accepted and promised. `opened` counts how often it has been opened.
+    Attributes:
+        log_key: Secret that appears only in the marks of the log.
+        epoch: Newest ring that the device has followed, or 0 if unknown.
+        record_version: Newest record version in the log.
+        doubt: Clock (µs) up to which the device may have lost accepts and promises, or 0.
+        opened: Number of times the device has been opened.
     """
 
     log_key: bytes
@@ -41,7 +45,11 @@ class DeviceState(msgspec.Struct, frozen=True):
 
 
 def read_state(disk: Disk) -> DeviceState | None:
-    """The state that is on a device; None when it has none. Raises Corrupt when it cannot be read or a newer release wrote the log."""
+    """Return the state stored on a device, or None if it has none.
+
+    Raises:
+        Corrupt: The state is unreadable, or a newer release wrote the log.
+    """
     data = read_beside(disk, STATE)
     if data is None:
         return None
@@ -59,7 +67,10 @@ def read_state(disk: Disk) -> DeviceState | None:
 
 
 def load_state(disk: Disk, random_bytes: Callable[[int], bytes]) -> DeviceState:
-    """The state of a device that is opened; a fresh one has it from now on. Raises Corrupt as `read_state`."""
+    """Load or create the state of a device being opened, and count the opening.
+
+    Raise Corrupt as `read_state` does.
+    """
     state = read_state(disk) or DeviceState(random_bytes(records.LOG_KEY_BYTES))
     opened = state.opened + 1
     current = msgspec.structs.replace(state, record_version=records.VERSION, opened=opened)
@@ -68,23 +79,30 @@ def load_state(disk: Disk, random_bytes: Callable[[int], bytes]) -> DeviceState:
 
 
 def save_state(disk: Disk, state: DeviceState) -> None:
-    """Make it durable. Raises OSError."""
+    """Write the state durably. Raise OSError on failure."""
     disk.write_file(STATE, with_sum(msgspec.json.encode(state)))
 
 
 def keep_ring(disk: Disk, epoch: Epoch) -> None:
-    """Have the ring that a device is about to follow stay with it, durably. Raises OSError."""
+    """Durably store the ring that a device is about to follow on that device.
+
+    Raise OSError on failure.
+    """
     disk.write_file(RING, encode_epoch(epoch))
 
 
 def followed_ring(disk: Disk, name: str) -> Epoch | None:
-    """The ring that a device has followed last; None when it has none. Raises Corrupt."""
+    """Return the ring that a device last followed, or None if it has none.
+
+    Raises:
+        Corrupt: The ring file is damaged.
+    """
     data = disk.read_file(RING)
     return None if data is None else decode_epoch(data, f"the ring on {name}")
 
 
 def _keep(disk: Disk, state: DeviceState) -> None:
-    """On a full disk it is written another time."""
+    """Save the state. On a full disk, leave it for a later attempt."""
     try:
         save_state(disk, state)
     except OSError as error:

@@ -1,10 +1,13 @@
 """Messages between the store client and objectd, and their codec. Pure.
 
-The only file of `objectd` that others may import. Heads are msgpack arrays; bodies are raw bytes.
-A register travels as three byte strings joined in the body: `summary` (what a listing shows), `meta`
-(the whole record) and `inline` (a small object's bytes); the head carries their lengths and one
-xxh3-128 digest over all three, made by whoever wrote them and verified at every border. Decoding refuses
-(msgspec.ValidationError) whatever the formats on disk could not hold.
+This is the only `objectd` module that other packages may import. Heads are msgpack arrays, and
+bodies are raw bytes.
+
+A register's body joins three byte strings: `summary` (shown in listings), `meta` (the whole record)
+and `inline` (a small object's data). The head carries their lengths and one xxh3-128 digest over
+all three. The writer computes the digest, and every hop verifies it.
+
+Decoding raises msgspec.ValidationError for values that the on-disk formats cannot hold.
 """
 
 from __future__ import annotations
@@ -18,7 +21,7 @@ import xxhash
 from core.ballot import CONFIG_MAX, STAGE_MAX, ZERO
 from core.limits import OBJECT_NAME_BYTES_MAX
 
-# operations
+# Operations.
 PREPARE = 1
 ACCEPT = 2
 READ = 3
@@ -56,43 +59,46 @@ GET_STRETCHES = 40
 PLACE_BLOB = 41
 ACCEPT_ALL = 42
 
-# statuses of replies
+# Reply statuses.
 OK = 0
-REFUSED = 1  # a higher ballot is promised or held; head = Refusal
-STALE = 2  # the range is fenced at a later stage; head = Refusal (ballot of that stage)
-ABSENT = 3  # no such blob
-FULL = 4  # no room
-CORRUPT = 5  # the bytes here do not verify; use another copy
-FAILED = 6  # the device failed or is read-only
-BAD = 7  # the call itself is malformed
-OLD_RING = 8  # the range has moved: the caller's ring is older than the one here (frame's epoch)
-LATE = 10  # the blobs this record names were written too long ago: they may have been swept
-NEW_RING = 9  # the caller's ring is newer than the one that is in force here: tell it, ask again
-UNSEEN = 11  # the memory that the body is in cannot be read from here: send it
+REFUSED = 1  # A higher ballot is promised or stored. The head is a Refusal.
+# The range is fenced at a later stage. The head is a Refusal with that stage's ballot.
+STALE = 2
+ABSENT = 3  # The blob does not exist.
+FULL = 4  # The device has no free space.
+CORRUPT = 5  # This copy does not verify. Use another one.
+FAILED = 6  # The device has failed or is read-only.
+BAD = 7  # The call is malformed.
+# The range has moved: the caller's ring is older than the server's (see the frame's epoch).
+OLD_RING = 8
+LATE = 10  # The blobs that this record references are too old and may have been swept.
+NEW_RING = 9  # The caller's ring is newer than the server's. Send the ring, then retry.
+UNSEEN = 11  # The server cannot read the shared memory. Send the body in the frame.
 
-# record flags
-LIVE = 1  # counts and lists
-DAMAGED = 2  # in rows of a listing: only the ballot is known here
-GONE = 4  # the record is a tombstone, which may be reclaimed one day
-NAMES = 8  # the record names blobs
-HIDDEN = 16  # it has bytes, but is listed only for who asks for hidden names too
+# Record flags.
+LIVE = 1  # The record is counted and listed.
+DAMAGED = 2  # In listing rows: this replica has only the ballot.
+GONE = 4  # The record is a tombstone, which may be reclaimed later.
+NAMES = 8  # The record references blobs.
+HIDDEN = 16  # The record has data, but is listed only if hidden names are requested.
 
-# how much of a register a call wants back
+# The part of a register that a call requests.
 WANT_BALLOT = 0
 WANT_META = 1
 WANT_ALL = 2
 
-ANY_CONFIG = CONFIG_MAX  # whatever replicas the range has by now; for background work
+ANY_CONFIG = CONFIG_MAX  # Matches any replica set of the range. Used by background jobs.
 ANY_STAGE = STAGE_MAX
 
 RANGE_BYTES = 16
 BLOB_ID_BYTES = 16
-NOTHING_NEW = 0xFFFFFFFF  # stamp of a record that names no blobs but those its parent named
-ACCEPTS_MAX = 1024  # in one call
-NAME_BYTES_MAX = OBJECT_NAME_BYTES_MAX + 64  # parts and uploads add their ids
+# Stamp of a record that references only blobs that its parent referenced.
+NOTHING_NEW = 0xFFFFFFFF
+ACCEPTS_MAX = 1024  # Maximum per call.
+NAME_BYTES_MAX = OBJECT_NAME_BYTES_MAX + 64  # Parts and uploads append their IDs.
 SUMMARY_BYTES_MAX = 0xFFFF
 
-Id = Annotated[bytes, msgspec.Meta(min_length=16, max_length=16)]  # ids, ballots, digests
+Id = Annotated[bytes, msgspec.Meta(min_length=16, max_length=16)]  # IDs, ballots and digests.
 Name = Annotated[bytes, msgspec.Meta(max_length=NAME_BYTES_MAX)]
 Byte = Annotated[int, msgspec.Meta(ge=0, le=0xFF)]
 Short = Annotated[int, msgspec.Meta(ge=0, le=SUMMARY_BYTES_MAX)]
@@ -100,11 +106,14 @@ Word = Annotated[int, msgspec.Meta(ge=0, le=0xFFFFFFFF)]
 Count = Annotated[int, msgspec.Meta(ge=0)]
 After = Annotated[
     bytes, msgspec.Meta(max_length=17)
-]  # an id, and perhaps a fragment; empty = start
+]  # An ID with an optional fragment number. Empty means from the start.
 
 
 class Prepare(msgspec.Struct, array_like=True, frozen=True):
-    """Promise `ballot` for a register, and tell what is held. `generation`: the highest heard of."""
+    """Request to promise `ballot` for a register and return its stored state.
+
+    `generation` is the highest sweep generation that the caller has seen.
+    """
 
     range_id: Id
     name: Name
@@ -114,7 +123,10 @@ class Prepare(msgspec.Struct, array_like=True, frozen=True):
 
 
 class PrepareSeries(msgspec.Struct, array_like=True, frozen=True):
-    """Promise `ballot` for every name of a range, if none is held from `first` on and before `end`."""
+    """Request to promise `ballot` for every name of a range.
+
+    It succeeds only if no name from `first` up to, but excluding, `end` is stored.
+    """
 
     range_id: Id
     first: Name
@@ -124,10 +136,11 @@ class PrepareSeries(msgspec.Struct, array_like=True, frozen=True):
 
 
 class ReplicaState(msgspec.Struct, array_like=True, frozen=True):
-    """What a replica holds. An absent register has ballot ZERO. Body: summary + meta + inline as wanted.
+    """A replica's state of one register.
 
-    `floor`: the range's (empty: none): what was accepted at or below it may have been reclaimed.
-    `generation`: the device's.
+    An absent register has ballot ZERO. The body holds summary, meta and inline data as requested.
+    `floor` is the range's floor, or empty if it has none; records accepted at or below it may have
+    been reclaimed. `generation` is the device's sweep generation.
     """
 
     ballot: bytes = ZERO
@@ -143,13 +156,19 @@ class ReplicaState(msgspec.Struct, array_like=True, frozen=True):
 
 
 class Accept(msgspec.Struct, array_like=True, frozen=True):
-    """Store a record at `ballot`. Body: summary + meta + inline.
+    """Request to store a record at `ballot`.
 
-    `chosen`: a majority is known to hold exactly this record, so promises cannot stand in its way, and
-    to have held it when the range had this `floor`. Of a record that names blobs: `basis` is the generation
-    of the device from which its parent was read, `stamp` the lowest of the blobs it names anew.
-    `alone`: the caller is likely to ask for nothing else until this is answered. `settles`: some replica holds this already, and until a
-    majority does nobody can read the name.
+    The body is summary + meta + inline.
+
+    `chosen` means that a majority is known to hold exactly this record, so promises cannot block
+    it. The majority held it when the range had the given `floor`.
+
+    For a record that references blobs, `basis` is the generation of the device from which its
+    parent was read. `stamp` is the lowest stamp of the newly referenced blobs.
+
+    `alone` means that the caller is unlikely to send another request before the reply. `settles`
+    means that some replica already holds the record, and the name is unreadable until a majority
+    does.
     """
 
     range_id: Id
@@ -170,22 +189,26 @@ class Accept(msgspec.Struct, array_like=True, frozen=True):
 
 
 class AcceptAll(msgspec.Struct, array_like=True, frozen=True):
-    """Store the frame's body under several names: the head of an `Accept` for each.
+    """Request to store the frame's body under several names, one `Accept` head each.
 
-    The answer comes when every one has been stored or not, and is that of one that was not, if there is one.
+    The reply is sent after all accepts have finished. If any failed, the reply is that of a failed
+    one.
     """
 
     heads: Annotated[list[bytes], msgspec.Meta(min_length=1, max_length=ACCEPTS_MAX)]
 
 
 class Refusal(msgspec.Struct, array_like=True, frozen=True):
-    """The ballot that stands in the way: promised, held, or the floor after a restart."""
+    """The ballot that blocks a call: promised, stored, or the floor after a restart."""
 
     ballot: bytes
 
 
 class Read(msgspec.Struct, array_like=True, frozen=True):
-    """Read a register at a stage. `config` is the epoch since which the caller's replica set stands."""
+    """Request to read a register at a stage.
+
+    `config` is the epoch in which the caller's replica set took effect.
+    """
 
     range_id: Id
     name: Name
@@ -195,7 +218,7 @@ class Read(msgspec.Struct, array_like=True, frozen=True):
 
 
 class Fence(msgspec.Struct, array_like=True, frozen=True):
-    """Refuse everything below `stage` in this range from now on, durably."""
+    """Request to durably reject all later calls below `stage` in a range."""
 
     range_id: Id
     stage: Word
@@ -203,9 +226,10 @@ class Fence(msgspec.Struct, array_like=True, frozen=True):
 
 
 class Floor(msgspec.Struct, array_like=True, frozen=True):
-    """Promise and accept nothing at or below `floor` in this range from now on, durably.
+    """Request to durably stop promising and accepting at or below `floor` in a range.
 
-    `known`: one that every replica has had. Who has not is an older copy of himself, and begins to doubt.
+    `known` is a floor that every replica has had. A replica without it was restored from an older
+    copy and enters the doubt state.
     """
 
     range_id: Id
@@ -215,7 +239,10 @@ class Floor(msgspec.Struct, array_like=True, frozen=True):
 
 
 class TombstonesCall(msgspec.Struct, array_like=True, frozen=True):
-    """Tombstones of a range with ballots up to `upto`, from where the page before ended (`after`)."""
+    """Request for a page of a range's tombstones with ballots up to `upto`.
+
+    `after` is the cursor returned with the previous page.
+    """
 
     range_id: Id
     config: Word
@@ -224,17 +251,18 @@ class TombstonesCall(msgspec.Struct, array_like=True, frozen=True):
 
 
 class Tombstones(msgspec.Struct, array_like=True, frozen=True):
-    """Names and ballots, in no order; `after` is empty at the end of the range."""
+    """A page of unordered names and ballots. `after` is empty on the last page."""
 
     rows: list[tuple[bytes, bytes]]
     after: bytes
 
 
 class RowsCall(msgspec.Struct, array_like=True, frozen=True):
-    """Names of a range with their ballots: HOLDS asks whether just these are held, RECLAIM ends them.
+    """Names of a range with their ballots, for HOLDS and RECLAIM.
 
-    A replica forgets a name only if it holds a tombstone at just that ballot, not above the range's floor.
-    `floor`: with RECLAIM, one that every replica has by now.
+    HOLDS checks whether exactly these tombstones are stored, and RECLAIM removes them. A replica
+    removes a name only if it holds a tombstone at exactly that ballot, at or below the range's
+    floor. For RECLAIM, `floor` is a floor that every replica has reached.
     """
 
     range_id: Id
@@ -244,12 +272,15 @@ class RowsCall(msgspec.Struct, array_like=True, frozen=True):
 
 
 class ListCall(msgspec.Struct, array_like=True, frozen=True):
-    """Names of a range in byte order. Bounds are exclusive; empty means none.
+    """Request to list the names of a range in byte order.
 
-    `digest_only`: answer with the digest of the page, to confirm another replica's.
-    `dead`: tombstones too (to merge replicas that differ); then `delimiter` must be empty.
-    `known`: the digest of a page the caller has; the answer has no rows when it is still the same.
-    `hidden`: names that are hidden too.
+    Bounds are exclusive, and an empty bound means none. These options change the reply:
+
+    - `digest_only` returns only the page digest, to confirm another replica's page.
+    - `dead` includes tombstones, for merging replicas that differ. `delimiter` must then be empty.
+    - `known` is the digest of a page that the caller has. If the page is unchanged, the reply has
+      no rows.
+    - `hidden` includes hidden names.
     """
 
     range_id: Id
@@ -268,7 +299,7 @@ class ListCall(msgspec.Struct, array_like=True, frozen=True):
 
     @property
     def shown(self) -> int:
-        """Flags of which a name that is listed has one."""
+        """Flag mask of which a listed name must have at least one bit."""
         return LIVE | HIDDEN if self.hidden else LIVE
 
 
@@ -276,9 +307,11 @@ S = TypeVar("S")
 
 
 class Row(msgspec.Struct, Generic[S], array_like=True, frozen=True, gc=False):
-    """One name. A common prefix has `witness` set: the first live name under it, whose ballot this is.
+    """One name in a listing.
 
-    `summary` is opaque here (nil for tombstones and common prefixes); readers name its type.
+    For a common prefix, `witness` is the first live name under it, and `ballot` is that name's
+    ballot. `summary` is opaque here, and readers supply its type. It is nil for tombstones and
+    common prefixes.
     """
 
     name: str
@@ -289,7 +322,10 @@ class Row(msgspec.Struct, Generic[S], array_like=True, frozen=True, gc=False):
 
 
 class Page(msgspec.Struct, Generic[S], array_like=True, frozen=True):
-    """Rows in order of travel, whether more follow, and the digest of (name, ballot) of all rows."""
+    """A listing page: rows in scan order, a truncation flag and a digest.
+
+    The digest covers the (name, ballot) pairs of all rows.
+    """
 
     rows: list[Row[S]]
     truncated: bool
@@ -297,16 +333,17 @@ class Page(msgspec.Struct, Generic[S], array_like=True, frozen=True):
 
 
 class StatsCall(msgspec.Struct, array_like=True, frozen=True):
-    """Statistics of ranges, and the config of each."""
+    """Request for range statistics, with the replica set config of each range."""
 
     range_ids: list[Id]
     configs: list[Word]
 
 
 class RangeStats(msgspec.Struct, array_like=True, frozen=True):
-    """Live registers and their sizes; `digest` (16 bytes) folds every (name, ballot) held.
+    """The count and size of a range's live registers.
 
-    `held` counts tombstones too. Nothing at or below `floor` is promised or accepted any more.
+    `digest` (16 bytes) combines every stored (name, ballot) pair. `held` also counts tombstones. No
+    ballot at or below `floor` is promised or accepted.
     """
 
     count: int
@@ -319,14 +356,14 @@ class RangeStats(msgspec.Struct, array_like=True, frozen=True):
 
 
 class ExpiredCall(msgspec.Struct, array_like=True, frozen=True):
-    """Registers whose expiry lies before `before_s`."""
+    """Request for the registers that expire before `before_s`."""
 
     before_s: Count
     limit: Count
 
 
 class ExpiredRow(msgspec.Struct, array_like=True, frozen=True):
-    """One of them; `stage` is the range's."""
+    """An expired register. `stage` is the stage of its range."""
 
     range_id: bytes
     name: bytes
@@ -335,9 +372,10 @@ class ExpiredRow(msgspec.Struct, array_like=True, frozen=True):
 
 
 class RangesCall(msgspec.Struct, array_like=True, frozen=True):
-    """Ranges that a device knows, in the order of (partition, id), after one of them.
+    """Request for a page of a device's ranges, ordered by (partition, ID).
 
-    `partition`: only those of one. `counted`: the answer counts as the word of a replica.
+    `partition` restricts the listing to one partition. `counted` means that the reply counts as a
+    replica's vote.
     """
 
     after: After
@@ -347,7 +385,7 @@ class RangesCall(msgspec.Struct, array_like=True, frozen=True):
 
 
 class RangeRow(msgspec.Struct, array_like=True, frozen=True):
-    """One of them: the digest of every (name, ballot) held, and its stage."""
+    """A range with its stage and the digest of every stored (name, ballot) pair."""
 
     range_id: bytes
     digest: bytes
@@ -356,9 +394,9 @@ class RangeRow(msgspec.Struct, array_like=True, frozen=True):
 
 
 class BlobsCall(msgspec.Struct, array_like=True, frozen=True):
-    """Blobs that a device holds, in the order of (partition, id, fragment), after one of them.
+    """Request for a page of a device's blobs, ordered by (partition, ID, fragment).
 
-    `partition`, `policy`: only those of one. `bad`: also those that were found not to verify.
+    `partition` and `policy` filter the listing. `bad` includes fragments that failed verification.
     """
 
     after: After
@@ -369,7 +407,10 @@ class BlobsCall(msgspec.Struct, array_like=True, frozen=True):
 
 
 class BlobRow(msgspec.Struct, array_like=True, frozen=True):
-    """One of them; `total` is the length of its whole stripe, `size` that of the piece."""
+    """A stored fragment.
+
+    `total` is the length of its stripe, and `size` is the length of the fragment.
+    """
 
     blob: bytes
     fragment: int
@@ -380,16 +421,20 @@ class BlobRow(msgspec.Struct, array_like=True, frozen=True):
 
 
 class PartitionsCall(msgspec.Struct, array_like=True, frozen=True):
-    """What a device holds of each partition, in order, after a row's key (empty = from the start)."""
+    """Request for a page of per-partition tallies, in key order.
+
+    `after` is the key of the last row received, or empty to start.
+    """
 
     after: Annotated[bytes, msgspec.Meta(max_length=7)]
     limit: Count
 
 
 class PiecesRow(msgspec.Struct, array_like=True, frozen=True):
-    """The pieces of one fragment number (0 for replicas) that a device holds of a partition.
+    """Tally of a device's fragments for one partition and fragment number.
 
-    `digest` folds the blob ids, so it is the same on every device that holds a piece of the same blobs.
+    Replicas have fragment number 0. `digest` combines the blob IDs, so it is equal on all devices
+    that hold fragments of the same blobs.
     """
 
     policy: int
@@ -401,12 +446,15 @@ class PiecesRow(msgspec.Struct, array_like=True, frozen=True):
 
     @property
     def key(self) -> bytes:
-        """Where the next page goes on."""
+        """Cursor for the next page."""
         return piece_partition(self.policy, self.partition, self.fragment)
 
 
 class RangesOfRow(msgspec.Struct, array_like=True, frozen=True):
-    """The index ranges that a device holds of a partition; `digest` folds their ids, digests and stages."""
+    """Tally of a device's index ranges in one partition.
+
+    `digest` combines their IDs, digests and stages.
+    """
 
     partition: int
     ranges: int
@@ -415,22 +463,26 @@ class RangesOfRow(msgspec.Struct, array_like=True, frozen=True):
 
     @property
     def key(self) -> bytes:
-        """Where the next page goes on."""
+        """Cursor for the next page."""
         return self.partition.to_bytes(4, "big")
 
 
 class HaveCall(msgspec.Struct, array_like=True, frozen=True):
-    """Which of these (blob, fragment) pairs does the device hold?"""
+    """Request to check which of these (blob, fragment) pairs the device holds."""
 
     pieces: list[tuple[Id, Byte]]
 
 
 class PutBlob(msgspec.Struct, array_like=True, frozen=True):
-    """Store a blob (or one fragment of it). `sums`: xxh3-128 of each block of the body, joined (`core.checksum`).
+    """Request to store a blob or one fragment of it.
 
-    `owner` is the index range the blob was written for; `total` the length of the whole stripe;
-    `policy` says how many pieces it has and where they belong; `stamp` is the highest generation heard of.
-    `memory`: the body, `total` bytes, is not in the frame but in shared memory of the caller, who changes it only once he has the answer.
+    `sums` is the concatenated xxh3-128 of each block of the body (`core.checksum`). `owner` is the
+    index range for which the blob was written, and `total` is the length of the whole stripe.
+    `policy` determines the number and placement of fragments. `stamp` is the highest sweep
+    generation that the caller has seen.
+
+    If `memory` is set, the body (`total` bytes) is in the caller's shared memory instead of the
+    frame. The caller must not change it before the reply.
     """
 
     blob: Id
@@ -444,14 +496,17 @@ class PutBlob(msgspec.Struct, array_like=True, frozen=True):
 
 
 class PlaceBlob(msgspec.Struct, array_like=True, frozen=True):
-    """Where does a piece of a blob lie? For whoever can read the device's files himself."""
+    """Request for a fragment's file location, by a client that reads files directly."""
 
     blob: Id
     fragment: Byte
 
 
 class BlobPlace(msgspec.Struct, array_like=True, frozen=True):
-    """The body of a piece: a file, where in it, bytes, and `sums` as in PutBlob. It stays until the file is removed."""
+    """The file, offset and size of a fragment's body, with `sums` as in PutBlob.
+
+    The location is valid until the file is removed.
+    """
 
     path: str
     start: int
@@ -460,7 +515,7 @@ class BlobPlace(msgspec.Struct, array_like=True, frozen=True):
 
 
 class GetBlob(msgspec.Struct, array_like=True, frozen=True):
-    """Read bytes of a blob; the answer is widened to whole blocks."""
+    """Request to read bytes of a blob. The reply is widened to whole blocks."""
 
     blob: Id
     fragment: Byte
@@ -469,9 +524,15 @@ class GetBlob(msgspec.Struct, array_like=True, frozen=True):
 
 
 class BlobBytes(msgspec.Struct, array_like=True, frozen=True):
-    """Where the returned bytes begin, the blob's length here, the stripe's total, and their blocks' sums.
+    """Reply head of a blob read.
 
-    `owner`: as it was put. `stamp`: the generation in which it was written or touched.
+    Attributes:
+        start: Offset of the returned bytes.
+        size: Length of the blob on this device.
+        total: Length of the stripe.
+        sums: Checksums of the returned blocks.
+        owner: The owner given in PutBlob.
+        stamp: Generation in which the blob was written or touched.
     """
 
     start: int
@@ -483,18 +544,20 @@ class BlobBytes(msgspec.Struct, array_like=True, frozen=True):
 
 
 class GetStretches(msgspec.Struct, array_like=True, frozen=True):
-    """Read (blob, fragment, start, length): a little of many blobs.
+    """Request to read short (blob, fragment, start, length) ranges of many blobs.
 
-    The answer is a list with the sum of each, empty for what this copy cannot give; the body joins them.
+    The reply head lists each range's checksum, which is empty if this copy cannot supply the range.
+    The body joins the ranges.
     """
 
     wanted: list[tuple[Id, Byte, Count, Count]]
 
 
 class DropBlobs(msgspec.Struct, array_like=True, frozen=True):
-    """Forget these blobs (all fragments of them held here).
+    """Request to delete all local fragments of these blobs.
 
-    `below`: only those whose pieces here were all written and touched before that generation; 0 = all.
+    If `below` is nonzero, a blob is deleted only if all its local fragments were written and
+    touched before that generation.
     """
 
     blobs: list[Id]
@@ -502,7 +565,10 @@ class DropBlobs(msgspec.Struct, array_like=True, frozen=True):
 
 
 class GenerationState(msgspec.Struct, array_like=True, frozen=True):
-    """A device's generation, when it rose (µs by its own clock), and whether it knows what it held then."""
+    """A device's sweep generation and its start time (µs, by the device's clock).
+
+    `whole` is True if the device can still list its contents as of that time.
+    """
 
     number: int
     begun_us: int
@@ -510,15 +576,16 @@ class GenerationState(msgspec.Struct, array_like=True, frozen=True):
 
 
 class SweepCall(msgspec.Struct, array_like=True, frozen=True):
-    """Raise the generation, or end the pass of one."""
+    """Request to raise the sweep generation, or to end that generation's pass."""
 
     number: Annotated[int, msgspec.Meta(ge=1, le=0xFFFFFFFF)]
 
 
 class NamingCall(msgspec.Struct, array_like=True, frozen=True):
-    """Records that name blobs, of those held when the generation rose; `replaced`: of those replaced since.
+    """Request for the records that referenced blobs when the generation was raised.
 
-    Number 0: just those held now, whenever that is.
+    With `replaced`, list the records that have been replaced since then. Number 0 lists the current
+    records, regardless of generation.
     """
 
     number: Word
@@ -527,7 +594,7 @@ class NamingCall(msgspec.Struct, array_like=True, frozen=True):
 
 
 class NamingRow(msgspec.Struct, array_like=True, frozen=True):
-    """A record that names blobs; no name of one that was replaced."""
+    """A record that references blobs. The name is empty if the record was replaced."""
 
     range_id: bytes
     name: bytes
@@ -536,38 +603,38 @@ class NamingRow(msgspec.Struct, array_like=True, frozen=True):
 
 
 class Naming(msgspec.Struct, array_like=True, frozen=True):
-    """Rows in the order of their keys; `after` is empty at the end."""
+    """A page of rows in key order. `after` is empty on the last page."""
 
     rows: list[NamingRow]
     after: bytes
 
 
 class TouchCall(msgspec.Struct, array_like=True, frozen=True):
-    """Stamp these blobs with the current generation: a record is about to name them."""
+    """Request to stamp blobs with the current generation before referencing them."""
 
     blobs: list[Id]
 
 
 class DropPieces(msgspec.Struct, array_like=True, frozen=True):
-    """Forget these (blob, fragment) pairs."""
+    """Request to delete these (blob, fragment) pairs."""
 
     pieces: list[tuple[Id, Byte]]
 
 
 class DamagesCall(msgspec.Struct, array_like=True, frozen=True):
-    """What was found not to verify on a device, and has not been replaced yet."""
+    """Request for a device's damaged items that have not been replaced yet."""
 
     limit: Count
 
 
 class ScrubCall(msgspec.Struct, array_like=True, frozen=True):
-    """Let a round of the scrub begin now; a rate above zero holds from now on."""
+    """Request to start a scrub round now. A nonzero rate becomes the new rate."""
 
     rate_bytes_s: Count = 0
 
 
 class LostPiece(msgspec.Struct, array_like=True, frozen=True):
-    """A piece that was held, and of which stripe (length `total`)."""
+    """A damaged fragment. `total` is the length of its stripe."""
 
     blob: bytes
     fragment: int
@@ -576,30 +643,34 @@ class LostPiece(msgspec.Struct, array_like=True, frozen=True):
 
 
 class LostRegister(msgspec.Struct, array_like=True, frozen=True):
-    """A register of which only the ballot is still known."""
+    """A damaged register of which only the ballot remains."""
 
     range_id: bytes
     name: bytes
 
 
 class Damages(msgspec.Struct, array_like=True, frozen=True):
-    """Some of them, each time others."""
+    """A sample of damaged fragments and registers that varies between calls."""
 
     pieces: list[LostPiece]
     registers: list[LostRegister]
 
 
 class ForgetRanges(msgspec.Struct, array_like=True, frozen=True):
-    """Forget the ranges of a partition, if they are not the device's by the ring of `epoch` or a later one."""
+    """Request to delete a partition's ranges from a device.
+
+    It applies only if the device is not a replica in ring `epoch` or later.
+    """
 
     partition: Word
     epoch: Word
 
 
 class Relearned(msgspec.Struct, array_like=True, frozen=True):
-    """To a device in `doubt`: these names, with ballots, of a range are held by nobody else, so it forgets them.
+    """Relearning result for a device in `doubt`.
 
-    Without a range: it has learned everything again, and takes part from now on.
+    With a range, no other replica holds these names and ballots, so the device removes them.
+    Without a range, relearning is complete and the device participates again.
     """
 
     doubt: Count
@@ -608,19 +679,24 @@ class Relearned(msgspec.Struct, array_like=True, frozen=True):
 
 
 class RingCall(msgspec.Struct, array_like=True, frozen=True):
-    """Give me your ring if its number is above this one."""
+    """Request for the server's ring, if its number is above `newer_than`."""
 
     newer_than: Word
 
 
 class DeviceStatus(msgspec.Struct, array_like=True, frozen=True):
-    """One device in numbers (bytes and counts).
+    """Sizes in bytes and counters of one device.
 
-    `client_calls`: to its process, since it started, background work left out. `damaged`: records found bad and
-    not replaced yet. `scrubbed`: share of the log read in this round of the scrub, and `scrub_rounds` whole ones.
-    `low`: hardly any room is left, so that nothing that was deleted should stay for long.
-    `doubt`: 0, or the clock (µs) up to which the device may have forgotten registers, which it then learns again.
-    `file_system`: devices of one machine with the same one share `free_bytes`.
+    Some fields need explanation:
+
+    - `client_calls` counts calls to the process since it started, excluding background jobs.
+    - `damaged` counts bad records that have not been replaced yet.
+    - `scrubbed` is the share of the log read in this scrub round, and `scrub_rounds` counts
+      completed rounds.
+    - `low` means that free space is nearly exhausted, so deleted data should be purged soon.
+    - `doubt` is 0, or the clock (µs) up to which the device may have lost registers and must
+      relearn them.
+    - `file_system` identifies devices of one machine that share `free_bytes`.
     """
 
     device: int
@@ -642,12 +718,12 @@ class DeviceStatus(msgspec.Struct, array_like=True, frozen=True):
 
 
 def piece_partition(policy: int, partition: int, fragment: int) -> bytes:
-    """Policy (2 bytes), partition (4), fragment (1): the order of `PARTITIONS`."""
+    """Return the `PARTITIONS` sort key: policy (2 bytes), partition (4), fragment (1)."""
     return policy.to_bytes(2, "big") + partition.to_bytes(4, "big") + bytes((fragment,))
 
 
 def digest_of(*parts: bytes | memoryview) -> bytes:
-    """xxh3-128 over the parts in order, 16 bytes."""
+    """Return the 16-byte xxh3-128 digest of the parts in order."""
     if len(parts) == 1:
         return xxhash.xxh3_128_digest(parts[0])
     state = xxhash.xxh3_128()
@@ -711,12 +787,12 @@ decode_status = msgspec.msgpack.Decoder(list[DeviceStatus]).decode
 
 @lru_cache(maxsize=16)
 def page_decoder(summary: type) -> Any:
-    """Decoder of pages whose summaries are of the given type."""
+    """Return a decoder for pages whose summaries have the given type."""
     return msgspec.msgpack.Decoder(Page[summary])  # type: ignore[valid-type]
 
 
 def _string_head(length: int) -> bytes:
-    """Msgpack's header of a string of that many bytes."""
+    """Return the msgpack header for a string of `length` bytes."""
     if length < 32:
         return bytes((0xA0 | length,))
     return b"\xd9" + bytes((length,)) if length < 256 else b"\xda" + length.to_bytes(2, "big")
@@ -728,9 +804,10 @@ _NIL = b"\xc0"
 
 
 def encode_row(name: bytes, ballot: bytes, flags: int, summary: bytes, witness: bytes) -> bytes:
-    """A `Row` in msgpack, put together from bytes that are msgpack already.
+    """Encode a `Row` by joining bytes that are already in msgpack format.
 
-    Ten thousand of these make a listing: this is three times as fast as building and encoding structs.
+    A listing has up to ten thousand rows, and this is three times as fast as building and encoding
+    structs.
     """
     if witness:
         head = b"\x95" + _string_head(len(name))
@@ -742,17 +819,17 @@ def encode_row(name: bytes, ballot: bytes, flags: int, summary: bytes, witness: 
 
 
 def digest_of_page(page: bytes) -> bytes:
-    """Digest of an encoded page."""
+    """Return the digest stored in an encoded page."""
     return page[-16:]
 
 
 def without_rows(page: bytes) -> bytes:
-    """The same encoded page with its rows left out."""
+    """Return an encoded page with its rows removed."""
     return encode_page([], truncated=page[-19] == 0xC3, digest=digest_of_page(page))
 
 
 def encode_page(encoded_rows: list[bytes], *, truncated: bool, digest: bytes) -> bytes:
-    """A `Page` of encoded rows."""
+    """Encode a `Page` from encoded rows."""
     head = b"\x93\xdd" + len(encoded_rows).to_bytes(4, "big")
     tail = (b"\xc3" if truncated else b"\xc2") + b"\xc4\x10" + digest
     return b"".join((head, *encoded_rows, tail))

@@ -1,1 +1,1 @@
-"""The front of the object store: the store client, and the S3 and Swift dialects on it."""
+"""The object store proxy: the store client, and the S3 and Swift APIs on top."""

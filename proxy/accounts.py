@@ -1,4 +1,4 @@
-"""What the object store asks the identity service about accounts and people, where a policy or a list calls them by other names."""
+"""Identity service lookups that resolve the names used in policies and ACLs."""
 
 from __future__ import annotations
 
@@ -9,35 +9,41 @@ from proxy.access.principal import People
 
 
 class Accounts(Protocol):
-    """`proxy.authenticator.Authenticator`, as those see it who decide about access."""
+    """The part of `proxy.authenticator.Authenticator` that access checks use."""
 
     async def domain_of(self, account: str) -> str:
-        """Id of the domain of an account's project, "" when there is none. Raises Unavailable."""
+        """Return the domain ID of an account's project, or "" if there is none.
+
+        Raise Unavailable if the lookup fails.
+        """
         ...
 
     async def number_of(self, account: str) -> str:
-        """The twelve digits that mean an account, "" when there is no such project. Raises Unavailable."""
+        """Return an account's twelve-digit number, or "" if the project does not exist.
+
+        Raise Unavailable if the lookup fails.
+        """
         ...
 
-    async def ids_of(self, named: tuple[PrincipalName, ...]) -> People:
-        """Who those are whom a policy names. Raises Unavailable."""
+    async def ids_of(self, principal_names: tuple[PrincipalName, ...]) -> People:
+        """Resolve a policy's principal names to IDs. Raise Unavailable on failure."""
         ...
 
 
 class Unknown:
-    """No account is known by another name, for work that the store does by itself."""
+    """An `Accounts` implementation that resolves nothing, for background jobs."""
 
     async def domain_of(self, account: str) -> str:
-        """Names in a container's lists mean nobody then."""
+        """Return "", so that names in container ACLs match no caller."""
         del account
         return ""
 
     async def number_of(self, account: str) -> str:
-        """None has one."""
+        """Return "", because no account has a number."""
         del account
         return ""
 
-    async def ids_of(self, named: tuple[PrincipalName, ...]) -> People:
-        """They are nobody."""
-        del named
+    async def ids_of(self, principal_names: tuple[PrincipalName, ...]) -> People:
+        """Return an empty mapping, because no principal is known."""
+        del principal_names
         return {}

@@ -1,10 +1,12 @@
-"""A store that keeps what writes replace, in containers that have an archive (implements `store.contract.Store`).
+"""A `store.contract.Store` wrapper that archives overwritten objects.
 
-Swift's `X-Versions-Location` and `X-History-Location` ask for it; it is below both dialects, so whoever writes does it. What is there is
-copied first, as `<length of the name, 3 hex digits><name>/<seconds since 1970>`. A deletion brings back the newest copy (`stack`), or notes
-that there was one (`history`). Copies move no data. Who may write into the container needs no right on its archive.
+It implements Swift's `X-Versions-Location` and `X-History-Location`, and lies below both APIs, so
+it applies to every writer. The current object is first copied to `<length of the name, 3 hex
+digits><name>/<seconds since 1970>`. A deletion restores the newest copy (`stack`) or writes a
+delete marker (`history`). Copies move no data, and writers need no permission on the archive.
 
-What is replaced is archived between the end of a new body and its commit, and the commit takes place only if nothing has come between.
+The old object is archived between the end of the new body and its commit. The commit succeeds only
+if no other write has intervened.
 """
 
 from __future__ import annotations
@@ -47,17 +49,19 @@ TRIES_MAX = 8
 
 
 class Write(Protocol):
-    """A write that lacks but its condition."""
+    """A write with all arguments bound except its condition."""
 
     def __call__(self, *, check: Check | None) -> Awaitable[StoredObject]:
-        """Do it."""
+        """Perform the write under the condition `check`."""
         ...
 
 
 class ArchivingStore:
-    """`copies_by`: the store through which copies are made, when bodies are encrypted above this one.
+    """A store that copies replaced objects to their container's archive.
 
-    `settling_s`: for how long other processes may go by what a container was before. A new archive, or encryption, is acknowledged after that.
+    `copies_by` is the store that performs the copies, which differs when bodies are encrypted in a
+    layer above. `settling_s` is how long other processes may use stale container attributes. A new
+    archive or encryption setting is acknowledged only after that time.
     """
 
     def __init__(self, store: Store, env: Env, *, settling_s: float = 0.0) -> None:
@@ -65,7 +69,7 @@ class ArchivingStore:
         self._env = env
         self._settling_s = settling_s
         self.copies_by: Store = self
-        # what replaces nothing goes its way
+        # Operations that replace nothing are delegated directly.
         self.policies = store.policies
         self.get_account = store.get_account
         self.account_attributes = store.account_attributes
@@ -101,7 +105,11 @@ class ArchivingStore:
         change: AttributeChange,
         only_new: bool = False,
     ) -> bool:
-        """See the port."""
+        """Create a container.
+
+        If this sets an archive or encryption on an existing one, wait for other processes to see
+        it.
+        """
         is_new = await self._store.create_container(
             account, container, policy=policy, change=change, only_new=only_new
         )
@@ -110,19 +118,22 @@ class ArchivingStore:
         return is_new
 
     async def update_container(self, account: str, container: str, change: AttributeChange) -> None:
-        """See the port."""
+        """Update a container, and wait for a new archive or encryption to propagate."""
         await self._store.update_container(account, container, change)
         if _binds(change):
             await asyncio.sleep(self._settling_s)
 
     async def _archive(self, where: ObjectName, check: Check | None) -> Archive | None:
-        """Where that goes which a write replaces; None for nowhere, or when that has been seen to. Raises NotFound."""
+        """Return the archive for a write, or None if there is none or it is handled.
+
+        Raise NotFound if the container is missing.
+        """
         if where.space != OBJECTS or isinstance(check, _Replacement):
             return None
         attributes = await self._store.container_attributes(where.account, where.container)
         return archive_of(attributes) if ARCHIVE in attributes else None
 
-    # -- writes --------------------------------------------------------------------------------
+    # -- Writes -----------------------------------------------------------------------------------
 
     async def put_object(
         self,
@@ -134,7 +145,11 @@ class ArchivingStore:
         hashed: bool = True,
         policy: str = "",
     ) -> StoredObject:
-        """See the port. Raises Conflict("Contended") when another write has come between."""
+        """Store a streamed object, archiving the object that it replaces.
+
+        Raises:
+            Conflict: Another write intervened (Contended).
+        """
         put = partial(self._store.put_object, hashed=hashed, policy=policy)
         archive = await self._archive(where, check)
         if archive is None:
@@ -161,7 +176,7 @@ class ArchivingStore:
         series: str = "",
         stored: Callable[[], None] | None = None,
     ) -> StoredObject:
-        """See the port."""
+        """Store an object from bytes, archiving the object that it replaces."""
         put = partial(self._store.put_bytes, where, body, draft, series=series, stored=stored)
         return await self._replace(where, put, check)
 
@@ -174,7 +189,7 @@ class ArchivingStore:
         check: Check | None = None,
         policy: str | None = None,
     ) -> StoredObject:
-        """See the port."""
+        """Copy an object, archiving the object that it replaces."""
         copy = partial(self._store.copy_object, source, where, draft, policy=policy)
         return await self._replace(where, copy, check)
 
@@ -189,7 +204,7 @@ class ArchivingStore:
         request_id: bytes = b"",
         policy: str = "",
     ) -> StoredObject:
-        """See the port."""
+        """Compose an object, archiving the object that it replaces."""
         compose = partial(
             self._store.compose_object,
             where,
@@ -204,7 +219,7 @@ class ArchivingStore:
     async def delete_object(
         self, where: ObjectName, *, check: Check | None = None
     ) -> ObjectRecord | None:
-        """See the port."""
+        """Delete an object according to the container's archive mode."""
         archive = await self._archive(where, check)
         if archive is None:
             return await self._store.delete_object(where, check=check)
@@ -217,10 +232,10 @@ class ArchivingStore:
                 continue
         raise contended()
 
-    # -- archives ------------------------------------------------------------------------------
+    # -- Archives ---------------------------------------------------------------------------------
 
     async def _replace(self, where: ObjectName, write: Write, check: Check | None) -> StoredObject:
-        """A write that can be tried again: what it replaces is archived before."""
+        """Archive the current object, then run a write, retrying on interference."""
         archive = await self._archive(where, check)
         if archive is None:
             return await write(check=check)
@@ -236,7 +251,11 @@ class ArchivingStore:
     async def _keep(
         self, where: ObjectName, archive: Archive, check: Check | None
     ) -> ObjectRecord | None:
-        """Copy what is there into the archive, unless `check` refuses it; returns it. Raises PreconditionFailed("NoArchive")."""
+        """Copy the current object to the archive if `check` passes, and return it.
+
+        Raises:
+            PreconditionFailed: The archive container is missing (NoArchive).
+        """
         store = self.copies_by
         for _ in range(TRIES_MAX):
             current = await self._current(where)
@@ -246,9 +265,9 @@ class ArchivingStore:
                 return None
             name = archived(where, archive, current.modified_us)
             try:
-                found = await store.get_object(where)
-                if found.record.modified_us == current.modified_us:
-                    await store.copy_object(found, name, draft_of(found.record))
+                source = await store.get_object(where)
+                if source.record.modified_us == current.modified_us:
+                    await store.copy_object(source, name, draft_of(source.record))
                     return current
             except NotFound as error:
                 if error.code == "NoSuchContainer":
@@ -261,7 +280,7 @@ class ArchivingStore:
     async def _note_end(
         self, where: ObjectName, archive: Archive, check: Check | None
     ) -> ObjectRecord | None:
-        """History: the object is archived, and so is the moment of its end."""
+        """Delete in history mode: archive the object and then a delete marker."""
         replacement = _Replacement(check)
         before = await self._keep(where, archive, check)
         replacement.expect(before)
@@ -271,7 +290,7 @@ class ArchivingStore:
         await self._store.put_bytes(end, b"", Draft(DELETED_TYPE, {}, etag=EMPTY_MD5))
         try:
             return await self._store.delete_object(where, check=replacement)
-        except Refused:  # there was no end then
+        except Refused:  # The deletion failed, so remove its marker.
             with contextlib.suppress(NotFound):
                 await self._store.delete_object(end)
             raise
@@ -279,7 +298,10 @@ class ArchivingStore:
     async def _step_back(
         self, where: ObjectName, archive: Archive, check: Check | None
     ) -> ObjectRecord | None:
-        """Stack: the version before takes the object's place. Where an end was noted, nothing is before that."""
+        """Delete in stack mode: restore the previous version.
+
+        A delete marker means that there is no version to restore.
+        """
         current = await self._current(where)
         replacement = _Replacement(check)
         replacement.expect(current)
@@ -287,10 +309,11 @@ class ArchivingStore:
         gone: list[ObjectName] = []
         if current is not None and rows:
             copy = archived(where, archive, current.modified_us)
-            # a write was refused after its preparation, or what was brought back is not removed yet
-            for known in (copy.name, current.attributes.get(RESTORED)):
-                if rows and rows[0].name == known:
-                    gone.append(copy._replace(name=known))
+            # Remove leftovers: the copy made for a rejected write, or a restored copy that was not
+            # deleted yet.
+            for leftover_name in (copy.name, current.attributes.get(RESTORED)):
+                if rows and rows[0].name == leftover_name:
+                    gone.append(copy._replace(name=leftover_name))
                     del rows[0]
         is_ended = bool(rows) and is_end(rows[0])
         if is_ended and current is None:
@@ -312,10 +335,10 @@ class ArchivingStore:
         self, older: ObjectName, where: ObjectName, replacement: _Replacement
     ) -> None:
         try:
-            found = await self.copies_by.get_object(older)
-            draft = draft_of(found.record)
+            source = await self.copies_by.get_object(older)
+            draft = draft_of(source.record)
             draft.attributes[RESTORED] = older.name
-            await self.copies_by.copy_object(found, where, draft, check=replacement)
+            await self.copies_by.copy_object(source, where, draft, check=replacement)
         except NotFound:
             raise _ReplacedError from None
         except PreconditionFailed as error:
@@ -332,7 +355,7 @@ class ArchivingStore:
             return None
 
     async def _newest(self, where: ObjectName, archive: Archive) -> list[ObjectRow]:
-        """The last of an object's archived versions, newest first."""
+        """Return an object's most recent archived versions, newest first."""
         query = ListQuery(prefix=prefix_of(where.name), limit=ARCHIVE_ROWS_MAX, reverse=True)
         try:
             page = await self._store.list_objects(where.account, archive.container, query)
@@ -342,19 +365,22 @@ class ArchivingStore:
 
 
 def _binds(change: AttributeChange) -> bool:
-    """Whether it asks for what stores like this one have to do to each object from now on."""
+    """Return True if a change sets an archive or default encryption."""
     return bool(change.get(ARCHIVE) or change.get(ENCRYPTION))
 
 
 class _ReplacedError(PreconditionFailed):
-    """What is to be replaced is not what was archived."""
+    """Error raised when the object to replace is not the one that was archived."""
 
     def __init__(self) -> None:
         super().__init__("Replaced", "another write has come between")
 
 
 class _Replacement:
-    """The condition of a write whose archive has been seen to: `check`, and that it still replaces what was expected."""
+    """The condition of a write whose archiving is already handled.
+
+    It runs `check` and verifies that the expected object is still current.
+    """
 
     def __init__(self, check: Check | None) -> None:
         self._check = check
@@ -362,12 +388,12 @@ class _Replacement:
         self._modified_us: int | None = None
 
     def expect(self, record: ObjectRecord | None) -> None:
-        """From now on it has to be this that is there."""
+        """Require `record` to be the current object from now on."""
         self._is_known = True
         self._modified_us = None if record is None else record.modified_us
 
     def __call__(self, record: ObjectRecord | None) -> None:
-        """See `Check`."""
+        """Raise _ReplacedError if the object has changed, then run the wrapped check."""
         if self._is_known and self._modified_us != (None if record is None else record.modified_us):
             raise _ReplacedError
         if self._check is not None:
@@ -380,5 +406,5 @@ def _no_archive(archive: Archive) -> PreconditionFailed:
 
 
 def contended() -> Conflict:
-    """Nothing was changed; who tries again succeeds."""
+    """Return the retryable error for a contended write, which changed nothing."""
     return Conflict("Contended", "the object is being changed by others; try again")

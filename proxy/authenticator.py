@@ -1,7 +1,8 @@
-"""The way in: tokens, access keys and log-ins become callers here, and nowhere else.
+"""Authentication: the only module that turns credentials into callers.
 
-`Authenticator` is what both dialects see. `LinkGate` verifies tokens in this process and asks the identity service for
-what a token does not hold; the tests have a gate of fixed credentials.
+Both APIs use `Authenticator` for tokens, access keys and logins. `LinkGate` verifies tokens in this
+process and queries the identity service for data that a token lacks. The tests use an authenticator
+with fixed credentials.
 """
 
 from __future__ import annotations
@@ -20,7 +21,7 @@ SERVICE_TYPE = "object-store"
 
 
 class Login(NamedTuple):
-    """A token, who it stands for and its last moment (microseconds since 1970)."""
+    """A token, its identity and its expiry (microseconds since 1970)."""
 
     token: str
     identity: Identity
@@ -28,29 +29,43 @@ class Login(NamedTuple):
 
 
 class Authenticator(Accounts, Protocol):
-    """Turns what clients present into callers, and knows accounts."""
+    """Interface that authenticates client credentials and looks up accounts."""
 
     async def identify(self, token: str) -> Identity:
-        """The caller of a token. Raises Refused, Unavailable."""
+        """Return the caller that a token identifies.
+
+        Raises:
+            Refused: The token is invalid.
+            Unavailable: The identity service cannot be reached.
+        """
         ...
 
     async def access_key(self, access: str, token: str = "") -> AccessKey | None:
-        """The secret of an access key with its session token, None when there is none. Raises Unavailable."""
+        """Look up an access key with its session token, or return None if unknown.
+
+        Raise Unavailable if the lookup fails.
+        """
         ...
 
     async def login(self, user: str, key: str, source: str) -> Login | None:
-        """Log in from an address as Swift's /auth/v1.0 has it; None when refused. Raises Unavailable."""
+        """Log in from address `source` as in Swift's /auth/v1.0.
+
+        Return None if the login is rejected, and raise Unavailable if it cannot be checked.
+        """
         ...
 
 
 class LinkGate:
-    """The gate over the identity service."""
+    """An authenticator backed by the identity service."""
 
     def __init__(self, link: IdentityLink) -> None:
         self._link = link
 
     async def identify(self, token: str) -> Identity:
-        """Verified here; only restricted application credentials need a look-up, now and then."""
+        """Verify a token locally.
+
+        Only restricted application credentials need an occasional lookup.
+        """
         identity = self._link.verify(token)
         if not identity.access_limited:
             return caller_of(identity)
@@ -58,32 +73,35 @@ class LinkGate:
         return caller_of(identity)._replace(covers=partial(permits, rules, SERVICE_TYPE))
 
     async def domain_of(self, account: str) -> str:
-        """Looked up once: a project stays in its domain."""
+        """Return the project's domain ID, which is cached because it never changes."""
         return await self._link.domain_of(account.removeprefix(ACCOUNT_PREFIX))
 
     async def number_of(self, account: str) -> str:
-        """Looked up once: a project keeps its number."""
+        """Return the account number, which is cached because it never changes."""
         return await self._link.account_number(account.removeprefix(ACCOUNT_PREFIX))
 
-    async def ids_of(self, named: tuple[PrincipalName, ...]) -> People:
-        """Asked each time: policies change seldom."""
-        return await self._link.ids_of(named) if named else {}
+    async def ids_of(self, principal_names: tuple[PrincipalName, ...]) -> People:
+        """Resolve principal names without caching, because policies rarely change."""
+        return await self._link.ids_of(principal_names) if principal_names else {}
 
     async def access_key(self, access: str, token: str = "") -> AccessKey | None:
-        """Looked up once, then remembered until something about it is revoked.
+        """Look up an access key, which stays cached until a revocation affects it.
 
-        Access rules name paths that no signed request has, so a key that is bound by them signs nothing.
+        A key restricted by access rules is treated as unknown, because the rules name paths that no
+        signed request has.
         """
-        found = await self._link.access_key(access, token)
-        if found is None or found.identity.access_limited:
+        key_record = await self._link.access_key(access, token)
+        if key_record is None or key_record.identity.access_limited:
             return None
         holder = PERSON
-        if found.policies is not None or found.account_number:
-            holder = Holder(found.policies, found.role, found.account_number)
-        return AccessKey(found.secret, caller_of(found.identity, holder), found.ends_us)
+        if key_record.policies is not None or key_record.account_number:
+            holder = Holder(key_record.policies, key_record.role, key_record.account_number)
+        return AccessKey(
+            key_record.secret, caller_of(key_record.identity, holder), key_record.ends_us
+        )
 
     async def login(self, user: str, key: str, source: str) -> Login | None:
-        """By the identity service."""
+        """Log in through the identity service."""
         reply = await self._link.login(user, key, source)
         if reply is None:
             return None

@@ -1,8 +1,11 @@
-"""Whether somebody may do something in a container: both dialects ask it here, so both answer alike.
+"""Container-level authorization, shared by the S3 and Swift APIs.
 
-The container's policy, access control lists, object ownership and public access block decide (`proxy.access`); what they leave open, the
-lists that Swift keeps with it may allow. Where nothing binds a container's own people, they pay one look at its attributes. An object is
-read first only where it can change the answer.
+The container's policy, ACLs, object ownership and public access block decide first
+(`proxy.access`). If they neither allow nor explicitly deny a request, the container's Swift ACLs
+may allow it.
+
+In an unrestricted container, a request from its own account costs one attribute lookup. An object
+is read first only if it can change the result.
 """
 
 from __future__ import annotations
@@ -32,16 +35,20 @@ SECOND_US = 1_000_000
 PROXIED_TLS_VERSION = "1.2"
 Context = Mapping[str, Sequence[str]]
 
-# attributes of containers in which even their own people may not do everything
+# Container attributes that can restrict even users of the container's own account.
 BINDING = frozenset({policy.ATTRIBUTE, ownership.FOREIGN_ATTRIBUTE, ARCHIVE})
-# what a container's own lists give, an older version never
+# Listing condition values marked as unknown. Swift ACLs grant the actions below, but never on an
+# older version.
 LISTING_UNKNOWN = {"s3:prefix": (UNKNOWN,), "s3:delimiter": (UNKNOWN,), "s3:max-keys": (UNKNOWN,)}
 LIST_READS = frozenset({"s3:GetObject", "s3:ListBucket"})
 LIST_WRITES = frozenset({"s3:PutObject", "s3:DeleteObject", "s3:AbortMultipartUpload"})
 
 
 class AccessRequester(NamedTuple):
-    """Who asks, and what rules may want to know of the request. `context` is called only where there is a policy."""
+    """The caller and request details needed for authorization.
+
+    `context` is called only if a policy applies.
+    """
 
     identity: Identity
     referer: str
@@ -50,10 +57,11 @@ class AccessRequester(NamedTuple):
 
 
 class AuthorizationResult(NamedTuple):
-    """An authorization result, with the inputs needed to repeat the decision on another record.
+    """An authorization result, with the inputs to repeat it on another record.
 
-    `allowed` is the overall result. `by_fallback`: a Swift ACL allows the request unless the
-    `verdict` is an explicit deny. `depends_on_object`: another record could change the verdict.
+    `allowed` is the overall result. `by_fallback` means that a Swift ACL allows the request unless
+    `verdict` is an explicit deny. `depends_on_object` means that another record could change the
+    decision.
     """
 
     allowed: bool
@@ -64,7 +72,7 @@ class AuthorizationResult(NamedTuple):
     depends_on_object: bool = False
 
     def allows(self, record: ObjectRecord | None) -> bool:
-        """Return True if the request is allowed on `record` (None: the object does not exist)."""
+        """Return True if the request is allowed on `record` (None for a missing object)."""
         object_ = None if record is None else record.attributes
         verdict = decide(self.question, self.attributes, object_)
         return verdict.allowed or (self.by_fallback and not verdict.final)
@@ -75,17 +83,18 @@ def with_reauthorization(
     check: Check | None,
     refuse: Callable[[], Refused],
 ) -> Check | None:
-    """Return a commit condition that repeats the object-dependent `answers`, then runs `check`.
+    """Return a commit condition that repeats authorization, then runs `check`.
 
-    The object can change between authorization and commit. The condition raises `refuse()` if
-    the request is not allowed on the record that the commit replaces.
+    The object can change between authorization and commit, so the object-dependent `answers` are
+    evaluated again. The condition raises `refuse()` if the request is not allowed on the record
+    that the commit replaces.
     """
-    pending = [answer for answer in answers if answer is not None and answer.depends_on_object]
+    pending = [result for result in answers if result is not None and result.depends_on_object]
     if not pending:
         return check
 
     def reauthorize(record: ObjectRecord | None) -> None:
-        if not all(answer.allows(record) for answer in pending):
+        if not all(result.allows(record) for result in pending):
             raise refuse()
         if check is not None:
             check(record)
@@ -94,42 +103,48 @@ def with_reauthorization(
 
 
 def is_restricted(attributes: Mapping[str, str]) -> bool:
-    """Whether rules of a container may keep its own people from something."""
+    """Return True if a container's rules may restrict users of its own account."""
     return not BINDING.isdisjoint(attributes)
 
 
 def has_policy(identity: Identity, attributes: Mapping[str, str]) -> bool:
-    """Whether a policy decides, of the container or of the caller, which may ask for the circumstances."""
+    """Return True if a bucket or identity policy applies, which needs the context."""
     return policy.ATTRIBUTE in attributes or identity.holder.policies is not None
 
 
 def is_allowed_by_role(identity: Identity, account: str, action: str) -> bool:
-    """Whether a caller's role alone lets them do it, where nothing binds them."""
+    """Return True if the caller's role allows the action in an unrestricted container."""
     return identity.admin or (
         identity.account == account and (identity.operator or (identity.reader and reads(action)))
     )
 
 
 async def authorize(
-    store: Store, asker: AccessRequester, action: str, place: BucketLocation, target: Snapshot
+    store: Store,
+    requester: AccessRequester,
+    action: str,
+    location: BucketLocation,
+    target: Snapshot,
 ) -> AuthorizationResult:
-    """Authorize `action` on `target`, which is the container itself if it has no object name.
+    """Authorize `action` on `target`, which is the container if it has no object name.
 
     The target is read only if its record can change the result. A caller that serves the object
     must use the same snapshot. A caller that changes it must use `with_reauthorization`.
-    Raises Unavailable.
+
+    Raises:
+        Unavailable: The store or the identity service cannot be reached.
     """
-    attributes, container, key = place.attributes, target.where.container, _key_of(target.where)
-    question = AccessRequest(asker.identity.principal, action, place.account, container, key)
-    if has_policy(asker.identity, attributes):
-        question = await _told(question, asker)
+    attributes, container, key = location.attributes, target.where.container, _key_of(target.where)
+    question = AccessRequest(requester.identity.principal, action, location.account, container, key)
+    if has_policy(requester.identity, attributes):
+        question = await _told(question, requester)
     depends_on_object = bool(key) and needs_object(question, attributes)
     verdict = decide(question, attributes, await target.attributes() if depends_on_object else None)
     allowed = verdict.allowed or (
-        not verdict.final and await _by_container_acl(asker, action, place)
+        not verdict.final and await _by_container_acl(requester, action, location)
     )
     if allowed and action == "s3:DeleteObject" and ARCHIVE in attributes:
-        denial = await _archive_denial(store, asker, question, attributes)
+        denial = await _archive_denial(store, requester, question, attributes)
         if denial is not None:
             allowed, verdict = False, denial
     by_list = allowed and not verdict.allowed
@@ -144,12 +159,12 @@ def _key_of(where: ObjectName) -> str:
 
 
 async def _archive_denial(
-    store: Store, asker: AccessRequester, question: AccessRequest, attributes: Mapping[str, str]
+    store: Store, requester: AccessRequester, question: AccessRequest, attributes: Mapping[str, str]
 ) -> AccessDecision | None:
-    """Return the verdict of an X-Versions-Location archive whose policy denies this deletion.
+    """Return the decision of an archive whose policy denies this deletion, if any.
 
-    In that mode a DELETE also deletes the newest archived copy. The caller needs no grant on the
-    archive, but an explicit deny applies.
+    With X-Versions-Location, a DELETE also deletes the newest archived copy. The caller needs no
+    grant on the archive, but an explicit deny applies.
     """
     archive = archive_of(attributes)
     if archive is None or archive.mode != STACK:
@@ -160,7 +175,7 @@ async def _archive_denial(
         return None
     if policy.ATTRIBUTE not in settings:
         return None
-    on_archive = await _told(question._replace(bucket=archive.container), asker)
+    on_archive = await _told(question._replace(bucket=archive.container), requester)
     # The deletion removes the newest copy, and at most a few leftovers of failed writes above it.
     query = ListQuery(prefix=prefix_of(question.key), limit=ARCHIVE_ROWS_MAX, reverse=True)
     page = await store.list_objects(question.owner, archive.container, query)
@@ -174,34 +189,41 @@ async def _archive_denial(
     return None
 
 
-async def _told(question: AccessRequest, asker: AccessRequester) -> AccessRequest:
-    """With all that policies may ask: the circumstances, and the numbers that they may call accounts by. Raises Unavailable."""
-    principal, number_of = question.principal, asker.accounts.number_of
+async def _told(question: AccessRequest, requester: AccessRequester) -> AccessRequest:
+    """Add the request context and account numbers that policies may refer to.
+
+    Raise Unavailable if a lookup fails.
+    """
+    principal, number_of = question.principal, requester.accounts.number_of
     if principal.account and not principal.number:
         principal = principal._replace(number=await number_of(principal.account))
     owner_number = await number_of(question.owner)
     return question._replace(
-        principal=principal, owner_number=owner_number, context=asker.context()
+        principal=principal, owner_number=owner_number, context=requester.context()
     )
 
 
 async def groups_in(
     identity: Identity, accounts: Accounts, account: str, listed: Collection[str]
 ) -> frozenset[str]:
-    """Names under which a list of an account, where these are `listed`, can grant to a caller.
+    """Return the names by which an ACL of `account` can grant to a caller.
 
-    The identity service is asked about the account only where that decides: all else is answered without it.
+    `listed` holds the ACL's items. The identity service is queried for the account's domain only if
+    that affects the result.
     """
     if identity.holder.policies is not None or identity.principal.anonymous:
-        return frozenset()  # who has policies is let in by those alone
-    own = identity.account == account
-    by_id = container_acl.groups_of(identity, named=False, own=own)
+        # A caller with identity policies gets access only through those policies.
+        return frozenset()
+    is_own_account = identity.account == account
+    by_id = container_acl.groups_of(identity, named=False, own=is_own_account)
     if not container_acl.has_names(identity):
         return by_id
-    every = container_acl.groups_of(identity, named=True, own=own)
-    if (every - by_id).isdisjoint(listed):
+    with_names = container_acl.groups_of(identity, named=True, own=is_own_account)
+    if (with_names - by_id).isdisjoint(listed):
         return by_id
-    return every if await accounts.domain_of(account) == container_acl.DEFAULT_DOMAIN else by_id
+    return (
+        with_names if await accounts.domain_of(account) == container_acl.DEFAULT_DOMAIN else by_id
+    )
 
 
 def context_of(
@@ -213,54 +235,59 @@ def context_of(
     referer: str | None,
     user_agent: str | None,
 ) -> dict[str, tuple[str, ...]]:
-    """What conditions may ask of any request, by their keys in lower case."""
-    found: dict[str, tuple[str, ...]] = {
+    """Return the condition values common to all requests, by lower-case key."""
+    values: dict[str, tuple[str, ...]] = {
         "aws:currenttime": (datetime.fromtimestamp(now_us / SECOND_US, UTC).isoformat(),),
         "aws:epochtime": (str(now_us // SECOND_US),),
         "aws:securetransport": ("true" if is_secure else "false",),
     }
     if is_secure:
-        found["s3:tlsversion"] = (tls_version or PROXIED_TLS_VERSION,)
+        values["s3:tlsversion"] = (tls_version or PROXIED_TLS_VERSION,)
     if _is_address(peer):
-        found["aws:sourceip"] = (peer,)
+        values["aws:sourceip"] = (peer,)
     if referer is not None:
-        found["aws:referer"] = (referer,)
+        values["aws:referer"] = (referer,)
     if user_agent is not None:
-        found["aws:useragent"] = (user_agent,)
-    return found
+        values["aws:useragent"] = (user_agent,)
+    return values
 
 
-async def _by_container_acl(asker: AccessRequester, action: str, place: BucketLocation) -> bool:
-    """What the lists that Swift keeps with a container let others do there."""
+async def _by_container_acl(
+    requester: AccessRequester, action: str, location: BucketLocation
+) -> bool:
+    """Return True if the container's Swift ACLs allow the action."""
     kind = ""
     if action in LIST_READS:
         kind = container_acl.READ
     elif action in LIST_WRITES:
         kind = container_acl.WRITE
-    granted = place.attributes.get(kind)
+    granted = location.attributes.get(kind)
     if not granted:
         return False
     groups: frozenset[str] = frozenset()
     if (
-        asker.identity.holder.policies is None
-    ):  # who has some is let in by those, and else is nobody in particular
-        groups = await groups_in(asker.identity, asker.accounts, place.account, granted.split(","))
+        requester.identity.holder.policies is None
+    ):  # A caller with identity policies counts as anonymous for Swift ACLs.
+        groups = await groups_in(
+            requester.identity, requester.accounts, location.account, granted.split(",")
+        )
     return container_acl.permits(
         granted,
         groups,
-        referer=asker.referer,
+        referer=requester.referer,
         listing=action == "s3:ListBucket",
-        ignore_public=block_of(place.attributes).ignore_acls,
+        ignore_public=block_of(location.attributes).ignore_acls,
     )
 
 
 def write_context(
     headers: Mapping[bytes, bytes], *, creates_object: bool | None
 ) -> dict[str, tuple[str, ...]]:
-    """Return the condition values that enforce conditional writes, by lower-case key.
+    """Return the condition values for conditional writes, by lower-case key.
 
-    `headers` must be empty if the operation ignores If-Match and If-None-Match. `creates_object`
-    is False for the steps of a multipart upload before its completion, and None for a deletion.
+    `headers` must be empty if the operation ignores If-Match and If-None-Match. `creates_object` is
+    False for the steps of a multipart upload before its completion, and None for a deletion.
+
     Reference: Amazon S3 User Guide, "Enforce conditional writes on Amazon S3 buckets".
     """
     values: dict[str, tuple[str, ...]] = {}

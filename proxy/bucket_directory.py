@@ -1,9 +1,11 @@
-"""Names of buckets that everybody means the same by: which account has the bucket that others find under a name.
+"""The global bucket namespace, which maps each bucket name to its account.
 
-A bucket is a container of an account. Its owner finds it there, whatever others call theirs; all others, and who is nobody, find it here.
-A name is claimed after its container was made, by a conditional write: so of two who create a bucket at the same time one gets the name,
-and a claim without its container, left by who died over a deletion, is free for the next. Any container of an account can also be
-addressed as `PROJECT:NAME`.
+A bucket is a container of an account. The owner always finds it in that account, even if others use
+the same name. All other callers, including anonymous ones, resolve the name here.
+
+A name is claimed by a conditional write after its container is created, so only one of two
+concurrent creators gets it. A claim without a container, left by a crash during deletion, can be
+taken over. Any container can also be addressed as `PROJECT:NAME`.
 """
 
 from __future__ import annotations
@@ -23,7 +25,10 @@ TRIES = 5
 
 
 class BucketLocation(NamedTuple):
-    """A bucket that was found: whose it is, the attributes of its record, at most a second old, and what its owner calls it."""
+    """A resolved bucket: its account, attributes and container name.
+
+    The attributes are at most one second old.
+    """
 
     account: str
     attributes: Mapping[str, str]
@@ -31,16 +36,17 @@ class BucketLocation(NamedTuple):
 
 
 class Directory:
-    """The names of one store."""
+    """The bucket namespace of one store."""
 
     def __init__(self, env: Env, store: Store) -> None:
         self._env = env
         self._store = store
 
     async def find(self, name: str, account: str = "") -> BucketLocation | None:
-        """The bucket that somebody of an account ("" for nobody) means by a name.
+        """Resolve a bucket name for a caller of `account` ("" if anonymous).
 
-        Any container can be named with its project: there, one that is missing is found as a closed one, for nobody to learn which there are.
+        A missing container addressed as `PROJECT:NAME` resolves to a private one, so that callers
+        cannot probe which containers exist.
         """
         if account:
             try:
@@ -54,40 +60,53 @@ class Directory:
             if not project or not rest:
                 return None
         else:
-            found = await self._claim_on(name)
-            if found is None:
+            name_claim = await self._claim_on(name)
+            if name_claim is None:
                 return None
-            owner = found.record.attributes[OWNER]
+            owner = name_claim.record.attributes[OWNER]
         try:
             return BucketLocation(owner, await self._store.container_attributes(owner, name), name)
         except NotFound:
             return BucketLocation(owner, {}, name) if colon else None
 
     async def claim(self, name: str, account: str) -> bool:
-        """Have others mean the account's bucket by its name; False: another account's has it. Raises Unavailable."""
+        """Claim a global name for an account's bucket.
+
+        Returns:
+            False if another account's bucket has the name.
+
+        Raises:
+            Conflict: Concurrent claims kept interfering.
+            Unavailable: The store cannot be reached.
+        """
         draft = Draft("", {OWNER: account}, etag=self._env.random_bytes(16).hex())
         for _ in range(TRIES):
-            found = await self._claim_on(name)
-            if found is not None:
-                owner = found.record.attributes[OWNER]
+            name_claim = await self._claim_on(name)
+            if name_claim is not None:
+                owner = name_claim.record.attributes[OWNER]
                 if owner != account and await self._has(owner, name):
                     return False
             try:
-                await self._put(name, draft, found)
+                await self._put(name, draft, name_claim)
             except PreconditionFailed:
                 continue
             return True
         raise Conflict("Contended", "the name is being taken by others; try again")
 
     async def delete(self, name: str, account: str) -> None:
-        """Delete a bucket, and give its name away. Raises NotFound, Conflict("ContainerNotEmpty")."""
-        found = await self._claim_on(name)
+        """Delete a bucket and release its name.
+
+        Raises:
+            NotFound: The bucket does not exist.
+            Conflict: The bucket is not empty (ContainerNotEmpty).
+        """
+        name_claim = await self._claim_on(name)
         await self._store.delete_container(account, name)
-        if found is not None and found.record.attributes[OWNER] == account:
+        if name_claim is not None and name_claim.record.attributes[OWNER] == account:
             try:
-                await self._store.delete_object(_where(name), check=_still(found))
+                await self._store.delete_object(_where(name), check=_still(name_claim))
             except (NotFound, PreconditionFailed):
-                return  # somebody has it already
+                return  # Another request has already taken over the name.
 
     async def _has(self, account: str, name: str) -> bool:
         try:
@@ -115,7 +134,7 @@ def _where(name: str) -> ObjectName:
 
 
 def _still(before: StoredObject | None) -> Check:
-    """The condition that a claim is as it was found."""
+    """Return a condition that a claim is unchanged since it was read."""
     etag = None if before is None else before.record.etag
 
     def check(record: ObjectRecord | None) -> None:

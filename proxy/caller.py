@@ -1,8 +1,8 @@
-"""Who is asking, as the object store sees it: an account, and what the caller may do in it and in others. Pure.
+"""The caller of an object store request: its account and permissions. Pure.
 
-Made from a verified token or signature only. Accounts are projects (`AUTH_<project id>`). As Swift's documents
-have it: operators own their project's account, readers may read it, ResellerAdmin owns every account, and
-those who read the whole system may read every account.
+A caller is built only from a verified token or signature. Accounts are projects (`AUTH_<project
+id>`). As in Swift, operators own their project's account, readers may read it, and ResellerAdmin
+owns every account. System-scoped readers may read every account.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ SYSTEM_READER_ROLES = frozenset({"admin", "manager", "member", "reader"})
 
 
 class Holder(NamedTuple):
-    """What IAM says of a caller; the same words as in `proxy.access.principal`."""
+    """A caller's IAM attributes, with the same fields as in `proxy.access.principal`."""
 
     policies: tuple[tuple[str, ...], ...] | None = None
     role: str = ""
@@ -32,11 +32,15 @@ PERSON = Holder()
 
 
 class Identity(NamedTuple):
-    """A verified caller. `account` is the storage account the caller works in ("" when they have none).
+    """A verified caller.
 
-    `admin`: owns every account. `operator`: owns their own. `reader`: may read their own. `auditor`: may read
-    every account. `verified` is what they proved, from which ACLs take names. `covers` says which requests the access
-    rules of their token name, by method and path; None: all. `holder` says what else is known of who signs with an access key.
+    `account` is the caller's storage account, or "" if there is none. An `operator` owns that
+    account, and a `reader` may read it. An `admin` owns every account, and an `auditor` may read
+    every account.
+
+    `verified` is the authenticated identity, from which ACLs take names. `covers` tests a method
+    and path against the token's access rules; None allows all requests. `holder` has the IAM
+    attributes of a caller that signs with an access key.
     """
 
     user: str
@@ -51,7 +55,10 @@ class Identity(NamedTuple):
 
     @property
     def principal(self) -> Principal:
-        """Who they are to the rules of access. Names are of the project's own domain: who is of another goes by their id."""
+        """The caller as a principal for access rules.
+
+        A user outside the project's domain is identified by ID instead of name.
+        """
         user = user_id = self.user
         if self.verified is not None:
             user_id = self.verified.user_id
@@ -68,11 +75,14 @@ class Identity(NamedTuple):
         )
 
 
-NOBODY = Identity("", "", operator=False, reader=False)  # who has proven nothing
+NOBODY = Identity("", "", operator=False, reader=False)  # The anonymous caller.
 
 
 class AccessKey(NamedTuple):
-    """The secret of an S3 access key, and who signs with it. `ends_us`: of a temporary key (exclusive), 0 for others."""
+    """The secret of an S3 access key and the identity that signs with it.
+
+    `ends_us` is the exclusive expiry of a temporary key, or 0 for other keys.
+    """
 
     secret: str
     identity: Identity
@@ -81,11 +91,11 @@ class AccessKey(NamedTuple):
 
 KeyOf = Callable[
     [str, str], Awaitable[AccessKey | None]
-]  # by access key and session token, "" for none
+]  # Lookup by access key and session token ("" for none).
 
 
 def caller_of(verified: Verified, holder: Holder = PERSON) -> Identity:
-    """The caller that a verified identity is to the object store."""
+    """Convert a verified identity into an object store caller."""
     roles = verified.roles
     account = ACCOUNT_PREFIX + verified.project_id if verified.project_id else ""
     return Identity(

@@ -1,9 +1,11 @@
-"""Deletes objects whose time has come (X-Delete-At).
+"""Background deletion of expired objects (X-Delete-At).
 
-Reads already treat them as gone; this makes listings and statistics agree and gives their space back. It
-works on registers, so it needs no names: devices tell what has expired, and each is replaced by a
-tombstone on the condition that it is still the expired version. So it also ends the waiting of replaced blobs that a
-proxy has written down (`store.reaper`), finishes the deletion of containers and removes parts without an upload (`store.purge`).
+Reads already treat expired objects as deleted. Expiry updates listings and statistics, and releases
+the space. It works on registers, so it needs no object names. Devices report expired registers, and
+each is replaced by a tombstone if it is still the expired version.
+
+The same mechanism releases replaced blobs that a proxy has queued (`store.reaper`). It also
+finishes container deletions and removes parts without an upload (`store.purge`).
 """
 
 from __future__ import annotations
@@ -29,7 +31,7 @@ ASK_TIMEOUT_S = 5.0
 
 
 async def run_for_ever(cluster: Cluster, store: ClusterStore) -> None:
-    """Look for expired objects now and then. Every proxy may do so: the work is idempotent."""
+    """Periodically delete expired objects. This is idempotent, so any proxy may run it."""
     while True:
         await asyncio.sleep(CHECK_S * (0.75 + 0.5 * cluster.env.random()))
         early_s = int(await store.reaper.early_s())
@@ -42,16 +44,16 @@ async def run_for_ever(cluster: Cluster, store: ClusterStore) -> None:
                     await expire_device(cluster, store, target, now_s + early_s, early=True)
             except RingstackError as error:
                 log.warning("expiry will be tried again: %s", error.message)
-            except Exception:  # nobody would begin it again
+            except Exception:  # Nothing would restart this task.
                 log.exception("expiry will be tried again")
 
 
 async def expire_device(
     cluster: Cluster, store: ClusterStore, target: Target, now_s: int, *, early: bool = False
 ) -> int:
-    """Delete what one device knows to be expired; returns how many were deleted.
+    """Delete the expired registers that one device reports, and return the count.
 
-    `early`: only replaced blobs, some of which go before their time.
+    With `early`, process only replaced blobs, some of which are released before their deadline.
     """
     head = wire.encode(wire.ExpiredCall(now_s + 1, BATCH_MAX))
     try:
@@ -62,7 +64,8 @@ async def expire_device(
     if frame.status != wire.OK:
         return 0
     deleted = 0
-    stuck: set[int] = set()  # partitions, of which others are not kept waiting
+    # Failing partitions, which are skipped so that they do not delay the others.
+    stuck: set[int] = set()
     for row in wire.decode_expired(frame.body):
         partition = cluster.epoch.partition(row.range_id)
         if partition in stuck or (early and row.range_id != RETIRED_RANGE):
@@ -76,7 +79,7 @@ async def expire_device(
 
 
 async def _expire_fenced(store: ClusterStore, row: wire.ExpiredRow, now_us: int) -> bool:
-    """A device that has missed a fence tells an older stage than the others know."""
+    """Expire a register, retrying at a newer stage if the device missed a fence."""
     try:
         return await _expire(store, row, row.stage, now_us)
     except Stale as stale:

@@ -1,6 +1,7 @@
-"""Requests to IAM and STS that come to the object store, since most S3 programs know one address: passed on to the API process.
+"""Relay of IAM and STS requests from the object store to the API process.
 
-Nothing is decided here. The signature covers the host and path that the client knows, so these go with the request.
+Most S3 clients use a single endpoint for all services. The relay makes no authorization decisions.
+The signature covers the host and path that the client used, so both are forwarded with the request.
 """
 
 from __future__ import annotations
@@ -19,7 +20,7 @@ _NOT_PASSED = frozenset({"connection", "content-length", "date", "transfer-encod
 
 
 class Origin(NamedTuple):
-    """Where a request came in: `http` or `https`, the client's address, and the host and path that the client asked for."""
+    """A request's original scheme (`http` or `https`), client address, host and path."""
 
     scheme: str
     peer: str
@@ -28,18 +29,18 @@ class Origin(NamedTuple):
 
     @property
     def encoded(self) -> str:
-        """As a header."""
+        """The origin as a header value."""
         return " ".join((self.scheme, self.peer or "-", self.host, self.path))
 
     @staticmethod
     def decoded(text: str) -> Origin:
-        """Of such a header."""
+        """Parse an origin from its header value."""
         scheme, peer, host, path = text.split(" ", 3)
         return Origin(scheme, "" if peer == "-" else peer, host, path)
 
 
 def service_of(request: Request) -> str:
-    """`iam` or `sts` for a request that is signed for one of them, "" for all others."""
+    """Return "iam" or "sts" if a request is signed for that service, otherwise ""."""
     if request.method != "POST" or request.path != "/":
         return ""
     authorization = request.headers.get(b"authorization", b"")
@@ -47,21 +48,21 @@ def service_of(request: Request) -> str:
 
 
 class Api(Protocol):
-    """The API process."""
+    """A client of the API process."""
 
     async def call(self, method: str, path: str, body: bytes, *, headers: dict[str, str]) -> Reply:
-        """One request. Raises Unavailable."""
+        """Send one request. Raise Unavailable if the process cannot be reached."""
         ...
 
 
 class Relay:
-    """The way to the API process."""
+    """Handler that forwards requests to the API process."""
 
     def __init__(self, api: Api) -> None:
         self._api = api
 
     async def handle(self, request: Request) -> Response:
-        """Answer with what IAM or STS answers."""
+        """Forward a request and return the response from IAM or STS."""
         try:
             body = await request.body.read_all(FORM_BYTES_MAX)
         except Refused as error:
@@ -77,8 +78,8 @@ class Relay:
             reply = await self._api.call("POST", path, body, headers=headers)
         except Unavailable as error:
             return _refusal(503, "ServiceUnavailable", error.message)
-        kept = [pair for pair in reply.headers.items() if pair[0] not in _NOT_PASSED]
-        return Response(reply.status, kept, reply.body)
+        response_headers = [pair for pair in reply.headers.items() if pair[0] not in _NOT_PASSED]
+        return Response(reply.status, response_headers, reply.body)
 
 
 def _refusal(status: int, code: str, message: str) -> Response:

@@ -1,10 +1,14 @@
-"""Large objects: one name whose bytes are those of many other objects, read by either dialect.
+"""Large objects and symbolic links, readable through both APIs.
 
-A static large object (SLO) lists its segments in a manifest, its own body; a dynamic one (DLO) names a
-container and a prefix, percent-encoded as the client sent them; a symbolic link names one other object. The manifest was checked when it was
-stored, and each segment is checked again when it is read: one that is gone or changed is read as the version that it was then.
-Where that is not kept it raises Conflict("SegmentChanged"), before the first byte if `prepare` is awaited, else in mid-stream, where it
-cuts the connection. Segments may themselves be large, `DEPTH_MAX` deep.
+A static large object (SLO) lists its segments in a manifest, which is its body. A dynamic large
+object (DLO) names a container and a prefix, percent-encoded as the client sent them. A symbolic
+link names one other object. Segments may be large objects too, up to `DEPTH_MAX` levels.
+
+A manifest is validated when it is stored, and each segment is checked again when it is read. If a
+segment is missing or has changed, the version recorded in the manifest is read instead.
+
+If that version is gone too, the read raises Conflict("SegmentChanged"). This happens before the
+first byte if `prepare` is awaited. Otherwise it happens in mid-stream and closes the connection.
 """
 
 from __future__ import annotations
@@ -31,25 +35,29 @@ DLO = "swift:dlo"
 LINK = "swift:symlink"
 LINK_ACCOUNT = "swift:symlink-account"
 LINK_ETAG = "swift:symlink-etag"
-LINK_SUFFIX = "-link"  # of a link's own etag, so that a listing can tell links apart
+LINK_SUFFIX = "-link"  # Suffix of a link's own etag, which identifies links in listings.
 DEPTH_MAX = 10
-LINKS_MAX = 2  # a link to a link is followed, a third is refused (Swift: symloop_max)
+# A link to a link is followed, but a third link is rejected (Swift's symloop_max).
+LINKS_MAX = 2
 DYNAMIC_SEGMENTS_MAX = 100_000
 MD5_CHARS = 32
 
 
 class Permit(Protocol):
-    """The caller's rights."""
+    """Callback that authorizes the caller's reads."""
 
     def __call__(self, target: Snapshot, /) -> Awaitable[None]:
-        """Raise unless the caller may read `target`, or list its container if it has no name."""
+        """Raise unless the caller may read `target`, or list it if it is a container."""
         ...
 
 
 async def read_permitted(store: Store, where: ObjectName, permit: Permit | None) -> StoredObject:
-    """Return the current version of an object, after `permit` has authorized that same record.
+    """Return an object's current version after `permit` has authorized that record.
 
-    Raises NotFound and the errors of `permit`.
+    Errors raised by `permit` propagate.
+
+    Raises:
+        NotFound: The object does not exist.
     """
     snapshot = Snapshot(store, where)
     if permit is not None:
@@ -58,11 +66,11 @@ async def read_permitted(store: Store, where: ObjectName, permit: Permit | None)
 
 
 class Segment(msgspec.Struct, omit_defaults=True):
-    """An item of a stored static manifest, in the JSON form that `multipart-manifest=get` shows.
+    """An item of a stored SLO manifest, as `multipart-manifest=get` shows it.
 
-    Either `name` ("/container/object", with `size` and `etag` of the whole object and an optional
-    inclusive `span` "first-last"), or `data`, base64 of bytes that stand in the manifest itself.
-    `version`: which one the object was, in hexadecimal digits; empty for the null version.
+    An item has either `name` or `data`. `name` is "/container/object", with the `size` and `etag`
+    of the whole object and an optional inclusive `span` "first-last". `data` holds inline bytes in
+    base64. `version` is the object's version ID in hexadecimal, or empty for the null version.
     """
 
     name: str = ""
@@ -77,7 +85,7 @@ class Segment(msgspec.Struct, omit_defaults=True):
 
     @property
     def piece(self) -> tuple[int, int]:
-        """First byte within the segment's object, and number of bytes."""
+        """The start offset within the segment's object, and the length in bytes."""
         if self.data:
             return 0, len(base64.b64decode(self.data))
         if not self.span:
@@ -87,7 +95,7 @@ class Segment(msgspec.Struct, omit_defaults=True):
 
     @property
     def digest(self) -> str:
-        """What the segment adds to the etag of the whole."""
+        """The segment's contribution to the large object's etag."""
         if self.data:
             return hashlib.md5(base64.b64decode(self.data), usedforsecurity=False).hexdigest()
         return f"{self.etag}:{self.span};" if self.span else self.etag
@@ -98,12 +106,12 @@ _encoder = msgspec.json.Encoder()
 
 
 def encode_manifest(segments: Sequence[Segment]) -> bytes:
-    """Stored form of a static manifest."""
+    """Encode a static manifest for storage."""
     return _encoder.encode(segments)
 
 
 def decode_manifest(body: bytes) -> list[Segment]:
-    """Segments of a stored manifest; Corrupt when it is none."""
+    """Decode the segments of a stored manifest. Raise Corrupt if it is invalid."""
     try:
         return _decoder.decode(body)
     except msgspec.DecodeError as error:
@@ -111,21 +119,24 @@ def decode_manifest(body: bytes) -> list[Segment]:
 
 
 def etag_of(digests: Sequence[str]) -> str:
-    """MD5 of the concatenated etags of all segments."""
+    """Return the MD5 of the concatenated etags of all segments."""
     return hashlib.md5("".join(digests).encode(), usedforsecurity=False).hexdigest()
 
 
 def changed(where: ObjectName) -> Conflict:
-    """A segment is not what the manifest says."""
+    """Return the error for a segment that does not match the manifest."""
     return Conflict(
         "SegmentChanged", f"segment /{where.container}/{where.name} is missing or has changed"
     )
 
 
 class Piece(NamedTuple):
-    """Bytes [start, start+length) of one segment; `size`, `etag` and version of its object, if pinned."""
+    """Bytes [start, start+length) of one segment.
 
-    where: ObjectName | None  # None: `data` holds the bytes
+    `size`, `etag` and `version_id` describe the segment's object, if it is pinned.
+    """
+
+    where: ObjectName | None  # None if `data` holds the bytes.
     start: int
     length: int
     size: int
@@ -135,44 +146,47 @@ class Piece(NamedTuple):
 
 
 class LargeObject:
-    """The concatenated bytes of the segments.
+    """A static large object, read as the concatenation of its segments.
 
-    `size` is in bytes. `etag` identifies the content to clients of either dialect but is never the MD5
-    of the bytes; `digest` is the MD5 of the segments' etags (Swift shows it quoted). `content_type` and
-    `modified_us` are those of the manifest, or of a link's target.
+    `size` is in bytes. `etag` identifies the content in both APIs, but is never the MD5 of the
+    data. `digest` is the MD5 of the segments' etags, which Swift shows quoted. `content_type` and
+    `modified_us` come from the manifest or a link's target.
     """
 
     def __init__(
-        self, store: Store, found: StoredObject, *, permit: Permit | None, depth: int
+        self, store: Store, manifest_object: StoredObject, *, permit: Permit | None, depth: int
     ) -> None:
         self._store = store
         self._permit = permit
         self._depth = depth
         self._pieces: list[Piece] = []
-        self._ends: list[int] = []  # offset at which each piece ends
+        self._ends: list[int] = []  # End offset of each piece.
         self._loaded = False
-        self.found = found
-        self.size = found.record.size
-        self.etag = found.record.etag
+        self.found = manifest_object
+        self.size = manifest_object.record.size
+        self.etag = manifest_object.record.etag
         self.digest = self.etag[:MD5_CHARS]
-        self.content_type = found.record.content_type
-        self.modified_us = found.record.modified_us
+        self.content_type = manifest_object.record.content_type
+        self.modified_us = manifest_object.record.modified_us
 
     async def prepare(self, start: int = 0) -> None:
-        """Load the manifest and check the segment that holds byte `start`; raises Conflict."""
+        """Load the manifest and check the segment that holds byte `start`.
+
+        Raise Conflict if that segment is invalid.
+        """
         await self._load()
         index = bisect.bisect_right(self._ends, start)
         if index < len(self._pieces):
             await self._open(self._pieces[index])
 
     async def parts(self) -> list[tuple[int, int]]:
-        """Start and length of every segment, in order."""
+        """Return the start and length of every segment, in order."""
         await self._load()
         starts = [0, *self._ends]
         return [(s, e - s) for s, e in itertools.pairwise(starts)]
 
     async def read(self, start: int = 0, length: int | None = None) -> AsyncIterator[bytes]:
-        """Bytes [start, start+length) as a stream; the next segment is opened while one is sent."""
+        """Stream bytes [start, start+length), opening each next segment in advance."""
         await self._load()
         pieces = self._cut(start, self.size - start if length is None else length)
         loop = asyncio.get_running_loop()
@@ -191,7 +205,7 @@ class LargeObject:
                 await asyncio.gather(ahead, return_exceptions=True)
 
     def _cut(self, start: int, length: int) -> list[Piece]:
-        """Pieces that make up [start, start+length)."""
+        """Return the pieces that make up [start, start+length)."""
         end = min(start + length, self.size)
         cut: list[Piece] = []
         index = bisect.bisect_right(self._ends, start)
@@ -206,7 +220,7 @@ class LargeObject:
         return cut
 
     async def segments(self) -> list[Segment]:
-        """The stored manifest."""
+        """Read and decode the stored manifest."""
         body = b"".join([chunk async for chunk in self._store.read(self.found)])
         return decode_manifest(body)
 
@@ -232,7 +246,7 @@ class LargeObject:
         self._loaded = True
 
     async def _open(self, piece: Piece) -> AsyncIterator[bytes]:
-        """Check a segment and return the stream of its piece; raises Conflict."""
+        """Check a segment and return a stream of its piece. Raise Conflict if invalid."""
         if piece.where is None:
             return _bytes(piece.data[piece.start : piece.start + piece.length])
         if self._depth >= DEPTH_MAX:
@@ -251,38 +265,45 @@ class LargeObject:
         return stream
 
     async def _open_version(self, piece: Piece, segment: Snapshot) -> AsyncIterator[bytes] | None:
-        """The stream of a piece, None when this version of its segment is not there or not what it was."""
+        """Return a stream of a piece, or None if this version is missing or changed."""
         try:
-            found = await segment.read()
-            inner = await open_large(self._store, found, permit=self._permit, depth=self._depth + 1)
+            segment_object = await segment.read()
+            inner = await open_large(
+                self._store, segment_object, permit=self._permit, depth=self._depth + 1
+            )
             if inner is not None:
                 await inner.prepare(piece.start)
         except (NotFound, Conflict):
             return None
         if inner is None:
-            size, etag = found.record.size, found.record.etag
+            size, etag = segment_object.record.size, segment_object.record.etag
         else:
             size, etag = inner.size, inner.digest
         if size != piece.size or (piece.etag and etag != piece.etag):
             return None
         if inner is None:
-            return self._store.read(found, piece.start, piece.length)
+            return self._store.read(segment_object, piece.start, piece.length)
         return inner.read(piece.start, piece.length)
 
 
 class DynamicObject(LargeObject):
-    """A dynamic large object: whatever is listed under a prefix now."""
+    """A dynamic large object, made of the objects currently listed under a prefix."""
 
     def __init__(
-        self, store: Store, found: StoredObject, *, permit: Permit | None, depth: int
+        self, store: Store, manifest_object: StoredObject, *, permit: Permit | None, depth: int
     ) -> None:
-        super().__init__(store, found, permit=permit, depth=depth)
-        mark = unquote(found.record.attributes[DLO]).removeprefix("/")
+        super().__init__(store, manifest_object, permit=permit, depth=depth)
+        mark = unquote(manifest_object.record.attributes[DLO]).removeprefix("/")
         container, _, self._prefix = mark.partition("/")
-        self._segments = ObjectName(found.where.account, container, "")
+        self._segments = ObjectName(manifest_object.where.account, container, "")
 
     async def list_segments(self) -> None:
-        """Learn size and etag from the listing; raises NotFound("NoSuchContainer"), Conflict."""
+        """List the segments and compute the size and etag.
+
+        Raises:
+            NotFound: The segment container is missing (NoSuchContainer).
+            Conflict: There are too many segments, or a link among them is broken.
+        """
         account, container, _, _ = self._segments
         if self._permit is not None:
             await self._permit(Snapshot(self._store, self._segments))
@@ -311,21 +332,29 @@ class DynamicObject(LargeObject):
         self.etag = f"{self.digest}-{len(pieces)}"
 
     async def _beyond(self, link: ObjectName) -> tuple[int, str]:
-        """Size and etag of what a link among the segments leads to: a listing shows the link's own. Raises Conflict."""
+        """Return the size and etag of a link's target, which listings do not show.
+
+        Raise Conflict if the link is broken.
+        """
         try:
-            found = await read_permitted(self._store, link, self._permit)
-            inner = await open_large(self._store, found, permit=self._permit, depth=self._depth + 1)
+            link_object = await read_permitted(self._store, link, self._permit)
+            inner = await open_large(
+                self._store, link_object, permit=self._permit, depth=self._depth + 1
+            )
         except NotFound:
             raise changed(link) from None
         return (
-            (found.record.size, found.record.etag) if inner is None else (inner.size, inner.digest)
+            (link_object.record.size, link_object.record.etag)
+            if inner is None
+            else (inner.size, inner.digest)
         )
 
 
 def listed_etag(etag: str) -> str:
-    """MD5 of the stored body behind a record's etag, as listings show it.
+    """Return the MD5 of a record's stored body from its etag, as listings show it.
 
-    The etag of a static manifest is `<etag>-<MD5 of the manifest>`, that of a link `<MD5>-link`.
+    The etag of a static manifest is `<etag>-<MD5 of the manifest>`, and that of a link is
+    `<MD5>-link`.
     """
     if len(etag) == 2 * MD5_CHARS + 1:
         return etag[MD5_CHARS + 1 :]
@@ -340,70 +369,75 @@ class LinkedObject(LargeObject):
         self.digest = self.etag
 
     async def prepare(self, start: int = 0) -> None:
-        """A plain target was checked when it was found."""
+        """Do nothing, because a plain target was checked when it was resolved."""
         del start
 
     async def parts(self) -> list[tuple[int, int]]:
-        """The whole is one part."""
+        """Return the whole object as a single part."""
         return [(0, self.size)]
 
     def read(self, start: int = 0, length: int | None = None) -> AsyncIterator[bytes]:
-        """Bytes of the target."""
+        """Stream bytes of the target."""
         return self._store.read(self.found, start, length)
 
 
 async def open_large(
-    store: Store, found: StoredObject, *, permit: Permit | None = None, depth: int = 0
+    store: Store, stored_object: StoredObject, *, permit: Permit | None = None, depth: int = 0
 ) -> LargeObject | None:
-    """The large object that a record stands for, or None for a plain object.
+    """Return the large object that a record represents, or None for a plain object.
 
-    `permit` is asked before anything else is read on the caller's behalf. Raises NotFound when
-    a link or a dynamic object leads nowhere, Conflict when it leads astray.
+    `permit` is called before any other object is read for the caller.
+
+    Raises:
+        NotFound: The target of a link or a dynamic object is missing.
+        Conflict: The target is invalid or has changed.
     """
-    attributes = found.record.attributes
+    attributes = stored_object.record.attributes
     if LINK in attributes:
-        target = await follow(store, found, permit=permit)
+        target = await follow(store, stored_object, permit=permit)
         inner = await open_large(store, target, permit=permit, depth=depth)
         return LinkedObject(store, target) if inner is None else inner
     if SLO in attributes:
-        return LargeObject(store, found, permit=permit, depth=depth)
+        return LargeObject(store, stored_object, permit=permit, depth=depth)
     if DLO in attributes and depth < DEPTH_MAX:
-        dynamic = DynamicObject(store, found, permit=permit, depth=depth)
+        dynamic = DynamicObject(store, stored_object, permit=permit, depth=depth)
         await dynamic.list_segments()
         return dynamic
     return None
 
 
 async def follow(
-    store: Store, found: StoredObject, *, permit: Permit | None = None
+    store: Store, current: StoredObject, *, permit: Permit | None = None
 ) -> StoredObject:
-    """The object at the end of a chain of symbolic links.
+    """Return the object at the end of a chain of symbolic links.
 
-    Raises NotFound, Conflict("LinkLoop") for a chain that is too long, and Conflict("LinkChanged") when
-    a link is pinned to an etag that its target no longer has.
+    Raises:
+        NotFound: A target is missing.
+        Conflict: The chain is too long (LinkLoop), or a target no longer has the pinned etag
+            (LinkChanged).
     """
     for _ in range(LINKS_MAX):
-        attributes = found.record.attributes
+        attributes = current.record.attributes
         target = attributes.get(LINK)
         if target is None:
-            return found
+            return current
         container, _, name = target.partition("/")
-        account = attributes.get(LINK_ACCOUNT) or found.where.account
+        account = attributes.get(LINK_ACCOUNT) or current.where.account
         where = ObjectName(account, container, name)
-        found = await read_permitted(store, where, permit)
-        check_pin(attributes.get(LINK_ETAG), found)
-    if LINK in found.record.attributes:
+        current = await read_permitted(store, where, permit)
+        check_pin(attributes.get(LINK_ETAG), current)
+    if LINK in current.record.attributes:
         raise Conflict(
             "LinkLoop", f"Too many levels of symbolic links, maximum allowed is {LINKS_MAX}"
         )
-    return found
+    return current
 
 
-def check_pin(pinned: str | None, found: StoredObject) -> None:
-    """Refuse a target that is not what a link was pinned to; Conflict("LinkChanged")."""
+def check_pin(pinned: str | None, target: StoredObject) -> None:
+    """Raise Conflict("LinkChanged") if a target does not have the pinned etag."""
     if pinned is None:
         return
-    record = found.record
+    record = target.record
     actual = record.attributes.get(LINK_ETAG) or listed_etag(record.etag)
     if pinned != actual:
         raise Conflict(

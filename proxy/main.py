@@ -1,7 +1,8 @@
-"""The proxy process: S3 and Swift on one port, over the object cluster.
+"""The proxy process, which serves S3 and Swift on one port.
 
-`python -m proxy.main --data DIR --number N`. Several proxies share one listening socket, which the supervisor
-holds; they keep no state that the cluster does not have, so any of them may die at any time.
+Run it with `python -m proxy.main --data DIR --number N`. Several proxies share one listening
+socket, which the supervisor holds. All their state is also in the cluster, so any proxy may crash
+at any time.
 """
 
 from __future__ import annotations
@@ -41,15 +42,16 @@ from store.connect import connect
 from store.containers import CACHE_S
 from store.contract import Store
 
-CONNECT_S = 3.0  # for devices that may be down; requests then go round them
-FLUSH_S = 2.0  # how long a stop may wait until replaced blobs are written down
-TELL_S = 1.0  # and for telemetry, which may be stopping as well
-IDENTITY_S = 10.0  # it starts beside us; without it no token is taken
-KEYS_S = 50.0  # `up` makes them, or another process is just at it
+CONNECT_S = 3.0  # Wait for devices that may be down. After that, requests bypass them.
+FLUSH_S = 2.0  # Wait at shutdown for replaced blobs to be recorded.
+TELL_S = 1.0  # Wait at shutdown for telemetry, which may be stopping too.
+# Wait for the identity service, which starts concurrently. No token is accepted without it.
+IDENTITY_S = 10.0
+KEYS_S = 50.0  # Wait for the keys, which `up` or another process may still be creating.
 
 
 async def serve(data: Path, number: int) -> None:
-    """Run until told to stop."""
+    """Serve requests until a stop signal arrives."""
     installation = Installation(data)
     config, secrets = installation.config(), installation.secrets()
     env = RealEnv()
@@ -100,7 +102,7 @@ async def serve(data: Path, number: int) -> None:
 
 
 async def identity_link(installation: Installation, env: RealEnv, secrets: Secrets) -> IdentityLink:
-    """The line to the cluster's identity service, whose process may only just be starting."""
+    """Create the link to the identity service, which may still be starting."""
     keyring = await loaded(installation.keys, KEYS_S)
     _, address, trust = identity_place(installation, installation.config())
     return IdentityLink(env, address, secrets.cluster_key, keyring, trust=trust)
@@ -116,7 +118,7 @@ def make_front(
     *,
     is_useful: Callable[[], bool] = lambda: True,
 ) -> Router:
-    """Both dialects over one store."""
+    """Create the router that serves S3 and Swift from one store."""
     public = urlsplit(config.public_object_url)
     domains = (*config.domains, *filter(None, [public.hostname]))
     return Router(

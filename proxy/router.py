@@ -1,8 +1,10 @@
-"""The door of the object store: one port, two dialects.
+"""Request routing for the object store, which serves two APIs on one port.
 
-Each request gets its id here (sent back as X-Trans-Id and x-amz-request-id, and written in the access
-log), is routed to a dialect, and is counted. What is signed for IAM or STS goes to these; any other request that carries S3 authorisation is S3's; otherwise
-Swift's own paths are Swift's; everything else is S3's.
+Each request is given an ID, routed and counted. The ID is returned as X-Trans-Id and
+x-amz-request-id, and written to the access log.
+
+Requests signed for IAM or STS go to those services, and other requests with S3 authorisation go to
+S3. Of the rest, Swift paths go to Swift, and all others to S3.
 """
 
 from __future__ import annotations
@@ -19,23 +21,24 @@ from proxy.iam_relay import service_of
 from proxy.traffic import Traffic
 
 SWIFT_PATHS = ("/v1", "/v1.0", "/auth", "/info", "/healthcheck")
-S3_BUCKETS = ("/auth", "/info", "/healthcheck")  # where Swift takes no POST
-WEBSITE = b".s3-website"  # in hosts whose paths are all a bucket's
+S3_BUCKETS = ("/auth", "/info", "/healthcheck")  # Paths where Swift accepts no POST.
+WEBSITE = b".s3-website"  # Marks website hosts, where every path belongs to a bucket.
 S3_QUERY_MARKS = ("X-Amz-Algorithm=", "X-Amz-Signature=", "AWSAccessKeyId=")
 
 
 class ApiHandler(Protocol):
-    """A front end: every error is already in its own form when `handle` returns."""
+    """An API handler that returns every error as a response in its own format."""
 
     async def handle(self, request: Request) -> Response:
-        """Answer a request."""
+        """Handle a request."""
         ...
 
 
 class Router:
-    """Names, routes, counts and logs requests.
+    """Router that assigns request IDs, and routes, counts and logs requests.
 
-    Who comes to the host of the `public_url` came by its scheme, whatever the last proxy on the way speaks.
+    A request for the host of `public_url` is treated as using that URL's scheme, regardless of the
+    last proxy hop.
     """
 
     def __init__(
@@ -53,12 +56,12 @@ class Router:
         self._env = env
         self._s3 = s3
         self._swift = swift
-        self.relay: ApiHandler | None = None  # to IAM and STS
+        self.relay: ApiHandler | None = None  # Handler for IAM and STS requests.
         self.traffic = Traffic(env)
         self._recorder = RequestRecorder(env, metrics, access)
 
     async def handle(self, request: Request) -> Response:
-        """Answer a request through its dialect."""
+        """Pass a request to the handler of its API."""
         second = self._env.wall_us() // 1_000_000
         request.context["id"] = f"tx{self._env.random_bytes(10).hex()}0-{second:010x}"
         if self._public_host and request.headers.get(b"host") == self._public_host:
@@ -72,7 +75,7 @@ class Router:
 
 
 def is_swift(request: Request) -> bool:
-    """Which dialect a request speaks."""
+    """Return True if a request is for the Swift API instead of S3."""
     authorization = request.headers.get(b"authorization")
     if authorization is not None and authorization.startswith(b"AWS"):
         return False
@@ -82,5 +85,8 @@ def is_swift(request: Request) -> bool:
         return False
     path = request.path
     if request.method == "POST" and path.rstrip("/") in S3_BUCKETS:
-        return False  # a browser's form for a bucket of that name: it bears its signature inside
-    return any(path == known or path.startswith(known + "/") for known in SWIFT_PATHS)
+        # This is a browser form upload to a bucket of that name, with the signature in its body.
+        return False
+    return any(
+        path == swift_path or path.startswith(swift_path + "/") for swift_path in SWIFT_PATHS
+    )

@@ -1,4 +1,4 @@
-"""A single read of an object, shared by the authorization check and the handler that serves it.
+"""A single read of an object, shared by authorization and the request handler.
 
 Authorization can depend on an object's ACL, owner and tags. With two reads, an overwrite between
 them would serve a record that was never authorized.
@@ -14,9 +14,10 @@ from store.record import ObjectName, StoredObject
 
 
 class Snapshot:
-    """An object or version, read on first use and at most once. Not for concurrent tasks.
+    """An object or version that is read lazily, at most once.
 
-    `version_id` is None for the current version. `found` supplies a record that was already read.
+    It is not safe for concurrent tasks. `version_id` is None for the current version. A record that
+    was already read can be passed to the constructor.
     """
 
     __slots__ = ("_result", "_store", "version_id", "where")
@@ -26,15 +27,15 @@ class Snapshot:
         store: Store,
         where: ObjectName,
         version_id: bytes | None = None,
-        found: StoredObject | None = None,
+        preloaded: StoredObject | None = None,
     ) -> None:
         self._store = store
         self.where = where
         self.version_id = version_id
-        self._result: StoredObject | NotFound | None = found
+        self._result: StoredObject | NotFound | None = preloaded
 
     async def read(self) -> StoredObject:
-        """Return the record. Raises the errors of `Store.get_object`; NotFound is cached too."""
+        """Return the record, raising as `Store.get_object` does. NotFound is cached too."""
         if self._result is None:
             try:
                 self._result = await self._store.get_object(self.where, version_id=self.version_id)

@@ -1,7 +1,8 @@
-"""Counts requests and the bytes of their bodies by bucket, and tells telemetry once a minute.
+"""Per-bucket request and byte counters, reported to telemetry once a minute.
 
-Counting is three additions, and no request waits for the telling. What is refused counts for nobody: strangers put nothing on an owner's
-meters that he has not allowed. A process that is killed takes its last minute with it.
+Counting costs three additions, and no request waits for a report. Rejected requests are not
+counted, so unauthorized clients cannot add to an owner's usage. A killed process loses its last
+minute of counts.
 """
 
 from __future__ import annotations
@@ -20,15 +21,17 @@ from proxy.access.principal import ACCOUNT_PREFIX
 
 log = logging.getLogger("ringstack.metering")
 
-PLACE = "place"  # in a request's context: the account and the bucket that a dialect has found
+# Request context key for the account and bucket that the S3 or Swift API resolved.
+PLACE = "place"
 EVERY_S = 60.0
-PROJECT = re.compile(rf"{ACCOUNT_PREFIX}[\w-]{{1,64}}", re.ASCII)  # the account of one
+# Matches a project's account name.
+PROJECT = re.compile(rf"{ACCOUNT_PREFIX}[\w-]{{1,64}}", re.ASCII)
 Place = tuple[str, str]
 Send = Callable[[Report], Awaitable[Reply]]
 
 
 class Traffic:
-    """Of one process."""
+    """Traffic counters of one proxy process."""
 
     def __init__(self, env: Env) -> None:
         self._env = env
@@ -36,23 +39,27 @@ class Traffic:
         self._unheard: Report | None = None
 
     def count(self, request: Request, response: Response) -> None:
-        """A request that has its answer; what is streamed counts as it is taken."""
-        place = request.context.get(PLACE)
-        if place is None or response.status >= 400:
+        """Count a request and its response. A streamed body is counted as it is read."""
+        bucket_key = request.context.get(PLACE)
+        if bucket_key is None or response.status >= 400:
             return
-        used = self.of(place)
+        used = self.of(bucket_key)
         used.requests += 1
         used.incoming_bytes += request.body.taken
         if not isinstance(response.body, bytes):
-            response.body = _Counted(self, place, request.body, response.body)
+            response.body = _Counted(self, bucket_key, request.body, response.body)
         elif request.method != "HEAD":
             used.outgoing_bytes += len(response.body)
 
-    def of(self, place: Place) -> Used:
-        """Where a bucket is counted now. What a report has no room for counts for its project, or in the end for nobody."""
-        used = self._used.get(place)
+    def of(self, bucket_key: Place) -> Used:
+        """Return the current counters for an (account, bucket) pair.
+
+        If the bucket does not fit in the report, its traffic is counted for the project. If the
+        project does not fit either, the counts are discarded.
+        """
+        used = self._used.get(bucket_key)
         if used is None:
-            account, bucket = place
+            account, bucket = bucket_key
             is_plain = (
                 len(bucket.encode(errors="replace")) <= NAME_BYTES_MAX and bucket.isprintable()
             )
@@ -60,11 +67,14 @@ class Traffic:
                 return self.of((account, ""))
             used = Used(account.removeprefix(ACCOUNT_PREFIX), bucket)
             if PROJECT.fullmatch(account) and len(self._used) < USED_MAX:
-                self._used[place] = used
+                self._used[bucket_key] = used
         return used
 
     async def tell(self, send: Send) -> None:
-        """Send what was counted. A report that is not heard goes again as it is, and counting goes on meanwhile."""
+        """Send the current counts to telemetry.
+
+        An unacknowledged report is resent unchanged while counting continues.
+        """
         try:
             await self._send(send)
             if self._used and self._unheard is None:
@@ -84,22 +94,26 @@ class Traffic:
             self._unheard = None
 
     async def tell_for_ever(self, send: Send) -> None:
-        """Again and again, until cancelled."""
+        """Send a report every `EVERY_S` seconds until cancelled."""
         while True:
             await asyncio.sleep(EVERY_S)
             await self.tell(send)
 
 
 class _Counted:
-    """The body of an answer, and what is still read of the request's while it is made. No generator: it is closed also if it was never begun."""
+    """Response body wrapper that counts bytes while the response streams.
+
+    It also counts request bytes that are read during that time. It is not a generator, because it
+    must close the body even if iteration never started.
+    """
 
     __slots__ = ("_asked", "_body", "_place", "_taken", "_traffic")
 
     def __init__(
-        self, traffic: Traffic, place: Place, asked: Body, body: AsyncIterator[bytes]
+        self, traffic: Traffic, bucket_key: Place, request_body: Body, body: AsyncIterator[bytes]
     ) -> None:
-        self._traffic, self._place, self._body = traffic, place, body
-        self._asked, self._taken = asked, asked.taken
+        self._traffic, self._place, self._body = traffic, bucket_key, body
+        self._asked, self._taken = request_body, request_body.taken
 
     def __aiter__(self) -> _Counted:
         return self
@@ -113,7 +127,7 @@ class _Counted:
         return chunk
 
     async def aclose(self) -> None:
-        """Nothing more is wanted."""
+        """Close the wrapped response body."""
         close = getattr(self._body, "aclose", None)
         if close is not None:
             await close()

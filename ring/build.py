@@ -1,17 +1,20 @@
-"""The builder: (wanted state, previous epoch) to next epoch and the list of moves. Pure.
+"""Ring builder: computes the next epoch and its moves from a draft. Pure.
 
-Promises, for each table:
-- a partition's replicas are on distinct devices, as far apart as possible (region, zone, node);
-- when nothing is pending, every device holds its share rounded down or up;
-- at most one replica of a partition moves per epoch; `pending` counts the partitions that want more;
-- as few replicas move as the change needs, and a removed or weightless device is emptied, no other;
-- equal input gives byte-identical output.
+Guarantees for each table:
 
-A change that moves replicas takes two epochs, a joint and a stable one (`ring.epoch`). Where the draft asks
-for more copies than there are, each partition gets one more at a time, and those that it has stay.
+- A partition's replicas are on distinct devices, as far apart as possible (region, zone, node).
+- When nothing is pending, every device holds its share, rounded down or up.
+- At most one replica of a partition moves per epoch. `pending` counts the partitions that need more
+  moves.
+- Only as many replicas move as the change needs. Only removed and zero-weight devices are emptied.
+- Equal input gives byte-identical output.
 
-numpy is imported here and in the modules marked so, and nowhere else in the product: building is
-array work over millions of replicas, but idle servers and the data path must not pay its memory.
+A change that moves replicas takes a joint epoch and a stable epoch (`ring.epoch`). If the draft
+raises the replica count, each partition gains one replica at a time, and its existing replicas
+stay.
+
+Only this module and the modules marked accordingly import numpy. Building is array work over
+millions of replicas, but idle servers and the data path must not pay numpy's memory cost.
 """
 
 from __future__ import annotations
@@ -44,9 +47,13 @@ Numbers = np.ndarray[tuple[int, ...], np.dtype[Any]]
 
 @dataclass(frozen=True, slots=True)
 class Change:
-    """The next stable epoch, what moves to reach it, and the partitions that want a further one.
+    """Result of one build step.
 
-    `joint` is the epoch before it, when anything moves.
+    Attributes:
+        epoch: The next stable epoch.
+        moves: The replica moves needed to reach it.
+        pending: The number of partitions that need a further epoch.
+        joint: The preceding joint epoch, if any replica moves.
     """
 
     epoch: Epoch
@@ -56,19 +63,20 @@ class Change:
 
 
 def build(draft: Draft, previous: Epoch | None) -> Change:
-    """The next epoch after `previous` on the way to `draft`.
+    """Build the next epoch after `previous` towards the state in `draft`.
 
-    Raises Refused: "TooFewDevices" when a table is wider than the devices of positive weight,
-    "FixedSetting" when the draft changes what an existing ring cannot change.
+    Raises:
+        Refused: "TooFewDevices" if a table is wider than the number of devices with positive
+            weight, or "FixedSetting" if the draft changes an immutable setting.
     """
     _check(draft, previous)
-    wanted = draft
+    target_draft = draft
     if previous is not None:
         draft = _one_copy_more(draft, previous)
     number = 1 if previous is None else previous.number + 1
     devices = _all_devices(draft, previous)
     tables: dict[int, Table] = {}
-    pending = 0 if draft is wanted else draft.settings.part_count
+    pending = 0 if draft is target_draft else draft.settings.part_count
     for width in draft.widths:
         before = None if previous is None else _table_before(draft, previous, width, devices)
         chance = Chance(draft.settings.seed, number, width)
@@ -76,8 +84,10 @@ def build(draft: Draft, previous: Epoch | None) -> Change:
         pending += waiting
     if previous is None:
         return Change(_seal(draft, number, devices, tables), Moves(), pending)
-    known = {width: _table_before(draft, previous, width, devices) for width in draft.widths}
-    joint = _seal(draft, number, devices, tables, _Before(previous, known))
+    previous_tables = {
+        width: _table_before(draft, previous, width, devices) for width in draft.widths
+    }
+    joint = _seal(draft, number, devices, tables, _Before(previous, previous_tables))
     moves = moves_between(previous, joint)
     if joint.joint:
         return Change(joint.settled(), moves, pending, joint)
@@ -85,9 +95,10 @@ def build(draft: Draft, previous: Epoch | None) -> Change:
 
 
 def build_all(draft: Draft, previous: Epoch | None) -> list[Change]:
-    """The epochs from `previous` to the draft's final state; none when the ring is there already.
+    """Return the changes from `previous` to the draft's final state.
 
-    Builds until nothing is pending, or until an epoch moves nothing.
+    Building stops when nothing is pending or an epoch moves nothing. The list is empty if the ring
+    already matches the draft.
     """
     changes = [build(draft, previous)]
     if previous is not None and not changes[0].moves and _is_described_by(draft, previous):
@@ -95,12 +106,13 @@ def build_all(draft: Draft, previous: Epoch | None) -> list[Change]:
     while changes[-1].pending and (len(changes) == 1 or len(changes[-1].moves)):
         changes.append(build(draft, changes[-1].epoch))
     if len(changes[-1].moves) and not _is_described_by(draft, changes[-1].epoch):
-        changes.append(build(draft, changes[-1].epoch))  # devices that are empty now are left out
+        # One more build drops the devices that are now empty.
+        changes.append(build(draft, changes[-1].epoch))
     return changes
 
 
 def next_epoch(draft: Draft, previous: Epoch) -> Epoch | None:
-    """The epoch to publish next on the way from a stable epoch to the draft; None when it is reached."""
+    """Return the epoch to publish after a stable one, or None if the draft is reached."""
     changes = build_all(draft, previous)
     return None if not changes else changes[0].joint or changes[0].epoch
 
@@ -116,7 +128,7 @@ def _is_described_by(draft: Draft, epoch: Epoch) -> bool:
 def _next_table(
     draft: Draft, devices: tuple[Device, ...], width: int, *, before: Table | None, chance: Chance
 ) -> tuple[Table, int]:
-    """One table of shape (width, partitions) and how many of its partitions are pending."""
+    """Return the next (width, partitions) table and its count of pending partitions."""
     if before is not None and len(before) < width:
         return _add_replica(draft, devices, before, chance)
     tree = grow(devices)
@@ -149,9 +161,9 @@ def _goal(grid: Grid, before: Table, chance: Chance) -> Table:
 def _add_replica(
     draft: Draft, devices: tuple[Device, ...], before: Table, chance: Chance
 ) -> tuple[Table, int]:
-    """A table with a replica more for each partition, where a rebalance of all would put one.
+    """Add one replica to each partition, where a full rebalance would place it.
 
-    Until then the new replicas lie on a device that is to be emptied, and does not exist.
+    The new replicas start on a zero-weight placeholder device, which the rebalance empties.
     """
     width, part_count = len(before) + 1, before.shape[1]
     nowhere = dataclasses.replace(
@@ -168,19 +180,22 @@ def _add_replica(
 
 
 def _all_devices(draft: Draft, previous: Epoch | None) -> tuple[Device, ...]:
-    """The wanted devices, and those of the previous epoch that must be emptied first."""
-    wanted = {device.id: device for device in draft.devices}
+    """Return the draft's devices plus previous devices that must be emptied first."""
+    devices_by_id = {device.id: device for device in draft.devices}
     lost = set() if previous is None else _still_lost(previous)
     for device in previous.devices if previous else ():
-        if device.id in lost or device.id not in wanted:
-            wanted[device.id] = dataclasses.replace(device, weight=0.0)
-    devices = tuple(wanted[device_id] for device_id in sorted(wanted))
+        if device.id in lost or device.id not in devices_by_id:
+            devices_by_id[device.id] = dataclasses.replace(device, weight=0.0)
+    devices = tuple(devices_by_id[device_id] for device_id in sorted(devices_by_id))
     check_devices(devices)
     return devices
 
 
 def _still_lost(previous: Epoch) -> set[int]:
-    """Lost devices that partitions have not left yet: until then they are emptied, even if they have come back."""
+    """Return the IDs of lost devices that still hold partitions.
+
+    These devices are emptied completely, even if they have returned.
+    """
     return {
         device.id
         for position, device in enumerate(previous.devices)
@@ -190,7 +205,7 @@ def _still_lost(previous: Epoch) -> set[int]:
 
 
 def _one_copy_more(draft: Draft, previous: Epoch) -> Draft:
-    """The draft, but with at most one copy more than there are now of whatever is kept in copies."""
+    """Return the draft with each replica count limited to the current count plus one."""
     was = {policy.id: policy.replicas for policy in previous.policies}
 
     def step(policy: Policy) -> Policy:
@@ -210,18 +225,25 @@ def _one_copy_more(draft: Draft, previous: Epoch) -> Draft:
 def _table_before(
     draft: Draft, previous: Epoch, width: int, devices: Sequence[Device]
 ) -> Table | None:
-    """The table that one of the next epoch goes on from: its own, or the narrower one that grows; None for a new one."""
+    """Return the previous table to start from, or None for a new table.
+
+    This is the table of the same width, or the narrower table that gains a replica.
+    """
     if width in previous.tables:
         return _read_table(previous, width, devices)
     was = {policy.id: policy.replicas for policy in previous.policies}
-    growing = {one.width for one in draft.policies if 0 < was.get(one.id, 0) == one.replicas - 1}
+    growing = {
+        policy.width
+        for policy in draft.policies
+        if 0 < was.get(policy.id, 0) == policy.replicas - 1
+    }
     if draft.settings.index_replicas != previous.index_replicas:
         growing.add(draft.settings.index_replicas)
     return _read_table(previous, width - 1, devices) if width in growing else None
 
 
 def _read_table(previous: Epoch, width: int, devices: Sequence[Device]) -> Table:
-    """A table of the previous epoch, in positions of the new device list."""
+    """Return a table of the previous epoch, renumbered for the new device list."""
     positions = {device.id: position for position, device in enumerate(devices)}
     renumber = np.array([positions[device.id] for device in previous.devices], dtype=np.int32)
     old = np.frombuffer(previous.tables[width], dtype=np.uint16)
@@ -231,7 +253,7 @@ def _read_table(previous: Epoch, width: int, devices: Sequence[Device]) -> Table
 
 @dataclass(frozen=True, slots=True)
 class _Before:
-    """The previous epoch, and its tables in positions of the new device list."""
+    """Previous epoch, with its tables renumbered for the new device list."""
 
     epoch: Epoch
     tables: dict[int, Table | None]
@@ -244,21 +266,21 @@ def _seal(
     tables: dict[int, Table],
     before: _Before | None = None,
 ) -> Epoch:
-    """Drop the devices that are neither wanted nor in use, and pack the tables."""
+    """Build the Epoch, dropping devices that are neither in the draft nor in use."""
     changed = {} if before is None else _changed(tables, before)
     used = np.zeros(len(devices), dtype=np.bool_)
     for table in tables.values():
         used[np.unique(table)] = True
     for rows in changed.values():
         used[np.unique(rows.positions)] = True
-    wanted = {device.id for device in draft.devices}
-    kept = np.array([device.id in wanted for device in devices]) | used
-    renumber = (np.cumsum(kept) - 1).astype(np.uint16)
+    draft_ids = {device.id for device in draft.devices}
+    keep_mask = np.array([device.id in draft_ids for device in devices]) | used
+    renumber = (np.cumsum(keep_mask) - 1).astype(np.uint16)
     index = changed.get(draft.settings.index_replicas)
     return Epoch(
         number,
         draft.settings,
-        devices=tuple(device for device, keep in zip(devices, kept, strict=True) if keep),
+        devices=tuple(device for device, keep in zip(devices, keep_mask, strict=True) if keep),
         policies=draft.policies,
         tables={width: _pack(renumber[table].T, "H") for width, table in tables.items()},
         since=None if before is None else _since(before.epoch, number, index),
@@ -276,7 +298,7 @@ def _seal(
 
 
 class _Rows(NamedTuple):
-    """The moved replicas of one table, as numpy columns."""
+    """Moved replicas of one table, as numpy columns."""
 
     partitions: Numbers
     replicas: Numbers
@@ -284,15 +306,16 @@ class _Rows(NamedTuple):
 
 
 def _changed(tables: dict[int, Table], before: _Before) -> dict[int, _Rows]:
-    """For each table in which something moves or is added: which replicas, and where they were."""
+    """Return the moved or added replicas and their sources, by table width."""
     changed: dict[int, _Rows] = {}
     for width, table in tables.items():
         old = before.tables[width]
         if old is None:
             continue
-        if len(old) < len(table):  # a copy more of each, of what the first replica holds
-            every = np.arange(table.shape[1])
-            changed[width] = _Rows(every, np.full_like(every, len(old)), old[0])
+        # Each partition gains a replica, copied from its first replica.
+        if len(old) < len(table):
+            all_partitions = np.arange(table.shape[1])
+            changed[width] = _Rows(all_partitions, np.full_like(all_partitions, len(old)), old[0])
             continue
         partitions, replicas = np.nonzero((table != old).T)
         if len(partitions):
@@ -308,7 +331,7 @@ def _since(previous: Epoch, number: int, index: _Rows | None) -> memoryview:
 
 
 def _pack(values: Numbers, code: Literal["H", "I"]) -> memoryview:
-    """Numbers as the epoch and its file keep them: of a table, partition by partition."""
+    """Pack numbers in the epoch's storage format. Tables are stored partition by partition."""
     packed = array(code)
     packed.frombytes(np.ascontiguousarray(values.astype(f"u{packed.itemsize}")).tobytes())
     return memoryview(packed).toreadonly()
@@ -333,9 +356,9 @@ def _check(draft: Draft, previous: Epoch | None) -> None:
     if previous is None:
         return
     for field in ("part_power", "seed", "index_replicas"):
-        was, asked = getattr(previous.settings, field), getattr(draft.settings, field)
-        grows = field == "index_replicas" and was < asked and was + 1 not in previous.tables
-        if was != asked and not grows:
+        was, requested = getattr(previous.settings, field), getattr(draft.settings, field)
+        grows = field == "index_replicas" and was < requested and was + 1 not in previous.tables
+        if was != requested and not grows:
             raise Refused(
-                "FixedSetting", f"{field} of this ring is {was} and cannot become {asked}"
+                "FixedSetting", f"{field} of this ring is {was} and cannot become {requested}"
             )

@@ -1,10 +1,11 @@
-"""One storage device as the ring sees it. Pure.
+"""Storage device description for the ring. Pure.
 
-A device belongs to a node (a machine, by name) in a zone of a region. Region, zone and node are
-failure domains: replicas of a partition are kept as far apart as possible in that order. The
-address is where its objectd listens; devices of one node may share it. The weight is a relative
-share of the data; a device of weight 0 takes nothing new and is emptied by the next epochs. A
-`Device` that exists is valid.
+A device belongs to a named node (a machine) in a zone of a region. Region, zone and node are
+failure domains: a partition's replicas are placed as far apart as possible, in that order.
+
+The address is where the device's objectd listens, and devices of one node may share it. The weight
+is the device's relative share of the data. A device of weight 0 receives no new data, and the next
+epochs empty it. Every `Device` is validated on construction.
 """
 
 from __future__ import annotations
@@ -16,7 +17,7 @@ from dataclasses import dataclass, replace
 
 from core.errors import Refused
 
-DEVICES_MAX = 65_535  # the tables hold positions in the device list as 16-bit numbers
+DEVICES_MAX = 65_535  # Tables store device list positions as 16-bit integers.
 DEVICE_ID_MAX = 2**31 - 1
 DOMAIN_MAX = 65_535
 WEIGHT_MAX = 1e12
@@ -29,10 +30,13 @@ _HOST = re.compile(r"(?:tcp|tls):(\[[0-9A-Fa-f:.]{2,45}\]|[A-Za-z0-9._-]{1,253})
 
 @dataclass(frozen=True, slots=True)
 class Device:
-    """A place for replicas; raises Refused("InvalidDevice") on any field out of range.
+    """Storage device that holds replicas.
 
-    `node` is the name of a machine; `address` is "unix:PATH", "tcp:HOST:PORT" or "tls:HOST:PORT";
-    `path` is the device's directory on that node; `weight` is relative, finite and at least 0.
+    `node` is a machine name. `address` is "unix:PATH", "tcp:HOST:PORT" or "tls:HOST:PORT". `path`
+    is the device's directory on the node. `weight` is relative, finite and at least 0.
+
+    Raises:
+        Refused: "InvalidDevice" if a field is out of range.
     """
 
     id: int
@@ -81,7 +85,7 @@ class Device:
 
 
 def check_devices(devices: tuple[Device, ...]) -> None:
-    """Refuse a list with two devices of one id or name, or with more than DEVICES_MAX devices."""
+    """Raise Refused on duplicate IDs or names, or on more than DEVICES_MAX devices."""
     _require(len(devices) <= DEVICES_MAX, f"{len(devices)} devices; a ring takes {DEVICES_MAX}")
     ids: set[int] = set()
     names: set[str] = set()
@@ -93,8 +97,10 @@ def check_devices(devices: tuple[Device, ...]) -> None:
 
 
 def readdressed(devices: Iterable[Device], addresses: Mapping[int, str]) -> tuple[Device, ...]:
-    """The same devices, those in `addresses` (by id) served there."""
-    return tuple(replace(one, address=addresses.get(one.id, one.address)) for one in devices)
+    """Return the devices with new addresses from `addresses`, keyed by device ID."""
+    return tuple(
+        replace(device, address=addresses.get(device.id, device.address)) for device in devices
+    )
 
 
 def _is_number(value: object, limit: int) -> bool:

@@ -1,7 +1,7 @@
-"""The wanted state of the ring: what the operator asked for, before any epoch is built. Pure.
+"""Ring draft: the operator's desired state, from which epochs are built. Pure.
 
-A `Draft` is edited by `ringstack ring create|add|set-weight|remove` and read by the builder. It is
-kept as JSON. Fields that a newer release has added are ignored, here as in rings.
+`ringstack ring create|add|set-weight|remove` edits a `Draft`, and the builder reads it. It is
+stored as JSON. As in ring files, fields added by a newer release are ignored.
 """
 
 from __future__ import annotations
@@ -20,14 +20,19 @@ from ring.policy import Policy, check_policies
 from ring.settings import Settings
 
 FORMAT = 2
-COPIES = 3  # the fewest of which one may be away, and records still be read and written
+# Minimum replica count that keeps records readable and writable with one replica down.
+COPIES = 3
 
 
 @dataclass(frozen=True, slots=True)
 class Draft:
-    """Settings, policies, and devices in the order of their ids. Raises Refused when invalid.
+    """Desired ring settings, policies and devices, with devices sorted by ID.
 
-    `lost` are devices of nodes that were said to be lost: should they return, they are wanted again.
+    `lost` holds the devices of nodes that were declared lost. They are added again if their node
+    returns.
+
+    Raises:
+        Refused: The policies or devices are invalid.
     """
 
     settings: Settings
@@ -43,31 +48,37 @@ class Draft:
 
     @property
     def widths(self) -> tuple[int, ...]:
-        """Distinct widths, ascending: one table each."""
+        """Distinct table widths in ascending order. Each width has one table."""
         return tuple(
             sorted({self.settings.index_replicas, *(policy.width for policy in self.policies)})
         )
 
     def with_all_copies(self) -> Draft:
-        """As many copies of records as the devices allow, up to COPIES, and of blobs by the policy made along with them.
+        """Return a draft with as many replicas as the devices allow, up to COPIES.
 
-        A cloud that began with one or two disks has fewer. The policy is the one that `ringstack up` names after
-        its number of copies; it keeps its old name as an alias.
+        A cloud that started with one or two disks has fewer replicas.
+
+        This applies to records and to blobs of the policy that `ringstack up` named after its
+        replica count. That policy is renamed and keeps its old name as an alias.
         """
         was = self.settings.index_replicas
         copies = min(COPIES, sum(device.weight > 0 for device in self.devices))
-        made, wanted = f"replicated-{was}", f"replicated-{copies}"
+        old_name, new_name = f"replicated-{was}", f"replicated-{copies}"
         names = {name for policy in self.policies for name in (policy.name, *policy.aliases)}
         others = [
-            policy for policy in self.policies if (policy.name, policy.replicas) != (made, was)
+            policy for policy in self.policies if (policy.name, policy.replicas) != (old_name, was)
         ]
-        if copies <= was or wanted in names or any(was < one.width <= copies for one in others):
+        if (
+            copies <= was
+            or new_name in names
+            or any(was < other.width <= copies for other in others)
+        ):
             return self
         policies = tuple(
             policy
             if policy in others
             else dataclasses.replace(
-                policy, name=wanted, replicas=copies, aliases=(*policy.aliases, made)
+                policy, name=new_name, replicas=copies, aliases=(*policy.aliases, old_name)
             )
             for policy in self.policies
         )
@@ -75,49 +86,61 @@ class Draft:
         return dataclasses.replace(self, settings=settings, policies=policies)
 
     def as_wide_as(self, epoch: Epoch) -> Draft:
-        """The same with no fewer copies of anything than a ring has: copies are never taken away."""
-        kept = {policy.id: policy for policy in epoch.policies}
+        """Return a draft with at least the replica counts of `epoch`.
+
+        Replica counts never decrease.
+        """
+        current = {policy.id: policy for policy in epoch.policies}
         policies = tuple(
-            kept[one.id] if one.id in kept and kept[one.id].replicas > one.replicas > 0 else one
-            for one in self.policies
+            current[policy.id]
+            if policy.id in current and current[policy.id].replicas > policy.replicas > 0
+            else policy
+            for policy in self.policies
         )
         index_replicas = max(self.settings.index_replicas, epoch.index_replicas)
         settings = dataclasses.replace(self.settings, index_replicas=index_replicas)
         return dataclasses.replace(self, settings=settings, policies=policies)
 
     def with_device(self, device: Device) -> Draft:
-        """Add a device; raises Conflict when the id or name is taken."""
+        """Return a draft with the device added. Raises Conflict if the ID or name is taken."""
         for other in self.devices:
             if other.id == device.id or other.name == device.name:
                 raise Conflict("DeviceExists", f"device {other.id} is already named {other.name}")
         return dataclasses.replace(self, devices=(*self.devices, device))
 
     def with_weight(self, device_id: int, weight: float) -> Draft:
-        """Set a device's weight; raises NotFound."""
+        """Return a draft with a device's weight changed. Raises NotFound for an unknown device."""
         changed = dataclasses.replace(self._device(device_id), weight=weight)
         return dataclasses.replace(
             self,
-            devices=tuple(changed if one.id == device_id else one for one in self.devices),
+            devices=tuple(changed if device.id == device_id else device for device in self.devices),
         )
 
     def without_device(self, device_id: int) -> Draft:
-        """Remove a device; the epochs to come empty it first. Raises NotFound."""
+        """Return a draft without the device.
+
+        The following epochs empty it before removal. Raises NotFound for an unknown device.
+        """
         gone = self._device(device_id)
         return dataclasses.replace(
             self, devices=tuple(device for device in self.devices if device is not gone)
         )
 
     def without_node(self, node: str, *, lost: bool) -> Draft:
-        """Remove all devices of a node; one that is only lost may come back."""
+        """Return a draft without a node's devices.
+
+        With `lost`, the devices are remembered in case the node returns.
+        """
         gone = tuple(device for device in self.devices if device.node == node)
         return dataclasses.replace(
             self,
             devices=tuple(device for device in self.devices if device.node != node),
-            lost=tuple(one for one in self.lost if one.node != node) + (gone if lost else ()),
+            lost=tuple(device for device in self.lost if device.node != node)
+            + (gone if lost else ()),
         )
 
     def readdressed(self, addresses: Mapping[int, str]) -> Draft:
-        """Have devices (by id) served elsewhere."""
+        """Return a draft with new device addresses, keyed by device ID."""
         return dataclasses.replace(
             self,
             devices=readdressed(self.devices, addresses),
@@ -125,9 +148,14 @@ class Draft:
         )
 
     def with_returned(self, nodes: Collection[str]) -> Draft:
-        """Want the devices of lost nodes again that have come back, as far as they are not wanted already."""
-        wanted = {device.id for device in self.devices}
-        back = tuple(one for one in self.lost if one.node in nodes and one.id not in wanted)
+        """Return a draft that adds back the devices of lost nodes that have returned.
+
+        Devices that are already in the draft are skipped.
+        """
+        device_ids = {device.id for device in self.devices}
+        back = tuple(
+            device for device in self.lost if device.node in nodes and device.id not in device_ids
+        )
         left = tuple(device for device in self.lost if device.node not in nodes)
         return dataclasses.replace(self, devices=(*self.devices, *back), lost=left)
 
@@ -150,7 +178,7 @@ class _Document(msgspec.Struct):
 
 
 def encode_draft(draft: Draft) -> bytes:
-    """The draft as indented JSON."""
+    """Encode a draft as indented JSON."""
     document = {
         "format": FORMAT,
         "part_power": draft.settings.part_power,
@@ -166,7 +194,7 @@ def encode_draft(draft: Draft) -> bytes:
 
 
 def decode_draft(data: bytes, name: str) -> Draft:
-    """Read a draft; raises Corrupt naming the file when it is not one."""
+    """Decode a draft, or raise Corrupt with the file name if the data is invalid."""
     try:
         document = msgspec.json.decode(data, type=_Document)
         if document.format != FORMAT:
@@ -188,10 +216,16 @@ def decode_draft(data: bytes, name: str) -> Draft:
 
 
 def convert_device(fields: dict[str, Any]) -> Device:
-    """A device from decoded JSON; raises msgspec.ValidationError, TypeError or Refused."""
+    """Convert decoded JSON to a Device.
+
+    Raises msgspec.ValidationError, TypeError or Refused for invalid fields.
+    """
     return msgspec.convert(fields, Device)
 
 
 def convert_policy(fields: dict[str, Any]) -> Policy:
-    """A policy from decoded JSON; raises msgspec.ValidationError, TypeError or Refused."""
+    """Convert decoded JSON to a Policy.
+
+    Raises msgspec.ValidationError, TypeError or Refused for invalid fields.
+    """
     return msgspec.convert(fields, Policy)

@@ -1,21 +1,18 @@
-"""One immutable, numbered ring: key to partition to devices. Pure.
+"""Ring epoch: an immutable, numbered mapping from keys to partitions to devices. Pure.
 
-An `Epoch` is what every process of the cloud agrees on. It answers three questions: which partition
-a key falls into, which devices hold that partition (the primaries, in replica order), and where to
-go when one of those cannot (the hand-offs). There is one placement table for each distinct width;
-policies of equal width share it, and the index of registers uses the table of `index_replicas`.
+All processes agree on an `Epoch`. It gives a key's partition, primary devices and handoffs. Each
+distinct width has one placement table, shared by policies of that width. The register index uses
+the table of width `index_replicas`.
 
-A change of placement takes two epochs. In the *joint* one the tables are the new ones already, and the
-index range of a partition that moves has two replica sets, the old and the new, both of which must
-agree; the *stable* one after it has the new set alone (or the old one, when it *turned back*). `since` tells for each partition in which
-epoch its index replicas last changed: that number is the config part of every ballot. `sources` tells
-where each replica of the last change came from: its blobs may still be there.
-
-A table may also grow by a replica for each partition: their sources stay, and the old set is the new one without them.
-Devices in `lost` have no voice any more: those that are left of a replica set are the whole set.
+A placement change takes two epochs. The *joint* epoch already has the new tables, and a moving
+index range needs agreement from both its old and new replica sets. The following *stable* epoch has
+only the new set, or the old set if the change was reverted. `since` holds the epoch in which each
+partition's index replicas last changed, which is the config part of every ballot. `sources` holds
+the origin of each moved replica, because its blobs may still be there. If a table grows by a
+replica, the old set is the new set without it. Devices in `lost` no longer count as members.
 
 Tables are flat buffers of unsigned 16-bit positions in `devices`, partition by partition, so they
-can be views into a mapped file. Nothing here needs numpy: this module is on the data path.
+can be views into a mapped file. This module is on the data path and needs no numpy.
 """
 
 from __future__ import annotations
@@ -35,17 +32,17 @@ from ring.device import Device, check_devices, readdressed
 from ring.policy import Policy, check_policies
 from ring.settings import Settings
 
-NUMBER_MAX = 2**24 - 1  # it is part of every ballot
-CACHED_PARTITIONS_MAX = 65_536  # per width; the cache starts again when it is full
+NUMBER_MAX = 2**24 - 1  # The epoch number is part of every ballot.
+CACHED_PARTITIONS_MAX = 65_536  # Per width. A full cache is cleared.
 
 _hash64 = xxhash.xxh3_64_intdigest
 
 
 class Sources(NamedTuple):
-    """Replicas of one table that moved in the last change, and where each came from.
+    """Origins of the replicas that the last change moved in one table.
 
-    Parallel columns, ascending by partition, of which each has at most one row: partition (32-bit),
-    replica and position of the device in the epoch's list (16-bit).
+    The parallel columns are sorted by partition, with at most one row per partition. They hold the
+    partition (32-bit), the replica (16-bit) and the device's position in the epoch's list (16-bit).
     """
 
     partitions: memoryview
@@ -54,7 +51,10 @@ class Sources(NamedTuple):
 
 
 class Source(NamedTuple):
-    """Where one replica came from; `stays`: the device keeps its own, so this one is a copy more."""
+    """Origin of one moved replica.
+
+    If `stays` is true, the device keeps its replica and the new one is an additional copy.
+    """
 
     replica: int
     device: Device
@@ -62,10 +62,15 @@ class Source(NamedTuple):
 
 
 class Epoch:
-    """A ring with a number. Every field is read-only; lookups fill a cache and nothing else.
+    """Numbered ring.
 
-    Raises Refused("InvalidEpoch") when the parts do not fit together. The content of the tables is
-    trusted: it comes from the builder, or from a file whose checksum was verified.
+    All fields are read-only, and lookups modify only a cache.
+
+    Table contents are trusted, because they come from the builder or from a file with a verified
+    checksum.
+
+    Raises:
+        Refused: "InvalidEpoch" if the arguments are inconsistent.
     """
 
     __slots__ = (
@@ -112,7 +117,8 @@ class Epoch:
         self.joint = joint
         self.turned_back = turned_back
         self.lost = lost
-        self.encoded: memoryview | None = None  # the file that it was read from
+        # Contents of the file that this epoch was decoded from.
+        self.encoded: memoryview | None = None
         _check(self)
         self._seed = settings.seed
         self._shift = 64 - settings.part_power
@@ -121,7 +127,7 @@ class Epoch:
 
     @property
     def part_count(self) -> int:
-        """Partitions in each table."""
+        """Number of partitions in each table."""
         return self.settings.part_count
 
     @property
@@ -130,25 +136,32 @@ class Epoch:
         return self.settings.index_replicas
 
     def partition(self, key: bytes) -> int:
-        """The partition of a key: the top `part_power` bits of xxh3-64 salted with the seed."""
+        """Return a key's partition: the top `part_power` bits of its seeded xxh3-64 hash."""
         return _hash64(key, self._seed) >> self._shift
 
     def primaries(self, partition: int, width: int) -> tuple[Device, ...]:
-        """The `width` distinct devices of a partition, in replica (or fragment) order.
+        """Return a partition's `width` distinct devices, in replica or fragment order.
 
-        Who began before copies were added may ask for a width that has no table any more: those that were there are
-        the first of today's. After a change was taken back there may be fewer. Raises NotFound("UnknownWidth") otherwise.
+        An operation that began before replicas were added may request a width that no longer has a
+        table. It gets the first devices of the wider table, which are the original ones. After a
+        reverted change, the result may have fewer devices.
+
+        Raises:
+            NotFound: "UnknownWidth" if no table can serve the width.
         """
         try:
             cache = self._cache[width]
         except KeyError:
             return self.primaries(partition, self._table_for(width))[:width]
-        found = cache.get(partition)
-        return self._read(partition, width) if found is None else found
+        cached = cache.get(partition)
+        return self._read(partition, width) if cached is None else cached
 
     def _table_for(self, width: int) -> int:
-        """The width of the table to look in for so many replicas: their own, or the next wider. Raises NotFound."""
-        wider = [one for one in self.tables if one >= width]
+        """Return the width of the table to use: `width` or the next wider one.
+
+        Raises NotFound if there is none and the last change was not reverted.
+        """
+        wider = [table_width for table_width in self.tables if table_width >= width]
         if not wider and not self.turned_back:
             raise NotFound("UnknownWidth", f"the ring has no table of width {width}")
         return min(wider, default=max(self.tables))
@@ -160,11 +173,11 @@ class Epoch:
         if len(cache) >= CACHED_PARTITIONS_MAX:
             cache.clear()
         row = self.tables[width][partition * width : partition * width + width]
-        found = cache[partition] = tuple([self.devices[position] for position in row])
-        return found
+        primaries = cache[partition] = tuple([self.devices[position] for position in row])
+        return primaries
 
     def source(self, partition: int, width: int) -> Source | None:
-        """The replica of a partition that the last change moved, and where it came from."""
+        """Return the origin of the partition's replica that last moved, or None."""
         rows = self.sources.get(width)
         if rows is None:
             return None
@@ -175,9 +188,10 @@ class Epoch:
         return Source(rows.replicas[row], device, device in self.primaries(partition, width))
 
     def index_sets(self, partition: int) -> tuple[tuple[Device, ...], ...]:
-        """The replica sets that must each agree on a range: one, or in a joint epoch (new, old).
+        """Return the replica sets that must each agree on a partition's index range.
 
-        Of a set that was lost as a whole nothing is left: its ranges begin anew.
+        This is one set, or (new, old) in a joint epoch. If every member of a set was lost, its
+        ranges start again empty.
         """
         new = self.primaries(partition, self.index_replicas)
         if not (self.joint or self.lost):
@@ -193,9 +207,9 @@ class Epoch:
         return tuple(device for device in members if device.id not in self.lost)
 
     def without_majority(self, lost: Collection[int], doubtful: Collection[int] = ()) -> int:
-        """Partitions of whose records no majority is left when these devices are lost for good.
+        """Count the partitions that lose their index majority if `lost` never returns.
 
-        `doubtful` ones take part in no decision until they have learned from the others.
+        Devices in `doubtful` cannot vote until they have caught up from the other replicas.
         """
         missing = {*lost, *doubtful}
         return sum(
@@ -208,9 +222,10 @@ class Epoch:
         )
 
     def going_on_without(self, lost: Collection[int]) -> Epoch:
-        """The stable epoch in which these devices have no voice any more, and the others decide alone.
+        """Return the next stable epoch, in which the `lost` devices no longer vote.
 
-        What only the lost ones knew is gone, be it the newest record of a name. A change that was under way is taken back.
+        Data held only by those devices is lost, even if it is the newest record of a name. A change
+        in progress is reverted.
         """
         base = self.reverted() if self.joint else self
         ids = base.lost | set(lost)
@@ -227,16 +242,23 @@ class Epoch:
             tables=base.tables,
             since=memoryview(since).toreadonly(),
             sources=_sources_but(base, ids),
-            turned_back=True,  # whatever the last change was: nobody forgets what it has
+            # Regardless of the last change, no device may discard its data.
+            turned_back=True,
             lost=frozenset(ids & {device.id for device in base.devices}),
         )
 
     def readdressed(self, addresses: Mapping[int, str]) -> Epoch:
-        """The stable epoch in which these devices (by id) are served elsewhere, and nothing else differs. Raises Refused for a joint one."""
+        """Return the next stable epoch with only device addresses changed.
+
+        `addresses` is keyed by device ID. Raises Refused if this epoch is joint.
+        """
         return self.described(readdressed(self.devices, addresses))
 
     def described(self, devices: tuple[Device, ...]) -> Epoch:
-        """The stable epoch in which the same devices are described so, and hold what they held. Raises Refused for a joint one."""
+        """Return the next stable epoch with updated descriptions of the same devices.
+
+        Placement is unchanged. Raises Refused if this epoch is joint.
+        """
         _require(not self.joint, f"epoch {self.number} is in the middle of a change")
         return Epoch(
             self.number + 1,
@@ -251,7 +273,10 @@ class Epoch:
         )
 
     def settled(self) -> Epoch:
-        """The stable epoch after this joint one. Raises Refused when this is stable itself."""
+        """Return the stable epoch that completes this joint epoch.
+
+        Raises Refused if this epoch is stable.
+        """
         _require(self.joint, f"epoch {self.number} is stable")
         since = array("I", self.since)
         rows = self.sources.get(self.index_replicas)
@@ -269,9 +294,10 @@ class Epoch:
         )
 
     def reverted(self) -> Epoch:
-        """The stable epoch that takes this joint one back: the old replicas alone, as before it.
+        """Return the stable epoch that reverts this joint epoch to the old replicas.
 
-        Whatever was decided while joint is known to a majority of them. Raises Refused when this is stable.
+        This is safe because a majority of the old replicas accepted every decision made while
+        joint. Raises Refused if this epoch is stable.
         """
         _require(self.joint, f"epoch {self.number} is stable")
         since = array("I", self.since)
@@ -286,9 +312,9 @@ class Epoch:
                 continue
             old, came_from = array("H", table), array("H")
             for partition, replica, position in zip(*rows, strict=True):
-                place = partition * width + replica
-                came_from.append(old[place])
-                old[place] = position
+                offset = partition * width + replica
+                came_from.append(old[offset])
+                old[offset] = position
                 if width == self.index_replicas:
                     since[partition] = self.number + 1
             tables[width] = memoryview(old).toreadonly()
@@ -300,10 +326,10 @@ class Epoch:
             settings = dataclasses.replace(settings, index_replicas=self.index_replicas - 1)
             since = array("I", [self.number + 1]) * self.part_count
         policies = tuple(
-            dataclasses.replace(one, replicas=one.replicas - 1)
-            if self.has_grown(one.width)
-            else one
-            for one in self.policies
+            dataclasses.replace(policy, replicas=policy.replicas - 1)
+            if self.has_grown(policy.width)
+            else policy
+            for policy in self.policies
         )
         return Epoch(
             self.number + 1,
@@ -318,7 +344,7 @@ class Epoch:
         )
 
     def has_grown(self, width: int) -> bool:
-        """The last change has given each partition of this table a replica more."""
+        """Return True if the last change added a replica to every partition of a table."""
         rows = self.sources.get(width)
         if rows is None or len(rows.partitions) != self.part_count:
             return False
@@ -326,17 +352,20 @@ class Epoch:
         return source is not None and source.stays
 
     def _without_last(self, width: int) -> memoryview:
-        """A table without the last replica of each partition."""
+        """Return a table without the last replica of each partition."""
         narrower = array("H", self.tables[width])
         del narrower[width - 1 :: width]
         return memoryview(narrower).toreadonly()
 
     def handoffs(self, partition: int, width: int) -> Iterator[Device]:
-        """Every other device of positive weight, in a fixed order, the farthest apart first.
+        """Yield a partition's handoff devices in a fixed order, the most distant first.
 
-        Before them comes the device that a replica has just moved away from. Then devices in regions that neither the primaries nor earlier hand-offs use, then in
-        unused zones, then on unused nodes, then the rest. Within each, candidates come from the
-        partitions that follow a random jump, so devices are met in proportion to their share.
+        The device that a replica has just left comes first. All other devices of positive weight
+        follow: those in regions unused by primaries and earlier handoffs, then in unused zones,
+        then on unused nodes, then the rest.
+
+        Within each group, candidates come from the partitions after a pseudorandom starting point,
+        so devices appear in proportion to their share.
         """
         primaries = self.primaries(partition, width)
         if self._spread is None:
@@ -350,40 +379,44 @@ class Epoch:
         )
 
     def device(self, device_id: int) -> Device:
-        """The device of that id; raises NotFound("UnknownDevice")."""
+        """Return the device with this ID, or raise NotFound("UnknownDevice")."""
         for device in self.devices:
             if device.id == device_id:
                 return device
         raise NotFound("UnknownDevice", f"the ring has no device {device_id}")
 
     def policy(self, name: str) -> Policy:
-        """The policy of that name or alias, in any case; raises NotFound("UnknownPolicy")."""
-        wanted = name.lower()
+        """Return the policy with this name or alias, ignoring case.
+
+        Raises:
+            NotFound: "UnknownPolicy" if no policy matches.
+        """
+        lowercase_name = name.lower()
         for policy in self.policies:
-            if wanted in (policy.name.lower(), *map(str.lower, policy.aliases)):
+            if lowercase_name in (policy.name.lower(), *map(str.lower, policy.aliases)):
                 return policy
         raise NotFound("UnknownPolicy", f"the ring has no policy {name}")
 
     @property
     def default_policy(self) -> Policy:
-        """The policy of a container that names none."""
+        """Policy for containers that do not specify one."""
         return next(policy for policy in self.policies if policy.is_default)
 
 
 def _sources_but(epoch: Epoch, lost: Collection[int]) -> dict[int, Sources]:
-    """Where blobs may still be that have not moved yet, but for lost devices."""
-    found: dict[int, Sources] = {}
+    """Return the epoch's replica sources, excluding lost devices."""
+    sources: dict[int, Sources] = {}
     for width, rows in epoch.sources.items():
         left = [row for row in zip(*rows, strict=True) if epoch.devices[row[2]].id not in lost]
         columns = (array(code, [row[n] for row in left]) for n, code in enumerate("IHH"))
         if left:
-            found[width] = Sources(*(memoryview(one).toreadonly() for one in columns))
-    return found
+            sources[width] = Sources(*(memoryview(column).toreadonly() for column in columns))
+    return sources
 
 
 @dataclass(frozen=True, slots=True)
 class Location:
-    """Where one key lives: its partition, its primaries in order, and the first hand-offs."""
+    """Placement of one key: its partition, ordered primaries and first handoffs."""
 
     partition: int
     primaries: tuple[Device, ...]
@@ -391,14 +424,14 @@ class Location:
 
 
 def locate_key(epoch: Epoch, key: bytes, width: int) -> Location:
-    """Placement of a key in the table of one width, with as many hand-offs as primaries."""
+    """Return a key's placement for one width, with as many handoffs as primaries."""
     partition = epoch.partition(key)
     handoffs = tuple(islice(epoch.handoffs(partition, width), width))
     return Location(partition, epoch.primaries(partition, width), handoffs)
 
 
 def account_range_id(name: str) -> bytes:
-    """The 16-byte id of an account's index range, a function of its name alone."""
+    """Return the 16-byte ID of an account's index range, derived only from its name."""
     return xxhash.xxh3_128_digest(b"account\x00" + name.encode())
 
 
@@ -407,7 +440,7 @@ Domain = tuple[int | str, ...]
 
 @dataclass(frozen=True, slots=True)
 class _Spread:
-    """How many regions, zones and nodes can take a replica."""
+    """Usable devices and the number of regions, zones and nodes that they span."""
 
     usable: frozenset[int]
     domain_counts: tuple[int, int, int]
@@ -427,7 +460,7 @@ def _domains(device: Device) -> tuple[Domain, Domain, Domain]:
 def _walk(
     epoch: Epoch, partition: int, width: int, *, spread: _Spread, primaries: tuple[Device, ...]
 ) -> Iterator[Device]:
-    taken = {device.id for device in primaries}
+    used_ids = {device.id for device in primaries}
     used: tuple[set[Domain], ...] = (set(), set(), set())
     for device in primaries:
         if device.id in spread.usable:
@@ -436,18 +469,22 @@ def _walk(
         if len(used[level]) >= domain_count:
             continue
         for device in _candidates(epoch, partition, width):
-            if device.id in taken or device.weight == 0 or _domains(device)[level] in used[level]:
+            if (
+                device.id in used_ids
+                or device.weight == 0
+                or _domains(device)[level] in used[level]
+            ):
                 continue
-            taken.add(device.id)
+            used_ids.add(device.id)
             _note(used, device)
             yield device
             if len(used[level]) >= domain_count:
                 break
-    missing = len(spread.usable - taken)
+    missing = len(spread.usable - used_ids)
     for device in _candidates(epoch, partition, width) if missing else ():
-        if device.id in taken or device.weight == 0:
+        if device.id in used_ids or device.weight == 0:
             continue
-        taken.add(device.id)
+        used_ids.add(device.id)
         yield device
         missing -= 1
         if not missing:
@@ -460,7 +497,7 @@ def _note(used: tuple[set[Domain], ...], device: Device) -> None:
 
 
 def _candidates(epoch: Epoch, partition: int, width: int) -> Iterator[Device]:
-    """The devices of all partitions from a random jump on, then all devices once."""
+    """Yield the devices of all partitions from a pseudorandom start, then all devices."""
     mask = epoch.part_count - 1
     start = _hash64(partition.to_bytes(4, "big"), epoch.settings.seed)
     table, devices = epoch.tables[width], epoch.devices
@@ -472,7 +509,10 @@ def _candidates(epoch: Epoch, partition: int, width: int) -> Iterator[Device]:
 
 
 def _check(epoch: Epoch) -> None:
-    """Numbers in range, tables of the right size, one for each width that is used."""
+    """Validate an epoch's numbers and table sizes.
+
+    Each width in use must have exactly one table.
+    """
     _require(0 < epoch.number <= NUMBER_MAX, f"number {epoch.number} is not 1 to {NUMBER_MAX}")
     check_devices(epoch.devices)
     check_policies(epoch.policies)

@@ -1,14 +1,18 @@
-"""The exact end of a rebalance: every bound and every total met, level by level. Pure.
+"""Final rebalance phase, which meets every bound and total exactly. Pure.
 
-What random offers leave is settled from the regions down. On each level every partition is first
-made legal on its own: replicas above a place's bound, or on no place yet, go where the bounds ask
-for them. Then totals are evened out between the children of each place: a child in surplus hands
-replicas, along the shortest chain of children, to one in deficit, each link through a partition
-whose bounds allow it. A chain always exists (the goal is a transportation problem with whole
-bounds, see `ring.target`), and no partition serves two links of a shortest chain, or a shorter one
-would exist. A replica that changes its place here has no device until the last level.
+It resolves the imbalance left by random offers, level by level from the regions down. On each
+level, every partition is first brought within its bounds. Replicas that exceed a failure domain's
+bound, or have no domain yet, move to where the bounds require them.
 
-Imported by the builder only, because it needs numpy.
+Then totals are evened out among the children of each domain. A child with a surplus passes replicas
+along the shortest chain of siblings to a child with a deficit. Each link uses a partition whose
+bounds allow the move.
+
+A chain always exists, because the goal is a transportation problem with integer bounds (see
+`ring.target`). No partition serves two links of a shortest chain, or a shorter chain would exist. A
+replica that changes domain has no device until the last level.
+
+Only the builder imports this module, because it needs numpy.
 """
 
 from __future__ import annotations
@@ -27,9 +31,10 @@ Link = tuple[int, int]
 
 
 def settle(grid: Grid, table: Table, moved: Flags, chance: Chance) -> Table:
-    """A table that meets all bounds and totals of the grid, near `table`; `table` is not changed.
+    """Return a table close to `table` that meets all bounds and totals of the grid.
 
-    `moved` marks the replicas that are on their way already; redirecting those costs nothing.
+    `table` is not modified. `moved` marks replicas that are already moving, which can be redirected
+    at no cost.
     """
     home = table.copy()
     above: Table = np.zeros_like(table)
@@ -43,7 +48,10 @@ def settle(grid: Grid, table: Table, moved: Flags, chance: Chance) -> Table:
 
 
 class _Floor:
-    """One level of the tree: `here` holds each replica's place, `home` its device if it has one."""
+    """Rebalance state for one tree level.
+
+    `here` holds each replica's failure domain, and `home` holds its device, if it has one.
+    """
 
     def __init__(
         self, grid: Grid, level: int, above: Table, home: Table, *, moved: Flags, chance: Chance
@@ -58,35 +66,35 @@ class _Floor:
         self._member = grid.member[level]
         self._place_count = len(self._parent)
         self._excess = self._count() - grid.total[level]
-        held = np.bincount(home[home != HOMELESS], minlength=len(self._member))
-        self._device_excess = held - grid.device_total
+        replica_counts = np.bincount(home[home != HOMELESS], minlength=len(self._member))
+        self._device_excess = replica_counts - grid.device_total
         self._children: dict[int, list[int]] = defaultdict(list)
-        for place, parent in enumerate(self._parent):
-            self._children[int(parent)].append(place)
+        for domain, parent in enumerate(self._parent):
+            self._children[int(parent)].append(domain)
 
     def _count(self) -> Integers:
         return np.bincount(self.here[self.here != HOMELESS], minlength=self._place_count)
 
-    # Each partition on its own
+    # Per-partition bounds.
 
     def make_legal(self) -> None:
-        """Bring every partition within the bounds of this level, whatever that does to totals."""
+        """Bring every partition within this level's bounds, ignoring totals."""
         for row in np.flatnonzero(self._illegal()):
             column = int(row)
-            for parent in sorted({int(place) for place in self.above[:, column]}):
+            for parent in sorted({int(domain) for domain in self.above[:, column]}):
                 replicas = [int(r) for r in np.flatnonzero(self.above[:, column] == parent)]
                 self._fix(column, replicas, self._children[parent])
 
     def _illegal(self) -> Flags:
         bad: Flags = (self.here == HOMELESS).any(axis=0)
-        for place in self.here:
-            bad |= (place != HOMELESS) & (occurrences(self.here, place) > self.high[place])
+        for domain in self.here:
+            bad |= (domain != HOMELESS) & (occurrences(self.here, domain) > self.high[domain])
         for needed in np.flatnonzero(self.low):
             bad |= occurrences(self.here, needed) < self.low[needed]
         return bad
 
     def _fix(self, column: int, replicas: list[int], children: list[int]) -> None:
-        """Make one partition legal below one parent; its replicas there are listed."""
+        """Bring one partition's `replicas` under one parent domain within their bounds."""
         count: dict[int, int] = defaultdict(int)
         homeless: list[int] = []
         for replica in sorted(replicas, key=lambda r: self._release_cost(r, column)):
@@ -94,35 +102,35 @@ class _Floor:
                 homeless.append(replica)
             count[int(self.here[replica, column])] += 1
         for replica in sorted(replicas, key=lambda r: self._release_cost(r, column)):
-            place = int(self.here[replica, column])
-            if place != HOMELESS and count[place] > self.high[place]:
-                count[place] -= 1
+            domain = int(self.here[replica, column])
+            if domain != HOMELESS and count[domain] > self.high[domain]:
+                count[domain] -= 1
                 self._release(replica, column)
                 homeless.append(replica)
-        for place in children:
-            while count[place] < self.low[place]:
+        for domain in children:
+            while count[domain] < self.low[domain]:
                 replica = homeless.pop() if homeless else self._spare(column, replicas, count)
                 if self.here[replica, column] != HOMELESS:
                     count[int(self.here[replica, column])] -= 1
                     self._release(replica, column)
-                count[place] += 1
-                self._settle(replica, column, place)
+                count[domain] += 1
+                self._settle(replica, column, domain)
         for replica in homeless:
-            place = min(
+            domain = min(
                 (child for child in children if count[child] < self.high[child]),
                 key=lambda child: (self._excess[child], child),
             )
-            count[place] += 1
-            self._settle(replica, column, place)
+            count[domain] += 1
+            self._settle(replica, column, domain)
 
     def _release_cost(self, replica: int, column: int) -> tuple[bool, bool, int]:
-        """Sort key: replicas on their way first, then those of devices in surplus."""
+        """Return a sort key: moving replicas first, then replicas on overfull devices."""
         device = self.home[replica, column]
         in_place = device != HOMELESS and not self.moved[replica, column]
         return in_place, in_place and bool(self._device_excess[device] <= 0), replica
 
     def _spare(self, column: int, replicas: list[int], count: dict[int, int]) -> int:
-        """A replica whose place has more than its least."""
+        """Return the cheapest replica whose domain holds more than its minimum."""
         spare = [
             replica
             for replica in replicas
@@ -138,14 +146,14 @@ class _Floor:
             self._device_excess[device] -= 1
             self.home[replica, column] = HOMELESS
 
-    def _settle(self, replica: int, column: int, place: int) -> None:
-        self.here[replica, column] = place
-        self._excess[place] += 1
+    def _settle(self, replica: int, column: int, domain: int) -> None:
+        self.here[replica, column] = domain
+        self._excess[domain] += 1
 
-    # All partitions together
+    # Totals across all partitions.
 
     def even_out(self) -> None:
-        """Meet every total by handing replicas from children in surplus to those in deficit."""
+        """Meet every total by moving replicas from overfull to underfull siblings."""
         while np.any(self._excess > 0):
             source = int(np.argmax(self._excess))
             chain = self._chain(source)
@@ -156,46 +164,46 @@ class _Floor:
                 self._hand_over(link, pick[:count])
 
     def _chain(self, source: int) -> list[Link]:
-        """The shortest chain of links from `source` to a sibling in deficit (breadth first)."""
+        """Find the shortest chain from `source` to an underfull sibling, breadth first."""
         came_from: dict[int, int] = {source: source}
         queue = deque([source])
         while queue:
-            place = queue.popleft()
-            for reached in self._reachable(place):
+            domain = queue.popleft()
+            for reached in self._reachable(domain):
                 if reached in came_from:
                     continue
-                came_from[reached] = place
+                came_from[reached] = domain
                 if self._excess[reached] < 0:
                     return _walk_back(came_from, reached)
                 queue.append(reached)
         raise Bug("NoChain", f"place {source} cannot hand over its surplus")
 
-    def _reachable(self, place: int) -> list[int]:
-        """Siblings that could take a replica from `place` through some partition, deficits first."""
-        rows = np.unique(self._slots_of(place) % self.here.shape[1])
-        rows = rows[occurrences(self.here[:, rows], place) > self.low[place]]
+    def _reachable(self, domain: int) -> list[int]:
+        """Return the siblings that can take a replica from a domain, underfull first."""
+        rows = np.unique(self._slots_of(domain) % self.here.shape[1])
+        rows = rows[occurrences(self.here[:, rows], domain) > self.low[domain]]
         columns = self.here[:, rows]
         full = np.zeros(self._place_count, dtype=np.int64)
         for replica, places in enumerate(columns):
             at_bound = occurrences(columns[:replica], places) == 0
             at_bound &= occurrences(columns, places) >= self.high[places]
             full += np.bincount(places[at_bound], minlength=self._place_count)
-        siblings = self._children[int(self._parent[place])]
+        siblings = self._children[int(self._parent[domain])]
         open_ = [
             child
             for child in siblings
-            if child != place and self.high[child] > 0 and full[child] < len(rows)
+            if child != domain and self.high[child] > 0 and full[child] < len(rows)
         ]
         return sorted(open_, key=lambda child: (self._excess[child], child))
 
-    def _slots_of(self, place: int) -> Integers:
-        return np.flatnonzero(self.here.ravel() == place)
+    def _slots_of(self, domain: int) -> Integers:
+        return np.flatnonzero(self.here.ravel() == domain)
 
     def _pick(self, link: Link, count: int) -> Integers:
-        """Up to `count` replicas to hand from the link's first place to its second, cheapest first.
+        """Choose up to `count` replicas to move along a link, cheapest first.
 
-        One replica per partition. Those that are on their way cost nothing; then come partitions
-        that have not moved yet, first those on devices in surplus.
+        At most one replica per partition is chosen. Replicas that are already moving cost nothing.
+        Next come partitions that have not moved yet, starting with those on overfull devices.
         """
         source, target = link
         slots = self._slots_of(source)
@@ -238,7 +246,7 @@ def _walk_back(came_from: dict[int, int], end: int) -> list[Link]:
 
 
 def _turns(values: Table) -> Integers:
-    """For each element, how many equal ones come before it."""
+    """Return, for each element, the number of equal elements before it."""
     order = np.argsort(values, kind="stable")
     ordered = values[order]
     starts = np.flatnonzero(np.r_[True, ordered[1:] != ordered[:-1]])

@@ -1,9 +1,10 @@
-"""Moving replicas straight from devices that hold too much to devices that hold too little. Pure.
+"""Main rebalance phase: direct moves from overfull to underfull devices. Pure.
 
-The bulk of a rebalance. Every round offers each missing replica one random replica of a device in
-surplus and takes the offers that keep (or improve) the partition's bounds. Each accepted move
-serves both its ends, so as long as only such moves are made the number of moves is the smallest
-possible. What random offers do not find is left to `ring.exact_rebalance`. Imported by the builder only,
+Each round offers, for every missing replica, a random replica from an overfull device. An offer is
+accepted if it respects the partition's bounds or reduces their violation. Each accepted move helps
+both devices, so this phase makes the minimum number of moves.
+
+`ring.exact_rebalance` handles the remaining imbalance. Only the builder imports this module,
 because it needs numpy.
 """
 
@@ -14,12 +15,12 @@ import numpy as np
 from ring.grid import Flags, Grid, Integers, Table
 from ring.seeded_random import Chance
 
-IDLE_ROUNDS_MAX = 40  # consecutive rounds with too few accepted offers before giving up
+IDLE_ROUNDS_MAX = 40  # Stop after this many consecutive rounds with too few accepted offers.
 ACCEPTED_PERCENT_MIN = 1
 
 
 class Exchange:
-    """A table being rebalanced in place, and which of its replicas have moved."""
+    """In-place rebalance of one table, tracking which replicas have moved."""
 
     def __init__(self, grid: Grid, table: Table, chance: Chance) -> None:
         self.grid = grid
@@ -35,9 +36,9 @@ class Exchange:
         self._slots, self._starts, self._lengths = _slots_by_device(table, device_count)
 
     def run(self, *, again: bool) -> None:
-        """Make rounds until nothing is missing or offers stop being accepted.
+        """Run rounds until the table is balanced or too few offers are accepted.
 
-        With `again` a partition that has moved one replica may move another.
+        With `again`, a partition that has moved one replica may move another.
         """
         idle_rounds = 0
         while idle_rounds < IDLE_ROUNDS_MAX and np.any(self._surplus > 0):
@@ -46,7 +47,7 @@ class Exchange:
             idle_rounds = 0 if enough else idle_rounds + 1
 
     def _round(self, *, again: bool) -> tuple[int, int]:
-        """One offer for each missing replica; returns how many were made and accepted."""
+        """Make one offer per missing replica and return the (offered, accepted) counts."""
         giving = np.flatnonzero(self._surplus > 0)
         taking = np.flatnonzero(self._surplus < 0)
         source = np.repeat(giving, self._surplus[giving])
@@ -79,7 +80,7 @@ class Exchange:
 
 
 def _slots_by_device(table: Table, device_count: int) -> tuple[Integers, Integers, Integers]:
-    """Flat positions grouped by device, and where each device's group starts and how long it is."""
+    """Return flat table positions grouped by device, with group starts and lengths."""
     flat = table.ravel()
     keys = flat.astype(np.uint16) if device_count <= 2**16 else flat
     slots = np.argsort(keys, kind="stable")

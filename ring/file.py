@@ -1,8 +1,8 @@
-"""The ring file: one epoch as bytes, checked and ready to be mapped. Pure.
+"""Ring file format: one checksummed epoch that can be memory-mapped. Pure.
 
-Layout in docs/reference/formats/ring.md. Equal epochs give equal bytes. Reading verifies the checksum and
-every bound before it trusts a field, raises Corrupt naming the file otherwise, and copies nothing:
-the tables of the epoch are views into the buffer it was given.
+The layout is in docs/reference/formats/ring.md. Equal epochs encode to equal bytes. Decoding verifies the
+checksum and every bound before trusting a field, and raises Corrupt with the file name on failure.
+Decoding does not copy: the epoch's tables are views into the input buffer.
 """
 
 from __future__ import annotations
@@ -29,9 +29,10 @@ ALIGNMENT = 64
 CHECKSUM_BYTES = 16
 
 _HEAD = struct.Struct("<8sHBBHHQQQQ")
-_ENTRY = struct.Struct("<HHIQ")  # width, kind, count of moved replicas, offset
-_JOINT, _TURNED_BACK, _UNEVEN = 1, 2, 4  # flags; releases that do not know the last refuse it
-_TABLE, _SINCE, _SOURCES = range(3)  # kinds of entries
+_ENTRY = struct.Struct("<HHIQ")  # Width, kind, number of moved replicas, offset.
+# Header flags. Releases without support for _UNEVEN reject files that set it.
+_JOINT, _TURNED_BACK, _UNEVEN = 1, 2, 4
+_TABLE, _SINCE, _SOURCES = range(3)  # Entry kinds.
 
 
 class _Head(NamedTuple):
@@ -55,7 +56,11 @@ class _Description(msgspec.Struct):
 
 
 def encode_epoch(epoch: Epoch) -> bytes:
-    """The bytes of a ring file; of an epoch that was read from one, just those: a newer release may have said more there."""
+    """Encode an epoch as a ring file.
+
+    A decoded epoch returns its original bytes, which preserves any fields written by a newer
+    release.
+    """
     if epoch.encoded is not None:
         return bytes(epoch.encoded)
     description = msgspec.json.encode(
@@ -98,7 +103,7 @@ _Part = tuple[tuple[int, int, int], tuple[memoryview, ...]]
 
 
 def _parts(epoch: Epoch) -> list[_Part]:
-    """What follows the description: ((width, kind, count), columns)."""
+    """Return the sections after the description as ((width, kind, count), columns)."""
     parts: list[_Part] = [
         ((width, _TABLE, 0), (epoch.tables[width],)) for width in sorted(epoch.tables)
     ]
@@ -110,9 +115,12 @@ def _parts(epoch: Epoch) -> list[_Part]:
 
 
 def decode_epoch(data: bytes | memoryview, name: str) -> Epoch:
-    """The epoch in a ring file; the buffer must stay valid as long as the epoch lives.
+    """Decode a ring file.
 
-    Raises Corrupt("CorruptRing") naming the file.
+    The buffer must stay valid for the lifetime of the epoch.
+
+    Raises:
+        Corrupt: "CorruptRing", with the file name, if the data is invalid.
     """
     view = memoryview(data).cast("B")
     try:
@@ -122,7 +130,7 @@ def decode_epoch(data: bytes | memoryview, name: str) -> Epoch:
 
 
 class _DamageError(ValueError):
-    """A check of this module failed; becomes Corrupt at its border."""
+    """Internal validation failure, which `decode_epoch` converts to Corrupt."""
 
 
 def _decode(view: memoryview) -> Epoch:
@@ -167,7 +175,7 @@ def _decode(view: memoryview) -> Epoch:
 
 
 class _Contents:
-    """Views of what follows the description; the parts follow each other without a gap."""
+    """Views of the contiguous sections that follow the description."""
 
     def __init__(self, part_count: int, device_count: int) -> None:
         self._part_count = part_count
@@ -177,7 +185,7 @@ class _Contents:
         self.sources: dict[int, Sources] = {}
 
     def read(self, body: memoryview, entry_count: int, offset: int) -> None:
-        """Read all parts, from `offset` to the end."""
+        """Read all sections from `offset` to the end of the body."""
         for index in range(entry_count):
             entry = body[_HEAD.size + _ENTRY.size * index : _HEAD.size + _ENTRY.size * (index + 1)]
             width, kind, count, part_offset = _ENTRY.unpack(entry)
@@ -187,7 +195,7 @@ class _Contents:
                 _TABLE: self._part_count * width * 2,
                 _SINCE: self._part_count * 4,
                 _SOURCES: count * 8,
-            }.get(kind, count)  # of kinds that later releases add
+            }.get(kind, count)  # For kinds added by later releases, `count` is the size.
             _require(kind >= _SOURCES or count == 0, "a table entry is broken")
             _require(offset + _aligned(size) <= len(body), "a table passes the end of the file")
             self._take(kind, width, body[offset : offset + size])
@@ -223,7 +231,7 @@ class _Contents:
         self._check_positions(rows.positions)
         partitions = rows.partitions.tolist()
         _require(
-            all(one < two for one, two in pairwise(partitions))
+            all(earlier < two for earlier, two in pairwise(partitions))
             and (not partitions or partitions[-1] < self._part_count)
             and all(replica < width for replica in rows.replicas),
             "moved replicas out of range or out of order",
@@ -243,7 +251,7 @@ def _little_endian(column: memoryview) -> bytes:
 
 
 def _native(column: memoryview, code: Literal["H", "I"]) -> memoryview:
-    """The column as numbers of this machine: a view, or a copy on a big-endian one."""
+    """Return a column in native byte order: a view, or a copy on big-endian hosts."""
     if sys.byteorder == "little":
         return column.toreadonly().cast(code)
     swapped = array(code, column.tobytes())

@@ -1,7 +1,7 @@
-"""The ring that the operator has applied and the cluster is on its way to. Pure.
+"""Ring goal: the applied target ring that the cluster is moving towards. Pure.
 
-It is kept beside the draft, which may be edited meanwhile without effect. What it says of the plan was true
-when it was applied; how far the change has come is measured, never written down.
+The goal is stored next to the draft, so later edits to the draft do not affect it. Its plan figures
+date from when it was applied. Progress is always measured, never stored.
 """
 
 from __future__ import annotations
@@ -15,9 +15,10 @@ from ring.draft import Draft, decode_draft, encode_draft
 
 
 class Throttle(msgspec.Struct, frozen=True, array_like=True):
-    """How fast data may move, on every node: `rate_bytes_s` for each node, 0 is as fast as is kind to clients.
+    """Cluster-wide limit on data movement.
 
-    A higher version replaces a lower one.
+    `rate_bytes_s` applies per node; 0 means as fast as possible without disturbing clients. A
+    higher `version` replaces a lower one.
     """
 
     version: int = 0
@@ -26,14 +27,17 @@ class Throttle(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Goal(msgspec.Struct, frozen=True):
-    """Where to, since when (µs since 1970), from which epoch, and how much the plan said would move."""
+    """Applied draft with its start time, starting epoch and planned amount of data.
+
+    `began_us` is in microseconds since 1970.
+    """
 
     draft: Draft
     began_us: int
     from_epoch: int
     planned_parts: int
     planned_bytes: int
-    back: bool = False  # it was aborted: what has not moved yet need not
+    back: bool = False  # The change was aborted, so data that has not moved yet can stay.
 
 
 class _Document(msgspec.Struct):
@@ -46,7 +50,7 @@ class _Document(msgspec.Struct):
 
 
 def encode_goal(goal: Goal) -> bytes:
-    """The goal as indented JSON."""
+    """Encode a goal as indented JSON."""
     document = _Document(
         msgspec.json.decode(encode_draft(goal.draft)),
         goal.began_us,
@@ -59,7 +63,7 @@ def encode_goal(goal: Goal) -> bytes:
 
 
 def decode_goal(data: bytes, name: str) -> Goal:
-    """Read a goal; raises Corrupt naming the file when it is not one."""
+    """Decode a goal, or raise Corrupt with the file name if the data is invalid."""
     try:
         document = msgspec.json.decode(data, type=_Document)
     except msgspec.MsgspecError as error:
@@ -75,12 +79,12 @@ def decode_goal(data: bytes, name: str) -> Goal:
 
 
 def encode_throttle(throttle: Throttle) -> bytes:
-    """The throttle as JSON."""
+    """Encode a throttle as JSON."""
     return msgspec.json.encode(throttle) + b"\n"
 
 
 def decode_throttle(data: bytes, name: str) -> Throttle:
-    """Read a throttle; raises Corrupt naming the file when it is not one."""
+    """Decode a throttle, or raise Corrupt with the file name if the data is invalid."""
     try:
         return msgspec.json.decode(data, type=Throttle)
     except msgspec.MsgspecError as error:

@@ -1,8 +1,8 @@
-"""The tree and the goal as arrays, and what a move does to a partition's bounds. Pure.
+"""Array form of the failure domain tree and its placement goal. Pure.
 
-`rows` is always an array of shape (width, n): column i lists the devices of one partition. A row's
-*violation* counts, over all places, by how much the partition exceeds the most or misses the fewest
-replicas the place allows. Imported by the builder only, because it needs numpy.
+`rows` is always an array of shape (width, n), where column i lists the devices of one partition. A
+partition's *violation* sums, over all failure domains, how far its replica count is above the
+maximum or below the minimum. Only the builder imports this module, because it needs numpy.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ Integers = NDArray[np.int64]
 
 @dataclass(frozen=True, slots=True)
 class Grid:
-    """Per level: the place of each device, and each place's total and bounds."""
+    """Per-level arrays: each device's domain, and each domain's total and bounds."""
 
     member: tuple[Table, ...]
     parent: tuple[Table, ...]
@@ -32,20 +32,20 @@ class Grid:
 
     @property
     def device_total(self) -> Integers:
-        """Partitions each device should hold, by its position in the device list."""
+        """Target partition count of each device, by position in the device list."""
         return self.total[-1][self.member[-1]]
 
     def violation(self, rows: Table) -> Table:
-        """How far each partition is from its bounds; 0 is legal."""
+        """Return how far each partition is from its bounds; 0 means within bounds."""
         result = np.zeros(rows.shape[1], dtype=np.int32)
         for level in range(len(LEVELS)):
             places = self.member[level][rows]
             high = self.high[level]
-            for replica, place in enumerate(places):
+            for replica, domain in enumerate(places):
                 first = np.ones(rows.shape[1], dtype=np.bool_)
                 for earlier in places[:replica]:
-                    first &= earlier != place
-                excess = occurrences(places, place) - high[place]
+                    first &= earlier != domain
+                excess = occurrences(places, domain) - high[domain]
                 result += np.where(first & (excess > 0), excess, 0)
             for needed in np.flatnonzero(self.low[level]):
                 missing = self.low[level][needed] - occurrences(places, needed)
@@ -53,10 +53,11 @@ class Grid:
         return result
 
     def effect(self, rows: Table, source: Table, target: Table) -> tuple[Table, Flags]:
-        """What it does when each partition moves one replica from `source` to `target`.
+        """Evaluate moving one replica of each partition from `source` to `target`.
 
-        Returns the change of violation, and whether the move breaks a bound at either end (it may
-        still be an improvement as a whole).
+        Returns:
+            The change in violation, and whether each move breaks a bound at either end. Such a move
+            may still be a net improvement.
         """
         change = np.zeros(rows.shape[1], dtype=np.int32)
         harmful = np.zeros(rows.shape[1], dtype=np.bool_)
@@ -77,16 +78,16 @@ class Grid:
         return change, harmful
 
 
-def occurrences(places: Table, wanted: Table | np.int64 | int) -> Table:
-    """How often each column holds the wanted place (one per column, or one for all)."""
+def occurrences(places: Table, domain: Table | np.int64 | int) -> Table:
+    """Count how often each column contains a domain (given per column or once)."""
     result = np.zeros(places.shape[1], dtype=np.int32)
     for row in places:
-        result += row == wanted
+        result += row == domain
     return result
 
 
 def lay_out(tree: Tree, goal: Goal) -> Grid:
-    """The array form of a tree and a goal."""
+    """Convert a tree and a goal to array form."""
     return Grid(
         member=tuple(np.array(row, dtype=np.int32) for row in tree.member),
         parent=tuple(np.array(row, dtype=np.int32) for row in tree.parent),

@@ -1,7 +1,7 @@
-"""Names and order of the epochs that a directory keeps. Pure.
+"""File names and ordering of the epochs stored in a directory. Pure.
 
-Epoch 7 is the file `ring-000007.epoch`. The current epoch is the one with the highest number whose
-file is whole; a damaged newer file is reported, never used.
+Epoch 7 is stored as `ring-000007.epoch`. The current epoch is the highest-numbered one with an
+intact file. A corrupt newer file is reported but never used.
 """
 
 from __future__ import annotations
@@ -17,12 +17,12 @@ _NAME = re.compile(r"ring-([0-9]{6,19})\.epoch\Z")
 
 
 def file_name(number: int) -> str:
-    """The file name of an epoch."""
+    """Return the file name of an epoch."""
     return f"ring-{number:06d}.epoch"
 
 
 def epoch_number(name: str) -> int | None:
-    """The number in a file name, or None when it is not the name of an epoch."""
+    """Return the epoch number in a file name, or None for any other file."""
     match = _NAME.match(name)
     if match is None:
         return None
@@ -31,20 +31,20 @@ def epoch_number(name: str) -> int | None:
 
 
 def epoch_numbers(names: Iterable[str]) -> list[int]:
-    """The numbers of all epochs among the names, ascending."""
+    """Return the epoch numbers found in file names, in ascending order."""
     return sorted(number for number in map(epoch_number, names) if number is not None)
 
 
 @dataclass(frozen=True, slots=True)
 class Newest:
-    """The current epoch (None when there is none), and what was wrong with newer files."""
+    """Current epoch, or None, with the errors from corrupt newer files."""
 
     epoch: Epoch | None
     damaged: tuple[Corrupt, ...]
 
 
 def newest(numbers: Iterable[int], load: Callable[[int], Epoch]) -> Newest:
-    """Load from the highest number down until a file is whole; `load` raises Corrupt."""
+    """Load the highest-numbered intact epoch. `load` raises Corrupt for a bad file."""
     damaged: list[Corrupt] = []
     for number in sorted(numbers, reverse=True):
         try:

@@ -1,10 +1,12 @@
-"""The first placement of a table: dealt like cards, level by level, then shuffled. Pure.
+"""Initial placement of a table: round-robin assignment per level, then shuffling. Pure.
 
-On each level the replicas of a place are dealt to its children: line the children up, each as long
-as its total, and walk round and round over the partitions. A child is an interval of that walk, so
-every partition gets floor or ceiling of the child's share, and every total is met exactly. Dealing
-alone would pair the same devices again and again (a lost device would be rebuilt from few others),
-so random legal swaps mix the pairs. Imported by the builder only, because it needs numpy.
+On each level, a failure domain's replicas are dealt to its children. The assignment cycles over the
+partitions, and each child takes a contiguous run as long as its total. Every partition therefore
+gets the floor or ceiling of the child's share, and every total is met exactly.
+
+Dealing alone would pair the same devices repeatedly, so a lost device would be rebuilt from only a
+few others. Random swaps within the bounds mix the pairs. Only the builder imports this module,
+because it needs numpy.
 """
 
 from __future__ import annotations
@@ -19,7 +21,7 @@ MIXING_ROUNDS_PER_REPLICA = 4
 
 
 def deal(grid: Grid, part_count: int, width: int, chance: Chance) -> Table:
-    """A table of shape (width, part_count) that meets every total and every bound of the grid."""
+    """Return a (width, part_count) table that meets all totals and bounds of the grid."""
     above: Table = np.zeros((width, part_count), dtype=np.int32)
     high_above: Table = np.array([width], dtype=np.int32)
     for level in range(len(LEVELS)):
@@ -33,23 +35,24 @@ def deal(grid: Grid, part_count: int, width: int, chance: Chance) -> Table:
 
 
 def _deal_level(grid: Grid, level: int, above: Table, chance: Chance) -> Table:
-    """Give every replica a place of `level` below its place in `above`."""
+    """Assign every replica a domain on `level` under its domain in `above`."""
     width, part_count = above.shape
-    turn = np.empty_like(above)  # a partition's first, second, ... replica in that place
+    # Ordinal of the replica among its partition's replicas in that domain.
+    turn = np.empty_like(above)
     count = np.empty_like(above)
-    for replica, place in enumerate(above):
-        turn[replica] = occurrences(above[:replica], place)
-        count[replica] = occurrences(above, place)
-    # Partitions with more replicas in the place come first in every round, so that the last,
-    # shorter round keeps its distance of a whole turn from the round before.
+    for replica, domain in enumerate(above):
+        turn[replica] = occurrences(above[:replica], domain)
+        count[replica] = occurrences(above, domain)
+    # Partitions with more replicas in the domain come first in every round. The last, shorter round
+    # then stays a full cycle away from the previous round.
     most = np.zeros(int(above.max()) + 1, dtype=np.int32)
     np.maximum.at(most, above[0], count[0])
     for replica in range(1, width):
         np.maximum.at(most, above[replica], count[replica])
     group = (above * width + turn) * 2 + (count < most[above])
 
-    # Every place deals in an order of its own, the same in each round; `slots` runs partition by
-    # partition, so that equal keys keep a partition's replicas in place.
+    # Each domain deals in its own order, which is the same in every round. `slots` runs partition
+    # by partition, so equal keys keep a partition's replicas in order.
     salt = chance.words(part_count)[:, None] ^ (above.T.astype(np.uint64) * np.uint64(GAMMA))
     order = random_order(scramble(salt).ravel())
     slots = (np.arange(part_count)[:, None] + np.arange(width) * part_count).ravel()[order]
@@ -63,30 +66,30 @@ def _deal_level(grid: Grid, level: int, above: Table, chance: Chance) -> Table:
 
 
 def _needs_mixing(grid: Grid, level: int, high_above: Table) -> bool:
-    """Whether some place deals several replicas of a partition to children that could trade."""
+    """Return True if a domain has several replicas of a partition that can be swapped."""
     loose = grid.low[level] < grid.high[level]
     return bool(np.any(loose & (high_above[grid.parent[level]] > 1)))
 
 
 def _swap_pairs(grid: Grid, level: int, above: Table, here: Table, *, chance: Chance) -> None:
-    """Pair partitions at random; each pair trades one replica's place where bounds allow it."""
+    """Pair partitions at random and swap one replica's domain where bounds allow."""
     width, part_count = above.shape
     rows = chance.permutation(part_count)
     replica = chance.below(np.full(part_count, width, dtype=np.int64))
     rows = rows[_stable_order(above[replica[rows], rows])]
-    one, two = rows[0 : len(rows) // 2 * 2 : 2], rows[1::2]
-    same = above[replica[one], one] == above[replica[two], two]
-    one, two = one[same], two[same]
-    place_one, place_two = here[replica[one], one], here[replica[two], two]
+    first, two = rows[0 : len(rows) // 2 * 2 : 2], rows[1::2]
+    same = above[replica[first], first] == above[replica[two], two]
+    first, two = first[same], two[same]
+    place_one, place_two = here[replica[first], first], here[replica[two], two]
     low, high = grid.low[level], grid.high[level]
-    rows_one, rows_two = here[:, one], here[:, two]
+    rows_one, rows_two = here[:, first], here[:, two]
     legal = place_one != place_two
     legal &= occurrences(rows_one, place_two) < high[place_two]
     legal &= occurrences(rows_two, place_one) < high[place_one]
     legal &= occurrences(rows_one, place_one) > low[place_one]
     legal &= occurrences(rows_two, place_two) > low[place_two]
-    one, two = one[legal], two[legal]
-    here[replica[one], one] = place_two[legal]
+    first, two = first[legal], two[legal]
+    here[replica[first], first] = place_two[legal]
     here[replica[two], two] = place_one[legal]
 
 
@@ -101,6 +104,9 @@ def _shuffle_replicas(table: Table, chance: Chance) -> Table:
 
 
 def _stable_order(keys: Table) -> Integers:
-    """Stable sorting order of small non-negative numbers; radix sort where they fit 16 bits."""
+    """Return the stable sort order of non-negative integers.
+
+    Radix sort is used if they fit in 16 bits.
+    """
     small = keys.astype(np.uint16) if keys.size and int(keys.max()) < 2**16 else keys
     return np.argsort(small, kind="stable")

@@ -1,7 +1,7 @@
-"""What one machine has of the ring: its devices, and the processes that serve them. Pure.
+"""Node-local view of the ring: a node's devices and their objectd processes. Pure.
 
-The ring is the only list of devices. Devices of one address are served by one objectd, which is named
-after the address, so that every process of the machine finds its unix socket without asking.
+The ring is the only list of devices. One objectd serves all devices with the same address. Its name
+derives from that address, so every local process can find its Unix socket without a lookup.
 """
 
 from __future__ import annotations
@@ -12,12 +12,15 @@ from ring.device import Device
 
 
 def devices_of(devices: Iterable[Device], node: str) -> tuple[Device, ...]:
-    """The devices of one machine, in the order given."""
+    """Return the devices of one node, in their original order."""
     return tuple(device for device in devices if device.node == node)
 
 
 def objectd_name(address: str) -> str:
-    """Name of the objectd at an address: "objectd-0" for unix:RUN/objectd-0.sock, else by port."""
+    """Return the name of the objectd at an address.
+
+    For unix:RUN/objectd-0.sock this is "objectd-0". A network address is named after its port.
+    """
     kind, _, rest = address.partition(":")
     if kind == "unix":
         name = rest.rpartition("/")[2]
@@ -26,12 +29,14 @@ def objectd_name(address: str) -> str:
 
 
 def objectd_names(devices: Iterable[Device], node: str) -> tuple[str, ...]:
-    """The processes of one machine, in the order of the lowest device of each."""
-    return tuple(dict.fromkeys(objectd_name(one.address) for one in devices_of(devices, node)))
+    """Return a node's objectd names, ordered by the first device of each."""
+    return tuple(
+        dict.fromkeys(objectd_name(device.address) for device in devices_of(devices, node))
+    )
 
 
 def served_by(devices: Iterable[Device], node: str, name: str) -> tuple[Device, ...]:
-    """The devices of one objectd of one machine."""
+    """Return the devices served by one objectd on a node."""
     return tuple(
         device for device in devices_of(devices, node) if objectd_name(device.address) == name
     )

@@ -1,7 +1,7 @@
-"""What changes hands between two epochs. Pure.
+"""Replica moves between two epochs. Pure.
 
-A move is one replica of one partition going from one device to another. A large change has
-hundreds of thousands, so they are kept as four columns of numbers and made into `Move`s on demand.
+A move transfers one replica of one partition to another device. A large change has hundreds of
+thousands of moves, so they are stored as integer columns and converted to `Move` objects on demand.
 """
 
 from __future__ import annotations
@@ -13,11 +13,12 @@ from typing import NamedTuple
 from core.errors import Refused
 from ring.epoch import Epoch
 
-CHUNK_ENTRIES = 1024  # tables are compared by this many entries before looking at single ones
+# Tables are compared in chunks of this size before entries are compared individually.
+CHUNK_ENTRIES = 1024
 
 
 class Move(NamedTuple):
-    """Replica `replica` of `partition` (table of `width`) goes from device id to device id."""
+    """Move of one replica in the table of `width`. `source` and `target` are device IDs."""
 
     width: int
     partition: int
@@ -35,7 +36,6 @@ class Moves:
         self._columns: tuple[array[int], ...] = tuple(array(code) for code in "HIHII")
 
     def append(self, move: Move) -> None:
-        """Add a move at the end."""
         for column, value in zip(self._columns, move, strict=True):
             column.append(value)
 
@@ -55,11 +55,13 @@ def _append_copies(moves: Moves, epoch: Epoch, width: int) -> None:
 
 
 def moves_between(old: Epoch, new: Epoch) -> Moves:
-    """All replicas that are on different devices in the two epochs, by device id.
+    """Return the replicas whose device ID differs between two epochs.
 
-    Where a table has grown, its new replicas are moves too. Other tables of a width that only one epoch has are
-    left out: nothing moves for them. Raises Refused when the epochs divide keys differently, because then no
-    partition corresponds to another.
+    Replicas added to a grown table also count as moves. Other tables that exist in only one epoch
+    are skipped, because nothing moves for them.
+
+    Raises:
+        Refused: The epochs differ in part power or seed, so their partitions do not correspond.
     """
     if (old.part_count, old.settings.seed) != (new.part_count, new.settings.seed):
         raise Refused("DifferentRings", "the epochs differ in part power or seed")
@@ -77,10 +79,10 @@ def moves_between(old: Epoch, new: Epoch) -> Moves:
             chunk_after = after[first : first + CHUNK_ENTRIES]
             if same_positions and chunk_before == chunk_after:
                 continue
-            for place, (source, target) in enumerate(
+            for offset, (source, target) in enumerate(
                 zip(chunk_before, chunk_after, strict=True), first
             ):
                 if old_ids[source] != new_ids[target]:
-                    partition, replica = divmod(place, width)
+                    partition, replica = divmod(offset, width)
                     moves.append(Move(width, partition, replica, old_ids[source], new_ids[target]))
     return moves

@@ -1,8 +1,9 @@
-"""New devices of a machine: their names, and the addresses at which they will be served. Pure.
+"""Names and objectd addresses for a node's new devices. Pure.
 
-An objectd of its own for each device, or, once there are `objectd_count`, the one with the fewest. Where
-a node is reached over the network ("tls:HOST:PORT" is its own daemon), its objectd listen at the ports
-above; a cloud of one machine uses unix sockets in its run directory.
+Each device gets its own objectd until there are `objectd_count`. Further devices go to the objectd
+with the fewest devices. On a networked node, the node daemon listens on "tls:HOST:PORT" and the
+objectd processes use the ports above it. A single-node cloud uses Unix sockets in its run
+directory.
 """
 
 from __future__ import annotations
@@ -18,12 +19,15 @@ WEIGHT = 100.0
 PORT_MAX = 65_535
 
 
-def next_address(listen: str, taken: Sequence[Device], objectd_count: int | None) -> str:
-    """Where a further device of a node is served; `taken` are those it has.
+def next_address(listen: str, existing: Sequence[Device], objectd_count: int | None) -> str:
+    """Return the objectd address for a new device, given the node's current devices.
 
-    `listen` is "tls:HOST:PORT", "tcp:HOST:PORT" or "unix:DIRECTORY". Raises Refused without a port left.
+    `listen` is "tls:HOST:PORT", "tcp:HOST:PORT" or "unix:DIRECTORY".
+
+    Raises:
+        Refused: No port is left.
     """
-    used = Counter(device.address for device in taken)
+    used = Counter(device.address for device in existing)
     if objectd_count is not None and len(used) >= objectd_count:
         return min(used, key=lambda address: used[address])
     names = {objectd_name(address) for address in used}
@@ -51,11 +55,14 @@ def new_devices(
     objectd_count: int | None = None,
     first_id: int = 0,
 ) -> tuple[Device, ...]:
-    """Devices of one node, of equal weight; names carry the node where there are others."""
-    made: list[Device] = []
+    """Create equally weighted devices for one node.
+
+    On a networked node, device names start with the node name.
+    """
+    devices: list[Device] = []
     prefix = "" if listen.startswith("unix:") else f"{node[:40]}-"
     for number, path in enumerate(paths):
-        address = next_address(listen, made, objectd_count)
+        address = next_address(listen, devices, objectd_count)
         name = f"{prefix}d{number}"
-        made.append(Device(first_id + number, name, region, zone, node, address, path, WEIGHT))
-    return tuple(made)
+        devices.append(Device(first_id + number, name, region, zone, node, address, path, WEIGHT))
+    return tuple(devices)

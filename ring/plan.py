@@ -1,7 +1,7 @@
-"""What a change of the ring would move: partitions and bytes, in all and per device. Pure.
+"""Ring change plan: partitions and bytes to move, in total and per device. Pure.
 
-Bytes are an estimate from what the caller knows: the bytes on each device (spread evenly over the
-partitions it holds) or the bytes of single partitions. Where nothing is known they are None.
+Byte counts are estimated from the caller's data: either per-device usage, spread evenly over the
+device's partitions, or per-partition sizes. Without such data they are None.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ ReplicaBytes = Callable[[Move], int]
 
 @dataclass(frozen=True, slots=True)
 class DeviceFlow:
-    """Replicas, and bytes when known, that a device receives and gives away."""
+    """Replicas, and bytes if known, that move to and from one device."""
 
     device: int
     parts_in: int
@@ -30,7 +30,7 @@ class DeviceFlow:
 
 @dataclass(frozen=True, slots=True)
 class Plan:
-    """All that moves on the way to the wanted ring. `epochs` is how many steps it takes."""
+    """Total data movement needed to reach the target ring, in `epochs` steps."""
 
     epochs: int
     parts: int
@@ -39,7 +39,7 @@ class Plan:
     devices: tuple[DeviceFlow, ...]
 
     def to_json(self) -> dict[str, Any]:
-        """The plan as plain data."""
+        """Return the plan as JSON-serializable data."""
         return {
             "epochs": self.epochs,
             "partitions": self.parts,
@@ -65,7 +65,7 @@ def make_plan(
     pending: int = 0,
     replica_bytes: ReplicaBytes | None = None,
 ) -> Plan:
-    """Add up the moves. `pending` partitions want a further epoch after them."""
+    """Sum the moves into a plan. `pending` counts partitions that need another epoch."""
     parts_in: Counter[int] = Counter()
     parts_out: Counter[int] = Counter()
     bytes_in: Counter[int] = Counter()
@@ -77,19 +77,19 @@ def make_plan(
             size = replica_bytes(move)
             bytes_in[move.target] += size
             bytes_out[move.source] += size
-    known = replica_bytes is not None
+    has_sizes = replica_bytes is not None
     return Plan(
         epochs=epochs,
         parts=parts_in.total(),
-        bytes=bytes_in.total() if known else None,
+        bytes=bytes_in.total() if has_sizes else None,
         pending=pending,
         devices=tuple(
             DeviceFlow(
                 device,
                 parts_in[device],
                 parts_out[device],
-                bytes_in[device] if known else None,
-                bytes_out[device] if known else None,
+                bytes_in[device] if has_sizes else None,
+                bytes_out[device] if has_sizes else None,
             )
             for device in sorted(parts_in.keys() | parts_out.keys())
         ),
@@ -98,14 +98,14 @@ def make_plan(
 
 def bytes_by_device(epoch: Epoch, used: Mapping[int, int]) -> ReplicaBytes:
     """Estimate a replica's bytes from the bytes used on its source device in `epoch`."""
-    held: Counter[int] = Counter()
+    replica_counts: Counter[int] = Counter()
     for table in epoch.tables.values():
         for position, count in Counter(table).items():
-            held[epoch.devices[position].id] += count
-    average = {device: used.get(device, 0) / count for device, count in held.items()}
+            replica_counts[epoch.devices[position].id] += count
+    average = {device: used.get(device, 0) / count for device, count in replica_counts.items()}
     return lambda move: round(average.get(move.source, 0.0))
 
 
 def bytes_by_partition(sizes: Mapping[tuple[int, int], int]) -> ReplicaBytes:
-    """Look a replica's bytes up by (width, partition); unlisted partitions are empty."""
+    """Return a size lookup by (width, partition). Unlisted partitions have size 0."""
     return lambda move: sizes.get((move.width, move.partition), 0)

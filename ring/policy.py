@@ -1,8 +1,8 @@
-"""How a policy stores a blob: so many replicas, or k data and m parity fragments. Pure.
+"""Storage policies: replication, or erasure coding with k+m fragments. Pure.
 
-Only the fields and their rules live here; what a codec does is the store's business. The ring
-needs the `width`: the number of devices that hold one blob. Policies of equal width share one
-placement table. A `Policy` that exists is valid.
+This module only defines and validates the fields; the store implements the codecs. The ring needs
+only `width`, the number of devices that hold one blob. Policies of equal width share one placement
+table. Every `Policy` is validated on construction.
 """
 
 from __future__ import annotations
@@ -21,11 +21,14 @@ _NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]{0,63}\Z")
 
 @dataclass(frozen=True, slots=True)
 class Policy:
-    """A storage policy; raises Refused("InvalidPolicy") on any field out of range.
+    """Storage policy, either replicated or erasure-coded.
 
-    kind "replicated": `replicas` is 1 to 32, data, parity and codec are unset.
-    kind "erasure": `data` (k) and `parity` (m) are at least 1, together at most 32, and `codec`
-    names the implementation ("isa_l_rs_cauchy", "zfec"); replicas is unset.
+    - For kind "replicated", `replicas` is 1 to 32, and `data`, `parity` and `codec` are unset.
+    - For kind "erasure", `data` (k) and `parity` (m) are at least 1 each and at most 32 together.
+      `codec` names the implementation ("isa_l_rs_cauchy", "zfec"), and `replicas` is unset.
+
+    Raises:
+        Refused: "InvalidPolicy" if a field is out of range.
     """
 
     id: int
@@ -77,12 +80,16 @@ class Policy:
 
     @property
     def width(self) -> int:
-        """Devices that hold one blob: the replicas, or k+m fragments."""
+        """Number of devices that hold one blob: the replica count, or k+m."""
         return self.replicas or self.data + self.parity
 
 
 def check_policies(policies: tuple[Policy, ...]) -> None:
-    """Refuse no policy at all, shared ids or names (case-blind), or not exactly one default."""
+    """Raise Refused unless the policies form a valid set.
+
+    There must be 1 to POLICIES_MAX policies with unique IDs, unique names (ignoring case) and
+    exactly one default.
+    """
     _require(
         0 < len(policies) <= POLICIES_MAX,
         f"{len(policies)} policies; a ring takes 1 to {POLICIES_MAX}",

@@ -1,9 +1,11 @@
-"""How good a ring is: balance, dispersion, and a row for each device. Pure.
+"""Ring quality report: balance, dispersion and per-device figures. Pure.
 
-Balance is the worst device's distance from its share, in percent of the share. It is given twice:
-against the share the ring aims at (which spreads replicas first) and against the weight alone.
-Dispersion is the percentage of partitions whose replicas are not as far apart as the devices of
-positive weight would allow, whatever the weights ask for.
+Balance is the largest deviation of a device from its share, as a percentage of that share. It is
+reported against the target share, which prioritizes replica separation, and against the weight
+alone.
+
+Dispersion is the percentage of partitions whose replicas are less far apart than the devices of
+positive weight allow, regardless of their weights.
 """
 
 from __future__ import annotations
@@ -23,7 +25,7 @@ MEMO_MAX = 65_536
 
 @dataclass(frozen=True, slots=True)
 class DeviceRow:
-    """One device in one table: partitions held, aimed at, and due by weight alone."""
+    """One device's partition counts in one table: actual, target and by weight alone."""
 
     device: Device
     held: int
@@ -32,7 +34,10 @@ class DeviceRow:
 
     @property
     def off_percent(self) -> float:
-        """Distance from the share; a device without a share counts what it holds as 100 %."""
+        """Deviation from the target share in percent.
+
+        It is 100 for a non-empty device with no share.
+        """
         return _off_percent(self.held, self.share)
 
 
@@ -47,7 +52,7 @@ class TableReport:
     rows: tuple[DeviceRow, ...]
 
     def to_json(self) -> dict[str, Any]:
-        """The report as plain data."""
+        """Return the report as JSON-serializable data."""
         return {
             "width": self.width,
             "balance_percent": round(self.balance_percent, 4),
@@ -67,7 +72,7 @@ class TableReport:
 
 
 def report_table(epoch: Epoch, width: int) -> TableReport:
-    """Measure one table of an epoch."""
+    """Compute the balance and dispersion of one table of an epoch."""
     weights = [device.weight for device in epoch.devices]
     tree = grow(epoch.devices)
     counts = Counter(epoch.tables[width])
@@ -95,7 +100,7 @@ def report_table(epoch: Epoch, width: int) -> TableReport:
 def count_crowded(
     table: Sequence[int] | memoryview, width: int, tree: Tree, weights: Sequence[float]
 ) -> int:
-    """Partitions whose replicas are not as far apart as possible.
+    """Count the partitions whose replicas are not as far apart as possible.
 
     `table` lists positions in the device list, partition by partition.
     """
@@ -105,7 +110,10 @@ def count_crowded(
 
 
 class _Distance:
-    """Judges single partitions; remembers verdicts on the few patterns of the upper levels."""
+    """Per-partition dispersion checker.
+
+    It caches results for the few patterns that occur on the upper levels.
+    """
 
     def __init__(self, tree: Tree, weights: Sequence[float]) -> None:
         self._tree = tree
@@ -117,14 +125,15 @@ class _Distance:
         self._memo: dict[tuple[int, tuple[int, ...]], bool] = {}
 
     def is_farthest(self, row: tuple[int, ...]) -> bool:
-        """Whether no other choice of devices would be farther apart."""
+        """Return True if no other choice of devices would be farther apart."""
         for position in row:
             if not self._usable[position]:
                 return False
         for level, member in enumerate(self._tree.member):
             places = tuple([member[position] for position in row])
             if len(set(places)) == len(places):
-                return True  # all apart here, and so on every deeper level
+                # Domains that differ on this level also differ on every deeper level.
+                return True
             if not self._is_even(level, places):
                 return False
         return False
@@ -140,7 +149,7 @@ class _Distance:
 
     def _judge(self, level: int, places: tuple[int, ...]) -> bool:
         count = Counter(places)
-        parents = {self._tree.parent[level][place] for place in places}
+        parents = {self._tree.parent[level][domain] for domain in places}
         for parent in parents:
             children = self._children[level][parent]
             lows, highs = even_bounds(
@@ -153,7 +162,7 @@ class _Distance:
         return True
 
 
-def _off_percent(held: int, share: float) -> float:
+def _off_percent(actual: int, share: float) -> float:
     if share == 0:
-        return 100.0 if held else 0.0
-    return 100 * (held - share) / share
+        return 100.0 if actual else 0.0
+    return 100 * (actual - share) / share

@@ -1,8 +1,8 @@
-"""Numbers that look random and depend on the seed alone. Pure.
+"""Deterministic pseudorandom numbers for the ring builder. Pure.
 
-The builder must give byte-identical rings on every machine and with every numpy version, and
-numpy's own generators do not promise that. So: splitmix64 (Steele, Lea and Flood, OOPSLA 2014)
-over a counter, and permutations by sorting unique keys. Imported by the builder only, because it
+The builder must produce byte-identical rings on every machine and numpy version, which numpy's
+generators do not guarantee. This module uses splitmix64 (Steele, Lea and Flood, OOPSLA 2014) over a
+counter, and builds permutations by sorting unique keys. Only the builder imports it, because it
 needs numpy.
 """
 
@@ -29,26 +29,26 @@ class Chance:
         self._drawn = 0
 
     def words(self, count: int) -> Words:
-        """The next `count` words."""
+        """Return the next `count` 64-bit words."""
         counter = np.arange(self._drawn + 1, self._drawn + count + 1, dtype=np.uint64)
         self._drawn += count
         return scramble(counter * np.uint64(GAMMA) + np.uint64(self._state))
 
     def below(self, bounds: Integers) -> Integers:
-        """One number in [0, bound) for each bound; bounds are below 2^32."""
+        """Return one number in [0, bound) for each bound. Bounds must be below 2^32."""
         high = self.words(len(bounds)) >> np.uint64(32)
         return ((high * bounds.astype(np.uint64)) >> np.uint64(32)).astype(np.int64)
 
     def permutation(self, count: int) -> Integers:
-        """The numbers 0 to count-1 in random order."""
+        """Return the numbers 0 to count-1 in random order."""
         return random_order(self.words(count))
 
 
 def random_order(keys: Words) -> Integers:
-    """The indices of `keys` in the order of the keys' high bits; equal ones by index.
+    """Return the indices that sort `keys` by their high bits, with ties by index.
 
-    The index is put into the low bits, which makes the sort keys unique: the result does not
-    depend on the sorting algorithm.
+    The index replaces the low bits, which makes the keys unique and the result independent of the
+    sorting algorithm.
     """
     low_bits = np.uint64((1 << max(1, len(keys)).bit_length()) - 1)
     unique = (keys & ~low_bits) | np.arange(len(keys), dtype=np.uint64)
@@ -57,7 +57,7 @@ def random_order(keys: Words) -> Integers:
 
 
 def scramble(word: Words) -> Words:
-    """The finishing step of splitmix64, element by element."""
+    """Apply the splitmix64 finalizer to each element."""
     word = (word ^ (word >> np.uint64(30))) * np.uint64(0xBF58476D1CE4E5B9)
     word = (word ^ (word >> np.uint64(27))) * np.uint64(0x94D049BB133111EB)
     return word ^ (word >> np.uint64(31))

@@ -1,6 +1,7 @@
-"""What a ring is told once: how finely it divides keys, its salt, and how it weighs its wishes. Pure.
+"""Ring settings: part power, hash seed, index replica count and overload. Pure.
 
-Part power, seed and index replicas can never change: every key would move. Overload may.
+Part power, seed and index replicas can never change, because every key would move. Overload can
+change.
 """
 
 from __future__ import annotations
@@ -17,11 +18,17 @@ OVERLOAD_MAX = 1e6
 
 @dataclass(frozen=True, slots=True)
 class Settings:
-    """Valid once it exists; raises Refused("InvalidSettings") otherwise.
+    """Ring settings, validated on construction.
 
-    There are 2^part_power partitions; `seed` salts the key hash; registers are kept on
-    `index_replicas` devices. `overload` is how much more than its weight's share a device may be
-    given so that replicas are kept apart (0.1 is 10 %); None is as much as it takes.
+    Attributes:
+        part_power: The ring has 2^part_power partitions.
+        seed: Salt for the key hash.
+        index_replicas: Number of devices that store each register.
+        overload: How far a device may exceed its weight's share to keep replicas apart (0.1 is
+            10%). None means no limit.
+
+    Raises:
+        Refused: "InvalidSettings" if a field is out of range.
     """
 
     part_power: int
@@ -46,7 +53,7 @@ class Settings:
 
     @property
     def part_count(self) -> int:
-        """Partitions in each table."""
+        """Number of partitions in each table."""
         return 1 << self.part_power
 
 

@@ -1,9 +1,10 @@
-"""One epoch's worth of a rebalance: at most one replica of a partition moves. Pure.
+"""One rebalance step, in which at most one replica per partition moves. Pure.
 
-The goal may ask several replicas of one partition to move. Then one of them goes now and the rest
-wait for later epochs, so that a majority of a partition's replicas always stays where it is. The
-one that goes is the one that leaves the partition spread best; among equals, one that leaves a
-device which is to be emptied. Imported by the builder only, because it needs numpy.
+If the goal moves several replicas of a partition, one moves now and the others wait for later
+epochs. A majority of the partition's replicas therefore always stays in place.
+
+The move that gives the best dispersion goes first. Ties favour leaving a device that is being
+emptied. Only the builder imports this module, because it needs numpy.
 """
 
 from __future__ import annotations
@@ -14,7 +15,7 @@ from ring.grid import Flags, Grid, Table
 
 
 def take_step(grid: Grid, before: Table, goal: Table) -> tuple[Table, int]:
-    """The table after one epoch, and how many partitions still want to move after it."""
+    """Return the table after one epoch and the number of partitions still pending."""
     goal = _keep_in_place(before, goal)
     changed = before != goal
     table = goal.copy()
@@ -25,27 +26,30 @@ def take_step(grid: Grid, before: Table, goal: Table) -> tuple[Table, int]:
 
 
 def add_replica(grid: Grid, before: Table, goal: Table) -> tuple[Table, int]:
-    """The last replica of each partition, which has no place yet, gets one of its goal; the others stay.
+    """Place each partition's new last replica on one of its goal devices.
 
-    Returns the table, and how many partitions still want to move after it.
+    The other replicas stay in place.
+
+    Returns:
+        The table and the number of partitions that still need to move.
     """
     best = before.copy()
     best_score = np.full(before.shape[1], np.iinfo(np.int32).max, dtype=np.int32)
     missing = np.zeros(before.shape[1], dtype=np.int32)
-    for wanted in goal:
-        able = ~(before == wanted).any(axis=0)
+    for candidate in goal:
+        able = ~(before == candidate).any(axis=0)
         missing += able
-        score, _ = grid.effect(before, before[-1], wanted)
+        score, _ = grid.effect(before, before[-1], candidate)
         better = able & (score < best_score)
-        best[-1, better] = wanted[better]
+        best[-1, better] = candidate[better]
         best_score[better] = score[better]
     return best, int(np.count_nonzero(missing > 1))
 
 
 def _keep_in_place(before: Table, goal: Table) -> Table:
-    """Reorder each partition's goal so that a device it keeps keeps its replica number.
+    """Reorder each partition's goal so that retained devices keep their replica index.
 
-    Fragments of an erasure code belong to their position, so a mere swap would be a move.
+    Erasure-coded fragments are tied to their position, so a swap alone would move data.
     """
     goal = goal.copy()
     width = len(goal)
@@ -59,7 +63,7 @@ def _keep_in_place(before: Table, goal: Table) -> Table:
 
 
 def _best_moves(grid: Grid, before: Table, goal: Table) -> Table:
-    """For each partition, `before` with the best one of its moves made."""
+    """Return `before` with the best single move applied to each partition."""
     width, count = before.shape
     changed: Flags = before != goal
     emptied = grid.device_total[before] == 0

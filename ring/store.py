@@ -1,13 +1,14 @@
-"""The ring directory on disk: epochs, and the draft beside them.
+"""Ring directory on disk, which stores the epochs and the draft.
 
-The only file of this package that touches the operating system. A file is replaced atomically and
-durably (temporary file, fsync, rename, fsync of the directory), an epoch once written is never
-changed, and writers take a lock, so that two operators cannot write different epochs of one number.
+This is the only module of the package that performs I/O. Files are replaced atomically and durably
+(temporary file, fsync, rename, directory fsync). Written epochs never change. Writers take a lock,
+so two operators cannot write different epochs with the same number.
 
-The node that keeps the ring notes which epoch was the last to be made here. Should there be a newer one, made by
-nobody here, then this directory was put back from an older copy: what it says was staged and under way counts no
-more, and the wanted state is that of the ring.
-Epoch files are mapped, not read: all processes of a machine share their pages.
+The primary node records the last epoch that it built. A newer epoch that was not built locally
+means that this directory was restored from an older copy. The staged draft and the goal are then
+discarded, and the current ring becomes the desired state.
+
+Epoch files are memory-mapped, so all processes on a node share their pages.
 """
 
 from __future__ import annotations
@@ -40,27 +41,31 @@ from ring.local import devices_of
 DRAFT_NAME = "builder.json"
 GOAL_NAME = "goal.json"
 THROTTLE_NAME = "throttle.json"
-MADE_NAME = "made"  # number of the newest epoch that was made here
+MADE_NAME = "made"  # File with the number of the newest locally built epoch.
 LOCK_NAME = ".lock"
-FILE_MODE = 0o644  # a ring holds no secret; services of other users may read it
+# A ring contains no secrets, and services running as other users may read it.
+FILE_MODE = 0o644
 
 EPOCHS_KEPT = 16
 
 
 class RingStore:
-    """Epochs and the draft under one directory, usually `<data>/ring`."""
+    """Store for epochs and the draft in one directory, usually `<data>/ring`."""
 
     def __init__(self, directory: Path) -> None:
         self.directory = directory
 
     def numbers(self) -> list[int]:
-        """Numbers of the stored epochs, ascending; empty when the directory is missing."""
+        """Return the stored epoch numbers in ascending order.
+
+        The list is empty if the directory is missing.
+        """
         if not self.directory.is_dir():
             return []
         return epoch_numbers(path.name for path in self.directory.iterdir())
 
     def load(self, number: int) -> Epoch:
-        """The epoch of that number. Raises NotFound, or Corrupt naming the file."""
+        """Load an epoch by number. Raises NotFound, or Corrupt with the file name."""
         path = self.directory / file_name(number)
         epoch = load_epoch(path)
         if epoch.number != number:
@@ -68,15 +73,19 @@ class RingStore:
         return epoch
 
     def newest(self) -> Newest:
-        """The current epoch and the damage found in newer files."""
+        """Return the current epoch and the errors from corrupt newer files."""
         return newest(self.numbers(), self.load)
 
     def current(self) -> Epoch | None:
-        """The valid epoch with the highest number, or None."""
+        """Return the valid epoch with the highest number, or None."""
         return self.newest().epoch
 
     def write(self, epoch: Epoch) -> Path:
-        """Store an epoch that is made here durably. Raises Conflict when another one has its number already."""
+        """Durably store a locally built epoch.
+
+        Raises:
+            Conflict: A different epoch with the same number exists.
+        """
         self._catch_up()
         if self.has_draft():
             self._note_made(epoch.number)
@@ -98,7 +107,11 @@ class RingStore:
 
     @contextmanager
     def _one_by_one(self) -> Iterator[None]:
-        """Of two processes that make different epochs of one number, a command and the conductor, one is refused."""
+        """Serialize epoch writes.
+
+        If a command and the conductor build different epochs with the same number, the second write
+        is rejected.
+        """
         directory = os.open(self.directory, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
         try:
             fcntl.flock(directory, fcntl.LOCK_EX)
@@ -114,24 +127,34 @@ class RingStore:
         return True
 
     def keep(self, epoch: Epoch) -> None:
-        """Store an epoch that another node told us of; older ones than the last few are removed."""
+        """Store an epoch received from another node and prune old epochs."""
         self._write(epoch)
         self._remove_old()
 
     def publish(self, epoch: Epoch) -> None:
-        """Store an epoch that is made here, for others to hear of. Raises Conflict, OSError."""
+        """Store a locally built epoch for distribution and prune old epochs.
+
+        Raises Conflict or OSError.
+        """
         self.write(epoch)
         self._remove_old()
 
     def go_on_without(
         self,
         lost: Collection[int],
-        named: str,
+        description: str,
         *,
         doubtful: Collection[int] = (),
         accept_loss: bool = False,
     ) -> None:
-        """See that the others can decide without lost devices, or let them with `accept_loss`. Raises Conflict, OSError."""
+        """Check that every partition keeps a majority without the lost devices.
+
+        Otherwise, with `accept_loss`, publish an epoch in which the remaining devices decide alone.
+
+        Raises:
+            Conflict: A majority would be lost and `accept_loss` is not set.
+            OSError: The epoch cannot be written.
+        """
         epoch = self.current()
         count = 0 if epoch is None else epoch.without_majority(lost, doubtful)
         if epoch is None or not count:
@@ -139,21 +162,21 @@ class RingStore:
         if not accept_loss:
             raise Conflict(
                 "NoMajority",
-                f"without {named} no majority is left of the records in {count} of {epoch.part_count} partitions: nothing "
+                f"without {description} no majority is left of the records in {count} of {epoch.part_count} partitions: nothing "
                 "could move away from there, and their newest records may be on the lost devices alone. Bring them "
                 "back if there is any way. If there is none, --accept-loss goes on with what is left",
             )
         self.publish(epoch.going_on_without(lost))
 
     def _remove_old(self) -> None:
-        """But for the one to which the change that is under way could turn back."""
+        """Delete old epochs, except the one that the current change could revert to."""
         goal = self.goal()
         for number in self.numbers()[:-EPOCHS_KEPT]:
             if goal is None or number != goal.from_epoch:
                 (self.directory / file_name(number)).unlink(missing_ok=True)
 
     def lead(self) -> None:
-        """From now on epochs that are not made here are noticed."""
+        """Start tracking locally built epochs, so that foreign epochs are detected."""
         if self._made() is None and self.has_draft():
             self._note_made(max(self.numbers(), default=0))
 
@@ -167,12 +190,16 @@ class RingStore:
         write_durably(self.directory / MADE_NAME, b"%d\n" % number, FILE_MODE)
 
     def _catch_up(self) -> None:
-        """Want what the ring is, when it has gone on without this directory."""
-        made = self._made()
-        if made is None or made >= max(self.numbers(), default=0) or not self.has_draft():
+        """Reset the draft to the current ring if a newer epoch was built elsewhere."""
+        last_built = self._made()
+        if (
+            last_built is None
+            or last_built >= max(self.numbers(), default=0)
+            or not self.has_draft()
+        ):
             return
         epoch = self.current()
-        if epoch is None or epoch.number <= made:
+        if epoch is None or epoch.number <= last_built:
             return
         self.end_goal()
         draft = Draft(epoch.settings, epoch.policies, epoch.devices)
@@ -180,11 +207,11 @@ class RingStore:
         self._note_made(epoch.number)
 
     def has_draft(self) -> bool:
-        """Whether `ring create` was run here."""
+        """Return True if `ring create` was run in this directory."""
         return (self.directory / DRAFT_NAME).exists()
 
     def draft(self) -> Draft:
-        """The wanted state. Raises NotFound before `ring create`, or Corrupt."""
+        """Load the draft. Raises NotFound before `ring create`, or Corrupt."""
         self._catch_up()
         path = self.directory / DRAFT_NAME
         try:
@@ -198,14 +225,21 @@ class RingStore:
         return NotFound("NoRing", text)
 
     def write_draft(self, draft: Draft) -> None:
-        """Replace the wanted state durably."""
+        """Durably replace the draft."""
         self._catch_up()
         self.directory.mkdir(parents=True, exist_ok=True)
         write_durably(self.directory / DRAFT_NAME, encode_draft(draft), FILE_MODE)
         self.lead()
 
     def take_back(self, nodes: Collection[str]) -> bool:
-        """Want the devices of lost nodes again that answer. Raises Conflict while somebody else changes the ring."""
+        """Add the devices of lost nodes that have returned back to the draft.
+
+        Returns:
+            True if `nodes` had any lost devices.
+
+        Raises:
+            Conflict: Another command is changing the ring.
+        """
         if not any(device.node in nodes for device in self.draft().lost):
             return False
         with self.locked():
@@ -213,7 +247,10 @@ class RingStore:
         return True
 
     def goal(self) -> Goal | None:
-        """Where the cluster is on its way to; None when it has arrived. Raises Corrupt."""
+        """Load the current goal, or None if no change is in progress.
+
+        Raises Corrupt for an invalid file.
+        """
         self._catch_up()
         path = self.directory / GOAL_NAME
         try:
@@ -222,16 +259,16 @@ class RingStore:
             return None
 
     def write_goal(self, goal: Goal) -> None:
-        """Set out for another ring, durably."""
+        """Durably store a new goal."""
         self._catch_up()
         write_durably(self.directory / GOAL_NAME, encode_goal(goal), FILE_MODE)
 
     def end_goal(self) -> None:
-        """The cluster has arrived, or does not go on."""
+        """Delete the goal after it was reached or abandoned."""
         (self.directory / GOAL_NAME).unlink(missing_ok=True)
 
     def throttle(self) -> Throttle:
-        """How fast data may move. Raises Corrupt."""
+        """Load the data movement throttle. Raises Corrupt for an invalid file."""
         path = self.directory / THROTTLE_NAME
         try:
             return decode_throttle(path.read_bytes(), str(path))
@@ -239,12 +276,17 @@ class RingStore:
             return Throttle()
 
     def write_throttle(self, throttle: Throttle) -> None:
-        """Let data move at another rate, durably."""
+        """Durably store the data movement throttle."""
         write_durably(self.directory / THROTTLE_NAME, encode_throttle(throttle), FILE_MODE)
 
     @contextmanager
     def locked(self) -> Iterator[None]:
-        """Keep other writers out. Raises Conflict when one is at work, NotFound when there is no such directory."""
+        """Hold the ring's exclusive writer lock.
+
+        Raises:
+            Conflict: Another writer holds the lock.
+            NotFound: The directory does not exist.
+        """
         if not self.directory.is_dir():
             raise self._no_ring()
         with (self.directory / LOCK_NAME).open("a") as lock:
@@ -258,13 +300,13 @@ class RingStore:
 
 
 def local_devices(installation: Installation) -> tuple[Device, ...]:
-    """The devices of this machine in its newest ring."""
+    """Return this node's devices from its newest ring epoch."""
     epoch = RingStore(installation.ring).current()
     return () if epoch is None else devices_of(epoch.devices, installation.config().node)
 
 
 def load_epoch(path: Path) -> Epoch:
-    """Map and verify one ring file. Raises NotFound, or Corrupt naming the file."""
+    """Map and verify a ring file. Raises NotFound, or Corrupt with the file name."""
     try:
         with path.open("rb") as file:
             data = mmap.mmap(file.fileno(), 0, access=mmap.ACCESS_READ)

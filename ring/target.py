@@ -1,21 +1,22 @@
-"""How many partitions every device should hold. Pure.
+"""Target partition counts for every device. Pure.
 
-A device's *share* is its replicas per partition, a fraction of at most 1. Two wishes can conflict:
-shares in proportion to weight, and replicas as far apart as possible. Spreading comes first, so
-that losing one node never takes two of three replicas while a third node exists; `overload` says
-how much more than its weight's share a device may be given for that (None: as much as it takes).
+A device's *share* is its replicas per partition, a fraction of at most 1. Weight-proportional
+shares can conflict with replica dispersion. Dispersion wins, so that one lost node never takes two
+of three replicas while a third node exists. `overload` limits how far a device may exceed its
+weight's share for this (None: no limit).
 
-Two nodes are the exception. Neither can be lost without the other holding a majority, so one of them holds it of
-every partition: then the other one may go. It is the one that was there first, unless the other has twice its weight.
+With two nodes, one node holds the majority of every partition, so that the other may fail. This is
+the older node, unless the other has twice its weight.
 
-Shares become whole partitions by rounding down the tree, always to the floor or the ceiling, and
-towards what a place already holds, so that rounding never moves data. Every place then has the
-bounds that each single partition must respect there: floor and ceiling of its share. An assignment
-that meets all bounds and all totals always exists: lay the devices in tree order on a line, each as
-long as its total, and let partition p take the points p, p + P, p + 2P, ...; every place is an
-interval and so gets floor or ceiling of its share from every partition.
+Shares are rounded to the floor or ceiling down the tree, towards each failure domain's current
+count, so rounding never moves data. Each partition must then stay between the floor and ceiling of
+every domain's share.
 
-All arithmetic is exact (fractions), so equal input gives equal output on every machine.
+A valid assignment always exists. Lay the devices on a line in tree order, each as long as its
+total, and give partition p the points p, p + P, p + 2P, and so on. Every domain is an interval, so
+it gets the floor or ceiling of its share from every partition.
+
+All arithmetic uses exact fractions, so the output is the same on every machine.
 """
 
 from __future__ import annotations
@@ -33,7 +34,10 @@ ONE = Fraction(1)
 
 @dataclass(frozen=True, slots=True)
 class Goal:
-    """Whole numbers per level and place: replicas in all, and the fewest and most per partition."""
+    """Integer targets per level and failure domain.
+
+    `total` counts all replicas, and `low` and `high` bound the replicas per partition.
+    """
 
     total: tuple[tuple[int, ...], ...]
     low: tuple[tuple[int, ...], ...]
@@ -43,7 +47,7 @@ class Goal:
 def device_shares(
     tree: Tree, weights: Sequence[float], width: int, *, overload: float | None
 ) -> list[Fraction]:
-    """Replicas per partition wanted on each device, summing to `width`.
+    """Return each device's target replicas per partition, summing to `width`.
 
     At least `width` devices must have a positive weight.
     """
@@ -59,7 +63,7 @@ def device_shares(
 
 
 def weight_shares(weights: Sequence[float], width: int) -> list[Fraction]:
-    """Replicas per partition by weight alone; no device may have more than one."""
+    """Return each device's replicas per partition by weight alone, capped at one."""
     exact = [Fraction(weight) for weight in weights]
     highs = [ONE if weight else ZERO for weight in exact]
     return _divide(Fraction(width), exact, [ZERO] * len(exact), highs)
@@ -68,7 +72,7 @@ def weight_shares(weights: Sequence[float], width: int) -> list[Fraction]:
 def partition_goal(
     tree: Tree, shares: Sequence[Fraction], part_count: int, counts: Sequence[int]
 ) -> Goal:
-    """Round shares to whole partitions, down the tree, leaning towards the current `counts`."""
+    """Round shares to whole partitions down the tree, favouring the current `counts`."""
     totals: list[list[int]] = []
     above = [int(sum(shares) * part_count)]
     for level in range(len(LEVELS)):
@@ -77,12 +81,12 @@ def partition_goal(
         totals.append([0] * tree.place_count(level))
         for parent, children in enumerate(tree.children(level)):
             rounded = _round(
-                [exact[place] for place in children],
-                [current[place] for place in children],
+                [exact[domain] for domain in children],
+                [current[domain] for domain in children],
                 above[parent],
             )
-            for place, total in zip(children, rounded, strict=True):
-                totals[level][place] = total
+            for domain, total in zip(children, rounded, strict=True):
+                totals[level][domain] = total
         above = totals[level]
     return Goal(
         total=tuple(tuple(row) for row in totals),
@@ -92,9 +96,9 @@ def partition_goal(
 
 
 def even_bounds(capacities: Sequence[int], amount: int) -> tuple[list[int], list[int]]:
-    """Fewest and most of `amount` replicas that each place may take when spread evenly.
+    """Return each domain's minimum and maximum when `amount` replicas spread evenly.
 
-    `capacities` are devices per place; the sum must reach `amount`.
+    `capacities` holds the device count per domain and must sum to at least `amount`.
     """
     top = max(capacities, default=0)
     level = 0
@@ -105,7 +109,7 @@ def even_bounds(capacities: Sequence[int], amount: int) -> tuple[list[int], list
 
 
 def _spread_shares(tree: Tree, by_weight: Sequence[Fraction], width: int) -> list[Fraction]:
-    """Divide `width` down the tree, evenly first and by weight within what evenness leaves."""
+    """Divide `width` down the tree, evenly first and then by weight within the bounds."""
     usable = [1 if share else 0 for share in by_weight]
     two_nodes = sum(map(bool, tree.gather(LEVELS.index("node"), usable))) == 2
     above = [Fraction(width)]
@@ -115,31 +119,36 @@ def _spread_shares(tree: Tree, by_weight: Sequence[Fraction], width: int) -> lis
         capacities = tree.gather(level, usable)
         amounts = [ZERO] * tree.place_count(level)
         for parent, children in enumerate(tree.children(level)):
-            lows, highs = even_bounds([capacities[place] for place in children], int(above[parent]))
+            lows, highs = even_bounds(
+                [capacities[domain] for domain in children], int(above[parent])
+            )
             divided = _divide(
                 above[parent],
-                [weights[place] for place in children],
+                [weights[domain] for domain in children],
                 [Fraction(low) for low in lows],
                 [Fraction(high) for high in highs],
             )
             if two_nodes and LEVELS[level] != "device":
                 first = tree.member[level][usable.index(1)]
                 divided = _whole(divided, children.index(first) if first in children else None)
-            for place, amount in zip(children, divided, strict=True):
-                amounts[place] = amount
+            for domain, amount in zip(children, divided, strict=True):
+                amounts[domain] = amount
         above = amounts
-    return [amounts[place] for place in tree.member[-1]]
+    return [amounts[domain] for domain in tree.member[-1]]
 
 
 def _whole(parts: list[Fraction], first: int | None) -> list[Fraction]:
-    """The same sum in whole numbers, of at most two parts that are not: `first` is rounded up."""
-    return [Fraction(ceil(one) if n == first else floor(one)) for n, one in enumerate(parts)]
+    """Round up the part at `first` and round down the others.
+
+    This preserves the sum when at most two parts are fractional.
+    """
+    return [Fraction(ceil(part) if n == first else floor(part)) for n, part in enumerate(parts)]
 
 
 def _gather(tree: Tree, level: int, values: Sequence[Fraction]) -> list[Fraction]:
     sums = [ZERO] * tree.place_count(level)
-    for place, value in zip(tree.member[level], values, strict=True):
-        sums[place] += value
+    for domain, value in zip(tree.member[level], values, strict=True):
+        sums[domain] += value
     return sums
 
 
@@ -149,10 +158,10 @@ def _divide(
     lows: Sequence[Fraction],
     highs: Sequence[Fraction],
 ) -> list[Fraction]:
-    """Split `amount` in proportion to weight, each part kept within its bounds.
+    """Split `amount` in proportion to weight, keeping each part within its bounds.
 
-    Fixes the parts on the side whose overshoot is larger and divides the rest again; each turn
-    fixes at least one part.
+    Each iteration clamps the parts on the side with the larger overshoot and divides the remainder
+    again, so it fixes at least one part.
     """
     parts = [low if low == high else ZERO for low, high in zip(lows, highs, strict=True)]
     free = [index for index, low in enumerate(lows) if low != highs[index]]
@@ -160,13 +169,13 @@ def _divide(
     while free:
         weight_sum = sum((weights[index] for index in free), ZERO)
         rate = rest / weight_sum
-        wish = {index: weights[index] * rate for index in free}
-        above = {index: highs[index] for index in free if wish[index] > highs[index]}
-        below = {index: lows[index] for index in free if wish[index] < lows[index]}
-        over = sum((wish[index] - bound for index, bound in above.items()), ZERO)
-        under = sum((bound - wish[index] for index, bound in below.items()), ZERO)
+        ideal = {index: weights[index] * rate for index in free}
+        above = {index: highs[index] for index in free if ideal[index] > highs[index]}
+        below = {index: lows[index] for index in free if ideal[index] < lows[index]}
+        over = sum((ideal[index] - bound for index, bound in above.items()), ZERO)
+        under = sum((bound - ideal[index] for index, bound in below.items()), ZERO)
         if over == under:
-            for index, part in (wish | above | below).items():
+            for index, part in (ideal | above | below).items():
                 parts[index] = part
             break
         fixed = above if over > under else below
@@ -178,7 +187,10 @@ def _divide(
 
 
 def _round(exact: Sequence[Fraction], current: Sequence[int], total: int) -> list[int]:
-    """Floors, and ceilings for as many as `total` needs: first where the data already is."""
+    """Round down, then round up enough values to reach `total`.
+
+    Domains that already hold the data are rounded up first.
+    """
     floors = [value.numerator // value.denominator for value in exact]
     missing = total - sum(floors)
     order = sorted(

@@ -1,7 +1,7 @@
-"""Failure domains as a tree: root, region, zone, node, device. Pure.
+"""Failure domain tree: root, region, zone, node, device. Pure.
 
-A *place* is a vertex of the tree below the root. On each of the four levels places are numbered
-from 0 in the order of their names, so equal device lists always give equal numbers.
+Every vertex below the root is a failure domain, called a *place* in the code. On each of the four
+levels, domains are numbered from 0 in name order, so equal device lists always give equal numbers.
 """
 
 from __future__ import annotations
@@ -16,11 +16,11 @@ LEVELS = ("region", "zone", "node", "device")
 
 @dataclass(frozen=True, slots=True)
 class Tree:
-    """Which place holds which device.
+    """Mapping of devices to failure domains.
 
-    `member[level][device]` is the place of the device at that position of the list; on the last
-    level it is the device's own place. `parent[level][place]` is the place one level up (0, the
-    root, for regions).
+    `member[level][device]` is the domain of the device at that list position. On the last level, it
+    is the device itself. `parent[level][domain]` is the domain one level up, which for regions is
+    the root, 0.
     """
 
     member: tuple[tuple[int, ...], ...]
@@ -28,38 +28,38 @@ class Tree:
 
     @property
     def device_count(self) -> int:
-        """Leaves of the tree."""
+        """Number of devices, which are the leaves of the tree."""
         return len(self.member[0])
 
     def place_count(self, level: int) -> int:
-        """Places on one level."""
+        """Return the number of failure domains on one level."""
         return len(self.parent[level])
 
     def children(self, level: int) -> list[list[int]]:
-        """Places of `level`, grouped by their parent one level up."""
+        """Return the domains of `level`, grouped by their parent."""
         above = self.place_count(level - 1) if level else 1
         groups: list[list[int]] = [[] for _ in range(above)]
-        for place, parent in enumerate(self.parent[level]):
-            groups[parent].append(place)
+        for domain, parent in enumerate(self.parent[level]):
+            groups[parent].append(domain)
         return groups
 
     def gather(self, level: int, values: Iterable[int]) -> list[int]:
-        """Sum per-device numbers into the places of one level."""
+        """Sum per-device values into the domains of one level."""
         sums = [0] * self.place_count(level)
-        for place, value in zip(self.member[level], values, strict=True):
-            sums[place] += value
+        for domain, value in zip(self.member[level], values, strict=True):
+            sums[domain] += value
         return sums
 
 
 def grow(devices: Sequence[Device]) -> Tree:
-    """The tree of a device list."""
+    """Build the failure domain tree of a device list."""
     names = [(device.region, device.zone, device.node, device.id) for device in devices]
     member: list[tuple[int, ...]] = []
     parent: list[tuple[int, ...]] = []
     above: dict[tuple[object, ...], int] = {(): 0}
     for level in range(len(LEVELS)):
         keys = sorted({name[: level + 1] for name in names})
-        numbers: dict[tuple[object, ...], int] = {key: place for place, key in enumerate(keys)}
+        numbers: dict[tuple[object, ...], int] = {key: number for number, key in enumerate(keys)}
         member.append(tuple(numbers[name[: level + 1]] for name in names))
         parent.append(tuple(above[key[:-1]] for key in keys))
         above = numbers

@@ -1,4 +1,4 @@
-"""A simulated cluster: the real objectd and store code, wired to simulated disks and network."""
+"""Simulated cluster: the real objectd and store code on simulated disks and links."""
 
 from __future__ import annotations
 
@@ -41,7 +41,7 @@ REPAIR_S = 1.0
 SWEEP_S = 0.7
 SWEEP_OLDER_US = 300_000
 CONDUCT_S = 0.7
-SLICE_BLOBS = 12  # so that a pass takes several
+SLICE_BLOBS = 12  # Small enough that a sweep pass needs several slices.
 POLICIES = (
     Policy(0, "replicated-3", "replicated", replicas=3, is_default=True),
     Policy(1, "erasure-2-1", "erasure", data=2, parity=1, codec="zfec"),
@@ -49,18 +49,21 @@ POLICIES = (
 
 
 def process_name(number: int, each: int = 1) -> str:
-    """The process that serves a device, where each has so many."""
+    """Return the name of the process serving a device, with `each` devices per process."""
     return f"o{number - number % each}"
 
 
 def ring_device(number: int, each: int = 1) -> RingDevice:
-    """A device; `each` process has so many of them."""
+    """Return the ring entry for a device, with `each` devices per process."""
     name, process = f"o{number}", process_name(number, each)
     return RingDevice(number, name, 1, 1, process, f"tcp:{process}:{PORT}", f"/{name}", 1.0)
 
 
 def make_draft(count: int, copies: int = COPIES, each: int = 1) -> Draft:
-    """A ring of `count` devices, `each` so many to a process; with fewer `copies` it is that of a cloud that began with so many disks."""
+    """Return a draft of `count` devices, with `each` devices per process.
+
+    A lower `copies` gives the ring of a cloud that started with that many disks.
+    """
     devices = tuple(ring_device(number, each) for number in range(count))
     few = Policy(0, f"replicated-{copies}", "replicated", replicas=copies, is_default=True)
     policies = POLICIES if copies == COPIES else (few,)
@@ -68,7 +71,7 @@ def make_draft(count: int, copies: int = COPIES, each: int = 1) -> Draft:
 
 
 class ProxyNode:
-    """One proxy: a store client with a clock of its own."""
+    """Simulated proxy: a store client with its own clock."""
 
     def __init__(self, cluster: SimCluster, number: int) -> None:
         self._cluster = cluster
@@ -80,7 +83,7 @@ class ProxyNode:
         self.compared: Compared = {}
 
     def start(self) -> None:
-        """Connect."""
+        """Start the proxy and connect it to the cluster."""
         self._cluster.loop.run_as(self.name, self._start)
 
     def _start(self) -> None:
@@ -101,7 +104,7 @@ class ProxyNode:
 
     @property
     def epoch(self) -> Epoch:
-        """The ring that this proxy uses."""
+        """Ring epoch that this proxy currently uses."""
         assert self._links is not None
         return self._links.epoch
 
@@ -111,7 +114,7 @@ class ProxyNode:
             await self.repair()
 
     async def repair(self) -> PassResult:
-        """One pass of the repair agent."""
+        """Run one pass of the repair agent."""
         assert self._links is not None
         assert self.store is not None
         return await one_pass(self._links, self.store, Throttle(), compared=self.compared)
@@ -125,20 +128,20 @@ class ProxyNode:
                 await self.sweep()
 
     async def heal(self) -> None:
-        """Replace what devices have found bad."""
+        """Replace the data that devices have reported as corrupt."""
         assert self._links is not None
         assert self.store is not None
         await heal(self._links, self.store, Throttle())
 
     async def reclaim(self, older_than_us: int) -> Reclaimed:
-        """One pass over the tombstones."""
+        """Run one pass of tombstone reclamation."""
         assert self._links is not None
         broken = frozenset(self._cluster.broken)
         sweep = Tombstones(self._links, Throttle(), older_than_us=older_than_us, broken=broken)
         return await sweep.one_pass()
 
     async def sweep(self) -> Swept:
-        """One pass of the orphan sweep."""
+        """Run one pass of the orphan sweep."""
         assert self._links is not None
         broken = frozenset(self._cluster.broken)
         return await Orphans(
@@ -146,21 +149,24 @@ class ProxyNode:
         ).one_pass()
 
     def kill(self) -> None:
-        """End at once; what its clients were doing has no answer."""
+        """Kill the proxy immediately. Requests in flight get no response."""
         self._cluster.net.cut_node(self.name)
         self._cluster.loop.cancel_node(self.name)
         self.store = None
 
 
 class KeeperNode:
-    """The node that keeps the ring and leads its changes; epochs and goal outlive its processes."""
+    """Simulated primary node, which stores the ring and drives ring changes.
+
+    Its epochs and goal survive process restarts.
+    """
 
     def __init__(self, cluster: SimCluster) -> None:
         self._cluster = cluster
         self.name = "k0"
         self.goal: Draft | None = None
         self.epoch = cluster.epoch
-        self.made: list[int] = []  # numbers of the epochs that it has published
+        self.made: list[int] = []  # Numbers of the published epochs.
         self.paused = False
         self.turning_back = False
         self.progress: Progress | None = None
@@ -169,30 +175,30 @@ class KeeperNode:
 
     @property
     def active(self) -> bool:
-        """There is a goal."""
+        """True if a ring change is in progress."""
         return self.goal is not None
 
     @property
     def wanted(self) -> set[int] | None:
-        """Ids of the devices of the goal."""
+        """IDs of the devices in the goal, or None without a goal."""
         return None if self.goal is None else {device.id for device in self.goal.devices}
 
     def newest(self) -> Epoch:
-        """The newest epoch on disk."""
+        """Return the newest stored epoch."""
         return self.epoch
 
     def publish(self, epoch: Epoch) -> None:
-        """Keep it."""
+        """Store a locally built epoch."""
         self.epoch = epoch
         self.made.append(epoch.number)
 
     def keep(self, epoch: Epoch) -> None:
-        """Keep what others had, and forget what was under way before."""
+        """Store an epoch received from another node and discard the current goal."""
         self.epoch = epoch
         self.goal = None
 
     async def next_epoch(self) -> Epoch | None:
-        """The next one on the way to the goal, which is then forgotten."""
+        """Return the next epoch towards the goal, or clear the goal once it is reached."""
         assert self.goal is not None
         following = next_epoch(self.goal.as_wide_as(self.epoch), self.epoch)
         if following is None:
@@ -200,7 +206,7 @@ class KeeperNode:
         return following
 
     def start(self) -> None:
-        """Connect and conduct."""
+        """Connect to the cluster and start the conductor."""
         self._cluster.loop.run_as(self.name, self._start)
 
     def _start(self) -> None:
@@ -218,14 +224,14 @@ class KeeperNode:
         self.progress = progress
 
     def kill(self) -> None:
-        """End at once; the disk stays."""
+        """Kill the node immediately. Its stored state survives."""
         self.up = False
         self._cluster.net.cut_node(self.name)
         self._cluster.loop.cancel_node(self.name)
 
 
 class SimCluster:
-    """Nodes, proxies and the network between them, all from one seed."""
+    """Storage nodes, proxies and their network, all driven by one seed."""
 
     def __init__(  # noqa: PLR0913
         self,
@@ -247,7 +253,8 @@ class SimCluster:
         self.sweeping = repairing
         self.faults = faults
         self.broken = broken
-        self.forgotten: list[str] = []  # by devices that take part as if they knew everything
+        # Records lost by devices that still vote as if their data were complete.
+        self.forgotten: list[str] = []
         self._rng = random.Random(seed)
         self.net = Net(loop, self.fork_rng(), faults)
         self.draft = make_draft(nodes, copies, faults.devices_each)
@@ -266,16 +273,19 @@ class SimCluster:
         self.keeper = KeeperNode(self) if spares else None
 
     def fork_rng(self) -> random.Random:
-        """A generator of its own for one part, so that parts do not disturb each other's draws."""
+        """Return an independent random generator for one component.
+
+        Components therefore do not affect each other's random draws.
+        """
         return random.Random(self._rng.getrandbits(64))
 
     @property
     def newest(self) -> Epoch:
-        """The newest ring that was published."""
+        """Newest published ring epoch."""
         return self.epoch if self.keeper is None else self.keeper.epoch
 
     def draw_skew_us(self) -> int:
-        """Clock error of a node."""
+        """Return a random clock skew for a node, in microseconds."""
         return int((self._rng.random() * 2 - 1) * self.faults.skew_s * 1e6)
 
     def start(self) -> None:
@@ -288,7 +298,7 @@ class SimCluster:
             self.keeper.start()
 
     def calm(self) -> None:
-        """Stop all faults: heal the network, restart what is down."""
+        """Clear all faults, heal the network and restart stopped processes."""
         self.sweeping = False
         self.faults = Faults(latency_s=self.faults.latency_s, disk_s=self.faults.disk_s)
         self.net.faults = self.faults
@@ -307,5 +317,5 @@ class SimCluster:
             self.keeper.start()
 
     def on(self, node: str, work: Callable[[], object]) -> object:
-        """Run a function as part of a node."""
+        """Run a function in the context of a node."""
         return self.loop.run_as(node, work)

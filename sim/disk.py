@@ -1,7 +1,7 @@
-"""Simulated disks: what is synced survives; of what is not, a crash keeps some sectors and loses others.
+"""Simulated disks, on which a crash preserves synced data and tears unsynced data.
 
-A `DiskState` is the hardware and outlives crashes; a `SimDisk` is one process run's handle on it and dies
-with the process, so that code left over from a dead process can change nothing.
+A `DiskState` models the hardware and survives crashes. A `SimDisk` is one process's handle on it
+and dies with that process, so leftover code of a dead process cannot change the disk.
 """
 
 from __future__ import annotations
@@ -20,52 +20,54 @@ SECTOR_BYTES = 512
 
 
 class DiskState:
-    """The durable state of one device: files by path, and what of them is synced."""
+    """State of one device: its files by path and which parts are synced."""
 
     def __init__(self, rng: random.Random, faults: Faults, capacity_bytes: int = 1 << 30) -> None:
         self.rng = rng
         self.faults = faults
         self.capacity_bytes = capacity_bytes
         self.files: dict[str, bytearray] = {}
-        self.holes: dict[str, dict[int, int]] = {}  # path -> length by offset, without space
-        self.unsynced: dict[str, int] = {}  # path -> offset from which bytes are not synced
-        self.dropped: dict[
-            str, int
-        ] = {}  # path -> offset of pages that a failed write left clean in memory
-        self.skip_sync = False  # a mutant: fdatasync that does nothing
-        self.ahead_bytes = 0  # zeros that are written behind whatever is appended
-        self.unreadable: dict[str, range] = {}  # path -> bytes whose sectors have gone bad
-        self.write_errno = 0  # what every append fails with, once it has written a part
-        self.away = False  # unplugged
-        self.trust_cache = False  # a mutant: what a failed write left in memory counts as written
+        # Path -> {offset: length} of holes, which use no space.
+        self.holes: dict[str, dict[int, int]] = {}
+        self.unsynced: dict[str, int] = {}  # Path -> offset of the first unsynced byte.
+        # Path -> offset of the pages that a failed write left marked clean in the page cache.
+        self.dropped: dict[str, int] = {}
+        self.skip_sync = False  # Mutant: fdatasync does nothing.
+        self.ahead_bytes = 0  # Number of zero bytes written after each append.
+        self.unreadable: dict[str, range] = {}  # Path -> byte range with bad sectors.
+        # If set, every append fails with this errno after a partial write.
+        self.write_errno = 0
+        self.away = False  # The disk is unplugged.
+        self.trust_cache = False  # Mutant: cached data from a failed write counts as written.
 
     def wipe(self) -> None:
-        """Lose everything."""
+        """Erase all files."""
         self.files.clear()
         self.holes.clear()
         self.unsynced.clear()
         self.dropped.clear()
 
     def copy(self) -> dict[str, bytes]:
-        """All files as they are now."""
+        """Return a copy of all files."""
         return {path: bytes(data) for path, data in self.files.items()}
 
     def segments(self) -> list[bytearray]:
-        """What is in the log."""
+        """Return the contents of the log segments in order."""
         return [data for path, data in sorted(self.files.items()) if path.endswith(".seg")]
 
     def used_bytes(self) -> int:
-        """Bytes in all files."""
+        """Return the total size of all files, excluding holes."""
         return sum(map(len, self.files.values())) - sum(
             length for holes in self.holes.values() for length in holes.values()
         )
 
     def rot(self) -> str:
-        """Spoil something that was durable long ago; returns what was hit.
+        """Corrupt old, durable data and return a description of the damage.
 
-        Most often a bit flips in the body of a record, else anywhere, or a whole sector is lost, or the end of a sealed segment.
+        Usually a bit flips in a record body. Otherwise a bit flips anywhere, a sector is lost, or a
+        sealed segment is truncated.
         """
-        found = [
+        candidates = [
             (path, *record)
             for path, data in sorted(self.files.items())
             if path.endswith(".seg")
@@ -73,10 +75,10 @@ class DiskState:
         ]
         wild = self.rng.random() < self.faults.wild_rot_rate
         if not wild:
-            found = [one for one in found if one[2] < one[3]]
-        if not found:
+            candidates = [candidate for candidate in candidates if candidate[2] < candidate[3]]
+        if not candidates:
             return ""
-        path, start, body, end = self.rng.choice(found)
+        path, start, body, end = self.rng.choice(candidates)
         at = self.rng.randrange(start if wild else body, end)
         data = self.files[path]
         if wild and self.rng.random() < 0.5:
@@ -84,20 +86,23 @@ class DiskState:
                 del data[start + 1 :]
                 return f"{path} from byte {start + 1} on"
             at -= at % SECTOR_BYTES
-            end = min(at + SECTOR_BYTES, max(end for one, *_, end in found if one == path))
+            end = min(
+                at + SECTOR_BYTES,
+                max(end for record_path, *_, end in candidates if record_path == path),
+            )
             data[at:end] = bytes(end - at)
             return f"{path} sector at {at}"
         data[at] ^= 1 << self.rng.randrange(8)
         return f"{path} byte {at}"
 
     def cut_at_damage(self) -> None:
-        """A mutant: whatever is behind a record that cannot be read counts as torn."""
+        """Truncate each segment at its first unreadable record, as if torn (a mutant)."""
         for path, data in self.files.items():
             if path.endswith(".seg"):
                 del data[_whole_bytes(data) :]
 
     def crash(self) -> None:
-        """Lose or tear what was not synced."""
+        """Lose or tear unsynced data."""
         for path, start in self.dropped.items():
             if path in self.files:
                 del self.files[path][start:]
@@ -112,14 +117,14 @@ class DiskState:
                 keep = max(keep, start)
             del data[keep:]
             for sector in range(start, keep, SECTOR_BYTES):
-                if self.rng.random() < 0.1:  # a sector in the middle never made it
+                if self.rng.random() < 0.1:  # A sector in the middle was never written.
                     end = min(sector + SECTOR_BYTES, keep)
                     data[sector:end] = bytes(end - sector)
         self.unsynced.clear()
 
 
 def _headers(data: bytearray) -> Iterator[tuple[int, records.RecordHeader]]:
-    """Records from the first one on, up to one whose header cannot be read."""
+    """Yield record offsets and headers up to the first unreadable header."""
     offset = 0
     while offset + records.HEADER_BYTES <= len(data):
         try:
@@ -135,7 +140,7 @@ def _whole_bytes(data: bytearray) -> int:
 
 
 def _old_records(data: bytearray) -> list[tuple[int, int, int]]:
-    """Where records and their bodies begin and end, those of a segment's last two groups left out."""
+    """Return (start, body start, end) of each record before the last two groups."""
     groups: list[list[tuple[int, int, int]]] = [[]]
     for offset, header in _headers(data):
         if header.kind == records.GROUP:
@@ -146,42 +151,42 @@ def _old_records(data: bytearray) -> list[tuple[int, int, int]]:
 
 
 class SimDisk:
-    """One process run's view of a platter."""
+    """One process's handle on a simulated disk."""
 
     def __init__(self, platter: DiskState) -> None:
         self.platter = platter
         self.dead = False
-        self.gone = False  # under a process that lives
+        self.gone = False  # The disk was unplugged while the process kept running.
 
     def check(self) -> None:
-        """Raises OSError when the disk has gone away, or fails."""
+        """Raise OSError if the disk has been unplugged."""
         if self.gone:
             raise OSError(errno.EIO, "the device is gone")
 
     def make_directory(self, path: str) -> None:
-        """Directories need no state."""
+        """Do nothing, because simulated directories have no state."""
         del path
 
     def list_directory(self, path: str) -> list[str]:
-        """Names directly below a path."""
+        """Return the names directly under a path."""
         self.check()
         prefix = path + "/"
         inside = (name[len(prefix) :] for name in self.platter.files if name.startswith(prefix))
         return sorted({name.partition("/")[0] for name in inside})
 
     def shared_path(self, path: str) -> str:
-        """Nobody else can open it."""
+        """Return an empty path, because other processes cannot open simulated files."""
         del path
         return ""
 
     def open_append(self, path: str) -> SimFile:
-        """Open or create."""
+        """Open a file for appending, creating it if necessary."""
         self.check()
         self.platter.files.setdefault(path, bytearray())
         return SimFile(self, path)
 
     def remove(self, path: str) -> None:
-        """Unlink."""
+        """Delete a file."""
         self.check()
         if not self.dead:
             self.platter.files.pop(path, None)
@@ -189,13 +194,13 @@ class SimDisk:
             self.platter.unsynced.pop(path, None)
 
     def read_file(self, path: str) -> bytes | None:
-        """Whole file."""
+        """Return a file's contents, or None if it does not exist."""
         self.check()
         data = self.platter.files.get(path)
         return None if data is None else bytes(data)
 
     def write_file(self, path: str, data: bytes) -> None:
-        """Replace."""
+        """Replace a file's contents."""
         self.check()
         if self.platter.write_errno and not self.dead:
             raise OSError(self.platter.write_errno, "the device fails")
@@ -203,24 +208,24 @@ class SimDisk:
             self.platter.files[path] = bytearray(data)
 
     def free_bytes(self) -> int:
-        """Capacity minus use."""
+        """Return the capacity minus the used bytes."""
         return self.platter.capacity_bytes - self.platter.used_bytes()
 
     def file_system(self) -> str:
-        """Each disk has its own."""
+        """Return an empty ID, because simulated disks do not share a file system."""
         return ""
 
     def set_aside(self) -> int:
-        """Nobody else writes here."""
+        """Return 0, because nothing else writes to a simulated disk."""
         return 0
 
     def stalled(self) -> bool:
-        """Simulated processes have one disk each, for which they wait."""
+        """Return False, because a simulated process has one disk and waits for it."""
         return False
 
 
 class SimFile:
-    """An append-only file on a platter."""
+    """Append-only file on a simulated disk."""
 
     def __init__(self, disk: SimDisk, path: str) -> None:
         self._disk = disk
@@ -229,7 +234,7 @@ class SimFile:
 
     @property
     def size(self) -> int:
-        """Bytes known to be in the file."""
+        """Number of bytes known to be in the file."""
         return self._size
 
     def _alive(self) -> bytearray:
@@ -239,7 +244,7 @@ class SimFile:
         return data
 
     async def append_synced(self, buffers: Sequence[Buffer]) -> None:
-        """Write at once, be durable a little later; a crash in between tears."""
+        """Write immediately and sync after a delay. A crash in between tears the write."""
         platter = self._disk.platter
         blob = b"".join(bytes(buffer) for buffer in buffers)
         data = self._alive()
@@ -264,26 +269,26 @@ class SimFile:
         self._size = start + len(blob)
 
     def append_now(self, buffers: Sequence[Buffer]) -> bool:
-        """Every sync takes time here, in which something may happen."""
+        """Return False, so that every sync takes time and faults can occur during it."""
         del buffers
         return False
 
     def read_cached(self, offset: int, length: int) -> bytes | None:
-        """Sometimes the bytes are not in memory."""
+        """Read from the page cache, or return None for a random cache miss."""
         if self._disk.platter.rng.random() < 0.2:
             return None
         return self.read_now(offset, length)
 
     def will_read(self, offset: int, length: int) -> None:
-        """Changes nothing."""
+        """Ignore the read-ahead hint."""
 
     async def read(self, offset: int, length: int) -> bytes:
-        """Read after a delay."""
+        """Read after a simulated disk delay."""
         await asyncio.sleep(self._disk.platter.faults.disk_s)
         return self.read_now(offset, length)
 
     def read_now(self, offset: int, length: int) -> bytes:
-        """Read at once."""
+        """Read without delay."""
         end = min(offset + length, self._size)
         bad = self._disk.platter.unreadable.get(self._path, range(0))
         if max(offset, bad.start) < min(end, bad.stop):
@@ -292,7 +297,7 @@ class SimFile:
             return bytes(data[offset:end])
 
     def settle(self, offset: int) -> None:
-        """What a failed write left in memory alone is gone."""
+        """Discard data that a failed write left only in the page cache."""
         platter = self._disk.platter
         if platter.trust_cache:
             return
@@ -303,7 +308,7 @@ class SimFile:
         del offset
 
     async def punch(self, holes: Sequence[tuple[int, int]]) -> bool:
-        """Zeros, which take no space."""
+        """Punch holes, which read as zeros and use no space."""
         data = self._alive()
         for offset, length in holes:
             data[offset : offset + length] = bytes(length)
@@ -311,15 +316,15 @@ class SimFile:
         return True
 
     async def seal(self) -> None:
-        """Cut and sync."""
+        """Truncate the file to its known size and sync it."""
         self.truncate(self._size)
 
     def named(self) -> bool:
-        """It has not been removed."""
+        """Return True if the file has not been removed."""
         return not self._disk.gone and self._path in self._disk.platter.files
 
     def truncate(self, length: int) -> None:
-        """Cut and sync."""
+        """Truncate the file and sync it."""
         if length <= self._disk.platter.dropped.get(self._path, -1):
             del self._disk.platter.dropped[self._path]
         del self._alive()[length:]
@@ -328,4 +333,4 @@ class SimFile:
         self._size = length
 
     def close(self) -> None:
-        """Nothing to release."""
+        """Do nothing, because a simulated file holds no resources."""

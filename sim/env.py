@@ -1,4 +1,4 @@
-"""`Env` of a simulated process: a wall clock with skew, seeded chance, inline work."""
+"""`Env` for simulated processes: skewed clock, seeded randomness and no threads."""
 
 from __future__ import annotations
 
@@ -14,7 +14,10 @@ EPOCH_US = 1_700_000_000_000_000
 
 
 class SimEnv:
-    """Clock and chance of one node. `skew_us` is added to the true time; `broken` are the rules that are left out."""
+    """Clock and random source of one node.
+
+    `skew_us` is added to the true time. `broken` names the rules that mutants disable.
+    """
 
     def __init__(
         self,
@@ -29,38 +32,38 @@ class SimEnv:
         self.broken = broken
 
     def wall_us(self) -> int:
-        """Virtual wall clock of this node."""
+        """Return this node's virtual wall clock time in microseconds."""
         return EPOCH_US + int(self._loop.now * 1e6) + self.skew_us
 
     def random_bytes(self, count: int) -> bytes:
-        """Seeded bytes."""
+        """Return `count` seeded random bytes."""
         return self._rng.randbytes(count)
 
     def random(self) -> float:
-        """Uniform in [0, 1)."""
+        """Return a uniform random number in [0, 1)."""
         return self._rng.random()
 
     async def offload(self, function: Callable[[], T], *, idle: bool = False) -> T:
-        """Run inline, one turn later."""
+        """Run the function inline after one event loop iteration."""
         del idle
         await asyncio.sleep(0)
         return function()
 
     def step_aside(self) -> None:
-        """Every simulated process has its own processor."""
+        """Do nothing, because every simulated process has its own CPU."""
 
     def open_shared(self, path: str) -> None:
-        """Every simulated process is on a machine of its own."""
+        """Return None, because every simulated process runs on its own machine."""
         del path
 
     def share_memory(self, size: int) -> None:
-        """See `open_shared`."""
+        """Return None, because simulated processes cannot share memory."""
         del size
 
     def open_memory(self, handle: str) -> None:
-        """See `open_shared`."""
+        """Return None, because simulated processes cannot share memory."""
         del handle
 
     def quirk(self, name: str) -> bool:
-        """Whether a rule is left out."""
+        """Return True if the named rule is disabled by a mutant."""
         return name in self.broken

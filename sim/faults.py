@@ -1,7 +1,7 @@
-"""Which faults a seed has, and how often: swarm options. Pure.
+"""Swarm testing options: the fault kinds and rates for each seed. Pure.
 
-Each seed switches each kind of fault on or off and draws its rates, so that rare combinations come up far
-more often than with one fixed mix.
+Each seed enables or disables each kind of fault and draws its rates. Rare combinations therefore
+occur far more often than with one fixed mix.
 """
 
 from __future__ import annotations
@@ -11,7 +11,7 @@ from typing import NamedTuple
 
 
 class Faults(NamedTuple):
-    """Rates are probabilities, times are seconds."""
+    """Fault settings. Rates are probabilities and times are seconds."""
 
     latency_s: float = 0.0005
     spike_rate: float = 0.0
@@ -31,32 +31,35 @@ class Faults(NamedTuple):
     slow_node_rate: float = 0.0
     ring_every_s: float = 0.0
     rot_every_s: float = 0.0
-    wipe_after_s: float = 0.0  # a device loses everything, once
+    wipe_after_s: float = 0.0  # One device loses all of its data, once.
     full_every_s: float = 0.0
-    wild_rot_rate: float = 0.0  # of what rots: anything, sectors too, not just a bit of some body
+    # Fraction of corruptions that hit anywhere, including whole sectors, instead of one bit in a
+    # body.
+    wild_rot_rate: float = 0.0
     write_error_every_s: float = (
-        0.0  # a disk fails writes for a while, and loses what was on its way
+        0.0  # A disk temporarily fails writes and loses the data in flight.
     )
-    unplug_every_s: float = 0.0  # a disk goes away under its process, and returns
-    older_copy_after_s: float = 0.0  # the disk that is going bad is put back to a copy of earlier
-    clock_jump_every_s: float = 0.0  # a clock is wrong by years for a moment
-    devices_each: int = 1  # in one process
-    processes_each: int = 1  # on one machine
-    compact_every_s: float = 0.0  # no fault: without it logs are never compacted
+    # A disk is unplugged from its running process and later returns.
+    unplug_every_s: float = 0.0
+    older_copy_after_s: float = 0.0  # The failing disk is restored from an older copy.
+    clock_jump_every_s: float = 0.0  # A clock is briefly wrong by years.
+    devices_each: int = 1  # Devices per process.
+    processes_each: int = 1  # Processes per machine.
+    compact_every_s: float = 0.0  # Not a fault. At 0, logs are never compacted.
 
 
 def loses_records(faults: Faults) -> bool:
-    """Some disk may lose what was acknowledged; one at most."""
+    """Return True if a disk may lose acknowledged records. At most one disk does."""
     return bool(faults.rot_every_s or faults.wipe_after_s or faults.older_copy_after_s)
 
 
 def quiet() -> Faults:
-    """No faults at all."""
+    """Return settings without any faults."""
     return Faults()
 
 
 def swarm(rng: random.Random) -> Faults:
-    """The faults of a seed."""
+    """Draw the fault settings for a seed."""
 
     def maybe(chance: float, low: float, high: float) -> float:
         drawn = low + (high - low) * rng.random()
@@ -91,7 +94,8 @@ def swarm(rng: random.Random) -> Faults:
         devices_each=rng.choice((1, 1, 2)),
         processes_each=rng.choice((1, 1, 2)),
     )
-    if drawn.wipe_after_s:  # one loss at a time, and a ring in which the device can be replaced
+    # Allow only one kind of data loss, and enable ring changes so that the device can be replaced.
+    if drawn.wipe_after_s:
         return drawn._replace(
             rot_every_s=0.0, older_copy_after_s=0.0, ring_every_s=drawn.ring_every_s or 1.0
         )

@@ -1,8 +1,7 @@
-"""What clients did and saw: operations with the time of call and return. Pure.
+"""History of client operations with their call and return times. Pure.
 
-A value is identified by its ETag, and every written value is unique. An operation without an answer, or
-with an answer that leaves the outcome open (a 5xx, a cut connection), may take effect at any time after
-its call, or never.
+Every written value is unique and is identified by its ETag. An operation with no response or an
+unknown outcome (a 5xx, a broken connection) may take effect at any time after its call, or never.
 """
 
 from __future__ import annotations
@@ -15,19 +14,22 @@ PUT_IF_MATCH = "put-if-match"
 PUT_IF_ABSENT = "put-if-absent"
 DELETE = "delete"
 DELETE_IF_MATCH = "delete-if-match"
-LIST = "list"  # of versions: their ETags with commas between them
-DISCARD = "discard"  # a deletion that asks for no answer
+LIST = "list"  # Version listing. Its value is the comma-separated ETags.
+DISCARD = "discard"  # A delete that does not report whether the object existed.
 READS = frozenset({GET, LIST})
 CONDITIONAL = frozenset({PUT_IF_MATCH, PUT_IF_ABSENT, DELETE_IF_MATCH})
 
 OK = "ok"
-REFUSED = "refused"  # the condition did not hold
+REFUSED = "refused"  # The precondition failed.
 UNKNOWN = "unknown"
 
 
 @dataclass(slots=True)
 class Operation:
-    """One operation on one key. `value` is what was written, or what a GET saw (None = absent)."""
+    """One operation on one key.
+
+    `value` is the value written, or the value that a GET read (None if absent).
+    """
 
     client: str
     kind: str
@@ -39,7 +41,7 @@ class Operation:
     outcome: str = UNKNOWN
 
     def finish(self, now: float, outcome: str) -> None:
-        """Record the answer."""
+        """Record the operation's return time and outcome."""
         self.returned_at = now
         self.outcome = outcome
 
@@ -51,13 +53,13 @@ class History:
     operations: list[Operation] = field(default_factory=list)
 
     def call(self, client: str, kind: str, key: str, now: float) -> Operation:
-        """Begin an operation."""
+        """Record the start of an operation and return it."""
         operation = Operation(client, kind, key, now)
         self.operations.append(operation)
         return operation
 
     def by_key(self) -> dict[str, list[Operation]]:
-        """Operations of each key, in order of call."""
+        """Return each key's operations in call order."""
         keys: dict[str, list[Operation]] = {}
         for operation in self.operations:
             keys.setdefault(operation.key, []).append(operation)

@@ -1,8 +1,8 @@
-"""What one writer knows of its own objects: which contents a read may show. Pure.
+"""Per-writer model of the object contents that a read may return. Pure.
 
-A name has one writer, which never has two operations on it at once. An acknowledged write is what reads must
-show from then on. A write without an answer stays open: it may take effect at any time until the cloud
-has certainly given it up, so reads may show it or not. Whatever else a read shows is a broken promise.
+Each name has one writer, which never runs two operations on it concurrently. After a write is
+acknowledged, reads must return it. An unacknowledged write stays pending until the cloud has
+certainly abandoned it, and reads may or may not return it. Any other result is a violation.
 """
 
 from __future__ import annotations
@@ -10,9 +10,10 @@ from __future__ import annotations
 import hashlib
 from dataclasses import dataclass, field
 
-ABSENT = 0  # the version of an object that is not there
+ABSENT = 0  # Version number of an object that does not exist.
 
-# (share of objects, least bytes, most bytes): most are small, few are larger than a stripe
+# (fraction of objects, minimum bytes, maximum bytes). Most objects are small, and a few are larger
+# than a stripe.
 SIZES = (
     (0.60, 0, 8_000),
     (0.25, 8_000, 40_000),
@@ -24,7 +25,7 @@ SIZES = (
 
 @dataclass(slots=True)
 class _Open:
-    """A write whose outcome nobody knows, until the time given."""
+    """Write with an unknown outcome, which may take effect up to `until`."""
 
     version: int
     until: float
@@ -32,47 +33,47 @@ class _Open:
 
 @dataclass(slots=True)
 class Entry:
-    """One name: the versions that were known to be possible, and writes that are open."""
+    """State of one name: its confirmed possible versions and its pending writes."""
 
-    last: int = 0  # the highest version ever tried
+    last: int = 0  # Highest version attempted so far.
     known: set[int] = field(default_factory=lambda: {ABSENT})
     open: list[_Open] = field(default_factory=list)
 
     def next_version(self) -> int:
-        """The version of a write that begins now."""
+        """Allocate the version number for a new write."""
         self.last += 1
         return self.last
 
     def acknowledged(self, version: int, now: float) -> None:
-        """A write was answered; ABSENT for a deletion."""
+        """Record an acknowledged write. The version is ABSENT for a delete."""
         self._forget(now)
         self.known = {version}
 
     def unanswered(self, version: int, until: float) -> None:
-        """A write was not answered; it may take effect until then, or never."""
+        """Record an unacknowledged write, which may take effect up to `until`."""
         self.open.append(_Open(version, until))
 
     def possible(self) -> set[int]:
-        """The versions that a read which begins now may show."""
-        return self.known | {one.version for one in self.open}
+        """Return the versions that a read starting now may return."""
+        return self.known | {write.version for write in self.open}
 
     def trouble_ends(self, until: float) -> None:
-        """Writes that were open for as long as the trouble lasted are open until then."""
-        for one in self.open:
-            one.until = min(one.until, until)
+        """Limit the deadline of all pending writes to `until` after a fault ends."""
+        for write in self.open:
+            write.until = min(write.until, until)
 
     def saw(self, version: int, now: float) -> None:
-        """A read showed this version, one of the possible ones."""
+        """Record that a read returned this version, which must be a possible one."""
         self._forget(now)
         self.known = {version}
 
     def _forget(self, now: float) -> None:
-        """Writes too old to take effect any more either have, or never will."""
-        self.open = [one for one in self.open if one.until > now]
+        """Drop pending writes past their deadline, which have taken effect or never will."""
+        self.open = [write for write in self.open if write.until > now]
 
 
 def content(name: str, version: int) -> bytes:
-    """The bytes of one version of one object."""
+    """Return the deterministic content of one version of an object."""
     tag = f"{name}/{version};".encode()
     chance = hashlib.sha256(tag).digest()
     drawn = int.from_bytes(chance[:7], "big") / 2**56
@@ -87,7 +88,7 @@ def content(name: str, version: int) -> bytes:
 
 
 def version_of(name: str, body: bytes) -> int | None:
-    """The version that a body is, or None when it is no version of this object."""
+    """Return the version that a body matches, or None if it matches no version."""
     tag, separator, _ = body.partition(b";")
     prefix = f"{name}/".encode()
     if not separator or not tag.startswith(prefix) or not tag[len(prefix) :].isdigit():

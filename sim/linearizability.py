@@ -1,9 +1,11 @@
-"""Is a history linearizable? Just-in-time linearization of one register at a time. Pure.
+"""Linearizability checker using just-in-time linearization, one register at a time. Pure.
 
-(After Lowe, "Testing for linearizability", 2017, and Wing & Gong.) Objects are independent, so each key is
-judged alone. Events are walked in time order; a configuration is the register's value and the set of
-pending operations that have already taken effect. When an operation returns, every configuration is
-extended by pending operations until that operation has taken effect; none left means not linearizable.
+It follows Lowe, "Testing for linearizability" (2017), and Wing & Gong. Objects are independent, so
+each key is checked separately. Events are processed in time order. A configuration is the
+register's value plus the set of pending operations that have already taken effect.
+
+When an operation returns, every configuration is extended with pending operations until that
+operation has taken effect. If no configuration remains, the history is not linearizable.
 """
 
 from __future__ import annotations
@@ -17,13 +19,17 @@ from sim.history import Operation
 
 CONFIGURATIONS_MAX = 2_000_000
 
-State = Any  # of a name: for objects, the ETag
+State = Any  # State of one name. For objects, this is the ETag.
 Config = tuple[State, frozenset[int]]
 Rules = Callable[[Operation, State], tuple[bool, State]]
 
 
 class Verdict(NamedTuple):
-    """`valid`, or the key and the operation that cannot be placed. `undecided` when the search was cut."""
+    """Result of a check.
+
+    If not `valid`, it names the key and the operation that cannot be linearized. `undecided` means
+    that the search hit its size limit.
+    """
 
     valid: bool
     key: str = ""
@@ -32,11 +38,11 @@ class Verdict(NamedTuple):
 
 
 class TooWide(Exception):
-    """The search has more configurations than it may keep."""
+    """Error raised when the search exceeds `CONFIGURATIONS_MAX` configurations."""
 
 
 def apply(operation: Operation, value: str | None) -> tuple[bool, str | None]:
-    """Whether the operation's answer fits the register's value at its instant, and the value after it."""
+    """Return whether an operation's result matches `value`, and the value afterwards."""
     kind, outcome = operation.kind, operation.outcome
     if kind == h.GET:
         return operation.value == value, value
@@ -57,19 +63,30 @@ def apply(operation: Operation, value: str | None) -> tuple[bool, str | None]:
 
 
 def without_unseen(operations: list[Operation]) -> list[Operation]:
-    """The same without writes that have no answer and whose value nobody saw: they may never have taken effect."""
-    seen = {etag for op in operations if op.kind in h.READS for etag in (op.value or "").split(",")}
-    seen |= {op.expected or "" for op in operations if op.kind in h.CONDITIONAL}
-    return [op for op in operations if op.outcome != h.UNKNOWN or not op.value or op.value in seen]
+    """Drop unacknowledged writes whose value was never observed.
+
+    Such writes may never have taken effect.
+    """
+    observed = {
+        etag for op in operations if op.kind in h.READS for etag in (op.value or "").split(",")
+    }
+    observed |= {op.expected or "" for op in operations if op.kind in h.CONDITIONAL}
+    return [
+        op for op in operations if op.outcome != h.UNKNOWN or not op.value or op.value in observed
+    ]
 
 
 def check_key(operations: list[Operation], rules: Rules = apply) -> Operation | None:
-    """None when the operations of one key are linearizable, else the first that cannot be placed. Raises TooWide."""
+    """Return the first operation on a key that cannot be linearized, or None.
+
+    Raises:
+        TooWide: The search space is too large.
+    """
     few = without_unseen(operations)
     if len(few) < len(operations):
         with contextlib.suppress(TooWide):
             if _check(few, rules) is None:
-                return None  # in most histories, and found in much less time
+                return None  # This is the common case, and the reduced check is much faster.
     return _check(operations, rules)
 
 
@@ -97,41 +114,47 @@ def _check(operations: list[Operation], rules: Rules) -> Operation | None:
 def _linearize(
     configs: set[Config], pending: dict[int, Operation], number: int, rules: Rules
 ) -> set[Config]:
-    """Configurations in which operation `number` has taken effect (and is then forgotten)."""
+    """Return the configurations in which operation `number` has taken effect.
+
+    The operation is removed from their sets of applied operations.
+    """
     done: set[Config] = set()
-    seen = set(configs)
+    visited = set(configs)
     stack = list(configs)
     while stack:
-        value, taken = stack.pop()
-        if number in taken:
-            done.add((value, taken - {number}))
+        value, applied = stack.pop()
+        if number in applied:
+            done.add((value, applied - {number}))
             continue
         tried: set[tuple[str, str | None, str | None]] = set()
         for other, operation in pending.items():
-            if other in taken:
+            if other in applied:
                 continue
             is_open = operation.outcome == h.UNKNOWN
-            if is_open:  # of those that are alike, one stands for all
+            if is_open:  # Try only one of several identical pending operations.
                 alike = (operation.kind, operation.value, operation.expected)
                 if alike in tried:
                     continue
                 tried.add(alike)
-            fits, after = rules(operation, value)
-            if not fits or (
+            is_consistent, after = rules(operation, value)
+            if not is_consistent or (
                 is_open and after == value
-            ):  # what changes nothing may as well never happen
+            ):  # A pending operation without effect can be treated as never applied.
                 continue
-            config = (after, taken | {other})
-            if config not in seen:
-                seen.add(config)
+            config = (after, applied | {other})
+            if config not in visited:
+                visited.add(config)
                 stack.append(config)
-        if len(seen) > CONFIGURATIONS_MAX:
+        if len(visited) > CONFIGURATIONS_MAX:
             raise TooWide
     return done
 
 
 def check(histories: Iterable[tuple[str, list[Operation]]], rules: Rules = apply) -> Verdict:
-    """Judge all keys. `rules`: what an operation does to the state of a name, and which answers fit."""
+    """Check every key's history for linearizability.
+
+    `rules` defines how an operation changes a name's state and which results are valid.
+    """
     undecided = False
     for key, operations in histories:
         try:

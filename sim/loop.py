@@ -1,7 +1,8 @@
-"""A virtual-time event loop: asyncio's own, with a selector that never waits and no real sockets.
+"""Virtual-time asyncio event loop with a non-blocking selector and no sockets.
 
-Time passes only when every task is blocked: the clock then jumps to the next timer, so one seed is one
-history and hours cost seconds. Connections are made inside `sim.net`. Threads are refused.
+Time advances only when every task is blocked, by jumping to the next timer. Each seed therefore
+gives one history, and hours of virtual time take seconds. Connections go through `sim.net`. Threads
+are not allowed.
 """
 
 from __future__ import annotations
@@ -17,12 +18,12 @@ from core.errors import Bug
 if TYPE_CHECKING:
     from sim.net import Net
 
-LEFT_S = 90.0  # that cancelled tasks have to end, in virtual time
+LEFT_S = 90.0  # Virtual seconds allowed for cancelled tasks to finish.
 NODE: contextvars.ContextVar[str] = contextvars.ContextVar("node", default="harness")
 
 
 class _NoSelector(selectors._BaseSelectorImpl):
-    """Never waits; turning the clock is the only way time passes."""
+    """Selector that advances the virtual clock instead of waiting."""
 
     def __init__(self, loop: SimLoop) -> None:
         super().__init__()
@@ -36,7 +37,7 @@ class _NoSelector(selectors._BaseSelectorImpl):
 
 
 class SimLoop(asyncio.SelectorEventLoop):
-    """An event loop whose time, network and randomness belong to one seed."""
+    """Event loop whose time, network and randomness are determined by one seed."""
 
     def __init__(self) -> None:
         self.now = 1_000.0
@@ -49,7 +50,7 @@ class SimLoop(asyncio.SelectorEventLoop):
         self.set_task_factory(self._make_task)  # type: ignore[arg-type]  # its protocol is private
 
     def time(self) -> float:
-        """Virtual seconds."""
+        """Return the virtual time in seconds."""
         return self.now
 
     def _make_self_pipe(self) -> None:
@@ -68,9 +69,9 @@ class SimLoop(asyncio.SelectorEventLoop):
     ) -> asyncio.Task[Any]:
         assert isinstance(loop, SimLoop)
         task: asyncio.Task[Any] = asyncio.Task(work, loop=loop, **options)
-        mine = loop.tasks_of.setdefault(NODE.get(), {})
-        mine[task] = None
-        task.add_done_callback(lambda done: mine.pop(done, None))
+        node_tasks = loop.tasks_of.setdefault(NODE.get(), {})
+        node_tasks[task] = None
+        task.add_done_callback(lambda done: node_tasks.pop(done, None))
         return task
 
     @staticmethod
@@ -80,29 +81,32 @@ class SimLoop(asyncio.SelectorEventLoop):
         loop.failures.append(f"{context.get('message')}: {error!r}")
 
     def cancel_node(self, node: str) -> None:
-        """Stop everything a node is doing."""
+        """Cancel all tasks of a node."""
         for task in list(self.tasks_of.get(node, {})):
             task.cancel()
 
     def end(self) -> None:
-        """Cancel what is left, and close: nothing outlives the loop, nor disturbs the next one."""
-        self.failures, kept = [], self.failures
+        """Cancel the remaining tasks and close the loop, so that none affects the next."""
+        self.failures, saved_failures = [], self.failures
         left = [task for tasks in self.tasks_of.values() for task in tasks]
         for task in left:
             task.cancel()
         if left:
             self.run_until_complete(asyncio.wait(left, timeout=LEFT_S))
-        self.failures = kept
+        self.failures = saved_failures
         self.close()
 
     def run_as(self, node: str, work: Callable[[], Any]) -> Any:
-        """Call a function as part of a node; tasks and connections it makes belong to the node."""
+        """Call a function in a node's context.
+
+        The node owns the tasks and connections that the function creates.
+        """
         context = contextvars.copy_context()
         context.run(NODE.set, node)
         return context.run(work)
 
     async def create_server(self, *args: Any, **options: Any) -> Any:
-        """Listen inside the simulated network."""
+        """Listen on the simulated network."""
         del options
         assert self.net is not None
         factory, host, port = args

@@ -1,4 +1,7 @@
-"""Somebody who moves objects and versions to and fro between storage policies, while others use them: nobody may notice."""
+"""Client that moves objects and versions between storage policies during use.
+
+The moves must be invisible to other clients.
+"""
 
 from __future__ import annotations
 
@@ -18,7 +21,7 @@ MOVES = 60
 
 
 class Mover:
-    """Takes any of these names, or a version of one that has several."""
+    """Client that moves random objects, or random versions of versioned objects."""
 
     def __init__(self, cluster: SimCluster, keys: list[ObjectName], *, kept: bool) -> None:
         self._cluster = cluster
@@ -27,7 +30,7 @@ class Mover:
         self.moved_count = 0
 
     async def run(self) -> None:
-        """One after another; the proxy may die with any."""
+        """Perform moves sequentially. The proxy may crash during any of them."""
         for _ in range(MOVES):
             await asyncio.sleep(self._rng.random() * 0.03)
             proxies = [proxy for proxy in self._cluster.proxies if proxy.store is not None]
@@ -56,7 +59,7 @@ class Mover:
             page = await store.list_versions(
                 ACCOUNT, versioning_clients.CONTAINER, ListQuery(prefix=key.name)
             )
-            found = [row.summary.version_id for row in page.rows if row.summary is not None]
-            version_id = self._rng.choice(found) if found else None
+            version_ids = [row.summary.version_id for row in page.rows if row.summary is not None]
+            version_id = self._rng.choice(version_ids) if version_ids else None
         change = {STORAGE_CLASS: policy}
         await store.move_object(key, policy, change, version_id=version_id)

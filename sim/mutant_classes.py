@@ -1,4 +1,4 @@
-"""Parts of a device with one rule left out: what mutants are made of. See `sim.mutants`."""
+"""Device components with one rule disabled, used by `sim.mutants`."""
 
 from __future__ import annotations
 
@@ -9,28 +9,28 @@ from objectd.index import rows
 
 
 class BrokenAcceptor(Acceptor):
-    """A mutant: accepts below what it has promised."""
+    """Mutant acceptor that accepts ballots below its promise."""
 
-    def accept_refusal(self, key: bytes, ballot: bytes, held: bytes) -> bytes | None:
-        """Look only at what is held."""
+    def accept_refusal(self, key: bytes, ballot: bytes, stored_ballot: bytes) -> bytes | None:
+        """Compare only with the stored ballot, ignoring the promise."""
         del key
-        return held if ballot < held else None
+        return stored_ballot if ballot < stored_ballot else None
 
 
 class GenerousAcceptor(Acceptor):
-    """A mutant: promises a series of names although some are held."""
+    """Mutant acceptor that promises a series of names although some are already stored."""
 
-    def series_refusal(self, range_id: bytes, ballot: bytes, held: bytes) -> bytes | None:
-        """Look only at promises."""
-        del held
+    def series_refusal(self, range_id: bytes, ballot: bytes, stored_ballot: bytes) -> bytes | None:
+        """Check only promises, ignoring stored ballots."""
+        del stored_ballot
         return super().series_refusal(range_id, ballot, b"")
 
 
 class ForgetfulAcceptor(Acceptor):
-    """A mutant: does not keep what it has promised for a series of names."""
+    """Mutant acceptor that ignores its promises for a series of names."""
 
     def _promise_for(self, key: bytes) -> bytes:
-        """Look only at the register's own."""
+        """Return only the register's own promise."""
         return self._promised.get(key, b"")
 
 
@@ -42,20 +42,20 @@ BROKEN_ACCEPTORS = {
 
 
 class IgnorantDevice(Device):
-    """A mutant: the digest of a range depends on its names only."""
+    """Mutant device whose range digest depends only on names."""
 
     @staticmethod
     def register_digest(name: bytes, ballot: bytes, *, damaged: bool = False) -> bytes:
-        """Leave the ballot out."""
+        """Compute the digest without the ballot."""
         del ballot
         return rows.register_digest(name, ZERO, damaged=damaged)
 
 
 class SureDevice(Device):
-    """A mutant: takes part in decisions although it may have forgotten some."""
+    """Mutant device that votes although it may have lost earlier decisions."""
 
     def begin_doubt(self, promised_us: int = 0) -> None:
-        """Forget about it."""
+        """Ignore the possible data loss."""
         del promised_us
 
 

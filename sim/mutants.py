@@ -1,7 +1,7 @@
-"""Rules left out on purpose, to prove that the checkers would notice. Pure.
+"""Mutants: rules disabled on purpose, to prove that the checkers detect it. Pure.
 
-Each name is understood by one place of the code under test or of the simulated hardware; nothing outside
-the simulator can set one.
+Each name is checked in one place in the code under test or in the simulated hardware. Only the
+simulator can enable a mutant.
 """
 
 from __future__ import annotations
@@ -26,7 +26,8 @@ MUTANTS = {
     "index-trusted": "an index is trusted whatever has happened to its disk",
 }
 
-# broken by few random histories or none: written-down schedules, in tests/sim/test_ring_change.py and test_once.py
+# Random histories rarely or never expose these mutants. They are tested with fixed schedules in
+# tests/sim/test_ring_change.py and test_once.py.
 SCHEDULED = {
     "no-joint-majority": "while a range moves, the old replicas alone decide",
     "sweep-without-grace": "the sweep drops what is unnamed however young it is",

@@ -1,4 +1,7 @@
-"""What goes wrong, and when: crashes, power losses, partitions, slow nodes; then everything heals."""
+"""Fault injection for the simulator: crashes, power loss, partitions, slow nodes.
+
+All faults are healed at the end.
+"""
 
 from __future__ import annotations
 
@@ -15,18 +18,19 @@ YEAR_US = 365 * 86_400 * 1_000_000
 
 
 class Nemesis:
-    """Draws faults from the seed until it is told to stop."""
+    """Injector of seeded random faults, which runs until it is stopped."""
 
     def __init__(self, cluster: SimCluster, log: list[str]) -> None:
         self._cluster = cluster
         self._rng: random.Random = cluster.fork_rng()
         self._log = log
         self._tasks: list[asyncio.Task[None]] = []
-        self._rotting = self._rng.choice(cluster.nodes)  # rot of one disk is what copies are for
+        # Only one disk is corrupted, which replication must tolerate.
+        self._rotting = self._rng.choice(cluster.nodes)
         self._wiped = False
 
     def start(self) -> None:
-        """Begin."""
+        """Start injecting the enabled faults."""
         faults = self._cluster.faults
         plans = (
             (faults.crash_every_s, self._crash),
@@ -46,7 +50,7 @@ class Nemesis:
                 self._tasks.append(asyncio.ensure_future(self._repeat(every_s, action)))
 
     async def stop(self) -> None:
-        """Stop all faults and let everything heal."""
+        """Stop injecting faults and heal the cluster."""
         for task in self._tasks:
             task.cancel()
         await asyncio.gather(*self._tasks, return_exceptions=True)
@@ -61,7 +65,7 @@ class Nemesis:
         self._log.append(f"{self._cluster.loop.now:.6f} {text}")
 
     async def _crash(self) -> None:
-        """One node, or now and then several at once; they come back after a while."""
+        """Kill one process, or occasionally several, and restart them after a delay."""
         count = self._rng.choice((1, 1, 1, 2, 4))
         up = [process for process in self._cluster.processes.values() if process.server]
         victims = self._rng.sample(up, min(count, len(up)))
@@ -84,40 +88,43 @@ class Nemesis:
         proxy.start()
 
     async def _rot(self) -> None:
-        """A bit flips on the disk that is going bad."""
+        """Corrupt data on the failing disk."""
         hit = self._rotting.platter.rot()
         if hit:
             self._note(f"rot {self._rotting.name} {hit}")
 
     async def _change_ring(self) -> None:
-        """The operator wants other devices: some of all nodes, three at least; the keeper may die of it."""
-        keeper = self._cluster.keeper
-        if keeper is None:
+        """Start a ring change to a random set of at least three devices.
+
+        The primary node is sometimes killed and restarted first.
+        """
+        primary = self._cluster.keeper
+        if primary is None:
             return
-        if keeper.up and self._rng.random() < 0.2:
+        if primary.up and self._rng.random() < 0.2:
             self._note("kill keeper")
-            keeper.kill()
+            primary.kill()
             await asyncio.sleep(0.05 + 0.5 * self._rng.random())
-            keeper.start()
-        if keeper.active:
+            primary.start()
+        if primary.active:
             return
-        whole = [node.number for node in self._cluster.nodes if not node.lost]
-        self._set_out(self._rng.sample(whole, self._rng.randint(3, len(whole))))
+        intact = [node.number for node in self._cluster.nodes if not node.lost]
+        self._set_out(self._rng.sample(intact, self._rng.randint(3, len(intact))))
 
     def _set_out(self, numbers: list[int]) -> None:
-        """The operator wants just these devices."""
-        keeper = self._cluster.keeper
-        assert keeper is not None
+        """Set a ring goal with exactly these devices."""
+        primary = self._cluster.keeper
+        assert primary is not None
         self._note(f"ring of {sorted(numbers)}")
         each = self._cluster.faults.devices_each
         devices = tuple(ring_device(number, each) for number in sorted(numbers))
         goal = dataclasses.replace(self._cluster.draft, devices=devices)
-        keeper.goal = goal.with_all_copies()
+        primary.goal = goal.with_all_copies()
 
     async def _wipe(self) -> None:
-        """A device of the ring loses everything, once; the operator replaces it by the others."""
+        """Wipe one ring device, once per run, and start a ring change that replaces it."""
         nodes = self._cluster.nodes
-        inside = [one.id for one in self._cluster.newest.devices]
+        inside = [device.id for device in self._cluster.newest.devices]
         if self._wiped or self._cluster.keeper is None:
             return
         self._wiped = True
@@ -128,7 +135,7 @@ class Nemesis:
         self._set_out([node.number for node in nodes if not node.lost])
 
     async def _fill(self) -> None:
-        """A device has no room for a while."""
+        """Make a device temporarily full."""
         node = self._rng.choice(self._cluster.nodes)
         self._note(f"full {node.name}")
         node.platter.capacity_bytes = node.platter.used_bytes() + self._rng.randint(
@@ -138,7 +145,7 @@ class Nemesis:
         node.platter.capacity_bytes = CAPACITY_BYTES
 
     async def _fail_writes(self) -> None:
-        """A disk fails writes for a while, and the kernel drops what it could not write."""
+        """Fail a disk's writes temporarily. The kernel drops the unwritten pages."""
         node = self._rng.choice(self._cluster.nodes)
         self._note(f"write errors {node.name}")
         node.platter.write_errno = errno.EIO
@@ -146,7 +153,7 @@ class Nemesis:
         node.platter.write_errno = 0
 
     async def _unplug(self) -> None:
-        """A disk goes away under its process, and returns."""
+        """Unplug a disk from its running process and plug it in again later."""
         node = self._rng.choice(self._cluster.nodes)
         self._note(f"unplug {node.name}")
         node.unplug()
@@ -155,22 +162,22 @@ class Nemesis:
         node.plug()
 
     async def _put_back(self) -> None:
-        """The disk that is going bad is put back to a copy that was made a while before."""
+        """Restore the failing disk from an earlier copy."""
         node = self._rotting
         copy = node.platter.copy()
         await asyncio.sleep(
             2 * COMMIT_S + 1.5 * self._rng.random()
-        )  # by then its machine noted more
+        )  # By then, the machine has recorded newer state for the disk.
         self._note(f"older copy {node.name}")
         node.put_back(copy)
         await asyncio.sleep(0.3 * self._rng.random())
         node.start()
 
     async def _jump(self) -> None:
-        """Somebody's clock is wrong by years for a moment."""
+        """Briefly shift one process's clock by years."""
         cluster = self._cluster
         running = [proxy.env for proxy in cluster.proxies if proxy.store is not None]
-        env = self._rng.choice([*running, *(one.env for one in cluster.processes.values())])
+        env = self._rng.choice([*running, *(process.env for process in cluster.processes.values())])
         years = self._rng.choice((-5, 3, 5))
         self._note(f"a clock jumps by {years} years")
         env.skew_us += years * YEAR_US
@@ -178,7 +185,7 @@ class Nemesis:
         env.skew_us -= years * YEAR_US
 
     async def _partition(self) -> None:
-        """Some nodes and proxies cannot hear the others, in one direction or both."""
+        """Partition random nodes and proxies from the rest, in one or both directions."""
         names = list(self._cluster.processes)
         names += [proxy.name for proxy in self._cluster.proxies]
         names += ["k0"] if self._cluster.keeper is not None else []

@@ -1,8 +1,8 @@
-"""The simulated network: reliable byte streams over links that delay, stall, cut and partition.
+"""Simulated network: byte streams with delays, stalls, resets and partitions.
 
-Streams are TCP-like: bytes of one connection arrive in order, in random fragments, or not at all once the
-connection is cut. Loss shows as a stall (a retransmission) or a reset; messages on different connections
-overtake each other freely. A partition blocks one direction or both until it is healed.
+Streams behave like TCP: a connection's bytes arrive in order, in random fragments, until it is
+reset. Packet loss appears as a retransmission stall or a reset. Messages on different connections
+can be reordered freely. A partition blocks one or both directions until it is healed.
 """
 
 from __future__ import annotations
@@ -30,29 +30,34 @@ class Net:
         self.delivered = 0
         loop.net = self
 
-    # -- listening and connecting --------------------------------------------------------------
+    # -- Listening and connecting -----------------------------------------------------------------
 
     def listen(self, node: str, factory: Callable[[], Any], host: str, port: int) -> Listener:
-        """Register a server of a node."""
+        """Register a node's listening server."""
         self._listeners[host, port] = (node, factory)
         return Listener(self, (host, port))
 
     def unlisten(self, address: tuple[str, int]) -> None:
-        """Stop accepting."""
+        """Stop accepting connections at an address."""
         self._listeners.pop(address, None)
 
     async def connect(
         self, node: str, factory: Callable[[], Any], host: str, port: int
     ) -> tuple[SimTransport, Any]:
-        """A connection, after a round trip. Raises ConnectionRefusedError."""
+        """Open a connection after one round trip.
+
+        Raises ConnectionRefusedError if no server is listening.
+        """
         await asyncio.sleep(self.latency() + self.latency())
-        found = self._listeners.get((host, port))
-        while found is not None and (self.blocked(node, found[0]) or self.blocked(found[0], node)):
+        listener = self._listeners.get((host, port))
+        while listener is not None and (
+            self.blocked(node, listener[0]) or self.blocked(listener[0], node)
+        ):
             await asyncio.sleep(0.2)
-            found = self._listeners.get((host, port))
-        if found is None:
+            listener = self._listeners.get((host, port))
+        if listener is None:
             raise ConnectionRefusedError(f"nobody listens at {host}:{port}")
-        server_node, server_factory = found
+        server_node, server_factory = listener
         near, far = self.stream(node, server_node), self.stream(server_node, node)
         near.peer, far.peer = far, near
         self._transports[near] = None
@@ -64,13 +69,13 @@ class Net:
         return near, near.protocol
 
     def stream(self, node: str, peer_node: str) -> SimTransport:
-        """One end of a new connection."""
+        """Create one end of a new connection."""
         return SimTransport(self, node, peer_node)
 
-    # -- faults --------------------------------------------------------------------------------
+    # -- Faults -----------------------------------------------------------------------------------
 
     def latency(self) -> float:
-        """Seconds for one piece of data."""
+        """Return a random one-way delay in seconds."""
         faults, rng = self.faults, self.rng
         delay = faults.latency_s * (0.5 + rng.random())
         if rng.random() < faults.spike_rate:
@@ -78,33 +83,33 @@ class Net:
         return delay
 
     def block(self, source: str, target: str) -> None:
-        """Stop what goes from one node to another."""
+        """Block traffic from one node to another."""
         self._blocked[source, target] = None
 
     def blocked(self, source: str, target: str) -> bool:
-        """Whether it is stopped."""
+        """Return True if traffic from `source` to `target` is blocked."""
         return (source, target) in self._blocked
 
     def heal(self) -> None:
-        """Lift all partitions; what was stalled goes on."""
+        """Remove all partitions and resume stalled connections."""
         self._blocked.clear()
         for transport in list(self._transports):
             transport.pump()
 
     def cut_node(self, node: str) -> None:
-        """A node dies: its listeners go and all its connections break."""
+        """Remove a dead node's listeners and break all of its connections."""
         for address in [a for a, (owner, _) in self._listeners.items() if owner == node]:
             del self._listeners[address]
         for transport in [t for t in self._transports if t.node == node]:
             transport.die()
 
     def forget(self, transport: SimTransport) -> None:
-        """A connection is over."""
+        """Stop tracking a closed connection."""
         self._transports.pop(transport, None)
 
 
 class Listener:
-    """What `create_server` returns."""
+    """Simulated server object returned by `create_server`."""
 
     def __init__(self, net: Net, address: tuple[str, int]) -> None:
         self._net = net
@@ -112,11 +117,11 @@ class Listener:
         self.sockets: list[Any] = [self]
 
     def getsockname(self) -> tuple[str, int]:
-        """Where it listens: it is its own socket."""
+        """Return the listening address. The listener acts as its own socket."""
         return self._address
 
     def close(self) -> None:
-        """Stop accepting."""
+        """Stop accepting connections."""
         self._net.unlisten(self._address)
 
 
@@ -141,7 +146,7 @@ class SimTransport(asyncio.Transport):
     # -- asyncio.Transport -----------------------------------------------------------------------
 
     def write(self, data: Any) -> None:
-        """Queue bytes for the other side."""
+        """Queue bytes for the peer."""
         if self._closed:
             return
         self._queue.append(bytes(data))
@@ -152,24 +157,23 @@ class SimTransport(asyncio.Transport):
         self.pump()
 
     def get_write_buffer_size(self) -> int:
-        """Bytes not delivered yet."""
+        """Return the number of undelivered bytes."""
         return self._queued
 
     def set_write_buffer_limits(self, high: int | None = None, low: int | None = None) -> None:
-        """Limit above which the protocol is asked to wait."""
+        """Set the buffer size above which the protocol is paused."""
         del low
         self._high = high if high is not None else self._high
 
     def is_closing(self) -> bool:
-        """Closed."""
         return self._closed
 
     def close(self) -> None:
-        """Close both ends (what was not delivered is lost, as with abort)."""
+        """Close both ends. As with `abort`, undelivered data is lost."""
         self.abort()
 
     def abort(self) -> None:
-        """Cut the connection; the other side learns of it a little later."""
+        """Reset the connection. The peer sees the reset after a delay."""
         if self._closed:
             return
         peer = self.peer
@@ -178,7 +182,7 @@ class SimTransport(asyncio.Transport):
             self._net.loop.call_later(self._net.latency(), peer._end)
 
     def die(self) -> None:
-        """The node is gone: its own protocol hears nothing any more."""
+        """Drop the connection of a dead node without notifying its own protocol."""
         if self._closed:
             return
         self._closed = True
@@ -186,7 +190,7 @@ class SimTransport(asyncio.Transport):
         if self.peer is not None:
             self._net.loop.call_later(self._net.latency(), self.peer._end)
 
-    # -- delivery --------------------------------------------------------------------------------
+    # -- Delivery ---------------------------------------------------------------------------------
 
     def _end(self) -> None:
         if self._closed:
@@ -196,7 +200,7 @@ class SimTransport(asyncio.Transport):
         self._net.loop.run_as(self.node, lambda: self.protocol.connection_lost(None))
 
     def pump(self) -> None:
-        """Schedule the next piece, unless it is scheduled or the way is blocked."""
+        """Schedule the next delivery, unless one is pending or the link is blocked."""
         if self._scheduled or not self._queue or self._closed:
             return
         net = self._net
@@ -218,7 +222,7 @@ class SimTransport(asyncio.Transport):
             return
         if self._net.blocked(self.node, self._peer_node):
             return
-        # everything queued meanwhile goes along, as TCP would coalesce it
+        # Deliver all queued data together, as TCP would coalesce it.
         data = b"".join(self._queue)
         self._queue.clear()
         self._queued = 0
@@ -229,7 +233,7 @@ class SimTransport(asyncio.Transport):
         self._net.loop.run_as(peer.node, lambda: peer.receive(data))
 
     def receive(self, data: bytes) -> None:
-        """Hand bytes to the protocol, in fragments."""
+        """Pass bytes to the protocol in random fragments."""
         position = 0
         rng = self._net.rng
         while position < len(data) and not self._closed:

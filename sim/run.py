@@ -1,10 +1,15 @@
-"""One seed: a cluster, a workload under faults, healing, and the verdict of the checkers.
+"""Storage simulation for one seed: run a workload under faults, heal and check.
 
-Properties: *linear* and *durable* and *deleted* (every answer, listings and the final reads included, fits
-one order of register operations), *whole* (no body other than one written), *listing* and *converged*
-(after healing, two listings and the reads agree), *kept* (a device that is opened holds
-what it held, or knows that it does not), *alive* (after healing, every name answers), *versions* (of a container that keeps them), *swept* (nothing is
-left that no record names, no tombstone, and every blob that is named).
+Checked properties:
+
+- *linear*, *durable*, *deleted*: all responses, including listings and final reads, match one order
+  of register operations.
+- *whole*: every body read is one that was written.
+- *listing*, *converged*: after healing, two listings and the reads agree.
+- *kept*: a reopened device has its previous data, or has detected the loss.
+- *alive*: after healing, every name can be read.
+- *versions*: the history of a versioned container is linearizable.
+- *swept*: no unreferenced blob or tombstone remains, and every referenced blob exists.
 """
 
 from __future__ import annotations
@@ -43,14 +48,14 @@ from store.versions import LONG_BYTES
 CLIENTS = 5
 OPERATIONS = 30
 UPLOADS = 12
-UPLOADS_EVERY = 4  # in one of so many seeds
-VERSIONS_EVERY = 8  # in the last of so many seeds a container keeps versions
+UPLOADS_EVERY = 4  # One in this many seeds runs multipart uploads.
+VERSIONS_EVERY = 8  # The last of each group of this many seeds uses a versioned container.
 FEW_COPIES_EVERY = (
-    3  # in one of so many seeds the ring begins with one or two copies, and gets more
+    3  # In one of this many seeds, the ring starts with one or two replicas and grows.
 )
 HEAL_S = 90.0
 PASSES_MAX = 6
-CLOCK_ERROR_US = 100_000_000  # more than any clock of a simulation is wrong
+CLOCK_ERROR_US = 100_000_000  # Larger than any simulated clock error.
 
 
 class Outcome(NamedTuple):
@@ -72,9 +77,12 @@ def run_seed(
     faults: Faults | None = None,
     moving: bool = False,
 ) -> Outcome:
-    """Simulate one seed from start to verdict. `moving`: objects also change their storage policies."""
+    """Simulate one seed and return its outcome.
+
+    With `moving`, objects also move between storage policies.
+    """
     gc.collect()
-    gc.disable()  # when what nobody names any more ends would depend on what ran before
+    gc.disable()  # Otherwise, the timing of garbage collection would depend on earlier runs.
     try:
         return _run_seed(seed, broken, faults, moving=moving)
     finally:
@@ -87,7 +95,7 @@ def _run_seed(seed: int, broken: frozenset[str], faults: Faults | None, *, movin
     chosen = faults or swarm(rng)
     loop = SimLoop()
     log: list[str] = []
-    history, kept = History(), History()
+    history, version_history = History(), History()
     problem = ""
     try:
         asyncio.set_event_loop(loop)
@@ -105,14 +113,14 @@ def _run_seed(seed: int, broken: frozenset[str], faults: Faults | None, *, movin
         keeper_count = (
             versioning_clients.CLIENTS if seed % VERSIONS_EVERY == VERSIONS_EVERY - 1 else 0
         )
-        live = _live(cluster, history, log, uploads, kept, keeper_count, moving=moving)
+        live = _live(cluster, history, log, uploads, version_history, keeper_count, moving=moving)
         loop.run_until_complete(live)
     except Wrong as wrong:
         problem = f"whole: {wrong}"
     finally:
         loop.end()
         asyncio.set_event_loop(None)
-    problem = problem or _judge(history, loop, cluster) or _judge_versions(kept)
+    problem = problem or _judge(history, loop, cluster) or _judge_versions(version_history)
     return Outcome(
         seed,
         _hash(history, log, loop),
@@ -125,7 +133,7 @@ def _run_seed(seed: int, broken: frozenset[str], faults: Faults | None, *, movin
 
 
 def _copies(seed: int, faults: Faults) -> int:
-    """How many copies the cluster begins with: all, where a disk may lose any."""
+    """Return the initial replica count, which is the full count if a disk may lose data."""
     turn, rest = divmod(seed, FEW_COPIES_EVERY)
     if rest or not faults.ring_every_s or loses_records(faults):
         return COPIES
@@ -137,7 +145,7 @@ async def _live(
     history: History,
     log: list[str],
     uploads: int,
-    kept: History,
+    version_history: History,
     keeper_count: int,
     *,
     moving: bool,
@@ -146,7 +154,7 @@ async def _live(
     store = cluster.proxies[0].store
     assert store is not None
     for number, container in enumerate(CONTAINERS):
-        # an acknowledged stripe of 2+1 may stand on two fragments, of which none may be lost
+        # An acknowledged 2+1 stripe may have only two fragments, so it tolerates no data loss.
         coded = number and not loses_records(cluster.faults)
         coded = coded and len(cluster.epoch.policies) > 1
         policy = cluster.epoch.policies[1 if coded else 0].name
@@ -167,9 +175,12 @@ async def _live(
     if keeper_count:
         room = (ACCOUNT, versioning_clients.CONTAINER)
         await _until_done(partial(store.create_container, *room, policy=None, change={}))
-        await _until_done(store.time.now_us)  # no clock leaps before anybody knows the time
+        # Establish the cluster time before any clock jumps.
+        await _until_done(store.time.now_us)
         work += [
-            versioning_clients.VersioningClient(cluster, kept, f"v{number}").run(enables=not number)
+            versioning_clients.VersioningClient(cluster, version_history, f"v{number}").run(
+                enables=not number
+            )
             for number in range(keeper_count)
         ]
         work.append(versioning_clients.LifecycleRunner(cluster).run(versioning_clients.OPERATIONS))
@@ -188,11 +199,11 @@ async def _live(
     if keeper_count:
         store = cluster.proxies[-1].store
         assert store is not None
-        await _until_done(partial(versioning_clients.final_look, store, kept, cluster))
+        await _until_done(partial(versioning_clients.final_look, store, version_history, cluster))
 
 
 async def _until_done(act: Callable[[], Awaitable[object]]) -> None:
-    """Repeat until it succeeds: after healing, everything must."""
+    """Retry an action until it succeeds, which it must do after healing."""
     loop = asyncio.get_running_loop()
     deadline = loop.time() + HEAL_S
     while True:
@@ -206,7 +217,7 @@ async def _until_done(act: Callable[[], Awaitable[object]]) -> None:
 
 
 async def _final_reads(cluster: SimCluster, history: History, keys: list[ObjectName]) -> None:
-    """After healing: every name answers, and two listings through different proxies agree with it."""
+    """Read every name and compare the listings, through two different proxies."""
     for proxy in (cluster.proxies[0], cluster.proxies[-1]):
         store = proxy.store
         assert store is not None
@@ -220,20 +231,23 @@ async def _final_reads(cluster: SimCluster, history: History, keys: list[ObjectN
 
 
 async def _rest(cluster: SimCluster) -> None:
-    """The ring has reached its goal, and devices that have been replaced are back, empty."""
-    keeper = cluster.keeper
-    if keeper is not None and (keeper.active or keeper.epoch.joint):
-        raise Unavailable("Moving", f"epoch {keeper.epoch.number} is on its way")
+    """Raise Unavailable until the ring reaches its goal.
+
+    Replaced devices are then back and empty.
+    """
+    primary = cluster.keeper
+    if primary is not None and (primary.active or primary.epoch.joint):
+        raise Unavailable("Moving", f"epoch {primary.epoch.number} is on its way")
 
 
 async def _scrub(cluster: SimCluster) -> None:
-    """Find all rot, so that repair can bring everything back."""
+    """Scrub every device, so that repair can restore all corrupt data."""
     for node in cluster.nodes:
         await node.scrubbed()
 
 
 async def _repair(cluster: SimCluster) -> None:
-    """Repair until a pass finds nothing to do; then every replica must hold the same."""
+    """Run a repair pass. Raise Unavailable unless it was idle and all replicas match."""
     await cluster.proxies[0].heal()
     done = await cluster.proxies[0].repair()
     epoch = cluster.newest
@@ -243,20 +257,20 @@ async def _repair(cluster: SimCluster) -> None:
         raise Unavailable("OldRing", "the proxy has not heard of the newest ring")
     for range_id in sorted({r for node in cluster.nodes for r in node.device().ranges()}):
         replicas = epoch.primaries(epoch.partition(range_id), epoch.index_replicas)
-        contents = {held(cluster.nodes[one.id].device(), range_id) for one in replicas}
+        contents = {held(cluster.nodes[replica.id].device(), range_id) for replica in replicas}
         if len(contents) > 1:
             raise Unavailable("Unrepaired", f"replicas of range {range_id.hex()} differ")
 
 
 def held(device: Device, range_id: bytes) -> tuple[tuple[bytes, bytes], ...]:
-    """Every name of a range with its ballot, as one device holds them."""
+    """Return every key of a range with its ballot, as stored on one device."""
     base = rows.REGISTER_TABLE + range_id
-    found = device.index.scan(base, base + b"\xff" * 24)
-    return tuple((key, rows.peek_ballot(value)) for key, value in found)
+    entries = device.index.scan(base, base + b"\xff" * 24)
+    return tuple((key, rows.peek_ballot(value)) for key, value in entries)
 
 
 async def _reclaim(cluster: SimCluster) -> None:
-    """Every tombstone goes, and the replicas still hold the same."""
+    """Reclaim all tombstones and check that the replicas still match."""
     await _repair(cluster)
     done = await cluster.proxies[0].reclaim(-CLOCK_ERROR_US)
     if not done.complete or done.names:
@@ -273,7 +287,10 @@ async def _reclaim(cluster: SimCluster) -> None:
 
 
 async def _sweep_all(cluster: SimCluster) -> None:
-    """After a few passes nothing is left that no record names; what repair moved lately is a little younger."""
+    """Sweep until no unreferenced blob remains.
+
+    This takes a few passes, because blobs that repair moved recently are still too young.
+    """
     for _ in range(PASSES_MAX):
         await _until_done(partial(_sweep, cluster))
         left = _orphans(cluster)
@@ -283,26 +300,26 @@ async def _sweep_all(cluster: SimCluster) -> None:
 
 
 async def _sweep(cluster: SimCluster) -> None:
-    """A whole pass of the orphan sweep."""
+    """Run a full pass of the orphan sweep."""
     done = await cluster.proxies[0].sweep()
     if done.problem:
         raise Unavailable("Unswept", done.problem)
 
 
 def _orphans(cluster: SimCluster) -> list[str]:
-    """The nodes of all pieces, on devices of the ring, of blobs that no record there names."""
+    """Return the node name for each piece on a ring device that no record references."""
     members = {device.id for device in cluster.newest.devices}
     nodes = [node for node in cluster.nodes if node.number in members]
-    named: set[bytes] = set()
+    referenced: set[bytes] = set()
     for node in nodes:
-        for one in node.device().generation.held(b""):
-            if one.row is not None:
-                named |= {extent.blob for extent in names.blobs_of(one.row.meta)}
+        for register in node.device().generation.held(b""):
+            if register.row is not None:
+                referenced |= {extent.blob for extent in names.blobs_of(register.row.meta)}
     return [
         node.name
         for node in nodes
         for key, _ in node.device().index.scan(b"B", b"C")
-        if key[5:21] not in named
+        if key[5:21] not in referenced
     ]
 
 
@@ -314,21 +331,24 @@ async def _read(store: ClusterStore, key: ObjectName, operation: Operation) -> N
 async def _compare(
     store: ClusterStore, keys: list[ObjectName], history: History, loop: SimLoop
 ) -> None:
-    """A listing is a read of every name in it: the history tells whether it agrees with the others.
+    """Record a listing as a read of every name, for the linearizability check.
 
-    (A write whose proxy died may still take effect between a read and the listing.)
+    It cannot be compared directly with earlier reads, because a dead proxy's write may take effect
+    in between.
     """
     container = keys[0].container
     called_at = loop.now
     page = await store.list_objects(ACCOUNT, container, ListQuery())
-    shown = {row.name: row.summary.etag for row in page.rows if row.summary is not None}
+    listed_etags = {row.name: row.summary.etag for row in page.rows if row.summary is not None}
     for key in keys:
         operation = history.call("final", h.GET, "/".join(key[1:3]), called_at)
-        operation.value = shown.get(key.name)
+        operation.value = listed_etags.get(key.name)
         operation.finish(loop.now, h.OK)
     info = await store.count_container(ACCOUNT, container)
-    if info.object_count != len(shown):
-        raise Wrong(f"converged: {container} counts {info.object_count} but lists {len(shown)}")
+    if info.object_count != len(listed_etags):
+        raise Wrong(
+            f"converged: {container} counts {info.object_count} but lists {len(listed_etags)}"
+        )
 
 
 def _judge(history: History, loop: SimLoop, cluster: SimCluster) -> str:
@@ -342,8 +362,8 @@ def _judge(history: History, loop: SimLoop, cluster: SimCluster) -> str:
     return "linear: undecided" if verdict.undecided else ""
 
 
-def _judge_versions(kept: History) -> str:
-    verdict = linearizability.check(kept.by_key().items(), versions.apply)
+def _judge_versions(history: History) -> str:
+    verdict = linearizability.check(history.by_key().items(), versions.apply)
     if verdict.operation is not None:
         return f"versions: {verdict.key} cannot place {verdict.operation}"
     return "versions: undecided" if verdict.undecided else ""

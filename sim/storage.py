@@ -1,7 +1,8 @@
-"""Simulated storage: machines, their objectd processes, the devices that these serve.
+"""Simulated storage machines, their objectd processes and their devices.
 
-A device's platter outlives its process, and the newest ring outlives all processes of its machine. As in production, a device that has
-failed is opened anew (`objectd.maintenance.device_recovery`) once it takes writes, and others of its process are not concerned.
+A device's disk state survives its process, and the newest ring survives all processes of its
+machine. As in production, a failed device is reopened (`objectd.maintenance.device_recovery`) once
+it accepts writes. The other devices of its process are unaffected.
 """
 
 from __future__ import annotations
@@ -42,19 +43,19 @@ SCRUB_BYTES_S = 1e9
 
 
 class Machine:
-    """What the processes of a machine share: the newest ring that any of them has kept."""
+    """State shared by a machine's processes: the newest ring that any of them stored."""
 
     def __init__(self, epoch: Epoch) -> None:
         self.epoch = epoch
 
     def keep(self, epoch: Epoch) -> None:
-        """Keep a ring; an older one changes nothing."""
+        """Store a ring epoch, unless it is not newer than the current one."""
         if epoch.number > self.epoch.number:
             self.epoch = epoch
 
 
 class ObjectProcess:
-    """An objectd, and the devices that it serves."""
+    """Simulated objectd process and the devices that it serves."""
 
     def __init__(self, cluster: SimCluster, name: str, machine: Machine) -> None:
         self._cluster = cluster
@@ -67,7 +68,7 @@ class ObjectProcess:
         self._care: DeviceMaintenance | None = None
 
     def start(self) -> None:
-        """Open the devices, and serve."""
+        """Open the devices and start serving."""
         if self.server is None:
             self._cluster.loop.run_as(self.name, self._start)
 
@@ -100,7 +101,7 @@ class ObjectProcess:
         return not (platter.away or platter.write_errno)
 
     def kill(self, *, power_loss: bool) -> None:
-        """End the process at once; with a power loss also everything that was not synced."""
+        """Kill the process immediately. A power loss also discards unsynced data."""
         for node in self.nodes:
             node.let_go()
         self._cluster.net.cut_node(self.name)
@@ -112,13 +113,13 @@ class ObjectProcess:
 
 
 def registers_of(device: Device) -> dict[bytes, bytes]:
-    """Every register of a device with its ballot."""
-    found = device.index.scan(rows.REGISTER_TABLE, rows.after_table(rows.REGISTER_TABLE))
-    return {key: rows.peek_ballot(value) for key, value in found}
+    """Return the ballot of every register on a device."""
+    entries = device.index.scan(rows.REGISTER_TABLE, rows.after_table(rows.REGISTER_TABLE))
+    return {key: rows.peek_ballot(value) for key, value in entries}
 
 
 class ObjectNode:
-    """One device: its platter, and how it is opened."""
+    """One simulated device: its disk state and its open and close logic."""
 
     def __init__(self, cluster: SimCluster, number: int, process: ObjectProcess) -> None:
         self._cluster = cluster
@@ -131,10 +132,12 @@ class ObjectNode:
         self.platter.trust_cache = "cache-is-evidence" in cluster.broken
         self.platter.ahead_bytes = 700
         self.index = MemoryIndex()
-        self._opened = 0  # how often, and what else its machine has noted
+        # The open count and other device state that its machine has recorded.
+        self._opened = 0
         self._noted = Noted()
-        self._held: dict[bytes, bytes] = {}  # registers and their ballots, when it was closed
-        self.lost = False  # everything, and not replaced yet
+        # Register ballots when the device was last closed.
+        self._held: dict[bytes, bytes] = {}
+        self.lost = False  # The device lost all data and has not been replaced yet.
         self.scrub: Scrub | None = None
         self._disk: SimDisk | None = None
         self._device: Device | None = None
@@ -142,17 +145,17 @@ class ObjectNode:
 
     @property
     def server(self) -> ObjectServer | None:
-        """The running process."""
+        """Running object server, or None."""
         return self.process.server
 
     @property
     def up(self) -> bool:
-        """A process runs."""
+        """True if the device's process is running."""
         return self.server is not None
 
     @property
     def epoch(self) -> Epoch:
-        """The newest ring that its machine has kept."""
+        """Newest ring epoch stored on the device's machine."""
         return self.process.machine.epoch
 
     @epoch.setter
@@ -160,30 +163,33 @@ class ObjectNode:
         self.process.machine.epoch = epoch
 
     def device(self) -> Device:
-        """The device of the running process. Raises Unavailable while that does not serve it."""
-        found = self.server and self.server.devices.get(self.number)
-        if not found:
+        """Return the open device. Raises Unavailable if no running process serves it."""
+        served = self.server and self.server.devices.get(self.number)
+        if not served:
             raise Unavailable("NotServed", f"{self.name} is not served")
-        return found
+        return served
 
     def start(self) -> None:
-        """Start its process."""
+        """Start the device's process."""
         self.process.start()
 
     def kill(self, *, power_loss: bool) -> None:
-        """End its process; see `ObjectProcess.kill`."""
+        """Kill the device's process. See `ObjectProcess.kill`."""
         self.process.kill(power_loss=power_loss)
 
-    # -- opening and closing -------------------------------------------------------------------
+    # -- Opening and closing ----------------------------------------------------------------------
 
     @property
     def may_open(self) -> bool:
-        """It is there; and one that has lost everything waits until the ring does not count on it."""
-        expected = any(one.id == self.number for one in self._cluster.newest.devices)
+        """True if the disk is present and writable.
+
+        A wiped device must also wait until it has left the ring.
+        """
+        expected = any(device.id == self.number for device in self._cluster.newest.devices)
         return not (self.platter.away or self.platter.write_errno or (self.lost and expected))
 
     def open(self, env: SimEnv) -> Device:
-        """Recover the device for a process."""
+        """Recover and open the device for a process."""
         broken = self._cluster.broken
         if self.lost:
             self.lost, self._opened, self._noted = False, 0, Noted()
@@ -191,18 +197,20 @@ class ObjectNode:
             self.platter.cut_at_damage()
         self._disk = SimDisk(self.platter)
         identity = DeviceIdentity(self.number, self.name, "sim", PART_POWER, SEED)
-        kind = next((BROKEN_DEVICES[one] for one in sorted(broken & BROKEN_DEVICES.keys())), Device)
+        kind = next(
+            (BROKEN_DEVICES[name] for name in sorted(broken & BROKEN_DEVICES.keys())), Device
+        )
         try:
             device = kind(env, self._disk, self.index, identity)
         except Corrupt as error:
             if error.code not in MADE_AGAIN:
                 raise
-            self.index = self.index.crash()  # as at the next try
+            self.index = self.index.crash()  # Retry as the next open attempt would.
             device = kind(env, self._disk, self.index, identity)
         device.release = self.let_go
         for mutant in broken & BROKEN_ACCEPTORS.keys():
             device.acceptor = BROKEN_ACCEPTORS[mutant](device.acceptor.floor_us)
-        # where one of these rules is left out, what the machine remembers would make up for it
+        # With these mutants, the machine's own record would hide the bug.
         alone = broken & {"damage-is-torn", "cache-is-evidence", "index-trusted"}
         if not alone:
             doubt_older_copy(device, self._opened, self._noted)
@@ -218,13 +226,14 @@ class ObjectNode:
         return device
 
     def let_go(self) -> None:
-        """The device is closed, or its process has ended."""
+        """Release the device after it was closed or its process ended."""
         if self._disk is None or self._device is None:
             return
         if not self._device.behind and not self._device.broken:
-            forgetting = self._device.reclaim.forgetting  # its log may say so already
-            held = registers_of(self._device).items()
-            self._held = {name: ballot for name, ballot in held if not forgetting(name[1:])}
+            # The log may already record these tombstones as reclaimed.
+            forgetting = self._device.reclaim.forgetting
+            registers = registers_of(self._device).items()
+            self._held = {name: ballot for name, ballot in registers if not forgetting(name[1:])}
         self._disk.dead = True
         self._disk = self._device = None
         trusted = "index-trusted" in self._cluster.broken
@@ -233,9 +242,10 @@ class ObjectNode:
             task.cancel()
 
     def _compare(self, device: Device) -> None:
-        """Whatever was applied had been synced: a device that lacks some of it must know that it may.
+        """Check that a reopened device has all applied registers or is in doubt.
 
-        But for names that it has forgotten, none of which is above the floor of their range.
+        Applied data was synced, so it must not vanish unnoticed. Reclaimed names are exempt,
+        because none is above its range's tombstone floor.
         """
         if device.state.doubt:
             return
@@ -249,7 +259,7 @@ class ObjectNode:
             self._cluster.forgotten.append(f"{self.name} does not know that it lacks {len(lost)}")
 
     def lose_memory(self) -> None:
-        """What was not synced is gone; of the index nobody knows, so it is made again from the log."""
+        """Discard unsynced data and the untrusted index, which is rebuilt from the log."""
         self.platter.crash()
         if "index-trusted" not in self._cluster.broken:
             self.index = MemoryIndex()
@@ -267,7 +277,7 @@ class ObjectNode:
         every_s = self._cluster.faults.compact_every_s
         while True:
             await asyncio.sleep(every_s)
-            with suppress(OSError):  # as a device that fails: others go on
+            with suppress(OSError):  # Treat this as a failing device; the others continue.
                 await compact.upkeep(device)
 
     @staticmethod
@@ -277,7 +287,11 @@ class ObjectNode:
             await scrub.round()
 
     async def scrubbed(self) -> None:
-        """A round of the scrub, in this node's own process. Raises Unavailable while the device is away or has failed."""
+        """Run one scrub round in this node's process.
+
+        Raises:
+            Unavailable: The device is unplugged or has failed.
+        """
         scrub = self.scrub
         assert scrub is not None
         loop = self._cluster.loop
@@ -289,10 +303,10 @@ class ObjectNode:
         except OSError as error:
             raise Unavailable("NotScrubbed", f"{self.name}: {error}") from None
 
-    # -- what happens to disks -----------------------------------------------------------------
+    # -- Disk faults ------------------------------------------------------------------------------
 
     def wipe(self) -> None:
-        """Lose everything, in a power loss."""
+        """Cut the power and erase the device."""
         self.kill(power_loss=True)
         self.platter.wipe()
         self.index = MemoryIndex()
@@ -300,7 +314,7 @@ class ObjectNode:
         self.lost = True
 
     def unplug(self) -> None:
-        """Go away under the running process, with all that was not synced."""
+        """Unplug the disk from its running process, losing unsynced data."""
         self.platter.away = True
         if self._disk is not None:
             self._disk.gone = True
@@ -308,11 +322,11 @@ class ObjectNode:
         self.index.distrust()
 
     def plug(self) -> None:
-        """Be there again."""
+        """Plug the disk in again."""
         self.platter.away = False
 
     def put_back(self, copy: dict[str, bytes]) -> None:
-        """Have an older copy in its place, after a power loss. `copy`: see `Platter.copy`."""
+        """Cut the power and replace the disk's files with a `DiskState.copy` result."""
         self.kill(power_loss=True)
         self.platter.wipe()
         self.platter.files = {path: bytearray(data) for path, data in copy.items()}

@@ -1,7 +1,8 @@
-"""A client of the S3 dialect that makes objects of parts as SDKs do: whatever is not answered soon is sent again.
+"""Simulated S3 multipart client that retries slow requests, as SDKs do.
 
-The handlers are the real ones, at any proxy. A part may be on its way twice, a completion too, while others copy, replace and
-delete what it has made. In the history each upload is one write, however often its completion was sent.
+It calls the real handlers on any proxy. A part or a completion can be in flight twice while other
+clients copy, replace and delete the object. Each upload is one write in the history, however often
+its completion was sent.
 """
 
 from __future__ import annotations
@@ -27,7 +28,7 @@ from sim.history import History
 from store.contract import Store
 from store.record import ObjectName
 
-PATIENCE_S = (0.003, 0.02, 0.3, 2.0)  # after which the client asks again
+PATIENCE_S = (0.003, 0.02, 0.3, 2.0)  # Timeouts after which the client retries.
 TRIES = 4
 GIVEN_UP_S = 60.0
 _SIGNED = Signed(Scope("", "", "", "", (), frozenset(), b""), "", "", UNSIGNED_PAYLOAD)
@@ -44,7 +45,7 @@ def call_of(
     body: bytes = b"",
     headers: Mapping[bytes, bytes] | None = None,
 ) -> Call:
-    """A verified request about an object, as its handler gets it."""
+    """Build an authenticated S3 request for an object, as passed to a handler."""
     identity = Identity("sim", where.account)
     target = Target(where.container, where.name)
     verified = Verified(_SIGNED, b"")
@@ -58,7 +59,7 @@ def call_of(
 
 
 def completion(etags: Mapping[int, str]) -> bytes:
-    """The document that names parts."""
+    """Build the CompleteMultipartUpload document for these parts."""
     parts = "".join(
         f"<Part><PartNumber>{number}</PartNumber><ETag>{etag}</ETag></Part>"
         for number, etag in sorted(etags.items())
@@ -67,13 +68,13 @@ def completion(etags: Mapping[int, str]) -> bytes:
 
 
 def joined_etag(body: bytes) -> str:
-    """Of an object that was made of one part."""
+    """Return the ETag of a multipart object with a single part."""
     part = hashlib.md5(body, usedforsecurity=False).digest()
     return hashlib.md5(part, usedforsecurity=False).hexdigest() + "-1"
 
 
 class Uploader:
-    """One client, whose objects others overwrite, copy and delete."""
+    """Multipart client whose objects other clients overwrite, copy and delete."""
 
     def __init__(self, cluster: SimCluster, history: History, keys: list[ObjectName]) -> None:
         self._cluster = cluster
@@ -82,14 +83,14 @@ class Uploader:
         self._rng: random.Random = cluster.fork_rng()
 
     async def run(self, count: int) -> None:
-        """Make objects, one after another."""
+        """Upload `count` objects sequentially."""
         for number in range(count):
             await asyncio.sleep(self._rng.random() * 0.2)
             body = f"up/{number}/".encode() * self._rng.choice((2, 1500, 4000))
             await self._upload(self._rng.choice(self._keys), body)
 
     async def _upload(self, key: ObjectName, body: bytes) -> None:
-        """An object of one part, which may be small."""
+        """Upload an object with a single part, which may be small."""
         begun = await self._ask(multipart.create_upload, key)
         if begun is None:
             return
@@ -114,9 +115,9 @@ class Uploader:
             operation.finish(loop.now, h.OK)
 
     async def _ask(self, handler: Handler, where: ObjectName, **options: Any) -> Response | None:
-        """Send a request, and again while it is not answered, to any proxy; None when it is refused or never answered.
+        """Send a request to random proxies until one succeeds, or return None.
 
-        Earlier tries go on: the client has left, but their proxies do not know.
+        Earlier attempts keep running, because their proxies do not detect that the client has left.
         """
         tries: set[asyncio.Task[Response]] = set()
         for _ in range(TRIES):
@@ -131,9 +132,9 @@ class Uploader:
             done, tries = await asyncio.wait(
                 tries, timeout=patience_s, return_when=asyncio.FIRST_COMPLETED
             )
-            for one in done:
-                if not one.cancelled() and one.exception() is None:
-                    return one.result()
+            for task in done:
+                if not task.cancelled() and task.exception() is None:
+                    return task.result()
         return None
 
     def _begin(self, proxy: ProxyNode, call: Call, handler: Handler) -> asyncio.Task[Response]:
@@ -149,6 +150,6 @@ class Uploader:
 
 
 def _heard(task: asyncio.Task[Response]) -> None:
-    """Nobody may be left to ask what became of it."""
+    """Retrieve a task's exception, because the client may have stopped waiting."""
     if not task.cancelled():
         task.exception()

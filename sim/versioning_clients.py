@@ -1,6 +1,6 @@
-"""Clients of a container that begins to keep versions while they write to it, and who carries out its lifecycle rule.
+"""Clients of a container that enables versioning during writes, and its lifecycle.
 
-What they see has to fit one order of changes (`sim.versions`).
+The clients' observations must match a single order of changes (`sim.versions`).
 """
 
 from __future__ import annotations
@@ -32,13 +32,13 @@ LOCKED_EVERY = 3
 LEAP_EVERY, LEAP_US = (
     4,
     3 * 365 * object_lock.DAY_US,
-)  # in one of so many operations the proxy's clock is wrong
+)  # In one of `LEAP_EVERY` operations, the proxy's clock is ahead by `LEAP_US`.
 RULE = lifecycle.Rule("old", enabled=True, noncurrent_days=1, noncurrent_kept=NEWER_KEPT)
 RULE_DAY_US = 200_000
 
 
 class VersioningClient:
-    """One client; what it knows of version ids comes from its own writes and from listings."""
+    """Versioning client that learns version IDs from its own writes and listings."""
 
     def __init__(self, cluster: SimCluster, history: History, name: str) -> None:
         self._cluster = cluster
@@ -49,7 +49,7 @@ class VersioningClient:
         self._count = 0
 
     async def run(self, *, enables: bool) -> None:
-        """Operations one after another; one client turns versions on in the middle of its own."""
+        """Run operations sequentially. With `enables`, also enable versioning partway."""
         for number in range(OPERATIONS):
             await asyncio.sleep(self._rng.random() * 0.1)
             key = self._rng.choice(KEYS)
@@ -75,7 +75,7 @@ class VersioningClient:
             raise task.exception()
 
     async def _enable(self, store: ClusterStore) -> None:
-        """For every name at once."""
+        """Enable versioning and record that operation for every name."""
         loop = self._cluster.loop
         operations = [self._history.call(self._name, ENABLE, key.name, loop.now) for key in KEYS]
         rules = {lifecycle.ATTRIBUTE: lifecycle.kept([RULE])}
@@ -112,8 +112,10 @@ class VersioningClient:
         elif operation.kind == LIST:
             rows = await listed(store, key)
             operation.value = ",".join(etag for etag, _ in rows)
-            # the null version is not the same for ever
-            self._ids |= {etag: one for etag, one in rows if one and etag != MARKER}
+            # Skip the null version, because its content can change.
+            self._ids |= {
+                etag: version_id for etag, version_id in rows if version_id and etag != MARKER
+            }
         elif operation.kind == h.DELETE:
             await store.delete_object(key)
         elif operation.kind == REMOVE:
@@ -130,17 +132,20 @@ class VersioningClient:
                 until_us = EPOCH_US + 365 * object_lock.DAY_US
                 locks = object_lock.retention(object_lock.COMPLIANCE, until_us)
             draft = Draft("a/b", locks)
-            found = await store.put_object(key, pieces(body), lambda _: draft)
-            if found.record.version_id:
-                self._ids[operation.value] = found.record.version_id
+            stored = await store.put_object(key, pieces(body), lambda _: draft)
+            if stored.record.version_id:
+                self._ids[operation.value] = stored.record.version_id
 
     def _knows_versions(self) -> bool:
-        """Locks are for buckets that keep versions."""
-        return any(one.kind == ENABLE and one.outcome == h.OK for one in self._history.operations)
+        """Return True if versioning is known to be enabled, which object lock requires."""
+        return any(
+            operation.kind == ENABLE and operation.outcome == h.OK
+            for operation in self._history.operations
+        )
 
 
 class LifecycleRunner:
-    """Carries out the container's lifecycle rule, again and again, in processes that may die."""
+    """Worker that repeatedly applies the lifecycle rule in processes that may crash."""
 
     def __init__(self, cluster: SimCluster) -> None:
         self._cluster = cluster
@@ -148,7 +153,7 @@ class LifecycleRunner:
         self.removed_count = 0
 
     async def run(self, passes: int) -> None:
-        """One pass after another."""
+        """Run `passes` lifecycle passes sequentially."""
         for _ in range(passes):
             await asyncio.sleep(self._rng.random() * 0.2)
             proxies = [proxy for proxy in self._cluster.proxies if proxy.store is not None]
@@ -169,24 +174,24 @@ class LifecycleRunner:
                     task.result()
 
     async def one_pass(self, env: SimEnv, store: ClusterStore) -> None:
-        """As the node daemon does it."""
+        """Run one lifecycle pass as the node daemon does."""
         await expiration.note(env, store, ACCOUNT, CONTAINER)
         worker = expiration.Expiration(env, store, day_us=RULE_DAY_US)
         self.removed_count += (await worker.one_pass(await store.time.now_us())).versions
 
 
 async def read(store: ClusterStore, key: ObjectName, version_id: bytes | None) -> str:
-    """The ETag of a version whose bytes are right. Raises NotFound, Wrong."""
-    found = await store.get_object(key, version_id=version_id)
-    body = b"".join([bytes(piece) async for piece in store.read(found)])
+    """Read a version, verify its body and return its ETag. Raises NotFound or Wrong."""
+    stored = await store.get_object(key, version_id=version_id)
+    body = b"".join([bytes(piece) async for piece in store.read(stored)])
     etag = hashlib.md5(body, usedforsecurity=False).hexdigest()
-    if etag != found.record.etag:
+    if etag != stored.record.etag:
         raise Wrong(f"{key.name}: a version is not what was written")
     return etag
 
 
 async def listed(store: ClusterStore, key: ObjectName) -> list[tuple[str, bytes]]:
-    """ETag (or `MARKER`) and id of each version, newest first."""
+    """Return the ETag (or `MARKER`) and ID of each version, newest first."""
     page = await store.list_versions(ACCOUNT, CONTAINER, ListQuery(prefix=key.name))
     return [
         (MARKER if row.summary.marker else row.summary.etag, row.summary.version_id)
@@ -196,7 +201,7 @@ async def listed(store: ClusterStore, key: ObjectName) -> list[tuple[str, bytes]
 
 
 async def final_look(store: ClusterStore, history: History, cluster: SimCluster) -> None:
-    """After healing: what is listed fits all that was answered, and every version has its bytes."""
+    """Record a final listing in the history and verify every version's body."""
     for key in KEYS:
         operation = history.call("final", LIST, key.name, cluster.loop.now)
         rows = await listed(store, key)

@@ -1,8 +1,11 @@
-"""The versions of a name as its clients see them: which order of changes explains all answers. Pure.
+"""Sequential model of an object's versions for the linearizability checker. Pure.
 
-A state is whether versions are kept, and all that there are, newest first. No version is lost, none comes back, nobody overwrites once keeping
-them was acknowledged, and what is locked stays. A lifecycle rule keeps the NEWER_KEPT newest of the old versions; what is older may go at any
-moment, and has gone for good when an answer lacks it. What an answer shows among the newest is kept again.
+A state records whether versioning is enabled and lists all versions, newest first. No version is
+lost or reappears, no write overwrites after enabling was acknowledged, and locked versions stay.
+
+A lifecycle rule retains the NEWER_KEPT newest noncurrent versions. Older versions may expire at any
+time, and are permanently gone once a response omits them. A version that a response shows among the
+newest is retained again.
 """
 
 from __future__ import annotations
@@ -13,16 +16,18 @@ from sim import history as h
 from sim.history import Operation
 
 ENABLE, REMOVE, LIST = "enable", "remove", h.LIST
-TAKE = "take"  # a removal whose answer does not tell whether there was something
-LOCKED = (
-    "locked"  # what a PUT has as `expected` when its version is locked for longer than any history
-)
+TAKE = "take"  # Version delete whose response does not reveal whether the version existed.
+LOCKED = "locked"  # Value of `expected` for a PUT whose version stays locked for the whole run.
 MARKER = "!"
 NEWER_KEPT = 1
 
 
 class Version(NamedTuple):
-    """`etag`: or MARKER. `may_go`: the lifecycle rule may have removed it."""
+    """One version.
+
+    `etag` is MARKER for a delete marker. `may_go` means that the lifecycle rule may have removed
+    the version.
+    """
 
     etag: str
     is_locked: bool = False
@@ -30,14 +35,17 @@ class Version(NamedTuple):
 
 
 class State(NamedTuple):
-    """Of one name."""
+    """Versioning state of one object name."""
 
     is_kept: bool = False
     versions: tuple[Version, ...] = ()
 
 
 def apply(operation: Operation, state: State | None) -> tuple[bool, State | None]:
-    """Whether an answer fits the state at its instant, and the state after it (None: the first)."""
+    """Return whether an operation's result matches `state`, and the next state.
+
+    A `state` of None is the initial state.
+    """
     is_kept, versions = state = state or State()
     kind, outcome, value = operation.kind, operation.outcome, operation.value
     if kind in {h.GET, LIST}:
@@ -53,41 +61,46 @@ def apply(operation: Operation, state: State | None) -> tuple[bool, State | None
         holds = bool(is_kept or versions)
         after = State(is_kept, _aged((Version(MARKER), *versions)) if is_kept else ())
     else:
-        meant = next((one for one in versions if one.etag == operation.expected), None)
-        after = State(is_kept, tuple(one for one in versions if one is not meant))
-        holds = kind == TAKE if meant is None else not meant.is_locked
-        if outcome == h.REFUSED and meant is not None and meant.may_go:
-            return True, after  # it had gone
+        target = next((version for version in versions if version.etag == operation.expected), None)
+        after = State(is_kept, tuple(version for version in versions if version is not target))
+        holds = kind == TAKE if target is None else not target.is_locked
+        if outcome == h.REFUSED and target is not None and target.may_go:
+            return True, after  # The version had already expired.
     if outcome == h.REFUSED:
         return not holds, state
     return holds or outcome == h.UNKNOWN, after if holds else state
 
 
 def _aged(versions: tuple[Version, ...]) -> tuple[Version, ...]:
-    """Those that the lifecycle rule is about are marked."""
-    kept, old = versions[: NEWER_KEPT + 1], versions[NEWER_KEPT + 1 :]
-    return *kept, *(one if one.is_locked else one._replace(may_go=True) for one in old)
+    """Mark the versions that the lifecycle rule may expire."""
+    retained, old = versions[: NEWER_KEPT + 1], versions[NEWER_KEPT + 1 :]
+    return *retained, *(
+        version if version.is_locked else version._replace(may_go=True) for version in old
+    )
 
 
 def _read(versions: tuple[Version, ...], etag: str | None) -> tuple[Version, ...] | None:
-    """What is there when this is the newest (None: a marker or nothing); None when it cannot be."""
-    for number, one in enumerate(versions):
-        if one.etag == (etag or MARKER):
-            return one._replace(may_go=False), *versions[number + 1 :]
-        if not one.may_go:
+    """Return the versions implied by a read of `etag`, or None if that is impossible.
+
+    An `etag` of None means a delete marker or no object.
+    """
+    for number, version in enumerate(versions):
+        if version.etag == (etag or MARKER):
+            return version._replace(may_go=False), *versions[number + 1 :]
+        if not version.may_go:
             return None
     return () if etag is None else None
 
 
 def _listed(versions: tuple[Version, ...], etags: str) -> tuple[Version, ...] | None:
-    """What is there when these are all, in this order; None when it cannot be."""
+    """Return the versions implied by a listing, or None if it is impossible."""
     left: list[Version] = []
     rest = etags.split(",") if etags else []
-    for one in versions:
-        if rest and one.etag == rest[0]:
+    for version in versions:
+        if rest and version.etag == rest[0]:
             is_kept = len(left) <= NEWER_KEPT
-            left.append(one._replace(may_go=False) if is_kept else one)
+            left.append(version._replace(may_go=False) if is_kept else version)
             del rest[0]
-        elif not one.may_go:
+        elif not version.may_go:
             return None
     return None if rest else tuple(left)

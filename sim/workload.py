@@ -1,4 +1,4 @@
-"""Clients that contend for a few names with every kind of operation, and note what they saw."""
+"""Simulated clients that contend for a few names and record a history."""
 
 from __future__ import annotations
 
@@ -33,16 +33,17 @@ KINDS = (
 )
 OPERATION_TIMEOUT_S = 40.0
 LARGE_RATE = 0.01
-SERIES = "log/"  # names that are added in order, each once, though several clients may try
+# Prefix of names that are created in order and only once, though several clients may try.
+SERIES = "log/"
 NEW_RATE = 0.6
 
 
 class Wrong(Exception):
-    """A client saw something that must never happen."""
+    """Error raised when a client observes an invariant violation."""
 
 
 def etag_is(expected: str | None) -> Check:
-    """Condition: the object exists with this ETag."""
+    """Return a precondition that the object exists with this ETag."""
 
     def check(record: ObjectRecord | None) -> None:
         if record is None or record.etag != expected:
@@ -52,13 +53,13 @@ def etag_is(expected: str | None) -> Check:
 
 
 def absent(record: ObjectRecord | None) -> None:
-    """Condition: there is no object."""
+    """Raise PreconditionFailed if the object exists."""
     if record is not None:
         raise PreconditionFailed("PreconditionFailed", "it exists")
 
 
 async def pieces(body: bytes, pause_s: float = 0.0) -> AsyncIterator[bytes]:
-    """A body in a few pieces; with a pause before the last."""
+    """Yield a body in chunks, optionally pausing before the last one."""
     for start in range(0, len(body), 7000):
         if pause_s and start + 7000 >= len(body):
             await asyncio.sleep(pause_s)
@@ -66,25 +67,30 @@ async def pieces(body: bytes, pause_s: float = 0.0) -> AsyncIterator[bytes]:
 
 
 def draft_of(digest: BodyDigest) -> Draft:
-    """No metadata."""
+    """Return an object draft without metadata."""
     del digest
     return Draft("text/plain", {})
 
 
 async def read_etag(store: ClusterStore, key: ObjectName) -> str:
-    """Read an object whole and return its ETag. Raises NotFound, or Wrong when the body is not right."""
-    found = await store.get_object(key)
-    body = b"".join([bytes(piece) async for piece in store.read(found)])
+    """Read a whole object, verify its body and return its ETag.
+
+    Raises:
+        NotFound: The object does not exist.
+        Wrong: The body does not match its record.
+    """
+    stored = await store.get_object(key)
+    body = b"".join([bytes(piece) async for piece in store.read(stored)])
     etag = hashlib.md5(body, usedforsecurity=False).hexdigest()
-    if found.record.etag.endswith("-1"):
+    if stored.record.etag.endswith("-1"):
         etag = joined_etag(body)
-    if etag != found.record.etag or len(body) != found.record.size:
+    if etag != stored.record.etag or len(body) != stored.record.size:
         raise Wrong(f"{key.name}: the body is not the one that was written")
     return etag
 
 
 class Client:
-    """One client; each operation goes through a proxy drawn at random."""
+    """Client that sends each operation through a random proxy."""
 
     def __init__(
         self,
@@ -96,7 +102,8 @@ class Client:
         *,
         discards: bool = True,
     ) -> None:
-        self._discards = discards  # as volumes do with their own objects, never with those of S3
+        # Only volumes discard objects, and never objects written through S3.
+        self._discards = discards
         self._cluster = cluster
         self._history = history
         self._rng = cluster.fork_rng()
@@ -107,13 +114,13 @@ class Client:
         self._count = 0
 
     async def run(self, count: int) -> None:
-        """Perform operations one after another."""
+        """Perform `count` operations sequentially."""
         for _ in range(count):
             await asyncio.sleep(self._rng.random() * 0.03)
             await self.step()
 
     async def step(self) -> None:
-        """One operation."""
+        """Perform one random operation."""
         proxies = [proxy for proxy in self._cluster.proxies if proxy.store is not None]
         if not proxies:
             return
@@ -134,13 +141,13 @@ class Client:
         task = self._cluster.loop.run_as(
             proxy.name, lambda: asyncio.ensure_future(asyncio.wait_for(work, OPERATION_TIMEOUT_S))
         )
-        # the proxy may die with the operation; the client only sees that no answer comes
+        # The proxy may die during the operation. The client then only sees a missing response.
         await asyncio.wait([task])
         if not task.cancelled() and isinstance(task.exception(), Wrong):
             raise task.exception()
 
     def _next(self) -> ObjectName:
-        """The name to be added next, or the last one, which somebody may be adding."""
+        """Return a new series name, or the last one, which another client may be creating."""
         if not self._added or self._rng.random() < NEW_RATE:
             name = f"{SERIES}{len(self._added):04d}"
             self._added.append(ObjectName(ACCOUNT, CONTAINERS[0], name))
@@ -196,13 +203,14 @@ class Client:
             h.PUT_IF_ABSENT: absent,
         }[kind]
         pause_s = 0.0
-        if len(body) > STRIPE_BYTES:  # slow: its first blob is there long before its record
+        # A slow upload stores its first blob long before its record.
+        if len(body) > STRIPE_BYTES:
             pause_s = self._rng.choice((0.0, 0.3, 2.0))
         await store.put_object(key, pieces(body, pause_s), draft_of, check=check)
         self._seen[key] = operation.value
 
     async def _copy(self, store: ClusterStore, key: ObjectName) -> None:
-        """A write of what another name (or this one) has, naming its blobs."""
+        """Copy a random object, possibly the same one, by referencing its blobs."""
         loop = self._cluster.loop
         try:
             source = await store.get_object(self._rng.choice(self._keys))
@@ -215,13 +223,13 @@ class Client:
             await store.copy_object(source, key, draft)
             operation.finish(loop.now, h.OK)
             self._seen[key] = operation.value
-        except Refused:  # the source has changed: nothing was written
+        except Refused:  # The source changed, so nothing was written.
             operation.kind, operation.outcome = h.GET, h.UNKNOWN
         except (RingstackError, TimeoutError):
             operation.outcome = h.UNKNOWN
 
     async def _list(self, store: ClusterStore, container: str) -> None:
-        """A listing is a read of every name in it, each at its own instant."""
+        """Record a listing as an independent read of every name in the container."""
         keys = [key for key in self._keys if key.container == container]
         operations = [
             self._history.call(self._name, h.GET, "/".join(key[1:3]), self._cluster.loop.now)
@@ -231,14 +239,14 @@ class Client:
             page = await store.list_objects(ACCOUNT, container, ListQuery())
         except (RingstackError, TimeoutError):
             return
-        shown = {row.name: row.summary.etag for row in page.rows if row.summary is not None}
+        listed_etags = {row.name: row.summary.etag for row in page.rows if row.summary is not None}
         for key, operation in zip(keys, operations, strict=True):
-            operation.value = shown.get(key.name)
+            operation.value = listed_etags.get(key.name)
             operation.finish(self._cluster.loop.now, h.OK)
 
 
 def make_keys(rng: random.Random) -> list[ObjectName]:
-    """A few names in a replicated and an erasure-coded container."""
+    """Return a few object names in a replicated and an erasure-coded container."""
     count = rng.randint(1, 4)
     return [
         ObjectName(ACCOUNT, container, f"key{number}")

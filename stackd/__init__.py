@@ -1,1 +1,4 @@
-"""Orchestration: whole applications from one template, by Heat's API. `docs/guides/orchestration.md` says what it does, `docs/internals/services.md` how it is made."""
+"""Heat-compatible orchestration service, which deploys applications from templates.
+
+See `docs/guides/orchestration.md` for its behaviour and `docs/internals/services.md` for its design.
+"""

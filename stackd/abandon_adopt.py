@@ -1,4 +1,4 @@
-"""Stacks handed over: told with all that they stand for, given up without anything being removed, and taken up elsewhere."""
+"""Stack export, abandon and adopt, which transfer resources without deleting them."""
 
 from __future__ import annotations
 
@@ -24,21 +24,24 @@ NESTED_STACK = "(nested stack)"
 
 
 async def told(db: Connection, row: Row) -> Row:
-    """A stack as Heat's `abandon` and `export` tell it; stacks within it are among its resources."""
+    """Return a stack in Heat's `abandon` and `export` format.
+
+    Nested stacks appear among its resources.
+    """
     inner = await rows.filter_in(db, stacks.TABLE, "owner_id", [row["id"]], "created_us")
-    within = {one["id"]: one for one in inner if not one["deleted_us"]}
+    within = {nested["id"]: nested for nested in inner if not nested["deleted_us"]}
     resources: Row = {}
-    for one in await stacks.resources_of(db, row["id"]):
-        if one["replaced"]:
+    for resource in await stacks.resources_of(db, row["id"]):
+        if resource["replaced"]:
             continue
-        resources[one["name"]] = {
-            **{name: one[name] for name in ("name", "type", "action", "status", "metadata")},
-            "resource_id": one["physical_id"],
-            "resource_data": one["data"],
+        resources[resource["name"]] = {
+            **{name: resource[name] for name in ("name", "type", "action", "status", "metadata")},
+            "resource_id": resource["physical_id"],
+            "resource_data": resource["data"],
         }
-        if one["physical_id"] in within:
-            more = await told(db, within[one["physical_id"]])
-            resources[one["name"]]["resources"] = more["resources"]
+        if resource["physical_id"] in within:
+            more = await told(db, within[resource["physical_id"]])
+            resources[resource["name"]]["resources"] = more["resources"]
     return {
         **{name: row[name] for name in ("name", "id", "action", "status", "project_id", "tags")},
         **{name: row["wanted"][name] for name in PARTS},
@@ -48,11 +51,11 @@ async def told(db: Connection, row: Row) -> Row:
 
 
 async def give_up(db: Connection, service: Service, row: Row) -> None:
-    """Forget a stack and those within it; what they stand for stays."""
+    """Mark a stack and its nested stacks as deleted, leaving the physical resources."""
     tree = await rows.filter_in(db, stacks.TABLE, "owner_id", [row["id"]], "created_us")
-    for one in tree:
-        if not one["deleted_us"]:
-            await give_up(db, service, one)
+    for nested in tree:
+        if not nested["deleted_us"]:
+            await give_up(db, service, nested)
     await rows.delete(db, stacks.RESOURCES, stacks.RESOURCES.c.stack_id == row["id"])
     await exports.remove(db, row["id"])
     gone = {"action": stacks.DELETE, "status": stacks.COMPLETE, "deleted_us": service.now_us()}
@@ -60,59 +63,71 @@ async def give_up(db: Connection, service: Service, row: Row) -> None:
 
 
 def received(body: Mapping[str, Any]) -> tuple[Row, Row]:
-    """A request with the template and all of a stack that it takes up, and that stack's resources. Raises TemplateFault."""
-    given = body.get("adopt_stack_data")
-    if not given:
+    """Merge `adopt_stack_data` into a request body.
+
+    Returns:
+        The body with the adopted template, environment and files, and the resources to adopt.
+
+    Raises:
+        TemplateFault: The adoption data is invalid.
+    """
+    adopt_data = body.get("adopt_stack_data")
+    if not adopt_data:
         return dict(body), {}
-    try:  # with all its files it may be longer than a template
-        data = msgspec.json.decode(given) if isinstance(given, str) else given
+    # Try JSON first, because with its files the data may exceed the template size limit.
+    try:
+        data = msgspec.json.decode(adopt_data) if isinstance(adopt_data, str) else adopt_data
     except msgspec.MsgspecError:
-        data = loaded(given, "adopt_stack_data")
+        data = loaded(adopt_data, "adopt_stack_data")
     data = section(data, "adopt_stack_data")
     if not data.get("template"):
         raise TemplateFault("adopt_stack_data has no template")
     resources = section(data.get("resources"), "adopt_stack_data.resources")
     measure(resources, "adopt_stack_data")
-    for name, one in resources.items():
-        section(section(one, name).get("resource_data"), f"{name}.resource_data")
+    for name, resource in resources.items():
+        section(section(resource, name).get("resource_data"), f"{name}.resource_data")
     return {**body, **{name: data[name] for name in PARTS if data.get(name)}}, resources
 
 
 async def adopt(db: Connection, service: Service, stack: Row, resources: Row) -> None:
-    """Write down what a new stack is to find, before anybody looks at it. Snapshots stay with the stack that they are of."""
+    """Insert the resources to adopt before the new stack's first reconcile pass.
+
+    Snapshots stay with their original stack.
+    """
     now_us = service.now_us()
-    held = [
+    resource_rows = [
         {
             "id": service.new_id(),
             "stack_id": stack["id"],
             "name": str(name)[:255],
-            "type": str(one.get("type"))[:255],
+            "type": str(resource.get("type"))[:255],
             "kind": "OS::Heat::None",
-            "physical_id": str(one.get("resource_id") or NESTED_STACK)[:255],
+            "physical_id": str(resource.get("resource_id") or NESTED_STACK)[:255],
             "action": stacks.INIT,
             "status": stacks.COMPLETE,
             "reason": "",
             "revision": 0,
             "replaced": False,
-            "deletion_policy": "Retain",  # until it has been found
+            "deletion_policy": "Retain",  # Until the physical resource has been found.
             "properties": {},
             "attributes": {},
             "metadata": {},
             "needs": [],
             "data": {
-                **_own_data(one, name),
-                **({"within": one["resources"]} if one.get("resources") else {}),
+                **_own_data(resource, name),
+                **({"within": resource["resources"]} if resource.get("resources") else {}),
                 admin_rights.LENT: not stack["wanted"].get("admins"),
             },
             "created_us": now_us,
             "updated_us": now_us,
         }
-        for name, one in resources.items()
-        if section(one, str(name)).get("resource_id") or "resources" in section(one, str(name))
+        for name, resource in resources.items()
+        if section(resource, str(name)).get("resource_id")
+        or "resources" in section(resource, str(name))
     ]
-    await rows.insert_all(db, stacks.RESOURCES, held)
+    await rows.insert_all(db, stacks.RESOURCES, resource_rows)
 
 
-def _own_data(one: Row, name: str) -> Row:
-    data = section(one.get("resource_data"), f"{name}.resource_data")
+def _own_data(resource: Row, name: str) -> Row:
+    data = section(resource.get("resource_data"), f"{name}.resource_data")
     return {key: value for key, value in data.items() if key not in {HELD, stacks.REJECTED}}

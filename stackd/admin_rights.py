@@ -1,6 +1,7 @@
-"""Whose administrator's rights a stack may use: those of who gave all that is used of it. Pure.
+"""Rules for when a stack may use administrator rights. Pure.
 
-A stack acts as administrators only for what they have said themselves: whatever anybody else had a part in is worked on with a member's rights.
+A stack uses administrator rights only if administrators supplied all of its inputs. If any other
+user contributed, the stack runs with member rights.
 """
 
 from __future__ import annotations
@@ -10,25 +11,36 @@ from collections.abc import Iterable
 from core.auth.identity import Identity
 from core.sql.rows import Row
 
-Admins = tuple[str, ...]  # ids of users
-LENT = "lent"  # in a resource's data: no administrator has said that it is the stack's
+Admins = tuple[str, ...]  # User IDs.
+# Resource data key, set if no administrator has confirmed that the resource belongs to the stack.
+LENT = "lent"
 
 
 def givers(identity: Identity, project_id: str, *others: Iterable[str]) -> Admins:
-    """Administrators of a project who ask for something, with those who gave parts of it before; none when anybody else had a part."""
+    """Return the IDs of the caller and earlier contributors if all are administrators.
+
+    The result is empty if the caller is not an administrator of the project, or if any group in
+    `others` is empty.
+    """
     is_admin = "admin" in identity.roles and identity.project_id == project_id
-    before = [{str(one) for one in several} for several in others]
+    before = [{str(user_id) for user_id in contributors} for contributors in others]
     if not is_admin or not all(before):
         return ()
     return tuple(sorted({identity.user_id}.union(*before)))
 
 
-def is_closed(wanted: Row, identity: Identity, project_id: str) -> bool:
-    """Whether a stack, as it is stored, hides something from somebody: an administrator's does from who is none, passwords of users for example."""
-    return bool(wanted.get("hiders")) and not givers(identity, project_id)
+def is_closed(definition: Row, identity: Identity, project_id: str) -> bool:
+    """Return True if an administrator's stack hides values from this non-admin caller.
+
+    User passwords are an example of such values.
+    """
+    return bool(definition.get("hiders")) and not givers(identity, project_id)
 
 
 def admins_of(stack: Row) -> Admins:
-    """Administrators for whom a stack does what it is just doing; none when it does that for somebody else."""
+    """Return the administrators behind the stack's current operation.
+
+    The result is empty if another user contributed to the operation.
+    """
     part = "removers" if stack["action"] == "DELETE" else "admins"
     return tuple(stack["wanted"].get(part) or ())

@@ -1,4 +1,4 @@
-"""The orchestration service put together: tables brought up to date, routes."""
+"""Assembly of the orchestration service: database migration and routes."""
 
 from __future__ import annotations
 
@@ -37,13 +37,13 @@ QUERY_PREFIX = "/cloudformation"
 
 
 async def prepare(service: Service) -> None:
-    """Bring the tables up to date."""
+    """Migrate the service's tables to the current schema."""
     await migrate(service.database, SCHEMA)
 
 
 def routes_of(service: Service) -> list[Route]:
-    """Every operation of the Orchestration API."""
-    several = (
+    """Return all routes of the Orchestration API."""
+    controllers = (
         Stacks(service),
         Resources(service),
         Snapshots(service),
@@ -52,17 +52,20 @@ def routes_of(service: Service) -> list[Route]:
         Deployments(service),
         Discovery(),
     )
-    found = [route for one in several for route in one.routes()]
+    all_routes = [route for controller in controllers for route in controller.routes()]
     return [
         route._replace(handler=for_readers(service, route.handler))
         if route.method == "GET" and route.rule != PUBLIC
         else route
-        for route in found
+        for route in all_routes
     ]
 
 
 def make_app(service: Service, authenticate: Authenticate, address: str) -> App:
-    """The API over a service. `address` is where it is when a client does not say (`http://host:port`)."""
+    """Create the Orchestration API application.
+
+    `address` (`http://host:port`) is the base URL to use when the request does not give one.
+    """
     return App(
         service.env,
         RouteTable(routes_of(service)),
@@ -75,7 +78,10 @@ def make_app(service: Service, authenticate: Authenticate, address: str) -> App:
 
 
 def make_query_app(service: Service, authenticate: Authenticate, address: str) -> App:
-    """CloudFormation's API over the same service; `authenticate` is a `cloudformation.door.signed_door`."""
+    """Create the CloudFormation API application for the same service.
+
+    `authenticate` must come from `cloudformation.authentication.signed_door`.
+    """
     return App(
         service.env,
         RouteTable(CloudFormation(service).routes()),

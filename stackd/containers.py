@@ -1,4 +1,7 @@
-"""Containers of a stack's project on the object store, asked for as a member of that project asks: over HTTP, with a token that says for whom."""
+"""Object store client for stacks.
+
+It accesses the project's containers over HTTP with a project member's token.
+"""
 
 from __future__ import annotations
 
@@ -13,20 +16,21 @@ from core.sql.rows import Row
 TEMPLATE_BYTES_MAX = 1 << 20
 
 
-TokenOf = Callable[[str, str], Awaitable[str]]  # for a project and a user of it
+# Returns a token for a project ID and a user ID.
+TokenOf = Callable[[str, str], Awaitable[str]]
 
 
 class Caller(Protocol):
-    """`core.api.client.Client`, or what stands for it."""
+    """HTTP client interface, as implemented by `core.api.client.Client`."""
 
     async def call(
         self, method: str, path: str, body: Any = None, *, headers: dict[str, str] | None = None
     ) -> Reply:
-        """One request. Raises Unavailable."""
+        """Send one request. Raises Unavailable if there is no response."""
 
 
 class Containers:
-    """`url`: where clients find the object store."""
+    """Client for a stack's containers. `url` is the object store's public URL."""
 
     def __init__(self, caller: Caller, token_of: TokenOf, url: str) -> None:
         self._caller, self._token_of, self.url = caller, token_of, url
@@ -39,7 +43,14 @@ class Containers:
         body: bytes = b"",
         headers: dict[str, str] | None = None,
     ) -> Reply:
-        """One request below the account of a stack's project; 404, 409, 412 and 416 are answers. Raises Refused, Unavailable."""
+        """Send a request under the account of a stack's project.
+
+        Statuses 404, 409, 412 and 416 are returned instead of raised.
+
+        Raises:
+            Refused: The request was rejected, or the credential is restricted.
+            Unavailable: The object store failed.
+        """
         if stack.get("is_narrow"):
             raise Refused("Forbidden", "credentials with access rules and trusts read no objects")
         token = await self._token_of(stack["project_id"], stack["user_id"])
@@ -54,7 +65,14 @@ class Containers:
         raise Refused("Refused", text)
 
     async def text(self, stack: Row, url: str) -> str:
-        """The template that an object of the project is: the `aws` command puts long ones, and those of stacks within, there. Raises Refused, Unavailable."""
+        """Fetch a template from an object in the stack's project.
+
+        The `aws` command uploads large and nested templates there.
+
+        Raises:
+            Refused: The URL is invalid, or the object is missing or too large.
+            Unavailable: The object store failed.
+        """
         try:
             parts = urlsplit(url)
         except ValueError:
@@ -65,7 +83,7 @@ class Containers:
             raise Refused("BadAddress", text)
         span = {"Range": f"bytes=0-{TEMPLATE_BYTES_MAX}"}
         reply = await self.ask(stack, "GET", quote(path), headers=span)
-        if reply.status == 416:  # it has no first byte
+        if reply.status == 416:  # The object is empty.
             return ""
         if reply.status >= 400:
             raise Refused("NoObject", f"S3 error: there is no object {path[:200]}")
@@ -75,10 +93,10 @@ class Containers:
 
 
 def account_of(stack: Row) -> str:
-    """The account of a stack's project."""
+    """Return the object store account of a stack's project."""
     return f"AUTH_{stack['project_id']}"
 
 
 def path_of(container: str) -> str:
-    """A container's name as it stands in a path."""
+    """Percent-encode a container name for use in a path."""
     return quote(container, safe="")

@@ -1,4 +1,7 @@
-"""`custom_constraint` of parameters: that a value names something which is there, or has a form. Asked before anything is made of it."""
+"""Validation of `custom_constraint` on parameters, before resources are created.
+
+A constraint checks either a value's format or that the named resource exists.
+"""
 
 from __future__ import annotations
 
@@ -20,9 +23,9 @@ from stackd.template.definition import ResolvedTemplate
 from stackd.template.functions import UNKNOWN
 from stackd.template.hot import nearest
 
-ASKED_MAX = 200  # of one template
+ASKED_MAX = 200  # Maximum number of checks per template.
 COMPUTE, NETWORK, VOLUME = "/compute/v2.1", "/network/v2.0", "/volume/v3"
-LISTS = {  # where things are found by id or name, and the key of their list
+LISTS = {  # Constraint -> (list path, response key), for lookups by ID or name.
     "glance.image": ("/image/v2/images", "images"),
     "nova.network": (f"{NETWORK}/networks", "networks"),
     "neutron.security_group": (f"{NETWORK}/security-groups", "security_groups"),
@@ -38,13 +41,14 @@ LISTS = {  # where things are found by id or name, and the key of their list
         for noun in nouns.split()
     },
 }
-SINGLE = {  # whose name is their id
+SINGLE = {  # Resources whose name is their ID.
     "nova.keypair": f"{COMPUTE}/os-keypairs",
     "nova.host": f"{COMPUTE}/os-hosts",
     "keystone.region": "/identity/v3/regions",
 }
 LABEL = r"(?!-)[A-Za-z0-9-]{1,63}(?<!-)"
-FORMS: Mapping[str, Callable[[str], Any]] = {  # each answers something true, or raises ValueError
+# Each validator returns a true value for valid input, or raises ValueError.
+FORMS: Mapping[str, Callable[[str], Any]] = {
     "ip_addr": ipaddress.ip_address,
     "net_cidr": lambda text: "/" in text and ipaddress.ip_interface(text),
     "ip_or_cidr": ipaddress.ip_interface,
@@ -61,48 +65,57 @@ FORMS: Mapping[str, Callable[[str], Any]] = {  # each answers something true, or
 async def check(
     task: ResourceContext, design: ResolvedTemplate, before: Mapping[str, Any] | None = None
 ) -> None:
-    """Raise TemplateFault for a value that does not keep one. What is empty is not asked about, nor what is as it was `before`."""
-    asked = await task.service.offload(_asked, design, before or {})
-    for (name, kind, value), constraint in asked.items():
-        place = f"Parameter '{name}' is invalid"
-        if not await _holds(task, kind, value, place):
-            shown = "it" if design.template.parameters[name].get("hidden") else f'"{value[:255]}"'
-            why = constraint.get("description") or f"{shown} does not validate {kind}"
-            raise TemplateFault(design.without_hidden(str(why)), place)
+    """Raise TemplateFault if a parameter value violates its custom constraint.
+
+    Empty values and values unchanged from `before` are not checked.
+    """
+    checks = await task.service.offload(_asked, design, before or {})
+    for (name, kind, value), constraint in checks.items():
+        location = f"Parameter '{name}' is invalid"
+        if not await _holds(task, kind, value, location):
+            subject = "it" if design.template.parameters[name].get("hidden") else f'"{value[:255]}"'
+            reason = constraint.get("description") or f"{subject} does not validate {kind}"
+            raise TemplateFault(design.without_hidden(str(reason)), location)
 
 
 def _asked(design: ResolvedTemplate, before: Mapping[str, Any]) -> dict[tuple[str, str, str], Row]:
-    """Constraints by a parameter's name, their kind and a value. Raises TemplateFault for too many."""
-    found: dict[tuple[str, str, str], Row] = {}
+    """Return the constraints to check, keyed by (parameter name, kind, value).
+
+    Raises:
+        TemplateFault: There are more than ASKED_MAX checks.
+    """
+    checks: dict[tuple[str, str, str], Row] = {}
     count = 0
     for name, value in design.parameters.items():
         if value is UNKNOWN or value == before.get(name):
             continue
-        every = design.template.parameters[name].get("constraints") or ()
-        custom = [one for one in every if one.get("custom_constraint")]
-        values = [one for one in (value if isinstance(value, list) else [value]) if one != ""]
+        constraints = design.template.parameters[name].get("constraints") or ()
+        custom = [candidate for candidate in constraints if candidate.get("custom_constraint")]
+        values = [item for item in (value if isinstance(value, list) else [value]) if item != ""]
         count += len(custom) * len(values)
         if count > ASKED_MAX:
             text = f"more than {ASKED_MAX} values have a custom_constraint"
             raise TemplateFault(text, "parameters")
-        for constraint, one in itertools.product(custom, map(str, values) if custom else ()):
-            found.setdefault((name, str(constraint["custom_constraint"]), one), constraint)
-    return found
+        for constraint, item in itertools.product(custom, map(str, values) if custom else ()):
+            checks.setdefault((name, str(constraint["custom_constraint"]), item), constraint)
+    return checks
 
 
-async def _holds(task: ResourceContext, kind: str, value: str, place: str) -> bool:
+async def _holds(task: ResourceContext, kind: str, value: str, location: str) -> bool:
     try:
         if kind in FORMS:
             return bool(await task.service.offload(FORMS[kind], value))
         if task.stack.get("is_narrow") and (kind in SINGLE or kind in LISTS):
-            return True  # such a credential makes nothing, and borrows no member's eyes
+            # A restricted credential cannot create stacks and must not read with member rights.
+            return True
         if kind in SINGLE:
             return bool(await task.ask("GET", f"{SINGLE[kind]}/{quote(value, safe='')}"))
         if kind in LISTS:
             return bool(await task.find(*LISTS[kind], value))
-    except (NotFound, Conflict, ValueError, LookupError, OSError):  # the last two: of zones
+    # Time zone lookups raise the last two.
+    except (NotFound, Conflict, ValueError, LookupError, OSError):
         return False
-    except Refused as error:  # who may not ask
-        raise TemplateFault(f"{kind} cannot be looked up ({error.code})", place) from None
+    except Refused as error:  # The caller is not permitted to look up the value.
+        raise TemplateFault(f"{kind} cannot be looked up ({error.code})", location) from None
     text = f'the constraint "{kind[:80]}" is not built{nearest(kind, [*FORMS, *SINGLE, *LISTS])}'
-    raise TemplateFault(text, place, kind="NotSupported")
+    raise TemplateFault(text, location, kind="NotSupported")

@@ -1,4 +1,7 @@
-"""Refusals in the Orchestration API's form: {"code", "title", "explanation", "error": {"type", "message", "traceback"}}. Pure."""
+"""Errors in the Orchestration API's format. Pure.
+
+The body is `{"code", "title", "explanation", "error": {"type", "message", "traceback"}}`.
+"""
 
 from __future__ import annotations
 
@@ -33,17 +36,17 @@ _SIGNATURE_ERROR = re.compile(
 
 
 class Placeholder:
-    """A stand-in for a template value, such as one that is not known yet."""
+    """Placeholder for a template value, such as one that is not known yet."""
 
 
 _TEMPLATE_VALUE_TYPES = (dict, list, tuple, str, bytes, int, float, Placeholder, type(None))
 
 
 def reraise_programming_error(error: Exception) -> None:
-    """Re-raise `error` if no template value can have caused it. Otherwise, log its origin.
+    """Re-raise `error` if no template value can have caused it, or log its origin.
 
-    A missing attribute of one of our own objects and a call with the wrong signature are bugs, and
-    must not be reported as template errors. A KeyError can be either, so its stack is logged. The
+    A missing attribute of an internal object and a call with the wrong signature are bugs, and must
+    not be reported as template errors. A KeyError can be either, so its traceback is logged. The
     log omits the message, which may contain a hidden parameter.
     """
     if isinstance(error, AttributeError) and not isinstance(error.obj, _TEMPLATE_VALUE_TYPES):
@@ -55,14 +58,14 @@ def reraise_programming_error(error: Exception) -> None:
 
 
 class TemplateFault(Refused):
-    """A template, an environment or a parameter that cannot be: `place` says where in it."""
+    """Error in a template, environment or parameter, with its location."""
 
     def __init__(self, message: str, place: str = "", kind: str = "StackValidationFailed") -> None:
         super().__init__(kind, f"{place}: {message}" if place else message)
 
 
 class StackFault(Fault):
-    """A refusal with Heat's name of the error."""
+    """API error with Heat's error type name."""
 
     def __init__(self, status: int, kind: str, message: str) -> None:
         super().__init__(status, message)
@@ -70,7 +73,7 @@ class StackFault(Fault):
 
 
 def error_response(fault: Fault) -> Response:
-    """The response to a refusal."""
+    """Return the HTTP response for an error."""
     title = HTTPStatus(fault.status).phrase
     error = {
         "type": getattr(fault, "kind", title.replace(" ", "")),
@@ -82,5 +85,5 @@ def error_response(fault: Fault) -> Response:
 
 
 def invalid(error: Refused) -> StackFault:
-    """400 for what a template says."""
+    """Convert a template error to a 400 response error."""
     return StackFault(400, error.code, error.message)

@@ -1,6 +1,7 @@
-"""What is forgotten in time: deleted stacks with their events.
+"""Purge of deleted stacks and their events.
 
-One is remembered for a month, if it is among its project's last `KEPT_MAX`: some make and delete stacks all day long.
+A deleted stack is retained for a month if it is among its project's latest `KEPT_MAX`. The cap
+exists because some projects create and delete stacks continuously.
 """
 
 from __future__ import annotations
@@ -18,28 +19,38 @@ from stackd.template.hot import VERSION, VERSIONS
 
 KEPT_US = 30 * 86_400 * 1_000_000
 KEPT_MAX = 1000
-AT_ONCE = 500  # in one statement
+AT_ONCE = 500  # Rows per DELETE statement.
 
 
-def remembered(wanted: Row) -> Row:
-    """What a deleted stack was to be, without its files; of a large one nothing, so that all take no more room than the living may. Pure."""
-    kept = {**wanted, "files": {}}
-    is_small = quota.size_of(kept) <= quota.ROOM_BYTES // KEPT_MAX
-    return kept if is_small else dict(msgspec.to_builtins(StackDefinition({VERSION: VERSIONS[-1]})))
+def remembered(definition: Row) -> Row:
+    """Return the definition to retain for a deleted stack, without its files.
+
+    A large definition is replaced by an empty one, so that deleted stacks use no more storage than
+    the project's quota.
+    """
+    without_files = {**definition, "files": {}}
+    is_small = quota.size_of(without_files) <= quota.ROOM_BYTES // KEPT_MAX
+    return (
+        without_files
+        if is_small
+        else dict(msgspec.to_builtins(StackDefinition({VERSION: VERSIONS[-1]})))
+    )
 
 
 async def forget(db: Connection, now_us: int, kept_max: int = KEPT_MAX) -> None:
-    """Remove deleted stacks that are old, and those of a project beyond so many."""
+    """Remove deleted stacks that are too old or exceed `kept_max` in their project."""
     table = stacks.TABLE
-    place = sa.func.row_number().over(
+    rank = sa.func.row_number().over(
         partition_by=table.c.project_id, order_by=table.c.deleted_us.desc()
     )
     gone = (
-        sa.select(table.c.id, table.c.deleted_us, place.label("place"))
+        sa.select(table.c.id, table.c.deleted_us, rank.label("place"))
         .where(table.c.deleted_us > 0)
         .subquery()
     )
     is_old = (gone.c.deleted_us < now_us - KEPT_US) | (gone.c.place > kept_max)
-    every = [row["id"] for row in await rows.fetch_all(db, sa.select(gone.c.id).where(is_old))]
-    for start in range(0, len(every), AT_ONCE):
-        await rows.delete(db, table, table.c.id.in_(every[start : start + AT_ONCE]))
+    expired_ids = [
+        row["id"] for row in await rows.fetch_all(db, sa.select(gone.c.id).where(is_old))
+    ]
+    for start in range(0, len(expired_ids), AT_ONCE):
+        await rows.delete(db, table, table.c.id.in_(expired_ids[start : start + AT_ONCE]))

@@ -1,4 +1,8 @@
-"""How much the templates of a project may take: stacks keep the last two with all their files, and each snapshot and change set keeps one more."""
+"""Per-project storage quota for stack definitions.
+
+A stack stores its last two definitions with their files. Each snapshot and change set stores one
+more.
+"""
 
 from __future__ import annotations
 
@@ -13,42 +17,49 @@ from core.sql.database import Connection
 from stackd.fault import StackFault
 from stackd.tables import change_set, snapshot, stack
 
-ROOM_BYTES = 256 << 20  # for one project
-SMALL_BYTES = 16 << 10  # of a stack within: asking for each member of a group would cost more
-KEPT = 2  # templates of a stack: what it is to be, and what it was
+ROOM_BYTES = 256 << 20  # Per project.
+# Smaller nested stacks skip the check, which would be too costly for every group member.
+SMALL_BYTES = 16 << 10
+KEPT = 2  # Definitions per stack: the current and the previous one.
 
 
 def size_of(value: Any) -> int:
-    """Bytes that something takes in the database, about. Pure."""
+    """Return the approximate size of a value in the database, in bytes."""
     return len(msgspec.json.encode(value))
 
 
 async def check(db: Connection, project_id: str, more_bytes: int) -> None:
-    """Raise Fault 403 when there is no room for so much more."""
+    """Raise Fault 403 if `more_bytes` would exceed the project's quota."""
     if not await is_left(db, project_id, more_bytes):
         raise StackFault(403, "RequestLimitExceeded", full())
 
 
 async def check_within(db: Connection, project_id: str, more_bytes: int) -> None:
-    """The same for a stack within, which keeps what it gets from around it once more. Raises Refused."""
+    """Raise Refused if a nested stack would exceed the project's quota.
+
+    A nested stack stores its own copy of the values that its parent passes in.
+    """
     if more_bytes > SMALL_BYTES and not await is_left(db, project_id, more_bytes):
         raise Refused("RequestLimitExceeded", full())
 
 
 def full() -> str:
-    """Words for who gets none."""
+    """Return the error message for an exceeded quota."""
     return f"Templates, files, snapshots and change sets of a project take {ROOM_BYTES >> 20} MiB at most: delete some."
 
 
 async def is_left(db: Connection, project_id: str, more_bytes: int) -> bool:
-    """Whether there is room for so much more."""
+    """Return True if the project's quota allows `more_bytes` more."""
     table = stack.stack
     alive = (table.c.project_id == project_id, table.c.deleted_us == 0)
-    every = await rows.fetch_all(db, sa.select(table.c.id, table.c.brief).where(*alive))
-    taken = sum(row["brief"].get("bytes", 0) * KEPT for row in every)
+    stack_rows = await rows.fetch_all(db, sa.select(table.c.id, table.c.brief).where(*alive))
+    used_bytes = sum(row["brief"].get("bytes", 0) * KEPT for row in stack_rows)
     for other in (snapshot.snapshot, change_set.change_set):
-        mine = other.c.stack_id.in_(sa.select(table.c.id).where(*alive))
-        taken += int(
-            (await db.execute(sa.select(sa.func.sum(other.c.size_bytes)).where(mine))).scalar() or 0
+        in_project = other.c.stack_id.in_(sa.select(table.c.id).where(*alive))
+        used_bytes += int(
+            (
+                await db.execute(sa.select(sa.func.sum(other.c.size_bytes)).where(in_project))
+            ).scalar()
+            or 0
         )
-    return bool(taken + more_bytes <= ROOM_BYTES)
+    return bool(used_bytes + more_bytes <= ROOM_BYTES)

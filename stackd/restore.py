@@ -1,7 +1,12 @@
-"""A restoration is an order beside a stack's template, and ends when the stack is complete. Templates and properties stay their users' own. Pure.
+"""Restore orders, which describe how to restore a stack from a snapshot. Pure.
 
-`Wanted.restoring` has the `id` of a snapshot, what that says of `resources` by their names, and a `mark` that tells this time from others.
-With a mark, whatever has not had it is overwritten. Without one nothing is, and only what must be made anyway is made of its image or backup.
+An order is stored next to the template and ends when the stack is complete. It never modifies the
+user's template or properties.
+
+`StackDefinition.restoring` holds the snapshot `id`, the snapshot's `resources` by name, and a
+`mark` that identifies this restore attempt. With a mark, every resource that lacks the mark is
+overwritten. Without a mark, nothing is overwritten, and only resources that must be created anyway
+use their image or backup.
 """
 
 from __future__ import annotations
@@ -12,74 +17,89 @@ from typing import Any
 from core.sql.rows import Row
 from stackd.template.environment import is_template
 
-HELD = "snapshot"  # in a resource's data: what the last snapshot has made of it
-MARK = "restored"  # there, too: of the restoration that has made or overwritten it
-MEMBERSHIP = ("size", "gone")  # in a group's data: who is in it, besides what its template says
+HELD = "snapshot"  # Key in resource data: the image or backup from the last snapshot.
+# Key in resource data: the mark of the restore that created or overwrote it.
+MARK = "restored"
+# Keys in group data that determine membership, in addition to the template.
+MEMBERSHIP = ("size", "gone")
 
 
 def order(snapshot: Row, mark: str) -> Row:
-    """To have a snapshot back."""
+    """Build the order that restores `snapshot`, identified by `mark`."""
     return {"id": snapshot["id"], "mark": mark, "resources": _said(snapshot["data"]["resources"])}
 
 
 def _said(resources: Row) -> Row:
-    """By their names: what each is made of; of a stack the same of all in it, and of a group who was in it."""
-    found = {}
-    for name, one in resources.items():
-        data = one["resource_data"]
+    """Return the restore source of each resource by name.
+
+    Nested stacks are described recursively, and groups include their membership.
+    """
+    entries = {}
+    for name, resource in resources.items():
+        data = resource["resource_data"]
         if HELD in data:
-            found[name] = {"type": one["type"], HELD: data[HELD]}
-        elif "resources" in one:
+            entries[name] = {"type": resource["type"], HELD: data[HELD]}
+        elif "resources" in resource:
             members = {key: data[key] for key in MEMBERSHIP if key in data}
-            within = _said(one["resources"])
-            found[name] = {"type": one["type"], "members": members, "resources": within}
-    return found
+            within = _said(resource["resources"])
+            entries[name] = {"type": resource["type"], "members": members, "resources": within}
+    return entries
 
 
-def of(wanted: Row | None) -> Row:
-    """The order of a stack as it is stored; empty for none."""
-    return (wanted or {}).get("restoring") or {}
+def of(definition: Row | None) -> Row:
+    """Return the restore order of a stored stack definition, or an empty dict."""
+    return (definition or {}).get("restoring") or {}
 
 
-def stopped(wanted: Row) -> Row:
-    """A stack as it is stored, of which nothing more is overwritten."""
-    return {**wanted, "restoring": {**of(wanted), "mark": ""}} if of(wanted) else wanted
+def stopped(definition: Row) -> Row:
+    """Return the stored definition with its mark cleared, which stops overwriting."""
+    return (
+        {**definition, "restoring": {**of(definition), "mark": ""}}
+        if of(definition)
+        else definition
+    )
 
 
 def part(restoring: Row, name: str, type_name: str) -> Row:
-    """What an order says of a resource, which for a stack within is an order again; empty for nothing."""
-    said = restoring.get("resources", {}).get(name)
-    if not said:
+    """Return the part of a restore order for one resource, or an empty dict.
+
+    For a nested stack, the result is itself a restore order.
+    """
+    entry = restoring.get("resources", {}).get(name)
+    if not entry:
         return {}
-    are_templates = is_template(said["type"]) and is_template(type_name)  # Paths may differ.
-    is_same_type = are_templates or said["type"] == type_name
-    return {**restoring, "resources": {}, **said} if is_same_type else {}
+    are_templates = is_template(entry["type"]) and is_template(type_name)  # Paths may differ.
+    is_same_type = are_templates or entry["type"] == type_name
+    return {**restoring, "resources": {}, **entry} if is_same_type else {}
 
 
-def is_owed(said: Row, row: Row) -> bool:
-    """Whether a resource that is there is still to be overwritten."""
+def is_owed(entry: Row, row: Row) -> bool:
+    """Return True if the restore must still overwrite this existing resource."""
     has_failed = (row["action"], row["status"]) == ("UPDATE", "FAILED")
-    return bool(said.get("mark")) and (row["data"].get(MARK) != said["mark"] or has_failed)
+    return bool(entry.get("mark")) and (row["data"].get(MARK) != entry["mark"] or has_failed)
 
 
 def is_unready(row: Row) -> bool:
-    """Whether a restoration has begun to make a resource that has not come to be."""
+    """Return True if a restore started creating this resource but did not finish."""
     return MARK in row["data"] and row["action"] == "CREATE" and row["status"] != "COMPLETE"
 
 
-def made_of(said: Row, properties: Mapping[str, Any]) -> Mapping[str, Any]:
-    """What a resource is asked for with to hold what it held; unless an update has come between that names another source."""
-    if HELD not in said:
+def made_of(entry: Row, properties: Mapping[str, Any]) -> Mapping[str, Any]:
+    """Return the properties that recreate a resource from its image or backup.
+
+    If a later update named another source, return `properties` unchanged.
+    """
+    if HELD not in entry:
         return properties
-    held = said[HELD]
-    sources = held["instead_of"]
-    if not said["mark"] and any(properties.get(name) != sources[name] for name in sources):
+    snapshot = entry[HELD]
+    sources = snapshot["instead_of"]
+    if not entry["mark"] and any(properties.get(name) != sources[name] for name in sources):
         return properties
-    found = {
+    restored = {
         **properties,
         **dict.fromkeys((*sources, "source_volid")),
-        held["property"]: held["id"],
+        snapshot["property"]: snapshot["id"],
     }
-    if "size" in held:  # it may have been grown by hand
-        found["size"] = max(held["size"], properties.get("size") or 0)
-    return found
+    if "size" in snapshot:  # The volume may have been extended outside the stack.
+        restored["size"] = max(snapshot["size"], properties.get("size") or 0)
+    return restored

@@ -1,4 +1,4 @@
-"""The policy rules of the Orchestration API with their documented defaults, by Heat's names."""
+"""Policy rules of the Orchestration API, with Heat's names and defaults."""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""What every part of orchestration works with: tables, policy, the APIs beside it, and whom to wake."""
+"""Shared dependencies of the orchestration service.
+
+They include the database, the policy, clients for other APIs and the worker's wake-up event.
+"""
 
 from __future__ import annotations
 
@@ -21,48 +24,57 @@ from core.sql.fair_lock import ASKER
 from stackd.containers import Containers
 
 T = TypeVar("T")
-RolesOf = Callable[[Connection, str, str], Awaitable[frozenset[str]]]  # in a project, of a user
-# an action with its parameters, in a project and for a user of it. Raises NotFound, Refused
+# Returns a user's roles in a project.
+RolesOf = Callable[[Connection, str, str], Awaitable[frozenset[str]]]
+# Runs an IAM action with parameters for a project's user. Raises NotFound or Refused.
 Iam = Callable[[str, str, str, Mapping[str, str]], Awaitable[Mapping[str, Any]]]
 
 
 @dataclass(frozen=True)
 class Service:
-    """One orchestration service."""
+    """The dependencies and settings of one orchestration service instance."""
 
     env: Env
     database: Database
     policy: Policy
-    apps: InProcessClient  # the other services, asked as a client asks them
-    roles_of: RolesOf  # `member` for who may still change something in a project, `admin` for who administers it
+    apps: InProcessClient  # Calls the other services through their public APIs.
+    roles_of: RolesOf  # `member` may modify a project, and `admin` administers it.
     containers: Containers
     iam: Iam
     node: str = "localhost"
     region: str = "RegionOne"
-    allow: tuple[Network, ...] = ()  # from where templates are fetched besides the Internet
+    # Networks allowed for template downloads, besides the Internet.
+    allow: tuple[Network, ...] = ()
     woken: asyncio.Event = field(default_factory=asyncio.Event)
     _turns: WeakValueDictionary[str, asyncio.Lock] = field(default_factory=WeakValueDictionary)
 
-    async def offload(self, work: Callable[..., T], *given: Any) -> T:
-        """Whatever works with templates: it may take seconds, so a project has one thread of the few that check passwords, too."""
+    async def offload(self, work: Callable[..., T], *args: Any) -> T:
+        """Run template processing in a thread, one call per project at a time.
+
+        Processing can take seconds, and the small thread pool also verifies passwords.
+        """
         turn = self._turns.setdefault(ASKER.get(), asyncio.Lock())
         await turn.acquire()
-        running = asyncio.create_task(self.env.offload(partial(work, *given)))
-        running.add_done_callback(lambda _: turn.release())  # a thread goes on when nobody waits
+        running = asyncio.create_task(self.env.offload(partial(work, *args)))
+        # The thread keeps running even if the caller is cancelled.
+        running.add_done_callback(lambda _: turn.release())
         return await asyncio.shield(running)
 
     def context(self, project_id: str, user_id: str, *, is_admin: bool = False) -> RequestContext:
-        """For what a stack does without its owner being there, with a member's rights unless that needs more."""
+        """Return a request context for acting on behalf of a stack's owner.
+
+        It has member rights unless `is_admin` is set.
+        """
         return RequestContext(self.policy, on_behalf(project_id, user_id, is_admin=is_admin))
 
     def now_us(self) -> int:
-        """Microseconds since 1970 UTC, by the clock that all API processes share."""
+        """Return microseconds since the Unix epoch on the API processes' shared clock."""
         return self.database.now_us(self.env.wall_us())
 
     def new_id(self) -> str:
-        """A fresh UUID."""
+        """Return a new UUID."""
         return uuid_text(self.env)
 
     def wake(self) -> None:
-        """There is new work."""
+        """Notify the worker that a new job is available."""
         self.woken.set()

@@ -1,7 +1,8 @@
-"""Templates and files that a request only names: by an address, or by a container of its project.
+"""Downloading of templates and files that a request names by URL or container.
 
-They are fetched once, and kept among the stack's files. Only what is public on the Internet is asked (`core.http.ssrf`), and the project's
-own objects. Others may write both, so what is made of them has no administrator's rights.
+Each file is fetched once and stored with the stack's files. Only public Internet addresses
+(`core.http.ssrf`) and the project's own objects are allowed. Other users may write to both, so
+resources built from them never get administrator rights.
 """
 
 from __future__ import annotations
@@ -27,120 +28,153 @@ from stackd.template.environment import is_template
 from stackd.template.hot import TEXT_BYTES_MAX, Definition, loaded
 from stackd.template.languages import parsed
 
-FILES_MAX, BYTES_MAX, TIME_S = 200, 4 << 20, 30  # of all that is fetched for one request
+# Limits on the total downloads of one request.
+FILES_MAX, BYTES_MAX, TIME_S = 200, 4 << 20, 30
 SCHEMES = ("http://", "https://")
 
 
-async def text_at(service: Service, whose: Row, url: str) -> str:
-    """What is at an address; `whose` has the ids of a project and a user. Raises Refused, and Unavailable of the object store."""
+async def text_at(service: Service, owner: Row, url: str) -> str:
+    """Return the text at `url`.
+
+    `owner` holds the project and user IDs.
+
+    Raises:
+        Refused: The text could not be fetched.
+        Unavailable: The object store is unavailable.
+    """
     if url.startswith(f"{service.containers.url}/"):
-        own = f"{service.containers.url}/v1/AUTH_{whose['project_id']}"
-        return await service.containers.text(whose, url.replace(own, service.containers.url, 1))
-    found = bytearray()
+        account_url = f"{service.containers.url}/v1/AUTH_{owner['project_id']}"
+        return await service.containers.text(
+            owner, url.replace(account_url, service.containers.url, 1)
+        )
+    content = bytearray()
     try:
         async with asyncio.timeout(TIME_S), _fetcher(service.allow).open(url) as body:
             async for chunk in body.chunks:
-                found += chunk
-                if len(found) > TEXT_BYTES_MAX:
+                content += chunk
+                if len(content) > TEXT_BYTES_MAX:
                     raise Refused("TooLong", f"it is longer than {TEXT_BYTES_MAX} bytes")
-        return found.decode()
+        return content.decode()
     except (Refused, Unavailable) as error:
-        why = error.message
+        reason = error.message
     except (TimeoutError, UnicodeError) as error:
-        why = "it is no text" if isinstance(error, UnicodeError) else "it takes too long"
-    raise TemplateFault(f"Could not fetch remote template {_shown(url)}: {why}")
+        reason = "it is no text" if isinstance(error, UnicodeError) else "it takes too long"
+    raise TemplateFault(f"Could not fetch remote template {_shown(url)}: {reason}")
 
 
-@cache  # it reads all certificates of the machine
+@cache  # Cached because it loads all of the system's CA certificates.
 def _fetcher(allow: tuple[Network, ...]) -> Fetcher:
     return Fetcher(GuardedClient(allow, ()))
 
 
 def _shown(url: str) -> str:
-    """Without a query or a password, which may be secrets."""
+    """Return `url` without its query and credentials, which may be secret."""
     scheme, _, rest = url.partition("?")[0].partition("://")
     return f"{scheme}://{rest.rpartition('@')[2]}"[:200]
 
 
 async def asked_for(
-    service: Service, whose: Row, body: Row, former: StackDefinition | None = None
+    service: Service, owner: Row, body: Row, former: StackDefinition | None = None
 ) -> tuple[StackDefinition, bool]:
-    """What a request asks for, with all that it names; and whether anything was fetched. Raises TemplateFault, Unavailable."""
+    """Build a request's stack definition, fetching all files that it references.
+
+    Returns:
+        The definition, and whether any file was fetched.
+
+    Raises:
+        TemplateFault: The request is invalid or a download failed.
+        Unavailable: The object store is unavailable.
+    """
     fetched: dict[str, str] = {}
 
     async def fetch(name: str, url: str) -> None:
-        fetched[name] = await text_at(service, whose, url)
+        fetched[name] = await text_at(service, owner, url)
         if len(fetched) > FILES_MAX or sum(map(len, fetched.values())) > BYTES_MAX:
             raise TemplateFault(
                 f"at most {FILES_MAX} files of {BYTES_MAX} bytes are fetched",
                 kind="RequestLimitExceeded",
             )
 
-    given, url = body.get("files") or {}, str(body.get("template_url") or "")
+    request_files, url = body.get("files") or {}, str(body.get("template_url") or "")
     try:
         async with asyncio.timeout(TIME_S):
             if container := body.get("files_container"):
                 top = f"{service.containers.url}/{path_of(str(container))}"
-                for name in await _objects(service, whose, str(container)):
+                for name in await _objects(service, owner, str(container)):
                     await fetch(name, f"{top}/{quote(name)}")
-            if url and not body.get("template") and url not in given and url not in fetched:
+            if url and not body.get("template") and url not in request_files and url not in fetched:
                 await fetch(url, url)
-            whole = {**body, "files": {**given, **fetched}}
-            wanted = await service.offload(received, whole, former)
-            while missing := await service.offload(_missing, wanted):
+            full_body = {**body, "files": {**request_files, **fetched}}
+            definition = await service.offload(received, full_body, former)
+            while missing := await service.offload(_missing, definition):
                 for name in missing:
                     await fetch(name, name)
-                files = wanted.files | {name: fetched[name] for name in missing}
-                wanted = msgspec.structs.replace(wanted, files=files)
+                files = definition.files | {name: fetched[name] for name in missing}
+                definition = msgspec.structs.replace(definition, files=files)
     except TimeoutError:
         raise TemplateFault(f"its files were not fetched within {TIME_S} s") from None
     except TemplateFault:
         raise
     except Refused as error:
         raise TemplateFault(error.message) from None
-    return wanted, bool(fetched)
+    return definition, bool(fetched)
 
 
-async def _objects(service: Service, whose: Row, container: str) -> list[str]:
-    """Names of those in a container, without its folders. Raises Refused, Unavailable."""
+async def _objects(service: Service, owner: Row, container: str) -> list[str]:
+    """Return the object names in a container, excluding folders.
+
+    Raises:
+        Refused: The container does not exist.
+        Unavailable: The object store is unavailable.
+    """
     path = f"{path_of(container)}?format=json&limit={FILES_MAX + 1}"
-    reply = await service.containers.ask(whose, "GET", path)
+    reply = await service.containers.ask(owner, "GET", path)
     if reply.status >= 300:
         raise TemplateFault(f"there is no container {container[:80]}", "files_container")
-    return [one["name"] for one in reply.json() or () if not one["name"].endswith("/")]
+    return [entry["name"] for entry in reply.json() or () if not entry["name"].endswith("/")]
 
 
-def _missing(wanted: StackDefinition) -> list[str]:
-    """Addresses that stand for types, in a template and in those within it, and are not among its files. Raises TemplateFault."""
-    registry = msgspec.json.encode(wanted.environment.resource_registry).decode()
-    texts = (registry, msgspec.json.encode(wanted.template).decode(), *wanted.files.values())
+def _missing(definition: StackDefinition) -> list[str]:
+    """Return the URLs that are used as resource types but missing from `files`.
+
+    Nested templates are searched too.
+
+    Raises:
+        TemplateFault: A resource type cannot be resolved.
+    """
+    registry = msgspec.json.encode(definition.environment.resource_registry).decode()
+    texts = (
+        registry,
+        msgspec.json.encode(definition.template).decode(),
+        *definition.files.values(),
+    )
     if not any(scheme in text for text in texts for scheme in SCHEMES):
         return []
-    waiting: list[Any] = [wanted.template]
-    seen = set[str]()
+    waiting: list[Any] = [definition.template]
+    targets = set[str]()
     while waiting:
-        for name, one in _resources(waiting.pop()).items():
-            for kind in {one.type, *_members(one.properties)}:
-                target = wanted.environment.type_of(name, kind)
-                if is_template(target) and target not in seen:
-                    seen.add(target)
-                    waiting += [wanted.files[target]] if target in wanted.files else []
-    return sorted(one for one in seen - wanted.files.keys() if one.startswith(SCHEMES))
+        for name, resource in _resources(waiting.pop()).items():
+            for kind in {resource.type, *_members(resource.properties)}:
+                target = definition.environment.type_of(name, kind)
+                if is_template(target) and target not in targets:
+                    targets.add(target)
+                    waiting += [definition.files[target]] if target in definition.files else []
+    return sorted(url for url in targets - definition.files.keys() if url.startswith(SCHEMES))
 
 
 def _resources(template: str | Mapping[str, Any]) -> Mapping[str, Definition]:
     try:
         return parsed(loaded(template) if isinstance(template, str) else template).resources
-    except TemplateFault:  # it is refused where it is used
+    except TemplateFault:  # The error is reported where the template is used.
         return {}
 
 
 def _members(properties: Mapping[str, Any]) -> Iterator[str]:
-    """Types of what is in a group or a chain, where they are written out."""
-    for one in (properties.get("resource_def"), properties.get("resource")):
-        if isinstance(one, dict) and isinstance(one.get("type"), str):
-            yield one["type"]
-            if isinstance(one.get("properties"), dict):
-                yield from _members(one["properties"])
+    """Yield the literal member types of a resource group or chain."""
+    for member in (properties.get("resource_def"), properties.get("resource")):
+        if isinstance(member, dict) and isinstance(member.get("type"), str):
+            yield member["type"]
+            if isinstance(member.get("properties"), dict):
+                yield from _members(member["properties"])
     if isinstance(chain := properties.get("resources"), list):
-        yield from (one for one in chain if isinstance(one, str))
+        yield from (type_name for type_name in chain if isinstance(type_name, str))

@@ -1,4 +1,4 @@
-"""Works on stacks that are not yet what they are to be; see core/jobs/worker.py."""
+"""Job worker that reconciles in-progress stacks. See core/jobs/worker.py."""
 
 from __future__ import annotations
 
@@ -11,18 +11,22 @@ from stackd.engine.converge import reconcile_stack_tree
 from stackd.purge import forget
 from stackd.service import Service
 
-PAUSE_S_MAX = 5.0  # between two looks at what takes long
-LOOKS_MAX = 50  # before others have their turn
+PAUSE_S_MAX = 5.0  # Longest pause between reconcile passes during a slow operation.
+LOOKS_MAX = 50  # Reconcile passes before yielding to other jobs.
 
 
 async def work_on(service: Service, work: Row) -> Finish:
-    """All that can be done for a stack now. Raises LookAgain while others are at it."""
+    """Reconcile a stack as far as currently possible.
+
+    Raises:
+        Reschedule: The stack is waiting for another service or has used its passes.
+    """
 
     async def finish(db: Connection) -> None:
         root = await rows.by_id(db, stacks.TABLE, work["subject_id"])
         if (
             root is not None and root["status"] == stacks.IN_PROGRESS
-        ):  # it has just been asked for more
+        ):  # A new operation has just been requested.
             await stacks.enqueue(db, service, root, anew=True)
 
     for _ in range(LOOKS_MAX):
@@ -38,5 +42,5 @@ HANDLERS = {"stack.advance": JobHandler(work_on)}
 
 
 def worker_of(service: Service) -> Worker[Service]:
-    """One process's share of the work."""
+    """Create the orchestration job worker for this process."""
     return Worker(service, stacks.JOBS, HANDLERS, tidy=forget)

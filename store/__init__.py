@@ -1,1 +1,4 @@
-"""The object cluster as a client sees it: names, records, quorum. Knows no HTTP and no dialect."""
+"""Client library for the object cluster: names, records and quorums.
+
+It is independent of HTTP and of the S3 and Swift APIs.
+"""

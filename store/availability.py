@@ -1,4 +1,4 @@
-"""How much of the cluster a process could answer for right now. Pure."""
+"""Estimate of how much of the cluster a process can currently serve. Pure."""
 
 from __future__ import annotations
 
@@ -6,11 +6,15 @@ from collections.abc import Collection
 
 from ring.epoch import Epoch
 
-SAMPLED = 64  # partitions, spread over all: one request of a load balancer must not look at a quarter of a million
+# Partitions sampled evenly, so that a load balancer probe does not scan a quarter of a million.
+SAMPLED = 64
 
 
 def reach(epoch: Epoch, connected: Collection[int]) -> float:
-    """Share of names, 0 to 1, of whose replicas a majority is connected. `connected`: ids of devices."""
+    """Return the fraction (0 to 1) of names with a majority of replicas connected.
+
+    `connected` holds device IDs.
+    """
     step = max(1, epoch.part_count // SAMPLED)
     partitions = range(0, epoch.part_count, step)
     reached = sum(_has_majority(epoch, partition, connected) for partition in partitions)
@@ -18,7 +22,10 @@ def reach(epoch: Epoch, connected: Collection[int]) -> float:
 
 
 def _has_majority(epoch: Epoch, partition: int, connected: Collection[int]) -> bool:
-    """Of each set of replicas, while a ring is changing."""
+    """Return True if every replica set has a connected majority.
+
+    There are several sets during a ring change.
+    """
     return all(
         2 * sum(device.id in connected for device in members) > len(members)
         for members in epoch.index_sets(partition)

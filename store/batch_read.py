@@ -1,7 +1,7 @@
-"""A little of many blobs: one call to each device that has some, instead of one for each blob.
+"""Batched reads of small ranges of many blobs, with one call per device.
 
-Nothing is tried twice here. What a device does not give in time, or gives wrong, is left to whoever reads
-blobs one by one, from all their copies.
+Nothing is retried here. If a device is late or returns bad data, the caller falls back to reading
+that blob individually from all of its replicas.
 """
 
 from __future__ import annotations
@@ -18,7 +18,8 @@ from store.cluster import Target
 from store.record import Extent
 
 PATIENCE_S = 0.2
-CALL_BYTES = 1024 * 1024  # of one answer, so that several devices and we can work at the same time
+# Maximum response size, so that several devices and this process can work concurrently.
+CALL_BYTES = 1024 * 1024
 
 
 class Stretch(NamedTuple):
@@ -30,23 +31,26 @@ class Stretch(NamedTuple):
 
 
 class Copy(NamedTuple):
-    """Whom to ask for a blob, and for which piece of it."""
+    """The device to read a blob from, and the piece number to read."""
 
     target: Target
     piece: int
 
 
 async def read_stretches(
-    wanted: Sequence[Stretch],
+    stretches: Sequence[Stretch],
     copy_of: Callable[[Extent], Copy | None],
     late: Callable[[Target], None],
 ) -> list[bytes | None]:
-    """Verified bytes, or None for each that could not be had this way. `late` is told of devices that keep us waiting."""
-    found: list[bytes | None] = [None] * len(wanted)
+    """Return the verified bytes of each range, or None where the batch read failed.
+
+    `late` is called for each device that times out.
+    """
+    results: list[bytes | None] = [None] * len(stretches)
     calls: list[_Call] = []
     open_calls: dict[int, _Call] = {}
     copies: dict[bytes, Copy | None] = {}
-    for number, stretch in enumerate(wanted):
+    for number, stretch in enumerate(stretches):
         blob = stretch.extent.blob
         if blob not in copies:
             copies[blob] = copy_of(stretch.extent)
@@ -58,12 +62,12 @@ async def read_stretches(
             call = open_calls[copy.target.device] = _Call(copy.target, late)
             calls.append(call)
         call.add(number, stretch, copy.piece)
-    await asyncio.gather(*(call.run(found) for call in calls))
-    return found
+    await asyncio.gather(*(call.run(results) for call in calls))
+    return results
 
 
 class _Call:
-    """What one device is asked for at once."""
+    """One batched request to one device."""
 
     def __init__(self, target: Target, late: Callable[[Target], None]) -> None:
         self._target = target
@@ -73,14 +77,14 @@ class _Call:
         self.byte_count = 0
 
     def add(self, number: int, stretch: Stretch, piece: int) -> None:
-        """Ask for this too."""
+        """Add a range to the request."""
         extent, start, length = stretch
         self._numbers.append(number)
         self._pieces.append((extent.blob, piece, extent.start + start, length))
         self.byte_count += length
 
-    async def run(self, found: list[bytes | None]) -> None:
-        """Put what comes and verifies in its place."""
+    async def run(self, results: list[bytes | None]) -> None:
+        """Send the request and store each verified range in its slot in `results`."""
         target, head = self._target, wire.encode(wire.GetStretches(self._pieces))
         try:
             async with asyncio.timeout(PATIENCE_S):
@@ -89,9 +93,9 @@ class _Call:
             self._late(target)
             return
         if frame.status == wire.OK:
-            self._take(frame, found)
+            self._take(frame, results)
 
-    def _take(self, frame: Frame, found: list[bytes | None]) -> None:
+    def _take(self, frame: Frame, results: list[bytes | None]) -> None:
         try:
             sums = wire.decode_sums(frame.head)
         except msgspec.MsgspecError:
@@ -105,4 +109,4 @@ class _Call:
             part = frame.body[at : at + length]
             at += length
             if wire.digest_of(part) == checksum:
-                found[number] = bytes(part)
+                results[number] = bytes(part)

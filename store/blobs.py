@@ -1,8 +1,9 @@
-"""Blobs on the ring: quorum writes with hand-off, hedged and verified reads.
+"""Blob storage on the ring: quorum writes with handoff, and hedged reads.
 
-A blob is written once under a fresh random id. A read asks one copy, then the next when it fails, is
-missing, does not verify, or takes long; bytes that do not match their checksums never leave here. Devices
-that kept us waiting lately are asked last, and are not sent what they would only leave in our memory.
+A blob is written once under a new random ID. A read tries one replica, then the next if that one
+fails, is missing, is corrupt or is slow. Bytes that fail their checksums are never returned.
+Recently slow devices are read last, and are not sent data that would only queue in this process's
+memory.
 """
 
 from __future__ import annotations
@@ -33,19 +34,22 @@ from store.record import Extent
 from store.shared_memory import SharedBuffer
 from store.touch import touch
 
-SLOW_S = 1.0  # a write that takes longer is also sent to a hand-off
-LAST_S = 0.2  # so is the last piece that is missing, if it takes that long and twice as long as the others
+SLOW_S = 1.0  # A slower write is also sent to a handoff.
+# The last missing piece also goes to a handoff if it takes this long and twice as long as the
+# others.
+LAST_S = 0.2
 WRITE_TIMEOUT_S = 15.0
-READ_WINDOW_BYTES = 1024 * 1024  # what one read of a replicated blob asks for at a time
+READ_WINDOW_BYTES = 1024 * 1024  # Size of one read request for a replicated blob.
 OFFLOAD_BYTES = 256 * 1024
 NO_OWNER = bytes(wire.RANGE_BYTES)
-STRETCHES_AT_ONCE = 32  # read before others get their turn
-DROP_IDS_MAX = 10_000  # in one call
-DROP_EVERYWHERE_MAX = 16  # in small clusters a drop goes to every device, hand-offs included
+STRETCHES_AT_ONCE = 32  # Ranges read before yielding to the event loop.
+DROP_IDS_MAX = 10_000  # Per call.
+# Up to this cluster size, a drop goes to every device, including handoffs.
+DROP_EVERYWHERE_MAX = 16
 
 
 class Written(NamedTuple):
-    """A blob that is durable, and the lowest generation of the devices that say so."""
+    """A durable blob and the lowest generation of the devices that stored it."""
 
     extent: Extent
     stamp: int
@@ -62,14 +66,16 @@ class Blobs:
         self._coded = CodedReader(cluster, self._slowness)
         self._near = NearPieces(cluster)
 
-    # -- writing -------------------------------------------------------------------------------
+    # -- Writing ----------------------------------------------------------------------------------
 
     async def write(
         self, policy: Policy, owner: bytes, stripe: bytes, blob: bytes = b""
     ) -> Written:
-        """Store a stripe durably under an id that nobody has used, by default a random one.
+        """Store a stripe durably under an unused blob ID, which is random by default.
 
-        Raises Full when devices have no room, Unavailable when too few answer.
+        Raises:
+            Full: The devices have no free space.
+            Unavailable: Too few devices respond.
         """
         blob = blob or self._env.random_bytes(wire.BLOB_ID_BYTES)
         layout = layout_of(policy, len(stripe))
@@ -80,20 +86,21 @@ class Blobs:
         else:
             put = self._put(policy, blob, owner, layout.pieces[0], stripe, len(stripe))
             pieces = [(wire.encode(put), stripe)] * len(layout.pieces)
-            loan = self._cluster.loans.lend(put, stripe, [one.bulk for one in primaries])
+            loan = self._cluster.loans.lend(put, stripe, [target.bulk for target in primaries])
         writing = BlobWrite(primaries, others, layout.needed)
         try:
             stamp = await _WriteShell(writing, pieces, loan, self._slowness).run()
         except BaseException:
-            self.drop([(blob, policy.id)])  # what was stored of it is of no use to anybody
+            self.drop([(blob, policy.id)])  # Any pieces already stored are useless.
             raise
         self._cluster.heard(stamp)
         return Written(Extent(blob, policy.id, len(stripe), 0, len(stripe)), stamp)
 
     async def touch(self, extents: Sequence[Extent]) -> int:
-        """Stamp blobs anew before another record names them; returns the lowest stamp.
+        """Restamp blobs before another record references them; return the lowest stamp.
 
-        Raises Unavailable when too few of their devices answer.
+        Raises:
+            Unavailable: Too few of their devices respond.
         """
         return await touch(self._cluster, extents) if extents else wire.NOTHING_NEW
 
@@ -122,34 +129,41 @@ class Blobs:
     async def copy_piece(
         self, extent: Extent, piece: int, sources: Sequence[Target], target: Target
     ) -> None:
-        """Copy one piece of a blob as it is, from the first of the sources that has it good.
+        """Copy one piece of a blob to `target` from the first source with a valid copy.
 
-        Raises Corrupt and Unavailable as `read`, Full, and Unavailable when the device does not take it.
+        Raises:
+            Corrupt: No copy verifies.
+            Unavailable: Too few sources respond, or the target does not accept the piece.
+            Full: The target has no free space.
         """
         head = wire.encode(wire.GetBlob(extent.blob, piece, 0, 1 << 40))
         frame = await HedgedRead(iter(sources), head, self._slowness, self._hedge_s).run()
-        answer = wire.decode_blob_bytes(frame.head)
-        self._cluster.heard(answer.stamp)  # a copy must not look older than its source
+        reply = wire.decode_blob_bytes(frame.head)
+        self._cluster.heard(reply.stamp)  # A copy must not appear older than its source.
         put = wire.PutBlob(
             extent.blob,
             piece,
-            answer.owner,
-            answer.total,
-            answer.sums,
+            reply.owner,
+            reply.total,
+            reply.sums,
             extent.policy,
             self._cluster.generation,
         )
         await self._give(target, wire.encode(put), frame.body)
 
     async def rebuild(self, extent: Extent, missing: Mapping[int, Target]) -> int:
-        """Make missing fragments of a stripe from k others and put them where they belong, by number.
+        """Rebuild missing fragments from k others and return how many were stored.
 
-        Returns how many were taken. Raises Corrupt and Unavailable as `read`, and when none was taken.
+        `missing` maps each fragment number to its target device.
+
+        Raises:
+            Corrupt: Too few fragments verify.
+            Unavailable: Too few devices respond, or no target accepted its fragment.
         """
         policy = self._cluster.policies[extent.policy]
-        found = await self._coded.gather(policy, extent, last=missing)
+        available = await self._coded.gather(policy, extent, last=missing)
         codec, numbers, total = codec_of(policy), sorted(missing), extent.blob_size
-        fragments = await self._env.offload(lambda: codec.restore(found, total, numbers))
+        fragments = await self._env.offload(lambda: codec.restore(available, total, numbers))
         giving = [
             self._give(
                 target,
@@ -169,7 +183,7 @@ class Blobs:
 
     @staticmethod
     async def _give(target: Target, head: bytes, body: Buffer) -> None:
-        """Put a piece on one device. Raises Full, Unavailable."""
+        """Store a piece on one device, or raise Full or Unavailable."""
         try:
             async with asyncio.timeout(WRITE_TIMEOUT_S):
                 await target.bulk.writable()
@@ -182,12 +196,15 @@ class Blobs:
             raise Unavailable("NotTaken", "a device did not take a restored piece")
 
     def drop(self, blobs: Iterable[tuple[bytes, int]]) -> None:
-        """Ask the devices of (blob, policy id) to forget them; best effort, the sweep finds the rest."""
+        """Request deletion of blobs, given as (blob ID, policy ID) pairs.
+
+        This is best effort. The garbage collection sweep removes any that remain.
+        """
         for target, head in self._drops(blobs):
             target.bulk.call(wire.DROP_BLOBS, target.device, head, b"", _ignore)
 
     def _drops(self, blobs: Iterable[tuple[bytes, int]]) -> list[tuple[Target, bytes]]:
-        wanted: dict[int, tuple[Target, list[bytes]]] = {}
+        by_device: dict[int, tuple[Target, list[bytes]]] = {}
         everywhere = self._cluster.targets
         for blob, policy_id in blobs:
             policy = self._cluster.policies[policy_id]
@@ -195,19 +212,21 @@ class Blobs:
             if len(everywhere) > DROP_EVERYWHERE_MAX:
                 targets = self._cluster.blob_targets(blob, policy)
             for target in targets:
-                wanted.setdefault(target.device, (target, []))[1].append(blob)
+                by_device.setdefault(target.device, (target, []))[1].append(blob)
         return [
             (target, wire.encode(wire.DropBlobs(ids[start : start + DROP_IDS_MAX])))
-            for target, ids in wanted.values()
+            for target, ids in by_device.values()
             for start in range(0, len(ids), DROP_IDS_MAX)
         ]
 
-    # -- reading -------------------------------------------------------------------------------
+    # -- Reading ----------------------------------------------------------------------------------
 
     async def read(self, extent: Extent, start: int, length: int) -> bytes | memoryview:
-        """Bytes [start, start+length) of an extent, verified.
+        """Return the verified bytes [start, start+length) of an extent.
 
-        Raises Corrupt when no copy verifies, Unavailable when too few copies answer.
+        Raises:
+            Corrupt: No replica verifies.
+            Unavailable: Too few replicas respond.
         """
         policy = self._cluster.policies[extent.policy]
         layout = layout_of(policy, extent.blob_size)
@@ -216,14 +235,20 @@ class Blobs:
         return await self._read_copy(policy, extent.blob, layout, extent.start + start, length)
 
     def near(self, extent: Extent) -> NearPiece | None:
-        """A whole copy of an extent that begins with its only blob, if its place on this machine is known."""
-        found = extent.single and not extent.start
-        return self._near.find(extent.blob, 0) if found else None
+        """Return a full local replica of an extent, if its location is known.
 
-    async def read_stretches(self, wanted: Sequence[Stretch]) -> list[Buffer | None]:
-        """A little of many blobs, verified, with one call to each device; None for what has to be read alone."""
-        found = await self._near_stretches(wanted)
-        missing = [number for number, data in enumerate(found) if data is None]
+        The extent must consist of one blob and start at offset 0.
+        """
+        is_eligible = extent.single and not extent.start
+        return self._near.find(extent.blob, 0) if is_eligible else None
+
+    async def read_stretches(self, stretches: Sequence[Stretch]) -> list[Buffer | None]:
+        """Read and verify small ranges of many blobs, with one call per device.
+
+        A result is None if that range must be read individually.
+        """
+        results = await self._near_stretches(stretches)
+        missing = [number for number, data in enumerate(results) if data is None]
 
         def copy_of(extent: Extent) -> Copy | None:
             policy = self._cluster.policies[extent.policy]
@@ -235,34 +260,40 @@ class Blobs:
         def late(target: Target) -> None:
             self._slowness.kept_waiting(target.device, asyncio.get_running_loop().time())
 
-        answers = await read_stretches([wanted[number] for number in missing], copy_of, late)
+        answers = await read_stretches([stretches[number] for number in missing], copy_of, late)
         for number, data in zip(missing, answers, strict=True):
-            found[number] = data
-        return found
+            results[number] = data
+        return results
 
-    async def _near_stretches(self, wanted: Sequence[Stretch]) -> list[Buffer | None]:
-        """Those that can be read without asking anybody."""
-        found: list[Buffer | None] = []
+    async def _near_stretches(self, stretches: Sequence[Stretch]) -> list[Buffer | None]:
+        """Read the ranges that are available locally, with None for the others."""
+        results: list[Buffer | None] = []
         policies = self._cluster.policies
         copied = {
-            one.id: layout_of(one, 0) for one in policies.values() if one.kind == "replicated"
+            candidate.id: layout_of(candidate, 0)
+            for candidate in policies.values()
+            if candidate.kind == "replicated"
         }
-        for number, (extent, start, length) in enumerate(wanted, 1):
+        for number, (extent, start, length) in enumerate(stretches, 1):
             policy = policies[extent.policy]
             layout = copied.get(policy.id) or layout_of(policy, extent.blob_size)
-            found.append(
+            results.append(
                 None
-                if layout.coded  # a fragment is not the data
+                if layout.coded  # An erasure-coded fragment is not the plain data.
                 else self._read_near(policy, extent.blob, layout, extent.start + start, length)
             )
             if number % STRETCHES_AT_ONCE == 0:
                 await asyncio.sleep(0)
-        return found
+        return results
 
     def _read_near(
         self, policy: Policy, blob: bytes, layout: Layout, start: int, length: int
     ) -> memoryview | None:
-        """Some of a whole copy, if it can be read without asking anybody; else its place is asked for in time."""
+        """Read a range from a local replica without a call to a device.
+
+        On a miss, return None and record the read, so that the replica's location is eventually
+        looked up.
+        """
         piece = layout.pieces[0]
         data = self._near.read(blob, piece, start, length)
         if data is None:
@@ -279,12 +310,12 @@ class Blobs:
         frame = await HedgedRead(
             self._candidates(policy, blob, layout), head, self._slowness, self._hedge_s
         ).run()
-        answer = wire.decode_blob_bytes(frame.head)
-        skip = start - answer.start
+        reply = wire.decode_blob_bytes(frame.head)
+        skip = start - reply.start
         return memoryview(frame.body)[skip : skip + length]
 
     def _candidates(self, policy: Policy, blob: bytes, layout: Layout) -> Iterator[Target]:
-        """Copies to ask, connected primaries first, in an order that spreads load by blob id."""
+        """Yield replicas to read, connected primaries first, spreading load by blob ID."""
         primaries, others = self._places(policy, blob, layout)
         turn = blob[0] % len(primaries)
         order = primaries[turn:] + primaries[:turn]
@@ -294,23 +325,23 @@ class Blobs:
     def _places(
         self, policy: Policy, blob: bytes, layout: Layout
     ) -> tuple[tuple[Target, ...], Iterator[Target]]:
-        """The homes of a blob's pieces, and where to go when one of them cannot take or give one."""
+        """Return a blob's primary devices and the handoffs to use if one of them fails."""
         devices = self._cluster.blob_targets(blob, policy)
         homes, rest = devices[: len(layout.pieces)], devices[len(layout.pieces) :]
         return homes, itertools.chain(rest, self._cluster.blob_handoffs(blob, policy))
 
     def window_bytes(self, extent: Extent) -> int:
-        """How much of an extent one read should ask for: a coded stripe is read at once."""
+        """Return the read size for an extent. An erasure-coded stripe is read whole."""
         policy = self._cluster.policies[extent.policy]
         coded = layout_of(policy, extent.blob_size).coded
         return extent.length if coded else READ_WINDOW_BYTES
 
 
 class _WriteShell:
-    """Performs the sends of a `BlobWrite`, and keeps late pieces going after it is done.
+    """Executor of the sends of a `BlobWrite`, including late pieces after quorum.
 
-    Why it did not succeed is said by whoever waits: an error that is kept here would lead to its own frames and so to the whole body, which
-    would stay in memory until the garbage collector comes by.
+    The waiting caller creates the error on failure. An exception stored here would reference the
+    whole body through its frames, and keep it in memory until the next garbage collection.
     """
 
     def __init__(
@@ -322,10 +353,11 @@ class _WriteShell:
     ) -> None:
         self._writing = writing
         self._pieces = pieces
-        self._loan = loan  # of what all pieces are
+        self._loan = loan  # Shared buffer with the data common to all pieces.
         self._slowness = slowness
         self._loop = asyncio.get_running_loop()
-        self._future: asyncio.Future[bool] = self._loop.create_future()  # enough is durable
+        # True once enough pieces are durable.
+        self._future: asyncio.Future[bool] = self._loop.create_future()
         self._tasks: set[asyncio.Task[None]] = set()
         self._began_s = self._loop.time()
         self._asked: dict[Send[Target], asyncio.TimerHandle] = {}
@@ -333,7 +365,7 @@ class _WriteShell:
         self._stamp = wire.NOTHING_NEW
 
     async def run(self) -> int:
-        """Until enough pieces are durable; the lowest generation of the devices that have them."""
+        """Wait until enough pieces are durable; return their devices' lowest generation."""
         timer = self._loop.call_later(WRITE_TIMEOUT_S, self._expire)
         for send in self._writing.start():
             self._send(send)
@@ -347,7 +379,7 @@ class _WriteShell:
                 self._last.cancel()
 
     def _send(self, send: Send[Target]) -> None:
-        # the pieces are small in number: a task each lets a clogged link wait without the others
+        # There are few pieces. With one task each, a congested link does not delay the others.
         task = self._loop.create_task(self._perform(send))
         self._tasks.add(task)
         task.add_done_callback(self._ended)
@@ -356,7 +388,8 @@ class _WriteShell:
         self._tasks.discard(task)
         fault = None if self._future.done() or task.cancelled() else task.exception()
         if fault is not None:
-            self._future.set_exception(fault)  # of ours: who waits is told at once
+            # This is a bug in this process, so report it to the caller immediately.
+            self._future.set_exception(fault)
         if self._loan is not None and not self._tasks:
             self._loan.end()
             self._loan = None
@@ -380,10 +413,10 @@ class _WriteShell:
         self._judge()
 
     async def _may_send(self, send: Send[Target]) -> bool:
-        """Wait for room in the link. False when the piece should go elsewhere.
+        """Wait for capacity on the link, or return False to send the piece elsewhere.
 
-        While nothing is decided yet, waiting costs no memory that the client's own body does not hold anyway;
-        after that a device that takes nothing must not make us keep piece after piece.
+        Before the write is decided, waiting needs no memory beyond the client's body. Afterwards, a
+        stalled device must not cause pieces to accumulate in memory.
         """
         device, bulk = send.device.device, send.device.bulk
         if not bulk.congested:
@@ -435,7 +468,7 @@ class _WriteShell:
             self._last = self._loop.call_later(max(LAST_S - waited_s, waited_s), self._hurry)
 
     def _hurry(self) -> None:
-        """One device keeps everybody waiting."""
+        """Send outstanding pieces to handoffs, because one device is delaying the write."""
         for send, slow in list(self._asked.items()):
             slow.cancel()
             self._slowness.kept_waiting(send.device.device, self._loop.time())
@@ -453,5 +486,5 @@ def _no_quorum(*, full: bool) -> Exception:
 
 
 def _ignore(frame: Frame) -> None:
-    """A drop needs no answer."""
+    """Discard the response to a drop request."""
     del frame

@@ -1,7 +1,7 @@
-"""Bodies: a stream of pieces to stripes on the ring, and back.
+"""Conversion between streamed object bodies and stripes on the ring.
 
-Memory is bounded: at most STRIPES_IN_FLIGHT stripes and the one being gathered are held while writing, and
-two windows while reading, whatever the object's size.
+Memory use is bounded for any object size. A write holds at most STRIPES_IN_FLIGHT stripes plus the
+one being assembled, and a read holds two windows.
 """
 
 from __future__ import annotations
@@ -30,9 +30,10 @@ MD5_OFFLOAD_BYTES = 64 * 1024
 
 
 class StoredBody(NamedTuple):
-    """A body that is durable (as blobs) or small enough to travel in its register (inline).
+    """A body that is stored durably as blobs, or is small enough to be inline.
 
-    `stamp`: the lowest generation in which a blob of it was written or touched.
+    An inline body is stored in its register. `stamp` is the lowest generation in which one of its
+    blobs was written or touched.
     """
 
     manifest: tuple[Extent, ...]
@@ -43,10 +44,10 @@ class StoredBody(NamedTuple):
 
 
 class BodyWriter:
-    """Writes one body. After `abandon`, the blobs written so far are given back.
+    """Writer of one object body.
 
-    With `room`, a slow upload protects its stripes from the frequent garbage collection passes
-    that run while a device is nearly full.
+    `abandon` releases the blobs written so far. With `room`, a slow upload protects its stripes
+    from the frequent garbage collection passes that run while a device is nearly full.
     """
 
     def __init__(
@@ -62,7 +63,7 @@ class BodyWriter:
         self._md5 = hashlib.md5(usedforsecurity=False)
         self._hashed = True
         self._size = 0
-        self._first = b""  # id of the first stripe
+        self._first = b""  # Blob ID of the first stripe.
         self._count = 0
         self._written: list[Written] = []
         self._writes: deque[asyncio.Task[Written]] = deque()
@@ -74,7 +75,7 @@ class BodyWriter:
         hashed: bool = True,
         inline_bytes_max: int = INLINE_BYTES_MAX,
     ) -> StoredBody:
-        """Consume the body. Whatever it raises is passed on after the stripes written are dropped."""
+        """Consume and store the body. On any error, drop the written stripes and re-raise."""
         self._hashed = hashed
         try:
             rest = await self._stripes(body)
@@ -123,7 +124,7 @@ class BodyWriter:
         return self._md5.hexdigest() if self._hashed else ""
 
     async def write_whole(self, body: bytes) -> StoredBody:
-        """A body in memory that is too large to travel in its register, and whose MD5 nobody wants."""
+        """Store an in-memory body that is too large to be inline, without an MD5."""
         stripes = [body[at : at + STRIPE_BYTES] for at in range(0, len(body), STRIPE_BYTES)]
         try:
             for stripe in stripes:
@@ -134,7 +135,7 @@ class BodyWriter:
             raise
 
     async def _stripes(self, body: AsyncIterator[bytes]) -> bytes:
-        """Send every whole stripe on its way; return what remains."""
+        """Start writing each complete stripe, and return the remaining bytes."""
         parts: list[bytes | memoryview] = []
         have = 0
         async for chunk in body:
@@ -171,17 +172,17 @@ class BodyWriter:
             self._md5.update(stripe)
 
     async def abandon(self) -> None:
-        """Wait for writes under way and ask the devices to forget everything."""
+        """Wait for pending writes, then drop all blobs written so far."""
         results = await asyncio.gather(*self._writes, return_exceptions=True)
         self._writes.clear()
         written = self._written + [done for done in results if isinstance(done, Written)]
-        self._blobs.drop((one.extent.blob, one.extent.policy) for one in written)
+        self._blobs.drop((stripe.extent.blob, stripe.extent.policy) for stripe in written)
 
 
 async def read_extents(
     blobs: Blobs, manifest: Sequence[Extent], start: int, length: int
 ) -> AsyncGenerator[bytes | memoryview, None]:
-    """Bytes [start, start+length) of a body, reading one window ahead of the consumer."""
+    """Yield bytes [start, start+length) of a body, reading one window ahead."""
     windows = _windows(blobs, manifest, start, length)
     first = next(windows, None)
     if first is None:
@@ -208,7 +209,7 @@ async def read_extents(
 
 
 def _note_failure(reading: asyncio.Task[bytes | memoryview]) -> None:
-    """A window read ahead may fail after the reader has gone; then nobody else asks why."""
+    """Mark a read-ahead failure as retrieved, because the reader may have gone."""
     if not reading.cancelled():
         reading.exception()
 
@@ -220,7 +221,7 @@ async def _read(blobs: Blobs, extent: Extent, offset: int, size: int) -> bytes |
 def _windows(
     blobs: Blobs, manifest: Sequence[Extent], start: int, length: int
 ) -> Iterator[tuple[Extent, int, int]]:
-    """(extent, offset in it, bytes) covering the range, each one read."""
+    """Yield (extent, offset, size) for each read needed to cover the range."""
     position, end = 0, start + length
     for extent in manifest:
         low, high = max(start, position), min(end, position + extent.length)
@@ -235,7 +236,7 @@ def _windows(
 
 
 def slice_extents(manifest: Sequence[Extent], start: int, length: int) -> list[Extent]:
-    """The extents that name bytes [start, start+length) of a body, without copying anything."""
+    """Return the extents for bytes [start, start+length) of a body, copying no data."""
     result: list[Extent] = []
     position, end = 0, start + length
     for extent in manifest:

@@ -1,10 +1,11 @@
-"""Which devices a key lives on, and the links to them.
+"""Placement of keys on devices, and the links to those devices.
 
-Two links go to each address: one for registers and listings, one for blobs, so that a small call never
-queues behind megabytes.
+Each address has two links, one for registers and listings and one for blobs, so that a small call
+never queues behind megabytes of data.
 
-The ring in force is the newest that this process has heard of. Every answer carries the sender's epoch
-number: who is older is told the newer ring, whoever that is, so that a change spreads by itself.
+The ring in force is the newest one that this process has received. Every response carries the
+sender's epoch number, and the side with the older ring receives the newer one. Ring changes
+therefore propagate automatically.
 """
 
 from __future__ import annotations
@@ -46,7 +47,7 @@ class Target(NamedTuple):
 
 
 class Replicas(NamedTuple):
-    """Who holds a range, which of them are enough, and the config part of ballots for it."""
+    """The replicas of a range, their majority rule and the config part of its ballots."""
 
     targets: tuple[Target, ...]
     majority: Majority
@@ -54,7 +55,7 @@ class Replicas(NamedTuple):
 
 
 def ring_address(device: Device) -> str:
-    """Where the ring says that a device's objectd listens."""
+    """Return the address of a device's objectd, as recorded in the ring."""
     return device.address
 
 
@@ -63,30 +64,31 @@ def _steady_s() -> float:
 
 
 class Placement:
-    """One epoch, and the links to its devices: what is looked up in it fits together, whichever ring comes meanwhile.
+    """One ring epoch and the links to its devices.
 
-    Work that looks up several things with waiting between them keeps the placement that it began with. A device that has left the
-    ring since answers nothing. `broken` as in `Cluster`.
+    Lookups stay consistent with each other even if a new ring arrives. An operation that awaits
+    between lookups keeps the placement that it started with. A device that has since left the ring
+    does not respond. `broken` has the same meaning as in `Cluster`.
     """
 
     def __init__(
         self, epoch: Epoch, targets: Mapping[int, Target], broken: frozenset[str] = frozenset()
     ) -> None:
         self.epoch = epoch
-        self.targets = dict(targets)  # by the device's id
+        self.targets = dict(targets)  # By device ID.
         self.policies = {policy.id: policy for policy in epoch.policies}
         self._replicas: dict[bytes, Replicas] = {}
         self._broken = broken
 
     def index_replicas(self, range_id: bytes) -> Replicas:
-        """The devices that hold a range, in replica order, and what is a majority of them."""
-        found = self._replicas.get(range_id)
-        if found is None:
-            found = self._place(range_id)
+        """Return the devices that hold a range, in replica order, with their majority rule."""
+        replicas = self._replicas.get(range_id)
+        if replicas is None:
+            replicas = self._place(range_id)
             if len(self._replicas) > CACHED_MAX:
                 self._replicas.clear()
-            self._replicas[range_id] = found
-        return found
+            self._replicas[range_id] = replicas
+        return replicas
 
     def _place(self, range_id: bytes) -> Replicas:
         partition = self.epoch.partition(range_id)
@@ -104,19 +106,19 @@ class Placement:
         )
 
     def _place_loosely(self, partition: int, ids: list[int]) -> Replicas:
-        """A mutant: a hand-off counts as if it were one of the replicas."""
+        """Count a handoff as a replica. This is a deliberate bug (mutant) for tests."""
         others = self.epoch.handoffs(partition, self.epoch.index_replicas)
-        ids += [one.id for one in itertools.islice(others, 1) if one.id not in ids]
+        ids += [device.id for device in itertools.islice(others, 1) if device.id not in ids]
         targets = tuple(self.targets[device_id] for device_id in ids)
         return Replicas(targets, plain(self.epoch.index_replicas), self.epoch.since[partition])
 
     def blob_targets(self, blob: bytes, policy: Policy) -> tuple[Target, ...]:
-        """The primaries of a blob, in replica or fragment order."""
+        """Return the primary devices of a blob, in replica or fragment order."""
         devices = self.epoch.primaries(self.epoch.partition(blob), policy.width)
         return tuple([self.targets[device.id] for device in devices])
 
     def blob_handoffs(self, blob: bytes, policy: Policy) -> Iterator[Target]:
-        """Where to go when a primary cannot take or give a blob: where it was before, then substitutes."""
+        """Yield the fallback devices of a blob: previous locations first, then handoffs."""
         for device in self.epoch.handoffs(self.epoch.partition(blob), policy.width):
             yield self.targets[device.id]
 
@@ -124,9 +126,9 @@ class Placement:
 class Cluster:
     """The ring epoch in force and a pair of links for each address.
 
-    `address_of` may know a shorter way to a device than the ring does: the unix socket of an objectd
-    on the same machine. `background`: no client waits for what is done through this one. `broken` names
-    rules left out on purpose, as in `store.registers`.
+    `address_of` may return a shorter route than the ring's, such as the Unix socket of an objectd
+    on the same machine. `background` means that no client waits for this instance's calls. `broken`
+    names rules that are deliberately disabled, as in `store.registers`.
     """
 
     def __init__(
@@ -145,8 +147,9 @@ class Cluster:
         self.clock = HybridClock(env.wall_us, proposer, _steady_s)
         self.files = SharedFiles(env)
         self.loans = Loans(env)
-        self.generation = 0  # the highest of any device that we have heard of
-        self.doubts: dict[tuple[int, int], float] = {}  # of devices, and when they were met first
+        self.generation = 0  # Highest generation reported by any device.
+        # Doubts reported by devices, with the time each was first seen.
+        self.doubts: dict[tuple[int, int], float] = {}
         self.on_epoch: Callable[[Epoch], None] | None = None
         self._key = key
         self._address_of = address_of
@@ -159,10 +162,10 @@ class Cluster:
         self._learned = asyncio.Event()
         self.placement = self._use(epoch)
 
-    # -- the ring ------------------------------------------------------------------------------
+    # -- Ring -------------------------------------------------------------------------------------
 
     def install(self, epoch: Epoch) -> bool:
-        """Use a newer ring from now on; False when it is not newer."""
+        """Switch to `epoch`, or return False if it is not newer than the current ring."""
         if epoch.number <= self.epoch.number:
             return False
         log.info("ring epoch %d is in force", epoch.number)
@@ -174,9 +177,9 @@ class Cluster:
         return True
 
     def _use(self, epoch: Epoch) -> Placement:
-        """Have links to all of its devices, and to no others."""
+        """Open links to all devices of `epoch` and close all other links."""
         targets = {device.id: self._target(device) for device in epoch.devices}
-        for address in self._links.keys() - {self._address_of(one) for one in epoch.devices}:
+        for address in self._links.keys() - {self._address_of(device) for device in epoch.devices}:
             for link in self._links.pop(address):
                 link.close()
         for pair in self._links.values():
@@ -201,7 +204,10 @@ class Cluster:
         return Target(device.id, *pair)
 
     def _exchange(self, link: Link, number: int) -> None:
-        """A peer has another ring: tell it ours, or ask for its own. One exchange at a time each."""
+        """Send this ring to a peer with an older one, or fetch the peer's newer ring.
+
+        Only one exchange per peer runs at a time.
+        """
         if not number or link.address in self._exchanging:
             return
         task = asyncio.get_running_loop().create_task(self._exchange_with(link, number))
@@ -224,7 +230,7 @@ class Cluster:
             log.error("%s has a ring that cannot be read: %s", link.address, error.message)
 
     async def learn(self, number: int) -> None:
-        """Wait until epoch `number` is in force here, for a while."""
+        """Wait up to LEARN_TIMEOUT_S for epoch `number` to be installed."""
         deadline = asyncio.get_running_loop().time() + LEARN_TIMEOUT_S
         while self.epoch.number < number:
             left_s = deadline - asyncio.get_running_loop().time()
@@ -235,10 +241,10 @@ class Cluster:
                 return
 
     def heard(self, generation: int) -> None:
-        """A device has told its generation: others are told with the next call."""
+        """Record a device's generation, which later calls pass on to other devices."""
         self.generation = max(self.generation, generation)
 
-    # -- links ---------------------------------------------------------------------------------
+    # -- Links ------------------------------------------------------------------------------------
 
     def start(self) -> None:
         """Begin connecting to every node."""
@@ -248,7 +254,7 @@ class Cluster:
                 link.start()
 
     async def wait_up(self, timeout_s: float) -> bool:
-        """Wait until every node is connected; False when some were not in time."""
+        """Wait until every node is connected, or return False on timeout."""
         results = await asyncio.gather(
             *(link.wait_up(timeout_s) for pair in self._links.values() for link in pair)
         )
@@ -265,10 +271,12 @@ class Cluster:
                 link.close()
 
     def reaches_most(self) -> bool:
-        """Enough devices are connected to answer for most names."""
-        return reach(self.epoch, {one.device for one in self.targets if one.link.up}) >= 0.5
+        """Return True if enough devices are connected to serve most names."""
+        return (
+            reach(self.epoch, {target.device for target in self.targets if target.link.up}) >= 0.5
+        )
 
-    # -- placement -----------------------------------------------------------------------------
+    # -- Placement --------------------------------------------------------------------------------
 
     @property
     def epoch(self) -> Epoch:
@@ -286,13 +294,10 @@ class Cluster:
         return list(self.placement.targets.values())
 
     def index_replicas(self, range_id: bytes) -> Replicas:
-        """See `Placement`."""
         return self.placement.index_replicas(range_id)
 
     def blob_targets(self, blob: bytes, policy: Policy) -> tuple[Target, ...]:
-        """See `Placement`."""
         return self.placement.blob_targets(blob, policy)
 
     def blob_handoffs(self, blob: bytes, policy: Policy) -> Iterator[Target]:
-        """See `Placement`."""
         return self.placement.blob_handoffs(blob, policy)

@@ -1,8 +1,8 @@
-"""The store on the cluster: what each verb does, top to bottom (implements `store.contract.Store`).
+"""Cluster-backed implementation of `store.contract.Store`.
 
-A PUT is: container known -> body striped to durable blobs -> one register mutation. The object exists
-from that commit on and not before. Everything that can be finished later (dropping the blobs of the old
-version) is queued after it.
+A PUT looks up the container, stripes the body into durable blobs, and performs one register
+mutation. The object exists only from that commit on. Work that can wait, such as dropping the old
+version's blobs, is queued after the commit.
 """
 
 from __future__ import annotations
@@ -86,9 +86,9 @@ from store.registers import Mutated, NewRecord, Register, Registers, Stored, sam
 
 log = logging.getLogger("ringstack.store")
 
-VERSIONS_AT_ONCE = 64  # names whose versions are looked at together
-KEEPING = (Removal, Pruning)  # changes after which the newest version may be as it was
-SHARED_AT_ONCE = 16  # records that are told that others will name their blobs
+VERSIONS_AT_ONCE = 64  # Keys whose versions are read in one batch.
+KEEPING = (Removal, Pruning)  # Mutations that may leave the newest version unchanged.
+SHARED_AT_ONCE = 16  # Records marked concurrently as sharing their blobs.
 
 
 class ClusterStore:
@@ -127,26 +127,21 @@ class ClusterStore:
         """Storage policies, the default first."""
         return self._policies
 
-    # -- accounts and containers ---------------------------------------------------------------
+    # -- Accounts and containers ------------------------------------------------------------------
 
     async def get_account(self, account: str) -> AccountInfo:
-        """See the port."""
         return await self._containers.get_account(account)
 
     async def account_attributes(self, account: str) -> Mapping[str, str]:
-        """See the port."""
         return (await self._containers.account_record(account)).attributes
 
     async def update_account(self, account: str, change: AttributeChange) -> None:
-        """See the port."""
         await self._containers.update_account(account, change)
 
     async def list_containers(self, account: str, query: ListQuery) -> ContainerPage:
-        """See the port."""
         return await self._containers.list_containers(account, query)
 
     async def part_bytes(self, account: str, container: str = "") -> Mapping[str, int]:
-        """See the port."""
         return await self._containers.part_bytes(account, container)
 
     async def create_container(
@@ -158,31 +153,29 @@ class ClusterStore:
         change: AttributeChange,
         only_new: bool = False,
     ) -> bool:
-        """See the port."""
-        wanted = None if policy is None else policy_named(self._cluster.epoch.policies, policy)
-        return await self._containers.create(account, container, wanted, change, only_new=only_new)
+        storage_policy = (
+            None if policy is None else policy_named(self._cluster.epoch.policies, policy)
+        )
+        return await self._containers.create(
+            account, container, storage_policy, change, only_new=only_new
+        )
 
     async def get_container(self, account: str, container: str) -> ContainerRecord:
-        """See the port."""
         return (await self._containers.read(account, container)).record
 
     async def count_container(self, account: str, container: str) -> ContainerInfo:
-        """See the port."""
         return await self._containers.info(account, container)
 
     async def container_attributes(self, account: str, container: str) -> Mapping[str, str]:
-        """See the port."""
-        known = self._containers.known(account, container)
-        if known is None:
-            known = await self._containers.read(account, container)
-        return known.record.attributes
+        handle = self._containers.known(account, container)
+        if handle is None:
+            handle = await self._containers.read(account, container)
+        return handle.record.attributes
 
     async def update_container(self, account: str, container: str, change: AttributeChange) -> None:
-        """See the port."""
         await self._containers.update(account, container, change)
 
     async def delete_container(self, account: str, container: str) -> None:
-        """See the port."""
         left = await self._containers.delete(account, container, self.purge.promise)
         if left is not None:
             self.purge.begin(left)
@@ -190,7 +183,6 @@ class ClusterStore:
     async def list_objects(
         self, account: str, container: str, query: ListQuery, *, space: str = OBJECTS
     ) -> ObjectPage:
-        """See the port."""
 
         async def use(handle: Handle) -> ObjectPage:
             stage = handle.record.stage
@@ -204,12 +196,11 @@ class ClusterStore:
 
         return await self._containers.at_stage(account, container, use)
 
-    # -- objects -------------------------------------------------------------------------------
+    # -- Objects ----------------------------------------------------------------------------------
 
     async def get_object(
         self, where: ObjectName, *, version_id: bytes | None = None
     ) -> StoredObject:
-        """See the port."""
         names.check_names(where.account, where.container, where.name)
 
         async def use(handle: Handle) -> StoredObject:
@@ -220,16 +211,16 @@ class ClusterStore:
 
         missed = ""
         while True:
-            found = await self._containers.at_stage(where.account, where.container, use)
-            name = found.record.aside
+            stored_object = await self._containers.at_stage(where.account, where.container, use)
+            name = stored_object.record.aside
             if not name:
-                return found
+                return stored_object
             try:
                 rest = await self.get_object(_aside(where, name))
-            except NotFound:  # the version has gone since, or is the newest now
+            except NotFound:  # The version has since been deleted or become the newest.
                 missed = _missed(name, missed)
                 continue
-            return found._replace(record=versions.whole(found.record, rest.record))
+            return stored_object._replace(record=versions.whole(stored_object.record, rest.record))
 
     def _found(self, where: ObjectName, stored: Stored) -> StoredObject:
         record = stored_record(stored)
@@ -243,16 +234,17 @@ class ClusterStore:
         self, where: ObjectName, stored: Stored, version_id: bytes, versioning: str
     ) -> StoredObject:
         newest = stored_record(stored)
-        for one in living(newest, self._env.wall_us(), versioning):
-            if one.version_id == version_id:
+        for version in living(newest, self._env.wall_us(), versioning):
+            if version.version_id == version_id:
                 is_newest = newest is not None and newest.version_id == version_id
-                return StoredObject(where, one, stored.inline if is_newest else b"", stored.ballot)
+                return StoredObject(
+                    where, version, stored.inline if is_newest else b"", stored.ballot
+                )
         raise no_version()
 
     async def list_versions(
         self, account: str, container: str, query: ListQuery, *, after: bytes | None = None
     ) -> VersionPage:
-        """See the port."""
         rows: list[VersionRow] = []
         if after is not None and version_order.lists_marker_key(query):
             where = ObjectName(account, container, query.marker)
@@ -277,12 +269,11 @@ class ClusterStore:
                 key = ObjectName(account, container, row.name)
                 return await self._versions_of(key, None, reverse=query.reverse)
 
-            for found in await each(keys, work, at_once=SHARED_AT_ONCE):
-                rows += found
+            for key_rows in await each(keys, work, at_once=SHARED_AT_ONCE):
+                rows += key_rows
         truncated = len(rows) > query.limit or listed.truncated
-        if (
-            truncated and not rows
-        ):  # all of them have gone meanwhile, and a page says where to go on
+        # All listed keys were deleted meanwhile. An empty page would have no continuation marker.
+        if truncated and not rows:
             rest = query._replace(marker=listed.rows[-1].name)
             return await self.list_versions(account, container, rest)
         return VersionPage(rows[: query.limit], truncated)
@@ -307,35 +298,32 @@ class ClusterStore:
         ]
 
     def read(
-        self, found: StoredObject, start: int = 0, length: int | None = None
+        self, stored_object: StoredObject, start: int = 0, length: int | None = None
     ) -> AsyncIterator[bytes]:
-        """See the port."""
-        size, manifest = found.record.body_size, found.record.manifest
+        size, manifest = stored_object.record.body_size, stored_object.record.manifest
         length = size - start if length is None else min(length, size - start)
         if not manifest:
-            return _inline(found.inline[start : start + length])
+            return _inline(stored_object.inline[start : start + length])
         pieces: Any = read_extents(
             self.blobs, manifest, start, length
-        )  # transports take any buffer
+        )  # Transports accept any buffer type.
         return self.readers.stream(manifest, pieces)
 
-    def near(self, found: StoredObject) -> Near | None:
-        """See the port."""
-        manifest = found.record.manifest
+    def near(self, stored_object: StoredObject) -> Near | None:
+        manifest = stored_object.record.manifest
         return self.blobs.near(manifest[0]) if len(manifest) == 1 else None
 
     async def read_stretches(
-        self, wanted: Sequence[tuple[StoredObject, int, int]]
+        self, ranges: Sequence[tuple[StoredObject, int, int]]
     ) -> list[Buffer | None]:
-        """See the port."""
         single = {
-            number: Stretch(found.record.manifest[0], start, length)
-            for number, (found, start, length) in enumerate(wanted)
-            if len(found.record.manifest) == 1 and found.record.manifest[0].single
+            number: Stretch(stored_object.record.manifest[0], start, length)
+            for number, (stored_object, start, length) in enumerate(ranges)
+            if len(stored_object.record.manifest) == 1 and stored_object.record.manifest[0].single
         }
         read = await self.blobs.read_stretches(list(single.values()))
         answers = dict(zip(single, read, strict=True))
-        return [answers.get(number) for number in range(len(wanted))]
+        return [answers.get(number) for number in range(len(ranges))]
 
     async def put_object(
         self,
@@ -347,7 +335,6 @@ class ClusterStore:
         hashed: bool = True,
         policy: str = "",
     ) -> StoredObject:
-        """See the port."""
         names.check_names(where.account, where.container, where.name)
         if check is not None:
             await self._check_early(where, check)
@@ -365,12 +352,17 @@ class ClusterStore:
         try:
             return await self._commit(where, Decision(self._env, draft, stored, check))
         except Refused:
-            # after any other end the record may yet appear, so its blobs stay (the sweep decides)
+            # After any other error the record may still commit, so the sweep decides about its
+            # blobs.
             await writer.abandon()
             raise
 
     def _policy(self, handle: Handle, name: str) -> Policy:
-        """The storage policy of that name, the container's for "". Raises Refused("NoSuchPolicy")."""
+        """Return the named storage policy, or the container's if `name` is empty.
+
+        Raises:
+            Refused: No policy has that name (NoSuchPolicy).
+        """
         if name:
             return policy_named(self._cluster.epoch.policies, name)
         return self._cluster.policies[handle.record.policy]
@@ -385,7 +377,6 @@ class ClusterStore:
         series: str = "",
         stored: Callable[[], None] | None = None,
     ) -> Coroutine[Any, Any, StoredObject]:
-        """See the port."""
         if series and draft.etag is not None and len(body) <= INLINE_BYTES_MAX:
             decision = Decision(self._env, draft, StoredBody((), body, len(body), ""), check)
             sent = self._send_next(where, decision, series, stored)
@@ -396,7 +387,10 @@ class ClusterStore:
     def _send_next(
         self, where: ObjectName, decision: Decision, series: str, stored: Callable[[], None] | None
     ) -> Coroutine[Any, Any, StoredObject] | None:
-        """Begin to add the next small object of a series, if nothing has to be waited for before."""
+        """Start writing the next small object of a series.
+
+        Return None if a lookup or another write must be awaited first.
+        """
         handle = self._containers.known(where.account, where.container)
         if handle is None or _versioning(handle, where):
             return None
@@ -431,7 +425,7 @@ class ClusterStore:
             raise
 
     async def _check_early(self, where: ObjectName, check: Check) -> None:
-        """Refuse before the body is read; the decision that counts is made at the commit."""
+        """Run `check` before the body is read. The binding check happens at the commit."""
 
         async def use(handle: Handle) -> Stored:
             return await self.registers.read(_register(handle, where), inline=False)
@@ -442,7 +436,7 @@ class ClusterStore:
     async def _commit(
         self, where: ObjectName, decision: Decision, *, series: str = "", request_id: bytes = b""
     ) -> StoredObject:
-        """One register mutation: the record becomes what `where` names."""
+        """Commit the record as the current version of `where` in one register mutation."""
         outcome = await self._succeed(where, decision, series=series, request_id=request_id)
         if request_id and outcome.new is None:
             raise Conflict("AlreadyDone", "this request took effect before")
@@ -460,7 +454,10 @@ class ClusterStore:
         series: str = "",
         request_id: bytes = b"",
     ) -> Mutated:
-        """A mutation that may keep what was there as an older version, whose bytes then have to be in blobs."""
+        """Run a mutation that may keep the current record as an older version.
+
+        An older version cannot be inline, so its body is first written to blobs.
+        """
         missed = ""
         while True:
             try:
@@ -480,7 +477,7 @@ class ClusterStore:
                 except (
                     NotFound,
                     PreconditionFailed,
-                ):  # the version has gone since, or is the newest
+                ):  # The version has since been deleted or become the newest.
                     missed = _missed(aside.name, missed)
             except Refused:
                 await self._tidy(where, decide, None)
@@ -490,33 +487,40 @@ class ClusterStore:
                 return outcome
 
     async def _lock_time_us(self) -> int:
-        """By when retentions end. Raises Unavailable."""
+        """Return the time used to judge retention expiry, or raise Unavailable."""
         if "locks-by-own-clock" in self._broken:
             return self._env.wall_us()
         return await self.time.now_us()
 
     async def _put_aside(self, where: ObjectName, decide: Succession, record: ObjectRecord) -> None:
-        """Have what is long of a version in a record of its own, which owns no blobs before the version is an older one."""
+        """Store the long fields of a version in a separate overflow record.
+
+        That record owns no blobs until the version becomes an older version.
+        """
         name = f"{where.name}\0{self._env.random_bytes(16).hex()}"
         stamp = await self.blobs.touch(record.manifest)
-        # the name expires, not what it stood for
-        kept = msgspec.structs.replace(record, part_of=where, borrowed=True, expires_s=0)
-        entry = names.object_entry(kept, b"", stamp=stamp)
-        look_s = self._env.wall_us() // 1_000_000 + names.PART_LOOK_S  # this change is over by then
+        # Expiry applies to the object name, not to the version's content.
+        overflow = msgspec.structs.replace(record, part_of=where, borrowed=True, expires_s=0)
+        entry = names.object_entry(overflow, b"", stamp=stamp)
+        # This mutation will have finished by then.
+        look_s = self._env.wall_us() // 1_000_000 + names.PART_LOOK_S
         entry = entry._replace(expires_s=look_s)
         await self._mutate(_aside(where, name), lambda _: entry)
         decide.aside[names.encode_object(record)] = name
 
     async def _fetch(self, where: ObjectName, decide: Succession, name: str) -> None:
-        """The rest of a version that is to be the newest: both records name its blobs then."""
-        found = await self.get_object(_aside(where, name))
-        await self._share([found])
-        decide.fetched[name] = found.record, await self.blobs.touch(found.record.manifest)
+        """Load the overflow record of a version that is about to become the newest.
+
+        Both records then reference its blobs, so they are marked as shared.
+        """
+        overflow = await self.get_object(_aside(where, name))
+        await self._share([overflow])
+        decide.fetched[name] = overflow.record, await self.blobs.touch(overflow.record.manifest)
 
     async def _tidy(self, where: ObjectName, decide: Succession, outcome: Mutated | None) -> None:
-        """After a change: what was written for a version that has changed or gone since is given back, as is what lay aside of those that went.
+        """Release blobs and overflow records that a mutation has made unnecessary.
 
-        What fails is done by whoever looks after records without an owner, and by the sweep.
+        Failures are left to the cleanup of orphaned records and to the sweep.
         """
         if not (decide.moved or decide.aside or (outcome is not None and decide.versioning)):
             return
@@ -528,30 +532,33 @@ class ClusterStore:
     async def _tidy_up(
         self, where: ObjectName, decide: Succession, outcome: Mutated | None
     ) -> None:
-        made = decide.made if outcome is not None else None
-        left = versions.history(made)
-        kept = {one.aside for one in left}
+        new_record = decide.made if outcome is not None else None
+        left = versions.history(new_record)
+        live_overflow_names = {version.aside for version in left}
         for packed, name in decide.aside.items():
-            place = _aside(where, name)
-            if name in kept:
+            overflow_name = _aside(where, name)
+            if name in live_overflow_names:
                 left.append(names.decode_object(packed))
-                if not left[-1].borrowed:  # else others still name them
-                    await self.own_blobs(await self.get_object(place))
+                # Borrowed blobs are still referenced by other records.
+                if not left[-1].borrowed:
+                    await self.own_blobs(await self.get_object(overflow_name))
             else:
-                await self._mutate(place, lambda _: NewRecord(envelope.NIL))
+                await self._mutate(overflow_name, lambda _: NewRecord(envelope.NIL))
         self._drop_moved(decide, left)
         if outcome is None or outcome.new is None or not outcome.before.exists:
             return
         old = names.decode_object(outcome.before.record)
-        for name in versions.left_aside(old, made) - {""}:
+        for name in versions.left_aside(old, new_record) - {""}:
             gone = await self._mutate(_aside(where, name), lambda _: NewRecord(envelope.NIL))
             self.reaper.replaced(gone)
 
-    def _drop_moved(self, decide: Succession, kept: Iterable[ObjectRecord]) -> None:
-        """Give back what was written for a version that has changed or gone since."""
-        named = {extent.blob for one in kept for extent in one.manifest}
+    def _drop_moved(self, decide: Succession, live_versions: Iterable[ObjectRecord]) -> None:
+        """Drop the blobs written for versions that have since changed or been deleted."""
+        referenced = {extent.blob for version in live_versions for extent in version.manifest}
         extents = [written.extent for written in decide.moved.values()]
-        self.blobs.drop([(one.blob, one.policy) for one in extents if one.blob not in named])
+        self.blobs.drop(
+            [(extent.blob, extent.policy) for extent in extents if extent.blob not in referenced]
+        )
 
     async def _mutate(
         self,
@@ -589,7 +596,6 @@ class ClusterStore:
         bypass_lock: bool = False,
         unless_locked: bool = False,
     ) -> StoredObject:
-        """See the port."""
         names.check_names(where.account, where.container, where.name)
         container = await self.container_attributes(where.account, where.container)
         now_us = self._env.wall_us()
@@ -632,20 +638,20 @@ class ClusterStore:
             return new if rest is None else versions.with_aside(new, rest)
 
         def decide(current: Stored) -> NewRecord:
-            whole = stored_record(current)
+            newest = stored_record(current)
             if version_id is None:
-                if whole is None or is_over(whole, self._env.wall_us()):
+                if newest is None or is_over(newest, self._env.wall_us()):
                     raise _no_object(where)
-                record: ObjectRecord | None = changed(whole)
+                record: ObjectRecord | None = changed(newest)
             else:
                 record = None
-                if whole is not None:
+                if newest is not None:
                     record = versions.changed(
-                        whole, lambda one: one.version_id == version_id, changed
+                        newest, lambda version: version.version_id == version_id, changed
                     )
             if record is None:
                 raise no_version()
-            if whole is not None and result[-1][0].version_id == whole.version_id:
+            if newest is not None and result[-1][0].version_id == newest.version_id:
                 result[-1] = record, current.inline
             return names.object_entry(record, current.inline)
 
@@ -658,9 +664,9 @@ class ClusterStore:
                 continue
             except VersionAside as aside:
                 try:
-                    found = await self.get_object(_aside(where, aside.name))
-                    fetched[aside.name] = found.record
-                except NotFound:  # the version has gone since, or is the newest
+                    overflow = await self.get_object(_aside(where, aside.name))
+                    fetched[aside.name] = overflow.record
+                except NotFound:  # The version has since been deleted or become the newest.
                     missed = _missed(aside.name, missed)
                 continue
             record, inline = result[-1]
@@ -675,20 +681,23 @@ class ClusterStore:
         check: Check | None = None,
         version_id: bytes | None = None,
     ) -> None:
-        """See the port. Who dies on the way leaves the object as it was, or blobs that the sweep finds."""
-        found = await self.get_object(where, version_id=version_id)
-        record = found.record
+        """Move an object to another storage policy, as `Store.move_object` describes.
+
+        A crash leaves the object intact, and the sweep collects any orphaned blobs.
+        """
+        stored_object = await self.get_object(where, version_id=version_id)
+        record = stored_object.record
         if check is not None:
             check(record)
-        writer, body = await self._written(found, where, policy)
-        named = record.manifest
+        writer, body = await self._written(stored_object, where, policy)
+        expected_manifest = record.manifest
         try:
-            if record.aside:  # the other record names the bytes
+            if record.aside:  # The overflow record references the blobs.
                 if body is not None:
                     aside = _aside(where, record.aside)
-                    await self._move(aside, Move(self._env, record, named, body, {}))
-                body, named = None, ()
-            await self._move(where, Move(self._env, record, named, body, change, check))
+                    await self._move(aside, Move(self._env, record, expected_manifest, body, {}))
+                body, expected_manifest = None, ()
+            await self._move(where, Move(self._env, record, expected_manifest, body, change, check))
         except Refused:
             if body is not None:
                 await writer.abandon()
@@ -701,20 +710,26 @@ class ClusterStore:
                 self.reaper.retire(version)
 
     async def _written(
-        self, found: StoredObject, where: ObjectName, policy: str
+        self, stored_object: StoredObject, where: ObjectName, policy: str
     ) -> tuple[BodyWriter, StoredBody | None]:
-        """A stored body, written anew for `where`; None when it is in its record, or in that policy already."""
+        """Rewrite a stored body in `policy` for `where`; return the writer and new body.
+
+        The body is None if it is inline or already uses that policy.
+        """
         handle = await self._containers.cached(where.account, where.container)
-        wanted = self._policy(handle, policy)
-        writer = BodyWriter(self._env, self.blobs, wanted, handle.range_id(where.space), self._room)
-        if all(extent.policy == wanted.id for extent in found.record.manifest):
+        target_policy = self._policy(handle, policy)
+        writer = BodyWriter(
+            self._env, self.blobs, target_policy, handle.range_id(where.space), self._room
+        )
+        if all(extent.policy == target_policy.id for extent in stored_object.record.manifest):
             return writer, None
-        return writer, await writer.write(self.read(found), hashed=False, inline_bytes_max=0)
+        return writer, await writer.write(
+            self.read(stored_object), hashed=False, inline_bytes_max=0
+        )
 
     async def discard_objects(
         self, account: str, container: str, objects: Sequence[str], *, space: str = OBJECTS
     ) -> None:
-        """See the port."""
 
         async def use(handle: Handle) -> None:
             wheres = [ObjectName(account, container, name, space) for name in objects]
@@ -728,13 +743,13 @@ class ClusterStore:
     async def delete_object(
         self, where: ObjectName, *, check: Check | None = None
     ) -> ObjectRecord | None:
-        """See the port."""
         names.check_names(where.account, where.container, where.name)
         decide = Deletion(self._env, check)
         outcome = await self._succeed(where, decide)
         self.reaper.replaced(outcome, decide.made)
         if decide.made is None and decide.deleted is None:
-            raise _no_object(where)  # it had expired; now it is not listed any more either
+            # The object had expired. It has now also been removed from listings.
+            raise _no_object(where)
         return decide.made
 
     async def delete_version(
@@ -745,7 +760,6 @@ class ClusterStore:
         check: Check | None = None,
         bypass_lock: bool = False,
     ) -> ObjectRecord:
-        """See the port."""
         [result] = await self.delete_versions(
             where, [VersionDelete(version_id, check, bypass_lock)]
         )
@@ -767,7 +781,6 @@ class ClusterStore:
         return decide.results
 
     async def prune_versions(self, where: ObjectName, choose: Choose) -> Sequence[ObjectRecord]:
-        """See the port."""
         names.check_names(where.account, where.container, where.name)
         decide = Pruning(self._env, choose)
         outcome = await self._succeed(where, decide)
@@ -775,12 +788,18 @@ class ClusterStore:
         return decide.deleted
 
     async def expire(self, register: Register, now_us: int) -> tuple[Mutated, ObjectRecord | None]:
-        """End an object whose time has come; also returns the marker in its place. Raises PreconditionFailed("NotExpired"), Stale."""
+        """Delete an expired object; return the outcome and the delete marker, if any.
+
+        Raises:
+            PreconditionFailed: The object has not expired (NotExpired).
+            Stale: The range was fenced at a later stage.
+        """
         decide = Expiry(self._env, now_us, register.stage)
         while True:
             try:
                 outcome = await self.registers.mutate(register, decide, needs_inline=True)
-            except InlineBody as old:  # should it not be needed in the end, the sweep takes it
+            # If the blob turns out to be unneeded, the sweep removes it.
+            except InlineBody as old:
                 policy = self._policies[0]
                 written = await self.blobs.write(policy, register.range_id, old.inline)
                 decide.moved[old.inline] = written
@@ -801,7 +820,7 @@ class ClusterStore:
                 return ""
         return handle.record.attributes.get(versions.ATTRIBUTE, "")
 
-    # -- copies --------------------------------------------------------------------------------
+    # -- Copies -----------------------------------------------------------------------------------
 
     async def copy_object(
         self,
@@ -812,14 +831,13 @@ class ClusterStore:
         check: Check | None = None,
         policy: str | None = None,
     ) -> StoredObject:
-        """See the port."""
         names.check_names(where.account, where.container, where.name)
         if policy is not None:
             writer, body = await self._written(source, where, policy)
             if body is not None:
                 return await self._copy_written(source, where, draft, check, writer, body)
         record, stamp = source.record, wire.NOTHING_NEW
-        # then it goes on naming what it names
+        # A copy onto itself keeps the same blob references.
         is_itself = source.where == where and not record.aside
         if not is_itself:
             await self._share([source])
@@ -839,7 +857,7 @@ class ClusterStore:
         writer: BodyWriter,
         body: StoredBody,
     ) -> StoredObject:
-        """A copy that has blobs of its own."""
+        """Commit a copy whose body was written to new blobs."""
         record = source.record
         itself = record if source.where == where and not record.aside else None
         draft = draft._replace(
@@ -852,30 +870,34 @@ class ClusterStore:
             raise
 
     async def _share(self, sources: Iterable[StoredObject]) -> None:
-        """Have records say that others name their blobs, before any does: so the end of none takes them along.
+        """Mark records as shared before any other record references their blobs.
 
-        This is the only way to a second name. Raises PreconditionFailed("SourceChanged") when an object is no longer what was
-        found: its blobs may be on their way out, so they must not be named again.
+        Deleting one of the records then leaves the blobs in place. This is the only way to create a
+        second reference.
+
+        Raises:
+            PreconditionFailed: A source changed since it was read (SourceChanged). Its blobs may be
+                pending deletion and must not be referenced again.
         """
 
-        async def share(found: StoredObject) -> None:
+        async def share(source: StoredObject) -> None:
             def decide(current: Stored) -> NewRecord | None:
-                whole, now = _named_alike(current, found.record)
+                newest, now = _named_alike(current, source.record)
                 if now is None:
                     raise source_changed()
-                return None if now.shared else _with(current, whole, now, shared=True)
+                return None if now.shared else _with(current, newest, now, shared=True)
 
-            aside = found.record.aside
-            await self._mutate(_aside(found.where, aside) if aside else found.where, decide)
+            aside = source.record.aside
+            await self._mutate(_aside(source.where, aside) if aside else source.where, decide)
 
-        own = {
-            (one.where, one.record.manifest[0]): one
-            for one in sources
-            if one.record.manifest and not one.record.shared
+        unshared = {
+            (candidate.where, candidate.record.manifest[0]): candidate
+            for candidate in sources
+            if candidate.record.manifest and not candidate.record.shared
         }
         if "names-untold" in self._broken:
             return
-        await each(own.values(), share, at_once=SHARED_AT_ONCE)
+        await each(unshared.values(), share, at_once=SHARED_AT_ONCE)
 
     async def compose_object(
         self,
@@ -888,7 +910,6 @@ class ClusterStore:
         request_id: bytes = b"",
         policy: str = "",
     ) -> StoredObject:
-        """See the port."""
         names.check_names(where.account, where.container, where.name)
         if "request-repeated" in self._broken:
             request_id = b""
@@ -897,10 +918,10 @@ class ClusterStore:
         if sum(length for _, _, length in pieces) <= INLINE_BYTES_MAX:
             decision = await self._compose_small(pieces, draft, check)
             return await self._commit(where, decision, request_id=request_id)
-        if sum(found.record.extent_count for found, _, _ in pieces) > MANIFEST_ENTRIES_MAX:
+        if sum(source.record.extent_count for source, _, _ in pieces) > MANIFEST_ENTRIES_MAX:
             raise Refused("ManifestTooLong", "the object would consist of too many pieces")
-        alone = adopt and all(found.record.owns_blobs for found, _, _ in pieces)
-        await self._share([found for found, _, _ in pieces])
+        alone = adopt and all(source.record.owns_blobs for source, _, _ in pieces)
+        await self._share([source for source, _, _ in pieces])
         manifest, stamp = await self._manifest_of(where, pieces, policy)
         size = sum(extent.length for extent in manifest)
         stamp = min(stamp, await self.blobs.touch(manifest))
@@ -909,7 +930,6 @@ class ClusterStore:
         return await self._commit(where, decision, request_id=request_id)
 
     async def new_request(self, where: ObjectName) -> bytes:
-        """See the port."""
 
         async def use(handle: Handle) -> bytes:
             return await self.registers.new_request(_register(handle, where))
@@ -917,29 +937,27 @@ class ClusterStore:
         return await self._containers.at_stage(where.account, where.container, use)
 
     async def cancel_request(self, where: ObjectName, request_id: bytes) -> bool:
-        """See the port."""
         outcome = await self._mutate(where, same, needs_inline=True, request_id=request_id)
         return outcome.new is not None
 
-    async def own_blobs(self, found: StoredObject) -> None:
-        """See the port."""
+    async def own_blobs(self, stored_object: StoredObject) -> None:
 
         def decide(current: Stored) -> NewRecord | None:
-            whole, now = _named_alike(current, found.record)
+            newest, now = _named_alike(current, stored_object.record)
             if now is None or not now.borrowed:
                 return None
-            return _with(current, whole, now, borrowed=False)
+            return _with(current, newest, now, borrowed=False)
 
-        if found.record.borrowed:
-            await self._mutate(found.where, decide)
+        if stored_object.record.borrowed:
+            await self._mutate(stored_object.where, decide)
 
     async def _compose_small(
         self, pieces: Sequence[tuple[StoredObject, int, int]], draft: Draft, check: Check | None
     ) -> Decision:
         parts = [
             bytes(piece)
-            for found, start, length in pieces
-            async for piece in self.read(found, start, length)
+            for source, start, length in pieces
+            async for piece in self.read(source, start, length)
         ]
         inline = b"".join(parts)
         stored = StoredBody((), inline, len(inline), draft.etag or "")
@@ -948,19 +966,22 @@ class ClusterStore:
     async def _manifest_of(
         self, where: ObjectName, pieces: Sequence[tuple[StoredObject, int, int]], policy: str
     ) -> tuple[list[Extent], int]:
-        """Extents of all pieces; inline bytes between them become blobs of their own, with this stamp."""
+        """Return the extents of all pieces and the lowest stamp of any new blobs.
+
+        Inline pieces are written to new blobs.
+        """
         handle = await self._containers.cached(where.account, where.container)
         lies_in = self._policy(handle, policy)
         owner = handle.range_id(where.space)
         manifest: list[Extent] = []
         stamp = wire.NOTHING_NEW
-        for found, start, length in pieces:
+        for source, start, length in pieces:
             if not length:
                 continue
-            if found.record.manifest:
-                manifest.extend(slice_extents(found.record.manifest, start, length))
+            if source.record.manifest:
+                manifest.extend(slice_extents(source.record.manifest, start, length))
             else:
-                data = found.inline[start : start + length]
+                data = source.inline[start : start + length]
                 written = await self.blobs.write(lies_in, owner, data)
                 manifest.append(written.extent)
                 stamp = min(stamp, written.stamp)
@@ -985,54 +1006,61 @@ def _check_unlocked(version: ObjectRecord, now_us: int, certain_us: int | None) 
 
 
 def _missed(name: str, missed: str) -> str:
-    """A record aside was not there, `missed` the time before: whoever has seen what has become of its version looks for no such record."""
+    """Return the name of a missing overflow record, or raise Corrupt on a repeat.
+
+    `missed` is the name that was missing in the previous attempt. A reader that has reloaded the
+    version should never need the same missing record again.
+    """
     if name == missed:
         raise Corrupt("VersionIncomplete", f"a part of a version's record is missing: {name!r}")
     return name
 
 
 def _aside(where: ObjectName, name: str) -> ObjectName:
-    """The record that has what is long of a version."""
+    """Return the name of the overflow record that holds a version's long fields."""
     return where._replace(name=name, space=VERSIONS)
 
 
 def _versioning(handle: Handle, where: ObjectName) -> str:
-    """Whether versions of an object are kept there: only what clients call objects has any."""
+    """Return the versioning state for `where`. Only the OBJECTS space has versions."""
     return handle.record.attributes.get(versions.ATTRIBUTE, "") if where.space == OBJECTS else ""
 
 
 def _named_alike(
     current: Stored, record: ObjectRecord
 ) -> tuple[ObjectRecord | None, ObjectRecord | None]:
-    """The whole of what is there, and the version of it that names what `record` does, which is the newest if there is but one."""
-    whole = stored_record(current)
-    for one in versions.history(whole):
-        if one.manifest == record.manifest:
-            return whole, one
-    return whole, None
+    """Return the full record and its newest version with the manifest of `record`."""
+    newest = stored_record(current)
+    for version in versions.history(newest):
+        if version.manifest == record.manifest:
+            return newest, version
+    return newest, None
 
 
 def _with(
-    current: Stored, whole: ObjectRecord | None, version: ObjectRecord, **change: bool
+    current: Stored, newest: ObjectRecord | None, version: ObjectRecord, **change: bool
 ) -> NewRecord:
-    """What is there, with a change of one version."""
-    assert whole is not None
+    """Return the register entry with `change` applied to one version."""
+    assert newest is not None
     new = versions.changed(
-        whole,
-        lambda one: versions.alone(one) == version,
-        lambda one: msgspec.structs.replace(one, **change),
+        newest,
+        lambda candidate: versions.alone(candidate) == version,
+        lambda candidate: msgspec.structs.replace(candidate, **change),
     )
     assert new is not None
     return names.object_entry(new, current.inline)
 
 
 def _some(
-    keys: Sequence[ListedRow[VersionSummary] | wire.Row[VersionSummary]], wanted: int
+    keys: Sequence[ListedRow[VersionSummary] | wire.Row[VersionSummary]], limit: int
 ) -> Sequence[ListedRow[VersionSummary] | wire.Row[VersionSummary]]:
-    """Of these names the first that have so many versions together, which are read whole; one at least."""
+    """Return the leading keys, up to the one whose versions exceed `limit`.
+
+    All versions of each key are read, and at least one key is returned.
+    """
     for number, key in enumerate(keys, 1):
-        wanted -= 1 if key.summary is None else 1 + key.summary.older_count
-        if wanted < 0:
+        limit -= 1 if key.summary is None else 1 + key.summary.older_count
+        if limit < 0:
             return keys[:number]
     return keys
 

@@ -1,4 +1,4 @@
-"""The same work on many things, a few at a time."""
+"""Bounded concurrent execution of one coroutine function over many items."""
 
 from __future__ import annotations
 
@@ -11,16 +11,19 @@ R = TypeVar("R")
 
 
 async def each(items: Iterable[T], work: Callable[[T], Awaitable[R]], *, at_once: int) -> list[R]:
-    """Results of `work` on every item, in order, `at_once` running; the first failure is raised."""
+    """Run `work` on every item, `at_once` at a time, and return the results in order.
+
+    The first failure is raised.
+    """
     gate = asyncio.Semaphore(at_once)
 
-    async def one(item: T) -> R:
+    async def run_limited(item: T) -> R:
         async with gate:
             return await work(item)
 
     try:
         async with asyncio.TaskGroup() as group:
-            tasks = [group.create_task(one(item)) for item in items]
+            tasks = [group.create_task(run_limited(item)) for item in items]
     except BaseExceptionGroup as failures:
         raise failures.exceptions[0] from None
     return [task.result() for task in tasks]

@@ -1,4 +1,7 @@
-"""The cluster as a daemon of one machine reaches it: over unix sockets at home, over the network elsewhere."""
+"""Connection of a daemon to the cluster.
+
+Local devices are reached over Unix sockets, and remote devices over the network.
+"""
 
 from __future__ import annotations
 
@@ -13,9 +16,12 @@ from store.cluster import Cluster
 
 
 def connect(installation: Installation, env: Env, *, background: bool = False) -> Cluster:
-    """Links to every device of the newest ring of this machine, on their way up. Raises Corrupt.
+    """Start connecting to every device of this machine's newest ring.
 
-    `background`: for work that gives way to clients.
+    Set `background` for work that yields to client requests.
+
+    Raises:
+        Corrupt: The machine has no valid ring.
     """
     config = installation.config()
     epoch = RingStore(installation.ring).current()

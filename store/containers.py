@@ -1,9 +1,12 @@
-"""Accounts and containers: their records, the cache of them, and fenced deletion.
+"""Account and container records, their cache, and fenced container deletion.
 
-Deleting a container is linearizable with writes into it: its ranges are fenced at a later stage on a
-majority of their replicas, then found empty at that stage, then the record becomes a tombstone. A proxy
-that still believes in the old stage is refused as stale by the fence, reads the record again, and
-sees the deletion, or (when the deleter died or found an object) repairs the record's stage and goes on.
+Deleting a container is linearizable with writes into it. Its ranges are first fenced at a later
+stage on a majority of their replicas. They are then checked to be empty at that stage, and the
+record becomes a tombstone.
+
+The fence rejects a proxy that still uses the old stage, and the proxy reads the record again. It
+then sees the deletion. If the deleter crashed or found an object, the proxy instead repairs the
+record's stage and continues.
 """
 
 from __future__ import annotations
@@ -50,11 +53,13 @@ from store.round import Round
 from store.versions import ATTRIBUTE
 
 CACHE_S = (
-    1.0  # how old a container's attributes may be; its existence is always checked by the fence
+    # Maximum age of cached attributes. The fence always checks that the container exists.
+    1.0
 )
 CACHE_MAX = 10_000
 STALE_TRIES = 5
-# attributes that say what becomes of each new object and of the one before it: nobody may write by others than the newest
+# Attributes that govern new objects and the versions they replace. Writers must use their latest
+# values.
 BINDING = frozenset({ATTRIBUTE, object_lock.BUCKET})
 FENCE_TIMEOUT_S = 3.0
 
@@ -62,22 +67,23 @@ T = TypeVar("T")
 
 
 class Handle(NamedTuple):
-    """A container as the object verbs need it."""
+    """A container record and its register version, as object operations need them."""
 
     record: ContainerRecord
     version: bytes
 
     def range_id(self, space: str) -> bytes:
-        """Id of the range of a space."""
+        """Return the range ID of one of the container's spaces."""
         return names.container_range(self.record.incarnation, space)
 
 
-# Account, container, what it is when nobody can write to it any more, and the time: whether something is left of it
+# Takes the account, container, fenced handle and time. Returns whether any data remains to be
+# purged.
 Promise = Callable[[str, str, Handle, int], Awaitable[bool]]
 
 
 class Containers:
-    """Accounts and containers of one process."""
+    """One process's client for accounts and containers."""
 
     def __init__(
         self,
@@ -94,23 +100,23 @@ class Containers:
         self._ranges = ranges
         self._cache: dict[tuple[str, str], tuple[float, Handle]] = {}
 
-    # -- accounts ------------------------------------------------------------------------------
+    # -- Accounts ---------------------------------------------------------------------------------
 
     async def account_record(self, account: str) -> AccountRecord:
-        """What is known of an account without its containers; an empty record when nobody has written any."""
+        """Return an account's record, which is empty if it was never written."""
         names.check_names(account)
         register = Register(account_range_id(account), names.ACCOUNT_NAME, 0)
         stored = await self._registers.read(register)
         return names.decode_account(stored.record) if stored.exists else AccountRecord(0, 0, {})
 
     async def get_account(self, account: str) -> AccountInfo:
-        """Record and totals over all containers."""
+        """Return an account's record and the totals over all its containers."""
         record = await self.account_record(account)
         range_id = account_range_id(account)
-        (own,) = await self._ranges.stats([(range_id, 0)])
+        (account_stats,) = await self._ranges.stats([(range_id, 0)])
         objects = size = 0
         marker = ""
-        while own.live_count:
+        while account_stats.live_count:
             page = await self.list_containers(account, ListQuery(marker=marker))
             for row in page.rows:
                 if row.info is not None:
@@ -119,7 +125,7 @@ class Containers:
             if not page.truncated:
                 break
             marker = page.rows[-1].name
-        return AccountInfo(account, record, own.live_count, objects, size)
+        return AccountInfo(account, record, account_stats.live_count, objects, size)
 
     async def update_account(self, account: str, change: AttributeChange) -> None:
         """Merge attributes."""
@@ -136,7 +142,7 @@ class Containers:
         await self._registers.mutate(register, merge)
 
     async def list_containers(self, account: str, query: ListQuery) -> ContainerPage:
-        """A page of containers with their statistics."""
+        """Return a page of containers with their statistics."""
         names.check_names(account)
         listed: Listed[ContainerRecord] = await self._ranges.page(
             account_range_id(account), 0, query, ContainerRecord
@@ -160,14 +166,17 @@ class Containers:
         return ContainerPage(rows, listed.truncated)
 
     async def part_bytes(self, account: str, container: str = "") -> dict[str, int]:
-        """Bytes of the parts that wait in unfinished uploads, per container that has any; of all, or of one alone."""
+        """Return the bytes held by unfinished multipart uploads, by container.
+
+        Containers with none are omitted. `container` limits the result to one container.
+        """
         names.check_names(account)
         if container:
             record = (await self.read(account, container)).record
             parts = names.container_range(record.incarnation, PARTS), record.stage
-            (own,) = await self._ranges.stats([parts])
-            return {container: own.size_bytes} if own.size_bytes else {}
-        found: dict[str, int] = {}
+            (part_stats,) = await self._ranges.stats([parts])
+            return {container: part_stats.size_bytes} if part_stats.size_bytes else {}
+        bytes_by_container: dict[str, int] = {}
         marker = ""
         while True:
             page: Listed[ContainerRecord] = await self._ranges.page(
@@ -177,16 +186,16 @@ class Containers:
             stats = await self._ranges.stats(
                 [(names.container_range(r.incarnation, PARTS), r.stage) for r in real.values()]
             )
-            found |= {
-                name: own.size_bytes
-                for name, own in zip(real, stats, strict=True)
-                if own.size_bytes
+            bytes_by_container |= {
+                name: part_stats.size_bytes
+                for name, part_stats in zip(real, stats, strict=True)
+                if part_stats.size_bytes
             }
             if not page.truncated:
-                return found
+                return bytes_by_container
             marker = page.rows[-1].name
 
-    # -- containers ----------------------------------------------------------------------------
+    # -- Containers -------------------------------------------------------------------------------
 
     @staticmethod
     def _register(account: str, container: str) -> Register:
@@ -201,7 +210,7 @@ class Containers:
         *,
         only_new: bool,
     ) -> bool:
-        """Create or update; True when created."""
+        """Create or update a container, and return True if it was created."""
         names.check_names(account, container)
         now = self._env.wall_us()
         incarnation = self._env.random_bytes(16)
@@ -223,14 +232,14 @@ class Containers:
 
         outcome = await self._registers.mutate(self._register(account, container), merge)
         await self._told(account, container, change)
-        if outcome.new is None:  # an earlier attempt of this request took effect
+        if outcome.new is None:  # An earlier attempt of this request took effect.
             if not outcome.before.exists:
-                return True  # somebody has deleted it since
+                return True  # The container has been deleted since.
             return names.decode_container(outcome.before.record).incarnation == incarnation
         return names.decode_container(outcome.new.record).incarnation == incarnation
 
     async def read(self, account: str, container: str) -> Handle:
-        """The confirmed record. Raises NotFound("NoSuchContainer")."""
+        """Read the confirmed container record, or raise NotFound("NoSuchContainer")."""
         names.check_names(account, container)
         stored = await self._registers.read(self._register(account, container))
         if not stored.exists:
@@ -243,14 +252,14 @@ class Containers:
         return handle
 
     async def cached(self, account: str, container: str) -> Handle:
-        """The record, at most CACHE_S old."""
+        """Return the container's handle, at most CACHE_S old."""
         return self.known(account, container) or await self.read(account, container)
 
     def known(self, account: str, container: str) -> Handle | None:
-        """The record, if it was read in the last CACHE_S."""
-        known = self._cache.get((account, container))
-        if known is not None and 0 <= asyncio.get_running_loop().time() - known[0] < CACHE_S:
-            return known[1]
+        """Return the cached handle if it is younger than CACHE_S, otherwise None."""
+        entry = self._cache.get((account, container))
+        if entry is not None and 0 <= asyncio.get_running_loop().time() - entry[0] < CACHE_S:
+            return entry[1]
         return None
 
     def forget(self, account: str, container: str) -> None:
@@ -258,7 +267,7 @@ class Containers:
         self._cache.pop((account, container), None)
 
     async def info(self, account: str, container: str) -> ContainerInfo:
-        """Record and statistics."""
+        """Return a container's record and statistics."""
         handle = await self.read(account, container)
         (stats,) = await self._ranges.stats([(handle.range_id(OBJECTS), handle.record.stage)])
         return _info(container, handle.record, stats)
@@ -279,20 +288,24 @@ class Containers:
         await self._told(account, container, change)
 
     async def _told(self, account: str, container: str, change: AttributeChange) -> None:
-        """See that nobody goes by the attributes of before where that would cost an object.
+        """Evict the cached record, and fence the range if BINDING attributes changed.
 
-        Other proxies may remember them for a moment; whoever writes there then is refused as stale, and looks again.
+        Other proxies may briefly cache the old attributes, which could lose an object. The fence
+        rejects their writes as stale, so they read the record again.
         """
         self.forget(account, container)
         if not BINDING.isdisjoint(change) and "versions-unfenced" not in self._broken:
             handle = await self.read(account, container)
-            with contextlib.suppress(Stale):  # it has been fenced even later
+            with contextlib.suppress(Stale):  # The range is already fenced at a later stage.
                 await self._fence(handle.range_id(OBJECTS), handle.record.stage)
 
-    # -- deletion ------------------------------------------------------------------------------
+    # -- Deletion ---------------------------------------------------------------------------------
 
     async def delete(self, account: str, container: str, promise: Promise) -> Handle | None:
-        """Delete a container without objects; what it was, when `promise` said that something is left of it."""
+        """Delete an empty container.
+
+        Return its last handle if `promise` reported that data remains to be purged, otherwise None.
+        """
         for _ in range(STALE_TRIES):
             handle = await self.read(account, container)
             try:
@@ -338,7 +351,7 @@ class Containers:
         return bool(page.rows)
 
     async def _fence(self, range_id: bytes, stage: int) -> None:
-        """Refuse everything below `stage`, on a majority of the range's replicas."""
+        """Make a majority of the range's replicas reject all calls below `stage`."""
         targets, majority, config = self._cluster.index_replicas(range_id)
         head = wire.encode(wire.Fence(range_id, stage, config))
         replies = await Round(targets, wire.FENCE, lambda _: head, enough=majority.granted).run(
@@ -352,7 +365,7 @@ class Containers:
             raise Unavailable("NoMajority", "no majority of the index replicas answers")
 
     async def _repair(self, account: str, container: str, stage: int) -> None:
-        """Lift a live container's record to the stage its ranges have been fenced at."""
+        """Raise a live container's recorded stage to the stage of its fence."""
 
         def lift(current: Stored) -> NewRecord | None:
             if not current.exists:
@@ -368,7 +381,7 @@ class Containers:
     async def at_stage(
         self, account: str, container: str, use: Callable[[Handle], Awaitable[T]]
     ) -> T:
-        """Run `use` with the container; when its ranges are fenced meanwhile, look again and repeat."""
+        """Call `use` with the container's handle, reloading it and retrying if stale."""
         handle = await self.cached(account, container)
         for _ in range(STALE_TRIES):
             try:
@@ -388,7 +401,10 @@ class _Changed(PreconditionFailed):
 
 
 def _changed(old: ContainerRecord, change: AttributeChange, now_us: int) -> ContainerRecord:
-    """A container with other attributes; at a new stage when they bind whoever writes there."""
+    """Return the record with merged attributes.
+
+    The stage increases if a BINDING attribute changed.
+    """
     attributes = names.merge_attributes(old.attributes, change)
     is_same = all(attributes.get(key) == old.attributes.get(key) for key in BINDING)
     return msgspec.structs.replace(
@@ -408,9 +424,13 @@ def _no_container(container: str) -> NotFound:
 
 
 def policy_named(epoch_policies: tuple[Policy, ...], name: str) -> Policy:
-    """A policy by name or alias, in any case. Raises Refused("NoSuchPolicy")."""
-    wanted = name.lower()
+    """Return the policy with the given name or alias, ignoring case.
+
+    Raises:
+        Refused: No policy has that name (NoSuchPolicy).
+    """
+    lowered = name.lower()
     for policy in epoch_policies:
-        if wanted == policy.name.lower() or wanted in map(str.lower, policy.aliases):
+        if lowered == policy.name.lower() or lowered in map(str.lower, policy.aliases):
             return policy
     raise Refused("NoSuchPolicy", f"there is no storage policy {name!r}")

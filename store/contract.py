@@ -1,13 +1,19 @@
-"""The store as the dialects see it: one protocol, implemented by the cluster client and by a model.
+"""The `Store` protocol used by the S3 and Swift APIs.
 
-Promises (design guarantees G1-G5): a verb that returns has its effect on stable storage of a
-majority; verbs on one object are linearizable; a listing started after a return shows it.
-Errors: NotFound (with code NoSuchContainer, NoSuchObject), Conflict (ContainerNotEmpty),
-PreconditionFailed and whatever a `check`/`finish`/`change` callback raises (nothing is stored then),
-Full (507), UnknownOutcome and Unavailable (503), Refused("NameTooLong" | "BadName").
+The cluster client and a model implement it.
 
-A `Check` receives the current record (None when absent or expired) and raises to refuse. It is run
-early, before a body is read, and decided on the confirmed record at the commit; it must be pure.
+Guarantees (G1-G5 in the design): when an operation returns, its effect is on stable storage on a
+majority of replicas. Operations on one object are linearizable. A listing started after an
+operation returns reflects that operation.
+
+Errors: NotFound (code NoSuchContainer or NoSuchObject), Conflict (ContainerNotEmpty),
+PreconditionFailed, Full (507), UnknownOutcome and Unavailable (503), and Refused (NameTooLong or
+BadName). An exception from a `check`, `finish` or `change` callback propagates, and nothing is
+stored.
+
+A `Check` receives the current record, or None if it is absent or expired, and raises to reject the
+operation. It runs once before the body is read, and again on the confirmed record at the commit. It
+must be pure.
 """
 
 from __future__ import annotations
@@ -38,11 +44,14 @@ Check = Callable[[ObjectRecord | None], None]
 Choose = Callable[[Sequence[ObjectRecord]], Sequence[ObjectRecord]]
 Finish = Callable[[BodyDigest], Draft]
 Change = Callable[[ObjectRecord], Draft]
-AttributeChange = Mapping[str, str | None]  # None removes the key
+AttributeChange = Mapping[str, str | None]  # A value of None removes the key.
 
 
 class Deleted(NotFound):
-    """There is no object, since it was deleted; `marker` says when, and has the version id of that."""
+    """NotFound error for an object whose newest version is a delete marker.
+
+    `marker` holds the time and version ID of the deletion.
+    """
 
     def __init__(self, where: ObjectName, marker: ObjectRecord) -> None:
         super().__init__("NoSuchObject", f"there is no object {where.name!r}")
@@ -50,7 +59,7 @@ class Deleted(NotFound):
 
 
 class VersionDelete(NamedTuple):
-    """One request of `Store.delete_versions`; the fields are the arguments of `delete_version`."""
+    """One request of `Store.delete_versions`, with the arguments of `delete_version`."""
 
     version_id: bytes
     check: Check | None = None
@@ -58,34 +67,40 @@ class VersionDelete(NamedTuple):
 
 
 class Near(Protocol):
-    """A body that is read without asking anybody."""
+    """A body that can be read locally, without calling a device."""
 
     @property
     def lost(self) -> bool:
-        """It is no longer there."""
+        """Whether the local copy has become unavailable."""
         ...
 
     def fill(self, start: int, target: bytearray | memoryview) -> bool:
-        """Verified bytes from `start` on into the target; False, with anything in it, when `Store.read` has to give them."""
+        """Copy verified bytes, starting at offset `start`, into `target`.
+
+        On False, `target` has undefined contents and the caller must use `Store.read`.
+        """
         ...
 
 
 class Store(Protocol):
-    """Accounts, containers and objects."""
+    """Operations on accounts, containers and objects."""
 
     @property
     def policies(self) -> Sequence[Policy]:
         """All storage policies, the default one first."""
         ...
 
-    # -- accounts ------------------------------------------------------------------------------
+    # -- Accounts ---------------------------------------------------------------------------------
 
     async def get_account(self, account: str) -> AccountInfo:
-        """Metadata and totals; an account nobody wrote to is empty, never NotFound."""
+        """Return an account's metadata and totals.
+
+        An account that was never written is empty and does not raise NotFound.
+        """
         ...
 
     async def account_attributes(self, account: str) -> Mapping[str, str]:
-        """Its metadata alone: totals cost a look at every container."""
+        """Return only an account's metadata, without scanning containers for totals."""
         ...
 
     async def update_account(self, account: str, change: AttributeChange) -> None:
@@ -93,14 +108,17 @@ class Store(Protocol):
         ...
 
     async def list_containers(self, account: str, query: ListQuery) -> ContainerPage:
-        """Containers of an account with their statistics."""
+        """List an account's containers with their statistics."""
         ...
 
     async def part_bytes(self, account: str, container: str = "") -> Mapping[str, int]:
-        """Bytes of the parts that wait in unfinished uploads, per container that has any; of all, or of one alone."""
+        """Return the bytes held by unfinished multipart uploads, by container.
+
+        Containers with none are omitted. `container` limits the result to one container.
+        """
         ...
 
-    # -- containers ----------------------------------------------------------------------------
+    # -- Containers -------------------------------------------------------------------------------
 
     async def create_container(
         self,
@@ -111,79 +129,105 @@ class Store(Protocol):
         change: AttributeChange,
         only_new: bool = False,
     ) -> bool:
-        """Create, or merge attributes into an existing one; True when it was created.
+        """Create a container or merge attributes into it; return True if created.
 
-        Raises Conflict("PolicyMismatch") when it exists with another policy than asked for, Conflict("ContainerExists") when it
-        exists at all and `only_new` is asked for, and Refused("NoSuchPolicy").
+        Raises:
+            Conflict: The container exists with another policy (PolicyMismatch), or exists and
+                `only_new` is set (ContainerExists).
+            Refused: The policy does not exist (NoSuchPolicy).
         """
         ...
 
     async def get_container(self, account: str, container: str) -> ContainerRecord:
-        """Its record. Raises NotFound("NoSuchContainer")."""
+        """Return a container's record, or raise NotFound("NoSuchContainer")."""
         ...
 
     async def count_container(self, account: str, container: str) -> ContainerInfo:
-        """Record and statistics. While it is written to, that can mean a look at all its names. Raises NotFound("NoSuchContainer")."""
+        """Return a container's record and statistics.
+
+        During concurrent writes, this may scan all of its names.
+
+        Raises:
+            NotFound: The container does not exist (NoSuchContainer).
+        """
         ...
 
     async def container_attributes(self, account: str, container: str) -> Mapping[str, str]:
-        """Its metadata alone, at most a second old. Raises NotFound("NoSuchContainer")."""
+        """Return only a container's metadata, at most one second old.
+
+        Raises:
+            NotFound: The container does not exist (NoSuchContainer).
+        """
         ...
 
     async def update_container(self, account: str, container: str, change: AttributeChange) -> None:
-        """Merge attributes. Raises NotFound("NoSuchContainer")."""
+        """Merge attributes into a container, or raise NotFound("NoSuchContainer")."""
         ...
 
     async def delete_container(self, account: str, container: str) -> None:
-        """Delete an empty one. Raises NotFound, Conflict("ContainerNotEmpty")."""
+        """Delete an empty container.
+
+        Raises:
+            NotFound: The container does not exist.
+            Conflict: The container has objects (ContainerNotEmpty).
+        """
         ...
 
     async def list_objects(
         self, account: str, container: str, query: ListQuery, *, space: str = OBJECTS
     ) -> ObjectPage:
-        """Objects of a container. Raises NotFound("NoSuchContainer")."""
+        """List a container's objects, or raise NotFound("NoSuchContainer")."""
         ...
 
     async def list_versions(
         self, account: str, container: str, query: ListQuery, *, after: bytes | None = None
     ) -> VersionPage:
-        """All versions of the objects of a container, markers included.
+        """List all object versions in a container, including delete markers.
 
-        The versions of a key come newest first, or oldest first with `query.reverse`.
-        `after`: resume within the key `query.marker` after this version id, which may have been
-        deleted since (see `store.version_order`).
-        Raises NotFound("NoSuchContainer").
+        The versions of a key come newest first, or oldest first with `query.reverse`. `after`
+        resumes within the key `query.marker` after that version ID, which may have been deleted
+        since (see `store.version_order`).
+
+        Raises:
+            NotFound: The container does not exist (NoSuchContainer).
         """
         ...
 
-    # -- objects -------------------------------------------------------------------------------
+    # -- Objects ----------------------------------------------------------------------------------
 
     async def get_object(
         self, where: ObjectName, *, version_id: bytes | None = None
     ) -> StoredObject:
-        """The current record, or that of a version (b"": the null one), which may be a marker.
+        """Return the current object, or the version `version_id`.
 
-        Raises NotFound("NoSuchContainer" | "NoSuchObject" | "NoSuchVersion"); `Deleted` where a marker says so.
+        The ID b"" selects the null version. A requested version may be a delete marker.
+
+        Raises:
+            NotFound: The code is NoSuchContainer, NoSuchObject or NoSuchVersion.
+            Deleted: The current version is a delete marker.
         """
         ...
 
     def read(
-        self, found: StoredObject, start: int = 0, length: int | None = None
+        self, stored_object: StoredObject, start: int = 0, length: int | None = None
     ) -> AsyncIterator[bytes]:
-        """Stored body bytes [start, start+length), verified, as a stream of pieces.
+        """Stream the verified bytes [start, start+length) of a stored body.
 
-        For a large-object manifest this is the manifest itself (`body_size` bytes).
+        For a large-object manifest, the body is the manifest itself (`body_size` bytes).
         """
         ...
 
-    def near(self, found: StoredObject) -> Near | None:
-        """The stored body, if it is known to be in the memory of this machine."""
+    def near(self, stored_object: StoredObject) -> Near | None:
+        """Return a local reader if the body is known to be in this machine's memory."""
         ...
 
     async def read_stretches(
-        self, wanted: Sequence[tuple[StoredObject, int, int]]
+        self, ranges: Sequence[tuple[StoredObject, int, int]]
     ) -> list[Buffer | None]:
-        """(start, length) of stored bodies, a little of many at once; None for what `read` must give."""
+        """Read many small (object, start, length) ranges in one batch.
+
+        A result is None if that range must be fetched with `read`.
+        """
         ...
 
     async def put_object(
@@ -196,10 +240,15 @@ class Store(Protocol):
         hashed: bool = True,
         policy: str = "",
     ) -> StoredObject:
-        """Store a body. `finish` sees its digest once it is complete and gives the record's fields.
+        """Store a streamed body as an object.
 
-        Not `hashed`: the digest need not have an MD5, and `finish` gives an entity tag. `policy`: the storage policy that it lies in,
-        "" for the container's; small bodies lie in their records. Raises Refused("NoSuchPolicy").
+        `finish` receives the digest of the complete body and returns the record's fields. If
+        `hashed` is false, the digest may lack an MD5, and `finish` must supply the ETag. `policy`
+        names the storage policy, with "" for the container's. Small bodies are stored inline in
+        their records.
+
+        Raises:
+            Refused: The policy does not exist (NoSuchPolicy).
         """
         ...
 
@@ -213,10 +262,14 @@ class Store(Protocol):
         series: str = "",
         stored: Callable[[], None] | None = None,
     ) -> Coroutine[Any, Any, StoredObject]:
-        """Store a body that is in memory, at once: `check` is decided at the commit only, and `draft.etag` is required.
+        """Store an in-memory body as an object.
 
-        `series`: the caller adds new names that begin with this, in order, and this is the next. It saves a round each,
-        and a small one may be on its way when this returns. `stored` is called as soon as it is, if that is known so early.
+        `check` runs only at the commit, and `draft.etag` is required.
+
+        `series` declares that the caller adds new names with this prefix in order, and that this
+        name is the next. That saves one round trip per object, and a small object may already be in
+        flight when this method returns. `stored` is called as soon as the object is stored, if that
+        is known early.
         """
         ...
 
@@ -229,12 +282,14 @@ class Store(Protocol):
         check: Check | None = None,
         policy: str | None = None,
     ) -> StoredObject:
-        """Make `where` name the source's bytes; copies no data. `draft.etag` defaults to the source's.
+        """Copy an object by referencing the source's blobs.
 
-        `policy`: as for `put_object`; a body that lies in another one is written anew. None: it stays where it is.
+        `draft.etag` defaults to the source's. `policy` is as for `put_object`, and a body in
+        another policy is rewritten. With None, the body stays in its current policy.
 
-        Raises PreconditionFailed("SourceChanged") when the source is no longer what was found; for a copy onto itself its
-        metadata count, too.
+        Raises:
+            PreconditionFailed: The source changed since it was read (SourceChanged). For a copy
+                onto itself, metadata changes count too.
         """
         ...
 
@@ -249,26 +304,41 @@ class Store(Protocol):
         request_id: bytes = b"",
         policy: str = "",
     ) -> StoredObject:
-        """Make an object of byte ranges (found, start, length) of others, in order, copying no blobs.
+        """Create an object from (object, start, length) ranges, without copying blobs.
 
-        `policy`: as for `put_object`, of what has to be written nevertheless, since it lay in records.
+        `draft.etag` is required.
 
-        `adopt`: the sources are about to be deleted, and `own_blobs` will say when they are. `draft.etag` is required.
-        `request_id`: of `new_request`: this takes effect once, whoever tries it how often. Raises Conflict("AlreadyDone") when it
-        did before, UnknownOutcome("Forgotten") when that is too long ago to tell, Refused("ManifestTooLong").
+        - `policy` is as for `put_object`, and applies to inline pieces, which must be written to
+          blobs.
+        - `adopt` declares that the sources will be deleted, and that the caller will then call
+          `own_blobs`.
+        - `request_id`, from `new_request`, makes the operation take effect at most once across all
+          retries and callers.
+
+        Raises:
+            Conflict: The request already took effect (AlreadyDone).
+            UnknownOutcome: The request is too old for its outcome to be known (Forgotten).
+            Refused: There are too many pieces (ManifestTooLong).
         """
         ...
 
     async def new_request(self, where: ObjectName) -> bytes:
-        """An id for one change of an object, made before several may try it."""
+        """Return an idempotency ID for one change that several callers may attempt."""
         ...
 
     async def cancel_request(self, where: ObjectName, request_id: bytes) -> bool:
-        """See that a request never takes effect; False: it did. Raises UnknownOutcome("Forgotten")."""
+        """Prevent a request from taking effect, or return False if it already did.
+
+        Raises:
+            UnknownOutcome: The request is too old for its outcome to be known (Forgotten).
+        """
         ...
 
-    async def own_blobs(self, found: StoredObject) -> None:
-        """All that an object was composed of with `adopt` is deleted: from now on its blobs go with it."""
+    async def own_blobs(self, stored_object: StoredObject) -> None:
+        """Make an object composed with `adopt` the owner of its blobs.
+
+        Call this after deleting all its sources. The blobs are then deleted with the object.
+        """
         ...
 
     async def update_object(
@@ -281,10 +351,14 @@ class Store(Protocol):
         bypass_lock: bool = False,
         unless_locked: bool = False,
     ) -> StoredObject:
-        """Change the metadata of an existing object or version, keeping its body. Raises NotFound, Refused("ObjectLocked").
+        """Change the metadata of an existing object or version, keeping its body.
 
-        Without `touch` it stays as old as it was. With `unless_locked`, a version under retention
-        or legal hold is rejected: only its lock, tags and ACL may change.
+        Without `touch`, the modification time is unchanged. With `unless_locked`, a version under
+        retention or legal hold is rejected: only its lock, tags and ACL may change.
+
+        Raises:
+            NotFound: The object or version does not exist.
+            Refused: Object Lock forbids the change (ObjectLocked).
         """
         ...
 
@@ -297,29 +371,39 @@ class Store(Protocol):
         check: Check | None = None,
         version_id: bytes | None = None,
     ) -> None:
-        """Have an object or version lie in another storage policy ("" is the container's), and merge attributes. Nothing else changes.
+        """Move an object or version to another storage policy and merge attributes.
 
-        What is locked may move. Raises as `get_object`, what `check` does, PreconditionFailed("SourceChanged") when the body was
-        replaced meanwhile, and Refused("NoSuchPolicy").
+        The policy "" is the container's. Nothing else changes, and locked versions may be moved.
+        Errors from `get_object` and `check` propagate.
+
+        Raises:
+            PreconditionFailed: The body was replaced meanwhile (SourceChanged).
+            Refused: The policy does not exist (NoSuchPolicy).
         """
         ...
 
     async def discard_objects(
         self, account: str, container: str, objects: Sequence[str], *, space: str = OBJECTS
     ) -> None:
-        """See that some objects are not there, whatever they were: one round, no answer about them.
+        """Delete objects unconditionally in one round, without reporting on them.
 
-        For small ones that nobody else is changing: blobs are left to the sweep, and others may be told that they cannot
-        know what became of their change. Raises NotFound("NoSuchContainer").
+        Use this only for small objects with no concurrent writers. Blobs are left to the sweep, and
+        a concurrent writer may get an unknown outcome.
+
+        Raises:
+            NotFound: The container does not exist (NoSuchContainer).
         """
         ...
 
     async def delete_object(
         self, where: ObjectName, *, check: Check | None = None
     ) -> ObjectRecord | None:
-        """Delete an object; where versions are kept, put a marker above them, and return that.
+        """Delete an object, or with versioning, add a delete marker and return it.
 
-        Raises NotFound("NoSuchContainer" | "NoSuchObject"); a marker is made whether or not there is an object.
+        The marker is created even if there is no object.
+
+        Raises:
+            NotFound: The code is NoSuchContainer or NoSuchObject.
         """
         ...
 
@@ -331,9 +415,14 @@ class Store(Protocol):
         check: Check | None = None,
         bypass_lock: bool = False,
     ) -> ObjectRecord:
-        """Remove one version (b"": the null one) or marker for ever, and return it. The one before it is current then.
+        """Permanently delete one version or delete marker, and return it.
 
-        Raises NotFound("NoSuchContainer" | "NoSuchVersion"), Refused("ObjectLocked").
+        The ID b"" selects the null version. If the version was current, the previous one becomes
+        current.
+
+        Raises:
+            NotFound: The code is NoSuchContainer or NoSuchVersion.
+            Refused: Object Lock protects the version (ObjectLocked).
         """
         ...
 
@@ -342,14 +431,23 @@ class Store(Protocol):
     ) -> Sequence[ObjectRecord | RingstackError]:
         """Permanently delete several versions of one key in a single mutation.
 
-        Returns one item per request: the deleted version, or the error that `delete_version`
-        raises for it. Raises NotFound("NoSuchContainer").
+        Returns:
+            One item per request, either the deleted version or the error that `delete_version`
+            raises for it.
+
+        Raises:
+            NotFound: The container does not exist (NoSuchContainer).
         """
         ...
 
     async def prune_versions(self, where: ObjectName, choose: Choose) -> Sequence[ObjectRecord]:
-        """Remove the versions that `choose` picks of all, which it is given newest first; returns them.
+        """Delete and return the versions that `choose` selects.
 
-        Locked ones stay, and the newest does unless all go: nothing comes back by this. `choose` is pure and may be asked several times. Raises NotFound("NoSuchContainer").
+        `choose` receives all versions, newest first. It must be pure and may be called several
+        times. Locked versions are kept. The newest version is kept unless all are deleted, so an
+        older version never becomes current.
+
+        Raises:
+            NotFound: The container does not exist (NoSuchContainer).
         """
         ...

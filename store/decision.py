@@ -1,4 +1,4 @@
-"""What an object's name shall stand for from now on, decided on what it is when the time comes."""
+"""Register mutations that compute an object's new record from its current one."""
 
 from __future__ import annotations
 
@@ -22,33 +22,39 @@ from store.versions import ENABLED, NULL
 
 
 def existing_object(stored: Stored, env: Env) -> ObjectRecord | None:
-    """The object that a register has now: neither deleted nor expired."""
+    """Return a register's current object, or None if it is deleted or expired."""
     record = stored_record(stored)
     return None if record is None or is_over(record, env.wall_us()) else record
 
 
 def stored_record(stored: Stored) -> ObjectRecord | None:
-    """The newest version that a register has, whether or not it is still to be seen."""
+    """Return a register's newest version, even if it is a marker or has expired."""
     return names.decode_object(stored.record) if stored.exists else None
 
 
 def is_over(record: ObjectRecord, now_us: int) -> bool:
-    """It was deleted, or has expired; what is locked does not expire."""
+    """Return True if the record is a delete marker, or has expired and is unlocked."""
     if not record.expires_s:
         return record.is_marker
     return record.expired(now_us) and not object_lock.is_locked(record.attributes, now_us)
 
 
 def living(record: ObjectRecord | None, now_us: int, versioning: str = "") -> list[ObjectRecord]:
-    """All versions that can be had, newest first. Expiry ends what a name stands for, so an older version has nothing to do with it."""
-    found = versions.history(record)
-    if found and versions.is_gone(found[0], versioning) and is_over(found[0], now_us):
-        return found[1:]
-    return found
+    """Return all accessible versions, newest first.
+
+    Expiry applies only to the current version, so older versions are unaffected.
+    """
+    history = versions.history(record)
+    if history and versions.is_gone(history[0], versioning) and is_over(history[0], now_us):
+        return history[1:]
+    return history
 
 
 class InlineBody(Refused):
-    """An older version's body has to become a blob first: only the newest may have its bytes in the register."""
+    """Signal that an inline body must be written to a blob before a retry.
+
+    Only the newest version may keep its body in the register.
+    """
 
     def __init__(self, inline: bytes) -> None:
         super().__init__("InlineBody", "the body of the version before has to be moved")
@@ -56,7 +62,7 @@ class InlineBody(Refused):
 
 
 class LongVersion(Refused):
-    """What of a version is long has to be put aside first."""
+    """Signal that a version's long fields must first move to an overflow record."""
 
     def __init__(self, record: ObjectRecord) -> None:
         super().__init__("LongVersion", "the version before has to be put aside")
@@ -64,7 +70,7 @@ class LongVersion(Refused):
 
 
 class VersionAside(Refused):
-    """A version that is to be the newest has to be fetched first."""
+    """Signal that the overflow record of the new current version must be fetched."""
 
     def __init__(self, name: str) -> None:
         super().__init__("VersionAside", "the version before has to be fetched")
@@ -72,7 +78,7 @@ class VersionAside(Refused):
 
 
 class TimeNeeded(Refused):
-    """A retention is over by the wall clock; it has to be so for certain."""
+    """Signal that a retention's end by the wall clock needs confirmation."""
 
     def __init__(self) -> None:
         super().__init__("TimeNeeded", "what time it is has to be made sure of")
@@ -88,20 +94,24 @@ class VersioningNeeded(Refused):
 
 
 class Succession(ABC):
-    """What comes after what there is, where older versions may have to be kept.
+    """Base class for object mutations that may have to keep older versions.
 
-    `versioning`: of the container, which the store tells before it asks. `moved`: bodies that were given blobs for it. `aside`: names of
-    records that have what is long of others, by what these are; `fetched`: such records by name, with the stamp of their blobs. `certain_us`: the
-    time by which locks end, None until it is asked for. `made` is the record of the last answer, None when nothing is left.
+    Attributes:
+        versioning: The container's versioning state, set by the store before each call.
+        moved: Blobs written for formerly inline bodies, by body.
+        aside: Names of overflow records, by encoded version.
+        fetched: Overflow records and the stamp of their blobs, by name.
+        certain_us: Confirmed time for judging lock expiry, or None until requested.
+        made: The record produced by the last call, or None if nothing remains.
     """
 
     def __init__(self, env: Env, check: Check | None) -> None:
         self._env = env
         self._check = check
         self._now_us = env.wall_us()
-        self.begun_us = self._now_us  # from when on a default retention lasts
-        self._nonce = b""  # the random part of a new version id
-        self.location: tuple[str, str] | None = None  # account and container
+        self.begun_us = self._now_us  # Start of a default retention period.
+        self._nonce = b""  # Random part of a new version ID.
+        self.location: tuple[str, str] | None = None  # Account and container.
         self.versioning = ""
         self._long_bytes = versions.LONG_BYTES
         self._container: Mapping[str, str] = {}
@@ -113,16 +123,19 @@ class Succession(ABC):
 
     @abstractmethod
     def __call__(self, current: Stored) -> NewRecord | None:
-        """What shall be stored instead, None for what is there. Raises what refuses it."""
+        """Return the new record, or None to keep the current one. Raise to reject."""
 
     def under(self, versioning: str, container: Mapping[str, str], long_bytes: int) -> None:
-        """Go by this state of the container's versioning, and by its attributes; longer records of older versions are put aside."""
+        """Set the container's versioning state and attributes.
+
+        Older versions longer than `long_bytes` move to overflow records.
+        """
         self.versioning, self._container, self._long_bytes = versioning, container, long_bytes
         if versioning == ENABLED and not self._nonce:
             self._nonce = self._env.random_bytes(version_order.NONCE_BYTES)
 
     def _check_removal(self, version: ObjectRecord, *, bypass: bool = False) -> None:
-        """Raises Refused("ObjectLocked"), TimeNeeded."""
+        """Raise Refused("ObjectLocked") if locked, or TimeNeeded to confirm the clock."""
         object_lock.check_removal(version.attributes, self._env.wall_us(), bypass=bypass)
         if object_lock.UNTIL in version.attributes:
             if self.certain_us is None:
@@ -130,12 +143,12 @@ class Succession(ABC):
             object_lock.check_removal(version.attributes, self.certain_us, bypass=bypass)
 
     def _may_go(self, version: ObjectRecord) -> bool:
-        """Whether nothing protects a version. Raises TimeNeeded."""
+        """Return True if no lock protects the version. May raise TimeNeeded."""
         try:
             self._check_removal(version)
         except TimeNeeded:
             raise
-        except (Refused, Corrupt):  # a lock that cannot be read is none that is over
+        except (Refused, Corrupt):  # An unreadable lock is treated as still active.
             return False
         return True
 
@@ -145,7 +158,12 @@ class Succession(ABC):
     def _above(
         self, new: ObjectRecord, before: ObjectRecord | None, inline: bytes, *, stamp: int
     ) -> NewRecord:
-        """The entry of a new version or marker, with those that are kept under it. Raises InlineBody, Refused("ObjectLocked")."""
+        """Return the register entry for a new version or marker and the older versions.
+
+        Raises:
+            InlineBody: The previous version's body must first become a blob.
+            Refused: A locked null version would be replaced (ObjectLocked).
+        """
         version_id = NULL
         if self.versioning == ENABLED:
             version_id = version_order.new_id(new.modified_us, self._nonce)
@@ -158,9 +176,9 @@ class Succession(ABC):
             if self._may_go(expired):
                 before = versions.without(before, expired)
         if version_id == NULL:
-            for one in versions.history(before):
-                if one.version_id == NULL:
-                    self._check_removal(one)
+            for version in versions.history(before):
+                if version.version_id == NULL:
+                    self._check_removal(version)
         if before is not None and (version_id != NULL or before.version_id != NULL):
             if before.body_size and not before.manifest and not before.aside:
                 if inline not in self.moved:
@@ -168,20 +186,24 @@ class Succession(ABC):
                 written = self.moved[inline]
                 before = replace(before, manifest=(written.extent,))
                 stamp = min(stamp, written.stamp)
-            if new.manifest:  # a copy of one of them names what it names
-                named = versions.changed(
+            if new.manifest:  # A copy of an older version shares that version's blobs.
+                with_shared = versions.changed(
                     before,
-                    lambda one: one.manifest == new.manifest,
-                    lambda one: replace(one, shared=True, borrowed=False),
+                    lambda version: version.manifest == new.manifest,
+                    lambda version: replace(version, shared=True, borrowed=False),
                 )
-                if named is not None:
-                    before, new = named, replace(new, shared=True, borrowed=False)
+                if with_shared is not None:
+                    before, new = with_shared, replace(new, shared=True, borrowed=False)
             before = self._short(before)
         self.made = versions.above(new, before, version_id)
         return names.object_entry(self.made, b"", stamp=stamp)
 
     def _short(self, before: ObjectRecord) -> ObjectRecord:
-        """A version that is about to be an older one, without what is long of it. Raises LongVersion."""
+        """Strip the long fields from a version that is about to become an older one.
+
+        Raises:
+            LongVersion: Its overflow record has not been written yet.
+        """
         alone = versions.alone(before)
         if alone.aside or alone.is_marker:
             return before
@@ -202,28 +224,36 @@ class Succession(ABC):
         remaining = [version for version in history if version.version_id not in removed]
         return self._left(remaining, b"" if history[0].version_id in removed else inline)
 
-    def _left(self, kept: list[ObjectRecord], inline: bytes) -> NewRecord:
-        """The entry of the versions that are left, the newest with all that it has. Raises VersionAside."""
+    def _left(self, remaining: list[ObjectRecord], inline: bytes) -> NewRecord:
+        """Return the entry for the remaining versions, restoring the newest in full.
+
+        Raises:
+            VersionAside: The newest version's overflow record has not been fetched.
+        """
         stamp = wire.NOTHING_NEW
-        if kept and kept[0].aside:
-            name = kept[0].aside
+        if remaining and remaining[0].aside:
+            name = remaining[0].aside
             if name not in self.fetched:
                 raise VersionAside(name)
             rest, stamp = self.fetched[name]
-            newest = versions.whole(kept[0], rest)
-            told = replace(newest.versions or Versions(NULL), aside="")
-            kept = [replace(newest, versions=told, shared=True, borrowed=False), *kept[1:]]
-        self.made = versions.joined(kept)
+            newest = versions.whole(remaining[0], rest)
+            version_info = replace(newest.versions or Versions(NULL), aside="")
+            remaining = [
+                replace(newest, versions=version_info, shared=True, borrowed=False),
+                *remaining[1:],
+            ]
+        self.made = versions.joined(remaining)
         if self.made is None:
             return NewRecord(envelope.NIL)
         return names.object_entry(self.made, inline, stamp=stamp)
 
 
 class Decision(Succession):
-    """A `Decide` of `Registers`, which may ask several times.
+    """The `Decide` callback that writes an object.
 
-    `shared`, `borrowed`: see `ObjectRecord`. Who goes on naming the same blobs owns them as before. `source`: what this is a
-    copy of, when that is the same object.
+    `Registers` may call it repeatedly. See `ObjectRecord` for `shared` and `borrowed`. A record
+    that keeps the same blobs also keeps their ownership. `source` is the source record of a copy
+    onto itself.
     """
 
     def __init__(
@@ -245,7 +275,7 @@ class Decision(Succession):
         self.made: ObjectRecord
 
     def __call__(self, current: Stored) -> NewRecord:
-        """The new record. Raises what `check` does."""
+        """Return the new record. Exceptions from `check` propagate."""
         before = stored_record(current)
         old = None if before is None or is_over(before, self._env.wall_us()) else before
         if self._source is not None:
@@ -282,7 +312,7 @@ class Decision(Succession):
     def _check_source(
         self, source: ObjectRecord, before: ObjectRecord | None, old: ObjectRecord | None
     ) -> None:
-        """It still is what was found: where versions are kept, one of them."""
+        """Raise SourceChanged unless the source is still current or a kept version."""
         if not self.versioning:
             unchanged(source, None)(old)
         elif _as_told(source) not in map(_as_told, versions.history(before)):
@@ -290,14 +320,23 @@ class Decision(Succession):
 
 
 class Deletion(Succession):
-    """The end of an object, or a marker above its versions. `deleted` is what was there."""
+    """Mutation that deletes an object or adds a delete marker.
+
+    `deleted` is the previous current object.
+    """
 
     def __init__(self, env: Env, check: Check | None = None) -> None:
         super().__init__(env, check)
         self.deleted: ObjectRecord | None = None
 
     def __call__(self, current: Stored) -> NewRecord:
-        """Nothing, or the marker. Raises what `check` does, and NotFound where no marker is made."""
+        """Return a tombstone or a delete marker.
+
+        Exceptions from `check` propagate.
+
+        Raises:
+            NotFound: There is no object and versioning is off.
+        """
         before = stored_record(current)
         old = None if before is None or is_over(before, self._env.wall_us()) else before
         if self._check is not None:
@@ -359,7 +398,10 @@ class NothingRemoved(Refused):
 
 
 class Pruning(Succession):
-    """The end of those versions that `choose` names, of all there are, newest first; what is locked stays. `deleted` are they."""
+    """Mutation that deletes the unlocked versions selected by `choose`.
+
+    `choose` receives all versions, newest first. `deleted` lists the versions removed.
+    """
 
     def __init__(self, env: Env, choose: Choose) -> None:
         super().__init__(env, None)
@@ -367,20 +409,22 @@ class Pruning(Succession):
         self.deleted: list[ObjectRecord] = []
 
     def __call__(self, current: Stored) -> NewRecord | None:
-        """What is left; None when all stay."""
+        """Return the remaining versions, or None if nothing is deleted."""
         before = stored_record(current)
-        found = versions.history(before)
-        chosen = set(map(id, self._choose(found)))
-        self.deleted = [one for one in found if id(one) in chosen and self._may_go(one)]
-        if self.deleted and self.deleted[0] is found[0] and len(self.deleted) < len(found):
-            del self.deleted[0]  # else one that stays would be the object again
+        history = versions.history(before)
+        chosen = set(map(id, self._choose(history)))
+        self.deleted = [
+            version for version in history if id(version) in chosen and self._may_go(version)
+        ]
+        if self.deleted and self.deleted[0] is history[0] and len(self.deleted) < len(history):
+            del self.deleted[0]  # Otherwise an older version would become current.
         if not self.deleted:
             return None
-        return self._without(found, {gone.version_id for gone in self.deleted}, current.inline)
+        return self._without(history, {gone.version_id for gone in self.deleted}, current.inline)
 
 
 class Expiry(Succession):
-    """The end of an object whose time has come. It has the effect of a DELETE.
+    """Mutation that removes an expired object, with the effect of a DELETE.
 
     The caller sets `container_versioning` after `VersioningNeeded`. `stage` is the container's
     stage, which is 0 only if versioning has never been enabled.
@@ -393,7 +437,11 @@ class Expiry(Succession):
         self._now_us = now_us
 
     def __call__(self, current: Stored) -> NewRecord | None:
-        """What is left, or the marker. Raises PreconditionFailed("NotExpired")."""
+        """Return the remaining versions or a delete marker.
+
+        Raises:
+            PreconditionFailed: The object has not expired or is locked (NotExpired).
+        """
         record = stored_record(current)
         if record is None:
             return None
@@ -402,11 +450,12 @@ class Expiry(Succession):
         ):
             raise PreconditionFailed("NotExpired", "a newer version does not expire yet")
         if not versions.is_gone(record, self._versioning_of(record)):
-            self.under(ENABLED, {}, sys.maxsize)  # who ends it does not know where to put it aside
+            # The expirer does not know where to write an overflow record.
+            self.under(ENABLED, {}, sys.maxsize)
             marker = Versions(NULL, marker=True)
             new = ObjectRecord(self._later_than(record), 0, "", "", {}, (), 0, versions=marker)
-            kept = replace(record, expires_s=0, expires_in=None)
-            return self._above(new, kept, current.inline, stamp=wire.NOTHING_NEW)
+            older = replace(record, expires_s=0, expires_in=None)
+            return self._above(new, older, current.inline, stamp=wire.NOTHING_NEW)
         self.made = versions.ended(record, self._now_us)
         return NewRecord(envelope.NIL) if self.made is None else names.object_entry(self.made, b"")
 
@@ -423,24 +472,27 @@ class Expiry(Succession):
 
 
 def _as_told(version: ObjectRecord) -> ObjectRecord:
-    """A version without what it says of others, which may change at any time."""
+    """Return a version without its history and sharing flags, which may change."""
     return replace(versions.alone(version), shared=False, borrowed=False)
 
 
 def no_version() -> NotFound:
-    """There is the object perhaps, but not this version of it."""
+    """Return the NotFound error for a missing version."""
     return NotFound("NoSuchVersion", "there is no such version")
 
 
 def unchanged(source: ObjectRecord, check: Check | None) -> Check:
-    """The condition of a copy onto itself: it is still what was found, and `check`, the client's."""
+    """Build the check for a copy onto itself.
 
-    def told(record: ObjectRecord) -> tuple[Any, ...]:
+    It requires that the record still equals `source`, and then runs the client's `check`.
+    """
+
+    def compared_fields(record: ObjectRecord) -> tuple[Any, ...]:
         described = (record.content_type, record.attributes, record.expires_s)
         return (record.manifest, record.etag, *described)
 
     def both(record: ObjectRecord | None) -> None:
-        if record is None or told(record) != told(source):
+        if record is None or compared_fields(record) != compared_fields(source):
             raise source_changed()
         if check is not None:
             check(record)
@@ -449,5 +501,5 @@ def unchanged(source: ObjectRecord, check: Check | None) -> Check:
 
 
 def source_changed() -> PreconditionFailed:
-    """Look again, and copy what is there then."""
+    """Return the error after which a caller should reread the source and retry."""
     return PreconditionFailed("SourceChanged", "the source changed while it was copied")

@@ -1,6 +1,7 @@
-"""The time by which things are deleted for good. A clock that leaps ahead is not believed for an hour.
+"""Clock for permanent deletions, which distrusts a forward jump for an hour.
 
-What time it has been for certain is noted in the cluster, so a process that starts with a wrong clock finds out as well.
+The confirmed time is stored in the cluster, so a process that starts with a wrong clock also
+detects the jump.
 """
 
 from __future__ import annotations
@@ -24,19 +25,21 @@ NOTE_EVERY_US = 600 * SECOND_US
 
 
 class CertainTime:
-    """Of one process."""
+    """One process's source of confirmed time."""
 
     def __init__(self, env: Env, registers: Registers) -> None:
         self._env = env
         self._registers = registers
         self._clock: JumpSafeClock | None = None
         self._noted_us = 0
-        self._least_us = (
-            0  # the latest that was known for certain, less the steady clock at that moment
-        )
+        self._least_us = 0  # The latest confirmed time minus the monotonic clock at that moment.
 
     async def now_us(self) -> int:
-        """Never later than the wall clock. Raises Unavailable while nobody can tell."""
+        """Return the confirmed time, which is never later than the wall clock.
+
+        Raises:
+            Unavailable: The stored time cannot be read.
+        """
         wall_us, steady_s = self._env.wall_us(), asyncio.get_running_loop().time()
         if self._clock is None:
             self._noted_us = _noted_us(await self._registers.read(NOTE))
@@ -50,7 +53,13 @@ class CertainTime:
         return now_us
 
     async def least_us(self) -> int:
-        """The same, and not earlier than it was known to be: for what lasts from now on, where a clock may be behind. Raises Unavailable."""
+        """Return `now_us`, raised to the latest time known to have passed.
+
+        Use it for periods that start now, where a slow clock is the risk.
+
+        Raises:
+            Unavailable: The stored time cannot be read.
+        """
         now_us = await self.now_us()
         return max(now_us, self._least_us + int(asyncio.get_running_loop().time() * SECOND_US))
 
@@ -60,7 +69,7 @@ class CertainTime:
         def later(stored: Stored) -> NewRecord | None:
             return entry if _noted_us(stored) < now_us else None
 
-        self._noted_us = now_us  # it is tried again no sooner than the next is due
+        self._noted_us = now_us  # After a failure, retry only when the next update is due.
         try:
             await self._registers.mutate(NOTE, later)
         except RingstackError as error:

@@ -1,7 +1,8 @@
-"""Which devices have kept us waiting or had no room lately: they are asked last for a while. Pure.
+"""Tracking of recently slow or full devices, which are temporarily tried last. Pure.
 
-A node that is paused or cut off keeps its connections, so nothing but its silence tells. Without this, every
-read would wait for its hedge again, and every write would hold a copy of its bytes for it.
+A paused or partitioned node keeps its connections, so only its silence reveals the fault. Without
+this tracking, every read would wait for its hedge delay, and every write would buffer a copy for
+that node.
 """
 
 from __future__ import annotations
@@ -11,30 +12,30 @@ FULL_FOR_S = 5.0
 
 
 class DeviceHealth:
-    """Devices by the time until which they count as slow. Times are the loop's seconds."""
+    """Deadlines until which devices count as slow or full, in event loop seconds."""
 
     def __init__(self) -> None:
         self._until_s: dict[int, float] = {}
         self._full_until_s: dict[int, float] = {}
 
     def kept_waiting(self, device: int, now_s: float) -> None:
-        """The device did not answer in time."""
+        """Record that the device did not respond in time."""
         self._until_s[device] = now_s + SLOW_FOR_S
 
     def answered(self, device: int) -> None:
-        """The device answered."""
+        """Record that the device responded, so it no longer counts as slow."""
         self._until_s.pop(device, None)
 
     def slow(self, device: int, now_s: float) -> bool:
-        """It kept us waiting a moment ago."""
+        """Return True if the device was slow recently."""
         return _holds(self._until_s, device, now_s)
 
     def no_room(self, device: int, now_s: float) -> None:
-        """The device refused a piece for want of room."""
+        """Record that the device rejected a piece because it is full."""
         self._full_until_s[device] = now_s + FULL_FOR_S
 
     def full(self, device: int, now_s: float) -> bool:
-        """It had no room a moment ago: sending it megabytes would only cost time."""
+        """Return True if the device was full recently, so writes would waste time."""
         return _holds(self._full_until_s, device, now_s)
 
 

@@ -1,10 +1,16 @@
-"""What a register holds around a record: its recent lineage. Pure.
+"""The envelope that stores a record's recent lineage in its register. Pure.
 
-The lineage names the requests this version was built on, newest known last. A request's id is the
-ballot of its first *accept*, so ids are unique and ordered in time. Ids leave the lineage smallest
-first, and `floor` remembers the largest that left: a proposer that retries after an accept finds its own
-id here (its write took effect), or an id at or below the floor (it cannot know), or neither (it did
-not take effect). The floor of the range counts too: what it has passed may have been reclaimed.
+The lineage lists the requests that this version was built on, newest last. A request's ID is the
+ballot of its first *accept*, so IDs are unique and ordered in time. IDs leave the lineage smallest
+first, and the lineage `floor` is the largest ID that has left.
+
+A proposer that retries after an accept has three cases:
+
+- Its ID is in the lineage, so its write took effect.
+- Its ID is at or below the floor, so the outcome is unknown.
+- Otherwise, its write did not take effect.
+
+The range's floor also applies, because records below it may have been reclaimed.
 """
 
 from __future__ import annotations
@@ -16,7 +22,7 @@ from core.limits import LINEAGE_MAX, LINEAGE_WINDOW_US
 
 
 class Envelope(msgspec.Struct, array_like=True, frozen=True):
-    """`record` is msgpack of one of the record types, or nil for a tombstone."""
+    """A record with its lineage. `record` is msgpack, or nil for a tombstone."""
 
     floor: bytes
     lineage: tuple[bytes, ...]
@@ -31,29 +37,38 @@ _decode = msgspec.msgpack.Decoder(Envelope).decode
 
 
 def seal(envelope: Envelope) -> bytes:
-    """Bytes of an envelope."""
+    """Encode an envelope."""
     return _encode(envelope)
 
 
 def unseal(meta: bytes | memoryview) -> Envelope:
-    """Envelope of a register's meta; an absent register has an empty one. Raises msgspec.DecodeError."""
+    """Decode a register's meta.
+
+    An absent register has the empty envelope.
+
+    Raises:
+        msgspec.DecodeError: The meta is malformed.
+    """
     return _decode(meta) if len(meta) else EMPTY
 
 
 def raised(envelope: Envelope, floor: bytes) -> Envelope:
-    """The envelope, its floor not below that of its range."""
+    """Return the envelope with its lineage floor raised to the range's `floor`."""
     return msgspec.structs.replace(envelope, floor=floor) if floor > envelope.floor else envelope
 
 
 def descend(
     parent: Envelope, request_id: bytes, record: bytes, *, lineage_max: int = LINEAGE_MAX
 ) -> Envelope:
-    """Envelope of a new version: the parent's lineage and this request, trimmed by age and number."""
-    if not parent.lineage:  # as of every new name
+    """Build a new version's envelope by adding `request_id` to the parent's lineage.
+
+    The lineage is trimmed by age and length.
+    """
+    if not parent.lineage:  # Fast path, taken for every new name.
         return Envelope(parent.floor, (request_id,), msgspec.Raw(record))
     ids = sorted({*parent.lineage, request_id})
     oldest_us = clock_of(ids[-1]) - LINEAGE_WINDOW_US
-    keep = [known for known in ids if clock_of(known) >= oldest_us][-lineage_max:]
+    keep = [entry_id for entry_id in ids if clock_of(entry_id) >= oldest_us][-lineage_max:]
     floor = parent.floor
     if len(keep) < len(ids):
         floor = max(floor, ids[len(ids) - len(keep) - 1])
@@ -61,7 +76,7 @@ def descend(
 
 
 def knows(envelope: Envelope, request_id: bytes) -> bool | None:
-    """True: the request took effect; False: it did not; None: too long ago to tell."""
+    """Return whether a request took effect, or None if it is too old to know."""
     if request_id in envelope.lineage:
         return True
     return None if request_id <= envelope.floor else False

@@ -1,7 +1,8 @@
-"""Erasure codes: one stripe to k+m fragments and back. The only importer of pyeclib and zfec.
+"""Erasure codecs, which convert a stripe to k+m fragments and back.
 
-The codec's name is part of the policy and never changes for it: `isa_l_rs_cauchy` (ISA-L through pyeclib,
-ten to twenty times faster) or `zfec` (portable). Any k of the k+m fragments give the stripe back.
+Any k fragments reconstruct the stripe. This is the only module that imports pyeclib and zfec. The
+codec name is a permanent part of a policy. It is `zfec` (portable) or `isa_l_rs_cauchy` (ISA-L
+through pyeclib, ten to twenty times faster).
 """
 
 from __future__ import annotations
@@ -15,34 +16,37 @@ from ring.policy import Policy
 
 ISA_L = "isa_l_rs_cauchy"
 ZFEC = "zfec"
-HEADER_BYTES = 80  # of a fragment of liberasurecode
+HEADER_BYTES = 80  # Size of a liberasurecode fragment header.
 CODECS = (ISA_L, ZFEC)
 
 
 class Codec(Protocol):
-    """Splits and joins stripes."""
+    """Interface of an erasure codec."""
 
     def encode(self, stripe: bytes) -> list[bytes]:
-        """k+m fragments; the first k carry the data."""
+        """Encode a stripe as k+m fragments, of which the first k carry the data."""
         ...
 
     def decode(self, fragments: Mapping[int, bytes], size: int) -> bytes:
-        """The stripe of `size` bytes from any k fragments by number."""
+        """Decode a stripe of `size` bytes from any k fragments, keyed by number."""
         ...
 
     def share(self, size: int) -> tuple[int, int]:
-        """Where the stripe's own bytes begin in each data fragment, and how many each carries."""
+        """Return the offset and length of the stripe data in each data fragment."""
         ...
 
     def restore(
         self, fragments: Mapping[int, bytes], size: int, missing: Sequence[int]
     ) -> dict[int, bytes]:
-        """Missing fragments by number, byte for byte as `encode` made them, from any k others."""
+        """Rebuild missing fragments from any k others, identical to those of `encode`."""
         ...
 
 
 class IsalCodec:
-    """ISA-L's Cauchy Reed-Solomon through liberasurecode; fragments carry an 80-byte header each."""
+    """ISA-L Cauchy Reed-Solomon codec, accessed through liberasurecode.
+
+    Each fragment has an 80-byte header.
+    """
 
     def __init__(self, data: int, parity: int) -> None:
         from pyeclib.ec_iface import ECDriver
@@ -51,30 +55,31 @@ class IsalCodec:
         self._data = data
 
     def encode(self, stripe: bytes) -> list[bytes]:
-        """Fragments with headers."""
+        """Encode a stripe as fragments with headers."""
         fragments: list[bytes] = self._driver.encode(bytes(stripe))
         return fragments
 
     def decode(self, fragments: Mapping[int, bytes], size: int) -> bytes:
-        """The stripe; its length is in the headers too."""
+        """Decode the stripe. The headers also record its length."""
         chosen = [bytes(fragments[number]) for number in sorted(fragments)[: self._data]]
         stripe: bytes = self._driver.decode(chosen)
         return stripe[:size]
 
     def share(self, size: int) -> tuple[int, int]:
-        """Behind liberasurecode's header."""
-        whole: int = self._driver.get_segment_info(size, size)["fragment_size"]
-        return HEADER_BYTES, whole - HEADER_BYTES
+        """Return the offset and length of the data after liberasurecode's header."""
+        fragment_size: int = self._driver.get_segment_info(size, size)["fragment_size"]
+        return HEADER_BYTES, fragment_size - HEADER_BYTES
 
     def restore(
         self, fragments: Mapping[int, bytes], size: int, missing: Sequence[int]
     ) -> dict[int, bytes]:
-        """One matrix for all of them; the stripe itself is not put together."""
+        """Rebuild all missing fragments with one matrix, without decoding the stripe."""
         del size
         chosen = [bytes(fragments[number]) for number in sorted(fragments)[: self._data]]
-        numbers = sorted(missing)  # the order in which they come, whatever the order asked for
-        made: list[bytes] = self._driver.reconstruct(chosen, numbers)
-        return dict(zip(numbers, made, strict=True))
+        # The driver returns fragments in ascending order, regardless of the request.
+        numbers = sorted(missing)
+        rebuilt: list[bytes] = self._driver.reconstruct(chosen, numbers)
+        return dict(zip(numbers, rebuilt, strict=True))
 
 
 class ZfecCodec:
@@ -88,7 +93,7 @@ class ZfecCodec:
         self._data = data
 
     def encode(self, stripe: bytes) -> list[bytes]:
-        """Equal shares, data first."""
+        """Encode a stripe as equal shares, data shares first."""
         _, share = self.share(len(stripe))
         padded = bytes(stripe).ljust(share * self._data, b"\0")
         shares = [padded[start : start + share] for start in range(0, len(padded), share)]
@@ -96,21 +101,21 @@ class ZfecCodec:
         return fragments
 
     def decode(self, fragments: Mapping[int, bytes], size: int) -> bytes:
-        """The stripe without its padding."""
+        """Decode the stripe and remove its padding."""
         numbers = sorted(fragments)[: self._data]
         shares = self._decoder.decode([bytes(fragments[n]) for n in numbers], numbers)
         return b"".join(shares)[:size]
 
     def share(self, size: int) -> tuple[int, int]:
-        """From the first byte."""
+        """Return offset 0 and the share length, because zfec has no header."""
         return 0, -(-size // self._data) or 1
 
     def restore(
         self, fragments: Mapping[int, bytes], size: int, missing: Sequence[int]
     ) -> dict[int, bytes]:
-        """By way of the stripe."""
-        made = self.encode(self.decode(fragments, size))
-        return {number: made[number] for number in missing}
+        """Rebuild missing fragments by decoding and re-encoding the stripe."""
+        encoded = self.encode(self.decode(fragments, size))
+        return {number: encoded[number] for number in missing}
 
 
 @lru_cache(maxsize=64)
@@ -125,5 +130,5 @@ def _make(codec: str, data: int, parity: int) -> Codec:
 
 
 def codec_of(policy: Policy) -> Codec:
-    """The codec of an erasure-coded policy. Raises Refused("UnknownCodec")."""
+    """Return an erasure-coded policy's codec, or raise Refused("UnknownCodec")."""
     return _make(policy.codec, policy.data, policy.parity)

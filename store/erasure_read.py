@@ -1,7 +1,8 @@
-"""Reading erasure-coded stripes: any k fragments, or only those that hold what is wanted.
+"""Reads of erasure-coded stripes.
 
-Codecs are systematic: the first k fragments carry the stripe itself. A short range is read from the data
-fragments that cover it; when one of them is missing, slow or bad, the stripe is made from any k.
+The codecs are systematic, so the first k fragments carry the stripe itself. A short range is read
+from the data fragments that cover it. If one of them is missing, slow or corrupt, the stripe is
+decoded from any k fragments.
 """
 
 from __future__ import annotations
@@ -19,17 +20,17 @@ from store.erasure import codec_of
 from store.hedged_read import HedgedRead, hedge_of, no_copy
 from store.record import Extent
 
-WHOLE_PIECE = 1 << 40  # more than any piece has
+WHOLE_PIECE = 1 << 40  # A length larger than any piece.
 
 
 def reluctance(slowness: DeviceHealth, target: Target) -> tuple[bool, bool]:
-    """Sorts whom to ask: connected first, and of those the ones that answer in time."""
+    """Return a sort key that puts connected devices first, then responsive ones."""
     now_s = asyncio.get_running_loop().time()
     return not target.bulk.up, slowness.slow(target.device, now_s)
 
 
 class CodedReader:
-    """Reads stripes of erasure-coded policies."""
+    """Reader for stripes of erasure-coded policies."""
 
     def __init__(self, cluster: Cluster, slowness: DeviceHealth) -> None:
         self._cluster = cluster
@@ -38,19 +39,27 @@ class CodedReader:
     async def read(
         self, policy: Policy, extent: Extent, start: int, length: int
     ) -> bytes | memoryview:
-        """Bytes [start, start+length) of a stripe, verified. Raises Corrupt, Unavailable."""
+        """Return the verified bytes [start, start+length) of a stripe.
+
+        Raises:
+            Corrupt: Too few fragments verify.
+            Unavailable: Too few devices respond.
+        """
         ranged = await self._read_range(policy, extent, start, length)
         if ranged is not None:
             return ranged
-        found = await self.gather(policy, extent)
+        fragments = await self.gather(policy, extent)
         codec = codec_of(policy)
-        stripe = await self._cluster.env.offload(lambda: codec.decode(found, extent.blob_size))
+        stripe = await self._cluster.env.offload(lambda: codec.decode(fragments, extent.blob_size))
         return memoryview(stripe)[start : start + length]
 
     async def _read_range(
         self, policy: Policy, extent: Extent, start: int, length: int
     ) -> bytes | None:
-        """The range from the data fragments that cover it; None when that is no gain or does not succeed."""
+        """Read a range directly from the data fragments that cover it.
+
+        Return None if that would save nothing or if it fails.
+        """
         skip, share = codec_of(policy).share(extent.blob_size)
         if length <= 0:
             return b""
@@ -60,16 +69,16 @@ class CodedReader:
         primaries = self._cluster.blob_targets(extent.blob, policy)
         if any(any(reluctance(self._slowness, primaries[number])) for number in numbers):
             return None
-        asking = []
+        reads = []
         for number in numbers:
             low = max(start, number * share) - number * share
             high = min(start + length, (number + 1) * share) - number * share
             work = self._part(primaries[number], extent.blob, number, skip + low, high - low)
-            asking.append(asyncio.get_running_loop().create_task(work))
+            reads.append(asyncio.get_running_loop().create_task(work))
         try:
-            done, late = await asyncio.wait(asking, timeout=hedge_of(self._cluster))
+            done, late = await asyncio.wait(reads, timeout=hedge_of(self._cluster))
         finally:
-            for task in asking:
+            for task in reads:
                 task.cancel()
         errors = [task.exception() for task in done]
         for error in errors:
@@ -77,7 +86,7 @@ class CodedReader:
                 raise error
         if late or any(errors):
             return None
-        return b"".join(task.result() for task in asking)
+        return b"".join(task.result() for task in reads)
 
     async def _part(
         self, target: Target, blob: bytes, number: int, start: int, length: int
@@ -86,25 +95,29 @@ class CodedReader:
         frame = await HedgedRead(
             iter((target,)), head, self._slowness, hedge_of(self._cluster)
         ).run()
-        answer = wire.decode_blob_bytes(frame.head)
-        skip = start - answer.start
+        reply = wire.decode_blob_bytes(frame.head)
+        skip = start - reply.start
         return memoryview(frame.body)[skip : skip + length]
 
     async def gather(
         self, policy: Policy, extent: Extent, *, last: Container[int] = ()
     ) -> dict[int, bytes]:
-        """Any k fragments of a stripe by number. Raises Corrupt, Unavailable.
+        """Fetch any k fragments of a stripe, keyed by number.
 
-        Data fragments are asked for first, the others when those are slow or fail, each at its home; only
-        when all homes together have too few, stand-ins are looked through. Those in `last` are known to
-        be missing.
+        Data fragments are requested from their primary devices first, and parity fragments if those
+        are slow or fail. Handoffs are searched only if the primaries have too few. Fragments in
+        `last` are known to be missing and are tried last.
+
+        Raises:
+            Corrupt: Too few fragments verify.
+            Unavailable: Too few devices respond.
         """
         gathering = _Gathering(self._cluster, self._slowness, policy, extent.blob)
         return await gathering.run(last)
 
 
 class _Gathering:
-    """One stripe's fragments on their way."""
+    """State of fetching one stripe's fragments."""
 
     def __init__(
         self, cluster: Cluster, slowness: DeviceHealth, policy: Policy, blob: bytes
@@ -144,7 +157,7 @@ class _Gathering:
         return max(0, self._policy.data - len(self._found))
 
     async def _collect(self, numbers: Iterator[int], *, home: bool) -> None:
-        """Ask for as many as are missing, and for more as they fail or take long, until there are enough."""
+        """Request fragments until there are enough, replacing failed or slow requests."""
         self._ask(itertools.islice(numbers, self._unasked), home=home)
         while self._missing and self._asking:
             await asyncio.wait(
@@ -155,15 +168,15 @@ class _Gathering:
                 self._take(self._asking.pop(task), task)
             if not ended:
                 self._late.update(self._asking)
-            # one more for each that failed, and one when nothing came in time
+            # Request one more for each failure, or one if nothing arrived in time.
             following = list(itertools.islice(numbers, self._unasked if ended else 1))
             if home and not following and self._asking.keys() <= self._late:
-                return  # those that are under way may still come while stand-ins are asked
+                return  # Pending requests may still complete while the handoffs are searched.
             self._ask(iter(following), home=home)
 
     @property
     def _unasked(self) -> int:
-        """How many are missing beside those that may come soon."""
+        """Number of missing fragments not covered by a request that is still on time."""
         return max(0, self._missing - len(self._asking.keys() - self._late))
 
     def _ask(self, numbers: Iterator[int], *, home: bool) -> None:

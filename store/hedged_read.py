@@ -1,4 +1,4 @@
-"""One read of a piece: copies are asked one after another, and beside each other when they are slow."""
+"""Hedged read of one piece: replicas are tried in turn, overlapping slow ones."""
 
 from __future__ import annotations
 
@@ -14,18 +14,19 @@ from objectd import wire
 from store.cluster import Cluster, Target
 from store.device_health import DeviceHealth
 
-HEDGE_S = 0.15  # a read that takes longer asks another copy too
-BACKGROUND_HEDGE_S = 2.0  # of one that no client waits for: asking twice would only add to the load
+HEDGE_S = 0.15  # A slower read also goes to another replica.
+# Hedge delay when no client is waiting, where a second request would only add load.
+BACKGROUND_HEDGE_S = 2.0
 READ_TIMEOUT_S = 15.0
 
 
 def hedge_of(cluster: Cluster) -> float:
-    """Seconds that a read through this cluster waits for one copy before it asks another beside it."""
+    """Return the seconds that a read waits before also trying another replica."""
     return BACKGROUND_HEDGE_S if cluster.background else HEDGE_S
 
 
 class HedgedRead:
-    """Asks copies one after another, and beside each other when slow, until one verifies."""
+    """A read that tries replicas in turn, overlapping slow ones, until one verifies."""
 
     def __init__(
         self,
@@ -39,7 +40,8 @@ class HedgedRead:
         self._slowness = slowness
         self._hedge_s = hedge_s
         self._loop = asyncio.get_running_loop()
-        # None when no copy is good; an error would keep its frames in memory, and what is in them
+        # None means that no replica is valid. A stored exception would keep its frames and their
+        # data in memory.
         self._future: asyncio.Future[Frame | None] = self._loop.create_future()
         self._open = 0
         self._corrupt = False
@@ -47,7 +49,7 @@ class HedgedRead:
         self._timer: asyncio.TimerHandle | None = None
 
     async def run(self) -> Frame:
-        """The first answer that verifies."""
+        """Return the first response that verifies."""
         limit = self._loop.call_later(READ_TIMEOUT_S, self._expire)
         self._ask_next()
         try:
@@ -82,7 +84,7 @@ class HedgedRead:
         self._calls.append((target, number))
 
     def _late(self, target: Target) -> None:
-        """Nothing came in time: ask the next beside it."""
+        """Mark the device as slow and try the next replica concurrently."""
         self._slowness.kept_waiting(target.device, self._loop.time())
         self._ask_next()
 
@@ -100,19 +102,22 @@ class HedgedRead:
     @staticmethod
     def _verifies(frame: Frame) -> bool:
         try:
-            answer = wire.decode_blob_bytes(frame.head)
+            reply = wire.decode_blob_bytes(frame.head)
         except msgspec.MsgspecError:
             return False
-        return checksum.sums_match(frame.body, answer.sums)
+        return checksum.sums_match(frame.body, reply.sums)
 
     def _expire(self) -> None:
-        """No more is to be hoped for."""
+        """End the read without a result."""
         if not self._future.done():
             self._future.set_result(None)
 
 
 def no_copy(*, is_corrupt: bool) -> Exception:
-    """Why data cannot be read. `is_corrupt`: there was a copy, which does not verify."""
+    """Return the error for unreadable data.
+
+    `is_corrupt` means that a replica was found but failed verification.
+    """
     if is_corrupt:
         return Corrupt("NoGoodCopy", "no copy of this data verifies")
     return Unavailable("NoCopy", "no copy of this data can be reached")

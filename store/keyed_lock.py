@@ -1,4 +1,4 @@
-"""One at a time per key, in order of arrival."""
+"""Per-key lock with first-come, first-served order."""
 
 from __future__ import annotations
 
@@ -8,17 +8,20 @@ from collections.abc import Hashable
 
 
 class KeyedLock:
-    """Mutual exclusion by key; costs nothing for keys that nobody holds."""
+    """Mutual exclusion by key, with no cost for keys that are not held."""
 
     def __init__(self) -> None:
         self._queues: dict[Hashable, deque[asyncio.Future[None]]] = {}
 
     def turn(self, key: Hashable, timeout_s: float) -> Turn:
-        """Hold the key: `async with`. Raises TimeoutError when the turn does not come in time."""
+        """Return an async context manager that holds the key.
+
+        Entering it raises TimeoutError if the key is not acquired in time.
+        """
         return Turn(self, key, timeout_s)
 
     async def enter(self, key: Hashable, timeout_s: float) -> None:
-        """Take the key, which `leave` gives back."""
+        """Acquire the key. Release it with `leave`."""
         queue = self._queues.get(key)
         if queue is None:
             self._queues[key] = deque()
@@ -33,11 +36,13 @@ class KeyedLock:
                 await ticket
         except BaseException:
             if ticket.done() and not ticket.cancelled():
-                self.leave(next(key for key, known in self._queues.items() if known is queue))
+                self.leave(
+                    next(key for key, other_queue in self._queues.items() if other_queue is queue)
+                )
             raise
 
     def leave(self, key: Hashable) -> None:
-        """Let the next one in."""
+        """Release the key to the next waiter."""
         queue = self._queues[key]
         while queue:
             ticket = queue.popleft()
@@ -48,7 +53,10 @@ class KeyedLock:
 
 
 class Turn:
-    """One visit. A class of its own, since every mutation of a register pays for it."""
+    """Context manager for one hold of a key.
+
+    It is a class for speed, because every register mutation uses it.
+    """
 
     __slots__ = ("_gate", "_key", "_timeout_s")
 

@@ -1,9 +1,12 @@
-"""How one blob is cut into pieces, and which device of its partition holds which. Pure.
+"""Layout of a blob's pieces on the devices of its partition. Pure.
 
-Replicated: a whole copy, piece 0, on each device. Erasure-coded: fragment n on the n-th device. A stripe so
-short that its fragments would have less than FRAGMENT_BYTES_MIN is not worth its k reads and k+m records:
-it is kept as m+1 whole copies (piece WHOLE) on the first devices of its partition, which bears the loss of as
-many devices. The length of the stripe tells which it is, so it never changes for a blob.
+- Replicated: each device has a full copy, piece 0.
+- Erasure-coded: fragment n is on the n-th device.
+
+If its fragments would be smaller than FRAGMENT_BYTES_MIN, a stripe is not worth k reads and k+m
+records. It is stored as m+1 full copies (piece WHOLE) on the partition's first devices, which
+tolerates the same number of device losses. The stripe length determines the layout, so a blob's
+layout never changes.
 """
 
 from __future__ import annotations
@@ -14,15 +17,18 @@ from typing import NamedTuple
 from core.limits import KIB
 from ring.policy import Policy
 
-WHOLE = 64  # number of a whole copy under an erasure-coded policy; fragments have numbers below
+# Piece number of a full copy under an erasure-coded policy. Fragment numbers are lower.
+WHOLE = 64
 FRAGMENT_BYTES_MIN = 8 * KIB
 
 
 class Layout(NamedTuple):
-    """`pieces`: the number held by each device of the partition, in order, as far as there are any.
+    """The pieces of a blob and its quorum sizes.
 
-    `needed`: durable pieces before a write is acknowledged; `enough`: pieces of different devices that give the
-    blob back.
+    Attributes:
+        pieces: The piece number on each device of the partition that holds one, in order.
+        needed: Durable pieces required before a write is acknowledged.
+        enough: Pieces from different devices required to read the blob.
     """
 
     pieces: tuple[int, ...]
@@ -31,23 +37,23 @@ class Layout(NamedTuple):
 
     @property
     def coded(self) -> bool:
-        """Pieces are fragments."""
+        """Whether the pieces are erasure-coded fragments."""
         return self.enough > 1 or self.pieces[0] != self.pieces[-1]
 
 
 def layout_of(policy: Policy, total: int) -> Layout:
-    """Layout of a stripe of `total` bytes."""
+    """Return the layout of a stripe of `total` bytes."""
     return layout_for(policy, whole=total <= whole_bytes_max(policy))
 
 
 def whole_bytes_max(policy: Policy) -> int:
-    """Stripes up to this length are kept as whole copies."""
+    """Return the longest stripe that an erasure-coded policy stores as full copies."""
     return policy.data * FRAGMENT_BYTES_MIN if policy.kind == "erasure" else 0
 
 
 @lru_cache(maxsize=256)
 def layout_for(policy: Policy, *, whole: bool) -> Layout:
-    """The layout of stripes that are kept whole under a policy, or of the others."""
+    """Return a policy's layout for full-copy stripes if `whole`, else its normal one."""
     if policy.kind == "replicated":
         return Layout((0,) * policy.replicas, policy.replicas // 2 + 1, 1)
     if whole:
@@ -58,12 +64,12 @@ def layout_for(policy: Policy, *, whole: bool) -> Layout:
 
 
 def layouts_of(policy: Policy) -> tuple[Layout, ...]:
-    """Every layout that blobs of a policy have."""
+    """Return every layout that a policy's blobs can have."""
     if policy.kind == "replicated":
         return (layout_for(policy, whole=False),)
     return layout_for(policy, whole=False), layout_for(policy, whole=True)
 
 
 def layout_with(policy: Policy, piece: int) -> Layout:
-    """The layout to which a piece of this number belongs."""
+    """Return the layout that uses the given piece number."""
     return layout_for(policy, whole=piece == WHOLE)

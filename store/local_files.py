@@ -1,4 +1,7 @@
-"""Files of objectds on this machine, open for reading. One that has been removed is closed soon: its space is free only then."""
+"""Cache of open files that belong to objectds on this machine.
+
+A deleted file is closed promptly, because its space is freed only then.
+"""
 
 from __future__ import annotations
 
@@ -8,11 +11,11 @@ from collections import OrderedDict
 from core.env import Env, SharedFile
 
 FILES_MAX = 256
-LOOK_S = 3.0  # at which of them have been removed
+LOOK_S = 3.0  # Interval between checks for deleted files.
 
 
 class SharedFiles:
-    """Open files by path, those used last."""
+    """LRU cache of open files, by path."""
 
     def __init__(self, env: Env) -> None:
         self._env = env
@@ -20,7 +23,10 @@ class SharedFiles:
         self._timer: asyncio.TimerHandle | None = None
 
     def get(self, path: str) -> SharedFile | None:
-        """The file, or None when it has gone or may not be read. Use it at once: it may be closed later."""
+        """Return the open file, or None if it is missing or unreadable.
+
+        Use it immediately, because the cache may close it later.
+        """
         file = self._files.get(path)
         if file is not None:
             self._files.move_to_end(path)
@@ -36,7 +42,7 @@ class SharedFiles:
         return file
 
     def _look(self) -> None:
-        """Close what has been removed, and look again while there is anything."""
+        """Close deleted files, and schedule another check while any file is open."""
         for path in [path for path, file in self._files.items() if file.removed]:
             self._files.pop(path).close()
         self._timer = None
@@ -44,7 +50,7 @@ class SharedFiles:
             self._timer = asyncio.get_running_loop().call_later(LOOK_S, self._look)
 
     def close(self) -> None:
-        """Close all."""
+        """Close all files."""
         if self._timer is not None:
             self._timer.cancel()
             self._timer = None

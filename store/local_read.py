@@ -1,7 +1,8 @@
-"""Pieces that lie on this machine, read out of the page cache without asking their objectd each time.
+"""Direct reads of local pieces from the page cache, bypassing objectd.
 
-A piece never changes, so whoever knows its file, its place there and its checksums can read it himself. The second
-read of a piece asks for these. What is not in memory, does not verify or has gone is left to whoever asks the devices.
+A piece never changes, so any process that knows its file, offset and checksums can read it. The
+second read of a piece requests that information. If the data is not in memory, fails verification
+or has gone, the caller must read from a device.
 """
 
 from __future__ import annotations
@@ -16,51 +17,53 @@ from objectd import wire
 from store.cluster import Cluster, Target
 from store.local_files import SharedFiles
 
-PIECES_MAX = 2048  # whose places are remembered, with 16 KiB of checksums for the largest
+PIECES_MAX = 2048  # Pieces with a cached location. The largest have 16 KiB of checksums.
 
-Key = tuple[bytes, int]  # blob, piece
+Key = tuple[bytes, int]  # Blob ID and piece number.
 T = TypeVar("T")
 
 
 class NearPiece:
-    """One whose place is known. `lost`: it is no longer there, or is damaged."""
+    """A local piece with a known location. `lost` is set if it is missing or corrupt."""
 
     __slots__ = ("_block_bytes", "_files", "_place", "lost")
 
-    def __init__(self, files: SharedFiles, place: wire.BlobPlace) -> None:
+    def __init__(self, files: SharedFiles, location: wire.BlobPlace) -> None:
         self._files = files
-        self._place = place
-        self._block_bytes = block_bytes_of(place.size, place.sums)
+        self._place = location
+        self._block_bytes = block_bytes_of(location.size, location.sums)
         self.lost = False
 
     def fill(self, start: int, target: bytearray | memoryview) -> bool:
-        """Verified bytes from `start` on into the target; False, with anything in it, when a device has to be asked.
+        """Copy verified bytes, starting at offset `start`, into `target`.
 
-        Whole blocks are read where they are wanted: a MiB that was written in small pieces asks 256 times.
+        On False, `target` has undefined contents and the caller must read from a device. Whole
+        blocks are read straight into `target`, because 1 MiB written in small pieces needs 256
+        calls.
         """
-        place, block_bytes, length = self._place, self._block_bytes, len(target)
+        location, block_bytes, length = self._place, self._block_bytes, len(target)
         end = start + length
-        if end > place.size:
+        if end > location.size:
             return False
-        if start % block_bytes or (end % block_bytes and end != place.size):
-            around = blocks_around(place.size, place.sums, start, end)
-            held = bytearray(around.end - around.start)
-            if not self.fill(around.start, held):
+        if start % block_bytes or (end % block_bytes and end != location.size):
+            around = blocks_around(location.size, location.sums, start, end)
+            aligned = bytearray(around.end - around.start)
+            if not self.fill(around.start, aligned):
                 return False
-            target[:] = memoryview(held)[start - around.start : end - around.start]
+            target[:] = memoryview(aligned)[start - around.start : end - around.start]
             return True
-        file = self._files.get(place.path)
-        if file is None or not file.fill(place.start + start, target):
+        file = self._files.get(location.path)
+        if file is None or not file.fill(location.start + start, target):
             self.lost = file is None
             return False
         first = start // block_bytes * SUM_BYTES
         sums = block_sums(target, block_bytes=block_bytes)
-        self.lost = sums != place.sums[first : first + len(sums)]
+        self.lost = sums != location.sums[first : first + len(sums)]
         return not self.lost
 
 
 class NearPieces:
-    """Reads pieces of blobs by themselves where that is possible."""
+    """Reader that accesses local blob pieces directly where possible."""
 
     def __init__(self, cluster: Cluster) -> None:
         self._files = cluster.files
@@ -68,25 +71,26 @@ class NearPieces:
         self._places: OrderedDict[Key, NearPiece] = OrderedDict()
 
     def find(self, blob: bytes, piece: int) -> NearPiece | None:
-        """A piece whose place is known."""
+        """Return the piece if its location is known, otherwise None."""
         return self._places.get((blob, piece))
 
     def read(self, blob: bytes, piece: int, start: int, length: int) -> memoryview | None:
-        """Verified bytes [start, start+length), or None when a device has to be asked."""
-        known = self._places.get((blob, piece))
-        if known is None:
+        """Return verified bytes [start, start+length), or None if a device is needed."""
+        local_piece = self._places.get((blob, piece))
+        if local_piece is None:
             return None
         data = bytearray(length)
-        if known.fill(start, data):
+        if local_piece.fill(start, data):
             return memoryview(data)
-        if known.lost:
+        if local_piece.lost:
             del self._places[blob, piece]
         return None
 
     def asked(self, blob: bytes, piece: int, targets: Iterable[Target]) -> None:
-        """The first of these devices is asked for some of a piece: the second time, for its place as well.
+        """Record a device read of a piece, and request its location on the second one.
 
-        What it reads for us will be in memory; another copy's file would not be.
+        The first local device in `targets` is used. The data it reads will be in the page cache,
+        unlike another replica's file.
         """
         key = (blob, piece)
         if key in self._places:
@@ -95,7 +99,7 @@ class NearPieces:
             _keep(self._read_once, key, None)
             return
         del self._read_once[key]
-        target = next((one for one in targets if one.link.near), None)
+        target = next((candidate for candidate in targets if candidate.link.near), None)
         if target is None:
             return
 
@@ -107,7 +111,7 @@ class NearPieces:
         target.link.call(wire.PLACE_BLOB, target.device, call, b"", reply)
 
 
-def _keep(held: OrderedDict[Key, T], key: Key, value: T) -> None:
-    held[key] = value
-    if len(held) > PIECES_MAX:
-        held.popitem(last=False)
+def _keep(cache: OrderedDict[Key, T], key: Key, value: T) -> None:
+    cache[key] = value
+    if len(cache) > PIECES_MAX:
+        cache.popitem(last=False)

@@ -1,8 +1,8 @@
-"""Which answers are enough: a strict majority of a range's replicas, or of both its sets while it moves. Pure.
+"""Quorum rule: a strict majority of each replica set of a range. Pure.
 
-Positions number the replicas that a round asks. While a range moves from an old set of replicas to a new
-one, whatever is decided must be known to a majority of each, so that whoever asks either of them
-later finds it.
+Positions number the replicas that a round contacts. While a range moves, it has an old and a new
+replica set. A majority of each must know every decision, so that a later query to either set finds
+it.
 """
 
 from __future__ import annotations
@@ -15,13 +15,13 @@ from objectd import wire
 
 
 class Majority(NamedTuple):
-    """`total` replicas are asked; `sets` are the positions of each replica set (one, or two)."""
+    """A quorum over `total` replicas. `sets` holds the positions of one or two sets."""
 
     total: int
     sets: tuple[tuple[int, ...], ...]
 
     def of(self, positions: Collection[int]) -> bool:
-        """These positions are a majority of every set."""
+        """Return True if `positions` include a majority of every set."""
         if len(self.sets) == 1:
             return len(positions) * 2 > self.total
         return all(
@@ -30,20 +30,21 @@ class Majority(NamedTuple):
         )
 
     def granted(self, replies: Mapping[int, Frame]) -> bool:
-        """A majority of every set said yes."""
+        """Return True if a majority of every set replied OK."""
         if len(self.sets) == 1:
             count = 0
-            for frame in replies.values():  # on every request's path: a plain loop costs least
+            # This is on every request's path, and a plain loop is fastest.
+            for frame in replies.values():
                 if frame.status == wire.OK:
                     count += 1
             return count * 2 > self.total
         return self.of([p for p, frame in replies.items() if frame.status == wire.OK])
 
     def shared(self, position: int) -> bool:
-        """The replica counts in every set."""
+        """Return True if the replica belongs to every set."""
         return all(position in members for members in self.sets)
 
 
 def plain(count: int) -> Majority:
-    """A strict majority of `count` replicas."""
+    """Return the quorum rule for a single set of `count` replicas."""
     return Majority(count, (tuple(range(count)),))

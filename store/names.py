@@ -1,4 +1,4 @@
-"""Names to registers: which ranges an account and a container have, and how records are packed. Pure."""
+"""Mapping of names to ranges and registers, and the encoding of records. Pure."""
 
 from __future__ import annotations
 
@@ -27,10 +27,12 @@ from store.record import (
 from store.registers import NewRecord
 
 PACKED_EXTENTS = 20_000
-PART_LOOK_S = 86_400  # after which it is seen whether what a part belongs to is still there
-LISTED_BYTES_MAX = 4096  # of a container in a listing, where all its attributes are shown
+PART_LOOK_S = 86_400  # Delay before checking whether a part's owner still exists.
+# Size limit for a container's listing entry to include all its attributes.
+LISTED_BYTES_MAX = 4096
 SHORT_CHARS = 256
-ACCOUNT_NAME = b""  # the account's own register inside its range; no container has an empty name
+# Name of the account's own register in its range. No container has an empty name.
+ACCOUNT_NAME = b""
 
 encode = msgspec.msgpack.Encoder().encode
 decode_account = msgspec.msgpack.Decoder(AccountRecord).decode
@@ -38,10 +40,10 @@ decode_container = msgspec.msgpack.Decoder(ContainerRecord).decode
 _decode_object = msgspec.msgpack.Decoder(ObjectRecord).decode
 _decode_manifest = msgspec.msgpack.Decoder(tuple[Extent, ...]).decode
 _decode_raws = msgspec.msgpack.Decoder(tuple[msgspec.Raw, ...]).decode
-_ARRAY_HEAD = b"\xdd"  # of an array whose length is in the next four bytes
+_ARRAY_HEAD = b"\xdd"  # Msgpack header of an array whose length is in the next four bytes.
 
 _FIELDS = len(ObjectRecord.__struct_fields__)
-_WITH_VERSIONS = bytes((0x90 + _FIELDS - 1,))  # the head of a short array
+_WITH_VERSIONS = bytes((0x90 + _FIELDS - 1,))  # Msgpack header of a short array.
 _WITHOUT_VERSIONS = bytes((0x90 + _FIELDS - 2,))
 _PLAIN = bytes((0x90 + _FIELDS - 3,))
 
@@ -49,7 +51,7 @@ T = TypeVar("T")
 
 
 def decode_object(raw: bytes | memoryview | msgspec.Raw) -> ObjectRecord:
-    """A stored object record. Raises msgspec.MsgspecError."""
+    """Decode a stored object record, or raise msgspec.MsgspecError."""
     record = _decode_object(raw)
     if not record.packed:
         return record
@@ -58,12 +60,15 @@ def decode_object(raw: bytes | memoryview | msgspec.Raw) -> ObjectRecord:
 
 
 def encode_object(record: ObjectRecord) -> bytes:
-    """A record as it is stored: a very long manifest is packed, else objects of 5 TiB could not be joined from small ones."""
+    """Encode an object record for storage.
+
+    A very long manifest is compressed, so that 5 TiB objects can be composed from small ones.
+    """
     if len(record.manifest) > PACKED_EXTENTS:
         packed = zlib.compress(encode(record.manifest), 1)
         record = msgspec.structs.replace(record, manifest=(), packed=packed)
     raw = encode(record)
-    # the last fields, which few have, take no room elsewhere
+    # Omit the rarely used trailing fields when they are unset.
     if record.expires_in is not None:
         return raw
     if record.versions is not None:
@@ -72,16 +77,18 @@ def encode_object(record: ObjectRecord) -> bytes:
 
 
 def container_range(incarnation: bytes, space: str) -> bytes:
-    """Id of a container's range for one space (objects, multipart uploads, parts)."""
+    """Return the range ID of a container's space (objects, uploads or parts)."""
     return xxhash.xxh3_128_digest(incarnation + space.encode())
 
 
 def object_entry(
     record: ObjectRecord, inline: bytes, *, stamp: int = wire.NOTHING_NEW
 ) -> NewRecord:
-    """What a register stores for an object. Parts and uploads count only in their own ranges.
+    """Build the register entry for an object.
 
-    `stamp`: of the blobs that it names and its parent did not. A part does not expire, but the expirer is told of it.
+    Parts and uploads count only towards their own ranges. `stamp` covers the blobs that this record
+    references and its parent did not. A part does not expire, but it gets an expiry time so that
+    the expirer checks it.
     """
     summary = Summary(record.modified_us, record.size, record.etag, record.content_type)
     if STORAGE_CLASS in record.attributes:
@@ -104,7 +111,7 @@ def object_entry(
 
 
 def _with_versions(entry: NewRecord, record: ObjectRecord, versions: Versions) -> NewRecord:
-    """All versions together have their bytes, and names of blobs; who is deleted is hidden."""
+    """Add all versions' sizes and blob flags to an entry. A marker is hidden."""
     flags = wire.HIDDEN if versions.marker else wire.LIVE
     if record.manifest or versions.older_count:
         flags |= wire.NAMES
@@ -113,7 +120,7 @@ def _with_versions(entry: NewRecord, record: ObjectRecord, versions: Versions) -
 
 
 def version_summary(record: ObjectRecord) -> VersionSummary:
-    """What a listing of versions shows of one."""
+    """Return the summary of one version for a version listing."""
     versions = record.versions or Versions(b"")
     return VersionSummary(
         record.modified_us,
@@ -129,7 +136,13 @@ def version_summary(record: ObjectRecord) -> VersionSummary:
 
 
 def blobs_of(meta: bytes | memoryview) -> Iterator[Extent]:
-    """Every blob that a register's meta names, for any version: a sweep, a check and a repair see the same. Raises Corrupt("BadRecord")."""
+    """Yield every blob that any version in a register's meta references.
+
+    Sweep, check and repair all use this function, so they agree.
+
+    Raises:
+        Corrupt: The record cannot be decoded (BadRecord).
+    """
     try:
         record = decode_object(envelope.unseal(meta).record)
         versions = [record, *older_of(record)]
@@ -139,20 +152,20 @@ def blobs_of(meta: bytes | memoryview) -> Iterator[Extent]:
 
 
 def older_of(record: ObjectRecord) -> tuple[ObjectRecord, ...]:
-    """The versions before this one, newest first."""
+    """Return the older versions of a record, newest first."""
     if record.versions is None or not record.versions.older:
         return ()
     return tuple(map(decode_object, _decode_raws(record.versions.older)))
 
 
 def pack_older(newest: ObjectRecord, rest: bytes, rest_count: int) -> bytes:
-    """One more version before those that are packed: an array of `rest_count` + 1 records."""
+    """Prepend a version to the packed array `rest` of `rest_count` records."""
     head = _ARRAY_HEAD + (rest_count + 1).to_bytes(4, "big")
     return b"".join((head, encode_object(newest), rest[len(head) :]))
 
 
 def pack_all(versions: Sequence[ObjectRecord]) -> bytes:
-    """The same of all of them at once, newest first; b"" of none. A thousand are packed in the time of a thousand."""
+    """Pack versions, newest first, in linear time. No versions give b""."""
     if not versions:
         return b""
     head = _ARRAY_HEAD + len(versions).to_bytes(4, "big")
@@ -160,7 +173,11 @@ def pack_all(versions: Sequence[ObjectRecord]) -> bytes:
 
 
 def container_entry(record: ContainerRecord) -> NewRecord:
-    """What a register stores for a container; its summary is the record itself, without long attributes such as policies."""
+    """Build the register entry for a container.
+
+    Its summary is the record itself, without long attributes such as policies if the record is
+    large.
+    """
     packed = summary = encode(record)
     if len(packed) > LISTED_BYTES_MAX:
         short = {key: text for key, text in record.attributes.items() if len(text) <= SHORT_CHARS}
@@ -169,12 +186,12 @@ def container_entry(record: ContainerRecord) -> NewRecord:
 
 
 def account_entry(record: AccountRecord) -> NewRecord:
-    """What a register stores for an account; not live, so that it is neither listed nor counted."""
+    """Build an account's register entry, which is neither listed nor counted."""
     return NewRecord(encode(record))
 
 
 def merge_attributes(attributes: dict[str, str], change: object) -> dict[str, str]:
-    """Attributes after a change: None removes a key."""
+    """Return the attributes with `change` applied. A value of None removes a key."""
     assert hasattr(change, "items")
     merged = dict(attributes)
     for key, value in change.items():
@@ -186,12 +203,15 @@ def merge_attributes(attributes: dict[str, str], change: object) -> dict[str, st
 
 
 def check_names(account: str, container: str | None = None, name: str | None = None) -> None:
-    """Refuse names that no register may have; their characters are never interpreted otherwise."""
+    """Raise Refused if a name is empty, too long or not valid UTF-8.
+
+    The characters of a name are not otherwise interpreted.
+    """
     _check(account, limits.ACCOUNT_NAME_BYTES_MAX)
     if container is not None:
         _check(container, limits.CONTAINER_NAME_BYTES_MAX)
     if name is not None:
-        _check(name, limits.OBJECT_NAME_BYTES_MAX + 64)  # parts and uploads add their ids
+        _check(name, limits.OBJECT_NAME_BYTES_MAX + 64)  # Parts and uploads append their IDs.
 
 
 def _check(name: str, bytes_max: int) -> None:

@@ -1,11 +1,12 @@
-"""Whether a version of an object may be removed, and how its protection may change. Pure.
+"""S3 Object Lock rules for removing a version and changing its protection. Pure.
 
-A version is protected until a moment ("retention", in one of two modes) or for as long as it is on hold; the two do not know of each other.
-`GOVERNANCE` gives way to whoever is allowed to bypass it and asks for that, `COMPLIANCE` to nobody. Rules: Amazon S3 User Guide,
-"Locking objects with Object Lock".
+A version is protected by a retention period in one of two modes, or by a legal hold. The two are
+independent. An authorised client can explicitly bypass `GOVERNANCE`, but no client can bypass
+`COMPLIANCE`. Source: Amazon S3 User Guide, "Locking objects with Object Lock".
 
-Attributes of a version: `lock:mode` and `lock:until-us` (microseconds since 1970 UTC), always both, and `lock:hold` ("ON"). Whoever
-replaces the metadata of a version has to carry them over (`kept`). Of a bucket that locks: `s3:object-lock`, a `BucketLock`.
+A version has the attributes `lock:mode` and `lock:until-us` (microseconds since 1970 UTC), always
+together, and `lock:hold` ("ON"). Code that replaces a version's metadata must preserve them (see
+`kept`). A bucket with Object Lock has the attribute `s3:object-lock`, a `BucketLock`.
 """
 
 from __future__ import annotations
@@ -27,7 +28,8 @@ HOLD = "lock:hold"
 KEYS = (MODE, UNTIL, HOLD)
 BUCKET = "s3:object-lock"
 ON, OFF = "ON", "OFF"
-ELSEWHERE = frozenset({"swift:slo", "swift:dlo", "swift:symlink"})  # marks of `proxy.large_objects`
+# Attributes set by `proxy.large_objects`.
+ELSEWHERE = frozenset({"swift:slo", "swift:dlo", "swift:symlink"})
 
 MILLISECOND_US = 1_000
 SECOND_US = 1_000_000
@@ -35,7 +37,10 @@ DAY_US = 86_400 * 1_000_000
 
 
 class BucketLock(msgspec.Struct, frozen=True, omit_defaults=True):
-    """What new versions in a bucket are given: a mode, and days or years (one of them 0). Without a mode, nothing."""
+    """A bucket's default retention: a mode and either days or years.
+
+    Without a mode, new versions get no retention.
+    """
 
     mode: str = ""
     days: int = 0
@@ -43,7 +48,14 @@ class BucketLock(msgspec.Struct, frozen=True, omit_defaults=True):
 
 
 def check_removal(attributes: Mapping[str, str], now_us: int, *, bypass: bool) -> None:
-    """Raise Refused("ObjectLocked") while a version may not be removed. `bypass` opens governance only. Raises Corrupt."""
+    """Check that a version may be removed.
+
+    `bypass` overrides only governance mode.
+
+    Raises:
+        Refused: The version is retained or on legal hold (ObjectLocked).
+        Corrupt: The lock attributes are invalid.
+    """
     if attributes.get(HOLD) == ON:
         raise Refused("ObjectLocked", "The version is on legal hold.")
     mode, until_us = _retention(attributes)
@@ -52,7 +64,7 @@ def check_removal(attributes: Mapping[str, str], now_us: int, *, bypass: bool) -
 
 
 def is_locked(attributes: Mapping[str, str], now_us: int) -> bool:
-    """Whether a version may not be removed, but by who may bypass governance."""
+    """Return True if a version is protected, ignoring the governance bypass."""
     try:
         check_removal(attributes, now_us, bypass=False)
     except (Refused, Corrupt):
@@ -61,7 +73,13 @@ def is_locked(attributes: Mapping[str, str], now_us: int) -> bool:
 
 
 def expiry_s(attributes: Mapping[str, str], expires_s: int) -> int:
-    """When a version that expires may go: not while it is retained, and on hold never (0). Seconds since 1970. Raises Corrupt."""
+    """Return when an expiring version may be removed, in seconds since 1970.
+
+    Retention postpones the expiry. During a legal hold the result is 0, meaning never.
+
+    Raises:
+        Corrupt: The lock attributes are invalid.
+    """
     if attributes.get(HOLD) == ON:
         return 0
     return max(expires_s, -(-_retention(attributes)[1] // SECOND_US))
@@ -70,9 +88,14 @@ def expiry_s(attributes: Mapping[str, str], expires_s: int) -> int:
 def check_change(
     old: Mapping[str, str], new: Mapping[str, str], now_us: int, *, bypass: bool
 ) -> None:
-    """Raise Refused("ObjectLocked") when the retention of a version may not become that of `new`. Raises Corrupt.
+    """Check that a version's retention may change from `old` to `new`.
 
-    While it lasts it may be prolonged. Governance may with `bypass` also end earlier or become compliance. Holds come and go freely.
+    An active retention may be extended. With `bypass`, governance may also be shortened or changed
+    to compliance. Legal holds may always be set or removed.
+
+    Raises:
+        Refused: The change is not allowed (ObjectLocked).
+        Corrupt: The lock attributes are invalid.
     """
     old_mode, old_until_us = _retention(old)
     new_mode, new_until_us = _retention(new)
@@ -83,9 +106,13 @@ def check_change(
 
 
 def check_whole(bucket: Mapping[str, str], old: Mapping[str, str], new: Mapping[str, str]) -> None:
-    """Raise Refused("BytesElsewhere") for a manifest or link that comes into a bucket that locks, or is to be locked itself.
+    """Reject a manifest or symlink that enters a locking bucket or gains a lock.
 
-    Its bytes are those of other objects, which a lock on this one does not keep. What it has been in `old` it may stay.
+    Its data belongs to other objects, which its own lock would not protect. Attributes already
+    present in `old` may stay.
+
+    Raises:
+        Refused: The object's data is stored elsewhere (BytesElsewhere).
     """
     if ELSEWHERE.isdisjoint(new):
         return
@@ -99,7 +126,11 @@ def check_whole(bucket: Mapping[str, str], old: Mapping[str, str], new: Mapping[
 
 
 def default_retention(bucket: Mapping[str, str], now_us: int) -> dict[str, str]:
-    """Lock attributes of a version that is new in a bucket with these attributes, unless its request names others. Raises Corrupt."""
+    """Return the default lock attributes for a new version in this bucket.
+
+    Raises:
+        Corrupt: The bucket's lock configuration is invalid.
+    """
     lock = bucket_lock(bucket)
     if lock is None or not lock.mode:
         return {}
@@ -109,9 +140,11 @@ def default_retention(bucket: Mapping[str, str], now_us: int) -> dict[str, str]:
 def with_default(
     attributes: dict[str, str], bucket: Mapping[str, str], now_us: int
 ) -> dict[str, str]:
-    """Attributes of a new version, with the retention that its bucket gives to those that bring none.
+    """Add the bucket's default retention to attributes that specify none.
 
-    Raises Refused("BytesElsewhere"), Corrupt.
+    Raises:
+        Refused: The object is a manifest or symlink (BytesElsewhere).
+        Corrupt: The bucket's lock configuration is invalid.
     """
     if BUCKET not in bucket:
         return attributes
@@ -122,7 +155,7 @@ def with_default(
 
 
 def _years_later(now_us: int, years: int) -> int:
-    """The same day of another year; the 29th of February may become the 1st of March."""
+    """Add calendar years to a time. February 29 may become March 1."""
     seconds, rest_us = divmod(now_us, SECOND_US)
     now = datetime.fromtimestamp(seconds, UTC)
     try:
@@ -133,17 +166,24 @@ def _years_later(now_us: int, years: int) -> int:
 
 
 def retention(mode: str, until_us: int) -> dict[str, str]:
-    """Lock attributes of a retention; its end is rounded up to what documents can show, whole milliseconds."""
+    """Return the attributes of a retention, with its end rounded up to milliseconds.
+
+    API documents cannot show finer times.
+    """
     return {MODE: mode, UNTIL: str(-(-until_us // MILLISECOND_US) * MILLISECOND_US)}
 
 
 def kept(attributes: Mapping[str, str]) -> dict[str, str]:
-    """The lock attributes among others."""
+    """Return only the Object Lock attributes."""
     return {key: attributes[key] for key in KEYS if key in attributes}
 
 
 def bucket_lock(bucket: Mapping[str, str]) -> BucketLock | None:
-    """How a bucket locks, None when it does not. Raises Corrupt."""
+    """Return a bucket's Object Lock configuration, or None if it has none.
+
+    Raises:
+        Corrupt: The configuration is invalid.
+    """
     text = bucket.get(BUCKET)
     if text is None:
         return None
@@ -157,12 +197,15 @@ def bucket_lock(bucket: Mapping[str, str]) -> BucketLock | None:
 
 
 def bucket_attribute(lock: BucketLock) -> str:
-    """The value of `s3:object-lock`."""
+    """Encode a lock configuration as the value of `s3:object-lock`."""
     return msgspec.json.encode(lock).decode()
 
 
 def _retention(attributes: Mapping[str, str]) -> tuple[str, int]:
-    """Mode and end in microseconds, 0 for none. What cannot be read is an error, never unprotected. Raises Corrupt."""
+    """Return the retention mode and its end in microseconds, or ("", 0) for none.
+
+    Unreadable attributes raise Corrupt and never count as unprotected.
+    """
     mode, until = attributes.get(MODE), attributes.get(UNTIL)
     if mode is None and until is None:
         return "", 0

@@ -1,4 +1,4 @@
-"""What a name stands for when one of its versions has been written anew in another storage policy."""
+"""Register mutation for a version rewritten in another storage policy."""
 
 from __future__ import annotations
 
@@ -14,9 +14,10 @@ from store.registers import NewRecord, Stored
 
 
 class Move:
-    """A `Decide` of `Registers`: the version that still names `manifest` names `body` instead; None leaves its bytes where they are.
+    """The `Decide` callback that points a version at a new body.
 
-    Whoever has come between, by replacing the bytes or by removing them, is right: then nothing changes.
+    It applies to the version that still references `manifest`. If `body` is None, only the
+    attributes change. A concurrent overwrite or deletion wins, and the move then changes nothing.
     """
 
     def __init__(
@@ -36,25 +37,35 @@ class Move:
         self._check = check
 
     def __call__(self, current: Stored) -> NewRecord:
-        """The record that else is as it was. Raises what `check` does, and PreconditionFailed("SourceChanged")."""
-        whole = stored_record(current)
-        if not any(map(self._is_meant, living(whole, self._env.wall_us()))):
+        """Return the updated record.
+
+        Exceptions from `check` propagate.
+
+        Raises:
+            PreconditionFailed: The version was replaced or deleted (SourceChanged).
+        """
+        newest = stored_record(current)
+        if not any(map(self._is_meant, living(newest, self._env.wall_us()))):
             raise source_changed()
-        assert whole is not None
-        new = versions.changed(whole, self._is_meant, self._moved)
+        assert newest is not None
+        new = versions.changed(newest, self._is_meant, self._moved)
         assert new is not None
         stamp = {} if self._body is None else {"stamp": self._body.stamp}
         return names.object_entry(new, current.inline, **stamp)
 
     def left(self, before: Stored) -> list[ObjectRecord]:
-        """The version whose blobs nothing names any more, now that this has replaced `before`."""
+        """Return the version in `before` whose blobs are now unreferenced, if any."""
         if self._body is None:
             return []
-        return [one for one in versions.history(stored_record(before)) if self._is_meant(one)]
+        return [
+            version
+            for version in versions.history(stored_record(before))
+            if self._is_meant(version)
+        ]
 
-    def _is_meant(self, one: ObjectRecord) -> bool:
-        is_same = one.version_id == self._version_id and one.manifest == self._manifest
-        return is_same and not one.is_marker
+    def _is_meant(self, version: ObjectRecord) -> bool:
+        is_same = version.version_id == self._version_id and version.manifest == self._manifest
+        return is_same and not version.is_marker
 
     def _moved(self, old: ObjectRecord) -> ObjectRecord:
         if self._check is not None:

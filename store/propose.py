@@ -1,10 +1,13 @@
-"""Decisions of a CASPaxos proposer and of a quorum reader. Pure.
+"""Decision logic of a CASPaxos proposer and of a quorum reader. Pure.
 
-Each function judges the answers of one round; `store/registers.py` performs the rounds. The rules,
-and what breaks when one is left out, are in ARCHITECTURE.md and were checked by an executable model:
-- only a majority of granted prepares may lead to an accept, built on the highest ballot among them;
-- an answer that rests on a record (a failed condition, a read) needs that record on a majority;
-- "I hold something newer" never counts as a yes.
+Each function evaluates the responses of one round, and `store/registers.py` runs the rounds.
+ARCHITECTURE.md explains the following rules and the failure that each prevents. An executable model
+has checked them.
+
+- An accept requires a majority of granted prepares, and builds on the highest ballot among them.
+- A result that depends on a record (a failed condition or a read) requires that record on a
+  majority.
+- A replica that reports a newer ballot never counts as a grant.
 """
 
 from __future__ import annotations
@@ -20,11 +23,13 @@ from store.majority import Majority
 
 
 class QuorumValue(NamedTuple):
-    """What a majority of replicas hold: the record of the highest ballot among their answers.
+    """The record with the highest ballot among a majority's responses.
 
-    `confirmed`: a majority hold exactly this record. `complete`: `body` has what was asked for. `floor`:
-    the highest of the range: what was held at or below it may have been reclaimed. `generation`: the highest
-    of the devices that hold the record.
+    Attributes:
+        confirmed: A majority holds exactly this record.
+        complete: `body` contains the requested data.
+        floor: The highest range floor reported. Records at or below it may have been reclaimed.
+        generation: The highest generation of the devices that hold the record.
     """
 
     held: wire.ReplicaState
@@ -36,7 +41,10 @@ class QuorumValue(NamedTuple):
 
 
 class Blocked(NamedTuple):
-    """No majority. `above`: the next ballot must be higher than this. `lost`: replicas that did not answer."""
+    """A round without a majority.
+
+    The next ballot must exceed `above`. `lost` counts the replicas that did not respond.
+    """
 
     above: bytes
     lost: int
@@ -44,13 +52,13 @@ class Blocked(NamedTuple):
 
 
 class Fenced(NamedTuple):
-    """Some replica has seen a later stage of this range."""
+    """A round in which a replica has seen a later stage of the range."""
 
     stage: int
 
 
 def fenced(replies: Mapping[int, Frame]) -> Fenced | None:
-    """The latest stage that refused us, or None."""
+    """Return the latest container stage that rejected the round, or None."""
     stage = -1
     for frame in replies.values():
         if frame.status == wire.STALE:
@@ -59,18 +67,18 @@ def fenced(replies: Mapping[int, Frame]) -> Fenced | None:
 
 
 def check_placed(replies: Mapping[int, Frame]) -> None:
-    """Raise Moved when a replica knows a newer ring by which the range has moved."""
+    """Raise Moved if a replica has a newer ring in which the range has moved."""
     if misplaced(replies):
         raise Moved(max(frame.epoch for frame in replies.values() if frame.status == wire.OLD_RING))
 
 
 def misplaced(replies: Mapping[int, Frame]) -> bool:
-    """Some replica knows a newer ring by which the range has moved."""
+    """Return True if a replica has a newer ring in which the range has moved."""
     return any(frame.status == wire.OLD_RING for frame in replies.values())
 
 
 def blocked(replies: Mapping[int, Frame], count: int) -> Blocked:
-    """Why there was no majority."""
+    """Summarise why a round had no majority."""
     above = ZERO
     lost = count - len(replies)
     full = False
@@ -87,7 +95,13 @@ def blocked(replies: Mapping[int, Frame], count: int) -> Blocked:
 def judge_held(
     replies: Mapping[int, Frame], majority: Majority, wants: Mapping[int, int]
 ) -> QuorumValue | Blocked | Fenced:
-    """Judge the answers to prepares or reads, asked for `wants` each. Raises Moved."""
+    """Evaluate the responses to a prepare or read round.
+
+    `wants` maps each position to the data that was requested from it.
+
+    Raises:
+        Moved: The range has moved in a newer ring.
+    """
     check_placed(replies)
     stale = fenced(replies)
     if stale is not None:
@@ -102,46 +116,49 @@ def judge_held(
     for position, frame in replies.items():
         if frame.status != wire.OK:
             continue
-        held = wire.decode_held(frame.head)
-        floor = max(floor, held.floor)
-        if best is None or held.ballot > best.ballot:
-            best, body, complete, same, generation = held, b"", False, [], 0
-        if held.ballot == best.ballot:
+        state = wire.decode_held(frame.head)
+        floor = max(floor, state.floor)
+        if best is None or state.ballot > best.ballot:
+            best, body, complete, same, generation = state, b"", False, [], 0
+        if state.ballot == best.ballot:
             same.append(position)
-            generation = max(generation, held.generation)
-            if not complete and _carries(frame, held, wants.get(position, wire.WANT_BALLOT)):
+            generation = max(generation, state.generation)
+            if not complete and _carries(frame, state, wants.get(position, wire.WANT_BALLOT)):
                 body, complete = frame.body, True
     assert best is not None
     return QuorumValue(best, body, majority.of(same), complete, floor, generation)
 
 
 def older_copies(replies: Mapping[int, Frame]) -> tuple[list[int], bytes]:
-    """Who has not had a floor of the range that every replica has had, and that floor.
+    """Return the replicas that lack a range floor that all once had, and that floor.
 
-    He was put back to an older copy, and what he holds may have been forgotten by everybody since.
+    Such a replica was restored from an older copy. The others may since have reclaimed the records
+    that it holds.
     """
     floors = {
         position: wire.decode_held(frame.head).floor or ZERO
         for position, frame in replies.items()
         if frame.status == wire.OK
     }
-    known = max(filter(is_had_by_all, floors.values()), default=ZERO)
-    return [position for position, floor in floors.items() if not is_reached(known, floor)], known
+    common_floor = max(filter(is_had_by_all, floors.values()), default=ZERO)
+    return [
+        position for position, floor in floors.items() if not is_reached(common_floor, floor)
+    ], common_floor
 
 
-def _carries(frame: Frame, held: wire.ReplicaState, want: int) -> bool:
-    """The answer has everything that was asked for, and its bytes verify."""
-    if held.ballot == ZERO:
+def _carries(frame: Frame, state: wire.ReplicaState, want: int) -> bool:
+    """Return True if the response has all requested data and passes verification."""
+    if state.ballot == ZERO:
         return True
-    front = held.summary_bytes + held.meta_bytes
-    whole = front + held.inline_bytes
-    if want == wire.WANT_BALLOT or len(frame.body) not in {front, whole}:
+    front = state.summary_bytes + state.meta_bytes
+    total = front + state.inline_bytes
+    if want == wire.WANT_BALLOT or len(frame.body) not in {front, total}:
         return False
-    return len(frame.body) < whole or wire.digest_of(frame.body) == held.digest
+    return len(frame.body) < total or wire.digest_of(frame.body) == state.digest
 
 
 class ReadJudge:
-    """Judges the answers of a read as they come; `last` is the judgement of all of them so far."""
+    """Incremental evaluator of read responses. `last` is the latest result."""
 
     __slots__ = ("_judged", "_majority", "_wants", "last")
 
@@ -152,14 +169,14 @@ class ReadJudge:
         self.last: QuorumValue | Blocked | Fenced | None = None
 
     def settled(self, replies: Mapping[int, Frame]) -> bool:
-        """The read may stop: a majority hold the same highest record and its body has come."""
+        """Return True once a majority holds the highest record and its body is here."""
         if not self._majority.granted(replies) or misplaced(replies):
             return False
         judged = self.judge(replies)
         return isinstance(judged, QuorumValue) and judged.confirmed and judged.complete
 
     def judge(self, replies: Mapping[int, Frame]) -> QuorumValue | Blocked | Fenced:
-        """The judgement of these answers. Raises Moved."""
+        """Evaluate the responses so far. Raise Moved if the range has moved."""
         if self.last is None or self._judged != len(replies):
             self.last = judge_held(replies, self._majority, self._wants)
             self._judged = len(replies)

@@ -1,8 +1,11 @@
-"""What nobody can name any more: uploads that were never finished when their container was deleted, parts that outlive their upload.
+"""Removal of unreachable data: uploads of deleted containers and orphaned parts.
 
-A container of the same name is another one, so whoever deletes a container removes its uploads. Should he die over it, a note that was written
-before the container went *expires*, and the expirer of any proxy goes on. A part may land after its upload has ended; who stored it takes it away
-again, and should he have died, the expirer does, which is told of each part once a day.
+A new container with the same name is a different container, so the process that deletes a container
+also removes its uploads. It first writes an expiring purge record. If the process crashes, that
+record expires and the expirer of any proxy finishes the work.
+
+A part may be stored after its upload has ended, and its writer then removes it. If the writer
+crashed, the expirer removes it, because it checks each part once a day.
 """
 
 from __future__ import annotations
@@ -25,12 +28,12 @@ from store.registers import NewRecord, Register, Registers, Stored, same
 log = logging.getLogger("ringstack.store")
 
 DELETED_RANGE = xxhash.xxh3_128_digest(b"deleted containers")
-NOTE_S = 600  # long after the deletion has been done or given up, whatever clocks say
+NOTE_S = 600  # Long enough for the deletion to have finished or failed, despite clock skew.
 AT_ONCE = 16
 
 
 class Purge:
-    """Empties the ranges of deleted containers."""
+    """Cleaner that empties the ranges of deleted containers."""
 
     def __init__(
         self, registers: Registers, ranges: Ranges, containers: Containers, reaper: Reaper
@@ -42,7 +45,10 @@ class Purge:
         self._tasks: set[asyncio.Task[None]] = set()
 
     async def promise(self, account: str, container: str, handle: Handle, now_us: int) -> bool:
-        """Note what will be left of a container that is about to go, fenced at its stage; False: nothing."""
+        """Write the purge record for a fenced container that is about to be deleted.
+
+        Return False, without writing, if the container leaves nothing to purge.
+        """
         record = handle.record
         for space in (UPLOADS, PARTS, VERSIONS):
             query = ListQuery(limit=1)
@@ -61,12 +67,12 @@ class Purge:
         note = names.object_entry(ObjectRecord(now_us, 0, "", "", about, (), 0, expires_s), b"")
         try:
             await self._registers.mutate(_note_of(record.incarnation), lambda _: note)
-        except Full:  # what makes room is done without a promise
+        except Full:  # A deletion frees space, so it proceeds without the purge record.
             log.info("a container is deleted without a note of what is left in it")
         return True
 
     def begin(self, handle: Handle) -> None:
-        """Remove what is left, beside everything else."""
+        """Start purging a deleted container in the background."""
         stage = handle.record.stage
         task = asyncio.get_running_loop().create_task(self._try(handle.record.incarnation, stage))
         self._tasks.add(task)
@@ -79,18 +85,19 @@ class Purge:
             log.info("a deleted container is emptied later: %s", error.message)
 
     async def go_on(self, name: bytes) -> None:
-        """A note has expired. Raises what stands in the way."""
+        """Resume the purge whose record has expired. Store errors propagate."""
         stored = await self._registers.read(Register(DELETED_RANGE, name, 0))
         if not stored.exists:
             return
         about = names.decode_object(stored.record).attributes
         incarnation = bytes.fromhex(about["incarnation"])
         try:
-            living = await self._containers.read(about["account"], about["container"])
+            current = await self._containers.read(about["account"], about["container"])
         except NotFound:
-            living = None
-        if living is not None and living.record.incarnation == incarnation:
-            # it was not deleted after all; since then it may have been, with a new word on the note
+            current = None
+        if current is not None and current.record.incarnation == incarnation:
+            # The container was not deleted after all. Keep the purge record if a later deletion has
+            # rewritten it.
             await self._registers.mutate(
                 _note_of(incarnation),
                 lambda now: NewRecord(envelope.NIL) if now.ballot == stored.ballot else None,
@@ -99,12 +106,15 @@ class Purge:
             await self._finish(incarnation, int(about["stage"]))
 
     async def see_to_part(self, part: Register, now_us: int) -> bool:
-        """Remove a part without its upload, or have it looked at again later; False when there is nothing to do. Raises what stands in the way."""
+        """Remove an orphaned part, or schedule its next check.
+
+        Return False if there is nothing to do. Store errors propagate.
+        """
         stored = await self._registers.read(part, inline=False)
-        whole = names.decode_object(stored.record).part_of if stored.exists else None
-        if whole is None or stored.expires_s * 1_000_000 > now_us:
+        owner = names.decode_object(stored.record).part_of if stored.exists else None
+        if owner is None or stored.expires_s * 1_000_000 > now_us:
             return False
-        if not await self._is_there(whole, part):
+        if not await self._is_there(owner, part):
             await self._remove(part)
             return True
         again_s = now_us // 1_000_000 + names.PART_LOOK_S
@@ -115,22 +125,26 @@ class Purge:
         await self._registers.mutate(part, put_off, needs_inline=True)
         return True
 
-    async def _is_there(self, whole: ObjectName, part: Register) -> bool:
-        """A record to which another one belongs: a part to its upload, what is long of a version to the object that has it."""
+    async def _is_there(self, owner: ObjectName, part: Register) -> bool:
+        """Return True if `owner` still exists and still owns `part`.
+
+        A part belongs to its upload, and an overflow record belongs to the object whose version
+        references it.
+        """
 
         async def use(handle: Handle) -> bool:
-            range_id, stage = handle.range_id(whole.space), handle.record.stage
+            range_id, stage = handle.range_id(owner.space), handle.record.stage
             if part.range_id not in {handle.range_id(PARTS), handle.range_id(VERSIONS)}:
-                return False  # another container has the name now
-            register = Register(range_id, whole.name.encode(), stage)
+                return False  # The name now belongs to another container.
+            register = Register(range_id, owner.name.encode(), stage)
             stored = await self._registers.read(register, inline=False)
             if part.range_id == handle.range_id(PARTS):
                 return stored.exists
-            found = names.decode_object(stored.record) if stored.exists else None
-            return part.name.decode() in {one.aside for one in versions.history(found)}
+            record = names.decode_object(stored.record) if stored.exists else None
+            return part.name.decode() in {version.aside for version in versions.history(record)}
 
         try:
-            return await self._containers.at_stage(whole.account, whole.container, use)
+            return await self._containers.at_stage(owner.account, owner.container, use)
         except NotFound:
             return False
 

@@ -1,7 +1,8 @@
-"""Where a blob's copies go: the decisions of a blob write. Pure.
+"""Decision logic of a blob write: which device receives which piece. Pure.
 
-Each of `width` pieces (replicas, or fragments) starts at its primary; a piece whose device fails, is full
-or is too slow moves on to the next hand-off. The write is done when `needed` pieces are durable.
+Each of the `width` pieces (replicas or fragments) goes to its primary device first. If a device
+fails, is full or is too slow, the piece goes to the next handoff. The write is done when `needed`
+pieces are durable.
 """
 
 from __future__ import annotations
@@ -13,14 +14,14 @@ D = TypeVar("D")
 
 
 class Send(NamedTuple, Generic[D]):
-    """Send piece number `piece` to `device`."""
+    """An instruction to send piece number `piece` to `device`."""
 
     piece: int
     device: D
 
 
 class BlobWrite(Generic[D]):
-    """One blob on its way to `needed` of its pieces' devices."""
+    """State of one blob write, which succeeds once `needed` pieces are stored."""
 
     def __init__(self, primaries: tuple[D, ...], handoffs: Iterator[D], needed: int) -> None:
         self._primaries = primaries
@@ -31,26 +32,26 @@ class BlobWrite(Generic[D]):
         self.full = False
 
     def start(self) -> list[Send[D]]:
-        """First sends: every piece to its primary."""
+        """Return the initial sends: every piece to its primary device."""
         return [Send(piece, device) for piece, device in enumerate(self._primaries)]
 
     def stored(self, piece: int) -> None:
-        """A device has the piece on stable storage."""
+        """Record that a device has the piece on stable storage."""
         self._at_work[piece] -= 1
         self._stored.add(piece)
 
     def failed(self, piece: int, *, full: bool = False) -> Send[D] | None:
-        """A device could not take the piece: where to go next, or None."""
+        """Record that a device rejected the piece, and return the next send, if any."""
         self._at_work[piece] -= 1
         self.full = self.full or full
         return None if piece in self._stored else self._next(piece)
 
     def slow(self, piece: int) -> Send[D] | None:
-        """A device has not answered for long: try another one beside it."""
+        """Return an additional send for a piece whose device is slow, if one is needed."""
         return None if piece in self._stored or self.done else self._next(piece)
 
     def instead(self, piece: int) -> Send[D] | None:
-        """A device is not worth asking: the next one in its place, or None when there is no other."""
+        """Skip a device and return the send to the next handoff, if there is one."""
         device = next(self._handoffs, None)
         return None if device is None else Send(piece, device)
 
@@ -63,16 +64,16 @@ class BlobWrite(Generic[D]):
 
     @property
     def done(self) -> bool:
-        """Enough pieces are durable."""
+        """Whether enough pieces are durable."""
         return len(self._stored) >= self._needed
 
     @property
     def lacks_one(self) -> bool:
-        """One more durable piece is enough."""
+        """Whether one more durable piece would complete the write."""
         return len(self._stored) + 1 == self._needed
 
     @property
     def hopeless(self) -> bool:
-        """Not done, and nothing that is still under way can change it."""
+        """Whether the write must fail even if all pending sends succeed."""
         possible = self._stored | {piece for piece, count in self._at_work.items() if count}
         return len(possible) < self._needed

@@ -1,9 +1,11 @@
 """Listings and statistics of index ranges, confirmed by a majority.
 
-The usual page costs one scan with rows and one that returns only a digest; equal digests mean that a
-majority hold exactly these rows. When replicas differ, their rows (tombstones included) are merged by
-highest ballot, and every row that is not on a majority is settled by a register read, so that a name
-acknowledged before the listing began is shown and one deleted before is not.
+A page normally costs one scan that returns rows and one that returns only a digest. Equal digests
+mean that a majority holds exactly these rows.
+
+If replicas differ, their rows (including tombstones) are merged by highest ballot. A register read
+settles every row that is not on a majority. A name acknowledged before the listing began is
+therefore shown, and a name deleted before it is not.
 """
 
 from __future__ import annotations
@@ -33,25 +35,29 @@ MOVED_TRIES = 5
 AGREE_S, AGREE_S_MAX = (
     0.001,
     0.04,
-)  # how long replicas are given to agree: the first pause, and the last
-MERGE_ROWS = 1000  # rows fetched at a time while replicas differ
+)  # First and last pause while waiting for replicas to agree.
+MERGE_ROWS = 1000  # Rows fetched at a time while replicas differ.
 SETTLE_AT_ONCE = 16
-KEPT_ROWS_MIN = 50  # shorter pages are not worth remembering
-KEPT_ROWS_MAX = 30_000  # of all remembered pages
+KEPT_ROWS_MIN = 50  # Shorter pages are not worth caching.
+KEPT_ROWS_MAX = 30_000  # Total rows of all cached pages.
 
 
 S = TypeVar("S")
 
 
 class Totals(NamedTuple):
-    """Live registers of a range and the sum of their sizes, bytes."""
+    """The number of live registers in a range and their total size in bytes."""
 
     live_count: int
     size_bytes: int
 
 
 class Sized(msgspec.Struct, array_like=True, frozen=True):
-    """What any summary says of sizes, by place: a time, for objects the size; and those of `VersionSummary`."""
+    """Positional view of any summary type, used to read its size fields.
+
+    Every summary starts with a time, and object summaries add the size. The other fields are those
+    of `VersionSummary`.
+    """
 
     modified_us: int
     size: int
@@ -64,16 +70,17 @@ class Sized(msgspec.Struct, array_like=True, frozen=True):
 
 
 class ListedRow(NamedTuple, Generic[S]):
-    """A name and its summary, or a common prefix with None."""
+    """A name with its summary, or a common prefix with the summary None."""
 
     name: str
     summary: S | None
 
 
 class Listed(NamedTuple, Generic[S]):
-    """Rows of a page, and whether more follow. Shared between listings: read only.
+    """The rows of a page, and whether more follow.
 
-    `memo` is for what is made of an agreed page (its rendered forms), so that it is made once.
+    Listings share instances, so callers must not modify them. `memo` caches the rendered forms of
+    an agreed page.
     """
 
     rows: Sequence[ListedRow[S] | wire.Row[S]]
@@ -83,7 +90,7 @@ class Listed(NamedTuple, Generic[S]):
 
 
 class Ranges:
-    """Listing and statistics client of one process."""
+    """One process's client for listings and statistics."""
 
     def __init__(self, cluster: Cluster, registers: Registers) -> None:
         self._cluster = cluster
@@ -91,7 +98,7 @@ class Ranges:
         self._turn = 0
         self._pages: dict[bytes, Listed[Any]] = {}
 
-    # -- listing -------------------------------------------------------------------------------
+    # -- Listing ----------------------------------------------------------------------------------
 
     async def page(
         self,
@@ -102,9 +109,13 @@ class Ranges:
         *,
         hidden: bool = False,
     ) -> Listed[S]:
-        """One page with summaries of the given type. `hidden`: of names whose object was deleted too, while it has versions.
+        """Return one page of rows with summaries of the given type.
 
-        Raises Stale when the range was fenced, Unavailable without a majority.
+        `hidden` also includes deleted objects that still have versions.
+
+        Raises:
+            Stale: The range was fenced.
+            Unavailable: No majority responds.
         """
         if query.limit <= 0:
             return Listed([], truncated=False)
@@ -128,24 +139,24 @@ class Ranges:
         raise Unavailable("Moving", "the range keeps moving; try again")
 
     def _placed(self, call: wire.ListCall) -> wire.ListCall:
-        """The call with the config of the replicas that the range has now."""
+        """Return the call with the config of the range's current replicas."""
         config = self._cluster.index_replicas(call.range_id).config
         return msgspec.structs.replace(call, config=config)
 
     async def _page(self, call: wire.ListCall, summary: type[S]) -> Listed[S]:
         key = wire.encode(call)
-        known = self._pages.get(key)
-        agreed = await self._agreed_page(call, summary, b"" if known is None else known.digest)
+        cached = self._pages.get(key)
+        agreed = await self._agreed_page(call, summary, b"" if cached is None else cached.digest)
         if agreed is None:
             return await _Merge(self, call, summary).run()
-        if known is not None and agreed.digest == known.digest:
-            return cast("Listed[S]", known)
+        if cached is not None and agreed.digest == cached.digest:
+            return cast("Listed[S]", cached)
         listed = Listed(agreed.rows, agreed.truncated, agreed.digest, {})
         self._keep(key, listed)
         return listed
 
     def _keep(self, key: bytes, listed: Listed[Any]) -> None:
-        """Remember a page: the next listing then asks only whether it is still the same."""
+        """Cache a page, so that the next listing only has to confirm its digest."""
         self._pages.pop(key, None)
         if len(listed.rows) < KEPT_ROWS_MIN:
             return
@@ -154,17 +165,18 @@ class Ranges:
             del self._pages[next(iter(self._pages))]
 
     async def _agreed_page(
-        self, call: wire.ListCall, summary: type[S], known: bytes
+        self, call: wire.ListCall, summary: type[S], known_digest: bytes
     ) -> wire.Page[S] | None:
-        """The page if a majority hold exactly the same, else None; without rows when it is the known one.
+        """Return the page if a majority holds identical rows, otherwise None.
 
-        Of the replicas asked first one brings rows, the others confirm by digest. Whoever is asked later
-        brings rows too: the first may be the one that does not answer.
+        The page has no rows if its digest equals `known_digest`. Of the replicas contacted first,
+        one returns rows and the others confirm by digest. Replicas contacted later also return
+        rows, because the first may be the unresponsive one.
         """
         targets, majority, _ = self._cluster.index_replicas(call.range_id)
         self._turn += 1
         first = preferred(targets, majority, self._turn)
-        full = wire.encode(msgspec.structs.replace(call, known=known))
+        full = wire.encode(msgspec.structs.replace(call, known=known_digest))
         digest = wire.encode(msgspec.structs.replace(call, digest_only=True))
         confirming = frozenset(first[1:])
         heads = [digest if p in confirming else full for p in range(len(targets))]
@@ -190,9 +202,10 @@ class Ranges:
     async def pages_to_merge(
         self, call: wire.ListCall, summary: type[S]
     ) -> tuple[Mapping[int, wire.Page[S]], Majority]:
-        """The same page from every replica that answers soon, a majority at least, and what a majority is.
+        """Fetch the same page from all prompt replicas, and at least a majority.
 
-        The third answer is worth waiting for: what two of three hold needs no settling.
+        Also return the majority rule. The third response is worth a short wait, because a row held
+        by two of three replicas needs no register read.
         """
         targets, majority, _ = self._cluster.index_replicas(call.range_id)
         head = wire.encode(call)
@@ -206,9 +219,9 @@ class Ranges:
     async def settle(
         self, call: wire.ListCall, row: wire.Row[S], summary: type[S]
     ) -> ListedRow[S] | None:
-        """The confirmed state of a row on which replicas differ; None when it is not there.
+        """Return the confirmed state of a disputed row, or None if it does not exist.
 
-        Where a replica has lost what it held, the record is written to all of them again.
+        If a replica's copy is damaged, the record is rewritten to all replicas.
         """
         register = Register(call.range_id, row.name.encode(), call.stage)
         if _damaged(row):
@@ -218,37 +231,46 @@ class Ranges:
             return None
         return ListedRow(row.name, msgspec.msgpack.decode(stored.summary, type=summary))
 
-    # -- statistics ----------------------------------------------------------------------------
+    # -- Statistics -------------------------------------------------------------------------------
 
-    async def stats(self, wanted: Sequence[tuple[bytes, int]]) -> list[Totals]:
-        """Statistics of (range id, stage) pairs, in order.
+    async def stats(self, ranges: Sequence[tuple[bytes, int]]) -> list[Totals]:
+        """Return the statistics of (range ID, stage) pairs, in order.
 
-        Replicas that agree on a range's digest agree on its statistics. While a range is written to they differ for moments, so where much
-        would have to be counted they are asked again. Where no majority agrees, the range is counted row by row, as a listing would show it.
+        Replicas that agree on a range's digest agree on its statistics. They differ briefly during
+        writes, so large ranges are queried again. If no majority agrees, the range is counted row
+        by row, as a listing would show it.
         """
-        stages = dict(wanted)
+        stages = dict(ranges)
         totals: dict[bytes, Totals] = {}
         pause_s = AGREE_S
         while True:
-            rows = await self._ask_stats([one for one in stages if one not in totals])
-            for range_id, told in rows.items():
-                agreed = self._agreed(range_id, told)
+            rows = await self._ask_stats(
+                [range_id for range_id in stages if range_id not in totals]
+            )
+            for range_id, by_device in rows.items():
+                agreed = self._agreed(range_id, by_device)
                 if agreed is not None:
                     totals[range_id] = agreed
-            left = {one: told for one, told in rows.items() if one not in totals}
-            most = max((row.count for told in left.values() for row in told.values()), default=0)
+            left = {
+                range_id: by_device
+                for range_id, by_device in rows.items()
+                if range_id not in totals
+            }
+            most = max(
+                (row.count for by_device in left.values() for row in by_device.values()), default=0
+            )
             if most <= MERGE_ROWS or pause_s > AGREE_S_MAX:
                 break
             await asyncio.sleep(pause_s * (0.5 + self._cluster.env.random()))
             pause_s *= 2
         for range_id in left:
             totals[range_id] = await self._count(range_id, stages[range_id])
-        return [totals[range_id] for range_id, _ in wanted]
+        return [totals[range_id] for range_id, _ in ranges]
 
     async def _ask_stats(
         self, range_ids: Sequence[bytes]
     ) -> dict[bytes, dict[int, wire.RangeStats]]:
-        """What each replica of these ranges says, by range and device."""
+        """Fetch each replica's statistics, keyed by range and device."""
         by_device: dict[int, tuple[Target, wire.StatsCall]] = {}
         for range_id in range_ids:
             targets, _, config = self._cluster.index_replicas(range_id)
@@ -256,24 +278,26 @@ class Ranges:
                 _, call = by_device.setdefault(target.device, (target, wire.StatsCall([], [])))
                 call.range_ids.append(range_id)
                 call.configs.append(config)
-        found: dict[bytes, dict[int, wire.RangeStats]] = {range_id: {} for range_id in range_ids}
+        stats_by_range: dict[bytes, dict[int, wire.RangeStats]] = {
+            range_id: {} for range_id in range_ids
+        }
 
-        async def ask(target: Target, call: wire.StatsCall) -> None:
+        async def fetch(target: Target, call: wire.StatsCall) -> None:
             frame = await target.link.ask(wire.STATS, target.device, wire.encode(call))
             if frame.status == wire.OK:
                 rows = wire.decode_stats(frame.body)
                 for range_id, row in zip(call.range_ids, rows, strict=True):
-                    found[range_id][target.device] = row
+                    stats_by_range[range_id][target.device] = row
 
         def enough() -> bool:
-            return all(self._answered(range_id, rows) for range_id, rows in found.items())
+            return all(self._answered(range_id, rows) for range_id, rows in stats_by_range.items())
 
-        asking = [(target, ask(target, call)) for target, call in by_device.values()]
-        await ask_each(asking, enough, STATS_TIMEOUT_S)
-        return found
+        requests = [(target, fetch(target, call)) for target, call in by_device.values()]
+        await ask_each(requests, enough, STATS_TIMEOUT_S)
+        return stats_by_range
 
     def _answered(self, range_id: bytes, rows: Mapping[int, wire.RangeStats]) -> bool:
-        """A majority has."""
+        """Return True if a majority of the range's replicas has responded."""
         targets, majority, _ = self._cluster.index_replicas(range_id)
         return majority.of([p for p, target in enumerate(targets) if target.device in rows])
 
@@ -299,34 +323,38 @@ class Ranges:
             try:
                 async for rows in _Merge(self, self._placed(call), Sized).chunks():
                     sizes = [row.summary for row in rows if row.summary is not None]
-                    count += sum(one.marker is not True for one in sizes)
-                    size += sum(one.size + one.older_size for one in sizes)
+                    count += sum(summary.marker is not True for summary in sizes)
+                    size += sum(summary.size + summary.older_size for summary in sizes)
                 return Totals(count, size)
             except Moved as moved:
                 await self._cluster.learn(moved.epoch)
-            except Stale as stale:  # whoever began to delete the container may have died since
+            # The process that began deleting the container may have crashed.
+            except Stale as stale:
                 stage = stale.stage
         raise Unavailable("Moving", "the range keeps moving; try again")
 
 
 class Replicas(Protocol[S]):
-    """What a merge asks of the replicas."""
+    """The replica operations that a merge needs."""
 
     async def pages_to_merge(
         self, call: wire.ListCall, summary: type[S]
     ) -> tuple[Mapping[int, wire.Page[S]], Majority]:
-        """The same page from a majority at least, and what a majority is."""
+        """Fetch the same page from at least a majority, with the majority rule."""
         ...
 
     async def settle(
         self, call: wire.ListCall, row: wire.Row[S], summary: type[S]
     ) -> ListedRow[S] | None:
-        """The confirmed state of a row; None when it is not there."""
+        """Return the confirmed state of a row, or None if it does not exist."""
         ...
 
 
 class _Merge(Generic[S]):
-    """A page made of replicas that differ: merge, settle, then apply delimiter and limit here."""
+    """Builder of a page from replicas that differ.
+
+    It merges and settles the rows, then applies the delimiter and limit locally.
+    """
 
     def __init__(
         self,
@@ -345,7 +373,7 @@ class _Merge(Generic[S]):
         self._lost: dict[str, wire.Row[S]] = {}
 
     async def run(self) -> Listed[S]:
-        """The page."""
+        """Return the merged page."""
         async with contextlib.aclosing(self.chunks()) as chunks:
             async for rows in chunks:
                 self._jump = self._take(rows)
@@ -354,7 +382,7 @@ class _Merge(Generic[S]):
         return Listed(self._rows, truncated=False)
 
     async def chunks(self) -> AsyncGenerator[list[ListedRow[S]], None]:
-        """Settled live rows, a chunk at a time, to the end of the range or where `_jump` leads."""
+        """Yield settled live rows in chunks, skipping ahead when `_jump` is set."""
         marker = self._call.marker
         while True:
             chunk = msgspec.structs.replace(
@@ -373,7 +401,7 @@ class _Merge(Generic[S]):
         return jump
 
     def _merge(self, pages: Mapping[int, wire.Page[S]]) -> tuple[list[wire.Row[S]], bool]:
-        """Rows of all replicas by highest ballot, up to where the shortest truncated page ends."""
+        """Merge rows by highest ballot, up to the earliest end of a truncated page."""
         reverse = self._call.reverse
         best: dict[str, wire.Row[S]] = {}
         self._lost = {
@@ -382,11 +410,11 @@ class _Merge(Generic[S]):
         ends = [page.rows[-1].name.encode() for page in pages.values() if page.truncated]
         for page in pages.values():
             for row in page.rows:
-                known = best.get(row.name)
-                # of equal ballots, one that still has its summary (a damaged record has none)
-                if known is None or (row.ballot, row.summary is not None) > (
-                    known.ballot,
-                    known.summary is not None,
+                current = best.get(row.name)
+                # For equal ballots, prefer a row with a summary. A damaged record has none.
+                if current is None or (row.ballot, row.summary is not None) > (
+                    current.ballot,
+                    current.summary is not None,
                 ):
                     best[row.name] = row
         rows = sorted(best.values(), key=lambda row: row.name.encode(), reverse=reverse)
@@ -400,16 +428,16 @@ class _Merge(Generic[S]):
     async def _settle_all(
         self, rows: list[wire.Row[S]], pages: Mapping[int, wire.Page[S]], majority: Majority
     ) -> list[ListedRow[S]]:
-        """Live rows; those that no majority holds alike are confirmed by a read."""
-        held: dict[tuple[str, bytes], list[int]] = {}
+        """Return the live rows, using a register read for any that lack a majority."""
+        holders: dict[tuple[str, bytes], list[int]] = {}
         for position, page in pages.items():
             for row in page.rows:
-                held.setdefault((row.name, row.ballot), []).append(position)
+                holders.setdefault((row.name, row.ballot), []).append(position)
         gate = asyncio.Semaphore(SETTLE_AT_ONCE)
 
         async def state(row: wire.Row[S]) -> ListedRow[S] | None:
             lost = self._lost.get(row.name)
-            if lost is None and majority.of(held[row.name, row.ballot]):
+            if lost is None and majority.of(holders[row.name, row.ballot]):
                 return ListedRow(row.name, row.summary) if row.flags & self._call.shown else None
             async with gate:
                 return await self._ranges.settle(self._call, lost or row, self._summary)
@@ -418,7 +446,7 @@ class _Merge(Generic[S]):
         return [row for row in states if row is not None]
 
     def _take(self, rows: list[ListedRow[S]]) -> bytes | None:
-        """Add rows, collapsing common prefixes; returns a marker to jump to after a collapse."""
+        """Add rows, collapsing common prefixes, and return a marker to skip to, if any."""
         call = self._call
         delimiter, prefix = call.delimiter.decode(), call.prefix.decode()
         for row in rows:
@@ -427,8 +455,8 @@ class _Merge(Generic[S]):
                 self._rows.append(row)
             else:
                 common = row.name[: cut + len(delimiter)]
-                told = not call.reverse and common == call.marker.decode()
-                if not told and common != self._last():
+                already_listed = not call.reverse and common == call.marker.decode()
+                if not already_listed and common != self._last():
                     self._rows.append(ListedRow(common, None))
                 if row is not rows[-1]:
                     return self._past(common)
@@ -437,24 +465,24 @@ class _Merge(Generic[S]):
         return None
 
     def _last(self) -> str | None:
-        """The common prefix that was added last, if the last row is one."""
+        """Return the name of the last row if it is a common prefix, otherwise None."""
         last = self._rows[-1] if self._rows else None
         return last.name if last is not None and last.summary is None else None
 
     def _past(self, common: str) -> bytes:
-        """A marker beyond every name that begins with `common`, in the direction of travel."""
+        """Return a marker beyond all names that start with `common`, in listing order."""
         if self._call.reverse:
             return common.encode()
         return common.encode() + "\U0010ffff".encode() * 256
 
 
 def _damaged(row: wire.Row[S]) -> bool:
-    """The replica knows that the name is there, and has lost what it is."""
+    """Return True if the replica has the name but has lost its record."""
     return bool(row.flags & (wire.LIVE | wire.HIDDEN)) and row.summary is None
 
 
 def decoded_pages(replies: Mapping[int, Frame], summary: type[S]) -> dict[int, wire.Page[S]]:
-    """The pages among the answers."""
+    """Decode the pages in the successful responses, keyed by replica position."""
     decode = wire.page_decoder(cast("type", summary)).decode
     return {
         position: decode(frame.body)
@@ -464,13 +492,13 @@ def decoded_pages(replies: Mapping[int, Frame], summary: type[S]) -> dict[int, w
 
 
 def _never(replies: Replies) -> bool:
-    """Everybody's answer is wanted."""
+    """Return False, so that the round waits for every replica."""
     del replies
     return False
 
 
 def raise_if_stale(replies: Mapping[int, Frame]) -> None:
-    """Raise Moved or Stale when a replica knows a newer ring or has seen a later stage of the range."""
+    """Raise Moved if a replica has a newer ring, or Stale if it has a later stage."""
     propose.check_placed(replies)
     stages = [
         stage_of(wire.decode_refusal(frame.head).ballot)

@@ -1,9 +1,13 @@
-"""Bodies that somebody reads for long: who removes what they were replaced by asks here first.
+"""Reader leases, which protect the blobs of long downloads from deletion.
 
-A download takes as long as its client does, and any proxy may have replaced or deleted the object meanwhile. So a reader that has been at
-it for a while leaves a note in the cluster, a record that names the blobs, and writes a new word on it again and again. Whoever is about to
-remove blobs lists the notes; one whose word has stayed the same for long, by his own clock, is of a reader that died. The sweep spares what
-notes name, like everything that records name. When there is hardly any room, removed blobs go early, so every reader leaves his note at once.
+A download lasts as long as its client needs, and any proxy may replace or delete the object
+meanwhile. A long-running reader therefore writes a lease record that references the blobs, and
+renews it regularly with a new random token.
+
+The reaper lists the leases before it removes blobs. If a lease's token stays unchanged for long by
+the reaper's own clock, its reader has died. The sweep spares blobs referenced by leases, as it does
+for any record. When space is low, blobs are removed early, so every reader writes its lease
+immediately.
 """
 
 from __future__ import annotations
@@ -31,7 +35,7 @@ from store.registers import NewRecord, Register, Registers, Stored
 log = logging.getLogger("ringstack.store")
 
 READING_RANGE = xxhash.xxh3_128_digest(b"blobs being read")
-WORDS = 6  # written in the time after which replaced blobs go
+WORDS = 6  # Lease renewals within the delay before replaced blobs are removed.
 AT_ONCE = 16
 ID_DIGITS = 32
 
@@ -39,9 +43,10 @@ T = TypeVar("T")
 
 
 class Reading:
-    """One body that is being read, from before its first byte is asked for.
+    """A body being read, registered before its first byte is requested.
 
-    `register`: of its note, if there may be one; `noted`: there is one, and it lists all blobs.
+    `register` is that of its lease, if one may exist. `noted` means that a lease exists and lists
+    all blobs.
     """
 
     __slots__ = ("began_s", "ended", "manifest", "noted", "register")
@@ -55,7 +60,7 @@ class Reading:
 
 
 class Stream(Generic[T]):
-    """The pieces of a body that is being read, until whoever has this closes or forgets it."""
+    """The chunks of a body, protected until the stream is closed or collected."""
 
     __slots__ = ("_pieces", "_readers", "_reading")
 
@@ -71,19 +76,22 @@ class Stream(Generic[T]):
         return anext(self._pieces)
 
     async def aclose(self) -> None:
-        """Read no more."""
+        """Stop reading and release the lease."""
         self._readers.end(self._reading)
         await self._pieces.aclose()
 
     def __del__(self) -> None:
         with contextlib.suppress(
             RuntimeError
-        ):  # no loop runs here any more: the note is found to be a dead one's
+        ):  # No event loop is running. The lease will later be detected as dead.
             self._readers.end(self._reading)
 
 
 class Readers:
-    """What this process reads, and what all others do. Replaced blobs wait `delay_s`, or less when there is no `room`."""
+    """Registry of this process's reads, with access to all processes' leases.
+
+    Replaced blobs are kept for `delay_s`, or less when `room` reports low space.
+    """
 
     def __init__(
         self,
@@ -100,14 +108,16 @@ class Readers:
         self._ranges = ranges
         self._delay_s = delay_s
         self._room = room
-        self._watching: asyncio.Task[None] | None = None  # the room, while something is read
+        # Polls free space while any read is open.
+        self._watching: asyncio.Task[None] | None = None
         self._open: dict[Reading, None] = {}
         self._timer: asyncio.TimerHandle | None = None
         self._tasks: set[asyncio.Task[None]] = set()
-        self._words: dict[str, tuple[str, float]] = {}  # by note: its word, and since when
+        # By lease name: its token and when that was first seen.
+        self._words: dict[str, tuple[str, float]] = {}
 
     def stream(self, manifest: Sequence[Extent], pieces: AsyncGenerator[T, None]) -> Stream[T]:
-        """The pieces of a body, which stays until they are read or nobody has the stream any more."""
+        """Wrap a body's chunks in a stream that protects its blobs while it is open."""
         loop = asyncio.get_running_loop()
         reading = Reading(manifest, loop.time())
         self._open[reading] = None
@@ -118,7 +128,7 @@ class Readers:
         return Stream(self, reading, pieces)
 
     def end(self, reading: Reading) -> None:
-        """It is read no more."""
+        """End a read and remove its lease, if it has one."""
         if reading.ended:
             return
         reading.ended = True
@@ -126,23 +136,23 @@ class Readers:
         if reading.register is not None:
             self._begin(self._remove, reading.register)
 
-    # -- notes of this process -----------------------------------------------------------------
+    # -- Leases of this process -------------------------------------------------------------------
 
     def _look(self) -> None:
-        """Write down, or again, what has been read for some time."""
+        """Write or renew the leases of long-running reads."""
         loop, every_s = asyncio.get_running_loop(), self._delay_s / WORDS
         self._timer = loop.call_later(every_s, self._look) if self._open else None
-        long = [one for one in self._open if one.began_s <= loop.time() - every_s]
+        long = [reading for reading in self._open if reading.began_s <= loop.time() - every_s]
         if long:
             self._begin(self._write, long)
 
     async def _watch(self, room: Capacity) -> None:
-        """Once there is hardly any room, write down everything that is read."""
+        """Write leases for all open reads whenever space is low."""
         try:
             await asyncio.sleep(LOOK_S)
             while self._open:
                 if await room.low_s() is not None:
-                    await self._write([one for one in self._open if not one.noted])
+                    await self._write([reading for reading in self._open if not reading.noted])
                 await asyncio.sleep(LOOK_S)
         finally:
             self._watching = None
@@ -170,8 +180,9 @@ class Readers:
                 await self._registers.mutate(reading.register, lambda _: entry)
                 reading.noted = True
             except Full:
-                # The name alone stops the reaper. The garbage collector needs the manifest or a
-                # recent touch, so the reading stays unnoted and `_watch` repeats this method.
+                # The lease's name is enough to stop the reaper. The garbage collector needs the
+                # manifest or a recent touch, so `noted` stays False and `_watch` calls this method
+                # again.
                 short = names.object_entry(msgspec.structs.replace(record, manifest=()), b"")
                 await self._registers.mutate(reading.register, lambda _: short)
         except RingstackError as error:
@@ -180,7 +191,7 @@ class Readers:
             await self._remove(reading.register)
 
     async def _remove(self, note: Register) -> None:
-        """A note is of no use any more; what stays is found by whoever removes blobs."""
+        """Delete a lease. If that fails, the reaper later detects it as dead."""
 
         def bury(current: Stored) -> NewRecord | None:
             return NewRecord(envelope.NIL) if current.exists else None
@@ -190,10 +201,14 @@ class Readers:
         except RingstackError as error:
             log.info("a note of a read stays: %s", error.message)
 
-    # -- notes of all --------------------------------------------------------------------------
+    # -- Leases of all processes ------------------------------------------------------------------
 
     async def all(self) -> set[bytes]:
-        """Bodies that are being read anywhere, by their first blob. Raises Unavailable."""
+        """Return the first blob ID of every body being read anywhere in the cluster.
+
+        Raises:
+            Unavailable: The leases cannot be listed.
+        """
         now_s = asyncio.get_running_loop().time()
         words: dict[str, tuple[str, float]] = {}
         query, truncated = ListQuery(limit=LISTING_LIMIT_MAX), True
@@ -201,8 +216,8 @@ class Readers:
             page = await self._ranges.page(READING_RANGE, 0, query, Summary)
             for row in page.rows:
                 word = "" if row.summary is None else row.summary.etag
-                known = self._words.get(row.name, ("", now_s))
-                words[row.name] = known if known[0] == word else (word, now_s)
+                previous = self._words.get(row.name, ("", now_s))
+                words[row.name] = previous if previous[0] == word else (word, now_s)
             truncated = page.truncated
             query = query._replace(marker=page.rows[-1].name if page.rows else "")
         dead = [name for name, (_, since_s) in words.items() if since_s <= now_s - self._delay_s]

@@ -1,10 +1,14 @@
-"""Blobs that nothing names any more, waiting until readers of the old version are surely done.
+"""Delayed deletion of unreferenced blobs, after their readers have finished.
 
-Only blobs that were named by exactly one record come here (`ObjectRecord.owns_blobs`). Readers may be at any proxy, so
-they wait their time whatever becomes of this one: what it cannot keep, because it ends or has too many of them, it writes
-down as a record of the cluster that names them and *expires* when they are due; the expirer of any proxy goes on. What is
-lost when a process is killed is found by the orphan sweep. Who still reads after that time has said so (`store.reader_leases`),
-and is waited for. When there is hardly any room left, blobs wait no longer than it takes all readers to say so (`store.capacity`).
+Only blobs that exactly one record referenced are queued (`ObjectRecord.owns_blobs`).
+
+Readers may be at any proxy, so the delay must outlive this process. On shutdown or queue overflow,
+entries are written to a cluster record that expires when they are due. The expirer of any proxy
+then continues. The orphan sweep finds entries lost when a process is killed.
+
+A reader that outlasts the delay holds a lease (`store.reader_leases`), and its blobs are kept. When
+space is low, the delay shrinks to the time that readers need to write their leases
+(`store.capacity`).
 """
 
 from __future__ import annotations
@@ -31,12 +35,13 @@ from store.versions import dropped
 log = logging.getLogger("ringstack.store")
 
 DELAY_S = 900.0
-BATCH_MAX = 1000  # blobs dropped at once
-PAUSE_S = 0.1  # between batches
-AGAIN_S = 10.0  # when it could not be learned who reads
-QUEUE_BYTES_MAX = 8 * 1024 * 1024  # of extents: a quarter of a million small objects
-WRITTEN_BYTES = 1024 * 1024  # of extents in one record
-WRITING_MAX = 4  # records on their way; under more than that the sweep has to do
+BATCH_MAX = 1000  # Blobs dropped in one batch.
+PAUSE_S = 0.1  # Pause between batches.
+AGAIN_S = 10.0  # Retry delay if the reader leases could not be listed.
+# Encoded extents in the queue, enough for 250,000 small objects.
+QUEUE_BYTES_MAX = 8 * 1024 * 1024
+WRITTEN_BYTES = 1024 * 1024  # Encoded extents in one record.
+WRITING_MAX = 4  # Concurrent record writes. Any overflow is left to the sweep.
 RETIRED_RANGE = xxhash.xxh3_128_digest(b"retired blobs")
 
 _encode = msgspec.msgpack.Encoder().encode
@@ -48,9 +53,10 @@ async def _nobody() -> Collection[bytes]:
 
 
 class Reaper:
-    """A queue of manifests with the time at which their blobs may go.
+    """A queue of manifests, each with the time at which its blobs may be dropped.
 
-    `being_read`: the first blobs of bodies that somebody reads; raises Unavailable. Without `room` there always is some.
+    `being_read` returns the first blob IDs of the bodies being read, and may raise Unavailable.
+    Without `room`, space is never considered low.
     """
 
     def __init__(
@@ -68,17 +74,22 @@ class Reaper:
         self._delay_s = delay_s
         self._being_read = being_read
         self._room = room
-        self._watching: asyncio.Task[None] | None = None  # the room, while blobs wait
-        self._early_s = 0.0  # by which they go before their time
+        # Polls free space while blobs are queued.
+        self._watching: asyncio.Task[None] | None = None
+        self._early_s = 0.0  # Seconds by which the delay is currently shortened.
         self._asking: asyncio.Task[None] | None = None
-        self._queue: deque[tuple[float, bytes]] = deque()  # due, then extents
+        # Pairs of due time and encoded extents.
+        self._queue: deque[tuple[float, bytes]] = deque()
         self._queued_bytes = 0
-        self._due: Iterator[Extent] = iter(())  # blobs whose time has come
+        self._due: Iterator[Extent] = iter(())  # Blobs that are ready to be dropped.
         self._timer: asyncio.TimerHandle | None = None
         self._writing: set[asyncio.Task[None]] = set()
 
     def replaced(self, outcome: Mutated, new: ObjectRecord | None = None) -> None:
-        """Retire what a mutation has replaced or deleted, if it is certain that nothing names those blobs. `new`: what is there now."""
+        """Retire the versions that a mutation removed, if its outcome is certain.
+
+        `new` is the record that is now stored.
+        """
         if outcome.certain and outcome.new is not None and outcome.before.exists:
             for version in dropped(names.decode_object(outcome.before.record), new):
                 self.retire(version)
@@ -96,9 +107,12 @@ class Reaper:
             self._watching = asyncio.get_running_loop().create_task(self._watch())
 
     def release(self, record: ObjectRecord) -> None:
-        """Drop the blobs of a record of the retired range: they have waited. `parts` tell how many extents each body has."""
+        """Queue the blobs of an expired retired-range record for immediate removal.
+
+        Its `parts` give the number of extents in each body.
+        """
         rest = iter(record.manifest)
-        for count in [one.number for one in record.parts] or [len(record.manifest)]:
+        for count in [part.number for part in record.parts] or [len(record.manifest)]:
             extents = _encode(tuple(islice(rest, count)))
             self._queue.appendleft((0.0, extents))
             self._queued_bytes += len(extents)
@@ -106,11 +120,11 @@ class Reaper:
 
     @property
     def queued_bytes(self) -> int:
-        """Size of the queue."""
+        """Size of the queued extents in bytes."""
         return self._queued_bytes
 
     async def _watch(self) -> None:
-        """Let blobs go early for as long as there is hardly any room."""
+        """Drop blobs early for as long as space is low."""
         try:
             while self._queue:
                 self._early_s = await self.early_s()
@@ -121,7 +135,10 @@ class Reaper:
             self._watching = None
 
     async def early_s(self) -> float:
-        """By how much blobs may go before their time, since there is no room and all who read know it."""
+        """Return the seconds by which to shorten the delay.
+
+        This is nonzero once space has been low long enough for all readers to have noticed.
+        """
         low_s = None if self._room is None else await self._room.low_s()
         is_known = low_s is not None and low_s >= HURRIED_S - LOOK_S
         return self._delay_s - HURRIED_S if is_known else 0.0
@@ -136,11 +153,11 @@ class Reaper:
         self._timer = asyncio.get_running_loop().call_later(delay_s, self._reap)
 
     def _reap(self) -> None:
-        """Drop what is due, a batch at a time."""
+        """Drop the blobs that are due, one batch at a time."""
         self._timer = None
         batch = list(islice(self._due, BATCH_MAX))
         if batch:
-            self._blobs.drop({(one.blob, one.policy): None for one in batch})
+            self._blobs.drop({(extent.blob, extent.policy): None for extent in batch})
         now_s = asyncio.get_running_loop().time() + self._early_s
         if len(batch) == BATCH_MAX:
             self._wait(PAUSE_S)
@@ -151,7 +168,7 @@ class Reaper:
             self._wait(max(PAUSE_S, self._queue[0][0] - now_s))
 
     async def _take_due(self, now_s: float) -> None:
-        """Take the next that nobody reads; the others wait once more."""
+        """Dequeue the next due bodies, and requeue those that are still being read."""
         wait_s = AGAIN_S
         try:
             being_read = await self._being_read()
@@ -164,7 +181,7 @@ class Reaper:
                     self._put(extents)
                 else:
                     due.append(manifest)
-            self._due = (blob for manifest in due for one in manifest for blob in one.blobs())
+            self._due = (blob for manifest in due for extent in manifest for blob in extent.blobs())
         except RingstackError as error:
             log.info("replaced blobs stay for now: %s", error.message)
         finally:
@@ -176,10 +193,10 @@ class Reaper:
         self._queued_bytes -= len(extents)
         return due_s, extents
 
-    # -- what this process cannot keep ---------------------------------------------------------
+    # -- Persisting the queue ---------------------------------------------------------------------
 
     def _write_some(self) -> None:
-        """Write the oldest down, as many as fit a record."""
+        """Persist as many of the oldest entries as fit in one record."""
         due_s, manifests, size = 0.0, [], 0
         while self._queue and size < WRITTEN_BYTES:
             due_s, extents = self._take()
@@ -208,7 +225,7 @@ class Reaper:
             log.info("replaced blobs are left to the sweep: %s", error.message)
 
     async def flush(self, timeout_s: float) -> None:
-        """Write everything down: this process ends, but not the readers of others."""
+        """Persist the whole queue at shutdown, as other processes may still be reading."""
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(timeout_s):
                 while self._queue or self._writing:

@@ -1,15 +1,17 @@
-"""What a name means: the records kept in registers, and the rows of a listing. Pure.
+"""Record types stored in registers, and the row types of listings. Pure.
 
-A record is the whole truth about one name at one version. Records are msgpack arrays (msgspec
-`array_like`), so fields may only ever be appended, each with a default; what a listing shows comes
-first, so that a listing decodes nothing else (`Summary` is the prefix of `ObjectRecord`).
+A record fully describes one version of one name. Records are msgpack arrays (msgspec `array_like`),
+so new fields must be appended and have defaults. Listing fields come first, so a listing decodes
+nothing else (`Summary` is a prefix of `ObjectRecord`).
 
-Keys of `attributes` are `<namespace>:<name>`, lower-case:
-`meta:` user metadata (X-Object-Meta-*, x-amz-meta-*), `header:` standard response headers kept with the
-object (cache-control, content-disposition, content-encoding, content-language, expires),
-`s3:` and `swift:` what one dialect keeps for itself (checksums, large-object markers, ACLs),
-`encryption:` how the body is encrypted (`proxy.encryption`): without it the body cannot be read.
-Of those, listings show `STORAGE_CLASS`.
+Keys of `attributes` are lower-case and have the form `<namespace>:<name>`. Listings show only
+`STORAGE_CLASS`. The namespaces are:
+
+- `meta:` user metadata (X-Object-Meta-*, x-amz-meta-*).
+- `header:` stored response headers (cache-control, content-disposition, content-encoding,
+  content-language, expires).
+- `s3:` and `swift:` data private to one API (checksums, large-object markers, ACLs).
+- `encryption:` encryption parameters (`proxy.encryption`), without which the body cannot be read.
 """
 
 from __future__ import annotations
@@ -25,13 +27,14 @@ from core.limits import STRIPE_BYTES
 OBJECTS = "objects"
 UPLOADS = "uploads"
 PARTS = "parts"
-VERSIONS = "versions"  # what of older versions is long
+VERSIONS = "versions"  # Overflow records with the long fields of older versions.
 SPACES = (OBJECTS, UPLOADS, PARTS, VERSIONS)
-STORAGE_CLASS = "s3:storage-class"  # of an object whose class is another than the usual one
+# Set only on objects whose storage class is not the default.
+STORAGE_CLASS = "s3:storage-class"
 
 
 class ObjectName(NamedTuple):
-    """Where a record lives. `space` separates a container's objects from its multipart state."""
+    """The full name of a record. `space` separates objects from multipart state."""
 
     account: str
     container: str
@@ -40,13 +43,14 @@ class ObjectName(NamedTuple):
 
 
 class Extent(msgspec.Struct, array_like=True, frozen=True):
-    """`length` bytes from `start` of `blob_size` bytes that were stored together.
+    """A range of `length` bytes at `start` within `blob_size` bytes stored together.
 
-    Up to STRIPE_BYTES they are one blob. More are stripes of that size, a blob each, whose ids follow from the first
-    one's (`stripe_id`): so the record of an object of terabytes is small.
+    Up to STRIPE_BYTES are a single blob. Larger data is split into stripes of that size, one blob
+    each, with IDs derived from the first (`stripe_id`). This keeps the record of a multi-terabyte
+    object small.
     """
 
-    blob: bytes  # 16-byte id
+    blob: bytes  # 16-byte blob ID.
     policy: int
     blob_size: int
     start: int
@@ -54,11 +58,11 @@ class Extent(msgspec.Struct, array_like=True, frozen=True):
 
     @property
     def single(self) -> bool:
-        """It lies in one blob, which is called `blob`."""
+        """Whether the data is in the single blob `blob`."""
         return self.blob_size <= STRIPE_BYTES
 
     def blobs(self, start: int = 0, length: int | None = None) -> Iterator[Extent]:
-        """The blobs that bytes [start, start+length) of it lie in, each with what it has of them, in order."""
+        """Yield one extent per blob for bytes [start, start+length) of this extent."""
         at = self.start + start
         end = self.start + self.length if length is None else at + length
         if self.single:
@@ -67,13 +71,13 @@ class Extent(msgspec.Struct, array_like=True, frozen=True):
         while at < end:
             number, skip = divmod(at, STRIPE_BYTES)
             size = min(STRIPE_BYTES, self.blob_size - number * STRIPE_BYTES)
-            taken = min(size - skip, end - at)
-            yield Extent(stripe_id(self.blob, number), self.policy, size, skip, taken)
-            at += taken
+            count = min(size - skip, end - at)
+            yield Extent(stripe_id(self.blob, number), self.policy, size, skip, count)
+            at += count
 
 
 def stripe_id(first: bytes, number: int) -> bytes:
-    """Id of a stripe (from 0) of a body whose first one is called `first`."""
+    """Return the blob ID of stripe `number` (from 0), given the first stripe's ID."""
     return xxhash.xxh3_128_digest(first + number.to_bytes(4, "big")) if number else first
 
 
@@ -87,7 +91,7 @@ class PartMark(msgspec.Struct, array_like=True, frozen=True):
 
 
 class Summary(msgspec.Struct, array_like=True, frozen=True):
-    """What a listing shows of an object. Times are microseconds since 1970 UTC."""
+    """The listing fields of an object. Times are microseconds since 1970 UTC."""
 
     modified_us: int
     size: int
@@ -96,14 +100,15 @@ class Summary(msgspec.Struct, array_like=True, frozen=True):
 
     @property
     def storage_class(self) -> str:
-        """See `STORAGE_CLASS`; "" for the usual one, of which nothing is kept."""
+        """The storage class (see `STORAGE_CLASS`), or "" for the default."""
         return ""
 
 
 class VersionSummary(Summary, array_like=True, frozen=True, gc=False):
-    """What a listing of versions shows of the current one: as `Summary`, and then of what `Versions` has.
+    """The listing fields of a version: those of `Summary` plus data from `Versions`.
 
-    Pages of objects are made of these, too; that the collector does not know them (they name nothing) makes up for the longer rows.
+    Object listings use this type too. Instances reference no containers and are not tracked by the
+    garbage collector, which offsets the cost of the longer rows.
     """
 
     version_id: bytes = b""
@@ -114,11 +119,16 @@ class VersionSummary(Summary, array_like=True, frozen=True, gc=False):
 
 
 class Versions(msgspec.Struct, array_like=True, frozen=True):
-    """What a record says of itself as one of several versions, and of those before it.
+    """The version information of a record, including its older versions.
 
-    `id` is 16 bytes, or empty for the null version. A `marker` says that the object was deleted. `older`: packed as
-    `store.versions` does; how many they are, and their bytes together. `aside`: the record that has the rest of this one.
-    `below_null`: the version was older than the null version that was last deleted.
+    Attributes:
+        id: 16 bytes, or empty for the null version.
+        marker: The version is a delete marker.
+        older: The older versions, packed by `store.versions`.
+        older_count: The number of older versions.
+        older_size: Their total size in bytes.
+        aside: Name of the overflow record that holds the rest of this version.
+        below_null: The version was older than the null version that was last deleted.
     """
 
     id: bytes
@@ -133,12 +143,17 @@ class Versions(msgspec.Struct, array_like=True, frozen=True):
 class ObjectRecord(msgspec.Struct, array_like=True, frozen=True):
     """One version of one object.
 
-    `size` is what GET delivers; it differs from the stored bytes only for large-object manifests,
-    whose own body is `body_size` long. Body bytes are inline in the register when `manifest` is empty.
-    `shared`: another record may name the same blobs, so they outlive this one. `borrowed`: so may those that it
-    was composed of, until they are gone. `part_of`: the record without which this one is of no use.
-    `expires_in`: account and container of an expiring object. The expirer sees only registers, and
-    needs the container to find out whether versioning is enabled.
+    If `manifest` is empty, the body is inline in the register.
+
+    Attributes:
+        size: Bytes that GET returns. It differs from the stored `body_size` only for large-object
+            manifests.
+        shared: Another record may reference the same blobs, so they outlive this one.
+        borrowed: The records that this one was composed from may reference its blobs until they are
+            deleted.
+        part_of: The owning record, without which this one is useless.
+        expires_in: Account and container of an expiring object. The expirer sees only registers,
+            and needs the container to check whether versioning is enabled.
     """
 
     modified_us: int
@@ -148,57 +163,59 @@ class ObjectRecord(msgspec.Struct, array_like=True, frozen=True):
     attributes: dict[str, str]
     manifest: tuple[Extent, ...]
     body_size: int
-    expires_s: int = 0  # seconds since 1970, 0 = never
+    expires_s: int = 0  # Seconds since 1970, or 0 for never.
     shared: bool = False
     parts: tuple[PartMark, ...] = ()
     borrowed: bool = False
-    packed: bytes = (
-        b""  # the manifest as it is stored when it is very long; see `names.encode_object`
-    )
+    packed: bytes = b""  # Compressed form of a very long manifest. See `names.encode_object`.
     part_of: ObjectName | None = None
-    versions: Versions | None = None  # None: the only version that there ever was, the null one
+    # None means that the null version is the only one there has ever been.
+    versions: Versions | None = None
     expires_in: tuple[str, str] | None = None
 
     @property
     def version_id(self) -> bytes:
-        """16 bytes; empty for the null version."""
+        """The 16-byte version ID, or b"" for the null version."""
         return b"" if self.versions is None else self.versions.id
 
     @property
     def aside(self) -> str:
-        """Name of the record in the space `versions` that has its manifest, "" for this one."""
+        """Name of the overflow record that holds the manifest, or "" if there is none."""
         return "" if self.versions is None else self.versions.aside
 
     @property
     def is_marker(self) -> bool:
-        """It stands for a deletion, not for an object."""
+        """Whether this version is a delete marker."""
         return self.versions is not None and self.versions.marker
 
     def blobs(self) -> Iterator[Extent]:
-        """Every blob that this version names. Whoever asks "is this blob in use?" asks `names.blobs_of`, of a stored record."""
+        """Yield every blob that this version references.
+
+        To check whether a stored record uses a blob in any version, use `names.blobs_of`.
+        """
         for extent in self.manifest:
             yield from extent.blobs()
 
     @property
     def extent_count(self) -> int:
-        """How many pieces another record needs to name all of it; what is inline becomes a blob then."""
+        """Extents needed to reference the whole body. An inline body needs one."""
         return len(self.manifest) or 1
 
     @property
     def owns_blobs(self) -> bool:
-        """No other record names any of them, nor will."""
+        """Whether this is, and will remain, the only record that references its blobs."""
         return not (self.shared or self.borrowed)
 
     def expired(self, now_us: int) -> bool:
-        """True from the second named by `expires_s` on."""
+        """Return True from the second `expires_s` onwards."""
         return bool(self.expires_s) and now_us >= self.expires_s * 1_000_000
 
 
 class ContainerRecord(msgspec.Struct, array_like=True, frozen=True):
-    """A container (an S3 bucket): its policy, metadata, and the identity of its index ranges.
+    """A container (S3 bucket) with its policy, metadata and index range identity.
 
-    `incarnation` (16 bytes) is new for every creation, so a re-created container shares nothing with
-    the deleted one. `stage` is the lowest stage at which its ranges accept requests.
+    `incarnation` (16 bytes) is new for every creation, so a re-created container shares nothing
+    with the deleted one. `stage` is the lowest stage at which its ranges accept requests.
     """
 
     modified_us: int
@@ -210,7 +227,7 @@ class ContainerRecord(msgspec.Struct, array_like=True, frozen=True):
 
 
 class AccountRecord(msgspec.Struct, array_like=True, frozen=True):
-    """An account: metadata only. An account nobody wrote to exists implicitly and is empty."""
+    """An account's metadata. An account that was never written exists and is empty."""
 
     modified_us: int
     created_us: int
@@ -237,7 +254,10 @@ class AccountInfo(NamedTuple):
 
 
 class StoredObject(NamedTuple):
-    """An object as read: its record, its inline body (empty when in blobs) and its version (ballot)."""
+    """An object as read: its record, inline body and register version (ballot).
+
+    `inline` is empty if the body is in blobs.
+    """
 
     where: ObjectName
     record: ObjectRecord
@@ -246,11 +266,11 @@ class StoredObject(NamedTuple):
 
 
 class ListQuery(NamedTuple):
-    """Which names to list, in byte order of their UTF-8 form.
+    """Parameters of a listing.
 
-    `marker` and `end_marker` are exclusive bounds in the direction of travel. With a `delimiter`, names
-    that continue past it after `prefix` collapse into one row (a common prefix), which is not shown again
-    when it is the marker itself. `limit` >= 0.
+    Names are ordered by their UTF-8 bytes. `marker` and `end_marker` are exclusive bounds in
+    listing order. Names that contain `delimiter` after `prefix` collapse into one common prefix
+    row, which is omitted if it equals the marker. `limit` must not be negative.
     """
 
     prefix: str = ""
@@ -262,7 +282,7 @@ class ListQuery(NamedTuple):
 
 
 class ObjectRow(NamedTuple):
-    """A row of an object listing; `summary` is None for a common prefix (a pseudo-directory)."""
+    """A row of an object listing. `summary` is None for a common prefix."""
 
     name: str
     summary: Summary | None
@@ -276,10 +296,11 @@ class ContainerRow(NamedTuple):
 
 
 class ObjectPage(NamedTuple):
-    """Rows in order; `truncated` when names remain beyond `limit`. Shared between requests: read only.
+    """A page of an object listing.
 
-    `memo`, if there is one, lives as long as the page stays the same: a dialect may keep there what it
-    makes of the rows.
+    `truncated` means that more names follow. Requests share instances, so callers must not modify
+    them. `memo`, if present, lives as long as the page is unchanged, and an API may cache rendered
+    output in it.
     """
 
     rows: list[ObjectRow]
@@ -296,28 +317,31 @@ class VersionRow(NamedTuple):
 
 
 class VersionPage(NamedTuple):
-    """Versions in the order of names, newest first; `truncated` when there are more."""
+    """A page of versions, ordered by name and then newest first."""
 
     rows: list[VersionRow]
     truncated: bool
 
 
 class ContainerPage(NamedTuple):
-    """Rows in order; `truncated` when names remain beyond `limit`."""
+    """A page of a container listing. `truncated` means that more names follow."""
 
     rows: list[ContainerRow]
     truncated: bool
 
 
 class BodyDigest(NamedTuple):
-    """What the store learned from a body: size in bytes and hex MD5."""
+    """The size in bytes and the hexadecimal MD5 of a stored body."""
 
     size: int
     md5: str
 
 
 class Draft(NamedTuple):
-    """What a dialect wants a new object to be. `size` and `etag` override what the body gives. `part_of`: see `ObjectRecord`."""
+    """The fields that an API supplies for a new object.
+
+    `size` and `etag` override the values computed from the body. See `ObjectRecord` for `part_of`.
+    """
 
     content_type: str
     attributes: dict[str, str]

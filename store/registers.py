@@ -1,10 +1,11 @@
-"""Reads and mutations of single registers: the rounds behind `store.propose`.
+"""Reads and mutations of single registers, using the logic in `store.propose`.
 
-Every mutation is one CASPaxos round trip pair (prepare, accept) with a fresh ballot, retried until its
-deadline; new names of a series are prepared together (`store.range_prepare`). Once an accept has been
-sent, a retry first looks for its own request id in the lineage of what it finds, and raises UnknownOutcome
-rather than guess. Mutations of one register from this process queue behind each other, so that they do
-not outbid one another.
+Every mutation is a CASPaxos prepare and accept with a new ballot, retried until its deadline. New
+names of a series share one prepare (`store.range_prepare`).
+
+After an accept has been sent, a retry first looks for its request ID in the lineage. It raises
+UnknownOutcome rather than guess. This process queues its mutations of one register, so that they do
+not outbid each other.
 """
 
 from __future__ import annotations
@@ -30,8 +31,9 @@ from store.range_prepare import AGAIN_S, SERIES_S, Series, after
 from store.round import HEDGE_S, Replies, Round, preferred
 
 ROUND_TIMEOUT_S = 3.0
-ACCEPT_REFUSED_WAIT_S = 0.25  # others may still store it, which saves another round
-NO_MAJORITY_S = 2.5  # how long to wait for replicas to come back before answering 503
+# Other replicas may still store the record, which saves a round.
+ACCEPT_REFUSED_WAIT_S = 0.25
+NO_MAJORITY_S = 2.5  # How long to wait for replicas to return before responding with 503.
 RECORD_BYTES_MAX = limits.RECORD_META_BYTES_MAX + limits.INLINE_BYTES_MAX
 RETRY_S = (0.002, 0.005, 0.01, 0.02, 0.04)
 
@@ -45,7 +47,7 @@ class Register(NamedTuple):
 
 
 class Stored(NamedTuple):
-    """A confirmed record as read. `record` is nil-msgpack for a tombstone or an absent register."""
+    """A confirmed record. `record` is msgpack nil for a tombstone or absent register."""
 
     ballot: bytes
     flags: int
@@ -57,14 +59,15 @@ class Stored(NamedTuple):
 
     @property
     def exists(self) -> bool:
-        """There is a record, and it is no tombstone."""
+        """Whether the register has a record that is not a tombstone."""
         return self.record != NIL
 
 
 class NewRecord(NamedTuple):
-    """What a mutation wants stored. `record` NIL makes a tombstone.
+    """The value that a mutation stores.
 
-    `stamp`: the lowest generation in which the blobs it names anew were written or touched.
+    A `record` of NIL creates a tombstone. `stamp` is the lowest generation in which its newly
+    referenced blobs were written or touched.
     """
 
     record: bytes
@@ -77,10 +80,10 @@ class NewRecord(NamedTuple):
 
 
 class Mutated(NamedTuple):
-    """Outcome of a mutation: what was there, and the ballot of what is there now.
+    """Outcome of a mutation: the previous value and the current ballot.
 
-    `new` is None when `decide` kept the record. `certain` is False when an earlier attempt of this
-    request took effect, so `before` may be its result.
+    `new` is None if `decide` kept the record. `certain` is False if an earlier attempt of this
+    request took effect, in which case `before` may be its result.
     """
 
     before: Stored
@@ -94,7 +97,7 @@ Decide = Callable[[Stored], NewRecord | None]
 
 
 class Sent(NamedTuple):
-    """The next name of a series on its way to a majority."""
+    """An in-flight accept for the next name of a series."""
 
     register: Register
     decide: Decide
@@ -104,9 +107,10 @@ class Sent(NamedTuple):
 
 
 class _Attempt:
-    """What one mutation remembers between its rounds. `sent`: an accept of it is on its way already.
+    """State that one mutation keeps between rounds.
 
-    `request_id`: the ballot of its first accept, or what others know it by who may be at it as well.
+    `sent` means that one of its accepts has been sent. `request_id` is the ballot of its first
+    accept, or the ID shared with other callers that may attempt the same change.
     """
 
     __slots__ = ("request_id", "sent", "want")
@@ -120,51 +124,54 @@ class _Attempt:
 class Registers:
     """The register proposer of one process.
 
-    `broken` names rules left out on purpose: the mutants that prove the simulator's checkers can see.
+    `broken` names rules that are deliberately disabled. These mutants prove that the simulator's
+    checkers detect violations.
     """
 
     def __init__(self, cluster: Cluster, *, broken: frozenset[str] = frozenset()) -> None:
         self._cluster = cluster
         self._turnstile = KeyedLock()
-        self._series: dict[bytes, Series] = {}  # by range
+        self._series: dict[bytes, Series] = {}  # By range ID.
         self._turn = 0
         self._broken = broken
 
-    # -- reading -------------------------------------------------------------------------------
+    # -- Reading ----------------------------------------------------------------------------------
 
     async def read(self, register: Register, *, inline: bool = True) -> Stored:
-        """The current record, confirmed by a majority.
+        """Return the current record, confirmed by a majority.
 
-        Raises Stale when the range has been fenced at a later stage, Unavailable without a majority.
+        Raises:
+            Stale: The range was fenced at a later stage.
+            Unavailable: No majority responds.
         """
         loop = asyncio.get_running_loop()
         start = loop.time()
         tries = 0
         while True:
             try:
-                seen = await self._read_round(register, inline=inline)
+                value = await self._read_round(register, inline=inline)
             except Moved as moved:
-                seen = await self._follow(moved)
-            if isinstance(seen, QuorumValue):
-                if (seen.confirmed or "no-write-back" in self._broken) and seen.complete:
-                    return stored_of(seen, envelope_of(seen))
+                value = await self._follow(moved)
+            if isinstance(value, QuorumValue):
+                if (value.confirmed or "no-write-back" in self._broken) and value.complete:
+                    return stored_of(value, envelope_of(value))
                 return (await self.mutate(register, _keep, needs_inline=inline)).before
             waited = loop.time() - start
-            hopeless = seen.lost and (waited > NO_MAJORITY_S or self._long_gone(register))
+            hopeless = value.lost and (waited > NO_MAJORITY_S or self._long_gone(register))
             if hopeless or waited > limits.READ_DEADLINE_S:
                 raise Unavailable("NoMajority", "no majority of the index replicas answers")
             await self._pause(tries)
             tries += 1
 
     def _long_gone(self, register: Register) -> bool:
-        """So many replicas have been unreachable for so long that waiting for them is over already."""
+        """Return True if no majority has been reachable for at least NO_MAJORITY_S."""
         targets, majority, _ = self._cluster.index_replicas(register.range_id)
         since_s = asyncio.get_running_loop().time() - NO_MAJORITY_S
         gone = [target.link.gone_since_s for target in targets]
         return not majority.of([n for n, s in enumerate(gone) if s is None or s > since_s])
 
     async def _follow(self, moved: Moved) -> Blocked:
-        """Learn the ring by which the range has moved; then the round is repeated."""
+        """Wait for the ring in which the range moved, so that the round can be retried."""
         await self._cluster.learn(moved.epoch)
         return Blocked(ZERO, 0, full=False)
 
@@ -200,7 +207,7 @@ class Registers:
             self._cluster.heard(judged.generation)
         return judged
 
-    # -- mutating ------------------------------------------------------------------------------
+    # -- Mutating ---------------------------------------------------------------------------------
 
     async def mutate(
         self,
@@ -211,14 +218,22 @@ class Registers:
         series: bytes = b"",
         request_id: bytes = b"",
     ) -> Mutated:
-        """Replace the record by `decide(current)`, atomically; None keeps it as it is.
+        """Atomically replace the record with `decide(current)`.
 
-        `decide` may raise a Refused error: it is passed on once the record it rests on is confirmed, and
-        nothing changes. It may be called several times. With `needs_inline` it sees the inline bytes.
-        `series`: what names begin with of which the caller adds one after the other; this is the next one.
-        `request_id`: of `new_request`. With it this takes effect once, whoever tries it how often; if it did before, nothing is
-        decided, and `new` is None. Raises UnknownOutcome("Forgotten") when that is too long ago to tell.
-        Raises Stale, Full, UnknownOutcome, Unavailable.
+        None keeps the record. `decide` may be called several times. If it raises Refused, nothing
+        changes, and the error propagates once the record it was based on is confirmed.
+
+        - With `needs_inline`, `decide` also receives the inline bytes.
+        - `series` is the prefix of names that the caller adds in order, of which this is the next.
+        - `request_id`, from `new_request`, makes the mutation take effect at most once across all
+          callers. If it already did, `decide` is not called and `new` is None.
+
+        Raises:
+            Stale: The range was fenced at a later stage.
+            Full: The devices have no free space.
+            UnknownOutcome: The change may have taken effect, or `request_id` is too old to check
+                (Forgotten).
+            Unavailable: No majority responds.
         """
         if series:
             await self._prepare_next(register, series)
@@ -226,20 +241,20 @@ class Registers:
             if sent is not None:
                 return await self.settle(sent)
         if request_id:
-            # so that whatever hides this change one day is above its id
+            # Ensures that any floor that later hides this change is above its request ID.
             self._cluster.clock.observe(clock_of(request_id))
         want = wire.WANT_ALL if needs_inline else wire.WANT_META
         return await self._in_turn(register, decide, _Attempt(want, request_id))
 
     async def new_request(self, register: Register) -> bytes:
-        """An id for one change of this register that several may try: above all that is in its way now."""
+        """Return an idempotency ID for one change, higher than the current ballot."""
         stored = await self.read(register, inline=False)
         self._cluster.clock.observe(clock_of(stored.ballot))
         config = self._cluster.index_replicas(register.range_id).config
         return self._cluster.clock.ballot(register.stage, config)
 
     async def _in_turn(self, register: Register, decide: Decide, attempt: _Attempt) -> Mutated:
-        """Behind others of this process that change the same record."""
+        """Run a mutation after this process's earlier mutations of the same register."""
         key = (register.range_id, register.name)
         try:
             async with self._turnstile.turn(key, limits.MUTATION_DEADLINE_S):
@@ -254,9 +269,11 @@ class Registers:
         prefix: bytes,
         stored: Callable[[], None] | None = None,
     ) -> Sent | None:
-        """Send the next name of a series to a majority, at once; None: nothing is sent, `mutate` is the way.
+        """Immediately send the accept for the next name of a series.
 
-        Whoever gets something back waits for the outcome by `settle`. `stored` is called as soon as it is, before that.
+        Return None if nothing was sent, in which case the caller must use `mutate`. Otherwise the
+        caller awaits the outcome with `settle`. `stored` is called as soon as the record is stored,
+        before `settle` returns.
         """
         range_id, name, stage = register
         replicas = self._cluster.index_replicas(range_id)
@@ -268,20 +285,20 @@ class Registers:
             return None
         if series.seen is None or not series.take(name):
             return None
-        ballot, seen = series.ballot, series.seen
+        ballot, value = series.ballot, series.seen
         new, _ = _decided(decide, ABSENT)
-        if new is None:  # what was found is of a while ago: it answers nothing
+        if new is None:  # The prepare's result is old, so it cannot justify a response.
             return None
-        child = envelopes.descend(envelope_of(seen), ballot, new.record)
+        child = envelopes.descend(envelope_of(value), ballot, new.record)
         body = b"".join((new.summary, envelopes.seal(child), new.inline))
         _check_size(new, body)
-        head = _accept_head(register, seen.generation, ballot, new=new, body=body, lone=True)
+        head = _accept_head(register, value.generation, ballot, new=new, body=body, lone=True)
         work = self._begin_store(replicas, wire.ACCEPT, head, body, lone=True, stored=stored)
         self._cluster.env.step_aside()
         return Sent(register, decide, ballot, new, work)
 
     async def settle(self, sent: Sent) -> Mutated:
-        """Wait until a name that was sent is stored; what is in its way is dealt with as by `mutate`."""
+        """Wait until a sent name is stored, falling back to `mutate` logic on conflict."""
         register, decide, ballot, new, work = sent
         with contextlib.suppress(Moved):
             if await self._end_store(work) is None:
@@ -290,12 +307,14 @@ class Registers:
         return await self._in_turn(register, decide, _Attempt(wire.WANT_META, ballot, sent=True))
 
     async def overwrite(self, registers: Sequence[Register], new: NewRecord) -> None:
-        """Store a record that does not depend on what is there under names of one range, mostly in one round.
+        """Blindly store one record under several names of a range, usually in one round.
 
-        Nothing has to be learned, so nothing is prepared: whoever holds or has promised a higher ballot refuses, and then it
-        goes the ordinary way, which looks for this request first: somebody may have built on it. The lineage begins
-        anew, and its floor tells those who still wait for an answer about this name that they cannot know.
-        Raises as `mutate`.
+        The current values do not matter, so there is no prepare. A replica with a higher ballot
+        rejects the accept. The normal protocol then runs and first looks for this request, because
+        another writer may have built on it.
+
+        The lineage restarts, and its floor gives concurrent writers of the name an unknown outcome.
+        The errors are those of `mutate`.
         """
         range_id, _, stage = registers[0]
         replicas = self._cluster.index_replicas(range_id)
@@ -305,7 +324,7 @@ class Registers:
             envelope = Envelope(ZERO, (), envelope.record)
         body = b"".join((new.summary, envelopes.seal(envelope), new.inline))
         _check_size(new, body)
-        heads = [_accept_head(one, 0, ballot, new=new, body=body) for one in registers]
+        heads = [_accept_head(register, 0, ballot, new=new, body=body) for register in registers]
         call = wire.encode(wire.AcceptAll(heads))
         with contextlib.suppress(Moved):
             if await self._store(replicas, wire.ACCEPT_ALL, call, body) is None:
@@ -314,9 +333,9 @@ class Registers:
             await self._mutate(register, lambda _: new, _Attempt(wire.WANT_META, ballot, sent=True))
 
     async def renew(self, register: Register) -> None:
-        """Accept the current record again at a fresh ballot, on every replica that answers.
+        """Accept the current record again at a new ballot on every responding replica.
 
-        This is how a replica that promised a ballot which never came is brought up to date.
+        This updates a replica that promised a ballot whose accept never arrived.
         """
         await self.mutate(register, same, needs_inline=True)
 
@@ -341,16 +360,16 @@ class Registers:
     async def _try(
         self, register: Register, decide: Decide, attempt: _Attempt
     ) -> Mutated | Blocked:
-        """One prepare and one accept. Blocked means: try again with a higher ballot."""
+        """Run one prepare and one accept. Blocked means retry with a higher ballot."""
         replicas = self._cluster.index_replicas(register.range_id)
         ballot = self._cluster.clock.ballot(register.stage, replicas.config)
-        seen = await self._prepare(replicas, register, ballot, attempt)
-        if isinstance(seen, Blocked):
-            return seen
-        if not seen.complete:
+        value = await self._prepare(replicas, register, ballot, attempt)
+        if isinstance(value, Blocked):
+            return value
+        if not value.complete:
             return Blocked(ZERO, 0, full=False)
-        parent = envelope_of(seen)
-        current = stored_of(seen, parent)
+        parent = envelope_of(value)
+        current = stored_of(value, parent)
         done = self._own_outcome(parent, attempt)
         new, refusal = (None, None) if done else _decided(decide, current)
         request_id, body = attempt.request_id or ballot, b""
@@ -359,31 +378,35 @@ class Registers:
             body = b"".join((new.summary, envelopes.seal(child), new.inline))
             try:
                 _check_size(new, body)
-            except Refused as too_large:  # by now, perhaps: an accept may be on its way
+            # An accept from an earlier attempt may already be in flight.
+            except Refused as too_large:
                 new, refusal = None, too_large
         if new is None:
             try:
-                return await self._answer(replicas, register, ballot, seen, attempt, refusal)
+                return await self._answer(replicas, register, ballot, value, attempt, refusal)
             finally:
-                del refusal  # it knows this frame by now, and the frame all that was read
+                # Break the cycle between the exception and this frame, which holds all data read.
+                del refusal
         attempt.request_id, attempt.sent = request_id, True
-        head = _accept_head(register, seen.generation, ballot, new=new, body=body)
+        head = _accept_head(register, value.generation, ballot, new=new, body=body)
         blocked = await self._store(replicas, wire.ACCEPT, head, body)
         return blocked or Mutated(current, ballot, new)
 
     async def _prepare_next(self, register: Register, prefix: bytes) -> None:
-        """See that a new name of a series needs no prepare of its own."""
+        """Prepare the series if necessary, so that its next name needs no prepare."""
         range_id, name, stage = register
         replicas = self._cluster.index_replicas(range_id)
         now_s = asyncio.get_running_loop().time()
         series, config = self._series.get(range_id), replicas.config
         if series is None or not series.stands(prefix, stage=stage, config=config, now_s=now_s):
-            self._series = {key: one for key, one in self._series.items() if one.until_s > now_s}
+            self._series = {
+                key: entry for key, entry in self._series.items() if entry.until_s > now_s
+            }
             series = self._series[range_id] = Series(prefix, name, now_s + SERIES_S)
             await self._prepare_series(replicas, register, series)
 
     async def _prepare_series(self, replicas: Replicas, register: Register, series: Series) -> None:
-        """Ask for it: without a majority its names go the ordinary way for a moment."""
+        """Run a series prepare. Without a majority, its names briefly use `mutate`."""
         range_id, name, stage = register
         targets, majority, config = replicas
         ballot, generation = self._cluster.clock.ballot(stage, config), self._cluster.generation
@@ -401,41 +424,42 @@ class Registers:
             series.until_s = asyncio.get_running_loop().time() + AGAIN_S
 
     def _own_outcome(self, parent: Envelope, attempt: _Attempt) -> bool:
-        """True when this request's earlier accept is part of what was found."""
+        """Return True if the lineage contains this request's earlier accept."""
         if not attempt.request_id or "no-lineage" in self._broken:
             return False
-        known = envelopes.knows(parent, attempt.request_id)
-        if known is None and not attempt.sent:
+        applied = envelopes.knows(parent, attempt.request_id)
+        if applied is None and not attempt.sent:
             raise UnknownOutcome("Forgotten", "nobody knows any more whether this took effect")
-        if known is None:
+        if applied is None:
             raise UnknownOutcome("UnknownOutcome", "the change may or may not have taken effect")
-        return known
+        return applied
 
     async def _answer(
         self,
         replicas: Replicas,
         register: Register,
         ballot: bytes,
-        seen: QuorumValue,
+        value: QuorumValue,
         attempt: _Attempt,
         refusal: Refused | None,
     ) -> Mutated | Blocked:
-        """Answer from the record that was found, once it is confirmed (re-accepted if it was not)."""
-        current = stored_of(seen, envelope_of(seen))
-        held = seen.held
-        # after an accept of our own was sent, only a higher accepted ballot makes sure it stays dead
-        unsure = attempt.sent or not seen.confirmed
+        """Return or raise based on the current record, re-accepting it if unconfirmed."""
+        current = stored_of(value, envelope_of(value))
+        state = value.held
+        # After this request has sent an accept, only a higher accepted ballot prevents it from
+        # taking effect.
+        unsure = attempt.sent or not value.confirmed
         if unsure and "unconfirmed-refusal" not in self._broken:
-            if held.inline_bytes and attempt.want != wire.WANT_ALL:
+            if state.inline_bytes and attempt.want != wire.WANT_ALL:
                 attempt.want = wire.WANT_ALL
                 return Blocked(ZERO, 0, full=False)
             blocked = await self._accept(
                 replicas,
                 register,
-                seen.generation,
+                value.generation,
                 ballot,
                 new=same(current),
-                body=bytes(seen.body),
+                body=bytes(value.body),
             )
             if blocked is not None:
                 return blocked
@@ -447,7 +471,7 @@ class Registers:
                 del refusal
         return Mutated(current, current.ballot, None, certain=not attempt.request_id)
 
-    # -- rounds --------------------------------------------------------------------------------
+    # -- Rounds -----------------------------------------------------------------------------------
 
     async def _prepare(
         self, replicas: Replicas, register: Register, ballot: bytes, attempt: _Attempt
@@ -474,12 +498,18 @@ class Registers:
 
     @staticmethod
     def _has_older_copies(replicas: Replicas, register: Register, replies: Replies) -> bool:
-        """Some of those who answered were put back to an older copy. They are told, and take part in nothing until they have learned again."""
+        """Return True if any responding replica was restored from an older copy.
+
+        Such replicas are notified, and take no part in decisions until they have relearned their
+        data.
+        """
         targets, majority, config = replicas
         if len(majority.sets) > 1:
-            return False  # who joins has not had any floor
-        older, known = propose.older_copies(replies)
-        call = wire.encode(wire.Floor(register.range_id, config, known or ZERO, known))
+            return False  # A joining replica has never had a floor.
+        older, common_floor = propose.older_copies(replies)
+        call = wire.encode(
+            wire.Floor(register.range_id, config, common_floor or ZERO, common_floor)
+        )
         for position in older:
             targets[position].link.tell(wire.FLOOR, targets[position].device, call, b"")
         return bool(older)
@@ -494,9 +524,13 @@ class Registers:
         new: NewRecord,
         body: bytes,
     ) -> Blocked | None:
-        """Ask every replica to store what was found; None once a majority has. Raises Moved, UnknownOutcome.
+        """Re-accept the current record on all replicas; return None on a majority.
 
-        `basis`: the generation of the devices that held what this is built on.
+        `basis` is the generation of the devices that held the record.
+
+        Raises:
+            Moved: The range has moved.
+            UnknownOutcome: The accept was fenced or too late.
         """
         head = _accept_head(register, basis, ballot, new=new, body=body, settles=True)
         return await self._store(replicas, wire.ACCEPT, head, body)
@@ -504,7 +538,7 @@ class Registers:
     async def _store(
         self, replicas: Replicas, operation: int, head: bytes, body: bytes
     ) -> Blocked | None:
-        """The round of `_accept`."""
+        """Run an accept round to completion."""
         return await self._end_store(self._begin_store(replicas, operation, head, body))
 
     def _begin_store(
@@ -517,10 +551,11 @@ class Registers:
         lone: bool = False,
         stored: Callable[[], None] | None = None,
     ) -> Round:
-        """Begin the round of `_accept`.
+        """Start an accept round.
 
-        `lone`: a majority is asked, always the same one, and the others are told a moment later. What nobody
-        else reads soon is stored with less work that way: they take many such records at once.
+        With `lone`, a fixed majority is contacted first and the other replicas shortly afterwards.
+        They can then store many records in one batch, which is cheaper for data that is not read
+        soon.
         """
         targets, majority, _ = replicas
         granted = _one_granted if "write-quorum-1" in self._broken else majority.granted
@@ -538,7 +573,12 @@ class Registers:
 
     @staticmethod
     async def _end_store(work: Round) -> Blocked | None:
-        """None once enough have stored it, else what is in the way. Raises Moved, UnknownOutcome."""
+        """Finish an accept round; return None on a majority, otherwise the obstacle.
+
+        Raises:
+            Moved: The range has moved.
+            UnknownOutcome: The accept was fenced or too late.
+        """
         replies = await work.end()
         if work.enough(replies):
             work.tell_rest()
@@ -565,7 +605,7 @@ def _accept_head(
     lone: bool = False,
     settles: bool = False,
 ) -> bytes:
-    """What tells a replica to store a record."""
+    """Encode the header of an accept request."""
     summary_bytes = len(new.summary)
     return wire.encode(
         wire.Accept(
@@ -587,12 +627,12 @@ def _accept_head(
 
 
 def _one_granted(replies: Replies) -> bool:
-    """A mutant's majority: one replica."""
+    """Treat one replica as a majority. This is a deliberate bug (mutant) for tests."""
     return any(frame.status == wire.OK for frame in replies.values())
 
 
 def same(current: Stored) -> NewRecord:
-    """What is stored, to be stored again."""
+    """Return a NewRecord that stores the current value again."""
     return NewRecord(
         current.record,
         current.summary,
@@ -604,7 +644,7 @@ def same(current: Stored) -> NewRecord:
 
 
 def _check_size(new: NewRecord, body: bytes) -> None:
-    """Refuse what no replica could hold. Raises Refused("RecordTooLarge")."""
+    """Raise Refused("RecordTooLarge") if the record exceeds the replicas' limits."""
     if len(new.summary) > wire.SUMMARY_BYTES_MAX or len(body) > RECORD_BYTES_MAX:
         raise Refused(
             "RecordTooLarge", "the metadata of this name and its older versions is too large"
@@ -612,12 +652,15 @@ def _check_size(new: NewRecord, body: bytes) -> None:
 
 
 def _keep(current: Stored) -> None:
-    """The identity mutation: settle the record as it is."""
+    """Return None, so that the mutation only confirms the current record."""
     del current
 
 
 def _decided(decide: Decide, current: Stored) -> tuple[NewRecord | None, Refused | None]:
-    """The caller's decision on a record, or its refusal, which waits until the record is confirmed."""
+    """Return the result of `decide` and any Refused error that it raised.
+
+    The error is deferred until the record is confirmed.
+    """
     try:
         return decide(current), None
     except Refused as refusal:
@@ -631,7 +674,7 @@ def _fenced_at(judged: Fenced, attempt: _Attempt) -> Unavailable:
 
 
 def _give_up(outcome: Blocked, attempt: _Attempt, waited_s: float, *, lost: bool) -> None:
-    """Raise when a blocked mutation must not be tried again."""
+    """Raise if a blocked mutation must not be retried."""
     if outcome.full:
         raise Full("InsufficientStorage", "the devices of this name have no room left")
     if attempt.sent:
@@ -643,25 +686,25 @@ def _give_up(outcome: Blocked, attempt: _Attempt, waited_s: float, *, lost: bool
         raise Unavailable("NoMajority", "no majority of the index replicas answers")
 
 
-def envelope_of(seen: QuorumValue) -> Envelope:
-    """Lineage and record of what was seen."""
-    start = seen.held.summary_bytes
-    envelope = envelopes.unseal(seen.body[start : start + seen.held.meta_bytes])
-    return envelopes.raised(envelope, seen.floor) if seen.floor else envelope
+def envelope_of(value: QuorumValue) -> Envelope:
+    """Decode the envelope (lineage and record) of a quorum value."""
+    start = value.held.summary_bytes
+    envelope = envelopes.unseal(value.body[start : start + value.held.meta_bytes])
+    return envelopes.raised(envelope, value.floor) if value.floor else envelope
 
 
-def stored_of(seen: QuorumValue, envelope: Envelope) -> Stored:
-    """Record of what was seen."""
-    held = seen.held
-    if held.ballot == ZERO:
+def stored_of(value: QuorumValue, envelope: Envelope) -> Stored:
+    """Convert a quorum value and its envelope to a Stored record."""
+    state = value.held
+    if state.ballot == ZERO:
         return ABSENT
-    end = held.summary_bytes + held.meta_bytes
+    end = state.summary_bytes + state.meta_bytes
     return Stored(
-        held.ballot,
-        held.flags,
+        state.ballot,
+        state.flags,
         bytes(envelope.record),
-        bytes(seen.body[end:]),
-        bytes(seen.body[: held.summary_bytes]),
-        held.size,
-        held.expires_s,
+        bytes(value.body[end:]),
+        bytes(value.body[: state.summary_bytes]),
+        state.size,
+        state.expires_s,
     )

@@ -1,9 +1,10 @@
-"""One round of a protocol: the same call to several replicas, until enough have answered.
+"""One protocol round: the same call to several replicas until enough respond.
 
-A round asks the replicas in `first`, and the others when one of those fails or when `hedge_s` has
-passed. It ends when `enough` says so, when everyone has answered, at its timeout, or shortly after
-a refusal or answers with which one can go on (`usable`): then a replica that does not answer is not waited for. What came until
-then is returned. Late answers are dropped.
+A round contacts the replicas in `first`, and the others after a failure or after `hedge_s`.
+
+It ends when `enough` returns True, when all replicas have responded, or at its timeout. It also
+ends shortly after a rejection or once the responses are `usable`, without waiting for silent
+replicas. The responses received so far are returned, and late ones are dropped.
 """
 
 from __future__ import annotations
@@ -23,12 +24,12 @@ Enough = Callable[[Replies], bool]
 
 HEDGE_S = 0.05
 SLOW_FOR_S = 3.0
-REFUSED_WAIT_S = 0.15  # how long others may take once one has refused
+REFUSED_WAIT_S = 0.15  # Time allowed for the other replicas after one has rejected the call.
 _NO = frozenset({wire.REFUSED, wire.STALE, wire.OLD_RING})
 
 
 class Round:
-    """State of one round. `replies` maps the replica's position to its answer."""
+    """State of one round. `replies` maps each replica's position to its response."""
 
     __slots__ = (
         "_calls",
@@ -80,7 +81,7 @@ class Round:
         timeout_s: float,
         refused_wait_s: float = REFUSED_WAIT_S,
     ) -> Replies:
-        """Run the round and return the answers that came in time, by position."""
+        """Run the round and return the responses that arrived in time, by position."""
         self.begin(first=first, hedge_s=hedge_s, timeout_s=timeout_s, refused_wait_s=refused_wait_s)
         return await self.end()
 
@@ -94,26 +95,27 @@ class Round:
         at_once: bool = False,
         then: Callable[[], None] | None = None,
     ) -> None:
-        """Make the calls; `end` has the answers.
+        """Send the calls.
 
-        `at_once`: they do not wait for others of this turn of the loop, with which they would share a system call.
-        `then` is called as soon as there are enough answers.
+        `end` returns the responses. With `at_once`, they are sent immediately instead of sharing a
+        system call with others from this loop iteration. `then` is called as soon as there are
+        enough responses.
         """
         self._then = then
         self._refused_wait_s = refused_wait_s
         everyone = range(len(self.targets))
-        asked = list(everyone) if first is None else list(first)
-        self._unasked = [position for position in everyone if position not in asked]
+        initial = list(everyone) if first is None else list(first)
+        self._unasked = [position for position in everyone if position not in initial]
         if self._unasked:
             self._rest_s = timeout_s - hedge_s
             self._timer = self._loop.call_later(hedge_s, self._tick)
         else:
             self._timer = self._loop.call_later(timeout_s, self._finish)
-        for position in asked:
+        for position in initial:
             self._ask(position, at_once=at_once)
 
     async def end(self) -> Replies:
-        """Wait for enough answers, and return those that came in time, by position."""
+        """Wait for the round to end and return the responses, by position."""
         try:
             if not self._future.done():
                 await self._future
@@ -125,7 +127,7 @@ class Round:
         return self.replies
 
     def tell_rest(self) -> None:
-        """Let those who were not asked have the message as well, in a moment."""
+        """Queue the message for the replicas not yet contacted, expecting no response."""
         operation, heads, body = self._message
         for position in self._unasked:
             target = self.targets[position]
@@ -144,16 +146,16 @@ class Round:
         self._calls.append((target, number))
 
     def _tick(self) -> None:
-        """The first time to hedge, then to give up: one timer at a time."""
+        """Hedge to the remaining replicas, and reuse the timer for the final timeout."""
         self._note_slow()
         self._timer = self._loop.call_later(self._rest_s, self._finish)
         self._ask_rest()
 
     @property
     def _silent(self) -> list[Target]:
-        """Those who were asked and have not answered."""
-        there = self.replies.keys() | set(self._unasked)
-        return [target for position, target in enumerate(self.targets) if position not in there]
+        """Replicas that were contacted and have not responded."""
+        excluded = self.replies.keys() | set(self._unasked)
+        return [target for position, target in enumerate(self.targets) if position not in excluded]
 
     def _note_slow(self) -> None:
         now_s = self._loop.time()
@@ -176,7 +178,7 @@ class Round:
             return
         asked_all_answered = len(self.replies) + len(self._unasked) == len(self.targets)
         if self._unasked and (frame.status != wire.OK or asked_all_answered):
-            self._ask_rest()  # whose answer may come at once
+            self._ask_rest()  # Their responses may arrive synchronously.
         if len(self.replies) == len(self.targets):
             self._finish()
         elif not self._future.done() and (
@@ -185,7 +187,7 @@ class Round:
             self._hurry()
 
     def _hurry(self) -> None:
-        """Wait for the others only a little longer, and less for those that kept somebody waiting a moment ago."""
+        """Shorten the wait for silent replicas, further if they were recently slow."""
         if self._impatient:
             return
         self._impatient = True
@@ -197,7 +199,7 @@ class Round:
         self._timer = self._loop.call_later(wait_s, self._leave)
 
     def _leave(self) -> None:
-        """Go on without those that are silent."""
+        """Mark the silent replicas as slow and end the round."""
         self._note_slow()
         self._finish()
 
@@ -207,13 +209,14 @@ class Round:
 
 
 def preferred(targets: Sequence[Target], majority: Majority, turn: int) -> list[int]:
-    """Positions to ask first, a majority: connected replicas, starting at `turn` so that load spreads.
+    """Return the positions of a majority to contact first.
 
-    Those that kept somebody waiting a moment ago come after the others.
+    Connected replicas come first, starting at `turn` to spread load. Recently slow replicas come
+    after the others.
     """
     total = len(targets)
     order = [(turn + step) % total for step in range(total)]
-    if len(majority.sets) > 1:  # those that count in both sets first
+    if len(majority.sets) > 1:  # Prefer replicas that belong to both sets.
         order.sort(key=lambda position: not majority.shared(position))
     now_s = asyncio.get_running_loop().time()
     reluctance = [_reluctance(target, now_s) for target in targets]
@@ -228,18 +231,18 @@ def preferred(targets: Sequence[Target], majority: Majority, turn: int) -> list[
 
 
 def _reluctance(target: Target, now_s: float) -> int:
-    """0 of one that answers at once, as far as is known."""
+    """Return a sort key that is 0 for a connected and responsive device."""
     return (0 if target.link.up else 2) + is_slow(target, now_s)
 
 
 def is_slow(target: Target, now_s: float) -> bool:
-    """The device kept somebody waiting a moment ago."""
+    """Return True if the device was slow recently."""
     until_s = target.link.slow_until_s.get(target.device)
     return until_s is not None and until_s > now_s
 
 
 def note_slow(target: Target, now_s: float) -> None:
-    """The device keeps somebody waiting."""
+    """Mark the device as slow for SLOW_FOR_S."""
     target.link.slow_until_s[target.device] = now_s + SLOW_FOR_S
 
 
@@ -248,7 +251,10 @@ async def ask_each(
     enough: Callable[[], bool],
     timeout_s: float,
 ) -> None:
-    """Make different calls to several devices, and wait until all have answered, or there is `enough` without the slow ones."""
+    """Run a separate call per device until all finish or `enough` returns True.
+
+    `enough` only ends the wait for slow devices.
+    """
     loop = asyncio.get_running_loop()
     tasks = {loop.create_task(work): target for target, work in calls}
     until_s = loop.time() + timeout_s

@@ -1,7 +1,9 @@
-"""Stripes that objectds of this machine read from our memory: one copy, instead of one into and one out of a socket for each replica.
+"""Shared memory from which local objectds read stripes.
 
-Memory is used again only when everybody who was shown it has answered. After silence or a lost connection somebody may still
-be writing from it to his disk: then it is given up. What nobody has needed for a while goes back to the system.
+This takes one copy, instead of a copy into and out of a socket for each replica. A buffer is reused
+only after every objectd that was given it has responded. After a timeout or lost connection, one
+may still be writing from it to disk, so the buffer is abandoned. Idle buffers are returned to the
+system.
 """
 
 from __future__ import annotations
@@ -17,13 +19,13 @@ from core.rpc.frame import Frame
 from core.rpc.link import LOST, Link
 from objectd import wire
 
-LENT_BYTES_MIN = 128 * 1024  # below this a socket costs less
-LOANS_MAX = 16  # stripes at a time; others go through sockets, which make a writer wait
+LENT_BYTES_MIN = 128 * 1024  # Below this size a socket is cheaper.
+LOANS_MAX = 16  # Concurrent stripes. Further ones use sockets, which apply backpressure.
 IDLE_S = 5.0
 
 
 class SharedBuffer:
-    """One stripe in shared memory, until `end`."""
+    """One stripe in shared memory, valid until `end` is called."""
 
     def __init__(self, loans: Loans, memory: SharedMemory, put: wire.PutBlob) -> None:
         self._loans = loans
@@ -32,10 +34,10 @@ class SharedBuffer:
         self._readers = 0
 
     async def ask(self, link: Link, device: int) -> Frame | None:
-        """Have a device take the stripe; None when it has to be sent."""
+        """Have a device store the stripe, or return None if it must use the socket."""
         if not self._loans.reach(link):
             return None
-        self._readers += 1  # for ever, if no answer comes
+        self._readers += 1  # Never decremented if no response arrives.
         frame = await link.ask(wire.PUT_BLOB, device, self.head)
         if frame.status != LOST:
             self._readers -= 1
@@ -45,32 +47,37 @@ class SharedBuffer:
         return frame
 
     def end(self) -> None:
-        """Nobody will be asked any more."""
+        """End the loan. No further device will be given this buffer."""
         self._loans.take_back(self._memory, unused=not self._readers)
 
 
 class Loans:
-    """The shared memory of one process."""
+    """The pool of shared memory buffers of one process."""
 
     def __init__(self, env: Env) -> None:
         self._env = env
         self._free: list[SharedMemory] = []
         self._lent = 0
-        self._wanted = False  # since the last look
+        self._wanted = False  # Whether a buffer was lent since the last idle check.
         self._timer: asyncio.TimerHandle | None = None
-        self.blind: set[str] = set()  # addresses of objectds that cannot see it
+        # Addresses of objectds that cannot access the shared memory.
+        self.blind: set[str] = set()
 
     @property
     def held(self) -> int:
-        """How many stripes there is memory for, lent or free."""
+        """Number of stripe buffers, lent or free."""
         return self._lent + len(self._free)
 
     def reach(self, link: Link) -> bool:
-        """Whoever is at the other end can read it, as far as we know."""
+        """Return True if the link's peer is expected to have access to shared memory."""
         return link.near and link.up and link.address not in self.blind
 
     def lend(self, put: wire.PutBlob, stripe: bytes, links: Iterable[Link]) -> SharedBuffer | None:
-        """A stripe whose replicas all get `put`; None when it is small, nobody at these links can read it, or there is no memory."""
+        """Copy a stripe into shared memory for replicas that all receive `put`.
+
+        Return None if the stripe is small, no link can read shared memory, or no buffer is
+        available.
+        """
         if len(stripe) < LENT_BYTES_MIN or self._lent >= LOANS_MAX:
             return None
         if not any(self.reach(link) for link in links):
@@ -84,7 +91,7 @@ class Loans:
         return SharedBuffer(self, memory, put)
 
     def take_back(self, memory: SharedMemory, *, unused: bool) -> None:
-        """Memory of a loan that has ended."""
+        """Reclaim the buffer of a finished loan, or abandon it if it may be in use."""
         self._lent -= 1
         if not unused:
             memory.close(unused=False)
@@ -102,7 +109,7 @@ class Loans:
             self.close()
 
     def close(self) -> None:
-        """Give back what is free."""
+        """Release all free buffers."""
         if self._timer is not None:
             self._timer.cancel()
             self._timer = None

@@ -1,4 +1,4 @@
-"""What the devices of a cluster say of themselves."""
+"""Status reports from the devices of a cluster."""
 
 from __future__ import annotations
 
@@ -11,10 +11,10 @@ ANSWER_S = 2.0
 
 
 async def statuses_of(cluster: Cluster) -> list[wire.DeviceStatus]:
-    """Of all whose process answers at once, in any order."""
+    """Return the status of every device that responds promptly, in any order."""
     processes = {target.link: target for target in cluster.targets}
-    told = await asyncio.gather(*map(_ask, processes.values()))
-    return [one for some in told for one in some]
+    by_process = await asyncio.gather(*map(_ask, processes.values()))
+    return [status for statuses in by_process for status in statuses]
 
 
 async def _ask(target: Target) -> list[wire.DeviceStatus]:

@@ -1,4 +1,7 @@
-"""Blobs that exist and are about to be named by another record are stamped anew, so that no sweep takes them."""
+"""Restamping of blobs that another record is about to reference.
+
+The new stamp protects them from the orphan sweep.
+"""
 
 from __future__ import annotations
 
@@ -13,46 +16,48 @@ from store.record import Extent
 from store.round import ask_each
 
 TOUCH_TIMEOUT_S = 10.0
-BLOBS_AT_ONCE = 5_000  # in one call
+BLOBS_AT_ONCE = 5_000  # Per call.
 
 
 async def touch(cluster: Cluster, extents: Sequence[Extent]) -> int:
-    """Stamp the blobs on as many devices as a write needs; returns the lowest stamp.
+    """Stamp the blobs on as many devices as a write needs; return the lowest stamp.
 
-    Raises Unavailable when too few devices answer that they hold one.
+    Raises:
+        Unavailable: Too few devices confirm that they hold a blob.
     """
     stamp = wire.NOTHING_NEW
-    named = (blob for extent in dict.fromkeys(extents) for blob in extent.blobs())
-    while some := list(islice(named, BLOBS_AT_ONCE)):
-        wanted = {extent.blob: extent for extent in some}
-        stamp = min(stamp, await _Touch(cluster, list(wanted.values())).run())
+    blobs = (blob for extent in dict.fromkeys(extents) for blob in extent.blobs())
+    while batch := list(islice(blobs, BLOBS_AT_ONCE)):
+        by_id = {extent.blob: extent for extent in batch}
+        stamp = min(stamp, await _Touch(cluster, list(by_id.values())).run())
     return stamp
 
 
 class _Touch:
-    """Some blobs: the primaries are asked first, then everybody else who may hold a piece."""
+    """Touch of one batch of blobs: primaries first, then all other possible holders."""
 
     def __init__(self, cluster: Cluster, extents: Sequence[Extent]) -> None:
         self._cluster = cluster
         self._placement = cluster.placement
         self._extents = extents
         self._held: dict[bytes, set[int]] = {extent.blob: set() for extent in extents}
-        self._answered: set[int] = set()  # devices
+        self._answered: set[int] = set()  # Device IDs.
         self._stamp = wire.NOTHING_NEW
 
     async def run(self) -> int:
-        place, policies = self._placement, self._placement.policies
+        placement, policies = self._placement, self._placement.policies
         homes = {
-            one.blob: place.blob_targets(one.blob, policies[one.policy]) for one in self._extents
+            extent.blob: placement.blob_targets(extent.blob, policies[extent.policy])
+            for extent in self._extents
         }
         await self._ask(homes, silent=1)
         missing = self._missing()
         if missing:
             anywhere: dict[bytes, tuple[Target, ...]] = {}
-            for one in missing:
-                silent = (t for t in homes[one.blob] if t.device not in self._answered)
-                others = place.blob_handoffs(one.blob, policies[one.policy])
-                anywhere[one.blob] = (*silent, *others)
+            for extent in missing:
+                silent = (t for t in homes[extent.blob] if t.device not in self._answered)
+                others = placement.blob_handoffs(extent.blob, policies[extent.policy])
+                anywhere[extent.blob] = (*silent, *others)
             await self._ask(anywhere)
             missing = self._missing()
         if missing:
@@ -61,23 +66,26 @@ class _Touch:
         return self._stamp
 
     def _missing(self, silent: int = 0) -> list[Extent]:
-        """Those that too few hold, though so many more may."""
+        """Return the blobs that lack a quorum even if `silent` more devices hold them."""
         policies = self._placement.policies
         return [
-            one
-            for one in self._extents
-            if len(self._held[one.blob]) + silent
-            < layout_of(policies[one.policy], one.blob_size).needed
+            extent
+            for extent in self._extents
+            if len(self._held[extent.blob]) + silent
+            < layout_of(policies[extent.policy], extent.blob_size).needed
         ]
 
     async def _ask(self, targets_of: dict[bytes, tuple[Target, ...]], silent: int = 0) -> None:
-        """Until all have answered or there are enough; soon also when only so many silent ones are missing of each."""
-        wanted: dict[int, tuple[Target, list[bytes]]] = {}
+        """Touch blobs on their targets until all respond or enough have.
+
+        Up to `silent` slow devices per blob are not waited for.
+        """
+        by_device: dict[int, tuple[Target, list[bytes]]] = {}
         for blob, targets in targets_of.items():
             for target in targets:
-                wanted.setdefault(target.device, (target, []))[1].append(blob)
-        asking = [(target, self._ask_one(target, ids)) for target, ids in wanted.values()]
-        await ask_each(asking, lambda: not self._missing(silent), TOUCH_TIMEOUT_S)
+                by_device.setdefault(target.device, (target, []))[1].append(blob)
+        calls = [(target, self._ask_one(target, ids)) for target, ids in by_device.values()]
+        await ask_each(calls, lambda: not self._missing(silent), TOUCH_TIMEOUT_S)
 
     async def _ask_one(self, target: Target, blobs: list[bytes]) -> None:
         head = wire.encode(wire.TouchCall(blobs))

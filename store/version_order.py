@@ -1,9 +1,9 @@
-"""Version ids that encode their position, so that a paging marker outlives its version. Pure.
+"""Version IDs that encode their position, so a marker outlives its version. Pure.
 
-An id has 16 bytes: the creation time (7 bytes, microseconds since 1970, big-endian), 6 random
-bytes and a 3-byte format tag. The versions of one key have strictly increasing creation times.
+An ID has 16 bytes: the creation time (7 bytes, microseconds since 1970, big-endian), 6 random bytes
+and a 3-byte format tag. The versions of one key have strictly increasing creation times.
 
-Two kinds of id carry no time: that of the null version, and the random ids that earlier releases
+Two kinds of ID carry no time: that of the null version, and the random IDs that earlier releases
 wrote. When the null version is deleted, the versions below it are flagged instead.
 """
 
@@ -47,10 +47,11 @@ def paging_marker(version: VersionSummary, *, is_latest: bool) -> bytes:
 def versions_after(
     history: Sequence[ObjectRecord], marker: bytes, *, reverse: bool
 ) -> list[ObjectRecord]:
-    """Return the versions that follow `marker` in a listing, in listing order.
+    """Return the versions that follow `marker`, in listing order.
 
     `history` has all versions of one key, newest first. If the marker's position is unknown, the
-    result is empty: a repeated row can make a cleanup job delete a version that it meant to keep.
+    result is empty. A repeated row could cause a cleanup job to delete a version that it meant to
+    keep.
     """
     ids = [version.version_id for version in history]
     marker_us = creation_us(marker)

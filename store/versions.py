@@ -1,11 +1,15 @@
-"""The versions of an object: what a change makes of all of them. Pure.
+"""Operations on the version history of an object. Pure.
 
-One record decides. It is the newest version, and has all older ones in itself: whole, but for their bytes, which are in blobs. So
-whatever happens to any version is one change of one register, and nothing has to be kept in step with anything. What is long of an older
-version, as the manifest of an object of thousands of parts is, lies aside in a record of its own, lest all readers fetch it.
+One record is authoritative. It is the newest version and embeds all older ones, except for their
+bodies, which are in blobs. Any change to any version is therefore one mutation of one register, and
+nothing else must be kept in sync.
 
-As Amazon has it: while versioning is on, each change makes a version with an id of its own, and a deletion makes a marker. While it is
-suspended, changes make the null version, in the place of the one before. What was stored before versioning was on is the null version too.
+Long fields of an older version, such as a manifest with thousands of parts, move to a separate
+overflow record so that readers need not fetch them.
+
+The semantics follow Amazon S3. While versioning is enabled, each write creates a version with a new
+ID, and a deletion creates a delete marker. While it is suspended, each change replaces the null
+version. An object stored before versioning was enabled is also the null version.
 """
 
 from __future__ import annotations
@@ -17,27 +21,28 @@ from msgspec.structs import replace
 from store import names
 from store.record import ObjectRecord, Versions
 
-ATTRIBUTE = "versioning"  # of a container: one of these, or none when it never was on
+# Container attribute. It is ENABLED or SUSPENDED, or absent if versioning was never enabled.
+ATTRIBUTE = "versioning"
 ENABLED = "enabled"
 SUSPENDED = "suspended"
 NULL = b""
 ID_BYTES = 16
-LONG_BYTES = 4096  # of a version's record, beyond which it is put aside
-MANY = 1000  # where there are so many, an eighth of it is long
-SHORT_CHARS = 256  # attributes that stay
-TAGS = "s3:tags"  # they stay, too: rules look for them
-REMOVED = "\0"  # for a long attribute that a version aside still has
+LONG_BYTES = 4096  # Record size above which an older version moves to an overflow record.
+MANY = 1000  # With this many older versions, the limit is an eighth of LONG_BYTES.
+SHORT_CHARS = 256  # Attributes up to this length stay in the main record.
+TAGS = "s3:tags"  # Tags always stay in the main record, because lifecycle rules read them.
+REMOVED = "\0"  # Marks a deleted long attribute that the overflow record still contains.
 
 
 def history(record: ObjectRecord | None) -> list[ObjectRecord]:
-    """All versions, newest first, each by itself."""
+    """Return all versions as separate records, newest first."""
     if record is None:
         return []
     return [alone(record), *names.older_of(record)]
 
 
 def alone(record: ObjectRecord) -> ObjectRecord:
-    """A version without those before it."""
+    """Return a version without its older versions."""
     versions = record.versions
     if versions is None or not versions.older_count:
         return record
@@ -45,16 +50,16 @@ def alone(record: ObjectRecord) -> ObjectRecord:
 
 
 def put_aside(record: ObjectRecord, name: str) -> ObjectRecord:
-    """What stays of a version, and all before it, when the record `name` has the rest."""
+    """Return the record without the long fields that overflow record `name` holds."""
     long = _long(record)
     short = {key: text for key, text in record.attributes.items() if key not in long}
-    told = replace(record.versions or Versions(NULL), aside=name)
-    kept = {"manifest": (), "parts": (), "shared": False, "borrowed": False}
-    return replace(record, attributes=short, versions=told, **kept)
+    version_info = replace(record.versions or Versions(NULL), aside=name)
+    cleared = {"manifest": (), "parts": (), "shared": False, "borrowed": False}
+    return replace(record, attributes=short, versions=version_info, **cleared)
 
 
 def whole(version: ObjectRecord, rest: ObjectRecord) -> ObjectRecord:
-    """A version with what was put aside; what has been changed since is as it is now."""
+    """Merge a version with its overflow record. Later changes take precedence."""
     attributes = _long(rest) | version.attributes
     return replace(
         version,
@@ -67,12 +72,12 @@ def whole(version: ObjectRecord, rest: ObjectRecord) -> ObjectRecord:
 
 
 def with_aside(changed: ObjectRecord, rest: ObjectRecord) -> ObjectRecord:
-    """What stays of a whole version that was changed, such that `whole` gives the same again."""
+    """Strip a changed full version again, so that merging `rest` reproduces it."""
     long = _long(rest)
-    told = {key: text for key, text in changed.attributes.items() if long.get(key) != text}
+    overrides = {key: text for key, text in changed.attributes.items() if long.get(key) != text}
     removed = dict.fromkeys(long.keys() - changed.attributes.keys(), REMOVED)
-    kept = {"manifest": (), "parts": (), "shared": False, "borrowed": False}
-    return replace(changed, attributes=told | removed, **kept)
+    cleared = {"manifest": (), "parts": (), "shared": False, "borrowed": False}
+    return replace(changed, attributes=overrides | removed, **cleared)
 
 
 def _long(record: ObjectRecord) -> dict[str, str]:
@@ -84,32 +89,35 @@ def _long(record: ObjectRecord) -> dict[str, str]:
 
 
 def joined(versions: Sequence[ObjectRecord]) -> ObjectRecord | None:
-    """The record that has these versions, newest first; None when there are none."""
+    """Combine versions, newest first, into one record, or return None if empty."""
     if not versions:
         return None
     newest, older = versions[0], versions[1:]
-    told = Versions(
+    version_info = Versions(
         newest.version_id,
         newest.is_marker,
         names.pack_all(older),
         len(older),
-        sum(one.size for one in older),
+        sum(version.size for version in older),
         newest.aside,
         newest.versions is not None and newest.versions.below_null,
     )
-    return replace(newest, versions=None if told == Versions(NULL) else told)
+    return replace(newest, versions=None if version_info == Versions(NULL) else version_info)
 
 
 def above(new: ObjectRecord, old: ObjectRecord | None, version_id: bytes) -> ObjectRecord:
-    """`new` (a marker or not) as the newest version, with an id of its own or, `NULL`, in the place of the null version."""
+    """Return `new`, which may be a delete marker, as the newest version above `old`.
+
+    If `version_id` is NULL, it replaces the null version.
+    """
     marker = new.is_marker
     if old is None:
         return replace(new, versions=Versions(version_id, marker))
     if version_id == NULL:
-        kept = [one for one in history(old) if one.version_id != NULL]
-        whole = joined([replace(new, versions=Versions(NULL, marker)), *kept])
-        assert whole is not None
-        return whole
+        others = [version for version in history(old) if version.version_id != NULL]
+        record = joined([replace(new, versions=Versions(NULL, marker)), *others])
+        assert record is not None
+        return record
     before = old.versions or Versions(NULL)
     count, size = before.older_count, before.older_size
     older = names.pack_older(alone(old), before.older, count)
@@ -117,16 +125,20 @@ def above(new: ObjectRecord, old: ObjectRecord | None, version_id: bytes) -> Obj
 
 
 def is_gone(expired: ObjectRecord, versioning: str) -> bool:
-    """Return True if expiry removes this version for good, under the container's `versioning`.
+    """Return True if expiry permanently removes this version under `versioning`.
 
-    Expiry acts like a DELETE without a version id. It removes only the null version, and only
-    while versioning is not enabled.
+    Expiry acts like a DELETE without a version ID. It removes only the null version, and only while
+    versioning is not enabled.
     """
     return versioning != ENABLED and expired.version_id == NULL and not expired.is_marker
 
 
 def ended(record: ObjectRecord, now_us: int) -> ObjectRecord | None:
-    """What is left when the null version has expired, being the newest: a marker, lest an older one comes back; None when there is none."""
+    """Return the record that remains after the current null version expires.
+
+    A delete marker keeps older versions from becoming current. Without older versions, the result
+    is None.
+    """
     older = names.older_of(record)
     if not older:
         return None
@@ -139,47 +151,50 @@ def changed(
     is_meant: Callable[[ObjectRecord], bool],
     change: Callable[[ObjectRecord], ObjectRecord],
 ) -> ObjectRecord | None:
-    """The record with a change of the newest version that is meant; None when there is none."""
+    """Apply `change` to the newest version matching `is_meant`, or return None."""
     if is_meant(record):
         return change(record)
     versions = history(record)
-    for number, one in enumerate(versions[1:], 1):
-        if is_meant(one):
-            versions[number] = change(one)
+    for number, version in enumerate(versions[1:], 1):
+        if is_meant(version):
+            versions[number] = change(version)
             return joined(versions)
     return None
 
 
 def without(record: ObjectRecord, gone: ObjectRecord) -> ObjectRecord | None:
-    """What is left when one version has gone."""
-    return joined([one for one in history(record) if one is not gone and one != gone])
+    """Return the record without the version `gone`, or None if nothing remains."""
+    return joined(
+        [version for version in history(record) if version is not gone and version != gone]
+    )
 
 
 def dropped(old: ObjectRecord, new: ObjectRecord | None) -> Iterable[ObjectRecord]:
-    """Versions whose bytes nothing of `new` has any more."""
+    """Return the versions of `old` whose bodies `new` no longer references."""
     if old.versions is None and (new is None or new.versions is None):
         return () if new is not None and new.manifest == old.manifest else (old,)
     if _has_all(old, new):
         return ()
     left = history(new)
-    manifests = {one.manifest for one in left}
-    known = {(one.version_id, one.modified_us) for one in left}
+    manifests = {version.manifest for version in left}
+    identities = {(version.version_id, version.modified_us) for version in left}
     return [
-        one
-        for one in history(old)
-        if one.manifest not in manifests and (one.version_id, one.modified_us) not in known
+        version
+        for version in history(old)
+        if version.manifest not in manifests
+        and (version.version_id, version.modified_us) not in identities
     ]
 
 
 def left_aside(old: ObjectRecord, new: ObjectRecord | None) -> set[str]:
-    """Records aside that belong to versions of `old` and to none of `new`."""
+    """Return the names of overflow records that `old` uses and `new` does not."""
     if old.versions is None or _has_all(old, new):
         return set()
-    kept = {one.aside for one in history(new)}
-    return {one.aside for one in history(old)} - kept
+    still_used = {version.aside for version in history(new)}
+    return {version.aside for version in history(old)} - still_used
 
 
 def _has_all(old: ObjectRecord, new: ObjectRecord | None) -> bool:
-    """Nothing was replaced, only something added."""
+    """Return True if `new` only added a version to `old`."""
     before = 0 if old.versions is None else old.versions.older_count
     return new is not None and new.versions is not None and new.versions.older_count == before + 1

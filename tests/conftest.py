@@ -1,4 +1,7 @@
-"""For every test: Hypothesis without deadlines, derandomised in CI; a PostgreSQL server for those that want one."""
+"""Global test setup: Hypothesis profiles and a shared PostgreSQL server.
+
+Hypothesis runs without deadlines, and is derandomised in CI.
+"""
 
 from __future__ import annotations
 
@@ -21,13 +24,13 @@ settings.load_profile("ci" if os.environ.get("CI") else "dev")
 
 @pytest.hookimpl(optionalhook=True)
 def pytest_xdist_make_scheduler(config: pytest.Config, log: Any) -> ByFile:
-    """How tests are shared among workers."""
+    """Distribute the tests among xdist workers by file."""
     return ByFile(config, log)
 
 
 @pytest.fixture(scope="session")
 def postgres() -> Iterator[PostgresServer]:
-    """The server, started when the first test needs it."""
+    """A PostgreSQL server, started on first use."""
     server = PostgresServer()
     yield server
     server.stop()

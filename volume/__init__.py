@@ -1,1 +1,1 @@
-"""Log-structured volumes on the object store: what block storage and images are made of."""
+"""Log-structured volumes on the object store, used by block storage and images."""

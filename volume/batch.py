@@ -1,7 +1,8 @@
-"""Writes that are not in the log yet: gathered, read back, sealed into one entry. Pure.
+"""Batches of writes that are not in the log yet. Pure.
 
-A batch becomes one log entry, so it takes effect as a whole; a block written twice in it is stored once. Written and
-zeroed blocks of one batch never overlap: whoever wants to mix them seals it and begins another.
+A batch can be read back and is sealed into one log entry, so it takes effect atomically. A block
+written twice in a batch is stored once. Written and zeroed blocks of one batch never overlap. To
+mix them, the caller seals the batch and starts another.
 """
 
 from __future__ import annotations
@@ -19,23 +20,26 @@ ZERO_RUNS_MAX = RUNS_MAX - DATA_BLOCKS_MAX
 COUNT_MAX = (1 << 32) - 1
 FEW_SLOTS = 8
 ZERO_STRETCH = 16
-STRETCHES_MAX = DATA_BLOCKS_MAX // ZERO_STRETCH + 1  # that one write of a batch can have
+# Maximum zero stretches in one write to a batch.
+STRETCHES_MAX = DATA_BLOCKS_MAX // ZERO_STRETCH + 1
 _ZEROS = bytes(ZERO_STRETCH * BLOCK_BYTES)
 
 
 class Batch:
-    """At most `blocks_max` written blocks and some zeroed runs."""
+    """A batch of at most `blocks_max` written blocks, plus zeroed runs."""
 
     def __init__(self, blocks_max: int = DATA_BLOCKS_MAX) -> None:
         self.blocks_max = blocks_max
-        self.slots: dict[int, int] = {}  # block -> where in `data`, in blocks; in order of both
+        # Maps each block to its slot in `data`, in slot order.
+        self.slots: dict[int, int] = {}
         self.zeros: list[tuple[int, int]] = []
         self._data = bytearray()
-        self._kept: list[memoryview] = []  # writes as they came; they follow `_data`
+        # Uncopied write buffers, which logically follow `_data`.
+        self._kept: list[memoryview] = []
 
     @property
     def data(self) -> bytearray:
-        """The written blocks, each in its slot."""
+        """The written blocks, in slot order."""
         if self._kept:
             for part in self._kept:
                 self._data += part
@@ -43,30 +47,30 @@ class Batch:
         return self._data
 
     def followed_by(self, footer: bytes) -> bytes:
-        """The written blocks and a footer: of a stream this is the only copy."""
+        """Return the written blocks plus a footer. Sequential writes are copied only here."""
         return b"".join((self._data, *self._kept, footer))
 
     @property
     def empty(self) -> bool:
-        """Nothing was put in."""
+        """Whether the batch has no written or zeroed blocks."""
         return not self.slots and not self.zeros
 
     @property
     def full(self) -> bool:
-        """No further block fits."""
+        """Whether the batch has no capacity for another block."""
         return len(self.slots) >= self.blocks_max
 
     def room(self, block: int, count: int) -> bool:
-        """`write` may be called with this run."""
+        """Return True if `write` may be called with this run."""
         if any(block < low + size and low < block + count for low, size in self.zeros):
             return False
         if len(self.slots) + count <= self.blocks_max:
             return True
-        known = sum(one in self.slots for one in range(block, block + count))
-        return len(self.slots) + count - known <= self.blocks_max
+        overwritten = sum(number in self.slots for number in range(block, block + count))
+        return len(self.slots) + count - overwritten <= self.blocks_max
 
     def write(self, block: int, data: memoryview) -> None:
-        """Take whole blocks for which there is room. Nobody changes `data` afterwards."""
+        """Add whole blocks that fit in the batch. `data` must not change afterwards."""
         count = len(data) // BLOCK_BYTES
         slots = self.slots
         if slots.keys().isdisjoint(range(block, block + count)):
@@ -83,15 +87,15 @@ class Batch:
             self.data[slot * BLOCK_BYTES : (slot + 1) * BLOCK_BYTES] = piece
 
     def room_for_zeros(self, block: int, count: int) -> bool:
-        """`zero` may be called with this run."""
+        """Return True if `zero` may be called with this run."""
         if len(self.zeros) + STRETCHES_MAX > ZERO_RUNS_MAX or count > COUNT_MAX:
             return False
         if count <= len(self.slots):
             return self.slots.keys().isdisjoint(range(block, block + count))
-        return not any(block <= one < block + count for one in self.slots)
+        return not any(block <= number < block + count for number in self.slots)
 
     def zero(self, block: int, count: int) -> None:
-        """Take a run to be made zero."""
+        """Add a run of blocks to be zeroed."""
         if self.zeros and self.zeros[-1][0] + self.zeros[-1][1] == block:
             low, size = self.zeros[-1]
             if size + count <= COUNT_MAX:
@@ -100,13 +104,14 @@ class Batch:
         self.zeros.append((block, count))
 
     def zeroed(self, block: int) -> bool:
-        """The batch makes this block zero."""
+        """Return True if the batch zeroes this block."""
         return any(low <= block < low + size for low, size in self.zeros)
 
     def runs(self) -> list[Written]:
-        """What the entry will say."""
+        """Return the runs that the log entry will record."""
         written: list[Written] = []
-        if len(self.slots) <= FEW_SLOTS:  # calls of numpy cost more than these
+        # For a few slots, a plain loop is faster than numpy.
+        if len(self.slots) <= FEW_SLOTS:
             for block, slot in self.slots.items():
                 if written and sum(written[-1][:2]) == block:
                     first, length, offset = written[-1][:3]
@@ -120,64 +125,65 @@ class Batch:
         return written + [Written(low, size, HOLE) for low, size in self.zeros]
 
     def entry(self, branch: str, sequence: int, time_us: int, size: int) -> Entry:
-        """The entry that it becomes."""
+        """Build the log entry for this batch."""
         blocks = len(self.slots)
         return Entry(DATA, branch, sequence, time_us, size, blocks, self.runs())
 
 
 def _worth_keeping(data: memoryview) -> bool:
-    """It is long, and most of the buffer that stays with it."""
+    """Return True if `data` is long and covers most of the buffer that it pins."""
     return len(data) >= ZERO_STRETCH * BLOCK_BYTES and 2 * len(data) >= memoryview(data.obj).nbytes
 
 
 def cut_zeros(block: int, data: memoryview) -> list[tuple[int, int, bool]]:
-    """(block, blocks, zero) of whole blocks: stretches of ZERO_STRETCH blocks, aligned, that are all zeros.
+    """Split whole blocks into (block, count, is_zero) runs.
 
-    They need not be stored. Looking costs next to nothing: a stretch with data is known by its first bytes.
+    Zero runs consist of aligned all-zero stretches of ZERO_STRETCH blocks, which need not be
+    stored. The check is cheap, because a stretch with data usually differs in its first bytes.
     """
-    found: list[tuple[int, int, bool]] = []
+    stretches: list[tuple[int, int, bool]] = []
     at, end = block, block + len(data) // BLOCK_BYTES
     while at < end:
         upto = min(end, (at // ZERO_STRETCH + 1) * ZERO_STRETCH)
         part = data[(at - block) * BLOCK_BYTES : (upto - block) * BLOCK_BYTES]
         zero = upto - at == ZERO_STRETCH and part == _ZEROS
-        if found and found[-1][2] == zero:
-            found[-1] = (found[-1][0], found[-1][1] + upto - at, zero)
+        if stretches and stretches[-1][2] == zero:
+            stretches[-1] = (stretches[-1][0], stretches[-1][1] + upto - at, zero)
         else:
-            found.append((at, upto - at, zero))
+            stretches.append((at, upto - at, zero))
         at = upto
-    return found
+    return stretches
 
 
 def overlay(
     batches: Sequence[Batch], block: int, count: int, target: memoryview
 ) -> list[tuple[int, int]]:
-    """Copy into `target` what the batches (oldest first) have of a run; returns the runs they do not have.
+    """Copy a run's batched blocks into `target`, and return the runs not found.
 
-    `target` is all zeros before.
+    `batches` is ordered oldest first. `target` must initially be all zeros.
     """
-    touching = [one for one in reversed(batches) if touches(one, block, count)]
+    touching = [candidate for candidate in reversed(batches) if touches(candidate, block, count)]
     if not touching:
         return [(block, count)]
     missing: list[tuple[int, int]] = []
-    for one in range(block, block + count):
-        if _copy(touching, one, target, (one - block) * BLOCK_BYTES):
+    for number in range(block, block + count):
+        if _copy(touching, number, target, (number - block) * BLOCK_BYTES):
             continue
-        if missing and missing[-1][0] + missing[-1][1] == one:
+        if missing and missing[-1][0] + missing[-1][1] == number:
             missing[-1] = (missing[-1][0], missing[-1][1] + 1)
         else:
-            missing.append((one, 1))
+            missing.append((number, 1))
     return missing
 
 
 def touches(batch: Batch, block: int, count: int) -> bool:
-    """The batch has something of a run."""
+    """Return True if the batch writes or zeroes any block of the run."""
     if any(block < low + size and low < block + count for low, size in batch.zeros):
         return True
     slots = batch.slots
     if count <= len(slots):
         return not slots.keys().isdisjoint(range(block, block + count))
-    return any(block <= one < block + count for one in slots)
+    return any(block <= number < block + count for number in slots)
 
 
 def _copy(newest_first: Sequence[Batch], block: int, target: memoryview, at: int) -> bool:

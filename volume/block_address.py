@@ -1,8 +1,9 @@
-"""Where a block of a volume lies: one number for object and offset. Pure.
+"""Block addresses, which pack a log object and an offset into one integer. Pure.
 
-A place is `object number << 10 | offset`, the offset counted in blocks from the start of the object's data. Object
-numbers are the log's sequence numbers and begin at 1, so place 0 means: never written. The offset HOLE
-means that the log entry of that number made the block zero. Arrays of places are numpy's uint64.
+An address (`place`) is `object number << 10 | offset`, with the offset in blocks from the start of
+the object's data. Object numbers are log sequence numbers starting at 1, so address 0 means never
+written. The offset HOLE means that this log entry zeroed the block. Address arrays are numpy
+uint64.
 """
 
 from __future__ import annotations
@@ -14,20 +15,22 @@ import numpy as np
 from numpy.typing import NDArray
 
 Places = NDArray[np.uint64]
-Group = list[tuple[int, int]]  # blocks of one object in order: place, position in what is wanted
+# Blocks of one object in order, as (address, position in the request).
+Group = list[tuple[int, int]]
 
 OFFSET_BITS = 10
 HOLE = (1 << OFFSET_BITS) - 1
-DATA_BLOCKS_MAX = 1008  # of one log object: with the longest footer it still is one stripe
+# Per log object, so that it fits in one stripe even with the longest footer.
+DATA_BLOCKS_MAX = 1008
 NEVER = 0
 
-GAP_BLOCKS = 8  # read along with what lies on both sides
+GAP_BLOCKS = 8  # Gaps up to this size are read along with their neighbours.
 
 assert DATA_BLOCKS_MAX + GAP_BLOCKS < HOLE
 
 
 class Run(NamedTuple):
-    """`length` blocks from `block` on that lie one after the other (or are all holes) from `place` on."""
+    """`length` blocks from `block` on, stored contiguously at `place` or all holes."""
 
     block: int
     length: int
@@ -35,38 +38,38 @@ class Run(NamedTuple):
 
     @property
     def object_number(self) -> int:
-        """The log entry that wrote it; 0 when nobody did."""
+        """The log entry that wrote the run, or 0 if it was never written."""
         return self.place >> OFFSET_BITS
 
     @property
     def offset(self) -> int:
-        """First block of it in the data of its object."""
+        """Offset of the run in its object's data, in blocks."""
         return self.place & HOLE
 
     @property
     def data(self) -> bool:
-        """Something is stored."""
+        """Whether the run holds stored data."""
         return holds_data(self.place)
 
 
 def place_of(object_number: int, offset: int) -> int:
-    """The place of a block of an object."""
+    """Return the address of the block at `offset` in a log object."""
     return object_number << OFFSET_BITS | offset
 
 
-def holds_data(place: int) -> bool:
-    """Neither a hole nor never written."""
-    return place != NEVER and place & HOLE != HOLE
+def holds_data(address: int) -> bool:
+    """Return True if the address is neither a hole nor unwritten."""
+    return address != NEVER and address & HOLE != HOLE
 
 
 def data_mask(places: Places) -> NDArray[np.bool_]:
-    """Which of them hold data."""
+    """Return a mask of the addresses that hold data."""
     mask: NDArray[np.bool_] = (places != NEVER) & (places & np.uint64(HOLE) != HOLE)
     return mask
 
 
 def runs_of(first: int, places: Places) -> list[Run]:
-    """Blocks from `first` on as runs."""
+    """Group the addresses of consecutive blocks, starting at `first`, into runs."""
     count = len(places)
     if count <= 1:
         return [Run(first, 1, int(places[0]))] if count else []
@@ -77,19 +80,22 @@ def runs_of(first: int, places: Places) -> list[Run]:
 
 
 def run_count(places: Places) -> int:
-    """Runs that blocks make, every hole and each block that nobody wrote counted as one."""
+    """Count the runs, treating each hole and each unwritten block as its own run."""
     return 1 + int(np.count_nonzero(places[1:] != places[:-1] + np.uint64(1)))
 
 
 def groups_of(places: Places) -> list[Group]:
-    """What is stored of some blocks, by object. What lies close together is one: a few blocks more cost less than a call."""
+    """Group stored blocks by object and proximity, one group per read.
+
+    Reading a few extra blocks is cheaper than another call.
+    """
     groups: list[Group] = []
     end = 0
-    for place, position in sorted(zip(places.tolist(), range(len(places)), strict=True)):
-        if not holds_data(place):
+    for address, position in sorted(zip(places.tolist(), range(len(places)), strict=True)):
+        if not holds_data(address):
             continue
-        if place > end + GAP_BLOCKS:
+        if address > end + GAP_BLOCKS:
             groups.append([])
-        groups[-1].append((place, position))
-        end = place + 1
+        groups[-1].append((address, position))
+        end = address + 1
     return groups

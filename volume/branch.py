@@ -1,7 +1,7 @@
-"""Which volume and branch an entry of a log belongs to. Pure.
+"""The branch table, which maps log entries to their volume and branch. Pure.
 
-Sequence numbers go on through take-overs and clones, so a number alone names an entry: the row of the table with the
-largest first number at or below it says in which volume and on which branch it is.
+Sequence numbers continue across takeovers and clones, so a number alone identifies an entry. The
+entry belongs to the row with the largest first number at or below it.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ from core.errors import Bug
 
 
 class Row(msgspec.Struct, array_like=True, frozen=True):
-    """From entry `first` on the log is in `volume` on `branch`."""
+    """A branch table row: entries from `first` on are in `volume` on `branch`."""
 
     first: int
     volume: str
@@ -24,7 +24,7 @@ class Row(msgspec.Struct, array_like=True, frozen=True):
 
 
 class BranchTable:
-    """Rows by their first number."""
+    """The rows of a log's branches, ordered by first sequence number."""
 
     def __init__(self, rows: Sequence[Row]) -> None:
         self._rows = list(rows)
@@ -34,48 +34,51 @@ class BranchTable:
 
     @property
     def rows(self) -> tuple[Row, ...]:
-        """All of them."""
+        """All rows, in order."""
         return tuple(self._rows)
 
     @property
     def last(self) -> Row:
-        """Where the log goes on."""
+        """The row of the branch on which the log continues."""
         return self._rows[-1]
 
     def row(self, sequence: int) -> Row:
-        """Where an entry is."""
+        """Return the row that contains an entry."""
         at = bisect_right(self._firsts, sequence) - 1
         if at < 0:
             raise Bug("BadBranches", f"entry {sequence} is before the log")
         return self._rows[at]
 
     def end_of(self, sequence: int) -> int | None:
-        """The last number of the row of an entry; None for the row that is still growing."""
+        """Return the last sequence number in an entry's row, or None for the last row."""
         at = bisect_right(self._firsts, sequence)
         return self._firsts[at] - 1 if at < len(self._firsts) else None
 
     def holds(self, name: str) -> bool:
-        """The entry of this name came before the END of its branch, which is the last of the row. False for a branch that goes on."""
+        """Return True if the named entry precedes the END entry of its branch.
+
+        END is the last entry of a row. The result is False for a branch that is still open.
+        """
         return any(
             entry_name(row, row.first) <= name < entry_name(row, after.first - 1)
             for row, after in pairwise(self._rows)
         )
 
     def until(self, position: int) -> tuple[Row, ...]:
-        """Rows that entries up to a position are in."""
+        """Return the rows that contain entries up to `position`."""
         return tuple(row for row in self._rows if row.first <= position)
 
     def extended(self, row: Row) -> BranchTable:
-        """Another branch follows. An empty last branch gives way."""
-        kept = [one for one in self._rows if one.first < row.first]
-        return BranchTable([*kept, row])
+        """Return the table with a new branch appended, replacing an empty last branch."""
+        earlier = [existing for existing in self._rows if existing.first < row.first]
+        return BranchTable([*earlier, row])
 
 
 def entry_name(row: Row, sequence: int) -> str:
-    """Name of the object of an entry inside its volume."""
+    """Return the object name of a log entry, relative to its volume."""
     return f"log/{row.branch}/{sequence:012x}"
 
 
 def branch_prefix(branch: str) -> str:
-    """What the names of all entries of a branch begin with."""
+    """Return the common name prefix of a branch's entries."""
     return f"log/{branch}/"

@@ -1,8 +1,12 @@
-"""Checkpoint objects: leaves of a map with a root at the end, or the footers of entries. Pure.
+"""Encoding of checkpoint objects. Pure.
 
-A *base* has the leaves that changed since the base before it, then a root that says where every leaf of the map is, in
-which object. A *delta* has the footers of the entries since the checkpoint before it: little for writes that are
-scattered thinly. Trailer of both: length and checksum of the root (of a delta: everything before it).
+- A *base* holds the map leaves that changed since the previous base, followed by a root that gives
+  the object and position of every leaf.
+- A *delta* holds the footers of the entries since the previous checkpoint. It stays small for
+  thinly scattered writes.
+
+Both end in a trailer with a length and checksum. These cover the root of a base, or the whole
+contents of a delta.
 """
 
 from __future__ import annotations
@@ -27,7 +31,7 @@ LEAF_ROW = np.dtype([("leaf", "<u4"), ("part", "<u4"), ("start", "<u8"), ("lengt
 
 
 class LeafAddress(NamedTuple):
-    """Where a leaf is stored."""
+    """The location of a stored leaf."""
 
     part: Part
     start: int
@@ -35,31 +39,31 @@ class LeafAddress(NamedTuple):
 
 
 class Root(msgspec.Struct, array_like=True, frozen=True):
-    """What a base says beside its leaves."""
+    """The root of a base checkpoint: its metadata and leaf locations."""
 
     position: int
     size: int
     time_us: int
     leaf_blocks: int
     parts: tuple[Part, ...]
-    leaves: bytes  # rows of LEAF_ROW
+    leaves: bytes  # Packed LEAF_ROW rows.
     ledger: bytes
 
     def places(self) -> dict[int, LeafAddress]:
-        """Where every leaf is. Raises Corrupt."""
+        """Return the location of every leaf, or raise Corrupt if the root is invalid."""
         if len(self.leaves) % LEAF_ROW.itemsize:
             raise _bad("has half a row")
         rows: NDArray[np.void] = np.frombuffer(self.leaves, LEAF_ROW)
-        found = {}
+        locations = {}
         for leaf, part, start, length in rows.tolist():
             if part >= len(self.parts):
                 raise _bad("names a part that it does not have")
-            found[leaf] = LeafAddress(self.parts[part], start, length)
-        return found
+            locations[leaf] = LeafAddress(self.parts[part], start, length)
+        return locations
 
 
 def pack_places(places: Mapping[int, LeafAddress]) -> tuple[tuple[Part, ...], bytes]:
-    """Parts, and rows that refer to them by number."""
+    """Pack leaf locations as a tuple of parts and rows that index into it."""
     numbers: dict[Part, int] = {}
     rows = [
         (leaf, numbers.setdefault(at.part, len(numbers)), at.start, at.length)
@@ -69,13 +73,17 @@ def pack_places(places: Mapping[int, LeafAddress]) -> tuple[tuple[Part, ...], by
 
 
 def encode_root(root: Root) -> bytes:
-    """Root and trailer: the end of a base."""
+    """Encode the root and trailer that end a base checkpoint."""
     raw = msgspec.msgpack.encode(root)
     return raw + _TRAILER.pack(BASE, len(raw), xxhash.xxh3_64_intdigest(raw))
 
 
 def root_bytes(tail: bytes | memoryview) -> int:
-    """Length of the root with its trailer that ends here. Raises Corrupt("BadCheckpoint")."""
+    """Return the combined length of the root and trailer at the end of `tail`.
+
+    Raises:
+        Corrupt: The trailer is invalid (BadCheckpoint).
+    """
     if len(tail) < _TRAILER.size:
         raise _bad("is cut short")
     magic, length, _ = _TRAILER.unpack_from(tail, len(tail) - _TRAILER.size)
@@ -88,7 +96,7 @@ _decoder = msgspec.msgpack.Decoder(Root)
 
 
 def decode_root(tail: bytes | memoryview) -> Root:
-    """Raises Corrupt("BadCheckpoint")."""
+    """Decode the root at the end of `tail`, or raise Corrupt("BadCheckpoint")."""
     raw = _verified(tail, BASE)
     try:
         return _decoder.decode(raw)
@@ -96,25 +104,29 @@ def decode_root(tail: bytes | memoryview) -> Root:
         raise _bad(f"does not decode: {error}") from None
 
 
-def _verified(tail: bytes | memoryview, wanted: bytes) -> bytes:
+def _verified(tail: bytes | memoryview, expected_magic: bytes) -> bytes:
     if len(tail) < _TRAILER.size:
         raise _bad("is cut short")
     magic, length, digest = _TRAILER.unpack_from(tail, len(tail) - _TRAILER.size)
     end = len(tail) - _TRAILER.size
     raw = bytes(tail[max(0, end - length) : end])
-    if magic != wanted or len(raw) != length or xxhash.xxh3_64_intdigest(raw) != digest:
+    if magic != expected_magic or len(raw) != length or xxhash.xxh3_64_intdigest(raw) != digest:
         raise _bad("does not verify")
     return raw
 
 
 def encode_delta(footers: Sequence[bytes]) -> bytes:
-    """All of a delta, of the footers of its entries."""
+    """Encode a delta checkpoint from the footers of its entries."""
     raw = b"".join(struct.pack("<I", len(footer)) + footer for footer in footers)
     return raw + _TRAILER.pack(DELTA, len(raw), xxhash.xxh3_64_intdigest(raw))
 
 
 def decode_delta(raw: bytes | memoryview) -> Iterator[Entry]:
-    """Its entries. Raises Corrupt("BadCheckpoint" | "BadEntry")."""
+    """Yield the entries of a delta checkpoint.
+
+    Raises:
+        Corrupt: The delta (BadCheckpoint) or one of its entries (BadEntry) is invalid.
+    """
     body = _verified(raw, DELTA)
     at = 0
     while at < len(body):
@@ -127,5 +139,5 @@ def decode_delta(raw: bytes | memoryview) -> Iterator[Entry]:
         at += 4 + length
 
 
-def _bad(what: str) -> Corrupt:
-    return Corrupt("BadCheckpoint", f"a checkpoint {what}")
+def _bad(problem: str) -> Corrupt:
+    return Corrupt("BadCheckpoint", f"a checkpoint {problem}")

@@ -1,4 +1,4 @@
-"""Writes checkpoints of one log: knows what the last one consists of, and what a further one must add."""
+"""Writer of a log's checkpoints, which tracks the contents of the latest one."""
 
 from __future__ import annotations
 
@@ -12,12 +12,13 @@ from volume.state import Checkpoint, Part
 MAP_PREFIX = "map/"
 MARK = "map"
 LEAF_BYTES_FOR_RUN = (
-    64  # leaves are written for up to so many bytes for each run that need not be replayed
+    # A base is written if its leaves cost at most this many bytes per run that it saves replaying.
+    64
 )
 
 
 class Checkpointer:
-    """Of one attachment, or of a volume that is being made over."""
+    """Checkpoint writer for one attachment, or for a volume being rewritten."""
 
     def __init__(
         self, site: VolumeContext, volume: str, recovered: Recovered, checkpoint: Checkpoint
@@ -27,13 +28,15 @@ class Checkpointer:
         self._progress: Progress = recovered.progress
         self._leaves = dict(recovered.leaves)
         self._base_runs = recovered.base_runs
-        self._tail = [encode_footer(entry) for entry in recovered.tail]  # of the last delta
+        # Footers in the last delta.
+        self._tail = [encode_footer(entry) for entry in recovered.tail]
         self.last = checkpoint
 
     async def store(self, fresh: list[Entry], *, base: bool = False) -> Checkpoint:
-        """A checkpoint after these entries, which follow the last one; it is durable and nothing names it.
+        """Store a checkpoint that covers `fresh`, the entries since the last one.
 
-        When it fails, the map's leaves count as changed as before.
+        The checkpoint is durable, but nothing references it yet. On failure, the map's leaves stay
+        dirty.
         """
         dirty = set(self._progress.map.dirty)
         try:
@@ -47,7 +50,7 @@ class Checkpointer:
         return self.last
 
     def _base_due(self, fresh: list[Entry]) -> bool:
-        """A base is worth its bytes: it is short, or too much would have to be replayed without it."""
+        """Return True if a base is cheap, or recovery would replay too much without it."""
         if not fresh:
             return False
         tuning, extents = self._site.tuning, self._progress.map
@@ -58,15 +61,18 @@ class Checkpointer:
         return runs > limit or many or leaf_bytes <= LEAF_BYTES_FOR_RUN * runs
 
     def _part(self, position: int) -> Part:
-        """A fresh name."""
+        """Return a new, unique part name."""
         mark = self._site.env.random_bytes(4).hex()
         return Part(self._volume, f"{MAP_PREFIX}{position:012x}-{mark}")
 
     async def _store_base(self) -> Checkpoint:
-        """Leaves that changed, and a root over all of them."""
+        """Store the changed leaves and a root that indexes all leaves."""
         progress, extents = self._progress, self._progress.map
         extents.coarsen()
-        if len({place.part for place in self._leaves.values()}) >= self._site.tuning.parts_max // 2:
+        if (
+            len({address.part for address in self._leaves.values()})
+            >= self._site.tuning.parts_max // 2
+        ):
             extents.dirty = set(extents.leaves)
         part = self._part(progress.position)
         places, raws, at = dict(self._leaves), [], 0
@@ -75,18 +81,18 @@ class Checkpointer:
             places[number] = LeafAddress(part, at, len(raw))
             raws.append(raw)
             at += len(raw)
-        named, rows = pack_places(places)
+        leaf_parts, rows = pack_places(places)
         position, size, time_us = progress.position, progress.size, progress.time_us
         ledger = progress.ledger.encode()
-        root = Root(position, size, time_us, extents.leaf_blocks, named, rows, ledger)
+        root = Root(position, size, time_us, extents.leaf_blocks, leaf_parts, rows, ledger)
         extents.dirty = set()
         body = b"".join((*raws, encode_root(root)))
         await self._site.objects.add(part.volume, part.name, body, MARK)
         self._leaves, self._base_runs, self._tail = places, 0, []
-        return Checkpoint(position, time_us, part, (), tuple({*named, part}))
+        return Checkpoint(position, time_us, part, (), tuple({*leaf_parts, part}))
 
     async def _store_delta(self, fresh: list[Entry]) -> Checkpoint:
-        """Footers since the last checkpoint; a short delta before is taken up into it."""
+        """Store the footers since the last checkpoint, absorbing a short previous delta."""
         old, tail = self.last, list(self._tail)
         deltas = list(old.deltas)
         if deltas and sum(map(len, tail)) < self._site.tuning.delta_bytes:
@@ -100,5 +106,9 @@ class Checkpointer:
         self._base_runs += sum(len(entry.runs) for entry in fresh)
         self._tail = tail
         deltas.append(part)
-        kept = [one for one in old.parts if one not in old.deltas or one in deltas]
-        return Checkpoint(position, fresh[-1].time_us, old.base, tuple(deltas), (*kept, part))
+        remaining_parts = [
+            old_part for old_part in old.parts if old_part not in old.deltas or old_part in deltas
+        ]
+        return Checkpoint(
+            position, fresh[-1].time_us, old.base, tuple(deltas), (*remaining_parts, part)
+        )

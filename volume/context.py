@@ -1,4 +1,4 @@
-"""What every part of the library works with."""
+"""Shared dependencies of the volume library."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from volume.tuning import Tuning
 
 
 class VolumeContext(NamedTuple):
-    """Objects and how to read them, states, keys, clock and chance, limits."""
+    """The environment, object access, volume states, keys and tuning limits."""
 
     env: Env
     objects: Objects
@@ -24,5 +24,5 @@ class VolumeContext(NamedTuple):
 
 
 def site_of(env: Env, objects: Objects, keys: KeyStore, tuning: Tuning) -> VolumeContext:
-    """Put together."""
+    """Build a VolumeContext."""
     return VolumeContext(env, objects, Recovery(objects, tuning), States(objects), keys, tuning)

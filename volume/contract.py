@@ -1,19 +1,19 @@
-"""Volumes as services see them: one protocol, implemented on the object store and by a model in memory.
+"""The volume protocol, implemented on the object store and by an in-memory model.
 
-Promises (design guarantee G6): after any crash a volume equals some point in its write order at or after
-the last completed `flush`; an attachment that a later one has replaced can never write again. Whoever attaches, reverts or deletes
-`after` a writer that `describe` has named does nothing to what anybody else has written since, however late it is (Overtaken). A
-snapshot is a position in a volume's log, a clone begins at one, and neither copies a byte.
+Guarantees (G6): after a crash, a volume equals some point in its write order at or after the last
+completed `flush`. A replaced attachment can never write again. An attach, revert or delete with
+`after` (a writer from `describe`) raises Overtaken rather than affect a later writer. A snapshot is
+a log position and a clone starts at one, so neither copies data.
 
-Offsets, lengths and sizes are bytes. Ids are opaque text of at most 64 characters from [A-Za-z0-9_-], chosen by
-the caller; every verb with an id is idempotent, so a caller that does not know what became of one
-repeats it. Errors (core.errors): NotFound("NoSuchVolume" | "NoSuchSnapshot"), Conflict("VolumeExists" with another
-size or source, "HasSnapshots", "SnapshotExists", "Shrink"), Refused("BadId" | "BadSize" | "OutOfRange" | "ReadOnly"),
-Fenced once another attachment has taken over, Full, Unavailable.
+Offsets, lengths and sizes are in bytes. The caller chooses IDs, of at most 64 characters from
+[A-Za-z0-9_-]. Every operation with an ID is idempotent and can be repeated after an unknown
+outcome. The errors are NotFound (NoSuchVolume, NoSuchSnapshot), Conflict (VolumeExists with another
+size or source, HasSnapshots, SnapshotExists, Shrink), Refused (BadId, BadSize, OutOfRange,
+ReadOnly), Fenced, Full and Unavailable.
 
-Several services keep volumes here, each through a library of its own name (`for_service`). A volume belongs to the service that
-made it; to the others it is not there, whatever they call it, but for one way across: with `of`, a service describes, reads or
-clones a *snapshot* of another's volume.
+A volume belongs to the service that created it (`for_service`) and is invisible to others. The
+exception is `of`, which lets a service describe, read or clone a *snapshot* of another service's
+volume.
 """
 
 from __future__ import annotations
@@ -27,26 +27,29 @@ import msgspec
 from core.errors import Refused, Unavailable
 
 SIZE_MAX = 16 << 40  # 16 TiB
-BLOCK_BYTES = 4096  # smaller writes are possible and cost a read
-BLOCK_STORAGE, IMAGES = "block-storage", "images"  # services that keep volumes
+BLOCK_BYTES = 4096  # Smaller writes are possible but cost a read.
+BLOCK_STORAGE, IMAGES = "block-storage", "images"  # Services that store volumes.
 
 
 class Fenced(Refused):
-    """Another attachment has taken over; nothing of this one's can be written any more."""
+    """Error raised once another attachment has taken over and writes are rejected."""
 
     def __init__(self, volume_id: str) -> None:
         super().__init__("Fenced", f"volume {volume_id} has been attached elsewhere since")
 
 
 class Overtaken(Unavailable):
-    """Another attachment, revert or removal came after the writer that the caller knew of: look again whether that is right."""
+    """Error raised when the volume has a later writer than the caller expected.
+
+    Another attachment, revert or deletion intervened, so the caller must check the state again.
+    """
 
     def __init__(self, volume_id: str) -> None:
         super().__init__("Overtaken", f"volume {volume_id} has had another writer since")
 
 
 class Extent(NamedTuple):
-    """A run of a volume. `data` is False where it reads as zeros and nothing is stored."""
+    """A byte range of a volume. `data` is False for a hole, which reads as zeros."""
 
     offset: int
     length: int
@@ -54,7 +57,7 @@ class Extent(NamedTuple):
 
 
 class SnapshotInfo(msgspec.Struct, frozen=True):
-    """A remembered position. `size`: of the volume at that time."""
+    """A snapshot: a saved log position and the volume's `size` at that time."""
 
     id: str
     position: int
@@ -63,9 +66,12 @@ class SnapshotInfo(msgspec.Struct, frozen=True):
 
 
 class VolumeInfo(msgspec.Struct, frozen=True):
-    """A volume. `position`: end of its log, as far as it was known when its state was last written.
+    """Description of a volume.
 
-    `stored_bytes`: of its own log objects, what it shares with its parent not counted. `owner`: whom it was last attached or reverted for.
+    Attributes:
+        position: The end of the log as known when the state was last written.
+        stored_bytes: Size of its own log objects, excluding data shared with its parent.
+        owner: The owner of the last attach or revert.
     """
 
     id: str
@@ -74,140 +80,160 @@ class VolumeInfo(msgspec.Struct, frozen=True):
     position: int
     stored_bytes: int = 0
     policy: str = ""
-    parent: str | None = None  # volume id of which it is a clone that has not been flattened
+    parent: str | None = None  # Source volume ID of a clone that has not been flattened.
     encrypted: bool = False
-    retention_s: int = 0  # how far back `view` can look
+    retention_s: int = 0  # How far back in time `view` can read.
     snapshots: tuple[SnapshotInfo, ...] = ()
     owner: str = ""
-    writer: str = ""  # another one after each attachment and revert
-    service: str = ""  # that made it, if that is known
+    writer: str = ""  # Changes with each attach and revert.
+    service: str = ""  # The service that created the volume, if known.
 
 
 class Taken(IntEnum):
-    """What has become of a write that would not wait."""
+    """Result of a non-blocking write."""
 
-    NO = 0  # nothing: `write` is the way
+    NO = 0  # Not accepted. The caller must use `write`.
     YES = 1
-    TOLD_LATER = 2  # the client is answered by `told`
+    TOLD_LATER = 2  # Accepted. The callback will signal when to reply to the client.
 
 
 Told = Callable[[bool], None]
-Mark = int  # a journal's own measure of where it is
+Mark = int  # A position in a journal, in the journal's own units.
 
 
 class Journal(Protocol):
-    """What is told of an attachment's changes, in their order, and of the entries of the log that they become."""
+    """Observer of an attachment's changes, in order, and of their log entries."""
 
     def change(self, offset: int, length: int, data: bytes | memoryview | None) -> Mark:
-        """Bytes, or zeros (None), take effect. Returns where the journal is then."""
+        """Record a write, or zeroing if `data` is None; return the new journal position."""
         ...
 
     def sent(self, entry: str, mark: Mark) -> None:
-        """An entry of this name will have all changes up to a mark; it may be stored from now on."""
+        """Record that the named entry, about to be stored, covers changes up to `mark`."""
         ...
 
 
 class Disk(Protocol):
-    """An attached volume, or a read-only view of a position of one.
+    """An attached volume, or a read-only view of one at a log position.
 
-    Reads see every write that returned before they began; writes under way at the same time that overlap take
-    effect in either order.
+    Reads see every write that returned before they began. Overlapping concurrent writes take effect
+    in either order.
     """
 
     @property
     def size(self) -> int:
-        """Bytes."""
+        """Size in bytes."""
         ...
 
     @property
     def read_only(self) -> bool:
-        """Writes are refused."""
+        """Whether writes are rejected."""
         ...
 
     async def read(self, offset: int, length: int) -> bytes | memoryview:
-        """Exactly these bytes. Raises Refused("OutOfRange"), Unavailable, Corrupt."""
-        ...
+        """Read exactly `length` bytes at `offset`.
 
-    async def write(self, offset: int, data: bytes | memoryview, *, durable: bool = False) -> None:
-        """Take bytes; they survive a crash after the next `flush`, or on return when `durable`.
-
-        Waits while too much is buffered. `data` may be kept for a while, so nobody changes it afterwards.
-        Raises Refused, Fenced, Full, Unavailable.
+        Raises:
+            Refused: The range is outside the volume (OutOfRange).
+            Unavailable: The store does not respond.
+            Corrupt: The stored data is damaged.
         """
         ...
 
-    def take(self, offset: int, data: bytes | memoryview, told: Told) -> Taken:
-        """`write` a little at once, if nobody has to wait for that. Raises as that does.
+    async def write(self, offset: int, data: bytes | memoryview, *, durable: bool = False) -> None:
+        """Write bytes, which become durable at the next `flush` or, if `durable`, on return.
 
-        When a client flushes after every single write, it had best hear of one when that is durable, so that its flush has
-        nothing left to wait for. `told` is called then, or when there is trouble, with whether it is durable, and all that was
-        taken before it. If it is not, `check` says whether it ever can be.
+        The call waits while too much data is buffered. `data` may be retained, so the caller must
+        not modify it afterwards. The possible errors are Refused, Fenced, Full and Unavailable.
+        """
+        ...
+
+    def take(self, offset: int, data: bytes | memoryview, on_done: Told) -> Taken:
+        """Accept a small write without blocking, if possible.
+
+        The errors are those of `write`.
+
+        If a client flushes after every write, it is best to acknowledge each write only when it is
+        durable, so that the flush need not wait. In that case `on_done` is called on durability or
+        on failure. Its argument is True if this write and all earlier ones are durable. After
+        False, `check` shows whether the failure is permanent.
         """
         ...
 
     def check(self) -> None:
-        """Raises what has ended this attachment, as soon as it knows: Fenced, or whatever keeps it from writing for good."""
+        """Raise the error that permanently ended this attachment, such as Fenced, if any."""
         ...
 
     async def zero(
         self, offset: int, length: int, *, durable: bool = False, allocate: bool = False
     ) -> None:
-        """Make a run read as zeros and give back its space (or keep it allocated)."""
+        """Zero a range and release its space, unless `allocate` is set."""
         ...
 
     async def flush(self) -> int:
-        """Make everything that was written before durable; returns the position of the log. Raises Fenced."""
+        """Make all earlier writes durable and return the log position.
+
+        Raises:
+            Fenced: Another attachment has taken over.
+        """
         ...
 
     def flushed(self) -> bool:
-        """`flush` has nothing to wait for, and need not be called. Raises as that does."""
+        """Return True if `flush` has nothing to wait for. The errors are those of `flush`."""
         ...
 
     def is_hole(self, offset: int, length: int) -> bool:
-        """It reads as zeros, because nothing is stored there; False also when that cannot be told at once.
+        """Return True if the range is known, without waiting, to be a hole.
 
-        Raises Refused("OutOfRange").
+        Raises:
+            Refused: The range is outside the volume (OutOfRange).
         """
         ...
 
     async def extents(self, offset: int, length: int) -> list[Extent]:
-        """What is data and what is a hole, in order, without gaps."""
+        """Return the data and hole extents that cover a range, in order."""
         ...
 
     async def changed(self, since: int, offset: int, length: int) -> list[Extent]:
-        """The same cut, `data` where something was written or zeroed after position `since`."""
+        """Return a range's extents, with `data` set where changed after position `since`.
+
+        Zeroing counts as a change.
+        """
         ...
 
     async def resize(self, size: int) -> None:
-        """Grow while attached. Raises Conflict("Shrink")."""
+        """Grow the attached volume. A smaller size raises Conflict("Shrink")."""
         ...
 
     async def close(self) -> None:
-        """Flush and let go; a read-only view just lets go."""
+        """Flush and release the volume. A read-only view has nothing to flush."""
         ...
 
 
 class Attachment(Disk, Protocol):
-    """The only writer of a volume, until the next one. Once it has ended, reads are refused as writes are."""
+    """The only writer of a volume, until the next attachment replaces it.
+
+    Once it has ended, both reads and writes are rejected.
+    """
 
     def journal_to(self, journal: Journal) -> None:
-        """Tell this of each change at the moment in which it takes effect, so in their order, before its caller goes on."""
+        """Report each change to `journal` as it takes effect, before its caller resumes."""
         ...
 
     def holds(self, entry: str) -> bool:
-        """An earlier attachment's entry of this name (`Journal.sent`) is part of the volume."""
+        """Return True if an earlier attachment's entry (`Journal.sent`) is committed."""
         ...
 
     def abandon(self) -> None:
-        """Let go at once, as a crash would."""
+        """Release the volume immediately without flushing, as a crash would."""
         ...
 
 
 class Volumes(Protocol):
-    """The volumes of a cluster that one service finds; the operator's library finds all."""
+    """The volumes visible to one service. The operator's instance sees all volumes."""
 
     def for_service(self, service: str) -> Volumes:
-        """The same library for a service: what that makes is its own, and what others made is not there for it."""
+        """Return a view that owns the volumes it creates and hides those of others."""
         ...
 
     async def create(
@@ -219,7 +245,7 @@ class Volumes(Protocol):
         encrypted: bool = False,
         retention_s: int = 0,
     ) -> VolumeInfo:
-        """An empty volume (size 0 is allowed here: it may grow)."""
+        """Create an empty volume. Size 0 is allowed, because the volume may grow."""
         ...
 
     async def clone(
@@ -232,53 +258,74 @@ class Volumes(Protocol):
         policy: str | None = None,
         of: str = "",
     ) -> VolumeInfo:
-        """A volume that begins as a snapshot of another (`of` another service); both may go or change afterwards.
+        """Create a volume from a snapshot of another, which may belong to service `of`.
 
-        What is written to it is kept under its own `policy`, or else the other's.
+        Both volumes may be changed or deleted independently afterwards. New data uses `policy`,
+        which defaults to the source's.
         """
         ...
 
     async def describe(self, volume_id: str, *, of: str = "") -> VolumeInfo:
-        """State as last written."""
+        """Return the volume's state as last written."""
         ...
 
     async def everything(self) -> list[VolumeInfo]:
-        """All volumes that the service finds, in order of their ids: one read of the store for each."""
+        """List the service's volumes in ID order. Each costs one read of the store."""
         ...
 
     async def delete(self, volume_id: str, after: str = "") -> None:
-        """Remove it, and its data once no clone needs it. Raises Conflict("HasSnapshots"), NotFound, Overtaken."""
+        """Delete a volume, and its data once no clone needs it.
+
+        Raises:
+            Conflict: The volume has snapshots (HasSnapshots).
+            NotFound: The volume does not exist.
+            Overtaken: The volume has a later writer than `after`.
+        """
         ...
 
     async def resize(self, volume_id: str, size: int) -> VolumeInfo:
-        """Grow one that is not attached (an attached one: `Disk.resize`)."""
+        """Grow a detached volume. For an attached one, use `Disk.resize`."""
         ...
 
     async def snapshot(
         self, volume_id: str, snapshot_id: str, *, time_us: int | None = None
     ) -> SnapshotInfo:
-        """Remember the end of the log, now or at a time inside the retention window. The caller flushes an attached volume first, if it can."""
+        """Snapshot the log's end, now or at a time within the retention window.
+
+        If possible, the caller should flush an attached volume first.
+        """
         ...
 
     async def drop_snapshot(self, volume_id: str, snapshot_id: str) -> None:
-        """Forget a snapshot; clones of it keep what they need. Dropping it twice is no error."""
+        """Delete a snapshot, idempotently. Its clones keep the data that they need."""
         ...
 
     async def revert(
         self, volume_id: str, snapshot_id: str, after: str = "", owner: str = ""
     ) -> None:
-        """Make a volume that is not attached read as it did at a snapshot. `owner` as of `attach`. Raises Overtaken."""
+        """Revert a detached volume to a snapshot.
+
+        `owner` is as for `attach`.
+
+        Raises:
+            Overtaken: The volume has a later writer than `after`.
+        """
         ...
 
     async def flatten(self, volume_id: str) -> None:
-        """Copy what is still shared with the parent, so that nothing of it is needed any more."""
+        """Copy all data still shared with the parent, making the volume independent."""
         ...
 
     async def attach(self, volume_id: str, owner: str, after: str = "") -> Attachment:
-        """Open for writing. Once this returns no earlier attachment writes or reads any more. Raises Overtaken.
+        """Open a volume for writing.
 
-        `owner` says for whom, and is what `VolumeInfo.owner` shows until another one attaches or reverts it. Who attaches for the
-        same owner again says that the earlier process has ended, and does not wait until it would have noticed.
+        Once this returns, no earlier attachment can write or read. `owner` identifies the client,
+        and `VolumeInfo.owner` shows it until the next attach or revert. Attaching again for the
+        same owner asserts that the earlier process has ended, so the call does not wait for it to
+        notice.
+
+        Raises:
+            Overtaken: The volume has a later writer than `after`.
         """
         ...
 
@@ -290,17 +337,18 @@ class Volumes(Protocol):
         time_us: int | None = None,
         of: str = "",
     ) -> Disk:
-        """Read-only: a snapshot, the log's end at a time inside the retention window, or its end now.
+        """Open a read-only view of a snapshot, a past time or the current log end.
 
-        `of` another service a snapshot alone.
+        `time_us` must be within the retention window. With `of`, only a snapshot may be viewed.
         """
         ...
 
     def changes(
         self, volume_id: str, from_snapshot: str | None, to_snapshot: str
     ) -> AsyncIterator[Extent]:
-        """What differs between two snapshots of one volume (None: before the first write), in order.
+        """Yield, in order, the extents that differ between two snapshots of a volume.
 
-        `data` False: it reads as zeros at the later one.
+        A `from_snapshot` of None means the empty volume. `data` is False where the later snapshot
+        reads as zeros.
         """
         ...

@@ -1,4 +1,4 @@
-"""What differs between two positions of a log, by comparing their maps."""
+"""Differences between two positions of a log, found by comparing their maps."""
 
 from __future__ import annotations
 
@@ -21,9 +21,9 @@ ENTRIES_KEPT = 256
 async def differences(
     site: VolumeContext, older: Recovered | None, newer: Recovered, size: int
 ) -> AsyncIterator[Extent]:
-    """Runs of the newer one that are not the same entry's in the older one, in order.
+    """Yield, in order, the extents that a different entry wrote in `newer`.
 
-    What the collector has only moved is no difference.
+    Data that the garbage collector only moved is not a difference.
     """
     compare = _Comparison(site, older, newer)
     last: Extent | None = None
@@ -52,8 +52,12 @@ class _Comparison:
         self._entries: dict[int, Entry] = {}
 
     def spans(self) -> list[int]:
-        """First blocks of the spans in which one of them has something."""
-        maps = [one.progress.map for one in (self._older, self._newer) if one is not None]
+        """Return the first block of each span in which either map has a leaf."""
+        maps = [
+            recovered.progress.map
+            for recovered in (self._older, self._newer)
+            if recovered is not None
+        ]
         return sorted(
             {
                 number * extents.leaf_blocks // self._step * self._step
@@ -63,33 +67,35 @@ class _Comparison:
         )
 
     async def span(self, block: int) -> AsyncIterator[tuple[int, int, bool]]:
-        """(block, blocks, data) of what differs in one span."""
+        """Yield (block, count, has_data) for each difference in one span."""
         empty = ExtentMap(self._step)
         before = empty if self._older is None else self._older.progress.map
         left = before.places(block, self._step)
         right = self._newer.progress.map.places(block, self._step)
         for low, high in spans(left != right):
             for at, length in _alike(right[low:high]):
-                place = int(right[low + at])
+                address = int(right[low + at])
                 first = block + low + at
                 old = left[low + at : low + at + length]
-                for skip, count in await self._really(first, old, place):
-                    yield first + skip, count, holds_data(place)
+                for skip, count in await self._really(first, old, address):
+                    yield first + skip, count, holds_data(address)
 
-    async def _really(self, block: int, old: Places, place: int) -> list[tuple[int, int]]:
-        """(first, length) of the blocks of a run that are not on both sides what one client's write put there."""
+    async def _really(self, block: int, old: Places, address: int) -> list[tuple[int, int]]:
+        """Return (first, length) of the parts of a run that stem from different writes."""
         length = len(old)
-        if self._older is None or not holds_data(place):
+        if self._older is None or not holds_data(address):
             return [(0, length)]
-        mine = await self._origins(self._newer, Run(block, length, place))
-        theirs: list[int] = []
+        new_origins = await self._origins(self._newer, Run(block, length, address))
+        old_origins: list[int] = []
         for run in runs_of(block, old):
-            theirs += await self._origins(self._older, run)
-        changed = np.array([one != other for one, other in zip(mine, theirs, strict=True)])
+            old_origins += await self._origins(self._older, run)
+        changed = np.array(
+            [origin != other for origin, other in zip(new_origins, old_origins, strict=True)]
+        )
         return [(low, high - low) for low, high in spans(changed)]
 
     async def _origins(self, log: Recovered, run: Run) -> list[int]:
-        """For every block of a run the entry in which a client wrote it; 0 for none."""
+        """Return the entry in which a client wrote each block of a run, or 0 for none."""
         if not run.data:
             return [0] * run.length
         number = run.object_number
@@ -97,25 +103,25 @@ class _Comparison:
             return [number] * run.length
         entry = self._entries.get(number)
         if entry is None:
-            found = await self._site.recovery.entry(log.table.row(number), number)
-            if found is None:
+            loaded = await self._site.recovery.entry(log.table.row(number), number)
+            if loaded is None:
                 return [number] * run.length
             if len(self._entries) >= ENTRIES_KEPT:
                 self._entries.clear()
-            entry = self._entries[number] = found
+            entry = self._entries[number] = loaded
         return [origin for part, origin in sorted(origins(entry, run)) for _ in range(part.length)]
 
 
 def _alike(places: Places) -> list[tuple[int, int]]:
-    """(first, length) of runs that lie in one object, or are holes, or were never written."""
-    found: list[tuple[int, int]] = []
-    for at, place in enumerate(places.tolist()):
-        if found:
-            first, length = found[-1]
+    """Return (first, length) of each contiguous run of data, holes or unwritten blocks."""
+    runs: list[tuple[int, int]] = []
+    for at, address in enumerate(places.tolist()):
+        if runs:
+            first, length = runs[-1]
             begin = int(places[first])
-            follows = place == begin + (length if holds_data(begin) else 0)
-            if follows and holds_data(place) == holds_data(begin):
-                found[-1] = (first, length + 1)
+            follows = address == begin + (length if holds_data(begin) else 0)
+            if follows and holds_data(address) == holds_data(begin):
+                runs[-1] = (first, length + 1)
                 continue
-        found.append((at, 1))
-    return found
+        runs.append((at, 1))
+    return runs

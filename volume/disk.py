@@ -1,4 +1,4 @@
-"""Disks: an attachment that writes, and a view that only reads (implement `volume.contract.Disk`)."""
+"""Implementations of `volume.contract.Disk`: attachments and read-only views."""
 
 from __future__ import annotations
 
@@ -21,18 +21,18 @@ from volume.recovery import Recovered
 from volume.state import State, grown
 from volume.writer import Writer
 
-CONFIRMED_S = 0.25  # how long a reader believes that the volume is still ours
-UNNOTICED_S = 0.3  # who takes it over waits longer than any reader believes that, on whatever clock
+CONFIRMED_S = 0.25  # How long reads may rely on the last ownership check.
+UNNOTICED_S = 0.3  # Wait after a takeover, which exceeds CONFIRMED_S on any reader's clock.
 
 
 def blocks_of(offset: int, length: int) -> tuple[int, int]:
-    """(first, number) of the blocks that a run touches."""
+    """Return (first block, block count) for the blocks that a byte range touches."""
     first = offset // BLOCK_BYTES
     return first, -(-(offset + length) // BLOCK_BYTES) - first
 
 
 def window_of(site: VolumeContext, recovered: Recovered, cipher: BlockCipher | None) -> Window:
-    """The reading side of what was recovered."""
+    """Build the read window for a recovered log."""
     tuning = site.tuning
     reader = Reader(site.objects, cache_bytes=tuning.cache_bytes, pieces_max=tuning.pieces_max)
     return Window(
@@ -45,7 +45,7 @@ def window_of(site: VolumeContext, recovered: Recovered, cipher: BlockCipher | N
 
 
 class Differences:
-    """What changed after a position, by the entries that clients wrote."""
+    """Finder of the blocks that clients changed after a log position."""
 
     def __init__(self, site: VolumeContext, window: Window, state: State) -> None:
         self._site = site
@@ -54,52 +54,52 @@ class Differences:
         self._known: dict[int, Entry] = {}
 
     async def extents(self, since: int, offset: int, length: int) -> list[Extent]:
-        """See `Disk.changed`. Inside what a revert took back, everything counts as changed."""
-        check_all = any(one.target < since <= one.end for one in self._reverts)
+        """Implement `Disk.changed`. If a revert undid `since`, everything is changed."""
+        check_all = any(revert.target < since <= revert.end for revert in self._reverts)
         first, count = blocks_of(offset, length)
-        found: list[Extent] = []
+        extents: list[Extent] = []
         for run in self._window.progress.map.runs(first, count):
             number = run.object_number
             if run.place == NEVER or number <= since:
-                _join(found, run.block, run.length, data=check_all)
+                _join(extents, run.block, run.length, data=check_all)
             elif not self._window.progress.ledger.moved(number):
-                _join(found, run.block, run.length, data=True)
+                _join(extents, run.block, run.length, data=True)
             else:
                 for block in range(run.length):
                     at = run.offset + block
                     newer = check_all or await self._origin(number, at) > since
-                    _join(found, run.block + block, 1, data=newer)
-        return cut(found, offset, length)
+                    _join(extents, run.block + block, 1, data=newer)
+        return cut(extents, offset, length)
 
     async def _origin(self, number: int, offset: int) -> int:
-        """The entry in which a client wrote what the collector has put at this place."""
+        """Return the entry in which a client wrote the block that the collector moved."""
         entry = self._known.get(number)
         if entry is None:
-            found = await self._site.recovery.entry(self._window.table.row(number), number)
-            if found is None:
+            loaded = await self._site.recovery.entry(self._window.table.row(number), number)
+            if loaded is None:
                 return number
             if len(self._known) > 256:
                 self._known.clear()
-            entry = self._known[number] = found
+            entry = self._known[number] = loaded
         for run in entry.runs:
             if run.offset <= offset < run.offset + run.length:
                 return run.origin
         return number
 
 
-def _join(found: list[Extent], block: int, count: int, *, data: bool) -> None:
-    """Add blocks to a list of runs."""
+def _join(extents: list[Extent], block: int, count: int, *, data: bool) -> None:
+    """Append blocks to a list of extents, merging with the last one if alike."""
     start, length = block * BLOCK_BYTES, count * BLOCK_BYTES
-    if found and found[-1].data == data:
-        found[-1] = found[-1]._replace(length=found[-1].length + length)
+    if extents and extents[-1].data == data:
+        extents[-1] = extents[-1]._replace(length=extents[-1].length + length)
     else:
-        found.append(Extent(start, length, data))
+        extents.append(Extent(start, length, data))
 
 
-def cut(found: list[Extent], offset: int, length: int) -> list[Extent]:
-    """Runs of whole blocks, cut to a run of bytes."""
+def cut(extents: list[Extent], offset: int, length: int) -> list[Extent]:
+    """Clip block-aligned extents to a byte range."""
     result = []
-    for extent in found:
+    for extent in extents:
         low = max(extent.offset, offset)
         high = min(extent.offset + extent.length, offset + length)
         if low < high:
@@ -108,15 +108,15 @@ def cut(found: list[Extent], offset: int, length: int) -> list[Extent]:
 
 
 def holes(window: Window, offset: int, length: int) -> list[Extent]:
-    """See `Disk.extents`."""
-    found: list[Extent] = []
+    """Return the data and hole extents of a range, as `Disk.extents` does."""
+    extents: list[Extent] = []
     for run in window.progress.map.runs(*blocks_of(offset, length)):
-        _join(found, run.block, run.length, data=run.data)
-    return cut(found, offset, length)
+        _join(extents, run.block, run.length, data=run.data)
+    return cut(extents, offset, length)
 
 
 class ViewDisk:
-    """A position of a volume, read only. `let_go` ends what keeps it readable."""
+    """A read-only view of a volume position. `release` removes the pin protecting it."""
 
     def __init__(
         self,
@@ -124,30 +124,27 @@ class ViewDisk:
         window: Window,
         state: State,
         size: int,
-        let_go: Callable[[], Awaitable[None]] | None,
+        release: Callable[[], Awaitable[None]] | None,
     ) -> None:
         self._window = window
         self._size = size
-        self._let_go = let_go
+        self._let_go = release
         self._differences = Differences(site, window, state)
 
     @property
     def size(self) -> int:
-        """See the port."""
         return self._size
 
     @property
     def read_only(self) -> bool:
-        """See the port."""
         return True
 
     @property
     def window(self) -> Window:
-        """What it reads through."""
+        """The window used for reading."""
         return self._window
 
     async def read(self, offset: int, length: int) -> bytes | memoryview:
-        """See the port."""
         check_range(self._size, offset, length)
         if not length:
             return b""
@@ -159,62 +156,52 @@ class ViewDisk:
         return bytes(memoryview(data)[skip : skip + length])
 
     async def write(self, offset: int, data: bytes | memoryview, *, durable: bool = False) -> None:
-        """See the port."""
         del offset, data, durable
         raise Refused("ReadOnly", "a view of a volume cannot be written")
 
-    def take(self, offset: int, data: bytes | memoryview, told: Told) -> Taken:
-        """See the port."""
-        del offset, data, told
+    def take(self, offset: int, data: bytes | memoryview, on_done: Told) -> Taken:
+        del offset, data, on_done
         return Taken.NO
 
     def check(self) -> None:
-        """See the port."""
+        """Do nothing, because a view cannot be fenced."""
 
     async def zero(
         self, offset: int, length: int, *, durable: bool = False, allocate: bool = False
     ) -> None:
-        """See the port."""
         del offset, length, durable, allocate
         raise Refused("ReadOnly", "a view of a volume cannot be written")
 
     async def flush(self) -> int:
-        """See the port."""
         return self._window.progress.position
 
     def flushed(self) -> bool:
-        """See the port."""
         return True
 
     def is_hole(self, offset: int, length: int) -> bool:
-        """See the port."""
         check_range(self._size, offset, length)
         return not self._window.progress.map.stores(*blocks_of(offset, length))
 
     async def extents(self, offset: int, length: int) -> list[Extent]:
-        """See the port."""
         check_range(self._size, offset, length)
         return holes(self._window, offset, length)
 
     async def changed(self, since: int, offset: int, length: int) -> list[Extent]:
-        """See the port."""
         check_range(self._size, offset, length)
         return await self._differences.extents(since, offset, length)
 
     async def resize(self, size: int) -> None:
-        """See the port."""
         del size
         raise Refused("ReadOnly", "a view of a volume cannot grow")
 
     async def close(self) -> None:
-        """See the port."""
         self._window.close()
         if self._let_go is not None:
             await self._let_go()
 
 
 class LogDisk:
-    """An attachment: the only writer of a volume, until the next one."""
+    """An attachment: the only writer of a volume, until the next one replaces it."""
 
     def __init__(
         self,
@@ -240,17 +227,15 @@ class LogDisk:
 
     @property
     def size(self) -> int:
-        """See the port."""
         return self._writer.size
 
     @property
     def read_only(self) -> bool:
-        """See the port."""
         return False
 
     @property
     def window(self) -> Window:
-        """What it reads through."""
+        """The window used for reading."""
         return self._window
 
     def _noted(self, entry: Entry) -> None:
@@ -258,11 +243,10 @@ class LogDisk:
 
     @property
     def log(self) -> Log:
-        """What it writes to."""
+        """The log used for writing."""
         return self._writer.log
 
     async def read(self, offset: int, length: int) -> bytes | memoryview:
-        """See the port."""
         self._writer.log.check()
         if asyncio.get_running_loop().time() >= self._confirmed_s + CONFIRMED_S:
             await self._confirm()
@@ -280,7 +264,10 @@ class LogDisk:
         return data[skip : skip + length]
 
     async def _confirm(self) -> None:
-        """Look whether the volume is still ours, once for all who read: a write would find out by itself."""
+        """Check that this attachment still owns the volume, once for all readers.
+
+        A write would detect a takeover without this check.
+        """
         if self._confirming is None:
             self._confirming = asyncio.get_running_loop().create_task(self._look())
             self._confirming.add_done_callback(self._looked)
@@ -291,13 +278,16 @@ class LogDisk:
         await self._check_place()
         self._confirmed_s = now_s
 
-    def _looked(self, look: asyncio.Task[None]) -> None:
+    def _looked(self, task: asyncio.Task[None]) -> None:
         self._confirming = None
-        if not look.cancelled():
-            look.exception()  # those who wait have it
+        if not task.cancelled():
+            task.exception()  # Mark the exception as retrieved. The waiters receive it.
 
     async def _check_place(self) -> None:
-        """What is not there may have been collected by a later attachment. Raises Fenced then, and from then on."""
+        """Raise Fenced, permanently, if the volume was taken over or deleted.
+
+        Missing data may have been collected by a later attachment.
+        """
         self._writer.log.check()
         try:
             state = (await self._site.states.load(self.volume_id)).state
@@ -309,7 +299,6 @@ class LogDisk:
         self._writer.log.check()
 
     async def write(self, offset: int, data: bytes | memoryview, *, durable: bool = False) -> None:
-        """See the port."""
         view = memoryview(data).cast("B")
         check_range(self.size, offset, len(view))
         self._writer.log.check()
@@ -319,38 +308,34 @@ class LogDisk:
             await self._writer.patch(offset // BLOCK_BYTES, BLOCK_BYTES - head, part)
             offset += head
         tail = len(view) % BLOCK_BYTES
-        whole = view[: len(view) - tail]
-        if whole:
-            await self._writer.put(offset // BLOCK_BYTES, whole)
+        full_blocks = view[: len(view) - tail]
+        if full_blocks:
+            await self._writer.put(offset // BLOCK_BYTES, full_blocks)
         if tail:
-            block = (offset + len(whole)) // BLOCK_BYTES
+            block = (offset + len(full_blocks)) // BLOCK_BYTES
             await self._writer.patch(block, 0, view[len(view) - tail :])
         if durable:
             await self.flush()
 
-    def take(self, offset: int, data: bytes | memoryview, told: Told) -> Taken:
-        """See the port."""
+    def take(self, offset: int, data: bytes | memoryview, on_done: Told) -> Taken:
         if offset % BLOCK_BYTES or len(data) % BLOCK_BYTES:
             return Taken.NO
         check_range(self.size, offset, len(data))
-        return self._writer.take(offset // BLOCK_BYTES, memoryview(data), told)
+        return self._writer.take(offset // BLOCK_BYTES, memoryview(data), on_done)
 
     def check(self) -> None:
-        """See the port."""
         self._writer.log.check()
 
     def journal_to(self, journal: Journal) -> None:
-        """See the port."""
         self._writer.journal = journal
 
     def holds(self, entry: str) -> bool:
-        """See the port."""
         return self._window.table.holds(entry)
 
     async def zero(
         self, offset: int, length: int, *, durable: bool = False, allocate: bool = False
     ) -> None:
-        """See the port. Nothing is ever allocated ahead, so `allocate` changes nothing."""
+        """Zero a range. Space is never preallocated, so `allocate` has no effect."""
         del allocate
         check_range(self.size, offset, length)
         self._writer.log.check()
@@ -370,15 +355,12 @@ class LogDisk:
             await self.flush()
 
     async def flush(self) -> int:
-        """See the port."""
         return await self._writer.flush()
 
     def flushed(self) -> bool:
-        """See the port."""
         return self._writer.flushed()
 
     def is_hole(self, offset: int, length: int) -> bool:
-        """See the port."""
         check_range(self.size, offset, length)
         first, count = blocks_of(offset, length)
         return not (
@@ -386,24 +368,23 @@ class LogDisk:
         )
 
     async def extents(self, offset: int, length: int) -> list[Extent]:
-        """See the port. What is gathered is flushed first."""
+        """Flush buffered writes, then return the data and hole extents."""
         check_range(self.size, offset, length)
         await self._settle()
         return holes(self._window, offset, length)
 
     async def changed(self, since: int, offset: int, length: int) -> list[Extent]:
-        """See the port. What is gathered is flushed first."""
+        """Flush buffered writes, then return the changed extents."""
         check_range(self.size, offset, length)
         await self._settle()
         return await self._differences.extents(since, offset, length)
 
     async def _settle(self) -> None:
-        """Have the map say what was written before."""
+        """Flush, and wait until the map reflects all earlier writes."""
         await self.flush()
         self._writer.log.catch_up()
 
     async def resize(self, size: int) -> None:
-        """See the port."""
         check_size(size)
         if size < self.size:
             raise Conflict("Shrink", f"volume {self.volume_id} has {self.size} bytes already")
@@ -412,15 +393,14 @@ class LogDisk:
         self._writer.size = max(self._writer.size, size)
 
     async def hold(self) -> None:
-        """Let nothing more become durable until `release`: for a cut over several volumes."""
+        """Stop writes from becoming durable until `release`, for a group snapshot."""
         await self._writer.hold()
 
     def release(self) -> None:
-        """Go on after `hold`."""
+        """Resume after `hold`."""
         self._writer.release()
 
     async def close(self) -> None:
-        """See the port."""
         if self._closed:
             return
         try:
@@ -431,7 +411,6 @@ class LogDisk:
             self.abandon()
 
     def abandon(self) -> None:
-        """See the port."""
         self._closed = True
         self.upkeep.cancel()
         self._writer.close()

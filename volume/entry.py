@@ -1,9 +1,13 @@
-"""Log entries: data blocks, then a footer that says what they are. Pure.
+"""Encoding of log entries: data blocks, a footer and a trailer. Pure.
 
-Body = blocks, footer, trailer. The trailer (length and checksum of the footer) ends the object, so that the tail of an
-object is enough for recovery. Kinds: DATA (runs that were written or zeroed), MOVE (runs that the collector copied: each
-counts only where the map still names its source), END (the log goes on under another branch).
-All numbers are little-endian; docs/internals/volumes-engine.md has the layout.
+The trailer (length and checksum of the footer) ends the object, so recovery needs only the object's
+tail. All numbers are little-endian, and docs/internals/volumes-engine.md has the layout. There are three
+kinds of entry:
+
+- DATA: runs that were written or zeroed.
+- MOVE: runs that the garbage collector copied. Each applies only where the map still points to its
+  source.
+- END: the log continues on another branch.
 """
 
 from __future__ import annotations
@@ -21,7 +25,7 @@ from volume.contract import BLOCK_BYTES, SIZE_MAX
 DATA, MOVE, END = 1, 2, 3
 MAGIC = b"RSVE"
 VERSION = 1
-BRANCH_BYTES = 16  # hexadecimal digits
+BRANCH_BYTES = 16  # Hexadecimal digits.
 RUNS_MAX = 2048
 BLOCKS_MAX = SIZE_MAX // BLOCK_BYTES
 SEQUENCE_MAX = (1 << 48) - 1
@@ -34,9 +38,10 @@ FOOTER_BYTES_MAX = _HEAD.size + RUNS_MAX * _MOVE.size + BRANCH_BYTES + _TRAILER.
 
 
 class Written(NamedTuple):
-    """A run of an entry. `offset`: its first block in the entry's data, or HOLE.
+    """A run in a log entry.
 
-    Of a MOVE also the place it was copied from, and the number of the entry that a client once wrote.
+    `offset` is its first block in the entry's data, or HOLE. In a MOVE, `source` is the address
+    that it was copied from, and `origin` is the entry in which a client wrote it.
     """
 
     block: int
@@ -47,7 +52,10 @@ class Written(NamedTuple):
 
 
 class Entry(NamedTuple):
-    """What a footer says. `size`: of the volume, in bytes; `blocks`: of data in front of the footer."""
+    """The contents of a footer.
+
+    `size` is the volume size in bytes, and `blocks` counts the data blocks before the footer.
+    """
 
     kind: int
     branch: str
@@ -60,7 +68,7 @@ class Entry(NamedTuple):
 
 
 def encode_footer(entry: Entry) -> bytes:
-    """Footer and trailer."""
+    """Encode an entry's footer and trailer."""
     assert len(entry.runs) <= RUNS_MAX
     assert entry.blocks <= DATA_BLOCKS_MAX
     parts = [
@@ -88,7 +96,11 @@ def encode_footer(entry: Entry) -> bytes:
 
 
 def footer_bytes(tail: bytes | memoryview) -> int:
-    """How long the footer with its trailer is that ends here. Raises Corrupt."""
+    """Return the combined length of the footer and trailer at the end of `tail`.
+
+    Raises:
+        Corrupt: The trailer is truncated or invalid.
+    """
     if len(tail) < _TRAILER.size:
         raise _bad("is cut short")
     length, _ = _TRAILER.unpack_from(tail, len(tail) - _TRAILER.size)
@@ -98,9 +110,9 @@ def footer_bytes(tail: bytes | memoryview) -> int:
 
 
 def decode_footer(tail: bytes | memoryview) -> Entry:
-    """The entry whose footer ends here. Raises Corrupt("BadEntry")."""
-    whole = footer_bytes(tail)
-    footer = bytes(tail[max(0, len(tail) - whole) : len(tail) - _TRAILER.size])
+    """Decode the footer at the end of `tail`, or raise Corrupt("BadEntry")."""
+    total_bytes = footer_bytes(tail)
+    footer = bytes(tail[max(0, len(tail) - total_bytes) : len(tail) - _TRAILER.size])
     length, digest = _TRAILER.unpack_from(tail, len(tail) - _TRAILER.size)
     if len(footer) != length or xxhash.xxh3_64_intdigest(footer) != digest:
         raise _bad("does not verify")
@@ -139,10 +151,10 @@ def _branch(raw: bytes) -> str:
         text = raw.decode("ascii")
     except UnicodeDecodeError:
         raise _bad("has no branch") from None
-    if len(text) != BRANCH_BYTES or not all(one in "0123456789abcdef" for one in text):
+    if len(text) != BRANCH_BYTES or not all(char in "0123456789abcdef" for char in text):
         raise _bad("has no branch")
     return text
 
 
-def _bad(what: str) -> Corrupt:
-    return Corrupt("BadEntry", f"a log entry {what}")
+def _bad(problem: str) -> Corrupt:
+    return Corrupt("BadEntry", f"a log entry {problem}")

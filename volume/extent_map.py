@@ -1,7 +1,8 @@
-"""Which block of a volume lies where: leaves of a fixed span, made when something is written there. Pure.
+"""The map from a volume's blocks to their addresses. Pure.
 
-Promises: compact (docs/internals/volumes-engine.md has the figures), exact, and quick for one block. A run that is zeroed where
-nothing was ever written leaves no trace: it reads as zeros either way.
+It consists of fixed-span leaves, each created on the first write to its span. The map is compact
+(figures in docs/internals/volumes-engine.md), exact, and fast for single blocks. Zeroing a range that was
+never written records nothing, because it already reads as zeros.
 """
 
 from __future__ import annotations
@@ -14,11 +15,11 @@ from volume.block_address import NEVER, OFFSET_BITS, Places, Run, data_mask, hol
 from volume.leaf import Displaced, Leaf, count_objects
 
 LEAF_BLOCKS = 16_384  # 64 MiB
-LEAVES_COUNTED = 512  # at once
+LEAVES_COUNTED = 512  # Leaves counted in one batch.
 
 
 class ExtentMap:
-    """The map of one volume. `dirty` has the leaves that changed since it was last emptied."""
+    """The block map of one volume. `dirty` holds the leaves changed since its reset."""
 
     def __init__(self, leaf_blocks: int = LEAF_BLOCKS) -> None:
         self.leaf_blocks = leaf_blocks
@@ -27,16 +28,16 @@ class ExtentMap:
 
     @property
     def memory_bytes(self) -> int:
-        """What the numbers of all leaves take; an object costs some 250 bytes beside them."""
+        """Bytes used by the leaves' arrays, excluding about 250 bytes per leaf object."""
         return sum(leaf.memory_bytes for leaf in self.leaves.values())
 
     def place(self, block: int) -> int:
-        """Of one block."""
+        """Return the address of one block."""
         leaf = self.leaves.get(block // self.leaf_blocks)
         return NEVER if leaf is None else leaf.place(block % self.leaf_blocks)
 
     def places(self, block: int, count: int) -> Places:
-        """Of a short run, one number a block."""
+        """Return the address of each block of a short run."""
         parts = [
             np.zeros(number, np.uint64) if leaf is None else leaf.places(low, low + number)
             for leaf, low, number, _ in self._cut(block, count)
@@ -44,8 +45,8 @@ class ExtentMap:
         return parts[0] if len(parts) == 1 else np.concatenate(parts)
 
     def stores(self, block: int, count: int) -> bool:
-        """Some of a run holds data."""
-        if count == 1:  # calls of numpy cost more than all of a small read
+        """Return True if any block of the run holds data."""
+        if count == 1:  # A numpy call costs more than a whole small read.
             return holds_data(self.place(block))
         return any(
             leaf is not None and bool(data_mask(leaf.places(low, low + size)).any())
@@ -53,7 +54,7 @@ class ExtentMap:
         )
 
     def _cut(self, block: int, count: int) -> Iterator[tuple[Leaf | None, int, int, int]]:
-        """(leaf, first block in it, blocks, number of the leaf) covering a run."""
+        """Yield (leaf, first block in it, block count, leaf number) to cover a run."""
         end = block + count
         while block < end:
             number, low = divmod(block, self.leaf_blocks)
@@ -62,27 +63,27 @@ class ExtentMap:
             block += size
 
     def runs(self, block: int, count: int) -> Iterator[Run]:
-        """The same as runs, in order, neighbours of one kind joined; one leaf's worth at a time."""
+        """Yield the merged runs of a range in order, expanding one leaf at a time."""
         last: Run | None = None
         for leaf, low, size, number in self._cut_known(block, count):
             first = number * self.leaf_blocks + low
             if leaf is None:
-                found = [Run(first, size, NEVER)]
+                leaf_runs = [Run(first, size, NEVER)]
             elif size == 1:
-                found = [Run(first, 1, leaf.place(low))]
+                leaf_runs = [Run(first, 1, leaf.place(low))]
             else:
-                found = runs_of(first, leaf.places(low, low + size))
-            if last is not None and _follows(last, found[0]):
-                found[0] = last._replace(length=last.length + found[0].length)
+                leaf_runs = runs_of(first, leaf.places(low, low + size))
+            if last is not None and _follows(last, leaf_runs[0]):
+                leaf_runs[0] = last._replace(length=last.length + leaf_runs[0].length)
             elif last is not None:
                 yield last
-            last = found.pop()
-            yield from found
+            last = leaf_runs.pop()
+            yield from leaf_runs
         if last is not None:
             yield last
 
     def _cut_known(self, block: int, count: int) -> Iterator[tuple[Leaf | None, int, int, int]]:
-        """As `_cut`, but with spans without leaves joined when there are fewer leaves than spans."""
+        """Act like `_cut`, but merge leafless spans if spans outnumber the leaves."""
         if count // self.leaf_blocks <= len(self.leaves) + 1:
             yield from self._cut(block, count)
             return
@@ -100,57 +101,57 @@ class ExtentMap:
         if at < end:
             yield None, at % self.leaf_blocks, end - at, at // self.leaf_blocks
 
-    def assign(self, block: int, count: int, place: int) -> Displaced:
-        """A run now lies at `place` and after it (a hole: everywhere); says what it displaced."""
+    def assign(self, block: int, count: int, address: int) -> Displaced:
+        """Map a run to consecutive addresses or to a hole; return the displaced blocks."""
         if count == 1:
-            return self._assign_one(block, place)
+            return self._assign_one(block, address)
         displaced: Displaced = {}
-        cut = self._cut if holds_data(place) else self._cut_known
+        cut = self._cut if holds_data(address) else self._cut_known
         for leaf, low, size, number in list(cut(block, count)):
             if leaf is None:
-                if holds_data(place):
-                    self._begin(number, low, size, place).assign(low, size, place)
+                if holds_data(address):
+                    self._begin(number, low, size, address).assign(low, size, address)
             else:
                 count_objects(leaf.places(low, low + size), 1, displaced)
-                whole = size == self.leaf_blocks and not holds_data(place)
-                kept = self._begin(number, low, size, place) if whole else leaf
-                kept.assign(low, size, place)
+                clears_leaf = size == self.leaf_blocks and not holds_data(address)
+                target_leaf = self._begin(number, low, size, address) if clears_leaf else leaf
+                target_leaf.assign(low, size, address)
                 self.dirty.add(number)
-            if holds_data(place):
-                place += size
+            if holds_data(address):
+                address += size
         return displaced
 
-    def _begin(self, number: int, low: int, size: int, place: int) -> Leaf:
-        leaf = self.leaves[number] = Leaf.suited(self.leaf_blocks, low, size, place)
+    def _begin(self, number: int, low: int, size: int, address: int) -> Leaf:
+        leaf = self.leaves[number] = Leaf.suited(self.leaf_blocks, low, size, address)
         self.dirty.add(number)
         return leaf
 
-    def _assign_one(self, block: int, place: int) -> Displaced:
+    def _assign_one(self, block: int, address: int) -> Displaced:
         number, low = divmod(block, self.leaf_blocks)
         leaf = self.leaves.get(number)
         if leaf is None:
-            if holds_data(place):
-                self._begin(number, low, 1, place).assign(low, 1, place)
+            if holds_data(address):
+                self._begin(number, low, 1, address).assign(low, 1, address)
             return {}
         old = leaf.place(low)
-        leaf.assign(low, 1, place)
+        leaf.assign(low, 1, address)
         self.dirty.add(number)
         return {old >> OFFSET_BITS: 1} if holds_data(old) else {}
 
     def live(self) -> Displaced:
-        """Blocks of every object that the map names."""
+        """Return the number of mapped blocks of each log object."""
         counts: Displaced = {}
         leaves = list(self.leaves.values())
         for low in range(0, len(leaves), LEAVES_COUNTED):
             by_granule: dict[int, list[Places]] = {}
             for leaf in leaves[low : low + LEAVES_COUNTED]:
                 by_granule.setdefault(leaf.granule, []).append(leaf.granule_places())
-            for granule, found in by_granule.items():
-                count_objects(np.concatenate(found), granule, counts)
+            for granule, arrays in by_granule.items():
+                count_objects(np.concatenate(arrays), granule, counts)
         return counts
 
     def coarsen(self) -> None:
-        """Compact the leaves that changed."""
+        """Compact the dirty leaves."""
         for number in self.dirty:
             self.leaves[number].coarsen()
 

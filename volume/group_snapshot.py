@@ -1,8 +1,8 @@
-"""Snapshots of several volumes at one instant.
+"""Consistent snapshots of several volumes at one instant.
 
-All ends are read, then all are read again: if none has moved, there was an instant between at which every volume was
-there, and exactly these positions are pinned. So a member that has its pin has a right one; a set that is
-not complete, because somebody died over it, is taken back and made anew.
+All log ends are read twice. If none has moved, there was an instant at which every volume was at
+that position, and exactly these positions are pinned. Any pin that exists is therefore correct. A
+set left incomplete by a crash is removed and created again.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ Load = Callable[[str], Awaitable[State]]
 
 
 class Member(NamedTuple):
-    """A volume, and what its snapshot shall be called."""
+    """A volume and the ID of its snapshot."""
 
     volume: str
     snapshot: str
@@ -33,20 +33,29 @@ class _Seen(NamedTuple):
 
 
 async def cut(site: VolumeContext, members: Sequence[Member], load: Load) -> list[Pin]:
-    """The pins, in order. Raises UnknownOutcome when writers leave no such instant: hold them."""
+    """Snapshot all members at one instant and return their pins in order.
+
+    Raises:
+        UnknownOutcome: Continuous writes leave no such instant. Hold the writers and retry.
+    """
     for _ in range(TRIES):
-        pins = [(await load(one.volume)).pin(SNAPSHOT, one.snapshot) for one in members]
+        pins = [(await load(member.volume)).pin(SNAPSHOT, member.snapshot) for member in members]
         if all(pins):
             return [pin for pin in pins if pin is not None]
-        for one, pin in zip(members, pins, strict=True):
+        for member, pin in zip(members, pins, strict=True):
             if pin is not None:
-                await _drop(site, one)
-        before = [await _see(site, one, load) for one in members]
-        after = [await _see(site, one, load) for one in members]
-        if [one.end.position for one in before] != [one.end.position for one in after]:
+                await _drop(site, member)
+        before = [await _see(site, member, load) for member in members]
+        after = [await _see(site, member, load) for member in members]
+        if [observation.end.position for observation in before] != [
+            observation.end.position for observation in after
+        ]:
             continue
         try:
-            return [await _pin(site, one, seen) for one, seen in zip(members, after, strict=True)]
+            return [
+                await _pin(site, member, observation)
+                for member, observation in zip(members, after, strict=True)
+            ]
         except Conflict:
             continue
     raise UnknownOutcome("Contended", "the volumes of the group keep being written")
@@ -63,17 +72,17 @@ async def _drop(site: VolumeContext, member: Member) -> None:
     )
 
 
-async def _pin(site: VolumeContext, member: Member, seen: _Seen) -> Pin:
-    """Keep exactly the end that was seen. Raises Conflict("Passed") when that is not certain any more."""
-    old, end = seen
+async def _pin(site: VolumeContext, member: Member, observation: _Seen) -> Pin:
+    """Pin exactly the observed log end, or raise Conflict("Passed") if unsafe now."""
+    old, end = observation
     now_us = site.env.wall_us()
 
     def change(state: State) -> State:
-        there = state.pin(SNAPSHOT, member.snapshot)
-        if there is not None and there.position == end.position:
+        existing = state.pin(SNAPSHOT, member.snapshot)
+        if existing is not None and existing.position == end.position:
             return state
         same = (state.newest, state.horizon, state.rows) == (old.newest, old.horizon, old.rows)
-        if there is not None or not same or state.deleted:
+        if existing is not None or not same or state.deleted:
             raise Conflict("Passed", f"volume {member.volume} has gone on")
         pin = Pin(SNAPSHOT, member.snapshot, end.position, state.size, now_us, state.newest)
         return changed(with_pin(state, pin), rows=end.table.rows)

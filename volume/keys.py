@@ -1,8 +1,11 @@
-"""Keys of encrypted volumes: one interface, and objects that are wrapped by keys of the installation.
+"""Storage of the keys of encrypted volumes.
 
-A key has users (volume ids: a volume and its clones share one) and is destroyed with the last of them, which makes
-what was encrypted unreadable. `StoreKeys` keeps them beside the volumes, wrapped with AES-256-GCM and bound to their ids; what
-unwraps them is in `DATA/keys/volume` of every node, readable by its owner alone, and never on the store.
+A key has users, which are the IDs of a volume and its clones. The key is destroyed with its last
+user, which makes the encrypted data unreadable.
+
+`StoreKeys` stores keys next to the volumes, wrapped with AES-256-GCM and bound to their IDs. The
+wrapping keys are in `DATA/keys/volume` on every node, readable only by the file owner, and are
+never put on the store.
 """
 
 from __future__ import annotations
@@ -25,27 +28,32 @@ from volume.objects import Objects
 
 _DOMAIN = b"ringstack volume 1/"
 _ID = re.compile(r"[0-9a-f]{32}\Z")
-ROOM = ".keys"  # no volume can have this name
+ROOM = ".keys"  # Not a valid volume name, so it cannot collide.
 MARK = "key"
 
 
 class KeyStore(Protocol):
-    """Where keys of volumes are."""
+    """Interface of a store for volume keys."""
 
     async def make(self, key_id: str, user: str) -> None:
-        """A new random key with its first user; one that exists gets the user."""
+        """Create a random key for `user`, or add the user if the key already exists."""
         ...
 
     async def get(self, key_id: str) -> bytes:
-        """The key, 64 bytes. Raises NotFound("NoSuchKey"), Corrupt."""
+        """Return the 64-byte key.
+
+        Raises:
+            NotFound: The key does not exist (NoSuchKey).
+            Corrupt: The stored key fails verification.
+        """
         ...
 
     async def share(self, key_id: str, user: str) -> None:
-        """Another user. Raises NotFound("NoSuchKey")."""
+        """Add a user to a key, or raise NotFound("NoSuchKey")."""
         ...
 
     async def release(self, key_id: str, user: str) -> None:
-        """A user less; the last one takes the key along. Unknown ones are no error."""
+        """Remove a user, and destroy the key with its last one. Unknown IDs are ignored."""
         ...
 
 
@@ -55,47 +63,43 @@ class _Held(msgspec.Struct, frozen=True):
 
 
 class MemoryKeys:
-    """For tests and simulations."""
+    """In-memory key store for tests and simulations."""
 
     def __init__(self, env: Env) -> None:
         self._env = env
         self._keys: dict[str, _Held] = {}
 
     async def make(self, key_id: str, user: str) -> None:
-        """See the protocol."""
         if key_id not in self._keys:
             self._keys[key_id] = _Held(self._env.random_bytes(KEY_BYTES), frozenset())
         await self.share(key_id, user)
 
     async def get(self, key_id: str) -> bytes:
-        """See the protocol."""
         return self._held(key_id).key
 
     def _held(self, key_id: str) -> _Held:
-        found = self._keys.get(key_id)
-        if found is None:
+        record = self._keys.get(key_id)
+        if record is None:
             raise _absent(key_id)
-        return found
+        return record
 
     async def share(self, key_id: str, user: str) -> None:
-        """See the protocol."""
-        held = self._held(key_id)
-        self._keys[key_id] = _Held(held.key, held.users | {user})
+        record = self._held(key_id)
+        self._keys[key_id] = _Held(record.key, record.users | {user})
 
     async def release(self, key_id: str, user: str) -> None:
-        """See the protocol."""
-        held = self._keys.get(key_id)
-        if held is None:
+        record = self._keys.get(key_id)
+        if record is None:
             return
-        users = held.users - {user}
+        users = record.users - {user}
         if users:
-            self._keys[key_id] = _Held(held.key, users)
+            self._keys[key_id] = _Held(record.key, users)
         else:
             del self._keys[key_id]
 
 
 class StoreKeys:
-    """Wrapped keys on the object store, so that every node can open every volume."""
+    """Key store of wrapped keys on the object store, accessible from every node."""
 
     def __init__(self, env: Env, objects: Objects, directory: Path) -> None:
         keys.create(directory, env)
@@ -105,15 +109,20 @@ class StoreKeys:
         self._keyring.load()
 
     async def _load(self, key_id: str) -> tuple[_Held, str]:
-        """A key that has users, and the tag of its object. Raises NotFound("NoSuchKey"), Corrupt."""
+        """Return a key that has users, and the tag of its object.
+
+        Raises:
+            NotFound: The key does not exist (NoSuchKey).
+            Corrupt: The stored key fails verification.
+        """
         try:
             piece = await self._objects.find(ROOM, _checked(key_id))
         except NotFound:
             raise _absent(key_id) from None
-        held = self._opened(key_id, bytes(piece.inline or b""))
-        if not held.users:
+        record = self._opened(key_id, bytes(piece.inline or b""))
+        if not record.users:
             raise _absent(key_id)
-        return held, piece.tag
+        return record, piece.tag
 
     def _opened(self, key_id: str, sealed: bytes) -> _Held:
         mark, rest = sealed[:PRINT_BYTES], sealed[PRINT_BYTES:]
@@ -128,7 +137,7 @@ class StoreKeys:
         except (InvalidTag, msgspec.MsgspecError, ValueError):
             raise Corrupt("BadKey", f"key {key_id} does not verify") from None
 
-    def _sealed(self, key_id: str, held: _Held) -> bytes:
+    def _sealed(self, key_id: str, record: _Held) -> bytes:
         self._keyring.reload_if_changed()
         key = self._keyring.primary
         assert key is not None
@@ -136,31 +145,27 @@ class StoreKeys:
         return (
             key.print
             + nonce
-            + key.cipher.encrypt(nonce, msgspec.msgpack.encode(held), _bound(key_id))
+            + key.cipher.encrypt(nonce, msgspec.msgpack.encode(record), _bound(key_id))
         )
 
     async def make(self, key_id: str, user: str) -> None:
-        """See the protocol."""
-        held = _Held(self._env.random_bytes(KEY_BYTES), frozenset({user}))
-        sealed = self._sealed(_checked(key_id), held)
+        record = _Held(self._env.random_bytes(KEY_BYTES), frozenset({user}))
+        sealed = self._sealed(_checked(key_id), record)
         try:
             await self._objects.add(ROOM, key_id, sealed, MARK)
-        except NotFound:  # the first key of all
+        except NotFound:  # This is the first key, so its container does not exist yet.
             await self._objects.make(ROOM, None)
             await self.make(key_id, user)
         except PreconditionFailed:
             await self.share(key_id, user)
 
     async def get(self, key_id: str) -> bytes:
-        """See the protocol."""
         return (await self._load(key_id))[0].key
 
     async def share(self, key_id: str, user: str) -> None:
-        """See the protocol."""
         await self._change(key_id, lambda users: users | {user})
 
     async def release(self, key_id: str, user: str) -> None:
-        """See the protocol."""
         try:
             left = await self._change(key_id, lambda users: users - {user})
         except NotFound:
@@ -171,13 +176,16 @@ class StoreKeys:
     async def _change(
         self, key_id: str, change: Callable[[frozenset[str]], frozenset[str]]
     ) -> frozenset[str]:
-        """Other users. A key that loses its last one is overwritten, so that nobody can share it any more."""
+        """Update a key's users.
+
+        A key that loses its last user is overwritten, so that it cannot be shared again.
+        """
         while True:
-            held, tag = await self._load(key_id)
-            users = change(held.users)
-            wanted = _Held(held.key if users else b"", users)
+            record, tag = await self._load(key_id)
+            users = change(record.users)
+            updated = _Held(record.key if users else b"", users)
             try:
-                await self._objects.swap(ROOM, key_id, self._sealed(key_id, wanted), tag)
+                await self._objects.swap(ROOM, key_id, self._sealed(key_id, updated), tag)
             except PreconditionFailed:
                 continue
             return users

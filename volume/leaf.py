@@ -1,8 +1,11 @@
-"""The map of a fixed span of a volume: as coarse and as narrow as what it holds allows. Pure.
+"""A leaf of the block map, stored as compactly as its contents allow. Pure.
 
-A leaf keeps one number for each granule (a power of two of blocks whose places follow each other). Four bytes are
-enough while its objects lie within 4 million of each other: then places are kept relative to a base.
-A write that does not fit the granule splits the leaf, `coarsen` joins what has become regular again.
+A leaf covers a fixed span and keeps one number per granule, which is a power-of-two count of blocks
+with consecutive addresses. Four bytes per number suffice while its object numbers are within 4
+million of each other, using addresses relative to a base.
+
+A write that is not aligned to the granule refines the leaf. `coarsen` merges granules that have
+become regular again.
 """
 
 from __future__ import annotations
@@ -14,45 +17,46 @@ import numpy as np
 from core.errors import Corrupt
 from volume.block_address import HOLE, NEVER, OFFSET_BITS, Places, data_mask, holds_data
 
-_HEAD = struct.Struct("<IBxxxQ")  # granule, bytes of a number, base
-NARROW_SPAN = 1 << (32 - OFFSET_BITS)  # objects that a narrow leaf can tell apart
+_HEAD = struct.Struct("<IBxxxQ")  # Granule, bytes per number, base.
+# Range of object numbers that a four-byte leaf can represent.
+NARROW_SPAN = 1 << (32 - OFFSET_BITS)
 DATA_GRANULE_MAX = 512
 
 Values = np.ndarray[tuple[int], np.dtype[np.uint32 | np.uint64]]
-Displaced = dict[int, int]  # object number -> blocks of it
+Displaced = dict[int, int]  # Block count by object number.
 
 
 def low_bit(number: int) -> int:
-    """The largest power of two that divides it; 0 for 0."""
+    """Return the largest power of two that divides `number`, or 0 for 0."""
     return number & -number
 
 
 class Leaf:
-    """Places of `blocks` blocks."""
+    """The addresses of `blocks` consecutive blocks."""
 
     __slots__ = ("base", "blocks", "granule", "values")
 
     def __init__(self, blocks: int, granule: int, base: int) -> None:
         self.blocks = blocks
         self.granule = granule
-        self.base = base  # a place: what is subtracted from every number but NEVER
+        self.base = base  # Address subtracted from every stored value except NEVER.
         self.values: Values = np.zeros(blocks // granule, dtype=np.uint32)
 
     @staticmethod
-    def suited(blocks: int, low: int, count: int, place: int) -> Leaf:
-        """An empty one that takes this run without being split."""
+    def suited(blocks: int, low: int, count: int, address: int) -> Leaf:
+        """Create an empty leaf that can take this run without being refined."""
         granule = min(low_bit(low | count | blocks), blocks)
-        if holds_data(place):
+        if holds_data(address):
             granule = min(granule, DATA_GRANULE_MAX)
-        return Leaf(blocks, granule, max(0, (place >> OFFSET_BITS) - 1) << OFFSET_BITS)
+        return Leaf(blocks, granule, max(0, (address >> OFFSET_BITS) - 1) << OFFSET_BITS)
 
     @property
     def memory_bytes(self) -> int:
-        """What its numbers take."""
+        """Bytes used by the array of addresses."""
         return self.values.nbytes
 
     def place(self, index: int) -> int:
-        """Of one block."""
+        """Return the address of one block."""
         value = int(self.values[index // self.granule])
         if value == NEVER:
             return NEVER
@@ -60,7 +64,7 @@ class Leaf:
         return value + index % self.granule if value & HOLE != HOLE else value
 
     def places(self, low: int, high: int) -> Places:
-        """Of blocks [low, high)."""
+        """Return the addresses of blocks [low, high)."""
         granule = self.granule
         first = low // granule
         values = self.values[first : -(-high // granule)].astype(np.uint64)
@@ -73,34 +77,34 @@ class Leaf:
         return spread[low - first * granule : high - first * granule]
 
     def granule_places(self) -> Places:
-        """Of the first block of every granule."""
+        """Return the address of the first block of every granule."""
         values = self.values.astype(np.uint64)
         values[values != NEVER] += np.uint64(self.base)
         return values
 
-    def assign(self, low: int, count: int, place: int) -> None:
-        """Blocks from `low` on lie at `place` and after it, or are all holes of one entry."""
-        self._admit(place)
+    def assign(self, low: int, count: int, address: int) -> None:
+        """Map `count` blocks from `low` to consecutive addresses, or to one entry's hole."""
+        self._admit(address)
         granule = self.granule
         if granule > 1 and (low | count) & (granule - 1):
             self._refine(low_bit(low | count | granule))
             granule = self.granule
         first, number = low // granule, count // granule
-        value = place - self.base
+        value = address - self.base
         if number == 1:
             self.values[first] = value
-        elif holds_data(place):
+        elif holds_data(address):
             self.values[first : first + number] = np.arange(
                 value, value + count, granule, dtype=np.uint64
             )
         else:
             self.values[first : first + number] = value
 
-    def _admit(self, place: int) -> None:
-        """Widen when the place cannot be told relative to the base."""
+    def _admit(self, address: int) -> None:
+        """Widen to eight-byte values if the address is out of range of the base."""
         if self.values.dtype == np.uint64:
             return
-        distance = (place >> OFFSET_BITS) - (self.base >> OFFSET_BITS)
+        distance = (address >> OFFSET_BITS) - (self.base >> OFFSET_BITS)
         if not 0 < distance < NARROW_SPAN:
             wide = self.values.astype(np.uint64)
             wide[wide != NEVER] += np.uint64(self.base)
@@ -116,7 +120,7 @@ class Leaf:
         self.granule = granule
 
     def coarsen(self) -> None:
-        """Take the coarsest granule and the narrowest numbers that still say the same."""
+        """Switch to the coarsest granule and narrowest values that lose nothing."""
         while self.granule < self.blocks and self._joins():
             self.values = np.ascontiguousarray(self.values[::2])
             self.granule *= 2
@@ -132,20 +136,20 @@ class Leaf:
         return bool(np.all((right == left + steps) & (data_mask(right) == data_mask(left))))
 
     def _narrow(self) -> None:
-        known = self.values[self.values != NEVER]
-        if not len(known):
+        written = self.values[self.values != NEVER]
+        if not len(written):
             self.values, self.base = self.values.astype(np.uint32), 0
             return
-        base = (int(known.min()) >> OFFSET_BITS) - 1
-        if (int(known.max()) >> OFFSET_BITS) - base < NARROW_SPAN:
+        base = (int(written.min()) >> OFFSET_BITS) - 1
+        if (int(written.max()) >> OFFSET_BITS) - base < NARROW_SPAN:
             narrow = self.values.astype(np.uint64)
             narrow[narrow != NEVER] -= np.uint64(base << OFFSET_BITS)
             self.values, self.base = narrow.astype(np.uint32), base << OFFSET_BITS
 
-    # -- on disk -------------------------------------------------------------------------------
+    # -- Serialisation ----------------------------------------------------------------------------
 
     def encode(self) -> bytes:
-        """Little-endian: head, then the numbers."""
+        """Encode the leaf as a header followed by its values, all little-endian."""
         width = self.values.dtype.itemsize
         kind = "<u4" if width == 4 else "<u8"
         head = _HEAD.pack(self.granule, width, self.base)
@@ -153,7 +157,7 @@ class Leaf:
 
     @staticmethod
     def decode(blocks: int, raw: bytes | memoryview) -> Leaf:
-        """Raises Corrupt("BadLeaf")."""
+        """Decode a leaf of `blocks` blocks, or raise Corrupt("BadLeaf")."""
         if len(raw) < _HEAD.size:
             raise Corrupt("BadLeaf", "a leaf of a map is cut short")
         granule, width, base = _HEAD.unpack_from(raw)
@@ -169,7 +173,7 @@ class Leaf:
 
 
 def count_objects(places: Places, granule: int, counts: Displaced) -> None:
-    """Add the blocks of each object that is named; every number stands for `granule` of them."""
+    """Add each object's block count to `counts`, with `granule` blocks per address."""
     objects = places[data_mask(places)] >> np.uint64(OFFSET_BITS)
     if not len(objects):
         return

@@ -1,9 +1,11 @@
-"""The end of a log: entries on their way, a few at a time, committed in order.
+"""Appending to a log, with a few entries in flight and in-order commits.
 
-Promises: an entry counts as committed when it and every entry before it are in the store under this branch. A name that
-is taken by somebody else's END means that a later attachment has closed the branch: everything waiting is then fenced,
-for good. Trouble of the store is waited out; whoever waits for an entry meanwhile is told after a while. Anything unexpected ends the
-log: its next attachment begins with what is stored.
+An entry is committed when it and every earlier entry are stored on this branch. If another
+attachment's END already occupies an entry's name, the branch is closed, and all pending entries are
+permanently fenced.
+
+Store failures are retried, and waiters receive an error after a timeout. Any unexpected error ends
+the log, and the next attachment resumes from the stored entries.
 """
 
 from __future__ import annotations
@@ -39,45 +41,46 @@ MOMENT_S = 0.01
 
 
 class Payload(Protocol):
-    """What wants to become an entry."""
+    """Content that will become a log entry."""
 
     def load(self, branch: str, sequence: int) -> tuple[Entry, bytes]:
-        """The entry and the whole object, once its number is known."""
+        """Return the entry and the full object body for the assigned sequence number."""
         ...
 
 
 class Ticket:
-    """A place in the queue. `number` is that of its entry, once it is committed."""
+    """A queued log entry. `number` is its sequence number once it is committed."""
 
     def __init__(self, cargo: Payload) -> None:
         self.cargo = cargo
         self.entry: Entry | None = None
-        self.body = b""  # the whole object, until it is stored; of a small one also after that
+        # The full object, kept until it is stored. Small bodies are kept afterwards too.
+        self.body = b""
         self.stored = False
-        self.pause_s = RETRY_S  # before the next try
+        self.pause_s = RETRY_S  # Delay before the next retry.
         self.number = 0
         self.waiting: list[asyncio.Future[None]] = []
         self._told: Told | None = None
 
     def commit(self, number: int) -> None:
-        """Let those go on who wait for it."""
+        """Mark the entry as committed and wake its waiters."""
         self.number = number
         self.answer(durable=True)
         _wake(self.waiting)
 
-    def tell(self, told: Told) -> None:
-        """Call this once it is committed, or in trouble: of that a flush will learn."""
-        self._told = told
+    def tell(self, callback: Told) -> None:
+        """Register a callback for commit or failure. A later flush reports the error."""
+        self._told = callback
 
     def answer(self, *, durable: bool) -> None:
-        """Call what is to be told."""
-        told, self._told = self._told, None
-        if told is not None:
-            told(durable)
+        """Call the registered callback, at most once."""
+        callback, self._told = self._told, None
+        if callback is not None:
+            callback(durable)
 
 
 def _wake(waiting: list[asyncio.Future[None]], error: RingstackError | None = None) -> None:
-    """Let everybody go on, or tell him why not."""
+    """Wake all waiters, with `error` if one is given."""
     for future in waiting:
         if future.done():
             continue
@@ -89,7 +92,10 @@ def _wake(waiting: list[asyncio.Future[None]], error: RingstackError | None = No
 
 
 class Log:
-    """Appends to one branch. `committed` is called for every entry, in order, right after those who wait were told."""
+    """Appender to one branch of a log.
+
+    `committed` is called for every entry, in order, just after its waiters are woken.
+    """
 
     def __init__(
         self,
@@ -112,32 +118,33 @@ class Log:
         self._broken = broken
         self._queue: deque[Ticket] = deque()
         self._flying: deque[Ticket] = deque()
-        self._told: deque[Ticket] = deque()  # committed, and `committed` does not know yet
+        # Committed entries not yet passed to the `committed` callback.
+        self._told: deque[Ticket] = deque()
         self._tasks: set[asyncio.Task[Any]] = set()
         self._room: list[asyncio.Future[None]] = []
         self._moment: asyncio.TimerHandle | None = None
         self.paused = False
-        self.awaited = False  # somebody waits for `committed` to be called
+        self.awaited = False  # Whether a caller is waiting for the `committed` callback.
         self.failure: RingstackError | None = None
         self.trouble: RingstackError | None = None
 
     @property
     def busy(self) -> bool:
-        """Something is on its way or waits."""
+        """Whether any entry is in flight or queued."""
         return bool(self._queue or self._flying)
 
     @property
     def crowded(self) -> bool:
-        """Entries wait for the window, and so has everybody else to."""
+        """Whether entries are queued behind the window, so that new ones must wait."""
         return bool(self._queue)
 
     @property
     def idle_slot(self) -> bool:
-        """An entry given now would go at once."""
+        """Whether a new entry would be sent immediately."""
         return not self._queue and len(self._flying) < self._window and not self.paused
 
     def send(self, cargo: Payload) -> Ticket:
-        """Queue what shall be the next entry. Raises Fenced."""
+        """Queue a payload as the next entry. Raise Fenced if the log is fenced."""
         self.check()
         ticket = Ticket(cargo)
         self._queue.append(ticket)
@@ -145,12 +152,12 @@ class Log:
         return ticket
 
     def check(self) -> None:
-        """Raises what ended this log."""
+        """Raise the error that ended this log, if any."""
         if self.failure is not None:
             raise copy_error(self.failure)
 
     def pump(self) -> None:
-        """Send what the window allows."""
+        """Send as many queued entries as the window allows."""
         while self._queue and len(self._flying) < self._window and not self.paused:
             ticket, sequence = self._queue[0], self._next
             try:
@@ -168,27 +175,30 @@ class Log:
             _wake(self._room)
 
     async def room(self, timeout_s: float) -> None:
-        """Until nothing waits for the window. Raises Fenced, Full, Unavailable."""
+        """Wait until the queue is empty. May raise Fenced, Full or Unavailable."""
         while self._queue:
             self.check()
             await self._within(self._room, timeout_s)
         self.check()
 
     async def durable(self, ticket: Ticket, timeout_s: float) -> int:
-        """Until an entry is committed; its number. Raises Fenced, Full, Unavailable."""
+        """Wait until an entry is committed and return its number.
+
+        The possible errors are Fenced, Full and Unavailable.
+        """
         if not ticket.number:
             self.check()
             await self._within(ticket.waiting, timeout_s)
         return ticket.number
 
     async def wait(self, ticket: Ticket, timeout_s: float) -> int:
-        """The same, and until the map has it."""
+        """Wait until an entry is committed and applied to the map; return its number."""
         number = await self.durable(ticket, timeout_s)
         self.catch_up()
         return number
 
     async def _within(self, waiting: list[asyncio.Future[None]], timeout_s: float) -> None:
-        """Until they are woken."""
+        """Join the waiter list and wait to be woken, for at most `timeout_s`."""
         loop = asyncio.get_running_loop()
         future: asyncio.Future[None] = loop.create_future()
         waiting.append(future)
@@ -202,13 +212,13 @@ class Log:
         _wake([future], self.why_late())
 
     def why_late(self) -> RingstackError:
-        """What keeps an entry from being stored."""
+        """Return the error that explains why an entry is not stored yet."""
         if self.trouble is not None:
             return copy_error(self.trouble)
         return Unavailable("NotDurable", "the log does not advance")
 
     def _send(self, ticket: Ticket) -> None:
-        """Begin to put an entry into the store."""
+        """Start storing an entry."""
         assert ticket.entry is not None
         name = entry_name(self._row, ticket.entry.sequence)
         stored = partial(self._stored, ticket)
@@ -241,7 +251,7 @@ class Log:
         self._advance()
 
     async def _overcome(self, ticket: Ticket, error: BaseException) -> None:
-        """An entry could not be stored: trouble is waited out, anything else ends the log."""
+        """Handle a failed store call: retry if it is transient, otherwise end the log."""
         assert ticket.entry is not None
         if isinstance(error, Unavailable):
             self._note(error)
@@ -263,24 +273,24 @@ class Log:
             self._break(ticket.entry.sequence, unexpected)
 
     def _break(self, sequence: int, error: Exception) -> None:
-        """End because of an error that nobody has thought of: an entry that is missing would take all after it along."""
+        """End the log after an unexpected error, as a gap would lose all later entries."""
         log.error("no entry %d of volume %s", sequence, self._row.volume, exc_info=error)
         self.fail(Bug("BrokenLog", "the attachment has failed, and has to begin again"))
 
     async def _ours(self, entry: Entry) -> bool:
-        """The object that is there is what an earlier try of ours put."""
+        """Return True if the existing object was stored by this log's earlier attempt."""
         while True:
             try:
-                found = await self._recovery.entry(self._row, entry.sequence)
+                existing = await self._recovery.entry(self._row, entry.sequence)
             except NotFound:
                 return False
             except Unavailable:
                 await asyncio.sleep(RETRY_S)
                 continue
-            return found is not None and found.kind != END
+            return existing is not None and existing.kind != END
 
     def _note(self, error: RingstackError) -> None:
-        """Whoever waits learns at once that there is no room; other trouble may pass in time."""
+        """Record a store error. Waiters get Full immediately, as other errors may pass."""
         self.trouble = error
         for ticket in (*self._flying, *self._queue):
             ticket.answer(durable=False)
@@ -299,7 +309,7 @@ class Log:
         self.pump()
 
     def _catch_up_soon(self) -> None:
-        """Behind what is on its way, or while the next entry is; if none comes, after a moment."""
+        """Schedule `catch_up` now if the log is busy or awaited, else after MOMENT_S."""
         loop = asyncio.get_running_loop()
         if self.awaited or self.busy:
             loop.call_soon(self.catch_up)
@@ -311,12 +321,12 @@ class Log:
         self.catch_up()
 
     def catch_up(self) -> None:
-        """Tell `committed` of what is; an answer that waited for it is on its way by now."""
+        """Pass committed entries to `committed`. Client replies have already been sent."""
         while self._told:
             self._committed(self._told.popleft())
 
     def fail(self, error: RingstackError) -> None:
-        """Nothing of this log is written any more."""
+        """End the log permanently and fail all pending entries with `error`."""
         if self.failure is not None:
             return
         self.failure = error
@@ -329,13 +339,13 @@ class Log:
         self._failed(error)
 
     async def settle(self) -> None:
-        """Until nothing is on its way any more, whatever waits in the queue."""
+        """Wait until no entry is in flight, ignoring queued ones."""
         while self._flying and self.failure is None:
             await asyncio.wait(self._tasks)
         self.catch_up()
 
     def abandon(self) -> None:
-        """Stop everything."""
+        """Fence the log and cancel all its tasks."""
         self.fail(Fenced(self._row.volume))
         self._told.clear()
         if self._moment is not None:

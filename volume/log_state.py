@@ -1,4 +1,7 @@
-"""The state of a log at a position: map, ledger, size. Recovery and the running writer apply entries alike. Pure."""
+"""The state of a log at one position: its map, ledger and size. Pure.
+
+Recovery and the live writer apply entries in the same way.
+"""
 
 from __future__ import annotations
 
@@ -13,7 +16,7 @@ from volume.space_accounting import Ledger
 
 
 class Progress:
-    """What the entries up to `position` add up to."""
+    """The result of applying all entries up to `position`."""
 
     def __init__(self, extents: ExtentMap, ledger: Ledger, position: int, size: int) -> None:
         self.map = extents
@@ -23,12 +26,13 @@ class Progress:
         self.time_us = 0
 
     def apply(self, entry: Entry) -> None:
-        """Take the entry that follows."""
+        """Apply the next entry."""
         assert entry.sequence == self.position + 1
         number = entry.sequence
-        own = number >= self.ledger.first
-        if own and entry.kind != END:
-            # an END stays for good: were its place free again, what it closed could go on writing
+        is_own_entry = number >= self.ledger.first
+        if is_own_entry and entry.kind != END:
+            # An END is never collected. If its name became free, the fenced attachment could write
+            # again.
             self.ledger.born(number, entry.blocks, moved=entry.kind == MOVE)
         if entry.kind == MOVE:
             self._move(entry)
@@ -47,9 +51,10 @@ class Progress:
             self.ledger.lost(displaced, number)
 
     def _move(self, entry: Entry) -> None:
-        """Each block counts only where the map still names the place it was copied from."""
+        """Apply a MOVE to each block that the map still maps to the copy's source."""
         for run in entry.runs:
-            if run.length == 1:  # as of what was written and synced one by one
+            # Fast path for blocks that were written and synced one at a time.
+            if run.length == 1:
                 if self.map.place(run.block) == run.source:
                     self._write(run, entry.sequence)
                 continue
@@ -64,7 +69,7 @@ class Progress:
 
 
 def spans(mask: np.ndarray[tuple[int], np.dtype[np.bool_]]) -> list[tuple[int, int]]:
-    """[low, high) of each run of True."""
+    """Return the [low, high) bounds of each run of True values."""
     edges = np.flatnonzero(np.diff(np.concatenate(([False], mask, [False])).astype(np.int8)))
     pairs = edges.reshape(-1, 2).tolist()
     return [(low, high) for low, high in pairs]
@@ -73,20 +78,20 @@ def spans(mask: np.ndarray[tuple[int], np.dtype[np.bool_]]) -> list[tuple[int, i
 def still_there(
     extents: ExtentMap, number: int, runs: Sequence[Written]
 ) -> list[tuple[int, Places]]:
-    """Of an entry's runs: (block, places) of those blocks that the map still takes from it."""
-    found: list[tuple[int, Places]] = []
+    """Return (block, addresses) for the parts of an entry that are still mapped."""
+    live: list[tuple[int, Places]] = []
     for run in runs:
         if run.offset == HOLE:
             continue
         first = place_of(number, run.offset)
         if run.length == 1:
             if extents.place(run.block) == first:
-                found.append((run.block, np.array([first], np.uint64)))
+                live.append((run.block, np.array([first], np.uint64)))
             continue
         now = extents.places(run.block, run.length)
         same = now == np.arange(first, first + run.length, dtype=np.uint64)
-        found += [(run.block + low, now[low:high]) for low, high in spans(same)]
-    return found
+        live += [(run.block + low, now[low:high]) for low, high in spans(same)]
+    return live
 
 
 __all__ = ["Progress", "runs_of", "spans", "still_there"]

@@ -1,7 +1,8 @@
-"""Where a log ends, found with few reads, without its content.
+"""Search for the end of a log with few reads and without its data.
 
-An entry is sent only when the one a window before it is committed; so if entry m is there, everything up to
-m - window is. That makes the end a matter of doubling and halving, and a few reads one after the other at last.
+An entry is sent only after the entry one window earlier is committed. If entry m exists, all
+entries up to m - window therefore exist. The search doubles and then halves its step, and ends with
+a short linear scan.
 """
 
 from __future__ import annotations
@@ -18,16 +19,19 @@ from volume.state import State
 
 
 class LogEnd(NamedTuple):
-    """The last committed entry, and the branches up to there (more than the state may know)."""
+    """The last committed entry and its branch table, which may extend the state's."""
 
     position: int
     table: BranchTable
 
 
 async def find_end(site: VolumeContext, state: State) -> LogEnd:
-    """The end of a volume's log. It is true if the state has not changed meanwhile.
+    """Find the end of a volume's log.
 
-    Raises NotFound without a volume.
+    The result is valid if the state has not changed meanwhile.
+
+    Raises:
+        NotFound: The volume does not exist.
     """
     table = BranchTable(state.rows)
     low = max(state.newest.position, state.position, table.last.first - 1)
@@ -35,10 +39,10 @@ async def find_end(site: VolumeContext, state: State) -> LogEnd:
     while True:
         row = table.last
         low = await _near_end(site, row, low)
-        found = await asyncio.gather(
+        entries = await asyncio.gather(
             *(site.recovery.entry(row, number) for number in range(low + 1, low + 1 + 3 * window))
         )
-        for entry in found:
+        for entry in entries:
             if entry is None:
                 return LogEnd(low, table)
             low = entry.sequence
@@ -48,7 +52,7 @@ async def find_end(site: VolumeContext, state: State) -> LogEnd:
 
 
 async def _near_end(site: VolumeContext, row: Row, low: int) -> int:
-    """An entry that is committed, at most a few windows before the end."""
+    """Return a committed entry's number within a few windows of the log's end."""
     window = site.tuning.window
     step = 2 * window
     while await _there(site, row, low + step):

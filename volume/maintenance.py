@@ -1,8 +1,11 @@
-"""What an attachment does beside writing: checkpoints, giving back space, copying live blocks together.
+"""Background maintenance of an attachment: checkpoints, reclamation, compaction.
 
-One task at a time, woken by what was committed. The order of things is what makes it safe: entries are durable before a
-checkpoint names them, the checkpoint is durable before the state names it, and the state says how far the dead may go
-(`horizon`), in the same swap that looked at every pin, before the first of them goes.
+One task runs at a time, triggered by commits. Safety depends on this order:
+
+- Entries are durable before a checkpoint references them.
+- A checkpoint is durable before the state references it.
+- Before any dead entry is deleted, the state records the deletion `horizon`, in the same swap that
+  checked every pin.
 """
 
 from __future__ import annotations
@@ -39,10 +42,11 @@ from volume.state import (
 
 log = logging.getLogger("ringstack.volume")
 NAMES_AT_ONCE = 1000
-TIDY_PAUSE_S = 0.02  # between removals of small entries: somebody may be waiting
-RESTS = 3  # times as long as a collection took, while somebody writes
+# Pause between deletions of small entries, because a client may be waiting.
+TIDY_PAUSE_S = 0.02
+RESTS = 3  # Pause after a collection, as a multiple of its duration, while clients write.
 REST_S_MAX = 0.5
-OVERDUE = 2  # times the garbage from which on the collector works: then it does not rest
+OVERDUE = 2  # At this multiple of the garbage threshold, the collector does not pause.
 
 
 def _changed_blocks(entry: Entry) -> int:
@@ -51,7 +55,7 @@ def _changed_blocks(entry: Entry) -> int:
 
 
 class Maintenance:
-    """Of one attachment."""
+    """Background maintenance of one attachment."""
 
     def __init__(
         self,
@@ -77,27 +81,30 @@ class Maintenance:
         self._task: asyncio.Task[None] | None = None
         self._lock = asyncio.Lock()
         self._seen = 0
-        self._stuck_at = 0  # garbage that could not be collected, in blocks
-        self._written_s = 0.0  # when the last entry was committed that a client has written
+        self._stuck_at = 0  # Garbage that could not be collected, in blocks.
+        self._written_s = 0.0  # When the last client write was committed.
         self._quiet: asyncio.TimerHandle | None = None
-        self._small_dead: list[int] = []  # entries of single blocks that may go
+        self._small_dead: list[int] = []  # Dead single-block entries that await deletion.
         self.moved_blocks = 0
 
-    # -- when ----------------------------------------------------------------------------------
+    # -- Scheduling -------------------------------------------------------------------------------
 
     def noted(self, entry: Entry) -> None:
-        """An entry was committed."""
+        """Record a committed entry, and start maintenance if it is due."""
         if entry.kind != MOVE:
             self._written_s = asyncio.get_running_loop().time()
             self._wait_for_quiet()
         self._fresh.append(entry)
         self._fresh_blocks += _changed_blocks(entry)
-        look = self._looks(entry) and self._collection_due()
-        if self._task is None and (look or self._checkpoint_due()):
+        should_collect = self._looks(entry) and self._collection_due()
+        if self._task is None and (should_collect or self._checkpoint_due()):
             self._task = asyncio.get_running_loop().create_task(self._work())
 
     def _looks(self, entry: Entry) -> bool:
-        """Every so many entries; a full one counts for a quarter of that."""
+        """Return True every `look_every` entries.
+
+        A full entry counts for a quarter of that interval.
+        """
         tuning = self._site.tuning
         self._seen += 1 + entry.blocks * tuning.look_every // (4 * tuning.batch_blocks)
         if self._seen < tuning.look_every:
@@ -106,7 +113,7 @@ class Maintenance:
         return True
 
     def start(self) -> None:
-        """Begin with what an earlier attachment left undone."""
+        """Start maintenance, beginning with the leftovers of an earlier attachment."""
         self._task = asyncio.get_running_loop().create_task(self._work(sweep=True))
 
     def _checkpoint_due(self) -> bool:
@@ -137,14 +144,14 @@ class Maintenance:
             log.warning("could not free the dead data of volume %s: %s", self._row.volume, error)
 
     def _small(self, least: int) -> list[int]:
-        """Objects to be merged: the oldest small ones, when there are at least so many."""
+        """Return the oldest small objects to merge, if there are at least `least`."""
         tuning, ledger = self._site.tuning, self._progress.ledger
         below = self._progress.position - tuning.window
-        found = ledger.small(tuning.small_blocks, above=self._highest_pin, below=below)
-        if len(found) < least:
+        candidates = ledger.small(tuning.small_blocks, above=self._highest_pin, below=below)
+        if len(candidates) < least:
             return []
         numbers, blocks = [], 0
-        for number in found.tolist():
+        for number in candidates.tolist():
             blocks += ledger.live_of(number)
             if blocks > tuning.batch_blocks:
                 break
@@ -155,15 +162,15 @@ class Maintenance:
         return self._garbage_due() or bool(self._small(self._site.tuning.small_count))
 
     def _garbage_due(self, times: int = 1) -> bool:
-        """There is as much garbage as there may be, or so many times that."""
+        """Return True if garbage has reached `times` times the collection threshold."""
         tuning = self._site.tuning
         garbage = self._progress.ledger.garbage(self._highest_pin)
         used = self._progress.ledger.live_blocks
-        wanted = max(tuning.collect_min_blocks, int(used * (1 / tuning.full_ratio - 1)))
-        return garbage >= times * wanted and garbage != self._stuck_at
+        threshold = max(tuning.collect_min_blocks, int(used * (1 / tuning.full_ratio - 1)))
+        return garbage >= times * threshold and garbage != self._stuck_at
 
     async def _work(self, *, sweep: bool = False) -> None:
-        """Until nothing is due; trouble is left to the next time."""
+        """Run maintenance until nothing is due. After an error, the next run retries."""
         try:
             if sweep:
                 await self.sweep()
@@ -182,12 +189,12 @@ class Maintenance:
             self._task = None
 
     async def idle(self) -> None:
-        """Until nothing is under way."""
+        """Wait until no maintenance task is running."""
         while self._task is not None:
             await asyncio.wait([self._task])
 
     async def stop(self) -> None:
-        """Leave off."""
+        """Cancel maintenance and wait for it to end."""
         self._stop_waiting()
         task = self._task
         if task is not None:
@@ -195,15 +202,19 @@ class Maintenance:
             await asyncio.wait([task])
 
     def cancel(self) -> None:
-        """Leave off at once."""
+        """Cancel maintenance without waiting."""
         self._stop_waiting()
         if self._task is not None:
             self._task.cancel()
 
-    # -- checkpoints ---------------------------------------------------------------------------
+    # -- Checkpoints ------------------------------------------------------------------------------
 
     async def checkpoint(self, *, base: bool = False) -> State:
-        """Store where everything is, name it in the state, then give back what is dead. Raises Fenced."""
+        """Store a checkpoint, publish it in the state, then delete dead objects.
+
+        Raises:
+            Fenced: Another attachment has taken over.
+        """
         async with self._lock:
             fresh, self._fresh = self._fresh, []
             blocks, self._fresh_blocks = self._fresh_blocks, 0
@@ -222,10 +233,10 @@ class Maintenance:
                     await self._site.objects.remove(part.volume, part.name)
             return state
 
-    # -- naming it, and what may go then -------------------------------------------------------
+    # -- Publishing a checkpoint and deleting dead objects ----------------------------------------
 
     async def _name(self, new: Checkpoint) -> tuple[State, list[int], set[Part]]:
-        """Swap the state; says which entries and parts are of no use from then on."""
+        """Publish a checkpoint; return the state and the now unused entries and parts."""
         now_us = self._site.env.wall_us()
         sure_us = self._clock.read_us(now_us, asyncio.get_running_loop().time())
         ledger, size = self._progress.ledger, self._progress.size
@@ -240,7 +251,7 @@ class Maintenance:
             pins = [] if "no-pins" in self._site.tuning.broken else held(state)
             free[:] = ledger.removable(pins, limit)
             deaths = [ledger.deaths[number] for number in free]
-            wanted = changed(
+            new_state = changed(
                 state,
                 rows=self._rows(state, limit),
                 checkpoints=checkpoints,
@@ -250,8 +261,8 @@ class Maintenance:
                 horizon=max([state.horizon, *deaths]),
             )
             parts.clear()
-            parts.update(parts_of([state]) - parts_of([wanted]))
-            return wanted
+            parts.update(parts_of([state]) - parts_of([new_state]))
+            return new_state
 
         if "early-removal" in self._site.tuning.broken:
             change((await self._site.states.load(self._row.volume)).state)
@@ -260,56 +271,64 @@ class Maintenance:
         return state, free, parts
 
     def _check(self, state: State) -> None:
-        """Only the attachment that the state names may change it."""
+        """Raise Fenced unless the state still names this attachment's branch."""
         if state.rows[-1].branch != self._row.branch or state.deleted:
             raise Fenced(self._row.volume)
 
     def _rows(self, state: State, limit: int) -> tuple[Row, ...]:
-        """Branches without those of which nothing is left, nor is ever replayed."""
+        """Return the branch rows, dropping those with no entries to keep or replay."""
         rows = state.rows
         if len(rows) <= self._site.tuning.rows_kept:
             return rows
         begin = min([limit, *(pin.checkpoint.position for pin in state.pins)])
-        kept = []
+        remaining = []
         for row, following in pairwise(rows):
-            own = row.volume == state.id and row.first != state.first
-            past = own and following.first - 1 <= begin
+            is_local = row.volume == state.id and row.first != state.first
+            past = is_local and following.first - 1 <= begin
             if not past or self._progress.ledger.any_in(row.first, following.first):
-                kept.append(row)
-        return (*kept, rows[-1])
+                remaining.append(row)
+        return (*remaining, rows[-1])
 
     def _kept(
         self, state: State, new: Checkpoint, now_us: int, sure_us: int
     ) -> tuple[Checkpoint, ...]:
-        """The new one, and before it what a retention window needs, thinned out.
+        """Return `new` preceded by a thinned list of checkpoints for the retention window.
 
-        What a revert has made stays: the log alone does not tell of it.
+        Checkpoints created by a revert are always kept, because the log does not record reverts.
         """
         if not state.retention_s:
             return (new,)
         begin = sure_us - state.retention_s * 1_000_000
-        reverted = {one.end for one in state.reverts}
+        reverted = {revert.end for revert in state.reverts}
         older: list[Checkpoint] = []
-        for one in takewhile(lambda one: one.position < new.position, state.checkpoints):
-            # what a wrong clock has dated costs a longer replay, and would be in the way for as long as that was wrong
-            is_dated = not older or older[-1].time_us <= one.time_us <= now_us
+        for checkpoint in takewhile(
+            lambda candidate: candidate.position < new.position, state.checkpoints
+        ):
+            # Drop checkpoints dated by a wrong clock. That lengthens replay, but keeping them would
+            # block cleanup for as long as the clock was off.
+            is_dated = not older or older[-1].time_us <= checkpoint.time_us <= now_us
             if is_dated:
-                older.append(one)
-            elif one.position in reverted:
-                older.append(replace(one, time_us=now_us))
-        inside = next((i for i, one in enumerate(older) if one.time_us > begin), len(older))
-        kept = older[max(0, inside - 1) :]
-        if len(kept) > self._site.tuning.kept_checkpoints:
-            ends = {0, len(kept) - 1}
-            kept = [
-                one for i, one in enumerate(kept) if i % 2 or i in ends or one.position in reverted
+                older.append(checkpoint)
+            elif checkpoint.position in reverted:
+                older.append(replace(checkpoint, time_us=now_us))
+        inside = next(
+            (i for i, checkpoint in enumerate(older) if checkpoint.time_us > begin), len(older)
+        )
+        retained = older[max(0, inside - 1) :]
+        if len(retained) > self._site.tuning.kept_checkpoints:
+            ends = {0, len(retained) - 1}
+            retained = [
+                checkpoint
+                for i, checkpoint in enumerate(retained)
+                if i % 2 or i in ends or checkpoint.position in reverted
             ]
-        return (*kept, new)
+        return (*retained, new)
 
     async def _give_back(self, numbers: list[int]) -> None:
-        """Remove dead entries; those of single blocks in a quiet moment, and a few at a time when there are many.
+        """Delete dead entries, deferring single-block ones to idle time or small batches.
 
-        They come from whoever makes one synced write after the other, and removing them would take a fifth of his speed.
+        Those come from clients that sync every write, and deleting them immediately would cost a
+        fifth of their speed.
         """
         sizes = self._progress.ledger.sizes_of(numbers).tolist()
         small = [number for number, size in zip(numbers, sizes, strict=True) if size <= 1]
@@ -341,7 +360,7 @@ class Maintenance:
         return idle_s >= self._site.tuning.idle_s
 
     async def _tidy(self) -> None:
-        """Compact the log, write a checkpoint and delete dead entries while the volume is idle.
+        """Compact the log, checkpoint and delete dead entries while the volume is idle.
 
         After an error, the next idle period repeats the work.
         """
@@ -375,28 +394,28 @@ class Maintenance:
         objects = self._site.objects
         limit = asyncio.Semaphore(self._site.tuning.remove_at_once)
 
-        async def one(number: int) -> None:
+        async def remove_entry(number: int) -> None:
             async with limit:
                 row = self._table.row(number)
                 await objects.remove(row.volume, entry_name(row, number))
             self._removed(number)
 
-        await asyncio.gather(*(one(number) for number in numbers))
+        await asyncio.gather(*(remove_entry(number) for number in numbers))
 
     async def _discard(self) -> None:
-        """Remove all small dead entries."""
+        """Delete all small dead entries."""
         while self._small_dead:
             await self._discard_some()
 
     async def _discard_some(self) -> None:
-        """Remove the first of them, which the store keeps with their names, in one round."""
+        """Delete the next batch of small dead entries, which are inline, in one round."""
         numbers = self._small_dead[:DISCARDED_MAX]
         names: dict[str, list[str]] = {}
         for number in numbers:
             row = self._table.row(number)
             names.setdefault(row.volume, []).append(entry_name(row, number))
-        for volume, some in names.items():
-            await self._site.objects.discard(volume, some)
+        for volume, entry_names in names.items():
+            await self._site.objects.discard(volume, entry_names)
         del self._small_dead[: len(numbers)]
         for number in numbers:
             self._removed(number)
@@ -405,10 +424,10 @@ class Maintenance:
         self._progress.ledger.removed(number)
         self._reader.forget(number)
 
-    # -- collecting ----------------------------------------------------------------------------
+    # -- Garbage collection -----------------------------------------------------------------------
 
     async def _collect_and_rest(self) -> None:
-        """Leave most of the time to those who write, unless garbage piles up."""
+        """Collect once, then pause for writers unless garbage is overdue."""
         loop = asyncio.get_running_loop()
         began_s = loop.time()
         await self._collect(self._site.tuning.small_count)
@@ -416,9 +435,9 @@ class Maintenance:
             await asyncio.sleep(min(REST_S_MAX, RESTS * (loop.time() - began_s)))
 
     async def _collect(self, least: int) -> bool:
-        """Copy what lives in the emptiest objects, or in small ones if there are `least`; False when nothing was copied.
+        """Copy live blocks out of the emptiest objects, or out of `least` small ones.
 
-        They are dead once the copy is committed.
+        Return False if nothing was copied. The source objects are dead once the copy is committed.
         """
         ledger, tuning = self._progress.ledger, self._site.tuning
         before = ledger.garbage(self._highest_pin)
@@ -443,12 +462,13 @@ class Maintenance:
         await self._queue.room(tuning.flush_timeout_s)
         self.moved_blocks += cargo.blocks
         await self._queue.wait(self._queue.send(cargo), tuning.flush_timeout_s)
-        for number in numbers:  # what is to be collected next shall not make room for them
+        # Evict them, so that they do not displace the next objects to be collected.
+        for number in numbers:
             self._reader.forget(number)
         return True
 
     async def collect_all(self) -> None:
-        """Until the log is as full as it shall be, and nothing dead is left."""
+        """Collect until the log reaches its target utilisation and has no dead entries."""
         while self._collection_due() and self._queue.failure is None:
             await self._collect(self._site.tuning.small_count)
         await self.checkpoint()
@@ -456,9 +476,10 @@ class Maintenance:
             await self._discard()
 
     async def copy_foreign(self) -> int:
-        """Copy everything that lies in objects of a parent; the position after it.
+        """Copy all data still in a parent's objects, and return the new log position.
 
-        The next base has all leaves of the map, for those without data may still lie in a checkpoint of the parent.
+        All leaves are marked dirty for the next base, because leaves without data may still be in a
+        parent's checkpoint.
         """
         extents, first = self._progress.map, self._progress.ledger.first
         step = self._site.tuning.batch_blocks
@@ -479,20 +500,21 @@ class Maintenance:
         extents.dirty = set(extents.leaves)
         return self._progress.position
 
-    # -- what crashes left ---------------------------------------------------------------------
+    # -- Crash leftovers --------------------------------------------------------------------------
 
     async def sweep(self) -> int:
-        """Remove objects that nothing names: checkpoints older than the newest, entries beyond an END."""
+        """Delete unreferenced objects: old checkpoint parts and entries after an END."""
         objects, volume = self._site.objects, self._row.volume
-        known = (await self._site.states.load(volume)).state
-        self._check(known)
-        await clones_of(self._site, known)  # what was kept for one that was never finished
-        needed = {part.name for part in parts_of([known]) if part.volume == volume}
-        newest = f"{MAP_PREFIX}{known.newest.position:012x}"
+        state = (await self._site.states.load(volume)).state
+        self._check(state)
+        # This also removes pins for clones that were never completed.
+        await clones_of(self._site, state)
+        needed = {part.name for part in parts_of([state]) if part.volume == volume}
+        newest = f"{MAP_PREFIX}{state.newest.position:012x}"
         names = await objects.names(volume, MAP_PREFIX, "", NAMES_AT_ONCE)
         gone = [name for name in names if name < newest and name not in needed]
-        own = [row for row in known.rows if row.volume == volume]
-        for row, following in pairwise(own):
+        local_rows = [row for row in state.rows if row.volume == volume]
+        for row, following in pairwise(local_rows):
             last = entry_name(row, following.first - 1)
             gone += await objects.names(volume, branch_prefix(row.branch), last, NAMES_AT_ONCE)
         for name in gone:

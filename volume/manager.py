@@ -1,7 +1,7 @@
-"""All volumes of a cluster, on its object store (implements `volume.contract.Volumes`).
+"""Implementation of `volume.contract.Volumes` on the object store.
 
-Each verb reads top to bottom: what is known, what follows from it, one swap of the state. Whoever loses the swap begins
-again. Nothing here holds a lock, so any number of processes may use the same volumes.
+Each operation reads the state, computes the change and performs one compare-and-swap, restarting if
+the swap fails. No locks are held, so any number of processes may use the same volumes.
 """
 
 from __future__ import annotations
@@ -50,20 +50,23 @@ from volume.unpin import unpin
 
 TRIES = 40
 KEY_ID_BYTES = 16
-READ_AT_ONCE = 32  # states of volumes
+READ_AT_ONCE = 32  # Volume states read concurrently.
 
 
 def volumes_on(
     env: Env, store: Store, keys: KeyStore | Path, tuning: Tuning = STANDARD
 ) -> StoreVolumes:
-    """The operator's library on a store. `keys`: those of encrypted volumes, or where what unwraps them is."""
+    """Return the operator's view of all volumes on a store.
+
+    `keys` is a key store for encrypted volumes, or the directory of the wrapping keys.
+    """
     objects = StoreObjects(store)
-    held = StoreKeys(env, objects, keys) if isinstance(keys, Path) else keys
-    return StoreVolumes(site_of(env, objects, held, tuning))
+    key_store = StoreKeys(env, objects, keys) if isinstance(keys, Path) else keys
+    return StoreVolumes(site_of(env, objects, key_store, tuning))
 
 
 class StoreVolumes:
-    """Volumes on objects, as a service finds them."""
+    """The volumes on the object store that are visible to one service."""
 
     def __init__(self, site: VolumeContext, service: str = "") -> None:
         self._site = site
@@ -71,23 +74,28 @@ class StoreVolumes:
         self._service = service
 
     def for_service(self, service: str) -> StoreVolumes:
-        """The same library for a service: it finds what it has made, and what it makes is its own."""
+        """Return a view that owns the volumes it creates and hides those of others."""
         return StoreVolumes(self._site, service)
 
     async def _load(self, volume_id: str, of: str = "") -> VersionedState:
-        """Raises NotFound("NoSuchVolume"), also while it is being deleted, or when it is another service's."""
+        """Load a volume's state, or raise NotFound("NoSuchVolume").
+
+        A volume that is being deleted or belongs to another service is not found.
+        """
         check_id(volume_id)
-        known = await self._site.states.load(volume_id)
-        if known.state.deleted:
+        loaded = await self._site.states.load(volume_id)
+        if loaded.state.deleted:
             raise NotFound("NoSuchVolume", f"volume {volume_id} has been deleted")
-        if not known.state.is_of(of or self._service):
+        if not loaded.state.is_of(of or self._service):
             raise NotFound("NoSuchVolume", f"there is no volume {volume_id}")
-        return known
+        return loaded
 
     async def _same(self, volume_id: str) -> State | None:
-        """A volume that is there already; what is left of a deleted one is cleared away.
+        """Return the state of an existing volume, purging a deleted one first.
 
-        Raises Conflict("VolumeExists") while clones still need the deleted one, and when it is another service's.
+        Raises:
+            Conflict: Clones still need the deleted volume, or the ID belongs to another service
+                (VolumeExists).
         """
         try:
             state = (await self._site.states.load(volume_id)).state
@@ -105,7 +113,7 @@ class StoreVolumes:
         raise Conflict("VolumeExists", f"clones still need the deleted volume {volume_id}")
 
     async def _add(self, state: State) -> State:
-        """Store the first state. Returns the one that is there, when somebody was quicker."""
+        """Store the initial state, or return the one that a concurrent call stored."""
         for _ in range(TRIES):
             try:
                 await self._site.states.add(state)
@@ -116,7 +124,7 @@ class StoreVolumes:
                 continue
         raise UnknownOutcome("Contended", f"volume {state.id} cannot be stored")
 
-    # -- making and removing -------------------------------------------------------------------
+    # -- Creation and deletion --------------------------------------------------------------------
 
     async def create(
         self,
@@ -127,7 +135,6 @@ class StoreVolumes:
         encrypted: bool = False,
         retention_s: int = 0,
     ) -> VolumeInfo:
-        """See the port."""
         check_id(volume_id)
         check_size(size)
         state = await self._same(volume_id)
@@ -139,7 +146,7 @@ class StoreVolumes:
                 await self._site.keys.make(key_id, volume_id)
             now_us = self._env.wall_us()
             first = Row(1, volume_id, new_branch(self._site))
-            wanted = State(
+            initial = State(
                 volume_id,
                 size,
                 size,
@@ -151,7 +158,7 @@ class StoreVolumes:
                 retention_s=retention_s,
                 service=self._service,
             )
-            state = await self._add(wanted)
+            state = await self._add(initial)
         kind = (state.first_size, bool(state.key_id), state.origin)
         if kind != (size, encrypted, None) or policy not in {None, state.policy}:
             raise Conflict("VolumeExists", f"volume {volume_id} exists and is another")
@@ -167,7 +174,6 @@ class StoreVolumes:
         policy: str | None = None,
         of: str = "",
     ) -> VolumeInfo:
-        """See the port."""
         check_id(volume_id)
         check_id(snapshot_id)
         if size is not None:
@@ -190,7 +196,7 @@ class StoreVolumes:
         size: int | None,
         policy: str | None,
     ) -> State:
-        """Pin the source's position, then begin a log of its own after it."""
+        """Pin the source's snapshot position, then start the clone's log after it."""
         source_id = source.id
         pin = source.snapshot(snapshot_id)
         if size is not None and size < pin.size:
@@ -201,21 +207,21 @@ class StoreVolumes:
             if state.deleted:
                 raise NotFound("NoSuchVolume", f"volume {source_id} has been deleted")
             pin = state.snapshot(snapshot_id)
-            kept = Pin(CLONE, volume_id, pin.position, pin.size, now_us, pin.checkpoint)
-            return with_pin(state, kept)
+            clone_pin = Pin(CLONE, volume_id, pin.position, pin.size, now_us, pin.checkpoint)
+            return with_pin(state, clone_pin)
 
         source = await self._site.states.change(source_id, change)
         name = await self._site.objects.make(volume_id, policy or source.policy or None)
         if source.key_id:
             await self._site.keys.share(source.key_id, volume_id)
-        own = Row(pin.position + 1, volume_id, new_branch(self._site))
-        wanted = State(
+        first_row = Row(pin.position + 1, volume_id, new_branch(self._site))
+        initial = State(
             volume_id,
             size or pin.size,
             size or pin.size,
             now_us,
             name,
-            (*BranchTable(source.rows).until(pin.position), own),
+            (*BranchTable(source.rows).until(pin.position), first_row),
             (pin.checkpoint,),
             position=pin.position,
             origin=Origin(source_id, snapshot_id, pin.position),
@@ -224,77 +230,80 @@ class StoreVolumes:
             key_id=source.key_id,
             service=self._service,
         )
-        state = await self._add(wanted)
+        state = await self._add(initial)
         await removal.confirm_clone(self._site, volume_id, source_id)
         return state
 
     async def describe(self, volume_id: str, *, of: str = "") -> VolumeInfo:
-        """See the port."""
         return (await self._load(volume_id, of)).state.info()
 
     async def everything(self) -> list[VolumeInfo]:
-        """See the port."""
-        found: list[VolumeInfo] = []
+        infos: list[VolumeInfo] = []
         after = ""
         while names := await self._site.objects.volumes(after, READ_AT_ONCE):
             read = await asyncio.gather(*(self._found(name) for name in names if ID.match(name)))
-            found += [one for one in read if one is not None]
+            infos += [info for info in read if info is not None]
             after = names[-1]
-        return found
+        return infos
 
     async def _found(self, volume_id: str) -> VolumeInfo | None:
-        with suppress(NotFound):  # also one that has a room and no state yet
+        # This includes a volume that has a container but no state yet.
+        with suppress(NotFound):
             return await self.describe(volume_id)
         return None
 
     async def delete(self, volume_id: str, after: str = "") -> None:
-        """See the port."""
         check_id(volume_id)
         if not (await self._site.states.load(volume_id)).state.is_of(self._service):
             raise NotFound("NoSuchVolume", f"there is no volume {volume_id}")
         await removal.delete(self._site, volume_id, after)
 
     async def resize(self, volume_id: str, size: int) -> VolumeInfo:
-        """See the port."""
         check_size(size)
         await self._load(volume_id)
         state = await self._site.states.change(volume_id, lambda state: grown(state, size))
         return state.info()
 
-    # -- snapshots -----------------------------------------------------------------------------
+    # -- Snapshots --------------------------------------------------------------------------------
 
     async def snapshot(
         self, volume_id: str, snapshot_id: str, *, time_us: int | None = None
     ) -> SnapshotInfo:
-        """See the port."""
         check_id(snapshot_id)
         if time_us is None:
             return snapshot_info(await self._pin_end(volume_id, SNAPSHOT, snapshot_id))
         return snapshot_info(await self._pin_time(volume_id, time_us, SNAPSHOT, snapshot_id))
 
     async def _pin_end(self, volume_id: str, kind: str, pin_id: str, *, expires_us: int = 0) -> Pin:
-        """Keep the end of the log. The end is true because the state has not changed since it was read."""
+        """Pin the log's end.
+
+        The swap succeeds only if the state is unchanged, which proves that the end is valid.
+        """
         for _ in range(TRIES):
-            known = await self._load(volume_id)
-            state = known.state
-            there = state.pin(kind, pin_id)
-            if there is not None:
-                return there
+            loaded = await self._load(volume_id)
+            state = loaded.state
+            existing = state.pin(kind, pin_id)
+            if existing is not None:
+                return existing
             end = await find_end(self._site, state)
             now_us = self._env.wall_us()
             pin = Pin(kind, pin_id, end.position, state.size, now_us, state.newest, expires_us)
-            wanted = changed(with_pin(state, pin), rows=end.table.rows)
+            new_state = changed(with_pin(state, pin), rows=end.table.rows)
             try:
-                await self._site.states.swap(known, wanted)
+                await self._site.states.swap(loaded, new_state)
                 return pin
             except (PreconditionFailed, UnknownOutcome):
                 continue
         raise UnknownOutcome("Contended", f"the state of volume {volume_id} keeps changing")
 
     async def snapshot_group(self, members: Sequence[tuple[str, str]]) -> list[SnapshotInfo]:
-        """Snapshots (volume, snapshot) of one instant: no write that depends on another is in without it.
+        """Snapshot several (volume, snapshot ID) pairs at one instant.
 
-        Raises UnknownOutcome when writers leave no such instant: hold them (`LogDisk.hold`).
+        No write is included without the writes that it depends on.
+
+        Raises:
+            UnknownOutcome: Continuous writes leave no such instant. Pause the writers with
+                `LogDisk.hold`.
         """
         for _, snapshot_id in members:
             check_id(snapshot_id)
@@ -302,11 +311,10 @@ class StoreVolumes:
         async def load(volume_id: str) -> State:
             return (await self._load(volume_id)).state
 
-        pins = await cut(self._site, [Member(*one) for one in members], load)
+        pins = await cut(self._site, [Member(*member) for member in members], load)
         return [snapshot_info(pin) for pin in pins]
 
     async def drop_snapshot(self, volume_id: str, snapshot_id: str) -> None:
-        """See the port."""
         check_id(snapshot_id)
         await self._load(volume_id)
         await unpin(self._site, volume_id, SNAPSHOT, snapshot_id)
@@ -318,24 +326,23 @@ class StoreVolumes:
     async def revert(
         self, volume_id: str, snapshot_id: str, after: str = "", owner: str = ""
     ) -> None:
-        """See the port."""
         check_id(snapshot_id)
         for _ in range(TRIES):
-            known = await self._load(volume_id)
-            known.state.check_writer(after)
-            known.state.snapshot(snapshot_id)
+            loaded = await self._load(volume_id)
+            loaded.state.check_writer(after)
+            loaded.state.snapshot(snapshot_id)
             try:
-                only = known if after else None
-                await revert(self._site, known, snapshot_id, owner, only=only)
+                only = loaded if after else None
+                await revert(self._site, loaded, snapshot_id, owner, only=only)
             except (PreconditionFailed, UnknownOutcome, Overtaken):
                 continue
-            if known.state.owner:
+            if loaded.state.owner:
                 await asyncio.sleep(UNNOTICED_S)
             return
         raise UnknownOutcome("Contended", f"the state of volume {volume_id} keeps changing")
 
     async def flatten(self, volume_id: str) -> None:
-        """See the port. An attachment of it elsewhere is fenced."""
+        """Make a clone independent of its parent. Any other attachment is fenced."""
         if (await self._load(volume_id)).state.parent is None:
             return
         if not (await self._load(volume_id)).state.flattened:
@@ -347,7 +354,7 @@ class StoreVolumes:
         await removal.release_parent(self._site, volume_id)
 
     async def collect(self, volume_id: str) -> None:
-        """Give back the space of a volume that is not attached; an attachment elsewhere is fenced."""
+        """Reclaim the space of a detached volume. Any other attachment is fenced."""
         disk = await self.attach(volume_id, "collect")
         try:
             await disk.upkeep.stop()
@@ -355,26 +362,26 @@ class StoreVolumes:
         finally:
             disk.abandon()
 
-    # -- disks ---------------------------------------------------------------------------------
+    # -- Disks ------------------------------------------------------------------------------------
 
     async def attach(self, volume_id: str, owner: str, after: str = "") -> LogDisk:
-        """See the port."""
         for _ in range(TRIES):
-            known = await self._load(volume_id)
-            known.state.check_writer(after)
-            recovered = await self._recover(known)
+            loaded = await self._load(volume_id)
+            loaded.state.check_writer(after)
+            recovered = await self._recover(loaded)
             if recovered is None:
                 continue
             try:
-                only = known if after else None
-                closed = await self._close(recovered, known.state.size, only=only)
+                only = loaded if after else None
+                closed = await self._close(recovered, loaded.state.size, only=only)
             except (PreconditionFailed, UnknownOutcome, Overtaken):
                 continue
-            state = await self._claim(known, closed, owner)
+            state = await self._claim(loaded, closed, owner)
             if state is None:
                 continue
-            if known.state.owner not in {"", owner}:
-                await asyncio.sleep(UNNOTICED_S)  # it may still read what it has in memory
+            if loaded.state.owner not in {"", owner}:
+                # The previous owner may still serve reads from its memory.
+                await asyncio.sleep(UNNOTICED_S)
             recovered = recovered._replace(table=closed.end.table)
             row = closed.end.table.last
             disk = LogDisk(self._site, row, state, recovered, await self._cipher(state))
@@ -383,52 +390,53 @@ class StoreVolumes:
             return disk
         raise UnknownOutcome("Contended", f"volume {volume_id} is attached again and again")
 
-    async def _recover(self, known: VersionedState) -> Recovered | None:
-        """The end of the log; None when the state has changed while it was read."""
-        state = known.state
+    async def _recover(self, loaded: VersionedState) -> Recovered | None:
+        """Recover the log to its end, or return None if the state changed meanwhile."""
+        state = loaded.state
         try:
             return await self._site.recovery.at(state, state.newest, None)
         except (NotFound, Corrupt):
-            if (await self._load(state.id)).tag == known.tag:
+            if (await self._load(state.id)).tag == loaded.tag:
                 raise
             return None
 
     async def _close(
         self, recovered: Recovered, size: int, *, only: VersionedState | None
     ) -> Closed:
-        """End the branch; what came in meanwhile is applied."""
+        """Close the branch, and apply any entries that were committed meanwhile."""
         progress = recovered.progress
         progress.size = max(progress.size, size)
-        known = LogEnd(progress.position, recovered.table)
-        end = await close_branch(self._site, known, progress.size, only=only)
+        log_end = LogEnd(progress.position, recovered.table)
+        end = await close_branch(self._site, log_end, progress.size, only=only)
         for entry in end.entries:
             progress.apply(entry)
             recovered.fresh.append(entry)
         return end
 
-    async def _claim(self, known: VersionedState, closed: Closed, owner: str) -> State | None:
-        """Name the new branch in the state; None when the take-over has to begin again."""
+    async def _claim(self, loaded: VersionedState, closed: Closed, owner: str) -> State | None:
+        """Record the new branch in the state, or return None to restart the takeover."""
         for _ in range(TRIES):
-            wanted = changed(
-                known.state,
+            new_state = changed(
+                loaded.state,
                 rows=closed.end.table.rows,
                 position=closed.end.position,
                 owner=owner[:128],
-                service=known.state.service or self._service,
+                service=loaded.state.service or self._service,
             )
             try:
-                return (await self._site.states.swap(known, wanted)).state
+                return (await self._site.states.swap(loaded, new_state)).state
             except (PreconditionFailed, UnknownOutcome):
-                now = await self._load(known.state.id)
-            if now.state.rows == wanted.rows:  # who read the log meanwhile may have written them
-                if now.state.owner == wanted.owner:
+                now = await self._load(loaded.state.id)
+            # A concurrent reader of the log may have recorded these rows.
+            if now.state.rows == new_state.rows:
+                if now.state.owner == new_state.owner:
                     return now.state
             elif (
-                now.state.rows != known.state.rows
-                or now.state.newest.position != known.state.newest.position
+                now.state.rows != loaded.state.rows
+                or now.state.newest.position != loaded.state.newest.position
             ):
                 return None
-            known = now
+            loaded = now
         return None
 
     async def _cipher(self, state: State) -> BlockCipher | None:
@@ -444,7 +452,6 @@ class StoreVolumes:
         time_us: int | None = None,
         of: str = "",
     ) -> ViewDisk:
-        """See the port."""
         state = (await self._load(volume_id, of if snapshot_id is not None else "")).state
         if snapshot_id is not None:
             check_id(snapshot_id)
@@ -461,21 +468,31 @@ class StoreVolumes:
     async def _pin_time(
         self, volume_id: str, time_us: int, kind: str, pin_id: str, *, expires_us: int = 0
     ) -> Pin:
-        """Keep the last entry before a time. Raises Refused("OutOfRange")."""
+        """Pin the last entry before `time_us`, or raise Refused("OutOfRange")."""
         state = (await self._load(volume_id)).state
-        there = state.pin(kind, pin_id)
-        if there is not None:
-            return there
+        existing = state.pin(kind, pin_id)
+        if existing is not None:
+            return existing
         begin_us = self._env.wall_us() - state.retention_s * 1_000_000
-        known = list(takewhile(lambda one: one.time_us <= time_us, state.checkpoints))
-        if time_us < begin_us or not known:
+        earlier = list(
+            takewhile(lambda checkpoint: checkpoint.time_us <= time_us, state.checkpoints)
+        )
+        if time_us < begin_us or not earlier:
             raise Refused("OutOfRange", "that time is not inside the retention window")
-        # a revert is in no entry: what came after it begins with the checkpoint that it has made
-        until = next((one.end for one in state.reverts if one.end > known[-1].position), None)
-        recovered = await self._site.recovery.at(state, known[-1], until, time_us=time_us)
+        # No entry records a revert, so replay must stop there. Later history starts at the revert's
+        # checkpoint.
+        until = next(
+            (
+                revert_record.end
+                for revert_record in state.reverts
+                if revert_record.end > earlier[-1].position
+            ),
+            None,
+        )
+        recovered = await self._site.recovery.at(state, earlier[-1], until, time_us=time_us)
         progress = recovered.progress
         size = progress.size or state.size
-        pin = Pin(kind, pin_id, progress.position, size, time_us, known[-1], expires_us)
+        pin = Pin(kind, pin_id, progress.position, size, time_us, earlier[-1], expires_us)
         await self._site.states.change(volume_id, lambda state: with_pin(state, pin))
         return pin
 
@@ -483,16 +500,15 @@ class StoreVolumes:
         recovered = await self._site.recovery.at(state, pin.checkpoint, pin.position)
         window = window_of(self._site, recovered, await self._cipher(state))
 
-        async def let_go() -> None:
+        async def release() -> None:
             if lease is not None:
                 await self._unpin(state.id, VIEW, lease)
 
-        return ViewDisk(self._site, window, state, pin.size, let_go)
+        return ViewDisk(self._site, window, state, pin.size, release)
 
     async def changes(
         self, volume_id: str, from_snapshot: str | None, to_snapshot: str
     ) -> AsyncIterator[Extent]:
-        """See the port."""
         state = (await self._load(volume_id)).state
         pins = [state.snapshot(to_snapshot)]
         if from_snapshot is not None:

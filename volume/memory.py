@@ -1,7 +1,8 @@
-"""The executable specification of `volume.contract.Volumes`: blocks in dictionaries, no faults, no crashes.
+"""In-memory executable specification of `volume.contract.Volumes`.
 
-Promises: the same answers as the library on the store, at once. It is the model of the contract suite and
-the volumes under the tests of services. Nothing survives the process.
+Blocks are kept in dictionaries, with no faults, crashes or persistence. It returns the same results
+as the store implementation, without delay. The contract suite uses it as the model, and service
+tests use it as their backend.
 """
 
 from __future__ import annotations
@@ -27,7 +28,11 @@ ZEROS = bytes(BLOCK_BYTES)
 
 
 class Image(NamedTuple):
-    """Content at a position: blocks that hold data, and where each block was last written or zeroed."""
+    """Volume content at one log position.
+
+    `blocks` holds the data, and `touched` the position at which each block was last written or
+    zeroed.
+    """
 
     size: int
     position: int
@@ -35,19 +40,19 @@ class Image(NamedTuple):
     touched: dict[int, int]
 
     def copy(self) -> Image:
-        """Another one that may change."""
+        """Return an independent, mutable copy."""
         return Image(self.size, self.position, dict(self.blocks), dict(self.touched))
 
 
 class Pin(NamedTuple):
-    """A snapshot: when it was made and of what."""
+    """A snapshot's description and content."""
 
     info: SnapshotInfo
     image: Image
 
 
 class MemoryVolume:
-    """One volume."""
+    """The state of one in-memory volume."""
 
     def __init__(
         self,
@@ -67,24 +72,25 @@ class MemoryVolume:
         self.policy = policy
         self.encrypted = encrypted
         self.retention_s = retention_s
-        self.service = ""  # that made it
-        self.origin = origin  # volume and snapshot of which it is a clone
+        self.service = ""  # The service that created the volume.
+        self.origin = origin  # Source volume and snapshot of a clone.
         self.parent = None if origin is None else origin[0]
         self.first_position = image.position
         self.attachment = 0
         self.owner = ""
         self.pins: dict[str, Pin] = {}
-        self.past: list[tuple[int, Image]] = []  # (time, image), as long as retention asks for it
+        # Pairs of time and image, kept for the retention window.
+        self.past: list[tuple[int, Image]] = []
 
     def info(self) -> VolumeInfo:
-        """State as the port shows it."""
-        own = [at for at in self.image.touched.values() if at > self.first_position]
+        """Return the volume's description."""
+        written = [at for at in self.image.touched.values() if at > self.first_position]
         return VolumeInfo(
             self.id,
             self.image.size,
             self.created_us,
             self.image.position,
-            len(own) * BLOCK_BYTES,
+            len(written) * BLOCK_BYTES,
             self.policy,
             self.parent,
             self.encrypted,
@@ -96,18 +102,18 @@ class MemoryVolume:
         )
 
     def check_writer(self, after: str) -> None:
-        """Raises Overtaken when one has taken over after that."""
+        """Raise Overtaken if `after` is set and is no longer the volume's writer."""
         if after and after != self.info().writer:
             raise Overtaken(self.id)
 
     def advance(self, now_us: int) -> None:
-        """A change is about to be made: the next position begins."""
+        """Advance to the next log position before a change."""
         if self.retention_s:
             self.past.append((now_us, self.image.copy()))
         self.image = self.image._replace(position=self.image.position + 1)
 
     def resize(self, size: int) -> None:
-        """Grow. Raises Conflict("Shrink")."""
+        """Grow the volume. A smaller size raises Conflict("Shrink")."""
         check_size(size)
         if size < self.image.size:
             raise Conflict("Shrink", f"volume {self.id} has {self.image.size} bytes already")
@@ -115,7 +121,7 @@ class MemoryVolume:
 
 
 class MemoryDisk:
-    """An attachment, or a view of an image."""
+    """An in-memory attachment, or a read-only view of an image."""
 
     def __init__(
         self, volume: MemoryVolume, clock: Callable[[], int], image: Image | None = None
@@ -134,12 +140,10 @@ class MemoryDisk:
 
     @property
     def size(self) -> int:
-        """See the port."""
         return self._image.size
 
     @property
     def read_only(self) -> bool:
-        """See the port."""
         return self._fixed is not None
 
     def _writable(self) -> None:
@@ -148,21 +152,18 @@ class MemoryDisk:
         self.check()
 
     def check(self) -> None:
-        """See the port."""
         if self._attachment != self._volume.attachment and not self.read_only:
             raise Fenced(self._volume.id)
 
     def journal_to(self, journal: Journal) -> None:
-        """See the port."""
         self._journal = journal
 
     def holds(self, entry: str) -> bool:
-        """See the port. There are no entries."""
+        """Return False, because the model has no log entries."""
         del entry
         return False
 
     async def read(self, offset: int, length: int) -> bytes:
-        """See the port."""
         self.check()
         check_range(self.size, offset, length)
         first, last = offset // BLOCK_BYTES, -(-(offset + length) // BLOCK_BYTES)
@@ -172,13 +173,11 @@ class MemoryDisk:
         return data[skip : skip + length]
 
     async def write(self, offset: int, data: bytes | memoryview, *, durable: bool = False) -> None:
-        """See the port."""
         del durable
         self._take(offset, data)
 
-    def take(self, offset: int, data: bytes | memoryview, told: Told) -> Taken:
-        """See the port."""
-        del told
+    def take(self, offset: int, data: bytes | memoryview, on_done: Told) -> Taken:
+        del on_done
         self._take(offset, data)
         return Taken.YES
 
@@ -207,7 +206,6 @@ class MemoryDisk:
     async def zero(
         self, offset: int, length: int, *, durable: bool = False, allocate: bool = False
     ) -> None:
-        """See the port."""
         del durable, allocate
         self._writable()
         check_range(self.size, offset, length)
@@ -230,29 +228,24 @@ class MemoryDisk:
             self._put(tail, bytes(end - tail))
 
     async def flush(self) -> int:
-        """See the port."""
         if not self.read_only:
             self._writable()
         return self._image.position
 
     def flushed(self) -> bool:
-        """See the port."""
         if not self.read_only:
             self._writable()
         return True
 
     def is_hole(self, offset: int, length: int) -> bool:
-        """See the port."""
         check_range(self.size, offset, length)
         blocks = range(offset // BLOCK_BYTES, -(-(offset + length) // BLOCK_BYTES))
         return self._image.blocks.keys().isdisjoint(blocks)
 
     async def extents(self, offset: int, length: int) -> list[Extent]:
-        """See the port."""
         return self._runs(offset, length, self._image.blocks.__contains__)
 
     async def changed(self, since: int, offset: int, length: int) -> list[Extent]:
-        """See the port."""
         touched = self._image.touched
         return self._runs(offset, length, lambda block: touched.get(block, 0) > since)
 
@@ -260,9 +253,9 @@ class MemoryDisk:
         check_range(self.size, offset, length)
         end = offset + length
         runs: list[Extent] = []
-        known = sorted({block for block in self._image.touched if holds(block)})
+        matching = sorted({block for block in self._image.touched if holds(block)})
         at = offset
-        for block in known:
+        for block in matching:
             low, high = max(block * BLOCK_BYTES, at), min((block + 1) * BLOCK_BYTES, end)
             if low >= high:
                 continue
@@ -278,21 +271,18 @@ class MemoryDisk:
         return runs
 
     async def resize(self, size: int) -> None:
-        """See the port."""
         self._writable()
         self._volume.resize(size)
 
     async def close(self) -> None:
-        """See the port."""
         await self.flush()
 
     def abandon(self) -> None:
-        """See the port."""
         self._attachment = 0
 
 
 class MemoryVolumes:
-    """All volumes, in memory, as a service finds them. `clock` gives microseconds."""
+    """The in-memory volumes visible to one service. `clock` returns microseconds."""
 
     def __init__(
         self, clock: Callable[[], int], *, policy: str = "replicated-3", service: str = ""
@@ -303,10 +293,10 @@ class MemoryVolumes:
         self._volumes: dict[str, MemoryVolume] = {}
 
     def for_service(self, service: str) -> MemoryVolumes:
-        """The same volumes for a service: it finds what it has made, and what it makes is its own."""
-        found = MemoryVolumes(self._clock, policy=self._policy, service=service)
-        found._volumes = self._volumes
-        return found
+        """Return a view that owns the volumes it creates and hides those of others."""
+        view = MemoryVolumes(self._clock, policy=self._policy, service=service)
+        view._volumes = self._volumes
+        return view
 
     def _finds(self, volume: MemoryVolume, of: str = "") -> bool:
         service = of or self._service
@@ -314,17 +304,17 @@ class MemoryVolumes:
 
     def _volume(self, volume_id: str, of: str = "") -> MemoryVolume:
         check_id(volume_id)
-        found = self._volumes.get(volume_id)
-        if found is None or not self._finds(found, of):
+        volume = self._volumes.get(volume_id)
+        if volume is None or not self._finds(volume, of):
             raise NotFound("NoSuchVolume", f"there is no volume {volume_id}")
-        return found
+        return volume
 
     def _pin(self, volume_id: str, snapshot_id: str, of: str = "") -> Pin:
         check_id(snapshot_id)
-        found = self._volume(volume_id, of).pins.get(snapshot_id)
-        if found is None:
+        pin = self._volume(volume_id, of).pins.get(snapshot_id)
+        if pin is None:
             raise NotFound("NoSuchSnapshot", f"volume {volume_id} has no snapshot {snapshot_id}")
-        return found
+        return pin
 
     async def create(
         self,
@@ -335,7 +325,6 @@ class MemoryVolumes:
         encrypted: bool = False,
         retention_s: int = 0,
     ) -> VolumeInfo:
-        """See the port."""
         check_id(volume_id)
         check_size(size)
         old = self._volumes.get(volume_id)
@@ -365,7 +354,6 @@ class MemoryVolumes:
         policy: str | None = None,
         of: str = "",
     ) -> VolumeInfo:
-        """See the port."""
         check_id(volume_id)
         old = self._volumes.get(volume_id)
         if old is not None:
@@ -393,15 +381,12 @@ class MemoryVolumes:
         return volume.info()
 
     async def describe(self, volume_id: str, *, of: str = "") -> VolumeInfo:
-        """See the port."""
         return self._volume(volume_id, of).info()
 
     async def everything(self) -> list[VolumeInfo]:
-        """See the port."""
-        return [one.info() for _, one in sorted(self._volumes.items()) if self._finds(one)]
+        return [volume.info() for _, volume in sorted(self._volumes.items()) if self._finds(volume)]
 
     async def delete(self, volume_id: str, after: str = "") -> None:
-        """See the port."""
         volume = self._volume(volume_id)
         volume.check_writer(after)
         if volume.pins:
@@ -410,7 +395,6 @@ class MemoryVolumes:
         del self._volumes[volume_id]
 
     async def resize(self, volume_id: str, size: int) -> VolumeInfo:
-        """See the port."""
         volume = self._volume(volume_id)
         volume.resize(size)
         return volume.info()
@@ -418,7 +402,6 @@ class MemoryVolumes:
     async def snapshot(
         self, volume_id: str, snapshot_id: str, *, time_us: int | None = None
     ) -> SnapshotInfo:
-        """See the port."""
         check_id(snapshot_id)
         volume = self._volume(volume_id)
         if snapshot_id not in volume.pins:
@@ -429,14 +412,12 @@ class MemoryVolumes:
         return volume.pins[snapshot_id].info
 
     async def drop_snapshot(self, volume_id: str, snapshot_id: str) -> None:
-        """See the port."""
         check_id(snapshot_id)
         self._volume(volume_id).pins.pop(snapshot_id, None)
 
     async def revert(
         self, volume_id: str, snapshot_id: str, after: str = "", owner: str = ""
     ) -> None:
-        """See the port."""
         volume, pin = self._volume(volume_id), self._pin(volume_id, snapshot_id)
         volume.check_writer(after)
         volume.attachment += 1
@@ -445,11 +426,9 @@ class MemoryVolumes:
         volume.image = pin.image.copy()._replace(position=position)
 
     async def flatten(self, volume_id: str) -> None:
-        """See the port."""
         self._volume(volume_id).parent = None
 
     async def attach(self, volume_id: str, owner: str, after: str = "") -> MemoryDisk:
-        """See the port."""
         volume = self._volume(volume_id)
         volume.check_writer(after)
         volume.owner = owner
@@ -464,7 +443,6 @@ class MemoryVolumes:
         time_us: int | None = None,
         of: str = "",
     ) -> MemoryDisk:
-        """See the port."""
         volume = self._volume(volume_id, of if snapshot_id is not None else "")
         image = volume.image.copy()
         if snapshot_id is not None:
@@ -474,7 +452,7 @@ class MemoryVolumes:
         return MemoryDisk(volume, self._clock, image)
 
     def _at(self, volume: MemoryVolume, time_us: int) -> Image:
-        """What a volume was at a time. Raises Refused("OutOfRange")."""
+        """Return a volume's image at `time_us`, or raise Refused("OutOfRange")."""
         if time_us < self._clock() - volume.retention_s * 1_000_000:
             raise Refused("OutOfRange", "that time is not inside the retention window")
         return next((past for at, past in volume.past if at > time_us), volume.image).copy()
@@ -482,7 +460,6 @@ class MemoryVolumes:
     async def changes(
         self, volume_id: str, from_snapshot: str | None, to_snapshot: str
     ) -> AsyncIterator[Extent]:
-        """See the port."""
         pin = self._pin(volume_id, to_snapshot)
         base = Image(0, 0, {}, {})
         if from_snapshot is not None:

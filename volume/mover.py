@@ -1,4 +1,4 @@
-"""Copies blocks from log objects to the end of the log: for the collector, and for clones that are flattened."""
+"""Copying of live blocks to the log's end, for compaction and for flattening."""
 
 from __future__ import annotations
 
@@ -20,12 +20,12 @@ from volume.reader import Reader
 from volume.recovery import LocatedEntry
 
 AT_ONCE = 16
-NEAR_AT_ONCE = 4  # entries in memory, between which somebody else has his turn
-WHOLE_RUNS = 16  # more runs than that of one object are read as one
+NEAR_AT_ONCE = 4  # Cached entries processed before yielding to the event loop.
+WHOLE_RUNS = 16  # An object with more runs than this is read in one call.
 
 
 class MoveCargo:
-    """Blocks on their way to another object."""
+    """The payload of a MOVE entry: blocks being copied to a new object."""
 
     def __init__(self, env: Env, size: int) -> None:
         self._env = env
@@ -35,20 +35,20 @@ class MoveCargo:
         self.blocks = 0
 
     def take(self, run: Run, origin: int, data: bytes | memoryview) -> None:
-        """One run with its bytes."""
+        """Add one run and its data."""
         self.runs.append(Written(run.block, run.length, self.blocks, run.place, origin))
         self._data.append(data)
         self.blocks += run.length
 
     def load(self, branch: str, sequence: int) -> tuple[Entry, bytes]:
-        """See volume.log.Cargo."""
+        """Return the MOVE entry and its object body. See `volume.log.Payload`."""
         now_us = self._env.wall_us()
         entry = Entry(MOVE, branch, sequence, now_us, self._size, self.blocks, self.runs)
         return entry, b"".join((*self._data, encode_footer(entry)))
 
 
 class Taken(NamedTuple):
-    """A run that was read, and the entry in which a client wrote it."""
+    """A run with its data and the entry in which a client wrote it."""
 
     run: Run
     origin: int
@@ -56,7 +56,7 @@ class Taken(NamedTuple):
 
 
 class Mover:
-    """Prepares cargoes."""
+    """Builder of MOVE payloads."""
 
     def __init__(
         self, site: VolumeContext, table: BranchTable, progress: Progress, reader: Reader
@@ -69,7 +69,7 @@ class Mover:
         self._env = site.env
 
     async def live(self, numbers: Sequence[int]) -> MoveCargo:
-        """What the map still takes from these entries."""
+        """Build a payload of the blocks that the map still takes from these entries."""
         limit = asyncio.Semaphore(AT_ONCE)
 
         async def read(number: int) -> list[Taken]:
@@ -78,81 +78,86 @@ class Mover:
 
         near = [number for number in numbers if self._reader.holds(number)]
         far = set(numbers).difference(near)
-        taken = await asyncio.gather(*(read(number) for number in sorted(far)))
+        by_entry = await asyncio.gather(*(read(number) for number in sorted(far)))
         for number in near:
-            taken.append(await self._living(number))
-            if len(taken) % NEAR_AT_ONCE == 0:
+            by_entry.append(await self._living(number))
+            if len(by_entry) % NEAR_AT_ONCE == 0:
                 await asyncio.sleep(0)
-        return self._loaded(taken)
+        return self._loaded(by_entry)
 
     async def _living(self, number: int) -> list[Taken]:
-        found = await self._find(number)
-        if found is None:
+        located = await self._find(number)
+        if located is None:
             return []
-        there = still_there(self._progress.map, number, found.entry.runs)
-        runs = [Run(block, len(places), int(places[0])) for block, places in there]
-        return await self._take(found, runs)
+        live_runs = still_there(self._progress.map, number, located.entry.runs)
+        runs = [Run(block, len(places), int(places[0])) for block, places in live_runs]
+        return await self._take(located, runs)
 
-    def _loaded(self, found: Sequence[Sequence[Taken]]) -> MoveCargo:
-        """All of it, in order of the volume: what is read together then lies together."""
+    def _loaded(self, by_entry: Sequence[Sequence[Taken]]) -> MoveCargo:
+        """Build a payload in block order, so that adjacent blocks are stored together."""
         cargo = MoveCargo(self._env, self._progress.size)
-        for taken in sorted((one for part in found for one in part), key=lambda one: one.run):
-            cargo.take(taken.run, taken.origin, taken.data)
+        for piece in sorted(
+            (item for part in by_entry for item in part), key=lambda item: item.run
+        ):
+            cargo.take(piece.run, piece.origin, piece.data)
         return cargo
 
     async def _find(self, number: int) -> LocatedEntry | None:
-        """An entry and its object, which the reader may have."""
+        """Return an entry and its object, using the reader's cache if possible."""
         row = self._table.row(number)
         return await self._recovery.told(self._reader.piece(row, number), row, number)
 
     async def foreign(self, runs: Sequence[Run]) -> MoveCargo:
-        """Runs of the map that lie in objects of a parent."""
+        """Build a payload of mapped runs that are stored in a parent's objects."""
         by_object: dict[int, list[Run]] = {}
         for run in runs:
             by_object.setdefault(run.object_number, []).append(run)
-        found: list[list[Taken]] = []
+        by_entry: list[list[Taken]] = []
         for number, group in by_object.items():
-            there = await self._find(number)
-            if there is None:
+            located = await self._find(number)
+            if located is None:
                 raise NotFound("NoSuchObject", f"entry {number} of a parent has gone")
-            found.append(await self._take(there, group))
-        return self._loaded(found)
+            by_entry.append(await self._take(located, group))
+        return self._loaded(by_entry)
 
-    async def _take(self, found: LocatedEntry, runs: Sequence[Run]) -> list[Taken]:
-        """Read runs of one object. Raises NotFound when it has gone."""
+    async def _take(self, located: LocatedEntry, runs: Sequence[Run]) -> list[Taken]:
+        """Read runs of one object. Raise NotFound if the object has been deleted."""
         if not runs:
             return []
-        entry, piece = found
+        entry, piece = located
         low = min(run.offset for run in runs)
         high = max(run.offset + run.length for run in runs)
-        taken: list[Taken] = []
-        whole: memoryview | None = None
+        pieces: list[Taken] = []
+        span: memoryview | None = None
         if len(runs) > WHOLE_RUNS:
             start, length = low * BLOCK_BYTES, (high - low) * BLOCK_BYTES
-            whole = memoryview(await self._objects.read(piece, start, length))
+            span = memoryview(await self._objects.read(piece, start, length))
         for run in runs:
             start, length = run.offset * BLOCK_BYTES, run.length * BLOCK_BYTES
-            if whole is None:
+            if span is None:
                 data = await self._objects.read(piece, start, length)
             else:
-                data = whole[start - low * BLOCK_BYTES :][:length]
+                data = span[start - low * BLOCK_BYTES :][:length]
             for part, origin in origins(entry, run):
                 at = (part.block - run.block) * BLOCK_BYTES
-                taken.append(Taken(part, origin, data[at : at + part.length * BLOCK_BYTES]))
-        return taken
+                pieces.append(Taken(part, origin, data[at : at + part.length * BLOCK_BYTES]))
+        return pieces
 
 
 def origins(entry: Entry, run: Run) -> list[tuple[Run, int]]:
-    """Cut a run of an entry by the entries that clients wrote it with. What was moved lies in the order of its runs."""
+    """Split a run of an entry by the entries in which clients wrote its blocks.
+
+    The data of a MOVE is stored in the order of its runs.
+    """
     if entry.kind != MOVE:
         return [(run, entry.sequence)]
     parts = []
     low, high = run.offset, run.offset + run.length
-    first = bisect_right(entry.runs, low, key=lambda one: one.offset) - 1
-    for one in islice(entry.runs, first, None):
-        if one.offset >= high:
+    first = bisect_right(entry.runs, low, key=lambda moved_run: moved_run.offset) - 1
+    for moved_run in islice(entry.runs, first, None):
+        if moved_run.offset >= high:
             break
-        start, end = max(low, one.offset), min(high, one.offset + one.length)
+        start, end = max(low, moved_run.offset), min(high, moved_run.offset + moved_run.length)
         skip = start - low
-        parts.append((Run(run.block + skip, end - start, run.place + skip), one.origin))
+        parts.append((Run(run.block + skip, end - start, run.place + skip), moved_run.origin))
     return parts

@@ -1,7 +1,8 @@
-"""What the library asks of the object store, and the store behind it.
+"""The volume library's interface to the object store, and its implementation.
 
-Everything of a volume is in one container of the reserved account, which no dialect can name. Entries and checkpoints
-are written once (`add` refuses a name that exists: G2 makes that a consensus), the state is swapped by its tag.
+Each volume uses one container in a reserved account that the S3 and Swift APIs cannot name. Entries
+and checkpoints are written once. `add` rejects an existing name, which guarantee G2 makes a
+consensus. The state is replaced by compare-and-swap on its tag.
 """
 
 from __future__ import annotations
@@ -17,16 +18,17 @@ from store.contract import Near, Store
 from store.record import BodyDigest, Draft, ListQuery, ObjectName, ObjectRecord, StoredObject
 
 ACCOUNT = ".volumes"
-DATA_MARK = "data"  # of an entry of a log, whose names one attachment adds in order
-DISCARDED_MAX = 32  # at once: other calls wait that long for the replicas
+DATA_MARK = "data"  # Marks a log entry. One attachment adds the names of entries in order.
+DISCARDED_MAX = 32  # Per round. Other calls to the replicas wait while a round runs.
 TELLING_BYTES = 4096
 _MARK = "application/x-ringstack-"
 
 
 class Piece(NamedTuple):
-    """An object as found. `tag` changes with every replacement; `inline` has the body of a small one.
+    """An object found in the store.
 
-    `handle`: what the store needs to read the others; of an entry that was just written, the entry.
+    `tag` changes with every replacement, and `inline` holds the body of a small object. `handle` is
+    needed to read a larger one. For an entry that was just written, it is the entry.
     """
 
     volume: str
@@ -39,18 +41,21 @@ class Piece(NamedTuple):
 
 
 class Objects(Protocol):
-    """Objects of volumes. Errors beside those named: Full, Unavailable, UnknownOutcome, Corrupt."""
+    """Storage of the objects of volumes.
+
+    Every method may also raise Full, Unavailable, UnknownOutcome or Corrupt.
+    """
 
     async def make(self, volume: str, policy: str | None) -> str:
-        """Make room for a volume (no error when it is there); the name of its policy."""
+        """Create a volume's container if it is missing, and return its policy name."""
         ...
 
     async def volumes(self, after: str, limit: int) -> list[str]:
-        """The next volumes that have a room, after one, in order."""
+        """List the volumes that have a container, in order, starting after `after`."""
         ...
 
     async def drop(self, volume: str) -> None:
-        """Remove the empty room of a volume, if it is there. Raises Conflict when it is not empty."""
+        """Delete a volume's container if it exists. Raise Conflict if it is not empty."""
         ...
 
     def add(
@@ -61,69 +66,81 @@ class Objects(Protocol):
         mark: str,
         stored: Callable[[], None] | None = None,
     ) -> Coroutine[Any, Any, object]:
-        """Store a new object, which may be on its way when this returns.
+        """Store a new object.
 
-        `stored` is called as soon as it is, if that is known before the end. Raises, to who awaits it, PreconditionFailed when the
-        name exists and NotFound without a room.
+        The write may already be in flight when this returns. `stored` is called as soon as the
+        object is stored, if that is known early. Awaiting the result raises PreconditionFailed if
+        the name exists, or NotFound if the container is missing.
         """
         ...
 
     async def swap(self, volume: str, name: str, body: bytes, tag: str) -> None:
-        """Replace an object that still has this tag. Raises PreconditionFailed, NotFound."""
+        """Replace an object if it still has `tag`.
+
+        Raises:
+            PreconditionFailed: The tag differs.
+            NotFound: The container does not exist.
+        """
         ...
 
     async def find(self, volume: str, name: str) -> Piece:
-        """Raises NotFound."""
+        """Look up an object, or raise NotFound."""
         ...
 
     async def read(self, piece: Piece, start: int, length: int) -> bytes | memoryview:
-        """Bytes [start, start+length) of an object that was found. Raises NotFound when it has gone since."""
+        """Read bytes [start, start+length) of an object, or raise NotFound if deleted."""
         ...
 
     def near(self, piece: Piece) -> Near | None:
-        """An object that is not inline, if it is known to be in the memory of this machine."""
+        """Return a local reader for a non-inline object known to be in local memory."""
         ...
 
-    async def read_some(self, wanted: Sequence[tuple[Piece, int, int]]) -> list[Buffer | None]:
-        """(start, length), a little of many objects that are not inline; None for what `read` must give."""
+    async def read_some(self, ranges: Sequence[tuple[Piece, int, int]]) -> list[Buffer | None]:
+        """Read many small (object, start, length) ranges of non-inline objects.
+
+        A result is None if that range must be fetched with `read`.
+        """
         ...
 
     async def remove(self, volume: str, name: str) -> None:
-        """Remove an object, if it is there."""
+        """Delete an object if it exists."""
         ...
 
     async def discard(self, volume: str, names: Sequence[str]) -> None:
-        """The same for inline ones that nobody else changes, in one round for all (at most DISCARDED_MAX)."""
+        """Delete up to DISCARDED_MAX inline objects in one round.
+
+        They must have no concurrent writers.
+        """
         ...
 
     async def names(self, volume: str, prefix: str, after: str, limit: int) -> list[str]:
-        """The next names after one, in order. Raises NotFound without a room."""
+        """List the object names after `after`, or raise NotFound without a container."""
         ...
 
 
 class StoreObjects:
-    """Objects on `store`, in an account that no dialect can name: whatever else is kept as volumes are has its own."""
+    """Implementation of `Objects` in an account that the public APIs cannot name.
+
+    Other data stored in the same way as volumes uses its own account.
+    """
 
     def __init__(self, store: Store, account: str = ACCOUNT) -> None:
         self._store = store
         self._account = account
 
     async def make(self, volume: str, policy: str | None) -> str:
-        """See the protocol."""
         await self._store.create_container(self._account, volume, policy=policy, change={})
         record = await self._store.get_container(self._account, volume)
-        names = {one.id: one.name for one in self._store.policies}
+        names = {known_policy.id: known_policy.name for known_policy in self._store.policies}
         return names.get(record.policy, "")
 
     async def volumes(self, after: str, limit: int) -> list[str]:
-        """See the protocol."""
         page = await self._store.list_containers(
             self._account, ListQuery(marker=after, limit=limit)
         )
         return [row.name for row in page.rows]
 
     async def drop(self, volume: str) -> None:
-        """See the protocol."""
         try:
             await self._store.delete_container(self._account, volume)
         except NotFound:
@@ -137,21 +154,20 @@ class StoreObjects:
         mark: str,
         stored: Callable[[], None] | None = None,
     ) -> Coroutine[Any, Any, object]:
-        """See the protocol."""
 
         def absent(current: ObjectRecord | None) -> None:
             if current is not None:
                 raise PreconditionFailed("Exists", f"{name} exists")
 
         where = ObjectName(self._account, volume, name)
-        # an entry is never replaced, and ends with a checksum of its branch, number and time: that tells it from all others
-        telling = body[-TELLING_BYTES:] if mark == DATA_MARK else body
-        draft = Draft(_MARK + mark, {}, etag=xxhash.xxh3_128_hexdigest(telling))
+        # An entry is never replaced and ends with a checksum of its branch, number and time, so its
+        # tail identifies it.
+        fingerprint = body[-TELLING_BYTES:] if mark == DATA_MARK else body
+        draft = Draft(_MARK + mark, {}, etag=xxhash.xxh3_128_hexdigest(fingerprint))
         series = f"{name.rpartition('/')[0]}/" if mark == DATA_MARK else ""
         return self._store.put_bytes(where, body, draft, check=absent, series=series, stored=stored)
 
     async def swap(self, volume: str, name: str, body: bytes, tag: str) -> None:
-        """See the protocol."""
 
         def same(current: ObjectRecord | None) -> None:
             if current is None or current.etag != tag:
@@ -167,51 +183,44 @@ class StoreObjects:
         await self._store.put_object(where, _once(body), finish, check=check)
 
     async def find(self, volume: str, name: str) -> Piece:
-        """See the protocol."""
-        found = await self._store.get_object(ObjectName(self._account, volume, name))
-        record = found.record
-        inline = None if record.manifest else found.inline
+        stored = await self._store.get_object(ObjectName(self._account, volume, name))
+        record = stored.record
+        inline = None if record.manifest else stored.inline
         mark = record.content_type.removeprefix(_MARK)
-        handle = None if inline is not None else found
+        handle = None if inline is not None else stored
         return Piece(volume, name, record.body_size, mark, record.etag, inline, handle)
 
     async def read(self, piece: Piece, start: int, length: int) -> bytes | memoryview:
-        """See the protocol."""
         if piece.inline is not None:
             return piece.inline[start : start + length]
-        found: StoredObject = piece.handle
-        parts = [part async for part in self._store.read(found, start, length)]
+        stored: StoredObject = piece.handle
+        parts = [part async for part in self._store.read(stored, start, length)]
         return parts[0] if len(parts) == 1 else b"".join(parts)
 
     def near(self, piece: Piece) -> Near | None:
-        """See the protocol."""
         return self._store.near(piece.handle)
 
-    async def read_some(self, wanted: Sequence[tuple[Piece, int, int]]) -> list[Buffer | None]:
-        """See the protocol."""
+    async def read_some(self, ranges: Sequence[tuple[Piece, int, int]]) -> list[Buffer | None]:
         return await self._store.read_stretches(
-            [(piece.handle, start, length) for piece, start, length in wanted]
+            [(piece.handle, start, length) for piece, start, length in ranges]
         )
 
     async def remove(self, volume: str, name: str) -> None:
-        """See the protocol."""
         try:
             await self._store.delete_object(ObjectName(self._account, volume, name))
         except NotFound:
             return
 
     async def discard(self, volume: str, names: Sequence[str]) -> None:
-        """See the protocol."""
         try:
             await self._store.discard_objects(self._account, volume, names)
         except NotFound:
             return
-        except UnknownOutcome:  # nobody minds if they are removed twice
+        except UnknownOutcome:  # Deleting them twice is harmless.
             for name in names:
                 await self.remove(volume, name)
 
     async def names(self, volume: str, prefix: str, after: str, limit: int) -> list[str]:
-        """See the protocol."""
         query = ListQuery(prefix=prefix, marker=after, limit=limit)
         page = await self._store.list_objects(self._account, volume, query)
         return [row.name for row in page.rows]

@@ -1,6 +1,6 @@
-"""What a position of a volume reads: the map, the table that says where objects are, the key.
+"""Reads of a volume at one position, using its map, branch table and key.
 
-`Window` is the reading side of an attachment and of a view alike. It reads ahead of whoever reads in order.
+`Window` is the read path of both attachments and views. It reads ahead for sequential readers.
 """
 
 from __future__ import annotations
@@ -34,30 +34,30 @@ from volume.reader import CHUNK_BYTES, DIRECT_BYTES, Part, Reader
 STREAMS_MAX = 8
 FETCHES_AT_ONCE = 16
 TRIES = 5
-SCATTERED_RUNS = 8  # from so many on, they are read object by object
-SHORT_BYTES = 64 * BLOCK_BYTES  # less of an object is asked for together with others
-GROUPS_AT_ONCE = 32  # read before others get their turn
+SCATTERED_RUNS = 8  # With at least this many runs, blocks are read object by object.
+SHORT_BYTES = 64 * BLOCK_BYTES  # Smaller reads from an object are batched with others.
+GROUPS_AT_ONCE = 32  # Groups read before yielding to the event loop.
 LARGE_BLOCKS = DIRECT_BYTES // BLOCK_BYTES
 LARGE_PIECES = 4
 AHEAD_BLOCKS_MIN = 16
 
 
 class Stream(NamedTuple):
-    """Somebody who reads in order: how many blocks so far, and up to which block it was read ahead."""
+    """A sequential reader: its blocks read so far, and the end of its read-ahead."""
 
     length: int
     fetched: int
 
 
 def _part(group: Group) -> Part:
-    """The bytes from its first block to its last."""
+    """Return the byte range of an object that spans a group's blocks."""
     first, last = group[0][0], group[-1][0]
     start = (first & HOLE) * BLOCK_BYTES
     return Part(first >> OFFSET_BITS, start, (last - first + 1) * BLOCK_BYTES)
 
 
 class Window:
-    """Reads blocks of a log's state."""
+    """Reader of the blocks of a log at its current position."""
 
     def __init__(
         self,
@@ -73,60 +73,63 @@ class Window:
         self.reader = reader
         self.cipher = cipher
         self._ahead_blocks = ahead_bytes // BLOCK_BYTES
-        self._streams: dict[int, Stream] = {}  # by where a reader would go on
+        # Keyed by the block that the reader would read next.
+        self._streams: dict[int, Stream] = {}
         self._tasks: set[asyncio.Task[None]] = set()
 
     async def read(self, pieces: Iterable[tuple[int, int]], target: memoryview, first: int) -> None:
-        """Fill runs (block, blocks) into a target that begins at block `first` and is zero.
+        """Read (block, count) runs into a zeroed `target` that starts at block `first`.
 
-        They are looked up before anything is awaited.
+        All addresses are looked up before the first await.
         """
-        wanted: list[Run] = []
+        pending: list[Run] = []
         scattered: list[tuple[int, Places]] = []
         for block, count in pieces:
             if count < SCATTERED_RUNS:
-                wanted += self._stored(block, count)
+                pending += self._stored(block, count)
                 continue
             places = self.progress.map.places(block, count)
             if run_count(places) < SCATTERED_RUNS:
-                wanted += [run for run in runs_of(block, places) if run.data]
+                pending += [run for run in runs_of(block, places) if run.data]
             else:
                 scattered.append((block, places))
         for block, places in scattered:
             low = (block - first) * BLOCK_BYTES
             part = target[low : low + len(places) * BLOCK_BYTES]
-            wanted += await self._collect(block, places, part)
-        if len(wanted) == 1:
-            await self._fetch(wanted[0], target, first)
-        elif wanted:
+            pending += await self._collect(block, places, part)
+        if len(pending) == 1:
+            await self._fetch(pending[0], target, first)
+        elif pending:
             limit = asyncio.Semaphore(FETCHES_AT_ONCE)
 
             async def take(run: Run) -> None:
                 async with limit:
                     await self._fetch(run, target, first)
 
-            await asyncio.gather(*(take(run) for run in wanted))
+            await asyncio.gather(*(take(run) for run in pending))
 
     async def read_large(self, block: int, count: int) -> memoryview | None:
-        """A run that lies in a few long pieces, as it comes from the store; None when it does not."""
+        """Read a run stored in a few long pieces directly, or else return None."""
         places = self.progress.map.places(block, count)
         if run_count(places) > LARGE_PIECES or self.cipher is not None:
             return None
         runs = runs_of(block, places)
         if not all(run.data for run in runs):
             return None
-        wanted = [
+        requests = [
             Part(run.object_number, run.offset * BLOCK_BYTES, run.length * BLOCK_BYTES)
             for run in runs
         ]
-        parts = await asyncio.gather(*(self.reader.whole(self.table, one) for one in wanted))
-        found = [part for part in parts if part is not None]
-        if len(found) < len(wanted):  # the collector has moved it since
+        parts = await asyncio.gather(
+            *(self.reader.whole(self.table, request) for request in requests)
+        )
+        fetched = [part for part in parts if part is not None]
+        if len(fetched) < len(requests):  # The garbage collector has moved the data meanwhile.
             return None
-        return memoryview(found[0] if len(found) == 1 else b"".join(found))
+        return memoryview(fetched[0] if len(fetched) == 1 else b"".join(fetched))
 
     async def _collect(self, first: int, places: Places, target: memoryview) -> list[Run]:
-        """Fill blocks that are scattered over many objects, object by object; returns runs to be fetched alone."""
+        """Read scattered blocks object by object; return the runs to fetch individually."""
         far: list[tuple[Part, Group]] = []
         for turn, group in enumerate(groups_of(places), 1):
             if not self._fill(group, first, target):
@@ -137,23 +140,23 @@ class Window:
             return []
         few = [part for part, _ in far if part.length < SHORT_BYTES]
         long = [part for part, _ in far if part.length >= SHORT_BYTES]
-        some, whole = await asyncio.gather(
+        short_data, long_data = await asyncio.gather(
             self.reader.some(self.table, few),
             asyncio.gather(*(self.reader.whole(self.table, part) for part in long)),
         )
-        found = dict(zip([*few, *long], [*some, *whole], strict=True))
+        data_by_part = dict(zip([*few, *long], [*short_data, *long_data], strict=True))
         rest = np.zeros_like(places)
         for part, group in far:
-            data = found[part]
+            data = data_by_part[part]
             if data is None:
-                for place, position in group:
-                    rest[position] = place
+                for address, position in group:
+                    rest[position] = address
             else:
                 self._put(group, data, first, target)
         return [run for run in runs_of(first, rest) if run.data]
 
     def _fill(self, group: Group, first: int, target: memoryview) -> bool:
-        """Have a group where it belongs if nobody has to be waited for. A block that lies alone is read right there."""
+        """Read a group from local memory if possible. A single block is read in place."""
         number, start, length = _part(group)
         if len(group) > 1:
             data = bytearray(length)
@@ -170,10 +173,10 @@ class Window:
         return True
 
     def _put(self, group: Group, data: Buffer, first: int, target: memoryview) -> None:
-        """Copy the wanted blocks of a group to where they belong."""
+        """Copy a group's blocks from `data` to their positions in `target`."""
         view, base, cipher = memoryview(data), group[0][0], self.cipher
-        for place, position in group:
-            start, low = (place - base) * BLOCK_BYTES, position * BLOCK_BYTES
+        for address, position in group:
+            start, low = (address - base) * BLOCK_BYTES, position * BLOCK_BYTES
             block = view[start : start + BLOCK_BYTES]
             if cipher is not None:
                 block = memoryview(cipher.decrypt(first + position, block))
@@ -195,39 +198,42 @@ class Window:
             part[:] = self.cipher.decrypt(run.block, part)
 
     async def _fetch_again(self, run: Run, part: memoryview) -> None:
-        """The collector has moved it since it was looked up. Raises Corrupt when it is nowhere."""
+        """Refetch a run that the collector has moved, or raise Corrupt if it is lost."""
         for _ in range(TRIES):
             self.reader.forget(run.object_number)
-            moved = [one for one in self._stored(run.block, run.length) if one.data]
+            moved = [
+                moved_run for moved_run in self._stored(run.block, run.length) if moved_run.data
+            ]
             try:
-                for one in moved:
-                    low = (one.block - run.block) * BLOCK_BYTES
-                    piece = part[low : low + one.length * BLOCK_BYTES]
-                    number = one.object_number
-                    await self.reader.fetch(self.table.row(number), number, one.offset, piece)
+                for moved_run in moved:
+                    low = (moved_run.block - run.block) * BLOCK_BYTES
+                    piece = part[low : low + moved_run.length * BLOCK_BYTES]
+                    number = moved_run.object_number
+                    await self.reader.fetch(self.table.row(number), number, moved_run.offset, piece)
                     if self.cipher is not None:
-                        piece[:] = self.cipher.decrypt(one.block, piece)
+                        piece[:] = self.cipher.decrypt(moved_run.block, piece)
                 return
             except NotFound:
                 await asyncio.sleep(0)
         raise Corrupt("LostObject", f"entry {run.object_number} of the log has gone")
 
-    # -- reading ahead -------------------------------------------------------------------------
+    # -- Read-ahead -------------------------------------------------------------------------------
 
     def follow(self, block: int, count: int, end: int) -> None:
-        """Somebody read a run; if it went on where an earlier one ended, the next blocks are fetched.
+        """Record a read, and prefetch the next blocks if it continues an earlier one.
 
-        The longer it has gone on, the further: two neighbours alone fetch nothing. Nor do large reads: they keep the
-        store busy by themselves, and what is fetched ahead is copied once more.
+        The distance grows with the length of the sequence, and two adjacent reads alone prefetch
+        nothing. Large reads never prefetch, because they already keep the store busy and prefetched
+        data costs another copy.
         """
         after = block + count
-        known = self._streams.pop(block, Stream(0, 0))
+        stream = self._streams.pop(block, Stream(0, 0))
         if len(self._streams) >= STREAMS_MAX:
             self._streams.pop(next(iter(self._streams)))
-        length = known.length + count
-        ahead = known.length and count < LARGE_BLOCKS
+        length = stream.length + count
+        ahead = stream.length and count < LARGE_BLOCKS
         distance = min(2 * length, self._ahead_blocks) if ahead else 0
-        start = max(known.fetched, after)
+        start = max(stream.fetched, after)
         stop = min(end, after + distance)
         if distance < AHEAD_BLOCKS_MIN or stop - start < distance // 2:
             self._streams[after] = Stream(length, start)
@@ -238,7 +244,7 @@ class Window:
         task.add_done_callback(self._tasks.discard)
 
     async def _prefetch(self, block: int, count: int) -> None:
-        """Chunks of a run into the cache; whoever reads them meets the errors."""
+        """Load a run's chunks into the cache, leaving errors to the actual read."""
         with contextlib.suppress(RingstackError):
             async with asyncio.TaskGroup() as group:
                 for run in self._stored(block, count)[:FETCHES_AT_ONCE]:
@@ -254,7 +260,7 @@ class Window:
                 await self.reader.load(piece, number, first, last)
 
     def close(self) -> None:
-        """Stop reading ahead, and hold no data any more: what refers to this may live on for long."""
+        """Stop read-ahead and clear the cache, as references to this object may linger."""
         for task in self._tasks:
             task.cancel()
         self.reader.clear()

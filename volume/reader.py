@@ -1,7 +1,8 @@
-"""Bytes of log objects: manifests and recent chunks are remembered, what is under way is asked for once.
+"""Cached reads of log objects, with deduplication of concurrent fetches.
 
-Log objects never change, so nothing here ever has to be invalidated. A chunk is what is asked of a device at least; of what lies in
-this machine's own memory no more is read than is wanted.
+Manifests and recent chunks are cached. Log objects never change, so no invalidation is needed. A
+device read fetches at least one chunk, while a read from local memory fetches only the requested
+bytes.
 """
 
 from __future__ import annotations
@@ -21,11 +22,12 @@ from volume.entry import Entry
 from volume.objects import DATA_MARK, Objects, Piece
 
 CHUNK_BYTES = 64 * 1024
-DIRECT_BYTES = 512 * 1024  # a run of this length does not go through the cache, unless it is there
+# Reads of at least this size bypass the cache, unless it already has part of them.
+DIRECT_BYTES = 512 * 1024
 FINDS_AT_ONCE = 16
 TRIES = 2
 
-Key = tuple[int, int]  # entry number, chunk
+Key = tuple[int, int]  # Entry number and chunk index.
 
 
 class Part(NamedTuple):
@@ -37,42 +39,42 @@ class Part(NamedTuple):
 
 
 class Reader:
-    """Reads data of entries. Bounded by bytes of chunks and by number of manifests."""
+    """Reader of entry data, caching up to `cache_bytes` and `pieces_max` manifests."""
 
     def __init__(self, objects: Objects, *, cache_bytes: int, pieces_max: int) -> None:
         self._objects = objects
         self._cache_bytes = cache_bytes
         self._pieces_max = pieces_max
         self._pieces: OrderedDict[int, Piece] = OrderedDict()
-        self._near: dict[int, Near] = {}  # of the pieces
+        self._near: dict[int, Near] = {}  # Local readers for the cached objects.
         self._chunks: OrderedDict[Key, bytes] = OrderedDict()
         self._held_bytes = 0
         self._coming: dict[Key, asyncio.Future[None]] = {}
 
     def clear(self) -> None:
-        """Drop what is kept; it may be read again."""
+        """Empty the caches. The reader remains usable."""
         self._pieces.clear()
         self._near.clear()
         self._chunks.clear()
         self._held_bytes = 0
 
     async def piece(self, row: Row, number: int) -> Piece:
-        """An entry's object. Raises NotFound."""
-        found = self._pieces.get(number)
-        if found is None:
-            found = await self._objects.find(row.volume, entry_name(row, number))
-            self._keep_piece(number, found)
+        """Return an entry's object, or raise NotFound."""
+        cached = self._pieces.get(number)
+        if cached is None:
+            cached = await self._objects.find(row.volume, entry_name(row, number))
+            self._keep_piece(number, cached)
         else:
             self._pieces.move_to_end(number)
-        return found
+        return cached
 
     def holds(self, number: int) -> bool:
-        """A small object is here in full."""
+        """Return True if the entry is a small object whose whole body is cached."""
         piece = self._pieces.get(number)
         return piece is not None and piece.inline is not None
 
     def remember(self, row: Row, entry: Entry, body: bytes) -> None:
-        """A small object that was just stored: it is read soon, by the collector if by nobody else."""
+        """Cache a small object just stored, which the collector at least will soon read."""
         number = entry.sequence
         name = entry_name(row, number)
         self._keep_piece(number, Piece(row.volume, name, len(body), DATA_MARK, "", body, entry))
@@ -83,7 +85,7 @@ class Reader:
             self._near.pop(self._pieces.popitem(last=False)[0], None)
 
     async def fetch(self, row: Row, number: int, offset: int, target: memoryview) -> None:
-        """Copy blocks from `offset` on into the target. Raises NotFound when the object has gone."""
+        """Copy blocks from block `offset` into `target`, or raise NotFound if deleted."""
         start, length = offset * BLOCK_BYTES, len(target)
         piece = await self.piece(row, number)
         if piece.inline is not None:
@@ -102,7 +104,10 @@ class Reader:
         target[:] = await self._objects.read(piece, start, length)
 
     def fill(self, number: int, start: int, target: bytearray | memoryview) -> bool:
-        """Bytes of an entry from `start` on into the target; False, with anything in it, if somebody has to be waited for."""
+        """Copy an entry's bytes from `start` into `target` without waiting.
+
+        On False, the data is not available locally and `target` has undefined contents.
+        """
         near = self._near.get(number)
         if near is None:
             piece = self._pieces.get(number)
@@ -120,47 +125,55 @@ class Reader:
             del self._near[number]
         return filled
 
-    async def some(self, table: BranchTable, wanted: Sequence[Part]) -> list[Buffer | None]:
-        """A little of many entries, with few calls; None for each that has to be fetched alone."""
-        pieces = await self._find({one.number: table.row(one.number) for one in wanted})
-        found: dict[Part, Buffer | None] = {}
-        asked: list[Part] = []
-        for one in wanted:
-            piece = pieces.get(one.number)
+    async def some(self, table: BranchTable, requests: Sequence[Part]) -> list[Buffer | None]:
+        """Read small parts of many entries in few calls.
+
+        A result is None if that part must be fetched individually.
+        """
+        pieces = await self._find(
+            {request.number: table.row(request.number) for request in requests}
+        )
+        results: dict[Part, Buffer | None] = {}
+        remote: list[Part] = []
+        for request in requests:
+            piece = pieces.get(request.number)
             if piece is None:
                 continue
             if piece.inline is None:
-                asked.append(one)
+                remote.append(request)
             else:
-                found[one] = piece.inline[one.start : one.start + one.length]
-        parts = [(pieces[number], start, length) for number, start, length in asked]
-        found.update(zip(asked, await self._objects.read_some(parts), strict=True))
-        return [found.get(one) for one in wanted]
+                results[request] = piece.inline[request.start : request.start + request.length]
+        parts = [(pieces[number], start, length) for number, start, length in remote]
+        results.update(zip(remote, await self._objects.read_some(parts), strict=True))
+        return [results.get(request) for request in requests]
 
     async def _find(self, rows: Mapping[int, Row]) -> dict[int, Piece]:
-        """Objects by number; those that have gone are left out."""
-        found: dict[int, Piece] = {}
+        """Look up objects by entry number, omitting deleted ones."""
+        pieces: dict[int, Piece] = {}
         limit = asyncio.Semaphore(FINDS_AT_ONCE)
 
         async def find(number: int, row: Row) -> None:
             async with limit:
                 with contextlib.suppress(NotFound):
-                    found[number] = await self.piece(row, number)
+                    pieces[number] = await self.piece(row, number)
 
         missing = []
         for number, row in rows.items():
-            known = self._pieces.get(number)
-            if known is None:
+            cached = self._pieces.get(number)
+            if cached is None:
                 missing.append(find(number, row))
             else:
                 self._pieces.move_to_end(number)
-                found[number] = known
+                pieces[number] = cached
         if missing:
             await asyncio.gather(*missing)
-        return found
+        return pieces
 
     async def whole(self, table: BranchTable, part: Part) -> Buffer | None:
-        """Much of an entry, copied only if some of it is here; None when the object has gone."""
+        """Read a large part of an entry, or return None if the object was deleted.
+
+        The data is copied only if some of it is cached.
+        """
         number, start, length = part
         row = table.row(number)
         try:
@@ -175,16 +188,16 @@ class Reader:
         return target
 
     def _any(self, number: int, first: int, last: int) -> bool:
-        """Some chunk is here or on its way."""
+        """Return True if any chunk in [first, last] is cached or being fetched."""
         keys = [(number, chunk) for chunk in range(first, last + 1)]
         return any(key in self._chunks or key in self._coming for key in keys)
 
     def _copy(self, number: int, start: int, target: bytearray | memoryview) -> bool:
-        """Fill the target from chunks that are here; False when one is missing."""
+        """Fill `target` from cached chunks, or return False if one is missing."""
         length = len(target)
         first, last = start // CHUNK_BYTES, (start + length - 1) // CHUNK_BYTES
         chunks = self._chunks
-        if (number, first) not in chunks:  # mostly there is but one
+        if (number, first) not in chunks:  # Fast path, as most reads need only one chunk.
             return False
         if any((number, chunk) not in chunks for chunk in range(first + 1, last + 1)):
             return False
@@ -197,7 +210,7 @@ class Reader:
         return True
 
     async def load(self, piece: Piece, number: int, first: int, last: int) -> None:
-        """Have chunks [first, last] here: those that are missing are read, neighbours at once."""
+        """Load chunks [first, last] into the cache, reading adjacent ones together."""
         waiting: list[asyncio.Future[None]] = []
         run: list[int] = []
         runs: list[list[int]] = []
@@ -211,9 +224,9 @@ class Reader:
             if not run:
                 runs.append(run)
             run.append(chunk)
-        begun = [(self._begin(number, one), one) for one in runs]
+        begun = [(self._begin(number, chunk_run), chunk_run) for chunk_run in runs]
         try:
-            works = [self._read(piece, number, one) for one in runs]
+            works = [self._read(piece, number, chunk_run) for chunk_run in runs]
             if len(works) == 1 and not waiting:
                 await works[0]
             else:
@@ -223,14 +236,14 @@ class Reader:
                 self._end(number, chunks, future)
 
     def _begin(self, number: int, chunks: list[int]) -> asyncio.Future[None]:
-        """From now on these are on their way: nobody else needs to ask for them."""
+        """Mark chunks as being fetched, so that other readers wait for them."""
         future: asyncio.Future[None] = asyncio.get_running_loop().create_future()
         for chunk in chunks:
             self._coming[number, chunk] = future
         return future
 
     def _end(self, number: int, chunks: list[int], future: asyncio.Future[None]) -> None:
-        """Whoever waited looks again, and asks itself if it must."""
+        """Wake the waiters, which recheck the cache and fetch the chunks if necessary."""
         for chunk in chunks:
             if self._coming.get((number, chunk)) is future:
                 del self._coming[number, chunk]
@@ -257,6 +270,6 @@ class Reader:
             self._held_bytes -= len(gone)
 
     def forget(self, number: int) -> None:
-        """An object has gone."""
+        """Evict a deleted object from the manifest cache."""
         self._pieces.pop(number, None)
         self._near.pop(number, None)

@@ -1,7 +1,8 @@
-"""From objects to the state of a log at a position: a checkpoint, then the entries after it.
+"""Recovery of a log's state from a checkpoint and the entries after it.
 
-Promises: exactly what was committed up to there. Entries are read ahead of being applied, many at a time. An entry that
-should be there and is not is Corrupt; past the end of the log it is the end.
+The result is exactly the data committed up to the requested position. Many entries are read
+concurrently, ahead of being applied. A missing entry inside the log raises Corrupt, while the first
+missing entry of the open branch marks the end.
 """
 
 from __future__ import annotations
@@ -35,17 +36,20 @@ NO_CONTAINER = "NoSuchContainer"
 
 
 class End(NamedTuple):
-    """Where to stop: at a position, or before the first entry after a time."""
+    """Where replay stops: at a position, or before the first entry after a time."""
 
     position: int | None
     time_us: int | None = None
 
 
 class Recovered(NamedTuple):
-    """A log at a position.
+    """A log recovered to one position.
 
-    `leaves`: where the base of the checkpoint has them. `since`: entries after that base; the last `fresh` of them
-    are in no delta. `tail`: the entries of the last delta.
+    Attributes:
+        leaves: Locations of the leaves in the base checkpoint.
+        base_runs: Number of runs in the deltas after that base.
+        fresh: Replayed entries that no delta contains.
+        tail: The entries of the last delta.
     """
 
     progress: Progress
@@ -57,29 +61,33 @@ class Recovered(NamedTuple):
 
 
 class LocatedEntry(NamedTuple):
-    """An entry, and the object that tells it."""
+    """A log entry and the object that stores it."""
 
     entry: Entry
     piece: Piece
 
 
 class Recovery:
-    """Reads logs."""
+    """Reader of log entries and checkpoints."""
 
     def __init__(self, objects: Objects, tuning: Tuning) -> None:
         self._objects = objects
         self._tuning = tuning
 
-    # -- entries -------------------------------------------------------------------------------
+    # -- Entries ----------------------------------------------------------------------------------
 
     async def entry(self, row: Row, sequence: int) -> Entry | None:
-        """What an object of the log says, or None when there is none. Raises NotFound without a volume."""
+        """Return a log entry, or None if it does not exist.
+
+        Raises:
+            NotFound: The volume does not exist.
+        """
         finding = self._objects.find(row.volume, entry_name(row, sequence))
-        found = await self.told(finding, row, sequence)
-        return None if found is None else found.entry
+        located = await self.told(finding, row, sequence)
+        return None if located is None else located.entry
 
     async def told(self, finding: Awaitable[Piece], row: Row, sequence: int) -> LocatedEntry | None:
-        """The same with the object, which the caller may find elsewhere than in the store."""
+        """Return an entry with its object, which `finding` looks up, or None."""
         try:
             piece = await finding
             if isinstance(piece.handle, Entry):
@@ -94,18 +102,18 @@ class Recovery:
         return LocatedEntry(entry, piece)
 
     async def _tail(self, piece: Piece, guess: int, measure: object) -> bytes | memoryview:
-        """The end of an object, long enough for what `measure` finds there."""
+        """Read an object's tail, extending the read to the length that `measure` returns."""
         if piece.inline is not None:
             return piece.inline
         length = min(piece.size, guess)
         tail = await self._objects.read(piece, piece.size - length, length)
         assert callable(measure)
-        wanted = min(piece.size, measure(tail))
-        if wanted > length:
-            tail = await self._objects.read(piece, piece.size - wanted, wanted)
+        needed = min(piece.size, measure(tail))
+        if needed > length:
+            tail = await self._objects.read(piece, piece.size - needed, needed)
         return tail
 
-    # -- a whole log ---------------------------------------------------------------------------
+    # -- Whole logs -------------------------------------------------------------------------------
 
     async def at(
         self,
@@ -115,9 +123,11 @@ class Recovery:
         *,
         time_us: int | None = None,
     ) -> Recovered:
-        """The log at `until`, or at its end, or before its first entry after a time.
+        """Recover the log up to `until`, up to `time_us`, or to its end.
 
-        Raises Corrupt, NotFound when something has gone meanwhile.
+        Raises:
+            Corrupt: The log or checkpoint is damaged.
+            NotFound: A required object was deleted meanwhile.
         """
         progress, leaves = await self._base(state, checkpoint)
         base_runs, tail = 0, list[Entry]()
@@ -155,34 +165,34 @@ class Recovery:
         return progress, places
 
     async def _leaves(self, extents: ExtentMap, places: dict[int, LeafAddress]) -> None:
-        """Read all leaves, neighbours in one object at once."""
+        """Load all leaves, reading adjacent ones of an object together."""
         by_part: dict[Part, list[tuple[int, LeafAddress]]] = {}
-        for number, place in places.items():
-            by_part.setdefault(place.part, []).append((number, place))
+        for number, address in places.items():
+            by_part.setdefault(address.part, []).append((number, address))
         limit = asyncio.Semaphore(LEAVES_AT_ONCE)
 
         async def take(part: Part, group: Sequence[tuple[int, LeafAddress]]) -> None:
             async with limit:
                 piece = await self._objects.find(part.volume, part.name)
                 start = group[0][1].start
-                end = max(place.start + place.length for _, place in group)
+                end = max(address.start + address.length for _, address in group)
                 raw = memoryview(await self._objects.read(piece, start, end - start))
-            for number, place in group:
-                low = place.start - start
-                leaf = Leaf.decode(extents.leaf_blocks, raw[low : low + place.length])
+            for number, address in group:
+                low = address.start - start
+                leaf = Leaf.decode(extents.leaf_blocks, raw[low : low + address.length])
                 extents.leaves[number] = leaf
 
         groups = [
             (part, group)
-            for part, found in by_part.items()
-            for group in grouped(sorted(found, key=lambda one: one[1].start))
+            for part, part_leaves in by_part.items()
+            for group in grouped(sorted(part_leaves, key=lambda item: item[1].start))
         ]
         await asyncio.gather(*(take(part, group) for part, group in groups))
 
     async def _replay(
         self, state: State, progress: Progress, end: End, fresh: list[Entry]
     ) -> BranchTable:
-        """Apply entries in order until the position, or the first that is not there."""
+        """Apply entries in order until `end` or the first missing entry."""
         table = BranchTable(state.rows)
         ahead, until = self._tuning.replay_ahead, end.position
         while until is None or progress.position < until:
@@ -190,10 +200,10 @@ class Recovery:
             row = table.row(first)
             last = table.end_of(first) or first + ahead - 1
             last = min(last, first + ahead - 1, until or last)
-            found = await asyncio.gather(
+            entries = await asyncio.gather(
                 *(self.entry(row, number) for number in range(first, last + 1))
             )
-            for entry in found:
+            for entry in entries:
                 if entry is None:
                     if until is not None or table.end_of(first) is not None:
                         raise Corrupt("LogGap", f"the log of {state.id} has a gap after {first}")
@@ -210,7 +220,7 @@ class Recovery:
 
 
 def _ledger(state: State, root: Root, extents: ExtentMap) -> Ledger:
-    """Of the volume itself: the ledger of a parent's checkpoint counts other objects."""
+    """Return the volume's ledger, or an empty one if the checkpoint is a parent's."""
     live = extents.live()
     ledger = Ledger.decode(root.ledger, live)
     return ledger if ledger.first == state.first else Ledger(state.first)
@@ -219,15 +229,15 @@ def _ledger(state: State, root: Root, extents: ExtentMap) -> Ledger:
 def grouped(
     places: Sequence[tuple[int, LeafAddress]], bytes_max: int = 4 << 20
 ) -> list[list[tuple[int, LeafAddress]]]:
-    """Places in one object, in order, cut into groups that are read at once."""
+    """Split the sorted leaf locations of one object into groups, one per read."""
     groups: list[list[tuple[int, LeafAddress]]] = []
-    for one in places:
+    for item in places:
         start = groups[-1][0][1].start if groups else 0
-        gap = one[1].start - (groups[-1][-1][1].start + groups[-1][-1][1].length) if groups else 0
-        if groups and one[1].start + one[1].length - start <= bytes_max and gap <= TAIL_BYTES:
-            groups[-1].append(one)
+        gap = item[1].start - (groups[-1][-1][1].start + groups[-1][-1][1].length) if groups else 0
+        if groups and item[1].start + item[1].length - start <= bytes_max and gap <= TAIL_BYTES:
+            groups[-1].append(item)
         else:
-            groups.append([one])
+            groups.append([item])
     return groups
 
 

@@ -1,7 +1,8 @@
-"""The end of volumes: fenced, marked, emptied once no clone needs them, and then their parents likewise.
+"""Deletion of volumes and, in turn, of deleted parents that no clone needs.
 
-Every step can be repeated, in this order: nobody can write any more; the state says deleted; the objects go; the pin in
-the parent goes; the state goes; the container goes. Whoever finds a volume half deleted can finish it.
+Every step is idempotent, so any process can finish a partial deletion. The order is: fence the
+writer, mark the state as deleted, delete the objects, remove the parent's pin, delete the state,
+delete the container.
 """
 
 from __future__ import annotations
@@ -21,24 +22,30 @@ from volume.unpin import unpin
 
 PAGE = 1000
 TRIES = 40
-UNFINISHED_S = 3600  # after which a clone whose making was never finished is given up
+UNFINISHED_S = 3600  # Age at which an incomplete clone is abandoned.
 
 
 async def delete(site: VolumeContext, volume_id: str, after: str = "") -> None:
-    """Raises NotFound, Conflict("HasSnapshots"), Overtaken."""
+    """Delete a volume, and purge it unless clones still need it.
+
+    Raises:
+        NotFound: The volume does not exist.
+        Conflict: The volume has snapshots (HasSnapshots).
+        Overtaken: The volume has a later writer than `after`.
+    """
     for _ in range(TRIES):
-        known = await site.states.load(volume_id)
-        if known.state.deleted:
+        loaded = await site.states.load(volume_id)
+        if loaded.state.deleted:
             break
-        known.state.check_writer(after)
-        _refuse_snapshots(known.state)
-        end = await find_end(site, known.state)
+        loaded.state.check_writer(after)
+        _refuse_snapshots(loaded.state)
+        end = await find_end(site, loaded.state)
         try:
-            only = known if after else None
-            closed = await close_branch(site, end, known.state.size, only=only)
+            only = loaded if after else None
+            closed = await close_branch(site, end, loaded.state.size, only=only)
             rows, position = closed.end.table.rows, closed.end.position
             await site.states.swap(
-                known, changed(known.state, deleted=True, rows=rows, position=position)
+                loaded, changed(loaded.state, deleted=True, rows=rows, position=position)
             )
             break
         except (PreconditionFailed, UnknownOutcome, Overtaken):
@@ -54,7 +61,7 @@ def _refuse_snapshots(state: State) -> None:
 
 
 async def purge(site: VolumeContext, volume_id: str) -> None:
-    """Empty a deleted volume that no clone needs, and let go of its parent."""
+    """Remove the data of a deleted volume that no clone needs, and unpin its parent."""
     try:
         state = (await site.states.load(volume_id)).state
     except NotFound:
@@ -73,10 +80,10 @@ async def purge(site: VolumeContext, volume_id: str) -> None:
 
 
 async def clones_of(site: VolumeContext, state: State) -> list[Pin]:
-    """Clones that need it; those whose making was never finished are given up.
+    """Return the pins of clones that need this volume, dropping abandoned ones.
 
-    Who makes one so late stores its state and then looks for its pin; here the pin goes, and then the state is looked for. So
-    one of the two sees the other.
+    A late clone stores its state and then checks its pin. This function removes the pin and then
+    checks for the state. At least one side therefore sees the other.
     """
     needed = []
     overdue_us = site.env.wall_us() - UNFINISHED_S * 1_000_000
@@ -93,12 +100,16 @@ async def clones_of(site: VolumeContext, state: State) -> list[Pin]:
 
 
 def _with_clone(state: State, pin: Pin) -> State:
-    there = state.pin(pin.kind, pin.id) is not None
-    return state if there else changed(state, pins=(*state.pins, pin))
+    is_pinned = state.pin(pin.kind, pin.id) is not None
+    return state if is_pinned else changed(state, pins=(*state.pins, pin))
 
 
 async def confirm_clone(site: VolumeContext, volume_id: str, parent: str) -> None:
-    """A clone whose parent has given it up while it was made is of no use. Raises NotFound("NoSuchVolume")."""
+    """Delete a new clone if its parent dropped the pin during creation.
+
+    Raises:
+        NotFound: The parent dropped the pin (NoSuchVolume).
+    """
     try:
         pin = (await site.states.load(parent)).state.pin(CLONE, volume_id)
     except NotFound:
@@ -116,24 +127,24 @@ async def _is_clone(site: VolumeContext, volume_id: str, parent: str) -> bool:
 
 
 async def _empty(site: VolumeContext, volume_id: str, *, keep: str = "") -> None:
-    """Remove all objects but one."""
+    """Delete all of a volume's objects except the one named `keep`."""
     limit = asyncio.Semaphore(site.tuning.remove_at_once)
 
-    async def one(name: str) -> None:
+    async def remove_object(name: str) -> None:
         async with limit:
             await site.objects.remove(volume_id, name)
 
     after = ""
     while True:
         names = await site.objects.names(volume_id, "", after, PAGE)
-        await asyncio.gather(*(one(name) for name in names if name != keep))
+        await asyncio.gather(*(remove_object(name) for name in names if name != keep))
         if len(names) < PAGE:
             return
         after = names[-1]
 
 
 async def _drop(site: VolumeContext, volume_id: str) -> None:
-    """Remove the container; what a fenced writer had in flight may still have to go."""
+    """Delete the container, first removing objects that a fenced writer still added."""
     for turn in range(TRIES):
         try:
             await site.objects.drop(volume_id)
@@ -145,7 +156,7 @@ async def _drop(site: VolumeContext, volume_id: str) -> None:
 
 
 async def _let_go(site: VolumeContext, parent: str, clone: str) -> None:
-    """A clone needs its parent no more."""
+    """Remove a clone's pin from its parent, and purge the parent if possible."""
     try:
         await unpin(site, parent, CLONE, clone)
     except NotFound:
@@ -156,7 +167,7 @@ async def _let_go(site: VolumeContext, parent: str, clone: str) -> None:
 
 
 async def release_parent(site: VolumeContext, volume_id: str) -> None:
-    """Let go of the parent of a flattened volume, once no position from before needs it."""
+    """Release a flattened volume's parent, once no earlier position needs it."""
     state = (await site.states.load(volume_id)).state
     if state.parent is None or needs_parent(state) or state.deleted:
         return

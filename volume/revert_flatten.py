@@ -1,6 +1,7 @@
-"""Volumes made over: taken back to a snapshot, or made independent of their parents.
+"""Reverting a volume to a snapshot, and flattening a clone.
 
-Both end in a new base checkpoint that the state names in one swap; until then the volume is what it was.
+Both end with a new base checkpoint that one swap publishes in the state. Until then, the volume is
+unchanged.
 """
 
 from __future__ import annotations
@@ -19,17 +20,19 @@ from volume.takeover import close_branch
 
 async def revert(
     site: VolumeContext,
-    known: VersionedState,
+    loaded: VersionedState,
     snapshot_id: str,
     owner: str,
     *,
     only: VersionedState | None = None,
 ) -> None:
-    """The end of the log becomes what a snapshot is. Attachments are fenced, or `only` the one that this state names.
+    """Make the end of the log read as the snapshot does, fencing any attachment.
 
-    Raises PreconditionFailed, UnknownOutcome and Overtaken when somebody else was at it: begin again.
+    With `only`, just the writer named in that state may be fenced. PreconditionFailed,
+    UnknownOutcome and Overtaken indicate a concurrent change, after which the caller must start
+    again.
     """
-    state = known.state
+    state = loaded.state
     pin = state.snapshot(snapshot_id)
     head = await site.recovery.at(state, state.newest, None)
     end = LogEnd(head.progress.position, head.table)
@@ -43,25 +46,25 @@ async def revert(
     extents.dirty = set(extents.leaves)
     progress = Progress(extents, ledger, position, pin.size)
     progress.time_us = site.env.wall_us()
-    made = Recovered(progress, closed.end.table, {}, 0, [], [])
-    base = await Checkpointer(site, state.id, made, state.newest).store([], base=True)
-    kept = state.checkpoints if state.retention_s else ()
-    wanted = changed(
+    reverted = Recovered(progress, closed.end.table, {}, 0, [], [])
+    base = await Checkpointer(site, state.id, reverted, state.newest).store([], base=True)
+    retained = state.checkpoints if state.retention_s else ()
+    new_state = changed(
         state,
         rows=closed.end.table.rows,
-        checkpoints=(*kept, base),
+        checkpoints=(*retained, base),
         position=position,
         size=pin.size,
         reverts=(*state.reverts, Revert(pin.position, position)),
         flattened=state.flattened if pin.position >= state.flattened else 0,
         owner=owner[:128],
     )
-    await site.states.swap(known, wanted)
-    await drop_parts(site, state, wanted)
+    await site.states.swap(loaded, new_state)
+    await drop_parts(site, state, new_state)
 
 
 async def flatten(site: VolumeContext, volume_id: str, disk: LogDisk) -> None:
-    """Copy what lies in objects of parents, and store a map that needs nothing of theirs."""
+    """Copy all data from parent objects, and store a map independent of them."""
     await disk.upkeep.stop()
     position = await disk.upkeep.copy_foreign()
     before = await disk.upkeep.checkpoint(base=True)
@@ -82,7 +85,7 @@ async def flatten(site: VolumeContext, volume_id: str, disk: LogDisk) -> None:
 
 
 async def drop_parts(site: VolumeContext, before: State, after: State) -> None:
-    """Remove checkpoint objects that a state needed and its successor does not."""
+    """Delete the checkpoint objects that `before` needed and `after` does not."""
     for part in parts_of([before]) - parts_of([after]):
         if part.volume == after.id:
             await site.objects.remove(part.volume, part.name)

@@ -1,8 +1,10 @@
-"""How much of every log object is still in use, and which may go. Pure.
+"""The ledger of live blocks per log object, used to find deletable objects. Pure.
 
-Only objects of the volume's own part of the log are counted, in pages that go with their last object: numbers grow for
-ever, what exists does not. An object without live blocks is dead; its death is the position at which the map gave
-up its last block (its own number if it never had data).
+Only the volume's own part of the log is counted. Counts are kept in pages, each freed with its last
+object, because entry numbers grow without bound.
+
+An object without live blocks is dead. Its death is the position at which the map dropped its last
+block, or its own number if it never had data.
 """
 
 from __future__ import annotations
@@ -26,14 +28,18 @@ Numbers = NDArray[np.int64]
 
 
 class RetainedPosition(NamedTuple):
-    """A position that must stay readable, from its checkpoint on."""
+    """A position that must stay readable, with the checkpoint it is recovered from."""
 
     position: int
     checkpoint: int
 
 
 class _Page:
-    """Counts of PAGE neighbours. `sizes`: blocks + 1 and whether the collector wrote it; 0: there is none."""
+    """Counts for PAGE consecutive entry numbers.
+
+    `sizes` holds the block count plus 1 and a flag for objects written by the collector, or 0 for
+    no object.
+    """
 
     __slots__ = ("count", "live", "sizes")
 
@@ -44,7 +50,7 @@ class _Page:
 
 
 class Objects(NamedTuple):
-    """Objects that exist, by number: blocks of data, and how many of them the map names."""
+    """Parallel arrays of existing objects: numbers, data blocks and live blocks."""
 
     numbers: Numbers
     sizes: Numbers
@@ -52,30 +58,30 @@ class Objects(NamedTuple):
 
 
 class Ledger:
-    """Counts by entry number, from `first` on."""
+    """Block counts by entry number, for entries from `first` on."""
 
     def __init__(self, first: int) -> None:
         self.first = first
         self.deaths: dict[int, int] = {}
         self.blocks = 0
         self.live_blocks = 0
-        self.dead_blocks = 0  # of objects without live ones
+        self.dead_blocks = 0  # Blocks in objects that have no live block.
         self._pages: dict[int, _Page] = {}
 
     @property
     def object_count(self) -> int:
-        """Objects that exist."""
+        """Number of existing objects."""
         return sum(page.count for page in self._pages.values())
 
     @property
     def memory_bytes(self) -> int:
-        """What the counts take."""
+        """Approximate memory used by the counts, in bytes."""
         return 4 * PAGE * len(self._pages) + 100 * len(self.deaths)
 
-    # -- what happens --------------------------------------------------------------------------
+    # -- Updates ----------------------------------------------------------------------------------
 
     def born(self, number: int, blocks: int, *, moved: bool) -> None:
-        """An entry is in the log; none of its blocks is in the map yet."""
+        """Record a new entry, none of whose blocks is in the map yet."""
         self._put(number, blocks + 1 | (_MOVED if moved else 0))
         self.blocks += blocks
         self.dead_blocks += blocks
@@ -89,34 +95,34 @@ class Ledger:
         page.sizes[number % PAGE] = size
 
     def _size(self, number: int) -> int:
-        """Blocks of data of an object; 0 when there is none."""
+        """Return an object's number of data blocks, or 0 if it does not exist."""
         page = self._pages.get(number // PAGE)
         return 0 if page is None else max(0, int(page.sizes[number % PAGE] & _SIZE) - 1)
 
     def sizes_of(self, numbers: Sequence[int]) -> Numbers:
-        """Blocks of data of each of some objects."""
-        wanted = np.array(numbers, np.int64)
-        found = np.zeros(len(wanted), np.int64)
-        pages = wanted // PAGE
+        """Return the number of data blocks of each given object."""
+        number_array = np.array(numbers, np.int64)
+        sizes = np.zeros(len(number_array), np.int64)
+        pages = number_array // PAGE
         for at in set(pages.tolist()):
             page = self._pages.get(at)
             if page is not None:
                 here = pages == at
-                found[here] = page.sizes[wanted[here] % PAGE] & _SIZE
-        return np.maximum(found - 1, 0)
+                sizes[here] = page.sizes[number_array[here] % PAGE] & _SIZE
+        return np.maximum(sizes - 1, 0)
 
     def live_of(self, number: int) -> int:
-        """Blocks of an object that the map names."""
+        """Return the number of an object's blocks that the map references."""
         page = self._pages.get(number // PAGE)
         return 0 if page is None else int(page.live[number % PAGE])
 
     def moved(self, number: int) -> bool:
-        """The object was written by the collector."""
+        """Return True if the garbage collector wrote the object."""
         page = self._pages.get(number // PAGE)
         return page is not None and bool(page.sizes[number % PAGE] & _MOVED)
 
     def gained(self, number: int, count: int) -> None:
-        """The map names so many more blocks of an object."""
+        """Record that the map references `count` more blocks of an object."""
         if number < self.first or not count:
             return
         self._pages[number // PAGE].live[number % PAGE] += count
@@ -125,7 +131,7 @@ class Ledger:
             self.dead_blocks -= self._size(number)
 
     def lost(self, displaced: Mapping[int, int], position: int) -> None:
-        """Entry `position` took so many blocks of each object out of the map."""
+        """Record that entry `position` displaced the given blocks of each object."""
         for number, count in displaced.items():
             if number < self.first:
                 continue
@@ -139,7 +145,7 @@ class Ledger:
                 self.dead_blocks += self._size(number)
 
     def removed(self, number: int) -> None:
-        """An object has gone."""
+        """Record that an object was deleted."""
         page = self._pages.get(number // PAGE)
         if page is None or not page.sizes[number % PAGE]:
             return
@@ -152,92 +158,104 @@ class Ledger:
         if not page.count:
             del self._pages[number // PAGE]
 
-    # -- which may go --------------------------------------------------------------------------
+    # -- Selecting objects to delete --------------------------------------------------------------
 
-    def removable(self, held: Sequence[RetainedPosition], limit: int) -> list[int]:
-        """Dead objects that no held position reads, neither as data nor when it is recovered.
+    def removable(self, retained: Sequence[RetainedPosition], limit: int) -> list[int]:
+        """Return the dead objects that no retained position needs for data or replay.
 
-        `limit`: deaths after it do not count (the newest durable checkpoint, or where a retention window begins).
+        Deaths after `limit` are ignored. It is the newest durable checkpoint or the start of the
+        retention window.
         """
         count = len(self.deaths)
         numbers = np.fromiter(self.deaths.keys(), np.int64, count)
         deaths = np.fromiter(self.deaths.values(), np.int64, count)
         free = (deaths <= limit) & (numbers <= limit)
-        for one in held:
-            reads = (one.position < deaths) | (numbers > one.checkpoint)
-            free &= ~((numbers <= one.position) & reads)
+        for pin in retained:
+            reads = (pin.position < deaths) | (numbers > pin.checkpoint)
+            free &= ~((numbers <= pin.position) & reads)
         return [int(number) for number in np.sort(numbers[free])]
 
     def objects(self, low: int, high: int) -> Objects:
-        """Those with numbers in [low, high), in order."""
+        """Return the objects with numbers in [low, high), in order."""
         numbers, sizes, live = [], [], []
         for at in sorted(self._pages):
             if (at + 1) * PAGE <= low or at * PAGE >= high:
                 continue
             page = self._pages[at]
-            found = np.flatnonzero(page.sizes)
-            known = found + at * PAGE
-            inside = (known >= low) & (known < high)
-            found = found[inside]
-            numbers.append(known[inside])
-            sizes.append((page.sizes[found] & _SIZE).astype(np.int64) - 1)
-            live.append(page.live[found].astype(np.int64))
+            indexes = np.flatnonzero(page.sizes)
+            page_numbers = indexes + at * PAGE
+            inside = (page_numbers >= low) & (page_numbers < high)
+            indexes = indexes[inside]
+            numbers.append(page_numbers[inside])
+            sizes.append((page.sizes[indexes] & _SIZE).astype(np.int64) - 1)
+            live.append(page.live[indexes].astype(np.int64))
         if not numbers:
             none = np.zeros(0, np.int64)
             return Objects(none, none, none)
         return Objects(np.concatenate(numbers), np.concatenate(sizes), np.concatenate(live))
 
     def any_in(self, low: int, high: int) -> bool:
-        """An object with a number in [low, high) exists."""
+        """Return True if any object has a number in [low, high)."""
         return bool(len(self.objects(low, high).numbers))
 
     def garbage(self, above: int) -> int:
-        """Dead blocks in objects after a position that still hold live ones."""
+        """Count the dead blocks in partly live objects after position `above`."""
         if above < self.first:
             return self.blocks - self.live_blocks - self.dead_blocks
-        found = self.objects(above + 1, 1 << 62)
-        return int((found.sizes - found.live)[found.live > 0].sum())
+        candidates = self.objects(above + 1, 1 << 62)
+        return int((candidates.sizes - candidates.live)[candidates.live > 0].sum())
 
     def victims(self, blocks_max: int, *, above: int, below: int, overhead: int) -> list[int]:
-        """Objects worth copying away, best first, with together at most `blocks_max` live blocks.
+        """Return objects to compact, best first, up to `blocks_max` live blocks in total.
 
-        Best is who frees most for what is copied; `overhead` blocks are counted for being an object at all.
-        Only objects between `above` and `below` are taken.
+        The best object frees the most space per block copied. Each object counts `overhead` extra
+        blocks. Only objects between `above` and `below` are considered.
         """
-        found = self.objects(above + 1, below)
-        some = (found.live > 0) & (found.live < found.sizes)
-        numbers, sizes, live = found.numbers[some], found.sizes[some], found.live[some]
+        candidates = self.objects(above + 1, below)
+        is_partly_live = (candidates.live > 0) & (candidates.live < candidates.sizes)
+        numbers, sizes, live = (
+            candidates.numbers[is_partly_live],
+            candidates.sizes[is_partly_live],
+            candidates.live[is_partly_live],
+        )
         order = np.argsort(live / (sizes + overhead), kind="stable")
         total = np.cumsum(live[order])
         return [int(number) for number in numbers[order][total <= blocks_max]]
 
     def small(self, blocks: int, *, above: int, below: int) -> Numbers:
-        """Objects with live blocks, and of at most so many at all, between two positions; oldest first."""
-        found = self.objects(above + 1, below)
-        return found.numbers[(found.live > 0) & (found.sizes <= blocks)]
+        """Return live objects of at most `blocks` blocks between two positions.
 
-    # -- on disk -------------------------------------------------------------------------------
+        The oldest come first.
+        """
+        candidates = self.objects(above + 1, below)
+        return candidates.numbers[(candidates.live > 0) & (candidates.sizes <= blocks)]
+
+    # -- Serialisation ----------------------------------------------------------------------------
 
     def encode(self) -> bytes:
-        """Objects with their sizes, and deaths."""
+        """Encode the object sizes and deaths."""
         deaths = np.array(sorted(self.deaths.items()), dtype="<u8").reshape(-1, 2)
         rows = []
         for at, page in sorted(self._pages.items()):
-            found = np.flatnonzero(page.sizes)
-            row = np.empty(len(found), _OBJECT)
-            row["number"], row["size"] = found + at * PAGE, page.sizes[found]
+            indexes = np.flatnonzero(page.sizes)
+            row = np.empty(len(indexes), _OBJECT)
+            row["number"], row["size"] = indexes + at * PAGE, page.sizes[indexes]
             rows.append(row.tobytes())
         head = np.array([self.first, self.object_count, len(deaths), 0], dtype="<u8")
         return b"".join((head.tobytes(), deaths.tobytes(), *rows))
 
     @staticmethod
     def decode(raw: bytes | memoryview, live: Mapping[int, int]) -> Ledger:
-        """With the counts of the map that it belongs to. Raises Corrupt("BadLedger")."""
+        """Decode a ledger and apply the `live` counts of its map.
+
+        Raises:
+            Corrupt: The ledger is invalid (BadLedger).
+        """
         if len(raw) < _HEAD_BYTES:
             raise Corrupt("BadLedger", "the ledger of a volume is cut short")
-        first, count, dead, _ = (int(one) for one in np.frombuffer(raw, "<u8", 4))
-        wanted = _HEAD_BYTES + 16 * dead + _OBJECT.itemsize * count
-        if len(raw) != wanted or not 0 < first < 1 << 48:
+        first, count, dead, _ = (int(value) for value in np.frombuffer(raw, "<u8", 4))
+        expected_bytes = _HEAD_BYTES + 16 * dead + _OBJECT.itemsize * count
+        if len(raw) != expected_bytes or not 0 < first < 1 << 48:
             raise Corrupt("BadLedger", "the ledger of a volume contradicts itself")
         ledger = Ledger(first)
         pairs = np.frombuffer(raw, "<u8", 2 * dead, _HEAD_BYTES).reshape(-1, 2).tolist()
@@ -248,7 +266,7 @@ class Ledger:
         return ledger
 
     def _fill(self, numbers: Numbers, sizes: NDArray[np.uint16]) -> None:
-        """Take objects in order of their numbers. Raises Corrupt("BadLedger")."""
+        """Load objects sorted by number, or raise Corrupt("BadLedger")."""
         if not len(numbers):
             return
         sound = bool((np.diff(numbers) > 0).all()) and self.first <= int(numbers[0])
@@ -263,7 +281,7 @@ class Ledger:
             page.count = high - low
 
     def rebase(self, live: Mapping[int, int], position: int) -> None:
-        """Another map is true from a position on: what it does not name died there at the latest."""
+        """Switch to another map at `position`. Objects it lacks die there at the latest."""
         for number in self.objects(self.first, 1 << 62).numbers.tolist():
             if live.get(number):
                 self.deaths.pop(number, None)
@@ -272,13 +290,13 @@ class Ledger:
         self.recount(live)
 
     def recount(self, live: Mapping[int, int]) -> None:
-        """Take the counts of a map."""
+        """Replace the live counts with those of a map."""
         for page in self._pages.values():
             page.live[:] = 0
         self.live_blocks = 0
         self.dead_blocks = sum(self._size(number) for number in self.deaths)
         for number, blocks in live.items():
-            there = self._pages.get(number // PAGE)
-            if there is not None and there.sizes[number % PAGE]:
-                there.live[number % PAGE] = blocks
+            existing_page = self._pages.get(number // PAGE)
+            if existing_page is not None and existing_page.sizes[number % PAGE]:
+                existing_page.live[number % PAGE] = blocks
                 self.live_blocks += blocks

@@ -1,8 +1,10 @@
-"""The state record of a volume: what it is, where its log is, and what must be kept. Pure.
+"""The state record of a volume: its identity, log branches and retained data. Pure.
 
-One object, replaced only by compare-and-swap. Every change is a function from one state to the next that does nothing
-when it has been made already, so that it can be repeated when its outcome is unknown. The log is the truth about
-content; the state names checkpoints of it, and positions (pins) that others rely on.
+The record is one object, replaced only by compare-and-swap. Every change is an idempotent function
+from one state to the next, so it can be repeated after an unknown outcome.
+
+The log is authoritative for content. The state references checkpoints of the log, and pins for
+positions that snapshots, clones and views rely on.
 """
 
 from __future__ import annotations
@@ -21,16 +23,17 @@ VERSION = 1
 
 
 class Part(msgspec.Struct, array_like=True, frozen=True):
-    """An object of a checkpoint."""
+    """The name of one object of a checkpoint."""
 
     volume: str
     name: str
 
 
 class Checkpoint(msgspec.Struct, array_like=True, frozen=True):
-    """The map at `position` can be had from a base and the deltas after it, in order.
+    """The base and ordered deltas that reproduce the map at `position`.
 
-    `parts`: every object that is needed for it, leaves of earlier bases too. Without a base the map is empty.
+    `parts` lists every object needed, including leaves of earlier bases. Without a base, the
+    initial map is empty.
     """
 
     position: int
@@ -41,7 +44,10 @@ class Checkpoint(msgspec.Struct, array_like=True, frozen=True):
 
 
 class Pin(msgspec.Struct, array_like=True, frozen=True):
-    """A position that must stay readable: of a snapshot, for a clone (its id), or for a view (until `expires_us`)."""
+    """A log position kept readable for a snapshot, a clone or a view.
+
+    A clone's pin has the clone's ID. A view's pin lasts until `expires_us`.
+    """
 
     kind: str
     id: str
@@ -53,7 +59,7 @@ class Pin(msgspec.Struct, array_like=True, frozen=True):
 
 
 class Origin(msgspec.Struct, array_like=True, frozen=True):
-    """What a clone was made of, and of what size."""
+    """The source volume, snapshot and log position of a clone."""
 
     volume: str
     snapshot: str
@@ -61,17 +67,20 @@ class Origin(msgspec.Struct, array_like=True, frozen=True):
 
 
 class Revert(msgspec.Struct, array_like=True, frozen=True):
-    """The entries after `target` up to `end` were taken back."""
+    """A revert that undid the entries after `target` up to `end`."""
 
     target: int
     end: int
 
 
 class State(msgspec.Struct, array_like=True, frozen=True):
-    """Everything. `horizon`: log objects that died up to here may have gone, unless a pin keeps them.
+    """The complete state of a volume.
 
-    `checkpoints`: oldest first, the newest last; more than one only inside a retention window. `parent`: the volume
-    whose objects this one still reads (None once flattened). `turn` counts the changes.
+    Attributes:
+        horizon: Log objects that died up to this position may have been deleted, unless pinned.
+        checkpoints: Oldest first. There are several only within a retention window.
+        parent: The volume whose objects this one still reads, or None once flattened.
+        turn: Counter of state changes.
     """
 
     id: str
@@ -91,55 +100,57 @@ class State(msgspec.Struct, array_like=True, frozen=True):
     retention_s: int = 0
     key_id: str = ""
     deleted: bool = False
-    flattened: int = 0  # positions before it still need the parent; 0: the end of the log does
+    # Earlier positions still need the parent. 0 means that the end of the log does too.
+    flattened: int = 0
     reverts: tuple[Revert, ...] = ()
     owner: str = ""
     version: int = VERSION
-    service: str = ""  # that made it; unknown of one from before, which any service finds
+    # The service that created the volume. It is empty for older volumes, which every service sees.
+    service: str = ""
 
     @property
     def newest(self) -> Checkpoint:
-        """The checkpoint that recovery of the end begins with."""
+        """The checkpoint from which the end of the log is recovered."""
         return self.checkpoints[-1]
 
     @property
     def first(self) -> int:
-        """Number of the first entry that is in this volume itself."""
+        """Number of the first entry stored in this volume rather than a parent."""
         return min(row.first for row in self.rows if row.volume == self.id)
 
     @property
     def writer(self) -> str:
-        """The branch that may be written to: a new one for each that takes over."""
+        """The writable branch, which changes with each takeover."""
         return self.rows[-1].branch
 
     def check_writer(self, after: str) -> None:
-        """Raises Overtaken when one has taken over after that ("": whoever it is)."""
+        """Raise Overtaken if `after` is set and is no longer the volume's writer."""
         if after and after != self.writer:
             raise Overtaken(self.id)
 
     def is_of(self, service: str) -> bool:
-        """Whether a service finds it; "" is the operator, who finds all."""
+        """Return True if `service` sees the volume. The operator, "", sees all volumes."""
         return not service or self.service in {"", service}
 
     def pin(self, kind: str, pin_id: str) -> Pin | None:
-        """A pin by its name."""
+        """Return the pin with the given kind and ID, or None."""
         return next((pin for pin in self.pins if (pin.kind, pin.id) == (kind, pin_id)), None)
 
     def snapshot(self, snapshot_id: str) -> Pin:
-        """Raises NotFound("NoSuchSnapshot")."""
-        found = self.pin(SNAPSHOT, snapshot_id)
-        if found is None:
+        """Return a snapshot's pin, or raise NotFound("NoSuchSnapshot")."""
+        snapshot_pin = self.pin(SNAPSHOT, snapshot_id)
+        if snapshot_pin is None:
             raise NotFound("NoSuchSnapshot", f"volume {self.id} has no snapshot {snapshot_id}")
-        return found
+        return snapshot_pin
 
     def checkpoint_at(self, position: int) -> Checkpoint | None:
-        """The newest one that is not after a position."""
-        known = [*self.checkpoints, *(pin.checkpoint for pin in self.pins)]
-        fitting = [one for one in known if one.position <= position]
-        return max(fitting, key=lambda one: one.position, default=None)
+        """Return the newest checkpoint at or before `position`, or None."""
+        candidates = [*self.checkpoints, *(pin.checkpoint for pin in self.pins)]
+        fitting = [checkpoint for checkpoint in candidates if checkpoint.position <= position]
+        return max(fitting, key=lambda checkpoint: checkpoint.position, default=None)
 
     def info(self) -> VolumeInfo:
-        """As the port shows it."""
+        """Return the public description of the volume."""
         return VolumeInfo(
             self.id,
             self.size,
@@ -158,12 +169,12 @@ class State(msgspec.Struct, array_like=True, frozen=True):
 
 
 def snapshot_info(pin: Pin) -> SnapshotInfo:
-    """As the port shows it."""
+    """Return the public description of a snapshot pin."""
     return SnapshotInfo(pin.id, pin.position, pin.size, pin.created_us)
 
 
 def encode_state(state: State) -> bytes:
-    """Msgpack."""
+    """Encode a state as msgpack."""
     return msgspec.msgpack.encode(state)
 
 
@@ -171,67 +182,70 @@ _decoder = msgspec.msgpack.Decoder(State)
 
 
 def decode_state(raw: bytes | memoryview) -> State:
-    """Raises Corrupt("BadState")."""
+    """Decode and validate a state, or raise Corrupt("BadState")."""
     try:
         state = _decoder.decode(raw)
     except (msgspec.MsgspecError, UnicodeDecodeError) as error:
         raise Corrupt("BadState", f"the state of a volume does not decode: {error}") from None
     firsts = [row.first for row in state.rows]
-    own = any(row.volume == state.id for row in state.rows)
-    if state.version != VERSION or not state.checkpoints or not own:
+    has_local_branch = any(row.volume == state.id for row in state.rows)
+    if state.version != VERSION or not state.checkpoints or not has_local_branch:
         raise Corrupt("BadState", "the state of a volume contradicts itself")
     if firsts != sorted(set(firsts)) or not firsts or firsts[0] < 1:
         raise Corrupt("BadState", "the branches of a volume are not in order")
     return state
 
 
-# -- changes -----------------------------------------------------------------------------------
+# -- State changes --------------------------------------------------------------------------------
 
 
 def changed(state: State, **fields: object) -> State:
-    """The next state."""
+    """Return the next state, with `fields` replaced and `turn` incremented."""
     return msgspec.structs.replace(state, turn=state.turn + 1, **fields)
 
 
 def with_pin(state: State, pin: Pin) -> State:
-    """Keep a position. The same name again changes nothing.
+    """Return the state with a pin added.
 
-    Raises Conflict("Passed") when the position cannot be kept any more.
+    Adding the same pin ID again does nothing.
+
+    Raises:
+        Conflict: The position's data may already have been deleted (Passed).
     """
     if state.pin(pin.kind, pin.id) is not None:
         return state
-    kept = any(one.position == pin.position for one in state.pins)
-    if pin.position < state.horizon and not kept:
+    is_already_pinned = any(existing.position == pin.position for existing in state.pins)
+    if pin.position < state.horizon and not is_already_pinned:
         raise Conflict("Passed", f"position {pin.position} of volume {state.id} has gone")
     return changed(state, pins=(*state.pins, pin), position=max(state.position, pin.position))
 
 
 def without_pin(state: State, kind: str, pin_id: str) -> State:
-    """Give a position up."""
-    kept = tuple(pin for pin in state.pins if (pin.kind, pin.id) != (kind, pin_id))
-    return state if len(kept) == len(state.pins) else changed(state, pins=kept)
+    """Return the state without the given pin."""
+    remaining = tuple(pin for pin in state.pins if (pin.kind, pin.id) != (kind, pin_id))
+    return state if len(remaining) == len(state.pins) else changed(state, pins=remaining)
 
 
 def without_expired(state: State, now_us: int) -> State:
-    """Views that nobody closed in time are over."""
-    kept = tuple(pin for pin in state.pins if not pin.expires_us or pin.expires_us > now_us)
-    return state if len(kept) == len(state.pins) else changed(state, pins=kept)
+    """Return the state without the pins of expired views."""
+    remaining = tuple(pin for pin in state.pins if not pin.expires_us or pin.expires_us > now_us)
+    return state if len(remaining) == len(state.pins) else changed(state, pins=remaining)
 
 
 def grown(state: State, size: int) -> State:
-    """Raises Conflict("Shrink")."""
+    """Return the state with a new size. A smaller one raises Conflict("Shrink")."""
     if size < state.size:
         raise Conflict("Shrink", f"volume {state.id} has {state.size} bytes already")
     return state if size == state.size else changed(state, size=size)
 
 
 def held(state: State) -> list[RetainedPosition]:
-    """Positions before the oldest checkpoint that the removal of objects must respect."""
+    """Return the pinned positions, which object deletion must keep readable."""
     return [RetainedPosition(pin.position, pin.checkpoint.position) for pin in state.pins]
 
 
 def needs_parent(state: State) -> bool:
-    """Some position of it, or what was cloned from it, still reads objects of the parent."""
+    """Return True if the volume or one of its pins still reads parent objects."""
     if state.parent is None:
         return False
     if not state.flattened or any(pin.position < state.flattened for pin in state.pins):
@@ -240,9 +254,9 @@ def needs_parent(state: State) -> bool:
 
 
 def parts_of(states: Iterable[State]) -> set[Part]:
-    """Every checkpoint object that is needed."""
+    """Return every checkpoint object that the given states need."""
     needed: set[Part] = set()
     for state in states:
-        for one in [*state.checkpoints, *(pin.checkpoint for pin in state.pins)]:
-            needed.update(one.parts)
+        for checkpoint in [*state.checkpoints, *(pin.checkpoint for pin in state.pins)]:
+            needed.update(checkpoint.parts)
     return needed

@@ -1,4 +1,4 @@
-"""State records in the store: read, and changed by compare-and-swap until it succeeds."""
+"""Storage of volume states, with retrying compare-and-swap updates."""
 
 from __future__ import annotations
 
@@ -18,20 +18,25 @@ Change = Callable[[State], State]
 
 
 class VersionedState(NamedTuple):
-    """A state and the tag that it can be swapped by."""
+    """A state and the tag needed to replace it by compare-and-swap."""
 
     state: State
     tag: str
 
 
 class States:
-    """The state of every volume."""
+    """Access to the state record of every volume."""
 
     def __init__(self, objects: Objects) -> None:
         self._objects = objects
 
     async def load(self, volume_id: str) -> VersionedState:
-        """Raises NotFound("NoSuchVolume"), Corrupt."""
+        """Load a volume's state.
+
+        Raises:
+            NotFound: The volume does not exist (NoSuchVolume).
+            Corrupt: The state is invalid.
+        """
         try:
             piece = await self._objects.find(volume_id, STATE)
             raw = await _body(self._objects, piece)
@@ -40,13 +45,19 @@ class States:
         return VersionedState(decode_state(raw), piece.tag)
 
     async def add(self, state: State) -> None:
-        """The first state of a volume. Raises PreconditionFailed when there is one."""
+        """Store a volume's first state, or raise PreconditionFailed if it has one."""
         await self._objects.add(state.id, STATE, encode_state(state), STATE)
 
-    async def swap(self, known: VersionedState, state: State) -> VersionedState:
-        """Replace exactly what is known. Raises PreconditionFailed, UnknownOutcome, NotFound."""
+    async def swap(self, expected: VersionedState, state: State) -> VersionedState:
+        """Replace the state if it still equals `expected`.
+
+        Raises:
+            PreconditionFailed: The state has changed.
+            UnknownOutcome: The swap may have taken effect.
+            NotFound: The volume does not exist.
+        """
         try:
-            await self._objects.swap(state.id, STATE, encode_state(state), known.tag)
+            await self._objects.swap(state.id, STATE, encode_state(state), expected.tag)
         except UnknownOutcome:
             now = await self.load(state.id)
             if now.state != state:
@@ -55,15 +66,15 @@ class States:
         return await self.load(state.id)
 
     async def change(self, volume_id: str, change: Change) -> State:
-        """Apply a change that may be applied twice; raises what it raises."""
+        """Apply an idempotent change, retrying on conflict. Its exceptions propagate."""
         for turn in range(TRIES):
-            known = await self.load(volume_id)
-            wanted = change(known.state)
-            if wanted is known.state:
-                return wanted
+            loaded = await self.load(volume_id)
+            new_state = change(loaded.state)
+            if new_state is loaded.state:
+                return new_state
             try:
-                await self._objects.swap(volume_id, STATE, encode_state(wanted), known.tag)
-                return wanted
+                await self._objects.swap(volume_id, STATE, encode_state(new_state), loaded.tag)
+                return new_state
             except (PreconditionFailed, UnknownOutcome):
                 await asyncio.sleep(PAUSE_S * min(turn, 10))
             except NotFound:
@@ -71,7 +82,7 @@ class States:
         raise UnknownOutcome("Contended", f"the state of volume {volume_id} keeps changing")
 
     async def remove(self, volume_id: str) -> None:
-        """The last thing to go."""
+        """Delete the state, which is the last object of a volume to be deleted."""
         await self._objects.remove(volume_id, STATE)
 
 

@@ -1,11 +1,14 @@
-"""Ending what an earlier attachment writes: an END entry in the first free place of its branch.
+"""Takeover of a log, by writing an END entry in its branch's first free slot.
 
-From then on nothing of the old branch beyond that place counts, whoever is still writing it: its own entry for the
-place is refused. An END counts if no newer checkpoint had already passed its place: otherwise the place was free because
-its entry had gone. The caller finds that out by swapping the state.
+Entries of the old branch beyond that slot no longer count, and the old writer's own entry for the
+slot is rejected.
 
-Whoever may end one writer only, and nobody after it, closes no other branch than the one that the state names. When the log has gone on
-(somebody is taking over, or died doing so), he writes that into the state and begins again.
+An END is valid only if no newer checkpoint had already passed its slot. Otherwise the slot was free
+only because its entry had been collected. The caller detects this by swapping the state.
+
+A caller that may fence only one specific writer closes only the branch that the state names. If the
+log has moved on, because of a concurrent or crashed takeover, the caller records that in the state
+and starts again.
 """
 
 from __future__ import annotations
@@ -26,23 +29,28 @@ BRANCH_ID_BYTES = 8
 
 
 class Closed(NamedTuple):
-    """Entries after the end that was known, the last of them our END; and the row that follows."""
+    """The entries after the known end, finishing with the new END, and the new end."""
 
     entries: list[Entry]
     end: LogEnd
 
 
 def new_branch(site: VolumeContext) -> str:
-    """A name nobody has used."""
+    """Return a new random branch ID."""
     return site.env.random_bytes(BRANCH_ID_BYTES).hex()
 
 
 async def close_branch(
     site: VolumeContext, end: LogEnd, size: int, *, only: VersionedState | None = None
 ) -> Closed:
-    """Close the log after its last entry. Raises NotFound without a volume, Unavailable.
+    """Close the log after its last entry.
 
-    `only` the writer that this state names: raises Overtaken, PreconditionFailed or UnknownOutcome when there is another.
+    With `only`, just the writer named in that state may be fenced. If there is a later writer, the
+    call raises Overtaken, PreconditionFailed or UnknownOutcome.
+
+    Raises:
+        NotFound: The volume does not exist.
+        Unavailable: The store does not respond.
     """
     if only is not None and end.table.last.branch != only.state.writer:
         await site.states.swap(only, changed(only.state, rows=end.table.rows))
@@ -54,29 +62,29 @@ async def close_branch(
         return Closed([], LogEnd(position, table.extended(row)))
     while True:
         row, sequence = table.last, position + 1
-        ours = Entry(END, row.branch, sequence, site.env.wall_us(), size, successor=branch)
-        there = await _put(site, row, ours)
-        entries.append(there)
+        end_entry = Entry(END, row.branch, sequence, site.env.wall_us(), size, successor=branch)
+        stored = await _put(site, row, end_entry)
+        entries.append(stored)
         position = sequence
-        if there.kind != END:
+        if stored.kind != END:
             continue
-        table = table.extended(Row(sequence + 1, row.volume, there.successor))
-        if there.successor == branch:
+        table = table.extended(Row(sequence + 1, row.volume, stored.successor))
+        if stored.successor == branch:
             return Closed(entries, LogEnd(position, table))
         if only is not None:
             raise Overtaken(row.volume)
 
 
-async def _put(site: VolumeContext, row: Row, ours: Entry) -> Entry:
-    """Put an END, or learn what is in its place."""
-    name = entry_name(row, ours.sequence)
+async def _put(site: VolumeContext, row: Row, end_entry: Entry) -> Entry:
+    """Store an END entry, or return the entry that already occupies its slot."""
+    name = entry_name(row, end_entry.sequence)
     while True:
         try:
-            await site.objects.add(row.volume, name, encode_footer(ours), END_MARK)
-            return ours
+            await site.objects.add(row.volume, name, encode_footer(end_entry), END_MARK)
+            return end_entry
         except NotFound:
             raise NotFound("NoSuchVolume", f"there is no volume {row.volume}") from None
         except (PreconditionFailed, UnknownOutcome):
-            there = await site.recovery.entry(row, ours.sequence)
-            if there is not None:
-                return there
+            existing = await site.recovery.entry(row, end_entry.sequence)
+            if existing is not None:
+                return existing

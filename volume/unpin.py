@@ -1,8 +1,8 @@
-"""Removal of a pin (a snapshot or a clone), and of the log objects that only this pin kept.
+"""Removal of a snapshot or clone pin, and of the objects that only it kept.
 
 An attachment deletes dead objects at its checkpoints, but an idle or detached volume writes none.
 This module deletes them without attaching, so it does not fence a running writer. It follows the
-same rules as a checkpoint (docs/internals/volumes-engine.md, "Giving back space").
+same rules for freeing space as a checkpoint (see docs/internals/volumes-engine.md).
 """
 
 from __future__ import annotations

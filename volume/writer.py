@@ -1,8 +1,11 @@
-"""The writing side of an attachment: gathers writes into batches and sees them into the log.
+"""The write path of an attachment, which batches writes and appends them.
 
-Promises: a write returns once it is gathered, a flush once everything gathered before is committed in order; reads see
-gathered writes. While entries are in flight, flushes gather too: one entry then answers many of them. Who flushes after
-every single write is expected to go on like that: the entry is on its way while the flush is still coming.
+A write returns once it is buffered. A flush returns once all earlier writes are committed in order.
+Reads see buffered writes.
+
+While entries are in flight, flushes are grouped too, so one entry satisfies many. A client that
+flushes after every write is expected to continue doing so, and its entry is sent before the flush
+arrives.
 """
 
 from __future__ import annotations
@@ -24,11 +27,12 @@ from volume.entry import Entry, encode_footer
 from volume.log import Log, Ticket
 from volume.read_view import LARGE_BLOCKS, Window
 
-LONE_WRITES = 4  # flushed one by one; the next one is expected to be
+# After this many individually flushed writes, the next is expected to be flushed too.
+LONE_WRITES = 4
 
 
 class BatchCargo:
-    """A sealed batch on its way."""
+    """The log payload of a sealed batch."""
 
     def __init__(
         self,
@@ -45,7 +49,6 @@ class BatchCargo:
         self._cipher = cipher
 
     def load(self, branch: str, sequence: int) -> tuple[Entry, bytes]:
-        """See the protocol."""
         self._sent(sequence)
         entry = self.batch.entry(branch, sequence, self._env.wall_us(), self._size)
         footer = encode_footer(entry)
@@ -64,7 +67,7 @@ class BatchCargo:
 
 
 class Writer:
-    """Batches of one attachment, whole blocks only."""
+    """Batching writer of one attachment. It accepts only whole blocks."""
 
     def __init__(
         self,
@@ -94,17 +97,18 @@ class Writer:
         self._open = Batch(tuning.batch_blocks)
         self._pending: deque[Batch] = deque()
         self._last: Ticket | None = None
-        self._sealed: asyncio.Future[Ticket] | None = None  # where flushes wait for the next entry
+        # Future on which flushes wait for the next entry.
+        self._sealed: asyncio.Future[Ticket] | None = None
         self._timer: asyncio.TimerHandle | None = None
-        self._unflushed = 0  # writes since the last flush
-        self._lone_writes = 0  # flushes in a row that came after one write each
+        self._unflushed = 0  # Writes since the last flush.
+        self._lone_writes = 0  # Consecutive flushes that each followed a single write.
         self.journal: Journal | None = None
-        self._mark: Mark = 0  # of the last change, in the journal
+        self._mark: Mark = 0  # Journal position of the last change.
 
-    # -- writing -------------------------------------------------------------------------------
+    # -- Writing ----------------------------------------------------------------------------------
 
     async def put(self, block: int, data: memoryview) -> None:
-        """Take whole blocks. Raises Fenced, Full, Unavailable."""
+        """Buffer whole blocks. May raise Fenced, Full or Unavailable."""
         count, step = len(data) // BLOCK_BYTES, self._tuning.batch_blocks
         for low in range(0, count, step):
             number = min(step, count - low)
@@ -117,19 +121,19 @@ class Writer:
             else:
                 self._put_sparsely(block + low, part)
 
-    def take(self, block: int, data: memoryview, told: Told) -> Taken:
-        """Take a few whole blocks if there is room for them now (see `Disk.take`). Raises Fenced."""
+    def take(self, block: int, data: memoryview, on_done: Told) -> Taken:
+        """Buffer a few whole blocks without waiting (see `Disk.take`). May raise Fenced."""
         self.log.check()
         if len(data) >= ZERO_STRETCH * BLOCK_BYTES or self.log.crowded:
             return Taken.NO
         self.put_now(block, data)
         if self._alone and self._last is not None and self._open.empty:
-            self._last.tell(told)
+            self._last.tell(on_done)
             return Taken.TOLD_LATER
         return Taken.YES
 
     def _put_sparsely(self, block: int, data: memoryview) -> None:
-        """Take blocks at once, in one batch; long stretches of zeros are not stored."""
+        """Buffer blocks in one batch, recording long zero stretches as holes."""
         cut = cut_zeros(block, data)
         if not any(zero for _, _, zero in cut):
             self.put_now(block, data)
@@ -146,14 +150,14 @@ class Writer:
         self._taken(block, len(data), data)
 
     def put_now(self, block: int, data: memoryview) -> None:
-        """Take at most a batch of blocks, at once."""
+        """Buffer at most one batch of blocks without waiting."""
         if not self._open.room(block, len(data) // BLOCK_BYTES):
             self.seal()
         self._open.write(block, data)
         self._taken(block, len(data), data)
 
     async def zero(self, block: int, count: int) -> None:
-        """Take a run to be made zero."""
+        """Buffer a run of blocks to be zeroed."""
         step = 1 << 31
         for low in range(0, count, step):
             number = min(step, count - low)
@@ -165,11 +169,11 @@ class Writer:
 
     @property
     def _alone(self) -> bool:
-        """Every single write is flushed: the next one is not waited for."""
+        """Whether the client flushes every write, so that batching would not help."""
         return self._lone_writes >= LONE_WRITES
 
     async def _ready(self) -> None:
-        """Wait while too much is gathered."""
+        """Wait while too much data is buffered."""
         await self.log.room(self._tuning.flush_timeout_s)
 
     def _taken(self, block: int, length: int, data: memoryview | None) -> None:
@@ -190,7 +194,7 @@ class Writer:
             self.seal()
 
     def seal(self) -> None:
-        """What is gathered becomes the next entry."""
+        """Submit the buffered writes as the next log entry."""
         if self._open.empty:
             return
         batch, self._open = self._open, Batch(self._tuning.batch_blocks)
@@ -210,7 +214,7 @@ class Writer:
             journal.sent(entry_name(self._row, number), mark)
 
     def flushed(self) -> bool:
-        """Everything taken so far is committed. Raises Fenced."""
+        """Return True if all accepted writes are committed. May raise Fenced."""
         self.log.check()
         if not self._open.empty or not (self._last is None or self._last.number):
             return False
@@ -222,7 +226,10 @@ class Writer:
         self._unflushed = 0
 
     async def flush(self) -> int:
-        """Until everything taken so far is committed; the position. Raises Fenced, Full, Unavailable."""
+        """Wait until all accepted writes are committed, and return the log position.
+
+        The possible errors are Fenced, Full and Unavailable.
+        """
         self.log.check()
         self._flushing()
         timeout_s = self._tuning.flush_timeout_s
@@ -237,7 +244,7 @@ class Writer:
         return self._window.progress.position
 
     async def _next_entry(self, timeout_s: float) -> Ticket:
-        """Until what is gathered is on its way, together with what comes until then."""
+        """Wait until the open batch is sent, including any writes that join it."""
         if self._sealed is None:
             self._sealed = asyncio.get_running_loop().create_future()
             self._sealed.add_done_callback(lambda done: done.cancelled() or done.exception())
@@ -266,15 +273,17 @@ class Writer:
         if sealed is not None:
             sealed.set_exception(error)
 
-    # -- reading -------------------------------------------------------------------------------
+    # -- Reading ----------------------------------------------------------------------------------
 
     async def read(self, block: int, count: int) -> memoryview:
-        """Whole blocks. Long runs that are only in the log come as they were received, without a copy."""
+        """Read whole blocks. Long runs that are entirely in the log are not copied."""
         batches = [*self._pending, self._open]
-        if count >= LARGE_BLOCKS and not any(touches(one, block, count) for one in batches):
-            whole = await self._window.read_large(block, count)
-            if whole is not None:
-                return whole
+        if count >= LARGE_BLOCKS and not any(
+            touches(pending_batch, block, count) for pending_batch in batches
+        ):
+            data = await self._window.read_large(block, count)
+            if data is not None:
+                return data
             batches = [*self._pending, self._open]
         target = memoryview(bytearray(count * BLOCK_BYTES))
         missing = overlay(batches, block, count, target)
@@ -282,49 +291,53 @@ class Writer:
         return target
 
     def gathers(self, block: int, count: int) -> bool:
-        """Some of a run is not in the log yet."""
-        return any(touches(one, block, count) for one in (*self._pending, self._open))
+        """Return True if any block of the run is still buffered."""
+        return any(
+            touches(pending_batch, block, count) for pending_batch in (*self._pending, self._open)
+        )
 
     def gathered(self, block: int) -> bytes | None:
-        """A block that is not in the log yet."""
+        """Return a block's buffered contents, or None if it is not buffered."""
         data = bytearray(BLOCK_BYTES)
         if overlay([*self._pending, self._open], block, 1, memoryview(data)):
             return None
         return bytes(data)
 
     async def patch(self, block: int, start: int, data: memoryview) -> None:
-        """Replace part of a block: what is beside it is read, and nobody may change it meanwhile."""
+        """Write part of a block by read-modify-write, retrying if the block changes."""
         while True:
             await self._ready()
-            whole = self.gathered(block)
-            if whole is None:
-                place = self._window.progress.map.place(block)
-                whole = bytes(await self.read(block, 1)) if place != NEVER else bytes(BLOCK_BYTES)
+            contents = self.gathered(block)
+            if contents is None:
+                address = self._window.progress.map.place(block)
+                contents = (
+                    bytes(await self.read(block, 1)) if address != NEVER else bytes(BLOCK_BYTES)
+                )
                 newer = self.gathered(block)
                 if newer is not None:
-                    whole = newer
-                elif self._window.progress.map.place(block) != place:
+                    contents = newer
+                elif self._window.progress.map.place(block) != address:
                     continue
-            merged = bytearray(whole)
+            merged = bytearray(contents)
             merged[start : start + len(data)] = data
             self.log.check()
             self.put_now(block, memoryview(merged))
             return
 
-    # -- the end -------------------------------------------------------------------------------
+    # -- Pausing and closing ----------------------------------------------------------------------
 
     async def hold(self) -> None:
-        """Send nothing more, and wait until nothing is in flight. See `release`."""
+        """Stop sending entries and wait until none is in flight. See `release`."""
         self.log.paused = True
         await self.log.settle()
 
     def release(self) -> None:
-        """Go on after `hold`."""
+        """Resume after `hold`."""
         self.log.paused = False
         self.log.pump()
 
     def close(self) -> None:
-        """Let go without a flush."""
+        """Close the writer without flushing."""
         if self._timer is not None:
             self._timer.cancel()
             self._timer = None

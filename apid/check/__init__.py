@@ -1,1 +1,4 @@
-"""What services, hosts and the ring say about each other, compared: `ringstack check cloud` (docs/operations/check-cloud.md)."""
+"""Consistency checks across the services, the hosts and the ring.
+
+This package implements `ringstack check cloud` (docs/operations/check-cloud.md).
+"""

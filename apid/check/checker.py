@@ -1,7 +1,10 @@
-"""`/check` of the API process, for the operator of its machine: GET looks, POST mends what an earlier look has found.
+"""The `/check` endpoint: GET runs a consistency check, POST repairs its findings.
 
-It is answered over the process's own socket alone, to who has the cluster's key. One look at a cloud in use finds things that are on their
-way; what is still so at a second look some seconds later is a difference (`apid.check.compare.lasting`).
+The endpoint is for the operator of the control plane machine. It is served only on the process's
+local socket, to callers with the cluster key.
+
+A single check of a busy cloud also reports operations in progress. A difference counts only if a
+second check, some seconds later, reports it again (`apid.check.compare.lasting`).
 """
 
 from __future__ import annotations
@@ -22,7 +25,7 @@ PATH = "/check"
 
 
 class CheckResult(msgspec.Struct, frozen=True):
-    """What one look has found; `looked` counts the things that were compared."""
+    """The result of one check. `looked` counts the compared resources by type."""
 
     differences: tuple[Difference, ...]
     notes: tuple[str, ...]
@@ -30,14 +33,18 @@ class CheckResult(msgspec.Struct, frozen=True):
 
 
 class RepairRequest(msgspec.Struct, frozen=True):
-    """What to mend: all that is certain among these, and what is removed on request, by id."""
+    """A request to repair differences.
+
+    All safe repairs among `differences` are applied. Destructive repairs are applied only to the
+    IDs in `remove`.
+    """
 
     differences: tuple[Difference, ...]
     remove: tuple[str, ...] = ()
 
 
 class RepairResult(msgspec.Struct, frozen=True):
-    """What was done; `failed` has what could not be, and why."""
+    """The result of a repair request. `failed` describes each failed repair and its cause."""
 
     mended: tuple[Difference, ...]
     failed: tuple[str, ...]
@@ -53,39 +60,45 @@ KINDS = {
 
 
 class Checker:
-    """Of one control plane."""
+    """Consistency checker for one control plane."""
 
     def __init__(self, services: Services) -> None:
         self._services = services
 
     async def look(self) -> CheckResult:
-        """Compare everything once. Raises Unavailable when the ring does not answer."""
+        """Run one consistency check over all resources.
+
+        Raises:
+            Unavailable: The ring does not respond.
+        """
         block = self._services.block
         gathered = await gather(block)
-        found = await block.env.offload(lambda: compare(gathered.facts))
+        differences = await block.env.offload(lambda: compare(gathered.facts))
         looked = {kind: len(list(gathered.facts[table])) for kind, table in KINDS.items()}
         looked["servers"] = sum(
             not deleted_us for *_, deleted_us in gathered.facts[KINDS["servers"]]
         )
-        return CheckResult(tuple(found), tuple(gathered.notes), looked)
+        return CheckResult(tuple(differences), tuple(gathered.notes), looked)
 
-    async def mend(self, wanted: RepairRequest) -> RepairResult:
-        """Put right what is still so."""
+    async def mend(self, request: RepairRequest) -> RepairResult:
+        """Check again, and repair the requested differences that still exist."""
         mended: list[Difference] = []
         failed: list[str] = []
-        for one in lasting(wanted.differences, (await self.look()).differences):
-            if not one.mend or (one.asked and one.about["id"] not in wanted.remove):
+        for difference in lasting(request.differences, (await self.look()).differences):
+            if not difference.mend or (
+                difference.asked and difference.about["id"] not in request.remove
+            ):
                 continue
             try:
-                await MENDERS[one.code](self._services, one.about)
+                await MENDERS[difference.code](self._services, difference.about)
             except RingstackError as error:
-                failed.append(f"{one.text}: {error.message}")
+                failed.append(f"{difference.text}: {error.message}")
             else:
-                mended.append(one)
+                mended.append(difference)
         return RepairResult(tuple(mended), tuple(failed))
 
     def before(self, others: Handler) -> Handler:
-        """Answers `/check`, and has everything else answered by others."""
+        """Return a handler that serves `/check` and passes other requests to `others`."""
 
         async def handle(request: Request) -> Response:
             if request.path != PATH:

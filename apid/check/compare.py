@@ -1,7 +1,7 @@
-"""Facts in, differences out. Pure.
+"""Comparison of gathered facts to find inconsistencies. Pure.
 
-Facts are compared by SQL in a database in memory, made for the purpose: nothing of it touches the cloud's own, and the simulator asks
-the same questions of its clouds (`sim.plane.judge`).
+The comparison runs as SQL in a temporary in-memory database and never touches the cloud's database.
+The simulator runs the same queries on its clouds (`sim.plane.judge`).
 """
 
 from __future__ import annotations
@@ -16,10 +16,11 @@ from apid.check.rules import BUSY, RULES, VIEWS, Rule
 
 
 class Difference(msgspec.Struct, frozen=True):
-    """One thing of which two parts of the cloud say different things.
+    """An inconsistency between two parts of the cloud.
 
-    `code` is that of its rule, `text` a sentence for a person, `mend` what can be done about it ("": nothing that is certain) and `asked`
-    that it is done only when that is asked for by id; `about` is the row that the rule has found.
+    `code` identifies the rule, `text` is a human-readable description and `about` is the row that
+    the rule found. `mend` describes the repair, or is "" if no repair is safe. If `asked` is true,
+    the repair runs only when requested by ID.
     """
 
     code: str
@@ -30,16 +31,16 @@ class Difference(msgspec.Struct, frozen=True):
 
     @property
     def ids(self) -> set[object]:
-        """What it is about."""
+        """The IDs of the affected resources."""
         return {value for name, value in self.about.items() if name.endswith("id")}
 
 
 def compare(facts: Facts) -> list[Difference]:
-    """All differences among facts, but for those about something that a job is at."""
+    """Return all differences in `facts`, except for resources with an active job."""
     db = opened(facts)
     try:
         busy = {value for (value,) in db.execute(BUSY)}
-        return [one for one in differences(db, RULES) if not one.ids & busy]
+        return [difference for difference in differences(db, RULES) if not difference.ids & busy]
     finally:
         db.close()
 
@@ -47,13 +48,13 @@ def compare(facts: Facts) -> list[Difference]:
 def opened(
     facts: Facts,
     columns: Mapping[str, str] = COLUMNS,
-    seen: Mapping[str, str] = SEEN,
+    observed: Mapping[str, str] = SEEN,
     views: Mapping[str, str] = VIEWS,
 ) -> sqlite3.Connection:
-    """A database in memory with facts, which has these tables and views."""
+    """Return an in-memory database with the given tables and views, holding `facts`."""
     db = sqlite3.connect(":memory:")
     db.execute("ATTACH ':memory:' AS seen")
-    for schema, tables in (("main", columns), ("seen", seen)):
+    for schema, tables in (("main", columns), ("seen", observed)):
         for table, names in tables.items():
             db.execute(f"CREATE TABLE {schema}.{table} ({names})")
             fill(db, f"{schema}.{table}", facts.get(table, ()))
@@ -62,33 +63,39 @@ def opened(
 
 
 def fill(db: sqlite3.Connection, table: str, rows: Iterable[tuple[object, ...]]) -> None:
-    """Put rows into a table."""
-    every = list(rows)
-    if every:
-        marks = ", ".join("?" * len(every[0]))
-        db.executemany(f"INSERT INTO {table} VALUES ({marks})", every)  # noqa: S608 - our own names
+    """Insert rows into a table."""
+    row_list = list(rows)
+    if row_list:
+        marks = ", ".join("?" * len(row_list[0]))
+        db.executemany(f"INSERT INTO {table} VALUES ({marks})", row_list)  # noqa: S608 - our own names
 
 
 def add_views(db: sqlite3.Connection, views: Mapping[str, str] = VIEWS) -> None:
-    """What the rules ask beside the tables."""
+    """Create the views that the rules query."""
     for view, query in views.items():
         db.execute(f"CREATE TEMP VIEW {view} AS {query}")
 
 
 def differences(db: sqlite3.Connection, rules: Mapping[str, Rule]) -> list[Difference]:
-    """What some rules find in a database that has the services' tables, those of `SEEN`, and the views."""
-    found = []
+    """Run `rules` and return the differences that they find.
+
+    The database must contain the service tables, the tables of `SEEN` and the views.
+    """
+    results = []
     for code, rule in rules.items():
         rows = db.execute(rule.query)
         names = [column[0] for column in rows.description]
         for values in rows:
             about = dict(zip(names, values, strict=True))
             mend = rule.mend if about.pop("certain", 1) else ""
-            found.append(Difference(code, rule.text.format(**about), mend, rule.asked, about))
-    return found
+            results.append(Difference(code, rule.text.format(**about), mend, rule.asked, about))
+    return results
 
 
 def lasting(before: Iterable[Difference], now: Iterable[Difference]) -> list[Difference]:
-    """Those that were there before, and in the same way: all others are on their way somewhere."""
-    known = {(one.code, one.text) for one in before}
-    return [one for one in now if (one.code, one.text) in known]
+    """Return the differences in `now` that were also in `before`, unchanged.
+
+    The other differences are assumed to be transient.
+    """
+    earlier = {(difference.code, difference.text) for difference in before}
+    return [difference for difference in now if (difference.code, difference.text) in earlier]

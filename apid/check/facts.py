@@ -1,13 +1,15 @@
-"""Which rows are compared, and what hosts, block daemons and the ring say beside them. Pure.
+"""Schema of the compared data: service tables and observed state. Pure.
 
-Tables of services keep their names; those of `SEEN` are in a schema of that name, `seen`.
+The observed state comes from the hosts, the block daemons and the ring. Service tables keep their
+names. The tables of `SEEN` are in the SQL schema `seen`.
 """
 
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
 
-Facts = Mapping[str, Iterable[tuple[object, ...]]]  # rows of a table, in the order of its columns
+# Rows by table name, with values in column order.
+Facts = Mapping[str, Iterable[tuple[object, ...]]]
 
 JOB = "id, kind, subject_id, parameters, lease_us, deadline_us"
 COLUMNS: Mapping[str, str] = {
@@ -40,12 +42,12 @@ COLUMNS: Mapping[str, str] = {
 
 SEEN: Mapping[str, str] = {
     "now": "us",
-    "host": "name",  # hosts that have reported lately
+    "host": "name",  # Hosts that reported recently.
     "machine": "server_id, host, power",
-    "plugged": "server_id, host, device_id",  # attachments and ports that a machine has
-    "data": "id, service, size",  # volumes of the ring
-    "pin": "volume_id, id",  # positions of them
-    "backup": "id",  # whose list of chunks is there
-    "node": "name",  # whose block daemon answers; "" is the API's own
+    "plugged": "server_id, host, device_id",  # Attachments and ports that a guest has.
+    "data": "id, service, size",  # Volumes in the ring.
+    "pin": "volume_id, id",  # Pinned positions of those volumes.
+    "backup": "id",  # Backups with an existing manifest.
+    "node": "name",  # Nodes with a responding block daemon; "" is the API's node.
     "export": "id, volume_id, node, read_only, clients",
 }

@@ -1,6 +1,7 @@
-"""Reads what is compared: all services' rows in one snapshot, what hosts have reported, what the ring and the block daemons have.
+"""Collection of facts from the database, the hosts, the ring and block daemons.
 
-The snapshot is a read, so nobody waits for it. What does not answer is a note, and what it would have said is not compared.
+The rows of all services come from one read-only snapshot, which blocks no writer. If a source does
+not respond, a note records that and its data is not compared.
 """
 
 from __future__ import annotations
@@ -19,72 +20,82 @@ from core.errors import RingstackError
 from core.sql.database import Connection
 from volume.contract import VolumeInfo
 
-AT_ONCE = 500  # rows, then others have their turn
+AT_ONCE = 500  # Rows to fetch before yielding to other tasks.
 ASKED_AT_ONCE = 8
 Values = tuple[object, ...]
 
 
 class Gathered(NamedTuple):
-    """Facts, and why some are missing."""
+    """Gathered facts, with notes that explain any missing ones."""
 
     facts: Facts
     notes: list[str]
 
 
 async def gather(service: BlockService) -> Gathered:
-    """Everything that is compared. Raises Unavailable when the ring does not answer.
+    """Collect all facts for a consistency check.
 
-    What is made has its row first, and what is removed has it last. So the ring is read before the rows, and what it lacks is looked for
-    once more by `compare`'s second look.
+    A resource's row is created before its data and deleted after it, so the ring is read before the
+    rows. The second check (see `compare`) looks again for data that the ring lacked.
+
+    Raises:
+        Unavailable: The ring does not respond.
     """
     notes: list[str] = []
     data = await service.volumes.for_service("").everything()
     async with service.database.read() as db:
         facts = {table: await rows_of(db, table, columns) for table, columns in COLUMNS.items()}
     now_us = service.now_us()
-    seen: dict[str, list[Values]] = {
+    observed: dict[str, list[Values]] = {
         "now": [(now_us,)],
         **_ring(data),
         **_hosts(facts, now_us, notes),
     }
-    seen |= await _daemons(service, [str(name) for (name,) in seen["host"]], notes)
-    seen["backup"] = await _backups(service, facts["block_backup"], notes)
-    return Gathered({**facts, **seen}, notes)
+    observed |= await _daemons(service, [str(name) for (name,) in observed["host"]], notes)
+    observed["backup"] = await _backups(service, facts["block_backup"], notes)
+    return Gathered({**facts, **observed}, notes)
 
 
 async def rows_of(db: Connection, table: str, columns: str) -> list[Values]:
-    """A whole table, as SQLite would give it."""
-    found = await db.execute(sa.text(f"SELECT {columns} FROM {table}"))  # noqa: S608 - our own names
-    every: list[Values] = []
-    while some := found.fetchmany(AT_ONCE):
-        every += [tuple(_plain(value) for value in row) for row in some]
+    """Return all rows of a table, with values in SQLite's representation."""
+    result = await db.execute(sa.text(f"SELECT {columns} FROM {table}"))  # noqa: S608 - our own names
+    table_rows: list[Values] = []
+    while chunk := result.fetchmany(AT_ONCE):
+        table_rows += [tuple(_plain(value) for value in row) for row in chunk]
         await asyncio.sleep(0)
-    return every
+    return table_rows
 
 
 def _plain(value: object) -> object:
-    """PostgreSQL gives JSON decoded."""
+    """Encode a JSON value as a string, because PostgreSQL returns JSON decoded."""
     return msgspec.json.encode(value).decode() if isinstance(value, dict | list) else value
 
 
 def _ring(data: Iterable[VolumeInfo]) -> dict[str, list[Values]]:
-    every = list(data)
-    pins: list[Values] = [(one.id, pin.id) for one in every for pin in one.snapshots]
-    return {"data": [(one.id, one.service, one.size) for one in every], "pin": pins}
+    ring_volumes = list(data)
+    pins: list[Values] = [
+        (volume.id, pin.id) for volume in ring_volumes for pin in volume.snapshots
+    ]
+    return {
+        "data": [(volume.id, volume.service, volume.size) for volume in ring_volumes],
+        "pin": pins,
+    }
 
 
 def _hosts(facts: Facts, now_us: int, notes: list[str]) -> dict[str, list[Values]]:
-    """Hosts that are up, and what they last reported of their machines."""
+    """Return the hosts that are up, and the guests and devices they last reported."""
     up: list[Values] = []
     machines: list[Values] = []
     plugged: list[Values] = []
-    for _, name, seen_us, strangers in facts["compute_host"]:
+    for _, name, seen_us, unknown_guests in facts["compute_host"]:
         if now_us - int(str(seen_us)) < DOWN_AFTER_US:
             up.append((name,))
-            machines += [(one, name, "") for one in msgspec.json.decode(str(strangers))]
+            machines += [
+                (server_id, name, "") for server_id in msgspec.json.decode(str(unknown_guests))
+            ]
         else:
             notes.append(f"host {name} does not report: its machines were not compared")
-    columns = [one.strip() for one in COLUMNS["compute_server"].split(",")]
+    columns = [column.strip() for column in COLUMNS["compute_server"].split(",")]
     for row in facts["compute_server"]:
         server = dict(zip(columns, row, strict=True))
         if server["deleted_us"] or (server["host"],) not in up or server["seen_power"] == "absent":
@@ -92,9 +103,9 @@ def _hosts(facts: Facts, now_us: int, notes: list[str]) -> dict[str, list[Values
         machines.append((server["id"], server["host"], server["seen_power"]))
         devices = msgspec.json.decode(str(server["seen"])) or {}
         plugged += [
-            (server["id"], server["host"], one)
+            (server["id"], server["host"], device_id)
             for kind in ("disks", "interfaces")
-            for one in devices.get(kind, ())
+            for device_id in devices.get(kind, ())
         ]
     return {"host": up, "machine": machines, "plugged": plugged}
 
@@ -102,26 +113,32 @@ def _hosts(facts: Facts, now_us: int, notes: list[str]) -> dict[str, list[Values
 async def _daemons(
     service: BlockService, hosts: Iterable[str], notes: list[str]
 ) -> dict[str, list[Values]]:
-    """What the block daemons of all nodes serve."""
-    own = service.nodes.near("")
+    """Return the responding block daemons of all nodes and their exports."""
+    local_node = service.nodes.near("")
     nodes: list[Values] = []
     exports: list[Values] = []
-    for node in sorted({own, *(service.nodes.near(host) for host in hosts)}):
+    for node in sorted({local_node, *(service.nodes.near(host) for host in hosts)}):
         try:
             served = await service.nodes.exports(node).rows()
         except RingstackError as error:
             notes.append(f"what node {node} serves was not compared: {error.message}")
             continue
-        nodes += [(node,), *([("",)] if node == own else [])]
-        exports += [(one.name, one.volume_id, node, one.read_only, one.clients) for one in served]
+        nodes += [(node,), *([("",)] if node == local_node else [])]
+        exports += [
+            (export.name, export.volume_id, node, export.read_only, export.clients)
+            for export in served
+        ]
     return {"node": nodes, "export": exports}
 
 
 async def _backups(
     service: BlockService, backups: Iterable[Values], notes: list[str]
 ) -> list[Values]:
-    """Backups whose list of chunks is there, or cannot be looked for."""
-    columns = [one.strip() for one in COLUMNS["block_backup"].split(",")]
+    """Return the IDs of available backups that have a manifest.
+
+    A backup also counts as present if the lookup fails.
+    """
+    columns = [column.strip() for column in COLUMNS["block_backup"].split(",")]
     places = asyncio.Semaphore(ASKED_AT_ONCE)
 
     async def is_there(row: Values) -> bool:
@@ -130,14 +147,14 @@ async def _backups(
         async with places:
             return name in await service.chunks.names(str(backup["container"]), name)
 
-    there: list[Values] = []
-    wanted = [row for row in backups if row[columns.index("status")] == "available"]
-    found = await asyncio.gather(*(is_there(row) for row in wanted), return_exceptions=True)
-    for row, one in zip(wanted, found, strict=True):
-        if isinstance(one, RingstackError):
-            notes.append(f"backup {row[0]} was not looked for: {one.message}")
-        elif isinstance(one, BaseException):
-            raise one
-        if one:
-            there.append(row[:1])
-    return there
+    present: list[Values] = []
+    available = [row for row in backups if row[columns.index("status")] == "available"]
+    results = await asyncio.gather(*(is_there(row) for row in available), return_exceptions=True)
+    for row, result in zip(available, results, strict=True):
+        if isinstance(result, RingstackError):
+            notes.append(f"backup {row[0]} was not looked for: {result.message}")
+        elif isinstance(result, BaseException):
+            raise result
+        if result:
+            present.append(row[:1])
+    return present

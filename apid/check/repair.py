@@ -1,6 +1,8 @@
-"""What is done about a difference, by its code: in the services' own functions and transactions, and only while nobody is at it.
+"""Repairs for the differences that a consistency check finds, by rule code.
 
-Whoever comes here has just looked. Each mending asks once more, in the transaction that it writes, for whatever could have changed since.
+Repairs use the services' functions and transactions, and run only while no job is active on the
+resource. The caller has just run a check. Each repair still rechecks, in its write transaction, the
+conditions that could have changed since.
 """
 
 from __future__ import annotations
@@ -40,7 +42,7 @@ DELETE_S = 3600
 
 
 class Services(NamedTuple):
-    """Those that know how to change what is theirs."""
+    """The services that repairs use to modify resources."""
 
     compute: ComputeService
     block: BlockService
@@ -48,29 +50,34 @@ class Services(NamedTuple):
 
     @contextlib.asynccontextmanager
     async def write(self, *ids: str) -> AsyncIterator[Connection]:
-        """A transaction in which no job is at any of these things. Raises Conflict."""
+        """Open a write transaction after checking that no job refers to any of `ids`.
+
+        Raises:
+            Conflict: A job refers to one of the IDs.
+        """
         async with self.block.database.write() as db:
             for queue in QUEUES:
                 jobs = queue.table.c
-                for one in ids:
-                    at_it = (jobs.subject_id == one) | sa.cast(jobs.parameters, sa.Text).contains(
-                        one
-                    )
+                for resource_id in ids:
+                    at_it = (jobs.subject_id == resource_id) | sa.cast(
+                        jobs.parameters, sa.Text
+                    ).contains(resource_id)
                     if await rows.count(db, queue.table, at_it):
-                        raise Conflict("Busy", f"something is being done with {one}")
+                        raise Conflict("Busy", f"something is being done with {resource_id}")
             yield db
 
     @property
     def own(self) -> RequestContext:
-        """What block storage does by itself."""
+        """The request context for the block storage service's internal operations."""
         return RequestContext(self.block.policy, SERVICE)
 
 
-Mender = Callable[[Services, Any], Awaitable[None]]  # the row of a difference
+# The second argument is the row of a difference.
+Mender = Callable[[Services, Any], Awaitable[None]]
 
 
 async def end_attachment(services: Services, about: Row) -> None:
-    """An attachment that no living server has."""
+    """Delete an attachment that no existing server uses."""
     await _check_unused(services, about["id"])
     await services.compute.volumes.close_export(about["id"])
     async with services.write(about["id"]) as db:
@@ -88,7 +95,7 @@ async def _check_unused(services: Services, attachment_id: str) -> None:
 
 
 async def close_export(services: Services, about: Row) -> None:
-    """An export of no attachment."""
+    """Close an export that has no attachment."""
     async with services.block.database.read() as db:
         if await rows.by_id(db, attachments.TABLE, about["id"]):
             raise Conflict("Used", f"attachment {about['id']} is there")
@@ -96,13 +103,16 @@ async def close_export(services: Services, about: Row) -> None:
 
 
 async def recompute_status(services: Services, about: Row) -> None:
-    """A volume's status, from its attachments."""
+    """Recompute a volume's status from its attachments."""
     async with services.write(about["id"]) as db:
         await attachments.settle_status(db, services.block, about["id"])
 
 
 class Kind(NamedTuple):
-    """What block storage makes: how its status changes, and what ends each status that does not last."""
+    """A block storage resource type and its state machine.
+
+    `move` applies an event, and `ends` lists the events that end transitional statuses.
+    """
 
     name: str
     table: sa.Table
@@ -136,7 +146,10 @@ BACKUP = Kind(
 
 
 async def end_status(kind: Kind, services: Services, about: Row) -> None:
-    """As when the job that has gone was given up; a removal goes on."""
+    """End a transitional status that has no job, as if the job had been abandoned.
+
+    A deletion is resumed instead.
+    """
     block, name = services.block, about["id"]
     async with services.write(name) as db:
         row = await rows.by_id(db, kind.table, name)
@@ -150,13 +163,13 @@ async def end_status(kind: Kind, services: Services, about: Row) -> None:
 
 
 async def remove_data(services: Services, about: Row) -> None:
-    """A volume of the ring, by the job that asks who names it."""
+    """Queue a job that deletes a ring volume if nothing refers to it."""
     async with services.write(about["id"]) as db:
         await blockd.db.job_queue.add(db, services.block, services.own, "volume.tidy", about["id"])
 
 
 async def remove_position(services: Services, about: Row) -> None:
-    """A position that block storage took for itself."""
+    """Queue a job that unpins a position pinned internally by block storage."""
     async with services.write(about["for_id"]) as db:
         await blockd.db.job_queue.add(
             db, services.block, services.own, "volume.unpin", about["volume_id"], pin=about["pin"]
@@ -164,13 +177,13 @@ async def remove_position(services: Services, about: Row) -> None:
 
 
 async def remove_image_data(services: Services, about: Row) -> None:
-    """A volume that was an image's, by the job that asks whether one has it."""
+    """Queue a job that deletes a former image volume if no image uses it."""
     async with services.write(about["id"]) as db:
         await imaged.job_queue.discard(db, services.images, about["id"].removesuffix("-raw"))
 
 
 async def end_image(services: Services, about: Row) -> None:
-    """What an upload that nobody holds has left is undone; the removal of a deleted image goes on."""
+    """Queue a job that rolls back an abandoned upload or resumes an image deletion."""
     async with services.write(about["id"]) as db:
         row = await rows.by_id(db, images.TABLE, about["id"])
         if row is None or row["status"] != about["status"]:
@@ -183,13 +196,13 @@ async def end_image(services: Services, about: Row) -> None:
 
 
 async def show_port(services: Services, about: Row) -> None:
-    """An interface is as its port is, or gone with it."""
+    """Update a server interface from its port, or remove it if the port is deleted."""
     async with services.write(about["server_id"]) as db:
         await ports_changed(services.compute, db, [about["port_id"]])
 
 
 async def bind_port(services: Services, about: Row) -> None:
-    """A port that is free belongs to the server that uses it."""
+    """Bind an unbound port to the server that uses it."""
     compute = services.compute
     async with services.write(about["server_id"]) as db:
         binding = binding_of(await servers.get(db, about["server_id"]))
@@ -197,43 +210,45 @@ async def bind_port(services: Services, about: Row) -> None:
 
 
 async def release_port(services: Services, about: Row) -> None:
-    """A port of a server that does not use it is free."""
+    """Unbind a port from a server that does not use it."""
     async with services.write(about["server_id"]) as db:
         await services.compute.networks.release_port(db, about["id"], about["server_id"])
 
 
 async def remove_kept_port(services: Services, about: Row) -> None:
-    """A host takes a port from its network of which nobody speaks any more."""
+    """Instruct a host to remove a port that is no longer in the database."""
     async with services.write(about["id"]) as db:
         await services.compute.networks.remove_kept(db, about["host"], about["id"])
 
 
 async def remove_port(services: Services, about: Row) -> None:
-    """A port that served something which is gone."""
+    """Delete a port that belonged to a deleted router or floating IP."""
     async with services.write() as db:
         await services.compute.networks.delete_port(db, about["id"], about["device_id"])
 
 
 async def drop_references_to_deleted_port(services: Services, about: Row) -> None:
-    """Nothing leads to a port that is gone."""
+    """Remove all references to a deleted port."""
     async with services.write() as db:
         if await rows.by_id(db, ports.TABLE, about["port_id"]) is None:
             await ports.drop(db, about["port_id"])
 
 
 async def delete_server(services: Services, about: Row) -> None:
-    """The removal of a server goes on."""
+    """Resume the deletion of a server."""
     compute = services.compute
     async with services.write(about["id"]) as db:
         row = await servers.get(db, about["id"])
-        whose = Requester(row["project_id"], row["user_id"])
-        job = Job(compute.new_id(), "server.delete", row["id"], whose, compute.now_us(), DELETE_S)
+        requester = Requester(row["project_id"], row["user_id"])
+        job = Job(
+            compute.new_id(), "server.delete", row["id"], requester, compute.now_us(), DELETE_S
+        )
         await servers.JOBS.add(db, job)
         after_commit(db, "compute", compute.wake)
 
 
 async def remove_machine(services: Services, about: Row) -> None:
-    """A host that was told to have a machine of which nobody speaks any more removes it."""
+    """Instruct a host to remove a guest that has no server record."""
     compute = services.compute
     async with services.write(about["id"]) as db:
         row = await rows.by_id(db, servers.TABLE, about["id"])
@@ -245,7 +260,7 @@ async def remove_machine(services: Services, about: Row) -> None:
 
 
 async def create_allocation(services: Services, about: Row) -> None:
-    """A server has the room of its flavor on its host."""
+    """Allocate the resources of a server's flavor on its host."""
     async with services.write(about["id"]) as db:
         server = await servers.get(db, about["id"])
         host = await hosts.get_by_name(db, server["host"] or "")
@@ -261,19 +276,19 @@ async def create_allocation(services: Services, about: Row) -> None:
 
 
 async def delete_allocation(services: Services, about: Row) -> None:
-    """What something that is over had claimed is free."""
+    """Release the allocation of a deleted server or finished migration."""
     async with services.write(about["consumer_id"]) as db:
         await claims.release(db, services.compute, about["consumer_id"])
 
 
 async def recount_usage(services: Services, about: Row) -> None:
-    """A host's use is the sum of what is claimed."""
+    """Recompute a host's resource usage as the sum of its allocations."""
     async with services.write() as db:
         await claims.recount(db, about["provider_id"], about["resource_class"])
 
 
 async def delete_job(services: Services, about: Row) -> None:
-    """Nobody need do it any more."""
+    """Delete unclaimed jobs for a resource that no longer exists."""
     async with services.write() as db:
         for queue in QUEUES:
             same = (

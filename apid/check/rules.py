@@ -1,7 +1,10 @@
-"""What must not be, once nothing is on its way: a query for each kind of difference, and the sentence that it gives. Pure.
+"""Consistency rules: a query and a message for each type of difference. Pure.
 
-Queries are those of SQLite over the tables of `apid.check.facts`; each row that one returns is a difference. Columns that end in `id` name
-things: while a job is at one of them, the row is no difference. `certain` is 0 where `mend` may be wrong.
+The rules hold when no operation is in progress. Queries are SQLite SQL over the tables of
+`apid.check.facts`, and each returned row is a difference.
+
+Columns ending in `id` identify resources. A row is ignored while a job is active on one of them.
+The `certain` column is 0 where the repair may be wrong.
 """
 
 from __future__ import annotations
@@ -11,10 +14,11 @@ from typing import NamedTuple
 
 
 class Rule(NamedTuple):
-    """`text` has the columns of `query` in braces; `mend` says what can be done about it, if anything.
+    """A consistency rule: a query, a message and an optional repair.
 
-    What would destroy something because nobody speaks of it is done only when it is `asked` for by its id: absence is no order, and a
-    database may have been put back to an older copy.
+    `text` has the columns of `query` in braces, and `mend` describes the repair. If `asked` is
+    true, the repair must be requested by ID. That applies to repairs that destroy unreferenced
+    resources, because the database may have been restored from an older backup.
     """
 
     text: str
@@ -37,7 +41,7 @@ VIEWS: Mapping[str, str] = {
     "has_address": """
         SELECT port_id, address FROM network_address UNION ALL
         SELECT port_id, floating_ip_address FROM network_floatingip WHERE port_id IS NOT NULL""",
-    # positions that block storage takes for itself, and for what
+    # Positions that block storage pins internally, and the resource that each is for.
     "own_pin": """
         SELECT p.volume_id, p.id AS pin, substr(p.id, instr(p.id, '-') + 1) AS for_id
         FROM seen.pin p JOIN seen.data d ON d.id = p.volume_id
@@ -329,7 +333,7 @@ HOSTS: Mapping[str, Rule] = {
         AND vm_state != 'error' AND id NOT IN (SELECT consumer_id FROM compute_allocation)""",
         "the room of its flavor is kept",
     ),
-    # what a server had before its resize is kept until that is confirmed
+    # The allocation from before a resize is kept until the resize is confirmed.
     "room-of-no-server": Rule(
         "room is kept on host {host} for {consumer_id}, a server or a move that is over",
         """SELECT DISTINCT a.consumer_id, coalesce(h.name, a.provider_id) AS host

@@ -1,1 +1,4 @@
-"""Amazon's IAM and STS: users, groups, roles and temporary keys for buckets, over what the identity service keeps."""
+"""AWS IAM and STS APIs on top of the identity service.
+
+They provide users, groups, roles and temporary keys for bucket access.
+"""

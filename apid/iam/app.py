@@ -1,6 +1,9 @@
-"""IAM and STS put together: two APIs in Amazon's query protocol, each below a path of its own.
+"""The IAM and STS applications, which use the AWS query protocol.
 
-References: AWS Identity and Access Management API Reference, 2010-05-08; AWS Security Token Service API Reference, 2011-06-15.
+Each API has a separate path prefix.
+
+References: AWS Identity and Access Management API Reference, 2010-05-08; AWS Security Token Service
+API Reference, 2011-06-15.
 """
 
 from __future__ import annotations
@@ -42,7 +45,7 @@ STATUSES = {
 
 
 class Service(NamedTuple):
-    """One of the two. `version` and `namespace` are those of its protocol."""
+    """The name, API version and operations of IAM or STS."""
 
     name: str
     version: str
@@ -50,7 +53,7 @@ class Service(NamedTuple):
 
     @property
     def namespace(self) -> str:
-        """Of its answers."""
+        """The XML namespace of the service's responses."""
         return f"https://{self.name}.amazonaws.com/doc/{self.version}/"
 
 
@@ -61,26 +64,30 @@ STS = Service("sts", "2011-06-15", sts.OPERATIONS)
 
 
 class QueryApi:
-    """The actions of one service."""
+    """Dispatcher for the actions of one service."""
 
     def __init__(self, authority: Authority, service: Service) -> None:
         self._authority = authority
         self._service = service
 
     def routes(self) -> list[Route]:
-        """One address for all: the action is a parameter."""
+        """Return the single route. The action is a request parameter."""
         return [Route("POST", "/", OWN, self.answer, streams=True)]
 
     async def answer(self, call: ApiRequest) -> ApiResponse:
-        """Do what a request's parameters ask for. Raises QueryFault."""
-        given = nested(call.request.context[FORM])
-        action = str(given.get("Action", ""))
+        """Run the action that the request names.
+
+        Raises:
+            QueryFault: The request is invalid or denied, or the action fails.
+        """
+        parameters = nested(call.request.context[FORM])
+        action = str(parameters.get("Action", ""))
         if not action:
             raise QueryFault("MissingAction", "The request has no Action.")
         operation = self._service.operations.get(action)
         if operation is None:
             raise not_built(f"The action {action[:80]}")
-        for name, value in given.items():
+        for name, value in parameters.items():
             if name not in operation.parameters and not SIGNED.fullmatch(name) and value:
                 raise not_built(f"The parameter {name[:80]} of {action}")
         holder: KeyReply = call.request.context[HOLDER]
@@ -89,9 +96,9 @@ class QueryApi:
                 "AccessDenied", "Credentials with access rules open nothing here.", 403
             )
         if self._service is IAM:
-            _check_may(call, holder, action, given, changes=operation.changes)
+            _check_may(call, holder, action, parameters, changes=operation.changes)
         try:
-            result = await self._done(call, operation, holder, given)
+            result = await self._done(call, operation, holder, parameters)
         except Fault:
             raise
         except Refused as error:
@@ -102,18 +109,22 @@ class QueryApi:
         return ApiResponse(body, headers=headers)
 
     async def _done(
-        self, call: ApiRequest, operation: Operation, holder: KeyReply, given: Mapping[str, Any]
+        self,
+        call: ApiRequest,
+        operation: Operation,
+        holder: KeyReply,
+        parameters: Mapping[str, Any],
     ) -> Result:
         authority, context = self._authority, call.request.context[CONTEXT]
         number = holder.account_number or await self._new_number(holder.identity.project_id)
         database = authority.database
         async with database.write() if operation.changes else database.read() as db:
             return await operation.handler(
-                IamRequest(authority, db, holder, number, given, context)
+                IamRequest(authority, db, holder, number, parameters, context)
             )
 
     async def _new_number(self, project_id: str) -> str:
-        """Number an account; whoever knows a key of it has to hear of that."""
+        """Assign an account number, and invalidate cached keys of the account."""
         async with self._authority.database.write() as db:
             number = await numbers.given(db, self._authority.env, project_id)
             await changed(db, project_id, self._authority.now_us())
@@ -121,11 +132,14 @@ class QueryApi:
 
 
 def _check_may(
-    call: ApiRequest, holder: KeyReply, action: str, given: Mapping[str, Any], *, changes: bool
+    call: ApiRequest, holder: KeyReply, action: str, parameters: Mapping[str, Any], *, changes: bool
 ) -> None:
-    """What is made here outlives its maker's key: so no key that somebody was lent may do it, nor one that ends. Raises QueryFault."""
+    """Raise QueryFault unless the caller may perform the IAM action.
+
+    IAM entities outlive the key that created them, so delegated and expiring keys are rejected.
+    """
     identity = holder.identity
-    if action == "GetUser" and "UserName" not in given:
+    if action == "GetUser" and "UserName" not in parameters:
         return
     lent = identity.trust_id or identity.application_credential_id or holder.ends_us
     if lent or not call.may(CHANGE if changes else SHOW):
@@ -139,33 +153,42 @@ async def for_stack(
     project_id: str,
     user_id: str,
     action: str,
-    given: Mapping[str, str],
+    parameters: Mapping[str, str],
 ) -> Mapping[str, Any]:
-    """An action of IAM that a stack asks for an administrator. Raises NotFound, Refused."""
+    """Run an IAM action for a stack, on behalf of an administrator.
+
+    Raises:
+        NotFound: The entity does not exist.
+        Refused: The policy denies the action, or the action fails.
+    """
     identity, operation = on_behalf(project_id, user_id, is_admin=True), IAM.operations[action]
-    identity = msgspec.structs.replace(identity, roles=(*identity.roles, "manager"))  # implied
+    # Implied by the admin role.
+    identity = msgspec.structs.replace(identity, roles=(*identity.roles, "manager"))
     if not RequestContext(policy, identity).may(CHANGE if operation.changes else SHOW):
         raise Refused("AccessDenied", f"the policy does not allow iam:{action}")
     try:
         async with authority.database.write() as db:
             number = await numbers.given(db, authority.env, project_id)
-            if action == "CreateUser":  # the account may just have got its number
+            if action == "CreateUser":  # The account may have just received its number.
                 await changed(db, project_id, authority.now_us())
-            asked = IamRequest(authority, db, KeyReply("", identity), number, given, {})
-            return await operation.handler(asked) or {}
+            request = IamRequest(authority, db, KeyReply("", identity), number, parameters, {})
+            return await operation.handler(request) or {}
     except Refused as error:
         kind = NotFound if error.code == "NoSuchEntity" else Refused
         raise kind(error.code, error.message) from None
 
 
 def open_iam(authority: Authority, installation: Installation, config: Config) -> list[App]:
-    """Both APIs."""
+    """Return the IAM and STS applications."""
     policy = Policy(RULES, installation.policy / "iam.yaml")
     return [make_app(authority, policy, service, api_url(config)) for service in (IAM, STS)]
 
 
 def make_app(authority: Authority, policy: Policy, service: Service, address: str) -> App:
-    """One of them. `address` is where it is when a client does not say (`http://host:port`)."""
+    """Create the application for IAM or STS.
+
+    `address` (`http://host:port`) is the default for requests that do not name one.
+    """
     api = QueryApi(authority, service)
     return App(
         authority.env,

@@ -1,7 +1,8 @@
-"""Who comes in to IAM and STS: signers with an access key, lasting or temporary.
+"""SigV4 authentication for IAM and STS, with long-term or temporary access keys.
 
-A program that knows only the address of the object store sends its request there, and it is passed on over the line between the cloud's
-own processes (`proxy.iam_relay`). What was signed is then what the object store got.
+A client that knows only the object store's address sends its request there. The proxy relays it
+over the internal connection (`proxy.iam_relay`). The signature then covers the request as the
+object store received it.
 """
 
 from __future__ import annotations
@@ -22,12 +23,15 @@ from core.rpc.service_server import caller_of
 from proxy.iam_relay import ORIGIN, Origin
 
 FORM_BYTES_MAX = 256 * 1024
-HOLDER = "holder"  # in a request's context: all that is known of who signed it
-CONTEXT = "context"  # and what conditions of policies may ask of it
+HOLDER = "holder"  # Request context key for the details of the signer.
+CONTEXT = "context"  # Request context key for the values used by policy conditions.
 
 
 def sigv4_authenticator(authority: Service, service: str) -> Authenticate:
-    """Read a request's parameters and see who it is from. `service`: what it has to be signed for."""
+    """Return an authenticator that parses a request's parameters and checks SigV4.
+
+    `service` is the service name that the signature must be scoped to.
+    """
 
     async def authenticate(request: Request) -> Identity:
         authorization = request.header("authorization") or ""
@@ -56,7 +60,7 @@ def sigv4_authenticator(authority: Service, service: str) -> Authenticate:
 
 
 def _origin_of(request: Request) -> Origin:
-    """Where a request came in: only the cloud's own processes may say that it was elsewhere."""
+    """Return the request's origin, trusting a relayed one only from cluster processes."""
     relayed = request.header(ORIGIN)
     if relayed is not None and caller_of(request) is not None:
         return Origin.decoded(relayed)
@@ -66,7 +70,11 @@ def _origin_of(request: Request) -> Origin:
 async def _verify(
     request: Request, authorization: str, origin: Origin, secret: str, authority: Service
 ) -> None:
-    """Keep the parameters of a request that is signed well. Raises QueryFault."""
+    """Store the request's parameters in its context and verify the signature.
+
+    Raises:
+        QueryFault: The signature does not match.
+    """
     raw = await request.body.read_all(FORM_BYTES_MAX)
     request.context[FORM] = form_of(request, raw)
     fields = (part.strip().partition("=") for part in authorization.split(","))

@@ -1,4 +1,4 @@
-"""Users, groups and roles: to make, show, list, change and remove them, their tags, and who is in which group."""
+"""IAM actions for users, groups and roles, their tags, and group membership."""
 
 from __future__ import annotations
 
@@ -33,211 +33,218 @@ DESCRIPTION_CHARS_MAX = 1000
 SESSION_S, SESSION_MAX_S = 3600, 43_200
 
 
-async def get_entity(asked: IamRequest, kind: str) -> Row:
-    """The user, group or role that a request names. Raises NoSuchEntity."""
-    name = asked.text(f"{kind.capitalize()}Name", NAMES[kind])
-    return await members.get(asked.db, asked.project_id, kind, name)
+async def get_entity(request: IamRequest, kind: str) -> Row:
+    """Return the user, group or role that the request names.
+
+    Raises:
+        Refused: The entity does not exist (NoSuchEntity).
+    """
+    name = request.text(f"{kind.capitalize()}Name", NAMES[kind])
+    return await members.get(request.db, request.project_id, kind, name)
 
 
-def render_entity(asked: IamRequest, row: Row, *, whole: bool = False) -> dict[str, Any]:
-    """One of them as answers have it; `whole`: with tags."""
+def render_entity(request: IamRequest, row: Row, *, whole: bool = False) -> dict[str, Any]:
+    """Render a user, group or role for a response. If `whole` is true, include its tags."""
     kind = row["kind"].capitalize()
-    found = {
+    rendered = {
         "Path": row["path"],
         f"{kind}Name": row["name"],
         f"{kind}Id": row["id"],
-        "Arn": arn(asked.number, row["kind"], row),
+        "Arn": arn(request.number, row["kind"], row),
         "CreateDate": format_time(row["created_us"]),
     }
     if row["kind"] == ROLE:
-        found["AssumeRolePolicyDocument"] = render_document(row["trust"])
-        found["Description"] = row["description"] or None
-        found["MaxSessionDuration"] = row["session_max_s"]
-    return {**found, "Tags": render_tags(row["tags"]) or None} if whole else found
+        rendered["AssumeRolePolicyDocument"] = render_document(row["trust"])
+        rendered["Description"] = row["description"] or None
+        rendered["MaxSessionDuration"] = row["session_max_s"]
+    return {**rendered, "Tags": render_tags(row["tags"]) or None} if whole else rendered
 
 
-async def create(asked: IamRequest, kind: str) -> Result:
-    """CreateUser, CreateGroup, CreateRole."""
+async def create(request: IamRequest, kind: str) -> Result:
+    """Handle CreateUser, CreateGroup and CreateRole."""
     row: Row = {
-        "project_id": asked.project_id,
+        "project_id": request.project_id,
         "kind": kind,
-        "name": asked.text(f"{kind.capitalize()}Name", NAMES[kind]),
-        "path": asked.text("Path", PATH, "/"),
-        "tags": merged({}, asked.tags()),
+        "name": request.text(f"{kind.capitalize()}Name", NAMES[kind]),
+        "path": request.text("Path", PATH, "/"),
+        "tags": merged({}, request.tags()),
     }
     if kind == ROLE:
-        row |= await asked.trust("AssumeRolePolicyDocument")
-        row["description"] = asked.long_text("Description", DESCRIPTION_CHARS_MAX)
-        row["session_max_s"] = _session_max_s(asked)
-    made = await members.create(asked.db, asked.authority, row)
-    return {kind.capitalize(): render_entity(asked, made, whole=kind != GROUP)}
+        row |= await request.trust("AssumeRolePolicyDocument")
+        row["description"] = request.long_text("Description", DESCRIPTION_CHARS_MAX)
+        row["session_max_s"] = _session_max_s(request)
+    entity = await members.create(request.db, request.authority, row)
+    return {kind.capitalize(): render_entity(request, entity, whole=kind != GROUP)}
 
 
-def _session_max_s(asked: IamRequest) -> int:
-    return asked.number_of("MaxSessionDuration", SESSION_S, SESSION_S, SESSION_MAX_S)
+def _session_max_s(request: IamRequest) -> int:
+    return request.number_of("MaxSessionDuration", SESSION_S, SESSION_S, SESSION_MAX_S)
 
 
 async def show(asked: IamRequest, kind: str) -> Result:
-    """One of them."""
+    """Return the user, group or role that the request names, with its tags."""
     return {kind.capitalize(): render_entity(asked, await get_entity(asked, kind), whole=True)}
 
 
-async def show_user(asked: IamRequest) -> Result:
-    """GetUser: without a name it is the caller."""
-    if "UserName" in asked.given:
-        return await show(asked, USER)
-    identity = asked.holder.identity
-    if asked.holder.role:
+async def show_user(request: IamRequest) -> Result:
+    """Handle GetUser. Without a user name, return the caller."""
+    if "UserName" in request.given:
+        return await show(request, USER)
+    identity = request.holder.identity
+    if request.holder.role:
         raise invalid("Must specify userName when calling with non-User credentials")
-    if asked.holder.policies is not None:
-        own = await rows.by_id(asked.db, TABLE, identity.user_id)
-        assert own is not None, "the key is theirs"
-        return {"User": render_entity(asked, own, whole=True)}
-    person = await users.get(asked.db, identity.user_id)
+    if request.holder.policies is not None:
+        caller_row = await rows.by_id(request.db, TABLE, identity.user_id)
+        assert caller_row is not None, "the key is theirs"
+        return {"User": render_entity(request, caller_row, whole=True)}
+    person = await users.get(request.db, identity.user_id)
     row = {**person, "kind": USER, "path": "/", "tags": {}}
-    return {"User": render_entity(asked, row)}
+    return {"User": render_entity(request, row)}
 
 
-async def list_all(asked: IamRequest, kind: str) -> Result:
-    """ListUsers, ListGroups, ListRoles."""
-    page, prefix = asked.page(), asked.text("PathPrefix", PATH_PREFIX, "/")
-    found = sa.select(TABLE).where(
-        TABLE.c.project_id == asked.project_id,
+async def list_all(request: IamRequest, kind: str) -> Result:
+    """Handle ListUsers, ListGroups and ListRoles."""
+    page, prefix = request.page(), request.text("PathPrefix", PATH_PREFIX, "/")
+    query = sa.select(TABLE).where(
+        TABLE.c.project_id == request.project_id,
         TABLE.c.kind == kind,
         TABLE.c.lookup > page.after,
         sa.func.substr(TABLE.c.path, 1, len(prefix)) == prefix,
     )
-    following = found.order_by(TABLE.c.lookup).limit(page.size + 1)
-    several, more = page.cut(await rows.fetch_all(asked.db, following), "lookup")
-    return {f"{kind.capitalize()}s": [render_entity(asked, row) for row in several], **more}
+    following = query.order_by(TABLE.c.lookup).limit(page.size + 1)
+    page_rows, more = page.cut(await rows.fetch_all(request.db, following), "lookup")
+    return {f"{kind.capitalize()}s": [render_entity(request, row) for row in page_rows], **more}
 
 
-async def update(asked: IamRequest, kind: str) -> Result:
-    """UpdateUser, UpdateGroup."""
-    row = await get_entity(asked, kind)
+async def update(request: IamRequest, kind: str) -> Result:
+    """Handle UpdateUser and UpdateGroup."""
+    row = await get_entity(request, kind)
     changes = {}
     new_name = f"New{kind.capitalize()}Name"
-    if new_name in asked.given:
-        changes["name"] = asked.text(new_name, NAMES[kind])
-    if "NewPath" in asked.given:
-        changes["path"] = asked.text("NewPath", PATH)
-    await members.update(asked.db, asked.authority, row, changes)
+    if new_name in request.given:
+        changes["name"] = request.text(new_name, NAMES[kind])
+    if "NewPath" in request.given:
+        changes["path"] = request.text("NewPath", PATH)
+    await members.update(request.db, request.authority, row, changes)
     return None
 
 
-async def update_role(asked: IamRequest) -> Result:
-    """UpdateRole, UpdateRoleDescription."""
-    row = await get_entity(asked, ROLE)
+async def update_role(request: IamRequest) -> Result:
+    """Handle UpdateRole and UpdateRoleDescription."""
+    row = await get_entity(request, ROLE)
     changes: Row = {}
-    if "Description" in asked.given:
-        changes["description"] = asked.long_text("Description", DESCRIPTION_CHARS_MAX)
-    if "MaxSessionDuration" in asked.given:
-        changes["session_max_s"] = _session_max_s(asked)
-    new = await members.update(asked.db, asked.authority, row, changes)
+    if "Description" in request.given:
+        changes["description"] = request.long_text("Description", DESCRIPTION_CHARS_MAX)
+    if "MaxSessionDuration" in request.given:
+        changes["session_max_s"] = _session_max_s(request)
+    new = await members.update(request.db, request.authority, row, changes)
     return (
-        {"Role": render_entity(asked, new)}
-        if asked.given.get("Action") == "UpdateRoleDescription"
+        {"Role": render_entity(request, new)}
+        if request.given.get("Action") == "UpdateRoleDescription"
         else {}
     )
 
 
-async def update_trust(asked: IamRequest) -> Result:
-    """UpdateAssumeRolePolicy."""
-    changes = await asked.trust("PolicyDocument")
-    await members.update(asked.db, asked.authority, await get_entity(asked, ROLE), changes)
+async def update_trust(request: IamRequest) -> Result:
+    """Handle UpdateAssumeRolePolicy."""
+    changes = await request.trust("PolicyDocument")
+    await members.update(request.db, request.authority, await get_entity(request, ROLE), changes)
     return None
 
 
-async def delete(asked: IamRequest, kind: str) -> Result:
-    """DeleteUser, DeleteGroup, DeleteRole."""
-    await members.delete(asked.db, asked.authority, await get_entity(asked, kind))
+async def delete(request: IamRequest, kind: str) -> Result:
+    """Handle DeleteUser, DeleteGroup and DeleteRole."""
+    await members.delete(request.db, request.authority, await get_entity(request, kind))
     return None
 
 
 # -- tags ----------------------------------------------------------------------------------------
 
 
-async def tag(asked: IamRequest, kind: str) -> Result:
-    """TagUser, TagRole."""
-    row = await get_entity(asked, kind)
-    await rows.update(asked.db, TABLE, row["id"], {"tags": merged(row["tags"], asked.tags())})
+async def tag(request: IamRequest, kind: str) -> Result:
+    """Handle TagUser and TagRole."""
+    row = await get_entity(request, kind)
+    await rows.update(request.db, TABLE, row["id"], {"tags": merged(row["tags"], request.tags())})
     return None
 
 
-async def untag(asked: IamRequest, kind: str) -> Result:
-    """UntagUser, UntagRole."""
-    row, keys = await get_entity(asked, kind), asked.tag_keys()
+async def untag(request: IamRequest, kind: str) -> Result:
+    """Handle UntagUser and UntagRole."""
+    row, keys = await get_entity(request, kind), request.tag_keys()
     left = {key: value for key, value in row["tags"].items() if key not in keys}
-    await rows.update(asked.db, TABLE, row["id"], {"tags": left})
+    await rows.update(request.db, TABLE, row["id"], {"tags": left})
     return None
 
 
-async def list_tags(asked: IamRequest, kind: str) -> Result:
-    """ListUserTags, ListRoleTags."""
-    row = await get_entity(asked, kind)
-    several, more = asked.page().of(render_tags(row["tags"]), "Key")
-    return {"Tags": several, **more}
+async def list_tags(request: IamRequest, kind: str) -> Result:
+    """Handle ListUserTags and ListRoleTags."""
+    row = await get_entity(request, kind)
+    page_tags, more = request.page().of(render_tags(row["tags"]), "Key")
+    return {"Tags": page_tags, **more}
 
 
 # -- groups --------------------------------------------------------------------------------------
 
 
-async def get_group(asked: IamRequest) -> Result:
-    """GetGroup: with who is in it."""
-    group = await get_entity(asked, GROUP)
+async def get_group(request: IamRequest) -> Result:
+    """Handle GetGroup, which also lists the group's members."""
+    group = await get_entity(request, GROUP)
     ids = sa.select(membership.c.user_id).where(membership.c.group_id == group["id"])
-    inside = await rows.fetch_all(asked.db, sa.select(TABLE).where(TABLE.c.id.in_(ids)))
-    several, more = asked.page().of(inside, "lookup")
+    inside = await rows.fetch_all(request.db, sa.select(TABLE).where(TABLE.c.id.in_(ids)))
+    page_rows, more = request.page().of(inside, "lookup")
     return {
-        "Group": render_entity(asked, group),
-        "Users": [render_entity(asked, row) for row in several],
+        "Group": render_entity(request, group),
+        "Users": [render_entity(request, row) for row in page_rows],
         **more,
     }
 
 
-async def list_groups_of(asked: IamRequest) -> Result:
-    """ListGroupsForUser."""
-    user = await get_entity(asked, USER)
+async def list_groups_of(request: IamRequest) -> Result:
+    """Handle ListGroupsForUser."""
+    user = await get_entity(request, USER)
     ids = sa.select(membership.c.group_id).where(membership.c.user_id == user["id"])
-    found = await rows.fetch_all(asked.db, sa.select(TABLE).where(TABLE.c.id.in_(ids)))
-    several, more = asked.page().of(found, "lookup")
-    return {"Groups": [render_entity(asked, row) for row in several], **more}
+    group_rows = await rows.fetch_all(request.db, sa.select(TABLE).where(TABLE.c.id.in_(ids)))
+    page_rows, more = request.page().of(group_rows, "lookup")
+    return {"Groups": [render_entity(request, row) for row in page_rows], **more}
 
 
-async def join(asked: IamRequest) -> Result:
-    """AddUserToGroup."""
-    group, user = await get_entity(asked, GROUP), await get_entity(asked, USER)
-    await members.join(asked.db, asked.authority, group, user)
-    await check_together(asked, user)
+async def join(request: IamRequest) -> Result:
+    """Handle AddUserToGroup."""
+    group, user = await get_entity(request, GROUP), await get_entity(request, USER)
+    await members.join(request.db, request.authority, group, user)
+    await check_together(request, user)
     return None
 
 
-async def leave(asked: IamRequest) -> Result:
-    """RemoveUserFromGroup."""
-    group, user = await get_entity(asked, GROUP), await get_entity(asked, USER)
-    await members.leave(asked.db, asked.authority, group, user)
+async def leave(request: IamRequest) -> Result:
+    """Handle RemoveUserFromGroup."""
+    group, user = await get_entity(request, GROUP), await get_entity(request, USER)
+    await members.leave(request.db, request.authority, group, user)
     return None
 
 
-# -- what nobody has here ------------------------------------------------------------------------
+# -- unsupported features -------------------------------------------------------------------------
 
 
-async def list_nothing(asked: IamRequest, element: str) -> Result:
-    """Lists of what users and roles cannot have here: programs look at them before they delete one."""
+async def list_nothing(request: IamRequest, element: str) -> Result:
+    """Return an empty list for a feature that is not supported.
+
+    Clients call these list actions before they delete a user or role.
+    """
     for kind in (USER, ROLE):
-        if f"{kind.capitalize()}Name" in asked.given:
-            await get_entity(asked, kind)
+        if f"{kind.capitalize()}Name" in request.given:
+            await get_entity(request, kind)
     return {element: [], "IsTruncated": False}
 
 
-async def no_password(asked: IamRequest) -> Result:
-    """GetLoginProfile, DeleteLoginProfile: users have no password."""
-    user = await get_entity(asked, USER)
+async def no_password(request: IamRequest) -> Result:
+    """Reject GetLoginProfile and DeleteLoginProfile, as IAM users have no password."""
+    user = await get_entity(request, USER)
     raise Refused("NoSuchEntity", f"Login Profile for User {user['name']} cannot be found.")
 
 
 def operations() -> dict[str, Operation]:
-    """By action."""
+    """Return this module's operations by action name."""
     table = {
         "GetUser": reading(show_user, "UserName"),
         "GetRole": reading(partial(show, kind=ROLE), "RoleName"),

@@ -1,4 +1,7 @@
-"""Access keys of users. They are EC2 credentials of the identity service, which sign for the user's project."""
+"""IAM actions for access keys.
+
+An access key is an EC2 credential of the identity service, scoped to the user's project.
+"""
 
 from __future__ import annotations
 
@@ -24,9 +27,11 @@ STATUSES = re.compile("Active|Inactive")
 ACTIVE = "Active"
 
 
-async def _keys(asked: IamRequest, user: Row) -> list[Row]:
-    """The credentials of a user, in clear."""
-    return await credentials.of_user(asked.db, asked.authority.vault, user["id"], credentials.EC2)
+async def _keys(request: IamRequest, user: Row) -> list[Row]:
+    """Return the user's EC2 credentials, decrypted."""
+    return await credentials.of_user(
+        request.db, request.authority.vault, user["id"], credentials.EC2
+    )
 
 
 def _shown(user: Row, row: Row) -> dict[str, Any]:
@@ -38,68 +43,72 @@ def _shown(user: Row, row: Row) -> dict[str, Any]:
     }
 
 
-async def _user(asked: IamRequest) -> Row:
-    """Whose keys are meant. Raises as `named`; at Amazon they would be the caller's own without a name."""
-    if "UserName" not in asked.given:
+async def _user(request: IamRequest) -> Row:
+    """Return the IAM user that the request names.
+
+    Unlike in AWS, `UserName` is required and does not default to the caller. Raises the same errors
+    as `get_entity`.
+    """
+    if "UserName" not in request.given:
         raise invalid("Name a user of IAM; your own keys: openstack ec2 credentials create")
-    return await get_entity(asked, USER)
+    return await get_entity(request, USER)
 
 
-async def create(asked: IamRequest) -> Result:
-    """CreateAccessKey: the only answer with the secret."""
-    user = await _user(asked)
-    if len(await _keys(asked, user)) >= OF_USER_MAX:
+async def create(request: IamRequest) -> Result:
+    """Handle CreateAccessKey. This is the only response that contains the secret."""
+    user = await _user(request)
+    if len(await _keys(request, user)) >= OF_USER_MAX:
         text = f"Cannot exceed quota for AccessKeysPerUser: {OF_USER_MAX}"
         raise Refused("LimitExceeded", text)
-    random = asked.authority.env.random_bytes
+    random = request.authority.env.random_bytes
     access = "AKIA" + base64.b32encode(random(10)).decode()
     secret = base64.b64encode(random(30)).decode()
     row: Row = {
         "id": credentials.ec2_id(access),
         "user_id": user["id"],
-        "project_id": asked.project_id,
+        "project_id": request.project_id,
         "type": credentials.EC2,
         "blob": msgspec.json.encode({"access": access, "secret": secret}).decode(),
-        "extra": {STATUS: ACTIVE, "created_us": asked.authority.now_us()},
+        "extra": {STATUS: ACTIVE, "created_us": request.authority.now_us()},
     }
-    await credentials.create(asked.db, asked.authority.vault, row)
+    await credentials.create(request.db, request.authority.vault, row)
     return {"AccessKey": {**_shown(user, row), "SecretAccessKey": secret}}
 
 
-async def list_all(asked: IamRequest) -> Result:
-    """ListAccessKeys."""
-    user = await _user(asked)
-    several = [_shown(user, row) for row in await _keys(asked, user)]
-    found, more = asked.page().of(several, "AccessKeyId")
-    return {"AccessKeyMetadata": found, **more}
+async def list_all(request: IamRequest) -> Result:
+    """Handle ListAccessKeys."""
+    user = await _user(request)
+    all_keys = [_shown(user, row) for row in await _keys(request, user)]
+    page_keys, more = request.page().of(all_keys, "AccessKeyId")
+    return {"AccessKeyMetadata": page_keys, **more}
 
 
-async def _wanted(asked: IamRequest) -> Row:
-    """The key that a request names. Raises NoSuchEntity."""
-    user, access = await _user(asked), asked.text("AccessKeyId", ACCESS)
-    for row in await _keys(asked, user):
+async def _wanted(request: IamRequest) -> Row:
+    """Return the access key that the request names, or raise Refused (NoSuchEntity)."""
+    user, access = await _user(request), request.text("AccessKeyId", ACCESS)
+    for row in await _keys(request, user):
         if credentials.ec2_blob(row["blob"])["access"] == access:
             return row
     raise Refused("NoSuchEntity", f"The Access Key with id {access} cannot be found.")
 
 
-async def update(asked: IamRequest) -> Result:
-    """UpdateAccessKey: a key may rest."""
-    row, status = await _wanted(asked), asked.text("Status", STATUSES)
+async def update(request: IamRequest) -> Result:
+    """Handle UpdateAccessKey, which activates or deactivates a key."""
+    row, status = await _wanted(request), request.text("Status", STATUSES)
     extra = {**row["extra"], STATUS: status}
-    await rows.update(asked.db, credentials.TABLE, row["id"], {"extra": extra})
-    await changed(asked.db, asked.project_id, asked.authority.now_us())
+    await rows.update(request.db, credentials.TABLE, row["id"], {"extra": extra})
+    await changed(request.db, request.project_id, request.authority.now_us())
     return None
 
 
-async def delete(asked: IamRequest) -> Result:
-    """DeleteAccessKey."""
-    await credentials.delete(asked.db, await _wanted(asked), asked.authority.now_us())
+async def delete(request: IamRequest) -> Result:
+    """Handle DeleteAccessKey."""
+    await credentials.delete(request.db, await _wanted(request), request.authority.now_us())
     return None
 
 
 def operations() -> dict[str, Operation]:
-    """By action."""
+    """Return this module's operations by action name."""
     return {
         "CreateAccessKey": changing(create, "UserName"),
         "ListAccessKeys": listing(list_all, "UserName"),

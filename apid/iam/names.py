@@ -1,4 +1,4 @@
-"""Names of Amazon's resources, and the forms that names have. Pure."""
+"""Amazon Resource Names (ARNs) and patterns for IAM names and paths. Pure."""
 
 from __future__ import annotations
 
@@ -14,11 +14,11 @@ PATH_PREFIX = re.compile(r"/[!-~]{0,511}")
 ARN = re.compile(
     r"arn:aws:iam::([0-9]{12}|aws):(user|group|role|policy)(/(?:[!-~]+/)?)([\w+=,.@-]+)"
 )
-BUILT_IN = "aws"  # the account of Amazon's own policies
+BUILT_IN = "aws"  # The account of AWS managed policies.
 
 
 class Arn(NamedTuple):
-    """What an ARN of IAM names. `account`: twelve digits, or `aws`."""
+    """A parsed IAM ARN. `account` is twelve digits or `aws`."""
 
     account: str
     kind: str
@@ -27,18 +27,18 @@ class Arn(NamedTuple):
 
 
 def arn(account: str, kind: str, row: Row) -> str:
-    """The ARN of a row with a `path` and a `name`."""
+    """Return the ARN of a row that has a `path` and a `name`."""
     return f"arn:aws:iam::{account}:{kind}{row['path']}{row['name']}"
 
 
 def arn_of(text: str) -> Arn | None:
-    """An ARN that was given, None when it is none of IAM."""
-    found = ARN.fullmatch(text)
-    return None if found is None else Arn(*found.groups())
+    """Parse an IAM ARN, or return None if `text` is not one."""
+    match = ARN.fullmatch(text)
+    return None if match is None else Arn(*match.groups())
 
 
 def policy_arn(account: str, row: Row) -> str:
-    """The ARN of a policy; Amazon's own have a name alone."""
+    """Return the ARN of a policy. AWS managed policies have a name but no path."""
     if "path" in row:
         return arn(account, "policy", row)
     return f"arn:aws:iam::{BUILT_IN}:policy/{row['name']}"

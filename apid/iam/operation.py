@@ -1,4 +1,4 @@
-"""What an action is to whoever dispatches it."""
+"""Dispatch table entries for IAM and STS actions."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ PAGED = frozenset({"Marker", "MaxItems"})
 
 
 class Operation(NamedTuple):
-    """A handler, the parameters that are built, and whether it changes anything."""
+    """An action's handler, its supported parameters, and whether it modifies state."""
 
     handler: Handler
     parameters: frozenset[str] = frozenset()
@@ -20,15 +20,15 @@ class Operation(NamedTuple):
 
 
 def reading(handler: Handler, *parameters: str) -> Operation:
-    """One that changes nothing."""
+    """Return a read-only operation."""
     return Operation(handler, frozenset(parameters))
 
 
 def listing(handler: Handler, *parameters: str) -> Operation:
-    """One that answers page by page."""
+    """Return a read-only operation that accepts pagination parameters."""
     return Operation(handler, PAGED | set(parameters))
 
 
 def changing(handler: Handler, *parameters: str) -> Operation:
-    """One that changes something."""
+    """Return an operation that modifies state."""
     return Operation(handler, frozenset(parameters), changes=True)

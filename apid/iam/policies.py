@@ -1,4 +1,7 @@
-"""Policies: those with names of their own and their versions, those inside of somebody, and who has which."""
+"""IAM actions for managed policies, their versions and attachments.
+
+This module also handles inline policies.
+"""
 
 from __future__ import annotations
 
@@ -40,37 +43,50 @@ def _built_in(name: str) -> Row:
     return {"id": name, "name": name}
 
 
-async def _wanted(asked: IamRequest) -> Row:
-    """The policy whose ARN a request gives; of a built-in one only `id` and `name`. Raises NoSuchEntity."""
-    text = asked.long_text("PolicyArn", 2048)
-    found = arn_of(text)
-    if found is None or found.kind != "policy":
+async def _wanted(request: IamRequest) -> Row:
+    """Return the policy with the ARN given in the request.
+
+    A built-in policy has only `id` and `name`.
+
+    Raises:
+        Refused: The policy does not exist (NoSuchEntity).
+    """
+    text = request.long_text("PolicyArn", 2048)
+    parsed_arn = arn_of(text)
+    if parsed_arn is None or parsed_arn.kind != "policy":
         raise invalid(f"ARN {text[:300]} is not valid.")
-    if found.account == BUILT_IN and found.path == "/" and found.name in policies.BUILT_IN:
-        return _built_in(found.name)
-    if found.account != asked.number:
+    if (
+        parsed_arn.account == BUILT_IN
+        and parsed_arn.path == "/"
+        and parsed_arn.name in policies.BUILT_IN
+    ):
+        return _built_in(parsed_arn.name)
+    if parsed_arn.account != request.number:
         raise _absent(text)
-    row = await policies.get(asked.db, asked.project_id, found.name)
-    if (row["path"], row["name"]) != (found.path, found.name):
+    row = await policies.get(request.db, request.project_id, parsed_arn.name)
+    if (row["path"], row["name"]) != (parsed_arn.path, parsed_arn.name):
         raise _absent(text)
     return row
 
 
-async def _own(asked: IamRequest) -> Row:
-    """The same, when it may be changed. Raises AccessDenied for Amazon's."""
-    row = await _wanted(asked)
+async def _own(request: IamRequest) -> Row:
+    """Return the request's policy, rejecting AWS managed ones with AccessDenied."""
+    row = await _wanted(request)
     if "path" not in row:
         raise Refused("AccessDenied", "Amazon's own policies cannot be changed.")
     return row
 
 
-def _shown(asked: IamRequest, row: Row, count: int, *, whole: bool = False) -> dict[str, Any]:
-    """A policy that so many have. `whole`: with description and tags."""
+def _shown(request: IamRequest, row: Row, count: int, *, whole: bool = False) -> dict[str, Any]:
+    """Render a policy that has `count` attachments.
+
+    If `whole` is true, include its description and tags.
+    """
     is_own = "path" in row
-    found = {
+    rendered = {
         "PolicyName": row["name"],
         "PolicyId": row["id"],
-        "Arn": policy_arn(asked.number, row),
+        "Arn": policy_arn(request.number, row),
         "Path": row["path"] if is_own else "/",
         "DefaultVersionId": f"v{row['default_version'] if is_own else 1}",
         "AttachmentCount": count,
@@ -80,210 +96,214 @@ def _shown(asked: IamRequest, row: Row, count: int, *, whole: bool = False) -> d
         "UpdateDate": format_time(row["updated_us"] if is_own else 0),
     }
     if whole and is_own:
-        found["Description"] = row["description"] or None
-        found["Tags"] = render_tags(row["tags"]) or None
-    return found
+        rendered["Description"] = row["description"] or None
+        rendered["Tags"] = render_tags(row["tags"]) or None
+    return rendered
 
 
 def _shown_version(row: Row, version: Row, *, whole: bool = False) -> dict[str, Any]:
-    found = {
+    rendered = {
         "VersionId": f"v{version['number']}",
         "IsDefaultVersion": version["number"] == row["default_version"],
         "CreateDate": format_time(version["created_us"]),
     }
-    return {**found, "Document": render_document(version["document"])} if whole else found
+    return {**rendered, "Document": render_document(version["document"])} if whole else rendered
 
 
-async def create(asked: IamRequest) -> Result:
-    """CreatePolicy."""
+async def create(request: IamRequest) -> Result:
+    """Handle CreatePolicy."""
     row: Row = {
-        "project_id": asked.project_id,
-        "name": asked.text("PolicyName", NAME),
-        "path": asked.text("Path", PATH, "/"),
-        "description": asked.long_text("Description", DESCRIPTION_CHARS_MAX),
-        "tags": merged({}, asked.tags()),
+        "project_id": request.project_id,
+        "name": request.text("PolicyName", NAME),
+        "path": request.text("Path", PATH, "/"),
+        "description": request.long_text("Description", DESCRIPTION_CHARS_MAX),
+        "tags": merged({}, request.tags()),
     }
-    made = await policies.create(asked.db, asked.authority, row, asked.policy())
-    return {"Policy": _shown(asked, made, 0, whole=True)}
+    policy_row = await policies.create(request.db, request.authority, row, request.policy())
+    return {"Policy": _shown(request, policy_row, 0, whole=True)}
 
 
 async def show(asked: IamRequest) -> Result:
-    """GetPolicy."""
+    """Handle GetPolicy."""
     row = await _wanted(asked)
     counts = await policies.attachment_counts(asked.db, asked.project_id)
     return {"Policy": _shown(asked, row, counts.get(row["id"], 0), whole=True)}
 
 
-async def list_all(asked: IamRequest) -> Result:
-    """ListPolicies."""
-    page, prefix = asked.page(), asked.text("PathPrefix", PATH_PREFIX, "/")
-    scope = asked.text("Scope", SCOPES, "All")
-    found: list[Row] = []
+async def list_all(request: IamRequest) -> Result:
+    """Handle ListPolicies."""
+    page, prefix = request.page(), request.text("PathPrefix", PATH_PREFIX, "/")
+    scope = request.text("Scope", SCOPES, "All")
+    policy_rows: list[Row] = []
     if scope != "AWS":
-        own = sa.select(TABLE).where(TABLE.c.project_id == asked.project_id)
-        fitting = own.where(sa.func.substr(TABLE.c.path, 1, len(prefix)) == prefix)
-        found += await rows.fetch_all(asked.db, fitting)
+        query = sa.select(TABLE).where(TABLE.c.project_id == request.project_id)
+        fitting = query.where(sa.func.substr(TABLE.c.path, 1, len(prefix)) == prefix)
+        policy_rows += await rows.fetch_all(request.db, fitting)
     if scope != "Local" and prefix == "/":
-        found += [{**_built_in(name), "lookup": name.lower()} for name in policies.BUILT_IN]
-    counts = await policies.attachment_counts(asked.db, asked.project_id)
-    if asked.flag("OnlyAttached"):
-        found = [row for row in found if row["id"] in counts]
-    several, more = page.of(found, "lookup")
-    return {"Policies": [_shown(asked, row, counts.get(row["id"], 0)) for row in several], **more}
+        policy_rows += [{**_built_in(name), "lookup": name.lower()} for name in policies.BUILT_IN]
+    counts = await policies.attachment_counts(request.db, request.project_id)
+    if request.flag("OnlyAttached"):
+        policy_rows = [row for row in policy_rows if row["id"] in counts]
+    page_rows, more = page.of(policy_rows, "lookup")
+    return {
+        "Policies": [_shown(request, row, counts.get(row["id"], 0)) for row in page_rows],
+        **more,
+    }
 
 
-async def delete(asked: IamRequest) -> Result:
-    """DeletePolicy."""
-    await policies.delete(asked.db, await _own(asked))
+async def delete(request: IamRequest) -> Result:
+    """Handle DeletePolicy."""
+    await policies.delete(request.db, await _own(request))
     return None
 
 
-async def tag(asked: IamRequest) -> Result:
-    """TagPolicy."""
-    row = await _own(asked)
-    await rows.update(asked.db, TABLE, row["id"], {"tags": merged(row["tags"], asked.tags())})
+async def tag(request: IamRequest) -> Result:
+    """Handle TagPolicy."""
+    row = await _own(request)
+    await rows.update(request.db, TABLE, row["id"], {"tags": merged(row["tags"], request.tags())})
     return None
 
 
-async def untag(asked: IamRequest) -> Result:
-    """UntagPolicy."""
-    row, keys = await _own(asked), asked.tag_keys()
+async def untag(request: IamRequest) -> Result:
+    """Handle UntagPolicy."""
+    row, keys = await _own(request), request.tag_keys()
     left = {key: value for key, value in row["tags"].items() if key not in keys}
-    await rows.update(asked.db, TABLE, row["id"], {"tags": left})
+    await rows.update(request.db, TABLE, row["id"], {"tags": left})
     return None
 
 
-async def list_tags(asked: IamRequest) -> Result:
-    """ListPolicyTags."""
-    row = await _wanted(asked)
-    several, more = asked.page().of(render_tags(row.get("tags", {})), "Key")
-    return {"Tags": several, **more}
+async def list_tags(request: IamRequest) -> Result:
+    """Handle ListPolicyTags."""
+    row = await _wanted(request)
+    page_tags, more = request.page().of(render_tags(row.get("tags", {})), "Key")
+    return {"Tags": page_tags, **more}
 
 
 # -- versions ------------------------------------------------------------------------------------
 
 
-async def create_version(asked: IamRequest) -> Result:
-    """CreatePolicyVersion."""
-    row, is_default = await _own(asked), asked.flag("SetAsDefault")
-    made = await policies.add_version(
-        asked.db, asked.authority, row, asked.policy(), is_default=is_default
+async def create_version(request: IamRequest) -> Result:
+    """Handle CreatePolicyVersion."""
+    row, is_default = await _own(request), request.flag("SetAsDefault")
+    version = await policies.add_version(
+        request.db, request.authority, row, request.policy(), is_default=is_default
     )
     if is_default:
-        row = {**row, "default_version": made["number"]}
-    return {"PolicyVersion": _shown_version(row, made)}
+        row = {**row, "default_version": version["number"]}
+    return {"PolicyVersion": _shown_version(row, version)}
 
 
-async def _versions(asked: IamRequest, row: Row) -> list[Row]:
+async def _versions(request: IamRequest, row: Row) -> list[Row]:
     if "path" in row:
-        return await policies.versions(asked.db, row)
+        return await policies.versions(request.db, row)
     return [{"number": 1, "created_us": 0, "document": policies.BUILT_IN[row["name"]]}]
 
 
-async def _version(asked: IamRequest, row: Row) -> Row:
-    """The version that a request names. Raises NoSuchEntity."""
-    name = asked.text("VersionId", VERSION)
-    for one in await _versions(asked, row):
-        if f"v{one['number']}" == name:
-            return one
+async def _version(request: IamRequest, row: Row) -> Row:
+    """Return the version that the request names, or raise Refused (NoSuchEntity)."""
+    name = request.text("VersionId", VERSION)
+    for version in await _versions(request, row):
+        if f"v{version['number']}" == name:
+            return version
     raise Refused("NoSuchEntity", f"Policy {row['name']} version {name} does not exist.")
 
 
-async def show_version(asked: IamRequest) -> Result:
-    """GetPolicyVersion."""
-    row = await _wanted(asked)
-    version = await _version(asked, row)
+async def show_version(request: IamRequest) -> Result:
+    """Handle GetPolicyVersion."""
+    row = await _wanted(request)
+    version = await _version(request, row)
     return {"PolicyVersion": _shown_version({"default_version": 1, **row}, version, whole=True)}
 
 
-async def list_versions(asked: IamRequest) -> Result:
-    """ListPolicyVersions: newest first, and there are few."""
-    row = {"default_version": 1, **await _wanted(asked)}
-    found = [_shown_version(row, one) for one in await _versions(asked, row)]
-    return {"Versions": found, "IsTruncated": False}
+async def list_versions(request: IamRequest) -> Result:
+    """Handle ListPolicyVersions, newest first. The list is short, so it is not paginated."""
+    row = {"default_version": 1, **await _wanted(request)}
+    rendered = [_shown_version(row, version) for version in await _versions(request, row)]
+    return {"Versions": rendered, "IsTruncated": False}
 
 
-async def set_default(asked: IamRequest) -> Result:
-    """SetDefaultPolicyVersion."""
-    row = await _own(asked)
-    version = await _version(asked, row)
-    await policies.set_default(asked.db, asked.authority, row, version["number"])
+async def set_default(request: IamRequest) -> Result:
+    """Handle SetDefaultPolicyVersion."""
+    row = await _own(request)
+    version = await _version(request, row)
+    await policies.set_default(request.db, request.authority, row, version["number"])
     return None
 
 
-async def delete_version(asked: IamRequest) -> Result:
-    """DeletePolicyVersion."""
-    row = await _own(asked)
-    await policies.delete_version(asked.db, row, (await _version(asked, row))["number"])
+async def delete_version(request: IamRequest) -> Result:
+    """Handle DeletePolicyVersion."""
+    row = await _own(request)
+    await policies.delete_version(request.db, row, (await _version(request, row))["number"])
     return None
 
 
-# -- who has them --------------------------------------------------------------------------------
+# -- attachments and inline policies --------------------------------------------------------------
 
 
-async def attach(asked: IamRequest, kind: str) -> Result:
-    """AttachUserPolicy, AttachGroupPolicy, AttachRolePolicy."""
-    holder, row = await get_entity(asked, kind), await _wanted(asked)
-    await policies.attach(asked.db, asked.authority, holder, row["id"])
-    await check_together(asked, holder)
+async def attach(request: IamRequest, kind: str) -> Result:
+    """Handle AttachUserPolicy, AttachGroupPolicy and AttachRolePolicy."""
+    holder, row = await get_entity(request, kind), await _wanted(request)
+    await policies.attach(request.db, request.authority, holder, row["id"])
+    await check_together(request, holder)
     return None
 
 
-async def detach(asked: IamRequest, kind: str) -> Result:
-    """DetachUserPolicy, DetachGroupPolicy, DetachRolePolicy."""
-    holder, row = await get_entity(asked, kind), await _wanted(asked)
-    await policies.detach(asked.db, asked.authority, holder, row["id"])
+async def detach(request: IamRequest, kind: str) -> Result:
+    """Handle DetachUserPolicy, DetachGroupPolicy and DetachRolePolicy."""
+    holder, row = await get_entity(request, kind), await _wanted(request)
+    await policies.detach(request.db, request.authority, holder, row["id"])
     return None
 
 
-async def list_attached(asked: IamRequest, kind: str) -> Result:
-    """ListAttachedUserPolicies, ListAttachedGroupPolicies, ListAttachedRolePolicies."""
-    holder, prefix = await get_entity(asked, kind), asked.text("PathPrefix", PATH_PREFIX, "/")
-    found = [
+async def list_attached(request: IamRequest, kind: str) -> Result:
+    """Handle ListAttachedUserPolicies and its group and role equivalents."""
+    holder, prefix = await get_entity(request, kind), request.text("PathPrefix", PATH_PREFIX, "/")
+    policy_rows = [
         row
-        for row in await policies.attached(asked.db, holder)
+        for row in await policies.attached(request.db, holder)
         if row.get("path", "/").startswith(prefix)
     ]
-    several, more = asked.page().of(found)
-    shown = [
-        {"PolicyName": row["name"], "PolicyArn": policy_arn(asked.number, row)} for row in several
+    page_rows, more = request.page().of(policy_rows)
+    rendered = [
+        {"PolicyName": row["name"], "PolicyArn": policy_arn(request.number, row)}
+        for row in page_rows
     ]
-    return {"AttachedPolicies": shown, **more}
+    return {"AttachedPolicies": rendered, **more}
 
 
-async def list_holders(asked: IamRequest) -> Result:
-    """ListEntitiesForPolicy."""
-    row = await _wanted(asked)
-    wanted = asked.text(
+async def list_holders(request: IamRequest) -> Result:
+    """Handle ListEntitiesForPolicy."""
+    row = await _wanted(request)
+    entity_filter = request.text(
         "EntityFilter", re.compile("User|Role|Group|LocalManagedPolicy|AWSManagedPolicy"), "User"
     )
-    found = await policies.holders(asked.db, asked.project_id, row["id"])
-    if "EntityFilter" in asked.given:
-        found = [one for one in found if one["kind"] == wanted.lower()]
-    several, more = asked.page().of(found, "id")
-    shown: dict[str, Any] = {}
+    entity_rows = await policies.holders(request.db, request.project_id, row["id"])
+    if "EntityFilter" in request.given:
+        entity_rows = [entity for entity in entity_rows if entity["kind"] == entity_filter.lower()]
+    page_rows, more = request.page().of(entity_rows, "id")
+    rendered: dict[str, Any] = {}
     for kind in (GROUP, USER, ROLE):
         noun = kind.capitalize()
-        shown[f"Policy{noun}s"] = [
-            {f"{noun}Name": one["name"], f"{noun}Id": one["id"]}
-            for one in several
-            if one["kind"] == kind
+        rendered[f"Policy{noun}s"] = [
+            {f"{noun}Name": entity["name"], f"{noun}Id": entity["id"]}
+            for entity in page_rows
+            if entity["kind"] == kind
         ]
-    return {**shown, **more}
+    return {**rendered, **more}
 
 
-async def put(asked: IamRequest, kind: str) -> Result:
-    """PutUserPolicy, PutGroupPolicy, PutRolePolicy."""
-    holder, name = await get_entity(asked, kind), asked.text("PolicyName", NAME)
-    await policies.put_inline(asked.db, asked.authority, holder, name, asked.policy())
-    await check_together(asked, holder)
+async def put(request: IamRequest, kind: str) -> Result:
+    """Handle PutUserPolicy, PutGroupPolicy and PutRolePolicy."""
+    holder, name = await get_entity(request, kind), request.text("PolicyName", NAME)
+    await policies.put_inline(request.db, request.authority, holder, name, request.policy())
+    await check_together(request, holder)
     return None
 
 
-async def show_inline(asked: IamRequest, kind: str) -> Result:
-    """GetUserPolicy, GetGroupPolicy, GetRolePolicy."""
-    holder, name = await get_entity(asked, kind), asked.text("PolicyName", NAME)
-    row = await policies.get_inline(asked.db, holder, name)
+async def show_inline(request: IamRequest, kind: str) -> Result:
+    """Handle GetUserPolicy, GetGroupPolicy and GetRolePolicy."""
+    holder, name = await get_entity(request, kind), request.text("PolicyName", NAME)
+    row = await policies.get_inline(request.db, holder, name)
     return {
         f"{kind.capitalize()}Name": holder["name"],
         "PolicyName": row["name"],
@@ -291,23 +311,23 @@ async def show_inline(asked: IamRequest, kind: str) -> Result:
     }
 
 
-async def list_inline(asked: IamRequest, kind: str) -> Result:
-    """ListUserPolicies, ListGroupPolicies, ListRolePolicies."""
-    found = await policies.inline(asked.db, await get_entity(asked, kind))
-    several, more = asked.page().of(found)
-    return {"PolicyNames": [row["name"] for row in several], **more}
+async def list_inline(request: IamRequest, kind: str) -> Result:
+    """Handle ListUserPolicies, ListGroupPolicies and ListRolePolicies."""
+    policy_rows = await policies.inline(request.db, await get_entity(request, kind))
+    page_rows, more = request.page().of(policy_rows)
+    return {"PolicyNames": [row["name"] for row in page_rows], **more}
 
 
-async def delete_inline(asked: IamRequest, kind: str) -> Result:
-    """DeleteUserPolicy, DeleteGroupPolicy, DeleteRolePolicy."""
-    holder, name = await get_entity(asked, kind), asked.text("PolicyName", NAME)
-    await policies.delete_inline(asked.db, asked.authority, holder, name)
+async def delete_inline(request: IamRequest, kind: str) -> Result:
+    """Handle DeleteUserPolicy, DeleteGroupPolicy and DeleteRolePolicy."""
+    holder, name = await get_entity(request, kind), request.text("PolicyName", NAME)
+    await policies.delete_inline(request.db, request.authority, holder, name)
     return None
 
 
 def operations() -> dict[str, Operation]:
-    """By action."""
-    one = ("PolicyArn", "VersionId")
+    """Return this module's operations by action name."""
+    version_parameters = ("PolicyArn", "VersionId")
     table = {
         "CreatePolicy": changing(
             create, "PolicyName", "Path", "PolicyDocument", "Description", "Tags"
@@ -321,10 +341,10 @@ def operations() -> dict[str, Operation]:
         "CreatePolicyVersion": changing(
             create_version, "PolicyArn", "PolicyDocument", "SetAsDefault"
         ),
-        "GetPolicyVersion": reading(show_version, *one),
+        "GetPolicyVersion": reading(show_version, *version_parameters),
         "ListPolicyVersions": listing(list_versions, "PolicyArn"),
-        "SetDefaultPolicyVersion": changing(set_default, *one),
-        "DeletePolicyVersion": changing(delete_version, *one),
+        "SetDefaultPolicyVersion": changing(set_default, *version_parameters),
+        "DeletePolicyVersion": changing(delete_version, *version_parameters),
         "ListEntitiesForPolicy": listing(list_holders, "PolicyArn", "EntityFilter"),
     }
     for kind in (USER, GROUP, ROLE):

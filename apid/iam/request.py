@@ -1,4 +1,4 @@
-"""One request to IAM or STS: who asks, in which account, and its parameters, each read by the form that it must have."""
+"""An IAM or STS request: the caller, the account and parameter validation."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ ITEMS_MAX = 1000
 ITEMS = 100
 TAGS_MAX = 50
 TAG_KEY_CHARS_MAX, TAG_VALUE_CHARS_MAX = 128, 256
-POLICY_CHARS_MAX = 6144  # without white space
+POLICY_CHARS_MAX = 6144  # Excluding white space.
 TRUST_CHARS_MAX = 2048
 NUMBER = re.compile(r"[0-9]{1,9}")
 
@@ -33,28 +33,31 @@ Result = Mapping[str, Any] | None
 
 
 def invalid(message: str) -> QueryFault:
-    """The error for what has not the form that it must have."""
+    """Return the ValidationError for a malformed parameter."""
     return QueryFault("ValidationError", message)
 
 
-def not_built(what: str) -> QueryFault:
-    """The error for what Amazon has and this cloud has not."""
-    return QueryFault("NotImplemented", f"{what[:100]} is not built", 501)
+def not_built(feature: str) -> QueryFault:
+    """Return the 501 error for an AWS feature that is not implemented."""
+    return QueryFault("NotImplemented", f"{feature[:100]} is not built", 501)
 
 
 class Page(NamedTuple):
-    """Part of a list that was asked for: what follows `after`, a name, and how much."""
+    """A requested page of a list: at most `size` items that sort after `after`."""
 
     after: str
     size: int
 
-    def of(self, several: Sequence[Row], key: str = "name") -> tuple[list[Row], dict[str, Any]]:
-        """The rows of this page out of all, and the elements that say whether there are more."""
-        ordered = sorted(several, key=lambda row: str(row[key]))
+    def of(self, all_rows: Sequence[Row], key: str = "name") -> tuple[list[Row], dict[str, Any]]:
+        """Return this page of an unsorted list, and the pagination response elements."""
+        ordered = sorted(all_rows, key=lambda row: str(row[key]))
         return self.cut([row for row in ordered if str(row[key]) > self.after], key)
 
     def cut(self, following: Sequence[Row], key: str) -> tuple[list[Row], dict[str, Any]]:
-        """The same out of rows in order, of which none is before the page."""
+        """Return this page and the pagination response elements.
+
+        `following` must be sorted and start at this page.
+        """
         rows = list(following[: self.size])
         if len(following) <= self.size:
             return rows, {"IsTruncated": False}
@@ -63,9 +66,10 @@ class Page(NamedTuple):
 
 
 class IamRequest(NamedTuple):
-    """`number` is that of the account, `given` what was asked for, `db` the transaction that all of it happens in.
+    """An authenticated IAM or STS request.
 
-    `context`: what conditions of policies may ask of the request.
+    `number` is the account number, `given` holds the request parameters and `db` is the transaction
+    for the whole request. `context` holds the values that policy conditions can test.
     """
 
     authority: Service
@@ -77,11 +81,11 @@ class IamRequest(NamedTuple):
 
     @property
     def project_id(self) -> str:
-        """The account's project."""
+        """The ID of the account's project."""
         return self.holder.identity.project_id
 
     def text(self, name: str, form: re.Pattern[str], default: str | None = None) -> str:
-        """A parameter of a form. Raises QueryFault."""
+        """Return a parameter that must match the pattern `form`, or raise QueryFault."""
         value = self.given.get(name, default)
         if value is None:
             raise invalid(f"{name} must not be null")
@@ -90,25 +94,25 @@ class IamRequest(NamedTuple):
         return value
 
     def long_text(self, name: str, chars_max: int, default: str = "") -> str:
-        """A parameter of any form. Raises QueryFault."""
+        """Return free text of at most `chars_max` characters, or raise QueryFault."""
         value = self.given.get(name, default)
         if not isinstance(value, str) or len(value) > chars_max or "\0" in value:
             raise invalid(f"{name} must have length less than or equal to {chars_max}")
         return value
 
     def number_of(self, name: str, default: int, least: int, most: int) -> int:
-        """A whole number. Raises QueryFault."""
+        """Return an integer parameter within the given bounds, or raise QueryFault."""
         value = int(self.text(name, NUMBER, str(default)))
         if not least <= value <= most:
             raise invalid(f"{name} must be between {least} and {most}")
         return value
 
     def flag(self, name: str, *, default: bool = False) -> bool:
-        """True or false. Raises QueryFault."""
+        """Return a boolean parameter, or raise QueryFault."""
         return self.text(name, re.compile("true|false"), str(default).lower()) == "true"
 
     def page(self) -> Page:
-        """Which part of a list is wanted. Raises QueryFault."""
+        """Return the page that `Marker` and `MaxItems` select, or raise QueryFault."""
         marker = self.long_text("Marker", 1000)
         try:
             after = base64.urlsafe_b64decode(marker).decode()
@@ -117,41 +121,49 @@ class IamRequest(NamedTuple):
         return Page(after, self.number_of("MaxItems", ITEMS, 1, ITEMS_MAX))
 
     def tags(self) -> dict[str, str]:
-        """`Tags` by their keys. Raises QueryFault."""
-        given = self.given.get("Tags") or []
-        found = {}
-        for one in given if isinstance(given, list) else [None]:
-            key = one.get("Key") if isinstance(one, dict) else None
-            value = one.get("Value", "") if isinstance(one, dict) else None
+        """Return the `Tags` parameter as a dictionary, or raise QueryFault."""
+        raw_tags = self.given.get("Tags") or []
+        parsed = {}
+        for tag in raw_tags if isinstance(raw_tags, list) else [None]:
+            key = tag.get("Key") if isinstance(tag, dict) else None
+            value = tag.get("Value", "") if isinstance(tag, dict) else None
             if not isinstance(key, str) or not isinstance(value, str):
                 raise invalid("Tags is malformed")
             if not 1 <= len(key) <= TAG_KEY_CHARS_MAX or len(value) > TAG_VALUE_CHARS_MAX:
                 raise invalid(f"The tag {key[:100]} is too long")
-            found[key] = value
-        return found
+            parsed[key] = value
+        return parsed
 
     def tag_keys(self) -> list[str]:
-        """`TagKeys`. Raises QueryFault."""
-        given = self.given.get("TagKeys") or []
-        if not isinstance(given, list) or not all(isinstance(one, str) for one in given):
+        """Return the `TagKeys` parameter, or raise QueryFault."""
+        keys = self.given.get("TagKeys") or []
+        if not isinstance(keys, list) or not all(isinstance(key, str) for key in keys):
             raise invalid("TagKeys is malformed")
-        return given
+        return keys
 
     def policy(self, name: str = "PolicyDocument") -> str:
-        """The policy of somebody, as it was given. Raises QueryFault("MalformedPolicyDocument"), LimitExceeded."""
+        """Validate an identity policy document and return its text unchanged.
+
+        Raises:
+            QueryFault: The document is invalid (MalformedPolicyDocument).
+            Refused: The document is too large (LimitExceeded).
+        """
         text = self._document(name, POLICY_CHARS_MAX)
         _read(policy.parse_identity, text)
         return text
 
     async def trust(self, name: str) -> Row:
-        """Who may assume a role, as it was given, and who that is now. Raises as `policy` does."""
+        """Return a role's trust policy as submitted and its currently resolved principals.
+
+        Raises the same errors as `policy`.
+        """
         text = self._document(name, TRUST_CHARS_MAX)
         _read(policy.parse_trust, text)
         _read(policy.check_trust_keys, policy.parse_trust(text))
-        named = policy.principals_in(text)
-        ids = await principals.ids_of(self.db, named)
-        _read(partial(policy.check_principals_exist, named), ids)
-        return {"trust": text, "trusted": policy.people_of(named, ids)}
+        principal_names = policy.principals_in(text)
+        ids = await principals.ids_of(self.db, principal_names)
+        _read(partial(policy.check_principals_exist, principal_names), ids)
+        return {"trust": text, "trusted": policy.people_of(principal_names, ids)}
 
     def _document(self, name: str, chars_max: int) -> str:
         text = self.long_text(name, policy.POLICY_BYTES_MAX)
@@ -160,39 +172,47 @@ class IamRequest(NamedTuple):
         return text
 
 
-def _read(parse: Callable[[Any], Any], given: object) -> None:
+def _read(parse: Callable[[Any], Any], value: object) -> None:
     try:
-        parse(given)
+        parse(value)
     except Refused as error:
         raise QueryFault("MalformedPolicyDocument", error.message) from None
 
 
-async def check_together(asked: IamRequest, holder: Row) -> None:
-    """All that a user, group or role has now can be asked at each request. Raises LimitExceeded."""
+async def check_together(request: IamRequest, holder: Row) -> None:
+    """Check that an entity's combined policies can be evaluated on each request.
+
+    Raises:
+        Refused: The policies of the user, group or role exceed the limit (LimitExceeded).
+    """
     try:
-        joined(await policies.documents(asked.db, holder))
+        joined(await policies.documents(request.db, holder))
     except Refused as error:
         raise Refused("LimitExceeded", error.message) from None
 
 
 def merged(tags: Mapping[str, str], more: Mapping[str, str]) -> dict[str, str]:
-    """Tags with others. Raises LimitExceeded."""
-    found = {**tags, **more}
-    if len(found) > TAGS_MAX:
+    """Return `tags` updated with `more`.
+
+    Raises:
+        Refused: The result has too many tags (LimitExceeded).
+    """
+    combined = {**tags, **more}
+    if len(combined) > TAGS_MAX:
         raise Refused("LimitExceeded", f"Cannot exceed quota for tags: {TAGS_MAX}")
-    return found
+    return combined
 
 
 def render_tags(tags: Mapping[str, str]) -> list[dict[str, str]]:
-    """Tags as answers have them."""
+    """Render tags for a response, sorted by key."""
     return [{"Key": key, "Value": tags[key]} for key in sorted(tags)]
 
 
 def render_document(text: str) -> str:
-    """A policy as answers have it: escaped as in a URL."""
+    """Render a policy document for a response, URL-encoded."""
     return quote(text, safe="")
 
 
 def format_time(us: int) -> str:
-    """A time as answers have it, to the second."""
+    """Format a time in microseconds for a response, truncated to seconds."""
     return instant(us - us % 1_000_000).partition(".")[0] + "Z"

@@ -1,7 +1,8 @@
-"""Who may use IAM, as rules that an operator may change in `DATA/policy/iam.yaml`.
+"""Default policy rules for IAM, which `DATA/policy/iam.yaml` can override.
 
-What is made here outlives the key that made it, so a `member` does not suffice: it takes who manages the project. Users and roles of IAM
-have no role of the identity service and so never pass.
+IAM entities outlive the key that created them, so changes require the project's `manager` role and
+not only `member`. IAM users and roles have no identity service role, so they never pass these
+rules.
 """
 
 from __future__ import annotations

@@ -1,1 +1,1 @@
-"""What operators want to know and do: `/operate/v1`, and what the `ringstack` command shares with it."""
+"""The operator API (`/operate/v1`) and code shared with the `ringstack` command."""

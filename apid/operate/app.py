@@ -1,4 +1,4 @@
-"""The operators' API put together: `/operate/v1`."""
+"""Assembly of the operator API, `/operate/v1`."""
 
 from __future__ import annotations
 
@@ -16,13 +16,13 @@ TYPE = "operate"
 
 
 async def versions(call: ApiRequest) -> dict[str, Any]:
-    """The one version there is."""
+    """Return the version discovery document."""
     links = [{"rel": "self", "href": call.url("v1")}]
     return {"versions": [{"id": "v1", "status": "CURRENT", "links": links}]}
 
 
 def routes_of(service: Service) -> list[Route]:
-    """Every operation."""
+    """Return all routes of the operator API."""
     ring = RingApi(service)
     return [
         Route("GET", "/", PUBLIC, versions),
@@ -32,7 +32,7 @@ def routes_of(service: Service) -> list[Route]:
 
 
 def make_app(service: Service, authenticate: Authenticate, address: str) -> App:
-    """The API over a service."""
+    """Create the operator API application."""
     return App(
         service.env,
         RouteTable(routes_of(service)),

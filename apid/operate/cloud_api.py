@@ -1,4 +1,4 @@
-"""`/v1/health`, `/v1/nodes`, `/v1/why` and `/v1/requests`: is the cloud well, what is it made of, and why is something as it is."""
+"""Diagnostic endpoints: `/v1/health`, `/v1/nodes`, `/v1/why`, `/v1/requests`."""
 
 from __future__ import annotations
 
@@ -17,14 +17,13 @@ from store.record import ObjectName
 
 
 class CloudApi:
-    """Operations that only look."""
+    """Read-only operations of the operator API."""
 
     def __init__(self, service: Service, ring: RingApi) -> None:
         self._service = service
         self._ring = ring
 
     def routes(self) -> list[Route]:
-        """What is served."""
         return [
             Route("GET", "/v1/health", rules.LOOK, self.health),
             Route("GET", "/v1/nodes", rules.LOOK, self.nodes),
@@ -35,31 +34,34 @@ class CloudApi:
         ]
 
     async def health(self, call: ApiRequest) -> dict[str, Any]:
-        """Findings as `ringstack doctor` has them, and the ring as `/v1/ring` shows it."""
+        """Return the `ringstack doctor` findings and the `/v1/ring` report."""
         call.allow()
-        found = await self._service.health.get()
+        snapshot = await self._service.health.get()
         return {
             "health": {
-                "well": all(one.good for one in found.findings),
-                "looked_us": found.looked_us,
-                "findings": [one._asdict() for one in found.findings],
+                "well": all(finding.good for finding in snapshot.findings),
+                "looked_us": snapshot.looked_us,
+                "findings": [finding._asdict() for finding in snapshot.findings],
             },
             "ring": await self._ring.seen(call),
         }
 
     async def nodes(self, call: ApiRequest) -> dict[str, Any]:
-        """Every machine of the cluster, and the processes of this one."""
+        """Return all nodes of the cluster and the processes of the local node."""
         call.allow()
         service = self._service
-        found = await service.health.get()
+        snapshot = await service.health.get()
         return {
             "nodes": await service.nodes.get(),
             "node": service.installation.config().node,
-            "processes": found.processes,
+            "processes": snapshot.processes,
         }
 
     async def why_object(self, call: ApiRequest) -> dict[str, Any]:
-        """Where the object `name` of a `container` lies; `account` is the caller's when it is not said."""
+        """Explain the placement of object `name` in `container`.
+
+        `account` defaults to the caller's account.
+        """
         call.allow()
         container, name = call.query.get("container"), call.query.get("name")
         if not container or not name:
@@ -71,7 +73,7 @@ class CloudApi:
             return {"object": await explain(self._service.cluster, where, paused=paused)}
 
     async def why_server(self, call: ApiRequest) -> dict[str, Any]:
-        """Why a server is on its host, or on none: what the scheduler's filters said of each."""
+        """Explain a server's placement, with the scheduler's filter results per host."""
         call.allow()
         path = f"/compute/why/{quote(call.variables['server'], safe='')}"
         context = call.elevated(self._service.policy)
@@ -83,7 +85,7 @@ class CloudApi:
         return {"server": body}
 
     async def requests(self, call: ApiRequest) -> dict[str, Any]:
-        """The slowest requests that this machine has answered of late."""
+        """Return the slowest recent requests that this node served."""
         call.allow()
         count = call.query.get("limit") or "20"
         if not count.isdecimal() or not 0 < int(count[:9]) <= COUNT_MAX:
@@ -91,10 +93,10 @@ class CloudApi:
         return {"requests": (await self._service.slow.get())[: int(count)]}
 
     async def request(self, call: ApiRequest) -> dict[str, Any]:
-        """One request of late, and what it waited for if it was slow."""
+        """Return a recent request from the logs, with its wait times if it was slow."""
         call.allow()
         logs, name = self._service.installation.logs, call.variables["request"]
-        found = await self._service.run(lambda: traced(logs, name))
-        if found is None:
+        trace = await self._service.run(lambda: traced(logs, name))
+        if trace is None:
             raise Fault(404, "The logs of this machine know no such request, or no more.")
-        return {"request": found}
+        return {"request": trace}

@@ -1,4 +1,4 @@
-"""A running cluster at one moment: what its devices hold and lack, what moves, who can decide. Pure."""
+"""A snapshot of a running cluster: device contents, data movement and quorum. Pure."""
 
 from __future__ import annotations
 
@@ -15,29 +15,31 @@ from store.layout import layouts_of
 from store.rebalance.measure import State
 from store.repair.plan import Table
 
-Steps = frozenset[
-    tuple[int, int, int]
-]  # partition, and the ids of the devices from and to which it goes
+Steps = frozenset[tuple[int, int, int]]  # Partition, source device ID and target device ID.
 
 
 class ClusterState(NamedTuple):
-    """The running cluster at one moment."""
+    """A point-in-time snapshot of the running cluster."""
 
     epoch: Epoch
     tables: Mapping[int, Table]
     state: State
-    doubts: Mapping[int, int]  # as `store.repair.resync` tells them
+    doubts: Mapping[int, int]  # As reported by `store.repair.resync`.
     statuses: Mapping[int, DeviceStatus] = MappingProxyType({})
     repair_bytes_s: float = 0.0
 
     @property
     def failed(self) -> set[int]:
-        """Devices that take no writes."""
-        return {device for device, one in self.statuses.items() if not one.writable}
+        """The IDs of devices that reject writes."""
+        return {device for device, status in self.statuses.items() if not status.writable}
 
 
 class RebalanceProgress(NamedTuple):
-    """How far a change has come. `left_bytes` and `left_parts` are of all its epochs. `awaited`: devices that are to have data, and do not answer."""
+    """The progress of a ring change.
+
+    `left_bytes` and `left_parts` cover all its epochs. `awaited` lists devices that should receive
+    data but do not respond.
+    """
 
     epoch: int
     joint: bool
@@ -49,7 +51,13 @@ class RebalanceProgress(NamedTuple):
 
 
 class QuorumStatus(NamedTuple):
-    """Devices that do not answer, those that take part in no decision until they have learned from the others, and those that take writes."""
+    """Device IDs grouped by their ability to take part in a quorum.
+
+    Attributes:
+        silent: Devices that do not respond.
+        doubtful: Devices that cannot vote until they have resynchronised from the others.
+        serving: Devices that accept writes.
+    """
 
     silent: set[int]
     doubtful: set[int]
@@ -57,11 +65,15 @@ class QuorumStatus(NamedTuple):
 
 
 def bytes_of_moves(epoch: Epoch, tables: Mapping[int, Table]) -> ReplicaBytes:
-    """What a move has to carry: the pieces that its source holds for it, or that another replica has."""
+    """Return a function that computes the bytes a move must transfer.
+
+    It counts the pieces that the source holds for the move, or those of another replica.
+    """
 
     def size(move: Move) -> int:
         total = 0
-        added = move.width not in epoch.tables  # a copy more, of what has fewer now
+        # The move adds a copy to data that now has fewer.
+        added = move.width not in epoch.tables
         for policy in epoch.policies:
             if not (0 < policy.replicas < move.width if added else policy.width == move.width):
                 continue
@@ -79,16 +91,16 @@ def bytes_of_moves(epoch: Epoch, tables: Mapping[int, Table]) -> ReplicaBytes:
 
 
 def health(live: ClusterState | None) -> dict[str, Any]:
-    """What is under-replicated, as plain data."""
+    """Return a report of under-replicated data as a plain dictionary."""
     if live is None:
         return {"running": False}
     state = live.state
     names = {device.id: device.name for device in live.epoch.devices}
     by_device: dict[int, list[int]] = {}
-    for one in state.lagging:
-        row = by_device.setdefault(one.device, [0, 0])
-        row[0] += one.missing
-        row[1] += one.missing_bytes
+    for lag in state.lagging:
+        row = by_device.setdefault(lag.device, [0, 0])
+        row[0] += lag.missing
+        row[1] += lag.missing_bytes
     failed = [names[device] for device in sorted(live.failed) if device in names]
     learning = [names[device] for device, doubt in live.doubts.items() if doubt and device in names]
     return {
@@ -104,7 +116,7 @@ def health(live: ClusterState | None) -> dict[str, Any]:
             {"device": names[device], "missing": row[0], "missing_bytes": row[1]}
             for device, row in sorted(by_device.items())
         ],
-        "partitions_lagging": len({(one.policy, one.partition) for one in state.lagging}),
+        "partitions_lagging": len({(lag.policy, lag.partition) for lag in state.lagging}),
         "replicated": state.settled and not (state.silent or failed or learning),
         "repair_bytes_s": round(live.repair_bytes_s),
         "replicated_in_s": (

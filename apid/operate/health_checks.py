@@ -1,6 +1,7 @@
-"""What is well in a cloud and what is not, with what to do about it.
+"""Health checks for a cloud, with advice for each problem.
 
-What only the machine's owner can see (its libraries and limits, whether guests reach the world) is left to `ringstack doctor`.
+`ringstack doctor` covers the checks that only the machine's owner can run: libraries, system limits
+and guest internet access.
 """
 
 from __future__ import annotations
@@ -33,7 +34,14 @@ Agents = Callable[[], Awaitable[list[dict[str, Any]]]]
 
 
 class Finding(NamedTuple):
-    """One check: its name, whether it passed, and what was found or what to do. `note`: the cloud is well, something in it is not."""
+    """The result of one health check.
+
+    Attributes:
+        name: The name of the check.
+        good: Whether the check passed.
+        text: The observation or advice.
+        note: Whether this reports a minor problem in an otherwise healthy cloud.
+    """
 
     name: str
     good: bool
@@ -44,35 +52,41 @@ class Finding(NamedTuple):
 async def of_cloud(
     env: Env, installation: Installation, rows: Sequence[dict[str, Any]], agents: Agents
 ) -> list[Finding]:
-    """What a running cloud must do. `rows`: its processes; `agents` asks Networking for its hosts."""
+    """Run the health checks for a running cloud.
+
+    `rows` lists its processes, and `agents` queries the Networking service for its agents.
+    """
     config = installation.config()
-    found = [
+    findings = [
         *map(process_finding, rows),
         *certificate(
             certificate_end(config), dt.datetime.fromtimestamp(env.wall_us() / 1e6, dt.UTC)
         ),
     ]
-    found += check_capacity(full_in_s(history(installation)))
+    findings += check_capacity(full_in_s(history(installation)))
     if warning := await env.offload(lambda: shared_disk_warning(installation)):
-        found.append(Finding("redundancy", True, warning, note=True))
+        findings.append(Finding("redundancy", True, warning, note=True))
     if config.cluster_listen is not None:
-        found += await nodes(env, installation)
+        findings += await nodes(env, installation)
     if serves(rows, "apid"):
-        found += await networks(agents)
+        findings += await networks(agents)
     try:
-        found += await devices(env, installation)
+        findings += await devices(env, installation)
     except RingstackError as error:
-        found.append(Finding("devices", False, error.message))
-    return found
+        findings.append(Finding("devices", False, error.message))
+    return findings
 
 
 def serves(rows: Sequence[dict[str, Any]], name: str) -> bool:
-    """All processes of a name answer. Pure."""
+    """Return True if all processes with this name are ready and responding. Pure."""
     return all(row["ready"] and not row.get("silent") for row in rows if row["name"] == name)
 
 
 def process_finding(row: dict[str, Any]) -> Finding:
-    """How a process is; those that nobody waits for begin after the others. Pure."""
+    """Return the finding for one process.
+
+    Processes that start-up does not wait for start after the others. Pure.
+    """
     name, times = row["name"], row["restarts"]
     if not row["pid"]:
         return Finding(name, True, "is about to start", note=True)
@@ -88,7 +102,7 @@ def process_finding(row: dict[str, Any]) -> Finding:
 
 
 def advice(name: str, pid: int) -> str:
-    """What to do about a daemon that says nothing."""
+    """Return advice for an unresponsive daemon."""
     return (
         f"does not respond: it is started again within a minute, unless it waits for a disk (`ringstack logs supervisor` says what "
         f"was done); at once with `kill -9 {pid}`; what it did last: `ringstack logs {name}`"
@@ -96,20 +110,20 @@ def advice(name: str, pid: int) -> str:
 
 
 def certificate_end(config: Config) -> dt.datetime | None:
-    """When the certificate for HTTPS ends; None without one, or when it cannot be read."""
+    """Return the HTTPS certificate's expiry, or None if it is missing or unreadable."""
     from cryptography import x509
 
     if not config.certificate:
         return None
     try:
-        found = x509.load_pem_x509_certificate(Path(config.certificate).read_bytes())
+        loaded = x509.load_pem_x509_certificate(Path(config.certificate).read_bytes())
     except (OSError, ValueError):
         return None
-    return found.not_valid_after_utc
+    return loaded.not_valid_after_utc
 
 
 def certificate(end: dt.datetime | None, now: dt.datetime) -> Iterator[Finding]:
-    """How long the certificate for HTTPS still holds. Pure."""
+    """Yield a finding with the remaining validity of the HTTPS certificate. Pure."""
     if end is not None:
         days = (end - now).days
         advice = "" if days >= CERTIFICATE_DAYS_MIN else "; renew it (see docs/operations/https.md)"
@@ -117,14 +131,14 @@ def certificate(end: dt.datetime | None, now: dt.datetime) -> Iterator[Finding]:
 
 
 def check_capacity(left_s: float | None) -> Iterator[Finding]:
-    """Whether the disks will be full soon, at the pace of the last month. Pure."""
+    """Yield a warning if the disks will be full soon at last month's growth rate. Pure."""
     if left_s is not None and left_s < ROOM_DAYS_MIN * 86_400:
         when = f"full in about {duration(left_s)} at the pace of the last month"
         yield Finding("space", True, f"{when}: add a disk (`ringstack ring add`)", note=True)
 
 
 async def nodes(env: Env, installation: Installation) -> list[Finding]:
-    """What the other nodes must do: answer, and have the newest ring soon."""
+    """Check that each node responds, and report its ring version."""
     try:
         rows = await standings(env, installation, roster_of(installation))
     except RingstackError as error:
@@ -140,7 +154,7 @@ async def nodes(env: Env, installation: Installation) -> list[Finding]:
 
 
 async def networks(agents: Agents) -> list[Finding]:
-    """What the hosts of networks say that they cannot make."""
+    """Return findings for the faults that the network agents report."""
     try:
         return faults_of(await agents())
     except RingstackError as error:
@@ -148,23 +162,26 @@ async def networks(agents: Agents) -> list[Finding]:
 
 
 def faults_of(agents: list[dict[str, Any]]) -> list[Finding]:
-    """A finding for each host, or for each of its faults. Pure."""
-    found = []
+    """Return one finding per healthy network host, and one per fault. Pure."""
+    findings = []
     for agent in agents:
         faults = agent["configurations"].get("faults")
-        if faults is None:  # one agent of each host tells them
+        if faults is None:  # Only one agent on each host reports faults.
             continue
         name = f"network on {agent['host']}"
         if not agent["alive"]:
-            ids = " ".join(one["id"] for one in agents if one["host"] == agent["host"])
+            ids = " ".join(
+                host_agent["id"] for host_agent in agents if host_agent["host"] == agent["host"]
+            )
             advice = f"start it, or if it has left for good: `openstack network agent delete {ids}`"
-            found.append(Finding(name, False, f"has not reported for a while; {advice}"))
-        found += [
-            Finding(name, True, f"{key}: {why}", note=True) for key, why in sorted(faults.items())
+            findings.append(Finding(name, False, f"has not reported for a while; {advice}"))
+        findings += [
+            Finding(name, True, f"{key}: {reason}", note=True)
+            for key, reason in sorted(faults.items())
         ]
         if agent["alive"] and not faults:
-            found.append(Finding(name, True, "is as it should be"))
-    return found
+            findings.append(Finding(name, True, "is as it should be"))
+    return findings
 
 
 async def devices(
@@ -174,23 +191,26 @@ async def devices(
     *,
     only: Collection[str] | None = None,
 ) -> list[Finding]:
-    """Ask every storage node, or only those named, for its devices, all at the same time."""
-    wanted: dict[str, dict[str, Path]] = {}
+    """Check the devices of all storage daemons, or those in `only`, concurrently."""
+    paths_by_daemon: dict[str, dict[str, Path]] = {}
     for device in local_devices(installation):
-        paths = wanted.setdefault(objectd_name(device.address), {})
+        paths = paths_by_daemon.setdefault(objectd_name(device.address), {})
         paths[device.name] = installation.device_path(device.path)
-    asking = (
-        _devices_of(env, installation, name, wanted[name], answer_s)
-        for name in sorted(wanted)
+    queries = (
+        _devices_of(env, installation, name, paths_by_daemon[name], answer_s)
+        for name in sorted(paths_by_daemon)
         if only is None or name in only
     )
-    return [one for findings in await asyncio.gather(*asking) for one in findings]
+    return [finding for findings in await asyncio.gather(*queries) for finding in findings]
 
 
 async def _devices_of(
     env: Env, installation: Installation, name: str, paths: dict[str, Path], answer_s: float
 ) -> list[Finding]:
-    """What one storage node says. `paths`: the directories of its devices, by name."""
+    """Query one storage daemon and return findings for its devices.
+
+    `paths` maps device names to directories.
+    """
     link = Link(env, installation.socket(name), installation.secrets().cluster_key)
     try:
         async with asyncio.timeout(answer_s):
@@ -213,15 +233,15 @@ async def _devices_of(
 
 
 def _what_to_do(path: Path, daemon: str) -> str:
-    """About a device that is not there, or does not work."""
-    why = f"why: `ringstack logs {daemon}`"
+    """Return advice for a missing or failed device."""
+    cause = f"why: `ringstack logs {daemon}`"
     if not path.is_dir():
-        why = f"{path} is not there: mount its disk, or move it back"
-    return f"; others stand in. {why}. It is used again by itself once it is well"
+        cause = f"{path} is not there: mount its disk, or move it back"
+    return f"; others stand in. {cause}. It is used again by itself once it is well"
 
 
 def device_finding(status: wire.DeviceStatus, daemon: str, path: Path = Path("/")) -> Finding:
-    """How a device is that a storage node serves from a directory."""
+    """Return the finding for a device that `daemon` serves from `path`."""
     name = f"device {status.path}"
     if not status.writable:
         return Finding(name, False, f"takes no writes{_what_to_do(path, daemon)}")

@@ -1,4 +1,4 @@
-"""How each machine of a cluster is, asked at its node daemon."""
+"""Status of each cluster node, queried from its node daemon."""
 
 from __future__ import annotations
 
@@ -23,14 +23,14 @@ ANSWER_S = 3.0
 async def standings(
     env: Env, installation: Installation, roster: Membership
 ) -> list[dict[str, Any]]:
-    """Ask each node for its newest ring and list."""
+    """Query each node for the versions of its newest ring and membership list."""
     trust = Trust(installation.identity)
     key = installation.secrets().cluster_key
     store = RingStore(installation.ring)
     epoch = store.current()
     lost = {device.node for device in store.draft().lost} if store.has_draft() else set()
 
-    async def one(member: Member) -> dict[str, Any]:
+    async def query_member(member: Member) -> dict[str, Any]:
         link = Link(env, member.address, key, trust=trust)
         standing = None
         try:
@@ -53,11 +53,11 @@ async def standings(
             "list": None if standing is None else standing.roster,
         }
 
-    return list(await asyncio.gather(*(one(member) for member in roster.members)))
+    return list(await asyncio.gather(*(query_member(member) for member in roster.members)))
 
 
 async def of_cloud(env: Env, installation: Installation) -> list[dict[str, Any]]:
-    """The same for all nodes, be this the only one."""
+    """Return the status of all nodes, including for a single-node cloud."""
     config = installation.config()
     if config.cluster_listen is not None:
         return await standings(env, installation, roster_of(installation))

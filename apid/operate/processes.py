@@ -1,4 +1,4 @@
-"""Every process of a cloud on this machine, with its ports and memory."""
+"""The cloud's processes on this machine, with their ports and memory usage."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ HELPERS = ("dnsmasq", "libvirtd")
 
 
 def pss_bytes(pid: int) -> int:
-    """Proportional set size of a process, or 0 when it has gone."""
+    """Return a process's proportional set size in bytes, or 0 if it has exited."""
     try:
         text = Path(f"/proc/{pid}/smaps_rollup").read_text()
     except OSError:
@@ -26,7 +26,10 @@ def pss_bytes(pid: int) -> int:
 
 
 def processes(installation: Installation) -> list[dict[str, Any]]:
-    """Name, pid, ports, PSS, restarts and readiness of every process; empty when it is down."""
+    """Return the name, PID, ports, PSS, restarts and readiness of each process.
+
+    The list is empty if the cloud is not running.
+    """
     pid = installation.supervisor_pid()
     if pid is None:
         return []
@@ -61,8 +64,8 @@ def processes(installation: Installation) -> list[dict[str, Any]]:
 
 
 def helpers_of(installation: Installation) -> list[tuple[str, int]]:
-    """Programs that the agents run for this cloud: name and process id."""
-    found: dict[int, tuple[str, int]] = {}  # with its parent
+    """Return the name and PID of each helper program that this cloud's agents run."""
+    helpers: dict[int, tuple[str, int]] = {}  # Name and parent PID, by PID.
     below = bytes(installation.data) + b"/"
     for entry in Path("/proc").iterdir():
         if entry.name.isdigit():
@@ -71,8 +74,8 @@ def helpers_of(installation: Installation) -> list[tuple[str, int]]:
                 name = Path(words[0].decode(errors="replace")).name
                 if name in HELPERS and any(word.startswith(below) for word in words):
                     parent = (entry / "stat").read_bytes().rpartition(b") ")[2].split()[1]
-                    found[int(entry.name)] = name, int(parent)
+                    helpers[int(entry.name)] = name, int(parent)
             except OSError:
                 continue
-    # a child looks like its parent until it has become the program that it is to run
-    return sorted((name, pid) for pid, (name, parent) in found.items() if parent not in found)
+    # Skip forked children, which have their parent's command line until they call exec.
+    return sorted((name, pid) for pid, (name, parent) in helpers.items() if parent not in helpers)

@@ -1,6 +1,6 @@
-"""How well a cluster holds its data, and how far a change of its ring has come, as the devices tell it.
+"""Replication health and ring change progress, as reported by the devices.
 
-Nothing of it is remembered: whoever asks a moment later, from another machine or after a crash, sees the same.
+No state is stored, so a query from another machine or after a crash gives the same result.
 """
 
 from __future__ import annotations
@@ -31,16 +31,20 @@ TIMED_S = 2.0
 
 
 async def look(cluster: Cluster, *, hurried: bool = False) -> ClusterState:
-    """Ask every device that answers. `hurried`: who has not said within two seconds how it is counts as silent."""
-    epoch = cluster.epoch  # the ring may change meanwhile
-    known = {one.device: one for one in await statuses_of(cluster)}
-    targets = [one for one in cluster.targets if one.device in known or not hurried]
+    """Query all responding devices and return the cluster state.
+
+    If `hurried` is true, a device that does not report its status within two seconds counts as
+    unresponsive.
+    """
+    epoch = cluster.epoch  # The ring may change during the queries.
+    statuses = {status.device: status for status in await statuses_of(cluster)}
+    targets = [target for target in cluster.targets if target.device in statuses or not hurried]
     tables, doubts = await asyncio.gather(fetch_all(targets), doubts_of(targets))
-    return ClusterState(epoch, tables, measure(epoch, tables), doubts, known)
+    return ClusterState(epoch, tables, measure(epoch, tables), doubts, statuses)
 
 
 async def sample_twice(cluster: Cluster, between_s: float = TIMED_S) -> ClusterState:
-    """The same; where something is lagging a second look tells how fast it is put right."""
+    """Return the cluster state, sampling twice if needed to measure the repair rate."""
     live = await look(cluster)
     if not live.state.missing_bytes:
         return live
@@ -51,15 +55,15 @@ async def sample_twice(cluster: Cluster, between_s: float = TIMED_S) -> ClusterS
 
 
 async def voices_of(cluster: Cluster) -> QuorumStatus:
-    """Who of a running cloud can decide."""
+    """Return the quorum status of the devices in a running cloud."""
     doubts, statuses = await asyncio.gather(doubts_of(cluster.targets), statuses_of(cluster))
-    silent = {one.device for one in cluster.targets} - doubts.keys()
+    silent = {target.device for target in cluster.targets} - doubts.keys()
     doubtful = {device for device, doubt in doubts.items() if doubt}
-    return QuorumStatus(silent, doubtful, {one.device for one in statuses if one.writable})
+    return QuorumStatus(silent, doubtful, {status.device for status in statuses if status.writable})
 
 
 class RebalanceMonitor:
-    """Follows a change of the ring from the outside."""
+    """An external observer of the progress of a ring change."""
 
     def __init__(self, store: RingStore, cluster: Cluster) -> None:
         self._store = store
@@ -69,11 +73,14 @@ class RebalanceMonitor:
 
     @property
     def later(self) -> Steps:
-        """Copies that epochs to come will move."""
+        """The copies that future epochs will move."""
         return self._later.copies
 
     async def stand(self, tables: Mapping[int, Table] | None = None) -> RebalanceProgress | None:
-        """Where the change is; None when the ring has arrived. `tables`: what the devices hold, if somebody has just asked."""
+        """Return the progress of the ring change, or None if no change is in progress.
+
+        Pass `tables` to reuse device contents that were just fetched.
+        """
         goal = self._store.goal()
         newest = self._store.current()
         if newest is not None:
@@ -95,7 +102,9 @@ class RebalanceMonitor:
             left_bytes=left_bytes,
             parts=left.parts,
         )
-        wanted = {one.id for one in (goal.draft if goal else epoch).devices if one.weight > 0}
+        target_ids = {
+            device.id for device in (goal.draft if goal else epoch).devices if device.weight > 0
+        }
         return RebalanceProgress(
             epoch.number,
             epoch.joint,
@@ -103,12 +112,12 @@ class RebalanceMonitor:
             left.parts + self._later.parts,
             self._estimate.rate_bytes_s,
             self._estimate.left_s(self._later.parts),
-            tuple(one for one in epoch.devices if one.id in wanted - tables.keys()),
+            tuple(device for device in epoch.devices if device.id in target_ids - tables.keys()),
         )
 
 
 class _Later(NamedTuple):
-    """What is to come after an epoch: bytes and replicas that will move."""
+    """The bytes and replicas that will move after a given epoch."""
 
     after: int
     size_bytes: int
@@ -117,7 +126,7 @@ class _Later(NamedTuple):
 
 
 def _later(goal: Goal, epoch: Epoch, tables: Mapping[int, Table]) -> _Later:
-    """What epochs after this one will move."""
+    """Compute the data movement of the epochs after `epoch`."""
     from ring.build import build_all
 
     stable = epoch.settled() if epoch.joint else epoch

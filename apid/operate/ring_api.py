@@ -1,4 +1,7 @@
-"""`/v1/ring`: how the ring is, and its changes: staged, planned, applied, slowed down, turned back."""
+"""The `/v1/ring` endpoints, which report ring status and manage ring changes.
+
+A change can be staged, planned, applied, throttled and rolled back.
+"""
 
 from __future__ import annotations
 
@@ -20,7 +23,7 @@ RATE_BYTES_S_MAX = 1 << 40
 
 
 def weight(value: Any, where: str) -> None:
-    """A share of the data; 0 empties a device."""
+    """Validate a device weight, which is its share of the data; 0 drains the device."""
     if isinstance(value, bool) or not isinstance(value, int | float):
         raise invalid_field(where, value, "is not of type 'number'")
     if not 0 <= value < 1e9:
@@ -56,13 +59,12 @@ THROTTLED = _inner(
 
 
 class RingApi:
-    """Operations on the ring."""
+    """Ring operations of the operator API."""
 
     def __init__(self, service: Service) -> None:
         self._service = service
 
     def routes(self) -> list[Route]:
-        """What is served."""
         top, device = "/v1/ring", "/v1/ring/devices/{device}"
         stage, apply = rules.STAGE, rules.APPLY
         return [
@@ -79,39 +81,45 @@ class RingApi:
         ]
 
     async def show(self, call: ApiRequest) -> dict[str, Any]:
-        """Zones, nodes, devices, copies missing, what moves; with `slices=N` the places of copies as well."""
+        """Return the zones, nodes, devices, missing copies and data movement.
+
+        With `slices=N`, also return the placement of copies.
+        """
         call.allow()
         return {"ring": await self.seen(call)}
 
     async def seen(self, call: ApiRequest) -> dict[str, Any]:
-        """The ring as `show` tells it."""
+        """Build the ring report that `show` returns."""
         sight: RingSnapshot = await self._service.ring.get()
         throttle = self._service.store.throttle()
-        found = report(sight.live, sight.moving) | {
+        body = report(sight.live, sight.moving) | {
             "looked_us": sight.looked_us,
             "change": change_of(sight.goal, sight.stand, throttle),
             "staged": sight.staged,
         }
-        found["space"] |= await self._service.space.get()
+        body["space"] |= await self._service.space.get()
         slices = call.query.get("slices")
         if slices:
             if not slices.isdecimal() or not 0 < int(slices[:9]) <= SLICES_MAX:
                 raise bad_request(f"slices is a number from 1 to {SLICES_MAX}")
-            found["places"] = places(sight.live, sight.moving, int(slices))
-        return found
+            body["places"] = places(sight.live, sight.moving, int(slices))
+        return body
 
     async def add(self, call: ApiRequest) -> dict[str, Any]:
-        """Stage a device. Its directory must be there and empty: making it is for who owns the machine."""
+        """Stage a new device.
+
+        The machine's owner must first create its directory, which must be empty.
+        """
         call.allow()
         installation = self._service.installation
-        given = {"node": installation.config().node, **call.part("device")}
+        fields = {"node": installation.config().node, **call.part("device")}
         device = await self._service.change_ring(
-            lambda: ring_change.add_device(installation, NewDevice(**given))
+            lambda: ring_change.add_device(installation, NewDevice(**fields))
         )
         return {"device": {"id": device.id, "name": device.name, "node": device.node}}
 
     async def weigh(self, call: ApiRequest) -> None:
-        """Stage another weight."""
+        """Stage a new weight for a device."""
         call.allow()
         device, new = call.variables["device"], float(call.part("device")["weight"])
         await self._service.change_ring(
@@ -119,7 +127,7 @@ class RingApi:
         )
 
     async def remove(self, call: ApiRequest) -> None:
-        """Stage a removal."""
+        """Stage the removal of a device."""
         call.allow()
         device = call.variables["device"]
         await self._service.change_ring(
@@ -127,7 +135,7 @@ class RingApi:
         )
 
     async def replace(self, call: ApiRequest) -> dict[str, Any]:
-        """Stage an empty device in the place of a lost one."""
+        """Stage an empty device as the replacement for a lost one."""
         call.allow()
         voices = await voices_of(self._service.cluster)
         device, accept_loss = call.variables["device"], bool(call.body.get("accept_loss"))
@@ -139,41 +147,47 @@ class RingApi:
         return {"device": {"id": number}}
 
     async def plan(self, call: ApiRequest) -> dict[str, Any]:
-        """What `apply` would move, and the devices that are wanted."""
+        """Return the data movement that `apply` would cause, and the desired devices."""
         call.allow()
         live = (await self._service.ring.get()).live
-        found = await self._service.run(lambda: ring_change.plan(self._service.installation, live))
-        wanted = [
+        planned = await self._service.run(
+            lambda: ring_change.plan(self._service.installation, live)
+        )
+        desired_devices = [
             {
-                "id": one.id,
-                "name": one.name,
-                "node": one.node,
-                "path": one.path,
-                "weight": one.weight,
+                "id": device.id,
+                "name": device.name,
+                "node": device.node,
+                "path": device.path,
+                "weight": device.weight,
             }
-            for one in found.draft.devices
+            for device in planned.draft.devices
         ]
-        return {"plan": found.to_json(), "wanted": wanted}
+        return {"plan": planned.to_json(), "wanted": desired_devices}
 
     async def forget(self, call: ApiRequest) -> None:
-        """Nothing is staged any more."""
+        """Discard all staged changes."""
         call.allow()
         await self._service.change_ring(
             lambda: ring_change.discard_staged(self._service.installation)
         )
 
     async def apply(self, call: ApiRequest) -> dict[str, Any]:
-        """Set out for what was staged. With `staged`, the lines of a plan, nothing else is applied."""
+        """Apply the staged changes.
+
+        If the body has `staged` (the lines of a plan), reject the request unless those lines match
+        the staged changes.
+        """
         call.allow()
         live: ClusterState = (await self._service.ring.get()).live
         installation, now_us = self._service.installation, self._service.env.wall_us()
-        found: Planned = await self._service.change_ring(
+        planned: Planned = await self._service.change_ring(
             lambda: ring_change.apply(installation, live, now_us, call.body.get("staged"))
         )
-        return {"plan": found.to_json() | {"moving": found.moving}}
+        return {"plan": planned.to_json() | {"moving": planned.moving}}
 
     async def turn_back(self, call: ApiRequest) -> None:
-        """What has moved moves back."""
+        """Roll back the ring change in progress."""
         call.allow()
         now_us = self._service.env.wall_us()
         await self._service.change_ring(
@@ -181,19 +195,22 @@ class RingApi:
         )
 
     async def throttle(self, call: ApiRequest) -> dict[str, Any]:
-        """Let data move at another rate, or not at all."""
+        """Change the rate limit of data movement, or pause it."""
         call.allow()
-        wanted = call.part("throttle")
-        found = await self._service.change_ring(
-            lambda: ring_change.set_throttle(self._service.installation, **wanted)
+        settings = call.part("throttle")
+        updated = await self._service.change_ring(
+            lambda: ring_change.set_throttle(self._service.installation, **settings)
         )
-        return {"throttle": {"paused": found.paused, "rate_bytes_s": found.rate_bytes_s}}
+        return {"throttle": {"paused": updated.paused, "rate_bytes_s": updated.rate_bytes_s}}
 
 
 def change_of(
     goal: Goal | None, stand: RebalanceProgress | None, throttle: Throttle
 ) -> dict[str, Any] | None:
-    """How far a change has come; None while there is none. Copies are replicas of partitions. Pure."""
+    """Render the progress of a ring change, or return None if there is no change.
+
+    A copy is one replica of a partition. Pure.
+    """
     if stand is None:
         return None
     planned = goal.planned_parts if goal is not None else stand.left_parts

@@ -1,7 +1,8 @@
-"""Changes of a ring by whoever operates it: staged, planned, applied, slowed down, turned back.
+"""Ring changes by an operator: stage, plan, apply, throttle and roll back.
 
-What is staged lies beside the ring until it is applied; then the running cloud moves its data, epoch by epoch. All of it
-happens on the node that keeps the ring. These functions read and write files and build rings, so they block.
+Staged changes are stored next to the ring until they are applied. The running cloud then moves its
+data, one epoch at a time. All changes happen on the primary node. These functions block, because
+they access files and build rings.
 """
 
 from __future__ import annotations
@@ -34,7 +35,7 @@ WEIGHT_DEFAULT = 100.0
 
 
 class NewDevice(NamedTuple):
-    """A device as it is asked for; "" is the next name or address."""
+    """A request for a new device. An empty name or address selects the next one."""
 
     node: str
     path: str
@@ -46,7 +47,10 @@ class NewDevice(NamedTuple):
 
 
 class Planned(NamedTuple):
-    """What is wanted, and what it takes to get there from the current epoch. `moving`: data does so now."""
+    """The desired ring and the changes that lead to it from the current epoch.
+
+    `moving` is true if data is already moving.
+    """
 
     draft: Draft
     current: Epoch | None
@@ -56,16 +60,16 @@ class Planned(NamedTuple):
 
     @property
     def staged(self) -> list[str]:
-        """A line for each difference."""
+        """The staged changes, one line each."""
         return staged_changes(self.draft, self.current)
 
     @property
     def critical(self) -> list[str]:
-        """Nodes without which the cloud will stop."""
+        """The nodes that the cloud cannot run without."""
         return cannot_lose(self.changes[-1].epoch if self.changes else self.current)
 
     def to_json(self) -> dict[str, Any]:
-        """As plain data."""
+        """Return the plan as a plain dictionary."""
         before = self.current.number if self.current else None
         return {
             "from_epoch": before,
@@ -77,18 +81,24 @@ class Planned(NamedTuple):
 
 
 def check_keeper(installation: Installation) -> None:
-    """Refuse to change the ring anywhere but on the node that keeps it, and while that is between two names. Raises Conflict."""
+    """Raise Conflict unless this is the primary node and no rename is unfinished."""
     if (installation.data / RENAMING).exists():
         raise Conflict("Renaming", "a change of name or zone was cut off: `ringstack up` ends it")
     if not installation.exists or installation.config().cluster_listen is None:
         return
-    keeper = Trust(installation.identity).roster().keeper
-    if keeper != installation.config().node:
-        raise Conflict("NotTheKeeper", f"the ring is kept on node {keeper}: change it there")
+    primary = Trust(installation.identity).roster().keeper
+    if primary != installation.config().node:
+        raise Conflict("NotTheKeeper", f"the ring is kept on node {primary}: change it there")
 
 
-def add_device(installation: Installation, wanted: NewDevice, *, made: bool = False) -> Device:
-    """Stage a new device. `made`: its directory is made if it is not there. Raises RingstackError."""
+def add_device(installation: Installation, requested: NewDevice, *, made: bool = False) -> Device:
+    """Stage a new device.
+
+    If `made` is true, create its directory if it is missing.
+
+    Raises:
+        RingstackError: The device cannot be added.
+    """
     store = RingStore(installation.ring)
     check_keeper(installation)
     with store.locked():
@@ -96,26 +106,32 @@ def add_device(installation: Installation, wanted: NewDevice, *, made: bool = Fa
         number = _next_id(draft, store.current())
         device = Device(
             id=number,
-            name=wanted.name or f"device-{number}",
-            region=wanted.region,
-            zone=wanted.zone,
-            node=wanted.node,
-            address=wanted.address or _next_address(installation, wanted.node, draft.devices),
-            path=_usable(installation, wanted, draft.devices, made=made),
-            weight=wanted.weight,
+            name=requested.name or f"device-{number}",
+            region=requested.region,
+            zone=requested.zone,
+            node=requested.node,
+            address=requested.address or _next_address(installation, requested.node, draft.devices),
+            path=_usable(installation, requested, draft.devices, made=made),
+            weight=requested.weight,
         )
         store.write_draft(draft.with_device(device))
     return device
 
 
 def _usable(
-    installation: Installation, wanted: NewDevice, devices: tuple[Device, ...], *, made: bool
+    installation: Installation, requested: NewDevice, devices: tuple[Device, ...], *, made: bool
 ) -> str:
-    """A device's directory; of this machine it must be good, so that no data is sent where none can be. Raises Refused."""
-    if not installation.exists or wanted.node != installation.config().node:
-        return wanted.path
-    directory = Path(wanted.path).expanduser().absolute()
-    for device in devices_of(devices, wanted.node):
+    """Return the device's directory, validating it if it is on this machine.
+
+    This prevents data from being sent to an unusable device.
+
+    Raises:
+        Refused: The directory is unusable.
+    """
+    if not installation.exists or requested.node != installation.config().node:
+        return requested.path
+    directory = Path(requested.path).expanduser().absolute()
+    for device in devices_of(devices, requested.node):
         if installation.device_path(device.path) == directory:
             raise Refused("DeviceTwice", f"{directory} is device {device.id} already")
     if made and not directory.is_dir():
@@ -129,7 +145,7 @@ def _usable(
     if not directory.is_dir() or not installation.takes_device(directory):
         raise Refused(
             "NoDevice",
-            f"{directory} is no empty directory for a device of node {wanted.node}: mount a disk there first, "
+            f"{directory} is no empty directory for a device of node {requested.node}: mount a disk there first, "
             f"or have the command make one: ringstack ring add --path DIRECTORY",
         )
     check_writable(directory)
@@ -137,16 +153,16 @@ def _usable(
 
 
 def _next_address(installation: Installation, node: str, devices: tuple[Device, ...]) -> str:
-    """Where a further device of a node is served. Raises Refused for a machine that nobody knows."""
-    taken = devices_of(devices, node)
+    """Return the address for a node's next device, or raise Refused if it is unknown."""
+    node_devices = devices_of(devices, node)
     if installation.exists and node == installation.config().node:
         config = installation.config()
-        return next_address(installation.listens(config), taken, config.objectd_count)
+        return next_address(installation.listens(config), node_devices, config.objectd_count)
     trust = Trust(installation.identity)
     member = trust.roster().member(node) if trust.exists else None
     if member is None:
         raise Refused("AddressNeeded", f"say with --address where node {node} serves the device")
-    return next_address(member.address, taken, None)
+    return next_address(member.address, node_devices, None)
 
 
 def _next_id(draft: Draft, current: Epoch | None) -> int:
@@ -154,18 +170,22 @@ def _next_id(draft: Draft, current: Epoch | None) -> int:
     return 1 + max((device.id for device in devices), default=-1)
 
 
-def device_id(draft: Draft, wanted: str) -> int:
-    """The number of a device that is called by its name or its number. Raises NotFound."""
-    if wanted.isdecimal():
-        return int(wanted)
-    found = [device.id for device in draft.devices if device.name == wanted]
-    if len(found) != 1:
-        raise NotFound("UnknownDevice", f"there is no device {wanted}")
-    return found[0]
+def device_id(draft: Draft, name_or_id: str) -> int:
+    """Resolve a device name or number to a device ID.
+
+    Raises:
+        NotFound: The name does not match exactly one device.
+    """
+    if name_or_id.isdecimal():
+        return int(name_or_id)
+    matches = [device.id for device in draft.devices if device.name == name_or_id]
+    if len(matches) != 1:
+        raise NotFound("UnknownDevice", f"there is no device {name_or_id}")
+    return matches[0]
 
 
 def set_weight(installation: Installation, device: str, weight: float) -> None:
-    """Stage a new weight; 0 empties the device."""
+    """Stage a new weight for a device; 0 drains it."""
     store = RingStore(installation.ring)
     check_keeper(installation)
     with store.locked():
@@ -174,7 +194,7 @@ def set_weight(installation: Installation, device: str, weight: float) -> None:
 
 
 def remove_device(installation: Installation, device: str) -> None:
-    """Stage a removal; the next epochs empty the device first."""
+    """Stage the removal of a device, which the next epochs drain first."""
     store = RingStore(installation.ring)
     check_keeper(installation)
     with store.locked():
@@ -185,28 +205,36 @@ def remove_device(installation: Installation, device: str) -> None:
 def replace_device(
     installation: Installation, device: str, voices: QuorumStatus, *, accept_loss: bool
 ) -> int:
-    """Stage a new, empty device in the place of one that is lost, and return its number. Raises NotFound, Conflict."""
+    """Stage an empty replacement for a lost device, and return the new device ID.
+
+    Raises:
+        NotFound: The device does not exist.
+        Conflict: The device cannot be replaced in its current state.
+    """
     store = RingStore(installation.ring)
     check_keeper(installation)
     with store.locked():
         draft, current = store.draft(), store.current()
-        wanted = device_id(draft, device)
-        old = next((one for one in draft.devices if one.id == wanted), None)
+        old_id = device_id(draft, device)
+        old = next((candidate for candidate in draft.devices if candidate.id == old_id), None)
         if old is None:
             raise NotFound("UnknownDevice", f"there is no device {device}")
         _check_lost(installation, old, voices)
         number = _next_id(draft, current)
         new = dataclasses.replace(old, id=number, name=f"device-{number}")
-        draft = draft.without_device(wanted).with_device(new)
-        gone = {wanted, *(voices.silent - {one.id for one in draft.devices})}
-        named = f"device {', '.join(map(str, sorted(gone)))}"
-        store.go_on_without(gone, named, doubtful=voices.doubtful, accept_loss=accept_loss)
+        draft = draft.without_device(old_id).with_device(new)
+        gone = {old_id, *(voices.silent - {remaining.id for remaining in draft.devices})}
+        label = f"device {', '.join(map(str, sorted(gone)))}"
+        store.go_on_without(gone, label, doubtful=voices.doubtful, accept_loss=accept_loss)
         store.write_draft(draft)
     return number
 
 
 def _check_lost(installation: Installation, device: Device, voices: QuorumStatus) -> None:
-    """Its successor can begin only where it has gone; until then the change would wait. Raises Conflict."""
+    """Raise Conflict if the device still serves or still occupies its directory.
+
+    The replacement cannot start until the old device is gone, so the change would stall.
+    """
     other_way = f"`ringstack ring add` and `ringstack ring remove {device.id}` exchange it without losing a copy"
     if device.id in voices.serving:
         raise Conflict("NotLost", f"device {device.id} serves, so it is not lost: {other_way}")
@@ -220,9 +248,9 @@ def _check_lost(installation: Installation, device: Device, voices: QuorumStatus
 
 
 def staged_ring(store: RingStore) -> Draft:
-    """What was staged; a ring that is in use gets its missing copies along with it.
+    """Return the staged draft, adding any missing copies if the ring is in use.
 
-    On nodes that do not keep the ring nothing is staged.
+    Only the primary node has staged changes.
     """
     current = store.current()
     if current is not None and not store.has_draft():
@@ -232,7 +260,7 @@ def staged_ring(store: RingStore) -> Draft:
 
 
 def discard_staged(installation: Installation) -> None:
-    """Want what the ring is, or is on its way to."""
+    """Reset the draft to the current ring, or to the goal of a change in progress."""
     store = RingStore(installation.ring)
     check_keeper(installation)
     with store.locked():
@@ -245,7 +273,10 @@ def discard_staged(installation: Installation) -> None:
 
 
 def plan(installation: Installation, live: ClusterState | None) -> Planned:
-    """What `apply` would move. `live`: what the devices hold, None for a cloud that does not run."""
+    """Return the data movement that `apply` would cause.
+
+    `live` holds the device contents, or is None if the cloud is not running.
+    """
     store = RingStore(installation.ring)
     draft, current = staged_ring(store), store.current()
     changes = build_changes(draft, _stable(current))
@@ -256,39 +287,45 @@ def apply(
     installation: Installation,
     live: ClusterState | None,
     now_us: int,
-    seen: Sequence[str] | None = None,
+    reviewed: Sequence[str] | None = None,
 ) -> Planned:
-    """Set out for what was staged. May be repeated while data moves there.
+    """Apply the staged changes.
 
-    `seen`: the staged changes as they were shown; others are refused. Raises Conflict.
+    The call may be repeated while data is moving.
+
+    Raises:
+        Conflict: `reviewed` is given and differs from the staged changes.
     """
     store = RingStore(installation.ring)
     check_keeper(installation)
     with store.locked():
-        found = plan(installation, live)
-        if seen is not None and list(seen) != found.staged:
+        planned = plan(installation, live)
+        if reviewed is not None and list(reviewed) != planned.staged:
             raise Conflict("OtherChanges", "something else has been staged since: look again")
-        current, under_way = found.current, store.goal()
-        if under_way is not None and under_way.draft == found.draft:
-            return found._replace(moving=True)
-        store.write_draft(found.draft)
-        moves = found.plan.parts or under_way is not None or _leaves_out(current, found.changes)
+        current, under_way = planned.current, store.goal()
+        if under_way is not None and under_way.draft == planned.draft:
+            return planned._replace(moving=True)
+        store.write_draft(planned.draft)
+        moves = planned.plan.parts or under_way is not None or _leaves_out(current, planned.changes)
         if moves and current is not None and _holds_data(installation, current):
-            moved = found.plan.bytes or 0
-            # who turns back means the ring from before all that moves, however often it was applied
+            moved = planned.plan.bytes or 0
+            # A rollback returns to the ring from before the first of the unfinished applies.
             before = current.number if under_way is None else under_way.from_epoch
-            store.write_goal(Goal(found.draft, now_us, before, found.plan.parts, moved))
-            return found._replace(moving=True)
-        for change in found.changes:  # they move nothing that anybody holds
+            store.write_goal(Goal(planned.draft, now_us, before, planned.plan.parts, moved))
+            return planned._replace(moving=True)
+        for change in planned.changes:  # These changes move no stored data.
             if change.joint is not None:
                 store.write(change.joint)
             store.write(change.epoch)
         store.end_goal()
-    return found
+    return planned
 
 
 def _leaves_out(current: Epoch | None, changes: Sequence[Change]) -> bool:
-    """A device leaves the ring. Only the running cloud can tell whether it still holds something."""
+    """Return True if a device leaves the ring.
+
+    Only the running cloud can determine whether that device still holds data.
+    """
     if current is None or not changes:
         return False
     left = {device.id for device in changes[-1].epoch.devices}
@@ -296,8 +333,12 @@ def _leaves_out(current: Epoch | None, changes: Sequence[Change]) -> bool:
 
 
 def build_changes(draft: Draft, current: Epoch | None) -> list[Change]:
-    """The epochs on the way. Raises Refused."""
-    from ring.build import build_all  # numpy, which most commands do not need
+    """Build the epochs that lead from `current` to `draft`.
+
+    Raises:
+        Refused: The ring cannot be built.
+    """
+    from ring.build import build_all  # Imports numpy, which most commands do not need.
 
     return build_all(draft, current)
 
@@ -323,21 +364,25 @@ def _sum(
 
 
 def _stable(current: Epoch | None) -> Epoch | None:
-    """What the builder goes on from: a joint epoch is as good as settled."""
+    """Return the builder's starting epoch, treating a joint epoch as settled."""
     return current.settled() if current is not None and current.joint else current
 
 
 def _holds_data(installation: Installation, current: Epoch) -> bool:
-    """Some device of the ring may hold data: one elsewhere of a cloud that was started, or one with a log."""
-    own = installation.config().node if installation.exists else None
+    """Return True if any device may hold data.
+
+    That is a device with a log, or a remote device of a cloud that has been started.
+    """
+    local_node = installation.config().node if installation.exists else None
     return any(
-        (own is not None and device.node != own) or _log_bytes(installation, device) is not None
+        (local_node is not None and device.node != local_node)
+        or _log_bytes(installation, device) is not None
         for device in current.devices
     )
 
 
 def _log_bytes(installation: Installation, device: Device) -> int | None:
-    """Bytes in the device's log segments; None when it has none on this machine."""
+    """Return the size of the device's log segments, or None if none are local."""
     segments = list((installation.device_path(device.path) / "log").glob("*.seg"))
     return sum(path.stat().st_size for path in segments) if segments else None
 
@@ -345,7 +390,7 @@ def _log_bytes(installation: Installation, device: Device) -> int | None:
 def set_throttle(
     installation: Installation, *, paused: bool | None = None, rate_bytes_s: int | None = None
 ) -> Throttle:
-    """Let data move at another rate, or not at all; None leaves a setting as it is."""
+    """Change the rate limit of data movement, or pause it. None leaves a setting unchanged."""
     store = RingStore(installation.ring)
     check_keeper(installation)
     with store.locked():
@@ -360,7 +405,13 @@ def set_throttle(
 
 
 def turn_back(installation: Installation, now_us: int) -> None:
-    """The wanted devices are those from before the change, and what has moved moves back. May be repeated. Raises Conflict."""
+    """Roll back the ring change in progress and move the data back.
+
+    The call may be repeated.
+
+    Raises:
+        Conflict: No ring change is in progress.
+    """
     store = RingStore(installation.ring)
     check_keeper(installation)
     with store.locked():
@@ -371,6 +422,6 @@ def turn_back(installation: Installation, now_us: int) -> None:
         draft = Draft(before.settings, before.policies, before.devices, store.draft().lost)
         if not current.joint:
             draft = draft.as_wide_as(current)
-            build_changes(draft, current)  # refused now, or never
+            build_changes(draft, current)  # Fail now if the ring cannot be built, not later.
         store.write_draft(draft)
         store.write_goal(Goal(draft, now_us, before.number, goal.planned_parts, 0, back=True))

@@ -1,4 +1,4 @@
-"""Facts about a ring, wanted or in force, as plain data. Pure."""
+"""Descriptions of a staged or active ring as plain data. Pure."""
 
 from __future__ import annotations
 
@@ -13,11 +13,22 @@ Held = dict[int, dict[int, int]]  # width -> device id -> partitions
 
 
 def staged_changes(draft: Draft, current: Epoch | Draft | None) -> list[str]:
-    """One line for each difference between the wanted devices and the current epoch's, or those that it is on its way to."""
+    """Return one line for each difference between `draft` and `current`.
+
+    `current` is the current epoch or the goal of a change in progress.
+    """
     old = {device.id: device for device in current.devices} if current else {}
     new = {device.id: device for device in draft.devices}
-    lines = [f"add device {one.id} ({one.name})" for one in draft.devices if one.id not in old]
-    lines += [f"remove device {one.id} ({one.name})" for one in old.values() if one.id not in new]
+    lines = [
+        f"add device {device.id} ({device.name})"
+        for device in draft.devices
+        if device.id not in old
+    ]
+    lines += [
+        f"remove device {device.id} ({device.name})"
+        for device in old.values()
+        if device.id not in new
+    ]
     for device_id in sorted(old.keys() & new.keys()):
         before, after = dataclasses.asdict(old[device_id]), dataclasses.asdict(new[device_id])
         lines += [
@@ -34,31 +45,36 @@ def staged_changes(draft: Draft, current: Epoch | Draft | None) -> list[str]:
 
 
 def cannot_lose(epoch: Epoch | None) -> list[str]:
-    """Of two machines, those without which the records have no majority; with more, any one may go."""
+    """Return the nodes of a two-node ring that the registers need for a majority.
+
+    With more than two nodes, any single node may fail.
+    """
     nodes = sorted({device.node for device in epoch.devices if device.weight}) if epoch else []
     if epoch is None or len(nodes) != 2:
         return []
-    held = {name: {one.id for one in epoch.devices if one.node == name} for name in nodes}
-    return [name for name in nodes if epoch.without_majority(held[name])]
+    device_ids = {
+        name: {device.id for device in epoch.devices if device.node == name} for name in nodes
+    }
+    return [name for name in nodes if epoch.without_majority(device_ids[name])]
 
 
 def partitions_held(epoch: Epoch | None) -> Held:
-    """Partitions on each device, by width; empty without an epoch."""
+    """Return the partition count of each device by width, or {} without an epoch."""
     if epoch is None:
         return {}
     counts = {width: Counter(table) for width, table in sorted(epoch.tables.items())}
     return {
-        width: {device.id: count[place] for place, device in enumerate(epoch.devices)}
+        width: {device.id: count[index] for index, device in enumerate(epoch.devices)}
         for width, count in counts.items()
     }
 
 
-def describe(source: Draft | Epoch, held: Held) -> dict[str, Any]:
-    """Devices and policies as plain data."""
+def describe(source: Draft | Epoch, counts: Held) -> dict[str, Any]:
+    """Return the devices and policies as plain data."""
     return {
         "devices": [
             dataclasses.asdict(device)
-            | {"partitions": {str(width): count[device.id] for width, count in held.items()}}
+            | {"partitions": {str(width): count[device.id] for width, count in counts.items()}}
             for device in source.devices
         ],
         "policies": [
@@ -68,7 +84,7 @@ def describe(source: Draft | Epoch, held: Held) -> dict[str, Any]:
 
 
 def describe_location(epoch: Epoch, subject: str, key: bytes, location: Location) -> dict[str, Any]:
-    """One key's placement as plain data."""
+    """Return one key's placement as plain data."""
     return {
         "subject": subject,
         "key": key.hex(),

@@ -1,4 +1,7 @@
-"""A running ring as operators see it: zones, nodes and devices, how full they are, which copies are missing and which are on their way. Pure."""
+"""The operator's report on a running ring. Pure.
+
+It covers zones, nodes and devices, their usage, and the copies that are missing or moving.
+"""
 
 from __future__ import annotations
 
@@ -17,43 +20,49 @@ FEW_SHARE = 32
 
 
 class Moving(NamedTuple):
-    """Copies that are on their way now, and those of epochs to come."""
+    """The copies that are moving now, and those that future epochs will move."""
 
     now: Copies = frozenset()
     later: Steps = frozenset()
 
 
 def width_of(epoch: Epoch) -> int:
-    """Copies of each partition in the table that is shown: the default policy's, or the nearest after a change was taken back."""
-    wanted = epoch.default_policy.width
-    return min((one for one in epoch.tables if one >= wanted), default=max(epoch.tables))
+    """Return the width of the partition table to report.
+
+    It is the default policy's width, or the nearest one after a rollback.
+    """
+    default_width = epoch.default_policy.width
+    return min(
+        (width for width in epoch.tables if width >= default_width), default=max(epoch.tables)
+    )
 
 
 def missing(live: ClusterState, moving: Moving) -> Copies:
-    """Copies that are not there, or not whole: partition, and the device that should have it.
+    """Return the missing or incomplete copies as (partition, device ID) pairs.
 
-    One that is on its way lies where it was until it has arrived, unless that device is away.
+    A moving copy counts as present on its source until it arrives, unless the source is
+    unavailable.
     """
     epoch = live.epoch
     width = width_of(epoch)
-    found = {(one.partition, one.device) for one in live.state.lagging}
+    copies = {(lag.partition, lag.device) for lag in live.state.lagging}
     away = {*live.state.silent, *live.failed}
-    for partition, device in moving.now & found:
+    for partition, device in moving.now & copies:
         source = epoch.source(partition, width)
         if source is None or source.device.id not in away:
-            found.discard((partition, device))
+            copies.discard((partition, device))
     for partition in range(epoch.part_count) if away else ():
         homes = epoch.primaries(partition, width)
-        found |= {(partition, one.id) for one in homes if one.id in away}
-    return frozenset(found)
+        copies |= {(partition, primary.id) for primary in homes if primary.id in away}
+    return frozenset(copies)
 
 
 def report(live: ClusterState, moving: Moving) -> dict[str, Any]:
-    """Everything but the places of single partitions."""
+    """Return the ring report without the placement of individual partitions."""
     epoch, lost = live.epoch, missing(live, moving)
     width = width_of(epoch)
-    held = Counter(epoch.tables[width])
-    homes = {device.id: held[place] for place, device in enumerate(epoch.devices)}
+    partition_counts = Counter(epoch.tables[width])
+    homes = {device.id: partition_counts[index] for index, device in enumerate(epoch.devices)}
     arriving = Counter(device for _, device in moving.now)
     arriving.update(target for _, _, target in moving.later)
     leaving = Counter(source for _, source, _ in moving.later)
@@ -64,25 +73,30 @@ def report(live: ClusterState, moving: Moving) -> dict[str, Any]:
         "partitions": epoch.part_count,
         "copies": epoch.default_policy.replicas,
         "policies": [
-            {"name": one.name, "kind": one.kind, "width": one.width, "default": one.is_default}
-            for one in epoch.policies
+            {
+                "name": policy.name,
+                "kind": policy.kind,
+                "width": policy.width,
+                "default": policy.is_default,
+            }
+            for policy in epoch.policies
         ],
         "devices": [
             {
-                "id": one.id,
-                "name": one.name,
-                "region": one.region,
-                "zone": one.zone,
-                "node": one.node,
-                "path": one.path,
-                "weight": one.weight,
-                "partitions": homes[one.id],
-                "missing": sum(device == one.id for _, device in lost),
-                "arriving": arriving[one.id],
-                "leaving": leaving[one.id],
-                **_numbers(one, live, disks),
+                "id": ring_device.id,
+                "name": ring_device.name,
+                "region": ring_device.region,
+                "zone": ring_device.zone,
+                "node": ring_device.node,
+                "path": ring_device.path,
+                "weight": ring_device.weight,
+                "partitions": homes[ring_device.id],
+                "missing": sum(device == ring_device.id for _, device in lost),
+                "arriving": arriving[ring_device.id],
+                "leaving": leaving[ring_device.id],
+                **_numbers(ring_device, live, disks),
             }
-            for one in epoch.devices
+            for ring_device in epoch.devices
         ],
         "missing": len(lacking),
         "out_of_reach": sum((width - count) * 2 <= width for count in lacking.values()),
@@ -92,18 +106,18 @@ def report(live: ClusterState, moving: Moving) -> dict[str, Any]:
 
 
 def space_of(live: ClusterState) -> tuple[int, int]:
-    """Bytes that are taken, and that are free, on all disks that answer."""
+    """Return the used and free bytes of all responding disks."""
     disks = disks_of(live.epoch.devices, live.statuses)
-    used = sum(one.log_bytes for one in live.statuses.values())
+    used = sum(status.log_bytes for status in live.statuses.values())
     return used, sum(free for _, free in set(disks.values()))
 
 
-Disk = tuple[tuple[str, str, int], int]  # what tells it from others, and its free bytes
+Disk = tuple[tuple[str, str, int], int]  # The disk's identity and its free bytes.
 
 
 def disks_of(devices: Iterable[Device], statuses: Mapping[int, DeviceStatus]) -> dict[int, Disk]:
-    """On which disk each device lies: those of one file system share what is free."""
-    found: dict[int, Disk] = {}
+    """Return the disk of each device. Devices on one file system share its free space."""
+    disks: dict[int, Disk] = {}
     free: dict[tuple[str, str, int], int] = {}
     for device in devices:
         status = statuses.get(device.id)
@@ -111,17 +125,20 @@ def disks_of(devices: Iterable[Device], statuses: Mapping[int, DeviceStatus]) ->
             continue
         alone = 0 if status.file_system else 1 + device.id
         key = (device.node, status.file_system, alone)
-        found[device.id] = key, free.setdefault(key, status.free_bytes)
-    return found
+        disks[device.id] = key, free.setdefault(key, status.free_bytes)
+    return disks
 
 
 def _numbers(device: Device, live: ClusterState, disks: Mapping[int, Disk]) -> dict[str, Any]:
-    """How full a device is, and how it is. `disk_bytes`: what all of ours on its disk use, and what is free there."""
+    """Return a device's state and usage.
+
+    `disk_bytes` is the usage of all ring devices on its disk plus the disk's free space.
+    """
     status = live.statuses.get(device.id)
     if status is None:
         return {"state": "silent", "used_bytes": 0, "free_bytes": 0, "disk_bytes": 0}
-    beside = [one for one, disk in disks.items() if disk == disks[device.id]]
-    used = sum(live.statuses[one].log_bytes for one in beside)
+    beside = [device_id for device_id, disk in disks.items() if disk == disks[device.id]]
+    used = sum(live.statuses[device_id].log_bytes for device_id in beside)
     states = (
         ("silent", device.id in live.state.silent),
         ("failed", not status.writable),
@@ -138,10 +155,11 @@ def _numbers(device: Device, live: ClusterState, disks: Mapping[int, Disk]) -> d
 
 
 def places(live: ClusterState, moving: Moving, slices: int) -> dict[str, Any]:
-    """Where copies lie, in at most so many slices of the ring: each stands for `each` partitions that follow one another.
+    """Return the placement of copies in at most `slices` slices of the ring.
 
-    `copies` has a row for the first copy of every slice, one for the second and so on, ordered by place: where there are as many
-    zones (or nodes, or devices) as copies, each row is one of them. A slice's home is that of its first partition.
+    Each slice covers `each` consecutive partitions and shows the primary devices of the first.
+    `copies` has one row per replica, ordered by location. If there are as many zones (or nodes, or
+    devices) as replicas, each row corresponds to one of them.
     """
     epoch = live.epoch
     each = max(1, epoch.part_count // max(1, min(slices, SLICES_MAX)))
@@ -168,14 +186,19 @@ def _place(device: Device) -> tuple[int, int, str, int]:
 
 
 def _marked(epoch: Epoch, copies: Collection[tuple[int, int]], width: int, each: int) -> list[Any]:
-    """Copies as [row, slice], each where its device stands among those of its own partition.
+    """Return copies as [row, slice], where row is the device's rank in its partition.
 
-    While they are few a slice is marked for any of its partitions, so that none is overlooked; else for its first, so that the share is right.
+    If there are few copies, any partition marks its slice, so that none is overlooked. Otherwise
+    only the first partition does, so that the proportion is accurate.
     """
     few = len(copies) * FEW_SHARE <= epoch.part_count
-    found = set()
+    cells = set()
     for partition, device in copies:
         if few or partition % each == 0:
             homes = sorted(epoch.primaries(partition, width), key=_place)
-            found |= {(row, partition // each) for row, one in enumerate(homes) if one.id == device}
-    return sorted(found)
+            cells |= {
+                (row, partition // each)
+                for row, primary in enumerate(homes)
+                if primary.id == device
+            }
+    return sorted(cells)

@@ -1,4 +1,7 @@
-"""The policy rules of the operators' API: the cloud's administrators, unless `DATA/policy/operate.yaml` says otherwise."""
+"""Policy rules of the operator API.
+
+They admit only cloud administrators, unless `DATA/policy/operate.yaml` overrides them.
+"""
 
 from __future__ import annotations
 

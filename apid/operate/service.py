@@ -1,4 +1,4 @@
-"""What the operators' API works with: this machine's files, the cluster's devices, and the other APIs of the process."""
+"""State of the operator API: local files, cluster devices and the other APIs."""
 
 from __future__ import annotations
 
@@ -39,15 +39,18 @@ log = logging.getLogger("ringstack.operate")
 RING_FRESH_S = 1.5
 SPACE_FRESH_S = 60.0
 NOTED_EVERY_S = 3600.0
-LOOK_EVERY_S = 60.0  # whether it is time to note it
+LOOK_EVERY_S = 60.0  # Interval between checks for whether a usage sample is due.
 FINDINGS_FRESH_S = 10.0
-SETTLE_S = 0.3  # what is only being written has arrived everywhere by then
+SETTLE_S = 0.3  # Time for in-flight writes to reach all replicas.
 
 T = TypeVar("T")
 
 
 class RingSnapshot(NamedTuple):
-    """The ring at one moment. `stand` is None while nothing moves; `staged` is what is wanted beyond `goal`."""
+    """A point-in-time view of the ring.
+
+    `stand` is None if no data is moving. `staged` lists the staged changes beyond `goal`.
+    """
 
     live: ClusterState
     moving: Moving
@@ -58,7 +61,7 @@ class RingSnapshot(NamedTuple):
 
 
 class Health(NamedTuple):
-    """The findings of one moment, and the processes of this machine."""
+    """Health findings and the local processes at one point in time."""
 
     findings: list[health_checks.Finding]
     processes: list[dict[str, Any]]
@@ -66,7 +69,10 @@ class Health(NamedTuple):
 
 
 class Service:
-    """`apps`: the other services, asked with the caller's rights or our own."""
+    """Shared state and caches of the operator API.
+
+    `apps` calls the other services, with the caller's or the service's permissions.
+    """
 
     def __init__(
         self,
@@ -90,21 +96,24 @@ class Service:
         self.slow = TtlCache(self._read_logs, FINDINGS_FRESH_S)
 
     async def run(self, work: Callable[[], T]) -> T:
-        """Do what blocks. Raises Fault with the status that stands for a refusal."""
+        """Run blocking work in a thread, converting rejections to a Fault."""
         with as_faults():
             return await self.env.offload(work)
 
     async def change_ring(self, work: Callable[[], T]) -> T:
-        """The same; who asks for the ring next sees what came of it."""
+        """Run a blocking ring change and invalidate the cached ring snapshot."""
         try:
             return await self.run(work)
         finally:
             self.ring.forget()
 
     async def note_space(self) -> None:
-        """Once an hour, for ever; not while a disk is away, which would seem to be empty."""
-        known = await self.env.offload(lambda: history(self.installation))
-        noted_us = known[-1].wall_us if known else 0
+        """Record disk usage once an hour, until cancelled.
+
+        No sample is taken while a disk is unavailable, because it would appear empty.
+        """
+        points = await self.env.offload(lambda: history(self.installation))
+        noted_us = points[-1].wall_us if points else 0
         while True:
             await asyncio.sleep(LOOK_EVERY_S)
             if 0 <= self.env.wall_us() - noted_us < NOTED_EVERY_S * 1e6:
@@ -138,31 +147,34 @@ class Service:
 
     async def _find(self) -> Health:
         rows = await self.env.offload(lambda: processes(self.installation))
-        found = await health_checks.of_cloud(self.env, self.installation, rows, self._agents)
-        return Health(found, rows, self.env.wall_us())
+        findings = await health_checks.of_cloud(self.env, self.installation, rows, self._agents)
+        return Health(findings, rows, self.env.wall_us())
 
     async def _agents(self) -> list[dict[str, Any]]:
-        """What the hosts of networks have reported."""
+        """Return the agents that the network service lists."""
         context = RequestContext(self.policy, SERVICE)
         status, body = await self.apps.ask(context, "GET", "/network/v2.0/agents")
         if status != 200:
             raise Unavailable("Networks", f"the network service answers {status}")
-        found: list[dict[str, Any]] = body["agents"]
-        return found
+        agents: list[dict[str, Any]] = body["agents"]
+        return agents
 
 
 def lasting(before: ClusterState, after: ClusterState) -> ClusterState:
-    """The later look without what lags for a moment only, because it is being written. Pure."""
-    known = {(one.policy, one.partition, one.device) for one in before.state.lagging}
+    """Return `after` with only the lagging copies that also lagged in `before`.
+
+    This excludes writes that were merely in flight. Pure.
+    """
+    earlier = {(lag.policy, lag.partition, lag.device) for lag in before.state.lagging}
     still = tuple(
-        one for one in after.state.lagging if (one.policy, one.partition, one.device) in known
+        lag for lag in after.state.lagging if (lag.policy, lag.partition, lag.device) in earlier
     )
     return after._replace(state=after.state._replace(lagging=still))
 
 
 @contextlib.contextmanager
 def as_faults() -> Iterator[None]:
-    """What is not there is 404, and what the state of things forbids 409."""
+    """Convert NotFound to a 404 Fault and Conflict to a 409 Fault."""
     try:
         yield
     except NotFound as error:

@@ -17,7 +17,8 @@ def shared_disk_warning(installation: Installation) -> str | None:
         return None
     file_systems: dict[str, int] = {}
     for device in local_devices(installation):
-        with contextlib.suppress(OSError):  # A missing device has a finding of its own.
+        # A missing device is reported by a separate finding.
+        with contextlib.suppress(OSError):
             file_systems[device.name] = installation.device_path(device.path).stat().st_dev
     node_count = len({device.node for device in epoch.devices})
     widest_policy = max(epoch.tables)

@@ -1,4 +1,4 @@
-"""The slowest requests of late, and where the time of one went, from the access logs of this machine."""
+"""The slowest recent requests and their traces, from the local access logs."""
 
 from __future__ import annotations
 
@@ -14,9 +14,9 @@ from core.rpc import service_wire as services
 from meterd import wire as meters
 from objectd import wire as objects
 
-TAIL_BYTES = 1 << 20  # of each log: some 8,000 requests
+TAIL_BYTES = 1 << 20  # Read from the end of each log; about 8,000 requests.
 COUNT_MAX = 100
-WORDS = {  # for what requests ask by frames; others are told by their number
+WORDS = {  # Labels for frame types; other types are shown by number.
     str(number): word
     for number, word in {
         objects.PREPARE: "prepare a name",
@@ -46,18 +46,19 @@ WORDS = {  # for what requests ask by frames; others are told by their number
     }.items()
 }
 
-Line = tuple[str, str, str, str, int, int, str]  # as `core.observability.log.AccessLog` writes them
+# The format that `core.observability.log.AccessLog` writes.
+Line = tuple[str, str, str, str, int, int, str]
 
 
 class Trace(msgspec.Struct):
-    """As `core.observability.log.AccessLog.add_trace` writes it."""
+    """A record written by `core.observability.log.AccessLog.add_trace`."""
 
     trace: str
     calls: list[tuple[str, str, int, int, int]]
 
 
 class Reasons(msgspec.Struct):
-    """As `core.observability.log.AccessLog.add_notes` writes them."""
+    """A record written by `core.observability.log.AccessLog.add_notes`."""
 
     why: str
     said: list[str]
@@ -69,35 +70,39 @@ _decode_reasons = msgspec.json.Decoder(Reasons).decode
 
 
 def slowest(logs: Path, count: int = COUNT_MAX) -> list[dict[str, Any]]:
-    """`count` requests that took longest, the slowest first. `daemon` is who answered."""
-    lines = ((path.stem, one) for path in sorted(logs.glob("*.log")) for one in lines_of(path))
-    chosen = heapq.nlargest(count, lines, key=lambda one: one[1][5])
+    """Return the `count` slowest requests, slowest first.
+
+    The `daemon` field names the process that served each.
+    """
+    lines = ((path.stem, line) for path in sorted(logs.glob("*.log")) for line in lines_of(path))
+    chosen = heapq.nlargest(count, lines, key=lambda entry: entry[1][5])
     return [_shown(daemon, line) for daemon, line in chosen]
 
 
 def traced(logs: Path, request_id: str) -> dict[str, Any] | None:
-    """One request with its `calls` in the order in which they began, if it was slow, and why it was answered as it was (`said`).
+    """Return one request from the logs, or None if no log still contains it.
 
-    None when no log knows it any more.
+    If the request was slow, `calls` lists its calls in start order. `reasons` lists the logged
+    reasons for the response.
     """
-    wanted = msgspec.json.encode(request_id)
-    found: dict[str, Any] | None = None
+    encoded_id = msgspec.json.encode(request_id)
+    entry: dict[str, Any] | None = None
     calls: list[dict[str, Any]] = []
-    said: list[str] = []
+    reasons: list[str] = []
     for path in sorted(logs.glob("*.log")):
         for line in _end_of(path):
-            if wanted not in line:
+            if encoded_id not in line:
                 continue
             try:
                 if line.startswith(b'{"trace":'):
-                    calls = [_call(*one) for one in _decode_trace(line).calls]
+                    calls = [_call(*call_fields) for call_fields in _decode_trace(line).calls]
                 elif line.startswith(b'{"why":'):
-                    said += _decode_reasons(line).said
+                    reasons += _decode_reasons(line).said
                 elif line.startswith(b'["'):
-                    found = _shown(path.stem, _decode(line))
+                    entry = _shown(path.stem, _decode(line))
             except msgspec.MsgspecError:
                 continue
-    return found and {**found, "calls": calls, "said": said}
+    return entry and {**entry, "calls": calls, "said": reasons}
 
 
 def _shown(daemon: str, line: Line) -> dict[str, Any]:
@@ -114,10 +119,10 @@ def _shown(daemon: str, line: Line) -> dict[str, Any]:
     }
 
 
-def _call(what: str, where: str, device: int, after_us: int, took_us: int) -> dict[str, Any]:
-    """`took_us` is null for what was not answered before the request was."""
+def _call(operation: str, where: str, device: int, after_us: int, took_us: int) -> dict[str, Any]:
+    """Render a call. `took_us` is None if the call was still pending when the request ended."""
     return {
-        "what": WORDS.get(what, what),
+        "what": WORDS.get(operation, operation),
         "where": where,
         "device": device if device >= 0 else None,
         "after_us": after_us,
@@ -126,7 +131,7 @@ def _call(what: str, where: str, device: int, after_us: int, took_us: int) -> di
 
 
 def lines_of(path: Path) -> Iterator[Line]:
-    """Requests in the end of one log; lines of other kinds are left out, and one that is cut."""
+    """Yield the requests in the tail of a log, skipping other or truncated lines."""
     for line in _end_of(path):
         if line.startswith(b'["'):
             try:

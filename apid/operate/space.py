@@ -1,16 +1,16 @@
-"""How fast space is taken, and when none will be left at that pace. Pure."""
+"""Disk usage growth rate and the estimated time until the disks are full. Pure."""
 
 from __future__ import annotations
 
 from collections.abc import Sequence
 from typing import Any, NamedTuple
 
-PACE_S = 30 * 86_400.0  # of which the pace is that of now
-KNOWN_S = 86_400.0  # the shortest time to tell a pace from
+PACE_S = 30 * 86_400.0  # The window over which the growth rate is computed.
+KNOWN_S = 86_400.0  # The minimum history needed to compute a rate.
 
 
 class Point(NamedTuple):
-    """What was taken and free at one moment."""
+    """A sample of used and free space."""
 
     wall_us: int
     used_bytes: int
@@ -18,31 +18,40 @@ class Point(NamedTuple):
 
 
 def pace(points: Sequence[Point]) -> float | None:
-    """Bytes a second by which more was taken of late, by least squares; None while too little is known. Pure."""
+    """Return the recent growth in bytes per second, by least squares.
+
+    Return None if the history is too short. Pure.
+    """
     if not points:
         return None
     last_us = points[-1].wall_us
-    near = [one for one in points if last_us - one.wall_us <= PACE_S * 1e6]
+    near = [point for point in points if last_us - point.wall_us <= PACE_S * 1e6]
     if last_us - near[0].wall_us < KNOWN_S * 1e6:
         return None
-    times = [(one.wall_us - last_us) / 1e6 for one in near]
-    middle_s, mean = sum(times) / len(near), sum(one.used_bytes for one in near) / len(near)
+    times = [(point.wall_us - last_us) / 1e6 for point in near]
+    middle_s, mean = sum(times) / len(near), sum(point.used_bytes for point in near) / len(near)
     spread = sum((time_s - middle_s) ** 2 for time_s in times)
     pairs = zip(times, near, strict=True)
-    return sum((time_s - middle_s) * (one.used_bytes - mean) for time_s, one in pairs) / spread
+    return sum((time_s - middle_s) * (point.used_bytes - mean) for time_s, point in pairs) / spread
 
 
 def full_in_s(points: Sequence[Point]) -> float | None:
-    """Seconds until nothing is free at the pace of the last month; None when it does not grow, or nobody knows. Pure."""
+    """Return the seconds until the disks are full at last month's growth rate.
+
+    Return None if usage is not growing or the rate is unknown. Pure.
+    """
     rate = pace(points)
     return points[-1].free_bytes / rate if rate is not None and rate > 0 else None
 
 
 def described(points: Sequence[Point], most: int = 60) -> dict[str, Any]:
-    """For the API: at most so many points, evenly chosen, the newest among them. Pure."""
+    """Render the usage history and forecast for the API.
+
+    The history has at most `most` evenly spaced points, including the newest. Pure.
+    """
     step = max(1, -(-len(points) // most))
     left = full_in_s(points)
     return {
-        "history": [list(one) for one in points[::-1][::step][::-1]],
+        "history": [list(point) for point in points[::-1][::step][::-1]],
         "full_in_s": None if left is None else round(left),
     }

@@ -1,6 +1,7 @@
-"""The space that was taken and free, as the API process notes it once an hour.
+"""The log of disk usage that the API process appends to once an hour.
 
-`DATA/space.log` has a line of JSON for each time: µs since 1970, bytes taken, bytes free on all disks of the ring.
+`DATA/space.log` has one JSON line per sample: microseconds since 1970, used bytes and free bytes
+over all disks of the ring.
 """
 
 from __future__ import annotations
@@ -17,17 +18,17 @@ KEPT = 24 * 92
 
 
 def history(installation: Installation) -> list[Point]:
-    """All that is known, the oldest first; what cannot be read is left out."""
-    found = []
+    """Return the recorded samples, oldest first, skipping unreadable lines."""
+    points = []
     with contextlib.suppress(OSError):
         for line in (installation.data / FILE).read_bytes().splitlines()[-KEPT:]:
             with contextlib.suppress(msgspec.MsgspecError, TypeError):
-                found.append(Point(*msgspec.json.decode(line, type=tuple[int, int, int])))
-    return found
+                points.append(Point(*msgspec.json.decode(line, type=tuple[int, int, int])))
+    return points
 
 
 def note(installation: Installation, point: Point) -> None:
-    """Add a line; when there are twice as many as are kept, the older half goes."""
+    """Append a sample, and trim the log to `KEPT` lines once it exceeds twice that."""
     path = installation.data / FILE
     with path.open("ab") as file:
         file.write(msgspec.json.encode(point) + b"\n")

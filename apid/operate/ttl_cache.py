@@ -1,4 +1,4 @@
-"""What takes a moment to find out and many want to know: looked up once for all who ask within a few seconds."""
+"""A short-lived cache that shares one slow lookup among many callers."""
 
 from __future__ import annotations
 
@@ -13,46 +13,48 @@ T = TypeVar("T")
 
 
 class TtlCache(Generic[T]):
-    """The last answer of `look`, asked again when it is older than `fresh_s`. What it raises is raised for who has asked.
+    """A cached result of `fetch`, refreshed when it is older than `fresh_s`.
 
-    A look that takes long, because something hangs, holds nobody up who can be given the last answer: it is there for the next.
+    Exceptions from a refresh propagate to the waiting callers. If a refresh is slow, callers get
+    the previous value where possible, and the refresh continues for later callers.
     """
 
-    def __init__(self, look: Callable[[], Awaitable[T]], fresh_s: float) -> None:
-        self._look = look
+    def __init__(self, fetch: Callable[[], Awaitable[T]], fresh_s: float) -> None:
+        self._look = fetch
         self._fresh_s = fresh_s
-        self._found: tuple[float, T] | None = None  # and when the look began
+        # The start time of the fetch, and its result.
+        self._found: tuple[float, T] | None = None
         self._looking: asyncio.Task[T] | None = None
         self._tasks: set[asyncio.Task[T]] = set()
 
     async def get(self) -> T:
-        """The answer: new, or at most `STALE_S` old."""
-        found, now_s = self._found, asyncio.get_running_loop().time()
-        if found is not None and found[0] >= now_s - self._fresh_s:
-            return found[1]
+        """Return a fresh value, or one that is at most `STALE_S` seconds old."""
+        cached, now_s = self._found, asyncio.get_running_loop().time()
+        if cached is not None and cached[0] >= now_s - self._fresh_s:
+            return cached[1]
         if self._looking is None or self._looking.done():
             self._looking = asyncio.create_task(self._look_now())
             self._tasks.add(self._looking)
             self._looking.add_done_callback(self._ended)
         looking = self._looking
-        if found is not None and found[0] >= now_s - STALE_S:
+        if cached is not None and cached[0] >= now_s - STALE_S:
             await asyncio.wait({looking}, timeout=PATIENCE_S)
             if not looking.done():
-                return found[1]
+                return cached[1]
         return await asyncio.shield(looking)
 
     def forget(self) -> None:
-        """Something was changed: who asks from now on gets a look that begins after it."""
+        """Invalidate the cache, so that later callers get a fetch started after this call."""
         self._found = self._looking = None
 
     async def _look_now(self) -> T:
         began_s = asyncio.get_running_loop().time()
-        found = await self._look()
+        value = await self._look()
         if self._looking is asyncio.current_task():
-            self._found = began_s, found
-        return found
+            self._found = began_s, value
+        return value
 
     def _ended(self, task: asyncio.Task[T]) -> None:
         self._tasks.discard(task)
         if not task.cancelled():
-            task.exception()  # whoever waited was told
+            task.exception()  # Mark the exception as retrieved; any waiters have received it.

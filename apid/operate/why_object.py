@@ -1,4 +1,8 @@
-"""Why an object is where it is: its partition, who holds its register and the pieces of its body, and what happens next."""
+"""Explanation of an object's placement.
+
+It covers the partition, the devices that hold the register and the blob pieces, and the next
+expected step.
+"""
 
 from __future__ import annotations
 
@@ -20,14 +24,14 @@ BLOBS_SHOWN_MAX = 20
 
 
 class Copy(NamedTuple):
-    """What one device holds: "good", "older", "absent", "bad", or "silent"."""
+    """The state of one device's copy: "good", "older", "absent", "bad" or "silent"."""
 
     device: Device
     role: str
     state: str
 
     def to_json(self) -> dict[str, Any]:
-        """As plain data."""
+        """Return the copy as plain data."""
         device = self.device
         return {
             "device": device.id,
@@ -40,28 +44,36 @@ class Copy(NamedTuple):
 
 
 async def explain(cluster: Cluster, where: ObjectName, *, paused: bool) -> dict[str, Any]:
-    """As plain data. `paused`: nothing moves now. Raises NotFound without such a container."""
+    """Return an object's placement as plain data.
+
+    `paused` is whether data movement is paused.
+
+    Raises:
+        NotFound: The container does not exist.
+    """
     store = ClusterStore(cluster)
     record = await store.get_container(where.account, where.container)
     range_id = names.container_range(record.incarnation, where.space)
-    placement = cluster.placement  # the ring may change meanwhile
+    placement = cluster.placement  # The ring may change during the queries.
     epoch = placement.epoch
     partition = epoch.partition(range_id)
     version, size = b"", 0
-    named: dict[Extent, None] = {}
+    extents: dict[Extent, None] = {}
     try:
-        found = await store.get_object(where)
-        version, size = found.version, found.record.size
-        named = dict.fromkeys(found.record.blobs())
+        stored = await store.get_object(where)
+        version, size = stored.version, stored.record.size
+        extents = dict.fromkeys(stored.record.blobs())
     except NotFound:
         pass
     copies = await _register_copies(placement, range_id, where.name.encode(), version)
-    blobs = [await _blob(placement, one, paused=paused) for one in list(named)[:BLOBS_SHOWN_MAX]]
+    blobs = [
+        await _blob(placement, extent, paused=paused) for extent in list(extents)[:BLOBS_SHOWN_MAX]
+    ]
     return {
         "object": f"{where.container}/{where.name}",
         "exists": bool(version),
         "size": size,
-        "policy": placement.policies[next(iter(named), record).policy].name,
+        "policy": placement.policies[next(iter(extents), record).policy].name,
         "epoch": epoch.number,
         "joint": len(epoch.index_sets(partition)) > 1,
         "register": {
@@ -71,9 +83,9 @@ async def explain(cluster: Cluster, where: ObjectName, *, paused: bool) -> dict[
             "copies": [copy.to_json() for copy in copies],
             "next": _next_of_register(copies),
         },
-        "inline": bool(version) and not named,
+        "inline": bool(version) and not extents,
         "blobs": blobs,
-        "blobs_left_out": max(0, len(named) - BLOBS_SHOWN_MAX),
+        "blobs_left_out": max(0, len(extents) - BLOBS_SHOWN_MAX),
     }
 
 
@@ -104,10 +116,10 @@ def _state(status: int, head: bytes, version: bytes) -> str:
         return "bad"
     if status != wire.OK:
         return "silent"
-    held = wire.decode_held(head)
-    if held.ballot == version or not (version or held.flags & wire.LIVE):
+    register = wire.decode_held(head)
+    if register.ballot == version or not (version or register.flags & wire.LIVE):
         return "good"
-    return "older" if any(held.ballot) else "absent"
+    return "older" if any(register.ballot) else "absent"
 
 
 def _next_of_register(copies: list[Copy]) -> str:
@@ -121,7 +133,7 @@ def _next_of_register(copies: list[Copy]) -> str:
 
 
 async def _blob(placement: Placement, extent: Extent, *, paused: bool) -> dict[str, Any]:
-    """Who holds which piece of one blob."""
+    """Return the devices that hold each piece of a blob, and their states."""
     policy = placement.policies[extent.policy]
     epoch = placement.epoch
     partition = epoch.partition(extent.blob)
@@ -156,10 +168,10 @@ async def _blob(placement: Placement, extent: Extent, *, paused: bool) -> dict[s
 async def _piece(target: Target, blob: bytes, piece: int) -> str:
     head = wire.encode(wire.HaveCall([(blob, piece)]))
     try:
-        (held,) = wire.decode_have(await ask(target.link, wire.HAVE, target.device, head))
+        (is_present,) = wire.decode_have(await ask(target.link, wire.HAVE, target.device, head))
     except RingstackError:
         return "silent"
-    return "good" if held else "absent"
+    return "good" if is_present else "absent"
 
 
 def _next_of_blob(missing: list[Copy], *, moving: bool, paused: bool) -> str:

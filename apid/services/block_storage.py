@@ -1,4 +1,4 @@
-"""Block storage in the API process: its service over the volumes of the cloud, its neighbours, its door, its worker."""
+"""Construction of the block storage service, its API and its worker."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ TYPE = "block-storage"
 
 @dataclass(frozen=True)
 class Blocks:
-    """The API, and what works beside it."""
+    """The block storage APIs, service and worker."""
 
     app: App
     api: VolumeAPI
@@ -40,7 +40,10 @@ async def open_blocks(
     images: ImageAPI,
     callbacks: Callbacks,
 ) -> Blocks:
-    """Bring the tables up to date and put the service together; `worker.run_for_ever` is the caller's to run."""
+    """Migrate the tables and build the block storage service.
+
+    The caller must run `worker.run_for_ever`.
+    """
     env, api = authority.env, api_url(config)
     service = Service(
         env,

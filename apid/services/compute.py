@@ -1,4 +1,4 @@
-"""Servers in the API process: the compute service over those below it, its door, its worker."""
+"""Construction of the compute service, its APIs and its worker."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ PLACEMENT_TYPE = "placement"
 
 
 class ComputeDependencies(NamedTuple):
-    """What servers stand on, in the same process and its transactions."""
+    """The in-process services that compute calls within its transactions."""
 
     networks: PortAPI
     volumes: VolumeAPI
@@ -39,7 +39,7 @@ class ComputeDependencies(NamedTuple):
 
 @dataclass(frozen=True)
 class Servers:
-    """The API, and what works beside it."""
+    """The compute and placement APIs, the service and its worker."""
 
     app: App
     placement: App
@@ -54,7 +54,10 @@ async def open_servers(
     config: Config,
     below: ComputeDependencies,
 ) -> Servers:
-    """Bring the tables up to date and put the service together; `worker.run_for_ever` is the caller's to run."""
+    """Migrate the tables and build the compute service.
+
+    The caller must run `worker.run_for_ever`.
+    """
     env, api = authority.env, api_url(config)
     service = Service(
         env,

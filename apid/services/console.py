@@ -1,4 +1,4 @@
-"""The console in the API process: its pages ask the APIs beside them, and the object store of this machine."""
+"""Construction of the web console, which calls the APIs and local object store."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from dashboard.request_context import Apis, ConsoleContext
 
 
 def open_console(env: Env, config: Config, apis: Apis) -> Console:
-    """The console over `apis`, which answers requests to any of them."""
+    """Build the web console. `apis` handles its requests to any of the APIs."""
     objects = Client(near_url(config, config.object_port))
-    place = config.public_object_url, config.object_port, config.region
-    return Console(ConsoleContext(env, apis, objects, *place, LoginLinks(env)))
+    location = config.public_object_url, config.object_port, config.region
+    return Console(ConsoleContext(env, apis, objects, *location, LoginLinks(env)))

@@ -1,4 +1,4 @@
-"""Identity in the API process: who is who, made ready for everybody else."""
+"""Construction and bootstrap of the identity service that the other services use."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ from stackd.app import QUERY_PREFIX as CLOUDFORMATION_PREFIX
 
 
 def plan_of(config: Config, secrets: Secrets) -> Plan:
-    """What a new cloud begins with."""
+    """Return the bootstrap plan for a new cloud."""
     project_name, _, admin_name = secrets.user.partition(":")
     api = api_url(config)
     return Plan(
@@ -54,7 +54,7 @@ def plan_of(config: Config, secrets: Secrets) -> Plan:
 
 
 def is_alone(installation: Installation, config: Config) -> bool:
-    """No other node belongs to this cloud."""
+    """Return True if this is the cloud's only node."""
     if config.cluster_listen is None:
         return True
     return len(Trust(installation.identity).roster().members) == 1
@@ -63,7 +63,7 @@ def is_alone(installation: Installation, config: Config) -> bool:
 async def open_identity(
     env: Env, database: Database, installation: Installation, config: Config, secrets: Secrets
 ) -> Service:
-    """Bring the tables up to date and make what a new cloud begins with."""
+    """Migrate the tables, bootstrap a new cloud and return the identity service."""
     keys.create(installation.keys, env)
     keyring = Keyring(installation.keys)
     keyring.load()
@@ -79,6 +79,6 @@ async def open_identity(
     await add_new_services(authority, plan)
     if is_alone(
         installation, config
-    ):  # several nodes may serve one catalog, each at its own address
+    ):  # Several nodes may serve one catalog, each at a different address.
         await follow_address(authority, plan, config.former)
     return authority

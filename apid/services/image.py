@@ -1,4 +1,4 @@
-"""The image service in the API process: its library over the volumes of the cloud, its door, its worker."""
+"""Construction of the image service, its API and its worker."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ async def open_images(
     config: Config,
     callbacks: Callbacks,
 ) -> Service:
-    """Bring the tables up to date and put the service together; `worker.run_for_ever` is the caller's to run."""
+    """Migrate the tables and build the image service. The caller must run `worker.run_for_ever`."""
     address = api_url(config)
     library = await open_library(
         authority.env,

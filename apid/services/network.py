@@ -1,4 +1,4 @@
-"""Networking in the API process: its service and its door."""
+"""Construction of the network service and its API."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ TYPE = "network"
 
 @dataclass(frozen=True)
 class Networks:
-    """The API for clients, and the one for services above."""
+    """The public network API and the internal port API for other services."""
 
     app: App
     api: PortAPI
@@ -29,7 +29,7 @@ class Networks:
 async def open_networks(
     authority: Authority, installation: Installation, config: Config, callbacks: Callbacks
 ) -> Networks:
-    """Bring the tables up to date and put the service together."""
+    """Migrate the tables and build the network service."""
     service = Service(
         authority.env,
         authority.database,

@@ -1,4 +1,4 @@
-"""The operators' API in the API process: over the cluster that its services keep their data in, and beside them."""
+"""Construction of the operator API over the storage cluster and the other APIs."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from store.cluster import Cluster
 
 
 class Operators(NamedTuple):
-    """The API, and what runs beside it until it is cancelled."""
+    """The operator API and its background loop, which runs until cancelled."""
 
     app: App
     loop: Callable[[], Awaitable[None]]
@@ -31,7 +31,10 @@ def open_operators(
     cluster: Cluster,
     others: Sequence[App],
 ) -> Operators:
-    """The API. `others` are what it asks about networks and servers."""
+    """Build the operator API.
+
+    It queries the applications in `others` about networks and servers.
+    """
     apps = InProcessClient()
     apps.add(*others)
     policy = Policy(RULES, installation.policy / "operate.yaml")

@@ -1,4 +1,4 @@
-"""Orchestration in the API process: its service over the APIs beside it, its door, its worker."""
+"""Construction of the orchestration service, its APIs and its worker."""
 
 from __future__ import annotations
 
@@ -45,7 +45,7 @@ TYPE, QUERY_TYPE = "orchestration", "cloudformation"
 
 @dataclass(frozen=True)
 class Stacks:
-    """The APIs, and what works beside them."""
+    """The orchestration and CloudFormation APIs, the service and its worker."""
 
     app: App
     query_app: App
@@ -57,24 +57,28 @@ NONE, MEMBER = frozenset[str](), frozenset({"member"})
 
 
 async def roles_of(db: Connection, project_id: str, user_id: str) -> frozenset[str]:
-    """As whom somebody could log in now to change things in a project: a `member`, which administrators from anywhere are too, or its `admin`."""
+    """Return the roles with which a user can currently modify a project.
+
+    The result is empty, `member`, or `member` and `admin`. An administrator of any other scope
+    counts as a member.
+    """
     if await find_user(db, Name(id=user_id)) is None:
         return NONE
-    held = await _roles(db, user_id, "project", project_id)
-    if "admin" in held:
+    role_names = await _roles(db, user_id, "project", project_id)
+    if "admin" in role_names:
         return MEMBER | {"admin"}
-    if "member" in held:
+    if "member" in role_names:
         return MEMBER
     table = grants.TABLE
-    given = sa.select(table.c.target, table.c.target_id).where(grants.is_actor(user_id))
-    for row in await rows.fetch_all(db, given.distinct()):
+    scopes = sa.select(table.c.target, table.c.target_id).where(grants.is_actor(user_id))
+    for row in await rows.fetch_all(db, scopes.distinct()):
         if "admin" in await _roles(db, user_id, row["target"], row["target_id"]):
             return MEMBER
     return NONE
 
 
 async def _roles(db: Connection, user_id: str, target: str, target_id: str) -> set[str]:
-    """Names of somebody's roles there; none in a project that nobody can log in to."""
+    """Return a user's role names on a target; none if the project is disabled."""
     if target == "project":
         home = await rows.by_id(db, projects.TABLE, target_id)
         if home is None or not home["enabled"]:
@@ -88,7 +92,13 @@ async def _roles(db: Connection, user_id: str, target: str, target_id: str) -> s
 async def token_of(
     authority: Authority, tokens: ServiceIdentity, project_id: str, user_id: str
 ) -> str:
-    """With which a stack asks the object store for its owner, by all the names that policies may know them by. Raises Unavailable."""
+    """Return the token that a stack uses to access the object store as its owner.
+
+    The token carries all the names that policies may match.
+
+    Raises:
+        Unavailable: The database is unavailable.
+    """
     identity = on_behalf(project_id, user_id)
     async with authority.database.read() as db:
         user = await rows.by_id(db, users.TABLE, user_id)
@@ -107,7 +117,10 @@ async def token_of(
 async def open_stacks(
     authority: Authority, installation: Installation, config: Config, apps: InProcessClient
 ) -> Stacks:
-    """Bring the tables up to date and put the service together; `worker.run_for_ever` is the caller's to run."""
+    """Migrate the tables and build the orchestration service.
+
+    The caller must run `worker.run_for_ever`.
+    """
     policy = Policy(RULES, installation.policy / "orchestration.yaml")
     tokens = ServiceIdentity(authority.env, authority.keyring)
     near = Client(near_url(config, config.object_port))

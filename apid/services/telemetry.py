@@ -1,4 +1,4 @@
-"""Telemetry in the API process: its service over the meter daemon, its doors, and what works beside them."""
+"""Construction of the telemetry service, its APIs and its background loops."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ SAMPLE_TYPE = "metering"
 
 @dataclass(frozen=True)
 class Meters:
-    """The APIs, and what runs beside them until it is cancelled."""
+    """The telemetry APIs, service and background loops, which run until cancelled."""
 
     apps: Sequence[App]
     service: Service
@@ -48,7 +48,10 @@ async def open_meters(
     config: Config,
     apps: InProcessClient,
 ) -> Meters:
-    """Bring the tables up to date and put the service together; `loops` are the caller's to run."""
+    """Migrate the tables and build the telemetry service.
+
+    The caller must run the returned `loops`.
+    """
     service = Service(
         authority.env,
         authority.database,

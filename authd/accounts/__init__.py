@@ -1,1 +1,4 @@
-"""Projects as accounts of Amazon's IAM: users, groups and roles that have no rights but those of their policies."""
+"""Projects as AWS IAM accounts.
+
+Their users, groups and roles have only the permissions that their policies grant.
+"""

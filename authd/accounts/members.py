@@ -1,7 +1,8 @@
-"""Users, groups and roles of an account.
+"""Storage of the IAM users, groups and roles of an account.
 
-A user is an identity user who has no role anywhere and no password, so that all they can do is sign; whoever deletes or disables that user
-ends their keys. Every change of what somebody may do is announced (`changed`), so it counts as fast as the end of a key.
+An IAM user is an identity user with no role and no password, so it can only sign requests. Deleting
+or disabling that identity user revokes its keys. Every permission change is published by `changed`,
+so it takes effect as fast as a key revocation.
 """
 
 from __future__ import annotations
@@ -25,29 +26,37 @@ TABLE = member
 USER, GROUP, ROLE = "user", "group", "role"
 OF_ACCOUNT_MAX = {USER: 5000, GROUP: 300, ROLE: 1000}
 GROUPS_OF_USER_MAX = 10
-SETTLED_US = 2_000_000  # by then a look-up that began before a change has ended
+SETTLED_US = 2_000_000  # Time for any lookup that began before a change to finish.
 
 
 def absent(kind: str, name: str) -> Refused:
-    """The error for what is not there."""
+    """Return the NoSuchEntity error for a missing entity."""
     return Refused("NoSuchEntity", f"The {kind} with name {name} cannot be found.")
 
 
 def full_name(row: Row) -> str:
-    """As it stands in an ARN, behind its path."""
+    """Return the entity's path and name as they appear in its ARN."""
     return f"{row['path'][1:]}{row['name']}"
 
 
 async def get(db: Connection, project_id: str, kind: str, name: str) -> Row:
-    """A user, group or role by name, in whatever case. Raises NoSuchEntity."""
-    found = await rows.filter_by(db, TABLE, project_id=project_id, kind=kind, lookup=name.lower())
-    if not found:
+    """Return a user, group or role by case-insensitive name.
+
+    Raises:
+        Refused: The entity does not exist (NoSuchEntity).
+    """
+    matches = await rows.filter_by(db, TABLE, project_id=project_id, kind=kind, lookup=name.lower())
+    if not matches:
         raise absent(kind, name)
-    return found[0]
+    return matches[0]
 
 
 async def create(db: Connection, authority: Service, row: Row) -> Row:
-    """Add one; `row` lacks what follows from the rest. Raises EntityAlreadyExists, LimitExceeded."""
+    """Create an entity, filling in the derived fields that `row` lacks.
+
+    Raises:
+        Refused: EntityAlreadyExists or LimitExceeded.
+    """
     kind, name, project_id = row["kind"], row["name"], row["project_id"]
     same = await rows.filter_by(db, TABLE, project_id=project_id, kind=kind, lookup=name.lower())
     if same:
@@ -59,7 +68,7 @@ async def create(db: Connection, authority: Service, row: Row) -> Row:
         text = f"Cannot exceed quota for {kind.capitalize()}sPerAccount: {OF_ACCOUNT_MAX[kind]}"
         raise Refused("LimitExceeded", text)
     now_us = authority.now_us()
-    made: Row = {
+    entity: Row = {
         "id": authority.new_id(),
         "user_id": None,
         "lookup": name.lower(),
@@ -70,10 +79,10 @@ async def create(db: Connection, authority: Service, row: Row) -> Row:
         **row,
     }
     if kind == USER:
-        made["user_id"] = made["id"]
-        await _create_identity(db, made, now_us)
-    await rows.insert(db, TABLE, made)
-    return made
+        entity["user_id"] = entity["id"]
+        await _create_identity(db, entity, now_us)
+    await rows.insert(db, TABLE, entity)
+    return entity
 
 
 def _identity_name(row: Row) -> str:
@@ -83,7 +92,7 @@ def _identity_name(row: Row) -> str:
 async def _create_identity(db: Connection, row: Row, now_us: int) -> None:
     home = await rows.by_id(db, project, row["project_id"])
     assert home is not None, "somebody is scoped to it"
-    found: Row = {
+    user_row: Row = {
         "id": row["id"],
         "domain_id": home["domain_id"] or home["id"],
         "name": _identity_name(row),
@@ -96,11 +105,15 @@ async def _create_identity(db: Connection, row: Row, now_us: int) -> None:
         "failed_count": 0,
         "failed_us": 0,
     }
-    await users.create(db, found)
+    await users.create(db, user_row)
 
 
 async def update(db: Connection, authority: Service, row: Row, changes: Row) -> Row:
-    """Change one. Raises EntityAlreadyExists for a name that is taken."""
+    """Update an entity.
+
+    Raises:
+        Refused: The new name is in use (EntityAlreadyExists).
+    """
     new = {**row, **changes}
     new["lookup"] = new["name"].lower()
     if new["lookup"] != row["lookup"]:
@@ -109,52 +122,68 @@ async def update(db: Connection, authority: Service, row: Row, changes: Row) -> 
             text = f"{row['kind'].capitalize()} with name {new['name']} already exists."
             raise Refused("EntityAlreadyExists", text)
         if row["kind"] == USER:
-            named = {"name": _identity_name(new)}
-            await rows.update(db, users.TABLE, row["id"], named)
+            user_changes = {"name": _identity_name(new)}
+            await rows.update(db, users.TABLE, row["id"], user_changes)
     await rows.update(db, TABLE, row["id"], {**changes, "lookup": new["lookup"]})
     await changed(db, row["project_id"], authority.now_us())
     return new
 
 
 async def delete(db: Connection, authority: Service, row: Row) -> None:
-    """Remove one that has nothing left. Raises DeleteConflict."""
-    own = row["id"]
-    for table, column, what in (
+    """Delete an entity that has no keys, policies or group memberships.
+
+    Raises:
+        Refused: The entity still has any of them (DeleteConflict).
+    """
+    entity_id = row["id"]
+    for table, column, remedy in (
         (credential, credential.c.user_id, "delete access keys"),
         (attachment, attachment.c.member_id, "detach all policies"),
         (inline_policy, inline_policy.c.member_id, "delete policies"),
         (membership, membership.c.user_id, "remove the user from all groups"),
         (membership, membership.c.group_id, "remove users from the group"),
     ):
-        if await rows.count(db, table, column == own):
-            raise Refused("DeleteConflict", f"Cannot delete entity, must {what} first.")
+        if await rows.count(db, table, column == entity_id):
+            raise Refused("DeleteConflict", f"Cannot delete entity, must {remedy} first.")
     if row["kind"] == USER:
-        await users.delete(db, await users.get(db, own), authority.now_us())
-    await rows.delete(db, TABLE, TABLE.c.id == own)
+        await users.delete(db, await users.get(db, entity_id), authority.now_us())
+    await rows.delete(db, TABLE, TABLE.c.id == entity_id)
     await changed(db, row["project_id"], authority.now_us())
 
 
 async def changed(db: Connection, project_id: str, now_us: int) -> None:
-    """Have everybody who knows a key of the account ask again what it may do. There is one such event for an account."""
+    """Invalidate the cached permissions of all keys of an account.
+
+    An account has at most one such revocation event.
+    """
     same = (revocation.c.kind == ACCOUNT, revocation.c.key == project_id)
     await rows.delete(db, revocation, *same)
     await revocations.add(db, ACCOUNT, project_id, now_us + SETTLED_US)
 
 
 async def delete_of_project(db: Connection, project_id: str, now_us: int) -> None:
-    """Remove the users of a project that goes, and what else it has as an account with it."""
-    own = sa.select(TABLE.c.user_id).where(
+    """Delete the IAM users of a project that is being deleted.
+
+    The rest of the account is deleted with the project.
+    """
+    query = sa.select(TABLE.c.user_id).where(
         TABLE.c.project_id == project_id, TABLE.c.user_id.is_not(None)
     )
-    for found in await rows.fetch_all(db, own):
-        await users.delete(db, await users.get(db, found["user_id"]), now_us)
+    for row in await rows.fetch_all(db, query):
+        await users.delete(db, await users.get(db, row["user_id"]), now_us)
 
 
 # -- groups --------------------------------------------------------------------------------------
 
 
 async def join(db: Connection, authority: Service, group: Row, user: Row) -> None:
-    """Add a user to a group, whether they are in it or not. Raises LimitExceeded."""
+    """Add a user to a group.
+
+    The operation is idempotent.
+
+    Raises:
+        Refused: The user is in too many groups (LimitExceeded).
+    """
     if await rows.count(db, membership, *_pair(group, user)):
         return
     if await rows.count(db, membership, membership.c.user_id == user["id"]) >= GROUPS_OF_USER_MAX:
@@ -165,7 +194,11 @@ async def join(db: Connection, authority: Service, group: Row, user: Row) -> Non
 
 
 async def leave(db: Connection, authority: Service, group: Row, user: Row) -> None:
-    """Take a user out of a group. Raises NoSuchEntity."""
+    """Remove a user from a group.
+
+    Raises:
+        Refused: The user is not in the group (NoSuchEntity).
+    """
     if not await rows.delete(db, membership, *_pair(group, user)):
         text = f"The user with name {user['name']} is not in the group {group['name']}."
         raise Refused("NoSuchEntity", text)

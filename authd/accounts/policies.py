@@ -1,6 +1,6 @@
-"""Policies of an account: those with names of their own and versions, those inside a user, group or role, and who has which.
+"""Storage of managed policies, their versions and attachments, and inline policies.
 
-Documents are texts here; whoever gives one has had it checked.
+Documents are plain strings here. The caller must validate them.
 """
 
 from __future__ import annotations
@@ -26,11 +26,11 @@ TABLE, VERSIONS = policy, policy_version
 OF_ACCOUNT_MAX = 1500
 VERSIONS_MAX = 5
 ATTACHED_MAX = 10
-# characters without white space, by Amazon's quotas
+# AWS quotas, in characters excluding white space.
 INLINE_CHARS_MAX = {members.USER: 2048, members.GROUP: 5120, members.ROLE: 10_240}
 _ALL = '"Resource":"*"}]}'
 
-# Amazon's own, as far as they are about buckets
+# The AWS managed policies that concern buckets.
 BUILT_IN = {
     "AdministratorAccess": '{"Version":"2012-10-17","Statement":[{"Effect":"Allow","Action":"*",'
     + _ALL,
@@ -41,23 +41,27 @@ BUILT_IN = {
 }
 
 
-def _absent(what: str) -> Refused:
-    return Refused("NoSuchEntity", f"Policy {what} does not exist or is not attachable.")
+def _absent(name: str) -> Refused:
+    return Refused("NoSuchEntity", f"Policy {name} does not exist or is not attachable.")
 
 
-# -- with names of their own ---------------------------------------------------------------------
+# -- managed policies -----------------------------------------------------------------------------
 
 
 async def get(db: Connection, project_id: str, name: str) -> Row:
-    """A policy of an account. Raises NoSuchEntity."""
-    found = await rows.filter_by(db, TABLE, project_id=project_id, lookup=name.lower())
-    if not found:
+    """Return a managed policy by name, or raise Refused (NoSuchEntity)."""
+    matches = await rows.filter_by(db, TABLE, project_id=project_id, lookup=name.lower())
+    if not matches:
         raise _absent(name)
-    return found[0]
+    return matches[0]
 
 
 async def create(db: Connection, authority: Service, row: Row, document: str) -> Row:
-    """Add one with its first version. Raises EntityAlreadyExists, LimitExceeded."""
+    """Create a managed policy with its first version.
+
+    Raises:
+        Refused: EntityAlreadyExists or LimitExceeded.
+    """
     name, project_id = row["name"], row["project_id"]
     if await rows.filter_by(db, TABLE, project_id=project_id, lookup=name.lower()):
         text = f"A policy called {name} already exists. Duplicate names are not allowed."
@@ -66,7 +70,7 @@ async def create(db: Connection, authority: Service, row: Row, document: str) ->
         text = f"Cannot exceed quota for PoliciesPerAccount: {OF_ACCOUNT_MAX}"
         raise Refused("LimitExceeded", text)
     now_us = authority.now_us()
-    made: Row = {
+    policy_row: Row = {
         "id": authority.new_id(),
         "lookup": name.lower(),
         "default_version": 1,
@@ -75,13 +79,17 @@ async def create(db: Connection, authority: Service, row: Row, document: str) ->
         "updated_us": now_us,
         **row,
     }
-    await rows.insert(db, TABLE, made)
-    await _add_version(db, made["id"], 1, document, now_us)
-    return made
+    await rows.insert(db, TABLE, policy_row)
+    await _add_version(db, policy_row["id"], 1, document, now_us)
+    return policy_row
 
 
 async def delete(db: Connection, row: Row) -> None:
-    """Remove one that nobody has, with its one version. Raises DeleteConflict."""
+    """Delete a managed policy and its only version.
+
+    Raises:
+        Refused: The policy is attached or has several versions (DeleteConflict).
+    """
     if await attached_count(db, row["id"]):
         raise Refused("DeleteConflict", "Cannot delete a policy attached to entities.")
     if len(await versions(db, row)) > 1:
@@ -91,53 +99,63 @@ async def delete(db: Connection, row: Row) -> None:
 
 
 async def versions(db: Connection, row: Row) -> list[Row]:
-    """All versions, newest first."""
-    found = sa.select(VERSIONS).where(VERSIONS.c.policy_id == row["id"])
-    return await rows.fetch_all(db, found.order_by(VERSIONS.c.number.desc()))
+    """Return all versions of a policy, newest first."""
+    query = sa.select(VERSIONS).where(VERSIONS.c.policy_id == row["id"])
+    return await rows.fetch_all(db, query.order_by(VERSIONS.c.number.desc()))
 
 
 async def add_version(
     db: Connection, authority: Service, row: Row, document: str, *, is_default: bool
 ) -> Row:
-    """Add a version. Raises LimitExceeded."""
+    """Add a policy version, or raise Refused (LimitExceeded) if there are too many."""
     if len(await versions(db, row)) >= VERSIONS_MAX:
         text = f"A managed policy can have up to {VERSIONS_MAX} versions. Before you create a new version, you must delete an existing version."
         raise Refused("LimitExceeded", text)
     number, now_us = row["last_version"] + 1, authority.now_us()
     await rows.update(db, TABLE, row["id"], {"last_version": number})
-    made = await _add_version(db, row["id"], number, document, now_us)
+    version = await _add_version(db, row["id"], number, document, now_us)
     if is_default:
         await set_default(db, authority, row, number)
-    return made
+    return version
 
 
 async def _add_version(
     db: Connection, policy_id: str, number: int, document: str, now_us: int
 ) -> Row:
-    made = {"policy_id": policy_id, "number": number, "document": document, "created_us": now_us}
-    await rows.insert(db, VERSIONS, made)
-    return made
+    version = {"policy_id": policy_id, "number": number, "document": document, "created_us": now_us}
+    await rows.insert(db, VERSIONS, version)
+    return version
 
 
 async def set_default(db: Connection, authority: Service, row: Row, number: int) -> None:
-    """Have a version count."""
+    """Set the default version of a policy."""
     changes = {"default_version": number, "updated_us": authority.now_us()}
     await rows.update(db, TABLE, row["id"], changes)
     await members.changed(db, row["project_id"], authority.now_us())
 
 
 async def delete_version(db: Connection, row: Row, number: int) -> None:
-    """Remove a version that does not count. Raises DeleteConflict."""
+    """Delete a policy version.
+
+    Raises:
+        Refused: It is the default version (DeleteConflict).
+    """
     if number == row["default_version"]:
         raise Refused("DeleteConflict", "Cannot delete the default version of a policy.")
     await rows.delete(db, VERSIONS, VERSIONS.c.policy_id == row["id"], VERSIONS.c.number == number)
 
 
-# -- who has them --------------------------------------------------------------------------------
+# -- attachments ----------------------------------------------------------------------------------
 
 
 async def attach(db: Connection, authority: Service, holder: Row, policy_id: str) -> None:
-    """Give a policy, or the built-in one of this name, whether they have it or not. Raises LimitExceeded."""
+    """Attach a managed policy by ID, or a built-in policy by name.
+
+    The operation is idempotent.
+
+    Raises:
+        Refused: The entity has too many policies (LimitExceeded).
+    """
     same = (attachment.c.member_id == holder["id"], attachment.c.policy_id == policy_id)
     if await rows.count(db, attachment, *same):
         return
@@ -149,7 +167,7 @@ async def attach(db: Connection, authority: Service, holder: Row, policy_id: str
 
 
 async def detach(db: Connection, authority: Service, holder: Row, policy_id: str) -> None:
-    """Take it away. Raises NoSuchEntity."""
+    """Detach a policy, or raise Refused (NoSuchEntity) if it is not attached."""
     same = (attachment.c.member_id == holder["id"], attachment.c.policy_id == policy_id)
     if not await rows.delete(db, attachment, *same):
         raise Refused("NoSuchEntity", f"The policy was not attached to {holder['name']}.")
@@ -157,12 +175,12 @@ async def detach(db: Connection, authority: Service, holder: Row, policy_id: str
 
 
 async def attached_count(db: Connection, policy_id: str) -> int:
-    """How many have it."""
+    """Return the number of entities that a policy is attached to."""
     return await rows.count(db, attachment, attachment.c.policy_id == policy_id)
 
 
 async def attachment_counts(db: Connection, project_id: str) -> dict[str, int]:
-    """How many of an account have each policy, by id; those that nobody has are not there."""
+    """Return the account's attachment counts by policy ID, omitting unused policies."""
     counted = (
         sa.select(attachment.c.policy_id, sa.func.count().label("count"))
         .join(member, member.c.id == attachment.c.member_id)
@@ -173,36 +191,45 @@ async def attachment_counts(db: Connection, project_id: str) -> dict[str, int]:
 
 
 async def attached(db: Connection, holder: Row) -> list[Row]:
-    """What somebody was given, by name; of a built-in policy only `id` and `name`."""
+    """Return an entity's attached policies, sorted by name.
+
+    A built-in policy has only `id` and `name`.
+    """
     ids = sa.select(attachment.c.policy_id).where(attachment.c.member_id == holder["id"])
     names = [row["policy_id"] for row in await rows.fetch_all(db, ids)]
-    found = await rows.fetch_all(db, sa.select(TABLE).where(TABLE.c.id.in_(names)))
-    found += [{"id": name, "name": name} for name in names if name in BUILT_IN]
-    return sorted(found, key=lambda row: str(row["name"]))
+    policy_rows = await rows.fetch_all(db, sa.select(TABLE).where(TABLE.c.id.in_(names)))
+    policy_rows += [{"id": name, "name": name} for name in names if name in BUILT_IN]
+    return sorted(policy_rows, key=lambda row: str(row["name"]))
 
 
 async def holders(db: Connection, project_id: str, policy_id: str) -> list[Row]:
-    """Who of an account has a policy."""
+    """Return the account's entities that a policy is attached to."""
     ids = sa.select(attachment.c.member_id).where(attachment.c.policy_id == policy_id)
-    mine = sa.select(member).where(member.c.project_id == project_id, member.c.id.in_(ids))
-    return await rows.fetch_all(db, mine.order_by(member.c.lookup))
+    query = sa.select(member).where(member.c.project_id == project_id, member.c.id.in_(ids))
+    return await rows.fetch_all(db, query.order_by(member.c.lookup))
 
 
-# -- inside of a user, group or role -------------------------------------------------------------
+# -- inline policies ------------------------------------------------------------------------------
 
 
 async def inline(db: Connection, holder: Row) -> list[Row]:
-    """Those that are part of somebody, by name."""
-    found = sa.select(inline_policy).where(inline_policy.c.member_id == holder["id"])
-    return await rows.fetch_all(db, found.order_by(inline_policy.c.name))
+    """Return an entity's inline policies, sorted by name."""
+    query = sa.select(inline_policy).where(inline_policy.c.member_id == holder["id"])
+    return await rows.fetch_all(db, query.order_by(inline_policy.c.name))
 
 
 async def put_inline(
     db: Connection, authority: Service, holder: Row, name: str, document: str
 ) -> None:
-    """Add or replace one. Raises LimitExceeded."""
+    """Add or replace an inline policy.
+
+    Raises:
+        Refused: The entity's inline policies would be too large (LimitExceeded).
+    """
     others = [row for row in await inline(db, holder) if row["name"] != name]
-    size = sum(len("".join(one.split())) for one in [document, *(r["document"] for r in others)])
+    size = sum(
+        len("".join(source.split())) for source in [document, *(r["document"] for r in others)]
+    )
     most = INLINE_CHARS_MAX[holder["kind"]]
     if size > most:
         text = f"Maximum policy size of {most} bytes exceeded for {holder['kind']} {holder['name']}"
@@ -215,7 +242,7 @@ async def put_inline(
 
 
 async def get_inline(db: Connection, holder: Row, name: str) -> Row:
-    """One of them. Raises NoSuchEntity."""
+    """Return an inline policy by name, or raise Refused (NoSuchEntity)."""
     for row in await inline(db, holder):
         if row["name"] == name:
             return row
@@ -224,23 +251,23 @@ async def get_inline(db: Connection, holder: Row, name: str) -> Row:
 
 
 async def delete_inline(db: Connection, authority: Service, holder: Row, name: str) -> None:
-    """Remove one. Raises NoSuchEntity."""
+    """Delete an inline policy, or raise Refused (NoSuchEntity)."""
     await get_inline(db, holder, name)
     same = (inline_policy.c.member_id == holder["id"], inline_policy.c.name == name)
     await rows.delete(db, inline_policy, *same)
     await members.changed(db, holder["project_id"], authority.now_us())
 
 
-# -- all together --------------------------------------------------------------------------------
+# -- effective policies ---------------------------------------------------------------------------
 
 
 async def documents(db: Connection, holder: Row) -> tuple[str, ...]:
-    """All policies that a user or role has, themselves or by a group."""
+    """Return all policy documents of a user or role, including those of its groups."""
     groups = sa.select(membership.c.group_id).where(membership.c.user_id == holder["id"])
-    whose = [holder["id"], *(row["group_id"] for row in await rows.fetch_all(db, groups))]
-    inside = sa.select(inline_policy.c.document).where(inline_policy.c.member_id.in_(whose))
+    member_ids = [holder["id"], *(row["group_id"] for row in await rows.fetch_all(db, groups))]
+    inside = sa.select(inline_policy.c.document).where(inline_policy.c.member_id.in_(member_ids))
     texts = [row["document"] for row in await rows.fetch_all(db, inside)]
-    ids = sa.select(attachment.c.policy_id).where(attachment.c.member_id.in_(whose))
+    ids = sa.select(attachment.c.policy_id).where(attachment.c.member_id.in_(member_ids))
     names = {row["policy_id"] for row in await rows.fetch_all(db, ids)}
     counting = sa.select(VERSIONS.c.document).where(
         VERSIONS.c.policy_id == TABLE.c.id,

@@ -1,4 +1,7 @@
-"""Whom policies may name: projects, people and what IAM has made, as the object store knows them when they ask for something."""
+"""Resolution of policy principals to the IDs that the object store sees.
+
+A principal is a project, an identity user or an IAM entity.
+"""
 
 from __future__ import annotations
 
@@ -15,58 +18,70 @@ from core.sql import rows
 from core.sql.database import Connection
 from core.sql.rows import Row
 
-Ids = dict[tuple[str, str, str], str]  # by where a name means somebody, what they are, and the name
+Ids = dict[tuple[str, str, str], str]  # IDs by (scope of the name, entity type, name).
 
 
-async def ids_of(db: Connection, named: Collection[PrincipalName]) -> dict[str, tuple[str, ...]]:
-    """Ids of those whom a policy names, by its words for them; who is missing is nobody. An account has that of its project.
+async def ids_of(
+    db: Connection, principals: Collection[PrincipalName]
+) -> dict[str, tuple[str, ...]]:
+    """Return the IDs of each principal, keyed by its text in the policy.
 
-    People go by their id, by their name in the project's own domain, or by the one that IAM gave them; one name may mean two of them. All are
-    looked up at once: a policy may have hundreds.
+    Unknown principals are omitted, and an account resolves to its project ID. A user matches by ID,
+    by name in the project's domain, or by IAM name, so one name may match two users. Lookups are
+    batched, because a policy may have hundreds of principals.
     """
-    given = {one.account for one in named}
+    account_refs = {principal.account for principal in principals}
     numbered = {
-        row["number"]: row["id"] for row in await rows.filter_in(db, account, "number", given)
+        row["number"]: row["id"]
+        for row in await rows.filter_in(db, account, "number", account_refs)
     }
-    wanted = {one: numbered.get(one, one) for one in given}
-    homes = {row["id"]: row for row in await rows.filter_in(db, project, "id", wanted.values())}
-    people = await _people(db, named, homes)
-    made = await _members(db, named, homes)
-    found: dict[str, tuple[str, ...]] = {}
-    for one in named:
-        home = homes.get(wanted[one.account])
+    project_ids = {
+        account_ref: numbered.get(account_ref, account_ref) for account_ref in account_refs
+    }
+    homes = {
+        row["id"]: row for row in await rows.filter_in(db, project, "id", project_ids.values())
+    }
+    people = await _people(db, principals, homes)
+    iam_entities = await _members(db, principals, homes)
+    resolved: dict[str, tuple[str, ...]] = {}
+    for principal in principals:
+        home = homes.get(project_ids[principal.account])
         if home is None:
             continue
-        if not one.kind:
-            found[one.text] = (home["id"],)
+        if not principal.kind:
+            resolved[principal.text] = (home["id"],)
             continue
         domain_id = home["domain_id"] or home["id"]
         ids = (
-            people.get(("", one.kind, one.name)),
-            people.get((domain_id, one.kind, one.name)),
-            made.get((home["id"], one.kind, one.name)),
+            people.get(("", principal.kind, principal.name)),
+            people.get((domain_id, principal.kind, principal.name)),
+            iam_entities.get((home["id"], principal.kind, principal.name)),
         )
-        found[one.text] = tuple(dict.fromkeys(filter(None, ids)))
-    return {text: ids for text, ids in found.items() if ids}
+        resolved[principal.text] = tuple(dict.fromkeys(filter(None, ids)))
+    return {text: ids for text, ids in resolved.items() if ids}
 
 
-async def _people(db: Connection, named: Collection[PrincipalName], homes: dict[str, Row]) -> Ids:
-    """Users by id, and by name in the domains of these projects."""
+async def _people(
+    db: Connection, principals: Collection[PrincipalName], homes: dict[str, Row]
+) -> Ids:
+    """Return identity users by ID, and by name in the domains of these projects."""
     table, kind = users.TABLE, members.USER
-    names = {one.name for one in named if one.kind == kind}
+    names = {principal.name for principal in principals if principal.kind == kind}
     domains = {home["domain_id"] or home["id"] for home in homes.values()}
     by_name = sa.and_(table.c.name.in_(names), table.c.domain_id.in_(domains))
-    found = await rows.fetch_all(db, sa.select(table).where(table.c.id.in_(names) | by_name))
-    by_id = {("", kind, row["id"]): row["id"] for row in found}
-    return by_id | {(row["domain_id"], kind, row["name"]): row["id"] for row in found}
+    user_rows = await rows.fetch_all(db, sa.select(table).where(table.c.id.in_(names) | by_name))
+    by_id = {("", kind, row["id"]): row["id"] for row in user_rows}
+    return by_id | {(row["domain_id"], kind, row["name"]): row["id"] for row in user_rows}
 
 
-async def _members(db: Connection, named: Collection[PrincipalName], homes: dict[str, Row]) -> Ids:
-    """What IAM has made in these projects."""
+async def _members(
+    db: Connection, principals: Collection[PrincipalName], homes: dict[str, Row]
+) -> Ids:
+    """Return the IDs of the matching IAM entities in these projects."""
     table = members.TABLE
-    names = {one.name.rpartition("/")[2] for one in named if one.kind}
-    wanted = sa.select(table).where(table.c.name.in_(names), table.c.project_id.in_(homes))
+    names = {principal.name.rpartition("/")[2] for principal in principals if principal.kind}
+    query = sa.select(table).where(table.c.name.in_(names), table.c.project_id.in_(homes))
     return {
         (row["project_id"], row["kind"], members.full_name(row)): row["id"]
-        for row in await rows.fetch_all(db, wanted)
+        for row in await rows.fetch_all(db, query)
     }

@@ -1,6 +1,9 @@
-"""Temporary keys: a session token holds all that there is to know of one, sealed, so nothing is stored and nothing has to be removed.
+"""Temporary keys.
 
-A session lives by the access key that it was asked for with: it ends with that key, and never after the session that asked for it.
+The encrypted session token holds all state, so nothing is stored or purged.
+
+A session depends on the access key that requested it and ends with that key. It never outlives the
+session that requested it.
 """
 
 from __future__ import annotations
@@ -16,14 +19,15 @@ from authd.service import Service
 from core.errors import Corrupt
 
 TOKEN_CHARS_MAX = 8192
-ACCESS = "ASIA"  # how access keys of sessions begin
+ACCESS = "ASIA"  # The prefix of temporary access keys.
 SECOND_US = 1_000_000
 
 
 class Session(msgspec.Struct, array_like=True, frozen=True):
-    """What a token says. `parent` is a lasting access key.
+    """The contents of a session token.
 
-    `role_id`: of the assumed role, under the session's `name` and no more than its `policy` allows ("" for all). `ends_us` is exclusive.
+    `parent` is a long-term access key. `role_id` is the assumed role and `name` the session name.
+    `policy` limits the role's permissions ("" for no limit). `ends_us` is exclusive.
     """
 
     secret: str
@@ -35,7 +39,7 @@ class Session(msgspec.Struct, array_like=True, frozen=True):
 
 
 class IssuedSession(NamedTuple):
-    """A session as its user gets it."""
+    """A session with the access key and token that are returned to the client."""
 
     access: str
     token: str
@@ -52,7 +56,7 @@ def make(
     name: str = "",
     policy: str = "",
 ) -> IssuedSession:
-    """A new session for so long, but not beyond `ends_us` (0: no other end)."""
+    """Create a session that lasts `seconds`, but not beyond a nonzero `ends_us`."""
     end_us = authority.now_us() + seconds * SECOND_US
     random = authority.env.random_bytes
     access = ACCESS + base64.b32encode(random(10)).decode()
@@ -64,7 +68,7 @@ def make(
 
 
 def opened(vault: Vault, access: str, token: str) -> Session | None:
-    """The session of an access key, None when the token is not of it."""
+    """Decrypt a session token, or return None if it is invalid for the access key."""
     if len(token) > TOKEN_CHARS_MAX or not access.startswith(ACCESS):
         return None
     try:
@@ -75,5 +79,5 @@ def opened(vault: Vault, access: str, token: str) -> Session | None:
 
 
 def _name(access: str) -> str:
-    """What the token is bound to; no credential's id looks like it."""
+    """Return the name that the token is bound to, which no credential ID can equal."""
     return f"session {access}"

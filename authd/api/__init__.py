@@ -1,1 +1,1 @@
-"""The HTTP face of the identity service: one module for each kind of resource, each with its ROUTES."""
+"""The identity service's HTTP API, with one module and `ROUTES` per resource type."""

@@ -1,4 +1,7 @@
-"""`/v3/users/{user_id}/application_credentials` and `/v3/users/{user_id}/access_rules`."""
+"""Keystone API for a user's application credentials and access rules.
+
+The paths are `/v3/users/{user_id}/application_credentials` and `/v3/users/{user_id}/access_rules`.
+"""
 
 from __future__ import annotations
 
@@ -47,7 +50,7 @@ RULE_ATTRIBUTES: Attributes = {
 
 
 def _rule(value: Any, where: str) -> None:
-    """An access rule: an id of one that is there, or all of it."""
+    """Validate an access rule: either the ID of an existing rule or a complete rule."""
     ObjectSchema(RULE_ATTRIBUTES, more=False)(value, where)
     if "id" not in value:
         ObjectSchema(RULE_ATTRIBUTES, ["path", "method", "service"])(value, where)
@@ -74,9 +77,9 @@ CREATE = ObjectSchema(
 
 
 def rule_shown(call: ApiRequest, row: Row) -> dict[str, Any]:
-    """An access rule as clients see it."""
-    own = call.url("v3", "users", row["user_id"], "access_rules", row["id"])
-    return {**_plain_rule(row), "links": {"self": own}}
+    """Render an access rule for a response."""
+    self_url = call.url("v3", "users", row["user_id"], "access_rules", row["id"])
+    return {**_plain_rule(row), "links": {"self": self_url}}
 
 
 def _plain_rule(row: Row) -> dict[str, Any]:
@@ -84,7 +87,11 @@ def _plain_rule(row: Row) -> dict[str, Any]:
 
 
 def time_of(text: str | None, now_us: int) -> int | None:
-    """When something is to end. Raises Fault 400 for what is no time, or past."""
+    """Parse an expiry time to microseconds, or return None if there is none.
+
+    Raises:
+        Fault: The time is malformed or in the past (400).
+    """
     if text is None:
         return None
     us = parsed(text)
@@ -106,20 +113,19 @@ class ApplicationCredentials:
         self._database = authority.database
 
     def routes(self) -> list[Route]:
-        """What is served."""
         top = "/v3/users/{user_id}/application_credentials"
-        one = top + "/{application_credential_id}"
-        what = "identity:{}_application_credential"
+        item_path = top + "/{application_credential_id}"
+        policy_rule = "identity:{}_application_credential"
         return [
-            Route("GET", top, what.format("list") + "s", self.list),
-            Route("POST", top, what.format("create"), self.create, 201, CREATE),
-            Route("GET", one, what.format("get"), self.show),
-            Route("DELETE", one, what.format("delete"), self.delete, 204),
+            Route("GET", top, policy_rule.format("list") + "s", self.list),
+            Route("POST", top, policy_rule.format("create"), self.create, 201, CREATE),
+            Route("GET", item_path, policy_rule.format("get"), self.show),
+            Route("DELETE", item_path, policy_rule.format("delete"), self.delete, 204),
         ]
 
     async def _shown(self, db: Connection, call: ApiRequest, row: Row) -> dict[str, Any]:
-        """As clients see it, without its secret."""
-        own = call.url("v3", "users", row["user_id"], "application_credentials", row["id"])
+        """Render an application credential without its secret."""
+        self_url = call.url("v3", "users", row["user_id"], "application_credentials", row["id"])
         body = {
             "id": row["id"],
             "name": row["name"],
@@ -133,67 +139,76 @@ class ApplicationCredentials:
                 {"id": role["id"], "name": role["name"], "domain_id": role["domain_id"] or None}
                 for role in await application_credentials.roles_of(db, row["id"])
             ],
-            "links": {"self": own},
+            "links": {"self": self_url},
         }
         if row["limited"]:
-            found = await application_credentials.rules_of(db, row["id"])
-            body["access_rules"] = [_plain_rule(rule) for rule in found]
+            rule_rows = await application_credentials.rules_of(db, row["id"])
+            body["access_rules"] = [_plain_rule(rule) for rule in rule_rows]
         return body
 
     async def _check_delegation(self, db: Connection, call: ApiRequest, *, change: bool) -> None:
-        """Refuse delegated callers, but for unrestricted application credentials."""
+        """Reject delegated callers, except unrestricted application credentials."""
         own_id = call.identity.application_credential_id
         if own_id and change:
             change = not (await application_credentials.get(db, own_id))["unrestricted"]
         refuse_for_application_credentials(call.identity, change=change)
 
     async def list(self, call: ApiRequest) -> dict[str, Any]:
-        """List those of a user."""
+        """List a user's application credentials."""
         call.allow()
         async with self._database.read() as db:
             await self._check_delegation(db, call, change=False)
-            found = await rows.filter_by(
+            credential_rows = await rows.filter_by(
                 db,
                 application_credentials.TABLE,
                 user_id=call.variables["user_id"],
                 **call.query.exact("name"),
             )
-            whole = {row["id"]: await self._shown(db, call, row) for row in found}
+            rendered = {row["id"]: await self._shown(db, call, row) for row in credential_rows}
         return collection(
-            call, "application_credentials", found, lambda _, row: whole[row["id"]], "name"
+            call,
+            "application_credentials",
+            credential_rows,
+            lambda _, row: rendered[row["id"]],
+            "name",
         )
 
     async def create(self, call: ApiRequest) -> dict[str, Any]:
-        """Make one for the caller in the project of their token; its secret is shown once."""
+        """Create an application credential for the caller, in their token's project.
+
+        Only this response contains the secret.
+        """
         call.allow()
-        given, identity = call.part("application_credential"), call.identity
+        attributes, identity = call.part("application_credential"), call.identity
         if identity.user_id != call.variables["user_id"]:
             raise forbidden("Cannot create an application credential for another user.")
-        if given.get("project_id") not in {None, identity.project_id}:
+        if attributes.get("project_id") not in {None, identity.project_id}:
             raise forbidden("An application credential is for the project of the token.")
         now_us = self._authority.now_us()
-        secret = given.get("secret") or secret_word(self._authority.env.random_bytes, SECRET_BYTES)
+        secret = attributes.get("secret") or secret_word(
+            self._authority.env.random_bytes, SECRET_BYTES
+        )
         row: Row = {
             "id": self._authority.new_id(),
             "user_id": identity.user_id,
             "project_id": identity.project_id,
-            "name": given["name"],
+            "name": attributes["name"],
             "hash": await self._authority.hasher.hash(
                 secret, asker_of(call.request.peer, identity.user_id)
             ),
-            "description": given.get("description"),
-            "unrestricted": given.get("unrestricted") or False,
-            "limited": bool(given.get("access_rules")),
+            "description": attributes.get("description"),
+            "unrestricted": attributes.get("unrestricted") or False,
+            "limited": bool(attributes.get("access_rules")),
             "created_us": now_us,
-            "expires_us": time_of(given.get("expires_at"), now_us),
+            "expires_us": time_of(attributes.get("expires_at"), now_us),
         }
         rules = [
             {**rule, "id": self._authority.new_id()} if rule.keys() >= PARTS else rule
-            for rule in given.get("access_rules", [])
+            for rule in attributes.get("access_rules", [])
         ]
         async with self._database.write() as db:
             await self._check_delegation(db, call, change=True)
-            role_ids = await self._role_ids(db, call, given.get("roles", []))
+            role_ids = await self._role_ids(db, call, attributes.get("roles", []))
             own_id = identity.application_credential_id
             maker = await application_credentials.get(db, own_id) if own_id else None
             await application_credentials.create(db, row, role_ids, rules, maker)
@@ -201,11 +216,15 @@ class ApplicationCredentials:
         return {"application_credential": {**body, "secret": secret}}
 
     async def _role_ids(
-        self, db: Connection, call: ApiRequest, wanted: Sequence[dict[str, str]]
+        self, db: Connection, call: ApiRequest, requested_roles: Sequence[dict[str, str]]
     ) -> Sequence[str]:
-        """The roles asked for with all they imply, or all that the caller has. Raises Fault 400 or 404."""
+        """Return the requested and implied role IDs, or by default all the caller's.
+
+        Raises:
+            Fault: A role is unknown (400 or 404), or the caller does not have it (400).
+        """
         identity = call.identity
-        held = await grants.effective(
+        caller_roles = await grants.effective(
             db,
             identity.user_id,
             "project",
@@ -213,26 +232,29 @@ class ApplicationCredentials:
             group_ids=identity.federation[2] if identity.federation else (),
         )
         if identity.application_credential_id:
-            held = [role for role in held if role["name"] in identity.roles]
-        allowed = {role["id"] for role in held}
-        if not wanted:
+            caller_roles = [role for role in caller_roles if role["name"] in identity.roles]
+        allowed = {role["id"] for role in caller_roles}
+        if not requested_roles:
             return sorted(allowed)
-        asked: set[str] = set()
-        for one in wanted:
-            asked |= await roles.closure(db, (await role_of(db, one))["id"])
-        if not asked <= allowed:
+        requested_ids: set[str] = set()
+        for role_ref in requested_roles:
+            requested_ids |= await roles.closure(db, (await role_of(db, role_ref))["id"])
+        if not requested_ids <= allowed:
             raise bad_request("Cannot create an application credential with unassigned role.")
-        return sorted(asked)
+        return sorted(requested_ids)
 
     async def show(self, call: ApiRequest) -> dict[str, Any]:
-        """Show one."""
+        """Show an application credential."""
         async with self._database.read() as db:
             row = await self._get(db, call)
             await self._check_delegation(db, call, change=False)
             return {"application_credential": await self._shown(db, call, row)}
 
     async def _get(self, db: Connection, call: ApiRequest) -> Row:
-        """The one of a path, which counts as its owner's whatever user the path names."""
+        """Return the credential in the path, and authorize against its actual owner.
+
+        The user ID in the path is ignored.
+        """
         try:
             row = await application_credentials.get(db, call.variables["application_credential_id"])
         except Fault:
@@ -243,25 +265,29 @@ class ApplicationCredentials:
         return row
 
     async def delete(self, call: ApiRequest) -> None:
-        """Remove one."""
+        """Delete an application credential."""
         async with self._database.write() as db:
             row = await self._get(db, call)
             await self._check_delegation(db, call, change=True)
             await application_credentials.delete(db, row, self._authority.now_us())
 
 
-async def role_of(db: Connection, given: dict[str, str]) -> Row:
-    """A role named by id, or by name among those of the whole cloud. Raises Fault 400 or 404."""
-    if "id" in given:
-        return await roles.get(db, given["id"])
-    row = await roles.named(db, "", given["name"])
+async def role_of(db: Connection, role_ref: dict[str, str]) -> Row:
+    """Return a role by ID, or a global role by name.
+
+    Raises:
+        Fault: No role has the name (400) or the ID (404).
+    """
+    if "id" in role_ref:
+        return await roles.get(db, role_ref["id"])
+    row = await roles.named(db, "", role_ref["name"])
     if row is None:
-        raise bad_request(f"Could not find a role named {given['name']}.")
+        raise bad_request(f"Could not find a role named {role_ref['name']}.")
     return row
 
 
 def ends_shown(us: int | None) -> str | None:
-    """When an application credential ends, as that API writes it: UTC without a zone."""
+    """Format an application credential's expiry in UTC without a zone suffix."""
     return None if us is None else instant(us).removesuffix("Z")
 
 
@@ -272,13 +298,12 @@ class AccessRules:
         self._database = authority.database
 
     def routes(self) -> list[Route]:
-        """What is served."""
         top = "/v3/users/{user_id}/access_rules"
-        one = top + "/{access_rule_id}"
+        item_path = top + "/{access_rule_id}"
         return [
             Route("GET", top, "identity:list_access_rules", self.list),
-            Route("GET", one, "identity:get_access_rule", self.show),
-            Route("DELETE", one, "identity:delete_access_rule", self.delete, 204),
+            Route("GET", item_path, "identity:get_access_rule", self.show),
+            Route("DELETE", item_path, "identity:delete_access_rule", self.delete, 204),
         ]
 
     async def _user_id(self, db: Connection, call: ApiRequest) -> str:
@@ -288,18 +313,18 @@ class AccessRules:
         return str((await users.get(db, user_id))["id"])
 
     async def list(self, call: ApiRequest) -> dict[str, Any]:
-        """List them."""
+        """List a user's access rules."""
         async with self._database.read() as db:
             user_id = await self._user_id(db, call)
-            wanted = call.query.exact("service", "path", "method")
-            found = await rows.filter_by(
-                db, application_credentials.RULES, user_id=user_id, **wanted
+            filters = call.query.exact("service", "path", "method")
+            rule_rows = await rows.filter_by(
+                db, application_credentials.RULES, user_id=user_id, **filters
             )
-            found.sort(key=application_credentials.IN_ORDER)
-        return collection(call, "access_rules", found, rule_shown, "service", "path", "method")
+            rule_rows.sort(key=application_credentials.IN_ORDER)
+        return collection(call, "access_rules", rule_rows, rule_shown, "service", "path", "method")
 
     async def show(self, call: ApiRequest) -> dict[str, Any]:
-        """Show one."""
+        """Show an access rule."""
         async with self._database.read() as db:
             user_id = await self._user_id(db, call)
             row = await application_credentials.get_rule(
@@ -308,7 +333,7 @@ class AccessRules:
         return {"access_rule": rule_shown(call, row)}
 
     async def delete(self, call: ApiRequest) -> None:
-        """Remove one that no application credential has."""
+        """Delete an access rule that no application credential uses."""
         async with self._database.write() as db:
             user_id = await self._user_id(db, call)
             row = await application_credentials.get_rule(

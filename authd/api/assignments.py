@@ -1,4 +1,4 @@
-"""`GET /v3/role_assignments`: who has which role where, as granted or as it takes effect."""
+"""`GET /v3/role_assignments`, which lists direct or effective role assignments."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ from core.sql.rows import Row
 
 TABLE = grants.TABLE
 INHERITED = "scope.OS-INHERIT:inherited_to"
-# Filters of which only one may be given: a grant has one actor and one target.
+# Mutually exclusive filters: a grant has one actor and one target.
 EXCLUSIVE = (
     ("scope.domain.id", "scope.project.id", "Specify a domain or project, not both"),
     ("scope.domain.id", "scope.system", "Specify system or domain, not both"),
@@ -32,17 +32,16 @@ EXCLUSIVE = (
 
 
 class RoleAssignments:
-    """The one operation on role assignments."""
+    """The list operation for role assignments."""
 
     def __init__(self, authority: Service) -> None:
         self._database = authority.database
 
     def routes(self) -> list[Route]:
-        """What is served."""
         return [Route("GET", "/v3/role_assignments", "identity:list_role_assignments", self.list)]
 
     async def list(self, call: ApiRequest) -> dict[str, Any]:
-        """List assignments, filtered; a domain's reader sees those in their domain."""
+        """List assignments by filter. A domain-scoped caller sees only those in that domain."""
         query = call.query
         async with self._database.read() as db:
             await self._allow(db, call)
@@ -51,19 +50,19 @@ class RoleAssignments:
             if query.flag("include_subtree"):
                 top = await projects.get(db, query.get("scope.project.id") or "")
                 subtree = [top["id"], *(row["id"] for row in await projects.subtree(db, top))]
-            found = await granted(db, query, subtree)
+            matches = await granted(db, query, subtree)
             if query.flag("effective"):
-                found = assignments.effective(found, await world_of(db, found))
-            found = [one for one in found if fits(one, query, subtree)]
+                matches = assignments.effective(matches, await world_of(db, matches))
+            matches = [assignment for assignment in matches if fits(assignment, query, subtree)]
             if call.identity.domain_id:
-                found = await within(db, found, call.identity.domain_id)
-            names = await Names.of(db, found) if query.flag("include_names") else None
-        own = call.url("v3", "role_assignments")
+                matches = await within(db, matches, call.identity.domain_id)
+            names = await Names.of(db, matches) if query.flag("include_names") else None
+        self_url = call.url("v3", "role_assignments")
         if call.request.query:
-            own += f"?{call.request.query}"
+            self_url += f"?{call.request.query}"
         return {
-            "role_assignments": [shown(call, one, names) for one in found],
-            "links": {"self": own, "next": None, "previous": None},
+            "role_assignments": [shown(call, assignment, names) for assignment in matches],
+            "links": {"self": self_url, "next": None, "previous": None},
         }
 
     async def _allow(self, db: Connection, call: ApiRequest) -> None:
@@ -80,7 +79,7 @@ class RoleAssignments:
 
 
 def check_filters(query: Query) -> None:
-    """Refuse filters that contradict each other. Raises Fault 400."""
+    """Raise a 400 Fault if the filters contradict each other."""
     for first, second, message in EXCLUSIVE:
         if query.get(first) and query.get(second):
             raise bad_request(message)
@@ -98,7 +97,7 @@ def check_filters(query: Query) -> None:
 async def granted(
     db: Connection, query: Query, subtree: Sequence[str] | None
 ) -> Sequence[Assignment]:
-    """The grants that the filters can be about; `fits` has the last word."""
+    """Return the grants that may match the filters. `fits` does the exact filtering."""
     conditions: list[sa.ColumnElement[bool]] = []
     is_effective = query.flag("effective")
     user_id, group_id = query.get("user.id"), query.get("group.id")
@@ -115,7 +114,7 @@ async def granted(
         elif target_id and not is_effective:
             conditions += [TABLE.c.target == kind, TABLE.c.target_id.in_(subtree or [target_id])]
     statement = sa.select(TABLE).where(*conditions)
-    found = [
+    candidates = [
         Assignment(
             row["actor"],
             row["actor_id"],
@@ -126,22 +125,22 @@ async def granted(
         )
         for row in await rows.fetch_all(db, statement)
     ]
-    return sorted(found, key=lambda one: one[:6])
+    return sorted(candidates, key=lambda assignment: assignment[:6])
 
 
-async def world_of(db: Connection, found: Sequence[Assignment]) -> AssignmentGraph:
-    """What is needed to make grants effective."""
+async def world_of(db: Connection, candidates: Sequence[Assignment]) -> AssignmentGraph:
+    """Load the memberships, subtrees and implied roles needed to expand grants."""
     members = {
-        one.actor_id: await groups.member_ids(db, one.actor_id)
-        for one in found
-        if one.actor == "group"
+        assignment.actor_id: await groups.member_ids(db, assignment.actor_id)
+        for assignment in candidates
+        if assignment.actor == "group"
     }
     below: dict[str, Sequence[str]] = {}
-    for one in found:
-        if one.inherited and one.target_id not in below:
-            top = await rows.by_id(db, projects.TABLE, one.target_id)
+    for assignment in candidates:
+        if assignment.inherited and assignment.target_id not in below:
+            top = await rows.by_id(db, projects.TABLE, assignment.target_id)
             tree = await projects.subtree(db, top) if top is not None else []
-            below[one.target_id] = [row["id"] for row in tree]
+            below[assignment.target_id] = [row["id"] for row in tree]
     implied: dict[str, list[str]] = {}
     for row in await rows.fetch_all(db, sa.select(roles.IMPLIED)):
         implied.setdefault(row["prior_role_id"], []).append(row["implied_role_id"])
@@ -151,34 +150,40 @@ async def world_of(db: Connection, found: Sequence[Assignment]) -> AssignmentGra
     )
 
 
-def fits(one: Assignment, query: Query, subtree: Sequence[str] | None) -> bool:
-    """Whether an assignment is among those that the filters ask for."""
-    wanted = query.exact("user.id", "group.id", "role.id", "scope.domain.id", "scope.project.id")
-    if "user.id" in wanted and (one.actor, one.actor_id) != ("user", wanted["user.id"]):
+def fits(assignment: Assignment, query: Query, subtree: Sequence[str] | None) -> bool:
+    """Return True if an assignment matches the query's filters."""
+    filters = query.exact("user.id", "group.id", "role.id", "scope.domain.id", "scope.project.id")
+    if "user.id" in filters and (assignment.actor, assignment.actor_id) != (
+        "user",
+        filters["user.id"],
+    ):
         return False
-    if "group.id" in wanted and (one.actor, one.actor_id) != ("group", wanted["group.id"]):
+    if "group.id" in filters and (assignment.actor, assignment.actor_id) != (
+        "group",
+        filters["group.id"],
+    ):
         return False
-    if wanted.get("role.id", one.role_id) != one.role_id:
+    if filters.get("role.id", assignment.role_id) != assignment.role_id:
         return False
-    if "scope.domain.id" in wanted:
-        if (one.target, one.target_id) != ("domain", wanted["scope.domain.id"]):
+    if "scope.domain.id" in filters:
+        if (assignment.target, assignment.target_id) != ("domain", filters["scope.domain.id"]):
             return False
-    elif "scope.project.id" in wanted:
-        targets = subtree or [wanted["scope.project.id"]]
-        if one.target != "project" or one.target_id not in targets:
+    elif "scope.project.id" in filters:
+        targets = subtree or [filters["scope.project.id"]]
+        if assignment.target != "project" or assignment.target_id not in targets:
             return False
-    if query.get("scope.system") and one.target != "system":
+    if query.get("scope.system") and assignment.target != "system":
         return False
     inherited = query.get(INHERITED)
     return inherited is None or (inherited == "projects") == (
-        one.inherited or one.via_target is not None
+        assignment.inherited or assignment.via_target is not None
     )
 
 
 async def within(
-    db: Connection, found: Sequence[Assignment], domain_id: str
+    db: Connection, candidates: Sequence[Assignment], domain_id: str
 ) -> Sequence[Assignment]:
-    """Those on a domain and on its projects."""
+    """Return the assignments on a domain and on its projects."""
     ids = {
         row["id"]
         for row in await rows.fetch_all(
@@ -188,27 +193,27 @@ async def within(
             ),
         )
     }
-    return [one for one in found if one.target_id in ids]
+    return [assignment for assignment in candidates if assignment.target_id in ids]
 
 
 async def _by_ids(db: Connection, table: sa.Table, ids: set[str]) -> list[Row]:
-    """Rows of a table, in as few statements as databases allow."""
-    found, some = [], sorted(ids)
-    for start in range(0, len(some), users.FEW):
-        part = some[start : start + users.FEW]
-        found += await rows.fetch_all(db, sa.select(table).where(table.c.id.in_(part)))
-    return found
+    """Fetch rows by ID, in the largest batches that the databases allow."""
+    results, sorted_ids = [], sorted(ids)
+    for start in range(0, len(sorted_ids), users.FEW):
+        part = sorted_ids[start : start + users.FEW]
+        results += await rows.fetch_all(db, sa.select(table).where(table.c.id.in_(part)))
+    return results
 
 
 class Names:
-    """Names of everything in a list, looked up once each."""
+    """The names of all entities in a list of assignments, each fetched once."""
 
     def __init__(self) -> None:
         self._rows: dict[tuple[str, str], Row] = {}
 
     @classmethod
-    async def of(cls, db: Connection, found: Sequence[Assignment]) -> Names:
-        """Look up whatever is in `found`, and the domains of all that."""
+    async def of(cls, db: Connection, matches: Sequence[Assignment]) -> Names:
+        """Fetch the entities that the assignments refer to, and their domains."""
         names = cls()
         tables = {
             "user": users.TABLE,
@@ -217,18 +222,24 @@ class Names:
             "project": projects.TABLE,
             "domain": projects.TABLE,
         }
-        wanted = {(one.actor, one.actor_id) for one in found}
-        wanted |= {(one.target, one.target_id) for one in found if one.target != "system"}
-        wanted |= {("role", one.role_id) for one in found}
+        references = {(assignment.actor, assignment.actor_id) for assignment in matches}
+        references |= {
+            (assignment.target, assignment.target_id)
+            for assignment in matches
+            if assignment.target != "system"
+        }
+        references |= {("role", assignment.role_id) for assignment in matches}
         for kind, table in tables.items():
-            ids = {name for one, name in wanted if one == kind}
+            ids = {name for reference_kind, name in references if reference_kind == kind}
             if kind == "domain":
                 ids |= {row["domain_id"] for row in names._rows.values()} - {""}
-            names._rows |= {(kind, one["id"]): one for one in await _by_ids(db, table, ids)}
+            names._rows |= {
+                (kind, entity["id"]): entity for entity in await _by_ids(db, table, ids)
+            }
         return names
 
     def shown(self, kind: str, name: str) -> dict[str, Any]:
-        """Id, name and domain of something."""
+        """Return the ID, name and domain of an entity."""
         row = self._rows.get((kind, name))
         if row is None:
             return {"id": name}
@@ -239,36 +250,44 @@ class Names:
         return body
 
 
-def shown(call: ApiRequest, one: Assignment, names: Names | None) -> dict[str, Any]:
-    """An assignment as clients see it, with a link to the grant that it comes from."""
+def shown(call: ApiRequest, assignment: Assignment, names: Names | None) -> dict[str, Any]:
+    """Render an assignment, with a link to the grant that it derives from."""
 
     def ref(kind: str, name: str) -> dict[str, Any]:
         return names.shown(kind, name) if names else {"id": name}
 
     scope: dict[str, Any] = {"system": {"all": True}}
-    if one.target != "system":
-        scope = {one.target: ref(one.target, one.target_id)}
-    if one.inherited or one.via_target:
+    if assignment.target != "system":
+        scope = {assignment.target: ref(assignment.target, assignment.target_id)}
+    if assignment.inherited or assignment.via_target:
         scope["OS-INHERIT:inherited_to"] = "projects"
-    links = {"assignment": call.url("v3", *link_of(one))}
-    if one.via_group:
-        links["membership"] = call.url("v3", "groups", one.via_group, "users", one.actor_id)
-    if one.via_role:
-        links["prior_role"] = call.url("v3", "prior_role", one.via_role, "implies", one.role_id)
+    links = {"assignment": call.url("v3", *link_of(assignment))}
+    if assignment.via_group:
+        links["membership"] = call.url(
+            "v3", "groups", assignment.via_group, "users", assignment.actor_id
+        )
+    if assignment.via_role:
+        links["prior_role"] = call.url(
+            "v3", "prior_role", assignment.via_role, "implies", assignment.role_id
+        )
     return {
         "scope": scope,
-        one.actor: ref(one.actor, one.actor_id),
-        "role": ref("role", one.role_id),
+        assignment.actor: ref(assignment.actor, assignment.actor_id),
+        "role": ref("role", assignment.role_id),
         "links": links,
     }
 
 
-def link_of(one: Assignment) -> Sequence[str]:
-    """Path segments of the grant behind an assignment."""
-    kind, target_id = one.via_target or (one.target, one.target_id)
-    place = ["system"] if kind == "system" else [f"{kind}s", target_id]
-    who = ["groups", one.via_group] if one.via_group else [f"{one.actor}s", one.actor_id]
-    path = [*place, *who, "roles", one.via_role or one.role_id]
-    if one.inherited or one.via_target:
+def link_of(assignment: Assignment) -> Sequence[str]:
+    """Return the URL path segments of the grant behind an assignment."""
+    kind, target_id = assignment.via_target or (assignment.target, assignment.target_id)
+    target_segments = ["system"] if kind == "system" else [f"{kind}s", target_id]
+    actor_segments = (
+        ["groups", assignment.via_group]
+        if assignment.via_group
+        else [f"{assignment.actor}s", assignment.actor_id]
+    )
+    path = [*target_segments, *actor_segments, "roles", assignment.via_role or assignment.role_id]
+    if assignment.inherited or assignment.via_target:
         return ["OS-INHERIT", *path, "inherited_to_projects"]
     return path

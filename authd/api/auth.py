@@ -1,4 +1,4 @@
-"""`/v3/auth/…`: log-in, validation and revocation of tokens, and what a caller may log in to."""
+"""`/v3/auth`: login, token validation and revocation, and available scopes."""
 
 from __future__ import annotations
 
@@ -58,7 +58,6 @@ class Auth:
         self._views = Views(authority)
 
     def routes(self) -> list[Route]:
-        """What is served."""
         return [
             Route("POST", "/v3/auth/tokens", PUBLIC, self.login, 201, LOGIN),
             Route("GET", "/v3/auth/tokens", "identity:validate_token", self.validate),
@@ -71,7 +70,7 @@ class Auth:
         ]
 
     async def login(self, call: ApiRequest) -> ApiResponse:
-        """Make a token of a proof and a scope."""
+        """Authenticate the caller and issue a token for the requested scope."""
         auth = call.part("auth")
         scope = scope_of(auth.get("scope"))
         proof = await self._prove(call, auth["identity"])
@@ -82,7 +81,10 @@ class Auth:
         return await issued(self._authority, call, proof, scope)
 
     async def _prove(self, call: ApiRequest, identity: dict[str, Any]) -> AuthResult:
-        """What a receipt and all methods show together. A passcode comes last: it is looked at beside another proof."""
+        """Combine the results of the receipt and all authentication methods.
+
+        TOTP runs last, because it is checked only together with another method.
+        """
         names = sorted(dict.fromkeys(identity["methods"]), key="totp".__eq__)
         if not names:
             raise bad_request("Expecting to find a method in identity.methods.")
@@ -91,18 +93,22 @@ class Auth:
             method = METHODS.get(name)
             if method is None:
                 raise unauthorized(f"Attempted to authenticate with an unsupported method: {name}.")
-            given = identity.get(name)
-            if not isinstance(given, dict):
+            payload = identity.get(name)
+            if not isinstance(payload, dict):
                 raise bad_request(f"Expecting to find {name} in identity.")
-            shown = await method(self._authority, given, Attempt(call.request.peer, proof))
-            proof = shown if proof is None else joined(proof, shown)
+            result = await method(self._authority, payload, Attempt(call.request.peer, proof))
+            proof = result if proof is None else joined(proof, result)
         assert proof is not None
         return proof
 
-    # -- receipts: a log-in in several steps ------------------------------------------------------
+    # -- receipts for multi-step login ------------------------------------------------------------
 
     async def _earlier(self, call: ApiRequest) -> AuthResult | None:
-        """What the receipt of a request shows, if there is one. Raises Fault 401 when it does not hold."""
+        """Return the result recorded in the request's receipt, or None without one.
+
+        Raises:
+            Fault: The receipt is invalid, expired or revoked (401).
+        """
         presented = call.request.header(RECEIPT)
         if presented is None:
             return None
@@ -117,9 +123,10 @@ class Auth:
         return earlier._replace(methods=receipt.methods, expires_us=None)
 
     def _receipt(self, proof: AuthResult) -> ApiResponse:
-        """401 with a receipt for the methods that were shown.
+        """Return a 401 response with a receipt for the methods that succeeded.
 
-        There is none for a proof that binds what it makes (a token, an application credential): a receipt would forget it.
+        No receipt is issued after authentication with a token or an application credential. Those
+        restrict the new token, and a receipt would lose the restriction.
         """
         if proof.expires_us is not None or proof.application_credential is not None:
             raise unauthorized()
@@ -153,18 +160,24 @@ class Auth:
     # -- validation and revocation -----------------------------------------------------------------
 
     def _subject(self, call: ApiRequest) -> Identity:
-        """The identity of X-Subject-Token. Raises Fault 400 or 404."""
-        call.absence_is_open = True  # whoever holds a token may learn that it counts no more
+        """Return the identity of the X-Subject-Token.
+
+        Raises:
+            Fault: The header is missing (400) or the token is invalid (404).
+        """
+        # The holder of a token may learn that it is no longer valid.
+        call.absence_is_open = True
         presented = call.request.header("x-subject-token")
         if presented is None:
             raise bad_request("The X-Subject-Token header is missing.")
         try:
-            return self._verifier.verify(presented, limited=True)  # it is shown, not acted on
+            # The token is only displayed, not used.
+            return self._verifier.verify(presented, limited=True)
         except Refused:
             raise not_found("token", "the subject token") from None
 
     async def validate(self, call: ApiRequest) -> ApiResponse:
-        """Show the subject token."""
+        """Validate and show the subject token."""
         subject = self._subject(call)
         call.allow(token={"user_id": subject.user_id})
         token = call.request.header("x-subject-token") or ""
@@ -173,60 +186,64 @@ class Auth:
         if body is None:
             began = self._views.generation
             async with self._database.read() as db:
-                shown = await tokens.shown(db, subject, with_catalog=with_catalog)
-            body = msgspec.json.encode(shown)
+                rendered = await tokens.shown(db, subject, with_catalog=with_catalog)
+            body = msgspec.json.encode(rendered)
             self._views.keep((token, with_catalog), body, began)
         return ApiResponse(body, headers=(("X-Subject-Token", token),))
 
     async def revoke(self, call: ApiRequest) -> None:
-        """Revoke the subject token (and none that was made from it)."""
+        """Revoke the subject token, but not the tokens derived from it."""
         subject = self._subject(call)
         call.allow(token={"user_id": subject.user_id})
         refuse_other_tokens(call.identity, subject)
         async with self._database.write() as db:
             now_us = self._authority.now_us()
-            whole = revocations.log_in_of(subject)
-            await revocations.add_part(db, whole, AUDIT, subject.audit_id, now_us)
+            login = revocations.log_in_of(subject)
+            await revocations.add_part(db, login, AUDIT, subject.audit_id, now_us)
 
-    # -- what the caller may log in to ----------------------------------------------------------
+    # -- scopes available to the caller -----------------------------------------------------------
 
     async def catalog(self, call: ApiRequest) -> dict[str, Any]:
-        """The catalog of the caller's own token."""
+        """Return the service catalog for the caller's token."""
         async with self._database.read() as db:
-            found = await catalog_render.of(db, call.identity)
-        return {"catalog": found, "links": {"self": call.url("v3", "auth", "catalog")}}
+            entries = await catalog_render.of(db, call.identity)
+        return {"catalog": entries, "links": {"self": call.url("v3", "auth", "catalog")}}
 
     async def projects(self, call: ApiRequest) -> dict[str, Any]:
-        """Enabled projects on which the caller has a role."""
+        """List the enabled projects on which the caller has a role."""
         async with self._database.read() as db:
-            found = await reachable(db, call.identity.user_id, "project", groups_of(call.identity))
-        shown = [row for row in found if row["enabled"]]
-        return collection(call, "projects", shown, projects_api.shown)
+            project_rows = await reachable(
+                db, call.identity.user_id, "project", groups_of(call.identity)
+            )
+        enabled = [row for row in project_rows if row["enabled"]]
+        return collection(call, "projects", enabled, projects_api.shown)
 
     async def domains(self, call: ApiRequest) -> dict[str, Any]:
-        """Enabled domains on which the caller has a role."""
+        """List the enabled domains on which the caller has a role."""
         async with self._database.read() as db:
-            found = await reachable(db, call.identity.user_id, "domain", groups_of(call.identity))
-        shown = [row for row in found if row["enabled"]]
-        return collection(call, "domains", shown, domains_api.shown)
+            domain_rows = await reachable(
+                db, call.identity.user_id, "domain", groups_of(call.identity)
+            )
+        enabled = [row for row in domain_rows if row["enabled"]]
+        return collection(call, "domains", enabled, domains_api.shown)
 
     async def system(self, call: ApiRequest) -> dict[str, Any]:
-        """Whether the caller has a role on the whole system."""
+        """Report whether the caller has a system role."""
         async with self._database.read() as db:
-            found = await grants.effective(db, call.identity.user_id, "system", "system")
-        system = [{"all": True}] if found else []
+            system_roles = await grants.effective(db, call.identity.user_id, "system", "system")
+        system = [{"all": True}] if system_roles else []
         return {"system": system, "links": {"self": call.url("v3", "auth", "system")}}
 
 
 def groups_of(identity: Identity) -> tuple[str, ...]:
-    """The groups that a federation vouched for in the caller's token."""
+    """Return the federated group IDs in the caller's token."""
     return identity.federation[2] if identity.federation else ()
 
 
 async def issued(
     authority: Service, call: ApiRequest, proof: AuthResult, scope: Scope
 ) -> ApiResponse:
-    """The answer that hands out a new token."""
+    """Issue a token and return the response that carries it."""
     async with authority.database.read() as db:
         identity = await tokens.identity_for(authority, db, proof, scope)
         body = await tokens.shown(db, identity, with_catalog=not call.query.flag("nocatalog"))

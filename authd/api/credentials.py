@@ -1,4 +1,4 @@
-"""`/v3/credentials` and `/v3/users/{user_id}/credentials/OS-EC2`."""
+"""Keystone API for `/v3/credentials` and `/v3/users/{user_id}/credentials/OS-EC2`."""
 
 from __future__ import annotations
 
@@ -36,17 +36,20 @@ EC2_CREATE = ObjectSchema({"tenant_id": ID}, ["tenant_id"])
 COLUMNS = frozenset(ATTRIBUTES)
 UNSETTABLE = frozenset({"id", "links"})
 EC2 = credentials.EC2
-ASKED_AT_ONCE = 50  # users of whom policy is asked before others have their turn
+ASKED_AT_ONCE = 50  # Policy checks to run before yielding to other tasks.
 OPENED_AT_ONCE = 100
 
 
 def may_use(call: ApiRequest, row: Row) -> bool:
-    """Whether the caller may have a credential's secret: who reads the whole system does not thereby sign for others."""
+    """Return True if the caller may read a credential's secret.
+
+    System readers may not, because the secret would let them sign as another user.
+    """
     return call.may("identity:update_credential", credential={"user_id": row["user_id"]})
 
 
 def shown(call: ApiRequest, row: Row) -> dict[str, Any]:
-    """A credential as clients see it; empty for those who may only know that it is there."""
+    """Render a credential, with an empty blob unless the caller may read the secret."""
     return {
         **row["extra"],
         "id": row["id"],
@@ -59,7 +62,7 @@ def shown(call: ApiRequest, row: Row) -> dict[str, Any]:
 
 
 def ec2_shown(call: ApiRequest, row: Row) -> dict[str, Any]:
-    """An EC2 credential as the OS-EC2 operations show it."""
+    """Render an EC2 credential for the OS-EC2 API."""
     blob = credentials.ec2_blob(row["blob"])
     access = blob["access"]
     return {
@@ -73,10 +76,9 @@ def ec2_shown(call: ApiRequest, row: Row) -> dict[str, Any]:
 
 
 def check_project(call: ApiRequest, project_id: str | None) -> None:
-    """A key is for the project that its maker is scoped to; only administrators choose. Raises Fault 403.
+    """Raise a 403 Fault if a non-administrator names a project outside their scope.
 
-    Otherwise whoever holds a token for one project could make themselves a lasting key to another
-    (CVE-2026-43001).
+    Otherwise a token for one project could create a long-term key for another (CVE-2026-43001).
     """
     if project_id != call.identity.project_id and not call.may("admin_required"):
         raise forbidden("An EC2 credential is for the project that the token is scoped to.")
@@ -91,45 +93,47 @@ class Credentials:
         self._vault = authority.vault
 
     def routes(self) -> list[Route]:
-        """What is served."""
-        top, one = "/v3/credentials", "/v3/credentials/{credential_id}"
+        top, item_path = "/v3/credentials", "/v3/credentials/{credential_id}"
         return [
             Route("GET", top, "identity:list_credentials", self.list),
             Route("POST", top, "identity:create_credential", self.create, 201, CREATE),
-            Route("GET", one, "identity:get_credential", self.show),
-            Route("PATCH", one, "identity:update_credential", self.update, 200, UPDATE),
-            Route("DELETE", one, "identity:delete_credential", self.delete, 204),
+            Route("GET", item_path, "identity:get_credential", self.show),
+            Route("PATCH", item_path, "identity:update_credential", self.update, 200, UPDATE),
+            Route("DELETE", item_path, "identity:delete_credential", self.delete, 204),
         ]
 
     async def list(self, call: ApiRequest) -> dict[str, Any]:
         """List the credentials that the caller may see."""
         call.allow(credential={"user_id": call.identity.user_id})
         refuse_any(call.identity)
-        wanted = call.query.exact("user_id", "type")
+        filters = call.query.exact("user_id", "type")
         async with self._database.read() as db:
-            holders = [wanted["user_id"]] if "user_id" in wanted else await credentials.holders(db)
-        seen = [
+            holders = (
+                [filters["user_id"]] if "user_id" in filters else await credentials.holders(db)
+            )
+        visible_user_ids = [
             user_id
             async for user_id in in_turns(holders, ASKED_AT_ONCE)
             if call.may("identity:get_credential", credential={"user_id": user_id})
         ]
         async with self._database.read() as db:
-            found = await credentials.of_users(db, seen, wanted.get("type"))
+            credential_rows = await credentials.of_users(db, visible_user_ids, filters.get("type"))
         visible = [
-            credentials.opened(self._vault, row) async for row in in_turns(found, OPENED_AT_ONCE)
+            credentials.opened(self._vault, row)
+            async for row in in_turns(credential_rows, OPENED_AT_ONCE)
         ]
         return collection(call, "credentials", visible, shown)
 
     async def create(self, call: ApiRequest) -> dict[str, Any]:
-        """Add a credential; the id of an EC2 credential follows from its access key."""
-        given = call.part("credential")
-        call.allow(credential={"user_id": given["user_id"]})
+        """Create a credential. An EC2 credential's ID is derived from its access key."""
+        attributes = call.part("credential")
+        call.allow(credential={"user_id": attributes["user_id"]})
         refuse_any(call.identity)
-        known, extra = rows.split_extra(given, COLUMNS)
+        columns, extra = rows.split_extra(attributes, COLUMNS)
         row: Row = {
             "id": self._authority.new_id(),
             "project_id": None,
-            **known,
+            **columns,
             "extra": {name: extra[name] for name in extra if name not in UNSETTABLE},
         }
         if row["type"].lower() == EC2:
@@ -154,41 +158,41 @@ class Credentials:
         return {"credential": shown(call, row)}
 
     async def update(self, call: ApiRequest) -> dict[str, Any]:
-        """Change a credential; its owner may not become somebody whom the caller could not act for."""
-        given = call.part("credential")
-        known, extra = rows.split_extra(given, COLUMNS)
+        """Update a credential. The caller must also be authorized for any new owner."""
+        attributes = call.part("credential")
+        changes, extra = rows.split_extra(attributes, COLUMNS)
         async with self._database.write() as db:
             row = await credentials.get(db, self._vault, call.variables["credential_id"])
             call.allow(credential={"user_id": row["user_id"]})
             refuse_any(call.identity)
-            if "user_id" in known:
-                call.allow(credential={"user_id": known["user_id"]})
-                await users.get(db, known["user_id"])
-            self._check_ec2(row, known)
-            if row["type"].lower() == EC2 and "project_id" in known:
-                check_project(call, known["project_id"])
+            if "user_id" in changes:
+                call.allow(credential={"user_id": changes["user_id"]})
+                await users.get(db, changes["user_id"])
+            self._check_ec2(row, changes)
+            if row["type"].lower() == EC2 and "project_id" in changes:
+                check_project(call, changes["project_id"])
             more = {name: extra[name] for name in extra if name not in UNSETTABLE}
-            known["extra"] = {**row["extra"], **more}
-            await credentials.update(db, self._vault, row, known, self._authority.now_us())
-        return {"credential": shown(call, {**row, **known})}
+            changes["extra"] = {**row["extra"], **more}
+            await credentials.update(db, self._vault, row, changes, self._authority.now_us())
+        return {"credential": shown(call, {**row, **changes})}
 
-    def _check_ec2(self, row: Row, known: Row) -> None:
-        """What an EC2 credential is bound to stays as it is; its keys may change."""
+    def _check_ec2(self, row: Row, changes: Row) -> None:
+        """Reject changes to or from the EC2 type, or to its bindings. The keys may change."""
         was, becomes = (
             row["type"].lower() == EC2,
-            str(known.get("type", row["type"])).lower() == EC2,
+            str(changes.get("type", row["type"])).lower() == EC2,
         )
         if was != becomes:
             raise bad_request("A credential cannot become or cease to be an EC2 credential.")
-        if not was or "blob" not in known:
+        if not was or "blob" not in changes:
             return
-        old, new = credentials.ec2_blob(row["blob"]), credentials.ec2_blob(known["blob"])
+        old, new = credentials.ec2_blob(row["blob"]), credentials.ec2_blob(changes["blob"])
         for name in credentials.BOUND:
             if old.get(name) != new.get(name):
                 raise bad_request(f"{name} can not be updated for credential")
 
     async def delete(self, call: ApiRequest) -> None:
-        """Remove a credential."""
+        """Delete a credential."""
         async with self._database.write() as db:
             row = await credentials.get(db, self._vault, call.variables["credential_id"])
             call.allow(credential={"user_id": row["user_id"]})
@@ -197,7 +201,7 @@ class Credentials:
 
 
 class Ec2Credentials:
-    """EC2 credentials of one user."""
+    """Operations on a user's EC2 credentials."""
 
     def __init__(self, authority: Service) -> None:
         self._authority = authority
@@ -205,28 +209,27 @@ class Ec2Credentials:
         self._vault = authority.vault
 
     def routes(self) -> list[Route]:
-        """What is served."""
         top = "/v3/users/{user_id}/credentials/OS-EC2"
-        one = top + "/{credential_id}"
+        item_path = top + "/{credential_id}"
         return [
             Route("GET", top, "identity:ec2_list_credentials", self.list),
             Route("POST", top, "identity:ec2_create_credential", self.create, 201, EC2_CREATE),
-            Route("GET", one, "identity:ec2_get_credential", self.show),
-            Route("DELETE", one, "identity:ec2_delete_credential", self.delete, 204),
+            Route("GET", item_path, "identity:ec2_get_credential", self.show),
+            Route("DELETE", item_path, "identity:ec2_delete_credential", self.delete, 204),
         ]
 
     async def list(self, call: ApiRequest) -> dict[str, Any]:
-        """List them."""
+        """List a user's EC2 credentials."""
         call.allow()
         refuse_any(call.identity)
         user_id = call.variables["user_id"]
         async with self._database.read() as db:
             await users.get(db, user_id)
-            found = await credentials.of_user(db, self._vault, user_id, EC2)
-        return collection(call, "credentials", found, ec2_shown)
+            credential_rows = await credentials.of_user(db, self._vault, user_id, EC2)
+        return collection(call, "credentials", credential_rows, ec2_shown)
 
     async def create(self, call: ApiRequest) -> dict[str, Any]:
-        """Make an access key and a secret for the user in a project."""
+        """Create an access key and a secret for a user in a project."""
         user_id, project_id = call.variables["user_id"], call.body["tenant_id"]
         call.allow(credential={"user_id": user_id})
         refuse_any(call.identity)
@@ -251,8 +254,9 @@ class Ec2Credentials:
         return {"credential": ec2_shown(call, row)}
 
     async def show(self, call: ApiRequest) -> dict[str, Any]:
-        """Show one, by its access key."""
-        call.absence_is_open = True  # access keys are made at random, so nobody can probe them
+        """Show an EC2 credential by its access key."""
+        # Access keys are random, so a 404 does not help guess them.
+        call.absence_is_open = True
         async with self._database.read() as db:
             row = await credentials.get_by_access(db, self._vault, call.variables["credential_id"])
         self._check(call, row)
@@ -263,8 +267,9 @@ class Ec2Credentials:
         refuse_any(call.identity)
 
     async def delete(self, call: ApiRequest) -> None:
-        """Remove one, by its access key."""
-        call.absence_is_open = True  # access keys are made at random, so nobody can probe them
+        """Delete an EC2 credential by its access key."""
+        # Access keys are random, so a 404 does not help guess them.
+        call.absence_is_open = True
         async with self._database.write() as db:
             row = await credentials.get_by_access(db, self._vault, call.variables["credential_id"])
             self._check(call, row)

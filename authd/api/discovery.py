@@ -1,4 +1,4 @@
-"""Discovery: which versions there are, and the JSON home document that names every resource."""
+"""Version discovery and the JSON Home document that lists every resource."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ PARAMETER = "https://docs.openstack.org/api/openstack-identity/3/param/"
 
 
 def version(call: ApiRequest) -> dict[str, Any]:
-    """The one version there is."""
+    """Return the description of v3, the only API version."""
     return {
         "id": RELEASE,
         "status": "stable",
@@ -27,27 +27,26 @@ def version(call: ApiRequest) -> dict[str, Any]:
 
 
 class Discovery:
-    """Version documents."""
+    """Version discovery endpoints."""
 
     def __init__(self, routes: list[Route]) -> None:
         self._resources = home(routes)
 
     def routes(self) -> list[Route]:
-        """What is served."""
         return [
             Route("GET", "/", PUBLIC, self.versions, 300),
             Route("GET", "/v3", PUBLIC, self.v3),
         ]
 
     async def versions(self, call: ApiRequest) -> ApiResponse:
-        """All versions (300 Multiple Choices), or the JSON home document."""
+        """Return all versions (300 Multiple Choices), or the JSON Home document."""
         if wants_home(call):
             return self._home("/v3")
         location = (("Location", call.url("v3") + "/"),)
         return ApiResponse({"versions": {"values": [version(call)]}}, 300, location)
 
     async def v3(self, call: ApiRequest) -> ApiResponse:
-        """Version 3, or the JSON home document."""
+        """Return the v3 version document, or the JSON Home document."""
         if wants_home(call):
             return self._home("")
         return ApiResponse({"version": version(call)})
@@ -64,14 +63,14 @@ class Discovery:
 
 
 def wants_home(call: ApiRequest) -> bool:
-    """The client prefers JSON home to plain JSON."""
+    """Return True if the client accepts JSON Home but not plain JSON."""
     accept = call.request.header("accept") or ""
     kinds = [part.partition(";")[0].strip() for part in accept.split(",")]
     return HOME_TYPE in kinds and "application/json" not in kinds
 
 
 def home(routes: list[Route]) -> dict[str, dict[str, Any]]:
-    """JSON home's resources: one for each path, below /v3."""
+    """Return the JSON Home resources, one for each path under /v3."""
     resources: dict[str, dict[str, Any]] = {}
     for route in routes:
         path = route.path.removeprefix("/v3")
@@ -93,5 +92,5 @@ def home(routes: list[Route]) -> dict[str, dict[str, Any]]:
 
 
 def singular(name: str) -> str:
-    """`projects` as `project`, `policies` as `policy`."""
+    """Return the singular of a collection name, such as `policy` for `policies`."""
     return name[:-3] + "y" if name.endswith("ies") else name.removesuffix("s")

@@ -1,4 +1,7 @@
-"""`/v3/domains/{domain_id}/config`, the defaults, and the password rules that everybody may read."""
+"""Keystone API for `/v3/domains/{domain_id}/config` and its defaults.
+
+It also serves the password rules, which all users may read.
+"""
 
 from __future__ import annotations
 
@@ -24,12 +27,11 @@ class DomainOptions:
         self._database = authority.database
 
     def routes(self) -> list[Route]:
-        """What is served."""
         top, default = "/v3/domains/{domain_id}/config", "/v3/domains/config"
         rule = "identity:{}_domain_config"
-        found = [Route("PUT", top, rule.format("create"), self.replace, 201, BODY)]
+        route_list = [Route("PUT", top, rule.format("create"), self.replace, 201, BODY)]
         for tail in ("", "/{group}", "/{group}/{option}"):
-            found += [
+            route_list += [
                 Route("GET", top + tail, rule.format("get"), self.show),
                 Route("PATCH", top + tail, rule.format("update"), self.update, 200, BODY),
                 Route("DELETE", top + tail, rule.format("delete"), self.delete, 204),
@@ -39,53 +41,53 @@ class DomainOptions:
             ]
         for tail in ("", "/{option}"):
             path = f"{top}/security_compliance{tail}"
-            found.append(
+            route_list.append(
                 Route(
                     "GET", path, "identity:get_security_compliance_domain_config", self.compliance
                 )
             )
-        return found
+        return route_list
 
     async def _domain_id(self, db: Connection, call: ApiRequest) -> str:
         call.allow()
         return str((await domains.get(db, call.variables["domain_id"]))["id"])
 
     async def replace(self, call: ApiRequest) -> ApiResponse:
-        """Give a domain exactly these options."""
+        """Replace all options of a domain."""
         async with self._database.write() as db:
             domain_id = await self._domain_id(db, call)
-            given = call.part("config")
-            domain_options.check(given)
+            config = call.part("config")
+            domain_options.check(config)
             before = await domain_options.of(db, domain_id)
             await domain_options.remove(db, domain_id)
-            await domain_options.store(db, self._authority.vault, domain_id, given)
-            shown = await domain_options.of(db, domain_id)
-        return ApiResponse({"config": shown}, 200 if before else 201)
+            await domain_options.store(db, self._authority.vault, domain_id, config)
+            stored = await domain_options.of(db, domain_id)
+        return ApiResponse({"config": stored}, 200 if before else 201)
 
     async def show(self, call: ApiRequest) -> dict[str, Any]:
-        """Show a domain's options: all, a group's, or one."""
+        """Show all options of a domain, one group of options, or a single option."""
         async with self._database.read() as db:
-            found = await domain_options.of(db, await self._domain_id(db, call))
+            config = await domain_options.of(db, await self._domain_id(db, call))
         section, option = call.variables.get("group"), call.variables.get("option")
-        return {"config": domain_options.part(found, section, option)}
+        return {"config": domain_options.part(config, section, option)}
 
     async def update(self, call: ApiRequest) -> dict[str, Any]:
-        """Change some of a domain's options: within what the path names."""
+        """Update a domain's options, limited to the group or option in the path."""
         section, option = call.variables.get("group"), call.variables.get("option")
         async with self._database.write() as db:
             domain_id = await self._domain_id(db, call)
-            given = call.part("config")
+            config = call.part("config")
             if section is not None:
                 domain_options.check_name(section, option)
-                given = within(given, section, option)
+                config = within(config, section, option)
                 domain_options.part(await domain_options.of(db, domain_id), section, option)
-            domain_options.check(given)
-            await domain_options.store(db, self._authority.vault, domain_id, given)
-            shown = await domain_options.of(db, domain_id)
-        return {"config": shown}
+            domain_options.check(config)
+            await domain_options.store(db, self._authority.vault, domain_id, config)
+            stored = await domain_options.of(db, domain_id)
+        return {"config": stored}
 
     async def delete(self, call: ApiRequest) -> None:
-        """Forget a domain's options: all, a group's, or one."""
+        """Delete all options of a domain, one group of options, or a single option."""
         section, option = call.variables.get("group"), call.variables.get("option")
         async with self._database.write() as db:
             domain_id = await self._domain_id(db, call)
@@ -94,13 +96,13 @@ class DomainOptions:
             await domain_options.remove(db, domain_id, section, option)
 
     async def default(self, call: ApiRequest) -> dict[str, Any]:
-        """Show the defaults: all, a group's, or one."""
+        """Show all defaults, those of one group, or a single default."""
         call.allow()
         section, option = call.variables.get("group"), call.variables.get("option")
         return {"config": domain_options.part(domain_options.DEFAULTS, section, option)}
 
     async def compliance(self, call: ApiRequest) -> dict[str, Any]:
-        """Show what passwords must look like, which counts for all domains alike."""
+        """Show the password requirements, which apply to all domains."""
         option = call.variables.get("option")
         async with self._database.read() as db:
             domain_id = await self._domain_id(db, call)
@@ -110,22 +112,26 @@ class DomainOptions:
                 " not allowed or supported"
             )
         settings = self._authority.settings
-        found = {name: getattr(settings, name) or None for name in COMPLIANCE}
+        requirements = {name: getattr(settings, name) or None for name in COMPLIANCE}
         if option is None:
-            return {"config": {"security_compliance": found}}
-        if option not in found:
+            return {"config": {"security_compliance": requirements}}
+        if option not in requirements:
             raise domain_options.invalid(f"{option} is not among {', '.join(COMPLIANCE)}")
-        return {"config": {option: found[option]}}
+        return {"config": {option: requirements[option]}}
 
 
-def within(given: dict[str, Any], section: str, option: str | None) -> dict[str, Any]:
-    """A body as a whole configuration, refused when it reaches beyond its path. Raises Fault 403."""
+def within(body: dict[str, Any], section: str, option: str | None) -> dict[str, Any]:
+    """Expand a request body for one group or option into a full configuration.
+
+    Raises:
+        Fault: The body does not match the group or option in the path (403).
+    """
     if option is None:
-        if set(given) != {section}:
+        if set(body) != {section}:
             raise domain_options.invalid(f"the request must contain exactly the group {section}")
-        return given
-    if set(given) == {section} and isinstance(given[section], dict):
-        given = given[section]
-    if set(given) != {option}:
+        return body
+    if set(body) == {section} and isinstance(body[section], dict):
+        body = body[section]
+    if set(body) != {option}:
         raise domain_options.invalid(f"the request must contain exactly the option {option}")
-    return {section: given}
+    return {section: body}

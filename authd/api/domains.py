@@ -1,4 +1,4 @@
-"""`/v3/domains`."""
+"""Keystone API for `/v3/domains`."""
 
 from __future__ import annotations
 
@@ -39,7 +39,7 @@ UNSETTABLE = frozenset({"id", "links", "tags", "is_domain", "explicit_domain_id"
 
 
 def shown(call: ApiRequest, row: Row) -> dict[str, Any]:
-    """A domain as clients see it."""
+    """Render a domain for a response."""
     return {
         **row["extra"],
         "id": row["id"],
@@ -60,46 +60,45 @@ class Domains:
         self._database = authority.database
 
     def routes(self) -> list[Route]:
-        """What is served."""
-        one = "/v3/domains/{domain_id}"
+        item_path = "/v3/domains/{domain_id}"
         return [
             Route("GET", "/v3/domains", "identity:list_domains", self.list),
             Route("POST", "/v3/domains", "identity:create_domain", self.create, 201, CREATE),
-            Route("GET", one, "identity:get_domain", self.show),
-            Route("PATCH", one, "identity:update_domain", self.update, 200, UPDATE),
-            Route("DELETE", one, "identity:delete_domain", self.delete, 204),
+            Route("GET", item_path, "identity:get_domain", self.show),
+            Route("PATCH", item_path, "identity:update_domain", self.update, 200, UPDATE),
+            Route("DELETE", item_path, "identity:delete_domain", self.delete, 204),
         ]
 
     async def list(self, call: ApiRequest) -> dict[str, Any]:
-        """List domains; a domain's reader sees their own."""
-        own = call.identity.domain_id
-        call.allow(domain={"id": own})
-        wanted: Row = dict(call.query.exact("name"))
+        """List domains. A domain-scoped caller sees only that domain."""
+        scope_domain_id = call.identity.domain_id
+        call.allow(domain={"id": scope_domain_id})
+        filters: Row = dict(call.query.exact("name"))
         if "enabled" in call.query:
-            wanted["enabled"] = call.query.flag("enabled")
-        if own:
-            wanted["id"] = own
+            filters["enabled"] = call.query.flag("enabled")
+        if scope_domain_id:
+            filters["id"] = scope_domain_id
         async with self._database.read() as db:
-            found = await rows.filter_by(db, domains.TABLE, is_domain=True, **wanted)
-            found = await tags.joined(db, found)
-        return collection(call, "domains", found, shown, "name", "description")
+            domain_rows = await rows.filter_by(db, domains.TABLE, is_domain=True, **filters)
+            domain_rows = await tags.joined(db, domain_rows)
+        return collection(call, "domains", domain_rows, shown, "name", "description")
 
     async def create(self, call: ApiRequest) -> dict[str, Any]:
-        """Add a domain."""
+        """Create a domain."""
         call.allow()
-        given = call.part("domain")
-        known, extra = rows.split_extra(given, COLUMNS)
+        attributes = call.part("domain")
+        columns, extra = rows.split_extra(attributes, COLUMNS)
         row: Row = {
-            "id": given.get("explicit_domain_id") or self._authority.new_id(),
-            "name": known["name"],
-            "description": known.get("description") or "",
-            "enabled": known.get("enabled", True),
-            "options": immutable.merged({}, known.get("options", {})),
+            "id": attributes.get("explicit_domain_id") or self._authority.new_id(),
+            "name": columns["name"],
+            "description": columns.get("description") or "",
+            "enabled": columns.get("enabled", True),
+            "options": immutable.merged({}, columns.get("options", {})),
             "extra": {name: extra[name] for name in extra if name not in UNSETTABLE},
         }
         async with self._database.write() as db:
             await domains.create(db, row)
-            await tags.replace(db, row["id"], given.get("tags", []))
+            await tags.replace(db, row["id"], attributes.get("tags", []))
             row["tags"] = await tags.of(db, row["id"])
         return {"domain": shown(call, row)}
 
@@ -112,28 +111,29 @@ class Domains:
         return {"domain": shown(call, row)}
 
     async def update(self, call: ApiRequest) -> dict[str, Any]:
-        """Change a domain."""
-        given = call.part("domain")
-        known, extra = rows.split_extra(given, COLUMNS)
-        call.absence_is_open = True  # this one operation tells everybody, in Keystone too
+        """Update a domain."""
+        attributes = call.part("domain")
+        changes, extra = rows.split_extra(attributes, COLUMNS)
+        # As in Keystone, this operation returns 404 to any caller.
+        call.absence_is_open = True
         async with self._database.write() as db:
             row = await domains.get(db, call.variables["domain_id"])
             call.allow(domain=row)
-            immutable.check_update("domain", row, given)
-            if "description" in known:
-                known["description"] = known["description"] or ""
-            if "options" in known:
-                known["options"] = immutable.merged(row["options"], known["options"])
+            immutable.check_update("domain", row, attributes)
+            if "description" in changes:
+                changes["description"] = changes["description"] or ""
+            if "options" in changes:
+                changes["options"] = immutable.merged(row["options"], changes["options"])
             more = {name: extra[name] for name in extra if name not in UNSETTABLE}
-            known["extra"] = {**row["extra"], **more}
-            await domains.update(db, row, known, self._authority.now_us())
-            if "tags" in given:
-                await tags.replace(db, row["id"], given["tags"])
-            known["tags"] = await tags.of(db, row["id"])
-        return {"domain": shown(call, {**row, **known})}
+            changes["extra"] = {**row["extra"], **more}
+            await domains.update(db, row, changes, self._authority.now_us())
+            if "tags" in attributes:
+                await tags.replace(db, row["id"], attributes["tags"])
+            changes["tags"] = await tags.of(db, row["id"])
+        return {"domain": shown(call, {**row, **changes})}
 
     async def delete(self, call: ApiRequest) -> None:
-        """Remove a disabled domain and all it owns."""
+        """Delete a disabled domain and everything in it."""
         async with self._database.write() as db:
             row = await domains.get(db, call.variables["domain_id"])
             call.allow(domain=row)

@@ -1,4 +1,4 @@
-"""`/v3/OS-EP-FILTER`: endpoint groups, and which projects see which endpoints."""
+"""Keystone API for `/v3/OS-EP-FILTER`: endpoint groups and project associations."""
 
 from __future__ import annotations
 
@@ -40,44 +40,49 @@ TOP = "/v3/OS-EP-FILTER"
 
 
 def shown(call: ApiRequest, row: Row) -> dict[str, Any]:
-    """An endpoint group as clients see it."""
-    own = call.url("v3", "OS-EP-FILTER", "endpoint_groups", row["id"])
-    return {**row, "links": {"self": own}}
+    """Render an endpoint group for a response."""
+    self_url = call.url("v3", "OS-EP-FILTER", "endpoint_groups", row["id"])
+    return {**row, "links": {"self": self_url}}
 
 
 class EndpointGroups:
-    """Operations on endpoint groups and the projects that have them."""
+    """Operations on endpoint groups and their project associations."""
 
     def __init__(self, authority: Service) -> None:
         self._authority = authority
         self._database = authority.database
 
     def routes(self) -> list[Route]:
-        """What is served."""
-        top, one = f"{TOP}/endpoint_groups", f"{TOP}/endpoint_groups/{{endpoint_group_id}}"
-        place = one + "/projects/{project_id}"
+        top, item_path = f"{TOP}/endpoint_groups", f"{TOP}/endpoint_groups/{{endpoint_group_id}}"
+        project_path = item_path + "/projects/{project_id}"
         check = "identity:get_endpoint_group_in_project"
         return [
             Route("GET", top, "identity:list_endpoint_groups", self.list),
             Route("POST", top, "identity:create_endpoint_group", self.create, 201, CREATE),
-            Route("GET", one, "identity:get_endpoint_group", self.show),
-            Route("PATCH", one, "identity:update_endpoint_group", self.update, 200, UPDATE),
-            Route("DELETE", one, "identity:delete_endpoint_group", self.delete, 204),
+            Route("GET", item_path, "identity:get_endpoint_group", self.show),
+            Route("PATCH", item_path, "identity:update_endpoint_group", self.update, 200, UPDATE),
+            Route("DELETE", item_path, "identity:delete_endpoint_group", self.delete, 204),
             Route(
                 "GET",
-                f"{one}/projects",
+                f"{item_path}/projects",
                 "identity:list_projects_associated_with_endpoint_group",
                 self.projects,
             ),
             Route(
                 "GET",
-                f"{one}/endpoints",
+                f"{item_path}/endpoints",
                 "identity:list_endpoints_associated_with_endpoint_group",
                 self.endpoints,
             ),
-            Route("PUT", place, "identity:add_endpoint_group_to_project", self.add, 204),
-            Route("GET", place, check, self.check),
-            Route("DELETE", place, "identity:remove_endpoint_group_from_project", self.remove, 204),
+            Route("PUT", project_path, "identity:add_endpoint_group_to_project", self.add, 204),
+            Route("GET", project_path, check, self.check),
+            Route(
+                "DELETE",
+                project_path,
+                "identity:remove_endpoint_group_from_project",
+                self.remove,
+                204,
+            ),
             Route(
                 "GET",
                 f"{TOP}/projects/{{project_id}}/endpoint_groups",
@@ -90,18 +95,18 @@ class EndpointGroups:
         """List endpoint groups."""
         call.allow()
         async with self._database.read() as db:
-            found = await rows.filter_by(db, GROUPS, **call.query.exact("name"))
-        return collection(call, "endpoint_groups", found, shown, "name")
+            group_rows = await rows.filter_by(db, GROUPS, **call.query.exact("name"))
+        return collection(call, "endpoint_groups", group_rows, shown, "name")
 
     async def create(self, call: ApiRequest) -> dict[str, Any]:
-        """Add an endpoint group."""
+        """Create an endpoint group."""
         call.allow()
-        given = call.part("endpoint_group")
+        attributes = call.part("endpoint_group")
         row: Row = {
             "id": self._authority.new_id(),
-            "name": given["name"],
-            "description": given.get("description"),
-            "filters": given["filters"],
+            "name": attributes["name"],
+            "description": attributes.get("description"),
+            "filters": attributes["filters"],
         }
         async with self._database.write() as db:
             await rows.insert(db, GROUPS, row)
@@ -117,46 +122,48 @@ class EndpointGroups:
             return {"endpoint_group": shown(call, await self._get(db, call))}
 
     async def update(self, call: ApiRequest) -> dict[str, Any]:
-        """Change an endpoint group."""
-        given = call.part("endpoint_group")
-        changes = {name: given[name] for name in ATTRIBUTES if name in given}
+        """Update an endpoint group."""
+        attributes = call.part("endpoint_group")
+        changes = {name: attributes[name] for name in ATTRIBUTES if name in attributes}
         async with self._database.write() as db:
             row = await self._get(db, call)
             await rows.update(db, GROUPS, row["id"], changes)
         return {"endpoint_group": shown(call, {**row, **changes})}
 
     async def delete(self, call: ApiRequest) -> None:
-        """Remove an endpoint group."""
+        """Delete an endpoint group."""
         async with self._database.write() as db:
             row = await self._get(db, call)
             await rows.delete(db, GROUPS, GROUPS.c.id == row["id"])
 
     async def projects(self, call: ApiRequest) -> dict[str, Any]:
-        """List the projects that have an endpoint group."""
+        """List the projects associated with an endpoint group."""
         async with self._database.read() as db:
             row = await self._get(db, call)
-            found = await endpoint_filters.projects_of(db, GROUP_LINKS, endpoint_group_id=row["id"])
-        return collection(call, "projects", found, project_api.shown, "name")
+            project_rows = await endpoint_filters.projects_of(
+                db, GROUP_LINKS, endpoint_group_id=row["id"]
+            )
+        return collection(call, "projects", project_rows, project_api.shown, "name")
 
     async def endpoints(self, call: ApiRequest) -> dict[str, Any]:
         """List the endpoints in an endpoint group."""
         async with self._database.read() as db:
-            found = await endpoint_filters.in_group(db, await self._get(db, call))
-        return collection(call, "endpoints", found, endpoint_api.shown)
+            endpoint_rows = await endpoint_filters.in_group(db, await self._get(db, call))
+        return collection(call, "endpoints", endpoint_rows, endpoint_api.shown)
 
     async def _pair(self, db: Connection, call: ApiRequest) -> dict[str, str]:
-        """Endpoint group and project of a path. Raises Fault 404."""
+        """Return the endpoint group ID and project ID in the path, or raise a 404 Fault."""
         row = await self._get(db, call)
         project = await projects.get(db, call.variables["project_id"])
         return {"endpoint_group_id": row["id"], "project_id": project["id"]}
 
     async def add(self, call: ApiRequest) -> None:
-        """Give an endpoint group to a project."""
+        """Associate an endpoint group with a project."""
         async with self._database.write() as db:
             await endpoint_filters.link(db, GROUP_LINKS, **await self._pair(db, call))
 
     async def check(self, call: ApiRequest) -> dict[str, Any]:
-        """Whether a project has an endpoint group."""
+        """Check that an endpoint group is associated with a project."""
         async with self._database.read() as db:
             pair = await self._pair(db, call)
             if not await endpoint_filters.linked(db, GROUP_LINKS, **pair):
@@ -164,7 +171,7 @@ class EndpointGroups:
         return {"project_endpoint_group": pair}
 
     async def remove(self, call: ApiRequest) -> None:
-        """Take an endpoint group from a project."""
+        """Remove the association between an endpoint group and a project."""
         async with self._database.write() as db:
             await endpoint_filters.unlink(db, GROUP_LINKS, **await self._pair(db, call))
 
@@ -173,8 +180,8 @@ class EndpointGroups:
         call.allow()
         async with self._database.read() as db:
             project = await projects.get(db, call.variables["project_id"])
-            found = await endpoint_filters.groups_of(db, project["id"])
-        return collection(call, "endpoint_groups", found, shown, "name")
+            group_rows = await endpoint_filters.groups_of(db, project["id"])
+        return collection(call, "endpoint_groups", group_rows, shown, "name")
 
 
 class ProjectEndpoints:
@@ -184,15 +191,14 @@ class ProjectEndpoints:
         self._database = authority.database
 
     def routes(self) -> list[Route]:
-        """What is served."""
         top = f"{TOP}/projects/{{project_id}}/endpoints"
-        one, check = top + "/{endpoint_id}", "identity:check_endpoint_in_project"
+        item_path, check = top + "/{endpoint_id}", "identity:check_endpoint_in_project"
         return [
             Route("GET", top, "identity:list_endpoints_for_project", self.list),
-            Route("PUT", one, "identity:add_endpoint_to_project", self.add, 204),
-            Route("GET", one, check, self.check, 204),
-            Route("HEAD", one, check, self.check, 204),
-            Route("DELETE", one, "identity:remove_endpoint_from_project", self.remove, 204),
+            Route("PUT", item_path, "identity:add_endpoint_to_project", self.add, 204),
+            Route("GET", item_path, check, self.check, 204),
+            Route("HEAD", item_path, check, self.check, 204),
+            Route("DELETE", item_path, "identity:remove_endpoint_from_project", self.remove, 204),
             Route(
                 "GET",
                 f"{TOP}/endpoints/{{endpoint_id}}/projects",
@@ -206,8 +212,8 @@ class ProjectEndpoints:
         call.allow()
         async with self._database.read() as db:
             project = await projects.get(db, call.variables["project_id"])
-            found = await endpoint_filters.endpoints_of(db, project["id"])
-        return collection(call, "endpoints", found, endpoint_api.shown)
+            endpoint_rows = await endpoint_filters.endpoints_of(db, project["id"])
+        return collection(call, "endpoints", endpoint_rows, endpoint_api.shown)
 
     async def _pair(self, db: Connection, call: ApiRequest) -> dict[str, str]:
         call.allow()
@@ -216,19 +222,19 @@ class ProjectEndpoints:
         return {"endpoint_id": endpoint["id"], "project_id": project["id"]}
 
     async def add(self, call: ApiRequest) -> None:
-        """Let a project see an endpoint."""
+        """Associate an endpoint with a project."""
         async with self._database.write() as db:
             await endpoint_filters.link(db, ENDPOINT_LINKS, **await self._pair(db, call))
 
     async def check(self, call: ApiRequest) -> None:
-        """Whether an endpoint is associated with a project."""
+        """Check that an endpoint is associated with a project."""
         async with self._database.read() as db:
             pair = await self._pair(db, call)
             if not await endpoint_filters.linked(db, ENDPOINT_LINKS, **pair):
                 raise not_found("project association", "/".join(pair.values()))
 
     async def remove(self, call: ApiRequest) -> None:
-        """End an association."""
+        """Remove the association between an endpoint and a project."""
         async with self._database.write() as db:
             await endpoint_filters.unlink(db, ENDPOINT_LINKS, **await self._pair(db, call))
 
@@ -237,5 +243,7 @@ class ProjectEndpoints:
         call.allow()
         async with self._database.read() as db:
             row = await endpoints.get(db, call.variables["endpoint_id"])
-            found = await endpoint_filters.projects_of(db, ENDPOINT_LINKS, endpoint_id=row["id"])
-        return collection(call, "projects", found, project_api.shown, "name")
+            project_rows = await endpoint_filters.projects_of(
+                db, ENDPOINT_LINKS, endpoint_id=row["id"]
+            )
+        return collection(call, "projects", project_rows, project_api.shown, "name")

@@ -1,4 +1,4 @@
-"""`/v3/endpoints`."""
+"""Keystone API for `/v3/endpoints`."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ UNSETTABLE = frozenset({"id", "links", "region"})
 
 
 def shown(call: ApiRequest, row: Row) -> dict[str, Any]:
-    """An endpoint as clients see it; `region` is what `region_id` was called before."""
+    """Render an endpoint for a response. `region` is the legacy name of `region_id`."""
     return {
         **row["extra"],
         "id": row["id"],
@@ -57,47 +57,46 @@ class Endpoints:
         self._database = authority.database
 
     def routes(self) -> list[Route]:
-        """What is served."""
-        top, one = "/v3/endpoints", "/v3/endpoints/{endpoint_id}"
+        top, item_path = "/v3/endpoints", "/v3/endpoints/{endpoint_id}"
         return [
             Route("GET", top, "identity:list_endpoints", self.list),
             Route("POST", top, "identity:create_endpoint", self.create, 201, CREATE),
-            Route("GET", one, "identity:get_endpoint", self.show),
-            Route("PATCH", one, "identity:update_endpoint", self.update, 200, UPDATE),
-            Route("DELETE", one, "identity:delete_endpoint", self.delete, 204),
+            Route("GET", item_path, "identity:get_endpoint", self.show),
+            Route("PATCH", item_path, "identity:update_endpoint", self.update, 200, UPDATE),
+            Route("DELETE", item_path, "identity:delete_endpoint", self.delete, 204),
         ]
 
     async def list(self, call: ApiRequest) -> dict[str, Any]:
         """List endpoints."""
         call.allow()
-        wanted = call.query.exact("interface", "service_id", "region_id")
+        filters = call.query.exact("interface", "service_id", "region_id")
         async with self._database.read() as db:
-            found = await rows.filter_by(db, endpoints.TABLE, **wanted)
-        return collection(call, "endpoints", found, shown, "url")
+            endpoint_rows = await rows.filter_by(db, endpoints.TABLE, **filters)
+        return collection(call, "endpoints", endpoint_rows, shown, "url")
 
     async def create(self, call: ApiRequest) -> dict[str, Any]:
-        """Add an endpoint."""
+        """Create an endpoint."""
         call.allow()
-        given = call.part("endpoint")
-        known, extra = rows.split_extra(given, COLUMNS)
+        attributes = call.part("endpoint")
+        columns, extra = rows.split_extra(attributes, COLUMNS)
         row: Row = {
             "region_id": None,
             "enabled": True,
-            **known,
+            **columns,
             "id": self._authority.new_id(),
             "extra": {name: extra[name] for name in extra if name not in UNSETTABLE},
         }
         endpoints.check_url(row["url"])
         async with self._database.write() as db:
-            await self._old_region(db, given, row)
+            await self._old_region(db, attributes, row)
             await endpoints.check_place(db, row)
             await rows.insert(db, endpoints.TABLE, row)
         return {"endpoint": shown(call, row)}
 
-    async def _old_region(self, db: Connection, given: Row, row: Row) -> None:
-        """`region`, as version 2 of the API had it, makes the region when it is not there."""
-        name = given.get("region")
-        if not name or given.get("region_id"):
+    async def _old_region(self, db: Connection, attributes: Row, row: Row) -> None:
+        """Apply the legacy v2 `region` attribute, creating the region if it is missing."""
+        name = attributes.get("region")
+        if not name or attributes.get("region_id"):
             return
         row["region_id"] = name
         if await rows.by_id(db, regions.TABLE, name) is None:
@@ -112,23 +111,23 @@ class Endpoints:
         return {"endpoint": shown(call, row)}
 
     async def update(self, call: ApiRequest) -> dict[str, Any]:
-        """Change an endpoint."""
+        """Update an endpoint."""
         call.allow()
-        given = call.part("endpoint")
-        known, extra = rows.split_extra(given, COLUMNS)
-        if "url" in known:
-            endpoints.check_url(known["url"])
+        attributes = call.part("endpoint")
+        changes, extra = rows.split_extra(attributes, COLUMNS)
+        if "url" in changes:
+            endpoints.check_url(changes["url"])
         async with self._database.write() as db:
             row = await endpoints.get(db, call.variables["endpoint_id"])
-            await self._old_region(db, given, known)
-            await endpoints.check_place(db, known)
+            await self._old_region(db, attributes, changes)
+            await endpoints.check_place(db, changes)
             more = {name: extra[name] for name in extra if name not in UNSETTABLE}
-            known["extra"] = {**row["extra"], **more}
-            await rows.update(db, endpoints.TABLE, row["id"], known)
-        return {"endpoint": shown(call, {**row, **known})}
+            changes["extra"] = {**row["extra"], **more}
+            await rows.update(db, endpoints.TABLE, row["id"], changes)
+        return {"endpoint": shown(call, {**row, **changes})}
 
     async def delete(self, call: ApiRequest) -> None:
-        """Remove an endpoint."""
+        """Delete an endpoint."""
         call.allow()
         async with self._database.write() as db:
             await endpoints.delete(db, await endpoints.get(db, call.variables["endpoint_id"]))

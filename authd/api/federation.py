@@ -1,4 +1,7 @@
-"""`/v3/OS-FEDERATION/…`: identity providers, protocols, mappings, service providers, and log-in through them."""
+"""Keystone API for `/v3/OS-FEDERATION`.
+
+It covers identity providers, protocols, mappings, service providers and federated login.
+"""
 
 from __future__ import annotations
 
@@ -40,7 +43,7 @@ BASE = "/v3/OS-FEDERATION"
 IDP, MAPPING, SERVICE = "identity_provider", "mapping", "service_provider"
 MINUTES_MAX = 60 * 24 * 365
 IDP_ATTRIBUTES: Attributes = {
-    "id": text(1, 64),  # some clients say again what the path says
+    "id": text(1, 64),  # Some clients repeat the ID from the path.
     "description": nullable(DESCRIPTION),
     "enabled": boolean,
     "domain_id": nullable(ID),
@@ -89,24 +92,24 @@ RELAY_STATE = "ss:mem:"
 
 
 def idp_shown(call: ApiRequest, row: Row) -> dict[str, Any]:
-    """An identity provider as clients see it."""
-    own = call.url("v3", "OS-FEDERATION", "identity_providers", row["id"])
-    return {**row, "links": {"self": own, "protocols": f"{own}/protocols"}}
+    """Render an identity provider for a response."""
+    self_url = call.url("v3", "OS-FEDERATION", "identity_providers", row["id"])
+    return {**row, "links": {"self": self_url, "protocols": f"{self_url}/protocols"}}
 
 
 def mapping_shown(call: ApiRequest, row: Row) -> dict[str, Any]:
-    """A mapping as clients see it."""
+    """Render a mapping for a response."""
     return {**row, "links": {"self": call.url("v3", "OS-FEDERATION", "mappings", row["id"])}}
 
 
 def service_shown(call: ApiRequest, row: Row) -> dict[str, Any]:
-    """A service provider as clients see it."""
-    own = call.url("v3", "OS-FEDERATION", "service_providers", row["id"])
-    return {**row, "links": {"self": own}}
+    """Render a service provider for a response."""
+    self_url = call.url("v3", "OS-FEDERATION", "service_providers", row["id"])
+    return {**row, "links": {"self": self_url}}
 
 
 def protocol_shown(call: ApiRequest, row: Row) -> dict[str, Any]:
-    """A protocol as clients see it."""
+    """Render a protocol for a response."""
     provider = call.url("v3", "OS-FEDERATION", "identity_providers", row["idp_id"])
     return {
         "id": row["id"],
@@ -117,7 +120,7 @@ def protocol_shown(call: ApiRequest, row: Row) -> dict[str, Any]:
 
 
 class _Named:
-    """What clients name themselves: PUT makes, PATCH changes."""
+    """Base for resources with client-chosen IDs: PUT creates and PATCH updates."""
 
     def __init__(self, authority: Service) -> None:
         self._authority = authority
@@ -141,19 +144,21 @@ class _Named:
 
 
 class IdentityProviders(_Named):
-    """Identity providers and their protocols."""
+    """Operations on identity providers and their protocols."""
 
     def routes(self) -> list[Route]:
-        """What is served."""
-        every, one = f"{BASE}/identity_providers", f"{BASE}/identity_providers/{{idp_id}}"
-        protocols, protocol = f"{one}/protocols", f"{one}/protocols/{{protocol_id}}"
+        collection_path, item_path = (
+            f"{BASE}/identity_providers",
+            f"{BASE}/identity_providers/{{idp_id}}",
+        )
+        protocols, protocol = f"{item_path}/protocols", f"{item_path}/protocols/{{protocol_id}}"
         rule = "identity:{}_identity_provider".format
         return [
-            Route("GET", every, "identity:list_identity_providers", self.list),
-            Route("PUT", one, rule("create"), self.create, 201, IDP_BODY),
-            Route("GET", one, rule("get"), self.show),
-            Route("PATCH", one, rule("update"), self.update, 200, IDP_BODY),
-            Route("DELETE", one, rule("delete"), self.delete, 204),
+            Route("GET", collection_path, "identity:list_identity_providers", self.list),
+            Route("PUT", item_path, rule("create"), self.create, 201, IDP_BODY),
+            Route("GET", item_path, rule("get"), self.show),
+            Route("PATCH", item_path, rule("update"), self.update, 200, IDP_BODY),
+            Route("DELETE", item_path, rule("delete"), self.delete, 204),
             Route("GET", protocols, "identity:list_protocols", self.list_protocols),
             Route("PUT", protocol, "identity:create_protocol", self.add, 201, PROTOCOL_BODY),
             Route("GET", protocol, "identity:get_protocol", self.show_protocol),
@@ -164,24 +169,24 @@ class IdentityProviders(_Named):
     async def list(self, call: ApiRequest) -> dict[str, Any]:
         """List identity providers."""
         call.allow()
-        wanted: Row = dict(call.query.exact("id"))
+        filters: Row = dict(call.query.exact("id"))
         if "enabled" in call.query:
-            wanted["enabled"] = call.query.flag("enabled")
+            filters["enabled"] = call.query.flag("enabled")
         async with self._database.read() as db:
-            found = await rows.filter_by(db, users.PROVIDERS, **wanted)
-        return collection(call, "identity_providers", found, idp_shown)
+            provider_rows = await rows.filter_by(db, users.PROVIDERS, **filters)
+        return collection(call, "identity_providers", provider_rows, idp_shown)
 
     async def create(self, call: ApiRequest) -> dict[str, Any]:
-        """Add an identity provider; without a domain it gets one of its own."""
+        """Create an identity provider, and a domain for it if none is given."""
         call.allow()
-        given = call.part(IDP)
+        attributes = call.part(IDP)
         row: Row = {
             "id": check_name(call.variables["idp_id"]),
-            "domain_id": given.get("domain_id") or "",
-            "enabled": given.get("enabled", False),
-            "description": given.get("description"),
-            "remote_ids": given.get("remote_ids") or [],
-            "authorization_ttl": given.get("authorization_ttl"),
+            "domain_id": attributes.get("domain_id") or "",
+            "enabled": attributes.get("enabled", False),
+            "description": attributes.get("description"),
+            "remote_ids": attributes.get("remote_ids") or [],
+            "authorization_ttl": attributes.get("authorization_ttl"),
         }
         async with self._database.write() as db:
             if await rows.by_id(db, users.PROVIDERS, row["id"]) is not None:
@@ -211,20 +216,20 @@ class IdentityProviders(_Named):
         return {IDP: idp_shown(call, await self._one(call, users.PROVIDERS, "idp"))}
 
     async def update(self, call: ApiRequest) -> dict[str, Any]:
-        """Change an identity provider; disabling it ends the tokens that came through it."""
+        """Update an identity provider. Disabling it revokes the tokens issued through it."""
         call.allow()
-        given = without_id(call.part(IDP))
+        attributes = without_id(call.part(IDP))
         name = call.variables["idp_id"]
         async with self._database.write() as db:
             row = await rows.by_id(db, users.PROVIDERS, name)
             if row is None:
                 raise not_found("identity provider", name)
-            if "domain_id" in given and given["domain_id"] != row["domain_id"]:
+            if "domain_id" in attributes and attributes["domain_id"] != row["domain_id"]:
                 raise bad_request("Cannot change Domain ID.")
             changed = {
                 **row,
-                **given,
-                "remote_ids": given.get("remote_ids", row["remote_ids"]) or [],
+                **attributes,
+                "remote_ids": attributes.get("remote_ids", row["remote_ids"]) or [],
             }
             await self._check_remote_ids(db, changed)
             await rows.update(db, users.PROVIDERS, name, changed)
@@ -236,7 +241,7 @@ class IdentityProviders(_Named):
         await revocations.add(db, PROVIDER, name, self._authority.now_us())
 
     async def delete(self, call: ApiRequest) -> None:
-        """Remove an identity provider; tokens that came through it end."""
+        """Delete an identity provider and revoke the tokens issued through it."""
         await self._remove(call, users.PROVIDERS, "idp")
         async with self._database.write() as db:
             await self._revoke(db, call.variables["idp_id"])
@@ -245,32 +250,34 @@ class IdentityProviders(_Named):
         """List the protocols of an identity provider."""
         call.allow()
         async with self._database.read() as db:
-            found = await rows.filter_by(db, users.PROTOCOLS, idp_id=call.variables["idp_id"])
-        return collection(call, "protocols", found, protocol_shown)
+            protocol_rows = await rows.filter_by(
+                db, users.PROTOCOLS, idp_id=call.variables["idp_id"]
+            )
+        return collection(call, "protocols", protocol_rows, protocol_shown)
 
     async def _protocol(self, db: Connection, call: ApiRequest) -> Row:
         idp_id, name = call.variables["idp_id"], call.variables["protocol_id"]
-        found = await rows.filter_by(db, users.PROTOCOLS, idp_id=idp_id, id=name)
-        if not found:
+        matches = await rows.filter_by(db, users.PROTOCOLS, idp_id=idp_id, id=name)
+        if not matches:
             raise not_found("federation protocol", name)
-        return found[0]
+        return matches[0]
 
     async def add(self, call: ApiRequest) -> dict[str, Any]:
         """Add a protocol to an identity provider."""
         call.allow()
-        given = call.part("protocol")
+        attributes = call.part("protocol")
         row: Row = {
             "id": check_name(call.variables["protocol_id"]),
             "idp_id": call.variables["idp_id"],
-            "mapping_id": given["mapping_id"],
-            "remote_id_attribute": given.get("remote_id_attribute"),
+            "mapping_id": attributes["mapping_id"],
+            "remote_id_attribute": attributes.get("remote_id_attribute"),
         }
         async with self._database.write() as db:
             if await rows.by_id(db, users.PROVIDERS, row["idp_id"]) is None:
                 raise not_found("identity provider", row["idp_id"])
             await check_mapping(db, row["mapping_id"])
-            known = {"idp_id": row["idp_id"], "id": row["id"]}
-            if await rows.filter_by(db, users.PROTOCOLS, **known):
+            primary_key = {"idp_id": row["idp_id"], "id": row["id"]}
+            if await rows.filter_by(db, users.PROTOCOLS, **primary_key):
                 raise conflict(f"The protocol {row['id']} exists.")
             await rows.insert(db, users.PROTOCOLS, row)
         return {"protocol": protocol_shown(call, row)}
@@ -282,20 +289,20 @@ class IdentityProviders(_Named):
             return {"protocol": protocol_shown(call, await self._protocol(db, call))}
 
     async def change(self, call: ApiRequest) -> dict[str, Any]:
-        """Change a protocol."""
+        """Update a protocol."""
         call.allow()
         table = users.PROTOCOLS
         async with self._database.write() as db:
             row = await self._protocol(db, call)
-            given = without_id(call.part("protocol"))
-            if "mapping_id" in given:
-                await check_mapping(db, given["mapping_id"])
+            attributes = without_id(call.part("protocol"))
+            if "mapping_id" in attributes:
+                await check_mapping(db, attributes["mapping_id"])
             where = (table.c.id == row["id"]) & (table.c.idp_id == row["idp_id"])
-            await db.execute(sa.update(table).where(where).values(given))
-        return {"protocol": protocol_shown(call, {**row, **given})}
+            await db.execute(sa.update(table).where(where).values(attributes))
+        return {"protocol": protocol_shown(call, {**row, **attributes})}
 
     async def remove(self, call: ApiRequest) -> None:
-        """Remove a protocol."""
+        """Delete a protocol."""
         call.allow()
         table = users.PROTOCOLS
         async with self._database.write() as db:
@@ -304,38 +311,37 @@ class IdentityProviders(_Named):
 
 
 class Mappings(_Named):
-    """Mappings."""
+    """Operations on federation mappings."""
 
     def routes(self) -> list[Route]:
-        """What is served."""
-        every, one = f"{BASE}/mappings", f"{BASE}/mappings/{{mapping_id}}"
+        collection_path, item_path = f"{BASE}/mappings", f"{BASE}/mappings/{{mapping_id}}"
         return [
-            Route("GET", every, "identity:list_mappings", self.list),
-            Route("PUT", one, "identity:create_mapping", self.create, 201, MAPPING_BODY),
-            Route("GET", one, "identity:get_mapping", self.show),
-            Route("PATCH", one, "identity:update_mapping", self.update, 200, MAPPING_BODY),
-            Route("DELETE", one, "identity:delete_mapping", self.delete, 204),
+            Route("GET", collection_path, "identity:list_mappings", self.list),
+            Route("PUT", item_path, "identity:create_mapping", self.create, 201, MAPPING_BODY),
+            Route("GET", item_path, "identity:get_mapping", self.show),
+            Route("PATCH", item_path, "identity:update_mapping", self.update, 200, MAPPING_BODY),
+            Route("DELETE", item_path, "identity:delete_mapping", self.delete, 204),
         ]
 
     async def list(self, call: ApiRequest) -> dict[str, Any]:
         """List mappings."""
         call.allow()
         async with self._database.read() as db:
-            found = await rows.filter_by(db, users.MAPPINGS)
-        return collection(call, "mappings", found, mapping_shown)
+            mapping_rows = await rows.filter_by(db, users.MAPPINGS)
+        return collection(call, "mappings", mapping_rows, mapping_shown)
 
     def _row(self, call: ApiRequest) -> Row:
-        given = call.part(MAPPING)
-        mapping.check_rules(given["rules"])
+        attributes = call.part(MAPPING)
+        mapping.check_rules(attributes["rules"])
         name = check_name(call.variables["mapping_id"])
         return {
             "id": name,
-            "rules": given["rules"],
-            "schema_version": given.get("schema_version") or "1.0",
+            "rules": attributes["rules"],
+            "schema_version": attributes.get("schema_version") or "1.0",
         }
 
     async def create(self, call: ApiRequest) -> dict[str, Any]:
-        """Add a mapping."""
+        """Create a mapping."""
         call.allow()
         row = self._row(call)
         async with self._database.write() as db:
@@ -357,49 +363,48 @@ class Mappings(_Named):
         return {MAPPING: mapping_shown(call, row)}
 
     async def delete(self, call: ApiRequest) -> None:
-        """Remove a mapping."""
+        """Delete a mapping."""
         await self._remove(call, users.MAPPINGS, MAPPING)
 
 
 class ServiceProviders(_Named):
-    """Service providers: clouds that trust this one."""
+    """Operations on service providers, which are clouds that trust this one."""
 
     def routes(self) -> list[Route]:
-        """What is served."""
-        every, one = (
+        collection_path, item_path = (
             f"{BASE}/service_providers",
             f"{BASE}/service_providers/{{service_provider_id}}",
         )
         rule = "identity:{}_service_provider".format
         return [
-            Route("GET", every, "identity:list_service_providers", self.list),
-            Route("PUT", one, rule("create"), self.create, 201, SERVICE_BODY),
-            Route("GET", one, rule("get"), self.show),
-            Route("PATCH", one, rule("update"), self.update, 200, SERVICE_CHANGE),
-            Route("DELETE", one, rule("delete"), self.delete, 204),
+            Route("GET", collection_path, "identity:list_service_providers", self.list),
+            Route("PUT", item_path, rule("create"), self.create, 201, SERVICE_BODY),
+            Route("GET", item_path, rule("get"), self.show),
+            Route("PATCH", item_path, rule("update"), self.update, 200, SERVICE_CHANGE),
+            Route("DELETE", item_path, rule("delete"), self.delete, 204),
         ]
 
     async def list(self, call: ApiRequest) -> dict[str, Any]:
         """List service providers."""
         call.allow()
-        wanted: Row = dict(call.query.exact("id"))
+        filters: Row = dict(call.query.exact("id"))
         if "enabled" in call.query:
-            wanted["enabled"] = call.query.flag("enabled")
+            filters["enabled"] = call.query.flag("enabled")
         async with self._database.read() as db:
-            found = await rows.filter_by(db, users.SERVICES, **wanted)
-        return collection(call, "service_providers", found, service_shown)
+            provider_rows = await rows.filter_by(db, users.SERVICES, **filters)
+        return collection(call, "service_providers", provider_rows, service_shown)
 
     async def create(self, call: ApiRequest) -> dict[str, Any]:
-        """Add a service provider."""
+        """Create a service provider."""
         call.allow()
-        given = call.part(SERVICE)
+        attributes = call.part(SERVICE)
         row: Row = {
             "id": check_name(call.variables["service_provider_id"]),
-            "auth_url": given["auth_url"],
-            "sp_url": given["sp_url"],
-            "enabled": given.get("enabled", False),
-            "description": given.get("description"),
-            "relay_state_prefix": given.get("relay_state_prefix") or RELAY_STATE,
+            "auth_url": attributes["auth_url"],
+            "sp_url": attributes["sp_url"],
+            "enabled": attributes.get("enabled", False),
+            "description": attributes.get("description"),
+            "relay_state_prefix": attributes.get("relay_state_prefix") or RELAY_STATE,
         }
         async with self._database.write() as db:
             if await rows.by_id(db, users.SERVICES, row["id"]) is not None:
@@ -412,28 +417,27 @@ class ServiceProviders(_Named):
         return {SERVICE: service_shown(call, await self._one(call, users.SERVICES, SERVICE))}
 
     async def update(self, call: ApiRequest) -> dict[str, Any]:
-        """Change a service provider."""
+        """Update a service provider."""
         row = await self._one(call, users.SERVICES, SERVICE)
-        given = without_id(call.part(SERVICE))
-        if "relay_state_prefix" in given:
-            given["relay_state_prefix"] = given["relay_state_prefix"] or RELAY_STATE
+        attributes = without_id(call.part(SERVICE))
+        if "relay_state_prefix" in attributes:
+            attributes["relay_state_prefix"] = attributes["relay_state_prefix"] or RELAY_STATE
         async with self._database.write() as db:
-            await rows.update(db, users.SERVICES, row["id"], given)
-        return {SERVICE: service_shown(call, {**row, **given})}
+            await rows.update(db, users.SERVICES, row["id"], attributes)
+        return {SERVICE: service_shown(call, {**row, **attributes})}
 
     async def delete(self, call: ApiRequest) -> None:
-        """Remove a service provider."""
+        """Delete a service provider."""
         await self._remove(call, users.SERVICES, SERVICE)
 
 
 class FederatedLogin:
-    """Log-in with a provider's bearer token, and what such a caller may scope to."""
+    """Login with an identity provider's bearer token, and listing of available scopes."""
 
     def __init__(self, authority: Service) -> None:
         self._authority = authority
 
     def routes(self) -> list[Route]:
-        """What is served."""
         login = f"{BASE}/identity_providers/{{idp_id}}/protocols/{{protocol_id}}/auth"
         return [
             Route("GET", login, PUBLIC, self.login, 201),
@@ -443,7 +447,7 @@ class FederatedLogin:
         ]
 
     async def login(self, call: ApiRequest) -> ApiResponse:
-        """An unscoped token for whoever the provider's token vouches for."""
+        """Issue an unscoped token for the user that the bearer token identifies."""
         kind, _, token = (call.request.header("authorization") or "").partition(" ")
         if kind.lower() != "bearer" or not token.strip():
             raise unauthorized()
@@ -453,32 +457,32 @@ class FederatedLogin:
         return await issued(self._authority, call, proof, Scope("unscoped"))
 
     async def projects(self, call: ApiRequest) -> dict[str, Any]:
-        """Projects that the caller may scope to."""
+        """List the projects that the caller may scope to."""
         return await self._reachable(call, "project")
 
     async def domains(self, call: ApiRequest) -> dict[str, Any]:
-        """Domains that the caller may scope to."""
+        """List the domains that the caller may scope to."""
         return await self._reachable(call, "domain")
 
     async def _reachable(self, call: ApiRequest, kind: str) -> dict[str, Any]:
         async with self._authority.database.read() as db:
-            found = await reachable(db, call.identity.user_id, kind, groups_of(call.identity))
-        shown = project_shown if kind == "project" else domain_shown
-        return collection(call, f"{kind}s", [row for row in found if row["enabled"]], shown)
+            scope_rows = await reachable(db, call.identity.user_id, kind, groups_of(call.identity))
+        renderer = project_shown if kind == "project" else domain_shown
+        return collection(call, f"{kind}s", [row for row in scope_rows if row["enabled"]], renderer)
 
 
 async def check_mapping(db: Connection, mapping_id: str) -> None:
-    """A protocol's mapping is there. Raises Fault 400."""
+    """Raise a 400 Fault if a protocol's mapping does not exist."""
     if await rows.by_id(db, users.MAPPINGS, mapping_id) is None:
         raise bad_request(f"Could not find mapping: {mapping_id}.")
 
 
-def without_id(given: dict[str, Any]) -> dict[str, Any]:
-    """A change without the id, which never changes."""
-    return {name: value for name, value in given.items() if name != "id"}
+def without_id(attributes: dict[str, Any]) -> dict[str, Any]:
+    """Return the attributes without `id`, which is immutable."""
+    return {name: value for name, value in attributes.items() if name != "id"}
 
 
 def check_name(name: str) -> str:
-    """An id that a client chose. Raises Fault 400."""
+    """Validate and return a client-chosen ID, or raise a 400 Fault."""
     text(1, 64, pattern=r"[A-Za-z0-9_.-]+")(name, "id")
     return name

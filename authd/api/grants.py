@@ -1,7 +1,9 @@
-"""Roles of users and groups on projects, domains and the system, plain and inherited (OS-INHERIT).
+"""Keystone API for direct and inherited (OS-INHERIT) role grants.
 
-`/v3/{projects,domains}/{id}/{users,groups}/{id}/roles[/{role_id}]`, `/v3/system/{users,groups}/{id}/roles[/…]` and
-`/v3/OS-INHERIT/…/inherited_to_projects`.
+A grant gives a user or group a role on a project, a domain or the system.
+
+The paths are `/v3/{projects,domains}/{id}/{users,groups}/{id}/roles[/{role_id}]`,
+`/v3/system/{users,groups}/{id}/roles[/…]` and `/v3/OS-INHERIT/…/inherited_to_projects`.
 """
 
 from __future__ import annotations
@@ -25,7 +27,7 @@ ACTORS = ("user", "group")
 
 
 class Subject(NamedTuple):
-    """Who gets what, from a path, all of it looked up."""
+    """The actor, target and role that a grant path refers to."""
 
     actor: grants.Actor
     target: grants.Target
@@ -34,38 +36,44 @@ class Subject(NamedTuple):
 
     @property
     def role_id(self) -> str:
-        """The role's id."""
+        """The role's ID."""
         assert self.role is not None
         return str(self.role["id"])
 
 
 class Grants:
-    """Operations on grants. One method serves all combinations; the path says which it is."""
+    """Operations on grants.
+
+    Each handler serves all actor and target types, which it reads from the path.
+    """
 
     def __init__(self, authority: Service) -> None:
         self._authority = authority
         self._database = authority.database
 
     def routes(self) -> list[Route]:
-        """What is served."""
-        found: list[Route] = []
+        route_list: list[Route] = []
         for actor in ACTORS:
-            whose = f"{actor}s/{{{actor}_id}}/roles"
+            actor_path = f"{actor}s/{{{actor}_id}}/roles"
             for target in ("project", "domain"):
-                top = f"/v3/{target}s/{{{target}_id}}/{whose}"
-                found.append(Route("GET", top, "identity:list_grants", self.list))
-                found += self._of(top + "/{role_id}", "identity:{}_grant")
-                below = f"/v3/OS-INHERIT/{target}s/{{{target}_id}}/{whose}"
-                found.append(
+                top = f"/v3/{target}s/{{{target}_id}}/{actor_path}"
+                route_list.append(Route("GET", top, "identity:list_grants", self.list))
+                route_list += self._of(top + "/{role_id}", "identity:{}_grant")
+                below = f"/v3/OS-INHERIT/{target}s/{{{target}_id}}/{actor_path}"
+                route_list.append(
                     Route(
                         "GET", f"{below}/inherited_to_projects", "identity:list_grants", self.list
                     )
                 )
-                found += self._of(below + "/{role_id}/inherited_to_projects", "identity:{}_grant")
-            top = f"/v3/system/{whose}"
-            found.append(Route("GET", top, f"identity:list_system_grants_for_{actor}", self.list))
-            found += self._of(top + "/{role_id}", f"identity:{{}}_system_grant_for_{actor}")
-        return found
+                route_list += self._of(
+                    below + "/{role_id}/inherited_to_projects", "identity:{}_grant"
+                )
+            top = f"/v3/system/{actor_path}"
+            route_list.append(
+                Route("GET", top, f"identity:list_system_grants_for_{actor}", self.list)
+            )
+            route_list += self._of(top + "/{role_id}", f"identity:{{}}_system_grant_for_{actor}")
+        return route_list
 
     def _of(self, path: str, rule: str) -> list[Route]:
         def route(method: str, verb: str, handler: Handler) -> Route:
@@ -79,44 +87,48 @@ class Grants:
         ]
 
     async def _subject(self, db: Connection, call: ApiRequest) -> Subject:
-        """What a path names, when it is all there and the rule passes. Raises Fault 403 or 404."""
+        """Resolve the entities in the path and enforce the policy rule.
+
+        Raises:
+            Fault: The policy denies access (403) or an entity is missing (404).
+        """
         names = call.variables
-        seen: dict[str, Any] = {}
+        policy_targets: dict[str, Any] = {}
         if "user_id" in names:
             actor = ("user", names["user_id"])
-            seen["user"] = {"domain_id": (await users.get(db, actor[1]))["domain_id"]}
+            policy_targets["user"] = {"domain_id": (await users.get(db, actor[1]))["domain_id"]}
         else:
             actor = ("group", names["group_id"])
-            seen["group"] = {"domain_id": (await groups.get(db, actor[1]))["domain_id"]}
+            policy_targets["group"] = {"domain_id": (await groups.get(db, actor[1]))["domain_id"]}
         target, domain_id = grants.SYSTEM, ""
         if "project_id" in names:
             row = await projects.get(db, names["project_id"])
             target, domain_id = ("project", row["id"]), row["domain_id"] or row["id"]
-            seen["project"] = {"domain_id": domain_id}
+            policy_targets["project"] = {"domain_id": domain_id}
         elif "domain_id" in names:
             row = await domains.get(db, names["domain_id"])
             target, domain_id = ("domain", row["id"]), row["id"]
-            seen["domain"] = {"id": domain_id}
+            policy_targets["domain"] = {"id": domain_id}
         role = await roles.get(db, names["role_id"]) if "role_id" in names else None
         if role is not None:
-            seen["role"] = {"name": role["name"], "domain_id": role["domain_id"] or None}
-        call.allow(**seen)
+            policy_targets["role"] = {"name": role["name"], "domain_id": role["domain_id"] or None}
+        call.allow(**policy_targets)
         return Subject(actor, target, domain_id, role)
 
     def _inherited(self, call: ApiRequest) -> bool:
         return call.route.path.startswith("/v3/OS-INHERIT/")
 
     async def list(self, call: ApiRequest) -> dict[str, Any]:
-        """List the roles that were given just here."""
+        """List the roles granted directly to the actor on the target."""
         async with self._database.read() as db:
             subject = await self._subject(db, call)
-            found = await grants.given(
+            role_rows = await grants.given(
                 db, subject.actor, subject.target, inherited=self._inherited(call)
             )
-        return collection(call, "roles", found, role_api.shown, "name")
+        return collection(call, "roles", role_rows, role_api.shown, "name")
 
     async def create(self, call: ApiRequest) -> None:
-        """Give a role."""
+        """Grant a role."""
         async with self._database.write() as db:
             subject = await self._subject(db, call)
             check_domain(subject)
@@ -129,7 +141,7 @@ class Grants:
             )
 
     async def check(self, call: ApiRequest) -> None:
-        """Whether a role was given just here."""
+        """Check that a role is granted directly to the actor on the target."""
         async with self._database.read() as db:
             subject = await self._subject(db, call)
             await grants.check(
@@ -141,7 +153,7 @@ class Grants:
             )
 
     async def revoke(self, call: ApiRequest) -> None:
-        """Take a role away, and what a user had made of it."""
+        """Revoke a role, and delete the application credentials that depended on it."""
         now_us = self._authority.now_us()
         async with self._database.write() as db:
             subject = await self._subject(db, call)
@@ -158,7 +170,11 @@ class Grants:
 
 
 def check_domain(subject: Subject) -> None:
-    """A domain's role is given on projects of that domain only, never on the system. Raises Fault 400 or 403."""
+    """Check that a domain-specific role is not granted outside its domain.
+
+    Raises:
+        Fault: The target is the system (400) or a project in another domain (403).
+    """
     assert subject.role is not None
     domain_id = subject.role["domain_id"]
     if not domain_id:

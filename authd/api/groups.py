@@ -1,4 +1,4 @@
-"""`/v3/groups`, their members, and `/v3/users/{user_id}/groups`."""
+"""Keystone API for `/v3/groups`, group members and `/v3/users/{user_id}/groups`."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ UNSETTABLE = frozenset({"id", "links", "domain_id"})
 
 
 def shown(call: ApiRequest, row: Row) -> dict[str, Any]:
-    """A group as clients see it."""
+    """Render a group for a response."""
     return {
         **row["extra"],
         "id": row["id"],
@@ -47,12 +47,12 @@ def shown(call: ApiRequest, row: Row) -> dict[str, Any]:
 
 
 def membership_shown(call: ApiRequest, row: Row) -> dict[str, Any]:
-    """A group in the list of a user's; memberships made through the API do not expire."""
+    """Render a group in a user's group list. Memberships created through the API do not expire."""
     return {**shown(call, row), "membership_expires_at": None}
 
 
 def policy_target(row: Row) -> dict[str, Any]:
-    """A group as policy rules see it."""
+    """Return a group's attributes for policy checks."""
     return {"id": row["id"], "name": row["name"], "domain_id": row["domain_id"]}
 
 
@@ -64,16 +64,15 @@ class Groups:
         self._database = authority.database
 
     def routes(self) -> list[Route]:
-        """What is served."""
-        top, one = "/v3/groups", "/v3/groups/{group_id}"
-        member, check = one + "/users/{user_id}", "identity:check_user_in_group"
+        top, item_path = "/v3/groups", "/v3/groups/{group_id}"
+        member, check = item_path + "/users/{user_id}", "identity:check_user_in_group"
         return [
             Route("GET", top, "identity:list_groups", self.list),
             Route("POST", top, "identity:create_group", self.create, 201, CREATE),
-            Route("GET", one, "identity:get_group", self.show),
-            Route("PATCH", one, "identity:update_group", self.update, 200, UPDATE),
-            Route("DELETE", one, "identity:delete_group", self.delete, 204),
-            Route("GET", f"{one}/users", "identity:list_users_in_group", self.members),
+            Route("GET", item_path, "identity:get_group", self.show),
+            Route("PATCH", item_path, "identity:update_group", self.update, 200, UPDATE),
+            Route("DELETE", item_path, "identity:delete_group", self.delete, 204),
+            Route("GET", f"{item_path}/users", "identity:list_users_in_group", self.members),
             Route("PUT", member, "identity:add_user_to_group", self.add, 204),
             Route("GET", member, check, self.check, 204),
             Route("HEAD", member, check, self.check, 204),
@@ -82,25 +81,25 @@ class Groups:
         ]
 
     async def list(self, call: ApiRequest) -> dict[str, Any]:
-        """List groups; a domain's reader sees those of their domain."""
-        own = call.identity.domain_id
-        call.allow(group={"domain_id": own or None})
-        wanted: Row = dict(call.query.exact("name", "domain_id"))
-        if own:
-            wanted["domain_id"] = own
+        """List groups. A domain-scoped caller sees only those in that domain."""
+        scope_domain_id = call.identity.domain_id
+        call.allow(group={"domain_id": scope_domain_id or None})
+        filters: Row = dict(call.query.exact("name", "domain_id"))
+        if scope_domain_id:
+            filters["domain_id"] = scope_domain_id
         async with self._database.read() as db:
-            found = await rows.filter_by(db, groups.TABLE, **wanted)
-        return collection(call, "groups", found, shown, "name")
+            group_rows = await rows.filter_by(db, groups.TABLE, **filters)
+        return collection(call, "groups", group_rows, shown, "name")
 
     async def create(self, call: ApiRequest) -> dict[str, Any]:
-        """Add a group."""
-        given = call.part("group")
-        known, extra = rows.split_extra(given, COLUMNS)
+        """Create a group."""
+        attributes = call.part("group")
+        columns, extra = rows.split_extra(attributes, COLUMNS)
         row: Row = {
             "id": self._authority.new_id(),
-            "domain_id": given.get("domain_id") or own_domain(call.identity),
-            "name": known["name"],
-            "description": known.get("description") or "",
+            "domain_id": attributes.get("domain_id") or own_domain(call.identity),
+            "name": columns["name"],
+            "description": columns.get("description") or "",
             "extra": {name: extra[name] for name in extra if name not in UNSETTABLE},
         }
         call.allow(group=policy_target(row))
@@ -117,25 +116,26 @@ class Groups:
         return {"group": shown(call, row)}
 
     async def update(self, call: ApiRequest) -> dict[str, Any]:
-        """Change a group."""
-        given = call.part("group")
-        known, extra = rows.split_extra(given, COLUMNS)
+        """Update a group."""
+        attributes = call.part("group")
+        changes, extra = rows.split_extra(attributes, COLUMNS)
         async with self._database.write() as db:
             row = await groups.get(db, call.variables["group_id"])
             call.allow(group=policy_target(row))
             await escalation.check_group(db, call, row)
-            if "domain_id" in given and given["domain_id"] != row["domain_id"]:
+            if "domain_id" in attributes and attributes["domain_id"] != row["domain_id"]:
                 raise bad_request("Cannot change Domain ID.")
-            if "description" in known:
-                known["description"] = known["description"] or ""
+            if "description" in changes:
+                changes["description"] = changes["description"] or ""
             more = {name: extra[name] for name in extra if name not in UNSETTABLE}
-            known["extra"] = {**row["extra"], **more}
-            await groups.update(db, row, known)
-        return {"group": shown(call, {**row, **known})}
+            changes["extra"] = {**row["extra"], **more}
+            await groups.update(db, row, changes)
+        return {"group": shown(call, {**row, **changes})}
 
     async def delete(self, call: ApiRequest) -> None:
-        """Remove a group."""
-        call.absence_is_open = True  # this one operation tells everybody, in Keystone too
+        """Delete a group."""
+        # As in Keystone, this operation returns 404 to any caller.
+        call.absence_is_open = True
         async with self._database.write() as db:
             row = await groups.get(db, call.variables["group_id"])
             call.allow(group=policy_target(row))
@@ -145,26 +145,29 @@ class Groups:
             await self._forget(db, members)
 
     async def members(self, call: ApiRequest) -> dict[str, Any]:
-        """List who is in a group; a domain's reader sees the users of their domain."""
+        """List a group's members. A domain-scoped caller sees only the users in that domain."""
         async with self._database.read() as db:
             row = await groups.get(db, call.variables["group_id"])
             call.allow(group=policy_target(row))
-            wanted = call.query.exact("name")
+            filters = call.query.exact("name")
             if call.identity.domain_id:
-                wanted["domain_id"] = call.identity.domain_id
+                filters["domain_id"] = call.identity.domain_id
             expiry = user_api.expiry_filter(call.query)
-            found = [
+            user_rows = [
                 user
                 for user in await users.with_expiry(db, await groups.members(db, row["id"]))
-                if all(user[name] == value for name, value in wanted.items())
+                if all(user[name] == value for name, value in filters.items())
                 and expiry(user["expires_us"])
             ]
-        return collection(call, "users", found, user_api.shown, "name")
+        return collection(call, "users", user_rows, user_api.shown, "name")
 
     async def _both(
         self, db: Connection, call: ApiRequest, *, change: bool = False
     ) -> tuple[str, str]:
-        """Group and user of a path, which must be there and pass the rule; to change them, neither may be too powerful."""
+        """Return the group ID and user ID in the path, after enforcing the policy rule.
+
+        If `change` is true, also check both for privilege escalation.
+        """
         group = await groups.get(db, call.variables["group_id"])
         user = await users.get(db, call.variables["user_id"])
         call.allow(group=policy_target(group), user=user_api.policy_target(user))
@@ -174,26 +177,29 @@ class Groups:
         return group["id"], user["id"]
 
     async def add(self, call: ApiRequest) -> None:
-        """Put a user into a group."""
+        """Add a user to a group."""
         async with self._database.write() as db:
             await groups.add(db, *await self._both(db, call, change=True))
 
     async def check(self, call: ApiRequest) -> None:
-        """Whether a user is in a group."""
+        """Check that a user is in a group."""
         async with self._database.read() as db:
             group_id, user_id = await self._both(db, call)
             if not await groups.contains(db, group_id, user_id):
                 raise not_found("user in group", user_id)
 
     async def remove(self, call: ApiRequest) -> None:
-        """Take a user out of a group."""
+        """Remove a user from a group."""
         async with self._database.write() as db:
             group_id, user_id = await self._both(db, call, change=True)
             await groups.remove(db, group_id, user_id, self._authority.now_us())
             await self._forget(db, [user_id])
 
     async def _forget(self, db: Connection, user_ids: Iterable[str]) -> None:
-        """What users had made of roles that they have lost goes, and does not return with the roles."""
+        """Delete the application credentials that depend on roles these users lost.
+
+        Granting the roles again does not restore the credentials.
+        """
         for user_id in user_ids:
             await application_credentials.forget_unfounded(db, user_id, self._authority.now_us())
 
@@ -202,11 +208,11 @@ class Groups:
         async with self._database.read() as db:
             user = await users.get(db, call.variables["user_id"])
             call.allow(user=user_api.policy_target(user))
-            wanted, own = call.query.exact("name"), call.identity.domain_id
-            found = [
+            filters, scope_domain_id = call.query.exact("name"), call.identity.domain_id
+            group_rows = [
                 group
                 for group in await groups.of_user(db, user["id"])
-                if wanted.get("name", group["name"]) == group["name"]
-                and (not own or group["domain_id"] == own)
+                if filters.get("name", group["name"]) == group["name"]
+                and (not scope_domain_id or group["domain_id"] == scope_domain_id)
             ]
-        return collection(call, "groups", found, membership_shown, "name")
+        return collection(call, "groups", group_rows, membership_shown, "name")

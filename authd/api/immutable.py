@@ -1,4 +1,7 @@
-"""The `immutable` option of domains, projects and roles: what bears it neither changes nor goes."""
+"""The `immutable` option, which blocks updates and deletion.
+
+It applies to domains, projects and roles.
+"""
 
 from __future__ import annotations
 
@@ -12,7 +15,7 @@ OPTIONS = ObjectSchema({"immutable": nullable(boolean)}, more=False)
 
 
 def check_update(kind: str, row: Row, changes: dict[str, Any]) -> None:
-    """Refuse a change, unless all it does is to lift the option."""
+    """Reject an update of an immutable resource, unless it only clears the option."""
     if row["options"].get("immutable") is not True:
         return
     lifts = set(changes) == {"options"} and changes["options"].get("immutable", True) is not True
@@ -21,12 +24,12 @@ def check_update(kind: str, row: Row, changes: dict[str, Any]) -> None:
 
 
 def check_delete(kind: str, row: Row) -> None:
-    """Refuse removal."""
+    """Reject the deletion of an immutable resource."""
     if row["options"].get("immutable") is True:
         raise forbidden(f"The {kind} {row['id']} is immutable: set that option to false first.")
 
 
 def merged(old: dict[str, Any], changes: dict[str, Any]) -> dict[str, Any]:
-    """Options after a change: null takes one away."""
+    """Return the options with `changes` applied. A null value removes an option."""
     both = {**old, **changes}
     return {name: value for name, value in both.items() if value is not None}

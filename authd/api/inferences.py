@@ -1,4 +1,7 @@
-"""`/v3/roles/{prior_role_id}/implies` and `/v3/role_inferences`: which role implies which."""
+"""Keystone API for implied roles.
+
+The paths are `/v3/roles/{prior_role_id}/implies` and `/v3/role_inferences`.
+"""
 
 from __future__ import annotations
 
@@ -15,7 +18,7 @@ from core.sql.rows import Row
 
 
 def shown(call: ApiRequest, row: Row) -> dict[str, Any]:
-    """A role within an inference."""
+    """Render a role for use in an inference rule."""
     links = {"self": call.url("v3", "roles", row["id"])}
     return {"id": row["id"], "name": row["name"], "links": links}
 
@@ -28,22 +31,21 @@ class Inferences:
         self._database = authority.database
 
     def routes(self) -> list[Route]:
-        """What is served."""
         top = "/v3/roles/{prior_role_id}/implies"
-        one = top + "/{implied_role_id}"
+        item_path = top + "/{implied_role_id}"
         return [
             Route("GET", top, "identity:list_implied_roles", self.list),
-            Route("PUT", one, "identity:create_implied_role", self.create, 201),
-            Route("GET", one, "identity:get_implied_role", self.show),
-            Route("HEAD", one, "identity:check_implied_role", self.check, 204),
-            Route("DELETE", one, "identity:delete_implied_role", self.delete, 204),
+            Route("PUT", item_path, "identity:create_implied_role", self.create, 201),
+            Route("GET", item_path, "identity:get_implied_role", self.show),
+            Route("HEAD", item_path, "identity:check_implied_role", self.check, 204),
+            Route("DELETE", item_path, "identity:delete_implied_role", self.delete, 204),
             Route(
                 "GET", "/v3/role_inferences", "identity:list_role_inference_rules", self.list_all
             ),
         ]
 
     async def list(self, call: ApiRequest) -> dict[str, Any]:
-        """List what a role implies directly."""
+        """List the roles that a role implies directly."""
         call.allow()
         async with self._database.read() as db:
             prior = await roles.get(db, call.variables["prior_role_id"])
@@ -63,21 +65,21 @@ class Inferences:
         return prior, await roles.get(db, call.variables["implied_role_id"])
 
     def _inference(self, call: ApiRequest, prior: Row, implied: Row) -> dict[str, Any]:
-        own = call.url("v3", "roles", prior["id"], "implies", implied["id"])
+        self_url = call.url("v3", "roles", prior["id"], "implies", implied["id"])
         return {
             "role_inference": {"prior_role": shown(call, prior), "implies": shown(call, implied)},
-            "links": {"self": own},
+            "links": {"self": self_url},
         }
 
     async def create(self, call: ApiRequest) -> dict[str, Any]:
-        """Make one role imply another."""
+        """Create a rule that one role implies another."""
         async with self._database.write() as db:
             prior, implied = await self._pair(db, call)
             await roles.imply(db, prior, implied)
         return self._inference(call, prior, implied)
 
     async def show(self, call: ApiRequest) -> dict[str, Any]:
-        """Show one inference."""
+        """Show an inference rule."""
         async with self._database.read() as db:
             prior, implied = await self._pair(db, call)
             if implied["id"] not in {row["id"] for row in await roles.implied_by(db, prior["id"])}:
@@ -85,29 +87,29 @@ class Inferences:
         return self._inference(call, prior, implied)
 
     async def check(self, call: ApiRequest) -> None:
-        """Whether one role implies another."""
+        """Check that one role implies another."""
         await self.show(call)
 
     async def delete(self, call: ApiRequest) -> None:
-        """End an inference."""
+        """Delete an inference rule."""
         async with self._database.write() as db:
             prior, implied = await self._pair(db, call)
             await roles.stop_implying(db, prior, implied, self._authority.now_us())
 
     async def list_all(self, call: ApiRequest) -> dict[str, Any]:
-        """List every inference there is, by prior role."""
+        """List all inference rules, grouped by prior role."""
         call.allow()
         async with self._database.read() as db:
-            known = {row["id"]: row for row in await rows.filter_by(db, roles.TABLE)}
+            roles_by_id = {row["id"]: row for row in await rows.filter_by(db, roles.TABLE)}
             pairs = await rows.fetch_all(db, roles.IMPLIED.select())
         implied: dict[str, list[dict[str, Any]]] = {}
         for pair in sorted(pairs, key=lambda p: (p["prior_role_id"], p["implied_role_id"])):
-            row = known[pair["implied_role_id"]]
+            row = roles_by_id[pair["implied_role_id"]]
             implied.setdefault(pair["prior_role_id"], []).append(shown(call, row))
         return {
             "role_inferences": [
-                {"prior_role": shown(call, known[prior_id]), "implies": found}
-                for prior_id, found in implied.items()
+                {"prior_role": shown(call, roles_by_id[prior_id]), "implies": implied_roles}
+                for prior_id, implied_roles in implied.items()
             ],
             "links": {"self": call.url("v3", "role_inferences")},
         }

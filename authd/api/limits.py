@@ -1,4 +1,4 @@
-"""`/v3/registered_limits`, `/v3/limits` and `/v3/limits/model`."""
+"""Keystone API for `/v3/registered_limits`, `/v3/limits` and `/v3/limits/model`."""
 
 from __future__ import annotations
 
@@ -65,7 +65,7 @@ UPDATE = ObjectSchema(
 
 
 def registered_shown(call: ApiRequest, row: Row) -> dict[str, Any]:
-    """A registered limit as clients see it."""
+    """Render a registered limit for a response."""
     return {
         **row,
         "region_id": row["region_id"] or None,
@@ -74,7 +74,7 @@ def registered_shown(call: ApiRequest, row: Row) -> dict[str, Any]:
 
 
 def shown(call: ApiRequest, row: Row) -> dict[str, Any]:
-    """A limit as clients see it."""
+    """Render a limit for a response."""
     hidden = {"registered_limit_id", "project_domain_id"}
     return {
         **{name: value for name, value in row.items() if name not in hidden},
@@ -93,40 +93,39 @@ class RegisteredLimits:
         self._database = authority.database
 
     def routes(self) -> list[Route]:
-        """What is served."""
-        top, one = "/v3/registered_limits", "/v3/registered_limits/{registered_limit_id}"
+        top, item_path = "/v3/registered_limits", "/v3/registered_limits/{registered_limit_id}"
         rule = "identity:{}_registered_limit"
         return [
             Route("GET", top, rule.format("list") + "s", self.list),
             Route("POST", top, rule.format("create") + "s", self.create, 201, REGISTER),
-            Route("GET", one, rule.format("get"), self.show),
-            Route("PATCH", one, rule.format("update"), self.update, 200, UPDATE_REGISTERED),
-            Route("DELETE", one, rule.format("delete"), self.delete, 204),
+            Route("GET", item_path, rule.format("get"), self.show),
+            Route("PATCH", item_path, rule.format("update"), self.update, 200, UPDATE_REGISTERED),
+            Route("DELETE", item_path, rule.format("delete"), self.delete, 204),
         ]
 
     async def list(self, call: ApiRequest) -> dict[str, Any]:
         """List registered limits."""
         call.allow()
-        wanted = call.query.exact("service_id", "region_id", "resource_name")
+        filters = call.query.exact("service_id", "region_id", "resource_name")
         async with self._database.read() as db:
-            found = await rows.filter_by(db, limits.REGISTERED, **wanted)
-        return collection(call, "registered_limits", found, registered_shown, "resource_name")
+            limit_rows = await rows.filter_by(db, limits.REGISTERED, **filters)
+        return collection(call, "registered_limits", limit_rows, registered_shown, "resource_name")
 
     async def create(self, call: ApiRequest) -> dict[str, Any]:
-        """Register limits, all or none."""
+        """Create registered limits atomically."""
         call.allow()
-        made = []
+        created = []
         async with self._database.write() as db:
-            for given in call.body["registered_limits"]:
+            for attributes in call.body["registered_limits"]:
                 row: Row = {
                     "description": None,
-                    **given,
+                    **attributes,
                     "id": self._authority.new_id(),
-                    "region_id": given.get("region_id") or "",
+                    "region_id": attributes.get("region_id") or "",
                 }
                 await limits.register(db, row)
-                made.append(registered_shown(call, row))
-        return {"registered_limits": made}
+                created.append(registered_shown(call, row))
+        return {"registered_limits": created}
 
     async def show(self, call: ApiRequest) -> dict[str, Any]:
         """Show a registered limit."""
@@ -136,7 +135,7 @@ class RegisteredLimits:
         return {"registered_limit": registered_shown(call, row)}
 
     async def update(self, call: ApiRequest) -> dict[str, Any]:
-        """Change a registered limit."""
+        """Update a registered limit."""
         call.allow()
         changes = dict(call.part("registered_limit"))
         if "region_id" in changes:
@@ -147,7 +146,7 @@ class RegisteredLimits:
         return {"registered_limit": registered_shown(call, {**row, **changes})}
 
     async def delete(self, call: ApiRequest) -> None:
-        """Remove a registered limit."""
+        """Delete a registered limit."""
         call.allow()
         async with self._database.write() as db:
             row = await limits.get_registered(db, call.variables["registered_limit_id"])
@@ -163,19 +162,18 @@ class Limits:
         self._model = authority.settings.limit_model
 
     def routes(self) -> list[Route]:
-        """What is served."""
-        top, one = "/v3/limits", "/v3/limits/{limit_id}"
+        top, item_path = "/v3/limits", "/v3/limits/{limit_id}"
         return [
             Route("GET", top, "identity:list_limits", self.list),
             Route("POST", top, "identity:create_limits", self.create, 201, CREATE),
             Route("GET", "/v3/limits/model", "identity:get_limit_model", self.model),
-            Route("GET", one, "identity:get_limit", self.show),
-            Route("PATCH", one, "identity:update_limit", self.update, 200, UPDATE),
-            Route("DELETE", one, "identity:delete_limit", self.delete, 204),
+            Route("GET", item_path, "identity:get_limit", self.show),
+            Route("PATCH", item_path, "identity:update_limit", self.update, 200, UPDATE),
+            Route("DELETE", item_path, "identity:delete_limit", self.delete, 204),
         ]
 
     async def model(self, call: ApiRequest) -> dict[str, Any]:
-        """Show how limits depend on each other."""
+        """Show the limit enforcement model."""
         call.allow()
         return {
             "model": {
@@ -185,38 +183,41 @@ class Limits:
         }
 
     async def list(self, call: ApiRequest) -> dict[str, Any]:
-        """List limits: all for administrators and services, else those of the caller's scope."""
+        """List limits.
+
+        Administrators and services see all; other callers see those in their scope.
+        """
         call.allow()
         names = ("service_id", "region_id", "resource_name", "project_id", "domain_id")
-        wanted = call.query.exact(*names)
+        filters = call.query.exact(*names)
         async with self._database.read() as db:
-            found = [
+            limit_rows = [
                 row
                 for row in await limits.listed(db)
                 if concerns(call.identity, row)
-                and all(row[name] == value for name, value in wanted.items())
+                and all(row[name] == value for name, value in filters.items())
             ]
-        return collection(call, "limits", found, shown, "resource_name")
+        return collection(call, "limits", limit_rows, shown, "resource_name")
 
     async def create(self, call: ApiRequest) -> dict[str, Any]:
-        """Add limits, all or none."""
+        """Create limits atomically."""
         call.allow()
-        made = []
+        created = []
         async with self._database.write() as db:
-            for given in call.body["limits"]:
-                if bool(given.get("project_id")) == bool(given.get("domain_id")):
+            for attributes in call.body["limits"]:
+                if bool(attributes.get("project_id")) == bool(attributes.get("domain_id")):
                     raise bad_request("A limit is either of a project or of a domain.")
                 row: Row = {
                     "description": None,
-                    **given,
+                    **attributes,
                     "id": self._authority.new_id(),
-                    "region_id": given.get("region_id") or "",
-                    "project_id": given.get("project_id") or "",
-                    "domain_id": given.get("domain_id") or "",
+                    "region_id": attributes.get("region_id") or "",
+                    "project_id": attributes.get("project_id") or "",
+                    "domain_id": attributes.get("domain_id") or "",
                 }
                 await limits.create(db, row, self._model)
-                made.append(shown(call, await limits.get(db, row["id"])))
-        return {"limits": made}
+                created.append(shown(call, await limits.get(db, row["id"])))
+        return {"limits": created}
 
     async def show(self, call: ApiRequest) -> dict[str, Any]:
         """Show a limit."""
@@ -231,7 +232,7 @@ class Limits:
         return {"limit": shown(call, row)}
 
     async def update(self, call: ApiRequest) -> dict[str, Any]:
-        """Change a limit."""
+        """Update a limit."""
         call.allow()
         changes = call.part("limit")
         async with self._database.write() as db:
@@ -240,7 +241,7 @@ class Limits:
         return {"limit": shown(call, {**row, **changes})}
 
     async def delete(self, call: ApiRequest) -> None:
-        """Remove a limit."""
+        """Delete a limit."""
         call.allow()
         async with self._database.write() as db:
             row = await limits.get(db, call.variables["limit_id"])
@@ -248,7 +249,7 @@ class Limits:
 
 
 def concerns(identity: Identity, row: Row) -> bool:
-    """Whether a limit is for a caller to see in a list."""
+    """Return True if a limit is visible to the caller in a listing."""
     if identity.system or {"admin", "service"} & set(identity.roles):
         return True
     if identity.domain_id:

@@ -1,7 +1,8 @@
 """`/v3/OS-OAUTH2/token`: OAuth 2.0 client credentials (RFC 6749 section 4.4).
 
-The client is an application credential: its id and secret give an access token, which is a token like any other
-and is taken in `X-Auth-Token` or `Authorization: Bearer`. Errors have OAuth's own form (section 5.2).
+The client ID and secret are those of an application credential. The access token is an ordinary
+token, accepted in `X-Auth-Token` or `Authorization: Bearer`. Errors use the OAuth format (section
+5.2).
 """
 
 from __future__ import annotations
@@ -25,7 +26,7 @@ FORM = "application/x-www-form-urlencoded"
 
 
 def refused(status: int, code: str, description: str) -> ApiResponse:
-    """An error in OAuth's form."""
+    """Return an error response in the OAuth format."""
     headers = (*NO_STORE, CHALLENGE) if status == 401 else NO_STORE
     return ApiResponse({"error": code, "error_description": description}, status, headers)
 
@@ -37,11 +38,10 @@ class OAuth2:
         self._authority = authority
 
     def routes(self) -> list[Route]:
-        """What is served."""
         return [Route("POST", "/v3/OS-OAUTH2/token", PUBLIC, self.token)]
 
     async def token(self, call: ApiRequest) -> ApiResponse:
-        """An access token for an application credential."""
+        """Issue an access token for an application credential."""
         fields = form_of(call)
         if fields is None:
             return refused(400, "invalid_request", "The body must be a form, each field once.")
@@ -52,10 +52,10 @@ class OAuth2:
             return refused(400, "invalid_request", "The parameter grant_type is required.")
         if fields["grant_type"] != "client_credentials":
             return refused(400, "unsupported_grant_type", "Only client_credentials is supported.")
-        given: dict[str, Any] = {"id": client[0], "secret": client[1]}
+        credential: dict[str, Any] = {"id": client[0], "secret": client[1]}
         try:
             attempt = methods.Attempt(call.request.peer)
-            proof = await methods.application_credential(self._authority, given, attempt)
+            proof = await methods.application_credential(self._authority, credential, attempt)
             async with self._authority.database.read() as db:
                 identity = await tokens.identity_for(self._authority, db, proof, Scope())
         except Fault as fault:
@@ -69,7 +69,7 @@ class OAuth2:
 
 
 def form_of(call: ApiRequest) -> dict[str, str] | None:
-    """The fields of a form, or None when it is none or names a field twice."""
+    """Return the form fields, or None if the body is not a form or repeats a field."""
     kind = (call.request.header("content-type") or "").partition(";")[0].strip().lower()
     if kind != FORM:
         return None
@@ -82,7 +82,10 @@ def form_of(call: ApiRequest) -> dict[str, str] | None:
 
 
 def client_of(authorization: str, fields: dict[str, str]) -> tuple[str, str] | None:
-    """Client id and secret, from the header (RFC 6749 section 2.3.1) or the form; None when neither or both."""
+    """Return the client ID and secret from the header or the form.
+
+    Return None if neither or both have them. The header format is in RFC 6749 section 2.3.1.
+    """
     kind, _, text = authorization.partition(" ")
     in_form = "client_id" in fields and "client_secret" in fields
     if not authorization:

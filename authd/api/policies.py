@@ -1,4 +1,4 @@
-"""`/v3/policies`, and OS-ENDPOINT-POLICY, which says what they are meant for."""
+"""Keystone API for `/v3/policies` and their OS-ENDPOINT-POLICY associations."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ PLACES = {
 
 
 def shown(call: ApiRequest, row: Row) -> dict[str, Any]:
-    """A policy as clients see it."""
+    """Render a policy for a response."""
     return {
         **row["extra"],
         "id": row["id"],
@@ -50,29 +50,28 @@ class Policies:
         self._database = authority.database
 
     def routes(self) -> list[Route]:
-        """What is served."""
-        top, one = "/v3/policies", "/v3/policies/{policy_id}"
+        top, item_path = "/v3/policies", "/v3/policies/{policy_id}"
         return [
             Route("GET", top, "identity:list_policies", self.list),
             Route("POST", top, "identity:create_policy", self.create, 201, CREATE),
-            Route("GET", one, "identity:get_policy", self.show),
-            Route("PATCH", one, "identity:update_policy", self.update, 200, UPDATE),
-            Route("DELETE", one, "identity:delete_policy", self.delete, 204),
+            Route("GET", item_path, "identity:get_policy", self.show),
+            Route("PATCH", item_path, "identity:update_policy", self.update, 200, UPDATE),
+            Route("DELETE", item_path, "identity:delete_policy", self.delete, 204),
         ]
 
     async def list(self, call: ApiRequest) -> dict[str, Any]:
         """List policies."""
         call.allow()
         async with self._database.read() as db:
-            found = await rows.filter_by(db, policies.TABLE, **call.query.exact("type"))
-        return collection(call, "policies", found, shown, "type")
+            policy_rows = await rows.filter_by(db, policies.TABLE, **call.query.exact("type"))
+        return collection(call, "policies", policy_rows, shown, "type")
 
     async def create(self, call: ApiRequest) -> dict[str, Any]:
-        """Add a policy."""
+        """Create a policy."""
         call.allow()
-        known, extra = rows.split_extra(call.part("policy"), COLUMNS)
+        columns, extra = rows.split_extra(call.part("policy"), COLUMNS)
         row: Row = {
-            **known,
+            **columns,
             "id": self._authority.new_id(),
             "extra": {name: extra[name] for name in extra if name not in UNSETTABLE},
         }
@@ -87,18 +86,18 @@ class Policies:
             return {"policy": shown(call, await policies.get(db, call.variables["policy_id"]))}
 
     async def update(self, call: ApiRequest) -> dict[str, Any]:
-        """Change a policy."""
+        """Update a policy."""
         call.allow()
-        known, extra = rows.split_extra(call.part("policy"), COLUMNS)
+        changes, extra = rows.split_extra(call.part("policy"), COLUMNS)
         async with self._database.write() as db:
             row = await policies.get(db, call.variables["policy_id"])
             more = {name: extra[name] for name in extra if name not in UNSETTABLE}
-            known["extra"] = {**row["extra"], **more}
-            await rows.update(db, policies.TABLE, row["id"], known)
-        return {"policy": shown(call, {**row, **known})}
+            changes["extra"] = {**row["extra"], **more}
+            await rows.update(db, policies.TABLE, row["id"], changes)
+        return {"policy": shown(call, {**row, **changes})}
 
     async def delete(self, call: ApiRequest) -> None:
-        """Remove a policy."""
+        """Delete a policy."""
         call.allow()
         async with self._database.write() as db:
             row = await policies.get(db, call.variables["policy_id"])
@@ -106,15 +105,14 @@ class Policies:
 
 
 class EndpointPolicies:
-    """Operations on what policies are meant for."""
+    """Operations that associate policies with endpoints, services and regions."""
 
     def __init__(self, authority: Service) -> None:
         self._database = authority.database
 
     def routes(self) -> list[Route]:
-        """What is served."""
         top = "/v3/policies/{policy_id}/OS-ENDPOINT-POLICY"
-        found = [
+        route_list = [
             Route("GET", f"{top}/endpoints", "identity:list_endpoints_for_policy", self.endpoints),
             Route(
                 "GET",
@@ -123,56 +121,56 @@ class EndpointPolicies:
                 self.policy,
             ),
         ]
-        for place, path in PLACES.items():
-            rule = f"identity:{{}}_policy_association_for_{place}"
-            one = f"{top}/{path}"
-            found += [
-                Route("PUT", one, rule.format("create"), self.link, 204),
-                Route("GET", one, rule.format("check"), self.check, 204),
-                Route("HEAD", one, rule.format("check"), self.check, 204),
-                Route("DELETE", one, rule.format("delete"), self.unlink, 204),
+        for target_type, path in PLACES.items():
+            rule = f"identity:{{}}_policy_association_for_{target_type}"
+            item_path = f"{top}/{path}"
+            route_list += [
+                Route("PUT", item_path, rule.format("create"), self.link, 204),
+                Route("GET", item_path, rule.format("check"), self.check, 204),
+                Route("HEAD", item_path, rule.format("check"), self.check, 204),
+                Route("DELETE", item_path, rule.format("delete"), self.unlink, 204),
             ]
-        return found
+        return route_list
 
     async def _place(self, db: Connection, call: ApiRequest) -> tuple[str, Place]:
-        """Policy and place of a path, all of it there. Raises Fault 404."""
+        """Return the policy ID and association target in the path, or raise a 404 Fault."""
         call.allow()
         row = await policies.get(db, call.variables["policy_id"])
-        place = {"endpoint_id": "", "service_id": "", "region_id": ""}
+        target = {"endpoint_id": "", "service_id": "", "region_id": ""}
         for name, get in (
             ("endpoint_id", endpoints.get),
             ("service_id", services.get),
             ("region_id", regions.get),
         ):
             if name in call.variables:
-                place[name] = (await get(db, call.variables[name]))["id"]
-        return row["id"], place
+                target[name] = (await get(db, call.variables[name]))["id"]
+        return row["id"], target
 
     async def link(self, call: ApiRequest) -> None:
-        """Say what a policy is meant for."""
+        """Create a policy association."""
         async with self._database.write() as db:
             await policies.link(db, *await self._place(db, call))
 
     async def check(self, call: ApiRequest) -> None:
-        """Whether a policy is meant for something."""
+        """Check that a policy association exists."""
         async with self._database.read() as db:
             await policies.check(db, *await self._place(db, call))
 
     async def unlink(self, call: ApiRequest) -> None:
-        """End it."""
+        """Delete a policy association."""
         async with self._database.write() as db:
             await policies.unlink(db, *await self._place(db, call))
 
     async def endpoints(self, call: ApiRequest) -> dict[str, Any]:
-        """List the endpoints for which a policy counts."""
+        """List the endpoints that a policy applies to."""
         call.allow()
         async with self._database.read() as db:
             row = await policies.get(db, call.variables["policy_id"])
-            found = await policies.endpoints_of(db, row["id"])
-        return collection(call, "endpoints", found, endpoint_api.shown)
+            endpoint_rows = await policies.endpoints_of(db, row["id"])
+        return collection(call, "endpoints", endpoint_rows, endpoint_api.shown)
 
     async def policy(self, call: ApiRequest) -> dict[str, Any]:
-        """Show the policy that counts for an endpoint."""
+        """Show the effective policy of an endpoint."""
         call.allow()
         async with self._database.read() as db:
             endpoint = await endpoints.get(db, call.variables["endpoint_id"])

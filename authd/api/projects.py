@@ -1,4 +1,4 @@
-"""`/v3/projects`."""
+"""Keystone API for `/v3/projects`."""
 
 from __future__ import annotations
 
@@ -44,7 +44,7 @@ UNSETTABLE = frozenset({"id", "links", "tags", "is_domain", "domain_id", "parent
 
 
 def shown(call: ApiRequest, row: Row) -> dict[str, Any]:
-    """A project as clients see it."""
+    """Render a project for a response."""
     return {
         **row["extra"],
         "id": row["id"],
@@ -61,12 +61,19 @@ def shown(call: ApiRequest, row: Row) -> dict[str, Any]:
 
 
 def policy_target(row: Row) -> dict[str, Any]:
-    """A project as policy rules see it: that of a domain is None, not an empty string."""
+    """Return a project's attributes for policy checks.
+
+    For a domain, `domain_id` is None and not an empty string.
+    """
     return {"id": row["id"], "name": row["name"], "domain_id": row["domain_id"] or None}
 
 
 def own_domain(identity: Identity) -> str:
-    """The domain in which a caller creates when they name none. Raises Fault 400 without a scope."""
+    """Return the domain for a new resource if the request names none.
+
+    Raises:
+        Fault: The token is unscoped (400).
+    """
     domain_id = identity.domain_id or identity.project_domain_id
     if not domain_id and identity.system:
         domain_id = domains.DEFAULT
@@ -83,69 +90,70 @@ class Projects:
         self._database = authority.database
 
     def routes(self) -> list[Route]:
-        """What is served."""
-        one = "/v3/projects/{project_id}"
+        item_path = "/v3/projects/{project_id}"
         return [
             Route("GET", "/v3/projects", "identity:list_projects", self.list),
             Route("POST", "/v3/projects", "identity:create_project", self.create, 201, CREATE),
-            Route("GET", one, "identity:get_project", self.show),
-            Route("PATCH", one, "identity:update_project", self.update, 200, UPDATE),
-            Route("DELETE", one, "identity:delete_project", self.delete, 204),
+            Route("GET", item_path, "identity:get_project", self.show),
+            Route("PATCH", item_path, "identity:update_project", self.update, 200, UPDATE),
+            Route("DELETE", item_path, "identity:delete_project", self.delete, 204),
         ]
 
     async def list(self, call: ApiRequest) -> dict[str, Any]:
-        """List projects; a domain's reader sees those of their domain."""
-        query, own = call.query, call.identity.domain_id
-        call.allow(domain_id=own or None)
-        wanted: Row = dict(query.exact("name", "parent_id", "domain_id"))
-        wanted["is_domain"] = query.flag("is_domain")
+        """List projects. A domain-scoped caller sees only those in that domain."""
+        query, scope_domain_id = call.query, call.identity.domain_id
+        call.allow(domain_id=scope_domain_id or None)
+        column_filters: Row = dict(query.exact("name", "parent_id", "domain_id"))
+        column_filters["is_domain"] = query.flag("is_domain")
         if "enabled" in query:
-            wanted["enabled"] = query.flag("enabled")
-        if own:
-            wanted["domain_id"] = own
+            column_filters["enabled"] = query.flag("enabled")
+        if scope_domain_id:
+            column_filters["domain_id"] = scope_domain_id
         async with self._database.read() as db:
-            found = await tags.joined(db, await rows.filter_by(db, projects.TABLE, **wanted))
+            project_rows = await tags.joined(
+                db, await rows.filter_by(db, projects.TABLE, **column_filters)
+            )
         filters = query.exact(*tags.FILTERS)
-        found = [row for row in found if tags.fits(row["tags"], filters)]
-        return collection(call, "projects", found, shown, "name", "description")
+        project_rows = [row for row in project_rows if tags.fits(row["tags"], filters)]
+        return collection(call, "projects", project_rows, shown, "name", "description")
 
     async def create(self, call: ApiRequest) -> dict[str, Any]:
-        """Add a project, or a domain when `is_domain` is set."""
-        given = call.part("project")
-        row = self._new_row(call, given)
+        """Create a project, or a domain if `is_domain` is set."""
+        attributes = call.part("project")
+        row = self._new_row(call, attributes)
         call.allow(project=policy_target(row))
         async with self._database.write() as db:
             if row["is_domain"]:
                 await domains.create(db, row)
             else:
                 await projects.create(db, row)
-            await tags.replace(db, row["id"], given.get("tags", []))
+            await tags.replace(db, row["id"], attributes.get("tags", []))
             row["tags"] = await tags.of(db, row["id"])
         return {"project": shown(call, row)}
 
-    def _new_row(self, call: ApiRequest, given: dict[str, Any]) -> Row:
-        known, extra = rows.split_extra(given, COLUMNS)
-        is_domain = given.get("is_domain", False)
-        domain_id = given.get("domain_id") or ""
+    def _new_row(self, call: ApiRequest, attributes: dict[str, Any]) -> Row:
+        columns, extra = rows.split_extra(attributes, COLUMNS)
+        is_domain = attributes.get("is_domain", False)
+        domain_id = attributes.get("domain_id") or ""
         if is_domain:
-            if domain_id or given.get("parent_id"):
+            if domain_id or attributes.get("parent_id"):
                 raise bad_request("A project that acts as a domain has no domain and no parent.")
         elif not domain_id:
             domain_id = own_domain(call.identity)
         return {
             "id": self._authority.new_id(),
             "domain_id": domain_id,
-            "parent_id": given.get("parent_id") or domain_id,
-            "name": known["name"],
-            "description": known.get("description") or "",
-            "enabled": known.get("enabled", True),
+            "parent_id": attributes.get("parent_id") or domain_id,
+            "name": columns["name"],
+            "description": columns.get("description") or "",
+            "enabled": columns.get("enabled", True),
             "is_domain": is_domain,
-            "options": immutable.merged({}, known.get("options", {})),
+            "options": immutable.merged({}, columns.get("options", {})),
             "extra": {name: extra[name] for name in extra if name not in UNSETTABLE},
         }
 
     async def show(self, call: ApiRequest) -> dict[str, Any]:
-        """Show a project, with its parents and subtree when asked."""
+        """Show a project, optionally with its parents and subtree."""
         async with self._database.read() as db:
             row = await projects.get(db, call.variables["project_id"])
             call.allow(project=policy_target(row))
@@ -158,43 +166,45 @@ class Projects:
                 if not as_list and not as_ids:
                     continue
                 find = projects.parents if field == "parents" else projects.subtree
-                found = await tags.joined(db, await find(db, row))
+                relatives = await tags.joined(db, await find(db, row))
                 if as_list:
                     body[field] = [
-                        {"project": shown(call, one)} for one in found if not one["is_domain"]
+                        {"project": shown(call, relative)}
+                        for relative in relatives
+                        if not relative["is_domain"]
                     ]
                 else:
-                    body[field] = nested(row["id"], found, field)
+                    body[field] = nested(row["id"], relatives, field)
         return {"project": body}
 
     async def update(self, call: ApiRequest) -> dict[str, Any]:
-        """Change a project."""
-        given = call.part("project")
-        known, extra = rows.split_extra(given, COLUMNS)
+        """Update a project."""
+        attributes = call.part("project")
+        changes, extra = rows.split_extra(attributes, COLUMNS)
         async with self._database.write() as db:
             row = await projects.get(db, call.variables["project_id"])
             call.allow(project=policy_target(row))
-            if given.get("enabled") is False:
+            if attributes.get("enabled") is False:
                 await escalation.check_project(db, call, row)
-            immutable.check_update("project", row, given)
-            check_fixed(row, given)
-            if "description" in known:
-                known["description"] = known["description"] or ""
-            if "options" in known:
-                known["options"] = immutable.merged(row["options"], known["options"])
+            immutable.check_update("project", row, attributes)
+            check_fixed(row, attributes)
+            if "description" in changes:
+                changes["description"] = changes["description"] or ""
+            if "options" in changes:
+                changes["options"] = immutable.merged(row["options"], changes["options"])
             more = {name: extra[name] for name in extra if name not in UNSETTABLE}
-            known["extra"] = {**row["extra"], **more}
+            changes["extra"] = {**row["extra"], **more}
             if row["is_domain"]:
-                await domains.update(db, row, known, self._authority.now_us())
+                await domains.update(db, row, changes, self._authority.now_us())
             else:
-                await projects.update(db, row, known, self._authority.now_us())
-            if "tags" in given:
-                await tags.replace(db, row["id"], given["tags"])
-            known["tags"] = await tags.of(db, row["id"])
-        return {"project": shown(call, {**row, **known})}
+                await projects.update(db, row, changes, self._authority.now_us())
+            if "tags" in attributes:
+                await tags.replace(db, row["id"], attributes["tags"])
+            changes["tags"] = await tags.of(db, row["id"])
+        return {"project": shown(call, {**row, **changes})}
 
     async def delete(self, call: ApiRequest) -> None:
-        """Remove a project."""
+        """Delete a project."""
         async with self._database.write() as db:
             row = await projects.get(db, call.variables["project_id"])
             call.allow(project=policy_target(row))
@@ -206,26 +216,30 @@ class Projects:
                 await projects.delete(db, row, self._authority.now_us())
 
 
-def check_fixed(row: Row, given: dict[str, Any]) -> None:
-    """Refuse to move a project. Raises Fault 400 (domain, nature) or 403 (parent)."""
-    if "domain_id" in given and (given["domain_id"] or "") != row["domain_id"]:
+def check_fixed(row: Row, attributes: dict[str, Any]) -> None:
+    """Reject changes to a project's position in the hierarchy.
+
+    Raises:
+        Fault: The update changes `domain_id` or `is_domain` (400), or `parent_id` (403).
+    """
+    if "domain_id" in attributes and (attributes["domain_id"] or "") != row["domain_id"]:
         raise bad_request("Cannot change Domain ID.")
-    if "is_domain" in given and given["is_domain"] != row["is_domain"]:
+    if "is_domain" in attributes and attributes["is_domain"] != row["is_domain"]:
         raise bad_request("Update of `is_domain` is not allowed.")
-    if "parent_id" in given and (given["parent_id"] or "") != row["parent_id"]:
+    if "parent_id" in attributes and (attributes["parent_id"] or "") != row["parent_id"]:
         raise forbidden("Update of `parent_id` is not allowed.")
 
 
-def nested(project_id: str, found: list[Row], field: str) -> dict[str, Any] | None:
-    """Ids of parents or of a subtree as dictionaries in each other, None where it ends."""
+def nested(project_id: str, relatives: list[Row], field: str) -> dict[str, Any] | None:
+    """Return parent or subtree IDs as nested dictionaries, with None at the leaves."""
     if field == "parents":
         line: dict[str, Any] | None = None
-        for row in reversed(found):
+        for row in reversed(relatives):
             line = {row["id"]: line}
         return line
     below = {
-        row["id"]: nested(row["id"], found, field)
-        for row in found
+        row["id"]: nested(row["id"], relatives, field)
+        for row in relatives
         if row["parent_id"] == project_id
     }
     return below or None

@@ -1,4 +1,4 @@
-"""`/v3/regions`."""
+"""Keystone API for `/v3/regions`."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ UNSETTABLE = frozenset({"id", "links"})
 
 
 def shown(call: ApiRequest, row: Row) -> dict[str, Any]:
-    """A region as clients see it."""
+    """Render a region for a response."""
     return {
         **row["extra"],
         "id": row["id"],
@@ -44,36 +44,37 @@ class Regions:
         self._database = authority.database
 
     def routes(self) -> list[Route]:
-        """What is served."""
-        top, one = "/v3/regions", "/v3/regions/{region_id}"
+        top, item_path = "/v3/regions", "/v3/regions/{region_id}"
         return [
             Route("GET", top, "identity:list_regions", self.list),
             Route("POST", top, "identity:create_region", self.create, 201, CREATE),
-            Route("GET", one, "identity:get_region", self.show),
-            Route("PUT", one, "identity:create_region", self.create, 201, CREATE),
-            Route("PATCH", one, "identity:update_region", self.update, 200, UPDATE),
-            Route("DELETE", one, "identity:delete_region", self.delete, 204),
+            Route("GET", item_path, "identity:get_region", self.show),
+            Route("PUT", item_path, "identity:create_region", self.create, 201, CREATE),
+            Route("PATCH", item_path, "identity:update_region", self.update, 200, UPDATE),
+            Route("DELETE", item_path, "identity:delete_region", self.delete, 204),
         ]
 
     async def list(self, call: ApiRequest) -> dict[str, Any]:
         """List regions."""
         call.allow()
         async with self._database.read() as db:
-            found = await rows.filter_by(db, regions.TABLE, **call.query.exact("parent_region_id"))
-        return collection(call, "regions", found, shown)
+            region_rows = await rows.filter_by(
+                db, regions.TABLE, **call.query.exact("parent_region_id")
+            )
+        return collection(call, "regions", region_rows, shown)
 
     async def create(self, call: ApiRequest) -> dict[str, Any]:
-        """Add a region, with an id of the client's choice or ours."""
+        """Create a region with a client-chosen or generated ID."""
         call.allow()
-        given = call.part("region")
-        known, extra = rows.split_extra(given, COLUMNS)
+        attributes = call.part("region")
+        columns, extra = rows.split_extra(attributes, COLUMNS)
         in_path = call.variables.get("region_id")
-        if in_path is not None and given.get("id", in_path) != in_path:
+        if in_path is not None and attributes.get("id", in_path) != in_path:
             raise bad_request("The ids in the path and in the body differ.")
         row: Row = {
-            "id": in_path or given.get("id") or self._authority.new_id(),
-            "description": known.get("description") or "",
-            "parent_region_id": known.get("parent_region_id") or None,
+            "id": in_path or attributes.get("id") or self._authority.new_id(),
+            "description": columns.get("description") or "",
+            "parent_region_id": columns.get("parent_region_id") or None,
             "extra": {name: extra[name] for name in extra if name not in UNSETTABLE},
         }
         if len(row["id"]) > 255:
@@ -90,25 +91,25 @@ class Regions:
         return {"region": shown(call, row)}
 
     async def update(self, call: ApiRequest) -> dict[str, Any]:
-        """Change a region."""
+        """Update a region."""
         call.allow()
-        given = call.part("region")
-        known, extra = rows.split_extra(given, COLUMNS)
+        attributes = call.part("region")
+        changes, extra = rows.split_extra(attributes, COLUMNS)
         async with self._database.write() as db:
             row = await regions.get(db, call.variables["region_id"])
-            if given.get("id", row["id"]) != row["id"]:
+            if attributes.get("id", row["id"]) != row["id"]:
                 raise bad_request("Cannot change region ID.")
-            if "description" in known:
-                known["description"] = known["description"] or ""
-            if "parent_region_id" in known:
-                known["parent_region_id"] = known["parent_region_id"] or None
+            if "description" in changes:
+                changes["description"] = changes["description"] or ""
+            if "parent_region_id" in changes:
+                changes["parent_region_id"] = changes["parent_region_id"] or None
             more = {name: extra[name] for name in extra if name not in UNSETTABLE}
-            known["extra"] = {**row["extra"], **more}
-            await regions.update(db, row, known)
-        return {"region": shown(call, {**row, **known})}
+            changes["extra"] = {**row["extra"], **more}
+            await regions.update(db, row, changes)
+        return {"region": shown(call, {**row, **changes})}
 
     async def delete(self, call: ApiRequest) -> None:
-        """Remove a region."""
+        """Delete a region."""
         call.allow()
         async with self._database.write() as db:
             await regions.delete(db, await regions.get(db, call.variables["region_id"]))

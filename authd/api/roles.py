@@ -1,4 +1,4 @@
-"""`/v3/roles`."""
+"""Keystone API for `/v3/roles`."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ UNSETTABLE = frozenset({"id", "links", "domain_id"})
 
 
 def shown(call: ApiRequest, row: Row) -> dict[str, Any]:
-    """A role as clients see it."""
+    """Render a role for a response."""
     return {
         **row["extra"],
         "id": row["id"],
@@ -42,7 +42,7 @@ def shown(call: ApiRequest, row: Row) -> dict[str, Any]:
 
 
 def allow(call: ApiRequest, row: Row) -> None:
-    """Pass the route's rule, or its counterpart for roles of one domain."""
+    """Enforce the route's policy rule, or its variant for domain-specific roles."""
     rule = call.route.rule
     if row["domain_id"]:
         rule = rule.replace("_role", "_domain_role")
@@ -57,35 +57,34 @@ class Roles:
         self._database = authority.database
 
     def routes(self) -> list[Route]:
-        """What is served."""
-        one = "/v3/roles/{role_id}"
+        item_path = "/v3/roles/{role_id}"
         return [
             Route("GET", "/v3/roles", "identity:list_roles", self.list),
             Route("POST", "/v3/roles", "identity:create_role", self.create, 201, CREATE),
-            Route("GET", one, "identity:get_role", self.show),
-            Route("PATCH", one, "identity:update_role", self.update, 200, UPDATE),
-            Route("DELETE", one, "identity:delete_role", self.delete, 204),
+            Route("GET", item_path, "identity:get_role", self.show),
+            Route("PATCH", item_path, "identity:update_role", self.update, 200, UPDATE),
+            Route("DELETE", item_path, "identity:delete_role", self.delete, 204),
         ]
 
     async def list(self, call: ApiRequest) -> dict[str, Any]:
-        """List the roles of the whole cloud, or with `domain_id` those of a domain."""
+        """List the global roles, or a domain's roles if `domain_id` is given."""
         domain_id = call.query.get("domain_id") or ""
         allow(call, {"domain_id": domain_id})
-        wanted = call.query.exact("name")
+        filters = call.query.exact("name")
         async with self._database.read() as db:
-            found = await rows.filter_by(db, roles.TABLE, domain_id=domain_id, **wanted)
-        return collection(call, "roles", found, shown, "name")
+            role_rows = await rows.filter_by(db, roles.TABLE, domain_id=domain_id, **filters)
+        return collection(call, "roles", role_rows, shown, "name")
 
     async def create(self, call: ApiRequest) -> dict[str, Any]:
-        """Add a role."""
-        given = call.part("role")
-        known, extra = rows.split_extra(given, COLUMNS)
+        """Create a role."""
+        attributes = call.part("role")
+        columns, extra = rows.split_extra(attributes, COLUMNS)
         row: Row = {
             "id": self._authority.new_id(),
-            "domain_id": given.get("domain_id") or "",
-            "name": known["name"],
-            "description": known.get("description"),
-            "options": immutable.merged({}, known.get("options", {})),
+            "domain_id": attributes.get("domain_id") or "",
+            "name": columns["name"],
+            "description": columns.get("description"),
+            "options": immutable.merged({}, columns.get("options", {})),
             "extra": {name: extra[name] for name in extra if name not in UNSETTABLE},
         }
         allow(call, row)
@@ -104,27 +103,27 @@ class Roles:
         return {"role": shown(call, row)}
 
     async def update(self, call: ApiRequest) -> dict[str, Any]:
-        """Change a role."""
+        """Update a role."""
         call.absence_is_open = (
-            True  # a rule cannot be chosen before the role is known: global or domain's
+            True  # The policy rule depends on whether the role is global or domain-specific.
         )
-        given = call.part("role")
-        known, extra = rows.split_extra(given, COLUMNS)
+        attributes = call.part("role")
+        changes, extra = rows.split_extra(attributes, COLUMNS)
         async with self._database.write() as db:
             row = await roles.get(db, call.variables["role_id"])
             allow(call, row)
-            immutable.check_update("role", row, given)
-            if "domain_id" in given and (given["domain_id"] or "") != row["domain_id"]:
+            immutable.check_update("role", row, attributes)
+            if "domain_id" in attributes and (attributes["domain_id"] or "") != row["domain_id"]:
                 raise bad_request("Cannot change Domain ID.")
-            if "options" in known:
-                known["options"] = immutable.merged(row["options"], known["options"])
+            if "options" in changes:
+                changes["options"] = immutable.merged(row["options"], changes["options"])
             more = {name: extra[name] for name in extra if name not in UNSETTABLE}
-            known["extra"] = {**row["extra"], **more}
-            await roles.update(db, row, known, self._authority.now_us())
-        return {"role": shown(call, {**row, **known})}
+            changes["extra"] = {**row["extra"], **more}
+            await roles.update(db, row, changes, self._authority.now_us())
+        return {"role": shown(call, {**row, **changes})}
 
     async def delete(self, call: ApiRequest) -> None:
-        """Remove a role."""
+        """Delete a role."""
         call.absence_is_open = True
         async with self._database.write() as db:
             row = await roles.get(db, call.variables["role_id"])

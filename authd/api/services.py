@@ -1,4 +1,4 @@
-"""`/v3/services`."""
+"""Keystone API for `/v3/services`."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ UNSETTABLE = frozenset({"id", "links"})
 
 
 def shown(call: ApiRequest, row: Row) -> dict[str, Any]:
-    """A service as clients see it."""
+    """Render a service for a response."""
     return {
         "name": "",
         **row["extra"],
@@ -45,35 +45,34 @@ class Services:
         self._database = authority.database
 
     def routes(self) -> list[Route]:
-        """What is served."""
-        top, one = "/v3/services", "/v3/services/{service_id}"
+        top, item_path = "/v3/services", "/v3/services/{service_id}"
         return [
             Route("GET", top, "identity:list_services", self.list),
             Route("POST", top, "identity:create_service", self.create, 201, CREATE),
-            Route("GET", one, "identity:get_service", self.show),
-            Route("PATCH", one, "identity:update_service", self.update, 200, UPDATE),
-            Route("DELETE", one, "identity:delete_service", self.delete, 204),
+            Route("GET", item_path, "identity:get_service", self.show),
+            Route("PATCH", item_path, "identity:update_service", self.update, 200, UPDATE),
+            Route("DELETE", item_path, "identity:delete_service", self.delete, 204),
         ]
 
     async def list(self, call: ApiRequest) -> dict[str, Any]:
         """List services."""
         call.allow()
-        wanted = call.query.exact("type")
+        filters = call.query.exact("type")
         name = call.query.get("name")
         async with self._database.read() as db:
-            found = await rows.filter_by(db, services.TABLE, **wanted)
+            service_rows = await rows.filter_by(db, services.TABLE, **filters)
         if name is not None:
-            found = [row for row in found if row["extra"].get("name", "") == name]
-        return collection(call, "services", found, shown, "type")
+            service_rows = [row for row in service_rows if row["extra"].get("name", "") == name]
+        return collection(call, "services", service_rows, shown, "type")
 
     async def create(self, call: ApiRequest) -> dict[str, Any]:
-        """Add a service."""
+        """Create a service."""
         call.allow()
-        known, extra = rows.split_extra(call.part("service"), COLUMNS)
+        columns, extra = rows.split_extra(call.part("service"), COLUMNS)
         row: Row = {
             "id": self._authority.new_id(),
-            "type": known["type"],
-            "enabled": known.get("enabled", True),
+            "type": columns["type"],
+            "enabled": columns.get("enabled", True),
             "extra": {name: extra[name] for name in extra if name not in UNSETTABLE},
         }
         async with self._database.write() as db:
@@ -88,18 +87,18 @@ class Services:
         return {"service": shown(call, row)}
 
     async def update(self, call: ApiRequest) -> dict[str, Any]:
-        """Change a service."""
+        """Update a service."""
         call.allow()
-        known, extra = rows.split_extra(call.part("service"), COLUMNS)
+        changes, extra = rows.split_extra(call.part("service"), COLUMNS)
         async with self._database.write() as db:
             row = await services.get(db, call.variables["service_id"])
             more = {name: extra[name] for name in extra if name not in UNSETTABLE}
-            known["extra"] = {**row["extra"], **more}
-            await rows.update(db, services.TABLE, row["id"], known)
-        return {"service": shown(call, {**row, **known})}
+            changes["extra"] = {**row["extra"], **more}
+            await rows.update(db, services.TABLE, row["id"], changes)
+        return {"service": shown(call, {**row, **changes})}
 
     async def delete(self, call: ApiRequest) -> None:
-        """Remove a service and its endpoints."""
+        """Delete a service and its endpoints."""
         call.allow()
         async with self._database.write() as db:
             await services.delete(db, await services.get(db, call.variables["service_id"]))

@@ -1,7 +1,7 @@
-"""`/v3/s3tokens` and `/v3/ec2tokens`: services ask whose signature a request bears.
+"""`/v3/s3tokens` and `/v3/ec2tokens`, which verify request signatures.
 
-Only services and administrators may ask (CVE-2025-65073: anybody could turn a presigned URL into a token). S3
-signatures are answered with who signed, and buy no token at all.
+Only services and administrators may call them. Otherwise any client could exchange a presigned URL
+for a token (CVE-2025-65073). An S3 signature returns the signer's identity but never a token.
 """
 
 from __future__ import annotations
@@ -54,34 +54,33 @@ class Signatures:
         self._authority = authority
 
     def routes(self) -> list[Route]:
-        """What is served."""
         return [
             Route("POST", "/v3/s3tokens", "identity:s3tokens_validate", self.s3, 200, S3),
             Route("POST", "/v3/ec2tokens", "identity:ec2tokens_validate", self.ec2, 200, EC2),
         ]
 
     async def s3(self, call: ApiRequest) -> dict[str, Any]:
-        """Who signed an S3 request, given its string to sign."""
+        """Verify an S3 signature against its string to sign, and return the signer."""
         call.allow()
-        given = call.part("credentials")
+        fields = call.part("credentials")
         try:
-            raw = base64.urlsafe_b64decode(given["token"])
+            raw = base64.urlsafe_b64decode(fields["token"])
         except (binascii.Error, ValueError):
             raise bad_request("Expecting to find base64 in credentials.token.") from None
-        secret, identity = await self._signer(given["access"])
+        secret, identity = await self._signer(fields["access"])
         try:
-            ec2_signature.verify_s3(raw, given["signature"], secret)
+            ec2_signature.verify_s3(raw, fields["signature"], secret)
         except Refused:
             raise unauthorized() from None
         return await self._shown(call, identity)
 
     async def ec2(self, call: ApiRequest) -> ApiResponse:
-        """A token for whoever signed an EC2 request."""
+        """Verify a signed EC2 request and issue a token for the signer."""
         call.allow()
-        given = call.body.get("ec2Credentials") or call.body.get("credentials")
-        if given is None:
+        fields = call.body.get("ec2Credentials") or call.body.get("credentials")
+        if fields is None:
             raise bad_request("Expecting to find ec2Credentials in the request body.")
-        request = described(given)
+        request = described(fields)
         secret, identity = await self._signer(request.access)
         try:
             ec2_signature.verify(request, secret, self._authority.now_us() // 1_000_000)
@@ -93,11 +92,11 @@ class Signatures:
         return ApiResponse(body, headers=(("X-Subject-Token", token),))
 
     async def _signer(self, access: str) -> tuple[str, Identity | None]:
-        """Secret and identity of a key; an unknown one has a secret that nobody knows."""
-        found = await signer_of(self._authority, access)
-        if found is None:
+        """Return a key's secret and identity. An unknown key gets a random secret."""
+        signer = await signer_of(self._authority, access)
+        if signer is None:
             return self._authority.env.random_bytes(16).hex(), None
-        return found
+        return signer
 
     async def _shown(self, call: ApiRequest, identity: Identity | None) -> dict[str, Any]:
         if identity is None:
@@ -106,19 +105,19 @@ class Signatures:
             return await tokens.shown(db, identity, with_catalog=not call.query.flag("nocatalog"))
 
 
-def described(given: dict[str, Any]) -> SignedRequest:
-    """The request in a body. Raises Fault 400."""
-    params, headers = given.get("params", {}), given.get("headers", {})
-    for one in (params, headers):
-        if not all(isinstance(value, str | int) for value in one.values()):
+def described(fields: dict[str, Any]) -> SignedRequest:
+    """Build a SignedRequest from a request body, or raise a 400 Fault."""
+    params, headers = fields.get("params", {}), fields.get("headers", {})
+    for section in (params, headers):
+        if not all(isinstance(value, str | int) for value in section.values()):
             raise bad_request("Expecting to find strings in params and headers.")
     return SignedRequest(
-        given["access"],
-        given["signature"],
-        given.get("host", ""),
-        given.get("verb", ""),
-        given.get("path", ""),
+        fields["access"],
+        fields["signature"],
+        fields.get("host", ""),
+        fields.get("verb", ""),
+        fields.get("path", ""),
         {name: str(value) for name, value in params.items()},
         {name: str(value) for name, value in headers.items()},
-        given.get("body_hash", ""),
+        fields.get("body_hash", ""),
     )

@@ -1,4 +1,4 @@
-"""`/v3/projects/{project_id}/tags`."""
+"""Keystone API for `/v3/projects/{project_id}/tags`."""
 
 from __future__ import annotations
 
@@ -28,17 +28,16 @@ class Tags:
         self._database = authority.database
 
     def routes(self) -> list[Route]:
-        """What is served."""
         top = "/v3/projects/{project_id}/tags"
-        one = top + "/{value}"
+        item_path = top + "/{value}"
         return [
             Route("GET", top, "identity:list_project_tags", self.list),
             Route("PUT", top, "identity:update_project_tags", self.replace, 200, REPLACE),
             Route("DELETE", top, "identity:delete_project_tags", self.clear, 204),
-            Route("GET", one, "identity:get_project_tag", self.check, 204),
-            Route("HEAD", one, "identity:get_project_tag", self.check, 204),
-            Route("PUT", one, "identity:create_project_tag", self.add, 201),
-            Route("DELETE", one, "identity:delete_project_tag", self.remove, 204),
+            Route("GET", item_path, "identity:get_project_tag", self.check, 204),
+            Route("HEAD", item_path, "identity:get_project_tag", self.check, 204),
+            Route("PUT", item_path, "identity:create_project_tag", self.add, 201),
+            Route("DELETE", item_path, "identity:delete_project_tag", self.remove, 204),
         ]
 
     async def _get(self, db: Connection, call: ApiRequest, *, change: bool = True) -> Row:
@@ -49,8 +48,8 @@ class Tags:
         return row
 
     def _body(self, call: ApiRequest, names: Any) -> dict[str, Any]:
-        own = call.url("v3", "projects", call.variables["project_id"], "tags")
-        return {"tags": names, "links": {"self": own, "next": None, "previous": None}}
+        self_url = call.url("v3", "projects", call.variables["project_id"], "tags")
+        return {"tags": names, "links": {"self": self_url, "next": None, "previous": None}}
 
     async def list(self, call: ApiRequest) -> dict[str, Any]:
         """List the tags of a project."""
@@ -59,37 +58,37 @@ class Tags:
             return self._body(call, await tags.of(db, row["id"]))
 
     async def replace(self, call: ApiRequest) -> dict[str, Any]:
-        """Give a project exactly these tags."""
+        """Replace all tags of a project."""
         async with self._database.write() as db:
             row = await self._get(db, call)
             await tags.replace(db, row["id"], call.body["tags"])
             return self._body(call, await tags.of(db, row["id"]))
 
     async def clear(self, call: ApiRequest) -> None:
-        """Take all tags away."""
+        """Remove all tags from a project."""
         async with self._database.write() as db:
             await tags.replace(db, (await self._get(db, call))["id"], [])
 
     async def check(self, call: ApiRequest) -> None:
-        """Whether a project has a tag."""
+        """Check that a project has a tag."""
         async with self._database.read() as db:
             row = await self._get(db, call, change=False)
             if call.variables["value"] not in await tags.of(db, row["id"]):
                 raise not_found("project tag", call.variables["value"])
 
     async def add(self, call: ApiRequest) -> ApiResponse:
-        """Give a project one more tag."""
+        """Add a tag to a project."""
         value = call.variables["value"]
         async with self._database.write() as db:
             row = await self._get(db, call)
             if not NAME.fullmatch(value):
                 raise bad_request("A tag has 1 to 255 characters, neither comma nor slash.")
             await tags.replace(db, row["id"], [*await tags.of(db, row["id"]), value])
-        own = call.url("v3", "projects", row["id"], "tags", value)
-        return ApiResponse(None, 201, (("Location", own),))
+        tag_url = call.url("v3", "projects", row["id"], "tags", value)
+        return ApiResponse(None, 201, (("Location", tag_url),))
 
     async def remove(self, call: ApiRequest) -> None:
-        """Take one tag away."""
+        """Remove a tag from a project."""
         async with self._database.write() as db:
             row = await self._get(db, call)
             await tags.remove(db, row["id"], call.variables["value"])

@@ -1,4 +1,4 @@
-"""`/v3/OS-TRUST/trusts`."""
+"""Keystone API for `/v3/OS-TRUST/trusts`."""
 
 from __future__ import annotations
 
@@ -57,7 +57,7 @@ UNSETTABLE = frozenset(
 
 
 def shown(call: ApiRequest, row: Row) -> dict[str, Any]:
-    """A trust as lists show it."""
+    """Render a trust without its roles, as in a listing."""
     return {
         **row["extra"],
         "id": row["id"],
@@ -82,106 +82,114 @@ class Trusts:
         self._database = authority.database
 
     def routes(self) -> list[Route]:
-        """What is served."""
-        top, one = "/v3/OS-TRUST/trusts", "/v3/OS-TRUST/trusts/{trust_id}"
+        top, item_path = "/v3/OS-TRUST/trusts", "/v3/OS-TRUST/trusts/{trust_id}"
         return [
             Route("GET", top, "identity:list_trusts", self.list),
             Route("POST", top, "identity:create_trust", self.create, 201, CREATE),
-            Route("GET", one, "identity:get_trust", self.show),
-            Route("DELETE", one, "identity:delete_trust", self.delete, 204),
-            Route("GET", f"{one}/roles", "identity:list_roles_for_trust", self.roles),
-            Route("GET", f"{one}/roles/{{role_id}}", "identity:get_role_for_trust", self.role),
+            Route("GET", item_path, "identity:get_trust", self.show),
+            Route("DELETE", item_path, "identity:delete_trust", self.delete, 204),
+            Route("GET", f"{item_path}/roles", "identity:list_roles_for_trust", self.roles),
+            Route(
+                "GET", f"{item_path}/roles/{{role_id}}", "identity:get_role_for_trust", self.role
+            ),
         ]
 
     async def list(self, call: ApiRequest) -> dict[str, Any]:
         """List trusts: all of them, or those of a trustor or trustee."""
-        wanted = call.query.exact("trustor_user_id", "trustee_user_id")
-        if "trustor_user_id" in wanted:
-            call.allow("identity:list_trusts_for_trustor", trust=wanted)
-        elif "trustee_user_id" in wanted:
-            call.allow("identity:list_trusts_for_trustee", trust=wanted)
+        filters = call.query.exact("trustor_user_id", "trustee_user_id")
+        if "trustor_user_id" in filters:
+            call.allow("identity:list_trusts_for_trustor", trust=filters)
+        elif "trustee_user_id" in filters:
+            call.allow("identity:list_trusts_for_trustee", trust=filters)
         else:
             call.allow()
         refuse_for_trusts(call.identity)
         async with self._database.read() as db:
-            found = await rows.filter_by(db, trusts.TABLE, **wanted)
-        return collection(call, "trusts", found, shown)
+            trust_rows = await rows.filter_by(db, trusts.TABLE, **filters)
+        return collection(call, "trusts", trust_rows, shown)
 
     async def create(self, call: ApiRequest) -> dict[str, Any]:
-        """Make a trust: the caller lends some of their roles, or passes on a trust they act by."""
-        given, identity = call.part("trust"), call.identity
-        call.allow(trust={"trustor_user_id": given["trustor_user_id"]})
+        """Create a trust that delegates some of the caller's roles.
+
+        A caller with a trust-scoped token redelegates that trust.
+        """
+        attributes, identity = call.part("trust"), call.identity
+        call.allow(trust={"trustor_user_id": attributes["trustor_user_id"]})
         refuse_for_trusts(identity)
-        if identity.user_id != given["trustor_user_id"]:
+        if identity.user_id != attributes["trustor_user_id"]:
             raise forbidden("The authenticated user should match the trustor")
-        if given.get("project_id") and not given.get("roles"):
+        if attributes.get("project_id") and not attributes.get("roles"):
             raise forbidden("At least one role should be specified")
         now_us = self._authority.now_us()
-        extra = {name: given[name] for name in given if name not in COLUMNS | UNSETTABLE}
+        extra = {name: attributes[name] for name in attributes if name not in COLUMNS | UNSETTABLE}
         row: Row = {
             "id": self._authority.new_id(),
-            "trustor_user_id": given["trustor_user_id"],
-            "trustee_user_id": given["trustee_user_id"],
-            "project_id": given.get("project_id"),
-            "impersonation": given["impersonation"],
-            "remaining_uses": given.get("remaining_uses"),
-            "redelegation_count": redelegation.depth_of(given),
+            "trustor_user_id": attributes["trustor_user_id"],
+            "trustee_user_id": attributes["trustee_user_id"],
+            "project_id": attributes.get("project_id"),
+            "impersonation": attributes["impersonation"],
+            "remaining_uses": attributes.get("remaining_uses"),
+            "redelegation_count": redelegation.depth_of(attributes),
             "redelegated_trust_id": None,
             "created_us": now_us,
-            "expires_us": time_of(given.get("expires_at"), now_us),
+            "expires_us": time_of(attributes.get("expires_at"), now_us),
             "extra": extra,
         }
         async with self._database.write() as db:
             await users.get(db, row["trustee_user_id"])
-            wanted = {(await role_of(db, one))["id"] for one in given.get("roles", [])}
+            role_ids = {
+                (await role_of(db, role_ref))["id"] for role_ref in attributes.get("roles", [])
+            }
             source = row
             if identity.trust_id:
-                source = await self._below(db, identity.trust_id, given, row, wanted)
-            await self._check_held(db, source, row["project_id"], wanted)
-            await trusts.create(db, row, wanted)
+                source = await self._below(db, identity.trust_id, attributes, row, role_ids)
+            await self._check_held(db, source, row["project_id"], role_ids)
+            await trusts.create(db, row, role_ids)
             return {"trust": await self._whole(db, call, row)}
 
     async def _below(
-        self, db: Connection, parent_id: str, given: Row, row: Row, wanted: Collection[str]
+        self, db: Connection, parent_id: str, attributes: Row, row: Row, role_ids: Collection[str]
     ) -> Row:
-        """Bind a new trust to the one it is passed on from; returns the first of the chain."""
+        """Link a redelegated trust to its parent, and return the root of the chain."""
         parent = await trusts.get(db, parent_id, self._authority.now_us())
-        held = {role["id"] for role in await trusts.roles_of(db, parent_id)}
-        redelegation.check_below(parent, given, parent_roles=held, roles=wanted)
+        parent_role_ids = {role["id"] for role in await trusts.roles_of(db, parent_id)}
+        redelegation.check_below(parent, attributes, parent_roles=parent_role_ids, roles=role_ids)
         row["redelegated_trust_id"] = parent_id
-        row["redelegation_count"] = redelegation.depth_below(parent["redelegation_count"], given)
+        row["redelegation_count"] = redelegation.depth_below(
+            parent["redelegation_count"], attributes
+        )
         row["expires_us"] = redelegation.end_below(parent["expires_us"], row["expires_us"])
         while parent["redelegated_trust_id"]:
             parent = await trusts.get(db, parent["redelegated_trust_id"], self._authority.now_us())
         return parent
 
     async def _check_held(
-        self, db: Connection, source: Row, project_id: str | None, wanted: Collection[str]
+        self, db: Connection, source: Row, project_id: str | None, role_ids: Collection[str]
     ) -> None:
-        """Refuse roles that the first trustor does not have on the project. Raises Fault 404."""
+        """Raise a 404 Fault for roles that the original trustor lacks on the project."""
         if not project_id:
             return
         await projects.get(db, project_id)
-        held = await grants.effective(db, source["trustor_user_id"], "project", project_id)
-        missing = set(wanted) - {role["id"] for role in held}
+        trustor_roles = await grants.effective(db, source["trustor_user_id"], "project", project_id)
+        missing = set(role_ids) - {role["id"] for role in trustor_roles}
         if missing:
             raise not_found("role", ", ".join(sorted(missing)))
 
     async def _whole(self, db: Connection, call: ApiRequest, row: Row) -> dict[str, Any]:
-        """A trust with its roles."""
-        found = await trusts.roles_of(db, row["id"])
-        own = call.url("v3", "OS-TRUST", "trusts", row["id"], "roles")
+        """Render a trust with its roles."""
+        role_rows = await trusts.roles_of(db, row["id"])
+        roles_url = call.url("v3", "OS-TRUST", "trusts", row["id"], "roles")
         return {
             **shown(call, row),
-            "roles": [role_api.shown(call, role) for role in found],
-            "roles_links": {"self": own, "next": None, "previous": None},
+            "roles": [role_api.shown(call, role) for role in role_rows],
+            "roles_links": {"self": roles_url, "next": None, "previous": None},
         }
 
     async def _get(self, db: Connection, call: ApiRequest) -> Row:
-        call.absence_is_open = True  # a trust that was used up answers 404 to its trustee
+        call.absence_is_open = True  # An exhausted trust returns 404 to its trustee.
         row = await trusts.get(db, call.variables["trust_id"], self._authority.now_us())
-        seen = {name: row[name] for name in ("trustor_user_id", "trustee_user_id")}
-        call.allow(trust=seen)
+        parties = {name: row[name] for name in ("trustor_user_id", "trustee_user_id")}
+        call.allow(trust=parties)
         refuse_for_trusts(call.identity)
         return row
 
@@ -191,25 +199,29 @@ class Trusts:
             return {"trust": await self._whole(db, call, await self._get(db, call))}
 
     async def delete(self, call: ApiRequest) -> None:
-        """Remove a trust and all that come from it."""
+        """Delete a trust and all trusts redelegated from it."""
         async with self._database.write() as db:
             row = await self._get(db, call)
             refuse_other_trusts(call.identity, row["redelegated_trust_id"])
             await trusts.delete(db, row["id"], self._authority.now_us())
 
     async def roles(self, call: ApiRequest) -> dict[str, Any]:
-        """List the roles that a trust lends."""
+        """List the roles that a trust delegates."""
         async with self._database.read() as db:
             row = await self._get(db, call)
-            found = await trusts.roles_of(db, row["id"])
-        return collection(call, "roles", found, role_api.shown)
+            role_rows = await trusts.roles_of(db, row["id"])
+        return collection(call, "roles", role_rows, role_api.shown)
 
     async def role(self, call: ApiRequest) -> dict[str, Any]:
-        """Show one of the roles that a trust lends."""
+        """Show one role that a trust delegates."""
         role_id = call.variables["role_id"]
         async with self._database.read() as db:
             row = await self._get(db, call)
-            found = [one for one in await trusts.roles_of(db, row["id"]) if one["id"] == role_id]
-        if not found:
+            matches = [
+                role_row
+                for role_row in await trusts.roles_of(db, row["id"])
+                if role_row["id"] == role_id
+            ]
+        if not matches:
             raise not_found("role", role_id)
-        return {"role": role_api.shown(call, found[0])}
+        return {"role": role_api.shown(call, matches[0])}

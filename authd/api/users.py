@@ -1,4 +1,4 @@
-"""`/v3/users`."""
+"""Keystone API for `/v3/users`."""
 
 from __future__ import annotations
 
@@ -85,7 +85,7 @@ UNSETTABLE = frozenset({"id", "links", "password", "domain_id", "password_expire
 
 
 def shown(call: ApiRequest, row: Row) -> dict[str, Any]:
-    """A user as clients see it; never with anything of a password but its expiry."""
+    """Render a user for a response. The only password data included is its expiry."""
     body = {
         **row["extra"],
         "id": row["id"],
@@ -109,65 +109,67 @@ class Users:
         self._database = authority.database
 
     def routes(self) -> list[Route]:
-        """What is served."""
-        one = "/v3/users/{user_id}"
+        item_path = "/v3/users/{user_id}"
         return [
             Route("GET", "/v3/users", "identity:list_users", self.list),
             Route("POST", "/v3/users", "identity:create_user", self.create, 201, CREATE),
-            Route("GET", one, "identity:get_user", self.show),
-            Route("PATCH", one, "identity:update_user", self.update, 200, UPDATE),
-            Route("DELETE", one, "identity:delete_user", self.delete, 204),
-            Route("POST", f"{one}/password", PUBLIC, self.change_password, 204, CHANGE),
+            Route("GET", item_path, "identity:get_user", self.show),
+            Route("PATCH", item_path, "identity:update_user", self.update, 200, UPDATE),
+            Route("DELETE", item_path, "identity:delete_user", self.delete, 204),
+            Route("POST", f"{item_path}/password", PUBLIC, self.change_password, 204, CHANGE),
             Route(
                 "POST",
-                f"{one}/password/check",
+                f"{item_path}/password/check",
                 "identity:check_password",
                 self.check_password,
                 200,
                 CHECK,
             ),
-            Route("DELETE", f"{one}/tokens", "identity:revoke_tokens_for_user", self.revoke, 204),
-            Route("GET", f"{one}/projects", "identity:list_user_projects", self.projects),
+            Route(
+                "DELETE", f"{item_path}/tokens", "identity:revoke_tokens_for_user", self.revoke, 204
+            ),
+            Route("GET", f"{item_path}/projects", "identity:list_user_projects", self.projects),
         ]
 
     async def list(self, call: ApiRequest) -> dict[str, Any]:
-        """List users; a domain's reader sees those of their domain."""
-        own = call.identity.domain_id
-        call.allow(domain_id=own or None)
-        wanted: Row = dict(call.query.exact("name", "domain_id"))
+        """List users. A domain-scoped caller sees only those in that domain."""
+        scope_domain_id = call.identity.domain_id
+        call.allow(domain_id=scope_domain_id or None)
+        filters: Row = dict(call.query.exact("name", "domain_id"))
         if "enabled" in call.query:
-            wanted["enabled"] = call.query.flag("enabled")
-        if own:
-            wanted["domain_id"] = own
+            filters["enabled"] = call.query.flag("enabled")
+        if scope_domain_id:
+            filters["domain_id"] = scope_domain_id
         async with self._database.read() as db:
-            found = await rows.filter_by(db, users.TABLE, **wanted)
-            found = await users.with_expiry(db, found)
+            user_rows = await rows.filter_by(db, users.TABLE, **filters)
+            user_rows = await users.with_expiry(db, user_rows)
         expiry = expiry_filter(call.query)
-        found = [row for row in found if expiry(row["expires_us"])]
-        return collection(call, "users", found, shown, "name")
+        user_rows = [row for row in user_rows if expiry(row["expires_us"])]
+        return collection(call, "users", user_rows, shown, "name")
 
     async def create(self, call: ApiRequest) -> dict[str, Any]:
-        """Add a user."""
-        given = call.part("user")
-        domain_id = given.get("domain_id") or own_domain(call.identity)
-        known, extra = rows.split_extra(given, COLUMNS)
+        """Create a user."""
+        attributes = call.part("user")
+        domain_id = attributes.get("domain_id") or own_domain(call.identity)
+        columns, extra = rows.split_extra(attributes, COLUMNS)
         now_us = self._authority.now_us()
         row: Row = {
             "id": self._authority.new_id(),
             "domain_id": domain_id,
-            "name": known["name"],
-            "enabled": known.get("enabled", True),
-            "default_project_id": known.get("default_project_id"),
-            "options": without_nulls(known.get("options", {})),
+            "name": columns["name"],
+            "enabled": columns.get("enabled", True),
+            "default_project_id": columns.get("default_project_id"),
+            "options": without_nulls(columns.get("options", {})),
             "extra": {name: extra[name] for name in extra if name not in UNSETTABLE},
             "created_us": now_us,
             "active_us": now_us,
             "failed_count": 0,
             "failed_us": 0,
         }
-        # by the rule a domain's manager says where: what is left out counts as no domain
-        call.allow(user={"id": row["id"], "domain_id": given.get("domain_id")})
-        hashed = await self._hash(call, given)
+        # The policy requires a domain manager to name the domain. An omitted one counts as no
+        # domain.
+        call.allow(user={"id": row["id"], "domain_id": attributes.get("domain_id")})
+        hashed = await self._hash(call, attributes)
         async with self._database.write() as db:
             await domains.get(db, domain_id)
             await users.create(db, row)
@@ -176,13 +178,13 @@ class Users:
                 await self._set_password(db, row, hashed)
         return {"user": shown(call, row)}
 
-    async def _hash(self, call: ApiRequest, given: dict[str, Any]) -> str | None:
-        password = given.get("password")
+    async def _hash(self, call: ApiRequest, attributes: dict[str, Any]) -> str | None:
+        password = attributes.get("password")
         if password is None:
             return None
         password_rules.check_strength(self._authority.settings, password)
-        asker = asker_of(call.request.peer, call.identity.user_id)
-        return await self._authority.hasher.hash(password, asker)
+        source = asker_of(call.request.peer, call.identity.user_id)
+        return await self._authority.hasher.hash(password, source)
 
     async def show(self, call: ApiRequest) -> dict[str, Any]:
         """Show a user."""
@@ -197,32 +199,33 @@ class Users:
         return {**row, "expires_us": password["expires_us"] if password else None}
 
     async def update(self, call: ApiRequest) -> dict[str, Any]:
-        """Change a user."""
-        given = call.part("user")
-        known, extra = rows.split_extra(given, COLUMNS)
+        """Update a user."""
+        attributes = call.part("user")
+        changes, extra = rows.split_extra(attributes, COLUMNS)
         async with self._database.read() as db:
             row = await self._get(db, call)
             call.allow(user=policy_target(row))
             await escalation.check_user(db, call, row)
-        hashed = await self._hash(call, given)
+        hashed = await self._hash(call, attributes)
         async with self._database.write() as db:
             row = await self._get(db, call)
-            await escalation.check_user(db, call, row)  # again: somebody may have given them more
-            if "domain_id" in given and given["domain_id"] != row["domain_id"]:
+            # Check again, as the user may have gained roles meanwhile.
+            await escalation.check_user(db, call, row)
+            if "domain_id" in attributes and attributes["domain_id"] != row["domain_id"]:
                 raise bad_request("Cannot change Domain ID.")
-            if "options" in known:
-                known["options"] = without_nulls({**row["options"], **known["options"]})
+            if "options" in changes:
+                changes["options"] = without_nulls({**row["options"], **changes["options"]})
             more = {name: extra[name] for name in extra if name not in UNSETTABLE}
-            known["extra"] = {**row["extra"], **more}
-            await check_default_project(db, known.get("default_project_id"))
-            await users.update(db, row, known, self._authority.now_us())
-            row |= known
+            changes["extra"] = {**row["extra"], **more}
+            await check_default_project(db, changes.get("default_project_id"))
+            await users.update(db, row, changes, self._authority.now_us())
+            row |= changes
             if hashed is not None:
                 await self._set_password(db, row, hashed)
         return {"user": shown(call, row)}
 
     async def delete(self, call: ApiRequest) -> None:
-        """Remove a user."""
+        """Delete a user."""
         async with self._database.write() as db:
             row = await self._get(db, call)
             call.allow(user=policy_target(row))
@@ -230,40 +233,46 @@ class Users:
             await users.delete(db, row, self._authority.now_us())
 
     async def change_password(self, call: ApiRequest) -> None:
-        """A user's own change of password, with the old one as proof; no token is needed."""
-        given = call.part("user")
+        """Change the user's password, authenticated by the old one instead of a token."""
+        attributes = call.part("user")
         user_id = call.variables["user_id"]
-        asker = asker_of(call.request.peer, user_id)
-        self._authority.hasher.check_room(asker)
+        source = asker_of(call.request.peer, user_id)
+        self._authority.hasher.check_room(source)
         async with self._database.read() as db:
             row = await rows.by_id(db, users.TABLE, user_id)
             domain = await rows.by_id(db, domains.TABLE, row["domain_id"]) if row else None
         usable = row if row and row["enabled"] and domain and domain["enabled"] else None
         current = await logins.check(
-            self._authority, usable, given["original_password"], asker, expired_too=True
+            self._authority, usable, attributes["original_password"], source, expired_too=True
         )
         assert row is not None
         settings, now_us = self._authority.settings, self._authority.now_us()
         password_rules.check_changeable(row["options"])
         password_rules.check_age(settings, current, now_us)
-        password_rules.check_strength(settings, given["password"])
-        await self._check_history(asker, given["password"])
-        hashed = await self._authority.hasher.hash(given["password"], asker)
+        password_rules.check_strength(settings, attributes["password"])
+        await self._check_history(source, attributes["password"])
+        hashed = await self._authority.hasher.hash(attributes["password"], source)
         async with self._database.write() as db:
             newest = await users.current_password(db, user_id)
             if newest is None or newest["id"] != current["id"]:
-                raise unauthorized()  # somebody was quicker: what was proved counts no more
+                # The password changed concurrently, so the verified one is stale.
+                raise unauthorized()
             await self._set_password(db, await users.get(db, user_id), hashed, self_service=True)
 
     async def check_password(self, call: ApiRequest) -> dict[str, Any]:
-        """Whether a password that a machine of the cloud has kept would log in: "right", "wrong", "expired" or "disabled". Nothing is counted."""
+        """Check a password that a machine of the cloud has stored, without logging in.
+
+        The result is "right", "wrong", "expired" or "disabled". The attempt is not counted.
+        """
         call.allow()
         async with self._database.read() as db:
             row = await users.get(db, call.variables["user_id"])
             stored = await users.current_password(db, row["id"])
-        given = call.part("user")["password"]
-        asker = asker_of(call.request.peer, call.identity.user_id)
-        if stored is None or not await self._authority.hasher.verify(given, stored["hash"], asker):
+        password = call.part("user")["password"]
+        source = asker_of(call.request.peer, call.identity.user_id)
+        if stored is None or not await self._authority.hasher.verify(
+            password, stored["hash"], source
+        ):
             return {"password": "wrong"}
         now_us = self._authority.now_us()
         if not row["enabled"] or password_rules.inactive(self._authority.settings, row, now_us):
@@ -274,7 +283,7 @@ class Users:
     async def _set_password(
         self, db: Connection, row: Row, hashed: str, *, self_service: bool = False
     ) -> None:
-        """Store a new password by the rules; `row` learns when it expires."""
+        """Store a new password according to the password rules, and set its expiry in `row`."""
         settings, now_us = self._authority.settings, self._authority.now_us()
         row["expires_us"] = password_rules.expires_us(
             settings, row["options"], now_us, self_service=self_service
@@ -289,13 +298,13 @@ class Users:
             kept=settings.unique_last_password_count,
         )
 
-    async def _check_history(self, asker: LoginSource, password: str) -> None:
-        """Refuse one of the last passwords. Raises Fault 400."""
+    async def _check_history(self, source: LoginSource, password: str) -> None:
+        """Raise a 400 Fault if the password was used recently."""
         settings = self._authority.settings
         async with self._database.read() as db:
-            kept = await users.passwords(db, asker.name)
-        for old in kept[: settings.unique_last_password_count]:
-            if await self._authority.hasher.verify(password, old["hash"], asker):
+            history = await users.passwords(db, source.name)
+        for old in history[: settings.unique_last_password_count]:
+            if await self._authority.hasher.verify(password, old["hash"], source):
                 raise password_rules.used_before(settings)
 
     async def revoke(self, call: ApiRequest) -> None:
@@ -304,24 +313,29 @@ class Users:
             row = await users.get(db, call.variables["user_id"])
             call.allow()
             if not call.may("admin_required"):
-                refuse_any(call.identity)  # who acts for a user ends no session of theirs
+                # A delegated caller may not revoke the user's sessions.
+                refuse_any(call.identity)
             await trusts.revoke_of_user(db, row["id"], self._authority.now_us())
 
     async def projects(self, call: ApiRequest) -> dict[str, Any]:
         """List the projects on which a user has a role."""
-        wanted: Row = dict(call.query.exact("name", "domain_id"))
+        filters: Row = dict(call.query.exact("name", "domain_id"))
         if "enabled" in call.query:
-            wanted["enabled"] = call.query.flag("enabled")
+            filters["enabled"] = call.query.flag("enabled")
         async with self._database.read() as db:
             row = await users.get(db, call.variables["user_id"])
             call.allow(user=policy_target(row))
-            found = await tags.joined(db, await reachable(db, row["id"], "project"))
-        found = [one for one in found if all(one[name] == wanted[name] for name in wanted)]
-        return collection(call, "projects", found, project_api.shown, "name")
+            project_rows = await tags.joined(db, await reachable(db, row["id"], "project"))
+        project_rows = [
+            project_row
+            for project_row in project_rows
+            if all(project_row[name] == filters[name] for name in filters)
+        ]
+        return collection(call, "projects", project_rows, project_api.shown, "name")
 
 
 async def check_default_project(db: Connection, project_id: str | None) -> None:
-    """Refuse a domain as somebody's default project. Raises Fault 400."""
+    """Raise a 400 Fault if the default project ID refers to a domain."""
     if project_id is None:
         return
     row = await rows.by_id(db, projects.TABLE, project_id)
@@ -340,24 +354,30 @@ COMPARATORS: dict[str, Callable[[int, int], bool]] = {
 
 
 def expiry_filter(query: Query) -> Callable[[int | None], bool]:
-    """The filter `password_expires_at=lt:2026-01-31T12:00:00Z`. Raises Fault 400."""
-    given = query.get("password_expires_at")
-    if given is None:
+    """Return a predicate for a filter like `password_expires_at=lt:TIME`.
+
+    An example time is `2026-01-31T12:00:00Z`.
+
+    Raises:
+        Fault: The filter is malformed (400).
+    """
+    expression = query.get("password_expires_at")
+    if expression is None:
         return lambda _: True
-    name, _, text = given.partition(":")
-    compare, wanted = COMPARATORS.get(name), parsed(text)
-    if compare is None or wanted is None:
+    name, _, text = expression.partition(":")
+    compare, threshold_us = COMPARATORS.get(name), parsed(text)
+    if compare is None or threshold_us is None:
         raise bad_request(
             "Expecting password_expires_at as an operator (lt, lte, gt, gte, eq, neq), a colon and a time."
         )
-    return lambda us: us is not None and compare(us, wanted)
+    return lambda us: us is not None and compare(us, threshold_us)
 
 
 def policy_target(row: Row) -> dict[str, Any]:
-    """A user as policy rules see it."""
+    """Return a user's attributes for policy checks."""
     return {"id": row["id"], "name": row["name"], "domain_id": row["domain_id"]}
 
 
 def without_nulls(options: dict[str, Any]) -> dict[str, Any]:
-    """Options after a change: null takes one away."""
+    """Return the options without null values, which mark removed options."""
     return {name: value for name, value in options.items() if value is not None}

@@ -1,7 +1,7 @@
-"""Who has which role where: as it was granted, or as it takes effect for single users on single projects. Pure.
+"""Expansion of role grants into effective assignments per user and project. Pure.
 
-The effective list puts each member in the place of a group, each project in the place of what is inherited, and adds
-all that a role implies (OpenStack Identity API, "List role assignments").
+The effective list replaces each group with its members and each inherited grant with its projects.
+It also adds all implied roles (OpenStack Identity API, "List role assignments").
 """
 
 from __future__ import annotations
@@ -11,7 +11,10 @@ from typing import NamedTuple
 
 
 class Assignment(NamedTuple):
-    """One role of one actor on one target; `via_…` say where an effective one comes from ("" when it is direct)."""
+    """One role of one actor on one target.
+
+    The `via_` fields give the origin of an effective assignment and are empty for a direct one.
+    """
 
     actor: str  # "user" or "group"
     actor_id: str
@@ -20,28 +23,30 @@ class Assignment(NamedTuple):
     role_id: str
     inherited: bool = False
     via_group: str = ""
-    via_target: tuple[str, str] | None = None  # kind and id of where it was inherited from
-    via_role: str = ""  # the role that was granted and implies this one
+    # Type and ID of the target that it was inherited from.
+    via_target: tuple[str, str] | None = None
+    via_role: str = ""  # The granted role that implies this one.
 
 
 class AssignmentGraph(NamedTuple):
-    """What the effective list is made with."""
+    """The relations needed to expand grants into effective assignments."""
 
-    members: Mapping[str, Iterable[str]]  # user ids by group id
-    below: Mapping[str, Iterable[str]]  # ids of all projects under a project or domain
-    implied: Mapping[str, Iterable[str]]  # role ids by prior role id
-    domain_roles: frozenset[str]  # ids of roles that are in no token
+    members: Mapping[str, Iterable[str]]  # User IDs by group ID.
+    below: Mapping[str, Iterable[str]]  # IDs of all projects under a project or domain.
+    implied: Mapping[str, Iterable[str]]  # Implied role IDs by prior role ID.
+    # IDs of domain-specific roles, which never appear in tokens.
+    domain_roles: frozenset[str]
 
 
 def effective(granted: Iterable[Assignment], world: AssignmentGraph) -> list[Assignment]:
-    """Every role that takes effect, each once for each way in which it comes."""
-    found: dict[Assignment, None] = {}
+    """Return all effective assignments, once for each way in which they are derived."""
+    unique: dict[Assignment, None] = {}
     for grant in granted:
         for placed in _placed(grant, world):
             for person in _persons(placed, world):
-                for one in _roles(person, world):
-                    found[one] = None
-    return list(found)
+                for assignment in _roles(person, world):
+                    unique[assignment] = None
+    return list(unique)
 
 
 def _placed(grant: Assignment, world: AssignmentGraph) -> Iterator[Assignment]:
@@ -66,16 +71,16 @@ def _persons(grant: Assignment, world: AssignmentGraph) -> Iterator[Assignment]:
 
 
 def _roles(grant: Assignment, world: AssignmentGraph) -> Iterator[Assignment]:
-    seen, level = {grant.role_id}, [grant.role_id]
+    visited, level = {grant.role_id}, [grant.role_id]
     if grant.role_id not in world.domain_roles:
         yield grant
     while level:
         below = [role_id for prior in level for role_id in world.implied.get(prior, ())]
         level = []
         for role_id in below:
-            if role_id in seen:
+            if role_id in visited:
                 continue
-            seen.add(role_id)
+            visited.add(role_id)
             level.append(role_id)
             if role_id not in world.domain_roles:
                 yield grant._replace(role_id=role_id, via_role=grant.role_id)

@@ -1,4 +1,4 @@
-"""What a user may log in to: the projects or domains on which some role of theirs is effective."""
+"""Scopes available to a user: projects and domains with an effective role."""
 
 from __future__ import annotations
 
@@ -19,41 +19,47 @@ TABLE = grants.TABLE
 async def reachable(
     db: Connection, user_id: str, target: str, groups: Iterable[str] = ()
 ) -> list[Row]:
-    """Projects or domains (`target`), in order of their ids. `groups` are those a federation vouches for.
+    """Return the projects or domains (per `target`) that a user can scope to, by ID.
 
-    Every page of the console asks this, so it takes as many statements for a hundred projects as for one.
+    `groups` holds the IDs of federated groups. Every console page calls this function, so the
+    number of SQL statements does not grow with the number of projects.
     """
     columns = TABLE.c.target, TABLE.c.target_id, TABLE.c.inherited, TABLE.c.role_id
-    mine = grants.is_actor(user_id, tuple(groups))
-    granted = await rows.fetch_all(db, sa.select(*columns).where(mine).distinct())
-    counting = await _counting(db, {one["role_id"] for one in granted})
-    granted = [one for one in granted if one["role_id"] in counting]
+    of_user = grants.is_actor(user_id, tuple(groups))
+    granted = await rows.fetch_all(db, sa.select(*columns).where(of_user).distinct())
+    counting = await _counting(db, {grant["role_id"] for grant in granted})
+    granted = [grant for grant in granted if grant["role_id"] in counting]
     direct = {
-        one["target_id"] for one in granted if one["target"] == target and not one["inherited"]
+        grant["target_id"]
+        for grant in granted
+        if grant["target"] == target and not grant["inherited"]
     }
-    wanted = sa.select(projects.TABLE).where(projects.TABLE.c.id.in_(direct))
-    found = await rows.fetch_all(db, wanted) if direct else []
+    query = sa.select(projects.TABLE).where(projects.TABLE.c.id.in_(direct))
+    scope_rows = await rows.fetch_all(db, query) if direct else []
     if target == "project":
-        above = {(one["target"], one["target_id"]) for one in granted if one["inherited"]}
+        above = {(grant["target"], grant["target_id"]) for grant in granted if grant["inherited"]}
         for kind, name in sorted(above):
-            found += await _below(db, kind, name)
-    return sorted({row["id"]: row for row in found}.values(), key=lambda row: str(row["id"]))
+            scope_rows += await _below(db, kind, name)
+    return sorted({row["id"]: row for row in scope_rows}.values(), key=lambda row: str(row["id"]))
 
 
 async def _counting(db: Connection, role_ids: Collection[str]) -> set[str]:
-    """Those roles that count anywhere: a domain's own do so only through what they imply."""
-    found = (
+    """Return the IDs of the roles that have an effect.
+
+    A domain-specific role has one only through the roles that it implies.
+    """
+    role_rows = (
         await rows.fetch_all(db, sa.select(role).where(role.c.id.in_(role_ids))) if role_ids else []
     )
     return {
         row["id"]
-        for row in found
+        for row in role_rows
         if not row["domain_id"] or await grants.with_implied(db, {row["id"]: row})
     }
 
 
 async def _below(db: Connection, kind: str, name: str) -> list[Row]:
-    """All projects of a domain, or below a project."""
+    """Return all projects in a domain or under a project."""
     if kind == "domain":
         return await rows.filter_by(db, projects.TABLE, domain_id=name)
     row = await rows.by_id(db, projects.TABLE, name)

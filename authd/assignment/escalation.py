@@ -1,8 +1,11 @@
-"""What somebody can do, and whether a caller could have given it to them: nobody changes who can do more than oneself.
+"""Privilege escalation checks for changes to users, groups and projects.
 
-A new password, a membership or a removal hands over or takes away all that its user may do. So a domain's manager changes
-only users and groups whose every role, wherever it is, the manager could have granted; the rule `identity:change_holder`
-decides, role by role. Users hold what was granted to them and to their groups, and what trusts lend them.
+Setting a password, changing a membership or deleting a user transfers or removes all of that user's
+permissions. A domain manager may therefore change a user or group only if the manager could have
+granted each of its roles, on any target.
+
+The policy rule `identity:change_holder` is evaluated for each role. A user's roles include direct
+grants, group grants and roles delegated by trusts.
 """
 
 from __future__ import annotations
@@ -37,31 +40,38 @@ LENT = (
 
 
 async def check_user(db: Connection, call: ApiRequest, user: Row) -> None:
-    """Refuse to change a user who can do more than the caller may give. Raises Fault 403."""
+    """Raise a 403 Fault if the user has a role that the caller may not grant."""
     granted = await rows.fetch_all(db, GRANTED.where(grants.is_actor(user["id"])).distinct())
-    mine = (trust.trust.c.trustee_user_id == user["id"]) & trust.trust.c.project_id.is_not(None)
-    lent = await rows.fetch_all(db, LENT.where(mine).distinct())
+    is_trustee = (trust.trust.c.trustee_user_id == user["id"]) & trust.trust.c.project_id.is_not(
+        None
+    )
+    lent = await rows.fetch_all(db, LENT.where(is_trustee).distinct())
     await _check(db, call, {"user": {"domain_id": user["domain_id"]}}, granted + lent)
 
 
 async def check_group(db: Connection, call: ApiRequest, group: Row) -> None:
-    """Refuse to change a group whose members can do more than the caller may give. Raises Fault 403."""
-    own = (grants.TABLE.c.actor == "group") & (grants.TABLE.c.actor_id == group["id"])
-    granted = await rows.fetch_all(db, GRANTED.where(own).distinct())
+    """Raise a 403 Fault if the group has a role that the caller may not grant."""
+    of_group = (grants.TABLE.c.actor == "group") & (grants.TABLE.c.actor_id == group["id"])
+    granted = await rows.fetch_all(db, GRANTED.where(of_group).distinct())
     await _check(db, call, {"group": {"domain_id": group["domain_id"]}}, granted)
 
 
 async def check_project(db: Connection, call: ApiRequest, project: Row) -> None:
-    """Refuse to close a project on which somebody can do more than the caller may give. Raises Fault 403."""
+    """Raise a 403 Fault if a role on the project is one the caller may not grant.
+
+    This check guards disabling and deleting a project.
+    """
     here = (grants.TABLE.c.target == "project") & (grants.TABLE.c.target_id == project["id"])
     granted = await rows.fetch_all(db, GRANTED.where(here).distinct())
     await _check(db, call, {"user": {"domain_id": project["domain_id"]}}, granted)
 
 
-async def _check(db: Connection, call: ApiRequest, holder: dict[str, Any], held: list[Row]) -> None:
+async def _check(
+    db: Connection, call: ApiRequest, holder: dict[str, Any], role_grants: list[Row]
+) -> None:
     if call.may("admin_required"):
         return
-    for power in held:
+    for power in role_grants:
         target = {
             **holder,
             "role": {"name": power["name"], "domain_id": power["domain_id"] or None},
@@ -69,8 +79,8 @@ async def _check(db: Connection, call: ApiRequest, holder: dict[str, Any], held:
         if power["target"] == "domain":
             target["domain"] = {"id": power["target_id"]}
         elif power["target"] == "project":
-            place = await projects.get(db, power["target_id"])
-            target["project"] = {"domain_id": place["domain_id"] or place["id"]}
+            project_row = await projects.get(db, power["target_id"])
+            target["project"] = {"domain_id": project_row["domain_id"] or project_row["id"]}
         if not call.may(RULE, **target):
             raise forbidden(
                 "You are not authorized to change who can do more than you may grant:"

@@ -1,7 +1,8 @@
-"""Which roles a user has on something, all sources together: what a token for it will carry.
+"""Role grants, and the effective roles that a token for a target carries.
 
-Sources: grants to the user and to groups they are in; on a project also what is granted "inherited" on a project
-above it or on its domain. What is granted as inherited does not count on the place itself.
+Effective roles come from grants to the user and to the user's groups. On a project, they also
+include inherited grants on its ancestors and its domain. An inherited grant does not apply to the
+target that it is made on.
 """
 
 from __future__ import annotations
@@ -23,8 +24,8 @@ TABLE = assignment.assignment
 MEMBERSHIP = group.membership
 SYSTEM = ("system", "system")
 
-Actor = tuple[str, str]  # "user" or "group", id
-Target = tuple[str, str]  # "project", "domain" or "system", id
+Actor = tuple[str, str]  # "user" or "group", and the ID.
+Target = tuple[str, str]  # "project", "domain" or "system", and the ID.
 
 
 def _row(actor: Actor, target: Target, role_id: str, *, inherited: bool) -> Row:
@@ -45,7 +46,7 @@ def _conditions(row: Row) -> list[sa.ColumnElement[bool]]:
 async def grant(
     db: Connection, actor: Actor, target: Target, role_id: str, *, inherited: bool = False
 ) -> None:
-    """Give a role, unless it is given."""
+    """Grant a role. The operation is idempotent."""
     row = _row(actor, target, role_id, inherited=inherited)
     if await rows.fetch_one(db, sa.select(TABLE).where(*_conditions(row))) is None:
         await rows.insert(db, TABLE, row)
@@ -54,14 +55,14 @@ async def grant(
 async def check(
     db: Connection, actor: Actor, target: Target, role_id: str, *, inherited: bool
 ) -> None:
-    """Raises Fault 404 unless the role is given."""
+    """Raise a 404 Fault unless the role is granted."""
     row = _row(actor, target, role_id, inherited=inherited)
     if await rows.fetch_one(db, sa.select(TABLE).where(*_conditions(row))) is None:
         raise not_found("role assignment", f"{role_id} of {actor[0]} {actor[1]}")
 
 
 async def given(db: Connection, actor: Actor, target: Target, *, inherited: bool) -> list[Row]:
-    """Roles that are given to just this actor on just this target."""
+    """Return the roles granted directly to this actor on this target."""
     conditions = _conditions(_row(actor, target, "", inherited=inherited))
     del conditions[4]
     statement = (
@@ -82,7 +83,11 @@ async def revoke(
     inherited: bool,
     now_us: int,
 ) -> None:
-    """Take a role away and revoke the tokens that may carry it. Raises Fault 404."""
+    """Remove a grant and revoke the tokens that may carry the role.
+
+    Raises:
+        Fault: The grant does not exist (404).
+    """
     await check(db, actor, target, role_id, inherited=inherited)
     row = _row(actor, target, role_id, inherited=inherited)
     await rows.delete(db, TABLE, *_conditions(row))
@@ -94,7 +99,7 @@ async def revoke(
 
 
 async def users_of(db: Connection, actor: Actor) -> list[str]:
-    """Ids of the users that an actor stands for: itself, or the members of the group."""
+    """Return the actor's user IDs: the user's own ID, or the group's members."""
     if actor[0] == "user":
         return [actor[1]]
     statement = sa.select(MEMBERSHIP.c.user_id).where(MEMBERSHIP.c.group_id == actor[1])
@@ -102,9 +107,9 @@ async def users_of(db: Connection, actor: Actor) -> list[str]:
 
 
 def is_actor(user_id: str, group_ids: Collection[str] = ()) -> sa.ColumnElement[bool]:
-    """Rows of a user, of the groups they are in and of further groups."""
-    own = sa.select(MEMBERSHIP.c.group_id).where(MEMBERSHIP.c.user_id == user_id)
-    of_groups: sa.ColumnElement[bool] = TABLE.c.actor_id.in_(own)
+    """Return a condition for the grants to a user, their groups and `group_ids`."""
+    user_groups = sa.select(MEMBERSHIP.c.group_id).where(MEMBERSHIP.c.user_id == user_id)
+    of_groups: sa.ColumnElement[bool] = TABLE.c.actor_id.in_(user_groups)
     if group_ids:
         of_groups |= TABLE.c.actor_id.in_(list(group_ids))
     return ((TABLE.c.actor == "user") & (TABLE.c.actor_id == user_id)) | (
@@ -113,7 +118,7 @@ def is_actor(user_id: str, group_ids: Collection[str] = ()) -> sa.ColumnElement[
 
 
 async def reaches(db: Connection, target: str, target_id: str) -> sa.ColumnElement[bool]:
-    """Rows that count on a target: its own that are not inherited, and inherited ones above it."""
+    """Return a condition for the direct and inherited grants that apply to a target."""
     direct = (
         (TABLE.c.target == target)
         & (TABLE.c.target_id == target_id)
@@ -122,7 +127,7 @@ async def reaches(db: Connection, target: str, target_id: str) -> sa.ColumnEleme
     if target != "project":
         return direct
     row = await rows.by_id(db, project.project, target_id)
-    above = [one["id"] for one in await projects.parents(db, row)] if row else []
+    above = [parent["id"] for parent in await projects.parents(db, row)] if row else []
     if not above:
         return direct
     return direct | (
@@ -140,9 +145,9 @@ async def effective(
     *,
     group_ids: Collection[str] = (),
 ) -> list[Row]:
-    """Roles (id, name) of a user on a target, implied ones included, by name.
+    """Return a user's effective roles on a target, including implied ones, by name.
 
-    `group_ids` are groups that the user counts in for now (a federated log-in's).
+    `group_ids` lists additional temporary groups, such as those of a federated login.
     """
     statement = (
         sa.select(role.role)
@@ -153,19 +158,21 @@ async def effective(
     return await with_implied(db, direct)
 
 
-async def with_implied(db: Connection, found: dict[str, Row]) -> list[Row]:
-    """Roles and all they imply. Domain roles count only through what they imply."""
+async def with_implied(db: Connection, roles_by_id: dict[str, Row]) -> list[Row]:
+    """Return the roles and all that they imply, omitting domain-specific roles."""
     implied = role.implied_role
     implies: dict[str, list[Row]] = {}
-    if found:  # there are few rules, so all are read at once
+    if roles_by_id:  # There are few inference rules, so read them all in one query.
         statement = sa.select(implied.c.prior_role_id, role.role).join(
             role.role, implied.c.implied_role_id == role.role.c.id
         )
         for row in await rows.fetch_all(db, statement):
             implies.setdefault(row.pop("prior_role_id"), []).append(row)
-    level = list(found)
+    level = list(roles_by_id)
     while level:
         new = {row["id"]: row for prior in level for row in implies.get(prior, ())}
-        level = [name for name in new if name not in found]
-        found |= {name: new[name] for name in level}
-    return sorted((row for row in found.values() if not row["domain_id"]), key=lambda r: r["name"])
+        level = [name for name in new if name not in roles_by_id]
+        roles_by_id |= {name: new[name] for name in level}
+    return sorted(
+        (row for row in roles_by_id.values() if not row["domain_id"]), key=lambda r: r["name"]
+    )

@@ -1,4 +1,4 @@
-"""Roles, of the whole cloud or of one domain."""
+"""Storage of global and domain-specific roles and their inference rules."""
 
 from __future__ import annotations
 
@@ -15,12 +15,12 @@ from core.sql.rows import Row
 
 TABLE = role.role
 IMPLIED = role.implied_role
-# Nothing implies it: who may edit inferences must not thereby become administrator of everything.
+# Otherwise a user with permission to edit inferences could become a cloud administrator.
 NEVER_IMPLIED = frozenset({"admin"})
 
 
 async def get(db: Connection, role_id: str) -> Row:
-    """The role. Raises Fault 404."""
+    """Return a role by ID, or raise a 404 Fault."""
     row = await rows.by_id(db, TABLE, role_id)
     if row is None:
         raise not_found("role", role_id)
@@ -28,13 +28,13 @@ async def get(db: Connection, role_id: str) -> Row:
 
 
 async def named(db: Connection, domain_id: str, name: str) -> Row | None:
-    """The role of this name; `domain_id` is "" for those of the whole cloud."""
-    found = await rows.filter_by(db, TABLE, domain_id=domain_id, name=name)
-    return found[0] if found else None
+    """Return the role with this name, or None. `domain_id` is "" for global roles."""
+    matches = await rows.filter_by(db, TABLE, domain_id=domain_id, name=name)
+    return matches[0] if matches else None
 
 
 async def create(db: Connection, row: Row) -> None:
-    """Add a role. Raises Fault 409."""
+    """Create a role, or raise a 409 Fault if the name is in use."""
     await _check_name(db, row["domain_id"], row["name"], row["id"])
     await rows.insert(db, TABLE, row)
 
@@ -48,7 +48,7 @@ async def _check_name(db: Connection, domain_id: str, name: str, own_id: str) ->
 
 
 async def update(db: Connection, old: Row, changes: Row, now_us: int) -> None:
-    """Change a role; tokens carry names, so a new name revokes those that carry the old one."""
+    """Update a role. Tokens carry role names, so a rename revokes the tokens with the old name."""
     if "name" in changes:
         await _check_name(db, old["domain_id"], changes["name"], old["id"])
         if changes["name"] != old["name"]:
@@ -57,14 +57,14 @@ async def update(db: Connection, old: Row, changes: Row, now_us: int) -> None:
 
 
 async def delete(db: Connection, row: Row, now_us: int) -> None:
-    """Remove a role; its grants and the trusts that lend it go with it, tokens that carry it are revoked."""
+    """Delete a role with its grants and trusts, and revoke the tokens that carry it."""
     await trusts.delete_of_role(db, row["id"], now_us)
     await rows.delete(db, TABLE, TABLE.c.id == row["id"])
     await revocations.add(db, ROLE, row["name"], now_us)
 
 
 async def implied_by(db: Connection, prior_id: str) -> list[Row]:
-    """The roles that a role implies directly, in order of their ids."""
+    """Return the roles that a role implies directly, ordered by ID."""
     statement = (
         sa.select(TABLE)
         .join(IMPLIED, IMPLIED.c.implied_role_id == TABLE.c.id)
@@ -75,7 +75,11 @@ async def implied_by(db: Connection, prior_id: str) -> list[Row]:
 
 
 async def imply(db: Connection, prior: Row, implied: Row) -> None:
-    """Make one role imply another. Raises Fault 403 for what must not be implied, and for cycles."""
+    """Add a rule that one role implies another.
+
+    Raises:
+        Fault: The role may not be implied, or the rule would create a cycle (403).
+    """
     if implied["name"] in NEVER_IMPLIED and not implied["domain_id"]:
         raise forbidden(f"{implied['id']} cannot be an implied role.")
     if implied["domain_id"] and not prior["domain_id"]:
@@ -89,19 +93,23 @@ async def imply(db: Connection, prior: Row, implied: Row) -> None:
 
 
 async def closure(db: Connection, role_id: str) -> set[str]:
-    """Ids of a role and of all that it implies."""
-    found, level = {role_id}, [role_id]
+    """Return the IDs of a role and of all roles that it implies transitively."""
+    role_ids, level = {role_id}, [role_id]
     while level:
         below = await rows.fetch_all(
             db, sa.select(IMPLIED).where(IMPLIED.c.prior_role_id.in_(level))
         )
-        level = [row["implied_role_id"] for row in below if row["implied_role_id"] not in found]
-        found.update(level)
-    return found
+        level = [row["implied_role_id"] for row in below if row["implied_role_id"] not in role_ids]
+        role_ids.update(level)
+    return role_ids
 
 
 async def stop_implying(db: Connection, prior: Row, implied: Row, now_us: int) -> None:
-    """End an inference; tokens that carry the prior role are revoked. Raises Fault 404."""
+    """Delete an inference rule and revoke the tokens that carry the implied role.
+
+    Raises:
+        Fault: The rule does not exist (404).
+    """
     gone = await rows.delete(
         db,
         IMPLIED,

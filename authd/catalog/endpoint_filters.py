@@ -1,4 +1,8 @@
-"""Which endpoints a project sees: those associated with it, and those of its endpoint groups; all without either."""
+"""Endpoint filtering by project.
+
+A project sees its associated endpoints and those of its endpoint groups, or all endpoints if it has
+neither.
+"""
 
 from __future__ import annotations
 
@@ -16,7 +20,7 @@ GROUP_LINKS = endpoint_filter.project_endpoint_group
 
 
 async def get_group(db: Connection, group_id: str) -> Row:
-    """The endpoint group. Raises Fault 404."""
+    """Return an endpoint group by ID, or raise a 404 Fault."""
     row = await rows.by_id(db, GROUPS, group_id)
     if row is None:
         raise not_found("endpoint group", group_id)
@@ -24,7 +28,7 @@ async def get_group(db: Connection, group_id: str) -> Row:
 
 
 async def in_group(db: Connection, group: Row) -> list[Row]:
-    """The endpoints that have all the attributes that a group asks for."""
+    """Return the endpoints that match all filters of an endpoint group."""
     return await rows.filter_by(db, catalog.endpoint, **group["filters"])
 
 
@@ -33,26 +37,26 @@ def _link(table: sa.Table, values: dict[str, str]) -> list[sa.ColumnElement[bool
 
 
 async def linked(db: Connection, table: sa.Table, **values: str) -> bool:
-    """A project and an endpoint (or endpoint group) are associated."""
+    """Return True if a project is associated with an endpoint or endpoint group."""
     statement = sa.select(table).where(*_link(table, values))
     return await rows.fetch_one(db, statement) is not None
 
 
 async def link(db: Connection, table: sa.Table, **values: str) -> None:
-    """Associate them. Raises Fault 409 when they are."""
+    """Create a project association, or raise a 409 Fault if it exists."""
     if await linked(db, table, **values):
         raise conflict("Conflict occurred attempting to store a project association - it exists.")
     await rows.insert(db, table, values)
 
 
 async def unlink(db: Connection, table: sa.Table, **values: str) -> None:
-    """End an association. Raises Fault 404."""
+    """Delete a project association, or raise a 404 Fault."""
     if not await rows.delete(db, table, *_link(table, values)):
         raise not_found("project association", "/".join(values.values()))
 
 
 async def groups_of(db: Connection, project_id: str) -> list[Row]:
-    """The endpoint groups of a project, in order of their ids."""
+    """Return a project's endpoint groups, ordered by ID."""
     statement = (
         sa.select(GROUPS)
         .join(GROUP_LINKS, GROUP_LINKS.c.endpoint_group_id == GROUPS.c.id)
@@ -63,21 +67,21 @@ async def groups_of(db: Connection, project_id: str) -> list[Row]:
 
 
 async def endpoints_of(db: Connection, project_id: str) -> list[Row]:
-    """The endpoints of a project, of both sources, in order of their ids."""
+    """Return a project's direct and group endpoints, ordered by ID."""
     table = catalog.endpoint
     statement = (
         sa.select(table)
         .join(ENDPOINT_LINKS, ENDPOINT_LINKS.c.endpoint_id == table.c.id)
         .where(ENDPOINT_LINKS.c.project_id == project_id)
     )
-    found = {row["id"]: row for row in await rows.fetch_all(db, statement)}
+    by_id = {row["id"]: row for row in await rows.fetch_all(db, statement)}
     for group in await groups_of(db, project_id):
-        found |= {row["id"]: row for row in await in_group(db, group)}
-    return [found[name] for name in sorted(found)]
+        by_id |= {row["id"]: row for row in await in_group(db, group)}
+    return [by_id[name] for name in sorted(by_id)]
 
 
 async def projects_of(db: Connection, table: sa.Table, **values: str) -> list[Row]:
-    """The projects that an endpoint or endpoint group is associated with."""
+    """Return the projects associated with an endpoint or endpoint group."""
     projects = project.project
     statement = (
         sa.select(projects)
@@ -89,6 +93,6 @@ async def projects_of(db: Connection, table: sa.Table, **values: str) -> list[Ro
 
 
 async def visible(db: Connection, project_id: str) -> list[Row]:
-    """The endpoints of a project's catalog: all of them unless it has associations of its own."""
-    found = await endpoints_of(db, project_id) if project_id else []
-    return found or await rows.filter_by(db, catalog.endpoint)
+    """Return the endpoints in a project's catalog: its associated ones, or else all."""
+    associated = await endpoints_of(db, project_id) if project_id else []
+    return associated or await rows.filter_by(db, catalog.endpoint)

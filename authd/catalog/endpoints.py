@@ -1,4 +1,4 @@
-"""Endpoints of the catalog: addresses with places for a project's or user's id."""
+"""Catalog endpoints: URLs with placeholders for a project ID or user ID."""
 
 from __future__ import annotations
 
@@ -10,12 +10,12 @@ from core.sql.database import Connection
 from core.sql.rows import Row
 
 TABLE = catalog.endpoint
-# What may stand in an address, see `authd.catalog.render`.
+# The placeholders allowed in a URL; see `authd.catalog.render`.
 KNOWN = {"project_id": "p", "tenant_id": "p", "user_id": "u"}
 
 
 async def get(db: Connection, endpoint_id: str) -> Row:
-    """The endpoint. Raises Fault 404."""
+    """Return an endpoint by ID, or raise a 404 Fault."""
     row = await rows.by_id(db, TABLE, endpoint_id)
     if row is None:
         raise not_found("endpoint", endpoint_id)
@@ -23,14 +23,14 @@ async def get(db: Connection, endpoint_id: str) -> Row:
 
 
 def check_url(url: str) -> None:
-    """Refuse an address with places that nothing fills. Raises Fault 400."""
+    """Raise a 400 Fault if the URL has an unknown placeholder."""
     filled = catalogs.filled(url, KNOWN)
     if filled is None or "$(" in filled or "%(" in filled:
         raise bad_request(f"Invalid URL for an endpoint: {url[:200]}")
 
 
 async def check_place(db: Connection, changes: Row) -> None:
-    """Refuse a service or region that is not there. Raises Fault 400."""
+    """Raise a 400 Fault if the service or region does not exist."""
     service_id, region_id = changes.get("service_id"), changes.get("region_id")
     if service_id is not None and await rows.by_id(db, catalog.service, service_id) is None:
         raise bad_request(f"Expecting to find service_id {service_id} in the services.")
@@ -39,7 +39,7 @@ async def check_place(db: Connection, changes: Row) -> None:
 
 
 async def delete(db: Connection, row: Row) -> None:
-    """Remove an endpoint."""
+    """Delete an endpoint and its policy associations."""
     links = policy.policy_association
     await rows.delete(db, links, links.c.endpoint_id == row["id"])
     await rows.delete(db, TABLE, TABLE.c.id == row["id"])

@@ -1,4 +1,4 @@
-"""Regions: a forest of names for where endpoints are."""
+"""Storage of regions, which form a hierarchy of endpoint locations."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ TABLE = catalog.region
 
 
 async def get(db: Connection, region_id: str) -> Row:
-    """The region. Raises Fault 404."""
+    """Return a region by ID, or raise a 404 Fault."""
     row = await rows.by_id(db, TABLE, region_id)
     if row is None:
         raise not_found("region", region_id)
@@ -22,7 +22,11 @@ async def get(db: Connection, region_id: str) -> Row:
 
 
 async def create(db: Connection, row: Row) -> None:
-    """Add a region. Raises Fault 404 without its parent, 409 when the id is taken."""
+    """Create a region.
+
+    Raises:
+        Fault: The parent does not exist (404), or the ID is in use (409).
+    """
     if await rows.by_id(db, TABLE, row["id"]) is not None:
         raise conflict(f"Conflict occurred attempting to store region - Duplicate ID, {row['id']}.")
     if row["parent_region_id"] is not None:
@@ -31,7 +35,11 @@ async def create(db: Connection, row: Row) -> None:
 
 
 async def update(db: Connection, old: Row, changes: Row) -> None:
-    """Change a region. Raises Fault 400 when it would be below itself, 404 without its parent."""
+    """Update a region.
+
+    Raises:
+        Fault: The change would create a cycle (400), or the parent does not exist (404).
+    """
     parent_id = changes.get("parent_region_id")
     if parent_id is not None:
         await get(db, parent_id)
@@ -43,17 +51,23 @@ async def update(db: Connection, old: Row, changes: Row) -> None:
 
 
 async def below(db: Connection, region_id: str) -> list[str]:
-    """Ids of a region and of all below it, nearest first."""
-    found, level = [region_id], [region_id]
+    """Return the IDs of a region and its descendants, nearest first."""
+    region_ids, level = [region_id], [region_id]
     while level:
         statement = sa.select(TABLE.c.id).where(TABLE.c.parent_region_id.in_(level))
-        level = [row["id"] for row in await rows.fetch_all(db, statement) if row["id"] not in found]
-        found += level
-    return found
+        level = [
+            row["id"] for row in await rows.fetch_all(db, statement) if row["id"] not in region_ids
+        ]
+        region_ids += level
+    return region_ids
 
 
 async def delete(db: Connection, row: Row) -> None:
-    """Remove a region and those below it. Raises Fault 403 while something is there."""
+    """Delete a region and its descendants.
+
+    Raises:
+        Fault: One of the regions has endpoints or registered limits (403).
+    """
     ids = await below(db, row["id"])
     endpoint, registered = catalog.endpoint, limit.registered_limit
     for table in (endpoint, registered):

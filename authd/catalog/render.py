@@ -1,4 +1,4 @@
-"""The catalog: services and endpoints as a token shows them, their addresses filled in."""
+"""Rendering of a token's service catalog, with URL placeholders filled in."""
 
 from __future__ import annotations
 
@@ -15,9 +15,9 @@ VARIABLE = re.compile(r"[$%]\(([a-z_]+)\)s")
 
 
 async def of(db: Connection, identity: Identity) -> list[dict[str, Any]]:
-    """Enabled services with their enabled endpoints, those that the project sees if it has such a choice.
+    """Return the enabled services and endpoints that the identity's project sees.
 
-    Endpoints whose address needs a project are left out without one.
+    Endpoints that need a project ID are omitted if the identity has no project.
     """
     values = {"user_id": identity.user_id}
     if identity.project_id:
@@ -47,7 +47,7 @@ async def of(db: Connection, identity: Identity) -> list[dict[str, Any]]:
 
 
 def filled(url: str, values: dict[str, str]) -> str | None:
-    """Address with its `$(…)s` and `%(…)s` replaced, or None when a value is missing."""
-    if any(found[1] not in values for found in VARIABLE.finditer(url)):
+    """Fill a URL's `$(…)s` and `%(…)s` placeholders, or return None if one is unknown."""
+    if any(match[1] not in values for match in VARIABLE.finditer(url)):
         return None
-    return VARIABLE.sub(lambda found: values[found[1]], url)
+    return VARIABLE.sub(lambda match: values[match[1]], url)

@@ -12,7 +12,7 @@ TABLE = catalog.service
 
 
 async def get(db: Connection, service_id: str) -> Row:
-    """The service. Raises Fault 404."""
+    """Return a service by ID, or raise a 404 Fault."""
     row = await rows.by_id(db, TABLE, service_id)
     if row is None:
         raise not_found("service", service_id)
@@ -20,7 +20,11 @@ async def get(db: Connection, service_id: str) -> Row:
 
 
 async def delete(db: Connection, row: Row) -> None:
-    """Remove a service with its endpoints. Raises Fault 403 while limits are registered for it."""
+    """Delete a service and its endpoints.
+
+    Raises:
+        Fault: The service has registered limits (403).
+    """
     if await rows.filter_by(db, limit.registered_limit, service_id=row["id"]):
         raise forbidden(f"Unable to delete service {row['id']}: limits are registered for it.")
     links = policy.policy_association

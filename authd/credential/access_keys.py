@@ -1,7 +1,7 @@
-"""Whose an access key is.
+"""Resolution of access keys to identities.
 
-`signer_of` knows people, whose roles say what they may do in every service. `holder_of` is for the object store, where users of IAM and
-temporary keys count as well.
+`signer_of` resolves identity users, which are authorized by their roles in every service.
+`holder_of` is for the object store, which also accepts IAM users and temporary keys.
 """
 
 from __future__ import annotations
@@ -26,48 +26,51 @@ from core.sql.database import Connection
 from core.sql.rows import Row
 
 INACTIVE = "Inactive"
-STATUS = "status"  # in a credential's `extra`; what is not inactive is active
+STATUS = "status"  # Key in a credential's `extra`. Any value but INACTIVE means active.
 
 
 async def signer_of(authority: Service, access: str) -> tuple[str, Identity] | None:
-    """The secret of an access key and the identity it signs for, or None when it signs for nobody.
+    """Return an access key's secret and identity, or None if the key is not valid.
 
-    Its rights are those of its user on its project now, and no more than those of the trust or application
-    credential through which it was made.
+    The key has its user's current roles on its project. If it was created through a trust or
+    application credential, it is limited to those roles too.
     """
     async with authority.database.read() as db:
-        found = await credentials.get_ec2(db, authority.vault, access)
-        if found is None or not found["project_id"] or found[STATUS] == INACTIVE:
+        key = await credentials.get_ec2(db, authority.vault, access)
+        if key is None or not key["project_id"] or key[STATUS] == INACTIVE:
             return None
-        user = await methods.find_user(db, Name(id=found["user_id"]))
+        user = await methods.find_user(db, Name(id=key["user_id"]))
         if user is None:
             return None
         proof = AuthResult(user, ("ec2credential",))
-        if found["application_credential_id"]:
-            row = await rows.by_id(db, application_credential, found["application_credential_id"])
+        if key["application_credential_id"]:
+            row = await rows.by_id(db, application_credential, key["application_credential_id"])
             now_us = authority.now_us()
             if row is None or (row["expires_us"] is not None and now_us >= row["expires_us"]):
                 return None
             proof = proof._replace(application_credential=row)
-        elif found["trust_id"]:
-            row = await rows.by_id(db, trusts.TABLE, found["trust_id"])
+        elif key["trust_id"]:
+            row = await rows.by_id(db, trusts.TABLE, key["trust_id"])
             if row is None or trusts.ended(row, authority.now_us()):
                 return None
             proof = proof._replace(trust=row)
-        scope = Scope("project", Name(id=found["project_id"]))
+        scope = Scope("project", Name(id=key["project_id"]))
         try:
             identity = await tokens.identity_for(authority, db, proof, scope)
         except Fault:
             return None
-    if identity.project_id != found["project_id"]:
+    if identity.project_id != key["project_id"]:
         return None
-    return found["secret"], msgspec.structs.replace(identity, access_key=access)
+    return key["secret"], msgspec.structs.replace(identity, access_key=access)
 
 
 async def holder_of(authority: Service, access: str, token: str = "") -> KeyReply | None:
-    """The secret of an access key with its session token, and who signs with it; None when it signs for nobody.
+    """Return the secret and signer of an access key and optional session token.
 
-    A session that is over is answered with its end (`ends_us`), so that its user can be told.
+    Return None if the key is not valid.
+
+    An expired session is still returned, with its `ends_us`, so that the caller can report the
+    expiry to the client.
     """
     if not token:
         return await _of_key(authority, access)
@@ -82,13 +85,13 @@ async def holder_of(authority: Service, access: str, token: str = "") -> KeyRepl
 
 async def _of_key(authority: Service, access: str) -> KeyReply | None:
     async with authority.database.read() as db:
-        found = await credentials.get_ec2(db, authority.vault, access)
-        if found is None or not found["project_id"] or found[STATUS] == INACTIVE:
+        key = await credentials.get_ec2(db, authority.vault, access)
+        if key is None or not key["project_id"] or key[STATUS] == INACTIVE:
             return None
-        number = await numbers.known(db, found["project_id"])
-        user = await rows.by_id(db, members.TABLE, found["user_id"])
+        number = await numbers.known(db, key["project_id"])
+        user = await rows.by_id(db, members.TABLE, key["user_id"])
         if user is not None:
-            if user["project_id"] != found["project_id"]:
+            if user["project_id"] != key["project_id"]:
                 return None
             if await methods.find_user(db, Name(id=user["id"])) is None:
                 return None
@@ -97,7 +100,7 @@ async def _of_key(authority: Service, access: str) -> KeyReply | None:
                 return None
             identity = msgspec.structs.replace(identity, access_key=access)
             allowed = (await policies.documents(db, user),)
-            return KeyReply(found["secret"], identity, policies=allowed, account_number=number)
+            return KeyReply(key["secret"], identity, policies=allowed, account_number=number)
     person = await signer_of(authority, access)
     return None if person is None else KeyReply(*person, account_number=number)
 
@@ -124,7 +127,10 @@ async def _of_role(authority: Service, session: Session, parent: KeyReply) -> Ke
 
 
 async def _identity(authority: Service, db: Connection, member: Row, name: str) -> Identity | None:
-    """Who has no role at all in their project; None while nobody can use that."""
+    """Return the role-less identity of an IAM user or role.
+
+    Return None if its project or domain is missing or disabled.
+    """
     home = await rows.by_id(db, project, member["project_id"])
     if home is None or not home["enabled"]:
         return None

@@ -1,4 +1,4 @@
-"""Application credentials, and the access rules that narrow them to certain requests."""
+"""Storage of application credentials and the access rules that restrict them."""
 
 from __future__ import annotations
 
@@ -25,12 +25,12 @@ RULES = tables.access_rule
 IN_ORDER = itemgetter("service", "path", "method", "id")
 RULE_LINKS = tables.application_credential_rule
 OF_USER_MAX = 500
-RULES_OF_USER_MAX = 5000  # they stay when their credential goes
+RULES_OF_USER_MAX = 5000  # Rules remain after their credential is deleted.
 RULE_PARTS = ("service", "method", "path")
 
 
 async def get(db: Connection, credential_id: str) -> Row:
-    """The application credential. Raises Fault 404."""
+    """Return an application credential by ID, or raise a 404 Fault."""
     row = await rows.by_id(db, TABLE, credential_id)
     if row is None:
         raise not_found("application credential", credential_id)
@@ -38,13 +38,13 @@ async def get(db: Connection, credential_id: str) -> Row:
 
 
 async def named(db: Connection, user_id: str, name: str) -> Row | None:
-    """The application credential of this name that a user has."""
-    found = await rows.filter_by(db, TABLE, user_id=user_id, name=name)
-    return found[0] if found else None
+    """Return the user's application credential with this name, or None."""
+    matches = await rows.filter_by(db, TABLE, user_id=user_id, name=name)
+    return matches[0] if matches else None
 
 
 async def roles_of(db: Connection, credential_id: str) -> list[Row]:
-    """Its roles, in order of their ids."""
+    """Return a credential's roles, ordered by ID."""
     statement = (
         sa.select(role.role)
         .join(ROLES, ROLES.c.role_id == role.role.c.id)
@@ -55,7 +55,7 @@ async def roles_of(db: Connection, credential_id: str) -> list[Row]:
 
 
 async def rules_of(db: Connection, credential_id: str) -> list[Row]:
-    """Its access rules, in the order in which they were given."""
+    """Return a credential's access rules in their original order."""
     statement = (
         sa.select(RULES)
         .join(RULE_LINKS, RULE_LINKS.c.access_rule_id == RULES.c.id)
@@ -72,9 +72,14 @@ async def create(
     rules: Sequence[dict[str, Any]],
     maker: Row | None = None,
 ) -> None:
-    """Add one; `rules` name known rules by `id` or are added as they are.
+    """Create an application credential.
 
-    One that is made by another (`maker`) ends no later and may make no other requests. Raises Fault 403, 404, 409.
+    Each entry of `rules` is the `id` of an existing rule or a complete new rule. A credential
+    created by another one (`maker`) may not outlive it or allow additional requests.
+
+    Raises:
+        Fault: A limit or restriction is violated (403), a rule is unknown (404), or the name is in
+            use (409).
     """
     if maker is not None:
         _bound_end(row, maker)
@@ -89,8 +94,8 @@ async def create(
             " for user."
         )
     await rows.insert(db, TABLE, row)
-    given = [{"credential_id": row["id"], "role_id": role_id} for role_id in role_ids]
-    await rows.insert_all(db, ROLES, given)
+    role_links = [{"credential_id": row["id"], "role_id": role_id} for role_id in role_ids]
+    await rows.insert_all(db, ROLES, role_links)
     rule_ids = await _rule_ids(db, row["user_id"], rules)
     links = [
         {"credential_id": row["id"], "access_rule_id": rule_id, "position": position}
@@ -102,7 +107,7 @@ async def create(
 
 
 def _bound_end(row: Row, maker: Row) -> None:
-    """Make a credential end with the one it is made by, or before. Raises Fault 403."""
+    """Default the expiry to that of `maker`, and raise a 403 Fault if it is later."""
     if row["expires_us"] is None:
         row["expires_us"] = maker["expires_us"]
     elif maker["expires_us"] is not None and row["expires_us"] > maker["expires_us"]:
@@ -110,64 +115,68 @@ def _bound_end(row: Row, maker: Row) -> None:
 
 
 async def _check_rules_below(db: Connection, row: Row, maker: Row) -> None:
-    """Refuse a credential for other requests than the one it is made by may make. Raises Fault 403."""
-    own, made = [
+    """Raise a 403 Fault unless the credential's rules are a subset of `maker`'s."""
+    parent_rules, child_rules = [
         {
             (type_of(rule["service"]), rule["method"], rule["path"])
-            for rule in await rules_of(db, one["id"])
+            for rule in await rules_of(db, credential["id"])
         }
-        for one in (maker, row)
+        for credential in (maker, row)
     ]
-    if not made or not made <= own:
+    if not child_rules or not child_rules <= parent_rules:
         raise forbidden("An application credential with access rules can only pass on these.")
 
 
 async def _rule_ids(db: Connection, user_id: str, rules: Sequence[dict[str, Any]]) -> list[str]:
-    """Ids of access rules of the user, each once: those they have, and new ones. Raises Fault 403, 404."""
-    held = await rows.filter_by(db, RULES, user_id=user_id)
-    own = {row["id"] for row in held}
-    known = {tuple(row[name] for name in RULE_PARTS): row["id"] for row in held}
-    found: dict[str, None] = {}
+    """Return the unique IDs of the rules, creating those that the user lacks.
+
+    Raises:
+        Fault: The user has too many rules (403), or a rule ID is unknown (404).
+    """
+    existing = await rows.filter_by(db, RULES, user_id=user_id)
+    existing_ids = {row["id"] for row in existing}
+    ids_by_parts = {tuple(row[name] for name in RULE_PARTS): row["id"] for row in existing}
+    rule_ids: dict[str, None] = {}
     fresh: list[Row] = []
     for rule in rules:
         parts = tuple(rule.get(name) for name in RULE_PARTS)
         if None in parts:
-            if rule["id"] not in own:
+            if rule["id"] not in existing_ids:
                 raise not_found("access rule", rule["id"])
-            found[rule["id"]] = None
+            rule_ids[rule["id"]] = None
             continue
-        if parts not in known:
-            known[parts] = rule["id"]
+        if parts not in ids_by_parts:
+            ids_by_parts[parts] = rule["id"]
             fresh.append(
                 {"id": rule["id"], "user_id": user_id, **dict(zip(RULE_PARTS, parts, strict=True))}
             )
-        found[known[parts]] = None
-    if len(held) + len(fresh) > RULES_OF_USER_MAX:
+        rule_ids[ids_by_parts[parts]] = None
+    if len(existing) + len(fresh) > RULES_OF_USER_MAX:
         raise forbidden(
             f"A user has at most {RULES_OF_USER_MAX} access rules; delete some that are not used."
         )
     await rows.insert_all(db, RULES, fresh)
-    return list(found)
+    return list(rule_ids)
 
 
 async def delete(db: Connection, row: Row, now_us: int) -> None:
-    """Remove one; its tokens are revoked, its access rules stay."""
+    """Delete a credential and revoke its tokens. Its access rules remain."""
     await rows.delete(db, TABLE, TABLE.c.id == row["id"])
-    whole = (USER, row["user_id"])
-    await revocations.add_part(db, whole, APPLICATION_CREDENTIAL, row["id"], now_us)
+    parent_key = (USER, row["user_id"])
+    await revocations.add_part(db, parent_key, APPLICATION_CREDENTIAL, row["id"], now_us)
 
 
 async def forget_unfounded(db: Connection, user_id: str, now_us: int) -> None:
-    """Remove those of a user that hold a role which the user has lost on the project."""
+    """Delete a user's credentials that have a role the user has lost on the project."""
     for row in await rows.filter_by(db, TABLE, user_id=user_id):
-        held = await grants.effective(db, user_id, "project", row["project_id"])
-        wanted = {one["id"] for one in await roles_of(db, row["id"])}
-        if not wanted <= {one["id"] for one in held}:
+        user_roles = await grants.effective(db, user_id, "project", row["project_id"])
+        required_ids = {role_row["id"] for role_row in await roles_of(db, row["id"])}
+        if not required_ids <= {role_row["id"] for role_row in user_roles}:
             await delete(db, row, now_us)
 
 
 async def get_rule(db: Connection, user_id: str, rule_id: str) -> Row:
-    """A user's access rule. Raises Fault 404."""
+    """Return a user's access rule by ID, or raise a 404 Fault."""
     row = await rows.by_id(db, RULES, rule_id)
     if row is None or row["user_id"] != user_id:
         raise not_found("access rule", rule_id)
@@ -175,7 +184,7 @@ async def get_rule(db: Connection, user_id: str, rule_id: str) -> Row:
 
 
 async def delete_rule(db: Connection, row: Row) -> None:
-    """Remove an access rule. Raises Fault 403 while a credential has it."""
+    """Delete an access rule, or raise a 403 Fault if a credential uses it."""
     statement = sa.select(RULE_LINKS).where(RULE_LINKS.c.access_rule_id == row["id"])
     if await rows.fetch_one(db, statement) is not None:
         raise forbidden(

@@ -1,4 +1,4 @@
-"""Credentials: secrets that users keep here, encrypted. EC2 credentials sign S3 and EC2 requests."""
+"""Encrypted storage of user credentials. EC2 credentials sign S3 and EC2 requests."""
 
 from __future__ import annotations
 
@@ -20,34 +20,38 @@ from core.sql.rows import Row
 
 TABLE = credential.credential
 OF_USER_MAX = 500
-USERS_AT_ONCE = 5000  # in one statement
+USERS_AT_ONCE = 5000  # User IDs per SQL statement.
 EC2 = "ec2"
-# What binds an EC2 credential to the delegation it was made by; it never changes.
+# Immutable fields that bind an EC2 credential to the delegation that created it.
 BOUND = ("trust_id", "app_cred_id", "access_token_id", "access_id")
 
 
 def ec2_id(access: str) -> str:
-    """Id of the credential with this access key."""
+    """Return the credential ID for an access key."""
     return hashlib.sha256(access.encode()).hexdigest()
 
 
 def ec2_blob(blob: str) -> dict[str, Any]:
-    """The JSON object of an EC2 credential's blob. Raises Fault 400 without `access`."""
+    """Parse an EC2 credential's JSON blob.
+
+    Raises:
+        Fault: The blob is malformed or has no `access` (400).
+    """
     try:
-        found = msgspec.json.decode(blob)
+        fields = msgspec.json.decode(blob)
     except (msgspec.MsgspecError, RecursionError):
         raise bad_request("Invalid blob in credential") from None
-    if not isinstance(found, dict) or not found:
+    if not isinstance(fields, dict) or not fields:
         raise bad_request("Expecting to find blob in credential.")
     for name in ("access", "secret"):
-        value = found.get(name)
+        value = fields.get(name)
         if (value is None and name == "access") or not isinstance(value, str | None):
             raise bad_request(f"Expecting to find {name} in credential.")
-    return found
+    return fields
 
 
 async def get(db: Connection, vault: Vault, credential_id: str) -> Row:
-    """The credential with its `blob` in clear. Raises Fault 404."""
+    """Return a credential with its `blob` decrypted, or raise a 404 Fault."""
     row = await rows.by_id(db, TABLE, credential_id)
     if row is None:
         raise not_found("credential", credential_id)
@@ -55,17 +59,21 @@ async def get(db: Connection, vault: Vault, credential_id: str) -> Row:
 
 
 def opened(vault: Vault, row: Row) -> Row:
-    """A row with `blob` instead of `sealed`."""
+    """Return the row with a decrypted `blob` instead of `sealed`."""
     blob = vault.open(row["id"], row["sealed"])
     return {**{name: row[name] for name in row if name not in {"sealed", "lookup"}}, "blob": blob}
 
 
 async def get_ec2(db: Connection, vault: Vault, access: str) -> Row | None:
-    """What signs with an access key: `access`, `secret`, `user_id`, `project_id`, `status` and the delegation it was made by."""
-    found = await rows.filter_by(db, TABLE, lookup=ec2_id(access))
-    if not found:
+    """Return the signing data for an access key, or None if there is none.
+
+    The data has `access`, `secret`, `user_id`, `project_id`, `status` and the delegation that
+    created the key.
+    """
+    matches = await rows.filter_by(db, TABLE, lookup=ec2_id(access))
+    if not matches:
         return None
-    row = opened(vault, found[0])
+    row = opened(vault, matches[0])
     blob = ec2_blob(row["blob"])
     if not blob.get("secret"):
         return None
@@ -81,32 +89,36 @@ async def get_ec2(db: Connection, vault: Vault, access: str) -> Row | None:
 
 
 async def of_user(db: Connection, vault: Vault, user_id: str, kind: str) -> list[Row]:
-    """The credentials of one type that a user has (`ec2`, `totp`, …), in clear."""
-    found = await rows.filter_by(db, TABLE, user_id=user_id, type=kind)
-    return [opened(vault, row) for row in found]
+    """Return a user's decrypted credentials of one type, such as `ec2` or `totp`."""
+    credential_rows = await rows.filter_by(db, TABLE, user_id=user_id, type=kind)
+    return [opened(vault, row) for row in credential_rows]
 
 
 async def holders(db: Connection) -> list[str]:
-    """Everybody who has a credential."""
-    found = await db.execute(sa.select(TABLE.c.user_id).distinct().order_by(TABLE.c.user_id))
-    return [str(name) for name in found.scalars()]
+    """Return the IDs of all users that have a credential."""
+    result = await db.execute(sa.select(TABLE.c.user_id).distinct().order_by(TABLE.c.user_id))
+    return [str(name) for name in result.scalars()]
 
 
 async def of_users(db: Connection, user_ids: Sequence[str], kind: str | None) -> list[Row]:
-    """The credentials of some users (of a type, if one is given), sealed, in order of their ids."""
-    found: list[Row] = []
+    """Return the users' encrypted credentials by ID, optionally of one type only."""
+    credential_rows: list[Row] = []
     for start in range(0, len(user_ids), USERS_AT_ONCE):
         statement = sa.select(TABLE).where(
             TABLE.c.user_id.in_(user_ids[start : start + USERS_AT_ONCE])
         )
         if kind is not None:
             statement = statement.where(TABLE.c.type == kind)
-        found += await rows.fetch_all(db, statement)
-    return sorted(found, key=lambda row: str(row["id"]))
+        credential_rows += await rows.fetch_all(db, statement)
+    return sorted(credential_rows, key=lambda row: str(row["id"]))
 
 
 async def create(db: Connection, vault: Vault, row: Row) -> None:
-    """Add a credential (`blob` in clear). Raises Fault 403 beyond a user's limit, 409 when an access key is taken."""
+    """Encrypt and store a credential that has a plaintext `blob`.
+
+    Raises:
+        Fault: The user has too many credentials (403), or the access key is in use (409).
+    """
     if await rows.count(db, TABLE, TABLE.c.user_id == row["user_id"]) >= OF_USER_MAX:
         raise forbidden(
             f"Unable to create additional credentials, maximum of {OF_USER_MAX} already exceeded for user."
@@ -118,34 +130,38 @@ async def create(db: Connection, vault: Vault, row: Row) -> None:
 
 
 async def _sealed(db: Connection, vault: Vault, row: Row) -> Row:
-    """A row as it is stored. Raises Fault 409 when its access key is another credential's."""
+    """Return the row encrypted for storage.
+
+    Raises:
+        Fault: Another credential has the same access key (409).
+    """
     lookup = None
     if row["type"].lower() == EC2:
         lookup = ec2_id(ec2_blob(row["blob"])["access"])
         for other in await rows.filter_by(db, TABLE, lookup=lookup):
             if other["id"] != row["id"]:
                 raise conflict("Conflict occurred attempting to store credential - it exists.")
-    kept = {name: value for name, value in row.items() if name != "blob"}
-    return {**kept, "sealed": vault.seal(row["id"], row["blob"]), "lookup": lookup}
+    columns = {name: value for name, value in row.items() if name != "blob"}
+    return {**columns, "sealed": vault.seal(row["id"], row["blob"]), "lookup": lookup}
 
 
 async def get_by_access(db: Connection, vault: Vault, access: str) -> Row:
-    """The EC2 credential with this access key. Raises Fault 404."""
-    found = await rows.filter_by(db, TABLE, lookup=ec2_id(access))
-    if not found:
+    """Return the EC2 credential with this access key, or raise a 404 Fault."""
+    matches = await rows.filter_by(db, TABLE, lookup=ec2_id(access))
+    if not matches:
         raise not_found("credential", access)
-    return opened(vault, found[0])
+    return opened(vault, matches[0])
 
 
 async def update(db: Connection, vault: Vault, old: Row, changes: Row, now_us: int) -> None:
-    """Change a credential; an EC2 key that changes counts no more as it was."""
+    """Update a credential. For an EC2 credential, revoke the previous key."""
     row = {**old, **changes}
     await rows.update(db, TABLE, old["id"], await _sealed(db, vault, row))
     await _revoke(db, old, now_us)
 
 
 async def delete(db: Connection, row: Row, now_us: int) -> None:
-    """Remove a credential."""
+    """Delete a credential."""
     await rows.delete(db, TABLE, TABLE.c.id == row["id"])
     await _revoke(db, row, now_us)
 
@@ -157,5 +173,8 @@ async def _revoke(db: Connection, row: Row, now_us: int) -> None:
 
 
 async def delete_of_project(db: Connection, project_id: str) -> None:
-    """Remove those bound to a project that goes (whose tokens and keys are revoked with it)."""
+    """Delete the credentials of a project that is being deleted.
+
+    The project's deletion revokes their tokens and keys.
+    """
     await rows.delete(db, TABLE, TABLE.c.project_id == project_id)

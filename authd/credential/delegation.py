@@ -1,6 +1,6 @@
-"""What a caller that acts by delegation (trust, application credential, EC2 key) must not do. Pure.
+"""Restrictions on callers that use a trust, application credential or EC2 key. Pure.
 
-Whoever got less than a user has must not make of it what outlives or exceeds the delegation.
+A delegated caller must not create anything that outlives or exceeds the delegation.
 """
 
 from __future__ import annotations
@@ -12,20 +12,22 @@ DELEGATED = frozenset({"application_credential", "ec2credential", "oauth1", "s3"
 
 
 def delegated(identity: Identity) -> bool:
-    """The log-in was by something that the user handed out."""
+    """Return True if the caller authenticated with a delegated credential."""
     return bool(identity.application_credential_id) or bool(DELEGATED & set(identity.methods))
 
 
 def refuse_any(identity: Identity) -> None:
-    """For secrets of a user: neither trusts nor other delegations. Raises Fault 403."""
+    """Raise a 403 Fault for any trust or delegation, to protect a user's secrets."""
     if identity.trust_id or delegated(identity):
         raise forbidden("Delegated tokens cannot access credentials directly.")
 
 
 def refuse_for_application_credentials(identity: Identity, *, change: bool) -> None:
-    """For application credentials: only another one may, to change things an unrestricted one. Raises Fault 403.
+    """Raise a 403 Fault if the delegation may not access application credentials.
 
-    Whether it is unrestricted is asked of the database by the caller; `change` is False when it is.
+    Among delegations, only an application credential has access, and only an unrestricted one may
+    modify. The caller looks that up in the database, and passes `change=False` for an unrestricted
+    credential.
     """
     if identity.application_credential_id:
         if change:
@@ -38,20 +40,23 @@ def refuse_for_application_credentials(identity: Identity, *, change: bool) -> N
 
 
 def refuse_for_trusts(identity: Identity) -> None:
-    """For trusts: only a trust itself may be passed on. Raises Fault 403."""
+    """Raise a 403 Fault if a delegation other than a trust tries to manage trusts."""
     if delegated(identity):
         raise forbidden("Delegated tokens cannot manage trusts.")
 
 
 def refuse_other_tokens(identity: Identity, subject: Identity) -> None:
-    """For ending tokens: who acts by delegation ends those of the same one, not its user's others. Raises Fault 403."""
-    own = (identity.trust_id, identity.application_credential_id)
-    held = (subject.trust_id, subject.application_credential_id)
-    if (identity.trust_id or delegated(identity)) and own != held:
+    """Raise a 403 Fault if a delegated caller revokes a token outside its delegation."""
+    caller_delegation = (identity.trust_id, identity.application_credential_id)
+    subject_delegation = (subject.trust_id, subject.application_credential_id)
+    if (identity.trust_id or delegated(identity)) and caller_delegation != subject_delegation:
         raise forbidden("Delegated tokens cannot revoke other tokens of their user.")
 
 
 def refuse_other_trusts(identity: Identity, parent_id: str | None) -> None:
-    """For removing a trust that came from `parent_id`: by a trust, only what was made of it. Raises Fault 403."""
+    """Raise a 403 Fault if a trust deletes a trust that is not its direct child.
+
+    `parent_id` is the parent of the trust to delete.
+    """
     if identity.trust_id and identity.trust_id != parent_id:
         raise forbidden("A trust removes none but those that were made of it.")

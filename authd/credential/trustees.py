@@ -1,4 +1,4 @@
-"""Using a trust: who may, how often, and until when."""
+"""Consumption of a trust, with checks of the trustee, use count and expiry."""
 
 from __future__ import annotations
 
@@ -12,9 +12,10 @@ from core.sql import rows
 
 
 async def with_trust(authority: Service, proof: AuthResult, trust_id: str) -> AuthResult:
-    """The proof of a trustee, bound to a trust; one of its uses is spent.
+    """Bind a trustee's authentication result to a trust, and consume one use.
 
-    Raises Fault 404 when there is no such trust (any more), 403 when it is another's or used up.
+    Raises:
+        Fault: The trust is missing or expired (404), or has another trustee or no uses left (403).
     """
     if proof.application_credential is not None or proof.trust is not None:
         raise forbidden("Delegated tokens cannot use a trust.")

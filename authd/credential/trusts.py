@@ -1,4 +1,4 @@
-"""Trusts and what becomes of them when their ground is gone."""
+"""Storage of trusts, and their cleanup when a user, project or role is deleted."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ OF_USER_MAX = 1000
 
 
 async def get(db: Connection, trust_id: str, now_us: int) -> Row:
-    """The trust. Raises Fault 404 when there is none, it has ended or it is used up."""
+    """Return a trust, or raise a 404 Fault if it is missing, expired or exhausted."""
     row = await rows.by_id(db, TABLE, trust_id)
     if row is None or ended(row, now_us):
         raise not_found("trust", trust_id)
@@ -28,12 +28,12 @@ async def get(db: Connection, trust_id: str, now_us: int) -> Row:
 
 
 def ended(row: Row, now_us: int) -> bool:
-    """It can no longer be used."""
+    """Return True if the trust is expired or has no uses left."""
     return row["remaining_uses"] == 0 or (row["expires_us"] or now_us + 1) <= now_us
 
 
 async def roles_of(db: Connection, trust_id: str) -> list[Row]:
-    """The roles it lends, in order of their ids."""
+    """Return the roles that a trust delegates, ordered by ID."""
     statement = (
         sa.select(role.role)
         .join(ROLES, ROLES.c.role_id == role.role.c.id)
@@ -44,14 +44,21 @@ async def roles_of(db: Connection, trust_id: str) -> list[Row]:
 
 
 async def create(db: Connection, row: Row, role_ids: Collection[str]) -> None:
-    """Add a trust. Raises Fault 403 beyond a user's limit: when a trustee goes, all of his end in one transaction."""
+    """Create a trust.
+
+    The number of trusts per user is limited, because deleting a trustee deletes all their trusts in
+    one transaction.
+
+    Raises:
+        Fault: The trustor has too many trusts (403).
+    """
     below = TABLE.alias()
     over = (TABLE.c.expires_us <= row["created_us"]) | (TABLE.c.remaining_uses == 0)
     alone = ~sa.exists().where(below.c.redelegated_trust_id == TABLE.c.id)
     parent = TABLE.c.redelegated_trust_id == row["redelegated_trust_id"]
-    mine = (TABLE.c.trustor_user_id == row["trustor_user_id"], parent)
-    await rows.delete(db, TABLE, *mine, over, alone)
-    if await rows.count(db, TABLE, *mine) >= OF_USER_MAX:
+    siblings = (TABLE.c.trustor_user_id == row["trustor_user_id"], parent)
+    await rows.delete(db, TABLE, *siblings, over, alone)
+    if await rows.count(db, TABLE, *siblings) >= OF_USER_MAX:
         raise forbidden(f"A user gives at most {OF_USER_MAX} trusts; delete some first.")
     await rows.insert(db, TABLE, row)
     for role_id in sorted(role_ids):
@@ -59,32 +66,33 @@ async def create(db: Connection, row: Row, role_ids: Collection[str]) -> None:
 
 
 async def delete(db: Connection, trust_id: str, now_us: int) -> None:
-    """Remove a trust and all that were passed on from it; their tokens are revoked."""
+    """Delete a trust and all trusts redelegated from it, and revoke their tokens."""
     level = await rows.filter_in(db, TABLE, "id", [trust_id])
     while level:
-        for one in level:
-            parent = one["redelegated_trust_id"]  # who acts by it can end this one, too
-            whole = (TRUST, parent) if parent else (USER, one["trustor_user_id"])
-            await revocations.add_part(db, whole, TRUST, one["id"], now_us)
+        for trust_row in level:
+            # A caller that uses the parent can also delete this trust.
+            parent = trust_row["redelegated_trust_id"]
+            parent_key = (TRUST, parent) if parent else (USER, trust_row["trustor_user_id"])
+            await revocations.add_part(db, parent_key, TRUST, trust_row["id"], now_us)
         level = await rows.filter_in(
-            db, TABLE, "redelegated_trust_id", [one["id"] for one in level]
+            db, TABLE, "redelegated_trust_id", [trust_row["id"] for trust_row in level]
         )
     await rows.delete(db, TABLE, TABLE.c.id == trust_id)
 
 
 async def delete_of_user(db: Connection, user_id: str, now_us: int) -> None:
-    """Remove those of a trustor or trustee who goes."""
-    mine = (TABLE.c.trustor_user_id == user_id) | (TABLE.c.trustee_user_id == user_id)
-    await _delete_where(db, mine, now_us)
+    """Delete all trusts in which a user is the trustor or the trustee."""
+    involves_user = (TABLE.c.trustor_user_id == user_id) | (TABLE.c.trustee_user_id == user_id)
+    await _delete_where(db, involves_user, now_us)
 
 
 async def delete_of_project(db: Connection, project_id: str, now_us: int) -> None:
-    """Remove those for a project that goes."""
+    """Delete all trusts for a project."""
     await _delete_where(db, TABLE.c.project_id == project_id, now_us)
 
 
 async def delete_of_role(db: Connection, role_id: str, now_us: int) -> None:
-    """Remove those that lend a role which goes."""
+    """Delete all trusts that delegate a role."""
     lending = sa.select(ROLES.c.trust_id).where(ROLES.c.role_id == role_id)
     await _delete_where(db, TABLE.c.id.in_(lending), now_us)
 
@@ -95,7 +103,11 @@ async def _delete_where(db: Connection, condition: sa.ColumnElement[bool], now_u
 
 
 async def revoke_of_domain(db: Connection, domain_id: str, now_us: int) -> None:
-    """Revoke what users of a domain that is disabled or goes have lent or been lent: such a token may name another domain only."""
+    """Revoke the tokens of trusts with a trustor or trustee in a domain.
+
+    Call this when the domain is disabled or deleted, because such tokens may name only another
+    domain.
+    """
     users = sa.select(user.user.c.id).where(user.user.c.domain_id == domain_id)
     await _revoke_where(
         db, TABLE.c.trustor_user_id.in_(users) | TABLE.c.trustee_user_id.in_(users), now_us
@@ -103,7 +115,7 @@ async def revoke_of_domain(db: Connection, domain_id: str, now_us: int) -> None:
 
 
 async def revoke_of_user(db: Connection, user_id: str, now_us: int) -> None:
-    """Revoke all tokens of a user, those included in which they are somebody else, who lent them roles."""
+    """Revoke all tokens of a user, including those that impersonate a trustor."""
     await revocations.add(db, USER, user_id, now_us)
     await _revoke_where(db, TABLE.c.trustee_user_id == user_id, now_us)
 

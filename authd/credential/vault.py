@@ -1,7 +1,8 @@
-"""Encryption of what must be given back in clear (EC2 secrets, TOTP seeds): AES-256-GCM under keys of its own.
+"""AES-256-GCM encryption of recoverable secrets, such as EC2 keys and TOTP seeds.
 
-Keys are files like those of tokens (`core.auth.keyring`), in `DATA/keys/credential`. A sealed blob is bound to the id of
-its credential: moved to another row it does not open.
+The vault has separate keys in `DATA/keys/credential`, stored like the token keys
+(`core.auth.keyring`). Each ciphertext is bound to its credential ID, so it cannot be decrypted in
+another row.
 """
 
 from __future__ import annotations
@@ -21,7 +22,7 @@ _DOMAIN = b"ringstack credential 1/"
 
 
 class Vault:
-    """Seals and opens blobs."""
+    """Encryption and decryption of credential blobs."""
 
     def __init__(self, directory: Path, env: Env) -> None:
         keys.create(directory, env)
@@ -30,7 +31,7 @@ class Vault:
         self._keyring.load()
 
     def seal(self, name: str, blob: str) -> bytes:
-        """Encrypt the blob of the credential with this id."""
+        """Encrypt a blob and bind it to the credential ID `name`."""
         key = self._keyring.primary
         assert key is not None
         nonce = self._env.random_bytes(NONCE_BYTES)
@@ -38,7 +39,11 @@ class Vault:
         return key.print + nonce + sealed
 
     def open(self, name: str, sealed: bytes) -> str:
-        """Decrypt it again. Raises Corrupt when the key is gone or the row was tampered with."""
+        """Decrypt a blob.
+
+        Raises:
+            Corrupt: The key is missing, or the row was tampered with.
+        """
         mark, rest = sealed[:PRINT_BYTES], sealed[PRINT_BYTES:]
         key = self._keyring.keys.get(mark)
         if key is None:

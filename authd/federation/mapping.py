@@ -1,8 +1,9 @@
-"""Mapping rules: from what an identity provider says about somebody to a user, groups and projects here. Pure.
+"""Mapping rules that turn identity provider claims into a user, groups and projects. Pure.
 
-As the Identity API's mapping document has it: a rule counts when all its `remote` requirements hold; `{0}`, `{1}` in
-its `local` part stand for the values of the requirements that pass values on (a bare `type`, `whitelist`,
-`blacklist`), in their order. Nothing of the provider's is ever interpreted: values are text that is put in.
+As in the Identity API's mapping document, a rule matches if all its `remote` requirements hold. In
+its `local` part, `{0}`, `{1}` and so on refer, in order, to the requirements that yield values (a
+bare `type`, `whitelist` or `blacklist`). Claim values are only substituted as strings and never
+interpreted.
 """
 
 from __future__ import annotations
@@ -16,7 +17,7 @@ from core.api.schema import ObjectSchema, array, boolean, choice, text
 
 PLACE = re.compile(r"\{(\d{1,2})\}")
 PATTERN_CHARS_MAX = 512
-VALUE_CHARS_MAX = 1024  # of a value that a pattern is tried on
+VALUE_CHARS_MAX = 1024  # Patterns match only this many characters of a value.
 
 _DOMAIN = ObjectSchema({"id": text(1), "name": text(1)}, more=False, least=1)
 _ROLE = ObjectSchema({"name": text(1, 255)}, ["name"], more=False)
@@ -68,7 +69,10 @@ Values = Sequence[Sequence[str]]
 
 
 class MappedUser(NamedTuple):
-    """Who somebody is here. `kind` "local" names a user that must exist; "ephemeral" one that is kept for them."""
+    """The user that a mapping yields.
+
+    `kind` is "local" for an existing user, or "ephemeral" for a shadow user.
+    """
 
     kind: str
     id: str
@@ -78,16 +82,16 @@ class MappedUser(NamedTuple):
 
 
 class Mapped(NamedTuple):
-    """What rules made of claims."""
+    """The result of applying mapping rules to claims."""
 
     user: MappedUser
     group_ids: tuple[str, ...]
-    groups: tuple[tuple[str, Mapping[str, str]], ...]  # name and domain
-    projects: tuple[tuple[str, tuple[str, ...]], ...]  # name and names of roles
+    groups: tuple[tuple[str, Mapping[str, str]], ...]  # Name and domain.
+    projects: tuple[tuple[str, tuple[str, ...]], ...]  # Project name and role names.
 
 
 def check_rules(rules: Any) -> None:
-    """Refuse rules that could not be followed. Raises Fault 400."""
+    """Raise a 400 Fault if the mapping rules are invalid."""
     RULES(rules, "mapping.rules")
     for rule in rules:
         passed_on = 0
@@ -100,10 +104,10 @@ def check_rules(rules: Any) -> None:
             passed_on += not kinds or kinds[0] in {"blacklist", "whitelist"}
             if remote.get("regex"):
                 _check_patterns(remote[kinds[0]] if kinds else [])
-        for found in PLACE.finditer(repr(rule["local"])):
-            if int(found[1]) >= passed_on:
+        for match in PLACE.finditer(repr(rule["local"])):
+            if int(match[1]) >= passed_on:
                 raise bad_request(
-                    f"The local rule uses {found[0]}, which no remote rule passes on."
+                    f"The local rule uses {match[0]}, which no remote rule passes on."
                 )
 
 
@@ -116,11 +120,14 @@ def _check_patterns(patterns: list[str]) -> None:
 
 
 def claims_of(document: Mapping[str, Any]) -> dict[str, list[str]]:
-    """Claims as lists of texts; what is neither text, number, truth nor a list of such is left out."""
+    """Convert claims to lists of strings.
+
+    Values that are not strings, numbers, booleans or lists of these are dropped.
+    """
     claims: dict[str, list[str]] = {}
     for name, value in document.items():
         values = value if isinstance(value, list) else [value]
-        texts = [_text(one) for one in values if isinstance(one, str | int | float)]
+        texts = [_text(item) for item in values if isinstance(item, str | int | float)]
         if texts:
             claims[name] = texts
     return claims
@@ -131,7 +138,11 @@ def _text(value: str | float) -> str:
 
 
 def map_claims(rules: Sequence[Mapping[str, Any]], claims: Mapping[str, list[str]]) -> Mapped:
-    """Follow the rules. Raises Fault 401 when none counts, or they name no user."""
+    """Apply the mapping rules to claims.
+
+    Raises:
+        Fault: No rule matches, or the matching rules name no user (401).
+    """
     parts: list[dict[str, Any]] = []
     for rule in rules:
         values = requirements(rule["remote"], claims)
@@ -165,7 +176,7 @@ def map_claims(rules: Sequence[Mapping[str, Any]], claims: Mapping[str, list[str
 def requirements(
     remote: Sequence[Mapping[str, Any]], claims: Mapping[str, list[str]]
 ) -> Values | None:
-    """Values that a rule passes on, None when one of its requirements does not hold."""
+    """Return the values that a rule's requirements yield, or None if one fails."""
     passed: list[Sequence[str]] = []
     for need in remote:
         values = claims.get(need["type"])
@@ -187,14 +198,17 @@ def requirements(
     return passed
 
 
-def _matches(value: str, wanted: Sequence[str], *, regex: bool) -> bool:
+def _matches(value: str, patterns: Sequence[str], *, regex: bool) -> bool:
     if regex:
-        return any(re.search(pattern, value[:VALUE_CHARS_MAX]) for pattern in wanted)
-    return value in wanted
+        return any(re.search(pattern, value[:VALUE_CHARS_MAX]) for pattern in patterns)
+    return value in patterns
 
 
 def _filled(local: Any, values: Values) -> Any:
-    """A local rule with its places filled; a place alone that stands for several values becomes a list."""
+    """Substitute values into a local rule.
+
+    A lone placeholder with several values becomes a list.
+    """
     if isinstance(local, dict):
         return {name: _filled(value, values) for name, value in local.items()}
     if isinstance(local, list):
@@ -203,13 +217,13 @@ def _filled(local: Any, values: Values) -> Any:
         return local
     alone = PLACE.fullmatch(local)
     if alone is not None:
-        found = values[int(alone[1])]
-        return found[0] if len(found) == 1 else list(found)
-    return PLACE.sub(lambda place: ";".join(values[int(place[1])]), local)
+        substitutes = values[int(alone[1])]
+        return substitutes[0] if len(substitutes) == 1 else list(substitutes)
+    return PLACE.sub(lambda match: ";".join(values[int(match[1])]), local)
 
 
 def _one(value: Any) -> str:
-    """A value where only one makes sense: several are refused, none is empty. Raises Fault 401."""
+    """Return a single value, or "" for none. Raise a 401 Fault if there are several."""
     if isinstance(value, list):
         if len(value) > 1:
             raise unauthorized("The mapping gives several values where one is needed.")
@@ -218,25 +232,25 @@ def _one(value: Any) -> str:
 
 
 def _many(value: Any) -> list[str]:
-    return [str(one) for one in value] if isinstance(value, list) else [str(value)]
+    return [str(item) for item in value] if isinstance(value, list) else [str(value)]
 
 
 def _group_ids(parts: Sequence[Mapping[str, Any]]) -> list[str]:
-    found: list[str] = []
+    group_ids: list[str] = []
     for part in parts:
-        found += _many(part.get("group_ids", []))
+        group_ids += _many(part.get("group_ids", []))
         group = part.get("group", {})
         if "id" in group:
-            found += _many(group["id"])
-    return [name for name in found if name]
+            group_ids += _many(group["id"])
+    return [name for name in group_ids if name]
 
 
 def _groups(parts: Sequence[Mapping[str, Any]]) -> list[tuple[str, Mapping[str, str]]]:
-    found: list[tuple[str, Mapping[str, str]]] = []
+    group_refs: list[tuple[str, Mapping[str, str]]] = []
     for part in parts:
         if "groups" in part:
-            found += [(name, part.get("domain", {})) for name in _many(part["groups"])]
+            group_refs += [(name, part.get("domain", {})) for name in _many(part["groups"])]
         group = part.get("group", {})
         if "name" in group:
-            found += [(name, group.get("domain", {})) for name in _many(group["name"])]
-    return found
+            group_refs += [(name, group.get("domain", {})) for name in _many(group["name"])]
+    return group_refs

@@ -1,9 +1,11 @@
-"""OpenID Connect, the relying side: is this bearer token from the provider, for us, and what does it say.
+"""OpenID Connect relying party, which verifies bearer tokens and returns claims.
 
-A JWT is verified against the provider's published keys (issuer, audience, times, signature by public-key algorithms
-only). An opaque token is introspected (RFC 7662) with our own client credentials, and must have been given
-to our client: one that another site got for the same person is refused. The providers that may be
-asked are those in the operator's `DATA/federation.yaml`, never a URL from a token.
+A JWT is verified against the provider's published keys: issuer, audience, times and signature
+(public-key algorithms only). An opaque token is introspected (RFC 7662) with this cloud's client
+credentials. It must have been issued to this client, so another site's token for the same user is
+rejected.
+
+Only providers in the operator's `DATA/federation.yaml` are contacted, never a URL from a token.
 """
 
 from __future__ import annotations
@@ -23,11 +25,11 @@ from core.errors import Corrupt, Unavailable
 from core.http.external_client import ExternalClient
 
 if TYPE_CHECKING:
-    import jwt  # imported when somebody comes with a token of a provider: most clouds have none
+    import jwt  # Imported on first use, because most clouds have no provider.
 
 log = logging.getLogger("ringstack.authd")
 
-# Signatures by public key only, by the type of the key: never what a token asks for.
+# Public-key algorithms only, chosen by key type and never by the token's header.
 ALGORITHMS = {
     "RSA": ("RS256", "RS384", "RS512", "PS256", "PS384", "PS512"),
     "EC": ("ES256", "ES384", "ES512"),
@@ -36,19 +38,19 @@ ALGORITHMS = {
 FETCH_TIMEOUT_S = 5.0
 ANSWER_BYTES_MAX = 1024 * 1024
 KEYS_FRESH_US = 600_000_000
-KEYS_AGAIN_US = 5_000_000  # not asked more often, however many unknown keys are named
+KEYS_AGAIN_US = 5_000_000  # Minimum refetch interval, even if tokens name unknown keys.
 LEEWAY_S = 30
 LOOPBACK = frozenset({"localhost", "127.0.0.1", "::1"})
 TOKEN_CHARS_MAX = 16_384
 
 
 class Provider(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """An identity provider in federation.yaml: its issuer URL and our client there."""
+    """An identity provider in federation.yaml: its issuer URL and client settings."""
 
     issuer: str
     client_id: str
     client_secret: str = ""
-    audiences: tuple[str, ...] = ()  # accepted besides the client id
+    audiences: tuple[str, ...] = ()  # Accepted in addition to the client ID.
 
 
 class _Providers(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
@@ -56,7 +58,7 @@ class _Providers(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
 
 class _Known(NamedTuple):
-    """What a provider publishes, and when it was asked."""
+    """A provider's discovery document and keys, and when they were fetched."""
 
     document: dict[str, Any]
     keys: jwt.PyJWKSet
@@ -64,7 +66,7 @@ class _Known(NamedTuple):
 
 
 class OpenIdConnect:
-    """The providers of an installation."""
+    """Token verifier for the installation's OpenID Connect providers."""
 
     def __init__(self, env: Env, path: Path) -> None:
         self._env = env
@@ -73,43 +75,52 @@ class OpenIdConnect:
         self._client = ExternalClient(by_proxy=True)
 
     def provider(self, idp_id: str) -> Provider:
-        """The settings of an identity provider. Raises Fault 401 when it has none, Corrupt when the file is bad."""
+        """Return the settings of an identity provider.
+
+        Raises:
+            Fault: The provider is not configured (401).
+            Corrupt: The settings file is invalid.
+        """
         try:
             raw = self._path.read_text()
         except FileNotFoundError:
             raise unauthorized("The identity provider has no settings here.") from None
         try:
-            found = msgspec.yaml.decode(raw, type=_Providers)
+            config = msgspec.yaml.decode(raw, type=_Providers)
         except msgspec.MsgspecError as error:
             raise Corrupt("BadFile", f"{self._path}: {error}") from None
-        provider = found.providers.get(idp_id)
+        provider = config.providers.get(idp_id)
         if provider is None:
             raise unauthorized("The identity provider has no settings here.")
         return provider
 
     async def claims(self, idp_id: str, token: str) -> dict[str, Any]:
-        """What the provider vouches for, with `iss`. Raises Fault 401, 503."""
+        """Verify a token and return its claims, including `iss`.
+
+        Raises:
+            Fault: The token is invalid (401), or the provider is unavailable (503).
+        """
         provider = self.provider(idp_id)
         if len(token) > TOKEN_CHARS_MAX:
             raise unauthorized()
-        known = await self._publication(provider, again=False)
+        metadata = await self._publication(provider, again=False)
         if token.count(".") == 2:
-            claims = await self._of_jwt(provider, known, token)
+            claims = await self._of_jwt(provider, metadata, token)
         else:
-            claims = await self._introspected(provider, known, token)
-        userinfo = known.document.get("userinfo_endpoint")
+            claims = await self._introspected(provider, metadata, token)
+        userinfo = metadata.document.get("userinfo_endpoint")
         if userinfo and "sub" in claims:
             more = await self._userinfo(str(userinfo), token)
             if more.get("sub") == claims["sub"]:
                 claims = {**more, **claims}
         return {**claims, "iss": provider.issuer}
 
-    async def _of_jwt(self, provider: Provider, known: _Known, token: str) -> dict[str, Any]:
+    async def _of_jwt(self, provider: Provider, metadata: _Known, token: str) -> dict[str, Any]:
         import jwt
 
         try:
             kid = jwt.get_unverified_header(token).get("kid")
-            key = _key(known.keys, kid)
+            key = _key(metadata.keys, kid)
             if key is None:
                 key = _key((await self._publication(provider, again=True)).keys, kid)
             if key is None:
@@ -133,8 +144,10 @@ class OpenIdConnect:
             raise unauthorized()
         return claims
 
-    async def _introspected(self, provider: Provider, known: _Known, token: str) -> dict[str, Any]:
-        endpoint = known.document.get("introspection_endpoint")
+    async def _introspected(
+        self, provider: Provider, metadata: _Known, token: str
+    ) -> dict[str, Any]:
+        endpoint = metadata.document.get("introspection_endpoint")
         if not endpoint or not provider.client_secret:
             raise unauthorized("Opaque tokens need an introspection endpoint and a client secret.")
         name, secret = quote(provider.client_id, safe=""), quote(provider.client_secret, safe="")
@@ -154,33 +167,36 @@ class OpenIdConnect:
         try:
             return await self._fetch(endpoint, {"Authorization": f"Bearer {token}"})
         except Fault:
-            return {}  # a token for us alone (an ID token) opens no userinfo
+            return {}  # An ID token gives no access to the userinfo endpoint.
 
     async def _publication(self, provider: Provider, *, again: bool) -> _Known:
-        """The provider's metadata and keys; asked for again when they are old, or a key is not among them."""
+        """Return the provider's metadata and keys, refetching them if they are stale.
+
+        Pass `again` after a key lookup fails, to refetch sooner.
+        """
         import jwt
 
-        known = self._known.get(provider.issuer)
+        metadata = self._known.get(provider.issuer)
         now_us = self._env.wall_us()
         fresh_us = KEYS_AGAIN_US if again else KEYS_FRESH_US
-        if known is not None and now_us - known.asked_us < fresh_us:
-            return known
+        if metadata is not None and now_us - metadata.asked_us < fresh_us:
+            return metadata
         base = provider.issuer.rstrip("/")
         document = await self._fetch(f"{base}/.well-known/openid-configuration", {})
         if document.get("issuer") != provider.issuer:
             raise Fault(503, "The identity provider publishes another issuer.")
         keys = await self._fetch(str(document.get("jwks_uri", "")), {})
         try:
-            known = _Known(document, jwt.PyJWKSet.from_dict(keys), now_us)
+            metadata = _Known(document, jwt.PyJWKSet.from_dict(keys), now_us)
         except jwt.PyJWTError:
             raise Fault(503, "The identity provider publishes no keys.") from None
-        self._known[provider.issuer] = known
-        return known
+        self._known[provider.issuer] = metadata
+        return metadata
 
     async def _fetch(
         self, url: str, headers: Mapping[str, str], body: bytes | None = None
     ) -> dict[str, Any]:
-        """JSON object at a URL. Raises Fault 503."""
+        """Fetch a JSON object from a URL, or raise a 503 Fault."""
         parts = urlsplit(url)
         if parts.scheme != "https" and not (parts.scheme == "http" and parts.hostname in LOOPBACK):
             raise Fault(503, "Identity providers are asked over TLS only.")
@@ -199,37 +215,37 @@ class OpenIdConnect:
         except (
             Unavailable,
             ValueError,
-        ) as error:  # the latter of a token that is no header's value
-            # anybody may try to log in, so the reason is for the operator alone
+        ) as error:  # ValueError: the token is not a valid header value.
+            # Login is unauthenticated, so the reason goes only to the log.
             reason = error.message if isinstance(error, Unavailable) else "a header cannot be sent"
             log.warning("asking the identity provider at %s failed: %s", url, reason)
             raise Fault(503, "The identity provider does not answer.") from None
         if reply.status != 200:
             raise Fault(503, f"The identity provider answers {reply.status}.")
-        found = reply.json()
-        if not isinstance(found, dict):
+        document = reply.json()
+        if not isinstance(document, dict):
             raise Fault(503, "The identity provider's answer is not an object.")
-        return found
+        return document
 
 
 def _key(keys: jwt.PyJWKSet, kid: object) -> jwt.PyJWK | None:
-    """The key of an id, or the only one when none is named."""
+    """Return the key with ID `kid`, or the only key if `kid` is None."""
     if kid is None:
         return keys.keys[0] if len(keys.keys) == 1 else None
     return next((key for key in keys.keys if key.key_id == kid), None)
 
 
 def _is_for(provider: Provider, claims: Mapping[str, Any]) -> bool:
-    """The token was made for our client, or for an audience that we answer to."""
-    wanted = {provider.client_id, *provider.audiences}
+    """Return True if the token was issued to this client or an accepted audience."""
+    accepted = {provider.client_id, *provider.audiences}
     audience = claims.get("aud", [])
     audiences = audience if isinstance(audience, list) else [audience]
-    named = [*audiences, claims.get("azp"), claims.get("client_id")]
-    return any(isinstance(one, str) and one in wanted for one in named)
+    recipients = [*audiences, claims.get("azp"), claims.get("client_id")]
+    return any(isinstance(recipient, str) and recipient in accepted for recipient in recipients)
 
 
 def _is_timely(claims: Mapping[str, Any], now_s: float) -> bool:
-    """Neither over nor not begun."""
+    """Return True if the current time is within the token's `nbf` and `exp`."""
     end, begin = claims.get("exp", now_s + 1), claims.get("nbf", 0)
     return (
         isinstance(end, int | float)

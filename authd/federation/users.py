@@ -1,4 +1,4 @@
-"""Federated users: who an identity provider's somebody is here, and what the mapping gives them."""
+"""Resolution of federated identities to local users, groups and project roles."""
 
 from __future__ import annotations
 
@@ -26,21 +26,25 @@ UNIQUE_CHARS_MAX = 255
 
 
 async def protocol_of(db: Connection, idp_id: str, protocol_id: str) -> tuple[Row, Row, Row]:
-    """Provider, protocol and mapping. Raises Fault 404."""
+    """Return the provider, protocol and mapping rows, or raise a 404 Fault."""
     provider = await rows.by_id(db, PROVIDERS, idp_id)
-    found = await rows.filter_by(db, PROTOCOLS, idp_id=idp_id, id=protocol_id)
-    if provider is None or not provider["enabled"] or not found:
+    protocol_rows = await rows.filter_by(db, PROTOCOLS, idp_id=idp_id, id=protocol_id)
+    if provider is None or not provider["enabled"] or not protocol_rows:
         raise not_found("federation protocol", f"{idp_id}/{protocol_id}")
-    mapping = await rows.by_id(db, MAPPINGS, found[0]["mapping_id"])
+    mapping = await rows.by_id(db, MAPPINGS, protocol_rows[0]["mapping_id"])
     if mapping is None:
-        raise not_found("mapping", found[0]["mapping_id"])
-    return provider, found[0], mapping
+        raise not_found("mapping", protocol_rows[0]["mapping_id"])
+    return provider, protocol_rows[0], mapping
 
 
 async def prove(
     authority: Service, idp_id: str, protocol_id: str, claims: dict[str, Any]
 ) -> AuthResult:
-    """Who verified claims make somebody here. Raises Fault 401, 404."""
+    """Map verified claims to a local user and return the authentication result.
+
+    Raises:
+        Fault: The claims map to no enabled user (401), or the protocol is unknown (404).
+    """
     async with authority.database.write() as db:
         provider, _, mapping = await protocol_of(db, idp_id, protocol_id)
         if provider["remote_ids"] and claims.get("iss") not in provider["remote_ids"]:
@@ -62,39 +66,41 @@ async def prove(
     )
 
 
-async def _domain_id(db: Connection, named: Any, default: str) -> str:
-    if named.get("id"):
-        return str(named["id"])
-    if named.get("name"):
-        row = await domains.named(db, named["name"])
+async def _domain_id(db: Connection, domain_ref: Any, default: str) -> str:
+    if domain_ref.get("id"):
+        return str(domain_ref["id"])
+    if domain_ref.get("name"):
+        row = await domains.named(db, domain_ref["name"])
         return row["id"] if row else ""
     return default
 
 
-async def _local_user(db: Connection, wanted: MappedUser, default: str) -> Row:
-    """A user that must exist here already. Raises Fault 401."""
-    if wanted.id:
-        row = await rows.by_id(db, users.TABLE, wanted.id)
+async def _local_user(db: Connection, mapped_user: MappedUser, default: str) -> Row:
+    """Return an existing local user, or raise a 401 Fault."""
+    if mapped_user.id:
+        row = await rows.by_id(db, users.TABLE, mapped_user.id)
     else:
-        row = await users.named(db, await _domain_id(db, wanted.domain, default), wanted.name)
+        row = await users.named(
+            db, await _domain_id(db, mapped_user.domain, default), mapped_user.name
+        )
     if row is None:
         raise unauthorized()
     return row
 
 
 async def _kept_user(
-    authority: Service, db: Connection, who: tuple[Row, str, str], wanted: MappedUser
+    authority: Service, db: Connection, federated_id: tuple[Row, str, str], mapped_user: MappedUser
 ) -> Row:
-    """The user that stands for somebody of a provider; made when they come for the first time."""
-    provider, protocol_id, subject = who
+    """Return the shadow user for a federated identity, creating it on first login."""
+    provider, protocol_id, subject = federated_id
     key = {"idp_id": provider["id"], "protocol_id": protocol_id}
     key["unique_id"] = subject[:UNIQUE_CHARS_MAX]
     conditions = [KNOWN.c[name] == value for name, value in key.items()]
-    known = await rows.fetch_one(db, KNOWN.select().where(*conditions))
-    if known is not None:
-        return await users.get(db, known["user_id"])
+    link = await rows.fetch_one(db, KNOWN.select().where(*conditions))
+    if link is not None:
+        return await users.get(db, link["user_id"])
     domain_id = provider["domain_id"]
-    name = wanted.name
+    name = mapped_user.name
     if await users.named(db, domain_id, name) is not None:
         name = f"{name} ({provider['id']}/{protocol_id}/{subject})"[:255]
     now_us = authority.now_us()
@@ -105,7 +111,7 @@ async def _kept_user(
         "enabled": True,
         "default_project_id": None,
         "options": {},
-        "extra": {"email": wanted.email} if wanted.email else {},
+        "extra": {"email": mapped_user.email} if mapped_user.email else {},
         "created_us": now_us,
         "active_us": now_us,
         "failed_count": 0,
@@ -117,20 +123,24 @@ async def _kept_user(
 
 
 async def _groups(db: Connection, mapped: Mapped, default: str) -> list[str]:
-    """Ids of the groups that exist among those mapped."""
-    found = [one for one in mapped.group_ids if await rows.by_id(db, group, one) is not None]
+    """Return the IDs of the mapped groups that exist."""
+    group_ids = [
+        group_id
+        for group_id in mapped.group_ids
+        if await rows.by_id(db, group, group_id) is not None
+    ]
     for name, domain in mapped.groups:
         domain_id = await _domain_id(db, domain, default)
-        found += [
+        group_ids += [
             row["id"] for row in await rows.filter_by(db, group, domain_id=domain_id, name=name)
         ]
-    return list(dict.fromkeys(found))
+    return list(dict.fromkeys(group_ids))
 
 
 async def _provision(
     authority: Service, db: Connection, domain_id: str, user: Row, mapped: Mapped
 ) -> None:
-    """Projects of the mapping, made when they are missing, and the user's roles on them."""
+    """Create any missing mapped projects, and grant the user the mapped roles."""
     for name, role_names in mapped.projects:
         project = await projects.named(db, domain_id, name)
         if project is None:

@@ -1,7 +1,7 @@
-"""Settings of single domains (domain configuration): what is known, and how it is kept.
+"""Validation and storage of domain-specific configuration.
 
-They are kept and shown as the Identity API documents. No option changes what this service does, because users of
-every domain are in its own database. Passwords are sealed and never shown.
+Options are stored and returned as the Identity API documents. They have no effect, because the
+users of all domains are in this service's database. Passwords are encrypted and never returned.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ from core.sql.database import Connection
 TABLE = domain_option
 Options = dict[str, dict[str, Any]]
 
-# Sections and their options, with defaults as the API's reference shows them.
+# Sections and their options, with the defaults from the API reference.
 DEFAULTS: Mapping[str, Mapping[str, Any]] = {
     "identity": {"driver": "sql", "list_limit": None},
     "ldap": {
@@ -80,24 +80,24 @@ SECRET = {("ldap", "password")}
 
 
 def invalid(reason: str) -> Exception:
-    """The refusal of a configuration."""
+    """Return the 403 error for an invalid configuration."""
     return forbidden(f"Invalid domain specific configuration: {reason}.")
 
 
 def check_name(section: str, option: str | None = None) -> None:
-    """Refuse sections and options that do not exist. Raises Fault 403."""
+    """Raise a 403 Fault for an unknown section or option."""
     if section not in DEFAULTS:
         raise invalid(f"group {section} is not supported")
-    known = option is None or option in DEFAULTS[section] or (section, option) in SECRET
-    if not known:
+    is_supported = option is None or option in DEFAULTS[section] or (section, option) in SECRET
+    if not is_supported:
         raise invalid(f"option {option} in group {section} is not supported")
 
 
-def check(given: Mapping[str, Any]) -> None:
-    """Refuse a configuration that is empty or names what does not exist. Raises Fault 403."""
-    if not given:
+def check(config: Mapping[str, Any]) -> None:
+    """Raise a 403 Fault if a configuration is empty or has unknown names."""
+    if not config:
         raise invalid("No options specified")
-    for section, options in given.items():
+    for section, options in config.items():
         check_name(section)
         if not isinstance(options, dict) or not options:
             raise invalid(f"the value of group {section} should be a dictionary of options")
@@ -106,47 +106,51 @@ def check(given: Mapping[str, Any]) -> None:
 
 
 async def of(db: Connection, domain_id: str) -> Options:
-    """A domain's options that may be shown."""
+    """Return a domain's options, without secrets."""
     statement = sa.select(TABLE).where(TABLE.c.domain_id == domain_id)
-    found: Options = {}
+    options: Options = {}
     for row in await rows.fetch_all(db, statement.order_by(TABLE.c.section, TABLE.c.option)):
         if (row["section"], row["option"]) not in SECRET:
-            found.setdefault(row["section"], {})[row["option"]] = row["value"]
-    return found
+            options.setdefault(row["section"], {})[row["option"]] = row["value"]
+    return options
 
 
-def part(found: Mapping[str, Any], section: str | None, option: str | None) -> dict[str, Any]:
-    """The whole, one section or one option. Raises Fault 403 for what cannot be, 404 for what is not set."""
+def part(config: Mapping[str, Any], section: str | None, option: str | None) -> dict[str, Any]:
+    """Return the whole configuration, one section or one option.
+
+    Raises:
+        Fault: The name is unsupported (403) or not set (404).
+    """
     if section is None:
-        if not found:
+        if not config:
             raise not_found("domain configuration", "any options")
-        return dict(found)
+        return dict(config)
     check_name(section, option)
-    if section not in found or (option is not None and option not in found[section]):
+    if section not in config or (option is not None and option not in config[section]):
         raise not_found("domain configuration", f"{section} {option or ''}".strip())
-    return {option: found[section][option]} if option else {section: found[section]}
+    return {option: config[section][option]} if option else {section: config[section]}
 
 
 async def store(db: Connection, vault: Vault, domain_id: str, options: Options) -> None:
-    """Set options of a domain; others stay."""
+    """Set the given options of a domain, leaving the others unchanged."""
     for section, values in options.items():
         for option, value in values.items():
-            kept = value
+            stored = value
             if (section, option) in SECRET:
                 sealed = vault.seal(f"{domain_id}/{section}/{option}", str(value))
-                kept = base64.b64encode(sealed).decode()
+                stored = base64.b64encode(sealed).decode()
             await remove(db, domain_id, section, option)
             await rows.insert(
                 db,
                 TABLE,
-                {"domain_id": domain_id, "section": section, "option": option, "value": kept},
+                {"domain_id": domain_id, "section": section, "option": option, "value": stored},
             )
 
 
 async def remove(
     db: Connection, domain_id: str, section: str | None = None, option: str | None = None
 ) -> None:
-    """Forget all options of a domain, those of a section, or one."""
+    """Delete all options of a domain, one section, or a single option."""
     conditions = [TABLE.c.domain_id == domain_id]
     if section is not None:
         conditions.append(TABLE.c.section == section)

@@ -1,4 +1,4 @@
-"""Groups of users, and who is in them. What is granted to a group counts for each member."""
+"""Storage of groups and memberships. A grant to a group applies to each member."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ MEMBERSHIP = group.membership
 
 
 async def get(db: Connection, group_id: str) -> Row:
-    """The group. Raises Fault 404."""
+    """Return a group by ID, or raise a 404 Fault."""
     row = await rows.by_id(db, TABLE, group_id)
     if row is None:
         raise not_found("group", group_id)
@@ -25,13 +25,13 @@ async def get(db: Connection, group_id: str) -> Row:
 
 
 async def named(db: Connection, domain_id: str, name: str) -> Row | None:
-    """The group of this name in a domain."""
-    found = await rows.filter_by(db, TABLE, domain_id=domain_id, name=name)
-    return found[0] if found else None
+    """Return the group with this name in a domain, or None."""
+    matches = await rows.filter_by(db, TABLE, domain_id=domain_id, name=name)
+    return matches[0] if matches else None
 
 
 async def create(db: Connection, row: Row) -> None:
-    """Add a group. Raises Fault 409."""
+    """Create a group, or raise a 409 Fault if the name is in use."""
     await _check_name(db, row["domain_id"], row["name"], row["id"])
     await rows.insert(db, TABLE, row)
 
@@ -45,14 +45,14 @@ async def _check_name(db: Connection, domain_id: str, name: str, own_id: str) ->
 
 
 async def update(db: Connection, old: Row, changes: Row) -> None:
-    """Change a group. Raises Fault 409."""
+    """Update a group, or raise a 409 Fault if the new name is in use."""
     if "name" in changes:
         await _check_name(db, old["domain_id"], changes["name"], old["id"])
     await rows.update(db, TABLE, old["id"], changes)
 
 
 async def delete(db: Connection, row: Row, now_us: int) -> None:
-    """Remove a group and what was granted to it; its members' tokens are revoked."""
+    """Delete a group and its grants, and revoke its members' tokens."""
     await revoke_members(db, row["id"], now_us)
     grants = assignment.assignment
     await rows.delete(db, grants, grants.c.actor == "group", grants.c.actor_id == row["id"])
@@ -60,21 +60,21 @@ async def delete(db: Connection, row: Row, now_us: int) -> None:
 
 
 async def revoke_members(db: Connection, group_id: str, now_us: int) -> None:
-    """Revoke all tokens of a group's members: somebody took away what they may carry."""
+    """Revoke all tokens of a group's members, as they may carry a removed role."""
     for user_id in await member_ids(db, group_id):
         await revocations.add(db, USER, user_id, now_us)
 
 
 async def member_ids(db: Connection, group_id: str) -> list[str]:
-    """Ids of a group's members."""
-    found = await rows.fetch_all(
+    """Return the user IDs of a group's members."""
+    membership_rows = await rows.fetch_all(
         db, sa.select(MEMBERSHIP.c.user_id).where(MEMBERSHIP.c.group_id == group_id)
     )
-    return [row["user_id"] for row in found]
+    return [row["user_id"] for row in membership_rows]
 
 
 async def members(db: Connection, group_id: str) -> list[Row]:
-    """The users in a group, in order of their ids."""
+    """Return the users in a group, ordered by ID."""
     users = user.user
     statement = (
         sa.select(users)
@@ -86,7 +86,7 @@ async def members(db: Connection, group_id: str) -> list[Row]:
 
 
 async def of_user(db: Connection, user_id: str) -> list[Row]:
-    """The groups that a user is in, in order of their ids."""
+    """Return a user's groups, ordered by ID."""
     statement = (
         sa.select(TABLE)
         .join(MEMBERSHIP, MEMBERSHIP.c.group_id == TABLE.c.id)
@@ -97,7 +97,7 @@ async def of_user(db: Connection, user_id: str) -> list[Row]:
 
 
 async def contains(db: Connection, group_id: str, user_id: str) -> bool:
-    """The user is in the group."""
+    """Return True if the user is in the group."""
     statement = sa.select(MEMBERSHIP).where(
         MEMBERSHIP.c.group_id == group_id, MEMBERSHIP.c.user_id == user_id
     )
@@ -105,13 +105,17 @@ async def contains(db: Connection, group_id: str, user_id: str) -> bool:
 
 
 async def add(db: Connection, group_id: str, user_id: str) -> None:
-    """Put a user into a group, unless they are in it."""
+    """Add a user to a group. The operation is idempotent."""
     if not await contains(db, group_id, user_id):
         await rows.insert(db, MEMBERSHIP, {"group_id": group_id, "user_id": user_id})
 
 
 async def remove(db: Connection, group_id: str, user_id: str, now_us: int) -> None:
-    """Take a user out of a group; their tokens are revoked. Raises Fault 404."""
+    """Remove a user from a group and revoke the user's tokens.
+
+    Raises:
+        Fault: The user is not in the group (404).
+    """
     gone = await rows.delete(
         db, MEMBERSHIP, MEMBERSHIP.c.group_id == group_id, MEMBERSHIP.c.user_id == user_id
     )

@@ -1,8 +1,10 @@
-"""Password hashes: argon2id for new ones; bcrypt and scrypt, as Keystone wrote them, still verify.
+"""Password hashing with argon2id.
 
-Hashing runs off the event loop, as many at once as there are workers; who waits is served in turn (`authd.login.fair_queue`). An
-unknown user is checked against a dummy hash, so that it takes as long as a wrong password. Programs that log in a hundred
-times at once with the same secret wait for one verification.
+Keystone's bcrypt and scrypt hashes can still be verified.
+
+Hashing runs off the event loop, limited to `WORKERS` at a time, behind a fair queue
+(`authd.login.fair_queue`). An unknown user is checked against a dummy hash, so that it takes as
+long as a wrong password. Concurrent logins with the same secret share one verification.
 """
 
 from __future__ import annotations
@@ -20,14 +22,14 @@ from authd.login.fair_queue import FairQueue
 from authd.login.known_addresses import KnownAddresses, LoginSource
 from core.env import Env
 
-MEMORY_KIB = 19_456  # with two passes: OWASP's first recommendation, about 20 ms here
+MEMORY_KIB = 19_456  # With two passes, OWASP's first recommendation; takes about 20 ms.
 PASSES = 2
 BCRYPT_BYTES_MAX = 72
 WORKERS = 2
 
 
 class Hasher:
-    """Makes and verifies password hashes."""
+    """Creation and verification of password hashes."""
 
     def __init__(self, env: Env, familiar: KnownAddresses) -> None:
         self._env = env
@@ -36,48 +38,55 @@ class Hasher:
         self._dummy = ""
         self._turns = FairQueue(WORKERS)
         self._under_way: dict[tuple[LoginSource, str, str | None], asyncio.Task[bool]] = {}
-        self.verified = 0  # how many verifications were done, each of which takes the same time
+        self.verified = 0  # Number of verifications, each of which takes the same time.
 
-    async def hash(self, password: str, asker: LoginSource) -> str:
-        """A new argon2id hash, with its salt and costs in it, for somebody who has logged in.
+    async def hash(self, password: str, source: LoginSource) -> str:
+        """Return a new argon2id hash, with salt and costs, for an authenticated caller.
 
-        Raises Fault 429 when too many of theirs wait: who makes secrets stands in line with those who show theirs.
+        Hashing shares the queue with verification.
+
+        Raises:
+            Fault: The source has too many queued requests (429).
         """
-        async with self._turns.turn(asker, familiar=True):
+        async with self._turns.turn(source, familiar=True):
             return await self.hash_now(password)
 
     async def hash_now(self, password: str) -> str:
-        """The same without waiting in line: for what nobody asked for."""
+        """Return a new hash without queuing, for internal use."""
         salt = self._env.random_bytes(16)
         return await self._env.offload(
             lambda: self._argon2.hash(password.encode("utf-8", "surrogatepass"), salt=salt)
         )
 
-    def check_room(self, asker: LoginSource) -> None:
-        """Raises Fault 429 when `verify` would."""
-        self._turns.check_room(asker, familiar=asker in self._familiar)
+    def check_room(self, source: LoginSource) -> None:
+        """Raise a 429 Fault if `verify` would."""
+        self._turns.check_room(source, familiar=source in self._familiar)
 
-    async def verify(self, password: str, stored: str | None, asker: LoginSource) -> bool:
-        """Whether the password fits. None (no such user, or one without a password) never does, as slowly.
+    async def verify(self, password: str, stored: str | None, source: LoginSource) -> bool:
+        """Return True if the password matches the stored hash.
 
-        Raises Fault 429 when too many of the asker's kind wait.
+        `stored` is None for an unknown user or a user without a password. That never matches, but
+        takes equally long.
+
+        Raises:
+            Fault: The source has too many queued requests (429).
         """
-        question = (asker, password, stored)
-        answer = self._under_way.get(question)
-        if answer is None:
-            answer = asyncio.create_task(self._verify(*question))
-            self._under_way[question] = answer
-            answer.add_done_callback(lambda _: self._under_way.pop(question))
-        return await asyncio.shield(answer)  # others may wait for it too
+        question = (source, password, stored)
+        verification = self._under_way.get(question)
+        if verification is None:
+            verification = asyncio.create_task(self._verify(*question))
+            self._under_way[question] = verification
+            verification.add_done_callback(lambda _: self._under_way.pop(question))
+        return await asyncio.shield(verification)  # Other callers may share this task.
 
-    async def _verify(self, asker: LoginSource, password: str, stored: str | None) -> bool:
+    async def _verify(self, source: LoginSource, password: str, stored: str | None) -> bool:
         self.verified += 1
-        async with self._turns.turn(asker, familiar=asker in self._familiar):
+        async with self._turns.turn(source, familiar=source in self._familiar):
             if not self._dummy:
                 self._dummy = await self.hash_now("")
             against = self._dummy if stored is None else stored
-            fits = await self._env.offload(lambda: self._verify_now(password, against))
-        return fits and stored is not None
+            matches = await self._env.offload(lambda: self._verify_now(password, against))
+        return matches and stored is not None
 
     def _verify_now(self, password: str, stored: str) -> bool:
         raw = password.encode("utf-8", "surrogatepass")
@@ -94,13 +103,16 @@ class Hasher:
 
 
 def _verify_scrypt(raw: bytes, stored: str) -> bool:
-    """`$scrypt$ln=16,r=8,p=1$salt$digest`, base64 with `.` for `+` (passlib's form)."""
+    """Verify a passlib hash of the form `$scrypt$ln=16,r=8,p=1$salt$digest`.
+
+    Its base64 uses `.` for `+`.
+    """
     try:
         _, _, costs, salt, digest = stored.split("$")
         cost = dict(item.split("=") for item in costs.split(","))
         expected = _passlib_base64(digest)
         n, r, p = 1 << int(cost["ln"]), int(cost["r"]), int(cost["p"])
-        made = hashlib.scrypt(
+        computed = hashlib.scrypt(
             raw,
             salt=_passlib_base64(salt),
             n=n,
@@ -111,7 +123,7 @@ def _verify_scrypt(raw: bytes, stored: str) -> bool:
         )
     except (ValueError, KeyError):
         return False
-    return hmac.compare_digest(made, expected)
+    return hmac.compare_digest(computed, expected)
 
 
 def _passlib_base64(text: str) -> bytes:

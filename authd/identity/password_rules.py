@@ -1,7 +1,7 @@
-"""Rules about passwords: strength, age, expiry, history, lockout. Pure.
+"""Password rules: strength, age, expiry, history and lockout. Pure.
 
-As Keystone documents under "Security compliance": 0 switches a rule off, user options make exceptions. Times are
-microseconds since 1970 UTC.
+The rules follow Keystone's "Security compliance" documentation: 0 disables a rule, and user options
+grant exemptions. Times are microseconds since 1970 UTC.
 """
 
 from __future__ import annotations
@@ -17,16 +17,19 @@ SECOND_US = 1_000_000
 
 
 def check_strength(settings: Settings, password: str) -> None:
-    """Refuse a password that does not begin with a match of the pattern. Raises Fault 400."""
+    """Raise a 400 Fault unless the start of the password matches the pattern."""
     if settings.password_regex and not re.match(settings.password_regex, password):
-        why = settings.password_regex_description or "it does not match the pattern that is set"
-        raise bad_request(f"The password does not match the requirements: {why}.")
+        reason = settings.password_regex_description or "it does not match the pattern that is set"
+        raise bad_request(f"The password does not match the requirements: {reason}.")
 
 
 def expires_us(
     settings: Settings, options: dict[str, Any], now_us: int, *, self_service: bool
 ) -> int | None:
-    """When a password that is set now expires: at once if the user is to choose their own."""
+    """Return when a password set now expires, or None if it never does.
+
+    It expires immediately if the user must change it on first use.
+    """
     must_change = settings.change_password_upon_first_use and not self_service
     if must_change and not options.get("ignore_change_password_upon_first_use"):
         return now_us
@@ -36,12 +39,12 @@ def expires_us(
 
 
 def expired(options: dict[str, Any], until_us: int | None, now_us: int) -> bool:
-    """Whether a password no longer logs in, but may still be changed by its user."""
+    """Return True if a password has expired. Its user may still change it."""
     return until_us is not None and until_us <= now_us and not options.get("ignore_password_expiry")
 
 
 def locked(settings: Settings, user: dict[str, Any], now_us: int) -> bool:
-    """Whether too many wrong passwords were tried lately."""
+    """Return True if the user is locked out after too many recent failures."""
     if not settings.lockout_failure_attempts:
         return False
     if user["options"].get("ignore_lockout_failure_attempts"):
@@ -52,7 +55,7 @@ def locked(settings: Settings, user: dict[str, Any], now_us: int) -> bool:
 
 
 def failures_after(settings: Settings, user: dict[str, Any], now_us: int) -> int:
-    """How many wrong passwords count after one more; those before a lock that has passed do not."""
+    """Return the failure count after one more, restarting after an expired lockout."""
     over = now_us >= user["failed_us"] + settings.lockout_duration_s * SECOND_US
     if user["failed_count"] >= settings.lockout_failure_attempts and over:
         return 1
@@ -60,7 +63,7 @@ def failures_after(settings: Settings, user: dict[str, Any], now_us: int) -> int
 
 
 def inactive(settings: Settings, user: dict[str, Any], now_us: int) -> bool:
-    """Whether a user has not logged in for so long that they count as disabled."""
+    """Return True if the user counts as disabled because of inactivity."""
     days = settings.disable_user_account_days_inactive
     if not days or user["options"].get("ignore_user_inactivity"):
         return False
@@ -68,7 +71,7 @@ def inactive(settings: Settings, user: dict[str, Any], now_us: int) -> bool:
 
 
 def check_age(settings: Settings, current: dict[str, Any], now_us: int) -> None:
-    """Refuse to change a password that its user chose too recently. Raises Fault 400."""
+    """Raise a 400 Fault if the user last changed the password too recently."""
     if not settings.minimum_password_age_days or not current["self_service"]:
         return
     left_us = current["created_us"] + settings.minimum_password_age_days * DAY_US - now_us
@@ -82,7 +85,7 @@ def check_age(settings: Settings, current: dict[str, Any], now_us: int) -> None:
 
 
 def check_changeable(options: dict[str, Any]) -> None:
-    """Refuse a change by the user when an administrator locked the password. Raises Fault 400."""
+    """Raise a 400 Fault if an administrator has locked the password."""
     if options.get("lock_password"):
         raise bad_request(
             "You cannot change your password at this time due to password policy disallowing password"
@@ -91,7 +94,7 @@ def check_changeable(options: dict[str, Any]) -> None:
 
 
 def used_before(settings: Settings) -> Exception:
-    """The refusal of a password that is among the last ones."""
+    """Return the error for a recently used password."""
     return bad_request(
         "The new password cannot be identical to a previous password. The total number which includes the"
         f" new password must be unique is {settings.unique_last_password_count}."

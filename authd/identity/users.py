@@ -1,4 +1,4 @@
-"""Users and the passwords they log in with."""
+"""Storage of users and their passwords."""
 
 from __future__ import annotations
 
@@ -16,11 +16,11 @@ from core.sql.rows import Row
 
 TABLE = user.user
 PASSWORDS = user.password
-FEW = 500  # ids in one statement; databases limit their parameters
+FEW = 500  # IDs per SQL statement; databases limit the number of parameters.
 
 
 async def get(db: Connection, user_id: str) -> Row:
-    """The user. Raises Fault 404."""
+    """Return a user by ID, or raise a 404 Fault."""
     row = await rows.by_id(db, TABLE, user_id)
     if row is None:
         raise not_found("user", user_id)
@@ -28,13 +28,13 @@ async def get(db: Connection, user_id: str) -> Row:
 
 
 async def named(db: Connection, domain_id: str, name: str) -> Row | None:
-    """The user of this name in a domain."""
-    found = await rows.filter_by(db, TABLE, domain_id=domain_id, name=name)
-    return found[0] if found else None
+    """Return the user with this name in a domain, or None."""
+    matches = await rows.filter_by(db, TABLE, domain_id=domain_id, name=name)
+    return matches[0] if matches else None
 
 
 async def create(db: Connection, row: Row) -> None:
-    """Add a user. Raises Fault 409 when the name is taken in the domain."""
+    """Create a user, or raise a 409 Fault if the name is in use in the domain."""
     await _check_name(db, row["domain_id"], row["name"], row["id"])
     await rows.insert(db, TABLE, row)
 
@@ -48,7 +48,7 @@ async def _check_name(db: Connection, domain_id: str, name: str, own_id: str) ->
 
 
 async def update(db: Connection, old: Row, changes: Row, now_us: int) -> None:
-    """Change a user; disabling revokes all tokens of theirs, enabling lifts a lock."""
+    """Update a user. Disabling revokes all the user's tokens, and enabling clears a lockout."""
     if "name" in changes:
         await _check_name(db, old["domain_id"], changes["name"], old["id"])
     if changes.get("enabled") is True:
@@ -60,7 +60,7 @@ async def update(db: Connection, old: Row, changes: Row, now_us: int) -> None:
 
 
 async def delete(db: Connection, row: Row, now_us: int) -> None:
-    """Remove a user, what was granted to them, and every token of theirs."""
+    """Delete a user with their grants and trusts, and revoke their tokens."""
     grants = assignment.assignment
     await rows.delete(db, grants, grants.c.actor == "user", grants.c.actor_id == row["id"])
     await trusts.delete_of_user(db, row["id"], now_us)
@@ -69,21 +69,21 @@ async def delete(db: Connection, row: Row, now_us: int) -> None:
 
 
 async def current_password(db: Connection, user_id: str) -> Row | None:
-    """The newest password, or None when the user has none."""
+    """Return the user's newest password row, or None if there is none."""
     newest = sa.select(PASSWORDS).where(PASSWORDS.c.user_id == user_id)
     return await rows.fetch_one(db, newest.order_by(PASSWORDS.c.id.desc()).limit(1))
 
 
-async def with_expiry(db: Connection, found: list[Row]) -> list[Row]:
-    """Users with when their newest password expires (`expires_us`)."""
+async def with_expiry(db: Connection, user_rows: list[Row]) -> list[Row]:
+    """Return the user rows with `expires_us`, the expiry of the newest password."""
     newest = sa.select(sa.func.max(PASSWORDS.c.id)).group_by(PASSWORDS.c.user_id)
-    if len(found) <= FEW:
-        newest = newest.where(PASSWORDS.c.user_id.in_([row["id"] for row in found]))
+    if len(user_rows) <= FEW:
+        newest = newest.where(PASSWORDS.c.user_id.in_([row["id"] for row in user_rows]))
     statement = sa.select(PASSWORDS.c.user_id, PASSWORDS.c.expires_us).where(
         PASSWORDS.c.id.in_(newest)
     )
     ends = {row["user_id"]: row["expires_us"] for row in await rows.fetch_all(db, statement)}
-    return [{**row, "expires_us": ends.get(row["id"])} for row in found]
+    return [{**row, "expires_us": ends.get(row["id"])} for row in user_rows]
 
 
 async def set_password(
@@ -96,9 +96,10 @@ async def set_password(
     expires_us: int | None = None,
     kept: int = 1,
 ) -> None:
-    """Give a user a new password and keep the `kept` newest in all; tokens that the old one made are revoked.
+    """Set a user's password, and revoke the tokens issued before.
 
-    An administrator's reset also lifts a lock.
+    The history retains the `kept` newest passwords, including this one. An administrator's reset
+    also clears a lockout.
     """
     await rows.insert(
         db,
@@ -119,6 +120,6 @@ async def set_password(
 
 
 async def passwords(db: Connection, user_id: str) -> list[Row]:
-    """A user's passwords that are kept, newest first."""
+    """Return a user's password history, newest first."""
     statement = sa.select(PASSWORDS).where(PASSWORDS.c.user_id == user_id)
     return await rows.fetch_all(db, statement.order_by(PASSWORDS.c.id.desc()))

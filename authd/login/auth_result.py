@@ -1,4 +1,4 @@
-"""What the methods of a log-in have shown together: who it is, and what that binds the new token to."""
+"""The combined result of a login's authentication methods."""
 
 from __future__ import annotations
 
@@ -9,11 +9,13 @@ from core.sql.rows import Row
 
 
 class AuthResult(NamedTuple):
-    """A user and the limits of how they were recognised.
+    """An authenticated user, and the limits that apply to the new token.
 
-    `expires_us` is the latest end of a token made from this (None: a full life from now). `chain_id` is the first
-    token's audit id when another token was the proof. `read_us` is when a secret that took long to verify was read (0:
-    none was): a token is as old as that, so that what was revoked meanwhile counts for it.
+    `expires_us` is the token's latest expiry (None for a full lifetime). `chain_id` is the first
+    token's audit ID, if the user authenticated with a token.
+
+    `read_us` is when a slow-to-verify secret was read, or 0. The token uses it as its issue time,
+    so that revocations during the verification apply to the token.
     """
 
     user: Row
@@ -28,11 +30,15 @@ class AuthResult(NamedTuple):
 
 
 def joined(first: AuthResult, second: AuthResult) -> AuthResult:
-    """Both proofs, which must be of the same user; the narrower limit counts. Raises Fault 401."""
+    """Combine two results, keeping the stricter limits.
+
+    Raises:
+        Fault: The results are for different users (401).
+    """
     if first.user["id"] != second.user["id"]:
         raise unauthorized()
-    ends = [one.expires_us for one in (first, second) if one.expires_us is not None]
-    reads = [one.read_us for one in (first, second) if one.read_us]
+    ends = [result.expires_us for result in (first, second) if result.expires_us is not None]
+    reads = [result.read_us for result in (first, second) if result.read_us]
     return AuthResult(
         first.user,
         tuple(dict.fromkeys(first.methods + second.methods)),

@@ -1,8 +1,8 @@
-"""Whose turn it is when more want something than there are places: nobody stands behind a crowd.
+"""Fair queue for a limited number of slots, so that no client can starve others.
 
-Places go in turn to familiar askers and strangers, among each to every address, and for each address to every name it
-asks for. A flood of one address, or about one name, so delays others by one turn; what is too much for one address is
-refused at once.
+Slots go round-robin at three levels: known and unknown sources, then addresses, then names. A flood
+from one address or for one name therefore delays other clients by one turn. Excess requests from
+one address are rejected immediately.
 """
 
 from __future__ import annotations
@@ -15,14 +15,14 @@ from collections.abc import AsyncIterator, Sequence
 from authd.login.known_addresses import LoginSource
 from core.api.fault import Fault
 
-WAITING_MAX = 64  # for strangers of one address together, and for each familiar asker
+WAITING_MAX = 64  # Per address for unknown sources, and per known source.
 RETRY_S = 1
 
 Ticket = asyncio.Future[None]
 
 
 class WaitQueue:
-    """People who wait, in lines of lines; `take` serves these one after the other."""
+    """A tree of queues that `take` serves round-robin."""
 
     def __init__(self) -> None:
         self.length = 0
@@ -30,7 +30,7 @@ class WaitQueue:
         self._lines: dict[str, WaitQueue] = {}
 
     def add(self, path: Sequence[str], ticket: Ticket) -> None:
-        """Stand at the end of the line that a path leads to."""
+        """Append a ticket to the queue at `path`."""
         self.length += 1
         if path:
             self._lines.setdefault(path[0], WaitQueue()).add(path[1:], ticket)
@@ -38,7 +38,7 @@ class WaitQueue:
             self._here.append(ticket)
 
     def take(self) -> Ticket:
-        """The next one; there must be one."""
+        """Remove and return the next ticket. The queue must not be empty."""
         self.length -= 1
         if self._here:
             return self._here.popleft()
@@ -50,56 +50,59 @@ class WaitQueue:
         return ticket
 
     def waiting(self, path: Sequence[str]) -> int:
-        """How many wait below a path."""
+        """Return the number of tickets waiting under `path`."""
         if not path:
             return self.length
         line = self._lines.get(path[0])
         return 0 if line is None else line.waiting(path[1:])
 
 
-def _path(asker: LoginSource, *, familiar: bool) -> tuple[str, str, str]:
-    return ("familiar" if familiar else "strange", *asker)
+def _path(source: LoginSource, *, familiar: bool) -> tuple[str, str, str]:
+    return ("familiar" if familiar else "strange", *source)
 
 
 class FairQueue:
-    """So many places, and the line before them."""
+    """A fixed number of slots with a fair wait queue."""
 
     def __init__(self, places: int) -> None:
         self._free = places
         self._line = WaitQueue()
 
     @contextlib.asynccontextmanager
-    async def turn(self, asker: LoginSource, *, familiar: bool) -> AsyncIterator[None]:
-        """Hold a place. Raises Fault 429 when too many wait already."""
+    async def turn(self, source: LoginSource, *, familiar: bool) -> AsyncIterator[None]:
+        """Acquire and hold a slot, or raise a 429 Fault if too many requests wait."""
         if self._free:
             self._free -= 1
         else:
-            await self._wait(asker, familiar=familiar)
+            await self._wait(source, familiar=familiar)
         try:
             yield
         finally:
             self._leave()
 
-    def check_room(self, asker: LoginSource, *, familiar: bool) -> None:
-        """Raises Fault 429 when too many wait already: known before anything is looked up for the asker."""
-        path = _path(asker, familiar=familiar)
+    def check_room(self, source: LoginSource, *, familiar: bool) -> None:
+        """Raise a 429 Fault if too many requests wait.
+
+        This lets callers reject a request before any database lookup.
+        """
+        path = _path(source, familiar=familiar)
         if self._line.waiting(path if familiar else path[:2]) >= WAITING_MAX:
             retry = (("Retry-After", str(RETRY_S)),)
             raise Fault(429, "Too many log-ins at once. Try again in a moment.", headers=retry)
 
-    async def _wait(self, asker: LoginSource, *, familiar: bool) -> None:
-        self.check_room(asker, familiar=familiar)
+    async def _wait(self, source: LoginSource, *, familiar: bool) -> None:
+        self.check_room(source, familiar=familiar)
         ticket: Ticket = asyncio.get_running_loop().create_future()
-        self._line.add(_path(asker, familiar=familiar), ticket)
+        self._line.add(_path(source, familiar=familiar), ticket)
         try:
             await ticket
         except asyncio.CancelledError:
             if ticket.done() and not ticket.cancelled():
-                self._leave()  # the place was given to somebody who has gone
+                self._leave()  # The slot was granted to a cancelled waiter.
             raise
 
     def _leave(self) -> None:
-        """Give a place to the next one who still waits."""
+        """Release a slot to the next waiter that is not cancelled."""
         while self._line.length:
             ticket = self._line.take()
             if not ticket.done():

@@ -1,8 +1,8 @@
-"""Addresses from which somebody has shown the right secret, and which strangers elsewhere cannot close to them. Pure.
+"""Addresses with a successful login, which attackers elsewhere cannot lock out. Pure.
 
-Whoever tries passwords of a user makes the queue longer and brings about a lock (`authd.login.logins`). Neither concerns the
-user at an address from which they have logged in before: it has a queue and a count of its own. Kept in memory; after a
-restart everybody is a stranger until their next log-in.
+Guessing a user's password fills the queue and triggers a lockout (`authd.login.logins`). Neither
+affects the user at a known address, which has a separate queue and failure count. The state is in
+memory, so after a restart every address is unknown until its next login.
 """
 
 from __future__ import annotations
@@ -17,37 +17,43 @@ HALF_BITS = 64
 
 
 class LoginSource(NamedTuple):
-    """Who wants a secret checked: the address they come from, and the user or credential as they call it."""
+    """The origin of a login attempt: the client address and the user or credential name."""
 
     source: str
     name: str
 
 
 def asker_of(address: str, name: str) -> LoginSource:
-    """Who asks from an address. Of an IPv6 address the first half counts: whoever has one has all with that beginning."""
+    """Return the login source for an address and a name.
+
+    An IPv6 address is reduced to its /64 prefix, because one client controls the whole prefix.
+    """
     if ":" not in address:
         return LoginSource(address, name)
-    whole = IPv6Address(address.partition("%")[0])
-    half = IPv6Network((int(whole), HALF_BITS), strict=False)
-    return LoginSource(str(whole.ipv4_mapped or half), name)
+    ipv6_address = IPv6Address(address.partition("%")[0])
+    half = IPv6Network((int(ipv6_address), HALF_BITS), strict=False)
+    return LoginSource(str(ipv6_address.ipv4_mapped or half), name)
 
 
 class KnownAddresses:
-    """The askers who were right, those who came last at the end."""
+    """The sources that have logged in successfully, most recent last."""
 
     def __init__(self) -> None:
         self._failures: dict[LoginSource, Row] = {}
 
-    def welcome(self, asker: LoginSource) -> None:
-        """Remember one whose secret was right; wrong ones before are forgotten."""
-        self._failures.pop(asker, None)
+    def welcome(self, source: LoginSource) -> None:
+        """Record a successful login and reset the source's failure count."""
+        self._failures.pop(source, None)
         if len(self._failures) >= KEPT_MAX:
             del self._failures[next(iter(self._failures))]
-        self._failures[asker] = {"failed_count": 0, "failed_us": 0}
+        self._failures[source] = {"failed_count": 0, "failed_us": 0}
 
-    def __contains__(self, asker: LoginSource) -> bool:
-        return asker in self._failures
+    def __contains__(self, source: LoginSource) -> bool:
+        return source in self._failures
 
-    def failures(self, asker: LoginSource) -> Row | None:
-        """What was wrong since: `failed_count` and `failed_us`, the caller's to change. None for a stranger."""
-        return self._failures.get(asker)
+    def failures(self, source: LoginSource) -> Row | None:
+        """Return the source's failures since its last login, or None if it is unknown.
+
+        The caller may modify the returned `failed_count` and `failed_us`.
+        """
+        return self._failures.get(source)

@@ -1,8 +1,9 @@
-"""Checking a password: counts wrong ones, honours locks and expiry, and tells a stranger nothing.
+"""Password checks with failure counting, lockout and expiry.
 
-Unknown user, wrong password, locked and disabled account take the same work and give the same 401. Wrong passwords lock an
-account, but not at an address from which its user has logged in before: there only what is tried there counts, so that
-strangers elsewhere cannot keep a user out.
+An unknown user, a wrong password and a locked or disabled account take the same work and return the
+same 401. Wrong passwords lock an account, except at addresses from which its user has logged in
+before. Each such address has a separate failure count, so attackers elsewhere cannot lock the user
+out.
 """
 
 from __future__ import annotations
@@ -25,26 +26,31 @@ async def check(
     authority: Service,
     user: Row | None,
     password: str,
-    asker: LoginSource,
+    source: LoginSource,
     *,
     expired_too: bool = False,
 ) -> Row:
-    """The user's current password row when the password is theirs. `user` is None for nobody or a disabled one.
+    """Verify a password and return the user's current password row.
 
-    `asker` tells the address, and how it calls the user. Raises Fault 401, with a message of its own only for an
-    expired password, to whoever knows it; 429 when too many log-ins wait.
+    `user` is None for an unknown or disabled user. `source` holds the client address and the name
+    that the client used.
+
+    Raises:
+        Fault: Authentication failed (401), or too many logins are queued (429). Only a correct but
+            expired password gets a specific 401 message.
     """
     stored = None
     if user is not None:
         async with authority.database.read() as db:
             stored = await users.current_password(db, user["id"])
-    fits = await authority.hasher.verify(password, stored["hash"] if stored else None, asker)
-    here = asker._replace(name=user["id"]) if user else asker  # whatever way it calls them
+    matches = await authority.hasher.verify(password, stored["hash"] if stored else None, source)
+    # Key by user ID, regardless of the name that the client used.
+    here = source._replace(name=user["id"]) if user else source
     familiar = authority.familiar.failures(here)
-    fits = await _counted(authority, user if stored else None, familiar, fits=fits)
-    if not fits or user is None or stored is None:
+    matches = await _counted(authority, user if stored else None, familiar, fits=matches)
+    if not matches or user is None or stored is None:
         raise unauthorized()
-    authority.familiar.welcome(asker)
+    authority.familiar.welcome(source)
     authority.familiar.welcome(here)
     now_us = authority.now_us()
     if not expired_too and password_rules.expired(user["options"], stored["expires_us"], now_us):
@@ -57,21 +63,22 @@ async def check(
 async def _counted(
     authority: Service, user: Row | None, familiar: Row | None, *, fits: bool
 ) -> bool:
-    """Count a failure or forget them; False when the account is locked, whatever the password was.
+    """Update the failure counts, and return whether the login may proceed.
 
-    `familiar`: what was wrong at an address that the user is known at.
+    The result is False for a locked account, even if the password matches. `familiar` holds the
+    failure count of an address at which the user is known.
     """
     settings, now_us = authority.settings, authority.now_us()
     if user is not None and password_rules.inactive(settings, user, now_us):
         user, fits = None, False
     if settings.lockout_failure_attempts:
         async with authority.database.write() as db:
-            # read again: others may have tried meanwhile
+            # Read again, because concurrent attempts may have changed the count.
             current = await rows.by_id(db, users.TABLE, user["id"]) if user else None
             open_here = current is not None and _open_here(settings, current, familiar, now_us)
             if familiar is not None and current is not None and not fits:
-                own = {**current, **familiar}
-                count = password_rules.failures_after(settings, own, now_us)
+                address_state = {**current, **familiar}
+                count = password_rules.failures_after(settings, address_state, now_us)
                 familiar.update(failed_count=count, failed_us=now_us)
             if current is None or password_rules.locked(settings, current, now_us):
                 await _same_work(db)
@@ -87,20 +94,20 @@ async def _counted(
 
 
 def _open_here(settings: Settings, user: Row, familiar: Row | None, now_us: int) -> bool:
-    """Whether a locked account is open at an address all the same."""
+    """Return True if a known address exempts the user from the account lockout."""
     return familiar is not None and not password_rules.locked(
         settings, {**user, **familiar}, now_us
     )
 
 
 async def _same_work(db: Connection) -> None:
-    """Write as much as a counted failure does, to no effect."""
+    """Perform a no-op write that takes as long as recording a failure."""
     same = sa.update(project).where(project.c.id == DEFAULT).values(enabled=project.c.enabled)
     await db.execute(same)
 
 
 async def _seen(authority: Service, user: Row, now_us: int) -> None:
-    """Note that a user is active, once a day."""
+    """Record that a user is active, at most once a day."""
     if user["active_us"] + password_rules.DAY_US <= now_us:
         async with authority.database.write() as db:
             await rows.update(db, users.TABLE, user["id"], {"active_us": now_us})

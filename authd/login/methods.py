@@ -1,6 +1,7 @@
-"""The methods of a log-in: each turns what a client presents into a proof of who it is, or a 401.
+"""Authentication methods, which turn a client's credentials into an AuthResult.
 
-All refusals of one kind look the same and take as long, so that they tell nothing about who exists.
+All rejections of one type look the same and take equally long, so they do not reveal which users
+exist.
 """
 
 from __future__ import annotations
@@ -31,7 +32,7 @@ APPLICATION_CREDENTIALS = application_credential_tables.application_credential
 
 
 class Attempt(NamedTuple):
-    """The log-in that a method is part of: the address it comes from, and what was shown before."""
+    """The context of a login: the client address and the results of earlier methods."""
 
     source: str
     before: AuthResult | None = None
@@ -41,7 +42,7 @@ Method = Callable[[Service, dict[str, Any], Attempt], Awaitable[AuthResult]]
 
 
 async def find_user(db: Connection, name: Name) -> Row | None:
-    """The user a body names, if they are there and enabled, as is their domain."""
+    """Return the named user, or None unless the user and their domain are enabled."""
     if name.id:
         row = await rows.by_id(db, users.TABLE, name.id)
     else:
@@ -56,33 +57,40 @@ async def find_user(db: Connection, name: Name) -> Row | None:
     return row if domain is not None and domain["enabled"] else None
 
 
-async def password(authority: Service, given: dict[str, Any], attempt: Attempt) -> AuthResult:
-    """`{"user": {"id" | "name" + "domain", "password"}}`."""
-    user = given.get("user")
+async def password(authority: Service, payload: dict[str, Any], attempt: Attempt) -> AuthResult:
+    """Authenticate with a password.
+
+    The payload is `{"user": {"id" | "name" + "domain", "password"}}`.
+    """
+    user = payload.get("user")
     if not isinstance(user, dict) or not isinstance(user.get("password"), str):
         raise bad_request("Expecting to find user.password in password.")
     if len(user["password"]) > PASSWORD_CHARS_MAX:
         raise unauthorized()
     name = name_of(user, "password.user")
-    asker = asker_of(attempt.source, "/".join(name))
-    authority.hasher.check_room(asker)
+    source = asker_of(attempt.source, "/".join(name))
+    authority.hasher.check_room(source)
     read_us = authority.now_us()
     async with authority.database.read() as db:
         row = await find_user(db, name)
-    await logins.check(authority, row, user["password"], asker)
+    await logins.check(authority, row, user["password"], source)
     assert row is not None
     return AuthResult(row, ("password",), read_us=read_us)
 
 
-async def token(authority: Service, given: dict[str, Any], attempt: Attempt) -> AuthResult:
-    """`{"id": "<token>"}`: the new token never outlives the old one, nor reaches beyond its delegation."""
+async def token(authority: Service, payload: dict[str, Any], attempt: Attempt) -> AuthResult:
+    """Authenticate with an existing token, given as `{"id": "<token>"}`.
+
+    The new token never outlives the old one or exceeds its delegation.
+    """
     del attempt
-    presented = given.get("id")
+    presented = payload.get("id")
     if not isinstance(presented, str):
         raise bad_request("Expecting to find id in token.")
     verifier = Authenticator(authority.env, authority.keyring, authority.revoked)
     try:
-        identity = verifier.verify(presented, limited=True)  # what it makes is limited too
+        # The new token inherits the access rules.
+        identity = verifier.verify(presented, limited=True)
     except Refused:
         raise not_found("token", "the token that was presented") from None
     if identity.trust_id or mfa_rules.SIGNED.intersection(identity.methods):
@@ -91,7 +99,7 @@ async def token(authority: Service, given: dict[str, Any], attempt: Attempt) -> 
 
 
 async def of_identity(authority: Service, identity: Identity) -> AuthResult:
-    """The proof that a token or receipt of ours is. Raises Fault 401."""
+    """Return the AuthResult for a verified token or receipt, or raise a 401 Fault."""
     async with authority.database.read() as db:
         row = await find_user(db, Name(id=identity.user_id))
         credential = None
@@ -115,13 +123,14 @@ async def of_identity(authority: Service, identity: Identity) -> AuthResult:
     )
 
 
-async def totp(authority: Service, given: dict[str, Any], attempt: Attempt) -> AuthResult:
-    """`{"user": {"id" | "name" + "domain", "passcode"}}`: a second factor, see `authd.login.passcodes`.
+async def totp(authority: Service, payload: dict[str, Any], attempt: Attempt) -> AuthResult:
+    """Authenticate with a TOTP passcode (see `authd.login.passcodes`).
 
-    It is looked at when another proof of the same user came with it or before it (a receipt), or when a rule of the user
-    says that it is enough by itself.
+    The payload is `{"user": {"id" | "name" + "domain", "passcode"}}`. The passcode is checked only
+    if another method or a receipt has authenticated the same user, or if one of the user's rules
+    allows TOTP alone.
     """
-    user = given.get("user")
+    user = payload.get("user")
     if not isinstance(user, dict) or not isinstance(user.get("passcode"), str):
         raise bad_request("Expecting to find user.passcode in totp.")
     name = name_of(user, "totp.user")
@@ -130,40 +139,47 @@ async def totp(authority: Service, given: dict[str, Any], attempt: Attempt) -> A
     if row is None or not _second(row, attempt.before):
         raise unauthorized()
     async with authority.database.write() as db:
-        found = await credentials.of_user(db, authority.vault, row["id"], "totp")
-        secrets = [one["blob"] for one in found]
-        fits = await passcodes.take(db, row["id"], secrets, user["passcode"], authority.now_us())
-    if not fits:
+        totp_credentials = await credentials.of_user(db, authority.vault, row["id"], "totp")
+        secrets = [credential["blob"] for credential in totp_credentials]
+        accepted = await passcodes.take(
+            db, row["id"], secrets, user["passcode"], authority.now_us()
+        )
+    if not accepted:
         raise unauthorized()
     return AuthResult(row, ("totp",))
 
 
 def _second(user: Row, before: AuthResult | None) -> bool:
-    """A passcode of a user would not be their only proof, or may be."""
+    """Return True if TOTP is a second factor here, or is allowed as the only one."""
     if before is not None:
         return bool(before.user["id"] == user["id"])
     return frozenset({"totp"}) in mfa_rules.rules_of(user["options"])
 
 
 async def application_credential(
-    authority: Service, given: dict[str, Any], attempt: Attempt
+    authority: Service, payload: dict[str, Any], attempt: Attempt
 ) -> AuthResult:
-    """`{"id" | "name" + "user", "secret"}`."""
-    secret = given.get("secret")
+    """Authenticate with an application credential.
+
+    The payload is `{"id" | "name" + "user", "secret"}`.
+    """
+    secret = payload.get("secret")
     if not isinstance(secret, str):
         raise bad_request("Expecting to find secret in application_credential.")
     if len(secret) > PASSWORD_CHARS_MAX:
         raise unauthorized()
-    asker = asker_of(attempt.source, _called(given))
-    authority.hasher.check_room(asker)
+    source = asker_of(attempt.source, _called(payload))
+    authority.hasher.check_room(source)
     read_us = authority.now_us()
     async with authority.database.read() as db:
-        credential = await _find_application_credential(db, given)
+        credential = await _find_application_credential(db, payload)
         row = await find_user(db, Name(id=credential["user_id"])) if credential else None
-    fits = await authority.hasher.verify(secret, credential["hash"] if credential else None, asker)
-    if credential is None or row is None or not fits:
+    matches = await authority.hasher.verify(
+        secret, credential["hash"] if credential else None, source
+    )
+    if credential is None or row is None or not matches:
         raise unauthorized()
-    authority.familiar.welcome(asker)
+    authority.familiar.welcome(source)
     expires_us = credential["expires_us"]
     if expires_us is not None and authority.now_us() >= expires_us:
         raise unauthorized()
@@ -171,26 +187,26 @@ async def application_credential(
     return AuthResult(row, methods, expires_us, application_credential=credential, read_us=read_us)
 
 
-def _called(given: dict[str, Any]) -> str:
-    """The application credential as a body calls it. Raises Fault 400."""
-    if given.get("id") is not None:
-        return name_of(given, "application_credential").id
-    if not isinstance(given.get("name"), str):
+def _called(payload: dict[str, Any]) -> str:
+    """Return the ID or qualified name that the payload uses, or raise a 400 Fault."""
+    if payload.get("id") is not None:
+        return name_of(payload, "application_credential").id
+    if not isinstance(payload.get("name"), str):
         raise bad_request("Expecting to find id or name in application_credential.")
-    return "/".join((*name_of(given.get("user"), "application_credential.user"), given["name"]))
+    return "/".join((*name_of(payload.get("user"), "application_credential.user"), payload["name"]))
 
 
-async def _find_application_credential(db: Connection, given: dict[str, Any]) -> Row | None:
-    if given.get("id") is not None:
-        name = name_of(given, "application_credential")
+async def _find_application_credential(db: Connection, payload: dict[str, Any]) -> Row | None:
+    if payload.get("id") is not None:
+        name = name_of(payload, "application_credential")
         return await rows.by_id(db, APPLICATION_CREDENTIALS, name.id)
-    user = await find_user(db, name_of(given.get("user"), "application_credential.user"))
+    user = await find_user(db, name_of(payload.get("user"), "application_credential.user"))
     if user is None:
         return None
-    found = await rows.filter_by(
-        db, APPLICATION_CREDENTIALS, user_id=user["id"], name=given["name"]
+    matches = await rows.filter_by(
+        db, APPLICATION_CREDENTIALS, user_id=user["id"], name=payload["name"]
     )
-    return found[0] if found else None
+    return matches[0] if matches else None
 
 
 METHODS: Mapping[str, Method] = {

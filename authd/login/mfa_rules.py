@@ -1,8 +1,11 @@
-"""Rules of multi-factor authentication: which methods together are enough for a user. Pure.
+"""Multi-factor authentication rules: the method combinations that a user needs. Pure.
 
-A user's option `multi_factor_auth_rules` is a list of lists of methods; one list shown in full is enough. Methods
-that do not exist are taken out of a rule, and a rule without any left does not count (Identity API, "Multi-Factor
-Authentication"): rules can demand more, and a typing error cannot lock everybody out.
+The user option `multi_factor_auth_rules` is a list of lists of methods. Passing all methods of one
+list is sufficient.
+
+Unknown methods are removed from a rule, and a rule left empty is ignored (Identity API,
+"Multi-Factor Authentication"). Rules can therefore only add requirements, and a typing error cannot
+lock all users out.
 """
 
 from __future__ import annotations
@@ -11,28 +14,31 @@ from collections.abc import Collection, Mapping
 from typing import Any
 
 METHODS = frozenset({"password", "token", "totp", "application_credential", "mapped"})
-SIGNED = frozenset({"ec2credential", "s3"})  # what an access key makes
+SIGNED = frozenset({"ec2credential", "s3"})  # The methods of access key signatures.
 
 
 def rules_of(options: Mapping[str, Any]) -> list[frozenset[str]]:
-    """The rules that count for a user; none when the option is off."""
+    """Return a user's effective rules, or none if MFA is disabled."""
     if options.get("multi_factor_auth_enabled") is not True:
         return []
     rules = options.get("multi_factor_auth_rules") or []
-    known = [frozenset(method for method in rule if method in METHODS) for rule in rules]
-    return [rule for rule in known if rule]
+    valid_rules = [frozenset(method for method in rule if method in METHODS) for rule in rules]
+    return [rule for rule in valid_rules if rule]
 
 
-def enough(rules: Collection[frozenset[str]], shown: Collection[str]) -> bool:
-    """Whether the methods shown satisfy a rule (or there is none)."""
-    return not rules or any(rule.issubset(shown) for rule in rules)
+def enough(rules: Collection[frozenset[str]], passed_methods: Collection[str]) -> bool:
+    """Return True if the methods satisfy a rule, or if there are no rules."""
+    return not rules or any(rule.issubset(passed_methods) for rule in rules)
 
 
-def satisfied(options: Mapping[str, Any], shown: Collection[str]) -> bool:
-    """Whether a log-in of a user with these options is complete. A signature is: its key was given to somebody whose log-in was."""
-    return not SIGNED.isdisjoint(shown) or enough(rules_of(options), shown)
+def satisfied(options: Mapping[str, Any], passed_methods: Collection[str]) -> bool:
+    """Return True if a login satisfies the user's MFA options.
+
+    A signature always does, because its key was issued after a complete login.
+    """
+    return not SIGNED.isdisjoint(passed_methods) or enough(rules_of(options), passed_methods)
 
 
 def missing(rules: Collection[frozenset[str]]) -> list[list[str]]:
-    """What is required, as a receipt tells it."""
+    """Return the required method combinations in the format of a receipt."""
     return sorted(sorted(rule) for rule in rules)

@@ -1,8 +1,13 @@
-"""One-time passwords count once, and may not be guessed for long (RFC 6238 section 5.2, RFC 4226 section 7.3).
+"""Replay protection and throttling for one-time passwords.
 
-Two of a million codes are right at any time. After five wrong ones in a row none is looked at for five minutes, which is
-as long as a receipt lives; then each further wrong one doubles the wait, up to an hour. Codes are looked at only when
-the other factor was shown (see `authd.login.methods`), so that no stranger can bring this about.
+See RFC 6238 section 5.2 and RFC 4226 section 7.3.
+
+Two in a million codes are valid at any time. After five consecutive wrong codes, all codes are
+rejected for five minutes, the lifetime of a receipt. Each further wrong code doubles the wait, up
+to an hour.
+
+Codes are checked only after the other factor has passed (see `authd.login.methods`), so an
+unauthenticated attacker cannot trigger the wait.
 """
 
 from __future__ import annotations
@@ -23,7 +28,7 @@ DOUBLINGS_MAX = 10
 
 
 def closed_until_us(record: Row) -> int:
-    """When the next code of a user is looked at; 0 for now."""
+    """Return the time until which the user's codes are rejected, or 0 if not blocked."""
     over = int(record["failed_count"]) - TRIES
     if over < 0:
         return 0
@@ -31,24 +36,25 @@ def closed_until_us(record: Row) -> int:
 
 
 async def take(
-    db: Connection, user_id: str, secrets: Collection[str], given: str, now_us: int
+    db: Connection, user_id: str, secrets: Collection[str], code: str, now_us: int
 ) -> bool:
-    """Use a passcode of a user, whose secrets are in base32. False for one that is wrong, used, or comes too soon.
+    """Consume a passcode, given the user's base32 secrets.
 
-    A code that was right and is shown again is no guess, so it does not count as one.
+    Return False if the code is wrong, already used, or sent during the wait. A replayed correct
+    code does not count as a failed guess.
     """
-    known = await rows.by_id(db, TABLE, user_id)
-    record = known or {"id": user_id, "used_window": -1, "failed_count": 0, "failed_us": 0}
+    stored = await rows.by_id(db, TABLE, user_id)
+    record = stored or {"id": user_id, "used_window": -1, "failed_count": 0, "failed_us": 0}
     if now_us < closed_until_us(record):
         return False
-    window = matching_window(secrets, given, now_us // 1_000_000)
+    window = matching_window(secrets, code, now_us // 1_000_000)
     if window is not None and window <= record["used_window"]:
         return False
     if window is None:
         changes: Row = {"failed_count": record["failed_count"] + 1, "failed_us": now_us}
     else:
         changes = {"failed_count": 0, "used_window": window}
-    if known is None:
+    if stored is None:
         await rows.insert(db, TABLE, {**record, **changes})
     else:
         await rows.update(db, TABLE, user_id, changes)
@@ -56,5 +62,5 @@ async def take(
 
 
 async def forgive(db: Connection, user_id: str) -> None:
-    """Forget wrong ones: an administrator lifts the wait."""
+    """Reset the failure count, so that an administrator can end the wait."""
     await rows.update(db, TABLE, user_id, {"failed_count": 0})

@@ -1,4 +1,4 @@
-"""What a log-in asks to act on: the `scope` of a request, and who or what a body names. Pure."""
+"""Parsing of the `scope` and the entity references in a login request. Pure."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from core.api.fault import bad_request
 
 
 class Name(NamedTuple):
-    """Something named by id, or by name in a domain that is itself named by id or name."""
+    """A reference by ID, or by name within a domain that is given by ID or name."""
 
     id: str = ""
     name: str = ""
@@ -17,17 +17,26 @@ class Name(NamedTuple):
 
 
 class Scope(NamedTuple):
-    """`kind` is "project", "domain", "system", "trust", "unscoped", or "" when nothing was asked for."""
+    """A requested token scope.
+
+    `kind` is "project", "domain", "system", "trust", "unscoped", or "" if the request has no scope.
+    """
 
     kind: str = ""
     name: Name = Name()
 
 
-def name_of(given: Any, where: str, *, with_domain: bool = True) -> Name:
-    """`{"id"}` or `{"name", "domain": {"id"} | {"name"}}`. Raises Fault 400."""
-    if not isinstance(given, dict):
+def name_of(reference: Any, where: str, *, with_domain: bool = True) -> Name:
+    """Parse a reference of the form `{"id"}` or `{"name", "domain"}`.
+
+    The domain is `{"id"}` or `{"name"}`.
+
+    Raises:
+        Fault: The reference is malformed (400).
+    """
+    if not isinstance(reference, dict):
         raise bad_request(f"Expecting to find {where} as an object.")
-    own_id, name = given.get("id"), given.get("name")
+    own_id, name = reference.get("id"), reference.get("name")
     for value in (own_id, name):
         if value is not None and (not isinstance(value, str) or not value):
             raise bad_request(f"Expecting to find a string that is not empty in {where}.")
@@ -37,26 +46,26 @@ def name_of(given: Any, where: str, *, with_domain: bool = True) -> Name:
         raise bad_request(f"Expecting to find id or name in {where}.")
     if not with_domain:
         return Name(name=name)
-    if "domain" not in given:
+    if "domain" not in reference:
         raise bad_request(f"Expecting to find domain in {where}.")
-    domain = name_of(given["domain"], f"{where}.domain", with_domain=False)
+    domain = name_of(reference["domain"], f"{where}.domain", with_domain=False)
     return Name(name=name, domain_id=domain.id, domain_name=domain.name)
 
 
-def scope_of(given: Any) -> Scope:
-    """The scope of an `auth` object's `scope`. Raises Fault 400."""
-    if given is None:
+def scope_of(value: Any) -> Scope:
+    """Parse the `scope` of an `auth` object, or raise a 400 Fault."""
+    if value is None:
         return Scope()
-    if given == "unscoped":
+    if value == "unscoped":
         return Scope("unscoped")
-    if not isinstance(given, dict):
+    if not isinstance(value, dict):
         raise bad_request("Expecting to find scope as an object.")
     kinds = [
         kind
         for kind in ("project", "domain", "system", "OS-TRUST:trust", "unscoped")
-        if kind in given
+        if kind in value
     ]
-    if len(kinds) != 1 or len(given) != 1:
+    if len(kinds) != 1 or len(value) != 1:
         raise bad_request(
             "Expecting to find exactly one of project, domain, system, OS-TRUST:trust or unscoped in"
             " scope."
@@ -65,9 +74,9 @@ def scope_of(given: Any) -> Scope:
     if kind == "unscoped":
         return Scope("unscoped")
     if kind == "system":
-        if given["system"] != {"all": True}:
+        if value["system"] != {"all": True}:
             raise bad_request("Expecting to find {'all': true} in scope.system.")
         return Scope("system")
     if kind == "OS-TRUST:trust":
-        return Scope("trust", name_of(given[kind], "scope.OS-TRUST:trust", with_domain=False))
-    return Scope(kind, name_of(given[kind], f"scope.{kind}", with_domain=kind == "project"))
+        return Scope("trust", name_of(value[kind], "scope.OS-TRUST:trust", with_domain=False))
+    return Scope(kind, name_of(value[kind], f"scope.{kind}", with_domain=kind == "project"))

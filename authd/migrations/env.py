@@ -1,4 +1,4 @@
-"""What Alembic runs."""
+"""The Alembic environment script."""
 
 from __future__ import annotations
 

@@ -18,7 +18,7 @@ TABLE = project.project
 
 
 async def get(db: Connection, domain_id: str) -> Row:
-    """The domain. Raises Fault 404."""
+    """Return a domain by ID, or raise a 404 Fault."""
     row = await rows.by_id(db, TABLE, domain_id)
     if row is None or not row["is_domain"]:
         raise not_found("domain", domain_id)
@@ -26,15 +26,15 @@ async def get(db: Connection, domain_id: str) -> Row:
 
 
 async def named(db: Connection, name: str) -> Row | None:
-    """The domain of this name."""
-    found = await rows.filter_by(db, TABLE, is_domain=True, name=name)
-    return found[0] if found else None
+    """Return the domain with this name, or None."""
+    matches = await rows.filter_by(db, TABLE, is_domain=True, name=name)
+    return matches[0] if matches else None
 
 
 async def create(db: Connection, row: Row) -> None:
-    """Add a domain. Raises Fault 409 when its name or id is taken."""
-    taken = await named(db, row["name"]) or await rows.by_id(db, TABLE, row["id"])
-    if taken is not None:
+    """Create a domain, or raise a 409 Fault if its name or ID is in use."""
+    existing = await named(db, row["name"]) or await rows.by_id(db, TABLE, row["id"])
+    if existing is not None:
         raise conflict(
             "Conflict occurred attempting to store domain - it is not permitted to have two domains"
             f" with the same name or id: {row['name']}."
@@ -43,7 +43,7 @@ async def create(db: Connection, row: Row) -> None:
 
 
 async def update(db: Connection, old: Row, changes: Row, now_us: int) -> None:
-    """Change a domain; disabling it revokes its users' tokens and those scoped to it."""
+    """Update a domain. Disabling it revokes its users' tokens and the tokens scoped to it."""
     name = str(changes.get("name", old["name"]))
     other = await named(db, name)
     if other is not None and other["id"] != old["id"]:
@@ -55,7 +55,7 @@ async def update(db: Connection, old: Row, changes: Row, now_us: int) -> None:
 
 
 async def delete(db: Connection, row: Row, now_us: int) -> None:
-    """Remove a disabled domain with all it owns. Raises Fault 403 while it is enabled."""
+    """Delete a domain and everything in it, or raise a 403 Fault if it is enabled."""
     if row["enabled"]:
         raise forbidden("Cannot delete a domain that is enabled, please disable it first.")
     domain_id = row["id"]

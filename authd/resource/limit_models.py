@@ -1,7 +1,7 @@
-"""How limits of projects and of their domain depend on each other. Pure.
+"""Enforcement models that relate project limits to their domain's limit. Pure.
 
-`flat`: not at all. `strict_two_level`: no project of a domain may have more than the domain (OpenStack Identity API,
-"Unified limits").
+With `flat`, limits are independent. With `strict_two_level`, no project's limit may exceed its
+domain's (OpenStack Identity API, "Unified limits").
 """
 
 from __future__ import annotations
@@ -21,14 +21,14 @@ UNLIMITED = -1
 
 
 def exceeds(limit: int, bound: int) -> bool:
-    """Whether a limit is more than a bound; -1 is without end."""
+    """Return True if a limit exceeds a bound, where -1 means unlimited."""
     if bound == UNLIMITED:
         return False
     return limit == UNLIMITED or limit > bound
 
 
 def check_project(model: str, limit: int, domain_limit: int) -> None:
-    """Refuse a project's limit that its domain's does not cover. Raises Fault 403."""
+    """Raise a 403 Fault if the model forbids a project limit above its domain's."""
     if model == "strict_two_level" and exceeds(limit, domain_limit):
         raise forbidden(
             f"Invalid resource limit: {limit} of the project is more than {domain_limit} of its domain."
@@ -36,9 +36,9 @@ def check_project(model: str, limit: int, domain_limit: int) -> None:
 
 
 def check_domain(model: str, limit: int, project_limits: Iterable[int]) -> None:
-    """Refuse a domain's limit that does not cover those of its projects. Raises Fault 403."""
-    for one in project_limits:
-        if model == "strict_two_level" and exceeds(one, limit):
+    """Raise a 403 Fault if the model forbids a domain limit below a project's."""
+    for project_limit in project_limits:
+        if model == "strict_two_level" and exceeds(project_limit, limit):
             raise forbidden(
-                f"Invalid resource limit: {limit} of the domain is less than {one} of a project in it."
+                f"Invalid resource limit: {limit} of the domain is less than {project_limit} of a project in it."
             )

@@ -1,4 +1,4 @@
-"""Registered limits (defaults for everybody) and limits (what one project or domain has instead)."""
+"""Storage of registered limits (defaults) and project or domain limits (overrides)."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ PROJECTS = project.project
 
 
 async def get_registered(db: Connection, name: str) -> Row:
-    """The registered limit. Raises Fault 404."""
+    """Return a registered limit by ID, or raise a 404 Fault."""
     row = await rows.by_id(db, REGISTERED, name)
     if row is None:
         raise not_found("registered limit", name)
@@ -36,20 +36,29 @@ async def _check_registered(db: Connection, row: Row) -> None:
 
 
 async def register(db: Connection, row: Row) -> None:
-    """Add a registered limit. Raises Fault 400 or 409."""
+    """Create a registered limit.
+
+    Raises:
+        Fault: The service or region is unknown (400), or the limit exists (409).
+    """
     await _check_registered(db, row)
     await rows.insert(db, REGISTERED, row)
 
 
 async def update_registered(db: Connection, old: Row, changes: Row) -> None:
-    """Change a registered limit that nothing refers to. Raises Fault 400, 403 or 409."""
+    """Update a registered limit.
+
+    Raises:
+        Fault: The service or region is unknown (400), a limit refers to it (403), or it would be a
+            duplicate (409).
+    """
     await _check_unused(db, old)
     await _check_registered(db, {**old, **changes})
     await rows.update(db, REGISTERED, old["id"], changes)
 
 
 async def delete_registered(db: Connection, row: Row) -> None:
-    """Remove a registered limit. Raises Fault 403 while limits refer to it."""
+    """Delete a registered limit, or raise a 403 Fault if a limit refers to it."""
     await _check_unused(db, row)
     await rows.delete(db, REGISTERED, REGISTERED.c.id == row["id"])
 
@@ -63,7 +72,7 @@ async def _check_unused(db: Connection, row: Row) -> None:
 
 
 def _whole() -> sa.Select[tuple[object, ...]]:
-    """Limits with what they refer to and the domain of their project."""
+    """Return a query for limits with their registered limit and project's domain."""
     return (
         sa.select(
             LIMITS,
@@ -78,7 +87,7 @@ def _whole() -> sa.Select[tuple[object, ...]]:
 
 
 async def get(db: Connection, limit_id: str) -> Row:
-    """The limit. Raises Fault 404."""
+    """Return a limit by ID, or raise a 404 Fault."""
     row = await rows.fetch_one(db, _whole().where(LIMITS.c.id == limit_id))
     if row is None:
         raise not_found("limit", limit_id)
@@ -86,20 +95,23 @@ async def get(db: Connection, limit_id: str) -> Row:
 
 
 async def listed(db: Connection) -> list[Row]:
-    """All limits, in order of their ids."""
+    """Return all limits, ordered by ID."""
     return await rows.fetch_all(db, _whole().order_by(LIMITS.c.id))
 
 
 async def of_project(db: Connection, service_type: str, project_id: str) -> dict[str, int]:
-    """What a service allows a project, by resource: its own limits, else those registered for everybody; -1 is none.
+    """Return a project's limits for a service, by resource name.
 
-    A resource that is not in it is not limited. A cloud is one region, so a limit of a region comes before one of none.
+    The project's limits override the registered defaults. A value of -1 or a missing resource means
+    unlimited. A cloud has one region, so a regional limit overrides one without a region.
     """
-    own = (LIMITS.c.registered_limit_id == REGISTERED.c.id) & (LIMITS.c.project_id == project_id)
+    join_condition = (LIMITS.c.registered_limit_id == REGISTERED.c.id) & (
+        LIMITS.c.project_id == project_id
+    )
     statement = (
         sa.select(REGISTERED.c.resource_name, REGISTERED.c.default_limit, LIMITS.c.resource_limit)
         .join(catalog.service, catalog.service.c.id == REGISTERED.c.service_id)
-        .outerjoin(LIMITS, own)
+        .outerjoin(LIMITS, join_condition)
         .where(catalog.service.c.type == service_type)
         .order_by(REGISTERED.c.region_id)
     )
@@ -110,12 +122,17 @@ async def of_project(db: Connection, service_type: str, project_id: str) -> dict
 
 
 async def create(db: Connection, row: Row, model: str) -> None:
-    """Add a limit. Raises Fault 400, 403 without its registered limit or against the model, 409."""
-    place = {name: row.pop(name) for name in ("service_id", "region_id", "resource_name")}
-    found = await rows.filter_by(db, REGISTERED, **place)
-    if not found:
+    """Create a limit.
+
+    Raises:
+        Fault: The project or domain is unknown (400), the registered limit is missing or the model
+            is violated (403), or the limit exists (409).
+    """
+    registered_key = {name: row.pop(name) for name in ("service_id", "region_id", "resource_name")}
+    matches = await rows.filter_by(db, REGISTERED, **registered_key)
+    if not matches:
         raise forbidden("Unable to create a limit that has no corresponding registered limit.")
-    row["registered_limit_id"] = found[0]["id"]
+    row["registered_limit_id"] = matches[0]["id"]
     owner = await rows.by_id(db, PROJECTS, row["project_id"] or row["domain_id"])
     if owner is None or owner["is_domain"] != bool(row["domain_id"]):
         raise bad_request("Expecting to find the project or domain of a limit.")
@@ -127,30 +144,40 @@ async def create(db: Connection, row: Row, model: str) -> None:
 
 
 async def update(db: Connection, row: Row, changes: Row, model: str) -> None:
-    """Change a limit. Raises Fault 403 against the model."""
+    """Update a limit, or raise a 403 Fault if that violates the model."""
     await rows.update(db, LIMITS, row["id"], changes)
     await check(db, row["id"], model)
 
 
 async def check(db: Connection, limit_id: str, model: str) -> None:
-    """Compare a limit with those above or below it. Raises Fault 403, which undoes the change."""
+    """Check a limit against those of its domain or its projects.
+
+    Raises:
+        Fault: The limit violates the model (403), which rolls back the transaction.
+    """
     row = await get(db, limit_id)
     same = [
-        one for one in await listed(db) if one["registered_limit_id"] == row["registered_limit_id"]
+        other
+        for other in await listed(db)
+        if other["registered_limit_id"] == row["registered_limit_id"]
     ]
     if row["domain_id"]:
         below = [
-            one["resource_limit"] for one in same if one["project_domain_id"] == row["domain_id"]
+            other["resource_limit"]
+            for other in same
+            if other["project_domain_id"] == row["domain_id"]
         ]
         limit_models.check_domain(model, row["resource_limit"], below)
         return
-    above = [one["resource_limit"] for one in same if one["domain_id"] == row["project_domain_id"]]
+    above = [
+        other["resource_limit"] for other in same if other["domain_id"] == row["project_domain_id"]
+    ]
     registered = await get_registered(db, row["registered_limit_id"])
     bound = above[0] if above else registered["default_limit"]
     limit_models.check_project(model, row["resource_limit"], bound)
 
 
 async def delete_of(db: Connection, project_id: str) -> None:
-    """Remove the limits of a project or domain that goes."""
-    mine = (LIMITS.c.project_id == project_id) | (LIMITS.c.domain_id == project_id)
-    await rows.delete(db, LIMITS, mine)
+    """Delete all limits of a project or domain."""
+    condition = (LIMITS.c.project_id == project_id) | (LIMITS.c.domain_id == project_id)
+    await rows.delete(db, LIMITS, condition)

@@ -1,4 +1,7 @@
-"""Projects: trees of them below each domain, five deep at most, without cycles because a parent never changes."""
+"""Storage of projects, which form trees of at most five levels in each domain.
+
+A project's parent never changes, so cycles cannot occur.
+"""
 
 from __future__ import annotations
 
@@ -20,7 +23,7 @@ TABLE = project.project
 
 
 async def get(db: Connection, project_id: str) -> Row:
-    """The project, or the domain acting as one. Raises Fault 404."""
+    """Return a project or a domain acting as one, or raise a 404 Fault."""
     row = await rows.by_id(db, TABLE, project_id)
     if row is None:
         raise not_found("project", project_id)
@@ -28,43 +31,48 @@ async def get(db: Connection, project_id: str) -> Row:
 
 
 async def named(db: Connection, domain_id: str, name: str) -> Row | None:
-    """The project of this name in a domain."""
-    found = await rows.filter_by(db, TABLE, domain_id=domain_id, name=name, is_domain=False)
-    return found[0] if found else None
+    """Return the project with this name in a domain, or None."""
+    matches = await rows.filter_by(db, TABLE, domain_id=domain_id, name=name, is_domain=False)
+    return matches[0] if matches else None
 
 
 async def parents(db: Connection, row: Row) -> list[Row]:
-    """Its parents, nearest first; the last one is its domain."""
-    found: list[Row] = []
+    """Return a project's ancestors, nearest first and ending with its domain."""
+    ancestors: list[Row] = []
     while row["parent_id"]:
         parent = await rows.by_id(db, TABLE, row["parent_id"])
         if parent is None:
             break
         row = parent
-        found.append(row)
-    return found
+        ancestors.append(row)
+    return ancestors
 
 
 async def subtree(db: Connection, row: Row) -> list[Row]:
-    """All projects below it, nearest first."""
-    found: list[Row] = []
+    """Return all descendants of a project, nearest first."""
+    descendants: list[Row] = []
     level = [row["id"]]
     while level:
         statement = sa.select(TABLE).where(TABLE.c.parent_id.in_(level)).order_by(TABLE.c.id)
         below = await rows.fetch_all(db, statement)
-        found += below
-        level = [one["id"] for one in below]
-    return found
+        descendants += below
+        level = [child["id"] for child in below]
+    return descendants
 
 
 async def create(db: Connection, row: Row) -> None:
-    """Add a project below its parent. Raises Fault 400, 403, 404 or 409."""
+    """Create a project under its parent.
+
+    Raises:
+        Fault: The parent is in another domain (400), the branch is disabled or too deep (403), the
+            parent or domain is missing (404), or the name is in use (409).
+    """
     parent = await get(db, row["parent_id"])
     domain = await domains.get(db, row["domain_id"])
     if (parent["id"] if parent["is_domain"] else parent["domain_id"]) != domain["id"]:
         raise bad_request("The parent of a project must be in the same domain.")
     line = [parent, *await parents(db, parent)]
-    if not all(one["enabled"] for one in line):
+    if not all(ancestor["enabled"] for ancestor in line):
         raise forbidden(
             f"Cannot create project in a branch containing a disabled project: {parent['id']}."
         )
@@ -84,15 +92,19 @@ async def _check_name(db: Connection, domain_id: str, name: str, own_id: str) ->
 
 
 async def update(db: Connection, old: Row, changes: Row, now_us: int) -> None:
-    """Change a project. Raises Fault 403 when enabling or disabling would contradict its tree, or 409."""
+    """Update a project.
+
+    Raises:
+        Fault: An enabled project would have a disabled ancestor (403), or the name is in use (409).
+    """
     if "name" in changes:
         await _check_name(db, old["domain_id"], changes["name"], old["id"])
     enabled = changes.get("enabled", old["enabled"])
     if enabled and not old["enabled"]:
-        if not all(one["enabled"] for one in await parents(db, old)):
+        if not all(ancestor["enabled"] for ancestor in await parents(db, old)):
             raise forbidden(f"Cannot enable project {old['id']} since it has disabled parents.")
     elif old["enabled"] and not enabled:
-        if any(one["enabled"] for one in await subtree(db, old)):
+        if any(descendant["enabled"] for descendant in await subtree(db, old)):
             raise forbidden(
                 f"Cannot disable project {old['id']} since its subtree contains enabled projects."
             )
@@ -101,7 +113,7 @@ async def update(db: Connection, old: Row, changes: Row, now_us: int) -> None:
 
 
 async def delete(db: Connection, row: Row, now_us: int) -> None:
-    """Remove a leaf and every grant on it. Raises Fault 403 when it has children."""
+    """Delete a project and its grants, or raise a 403 Fault if it has children."""
     if await subtree(db, row):
         raise forbidden(
             f"Cannot delete the project {row['id']} since it is not a leaf in the hierarchy."

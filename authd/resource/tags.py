@@ -1,4 +1,4 @@
-"""Tags of projects and domains: up to 80 short words each, by which lists can be filtered."""
+"""Tags of projects and domains, up to 80 each, for filtering listings."""
 
 from __future__ import annotations
 
@@ -14,29 +14,29 @@ from core.sql.rows import Row
 
 TABLE = project.project_tag
 COUNT_MAX = 80
-# Filters of lists: all of the tags, any of them, not all of them, none of them.
+# List filters: all of the tags, any of them, not all of them, none of them.
 FILTERS = ("tags", "tags-any", "not-tags", "not-tags-any")
 
 
 async def of(db: Connection, project_id: str) -> list[str]:
-    """The tags of a project, in order."""
+    """Return a project's tags, sorted."""
     statement = sa.select(TABLE.c.name).where(TABLE.c.project_id == project_id)
     return sorted(row["name"] for row in await rows.fetch_all(db, statement))
 
 
-async def joined(db: Connection, found: Sequence[Row]) -> list[Row]:
-    """Projects with their `tags`."""
+async def joined(db: Connection, project_rows: Sequence[Row]) -> list[Row]:
+    """Return the project rows with their `tags` added."""
     by_project: dict[str, list[str]] = {}
     statement = sa.select(TABLE)
-    if len(found) == 1:
-        statement = statement.where(TABLE.c.project_id == found[0]["id"])
+    if len(project_rows) == 1:
+        statement = statement.where(TABLE.c.project_id == project_rows[0]["id"])
     for row in await rows.fetch_all(db, statement):
         by_project.setdefault(row["project_id"], []).append(row["name"])
-    return [{**row, "tags": sorted(by_project.get(row["id"], []))} for row in found]
+    return [{**row, "tags": sorted(by_project.get(row["id"], []))} for row in project_rows]
 
 
 async def replace(db: Connection, project_id: str, names: Collection[str]) -> None:
-    """Give a project exactly these tags. Raises Fault 400 when they are too many."""
+    """Replace a project's tags, or raise a 400 Fault if there are too many."""
     if len(set(names)) > COUNT_MAX:
         raise bad_request(f"A project has at most {COUNT_MAX} tags.")
     await rows.delete(db, TABLE, TABLE.c.project_id == project_id)
@@ -45,17 +45,20 @@ async def replace(db: Connection, project_id: str, names: Collection[str]) -> No
 
 
 async def remove(db: Connection, project_id: str, name: str) -> None:
-    """Take one tag away. Raises Fault 404."""
+    """Remove a tag from a project, or raise a 404 Fault."""
     if not await rows.delete(db, TABLE, TABLE.c.project_id == project_id, TABLE.c.name == name):
         raise not_found("project tag", name)
 
 
-def fits(tags: Collection[str], wanted: Mapping[str, str]) -> bool:
-    """Whether tags pass the filters of a query; each filter's tags are joined by commas."""
-    held = set(tags)
-    for name, value in wanted.items():
-        asked = set(value.split(","))
-        passes = held & asked if name.endswith("-any") else held >= asked
+def fits(tags: Collection[str], filters: Mapping[str, str]) -> bool:
+    """Return True if the tags pass all filters.
+
+    Each filter value is a comma-separated list of tags.
+    """
+    present = set(tags)
+    for name, value in filters.items():
+        requested = set(value.split(","))
+        passes = present & requested if name.endswith("-any") else present >= requested
         if bool(passes) == name.startswith("not-"):
             return False
     return True

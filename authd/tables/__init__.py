@@ -1,4 +1,7 @@
-"""SQL tables of the identity service. A table is declared where its noun is; importing this package knows all."""
+"""SQL tables of the identity service, with one module per entity.
+
+Importing this package registers all tables.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What a project has as an account of Amazon's IAM: its number, and users, groups and roles with their policies."""
+"""IAM tables: a project's account number, users, groups, roles and policies."""
 
 from __future__ import annotations
 
@@ -22,7 +22,8 @@ account = sa.Table(
     text_column("number", 12, unique=True),
 )
 
-# `kind` is "user", "group" or "role". The id of a user is that of an identity user who has no other rights.
+# `kind` is "user", "group" or "role". A user shares its ID with an identity user that has no other
+# permissions.
 member = sa.Table(
     "identity_account_member",
     metadata,
@@ -31,11 +32,12 @@ member = sa.Table(
     reference("project_id", "identity_project.id"),
     text_column("kind", 8),
     text_column("name", NAME_CHARS),
-    text_column("lookup", NAME_CHARS),  # the name in lower case: in an account there is one of each
+    text_column("lookup", NAME_CHARS),  # The lower-case name, unique per kind in an account.
     text_column("path", 512),
     text_column("description", 1000),
-    sa.Column("trust", sa.Text, nullable=False),  # who may assume a role
-    object_column("trusted", server_default="{}"),  # ids of the people it names, by its words
+    sa.Column("trust", sa.Text, nullable=False),  # A role's trust policy.
+    # IDs of the trust policy's principals, keyed by their text.
+    object_column("trusted", server_default="{}"),
     number_column("session_max_s"),
     object_column("tags"),
     time_column("created_us"),
@@ -87,5 +89,6 @@ attachment = sa.Table(
     "identity_account_attachment",
     metadata,
     reference("member_id", "identity_account_member.id", primary_key=True),
-    text_column("policy_id", primary_key=True, index=True),  # or the name of a built-in one
+    # Or the name of a built-in policy.
+    text_column("policy_id", primary_key=True, index=True),
 )

@@ -1,4 +1,7 @@
-"""Application credentials: secrets for programs that may do part of what their user may, and their access rules."""
+"""Tables for application credentials and their access rules.
+
+An application credential gives a program a subset of its user's permissions.
+"""
 
 from __future__ import annotations
 
@@ -25,7 +28,7 @@ application_credential = sa.Table(
     text_column("hash", 255),
     sa.Column("description", sa.Text, nullable=True),
     flag_column("unrestricted"),
-    flag_column("limited"),  # it has access rules
+    flag_column("limited"),  # True if the credential has access rules.
     time_column("created_us"),
     time_column("expires_us", nullable=True),
     sa.UniqueConstraint("user_id", "name"),

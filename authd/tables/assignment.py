@@ -1,4 +1,7 @@
-"""Who has which role on what. One row is one grant; inherited ones count below their target only."""
+"""Table of role grants, one per row.
+
+An inherited grant applies only to the descendants of its target.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Regions, services and endpoints: what the catalog is made of."""
+"""Catalog tables: regions, services and endpoints."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ service = sa.Table(
     id_column(),
     text_column("type", NAME_CHARS),
     flag_column("enabled"),
-    object_column("extra"),  # name and description among them
+    object_column("extra"),  # Includes the name and description.
 )
 
 endpoint = sa.Table(

@@ -1,4 +1,4 @@
-"""Secrets that users keep here for other services: EC2 keys, TOTP seeds, certificates. Blobs are encrypted."""
+"""Table of encrypted user secrets, such as EC2 keys, TOTP seeds and certificates."""
 
 from __future__ import annotations
 
@@ -7,7 +7,8 @@ import sqlalchemy as sa
 from authd.tables.metadata import metadata
 from core.sql.columns import NAME_CHARS, id_column, object_column, reference, text_column
 
-# An EC2 credential's id is the SHA-256 of its first access key; `lookup` is that of the one it has now.
+# An EC2 credential's ID is the SHA-256 of its first access key; `lookup` is the SHA-256 of its
+# current one.
 credential = sa.Table(
     "identity_credential",
     metadata,

@@ -1,4 +1,4 @@
-"""Settings of single domains, one row for each option of a section (a group, as the API calls it)."""
+"""Table of domain configuration, with one row per option. The API calls a section a group."""
 
 from __future__ import annotations
 

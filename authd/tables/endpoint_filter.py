@@ -1,4 +1,4 @@
-"""Which endpoints a project's catalog shows: endpoints named one by one, and groups of them by attributes."""
+"""Tables that select a project's endpoints, individually or by endpoint group."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Identity providers whose users may log in here, how their claims are mapped, and who has come so."""
+"""Federation tables: providers, protocols, mappings and federated users."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Groups of users, and who is in them."""
+"""Tables for groups and their memberships."""
 
 from __future__ import annotations
 

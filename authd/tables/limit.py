@@ -1,4 +1,4 @@
-"""Limits: the default of a resource for everybody (registered), and what one project or domain has instead."""
+"""Tables for registered limits (defaults) and project or domain limits."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ import sqlalchemy as sa
 from authd.tables.metadata import metadata
 from core.sql.columns import NAME_CHARS, id_column, reference, text_column
 
-# Without a region `region_id` is "", without a project or domain theirs are "", so that uniqueness holds.
+# An absent region, project or domain is stored as "", so that the unique constraints apply.
 registered_limit = sa.Table(
     "identity_registered_limit",
     metadata,

@@ -1,4 +1,4 @@
-"""The tables of the identity service share one collection; every name begins with `identity_`."""
+"""Shared SQLAlchemy metadata. All identity table names start with `identity_`."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What became of a user's one-time passwords: the newest that was used, and how many were wrong since one was right."""
+"""Table of each user's last used TOTP window and consecutive failure count."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Policy documents kept for other services, and the endpoints, services or regions they are meant for."""
+"""Tables for policy documents and their endpoint, service or region associations."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ policy = sa.Table(
     object_column("extra"),
 )
 
-# What is not part of an association is "": an endpoint alone, a service alone, or a service in a region.
+# An association names an endpoint, a service, or a service in a region. Unused columns are "".
 policy_association = sa.Table(
     "identity_policy_association",
     metadata,

@@ -1,4 +1,4 @@
-"""Projects, and domains, which are projects that act as one: the roots of the trees."""
+"""Tables for projects and tags. A domain is a project at the root of a tree."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from core.sql.columns import (
     text_column,
 )
 
-# A domain has no domain and no parent (both ""): so its name is unique among domains.
+# A domain has "" as its domain and parent, which makes its name unique among domains.
 project = sa.Table(
     "identity_project",
     metadata,

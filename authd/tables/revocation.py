@@ -1,4 +1,4 @@
-"""Revocations in the order in which they were made, kept for as long as a token can live."""
+"""Ordered table of revocations, retained for the maximum token lifetime."""
 
 from __future__ import annotations
 
@@ -14,6 +14,6 @@ revocation = sa.Table(
     text_column("kind", 32),
     text_column("key", 255),
     time_column("until_us"),
-    text_column("whole", 128, index=True),  # see authd/token/revocations.py; empty for most
+    text_column("whole", 128, index=True),  # Usually empty; see authd/token/revocations.py.
     sqlite_autoincrement=True,
 )

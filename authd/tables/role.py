@@ -1,4 +1,4 @@
-"""Roles of the whole cloud (domain "") or of one domain, and which imply which."""
+"""Tables for global roles (domain ""), domain roles and inference rules."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Trusts: a user (trustor) lets another (trustee) act in a project with some of their roles."""
+"""Tables for trusts, by which a trustor delegates project roles to a trustee."""
 
 from __future__ import annotations
 

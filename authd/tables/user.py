@@ -1,4 +1,7 @@
-"""Users and their passwords, the newest of which logs in; older ones are kept for the password rules."""
+"""Tables for users and passwords.
+
+Only the newest password is valid; older ones serve the password history rule.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What other services look up in the identity service: log-ins by name, secrets of access keys, access rules."""
+"""Identity lookups for other services: logins, access keys and access rules."""
 
 from __future__ import annotations
 
@@ -20,13 +20,13 @@ from core.sql import rows
 
 
 class Lookups:
-    """The look-ups over one authority."""
+    """Handlers for the internal lookups of one identity service."""
 
     def __init__(self, authority: Service) -> None:
         self._authority = authority
 
     def table(self) -> dict[int, LookUp]:
-        """By operation."""
+        """Return the handlers by operation code."""
         return {
             wire.LOGIN: self.login,
             wire.ACCESS_KEY: self.access_key,
@@ -36,19 +36,22 @@ class Lookups:
         }
 
     async def access_key(self, head: bytes) -> wire.KeyReply | None:
-        """Secret and holder of an access key, as long as they may use its project."""
+        """Return an access key's secret and holder, if the holder may use its project."""
         call = msgspec.msgpack.decode(head, type=wire.KeyCall)
         return await holder_of(self._authority, call.access_key, call.token)
 
     async def access_rules(self, head: bytes) -> wire.RulesReply:
-        """The access rules of an application credential."""
+        """Return the access rules of an application credential."""
         call = msgspec.msgpack.decode(head, type=wire.RulesCall)
         async with self._authority.database.read() as db:
-            found = await tokens.access_rules_of(db, call.application_credential_id)
-        return wire.RulesReply(tuple((r["service"], r["method"], r["path"]) for r in found))
+            rules = await tokens.access_rules_of(db, call.application_credential_id)
+        return wire.RulesReply(tuple((r["service"], r["method"], r["path"]) for r in rules))
 
     async def project(self, head: bytes) -> wire.ProjectReply | None:
-        """The domain of a project, where one that acts as a project is its own, and its number, which it gets now if it has none."""
+        """Return a project's domain ID and account number, assigning a number if needed.
+
+        For a domain that acts as a project, the domain ID is the project ID.
+        """
         authority = self._authority
         project_id = msgspec.msgpack.decode(head, type=wire.ProjectCall).project_id
         async with authority.database.read() as db:
@@ -62,21 +65,24 @@ class Lookups:
         return wire.ProjectReply(row["domain_id"] or row["id"], number)
 
     async def people(self, head: bytes) -> wire.PeopleReply:
-        """Whom a policy names."""
+        """Resolve the principals that a policy names to IDs."""
         call = msgspec.msgpack.decode(head, type=wire.PeopleCall)
         async with self._authority.database.read() as db:
             return wire.PeopleReply(await principals.ids_of(db, call.named))
 
     async def login(self, head: bytes) -> wire.LoginReply:
-        """`project:user`, or a user alone for their default project, in the default domain. Raises Fault 401."""
+        """Log in as `project:user` in the default domain, or raise a 401 Fault.
+
+        A user name alone selects the user's default project.
+        """
         call = msgspec.msgpack.decode(head, type=wire.LoginCall)
         project, colon, user = call.user.rpartition(":")
-        given = {"name": user, "domain": {"id": DEFAULT}, "password": call.key}
+        user_ref = {"name": user, "domain": {"id": DEFAULT}, "password": call.key}
         if not user:
             raise unauthorized()
         try:
             attempt = methods.Attempt(call.source)
-            proof = await methods.password(self._authority, {"user": given}, attempt)
+            proof = await methods.password(self._authority, {"user": user_ref}, attempt)
         except Fault as fault:
             if fault.status == 429:
                 raise Unavailable("Busy", fault.message) from None

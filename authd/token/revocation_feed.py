@@ -1,7 +1,7 @@
-"""The identity service's end of the line to other processes: pushes revocations, answers look-ups.
+"""Internal server that streams revocations to other processes and serves lookups.
 
-A follower's long poll is answered as soon as a transaction with revocations has committed. With PostgreSQL
-other API processes may write too, so the table is also looked at twice a second.
+A follower's long poll returns as soon as a transaction with revocations commits. With PostgreSQL,
+other API processes may also write, so the table is polled twice a second as well.
 """
 
 from __future__ import annotations
@@ -27,20 +27,21 @@ LookUp = Callable[[bytes], Awaitable[msgspec.Struct | None]]
 
 
 class Followers:
-    """Serves `EVENTS` and the look-ups registered by operation."""
+    """Server for `EVENTS` and for the lookups registered by operation code."""
 
     def __init__(self, authority: Service, key: bytes, look_ups: dict[int, LookUp]) -> None:
         self._authority = authority
         self._look_ups = look_ups
-        self.others: dict[int, FrameHandler] = {}  # what else this socket answers, by operation
+        # Additional handlers on this socket, by operation code.
+        self.others: dict[int, FrameHandler] = {}
         self._server = FrameServer(authority.env, key, self._handle)
         self._news = asyncio.Event()
-        self._told = 0  # number of the last revocation that was news
+        self._told = 0  # Number of the last revocation announced to waiters.
         self._tasks: set[asyncio.Task[None]] = set()
         authority.database.committed.append(self._committed)
 
     async def listen(self, address: str) -> None:
-        """Serve at an address."""
+        """Start serving at an address."""
         await self._server.listen(address)
         if not self._authority.database.sqlite:
             self._start(self._watch())
@@ -52,7 +53,7 @@ class Followers:
             task.cancel()
 
     async def _committed(self) -> None:
-        """Most transactions revoke nothing: then nobody is woken."""
+        """Wake the waiting followers if the commit added revocations, which is rare."""
         if self._authority.revoked.last != self._told:
             self._told = self._authority.revoked.last
             news, self._news = self._news, asyncio.Event()
@@ -63,7 +64,7 @@ class Followers:
             await asyncio.sleep(LOOK_EVERY_S)
             try:
                 await revocations.follow(self._authority.database, self._authority.revoked)
-            except Unavailable:  # it has been logged
+            except Unavailable:  # The error has already been logged.
                 continue
             await self._committed()
 
@@ -102,17 +103,17 @@ class Followers:
                 connection.reply(frame, wire.OK, msgspec.msgpack.encode(reply))
 
     async def _events(self, call: wire.EventsCall) -> wire.EventsReply:
-        """Answer at once when there is something to tell, else when there is or after a while."""
+        """Return new revocations, waiting up to the poll timeout if there are none."""
         loop = asyncio.get_running_loop()
         deadline = loop.time() + (wire.POLL_S if call.wait else 0)
         while True:
             news = self._news
             async with self._authority.database.read() as db:
-                found = await revocations.after(db, call.after)
+                new_events = await revocations.after(db, call.after)
             left = deadline - loop.time()
-            if found or left <= 0:
-                synced = len(found) < revocations.BATCH
-                events = tuple((e.number, e.kind, e.key, e.until_us) for e in found)
+            if new_events or left <= 0:
+                synced = len(new_events) < revocations.BATCH
+                events = tuple((e.number, e.kind, e.key, e.until_us) for e in new_events)
                 return wire.EventsReply(events, synced)
             try:
                 async with asyncio.timeout(left):

@@ -1,4 +1,7 @@
-"""Revocations in SQL: written in the transaction that makes them necessary, read by those who follow."""
+"""Storage of revocations, written in the transaction that causes them.
+
+Followers read them in order.
+"""
 
 from __future__ import annotations
 
@@ -18,9 +21,9 @@ from core.sql import rows
 from core.sql.database import Connection, Database
 
 BATCH = 1000
-PARTS_MAX = 1000  # every service remembers each for a day
-Mark = tuple[str, str]  # see core/auth/revocation.py
-AFTER = (  # asked after each transaction
+PARTS_MAX = 1000  # Every service holds each revocation in memory for a day.
+Mark = tuple[str, str]  # See core/auth/revocation.py.
+AFTER = (  # Runs after each transaction.
     sa.select(*(revocation.c[name] for name in Revocation._fields))
     .where(revocation.c.number > sa.bindparam("after"))
     .order_by(revocation.c.number)
@@ -28,28 +31,30 @@ AFTER = (  # asked after each transaction
 )
 
 
-async def add(db: Connection, kind: str, key: str, until_us: int, whole: str = "") -> None:
-    """Revoke tokens with this mark that were issued up to `until_us`."""
+async def add(db: Connection, kind: str, key: str, until_us: int, parent: str = "") -> None:
+    """Revoke the tokens with this kind and key that were issued up to `until_us`."""
     assert kind in KINDS
-    row = {"kind": kind, "key": key, "until_us": until_us, "whole": whole}
+    row = {"kind": kind, "key": key, "until_us": until_us, "whole": parent}
     await rows.insert(db, revocation, row)
 
 
-async def add_part(db: Connection, whole: Mark, kind: str, key: str, until_us: int) -> None:
-    """The same of one of the tokens, keys or trusts that somebody makes and ends at will.
+async def add_part(db: Connection, parent: Mark, kind: str, key: str, until_us: int) -> None:
+    """Revoke one token, key or trust of a type that clients can create at will.
 
-    `whole` is the mark of all that he can end: a user, a trust that he acts by. Who has ended too many parts of it ends all of it each time.
+    `parent` is the mark that covers everything the caller can revoke, such as a user or the trust
+    in use. After `PARTS_MAX` revocations under one parent, each further call revokes the whole
+    parent.
     """
-    name = "/".join(whole)
+    name = "/".join(parent)
     if await rows.count(db, revocation, revocation.c.whole == name) >= PARTS_MAX:
-        same = (revocation.c.kind == whole[0], revocation.c.key == whole[1])
+        same = (revocation.c.kind == parent[0], revocation.c.key == parent[1])
         await rows.delete(db, revocation, revocation.c.whole == name, *same)
-        kind, key = whole
+        kind, key = parent
     await add(db, kind, key, until_us, name)
 
 
 def log_in_of(identity: Identity) -> Mark:
-    """What a token is one of: those of a trust, of an application credential, or of a user."""
+    """Return a token's parent mark: its trust, application credential or user."""
     if identity.trust_id:
         return TRUST, identity.trust_id
     if identity.application_credential_id:
@@ -58,13 +63,13 @@ def log_in_of(identity: Identity) -> Mark:
 
 
 async def after(db: Connection, number: int) -> list[Revocation]:
-    """The events that follow event `number`, oldest first, at most a batch of them."""
-    found = await rows.fetch_all(db, AFTER, {"after": number})
-    return [Revocation(**row) for row in found]
+    """Return up to `BATCH` events after event `number`, oldest first."""
+    event_rows = await rows.fetch_all(db, AFTER, {"after": number})
+    return [Revocation(**row) for row in event_rows]
 
 
 async def follow(database: Database, revoked: RevocationList) -> None:
-    """Apply the revocations that were written since the last look."""
+    """Apply all revocations written since the last call to `revoked`."""
     while True:
         async with database.read() as db:
             events = await after(db, revoked.last)
@@ -75,5 +80,5 @@ async def follow(database: Database, revoked: RevocationList) -> None:
 
 
 async def forget_before(db: Connection, us: int) -> int:
-    """Remove events that only concern tokens which have expired by now."""
+    """Delete the events from before `us`, which concern only expired tokens."""
     return await rows.delete(db, revocation, revocation.c.until_us < us)

@@ -1,4 +1,4 @@
-"""Tokens: what a proof and a scope make, and how a token is shown."""
+"""Token creation from an authentication result and scope, and token rendering."""
 
 from __future__ import annotations
 
@@ -33,9 +33,11 @@ from core.sql.rows import Row
 async def identity_for(
     authority: Service, db: Connection, proof: AuthResult, scope: Scope
 ) -> Identity:
-    """The identity that a proof gives on a scope.
+    """Return the identity for an authentication result and a scope.
 
-    Raises Fault 401 when it has no role there or lacks a factor that its user's rules ask for, 403 for trusts.
+    Raises:
+        Fault: The user has no role on the scope or lacks a required factor (401), or a trust is
+            unusable (403).
     """
     if not mfa_rules.satisfied(proof.user["options"], proof.methods):
         raise unauthorized()
@@ -69,18 +71,18 @@ async def identity_for(
 
 
 async def _application_target(db: Connection, credential: Row, scope: Scope) -> dict[str, Any]:
-    """An application credential's project, and those of its roles that its user still has there."""
+    """Return an application credential's project and the roles its user still has."""
     project_id = credential["project_id"]
     if scope.kind and (scope.kind, scope.name.id) != ("project", project_id):
         raise unauthorized("Application credentials cannot request a scope.")
     project = await _project(db, Scope("project", Name(id=project_id)))
-    held = await grants.effective(db, credential["user_id"], "project", project_id)
+    user_roles = await grants.effective(db, credential["user_id"], "project", project_id)
     link = application_credential_role
-    given = await rows.fetch_all(
+    link_rows = await rows.fetch_all(
         db, sa.select(link.c.role_id).where(link.c.credential_id == credential["id"])
     )
-    role_ids = {row["role_id"] for row in given}
-    names = tuple(role["name"] for role in held if role["id"] in role_ids)
+    role_ids = {row["role_id"] for row in link_rows}
+    names = tuple(role["name"] for role in user_roles if role["id"] in role_ids)
     if not names:
         raise unauthorized()
     return {
@@ -91,29 +93,32 @@ async def _application_target(db: Connection, credential: Row, scope: Scope) -> 
     }
 
 
-async def _trust_target(db: Connection, given: Row) -> dict[str, Any]:
-    """A trust's project (or nothing), with its roles, all of which the trustor must still have."""
-    trustor = await rows.by_id(db, users.TABLE, given["trustor_user_id"])
+async def _trust_target(db: Connection, trust_row: Row) -> dict[str, Any]:
+    """Return a trust's project, if any, and its roles.
+
+    The trustor must still have all of the roles.
+    """
+    trustor = await rows.by_id(db, users.TABLE, trust_row["trustor_user_id"])
     domain = await rows.by_id(db, domains.TABLE, trustor["domain_id"]) if trustor else None
     if trustor is None or domain is None or not (trustor["enabled"] and domain["enabled"]):
         raise forbidden("The trustor is disabled.")
-    target: dict[str, Any] = {"trust_id": given["id"], "trustor_id": trustor["id"]}
-    if given["impersonation"]:
+    target: dict[str, Any] = {"trust_id": trust_row["id"], "trustor_id": trustor["id"]}
+    if trust_row["impersonation"]:
         target["user_id"] = trustor["id"]
         target["user_name"] = trustor["name"]
         target["user_domain_id"] = trustor["domain_id"]
-    if not given["project_id"]:
+    if not trust_row["project_id"]:
         return target
-    project = await _project(db, Scope("project", Name(id=given["project_id"])))
-    held = await grants.effective(db, trustor["id"], "project", project["id"])
+    project = await _project(db, Scope("project", Name(id=trust_row["project_id"])))
+    trustor_roles = await grants.effective(db, trustor["id"], "project", project["id"])
     link = trust_role
     lends = await rows.fetch_all(
-        db, sa.select(link.c.role_id).where(link.c.trust_id == given["id"])
+        db, sa.select(link.c.role_id).where(link.c.trust_id == trust_row["id"])
     )
-    wanted = {row["role_id"] for row in lends}
-    if not wanted.issubset({role["id"] for role in held}):
+    role_ids = {row["role_id"] for row in lends}
+    if not role_ids.issubset({role["id"] for role in trustor_roles}):
         raise forbidden("The trustor no longer has the roles of the trust.")
-    lent = await grants.with_implied(db, {r["id"]: r for r in held if r["id"] in wanted})
+    lent = await grants.with_implied(db, {r["id"]: r for r in trustor_roles if r["id"] in role_ids})
     names = tuple(role["name"] for role in lent)
     return {**target, **_of_project(project), "roles": names}
 
@@ -127,13 +132,13 @@ def _of_project(project: Row) -> dict[str, Any]:
 
 
 async def _target(db: Connection, proof: AuthResult, scope: Scope) -> dict[str, Any]:
-    """Scope and roles as attributes of an identity."""
+    """Return the scope and roles as Identity attributes."""
     if scope.kind == "":
         return await _default_target(db, proof)
     if scope.kind == "project":
         project = await _project(db, scope)
-        found = await _roles(db, proof, "project", project["id"])
-        return {**_of_project(project), "roles": found}
+        role_names = await _roles(db, proof, "project", project["id"])
+        return {**_of_project(project), "roles": role_names}
     if scope.kind == "domain":
         domain = await _domain(db, scope.name.id, scope.name.name)
         return {
@@ -146,31 +151,31 @@ async def _target(db: Connection, proof: AuthResult, scope: Scope) -> dict[str, 
 
 
 async def _default_target(db: Connection, proof: AuthResult) -> dict[str, Any]:
-    """The user's default project when they can use it, else nothing."""
+    """Return the attributes of the user's default project, or {} if it is unusable."""
     user = proof.user
     project_id = user["default_project_id"]
     project = await rows.by_id(db, projects.TABLE, project_id) if project_id else None
     if project is None or not project["enabled"]:
         return {}
-    found = await grants.effective(
+    role_rows = await grants.effective(
         db, user["id"], "project", project["id"], group_ids=_groups(proof)
     )
-    if not found:
+    if not role_rows:
         return {}
-    return {**_of_project(project), "roles": tuple(role["name"] for role in found)}
+    return {**_of_project(project), "roles": tuple(role["name"] for role in role_rows)}
 
 
 def _groups(proof: AuthResult) -> tuple[str, ...]:
-    """Groups that a federation vouches for."""
+    """Return the federated group IDs of an authentication result."""
     return proof.federation[2] if proof.federation else ()
 
 
 async def _roles(db: Connection, proof: AuthResult, target: str, target_id: str) -> tuple[str, ...]:
     user = proof.user
-    found = await grants.effective(db, user["id"], target, target_id, group_ids=_groups(proof))
-    if not found:
+    role_rows = await grants.effective(db, user["id"], target, target_id, group_ids=_groups(proof))
+    if not role_rows:
         raise unauthorized(f"User {user['id']} has no access to the {target} that was asked for.")
-    return tuple(role["name"] for role in found)
+    return tuple(role["name"] for role in role_rows)
 
 
 async def _domain(db: Connection, domain_id: str, name: str) -> Row:
@@ -198,14 +203,14 @@ async def _project(db: Connection, scope: Scope) -> Row:
 
 
 def sealed(authority: Service, identity: Identity) -> str:
-    """The token of an identity."""
+    """Encrypt an identity into a token."""
     key = authority.keyring.primary
     assert key is not None
     return seal(key, authority.env.random_bytes(NONCE_BYTES), identity)
 
 
 async def shown(db: Connection, identity: Identity, *, with_catalog: bool) -> dict[str, Any]:
-    """A token's body (`{"token": …}`)."""
+    """Return a token's response body, `{"token": …}`."""
     user = await users.get(db, identity.user_id)
     names = await _domain_names(
         db, user["domain_id"], identity.project_domain_id, identity.domain_id
@@ -249,14 +254,14 @@ async def shown(db: Connection, identity: Identity, *, with_catalog: bool) -> di
 
 
 async def _service_providers(db: Connection) -> list[Row]:
-    """Enabled service providers: other clouds to which a token may be taken."""
+    """Return the enabled service providers, which are clouds that accept a token."""
     table = service_provider
     statement = sa.select(table.c.id, table.c.auth_url, table.c.sp_url)
     return await rows.fetch_all(db, statement.where(table.c.enabled).order_by(table.c.id))
 
 
 async def _delegation_shown(db: Connection, identity: Identity, token: dict[str, Any]) -> None:
-    """What the token was made through: federation, an application credential, a trust."""
+    """Add the federation, application credential or trust details to a token body."""
     if identity.federation is not None:
         provider, protocol, groups = identity.federation
         token["user"]["OS-FEDERATION"] = {
@@ -289,16 +294,18 @@ async def _delegation_shown(db: Connection, identity: Identity, token: dict[str,
 
 
 async def access_rules_of(db: Connection, credential_id: str) -> list[Row]:
-    """The access rules of an application credential."""
-    found = await application_credentials.rules_of(db, credential_id)
-    return [{name: row[name] for name in ("id", "service", "method", "path")} for row in found]
+    """Return the access rules of an application credential."""
+    rule_rows = await application_credentials.rules_of(db, credential_id)
+    return [{name: row[name] for name in ("id", "service", "method", "path")} for row in rule_rows]
 
 
 async def _domain_names(db: Connection, *ids: str) -> dict[str, str]:
-    """Names of domains by their ids. Raises Fault 404 for one that has gone."""
+    """Return domain names by ID, or raise a 404 Fault for a deleted domain."""
     table = domains.TABLE
-    found = await rows.fetch_all(db, sa.select(table.c.id, table.c.name).where(table.c.id.in_(ids)))
-    names = {row["id"]: row["name"] for row in found}
+    domain_rows = await rows.fetch_all(
+        db, sa.select(table.c.id, table.c.name).where(table.c.id.in_(ids))
+    )
+    names = {row["id"]: row["name"] for row in domain_rows}
     for domain_id in ids:
         if domain_id and domain_id not in names:
             raise not_found("domain", domain_id)

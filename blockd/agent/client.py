@@ -1,4 +1,7 @@
-"""The block daemons of all nodes: the own one over its socket, others by way of their node daemons."""
+"""Clients for the block daemons of all nodes.
+
+The local daemon is reached over its socket, and the others through their node daemons.
+"""
 
 from __future__ import annotations
 
@@ -11,7 +14,7 @@ from core.rpc.mtls import Trust
 
 
 class DaemonNodes:
-    """`blockd.contract.Nodes` of an installation."""
+    """The implementation of `blockd.contract.Nodes` for an installation."""
 
     def __init__(self, env: Env, installation: Installation) -> None:
         config = installation.config()
@@ -23,11 +26,11 @@ class DaemonNodes:
         self._others: dict[str, DaemonExports] = {}  # by address
 
     def start(self) -> None:
-        """Begin connecting."""
+        """Start connecting to the local daemon."""
         self._own.start()
 
     def stop(self) -> None:
-        """Let go of all connections."""
+        """Close all connections."""
         for line in (self._own, *self._others.values()):
             line.stop()
 
@@ -35,16 +38,13 @@ class DaemonNodes:
         return None if self._trust is None else self._trust.roster().member(name)
 
     def near(self, host: str) -> str:
-        """See the port."""
         return host if self._member(host) is not None else self._node
 
     def names(self) -> list[str]:
-        """See the port."""
         members = () if self._trust is None else self._trust.roster().members
-        return [one.name for one in members] or [self._node]
+        return [member.name for member in members] or [self._node]
 
     def exports(self, node: str) -> DaemonExports:
-        """See the port."""
         if node in {"", self._node}:
             return self._own
         member = self._member(node)

@@ -1,12 +1,13 @@
-"""The volumes that a node serves: disks, their exports, and how they come back after a crash.
+"""A node's volume exports, and their recovery after a crash.
 
-What is served is written down durably before it is served, so that a daemon that was killed serves the same again
-under the same names, and clients that try again go on where they were, with all that they had written (`spool`). All
-exports of a volume share its one writer.
+Each export is recorded durably before it is served. A restarted daemon therefore serves the same
+exports under the same names, and reconnecting clients continue with all their writes intact
+(`spool`). All exports of a volume share its single writer.
 
-Each attachment of a volume has a name of its own, which the volume itself keeps (`VolumeInfo.owner`). It is written down here before
-it is written there, so every process of this node knows whether the volume, and the writes that are kept beside it, are still those of its
-attachment. What was attached elsewhere or taken back to a snapshot since is not served again.
+Each attachment has a unique owner name, which the volume stores (`VolumeInfo.owner`). The name is
+recorded locally before it is written to the volume. Any process of this node can therefore check
+whether the volume and its spooled writes still belong to its attachment. A volume that has since
+been attached elsewhere or reverted to a snapshot is not served again.
 """
 
 from __future__ import annotations
@@ -36,16 +37,21 @@ log = logging.getLogger("ringstack.block")
 NAME_CHARACTERS = frozenset("abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ0123456789_-")
 NAME_MAX = 64
 REOPEN_S = (0.5, 1.0, 2.0, 5.0)
-CHECK_S = 1.0  # between two looks at what has ended by itself
+CHECK_S = 1.0  # Interval between checks for failed disks.
 LOOK_CHECKS = (
-    20  # then it is asked who has the volumes: idle clients are let go, others are refused before
+    # Checks between ownership queries. These disconnect idle clients; active ones are rejected
+    # earlier.
+    20
 )
-TRIES = 5  # of attaching beside somebody else
-HOLD_S = 10.0  # clients of volumes on several nodes wait for each other no longer
+TRIES = 5  # Attempts to attach while other attach requests compete.
+HOLD_S = 10.0  # Maximum time that writes are held for an operation across several nodes.
 
 
 class Served(msgspec.Struct):
-    """What the file says. `owners`: the name of our attachment of each volume."""
+    """The contents of the exports file.
+
+    `owners` maps each volume ID to the owner name of this node's attachment.
+    """
 
     exports: list[OpenCall] = []
     relays: list[RelayCall] = []
@@ -62,14 +68,17 @@ class _Shared:
 
 @dataclass(frozen=True, slots=True)
 class _Hold:
-    """Exports whose writes wait, and what ends that."""
+    """Exports with paused writes, and the timer that resumes them."""
 
     exports: list[Export]
     timer: asyncio.TimerHandle
 
 
 class Host:
-    """All exports of one node. `address` and `port`: where TLS clients find them, port 0 when they do not."""
+    """All exports of one node.
+
+    TLS clients connect to `address` and `port`; the port is 0 if TLS is not served.
+    """
 
     def __init__(
         self, volumes: Volumes, server: NbdServer, path: Path, *, node: str, key: bytes
@@ -83,23 +92,30 @@ class Host:
         if spools is None:
             raise Corrupt("NoBootId", "the kernel does not say which boot this is (no /proc?)")
         self._spools = spools
-        served = read_served(path)  # the file holds no others
+        served = read_served(path)  # The file contains only this node's exports.
         self._calls = {call.name: call for call in served.exports}
         self._relay_calls = {call.name: call for call in served.relays}
         earlier = {call.volume_id: f"node {node}" for call in served.exports if not is_view(call)}
-        self._owners = served.owners or earlier  # releases up to 2026 had one name for all
+        # Releases up to 2026 used one owner name for all volumes.
+        self._owners = served.owners or earlier
         self._relays: dict[str, Relay] = {}
         self._restoring: set[asyncio.Task[None]] = set()
         self._disks: dict[tuple[str, str, int], _Shared] = {}
         self._holds: dict[frozenset[str], _Hold] = {}
-        self._lock = asyncio.Lock()  # exports come and go one after the other
+        self._lock = asyncio.Lock()  # Serialises opening and closing of exports.
         self.address = "127.0.0.1"
         self.port = 0
 
-    # -- coming and going ----------------------------------------------------------------------
+    # -- opening and closing ----------------------------------------------------------------------
 
     async def open(self, call: OpenCall) -> ExportInfo:
-        """Serve a volume. Raises NotFound, Conflict when the name is used for another one, Unavailable."""
+        """Export a volume.
+
+        Raises:
+            NotFound: The volume does not exist.
+            Conflict: The name is in use for a different export.
+            Unavailable: The volume cannot be attached now.
+        """
         check_name(call.name)
         async with self._lock:
             if not is_view(call):
@@ -116,7 +132,7 @@ class Host:
             return self._info(export)
 
     async def _begin(self, call: OpenCall, *, new: bool) -> Export:
-        """Write down what is to be served, then serve it."""
+        """Record the export durably, then serve it."""
         if not new:
             return await self._serve(call, anew=True)
         await self._volumes.describe(call.volume_id)
@@ -128,9 +144,10 @@ class Host:
             raise
 
     async def close(self, name: str) -> None:
-        """Serve it no longer: clients are cut off, what they wrote is flushed when the disk is let go.
+        """Stop an export and disconnect its clients.
 
-        What cannot be flushed goes with the attachment: clients were never told that it is safe.
+        Their writes are flushed when the disk is released. Writes that cannot be flushed are
+        discarded with the attachment, because they were never acknowledged as durable.
         """
         async with self._lock:
             if name in self._relay_calls:
@@ -146,17 +163,25 @@ class Host:
             self._forget(call)
 
     def _forget(self, call: OpenCall) -> None:
-        """It is not to be served again, nor is its attachment once nobody else uses that. Raises OSError."""
-        calls = {name: one for name, one in self._calls.items() if name != call.name}
+        """Remove an export's record, and its attachment if no other export uses it.
+
+        Raises:
+            OSError: The exports file cannot be written.
+        """
+        calls = {name: other for name, other in self._calls.items() if name != call.name}
         if is_view(call) or place_of(call) in map(place_of, calls.values()):
             self._write(calls=calls)
             return
-        owners = {name: one for name, one in self._owners.items() if name != call.volume_id}
+        owners = {name: owner for name, owner in self._owners.items() if name != call.volume_id}
         self._write(calls=calls, owners=owners)
         self._spool(call.volume_id).remove()
 
     async def relay(self, call: RelayCall) -> ExportInfo:
-        """Have an export of another node at a socket of this one. Raises Conflict when the name is an export here."""
+        """Expose another node's export at a local socket.
+
+        Raises:
+            Conflict: The name belongs to an export of this node.
+        """
         check_name(call.name)
         async with self._lock:
             if call.name in self._calls:
@@ -179,13 +204,19 @@ class Host:
         if relay is not None:
             await relay.close()
         if name in self._relay_calls:
-            self._write(relays={one: it for one, it in self._relay_calls.items() if one != name})
+            self._write(
+                relays={
+                    relay_name: it
+                    for relay_name, it in self._relay_calls.items()
+                    if relay_name != name
+                }
+            )
 
     async def _serve(self, call: OpenCall, *, anew: bool) -> Export:
-        place = place_of(call)
-        shared = self._disks.get(place)
+        disk_key = place_of(call)
+        shared = self._disks.get(disk_key)
         if shared is None:
-            shared = self._disks[place] = _Shared(await self._disk(call, anew=anew))
+            shared = self._disks[disk_key] = _Shared(await self._disk(call, anew=anew))
         shared.users.add(call.name)
         try:
             return await self._export(call, shared.disk)
@@ -200,7 +231,7 @@ class Host:
             call.name,
             call.volume_id,
             disk,
-            snapshots={one.id: one.position for one in info.snapshots},
+            snapshots={snapshot.id: snapshot.position for snapshot in info.snapshots},
             secret=self.secret(call.name),
         )
         export.limit(call.limits)
@@ -220,7 +251,14 @@ class Host:
         raise Unavailable("Contended", f"volume {call.volume_id} is attached again and again")
 
     async def _attach(self, call: OpenCall, *, anew: bool) -> SpooledDisk:
-        """Go on with our attachment, or begin one `anew` when it is over. Raises Conflict, NotFound, Overtaken, Unavailable."""
+        """Resume this node's attachment, or start a new one if it ended and `anew` is set.
+
+        Raises:
+            Conflict: The volume is attached elsewhere.
+            NotFound: The volume does not exist.
+            Overtaken: A concurrent attach won.
+            Unavailable: The store is unavailable, or the request is outdated.
+        """
         volume_id = call.volume_id
         spool, info = self._spool(volume_id), await self._volumes.describe(volume_id)
         if info.owner != self._owners.get(volume_id):
@@ -228,11 +266,11 @@ class Host:
                 raise elsewhere(info)
             if call.after and call.after != info.writer:
                 raise Unavailable("Late", f"volume {volume_id} has been attached since")
-            spool.remove()  # what is left of the one before, and whom it served
-            others = [one for one in self._calls.values() if place_of(one) != place_of(call)]
+            spool.remove()  # Discard the previous attachment's spool and exports.
+            others = [other for other in self._calls.values() if place_of(other) != place_of(call)]
             name = f"node {self._node} after {info.writer}"
             self._write(
-                calls={one.name: one for one in [*others, call]},
+                calls={export_call.name: export_call for export_call in [*others, call]},
                 owners={**self._owners, volume_id: name},
             )
         disk = await self._volumes.attach(volume_id, self._owners[volume_id], info.writer)
@@ -246,20 +284,20 @@ class Host:
         return Spool(self._spools / volume_id)
 
     async def _let_go(self, call: OpenCall) -> None:
-        place = place_of(call)
-        shared = self._disks.get(place)
+        disk_key = place_of(call)
+        shared = self._disks.get(disk_key)
         if shared is None:
             return
         shared.users.discard(call.name)
         if not shared.users:
-            del self._disks[place]
+            del self._disks[disk_key]
             try:
                 await shared.disk.close()
             except RingstackError as error:
                 log.warning("volume %s: %s", call.volume_id, error.message)
 
     async def restore(self) -> None:
-        """Serve again what was served when the process ended; what cannot be is tried again for as long as it is wanted."""
+        """Restore the exports of the previous process, retrying until each is closed."""
         relays = [self.relay(call) for call in self._relay_calls.values()]
         await asyncio.gather(*relays, *(self._restore(call) for call in self._calls.values()))
 
@@ -279,7 +317,7 @@ class Host:
             attempt += 1
 
     async def _take_back(self, call: OpenCall) -> None:
-        """Serve again, unless the attachment is over."""
+        """Serve an export again, or drop it if its attachment has ended."""
         try:
             await self._serve(call, anew=False)
         except (NotFound, Conflict) as error:
@@ -287,15 +325,17 @@ class Host:
             self._forget(call)
 
     async def watch(self) -> None:
-        """Let go of attachments that are over."""
+        """Periodically release attachments that have ended."""
         for number in count(1):
             await asyncio.sleep(CHECK_S)
             if number % LOOK_CHECKS == 0 or any(map(has_ended, self._disks.values())):
                 await self.drop_lost()
 
     async def drop_lost(self) -> None:
-        """Serve no longer what has been attached elsewhere: nothing can be written to it any more."""
-        for volume_id in [place[0] for place in self._disks if place == (place[0], "", 0)]:
+        """Stop exporting volumes that are attached elsewhere and so reject all writes."""
+        for volume_id in [
+            disk_key[0] for disk_key in self._disks if disk_key == (disk_key[0], "", 0)
+        ]:
             try:
                 async with self._lock:
                     await self._end_lost(volume_id)
@@ -303,7 +343,12 @@ class Host:
                 log.info("volume %s could not be looked at: %s", volume_id, error)
 
     async def _end_lost(self, volume_id: str) -> None:
-        """End an attachment that is over, and all exports of it. One that is ours and has failed begins again. Raises Unavailable, OSError."""
+        """Close all exports of a lost attachment, or restart a failed local attachment.
+
+        Raises:
+            Unavailable: The volume's owner cannot be read.
+            OSError: The exports file cannot be written.
+        """
         shared = self._disks.get((volume_id, "", 0))
         if shared is None:
             return
@@ -328,7 +373,7 @@ class Host:
             task.add_done_callback(self._restoring.discard)
 
     async def stop(self) -> None:
-        """End in order: clients are cut off, disks flushed; what is written down stays."""
+        """Disconnect all clients and flush the disks, keeping the export records."""
         for task in self._restoring:
             task.cancel()
         for relay in self._relays.values():
@@ -339,14 +384,21 @@ class Host:
             if error is not None:
                 log.warning("a volume could not be flushed: %s", error)
 
-    # -- what is served ------------------------------------------------------------------------
+    # -- operations on exports --------------------------------------------------------------------
 
     async def flush(self, volume_ids: Sequence[str]) -> None:
-        """Make durable what clients have written. Raises Unavailable while some of it waits for a volume to be served again."""
-        await asyncio.gather(*(one.disk.flush() for one in self._writers(volume_ids)))
+        """Make the clients' writes to these volumes durable.
+
+        Raises:
+            Unavailable: An export of one of the volumes has not been restored yet.
+        """
+        await asyncio.gather(*(shared.disk.flush() for shared in self._writers(volume_ids)))
 
     async def resize(self, volume_id: str, size: int) -> None:
-        """Grow a volume; new connections see it at once, others when they ask again."""
+        """Grow a volume.
+
+        New connections see the new size immediately, and existing ones when they query it again.
+        """
         writers = self._writers([volume_id])
         if not writers:
             await self._volumes.resize(volume_id, size)
@@ -354,7 +406,10 @@ class Host:
             await shared.disk.resize(size)
 
     async def snapshot(self, pairs: Sequence[tuple[str, str]]) -> None:
-        """One cut through several volumes: no write that came after one that is in it is missing from another."""
+        """Snapshot several volumes at one consistent point.
+
+        If the snapshots contain a write, they contain all earlier writes to any of the volumes.
+        """
         volume_ids = [volume_id for volume_id, _ in pairs]
         exports = self._exports(volume_ids)
         for export in exports:
@@ -367,7 +422,7 @@ class Host:
                 export.release()
 
     def hold(self, volume_ids: Sequence[str]) -> None:
-        """Let no write to these volumes begin until `release`, for `HOLD_S` at most."""
+        """Block new writes to these volumes until `release`, for at most `HOLD_S`."""
         key = frozenset(volume_ids)
         self._end_hold(key)
         exports = self._exports(volume_ids)
@@ -377,7 +432,7 @@ class Host:
         self._holds[key] = _Hold(exports, timer)
 
     def release(self, volume_ids: Sequence[str]) -> None:
-        """End a hold. Raises Conflict("HoldOver") when it had ended by itself."""
+        """End a hold, or raise Conflict (HoldOver) if it has already timed out."""
         if not self._end_hold(frozenset(volume_ids)):
             raise Conflict("HoldOver", "the volumes were held for too long: others have written")
 
@@ -391,7 +446,10 @@ class Host:
         return True
 
     def _check_back(self, volume_ids: Sequence[str]) -> None:
-        """After a kill, what clients had written comes back with their exports. Raises Unavailable until then."""
+        """Raise Unavailable until the volumes' exports are restored after a crash.
+
+        Spooled writes reach a volume only when its export is restored.
+        """
         for call in self._calls.values():
             served = is_view(call) or self._server.export(call.name) is not None
             if call.volume_id in volume_ids and not served:
@@ -399,17 +457,21 @@ class Host:
 
     def _exports(self, volume_ids: Sequence[str]) -> list[Export]:
         self._check_back(volume_ids)
-        names = (name for one in dict.fromkeys(volume_ids) for name in sorted(self._names(one)))
-        found = (self._server.export(name) for name in names)
-        return [export for export in found if export is not None]
+        names = (
+            name
+            for volume_id in dict.fromkeys(volume_ids)
+            for name in sorted(self._names(volume_id))
+        )
+        candidates = (self._server.export(name) for name in names)
+        return [export for export in candidates if export is not None]
 
     def rows(self) -> tuple[ExportRow, ...]:
-        """What is served."""
-        found = []
+        """Return the status of all active exports."""
+        export_rows = []
         for name in self._server.names:
             export = self._server.export(name)
             assert export is not None
-            found.append(
+            export_rows.append(
                 ExportRow(
                     name,
                     export.volume_id,
@@ -419,10 +481,10 @@ class Host:
                     str(self._server.socket(name)),
                 )
             )
-        return tuple(found)
+        return tuple(export_rows)
 
     def secret(self, name: str) -> bytes:
-        """The pre-shared key of an export."""
+        """Return the pre-shared key of an export."""
         return secret_of(self._key, name)
 
     def _names(self, volume_id: str) -> set[str]:
@@ -431,8 +493,10 @@ class Host:
 
     def _writers(self, volume_ids: Sequence[str]) -> list[_Shared]:
         self._check_back(volume_ids)
-        found = (self._disks.get((volume_id, "", 0)) for volume_id in dict.fromkeys(volume_ids))
-        return [one for one in found if one is not None]
+        candidates = (
+            self._disks.get((volume_id, "", 0)) for volume_id in dict.fromkeys(volume_ids)
+        )
+        return [shared for shared in candidates if shared is not None]
 
     def _info(self, export: Export) -> ExportInfo:
         return ExportInfo(
@@ -451,13 +515,13 @@ class Host:
         relays: dict[str, RelayCall] | None = None,
         owners: dict[str, str] | None = None,
     ) -> None:
-        """Change what is to be there after a crash. Raises OSError: nothing has changed then."""
+        """Durably update the exports file. On OSError, nothing has changed."""
         calls = self._calls if calls is None else calls
         relays = self._relay_calls if relays is None else relays
         owners = self._owners if owners is None else owners
         served = Served(
-            [one for _, one in sorted(calls.items())],
-            [one for _, one in sorted(relays.items())],
+            [call for _, call in sorted(calls.items())],
+            [relay_call for _, relay_call in sorted(relays.items())],
             owners,
         )
         write_durably(self._path, with_sum(msgspec.json.encode(served)))
@@ -465,7 +529,11 @@ class Host:
 
 
 def read_served(path: Path) -> Served:
-    """What was served when the file was written. A flipped bit is turned back; of worse damage nothing is known: it is put aside, and others can be served."""
+    """Read the exports file, correcting a single flipped bit.
+
+    A file with worse damage is renamed and treated as empty, so that new exports can still be
+    served.
+    """
     try:
         return msgspec.json.decode(without_sum(path.read_bytes(), path.name), type=Served)
     except FileNotFoundError:
@@ -482,23 +550,23 @@ def read_served(path: Path) -> Served:
         return Served()
 
 
-def is_same(one: OpenCall, other: OpenCall) -> bool:
-    """They ask for the same, at another time or with other limits."""
-    return one == msgspec.structs.replace(other, limits=one.limits, after=one.after)
+def is_same(call: OpenCall, other: OpenCall) -> bool:
+    """Return True if two calls differ only in `limits` and `after`."""
+    return call == msgspec.structs.replace(other, limits=call.limits, after=call.after)
 
 
 def is_view(call: OpenCall) -> bool:
-    """It is of a snapshot or a time, and needs no writer."""
+    """Return True if the call is for a snapshot or past time, which needs no writer."""
     return bool(call.snapshot_id or call.time_us)
 
 
 def elsewhere(info: VolumeInfo) -> Conflict:
-    """Why an attachment of ours is over."""
+    """Return the error for a volume that has since been attached elsewhere."""
     return Conflict("AttachedElsewhere", f"it was attached for {info.owner or 'nobody'} since")
 
 
 def has_ended(shared: _Shared) -> bool:
-    """Nothing can be written to the disk any more."""
+    """Return True if the disk can no longer be written."""
     try:
         shared.disk.check()
     except RingstackError:
@@ -507,18 +575,18 @@ def has_ended(shared: _Shared) -> bool:
 
 
 def place_of(call: OpenCall) -> tuple[str, str, int]:
-    """What exports of the same disk have in common."""
+    """Return the key that all exports of the same disk share."""
     return call.volume_id, call.snapshot_id, call.time_us
 
 
 def check_name(name: str) -> None:
-    """Names become file names of sockets. Raises Refused."""
+    """Raise Refused unless the export name is safe as a socket file name."""
     if not 0 < len(name) <= NAME_MAX or not NAME_CHARACTERS.issuperset(name):
         raise Refused("BadName", "an export's name has 1 to 64 letters, digits, - and _")
 
 
 class _ReadOnly:
-    """A disk that others write to, for a client that may not."""
+    """A read-only wrapper for a disk that other clients may write."""
 
     def __init__(self, disk: Disk) -> None:
         self._disk = disk
@@ -534,27 +602,24 @@ class _ReadOnly:
 
     @property
     def size(self) -> int:
-        """Bytes."""
+        """The size in bytes."""
         return self._disk.size
 
-    def take(self, offset: int, data: bytes | memoryview, told: Told) -> Taken:
-        """Never."""
-        del offset, data, told
+    def take(self, offset: int, data: bytes | memoryview, on_done: Told) -> Taken:
+        """Decline the write."""
+        del offset, data, on_done
         return Taken.NO
 
     async def write(self, offset: int, data: bytes | memoryview, *, durable: bool = False) -> None:
-        """Refused."""
         del offset, data, durable
         raise Refused("ReadOnly", "the export is read-only")
 
     async def zero(
         self, offset: int, length: int, *, durable: bool = False, allocate: bool = False
     ) -> None:
-        """Refused."""
         del offset, length, durable, allocate
         raise Refused("ReadOnly", "the export is read-only")
 
     async def resize(self, size: int) -> None:
-        """Refused."""
         del size
         raise Refused("ReadOnly", "the export is read-only")

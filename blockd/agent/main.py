@@ -1,7 +1,7 @@
-"""The block daemon: serves volumes of the cloud to one machine, and over TLS to others, as NBD exports.
+"""The block daemon, which exports volumes over NBD locally and over TLS.
 
-`python -m blockd.agent.main --data DIR`. It may die at any time: what clients had written is there again when it is back,
-and they go on at the same sockets.
+Run it as `python -m blockd.agent.main --data DIR`. It may crash at any time: after a restart, the
+clients' writes are intact and they reconnect to the same sockets.
 """
 
 from __future__ import annotations
@@ -29,7 +29,7 @@ PORT = "port"
 
 
 async def serve(data: Path) -> None:
-    """Run until told to stop."""
+    """Serve until the process receives a stop signal."""
     installation = Installation(data)
     config, secrets = installation.config(), installation.secrets()
     env = RealEnv()
@@ -64,13 +64,13 @@ async def serve(data: Path) -> None:
 
 
 def last_port(path: Path) -> int:
-    """The port that was written down; 0 if there is none, or the file is damaged."""
+    """Return the recorded port, or 0 if the file is missing or damaged."""
     text = path.read_bytes() if path.exists() else b""
     return int(text) if text.isascii() and text.isdigit() else 0
 
 
 async def listen(server: NbdServer, address: str, path: Path, tls: Tls) -> int:
-    """Listen where the last process of this cloud did, so that its clients find us; otherwise at any free port."""
+    """Listen on the previous port so that clients can reconnect, or on a free one."""
     last = last_port(path)
     try:
         port = await server.listen(address, last, tls)

@@ -1,8 +1,11 @@
-"""A volume that another node serves, on a unix socket of this one.
+"""Relay that exposes another node's export on a local Unix socket.
 
-A volume has one writer, on one node, and guests reach sockets of their own host alone. So what a guest of another host says
-is carried to that node, on a connection that the export's key has opened: it leads to that export and to no other. Each
-connection of a client is one there. When either end goes so does the other, and the client comes again.
+A volume has one writer on one node, and guests can reach only their host's sockets. The relay
+therefore forwards a guest's traffic to that node. The connection is authenticated with the export's
+key and gives access to that export only.
+
+Each client connection has one upstream connection. If either closes, so does the other, and the
+client reconnects.
 """
 
 from __future__ import annotations
@@ -25,7 +28,10 @@ PIECE_BYTES = 256 << 10
 
 
 class Relay:
-    """One export of another node: `host` and `port` are where it is served over TLS, `secret` is its key; `socket`, where it is had."""
+    """A relay for one export of another node.
+
+    `host` and `port` are its TLS address, `secret` is its key, and `socket` is the local path.
+    """
 
     def __init__(self, name: str, host: str, port: int, *, secret: bytes, socket: Path) -> None:
         self._name = name
@@ -36,7 +42,7 @@ class Relay:
         self._carrying: set[asyncio.Task[None]] = set()
 
     async def listen(self) -> None:
-        """Take clients at the socket, which its owner alone may open."""
+        """Accept clients on the socket, which only its owner may open."""
         make_directory(self._path.parent)
         remove_socket(self._path)
         with short_path(str(self._path)) as short:
@@ -45,7 +51,7 @@ class Relay:
         leave_to_owner(self._path)
 
     async def close(self) -> None:
-        """Cut everybody off."""
+        """Stop listening and disconnect all clients."""
         if self._server is not None:
             self._server.close()
             remove_socket(self._path)
@@ -54,7 +60,7 @@ class Relay:
         await asyncio.gather(*self._carrying, return_exceptions=True)
 
     async def _carry(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        """One client's whole connection."""
+        """Relay one client connection until either side closes."""
         task = asyncio.current_task()
         assert task is not None
         self._carrying.add(task)
@@ -86,19 +92,19 @@ class Relay:
     async def _secure(
         self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter, flags: bytes
     ) -> None:
-        """The client's part of the handshake as far as TLS; the client's own options follow."""
+        """Perform the NBD client handshake up to TLS. The real client's options follow."""
         greeting = await reader.readexactly(len(Negotiation.greeting()))
         if not greeting.startswith(wire.MAGIC + wire.OPTION_MAGIC):
             raise Corrupt("NoNbd", "no NBD server is there")
         writer.write(flags + wire.OPTION.pack(wire.OPTION_MAGIC, wire.Option.STARTTLS, 0))
-        answer = wire.OPTION_REPLY.unpack(await reader.readexactly(wire.OPTION_REPLY.size))
-        if answer != (wire.OPTION_REPLY_MAGIC, wire.Option.STARTTLS, wire.Reply.ACK, 0):
+        reply = wire.OPTION_REPLY.unpack(await reader.readexactly(wire.OPTION_REPLY.size))
+        if reply != (wire.OPTION_REPLY_MAGIC, wire.Option.STARTTLS, wire.Reply.ACK, 0):
             raise Corrupt("NoTls", "the server has no TLS")
         await writer.start_tls(self._client.context)
 
 
 async def _pass_on(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-    """Until there is no more."""
+    """Copy data from `reader` to `writer` until end of file."""
     while piece := await reader.read(PIECE_BYTES):
         writer.write(piece)
         await writer.drain()

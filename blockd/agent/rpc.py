@@ -1,4 +1,4 @@
-"""The control socket of the block daemon: frames to verbs of its host, and the client's end of them."""
+"""The block daemon's control socket: its RPC server and client."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ Verb = Callable[[Any], Awaitable[msgspec.Struct | None]]
 
 
 class Calls:
-    """Answers the calls of a host's users, who have proved the installation's key."""
+    """RPC server for callers that have authenticated with the installation's key."""
 
     def __init__(self, env: Env, key: bytes, host: Host) -> None:
         self.frames = FrameServer(env, key, self.handle)
@@ -47,7 +47,7 @@ class Calls:
         }
 
     def handle(self, connection: ServerConnection, call: Frame) -> None:
-        """Answer one frame, later."""
+        """Start a task that responds to one call."""
         task = asyncio.get_running_loop().create_task(self._answer(connection, call))
         self._tasks.add(task)
         task.add_done_callback(self._tasks.discard)
@@ -90,7 +90,7 @@ class Calls:
 
 
 def of_system(error: OSError) -> RingstackError:
-    """What the system refused, as an error that the caller knows."""
+    """Log an OSError and convert it to an error that can be sent to the caller."""
     log.error("a call failed: %s", error)
     if error.errno in {errno.ENOSPC, errno.EDQUOT}:
         return Full("NoRoom", "the node's own disk is full")
@@ -98,9 +98,10 @@ def of_system(error: OSError) -> RingstackError:
 
 
 class DaemonExports:
-    """`blockd.contract.Exports` by way of a node's block daemon, or of the node daemon before it, which hands calls on.
+    """An RPC client that implements `blockd.contract.Exports`.
 
-    `node`: the name of a node at the other end of a network; it may be away as a whole.
+    It connects to a block daemon, or to a node daemon that forwards the calls. `node` is the name
+    of a remote node, which may be entirely unreachable.
     """
 
     def __init__(
@@ -110,11 +111,11 @@ class DaemonExports:
         self._node = node
 
     def start(self) -> None:
-        """Begin connecting."""
+        """Start connecting."""
         self._link.start()
 
     def stop(self) -> None:
-        """Let go of the connection."""
+        """Close the connection."""
         self._link.close()
 
     async def open(
@@ -128,7 +129,7 @@ class DaemonExports:
         snapshot_id: str = "",
         time_us: int = 0,
     ) -> ExportInfo:
-        """Serve a volume, or a read-only view of it, to one attachment."""
+        """Export a volume, or a read-only view of it, for one attachment."""
         call = wire.OpenCall(
             attachment_id, volume_id, read_only, snapshot_id, time_us, limits, after
         )
@@ -136,24 +137,27 @@ class DaemonExports:
         return msgspec.msgpack.decode(head, type=wire.OpenReply).info
 
     async def relay(self, attachment_id: str, info: ExportInfo) -> ExportInfo:
-        """Have an export of another node at a socket of this one."""
+        """Expose another node's export at a socket of this node."""
         head = await self._ask(wire.RELAY, wire.RelayCall(attachment_id, info.host, info.port))
         return msgspec.msgpack.decode(head, type=wire.OpenReply).info
 
     async def close(self, attachment_id: str) -> None:
-        """End an attachment."""
+        """Close an attachment's export."""
         await self._ask(wire.CLOSE, wire.CloseCall(attachment_id))
 
     async def flush(self, volume_id: str) -> None:
-        """Make durable what the clients of a volume have written."""
+        """Make the clients' writes to a volume durable."""
         await self._ask(wire.FLUSH, wire.FlushCall((volume_id,)))
 
     async def snapshot_together(self, pairs: Sequence[tuple[str, str]]) -> None:
-        """One cut through several volumes, each (volume id, snapshot id)."""
+        """Snapshot several volumes at one consistent point.
+
+        Each pair is (volume ID, snapshot ID).
+        """
         await self._ask(wire.SNAPSHOT, wire.SnapshotCall(tuple(pairs)))
 
     async def hold(self, volume_ids: Sequence[str]) -> None:
-        """Let no write to these volumes begin."""
+        """Block new writes to these volumes."""
         await self._ask(wire.HOLD, wire.HoldCall(tuple(volume_ids)))
 
     async def release(self, volume_ids: Sequence[str]) -> None:
@@ -165,7 +169,7 @@ class DaemonExports:
         await self._ask(wire.RESIZE, wire.ResizeCall(volume_id, size))
 
     async def rows(self) -> tuple[ExportRow, ...]:
-        """What the node serves."""
+        """Return the node's exports."""
         return msgspec.msgpack.decode(await self._ask(wire.LIST, None), type=wire.ListReply).exports
 
     def _absent(self) -> Unavailable:

@@ -1,23 +1,20 @@
-"""What clients have written and not flushed yet, so that a daemon that is killed loses none of it.
+"""A journal of unflushed writes, so that a killed daemon loses none of them.
 
-A client that gets its connection again believes that its writes are still there, and its next flush would say that they
-are safe. So a write that is not durable yet is in a file before it is answered. Nothing is synced: what a killed
-process has written the kernel still has. When the machine dies the clients on it have gone as well; then what is left of the
-files may have holes, and is of no use (`spool_root`). Clients on other machines live on: they are answered when a write is
-durable, and have nothing here (`nbd.transmission`).
+A reconnecting client assumes its writes are intact, so a write that is not yet durable goes to a
+file before it is acknowledged. The files are never synced, as the kernel outlives the process. A
+machine crash also kills local clients, and the files are discarded (`spool_root`). Remote clients
+survive it, so their writes are acknowledged only when durable (`nbd.transmission`). The same
+applies to all writes while the spool's disk is full.
 
-The files are a journal of the volume's changes in the order in which the volume took them (`volume.contract.Attachment`), whoever
-waits for what. Two rules make a replay right at any moment:
+Changes are stored in the volume's order (`volume.contract.Attachment`), with two invariants. First,
+the files are empty or hold every change from a durable one to the latest, so a replay never
+overwrites newer data. Second, an acknowledged write is in the files, or is durable while they are
+empty, so flushing every write costs no file I/O. A replay thus restores a state from after the last
+acknowledgement. It is restartable, as the files record each log entry's changes.
 
-- The files hold nothing, or every change from some durable one up to the last that was taken. So a replay puts no older write over a newer one.
-- What is answered is in them, or it is durable and they hold nothing. So a client that flushes after each write costs no file anything.
-
-After a kill the volume is thus what it was at some moment after the last answer, and also when a replay is cut short: the files say which entry of
-the log has what, and it begins where that ends. While the files take nothing (their disk is full), writes are answered when they are durable.
-
-Records are (kind, round, offset, length, checksum) and data. Long data is written before the rest of its record, and needs no checksum: a
-process that is killed meanwhile leaves no record. A file that a flush has covered is written again from its beginning, in another round: cutting
-it would keep the file system's journal busy beside everybody's syncs. Reading ends at the first record that is torn or of another round.
+A record is (kind, round, offset, length, checksum) and data. Long data is written before its
+header, so it needs no checksum. A flushed file is overwritten in a new round, because truncation
+would slow other syncs. Reading stops at the first torn record or one from another round.
 """
 
 from __future__ import annotations
@@ -44,17 +41,21 @@ log = logging.getLogger("ringstack.volume")
 
 RECORD = struct.Struct(">4sBIQQQ")
 MAGIC = b"SPL3"
-EARLIER = b"SPL2"  # the same without SENT, which a release of 2026 would take for zeros
+EARLIER = b"SPL2"  # The same format without SENT, which a 2026 release would read as zeros.
 WRITE, ZERO, SENT = 1, 2, 3
-REPLAYED = "replayed"  # file of SENT records: what the log has of the others by now
+REPLAYED = "replayed"  # File of SENT records that track the progress of a replay.
 LONG_BYTES = 64 << 10
-FILE_BYTES = 16 << 20  # then another one is begun, so that the older may go
-FLUSH_BYTES = 64 << 20  # so much that was never flushed is flushed by us
+FILE_BYTES = 16 << 20  # Size at which a new file starts, so that older ones can be deleted.
+FLUSH_BYTES = 64 << 20  # Amount of unflushed data that forces a flush.
 RETRY_S = 1.0
 
 
 class Record(NamedTuple):
-    """A change of a volume; its `data` is empty if it is zeros. Or SENT: the name of an entry that has all but the last `offset` bytes of changes."""
+    """A volume change, or a SENT marker.
+
+    A ZERO record has empty `data`. In a SENT record, `data` names a log entry that contains all but
+    the last `offset` bytes of changes.
+    """
 
     kind: int
     offset: int
@@ -63,12 +64,12 @@ class Record(NamedTuple):
 
     @property
     def change_bytes(self) -> int:
-        """By how much it moves a mark."""
+        """The number of bytes by which the record advances a mark."""
         return 0 if self.kind == SENT else RECORD.size + len(self.data)
 
 
 def encode_record(record: Record, turn: int) -> bytes:
-    """What goes before the data of a record in a file's round."""
+    """Return the header of a record for round `turn` of a file."""
     checksum = _checksum(record, turn)
     return RECORD.pack(MAGIC, record.kind, turn, record.offset, record.length, checksum)
 
@@ -81,7 +82,7 @@ def _checksum(record: Record, turn: int) -> int:
 
 
 def decode_records(data: bytes) -> Iterator[Record]:
-    """Every whole record of the last round, from the beginning on."""
+    """Yield the complete records of a file's latest round, in order."""
     view = memoryview(data)
     at, first = 0, None
     while len(view) - at >= RECORD.size:
@@ -89,49 +90,56 @@ def decode_records(data: bytes) -> Iterator[Record]:
         at += RECORD.size
         body = view[:0] if kind == ZERO else view[at : at + length]
         record = Record(kind, offset, length, body)
-        whole = kind == ZERO or len(body) == length
+        is_complete = kind == ZERO or len(body) == length
         first = turn if first is None else first
-        known = magic in {MAGIC, EARLIER} and turn == first
-        if not known or not whole or _checksum(record, turn) != checksum:
+        is_current = magic in {MAGIC, EARLIER} and turn == first
+        if not is_current or not is_complete or _checksum(record, turn) != checksum:
             return
         at += len(body)
         yield record
 
 
 class Spool:
-    """The journal of one attachment: files `NUMBER` in a directory of their own, and what need not be in them yet.
+    """The journal of one attachment: numbered files and an in-memory queue.
 
-    Marks are bytes of changes since it began, which only ever grow.
+    The files are in a dedicated directory. The queue holds records that need not be in a file yet.
+    A mark is the cumulative number of change bytes, and never decreases.
     """
 
     def __init__(self, directory: Path) -> None:
         self._directory = directory
-        self._waiting: deque[tuple[Mark, Record]] = deque()  # not in a file; where each ends
-        self._ends: dict[int, Mark] = {}  # where each file's records end; the last one is open
+        # Records not yet in a file, with their end marks.
+        self._waiting: deque[tuple[Mark, Record]] = deque()
+        self._ends: dict[int, Mark] = {}  # End mark by file number; the last file is open.
         self._fd = -1
-        self._at = 0  # in the open file
+        self._at = 0  # Write offset in the open file.
         self._turn = 1
         self._end: Mark = 0
         self._durable: Mark = 0
         self._closed = False
-        self.has_room = True  # as far as the last change has shown
+        self.has_room = True  # Whether the last append succeeded.
 
     @property
     def unflushed_bytes(self) -> int:
-        """Changes that are not known to be durable."""
+        """The bytes of changes that are not known to be durable."""
         return self._end - self._durable
 
     def _numbers(self) -> list[int]:
         if not self._directory.is_dir():
             return []
-        return sorted(int(one.name) for one in self._directory.iterdir() if one.name.isdecimal())
+        return sorted(
+            int(entry.name) for entry in self._directory.iterdir() if entry.name.isdecimal()
+        )
 
     def records(self) -> Iterator[Record]:
-        """The changes that an earlier process has left, in order, up to the first that is torn: nothing is put upon a gap."""
+        """Yield the changes left by an earlier process, in order.
+
+        Stop at the first torn record, so that nothing is applied after a gap.
+        """
         return (record for record in self._numbered() if record.kind != SENT)
 
     def left(self) -> Iterator[Record]:
-        """The same with the entries that have them, as far as that is known."""
+        """Yield all records left by an earlier process, including SENT markers."""
         yield from self._numbered()
         replayed = self._directory / REPLAYED
         if replayed.exists():
@@ -146,11 +154,11 @@ class Spool:
             for record in decode_records(data):
                 at += RECORD.size + len(record.data)
                 yield record
-            if at < FILE_BYTES:  # it is the last one
+            if at < FILE_BYTES:  # A file that is not full is the last one.
                 return
 
     def _next(self) -> None:
-        """Begin a file behind the others."""
+        """Start a new file after the existing ones."""
         number = max(self._ends, default=0) + 1
         self._directory.mkdir(mode=0o700, parents=True, exist_ok=True)
         flags = os.O_WRONLY | os.O_CREAT | os.O_TRUNC | os.O_CLOEXEC
@@ -171,7 +179,7 @@ class Spool:
         self._queue(_sent(entry, self._end - mark))
 
     def take(self, record: Record) -> None:
-        """The next change. It waits in memory as long as the files hold nothing, which may be for good."""
+        """Add a change. While the files are empty, it stays in memory and may never be written."""
         self._end += record.change_bytes
         self._queue(record)
 
@@ -181,7 +189,7 @@ class Spool:
             self.keep()
 
     def keep(self) -> bool:
-        """Have all changes in the files; False when these take no more."""
+        """Write all queued records to the files. Return False if a write fails."""
         while self._waiting:
             end, record = self._waiting[0]
             try:
@@ -197,7 +205,11 @@ class Spool:
         return True
 
     def _append(self, record: Record) -> None:
-        """Write behind the last whole record, over whatever there is of a torn one. Raises OSError."""
+        """Append a record after the last complete one, overwriting any torn record.
+
+        Raises:
+            OSError: The spool is closed or the write fails.
+        """
         if self._closed:
             raise OSError("the spool is closed")
         if not self._ends or self._at >= FILE_BYTES:
@@ -214,13 +226,17 @@ class Spool:
         self._at += done
 
     def mark(self) -> Mark:
-        """Where the changes end now."""
+        """Return the mark at the end of the current changes."""
         return self._end
 
     def durable(self, mark: Mark) -> None:
-        """Everything before a mark is durable: drop what that covers, the oldest first. Raises Unavailable."""
+        """Discard the changes before `mark`, which are now durable, oldest first.
+
+        Raises:
+            Unavailable: The spool's files cannot be modified.
+        """
         if self._closed:
-            return  # it may be another one's by now
+            return  # The directory may now belong to another attachment.
         self._durable = max(self._durable, mark)
         try:
             self._drop()
@@ -239,12 +255,13 @@ class Spool:
             (self._directory / str(old)).unlink(missing_ok=True)
             del self._ends[old]
         if self._at:
-            os.pwrite(self._fd, bytes(len(MAGIC)), 0)  # there is nothing to replay
+            # Clear the magic, so that nothing is replayed.
+            os.pwrite(self._fd, bytes(len(MAGIC)), 0)
             self._at = 0
             self._turn += 1
 
     def close(self, *, remove: bool) -> None:
-        """Let go; `remove` when nothing of it is needed any more."""
+        """Close the spool, and delete its files if `remove` is true."""
         self._closed = True
         if self._fd >= 0:
             os.close(self._fd)
@@ -253,7 +270,7 @@ class Spool:
             self.remove()
 
     def remove(self) -> None:
-        """Drop everything, the oldest first."""
+        """Delete all spool files, oldest first."""
         for number in self._numbers():
             (self._directory / str(number)).unlink(missing_ok=True)
         if self._directory.is_dir():
@@ -261,7 +278,7 @@ class Spool:
             self._directory.rmdir()
 
     def replayed(self, entry: str, behind: int) -> None:
-        """Note that an entry will have what an earlier process has left but for so many bytes of changes."""
+        """Record that log entry `entry` will hold all but `behind` bytes of the replay."""
         record = _sent(entry, behind)
         with (self._directory / REPLAYED).open("ab") as file:
             file.write(encode_record(record, 0) + record.data)
@@ -273,20 +290,23 @@ def _sent(entry: str, behind: int) -> Record:
 
 
 class Replay:
-    """What an earlier process has left and the volume has not; the journal of its way into the volume."""
+    """The spooled changes that a volume lacks after a crash.
+
+    It also serves as the volume's journal while they are replayed.
+    """
 
     def __init__(self, spool: Spool, holds: Callable[[str], bool]) -> None:
         self._spool = spool
         self._end: Mark = 0
         self._had: Mark = 0
-        self._at: Mark = 0  # where the record under way begins
+        self._at: Mark = 0  # Start mark of the record being replayed.
         for record in spool.left():
             self._end += record.change_bytes
             if record.kind == SENT and holds(bytes(record.data).decode()):
                 self._had = max(self._had, self._end - record.offset)
 
     def records(self) -> Iterator[Record]:
-        """Changes in order. Each is in the volume before the next is asked for."""
+        """Yield the changes in order. The caller must apply each before it takes the next."""
         at = 0
         for record in self._spool.records():
             if at >= self._had:
@@ -295,40 +315,46 @@ class Replay:
             at += record.change_bytes
 
     def change(self, offset: int, length: int, data: bytes | memoryview | None) -> Mark:
-        """See `volume.contract.Journal`. It may be half a record, which is then replayed again."""
+        """Return the current record's start mark (see `volume.contract.Journal`).
+
+        The change may be only part of the record, which is then replayed in full.
+        """
         del offset, length, data
         return self._at
 
     def sent(self, entry: str, mark: Mark) -> None:
         """See `volume.contract.Journal`."""
-        with contextlib.suppress(OSError):  # a full disk: the next replay would begin earlier
+        # If the disk is full, the next replay starts earlier.
+        with contextlib.suppress(OSError):
             self._spool.replayed(entry, self._end - mark)
 
 
 def spool_root(directory: Path) -> Path | None:
-    """The directory of the spools that the kernel has whole; those of another boot, and of a copy, are removed.
+    """Return the spool directory for this boot, or None if the boot ID is unknown.
 
-    None when it does not say which boot this is.
+    Spools from another boot or from a copied directory may be incomplete, so they are deleted.
     """
     if not boot_id():
         return None
     make_directory(directory)
-    own = (memory_id(directory) or boot_id()).decode().replace(" ", "-")
+    current = (memory_id(directory) or boot_id()).decode().replace(" ", "-")
     for other in directory.iterdir():
-        if other.name == boot_id().decode():  # of a release that did not look any closer
-            other.rename(directory / own)
-        elif other.name != own:
+        # An earlier release named the directory by boot ID alone.
+        if other.name == boot_id().decode():
+            other.rename(directory / current)
+        elif other.name != current:
             shutil.rmtree(other)
-    return directory / own
+    return directory / current
 
 
 class SpooledDisk:
-    """An attached volume whose writes survive the process that took them."""
+    """An attached volume with a spool, so that its writes survive a process crash."""
 
     def __init__(self, disk: Attachment, spool: Spool) -> None:
         self._disk = disk
         self._spool = spool
-        self._under_way: set[asyncio.Task[None]] = set()  # answers that the files had no room for
+        # Acknowledgements deferred because the spool was full.
+        self._under_way: set[asyncio.Task[None]] = set()
         self.read = disk.read
         self.is_hole = disk.is_hole
         self.extents = disk.extents
@@ -339,12 +365,12 @@ class SpooledDisk:
 
     @property
     def size(self) -> int:
-        """Bytes."""
+        """The size in bytes."""
         return self._disk.size
 
     @property
     def read_only(self) -> bool:
-        """Writes are refused."""
+        """Whether writes are rejected."""
         return self._disk.read_only
 
     async def write(self, offset: int, data: bytes | memoryview, *, durable: bool = False) -> None:
@@ -360,35 +386,41 @@ class SpooledDisk:
         await self._settle(durable=durable)
 
     async def _settle(self, *, durable: bool) -> None:
-        """Until what was taken may be answered. Raises what keeps it from being durable, if it has to be."""
+        """Wait until the accepted writes may be acknowledged.
+
+        If that needs a flush, its errors propagate.
+        """
         if durable or self._spool.unflushed_bytes > FLUSH_BYTES or not self._spool.keep():
             await self.flush()
 
-    def take(self, offset: int, data: bytes | memoryview, told: Told) -> Taken:
+    def take(self, offset: int, data: bytes | memoryview, on_done: Told) -> Taken:
         """See `Disk`."""
         spool = self._spool
         if spool.unflushed_bytes > FLUSH_BYTES or not spool.has_room:
             return Taken.NO
-        taken = self._disk.take(offset, data, partial(self._tell, told, spool.mark()))
-        if taken == Taken.YES and not spool.keep():
-            self._tell_later(told)
+        outcome = self._disk.take(offset, data, partial(self._tell, on_done, spool.mark()))
+        if outcome == Taken.YES and not spool.keep():
+            self._tell_later(on_done)
             return Taken.TOLD_LATER
-        return taken
+        return outcome
 
-    def _tell(self, told: Told, before: Mark, durable: bool) -> None:  # noqa: FBT001
-        """Answer a write. If it is durable, so is all that was taken before it, and the files are not to say otherwise."""
+    def _tell(self, on_done: Told, before: Mark, durable: bool) -> None:  # noqa: FBT001
+        """Acknowledge a write.
+
+        If it is durable, so are all earlier writes, and the spool must record that first.
+        """
         try:
             if durable:
                 self._spool.durable(before)
             elif not self._spool.keep():
                 raise Unavailable("NoSpool", "it would not survive this process")
         except Unavailable:
-            self._tell_later(told)
+            self._tell_later(on_done)
         else:
-            told(durable)
+            on_done(durable)
 
-    def _tell_later(self, told: Told) -> None:
-        """Answer a write that the files have no room for once it is durable, or never can be."""
+    def _tell_later(self, on_done: Told) -> None:
+        """Acknowledge a write that cannot be spooled once a flush succeeds or finally fails."""
 
         async def work() -> None:
             while True:
@@ -397,10 +429,10 @@ class SpooledDisk:
                 except Unavailable:
                     await asyncio.sleep(RETRY_S)
                 except RingstackError:
-                    told(False)
+                    on_done(False)
                     return
                 else:
-                    told(True)
+                    on_done(True)
                     return
 
         task = asyncio.get_running_loop().create_task(work())
@@ -423,7 +455,7 @@ class SpooledDisk:
         return True
 
     async def close(self) -> None:
-        """See `Disk`. What could not be flushed stays in the spool."""
+        """Close the disk (see `Disk`). Writes that cannot be flushed stay in the spool."""
         flushed = False
         try:
             await self._disk.close()
@@ -432,17 +464,22 @@ class SpooledDisk:
             self._spool.close(remove=flushed)
 
     def abandon(self) -> None:
-        """Let go at once, as a crash would: the spool stays."""
+        """Drop the disk immediately, as a crash would, and keep the spool."""
         self._disk.abandon()
         self._spool.close(remove=False)
 
 
 async def resume(disk: Attachment, spool: Spool) -> SpooledDisk:
-    """Make what an earlier process had taken part of the volume again, and go on. Raises Corrupt for that of a newer release, which stays."""
+    """Replay an earlier process's spool into the volume, and return the spooled disk.
+
+    Raises:
+        Corrupt: The spool is from a newer release. It is left in place.
+    """
     replay = Replay(spool, disk.holds)
     disk.journal_to(replay)
     for record in replay.records():
-        length = min(record.length, disk.size - record.offset)  # the last block may end beyond it
+        # The last block may extend beyond the volume.
+        length = min(record.length, disk.size - record.offset)
         if record.kind == WRITE:
             await disk.write(record.offset, record.data[:length])
         else:

@@ -1,6 +1,6 @@
-"""Calls to the block daemon of a node, over the frames of `core.rpc.link`. Pure.
+"""RPC messages of the block daemon, sent as `core.rpc.link` frames. Pure.
 
-Heads are msgpack. Every verb may be repeated. Failures are those of `core.rpc.wire_error`.
+Frame heads are msgpack. Every operation is idempotent. Errors are encoded by `core.rpc.wire_error`.
 """
 
 from __future__ import annotations
@@ -9,7 +9,7 @@ import msgspec
 
 from blockd.contract import ExportInfo, ExportRow, Limits
 
-# operations
+# Operation codes.
 OPEN = 80
 CLOSE = 81
 FLUSH = 82
@@ -21,16 +21,17 @@ RELEASE = 87
 RELAY = 88
 OPERATIONS = frozenset(range(OPEN, RELAY + 1))
 
-# statuses of replies
+# Reply statuses.
 OK = 0
 FAILED = 6
-BAD = 7  # the call is malformed
+BAD = 7  # The call is malformed.
 
 
 class OpenCall(msgspec.Struct, frozen=True):
-    """Serve a volume, a snapshot of it, or its state at a time (µs since 1970), under a name.
+    """A request to export a volume, a snapshot or a past state under a name.
 
-    `after`: the volume's last writer as far as the caller knew; with another one since, it is not begun anew.
+    `time_us` is in microseconds since 1970. `after` is the volume's last writer known to the
+    caller. If another writer has attached since, no new attachment is started.
     """
 
     name: str
@@ -43,7 +44,7 @@ class OpenCall(msgspec.Struct, frozen=True):
 
 
 class RelayCall(msgspec.Struct, frozen=True):
-    """Have an export of another node here too; `host` and `port` are where that one serves it over TLS."""
+    """A request to relay the export that another node serves over TLS at `host:port`."""
 
     name: str
     host: str
@@ -51,38 +52,38 @@ class RelayCall(msgspec.Struct, frozen=True):
 
 
 class OpenReply(msgspec.Struct, frozen=True):
-    """Where it is served."""
+    """The location of an export."""
 
     info: ExportInfo
 
 
 class CloseCall(msgspec.Struct, frozen=True):
-    """Serve it no longer."""
+    """A request to stop an export."""
 
     name: str
 
 
 class FlushCall(msgspec.Struct, frozen=True):
-    """Make durable what the clients of these volumes have written; those not served here are left alone."""
+    """A request to flush these volumes. Volumes that this node does not export are ignored."""
 
     volume_ids: tuple[str, ...]
 
 
 class HoldCall(msgspec.Struct, frozen=True):
-    """Let no write to these volumes begin, or end that."""
+    """A request to block or unblock new writes to these volumes."""
 
     volume_ids: tuple[str, ...]
 
 
 class ResizeCall(msgspec.Struct, frozen=True):
-    """Grow a volume, served or not."""
+    """A request to grow a volume, whether or not it is exported."""
 
     volume_id: str
     size: int
 
 
 class SnapshotCall(msgspec.Struct, frozen=True):
-    """One cut through several volumes: (volume id, snapshot id) pairs."""
+    """A request for consistent snapshots, as (volume ID, snapshot ID) pairs."""
 
     pairs: tuple[tuple[str, str], ...]
 

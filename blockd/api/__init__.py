@@ -1,1 +1,1 @@
-"""The HTTP face of block storage: one module for each kind of resource."""
+"""The block storage HTTP API, with one module per resource type."""

@@ -1,6 +1,7 @@
-"""The old way to attach, as actions of a volume: reserve, initialise, attach, begin to detach, terminate, detach.
+"""The legacy attach workflow, implemented as volume actions.
 
-It ends in the same rows as the attachments API, and in the same exports.
+The steps are reserve, initialise, attach, begin detaching, terminate and detach. They use the same
+rows and exports as the attachments API.
 """
 
 from __future__ import annotations
@@ -41,14 +42,13 @@ FORCE_DETACH = ObjectSchema(
 
 
 class AttachActions:
-    """The actions."""
+    """Handlers for the legacy attach actions."""
 
     def __init__(self, service: Service) -> None:
         self._service = service
         self._database = service.database
 
     def actions(self) -> list[Action]:
-        """What is served."""
         admin = "volume_extension:volume_admin_actions"
         return [
             Action("os-reserve", f"{RULE}:reserve", self.reserve, 202, nothing),
@@ -82,7 +82,7 @@ class AttachActions:
     async def _await_client(
         self, db: Connection, call: ApiRequest, row: Row, event: VolumeEvent
     ) -> None:
-        """Into a status that a client ends; should it never come back, the volume leaves it by itself."""
+        """Move a volume to a status that the client must end, and queue a timeout job."""
         await volumes.begin(db, self._service, row, event)
         await job_queue.add(
             db,
@@ -95,7 +95,7 @@ class AttachActions:
         )
 
     async def reserve(self, call: ApiRequest) -> None:
-        """Somebody will attach it."""
+        """Reserve a volume for attachment."""
         async with self._database.write() as db:
             row = await self._row(db, call)
             if not (row["multiattach"] and row["status"] == "in-use"):
@@ -103,19 +103,19 @@ class AttachActions:
             await self._await_client(db, call, row, VolumeEvent.AWAIT_ATTACHMENT)
 
     async def unreserve(self, call: ApiRequest) -> None:
-        """Nobody will, and nobody was told the way."""
+        """Cancel a reservation, deleting attachments with no connection or instance."""
         async with self._database.write() as db:
             row = await self._row(db, call)
             if row["status"] != "attaching":
                 return
-            for one in await volumes.attachments_of(db, row["id"]):
-                told = one["connection"] or one["instance_id"]
-                if one["status"] == "attaching" and not told:
-                    await attachments.remove(db, self._service, one)
+            for attachment in await volumes.attachments_of(db, row["id"]):
+                in_use = attachment["connection"] or attachment["instance_id"]
+                if attachment["status"] == "attaching" and not in_use:
+                    await attachments.remove(db, self._service, attachment)
             await attachments.settle_status(db, self._service, row["id"])
 
     async def begin_detaching(self, call: ApiRequest) -> None:
-        """Somebody will detach it."""
+        """Mark a volume as detaching."""
         async with self._database.write() as db:
             row = await self._row(db, call)
             volumes.check_status(row, "in-use")
@@ -124,113 +124,126 @@ class AttachActions:
             await self._await_client(db, call, row, VolumeEvent.AWAIT_DETACHMENT)
 
     async def roll_detaching(self, call: ApiRequest) -> None:
-        """It stays attached."""
+        """Cancel a detach, so that the volume stays attached."""
         async with self._database.write() as db:
             row = await self._row(db, call)
             if row["status"] == "detaching":
                 await attachments.settle_status(db, self._service, row["id"])
 
     async def attach(self, call: ApiRequest) -> None:
-        """It is attached to an instance or a host."""
-        given = call.body["os-attach"]
-        instance, host = given.get("instance_uuid"), given.get("host_name")
+        """Mark a volume as attached to an instance or a host."""
+        body = call.body["os-attach"]
+        instance, host = body.get("instance_uuid"), body.get("host_name")
         if not instance and not host:
             raise bad_request("Invalid request to attach volume to an invalid target")
-        mode = given.get("mode") or "rw"
+        mode = body.get("mode") or "rw"
         async with self._database.write() as db:
             row = await self._row(db, call)
             if mode == "rw" and row["read_only"]:
                 raise bad_request(f"Volume {row['id']} is read-only.")
             waiting = [
-                one
-                for one in await volumes.attachments_of(db, row["id"])
-                if one["status"] in {"reserved", "attaching"}
+                candidate
+                for candidate in await volumes.attachments_of(db, row["id"])
+                if candidate["status"] in {"reserved", "attaching"}
             ]
             shared = row["multiattach"] and row["status"] == "in-use"
             if not shared:
                 volumes.check_status(row, "available", "attaching", "reserved")
-            one = waiting[0] if waiting else await self._fresh(db, row)
-            await attachments.check_no_server(db, self._service, call, one)
+            attachment = waiting[0] if waiting else await self._fresh(db, row)
+            await attachments.check_no_server(db, self._service, call, attachment)
             await attachments.complete(
                 db,
                 self._service,
-                one,
+                attachment,
                 instance_id=instance,
                 host=host,
-                mountpoint=given["mountpoint"],
+                mountpoint=body["mountpoint"],
                 mode=mode,
             )
 
     async def _fresh(self, db: Connection, row: Row) -> Row:
-        made = attachments.new_row(self._service, row, status="attaching")
-        await rows.insert(db, attachments.TABLE, made)
-        return made
+        attachment = attachments.new_row(self._service, row, status="attaching")
+        await rows.insert(db, attachments.TABLE, attachment)
+        return attachment
 
     async def detach(self, call: ApiRequest) -> None:
-        """It is not any more."""
-        given = call.body["os-detach"] or {}
+        """Detach a volume and close its export."""
+        body = call.body["os-detach"] or {}
         async with self._database.read() as db:
             row = await self._row(db, call)
             volumes.check_status(row, "in-use", "detaching")
-            found = await volumes.attachments_of(db, row["id"])
-            one = attachments.named(found, given.get("attachment_id"))
-            await attachments.check_no_server(db, self._service, call, *([one] if one else []))
-        await self._drop(row, one)
+            attachment_rows = await volumes.attachments_of(db, row["id"])
+            attachment = attachments.named(attachment_rows, body.get("attachment_id"))
+            await attachments.check_no_server(
+                db, self._service, call, *([attachment] if attachment else [])
+            )
+        await self._drop(row, attachment)
 
-    async def _drop(self, row: Row, one: Row | None) -> None:
-        if one is not None:
-            await export_placement.close_export(self._service, one)
+    async def _drop(self, row: Row, attachment: Row | None) -> None:
+        if attachment is not None:
+            await export_placement.close_export(self._service, attachment)
         async with self._database.write() as db:
-            if one is not None:
-                await attachments.remove(db, self._service, one)
+            if attachment is not None:
+                await attachments.remove(db, self._service, attachment)
             else:
                 await attachments.settle_status(db, self._service, row["id"])
 
     async def force_detach(self, call: ApiRequest) -> None:
-        """Whatever its status: the export is closed, and what wrote there is fenced at the next attachment."""
-        given = call.body["os-force_detach"]
+        """Detach a volume in any status.
+
+        The export is closed, and its writer is fenced by the next attachment.
+        """
+        body = call.body["os-force_detach"]
         async with self._database.read() as db:
             row = await self._row(db, call)
-            found = await volumes.attachments_of(db, row["id"])
-            one = attachments.named(found, given.get("attachment_id"))
-            if one is None:
+            attachment_rows = await volumes.attachments_of(db, row["id"])
+            attachment = attachments.named(attachment_rows, body.get("attachment_id"))
+            if attachment is None:
                 raise bad_request(f"Volume {row['id']} is not attached.")
-            await attachments.check_no_server(db, self._service, call, one)
-        await self._drop(row, one)
+            await attachments.check_no_server(db, self._service, call, attachment)
+        await self._drop(row, attachment)
 
     async def initialize(self, call: ApiRequest) -> dict[str, Any]:
-        """How to reach it."""
+        """Export a volume and return its connection information."""
         connector = call.body["os-initialize_connection"]["connector"]
         async with self._database.write() as db:
             row = await self._row(db, call)
             volumes.check_status(row, "available", "attaching", "reserved", "in-use", "detaching")
-            found = await volumes.attachments_of(db, row["id"])
+            attachment_rows = await volumes.attachments_of(db, row["id"])
             host = connector.get("host")
-            same = [one for one in found if one["host"] == host or one["connector"] is None]
-            attachments.check_host(row, found, host)
+            same = [
+                candidate
+                for candidate in attachment_rows
+                if candidate["host"] == host or candidate["connector"] is None
+            ]
+            attachments.check_host(row, attachment_rows, host)
             if not row["multiattach"]:
-                same = same or found
+                same = same or attachment_rows
             if not same:
                 same = [await self._fresh(db, row)]
                 await attachments.expire(db, self._service, call, same[0])
-            one = same[0]
-            await attachments.check_no_server(db, self._service, call, one)
-        export = await attachments.connect(self._service, row, one, connector)
+            attachment = same[0]
+            await attachments.check_no_server(db, self._service, call, attachment)
+        export = await attachments.connect(self._service, row, attachment, connector)
         async with self._database.write() as db:
-            await attachments.connected(db, self._service, one, connector, export)
+            await attachments.connected(db, self._service, attachment, connector, export)
         return {"connection_info": export["connection"]}
 
     async def terminate(self, call: ApiRequest) -> None:
-        """Nobody reaches it that way any more."""
+        """Close the exports for the connector's host, or all of them if it names none."""
         connector = call.body["os-terminate_connection"]["connector"]
         async with self._database.read() as db:
             row = await self._row(db, call)
-            found = await volumes.attachments_of(db, row["id"])
+            attachment_rows = await volumes.attachments_of(db, row["id"])
             host = connector.get("host")
-            mine = [one for one in found if host is None or one["host"] == host]
-            await attachments.check_no_server(db, self._service, call, *mine)
-        for one in mine:
-            await export_placement.close_export(self._service, one)
-            if one["status"] != "attached":
+            matching = [
+                candidate
+                for candidate in attachment_rows
+                if host is None or candidate["host"] == host
+            ]
+            await attachments.check_no_server(db, self._service, call, *matching)
+        for attachment in matching:
+            await export_placement.close_export(self._service, attachment)
+            if attachment["status"] != "attached":
                 async with self._database.write() as db:
-                    await attachments.remove(db, self._service, one)
+                    await attachments.remove(db, self._service, attachment)

@@ -1,4 +1,4 @@
-"""`/attachments` (3.27): reserve a volume, say from where it will be used, get the way to it, complete, delete."""
+"""Cinder API for `/attachments` (3.27): reserve, connect, complete and delete."""
 
 from __future__ import annotations
 
@@ -50,7 +50,7 @@ LISTING = Listing(TABLE, FILTERS, {"id": "id", "created_at": "created_us", "stat
 
 
 def brief(row: Row) -> dict[str, Any]:
-    """An attachment in a list."""
+    """Render an attachment for a summary listing."""
     return {
         "id": row["id"],
         "status": row["status"],
@@ -60,7 +60,7 @@ def brief(row: Row) -> dict[str, Any]:
 
 
 def shown(row: Row) -> dict[str, Any]:
-    """An attachment with the way to its volume, as Nova reads it."""
+    """Render an attachment with its connection information, as Nova expects."""
     return {
         **brief(row),
         "attached_at": instant_or_none(row["attached_us"]) or "",
@@ -71,10 +71,13 @@ def shown(row: Row) -> dict[str, Any]:
 
 
 def known_to(call: ApiRequest, row: Row) -> Row:
-    """An attachment with the way to its volume only for who needs it: whoever has the way can write there.
+    """Return the attachment, without its connection unless the caller may see it.
 
-    Who opens the way is told it then. Afterwards, that of a server is the business of services and administrators, and any other that
-    of those who might open it again; readers learn of none.
+    The connection information grants write access to the volume. The caller that opens the
+    connection receives it at that time.
+
+    Afterwards, services and administrators can always see it. Callers that may update the
+    attachment see it only if no server uses it. Readers never see it.
     """
     if call.may("service_role") or call.may("context_is_admin"):
         return row
@@ -91,16 +94,15 @@ class Attachments:
         self._database = service.database
 
     def routes(self) -> list[Route]:
-        """What is served."""
         top, single = "/attachments", "/attachments/{attachment_id}"
-        rule, look = "volume:attachment", "volume:get"
+        rule, get_rule = "volume:attachment", "volume:get"
         done = Action("os-complete", f"{rule}_complete", self.complete, 204, nothing, since=(3, 44))
         return both(
             [
-                Route("GET", top, look, self.list, since=SINCE),
-                Route("GET", f"{top}/detail", look, self.detail, since=SINCE),
+                Route("GET", top, get_rule, self.list, since=SINCE),
+                Route("GET", f"{top}/detail", get_rule, self.detail, since=SINCE),
                 Route("POST", top, f"{rule}_create", self.create, 200, CREATE, since=SINCE),
-                Route("GET", single, look, self.show, since=SINCE),
+                Route("GET", single, get_rule, self.show, since=SINCE),
                 Route("PUT", single, f"{rule}_update", self.update, 200, UPDATE, since=SINCE),
                 Route("DELETE", single, f"{rule}_delete", self.delete, since=SINCE),
                 Actions("POST", f"{single}/action", [done]).route,
@@ -116,17 +118,17 @@ class Attachments:
         return await page(db, call, LISTING, *owned(call, TABLE))
 
     async def list(self, call: ApiRequest) -> dict[str, Any]:
-        """Brief."""
+        """List attachment summaries."""
         async with self._database.read() as db:
-            found = await self._page(db, call)
-        return answer(call, "attachments", found, map(brief, found.rows), counts=False)
+            result_page = await self._page(db, call)
+        return answer(call, "attachments", result_page, map(brief, result_page.rows), counts=False)
 
     async def detail(self, call: ApiRequest) -> dict[str, Any]:
-        """With everything."""
+        """List attachments with details."""
         async with self._database.read() as db:
-            found = await self._page(db, call)
-        views = [shown(known_to(call, row)) for row in found.rows]
-        return answer(call, "attachments", found, views, counts=False)
+            result_page = await self._page(db, call)
+        views = [shown(known_to(call, row)) for row in result_page.rows]
+        return answer(call, "attachments", result_page, views, counts=False)
 
     async def show(self, call: ApiRequest) -> dict[str, Any]:
         """Show an attachment."""
@@ -135,13 +137,13 @@ class Attachments:
         return {"attachment": shown(known_to(call, row))}
 
     async def create(self, call: ApiRequest) -> dict[str, Any]:
-        """Reserve a volume; with a connector, open the way to it at once."""
-        given = call.part("attachment")
+        """Reserve a volume, and export it immediately if a connector is given."""
+        attributes = call.part("attachment")
         call.allow(of={"project_id": own_project(call)})
-        if "mode" in given and call.microversion < (3, 54):
+        if "mode" in attributes and call.microversion < (3, 54):
             raise bad_request("Additional properties are not allowed ('mode' was unexpected)")
         async with self._database.write() as db:
-            volume = await row_of(db, call, volumes.TABLE, given["volume_uuid"], "Volume")
+            volume = await row_of(db, call, volumes.TABLE, attributes["volume_uuid"], "Volume")
             call.allow(of=about(volume))
             if volume["multiattach"] and volume["bootable"]:
                 call.allow("volume:multiattach_bootable_volume", of=about(volume))
@@ -149,12 +151,12 @@ class Attachments:
                 db,
                 self._service,
                 volume,
-                mode=given.get("mode", "rw"),
-                instance_id=given.get("instance_uuid"),
+                mode=attributes.get("mode", "rw"),
+                instance_id=attributes.get("instance_uuid"),
             )
             await attachments.expire(db, self._service, call, row)
-        if given.get("connector"):
-            row = await self._connect(volume, row, given["connector"], made=True)
+        if attributes.get("connector"):
+            row = await self._connect(volume, row, attributes["connector"], made=True)
         return {"attachment": shown(row)}
 
     async def _connect(self, volume: Row, row: Row, connector: Row, *, made: bool) -> Row:
@@ -169,7 +171,7 @@ class Attachments:
             raise
 
     async def update(self, call: ApiRequest) -> dict[str, Any]:
-        """Say from where it will be used, and get the way to it."""
+        """Set an attachment's connector and return its connection information."""
         connector = call.part("attachment")["connector"]
         async with self._database.read() as db:
             row = await self._row(db, call)
@@ -183,14 +185,17 @@ class Attachments:
         return {"attachment": shown(await self._connect(volume, row, connector, made=False))}
 
     async def complete(self, call: ApiRequest) -> None:
-        """It is in use."""
+        """Mark an attachment as in use."""
         async with self._database.write() as db:
             row = await self._row(db, call)
             await attachments.check_no_server(db, self._service, call, row)
             await attachments.complete(db, self._service, row)
 
     async def delete(self, call: ApiRequest) -> dict[str, Any]:
-        """Close the way; the volume is free once no other attachment is left."""
+        """Close an attachment's export and delete it.
+
+        The volume becomes available when no attachment remains.
+        """
         async with self._database.read() as db:
             row = await self._row(db, call)
             await self._check_caller(call, row)
@@ -202,7 +207,10 @@ class Attachments:
         return {"attachments": [brief(one_of) for one_of in left]}
 
     async def _check_caller(self, call: ApiRequest, row: Row) -> None:
-        """CVE-2023-2088: what an instance uses is detached by the compute service, not behind its back."""
+        """Reject user deletion of an attachment that an instance uses (CVE-2023-2088).
+
+        Such a volume must be detached through the compute service.
+        """
         if row["instance_id"] is None or row["status"] != "attached":
             return
         if not call.may("service_role") and not call.may("context_is_admin"):

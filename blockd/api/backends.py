@@ -1,6 +1,6 @@
-"""What administrators see of the service itself: services, hosts, pools, capabilities, clusters; and the zones.
+"""Admin endpoints for services, hosts, pools, capabilities, clusters and zones.
 
-There is one backend, the object store, with one pool, in one zone.
+The only backend is the object store, which has one pool in one availability zone.
 """
 
 from __future__ import annotations
@@ -31,12 +31,16 @@ TARGET = ObjectSchema(
     {"host": SHORT, "cluster": SHORT, "binary": SHORT, "service": SHORT, "disabled_reason": SHORT}
 )
 RULE = "volume_extension:services"
-# Bytes are the object store's to count; a pool without a bound says so, as Cinder's pools do.
+# The object store tracks capacity, so the pool reports its capacity as "unknown", as Cinder pools
+# can.
 VERSION = "1.0"
 
 
 def binaries(service: Service) -> list[tuple[str, str]]:
-    """What runs: everything is one process, told apart as clients expect it."""
+    """Return the (binary, host) pairs of the Cinder services that clients expect.
+
+    All of them run in one process.
+    """
     return [
         ("cinder-backup", service.node),
         ("cinder-scheduler", service.node),
@@ -45,14 +49,13 @@ def binaries(service: Service) -> list[tuple[str, str]]:
 
 
 class Services:
-    """`/os-services`."""
+    """Handlers for `/os-services`."""
 
     def __init__(self, service: Service) -> None:
         self._service = service
         self._database = service.database
 
     def routes(self) -> list[Route]:
-        """What is served."""
         top = "/os-services"
         update = f"{RULE}:update"
         changes = [
@@ -83,36 +86,36 @@ class Services:
         return await rows.fetch_one(db, sa.select(TABLE).where(*same))
 
     async def list(self, call: ApiRequest) -> dict[str, Any]:
-        """All services."""
+        """List the services, optionally filtered by `host` and `binary`."""
         call.allow()
-        wanted_host, wanted = call.query.get("host"), call.query.get("binary")
-        found = []
+        wanted_host, binary_filter = call.query.get("host"), call.query.get("binary")
+        service_bodies = []
         async with self._database.read() as db:
             for binary, host in binaries(self._service):
-                if wanted not in {None, binary} or wanted_host not in {
+                if binary_filter not in {None, binary} or wanted_host not in {
                     None,
                     host,
                     host.partition("@")[0],
                 }:
                     continue
-                held = await self._held(db, host, binary)
-                found.append(self._shown(call, binary, host, held or {}))
-        return {"services": found}
+                service_row = await self._held(db, host, binary)
+                service_bodies.append(self._shown(call, binary, host, service_row or {}))
+        return {"services": service_bodies}
 
-    def _shown(self, call: ApiRequest, binary: str, host: str, held: Row) -> dict[str, Any]:
+    def _shown(self, call: ApiRequest, binary: str, host: str, service_row: Row) -> dict[str, Any]:
         body: dict[str, Any] = {
             "binary": binary,
             "host": host,
             "zone": ZONE,
-            "status": "disabled" if held.get("disabled") else "enabled",
+            "status": "disabled" if service_row.get("disabled") else "enabled",
             "state": "up",
             "updated_at": instant(self._service.now_us()),
-            "disabled_reason": held.get("reason"),
+            "disabled_reason": service_row.get("reason"),
         }
         if binary == "cinder-volume":
             body["replication_status"] = "disabled"
             body["active_backend_id"] = None
-            body["frozen"] = bool(held.get("frozen"))
+            body["frozen"] = bool(service_row.get("frozen"))
         if call.microversion >= (3, 7):
             body["cluster"] = None
         if call.microversion >= (3, 49) and binary == "cinder-volume":
@@ -120,7 +123,11 @@ class Services:
         return body
 
     def _named(self, call: ApiRequest) -> tuple[str, str]:
-        """Host and binary of a body. Raises Fault 400, 404."""
+        """Return the host and binary from the request body.
+
+        Raises:
+            Fault: 400 if either is missing, 404 if the service does not exist.
+        """
         binary = call.body.get("binary") or call.body.get("service")
         host = call.body.get("host")
         if not host:
@@ -133,14 +140,14 @@ class Services:
 
     async def _set(self, host: str, binary: str, **changes: Any) -> None:
         async with self._database.write() as db:
-            held = await self._held(db, host, binary)
+            service_row = await self._held(db, host, binary)
             row = {
                 "host": host,
                 "binary": binary,
                 "disabled": False,
                 "frozen": False,
                 "reason": None,
-                **(held or {}),
+                **(service_row or {}),
                 **changes,
                 "updated_us": self._service.now_us(),
             }
@@ -165,15 +172,15 @@ class Services:
         return body
 
     async def enable(self, call: ApiRequest) -> dict[str, Any]:
-        """Enable one."""
+        """Enable a service."""
         return await self._switch(call, disabled=False, reason=None)
 
     async def disable(self, call: ApiRequest) -> dict[str, Any]:
-        """Disable one."""
+        """Disable a service."""
         return await self._switch(call, disabled=True, reason=None)
 
     async def disable_with_reason(self, call: ApiRequest) -> dict[str, Any]:
-        """Disable one and say why."""
+        """Disable a service and record the reason."""
         reason = (call.body.get("disabled_reason") or "").strip()
         if not reason:
             raise bad_request("Missing required element 'disabled_reason' in request body.")
@@ -189,38 +196,37 @@ class Services:
         return ApiResponse(None, 200)
 
     async def freeze(self, call: ApiRequest) -> ApiResponse:
-        """No new volumes."""
+        """Freeze the host, so that it accepts no new volumes."""
         return await self._freeze(call, frozen=True)
 
     async def thaw(self, call: ApiRequest) -> ApiResponse:
-        """New volumes again."""
+        """Thaw the host, so that it accepts new volumes again."""
         return await self._freeze(call, frozen=False)
 
     async def fail(self, call: ApiRequest) -> None:
-        """There is nothing to fail over to: every copy is active."""
+        """Reject a failover with 501, because every replica is already active."""
         call.allow()
         raise Fault(501, "Volumes are replicated by the object store; there is no failover.")
 
     async def log_levels(self, call: ApiRequest) -> dict[str, Any]:
-        """Levels are not changed while running."""
+        """Return an empty list, because log levels cannot be changed at runtime."""
         call.allow()
         return {"log_levels": []}
 
     async def set_log(self, call: ApiRequest) -> None:
-        """The same."""
+        """Reject the request with 501, because log levels cannot be changed at runtime."""
         call.allow()
         raise Fault(501, "Log levels are not changed while running.")
 
 
 class Hosts:
-    """`/os-hosts`: what the one host holds, by project."""
+    """Handlers for `/os-hosts`, which report the usage of the host by project."""
 
     def __init__(self, service: Service) -> None:
         self._service = service
         self._database = service.database
 
     def routes(self) -> list[Route]:
-        """What is served."""
         rule = "volume_extension:hosts"
         return both(
             [
@@ -230,7 +236,7 @@ class Hosts:
         )
 
     async def list(self, call: ApiRequest) -> dict[str, Any]:
-        """All hosts."""
+        """List the hosts."""
         call.allow()
         now = instant(self._service.now_us())
         return {
@@ -248,7 +254,7 @@ class Hosts:
         }
 
     async def show(self, call: ApiRequest) -> dict[str, Any]:
-        """Totals, and those of each project."""
+        """Return the volume and snapshot usage of a host, in total and per project."""
         call.allow()
         host = call.variables["host_name"]
         if host not in {name for _, name in binaries(self._service)}:
@@ -267,7 +273,10 @@ class Hosts:
 
 
 def resource(host: str, project: str, figures: list[int]) -> dict[str, str]:
-    """One line of a host's report."""
+    """Format one entry of a host's usage report.
+
+    `figures` holds the volume count, volume GiB, snapshot count and snapshot GiB.
+    """
     names = ("volume_count", "total_volume_gb", "snapshot_count", "total_snapshot_gb")
     return {
         "host": host,
@@ -277,13 +286,16 @@ def resource(host: str, project: str, figures: list[int]) -> dict[str, str]:
 
 
 class Pools:
-    """`/scheduler-stats/get_pools`, `/capabilities/{host}`, `/os-availability-zone`, `/clusters`, `/workers/cleanup`."""
+    """Handlers for pools, capabilities, zones, clusters and worker cleanup.
+
+    The paths are `/scheduler-stats/get_pools`, `/capabilities/{host}`, `/os-availability-zone`,
+    `/clusters` and `/workers/cleanup`.
+    """
 
     def __init__(self, service: Service) -> None:
         self._service = service
 
     def routes(self) -> list[Route]:
-        """What is served."""
         pools = "scheduler_extension:scheduler_stats:get_pools"
         clusters = "clusters"
         return both(
@@ -314,7 +326,7 @@ class Pools:
         )
 
     async def pools(self, call: ApiRequest) -> dict[str, Any]:
-        """The one pool."""
+        """List the single storage pool."""
         call.allow()
         name = call.query.get("name") if call.microversion >= (3, 28) else None
         if name not in {None, self._service.pool}:
@@ -337,7 +349,7 @@ class Pools:
         return {"pools": [body]}
 
     async def capabilities(self, call: ApiRequest) -> dict[str, Any]:
-        """What extra specs of a type may say."""
+        """Return the backend capabilities, including the supported extra specs."""
         call.allow()
         host = call.variables["host_name"]
         if host not in {self._service.host, self._service.pool}:
@@ -360,22 +372,22 @@ class Pools:
         }
 
     async def zones(self, call: ApiRequest) -> dict[str, Any]:
-        """The one zone."""
+        """List the single availability zone."""
         del call
         return {"availabilityZoneInfo": [{"zoneName": ZONE, "zoneState": {"available": True}}]}
 
     async def clusters(self, call: ApiRequest) -> dict[str, Any]:
-        """None: there is nothing to fail over."""
+        """Return an empty list, because the service has no failover clusters."""
         call.allow()
         return {"clusters": []}
 
     async def cluster(self, call: ApiRequest) -> None:
-        """The same."""
+        """Reject the request with 404, because the service has no clusters."""
         call.allow()
         raise absent("Cluster", call.variables["name"][:80])
 
     async def cleanup(self, call: ApiRequest) -> dict[str, Any]:
-        """Work that a dead process left is taken over by itself."""
+        """Do nothing, because the jobs of a dead process are taken over automatically."""
         call.allow()
         return {"cleaning": [], "unavailable": []}
 

@@ -1,4 +1,4 @@
-"""`/backups`: create (full or on top of another), list, restore, export and import of records, delete."""
+"""The `/backups` API: full and incremental backups, restore, export and import."""
 
 from __future__ import annotations
 
@@ -89,13 +89,14 @@ LISTING = Listing(
         "updated_at": "updated_us",
     },
 )
-SERVICE = "cinder.backup.drivers.ringstack.RingstackBackupDriver"  # clients expect such a path
+# Clients expect a Python driver path.
+SERVICE = "cinder.backup.drivers.ringstack.RingstackBackupDriver"
 ADMIN = "volume_extension:backup_admin_actions"
 STATUS = ObjectSchema({"status": text(1, 255)}, ["status"], more=False)
 
 
 class Record(msgspec.Struct, frozen=True):
-    """What an exported record says: enough to restore from the objects alone."""
+    """Exported backup record, sufficient to restore from the stored objects alone."""
 
     id: str
     volume_id: str
@@ -112,7 +113,7 @@ class Record(msgspec.Struct, frozen=True):
 
 
 def brief(call: ApiRequest, row: Row) -> dict[str, Any]:
-    """A backup in a list, and in answers to changes."""
+    """Format the backup summary used in lists and in create and update responses."""
     body = {
         "id": row["id"],
         "name": row["name"],
@@ -124,7 +125,10 @@ def brief(call: ApiRequest, row: Row) -> dict[str, Any]:
 
 
 def shown(call: ApiRequest, row: Row, parents: set[str]) -> dict[str, Any]:
-    """A backup with its details; `parents` are those that others build on."""
+    """Format a backup in detail.
+
+    `parents` holds the IDs of the backups that have incremental backups depending on them.
+    """
     body: dict[str, Any] = {
         "id": row["id"],
         "name": row["name"],
@@ -156,14 +160,13 @@ def shown(call: ApiRequest, row: Row, parents: set[str]) -> dict[str, Any]:
 
 
 class Backups:
-    """Operations on backups."""
+    """Handlers for backups."""
 
     def __init__(self, service: Service) -> None:
         self._service = service
         self._database = service.database
 
     def routes(self) -> list[Route]:
-        """What is served."""
         top, single = "/backups", "/backups/{backup_id}"
         actions = [
             Action("os-reset_status", f"{ADMIN}:reset_status", self.reset, 202, STATUS),
@@ -195,17 +198,19 @@ class Backups:
         return await page(db, call, LISTING, *owned(call, TABLE))
 
     async def list(self, call: ApiRequest) -> dict[str, Any]:
-        """Names and links."""
+        """List backups with their names and links."""
         async with self._database.read() as db:
-            found = await self._page(db, call)
-        return answer(call, "backups", found, [brief(call, row) for row in found.rows])
+            result_page = await self._page(db, call)
+        return answer(call, "backups", result_page, [brief(call, row) for row in result_page.rows])
 
     async def detail(self, call: ApiRequest) -> dict[str, Any]:
-        """With everything."""
+        """List backups in detail."""
         async with self._database.read() as db:
-            found = await self._page(db, call)
-            parents = await backups.children_of(db, *(row["id"] for row in found.rows))
-        return answer(call, "backups", found, [shown(call, row, parents) for row in found.rows])
+            result_page = await self._page(db, call)
+            parents = await backups.children_of(db, *(row["id"] for row in result_page.rows))
+        return answer(
+            call, "backups", result_page, [shown(call, row, parents) for row in result_page.rows]
+        )
 
     async def show(self, call: ApiRequest) -> dict[str, Any]:
         """Show a backup."""
@@ -215,22 +220,22 @@ class Backups:
         return {"backup": shown(call, row, parents)}
 
     async def create(self, call: ApiRequest) -> dict[str, Any]:
-        """Accept a new backup of a volume or of a snapshot of it."""
-        given = call.part("backup")
+        """Start a backup of a volume or of one of its snapshots."""
+        body = call.part("backup")
         project_id = own_project(call)
         call.allow(of={"project_id": project_id})
         async with self._database.write() as db:
             if await disabled_services.is_off(db, disabled_services.BACKUP):
                 raise Fault(503, "The backup service is disabled.")
-            volume = await row_of(db, call, volumes.TABLE, given["volume_id"], "Volume")
+            volume = await row_of(db, call, volumes.TABLE, body["volume_id"], "Volume")
             call.allow(of=about(volume))
-            pin = await self._snapshot(db, call, given, volume)
+            pin = await self._snapshot(db, call, body, volume)
             if pin is None:
-                self._check_volume(given, volume)
-            parent = await self._parent(db, call, given, volume)
-            wanted = {"backups": 1, "backup_gigabytes": volume["size"]}
-            await quotas.check(db, project_id, wanted)
-            row = self._new_row(call, given, volume, parent)
+                self._check_volume(body, volume)
+            parent = await self._parent(db, call, body, volume)
+            quota_deltas = {"backups": 1, "backup_gigabytes": volume["size"]}
+            await quotas.check(db, project_id, quota_deltas)
+            row = self._new_row(call, body, volume, parent)
             await rows.insert(db, TABLE, row)
             if pin is None:
                 await volumes.begin(db, self._service, volume, VolumeEvent.BACK_UP)
@@ -244,40 +249,38 @@ class Backups:
                 row["id"],
                 deadline_s=backups.DEADLINE_S,
                 volume_id=volume["id"],
-                snapshot_id=given.get("snapshot_id"),
+                snapshot_id=body.get("snapshot_id"),
                 about={name: volume[name] for name in About.__struct_fields__},
             )
         return {"backup": brief(call, row)}
 
-    def _check_volume(self, given: Row, volume: Row) -> None:
-        forced = as_bool(given.get("force", False))
+    def _check_volume(self, body: Row, volume: Row) -> None:
+        forced = as_bool(body.get("force", False))
         volumes.check_status(volume, "available", *(["in-use"] if forced else []))
 
     async def _snapshot(
-        self, db: Connection, call: ApiRequest, given: Row, volume: Row
+        self, db: Connection, call: ApiRequest, body: Row, volume: Row
     ) -> Row | None:
-        if not given.get("snapshot_id"):
+        if not body.get("snapshot_id"):
             return None
-        row = await row_of(db, call, snapshots.TABLE, given["snapshot_id"], "Snapshot")
+        row = await row_of(db, call, snapshots.TABLE, body["snapshot_id"], "Snapshot")
         if row["volume_id"] != volume["id"]:
             raise bad_request(f"Snapshot {row['id']} is not one of volume {volume['id']}.")
         if row["status"] != "available":
             raise bad_request(f"Invalid snapshot: {row['id']} is {row['status']}.")
         return row
 
-    async def _parent(
-        self, db: Connection, call: ApiRequest, given: Row, volume: Row
-    ) -> Row | None:
-        if not as_bool(given.get("incremental", False)):
+    async def _parent(self, db: Connection, call: ApiRequest, body: Row, volume: Row) -> Row | None:
+        if not as_bool(body.get("incremental", False)):
             return None
         parent = await backups.newest_of(db, volume["id"], own_project(call))
         if parent is None:
             raise bad_request("No backups available to do an incremental backup.")
         return parent
 
-    def _new_row(self, call: ApiRequest, given: Row, volume: Row, parent: Row | None) -> Row:
+    def _new_row(self, call: ApiRequest, body: Row, volume: Row, parent: Row | None) -> Row:
         backup_id, now_us = self._service.new_id(), self._service.now_us()
-        container = given.get("container") or backups.DEFAULT_CONTAINER
+        container = body.get("container") or backups.DEFAULT_CONTAINER
         if parent is not None:
             container = parent["container"]
         return {
@@ -285,10 +288,10 @@ class Backups:
             "project_id": own_project(call),
             "user_id": call.identity.user_id,
             "volume_id": volume["id"],
-            "snapshot_id": given.get("snapshot_id"),
+            "snapshot_id": body.get("snapshot_id"),
             "parent_id": None if parent is None else parent["id"],
-            "name": stripped(given.get("name")),
-            "description": stripped(given.get("description")),
+            "name": stripped(body.get("name")),
+            "description": stripped(body.get("description")),
             "status": "creating",
             "fail_reason": None,
             "size": volume["size"],
@@ -300,22 +303,22 @@ class Backups:
             "engine_id": None,
             "engine_snapshot_id": None,
             "restore_volume_id": None,
-            "metadata": given.get("metadata") or {},
+            "metadata": body.get("metadata") or {},
             "created_us": now_us,
             "updated_us": None,
             "data_us": now_us,
         }
 
     async def update(self, call: ApiRequest) -> dict[str, Any]:
-        """Change name, description, metadata."""
-        given = call.body["backup"] or {}
-        if not given:
+        """Update the name, description or metadata of a backup."""
+        body = call.body["backup"] or {}
+        if not body:
             raise bad_request("Missing required argument in the request body.")
         changes: Row = {
-            name: stripped(given[name]) for name in ("name", "description") if name in given
+            name: stripped(body[name]) for name in ("name", "description") if name in body
         }
-        if given.get("metadata") is not None and call.microversion >= (3, 43):
-            changes["metadata"] = given["metadata"]
+        if body.get("metadata") is not None and call.microversion >= (3, 43):
+            changes["metadata"] = body["metadata"]
         async with self._database.write() as db:
             row = await self._row(db, call)
             await backups.change(db, self._service, row["id"], **changes)
@@ -323,7 +326,7 @@ class Backups:
         return {"backup": brief(call, row)}
 
     async def delete(self, call: ApiRequest) -> ApiResponse:
-        """Accept a removal."""
+        """Start deleting a backup."""
         async with self._database.write() as db:
             row = await self._row(db, call)
             await self._begin_delete(db, call, row, BackupEvent.DELETE)
@@ -340,13 +343,13 @@ class Backups:
         )
 
     async def force_delete(self, call: ApiRequest) -> None:
-        """Whatever its status."""
+        """Start deleting a backup regardless of its status."""
         async with self._database.write() as db:
             row = await self._row(db, call)
             await self._begin_delete(db, call, row, BackupEvent.FORCE_DELETE)
 
     async def reset(self, call: ApiRequest) -> None:
-        """Set the status by hand."""
+        """Reset the status of a backup to `available` or `error`."""
         status = call.body["os-reset_status"]["status"]
         if status not in {"available", "error"}:
             raise bad_request("Must specify a valid status: available or error")
@@ -356,27 +359,27 @@ class Backups:
             await backups.change(db, self._service, row["id"], status=status)
 
     async def restore(self, call: ApiRequest) -> dict[str, Any]:
-        """Into a volume that is there, or into a new one."""
-        given = call.body["restore"] or {}
+        """Restore a backup to an existing volume or to a new volume."""
+        body = call.body["restore"] or {}
         owner = ""
-        if given.get("volume_id"):
+        if body.get("volume_id"):
             async with self._database.read() as db:
-                volume = await self._target(db, call, given["volume_id"], await self._row(db, call))
+                volume = await self._target(db, call, body["volume_id"], await self._row(db, call))
             owner = await owner_of(self._service.volumes, volume["engine_id"])
         async with self._database.write() as db:
             row = await self._row(db, call)
             if row["status"] != "available":
                 raise bad_request(f"Invalid backup: {row['id']} is {row['status']}.")
-            if given.get("volume_id"):
-                volume = await self._target(db, call, given["volume_id"], row)
+            if body.get("volume_id"):
+                volume = await self._target(db, call, body["volume_id"], row)
                 await backups.begin_restore(
                     db, self._service, call, row["id"], volume, fresh=False, owner=owner
                 )
             else:
                 call.allow("volume:create", of={"project_id": own_project(call)})
-                name = given.get("name") or f"restore_backup_{row['id']}"
-                wanted = {"name": name, "backup_id": row["id"], "size": row["size"]}
-                volume = await create_volume.begin(db, self._service, call, wanted)
+                name = body.get("name") or f"restore_backup_{row['id']}"
+                volume_spec = {"name": name, "backup_id": row["id"], "size": row["size"]}
+                volume = await create_volume.begin(db, self._service, call, volume_spec)
         return {
             "restore": {
                 "backup_id": row["id"],
@@ -396,7 +399,7 @@ class Backups:
         return volume
 
     async def export(self, call: ApiRequest) -> dict[str, Any]:
-        """A record that another service can import."""
+        """Export a backup record that another deployment can import."""
         async with self._database.read() as db:
             row = await self._row(db, call)
         if row["status"] != "available":
@@ -419,26 +422,30 @@ class Backups:
         return {"backup-record": {"backup_service": SERVICE, "backup_url": url}}
 
     async def load(self, call: ApiRequest) -> dict[str, Any]:
-        """Take an exported record."""
+        """Import an exported backup record."""
         project_id = own_project(call)
         call.allow(of={"project_id": project_id})
-        given = call.part("backup-record")
-        record = decoded(given["backup_url"])
-        if given["backup_service"] != SERVICE:
-            raise bad_request(f"Backup service {given['backup_service'][:80]} is not there.")
+        body = call.part("backup-record")
+        record = decoded(body["backup_url"])
+        if body["backup_service"] != SERVICE:
+            raise bad_request(f"Backup service {body['backup_service'][:80]} is not there.")
         uuid(record.id, "id")
         async with self._database.write() as db:
             if await rows.by_id(db, TABLE, record.id) is not None:
                 raise bad_request(f"Backup {record.id} already exists.")
-            wanted = {"backups": 1, "backup_gigabytes": record.size}
-            await quotas.check(db, project_id, wanted)
+            quota_deltas = {"backups": 1, "backup_gigabytes": record.size}
+            await quotas.check(db, project_id, quota_deltas)
             row = imported(self._service, call, record)
             await rows.insert(db, TABLE, row)
         return {"backup": brief(call, row)}
 
 
 def decoded(url: str) -> Record:
-    """The record in a `backup_url`. Raises Fault 400."""
+    """Decode and validate the record in a `backup_url`.
+
+    Raises:
+        Fault: 400 if the record is malformed or has invalid values.
+    """
     try:
         record = msgspec.json.decode(base64.b64decode(url, validate=True), type=Record)
     except (ValueError, msgspec.MsgspecError, RecursionError):
@@ -448,20 +455,20 @@ def decoded(url: str) -> Record:
         all(0 < len(one_of) <= 255 for one_of in texts) and 0 < record.size <= create_volume.GIB_MAX
     )
     limits = (record.object_count, record.created_us, record.data_us)
-    told = (
+    optional_texts = (
         *(record.display_name, record.display_description),
         *(record.manifest_digest, record.parent_id),
     )
-    everything = "".join((*texts, *(one_of or "" for one_of in told)))
+    everything = "".join((*texts, *(one_of or "" for one_of in optional_texts)))
     if not sane or not all(0 <= figure < 2**62 for figure in limits) or "\0" in everything:
         raise bad_request("The backup record makes no sense.")
     return record
 
 
 def imported(service: Service, call: ApiRequest, record: Record) -> Row:
-    """The row of an imported backup, whose objects are read where they are.
+    """Build the row for an imported backup, whose objects are read in place.
 
-    Some are its parent's, which may be imported later.
+    Some of the objects belong to the parent backup, which may be imported later.
     """
     return {
         "id": record.id,

@@ -1,4 +1,4 @@
-"""`/` and `/v3`: which versions there are, and where; and the list of extensions that v2 had."""
+"""Version discovery at `/` and `/v3`, and the legacy v2 extension list."""
 
 from __future__ import annotations
 
@@ -9,11 +9,11 @@ from core.api.call import ApiRequest, ApiResponse
 from core.api.microversion import version_text
 from core.api.route import OWN, PUBLIC, Route
 
-UPDATED = "2023-08-31T00:00:00Z"  # of the highest microversion
+UPDATED = "2023-08-31T00:00:00Z"  # Date of the highest microversion.
 
 
 def version(call: ApiRequest) -> dict[str, Any]:
-    """The one version's entry."""
+    """Return the version document for v3, the only API version."""
     return {
         "id": "v3.0",
         "status": "CURRENT",
@@ -31,10 +31,10 @@ def version(call: ApiRequest) -> dict[str, Any]:
 
 
 class Discovery:
-    """What is served."""
+    """Handlers for version discovery and the extension list."""
 
     def routes(self) -> list[Route]:
-        """The entry points, with and without a slash at the end."""
+        """Return the discovery routes, which match with or without a trailing slash."""
         return [
             Route("GET", "/", PUBLIC, self.choices, 300),
             Route("GET", "/v3", PUBLIC, self.one),
@@ -43,17 +43,17 @@ class Discovery:
         ]
 
     async def choices(self, call: ApiRequest) -> dict[str, Any]:
-        """All versions."""
+        """List all API versions."""
         return {"versions": [version(call)]}
 
     async def one(self, call: ApiRequest) -> dict[str, Any]:
-        """Version 3."""
+        """Show API version 3."""
         return {"versions": [version(call)]}
 
     async def extensions(self, call: ApiRequest) -> ApiResponse:
-        """What version 2 called extensions: all of it is part of version 3."""
+        """List the v2 extensions, all of which are built into v3."""
         del call
-        shown = [
+        extension_bodies = [
             {
                 "alias": alias,
                 "name": name,
@@ -63,7 +63,7 @@ class Discovery:
             }
             for alias, name in EXTENSIONS.items()
         ]
-        return ApiResponse({"extensions": shown})
+        return ApiResponse({"extensions": extension_bodies})
 
 
 EXTENSIONS = {

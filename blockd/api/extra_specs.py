@@ -1,4 +1,4 @@
-"""`/types/{id}/extra_specs` and `/types/{id}/encryption`: what a type asks for, and how its volumes are encrypted."""
+"""The `/types/{id}/extra_specs` and `/types/{id}/encryption` APIs."""
 
 from __future__ import annotations
 
@@ -33,14 +33,13 @@ SEALED = "volume_extension:volume_type_encryption"
 
 
 class ExtraSpecs:
-    """Operations on the extra specs of a type."""
+    """Handlers for the extra specs of a volume type."""
 
     def __init__(self, service: Service) -> None:
         self._service = service
         self._database = service.database
 
     def routes(self) -> list[Route]:
-        """What is served."""
         top = "/types/{type_id}/extra_specs"
         single = f"{top}/{{key}}"
         single_body = ObjectSchema({}, least=1)
@@ -67,31 +66,31 @@ class ExtraSpecs:
         await rows.update(db, volume_types.TABLE, row["id"], changes)
 
     async def list(self, call: ApiRequest) -> dict[str, Any]:
-        """All of them."""
+        """List the extra specs that the caller may read."""
         async with self._database.read() as db:
             row = await self._get(db, call)
         return {"extra_specs": readable(call, row["extra_specs"])}
 
     async def add(self, call: ApiRequest) -> dict[str, Any]:
-        """Add some."""
-        given = call.part("extra_specs")
+        """Add or overwrite extra specs."""
+        new_specs = call.part("extra_specs")
         async with self._database.write() as db:
             row = await self._get(db, call)
-            await self._write(db, row, {**row["extra_specs"], **given})
-        return {"extra_specs": given}
+            await self._write(db, row, {**row["extra_specs"], **new_specs})
+        return {"extra_specs": new_specs}
 
     async def show(self, call: ApiRequest) -> dict[str, Any]:
-        """One."""
+        """Show one extra spec."""
         key = call.variables["key"]
         async with self._database.read() as db:
             row = await self._get(db, call)
-        found = readable(call, row["extra_specs"])
-        if key not in found:
+        visible_specs = readable(call, row["extra_specs"])
+        if key not in visible_specs:
             raise Fault(404, f"Volume Type {row['id']} has no extra spec {key[:80]}.")
-        return {key: found[key]}
+        return {key: visible_specs[key]}
 
     async def set(self, call: ApiRequest) -> dict[str, Any]:
-        """Set one."""
+        """Set one extra spec."""
         key = call.variables["key"]
         specs(call.body, "extra_specs")
         if list(call.body) != [key]:
@@ -102,7 +101,7 @@ class ExtraSpecs:
         return call.body
 
     async def remove(self, call: ApiRequest) -> ApiResponse:
-        """Remove one."""
+        """Delete one extra spec."""
         key = call.variables["key"]
         async with self._database.write() as db:
             row = await self._get(db, call)
@@ -114,14 +113,16 @@ class ExtraSpecs:
 
 
 class EncryptionTypes:
-    """Operations on how a type's volumes are encrypted: always by the library, with AES-256-XTS."""
+    """Handlers for the encryption settings of a volume type.
+
+    The volume library always performs the encryption, with AES-256-XTS.
+    """
 
     def __init__(self, service: Service) -> None:
         self._service = service
         self._database = service.database
 
     def routes(self) -> list[Route]:
-        """What is served."""
         top = "/types/{type_id}/encryption"
         single = f"{top}/{{name}}"
         return both(
@@ -139,7 +140,7 @@ class EncryptionTypes:
         return await volume_types.get(db, call, call.variables["type_id"])
 
     async def show(self, call: ApiRequest) -> dict[str, Any]:
-        """All of it; nothing for a type that is not encrypted."""
+        """Show the encryption settings, or `{}` for an unencrypted type."""
         async with self._database.read() as db:
             row = await self._get(db, call)
         if row["encryption"] is None:
@@ -147,7 +148,7 @@ class EncryptionTypes:
         return {"volume_type_id": row["id"], **row["encryption"]}
 
     async def item(self, call: ApiRequest) -> dict[str, Any]:
-        """One value."""
+        """Show one encryption setting."""
         name = call.variables["name"]
         async with self._database.read() as db:
             row = await self._get(db, call)
@@ -156,18 +157,18 @@ class EncryptionTypes:
         return {name: row["encryption"][name]}
 
     async def create(self, call: ApiRequest) -> dict[str, Any]:
-        """Encrypt the volumes of a type that nobody has yet."""
-        given = call.part("encryption")
+        """Enable encryption for a volume type that no volume uses yet."""
+        body = call.part("encryption")
         async with self._database.write() as db:
             row = await self._get(db, call)
             if row["encryption"] is not None:
                 raise bad_request(f"Volume type encryption for type {row['id']} already exists.")
             encryption = {
                 "encryption_id": self._service.new_id(),
-                "provider": given["provider"],
-                "control_location": given["control_location"],
-                "cipher": given.get("cipher"),
-                "key_size": None if given.get("key_size") is None else int(given["key_size"]),
+                "provider": body["provider"],
+                "control_location": body["control_location"],
+                "cipher": body.get("cipher"),
+                "key_size": None if body.get("key_size") is None else int(body["key_size"]),
             }
             await self._write(db, row, encryption)
         return {"encryption": {"volume_type_id": row["id"], **encryption}}
@@ -183,23 +184,23 @@ class EncryptionTypes:
     async def _existing(self, db: Connection, call: ApiRequest) -> Row:
         row = await self._get(db, call)
         encryption = row["encryption"]
-        wanted = call.variables["name"]
-        if encryption is None or wanted not in {encryption["encryption_id"], "provider"}:
+        encryption_id = call.variables["name"]
+        if encryption is None or encryption_id not in {encryption["encryption_id"], "provider"}:
             raise Fault(404, f"Volume type encryption for type {row['id']} does not exist.")
         return row
 
     async def update(self, call: ApiRequest) -> dict[str, Any]:
-        """Change it while no volume has the type."""
-        given = dict(call.part("encryption"))
-        if given.get("key_size") is not None:
-            given["key_size"] = int(given["key_size"])
+        """Update the encryption settings of a type that no volume uses."""
+        body = dict(call.part("encryption"))
+        if body.get("key_size") is not None:
+            body["key_size"] = int(body["key_size"])
         async with self._database.write() as db:
             row = await self._existing(db, call)
-            await self._write(db, row, {**row["encryption"], **given})
-        return {"encryption": given}
+            await self._write(db, row, {**row["encryption"], **body})
+        return {"encryption": body}
 
     async def delete(self, call: ApiRequest) -> ApiResponse:
-        """Do not encrypt new volumes of the type."""
+        """Remove the encryption settings, so that new volumes are not encrypted."""
         async with self._database.write() as db:
             row = await self._existing(db, call)
             await self._write(db, row, None)

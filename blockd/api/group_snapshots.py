@@ -1,4 +1,4 @@
-"""`/group_snapshots` (3.14): snapshots of all volumes of a group at one moment."""
+"""The `/group_snapshots` API (3.14): point-in-time snapshots of a volume group."""
 
 from __future__ import annotations
 
@@ -44,12 +44,12 @@ LISTING = Listing(
 
 
 def brief(row: Row) -> dict[str, Any]:
-    """A group snapshot in a list."""
+    """Format a group snapshot summary for a list."""
     return {"id": row["id"], "name": row["name"]}
 
 
 def shown(call: ApiRequest, row: Row) -> dict[str, Any]:
-    """With its details."""
+    """Format a group snapshot in detail."""
     body = {
         "id": row["id"],
         "group_id": row["group_id"],
@@ -65,14 +65,13 @@ def shown(call: ApiRequest, row: Row) -> dict[str, Any]:
 
 
 class GroupSnapshots:
-    """Operations on group snapshots."""
+    """Handlers for group snapshots."""
 
     def __init__(self, service: Service) -> None:
         self._service = service
         self._database = service.database
 
     def routes(self) -> list[Route]:
-        """What is served."""
         top, single = "/group_snapshots", "/group_snapshots/{group_snapshot_id}"
         get_all = "group:get_all_group_snapshots"
         create, delete = "group:create_group_snapshot", "group:delete_group_snapshot"
@@ -101,30 +100,32 @@ class GroupSnapshots:
         return await page(db, call, LISTING, *owned(call, TABLE))
 
     async def list(self, call: ApiRequest) -> dict[str, Any]:
-        """Names."""
+        """List group snapshots with their IDs and names."""
         async with self._database.read() as db:
-            found = await self._page(db, call)
-        return answer(call, "group_snapshots", found, map(brief, found.rows), counts=False)
+            result_page = await self._page(db, call)
+        return answer(
+            call, "group_snapshots", result_page, map(brief, result_page.rows), counts=False
+        )
 
     async def detail(self, call: ApiRequest) -> dict[str, Any]:
-        """With everything."""
+        """List group snapshots in detail."""
         async with self._database.read() as db:
-            found = await self._page(db, call)
-        bodies = [shown(call, row) for row in found.rows]
-        return answer(call, "group_snapshots", found, bodies, counts=False)
+            result_page = await self._page(db, call)
+        bodies = [shown(call, row) for row in result_page.rows]
+        return answer(call, "group_snapshots", result_page, bodies, counts=False)
 
     async def show(self, call: ApiRequest) -> dict[str, Any]:
-        """Show one."""
+        """Show a group snapshot."""
         async with self._database.read() as db:
             row = await self._row(db, call)
         return {"group_snapshot": shown(call, row)}
 
     async def create(self, call: ApiRequest) -> dict[str, Any]:
-        """Accept a new one: a snapshot of every volume, at one cut."""
-        given = call.part("group_snapshot")
+        """Start a snapshot of every volume in a group, at the same point in time."""
+        body = call.part("group_snapshot")
         call.allow(of={"project_id": own_project(call)})
         async with self._database.write() as db:
-            group = await row_of(db, call, groups.TABLE, given["group_id"], "Group")
+            group = await row_of(db, call, groups.TABLE, body["group_id"], "Group")
             call.allow(of=about(group))
             members = await groups.volumes_of(db, group["id"])
             if not members:
@@ -136,8 +137,8 @@ class GroupSnapshots:
                 "group_id": group["id"],
                 "project_id": group["project_id"],
                 "user_id": call.identity.user_id,
-                "name": stripped(given.get("name")),
-                "description": stripped(given.get("description")),
+                "name": stripped(body.get("name")),
+                "description": stripped(body.get("description")),
                 "status": "creating",
                 "group_type_id": group["group_type_id"],
                 "created_us": self._service.now_us(),
@@ -154,9 +155,9 @@ class GroupSnapshots:
         return {"group_snapshot": {**brief(row), "group_type_id": row["group_type_id"]}}
 
     async def update(self, call: ApiRequest) -> dict[str, Any]:
-        """Change name or description."""
-        given = call.part("group_snapshot")
-        changes: Row = {name: stripped(value) for name, value in given.items()}
+        """Update the name or description of a group snapshot."""
+        body = call.part("group_snapshot")
+        changes: Row = {name: stripped(value) for name, value in body.items()}
         changes["updated_us"] = self._service.now_us()
         async with self._database.write() as db:
             row = await self._row(db, call)
@@ -164,7 +165,7 @@ class GroupSnapshots:
         return {"group_snapshot": shown(call, {**row, **changes})}
 
     async def delete(self, call: ApiRequest) -> ApiResponse:
-        """Accept a removal, with all its snapshots."""
+        """Start deleting a group snapshot and all its volume snapshots."""
         async with self._database.write() as db:
             row = await self._row(db, call)
             if row["status"] not in {"available", "error", "error_deleting"}:
@@ -183,7 +184,7 @@ class GroupSnapshots:
         return ApiResponse(None, 202)
 
     async def reset(self, call: ApiRequest) -> None:
-        """Set the status by hand."""
+        """Reset the status of a group snapshot."""
         status = call.body["reset_status"]["status"].lower()
         if status not in STATUSES:
             raise bad_request(f"Must specify a valid status: {status[:80]}")

@@ -1,4 +1,4 @@
-"""`/group_types` (3.11) and their specs."""
+"""The `/group_types` API (3.11), including group specs."""
 
 from __future__ import annotations
 
@@ -46,11 +46,11 @@ UPDATE = single_key_body(
 SPECS = single_key_body("group_specs", specs)
 LISTING = Listing(TABLE, {"name": "name"}, {"id": "id", "name": "name", "created_at": "created_us"})
 RULE, SPEC_RULE = "group:group_types", "group:group_types_specs"
-READ = "group:get_all"  # whoever may see groups may see their types
+READ = "group:get_all"  # Permission to list groups also grants read access to group types.
 
 
 def shown(call: ApiRequest, row: Row) -> dict[str, Any]:
-    """A group type as clients see it."""
+    """Format a group type for an API response."""
     body = {name: row[name] for name in ("id", "name", "description", "is_public")}
     if call.may("group:access_group_types_specs"):
         body["group_specs"] = row["group_specs"]
@@ -58,14 +58,13 @@ def shown(call: ApiRequest, row: Row) -> dict[str, Any]:
 
 
 class GroupTypes:
-    """Operations on group types."""
+    """Handlers for group types."""
 
     def __init__(self, service: Service) -> None:
         self._service = service
         self._database = service.database
 
     def routes(self) -> list[Route]:
-        """What is served."""
         top, single = "/group_types", "/group_types/{group_type_id}"
         inner = f"{single}/group_specs"
         item = f"{inner}/{{key}}"
@@ -95,28 +94,35 @@ class GroupTypes:
         return row
 
     async def list(self, call: ApiRequest) -> dict[str, Any]:
-        """The public ones; an administrator may ask for others."""
+        """List the public group types.
+
+        An administrator can use `is_public` to list private types.
+        """
         call.allow(of={"project_id": call.identity.project_id})
         public = call.query.get("is_public")
         where: tuple[sa.ColumnElement[bool], ...] = (TABLE.c.is_public.is_(True),)
         if call.may("context_is_admin") and public is not None:
-            wanted = public.strip().lower()
-            where = () if wanted == "none" else (TABLE.c.is_public.is_(asked(wanted, "is_public")),)
+            public_filter = public.strip().lower()
+            where = (
+                ()
+                if public_filter == "none"
+                else (TABLE.c.is_public.is_(asked(public_filter, "is_public")),)
+            )
         async with self._database.read() as db:
-            found = await page(db, call, LISTING, *where)
-        bodies = [shown(call, row) for row in found.rows]
-        return answer(call, "group_types", found, bodies, counts=False)
+            result_page = await page(db, call, LISTING, *where)
+        bodies = [shown(call, row) for row in result_page.rows]
+        return answer(call, "group_types", result_page, bodies, counts=False)
 
     async def create(self, call: ApiRequest) -> dict[str, Any]:
-        """Add one."""
+        """Create a group type."""
         call.allow()
-        given = call.part("group_type")
+        body = call.part("group_type")
         row: Row = {
             "id": self._service.new_id(),
-            "name": str(stripped(given["name"])),
-            "description": given.get("description"),
-            "is_public": as_bool(given.get("is_public", True)),
-            "group_specs": given.get("group_specs") or {},
+            "name": str(stripped(body["name"])),
+            "description": body.get("description"),
+            "is_public": as_bool(body.get("is_public", True)),
+            "group_specs": body.get("group_specs") or {},
             "created_us": self._service.now_us(),
             "updated_us": None,
         }
@@ -126,7 +132,7 @@ class GroupTypes:
         return {"group_type": shown(call, row)}
 
     async def default(self, call: ApiRequest) -> dict[str, Any]:
-        """The one whose snapshots are one cut."""
+        """Show the default group type, which takes consistent group snapshots."""
         call.allow(of={"project_id": call.identity.project_id})
         async with self._database.read() as db:
             row = await groups.type_named(db, groups.DEFAULT_TYPE)
@@ -135,21 +141,21 @@ class GroupTypes:
         return {"group_type": shown(call, row)}
 
     async def show(self, call: ApiRequest) -> dict[str, Any]:
-        """Show one."""
+        """Show a group type."""
         async with self._database.read() as db:
             row = await self._get(db, call)
         return {"group_type": shown(call, row)}
 
     async def update(self, call: ApiRequest) -> dict[str, Any]:
-        """Change name, description or publicity."""
-        given = call.part("group_type")
+        """Update the name, description or visibility of a group type."""
+        body = call.part("group_type")
         changes: Row = {}
-        if given.get("name") is not None:
-            changes["name"] = str(stripped(given["name"]))
-        if given.get("description") is not None:
-            changes["description"] = given["description"]
-        if "is_public" in given:
-            changes["is_public"] = as_bool(given["is_public"])
+        if body.get("name") is not None:
+            changes["name"] = str(stripped(body["name"]))
+        if body.get("description") is not None:
+            changes["description"] = body["description"]
+        if "is_public" in body:
+            changes["is_public"] = as_bool(body["is_public"])
         if not changes:
             raise bad_request("Specify group type name, description or is_public.")
         async with self._database.write() as db:
@@ -164,7 +170,7 @@ class GroupTypes:
         await rows.update(db, TABLE, row["id"], changes)
 
     async def delete(self, call: ApiRequest) -> ApiResponse:
-        """Remove one that no group has."""
+        """Delete a group type that no group uses."""
         async with self._database.write() as db:
             row = await self._get(db, call)
             if await groups.type_in_use(db, row["id"]):
@@ -173,21 +179,21 @@ class GroupTypes:
         return ApiResponse(None, 202)
 
     async def specs(self, call: ApiRequest) -> dict[str, Any]:
-        """All specs."""
+        """List the group specs of a type."""
         async with self._database.read() as db:
             row = await self._get(db, call)
         return {"group_specs": row["group_specs"]}
 
     async def add(self, call: ApiRequest) -> dict[str, Any]:
-        """Add some."""
-        given = call.part("group_specs")
+        """Add or overwrite group specs."""
+        new_specs = call.part("group_specs")
         async with self._database.write() as db:
             row = await self._get(db, call)
-            await self._write(db, row, {"group_specs": {**row["group_specs"], **given}})
-        return {"group_specs": given}
+            await self._write(db, row, {"group_specs": {**row["group_specs"], **new_specs}})
+        return {"group_specs": new_specs}
 
     async def item(self, call: ApiRequest) -> dict[str, Any]:
-        """One spec."""
+        """Show one group spec."""
         key = call.variables["key"]
         async with self._database.read() as db:
             row = await self._get(db, call)
@@ -196,7 +202,7 @@ class GroupTypes:
         return {key: row["group_specs"][key]}
 
     async def set(self, call: ApiRequest) -> dict[str, Any]:
-        """Set one."""
+        """Set one group spec."""
         key = call.variables["key"]
         specs(call.body, "group_specs")
         if [*call.body] != [key]:
@@ -207,7 +213,7 @@ class GroupTypes:
         return call.body
 
     async def unset(self, call: ApiRequest) -> ApiResponse:
-        """Remove one."""
+        """Delete one group spec."""
         key = call.variables["key"]
         async with self._database.write() as db:
             row = await self._get(db, call)

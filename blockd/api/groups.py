@@ -1,4 +1,7 @@
-"""`/groups` (3.13): volumes that belong together; made empty, or as copies of others at one cut."""
+"""The `/groups` API (3.13) for volume groups.
+
+A group is created empty or as a point-in-time copy of another group.
+"""
 
 from __future__ import annotations
 
@@ -80,12 +83,12 @@ LISTING = Listing(
 
 
 def brief(row: Row) -> dict[str, Any]:
-    """A group in a list."""
+    """Format a group summary for a list."""
     return {"id": row["id"], "name": row["name"]}
 
 
 def shown(call: ApiRequest, row: Row, members: list[Row] | None) -> dict[str, Any]:
-    """A group with its details."""
+    """Format a group in detail."""
     body: dict[str, Any] = {
         "id": row["id"],
         "name": row["name"],
@@ -109,14 +112,13 @@ def shown(call: ApiRequest, row: Row, members: list[Row] | None) -> dict[str, An
 
 
 class Groups:
-    """Operations on groups."""
+    """Handlers for volume groups."""
 
     def __init__(self, service: Service) -> None:
         self._service = service
         self._database = service.database
 
     def routes(self) -> list[Route]:
-        """What is served."""
         top, single = "/groups", "/groups/{group_id}"
         replicate = [
             Action(name, f"group:{name}", self.replicate, 202, any_value, since=(3, 38))
@@ -160,21 +162,21 @@ class Groups:
         return await page(db, call, LISTING, *owned(call, TABLE))
 
     async def list(self, call: ApiRequest) -> dict[str, Any]:
-        """Names."""
+        """List groups with their IDs and names."""
         async with self._database.read() as db:
-            found = await self._page(db, call)
-        return answer(call, "groups", found, map(brief, found.rows), counts=False)
+            result_page = await self._page(db, call)
+        return answer(call, "groups", result_page, map(brief, result_page.rows), counts=False)
 
     async def detail(self, call: ApiRequest) -> dict[str, Any]:
-        """With everything."""
+        """List groups in detail."""
         with_volumes = asked(call.query.get("list_volume") or "false", "list_volume")
         async with self._database.read() as db:
-            found = await self._page(db, call)
+            result_page = await self._page(db, call)
             bodies = [
                 shown(call, row, await groups.volumes_of(db, row["id"]) if with_volumes else None)
-                for row in found.rows
+                for row in result_page.rows
             ]
-        return answer(call, "groups", found, bodies, counts=False)
+        return answer(call, "groups", result_page, bodies, counts=False)
 
     async def show(self, call: ApiRequest) -> dict[str, Any]:
         """Show a group."""
@@ -184,13 +186,13 @@ class Groups:
             members = await groups.volumes_of(db, row["id"]) if with_volumes else None
         return {"group": shown(call, row, members)}
 
-    def _new_row(self, call: ApiRequest, given: Row, **columns: Any) -> Row:
+    def _new_row(self, call: ApiRequest, body: Row, **columns: Any) -> Row:
         return {
             "id": self._service.new_id(),
             "project_id": own_project(call),
             "user_id": call.identity.user_id,
-            "name": stripped(given.get("name")),
-            "description": stripped(given.get("description")),
+            "name": stripped(body.get("name")),
+            "description": stripped(body.get("description")),
             "availability_zone": ZONE,
             "group_snapshot_id": None,
             "source_group_id": None,
@@ -200,24 +202,24 @@ class Groups:
         }
 
     async def create(self, call: ApiRequest) -> dict[str, Any]:
-        """An empty group: it is there at once."""
-        given = call.part("group")
+        """Create an empty group, which is available immediately."""
+        body = call.part("group")
         call.allow(of={"project_id": own_project(call)})
-        zone = given.get("availability_zone") or ZONE
+        zone = body.get("availability_zone") or ZONE
         if zone != ZONE:
             raise bad_request(f"Availability zone '{zone[:80]}' is invalid.")
         async with self._database.write() as db:
-            kind = await groups.type_of(db, call, given["group_type"])
+            kind = await groups.type_of(db, call, body["group_type"])
             type_ids = []
-            for reference in given["volume_types"]:
-                found = await create_volume.type_of(
+            for reference in body["volume_types"]:
+                volume_type = await create_volume.type_of(
                     db, call, {"volume_type": reference}, create_volume.Source()
                 )
-                type_ids.append(found["id"])
+                type_ids.append(volume_type["id"])
             await quotas.check(db, own_project(call), {"groups": 1})
             row = self._new_row(
                 call,
-                given,
+                body,
                 status="available",
                 group_type_id=kind["id"],
                 volume_types=type_ids,
@@ -226,9 +228,9 @@ class Groups:
         return {"group": brief(row)}
 
     async def copy(self, call: ApiRequest) -> dict[str, Any]:
-        """A group whose volumes begin as those of a group snapshot, or of another group."""
-        given = call.body["create-from-src"]
-        pin_id, source_id = given.get("group_snapshot_id"), given.get("source_group_id")
+        """Create a group from a group snapshot or from another group."""
+        body = call.body["create-from-src"]
+        pin_id, source_id = body.get("group_snapshot_id"), body.get("source_group_id")
         call.allow(of={"project_id": own_project(call)})
         if bool(pin_id) == bool(source_id):
             raise bad_request("Exactly one of group_snapshot_id and source_group_id must be given.")
@@ -251,7 +253,7 @@ class Groups:
             await quotas.check(db, own_project(call), {"groups": 1})
             row = self._new_row(
                 call,
-                given,
+                body,
                 status="creating",
                 group_type_id=source["group_type_id"],
                 volume_types=source["volume_types"],
@@ -267,12 +269,12 @@ class Groups:
         return {"group": brief(row)}
 
     async def update(self, call: ApiRequest) -> None:
-        """Change name, description, and which volumes belong to it."""
-        given = call.part("group")
+        """Update the name, description or member volumes of a group."""
+        body = call.part("group")
         changes: Row = {
-            name: stripped(given[name]) for name in ("name", "description") if name in given
+            name: stripped(body[name]) for name in ("name", "description") if name in body
         }
-        joining, leaving = named(given.get("add_volumes")), named(given.get("remove_volumes"))
+        joining, leaving = named(body.get("add_volumes")), named(body.get("remove_volumes"))
         if set(joining) & set(leaving):
             raise bad_request("A volume is both added and removed.")
         async with self._database.write() as db:
@@ -303,7 +305,7 @@ class Groups:
         await volumes.change(db, self._service, name, group_id=row["id"])
 
     async def delete(self, call: ApiRequest) -> ApiResponse:
-        """Remove it; its volumes as well if that is said."""
+        """Delete a group, and its volumes if `delete-volumes` is set."""
         with_volumes = as_bool(call.body["delete"].get("delete-volumes", False))
         async with self._database.write() as db:
             row = await self._row(db, call)
@@ -325,7 +327,7 @@ class Groups:
         return ApiResponse(None, 202)
 
     async def reset(self, call: ApiRequest) -> None:
-        """Set the status by hand."""
+        """Reset the status of a group."""
         status = call.body["reset_status"]["status"].lower()
         if status not in STATUSES:
             raise bad_request(f"Must specify a valid status: {status[:80]}")
@@ -334,7 +336,10 @@ class Groups:
             await groups.change(db, self._service, row["id"], status=status)
 
     async def replicate(self, call: ApiRequest) -> None:
-        """The object store replicates; there is no second site."""
+        """Reject a group replication action with 501.
+
+        The object store replicates the data, and there is no second site.
+        """
         async with self._database.read() as db:
             row = await self._row(db, call)
         call.allow(of=about(row))
@@ -342,7 +347,7 @@ class Groups:
 
 
 async def groups_get(db: Connection, group_id: str) -> Row:
-    """A group, whoever asks."""
+    """Return a group row without an access check, or raise a 404 Fault."""
     row = await rows.by_id(db, TABLE, group_id)
     if row is None:
         raise Fault(404, f"Group {group_id} could not be found.")
@@ -350,5 +355,5 @@ async def groups_get(db: Connection, group_id: str) -> Row:
 
 
 def named(raw: str | None) -> tuple[str, ...]:
-    """Ids of a list with commas."""
+    """Split a comma-separated list of IDs."""
     return tuple(part.strip() for part in (raw or "").split(",") if part.strip())

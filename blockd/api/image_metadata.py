@@ -1,4 +1,4 @@
-"""What a volume remembers of its image, as actions of the volume."""
+"""Volume actions for the image metadata of a volume."""
 
 from __future__ import annotations
 
@@ -17,13 +17,12 @@ from core.sql.rows import Row
 
 
 class ImageMetadata:
-    """The actions."""
+    """Handlers for the image metadata actions."""
 
     def __init__(self, service: Service) -> None:
         self._service = service
 
     def actions(self) -> list[Action]:
-        """What is served."""
         rule = "volume_extension:volume_image_metadata"
         return [
             Action(
@@ -47,17 +46,17 @@ class ImageMetadata:
         return await allowed(db, call, volumes.TABLE, call.variables["volume_id"], "Volume")
 
     async def set(self, call: ApiRequest) -> dict[str, Any]:
-        """Add to it."""
+        """Add or overwrite image metadata items."""
         async with self._service.database.write() as db:
             row = await self._row(db, call)
-            given = call.body["os-set_image_metadata"]["metadata"]
-            new = {**(row["image_metadata"] or {}), **given}
+            new_items = call.body["os-set_image_metadata"]["metadata"]
+            new = {**(row["image_metadata"] or {}), **new_items}
             metadata(new, "metadata")
             await volumes.change(db, self._service, row["id"], image_metadata=new)
         return {"metadata": new}
 
     async def unset(self, call: ApiRequest) -> None:
-        """Remove one item."""
+        """Delete one image metadata item."""
         key = call.body["os-unset_image_metadata"]["key"]
         async with self._service.database.write() as db:
             row = await self._row(db, call)
@@ -68,7 +67,7 @@ class ImageMetadata:
             await volumes.change(db, self._service, row["id"], image_metadata=left)
 
     async def show(self, call: ApiRequest) -> dict[str, Any]:
-        """All of it."""
+        """Show all image metadata of the volume."""
         async with self._service.database.read() as db:
             row = await self._row(db, call)
         return {"metadata": row["image_metadata"] or {}}

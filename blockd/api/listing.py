@@ -1,7 +1,9 @@
-"""Lists as the Block Storage API has them: filters, `sort`, `limit`, `marker`, `offset`, counts and the next link.
+"""Filtering, sorting and pagination for Block Storage API lists.
 
-The ids of all rows that fit are read in order, then only the rows of the page. A marker is the id of the last
-row of the page before; it must be there.
+Lists support filters, `sort`, `limit`, `marker`, `offset`, counts and the next link.
+
+The IDs of all matching rows are read in order, and then only the rows of the page are loaded. A
+marker is the ID of the last row of the previous page, and that row must exist.
 """
 
 from __future__ import annotations
@@ -31,7 +33,10 @@ OBJECT_FILTERS = {"metadata": "metadata", "glance_metadata": "image_metadata"}
 
 
 class Listing(NamedTuple):
-    """What may be asked of one kind of list. Maps name the columns behind the API's attributes."""
+    """The filters and sort keys that one collection supports.
+
+    Both mappings translate API attribute names to column names.
+    """
 
     table: sa.Table
     filters: Mapping[str, str]
@@ -39,24 +44,28 @@ class Listing(NamedTuple):
 
 
 class Page(NamedTuple):
-    """Rows of a page, how many fit in all, and whether there are more."""
+    """One page of rows, the total match count, and whether more rows may follow."""
 
     rows: list[Row]
     total: int
     more: bool
 
 
-def truth(text: str, what: str) -> bool:
-    """A flag in a query. Raises Fault 400."""
+def truth(text: str, parameter: str) -> bool:
+    """Parse a boolean query value, or raise a 400 Fault."""
     if text.strip().lower() in TRUE:
         return True
     if text.strip().lower() in FALSE:
         return False
-    raise bad_request(f"Invalid value '{text[:80]}' for {what}: it is not a boolean.")
+    raise bad_request(f"Invalid value '{text[:80]}' for {parameter}: it is not a boolean.")
 
 
 def whole(call: ApiRequest, name: str, most: int) -> int | None:
-    """A number in a query. Raises Fault 400."""
+    """Return a non-negative integer query parameter, or None if it is absent.
+
+    Raises:
+        Fault: 400 if the value is not an integer or exceeds the maximum.
+    """
     raw = call.query.get(name)
     if raw is None:
         return None
@@ -66,14 +75,18 @@ def whole(call: ApiRequest, name: str, most: int) -> int | None:
 
 
 def all_projects(call: ApiRequest) -> bool:
-    """Whether an administrator asks for everybody's things."""
-    asked = call.query.get("all_tenants") or call.query.get("all_projects")
+    """Return True if an administrator requests the resources of all projects."""
+    flag_value = call.query.get("all_tenants") or call.query.get("all_projects")
     admin = call.may("context_is_admin")
-    return admin and asked is not None and truth(asked or "1", "all_tenants")
+    return admin and flag_value is not None and truth(flag_value or "1", "all_tenants")
 
 
 def sort_order(call: ApiRequest, listing: Listing) -> list[sa.ColumnElement[Any]]:
-    """The order asked for; newest first by default. Raises Fault 400."""
+    """Return the requested sort order, which defaults to newest first.
+
+    Raises:
+        Fault: 400 if the sort parameters are invalid.
+    """
     pairs: list[tuple[str, str]] = []
     sort = call.query.get("sort")
     keys = [value for name, value in call.query.fields if name == "sort_key"]
@@ -91,13 +104,13 @@ def sort_order(call: ApiRequest, listing: Listing) -> list[sa.ColumnElement[Any]
             for at, key in enumerate(keys)
         ]
     order: list[sa.ColumnElement[Any]] = []
-    known: set[str] = set()
+    sorted_columns: set[str] = set()
     for key, direction in pairs:
         column = listing.table.c.get(listing.sorts.get(key, ""))
         if column is None or direction not in {"asc", "desc"}:
             raise bad_request(f"Invalid sort '{key[:80]}:{direction[:80]}'.")
-        if column.name not in known:  # what is named again changes nothing any more
-            known.add(column.name)
+        if column.name not in sorted_columns:  # A repeated sort key has no effect.
+            sorted_columns.add(column.name)
             order.append(column.asc() if direction == "asc" else column.desc())
     last_ascending = pairs[-1][1] == "asc"
     order.append(listing.table.c.id.asc() if last_ascending else listing.table.c.id.desc())
@@ -105,9 +118,9 @@ def sort_order(call: ApiRequest, listing: Listing) -> list[sa.ColumnElement[Any]
 
 
 def conditions(call: ApiRequest, listing: Listing) -> list[sa.ColumnElement[bool]]:
-    """The filters among the query's fields that this list knows."""
-    found: list[sa.ColumnElement[bool]] = []
-    for field, wanted in call.query.fields:
+    """Return SQL conditions for the query filters that the listing supports."""
+    clauses: list[sa.ColumnElement[bool]] = []
+    for field, value in call.query.fields:
         loose = field.endswith("~")
         name = listing.filters.get(field.removesuffix("~"))
         if name is None:
@@ -116,28 +129,28 @@ def conditions(call: ApiRequest, listing: Listing) -> list[sa.ColumnElement[bool
         if loose:
             if call.microversion < LIKE_SINCE:
                 raise bad_request("Loose filters begin with version 3.34.")
-            found.append(sa.cast(column, sa.Text).contains(wanted, autoescape=True))
+            clauses.append(sa.cast(column, sa.Text).contains(value, autoescape=True))
         else:
-            found.append(_equal(column, wanted, field))
-    return found
+            clauses.append(_equal(column, value, field))
+    return clauses
 
 
-def _equal(column: sa.Column[Any], wanted: str, field: str) -> sa.ColumnElement[bool]:
+def _equal(column: sa.Column[Any], value: str, field: str) -> sa.ColumnElement[bool]:
     if isinstance(column.type, sa.Boolean):
-        return column == truth(wanted, field)
+        return column == truth(value, field)
     if isinstance(column.type, sa.BigInteger):
-        if not WHOLE.fullmatch(wanted):
+        if not WHOLE.fullmatch(value):
             return sa.false()
-        return column == int(wanted)
-    return column == wanted
+        return column == int(value)
+    return column == value
 
 
 async def page(
     db: Connection, call: ApiRequest, listing: Listing, *where: sa.ColumnElement[bool]
 ) -> Page:
-    """The page that a query asks for, of the rows that fit `where` and the query's filters.
+    """Return the requested page of rows that match `where` and the query filters.
 
-    `metadata` and `glance_metadata` are filters too where the table has such objects.
+    `metadata` and `glance_metadata` also act as filters if the table has those columns.
     """
     limit = whole(call, "limit", OFFSET_MAX)
     limit = LIMIT_MAX if limit is None else min(limit, LIMIT_MAX)
@@ -149,10 +162,11 @@ async def page(
         .order_by(*sort_order(call, listing))
     )
     ids = [
-        str(found[0])
-        for found in (await db.execute(statement)).all()
+        str(id_row[0])
+        for id_row in (await db.execute(statement)).all()
         if all(
-            _holds(held, wanted) for held, wanted in zip(found[1:], inside.values(), strict=True)
+            _holds(stored, required)
+            for stored, required in zip(id_row[1:], inside.values(), strict=True)
         )
     ]
     marker = call.query.get("marker")
@@ -167,33 +181,40 @@ async def page(
             db, sa.select(listing.table).where(listing.table.c.id.in_(chosen))
         )
     }
-    more = 0 < limit == len(chosen)  # as Cinder has it: a full page says that there may be another
+    # As in Cinder, a full page indicates that another page may follow.
+    more = 0 < limit == len(chosen)
     return Page([by_id[name] for name in chosen], len(ids), more)
 
 
 def objects_wanted(call: ApiRequest, listing: Listing) -> dict[str, dict[str, str]]:
-    """Columns with objects, and the keys and values that they must hold. Raises Fault 400."""
-    found: dict[str, dict[str, str]] = {}
+    """Return the required keys and values for each filtered metadata column.
+
+    Raises:
+        Fault: 400 if a filter value is not a dictionary.
+    """
+    required_by_column: dict[str, dict[str, str]] = {}
     for field, column in OBJECT_FILTERS.items():
         raw = call.query.get(field)
         if raw is None or column not in listing.table.c:
             continue
         try:
-            wanted = ast.literal_eval(raw[:10_000])
+            required = ast.literal_eval(raw[:10_000])
         except (ValueError, SyntaxError, MemoryError, RecursionError):
-            wanted = None
-        if not isinstance(wanted, dict):
+            required = None
+        if not isinstance(required, dict):
             raise bad_request(f"Invalid value for the filter {field}: it is not a dictionary.")
-        found[column] = {str(key): str(value) for key, value in wanted.items()}
-    return found
+        required_by_column[column] = {str(key): str(value) for key, value in required.items()}
+    return required_by_column
 
 
-def _holds(held: object, wanted: Mapping[str, str]) -> bool:
-    return isinstance(held, dict) and all(held.get(key) == value for key, value in wanted.items())
+def _holds(stored: object, required: Mapping[str, str]) -> bool:
+    return isinstance(stored, dict) and all(
+        stored.get(key) == value for key, value in required.items()
+    )
 
 
 async def _lost_marker(db: Connection, listing: Listing, marker: str) -> Fault:
-    """Cinder answers 404 for a marker that is nowhere, 400 for one that this list does not hold."""
+    """Return Cinder's error: 404 for an unknown marker, 400 for one not in this list."""
     if await rows.by_id(db, listing.table, marker) is None:
         return Fault(404, f"The marker {marker[:80]} could not be found.")
     return bad_request(f"The marker {marker[:80]} is not in this list.")
@@ -202,36 +223,42 @@ async def _lost_marker(db: Connection, listing: Listing, marker: str) -> Fault:
 def answer(
     call: ApiRequest,
     name: str,
-    found: Page,
-    shown: Iterable[dict[str, Any]],
+    result_page: Page,
+    items: Iterable[dict[str, Any]],
     *,
     counts: bool = True,
     path: str = "",
 ) -> dict[str, Any]:
-    """The body of a list; `name` is that of the collection. `counts`: this list can say how many there are."""
-    body: dict[str, Any] = {name: list(shown)}
-    if found.more and found.rows:
+    """Build the response body of a list, with its next link and optional count.
+
+    `name` is the collection name. `counts` is True if the list supports `with_count`.
+    """
+    body: dict[str, Any] = {name: list(items)}
+    if result_page.more and result_page.rows:
         fields = [field for field in call.query.fields if field[0] not in {"marker", "offset"}]
-        fields.append(("marker", found.rows[-1]["id"]))
-        own = call.base + (path or call.request.path[len(prefix_of(call)) :])
-        body[f"{name}_links"] = [{"rel": "next", "href": f"{own}?{urlencode(fields)}"}]
-    asked = call.query.get("with_count")
-    counted = counts and asked is not None and call.microversion >= COUNT_SINCE
-    if counted and truth(asked or "1", "with_count"):
-        body["count"] = found.total
+        fields.append(("marker", result_page.rows[-1]["id"]))
+        list_url = call.base + (path or call.request.path[len(prefix_of(call)) :])
+        body[f"{name}_links"] = [{"rel": "next", "href": f"{list_url}?{urlencode(fields)}"}]
+    with_count = call.query.get("with_count")
+    counted = counts and with_count is not None and call.microversion >= COUNT_SINCE
+    if counted and truth(with_count or "1", "with_count"):
+        body["count"] = result_page.total
     return body
 
 
 def prefix_of(call: ApiRequest) -> str:
-    """The part of the request's path that the API's public address holds already."""
+    """Return the path prefix that the API's public URL already contains."""
     return "/" + call.base.split("://", 1)[-1].partition("/")[2]
 
 
 def owned(
     call: ApiRequest, table: sa.Table, *more: sa.ColumnElement[bool]
 ) -> Sequence[sa.ColumnElement[bool]]:
-    """Conditions for the rows that a caller may list: their project's, or all for an administrator who asks."""
+    """Return conditions that restrict a list to the rows the caller may see.
+
+    These are the rows of the caller's project, unless an administrator requests all projects.
+    """
     if all_projects(call):
-        wanted = call.query.get("project_id")
-        return (*more, table.c.project_id == wanted) if wanted else more
+        project_filter = call.query.get("project_id")
+        return (*more, table.c.project_id == project_filter) if project_filter else more
     return (*more, table.c.project_id == call.identity.project_id)

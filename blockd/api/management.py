@@ -1,4 +1,7 @@
-"""`/manageable_volumes` and `/manageable_snapshots`, and their old names `/os-volume-manage` and `/os-snapshot-manage`."""
+"""The `/manageable_volumes` and `/manageable_snapshots` APIs.
+
+They are also served at the legacy paths `/os-volume-manage` and `/os-snapshot-manage`.
+"""
 
 from __future__ import annotations
 
@@ -59,103 +62,107 @@ SORTS: dict[str, Callable[[dict[str, Any]], Any]] = {
 
 
 class Management:
-    """Operations of administrators."""
+    """Admin handlers for managing existing volumes and snapshots."""
 
     def __init__(self, service: Service) -> None:
         self._service = service
         self._database = service.database
 
     def routes(self) -> list[Route]:
-        """What is served."""
-        manage, look = "volume_extension:volume_manage", "volume_extension:list_manageable"
+        manage, list_rule = "volume_extension:volume_manage", "volume_extension:list_manageable"
         pin = "snapshot_extension:snapshot_manage"
         look_pins = "snapshot_extension:list_manageable"
-        found = []
+        route_list = []
         for path, since in (("/os-volume-manage", (3, 0)), ("/manageable_volumes", (3, 8))):
-            found += [
+            route_list += [
                 Route("POST", path, manage, self.take_volume, 202, VOLUME, since=since),
-                Route("GET", path, look, self.volumes, since=since),
-                Route("GET", f"{path}/detail", look, self.volumes_detail, since=since),
+                Route("GET", path, list_rule, self.volumes, since=since),
+                Route("GET", f"{path}/detail", list_rule, self.volumes_detail, since=since),
             ]
         for path, since in (("/os-snapshot-manage", (3, 0)), ("/manageable_snapshots", (3, 8))):
-            found += [
+            route_list += [
                 Route("POST", path, pin, self.take_snapshot, 202, SNAPSHOT, since=since),
                 Route("GET", path, look_pins, self.snapshots, since=since),
                 Route("GET", f"{path}/detail", look_pins, self.snapshots_detail, since=since),
             ]
-        return both(found)
+        return both(route_list)
 
     async def take_volume(self, call: ApiRequest) -> dict[str, Any]:
-        """Take a volume of the library back."""
+        """Bring an unmanaged volume in the volume library under management."""
         call.allow(of={"project_id": own_project(call)})
-        given = {**call.part("volume")}
-        given["name"] = stripped(given.get("name"))
+        body = {**call.part("volume")}
+        body["name"] = stripped(body.get("name"))
         async with self._database.write() as db:
-            row = await manage_existing.take_volume(db, self._service, call, given)
+            row = await manage_existing.take_volume(db, self._service, call, body)
             context = await context_of(db, self._service, [row])
-        # as in Cinder: it begins as what it is on its way to
+        # As in Cinder, the response reports the transitional status `creating`.
         return {"volume": full(call, {**row, "status": "creating"}, context)}
 
     async def take_snapshot(self, call: ApiRequest) -> dict[str, Any]:
-        """Take a snapshot of the library back."""
+        """Bring an unmanaged snapshot in the volume library under management."""
         call.allow(of={"project_id": own_project(call)})
-        given = call.part("snapshot")
-        info = await manage_existing.in_library(self._service, given["volume_id"])
+        body = call.part("snapshot")
+        info = await manage_existing.in_library(self._service, body["volume_id"])
         async with self._database.write() as db:
-            row = await manage_existing.take_snapshot(db, self._service, call, given, info)
+            row = await manage_existing.take_snapshot(db, self._service, call, body, info)
         return {"snapshot": snapshot_shown(call, row)}
 
-    def _page(self, call: ApiRequest, found: list[dict[str, Any]]) -> list[dict[str, Any]]:
+    def _page(self, call: ApiRequest, entries: list[dict[str, Any]]) -> list[dict[str, Any]]:
         call.allow()
         host = call.query.get("host")
         if host is None:
             raise bad_request("Invalid host: name one.")
         manage_existing.check_host(self._service, host)
         limit, start = whole(call, "limit", 10**6), whole(call, "offset", 10**6) or 0
-        found = ordered(found, call.query.get("sort") or "reference:asc")
+        entries = ordered(entries, call.query.get("sort") or "reference:asc")
         marker = call.query.get("marker")
-        if marker is not None:  # the reference of the last one before, as it was shown
-            names = [one_of["reference"]["source-name"] for one_of in found]
+        # The marker is the displayed reference of the previous page's last entry.
+        if marker is not None:
+            names = [one_of["reference"]["source-name"] for one_of in entries]
             last = next((name for name in names if name in marker), None)
             if last is None:
                 raise bad_request(f"marker [{marker[:80]}] not found")
             start += names.index(last) + 1
-        return found[start : start + (PAGE_MAX if limit is None else min(limit, PAGE_MAX))]
+        return entries[start : start + (PAGE_MAX if limit is None else min(limit, PAGE_MAX))]
 
     async def volumes(self, call: ApiRequest) -> dict[str, Any]:
-        """What could be taken back."""
+        """List summaries of the manageable volumes."""
         body = await self.volumes_detail(call)
         return {"manageable-volumes": [brief(one_of) for one_of in body["manageable-volumes"]]}
 
     async def volumes_detail(self, call: ApiRequest) -> dict[str, Any]:
-        """With everything."""
+        """List the manageable volumes in detail."""
         async with self._database.read() as db:
-            found = await manage_existing.manageable_volumes(db)
-        return {"manageable-volumes": self._page(call, found)}
+            entries = await manage_existing.manageable_volumes(db)
+        return {"manageable-volumes": self._page(call, entries)}
 
     async def snapshots(self, call: ApiRequest) -> dict[str, Any]:
-        """What could be taken back."""
+        """List summaries of the manageable snapshots."""
         body = await self.snapshots_detail(call)
         return {"manageable-snapshots": [brief(one_of) for one_of in body["manageable-snapshots"]]}
 
     async def snapshots_detail(self, call: ApiRequest) -> dict[str, Any]:
-        """With everything."""
+        """List the manageable snapshots in detail."""
         call.allow()
         async with self._database.read() as db:
-            found = await manage_existing.manageable_snapshots(db, self._service)
-        return {"manageable-snapshots": self._page(call, found)}
+            entries = await manage_existing.manageable_snapshots(db, self._service)
+        return {"manageable-snapshots": self._page(call, entries)}
 
 
-def ordered(found: list[dict[str, Any]], sort: str) -> list[dict[str, Any]]:
-    """In the order that a query asks for (`size:desc,reference`). Raises Fault 400. Pure."""
+def ordered(entries: list[dict[str, Any]], sort: str) -> list[dict[str, Any]]:
+    """Sort entries by a `sort` query value such as `size:desc,reference`.
+
+    Raises:
+        Fault: 400 if a sort key or direction is invalid.
+    """
     for part in reversed(sort.split(",")):
         key, _, direction = part.strip().partition(":")
         if key not in SORTS or direction not in {"", "asc", "desc"}:
             raise bad_request(f"Invalid sort keys passed: {part[:80]}")
-        found = sorted(found, key=SORTS[key], reverse=direction != "asc")
-    return found
+        entries = sorted(entries, key=SORTS[key], reverse=direction != "asc")
+    return entries
 
 
 def brief(row: dict[str, Any]) -> dict[str, Any]:
-    """Without details."""
+    """Return the summary fields of a manageable volume or snapshot."""
     return {name: row[name] for name in SUMMARY if name in row}

@@ -1,4 +1,8 @@
-"""`/messages` (3.3), `/resource_filters` (3.33), `/default-types` (3.62) and `/volumes/{id}/encryption`."""
+"""The user message, resource filter, default type and volume encryption APIs.
+
+The paths are `/messages` (3.3), `/resource_filters` (3.33), `/default-types` (3.62) and
+`/volumes/{id}/encryption`.
+"""
 
 from __future__ import annotations
 
@@ -51,14 +55,13 @@ RULE = "volume_extension:default"
 
 
 class Messages:
-    """What tenants are told."""
+    """Handlers for user messages."""
 
     def __init__(self, service: Service) -> None:
         self._service = service
         self._database = service.database
 
     def routes(self) -> list[Route]:
-        """What is served."""
         top, single = "/messages", "/messages/{message_id}"
         return both(
             [
@@ -83,22 +86,22 @@ class Messages:
         }
 
     async def list(self, call: ApiRequest) -> dict[str, Any]:
-        """All of a project."""
+        """List the messages of a project."""
         call.allow(of={"project_id": call.identity.project_id})
         async with self._database.read() as db:
-            found = await page(db, call, MESSAGES, *owned(call, messages.TABLE))
-        shown = [self._shown(call, row) for row in found.rows]
-        return answer(call, "messages", found, shown, counts=False)
+            result_page = await page(db, call, MESSAGES, *owned(call, messages.TABLE))
+        bodies = [self._shown(call, row) for row in result_page.rows]
+        return answer(call, "messages", result_page, bodies, counts=False)
 
     async def show(self, call: ApiRequest) -> dict[str, Any]:
-        """One."""
+        """Show a message."""
         async with self._database.read() as db:
             name = call.variables["message_id"]
             row = await allowed(db, call, messages.TABLE, name, "Message")
         return {"message": self._shown(call, row)}
 
     async def delete(self, call: ApiRequest) -> None:
-        """Forget one."""
+        """Delete a message."""
         async with self._database.write() as db:
             name = call.variables["message_id"]
             row = await allowed(db, call, messages.TABLE, name, "Message")
@@ -106,19 +109,18 @@ class Messages:
 
 
 class ResourceFilters:
-    """Which filters lists know."""
+    """Handler that reports the filters supported by each list."""
 
     def __init__(self, service: Service) -> None:
         del service
 
     def routes(self) -> list[Route]:
-        """What is served."""
         return both([Route("GET", "/resource_filters", OWN, self.list, since=(3, 33))])
 
     async def list(self, call: ApiRequest) -> dict[str, Any]:
-        """All, or those of one kind."""
-        wanted = call.query.get("resource")
-        known: dict[str, list[str]] = {
+        """List the filters of all resource types, or of the type given in `resource`."""
+        resource_type = call.query.get("resource")
+        filters_by_type: dict[str, list[str]] = {
             "volume": sorted({*volumes_api.FILTERS, "metadata", "group_id", "created_at"}),
             "snapshot": sorted({*snapshots_api.FILTERS, "metadata"}),
             "attachment": sorted(attachments_api.FILTERS),
@@ -132,20 +134,19 @@ class ResourceFilters:
         return {
             "resource_filters": [
                 {"resource": kind, "filters": filters}
-                for kind, filters in known.items()
-                if wanted in {None, kind}
+                for kind, filters in filters_by_type.items()
+                if resource_type in {None, kind}
             ]
         }
 
 
 class DefaultTypes:
-    """The type of a project's volumes that name none."""
+    """Handlers for the default volume type of each project."""
 
     def __init__(self, service: Service) -> None:
         self._database = service.database
 
     def routes(self) -> list[Route]:
-        """What is served."""
         single = "/default-types/{target_id}"
         since = (3, 62)
         return both(
@@ -158,19 +159,20 @@ class DefaultTypes:
         )
 
     async def list(self, call: ApiRequest) -> dict[str, Any]:
-        """All projects that have one."""
+        """List the default types of all projects that have set one."""
         call.allow()
         table = volume_types.DEFAULT
         async with self._database.read() as db:
-            found = await rows.fetch_all(db, sa.select(table).order_by(table.c.project_id))
+            default_rows = await rows.fetch_all(db, sa.select(table).order_by(table.c.project_id))
         return {
             "default_types": [
-                {"project_id": row["project_id"], "volume_type_id": row["type_id"]} for row in found
+                {"project_id": row["project_id"], "volume_type_id": row["type_id"]}
+                for row in default_rows
             ]
         }
 
     async def show(self, call: ApiRequest) -> dict[str, Any]:
-        """That of one project."""
+        """Show the default volume type of a project."""
         call.allow()
         target_id, table = call.variables["target_id"], volume_types.DEFAULT
         async with self._database.read() as db:
@@ -180,7 +182,7 @@ class DefaultTypes:
         return {"default_type": {"project_id": target_id, "volume_type_id": row["type_id"]}}
 
     async def set(self, call: ApiRequest) -> dict[str, Any]:
-        """Choose it."""
+        """Set the default volume type of a project."""
         call.allow()
         target_id, table = named_project(call), volume_types.DEFAULT
         async with self._database.write() as db:
@@ -190,7 +192,7 @@ class DefaultTypes:
         return {"default_type": {"project_id": target_id, "volume_type_id": kind["id"]}}
 
     async def unset(self, call: ApiRequest) -> None:
-        """As everybody's."""
+        """Unset a project's default volume type, so that the global default applies."""
         call.allow()
         table = volume_types.DEFAULT
         async with self._database.write() as db:
@@ -198,13 +200,12 @@ class DefaultTypes:
 
 
 class VolumeEncryption:
-    """How a volume is encrypted."""
+    """Handlers for the encryption metadata of a volume."""
 
     def __init__(self, service: Service) -> None:
         self._database = service.database
 
     def routes(self) -> list[Route]:
-        """What is served."""
         top, rule = "/volumes/{volume_id}/encryption", "volume_extension:volume_encryption_metadata"
         return both(
             [
@@ -214,7 +215,10 @@ class VolumeEncryption:
         )
 
     async def show(self, call: ApiRequest) -> dict[str, Any]:
-        """Nothing but `encryption_key_id` (null) for one that is not."""
+        """Show the encryption metadata of a volume.
+
+        For an unencrypted volume, the response contains only a null `encryption_key_id`.
+        """
         async with self._database.read() as db:
             name = call.variables["volume_id"]
             row = await allowed(db, call, volumes.TABLE, name, "Volume")
@@ -231,9 +235,9 @@ class VolumeEncryption:
         }
 
     async def item(self, call: ApiRequest) -> ApiResponse:
-        """One value, as text."""
-        found, name = await self.show(call), call.variables["name"]
-        if name not in found:
+        """Show one encryption metadata value as plain text."""
+        encryption, name = await self.show(call), call.variables["name"]
+        if name not in encryption:
             raise absent("Encryption item", name[:80])
         text_type = (("Content-Type", "text/plain; charset=UTF-8"),)
-        return ApiResponse(str(found[name] or "").encode(), 200, text_type)
+        return ApiResponse(str(encryption[name] or "").encode(), 200, text_type)

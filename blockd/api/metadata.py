@@ -1,4 +1,7 @@
-"""`/volumes/{id}/metadata` and `/snapshots/{id}/metadata`: the same five operations on two kinds of thing."""
+"""The `/volumes/{id}/metadata` and `/snapshots/{id}/metadata` APIs.
+
+Both resource types share the same handlers.
+"""
 
 from __future__ import annotations
 
@@ -23,7 +26,7 @@ SINGLE = single_key_body("meta", metadata)
 
 
 class Kind(NamedTuple):
-    """Whose metadata, and by which rules."""
+    """A resource type that has metadata, with its table and policy rule names."""
 
     plural: str
     what: str
@@ -55,7 +58,7 @@ SNAPSHOTS = Kind(
 
 
 class Metadata:
-    """Operations on the metadata of one kind."""
+    """Handlers for the metadata of one resource type."""
 
     def __init__(self, service: Service, kind: Kind) -> None:
         self._service = service
@@ -63,7 +66,6 @@ class Metadata:
         self._kind = kind
 
     def routes(self) -> list[Route]:
-        """What is served."""
         kind = self._kind
         top = f"/{kind.plural}/{{owner_id}}/metadata"
         single = f"{top}/{{key}}"
@@ -88,12 +90,12 @@ class Metadata:
         await rows.update(db, self._kind.table, row["id"], changes)
 
     async def list(self, call: ApiRequest) -> dict[str, Any]:
-        """All of it."""
+        """Show all metadata."""
         async with self._database.read() as db:
             return {"metadata": (await self._row(db, call))["metadata"]}
 
     async def add(self, call: ApiRequest) -> dict[str, Any]:
-        """Add to it."""
+        """Add or overwrite metadata items."""
         async with self._database.write() as db:
             row = await self._row(db, call)
             new = {**row["metadata"], **call.part("metadata")}
@@ -101,14 +103,14 @@ class Metadata:
         return {"metadata": new}
 
     async def replace(self, call: ApiRequest) -> dict[str, Any]:
-        """Put something else in its place."""
+        """Replace all metadata."""
         async with self._database.write() as db:
             row = await self._row(db, call)
             await self._write(db, row, call.part("metadata"))
         return {"metadata": call.part("metadata")}
 
     async def show(self, call: ApiRequest) -> dict[str, Any]:
-        """One item."""
+        """Show one metadata item."""
         key = call.variables["key"]
         async with self._database.read() as db:
             row = await self._row(db, call)
@@ -117,17 +119,17 @@ class Metadata:
         return {"meta": {key: row["metadata"][key]}}
 
     async def set(self, call: ApiRequest) -> dict[str, Any]:
-        """Set one item."""
-        given, key = call.part("meta"), call.variables["key"]
-        if list(given) != [key]:
+        """Set one metadata item."""
+        new_item, key = call.part("meta"), call.variables["key"]
+        if list(new_item) != [key]:
             raise bad_request("Request body and URI mismatch")
         async with self._database.write() as db:
             row = await self._row(db, call)
-            await self._write(db, row, {**row["metadata"], **given})
-        return {"meta": given}
+            await self._write(db, row, {**row["metadata"], **new_item})
+        return {"meta": new_item}
 
     async def remove(self, call: ApiRequest) -> None:
-        """Remove one item."""
+        """Delete one metadata item."""
         key = call.variables["key"]
         async with self._database.write() as db:
             row = await self._row(db, call)
@@ -138,10 +140,10 @@ class Metadata:
 
 
 def volume_metadata(service: Service) -> Metadata:
-    """Of volumes."""
+    """Create the metadata handlers for volumes."""
     return Metadata(service, VOLUMES)
 
 
 def snapshot_metadata(service: Service) -> Metadata:
-    """Of snapshots."""
+    """Create the metadata handlers for snapshots."""
     return Metadata(service, SNAPSHOTS)

@@ -1,4 +1,7 @@
-"""Every operation has two addresses: with the project in the path (as ever) and without (since 3.67)."""
+"""Route paths with and without a project ID.
+
+Every operation has both forms. Cinder made the project ID optional in microversion 3.67.
+"""
 
 from __future__ import annotations
 
@@ -12,34 +15,37 @@ from core.api.route import Handler, Route
 
 
 def both(routes: Iterable[Route]) -> list[Route]:
-    """Routes whose paths are given below `/v3`, at both addresses."""
-    found = []
+    """Mount each route under both `/v3` and `/v3/{project_id}`."""
+    mounted = []
     for route in routes:
         handler = within_project(route.handler)
-        found.append(route._replace(path=f"/v3{route.path}", handler=handler))
-        found.append(route._replace(path=f"/v3/{{project_id}}{route.path}", handler=handler))
-    return found
+        mounted.append(route._replace(path=f"/v3{route.path}", handler=handler))
+        mounted.append(route._replace(path=f"/v3/{{project_id}}{route.path}", handler=handler))
+    return mounted
 
 
 def within_project(handler: Handler) -> Handler:
-    """Refuse a path that names another project than the token's."""
+    """Wrap a handler to reject a path whose project differs from the token's."""
 
     @wraps(handler)
     async def checked(call: ApiRequest) -> Any:
-        own = call.identity.project_id
-        named = call.variables.setdefault("project_id", own)
-        if named != own and named.replace("-", "") != own:
+        token_project_id = call.identity.project_id
+        path_project_id = call.variables.setdefault("project_id", token_project_id)
+        if (
+            path_project_id != token_project_id
+            and path_project_id.replace("-", "") != token_project_id
+        ):
             raise bad_request("Malformed request url")
-        call.variables["project_id"] = own
+        call.variables["project_id"] = token_project_id
         return await handler(call)
 
     return checked
 
 
 def links(call: ApiRequest, *segments: str) -> list[dict[str, str]]:
-    """The links of one thing: with the version, and without as a bookmark."""
-    own = call.identity.project_id
-    inner = (own, *segments) if own else segments
+    """Return a resource's versioned `self` link and unversioned `bookmark` link."""
+    project_id = call.identity.project_id
+    inner = (project_id, *segments) if project_id else segments
     return [
         {"rel": "self", "href": call.url("v3", *inner)},
         {"rel": "bookmark", "href": call.url(*inner)},

@@ -1,4 +1,4 @@
-"""`/qos-specs`: named limits, and the types whose volumes they hold for."""
+"""The `/qos-specs` API: named limits and their volume type associations."""
 
 from __future__ import annotations
 
@@ -37,29 +37,32 @@ LISTING = Listing(
 
 
 def shown(row: Row) -> dict[str, Any]:
-    """QoS specs as clients see them."""
+    """Format QoS specs for an API response."""
     return {name: row[name] for name in ("id", "name", "consumer", "specs")}
 
 
-def split(given: Row) -> tuple[str | None, dict[str, str]]:
-    """Consumer and specs of a body that holds them side by side. Raises Fault 400."""
-    left = {name: value for name, value in given.items() if name not in {"name", "consumer"}}
+def split(body: Row) -> tuple[str | None, dict[str, str]]:
+    """Split a flat `qos_specs` body into its consumer and its specs.
+
+    Raises:
+        Fault: 400 if the consumer or a spec is invalid.
+    """
+    left = {name: value for name, value in body.items() if name not in {"name", "consumer"}}
     specs(left, "qos_specs")
-    consumer = given.get("consumer")
+    consumer = body.get("consumer")
     if consumer is not None and consumer not in CONSUMERS:
         raise bad_request("Valid consumer of QoS specs are: front-end, back-end, both")
     return consumer, left
 
 
 class QosSpecs:
-    """Operations on QoS specs."""
+    """Handlers for QoS specs."""
 
     def __init__(self, service: Service) -> None:
         self._service = service
         self._database = service.database
 
     def routes(self) -> list[Route]:
-        """What is served."""
         top, single = "/qos-specs", "/qos-specs/{qos_id}"
         return both(
             [
@@ -93,22 +96,22 @@ class QosSpecs:
         return row
 
     async def list(self, call: ApiRequest) -> dict[str, Any]:
-        """All."""
+        """List all QoS specs."""
         call.allow()
         async with self._database.read() as db:
-            found = await page(db, call, LISTING)
-        return answer(call, "qos_specs", found, map(shown, found.rows), counts=False)
+            result_page = await page(db, call, LISTING)
+        return answer(call, "qos_specs", result_page, map(shown, result_page.rows), counts=False)
 
     async def create(self, call: ApiRequest) -> dict[str, Any]:
-        """Add some."""
+        """Create QoS specs."""
         call.allow()
-        given = call.part("qos_specs")
-        consumer, kept = split(given)
+        body = call.part("qos_specs")
+        consumer, spec_values = split(body)
         row: Row = {
             "id": self._service.new_id(),
-            "name": given["name"].strip(),
+            "name": body["name"].strip(),
             "consumer": consumer or "back-end",
-            "specs": kept,
+            "specs": spec_values,
             "created_us": self._service.now_us(),
         }
         async with self._database.write() as db:
@@ -118,26 +121,26 @@ class QosSpecs:
         return {"qos_specs": shown(row), "links": links(call, "qos-specs", row["id"])}
 
     async def show(self, call: ApiRequest) -> dict[str, Any]:
-        """Show some."""
+        """Show QoS specs."""
         async with self._database.read() as db:
             row = await self._get(db, call)
         return {"qos_specs": shown(row), "links": links(call, "qos-specs", row["id"])}
 
     async def update(self, call: ApiRequest) -> dict[str, Any]:
-        """Add or change limits."""
-        given = call.part("qos_specs")
-        consumer, kept = split(given)
+        """Add or update keys in QoS specs."""
+        body = call.part("qos_specs")
+        consumer, spec_values = split(body)
         async with self._database.write() as db:
             row = await self._get(db, call)
             changes = {
-                "specs": {**row["specs"], **kept},
+                "specs": {**row["specs"], **spec_values},
                 "consumer": consumer or row["consumer"],
             }
             await rows.update(db, TABLE, row["id"], changes)
-        return {"qos_specs": given}
+        return {"qos_specs": body}
 
     async def unset(self, call: ApiRequest) -> ApiResponse:
-        """Remove limits."""
+        """Delete keys from QoS specs."""
         async with self._database.write() as db:
             row = await self._get(db, call)
             for key in call.body["keys"]:
@@ -155,7 +158,7 @@ class QosSpecs:
         )
 
     async def delete(self, call: ApiRequest) -> ApiResponse:
-        """Remove them; by force also from the types that have them."""
+        """Delete QoS specs. With `force`, first disassociate them from all volume types."""
         force = asked(call.query.get("force") or "false", "force")
         async with self._database.write() as db:
             row = await self._get(db, call)
@@ -169,14 +172,14 @@ class QosSpecs:
         await rows.update_where(db, TYPES, {"qos_id": None}, TYPES.c.qos_id == qos_id)
 
     async def associations(self, call: ApiRequest) -> dict[str, Any]:
-        """The types that have them."""
+        """List the volume types associated with the QoS specs."""
         async with self._database.read() as db:
             row = await self._get(db, call)
-            found = await self._types(db, row["id"])
+            type_rows = await self._types(db, row["id"])
         return {
             "qos_associations": [
-                {"association_type": "volume_type", "id": one["id"], "name": one["name"]}
-                for one in found
+                {"association_type": "volume_type", "id": type_row["id"], "name": type_row["name"]}
+                for type_row in type_rows
             ]
         }
 
@@ -190,7 +193,7 @@ class QosSpecs:
         return row
 
     async def associate(self, call: ApiRequest) -> ApiResponse:
-        """Give them to a type."""
+        """Associate the QoS specs with a volume type."""
         async with self._database.write() as db:
             row = await self._get(db, call)
             kind = await self._type(db, call)
@@ -200,7 +203,7 @@ class QosSpecs:
         return ApiResponse(None, 202)
 
     async def disassociate(self, call: ApiRequest) -> ApiResponse:
-        """Take them from a type."""
+        """Disassociate the QoS specs from a volume type."""
         async with self._database.write() as db:
             row = await self._get(db, call)
             kind = await self._type(db, call)
@@ -210,7 +213,7 @@ class QosSpecs:
         return ApiResponse(None, 202)
 
     async def disassociate_all(self, call: ApiRequest) -> ApiResponse:
-        """Take them from all types."""
+        """Disassociate the QoS specs from all volume types."""
         async with self._database.write() as db:
             row = await self._get(db, call)
             await self._free(db, row["id"])

@@ -1,4 +1,4 @@
-"""`/os-quota-sets`, `/os-quota-class-sets` and `/limits`."""
+"""The `/os-quota-sets`, `/os-quota-class-sets` and `/limits` APIs."""
 
 from __future__ import annotations
 
@@ -35,26 +35,29 @@ ABSOLUTE = {
 }
 
 
-def wanted_limits(given: dict[str, Any], known: dict[str, int]) -> dict[str, int]:
-    """The limits in a body. Raises Fault 400 for a resource that is not there or a value that is none."""
-    found = {}
-    for name, value in given.items():
+def wanted_limits(body: dict[str, Any], current_limits: dict[str, int]) -> dict[str, int]:
+    """Return the quota limits in a request body, keyed by resource.
+
+    Raises:
+        Fault: 400 for an unknown resource or an invalid limit.
+    """
+    new_limits = {}
+    for name, value in body.items():
         if name in IGNORED:
             continue
-        if name not in known:
+        if name not in current_limits:
             raise bad_request(f"Bad key(s) in quota set: {name[:80]}")
-        found[name] = number(value, name, -1, LIMIT_MAX)
-    return found
+        new_limits[name] = number(value, name, -1, LIMIT_MAX)
+    return new_limits
 
 
 class QuotaSets:
-    """Quotas of projects."""
+    """Handlers for project quotas."""
 
     def __init__(self, service: Service) -> None:
         self._database = service.database
 
     def routes(self) -> list[Route]:
-        """What is served."""
         single, rule = "/os-quota-sets/{target_id}", "volume_extension:quotas"
         return both(
             [
@@ -70,34 +73,34 @@ class QuotaSets:
         return named_project(call)
 
     async def show(self, call: ApiRequest) -> dict[str, Any]:
-        """Limits of a project, with what it uses when asked."""
+        """Show the limits of a project, and its usage if `usage` is set."""
         target_id = self._target(call)
         usage = asked(call.query.get("usage") or "false", "usage")
         async with self._database.read() as db:
             limits = await quotas.limits_of(db, target_id)
             used = await quotas.used_by(db, target_id) if usage else {}
-        shown: dict[str, Any] = dict(limits)
+        quota_body: dict[str, Any] = dict(limits)
         if usage:
-            shown = {
+            quota_body = {
                 name: {"limit": limit, "in_use": used.get(name, 0), "reserved": 0}
                 for name, limit in limits.items()
             }
-        return {"quota_set": {"id": target_id, **shown}}
+        return {"quota_set": {"id": target_id, **quota_body}}
 
     async def defaults(self, call: ApiRequest) -> dict[str, Any]:
-        """Limits of a project that has none of its own."""
+        """Show the default limits, which apply to a project without overrides."""
         target_id = self._target(call)
         async with self._database.read() as db:
             limits = await quotas.defaults(db)
         return {"quota_set": {"id": target_id, **limits}}
 
     async def update(self, call: ApiRequest) -> dict[str, Any]:
-        """Change some limits."""
+        """Update the given limits of a project."""
         target_id = self._target(call)
         table = quotas.LIMITS
         async with self._database.write() as db:
-            known = await quotas.limits_of(db, target_id)
-            for name, limit in wanted_limits(call.part("quota_set"), known).items():
+            current_limits = await quotas.limits_of(db, target_id)
+            for name, limit in wanted_limits(call.part("quota_set"), current_limits).items():
                 same = (table.c.project_id == target_id, table.c.resource == name)
                 await rows.delete(db, table, *same)
                 row = {"project_id": target_id, "resource": name, "hard_limit": limit}
@@ -106,20 +109,19 @@ class QuotaSets:
         return {"quota_set": limits}
 
     async def delete(self, call: ApiRequest) -> None:
-        """Back to the defaults."""
+        """Reset the limits of a project to the defaults."""
         target_id = self._target(call)
         async with self._database.write() as db:
             await rows.delete(db, quotas.LIMITS, quotas.LIMITS.c.project_id == target_id)
 
 
 class QuotaClasses:
-    """Quotas of classes; `default` holds for every project."""
+    """Handlers for quota classes. The `default` class applies to every project."""
 
     def __init__(self, service: Service) -> None:
         self._database = service.database
 
     def routes(self) -> list[Route]:
-        """What is served."""
         single, rule = "/os-quota-class-sets/{class_name}", "volume_extension:quota_classes"
         return both(
             [
@@ -129,7 +131,7 @@ class QuotaClasses:
         )
 
     async def show(self, call: ApiRequest) -> dict[str, Any]:
-        """Limits of a class."""
+        """Show the limits of a quota class."""
         call.allow()
         name = call.variables["class_name"]
         async with self._database.read() as db:
@@ -137,15 +139,17 @@ class QuotaClasses:
         return {"quota_class_set": {"id": name, **limits}}
 
     async def update(self, call: ApiRequest) -> dict[str, Any]:
-        """Change some of them."""
+        """Update the given limits of a quota class."""
         call.allow()
         name = call.variables["class_name"]
         if len(name) > 255:
             raise bad_request("The name of the class is too long.")
         table = quotas.CLASSES
         async with self._database.write() as db:
-            known = await quotas.defaults(db, name)
-            for resource, limit in wanted_limits(call.part("quota_class_set"), known).items():
+            current_limits = await quotas.defaults(db, name)
+            for resource, limit in wanted_limits(
+                call.part("quota_class_set"), current_limits
+            ).items():
                 same = (table.c.class_name == name, table.c.resource == resource)
                 await rows.delete(db, table, *same)
                 row = {"class_name": name, "resource": resource, "hard_limit": limit}
@@ -155,17 +159,19 @@ class QuotaClasses:
 
 
 class Limits:
-    """What a project may use and does."""
+    """Handler for the absolute limits and usage of a project."""
 
     def __init__(self, service: Service) -> None:
         self._database = service.database
 
     def routes(self) -> list[Route]:
-        """What is served."""
         return both([Route("GET", "/limits", "limits_extension:used_limits", self.show)])
 
     async def show(self, call: ApiRequest) -> dict[str, Any]:
-        """The caller's project; from 3.39 an administrator may name another."""
+        """Show the limits and usage of the caller's project.
+
+        From microversion 3.39, an administrator can specify another project.
+        """
         call.allow(of={"project_id": call.identity.project_id})
         project_id = call.identity.project_id
         other = call.query.get("project_id") or call.query.get("tenant_id")

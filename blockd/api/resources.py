@@ -1,4 +1,4 @@
-"""Every kind of resource of the Block Storage API: what is in this list is served."""
+"""Registry of all resource handlers that the Block Storage API serves."""
 
 from __future__ import annotations
 

@@ -1,6 +1,6 @@
-"""Shapes that many bodies of the Block Storage API share. Pure.
+"""Schemas shared by Block Storage API request bodies. Pure.
 
-Cinder takes several spellings of a boolean and numbers as text; so do these.
+Like Cinder, they accept several spellings of a boolean, and numbers given as strings.
 """
 
 from __future__ import annotations
@@ -31,25 +31,25 @@ LONG_TEXT = nullable(text(0, 4096))
 
 
 def uuid(value: Any, where: str) -> None:
-    """A UUID, with dashes or without."""
+    """Validate a UUID, with or without dashes."""
     if not isinstance(value, str) or not UUID.fullmatch(value):
         raise invalid_field(where, value, "is not a 'uuid'")
 
 
 def flag(value: Any, where: str) -> None:
-    """A boolean in one of its spellings."""
+    """Validate a boolean in any of its accepted spellings."""
     if isinstance(value, (bool, int, str)) and (value in TRUE or value in FALSE):
         return
     raise invalid_field(where, value, "is not a boolean")
 
 
 def as_bool(value: Any) -> bool:
-    """What a flag that fits says; missing is no."""
+    """Convert a validated flag to a bool. A missing value is False."""
     return value in TRUE
 
 
 def integer(least: int, most: int) -> Check:
-    """A whole number, or one written as text."""
+    """Return a validator for an integer in a range, also accepted as a string."""
 
     def check(value: Any, where: str) -> None:
         number(value, where, least, most)
@@ -58,7 +58,11 @@ def integer(least: int, most: int) -> Check:
 
 
 def number(value: Any, where: str, least: int, most: int) -> int:
-    """Such a number. Raises Fault 400."""
+    """Parse an integer or numeric string and check that it is within the range.
+
+    Raises:
+        Fault: 400 if the value is not an integer or is out of range.
+    """
     if isinstance(value, str) and re.fullmatch(r"-?[0-9]{1,18}", value):
         value = int(value)
     if isinstance(value, bool) or not isinstance(value, int):
@@ -69,7 +73,7 @@ def number(value: Any, where: str, least: int, most: int) -> int:
 
 
 def metadata(value: Any, where: str) -> None:
-    """An object of short texts."""
+    """Validate a metadata object, whose keys and values are short strings."""
     any_object(value, where)
     if len(value) > METADATA_MAX:
         raise bad_request(f"'{where}' has more than {METADATA_MAX} items")
@@ -79,7 +83,10 @@ def metadata(value: Any, where: str) -> None:
 
 
 def specs(value: Any, where: str) -> None:
-    """Extra specs: keys of letters, digits and a few marks, values that are text or null."""
+    """Validate extra specs.
+
+    Keys consist of letters, digits, spaces and `:_.-`. Values are strings or null.
+    """
     any_object(value, where)
     for key, item in value.items():
         text(1, 255, pattern=r"[A-Za-z0-9 :_.-]+")(key, f"{where} key")
@@ -87,19 +94,19 @@ def specs(value: Any, where: str) -> None:
 
 
 def stripped(value: str | None) -> str | None:
-    """A name without the blanks around it."""
+    """Strip surrounding whitespace from a string, or return None for a non-string."""
     return value.strip() if isinstance(value, str) else None
 
 
 def single_key_body(name: str, inner: Check) -> ObjectSchema:
-    """A body with one key."""
+    """Return the schema of a body that has exactly one key."""
     return ObjectSchema({name: inner}, [name], more=False)
 
 
-# where a volume will be used; hosts add what they like
+# The connector describes where a volume will be attached. Hosts may add arbitrary keys.
 CONNECTOR = ObjectSchema({"host": nullable(text(0, 255)), "mountpoint": nullable(text(0, 255))})
 
 
 def nothing(value: Any, where: str) -> None:
-    """What stands under an action that takes no arguments: mostly null or {}."""
+    """Accept any body for an action without arguments, usually null or `{}`."""
     any_value(value, where)

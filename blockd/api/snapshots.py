@@ -1,4 +1,4 @@
-"""`/snapshots`: create, list, show, change, delete, and their actions."""
+"""The `/snapshots` API: create, list, show, update, delete and actions."""
 
 from __future__ import annotations
 
@@ -68,7 +68,7 @@ SORTS = {
     "updated_at": "updated_us",
 }
 LISTING = Listing(snapshots.TABLE, FILTERS, SORTS)
-# what a driver that snapshots elsewhere may report
+# Statuses that an external snapshot driver may report, keyed by the current status.
 REPORTED = {
     "creating": ("creating", "available", "error"),
     "deleting": ("deleting", "error_deleting"),
@@ -77,7 +77,7 @@ STATUS = ObjectSchema({"status": text(1, 255)}, ["status"])
 
 
 def shown(call: ApiRequest, row: Row) -> dict[str, Any]:
-    """A snapshot as clients see it."""
+    """Format a snapshot for an API response."""
     body: dict[str, Any] = {
         "id": row["id"],
         "name": row["name"],
@@ -99,7 +99,7 @@ def shown(call: ApiRequest, row: Row) -> dict[str, Any]:
 
 
 def extended(call: ApiRequest, row: Row) -> dict[str, Any]:
-    """The same with what lists with details and GET add."""
+    """Format a snapshot with the extended attributes of detailed lists and GET."""
     body = shown(call, row)
     if call.may("volume_extension:extended_snapshot_attributes", of=about(row)):
         body["os-extended-snapshot-attributes:progress"] = row["progress"]
@@ -108,14 +108,13 @@ def extended(call: ApiRequest, row: Row) -> dict[str, Any]:
 
 
 class Snapshots:
-    """Operations on snapshots."""
+    """Handlers for snapshots."""
 
     def __init__(self, service: Service) -> None:
         self._service = service
         self._database = service.database
 
     def routes(self) -> list[Route]:
-        """What is served."""
         top, single = "/snapshots", "/snapshots/{snapshot_id}"
         admin = "volume_extension:snapshot_admin_actions"
         update = "snapshot_extension:snapshot_actions:update_snapshot_status"
@@ -156,34 +155,38 @@ class Snapshots:
         return await page(db, call, listing, *owned(call, snapshots.TABLE))
 
     async def list(self, call: ApiRequest) -> dict[str, Any]:
-        """Without what administrators add."""
+        """List snapshots without the extended attributes."""
         async with self._database.read() as db:
-            found = await self._page(db, call)
-        return answer(call, "snapshots", found, [shown(call, row) for row in found.rows])
+            result_page = await self._page(db, call)
+        return answer(
+            call, "snapshots", result_page, [shown(call, row) for row in result_page.rows]
+        )
 
     async def detail(self, call: ApiRequest) -> dict[str, Any]:
-        """With everything."""
+        """List snapshots in detail."""
         async with self._database.read() as db:
-            found = await self._page(db, call)
-        return answer(call, "snapshots", found, [extended(call, row) for row in found.rows])
+            result_page = await self._page(db, call)
+        return answer(
+            call, "snapshots", result_page, [extended(call, row) for row in result_page.rows]
+        )
 
     async def create(self, call: ApiRequest) -> dict[str, Any]:
-        """Accept a new snapshot."""
-        given = call.part("snapshot")
+        """Start creating a snapshot."""
+        body = call.part("snapshot")
         call.allow(of={"project_id": own_project(call)})
-        force = as_bool(given.get("force", False))
+        force = as_bool(body.get("force", False))
         if call.microversion >= (3, 66):
-            if "force" in given and not force:
+            if "force" in body and not force:
                 raise bad_request(
                     "Invalid value for 'force': from version 3.66 on it may only be true."
                 )
             force = True
         async with self._database.write() as db:
-            volume = await row_of(db, call, volumes.TABLE, given["volume_id"] or "None", "Volume")
+            volume = await row_of(db, call, volumes.TABLE, body["volume_id"] or "None", "Volume")
             call.allow(of=about(volume))
             if not force and volume["status"] == "in-use":
                 raise bad_request(f"Volume {volume['id']} is in-use: use force to snapshot it.")
-            row = await snapshots.create(db, self._service, call, volume, given)
+            row = await snapshots.create(db, self._service, call, volume, body)
         return {"snapshot": shown(call, row)}
 
     async def show(self, call: ApiRequest) -> dict[str, Any]:
@@ -193,13 +196,13 @@ class Snapshots:
         return {"snapshot": {**extended(call, row), **references.place_of(call, row)}}
 
     async def update(self, call: ApiRequest) -> dict[str, Any]:
-        """Change name or description."""
-        given = call.part("snapshot")
+        """Update the name or description of a snapshot."""
+        body = call.part("snapshot")
         changes: Row = {}
         for name in ("name", "description"):
             for spelled in (f"display_{name}", name):
-                if spelled in given:
-                    changes[name] = stripped(given[spelled])
+                if spelled in body:
+                    changes[name] = stripped(body[spelled])
         async with self._database.write() as db:
             row = await self._row(db, call)
             await snapshots.change(db, self._service, row["id"], **changes)
@@ -207,20 +210,20 @@ class Snapshots:
         return {"snapshot": shown(call, row)}
 
     async def delete(self, call: ApiRequest) -> ApiResponse:
-        """Accept a removal."""
+        """Start deleting a snapshot."""
         async with self._database.write() as db:
             row = await self._row(db, call)
             await snapshots.delete(db, self._service, call, row)
         return ApiResponse(None, 202)
 
     async def force_delete(self, call: ApiRequest) -> None:
-        """Whatever its status."""
+        """Start deleting a snapshot regardless of its status."""
         async with self._database.write() as db:
             row = await self._row(db, call)
             await snapshots.delete(db, self._service, call, row, SnapshotEvent.FORCE_DELETE)
 
     async def reset(self, call: ApiRequest) -> None:
-        """Set the status by hand."""
+        """Reset the status of a snapshot."""
         status = call.body["os-reset_status"]["status"].lower()
         if status not in SNAPSHOT_STATUSES:
             raise bad_request(f"Must specify a valid status: {status[:80]}")
@@ -231,16 +234,16 @@ class Snapshots:
             await snapshots.change(db, self._service, row["id"], status=status)
 
     async def report(self, call: ApiRequest) -> None:
-        """What somebody else says who takes part in making it."""
-        given = call.body["os-update_snapshot_status"]
-        progress = given.get("progress")
+        """Record the snapshot status and progress that an external service reports."""
+        body = call.body["os-update_snapshot_status"]
+        progress = body.get("progress")
         async with self._database.write() as db:
             row = await self._row(db, call)
-            if given["status"] not in REPORTED.get(row["status"], ()):
+            if body["status"] not in REPORTED.get(row["status"], ()):
                 raise bad_request(
-                    f"A snapshot that is {row['status']} does not become {given['status'][:80]}."
+                    f"A snapshot that is {row['status']} does not become {body['status'][:80]}."
                 )
-            changes: Row = {"status": given["status"]}
+            changes: Row = {"status": body["status"]}
             if progress is not None:
                 figure = str(progress).removesuffix("%")
                 if not figure.isdecimal() or len(figure) > 3 or int(figure) > 100:
@@ -249,7 +252,7 @@ class Snapshots:
             await snapshots.change(db, self._service, row["id"], **changes)
 
     async def unmanage(self, call: ApiRequest) -> None:
-        """Forget it here and leave it in the library."""
+        """Unmanage a snapshot: delete its row but keep it in the volume library."""
         async with self._database.write() as db:
             row = await self._row(db, call)
             if row["status"] not in {"available", "error"}:
@@ -257,7 +260,8 @@ class Snapshots:
             if row["group_snapshot_id"] is not None:
                 raise bad_request(f"Invalid snapshot: {row['id']} must not be part of a group.")
             volume = await volumes.get(db, row["volume_id"])
-            if volume["engine_id"] != row["engine_id"]:  # nobody would find it again
+            # The snapshot could never be found again.
+            if volume["engine_id"] != row["engine_id"]:
                 raise bad_request("The volume has had another image since that snapshot.")
             await rows.delete(db, snapshots.TABLE, snapshots.TABLE.c.id == row["id"])
             changed(db, "snapshot", row["id"])

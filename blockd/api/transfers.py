@@ -1,6 +1,8 @@
-"""`/os-volume-transfer` and `/volume-transfers` (3.55): a volume offered to whoever has the key.
+"""The volume transfer APIs, `/os-volume-transfer` and `/volume-transfers` (3.55).
 
-Only a salted digest of the key is kept; keys are compared in constant time.
+Any project that presents the auth key can accept a transfer.
+
+Only a salted digest of the key is stored, and keys are compared in constant time.
 """
 
 from __future__ import annotations
@@ -47,12 +49,12 @@ LISTING = Listing(
 
 
 def digest(salt: str, key: str) -> str:
-    """What is kept of a key."""
+    """Return the salted SHA-256 digest that is stored for an auth key."""
     return hashlib.sha256(f"{salt}/{key}".encode()).hexdigest()
 
 
 def brief(call: ApiRequest, row: Row, path: str) -> dict[str, Any]:
-    """A transfer in a list, and once it is accepted."""
+    """Format the transfer summary used in lists and in the accept response."""
     return {
         "id": row["id"],
         "volume_id": row["volume_id"],
@@ -62,7 +64,7 @@ def brief(call: ApiRequest, row: Row, path: str) -> dict[str, Any]:
 
 
 def shown(call: ApiRequest, row: Row, path: str) -> dict[str, Any]:
-    """A transfer with its details."""
+    """Format a transfer in detail."""
     body = {**brief(call, row, path), "created_at": instant(row["created_us"])}
     if path == NEW and call.microversion >= (3, 55):
         body["no_snapshots"] = row["no_snapshots"]
@@ -74,7 +76,10 @@ def shown(call: ApiRequest, row: Row, path: str) -> dict[str, Any]:
 
 
 def check_whole(pins: Sequence[Row]) -> None:
-    """Raise Fault 400 for parts of a group snapshot: whoever has that would still remove them from their new owner."""
+    """Raise a 400 Fault if any snapshot belongs to a group snapshot.
+
+    Otherwise the owner of the group snapshot could still delete it after the transfer.
+    """
     for pin in pins:
         if pin["group_snapshot_id"] is not None:
             raise bad_request(
@@ -83,7 +88,7 @@ def check_whole(pins: Sequence[Row]) -> None:
 
 
 class Transfers:
-    """Operations on transfers, at one of the two addresses."""
+    """Handlers for volume transfers at one of the two API paths."""
 
     def __init__(self, service: Service, path: str) -> None:
         self._service = service
@@ -91,7 +96,6 @@ class Transfers:
         self._path = path
 
     def routes(self) -> list[Route]:
-        """What is served."""
         top = f"/{self._path}"
         single = f"{top}/{{transfer_id}}"
         since = (3, 55) if self._path == NEW else (3, 0)
@@ -114,34 +118,40 @@ class Transfers:
         return await page(db, call, LISTING, *where)
 
     async def list(self, call: ApiRequest) -> dict[str, Any]:
-        """The offers of a project."""
+        """List the pending transfers of a project."""
         async with self._database.read() as db:
-            found = await self._page(db, call)
+            result_page = await self._page(db, call)
         return answer(
-            call, "transfers", found, [brief(call, row, self._path) for row in found.rows]
+            call,
+            "transfers",
+            result_page,
+            [brief(call, row, self._path) for row in result_page.rows],
         )
 
     async def detail(self, call: ApiRequest) -> dict[str, Any]:
-        """With details."""
+        """List the pending transfers in detail."""
         async with self._database.read() as db:
-            found = await self._page(db, call)
+            result_page = await self._page(db, call)
         return answer(
-            call, "transfers", found, [shown(call, row, self._path) for row in found.rows]
+            call,
+            "transfers",
+            result_page,
+            [shown(call, row, self._path) for row in result_page.rows],
         )
 
     async def show(self, call: ApiRequest) -> dict[str, Any]:
-        """Show an offer."""
+        """Show a transfer."""
         async with self._database.read() as db:
             row = await allowed(db, call, TABLE, call.variables["transfer_id"], "Transfer")
         return {"transfer": shown(call, row, self._path)}
 
     async def create(self, call: ApiRequest) -> dict[str, Any]:
-        """Offer a volume; the key is told this once."""
-        given = call.part("transfer")
+        """Create a transfer. The auth key is returned only in this response."""
+        body = call.part("transfer")
         key = self._service.env.random_bytes(KEY_BYTES).hex()
         salt = self._service.env.random_bytes(8).hex()
         async with self._database.write() as db:
-            volume = await allowed(db, call, volumes.TABLE, given["volume_id"], "Volume")
+            volume = await allowed(db, call, volumes.TABLE, body["volume_id"], "Volume")
             if volume["encrypted"] and call.microversion < (3, 70):
                 raise bad_request("Encrypted volumes are transferred from version 3.70 on.")
             if volume["group_id"] is not None:
@@ -149,7 +159,7 @@ class Transfers:
             if await volumes.attachments_of(db, volume["id"]):
                 raise bad_request(f"Volume {volume['id']} is being attached.")
             await references.check_free_to_leave(db, volume)
-            alone = as_bool(given.get("no_snapshots", False)) or call.microversion < (3, 55)
+            alone = as_bool(body.get("no_snapshots", False)) or call.microversion < (3, 55)
             pins = await volumes.snapshots_of(db, volume["id"])
             check_whole(pins)
             for pin in pins:
@@ -159,7 +169,7 @@ class Transfers:
                 "id": self._service.new_id(),
                 "volume_id": volume["id"],
                 "project_id": volume["project_id"],
-                "name": stripped(given.get("name")),
+                "name": stripped(body.get("name")),
                 "salt": salt,
                 "key_digest": digest(salt, key),
                 "no_snapshots": alone,
@@ -172,7 +182,7 @@ class Transfers:
         return {"transfer": {**shown(call, row, self._path), "auth_key": key}}
 
     async def delete(self, call: ApiRequest) -> ApiResponse:
-        """Take an offer back."""
+        """Cancel a transfer."""
         async with self._database.write() as db:
             row = await allowed(db, call, TABLE, call.variables["transfer_id"], "Transfer")
             if not row["accepted"]:
@@ -181,7 +191,7 @@ class Transfers:
         return ApiResponse(None, 202)
 
     async def accept(self, call: ApiRequest) -> dict[str, Any]:
-        """Take a volume over, within one's own quota."""
+        """Accept a transfer, subject to the quota of the accepting project."""
         project_id = own_project(call)
         call.allow(of={"project_id": project_id})
         call.absence_is_open = True
@@ -194,8 +204,8 @@ class Transfers:
                 raise bad_request(f"Attempt to transfer {row['id']} with invalid auth key.")
             volume = await volumes.get(db, row["volume_id"])
             await self._hand_over(db, call, volume, row)
-            taken = {"accepted": True, "destination_project_id": project_id}
-            await rows.update(db, TABLE, row["id"], taken)
+            changes = {"accepted": True, "destination_project_id": project_id}
+            await rows.update(db, TABLE, row["id"], changes)
         return {"transfer": brief(call, row, self._path)}
 
     async def _hand_over(self, db: Connection, call: ApiRequest, volume: Row, row: Row) -> None:
@@ -207,9 +217,9 @@ class Transfers:
         await references.check_free_to_leave(db, volume)
         type_name = (await quotas.type_names(db)).get(volume["volume_type_id"], "")
         size = volume["size"] + sum(pin["size"] for pin in pins)
-        wanted = {"volumes": 1, "gigabytes": size, "snapshots": len(pins)}
+        quota_deltas = {"volumes": 1, "gigabytes": size, "snapshots": len(pins)}
         if project_id != volume["project_id"]:
-            await quotas.check(db, project_id, wanted, type_name)
+            await quotas.check(db, project_id, quota_deltas, type_name)
         owner = {"project_id": project_id, "user_id": user_id}
         since = {"owned_us": self._service.now_us()}
         await volumes.begin(db, self._service, volume, VolumeEvent.OFFER_OVER, **owner, **since)
@@ -218,10 +228,10 @@ class Transfers:
 
 
 def old_transfers(service: Service) -> Transfers:
-    """At the old address."""
+    """Create the transfer handlers for `/os-volume-transfer`."""
     return Transfers(service, OLD)
 
 
 def new_transfers(service: Service) -> Transfers:
-    """At the new one."""
+    """Create the transfer handlers for `/volume-transfers`."""
     return Transfers(service, NEW)

@@ -1,4 +1,7 @@
-"""`POST /volumes/{id}/action`: extend, retype, revert, reimage, make bootable, upload, reset, force and the rest."""
+"""Volume actions at `POST /volumes/{id}/action`.
+
+They include extend, retype, revert, reimage, set bootable, upload, reset status and force delete.
+"""
 
 from __future__ import annotations
 
@@ -64,20 +67,20 @@ REIMAGE = ObjectSchema({"image_id": uuid, "reimage_reserved": flag}, ["image_id"
 
 
 class VolumeActions:
-    """All actions of a volume."""
+    """Handlers for all volume actions."""
 
     def __init__(self, service: Service) -> None:
         self._service = service
         self._database = service.database
 
     def routes(self) -> list[Route]:
-        """One route; the body names the action."""
-        found = [
+        """Return the single route, which dispatches on the action named in the body."""
+        all_actions = [
             *self._own(),
             *AttachActions(self._service).actions(),
             *ImageMetadata(self._service).actions(),
         ]
-        return both([Actions("POST", "/volumes/{volume_id}/action", found).route])
+        return both([Actions("POST", "/volumes/{volume_id}/action", all_actions).route])
 
     def _own(self) -> list[Action]:
         upload = "volume_extension:volume_actions:upload_image"
@@ -123,7 +126,7 @@ class VolumeActions:
         return await allowed(db, call, volumes.TABLE, call.variables["volume_id"], "Volume")
 
     async def extend(self, call: ApiRequest) -> None:
-        """Grow it; attached as well from 3.42 on."""
+        """Extend a volume. From microversion 3.42, the volume may be attached."""
         size = int(call.body["os-extend"]["new_size"])
         async with self._database.write() as db:
             row = await self._row(db, call)
@@ -139,8 +142,10 @@ class VolumeActions:
             type_names = await quotas.type_names(db)
             project_id = row["project_id"]
             await quotas.check_size(db, project_id, size)
-            wanted = {"gigabytes": size - row["size"]}
-            await quotas.check(db, project_id, wanted, type_names.get(row["volume_type_id"], ""))
+            quota_deltas = {"gigabytes": size - row["size"]}
+            await quotas.check(
+                db, project_id, quota_deltas, type_names.get(row["volume_type_id"], "")
+            )
             await volumes.begin(db, self._service, row, VolumeEvent.EXTEND)
             wait_s = await references.patience_s(db, row["engine_id"])
             job = "volume.extend"
@@ -149,19 +154,26 @@ class VolumeActions:
             )
 
     async def extended(self, call: ApiRequest) -> None:
-        """What the compute service says of an extension; it was complete before it was told."""
+        """Reject the compute service's completion report for an extend.
+
+        An extend completes before the compute service is notified, so no volume waits for this
+        report.
+        """
         async with self._database.write() as db:
             row = await self._row(db, call)
             volumes.check_status(row, "extending")
             raise bad_request(f"Volume {row['id']} is not waiting for anybody.")
 
     async def retype(self, call: ApiRequest) -> None:
-        """Another type. Data stays where it is, so what only new data could have is refused."""
-        given = call.body["os-retype"]
+        """Change the type of a volume without moving its data.
+
+        A type that would require the data to be rewritten is rejected.
+        """
+        body = call.body["os-retype"]
         async with self._database.write() as db:
             row = await self._row(db, call)
             volumes.check_status(row, "available", "in-use")
-            kind = await volume_types.for_use(db, call, given["new_type"])
+            kind = await volume_types.for_use(db, call, body["new_type"])
             if kind["id"] == row["volume_type_id"]:
                 raise bad_request(f"The volume has the type {kind['name']} already.")
             unmet = volume_types.unmet(kind)
@@ -186,7 +198,7 @@ class VolumeActions:
             await volumes.change(db, self._service, row["id"], **changes)
 
     async def revert(self, call: ApiRequest) -> None:
-        """Back to its newest snapshot."""
+        """Revert a volume to its latest snapshot."""
         async with self._database.read() as db:
             row, _ = await self._revertible(db, call)
         owner = await owner_of(self._service.volumes, row["engine_id"])
@@ -207,14 +219,18 @@ class VolumeActions:
             )
 
     async def _revertible(self, db: Connection, call: ApiRequest) -> tuple[Row, Row]:
-        """The volume, and its newest snapshot if that is the one wanted. Raises Fault 400, 409."""
-        wanted = call.body["revert"]["snapshot_id"]
+        """Return the volume and its latest snapshot, which must be the requested one.
+
+        Raises:
+            Fault: 400 if the snapshot is unsuitable, 409 if either is not available.
+        """
+        snapshot_id = call.body["revert"]["snapshot_id"]
         row = await self._row(db, call)
-        found = await volumes.snapshots_of(db, row["id"])
-        newest = found[-1] if found else None
-        if newest is None or newest["id"] != wanted:
+        snapshot_rows = await volumes.snapshots_of(db, row["id"])
+        newest = snapshot_rows[-1] if snapshot_rows else None
+        if newest is None or newest["id"] != snapshot_id:
             raise bad_request(
-                f"Specified snapshot {wanted[:80]} is not the latest one of volume {row['id']}."
+                f"Specified snapshot {snapshot_id[:80]} is not the latest one of volume {row['id']}."
             )
         if newest["size"] != row["size"]:
             raise bad_request("The volume size must be equal to the snapshot size.")
@@ -225,57 +241,58 @@ class VolumeActions:
         return row, newest
 
     async def reimage(self, call: ApiRequest) -> None:
-        """Begin again with an image."""
-        given = call.body["os-reimage"]
+        """Replace the contents of a volume with an image."""
+        body = call.body["os-reimage"]
         async with self._database.write() as db:
             row = await self._row(db, call)
-            reserved = as_bool(given.get("reimage_reserved", False))
+            reserved = as_bool(body.get("reimage_reserved", False))
             if reserved:
                 call.allow("volume:reimage_reserved", of=about(row))
-            await reimage.begin(db, self._service, call, row, given["image_id"], reserved=reserved)
+            await reimage.begin(db, self._service, call, row, body["image_id"], reserved=reserved)
 
     async def set_bootable(self, call: ApiRequest) -> None:
-        """Whether instances may start from it."""
-        wanted = as_bool(call.body["os-set_bootable"]["bootable"])
+        """Set whether servers can boot from the volume."""
+        bootable = as_bool(call.body["os-set_bootable"]["bootable"])
         async with self._database.write() as db:
             row = await self._row(db, call)
-            await volumes.change(db, self._service, row["id"], bootable=wanted)
+            await volumes.change(db, self._service, row["id"], bootable=bootable)
 
     async def set_readonly(self, call: ApiRequest) -> None:
-        """Whether attachments may write."""
-        wanted = as_bool(call.body["os-update_readonly_flag"]["readonly"])
+        """Set whether attachments of the volume are read-only."""
+        read_only = as_bool(call.body["os-update_readonly_flag"]["readonly"])
         async with self._database.write() as db:
             row = await self._row(db, call)
             volumes.check_status(row, "available")
-            await volumes.change(db, self._service, row["id"], read_only=wanted)
+            await volumes.change(db, self._service, row["id"], read_only=read_only)
 
     async def upload(self, call: ApiRequest) -> dict[str, Any]:
-        """Make an image of it."""
+        """Upload the volume as an image."""
         async with self._database.write() as db:
             row = await self._row(db, call)
-            given = call.body["os-volume_upload_image"]
-            return await upload_to_image.begin(db, self._service, call, row, given)
+            body = call.body["os-volume_upload_image"]
+            return await upload_to_image.begin(db, self._service, call, row, body)
 
     async def reset(self, call: ApiRequest) -> None:
-        """Set a status by hand."""
-        given = call.body["os-reset_status"]
+        """Reset the status, attach status or migration status of a volume."""
+        body = call.body["os-reset_status"]
         changes: Row = {}
-        if given.get("status") is not None:
-            if given["status"].lower() not in STATUSES:
-                raise bad_request(f"Must specify a valid status: {given['status'][:80]}")
-            changes["status"] = given["status"].lower()
-        if "migration_status" in given:
-            moved = given["migration_status"]
+        if body.get("status") is not None:
+            if body["status"].lower() not in STATUSES:
+                raise bad_request(f"Must specify a valid status: {body['status'][:80]}")
+            changes["status"] = body["status"].lower()
+        if "migration_status" in body:
+            moved = body["migration_status"]
             changes["migration_status"] = None if moved in {None, "none"} else moved[:64]
-        detached = given.get("attach_status") == "detached"
+        detached = body.get("attach_status") == "detached"
         async with self._database.read() as db:
             row = await self._row(db, call)
-            found = await volumes.attachments_of(db, row["id"]) if detached else []
-            await attachments.check_no_server(db, self._service, call, *found)
-        for one_of in found:  # nobody may go on writing through what is forgotten
+            attachment_rows = await volumes.attachments_of(db, row["id"]) if detached else []
+            await attachments.check_no_server(db, self._service, call, *attachment_rows)
+        # Close each export, so that no client writes through a deleted attachment.
+        for one_of in attachment_rows:
             await export_placement.close_export(self._service, one_of)
         async with self._database.write() as db:
-            for one_of in found:
+            for one_of in attachment_rows:
                 await attachments.remove(db, self._service, one_of)
             if changes.get("status", "deleting") != "deleting":
                 await job_queue.forget(db, row["id"], "volume.delete")
@@ -283,20 +300,23 @@ class VolumeActions:
             await volumes.change(db, self._service, row["id"], **changes)
 
     async def force_delete(self, call: ApiRequest) -> None:
-        """Remove it whatever its status."""
+        """Delete a volume regardless of its status."""
         async with self._database.write() as db:
             row = await row_of(db, call, volumes.TABLE, call.variables["volume_id"], "Volume")
             call.allow(of=about(row))
             await delete_volume.begin(db, self._service, call, row, force=True)
 
     async def unmanage(self, call: ApiRequest) -> None:
-        """Forget it here and leave it in the library, where it can be managed again."""
+        """Unmanage a volume. It stays in the volume library and can be managed again."""
         async with self._database.write() as db:
             row = await self._row(db, call)
             await manage_existing.forget_volume(db, row)
 
     async def migrate(self, call: ApiRequest) -> None:
-        """There is one backend, and the ring moves data by itself."""
+        """Reject a migration with 501.
+
+        There is only one backend, and the ring moves data automatically.
+        """
         async with self._database.read() as db:
             await self._row(db, call)
         raise Fault(

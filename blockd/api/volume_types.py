@@ -1,4 +1,4 @@
-"""`/types`: volume types, their extra specs, who may use them, and how their volumes are encrypted."""
+"""The `/types` API: volume types and project access to them."""
 
 from __future__ import annotations
 
@@ -50,7 +50,7 @@ LISTING = Listing(
 
 
 def shown(call: ApiRequest, row: Row) -> dict[str, Any]:
-    """A type as clients see it; readers see only the specs that are meant for them."""
+    """Format a volume type, with only the extra specs that the caller may read."""
     body: dict[str, Any] = {
         "id": row["id"],
         "name": row["name"],
@@ -75,21 +75,20 @@ USER_VISIBLE = (
 
 
 def readable(call: ApiRequest, extra_specs: dict[str, str]) -> dict[str, str]:
-    """The extra specs that a caller may see."""
+    """Return the extra specs that the caller may read."""
     if call.may("volume_extension:types_extra_specs:read_sensitive"):
         return extra_specs
     return {name: extra_specs[name] for name in USER_VISIBLE if name in extra_specs}
 
 
 class VolumeTypes:
-    """Operations on types."""
+    """Handlers for volume types."""
 
     def __init__(self, service: Service) -> None:
         self._service = service
         self._database = service.database
 
     def routes(self) -> list[Route]:
-        """What is served."""
         top, single = "/types", "/types/{type_id}"
         rule, access = "volume_extension:type", "volume_extension:volume_type_access"
         actions = [
@@ -122,22 +121,25 @@ class VolumeTypes:
         return await volume_types.get(db, call, call.variables["type_id"])
 
     async def list(self, call: ApiRequest) -> dict[str, Any]:
-        """The types a caller may use; an administrator may ask for private ones or all."""
+        """List the volume types that the caller may use.
+
+        An administrator can use `is_public` to list private types or all types.
+        """
         self._allow(call)
         where = self._sight(call)
         async with self._database.read() as db:
-            found = await page(db, call, LISTING, *where)
-        wanted = spec_filter(call)
-        kept = [
+            result_page = await page(db, call, LISTING, *where)
+        required_specs = spec_filter(call)
+        matches = [
             row
-            for row in found.rows
-            if all(row["extra_specs"].get(key) == value for key, value in wanted.items())
+            for row in result_page.rows
+            if all(row["extra_specs"].get(key) == value for key, value in required_specs.items())
         ]
         return answer(
             call,
             "volume_types",
-            Page(kept, found.total, found.more),
-            [shown(call, row) for row in kept],
+            Page(matches, result_page.total, result_page.more),
+            [shown(call, row) for row in matches],
             counts=False,
         )
 
@@ -149,22 +151,26 @@ class VolumeTypes:
             if public.strip().lower() == "none":
                 return []
             return [TABLE.c.is_public == sa.literal(asked(public, "is_public"))]
-        own = sa.select(ACCESS.c.type_id).where(ACCESS.c.project_id == call.identity.project_id)
-        return [sa.or_(TABLE.c.is_public == sa.true(), TABLE.c.id.in_(own))]
+        granted_type_ids = sa.select(ACCESS.c.type_id).where(
+            ACCESS.c.project_id == call.identity.project_id
+        )
+        return [sa.or_(TABLE.c.is_public == sa.true(), TABLE.c.id.in_(granted_type_ids))]
 
     async def create(self, call: ApiRequest) -> dict[str, Any]:
-        """Add a type."""
+        """Create a volume type."""
         self._allow(call)
-        given = call.part("volume_type")
-        public = given.get("os-volume-type-access:is_public", given.get("is_public", True))
-        name = str(stripped(given["name"]))
+        attributes = call.part("volume_type")
+        public = attributes.get(
+            "os-volume-type-access:is_public", attributes.get("is_public", True)
+        )
+        name = str(stripped(attributes["name"]))
         row: Row = {
             "id": self._service.new_id(),
             "name": name,
-            "description": given.get("description"),
+            "description": attributes.get("description"),
             "is_public": as_bool(public),
             "qos_id": None,
-            "extra_specs": given.get("extra_specs") or {},
+            "extra_specs": attributes.get("extra_specs") or {},
             "encryption": None,
             "created_us": self._service.now_us(),
             "updated_us": None,
@@ -177,7 +183,7 @@ class VolumeTypes:
         return {"volume_type": body}
 
     async def default(self, call: ApiRequest) -> dict[str, Any]:
-        """The type of volumes that name none."""
+        """Show the volume type that is used when a create request specifies none."""
         self._allow(call)
         async with self._database.read() as db:
             row = await volume_types.default_for(db, call.identity.project_id)
@@ -190,15 +196,15 @@ class VolumeTypes:
         return {"volume_type": shown(call, row)}
 
     async def update(self, call: ApiRequest) -> dict[str, Any]:
-        """Change name, description or publicity."""
-        given = call.part("volume_type")
+        """Update the name, description or visibility of a volume type."""
+        attributes = call.part("volume_type")
         changes: Row = {}
-        if given.get("name") is not None:
-            changes["name"] = str(stripped(given["name"]))
-        if given.get("description") is not None:
-            changes["description"] = given["description"]
-        if "is_public" in given:
-            changes["is_public"] = as_bool(given["is_public"])
+        if attributes.get("name") is not None:
+            changes["name"] = str(stripped(attributes["name"]))
+        if attributes.get("description") is not None:
+            changes["description"] = attributes["description"]
+        if "is_public" in attributes:
+            changes["is_public"] = as_bool(attributes["is_public"])
         if not changes:
             raise bad_request("Specify volume type name, description, is_public or a combination.")
         async with self._database.write() as db:
@@ -215,7 +221,7 @@ class VolumeTypes:
         return {"volume_type": body}
 
     async def delete(self, call: ApiRequest) -> ApiResponse:
-        """Remove a type that no volume has."""
+        """Delete a volume type that no volume uses."""
         async with self._database.write() as db:
             row = await self._get(db, call)
             if await volume_types.in_use(db, row["id"]):
@@ -229,17 +235,22 @@ class VolumeTypes:
         return ApiResponse(None, 202)
 
     async def projects(self, call: ApiRequest) -> dict[str, Any]:
-        """Who may use a private type."""
+        """List the projects that have access to a private volume type."""
         async with self._database.read() as db:
             row = await self._get(db, call)
             if row["is_public"]:
                 raise absent("Access list of the public volume type", row["id"])
-            found = await rows.fetch_all(db, sa.select(ACCESS).where(ACCESS.c.type_id == row["id"]))
-        body = [{"volume_type_id": row["id"], "project_id": one["project_id"]} for one in found]
+            access_rows = await rows.fetch_all(
+                db, sa.select(ACCESS).where(ACCESS.c.type_id == row["id"])
+            )
+        body = [
+            {"volume_type_id": row["id"], "project_id": access_row["project_id"]}
+            for access_row in access_rows
+        ]
         return {"volume_type_access": body}
 
     async def give(self, call: ApiRequest) -> None:
-        """Let a project use a private type."""
+        """Grant a project access to a private volume type."""
         project_id = call.body["addProjectAccess"]["project"]
         async with self._database.write() as db:
             row = await self._get(db, call)
@@ -250,7 +261,7 @@ class VolumeTypes:
             await rows.insert(db, ACCESS, {"type_id": row["id"], "project_id": project_id})
 
     async def take(self, call: ApiRequest) -> None:
-        """Take that away."""
+        """Revoke a project's access to a private volume type."""
         project_id = call.body["removeProjectAccess"]["project"]
         async with self._database.write() as db:
             row = await self._get(db, call)
@@ -262,14 +273,18 @@ class VolumeTypes:
 
 
 def spec_filter(call: ApiRequest) -> dict[str, str]:
-    """`extra_specs={'key': 'value'}` from 3.52 on. Raises Fault 400."""
+    """Parse the `extra_specs={'key': 'value'}` filter, available from 3.52.
+
+    Raises:
+        Fault: 400 if the value is not a dictionary.
+    """
     raw = call.query.get("extra_specs")
     if raw is None or call.microversion < (3, 52):
         return {}
     try:
-        wanted = ast.literal_eval(raw[:10_000])
+        parsed = ast.literal_eval(raw[:10_000])
     except (ValueError, SyntaxError, MemoryError, RecursionError):
-        wanted = None
-    if not isinstance(wanted, dict):
+        parsed = None
+    if not isinstance(parsed, dict):
         raise bad_request("Invalid value for the filter extra_specs: it is not a dictionary.")
-    return {str(key): str(value) for key, value in wanted.items()}
+    return {str(key): str(value) for key, value in parsed.items()}

@@ -1,4 +1,7 @@
-"""Volumes as clients see them; what is shown depends on the microversion and on who asks."""
+"""Formatting of volumes for API responses.
+
+The fields depend on the microversion and on the caller's permissions.
+"""
 
 from __future__ import annotations
 
@@ -17,39 +20,39 @@ from core.sql.rows import Row
 
 
 class Context(NamedTuple):
-    """What the views of some volumes need beside their rows."""
+    """Related data needed to format a set of volumes: type names and attachments."""
 
     service: Service
     type_names: dict[str, str]
     attachments: dict[str, list[Row]]
 
 
-async def context_of(db: Connection, service: Service, found: Sequence[Row]) -> Context:
-    """Read it."""
+async def context_of(db: Connection, service: Service, volume_rows: Sequence[Row]) -> Context:
+    """Load the type names and attachments needed to format the given volumes."""
     by_volume: dict[str, list[Row]] = defaultdict(list)
-    for row in await volumes.attachments_of(db, *(row["id"] for row in found)):
+    for row in await volumes.attachments_of(db, *(row["id"] for row in volume_rows)):
         by_volume[row["volume_id"]].append(row)
     return Context(service, await quotas.type_names(db), by_volume)
 
 
 def brief(call: ApiRequest, row: Row) -> dict[str, Any]:
-    """A volume in a list without details."""
+    """Format a volume summary for a list."""
     return {"id": row["id"], "name": row["name"], "links": links(call, "volumes", row["id"])}
 
 
 def metadata_shown(row: Row, attached: Sequence[Row]) -> dict[str, str]:
-    """A volume's metadata, with what the service adds to it."""
-    shown = dict(row["metadata"])
+    """Return a volume's metadata plus the `readonly` and `attached_mode` keys."""
+    items = dict(row["metadata"])
     if row["read_only"] is not None:
-        shown["readonly"] = str(row["read_only"])
+        items["readonly"] = str(row["read_only"])
     if attached:
-        shown.setdefault("readonly", "False")
-        shown["attached_mode"] = attached[-1]["mode"]
-    return shown
+        items.setdefault("readonly", "False")
+        items["attached_mode"] = attached[-1]["mode"]
+    return items
 
 
 def attachment_shown(call: ApiRequest, row: Row) -> dict[str, Any]:
-    """An attachment inside a volume."""
+    """Format an attachment as it appears in a volume body."""
     return {
         "id": row["volume_id"],
         "attachment_id": row["id"],
@@ -62,12 +65,14 @@ def attachment_shown(call: ApiRequest, row: Row) -> dict[str, Any]:
 
 
 def full(call: ApiRequest, row: Row, context: Context) -> dict[str, Any]:
-    """A volume with its details, as answers to POST and PUT hold it."""
+    """Format a volume in detail, as POST and PUT responses return it."""
     admin = call.may("context_is_admin")
     attached = [
-        one for one in context.attachments.get(row["id"], ()) if one["status"] == "attached"
+        attachment_row
+        for attachment_row in context.attachments.get(row["id"], ())
+        if attachment_row["status"] == "attached"
     ]
-    shown: dict[str, Any] = {
+    body: dict[str, Any] = {
         "id": row["id"],
         "status": row["status"],
         "size": row["size"],
@@ -87,45 +92,45 @@ def full(call: ApiRequest, row: Row, context: Context) -> dict[str, Any]:
         "replication_status": None,
         "consistencygroup_id": None,
         "multiattach": row["multiattach"],
-        "attachments": [attachment_shown(call, one) for one in attached],
+        "attachments": [attachment_shown(call, attachment_row) for attachment_row in attached],
         "migration_status": row["migration_status"] if admin else None,
     }
-    shown.update(_by_version(call, row, admin=admin))
-    return shown
+    body.update(_by_version(call, row, admin=admin))
+    return body
 
 
 def _by_version(call: ApiRequest, row: Row, *, admin: bool) -> dict[str, Any]:
     version = call.microversion
-    shown: dict[str, Any] = {}
+    fields: dict[str, Any] = {}
     if version >= (3, 13):
-        shown["group_id"] = row["group_id"]
+        fields["group_id"] = row["group_id"]
     if version >= (3, 21) and admin:
-        shown["provider_id"] = None
+        fields["provider_id"] = None
     if version >= (3, 48):
-        shown["service_uuid"] = None
-        shown["shared_targets"] = False
+        fields["service_uuid"] = None
+        fields["shared_targets"] = False
     if version >= (3, 61) and admin:
-        shown["cluster_name"] = None
+        fields["cluster_name"] = None
     if version >= (3, 63):
-        shown["volume_type_id"] = row["volume_type_id"]
+        fields["volume_type_id"] = row["volume_type_id"]
     if version >= (3, 64) and row["encrypted"]:
-        shown["encryption_key_id"] = row["encryption_key_id"]
+        fields["encryption_key_id"] = row["encryption_key_id"]
     if version >= (3, 65):
-        shown["consumes_quota"] = row["consumes_quota"]
-    return shown
+        fields["consumes_quota"] = row["consumes_quota"]
+    return fields
 
 
 def extended(call: ApiRequest, row: Row, context: Context) -> dict[str, Any]:
-    """A volume with its details, as answers to GET hold it."""
-    shown = full(call, row, context)
+    """Format a volume with the extended attributes that GET responses include."""
+    body = full(call, row, context)
     if row["image_metadata"]:
-        shown["volume_image_metadata"] = row["image_metadata"]
+        body["volume_image_metadata"] = row["image_metadata"]
     target = about(row)
     if call.may("volume_extension:volume_host_attribute", of=target):
-        shown["os-vol-host-attr:host"] = context.service.pool if row["placed"] else None
+        body["os-vol-host-attr:host"] = context.service.pool if row["placed"] else None
     if call.may("volume_extension:volume_tenant_attribute", of=target):
-        shown["os-vol-tenant-attr:tenant_id"] = row["project_id"]
+        body["os-vol-tenant-attr:tenant_id"] = row["project_id"]
     if call.may("volume_extension:volume_mig_status_attribute", of=target):
-        shown["os-vol-mig-status-attr:migstat"] = row["migration_status"]
-        shown["os-vol-mig-status-attr:name_id"] = None
-    return shown
+        body["os-vol-mig-status-attr:migstat"] = row["migration_status"]
+        body["os-vol-mig-status-attr:name_id"] = None
+    return body

@@ -1,4 +1,4 @@
-"""`/volumes`: create, list, show, change, delete, and the summary."""
+"""The `/volumes` API: create, list, show, update, delete and summary."""
 
 from __future__ import annotations
 
@@ -82,7 +82,7 @@ COMPARED = {"created_at": "created_us", "updated_at": "updated_us"}
 
 
 def listing_for(call: ApiRequest) -> Listing:
-    """The filters that this version has and this caller may use."""
+    """Return the listing with the filters allowed for this microversion and caller."""
     more = {}
     if call.microversion >= (3, 10):
         more["group_id"] = "group_id"
@@ -94,8 +94,14 @@ def listing_for(call: ApiRequest) -> Listing:
 
 
 def time_conditions(call: ApiRequest) -> list[sa.ColumnElement[bool]]:
-    """`created_at=gt:TIME,lt:TIME` from 3.60 on. Raises Fault 400."""
-    found: list[sa.ColumnElement[bool]] = []
+    """Return SQL conditions for time filters such as `created_at=gt:TIME,lt:TIME`.
+
+    These filters are available from microversion 3.60.
+
+    Raises:
+        Fault: 400 if an operator or time is invalid.
+    """
+    clauses: list[sa.ColumnElement[bool]] = []
     for field, name in COMPARED.items():
         raw = call.query.get(field)
         if raw is None or call.microversion < (3, 60):
@@ -106,19 +112,18 @@ def time_conditions(call: ApiRequest) -> list[sa.ColumnElement[bool]]:
             us = parsed(moment)
             if us is None or operator not in OPERATORS:
                 raise bad_request(f"Invalid value for {field}: '{part[:80]}'")
-            found.append(OPERATORS[operator](column, us))
-    return found
+            clauses.append(OPERATORS[operator](column, us))
+    return clauses
 
 
 class Volumes:
-    """Operations on volumes."""
+    """Handlers for volumes."""
 
     def __init__(self, service: Service) -> None:
         self._service = service
         self._database = service.database
 
     def routes(self) -> list[Route]:
-        """What is served."""
         top, single = "/volumes", "/volumes/{volume_id}"
         return both(
             [
@@ -138,72 +143,77 @@ class Volumes:
         return await page(db, call, listing_for(call), *where)
 
     async def list(self, call: ApiRequest) -> dict[str, Any]:
-        """Names and links."""
+        """List volumes with their names and links."""
         async with self._database.read() as db:
-            found = await self._page(db, call)
-        return answer(call, "volumes", found, [brief(call, row) for row in found.rows])
+            result_page = await self._page(db, call)
+        return answer(call, "volumes", result_page, [brief(call, row) for row in result_page.rows])
 
     async def detail(self, call: ApiRequest) -> dict[str, Any]:
-        """With everything."""
+        """List volumes in detail."""
         async with self._database.read() as db:
-            found = await self._page(db, call)
-            context = await context_of(db, self._service, found.rows)
-        return answer(call, "volumes", found, [extended(call, row, context) for row in found.rows])
+            result_page = await self._page(db, call)
+            context = await context_of(db, self._service, result_page.rows)
+        return answer(
+            call, "volumes", result_page, [extended(call, row, context) for row in result_page.rows]
+        )
 
     async def summary(self, call: ApiRequest) -> dict[str, Any]:
-        """How many there are and how large they are together."""
+        """Return the count and total size of the matching volumes."""
         call.allow(of={"project_id": call.identity.project_id})
         table = volumes.TABLE
         where = owned(call, table, *conditions(call, listing_for(call)))
         async with self._database.read() as db:
-            found = await rows.fetch_all(
+            volume_rows = await rows.fetch_all(
                 db, sa.select(table.c.size, table.c.metadata).where(*where)
             )
         body: dict[str, Any] = {
-            "total_size": sum(row["size"] for row in found),
-            "total_count": len(found),
+            "total_size": sum(row["size"] for row in volume_rows),
+            "total_count": len(volume_rows),
         }
         if call.microversion >= (3, 36):
-            values: dict[str, dict[str, None]] = {}  # each once, in their order
-            for row in found:
+            # The inner dicts act as ordered sets of distinct values.
+            values: dict[str, dict[str, None]] = {}
+            for row in volume_rows:
                 for key, value in row["metadata"].items():
                     values.setdefault(key, {})[value] = None
-            body["metadata"] = {key: list(held) for key, held in values.items()}
+            body["metadata"] = {
+                key: list(distinct_values) for key, distinct_values in values.items()
+            }
         return {"volume-summary": body}
 
     async def create(self, call: ApiRequest) -> dict[str, Any]:
-        """Accept a new volume."""
-        given = dict(call.part("volume"))
+        """Start creating a volume."""
+        body = dict(call.part("volume"))
         call.allow(of={"project_id": own_project(call), "user_id": call.identity.user_id})
-        unknown = [name for name in given if name not in ATTRIBUTES]
+        unknown = [name for name in body if name not in ATTRIBUTES]
         if unknown and call.microversion >= STRICT_SINCE:
             raise bad_request(
                 f"Additional properties are not allowed ('{unknown[0][:80]}' was unexpected)"
             )
-        given["imageRef"] = given.get("imageRef") or given.get("image_id")
-        create_volume.check_sources(given)
+        body["imageRef"] = body.get("imageRef") or body.get("image_id")
+        create_volume.check_sources(body)
         for name in ("snapshot_id", "source_volid", "backup_id"):
-            if given.get(name):
-                uuid(given[name], name)
+            if body.get(name):
+                uuid(body[name], name)
         if call.microversion < BACKUPS_SINCE:
-            given["backup_id"] = None
+            body["backup_id"] = None
         async with self._database.write() as db:
-            group_id = await self._group(db, call, given)
-            row = await create_volume.begin(db, self._service, call, given, group_id=group_id)
+            group_id = await self._group(db, call, body)
+            row = await create_volume.begin(db, self._service, call, body, group_id=group_id)
             context = await context_of(db, self._service, [row])
         return {"volume": full(call, row, context)}
 
-    async def _group(self, db: Connection, call: ApiRequest, given: Row) -> str | None:
-        """The group that a new volume joins."""
-        if not given.get("group_id") or call.microversion < (3, 13):
+    async def _group(self, db: Connection, call: ApiRequest, body: Row) -> str | None:
+        """Return the ID of the group that a new volume joins, or None."""
+        if not body.get("group_id") or call.microversion < (3, 13):
             return None
-        row = await allowed(db, call, groups.TABLE, given["group_id"], "Group")
-        wanted = given.get("volume_type")
-        if not wanted:
+        row = await allowed(db, call, groups.TABLE, body["group_id"], "Group")
+        type_reference = body.get("volume_type")
+        if not type_reference:
             raise bad_request("volume_type must be provided when creating a volume in a group.")
         if row["status"] != "available":
             raise bad_request(f"Invalid group: {row['id']} is {row['status']}.")
-        await groups.check_type(db, row, wanted)
+        await groups.check_type(db, row, type_reference)
         return str(row["id"])
 
     async def show(self, call: ApiRequest) -> dict[str, Any]:
@@ -214,17 +224,17 @@ class Volumes:
         return {"volume": {**extended(call, row, context), **references.place_of(call, row)}}
 
     async def update(self, call: ApiRequest) -> dict[str, Any]:
-        """Change name, description or metadata."""
-        given = call.part("volume")
-        if not given and call.microversion >= STRICT_SINCE:
+        """Update the name, description or metadata of a volume."""
+        body = call.part("volume")
+        if not body and call.microversion >= STRICT_SINCE:
             raise bad_request("At least one attribute must be given.")
         changes: Row = {}
         for name in ("name", "description"):
             for spelled in (f"display_{name}", name):
-                if spelled in given:
-                    changes[name] = stripped(given[spelled])
-        if given.get("metadata") is not None:
-            changes["metadata"] = given["metadata"]
+                if spelled in body:
+                    changes[name] = stripped(body[spelled])
+        if body.get("metadata") is not None:
+            changes["metadata"] = body["metadata"]
         async with self._database.write() as db:
             row = await allowed(db, call, volumes.TABLE, call.variables["volume_id"], "Volume")
             await volumes.change(db, self._service, row["id"], **changes)
@@ -233,7 +243,7 @@ class Volumes:
         return {"volume": full(call, row, context)}
 
     async def delete(self, call: ApiRequest) -> ApiResponse:
-        """Accept a removal."""
+        """Start deleting a volume."""
         cascade = asked(call.query.get("cascade") or "false", "cascade")
         force = call.microversion >= (3, 23) and asked(call.query.get("force") or "false", "force")
         async with self._database.write() as db:

@@ -1,7 +1,7 @@
-"""What a backup consists of: which chunks of the volume hold data, in which objects, with which digests. Pure.
+"""Backup manifests, which map volume chunks to object names and digests. Pure.
 
-Each manifest is complete: the chunks that an increment did not change are named in the objects of its
-parents. A chunk that is not listed reads as zeros.
+Each manifest is complete: for chunks that an incremental backup did not change, it references the
+objects of parent backups. A chunk that is not listed reads as zeros.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ FORMAT = 1
 
 
 class Chunk(msgspec.Struct, frozen=True, array_like=True):
-    """One stored piece: the object's name, its SHA-256 in hexadecimal and its length."""
+    """A stored chunk: its object name, hexadecimal SHA-256 digest and length."""
 
     name: str
     digest: str
@@ -25,7 +25,7 @@ class Chunk(msgspec.Struct, frozen=True, array_like=True):
 
 
 class About(msgspec.Struct, frozen=True):
-    """What a volume was besides its bytes; a restored one is that again."""
+    """Volume attributes that are saved with a backup and applied on restore."""
 
     bootable: bool = False
     metadata: dict[str, str] = {}
@@ -33,7 +33,7 @@ class About(msgspec.Struct, frozen=True):
 
 
 class Manifest(msgspec.Struct, frozen=True):
-    """A backup's contents. `size`: of the volume, bytes."""
+    """The contents of a backup. `size` is the volume size in bytes."""
 
     backup_id: str
     volume_id: str
@@ -45,17 +45,21 @@ class Manifest(msgspec.Struct, frozen=True):
 
 
 def digest_of(data: bytes) -> str:
-    """The digest of a chunk or of a manifest."""
+    """Return the hexadecimal SHA-256 digest of a chunk or manifest."""
     return hashlib.sha256(data).hexdigest()
 
 
 def encode(manifest: Manifest) -> bytes:
-    """The manifest as it is stored."""
+    """Serialize a manifest for storage."""
     return msgspec.json.encode(manifest)
 
 
 def decode(data: bytes, digest: str | None) -> Manifest:
-    """A stored manifest. Raises Corrupt when it is not what was stored, or makes no sense."""
+    """Parse and validate a stored manifest.
+
+    Raises:
+        Corrupt: The digest does not match, or the manifest is unreadable or inconsistent.
+    """
     if digest is not None and digest_of(data) != digest:
         raise Corrupt("BadManifest", "the backup's manifest does not have its digest")
     try:
@@ -65,20 +69,20 @@ def decode(data: bytes, digest: str | None) -> Manifest:
     limit = -(-manifest.size // manifest.chunk_bytes) if manifest.chunk_bytes > 0 else 0
     sane = manifest.format == FORMAT and manifest.chunk_bytes == CHUNK_BYTES and manifest.size > 0
     if not sane or not all(
-        0 <= at < limit and 0 < one.length <= manifest.chunk_bytes
-        for at, one in manifest.chunks.items()
+        0 <= at < limit and 0 < chunk.length <= manifest.chunk_bytes
+        for at, chunk in manifest.chunks.items()
     ):
         raise Corrupt("BadManifest", "the backup's manifest contradicts itself")
     return manifest
 
 
 def check(data: bytes, chunk: Chunk) -> bytes:
-    """The bytes of a chunk. Raises Corrupt when they are not those that were backed up."""
+    """Return `data`, or raise Corrupt if its length or digest differs from `chunk`."""
     if len(data) != chunk.length or digest_of(data) != chunk.digest:
         raise Corrupt("BadChunk", f"the backup's object {chunk.name} does not have its digest")
     return data
 
 
 def own_objects(manifest: Manifest, prefix: str) -> int:
-    """How many objects a backup has of its own, the manifest among them."""
-    return 1 + sum(1 for one in manifest.chunks.values() if one.name.startswith(f"{prefix}/"))
+    """Count the objects stored under a backup's prefix, including the manifest."""
+    return 1 + sum(1 for chunk in manifest.chunks.values() if chunk.name.startswith(f"{prefix}/"))

@@ -1,4 +1,7 @@
-"""Backups in a bucket of another cloud's S3 (`blockd.contract.Chunks`): containers are the first part of the keys."""
+"""Backup target in an external S3 bucket, implementing `blockd.contract.Chunks`.
+
+The container name is the first component of each object key.
+"""
 
 from __future__ import annotations
 
@@ -17,7 +20,10 @@ PARSER_OPTIONS = {"resolve_entities": False, "no_network": True, "load_dtd": Fal
 
 
 class S3Chunks:
-    """Objects by path-style requests; the bucket is made at the first need."""
+    """Backup object storage that uses path-style S3 requests.
+
+    The bucket is created on first use.
+    """
 
     def __init__(self, env: Env, target: BackupTarget) -> None:
         self._env = env
@@ -51,11 +57,11 @@ class S3Chunks:
         check(reply, f"object {name}")
 
     async def get(self, container: str, name: str) -> bytes:
-        """Contents of an object."""
+        """Return the contents of an object."""
         return check(await self._call("GET", f"{container}/{name}"), f"object {name}").body
 
     async def names(self, container: str, prefix: str) -> list[str]:
-        """The first names that begin so."""
+        """Return up to `NAMES_MAX` object names that start with `prefix`."""
         query = {
             "list-type": "2",
             "max-keys": str(NAMES_MAX),
@@ -69,11 +75,11 @@ class S3Chunks:
             tree = etree.fromstring(body, etree.XMLParser(**PARSER_OPTIONS))
         except etree.XMLSyntaxError:
             raise Unavailable("BadListing", "the S3 service's listing cannot be read") from None
-        keys = [str(found.text) for found in tree.iter("{*}Key") if found.text]
+        keys = [str(element.text) for element in tree.iter("{*}Key") if element.text]
         return [key.removeprefix(f"{container}/") for key in keys]
 
     async def delete(self, container: str, name: str) -> None:
-        """Remove an object."""
+        """Delete an object if it exists."""
         reply = await self._call("DELETE", f"{container}/{name}")
         if reply.status != 404:
             check(reply, f"object {name}")

@@ -1,4 +1,4 @@
-"""The object store as block storage reaches it for backups: over HTTP, with tokens of the service."""
+"""Backup target in the Ringstack object store, using Swift and service tokens."""
 
 from __future__ import annotations
 
@@ -12,11 +12,11 @@ ACCOUNT = f"/v1/AUTH_{PROJECT_ID}"
 NAMES_MAX = 1000
 
 
-def check(reply: Reply, what: str) -> Reply:
-    """An answer that is a success. Raises the error that its status stands for."""
+def check(reply: Reply, subject: str) -> Reply:
+    """Return a successful reply, or raise the error that matches its HTTP status."""
     if reply.status < 300:
         return reply
-    message = f"{what}: status {reply.status}"
+    message = f"{subject}: status {reply.status}"
     if reply.status == 404:
         raise NotFound("NotFound", message)
     if reply.status == 409:
@@ -27,7 +27,7 @@ def check(reply: Reply, what: str) -> Reply:
 
 
 class SwiftChunks:
-    """`blockd.contract.Chunks` in an account of the service on the object store."""
+    """Implementation of `blockd.contract.Chunks` in the service's Swift account."""
 
     def __init__(self, base: str, identity: ServiceIdentity) -> None:
         self._client = Client(base)
@@ -42,7 +42,7 @@ class SwiftChunks:
         return await self._client.call(method, path, body, headers=headers)
 
     async def put(self, container: str, name: str, data: bytes) -> None:
-        """Store an object; its container is made when it is missing."""
+        """Store an object, creating its container if necessary."""
         reply = await self._call("PUT", self._path(container, name), data)
         if reply.status == 404:
             check(await self._call("PUT", self._path(container)), "container of backups")
@@ -50,11 +50,14 @@ class SwiftChunks:
         check(reply, f"object {name}")
 
     async def get(self, container: str, name: str) -> bytes:
-        """Contents of an object."""
+        """Return the contents of an object."""
         return check(await self._call("GET", self._path(container, name)), f"object {name}").body
 
     async def names(self, container: str, prefix: str) -> list[str]:
-        """The first names that begin so; none when there is no such container."""
+        """Return up to `NAMES_MAX` object names that start with `prefix`.
+
+        The list is empty if the container does not exist.
+        """
         query = f"?format=json&limit={NAMES_MAX}&prefix={quote(prefix, safe='')}"
         reply = await self._call("GET", self._path(container) + query)
         if reply.status == 404:
@@ -62,7 +65,7 @@ class SwiftChunks:
         return [str(row["name"]) for row in check(reply, f"container {container}").json()]
 
     async def delete(self, container: str, name: str) -> None:
-        """Remove an object."""
+        """Delete an object if it exists."""
         reply = await self._call("DELETE", self._path(container, name))
         if reply.status != 404:
             check(reply, f"object {name}")

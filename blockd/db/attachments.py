@@ -1,6 +1,7 @@
-"""Attachments in SQL, and how they and a volume's status go together.
+"""Database access for attachments, and their effect on the volume status.
 
-A volume is `reserved` or `attaching` while an attachment is on its way, `in-use` while there is one that is attached.
+A volume is `reserved` or `attaching` while an attachment is pending, and `in-use` while at least
+one attachment is attached.
 """
 
 from __future__ import annotations
@@ -25,32 +26,37 @@ from core.sql.database import Connection
 from core.sql.rows import Row
 
 TABLE = attachment.attachment
-ATTACH_S = 3600  # how long a client may take between saying that it will attach and doing so
-# in which its contents stay what they are
+# Seconds that a client may take between announcing an attachment and completing it.
+ATTACH_S = 3600
+# Volume statuses in which the contents are not being replaced.
 CONNECTABLE = frozenset({*RESTING, "extending", "error_extending", "uploading", "backing-up"})
 
 
 async def leave(db: Connection, attachment_ids: Sequence[str]) -> None:
-    """What is still on its way to where it was to be attached does not arrive any more."""
+    """Mark the given attachments as expired if they are still pending."""
     event = AttachmentEvent.EXPIRED.value
     coming = TABLE.c.id.in_(attachment_ids), TABLE.c.status.in_(event.sources)
     await rows.update_where(db, TABLE, {"status": event.to}, *coming)
 
 
 async def check_no_server(
-    db: Connection, service: Service, context: RequestContext, *held: Row
+    db: Connection, service: Service, context: RequestContext, *attachment_rows: Row
 ) -> None:
-    """CVE-2023-2088: what a server uses is connected, completed and detached by Compute, not behind its back. Raises Fault 409.
+    """Raise a 409 Fault if a non-service caller changes a server's attachment.
 
-    Compute is asked about each: `instance_id` is what a client has said.
+    Only the compute service may connect, complete or detach an attachment that a server uses
+    (CVE-2023-2088).
+
+    The compute service is consulted for every attachment, because `instance_id` is supplied by the
+    client.
     """
     if not context.may("service_role"):
-        named = [row["id"] for row in held]
-        await service.callbacks.notify(db, "attachment", Event.BEFORE_DELETE, named)
+        attachment_ids = [row["id"] for row in attachment_rows]
+        await service.callbacks.notify(db, "attachment", Event.BEFORE_DELETE, attachment_ids)
 
 
 async def get(db: Connection, attachment_id: str) -> Row:
-    """An attachment, whoever asks. Raises Fault 404."""
+    """Return an attachment row without an access check, or raise a 404 Fault."""
     row = await rows.by_id(db, TABLE, attachment_id)
     if row is None:
         raise absent("Volume attachment", attachment_id[:80])
@@ -58,7 +64,7 @@ async def get(db: Connection, attachment_id: str) -> Row:
 
 
 def new_row(service: Service, volume: Row, **columns: Any) -> Row:
-    """An attachment of a volume; `columns` say what is known already."""
+    """Build an attachment row for a volume. `columns` overrides the defaults."""
     return {
         "id": service.new_id(),
         "volume_id": volume["id"],
@@ -86,11 +92,17 @@ async def reserve(
     instance_id: str | None = None,
     unmade: bool = False,
 ) -> Row:
-    """A new attachment of a volume that has room for one; `unmade`: it may still be being made. Raises Fault 400."""
+    """Create a reserved attachment for a volume that can accept one.
+
+    If `unmade` is True, the volume may still be `creating`.
+
+    Raises:
+        Fault: 400 if the volume is unavailable, or is read-only and `mode` is "rw".
+    """
     shared = volume["multiattach"] and volume["status"] in RESTING
     free = ("available", "creating") if unmade else ("available",)
-    known = volume["status"] in free or service.env.quirk("status-not-asked")
-    if not shared and (not known or await volumes.attachments_of(db, volume["id"])):
+    status_allowed = volume["status"] in free or service.env.quirk("status-not-asked")
+    if not shared and (not status_allowed or await volumes.attachments_of(db, volume["id"])):
         raise bad_request(
             f"Volume {volume['id']} status must be available to reserve, but the current status is"
             f" {volume['status']}."
@@ -104,12 +116,15 @@ async def reserve(
 
 
 async def expire(db: Connection, service: Service, context: RequestContext, row: Row) -> None:
-    """One that nobody completes within a day is given up."""
+    """Queue a job that expires the attachment unless it is completed within a day."""
     await job_queue.add(db, service, context, "attachment.expire", row["id"], delay_s=24 * ATTACH_S)
 
 
 async def give_up(service: Service, row: Row) -> None:
-    """End one of which nobody has heard. While the daemon that may serve it is away, that is left to the job that expires it."""
+    """Close and delete an attachment that was never returned to a client.
+
+    If the daemon that may export it is unreachable, the expiry job does the cleanup.
+    """
     try:
         await export_placement.close_export(service, row)
     except Unavailable:
@@ -122,7 +137,10 @@ async def give_up(service: Service, row: Row) -> None:
 
 
 async def replace(db: Connection, service: Service, row: Row) -> Row:
-    """A fresh attachment in the place of one whose export is closed: nobody else can take the volume, whatever else is done with it."""
+    """Replace an attachment whose export is closed with a new reserved attachment.
+
+    No other client can reserve the volume meanwhile, regardless of other operations on it.
+    """
     volume = await volumes.get(db, row["volume_id"])
     fresh = new_row(service, volume, mode=row["mode"], instance_id=row["instance_id"])
     await rows.delete(db, TABLE, TABLE.c.id == row["id"])
@@ -132,7 +150,7 @@ async def replace(db: Connection, service: Service, row: Row) -> Row:
 
 
 async def limits_of(db: Connection, volume: Row) -> Limits:
-    """What the QoS specs of a volume's type allow it."""
+    """Return the I/O limits from the QoS specs of a volume's type."""
     kind = await rows.by_id(db, volume_types.TABLE, volume["volume_type_id"])
     return Limits() if kind is None else await volume_types.limits_of(db, kind, volume["size"])
 
@@ -140,9 +158,14 @@ async def limits_of(db: Connection, volume: Row) -> Limits:
 async def connect(
     service: Service, volume: Row, row: Row, connector: dict[str, Any]
 ) -> dict[str, Any]:
-    """Open the export of an attachment: which volume of the library it is (`engine_id`), and what a host needs to reach it.
+    """Open the export of an attachment.
 
-    Raises Unavailable while the volume is being made or given other contents.
+    Returns:
+        A dict with `engine_id`, the ID in the volume library, and `connection`, the connection info
+        for the host.
+
+    Raises:
+        Unavailable: The volume is being created or its contents are being replaced.
     """
     if volume["status"] not in CONNECTABLE:
         raise Unavailable("NotYet", f"volume {volume['id']} is {volume['status']}: try again")
@@ -153,13 +176,14 @@ async def connect(
     opening = export_placement.open_export(
         service, volume, row, host, read_only=read_only, limits=limits
     )
-    info = await asyncio.shield(opening)  # what is opened for somebody who has gone is closed again
+    # Shielded, so that an export opened for a disconnected client is closed again.
+    info = await asyncio.shield(opening)
     connection = connection_of(volume, row, info, limits)
     return {"engine_id": volume["engine_id"], "connection": connection}
 
 
 def connection_of(volume: Row, row: Row, info: ExportInfo, limits: Limits) -> dict[str, Any]:
-    """Connection info in the form that compute services know. Pure."""
+    """Build connection info in the format that compute services expect."""
     qos = {
         f"{name}_sec": value
         for name in ("read_iops", "write_iops", "total_iops")
@@ -187,7 +211,7 @@ def connection_of(volume: Row, row: Row, info: ExportInfo, limits: Limits) -> di
 
 
 def info_of(connection: Row | None) -> Row:
-    """Connection info as Nova reads it: on one level. Pure."""
+    """Flatten connection info to the single level that Nova reads."""
     if not connection:
         return {}
     return {"driver_volume_type": connection["driver_volume_type"], **connection["data"]}
@@ -196,9 +220,12 @@ def info_of(connection: Row | None) -> Row:
 async def connected(
     db: Connection, service: Service, row: Row, connector: dict[str, Any], export: Row
 ) -> None:
-    """Remember that a host is told the way that `connect` has opened. Raises NotFound when the attachment is over.
+    """Record the connection that `connect` opened, before it is sent to the host.
 
-    Raises Unavailable when another node has just begun to serve the volume, or it has other contents by now.
+    Raises:
+        Fault: 404 if the attachment has ended.
+        Unavailable: Another node has just started to export the volume, or its contents were
+            replaced.
     """
     volume = await volumes.get(db, row["volume_id"])
     if volume["status"] not in CONNECTABLE or volume["engine_id"] != export["engine_id"]:
@@ -206,8 +233,8 @@ async def connected(
     others = await volumes.attachments_of(db, row["volume_id"])
     connection = export["connection"]
     node = connection["data"]["node"]
-    told = [one for one in others if one["connection"]]
-    if any((export_placement.node_of(one) or node) != node for one in told):
+    connected_rows = [other for other in others if other["connection"]]
+    if any((export_placement.node_of(other) or node) != node for other in connected_rows):
         raise Unavailable("TwoNodes", "the volume is being attached elsewhere: try again")
     changes = {
         "connector": connector,
@@ -222,7 +249,7 @@ async def connected(
 
 
 async def complete(db: Connection, service: Service, row: Row, **columns: Any) -> None:
-    """It is attached. Raises Fault 404 when it is over."""
+    """Mark an attachment as attached, or raise a 404 Fault if it has ended."""
     changes = {"attached_us": service.now_us(), **columns}
     if not await rows.transition(db, TABLE, row["id"], AttachmentEvent.COMPLETED.value, changes):
         raise absent("Volume attachment", row["id"])
@@ -231,33 +258,39 @@ async def complete(db: Connection, service: Service, row: Row, **columns: Any) -
     await job_queue.end_for(db, row["volume_id"], "volume.unstick", job_queue.LET_GO)
 
 
-def check_host(volume: Row, held: list[Row], host: str | None) -> None:
-    """Only a volume that is made for it is used from several hosts. Raises Fault 400."""
-    if not volume["multiattach"] and any(one["host"] not in {None, host} for one in held):
+def check_host(volume: Row, attachment_rows: list[Row], host: str | None) -> None:
+    """Raise a 400 Fault if a non-multiattach volume is attached to another host."""
+    if not volume["multiattach"] and any(
+        attachment_row["host"] not in {None, host} for attachment_row in attachment_rows
+    ):
         raise bad_request("The volume is being attached to another host.")
 
 
 async def remove(db: Connection, service: Service, row: Row) -> None:
-    """It is gone; the volume is free once no other is left."""
+    """Delete an attachment. The volume becomes available if it has no others."""
     await rows.delete(db, TABLE, TABLE.c.id == row["id"])
     await job_queue.end_for(db, row["id"], "attachment.expire")
     await settle_status(db, service, row["volume_id"])
 
 
 async def settle_status(db: Connection, service: Service, volume_id: str) -> None:
-    """The status that its attachments give a volume with which nothing else is being done."""
+    """Derive an idle volume's status from its attachments."""
     await volumes.move(db, service, volume_id, VolumeEvent.ATTACHMENTS_CHANGED)
     if not await volumes.attachments_of(db, volume_id):
         await job_queue.end_for(db, volume_id, "volume.unstick")
 
 
-def named(found: list[Row], attachment_id: str | None) -> Row | None:
-    """The one that an action names; without a name there may be only one. Raises Fault 400, 404."""
+def named(attachment_rows: list[Row], attachment_id: str | None) -> Row | None:
+    """Return the attachment with the given ID, or the only one if no ID is given.
+
+    Raises:
+        Fault: 404 if the ID is unknown, 400 if no ID is given and there are several attachments.
+    """
     if attachment_id:
-        for row in found:
+        for row in attachment_rows:
             if row["id"] == attachment_id:
                 return row
         raise Fault(404, f"Volume attachment {attachment_id[:80]} could not be found.")
-    if len(found) > 1:
+    if len(attachment_rows) > 1:
         raise bad_request("The volume has several attachments: name one.")
-    return found[0] if found else None
+    return attachment_rows[0] if attachment_rows else None

@@ -1,4 +1,4 @@
-"""Backups in SQL: rows, chains of increments, and the work that fills and restores them."""
+"""Database access for backups, incremental chains and restore jobs."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ DEFAULT_CONTAINER = "volumebackups"
 
 
 async def get(db: Connection, backup_id: str) -> Row:
-    """A backup, whoever asks. Raises Fault 404."""
+    """Return a backup row without an access check, or raise a 404 Fault."""
     row = await rows.by_id(db, TABLE, backup_id)
     if row is None:
         raise absent("Backup", backup_id[:80])
@@ -29,14 +29,14 @@ async def get(db: Connection, backup_id: str) -> Row:
 
 
 async def change(db: Connection, service: Service, backup_id: str, **changes: object) -> None:
-    """Change columns; the time of the change is kept."""
+    """Update columns of a backup and set its update time."""
     await rows.update(db, TABLE, backup_id, {**changes, "updated_us": service.now_us()})
 
 
 async def move(
     db: Connection, service: Service, backup_id: str, event: BackupEvent, **changes: object
 ) -> bool:
-    """Let something happen to a backup whose status allows it; whether it does."""
+    """Apply an event if the backup's status allows it, and return True if it did."""
     changes["updated_us"] = service.now_us()
     return await rows.transition(db, TABLE, backup_id, event.value, changes)
 
@@ -44,25 +44,28 @@ async def move(
 async def begin(
     db: Connection, service: Service, row: Row, event: BackupEvent, **changes: object
 ) -> None:
-    """The same for what a client asks. Raises Fault 400."""
+    """Apply a client-requested event, or raise a 400 Fault if the status forbids it."""
     if not await move(db, service, row["id"], event, **changes):
         raise bad_request(f"Invalid backup: {row['id']} is {row['status']}.")
 
 
 async def others_at(db: Connection, row: Row) -> bool:
-    """Whether another backup has the same objects: a record of it was imported under another id."""
+    """Return True if another backup uses the same objects.
+
+    This happens when a backup record is imported under another ID.
+    """
     same = (TABLE.c.container == row["container"], TABLE.c.prefix == row["prefix"])
     return await rows.count(db, TABLE, *same, TABLE.c.id != row["id"]) > 0
 
 
 async def children_of(db: Connection, *backup_ids: str) -> set[str]:
-    """Those of some backups that others build on."""
+    """Return the subset of `backup_ids` that have dependent incremental backups."""
     statement = sa.select(TABLE.c.parent_id).where(TABLE.c.parent_id.in_(backup_ids))
     return {str(name) for (name,) in (await db.execute(statement)).all()}
 
 
 async def newest_of(db: Connection, volume_id: str, project_id: str) -> Row | None:
-    """The newest complete backup of a volume: what an increment builds on."""
+    """Return a volume's latest available backup, the base for an incremental one."""
     statement = (
         sa.select(TABLE)
         .where(
@@ -76,7 +79,7 @@ async def newest_of(db: Connection, volume_id: str, project_id: str) -> Row | No
 
 
 async def being_made(db: Connection, volume_id: str) -> list[Row]:
-    """Backups of a volume, or of its snapshots, that are still read from there."""
+    """Return the backups that are still reading from a volume or its snapshots."""
     return await rows.filter_by(db, TABLE, volume_id=volume_id, status="creating")
 
 
@@ -90,7 +93,10 @@ async def begin_restore(
     fresh: bool,
     owner: str = "",
 ) -> None:
-    """Write the work that puts a backup into a volume. `fresh`: the volume has still to be made; `owner`: who had it last."""
+    """Queue the job that restores a backup to a volume.
+
+    `fresh` is True if the volume has yet to be created. `owner` is the volume's last writer.
+    """
     if not fresh:
         await volumes.begin(db, service, target, VolumeEvent.RESTORE)
     row = await get(db, backup_id)

@@ -1,4 +1,7 @@
-"""Services that an administrator has switched off: what they would begin does not begin. What is there goes on."""
+"""Lookup of services that an administrator has disabled.
+
+A disabled service starts no new operations, but existing resources keep working.
+"""
 
 from __future__ import annotations
 
@@ -13,6 +16,6 @@ BACKUP, VOLUME = "cinder-backup", "cinder-volume"
 
 
 async def is_off(db: Connection, binary: str) -> bool:
-    """Whether the one service of this name is disabled (a frozen one is)."""
+    """Return True if the service with this binary name is disabled or frozen."""
     off = sa.select(TABLE).where(TABLE.c.binary == binary, TABLE.c.disabled.is_(True))
     return await rows.fetch_one(db, off) is not None

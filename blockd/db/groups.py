@@ -1,4 +1,4 @@
-"""Groups of volumes in SQL, their types, and snapshots of a whole group."""
+"""Database access for volume groups, group types and group snapshots."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ DEFAULT_TYPE = "default_cgsnapshot_type"
 
 
 async def ensure_default(db: Connection, service: Service) -> None:
-    """The group type that clients may ask for as the default."""
+    """Create the default group type if it does not exist."""
     if await type_named(db, DEFAULT_TYPE) is None:
         row = {
             "id": service.new_id(),
@@ -36,12 +36,12 @@ async def ensure_default(db: Connection, service: Service) -> None:
 
 
 async def type_named(db: Connection, name: str) -> Row | None:
-    """A group type by name."""
+    """Return the group type with this name, or None."""
     return await rows.fetch_one(db, sa.select(TYPES).where(TYPES.c.name == name))
 
 
 async def type_of(db: Connection, context: RequestContext, reference: str) -> Row:
-    """A group type by id or name. Raises Fault 404."""
+    """Return a visible group type by ID or name, or raise a 404 Fault."""
     row = await rows.by_id(db, TYPES, reference) or await type_named(db, reference)
     if row is None or not (row["is_public"] or context.may("context_is_admin")):
         context.absence_is_open = True
@@ -50,43 +50,43 @@ async def type_of(db: Connection, context: RequestContext, reference: str) -> Ro
 
 
 async def check_free(db: Connection, name: str, but: str = "") -> None:
-    """Raise Fault 409 when another group type has this name."""
+    """Raise a 409 Fault if another group type has this name."""
     row = await type_named(db, name)
     if row is not None and row["id"] != but:
         raise conflict(f"Group Type {name[:80]} already exists.")
 
 
 async def type_in_use(db: Connection, type_id: str) -> bool:
-    """Whether groups have it."""
+    """Return True if any group uses the group type."""
     return await rows.count(db, TABLE, TABLE.c.group_type_id == type_id) > 0
 
 
 async def change(db: Connection, service: Service, group_id: str, **changes: object) -> None:
-    """Change columns of a group; the time of the change is kept."""
+    """Update columns of a group and set its update time."""
     await rows.update(db, TABLE, group_id, {**changes, "updated_us": service.now_us()})
 
 
 async def check_type(db: Connection, row: Row, reference: str) -> None:
-    """Raise Fault 400 unless a group takes volumes of a type."""
+    """Raise a 400 Fault unless the group accepts the given volume type."""
     kind = await volume_types.find(db, reference)
     if kind is None or kind["id"] not in row["volume_types"]:
         raise bad_request(f"Group {row['id']} does not take volumes of type {reference[:80]}.")
 
 
 async def volumes_of(db: Connection, group_id: str) -> list[Row]:
-    """The volumes in a group, oldest first."""
+    """Return the volumes in a group, oldest first."""
     table = volumes.TABLE
     statement = sa.select(table).where(table.c.group_id == group_id)
     return await rows.fetch_all(db, statement.order_by(table.c.created_us, table.c.id))
 
 
 async def snapshots_of(db: Connection, group_snapshot_id: str) -> list[Row]:
-    """The snapshots that are one group snapshot."""
+    """Return the volume snapshots that belong to a group snapshot."""
     table = snapshots.TABLE
     statement = sa.select(table).where(table.c.group_snapshot_id == group_snapshot_id)
     return await rows.fetch_all(db, statement.order_by(table.c.created_us, table.c.id))
 
 
 async def has_snapshots(db: Connection, group_id: str) -> bool:
-    """Whether a group has snapshots."""
+    """Return True if a group has group snapshots."""
     return await rows.count(db, SNAPSHOTS, SNAPSHOTS.c.group_id == group_id) > 0

@@ -1,4 +1,7 @@
-"""Block storage's work that outlives its request; see core/jobs/queue.py. All functions run inside the caller's transaction."""
+"""Queue of background jobs for block storage, built on core/jobs/queue.py.
+
+All functions run inside the caller's transaction.
+"""
 
 from __future__ import annotations
 
@@ -20,10 +23,11 @@ from core.sql.fair_lock import ASKER
 from core.sql.rows import Row
 
 TABLE = work.work
-CREATE, COPY = "volume.create", "volume.copy"  # of a volume: without copying bytes, and with it
+# Job kinds that create a volume without and with copying data.
+CREATE, COPY = "volume.create", "volume.copy"
 LET_GO = "volume.let_go"
 JOBS = JobQueue(TABLE, slow=(COPY, "backup.create", "backup.restore"))
-REMOVE_S = 86_400  # what was answered goes, however long storage is away
+REMOVE_S = 86_400  # An accepted deletion must finish, even after a long storage outage.
 OnFailure = Callable[[Service, Connection, Row, str], Awaitable[None]]
 claim, release, end_for, pending = JOBS.claim, JOBS.release, JOBS.end_for, JOBS.pending
 
@@ -39,13 +43,16 @@ async def add(
     delay_s: int = 0,
     **parameters: Any,
 ) -> None:
-    """Write the job that ends what begins in this transaction; `delay_s` is when somebody looks first.
+    """Queue the job that completes the operation started in this transaction.
 
-    What a service needs for somebody waits among his jobs: disks of one project's servers keep no other's waiting.
+    The job first runs after `delay_s` seconds.
+
+    A job that a service requests on behalf of a project is queued under that project. The disks of
+    one project's servers therefore do not delay other projects.
     """
     identity = context.identity
-    whose = ASKER.get() if is_service(identity) else ""
-    requester = Requester(whose or identity.project_id, identity.user_id, context.request_id)
+    on_behalf_of = ASKER.get() if is_service(identity) else ""
+    requester = Requester(on_behalf_of or identity.project_id, identity.user_id, context.request_id)
     now_us = service.now_us()
     job = Job(
         service.new_id(), kind, subject_id, requester, now_us, deadline_s, delay_s, parameters
@@ -57,7 +64,10 @@ async def add(
 async def follow(
     db: Connection, service: Service, before: Row, kind: str, subject_id: str, **parameters: Any
 ) -> None:
-    """Add another job, for whom another row was, in the transaction that ends that."""
+    """Queue a follow-up job for the requester of the job `before`.
+
+    Call this in the transaction that finishes `before`.
+    """
     requester = Requester(before["project_id"], before["user_id"], before["request_id"])
     now_us, job_id = service.now_us(), service.new_id()
     job = Job(job_id, kind, subject_id, requester, now_us, FOLLOW_S, parameters=parameters)
@@ -66,31 +76,36 @@ async def follow(
 
 
 async def hurry(db: Connection, service: Service, subject_id: str, kind: str) -> None:
-    """What was to happen later begins now."""
+    """Make a delayed job runnable immediately."""
     same = (TABLE.c.subject_id == subject_id, TABLE.c.kind == kind, TABLE.c.owner.is_(None))
     await rows.update_where(db, TABLE, {"lease_us": service.now_us()}, *same)
     after_commit(db, "volume", service.wake)
 
 
 async def forget(db: Connection, subject_id: str, kind: str) -> None:
-    """What was promised is not to happen any more. Raises Fault 409 when somebody is just at it."""
+    """Cancel a queued job, or raise a 409 Fault if a worker is running it."""
     same = (TABLE.c.subject_id == subject_id, TABLE.c.kind == kind)
     await rows.delete(db, TABLE, *same, TABLE.c.owner.is_(None))
     await check_idle(db, subject_id, kind)
 
 
 async def check_idle(db: Connection, subject_id: str, kind: str) -> None:
-    """Raise Fault 409 when somebody is just at something."""
+    """Raise a 409 Fault if a worker is running this kind of job on the subject."""
     same = (TABLE.c.subject_id == subject_id, TABLE.c.kind == kind)
     if await rows.count(db, TABLE, *same, TABLE.c.owner.is_not(None)):
         raise conflict(f"{subject_id} is just being worked on: try again.")
 
 
 async def stop(service: Service, subject_id: str, kinds: Mapping[str, OnFailure | None]) -> None:
-    """End these kinds of work on something before it is removed. Raises Unavailable while somebody is just at it.
+    """Cancel the given kinds of job on a subject that is about to be deleted.
 
-    Otherwise what is being made could be left over after it was removed. Work that others take part in fails, so that they are as
-    before: `kinds` has what is to be done then.
+    Otherwise a job could create data that outlives the deletion.
+
+    `kinds` maps each job kind to an optional failure callback, which restores the other resources
+    involved in the job.
+
+    Raises:
+        Unavailable: A worker is running one of the jobs.
     """
     async with service.database.write() as db:
         same = (TABLE.c.subject_id == subject_id, TABLE.c.kind.in_(kinds))

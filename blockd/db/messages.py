@@ -1,4 +1,7 @@
-"""Messages to tenants: what became of an operation that failed after it was accepted. They go after 30 days."""
+"""User messages that report why an accepted operation later failed.
+
+Messages expire after 30 days.
+"""
 
 from __future__ import annotations
 
@@ -11,7 +14,7 @@ from core.sql.rows import Row
 
 TABLE = message.message
 KEPT_US = 30 * 86_400 * 1_000_000
-# Resource type, action and detail as Cinder's user messages number them.
+# Event IDs encode the resource type, action and detail, as in Cinder's user messages.
 EVENTS = {
     "schedule": "VOLUME_VOLUME_001_002",
     "volume.create": "VOLUME_VOLUME_001_001",
@@ -31,7 +34,10 @@ TYPES = {"volume": "VOLUME", "snapshot": "VOLUME_SNAPSHOT", "backup": "VOLUME_BA
 async def tell(
     db: Connection, service: Service, work: Row, text: str, *, event: str | None = None
 ) -> None:
-    """Tell the project behind a row of work why it failed; of what a service has made for itself, nobody knows."""
+    """Create a user message that explains to a job's project why the job failed.
+
+    Jobs that a service requested for its own use produce no message.
+    """
     if work["user_id"] == USER_ID:
         return
     now_us = service.now_us()
@@ -55,5 +61,5 @@ async def tell(
 
 
 async def forget_before(db: Connection, now_us: int) -> int:
-    """Remove what has expired; returns how many."""
+    """Delete expired messages and return their count."""
     return await rows.delete(db, TABLE, TABLE.c.expires_us <= now_us)

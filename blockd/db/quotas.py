@@ -1,7 +1,9 @@
-"""Quotas: limits of a project, what it uses, and the check that is made inside the transaction that uses more.
+"""Project quota limits, usage, and the check made in the allocating transaction.
 
-Usage is counted from the rows, so it cannot drift; writers run one after the other, so two requests cannot both take
-the last of a quota. -1 is no limit.
+A limit of -1 means unlimited.
+
+Usage is counted from the rows, so it cannot drift. Write transactions are serialized, so two
+requests cannot both take the last unit of a quota.
 """
 
 from __future__ import annotations
@@ -31,35 +33,42 @@ BY_TYPE = ("volumes", "gigabytes", "snapshots")
 
 
 async def type_names(db: Connection) -> dict[str, str]:
-    """Names of all types by id."""
+    """Return the names of all volume types, keyed by ID."""
     table = volume_type.volume_type
-    found = await db.execute(sa.select(table.c.id, table.c.name))
-    return {str(name): str(text) for name, text in found}
+    result = await db.execute(sa.select(table.c.id, table.c.name))
+    return {str(name): str(text) for name, text in result}
 
 
 def of_types(names: Iterable[str]) -> list[str]:
-    """The resources that each type of volumes has of its own."""
+    """Return the per-type quota resource names for the given volume type names."""
     return [f"{resource}_{name}" for name in names for resource in BY_TYPE]
 
 
 async def defaults(db: Connection, class_name: str = DEFAULT_CLASS) -> dict[str, int]:
-    """Limits of a class, for every resource there is."""
+    """Return the limits of a quota class for every resource."""
     limits = DEFAULTS | dict.fromkeys(of_types((await type_names(db)).values()), -1)
-    found = await rows.fetch_all(db, sa.select(CLASSES).where(CLASSES.c.class_name == class_name))
-    limits.update({row["resource"]: row["hard_limit"] for row in found})
+    limit_rows = await rows.fetch_all(
+        db, sa.select(CLASSES).where(CLASSES.c.class_name == class_name)
+    )
+    limits.update({row["resource"]: row["hard_limit"] for row in limit_rows})
     return limits
 
 
 async def limits_of(db: Connection, project_id: str) -> dict[str, int]:
-    """Limits of a project: its own where it has them, else those of the default class."""
+    """Return a project's limits, falling back to those of the default class."""
     limits = await defaults(db)
-    found = await rows.fetch_all(db, sa.select(LIMITS).where(LIMITS.c.project_id == project_id))
-    limits.update({row["resource"]: row["hard_limit"] for row in found})
+    limit_rows = await rows.fetch_all(
+        db, sa.select(LIMITS).where(LIMITS.c.project_id == project_id)
+    )
+    limits.update({row["resource"]: row["hard_limit"] for row in limit_rows})
     return limits
 
 
 async def used_by(db: Connection, project_id: str) -> dict[str, int]:
-    """What a project uses of every resource. Gigabytes are those of volumes and snapshots together."""
+    """Return a project's usage of every quota resource.
+
+    Gigabytes count both volumes and snapshots.
+    """
     names = await type_names(db)
     used = dict.fromkeys((*DEFAULTS, *of_types(names.values())), 0)
     for table, resource in ((volume.volume, "volumes"), (snapshot.snapshot, "snapshots")):
@@ -86,24 +95,29 @@ async def used_by(db: Connection, project_id: str) -> dict[str, int]:
 
 
 async def _growing(db: Connection, project_id: str) -> list[tuple[str, int]]:
-    """By how much volumes are being extended, with their types: what was promised is used."""
-    held, jobs = volume.volume, work.work
-    promised = sa.select(held.c.volume_type_id, held.c.size, jobs.c.parameters).where(
-        jobs.c.subject_id == held.c.id,
+    """Return (type ID, added GiB) for each pending extend, which counts as usage."""
+    volume_table, jobs = volume.volume, work.work
+    promised = sa.select(
+        volume_table.c.volume_type_id, volume_table.c.size, jobs.c.parameters
+    ).where(
+        jobs.c.subject_id == volume_table.c.id,
         jobs.c.kind == "volume.extend",
-        held.c.project_id == project_id,
-        held.c.consumes_quota,
+        volume_table.c.project_id == project_id,
+        volume_table.c.consumes_quota,
     )
-    found = (await db.execute(promised)).all()
-    return [(type_id, asked["size"] - size) for type_id, size, asked in found]
+    pending_extends = (await db.execute(promised)).all()
+    return [(type_id, parameters["size"] - size) for type_id, size, parameters in pending_extends]
 
 
 async def check(
-    db: Connection, project_id: str, wanted: Mapping[str, int], type_name: str = ""
+    db: Connection, project_id: str, deltas: Mapping[str, int], type_name: str = ""
 ) -> None:
-    """Let a project use so much more, or raise Fault 413. `type_name`: the type's own quotas hold too."""
+    """Raise a 413 Fault if the requested increases would exceed a project's quota.
+
+    If `type_name` is given, the quotas of that volume type also apply.
+    """
     limits, used = await limits_of(db, project_id), await used_by(db, project_id)
-    for resource, more in wanted.items():
+    for resource, more in deltas.items():
         for name in (resource, f"{resource}_{type_name}" if type_name else ""):
             limit = limits.get(name, -1)
             if more > 0 and limit >= 0 and used.get(name, 0) + more > limit:
@@ -111,7 +125,7 @@ async def check(
 
 
 async def check_size(db: Connection, project_id: str, size: int) -> None:
-    """Raise Fault 413 when one volume would be larger than a project's may be."""
+    """Raise a 413 Fault if `size` exceeds the project's per-volume limit."""
     limit = (await limits_of(db, project_id))["per_volume_gigabytes"]
     if 0 <= limit < size:
         raise over_quota("per_volume_gigabytes", wanted=size, used=0, limit=limit)

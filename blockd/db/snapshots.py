@@ -1,4 +1,4 @@
-"""Snapshots in SQL: look up, change of status (`states.SnapshotEvent`), and how they begin and end."""
+"""Database access for snapshots, with status transitions (`states.SnapshotEvent`)."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ TABLE = snapshot.snapshot
 
 
 async def get(db: Connection, snapshot_id: str) -> Row:
-    """A snapshot, whoever asks. Raises Fault 404."""
+    """Return a snapshot row without an access check, or raise a 404 Fault."""
     row = await rows.by_id(db, TABLE, snapshot_id)
     if row is None:
         raise absent("Snapshot", snapshot_id[:80])
@@ -29,7 +29,7 @@ async def get(db: Connection, snapshot_id: str) -> Row:
 
 
 async def change(db: Connection, service: Service, snapshot_id: str, **changes: object) -> None:
-    """Change columns; the time of the change is kept."""
+    """Update columns of a snapshot and set its update time."""
     changed(db, "snapshot", snapshot_id)
     await rows.update(db, TABLE, snapshot_id, {**changes, "updated_us": service.now_us()})
 
@@ -37,7 +37,7 @@ async def change(db: Connection, service: Service, snapshot_id: str, **changes: 
 async def move(
     db: Connection, service: Service, snapshot_id: str, event: SnapshotEvent, **changes: object
 ) -> bool:
-    """Let something happen to a snapshot whose status allows it; whether it does."""
+    """Apply an event if the snapshot's status allows it, and return True if it did."""
     changes["updated_us"] = service.now_us()
     moved = await rows.transition(db, TABLE, snapshot_id, event.value, changes)
     if moved and event is SnapshotEvent.CREATED:
@@ -46,7 +46,7 @@ async def move(
 
 
 async def begin(db: Connection, service: Service, row: Row, event: SnapshotEvent) -> None:
-    """The same for what a client asks. Raises Fault 400."""
+    """Apply a client-requested event, or raise a 400 Fault if the status forbids it."""
     if not await move(db, service, row["id"], event):
         allowed = " or ".join(sorted(event.value.sources))
         raise wrong_status("snapshot", row["id"], row["status"], allowed)
@@ -57,23 +57,23 @@ async def add(
     service: Service,
     context: RequestContext,
     volume: Row,
-    given: Row,
+    body: Row,
     **columns: Any,
 ) -> Row:
-    """The row of a new snapshot. Raises Fault 413."""
+    """Insert and return a new snapshot row, or raise a 413 Fault if over quota."""
     names = await quotas.type_names(db)
-    wanted = {"snapshots": 1, "gigabytes": volume["size"]}
+    quota_deltas = {"snapshots": 1, "gigabytes": volume["size"]}
     type_name = names.get(volume["volume_type_id"], "")
     if not is_service(context.identity):
-        await quotas.check(db, volume["project_id"], wanted, type_name)
+        await quotas.check(db, volume["project_id"], quota_deltas, type_name)
     snapshot_id = service.new_id()
     row: Row = {
         "id": snapshot_id,
         "volume_id": volume["id"],
         "project_id": volume["project_id"],
         "user_id": context.identity.user_id,
-        "name": stripped(given.get("name", given.get("display_name"))),
-        "description": stripped(given.get("description", given.get("display_description"))),
+        "name": stripped(body.get("name", body.get("display_name"))),
+        "description": stripped(body.get("description", body.get("display_description"))),
         "size": volume["size"],
         "status": "creating",
         "progress": "0%",
@@ -82,7 +82,7 @@ async def add(
         "group_snapshot_id": None,
         "engine_id": volume["engine_id"],
         "engine_snapshot_id": snapshot_id,
-        "metadata": given.get("metadata") or {},
+        "metadata": body.get("metadata") or {},
         "created_us": service.now_us(),
         "updated_us": None,
         **columns,
@@ -97,13 +97,17 @@ async def create(
     service: Service,
     context: RequestContext,
     volume: Row,
-    given: Row,
+    body: Row,
     *,
     delay_s: int = 0,
 ) -> Row:
-    """A new snapshot, and the job that takes it. Raises Fault 400, 413."""
+    """Insert a snapshot row and queue the job that takes the snapshot.
+
+    Raises:
+        Fault: 400 if the volume status forbids it, 413 if the quota would be exceeded.
+    """
     volumes.check_status(volume, *USABLE)
-    row = await add(db, service, context, volume, given)
+    row = await add(db, service, context, volume, body)
     await job_queue.add(db, service, context, "snapshot.create", row["id"], delay_s=delay_s)
     return row
 
@@ -115,7 +119,11 @@ async def delete(
     row: Row,
     event: SnapshotEvent = SnapshotEvent.DELETE,
 ) -> None:
-    """Mark a snapshot, and write the job that removes it. Raises Fault 400."""
+    """Mark a snapshot as deleting and queue the job that deletes it.
+
+    Raises:
+        Fault: 400 if it belongs to a group snapshot or its status forbids deletion.
+    """
     if row["group_snapshot_id"] is not None:
         raise bad_request("The snapshot belongs to a group snapshot: delete that.")
     await begin(db, service, row, event)
@@ -125,7 +133,7 @@ async def delete(
 
 
 async def remove(db: Connection, row: Row) -> None:
-    """It is gone; whoever keeps account is told."""
+    """Delete a snapshot row and notify usage accounting."""
     await rows.delete(db, TABLE, TABLE.c.id == row["id"])
     changed(db, "snapshot", row["id"])
     happened(db, "snapshot", "delete", row)

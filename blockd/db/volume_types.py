@@ -1,7 +1,8 @@
-"""Volume types: what kinds of volumes there are, who may use them, and what they mean for the library.
+"""Volume types, project access to them, and their effect on the volume library.
 
-Extra specs that are requirements (`volume_backend_name`, `storage_protocol`, `vendor_name`) are compared with what the
-one backend is; the others that mean something here are `multiattach`, `ringstack:policy` and `ringstack:retention_s`.
+The extra specs `volume_backend_name`, `storage_protocol` and `vendor_name` are requirements, which
+are compared with the capabilities of the single backend. The other supported extra specs are
+`multiattach`, `ringstack:policy` and `ringstack:retention_s`.
 """
 
 from __future__ import annotations
@@ -36,7 +37,7 @@ RETENTION_S_MAX = 30 * 86_400
 
 
 async def ensure_default(db: Connection, service: Service) -> None:
-    """The type of volumes that name none is there from the first start on."""
+    """Create the default volume type if it does not exist."""
     if await named(db, DEFAULT_NAME) is None:
         await rows.insert(
             db,
@@ -56,27 +57,27 @@ async def ensure_default(db: Connection, service: Service) -> None:
 
 
 async def named(db: Connection, name: str) -> Row | None:
-    """A type by name."""
+    """Return the volume type with this name, or None."""
     return await rows.fetch_one(db, sa.select(TABLE).where(TABLE.c.name == name))
 
 
 async def find(db: Connection, reference: str) -> Row | None:
-    """A type by id or name."""
+    """Return the volume type with this ID or name, or None."""
     return await rows.by_id(db, TABLE, reference) or await named(db, reference)
 
 
 async def has_access(db: Connection, row: Row, project_id: str) -> bool:
-    """Whether a project may use a type."""
+    """Return True if a project may use a volume type."""
     if row["is_public"]:
         return True
-    found = sa.select(ACCESS).where(
+    statement = sa.select(ACCESS).where(
         ACCESS.c.type_id == row["id"], ACCESS.c.project_id == project_id
     )
-    return await rows.fetch_one(db, found) is not None
+    return await rows.fetch_one(db, statement) is not None
 
 
 async def get(db: Connection, context: RequestContext, type_id: str) -> Row:
-    """A type by id that the caller may see. Raises Fault 404."""
+    """Return a volume type that the caller may see by ID, or raise a 404 Fault."""
     context.absence_is_open = True
     row = await rows.by_id(db, TABLE, type_id)
     if row is None or not (
@@ -87,7 +88,7 @@ async def get(db: Connection, context: RequestContext, type_id: str) -> Row:
 
 
 async def for_use(db: Connection, context: RequestContext, reference: str) -> Row:
-    """A type that a new volume names, by id or name. Raises Fault 404."""
+    """Return a type that the caller may use by ID or name, or raise a 404 Fault."""
     row = await find(db, reference)
     allowed = row is not None and (
         context.may("context_is_admin") or await has_access(db, row, context.identity.project_id)
@@ -99,7 +100,7 @@ async def for_use(db: Connection, context: RequestContext, reference: str) -> Ro
 
 
 async def default_for(db: Connection, project_id: str) -> Row:
-    """The type of a project's volumes that name none."""
+    """Return a project's default volume type, falling back to the global default."""
     statement = sa.select(TABLE).join(DEFAULT, DEFAULT.c.type_id == TABLE.c.id)
     row = await rows.fetch_one(db, statement.where(DEFAULT.c.project_id == project_id))
     row = row or await named(db, DEFAULT_NAME)
@@ -108,53 +109,53 @@ async def default_for(db: Connection, project_id: str) -> Row:
 
 
 async def in_use(db: Connection, type_id: str) -> bool:
-    """Whether volumes have it."""
+    """Return True if any volume uses the type."""
     return await rows.count(db, volume.volume, volume.volume.c.volume_type_id == type_id) > 0
 
 
 async def check_free(db: Connection, name: str, but: str = "") -> None:
-    """Raise Fault 409 when another type has this name."""
+    """Raise a 409 Fault if another volume type has this name."""
     row = await named(db, name)
     if row is not None and row["id"] != but:
         raise conflict(f"Volume Type {name[:80]} already exists.")
 
 
 def unmet(row: Row) -> str | None:
-    """The requirement of a type that the backend does not meet, or None."""
-    for key, own in CAPABILITIES.items():
-        wanted = row["extra_specs"].get(key, row["extra_specs"].get(f"capabilities:{key}"))
-        if wanted is not None and wanted.removeprefix("<is> ") != own:
+    """Return the key of a type requirement that the backend does not meet, or None."""
+    for key, actual in CAPABILITIES.items():
+        required = row["extra_specs"].get(key, row["extra_specs"].get(f"capabilities:{key}"))
+        if required is not None and required.removeprefix("<is> ") != actual:
             return key
     return None
 
 
 def shareable(row: Row) -> bool:
-    """Whether several attachments may write at once."""
+    """Return True if the type allows multiattach."""
     return str(row["extra_specs"].get("multiattach", "")).strip().lower() == "<is> true"
 
 
 def policy_of(row: Row) -> str | None:
-    """The storage policy of the object store that its volumes are kept under."""
+    """Return the object storage policy for volumes of this type, or None."""
     return row["extra_specs"].get("ringstack:policy") or None
 
 
 def retention_s(row: Row) -> int:
-    """How far back its volumes can be looked at."""
+    """Return how many seconds of history are kept for volumes of this type."""
     raw = str(row["extra_specs"].get("ringstack:retention_s", "0"))
     return min(int(raw), RETENTION_S_MAX) if raw.isascii() and raw.isdecimal() else 0
 
 
 def kept(row: Row) -> tuple[str | None, int]:
-    """How the data of its volumes is kept: by what policy, and for how long after they were written over."""
+    """Return a type's storage policy and its retention time in seconds."""
     return policy_of(row), retention_s(row)
 
 
 async def limits_of(db: Connection, row: Row, size: int) -> Limits:
-    """What QoS specs that the backend enforces allow a volume of `size` GiB."""
-    found = await rows.by_id(db, QOS, row["qos_id"]) if row["qos_id"] else None
-    if found is None:
+    """Return the backend-enforced QoS limits for a volume of `size` GiB."""
+    qos_row = await rows.by_id(db, QOS, row["qos_id"]) if row["qos_id"] else None
+    if qos_row is None:
         return Limits()
-    specs = found["specs"]
+    specs = qos_row["specs"]
 
     def figure(name: str) -> int:
         raw = str(specs.get(f"{name}_sec", "") or "0")

@@ -1,4 +1,4 @@
-"""Volumes in SQL: look up, change of status (`states.VolumeEvent`), and what hangs on a volume."""
+"""Database access for volumes, with status transitions (`states.VolumeEvent`)."""
 
 from __future__ import annotations
 
@@ -15,12 +15,13 @@ from core.sql.database import Connection, changed, happened
 from core.sql.rows import Row
 
 TABLE = volume.volume
-ACCOUNTED = frozenset({"project_id", "size", "volume_type_id"})  # who pays for what
+# Columns that affect usage accounting.
+ACCOUNTED = frozenset({"project_id", "size", "volume_type_id"})
 ENDS = {VolumeEvent.CREATED: "create", VolumeEvent.EXTENDED: "extend"}
 
 
 async def get(db: Connection, volume_id: str) -> Row:
-    """A volume, whoever asks. Raises Fault 404."""
+    """Return a volume row without an access check, or raise a 404 Fault."""
     row = await rows.by_id(db, TABLE, volume_id)
     if row is None:
         raise absent("Volume", volume_id[:80])
@@ -33,7 +34,7 @@ def _tell(db: Connection, volume_id: str, changes: Mapping[str, object]) -> None
 
 
 async def change(db: Connection, service: Service, volume_id: str, **changes: object) -> None:
-    """Change columns; the time of the change is kept."""
+    """Update columns of a volume and set its update time."""
     _tell(db, volume_id, changes)
     await rows.update(db, TABLE, volume_id, {**changes, "updated_us": service.now_us()})
 
@@ -41,12 +42,15 @@ async def change(db: Connection, service: Service, volume_id: str, **changes: ob
 async def move(
     db: Connection, service: Service, volume_id: str, event: VolumeEvent, **changes: object
 ) -> bool:
-    """Let something happen to a volume whose status allows it; whether it does. `changes` come with the new status."""
+    """Apply an event if the volume's status allows it, and return True if it did.
+
+    `changes` are written together with the new status.
+    """
     _tell(db, volume_id, changes)
     to = event.value
     if to.to == AT_REST:
-        held = await attachments_of(db, volume_id)
-        to = to._replace(to=resting(one["status"] for one in held))
+        attachment_rows = await attachments_of(db, volume_id)
+        to = to._replace(to=resting(attachment_row["status"] for attachment_row in attachment_rows))
     moved = await rows.transition(
         db, TABLE, volume_id, to, {**changes, "updated_us": service.now_us()}
     )
@@ -58,40 +62,40 @@ async def move(
 async def begin(
     db: Connection, service: Service, row: Row, event: VolumeEvent, **changes: object
 ) -> None:
-    """The same for what a client asks. Raises Fault 400."""
+    """Apply a client-requested event, or raise a 400 Fault if the status forbids it."""
     if not await move(db, service, row["id"], event, **changes):
         allowed = " or ".join(sorted(event.value.sources))
         raise wrong_status("volume", row["id"], row["status"], allowed)
 
 
 async def remove(db: Connection, row: Row) -> None:
-    """It is gone, and its snapshots with it; whoever keeps account is told."""
+    """Delete a volume row with its snapshots and notify usage accounting."""
     pins = await snapshots_of(db, row["id"])
     await rows.delete(db, TABLE, TABLE.c.id == row["id"])
-    for kind, one in (*(("snapshot", pin) for pin in pins), ("volume", row)):
-        changed(db, kind, one["id"])
-        happened(db, kind, "delete", one)
+    for kind, deleted_row in (*(("snapshot", pin) for pin in pins), ("volume", row)):
+        changed(db, kind, deleted_row["id"])
+        happened(db, kind, "delete", deleted_row)
 
 
 async def snapshots_of(db: Connection, volume_id: str) -> list[Row]:
-    """Its snapshots, oldest first."""
+    """Return the snapshots of a volume, oldest first."""
     return await rows.filter_in(db, snapshot.snapshot, "volume_id", [volume_id], "created_us", "id")
 
 
 async def attachments_of(db: Connection, *volume_ids: str) -> list[Row]:
-    """The attachments of some volumes, oldest first."""
+    """Return the attachments of the given volumes, oldest first."""
     table = attachment.attachment
     return await rows.filter_in(db, table, "volume_id", volume_ids, "created_us", "id")
 
 
 async def offered(db: Connection, volume_id: str) -> bool:
-    """Whether it is offered to another project."""
+    """Return True if the volume has a pending transfer."""
     table = transfer.transfer
     open_ones = (table.c.volume_id == volume_id, table.c.accepted == sa.false())
     return await rows.count(db, table, *open_ones) > 0
 
 
 def check_status(row: Row, *allowed: str) -> None:
-    """Raise Fault 400 unless a volume is in one of these statuses."""
+    """Raise a 400 Fault unless the volume has one of the `allowed` statuses."""
     if row["status"] not in allowed:
         raise wrong_status("volume", row["id"], row["status"], " or ".join(allowed))

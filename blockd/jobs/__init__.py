@@ -1,1 +1,1 @@
-"""What block storage does after it has answered 202, one module for each kind of subject."""
+"""Background jobs that run after a 202 response, one module per resource type."""

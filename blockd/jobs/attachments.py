@@ -1,4 +1,4 @@
-"""Attachments that were begun and never completed are given up."""
+"""Job that expires attachments that were started but never completed."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from core.sql.rows import Row
 
 
 async def expire(service: Service, work: Row) -> Finish:
-    """Nobody may complete it any more; then the way is closed, and it is forgotten."""
+    """Mark a pending attachment as expired, close its export and delete it."""
     name = work["subject_id"]
     async with service.database.write() as db:
         if not await rows.transition(

@@ -1,8 +1,10 @@
-"""Backups filled, restored and removed.
+"""Jobs that create, restore and delete backups.
 
-A backup reads a frozen position of the volume. An increment reads only what differs from the position of its parent
-while that is still there, and otherwise compares digests. Every chunk is verified when it is restored; a volume that is
-restored into keeps its position from before until that has ended, and goes back there when it fails.
+A backup reads from a pin, which is a frozen position of the volume. An incremental backup reads
+only the changes since its parent's pin, or compares digests if that pin is gone.
+
+A restore verifies every chunk. The target volume is pinned until the restore ends, and is reverted
+to that pin if the restore fails.
 """
 
 from __future__ import annotations
@@ -31,11 +33,11 @@ from volume.contract import Disk
 
 
 async def _pin(service: Service, row: Row, volume: Row) -> tuple[str, str]:
-    """The position to back up: the snapshot's, or a new one of the volume."""
+    """Return the library volume ID and pin to back up, creating a pin if needed."""
     if row["snapshot_id"] is not None:
         async with service.database.read() as db:
-            found = await snapshots.get(db, row["snapshot_id"])
-        return found["engine_id"], found["engine_snapshot_id"]
+            snapshot_row = await snapshots.get(db, row["snapshot_id"])
+        return snapshot_row["engine_id"], snapshot_row["engine_snapshot_id"]
     pin = f"backup-{row['id']}"
     await export_placement.flush(service, volume["engine_id"])
     with suppress(Conflict):
@@ -49,7 +51,7 @@ async def _manifest_of(service: Service, row: Row) -> Manifest:
 
 
 async def _touched(service: Service, parent: Row, engine_id: str, pin: str) -> set[int] | None:
-    """The chunks that differ from a parent's position, or None when that is gone."""
+    """Return the chunks changed since the parent's pin, or None if that pin is gone."""
     if parent["engine_id"] != engine_id or parent["engine_snapshot_id"] is None:
         return None
     touched: set[int] = set()
@@ -63,22 +65,22 @@ async def _touched(service: Service, parent: Row, engine_id: str, pin: str) -> s
 
 
 async def _holding_data(disk: Disk) -> set[int]:
-    """The chunks in which anything is stored."""
-    found: set[int] = set()
+    """Return the indexes of the chunks that contain data."""
+    indexes: set[int] = set()
     for start in range(0, disk.size, GIB):
         for extent in await disk.extents(start, min(GIB, disk.size - start)):
             if extent.data:
                 last = (extent.offset + extent.length - 1) // CHUNK_BYTES
-                found.update(range(extent.offset // CHUNK_BYTES, last + 1))
-    return found
+                indexes.update(range(extent.offset // CHUNK_BYTES, last + 1))
+    return indexes
 
 
 async def _store(
-    service: Service, row: Row, disk: Disk, wanted: set[int], old: dict[int, Chunk]
+    service: Service, row: Row, disk: Disk, indexes: set[int], old: dict[int, Chunk]
 ) -> dict[int, Chunk]:
-    """Read chunks, put those that differ from `old`; all chunks of the new manifest."""
+    """Upload the given chunks that differ from `old`, and return the full chunk map."""
     chunks = dict(old)
-    for at in sorted(wanted):
+    for at in sorted(indexes):
         offset = at * CHUNK_BYTES
         data = bytes(await disk.read(offset, min(CHUNK_BYTES, disk.size - offset)))
         if not any(data):
@@ -94,7 +96,7 @@ async def _store(
 
 
 async def create(service: Service, work: Row) -> Finish:
-    """Fill a backup."""
+    """Copy a volume or snapshot into backup objects and write the manifest."""
     async with service.database.read() as db:
         row = await backups.get(db, work["subject_id"])
         parent = await backups.get(db, row["parent_id"]) if row["parent_id"] else None
@@ -103,32 +105,33 @@ async def create(service: Service, work: Row) -> Finish:
     disk = await service.volumes.view(engine_id, snapshot_id=pin)
     try:
         old: dict[int, Chunk] = {}
-        wanted = await _holding_data(disk)
+        indexes = await _holding_data(disk)
         if parent is not None:
-            # of a snapshot that is older than its parent, and smaller, there is no more than its size
-            every = (await _manifest_of(service, parent)).chunks
-            old = {at: one for at, one in every.items() if at * CHUNK_BYTES < disk.size}
+            # A snapshot can be older and smaller than the parent backup, so drop chunks beyond its
+            # size.
+            parent_chunks = (await _manifest_of(service, parent)).chunks
+            old = {at: chunk for at, chunk in parent_chunks.items() if at * CHUNK_BYTES < disk.size}
             touched = await _touched(service, parent, engine_id, pin)
-            wanted = (wanted | set(old)) if touched is None else touched
-        chunks = await _store(service, row, disk, wanted, old)
-        # as when it was asked for: all attempts write the same
+            indexes = (indexes | set(old)) if touched is None else touched
+        chunks = await _store(service, row, disk, indexes, old)
+        # Use the attributes saved at request time, so that every attempt writes the same manifest.
         about = msgspec.convert(work["parameters"].get("about") or volume, About)
-        made = Manifest(row["id"], row["volume_id"], disk.size, chunks, about)
+        new_manifest = Manifest(row["id"], row["volume_id"], disk.size, chunks, about)
     finally:
         await disk.close()
-    data = manifest.encode(made)
+    data = manifest.encode(new_manifest)
     await confirm()
     await service.chunks.put(row["container"], f"{row['prefix']}/manifest", data)
     await _drop_older_pins(service, row, engine_id, pin)
 
     async def finish(db: Connection) -> None:
-        known = {
-            "object_count": manifest.own_objects(made, row["prefix"]),
+        changes = {
+            "object_count": manifest.own_objects(new_manifest, row["prefix"]),
             "manifest_digest": manifest.digest_of(data),
             "engine_id": engine_id,
             "engine_snapshot_id": pin,
         }
-        await backups.change(db, service, row["id"], **known)
+        await backups.change(db, service, row["id"], **changes)
         await backups.move(db, service, row["id"], BackupEvent.CREATED)
         await _release(db, service, work)
 
@@ -136,28 +139,34 @@ async def create(service: Service, work: Row) -> Finish:
 
 
 async def _drop_older_pins(service: Service, row: Row, engine_id: str, pin: str) -> None:
-    """Only the newest backup's position is kept for the next increment, and those that others are being made of."""
+    """Drop backup pins except the newest and those that running backups need.
+
+    The newest pin is kept for the next incremental backup.
+    """
     async with service.database.read() as db:
         making = await backups.being_made(db, row["volume_id"])
-    kept = {pin, *(f"backup-{one[name]}" for one in making for name in ("id", "parent_id"))}
+    needed_pins = {
+        pin,
+        *(f"backup-{backup_row[name]}" for backup_row in making for name in ("id", "parent_id")),
+    }
     with suppress(NotFound):
         info = await service.volumes.describe(engine_id)
-        for one in info.snapshots:
-            if one.id.startswith("backup-") and one.id not in kept:
-                await service.volumes.drop_snapshot(engine_id, one.id)
+        for library_pin in info.snapshots:
+            if library_pin.id.startswith("backup-") and library_pin.id not in needed_pins:
+                await service.volumes.drop_snapshot(engine_id, library_pin.id)
 
 
 async def _release(db: Connection, service: Service, work: Row) -> None:
-    """The volume or snapshot that was read is as before."""
-    asked = work["parameters"]
-    if asked.get("snapshot_id") is not None:
-        await snapshots.move(db, service, asked["snapshot_id"], SnapshotEvent.BACKED_UP)
+    """Return the source volume or snapshot to its status before the backup."""
+    parameters = work["parameters"]
+    if parameters.get("snapshot_id") is not None:
+        await snapshots.move(db, service, parameters["snapshot_id"], SnapshotEvent.BACKED_UP)
     else:
-        await volumes.move(db, service, asked["volume_id"], VolumeEvent.BACKED_UP)
+        await volumes.move(db, service, parameters["volume_id"], VolumeEvent.BACKED_UP)
 
 
 async def on_create_failure(service: Service, db: Connection, work: Row, reason: str) -> None:
-    """The backup is in error."""
+    """Mark the backup as failed, release its source and notify the project."""
     row = await rows.by_id(db, volumes.TABLE, work["parameters"]["volume_id"])
     if row is not None and work["parameters"].get("snapshot_id") is None:
         pin = f"backup-{work['subject_id']}"
@@ -168,31 +177,33 @@ async def on_create_failure(service: Service, db: Connection, work: Row, reason:
 
 
 async def restore(service: Service, work: Row) -> Finish:
-    """Put a backup into a volume, every chunk verified."""
-    asked = work["parameters"]
+    """Restore a backup to a volume, verifying every chunk."""
+    parameters = work["parameters"]
     async with service.database.read() as db:
         row = await backups.get(db, work["subject_id"])
-        volume = await volumes.get(db, asked["volume_id"])
+        volume = await volumes.get(db, parameters["volume_id"])
         kind = await rows.by_id(db, TYPES, volume["volume_type_id"])
     contents = await _manifest_of(service, row)
     if contents.size > volume["size"] * GIB:
         raise Refused("TooLarge", "the backup is larger than the volume")
-    if asked["fresh"]:
+    if parameters["fresh"]:
         await make_empty(service, volume, kind or {"extra_specs": {}})
     else:
         await references.check_unread(service, volume["engine_id"])
-        with suppress(Conflict):  # an earlier attempt has made it
+        with suppress(Conflict):  # An earlier attempt already created the pin.
             await service.volumes.snapshot(volume["engine_id"], _before(work))
-    own = _writer(work)
+    restore_writer = _writer(work)
     try:
-        writer = await last_writer(service.volumes, volume["engine_id"], asked.get("owner"), own)
-        disk = await service.volumes.attach(volume["engine_id"], own, writer)
+        writer = await last_writer(
+            service.volumes, volume["engine_id"], parameters.get("owner"), restore_writer
+        )
+        disk = await service.volumes.attach(volume["engine_id"], restore_writer, writer)
         try:
-            await pour(service, row, contents, disk, fresh=asked["fresh"])
+            await pour(service, row, contents, disk, fresh=parameters["fresh"])
         finally:
             await disk.close()
     except WrittenSince:
-        if not asked["fresh"]:
+        if not parameters["fresh"]:
             raise
 
     async def finish(db: Connection) -> None:
@@ -202,33 +213,33 @@ async def restore(service: Service, work: Row) -> Finish:
             db,
             service,
             volume["id"],
-            VolumeEvent.CREATED if asked["fresh"] else VolumeEvent.RESTORED,
+            VolumeEvent.CREATED if parameters["fresh"] else VolumeEvent.RESTORED,
             bootable=about.bootable,
             metadata=about.metadata,
             image_metadata=about.image_metadata,
         )
-        if not asked["fresh"]:
+        if not parameters["fresh"]:
             engine_id = volume["engine_id"]
             await queue.follow(db, service, work, "volume.unpin", engine_id, pin=_before(work))
         await references.leave(
             db, service, work, volume["engine_id"]
-        )  # removed meanwhile, by force
+        )  # The volume may have been force-deleted meanwhile.
 
     return finish
 
 
 def _before(work: Row) -> str:
-    """The position of a volume before a restore wrote to it. Pure."""
+    """Return the name of the pin that preserves the volume's state before a restore."""
     return f"restore-{work['id']}"
 
 
 def _writer(work: Row) -> str:
-    """For whom a volume is attached that is restored into. Pure."""
+    """Return the writer name under which a restore attaches the volume."""
     return f"restore {work['id']}"
 
 
 async def pour(service: Service, row: Row, contents: Manifest, disk: Disk, *, fresh: bool) -> None:
-    """Write the chunks of a backup; what it does not hold becomes zeros."""
+    """Write a backup's chunks to a disk. Ranges that the backup omits become zeros."""
     if not fresh:
         end = 0
         for at in sorted(contents.chunks):
@@ -244,28 +255,38 @@ async def pour(service: Service, row: Row, contents: Manifest, disk: Disk, *, fr
 
 
 async def on_restore_failure(service: Service, db: Connection, work: Row, reason: str) -> None:
-    """The backup is as before; the volume is in error, once it has again what it had."""
-    asked = work["parameters"]
+    """Release the backup and mark the volume as failed.
+
+    An existing volume is first reverted to its previous contents.
+    """
+    parameters = work["parameters"]
     await backups.move(db, service, work["subject_id"], BackupEvent.RESTORED)
-    if asked["fresh"]:
-        await volumes.move(db, service, asked["volume_id"], VolumeEvent.NOT_CREATED)
-        # it may have been removed, by force, before its data was made
-        await references.leave(db, service, work, asked["volume_id"])
-    elif volume := await rows.by_id(db, volumes.TABLE, asked["volume_id"]):
+    if parameters["fresh"]:
+        await volumes.move(db, service, parameters["volume_id"], VolumeEvent.NOT_CREATED)
+        # The volume may have been force-deleted before its data was created.
+        await references.leave(db, service, work, parameters["volume_id"])
+    elif volume := await rows.by_id(db, volumes.TABLE, parameters["volume_id"]):
         back = {"engine_id": volume["engine_id"], "pin": _before(work), "own": _writer(work)}
         await queue.follow(
-            db, service, work, "volume.put_back", volume["id"], owner=asked.get("owner"), **back
+            db,
+            service,
+            work,
+            "volume.put_back",
+            volume["id"],
+            owner=parameters.get("owner"),
+            **back,
         )
     await messages.tell(db, service, work, f"restore backup:{reason}")
 
 
 async def put_back(service: Service, work: Row) -> Finish:
-    """Undo what a restore that failed has written, and cut off whoever is still at that."""
-    asked = work["parameters"]
-    engine_id, pin, own = asked["engine_id"], asked["pin"], asked["own"]
-    with suppress(NotFound, WrittenSince):  # it never began, or the volume is in other hands
-        writer = await last_writer(service.volumes, engine_id, asked["owner"], own)
-        await service.volumes.revert(engine_id, pin, writer, own)
+    """Undo the writes of a failed restore, and fence any attempt that still runs."""
+    parameters = work["parameters"]
+    engine_id, pin, restore_writer = parameters["engine_id"], parameters["pin"], parameters["own"]
+    # The restore never started, or another writer has the volume.
+    with suppress(NotFound, WrittenSince):
+        writer = await last_writer(service.volumes, engine_id, parameters["owner"], restore_writer)
+        await service.volumes.revert(engine_id, pin, writer, restore_writer)
 
     async def finish(db: Connection) -> None:
         await volumes.move(db, service, work["subject_id"], VolumeEvent.NOT_RESTORED)
@@ -275,13 +296,13 @@ async def put_back(service: Service, work: Row) -> Finish:
 
 
 async def delete(service: Service, work: Row) -> Finish:
-    """Remove a backup's own objects."""
+    """Delete a backup and the objects under its prefix."""
     making = {"backup.create": on_create_failure, "backup.restore": on_restore_failure}
     await queue.stop(service, work["subject_id"], making)
     async with service.database.read() as db:
         row = await backups.get(db, work["subject_id"])
         shared = await backups.others_at(db, row)
-    if row["status"] != "deleting":  # an administrator has thought better of it
+    if row["status"] != "deleting":  # An administrator has reset the status.
         return nothing
     await confirm()
     if not shared:
@@ -297,8 +318,8 @@ async def delete(service: Service, work: Row) -> Finish:
 
 
 async def _remove_objects(service: Service, row: Row) -> None:
-    """All that are a backup's own."""
-    # the manifest goes first, so that what is half removed can no longer be restored
+    """Delete all objects under a backup's prefix."""
+    # Delete the manifest first, so that a partly deleted backup cannot be restored.
     await service.chunks.delete(row["container"], f"{row['prefix']}/manifest")
     while names := await service.chunks.names(row["container"], f"{row['prefix']}/"):
         for name in names:
@@ -306,7 +327,7 @@ async def _remove_objects(service: Service, row: Row) -> None:
 
 
 async def on_delete_failure(service: Service, db: Connection, work: Row, reason: str) -> None:
-    """It stays, marked."""
+    """Mark the backup deletion as failed and notify the project."""
     await backups.move(db, service, work["subject_id"], BackupEvent.NOT_DELETED, fail_reason=reason)
     await messages.tell(db, service, work, f"delete backup:{reason}")
 

@@ -1,4 +1,4 @@
-"""Groups removed with their volumes, snapshots of whole groups at one cut, and groups that wait for their volumes."""
+"""Jobs for volume groups and consistent group snapshots."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from core.sql.rows import Row
 
 
 async def delete(service: Service, work: Row) -> Finish:
-    """Remove the volumes that go with it, then the group."""
+    """Delete the member volumes that are marked for deletion, and then the group."""
     group_id = work["subject_id"]
     async with service.database.read() as db:
         members = [row for row in await groups.volumes_of(db, group_id) if going(row)]
@@ -32,12 +32,12 @@ async def delete(service: Service, work: Row) -> Finish:
 
 
 def going(row: Row) -> bool:
-    """Whether a volume is still to be removed: an administrator may have thought better of it. Pure."""
+    """Return True if a volume is still `deleting`. An administrator may have reset its status."""
     return bool(row["status"] == "deleting")
 
 
 async def on_failure(service: Service, db: Connection, work: Row, reason: str) -> None:
-    """The group is in error, and so are volumes that were on their way out."""
+    """Mark the group, and any volumes that were being deleted, as failed."""
     await groups.change(db, service, work["subject_id"], status="error")
     for row in await groups.volumes_of(db, work["subject_id"]):
         await volumes.move(db, service, row["id"], VolumeEvent.NOT_DELETED)
@@ -45,7 +45,11 @@ async def on_failure(service: Service, db: Connection, work: Row, reason: str) -
 
 
 async def await_volumes(service: Service, work: Row) -> Finish:
-    """A copy of a group is available when its volumes are. Raises Unavailable until then."""
+    """Mark a copied group as available once its volumes are.
+
+    Raises:
+        Unavailable: Some volumes are still being created.
+    """
     group_id = work["subject_id"]
     async with service.database.read() as db:
         statuses = {row["status"] for row in await groups.volumes_of(db, group_id)}
@@ -60,15 +64,15 @@ async def await_volumes(service: Service, work: Row) -> Finish:
 
 
 async def snapshot(service: Service, work: Row) -> Finish:
-    """Remember a position of every volume while no client writes to any."""
+    """Pin every volume of a group while client writes to all of them are paused."""
     async with service.database.read() as db:
         pins = await groups.snapshots_of(db, work["subject_id"])
     for pin in pins:
         for earlier in range(1, work["attempts"]):
             await service.volumes.drop_snapshot(pin["engine_id"], _position(pin, earlier))
-    taken = {pin["id"]: _position(pin, work["attempts"]) for pin in pins}
+    pin_names = {pin["id"]: _position(pin, work["attempts"]) for pin in pins}
     await export_placement.snapshot_together(
-        service, [(pin["engine_id"], taken[pin["id"]]) for pin in pins]
+        service, [(pin["engine_id"], pin_names[pin["id"]]) for pin in pins]
     )
 
     async def finish(db: Connection) -> None:
@@ -80,25 +84,29 @@ async def snapshot(service: Service, work: Row) -> Finish:
                 pin["id"],
                 SnapshotEvent.CREATED,
                 progress="100%",
-                engine_snapshot_id=taken[pin["id"]],
+                engine_snapshot_id=pin_names[pin["id"]],
             )
 
     return finish
 
 
 def _position(pin: Row, attempt: int) -> str:
-    """What an attempt calls its own position, which no late one can then replace by another moment's."""
+    """Return a per-attempt pin name, so that a late attempt cannot replace the pin."""
     return f"{pin['id']}-{attempt}"
 
 
 async def _positions(service: Service, pin: Row) -> list[str]:
-    """The one that a snapshot stands for, and those of attempts that came to nothing."""
+    """Return a snapshot's pin and any pins left by failed attempts."""
     try:
         info = await service.volumes.describe(pin["engine_id"])
     except NotFound:
         return []
-    own, tried = pin["engine_snapshot_id"], f"{pin['id']}-"
-    return [one.id for one in info.snapshots if one.id == own or one.id.startswith(tried)]
+    current_pin, tried = pin["engine_snapshot_id"], f"{pin['id']}-"
+    return [
+        library_pin.id
+        for library_pin in info.snapshots
+        if library_pin.id == current_pin or library_pin.id.startswith(tried)
+    ]
 
 
 async def _set(db: Connection, service: Service, group_snapshot_id: str, status: str) -> None:
@@ -107,7 +115,7 @@ async def _set(db: Connection, service: Service, group_snapshot_id: str, status:
 
 
 async def on_snapshot_failure(service: Service, db: Connection, work: Row, reason: str) -> None:
-    """All of it is in error."""
+    """Mark the group snapshot and all its volume snapshots as failed."""
     await _set(db, service, work["subject_id"], "error")
     for pin in await groups.snapshots_of(db, work["subject_id"]):
         await snapshots.move(db, service, pin["id"], SnapshotEvent.NOT_CREATED)
@@ -115,7 +123,7 @@ async def on_snapshot_failure(service: Service, db: Connection, work: Row, reaso
 
 
 async def on_drop_failure(service: Service, db: Connection, work: Row, reason: str) -> None:
-    """What has not gone stays, marked."""
+    """Mark the group snapshot and its remaining snapshots as `error_deleting`."""
     await _set(db, service, work["subject_id"], "error_deleting")
     for pin in await groups.snapshots_of(db, work["subject_id"]):
         await snapshots.move(db, service, pin["id"], SnapshotEvent.NOT_DELETED)
@@ -123,7 +131,7 @@ async def on_drop_failure(service: Service, db: Connection, work: Row, reason: s
 
 
 async def drop_snapshot(service: Service, work: Row) -> Finish:
-    """Drop all its positions."""
+    """Delete a group snapshot and drop all its pins."""
     group_snapshot_id = work["subject_id"]
     async with service.database.read() as db:
         pins = await groups.snapshots_of(db, group_snapshot_id)

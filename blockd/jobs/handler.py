@@ -1,4 +1,4 @@
-"""One kind of block storage's work."""
+"""Types shared by the block storage job handlers."""
 
 from __future__ import annotations
 
@@ -13,5 +13,5 @@ Finish = worker.Finish
 
 
 async def nothing(db: Connection) -> None:
-    """The end of a job that leaves all rows as they are."""
+    """Finish a job without changing any rows."""
     del db

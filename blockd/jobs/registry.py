@@ -1,4 +1,4 @@
-"""All kinds of work, by the name that rows of work carry."""
+"""Registry of all job handlers, keyed by the `kind` column of the job row."""
 
 from __future__ import annotations
 

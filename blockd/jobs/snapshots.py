@@ -1,4 +1,4 @@
-"""Snapshots taken and dropped, one by one or of a whole group at one cut."""
+"""Jobs that create and delete volume snapshots."""
 
 from __future__ import annotations
 
@@ -16,11 +16,11 @@ from core.sql.rows import Row
 
 
 async def create(service: Service, work: Row) -> Finish:
-    """Remember a position; what the clients of an attached volume have written is made durable first."""
+    """Pin the volume for a snapshot, first flushing the writes of attached clients."""
     async with service.database.read() as db:
         row = await snapshots.get(db, work["subject_id"])
     await export_placement.flush(service, row["engine_id"])
-    with suppress(Conflict):  # an earlier attempt has made it
+    with suppress(Conflict):  # An earlier attempt already created the pin.
         await service.volumes.snapshot(row["engine_id"], row["engine_snapshot_id"])
 
     async def finish(db: Connection) -> None:
@@ -30,17 +30,17 @@ async def create(service: Service, work: Row) -> Finish:
 
 
 async def on_create_failure(service: Service, db: Connection, work: Row, reason: str) -> None:
-    """The snapshot is in error."""
+    """Mark the snapshot as failed and notify the project."""
     await snapshots.move(db, service, work["subject_id"], SnapshotEvent.NOT_CREATED)
     await messages.tell(db, service, work, f"create snapshot:{reason}")
 
 
 async def delete(service: Service, work: Row) -> Finish:
-    """Drop a snapshot; clones of it keep what they need."""
+    """Delete a snapshot. Its clones keep the data that they need."""
     await queue.stop(service, work["subject_id"], {"snapshot.create": None})
     async with service.database.read() as db:
         row = await snapshots.get(db, work["subject_id"])
-    if row["status"] != "deleting":  # an administrator has thought better of it
+    if row["status"] != "deleting":  # An administrator has reset the status.
         return nothing
     await references.remove_pin(service, row["engine_id"], row["engine_snapshot_id"])
 
@@ -52,7 +52,7 @@ async def delete(service: Service, work: Row) -> Finish:
 
 
 async def on_delete_failure(service: Service, db: Connection, work: Row, reason: str) -> None:
-    """It stays, marked."""
+    """Mark the snapshot deletion as failed and notify the project."""
     await snapshots.move(db, service, work["subject_id"], SnapshotEvent.NOT_DELETED)
     await messages.tell(db, service, work, f"delete snapshot:{reason}")
 

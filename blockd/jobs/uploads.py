@@ -1,6 +1,8 @@
-"""An image filled from a volume: the image service is told of a frozen position, and begins a volume of its own there.
+"""Job that uploads a volume to an image.
 
-The work ends when the image is `active`, and with nothing less: an image that is being filled may still come to nothing.
+The job pins the volume, and the image service creates its own volume from that pin.
+
+The job ends only when the image is `active`, because an import in progress can still fail.
 """
 
 from __future__ import annotations
@@ -26,22 +28,22 @@ from core.sql.rows import Row
 from imaged.image_api import Location
 
 KIND = "volume.upload"
-READERS = (queue.CREATE, queue.COPY, "volume.reimage")  # of images
+READERS = (queue.CREATE, queue.COPY, "volume.reimage")  # Job kinds that read images.
 
 
 async def upload(service: Service, work: Row) -> Finish:
-    """Freeze, have the image filled from there, and let go of the position when it is."""
+    """Pin the volume, fill the image from the pin, and then drop the pin."""
     async with service.database.read() as db:
         row = await volumes.get(db, work["subject_id"])
     pin = pin_of(work)
     status = await _status(service, work)
     if status == "queued":
         await export_placement.flush(service, row["engine_id"])
-        with suppress(Conflict):  # an earlier attempt has made it
+        with suppress(Conflict):  # An earlier attempt already created the pin.
             await service.volumes.snapshot(row["engine_id"], pin)
         async with service.database.write() as db:
-            place = Location(row["engine_id"], pin)
-            await service.images.fill(db, work["parameters"]["image_id"], place)
+            location = Location(row["engine_id"], pin)
+            await service.images.fill(db, work["parameters"]["image_id"], location)
         status = await _status(service, work)
     if status in {"queued", "importing"}:
         raise Unavailable("NotYet", "the image is being filled")
@@ -56,19 +58,21 @@ async def upload(service: Service, work: Row) -> Finish:
 
 
 def pin_of(work: Row) -> str:
-    """The position that the image begins at. Pure."""
+    """Return the name of the pin from which the image is created."""
     return f"upload-{work['parameters']['image_id']}"
 
 
 async def _status(service: Service, work: Row) -> str:
-    """Of the image. Raises NotFound when it was deleted."""
-    own = RequestContext(service.policy, SERVICE)
+    """Return the status of the image, or raise NotFound if it was deleted."""
+    service_context = RequestContext(service.policy, SERVICE)
     async with service.database.read() as db:
-        return (await service.images.image(db, own, work["parameters"]["image_id"])).status
+        return (
+            await service.images.image(db, service_context, work["parameters"]["image_id"])
+        ).status
 
 
 async def image_changed(service: Service, db: Connection, image_ids: Sequence[str]) -> None:
-    """Whoever waits for one of these images looks at once."""
+    """Wake the upload jobs that are waiting for any of these images."""
     table = queue.TABLE
     waiting = sa.select(table).where(table.c.kind == KIND, table.c.owner.is_(None))
     for row in await rows.fetch_all(db, waiting):
@@ -78,7 +82,7 @@ async def image_changed(service: Service, db: Connection, image_ids: Sequence[st
 
 
 async def check_image_unread(db: Connection, image_ids: Sequence[str]) -> None:
-    """The contents of an image stay while a volume is made of them. Raises Fault 409."""
+    """Raise a 409 Fault if a volume is being created from any of these images."""
     table = queue.TABLE
     making = sa.select(table.c.parameters).where(table.c.kind.in_(READERS))
     for row in await rows.fetch_all(db, making):
@@ -87,7 +91,7 @@ async def check_image_unread(db: Connection, image_ids: Sequence[str]) -> None:
 
 
 async def on_failure(service: Service, db: Connection, work: Row, reason: str) -> None:
-    """The volume is as before; the image that came to nothing is removed."""
+    """Restore the volume's status and delete the incomplete image."""
     await volumes.move(db, service, work["subject_id"], VolumeEvent.UPLOADED)
     await service.images.give_up(db, work["parameters"]["image_id"])
     row = await rows.by_id(db, volumes.TABLE, work["subject_id"])
@@ -97,7 +101,7 @@ async def on_failure(service: Service, db: Connection, work: Row, reason: str) -
 
 
 async def remove_image(service: Service, work: Row) -> Finish:
-    """Remove an image that came to nothing: written by an earlier version of this program."""
+    """Delete an incomplete image. Only earlier versions of Ringstack queue this job."""
 
     async def finish(db: Connection) -> None:
         await service.images.delete(db, work["subject_id"])

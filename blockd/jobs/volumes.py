@@ -1,6 +1,7 @@
-"""Volumes made, grown, reverted, given another image and removed: the part that the volume library does.
+"""Jobs that create, extend, revert, reimage and delete library volumes.
 
-Every step may be repeated after a crash: names in the library come from ids that are in SQL already.
+Every step can be repeated after a crash, because library names derive from IDs that are already in
+the database.
 """
 
 from __future__ import annotations
@@ -33,7 +34,7 @@ MAKING: Mapping[str, queue.OnFailure | None] = {
 
 
 async def _rows(service: Service, work: Row) -> tuple[Row, Row]:
-    """The volume that a row of work is about, and its type."""
+    """Return the rows of the job's volume and of its type."""
     async with service.database.read() as db:
         row = await volumes.get(db, work["subject_id"])
         kind = await rows.by_id(db, volume_types.TABLE, row["volume_type_id"])
@@ -41,7 +42,7 @@ async def _rows(service: Service, work: Row) -> tuple[Row, Row]:
 
 
 async def make_empty(service: Service, row: Row, kind: Row) -> None:
-    """A blank volume of the library for a row."""
+    """Create an empty library volume for a volume row."""
     await service.volumes.create(
         row["engine_id"],
         row["size"] * GIB,
@@ -54,7 +55,11 @@ async def make_empty(service: Service, row: Row, kind: Row) -> None:
 async def make_from(
     service: Service, row: Row, kind: Row, source_id: str, snapshot_id: str, *, of: str = ""
 ) -> None:
-    """A volume that begins at a position (`of` another service's): a clone, or a copy where only one of the two is encrypted."""
+    """Create a library volume from a pin of another volume.
+
+    The result is a clone, or a full copy if exactly one of the two volumes is encrypted. `of` names
+    the service that owns the source, if it is another service.
+    """
     source = await service.volumes.describe(source_id, of=of)
     if source.encrypted == row["encrypted"]:
         await service.volumes.clone(
@@ -71,20 +76,22 @@ async def make_from(
 
 
 async def create(service: Service, work: Row) -> Finish:
-    """Make what a new row of a volume stands for."""
+    """Create the library volume for a new volume row."""
     row, kind = await _rows(service, work)
-    asked = work["parameters"]
-    if asked["source"] == "snapshot":
-        await make_from(service, row, kind, asked["engine_id"], asked["engine_snapshot_id"])
-    elif asked["source"] == "volume":
-        await _from_volume(service, row, kind, asked)
-    elif asked["source"] == "image":
-        place = await service.images.location(asked["image_id"])
-        await make_from(service, row, kind, place.volume_id, place.snapshot_id, of=IMAGES)
+    parameters = work["parameters"]
+    if parameters["source"] == "snapshot":
+        await make_from(
+            service, row, kind, parameters["engine_id"], parameters["engine_snapshot_id"]
+        )
+    elif parameters["source"] == "volume":
+        await _from_volume(service, row, kind, parameters)
+    elif parameters["source"] == "image":
+        location = await service.images.location(parameters["image_id"])
+        await make_from(service, row, kind, location.volume_id, location.snapshot_id, of=IMAGES)
     else:
         await make_empty(service, row, kind)
-        if "filesystem" in asked:
-            filesystem = Filesystem(**asked["filesystem"])
+        if "filesystem" in parameters:
+            filesystem = Filesystem(**parameters["filesystem"])
             await format_volume(service.volumes, row["engine_id"], row["size"] * GIB, filesystem)
 
     async def finish(db: Connection) -> None:
@@ -93,53 +100,55 @@ async def create(service: Service, work: Row) -> Finish:
     return finish
 
 
-async def _from_volume(service: Service, row: Row, kind: Row, asked: Row) -> None:
-    """Through a snapshot that nobody else sees, of now or of a time in the past."""
+async def _from_volume(service: Service, row: Row, kind: Row, parameters: Row) -> None:
+    """Copy a volume through an internal pin of its current or a past state."""
     pin = copy_pin(row["id"])
-    await export_placement.flush(service, asked["engine_id"])
-    with suppress(Conflict):  # an earlier attempt has made it
-        await service.volumes.snapshot(asked["engine_id"], pin, time_us=asked.get("time_us"))
-    await make_from(service, row, kind, asked["engine_id"], pin)
-    await service.volumes.drop_snapshot(asked["engine_id"], pin)
+    await export_placement.flush(service, parameters["engine_id"])
+    with suppress(Conflict):  # An earlier attempt already created the pin.
+        await service.volumes.snapshot(
+            parameters["engine_id"], pin, time_us=parameters.get("time_us")
+        )
+    await make_from(service, row, kind, parameters["engine_id"], pin)
+    await service.volumes.drop_snapshot(parameters["engine_id"], pin)
 
 
 def copy_pin(volume_id: str) -> str:
-    """The position of its source at which a copy begins. Pure."""
+    """Return the name of the source pin from which a volume copy is created."""
     return f"copy-{volume_id}"
 
 
 async def on_create_failure(service: Service, db: Connection, work: Row, reason: str) -> None:
-    """The volume is in error, and its project is told why."""
+    """Mark the volume as failed and report the reason to its project."""
     await volumes.move(db, service, work["subject_id"], VolumeEvent.NOT_CREATED)
-    asked = work["parameters"]
-    if asked.get("source") == "volume":
+    parameters = work["parameters"]
+    if parameters.get("source") == "volume":
         pin = copy_pin(work["subject_id"])
-        await queue.follow(db, service, work, "volume.unpin", asked["engine_id"], pin=pin)
+        await queue.follow(db, service, work, "volume.unpin", parameters["engine_id"], pin=pin)
     await messages.tell(
         db, service, work, f"create volume:{reason}", event=work["parameters"].get("event")
     )
 
 
 async def refuse(service: Service, work: Row) -> Finish:
-    """What no backend can hold: given up at once."""
+    """Fail immediately for a volume that no backend can hold."""
     del service
     raise Refused("NoBackend", str(work["parameters"]["reason"]))
 
 
 async def delete(service: Service, work: Row) -> Finish:
-    """Remove a volume, its snapshots, and what they stand for."""
+    """Delete a volume, its snapshots and their data in the volume library."""
     await queue.stop(service, work["subject_id"], MAKING)
     async with service.database.read() as db:
         row = await volumes.get(db, work["subject_id"])
         pins = await volumes.snapshots_of(db, row["id"])
         attached = await volumes.attachments_of(db, row["id"])
         source = await rows.by_id(db, volumes.TABLE, row["source_volid"] or "")
-    if row["status"] != "deleting":  # an administrator has thought better of it
+    if row["status"] != "deleting":  # An administrator has reset the status.
         return nothing
-    if source is not None:  # it may never have become a copy
+    if source is not None:  # The copy may have failed and left its source pin behind.
         await references.remove_pin(service, source["engine_id"], copy_pin(row["id"]))
-    for one in attached:  # only a forced delete finds any
-        await export_placement.close_export(service, one)
+    for attachment_row in attached:  # Attachments remain only after a forced delete.
+        await export_placement.close_export(service, attachment_row)
     for engine_id in {row["engine_id"], *(pin["engine_id"] for pin in pins)}:
         await references.remove(service, engine_id, of=row["id"])
 
@@ -152,15 +161,18 @@ async def delete(service: Service, work: Row) -> Finish:
 
 
 async def on_delete_failure(service: Service, db: Connection, work: Row, reason: str) -> None:
-    """It stays, marked."""
+    """Mark the volume deletion as failed and notify the project."""
     await volumes.move(db, service, work["subject_id"], VolumeEvent.NOT_DELETED)
     await messages.tell(db, service, work, f"delete volume:{reason}")
 
 
 async def let_go(service: Service, work: Row) -> Finish:
-    """A volume was busy when it was to go with its server: who names it is asked again."""
-    whose = on_behalf(work["project_id"], work["user_id"])
-    context = RequestContext(service.policy, whose, request_id=work["request_id"])
+    """Retry deleting a volume that was busy when its server was deleted.
+
+    The references to the volume are checked again.
+    """
+    identity = on_behalf(work["project_id"], work["user_id"])
+    context = RequestContext(service.policy, identity, request_id=work["request_id"])
 
     async def finish(db: Connection) -> None:
         await delete_volume.let_go(db, service, context, work["subject_id"])
@@ -169,13 +181,13 @@ async def let_go(service: Service, work: Row) -> Finish:
 
 
 async def extend(service: Service, work: Row) -> Finish:
-    """Grow a volume, through its exports while it is attached."""
+    """Extend a volume, through its exports if it is attached."""
     row, _ = await _rows(service, work)
     size = int(work["parameters"]["size"])
     await references.check_unread(
         service, row["engine_id"]
-    )  # a copy has the size that it was promised
-    with suppress(Conflict):  # already that large: an earlier attempt
+    )  # A pending copy must get the size that it was accepted with.
+    with suppress(Conflict):  # An earlier attempt already extended the volume.
         await export_placement.resize(service, row["engine_id"], size * GIB)
 
     async def finish(db: Connection) -> None:
@@ -187,24 +199,28 @@ async def extend(service: Service, work: Row) -> Finish:
 
 
 async def _came_to_nothing(db: Connection, service: Service, work: Row, mark: VolumeEvent) -> None:
-    """A client learns that from the status; a service that has asked (`unmarked`) needs no mark, which only an administrator could take away."""
+    """Set the error status `mark` on a volume, unless the job is `unmarked`.
+
+    Clients detect a failure from the status. A requesting service does not need the error status,
+    which only an administrator could clear.
+    """
     event = VolumeEvent.UNCHANGED if work["parameters"].get("unmarked") else mark
     await volumes.move(db, service, work["subject_id"], event)
 
 
 async def on_extend_failure(service: Service, db: Connection, work: Row, reason: str) -> None:
-    """Nothing has been lost."""
+    """Mark the extend as failed and notify the project. The data is intact."""
     await _came_to_nothing(db, service, work, VolumeEvent.NOT_EXTENDED)
     await messages.tell(db, service, work, f"extend volume:{reason}")
 
 
 async def revert(service: Service, work: Row) -> Finish:
-    """Make a volume what it was at its newest snapshot."""
+    """Revert a volume to its latest snapshot."""
     row, _ = await _rows(service, work)
-    pin, own = work["parameters"], f"revert {work['id']}"
+    pin, revert_writer = work["parameters"], f"revert {work['id']}"
     await references.check_unread(service, row["engine_id"])
-    writer = await last_writer(service.volumes, row["engine_id"], pin.get("owner"), own)
-    await service.volumes.revert(row["engine_id"], pin["engine_snapshot_id"], writer, own)
+    writer = await last_writer(service.volumes, row["engine_id"], pin.get("owner"), revert_writer)
+    await service.volumes.revert(row["engine_id"], pin["engine_snapshot_id"], writer, revert_writer)
 
     async def finish(db: Connection) -> None:
         await volumes.move(db, service, row["id"], VolumeEvent.REVERTED)
@@ -214,7 +230,7 @@ async def revert(service: Service, work: Row) -> Finish:
 
 
 async def on_revert_failure(service: Service, db: Connection, work: Row, reason: str) -> None:
-    """The volume is in error, its snapshot is not."""
+    """Mark the volume as failed and make its snapshot available again."""
     await volumes.move(db, service, work["subject_id"], VolumeEvent.NOT_REVERTED)
     pin = work["parameters"]["snapshot_id"]
     await snapshots.move(db, service, pin, SnapshotEvent.REVERTED)
@@ -222,44 +238,44 @@ async def on_revert_failure(service: Service, db: Connection, work: Row, reason:
 
 
 async def reimage(service: Service, work: Row) -> Finish:
-    """Begin again with an image: a fresh volume of the library takes the old one's place."""
+    """Replace a volume's library volume with a new one created from an image."""
     row, kind = await _rows(service, work)
-    asked = work["parameters"]
-    place = await service.images.location(asked["image_id"])
-    fresh = {**row, "engine_id": asked["engine_id"]}
-    await make_from(service, fresh, kind, place.volume_id, place.snapshot_id, of=IMAGES)
+    parameters = work["parameters"]
+    location = await service.images.location(parameters["image_id"])
+    fresh = {**row, "engine_id": parameters["engine_id"]}
+    await make_from(service, fresh, kind, location.volume_id, location.snapshot_id, of=IMAGES)
 
     async def finish(db: Connection) -> None:
-        about = {"bootable": True, "image_metadata": asked["image_metadata"]}
-        taken = await volumes.move(
+        about = {"bootable": True, "image_metadata": parameters["image_metadata"]}
+        replaced = await volumes.move(
             db,
             service,
             row["id"],
             VolumeEvent.REIMAGED,
-            engine_id=asked["engine_id"],
+            engine_id=parameters["engine_id"],
             **about,
         )
-        left = row["engine_id"] if taken else asked["engine_id"]
+        left = row["engine_id"] if replaced else parameters["engine_id"]
         await queue.follow(db, service, work, "volume.tidy", left)
 
     return finish
 
 
 async def on_reimage_failure(service: Service, db: Connection, work: Row, reason: str) -> None:
-    """What the volume held is untouched, and what was to take its place goes."""
+    """Mark the reimage as failed and delete the replacement. The old data is intact."""
     await _came_to_nothing(db, service, work, VolumeEvent.NOT_REIMAGED)
     await queue.follow(db, service, work, "volume.tidy", work["parameters"]["engine_id"])
     await messages.tell(db, service, work, f"reimage volume:{reason}")
 
 
 async def tidy_library(service: Service, work: Row) -> Finish:
-    """Remove a volume of the library that lost its place, or never got one; who names it is asked now."""
+    """Delete a replaced or never-used library volume if it is unreferenced now."""
     await references.remove(service, work["subject_id"])
     return nothing
 
 
 async def unpin(service: Service, work: Row) -> Finish:
-    """Forget a position that the service took for itself, for something that came to nothing."""
+    """Drop an internal pin that is no longer needed, such as after a failed job."""
     engine_id = work["subject_id"]
     await references.remove_pin(service, engine_id, work["parameters"]["pin"])
 
@@ -270,7 +286,10 @@ async def unpin(service: Service, work: Row) -> Finish:
 
 
 async def unstick(service: Service, work: Row) -> Finish:
-    """A client said that it would attach or detach and never came back: as its attachments say."""
+    """Reset a volume's status after a client abandoned an attach or detach.
+
+    The new status is derived from the volume's attachments.
+    """
 
     async def finish(db: Connection) -> None:
         row = await rows.by_id(db, volumes.TABLE, work["subject_id"])

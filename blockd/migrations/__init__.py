@@ -1,4 +1,4 @@
-"""Alembic migrations of block storage. HEAD is the newest revision; a test keeps it true."""
+"""Alembic migrations for block storage. HEAD is the latest revision, which a test verifies."""
 
 from __future__ import annotations
 

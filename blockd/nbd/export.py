@@ -1,4 +1,4 @@
-"""An export: a disk as clients of one node may use it, and how fast."""
+"""NBD exports: a disk served to the clients of one node, with rate limits."""
 
 from __future__ import annotations
 
@@ -13,17 +13,20 @@ from core.errors import Unavailable
 from volume.contract import Disk
 
 SECRET_INFO = b"ringstack nbd export "
-BURST_S = 1.0  # so many seconds' worth may be used at once after a pause
+BURST_S = 1.0  # Seconds of allowance that may be used in one burst after an idle period.
 NO_LIMITS = Limits()
 
 
 def secret_of(key: bytes, name: str) -> bytes:
-    """The pre-shared key of an export, 32 bytes: from the installation's key, so that it need not be kept."""
+    """Derive the 32-byte pre-shared key of an export from the installation key.
+
+    The derived key therefore need not be stored.
+    """
     return hmac.digest(key, SECRET_INFO + name.encode(), "sha256")
 
 
 class Bucket:
-    """A token bucket on any clock in seconds: `delay_s` takes tokens and says how long to wait for them."""
+    """A token bucket that works with any clock in seconds."""
 
     def __init__(self, rate: float, burst_s: float) -> None:
         self._rate = rate
@@ -32,7 +35,7 @@ class Bucket:
         self._at_s: float | None = None
 
     def delay_s(self, amount: float, now_s: float) -> float:
-        """Take an amount, going into debt if need be."""
+        """Take `amount` tokens, going into debt if needed, and return seconds to wait."""
         if self._at_s is not None:
             self._level = min(self._burst, self._level + (now_s - self._at_s) * self._rate)
         self._at_s = now_s
@@ -41,7 +44,7 @@ class Bucket:
 
 
 class Throttle:
-    """The buckets of one attachment."""
+    """The token buckets of one attachment."""
 
     def __init__(self, limits: Limits) -> None:
         def bucket(rate: int) -> Bucket | None:
@@ -52,21 +55,24 @@ class Throttle:
             True: (bucket(limits.write_iops), total),
         }
         self._bytes = {
-            False: (bucket(limits.read_bytes), every := bucket(limits.total_bytes)),
-            True: (bucket(limits.write_bytes), every),
+            False: (bucket(limits.read_bytes), total_bytes_bucket := bucket(limits.total_bytes)),
+            True: (bucket(limits.write_bytes), total_bytes_bucket),
         }
 
     def delay_s(self, *, writing: bool, byte_count: int, now_s: float) -> float:
-        """How long one request has to wait."""
+        """Return how many seconds one request must wait."""
         waits = [0.0]
-        waits += [one.delay_s(1, now_s) for one in self._operations[writing] if one]
-        waits += [one.delay_s(byte_count, now_s) for one in self._bytes[writing] if one]
+        waits += [bucket.delay_s(1, now_s) for bucket in self._operations[writing] if bucket]
+        waits += [bucket.delay_s(byte_count, now_s) for bucket in self._bytes[writing] if bucket]
         return max(waits)
 
 
 @dataclass(slots=True)
 class Export:
-    """A disk under a name. `snapshots`: positions that differences can be asked since, by name."""
+    """A named disk that is served over NBD.
+
+    `snapshots` maps names to the positions since which a client can query changes.
+    """
 
     name: str
     volume_id: str
@@ -74,40 +80,41 @@ class Export:
     description: str = ""
     snapshots: Mapping[str, int] = field(default_factory=dict)
     limits: Limits = NO_LIMITS
-    secret: bytes = b""  # pre-shared key of TLS connections; without one there are none
+    # Pre-shared key for TLS connections. If it is empty, none are possible.
+    secret: bytes = b""
     _throttle: Throttle | None = None
     _holds: int = 0
     _let: asyncio.Event = field(default_factory=asyncio.Event)
     _over: asyncio.Event = field(default_factory=asyncio.Event)
 
     def limit(self, limits: Limits) -> None:
-        """Set how fast it may be used, from now on."""
+        """Set the rate limits for subsequent requests."""
         self.limits = limits
         self._throttle = None if limits == NO_LIMITS else Throttle(limits)
 
     def hold(self) -> None:
-        """Let no write begin until there were as many calls of `release`."""
+        """Block new writes until a matching call to `release`."""
         self._holds += 1
         self._let.clear()
 
     def release(self) -> None:
-        """Let writes go on, unless somebody else holds them too."""
+        """Release one hold. Writes resume when no holds remain."""
         self._holds -= 1
         if self._holds == 0:
             self._let.set()
 
     def end(self) -> None:
-        """Let nobody wait any longer: its clients have been cut off."""
+        """Wake all waiting requests after the export's clients have been disconnected."""
         self._over.set()
         self._let.set()
 
     @property
     def free(self) -> bool:
-        """`admit` would let everybody through at once."""
+        """True if `admit` would pass every request immediately."""
         return self._throttle is None and not self._holds
 
     async def admit(self, *, writing: bool, byte_count: int) -> None:
-        """Wait until one more request may be done. Raises Unavailable when it is over before."""
+        """Wait until a request may run, or raise Unavailable if the export ends first."""
         while writing and self._holds and not self._over.is_set():
             await self._let.wait()
         if self._throttle is not None:

@@ -1,9 +1,11 @@
-"""The handshake of an NBD connection, as the server sees it. Pure.
+"""Server side of the NBD handshake. Pure.
 
-`Negotiation.feed` takes bytes and gives the bytes to answer and, at its end, what was agreed. A client that
-breaks the protocol, asks for more than MAX_OPTIONS things or announces an option larger than its limit is
-cut off (`Broken`). Before TLS, when it is required, nothing is told but that it is required: not even which exports
-there are.
+`Negotiation.feed` consumes bytes, returns the reply bytes and finally sets the negotiated
+parameters.
+
+A client is disconnected (`Broken`) if it violates the protocol, sends more than MAX_OPTIONS options
+or announces an oversized option. If TLS is required, the server reveals nothing else before TLS
+starts, not even the export names.
 """
 
 from __future__ import annotations
@@ -18,13 +20,16 @@ from core.errors import Corrupt
 
 MAX_OPTIONS = 256
 ALLOCATION = "base:allocation"
-DIFFERENCE = "ringstack:changed-since:"  # followed by the name of a snapshot
+DIFFERENCE = "ringstack:changed-since:"  # Followed by a snapshot name.
 MINIMUM_BLOCK = 1
 PREFERRED_BLOCK = 4096
 
 
 class Offer(NamedTuple):
-    """An export as a handshake tells it. `snapshots`: names that `DIFFERENCE` contexts may have."""
+    """An export as advertised in the handshake.
+
+    `snapshots` lists the names allowed in `DIFFERENCE` contexts.
+    """
 
     name: str
     size: int
@@ -34,7 +39,10 @@ class Offer(NamedTuple):
 
 
 class Agreed(NamedTuple):
-    """What transmission begins with. `contexts`: by id, their names."""
+    """The negotiated parameters for the transmission phase.
+
+    `contexts` maps metadata context IDs to names.
+    """
 
     name: str
     structured: bool
@@ -43,7 +51,7 @@ class Agreed(NamedTuple):
 
 
 class Broken(Corrupt):
-    """The client does not keep to the protocol: close the connection."""
+    """Protocol violation by the client, after which the connection must be closed."""
 
     def __init__(self, message: str) -> None:
         super().__init__("BrokenHandshake", message)
@@ -53,7 +61,7 @@ Find = Callable[[str], Offer | None]
 
 
 class Negotiation:
-    """One connection until transmission. `listed`: exports that may be named to this client."""
+    """Handshake state of one connection. `listed` returns the exports that this client may list."""
 
     def __init__(
         self, find: Find, listed: Callable[[], Sequence[Offer]], *, tls: bool, secured: bool = False
@@ -69,16 +77,17 @@ class Negotiation:
         self._extended = False
         self._contexts: tuple[str, dict[int, str]] = ("", {})
         self.agreed: Agreed | None = None
-        self.start_tls = False  # the answer is sent, the client begins its TLS handshake now
+        # Set when the client's TLS handshake follows the pending reply.
+        self.start_tls = False
         self.closed = False
 
     @staticmethod
     def greeting() -> bytes:
-        """What the server says first."""
+        """Return the server's initial greeting."""
         return wire.MAGIC + wire.OPTION_MAGIC + struct.pack(">H", wire.HANDSHAKE_FLAGS)
 
     def secured(self) -> None:
-        """TLS has been set up: everything negotiated before is forgotten, as the protocol wants."""
+        """Record that TLS is established and reset negotiated state, as NBD requires."""
         self._secured = True
         self.start_tls = False
         self._structured = self._extended = False
@@ -86,12 +95,15 @@ class Negotiation:
         self._buffer.clear()
 
     def feed(self, data: bytes) -> bytes:
-        """Take bytes, return the answer. Raises Broken.
+        """Consume bytes from the client and return the reply bytes.
 
-        When `agreed` is set, `rest()` has what came after the last option.
+        Once `agreed` is set, `rest()` returns the bytes that followed the last option.
+
+        Raises:
+            Broken: The client violated the protocol.
         """
         self._buffer += data
-        answer = bytearray()
+        reply = bytearray()
         if self._flags is None:
             if len(self._buffer) < 4:
                 return b""
@@ -104,11 +116,11 @@ class Negotiation:
             option = self._next()
             if option is None:
                 break
-            answer += self._answer(*option)
-        return bytes(answer)
+            reply += self._answer(*option)
+        return bytes(reply)
 
     def rest(self) -> bytes:
-        """Bytes after the handshake."""
+        """Return the buffered bytes that follow the handshake."""
         return self._take(len(self._buffer))
 
     def _take(self, count: int) -> bytes:
@@ -184,8 +196,8 @@ class Negotiation:
 
     def _agree(self, offer: Offer) -> None:
         name, contexts = self._contexts
-        kept = contexts if name == offer.name else {}
-        self.agreed = Agreed(offer.name, self._structured, self._extended, kept)
+        export_contexts = contexts if name == offer.name else {}
+        self.agreed = Agreed(offer.name, self._structured, self._extended, export_contexts)
 
     def _flags_of(self, offer: Offer) -> int:
         flags = offer.flags
@@ -216,15 +228,15 @@ class Negotiation:
     def _go(self, option: int, data: bytes) -> bytes:
         fields = Fields(data)
         name = fields.text()
-        wanted = {fields.number(2) for _ in range(fields.number(2))}
+        requested_infos = {fields.number(2) for _ in range(fields.number(2))}
         fields.end()
         offer = self._find(name)
         if offer is None:
             return wire.option_reply(option, Reply.ERR_UNKNOWN, b"there is no such export")
         infos = [struct.pack(">HQH", Info.EXPORT, offer.size, self._flags_of(offer))]
-        if Info.NAME in wanted:
+        if Info.NAME in requested_infos:
             infos.append(struct.pack(">H", Info.NAME) + offer.name.encode())
-        if Info.DESCRIPTION in wanted and offer.description:
+        if Info.DESCRIPTION in requested_infos and offer.description:
             infos.append(struct.pack(">H", Info.DESCRIPTION) + offer.description.encode())
         sizes = (MINIMUM_BLOCK, PREFERRED_BLOCK, wire.PAYLOAD_BYTES_MAX)
         infos.append(struct.pack(">HIII", Info.BLOCK_SIZE, *sizes))
@@ -259,15 +271,18 @@ class Negotiation:
 
 
 def matching(queries: Sequence[str], offer: Offer, *, listing: bool) -> list[str]:
-    """Contexts of an export that queries name; a list may ask by namespace, and for all."""
-    known = [ALLOCATION, *(DIFFERENCE + name for name in offer.snapshots)]
+    """Return the metadata contexts of an export that match the queries.
+
+    When `listing` is True, a query may name a namespace, and no queries means all contexts.
+    """
+    supported = [ALLOCATION, *(DIFFERENCE + name for name in offer.snapshots)]
     if listing and not queries:
-        return known
-    found = []
-    for context in known:
+        return supported
+    matches = []
+    for context in supported:
         for query in queries:
-            whole = query == context
+            exact = query == context
             leaf = listing and query.endswith(":") and context.startswith(query)
-            if (whole or leaf) and context not in found:
-                found.append(context)
-    return found
+            if (exact or leaf) and context not in matches:
+                matches.append(context)
+    return matches

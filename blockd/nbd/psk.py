@@ -1,8 +1,10 @@
-"""Pre-shared keys for TLS connections: who knows an export's key may use that export.
+"""TLS with pre-shared keys, where an export's key grants access to that export.
 
-Python has them from 3.13 on (`SSLContext.set_psk_server_callback`). Before, the same functions of OpenSSL are called
-through ctypes, on the context that Python's ssl module has made: its address is the first field of the object. So
-are TLS 1.3's cipher suites set, which Python cannot choose.
+Python supports pre-shared keys from 3.13 (`SSLContext.set_psk_server_callback`). On older versions,
+this module calls the OpenSSL functions through ctypes, using the context address in the first field
+of the `SSLContext` object.
+
+The TLS 1.3 cipher suites are also set through ctypes, because Python cannot select them.
 """
 
 from __future__ import annotations
@@ -16,7 +18,8 @@ from pathlib import Path
 
 IDENTITY_BYTES_MAX = 128
 CIPHERS = "ECDHE-PSK-CHACHA20-POLY1305:ECDHE-PSK-AES256-CBC-SHA384:ECDHE-PSK-AES128-CBC-SHA256"
-# OpenSSL gives keys without a hash of their own SHA-256, and beside a certificate would rather have another
+# OpenSSL assigns SHA-256 to keys without their own hash, but prefers another hash if a certificate
+# is present.
 SUITES = b"TLS_AES_128_GCM_SHA256:TLS_CHACHA20_POLY1305_SHA256"
 _CALLBACK = ctypes.CFUNCTYPE(
     ctypes.c_uint, ctypes.c_void_p, ctypes.c_char_p, ctypes.POINTER(ctypes.c_ubyte), ctypes.c_uint
@@ -33,9 +36,10 @@ _CLIENT_CALLBACK = ctypes.CFUNCTYPE(
 
 
 class PskClient:
-    """The other end: `context` is for connections that a key opens, and the same key proves the server.
+    """TLS client context in which one pre-shared key authenticates both sides.
 
-    With TLS 1.2 the cipher suites say so. With 1.3 a server may show any certificate instead, so it is not offered.
+    The TLS 1.2 cipher suites guarantee this. TLS 1.3 is not offered, because a server could then
+    present any certificate instead.
     """
 
     def __init__(self, identity: str, key: bytes) -> None:
@@ -72,21 +76,24 @@ class PskClient:
 
 
 class Psk:
-    """The key of one connection. `identity` is what the client has proved to know the key of, "" before."""
+    """Server-side pre-shared key lookup for one connection.
+
+    `identity` is the identity whose key the client has proved to know, or "" until then.
+    """
 
     def __init__(self, key_of: Callable[[str], bytes]) -> None:
         self._key_of = key_of
-        self._keep: object = None  # the callback, for as long as OpenSSL may call it
+        self._keep: object = None  # Keeps the callback alive while OpenSSL may call it.
         self.identity = ""
 
     def look(self, identity: str) -> bytes:
-        """The key of an identity that a client claims; b"" when there is none."""
+        """Return the key for the identity that a client claims, or empty bytes if none."""
         key = self._key_of(identity) if len(identity) <= IDENTITY_BYTES_MAX else b""
         self.identity = identity if key else ""
         return key
 
     def install(self, context: ssl.SSLContext) -> None:
-        """Let clients of a context of this connection alone use a key."""
+        """Enable pre-shared keys on a context that serves only this connection."""
         library = _library()
         address = ctypes.c_void_p.from_address(id(context) + object.__basicsize__)
         library.SSL_CTX_set_ciphersuites(address, SUITES)
@@ -110,7 +117,7 @@ class Psk:
 
 
 def _library() -> ctypes.CDLL:
-    """OpenSSL, as Python's own module has it loaded."""
+    """Load the OpenSSL library that Python's `ssl` module uses."""
     import _ssl
 
     library = ctypes.CDLL(str(Path(_ssl.__file__)))
@@ -123,7 +130,10 @@ def _library() -> ctypes.CDLL:
 
 
 def psk_context(psk: Psk, certified: ssl.SSLContext | None = None) -> ssl.SSLContext:
-    """A server's context for one connection with a key; or, where there is `certified`, with a certificate."""
+    """Return a server TLS context for one connection with a pre-shared key.
+
+    If `certified` is given, that context is used and also offers its certificate.
+    """
     context = certified or ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     context.minimum_version = ssl.TLSVersion.TLSv1_2
     context.set_ciphers(CIPHERS if certified is None else f"{CIPHERS}:ECDHE+AESGCM")

@@ -1,8 +1,10 @@
-"""Listens for NBD clients and takes them through the handshake.
+"""NBD server that accepts clients and runs the handshake.
 
-Each export has a unix socket of its own, in a directory that only the cloud's user may enter: whoever can open
-it may use that export and no other. Over the network there is TLS only: with a certificate of a node of this cluster
-every export can be used, with an export's pre-shared key that export.
+Each export has its own Unix socket, in a directory that only the cloud's system user can enter. A
+socket grants access to its export only.
+
+Network connections require TLS. The certificate of a cluster node grants access to every export,
+and an export's pre-shared key grants access to that export.
 """
 
 from __future__ import annotations
@@ -30,8 +32,8 @@ from core.rpc.mtls import Trust, peer_name
 log = logging.getLogger("ringstack.nbd")
 
 HANDSHAKE_S = 15.0
-CONNECTIONS_MAX = 64  # of one export
-WAITING_MAX = 256  # in their handshake, over all exports
+CONNECTIONS_MAX = 64  # Per export.
+WAITING_MAX = 256  # Connections in the handshake, across all exports.
 FLAGS = (
     Flags.HAS_FLAGS
     | Flags.SEND_FLUSH
@@ -41,21 +43,22 @@ FLAGS = (
     | Flags.SEND_DF
     | Flags.SEND_CACHE
     | Flags.SEND_FAST_ZERO
-    | Flags.CAN_MULTI_CONN  # all connections share one disk, whose flush covers every write
+    | Flags.CAN_MULTI_CONN  # All connections share one disk, so a flush covers every write.
 )
 
 
 class Tls(NamedTuple):
-    """Contexts of connections over the network, and which names in certificates are let in."""
+    """TLS settings for network clients: a context factory and a peer name check."""
 
     context: Callable[[Psk], ssl.SSLContext]
     admits: Callable[[str | None], bool] = lambda _: False
 
 
 def tls_of(trust: Trust | None) -> Tls:
-    """Keys of exports; with `trust` (a node of several), certificates of nodes as well.
+    """Return TLS settings that accept export keys and, with `trust`, node certificates.
 
-    Who shows neither gets as far as the end of the TLS handshake, where both are looked for.
+    `trust` is given on a multi-node cluster. A client with neither credential is rejected after the
+    TLS handshake, where both are checked.
     """
     if trust is None:
         return Tls(psk_context)
@@ -63,7 +66,7 @@ def tls_of(trust: Trust | None) -> Tls:
 
 
 def offer_of(export: Export, name: str | None = None) -> Offer:
-    """An export as it is offered, under another name if need be."""
+    """Return the handshake offer for an export, optionally under another name."""
     flags = FLAGS | Flags.READ_ONLY if export.disk.read_only else FLAGS
     return Offer(
         export.name if name is None else name,
@@ -75,7 +78,7 @@ def offer_of(export: Export, name: str | None = None) -> Offer:
 
 
 class NbdServer:
-    """All listeners and connections of one process."""
+    """The NBD listeners and connections of one process."""
 
     def __init__(self, directory: Path) -> None:
         self._directory = directory
@@ -87,21 +90,24 @@ class NbdServer:
         self.waiting: Admission[Handshake] = Admission(WAITING_MAX)
 
     def export(self, name: str) -> Export | None:
-        """An export by name."""
+        """Return the export with this name, or None."""
         return self._exports.get(name)
 
     @property
     def names(self) -> Sequence[str]:
-        """All exports."""
+        """The sorted names of all exports."""
         return sorted(self._exports)
 
     def socket(self, name: str) -> Path:
-        """Where an export's unix socket is. Its name is short, because addresses of sockets have 107 bytes at most."""
+        """Return the path of an export's Unix socket.
+
+        The file name is a short hash, because a socket address is limited to 107 bytes.
+        """
         digest = hashlib.blake2b(name.encode(), digest_size=6).hexdigest()
         return self._directory / f"{digest}.sock"
 
     async def add(self, export: Export) -> Path:
-        """Serve an export; returns its socket."""
+        """Start serving an export and return the path of its socket."""
         self._exports[export.name] = export
         self._sessions.setdefault(export.name, set())
         path = self.socket(export.name)
@@ -117,7 +123,7 @@ class NbdServer:
         return path
 
     async def remove(self, name: str) -> None:
-        """Stop serving an export: its clients are cut off; returns when nothing of theirs is under way."""
+        """Stop serving an export, disconnect its clients and wait for their requests."""
         export = self._exports.pop(name, None)
         listener = self._listeners.pop(name, None)
         if listener is not None:
@@ -135,14 +141,14 @@ class NbdServer:
         self._sessions.pop(name, None)
 
     async def listen(self, host: str, port: int, tls: Tls) -> int:
-        """Listen for TLS clients; returns the port."""
+        """Listen for TLS clients and return the bound port."""
         loop = asyncio.get_running_loop()
         server = await loop.create_server(lambda: Handshake(self, tls=tls), host, port)
         self._network.append(server)
         return int(server.sockets[0].getsockname()[1])
 
     async def close(self) -> None:
-        """Stop listening and cut everybody off."""
+        """Stop listening and disconnect all clients."""
         for server in self._network:
             server.close()
         for handshake in list(self.waiting):
@@ -151,7 +157,10 @@ class NbdServer:
             await self.remove(name)
 
     def begin(self, handshake: Handshake, agreed: Agreed) -> Transmission | None:
-        """The session of a client that has agreed on an export; None when there are too many."""
+        """Create a session for a client that has negotiated an export.
+
+        Return None if the export is gone or has too many connections.
+        """
         export = self._exports.get(agreed.name)
         sessions = self._sessions.get(agreed.name)
         if export is None or sessions is None or len(sessions) >= CONNECTIONS_MAX:
@@ -173,17 +182,20 @@ class NbdServer:
             self._left[name].set()
 
     def clients(self, name: str) -> int:
-        """Connections of an export."""
+        """Return the number of connections to an export."""
         return len(self._sessions.get(name, ()))
 
     def key_of(self, name: str) -> bytes:
-        """The pre-shared key of an export; b"" without one."""
+        """Return the pre-shared key of an export, or empty bytes if it has none."""
         export = self._exports.get(name)
         return b"" if export is None else export.secret
 
 
 class Handshake(asyncio.Protocol):
-    """A client until transmission. `only`: the one export of a unix socket, which has no need of TLS."""
+    """Protocol for a client connection until the transmission phase starts.
+
+    `only` is the single export of a Unix socket, which needs no TLS.
+    """
 
     def __init__(
         self, server: NbdServer, *, only: str | None = None, tls: Tls | None = None
@@ -201,11 +213,11 @@ class Handshake(asyncio.Protocol):
 
     @property
     def local(self) -> bool:
-        """The client is on this machine, and dies with it."""
+        """True if the client runs on this machine and so cannot survive its crash."""
         return self._only is not None
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        """Greet; others that have dawdled for longer may have to go."""
+        """Send the greeting. Admitting this client may evict older pending handshakes."""
         self._transport = cast("asyncio.Transport", transport)
         peer = transport.get_extra_info("peername")
         self.origin = origin_of(str(peer[0])) if isinstance(peer, tuple) else "local"
@@ -218,7 +230,7 @@ class Handshake(asyncio.Protocol):
         self._transport.write(self._negotiation.greeting())
 
     def connection_lost(self, exc: Exception | None) -> None:
-        """It has gone before it began."""
+        """Clean up after a client that disconnected during the handshake."""
         del exc
         self._end()
 
@@ -229,26 +241,26 @@ class Handshake(asyncio.Protocol):
         self._transport = None
 
     def due(self) -> float:
-        """When it must be done."""
+        """Return the handshake deadline in event loop time."""
         return self._until
 
     def abort(self) -> None:
-        """Cut it off."""
+        """Abort the connection."""
         if self._transport is not None:
             self._transport.abort()
         self._end()
 
     def data_received(self, data: bytes) -> None:
-        """Answer what is complete."""
+        """Process the complete options received so far and send the replies."""
         if self._transport is None:
             return
         try:
-            answer = self._negotiation.feed(data)
+            reply = self._negotiation.feed(data)
         except Corrupt as error:
             log.info("closing a connection in its handshake: %s", error.message)
             self.abort()
             return
-        self._transport.write(answer)
+        self._transport.write(reply)
         if self._negotiation.closed:
             self._transport.close()
         elif self._negotiation.start_tls:
@@ -294,11 +306,12 @@ class Handshake(asyncio.Protocol):
             return
         self._transport = secured
         self._negotiation.secured()
-        with contextlib.suppress(RuntimeError):  # it may never have been paused above TLS
+        # The TLS transport may never have been paused.
+        with contextlib.suppress(RuntimeError):
             secured.resume_reading()
 
     def _allowed(self) -> Sequence[str]:
-        """Exports that this client may know of."""
+        """Return the names of the exports that this client may see."""
         if self._only is not None:
             return [self._only]
         if self._psk.identity:
@@ -313,5 +326,5 @@ class Handshake(asyncio.Protocol):
         return None if export is None or name not in allowed else offer_of(export)
 
     def _listed(self) -> list[Offer]:
-        found = [self._server.export(name) for name in self._allowed()]
-        return [offer_of(export) for export in found if export is not None]
+        allowed_exports = [self._server.export(name) for name in self._allowed()]
+        return [offer_of(export) for export in allowed_exports if export is not None]

@@ -1,9 +1,13 @@
-"""The transmission phase of an NBD connection: requests in, replies out, as many at once as the client likes.
+"""The transmission phase of an NBD connection, with concurrent requests.
 
-Promises: a request is answered exactly once, after its effect; replies may overtake each other, a flush covers
-every write that was answered before it came; what a client may have under way is bounded, beyond that
-it is not read from; a client that goes away leaves its requests to end in peace. Payloads of writes are
-received into their own buffer, without a copy.
+It gives these guarantees:
+
+- Each request gets exactly one reply, after it has taken effect. Replies may be out of order.
+- A flush covers every write that was acknowledged before the flush arrived.
+- A client's in-flight requests are bounded. At the limit, the server stops reading.
+- If a client disconnects, its in-flight requests run to completion.
+
+Write payloads are received into their own buffer, without a copy.
 """
 
 from __future__ import annotations
@@ -25,20 +29,20 @@ from volume.contract import Extent, Fenced, Taken
 log = logging.getLogger("ringstack.nbd")
 
 BUFFER_BYTES = 64 * 1024
-REQUESTS_MAX = 256  # under way on one connection
+REQUESTS_MAX = 256  # In-flight requests per connection.
 BYTES_MAX = 128 << 20
 WRITE_HIGH_BYTES = 16 << 20
-RUNS_MAX = 8192  # of a block status reply
-STATUS_BYTES_MAX = 1 << 30  # looked at for one block status
+RUNS_MAX = 8192  # Extents per block status reply.
+STATUS_BYTES_MAX = 1 << 30  # Bytes examined per block status request.
 LENGTH_MAX = 0xFFFF_FFFF
 PAYLOAD_FLAGS = Flag.FUA | Flag.PAYLOAD_LEN
 FUA, PAYLOAD_LEN = (
     int(Flag.FUA),
     int(Flag.PAYLOAD_LEN),
-)  # as numbers: this is on every request's path
-ALLOWED: dict[
-    int, int
-] = {  # beside FUA, which is valid on all of them (proto.md, "Command flags") and means nothing where nothing is written
+)  # Plain integers, because every request checks them.
+# FUA is also valid on every command (proto.md, "Command flags") and is ignored by those that do not
+# write.
+ALLOWED: dict[int, int] = {
     Command.READ: int(Flag.DF),
     Command.WRITE: 0,
     Command.FLUSH: 0,
@@ -51,10 +55,12 @@ WRITING = frozenset({Command.WRITE, Command.TRIM, Command.WRITE_ZEROES})
 
 
 class Transmission(asyncio.BufferedProtocol):
-    """One connection after its handshake. `gone` is called once it has ended and nothing of it is under way.
+    """Protocol for one connection after its handshake.
 
-    `outlives`: the client is on another machine and goes on when this one has died. What it was answered must
-    still be there then, since its next flush says so; so each of its writes is as one with FUA.
+    `gone` is called once the connection is closed and no requests are in flight.
+
+    `outlives` is True if the client runs on another machine and so survives a crash of this one.
+    Its next flush would then vouch for all acknowledged writes, so every write is treated as FUA.
     """
 
     def __init__(
@@ -70,52 +76,56 @@ class Transmission(asyncio.BufferedProtocol):
         self._buffer = bytearray(BUFFER_BYTES)
         self._start = self._end = 0
         self._header_bytes = (wire.EXTENDED_REQUEST if agreed.extended else wire.REQUEST).size
-        self._request: Request | None = None  # whose payload is being received
+        self._request: Request | None = None  # The request whose payload is being received.
         self._payload = bytearray()
         self._payload_end = 0
-        self._running: set[object] = set()  # tasks, and what stands for a request without one
+        # Tasks, and markers for requests that have no task.
+        self._running: set[object] = set()
         self._bytes = 0
-        self._clogged = False  # the client does not read its replies
-        self._held = False  # too much is under way: it is not read from
+        self._clogged = False  # True while the client is not reading its replies.
+        self._held = False  # True while reading is paused for backpressure.
         self._leaving = False
 
-    # -- the transport -------------------------------------------------------------------------
+    # -- Transport callbacks ----------------------------------------------------------------------
 
     def begin(self, transport: asyncio.Transport, rest: bytes) -> None:
-        """Take over a connection and what has been read of it already, which may be more requests than are done at once."""
+        """Take over a connection and the bytes already read from it.
+
+        `rest` may hold more requests than can run concurrently.
+        """
         self._transport = transport
         transport.set_write_buffer_limits(high=WRITE_HIGH_BYTES)
-        self._buffer[: len(rest)] = rest  # it grows if it has to
+        self._buffer[: len(rest)] = rest  # The buffer grows if necessary.
         self.buffer_updated(len(rest))
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        """After a change of the transport's layers."""
+        """Store the new transport after its layers change."""
         self._transport = cast("asyncio.Transport", transport)
 
     def connection_lost(self, exc: Exception | None) -> None:
-        """Requests under way end by themselves."""
+        """Drop the transport. In-flight requests run to completion."""
         del exc
         self._transport = None
         if not self._running:
             self._gone()
 
     def eof_received(self) -> bool:
-        """Answer what is under way before the connection is closed (TLS cannot stay half open)."""
+        """Reply to in-flight requests before closing. A TLS connection cannot stay half-open."""
         self._leave()
         return self._transport is not None and self._transport.get_extra_info("ssl_object") is None
 
     def pause_writing(self) -> None:
-        """The client reads slower than it asks."""
+        """Stop reading, because the client consumes replies too slowly."""
         self._clogged = True
         self._hold()
 
     def resume_writing(self) -> None:
-        """It has caught up."""
+        """Resume reading once the client has consumed its replies."""
         self._clogged = False
         self._go_on()
 
     def get_buffer(self, sizehint: int) -> memoryview:
-        """Where the next bytes go."""
+        """Return the buffer that receives the next bytes."""
         del sizehint
         if self._request is not None:
             return memoryview(self._payload)[self._payload_end :]
@@ -126,7 +136,7 @@ class Transmission(asyncio.BufferedProtocol):
         return memoryview(self._buffer)[self._end :]
 
     def buffer_updated(self, nbytes: int) -> None:
-        """Act on what is complete."""
+        """Start the requests that have been received completely."""
         if self._request is not None:
             self._payload_end += nbytes
             if self._payload_end == len(self._payload):
@@ -143,7 +153,7 @@ class Transmission(asyncio.BufferedProtocol):
             self.abort()
 
     def abort(self) -> None:
-        """Cut the connection."""
+        """Abort the connection."""
         self._leaving = True
         if self._transport is not None:
             self._transport.abort()
@@ -168,7 +178,7 @@ class Transmission(asyncio.BufferedProtocol):
     def _full(self) -> bool:
         return len(self._running) >= REQUESTS_MAX or self._bytes >= BYTES_MAX
 
-    # -- requests ------------------------------------------------------------------------------
+    # -- Requests ---------------------------------------------------------------------------------
 
     def _parse(self) -> None:
         while self._request is None and not self._leaving:
@@ -194,7 +204,11 @@ class Transmission(asyncio.BufferedProtocol):
         return self._extended and bool(request.flags & PAYLOAD_LEN) and request.length > 0
 
     def _begin_payload(self, request: Request) -> None:
-        """Receive what follows. A payload beyond the announced limit ends the connection. Raises Corrupt."""
+        """Start receiving a request's payload.
+
+        Raises:
+            Corrupt: The payload exceeds the advertised limit, which closes the connection.
+        """
         if request.length > wire.PAYLOAD_BYTES_MAX:
             raise Corrupt("TooLong", f"a payload of {request.length} bytes")
         have = min(self._end - self._start, request.length)
@@ -225,42 +239,50 @@ class Transmission(asyncio.BufferedProtocol):
         task.add_done_callback(self._ended)
 
     def _take(self, request: Request, payload: bytes | bytearray) -> bool:
-        """A small write mostly waits for nobody, and then needs no task; whatever is in its way is told by `_run`."""
+        """Try to complete a write without a task, and return True if it was accepted.
+
+        A small write usually does not need to wait. Any other case is left to `_run`, which reports
+        errors.
+        """
         durable = self._is_durable(request)
         if durable or not self._export.free or self._refusal(request) is not None:
             return False
         mark = object()
-        told = partial(self._taken, request, len(payload), mark)
+        on_done = partial(self._taken, request, len(payload), mark)
         try:
-            taken = self._export.disk.take(request.offset, memoryview(payload), told)
+            outcome = self._export.disk.take(request.offset, memoryview(payload), on_done)
         except RingstackError:
             return False
-        if taken == Taken.NO:
+        if outcome == Taken.NO:
             return False
         self._running.add(mark)
-        if taken == Taken.YES:  # what the volume sends on its account goes first
-            asyncio.get_running_loop().call_soon(told, False)
+        # Defer the reply, so that the volume's own sends for this write go first.
+        if outcome == Taken.YES:
+            asyncio.get_running_loop().call_soon(on_done, False)
         return True
 
     def _is_durable(self, request: Request) -> bool:
-        """Whether a write is answered only when no crash of this machine can undo it."""
+        """Return True if a write must survive a machine crash before it is acknowledged."""
         return self._outlives or bool(request.flags & FUA)
 
     def _taken(self, request: Request, byte_count: int, mark: object, durable: bool) -> None:  # noqa: FBT001
-        """Answer a write that was taken; if the attachment has ended before it was durable, it was for nothing."""
+        """Reply to a fast-path write.
+
+        The write fails if the attachment ended before the write became durable.
+        """
         self._bytes -= byte_count
-        answer = self._replies.done(request)
+        reply = self._replies.done(request)
         if not durable:
             try:
                 self._export.disk.check()
             except RingstackError as failure:
-                answer = self._replies.error(request, number_of(failure), failure.message)
+                reply = self._replies.error(request, number_of(failure), failure.message)
         if self._transport is not None:
-            self._transport.write(answer)
+            self._transport.write(reply)
         self._ended(mark)
 
     def _flushed(self, request: Request) -> bool:
-        """Answer a flush that has nothing to wait for."""
+        """Reply to a flush immediately if nothing is pending, and return True if so."""
         if not self._export.free or self._refusal(request) is not None:
             return False
         try:
@@ -276,8 +298,8 @@ class Transmission(asyncio.BufferedProtocol):
     def _answer_bytes(request: Request) -> int:
         return min(request.length, wire.PAYLOAD_BYTES_MAX) if request.command == Command.READ else 0
 
-    def _ended(self, one: object) -> None:
-        self._running.discard(one)
+    def _ended(self, task_or_marker: object) -> None:
+        self._running.discard(task_or_marker)
         if not self._running and self._leaving and self._transport is not None:
             self._transport.close()
         if not self._running and self._transport is None:
@@ -285,24 +307,24 @@ class Transmission(asyncio.BufferedProtocol):
         self._go_on()
 
     async def _run(self, request: Request, payload: bytes | bytearray) -> None:
-        """Do one request and answer it, whatever happens."""
+        """Run one request and send its success or error reply."""
         try:
             error = self._refusal(request)
             if error is None:
                 await self._export.admit(
                     writing=request.command in WRITING, byte_count=self._cost(request)
                 )
-                answer = await self._do(request, payload)
+                reply_parts = await self._do(request, payload)
             else:
-                answer = [self._replies.error(request, *error)]
+                reply_parts = [self._replies.error(request, *error)]
         except RingstackError as failure:
-            answer = [self._replies.error(request, number_of(failure), failure.message)]
+            reply_parts = [self._replies.error(request, number_of(failure), failure.message)]
         except MemoryError:
-            answer = [self._replies.error(request, Error.ENOMEM)]
+            reply_parts = [self._replies.error(request, Error.ENOMEM)]
         finally:
             self._bytes -= max(len(payload), self._answer_bytes(request))
         if self._transport is not None:
-            for part in answer:
+            for part in reply_parts:
                 self._transport.write(part)
 
     @staticmethod
@@ -310,7 +332,7 @@ class Transmission(asyncio.BufferedProtocol):
         return request.length if request.command in {Command.READ, Command.WRITE} else 0
 
     def _refusal(self, request: Request) -> tuple[Error, str] | None:
-        """Why a request cannot be done at all; None when it can be tried."""
+        """Return the error and message for an invalid request, or None if it is valid."""
         command = request.command
         if command not in ALLOWED:
             return Error.EINVAL, "the command is not known"
@@ -372,7 +394,7 @@ class Transmission(asyncio.BufferedProtocol):
         return [self._replies.data(request), data]
 
     async def _cache(self, request: Request) -> None:
-        """Read without sending, a piece at a time."""
+        """Read a range in pieces without sending the data, to warm the cache."""
         step = 4 << 20
         end = min(request.offset + request.length, request.offset + wire.PAYLOAD_BYTES_MAX)
         for offset in range(request.offset, end, step):
@@ -380,7 +402,7 @@ class Transmission(asyncio.BufferedProtocol):
 
     async def _block_status(self, request: Request) -> list[bytes]:
         length = min(request.length, STATUS_BYTES_MAX)
-        one = bool(request.flags & Flag.REQ_ONE)
+        first_only = bool(request.flags & Flag.REQ_ONE)
         rows = []
         for number, context in self._contexts.items():
             if context == ALLOCATION:
@@ -390,7 +412,7 @@ class Transmission(asyncio.BufferedProtocol):
                 since = self._export.snapshots[context.removeprefix(DIFFERENCE)]
                 runs = await self._export.disk.changed(since, request.offset, length)
                 states = [_run(run, wire.STATE_DIRTY, 0) for run in runs]
-            rows.append((number, states[:1] if one else states[:RUNS_MAX]))
+            rows.append((number, states[:1] if first_only else states[:RUNS_MAX]))
         return [self._replies.status(request, rows)]
 
 
@@ -399,7 +421,7 @@ def _run(extent: Extent, data: int, hole: int) -> StatusRun:
 
 
 def number_of(failure: RingstackError) -> Error:
-    """How an error of ours is told in this protocol."""
+    """Map a Ringstack error to an NBD error number."""
     if isinstance(failure, Fenced):
         return Error.ESHUTDOWN
     if isinstance(failure, Full):

@@ -1,7 +1,7 @@
-"""Messages of the NBD protocol as bytes: options, requests, replies. Pure.
+"""Encoding and decoding of NBD options, requests and replies. Pure.
 
-After the protocol's own specification (doc/proto.md of the NBD project): fixed newstyle, structured replies,
-extended headers. All numbers are big-endian.
+This follows the NBD specification (doc/proto.md of the NBD project), with fixed newstyle
+negotiation, structured replies and extended headers. All numbers are big-endian.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ SIMPLE_REPLY_MAGIC = 0x67446698
 STRUCTURED_REPLY_MAGIC = 0x668E33EF
 EXTENDED_REPLY_MAGIC = 0x6E8A278C
 
-HANDSHAKE_FLAGS = 0x3  # fixed newstyle, no zeroes
+HANDSHAKE_FLAGS = 0x3  # Fixed newstyle and no zeroes.
 CLIENT_FIXED_NEWSTYLE = 0x1
 CLIENT_NO_ZEROES = 0x2
 
@@ -40,7 +40,7 @@ PAYLOAD_BYTES_MAX = 32 << 20
 
 
 class Option(IntEnum):
-    """What a client may ask before transmission."""
+    """Options that a client can send during the handshake."""
 
     EXPORT_NAME = 1
     ABORT = 2
@@ -55,7 +55,7 @@ class Option(IntEnum):
 
 
 class Reply(IntEnum):
-    """Types of answers to options; errors have the highest bit."""
+    """Option reply types. Errors have the highest bit set."""
 
     ACK = 1
     SERVER = 2
@@ -73,7 +73,7 @@ class Reply(IntEnum):
 
 
 class Info(IntEnum):
-    """Pieces of information about an export."""
+    """Types of export information in replies to the INFO and GO options."""
 
     EXPORT = 0
     NAME = 1
@@ -82,7 +82,7 @@ class Info(IntEnum):
 
 
 class Transmission(IntFlag):
-    """What an export can do."""
+    """Transmission flags, which advertise the capabilities of an export."""
 
     HAS_FLAGS = 1 << 0
     READ_ONLY = 1 << 1
@@ -121,7 +121,7 @@ class Flag(IntFlag):
 
 
 class Chunk(IntEnum):
-    """Types of structured replies."""
+    """Chunk types of structured replies."""
 
     NONE = 0
     OFFSET_DATA = 1
@@ -131,7 +131,7 @@ class Chunk(IntEnum):
     ERROR = 32769
 
 
-DONE = 1  # flag of the last chunk of a reply
+DONE = 1  # Flag on the last chunk of a reply.
 STATE_HOLE = 1
 STATE_ZERO = 2
 STATE_DIRTY = 1
@@ -152,7 +152,10 @@ class Error(IntEnum):
 
 
 class Request(NamedTuple):
-    """A request's header. `length`: of the effect, or of the payload that follows for a write."""
+    """A request header.
+
+    `length` is the size of the affected range, or of the payload for a write.
+    """
 
     flags: int
     command: int
@@ -169,7 +172,11 @@ class StatusRun(NamedTuple):
 
 
 def decode_request(data: bytes | memoryview | bytearray, *, extended: bool) -> Request:
-    """Decode a header of REQUEST.size (or EXTENDED_REQUEST.size) bytes. Raises Corrupt at a wrong magic."""
+    """Decode a request header of REQUEST.size or EXTENDED_REQUEST.size bytes.
+
+    Raises:
+        Corrupt: The magic number is wrong.
+    """
     layout = EXTENDED_REQUEST if extended else REQUEST
     magic, flags, command, cookie, offset, length = layout.unpack_from(data)
     if magic != (EXTENDED_REQUEST_MAGIC if extended else REQUEST_MAGIC):
@@ -178,25 +185,25 @@ def decode_request(data: bytes | memoryview | bytearray, *, extended: bool) -> R
 
 
 def option_reply(option: int, kind: Reply, data: bytes = b"") -> bytes:
-    """An answer to an option."""
+    """Encode a reply to an option."""
     return OPTION_REPLY.pack(OPTION_REPLY_MAGIC, option, kind, len(data)) + data
 
 
 class Replies:
-    """Replies in the form that was negotiated: simple, structured or extended."""
+    """Encoder for replies in the negotiated format: simple, structured or extended."""
 
     def __init__(self, *, structured: bool, extended: bool) -> None:
         self.structured = structured or extended
         self.extended = extended
 
     def done(self, request: Request) -> bytes:
-        """Success without data."""
+        """Encode a success reply without data."""
         if not self.structured:
             return SIMPLE_REPLY.pack(SIMPLE_REPLY_MAGIC, Error.OK, request.cookie)
         return self._chunk(request, Chunk.NONE, 0)
 
     def error(self, request: Request, error: Error, message: str = "") -> bytes:
-        """Failure, with a message for people where the form allows one."""
+        """Encode an error reply, with a readable message if the format allows one."""
         if not self.structured:
             return SIMPLE_REPLY.pack(SIMPLE_REPLY_MAGIC, error, request.cookie)
         text = message.encode()[:1024]
@@ -204,19 +211,19 @@ class Replies:
         return self._chunk(request, Chunk.ERROR, len(payload)) + payload
 
     def data(self, request: Request) -> bytes:
-        """What goes before `request.length` bytes that were read."""
+        """Encode the header that precedes `request.length` bytes of read data."""
         if not self.structured:
             return SIMPLE_REPLY.pack(SIMPLE_REPLY_MAGIC, Error.OK, request.cookie)
         head = self._chunk(request, Chunk.OFFSET_DATA, 8 + request.length)
         return head + struct.pack(">Q", request.offset)
 
     def hole(self, request: Request) -> bytes:
-        """All that was asked for reads as zeros. Only in structured form."""
+        """Encode a structured reply stating that the whole range reads as zeros."""
         payload = struct.pack(">QI", request.offset, request.length)
         return self._chunk(request, Chunk.OFFSET_HOLE, len(payload)) + payload
 
     def status(self, request: Request, contexts: Iterable[tuple[int, list[StatusRun]]]) -> bytes:
-        """Block status, a chunk for each (context id, runs)."""
+        """Encode a block status reply, with one chunk per (context ID, runs) pair."""
         parts: list[bytes] = []
         rows = list(contexts)
         for number, (context, runs) in enumerate(rows):
@@ -244,18 +251,25 @@ class Replies:
 
 
 class Fields:
-    """Takes an option's data apart. Raises Corrupt when it ends too early or goes on too long."""
+    """Parser for the data of an option.
+
+    Its methods raise Corrupt if the data is too short or too long.
+    """
 
     def __init__(self, data: bytes) -> None:
         self._data = data
         self._at = 0
 
     def number(self, size: int) -> int:
-        """An unsigned number of `size` bytes."""
+        """Read an unsigned integer of `size` bytes."""
         return int.from_bytes(self._take(size), "big")
 
     def text(self) -> str:
-        """A string with its 32-bit length. Raises Corrupt when it is not UTF-8 or too long."""
+        """Read a string with a 32-bit length prefix.
+
+        Raises:
+            Corrupt: The string is too long or is not UTF-8.
+        """
         length = self.number(4)
         if length > NAME_BYTES_MAX:
             raise Corrupt("NameTooLong", "a name is longer than 4096 bytes")
@@ -265,7 +279,7 @@ class Fields:
             raise Corrupt("BadName", "a name is not UTF-8") from None
 
     def end(self) -> None:
-        """Nothing may follow."""
+        """Raise Corrupt if any data remains."""
         if self._at != len(self._data):
             raise Corrupt("TooLong", "an option has bytes after its end")
 

@@ -1,4 +1,4 @@
-"""Bytes from one volume of the library to another, holes left out."""
+"""Sparse copy of data from one library volume to another."""
 
 from __future__ import annotations
 
@@ -10,29 +10,41 @@ from volume.contract import Disk, Volumes
 
 PIECE_BYTES = 1 << 20
 WINDOW_BYTES = 1 << 30
-COPY = "copy"  # for whom a volume is attached that is being made
+COPY = "copy"  # The owner name under which a volume is attached while it is being created.
 
 
 class WrittenSince(Refused):
-    """Somebody has had a volume since a job was accepted that overwrites it. If the job was to make it, that is done."""
+    """Error for a volume that another owner attached after a job was accepted.
+
+    The job must not overwrite it. If the job was to create the volume, the job is already complete.
+    """
 
     def __init__(self) -> None:
         super().__init__("WrittenSince", "it has been written to since that was asked for")
 
 
 async def owner_of(volumes: Volumes, volume_id: str) -> str:
-    """For whom a volume was attached last: a job that overwrites it is accepted for what he has written."""
+    """Return the owner of a volume's last attachment, or "" if it does not exist.
+
+    A job that overwrites the volume is accepted only for the data of that owner.
+    """
     with suppress(NotFound):
         return (await volumes.describe(volume_id)).owner
     return ""
 
 
 async def last_writer(volumes: Volumes, volume_id: str, *owners: str | None) -> str:
-    """Who wrote to a volume last, while this task's attempt at its job was not over.
+    """Return a volume's last writer, after confirming this job attempt's lease.
 
-    What is done `after` that writer overwrites nothing of a later attempt's, nor of the user who was then told that all is done.
-    That may have been long ago when the database was restored from an older copy. So the volume has to be as one of `owners` has left
-    it: whoever had it when the job was accepted (None: an earlier release did not write that down), or an earlier attempt. Raises WrittenSince.
+    An operation fenced with `after` set to this writer cannot overwrite the writes of a later
+    attempt. Nor can it overwrite those of a user that saw the job complete.
+
+    After a database restore, the job may have completed long ago. The last owner must therefore be
+    in `owners`: the owner when the job was accepted, or an earlier attempt. None in `owners` skips
+    this check, because earlier releases did not record the owner.
+
+    Raises:
+        WrittenSince: Another owner has attached the volume.
     """
     info = await volumes.describe(volume_id)
     await confirm()
@@ -44,7 +56,10 @@ async def last_writer(volumes: Volumes, volume_id: str, *owners: str | None) -> 
 async def copy(
     volumes: Volumes, source_id: str, snapshot_id: str, target_id: str, *, of: str = ""
 ) -> None:
-    """Write what a position of one volume (`of` another service) holds into another that is empty and not attached."""
+    """Copy a pin of one volume into another volume that is empty and unattached.
+
+    `of` names the service that owns the source, if it is another service.
+    """
     source = await volumes.view(source_id, snapshot_id=snapshot_id, of=of)
     try:
         with suppress(WrittenSince):
@@ -59,7 +74,7 @@ async def copy(
 
 
 async def pour(source: Disk, target: Disk) -> None:
-    """The same for disks that are open."""
+    """Copy the data extents of one open disk to another, and flush the target."""
     for start in range(0, source.size, WINDOW_BYTES):
         window = min(WINDOW_BYTES, source.size - start)
         for extent in await source.extents(start, window):

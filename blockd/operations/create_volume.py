@@ -1,6 +1,7 @@
-"""A new volume: what it is made from, how large it is and of what type; then its row and the work to make it.
+"""Volume creation: resolve source, size and type, insert the row, queue the job.
 
-Sources are a snapshot, a volume, an image or a backup, at most one of them. The size is at least the source's.
+A volume has at most one source: a snapshot, a volume, an image or a backup. It must be at least as
+large as its source.
 """
 
 from __future__ import annotations
@@ -37,15 +38,17 @@ from volume.contract import SIZE_MAX
 
 SOURCES = ("snapshot_id", "source_volid", "imageRef", "backup_id")
 GIB_MAX = SIZE_MAX // GIB
-COPY_S = 86_400  # for the bytes of a large volume
-AT = "ringstack:at"  # metadata of a volume that begins as its source was at that time
+COPY_S = 86_400  # Deadline that allows for copying a large volume.
+# Metadata key that requests a clone of the source as it was at a past time.
+AT = "ringstack:at"
 IMAGE_FACTS = ("container_format", "disk_format", "min_disk", "min_ram", "size", "checksum")
 
 
 class Source(NamedTuple):
-    """What a volume is made from; `size` is its least, in GiB, `type_id` the type it suggests.
+    """The source of a new volume.
 
-    Where only one of the two is `encrypted`, its bytes are copied.
+    `size` is the minimum size in GiB, and `type_id` is the suggested volume type. If exactly one of
+    source and new volume is encrypted, the data is copied.
     """
 
     kind: str = "empty"
@@ -57,14 +60,14 @@ class Source(NamedTuple):
     encrypted: bool = False
 
     def job(self, *, encrypted: bool) -> tuple[str, int]:
-        """The kind of job that makes a volume of this, and how many seconds it may take."""
+        """Return the job kind and deadline in seconds for creating from this source."""
         if self.kind != "empty" and self.encrypted != encrypted:
             return job_queue.COPY, COPY_S
         return job_queue.CREATE, 7200 if self.kind == "image" else 600
 
 
 class Disk(msgspec.Struct):
-    """One of `block_device_mapping`, a property of images of servers."""
+    """An entry of `block_device_mapping`, a property of images of servers."""
 
     source_type: str | None = None
     boot_index: int | None = None
@@ -72,7 +75,7 @@ class Disk(msgspec.Struct):
 
 
 def image_metadata(image: Image) -> dict[str, str]:
-    """What a volume remembers of its image."""
+    """Return the image metadata to store on a volume created from an image."""
     facts = {
         "image_id": image.id,
         "image_name": image.name,
@@ -82,7 +85,10 @@ def image_metadata(image: Image) -> dict[str, str]:
 
 
 def root_snapshot(image: Image) -> str | None:
-    """Of an image that Compute made of a server on volumes, which has no bytes: the snapshot of its root disk."""
+    """Return the root disk snapshot ID of a volume-backed server's image, or None.
+
+    The compute service creates such images without data.
+    """
     if image.size:
         return None
     try:
@@ -90,13 +96,16 @@ def root_snapshot(image: Image) -> str | None:
             image.properties.get("block_device_mapping", "[]"), type=list[Disk]
         )
     except msgspec.MsgspecError:
-        return None  # anybody may give an image properties
+        return None  # Image properties are untrusted input.
     roots = [disk for disk in disks if disk.source_type == "snapshot" and disk.boot_index == 0]
     return roots[0].snapshot_id if roots else None
 
 
 async def check_named_snapshot(db: Connection, context: RequestContext, snapshot_id: str) -> None:
-    """What an image names counts only in the project that has it: anybody may write it, and services read it. Raises Fault 404."""
+    """Raise a 404 Fault unless a snapshot named by an image is in the caller's project.
+
+    Any user can write image properties, and privileged services read them.
+    """
     row = await rows.by_id(db, snapshots.TABLE, snapshot_id)
     if row is None or row["project_id"] != context.identity.project_id:
         raise absent("Snapshot", snapshot_id[:80])
@@ -105,7 +114,11 @@ async def check_named_snapshot(db: Connection, context: RequestContext, snapshot
 async def image_of(
     db: Connection, service: Service, context: RequestContext, reference: str
 ) -> Image:
-    """An active image that the caller may use, by id, unique name or address. Raises Fault 400, 409."""
+    """Return an active image that the caller may use, by ID, unique name or URL.
+
+    Raises:
+        Fault: 400 if the image is missing or inactive, 409 if the name is ambiguous.
+    """
     name = reference.rsplit("/", 1)[-1] if reference.startswith("http") else reference
     try:
         image = await service.images.image(db, context, name)
@@ -119,22 +132,26 @@ async def image_of(
 
 
 def image_gib(image: Image) -> int:
-    """The least size of a volume for an image."""
+    """Return the minimum volume size in GiB for an image."""
     return max(image.min_disk, -(-max(image.size, image.virtual_size) // GIB))
 
 
 async def source_of(
-    db: Connection, service: Service, context: RequestContext, given: dict[str, Any]
+    db: Connection, service: Service, context: RequestContext, body: dict[str, Any]
 ) -> Source:
-    """Find what a body names. Raises Fault 400, 403, 404, 409."""
-    if given.get("snapshot_id"):
-        return await _snapshot(db, context, given["snapshot_id"])
-    if given.get("source_volid"):
-        return await _volume(db, service, context, given)
-    if given.get("backup_id"):
-        return await _backup(db, context, given["backup_id"])
-    if given.get("imageRef"):
-        return await _image(db, service, context, given["imageRef"])
+    """Resolve the source that a create request names.
+
+    Raises:
+        Fault: 400, 403, 404 or 409 if the source is invalid or not accessible.
+    """
+    if body.get("snapshot_id"):
+        return await _snapshot(db, context, body["snapshot_id"])
+    if body.get("source_volid"):
+        return await _volume(db, service, context, body)
+    if body.get("backup_id"):
+        return await _backup(db, context, body["backup_id"])
+    if body.get("imageRef"):
+        return await _image(db, service, context, body["imageRef"])
     return Source()
 
 
@@ -181,7 +198,12 @@ async def _snapshot(db: Connection, context: RequestContext, snapshot_id: str) -
 async def past_of(
     db: Connection, service: Service, source: Row, metadata: Mapping[str, Any]
 ) -> Mapping[str, Any]:
-    """The time at which a new volume begins as another was then, if its metadata asks for one. Raises Fault 400."""
+    """Return the `time_us` job parameter if the metadata requests a past state.
+
+    Raises:
+        Fault: 400 if the time is invalid, outside the retention period, or before the project owned
+            the source.
+    """
     text = metadata.get(AT)
     if text is None:
         return NOTHING
@@ -200,11 +222,11 @@ async def past_of(
 
 
 async def _volume(
-    db: Connection, service: Service, context: RequestContext, given: dict[str, Any]
+    db: Connection, service: Service, context: RequestContext, body: dict[str, Any]
 ) -> Source:
-    row = await row_of(db, context, volumes.TABLE, given["source_volid"], "Volume")
+    row = await row_of(db, context, volumes.TABLE, body["source_volid"], "Volume")
     volumes.check_status(row, "available", "in-use")
-    past = await past_of(db, service, row, given.get("metadata") or NOTHING)
+    past = await past_of(db, service, row, body.get("metadata") or NOTHING)
     return Source(
         "volume",
         row["size"],
@@ -226,14 +248,18 @@ async def _backup(db: Connection, context: RequestContext, backup_id: str) -> So
     return Source("backup", row["size"], parameters={"backup_id": row["id"]})
 
 
-def size_of(given: dict[str, Any], source: Source) -> int:
-    """The size asked for, or the source's. Raises Fault 400."""
-    asked = given.get("size")
-    if asked is None:
+def size_of(body: dict[str, Any], source: Source) -> int:
+    """Return the requested size in GiB, defaulting to the size of the source.
+
+    Raises:
+        Fault: 400 if the size is missing, invalid or smaller than the source.
+    """
+    requested_size = body.get("size")
+    if requested_size is None:
         if not source.size:
             raise bad_request("Volume 'size' must be an integer and greater than 0.")
         return source.size
-    size = number(asked, "size", 1, GIB_MAX)
+    size = number(requested_size, "size", 1, GIB_MAX)
     if size < source.size:
         raise bad_request(
             f"Volume size '{size}'GB cannot be smaller than the {source.kind}'s size {source.size}GB."
@@ -242,19 +268,23 @@ def size_of(given: dict[str, Any], source: Source) -> int:
 
 
 async def type_of(
-    db: Connection, context: RequestContext, given: dict[str, Any], source: Source
+    db: Connection, context: RequestContext, body: dict[str, Any], source: Source
 ) -> Row:
-    """The type asked for, the source's, or the project's default. Raises Fault 404."""
-    asked = given.get("volume_type")
-    if asked:
-        return await volume_types.for_use(db, context, asked)
+    """Return the requested type, else the source's type, else the project default.
+
+    Raises:
+        Fault: 404 if the type does not exist or is not accessible.
+    """
+    type_reference = body.get("volume_type")
+    if type_reference:
+        return await volume_types.for_use(db, context, type_reference)
     if source.type_id is not None:
-        found = await volume_types.find(db, source.type_id)
-        if found is not None:
-            return found
+        source_type = await volume_types.find(db, source.type_id)
+        if source_type is not None:
+            return source_type
     if (
         source.type_name
-    ):  # a property of an image, which an administrator or a service may not have written
+    ):  # The name is an image property, which an unprivileged user may have written.
         row = await volume_types.for_use(db, context, source.type_name)
         if not await volume_types.has_access(db, row, own_project(context)):
             raise absent("Volume type", source.type_name[:80])
@@ -266,26 +296,30 @@ async def begin(
     db: Connection,
     service: Service,
     context: RequestContext,
-    given: dict[str, Any],
+    body: dict[str, Any],
     *,
     group_id: str | None = None,
     filesystem: Filesystem | None = None,
 ) -> Row:
-    """Write the row of a new volume and the work to make it. Raises Fault 400, 403, 404, 409, 413."""
+    """Insert the row of a new volume and queue the job that creates it.
+
+    Raises:
+        Fault: 400, 403, 404 or 409 for an invalid request, 413 if a quota would be exceeded.
+    """
     project_id = own_project(context)
-    source = await source_of(db, service, context, given)
+    source = await source_of(db, service, context, body)
     if filesystem is not None:
         assert source.kind == "empty", "only a blank volume is formatted"
         source = source._replace(parameters={"filesystem": msgspec.to_builtins(filesystem)})
-    size = size_of(given, source)
-    kind = await type_of(db, context, given, source)
-    zone = given.get("availability_zone") or ZONE
+    size = size_of(body, source)
+    kind = await type_of(db, context, body, source)
+    zone = body.get("availability_zone") or ZONE
     if zone != ZONE:
         raise bad_request(f"Availability zone '{zone[:80]}' is invalid.")
     if not is_service(context.identity):
         await quotas.check_size(db, project_id, size)
         await quotas.check(db, project_id, {"volumes": 1, "gigabytes": size}, kind["name"])
-    row = new_row(service, context, given, size=size, kind=kind)
+    row = new_row(service, context, body, size=size, kind=kind)
     refusal = await why_not(db, kind)
     row.update(source.columns, group_id=group_id, placed=not refusal)
     await rows.insert(db, volumes.TABLE, row)
@@ -319,7 +353,7 @@ async def begin(
 
 
 async def why_not(db: Connection, kind: Row) -> str:
-    """Why the backend takes no new volume of a type, or nothing."""
+    """Return the reason that the backend rejects new volumes of a type, or ""."""
     if await disabled_services.is_off(db, disabled_services.VOLUME):
         return "The one backend is disabled: an administrator enables it."
     unmet = volume_types.unmet(kind)
@@ -327,17 +361,17 @@ async def why_not(db: Connection, kind: Row) -> str:
 
 
 def new_row(
-    service: Service, context: RequestContext, given: dict[str, Any], *, size: int, kind: Row
+    service: Service, context: RequestContext, body: dict[str, Any], *, size: int, kind: Row
 ) -> Row:
-    """A volume's row before it is anything."""
+    """Build the initial row of a volume, with status `creating`."""
     volume_id, now_us = service.new_id(), service.now_us()
     encrypted = kind["encryption"] is not None
     return {
         "id": volume_id,
         "project_id": context.identity.project_id,
         "user_id": context.identity.user_id,
-        "name": stripped(given.get("name", given.get("display_name"))),
-        "description": stripped(given.get("description", given.get("display_description"))),
+        "name": stripped(body.get("name", body.get("display_name"))),
+        "description": stripped(body.get("description", body.get("display_description"))),
         "size": size,
         "status": "creating",
         "previous_status": None,
@@ -355,7 +389,7 @@ def new_row(
         "group_id": None,
         "engine_id": volume_id,
         "encryption_key_id": service.new_id() if encrypted else None,
-        "metadata": given.get("metadata") or {},
+        "metadata": body.get("metadata") or {},
         "image_metadata": None,
         "created_us": now_us,
         "owned_us": now_us,
@@ -363,15 +397,18 @@ def new_row(
     }
 
 
-def check_sources(given: dict[str, Any]) -> None:
-    """At most one source, and the old way to share volumes is gone. Raises Fault 400."""
-    if sum(1 for name in SOURCES if given.get(name)) > 1:
+def check_sources(body: dict[str, Any]) -> None:
+    """Raise a 400 Fault for multiple sources or for removed parameters.
+
+    The removed parameters are `multiattach` and `consistencygroup_id`.
+    """
+    if sum(1 for name in SOURCES if body.get(name)) > 1:
         raise bad_request(
             "May specify only one of snapshot, imageRef, backup or source volume at the same time."
         )
-    if as_bool(given.get("multiattach", False)):
+    if as_bool(body.get("multiattach", False)):
         raise bad_request(
             "multiattach parameter has been removed. Request a multiattach volume type instead."
         )
-    if given.get("consistencygroup_id"):
+    if body.get("consistencygroup_id"):
         raise bad_request("Consistency groups are gone: use groups instead.")

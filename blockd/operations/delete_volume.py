@@ -1,7 +1,7 @@
-"""Volumes on their way out: what keeps them, and the first step, in the transaction that asks for it.
+"""Preconditions and first step of volume deletion, in the request's transaction.
 
-Force is about a volume's status alone. It never takes along what somebody else has: snapshots go when that is said (`cascade`), and what a
-server uses stays with it.
+`force` overrides only the volume's status. Snapshots are deleted only with `cascade`, and a volume
+that a server uses is never deleted.
 """
 
 from __future__ import annotations
@@ -36,9 +36,13 @@ async def begin(
     force: bool = False,
     event: VolumeEvent = VolumeEvent.DELETE,
 ) -> None:
-    """Mark a volume (and its snapshots) and write the work that removes it. Raises Fault 400, 409, and has changed nothing then.
+    """Mark a volume and its snapshots as deleting, and queue the deletion job.
 
-    One that was never placed has nothing to be removed: it is gone at once, as in Cinder, and so nothing of its type is left.
+    A volume that was never placed has no data. As in Cinder, it is deleted immediately, so that its
+    type is no longer in use.
+
+    Raises:
+        Fault: 400 or 409 if the volume cannot be deleted. Nothing has changed in that case.
     """
     pins = await check(db, service, context, row, cascade=cascade, force=force)
     await volumes.begin(db, service, row, VolumeEvent.FORCE_DELETE if force else event)
@@ -54,32 +58,42 @@ async def begin(
 
 
 async def let_go(db: Connection, service: Service, context: RequestContext, volume_id: str) -> None:
-    """Another service has no more use for a volume of the caller's: it goes unless anybody names it.
+    """Delete a volume that another service no longer needs, unless it is referenced.
 
-    While jobs are at it, or its last snapshots are going, the same is asked again by a job.
+    The volume must belong to the caller's project. If jobs still use it or its last snapshots are
+    being deleted, a job retries later.
     """
     row = await rows.by_id(db, volumes.TABLE, volume_id)
-    asked = context.under(service.policy, "volume:delete")
+    delete_context = context.under(service.policy, "volume:delete")
     if row is None or row["status"] == "deleting":
         return
-    if row["project_id"] != asked.identity.project_id:
+    if row["project_id"] != delete_context.identity.project_id:
         log.info("volume %s stays: it is another project's", volume_id)
         return
     try:
-        asked.allow(of=about(row))
-        own = is_service(asked.identity)  # nobody else can have a snapshot of it
-        await begin(db, service, asked, row, cascade=own, force=own, event=VolumeEvent.GIVE_UP)
+        delete_context.allow(of=about(row))
+        # Only the service can have snapshots of its own volume.
+        service_owned = is_service(delete_context.identity)
+        await begin(
+            db,
+            service,
+            delete_context,
+            row,
+            cascade=service_owned,
+            force=service_owned,
+            event=VolumeEvent.GIVE_UP,
+        )
     except Refused as error:
         if await _only_busy(db, row):
             await job_queue.add(
-                db, service, asked, job_queue.LET_GO, volume_id, delay_s=ASK_AGAIN_S
+                db, service, delete_context, job_queue.LET_GO, volume_id, delay_s=ASK_AGAIN_S
             )
         else:
             log.info("volume %s stays: %s", volume_id, error.message)
 
 
 async def _only_busy(db: Connection, row: Row) -> bool:
-    """Whether what keeps a volume ends by itself."""
+    """Return True if only temporary conditions block a volume's deletion."""
     pins = await volumes.snapshots_of(db, row["id"])
     if any(pin["status"] != "deleting" for pin in pins):
         return False
@@ -97,30 +111,34 @@ async def check(
     cascade: bool = False,
     force: bool = False,
 ) -> list[Row]:
-    """The snapshots that go with a volume. Raises Fault for what keeps it from going."""
+    """Check that a volume can be deleted, and return the snapshots deleted with it.
+
+    Raises:
+        Fault: A migration, attachment, group or snapshot blocks the deletion.
+    """
     if row["migration_status"] in {"migrating", "starting"}:
         raise bad_request(f"Volume {row['id']} is being migrated.")
-    held = await volumes.attachments_of(db, row["id"])
+    attachment_rows = await volumes.attachments_of(db, row["id"])
     # As in Cinder, force overrides the status only, never a completed attachment.
-    if any(not force or attachment["status"] == "attached" for attachment in held):
+    if any(not force or attachment["status"] == "attached" for attachment in attachment_rows):
         raise bad_request(f"Volume {row['id']} is still attached, detach volume first.")
     # Compute vetoes the removal of attachments in progress, even for a caller with a service role.
-    attachment_ids = [attachment["id"] for attachment in held]
+    attachment_ids = [attachment["id"] for attachment in attachment_rows]
     await service.callbacks.notify(db, "attachment", Event.BEFORE_DELETE, attachment_ids)
     if row["group_id"] is not None:
         raise bad_request(f"Volume {row['id']} belongs to a group.")
-    found = await volumes.snapshots_of(db, row["id"])
-    if found and not cascade and not service.env.quirk("snapshots-not-asked"):
+    snapshot_rows = await volumes.snapshots_of(db, row["id"])
+    if snapshot_rows and not cascade and not service.env.quirk("snapshots-not-asked"):
         raise bad_request(
-            f"Volume {row['id']} still has {len(found)} dependent snapshots: delete these first."
+            f"Volume {row['id']} still has {len(snapshot_rows)} dependent snapshots: delete these first."
         )
-    for one in found:
-        foreign = one["project_id"] != row["project_id"]
+    for snapshot_row in snapshot_rows:
+        foreign = snapshot_row["project_id"] != row["project_id"]
         if foreign and not force and not context.may("context_is_admin"):
             raise bad_request(f"Volume {row['id']} has snapshots that belong to another project.")
-        idle = force or one["status"] in {"available", "error", "deleting"}
-        if one["group_snapshot_id"] or not idle:
+        idle = force or snapshot_row["status"] in {"available", "error", "deleting"}
+        if snapshot_row["group_snapshot_id"] or not idle:
             raise bad_request(
-                f"Snapshot {one['id']} is {one['status']} or belongs to a group snapshot."
+                f"Snapshot {snapshot_row['id']} is {snapshot_row['status']} or belongs to a group snapshot."
             )
-    return found
+    return snapshot_rows

@@ -1,8 +1,11 @@
-"""Which node serves a volume, and what is asked of it.
+"""Placement of volume exports on nodes, and requests to those nodes.
 
-A volume has one writer, in the block daemon of one node: the host of its first attachment when that is a node of the
-cluster. Later attachments go to the same one; guests reach sockets of their own host alone, so on another node its daemon hands on
-what they say. A volume that nobody has attached is served nowhere, so no daemon is asked and all may be down.
+A volume has one writer, in the block daemon of one node. That node is the host of the first
+attachment, if the host is a cluster node.
+
+Later attachments use the same node. Guests can reach only sockets on their own host, so the daemon
+on any other host relays their requests. An unattached volume has no export, so operations on it
+work even if all daemons are down.
 """
 
 from __future__ import annotations
@@ -25,11 +28,11 @@ from core.sql.rows import Row
 
 log = logging.getLogger("ringstack.block")
 
-NOBODY = "nobody"  # for whom a volume is attached that only has to be taken from somebody
+NOBODY = "nobody"  # The owner name used to attach a volume only to fence its previous writer.
 
 
 def node_of(row: Row) -> str:
-    """The node that serves an attachment; "" is the API's own. Pure."""
+    """Return the node that exports an attachment, where "" means the API's node."""
     return _told(row, "node")
 
 
@@ -39,36 +42,51 @@ def _told(row: Row, name: str) -> str:
 
 
 async def nodes_of(service: Service, engine_ids: Sequence[str]) -> dict[str, str]:
-    """Where volumes of the library are served, those that are."""
-    held, used = volume_table.c, attachment_table.c
+    """Map each exported library volume in `engine_ids` to its node."""
+    volume_columns, used = volume_table.c, attachment_table.c
     statement = (
-        sa.select(held.engine_id, used.connection)
-        .select_from(attachment_table.join(volume_table, held.id == used.volume_id))
-        .where(held.engine_id.in_(engine_ids), used.status != "reserved")
+        sa.select(volume_columns.engine_id, used.connection)
+        .select_from(attachment_table.join(volume_table, volume_columns.id == used.volume_id))
+        .where(volume_columns.engine_id.in_(engine_ids), used.status != "reserved")
     )
     async with service.database.read() as db:
-        found = await rows.fetch_all(db, statement)
-    found.sort(key=lambda row: row["connection"] is not None)  # who was told a way counts most
-    return {row["engine_id"]: node_of(row) for row in found}
+        attachment_rows = await rows.fetch_all(db, statement)
+    # Rows with connection info sort last, so they take precedence.
+    attachment_rows.sort(key=lambda row: row["connection"] is not None)
+    return {row["engine_id"]: node_of(row) for row in attachment_rows}
 
 
 async def open_export(
     service: Service, volume: Row, row: Row, host: str, *, read_only: bool, limits: Limits
 ) -> ExportInfo:
-    """Serve a volume to an attachment of a host. Raises NotFound, Unavailable."""
+    """Export a volume for an attachment on `host`, and return the export's address.
+
+    Raises:
+        NotFound: The volume does not exist or the attachment has ended.
+        Unavailable: The node's block daemon is unreachable.
+    """
     table = attachment_table
     statement = sa.select(table).where(table.c.volume_id == volume["id"])
     async with service.database.read() as db:
-        told = [one for one in await rows.fetch_all(db, statement) if one["connection"]]
-    near, own = service.nodes.near(host), service.nodes.near("")
-    others = [node_of(one) or own for one in told if one["id"] != row["id"]]
+        connected_rows = [
+            attachment_row
+            for attachment_row in await rows.fetch_all(db, statement)
+            if attachment_row["connection"]
+        ]
+    near, api_node = service.nodes.near(host), service.nodes.near("")
+    others = [
+        node_of(attachment_row) or api_node
+        for attachment_row in connected_rows
+        if attachment_row["id"] != row["id"]
+    ]
     node = others[0] if others else near
-    for one in told:
-        if one["id"] == row["id"] and (node_of(one) or own) != node:  # it was to be used elsewhere
-            await close_export(service, one)
-    known = await service.volumes.describe(volume["engine_id"])
+    for attachment_row in connected_rows:
+        # The attachment was previously connected through another node.
+        if attachment_row["id"] == row["id"] and (node_of(attachment_row) or api_node) != node:
+            await close_export(service, attachment_row)
+    volume_info = await service.volumes.describe(volume["engine_id"])
     info = await service.nodes.exports(node).open(
-        volume["engine_id"], row["id"], read_only=read_only, limits=limits, after=known.writer
+        volume["engine_id"], row["id"], read_only=read_only, limits=limits, after=volume_info.writer
     )
     if near == host and near != node:
         socket = (await service.nodes.exports(near).relay(row["id"], info)).unix_socket
@@ -76,7 +94,7 @@ async def open_export(
     async with service.database.read() as db:
         now = await rows.by_id(db, table, row["id"])
     if now is None or now["status"] == AttachmentEvent.EXPIRED.value.to:
-        # whoever ends the attachment may have closed the export before there was one
+        # A concurrent detach may have tried to close the export before it existed.
         for name in {near, node}:
             await _close_at(service, name, row["id"])
         raise NotFound("Over", f"attachment {row['id']} is over")
@@ -84,12 +102,16 @@ async def open_export(
 
 
 async def close_export(service: Service, row: Row, host: str = "") -> None:
-    """End an attachment's export. Raises Unavailable while the daemon of a living node is away.
+    """Close an attachment's export.
 
-    `host`: where it was to be used, for one that may have been opened without anybody having written that down.
+    `host` is the intended host, used if the export may be open but its connection was never
+    recorded.
 
-    A node that does not answer as a whole is not waited for: the volume is taken from it, and nothing that it or a guest of
-    its may still send can be written (its daemon lets go when it notices).
+    If the whole node is unreachable, the volume is fenced instead, so that neither the node nor its
+    guests can write. The node's daemon releases the volume when it detects the fence.
+
+    Raises:
+        Unavailable: The node is up but its block daemon is unreachable.
     """
     via = _told(row, "via")
     if via:
@@ -103,30 +125,41 @@ async def close_export(service: Service, row: Row, host: str = "") -> None:
     if volume is not None:
         log.warning("volume %s is taken from a node: %s", volume["id"], reason)
         before = await service.volumes.describe(volume["engine_id"])
-        taken = await service.volumes.attach(before.id, f"{NOBODY} after {before.writer}")
-        await taken.close()
+        fencing_disk = await service.volumes.attach(before.id, f"{NOBODY} after {before.writer}")
+        await fencing_disk.close()
         await _end_ways(service, volume["id"], node)
 
 
 async def _end_ways(service: Service, volume_id: str, node: str) -> None:
-    """Whoever else had a volume by a dead node is told another way when he asks again: for a server, at its next start.
+    """Clear the connections of all attachments that used a dead node.
 
-    Nobody goes on by himself: what he had written there and not flushed is lost.
+    Each client gets a new connection on its next request, which for a server is its next start. No
+    client fails over automatically, because its unflushed writes are lost.
     """
     table = attachment_table
     async with service.database.read() as db:
-        told = await rows.filter_by(db, table, volume_id=volume_id)
-    lost = [one for one in told if one["connection"] and node_of(one) == node]
-    for one in lost:
-        if _told(one, "via"):
-            await _close_at(service, _told(one, "via"), one["id"])
+        attachment_rows = await rows.filter_by(db, table, volume_id=volume_id)
+    lost = [
+        attachment_row
+        for attachment_row in attachment_rows
+        if attachment_row["connection"] and node_of(attachment_row) == node
+    ]
+    for attachment_row in lost:
+        if _told(attachment_row, "via"):
+            await _close_at(service, _told(attachment_row, "via"), attachment_row["id"])
     async with service.database.write() as db:
-        ids = [one["id"] for one in lost]
+        ids = [attachment_row["id"] for attachment_row in lost]
         await rows.update_where(db, table, {"connection": None}, table.c.id.in_(ids))
 
 
 async def _close_at(service: Service, node: str, name: str) -> str:
-    """End an export; why not, when the whole node is away. Raises Unavailable."""
+    """Close an export on a node.
+
+    Return "" on success, or the reason if the whole node is unreachable.
+
+    Raises:
+        Unavailable: The node is up but its block daemon is unreachable.
+    """
     try:
         await service.nodes.exports(node).close(name)
     except NotFound as error:
@@ -139,13 +172,22 @@ async def _close_at(service: Service, node: str, name: str) -> str:
 
 
 async def flush(service: Service, engine_id: str) -> None:
-    """Make durable what clients have written. Raises Unavailable while the daemon of an attached volume is away."""
+    """Make the client writes to a volume durable.
+
+    Raises:
+        Unavailable: The volume is attached and its block daemon is unreachable.
+    """
     for node in (await nodes_of(service, [engine_id])).values():
         await service.nodes.exports(node).flush(engine_id)
 
 
 async def resize(service: Service, engine_id: str, size: int) -> None:
-    """Grow a volume, served or not. Raises Conflict("Shrink"), Unavailable."""
+    """Grow a volume to `size` bytes, whether or not it is exported.
+
+    Raises:
+        Conflict: The size is smaller than the current one (code "Shrink").
+        Unavailable: The volume or its block daemon is unreachable.
+    """
     served = await nodes_of(service, [engine_id])
     if engine_id in served:
         await service.nodes.exports(served[engine_id]).resize(engine_id, size)
@@ -154,10 +196,14 @@ async def resize(service: Service, engine_id: str, size: int) -> None:
 
 
 async def snapshot_together(service: Service, pairs: Sequence[tuple[str, str]]) -> None:
-    """One cut through several volumes, each (engine id, snapshot id): no write that came after one that is in it is missing.
+    """Snapshot several volumes at one consistent point in time.
 
-    Where several nodes serve them, all hold their clients' writes until the last has remembered its part. What nobody
-    serves is remembered by one that serves others. The snapshot ids are new ones: what an earlier attempt has left is of another moment.
+    `pairs` holds (engine ID, snapshot ID) tuples. The snapshots preserve write order across the
+    volumes.
+
+    If several nodes export the volumes, all of them hold client writes until the last has taken its
+    snapshots. One of these nodes also snapshots the unexported volumes. The snapshot IDs must be
+    new, because snapshots left by an earlier attempt are from another time.
     """
     served = await nodes_of(service, [engine_id for engine_id, _ in pairs])
     nodes = sorted(set(served.values()))
@@ -175,15 +221,16 @@ async def snapshot_together(service: Service, pairs: Sequence[tuple[str, str]]) 
 
 async def _snapshot_across(service: Service, parts: dict[str, list[tuple[str, str]]]) -> None:
     lines = [(service.nodes.exports(node), part) for node, part in parts.items()]
-    held = [(line, [engine_id for engine_id, _ in part]) for line, part in lines]
+    holds = [(line, [engine_id for engine_id, _ in part]) for line, part in lines]
     try:
-        await asyncio.gather(*(line.hold(engine_ids) for line, engine_ids in held))
+        await asyncio.gather(*(line.hold(engine_ids) for line, engine_ids in holds))
         await asyncio.gather(*(line.snapshot_together(part) for line, part in lines))
     finally:
-        ends = [line.release(engine_ids) for line, engine_ids in held]
+        ends = [line.release(engine_ids) for line, engine_ids in holds]
         ended = await asyncio.gather(*ends, return_exceptions=True)
-    for one in ended:
-        if isinstance(one, Conflict):  # not one cut: it is made anew
-            raise Unavailable(one.code, one.message)
-        if isinstance(one, BaseException):
-            raise one
+    for result in ended:
+        # The hold expired, so the snapshots are inconsistent and the job must retry.
+        if isinstance(result, Conflict):
+            raise Unavailable(result.code, result.message)
+        if isinstance(result, BaseException):
+            raise result

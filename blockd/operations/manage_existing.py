@@ -1,6 +1,7 @@
-"""Volumes and snapshots of the library that the service gives up, and takes back.
+"""Unmanaging and re-managing volumes and snapshots of the volume library.
 
-Only what was given up here can be taken back, so that nobody takes an image's volume or another service's.
+Only volumes that this service unmanaged can be managed again, so no caller can take a volume of an
+image or of another service.
 """
 
 from __future__ import annotations
@@ -29,22 +30,26 @@ INTERNAL = ("copy-", "upload-", "backup-", "restore-")
 NAME_KEYS = ("source-name", "source-id")
 
 
-def reference_of(given: dict[str, Any], kind: str) -> str:
-    """The id in a reference, which may have the form that Cinder gives names on its backends (`volume-ID`). Raises Fault 400."""
+def reference_of(reference: dict[str, Any], kind: str) -> str:
+    """Return the ID in a `ref` object, which may use Cinder's `volume-ID` form.
+
+    Raises:
+        Fault: 400 if the reference has neither `source-name` nor `source-id`.
+    """
     for key in NAME_KEYS:
-        if isinstance(given.get(key), str) and given[key]:
-            return str(given[key]).removeprefix(f"{kind}-")
+        if isinstance(reference.get(key), str) and reference[key]:
+            return str(reference[key]).removeprefix(f"{kind}-")
     raise bad_request("The reference must have a source-name or a source-id.")
 
 
 def check_host(service: Service, host: object) -> None:
-    """Raise Fault 400 unless a host is the one there is."""
+    """Raise a 400 Fault unless `host` names this service's pool, host or node."""
     if host not in {service.pool, service.host, service.node}:
         raise bad_request(f"Host {str(host)[:80]} is not there.")
 
 
 async def forget_volume(db: Connection, row: Row) -> None:
-    """Give a volume up. Raises Fault 400."""
+    """Unmanage a volume, or raise a 400 Fault if it is in use."""
     volumes.check_status(row, "available", "error")
     if await volumes.snapshots_of(db, row["id"]):
         raise bad_request("Volume cannot be unmanaged while it has snapshots.")
@@ -74,42 +79,47 @@ async def forget_volume(db: Connection, row: Row) -> None:
     happened(db, "volume", "delete", row)
 
 
-async def take_volume(db: Connection, service: Service, context: RequestContext, given: Row) -> Row:
-    """Take one back, as a new volume. Raises Fault 400, 404, 413."""
-    check_host(service, given["host"])
-    name = reference_of(given["ref"], "volume")
-    named = (TABLE.c.engine_id == name) | (TABLE.c.volume_id == name)
-    held = await rows.fetch_one(db, sa.select(TABLE).where(named))
-    if held is None:
+async def take_volume(db: Connection, service: Service, context: RequestContext, body: Row) -> Row:
+    """Manage an unmanaged library volume as a new volume, and return its row.
+
+    Raises:
+        Fault: 400 for an invalid host or reference, 404 for an unknown type, 413 if a quota would
+            be exceeded.
+    """
+    check_host(service, body["host"])
+    name = reference_of(body["ref"], "volume")
+    matches_reference = (TABLE.c.engine_id == name) | (TABLE.c.volume_id == name)
+    unmanaged_row = await rows.fetch_one(db, sa.select(TABLE).where(matches_reference))
+    if unmanaged_row is None:
         raise bad_request(f"There is no volume {name[:80]} that could be managed.")
-    asked = given.get("volume_type")
+    type_reference = body.get("volume_type")
     kind = (
-        await volume_types.for_use(db, context, asked)
-        if asked
+        await volume_types.for_use(db, context, type_reference)
+        if type_reference
         else await volume_types.default_for(db, own_project(context))
     )
-    project_id, size = own_project(context), held["size"]
+    project_id, size = own_project(context), unmanaged_row["size"]
     await quotas.check(db, project_id, {"volumes": 1, "gigabytes": size}, kind["name"])
-    row = new_row(service, context, given, size=size, kind=kind)
+    row = new_row(service, context, body, size=size, kind=kind)
     row.update(
         status="available",
-        engine_id=held["engine_id"],
-        bootable=held["bootable"] or bool(given.get("bootable")),
-        encrypted=held["encrypted"],
-        encryption_key_id=held["encryption_key_id"],
+        engine_id=unmanaged_row["engine_id"],
+        bootable=unmanaged_row["bootable"] or bool(body.get("bootable")),
+        encrypted=unmanaged_row["encrypted"],
+        encryption_key_id=unmanaged_row["encryption_key_id"],
     )
     await rows.insert(db, volumes.TABLE, row)
     changed(db, "volume", row["id"])
     happened(db, "volume", "create", row)
-    await rows.delete(db, TABLE, TABLE.c.engine_id == held["engine_id"])
+    await rows.delete(db, TABLE, TABLE.c.engine_id == unmanaged_row["engine_id"])
     return row
 
 
 async def manageable_volumes(db: Connection) -> list[dict[str, Any]]:
-    """What can be taken back, and what is managed already, by name."""
+    """List the unmanaged and the already managed volumes, sorted by source name."""
     free = await rows.fetch_all(db, sa.select(TABLE).order_by(TABLE.c.engine_id))
     managed = await rows.fetch_all(db, sa.select(volumes.TABLE).order_by(volumes.TABLE.c.engine_id))
-    found = [
+    entries = [
         {
             "reference": {"source-name": row["engine_id"]},
             "size": row["size"],
@@ -120,33 +130,40 @@ async def manageable_volumes(db: Connection) -> list[dict[str, Any]]:
         }
         for row in (*free, *managed)
     ]
-    return sorted(found, key=lambda one: str(one["reference"]["source-name"]))
+    return sorted(entries, key=lambda entry: str(entry["reference"]["source-name"]))
 
 
 async def take_snapshot(
-    db: Connection, service: Service, context: RequestContext, given: Row, info: VolumeInfo | None
+    db: Connection, service: Service, context: RequestContext, body: Row, info: VolumeInfo | None
 ) -> Row:
-    """Take back a position of a volume (`info`: as the library has that), as a new snapshot. Raises Fault 400, 404, 413."""
+    """Manage a pin of a volume as a new snapshot, and return its row.
+
+    `info` is the volume library's description of the volume.
+
+    Raises:
+        Fault: 400 for an invalid status or reference, 404 for an unknown volume or pin, 413 if a
+            quota would be exceeded.
+    """
     context.absence_is_open = True
-    volume = await volumes.get(db, given["volume_id"])
+    volume = await volumes.get(db, body["volume_id"])
     volumes.check_status(volume, *USABLE)
-    name = reference_of(given["ref"], "snapshot")
+    name = reference_of(body["ref"], "snapshot")
     free = await free_pins(db, volume, info)
-    pin = next((one for one in free if one.id == name), None)
+    pin = next((candidate for candidate in free if candidate.id == name), None)
     if pin is None:
         raise Fault(404, f"There is no snapshot {name[:80]} that could be managed.")
     size = pin.size // GIB
     type_names = await quotas.type_names(db)
-    wanted = {"snapshots": 1, "gigabytes": size}
+    quota_deltas = {"snapshots": 1, "gigabytes": size}
     type_name = type_names.get(volume["volume_type_id"], "")
-    await quotas.check(db, volume["project_id"], wanted, type_name)
+    await quotas.check(db, volume["project_id"], quota_deltas, type_name)
     row = {
         "id": service.new_id(),
         "volume_id": volume["id"],
         "project_id": volume["project_id"],
         "user_id": context.identity.user_id,
-        "name": given.get("name"),
-        "description": given.get("description"),
+        "name": body.get("name"),
+        "description": body.get("description"),
         "size": size,
         "status": "available",
         "progress": "100%",
@@ -155,7 +172,7 @@ async def take_snapshot(
         "group_snapshot_id": None,
         "engine_id": volume["engine_id"],
         "engine_snapshot_id": name,
-        "metadata": given.get("metadata") or {},
+        "metadata": body.get("metadata") or {},
         "created_us": service.now_us(),
         "updated_us": None,
     }
@@ -166,7 +183,7 @@ async def take_snapshot(
 
 
 async def in_library(service: Service, volume_id: str) -> VolumeInfo | None:
-    """A volume as the library has it; None when it is not there."""
+    """Return the volume library's description of a volume, or None if it is missing."""
     async with service.database.read() as db:
         row = await rows.by_id(db, volumes.TABLE, volume_id)
     with suppress(NotFound):
@@ -175,15 +192,19 @@ async def in_library(service: Service, volume_id: str) -> VolumeInfo | None:
 
 
 async def free_pins(db: Connection, volume: Row, info: VolumeInfo | None) -> list[SnapshotInfo]:
-    """Positions of a volume in the library that no snapshot stands for, but for the service's own."""
+    """Return the pins of a volume that are neither internal nor used by a snapshot."""
     if info is None or info.id != volume["engine_id"]:
         return []
-    kept = await references.pins_of(db, volume["engine_id"])
-    return [one for one in info.snapshots if one.id not in kept and not one.id.startswith(INTERNAL)]
+    managed_pins = await references.pins_of(db, volume["engine_id"])
+    return [
+        pin
+        for pin in info.snapshots
+        if pin.id not in managed_pins and not pin.id.startswith(INTERNAL)
+    ]
 
 
 async def manageable_snapshots(db: Connection, service: Service) -> list[dict[str, Any]]:
-    """The same for snapshots of all volumes."""
+    """List the unmanaged and the already managed snapshots of all volumes."""
     free = [
         {
             "reference": {"source-name": pin.id},

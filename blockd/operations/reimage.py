@@ -1,7 +1,7 @@
-"""A volume begins again with an image: the first step, in the transaction that asks for it.
+"""First step of reimaging a volume, in the request's transaction.
 
-The new contents are a volume of the library of their own, which takes the old one's place when it is whole. So a volume that cannot be given
-another image has what it had.
+The new contents go into a separate library volume, which replaces the old one when it is complete.
+A failed reimage therefore leaves the old contents intact.
 """
 
 from __future__ import annotations
@@ -24,7 +24,11 @@ KIND = "volume.reimage"
 async def fitting_image(
     db: Connection, service: Service, context: RequestContext, row: Row, image_id: str
 ) -> Image:
-    """An image for which a volume has room. Raises Fault 400, 409."""
+    """Return an image, after checking that it fits in the volume.
+
+    Raises:
+        Fault: 400 if the image is unusable or too large, 409 if its name is ambiguous.
+    """
     image = await create_volume.image_of(db, service, context, image_id)
     if create_volume.image_gib(image) > row["size"]:
         raise bad_request(f"Image {image.id} is larger than the volume.")
@@ -41,13 +45,19 @@ async def begin(
     reserved: bool,
     unmarked: bool = False,
 ) -> str:
-    """Write the job; the id that the new contents have in the library. Raises Fault 400, 409.
+    """Queue a reimage job and return the library ID of the new contents.
 
-    `reserved`: a volume that a server holds, but is not told the way to yet, is given one too. `unmarked`: a failure leaves a sound volume at rest.
+    `reserved` also allows a volume that a server has reserved but not yet connected. With
+    `unmarked`, a failure returns a healthy volume to its idle status instead of an error status.
+
+    Raises:
+        Fault: 400 or 409 if the volume or image is unsuitable.
     """
     image = await fitting_image(db, service, context, row, image_id)
-    held = await volumes.attachments_of(db, row["id"])
-    if (held and not reserved) or any(one["connection"] for one in held):
+    attachment_rows = await volumes.attachments_of(db, row["id"])
+    if (attachment_rows and not reserved) or any(
+        attachment_row["connection"] for attachment_row in attachment_rows
+    ):
         raise bad_request(f"Volume {row['id']} is attached.")
     await volumes.begin(db, service, row, VolumeEvent.REIMAGE)
     engine_id = service.new_id()
@@ -69,13 +79,13 @@ async def begin(
 async def call_off(
     db: Connection, service: Service, context: RequestContext, engine_id: str
 ) -> None:
-    """Nobody waits any more for these new contents: a volume that has not got them yet keeps what it has."""
+    """Cancel a pending reimage, so that the volume keeps its current contents."""
     for job in await rows.filter_by(db, job_queue.TABLE, kind=KIND):
         if job["parameters"]["engine_id"] == engine_id:
             await job_queue.JOBS.end(db, job["id"])
             unmarked = job["parameters"].get("unmarked")
             event = VolumeEvent.UNCHANGED if unmarked else VolumeEvent.NOT_REIMAGED
             await volumes.move(db, service, job["subject_id"], event)
-            # whoever is at it goes on making them until he finds his lease gone
+            # A running worker keeps writing the new contents until it detects its lost lease.
             delay_s = 0 if job["owner"] is None else LEASE_US // SECOND_US
             await job_queue.add(db, service, context, "volume.tidy", engine_id, delay_s=delay_s)

@@ -1,8 +1,10 @@
-"""Exports that are served for nobody: a daemon heard of their attachments when these were over already.
+"""Cleanup of exports that a daemon opened after their attachment had ended.
 
-An attachment has its row before any daemon hears of it, and its name is never given again. So what is served under the name of no row, and
-used by no client, can end, whoever asked for it and whenever that was heard. What a client uses stays: an older copy of the database may
-have been put back, and the operator decides then (`ringstack check cloud`).
+An attachment row exists before any daemon receives its name, and names are never reused. An export
+without a row and without clients can therefore always be closed.
+
+An export with clients is kept, because the database may have been restored from an older copy. The
+operator decides in that case (`ringstack check cloud`).
 """
 
 from __future__ import annotations
@@ -23,9 +25,14 @@ EVERY_S = 20.0
 
 
 async def _leftovers_of(service: Service, node: str) -> set[str]:
-    """Names of exports that a node serves to no client, and for no attachment. Raises Unavailable."""
+    """Return the names of a node's exports that have no client and no attachment.
+
+    Raises:
+        Unavailable: The node's block daemon is unreachable.
+    """
     served = await service.nodes.exports(node).rows()
-    unused = {one.name for one in served if not (one.clients or one.read_only)}  # views have no row
+    # Read-only views have no attachment row.
+    unused = {export.name for export in served if not (export.clients or export.read_only)}
     if not unused:
         return unused
     column = attachments.TABLE.c.id
@@ -36,7 +43,10 @@ async def _leftovers_of(service: Service, node: str) -> set[str]:
 
 
 async def end_leftovers(service: Service, before: Mapping[str, set[str]]) -> dict[str, set[str]]:
-    """Look at all nodes: what is left over on each. What an earlier look has found there as well is ended; a client may just be connecting again."""
+    """Return the stale exports of each node, and close those also found in `before`.
+
+    An export must be stale in two consecutive passes, because a client may be reconnecting.
+    """
     left = {}
     for node in service.nodes.names():
         try:
@@ -50,7 +60,7 @@ async def end_leftovers(service: Service, before: Mapping[str, set[str]]) -> dic
 
 
 async def run_for_ever(service: Service) -> None:
-    """Do so now and then."""
+    """Close stale exports every `EVERY_S` seconds."""
     left: dict[str, set[str]] = {}
     while True:
         await asyncio.sleep(EVERY_S)

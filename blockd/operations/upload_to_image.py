@@ -1,6 +1,7 @@
-"""Images made of volumes, without copying: the image begins as a clone of the volume.
+"""Upload of a volume to an image, which is a clone of the volume and not a copy.
 
-So it is a raw one; an image that is named qcow2 but holds a raw disk would lie, and converting is not built (501).
+The image is therefore always raw. Other formats such as qcow2 are rejected with 501, because
+conversion is not implemented.
 """
 
 from __future__ import annotations
@@ -23,41 +24,46 @@ from core.sql.rows import Row
 
 DISK_FORMATS = ("raw", "vmdk", "vdi", "qcow2", "vhd", "vhdx", "ploop", "iso", "ami", "ari", "aki")
 CONTAINER_FORMATS = ("ami", "ari", "aki", "bare", "ovf", "ova", "docker", "compressed")
-HIDDEN = frozenset({"image_id", "image_name"})  # notes of where the volume's bytes came from
+# Image metadata keys that only record the volume's source image.
+HIDDEN = frozenset({"image_id", "image_name"})
 
 
-def attributes_of(call: ApiRequest, row: Row, given: dict[str, Any]) -> dict[str, Any]:
-    """The new image's attributes."""
-    kept = {
+def attributes_of(call: ApiRequest, row: Row, body: dict[str, Any]) -> dict[str, Any]:
+    """Return the attributes of the new image."""
+    properties = {
         name: value for name, value in (row["image_metadata"] or {}).items() if name not in HIDDEN
     }
     attributes: dict[str, Any] = {
-        "name": given["image_name"],
-        "disk_format": given.get("disk_format") or "raw",
-        "container_format": given.get("container_format") or "bare",
+        "name": body["image_name"],
+        "disk_format": body.get("disk_format") or "raw",
+        "container_format": body.get("container_format") or "bare",
         "min_disk": row["size"],
     }
     if call.microversion >= (3, 1):
-        attributes["visibility"] = given.get("visibility") or "private"
-        attributes["protected"] = as_bool(given.get("protected", False))
-    return new_image(kept, attributes)
+        attributes["visibility"] = body.get("visibility") or "private"
+        attributes["protected"] = as_bool(body.get("protected", False))
+    return new_image(properties, attributes)
 
 
 async def begin(
-    db: Connection, service: Service, call: ApiRequest, row: Row, given: dict[str, Any]
+    db: Connection, service: Service, call: ApiRequest, row: Row, body: dict[str, Any]
 ) -> dict[str, Any]:
-    """Queue an image and write the work that fills it, in one transaction. Raises Fault 400, 403, 501."""
-    if call.microversion < (3, 1) and {"visibility", "protected"} & set(given):
+    """Create a queued image and the job that fills it, in one transaction.
+
+    Raises:
+        Fault: 400 for an invalid request, 403 if policy forbids it, 501 for an unsupported format.
+    """
+    if call.microversion < (3, 1) and {"visibility", "protected"} & set(body):
         raise bad_request("Additional properties are not allowed (they begin with version 3.1)")
-    formats = (given.get("disk_format") or "raw", given.get("container_format") or "bare")
+    formats = (body.get("disk_format") or "raw", body.get("container_format") or "bare")
     if formats != ("raw", "bare"):
         raise Fault(
             501, "A volume makes a raw image in a bare container; others are not made here."
         )
-    volumes.check_status(row, *(USABLE if as_bool(given.get("force", False)) else ("available",)))
-    if given.get("visibility") == "public":
+    volumes.check_status(row, *(USABLE if as_bool(body.get("force", False)) else ("available",)))
+    if body.get("visibility") == "public":
         call.allow("volume_extension:volume_actions:upload_public", of=about(row))
-    attributes = attributes_of(call, row, given)
+    attributes = attributes_of(call, row, body)
     try:
         image = await service.images.create(db, call, attributes, row["size"])
     except Refused as error:
@@ -73,7 +79,7 @@ async def _shown(
     db: Connection, row: Row, image_id: str, attributes: dict[str, Any]
 ) -> dict[str, Any]:
     kind = await rows.by_id(db, volume_types.TABLE, row["volume_type_id"])
-    shown = {
+    body = {
         "id": row["id"],
         "updated_at": instant_or_none(row["updated_us"]),
         "status": "uploading",
@@ -87,4 +93,4 @@ async def _shown(
         "protected": attributes.get("protected", False),
         "visibility": attributes.get("visibility", "private"),
     }
-    return {"os-volume_upload_image": shown}
+    return {"os-volume_upload_image": body}

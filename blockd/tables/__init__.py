@@ -1,4 +1,7 @@
-"""SQL tables of block storage. A table is declared where its noun is; importing this package knows all."""
+"""SQL tables of block storage, one module per resource.
+
+Importing this package registers all tables.
+"""
 
 from __future__ import annotations
 

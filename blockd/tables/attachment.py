@@ -1,6 +1,7 @@
-"""Attachments: who may read or write a volume where.
+"""Table of volume attachments.
 
-`sole_volume_id` is the volume's id unless several may have it at once (multiattach), so that there are never two.
+`sole_volume_id` holds the volume ID unless the volume is multiattach. Its unique index prevents a
+second attachment.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Backups. The chunks themselves are objects; the list of them is an object too (`PREFIX/manifest`)."""
+"""Table of backups. The chunks and their manifest (`PREFIX/manifest`) are stored as objects."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ backup = sa.Table(
     text_column("prefix", NAME_CHARS),
     text_column("manifest_digest", 128, nullable=True),
     text_column("availability_zone", NAME_CHARS),
-    # the volume and its position in the library that a later incremental backup is compared with
+    # The library volume and pin against which the next incremental backup is compared.
     text_column("engine_id", nullable=True),
     text_column("engine_snapshot_id", nullable=True),
     text_column("restore_volume_id", nullable=True),

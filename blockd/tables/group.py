@@ -1,4 +1,4 @@
-"""Groups of volumes, their types, and snapshots of a whole group."""
+"""Tables of volume groups, group types and group snapshots."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What tenants are told about operations that failed after they were accepted."""
+"""Table of user messages about operations that failed after they were accepted."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The tables of block storage share one collection; every name begins with `block_`."""
+"""SQLAlchemy metadata for the block storage tables, all prefixed with `block_`."""
 
 from __future__ import annotations
 

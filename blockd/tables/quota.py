@@ -1,4 +1,7 @@
-"""Quotas of projects and of quota classes. Usage is counted from the rows themselves, never kept."""
+"""Tables of project quotas and quota classes.
+
+Usage is not stored, but counted from the resource rows.
+"""
 
 from __future__ import annotations
 

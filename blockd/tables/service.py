@@ -1,4 +1,4 @@
-"""Which services an administrator has disabled, and why. One that is not listed is enabled."""
+"""Table of disabled services, with reasons. A service without a row is enabled."""
 
 from __future__ import annotations
 

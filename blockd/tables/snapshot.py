@@ -1,4 +1,7 @@
-"""Snapshots. `engine_id` names the volume of the library that holds the position, `engine_snapshot_id` the position."""
+"""Table of snapshots.
+
+`engine_id` identifies the library volume, and `engine_snapshot_id` identifies the pin within it.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Offers of volumes to other projects. Only a digest of the key is kept."""
+"""Table of volume transfers. Only a digest of the auth key is stored."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Volumes of the library that were given up by `unmanage` and may be taken back by `manage`."""
+"""Table of unmanaged library volumes, which can be managed again."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ unmanaged = sa.Table(
     "block_unmanaged",
     metadata,
     id_column("engine_id"),
-    text_column("volume_id", server_default=""),  # what it was when it was given up
+    text_column("volume_id", server_default=""),  # The volume's ID before it was unmanaged.
     number_column("size"),
     flag_column("bootable"),
     flag_column("encrypted"),

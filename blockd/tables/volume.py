@@ -1,8 +1,10 @@
-"""Volumes as tenants see them.
+"""Table of volumes.
 
-`engine_id` is the volume's name in the volume library; it is the volume's own id until its contents are replaced by an
-image. A volume whose `consumes_quota` is false belongs to the service (a temporary copy). One that no backend could hold was never
-`placed`: the library knows nothing of it.
+`engine_id` is the volume's ID in the volume library. It equals the volume ID until the volume is
+reimaged.
+
+If `consumes_quota` is false, the volume is a temporary copy that belongs to the service. If
+`placed` is false, no backend could hold the volume and it does not exist in the library.
 """
 
 from __future__ import annotations
@@ -48,6 +50,7 @@ volume = sa.Table(
     object_column("metadata"),
     object_column("image_metadata", nullable=True),
     time_column("created_us"),
-    time_column("owned_us"),  # since when its project has it: what was before is not its own
+    # Start of the current project's ownership. Earlier history is not accessible to it.
+    time_column("owned_us"),
     time_column("updated_us", nullable=True),
 )

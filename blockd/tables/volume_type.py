@@ -1,4 +1,4 @@
-"""Types of volumes, the projects that may use private ones, the default type of a project, and QoS specs."""
+"""Tables of volume types, private type access, project defaults and QoS specs."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What was promised with 202 and is not done yet; see core/jobs/queue.py."""
+"""Table of pending jobs for requests accepted with 202. See core/jobs/queue.py."""
 
 from __future__ import annotations
 

@@ -1,6 +1,7 @@
-"""What a machine needs to run guests and their networks: whether it is there, and how it gets there.
+"""Detection and installation of the prerequisites for guests and their networks.
 
-`python -m cli.cloud.compute_prerequisites` installs it on Debian, as root; `make setup` calls it.
+`python -m cli.cloud.compute_prerequisites` installs them on Debian and must run as root. `make
+setup` calls it.
 """
 
 from __future__ import annotations
@@ -19,72 +20,80 @@ from computed.agent.domain_xml import OVMF
 from networkd.agent import prerequisites
 
 COMPUTE = "compute"
-INSTALLED = Path("/usr/local/bin/ringstack")  # by `make install`
-PACKAGES = {  # program: package of Debian
+INSTALLED = Path("/usr/local/bin/ringstack")  # Created by `make install`.
+PACKAGES = {  # Debian package of each program.
     "qemu-system-x86_64": "qemu-system-x86",
     "libvirtd": "libvirt-daemon",
     "virtlogd": "libvirt-daemon",
-    "ssh": "openssh-client",  # of the demonstration
+    "ssh": "openssh-client",  # Used by the demo.
     **prerequisites.PROGRAMS,
 }
-TOOLS = {  # of images in other forms than raw, and of `ringstack volume attach`
+TOOLS = {  # Tools for non-raw images and for `ringstack volume attach`.
     "qemu-img": "qemu-utils",
     "nbdfuse": "libnbd-bin",
     "nbdkit": "nbdkit",
     "fusermount3": "fuse3",
-    # for the ephemeral disks of servers
+    # Tools for the ephemeral disks of servers.
     "mke2fs": "e2fsprogs",
     "mkfs.vfat": "dosfstools",
     "mkfs.xfs": "xfsprogs",
 }
-TOOL_FILES = {Path(OVMF.code): "ovmf"}  # of images that ask for UEFI
+TOOL_FILES = {Path(OVMF.code): "ovmf"}  # Firmware for images that require UEFI.
 FILES = {
     Path("/usr/lib/x86_64-linux-gnu/libvirt/connection-driver/libvirt_driver_qemu.so"): (
         "libvirt-daemon-driver-qemu"
     ),
     Path("/usr/lib/python3/dist-packages/libvirt.py"): "python3-libvirt",
 }
-DATA_BYTES_MAX = 107 - len("/compute/sock/libvirt-admin-sock")  # of a socket's name: unix(7)
-NOVNC = Path("/usr/local/share/ringstack/novnc")  # where computed/console_proxy.py looks
-ACCOUNT = "libvirt-qemu"  # libvirt looks it up even where it is not used
+# Derived from the socket path limit in unix(7).
+DATA_BYTES_MAX = 107 - len("/compute/sock/libvirt-admin-sock")
+# The path that computed/console_proxy.py reads.
+NOVNC = Path("/usr/local/share/ringstack/novnc")
+ACCOUNT = "libvirt-qemu"  # libvirt looks up this account even when it does not use it.
 
 
 def packages() -> list[str]:
-    """Packages of Debian that are missing."""
+    """Return the required Debian packages that are missing."""
     programs = {PACKAGES[name] for name in PACKAGES if shutil.which(name) is None}
     return sorted(programs | {FILES[path] for path in FILES if not path.exists()})
 
 
 def tool_packages() -> list[str]:
-    """Packages of tools that guests do without, and that are missing."""
+    """Return the missing Debian packages of tools that are optional for guests."""
     programs = {TOOLS[name] for name in TOOLS if shutil.which(name) is None}
     return sorted(programs | {TOOL_FILES[path] for path in TOOL_FILES if not path.exists()})
 
 
 def has_account() -> bool:
-    """The account that libvirt's QEMU driver wants to know is there."""
-    return any(one.pw_name == ACCOUNT for one in pwd.getpwall())
+    """Return True if the account that libvirt's QEMU driver needs exists."""
+    return any(entry.pw_name == ACCOUNT for entry in pwd.getpwall())
 
 
 def has_novnc() -> bool:
-    """The screen's page has its JavaScript."""
+    """Return True if noVNC, which the graphical console needs, is installed."""
     return any((path / "core" / "rfb.js").exists() for path in (NOVNC, Path("/usr/share/novnc")))
 
 
 def complete() -> bool:
-    """Nothing is missing."""
+    """Return True if all required packages, the account and noVNC are present."""
     return not packages() and has_account() and has_novnc()
 
 
 def as_root() -> str:
-    """How to call `ringstack` with `sudo`, whose path has it only after `make install`."""
+    """Return the command that runs `ringstack` with `sudo`.
+
+    It uses the full path unless `make install` has put `ringstack` on sudo's PATH.
+    """
     program = Path(sys.prefix) / "bin" / "ringstack"
     installed = INSTALLED.resolve() == program.resolve()
     return f"sudo {'ringstack' if installed else shlex.quote(str(program))}"
 
 
 def missing(data: Path | None = None) -> str:
-    """What is in the way (of those of a cloud in `data`), and what to do; empty when guests can run."""
+    """Return the reason that guests cannot run, with a remedy, or "" if they can.
+
+    If `data` is given, the length of that data directory's path is also checked.
+    """
     if os.geteuid() != 0:
         return f"networks and guests need root: `ringstack down`, then `{as_root()} up`"
     if data is not None and len(os.fsencode(data)) > DATA_BYTES_MAX:
@@ -95,18 +104,19 @@ def missing(data: Path | None = None) -> str:
 
 
 def install() -> None:
-    """Install what is missing, the tools, and what the first image is made with.
+    """Install missing prerequisites, optional tools and guest image build packages.
 
-    Raises subprocess.CalledProcessError, which has what the command said.
+    Raises:
+        subprocess.CalledProcessError: A command failed. The error holds its output.
     """
     from cli.guest.image import missing as missing_for_image
 
     environment = {**os.environ, "DEBIAN_FRONTEND": "noninteractive"}
-    wanted = sorted({*packages(), *tool_packages(), *missing_for_image()})
-    if wanted:
+    package_names = sorted({*packages(), *tool_packages(), *missing_for_image()})
+    if package_names:
         for command in (
             ["apt-get", "update", "-qq"],
-            ["apt-get", "install", "-y", "-qq", "--no-install-recommends", *wanted],
+            ["apt-get", "install", "-y", "-qq", "--no-install-recommends", *package_names],
         ):
             subprocess.run(command, check=True, env=environment, capture_output=True, text=True)
     if not has_account():
@@ -119,9 +129,12 @@ def install() -> None:
 
 
 def install_novnc() -> None:
-    """The JavaScript of Debian's package alone: what it depends on (Node.js, a proxy) is not needed here."""
+    """Install only the JavaScript files from Debian's noVNC package.
+
+    Its dependencies, Node.js and a proxy, are not needed.
+    """
     with tempfile.TemporaryDirectory() as scratch:
-        Path(scratch).chmod(0o755)  # apt downloads as a user of its own
+        Path(scratch).chmod(0o755)  # apt downloads as an unprivileged user.
         download = ["apt-get", "download", "-qq", "novnc"]
         subprocess.run(download, check=True, cwd=scratch, capture_output=True, text=True)
         package = next(Path(scratch).glob("novnc_*.deb"))
@@ -135,7 +148,7 @@ def install_novnc() -> None:
 
 
 def main() -> None:
-    """Install, or say why not: the rest of the cloud does without."""
+    """Install the prerequisites or print why not. The rest of the cloud works without them."""
     find_system_tools()
     if os.geteuid() != 0:
         install_them = "" if complete() and not tool_packages() else "`sudo make setup`, and "

@@ -1,4 +1,4 @@
-"""`ringstack console`: a link that logs its reader in to the console, once."""
+"""The `ringstack console` command, which prints a single-use login link."""
 
 from __future__ import annotations
 
@@ -20,11 +20,16 @@ def console(data: Path) -> None:
 
 
 def link_to_console(installation: Installation) -> str:
-    """Such a link. Raises Unavailable, Refused."""
+    """Return a single-use link that logs in to the console as administrator.
 
-    async def ask() -> str:
+    Raises:
+        Unavailable: The cloud is unreachable.
+        Refused: The API rejected the request.
+    """
+
+    async def request_ticket() -> str:
         api = OpenStack(installation)
         await api.log_in()
         return str((await api.call("POST", "/console/ticket"))["url"])
 
-    return asyncio.run(ask())
+    return asyncio.run(request_ticket())

@@ -1,6 +1,9 @@
-"""What a new cloud that runs guests begins with: flavors, a public and a private network with a router, and a small image.
+"""Default resources for a new cloud that runs guests.
 
-Everything is made through the cloud's own APIs, by name and only when it is missing, so it may be done again.
+These are flavors, a public and a private network with a router, and a small image.
+
+Each resource is created through the cloud's APIs only if its name is missing, so seeding is
+idempotent.
 """
 
 from __future__ import annotations
@@ -22,7 +25,7 @@ from cli.services.image import Cloud as Images
 from core.errors import RingstackError, Unavailable
 from core.installation import Installation
 
-FLAVORS = (  # name, processors, memory in MB, disk in GB
+FLAVORS = (  # Name, vCPUs, memory in MB and disk in GB.
     ("tiny", 1, 192, 1),
     ("small", 1, 512, 5),
     ("medium", 2, 2048, 20),
@@ -31,7 +34,8 @@ IMAGE = "guest"
 PUBLIC, PRIVATE, ROUTER = "public", "private", "router"
 PHYSICAL = "public"
 PRIVATE_CIDR = "10.10.0.0/24"
-POOL, POOL_CIDR = "default", "10.128.0.0/12"  # of networks that are made for those who ask for any
+# The default subnet pool, used for automatically allocated networks.
+POOL, POOL_CIDR = "default", "10.128.0.0/12"
 SUBNETS_OF = ipaddress.IPv4Network("172.24.0.0/16")
 FIRST = 4
 SSH_PORT = 22
@@ -39,38 +43,47 @@ HOST_S = 20.0
 
 
 async def seed(installation: Installation) -> list[str]:
-    """Make what is missing; returns what was made. Raises RingstackError."""
+    """Create the missing default resources and return descriptions of them.
+
+    Raises:
+        RingstackError: An API call failed.
+    """
     cloud = OpenStack(installation)
     await cloud.log_in()
     return [
         *await networks(cloud, used_networks()),
         *await security(cloud),
         *await image(installation, cloud),
-        *await flavors(cloud),  # the last: see `is_seeded`
+        *await flavors(cloud),  # Flavors must come last, because `is_seeded` checks for them.
     ]
 
 
 async def is_seeded(installation: Installation) -> bool:
-    """Whether `seed` has come to its end once, or somebody has made flavors of their own."""
+    """Return True if any flavor exists, created either by `seed` or by an operator."""
     cloud = OpenStack(installation)
     await cloud.log_in()
     return bool((await cloud.call("GET", "/compute/v2.1/flavors"))["flavors"])
 
 
 async def flavors(cloud: OpenStack) -> list[str]:
-    """Sizes of servers."""
-    known = {row["name"] for row in (await cloud.call("GET", "/compute/v2.1/flavors"))["flavors"]}
-    made = []
+    """Create the missing default flavors."""
+    existing_names = {
+        row["name"] for row in (await cloud.call("GET", "/compute/v2.1/flavors"))["flavors"]
+    }
+    created = []
     for name, vcpus, memory_mb, disk_gb in FLAVORS:
-        if name not in known:
+        if name not in existing_names:
             flavor = {"name": name, "vcpus": vcpus, "ram": memory_mb, "disk": disk_gb}
             await cloud.call("POST", "/compute/v2.1/flavors", {"flavor": flavor})
-            made.append(name)
-    return [f"flavors {', '.join(made)}"] if made else []
+            created.append(name)
+    return [f"flavors {', '.join(created)}"] if created else []
 
 
 async def networks(cloud: OpenStack, used: list[ipaddress.IPv4Network]) -> list[str]:
-    """A network that the machine itself reaches, one for the project, and a router between them."""
+    """Create the public and private networks, their router and the subnet pool.
+
+    The public network is reachable from this machine.
+    """
     base = "/network/v2.0"
     if await cloud.named(f"{base}/networks", "networks", PUBLIC) is not None:
         return []
@@ -104,8 +117,8 @@ async def networks(cloud: OpenStack, used: list[ipaddress.IPv4Network]) -> list[
     }
     private = (await cloud.call("POST", f"{base}/subnets", {"subnet": subnet}))["subnet"]
     gateway = {"network_id": public["id"]}
-    wanted = {"router": {"name": ROUTER, "external_gateway_info": gateway}}
-    router = (await cloud.call("POST", f"{base}/routers", wanted))["router"]
+    router_body = {"router": {"name": ROUTER, "external_gateway_info": gateway}}
+    router = (await cloud.call("POST", f"{base}/routers", router_body))["router"]
     leg = {"subnet_id": private["id"]}
     await cloud.call("PUT", f"{base}/routers/{router['id']}/add_router_interface", leg)
     pool = {
@@ -120,7 +133,7 @@ async def networks(cloud: OpenStack, used: list[ipaddress.IPv4Network]) -> list[
 
 
 async def security(cloud: OpenStack) -> list[str]:
-    """The project's default security group lets in ping and SSH."""
+    """Allow ping and SSH in the project's default security group."""
     base = "/network/v2.0"
     path = f"{base}/security-groups?project_id={cloud.project_id}"
     group = await cloud.named(path, "security_groups", "default")
@@ -131,7 +144,7 @@ async def security(cloud: OpenStack) -> list[str]:
         for rule in group["security_group_rules"]
         if rule["direction"] == "ingress" and rule["remote_ip_prefix"]
     }
-    made = []
+    created = []
     for protocol, port in (("icmp", None), ("tcp", SSH_PORT)):
         if (protocol, port) not in open_now:
             rule = {
@@ -144,12 +157,12 @@ async def security(cloud: OpenStack) -> list[str]:
                 "remote_ip_prefix": "0.0.0.0/0",
             }
             await cloud.call("POST", f"{base}/security-group-rules", {"security_group_rule": rule})
-            made.append(protocol)
-    return ["ping and SSH let in"] if made else []
+            created.append(protocol)
+    return ["ping and SSH let in"] if created else []
 
 
 async def image(installation: Installation, cloud: OpenStack) -> list[str]:
-    """A small guest, made on this machine."""
+    """Build a small guest image on this machine and upload it, unless it exists."""
     if await cloud.named("/image/v2/images", "images", IMAGE) is not None:
         return []
     guest_image.install_tools()
@@ -165,28 +178,32 @@ async def image(installation: Installation, cloud: OpenStack) -> list[str]:
 
 
 def used_networks() -> list[ipaddress.IPv4Network]:
-    """Networks that this machine has already."""
+    """Return the IPv4 networks that are configured on this machine."""
     done = subprocess.run(
         ["ip", "-j", "-4", "address", "show"], capture_output=True, text=True, check=False
     )
     rows = json.loads(done.stdout or "[]")
     return [
-        ipaddress.IPv4Interface(f"{one['local']}/{one['prefixlen']}").network
+        ipaddress.IPv4Interface(f"{address['local']}/{address['prefixlen']}").network
         for row in rows
-        for one in row.get("addr_info", [])
+        for address in row.get("addr_info", [])
     ]
 
 
 def free_network(used: list[ipaddress.IPv4Network]) -> ipaddress.IPv4Network:
-    """A /24 for the public network that nothing of this machine overlaps. Raises Unavailable. Pure."""
+    """Return a /24 for the public network that overlaps none of `used`.
+
+    Raises:
+        Unavailable: Every candidate network is in use.
+    """
     for network in list(SUBNETS_OF.subnets(new_prefix=24))[FIRST:]:
-        if not any(network.overlaps(one) for one in used):
+        if not any(network.overlaps(used_network) for used_network in used):
             return network
     raise Unavailable("NoNetwork", f"all of {SUBNETS_OF} is in use on this machine")
 
 
 def wait_for_host(installation: Installation) -> None:
-    """Until this machine takes servers. Raises RingstackError if it does not."""
+    """Wait until this machine can run servers, or raise RingstackError."""
 
     async def wait() -> None:
         cloud, name = OpenStack(installation), installation.config().node
@@ -204,9 +221,9 @@ def wait_for_host(installation: Installation) -> None:
 
 
 def seed_quietly(installation: Installation) -> str:
-    """`seed`, and a line for a person about what it did."""
+    """Run `seed` and return a one-line summary of the result or the error."""
     try:
-        made = asyncio.run(seed(installation))
+        created = asyncio.run(seed(installation))
     except RingstackError as error:
         return f"not made: {error.message}"
-    return "; ".join(made) if made else "all there"
+    return "; ".join(created) if created else "all there"

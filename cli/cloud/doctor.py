@@ -1,4 +1,4 @@
-"""`ringstack doctor`: is this machine fit, and is the cloud on it well?"""
+"""The `ringstack doctor` command, which checks the machine and the cloud."""
 
 from __future__ import annotations
 
@@ -42,7 +42,7 @@ def doctor(data: Path) -> None:
 
 
 def machine(data: Path) -> Iterator[Finding]:
-    """What the machine must have."""
+    """Check the Python version, libraries, open file limit and free disk space."""
     version = ".".join(map(str, sys.version_info[:3]))
     yield Finding("Python", sys.version_info >= (3, 11), version)
     for name in ("uvloop", "httptools", "lmdb", "xxhash", "pyeclib.ec_iface", "zfec", "lxml.etree"):
@@ -50,7 +50,8 @@ def machine(data: Path) -> Iterator[Finding]:
             importlib.import_module(name)
         except ImportError as error:
             yield Finding("library", False, f"{name} cannot be loaded ({error}): `make setup`")
-    _, most = resource.getrlimit(resource.RLIMIT_NOFILE)  # which daemons take all of
+    # The daemons raise their soft limit to this hard limit.
+    _, most = resource.getrlimit(resource.RLIMIT_NOFILE)
     advice = "" if most >= OPEN_FILES_MIN else "; raise it with `ulimit -Hn`, as root"
     yield Finding("open files", most >= OPEN_FILES_MIN, f"{most} allowed{advice}")
     existing = next(path for path in (data, *data.parents) if path.exists())
@@ -59,7 +60,7 @@ def machine(data: Path) -> Iterator[Finding]:
 
 
 def cloud(installation: Installation) -> Iterator[Finding]:
-    """What the cloud must do."""
+    """Check that the cloud is running and healthy."""
     if not installation.exists:
         yield Finding("cloud", True, "none here yet; `ringstack up` makes one")
         return
@@ -78,7 +79,7 @@ def cloud(installation: Installation) -> Iterator[Finding]:
 
 
 async def agents_of(env: Env, installation: Installation) -> list[dict[str, Any]]:
-    """What the hosts of networks have reported. Raises Unavailable."""
+    """Return the network agents and their reports, or raise Unavailable."""
     keyring = Keyring(installation.keys)
     keyring.load()
     headers = {"X-Auth-Token": ServiceIdentity(env, keyring).token()}
@@ -87,12 +88,12 @@ async def agents_of(env: Env, installation: Installation) -> list[dict[str, Any]
         reply = await api.call("GET", "/network/v2.0/agents", headers=headers, timeout_s=ANSWER_S)
     finally:
         api.close()
-    found: list[dict[str, Any]] = reply.json()["agents"] if reply.status == 200 else []
-    return found
+    agents: list[dict[str, Any]] = reply.json()["agents"] if reply.status == 200 else []
+    return agents
 
 
 def check_egress(installation: Installation) -> Iterator[Finding]:
-    """Whether guests reach the world."""
+    """Check whether guests can reach external networks."""
     from cli.cloud.nat import egress_problem
     from cli.cloud.up import command_line_for
 

@@ -37,14 +37,22 @@ def down(data: Path) -> None:
 
 
 def is_left(installation: Installation) -> bool:
-    """Guests or networks are on the machine, and no supervisor: they outlive one that is killed."""
+    """Return True if guests or networks remain although no supervisor is running.
+
+    This happens when the supervisor is killed.
+    """
     if not installation.exists or installation.supervisor_pid() is not None:
         return False
     return bool(helpers_of(installation) or named(host_namespace(installation)))
 
 
 def clean_up_leftovers(installation: Installation) -> None:
-    """Do what the supervisor would have done last. Raises Conflict, Unavailable."""
+    """Run the supervisor's final cleanup of guests and networks.
+
+    Raises:
+        Conflict: Another process is in the way of the cleanup.
+        Unavailable: Some guests or networks could not be stopped.
+    """
     from cli.cloud.up import wait_for_leftovers
     from cli.supervisor.main import clean_up_after
 
@@ -57,19 +65,20 @@ def clean_up_leftovers(installation: Installation) -> None:
 
 
 def stop(installation: Installation, pid: int) -> None:
-    """Tell the supervisor to end, and wait until it has. Raises Unavailable."""
-    with contextlib.suppress(ProcessLookupError):  # it was on its way out
-        os.kill(pid, signal.SIGCONT)  # one that stands still hears nothing
+    """Signal the supervisor to stop and wait for it, or raise Unavailable on timeout."""
+    with contextlib.suppress(ProcessLookupError):  # The process was already exiting.
+        os.kill(pid, signal.SIGCONT)  # A stopped process cannot handle SIGTERM.
         os.kill(pid, signal.SIGTERM)
     begun = time.monotonic()
-    told = (
+    notice_done = (
         compute_prerequisites.COMPUTE in installation.config().without
-    )  # there is nothing to tell
-    while installation.process_runs(pid, "cli.supervisor"):  # until the disk may be unmounted
+    )  # Without compute, the notice about servers does not apply.
+    # Wait for the process to exit, so that the disk can be unmounted.
+    while installation.process_runs(pid, "cli.supervisor"):
         passed_s = time.monotonic() - begun
-        if passed_s > TELL_S and not told:
+        if passed_s > TELL_S and not notice_done:
             click.echo("still stopping; servers have a minute to shut down")
-            told = True
+            notice_done = True
         if passed_s > STOP_TIMEOUT_S:
             raise Unavailable(
                 "StillRunning", f"process {pid} has not stopped; see `ringstack logs`"

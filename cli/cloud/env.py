@@ -1,4 +1,4 @@
-"""`ringstack env`: the root credentials of this cloud, in the form each tool reads."""
+"""The `ringstack env` command, which prints root credentials for client tools."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from core.installation import Installation, Secrets, identity_url, near_url, obj
 
 
 def variables(installation: Installation, secrets: Secrets) -> dict[str, str]:
-    """Environment variables of the OpenStack, S3 and Swift clients."""
+    """Return the environment variables for OpenStack, S3 and Swift clients."""
     config = installation.config()
     values = _variables(installation, secrets, object_url(config), identity_url(config))
     if uses_own_certificate(installation, config):
@@ -28,9 +28,12 @@ def variables(installation: Installation, secrets: Secrets) -> dict[str, str]:
 
 
 def near_variables(installation: Installation) -> dict[str, str]:
-    """The same for programs of our own on this machine: they need neither HTTPS nor what stands in front, nor a password that counts.
+    """Return client environment variables for Ringstack's own tools on this machine.
 
-    With `OS_AUTH_TOKEN` and `OS_STORAGE_URL` if the one that is known does not. Not for a running event loop.
+    The URLs bypass HTTPS and any front-end proxy. If the stored password is no longer valid,
+    `OS_AUTH_TOKEN` and `OS_STORAGE_URL` are added.
+
+    Do not call this from a running event loop.
     """
     config, (secrets, token, trouble) = installation.config(), credentials_of(installation)
     identity = config.identity or f"{near_url(config, config.api_port)}/identity"
@@ -57,7 +60,8 @@ def _variables(
         "OS_REGION_NAME": config.region,
         "AWS_ACCESS_KEY_ID": secrets.access_key,
         "AWS_SECRET_ACCESS_KEY": secrets.secret_key,
-        "AWS_REGION": config.region,  # all but Python's older clients look here, and here first
+        # All clients except older Python ones read this variable first.
+        "AWS_REGION": config.region,
         "AWS_DEFAULT_REGION": config.region,
         "AWS_ENDPOINT_URL": url,
         "AWS_ENDPOINT_URL_CLOUDFORMATION": f"{identity.removesuffix('/identity')}/cloudformation",
@@ -70,7 +74,10 @@ def _variables(
 
 
 def clouds_yaml(values: dict[str, str], demo_password: str) -> str:
-    """Clouds for openstacksdk: `ringstack` (the admin), `ringstack-system` and `ringstack-demo`."""
+    """Return a clouds.yaml file for openstacksdk.
+
+    It defines `ringstack` (the administrator), `ringstack-system` and `ringstack-demo`.
+    """
     authority = f"    cacert: {values['OS_CACERT']}\n" if "OS_CACERT" in values else ""
     return "clouds:\n" + "".join(
         f"  {name}:\n"
@@ -102,7 +109,7 @@ def clouds_yaml(values: dict[str, str], demo_password: str) -> str:
 
 
 def scope_of_project(name: str) -> str:
-    """Lines that scope a cloud to a project of the default domain."""
+    """Return the YAML lines that scope a cloud to a project in the default domain."""
     return f"      project_name: {json.dumps(name)}\n      project_domain_id: default\n"
 
 

@@ -1,4 +1,7 @@
-"""Making a data directory: settings, secrets and the first ring epoch, all at random and none default."""
+"""Creation of a data directory: settings, secrets and the first ring epoch.
+
+All secrets are random, and there are no default credentials.
+"""
 
 from __future__ import annotations
 
@@ -27,20 +30,27 @@ CODEC = "isa_l_rs_cauchy"
 
 
 def default_proxy_count() -> int:
-    """One proxy for each two cores: the storage nodes need the other, and requests share wake-ups."""
+    """Return the default number of proxies, one for every two cores.
+
+    The storage nodes need the other cores, and fewer proxies let requests share wake-ups.
+    """
     return max(1, (os.cpu_count() or 1) // 2)
 
 
-def device_paths(installation: Installation, wanted: tuple[str, ...]) -> list[Path]:
-    """Directories of the devices: `N` of our own, or the paths given. Raises Refused."""
-    if not wanted:
-        wanted = (str(DEVICE_COUNT),)
-    if len(wanted) == 1 and wanted[0].isdigit():
-        count = int(wanted[0])
+def device_paths(installation: Installation, device_args: tuple[str, ...]) -> list[Path]:
+    """Return the device directories for `--devices`, which is a count or paths.
+
+    Raises:
+        Refused: The count is out of range, or a path is repeated, missing or not writable.
+    """
+    if not device_args:
+        device_args = (str(DEVICE_COUNT),)
+    if len(device_args) == 1 and device_args[0].isdigit():
+        count = int(device_args[0])
         if not 1 <= count <= 64:
             raise Refused("DeviceCount", "--devices takes 1 to 64 devices, or their directories")
         return [installation.devices / f"d{number}" for number in range(count)]
-    paths = [Path(path).expanduser().absolute() for path in wanted]
+    paths = [Path(path).expanduser().absolute() for path in device_args]
     if len(set(paths)) != len(paths):
         raise Refused("DeviceTwice", "the same directory is given twice in --devices")
     for path in paths:
@@ -51,7 +61,11 @@ def device_paths(installation: Installation, wanted: tuple[str, ...]) -> list[Pa
 
 
 def check_free(installation: Installation, paths: list[Path]) -> None:
-    """Directories of new devices have nothing in them: the daemons would refuse others, and say whose a device is. Raises Refused."""
+    """Raise Refused unless each new device directory is empty and dedicated.
+
+    The daemons would reject any other directory. A directory that already has a device identity
+    passes, because the daemons report its owner.
+    """
     for path in paths:
         if not (path / IDENTITY).exists() and not installation.takes_device(path):
             text = "is not empty, or is the cloud's own: a device has a directory to itself"
@@ -59,7 +73,11 @@ def check_free(installation: Installation, paths: list[Path]) -> None:
 
 
 def policies_for(device_count: int) -> tuple[Policy, ...]:
-    """Replicas as far as devices go, and an erasure-coded policy beside them when there are enough."""
+    """Return the initial storage policies for a number of devices.
+
+    The default policy has up to three replicas. An erasure-coded policy is added for three or more
+    devices.
+    """
     replicas = min(3, device_count)
     name = f"replicated-{replicas}"
     policies = [
@@ -74,13 +92,16 @@ def policies_for(device_count: int) -> tuple[Policy, ...]:
 
 
 def node_name() -> str:
-    """The name of this machine, made safe for the ring."""
+    """Return this machine's host name, sanitized for use in the ring."""
     name = re.sub(r"[^A-Za-z0-9._-]+", "-", socket.gethostname()).lstrip("._-")[:64]
     return name or "node"
 
 
 def check_never_ran(installation: Installation) -> None:
-    """A new cloud would overwrite the secrets of one that has only lost its settings. Raises Conflict."""
+    """Raise Conflict if a cloud has run here and only its settings file is missing.
+
+    Creating a new cloud would overwrite its secrets.
+    """
     if not installation.exists and (installation.known.exists() or installation.keys.exists()):
         raise Conflict(
             "NoSettings",
@@ -106,7 +127,12 @@ def install(
     without: tuple[str, ...] = (),
     region: str = REGION,
 ) -> None:
-    """Make the data directory of a new cloud. Raises Refused, Conflict."""
+    """Create the data directory of a new cloud.
+
+    Raises:
+        Refused: The region or devices are invalid.
+        Conflict: The directory holds remains of another cloud.
+    """
     from ring.build import build
 
     if REGION_NAME.fullmatch(region) is None:
@@ -142,7 +168,7 @@ def install(
             text = "is left of a cloud that has never started: remove it, and `identity` beside it"
             raise Conflict("HalfMade", f"{installation.ring} {text}")
         settings = Settings(PART_POWER, secrets.randbits(64), min(3, len(paths)))
-        made = new_devices(
+        ring_devices = new_devices(
             [str(path) for path in paths],
             node=config.node,
             zone=config.zone,
@@ -150,7 +176,7 @@ def install(
             listen=installation.listens(config),
             objectd_count=objectd_count,
         )
-        draft = Draft(settings, policies_for(len(paths)), made)
+        draft = Draft(settings, policies_for(len(paths)), ring_devices)
         store.write(build(draft, None).epoch)
         store.write_draft(draft)
     if cluster_listen is not None:
@@ -161,12 +187,12 @@ def install(
 
 
 def new_password(size: int = 24) -> str:
-    """Of so many random bytes."""
+    """Generate a password from `size` random bytes."""
     return secret_word(secrets.token_bytes, size)
 
 
 def new_secrets() -> Secrets:
-    """Fresh keys and root credentials."""
+    """Generate new keys and root credentials."""
     return Secrets(
         cluster_key=secrets.token_bytes(32),
         token_key=secrets.token_bytes(32),

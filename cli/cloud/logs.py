@@ -1,4 +1,4 @@
-"""`ringstack logs`: recent lines of the daemons, and `--follow`."""
+"""The `ringstack logs` command, which prints or follows the daemon logs."""
 
 from __future__ import annotations
 
@@ -39,7 +39,7 @@ def logs(data: Path, daemon: str | None, *, lines: int, follow: bool) -> None:
 
 
 def show_new(path: Path, positions: dict[Path, int]) -> None:
-    """Print what has come since the last look."""
+    """Print the lines appended to a log since the last poll."""
     size = path.stat().st_size
     start = positions[path] if positions[path] <= size else 0
     if size == start:

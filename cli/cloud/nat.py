@@ -1,4 +1,7 @@
-"""`ringstack nat`: let guests out to the world by this machine's address; and whether they have a way out, for `up` and `doctor`."""
+"""The `ringstack nat` command, which gives guests egress through this machine.
+
+The module also provides the egress check for `up` and `doctor`.
+"""
 
 from __future__ import annotations
 
@@ -46,14 +49,15 @@ def off(data: Path) -> None:
 
 
 def switch(installation: Installation, *, wanted: bool) -> None:
-    """Write it down, and have the network agent read it."""
-    installation.config()  # a cloud is there
-    known = settings.load(installation.data)
+    """Save the NAT setting and restart the network agent so that it takes effect."""
+    installation.config()  # Raises if there is no cloud in the data directory.
+    current_settings = settings.load(installation.data)
     try:
-        settings.save(installation.data, msgspec.structs.replace(known, nat=wanted))
+        settings.save(installation.data, msgspec.structs.replace(current_settings, nat=wanted))
         for row in processes(installation):
             if row["name"] == AGENT and row["pid"]:
-                os.kill(row["pid"], signal.SIGTERM)  # the next one finds everything as it is
+                # The restarted agent adopts the existing network state.
+                os.kill(row["pid"], signal.SIGTERM)
     except PermissionError as error:
         raise click.ClickException(
             f"{error.strerror}: the cloud is somebody else's; sudo?"
@@ -61,12 +65,15 @@ def switch(installation: Installation, *, wanted: bool) -> None:
 
 
 async def egress_problem(installation: Installation, command: str) -> str:
-    """What guests lack to reach the world, and what helps; empty when nothing is missing that can be seen. `command`: of `nat on`.
+    """Return advice if guests cannot reach external networks, or "" if none is needed.
 
-    Raises RingstackError when the APIs do not answer.
+    `command` is the command line for `nat on`.
+
+    Raises:
+        RingstackError: The APIs do not respond.
     """
     if settings.load(installation.data).nat or installation.config().identity:
-        return ""  # of several nodes guests leave by the one that has the APIs
+        return ""  # In a cluster, guest traffic leaves through the node that runs the APIs.
     cloud = OpenStack(installation)
     await cloud.log_in()
     outside = await cloud.call("GET", "/network/v2.0/networks?router:external=true")
@@ -74,11 +81,11 @@ async def egress_problem(installation: Installation, command: str) -> str:
     agents = await cloud.call("GET", "/network/v2.0/agents")
     return advice(
         outside["networks"],
-        [one["cidr"] for one in subnets["subnets"] if one["router:external"]],
+        [subnet["cidr"] for subnet in subnets["subnets"] if subnet["router:external"]],
         {
             physical
-            for one in agents["agents"]
-            for physical in one["configurations"].get("bridge_mappings", ())
+            for agent in agents["agents"]
+            for physical in agent["configurations"].get("bridge_mappings", ())
         },
         rules=own_rules(),
         command=command,
@@ -86,7 +93,10 @@ async def egress_problem(installation: Installation, command: str) -> str:
 
 
 def own_rules() -> str:
-    """The rules of the machine, as far as this user may see them; none where it forwards nothing."""
+    """Return the machine's nftables IPv4 rules, as far as this user can read them.
+
+    Return "" if IP forwarding is off.
+    """
     if FORWARDING.read_text().strip() == "0":
         return ""
     run = ("nft", "list", "ruleset", "ip")
@@ -104,12 +114,20 @@ def advice(
     rules: str,
     command: str,
 ) -> str:
-    """One line about external networks, their addresses, physical networks that bridges carry, and the machine's rules. Pure."""
+    """Return one line of advice about guest egress, or "" if egress is configured.
+
+    Args:
+        outside: The external networks.
+        cidrs: The CIDRs of their subnets.
+        carried: The physical networks that are mapped to bridges.
+        rules: The machine's nftables rules.
+        command: The command line for `nat on`.
+    """
     if not outside:
         return f"guests have no way out: there is no external network (see {PAGE})"
-    if any(one["provider:physical_network"] in carried for one in outside):
+    if any(network["provider:physical_network"] in carried for network in outside):
         return ""
     for line in filter(TRANSLATES.search, rules.splitlines()):
         if "saddr" not in line or any(cidr in line for cidr in cidrs):
-            return ""  # somebody has seen to it by hand
+            return ""  # The operator has configured NAT manually.
     return f"guests reach this machine and no further; `{command}` lets them out (see {PAGE})"

@@ -1,4 +1,4 @@
-"""`ringstack password`: a new password for the administrator, whoever has forgotten or changed the old one."""
+"""The `ringstack password` command, which resets the administrator's password."""
 
 from __future__ import annotations
 
@@ -24,25 +24,32 @@ def password(data: Path, *, ask: bool) -> None:
     installation = Installation(data)
     if installation.supervisor_pid() is None and installation.exists:
         raise Conflict("NotRunning", "the cloud is not running; start it with ringstack up")
-    known = installation.secrets()
-    wanted = (
+    stored_secrets = installation.secrets()
+    chosen_password = (
         click.prompt("Password", hide_input=True, confirmation_prompt=True)
         if ask
         else new_password()
     )
-    name = asyncio.run(set_password(installation, wanted))
-    installation.write(installation.config(), msgspec.structs.replace(known, key=wanted))
+    name = asyncio.run(set_password(installation, chosen_password))
+    installation.write(
+        installation.config(), msgspec.structs.replace(stored_secrets, key=chosen_password)
+    )
     click.echo(f"`ringstack env` prints the password of {name}")
 
 
-async def set_password(installation: Installation, wanted: str) -> str:
-    """Have the administrator log in with it; nothing changes if that is so already. Returns the name. Raises Refused, Unavailable."""
+async def set_password(installation: Installation, chosen_password: str) -> str:
+    """Set the administrator's password unless it already matches, and return the name.
+
+    Raises:
+        Refused: The identity service rejected the change.
+        Unavailable: The identity service is unreachable.
+    """
     cloud = OpenStack(installation)
     await cloud.log_in()
-    who = cloud.administrator
-    if await state_of_password(cloud, wanted) != RIGHT:
-        # the one who chooses it is its user
+    admin = cloud.administrator
+    if await state_of_password(cloud, chosen_password) != RIGHT:
+        # The user chose this password, so no change is required at first use.
         options = {"ignore_change_password_upon_first_use": True}
-        body = {"user": {"password": wanted, "enabled": True, "options": options}}
-        await cloud.call("PATCH", f"/identity/v3/users/{who.user_id}", body)
-    return who.user_name
+        body = {"user": {"password": chosen_password, "enabled": True, "options": options}}
+        await cloud.call("PATCH", f"/identity/v3/users/{admin.user_id}", body)
+    return admin.user_name

@@ -1,4 +1,4 @@
-"""Where clients find a cloud, and the certificate by which they know it: options of `ringstack up`, and what becomes of them."""
+"""Options of `ringstack up` for the cloud's public URLs and TLS certificate."""
 
 from __future__ import annotations
 
@@ -35,7 +35,10 @@ OPTIONS = (
 
 
 def public_options(command: Command) -> Any:
-    """The options as one argument `public`: the settings that they change, by name."""
+    """Add the public address options to a command as one `public` argument.
+
+    The argument maps the names of the changed settings to their values.
+    """
 
     @functools.wraps(command)
     def with_settings(**given: Any) -> Any:
@@ -49,7 +52,9 @@ def public_options(command: Command) -> Any:
         }
         return command(public=settings_of(installation, **options), **given)
 
-    return functools.reduce(lambda made, option: option(made), reversed(OPTIONS), with_settings)
+    return functools.reduce(
+        lambda decorated, option: option(decorated), reversed(OPTIONS), with_settings
+    )
 
 
 def settings_of(
@@ -62,14 +67,20 @@ def settings_of(
     public_object_url: str | None = None,
     trusted_proxy: tuple[str, ...] = (),
 ) -> dict[str, Any]:
-    """The settings that options change; None is an option that was not given, "" takes one back. Raises Refused."""
+    """Return the settings that the public address options change.
+
+    None means that an option was not given, and "" clears a setting.
+
+    Raises:
+        Refused: An option is invalid or conflicts with another.
+    """
     if (certificate is None) != (certificate_key is None):
         raise Refused("HalfCertificate", "--certificate and --certificate-key belong together")
     if certificate is not None and tls is False:
         raise Refused("HalfCertificate", "--no-tls needs no certificate")
     files: tuple[Path | str, Path | str] | None = None
     if certificate is not None and certificate_key is not None:
-        # a link stays one: tools that renew certificates let it lead to the newest
+        # Do not resolve symlinks, because renewal tools point them at the newest certificate.
         files = certificate.absolute(), certificate_key.absolute()
         ServerCertificate(*files)
     elif tls is not None:
@@ -89,16 +100,22 @@ def settings_of(
 
 
 def checked(url: str) -> str:
-    """A public address as browsers write it (SCHEME://HOST[:PORT], without the usual port), or "". Raises Refused."""
+    """Normalize a public URL to SCHEME://HOST[:PORT], omitting the default port.
+
+    An empty string is returned unchanged.
+
+    Raises:
+        Refused: The URL does not have this form.
+    """
     if not url:
         return ""
     try:
         parts = urlsplit(url)
         host = (parts.hostname or "").encode("idna").decode()
-        whole = parts.scheme in USUAL_PORTS and HOST.fullmatch(host) and parts.port != 0
+        is_valid = parts.scheme in USUAL_PORTS and HOST.fullmatch(host) and parts.port != 0
     except ValueError:
-        whole = None
-    if not whole or parts.path not in {"", "/"} or parts.query or parts.fragment or "@" in url:
+        is_valid = None
+    if not is_valid or parts.path not in {"", "/"} or parts.query or parts.fragment or "@" in url:
         raise Refused(
             "BadAddress", f"{url[:200]!r} is not an address like https://cloud.example.org:5000"
         )
@@ -107,7 +124,10 @@ def checked(url: str) -> str:
 
 
 def keep_own_certificate(installation: Installation) -> None:
-    """Make the certificate of a cloud that uses its own, or make it anew when names have changed or its end comes near."""
+    """Create or renew the self-signed certificate, if the cloud uses one.
+
+    It is renewed when its names change or it nears expiry.
+    """
     config = installation.config()
     if not uses_own_certificate(installation, config):
         return
@@ -117,14 +137,19 @@ def keep_own_certificate(installation: Installation) -> None:
 
 
 def uses_own_certificate(installation: Installation, config: Config) -> bool:
-    """No authority that clients know has signed it."""
+    """Return True if the cloud uses its self-signed certificate."""
     return config.certificate == str(installation.own_certificate[0])
 
 
 def names_of(config: Config) -> list[str]:
-    """Names and addresses under which clients may know this machine, buckets as host labels included."""
-    public = [urlsplit(f"//{door}").hostname or "" for door in doors_of(config)]
+    """Return the host names and addresses that clients may use for this machine.
+
+    The list includes wildcards for virtual-hosted buckets.
+    """
+    public = [urlsplit(f"//{endpoint}").hostname or "" for endpoint in doors_of(config)]
     domains = (*config.domains, public[0])
-    buckets = [f"*.{one}" for one in domains if ":" not in one and not one[-1:].isdigit()]
-    own = [host_of(config), "localhost", socket.gethostname(), "127.0.0.1", "::1"]
-    return list(dict.fromkeys([*public, *own, *buckets]))
+    buckets = [
+        f"*.{domain}" for domain in domains if ":" not in domain and not domain[-1:].isdigit()
+    ]
+    local_names = [host_of(config), "localhost", socket.gethostname(), "127.0.0.1", "::1"]
+    return list(dict.fromkeys([*public, *local_names, *buckets]))

@@ -1,6 +1,7 @@
-"""A certificate for HTTPS that no authority has signed: clients believe it once they are given its file.
+"""Self-signed HTTPS certificates, which clients trust once they have the file.
 
-ECDSA on P-256, because browsers refuse Ed25519; no authority of its own, because clients written in Rust refuse to be served by one.
+The key is ECDSA P-256, because browsers reject Ed25519. The certificate is not a CA certificate,
+because Rust clients reject those as server certificates.
 """
 
 from __future__ import annotations
@@ -18,22 +19,26 @@ from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
 from core.real import make_directory, write_durably
 
-LASTS = dt.timedelta(days=800)  # macOS believes none that lasts longer than 825
-RENEWED = dt.timedelta(days=400)  # before its end
+# macOS rejects certificates that are valid for more than 825 days.
+LASTS = dt.timedelta(days=800)
+RENEWED = dt.timedelta(days=400)  # Renew this long before expiry.
 CLOCKS_DIFFER = dt.timedelta(days=1)
 
 
 def make(certificate: Path, key: Path, names: Sequence[str], now: dt.datetime) -> None:
-    """Write a certificate for `names` (hosts and addresses, the most usual first) and its key, unless those that are there will do."""
-    wanted = [_general_name(name) for name in dict.fromkeys(names)]
-    if key.exists() and _will_do(certificate, wanted, now):
+    """Write a certificate and key for `names`, unless the existing ones still match.
+
+    `names` lists host names and addresses, with the most common one first.
+    """
+    alt_names = [_general_name(name) for name in dict.fromkeys(names)]
+    if key.exists() and _will_do(certificate, alt_names, now):
         return
     make_directory(certificate.parent)
     private = ec.generate_private_key(ec.SECP256R1())
     public = private.public_key()
     subject = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, names[0][:64])])
     usage = dict.fromkeys(_USES, False) | {"digital_signature": True}
-    made = (
+    signed = (
         x509.CertificateBuilder()
         .subject_name(subject)
         .issuer_name(subject)
@@ -41,7 +46,7 @@ def make(certificate: Path, key: Path, names: Sequence[str], now: dt.datetime) -
         .serial_number(x509.random_serial_number())
         .not_valid_before(now - CLOCKS_DIFFER)
         .not_valid_after(now + LASTS)
-        .add_extension(x509.SubjectAlternativeName(wanted), critical=False)
+        .add_extension(x509.SubjectAlternativeName(alt_names), critical=False)
         .add_extension(x509.BasicConstraints(ca=False, path_length=None), critical=True)
         .add_extension(x509.KeyUsage(**usage), critical=True)
         .add_extension(x509.ExtendedKeyUsage([ExtendedKeyUsageOID.SERVER_AUTH]), critical=False)
@@ -51,7 +56,7 @@ def make(certificate: Path, key: Path, names: Sequence[str], now: dt.datetime) -
     )
     secret = private.private_bytes(Encoding.PEM, PrivateFormat.PKCS8, NoEncryption())
     write_durably(key, secret)
-    write_durably(certificate, made.public_bytes(Encoding.PEM), mode=0o644)
+    write_durably(certificate, signed.public_bytes(Encoding.PEM), mode=0o644)
 
 
 _USES = (
@@ -67,13 +72,13 @@ _USES = (
 )
 
 
-def _will_do(certificate: Path, wanted: Sequence[x509.GeneralName], now: dt.datetime) -> bool:
+def _will_do(certificate: Path, alt_names: Sequence[x509.GeneralName], now: dt.datetime) -> bool:
     try:
-        known = x509.load_pem_x509_certificate(certificate.read_bytes())
-        names = known.extensions.get_extension_for_class(x509.SubjectAlternativeName).value
+        existing = x509.load_pem_x509_certificate(certificate.read_bytes())
+        names = existing.extensions.get_extension_for_class(x509.SubjectAlternativeName).value
     except (OSError, ValueError, x509.ExtensionNotFound):
         return False
-    return list(names) == list(wanted) and known.not_valid_after_utc - now > RENEWED
+    return list(names) == list(alt_names) and existing.not_valid_after_utc - now > RENEWED
 
 
 def _general_name(name: str) -> x509.GeneralName:

@@ -1,4 +1,4 @@
-"""`ringstack status`: every process of the cloud with its ports and memory."""
+"""The `ringstack status` command, which lists processes, ports and memory."""
 
 from __future__ import annotations
 
@@ -22,13 +22,17 @@ ANSWER_S = 1.0
 
 
 def troubles(installation: Installation, rows: list[dict[str, Any]]) -> list[Finding]:
-    """What a person should do something about: daemons that do not respond, devices that do not work."""
-    from apid.operate import health_checks  # which takes time to load
+    """Return findings for unresponsive daemons and failed devices."""
+    from apid.operate import health_checks  # Imported here because it is slow to load.
 
     silent = [row for row in rows if row.get("silent")]
     serving = {row["name"] for row in rows if row["ready"] and row not in silent}
     devices = asyncio.run(health_checks.devices(RealEnv(), installation, ANSWER_S, only=serving))
-    return [one for one in (*map(health_checks.process_finding, silent), *devices) if not one.good]
+    return [
+        finding
+        for finding in (*map(health_checks.process_finding, silent), *devices)
+        if not finding.good
+    ]
 
 
 @click.command()

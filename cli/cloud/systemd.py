@@ -1,6 +1,6 @@
-"""`make install`: the command for everybody on the machine, and a service of systemd that starts the cloud with it.
+"""System-wide installation of the command and its systemd unit (`make install`).
 
-`python -m cli.cloud.systemd [--data DIR]`, as root. Running it again changes nothing but what is new.
+Run `python -m cli.cloud.systemd [--data DIR]` as root. The installation is idempotent.
 """
 
 from __future__ import annotations
@@ -25,7 +25,10 @@ UNIT = Path("etc/systemd/system/ringstack.service")
 
 
 def unit_text(command: Path, data: Path) -> str:
-    """The service: `command` starts the cloud in `data`, as root, without whom there are no servers. Pure."""
+    """Return the systemd unit in which `command` starts the cloud in `data`.
+
+    The unit runs as root, which servers require.
+    """
     called = f'"{escaped(command)}"'
     where = f'--data "{escaped(data)}"'
     return f"""[Unit]
@@ -50,20 +53,26 @@ WantedBy=multi-user.target
 
 
 def escaped(path: Path) -> str:
-    """A path as it stands in a service file. Raises Refused for one that cannot. Pure."""
+    """Escape a path for a unit file, or raise Refused if it has control characters."""
     text = str(path)
-    if any(ord(one) < 32 for one in text):
+    if any(ord(character) < 32 for character in text):
         raise Refused("BadPath", f"{text!r} cannot stand in a service of systemd")
     return text.replace("\\", "\\\\").replace('"', '\\"').replace("%", "%%")
 
 
 def install_all(root: Path, program: Path, data: Path) -> list[str]:
-    """Put the command and the service below `root` (usually /); what was done, in words. Raises Conflict, OSError."""
+    """Install the command and unit under `root`, usually /, and return report lines.
+
+    Raises:
+        Conflict: Another program already has the command's path.
+        OSError: A file could not be written.
+    """
     link, note, unit = root / COMMAND, root / MACHINE_NOTE.relative_to("/"), root / UNIT
     if link.exists() and not link.is_symlink():
         raise Conflict("OtherCommand", f"{link} is another program: remove it first")
     for path in (link, note, unit):
-        path.parent.mkdir(0o755, parents=True, exist_ok=True)  # all users read these
+        # All users must be able to read these directories.
+        path.parent.mkdir(0o755, parents=True, exist_ok=True)
     link.unlink(missing_ok=True)
     link.symlink_to(program)
     write_durably(note, os.fsencode(f"{data}\n"), 0o644)
@@ -76,14 +85,17 @@ def install_all(root: Path, program: Path, data: Path) -> list[str]:
 
 
 def warnings(program: Path) -> list[str]:
-    """That somebody else than root decides what root runs from now on: the program stays where it is."""
-    place = next(path for path in (program, *program.parents) if path.exists())
-    writer = place.stat().st_uid
+    """Return a warning if a non-root user owns the program that root will run.
+
+    The program is linked and not copied, so its owner can still change it.
+    """
+    existing_path = next(path for path in (program, *program.parents) if path.exists())
+    writer = existing_path.stat().st_uid
     if not writer:
         return []
-    who = pwd.getpwuid(writer).pw_name
+    owner_name = pwd.getpwuid(writer).pw_name
     return [
-        f"{place} belongs to {who}, who can change what root runs: install from a clone of root's if that is too much"
+        f"{existing_path} belongs to {owner_name}, who can change what root runs: install from a clone of root's if that is too much"
     ]
 
 

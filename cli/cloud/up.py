@@ -1,4 +1,4 @@
-"""`ringstack up`: make the cloud if there is none, start it, say where it is."""
+"""The `ringstack up` command, which creates the cloud if needed and starts it."""
 
 from __future__ import annotations
 
@@ -43,16 +43,17 @@ from core.runtime.daemon_state import STOPPED, DaemonState
 from ring.store import RingStore, local_devices
 
 START_TIMEOUT_S = 90.0
-PATIENT_S = 15.0  # for which nobody wonders what `up` does
+PATIENT_S = 15.0  # Seconds before `up` prints a notice that it is still starting.
 LEFTOVER_S = 30.0
-SETTLED_S = 180.0  # guests have a minute to power themselves off
-SETTLED = {  # option: setting
+SETTLED_S = 180.0  # Allows for the minute that guests have to shut down.
+SETTLED = {  # Options that are fixed at creation, mapped to their settings.
     "database": "database",
     "region": "region",
     "objectd_count": "objectd_count",
     "without": "without",
 }
-PLACE = ("listen", "object_port", "api_port")  # where clients reach the cloud
+# Settings for the address at which clients reach the cloud.
+PLACE = ("listen", "object_port", "api_port")
 DATABASE = "postgresql+asyncpg://"
 
 
@@ -136,12 +137,16 @@ def up(
     else:
         if devices:
             check_same_devices(installation, split(devices))
-        named = named_options()
-        check_same_settings(installation.config(), named)
-        place = {name: named[name] for name in (*PLACE, "database") if named.get(name)}
-        place |= {"proxy_count": proxies} if proxies else {}
-        place |= ({"node": name} if name else {}) | ({"zone": zone} if "zone" in named else {})
-        change(installation, {**place, **public}, cluster_listen, plain_links=plain_links)
+        cli_options = named_options()
+        check_same_settings(installation.config(), cli_options)
+        overrides = {
+            name: cli_options[name] for name in (*PLACE, "database") if cli_options.get(name)
+        }
+        overrides |= {"proxy_count": proxies} if proxies else {}
+        overrides |= ({"node": name} if name else {}) | (
+            {"zone": zone} if "zone" in cli_options else {}
+        )
+        change(installation, {**overrides, **public}, cluster_listen, plain_links=plain_links)
     move(installation, public)
     keep_own_certificate(installation)
     config = installation.config()
@@ -155,7 +160,7 @@ def up(
 
 
 def check_storage_classes(installation: Installation) -> None:
-    """S3's storage classes are mapped to policies that there are. Raises Refused."""
+    """Raise Refused if an S3 storage class maps to a policy that does not exist."""
     from proxy.s3.storage_class import checked
 
     classes, epoch = installation.config().storage_classes, RingStore(installation.ring).current()
@@ -164,7 +169,11 @@ def check_storage_classes(installation: Installation) -> None:
 
 
 def wait_until_settled(installation: Installation) -> None:
-    """Another command is about to start or stop this cloud: what comes of it counts. Raises Conflict."""
+    """Wait while another command is starting or stopping this cloud.
+
+    Raises:
+        Conflict: The other command did not finish within `SETTLED_S` seconds.
+    """
     deadline = time.monotonic() + SETTLED_S
     while not installation.settled():
         if time.monotonic() > deadline:
@@ -176,7 +185,7 @@ def wait_until_settled(installation: Installation) -> None:
 
 
 def wait_for_leftovers(installation: Installation) -> None:
-    """Daemons of a supervisor that was killed are on their way out: let them finish."""
+    """Wait for the daemons of a killed supervisor to exit."""
     try:
         states = msgspec.json.decode(installation.state_file.read_bytes(), type=list[DaemonState])
     except (FileNotFoundError, msgspec.MsgspecError):
@@ -193,84 +202,101 @@ def wait_for_leftovers(installation: Installation) -> None:
 
 def change(
     installation: Installation,
-    place: Mapping[str, Any],
+    overrides: Mapping[str, Any],
     cluster_listen: str | None,
     *,
     plain_links: bool,
 ) -> None:
-    """Take the options of a later start: all of them, or none when one is refused. Raises Conflict, Refused, Unavailable."""
+    """Apply changed options to an existing cloud, or none of them if one is rejected.
+
+    Raises:
+        Conflict: A change conflicts with the cluster or machine state.
+        Refused: An option is invalid.
+        Unavailable: The primary node or the database is unreachable.
+    """
     apply_new_address(installation)
     if (installation.data / RENAMING).exists():
         from cli.cluster.rename import apply_rename
 
-        apply_rename(installation, place.get("database", ""))
-    config, wanted = installation.config(), moved(installation, place)
-    is_renamed = (wanted.node, wanted.zone) != (config.node, config.zone)
+        apply_rename(installation, overrides.get("database", ""))
+    config, new_config = installation.config(), moved(installation, overrides)
+    is_renamed = (new_config.node, new_config.zone) != (config.node, config.zone)
     if is_renamed:
         from cli.cluster.rename import check_rename, rename
 
-        check_rename(installation, wanted)
-    if plain_links and not (cluster_listen := cluster_listen or wanted.cluster_listen):
+        check_rename(installation, new_config)
+    if plain_links and not (cluster_listen := cluster_listen or new_config.cluster_listen):
         raise Refused("NoCluster", "--plain-links is for links between nodes: see --cluster-listen")
-    if cluster_listen and cluster_listen != wanted.cluster_listen:
+    if cluster_listen and cluster_listen != new_config.cluster_listen:
         check_cluster_listen(cluster_listen)
-    opened = msgspec.structs.replace(wanted, cluster_listen=cluster_listen or wanted.cluster_listen)
+    opened = msgspec.structs.replace(
+        new_config, cluster_listen=cluster_listen or new_config.cluster_listen
+    )
     check_addresses(opened)
-    check_ports_free(wanted.listen, wanted.object_port, wanted.api_port)
+    check_ports_free(new_config.listen, new_config.object_port, new_config.api_port)
     if cluster_listen:
         open_to_others(installation, cluster_listen, plain_links=plain_links)
     if is_renamed:
-        rename(installation, wanted)
-    move(installation, place)
+        rename(installation, new_config)
+    move(installation, overrides)
 
 
-def move(installation: Installation, place: Mapping[str, Any]) -> None:
-    """Have clients reach this machine in another way from now on: `place` has settings by name. Raises Conflict."""
-    wanted = moved(installation, place)
-    if wanted != installation.config():
-        installation.write_config(wanted)
+def move(installation: Installation, overrides: Mapping[str, Any]) -> None:
+    """Save changed client address settings, given as a mapping of names to values.
+
+    Raises:
+        Conflict: Other nodes know this node by its old address.
+    """
+    new_config = moved(installation, overrides)
+    if new_config != installation.config():
+        installation.write_config(new_config)
 
 
-def moved(installation: Installation, place: Mapping[str, Any]) -> Config:
-    """The settings after such a move. Raises Conflict when other nodes know the old address."""
+def moved(installation: Installation, overrides: Mapping[str, Any]) -> Config:
+    """Return the configuration with the given address settings applied.
+
+    Raises:
+        Conflict: Other nodes know this node by its old address.
+    """
     from noded.primary import roster_of
 
     config = installation.config()
-    wanted = msgspec.structs.replace(config, **place)
-    if wanted == config:
+    new_config = msgspec.structs.replace(config, **overrides)
+    if new_config == config:
         return config
     is_known = config.cluster_listen and not config.identity
-    differs = any(getattr(wanted, name) != getattr(config, name) for name in PLACE)
+    differs = any(getattr(new_config, name) != getattr(config, name) for name in PLACE)
     if differs and is_known and len(roster_of(installation).members) > 1:
         raise Conflict("NotAlone", "other nodes know this one by its address: it cannot change")
     former = sorted({*config.former, *doors_of(config)})
-    return msgspec.structs.replace(wanted, former=tuple(former))
+    return msgspec.structs.replace(new_config, former=tuple(former))
 
 
 def check_unchanged(
-    installation: Installation, named: Mapping[str, object], public: Mapping[str, object]
+    installation: Installation, cli_options: Mapping[str, object], public: Mapping[str, object]
 ) -> None:
-    """A cloud that runs takes no options that change it. Raises Conflict."""
+    """Raise Conflict if an option would change the settings of a running cloud."""
     config = installation.config()
     if any(getattr(config, name) != value for name, value in public.items()):
         raise Conflict(
             "Running", "stop the cloud first (`ringstack down`): this changes how clients reach it"
         )
-    check_same_settings(config, named)
+    check_same_settings(config, cli_options)
     settings = {name: name for name in (*PLACE, "cluster_listen", "plain_links", "database")} | {
         "proxies": "proxy_count",
         "name": "node",
         "zone": "zone",
     }
     for option, setting in settings.items():
-        is_given = named.get(option) or (option == "zone" and option in named)  # port 0 is any
-        if is_given and named[option] != getattr(config, setting):
-            shown = option.replace("_", "-")
-            raise Conflict("Running", f"stop the cloud first (`ringstack down`): --{shown} changes")
+        # Port 0 means any port and counts as not given, but zone 0 is a real value.
+        is_given = cli_options.get(option) or (option == "zone" and option in cli_options)
+        if is_given and cli_options[option] != getattr(config, setting):
+            flag = option.replace("_", "-")
+            raise Conflict("Running", f"stop the cloud first (`ringstack down`): --{flag} changes")
 
 
 def welcome(installation: Installation, began: float) -> None:
-    """Say where the cloud is once all of it serves, and how long that has taken since `began`."""
+    """Print the cloud's addresses once it is ready, with the time since `began`."""
     if blocked := [row for row in processes(installation) if row.get("waiting_for")]:
         click.echo(panel(installation, "partly running: storage has started, the APIs have not"))
         for row in blocked:
@@ -278,29 +304,35 @@ def welcome(installation: Installation, began: float) -> None:
         click.echo("               The APIs return 503, and start when the database responds.")
         warn_of_devices(installation)
         return
-    told = make_servers_possible(installation)
+    notices = make_servers_possible(installation)
     click.echo(panel(installation, f"ready in {time.monotonic() - began:.1f} s"))
     warn_of_devices(installation)
-    for name, text in told.items():
+    for name, text in notices.items():
         click.echo(f"  {name:<12} {text}")
 
 
 def warn_of_devices(installation: Installation) -> None:
-    """Say which devices are not served, if any."""
+    """Print warnings about devices that are not being served."""
     states = msgspec.json.decode(installation.state_file.read_bytes(), type=list[DaemonState])
     refused = sum(state.refused for state in states)
-    late = [one.name for one in states if one.name.startswith("objectd-") and not one.ready]
-    why = f"see `{command_line_for(installation)('doctor')}`"
+    late = [
+        daemon.name for daemon in states if daemon.name.startswith("objectd-") and not daemon.ready
+    ]
+    hint = f"see `{command_line_for(installation)('doctor')}`"
     if refused:
-        click.echo(f"  warning      {refused} devices are not served: {why}")
+        click.echo(f"  warning      {refused} devices are not served: {hint}")
     if late:
-        click.echo(f"  warning      {', '.join(late)} still recovers its log: {why}")
+        click.echo(f"  warning      {', '.join(late)} still recovers its log: {hint}")
     if warning := shared_disk_warning(installation):
         click.echo(f"  warning      {warning}")
 
 
 def make_servers_possible(installation: Installation) -> dict[str, str]:
-    """Have what servers begin with made once, and wait until one could be made; what there is to say of them, by its subject."""
+    """Seed the default compute resources once and wait until servers can be created.
+
+    Returns:
+        Notices for the operator, keyed by subject.
+    """
     config = installation.config()
     if compute_prerequisites.COMPUTE in config.without:
         return {"servers": "not on this machine"} if config.identity else {}
@@ -309,26 +341,26 @@ def make_servers_possible(installation: Installation) -> dict[str, str]:
     from cli.cloud.default_resources import is_seeded, seed_quietly, wait_for_host
 
     click.echo("Objects are served; servers will be possible in some seconds.")
-    told = {}
+    notices = {}
     try:
         if not config.identity and not asyncio.run(is_seeded(installation)):
-            told["servers"] = seed_quietly(installation)
+            notices["servers"] = seed_quietly(installation)
         wait_for_host(installation)
         from cli.cloud.nat import egress_problem
 
         command = command_line_for(installation)("nat on")
         if missing := asyncio.run(egress_problem(installation, command)):
-            told["way out"] = missing
+            notices["way out"] = missing
     except Conflict as error:
         return {"servers": f"none: {error.message}"}
     except RingstackError as error:
-        why = command_line_for(installation)("logs compute")
-        return {"servers": f"not yet: {error.message}; why: {why}"}
-    return told
+        logs_command = command_line_for(installation)("logs compute")
+        return {"servers": f"not yet: {error.message}; why: {logs_command}"}
+    return notices
 
 
 def split(devices: tuple[str, ...]) -> tuple[str, ...]:
-    """`--devices a,b --devices c` as one list."""
+    """Flatten `--devices a,b --devices c` into one tuple."""
     return tuple(part for value in devices for part in value.split(",") if part)
 
 
@@ -338,9 +370,10 @@ _given_ports: set[int] = set()
 
 
 def free_port(listen: str) -> int:
-    """A port that nobody uses now, another one at each call.
+    """Return an unused port that no earlier call has returned.
 
-    It is below those that the kernel gives to connections: one of these would take it while the cloud is down.
+    The port is below the kernel's ephemeral range, so that no outgoing connection takes it while
+    the cloud is down.
     """
     end = int(CONNECTIONS.read_text().split()[0]) if CONNECTIONS.exists() else PORTS_MAX
     count = (end if end > 2 * PORTS_MIN else PORTS_MAX) - PORTS_MIN
@@ -358,9 +391,11 @@ def free_port(listen: str) -> int:
 
 
 def check_same_devices(installation: Installation, devices: tuple[str, ...]) -> None:
-    """Refuse `--devices` that differ from what the cloud was made with."""
-    there = {installation.device_path(device.path) for device in local_devices(installation)}
-    if set(device_paths(installation, devices)) != there:
+    """Raise Conflict if `--devices` differs from the cloud's current devices."""
+    current_paths = {
+        installation.device_path(device.path) for device in local_devices(installation)
+    }
+    if set(device_paths(installation, devices)) != current_paths:
         raise Conflict(
             "OtherDevices",
             f"the cloud in {installation.data} has other devices; change them with `ringstack ring`",
@@ -368,57 +403,72 @@ def check_same_devices(installation: Installation, devices: tuple[str, ...]) -> 
 
 
 def named_options() -> dict[str, object]:
-    """The options that this command was called with, without those that stand at their defaults."""
+    """Return the options that were given explicitly on the command line."""
     context = click.get_current_context()
     line = click.core.ParameterSource.COMMANDLINE
-    given = context.params.items()
-    return {name: value for name, value in given if context.get_parameter_source(name) is line}
+    parameters = context.params.items()
+    return {name: value for name, value in parameters if context.get_parameter_source(name) is line}
 
 
-def check_same_settings(config: Config, named: Mapping[str, object]) -> None:
-    """Refuse what would have to be decided when the cloud is made, and was decided otherwise. Port 0 is any."""
+def check_same_settings(config: Config, cli_options: Mapping[str, object]) -> None:
+    """Raise Conflict if an option differs from a setting that is fixed at creation.
+
+    A port of 0 matches any port.
+    """
     for option, setting in SETTLED.items():
-        wanted, made = named.get(option), getattr(config, setting)
-        if option not in named or wanted == made or (option.endswith("_port") and wanted == 0):
+        requested, current = cli_options.get(option), getattr(config, setting)
+        if (
+            option not in cli_options
+            or requested == current
+            or (option.endswith("_port") and requested == 0)
+        ):
             continue
-        if option == "database" and wanted and made:
-            continue  # the same one, with another password or on another machine
-        shown = ", ".join(made) if isinstance(made, tuple) else made
+        if option == "database" and requested and current:
+            continue  # The same database may have a new password or host.
+        current_text = ", ".join(current) if isinstance(current, tuple) else current
         raise Conflict(
             "Settled",
             f"--{option.replace('_', '-')} is settled when a cloud is made, here as "
-            f"{shown or 'none'!r}: leave it out, or make another cloud with --data",
+            f"{current_text or 'none'!r}: leave it out, or make another cloud with --data",
         )
 
 
 def check_ports_free(listen: str, object_port: int, api_port: int) -> None:
-    """Refuse ports that another program has, before anything is changed or started. Raises Conflict."""
+    """Raise Conflict if another program uses a port.
+
+    Call this before anything is changed or started.
+    """
     if object_port == api_port != 0:
         raise Conflict("PortTaken", f"--object-port and --api-port are both {api_port}")
     for option, port in (("--object-port", object_port), ("--api-port", api_port)):
         try:
             listener_at(listen, port).close()
         except OSError as error:
-            why = os.strerror(error.errno) if error.errno else str(error)
+            reason = os.strerror(error.errno) if error.errno else str(error)
             raise Conflict(
                 "PortTaken",
-                f"cannot listen on {listen}:{port} ({why}): stop what uses it, or choose another with {option}",
+                f"cannot listen on {listen}:{port} ({reason}): stop what uses it, or choose another with {option}",
             ) from None
 
 
 def start(installation: Installation, *, detach: bool) -> subprocess.Popen[bytes]:
-    """Start the supervisor and wait until everything serves. Raises Unavailable with the log's end."""
+    """Start the supervisor and wait until all daemons are ready.
+
+    Raises:
+        Unavailable: The start failed. The message includes the last log lines.
+    """
     from noded import device_cluster_record
 
     installation.upgrade_data_format()
     for directory in (installation.run, installation.logs):
         directory.mkdir(exist_ok=True, mode=0o700)
-    make_directory(installation.policy)  # empty, for the operator to write in
-    keyring.create(installation.keys, RealEnv())  # before anybody looks for them
+    make_directory(installation.policy)  # Created empty, for the operator's policy files.
+    # The keys must exist before any daemon reads them.
+    keyring.create(installation.keys, RealEnv())
     is_member, is_keeper = (
         (installation.identity / name).exists() for name in (ROSTER, AUTHORITY_KEY)
     )
-    if is_keeper or not is_member:  # other nodes are given them when they join
+    if is_keeper or not is_member:  # Other nodes receive the object keys when they join.
         keyring.create(installation.object_keys, RealEnv())
     device_cluster_record.take_newer(installation)
     reader, writer = os.pipe()
@@ -439,23 +489,24 @@ def start(installation: Installation, *, detach: bool) -> subprocess.Popen[bytes
     os.close(writer)
     with os.fdopen(reader, "rb") as pipe:
         if not select.select([pipe], [], [], PATIENT_S)[0]:
-            who = command_line_for(installation)("doctor")
-            click.echo(f"Still starting; `{who}` tells who is not ready yet.", err=True)
-        answer = pipe.read()
-    if answer != b"ready":
+            doctor_command = command_line_for(installation)("doctor")
+            click.echo(f"Still starting; `{doctor_command}` tells who is not ready yet.", err=True)
+        ready_message = pipe.read()
+    if ready_message != b"ready":
         process.wait(START_TIMEOUT_S)
-        if answer == STOPPED or process.returncode == -signal.SIGTERM:
+        if ready_message == STOPPED or process.returncode == -signal.SIGTERM:
             raise Unavailable("StartStopped", "the cloud was told to stop while it started")
-        if shutil.disk_usage(installation.data).free < LEFT_BYTES:  # nor could logs be written
+        # On a full disk, the logs cannot show the cause.
+        if shutil.disk_usage(installation.data).free < LEFT_BYTES:
             text = f"the disk of {installation.data} is full: free some MiB there, but nothing below that directory except in `logs`"
             raise Unavailable("StartFailed", f"the cloud did not start: {text}")
-        why = log_tail(installation, answer.decode().split() or ["supervisor"])
-        raise Unavailable("StartFailed", f"the cloud did not start:\n{why}")
+        log_lines = log_tail(installation, ready_message.decode().split() or ["supervisor"])
+        raise Unavailable("StartFailed", f"the cloud did not start:\n{log_lines}")
     return process
 
 
 def log_tail(installation: Installation, names: list[str]) -> str:
-    """The end of the logs of those that did not start."""
+    """Return the last log lines of the daemons that failed to start."""
     lines = []
     for name in names:
         path = installation.logs / f"{name}.log"
@@ -465,7 +516,10 @@ def log_tail(installation: Installation, names: list[str]) -> str:
 
 
 def stay(supervisor: subprocess.Popen[bytes]) -> int:
-    """Wait in the foreground; Ctrl-C and SIGTERM stop the cloud."""
+    """Wait for the supervisor in the foreground, and return its exit status.
+
+    Ctrl-C and SIGTERM stop the cloud.
+    """
 
     def stop(number: int, frame: object) -> None:
         del number, frame
@@ -480,7 +534,7 @@ def stay(supervisor: subprocess.Popen[bytes]) -> int:
 
 
 def panel(installation: Installation, state: str) -> str:
-    """What a person needs to know, in a few lines."""
+    """Return the startup summary with endpoints, credentials and data directory."""
     config = installation.config()
     url = object_url(config)
     command = command_line_for(installation)
@@ -497,10 +551,13 @@ def panel(installation: Installation, state: str) -> str:
 
 
 def command_line_for(installation: Installation) -> Callable[[str], str]:
-    """How this person calls a subcommand for this cloud: by name when it is on the PATH, and with `sudo` what root runs."""
+    """Return a function that formats a subcommand as this user would type it.
+
+    It uses the bare command name if that is on the PATH, and adds `sudo` if root runs the cloud.
+    """
     program = Path(sys.argv[0]).absolute()
-    found = shutil.which("ringstack")  # a link, after `make install`
-    is_on_path = found is not None and Path(found).resolve() == program.resolve()
+    on_path = shutil.which("ringstack")  # A symlink after `make install`.
+    is_on_path = on_path is not None and Path(on_path).resolve() == program.resolve()
     name = "ringstack" if is_on_path else os.path.relpath(program)
     data = (
         ""

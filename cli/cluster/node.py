@@ -1,7 +1,9 @@
-"""`ringstack node`: the machines of a cluster.
+"""The `ringstack node` commands, which manage the machines of a cluster.
 
-`token` on a node of the cluster, `join` with it on a new machine; then `ring plan` and `ring apply` on the
-keeper give the new devices their share. `list` asks every node how it is, `remove` puts one out for good.
+To add a node, run `token` on a cluster node and `join` on the new machine. Then `ring plan` and
+`ring apply` on the primary node assign data to the new devices.
+
+`list` queries the state of every node, and `remove` removes a node permanently.
 """
 
 from __future__ import annotations
@@ -42,7 +44,7 @@ from noded.gossip import ask
 from ring.store import RingStore
 
 ANSWER_S = 3.0
-STARTING_S = 10.0  # a node's daemon begins to listen a moment after `up` has returned
+STARTING_S = 10.0  # A node daemon starts listening shortly after `up` returns.
 KEY_FILE = re.compile(r"[a-z]{1,32}/[0-9]{1,9}\Z")
 
 
@@ -81,14 +83,14 @@ def token(data: Path, *, as_json: bool, valid_minutes: int) -> None:
 
 
 def keeper_address(roster: Membership) -> str:
-    """HOST:PORT of the keeper."""
+    """Return the HOST:PORT of the primary node."""
     member = roster.member(roster.keeper)
     assert member is not None
     return member.address.removeprefix("tls:")
 
 
 async def token_of_keeper(installation: Installation, roster: Membership, valid_s: int) -> str:
-    """Ask the keeper for a token, as one of its nodes."""
+    """Request a join token from the primary node, authenticating as a cluster node."""
     link = Link(
         RealEnv(),
         f"tls:{keeper_address(roster)}",
@@ -200,7 +202,13 @@ def join(
 def become_member(
     installation: Installation, config: Config, address: str, token_text: str, paths: list[Path]
 ) -> None:
-    """Join with a token and write this node's data directory. Raises Refused, Conflict, Unavailable."""
+    """Join a cluster with a token and write this node's data directory.
+
+    Raises:
+        Refused: The token or request is invalid.
+        Conflict: The node conflicts with the cluster's state.
+        Unavailable: The cluster is unreachable.
+    """
     from noded import certificate_authority, join_client
     from noded.join_token import decode_token
 
@@ -230,7 +238,12 @@ def become_member(
 def store_welcome(
     installation: Installation, config: Config, pem: bytes, welcome: wire.JoinResponse
 ) -> None:
-    """Write what the keeper has handed over; the settings last. Raises Corrupt, Refused."""
+    """Store the primary node's join response, writing the settings last.
+
+    Raises:
+        Corrupt: The response is invalid.
+        Refused: The cluster uses another data format.
+    """
     from noded import certificate_authority as authority
     from ring.file import decode_epoch
 
@@ -265,10 +278,10 @@ def store_welcome(
 
 
 def out_of_reach(url: str, config: Config) -> bool:
-    """An API listens for its own machine alone, and that is another one. Pure."""
+    """Return True if `url` is a loopback address of another machine's API."""
     assert config.cluster_listen is not None
-    own = config.cluster_listen.rpartition(":")[0]
-    return is_loopback(urlsplit(url).hostname or "") and not is_loopback(own)
+    local_host = config.cluster_listen.rpartition(":")[0]
+    return is_loopback(urlsplit(url).hostname or "") and not is_loopback(local_host)
 
 
 @node.command("list")
@@ -312,11 +325,11 @@ def repair(data: Path, *, as_json: bool) -> None:
 
 
 async def repair_now(installation: Installation, roster: Membership) -> list[str]:
-    """Ask all nodes; returns the names of those that do not answer."""
+    """Request a repair on every node and return the names of the unresponsive ones."""
     env, trust = RealEnv(), Trust(installation.identity)
     key = installation.secrets().cluster_key
 
-    async def one(member: Member) -> str | None:
+    async def request_repair(member: Member) -> str | None:
         link = Link(env, member.address, key, trust=trust)
         try:
             if not await link.wait_up(ANSWER_S):
@@ -328,30 +341,36 @@ async def repair_now(installation: Installation, roster: Membership) -> list[str
             link.close()
         return None
 
-    answers = await asyncio.gather(*(one(member) for member in roster.members))
+    answers = await asyncio.gather(*(request_repair(member) for member in roster.members))
     return [name for name in answers if name is not None]
 
 
 def answers(installation: Installation, name: str) -> bool:
-    """The node daemon of that name can be reached from here."""
+    """Return True if the daemon of the named node is reachable from here."""
     from noded.primary import roster_of
 
     roster = roster_of(installation)
-    members = tuple(one for one in roster.members if one.name == name)
+    members = tuple(member for member in roster.members if member.name == name)
     alone = msgspec.structs.replace(roster, members=members)
     return any(row["up"] for row in asyncio.run(standings(RealEnv(), installation, alone)))
 
 
 async def servers_on(installation: Installation, name: str) -> list[str]:
-    """Ids of the servers of all projects on a host. Raises RingstackError."""
+    """Return the IDs of all projects' servers on a host, or raise RingstackError."""
     api = OpenStack(installation)
     await api.log_in()
-    found = await api.call("GET", f"/compute/v2.1/servers?all_tenants=1&host={quote(name)}")
-    return [one["id"] for one in found["servers"]]
+    listing = await api.call("GET", f"/compute/v2.1/servers?all_tenants=1&host={quote(name)}")
+    return [server["id"] for server in listing["servers"]]
 
 
 def check_servers(installation: Installation, name: str, *, lost: bool) -> str:
-    """A node that is put out takes the disks from under its servers. Of a `lost` one: what there is to say of them. Raises Conflict."""
+    """Check for servers on a node before its removal, which would cut off their disks.
+
+    For a `lost` node, return a notice about its servers instead of raising.
+
+    Raises:
+        Conflict: The node is not `lost`, and it has servers or the check failed.
+    """
     listing = f"`openstack server list --all-projects --host {name}`"
     try:
         count = len(asyncio.run(servers_on(installation, name)))
@@ -391,8 +410,9 @@ def remove(name: str, data: Path, *, as_json: bool, lost: bool, accept_loss: boo
     if accept_loss and not lost:
         raise click.UsageError("--accept-loss goes with --lost.")
     keeper.require_keeper(installation)
-    keeper.roster_of(installation).without(name)  # which refuses what is no node, and the keeper
-    was_lost = any(one.node == name for one in RingStore(installation.ring).draft().lost)
+    # Raises for an unknown node and for the primary node.
+    keeper.roster_of(installation).without(name)
+    was_lost = any(device.node == name for device in RingStore(installation.ring).draft().lost)
     left = check_servers(installation, name, lost=lost or was_lost)
     doubtful = rebalance.voices(installation).doubtful if lost else set()
     staged = keeper.remove(

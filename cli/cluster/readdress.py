@@ -1,4 +1,4 @@
-"""A node that others are to reach at another address: the keeper writes it down, and everybody reaches the node there."""
+"""Change of a node's cluster address, which the primary node records for all."""
 
 from __future__ import annotations
 
@@ -25,11 +25,18 @@ from ring.new_devices import next_address
 from ring.store import RingStore
 
 ANSWER_S = 10.0
-UNDER_WAY = "readdressing"  # in the data directory, until ring and list of nodes have the address of the settings
+# Marker file in the data directory, kept until the ring and membership list have the new address.
+UNDER_WAY = "readdressing"
 
 
 def open_to_others(installation: Installation, listen: str, *, plain_links: bool) -> None:
-    """Give a cloud an address for others, or another one: a new epoch, in which nothing moves. Raises Conflict, Refused, Unavailable."""
+    """Set or change a node's cluster address, in a new epoch that moves no data.
+
+    Raises:
+        Conflict: Other nodes or a ring change prevent it.
+        Refused: The address is invalid.
+        Unavailable: The primary node is unreachable.
+    """
     from noded.primary import roster_of
 
     old = installation.config()
@@ -51,14 +58,18 @@ def open_to_others(installation: Installation, listen: str, *, plain_links: bool
             raise Conflict("Staged", "a change of the ring is staged: apply or undo it first")
         if any(device.node != config.node for device in draft.devices):
             raise Conflict("NotAlone", "other nodes know this one by its address: it cannot change")
-        _addresses(installation, config, current)  # refused now, or never
+        # Validate now, so that the change cannot be rejected after it has started.
+        _addresses(installation, config, current)
         write_durably(installation.data / UNDER_WAY, b"")
         installation.write_config(config)
     apply_new_address(installation)
 
 
 def apply_new_address(installation: Installation) -> None:
-    """Bring ring and list of nodes to the address that the settings have, if a change of it was begun. May be cut off and repeated."""
+    """Finish a pending address change in the ring and the membership list.
+
+    The function is safe to interrupt and repeat.
+    """
     note = installation.data / UNDER_WAY
     if not note.exists():
         return
@@ -71,13 +82,17 @@ def apply_new_address(installation: Installation) -> None:
             primary.found(installation, config)
             addresses = _addresses(installation, config, current)
             store.write_draft(store.draft().readdressed(addresses))
-            if any(one.address != addresses[one.id] for one in current.devices):
+            if any(device.address != addresses[device.id] for device in current.devices):
                 store.publish(current.readdressed(addresses))
         note.unlink()
 
 
 def _addresses(installation: Installation, config: Config, epoch: Epoch) -> dict[int, str]:
-    """Where the devices of a node that is alone are served with these settings, by id. Raises Refused."""
+    """Return the addresses of a single node's devices under `config`, by device ID.
+
+    Raises:
+        Refused: No valid address can be assigned.
+    """
     fresh: list[Device] = []
     for device in epoch.devices:
         address = next_address(installation.listens(config), fresh, config.objectd_count)
@@ -86,53 +101,60 @@ def _addresses(installation: Installation, config: Config, epoch: Epoch) -> dict
 
 
 def check_cluster_listen(address: str) -> None:
-    """Refuse an address for other nodes at which this one could not listen, before it is written anywhere. Raises Refused."""
+    """Raise Refused if this node cannot listen on a cluster address.
+
+    Call this before the address is saved anywhere.
+    """
     try:
         check_member(Member("any", f"tls:{address}", 1, 1))
         listener_at(*split_host(address)).close()
     except Refused:
         raise Refused("BadAddress", f"--cluster-listen is HOST:PORT, not {address!r}") from None
     except OSError as error:
-        why = os.strerror(error.errno) if error.errno and error.errno > 0 else str(error)
-        text = f"cannot listen on {address} ({why}): choose another with --cluster-listen"
+        reason = os.strerror(error.errno) if error.errno and error.errno > 0 else str(error)
+        text = f"cannot listen on {address} ({reason}): choose another with --cluster-listen"
         raise Refused("BadAddress", text) from None
 
 
 def readdress(installation: Installation, address: str) -> None:
-    """Have the other nodes reach this one at `address` (HOST:PORT) from now on. May be repeated.
+    """Change this node's cluster address to `address` (HOST:PORT), idempotently.
 
-    Raises Conflict on the keeper and while the ring changes, Unavailable without an answer of the keeper.
+    Raises:
+        Conflict: This is the primary node, or the ring is changing.
+        Unavailable: The primary node does not respond.
     """
     config, trust = installation.config(), Trust(installation.identity)
     roster = trust.roster()
-    keeper = roster.member(roster.keeper)
-    if keeper is None or keeper.name == config.node:
+    primary_member = roster.member(roster.keeper)
+    if primary_member is None or primary_member.name == config.node:
         raise Conflict(
             "Keeper",
             f"this is the keeper, and the other nodes know it at {config.cluster_listen}: give the machine that address again",
         )
-    told = asyncio.run(_tell(installation, trust, keeper.address, f"tls:{address}"))
+    response = asyncio.run(_tell(installation, trust, primary_member.address, f"tls:{address}"))
     store = RingStore(installation.ring)
-    take_roster(trust, store, told.roster)
-    store.keep(decode_epoch(told.ring, "the keeper's ring"))
+    take_roster(trust, store, response.roster)
+    store.keep(decode_epoch(response.ring, "the keeper's ring"))
     installation.write_config(msgspec.structs.replace(config, cluster_listen=address))
 
 
 async def _tell(
-    installation: Installation, trust: Trust, keeper: str, address: str
+    installation: Installation, trust: Trust, primary_address: str, address: str
 ) -> wire.Readdressed:
-    link = Link(RealEnv(), keeper, installation.secrets().cluster_key, trust=trust)
+    link = Link(RealEnv(), primary_address, installation.secrets().cluster_key, trust=trust)
     try:
         if not await link.wait_up(ANSWER_S):
-            raise Unavailable("NoKeeper", f"the keeper at {keeper} does not answer: try again")
-        answer = await ask(link, wire.READDRESS, wire.encode(address))
-        return wire.decode(answer, wire.Readdressed)
+            raise Unavailable(
+                "NoKeeper", f"the keeper at {primary_address} does not answer: try again"
+            )
+        reply = await ask(link, wire.READDRESS, wire.encode(address))
+        return wire.decode(reply, wire.Readdressed)
     finally:
         link.close()
 
 
 def check_addresses(config: Config) -> None:
-    """Raises Conflict, with the way out, when this machine no longer has an address that it is to be reached at."""
+    """Raise Conflict, with a remedy, if a configured address is not on this machine."""
     places = {"--listen ADDRESS": config.listen}
     if config.cluster_listen is not None:
         places["--cluster-listen ADDRESS:PORT"] = split_host(config.cluster_listen)[0]

@@ -1,7 +1,7 @@
-"""Moving data to where a changed ring wants it, while the cloud runs: what `ringstack ring` shows and steers.
+"""Progress and health reporting for rebalancing, used by `ringstack ring`.
 
-The work is done by the node daemons, and how far it has come is measured from what the devices hold; so
-a command may end at any time, and another one shows the same.
+The node daemons move the data, and progress is measured from the device contents. A command can
+therefore exit at any time, and a later one shows the same state.
 """
 
 from __future__ import annotations
@@ -34,9 +34,9 @@ QUIET_LINE_EVERY_S = 10.0
 
 
 def ask_cluster(
-    installation: Installation, ask: Callable[[Cluster], Coroutine[Any, Any, T]]
+    installation: Installation, query: Callable[[Cluster], Coroutine[Any, Any, T]]
 ) -> T | None:
-    """What the running cluster of a data directory answers; None when it does not run."""
+    """Run a query against the running cluster, or return None if it is not running."""
     if installation.supervisor_pid() is None:
         return None
 
@@ -44,7 +44,7 @@ def ask_cluster(
         cluster = connect(installation, RealEnv(), background=True)
         try:
             await cluster.wait_up(LINKS_UP_S)
-            return await ask(cluster)
+            return await query(cluster)
         finally:
             cluster.close()
 
@@ -52,14 +52,17 @@ def ask_cluster(
 
 
 def voices(installation: Installation) -> QuorumStatus:
-    """Who of the running cloud can decide; nobody is missing in one that does not run."""
+    """Return the cluster's quorum status, which is empty if the cloud is not running."""
     return ask_cluster(installation, voices_of) or QuorumStatus(set(), set(), set())
 
 
 def follow(data: Path, goal: Goal) -> bool:
-    """Show progress until the ring has arrived; False when the person has seen enough (Ctrl-C).
+    """Show rebalance progress until it completes.
 
-    Raises Unavailable when the cloud does not run, or no more: then nothing moves.
+    Return False if the user interrupts with Ctrl-C.
+
+    Raises:
+        Unavailable: The cloud is not running, so no data moves.
     """
     installation = Installation(data)
     store = RingStore(installation.ring)
@@ -77,7 +80,7 @@ def follow(data: Path, goal: Goal) -> bool:
         try:
             await cluster.wait_up(LINKS_UP_S)
             watch = RebalanceMonitor(store, cluster)
-            said = 0.0
+            last_printed = 0.0
             while True:
                 stand = await watch.stand()
                 if stand is None:
@@ -89,8 +92,8 @@ def follow(data: Path, goal: Goal) -> bool:
                 text = describe(stand, paused=store.throttle().paused)
                 done = max(0, goal.planned_parts - stand.left_parts)
                 bar.update(task, completed=done, text=text)
-                if plain and time.monotonic() - said > QUIET_LINE_EVERY_S:
-                    said = time.monotonic()
+                if plain and time.monotonic() - last_printed > QUIET_LINE_EVERY_S:
+                    last_printed = time.monotonic()
                     click.echo(f"{done} of {goal.planned_parts} replicas; {text}")
                 await asyncio.sleep(LOOK_EVERY_S)
         finally:
@@ -105,20 +108,22 @@ def follow(data: Path, goal: Goal) -> bool:
 
 
 def describe(stand: RebalanceProgress, *, paused: bool) -> str:
-    """One line."""
+    """Format rebalance progress as one line."""
     if paused:
         return f"paused; {format_bytes(stand.left_bytes)} left"
     if stand.awaited:
-        names = ", ".join(f"{one.name} ({one.path} on {one.node})" for one in stand.awaited)
+        names = ", ".join(
+            f"{device.name} ({device.path} on {device.node})" for device in stand.awaited
+        )
         return f"no answer from {names}: `ringstack doctor` there says why; `ringstack ring abort` turns back"
-    what = "index ranges catch up; " if stand.joint else ""
+    phase = "index ranges catch up; " if stand.joint else ""
     until = "" if stand.left_s is None else f", about {duration(stand.left_s)}"
     rate = f" at {format_bytes(round(stand.rate_bytes_s))}/s" if stand.rate_bytes_s else ""
-    return f"{what}{format_bytes(stand.left_bytes)} left{rate}{until}"
+    return f"{phase}{format_bytes(stand.left_bytes)} left{rate}{until}"
 
 
 def show_health(report: dict[str, Any], say: Callable[[str], None]) -> None:
-    """The same for a person: what is under-replicated, why, and what happens next."""
+    """Print a health report: missing replicas, their cause and the expected repair."""
     if not report["running"]:
         say("The cloud is not running.")
         return

@@ -1,4 +1,7 @@
-"""Another name or zone for a node that is alone: in its settings, the ring, the list of nodes and the services' rows. No data moves."""
+"""Change of the name or zone of a single-node cloud, without moving data.
+
+The change applies to the settings, the ring, the membership list and the services' database rows.
+"""
 
 from __future__ import annotations
 
@@ -20,22 +23,25 @@ from ring.device import Device
 from ring.store import RingStore
 
 
-def check_rename(installation: Installation, wanted: Config) -> None:
-    """Raises Conflict or Refused unless the node can have the name and the zone of these settings."""
+def check_rename(installation: Installation, new_config: Config) -> None:
+    """Raise Conflict or Refused unless the node can take the new name and zone."""
     config, store = installation.config(), RingStore(installation.ring)
-    check_member(Member(wanted.node, "tls:any:1", wanted.zone, wanted.ring_region))
+    check_member(Member(new_config.node, "tls:any:1", new_config.zone, new_config.ring_region))
     roster = primary.roster_of(installation) if (installation.identity / ROSTER).exists() else None
     current = store.current()
-    others = current is None or any(one.node != config.node for one in current.devices)
+    others = current is None or any(device.node != config.node for device in current.devices)
     if current is None or others or (roster is not None and len(roster.members) > 1):
         raise Conflict(
             "NotAlone", "other nodes know this one by its name and zone: they cannot change"
         )
-    if roster is not None and wanted.node in roster.removed:
-        raise Conflict("NodeRemoved", f"node {wanted.node} was removed: choose another name")
-    known = device_cluster_record.known_later(installation)
-    if known is not None and (known.node, known.zone) != (wanted.node, wanted.zone):
-        raise Conflict("OlderCopy", device_cluster_record.older_than(installation, known))
+    if roster is not None and new_config.node in roster.removed:
+        raise Conflict("NodeRemoved", f"node {new_config.node} was removed: choose another name")
+    newer_record = device_cluster_record.known_later(installation)
+    if newer_record is not None and (newer_record.node, newer_record.zone) != (
+        new_config.node,
+        new_config.zone,
+    ):
+        raise Conflict("OlderCopy", device_cluster_record.older_than(installation, newer_record))
     if current.joint or store.goal() is not None:
         raise Conflict(
             "RingChanges",
@@ -43,41 +49,47 @@ def check_rename(installation: Installation, wanted: Config) -> None:
         )
     if store.draft().devices != current.devices:
         raise Conflict("Staged", "a change of the ring is staged: apply or undo it first")
-    if wanted.zone != config.zone and any(one.zone != config.zone for one in current.devices):
+    if new_config.zone != config.zone and any(
+        device.zone != config.zone for device in current.devices
+    ):
         raise Conflict(
             "Zones", "the devices of this node have zones of their own: leave --zone out"
         )
-    if wanted.node != config.node:
+    if new_config.node != config.node:
         _in_database(
             installation,
-            wanted.database,
-            lambda db: rename_host.check_rename(db, config.node, wanted.node),
+            new_config.database,
+            lambda db: rename_host.check_rename(db, config.node, new_config.node),
         )
 
 
-def rename(installation: Installation, wanted: Config) -> None:
-    """After `check_rename`."""
+def rename(installation: Installation, new_config: Config) -> None:
+    """Apply the new name and zone. Call `check_rename` first."""
     config = installation.config()
     write_durably(installation.data / RENAMING, msgspec.json.encode((config.node, config.zone)))
     installation.write_config(
         msgspec.structs.replace(
-            config, node=wanted.node, zone=wanted.zone, database=wanted.database
+            config, node=new_config.node, zone=new_config.zone, database=new_config.database
         )
     )
     apply_rename(installation)
 
 
 def apply_rename(installation: Installation, database: str = "") -> None:
-    """Bring all else to the name and the zone that the settings have; `database`: where that has gone since. May be cut off and repeated."""
+    """Update the ring, membership list and database to the configured name and zone.
+
+    `database` is the new database URL, if it has changed. The function is safe to interrupt and
+    repeat.
+    """
     note, config = installation.data / RENAMING, installation.config()
     name, zone = msgspec.json.decode(note.read_bytes(), type=tuple[str, int])
 
     def renamed(devices: tuple[Device, ...]) -> tuple[Device, ...]:
         return tuple(
             dataclasses.replace(
-                one, node=config.node, zone=config.zone if one.zone == zone else one.zone
+                device, node=config.node, zone=config.zone if device.zone == zone else device.zone
             )
-            for one in devices
+            for device in devices
         )
 
     store = RingStore(installation.ring)
@@ -98,7 +110,7 @@ def apply_rename(installation: Installation, database: str = "") -> None:
 def _in_database(
     installation: Installation, url: str, work: Callable[[Connection], Awaitable[None]]
 ) -> None:
-    """One transaction, if there is a database yet. Raises Unavailable."""
+    """Run `work` in one transaction if the database exists, or raise Unavailable."""
     file = installation.data / "cloud.db"
 
     async def run() -> None:

@@ -1,7 +1,7 @@
-"""`ringstack ring`: create, change, plan, apply and look at the ring of one cloud.
+"""The `ringstack ring` commands, which create, change and inspect the ring.
 
-Changes are staged in `<data>/ring/builder.json`. `plan` shows what would move; `apply` makes what was
-staged the goal, to which the running cloud moves its data, epoch by epoch.
+Changes are staged in `<data>/ring/builder.json`. `plan` shows the data that would move. `apply`
+makes the staged ring the goal, and the running cloud moves its data there epoch by epoch.
 """
 
 from __future__ import annotations
@@ -90,7 +90,10 @@ def create(
 
 
 def parse_policy(number: int, spec: str) -> Policy:
-    """A policy from NAME:replicated:N or NAME:erasure:K+M[:CODEC]; policy 0 is the default."""
+    """Parse NAME:replicated:N or NAME:erasure:K+M[:CODEC] into a policy.
+
+    Policy number 0 is the default.
+    """
     name, _, rest = spec.partition(":")
     kind, _, shape = rest.partition(":")
     try:
@@ -140,9 +143,11 @@ def add(
 ) -> None:
     """Stage a new device."""
     installation = Installation(data)
-    own = installation.config().node if installation.exists else node_name()
-    wanted = NewDevice(node or own, path, name=name or "", address=address or "", **fields)
-    device = ring_change.add_device(installation, wanted, made=True)
+    local_node = installation.config().node if installation.exists else node_name()
+    new_device = NewDevice(
+        node or local_node, path, name=name or "", address=address or "", **fields
+    )
+    device = ring_change.add_device(installation, new_device, made=True)
     click.echo(f"Staged device {device.id} ({device.name}); see ringstack ring plan.")
 
 
@@ -170,11 +175,11 @@ def remove(data: Path, *, device: str) -> None:
 @json_option
 def plan(data: Path, *, as_json: bool) -> None:
     """Show what apply would move, in all and per device."""
-    found = ring_change.plan(Installation(data), _live(data))
+    planned = ring_change.plan(Installation(data), _live(data))
     if as_json:
-        _print_json(found.to_json())
+        _print_json(planned.to_json())
     else:
-        ring_view.show_plan(found)
+        ring_view.show_plan(planned)
 
 
 @ring.command()
@@ -195,22 +200,22 @@ def apply(data: Path, *, as_json: bool, detach: bool) -> None:
     The running cloud moves its data epoch by epoch; this command may be interrupted at any time.
     """
     installation = Installation(data)
-    found = ring_change.apply(installation, _live(data), time.time_ns() // 1000)
+    planned = ring_change.apply(installation, _live(data), time.time_ns() // 1000)
     if as_json:
-        _print_json(found.to_json() | {"moving": found.moving})
-    elif not (found.changes or found.moving):
+        _print_json(planned.to_json() | {"moving": planned.moving})
+    elif not (planned.changes or planned.moving):
         click.echo("Nothing is staged; the ring stays as it is.")
-    elif not found.moving:
-        number, parts = found.changes[-1].epoch.number, found.plan.parts
+    elif not planned.moving:
+        number, parts = planned.changes[-1].epoch.number, planned.plan.parts
         click.echo(f"The ring is at epoch {number}; {parts} replicas moved.")
     elif installation.supervisor_pid() is None:
-        click.echo(f"{found.plan.parts} replicas move once the cloud runs: ringstack up")
+        click.echo(f"{planned.plan.parts} replicas move once the cloud runs: ringstack up")
     elif not detach:
         _follow(data)
 
 
 def _live(data: Path) -> ClusterState | None:
-    """What the devices of a running cloud hold."""
+    """Return the state of a running cloud's devices, or None if it is not running."""
     installation = Installation(data)
     if RingStore(installation.ring).current() is None:
         return None
@@ -228,7 +233,7 @@ def _follow(data: Path) -> None:
     elif rebalance.follow(data, goal):
         epoch = _store(data).current()
         click.echo(f"The ring is at epoch {epoch.number if epoch else 0}.")
-        # that the change has ended says nothing of the copies that a lost device had
+        # A finished ring change does not imply that a lost device's replicas have been rebuilt.
         rebalance.show_health(health(_live(data)), click.echo)
     else:
         click.echo("The data goes on moving; see ringstack ring status.")
@@ -309,13 +314,13 @@ def status(data: Path, *, as_json: bool) -> None:
     from cli.cluster import rebalance
 
     store = _store(data)
-    draft, found = staged_ring(store), store.newest()
+    draft, newest = staged_ring(store), store.newest()
     reports = (
-        [report_table(found.epoch, width) for width in sorted(found.epoch.tables)]
-        if found.epoch
+        [report_table(newest.epoch, width) for width in sorted(newest.epoch.tables)]
+        if newest.epoch
         else []
     )
-    staged = staged_changes(draft, found.epoch)
+    staged = staged_changes(draft, newest.epoch)
     report = health(rebalance.ask_cluster(Installation(data), sample_twice))
     goal, throttle = store.goal(), store.throttle()
     if as_json:
@@ -324,17 +329,17 @@ def status(data: Path, *, as_json: bool) -> None:
                 "health": report,
                 "moving": goal is not None,
                 "paused": throttle.paused,
-                "epoch": found.epoch.number if found.epoch else None,
+                "epoch": newest.epoch.number if newest.epoch else None,
                 "partitions": draft.settings.part_count,
-                "devices": len(found.epoch.devices) if found.epoch else 0,
+                "devices": len(newest.epoch.devices) if newest.epoch else 0,
                 "index_replicas": draft.settings.index_replicas,
                 "tables": [report.to_json() for report in reports],
                 "staged": staged,
-                "damaged": [error.message for error in found.damaged],
+                "damaged": [error.message for error in newest.damaged],
             }
         )
     else:
-        ring_view.show_status(draft, found, reports, staged)
+        ring_view.show_status(draft, newest, reports, staged)
         rebalance.show_health(report, click.echo)
         if goal is not None:
             paused = ", paused" if throttle.paused else ""
@@ -350,11 +355,11 @@ def show(data: Path, *, as_json: bool, staged: bool) -> None:
     store = _store(data)
     draft, current = staged_ring(store), store.current()
     source = draft if staged or current is None else current
-    held = ring_facts.partitions_held(None if source is draft else current)
+    partition_counts = ring_facts.partitions_held(None if source is draft else current)
     if as_json:
-        _print_json(ring_facts.describe(source, held))
+        _print_json(ring_facts.describe(source, partition_counts))
     else:
-        ring_view.show_devices(source, held)
+        ring_view.show_devices(source, partition_counts)
 
 
 @ring.command()

@@ -1,4 +1,4 @@
-"""What `ringstack ring` prints for people."""
+"""Human-readable output of the `ringstack ring` commands."""
 
 from __future__ import annotations
 
@@ -15,15 +15,18 @@ from ring.policy import Policy
 from ring.report import TableReport
 
 
-def show_plan(found: Planned) -> None:
-    """The staged changes, the sum, a row for each device that takes part, and what two machines do not bear."""
-    plan = found.plan
-    if found.critical:
+def show_plan(planned: Planned) -> None:
+    """Print the staged changes, the total data movement and a row per device.
+
+    For a two-node cluster, also warn about the nodes that it cannot run without.
+    """
+    plan = planned.plan
+    if planned.critical:
         _print(
-            f"With two machines the cloud stops when {' or '.join(found.critical)} is away. "
+            f"With two machines the cloud stops when {' or '.join(planned.critical)} is away. "
             "With a third one any of them may be."
         )
-    for line in found.staged:
+    for line in planned.staged:
         _print(line)
     if not plan.epochs:
         _print("Nothing would change.")
@@ -46,9 +49,11 @@ def show_plan(found: Planned) -> None:
     _print(table)
 
 
-def show_status(draft: Draft, found: Newest, reports: list[TableReport], staged: list[str]) -> None:
-    """Epoch, quality of each table, staged changes, damage."""
-    epoch = found.epoch
+def show_status(
+    draft: Draft, newest: Newest, reports: list[TableReport], staged: list[str]
+) -> None:
+    """Print the epoch, each table's balance, damaged files and staged changes."""
+    epoch = newest.epoch
     if epoch is None:
         _print("No epoch yet.")
     else:
@@ -65,15 +70,15 @@ def show_status(draft: Draft, found: Newest, reports: list[TableReport], staged:
                 f"{report.dispersion_percent:.2f}",
             )
         _print(table)
-    for error in found.damaged:
+    for error in newest.damaged:
         _print(f"damaged: {error.message}")
     for line in staged:
         _print(f"staged: {line}")
 
 
-def show_devices(source: Draft | Epoch, held: Held) -> None:
-    """Two tables: devices and policies."""
-    widths = [f"partitions ({width})" for width in held]
+def show_devices(source: Draft | Epoch, partition_counts: Held) -> None:
+    """Print tables of the devices and the policies."""
+    widths = [f"partitions ({width})" for width in partition_counts]
     devices = _table("id", "name", "region", "zone", "node", "address", "path", "weight", *widths)
     for device in source.devices:
         devices.add_row(
@@ -85,7 +90,7 @@ def show_devices(source: Draft | Epoch, held: Held) -> None:
             device.address,
             device.path,
             f"{device.weight:g}",
-            *(str(count[device.id]) for count in held.values()),
+            *(str(count[device.id]) for count in partition_counts.values()),
         )
     policies = _table("policy", "name", "kind", "width", "codec", "default")
     for policy in source.policies:
@@ -102,7 +107,7 @@ def show_devices(source: Draft | Epoch, held: Held) -> None:
 
 
 def show_location(epoch: Epoch, subject: str, location: Location) -> None:
-    """One key's placement as a table."""
+    """Print the primary and handoff devices of one key."""
     _print(f"{subject}: partition {location.partition} of {epoch.part_count}, epoch {epoch.number}")
     table = _table("role", "device", "region", "zone", "node", "path")
     for replica, device in enumerate(location.primaries):
@@ -113,18 +118,21 @@ def show_location(epoch: Epoch, subject: str, location: Location) -> None:
 
 
 def unlocated(names: tuple[str, ...]) -> str | None:
-    """What an offline command cannot know about a container (and object) of an account."""
+    """Return a note that containers and objects cannot be located offline.
+
+    Return None if `names` is empty.
+    """
     if not names:
         return None
-    what = " object ".join(names)
+    subject = " object ".join(names)
     return (
         f"The index range of container {names[0]} has a random id, kept in the account's records "
-        f"above; ask the running cloud where container {what} is."
+        f"above; ask the running cloud where container {subject} is."
     )
 
 
 def format_bytes(count: int) -> str:
-    """1536 as 1.5 KiB."""
+    """Format a byte count with binary units, such as 1536 as "1.5 KiB"."""
     size = float(count)
     for unit in ("B", "KiB", "MiB", "GiB", "TiB"):
         if size < 1024:

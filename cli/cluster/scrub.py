@@ -1,4 +1,4 @@
-"""`ringstack scrub`: read and verify everything on every device now, rather than in the background's own time."""
+"""The `ringstack scrub` command, which verifies all stored data immediately."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ ANSWER_S = 5.0
 
 
 class ScrubProgress(NamedTuple):
-    """A device while it is scrubbed."""
+    """The name and scrub status of a device."""
 
     name: str
     status: wire.DeviceStatus
@@ -39,25 +39,25 @@ class ScrubProgress(NamedTuple):
 @json_option
 def scrub(data: Path, rate: int | None, *, wait: bool, as_json: bool) -> None:
     """Read every record of every device and verify it; what is bad is repaired from other copies."""
-    seen = asyncio.run(_scrub(Installation(data), (rate or 0) * MIB, wait=wait, bar=not as_json))
-    damaged = sum(one.status.damaged for one in seen)
+    results = asyncio.run(_scrub(Installation(data), (rate or 0) * MIB, wait=wait, bar=not as_json))
+    damaged = sum(result.status.damaged for result in results)
     if as_json:
         rows = [
             {
-                "device": one.name,
-                "rounds": one.status.scrub_rounds,
-                "scrubbed": one.status.scrubbed,
-                "damaged": one.status.damaged,
-                "log_bytes": one.status.log_bytes,
+                "device": result.name,
+                "rounds": result.status.scrub_rounds,
+                "scrubbed": result.status.scrubbed,
+                "damaged": result.status.damaged,
+                "log_bytes": result.status.log_bytes,
             }
-            for one in seen
+            for result in results
         ]
         click.echo(json.dumps({"devices": rows, "damaged": damaged}, indent=2))
     elif wait:
-        total = sum(one.status.log_bytes for one in seen) / MIB
-        click.echo(f"{len(seen)} devices, {total:,.0f} MiB read, {damaged} records not repaired")
+        total = sum(result.status.log_bytes for result in results) / MIB
+        click.echo(f"{len(results)} devices, {total:,.0f} MiB read, {damaged} records not repaired")
     else:
-        click.echo(f"a round has begun on {len(seen)} devices")
+        click.echo(f"a round has begun on {len(results)} devices")
     if wait and damaged:
         sys.exit(1)
 
@@ -100,7 +100,7 @@ async def _wait(
     *,
     bar: bool,
 ) -> None:
-    """Until every device has a round behind it that began after now."""
+    """Wait until every device has completed a new scrub round."""
     columns = (TextColumn("{task.description}"), BarColumn(), TaskProgressColumn())
     console = Console(stderr=True)
     with Progress(*columns, TimeRemainingColumn(), console=console, disable=not bar) as progress:
@@ -117,7 +117,7 @@ async def _wait(
 
 
 async def _until_healed(targets: list[Target], patience_s: float = 30.0) -> None:
-    """Give repair a while to replace what was found."""
+    """Wait up to `patience_s` seconds for repair to replace the damaged records."""
     deadline = asyncio.get_running_loop().time() + patience_s
     while asyncio.get_running_loop().time() < deadline:
         if not any([(await _status(target)).damaged for target in targets]):

@@ -1,4 +1,4 @@
-"""`ringstack sweep`: one pass over tombstones and orphaned blobs now, rather than when one is due."""
+"""The `ringstack sweep` command, which purges tombstones and orphaned blobs now."""
 
 from __future__ import annotations
 
@@ -33,8 +33,8 @@ def sweep(data: Path, *, as_json: bool) -> None:
     """
     reclaimed, swept = asyncio.run(_sweep(Installation(data)))
     if as_json:
-        told = {"tombstones": reclaimed._asdict(), "orphans": swept._asdict()}
-        click.echo(json.dumps(told, indent=2))
+        summary = {"tombstones": reclaimed._asdict(), "orphans": swept._asdict()}
+        click.echo(json.dumps(summary, indent=2))
     else:
         away = "" if reclaimed.complete else "; some replicas are away, or ranges are moving"
         click.echo(f"{reclaimed.names:,} tombstones reclaimed{away}")

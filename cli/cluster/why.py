@@ -1,11 +1,10 @@
-"""`ringstack why`: why something is where it is, and what happens next with it.
+"""The `ringstack why` commands, which explain placement and access decisions.
 
-`why server NAME` asks Compute which hosts were thought of for a server, and what each of their filters said.
-
-`why request ID` says by which policy, grant or rule a request was let in or refused.
-
-`why object CONTAINER NAME` asks the running cloud: the partition, its epoch and devices, which of them hold the
-register and which pieces of the body, and what is about to be done about those that do not.
+- `why server NAME` shows the hosts that the scheduler considered for a server, and each filter's
+  result.
+- `why request ID` shows the policy, grant or rule that allowed or denied a request.
+- `why object CONTAINER NAME` queries the running cloud for an object's partition, epoch and
+  devices. It shows which devices hold the register and the body's pieces, and the pending repairs.
 """
 
 from __future__ import annotations
@@ -72,9 +71,9 @@ def of_server(data: Path, *, as_json: bool, server: str) -> None:
     fault = report.get("fault") or {}
     if fault.get("message"):
         click.echo(f"fault: {fault['message']}")
-    for one in report["reasons"]:
-        said = f"weighs {one['why']}" if one["filter"] == "weight" else one["why"]
-        click.echo(f"  {one['host']:<24} {one['filter']:<18} {said}")
+    for reason in report["reasons"]:
+        explanation = f"weighs {reason['why']}" if reason["filter"] == "weight" else reason["why"]
+        click.echo(f"  {reason['host']:<24} {reason['filter']:<18} {explanation}")
     if not report["reasons"]:
         click.echo("the scheduler has not been asked about it")
 
@@ -85,17 +84,17 @@ def of_server(data: Path, *, as_json: bool, server: str) -> None:
 @click.argument("request_id")
 def of_request(data: Path, *, as_json: bool, request_id: str) -> None:
     """Why a request to this machine was answered as it was; its id is in each answer (x-amz-request-id, X-Trans-Id)."""
-    found = traced(Installation(data).logs, request_id)
-    if found is None:
+    trace = traced(Installation(data).logs, request_id)
+    if trace is None:
         text = f"no log of this machine knows a request {request_id}; they keep the latest few thousand"
         raise NotFound("NoSuchRequest", text)
     if as_json:
-        click.echo(json.dumps(found, indent=2))
+        click.echo(json.dumps(trace, indent=2))
         return
-    click.echo(f"{found['method']} {found['path']} from {found['peer']}: {found['status']}")
-    for reason in found["said"]:
+    click.echo(f"{trace['method']} {trace['path']} from {trace['peer']}: {trace['status']}")
+    for reason in trace["said"]:
         click.echo(f"  {reason}")
-    if not found["said"]:
+    if not trace["said"]:
         click.echo(
             "  no policy, list or block was asked: what the caller's role allows was enough, or nothing was"
         )
@@ -115,12 +114,17 @@ async def _explain_server(installation: Installation, server: str) -> dict[str, 
 
 
 async def _id_of(installation: Installation, name: str) -> str:
-    """The only server of a name, of whatever project. Raises NotFound, Conflict."""
+    """Return the ID of the only server with this name in any project.
+
+    Raises:
+        NotFound: No server has the name.
+        Conflict: Several servers have the name.
+    """
     cloud = OpenStack(installation)
     await cloud.log_in()
     pattern = quote(f"^{re.escape(name)}$", safe="")
-    found = await cloud.call("GET", f"/compute/v2.1/servers?all_tenants=True&name={pattern}")
-    ids = [str(row["id"]) for row in found["servers"] if row["name"] == name]
+    listing = await cloud.call("GET", f"/compute/v2.1/servers?all_tenants=True&name={pattern}")
+    ids = [str(row["id"]) for row in listing["servers"] if row["name"] == name]
     if not ids:
         raise NotFound("NoSuchServer", f"there is no server {name}")
     if len(ids) > 1:
@@ -129,7 +133,7 @@ async def _id_of(installation: Installation, name: str) -> str:
 
 
 def show(report: dict[str, Any]) -> None:
-    """The report for a person."""
+    """Print an object placement report."""
     where, register = report["object"], report["register"]
     if report["exists"]:
         click.echo(f"{where}: {report['size']} bytes, policy {report['policy']}")
@@ -152,6 +156,6 @@ def show(report: dict[str, Any]) -> None:
 
 def _show_copies(part: dict[str, Any]) -> None:
     for copy in part["copies"]:
-        place = f"{copy['name']} on {copy['node']}, zone {copy['zone']}"
-        click.echo(f"  {copy['state']:<7} {copy['role']:<11} {place}")
+        location = f"{copy['name']} on {copy['node']}, zone {copy['zone']}"
+        click.echo(f"  {copy['state']:<7} {copy['role']:<11} {location}")
     click.echo(f"  next: {part['next']}")

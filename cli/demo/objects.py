@@ -1,8 +1,11 @@
-"""`ringstack demo`: the main job, shown on real data.
+"""The `ringstack demo` command, which demonstrates the cloud with real data.
 
-Stores a directory tree through S3, kills a storage node half-way, reads everything back through Swift,
-compares every byte, and says what happened and how fast. Then, where guests can run, it boots a server and uses it
-(`demo_server`). `--stay` leaves the cloud in the foreground. `ringstack demo stack` shows an application from one template instead (`demo_stack`).
+It stores a directory tree through S3, kills a storage node halfway, and reads everything back
+through Swift. It compares every byte and reports the timings.
+
+If guests can run, it then boots and uses a server (`cli.demo.server`). `--stay` keeps the cloud
+running in the foreground. `ringstack demo stack` deploys an application from one template instead
+(`cli.demo.stack`).
 """
 
 from __future__ import annotations
@@ -103,7 +106,7 @@ def demo(
 def ensure_running(
     installation: Installation, object_port: int, api_port: int, *, detach: bool
 ) -> subprocess.Popen[bytes] | None:
-    """Start the cloud if it is down; returns its supervisor when it was started here."""
+    """Start the cloud if it is down, and return the supervisor if started here."""
     wait_until_settled(installation)
     if installation.supervisor_pid() is not None:
         check_unchanged(installation, named_options(), {})
@@ -130,7 +133,10 @@ def ensure_running(
 
 
 def guests_run(installation: Installation) -> bool:
-    """Servers can be shown too; otherwise why not is said."""
+    """Return True if guests can run, after seeding the default resources.
+
+    If prerequisites are missing, print the reason.
+    """
     if compute_prerequisites.COMPUTE in installation.config().without:
         return False
     if missing := compute_prerequisites.missing(installation.data):
@@ -144,7 +150,11 @@ def guests_run(installation: Installation) -> bool:
 
 
 def show_guests(installation: Installation, *, stay: bool) -> None:
-    """The second half. A cloud that stays is of use without servers. Raises RingstackError otherwise."""
+    """Run the server part of the demo.
+
+    A RingstackError is printed, and is re-raised unless `stay` is set, because the cloud is still
+    useful without servers.
+    """
     try:
         asyncio.run(show_server(installation, Path("screen.png").absolute()))
     except RingstackError as error:
@@ -156,7 +166,7 @@ def show_guests(installation: Installation, *, stay: bool) -> None:
 
 
 def default_tree() -> Path:
-    """A directory of real files that every machine with Python has."""
+    """Return Python's standard library directory, which exists on every machine."""
     return Path(sysconfig.get_path("stdlib"))
 
 
@@ -171,7 +181,7 @@ class Item:
 
 @dataclass
 class Tally:
-    """What happened."""
+    """Statistics of a demo run."""
 
     retries: int = 0
     killed: str = ""
@@ -179,7 +189,7 @@ class Tally:
 
 
 def files_of(tree: Path) -> list[Item]:
-    """Regular files of a tree, up to the demonstration's limits, in order of their names."""
+    """Return the regular files of a tree in name order, up to the demo's limits."""
     return list(_limited(tree))
 
 
@@ -198,7 +208,7 @@ def _limited(tree: Path) -> Iterator[Item]:
 
 
 async def show(installation: Installation, values: Mapping[str, str], tree: Path) -> None:
-    """The demonstration. Raises Corrupt when a byte differs."""
+    """Run the object storage demo, and raise Corrupt if any file differs."""
     items = files_of(tree)
     if not items:
         raise Refused("EmptyTree", f"there are no files in {tree}")
@@ -222,14 +232,14 @@ async def show(installation: Installation, values: Mapping[str, str], tree: Path
 
 
 async def persist(send: Callable[[], Awaitable[Answer]], tally: Tally) -> Answer:
-    """Send a request again while the cloud answers 5xx or not at all, as every client does."""
+    """Send a request, retrying on 5xx responses and connection errors."""
     for _ in range(TRIES):
         try:
-            answer = await send()
-            if answer.status < 500:
-                return answer
+            response = await send()
+            if response.status < 500:
+                return response
         except (Failed, OSError):
-            pass  # the connection broke; the next try tells
+            pass  # The connection failed, so retry.
         tally.retries += 1
         await asyncio.sleep(RETRY_S)
     return await send()
@@ -238,7 +248,7 @@ async def persist(send: Callable[[], Awaitable[Answer]], tally: Tally) -> Answer
 async def store_all(
     s3: S3Client, items: list[Item], installation: Installation, tally: Tally
 ) -> None:
-    """Upload everything; half-way a storage node dies."""
+    """Upload all files, and kill a storage node halfway through."""
     half = sum(item.size for item in items) / 2
 
     async def put(item: Item) -> None:
@@ -253,19 +263,19 @@ async def store_all(
 
 
 def kill_one(installation: Installation) -> str:
-    """Kill -9 of a storage node; returns its name."""
+    """Send SIGKILL to one storage daemon and return its name."""
     row = next(row for row in processes(installation) if row["name"].startswith("objectd"))
     os.kill(row["pid"], signal.SIGKILL)
     return str(row["name"])
 
 
 async def compare_all(swift: SwiftClient, items: list[Item], tally: Tally) -> list[str]:
-    """Download everything and compare; returns the names that differ."""
+    """Download and compare all files, and return the names of those that differ."""
     different: list[str] = []
 
     async def get(item: Item) -> None:
-        answer = await persist(lambda: swift.get(BUCKET, item.name), tally)
-        if answer.status != 200 or answer.body != item.path.read_bytes():
+        response = await persist(lambda: swift.get(BUCKET, item.name), tally)
+        if response.status != 200 or response.body != item.path.read_bytes():
             different.append(item.name)
 
     await run_all("compared", items, get, None, tally)
@@ -279,7 +289,7 @@ async def run_all(
     watch: Callable[[float], None] | None,
     tally: Tally,
 ) -> None:
-    """Work through the files, AT_ONCE at a time, with a progress bar on a terminal."""
+    """Process the files, AT_ONCE at a time, with a progress bar on a terminal."""
     console = Console()
     queue = iter(items)
     done = 0
@@ -309,7 +319,7 @@ async def run_all(
 
 
 def summary(items: list[Item], tally: Tally, different: list[str]) -> None:
-    """What was done, with rates."""
+    """Print the demo's results and throughput."""
     total = sum(item.size for item in items)
     for verb, seconds in tally.seconds.items():
         click.echo(

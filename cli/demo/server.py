@@ -1,7 +1,8 @@
-"""The second half of the demonstration: a server from an image on the ring, on a network of its own, with a volume.
+"""Server part of the demo: boot a server from an image and attach a volume.
 
-It boots, is waited for until its log-in prompt, spoken to by SSH over its floating IP, given a volume that it formats and
-mounts, its volume is snapshotted, and its screen is saved; each step is told with its time.
+The demo waits for the login prompt and connects by SSH over a floating IP. The guest formats and
+mounts a volume, and the demo snapshots the volume and saves a screenshot. Each step is printed with
+its duration.
 """
 
 from __future__ import annotations
@@ -35,14 +36,18 @@ COMPUTE, NETWORK, VOLUME = "/compute/v2.1", "/network/v2.0", "/volume/v3"
 
 @contextlib.contextmanager
 def step(title: str) -> Iterator[None]:
-    """A line with what was done and how long it took."""
+    """Print the title and duration of a step when it completes."""
     began = time.monotonic()
     yield
     click.echo(f"  {title:<58} {time.monotonic() - began:6.2f} s")
 
 
 async def show_server(installation: Installation, picture: Path) -> None:
-    """The whole of it; what it makes it removes again. Raises RingstackError when a step fails."""
+    """Run the server demo and then delete its resources.
+
+    Raises:
+        RingstackError: A step failed.
+    """
     cloud = OpenStack(installation)
     await cloud.log_in()
     click.echo("\nBooting a server from an image on the ring")
@@ -55,17 +60,17 @@ async def show_server(installation: Installation, picture: Path) -> None:
 
 
 class Demo:
-    """One server and what belongs to it."""
+    """The demo server and its related resources."""
 
     def __init__(self, installation: Installation, cloud: OpenStack, directory: Path) -> None:
         self._installation = installation
         self._cloud = cloud
         self._key = directory / "key"
-        self._made: list[str] = []  # paths to delete, the last first
+        self._made: list[str] = []  # API paths to delete, in reverse order.
         self._address = ""
 
     async def run(self, picture: Path) -> None:
-        """Every step."""
+        """Run all steps of the server demo."""
         with step("host of servers is up"):
             host = self._installation.config().node
             await until(lambda: self._cloud.host_is_up(host), "the host's start", STEP_S)
@@ -91,26 +96,26 @@ class Demo:
 
     async def _create(self) -> Body:
         pair = {"keypair": {"name": f"{NAME}-{os.getpid()}"}}
-        made = (await self._cloud.call("POST", f"{COMPUTE}/os-keypairs", pair))["keypair"]
-        self._made.append(f"{COMPUTE}/os-keypairs/{made['name']}")
-        self._key.write_text(made["private_key"])
+        keypair = (await self._cloud.call("POST", f"{COMPUTE}/os-keypairs", pair))["keypair"]
+        self._made.append(f"{COMPUTE}/os-keypairs/{keypair['name']}")
+        self._key.write_text(keypair["private_key"])
         self._key.chmod(0o600)
         server = {
             "name": NAME,
             "imageRef": await self._id("/image/v2/images", "images", IMAGE),
             "flavorRef": await self._id(f"{COMPUTE}/flavors", "flavors", FLAVOR),
             "networks": [{"uuid": await self._id(f"{NETWORK}/networks", "networks", PRIVATE)}],
-            "key_name": made["name"],
+            "key_name": keypair["name"],
         }
         body = await self._cloud.call("POST", f"{COMPUTE}/servers", {"server": server})
         self._made.append(f"{COMPUTE}/servers/{body['server']['id']}")
         return dict(body["server"])
 
     async def _id(self, path: str, kind: str, name: str) -> str:
-        found = await self._cloud.named(path, kind, name)
-        if found is None:
+        resource = await self._cloud.named(path, kind, name)
+        if resource is None:
             raise NotFound("NoSuchThing", f"the cloud has no {name} among its {kind}")
-        return str(found["id"])
+        return str(resource["id"])
 
     async def _active(self, server_id: str) -> bool | None:
         server = (await self._cloud.call("GET", f"{COMPUTE}/servers/{server_id}"))["server"]
@@ -125,16 +130,16 @@ class Demo:
 
     async def _float(self, server_id: str) -> None:
         ports = await self._cloud.call("GET", f"{NETWORK}/ports?device_id={server_id}")
-        wanted = {
+        body = {
             "floating_network_id": await self._id(f"{NETWORK}/networks", "networks", PUBLIC),
             "port_id": ports["ports"][0]["id"],
         }
-        made = await self._cloud.call("POST", f"{NETWORK}/floatingips", {"floatingip": wanted})
-        self._made.append(f"{NETWORK}/floatingips/{made['floatingip']['id']}")
-        self._address = str(made["floatingip"]["floating_ip_address"])
+        response = await self._cloud.call("POST", f"{NETWORK}/floatingips", {"floatingip": body})
+        self._made.append(f"{NETWORK}/floatingips/{response['floatingip']['id']}")
+        self._address = str(response["floatingip"]["floating_ip_address"])
 
     async def _ssh(self, command: str) -> str:
-        """Output of a command in the guest. Raises Unavailable."""
+        """Run a command in the guest and return its output, or raise Unavailable."""
         options = (
             *("StrictHostKeyChecking=no", "UserKnownHostsFile=/dev/null", "BatchMode=yes"),
             # A busy, emulated guest needs seconds for its banner. `-q` would also hide errors.
@@ -149,12 +154,12 @@ class Demo:
         )
         try:
             async with asyncio.timeout(STEP_S):
-                output, said = await process.communicate()
+                output, error_output = await process.communicate()
         except TimeoutError:
             process.kill()
             raise Unavailable("Ssh", f"the guest does not finish `{command}`") from None
         if process.returncode:
-            reason = failure_reason(process.returncode, said.decode(errors="replace"))
+            reason = failure_reason(process.returncode, error_output.decode(errors="replace"))
             raise Unavailable("Ssh", f"`{command}` failed over SSH to {self._address}: {reason}")
         return output.decode()
 
@@ -166,13 +171,15 @@ class Demo:
 
     async def _attach(self, server_id: str) -> str:
         path = f"{VOLUME}/volumes"
-        made = await self._cloud.call("POST", path, {"volume": {"name": NAME, "size": 1}})
-        volume_id = str(made["volume"]["id"])
+        response = await self._cloud.call("POST", path, {"volume": {"name": NAME, "size": 1}})
+        volume_id = str(response["volume"]["id"])
         self._made.append(f"{path}/{volume_id}")
 
         async def is_(status: str) -> bool | None:
-            shown = (await self._cloud.call("GET", f"{path}/{volume_id}"))["volume"]["status"]
-            return True if shown == status else None
+            current_status = (await self._cloud.call("GET", f"{path}/{volume_id}"))["volume"][
+                "status"
+            ]
+            return True if current_status == status else None
 
         await until(lambda: is_("available"), "a new volume", STEP_S)
         attachments = f"{COMPUTE}/servers/{server_id}/os-volume_attachments"
@@ -183,31 +190,31 @@ class Demo:
         return volume_id
 
     async def _disk(self) -> str | None:
-        """The guest's name of its newest disk."""
+        """Return the guest's device name for the attached volume, or None if absent."""
         names = (await self._ssh("ls /sys/block")).split()
         disks = sorted(name for name in names if name.startswith("vd"))
         return disks[-1] if len(disks) > 1 else None
 
     async def _snapshot(self, volume_id: str) -> None:
-        wanted = {"snapshot": {"volume_id": volume_id, "name": NAME, "force": True}}
-        made = (await self._cloud.call("POST", f"{VOLUME}/snapshots", wanted))["snapshot"]
-        path = f"{VOLUME}/snapshots/{made['id']}"
+        body = {"snapshot": {"volume_id": volume_id, "name": NAME, "force": True}}
+        snapshot = (await self._cloud.call("POST", f"{VOLUME}/snapshots", body))["snapshot"]
+        path = f"{VOLUME}/snapshots/{snapshot['id']}"
         self._made.append(path)
 
         async def done() -> bool | None:
-            shown = (await self._cloud.call("GET", path))["snapshot"]["status"]
-            return True if shown == "available" else None
+            status = (await self._cloud.call("GET", path))["snapshot"]["status"]
+            return True if status == "available" else None
 
         await until(done, "the snapshot", STEP_S)
 
     async def _save_screen(self, server_id: str, picture: Path) -> None:
-        """The host's agent has it."""
+        """Fetch a screenshot from the host's agent and save it."""
         agents = HostDaemons(RealEnv(), self._installation)
         screen = await agents.screenshot(self._installation.config().node, server_id)
         await asyncio.to_thread(picture.write_bytes, screen)
 
     async def remove(self) -> None:
-        """Give everything back, the newest first."""
+        """Delete all created resources, newest first."""
         for path in reversed(self._made):
 
             async def gone(path: str = path) -> bool | None:
@@ -215,7 +222,8 @@ class Demo:
                     await self._cloud.call("DELETE", path)
                 except NotFound:
                     return True
-                except (Refused, Unavailable):  # still in use by what is just going
+                # A resource that is being deleted may still use it.
+                except (Refused, Unavailable):
                     return None
                 return None
 

@@ -1,6 +1,7 @@
-"""`ringstack demo stack`: two web servers with a disk each, from one template.
+"""The `ringstack demo stack` demo: two web servers with disks, from one template.
 
-They are drawn, made, asked for their pages, changed and removed; each step is told with its time.
+It prints the dependency graph, creates the stack, fetches the web pages, updates the stack and
+deletes it. Each step is printed with its duration.
 """
 
 from __future__ import annotations
@@ -30,7 +31,7 @@ wget -q -O - --post-data '{"status": "SUCCESS"}' DONE
 
 
 def template() -> dict[str, Any]:
-    """What the demonstration makes, in Heat's language."""
+    """Return the demo's Heat template."""
     resources: dict[str, Any] = {
         "network": {"type": "OS::Neutron::Net"},
         "subnet": _of("OS::Neutron::Subnet", network=_get("network"), cidr="10.21.0.0/24"),
@@ -61,11 +62,11 @@ def template() -> dict[str, Any]:
 
 
 def _server(number: int) -> dict[str, Any]:
-    """A server with its port, address and disk."""
+    """Return the resources of one server with its port, floating IP and volume."""
     port, address = f"port{number}", f"address{number}"
     server, disk = f"server{number}", f"disk{number}"
     params = {"NUMBER": number, "DONE": {"get_attr": ["done", "endpoint"]}}
-    found = {
+    resources = {
         port: _of("OS::Neutron::Port", network=_get("network"), security_groups=[_get("web")]),
         address: _of("OS::Neutron::FloatingIP", floating_network=PUBLIC, port_id=_get(port)),
         disk: _of("OS::Cinder::Volume", size={"get_param": "disk_gb"}),
@@ -81,8 +82,8 @@ def _server(number: int) -> dict[str, Any]:
             "OS::Cinder::VolumeAttachment", instance_uuid=_get(server), volume_id=_get(disk)
         ),
     }
-    found[port]["depends_on"], found[address]["depends_on"] = "subnet", "leg"
-    return found
+    resources[port]["depends_on"], resources[address]["depends_on"] = "subnet", "leg"
+    return resources
 
 
 def _of(kind: str, **properties: Any) -> dict[str, Any]:
@@ -94,19 +95,28 @@ def _get(name: str) -> dict[str, str]:
 
 
 def drawing(needs: Mapping[str, set[str]]) -> list[str]:
-    """A line for all that can be made at the same time, each with what it waits for. Pure."""
+    """Format a dependency graph, with one line per batch of concurrent resources.
+
+    Each resource is followed by its dependencies.
+    """
     order = graphlib.TopologicalSorter(needs)
     order.prepare()
     lines: list[str] = []
     while ready := sorted(order.get_ready()):
         order.done(*ready)
-        told = (f"{one} ({', '.join(sorted(needs[one]))})" if needs[one] else one for one in ready)
-        lines.append(f"{'   ' if lines else ''}{' · '.join(told)}")
+        labels = (
+            f"{name} ({', '.join(sorted(needs[name]))})" if needs[name] else name for name in ready
+        )
+        lines.append(f"{'   ' if lines else ''}{' · '.join(labels)}")
     return [f"{'└─ ' if at else ''}{line.strip()}" for at, line in enumerate(lines)]
 
 
 async def show_stack(installation: Installation) -> None:
-    """The whole of it; what it makes it removes again. Raises RingstackError when a step fails."""
+    """Run the stack demo and then delete the stack.
+
+    Raises:
+        RingstackError: A step failed.
+    """
     cloud = OpenStack(installation)
     await cloud.log_in()
     demo = StackDemo(cloud)
@@ -117,7 +127,7 @@ async def show_stack(installation: Installation) -> None:
 
 
 class StackDemo:
-    """One stack."""
+    """The demo stack and its lifecycle."""
 
     def __init__(self, cloud: OpenStack) -> None:
         self._cloud = cloud
@@ -126,25 +136,29 @@ class StackDemo:
         self._path = ""
 
     async def run(self) -> None:
-        """Every step."""
-        wanted = template()
-        needs = ResolvedTemplate(StackDefinition(wanted), FACTS).needs
+        """Run all steps of the stack demo."""
+        stack_template = template()
+        needs = ResolvedTemplate(StackDefinition(stack_template), FACTS).needs
         click.echo(
             f"\nTwo web servers from one template: {len(needs)} resources, and what each needs"
         )
         for line in drawing(needs):
             click.echo(f"  {line}")
         with step("made, and both guests say that they are done"):
-            body = {"stack_name": self._name, "template": wanted}
-            made = await self._cloud.call("POST", self._stacks, body)
-            self._path = f"{self._stacks}/{self._name}/{made['stack']['id']}"
-            shown = await until(lambda: self._done("CREATE"), "the stack", 2 * READY_S)
-        for one in shown["outputs"]:
-            with step(f"http://{one['output_value']}/ answers"):
-                await self._page(one["output_value"])
-        change = {"template": wanted, "parameters": {"disk_gb": 2}}
-        told = await self._cloud.call("PUT", f"{self._path}/preview", change)
-        names = {how: len(some) for how, some in told["resource_changes"].items() if some}
+            body = {"stack_name": self._name, "template": stack_template}
+            response = await self._cloud.call("POST", self._stacks, body)
+            self._path = f"{self._stacks}/{self._name}/{response['stack']['id']}"
+            stack = await until(lambda: self._done("CREATE"), "the stack", 2 * READY_S)
+        for output in stack["outputs"]:
+            with step(f"http://{output['output_value']}/ answers"):
+                await self._page(output["output_value"])
+        change = {"template": stack_template, "parameters": {"disk_gb": 2}}
+        preview = await self._cloud.call("PUT", f"{self._path}/preview", change)
+        names = {
+            how: len(changed_resources)
+            for how, changed_resources in preview["resource_changes"].items()
+            if changed_resources
+        }
         click.echo(
             f"  larger disks would mean: {', '.join(f'{n} {how}' for how, n in names.items())}"
         )
@@ -153,11 +167,11 @@ class StackDemo:
             await until(lambda: self._done("UPDATE"), "the change", STEP_S)
 
     async def _done(self, action: str) -> dict[str, Any] | None:
-        """The stack, once it is what was asked for. Raises Refused."""
-        shown: dict[str, Any] = (await self._cloud.call("GET", self._path))["stack"]
-        if shown["stack_status"].endswith("_FAILED"):
-            raise Refused("Stack", shown["stack_status_reason"])
-        return shown if shown["stack_status"] == f"{action}_COMPLETE" else None
+        """Return the stack once `action` is complete, or raise Refused if it failed."""
+        stack: dict[str, Any] = (await self._cloud.call("GET", self._path))["stack"]
+        if stack["stack_status"].endswith("_FAILED"):
+            raise Refused("Stack", stack["stack_status_reason"])
+        return stack if stack["stack_status"] == f"{action}_COMPLETE" else None
 
     async def _page(self, address: str) -> None:
         async def answers() -> bool | None:
@@ -170,7 +184,7 @@ class StackDemo:
         await until(answers, f"the page at {address}", STEP_S)
 
     async def remove(self) -> None:
-        """All of it."""
+        """Delete the stack and wait until it is gone."""
         if not self._path:
             return
 

@@ -1,1 +1,1 @@
-"""`ringstack fsck`: proof that everything is there, or a list of what is not."""
+"""The `ringstack fsck` command, which verifies that all stored data is present."""

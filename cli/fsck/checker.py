@@ -1,10 +1,10 @@
-"""The check of a whole cluster through the links to its devices, running or not.
+"""Consistency check of a whole cluster through its device links, running or not.
 
-Ranges are compared replica by replica, with the statistics they keep; every record's blobs are looked up among
-the pieces that devices list; partition tables are counted. In a cluster that is in use things move: what looks
-wrong is looked at again, a few times, before it is a finding.
+The check compares the replicas of each range with each other and with their statistics. It looks up
+every record's blobs among the pieces that the devices list, and recounts the partition tables.
 
-Memory: some 300 bytes for each blob, and the names of one range at a time.
+Data changes in a live cluster, so an apparent problem is rechecked several times before it is
+reported. Memory use is about 300 bytes per blob, plus the names of one range at a time.
 """
 
 from __future__ import annotations
@@ -32,15 +32,16 @@ from store.repair.peers import answer, ask
 PAGE = 2_000
 TRIES = 4
 AGAIN_S = 0.7
-AT_ONCE = 16  # reads at a time
+AT_ONCE = 16  # Concurrent reads.
 RANGES_AT_ONCE = 8
-SAMPLE = 500  # names of a range that are looked at one by one
+SAMPLE = 500  # Names per range that are rechecked individually.
 
-Progress = Callable[[str, int, int], None]  # what, done, of how many
+# Called with the phase, the completed count and the total.
+Progress = Callable[[str, int, int], None]
 
 
 class Checker:
-    """One check. `progress` is told how far it is."""
+    """One run of the consistency check, which reports its progress to `progress`."""
 
     def __init__(
         self,
@@ -51,10 +52,12 @@ class Checker:
         down: bool = False,
         again_s: float = AGAIN_S,
     ) -> None:
-        self._placement = cluster.placement  # the ring may change meanwhile
+        # Captured once, because the ring may change during the check.
+        self._placement = cluster.placement
         self._progress = progress
         self._deep = deep
-        self._down = down  # devices that only this process serves take no writes and do not change
+        # If True, only this process serves the devices, so they are read-only and unchanging.
+        self._down = down
         self._again_s = 0.0 if down else again_s
         self._targets: dict[int, Target] = {}
         self._names = {device.id: device.name for device in cluster.epoch.devices}
@@ -63,11 +66,11 @@ class Checker:
         self._pieces: dict[bytes, Pieces] = {}
         self._uncertain: dict[tuple[bytes, bytes], wire.NamingRow] = {}
         self._doubted: list[wire.NamingRow] = []
-        self._swept = 0  # the last pass of the sweep that was finished
+        self._swept = 0  # The last completed sweep pass.
         self.report = Report()
 
     async def run(self) -> Report:
-        """Check everything."""
+        """Run all checks and return the report."""
         await self._devices()
         await self._list_ranges()
         await self._compare_ranges()
@@ -79,17 +82,17 @@ class Checker:
             await self._read_everything()
         looked = self.report.looked
         looked["blobs"] = len(self._pieces)
-        looked["pieces"] = sum(len(one.places) for one in self._pieces.values())
+        looked["pieces"] = sum(len(blob_pieces.places) for blob_pieces in self._pieces.values())
         return self.report
 
     async def _guarded(self, target: Target, work) -> None:  # type: ignore[no-untyped-def]  # noqa: ANN001
-        """Note it when a device stops answering."""
+        """Await `work`, and record a finding if the device stops responding."""
         try:
             await work
         except (Unavailable, Corrupt) as error:
             self.report.find("away", f"{self._names[target.device]}: {error.message}")
 
-    # -- devices -------------------------------------------------------------------------------
+    # -- Devices ----------------------------------------------------------------------------------
 
     async def _devices(self) -> None:
         epoch = self._placement.epoch.number
@@ -103,7 +106,7 @@ class Checker:
                 continue
             self._targets[target.device] = target
             state = wire.decode_generation(frame.head)
-            # a pass that goes on, or was put off, has not dropped anything yet
+            # A running or postponed sweep pass has not dropped anything yet.
             swept = state.number - state.whole
             self._swept = max(self._swept, swept)
             if frame.epoch != epoch:
@@ -125,7 +128,7 @@ class Checker:
         if status.damaged:
             self.report.find("bad", f"{name}: {status.damaged} records that do not verify")
 
-    # -- ranges --------------------------------------------------------------------------------
+    # -- Ranges -----------------------------------------------------------------------------------
 
     async def _list_ranges(self) -> None:
         for target in self._targets.values():
@@ -145,66 +148,70 @@ class Checker:
     async def _compare_ranges(self) -> None:
         total = len(self._ranges)
         self.report.looked["ranges"] = total
-        wanted = sorted(self._ranges)
+        range_ids = sorted(self._ranges)
         for start in range(0, total, RANGES_AT_ONCE):
             self._progress("index ranges", start, total)
-            batch = wanted[start : start + RANGES_AT_ONCE]
-            for found in await asyncio.gather(*(self._compared(one) for one in batch)):
-                for finding in found:
+            batch = range_ids[start : start + RANGES_AT_ONCE]
+            for findings in await asyncio.gather(*(self._compared(range_id) for range_id in batch)):
+                for finding in findings:
                     self.report.find(*finding)
         self._progress("index ranges", total, total)
 
     async def _compared(self, range_id: bytes) -> list[Finding]:
-        """Findings about one range that do not go away."""
+        """Return the findings for one range that persist across retries."""
         for attempt in range(TRIES):
-            found = await self._compare(range_id)
-            if not found:
+            findings = await self._compare(range_id)
+            if not findings:
                 break
             if attempt < TRIES - 1:
                 await asyncio.sleep(self._again_s)
-        return found
+        return findings
 
     async def _compare(self, range_id: bytes) -> list[Finding]:
-        """Findings about one range, as it looks now."""
+        """Return the findings for the current state of one range."""
         targets, majority, _ = self._placement.index_replicas(range_id)
         replicas: dict[int, ReplicaListing] = {}
-        found: list[Finding] = []
+        findings: list[Finding] = []
         answers = await asyncio.gather(
             *(self._held(target, range_id) for target in targets), return_exceptions=True
         )
-        for position, held in enumerate(answers):
+        for position, listing in enumerate(answers):
             name = self._names[targets[position].device]
-            if isinstance(held, RingstackError):
-                if targets[position].device in self._targets:  # else that was told already
-                    found.append(Finding("away", f"{name}: {held.message}"))
-            elif isinstance(held, BaseException):
-                raise held
+            if isinstance(listing, RingstackError):
+                # An unreachable device has already been reported.
+                if targets[position].device in self._targets:
+                    findings.append(Finding("away", f"{name}: {listing.message}"))
+            elif isinstance(listing, BaseException):
+                raise listing
             else:
-                replicas[position] = held
-                found += miscounted(name, range_id, held)
+                replicas[position] = listing
+                findings += miscounted(name, range_id, listing)
         doubted = doubtful(replicas, majority.total)
         self._speakers[range_id] = -1 if doubted or not replicas else targets[min(replicas)].device
         names_of = {p: self._names[target.device] for p, target in enumerate(targets)}
         ballots = await self._stuck(range_id, doubted)
-        found += lagging(range_id, ballots, names_of, majority)
-        found += await self._strays(range_id, {target.device for target in targets})
-        if not found:
-            counts = [len(held.ballots) for held in replicas.values()]
+        findings += lagging(range_id, ballots, names_of, majority)
+        findings += await self._strays(range_id, {target.device for target in targets})
+        if not findings:
+            counts = [len(replica.ballots) for replica in replicas.values()]
             self.report.looked["registers"] += max(counts, default=0)
-        return found
+        return findings
 
     async def _stuck(self, range_id: bytes, doubted: list[str]) -> dict[str, dict[int, bytes]]:
-        """What each replica holds of names on which they go on to differ.
+        """Return each replica's ballot for the names on which replicas keep differing.
 
-        Where there are very many, some are looked at: when those are all stuck, so are the others.
+        Only a sample of a large set is rechecked. If the whole sample is stuck, the other names are
+        assumed to be stuck too.
         """
         ballots: dict[str, dict[int, bytes]] = {}
         looked_at = doubted[:SAMPLE]
         for attempt in range(TRIES):
             for start in range(0, len(looked_at), AT_ONCE):
                 batch = looked_at[start : start + AT_ONCE]
-                told = await asyncio.gather(*(self._ballots(range_id, name) for name in batch))
-                ballots.update(zip(batch, told, strict=True))
+                batch_ballots = await asyncio.gather(
+                    *(self._ballots(range_id, name) for name in batch)
+                )
+                ballots.update(zip(batch, batch_ballots, strict=True))
             looked_at = [name for name in looked_at if len(set(ballots[name].values())) > 1]
             if not looked_at:
                 return {}
@@ -218,7 +225,7 @@ class Checker:
         return {name: ballots[name] for name in stuck}
 
     async def _ballots(self, range_id: bytes, name: str) -> dict[int, bytes]:
-        """By the replicas' positions; a replica that is away or has lost it holds nothing."""
+        """Return a name's ballots by replica position, with ZERO for a missing replica."""
         call = wire.Read(range_id, name.encode(), wire.ANY_STAGE, wire.WANT_BALLOT, wire.ANY_CONFIG)
         head = wire.encode(call)
         targets = self._placement.index_replicas(range_id).targets
@@ -231,18 +238,18 @@ class Checker:
         }
 
     async def _strays(self, range_id: bytes, homes: set[int]) -> list[Finding]:
-        found = []
+        findings = []
         for device in (self._ranges[range_id] - homes) & self._targets.keys():
             stats = await self._stats(self._targets[device], range_id)
             if stats.held and not self._placement.epoch.joint:
                 text = (
                     f"{self._names[device]} holds {stats.held} registers of range {range_id.hex()}"
                 )
-                found.append(Finding("stray", text))
-        return found
+                findings.append(Finding("stray", text))
+        return findings
 
     async def _held(self, target: Target, range_id: bytes) -> ReplicaListing:
-        """What a replica lists, with statistics of the same moment. Raises Unavailable."""
+        """Return a replica's listing with matching statistics, or raise Unavailable."""
         if target.device not in self._targets:
             raise Unavailable("Away", "it does not answer")
         for _ in range(TRIES):
@@ -280,19 +287,19 @@ class Checker:
                 return
             marker = page.rows[-1].name.encode()
 
-    # -- pieces --------------------------------------------------------------------------------
+    # -- Pieces -----------------------------------------------------------------------------------
 
     async def _list_pieces(self, target: Target) -> None:
-        """Note every piece of a device, and count its partitions."""
+        """Record every piece on a device and verify its partition tables."""
         for attempt in range(TRIES):
             before = await self._tallies(target)
             counted, listed = await self._count_pieces(target)
             if await self._tallies(target) == before or attempt == TRIES - 1:
                 break
         for blob, number, stamp in listed:
-            one = self._pieces.setdefault(blob, Pieces([]))
-            one.places.append((target.device, number))
-            one.stamp = max(one.stamp, stamp)
+            blob_pieces = self._pieces.setdefault(blob, Pieces([]))
+            blob_pieces.places.append((target.device, number))
+            blob_pieces.stamp = max(blob_pieces.stamp, stamp)
         if counted != before and await self._tallies(target) == before:
             wrong = sum(
                 counted.get(key) != before.get(key) for key in counted.keys() | before.keys()
@@ -300,16 +307,16 @@ class Checker:
             self.report.find("count", f"{self._names[target.device]}: {wrong} partition tables")
 
     async def _tallies(self, target: Target) -> dict[bytes, tuple[int, int, bytes]]:
-        found: dict[bytes, tuple[int, int, bytes]] = {}
+        tallies: dict[bytes, tuple[int, int, bytes]] = {}
         after = b""
         while True:
             head = wire.encode(wire.PartitionsCall(after, PAGE))
             body = await ask(target.link, wire.PARTITIONS, target.device, head)
             page = wire.decode_pieces(body)
             for row in page:
-                found[row.key] = (row.pieces, row.size_bytes, row.digest)
+                tallies[row.key] = (row.pieces, row.size_bytes, row.digest)
             if len(page) < PAGE:
-                return found
+                return tallies
             after = page[-1].key
 
     async def _count_pieces(
@@ -333,7 +340,7 @@ class Checker:
                 return counted, listed
             after = page[-1].blob + bytes((page[-1].fragment,))
 
-    # -- records and their blobs ---------------------------------------------------------------
+    # -- Records and their blobs ------------------------------------------------------------------
 
     async def _check_records(self) -> None:
         for target in self._targets.values():
@@ -361,8 +368,8 @@ class Checker:
                     self._check_record(row)
                 elif speaker < 0:
                     key = (row.range_id, row.name)
-                    known = self._uncertain.get(key)
-                    if known is None or row.ballot > known.ballot:
+                    newest_row = self._uncertain.get(key)
+                    if newest_row is None or row.ballot > newest_row.ballot:
                         self._uncertain[key] = row
             self._progress("records", self.report.looked["records"], 0)
             after = page.after
@@ -370,15 +377,15 @@ class Checker:
                 return
 
     def _check_record(self, row: wire.NamingRow) -> None:
-        """Mark what a record names; doubt it when a blob of it lacks pieces."""
+        """Mark a record's blobs as referenced, and queue a recheck if pieces are missing."""
         self.report.looked["records"] += 1
-        whole = True
+        is_complete = True
         for extent in self._blobs(row):
             pieces = self._pieces.get(extent.blob)
             if pieces is not None:
                 pieces.named = True
-            whole = whole and self._lack(extent, pieces) is None
-        if not whole:
+            is_complete = is_complete and self._lack(extent, pieces) is None
+        if not is_complete:
             self._doubted.append(row)
 
     def _blobs(self, row: wire.NamingRow) -> Iterable[Extent]:
@@ -397,7 +404,7 @@ class Checker:
         return lack_of(extent, pieces, policy, homes)
 
     async def _look_again(self, row: wire.NamingRow, *, last: bool) -> None:
-        """A record whose blobs lacked pieces, as it and they are now."""
+        """Recheck the current state of a record whose blobs lacked pieces."""
         now = await self._newest(row)
         if now is None:
             return
@@ -421,55 +428,55 @@ class Checker:
             frame = await target.link.ask(wire.READ, target.device, wire.encode(call))
             if frame.status != wire.OK:
                 continue
-            held = wire.decode_held(frame.head)
-            if held.ballot > top:
-                top = held.ballot
-                start = held.summary_bytes
-                meta = bytes(frame.body[start : start + held.meta_bytes])
-                live = held.flags & wire.NAMES
+            register = wire.decode_held(frame.head)
+            if register.ballot > top:
+                top = register.ballot
+                start = register.summary_bytes
+                meta = bytes(frame.body[start : start + register.meta_bytes])
+                live = register.flags & wire.NAMES
                 best = wire.NamingRow(row.range_id, row.name, top, meta) if live else None
         return best
 
     async def _places(self, extent: Extent) -> Pieces:
-        """Where the pieces of a blob are now."""
+        """Return the current locations of a blob's pieces."""
         policy = self._placement.policies[extent.policy]
         numbers = sorted({*range(policy.width), 64})
-        found = Pieces([])
+        blob_pieces = Pieces([])
         head = wire.encode(wire.HaveCall([(extent.blob, number) for number in numbers]))
         for target in self._targets.values():
             body = await ask(target.link, wire.HAVE, target.device, head)
-            for number, held in zip(numbers, wire.decode_have(body), strict=True):
-                if held:
-                    found.places.append((target.device, number))
-        return found
+            for number, is_present in zip(numbers, wire.decode_have(body), strict=True):
+                if is_present:
+                    blob_pieces.places.append((target.device, number))
+        return blob_pieces
 
     def _judge_orphans(self) -> None:
-        """Blobs that nothing names are the sweep's work; those that it should have dropped are findings."""
+        """Report the unreferenced blobs that the sweep should already have dropped."""
         young = 0
-        for blob, one in self._pieces.items():
-            if one.named:
+        for blob, blob_pieces in self._pieces.items():
+            if blob_pieces.named:
                 continue
-            if one.stamp < self._swept - 1:
-                where = ", ".join(sorted({self._names[device] for device, _ in one.places}))
+            if blob_pieces.stamp < self._swept - 1:
+                where = ", ".join(sorted({self._names[device] for device, _ in blob_pieces.places}))
                 self.report.find("orphan", f"blob {blob.hex()} on {where}")
             else:
                 young += 1
         if young:
             self.report.notes.append(f"{young} blobs are not named yet, or wait for the next sweep")
 
-    # -- every byte ----------------------------------------------------------------------------
+    # -- Deep verification ------------------------------------------------------------------------
 
     async def _read_everything(self) -> None:
         by_device: dict[int, list[tuple[bytes, int]]] = defaultdict(list)
-        for blob, one in self._pieces.items():
-            for device, number in one.places:
+        for blob, blob_pieces in self._pieces.items():
+            for device, number in blob_pieces.places:
                 by_device[device].append((blob, number))
         total = sum(map(len, by_device.values()))
         done = 0
-        for device, wanted in by_device.items():
+        for device, device_pieces in by_device.items():
             target = self._targets[device]
-            for start in range(0, len(wanted), AT_ONCE):
-                batch = wanted[start : start + AT_ONCE]
+            for start in range(0, len(device_pieces), AT_ONCE):
+                batch = device_pieces[start : start + AT_ONCE]
                 reads = [self._read_piece(target, blob, number) for blob, number in batch]
                 await asyncio.gather(*reads)
                 done += len(batch)
@@ -482,15 +489,21 @@ class Checker:
         frame = await target.bulk.ask(wire.GET_BLOB, target.device, head)
         self.report.looked["bytes"] += len(frame.body)
         if frame.status == wire.ABSENT:
-            return  # dropped meanwhile
+            return  # The blob was dropped meanwhile.
         if frame.status != wire.OK or not _verifies(frame):
             name = self._names[target.device]
             self.report.find("bad", f"{name}: piece {number} of blob {blob.hex()}")
 
     async def _read_registers(self, target: Target) -> None:
-        mine = [one for one, devices in self._ranges.items() if target.device in devices]
-        for number, range_id in enumerate(mine):
-            self._progress(f"reading registers of {self._names[target.device]}", number, len(mine))
+        device_ranges = [
+            candidate_id
+            for candidate_id, devices in self._ranges.items()
+            if target.device in devices
+        ]
+        for number, range_id in enumerate(device_ranges):
+            self._progress(
+                f"reading registers of {self._names[target.device]}", number, len(device_ranges)
+            )
             batch: list[str] = []
             async for row in self._rows(target, range_id):
                 batch.append(row.name)
@@ -508,8 +521,8 @@ class Checker:
         self.report.looked["bytes"] += len(frame.body)
         good = frame.status == wire.OK
         if good:
-            held = wire.decode_held(frame.head)
-            good = not held.meta_bytes or wire.digest_of(frame.body) == held.digest
+            register = wire.decode_held(frame.head)
+            good = not register.meta_bytes or wire.digest_of(frame.body) == register.digest
         if not good:
             where = f"{self._names[target.device]}: register {name!r} of range {range_id.hex()}"
             self.report.find("bad", where)
@@ -517,7 +530,7 @@ class Checker:
 
 def _verifies(frame: Frame) -> bool:
     try:
-        told = wire.decode_blob_bytes(frame.head)
+        header = wire.decode_blob_bytes(frame.head)
     except msgspec.MsgspecError:
         return False
-    return checksum.sums_match(frame.body, told.sums) and told.size == len(frame.body)
+    return checksum.sums_match(frame.body, header.sums) and header.size == len(frame.body)

@@ -1,4 +1,7 @@
-"""`ringstack fsck`: is everything there? Through the running cloud, or, when it is down, from its devices."""
+"""The `ringstack fsck` command, which verifies that all stored data is present.
+
+It checks through the running cloud, or directly from the devices if the cloud is down.
+"""
 
 from __future__ import annotations
 
@@ -45,40 +48,42 @@ def fsck(data: Path, rebuild: str | None, *, deep: bool, as_json: bool) -> None:
     began = time.monotonic()
     report = Report()
     running = installation.supervisor_pid() is not None
-    with _progress(quiet=as_json) as tell:
+    with _progress(quiet=as_json) as report_progress:
         if rebuild is not None:
             read = offline.rebuild(installation, rebuild, report)
             report.notes.append(f"the index of {rebuild} was built from {read:,} records")
         elif running:
-            report = asyncio.run(_online(installation, tell, deep=deep))
+            report = asyncio.run(_online(installation, report_progress, deep=deep))
         else:
-            asyncio.run(_offline(installation, report, tell, deep=deep))
+            asyncio.run(_offline(installation, report, report_progress, deep=deep))
     seconds = time.monotonic() - began
     if as_json:
-        told = {**report.as_dict(), "online": running, "seconds": round(seconds, 3)}
-        click.echo(json.dumps(told, indent=2))
+        document = {**report.as_dict(), "online": running, "seconds": round(seconds, 3)}
+        click.echo(json.dumps(document, indent=2))
     else:
         _show(report, seconds)
     sys.exit(not report.clean)
 
 
-async def _online(installation: Installation, tell: Tell, *, deep: bool) -> Report:
+async def _online(installation: Installation, report_progress: Tell, *, deep: bool) -> Report:
     cluster = connect(installation, RealEnv(), background=True)
     try:
         await cluster.wait_up(ANSWER_S)
         if not any(target.link.up for target in cluster.targets):
             raise Unavailable("Down", "no device answers, although the cloud is up")
-        return await Checker(cluster, tell, deep=deep).run()
+        return await Checker(cluster, report_progress, deep=deep).run()
     finally:
         cluster.close()
 
 
-async def _offline(installation: Installation, report: Report, tell: Tell, *, deep: bool) -> None:
-    """Each device against itself, then all of them together if they are all here."""
+async def _offline(
+    installation: Installation, report: Report, report_progress: Tell, *, deep: bool
+) -> None:
+    """Verify each local device, then cross-check them if all devices are local."""
     epoch = offline.ring_of(installation)
     with offline.Offline(installation, epoch, report) as devices:
         devices.open_all()
-        tell("logs and indexes", 0, 0)
+        report_progress("logs and indexes", 0, 0)
         devices.verify(deep=deep)
         if len(devices.here) < len(epoch.devices):
             report.looked["devices"] = len(devices.devices)
@@ -94,7 +99,7 @@ async def _offline(installation: Installation, report: Report, tell: Tell, *, de
         cluster.start()
         try:
             await cluster.wait_up(ANSWER_S)
-            checker = Checker(cluster, tell, deep=False, down=True)
+            checker = Checker(cluster, report_progress, deep=False, down=True)
             checker.report = report
             await checker.run()
         finally:
@@ -104,7 +109,7 @@ async def _offline(installation: Installation, report: Report, tell: Tell, *, de
 
 @contextmanager
 def _progress(*, quiet: bool) -> Iterator[Tell]:
-    """A bar on a terminal, nothing elsewhere."""
+    """Yield a progress callback that draws a bar on a terminal and is silent otherwise."""
     console = Console(stderr=True)
     if quiet or not console.is_terminal:
         yield _silent
@@ -113,15 +118,15 @@ def _progress(*, quiet: bool) -> Iterator[Tell]:
     with Progress(*columns, console=console, transient=True) as bar:
         task = bar.add_task("", total=None)
 
-        def tell(what: str, done: int, total: int) -> None:
-            bar.update(task, description=what, completed=done, total=total or None)
+        def report_progress(phase: str, done: int, total: int) -> None:
+            bar.update(task, description=phase, completed=done, total=total or None)
 
-        yield tell
+        yield report_progress
 
 
-def _silent(what: str, done: int, total: int) -> None:
-    """For output that is read by programs."""
-    del what, done, total
+def _silent(phase: str, done: int, total: int) -> None:
+    """Discard progress updates, for machine-readable output."""
+    del phase, done, total
 
 
 def _show(report: Report, seconds: float) -> None:

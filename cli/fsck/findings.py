@@ -1,11 +1,11 @@
-"""What fsck found: kinds of findings, and what was looked at. Pure."""
+"""Findings and the report of an fsck run. Pure."""
 
 from __future__ import annotations
 
 from collections import Counter
 from typing import NamedTuple
 
-TEXTS_MAX = 200  # of each kind that are kept and shown
+TEXTS_MAX = 200  # Findings of each kind that are kept and shown.
 
 KINDS = {
     "away": "a device does not answer, or cannot be read",
@@ -23,14 +23,14 @@ KINDS = {
 
 
 class Finding(NamedTuple):
-    """One thing that is not as it should be."""
+    """One inconsistency, with its kind and description."""
 
     kind: str
     text: str
 
 
 class Report:
-    """Everything that was found, and what was looked at."""
+    """The findings, notes and counts of checked items from an fsck run."""
 
     def __init__(self) -> None:
         self.counts: Counter[str] = Counter()
@@ -41,22 +41,22 @@ class Report:
         )
 
     def find(self, kind: str, text: str) -> None:
-        """Note a finding."""
+        """Record a finding."""
         self.counts[kind] += 1
         if self.counts[kind] <= TEXTS_MAX:
             self.findings.append(Finding(kind, text))
 
     @property
     def clean(self) -> bool:
-        """Nothing was found."""
+        """True if there are no findings."""
         return not self.counts
 
     def as_dict(self) -> dict[str, object]:
-        """For `--json`."""
+        """Return the report as a dict for `--json` output."""
         return {
             "clean": self.clean,
             "looked": self.looked,
             "counts": dict(self.counts),
-            "findings": [one._asdict() for one in self.findings],
+            "findings": [finding._asdict() for finding in self.findings],
             "notes": self.notes,
         }

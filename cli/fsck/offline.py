@@ -1,4 +1,4 @@
-"""Devices of a cloud that is down: opened for reading only, and served to the check inside this process."""
+"""Read-only access to the devices of a stopped cloud, served in-process to fsck."""
 
 from __future__ import annotations
 
@@ -30,12 +30,13 @@ from ring.epoch import Epoch
 from ring.local import devices_of
 from ring.store import RingStore
 
-REBUILT_FREE_BYTES = 1 << 62  # an index that is being built may be committed
+# Reported as free space, so that the index being rebuilt can be committed.
+REBUILT_FREE_BYTES = 1 << 62
 NEW, OLD = "index.new", "index.old"
 
 
 def ring_of(installation: Installation) -> Epoch:
-    """The newest ring of this machine. Raises Corrupt."""
+    """Return this machine's newest ring epoch, or raise Corrupt if none is valid."""
     epoch = RingStore(installation.ring).current()
     if epoch is None:
         raise Corrupt("NoRing", f"there is no valid ring in {installation.ring}")
@@ -44,7 +45,7 @@ def ring_of(installation: Installation) -> Epoch:
 
 @contextlib.contextmanager
 def locked(path: Path) -> Iterator[None]:
-    """Keep a device to ourselves. Raises Conflict when a process serves it."""
+    """Lock a device exclusively, or raise Conflict if another process is using it."""
     fd = os.open(path / "lock", os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
     try:
         fcntl.flock(fd, fcntl.LOCK_EX | fcntl.LOCK_NB)
@@ -56,7 +57,7 @@ def locked(path: Path) -> Iterator[None]:
 
 
 class Offline:
-    """The devices of this machine, with indexes of their own in a scratch directory."""
+    """This machine's devices, opened with private indexes in a scratch directory."""
 
     def __init__(self, installation: Installation, epoch: Epoch, report: Report) -> None:
         self._installation = installation
@@ -77,61 +78,68 @@ class Offline:
 
     @property
     def here(self) -> tuple[RingDevice, ...]:
-        """Devices of this machine."""
+        """The ring devices that are on this machine."""
         return devices_of(self._epoch.devices, self._installation.config().node)
 
     def open_all(self) -> None:
-        """Open what can be opened; the rest is found to be away."""
-        for one in self.here:
+        """Open all local devices, and report those that fail to open as `away`."""
+        for ring_device in self.here:
             try:
-                self.devices[one.id] = self._open(one)
+                self.devices[ring_device.id] = self._open(ring_device)
             except (Corrupt, Conflict, OSError, msgspec.MsgspecError) as error:
-                self._report.find("away", f"{one.name}: {error}")
+                self._report.find("away", f"{ring_device.name}: {error}")
 
-    def _open(self, one: RingDevice) -> Device:
-        path = self._installation.device_path(one.path)
+    def _open(self, ring_device: RingDevice) -> Device:
+        path = self._installation.device_path(ring_device.path)
         identity = identity_in(path)
-        if identity.device != one.id:
+        if identity.device != ring_device.id:
             raise Corrupt("WrongDevice", f"{path} belongs to device {identity.device}")
         self._stack.enter_context(locked(path))
-        scratch = self.scratch / f"d{one.id}"
+        scratch = self.scratch / f"d{ring_device.id}"
         device, _ = _with_own_index(path, scratch, identity, self._report)
         if device is None:
-            text = (
-                f"{one.name}: the index is not trusted; it is built from the log at the next start"
-            )
+            text = f"{ring_device.name}: the index is not trusted; it is built from the log at the next start"
             self._report.notes.append(text)
             device = Device(RealEnv(), ReadOnlyDisk(path), LmdbIndex(scratch), identity)
         _report_lost(device, self._report)
         return device
 
     def verify(self, *, deep: bool) -> None:
-        """Each device against itself."""
+        """Verify the internal consistency of each device."""
         for device in self.devices.values():
             for kind, text in verify_device(device, deep=deep):
                 self._report.find(kind, f"{device.identity.name}: {text}")
 
 
 def identity_in(path: Path) -> DeviceIdentity:
-    """Who the device in a directory is. Raises Corrupt."""
+    """Read the identity of the device in a directory, or raise Corrupt."""
     try:
         return read_identity(path)
     except FileNotFoundError:
         raise Corrupt("NoIdentity", f"there is no device in {path}") from None
 
 
-def rebuild(installation: Installation, wanted: str, report: Report) -> int:
-    """Build the index of a device from its log and put it in place; returns how many records were read.
+def rebuild(installation: Installation, device_name: str, report: Report) -> int:
+    """Rebuild and install a device's index, and return the number of log records read.
 
-    Where the old index says something else, that is a finding, and the old one is kept beside the new one.
-    Raises NotFound, Conflict, Corrupt.
+    Differences from the old index are reported as findings, and the old index is then kept next to
+    the new one.
+
+    Raises:
+        NotFound: This machine has no such device.
+        Conflict: The device is in use.
+        Corrupt: The ring or the device is unreadable.
     """
     epoch = ring_of(installation)
     here = devices_of(epoch.devices, installation.config().node)
-    found = [one for one in here if wanted in {one.name, str(one.id)}]
-    if not found:
-        raise NotFound("NoDevice", f"there is no device {wanted!r} on this machine")
-    path = installation.device_path(found[0].path)
+    matches = [
+        ring_device
+        for ring_device in here
+        if device_name in {ring_device.name, str(ring_device.id)}
+    ]
+    if not matches:
+        raise NotFound("NoDevice", f"there is no device {device_name!r} on this machine")
+    path = installation.device_path(matches[0].path)
     identity = identity_in(path)
     with locked(path), tempfile.TemporaryDirectory(prefix="fsck-") as scratch:
         shutil.rmtree(path / NEW, ignore_errors=True)
@@ -145,7 +153,8 @@ def rebuild(installation: Installation, wanted: str, report: Report) -> int:
         else:
             report.notes.append("there was no trusted index to compare with")
         _report_lost(new, report)
-        if new.lost or has_lost:  # on the device before anybody trusts the new index
+        # Persist the data loss on the device before the new index is trusted.
+        if new.lost or has_lost:
             new.begin_doubt()
             save_state(RealDisk(path), new.state)
             write_list(RealDisk(path), new.log.sizes, new.log.active)
@@ -161,7 +170,15 @@ def rebuild(installation: Installation, wanted: str, report: Report) -> int:
 def _with_own_index(
     path: Path, scratch: Path, identity: DeviceIdentity, report: Report
 ) -> tuple[Device | None, bool]:
-    """A device on a copy of its index, None when a start would make that again; and whether it has what the log has lost. Raises Corrupt."""
+    """Open a device on a copy of its index.
+
+    Returns:
+        The device, or None if a start would rebuild the index, and whether the index has records
+        that the log has lost.
+
+    Raises:
+        Corrupt: The device is damaged in a way that a rebuild does not fix.
+    """
     if not copy_trusted(path / "index", scratch):
         return None, False
     index = LmdbIndex(scratch)
@@ -176,17 +193,17 @@ def _with_own_index(
 
 
 def _report_lost(device: Device, report: Report) -> None:
-    for place in device.lost:
-        where = f"{device.identity.name}: segment {place.segment}, byte {place.offset}"
+    for lost_range in device.lost:
+        where = f"{device.identity.name}: segment {lost_range.segment}, byte {lost_range.offset}"
         report.find(
-            "log", f"{where}: {place.length} bytes are lost, and registers are learned again"
+            "log", f"{where}: {lost_range.length} bytes are lost, and registers are learned again"
         )
 
 
 def _compare(old: Device, new: Device, report: Report) -> None:
     generation = new.generation.number
-    for shown, text in enumerate(differences(old.index, new.index, generation)):
-        if shown < SHOWN_MAX:
+    for position, text in enumerate(differences(old.index, new.index, generation)):
+        if position < SHOWN_MAX:
             report.find("count", f"{new.identity.name}: {text}")
         else:
             report.counts["count"] += 1

@@ -1,4 +1,4 @@
-"""Pieces of blobs: where they are, and whether they are all that a policy wants. Pure."""
+"""Check that a blob has all the pieces that its storage policy requires. Pure."""
 
 from __future__ import annotations
 
@@ -14,7 +14,13 @@ from store.record import Extent
 
 
 class Pieces(msgspec.Struct, gc=False):
-    """The pieces of one blob: pairs of device and number; the highest stamp, and whether anything names it."""
+    """The pieces found for one blob.
+
+    Attributes:
+        places: Pairs of device ID and piece number.
+        stamp: The highest sweep stamp of any piece.
+        named: True if a record references the blob.
+    """
 
     places: list[tuple[int, int]]
     stamp: int = 0
@@ -22,13 +28,16 @@ class Pieces(msgspec.Struct, gc=False):
 
 
 class Lack(NamedTuple):
-    """What a blob lacks: how many copies, or which fragments. `lost`: it cannot be put together."""
+    """The missing copies or fragments of a blob.
+
+    `lost` is True if the blob cannot be reconstructed.
+    """
 
     lost: bool
     text: str
 
     def finding(self, name: str, blob: bytes) -> Finding:
-        """As it is told."""
+        """Convert to a finding for the report."""
         kind = "lost" if self.lost else "incomplete"
         return Finding(kind, f"blob {blob.hex()} of {name}: {self.text}")
 
@@ -36,12 +45,15 @@ class Lack(NamedTuple):
 def lack_of(
     extent: Extent, pieces: Pieces | None, policy: Policy, homes: Mapping[int, str]
 ) -> Lack | None:
-    """What the blob of an extent lacks, or None when it is whole. `homes`: device names by piece position."""
+    """Return the missing pieces of an extent's blob, or None if it is complete.
+
+    `homes` maps piece positions to the names of their primary devices.
+    """
     layout = layout_of(policy, extent.blob_size)
     places = [] if pieces is None else pieces.places
     if layout.coded:
-        held = {number for _, number in places}
-        missing = [number for number in layout.pieces if number not in held]
+        present = {number for _, number in places}
+        missing = [number for number in layout.pieces if number not in present]
         if not missing:
             return None
         where = ", ".join(f"{number} (of {homes[number]})" for number in missing)

@@ -1,4 +1,4 @@
-"""Registers of one index range, replica by replica: what each holds, what it says it holds, who lags. Pure."""
+"""Comparison of an index range's replicas with each other and their statistics. Pure."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ NAMES_SHOWN = 3
 
 
 class ReplicaListing(NamedTuple):
-    """What one replica lists, and what its statistics say of that."""
+    """The registers that one replica lists, together with its reported statistics."""
 
     ballots: dict[str, bytes]
     live: int
@@ -24,7 +24,7 @@ class ReplicaListing(NamedTuple):
 
 
 def held_of(listed: Sequence[wire.Row[object]], stats: wire.RangeStats) -> ReplicaListing:
-    """Count what a replica lists."""
+    """Compute the ballots, live count and digest of a replica's listed rows."""
     digest = rows.fold(
         bytes(16),
         *(
@@ -38,29 +38,30 @@ def held_of(listed: Sequence[wire.Row[object]], stats: wire.RangeStats) -> Repli
     return ReplicaListing({row.name: row.ballot for row in listed}, live, digest, stats)
 
 
-def miscounted(device: str, range_id: bytes, held: ReplicaListing) -> list[Finding]:
-    """Where the statistics are not what is listed."""
-    told = (held.stats.held, held.stats.count, held.stats.digest)
-    if told == (len(held.ballots), held.live, held.digest):
+def miscounted(device: str, range_id: bytes, listing: ReplicaListing) -> list[Finding]:
+    """Return a finding if a replica's statistics disagree with its listing."""
+    reported = (listing.stats.held, listing.stats.count, listing.stats.digest)
+    if reported == (len(listing.ballots), listing.live, listing.digest):
         return []
     return [
         Finding(
             "count",
-            f"{device}: statistics of range {range_id.hex()} say {told[0]} registers, {told[1]} live; "
-            f"there are {len(held.ballots)}, {held.live}",
+            f"{device}: statistics of range {range_id.hex()} say {reported[0]} registers, {reported[1]} live; "
+            f"there are {len(listing.ballots)}, {listing.live}",
         )
     ]
 
 
 def doubtful(replicas: Mapping[int, ReplicaListing], total: int) -> list[str]:
-    """Names that not all `total` replicas hold alike, as they were listed."""
-    if len({held.digest for held in replicas.values()}) == 1 and len(replicas) == total:
+    """Return the names on which the listings of the `total` replicas do not all agree."""
+    if len({listing.digest for listing in replicas.values()}) == 1 and len(replicas) == total:
         return []
-    every = {name for held in replicas.values() for name in held.ballots}
+    all_names = {name for listing in replicas.values() for name in listing.ballots}
     return sorted(
         name
-        for name in every
-        if len(replicas) < total or len({one.ballots.get(name) for one in replicas.values()}) > 1
+        for name in all_names
+        if len(replicas) < total
+        or len({replica.ballots.get(name) for replica in replicas.values()}) > 1
     )
 
 
@@ -70,23 +71,26 @@ def lagging(
     names: Mapping[int, str],
     majority: Majority,
 ) -> list[Finding]:
-    """Findings about names, by what each replica (by position) holds of them."""
-    found: list[Finding] = []
+    """Return findings for registers whose newest version is missing from replicas.
+
+    `ballots` maps each name to its ballot per replica position.
+    """
+    findings: list[Finding] = []
     lacking: dict[int, list[str]] = {}
-    for name, held in ballots.items():
-        best = max(held.values(), default=ZERO)
-        holders = [position for position, ballot in held.items() if ballot == best]
+    for name, replica_ballots in ballots.items():
+        best = max(replica_ballots.values(), default=ZERO)
+        holders = [position for position, ballot in replica_ballots.items() if ballot == best]
         if best == ZERO or len(holders) == majority.total:
             continue
         if not majority.of(holders):
             where = ", ".join(names[p] for p in holders)
             text = f"{name!r} in range {range_id.hex()}: only on {where}"
-            found.append(Finding("minority", text))
+            findings.append(Finding("minority", text))
             continue
-        for position in held.keys() - set(holders):
+        for position in replica_ballots.keys() - set(holders):
             lacking.setdefault(position, []).append(name)
     for position, missing in lacking.items():
-        shown = ", ".join(repr(name) for name in sorted(missing)[:NAMES_SHOWN])
-        text = f"{names[position]} lacks {len(missing)} of range {range_id.hex()}: {shown}"
-        found.append(Finding("behind", text))
-    return found
+        examples = ", ".join(repr(name) for name in sorted(missing)[:NAMES_SHOWN])
+        text = f"{names[position]} lacks {len(missing)} of range {range_id.hex()}: {examples}"
+        findings.append(Finding("behind", text))
+    return findings

@@ -1,1 +1,1 @@
-"""A tiny guest for demonstrations and tests, made on the spot from Debian's packages."""
+"""A tiny guest image for demos and tests, built locally from Debian packages."""

@@ -1,6 +1,6 @@
-"""An initramfs: the `newc` form of cpio, owned by root, the same bytes for the same files. Pure.
+"""Reproducible initramfs archives in the cpio `newc` format, owned by root. Pure.
 
-Format: the kernel's Documentation/driver-api/early-userspace/buffer-format.rst.
+The format is defined in the kernel's Documentation/driver-api/early-userspace/buffer-format.rst.
 """
 
 from __future__ import annotations
@@ -15,7 +15,10 @@ ALIGN = 4
 
 
 class Entry(NamedTuple):
-    """A file (`data`), a directory (no data) or a symbolic link (`data` is where it leads)."""
+    """An archive entry: a file, a directory or a symbolic link.
+
+    `data` holds the file contents or the link target, and is empty for a directory.
+    """
 
     name: str
     mode: int
@@ -23,27 +26,27 @@ class Entry(NamedTuple):
 
 
 def directory(name: str) -> Entry:
-    """A directory that everybody may enter."""
+    """Return an entry for a directory with mode 0755."""
     return Entry(name, stat.S_IFDIR | 0o755)
 
 
 def program(name: str, data: bytes) -> Entry:
-    """A file that can be run."""
+    """Return an entry for an executable file."""
     return Entry(name, stat.S_IFREG | 0o755, data)
 
 
 def text(name: str, contents: str) -> Entry:
-    """A file of text."""
+    """Return an entry for a text file."""
     return Entry(name, stat.S_IFREG | 0o644, contents.encode())
 
 
 def link(name: str, target: str) -> Entry:
-    """A symbolic link."""
+    """Return an entry for a symbolic link."""
     return Entry(name, stat.S_IFLNK | 0o777, target.encode())
 
 
 def archive(entries: Iterable[Entry]) -> bytes:
-    """The whole archive; directories must come before what is in them."""
+    """Serialize entries into an archive. Directories must precede their contents."""
     pieces = [_packed(number, entry) for number, entry in enumerate(entries, 1)]
     return b"".join([*pieces, _packed(0, Entry(END, 0))])
 

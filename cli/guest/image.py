@@ -1,9 +1,12 @@
-"""Builds the tiny guest: Debian's cloud kernel, busybox, dropbear and mke2fs on a bootable disk of 64 MiB, in a few seconds.
+"""Builder of the tiny guest image, a bootable 64 MiB disk.
 
-What it keeps over a reboot (`/root`, `/tmp`, the keys of its SSH server) is on a second partition; the rest is in memory.
+It contains Debian's cloud kernel, busybox, dropbear and mke2fs, and builds in a few seconds. A
+second partition persists `/root`, `/tmp` and the SSH host keys across reboots. Everything else is
+in memory.
 
-It needs no mount and no loop device. What it is made of is downloaded with apt and kept, with the image, in a cache; the
-same packages give the same image. It boots to a log-in in about five seconds under software emulation.
+The build needs no mounts or loop devices. The packages are downloaded with apt and cached with the
+image, and the same packages produce the same image. The guest boots to a login prompt in about five
+seconds under software emulation.
 """
 
 from __future__ import annotations
@@ -24,7 +27,7 @@ from core.errors import Refused, failure_reason
 HERE = Path(__file__).parent
 CACHE = Path("~/.cache/ringstack/guest")
 DISK_MIB = 64
-KEPT_MIB = 15  # of the second partition
+KEPT_MIB = 15  # Size of the persistent second partition.
 MIB = 1 << 20
 SECTOR = 512
 FIRST_SECTOR = 2048
@@ -35,12 +38,12 @@ MODULES = (
     *("virtio_pci", "virtio_blk", "virtio_net", "virtio_scsi", "sd_mod", "virtio_rng"),
     *("virtio_balloon", "ext4", "crc32c_generic", "isofs", "evdev", "button", "ipv6"),
     *("vfat", "nls_cp437", "nls_ascii", "nls_utf8"),
-    *("ata_piix", "sr_mod"),  # for the config drive, which is a CD-ROM
+    *("ata_piix", "sr_mod"),  # For the config drive, which is a CD-ROM.
 )
 COMMAND_LINE = (
     "console=tty0 console=ttyS0 quiet panic=-1 tsc=reliable no_timer_check cryptomgr.notests"
 )
-PACKAGES = {  # what must be there: package of Debian
+PACKAGES = {  # Required files and the Debian packages that provide them.
     "/bin/busybox": "busybox-static",
     "/usr/sbin/dropbear": "dropbear-bin",
     "/sbin/mke2fs": "e2fsprogs",
@@ -62,51 +65,61 @@ DIRECTORIES = (
 
 
 def missing() -> list[str]:
-    """Packages of Debian that building needs and that are not there."""
+    """Return the missing Debian packages that the build needs."""
     return sorted({package for path, package in PACKAGES.items() if not Path(path).exists()})
 
 
 def install_tools() -> None:
-    """Install what is missing, on Debian and as root. Raises Refused."""
-    if not (wanted := missing()):
+    """Install missing build packages if running as root on Debian, or raise Refused."""
+    if not (package_names := missing()):
         return
     if os.geteuid() == 0 and shutil.which("apt-get"):
         run("apt-get", "update", "-qq")
-        run("apt-get", "install", "-y", "-qq", "--no-install-recommends", *wanted)
+        run("apt-get", "install", "-y", "-qq", "--no-install-recommends", *package_names)
 
 
 def image() -> Path:
-    """The image, built when it is not in the cache. Raises Refused with what to install."""
-    if wanted := missing():
-        raise Refused("NoTools", f"the guest is made with: apt-get install {' '.join(wanted)}")
+    """Return the path of the guest image, building it if it is not cached.
+
+    Raises:
+        Refused: Build tools are missing. The message lists the packages to install.
+    """
+    if package_names := missing():
+        raise Refused(
+            "NoTools", f"the guest is made with: apt-get install {' '.join(package_names)}"
+        )
     cache = CACHE.expanduser()
     cache.mkdir(parents=True, exist_ok=True)
     kernel = kernel_package(cache)
     recipe = b"".join(path.read_bytes() for path in sorted(HERE.iterdir()) if path.is_file())
     digest = hashlib.sha256(kernel.name.encode() + recipe).hexdigest()[:12]
-    found = cache / f"guest-{digest}.raw"
-    if not found.exists():
+    image_path = cache / f"guest-{digest}.raw"
+    if not image_path.exists():
         with tempfile.TemporaryDirectory(dir=cache) as scratch:
             built = build(kernel, Path(scratch))
-            built.rename(found)
-    return found
+            built.rename(image_path)
+    return image_path
 
 
 def kernel_package(cache: Path) -> Path:
-    """The newest cloud kernel of Debian, downloaded once. Raises Refused."""
+    """Return the path of Debian's newest cloud kernel package, downloading it once.
+
+    Raises:
+        Refused: The package lists are empty or apt failed.
+    """
     depends = run("apt-cache", "depends", "linux-image-cloud-amd64")
     names = [line.split()[1] for line in depends.splitlines() if "Depends:" in line]
     if not names:
         raise Refused("NoKernel", "Debian's package lists are empty: apt-get update")
-    kept = sorted(cache.glob(f"{names[0]}_*.deb"))
-    if not kept:
+    cached = sorted(cache.glob(f"{names[0]}_*.deb"))
+    if not cached:
         run("apt-get", "download", names[0], cwd=cache)
-        kept = sorted(cache.glob(f"{names[0]}_*.deb"))
-    return kept[-1]
+        cached = sorted(cache.glob(f"{names[0]}_*.deb"))
+    return cached[-1]
 
 
 def build(kernel: Path, scratch: Path) -> Path:
-    """Make the disk in a scratch directory."""
+    """Build the disk image in a scratch directory and return its path."""
     root = scratch / "kernel"
     run("dpkg-deb", "-x", kernel, root)
     version = next((root / "lib" / "modules").iterdir()).name
@@ -118,7 +131,7 @@ def build(kernel: Path, scratch: Path) -> Path:
 
 
 def system() -> list[Entry]:
-    """Everything but the kernel's modules."""
+    """Return all initramfs entries except the kernel modules."""
     busybox = Path("/bin/busybox").read_bytes()
     names = run("/bin/busybox", "--list").split()
     return [
@@ -151,37 +164,42 @@ def system() -> list[Entry]:
 
 
 def with_libraries(*programs: str) -> list[Entry]:
-    """Programs, in usr/sbin, and the libraries that they are linked with."""
-    found = [program(f"usr/sbin/{Path(one).name}", Path(one).read_bytes()) for one in programs]
+    """Return entries for programs, placed in usr/sbin, and their shared libraries."""
+    entries = [
+        program(f"usr/sbin/{Path(program_path).name}", Path(program_path).read_bytes())
+        for program_path in programs
+    ]
     libraries = set()
-    for one in programs:
-        words = run("ldd", one).split()
+    for program_path in programs:
+        words = run("ldd", program_path).split()
         libraries |= {word for word in words if word.startswith("/")}
-    return found + [
+    return entries + [
         program(path.lstrip("/"), Path(path).read_bytes()) for path in sorted(libraries)
     ]
 
 
 def modules(root: Path, version: str) -> list[Entry]:
-    """The modules that the guest loads, with those they need, unpacked."""
+    """Return entries for the guest's kernel modules and dependencies, uncompressed."""
     paths: set[Path] = set()
     for name in MODULES:
-        shown = run("modprobe", "-d", root, "-S", version, "--show-depends", name, check=False)
-        paths |= {Path(line.split()[1]) for line in shown.splitlines() if line.startswith("insmod")}
+        output = run("modprobe", "-d", root, "-S", version, "--show-depends", name, check=False)
+        paths |= {
+            Path(line.split()[1]) for line in output.splitlines() if line.startswith("insmod")
+        }
     tree = root.parent / "modules"
-    place = tree / "lib" / "modules" / version
-    (place / "kernel").mkdir(parents=True)
+    module_dir = tree / "lib" / "modules" / version
+    (module_dir / "kernel").mkdir(parents=True)
     for path in sorted(paths):
         data = path.read_bytes()
         name = path.name.removesuffix(".xz")
-        (place / "kernel" / name).write_bytes(
+        (module_dir / "kernel" / name).write_bytes(
             lzma.decompress(data) if path.suffix == ".xz" else data
         )
     for name in ("modules.order", "modules.builtin", "modules.builtin.modinfo"):
-        shutil.copyfile(root / "lib" / "modules" / version / name, place / name)
+        shutil.copyfile(root / "lib" / "modules" / version / name, module_dir / name)
     run("depmod", "-b", tree, version)
     base = f"lib/modules/{version}"
-    files = sorted(path for path in place.rglob("*") if path.is_file())
+    files = sorted(path for path in module_dir.rglob("*") if path.is_file())
     return [
         directory(base),
         directory(f"{base}/kernel"),
@@ -190,14 +208,14 @@ def modules(root: Path, version: str) -> list[Entry]:
 
 
 def disk(kernel: Path, initramfs: Path, scratch: Path) -> Path:
-    """A disk with one partition that syslinux boots, and an empty one."""
-    partition, kept = scratch / "partition", scratch / "kept"
+    """Assemble a disk with a syslinux boot partition and an empty data partition."""
+    partition, data_partition = scratch / "partition", scratch / "kept"
     with partition.open("wb") as file:
         file.truncate((DISK_MIB - KEPT_MIB) * MIB - FIRST_SECTOR * SECTOR)
-    with kept.open("wb") as file:
+    with data_partition.open("wb") as file:
         file.truncate(KEPT_MIB * MIB)
-    own = ("-U", KEPT_UUID, "-E", f"hash_seed={KEPT_UUID}", "-L", "kept")
-    run("mke2fs", "-q", "-t", "ext4", "-O", "^metadata_csum", *own, kept)
+    identity_options = ("-U", KEPT_UUID, "-E", f"hash_seed={KEPT_UUID}", "-L", "kept")
+    run("mke2fs", "-q", "-t", "ext4", "-O", "^metadata_csum", *identity_options, data_partition)
     run("mkfs.vfat", "-n", LABEL, "-i", "52494e47", "-h", str(FIRST_SECTOR), partition)
     run("syslinux", "--install", partition)
     menu = scratch / "syslinux.cfg"
@@ -207,18 +225,18 @@ def disk(kernel: Path, initramfs: Path, scratch: Path) -> Path:
     )
     for source, name in ((kernel, "vmlinuz"), (initramfs, "initrd.gz"), (menu, "syslinux.cfg")):
         run("mcopy", "-i", partition, source, f"::/{name}")
-    found = scratch / "disk.raw"
-    with found.open("wb") as file:
+    disk_path = scratch / "disk.raw"
+    with disk_path.open("wb") as file:
         file.write(boot_sector())
         file.seek(FIRST_SECTOR * SECTOR)
-        for path in (partition, kept):
+        for path in (partition, data_partition):
             with path.open("rb") as contents:
                 shutil.copyfileobj(contents, file, MIB)
-    return found
+    return disk_path
 
 
 def boot_sector() -> bytes:
-    """A master boot record: syslinux's code, an active partition to boot from, and one to keep things on."""
+    """Return an MBR with syslinux's code, a boot partition and a data partition."""
     code = Path("/usr/lib/SYSLINUX/mbr.bin").read_bytes()[:440].ljust(440, b"\0")
     kept_at = (DISK_MIB - KEPT_MIB) * MIB // SECTOR
     entries = (
@@ -234,7 +252,7 @@ def boot_sector() -> bytes:
 
 
 def run(*command: str | Path, cwd: Path | None = None, check: bool = True) -> str:
-    """Output of a program. Raises Refused with what it said."""
+    """Run a program and return its output, or raise Refused with its error message."""
     path = f"{os.environ.get('PATH', '')}:/usr/sbin:/sbin"
     done = subprocess.run(
         [str(word) for word in command],

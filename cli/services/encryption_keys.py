@@ -1,4 +1,7 @@
-"""`ringstack key`: master keys of encrypted objects, their own and named ones (S3's KMS keys)."""
+"""The `ringstack key` commands for the master keys of encrypted objects.
+
+They manage the cloud's default key and named keys, which are S3's KMS keys.
+"""
 
 from __future__ import annotations
 
@@ -26,12 +29,12 @@ T = TypeVar("T")
 
 
 class Row(NamedTuple):
-    """What is told of a key; never the key."""
+    """The listed attributes of a key, which never include key material."""
 
     name: str
     versions: int
     enabled: bool
-    made: str  # the version that seals now
+    made: str  # Creation time of the version that currently encrypts.
 
 
 @click.group()
@@ -54,12 +57,13 @@ def create(data: Path, name: str) -> None:
 def rotate(data: Path, name: str) -> None:
     """Make a new version, which seals from now on; old objects stay readable. Without a name: the cloud's own key."""
     if name != DEFAULT:
-        made = _ask(data, lambda keys: keys.rotate(name))
-        click.echo(f"key {name} has {len(made.versions)} versions now")
+        rotated_key = _ask(data, lambda keys: keys.rotate(name))
+        click.echo(f"key {name} has {len(rotated_key.versions)} versions now")
         return
     installation = Installation(data)
     require_keeper_of_keys(installation)
-    FileMasters(installation.object_keys).current()  # a cloud that has never started has none
+    # Raises if the cloud has never started and so has no key.
+    FileMasters(installation.object_keys).current()
     number = keyring.rotate(installation.object_keys, RealEnv(), KEPT_MAX)
     click.echo(f"version {number} of the cloud's own key seals now; none is removed")
 
@@ -97,7 +101,7 @@ def show(data: Path, *, as_json: bool) -> None:
 
 
 def _own(installation: Installation) -> list[Row]:
-    """The cloud's own key, the staged version not counted."""
+    """Return the row for the cloud's default key, not counting the staged version."""
     files = keyring.numbered(installation.object_keys)
     if len(files) < 2:
         return []
@@ -109,8 +113,10 @@ async def _named(keys: StoredKeys) -> list[Row]:
     return [_row(name, await keys.get(name)) for name in await keys.names()]
 
 
-def _row(name: str, found: NamedKey) -> Row:
-    return Row(name, len(found.versions), found.enabled, _time(found.rotated_us / 1_000_000))
+def _row(name: str, named_key: NamedKey) -> Row:
+    return Row(
+        name, len(named_key.versions), named_key.enabled, _time(named_key.rotated_us / 1_000_000)
+    )
 
 
 def _time(seconds: float) -> str:
@@ -118,14 +124,14 @@ def _time(seconds: float) -> str:
 
 
 def _ask(data: Path, work: Callable[[StoredKeys], Coroutine[Any, Any, T]]) -> T:
-    """Work on the named keys of a running cloud. Raises Conflict."""
+    """Run `work` on the named keys, or raise Conflict if the cloud is not running."""
     installation = Installation(data)
 
     async def on_cluster(cluster: Cluster) -> list[T]:
         masters = FileMasters(installation.object_keys)
         return [await work(StoredKeys(ClusterStore(cluster), cluster.env, masters))]
 
-    found = ask_cluster(installation, on_cluster)
-    if found is None:
+    results = ask_cluster(installation, on_cluster)
+    if results is None:
         raise Conflict("NotRunning", "the cloud is not running; start it with ringstack up")
-    return found[0]
+    return results[0]

@@ -1,7 +1,9 @@
-"""`ringstack image`: images from files, URLs and the indexes of distributions into the cloud, by its own API.
+"""The `ringstack image` commands, which import images through the Image API.
 
-What is fetched is checked against the published hash before anything else looks at it, and its format is what its
-bytes say, never what its name says.
+A source is a file, a URL or a distribution's index.
+
+A download is verified against its published hash before it is parsed. The format is detected from
+the contents and never from the file name.
 """
 
 from __future__ import annotations
@@ -45,7 +47,7 @@ Advance = Callable[[int], None]
 
 
 class Source(NamedTuple):
-    """Bytes on this machine that become an image."""
+    """A local file to import, with the default image name."""
 
     path: Path
     name: str
@@ -90,18 +92,20 @@ def import_(
     scratch = installation.data / "scratch"
     scratch.mkdir(mode=0o700, exist_ok=True)
     with tempfile.TemporaryDirectory(dir=scratch) as directory:
-        found = located(source, product, Path(directory), console)
-        attributes |= {"name": name or found.name, "container_format": "bare"}
-        attributes["disk_format"] = format_of(found.path)
-        made = asyncio.run(Cloud(installation).make(attributes, found.path, console))
+        local_source = located(source, product, Path(directory), console)
+        attributes |= {"name": name or local_source.name, "container_format": "bare"}
+        attributes["disk_format"] = format_of(local_source.path)
+        created = asyncio.run(Cloud(installation).make(attributes, local_source.path, console))
     if as_json:
-        click.echo(json.dumps(made, indent=2))
+        click.echo(json.dumps(created, indent=2))
     else:
-        click.echo(f"{made['id']}  {made['name']}  {made['disk_format']}  {made['size']} bytes")
+        click.echo(
+            f"{created['id']}  {created['name']}  {created['disk_format']}  {created['size']} bytes"
+        )
 
 
 def pair(text: str) -> tuple[str, str]:
-    """`NAME=VALUE`."""
+    """Split a `NAME=VALUE` argument."""
     name, equals, value = text.partition("=")
     if not equals or not name:
         raise click.BadParameter(f"{text!r} is not NAME=VALUE")
@@ -110,7 +114,7 @@ def pair(text: str) -> tuple[str, str]:
 
 @contextmanager
 def bar(console: Console, title: str, total: int | None) -> Iterator[Advance]:
-    """A progress bar on a terminal, a plain line otherwise."""
+    """Show a progress bar on a terminal, or print a single line otherwise."""
     if not console.is_terminal:
         console.print(f"{title} ({'?' if total is None else total} bytes)", highlight=False)
         yield lambda _: None
@@ -121,11 +125,17 @@ def bar(console: Console, title: str, total: int | None) -> Iterator[Advance]:
         yield lambda count: progress.advance(task, count)
 
 
-# -- where the bytes come from -----------------------------------------------------------------
+# -- Image sources --------------------------------------------------------------------------------
 
 
 def located(source: str, product: str | None, directory: Path, console: Console) -> Source:
-    """A file on this machine with the bytes. Raises Refused, NotFound, Unavailable."""
+    """Resolve a source argument to a local file, downloading it if necessary.
+
+    Raises:
+        Refused: No single product matches, or verification failed.
+        NotFound: The file does not exist.
+        Unavailable: The download failed.
+    """
     if urlsplit(source).scheme not in {"http", "https", "file"}:
         path = Path(source)
         if not path.is_file():
@@ -141,18 +151,18 @@ def located(source: str, product: str | None, directory: Path, console: Console)
 
 
 def streamed(url: str, product: str | None, directory: Path, console: Console) -> Source:
-    """The newest disk of the one product of a Simple Streams index that fits."""
+    """Download the newest disk of the one matching product in a Simple Streams index."""
     body = document(read(url))
     root = root_of(url)
     lists = [body]
     if "index" in body:
         lists = [document(read(urljoin(root, path))) for path in product_files(body)]
-    found = [disk for products in lists for disk in disks(products, product or "*")]
-    if len(found) != 1:
-        shown = "\n".join(f"  {disk.product}  {disk.title}" for disk in found[:40])
-        what = "no product fits" if not found else "choose one with --product"
-        raise Refused("Product", f"{what}{':' if shown else ''}\n{shown}".rstrip())
-    disk = found[0]
+    matches = [disk for products in lists for disk in disks(products, product or "*")]
+    if len(matches) != 1:
+        listing = "\n".join(f"  {disk.product}  {disk.title}" for disk in matches[:40])
+        problem = "no product fits" if not matches else "choose one with --product"
+        raise Refused("Product", f"{problem}{':' if listing else ''}\n{listing}".rstrip())
+    disk = matches[0]
     path = directory / "disk"
     digest = fetch(urljoin(root, disk.path), path, console)
     check(disk, path, digest)
@@ -160,7 +170,7 @@ def streamed(url: str, product: str | None, directory: Path, console: Console) -
 
 
 def check(disk: Disk, path: Path, digest: str) -> None:
-    """Compare what came with what was published. Raises Refused."""
+    """Raise Refused if a download differs from its published hash or size."""
     if disk.sha256 and digest != disk.sha256:
         raise Refused("BadHash", f"{disk.path} does not hash to what the index says")
     if disk.size and path.stat().st_size != disk.size:
@@ -168,30 +178,30 @@ def check(disk: Disk, path: Path, digest: str) -> None:
 
 
 def read(url: str) -> bytes:
-    """A small document."""
-    with opened(url) as answer:
-        raw: bytes = answer.read(DOCUMENT_BYTES_MAX)
+    """Download a small document into memory."""
+    with opened(url) as response:
+        raw: bytes = response.read(DOCUMENT_BYTES_MAX)
     return raw
 
 
 @contextmanager
 def opened(url: str) -> Iterator[Any]:
-    """A URL being read. Raises Unavailable."""
+    """Open a URL for reading, and convert network errors to Unavailable."""
     try:
-        with urllib.request.urlopen(url, timeout=TIMEOUT_S) as answer:  # noqa: S310 - an operator's URL
-            yield answer
+        with urllib.request.urlopen(url, timeout=TIMEOUT_S) as response:  # noqa: S310 - an operator's URL
+            yield response
     except (urllib.error.URLError, OSError, http.client.HTTPException) as error:
         raise Unavailable("NoAnswer", f"{url}: {describe(error)}") from None
 
 
 def fetch(url: str, path: Path, console: Console) -> str:
-    """Download to a file; returns its SHA-256."""
+    """Download a URL to a file and return its SHA-256 digest."""
     digest = hashlib.sha256()
-    with opened(url) as answer, path.open("wb") as target:
-        length = answer.headers.get("Content-Length")
+    with opened(url) as response, path.open("wb") as target:
+        length = response.headers.get("Content-Length")
         total = int(length) if length and length.isdigit() else None
         with bar(console, "downloading", total) as advance:
-            while piece := answer.read(PIECE_BYTES):
+            while piece := response.read(PIECE_BYTES):
                 digest.update(piece)
                 target.write(piece)
                 advance(len(piece))
@@ -201,7 +211,7 @@ def fetch(url: str, path: Path, console: Console) -> str:
 
 
 def format_of(path: Path) -> str:
-    """What a file is, as the API names it. Raises Refused when it must not become an image."""
+    """Return a file's `disk_format`, or raise Refused if the file is unsafe to import."""
     finding = inspected(path)
     name = "raw" if finding.format in RAW else finding.format
     reason = refusal(name, "bare", finding)
@@ -211,7 +221,7 @@ def format_of(path: Path) -> str:
 
 
 def inspected(path: Path) -> Finding:
-    """Run the service's own parsers over a file."""
+    """Inspect a file with the image service's format parsers."""
     parser = detect(path.stat().st_size)
     with path.open("rb") as file:
         try:
@@ -224,11 +234,11 @@ def inspected(path: Path) -> Finding:
             return finding
 
 
-# -- into the cloud ----------------------------------------------------------------------------
+# -- Upload ---------------------------------------------------------------------------------------
 
 
 class Cloud:
-    """The Image API, as the cloud's administrator."""
+    """Image API client that acts as the cloud's administrator."""
 
     def __init__(self, installation: Installation) -> None:
         config = installation.config()
@@ -239,18 +249,18 @@ class Cloud:
     async def make(
         self, attributes: dict[str, str], path: Path, console: Console
     ) -> dict[str, Any]:
-        """Register an image, send its bytes, wait until volumes can begin from it."""
+        """Create an image, upload its data and wait until volumes can be created from it."""
         await self._cloud.log_in()
         token = self._cloud.token
-        made = answered(await self._call(token, "POST", "/v2/images", attributes))
+        created = answered(await self._call(token, "POST", "/v2/images", attributes))
         try:
-            self._send(token, made["id"], path, console)
-            if made["disk_format"] in CONVERTED:
-                await self._prepare(token, made["id"], console)
+            self._send(token, created["id"], path, console)
+            if created["disk_format"] in CONVERTED:
+                await self._prepare(token, created["id"], console)
         except BaseException:
-            await self._call(token, "DELETE", f"/v2/images/{made['id']}")
+            await self._call(token, "DELETE", f"/v2/images/{created['id']}")
             raise
-        return answered(await self._call(token, "GET", f"/v2/images/{made['id']}"))
+        return answered(await self._call(token, "GET", f"/v2/images/{created['id']}"))
 
     async def _call(self, token: str, method: str, path: str, body: Any = None) -> Reply:
         headers = {"X-Auth-Token": token, "Accept": "application/json"}
@@ -273,16 +283,19 @@ class Cloud:
                 while piece := file.read(PIECE_BYTES):
                     connection.send(piece)
                     advance(len(piece))
-                answer = connection.getresponse()
-                raw = answer.read()
+                response = connection.getresponse()
+                raw = response.read()
             except (OSError, http.client.HTTPException) as error:
                 raise Unavailable("Broken", f"the upload broke off: {describe(error)}") from None
         connection.close()
-        if answer.status != 204:
-            answered(Reply(answer.status, {}, raw))
+        if response.status != 204:
+            answered(Reply(response.status, {}, raw))
 
     async def _prepare(self, token: str, image_id: str, console: Console) -> None:
-        """Have the form made that volumes begin from; an image without it is still an image."""
+        """Request conversion to the form that volumes are created from, and wait for it.
+
+        The image is kept even if the conversion fails.
+        """
         begun = time.monotonic()
         path = f"/v2/images/{image_id}/actions/boot-form"
         if not shutil.which("qemu-img"):
@@ -300,7 +313,7 @@ class Cloud:
 
 
 def answered(reply: Reply) -> dict[str, Any]:
-    """The body of a success. Raises Refused or Conflict with the service's own words."""
+    """Return a successful reply's body, or raise Refused or Conflict with its message."""
     body: dict[str, Any] = reply.json() or {}
     if reply.status < 300:
         return body

@@ -1,4 +1,4 @@
-"""`ringstack meter`: what this cloud measures of itself."""
+"""The `ringstack meter` commands, which show and verify the cloud's metering."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ from meterd.store.batches import RingBatches
 from store.cluster import Cluster
 from store.cluster_store import ClusterStore
 
-SHOWN_MAX = 50  # findings of a node
+SHOWN_MAX = 50  # Findings shown per node.
 
 
 @click.group()
@@ -52,20 +52,20 @@ def verify(data: Path, *, node: str | None, since: str | None) -> None:
         since_us = 0 if since is None else instant_ns(since, RealEnv().wall_us() * 1000) // 1000
     except ValueError:
         raise Refused("BadTime", f"{since!r} is no time: 2026-12-01 is one") from None
-    # what is sent while we look is not missing
-    taken = last_taken(installation.data / DIRECTORY / METERS)
-    found = ask_cluster(installation, lambda cluster: _verified(cluster, node, since_us))
-    if found is None:
+    # Read this first, so that batches sent during the check are not reported as missing.
+    last_taken_at = last_taken(installation.data / DIRECTORY / METERS)
+    results = ask_cluster(installation, lambda cluster: _verified(cluster, node, since_us))
+    if results is None:
         raise Conflict("NotRunning", "the cloud is not running; start it with ringstack up")
-    if not found and node is not None:
+    if not results and node is not None:
         raise NotFound("NoBatches", f"there is nothing that {node} has measured")
-    if not found:
+    if not results:
         click.echo("Nothing is signed yet: no host of this cloud has measured a server.")
-    own = installation.config().node
+    local_node = installation.config().node
     is_good = True
-    for host, (chain, known) in found.items():
-        ended = chain.end(taken) if host == own and taken is not None else ()
-        findings = [*known, *ended]
+    for host, (chain, chain_findings) in results.items():
+        ended = chain.end(last_taken_at) if host == local_node and last_taken_at is not None else ()
+        findings = [*chain_findings, *ended]
         is_good = is_good and not findings
         _tell(host, chain, findings)
     sys.exit(not is_good)
@@ -74,23 +74,23 @@ def verify(data: Path, *, node: str | None, since: str | None) -> None:
 async def _verified(
     cluster: Cluster, node: str | None, since_us: int
 ) -> dict[str, tuple[Chain, list[Finding]]]:
-    """What is wrong, by host."""
+    """Verify the signed batches, and return each host's chain and findings."""
     batches = RingBatches(cluster.env, ClusterStore(cluster))
-    found = {}
+    results = {}
     for host in await batches.hosts():
         if node in {None, host}:
             chain, findings = Chain(host), list[Finding]()
             async for label, raw in batches.read(host, since_us):
                 findings += chain.add(*label, raw)
-            found[host] = chain, findings
-    return found
+            results[host] = chain, findings
+    return results
 
 
 def _tell(host: str, chain: Chain, findings: list[Finding]) -> None:
     until = "" if chain.last is None else f" until {instant_text(chain.last.taken_us)}"
     state = f"{len(findings)} faults" if findings else "whole"
     click.echo(f"{host}: {chain.count} batches{until}, {state}; key {chain.key.hex() or 'unknown'}")
-    for one in findings[:SHOWN_MAX]:
-        click.echo(f"  {one}")
+    for finding in findings[:SHOWN_MAX]:
+        click.echo(f"  {finding}")
     if len(findings) > SHOWN_MAX:
         click.echo(f"  and {len(findings) - SHOWN_MAX} more")

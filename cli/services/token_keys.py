@@ -1,4 +1,4 @@
-"""`ringstack keys`: the keys that seal tokens, and their rotation."""
+"""The `ringstack keys` commands, which list and rotate token encryption keys."""
 
 from __future__ import annotations
 
@@ -40,9 +40,13 @@ def rotate(data: Path, *, keep: int) -> None:
 
 
 def require_keeper_of_keys(installation: Installation) -> None:
-    """Keys of a cloud are rotated on one node, and reach the others by themselves. Raises Refused on those."""
+    """Raise Refused unless this is the primary node or a standalone cloud.
+
+    Keys are rotated on that node and reach the other nodes automatically.
+    """
     if installation.config().cluster_listen is not None:
-        from noded.primary import require_keeper  # much to load, for a rare day
+        # Imported here because it is slow to load and rarely needed.
+        from noded.primary import require_keeper
 
         require_keeper(installation)
 
@@ -52,16 +56,16 @@ def require_keeper_of_keys(installation: Installation) -> None:
 @json_option
 def show(data: Path, *, as_json: bool) -> None:
     """Which keys there are, and what each does."""
-    found = rows(Installation(data))
+    key_rows = rows(Installation(data))
     if as_json:
-        click.echo(json.dumps(found, indent=2))
+        click.echo(json.dumps(key_rows, indent=2))
         return
-    for row in found:
+    for row in key_rows:
         click.echo(f"{row['number']:>6}  {row['role']:<10} {row['made']}")
 
 
 def rows(installation: Installation) -> list[dict[str, object]]:
-    """Number, role and age of each key; never the key."""
+    """Return the number, role and creation time of each key, without key material."""
     numbers = keyring.numbered(installation.keys)
     primary = max(numbers, default=0)
     return [

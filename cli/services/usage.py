@@ -1,4 +1,7 @@
-"""`ringstack usage`: who had what in a month, and what it cost, for people, for spreadsheets and for tools that read FOCUS."""
+"""The `ringstack usage` command, which reports monthly usage and cost.
+
+The output is a table, CSV or FOCUS.
+"""
 
 from __future__ import annotations
 
@@ -27,7 +30,8 @@ COLUMNS = (
     *("project_id", "project_name", "kind", "id", "name", "product", "quantity", "start", "end"),
     *("seconds", "unit", "price", "cost"),
 )
-FORMULAS = ("=", "+", "-", "@", "\t", "\r")  # with which a spreadsheet would begin to calculate
+# Leading characters that make a spreadsheet treat a cell as a formula.
+FORMULAS = ("=", "+", "-", "@", "\t", "\r")
 
 
 @click.command()
@@ -42,20 +46,26 @@ def usage(data: Path, *, month: str | None, project: str | None, as_csv: bool, f
         raise click.UsageError("--csv and --focus are two forms of the same: choose one")
     installation = Installation(data)
     start, end = month_of(month or f"{dt.datetime.now(dt.UTC):%Y-%m}")
-    found = asyncio.run(_ask(installation, start, end, project))
-    items, currency = found["usage"], found["currency"] or ""
+    report = asyncio.run(_ask(installation, start, end, project))
+    items, currency = report["usage"], report["currency"] or ""
     if focus:
         period = start.isoformat(), end.isoformat()
         region = installation.config().region
-        write([focus_row(one, currency=currency, period=period, region=region) for one in items])
+        write(
+            [focus_row(charge, currency=currency, period=period, region=region) for charge in items]
+        )
     elif as_csv:
-        write([row_of(one, currency) for one in items], [*COLUMNS, "currency"])
+        write([row_of(charge, currency) for charge in items], [*COLUMNS, "currency"])
     else:
         Console().print(_table(items, currency, f"{start:%B %Y}"))
 
 
 def month_of(written: str) -> tuple[dt.datetime, dt.datetime]:
-    """The first instant of a month, and that of the next, in UTC. Raises Refused."""
+    """Return the start of a YYYY-MM month and of the next month, in UTC.
+
+    Raises:
+        Refused: The string is not a valid month.
+    """
     try:
         start = dt.datetime.strptime(written, "%Y-%m").replace(tzinfo=dt.UTC)
         return start, (start + dt.timedelta(days=31)).replace(day=1)
@@ -66,43 +76,49 @@ def month_of(written: str) -> tuple[dt.datetime, dt.datetime]:
 async def _ask(
     installation: Installation, start: dt.datetime, end: dt.datetime, project: str | None
 ) -> dict[str, Any]:
-    """All pages in one."""
+    """Fetch all pages of the usage report and merge them."""
     cloud = OpenStack(installation)
     await cloud.log_in()
     query = {"start": start.isoformat(), "end": end.isoformat()}
     if project is not None:
-        known = (await cloud.call("GET", "/identity/v3/projects"))["projects"]
-        same = [one["id"] for one in known if project in {one["id"], one["name"]}]
+        projects = (await cloud.call("GET", "/identity/v3/projects"))["projects"]
+        same = [
+            candidate["id"]
+            for candidate in projects
+            if project in {candidate["id"], candidate["name"]}
+        ]
         if len(same) > 1:
             raise Refused(
                 "TwoProjects", f"several projects are called {project}: name one by its id"
             )
         if not same and not (
             len(project) == 32 and project.isalnum()
-        ):  # one that is gone has an id still
+        ):  # A deleted project can still be selected by its ID.
             raise NotFound("NoProject", f"there is no project {project}")
         query["project_id"] = same[0] if same else project
-    whole: dict[str, Any] = {"usage": [], "next": ""}
-    while whole["next"] is not None:
-        page = {**query, "marker": whole["next"]}
-        found = await cloud.call("GET", f"/metric/v1/usage?{urlencode(page)}")
-        whole = {**found, "usage": whole["usage"] + found["usage"]}
-    whole["usage"].sort(key=lambda one: (one["project_name"], one["kind"], one["start"], one["id"]))
-    return whole
+    report: dict[str, Any] = {"usage": [], "next": ""}
+    while report["next"] is not None:
+        page = {**query, "marker": report["next"]}
+        response = await cloud.call("GET", f"/metric/v1/usage?{urlencode(page)}")
+        report = {**response, "usage": report["usage"] + response["usage"]}
+    report["usage"].sort(
+        key=lambda charge: (charge["project_name"], charge["kind"], charge["start"], charge["id"])
+    )
+    return report
 
 
-def row_of(one: Mapping[str, Any], currency: str) -> dict[str, Any]:
-    """One charge, its quantity in the unit of its price."""
-    told = {name: one[name] for name in COLUMNS}
-    return {**told, "quantity": f"{quantity_of(one):f}", "currency": currency}
+def row_of(charge: Mapping[str, Any], currency: str) -> dict[str, Any]:
+    """Return the CSV row for a charge, with its quantity in the unit of its price."""
+    fields = {name: charge[name] for name in COLUMNS}
+    return {**fields, "quantity": f"{quantity_of(charge):f}", "currency": currency}
 
 
 def write(items: Sequence[Mapping[str, Any]], columns: Sequence[str] = ()) -> None:
-    """CSV to standard output. What a user has named like a formula is none."""
+    """Write CSV to standard output, escaping values that look like formulas."""
     writer = csv.DictWriter(sys.stdout, columns or (list(items[0]) if items else []))
     writer.writeheader()
-    for one in items:
-        writer.writerow({name: _plain(value) for name, value in one.items()})
+    for charge in items:
+        writer.writerow({name: _plain(value) for name, value in charge.items()})
 
 
 def _plain(value: Any) -> Any:
@@ -110,21 +126,21 @@ def _plain(value: Any) -> Any:
 
 
 def _table(items: Sequence[Mapping[str, Any]], currency: str, title: str) -> Table:
-    """Sums by project, kind and product."""
+    """Return a table of totals by project, kind and product."""
     costs, hours = defaultdict[Any, Decimal](Decimal), defaultdict[Any, Decimal](Decimal)
-    things = defaultdict[Any, set[str]](set)
-    for one in items:
-        key = one["project_name"] or one["project_id"], one["kind"], one["product"]
-        costs[key] += Decimal(one["cost"])
-        hours[key] += Decimal(one["seconds"]) / 3600
-        things[key].add(one["id"])
+    resource_ids = defaultdict[Any, set[str]](set)
+    for charge in items:
+        key = charge["project_name"] or charge["project_id"], charge["kind"], charge["product"]
+        costs[key] += Decimal(charge["cost"])
+        hours[key] += Decimal(charge["seconds"]) / 3600
+        resource_ids[key].add(charge["id"])
     table = Table(title=title, box=None, header_style="bold")
     for name in ("project", "kind", "product"):
         table.add_column(name)
     for name in ("number", "hours", f"cost {currency}".strip()):
         table.add_column(name, justify="right")
     for key in sorted(costs):
-        table.add_row(*key, str(len(things[key])), f"{hours[key]:.2f}", f"{costs[key]:.4f}")
+        table.add_row(*key, str(len(resource_ids[key])), f"{hours[key]:.2f}", f"{costs[key]:.4f}")
     table.add_section()
     table.add_row("all", "", "", "", "", f"{sum(costs.values()):.4f}")
     return table

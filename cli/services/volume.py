@@ -1,9 +1,13 @@
-"""`ringstack volume`: volumes of the cloud on this machine, as a block device or as an address for NBD tools.
+"""The `ringstack volume` commands, which expose volumes as devices or NBD URIs.
 
-A volume is attached through the Block Storage API, so that everybody sees it, and served by this machine's block
-daemon. The device is the kernel's own NBD client where there is one, otherwise a file of `nbdfuse` under a loop device; `nbdkit`'s
-retry filter between them waits for a daemon that is being restarted. What was attached is written down, so
-that `attach` after a crash of the machine goes on with the same attachment, and `detach` finds everything.
+A volume is attached through the Block Storage API, so that the attachment is visible to all
+clients, and is served by this machine's block daemon.
+
+The device is the kernel's NBD client if available, and otherwise a loop device over an `nbdfuse`
+file. In the latter case, the retry filter of `nbdkit` waits for a restarting daemon.
+
+Attachments are recorded on disk, so that `attach` reuses the attachment after a machine crash and
+`detach` finds all resources.
 """
 
 from __future__ import annotations
@@ -42,7 +46,7 @@ from core.rpc.service_client import ServiceLink
 MICROVERSION = "volume 3.54"
 CREATE_S = 30.0
 DEVICE_S = 15.0
-SOCKET_BYTES_MAX = 107  # sun_path of Linux, without its end
+SOCKET_BYTES_MAX = 107  # Size of sun_path on Linux, excluding the terminating NUL.
 GONE_S = 15.0
 RETRY = ("retries=120", "retry-delay=1", "retry-exponential=no")
 PACKAGES = {"nbdfuse": "libnbd-bin", "nbdkit": "nbdkit", "fusermount3": "fuse3", "losetup": "mount"}
@@ -51,7 +55,11 @@ T = TypeVar("T")
 
 
 class Attached(msgspec.Struct):
-    """An attachment of this machine. `pid`: of nbdfuse, 0 with the kernel's client, whose device is ours while `client` says so."""
+    """The recorded state of an attachment on this machine.
+
+    `pid` is the nbdfuse process, or 0 with the kernel's client. A kernel device belongs to this
+    attachment only while `client` still matches.
+    """
 
     volume_id: str
     name: str
@@ -60,11 +68,12 @@ class Attached(msgspec.Struct):
     export: str
     device: str = ""
     pid: int = 0
-    client: str = ""  # see `client_of`
-    host: str = ""  # where TLS clients find it
+    client: str = ""  # See `client_of`.
+    host: str = ""  # The address for TLS clients.
     port: int = 0
     read_only: bool = False
-    view: bool = False  # of a snapshot or a time, which the API knows nothing of
+    # True for a view of a snapshot or past time, which has no API attachment.
+    view: bool = False
 
 
 @click.group()
@@ -101,9 +110,9 @@ def export(
 ) -> None:
     """Serve volume NAME (or its id) and print the NBD address, for qemu-img, nbdcopy and the like."""
     installation = Installation(data)
-    found = connect(installation, name, read_only=read_only, snapshot=snapshot, at=at)
-    uri = tls_uri_of(installation, found) if tls else uri_of(found)
-    click.echo(json.dumps({**msgspec.to_builtins(found), "uri": uri}) if as_json else uri)
+    attachment = connect(installation, name, read_only=read_only, snapshot=snapshot, at=at)
+    uri = tls_uri_of(installation, attachment) if tls else uri_of(attachment)
+    click.echo(json.dumps({**msgspec.to_builtins(attachment), "uri": uri}) if as_json else uri)
 
 
 @volume.command()
@@ -120,18 +129,19 @@ def attach(
     installation = Installation(data)
     check_root()
     check_tools()
-    earlier = {one.attachment_id for one in list_attachments(installation)}
-    found = connect(installation, name, read_only=read_only, snapshot=snapshot, at=at)
-    if not alive(installation, found):
-        clear(installation, found)
+    earlier = {existing.attachment_id for existing in list_attachments(installation)}
+    attachment = connect(installation, name, read_only=read_only, snapshot=snapshot, at=at)
+    if not alive(installation, attachment):
+        clear(installation, attachment)
         try:
-            make_device(installation, found, read_only=read_only or bool(snapshot or at))
+            make_device(installation, attachment, read_only=read_only or bool(snapshot or at))
         except RingstackError:
-            if found.attachment_id not in earlier:  # or the volume would stay in use by nobody
-                forget(installation, found)
+            # Otherwise the volume would stay `in-use` without a client.
+            if attachment.attachment_id not in earlier:
+                forget(installation, attachment)
             raise
-        save_attachment(installation, found)
-    click.echo(json.dumps(msgspec.to_builtins(found)) if as_json else found.device)
+        save_attachment(installation, attachment)
+    click.echo(json.dumps(msgspec.to_builtins(attachment)) if as_json else attachment.device)
 
 
 @volume.command()
@@ -140,20 +150,20 @@ def attach(
 def detach(data: Path, name: str) -> None:
     """End what `attach` or `export` began. A mounted device is refused."""
     installation = Installation(data)
-    found = [
-        one
-        for one in list_attachments(installation)
-        if name in {one.name, one.volume_id, one.attachment_id}
+    matches = [
+        attachment
+        for attachment in list_attachments(installation)
+        if name in {attachment.name, attachment.volume_id, attachment.attachment_id}
     ]
-    if not found:
+    if not matches:
         raise NotFound("NotAttached", f"{name} is not attached to this machine by this command")
-    if len({one.volume_id for one in found}) > 1:
+    if len({attachment.volume_id for attachment in matches}) > 1:
         raise Conflict("ManyVolumes", f"several volumes were attached as {name}: use an id")
-    for one in found:
-        for device in devices_of(installation, one):
+    for attachment in matches:
+        for device in devices_of(installation, attachment):
             if where := mounted(device):
                 raise Conflict("Mounted", f"{device} is mounted on {where}: unmount it first")
-        forget(installation, one)
+        forget(installation, attachment)
     click.echo(f"{name} is detached")
 
 
@@ -173,11 +183,11 @@ def exports(data: Path, *, as_json: bool) -> None:
         )
 
 
-# -- the API and the daemon ------------------------------------------------------------------------
+# -- API and block daemon -------------------------------------------------------------------------
 
 
 class Cloud:
-    """The two that a volume command speaks to."""
+    """Clients for the Block Storage API and this machine's block daemon."""
 
     def __init__(self, installation: Installation) -> None:
         config = installation.config()
@@ -200,12 +210,18 @@ class Cloud:
         return await self._api.call(method, path, body, headers=headers)
 
     def stop(self) -> None:
-        """Let go of both."""
+        """Close the connections to the API and the daemon."""
         self._api.close()
         self.daemon.stop()
 
     async def find(self, name: str) -> dict[str, Any]:
-        """A volume by id or by its only name. Raises NotFound, Conflict, Unavailable."""
+        """Return a volume by ID or unique name.
+
+        Raises:
+            NotFound: No volume matches.
+            Conflict: Several volumes have the name.
+            Unavailable: The API is unreachable.
+        """
         reply = await self._call("GET", f"/volumes/{quote(name, safe='')}")
         if reply.status == 200:
             return dict(reply.json()["volume"])
@@ -220,64 +236,75 @@ class Cloud:
         return dict(rows[0])
 
     async def create(self, name: str, size: int) -> None:
-        """A volume of the service's own. Raises Refused, Unavailable."""
+        """Create a volume in the service project and wait until it is available.
+
+        Raises:
+            Refused: The API rejected the request.
+            Unavailable: The volume did not become available.
+        """
         body = {"volume": {"name": name, "size": size}}
-        made = good(await self._call("POST", "/volumes", body))["volume"]
+        created = good(await self._call("POST", "/volumes", body))["volume"]
         loop = asyncio.get_running_loop()
         deadline = loop.time() + CREATE_S
-        row = await self.find(made["id"])
+        row = await self.find(created["id"])
         while row["status"] == "creating" and loop.time() < deadline:
             await asyncio.sleep(0.05)
-            row = await self.find(made["id"])
+            row = await self.find(created["id"])
         if row["status"] != "available":
             raise Unavailable("BlockStorage", f"volume {name} is {row['status']}")
 
     async def delete(self, name: str) -> None:
-        """Remove a volume."""
+        """Delete a volume by ID or name."""
         row = await self.find(name)
         good(await self._call("DELETE", f"/volumes/{row['id']}"))
 
     async def attach(self, row: dict[str, Any], *, read_only: bool) -> Attached:
         """Attach a volume to this machine through the API."""
         connector = {"host": self.node, "platform": os.uname().machine, "os_type": "linux"}
-        wanted = {
+        request = {
             "volume_uuid": row["id"],
             "connector": connector,
             "mode": "ro" if read_only else "rw",
         }
-        made = good(await self._call("POST", "/attachments", {"attachment": wanted}))["attachment"]
-        info = made["connection_info"]
+        attachment = good(await self._call("POST", "/attachments", {"attachment": request}))[
+            "attachment"
+        ]
+        info = attachment["connection_info"]
         info = info.get("data") or info
-        socket, found = info.get("unix_socket", ""), info.get("export", "")
+        socket, export_name = info.get("unix_socket", ""), info.get("export", "")
         try:
-            good(await self._call("POST", f"/attachments/{made['id']}/action", {"os-complete": {}}))
+            good(
+                await self._call(
+                    "POST", f"/attachments/{attachment['id']}/action", {"os-complete": {}}
+                )
+            )
         except RingstackError:
-            await self._call("DELETE", f"/attachments/{made['id']}")
+            await self._call("DELETE", f"/attachments/{attachment['id']}")
             raise
         return Attached(
             row["id"],
             row["name"] or row["id"],
-            made["id"],
+            attachment["id"],
             socket,
-            found,
+            export_name,
             host=info.get("host", ""),
             port=info.get("port", 0),
             read_only=read_only,
         )
 
     async def view(self, row: dict[str, Any], snapshot: str | None, time_us: int) -> Attached:
-        """Serve a read-only view, which needs no attachment."""
+        """Export a read-only view of a snapshot or past time, without an attachment."""
         name = f"view-{snapshot or time_us}"[:64]
-        kind, wanted = ("volume", row["id"]) if snapshot is None else ("snapshot", snapshot)
-        shown = good(await self._call("GET", f"/{kind}s/{quote(wanted, safe='')}"))[kind]
-        if shown.get("volume_id", row["id"]) != row["id"]:
+        kind, resource_id = ("volume", row["id"]) if snapshot is None else ("snapshot", snapshot)
+        resource = good(await self._call("GET", f"/{kind}s/{quote(resource_id, safe='')}"))[kind]
+        if resource.get("volume_id", row["id"]) != row["id"]:
             raise NotFound("NoSuchSnapshot", f"volume {row['id']} has no snapshot {snapshot}")
         info = await self.daemon.open(
-            shown["ringstack:engine_id"],
+            resource["ringstack:engine_id"],
             name,
             read_only=True,
             limits=Limits(),
-            snapshot_id=shown.get("ringstack:engine_snapshot_id") or "",
+            snapshot_id=resource.get("ringstack:engine_snapshot_id") or "",
             time_us=time_us,
         )
         return Attached(
@@ -292,18 +319,18 @@ class Cloud:
             view=True,
         )
 
-    async def let_go(self, one: Attached) -> None:
-        """End an attachment, or a view. One that has gone already is no error."""
-        if one.view:
-            await self.daemon.close(one.attachment_id)
+    async def let_go(self, attachment: Attached) -> None:
+        """Delete an attachment or close a view. It is not an error if it is already gone."""
+        if attachment.view:
+            await self.daemon.close(attachment.attachment_id)
             return
-        reply = await self._call("DELETE", f"/attachments/{one.attachment_id}")
+        reply = await self._call("DELETE", f"/attachments/{attachment.attachment_id}")
         if reply.status != 404:
             good(reply)
 
 
 def good(reply: Reply) -> Any:
-    """The body of an answer that is not a refusal. Raises Refused, Unavailable."""
+    """Return a successful reply's body. Raise Unavailable for 5xx, and otherwise Refused."""
     body = reply.json() or {}
     if reply.status < 300:
         return body
@@ -316,7 +343,7 @@ def good(reply: Reply) -> Any:
 
 
 def run(installation: Installation, work: Callable[[Cloud], Awaitable[T]]) -> T:
-    """Do something with the API and the daemon."""
+    """Run `work` with clients for the API and the block daemon, and return its result."""
 
     async def body() -> T:
         cloud = Cloud(installation)
@@ -329,17 +356,17 @@ def run(installation: Installation, work: Callable[[Cloud], Awaitable[T]]) -> T:
     return asyncio.run(body())
 
 
-def forget(installation: Installation, one: Attached) -> None:
-    """End an attachment, or a view, and whatever there is of it on this machine."""
-    clear(installation, one)
-    run(installation, lambda cloud: cloud.let_go(one))
-    state_path(installation, one).unlink(missing_ok=True)
-    state_path(installation, one).with_suffix(".psk").unlink(missing_ok=True)
+def forget(installation: Installation, attachment: Attached) -> None:
+    """End an attachment or view, and remove its local device and state files."""
+    clear(installation, attachment)
+    run(installation, lambda cloud: cloud.let_go(attachment))
+    state_path(installation, attachment).unlink(missing_ok=True)
+    state_path(installation, attachment).with_suffix(".psk").unlink(missing_ok=True)
 
 
 @contextmanager
 def scratch_volume(installation: Installation, name: str, size: int) -> Iterator[None]:
-    """A volume of so many GiB for as long as it is needed."""
+    """Create a temporary volume of `size` GiB and delete it on exit."""
     run(installation, lambda cloud: cloud.create(name, size))
     try:
         yield
@@ -350,13 +377,13 @@ def scratch_volume(installation: Installation, name: str, size: int) -> Iterator
 def connect(
     installation: Installation, name: str, *, read_only: bool, snapshot: str | None, at: str | None
 ) -> Attached:
-    """Where a volume is served to this machine, as before or from now on."""
+    """Return this machine's attachment of a volume, creating it if necessary."""
     view = snapshot is not None or at is not None
-    if not view and (one := attached(installation, name)) is not None:
-        if one.read_only != read_only:
-            mode = "read-only" if one.read_only else "read-write"
+    if not view and (existing := attached(installation, name)) is not None:
+        if existing.read_only != read_only:
+            mode = "read-only" if existing.read_only else "read-write"
             raise Conflict("Attached", f"{name} is attached {mode}: detach it first")
-        return one
+        return existing
 
     async def work(cloud: Cloud) -> Attached:
         row = await cloud.find(name)
@@ -364,46 +391,63 @@ def connect(
             return await cloud.view(row, snapshot, 0 if at is None else time_of(at))
         return await cloud.attach(row, read_only=read_only)
 
-    found = run(installation, work)
+    attachment = run(installation, work)
     try:
-        if not found.socket:
+        if not attachment.socket:
             raise Unavailable("NoSocket", "the volume is served on another machine")
-        save_attachment(installation, found)
-    except BaseException:  # nobody would know later that it is ours to end
-        run(installation, lambda cloud: cloud.let_go(found))
+        save_attachment(installation, attachment)
+    except BaseException:  # An unrecorded attachment could never be detached by this command.
+        run(installation, lambda cloud: cloud.let_go(attachment))
         raise
-    if len(found.socket.encode()) > SOCKET_BYTES_MAX:
+    if len(attachment.socket.encode()) > SOCKET_BYTES_MAX:
         click.echo(
-            f"{found.socket} is too long a name for most tools: use --tls, or a cloud in a shorter directory",
+            f"{attachment.socket} is too long a name for most tools: use --tls, or a cloud in a shorter directory",
             err=True,
         )
-    return found
+    return attachment
 
 
 def attached(installation: Installation, name: str) -> Attached | None:
-    """The attachment of the volume that is called so now: names are changed, and given to others. Raises as `Cloud.find`."""
-    there = {one.volume_id: one for one in list_attachments(installation) if not one.view}
-    if not there or name in there:
-        return there.get(name)
-    return there.get(str(run(installation, lambda cloud: cloud.find(name))["id"]))
+    """Return the local attachment of the volume that currently has this name or ID.
+
+    Names can change and be reused, so the API resolves them. Raises the same errors as
+    `Cloud.find`.
+    """
+    by_volume_id = {
+        attachment.volume_id: attachment
+        for attachment in list_attachments(installation)
+        if not attachment.view
+    }
+    if not by_volume_id or name in by_volume_id:
+        return by_volume_id.get(name)
+    return by_volume_id.get(str(run(installation, lambda cloud: cloud.find(name))["id"]))
 
 
-def uri_of(one: Attached) -> str:
-    """The address that NBD tools take."""
-    return f"nbd+unix:///{quote(one.export, safe='')}?socket={quote(one.socket)}"
+def uri_of(attachment: Attached) -> str:
+    """Return the `nbd+unix` URI of an attachment."""
+    return f"nbd+unix:///{quote(attachment.export, safe='')}?socket={quote(attachment.socket)}"
 
 
-def tls_uri_of(installation: Installation, one: Attached) -> str:
-    """The address over TLS; its key is in a file that only the owner can read."""
-    path = installation.data / "block" / "attached" / f"{one.attachment_id}.psk"
-    secret = secret_of(installation.secrets().cluster_key, one.export)
-    write_durably(path, f"{one.export}:{secret.hex()}\n".encode())
-    export, host = quote(one.export, safe=""), f"[{one.host}]" if ":" in one.host else one.host
-    return f"nbds://{export}@{host}:{one.port}/{export}?tls-psk-file={quote(str(path))}"
+def tls_uri_of(installation: Installation, attachment: Attached) -> str:
+    """Return the `nbds` URI of an attachment, and write its key to a private file."""
+    path = installation.data / "block" / "attached" / f"{attachment.attachment_id}.psk"
+    secret = secret_of(installation.secrets().cluster_key, attachment.export)
+    write_durably(path, f"{attachment.export}:{secret.hex()}\n".encode())
+    export, host = (
+        quote(attachment.export, safe=""),
+        f"[{attachment.host}]" if ":" in attachment.host else attachment.host,
+    )
+    return f"nbds://{export}@{host}:{attachment.port}/{export}?tls-psk-file={quote(str(path))}"
 
 
 def time_of(text: str, now: Callable[[], float] = time.time) -> int:
-    """Microseconds since 1970 of a time, or of so many seconds, minutes, hours or days ago. Raises Refused."""
+    """Parse an ISO 8601 or relative time into microseconds since the Unix epoch.
+
+    A relative time such as `-90s` uses the unit s, m, h or d.
+
+    Raises:
+        Refused: The string is not a valid time.
+    """
     units = {"s": 1, "m": 60, "h": 3600, "d": 86400}
     try:
         if text.startswith("-") and text[-1] in units:
@@ -414,41 +458,45 @@ def time_of(text: str, now: Callable[[], float] = time.time) -> int:
     return int((moment if moment.tzinfo else moment.replace(tzinfo=UTC)).timestamp() * 1e6)
 
 
-# -- what is written down --------------------------------------------------------------------------
+# -- Attachment state files -----------------------------------------------------------------------
 
 
-def state_path(installation: Installation, one: Attached) -> Path:
-    """Where an attachment of this machine is written down."""
-    return installation.data / "block" / "attached" / f"{one.attachment_id}.json"
+def state_path(installation: Installation, attachment: Attached) -> Path:
+    """Return the path of an attachment's state file."""
+    return installation.data / "block" / "attached" / f"{attachment.attachment_id}.json"
 
 
-def save_attachment(installation: Installation, one: Attached) -> None:
-    """Write it down."""
-    path = state_path(installation, one)
+def save_attachment(installation: Installation, attachment: Attached) -> None:
+    """Write an attachment's state file durably."""
+    path = state_path(installation, attachment)
     make_directory(path.parent)
-    write_durably(path, msgspec.json.encode(one))
+    write_durably(path, msgspec.json.encode(attachment))
 
 
 def list_attachments(installation: Installation) -> list[Attached]:
-    """All of them."""
+    """Load all attachments recorded on this machine."""
     paths = sorted((installation.data / "block" / "attached").glob("*.json"))
-    found = (msgspec.json.decode(path.read_bytes(), type=Attached) for path in paths)
-    return [belongs_to_cloud(installation, one) for one in found]
+    records = (msgspec.json.decode(path.read_bytes(), type=Attached) for path in paths)
+    return [belongs_to_cloud(installation, record) for record in records]
 
 
-def belongs_to_cloud(installation: Installation, one: Attached) -> Attached:
-    """An attachment of this very cloud. In a directory that was moved or copied, others stand with devices that are not ours to end."""
-    socket = installation.volume_socket(one.socket)
-    if one.socket == socket:
-        return one
-    return msgspec.structs.replace(one, socket=socket, device="", pid=0)
+def belongs_to_cloud(installation: Installation, attachment: Attached) -> Attached:
+    """Return an attachment record adjusted to this cloud's data directory.
+
+    If the directory was moved or copied, the recorded device and process belong to another cloud
+    and are cleared from the record.
+    """
+    socket = installation.volume_socket(attachment.socket)
+    if attachment.socket == socket:
+        return attachment
+    return msgspec.structs.replace(attachment, socket=socket, device="", pid=0)
 
 
-# -- devices ---------------------------------------------------------------------------------------
+# -- Devices --------------------------------------------------------------------------------------
 
 
 def check_root() -> None:
-    """Devices are the administrator's. Raises Refused."""
+    """Raise Refused unless running as root, which block devices require."""
     if os.geteuid() != 0:
         raise Refused(
             "NotRoot", "a block device needs root: use sudo, or `ringstack volume export`"
@@ -456,7 +504,7 @@ def check_root() -> None:
 
 
 def kernel_client() -> str | None:
-    """A free device of the kernel's NBD client, or None where there is none."""
+    """Return a free device of the kernel's NBD client, or None if there is none."""
     if shutil.which("nbd-client") is None:
         return None
     for path in sorted(Path("/sys/block").glob("nbd*")):
@@ -466,61 +514,66 @@ def kernel_client() -> str | None:
 
 
 def check_tools() -> None:
-    """A device can be made of an export. Raises Refused with what to install."""
+    """Raise Refused, listing the packages to install, if no device can be created."""
     missing = sorted({PACKAGES[tool] for tool in PACKAGES if shutil.which(tool) is None})
     if missing and kernel_client() is None:
         raise Refused("NoTools", f"a block device needs: apt-get install {' '.join(missing)}")
 
 
-def make_device(installation: Installation, one: Attached, *, read_only: bool) -> None:
-    """Make the device of an export; `one` then knows it. Raises Unavailable, Refused."""
+def make_device(installation: Installation, attachment: Attached, *, read_only: bool) -> None:
+    """Create a block device for an export and record it in the attachment.
+
+    Raises:
+        Unavailable: A tool failed or the device did not appear.
+        Refused: The device cannot be created.
+    """
     device = kernel_client()
     if device is not None:
         command(
-            "nbd-client", "-unix", one.socket, device, "-name", one.export, "-persist",
+            "nbd-client", "-unix", attachment.socket, device, "-name", attachment.export, "-persist",
             "-timeout", "120", *(["-readonly"] if read_only else []),
         )  # fmt: skip
         wait_for(lambda: client_of(device) != "", DEVICE_S)
-        one.device, one.pid, one.client = device, 0, client_of(device)
+        attachment.device, attachment.pid, attachment.client = device, 0, client_of(device)
         return
-    directory = mount_point(installation, one)
+    directory = mount_point(installation, attachment)
     directory.mkdir(parents=True, exist_ok=True)
-    log = installation.logs / f"attach-{one.attachment_id}.log"
+    log = installation.logs / f"attach-{attachment.attachment_id}.log"
     with log.open("ab") as sink:
         process = subprocess.Popen(
             [
                 "nbdfuse", *(["-r"] if read_only else []), str(directory / "volume"), "--command",
-                "nbdkit", "-s", "--exit-with-parent", "--filter=retry", "nbd", f"uri={uri_of(one)}", *RETRY,
+                "nbdkit", "-s", "--exit-with-parent", "--filter=retry", "nbd", f"uri={uri_of(attachment)}", *RETRY,
             ],
             stdin=subprocess.DEVNULL,
             stdout=sink,
             stderr=sink,
             start_new_session=True,
         )  # fmt: skip
-    one.pid = process.pid
-    save_attachment(installation, one)
+    attachment.pid = process.pid
+    save_attachment(installation, attachment)
     try:
         wait_for(lambda: (directory / "volume").exists() or process.poll() is not None, DEVICE_S)
         if not (directory / "volume").exists():
             raise Unavailable("NoDevice", f"nbdfuse did not start: see {log}")
         options = ["-r"] if read_only else []
-        one.device = command(
+        attachment.device = command(
             "losetup", "-f", "--show", "--direct-io=on", *options, str(directory / "volume")
         ).strip()
     except BaseException:
-        clear(installation, one)
+        clear(installation, attachment)
         raise
 
 
-def mount_point(installation: Installation, one: Attached) -> Path:
-    """The directory in which nbdfuse shows a volume as a file."""
-    return installation.run / "attached" / one.attachment_id
+def mount_point(installation: Installation, attachment: Attached) -> Path:
+    """Return the directory in which nbdfuse exposes a volume as a file."""
+    return installation.run / "attached" / attachment.attachment_id
 
 
 def client_of(device: str, blocks: Path = BLOCKS) -> str:
-    """Who has connected a device of the kernel's client, and since which start of the machine; empty for nobody.
+    """Return the boot ID and client PID of a kernel NBD device, or "" if it is free.
 
-    Numbers of devices and processes are given again: after a restart /dev/nbd0 may be another volume's.
+    Device numbers and PIDs are reused, so after a reboot /dev/nbd0 may belong to another volume.
     """
     try:
         return (
@@ -530,61 +583,67 @@ def client_of(device: str, blocks: Path = BLOCKS) -> str:
         return ""
 
 
-def alive(installation: Installation, one: Attached, blocks: Path = BLOCKS) -> bool:
-    """Its device is there and is still that of this volume."""
-    if not one.device:
+def alive(installation: Installation, attachment: Attached, blocks: Path = BLOCKS) -> bool:
+    """Return True if the attachment's device exists and still serves this volume."""
+    if not attachment.device:
         return False
-    if not one.pid:
-        now = client_of(one.device, blocks)
-        return now != "" and one.client in {"", now}  # nobody wrote it down at first
-    backing = blocks / Path(one.device).name / "loop" / "backing_file"
+    if not attachment.pid:
+        now = client_of(attachment.device, blocks)
+        return now != "" and attachment.client in {"", now}  # Older records have no `client` value.
+    backing = blocks / Path(attachment.device).name / "loop" / "backing_file"
     try:
-        shown = backing.read_text()
+        backing_path = backing.read_text()
     except OSError:
         return False
-    return one.attachment_id in shown and shows(one.pid, mount_point(installation, one))
+    return attachment.attachment_id in backing_path and shows(
+        attachment.pid, mount_point(installation, attachment)
+    )
 
 
-def devices_of(installation: Installation, one: Attached) -> list[str]:
-    """The devices of its volume that are there: the one that was written down may be somebody else's since a restart."""
-    if not one.pid and alive(installation, one):
-        return [one.device]
-    return loops_of(mount_point(installation, one) / "volume")
+def devices_of(installation: Installation, attachment: Attached) -> list[str]:
+    """Return the existing devices of an attachment.
+
+    After a reboot, the recorded device may belong to another volume.
+    """
+    if not attachment.pid and alive(installation, attachment):
+        return [attachment.device]
+    return loops_of(mount_point(installation, attachment) / "volume")
 
 
-def clear(installation: Installation, one: Attached) -> None:
-    """Take away whatever there is of its device."""
-    if not one.pid and alive(installation, one):
-        subprocess.run(["nbd-client", "-d", one.device], capture_output=True, check=False)
-    directory = mount_point(installation, one)
+def clear(installation: Installation, attachment: Attached) -> None:
+    """Remove an attachment's device, mount and nbdfuse process, if they exist."""
+    if not attachment.pid and alive(installation, attachment):
+        subprocess.run(["nbd-client", "-d", attachment.device], capture_output=True, check=False)
+    directory = mount_point(installation, attachment)
     for device in loops_of(directory / "volume"):
         command("losetup", "-d", device)
     wait_for(lambda: not loops_of(directory / "volume"), GONE_S)
     if os.path.ismount(directory) or broken(directory):
         command("fusermount3", "-u", "-z", str(directory))
-    if shows(one.pid, directory):
-        wait_for(lambda: not shows(one.pid, directory), GONE_S, fail=False)
-        if shows(one.pid, directory):
-            os.kill(one.pid, signal.SIGTERM)
+    if shows(attachment.pid, directory):
+        wait_for(lambda: not shows(attachment.pid, directory), GONE_S, fail=False)
+        if shows(attachment.pid, directory):
+            os.kill(attachment.pid, signal.SIGTERM)
     if directory.is_dir():
         directory.rmdir()
-    one.device, one.pid = "", 0
+    attachment.device, attachment.pid = "", 0
 
 
 def loops_of(path: Path) -> list[str]:
-    """Loop devices over a file, also one that is gone."""
-    # The kernel tells names without links. The file's own directory is a mount that may not answer.
+    """Return the loop devices backed by a file, even if the file was deleted."""
+    # The kernel reports resolved paths. Do not resolve the file's own directory, which is a mount
+    # that may hang.
     name = bytes(path.parents[1].resolve().joinpath(*path.parts[-2:]))
-    found = []
-    for told in Path("/sys/block").glob("loop*/loop/backing_file"):
-        with contextlib.suppress(OSError):  # it has just gone
-            if told.read_bytes() in {name + b"\n", name + b" (deleted)\n"}:
-                found.append(f"/dev/{told.parents[1].name}")
-    return found
+    loop_devices = []
+    for backing_file in Path("/sys/block").glob("loop*/loop/backing_file"):
+        with contextlib.suppress(OSError):  # The loop device was just removed.
+            if backing_file.read_bytes() in {name + b"\n", name + b" (deleted)\n"}:
+                loop_devices.append(f"/dev/{backing_file.parents[1].name}")
+    return loop_devices
 
 
 def broken(directory: Path) -> bool:
-    """A mount whose daemon has died."""
+    """Return True if a directory is a FUSE mount whose daemon has died."""
     try:
         directory.stat()
     except FileNotFoundError:
@@ -595,7 +654,10 @@ def broken(directory: Path) -> bool:
 
 
 def shows(pid: int, directory: Path) -> bool:
-    """A process is the nbdfuse of this directory, not that of another volume or a later one of the same number."""
+    """Return True if `pid` is the nbdfuse process of this directory.
+
+    The command line is checked because PIDs are reused.
+    """
     try:
         words = Path(f"/proc/{pid}/cmdline").read_bytes().split(b"\0")
     except OSError:
@@ -604,7 +666,7 @@ def shows(pid: int, directory: Path) -> bool:
 
 
 def mounted(device: str) -> str | None:
-    """Where a device is mounted, or None."""
+    """Return the mount point of a device, or None."""
     for line in Path("/proc/self/mounts").read_text().splitlines():
         source, target, *_ = line.split(" ")
         if source == device:
@@ -613,7 +675,7 @@ def mounted(device: str) -> str | None:
 
 
 def wait_for(ready: Callable[[], bool], timeout_s: float, *, fail: bool = True) -> None:
-    """Look until something is so. Raises Unavailable when it takes too long."""
+    """Poll until `ready` returns True. On timeout, raise Unavailable if `fail` is set."""
     deadline = time.monotonic() + timeout_s
     while not ready():
         if time.monotonic() > deadline:
@@ -624,7 +686,7 @@ def wait_for(ready: Callable[[], bool], timeout_s: float, *, fail: bool = True) 
 
 
 def command(*words: str) -> str:
-    """Output of a program. Raises Unavailable with what it said."""
+    """Run a program and return its output, or raise Unavailable with its error."""
     done = subprocess.run(words, capture_output=True, text=True, check=False)
     if done.returncode:
         raise Unavailable("CommandFailed", f"{words[0]}: {done.stderr.strip() or done.returncode}")

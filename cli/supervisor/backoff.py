@@ -1,8 +1,9 @@
-"""When to start a daemon again, as a table of delays. Pure.
+"""Restart backoff for daemons. Pure.
 
-A crash is answered at once the first time; repeated crashes back off up to a limit, and a daemon that
-stayed up for a while begins again at the start. A daemon that never became ready does not hold the
-others up.
+The first crash causes an immediate restart, and repeated crashes back off up to a limit. The
+backoff resets once a daemon has run for `STABLE_S` seconds.
+
+A daemon that never became ready does not delay the others.
 """
 
 from __future__ import annotations
@@ -14,13 +15,16 @@ STABLE_S = 10.0
 
 
 class Restart(NamedTuple):
-    """How long to wait before the next start, and how many crashes in a row there were."""
+    """The delay before the next start, and the number of consecutive crashes."""
 
     delay_s: float
     crashes: int
 
 
 def after_exit(crashes: int, uptime_s: float) -> Restart:
-    """Decide after an exit that nobody asked for. `crashes` counts earlier ones in a row."""
+    """Return the restart decision after an unexpected exit.
+
+    `crashes` is the number of earlier consecutive crashes.
+    """
     crashes = 0 if uptime_s >= STABLE_S else crashes
     return Restart(DELAYS_S[min(crashes, len(DELAYS_S) - 1)], crashes + 1)

@@ -1,21 +1,26 @@
-"""When a daemon that says nothing hangs, and when it only waits. Pure.
+"""Rules that distinguish a hung daemon from one that is only waiting. Pure.
 
-Each daemon says every two seconds that its event loop goes round. Work that takes long is done beside the loop, so a daemon that recovers a
-large log goes on saying so. One that waits for a disk is not helped by a new process, which would wait as well, and one that computes
-may come to an end. All others are started again.
+Each daemon sends a heartbeat from its event loop every two seconds. Long operations run outside the
+loop, so a daemon that recovers a large log keeps sending heartbeats.
+
+A daemon blocked on disk I/O is not restarted, because a new process would block too. A daemon that
+is computing gets more time, because it may finish. Any other silent daemon is restarted.
 """
 
 from __future__ import annotations
 
 LOOK_S = 2.0
-SILENT_S = 6.0  # for so long nobody is worried
+SILENT_S = 6.0  # Shorter silences are ignored.
 HUNG_S = 40.0
-BUSY_HUNG_S = 120.0  # while it computes
-WAITS_FOR_DISK, RUNS, TRACED = "DRt"  # states of a thread, see proc(5)
+BUSY_HUNG_S = 120.0  # The limit while a thread is running.
+WAITS_FOR_DISK, RUNS, TRACED = "DRt"  # Thread states, as defined in proc(5).
 
 
 def is_hung(silent_s: float, threads: str) -> bool:
-    """Whether a daemon has to be started again. `threads`: the state of each of its threads."""
+    """Return True if a silent daemon must be restarted.
+
+    `threads` holds one state letter per thread.
+    """
     if WAITS_FOR_DISK in threads or TRACED in threads:
         return False
     return silent_s >= (BUSY_HUNG_S if RUNS in threads else HUNG_S)

@@ -1,8 +1,10 @@
-"""The supervisor: starts every daemon of this machine, restarts what crashes, stops all on SIGTERM.
+"""The supervisor, which starts, restarts and stops all daemons of this machine.
 
-`python -m cli.supervisor --data DIR`. It imports little, because it stays for as long as the cloud runs.
-Storage nodes start first, proxies when they are ready; stopping goes the other way round, so that
-no request is cut off by its own storage.
+Run it as `python -m cli.supervisor --data DIR`. SIGTERM stops all daemons. The module imports
+little, because the process lives as long as the cloud runs.
+
+Storage daemons start first, and proxies start when those are ready. Shutdown uses the reverse
+order, so that no request loses its storage.
 """
 
 from __future__ import annotations
@@ -46,28 +48,39 @@ READY_TIMEOUT_S = 60.0
 ROOM_S = 2.0
 BACKLOG = 1024
 STOP_TIMEOUT_S = 15.0
-CLEANUP_TIMEOUT_S = 90.0  # guests have a minute to power themselves off
+CLEANUP_TIMEOUT_S = 90.0  # Allows for the minute that guests have to shut down.
 LOG_BYTES_MAX = 32 * 1024 * 1024
 LOG_CHECK_S = 30.0
 FOLLOW_S = 1.0
-THRIFT = {  # of the C library's allocator: mallopt(3)
+THRIFT = {  # glibc allocator settings that minimize memory use. See mallopt(3).
     "MALLOC_ARENA_MAX": "1",
     "MALLOC_TRIM_THRESHOLD_": "1000000",
     "MALLOC_MMAP_THRESHOLD_": "262144",
 }
-PLENTY = {  # for those that move data: `core.runtime.malloc_tuning` gives it back
-    "MALLOC_ARENA_MAX": "1",  # so that a thread that reads gets what the loop has let go
+# Allocator settings for daemons that move data. `core.runtime.malloc_tuning` releases their memory.
+PLENTY = {
+    # One arena lets reader threads reuse memory that the event loop has freed.
+    "MALLOC_ARENA_MAX": "1",
     "MALLOC_TRIM_THRESHOLD_": "33554432",
     "MALLOC_MMAP_THRESHOLD_": "16777216",
 }
 
 
 class DaemonSpec(NamedTuple):
-    """A daemon: its name, module and arguments. Lower `order` starts first and stops last.
+    """Specification of one supervised daemon.
 
-    `listens` says on which port's socket ("object" or "api"), if any. Nobody waits for a `late` one: it
-    starts when the others serve. One that `recovers` a log takes as long as that does, and holds up nobody. `cleanup` is run after it has stopped for good. A `thrifty` one gives memory
-    back to the system at once, which costs those that move data too much time.
+    Attributes:
+        name: The daemon's name.
+        order: Daemons with a lower order start first and stop last.
+        arguments: The module and its arguments.
+        listens: The shared listening socket to inherit: "object", "api" or "".
+        late: If True, the daemon starts after the others are ready, and startup does not wait for
+            it.
+        cleanup: The module and arguments to run after the final stop.
+        thrifty: If True, the daemon returns freed memory immediately, which is too slow for daemons
+            that move data.
+        outlasts: The stop order among daemons of the same order.
+        recovers: If True, log recovery may take any time and does not block startup.
     """
 
     name: str
@@ -78,7 +91,8 @@ class DaemonSpec(NamedTuple):
     cleanup: tuple[str, ...] = ()
     thrifty: bool = False
     outlasts: int = (
-        0  # those of its order with a lower number, which tell it what they have counted last
+        # Stops after same-order daemons with a lower value, which send it their final counters.
+        0
     )
     recovers: bool = False
 
@@ -94,15 +108,17 @@ class Daemon:
         self.stopping = False
         self.listener: socket.socket | None = None
         self._alive_fd = -1
-        self._has_spoken = True  # since it was looked at last
+        self._has_spoken = True  # True if a heartbeat arrived since the last check.
         self._silent_s = 0.0
         self._shown = (False, False, False, "")  # The fields of `state` that were last written.
         self._reporting: asyncio.Task[None] | None = None
 
     async def start(self, timeout_s: float = READY_TIMEOUT_S) -> bool:
-        """Start it and wait until it reports that it serves; False when it did not. Others need not wait for a long log.
+        """Start the daemon and wait for its ready report.
 
-        One that takes longer, on a machine with too much to do, is heard all the same: it would end if nobody listened.
+        Return False if the start failed. A daemon that is still recovering a long log counts as
+        started. The report pipe stays open after the timeout, because a slow daemon would exit if
+        its report had no reader.
         """
         reader, writer = os.pipe()
         alive = self._listen_for_life()
@@ -162,7 +178,7 @@ class Daemon:
             reported.set()
 
     def _listen_for_life(self) -> int:
-        """What a new process writes to while its event loop goes round."""
+        """Create the heartbeat pipe and return the write end for the new process."""
         self._stop_listening()
         self._alive_fd, alive = os.pipe()
         asyncio.get_running_loop().add_reader(self._alive_fd, self._hear)
@@ -171,7 +187,8 @@ class Daemon:
 
     def _hear(self) -> None:
         self._has_spoken = True
-        if not os.read(self._alive_fd, 4096):  # it has gone
+        # End of file means that the process has exited.
+        if not os.read(self._alive_fd, 4096):
             self._stop_listening()
 
     def _stop_listening(self) -> None:
@@ -181,18 +198,21 @@ class Daemon:
             self._alive_fd = -1
 
     def look(self, passed_s: float) -> bool:
-        """See whether it is alive, and kill it when it hangs, so that it is started again; True when `status` has news.
+        """Check the heartbeat and kill the daemon if it hangs, so that it restarts.
 
-        Only time in which this process was awake counts: on a machine that slept nobody hangs.
+        Only `passed_s` counts as elapsed time, so a suspended machine does not cause false hangs.
+
+        Returns:
+            True if the state that `status` shows has changed.
         """
         spoke, self._has_spoken = self._has_spoken, self._alive_fd < 0
         self._silent_s = 0.0 if spoke else self._silent_s + passed_s
         self.state.silent = self.state.ready and self._silent_s >= hang_detection.SILENT_S
         if self._silent_s >= hang_detection.SILENT_S:
             self._kill_if_hung()
-        state, shown = self.state, self._shown
+        state, previous = self.state, self._shown
         self._shown = (state.ready, state.starting, state.silent, state.waiting_for)
-        return shown != self._shown
+        return previous != self._shown
 
     def _kill_if_hung(self) -> None:
         process = self._process
@@ -206,12 +226,12 @@ class Daemon:
         return self._installation.logs / f"{self.spec.name}.log"
 
     async def wait(self) -> int:
-        """Exit status once it has gone."""
+        """Wait for the process to exit and return its exit status."""
         assert self._process is not None
         return await self._process.wait()
 
     async def stop(self) -> None:
-        """SIGTERM, then SIGKILL when it takes too long."""
+        """Send SIGTERM, and SIGKILL after `STOP_TIMEOUT_S` seconds."""
         self.stopping = True
         if self._process is None or self._process.returncode is not None:
             return
@@ -226,7 +246,7 @@ class Daemon:
             await self._process.wait()
 
     async def clean_up(self) -> None:
-        """Remove from the machine what it left standing on purpose, so that its successor finds it."""
+        """Run the cleanup command, which removes the state kept across daemon restarts."""
         if not self.spec.cleanup:
             return
         with self._log_path().open("ab") as sink:
@@ -241,16 +261,17 @@ class Daemon:
             process.kill()
 
     def trim_log(self) -> None:
-        """Keep one old log file beside the current one."""
+        """Rotate the log if it exceeds `LOG_BYTES_MAX`, keeping one old file."""
         path = self._log_path()
-        with contextlib.suppress(OSError):  # a full disk: another time
+        with contextlib.suppress(OSError):  # If the disk is full, retry at the next check.
             if path.exists() and path.stat().st_size > LOG_BYTES_MAX:
                 shutil.copyfile(path, path.with_suffix(".log.1"))
-                os.truncate(path, 0)  # the daemon appends, so it goes on at the new end
+                # The daemon writes in append mode, so it continues at the new end.
+                os.truncate(path, 0)
 
 
 def thread_states(pid: int) -> str:
-    """The state of each thread of a process, as proc(5) names them."""
+    """Return the proc(5) state letter of each thread of a process."""
     states = ""
     for stat in Path(f"/proc/{pid}/task").glob("*/stat"):
         with contextlib.suppress(OSError):
@@ -273,7 +294,7 @@ async def read_lines(fd: int) -> AsyncIterator[bytes]:
 
 
 class Supervisor:
-    """All daemons of a data directory."""
+    """Supervisor of all daemons of one data directory."""
 
     def __init__(self, installation: Installation, specs: list[DaemonSpec]) -> None:
         self._installation = installation
@@ -282,9 +303,10 @@ class Supervisor:
         self._tasks: set[asyncio.Task[None]] = set()
 
     def _listen(self) -> dict[str, socket.socket]:
-        """The public ports, held here and shared by the daemons that serve them.
+        """Open the public listening sockets, which the daemons inherit.
 
-        A client that connects while a daemon is being restarted waits in the queue and is not refused.
+        The supervisor holds them, so a client that connects during a daemon restart is queued
+        instead of getting "connection refused".
         """
         config = self._installation.config()
         ports = {"object": config.object_port, "api": config.api_port}
@@ -297,7 +319,7 @@ class Supervisor:
         return listeners
 
     async def run(self, ready_fd: int | None) -> int:
-        """Start everything, keep it running until told to stop. Returns the exit status."""
+        """Start all daemons, keep them running until stopped, and return the exit status."""
         loop = asyncio.get_running_loop()
         for number in (signal.SIGTERM, signal.SIGINT, signal.SIGHUP):
             loop.add_signal_handler(number, self._told_to_stop)
@@ -311,9 +333,10 @@ class Supervisor:
                 self._spawn(self._watch(daemon))
         self._spawn(self._trim_logs())
         if ready_fd is not None:
-            answer = b"ready" if started else " ".join(self.useless()).encode()
-            with contextlib.suppress(BrokenPipeError):  # who wanted to know has gone
-                os.write(ready_fd, STOPPED if self._stop.is_set() else answer)
+            message = b"ready" if started else " ".join(self.useless()).encode()
+            # The process that waited for the result has exited.
+            with contextlib.suppress(BrokenPipeError):
+                os.write(ready_fd, STOPPED if self._stop.is_set() else message)
             os.close(ready_fd)
         if started:
             self._spawn(self._start_late())
@@ -331,13 +354,13 @@ class Supervisor:
         return 0 if started else 1
 
     def _told_to_stop(self) -> None:
-        """Whoever wants the cloud to run has to wait for the end of this one."""
+        """Begin shutdown, and create the marker file that makes a concurrent `up` wait."""
         with contextlib.suppress(OSError):
             self._installation.stopping_file.touch()
         self._stop.set()
 
     async def _start_until_stopped(self) -> bool:
-        """Start all that others wait for; False when that fails, or is no longer wanted."""
+        """Start all daemons except the late ones. Return False on failure or shutdown."""
         starting = asyncio.create_task(self._start_all(late=False))
         stopped = asyncio.create_task(self._stop.wait())
         await asyncio.wait([starting, stopped], return_when=asyncio.FIRST_COMPLETED)
@@ -349,24 +372,28 @@ class Supervisor:
         return False
 
     async def _start_all(self, *, late: bool) -> bool:
-        wanted = [daemon for daemon in self.daemons if daemon.spec.late == late]
-        for order in sorted({daemon.spec.order for daemon in wanted}):
-            group = [daemon for daemon in wanted if daemon.spec.order == order]
+        selected = [daemon for daemon in self.daemons if daemon.spec.late == late]
+        for order in sorted({daemon.spec.order for daemon in selected}):
+            group = [daemon for daemon in selected if daemon.spec.order == order]
             results = await asyncio.gather(*(daemon.start() for daemon in group))
             # A late daemon that fails is restarted; it must not keep the others from starting.
             if not all(results) and not late:
                 return False
-            if any(one.state.refused for one in group) and not any(
-                one.state.served for one in group
+            if any(member.state.refused for member in group) and not any(
+                member.state.served for member in group
             ):
                 log.error("none of this machine's devices can be served")
                 return False
         return True
 
     def useless(self) -> list[str]:
-        """Daemons that were started and do not serve, or serve nothing."""
+        """Return the names of started daemons that are not ready or serve no device."""
         states = [daemon.state for daemon in self.daemons if daemon.state.pid]
-        return [one.name for one in states if not one.ready or (one.refused and not one.served)]
+        return [
+            state.name
+            for state in states
+            if not state.ready or (state.refused and not state.served)
+        ]
 
     def _spawn(self, work: Coroutine[None, None, None]) -> None:
         task = asyncio.create_task(work)
@@ -374,7 +401,7 @@ class Supervisor:
         task.add_done_callback(self._tasks.discard)
 
     async def _follow_ring(self) -> None:
-        """Start storage nodes for devices that a newer ring gives to this machine; stop others."""
+        """Start and stop storage daemons as new ring epochs change the local devices."""
         store = RingStore(self._installation.ring)
         number = max(store.numbers(), default=0)
         while True:
@@ -383,34 +410,41 @@ class Supervisor:
             if newest == number:
                 continue
             number = newest
-            wanted = {spec.name: spec for spec in objectd_specs(self._installation)}
+            desired_specs = {spec.name: spec for spec in objectd_specs(self._installation)}
             for daemon in list(self.daemons):
-                if daemon.spec.name.startswith("objectd-") and daemon.spec.name not in wanted:
+                if (
+                    daemon.spec.name.startswith("objectd-")
+                    and daemon.spec.name not in desired_specs
+                ):
                     log.info("the ring has no device of %s any more", daemon.spec.name)
                     self.daemons.remove(daemon)
                     await daemon.stop()
-            for name in wanted.keys() - {daemon.spec.name for daemon in self.daemons}:
-                daemon = Daemon(wanted[name], self._installation)
+            for name in desired_specs.keys() - {daemon.spec.name for daemon in self.daemons}:
+                daemon = Daemon(desired_specs[name], self._installation)
                 self.daemons.append(daemon)
                 await daemon.start()
                 self._spawn(self._watch(daemon))
             self._write_state()
 
     async def _start_late(self) -> None:
-        """Start what nobody waits for, and then watch it as the others are watched."""
+        """Start the late daemons, and then supervise them like the others."""
         await self._start_all(late=True)
         self._write_state()
-        await asyncio.gather(*(self._watch(one) for one in self.daemons if one.spec.late))
+        await asyncio.gather(*(self._watch(daemon) for daemon in self.daemons if daemon.spec.late))
 
     async def _stop_all(self) -> None:
         turns = [(-daemon.spec.order, daemon.spec.outlasts) for daemon in self.daemons]
         for turn in sorted(set(turns)):
-            group = [one for one, own in zip(self.daemons, turns, strict=True) if own == turn]
+            group = [
+                candidate
+                for candidate, candidate_turn in zip(self.daemons, turns, strict=True)
+                if candidate_turn == turn
+            ]
             await asyncio.gather(*(daemon.stop() for daemon in group))
             await asyncio.gather(*(daemon.clean_up() for daemon in group))
 
     async def _watch(self, daemon: Daemon) -> None:
-        """Restart a daemon whenever it goes without being told to."""
+        """Restart a daemon whenever it exits unexpectedly."""
         crashes = 0
         started = time.monotonic()
         while True:
@@ -437,7 +471,7 @@ class Supervisor:
                 self._write_state()
 
     async def _keep_room(self) -> None:
-        """For databases, notes and logs, when others have filled the disk."""
+        """Reserve space for databases, state files and logs, in case the disk fills up."""
         ballast = Ballast(self._installation.data)
         while True:
             ballast.balance()
@@ -453,12 +487,13 @@ class Supervisor:
         states = [daemon.state for daemon in self.daemons]
         try:
             write_durably(self._installation.state_file, msgspec.json.encode(states))
-        except OSError as error:  # a full disk: `status` shows older news, and all goes on
+        # On a full disk, keep running. `status` then shows stale data.
+        except OSError as error:
             log.warning("the state of the daemons could not be written: %s", error)
 
 
 def objectd_specs(installation: Installation) -> list[DaemonSpec]:
-    """The storage nodes of this machine: one for each address of its devices in the ring."""
+    """Return one storage daemon spec per ring address of this machine's devices."""
     data = str(installation.data)
     epoch = RingStore(installation.ring).current()
     names = () if epoch is None else objectd_names(epoch.devices, installation.config().node)
@@ -469,7 +504,7 @@ def objectd_specs(installation: Installation) -> list[DaemonSpec]:
 
 
 def specs_of(installation: Installation) -> list[DaemonSpec]:
-    """The daemons of an installation."""
+    """Return the specs of all daemons of an installation."""
     config = installation.config()
     data = str(installation.data)
     specs = objectd_specs(installation)
@@ -497,13 +532,16 @@ def specs_of(installation: Installation) -> list[DaemonSpec]:
 
 
 def agent_specs(installation: Installation) -> list[DaemonSpec]:
-    """Those of a machine that runs guests, in the order of their start."""
+    """Return the specs of the network and compute agents, in start order."""
     data = str(installation.data)
     return [agent_spec("network", 2, data), agent_spec(compute_prerequisites.COMPUTE, 3, data)]
 
 
 def agent_spec(name: str, order: int, data: str) -> DaemonSpec:
-    """The agent of `networkd` or `computed`, which leaves networks and guests alone until the cloud is stopped."""
+    """Return the spec of the `networkd` or `computed` agent.
+
+    The agent leaves networks and guests running until the whole cloud stops.
+    """
     package = f"{name}d.agent"
     cleanup = (f"{package}.cleanup", "--data", data)
     arguments = (f"{package}.main", "--data", data)
@@ -511,7 +549,13 @@ def agent_spec(name: str, order: int, data: str) -> DaemonSpec:
 
 
 def take_lock(installation: Installation) -> int:
-    """Keep supervisors out of a data directory until this descriptor is closed. Raises Conflict."""
+    """Take the supervisor lock of a data directory and return its descriptor.
+
+    Closing the descriptor releases the lock.
+
+    Raises:
+        Conflict: Another supervisor holds the lock.
+    """
     fd = os.open(installation.run / "lock", os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
     try:
         fcntl.flock(fd, fcntl.LOCK_EX | fcntl.LOCK_NB)
@@ -522,7 +566,11 @@ def take_lock(installation: Installation) -> int:
 
 
 async def clean_up_after(installation: Installation) -> None:
-    """End the guests and networks that a supervisor has left who was killed. Raises Conflict when a new one has begun."""
+    """Stop the guests and networks that a killed supervisor left behind.
+
+    Raises:
+        Conflict: A new supervisor has started.
+    """
     fd = take_lock(installation)
     try:
         for spec in reversed(agent_specs(installation)):
@@ -532,17 +580,23 @@ async def clean_up_after(installation: Installation) -> None:
 
 
 def lock(installation: Installation) -> None:
-    """One supervisor for each data directory. Raises Conflict."""
+    """Lock the data directory for this supervisor and write the PID file.
+
+    Raises:
+        Conflict: Another supervisor is running.
+    """
     take_lock(installation)
-    Ballast(installation.data).balance()  # others may have filled the disk since the last end
+    # The disk may have filled up since the last shutdown.
+    Ballast(installation.data).balance()
     installation.state_file.unlink(missing_ok=True)
     installation.stopping_file.unlink(missing_ok=True)
-    installation.pid_file.unlink(missing_ok=True)  # whose it is says who runs the cloud
+    # Recreate the file, because its owner identifies the user that runs the cloud.
+    installation.pid_file.unlink(missing_ok=True)
     installation.pid_file.write_text(f"{os.getpid()}\n")
 
 
 def main() -> None:
-    """Parse arguments and supervise."""
+    """Parse the arguments and run the supervisor."""
     parser = argparse.ArgumentParser(prog="supervisor")
     parser.add_argument("--data", type=Path, required=True)
     parser.add_argument("--ready-fd", type=int)

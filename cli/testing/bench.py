@@ -1,4 +1,4 @@
-"""`ringstack bench`: load benchmarks, side by side with a peer where there is one."""
+"""The `ringstack bench` commands, which run benchmarks, optionally against a peer."""
 
 from __future__ import annotations
 
@@ -42,17 +42,17 @@ def bench() -> None:
 
 
 def words(_context: click.Context, option: click.Parameter, value: str) -> tuple[str, ...]:
-    """A comma-separated list of known words."""
+    """Parse a comma-separated option value and validate it against CHOICES."""
     allowed = CHOICES[option.name or ""]
-    given = tuple(word.strip() for word in value.split(",") if word.strip())
-    wrong = [word for word in given if word not in allowed]
-    if wrong or not given:
+    selected = tuple(word.strip() for word in value.split(",") if word.strip())
+    wrong = [word for word in selected if word not in allowed]
+    if wrong or not selected:
         raise click.BadParameter(f"choose from {', '.join(allowed)}")
-    return given
+    return selected
 
 
 def listed(name: str) -> Callable[[F], F]:
-    """An option `--name` that takes some of its CHOICES; all by default."""
+    """Return an option `--name` that takes a subset of its CHOICES, by default all."""
     everything = ",".join(CHOICES[name])
     return click.option(
         f"--{name}", default=everything, show_default=True, callback=words, metavar="LIST"
@@ -137,7 +137,7 @@ def measure(
     scratch: Path | None,
     peer: Peer,
 ) -> Report:
-    """Start what is wanted, run every case, stop it again."""
+    """Start the cloud and peer as needed, run all benchmark cases and stop them."""
     import uvloop
 
     from bench import ceilings, report, target
@@ -151,18 +151,18 @@ def measure(
         installation = stack.enter_context(cloud(data, root))
         targets = target.targets_of(installation, apis, disposable=data is None)
         announce("starting the peer")
-        theirs = stack.enter_context(peer(root))
-        targets += theirs
+        peer_targets = stack.enter_context(peer(root))
+        targets += peer_targets
         figures = uvloop.run(ObjectBench(targets, plan, announce).run())
         memory = {each.name: each.memory_bytes() for each in targets}
-        place = ceilings.file_system_of(installation.data)
-        facts = report.setting(plan.seconds, plan.rounds, file_system=place)
-        names = [each.name for each in theirs]
+        file_system = ceilings.file_system_of(installation.data)
+        facts = report.setting(plan.seconds, plan.rounds, file_system=file_system)
+        names = [each.name for each in peer_targets]
     return report.Report(figures, bounds, memory, facts, peer="".join(names))
 
 
 def daemon_pids(installation: Installation, name: str) -> list[int]:
-    """The processes of a daemon of a running cloud."""
+    """Return the PIDs of a named daemon in a running cloud."""
     import msgspec
 
     from core.runtime.daemon_state import DaemonState
@@ -173,12 +173,12 @@ def daemon_pids(installation: Installation, name: str) -> list[int]:
 
 @contextmanager
 def no_peer(_root: Path) -> Iterator[list[Target]]:
-    """Nobody to compare with."""
+    """Yield no peer targets."""
     yield []
 
 
 def swift_peer(python: Path) -> Peer:
-    """OpenStack Swift, started below a directory."""
+    """Return a peer that starts OpenStack Swift in a scratch directory."""
 
     @contextmanager
     def started(root: Path) -> Iterator[list[Target]]:
@@ -192,7 +192,7 @@ def swift_peer(python: Path) -> Peer:
 
 
 def s3_peer(url: str, pids: tuple[int, ...]) -> Peer:
-    """A service that runs already."""
+    """Return a peer for an S3 service that is already running."""
 
     @contextmanager
     def running(_root: Path) -> Iterator[list[Target]]:
@@ -205,7 +205,7 @@ def s3_peer(url: str, pids: tuple[int, ...]) -> Peer:
 
 @contextmanager
 def cloud(data: Path | None, root: Path) -> Iterator[Installation]:
-    """The running cloud in `data`, or one of our own below `root`."""
+    """Yield the running cloud in `data`, or start a temporary one under `root`."""
     from bench.target import own_cloud
 
     if data is not None:
@@ -216,7 +216,7 @@ def cloud(data: Path | None, root: Path) -> Iterator[Installation]:
 
 
 def peer_interpreter(python: Path | None, *, install: bool) -> Path:
-    """The Python that has Swift: as named, or in our own place for it."""
+    """Return the Python interpreter that has Swift: the given one or the cached one."""
     from bench.peer_swift import DISTRIBUTION
     from bench.peer_swift import install as install_peer
 
@@ -235,7 +235,7 @@ def peer_interpreter(python: Path | None, *, install: bool) -> Path:
 
 @contextmanager
 def progress(*, quiet: bool) -> Iterator[Announce]:
-    """Says what is being done, on one line of a terminal that goes away; elsewhere nothing."""
+    """Yield a callback that shows a transient status line on a terminal only."""
     from rich.console import Console
 
     console = Console(stderr=True)
@@ -293,10 +293,10 @@ def block(
         installation = stack.enter_context(cloud(data, root))
         name = f"bench-{os.getpid()}"
         stack.enter_context(volume.scratch_volume(installation, name, size))
-        found = volume.connect(installation, name, read_only=False, snapshot=None, at=None)
-        stack.callback(volume.forget, installation, found)
+        attachment = volume.connect(installation, name, read_only=False, snapshot=None, at=None)
+        stack.callback(volume.forget, installation, attachment)
         supervisor = installation.supervisor_pid()
-        servers = [blocks.Server("ringstack", volume.uri_of(found), [supervisor or 0])]
+        servers = [blocks.Server("ringstack", volume.uri_of(attachment), [supervisor or 0])]
         servers += stack.enter_context(blocks.floors(root, size << 30))
         servers += [peer_server(text) for text in peer]
         if peer_rbd:
@@ -311,8 +311,8 @@ def block(
             scratch=root,
             announce=announce,
         )
-        place = ceilings.file_system_of(installation.data)
-        facts = report.setting(seconds, rounds, file_system=place, size_gib=size)
+        file_system = ceilings.file_system_of(installation.data)
+        facts = report.setting(seconds, rounds, file_system=file_system, size_gib=size)
     result = blocks.BlockReport(lines, memory, facts)
     if as_json:
         click.echo(json.dumps(result.to_json(), indent=2))
@@ -321,7 +321,7 @@ def block(
 
 
 def peer_server(text: str) -> Any:
-    """A server named as NAME=URI[,PID…]."""
+    """Parse a peer NBD server given as NAME=URI[,PID…]."""
     from bench.block import Server
 
     name, _, rest = text.partition("=")
@@ -457,7 +457,7 @@ def boot(*, data: Path, count: int, as_json: bool) -> None:
 
     figures = asyncio.run(load.bench(OpenStack(Installation(data)), (1, 10, 100), count))
     if as_json:
-        click.echo(json.dumps([one.to_json() for one in figures], indent=2))
+        click.echo(json.dumps([figure.to_json() for figure in figures], indent=2))
     else:
         load.show(figures)
 

@@ -1,4 +1,7 @@
-"""`ringstack check block-crash`: crash a recorded workload on volumes at every moment, recover, compare."""
+"""The `ringstack check block-crash` command, a crash consistency test of volumes.
+
+It crashes a recorded workload at each point in time, recovers and compares the result.
+"""
 
 from __future__ import annotations
 
@@ -12,7 +15,7 @@ from rich.progress import BarColumn, Progress, TaskProgressColumn, TextColumn
 
 
 def parse_points(_context: object, _option: object, value: str) -> int | None:
-    """A number, or None for `all`."""
+    """Parse `--points` into a positive integer, or None for `all`."""
     if value == "all":
         return None
     if not value.isdigit() or not int(value):
@@ -71,7 +74,7 @@ def block_crash(*, seed: int, points: int | None, steps: int, broken: str, as_js
     else:
         for name, value in rows.items():
             click.echo(f"{name:<20} {value}")
-        for one in report.wrong[1:]:
-            click.echo(f"  also: {one}")
+        for violation in report.wrong[1:]:
+            click.echo(f"  also: {violation}")
         click.echo(f"verdict: {text}")
     sys.exit(int(bool(report.wrong)))

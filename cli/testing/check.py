@@ -1,4 +1,7 @@
-"""`ringstack check`: fault tests on a cluster that the command starts itself; `cloud` looks at the running one."""
+"""The `ringstack check` commands, which run fault tests on temporary clusters.
+
+`check cloud` instead checks the running cloud.
+"""
 
 from __future__ import annotations
 
@@ -49,7 +52,7 @@ check.add_command(plane)
 
 
 def parse_nemesis(_context: object, _option: object, value: str) -> tuple[str, ...]:
-    """`kill,pause` as a tuple; `none` is empty."""
+    """Parse a nemesis list such as `kill,pause`. `none` gives an empty tuple."""
     kinds = tuple(kind for kind in value.split(",") if kind and kind != "none")
     unknown = [kind for kind in kinds if kind not in KINDS]
     if unknown:
@@ -58,7 +61,7 @@ def parse_nemesis(_context: object, _option: object, value: str) -> tuple[str, .
 
 
 def parse_troubles(_context: object, _option: object, value: str) -> tuple[str, ...]:
-    """`kill,partition` as a tuple; `none` is empty."""
+    """Parse a fault list such as `kill,partition`. `none` gives an empty tuple."""
     kinds = tuple(kind for kind in value.split(",") if kind and kind != "none")
     unknown = [kind for kind in kinds if kind not in TROUBLE_KINDS]
     if unknown:
@@ -103,7 +106,7 @@ def linear(
 
 
 class Contest(NamedTuple):
-    """How clients contend, for how long, and what happens meanwhile."""
+    """Parameters of a linearizability test: clients, duration, keys and faults."""
 
     clients: int
     seconds: int
@@ -112,13 +115,14 @@ class Contest(NamedTuple):
     seed: int
 
 
-KEEPERS_EVERY = 4  # for so many clients there is one more, of a bucket that keeps versions
-RULE_DAY_S = 2  # of its lifecycle rule
-Outcome = tuple[History, History, list[str], dict[str, int]]  # the second is that of versions
+KEEPERS_EVERY = 4  # One extra client uses a versioned bucket for this many ordinary clients.
+RULE_DAY_S = 2  # Length of a lifecycle day for the versioned bucket's rule.
+# The second history is that of the versioned bucket.
+Outcome = tuple[History, History, list[str], dict[str, int]]
 
 
 def on_one_machine(directory: Path, contest: Contest) -> Outcome:
-    """A cloud as `ringstack up` makes it."""
+    """Run the test against a single-node cloud like one that `ringstack up` creates."""
     installation = Installation(directory / "data")
     install(
         installation,
@@ -140,7 +144,7 @@ def on_one_machine(directory: Path, contest: Contest) -> Outcome:
 
 
 def on_nodes(directory: Path, count: int, contest: Contest) -> Outcome:
-    """A cluster of several nodes, each with a network of its own."""
+    """Run the test against several nodes, each in its own network namespace."""
     with live_cluster(count, min(3, count), keep=False, quiet=True, directory=directory) as (
         cluster,
         _,
@@ -205,13 +209,13 @@ def durable(
     from sim.chaos import durability
     from sim.chaos.faults import TROUBLES
 
-    wanted = durability.Options(
+    options = durability.Options(
         objects, seed, hold_s=hold_s, window_s=window_s, whole_s=whole_s, rate=rate
     )
     troubles = [trouble for trouble in TROUBLES if trouble.kind in nemesis]
     with live_cluster(nodes, zones, keep=keep, quiet=as_json) as (cluster, say):
         say(durability.HEADER)
-        results = asyncio.run(durability.Check(cluster, wanted, say).run(troubles))
+        results = asyncio.run(durability.Check(cluster, options, say).run(troubles))
     finish([result.good for result in results], durability.to_json(results) if as_json else "")
 
 
@@ -257,10 +261,10 @@ def rebalance(
     from sim.chaos import rebalance as live_rebalance
     from sim.chaos.durability import Options
 
-    wanted = Options(objects, seed, hold_s=hold_s, whole_s=whole_s, rate=rate)
+    options = Options(objects, seed, hold_s=hold_s, whole_s=whole_s, rate=rate)
     with live_cluster(nodes, zones, keep=keep, quiet=as_json) as (cluster, say):
         say(live_rebalance.HEADER)
-        results = asyncio.run(live_rebalance.Rebalance(cluster, wanted, say).run(joiners))
+        results = asyncio.run(live_rebalance.Rebalance(cluster, options, say).run(joiners))
     finish([result.good for result in results], live_rebalance.to_json(results) if as_json else "")
 
 
@@ -268,7 +272,7 @@ def rebalance(
 def live_cluster(
     nodes: int, zones: int, *, keep: bool, quiet: bool, directory: Path | None = None
 ) -> Iterator[tuple[LiveCluster, Callable[[str], None]]]:
-    """A cluster of several nodes for as long as this lasts, and where its progress is told."""
+    """Yield a temporary multi-node cluster and a function that prints progress."""
     from sim.chaos.cluster import LiveCluster
 
     directory = directory or Path(tempfile.mkdtemp(prefix="ringstack-check-"))
@@ -290,13 +294,13 @@ def live_cluster(
 
 
 def finish(good: Sequence[bool], report: str) -> None:
-    """The verdict, as JSON or as the last line; ends the command."""
+    """Print the JSON report or the final result line, and exit with its status."""
     click.echo(report or "verdict: " + ("valid" if all(good) else "INVALID"))
     sys.exit(not all(good))
 
 
 def endpoints_of(installation: Installation) -> Endpoints:
-    """Where a cloud of one machine is, and its root credentials."""
+    """Return the endpoints and root credentials of a single-node cloud."""
     values = near_variables(installation)
     return Endpoints(
         values["AWS_ENDPOINT_URL"],
@@ -316,10 +320,14 @@ async def contend(
     *,
     partition: Partition | None = None,
 ) -> Outcome:
-    """Run the clients and the nemesis; returns the history, what was wrong, and the faults done."""
+    """Run the clients and the nemesis.
+
+    Returns:
+        The object history, the version history, the violations and the counts of injected faults.
+    """
     await make_container(endpoints[0])
-    history, kept = History(), History()
-    await live_versions.make_bucket(endpoints[0], kept)
+    history, version_history = History(), History()
+    await live_versions.make_bucket(endpoints[0], version_history)
 
     def pids() -> dict[str, int]:
         return {
@@ -331,13 +339,13 @@ async def contend(
 
     faults = LiveNemesis(pids, contest.nemesis, contest.seed, partition)
     until = asyncio.get_running_loop().time() + contest.seconds
-    seen: dict[str, str | None] = {}
+    observed: dict[str, str | None] = {}
     workers = [
         LiveClient(
             history,
             endpoints[number % len(endpoints)],
             number,
-            seen,
+            observed,
             keys=contest.keys,
             seed=contest.seed,
         )
@@ -346,22 +354,25 @@ async def contend(
     ids: dict[tuple[str, str], str] = {}
     keepers = [
         live_versions.LiveKeeper(
-            kept, endpoints[number % len(endpoints)], number, ids, seed=contest.seed
+            version_history, endpoints[number % len(endpoints)], number, ids, seed=contest.seed
         )
         for number in range(max(2, contest.clients // KEEPERS_EVERY))
     ]
     nemesis_task = asyncio.create_task(faults.run())
-    await asyncio.gather(*(one.run(until) for one in workers), *(one.run(until) for one in keepers))
+    await asyncio.gather(
+        *(worker.run(until) for worker in workers),
+        *(version_client.run(until) for version_client in keepers),
+    )
     nemesis_task.cancel()
     await asyncio.gather(nemesis_task, return_exceptions=True)
-    wrong = [text for one in workers for text in one.wrong]
-    wrong += [text for one in keepers for text in one.wrong]
-    wrong += await live_versions.look_at_the_end(endpoints[0], kept)
-    return history, kept, wrong, faults.done
+    wrong = [text for worker in workers for text in worker.wrong]
+    wrong += [text for version_client in keepers for text in version_client.wrong]
+    wrong += await live_versions.look_at_the_end(endpoints[0], version_history)
+    return history, version_history, wrong, faults.done
 
 
 async def make_container(endpoints: Endpoints) -> None:
-    """The container of the test."""
+    """Create the container that the test uses."""
     from bench.client import S3Client
 
     async with S3Client(
@@ -373,12 +384,12 @@ async def make_container(endpoints: Endpoints) -> None:
 def report(
     history: History, kept: History, wrong: list[str], faults: dict[str, int], *, as_json: bool
 ) -> int:
-    """Judge, print the table and the verdict; returns the exit status."""
+    """Check the histories, print the summary and result, and return the exit status."""
     began = time.monotonic()
     verdict = judge.check(history.by_key().items())
     if verdict.valid:
         verdict = judge.check(kept.by_key().items(), versions.apply)
-    answered = [op for op in history.operations if op.outcome != h.UNKNOWN]
+    completed = [op for op in history.operations if op.outcome != h.UNKNOWN]
     conditional = sum(op.kind in h.CONDITIONAL for op in history.operations)
     if wrong:
         text = f"INVALID: {wrong[0]}"
@@ -388,10 +399,10 @@ def report(
         text = "UNDECIDED: the search was cut short" if verdict.undecided else "valid"
     rows: dict[str, Any] = {
         "operations": len(history.operations),
-        "answered": len(answered),
-        "outcome open": len(history.operations) - len(answered),
+        "answered": len(completed),
+        "outcome open": len(history.operations) - len(completed),
         "conditional": conditional,
-        "refused conditions": sum(op.outcome == h.REFUSED for op in answered),
+        "refused conditions": sum(op.outcome == h.REFUSED for op in completed),
         "names": len(history.by_key()),
         "on versions": len(kept.operations),
         "locked": sum(op.expected == versions.LOCKED for op in kept.operations),

@@ -1,4 +1,4 @@
-"""`ringstack check cloud`: do services, hosts and the ring of the running cloud say the same?"""
+"""The `ringstack check cloud` command, which compares services, hosts and ring."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ from core.installation import Installation
 from core.real import RealEnv
 from core.rpc.service_client import ServiceLink
 
-AGAIN_S = 6.0  # hosts report every four seconds
+AGAIN_S = 6.0  # Longer than the hosts' report interval of four seconds.
 ANSWER_S = 600.0
 Struct = TypeVar("Struct", bound=msgspec.Struct)
 
@@ -46,72 +46,83 @@ def cloud(data: Path, *, as_json: bool, mend: bool, remove: tuple[str, ...]) -> 
     installation = Installation(data)
     if installation.supervisor_pid() is None:
         raise Conflict("NotRunning", "the cloud is not running; start it with ringstack up")
-    look, found, done = asyncio.run(compared(installation, quiet=as_json, mend=mend, remove=remove))
+    result, differences, done = asyncio.run(
+        compared(installation, quiet=as_json, mend=mend, remove=remove)
+    )
     if as_json:
-        told = {
-            "looked": look.looked,
-            "differences": msgspec.to_builtins(found),
-            "notes": look.notes,
-            "mended": [one.text for one in done.mended],
+        document = {
+            "looked": result.looked,
+            "differences": msgspec.to_builtins(differences),
+            "notes": result.notes,
+            "mended": [repaired.text for repaired in done.mended],
             "failed": done.failed,
         }
-        click.echo(json.dumps(told, indent=2))
+        click.echo(json.dumps(document, indent=2))
     else:
-        show(look, found, done)
-    sys.exit(bool(found))
+        show(result, differences, done)
+    sys.exit(bool(differences))
 
 
 async def compared(
     installation: Installation, *, quiet: bool, mend: bool = False, remove: tuple[str, ...] = ()
 ) -> tuple[CheckResult, list[Difference], RepairResult]:
-    """Look twice, and then mend: the last look, what both have found, and what was done. Raises RingstackError."""
+    """Run the check twice and optionally repair the differences that persist.
+
+    Returns:
+        The last check result, the differences found by both checks, and the repair result.
+
+    Raises:
+        RingstackError: The API call failed.
+    """
     api = ServiceLink.to_api(RealEnv(), installation)
 
-    async def ask(kind: type[Struct], wanted: RepairRequest | None = None) -> Struct:
-        method = "GET" if wanted is None else "POST"
-        reply = await api.call(method, PATH, wanted, timeout_s=ANSWER_S)
+    async def call_check_api(
+        kind: type[Struct], repair_request: RepairRequest | None = None
+    ) -> Struct:
+        method = "GET" if repair_request is None else "POST"
+        reply = await api.call(method, PATH, repair_request, timeout_s=ANSWER_S)
         body: Any = answered(reply)
         return msgspec.convert(body, kind)
 
     try:
         with _status("comparing", quiet=quiet):
-            first = await ask(CheckResult)
+            first = await call_check_api(CheckResult)
         if not first.differences:
             return first, [], RepairResult((), ())
         with _status("looking again in some seconds: things may be on their way", quiet=quiet):
             await asyncio.sleep(AGAIN_S)
-            second = await ask(CheckResult)
-        found = lasting(first.differences, second.differences)
+            second = await call_check_api(CheckResult)
+        differences = lasting(first.differences, second.differences)
         done = RepairResult((), ())
-        if found and (mend or remove):
-            wanted = [one for one in found if one.asked or mend]
+        if differences and (mend or remove):
+            to_repair = [difference for difference in differences if difference.asked or mend]
             with _status("mending", quiet=quiet):
-                done = await ask(RepairResult, RepairRequest(tuple(wanted), remove))
-        return second, found, done
+                done = await call_check_api(RepairResult, RepairRequest(tuple(to_repair), remove))
+        return second, differences, done
     finally:
         api.close()
 
 
-def _status(what: str, *, quiet: bool) -> AbstractContextManager[object]:
-    """What goes on, on a terminal."""
+def _status(message: str, *, quiet: bool) -> AbstractContextManager[object]:
+    """Show a status message while the block runs, on a terminal only."""
     console = Console(stderr=True)
-    return nullcontext() if quiet or not console.is_terminal else console.status(what)
+    return nullcontext() if quiet or not console.is_terminal else console.status(message)
 
 
-def show(look: CheckResult, found: Sequence[Difference], done: RepairResult) -> None:
-    """For a person: each difference in a sentence, and what was done or can be."""
-    mended = {one.text for one in done.mended}
-    for one in found:
-        click.echo(f"{one.code}: {one.text}")
-        if one.text in mended:
+def show(result: CheckResult, differences: Sequence[Difference], done: RepairResult) -> None:
+    """Print each difference with its completed or available repair."""
+    mended = {difference.text for difference in done.mended}
+    for difference in differences:
+        click.echo(f"{difference.code}: {difference.text}")
+        if difference.text in mended:
             click.echo("  mended")
-        elif one.mend:
-            option = f"--remove {one.about['id']}" if one.asked else "--mend"
-            click.echo(f"  with {option}, {one.mend}")
+        elif difference.mend:
+            option = f"--remove {difference.about['id']}" if difference.asked else "--mend"
+            click.echo(f"  with {option}, {difference.mend}")
     for text in done.failed:
         click.echo(f"not mended: {text}")
-    for note in look.notes:
+    for note in result.notes:
         click.echo(f"note: {note}")
-    looked = ", ".join(f"{count:,} {kind}" for kind, count in look.looked.items())
-    count = f"{len(found):,} difference" + "s" * (len(found) != 1)
-    click.echo(f"{looked}: {count if found else 'all agree'}")
+    looked = ", ".join(f"{count:,} {kind}" for kind, count in result.looked.items())
+    count = f"{len(differences):,} difference" + "s" * (len(differences) != 1)
+    click.echo(f"{looked}: {count if differences else 'all agree'}")

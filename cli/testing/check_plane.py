@@ -1,4 +1,7 @@
-"""`ringstack check plane`: users of all services, while every process of their cloud is killed or paused in turn."""
+"""The `ringstack check plane` command, a fault test of the control plane.
+
+Simulated users exercise all services while the cloud's processes are killed or paused in turn.
+"""
 
 from __future__ import annotations
 
@@ -32,14 +35,17 @@ from sim.chaos.nemesis import KILL, PAUSE, LiveNemesis
 if TYPE_CHECKING:
     from sim.chaos.control_plane import LiveStage
 
-REST_S = 30.0  # within which everything must have ended once nobody is killed any more
+REST_S = 30.0  # Time allowed for all operations to finish after the faults stop.
 AHEAD_S = 60.0
-FROZEN_S = 60.0  # at most, of the second API process; half of it on the average
+FROZEN_S = 60.0  # Maximum pause of the second API process. The average is half of this.
 HOSTS = 2
 
 
 class Options(NamedTuple):
-    """Who works for how long, and how often a process dies or stops meanwhile; `every_s` 0 is never."""
+    """Test parameters: number of users, duration and interval between faults.
+
+    An `every_s` of 0 disables the faults.
+    """
 
     users: int
     minutes: float
@@ -48,7 +54,7 @@ class Options(NamedTuple):
 
 
 class Verdict(msgspec.Struct):
-    """How it went; `answers` are counted by status, 0 is none."""
+    """The test result. `answers` counts responses by HTTP status, where 0 means no response."""
 
     wrong: list[str]
     answers: dict[int, int]
@@ -94,10 +100,10 @@ def plane(
     nothing, and once everything was deleted nothing may be left.
     """
     directory = Path(tempfile.mkdtemp(prefix="ringstack-check-"))
-    wanted = Options(users, minutes, every_s, seed)
+    options = Options(users, minutes, every_s, seed)
     try:
         with running(directory, database) as clouds:
-            verdict = asyncio.run(endure(clouds, wanted, logged=logged))
+            verdict = asyncio.run(endure(clouds, options, logged=logged))
     finally:
         if keep:
             click.echo(f"data is in {directory}", err=True)
@@ -111,20 +117,23 @@ def plane(
 
 
 def show(verdict: Verdict) -> None:
-    """For a person."""
+    """Print the test result in human-readable form."""
     answers = ", ".join(f"{count:,} x {code or 'none'}" for code, count in verdict.answers.items())
     faults = ", ".join(f"{count} x {kind}" for kind, count in verdict.faults.items())
     click.echo(f"{'answers':<20} {answers}")
     click.echo(f"{'faults':<20} {faults or 'none'}")
     click.echo(f"{'at rest after':<20} {verdict.rest_s:.1f} s")
-    for what in verdict.wrong:
-        click.echo(f"WRONG {what}")
+    for violation in verdict.wrong:
+        click.echo(f"WRONG {violation}")
     click.echo("verdict: " + ("INVALID" if verdict.wrong else "valid"))
 
 
 @contextlib.contextmanager
 def running(directory: Path, database: str) -> Iterator[list[Installation]]:
-    """A cloud with hosts in memory; with a database of its own it has a second API process, whose directory is the second one."""
+    """Start a cloud with in-memory hosts and yield its installations.
+
+    With an external database, a second API process runs from a second directory.
+    """
     first = Installation(directory / "data")
     install(
         first,
@@ -154,7 +163,7 @@ def running(directory: Path, database: str) -> Iterator[list[Installation]]:
 def process(
     module: str, installation: Installation, *arguments: str, faults: Path | None = None
 ) -> Iterator[int]:
-    """A program of the product that no supervisor keeps; its process id, once it serves."""
+    """Run a Ringstack module without a supervisor, and yield its PID once it is ready."""
     reader, writer = os.pipe()
     more = {} if faults is None else {FAULTS_FILE: str(faults)}
     with (installation.logs / f"{module}.log").open("ab") as log:
@@ -179,22 +188,25 @@ def process(
 
 
 def second_api_dir(first: Installation, data: Path) -> Installation:
-    """The directory of a second API process: everything of the first one's but its settings and its own socket."""
+    """Create the data directory of a second API process.
+
+    It shares everything with the first directory except the settings and the API socket.
+    """
     second = Installation(data)
     config = msgspec.structs.replace(first.config(), api_port=free_port("127.0.0.1"))
-    own = {first.run, first.logs, first.data / CONFIG, first.data / SECRETS}
+    not_shared = {first.run, first.logs, first.data / CONFIG, first.data / SECRETS}
     for directory in (second.data, second.run, second.logs):
         directory.mkdir(mode=0o700)
     daemons = {path for path in first.run.glob("*.sock") if not path.name.startswith("apid")}
     later = {first.run / f"{name}.sock" for name in ("blockd", "meterd")}
-    for path in {*first.data.iterdir(), *daemons, *later} - own:
+    for path in {*first.data.iterdir(), *daemons, *later} - not_shared:
         (second.data / path.relative_to(first.data)).symlink_to(path)
     second.write(config, first.secrets())
     return second
 
 
-async def endure(clouds: list[Installation], wanted: Options, *, logged: bool) -> Verdict:
-    """Furnish the cloud, let users work, and judge what is left."""
+async def endure(clouds: list[Installation], options: Options, *, logged: bool) -> Verdict:
+    """Set up the cloud, run the workload under faults and check the final state."""
     from sim.chaos.control_plane import KEPT, EventLog, LivePlace, LiveStage
 
     def say(line: str) -> None:
@@ -202,27 +214,30 @@ async def endure(clouds: list[Installation], wanted: Options, *, logged: bool) -
             click.echo(line, err=True)
 
     first = clouds[0]
-    told = EventLog(say)
+    event_log = EventLog(say)
     doors = [f"http://127.0.0.1:{cloud.config().api_port}" for cloud in clouds]
     url = first.config().database or f"sqlite+aiosqlite:///{first.data}/cloud.db"
     database = Database(url)
-    stage = LiveStage(LivePlace(first, doors, told), database, wanted.seed)
+    stage = LiveStage(LivePlace(first, doors, event_log), database, options.seed)
     try:
         await stage.furnish()
-        faults = await trouble(clouds, stage, wanted)
+        faults = await trouble(clouds, stage, options)
         rest_s, stuck = await stage.rest()
-        wrong = [f"stuck: {what}" for what in stuck] + await stage.judge.check(KEPT)
+        wrong = [f"stuck: {operation}" for operation in stuck] + await stage.judge.check(KEPT)
         if rest_s > REST_S:
             wrong.append(f"it took {rest_s:.0f} s until everything was at rest")
         wrong += await differences(first)
         wrong += await stage.clear() + await differences(first)
     finally:
         await database.close()
-    return Verdict(told.wrong + wrong, dict(stage.ledger.answers), faults, rest_s)
+    return Verdict(event_log.wrong + wrong, dict(stage.ledger.answers), faults, rest_s)
 
 
-async def trouble(clouds: list[Installation], stage: LiveStage, wanted: Options) -> dict[str, int]:
-    """Let users work while processes of the first cloud die or pause, and the second API process freezes. Faults by kind."""
+async def trouble(clouds: list[Installation], stage: LiveStage, options: Options) -> dict[str, int]:
+    """Run the workload under faults and return the fault counts by kind.
+
+    Processes of the first installation are killed or paused, and the second API process is paused.
+    """
 
     def daemons() -> dict[str, int]:
         return {
@@ -232,22 +247,24 @@ async def trouble(clouds: list[Installation], stage: LiveStage, wanted: Options)
     def second() -> dict[str, int]:
         return {"second": int((clouds[1].run / "apid.main.pid").read_text())}
 
-    nemeses = [LiveNemesis(daemons, (KILL, PAUSE), wanted.seed, every_s=wanted.every_s)]
+    nemeses = [LiveNemesis(daemons, (KILL, PAUSE), options.seed, every_s=options.every_s)]
     if len(clouds) > 1:
         nemeses.append(
-            LiveNemesis(second, (PAUSE,), wanted.seed, every_s=wanted.every_s, pause_s=FROZEN_S)
+            LiveNemesis(second, (PAUSE,), options.seed, every_s=options.every_s, pause_s=FROZEN_S)
         )
-    tasks = [asyncio.create_task(one.run()) for one in nemeses if wanted.every_s]
+    tasks = [asyncio.create_task(nemesis.run()) for nemesis in nemeses if options.every_s]
     try:
-        await stage.work(wanted.users, wanted.minutes * 60)
+        await stage.work(options.users, options.minutes * 60)
     finally:
         for task in tasks:
             task.cancel()
         await asyncio.gather(*tasks, return_exceptions=True)
-    return {kind: sum(one.done.get(kind, 0) for one in nemeses) for kind in (KILL, PAUSE)}
+    return {kind: sum(nemesis.done.get(kind, 0) for nemesis in nemeses) for kind in (KILL, PAUSE)}
 
 
 async def differences(installation: Installation) -> list[str]:
-    """What `ringstack check cloud` finds."""
-    look, found, _ = await compared(installation, quiet=True)
-    return [f"{one.code}: {one.text}" for one in found] + [f"note: {one}" for one in look.notes]
+    """Return the findings and notes of `ringstack check cloud`."""
+    result, persistent, _ = await compared(installation, quiet=True)
+    return [f"{difference.code}: {difference.text}" for difference in persistent] + [
+        f"note: {note}" for note in result.notes
+    ]

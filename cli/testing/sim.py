@@ -1,4 +1,4 @@
-"""`ringstack sim`: run seeds of the simulated cluster and say whether every promise held."""
+"""The `ringstack sim` command, which runs the simulation and checks invariants."""
 
 from __future__ import annotations
 
@@ -64,7 +64,7 @@ def sim(
 
 
 def one(seed: int, broken: frozenset[str], *, as_json: bool) -> int:
-    """Run one seed and show what happened in it."""
+    """Run one seed, print its log and return the exit status."""
     outcome = quietly(seed, broken)
     if as_json:
         click.echo(json.dumps(outcome._asdict(), indent=2))
@@ -81,7 +81,7 @@ def one(seed: int, broken: frozenset[str], *, as_json: bool) -> int:
 
 
 def many(first: int, count: int, broken: frozenset[str], *, as_json: bool) -> int:
-    """Run seeds on all cores and report those that broke a promise."""
+    """Run seeds on all cores and report those that violate an invariant."""
     began = time.monotonic()
     bad: list[Outcome] = []
     done = operations = 0
@@ -100,26 +100,29 @@ def many(first: int, count: int, broken: frozenset[str], *, as_json: bool) -> in
         click.echo(json.dumps({**report, "bad": [o._asdict() for o in bad]}, indent=2))
     else:
         click.echo(f"{done} seeds, {operations} operations, {seconds:.0f} s")
-        what = "1 seed" if len(bad) == 1 else f"{len(bad)} seeds"
-        click.echo(f"{what} broke a promise" if bad else "every promise held")
+        failed_count = "1 seed" if len(bad) == 1 else f"{len(bad)} seeds"
+        click.echo(f"{failed_count} broke a promise" if bad else "every promise held")
         if bad:
             click.echo(f"replay one with: {replay_command(bad[0].seed, broken)}")
     return bool(bad)
 
 
 def replay_command(seed: int, broken: frozenset[str]) -> str:
-    """What runs the same history again: the rules that were left out belong to it."""
+    """Return the command that replays a seed with the same mutants."""
     return " ".join([f"ringstack sim --seed {seed}", *(f"--mutant {name}" for name in broken)])
 
 
 def quietly(seed: int, broken: frozenset[str]) -> Outcome:
-    """Run a seed without what its processes would log of their faults."""
+    """Run a seed with the logging of the simulated processes suppressed."""
     logging.getLogger("ringstack").setLevel(logging.CRITICAL + 1)
     return run_seed(seed, broken=broken)
 
 
 def outcomes(first: int, count: int, broken: frozenset[str]) -> Generator[Outcome, None, None]:
-    """Outcomes in the order of their seeds. Ctrl-C is this process's alone, which ends the others in the middle of theirs."""
+    """Run seeds in a process pool and yield their outcomes in seed order.
+
+    The workers ignore Ctrl-C. This process handles it and kills them.
+    """
     deaf = (signal.SIGINT, signal.SIG_IGN)
     with ProcessPoolExecutor(os.cpu_count(), initializer=signal.signal, initargs=deaf) as pool:
         try:
@@ -128,5 +131,5 @@ def outcomes(first: int, count: int, broken: frozenset[str]) -> Generator[Outcom
                 yield due.popleft().result()
         except BaseException:
             for worker in multiprocessing.active_children():
-                worker.kill()  # it has inherited a handler for SIGTERM
+                worker.kill()  # Use SIGKILL, because the worker inherited a SIGTERM handler.
             raise

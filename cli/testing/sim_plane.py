@@ -1,4 +1,4 @@
-"""`ringstack sim --plane`: histories of the simulated control plane, and whether every promise held."""
+"""The `ringstack sim --plane` command, which simulates the control plane."""
 
 from __future__ import annotations
 
@@ -23,7 +23,10 @@ def run(
     log: bool,
     as_json: bool,
 ) -> int:
-    """Run seeds, or stories, on all cores; a single one is shown with what happened in it. The exit status."""
+    """Run seeds or scripted scenarios on all cores, and return the exit status.
+
+    A single run is shown in detail.
+    """
     if story not in {None, "all", *STORIES}:
         raise click.UsageError(f"--story is `all` or one of {', '.join(STORIES)}")
     names = [] if story is None else list(STORIES) if story == "all" else [story]
@@ -38,7 +41,7 @@ def run(
 
 
 def run_and_report(theatre: Runner, plays: list[Scenario], *, as_json: bool) -> int:
-    """Run and report; 1 when a promise was broken."""
+    """Run the scenarios, print the results, and return 1 if an invariant was violated."""
     began, bad, answers = time.monotonic(), 0, Counter[int]()
     for outcome in theatre.outcomes(plays, os.cpu_count() or 1):
         answers.update(outcome.answers)
@@ -58,7 +61,7 @@ def run_and_report(theatre: Runner, plays: list[Scenario], *, as_json: bool) -> 
 
 
 def show(outcome: Outcome) -> None:
-    """One history: its log if it was asked for, its faults, its verdict."""
+    """Print one run's log, if requested, followed by its faults and result."""
     for line in outcome.log:
         click.echo(line)
     click.echo(outcome.faults)
@@ -67,5 +70,5 @@ def show(outcome: Outcome) -> None:
         f"{outcome.virtual_s:.0f} virtual seconds"
     )
     click.echo(f"trace {outcome.trace_hash}")
-    for what in outcome.wrong or ["every promise held"]:
-        click.echo(what)
+    for result_line in outcome.wrong or ["every promise held"]:
+        click.echo(result_line)

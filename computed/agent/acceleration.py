@@ -1,7 +1,10 @@
-"""Whether this machine's processors can run guests: found out by running one, because a device that opens proves nothing.
+"""Detection of working KVM acceleration by running a probe guest.
 
-The probe's firmware is a few instructions that count in real mode, write to a debug port and so end QEMU with a known status. Where
-virtualisation is nested badly it aborts or crawls; then guests are emulated in software, slower and surely.
+Being able to open /dev/kvm does not prove that it works.
+
+The probe's firmware counts in real mode and then writes to a debug port, which makes QEMU exit with
+a known status. Under broken nested virtualisation, the probe aborts or times out. Guests then use
+software emulation, which is slower but reliable.
 """
 
 from __future__ import annotations
@@ -18,9 +21,10 @@ PROBE_S = 4.0
 KNOWN = Path("/var/cache/ringstack/accelerator")
 FIRMWARE_BYTES = 64 * 1024
 EXIT_VALUE = 0x15
-EXIT_STATUS = (EXIT_VALUE << 1) | 1  # how isa-debug-exit tells it
+# The exit status that isa-debug-exit derives from the value.
+EXIT_STATUS = (EXIT_VALUE << 1) | 1
 EXIT_PORT = 0xF4
-# At the reset vector (16 bytes before the end) a jump to the start of the firmware, which counts to 2^24 and exits.
+# The reset vector, 16 bytes before the end, jumps to this program, which counts to 2^24 and exits.
 PROGRAM = bytes(
     [
         *(0xB9, 0x00, 0x01),  # mov cx, 256
@@ -36,7 +40,7 @@ RESET = bytes([0xEA, 0x00, 0x00, 0x00, 0xF0])  # jmp f000:0000
 
 
 def firmware() -> bytes:
-    """The 64 KiB below 1 MiB, where a processor begins."""
+    """Return the probe firmware, which occupies the 64 KiB below 1 MiB."""
     image = bytearray(b"\xf4" * FIRMWARE_BYTES)
     image[: len(PROGRAM)] = PROGRAM
     image[-16 : -16 + len(RESET)] = RESET
@@ -44,7 +48,7 @@ def firmware() -> bytes:
 
 
 async def runs(accelerator: str) -> bool:
-    """A guest of this accelerator (`kvm`, `tcg`) does its work in time."""
+    """Return True if the probe guest finishes in time under `kvm` or `tcg`."""
     with tempfile.NamedTemporaryFile(suffix=".bin") as file:
         file.write(firmware())
         file.flush()
@@ -65,26 +69,26 @@ async def runs(accelerator: str) -> bool:
             return False
 
 
-async def best(known: Path = KNOWN) -> str:
-    """`kvm` where it works, else `qemu`, as libvirt calls software emulation.
+async def best(cache_path: Path = KNOWN) -> str:
+    """Return `kvm` if it works, or else `qemu`, libvirt's name for software emulation.
 
-    A processor that does not work says so by its silence, so what was found out is kept until the machine starts again.
+    A failing probe is detected only by its timeout, so the result is cached until the next reboot.
     """
     if not os.access(KVM, os.R_OK | os.W_OK):
         return "qemu"
     boot = boot_id().decode()
-    if kind := remembered(known, boot):
+    if kind := remembered(cache_path, boot):
         return kind
     kind = "kvm" if await runs("kvm") else "qemu"
-    make_directory(known.parent)
-    write_durably(known, f"{boot} {kind}".encode())
+    make_directory(cache_path.parent)
+    write_durably(cache_path, f"{boot} {kind}".encode())
     return kind
 
 
-def remembered(known: Path, boot: str) -> str:
-    """What was found out since the machine started, or nothing. `boot`: the id of that start."""
+def remembered(cache_path: Path, boot: str) -> str:
+    """Return the accelerator cached during the boot with ID `boot`, or ""."""
     try:
-        found, _, kind = known.read_text().partition(" ")
+        cached_boot, _, kind = cache_path.read_text().partition(" ")
     except FileNotFoundError:
         return ""
-    return kind if boot and found == boot and kind in {"kvm", "qemu"} else ""
+    return kind if boot and cached_boot == boot and kind in {"kvm", "qemu"} else ""

@@ -1,4 +1,4 @@
-"""The Compute API as this host's agent speaks to it: over the link of its machine."""
+"""The host agent's client for the Compute API, over the machine's service link."""
 
 from __future__ import annotations
 
@@ -18,31 +18,34 @@ PREFIX = "/compute"
 MARGIN_S = 10.0
 
 
-def with_local_sockets(wanted: DesiredHostState, installation: Installation) -> DesiredHostState:
-    """The same, with disks at the sockets of this very cloud: its directory may have been moved or copied since they were connected."""
+def with_local_sockets(desired: DesiredHostState, installation: Installation) -> DesiredHostState:
+    """Return the desired state with disk sockets in this cloud's data directory.
 
-    def own(domain: Domain) -> Domain:
+    The directory may have been moved or copied since the disks were connected.
+    """
+
+    def localize(domain: Domain) -> Domain:
         disks = (
-            replace(one, unix_socket=installation.volume_socket(one.unix_socket))
-            for one in domain.disks
+            replace(disk, unix_socket=installation.volume_socket(disk.unix_socket))
+            for disk in domain.disks
         )
         return replace(domain, disks=tuple(disks))
 
     servers = (
-        one if one.domain is None else replace(one, domain=own(one.domain))
-        for one in wanted.servers
+        server if server.domain is None else replace(server, domain=localize(server.domain))
+        for server in desired.servers
     )
-    return replace(wanted, servers=tuple(servers))
+    return replace(desired, servers=tuple(servers))
 
 
 class LinkedApi:
-    """`computed.agent.loop.Api` over a link."""
+    """Implementation of `computed.agent.loop.Api` over a service link."""
 
     def __init__(
         self, link: ServiceLink, host: str, installation: Installation | None = None
     ) -> None:
         self._link = link
-        self._installation = installation  # whose volumes its guests use
+        self._installation = installation  # The installation whose volumes the guests use.
         self._path = f"/host/{quote(host, safe='')}"
 
     async def _call(self, method: str, path: str, body: Any = None, wait_s: float = 0) -> Reply:
@@ -53,24 +56,31 @@ class LinkedApi:
             raise Unavailable("Compute", f"the Compute API answers {reply.status} to {path}")
         return reply
 
-    async def wanted(self, seen: str, wait_s: float) -> DesiredHostState:
-        """What this host should have. Raises Unavailable."""
-        query = f"?seen={quote(seen, safe='')}&wait_s={wait_s:g}"
+    async def wanted(self, last_version: str, wait_s: float) -> DesiredHostState:
+        """Long-poll for this host's desired state, or raise Unavailable."""
+        query = f"?seen={quote(last_version, safe='')}&wait_s={wait_s:g}"
         reply = await self._call("GET", self._path + query, wait_s=wait_s)
         try:
-            found = msgspec.json.decode(reply.body, type=DesiredHostState)
+            desired = msgspec.json.decode(reply.body, type=DesiredHostState)
         except msgspec.MsgspecError as error:
             raise Unavailable("Compute", f"what is wanted cannot be read: {error}") from None
         return (
-            found if self._installation is None else with_local_sockets(found, self._installation)
+            desired
+            if self._installation is None
+            else with_local_sockets(desired, self._installation)
         )
 
     async def report(self, report: HostReport) -> None:
-        """Tell what there is. Raises Unavailable."""
+        """Send the host's observed state, or raise Unavailable."""
         await self._call("POST", self._path, msgspec.json.encode(report))
 
     async def firmware(self, server_id: str) -> bytes:
-        """What the UEFI of a server remembers, compressed. Raises NotFound, Unavailable."""
+        """Return the compressed UEFI variables of a server.
+
+        Raises:
+            NotFound: The API has none for this server.
+            Unavailable: The API is unreachable or its response is invalid.
+        """
         reply = await self._call("GET", f"{self._path}/firmware/{server_id}")
         try:
             return msgspec.json.decode(reply.body, type=Remembered).variables
@@ -78,6 +88,11 @@ class LinkedApi:
             raise Unavailable("Compute", f"that cannot be read: {error}") from None
 
     async def keep_firmware(self, server_id: str, variables: bytes) -> None:
-        """Have it kept. Raises NotFound, Unavailable."""
+        """Store the UEFI variables of a server through the API.
+
+        Raises:
+            NotFound: The server does not exist.
+            Unavailable: The API is unreachable.
+        """
         body = msgspec.json.encode(Remembered(variables))
         await self._call("PUT", f"{self._path}/firmware/{server_id}", body)

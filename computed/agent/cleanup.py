@@ -1,7 +1,10 @@
-"""What ends a host's guests when its cloud is stopped: `python -m computed.agent.cleanup --data DIR`.
+"""Shutdown of a host's guests when the cloud stops.
 
-They are asked to power themselves off, more than once, because one that is still booting does not hear it, and have a minute for it. Then they
-are powered off, while their disks are still served, and libvirtd ends. The next start of the cloud starts them again.
+Run it as `python -m computed.agent.cleanup --data DIR`.
+
+Guests have one minute to shut down. The request is repeated, because a booting guest ignores it.
+Remaining guests are then powered off while their disks are still served, and libvirtd is stopped.
+The guests start again with the cloud.
 """
 
 from __future__ import annotations
@@ -30,7 +33,7 @@ LOOK_S = 0.1
 
 
 async def stop_all(hypervisor: Hypervisor) -> None:
-    """Power off every machine. Raises Unavailable when nobody can say any more which there are."""
+    """Power off every guest, or raise Unavailable if they cannot be listed."""
     loop = asyncio.get_running_loop()
     end_s, ask_s = loop.time() + STOP_S, loop.time()
     while powers := await _powers(hypervisor):
@@ -42,38 +45,45 @@ async def stop_all(hypervisor: Hypervisor) -> None:
             if now_s >= end_s:
                 log.warning("%d guests have not powered themselves off in time", len(powers))
             late = now_s >= end_s
-            asked = (_end(hypervisor, one, patient=not late) for one in powers.items())
-            await asyncio.gather(*asked)
+            requests = (_end(hypervisor, machine, patient=not late) for machine in powers.items())
+            await asyncio.gather(*requests)
             ask_s = now_s + ASK_EVERY_S
         await asyncio.sleep(LOOK_S)
 
 
 async def _end(hypervisor: Hypervisor, machine: tuple[str, str], *, patient: bool) -> None:
-    """Ask a guest to power itself off, or do it. Should that fail, it may just be going: it is looked at again."""
+    """Shut a guest down gracefully if `patient`, or else power it off.
+
+    Errors are only logged, because the guest may be exiting and is polled again.
+    """
     server_id, power = machine
     try:
         if patient and power == RUNNING:
             await hypervisor.shutdown(server_id)
-        else:  # one that is paused hears nothing
+        else:  # A paused guest cannot react to a shutdown request.
             await hypervisor.stop(server_id)
     except RingstackError as error:
         log.info("server %s: %s", server_id, error.message)
 
 
 async def _powers(hypervisor: Hypervisor) -> dict[str, str]:
-    found = await hypervisor.observe()
-    return {name: one.power for name, one in found.items() if one.power in {RUNNING, PAUSED}}
+    observed = await hypervisor.observe()
+    return {
+        name: machine.power
+        for name, machine in observed.items()
+        if machine.power in {RUNNING, PAUSED}
+    }
 
 
 async def clean_up(data: Path) -> None:
-    """End all guests of a cloud on this machine."""
+    """Stop all guests of a cloud on this machine, and then libvirtd."""
     installation = Installation(data)
-    place = HostPaths.of(installation, installation.config())
-    libvirtd = Libvirtd(place.directory, host_namespace(installation))
+    paths = HostPaths.of(installation, installation.config())
+    libvirtd = Libvirtd(paths.directory, host_namespace(installation))
     if not libvirtd.pid():
         return
-    nothing = Capacity(0, 0, 0, "", 0, place.host)
-    around = Surroundings("", str(place.machines))
+    nothing = Capacity(0, 0, 0, "", 0, paths.host)
+    around = Surroundings("", str(paths.machines))
     hypervisor = LibvirtHypervisor(RealEnv(), libvirtd.uri, around, nothing)
     try:
         await stop_all(hypervisor)
@@ -84,7 +94,7 @@ async def clean_up(data: Path) -> None:
 
 
 def main() -> None:
-    """Parse arguments and clean up."""
+    """Parse the arguments and run the cleanup."""
     parser = argparse.ArgumentParser(prog="computed.agent.cleanup")
     parser.add_argument("--data", type=Path, required=True)
     arguments = parser.parse_args()

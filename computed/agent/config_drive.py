@@ -1,7 +1,9 @@
-"""A config drive: what the metadata service would say, as an ISO 9660 image with the label that cloud-init looks for.
+"""Config drives: instance metadata as an ISO 9660 image labelled for cloud-init.
 
-Names of files are paths such as `openstack/latest/meta_data.json`; they come from Compute, not from a user, and are still
-looked at, because they become names. Format: Nova's config drive, version 2.
+The format is Nova's config drive, version 2.
+
+File names are paths such as `openstack/latest/meta_data.json`. They come from the compute service
+and not from users, but are still validated because they become file names.
 """
 
 from __future__ import annotations
@@ -23,28 +25,38 @@ BYTES_MAX = 8 << 20
 
 
 def write_config_drive(path: Path, contents: Mapping[str, str]) -> None:
-    """Make the image file. `contents`: base64 by path. Raises Refused."""
+    """Write a config drive image.
+
+    `contents` maps paths to base64 data.
+
+    Raises:
+        Refused: A path or its contents are invalid, or the total is too large.
+    """
     write_durably(path, image_of(decoded(contents)))
 
 
 def decoded(contents: Mapping[str, str]) -> dict[str, bytes]:
-    """Files by path. Raises Refused for a name or contents that cannot be."""
-    found = {}
+    """Validate and decode base64 file contents, keyed by path.
+
+    Raises:
+        Refused: A path or its contents are invalid, or the total is too large.
+    """
+    files = {}
     for name, text in contents.items():
         parts = PurePosixPath(name).parts
         if not 0 < len(parts) <= PARTS_MAX or not all(map(NAME.fullmatch, parts)) or ".." in parts:
             raise Refused("BadName", f"a config drive has no file {name!r}")
         try:
-            found[name] = base64.b64decode(text, validate=True)
+            files[name] = base64.b64decode(text, validate=True)
         except (binascii.Error, ValueError):
             raise Refused("BadContents", f"{name} is not base64") from None
-    if sum(map(len, found.values())) > BYTES_MAX:
+    if sum(map(len, files.values())) > BYTES_MAX:
         raise Refused("TooLong", f"a config drive has at most {BYTES_MAX >> 20} MiB")
-    return found
+    return files
 
 
 def image_of(files: Mapping[str, bytes]) -> bytes:
-    """The image: Rock Ridge and Joliet names beside the short ones of ISO 9660."""
+    """Build the ISO image, with Rock Ridge and Joliet names next to the short names."""
     from pycdlib.pycdlib import PyCdlib
 
     iso = PyCdlib()

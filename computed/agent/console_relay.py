@@ -1,7 +1,9 @@
-"""What goes between the consoles of a host's machines and the API process that shows them to browsers.
+"""Relay of guest consoles to the API process that serves them to browsers.
 
-A console is a stream, and what daemons ask each other are questions: so whoever opens one gets a name for it, under which it is read and
-written. One of which nobody has asked for a minute is closed.
+A console is a stream, but daemons communicate by request and response. Opening a console therefore
+returns a name that later read and write requests use.
+
+A console that is unused for a minute is closed.
 """
 
 from __future__ import annotations
@@ -15,7 +17,7 @@ from core.env import Env
 from core.errors import NotFound
 
 READ_BYTES = 256 * 1024
-WAIT_S = 15.0  # for something to read
+WAIT_S = 15.0  # Maximum time that a read waits for data.
 IDLE_S = 60.0
 NAME_BYTES = 16
 
@@ -27,14 +29,14 @@ class _Line(NamedTuple):
 
 
 class ConsoleLines:
-    """The consoles that are open, by names that only those know who opened them."""
+    """The open consoles, keyed by random names known only to their clients."""
 
     def __init__(self, env: Env) -> None:
         self._env = env
         self._lines: dict[str, _Line] = {}
 
     async def open(self, connection: socket.socket) -> str:
-        """Keep one; its name."""
+        """Register a console connection and return its name."""
         name = self._env.random_bytes(NAME_BYTES).hex()
         self._keep(name, *await asyncio.open_connection(sock=connection))
         return name
@@ -44,7 +46,7 @@ class ConsoleLines:
         self._lines[name] = _Line(reader, writer, closing)
 
     def _line(self, name: str) -> _Line:
-        """One that is open, for another minute. Raises NotFound."""
+        """Return an open console and restart its idle timer, or raise NotFound."""
         line = self._lines.get(name)
         if line is None:
             raise NotFound("NoLine", "the console is not open any more")
@@ -53,7 +55,11 @@ class ConsoleLines:
         return line
 
     async def read(self, name: str) -> bytes:
-        """What the machine says, as soon as it says something; nothing when it did not for a while. Raises NotFound at its end."""
+        """Return console output once available, or empty bytes after `WAIT_S` seconds.
+
+        Raises:
+            NotFound: The console is closed.
+        """
         line = self._line(name)
         try:
             async with asyncio.timeout(WAIT_S):
@@ -68,14 +74,14 @@ class ConsoleLines:
         return data
 
     async def write(self, name: str, data: bytes) -> None:
-        """Tell the machine. Raises NotFound."""
+        """Send input to a console, or raise NotFound if it is closed."""
         line = self._line(name)
-        with contextlib.suppress(OSError):  # whoever reads hears of it
+        with contextlib.suppress(OSError):  # The next read reports the closed connection.
             line.writer.write(data)
             await line.writer.drain()
 
     def close(self, name: str) -> None:
-        """Let go of one. May be repeated."""
+        """Close a console. This is idempotent."""
         line = self._lines.pop(name, None)
         if line is not None:
             line.closing.cancel()

@@ -1,10 +1,14 @@
-"""Telling a running guest that its NBD disk has grown, through QEMU's monitor.
+"""Online resize of a guest's NBD disk through the QEMU monitor.
 
-libvirt has no verb for it, and QEMU learns an export's size only when it connects. So a second connection takes the first one's
-place below the disk, a third takes the second's under the name by which libvirt knows it, and the guest is told the size.
-Nothing that is under way is lost: QEMU drains the disk at each exchange. An attempt may end anywhere (a block daemon that starts again
-takes no connection): whichever of the two the disk is on then, QEMU keeps, and the next attempt goes on from there.
-Reference: QEMU's QMP, `blockdev-reopen`.
+There is no libvirt operation for this, and QEMU reads an export's size only when it connects.
+
+A second connection therefore replaces the first below the disk node. A third connection then
+replaces the second, under the node name that libvirt knows. Finally, the guest is notified of the
+new size. No in-flight request is lost, because QEMU drains the disk at each swap.
+
+An attempt can fail at any step, for example while the block daemon restarts. QEMU keeps the
+connection that the disk is using, and the next attempt continues from there. See `blockdev-reopen`
+in the QMP reference.
 """
 
 from __future__ import annotations
@@ -18,55 +22,62 @@ from computed.contract import Disk
 from core.errors import Unavailable
 
 Monitor = Callable[[str], str]
-SPARE = "-grown"  # after the name of the connection; together never longer than QEMU allows: 31 characters
+# Suffix for the temporary node name, which must fit QEMU's limit of 31 characters.
+SPARE = "-grown"
 
 
 def tell(monitor: Monitor, disk: Disk) -> None:
-    """Make a machine see the present size of a disk. Raises Unavailable."""
+    """Make a running guest see a disk's current size, or raise Unavailable."""
 
-    def ask(command: str, **arguments: Any) -> Any:
-        answer = json.loads(monitor(json.dumps({"execute": command, "arguments": arguments})))
-        if "error" in answer:
-            raise Unavailable("Monitor", f"{command}: {answer['error'].get('desc')}")
-        return answer["return"]
+    def execute(command: str, **arguments: Any) -> Any:
+        response = json.loads(monitor(json.dumps({"execute": command, "arguments": arguments})))
+        if "error" in response:
+            raise Unavailable("Monitor", f"{command}: {response['error'].get('desc')}")
+        return response["return"]
 
     def is_used(node: str) -> bool:
-        """The disk is on a connection; one that it is not on is gone after this."""
-        if all(one["node-name"] != node for one in ask("query-named-block-nodes")):
+        """Return True if the disk uses a connection node, and delete the node if unused."""
+        if all(
+            block_node["node-name"] != node for block_node in execute("query-named-block-nodes")
+        ):
             return False
         try:
-            ask("blockdev-del", **{"node-name": node})
+            execute("blockdev-del", **{"node-name": node})
         except Unavailable:
             return True
         return False
 
     def move(old: str, fresh: str) -> None:
-        ask("blockdev-add", **connection(disk, fresh))
-        ask("blockdev-reopen", options=[over(disk, top, fresh)])
-        ask("blockdev-del", **{"node-name": old})
+        execute("blockdev-add", **connection(disk, fresh))
+        execute("blockdev-reopen", options=[over(disk, top, fresh)])
+        execute("blockdev-del", **{"node-name": old})
 
-    top, below = nodes_of(ask("query-block"), disk.attachment_id)
+    top, below = nodes_of(execute("query-block"), disk.attachment_id)
     spare = below + SPARE
     if not is_used(spare):
         move(below, spare)
     if is_used(below):
         raise Unavailable("Monitor", f"{below} is still in use")
     move(spare, below)
-    ask("block_resize", **{"node-name": top, "size": disk.size_bytes})
+    execute("block_resize", **{"node-name": top, "size": disk.size_bytes})
 
 
 def nodes_of(devices: list[dict[str, Any]], attachment_id: str) -> tuple[str, str]:
-    """The node that a disk's device uses, and the connection below it. Raises Unavailable."""
-    wanted = f"/{ALIAS}{attachment_id}/"
+    """Return the names of a disk's format node and of its connection node.
+
+    Raises:
+        Unavailable: The guest has no such disk.
+    """
+    alias_part = f"/{ALIAS}{attachment_id}/"
     for device in devices:
-        if wanted in f"{device.get('qdev', '')}/":
+        if alias_part in f"{device.get('qdev', '')}/":
             top = str(device["inserted"]["node-name"])
             return top, top.removesuffix("format") + "storage"
     raise Unavailable("NoDisk", "the machine has no such disk")
 
 
 def connection(disk: Disk, name: str) -> dict[str, Any]:
-    """A connection to a disk's export, as libvirt makes it."""
+    """Return `blockdev-add` options for a disk's export, matching those of libvirt."""
     if disk.unix_socket:
         server = {"type": "unix", "path": disk.unix_socket}
     else:
@@ -84,7 +95,7 @@ def connection(disk: Disk, name: str) -> dict[str, Any]:
 
 
 def over(disk: Disk, top: str, below: str) -> dict[str, Any]:
-    """The disk's own node on a connection."""
+    """Return `blockdev-reopen` options that put node `top` on connection `below`."""
     return {
         "node-name": top,
         "read-only": disk.read_only,

@@ -1,8 +1,10 @@
-"""A machine as libvirt's domain XML, and what a domain's XML says it has. Pure.
+"""Generation and parsing of libvirt domain XML. Pure.
 
-Every device that comes and goes carries who it is as its alias (`ua-` and the id of the attachment or the port), so the
-hypervisor itself knows what is plugged in and nothing has to be remembered beside it. Text is set as text of elements,
-never pasted: whatever a name contains, it stays a name. Format: libvirt's formatdomain.html.
+The format is described in libvirt's formatdomain.html.
+
+The alias of each hot-pluggable device is `ua-` plus its attachment or port ID. The hypervisor
+therefore records the attached devices, and no separate state is needed. Values are set through the
+XML API and never interpolated, so names cannot inject markup.
 """
 
 from __future__ import annotations
@@ -16,14 +18,14 @@ from computed.contract import Disk, Domain, Interface
 from core.errors import Corrupt
 
 ALIAS = "ua-"
-RECONNECT_S = 60  # how long a disk's requests wait for a block daemon that starts again
+RECONNECT_S = 60  # Seconds that disk requests wait for a restarting block daemon.
 MACHINES = frozenset({"pc", "q35"})
-NAME_BYTES = 12  # of a server's id, in the names of its sockets
-PORTS = 28  # for devices of a q35, as many as fit beside its own
+NAME_BYTES = 12  # Characters of the server ID used in socket names.
+PORTS = 28  # PCIe root ports on q35, as many as fit next to the built-in devices.
 KIB_PER_MIB = 1024
 UEFI = "uefi"
-VARIABLES = ".nvram"  # ends the name of a file with what a machine's UEFI remembers
-AGENT = "org.qemu.guest_agent.0"  # where QEMU's guest agent listens, by its own convention
+VARIABLES = ".nvram"  # Suffix of the file that holds a guest's UEFI variables.
+AGENT = "org.qemu.guest_agent.0"  # The standard channel name of the QEMU guest agent.
 # Nova's SMBIOS values. cloud-init disables itself unless the product name identifies a cloud.
 SMBIOS_SYSTEM = {
     "manufacturer": "OpenStack Foundation",
@@ -34,7 +36,7 @@ SMBIOS_SYSTEM = {
 
 
 class Firmware(NamedTuple):
-    """UEFI for machines: its code, and what the variables of each begin as."""
+    """Paths of the UEFI firmware code and of the template for its variables."""
 
     code: str
     variables: str
@@ -44,48 +46,48 @@ OVMF = Firmware("/usr/share/OVMF/OVMF_CODE_4M.fd", "/usr/share/OVMF/OVMF_VARS_4M
 
 
 class Surroundings(NamedTuple):
-    """What the host gives each of its machines."""
+    """Host settings that apply to every guest."""
 
-    kind: str  # kvm or qemu
-    directory: str  # where sockets, logs and config drives are
+    kind: str  # Either "kvm" or "qemu".
+    directory: str  # Directory for sockets, logs and config drives.
     machine: str = "pc"
     uefi: Firmware = OVMF
 
 
 class Devices(NamedTuple):
-    """What a domain has, by alias."""
+    """The disks and interfaces of a domain, identified by their aliases."""
 
-    disks: tuple[str, ...]  # attachment ids
-    interfaces: tuple[str, ...]  # port ids
+    disks: tuple[str, ...]  # Attachment IDs.
+    interfaces: tuple[str, ...]  # Port IDs.
 
 
 def console_socket(directory: str, server_id: str) -> str:
-    """The VNC server of a machine. Short, because a socket's name has 107 bytes at most."""
+    """Return the path of a guest's VNC socket, shortened for the 107-byte limit."""
     return f"{directory}/{server_id[:NAME_BYTES]}.vnc"
 
 
 def serial_socket(directory: str, server_id: str) -> str:
-    """The serial line of a machine."""
+    """Return the path of a guest's serial console socket."""
     return f"{directory}/{server_id[:NAME_BYTES]}.tty"
 
 
 def serial_log(directory: str, server_id: str) -> str:
-    """What a machine wrote to its serial line."""
+    """Return the path of a guest's serial console log."""
     return f"{directory}/{server_id}.log"
 
 
 def config_drive_path(directory: str, server_id: str) -> str:
-    """The config drive of a machine."""
+    """Return the path of a guest's config drive image."""
     return f"{directory}/{server_id}.config"
 
 
 def variables_path(directory: str, server_id: str) -> str:
-    """What a machine's UEFI remembers."""
+    """Return the path of a guest's UEFI variables file."""
     return f"{directory}/{server_id}{VARIABLES}"
 
 
 def domain_xml(domain: Domain, around: Surroundings) -> str:
-    """The whole definition."""
+    """Return the complete domain XML of a guest."""
     root = etree.Element("domain", type=around.kind)
     _text(root, "name", domain.name)
     _text(root, "uuid", domain.server_id)
@@ -115,7 +117,7 @@ def domain_xml(domain: Domain, around: Surroundings) -> str:
 
 
 def machine_of(domain: Domain, around: Surroundings) -> str:
-    """The chipset of a machine."""
+    """Return a guest's machine type, falling back to the host's default."""
     return domain.machine if domain.machine in MACHINES else around.machine
 
 
@@ -138,13 +140,13 @@ def _processor(root: etree._Element, kind: str) -> None:
     processor = etree.SubElement(root, "cpu", mode="maximum", check="none")
     etree.SubElement(
         processor, "feature", policy="disable", name="la57"
-    )  # costs software emulation much
+    )  # Five-level paging is expensive under software emulation.
 
 
 def _devices(devices: etree._Element, domain: Domain, around: Surroundings) -> None:
     if (
         machine_of(domain, around) == "q35"
-    ):  # which has no room for what is plugged in later without them
+    ):  # Without spare root ports, q35 has no slots for hot-plugged devices.
         for at, model in enumerate(("pcie-root", *("pcie-root-port",) * PORTS)):
             etree.SubElement(devices, "controller", type="pci", model=model, index=str(at))
     scsi_drive = domain.config_drive and domain.config_drive_bus == "scsi"
@@ -175,15 +177,16 @@ def _devices(devices: etree._Element, domain: Domain, around: Surroundings) -> N
     random = etree.SubElement(devices, "rng", model="virtio")
     _text(random, "backend", "/dev/urandom", model="random")
     balloon = etree.SubElement(devices, "memballoon", model="virtio")
-    etree.SubElement(balloon, "stats", period="10")  # s; without it a guest tells nothing
+    # The period is in seconds. Without it, the guest reports no memory statistics.
+    etree.SubElement(balloon, "stats", period="10")
 
 
 def disk_element(disk: Disk) -> etree._Element:
-    """A disk that is an NBD export."""
+    """Return the XML element for a disk that is backed by an NBD export."""
     element = etree.Element(
         "disk", type="network", device="cdrom" if disk.kind == "cdrom" else "disk"
     )
-    # the format is never guessed from what a guest has written (CVE-2026-24708)
+    # Never probe the format from guest-written data (CVE-2026-24708).
     etree.SubElement(
         element, "driver", name="qemu", type="raw", cache="none", io="threads", discard="unmap"
     )
@@ -206,7 +209,7 @@ def disk_element(disk: Disk) -> etree._Element:
 
 
 def interface_element(interface: Interface) -> etree._Element:
-    """An interface whose tap the network agent has made."""
+    """Return the XML element for an interface on a tap created by the network agent."""
     element = etree.Element("interface", type="ethernet")
     etree.SubElement(element, "mac", address=interface.mac)
     etree.SubElement(element, "target", dev=interface.tap, managed="no")
@@ -237,7 +240,7 @@ def _config_drive(domain: Domain, around: Surroundings) -> etree._Element:
 
 
 def text_of(element: etree._Element) -> str:
-    """An element as libvirt takes it."""
+    """Serialize an XML element to a string for libvirt."""
     return str(etree.tostring(element, encoding="unicode"))
 
 
@@ -250,30 +253,36 @@ def _parsed(xml: str) -> etree._Element:
 
 
 def devices_of(xml: str) -> Devices:
-    """What a domain has. Raises Corrupt."""
+    """Return the devices of a domain, or raise Corrupt if its XML is invalid."""
     root = _parsed(xml)
     return Devices(_aliases(root, "devices/disk"), _aliases(root, "devices/interface"))
 
 
 def device_xml(xml: str, kind: str, alias: str) -> str | None:
-    """The element of a device (`disk` or `interface`) of a domain, or None."""
+    """Return the XML of a domain's `disk` or `interface` device by alias, or None."""
     for element in _parsed(xml).iterfind(f"devices/{kind}"):
-        found = element.find("alias")
-        if found is not None and found.get("name") == ALIAS + alias:
+        alias_element = element.find("alias")
+        if alias_element is not None and alias_element.get("name") == ALIAS + alias:
             return text_of(element)
     return None
 
 
 def with_disk(xml: str, disk: Disk) -> str:
-    """A description with one more disk. What libvirt adds when nothing is booted from (`os/boot`) goes.
+    """Return domain XML with a disk added.
 
-    Where the disk is booted from in place of another, as that of a rescue is, the others come after it.
+    The `os/boot` element, which libvirt adds when no device is bootable, is removed.
+
+    If the disk takes another disk's boot position, as a rescue disk does, the other disks move
+    after it.
     """
     root = _parsed(xml)
-    orders = [(one, int(one.get("order", "0"))) for one in root.iterfind("devices/disk/boot")]
+    orders = [
+        (boot_element, int(boot_element.get("order", "0")))
+        for boot_element in root.iterfind("devices/disk/boot")
+    ]
     if disk.boot_index + 1 in {order for _, order in orders}:
-        for one, order in orders:
-            one.set("order", str(order + (order > disk.boot_index)))
+        for boot_element, order in orders:
+            boot_element.set("order", str(order + (order > disk.boot_index)))
     for element in root.iterfind("os/boot"):
         element.getparent().remove(element)
     devices = root.find("devices")
@@ -288,24 +297,24 @@ def with_disk(xml: str, disk: Disk) -> str:
 
 
 def _way(source: etree._Element) -> list[dict[str, str]]:
-    """How a disk's export is reached."""
-    return [dict(one.items()) for one in (source, *source.iterfind("host"))]
+    """Return the attributes that define the address of a disk's export."""
+    return [dict(element.items()) for element in (source, *source.iterfind("host"))]
 
 
 def as_now(xml: str, disks: Iterable[Disk], files: Iterable[str]) -> str | None:
-    """A description with its disks reached as they are now, and its files where they are; None when nothing has changed.
+    """Return domain XML with current disk addresses and file paths, or None if equal.
 
-    Files are known by their names: the cloud's directory may have been moved.
+    Files are matched by base name, because the data directory may have been moved.
     """
     root, changed = _parsed(xml), False
-    now = {ALIAS + one.attachment_id: disk_element(one).find("source") for one in disks}
+    now = {ALIAS + disk.attachment_id: disk_element(disk).find("source") for disk in disks}
     for element in root.iterfind("devices/disk"):
         alias, before = element.find("alias"), element.find("source")
         source = None if alias is None else now.get(alias.get("name", ""))
         if source is not None and before is not None and _way(source) != _way(before):
             element.replace(before, source)
             changed = True
-    paths = {one.rpartition("/")[2]: one for one in files}
+    paths = {file_path.rpartition("/")[2]: file_path for file_path in files}
     for element in root.iter("source", "log", "graphics", "listen"):
         for name, value in element.items():
             path = paths.get(str(value).rpartition("/")[2], value)
@@ -320,7 +329,7 @@ def as_now(xml: str, disks: Iterable[Disk], files: Iterable[str]) -> str | None:
 
 
 def target_of(xml: str, alias: str) -> str | None:
-    """The device (`vda`) of a disk of a domain, or None."""
+    """Return the target device of a domain's disk, such as `vda`, or None."""
     element = device_xml(xml, "disk", alias)
     if element is None:
         return None
@@ -329,6 +338,10 @@ def target_of(xml: str, alias: str) -> str | None:
 
 
 def _aliases(root: etree._Element, path: str) -> tuple[str, ...]:
-    found = (element.find("alias") for element in root.iterfind(path))
-    names = (one.get("name", "") for one in found if one is not None)
+    alias_elements = (element.find("alias") for element in root.iterfind(path))
+    names = (
+        alias_element.get("name", "")
+        for alias_element in alias_elements
+        if alias_element is not None
+    )
     return tuple(name.removeprefix(ALIAS) for name in names if name.startswith(ALIAS))

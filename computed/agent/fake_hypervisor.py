@@ -1,7 +1,9 @@
-"""A hypervisor in memory: machines that do at once what they are told, and no machine that libvirt would refuse. For tests, simulation and scale.
+"""In-memory hypervisor for tests, simulation and scale runs.
 
-`verbs` counts what was done, `refused` has what could not be; a test may make a verb fail (`failing`) or a guest deaf (`deaf`: it
-ignores the power button).
+Operations complete immediately, and definitions that libvirt would reject are rejected.
+
+`verbs` counts the operations, and `refused` lists the rejected ones. A test can make an operation
+fail (`failing`) or make a guest ignore the power button (`deaf`).
 """
 
 from __future__ import annotations
@@ -37,69 +39,76 @@ GREETING = b"RFB 003.008\n"
 PROMPT = b"login: "
 
 OFF = frozenset({STOPPED, CRASHED})
-PLUGGABLE = frozenset({"virtio", "scsi", "usb"})  # buses that take disks while a machine runs
+PLUGGABLE = frozenset({"virtio", "scsi", "usb"})  # Buses that support hot-plugging disks.
 
 
 @dataclass
 class Machine:
-    """One machine: the definition that its next start will have, and what is plugged in now."""
+    """A fake guest, with its definition for the next start and its current devices."""
 
     domain: Domain
-    power: str = CRASHED  # nobody has turned it off; see `computed.contract`
+    power: str = CRASHED  # Off without having been powered off. See `computed.contract`.
     disks: dict[str, Disk] = field(default_factory=dict)
     interfaces: dict[str, Interface] = field(default_factory=dict)
     started_us: int = 0
     log: str = ""
     boots: int = 0
-    load: float = 0.05  # the share of its processors that the guest uses
-    booted: tuple[str, ...] = ()  # with these disks, the last time
-    passwords: dict[str, str] = field(default_factory=dict)  # set by the guest's agent
+    load: float = 0.05  # The fraction of its CPUs that the guest uses.
+    booted: tuple[str, ...] = ()  # The disks present at the last boot.
+    # Passwords set through the guest agent.
+    passwords: dict[str, str] = field(default_factory=dict)
     frozen: bool = False  # The guest agent has frozen the file systems.
     consoles: list[socket.socket] = field(
         default_factory=list
-    )  # its ends of those that were opened
+    )  # The guest's ends of the opened consoles.
 
     def define(self, domain: Domain) -> None:
-        """Change the definition; a machine that is off has these devices at once. Raises Refused."""
+        """Change the definition, and also the current devices if the guest is off.
+
+        Raises:
+            Refused: The definition is invalid.
+        """
         check(domain)
         self.domain = domain
         if self.power in OFF:
             self.disks = {disk.attachment_id: disk for disk in domain.disks}
-            self.interfaces = {one.port_id: one for one in domain.interfaces}
+            self.interfaces = {interface.port_id: interface for interface in domain.interfaces}
 
 
 def check(domain: Domain) -> None:
-    """Refuse a definition as libvirt does. Pure."""
-    for what, names in (
+    """Raise Refused for duplicate targets, aliases or boot orders, as libvirt does."""
+    for attribute, names in (
         ("target", [disk.device for disk in domain.disks]),
         ("alias", [disk.attachment_id for disk in domain.disks]),
-        ("alias", [one.port_id for one in domain.interfaces]),
+        ("alias", [interface.port_id for interface in domain.interfaces]),
         ("boot order", [disk.boot_index for disk in domain.disks if disk.boot_index >= 0]),
     ):
         for name, count in Counter[object](names).items():
             if count > 1:
-                raise Refused("BadMachine", f"{what} '{name}' used for more than one device")
+                raise Refused("BadMachine", f"{attribute} '{name}' used for more than one device")
 
 
 def with_disk(disks: Iterable[Disk], disk: Disk) -> tuple[Disk, ...]:
-    """One more disk. Where it is booted from in place of another, the others come after it. Pure."""
-    held = tuple(disks)
+    """Return the disks with one added, shifting the boot order if its index is taken."""
+    existing = tuple(disks)
     first = disk.boot_index
-    if first >= 0 and any(one.boot_index == first for one in held):
-        held = tuple(
-            replace(one, boot_index=one.boot_index + (one.boot_index >= first)) for one in held
+    if first >= 0 and any(other.boot_index == first for other in existing):
+        existing = tuple(
+            replace(other, boot_index=other.boot_index + (other.boot_index >= first))
+            for other in existing
         )
-    return (*held, disk)
+    return (*existing, disk)
 
 
 class FakeHypervisor:
-    """`computed.contract.Hypervisor` in memory."""
+    """In-memory implementation of `computed.contract.Hypervisor`."""
 
     def __init__(self, env: Env, capacity: Capacity) -> None:
         self._env = env
         self._capacity = capacity
         self.machines: dict[str, Machine] = {}
-        self.failing: dict[str, Unavailable | Refused] = {}  # by verb
+        # Errors to raise, keyed by operation name.
+        self.failing: dict[str, Unavailable | Refused] = {}
         self.deaf: set[str] = set()
         self.refused: list[str] = []
         self.verbs: Counter[str] = Counter()
@@ -117,11 +126,10 @@ class FakeHypervisor:
         self.verbs[verb] += 1
 
     async def capacity(self) -> Capacity:
-        """What the host offers."""
         return self._capacity
 
     async def observe(self) -> dict[str, Observed]:
-        """Every machine."""
+        """Return the observed state of every guest."""
         return {
             server_id: Observed(
                 server_id,
@@ -135,7 +143,7 @@ class FakeHypervisor:
         }
 
     async def define(self, domain: Domain) -> None:
-        """Make or change the definition."""
+        """Create or update a guest's definition."""
         self._note("define")
         machine = self.machines.get(domain.server_id) or Machine(domain)
         self._define(machine, domain)
@@ -149,7 +157,7 @@ class FakeHypervisor:
             raise
 
     async def start(self, server_id: str) -> None:
-        """Power on."""
+        """Power the guest on."""
         machine = self._machine("start", server_id)
         if machine.power in OFF:
             machine.power, machine.frozen = RUNNING, False
@@ -159,20 +167,20 @@ class FakeHypervisor:
             machine.log += LOG.format(name=machine.domain.name)
 
     async def shutdown(self, server_id: str) -> None:
-        """The power button, which the guest obeys unless it is deaf."""
+        """Press the power button, which stops the guest unless it is in `deaf`."""
         machine = self._machine("shutdown", server_id)
         if machine.power == RUNNING and server_id not in self.deaf:
             machine.power = STOPPED
             machine.define(machine.domain)
 
     async def stop(self, server_id: str) -> None:
-        """Power off."""
+        """Power the guest off."""
         machine = self._machine("stop", server_id)
         machine.power = STOPPED
         machine.define(machine.domain)
 
     async def reset(self, server_id: str) -> None:
-        """The reset button."""
+        """Reset the guest."""
         machine = self._machine("reset", server_id)
         if machine.power in OFF:
             raise Unavailable("NotRunning", "the machine is off")
@@ -180,101 +188,97 @@ class FakeHypervisor:
         machine.boots += 1
 
     async def pause(self, server_id: str) -> None:
-        """Stop the processors."""
+        """Pause the guest's CPUs."""
         machine = self._machine("pause", server_id)
         if machine.power == RUNNING:
             machine.power = PAUSED
 
     async def resume(self, server_id: str, disks: Sequence[Disk] = ()) -> None:
-        """Go on."""
+        """Resume a paused or suspended guest."""
         machine = self._machine("resume", server_id)
         if machine.power == SUSPENDED:
             machine.disks |= {
-                one.attachment_id: one for one in disks if one.attachment_id in machine.disks
+                disk.attachment_id: disk for disk in disks if disk.attachment_id in machine.disks
             }
         if machine.power in {PAUSED, SUSPENDED}:
             machine.power = RUNNING
 
     async def suspend(self, server_id: str) -> None:
-        """Keep the memory and power off."""
+        """Save the guest's memory and power it off."""
         machine = self._machine("suspend", server_id)
         if machine.power in {RUNNING, PAUSED}:
             machine.power = SUSPENDED
 
     async def destroy(self, server_id: str) -> None:
-        """Forget it."""
+        """Delete the guest."""
         self._note("destroy")
         self.machines.pop(server_id, None)
 
     async def attach_disk(self, server_id: str, disk: Disk) -> None:
-        """Plug a disk in."""
         machine = self._machine("attach_disk", server_id)
         if disk.attachment_id in machine.disks:
             return
         if machine.power not in OFF and (disk.bus not in PLUGGABLE or disk.kind != "disk"):
             self.refused.append(f"{machine.domain.name}: a {disk.bus} {disk.kind} while it runs")
             raise Refused("BadMachine", f"disk bus '{disk.bus}' cannot be hotplugged.")
-        if all(one.attachment_id != disk.attachment_id for one in machine.domain.disks):
+        if all(other.attachment_id != disk.attachment_id for other in machine.domain.disks):
             disks = with_disk(machine.domain.disks, disk)
             self._define(machine, replace(machine.domain, disks=disks))
         machine.disks[disk.attachment_id] = disk
 
     async def detach_disk(self, server_id: str, attachment_id: str) -> None:
-        """Unplug it."""
         machine = self._machine("detach_disk", server_id)
-        left = tuple(one for one in machine.domain.disks if one.attachment_id != attachment_id)
+        left = tuple(disk for disk in machine.domain.disks if disk.attachment_id != attachment_id)
         machine.define(replace(machine.domain, disks=left))
         if attachment_id in machine.disks:
             self._let_go(machine)
             del machine.disks[attachment_id]
 
     def _let_go(self, machine: Machine) -> None:
-        """A guest whose processors stand still lets go of nothing."""
+        """Raise Unavailable if the guest is paused, because it cannot release a device."""
         if machine.power == PAUSED:
             raise Unavailable("StillPlugged", "the guest has not let go of the device yet")
 
     async def resize_disk(self, server_id: str, disk: Disk) -> None:
-        """Tell the guest."""
         self._machine("resize_disk", server_id).disks[disk.attachment_id] = disk
 
     async def attach_interface(self, server_id: str, interface: Interface) -> None:
-        """Plug an interface in."""
         machine = self._machine("attach_interface", server_id)
-        held = machine.domain.interfaces
-        if all(one.port_id != interface.port_id for one in held):
-            self._define(machine, replace(machine.domain, interfaces=(*held, interface)))
+        existing = machine.domain.interfaces
+        if all(other.port_id != interface.port_id for other in existing):
+            self._define(machine, replace(machine.domain, interfaces=(*existing, interface)))
         machine.interfaces[interface.port_id] = interface
 
     async def detach_interface(self, server_id: str, port_id: str) -> None:
-        """Unplug it."""
         machine = self._machine("detach_interface", server_id)
-        left = tuple(one for one in machine.domain.interfaces if one.port_id != port_id)
+        left = tuple(
+            interface for interface in machine.domain.interfaces if interface.port_id != port_id
+        )
         machine.define(replace(machine.domain, interfaces=left))
         if port_id in machine.interfaces:
             self._let_go(machine)
             del machine.interfaces[port_id]
 
     async def console_log(self, server_id: str) -> bytes:
-        """What it has written."""
         return self._machine("console_log", server_id).log.encode()
 
     async def console(self, server_id: str, kind: str) -> socket.socket:
-        """A screen greets, as VNC does, and a serial line asks who is there."""
+        """Open a console that sends a VNC greeting or a serial login prompt."""
         machine = self._machine("console", server_id)
         if machine.power != RUNNING:
             raise NotFound("NoConsole", "there is no console now")
-        ours, end = socket.socketpair()
+        client_end, end = socket.socketpair()
         end.sendall(GREETING if kind == SCREEN else PROMPT)
         machine.consoles.append(end)
-        return ours
+        return client_end
 
     async def screenshot(self, server_id: str) -> bytes:
-        """One black dot."""
+        """Return an image of one black pixel."""
         self._machine("screenshot", server_id)
         return b"P6\n1 1\n255\n\0\0\0"
 
     async def set_password(self, server_id: str, user: str, password: str) -> None:
-        """The guest's agent remembers it, when there is one."""
+        """Record a password if the guest is running and has a guest agent."""
         machine = self._machine("set_password", server_id)
         if not machine.domain.guest_agent or machine.power != RUNNING:
             raise Unavailable("NoAgent", "the guest's agent does not answer")
@@ -299,7 +303,7 @@ class FakeHypervisor:
         return int(was_frozen)
 
     async def diagnostics(self, server_id: str) -> dict[str, object]:
-        """Counters in the form of microversion 2.48."""
+        """Return diagnostics in the format of microversion 2.48."""
         machine = self._machine("diagnostics", server_id)
         domain = machine.domain
         return {
@@ -317,8 +321,8 @@ class FakeHypervisor:
                 {"id": number, "time": 0, "utilisation": 0} for number in range(domain.vcpus)
             ],
             "nic_details": [
-                {"mac_address": one.mac, "rx_octets": 0, "rx_packets": 0, "tx_octets": 0}
-                for one in machine.interfaces.values()
+                {"mac_address": interface.mac, "rx_octets": 0, "rx_packets": 0, "tx_octets": 0}
+                for interface in machine.interfaces.values()
             ],
             "disk_details": [
                 {"read_bytes": 0, "read_requests": 0, "write_bytes": 0, "write_requests": 0}
@@ -327,7 +331,7 @@ class FakeHypervisor:
         }
 
     async def statistics(self) -> dict[str, dict[str, Any]]:
-        """A guest that runs keeps its processors busy for the share that a test says, and reads and sends a little."""
+        """Return synthetic statistics, with CPU use set by `load` and light I/O."""
         self._note("statistics")
         return {name: self._statistics(machine) for name, machine in self.machines.items()}
 
@@ -338,7 +342,7 @@ class FakeHypervisor:
             return {"state.state": 5, **sizes}
         up_us = max(0, self._env.wall_us() - machine.started_us)
         used_ns = int(up_us * 1000 * machine.load)
-        found: dict[str, Any] = {
+        counters: dict[str, Any] = {
             "state.state": 3 if machine.power == PAUSED else 1,
             "cpu.time": used_ns * domain.vcpus,
             "vcpu.current": domain.vcpus,
@@ -351,11 +355,11 @@ class FakeHypervisor:
         }
         for at, disk in enumerate(machine.disks.values()):
             done = up_us // 1_000_000
-            found |= {f"block.{at}.name": disk.device, f"block.{at}.capacity": disk.size_bytes}
-            found |= {f"block.{at}.{way}.reqs": done for way in ("rd", "wr")}
-            found |= {f"block.{at}.{way}.bytes": done * 4096 for way in ("rd", "wr")}
-        for at, one in enumerate(machine.interfaces.values()):
-            found |= {f"net.{at}.name": one.tap}
-            found |= {f"net.{at}.{way}.pkts": up_us // 1_000_000 for way in ("rx", "tx")}
-            found |= {f"net.{at}.{way}.bytes": up_us // 10_000 for way in ("rx", "tx")}
-        return found
+            counters |= {f"block.{at}.name": disk.device, f"block.{at}.capacity": disk.size_bytes}
+            counters |= {f"block.{at}.{way}.reqs": done for way in ("rd", "wr")}
+            counters |= {f"block.{at}.{way}.bytes": done * 4096 for way in ("rd", "wr")}
+        for at, interface in enumerate(machine.interfaces.values()):
+            counters |= {f"net.{at}.name": interface.tap}
+            counters |= {f"net.{at}.{way}.pkts": up_us // 1_000_000 for way in ("rx", "tx")}
+            counters |= {f"net.{at}.{way}.bytes": up_us // 10_000 for way in ("rx", "tx")}
+        return counters

@@ -1,10 +1,12 @@
-"""`computed.contract.Hypervisor` by libvirt: one private libvirtd of this cloud, and only its machines.
+"""Implementation of `computed.contract.Hypervisor` on the cloud's private libvirtd.
 
-Calls of libvirt block, so they run in threads; each verb looks at what is there and does only what is missing, so it may be
-repeated after anything. What a machine has plugged in is read from the machine (see `domain_xml`).
+Calls to libvirt block, so they run in threads. Each operation inspects the current state and does
+only the missing steps, so it is idempotent. The attached devices are read from the domain (see
+`domain_xml`).
 
-Some calls last as long as a guest likes, or as its memory is large. They have threads of their own, and so has the look at what there
-is: a host that cannot say how it is counts as dead.
+The duration of some calls depends on the guest or on its memory size, so they use a separate thread
+pool. Observation also has its own thread, because a host that cannot report its state is considered
+dead.
 """
 
 from __future__ import annotations
@@ -65,15 +67,16 @@ log = logging.getLogger("ringstack.compute")
 T = TypeVar("T")
 
 THREADS = 4
-LASTING = 8  # threads for what may last; with all others fewer than `libvirtd.REQUESTS_MAX`
-AGENT_S = 8  # for an agent in a guest to answer
+# Threads for slow calls. All pools together must stay below `libvirtd.REQUESTS_MAX`.
+LASTING = 8
+AGENT_S = 8  # Timeout for a response from the guest agent.
 LOG_BYTES = 1 << 20
 UNPLUG_S = 8.0
 UNPLUG_LOOK_S = 0.1
 
 
 class LibvirtHypervisor:
-    """The machines of one host. `open` first."""
+    """The libvirt driver for the guests of one host. It connects on first use."""
 
     def __init__(self, env: Env, uri: str, around: Surroundings, capacity: Capacity) -> None:
         self._env = env
@@ -87,12 +90,15 @@ class LibvirtHypervisor:
         self._libvirt: ModuleType = libvirt_loader.load()
         self._libvirt.registerErrorHandler(
             lambda _context, _error: None, None
-        )  # they are raised as well
+        )  # Do not print errors, because they are also raised.
         self._connection: Any = None
         self._started_us: dict[str, int] = {}
 
     async def _run(self, work: Callable[[], T], threads: ThreadPoolExecutor | None = None) -> T:
-        """Do something that blocks. Raises NotFound, Refused, Unavailable for libvirt's errors."""
+        """Run a blocking call in a thread.
+
+        Errors from libvirt are converted to NotFound, Refused or Unavailable.
+        """
 
         def guarded() -> T:
             try:
@@ -120,17 +126,17 @@ class LibvirtHypervisor:
         return self._open().lookupByUUIDString(server_id)
 
     def close(self) -> None:
-        """Let go of libvirt; machines run on."""
+        """Close the libvirt connection. The guests keep running."""
         for threads in (self._threads, self._lasting, self._looking, self._measuring):
             threads.shutdown(wait=True)
         if self._connection is not None:
             with contextlib.suppress(self._libvirt.libvirtError):
                 self._connection.close()
 
-    # -- what there is -------------------------------------------------------------------------
+    # -- Observation ------------------------------------------------------------------------------
 
     async def capacity(self) -> Capacity:
-        """What the host offers."""
+        """Return the host's capacity, including the hypervisor version."""
         version = await self._run(lambda: self._open().getVersion(), self._looking)
         return Capacity(
             **{
@@ -140,26 +146,27 @@ class LibvirtHypervisor:
         )
 
     async def observe(self) -> dict[str, Observed]:
-        """Every machine, by server id."""
+        """Return the observed state of every guest, keyed by server ID."""
 
-        def look() -> dict[str, Observed]:
-            found = {}
+        def observe_domains() -> dict[str, Observed]:
+            observed = {}
             for domain in self._open().listAllDomains():
                 try:
-                    one = self._observed(domain)
+                    guest = self._observed(domain)
                 except self._libvirt.libvirtError as error:
                     if error.get_error_code() != self._libvirt.VIR_ERR_NO_DOMAIN:
-                        raise  # one that cannot be looked at has not gone
+                        # A guest that cannot be inspected must not be reported as absent.
+                        raise
                 else:
-                    found[one.server_id] = one
-            return found
+                    observed[guest.server_id] = guest
+            return observed
 
-        return await self._run(look, self._looking)
+        return await self._run(observe_domains, self._looking)
 
     async def statistics(self) -> dict[str, dict[str, Any]]:
-        """Counters of all machines."""
+        """Return the libvirt statistics of all guests, keyed by server ID."""
         libvirt = self._libvirt
-        wanted = (
+        stat_groups = (
             libvirt.VIR_DOMAIN_STATS_STATE
             | libvirt.VIR_DOMAIN_STATS_CPU_TOTAL
             | libvirt.VIR_DOMAIN_STATS_BALLOON
@@ -170,8 +177,8 @@ class LibvirtHypervisor:
         nobody_waits = libvirt.VIR_CONNECT_GET_ALL_DOMAINS_STATS_NOWAIT
 
         def measure() -> dict[str, dict[str, Any]]:
-            found = self._open().getAllDomainStats(wanted, nobody_waits)
-            return {domain.UUIDString(): stats for domain, stats in found}
+            records = self._open().getAllDomainStats(stat_groups, nobody_waits)
+            return {domain.UUIDString(): stats for domain, stats in records}
 
         return await self._run(measure, self._measuring)
 
@@ -199,14 +206,22 @@ class LibvirtHypervisor:
             return PAUSED
         if state == libvirt.VIR_DOMAIN_PMSUSPENDED or domain.hasManagedSaveImage():
             return SUSPENDED
-        # by anything else (a power cut, lack of memory, the end of libvirtd) nobody has said that it should be off
-        wanted = (libvirt.VIR_DOMAIN_SHUTOFF_SHUTDOWN, libvirt.VIR_DOMAIN_SHUTOFF_DESTROYED)
-        return STOPPED if state == libvirt.VIR_DOMAIN_SHUTOFF and reason in wanted else CRASHED
+        # Any other reason, such as a power cut, memory exhaustion or a libvirtd exit, counts as a
+        # crash.
+        deliberate_reasons = (
+            libvirt.VIR_DOMAIN_SHUTOFF_SHUTDOWN,
+            libvirt.VIR_DOMAIN_SHUTOFF_DESTROYED,
+        )
+        return (
+            STOPPED
+            if state == libvirt.VIR_DOMAIN_SHUTOFF and reason in deliberate_reasons
+            else CRASHED
+        )
 
-    # -- power ---------------------------------------------------------------------------------
+    # -- Power ------------------------------------------------------------------------------------
 
     async def define(self, domain: Domain) -> None:
-        """Make the definition what is wanted."""
+        """Create or update a guest's definition and config drive."""
         directory = self._around.directory
         if domain.config_drive:
             path = config_drive_path(directory, domain.server_id)
@@ -224,7 +239,7 @@ class LibvirtHypervisor:
         await self._run(work)
 
     async def start(self, server_id: str) -> None:
-        """Power on."""
+        """Power the guest on if it is off."""
 
         def work() -> None:
             domain = self._domain(server_id)
@@ -235,7 +250,7 @@ class LibvirtHypervisor:
         await self._run(work)
 
     async def shutdown(self, server_id: str) -> None:
-        """Ask the guest."""
+        """Request a graceful shutdown of the guest."""
 
         def work() -> None:
             domain = self._domain(server_id)
@@ -245,7 +260,7 @@ class LibvirtHypervisor:
         await self._run(work, self._lasting)
 
     async def stop(self, server_id: str) -> None:
-        """Power off; memory that was kept is dropped."""
+        """Power the guest off and discard any saved memory."""
 
         def work() -> None:
             domain = self._domain(server_id)
@@ -257,11 +272,11 @@ class LibvirtHypervisor:
         await self._run(work)
 
     async def reset(self, server_id: str) -> None:
-        """The reset button."""
+        """Reset the guest."""
         await self._run(lambda: self._domain(server_id).reset())
 
     async def pause(self, server_id: str) -> None:
-        """Stop the processors."""
+        """Pause the guest's CPUs."""
 
         def work() -> None:
             domain = self._domain(server_id)
@@ -271,18 +286,23 @@ class LibvirtHypervisor:
         await self._run(work)
 
     async def resume(self, server_id: str, disks: Sequence[Disk] = ()) -> None:
-        """Let the processors go on. Memory was kept with a description, which says where things were then."""
+        """Resume a paused or suspended guest.
+
+        The domain XML stored with saved memory may have stale paths, so it is updated first.
+        """
 
         def work() -> None:
             domain = self._domain(server_id)
             power = self._power(domain)
             if power == PAUSED:
                 domain.resume()
-            elif power == SUSPENDED and domain.isActive():  # its guest sleeps by itself
+            elif power == SUSPENDED and domain.isActive():  # The guest initiated the suspend.
                 domain.pMWakeup()
             elif power == SUSPENDED:
-                kept = domain.managedSaveGetXMLDesc(self._libvirt.VIR_DOMAIN_SAVE_IMAGE_XML_SECURE)
-                now = as_now(kept, disks, self._files(server_id))
+                saved_xml = domain.managedSaveGetXMLDesc(
+                    self._libvirt.VIR_DOMAIN_SAVE_IMAGE_XML_SECURE
+                )
+                now = as_now(saved_xml, disks, self._files(server_id))
                 if now is not None:
                     domain.managedSaveDefineXML(now)
                 domain.create()
@@ -290,7 +310,7 @@ class LibvirtHypervisor:
         await self._run(work)
 
     async def suspend(self, server_id: str) -> None:
-        """Keep its memory and power off."""
+        """Save the guest's memory and power it off."""
 
         def work() -> None:
             domain = self._domain(server_id)
@@ -300,7 +320,7 @@ class LibvirtHypervisor:
         await self._run(work, self._lasting)
 
     async def destroy(self, server_id: str) -> None:
-        """Power off and forget, with all its files."""
+        """Power the guest off, undefine it and delete its files."""
         with contextlib.suppress(NotFound):
             await self._run(lambda: self._destroy(server_id))
         self._started_us.pop(server_id, None)
@@ -308,9 +328,9 @@ class LibvirtHypervisor:
         await self._run(lambda: remove_files([*old_logs(files[0]), *files]))
 
     def _files(self, server_id: str) -> list[str]:
-        """What a machine has beside its disks; its log comes first."""
+        """Return the paths of a guest's files on the host, with the serial log first."""
         places = serial_log, config_drive_path, serial_socket, console_socket, variables_path
-        return [place(self._around.directory, server_id) for place in places]
+        return [path_of(self._around.directory, server_id) for path_of in places]
 
     def _destroy(self, server_id: str) -> None:
         libvirt, domain = self._libvirt, self._domain(server_id)
@@ -320,10 +340,10 @@ class LibvirtHypervisor:
             libvirt.VIR_DOMAIN_UNDEFINE_MANAGED_SAVE | libvirt.VIR_DOMAIN_UNDEFINE_NVRAM
         )
 
-    # -- devices -------------------------------------------------------------------------------
+    # -- Devices ----------------------------------------------------------------------------------
 
     def _scope(self, domain: Any) -> int:
-        """The definition, and the machine itself when it runs."""
+        """Return flags that affect the definition and, if it runs, the live guest."""
         libvirt = self._libvirt
         live = libvirt.VIR_DOMAIN_AFFECT_LIVE if domain.isActive() else 0
         return int(libvirt.VIR_DOMAIN_AFFECT_CONFIG | live)
@@ -337,9 +357,13 @@ class LibvirtHypervisor:
         await self._run(work)
 
     async def _detach(self, server_id: str, kind: str, alias: str) -> None:
-        """Ask the guest to let go and wait for a while. Raises Unavailable when it has not."""
+        """Request a device unplug and wait up to `UNPLUG_S` seconds for it.
 
-        def ask() -> bool:
+        Raises:
+            Unavailable: The guest has not released the device.
+        """
+
+        def request_detach() -> bool:
             domain = self._domain(server_id)
             for flags, scope in self._scopes(domain):
                 element = device_xml(domain.XMLDesc(flags), kind, alias)
@@ -350,7 +374,7 @@ class LibvirtHypervisor:
         def gone() -> bool:
             return device_xml(self._domain(server_id).XMLDesc(), kind, alias) is None
 
-        if await self._run(ask):
+        if await self._run(request_detach):
             return
         for _ in range(int(UNPLUG_S / UNPLUG_LOOK_S)):
             await asyncio.sleep(UNPLUG_LOOK_S)
@@ -359,13 +383,17 @@ class LibvirtHypervisor:
         raise Unavailable("StillPlugged", "the guest has not let go of the device yet")
 
     def _scopes(self, domain: Any) -> list[tuple[int, int]]:
-        """Flags to look at a description, and to change it: first what will be, then what is."""
+        """Return (XML flags, modify flags) for the definition, then for the live guest."""
         libvirt = self._libvirt
         inactive = [(libvirt.VIR_DOMAIN_XML_INACTIVE, libvirt.VIR_DOMAIN_AFFECT_CONFIG)]
         return [*inactive, (0, libvirt.VIR_DOMAIN_AFFECT_LIVE)] if domain.isActive() else inactive
 
     async def attach_disk(self, server_id: str, disk: Disk) -> None:
-        """Plug a disk in; one that is booted from can be plugged into a definition only as a whole."""
+        """Attach a disk to the definition and to the running guest.
+
+        The whole domain is redefined, because a boot disk cannot be added to a definition
+        individually.
+        """
         plain = text_of(disk_element(msgspec.structs.replace(disk, boot_index=-1)))
         libvirt = self._libvirt
 
@@ -383,13 +411,12 @@ class LibvirtHypervisor:
         await self._run(work)
 
     async def detach_disk(self, server_id: str, attachment_id: str) -> None:
-        """Unplug it."""
         await self._detach(server_id, "disk", attachment_id)
 
     async def resize_disk(self, server_id: str, disk: Disk) -> None:
-        """Tell the guest that a disk has grown.
+        """Notify a running guest that a disk has grown.
 
-        One that is off learns it at its next start.
+        A stopped guest sees the new size at its next start.
         """
 
         def work() -> None:
@@ -402,18 +429,16 @@ class LibvirtHypervisor:
         await self._run(work)
 
     async def attach_interface(self, server_id: str, interface: Interface) -> None:
-        """Plug an interface in."""
         xml = text_of(interface_element(interface))
         await self._attach(server_id, "interface", interface.port_id, xml)
 
     async def detach_interface(self, server_id: str, port_id: str) -> None:
-        """Unplug it."""
         await self._detach(server_id, "interface", port_id)
 
-    # -- what the guest says -------------------------------------------------------------------
+    # -- Consoles and guest agent -----------------------------------------------------------------
 
     async def console_log(self, server_id: str) -> bytes:
-        """The end of what it has written to its serial line."""
+        """Return the last `LOG_BYTES` bytes of the guest's serial console log."""
         path = serial_log(self._around.directory, server_id)
 
         def read() -> bytes:
@@ -423,7 +448,7 @@ class LibvirtHypervisor:
         return await self._run(read)
 
     async def console(self, server_id: str, kind: str) -> socket.socket:
-        """QEMU's own server of the screen, or the serial line."""
+        """Connect to the guest's VNC server or serial console."""
         path = (serial_socket if kind == SERIAL else console_socket)(
             self._around.directory, server_id
         )
@@ -435,7 +460,7 @@ class LibvirtHypervisor:
         return await self._run(work)
 
     async def screenshot(self, server_id: str) -> bytes:
-        """The screen as a portable pixmap."""
+        """Return a screenshot in PPM format."""
 
         def work() -> bytes:
             stream = self._open().newStream()
@@ -448,7 +473,7 @@ class LibvirtHypervisor:
         return await self._run(work)
 
     async def set_password(self, server_id: str, user: str, password: str) -> None:
-        """By the guest's agent."""
+        """Set a user's password through the guest agent."""
 
         def work() -> None:
             domain = self._domain(server_id)
@@ -480,14 +505,14 @@ class LibvirtHypervisor:
         return await self._run(work, self._lasting)
 
     async def diagnostics(self, server_id: str) -> dict[str, object]:
-        """Counters, in the form of microversion 2.48."""
+        """Return diagnostics in the format of microversion 2.48."""
 
         def work() -> dict[str, object]:
             domain = self._domain(server_id)
             _, maximum_kib, used_kib, count, busy_ns = domain.info()
             devices = devices_of(domain.XMLDesc())
             power, active = self._power(domain), domain.isActive()
-            disks = [target_of(domain.XMLDesc(), one) for one in devices.disks]
+            disks = [target_of(domain.XMLDesc(), attachment_id) for attachment_id in devices.disks]
             stats = [domain.blockStats(disk) if active else (0, 0, 0, 0, 0) for disk in disks]
             return {
                 "state": power if power in {RUNNING, PAUSED, CRASHED} else "shutdown",
@@ -525,7 +550,11 @@ class LibvirtHypervisor:
 
 
 def connected(path: str) -> socket.socket:
-    """A connection to a machine's own server. Raises NotFound: a serial line speaks with one at a time, and nobody waits here for his turn."""
+    """Connect to a guest's console socket without waiting.
+
+    Raises:
+        NotFound: The console is unavailable or busy. A serial console serves one client at a time.
+    """
     connection = socket.socket(socket.AF_UNIX)
     connection.setblocking(False)
     try:
@@ -538,7 +567,7 @@ def connected(path: str) -> socket.socket:
 
 
 def last_bytes(paths: Iterable[str], size: int) -> bytes:
-    """The end of what these files have, one after the other; those that are not there have nothing."""
+    """Return the last `size` bytes of the concatenated files, skipping missing ones."""
     pieces: list[bytes] = []
     for path in paths:
         with contextlib.suppress(FileNotFoundError), Path(path).open("rb") as source:
@@ -548,6 +577,6 @@ def last_bytes(paths: Iterable[str], size: int) -> bytes:
 
 
 def remove_files(paths: Iterable[str]) -> None:
-    """Those that are there."""
+    """Delete the given files, ignoring missing ones."""
     for path in paths:
         Path(path).unlink(missing_ok=True)

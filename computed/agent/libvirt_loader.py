@@ -1,6 +1,8 @@
-"""libvirt's Python binding: the one of Debian's package, which needs no compiler, or one that is installed beside us.
+"""Lazy loader for the libvirt Python binding.
 
-It is loaded when a host runs guests and not before; a machine without it runs the rest of the cloud.
+It uses a binding installed in this environment, or else Debian's package, which needs no compiler.
+
+The binding is loaded only when a host runs guests, so the rest of the cloud works without it.
 """
 
 from __future__ import annotations
@@ -18,7 +20,7 @@ PACKAGE = "python3-libvirt"
 
 
 def load() -> ModuleType:
-    """The module `libvirt`. Raises Unavailable with what to install."""
+    """Return the `libvirt` module, or raise Unavailable with the package to install."""
     if "libvirt" in sys.modules:
         return sys.modules["libvirt"]
     if importlib.util.find_spec("libvirt") is None:
@@ -28,18 +30,23 @@ def load() -> ModuleType:
 
 
 def monitor_command(domain: Any, command: str) -> str:
-    """What QEMU's own monitor answers; for the little that libvirt has no verb for. Raises libvirtError."""
-    answer: str = importlib.import_module("libvirt_qemu").qemuMonitorCommand(domain, command, 0)
-    return answer
+    """Run a QEMU monitor command and return the response, or raise libvirtError.
+
+    Use this only for operations that libvirt does not offer.
+    """
+    response: str = importlib.import_module("libvirt_qemu").qemuMonitorCommand(domain, command, 0)
+    return response
 
 
 def _load_from_debian(name: str) -> None:
-    """One module of Debian's own Python, and nothing else from there."""
+    """Import one module from Debian's system Python without extending `sys.path`."""
     suffixes = ("cpython-{}{}-x86_64-linux-gnu.so".format(*sys.version_info), "py")
-    found = next(
+    module_path = next(
         (DEBIAN / f"{name}.{end}" for end in suffixes if (DEBIAN / f"{name}.{end}").exists()), None
     )
-    spec = None if found is None else importlib.util.spec_from_file_location(name, found)
+    spec = (
+        None if module_path is None else importlib.util.spec_from_file_location(name, module_path)
+    )
     if spec is None or spec.loader is None:
         raise Unavailable("NoLibvirt", f"guests need libvirt: apt-get install {PACKAGE}")
     module = importlib.util.module_from_spec(spec)

@@ -1,11 +1,14 @@
-"""A libvirtd of this cloud's own: its configuration, its state and its machines below the data directory.
+"""A private libvirtd whose configuration and state are in the data directory.
 
-It runs in the cloud's network namespace, where the taps are, and in a mount namespace in which libvirt's usual directories are
-ours, so that a libvirtd of the machine's owner, or of another cloud, never meets it. Machines outlive it, and it outlives
-the compute agent: both find each other again after a restart. It listens on a unix socket that only its owner can open.
+It runs in the cloud's network namespace, which holds the taps. A mount namespace replaces libvirt's
+standard directories, so it never conflicts with a system libvirtd or that of another cloud.
 
-Beside it runs a virtlogd, through which all goes that a guest can make QEMU write (its serial line, QEMU's own complaints): it
-keeps the last few MiB of each and throws the rest away, also while the agent is down. `keep` starts either again when it has died.
+Guests outlive libvirtd, and libvirtd outlives the compute agent. Each reconnects after a restart.
+Only the owner can open its Unix socket.
+
+A virtlogd receives all output that a guest can make QEMU write: the serial console and QEMU's own
+messages. It keeps the last few MiB of each log, even while the agent is down. `keep` restarts
+either daemon if it dies.
 """
 
 from __future__ import annotations
@@ -31,16 +34,17 @@ START_S = 20.0
 LOOK_S = 0.05
 STOP_S = 10.0
 KEEP_S = 5.0
-LOG_BYTES_MAX = 2 << 20  # of a guest, before its log is begun anew
-LOGS_OLD = 1  # that are kept beside it
+LOG_BYTES_MAX = 2 << 20  # Size at which a guest's log is rotated.
+LOGS_OLD = 1  # Number of rotated logs to keep.
 OWN_LOG_BYTES_MAX = 8 << 20
-REQUESTS_MAX = 16  # of one client at a time: some wait for guests
-PLACES = ("run", "lib", "log", "etc")  # of ours, in the place of libvirt's own
-# What libvirt found out about this QEMU costs seconds and is the same for every cloud of the machine.
+REQUESTS_MAX = 16  # Concurrent requests per client. Some of them block on guests.
+# Private directories that are mounted over libvirt's standard ones.
+PLACES = ("run", "lib", "log", "etc")
+# Probing QEMU's capabilities takes seconds, so all clouds on the machine share libvirt's cache.
 CACHE = Path("/var/cache/ringstack/libvirt")
-# $1: our directory, $2: the cache. Only paths go in, as arguments.
-# A file system of the machine that is mounted now would stay busy for as long as this namespace has it: those go first, but for
-# the one that we are on.
+# $1 is the private directory and $2 is the cache. Only paths are passed in, and only as arguments.
+# The script first unmounts the host's file systems, except the one that holds $1, because this
+# namespace would keep them busy.
 SCRIPT = """
 set -eu
 while read -r source place kind rest; do
@@ -78,12 +82,12 @@ max_backups = {LOGS_OLD}
 
 
 def old_logs(path: str) -> list[str]:
-    """Where virtlogd keeps what a log had before, the oldest first."""
+    """Return the paths of a log's rotated files, oldest first."""
     return [f"{path}.{number}" for number in reversed(range(LOGS_OLD))]
 
 
 class Libvirtd:
-    """The daemon in a directory."""
+    """Manager of the libvirtd and virtlogd that run from one directory."""
 
     def __init__(self, directory: Path, namespace: str) -> None:
         self._directory = directory
@@ -94,31 +98,40 @@ class Libvirtd:
 
     @property
     def uri(self) -> str:
-        """Where its users find it."""
+        """The libvirt connection URI of this daemon."""
         return f"qemu:///system?socket={quote(os.fsencode(self.socket))}"
 
     def pid(self) -> int:
-        """Its process, or 0."""
+        """Return the PID of libvirtd, or 0 if it is not running."""
         return _process(self._pid_file)
 
     def _settings(self, host_uuid: str) -> dict[Path, bytes]:
-        own = (
+        libvirtd_conf = (
             f'unix_sock_dir = "{self._directory}/sock"\n'
             'auth_unix_ro = "none"\nauth_unix_rw = "none"\n'
             'unix_sock_rw_perms = "0700"\nunix_sock_ro_perms = "0700"\n'
             f"max_client_requests = {REQUESTS_MAX}\n"
             f'host_uuid = "{host_uuid}"\nlog_outputs = "3:file:libvirtd.log"\n'
         )
-        texts = {"qemu.conf": QEMU_CONF, "libvirtd.conf": own, "virtlogd.conf": LOGGER_CONF}
+        texts = {
+            "qemu.conf": QEMU_CONF,
+            "libvirtd.conf": libvirtd_conf,
+            "virtlogd.conf": LOGGER_CONF,
+        }
         return {self._directory / "etc" / name: text.encode() for name, text in texts.items()}
 
     async def _configure(self, host_uuid: str) -> None:
-        """Write the settings of both. A libvirtd that runs with others, an older version's say, ends first; machines and their logs go on."""
+        """Write the configuration files of both daemons if they have changed.
+
+        A libvirtd with another configuration is stopped first. Guests and their logs keep running.
+        """
         settings = self._settings(host_uuid)
         if all(path.exists() and path.read_bytes() == text for path, text in settings.items()):
             return
         await _end(self._pid_file)
-        if self._is_copied():  # it would end the original's machines, which it cannot speak to
+        # With the copied state, libvirtd would kill the original cloud's guests, which it cannot
+        # reach.
+        if self._is_copied():
             shutil.rmtree(self._directory / "run", ignore_errors=True)
         for name in PLACES:
             make_directory(self._directory / name)
@@ -130,13 +143,20 @@ class Libvirtd:
             write_durably(path, text)
 
     def _is_copied(self) -> bool:
-        """The machines that are noted here as running are those of a cloud in another directory, from where all this was copied."""
+        """Return True if this directory was copied from another cloud's directory.
+
+        The guests recorded as running then belong to that cloud.
+        """
         settings = self._directory / "etc" / "libvirtd.conf"
-        own = f'"{self._directory}/sock"'
-        return settings.exists() and own not in settings.read_text()
+        socket_dir = f'"{self._directory}/sock"'
+        return settings.exists() and socket_dir not in settings.read_text()
 
     async def start(self, host_uuid: str) -> None:
-        """Start it and its virtlogd unless they run. Raises Unavailable when one does not come up, or a program is missing."""
+        """Start libvirtd and virtlogd unless they are running.
+
+        Raises:
+            Unavailable: A program is missing or a daemon does not start.
+        """
         programs = (PROGRAM, LOGGER, "nsenter", "unshare")
         missing = [name for name in programs if shutil.which(name) is None]
         if missing:
@@ -161,7 +181,7 @@ class Libvirtd:
             await self._wait(socket.exists, LOGGER)
 
     async def _spawn(self, *command: str) -> None:
-        """Start something that outlives us."""
+        """Start a detached process that outlives the agent."""
         with (self._directory / "libvirtd.out").open("ab") as sink:
             await asyncio.create_subprocess_exec(
                 *command,
@@ -177,12 +197,12 @@ class Libvirtd:
             if up():
                 return
             await asyncio.sleep(LOOK_S)
-        said = (self._directory / "libvirtd.out").read_text(errors="replace").splitlines()
-        why = said[-1] if said else f"see {self._directory}/libvirtd.log"
-        raise Unavailable("NoLibvirt", f"{program} does not start: {why}")
+        output_lines = (self._directory / "libvirtd.out").read_text(errors="replace").splitlines()
+        reason = output_lines[-1] if output_lines else f"see {self._directory}/libvirtd.log"
+        raise Unavailable("NoLibvirt", f"{program} does not start: {reason}")
 
     async def keep(self, host_uuid: str) -> None:
-        """Start again what has died, and bound libvirtd's own log, for ever."""
+        """Restart dead daemons and limit the size of libvirtd's logs, until cancelled."""
         while True:
             await asyncio.sleep(KEEP_S)
             try:
@@ -190,19 +210,20 @@ class Libvirtd:
             except (Unavailable, OSError) as error:
                 log.warning("guests cannot be looked after: %s", error)
             for name in ("libvirtd.log", "libvirtd.out"):
-                path = self._directory / name  # both are appended to
+                # Both files are written in append mode, so truncation is safe.
+                path = self._directory / name
                 with contextlib.suppress(OSError):
                     if path.stat().st_size > OWN_LOG_BYTES_MAX:
                         os.truncate(path, 0)
 
     async def stop(self) -> None:
-        """End both; machines run on unless they were stopped before."""
+        """Stop both daemons. Running guests keep running."""
         for pid_file in (self._pid_file, self._logger_pid_file):
             await _end(pid_file)
 
 
 def _process(pid_file: Path) -> int:
-    """The running daemon of a file, or 0."""
+    """Return the PID in a PID file if that daemon is running, or else 0."""
     try:
         pid = int(pid_file.read_text())
         command = Path(f"/proc/{pid}/cmdline").read_bytes().split(b"\0")
@@ -212,7 +233,7 @@ def _process(pid_file: Path) -> int:
 
 
 async def _end(pid_file: Path) -> None:
-    """SIGTERM, then SIGKILL when it takes too long."""
+    """Stop a daemon with SIGTERM, and with SIGKILL after `STOP_S` seconds."""
     pid = _process(pid_file)
     if not pid:
         return

@@ -1,8 +1,9 @@
-"""The life of a compute agent: hear what is wanted, look at what there is, take steps, tell.
+"""Main loop of the compute agent: fetch desired state, observe, act and report.
 
-Each server's steps are taken one after the other, those of different servers side by side; a step that fails is tried again,
-more and more rarely, and its reason is part of every report until it succeeds. Nothing is kept but which orders were
-carried out, durably, because an order must not be carried out twice.
+The steps for one server run sequentially, and different servers run concurrently. A failed step is
+retried with backoff, and its error is included in every report until it succeeds.
+
+The only durable state is the record of completed orders, because an order must not run twice.
 """
 
 from __future__ import annotations
@@ -33,60 +34,69 @@ from core.real import write_durably
 log = logging.getLogger("ringstack.compute")
 
 POLL_S = 20.0
-LOOK_S = 1.0  # how long a change that nobody announces (a guest powers off) may go unseen
+LOOK_S = 1.0  # Poll interval for unannounced changes, such as a guest powering itself off.
 HEARTBEAT_S = 5.0
-# soon at first: a guest's interface may still be being made by the network agent
+# The first retries are quick, because the network agent may still be creating the guest's
+# interface.
 RETRY_S = (0.05, 0.1, 0.2, 0.5, 1.0, 2.0, 5.0)
 OFFLINE_S = 0.5
-# from one start to the next, of a machine that ends by itself each time
+# Minimum intervals between restarts of a guest that keeps crashing.
 RESTART_S = (0.0, 5.0, 20.0, 60.0, 300.0)
-LASTING_S = 600.0  # one that has run for so long has started well
-BOOT_S = 10.0  # for which a guest that boots alone on an emulated processor keeps it busy
+LASTING_S = 600.0  # A guest that has run this long resets its restart backoff.
+BOOT_S = 10.0  # How long a booting guest keeps an emulated CPU busy.
 
 
 class Api(Protocol):
-    """The Compute API as an agent speaks to it."""
+    """The Compute API operations that the agent uses."""
 
-    async def wanted(self, seen: str, wait_s: float) -> DesiredHostState:
-        """What this host should have, once it differs from `seen` or the time is over. Raises Unavailable."""
+    async def wanted(self, last_version: str, wait_s: float) -> DesiredHostState:
+        """Return this host's desired state once its version changes, or after `wait_s`.
+
+        Raises:
+            Unavailable: The API is unreachable.
+        """
         ...
 
     async def report(self, report: HostReport) -> None:
-        """Tell. Raises Unavailable."""
+        """Send the host's observed state, or raise Unavailable."""
         ...
 
 
 class Orders:
-    """Which orders were carried out, by server; a file. While it cannot be written (a full disk), guests are looked after all the same."""
+    """Durable record of the last completed order of each server.
+
+    If the file cannot be written, for example on a full disk, the agent still manages its guests.
+    """
 
     def __init__(self, path: Path) -> None:
         self._path = path
         self.done: dict[str, int] = {}
         if path.exists():
             self.done = msgspec.json.decode(path.read_bytes(), type=dict[str, int])
-        self._kept = dict(self.done)  # as the file has it
+        self._kept = dict(self.done)  # The contents last written to the file.
         self._fault = ""
 
     def carry_out(self, server_id: str, order: int) -> None:
-        """Remember, before anybody is told."""
+        """Record an order as completed. Call this before reporting it."""
         if order > self.done.get(server_id, 0):
             self.done[server_id] = order
             self.keep()
 
     def forget_others(self, server_ids: set[str]) -> None:
-        """Drop those of servers that are neither of this host nor on it."""
+        """Delete the records of all servers except `server_ids`."""
         for server_id in self.done.keys() - server_ids:
             del self.done[server_id]
         self.keep()
 
     def keep(self) -> None:
-        """Write what the file does not have yet."""
+        """Write the records to the file if they have changed."""
         if self.done == self._kept:
             return
         try:
             write_durably(self._path, msgspec.json.encode(self.done))
         except OSError as error:
-            if self._fault != (fault := str(error)):  # said once: logs need room as well
+            # Log each error only once, because logs also need disk space.
+            if self._fault != (fault := str(error)):
                 log.error("%s cannot be written: %s", self._path, fault)
             self._fault = fault
         else:
@@ -94,7 +104,7 @@ class Orders:
 
 
 class _Fault(msgspec.Struct):
-    """Why a server is not what it should be, and when to try again."""
+    """The error of a server's last failed step, and the time of the next retry."""
 
     reason: str
     attempts: int = 0
@@ -102,7 +112,7 @@ class _Fault(msgspec.Struct):
 
 
 class _Restart(msgspec.Struct):
-    """When a machine that had ended by itself was started again, how often in a row, and the time before that."""
+    """The time and consecutive count of a crash restart, and the previous record."""
 
     at_s: float
     count: int
@@ -110,10 +120,13 @@ class _Restart(msgspec.Struct):
 
 
 class Agent:
-    """One host's. `run_for_ever` until cancelled.
+    """The compute agent of one host.
 
-    `boots_max`: how many guests boot side by side when all are started again, as after a power cut; None for any number. Emulated
-    processors need twice the time for guests that boot together. `memory`: what their UEFI remembers.
+    Call `run_for_ever` to run it until cancelled.
+
+    `boots_max` limits concurrent boots when all guests restart, such as after a power cut, and None
+    means no limit. Under emulation, guests that boot together take twice as long. `memory` stores
+    the guests' UEFI variables.
     """
 
     def __init__(
@@ -138,24 +151,27 @@ class Agent:
             reconcile.SUSPEND: hypervisor.suspend,
         }
         self._wanted = DesiredHostState("", host)
-        self._off: set[str] = set()  # servers that are to be off
-        self._known = False  # what is wanted has been heard at least once
+        self._off: set[str] = set()  # IDs of the servers whose desired state is stopped.
+        self._known = False  # True once a desired state has been received.
         self._woken = asyncio.Event()
         self._running: dict[str, asyncio.Task[None]] = {}
         self._faults: dict[str, _Fault] = {}
         self._restarts: dict[str, _Restart] = {}
-        self._asked: dict[str, float] = {}  # guests that were asked to power off, and since when
+        self._asked: dict[str, float] = {}  # Time of the shutdown request, by server ID.
         self._told: HostReport | None = None
         self._told_s = 0.0
         self._observed: dict[str, Observed] = {}
 
     @property
     def observed(self) -> Mapping[str, Observed]:
-        """What there was at the last look."""
+        """The guest states from the last reconcile pass."""
         return self._observed
 
     async def run_for_ever(self) -> None:
-        """Hear, do and tell until cancelled; what was begun ends by itself."""
+        """Poll the desired state and reconcile until cancelled.
+
+        Steps that have already started run to completion.
+        """
         async with asyncio.TaskGroup() as group:
             group.create_task(self._hear_for_ever())
             group.create_task(self._act_for_ever())
@@ -163,16 +179,18 @@ class Agent:
     async def _hear_for_ever(self) -> None:
         while True:
             try:
-                wanted = await self._api.wanted(self._wanted.version, POLL_S)
+                desired = await self._api.wanted(self._wanted.version, POLL_S)
             except RingstackError as error:
                 log.info("the Compute API cannot be heard: %s", error.message)
                 await asyncio.sleep(OFFLINE_S)
                 continue
-            if wanted.version != self._wanted.version or not self._known:
-                self._wanted, self._known = wanted, True
-                self._off = {one.server_id for one in wanted.servers if one.power == STOPPED}
-                named = {one.server_id for one in wanted.servers}
-                self._orders.forget_others(named | self._observed.keys())
+            if desired.version != self._wanted.version or not self._known:
+                self._wanted, self._known = desired, True
+                self._off = {
+                    server.server_id for server in desired.servers if server.power == STOPPED
+                }
+                desired_ids = {server.server_id for server in desired.servers}
+                self._orders.forget_others(desired_ids | self._observed.keys())
                 self._woken.set()
 
     async def _act_for_ever(self) -> None:
@@ -189,25 +207,28 @@ class Agent:
 
     def _pause_s(self) -> float:
         now_s = asyncio.get_running_loop().time()
-        soonest = min((one.after_s for one in self._faults.values()), default=now_s + LOOK_S)
+        soonest = min((fault.after_s for fault in self._faults.values()), default=now_s + LOOK_S)
         return min(LOOK_S, max(0.02, soonest - now_s))
 
     async def act(self) -> None:
-        """One look, the steps that it asks for begun, and a report when there is something to tell."""
+        """Run one reconcile pass: observe, start the needed steps and report changes."""
         version, busy = self._wanted.version, set(self._running)
         self._observed = await self._hypervisor.observe()
         self._orders.keep()
-        if self._known:  # an agent that has heard nothing removes nothing
+        if self._known:  # Take no action before the first desired state has arrived.
             self._begin(reconcile.steps(self._wanted, self._observed, self._orders.done))
         await self._tell(version, busy | self._running.keys())
 
-    def _begin(self, found: list[reconcile.Step]) -> None:
+    def _begin(self, pending_steps: list[reconcile.Step]) -> None:
         now_s = asyncio.get_running_loop().time()
         plans: dict[str, list[reconcile.Step]] = {}
-        for step in found:
+        for step in pending_steps:
             plans.setdefault(step.server_id, []).append(step)
-        asked = {step.server_id for step in found if step.verb == reconcile.SHUTDOWN}
-        for server_id in self._asked.keys() - asked:  # it is off, or need not be any more
+        shutting_down = {
+            step.server_id for step in pending_steps if step.verb == reconcile.SHUTDOWN
+        }
+        # The guest is off, or no longer needs to shut down.
+        for server_id in self._asked.keys() - shutting_down:
             del self._asked[server_id]
         for server_id in self._restarts.keys() - self._observed.keys():
             del self._restarts[server_id]
@@ -222,14 +243,14 @@ class Agent:
                 self._running[server_id] = task
 
     def _is_restart(self, server_id: str, plan: list[reconcile.Step]) -> bool:
-        """A machine has ended by itself, and nobody but this agent wants it started just now."""
-        seen = self._observed.get(server_id)
+        """Return True if the plan restarts a crashed guest without an explicit order."""
+        guest = self._observed.get(server_id)
         starts = any(step.verb == reconcile.START and not step.order for step in plan)
-        return seen is not None and seen.power == CRASHED and starts
+        return guest is not None and guest.power == CRASHED and starts
 
     def _may_restart(self, server_id: str, now_s: float) -> bool:
-        """Whether its turn has come: one that ends again and again is started more and more rarely."""
-        booting = sum(now_s - one.at_s < BOOT_S for one in self._restarts.values())
+        """Return True and record the restart if backoff and the boot limit allow it."""
+        booting = sum(now_s - restart.at_s < BOOT_S for restart in self._restarts.values())
         if self._boots_max is not None and booting >= self._boots_max:
             return False
         last, count = self._restarts.get(server_id), 0
@@ -242,7 +263,10 @@ class Agent:
         return True
 
     def _take_back_restart(self, server_id: str) -> None:
-        """It could not be started (its disks are still away, say): it has not run, so it did not end again."""
+        """Undo the record of a restart that failed, for example because of missing disks.
+
+        The guest never ran, so the attempt does not count as another crash.
+        """
         last = self._restarts.pop(server_id, None)
         if last is not None and last.before is not None:
             self._restarts[server_id] = last.before
@@ -272,7 +296,7 @@ class Agent:
             self._woken.set()
 
     async def _take(self, step: reconcile.Step) -> None:
-        """One verb of the hypervisor."""
+        """Run one step on the hypervisor."""
         server_id, hypervisor = step.server_id, self._hypervisor
         match step.verb:
             case reconcile.DEFINE if step.domain is not None:
@@ -303,14 +327,13 @@ class Agent:
                 await self._power[verb](server_id)
 
     async def _ask_to_power_off(self, server_id: str, stop_s: int) -> None:
-        """Ask once; a guest that has not obeyed in time is powered off."""
+        """Request a shutdown once, and power the guest off after `stop_s` seconds."""
         loop = asyncio.get_running_loop()
         if server_id not in self._asked:
-            self._asked[server_id] = loop.time()  # also of one that cannot be asked
+            self._asked[server_id] = loop.time()  # Start the timer even if the request fails.
             await self._hypervisor.shutdown(server_id)
-            self._asked[server_id] = (
-                loop.time()
-            )  # an agent in it may not have answered for a minute
+            # Restart the timer, because the call may have waited a minute for the guest agent.
+            self._asked[server_id] = loop.time()
         elif loop.time() - self._asked[server_id] >= stop_s:
             await self._hypervisor.stop(server_id)
         else:
@@ -318,11 +341,11 @@ class Agent:
 
     async def _tell(self, version: str, busy: set[str]) -> None:
         now_s = asyncio.get_running_loop().time()
-        seen = self._observed.keys() | self._faults.keys()
+        server_ids = self._observed.keys() | self._faults.keys()
         report = HostReport(
             version,
             await self._hypervisor.capacity(),
-            tuple(self._with_memory(server_id) for server_id in sorted(seen)),
+            tuple(self._with_memory(server_id) for server_id in sorted(server_ids)),
             tuple(sorted(busy)),
         )
         if report == self._told and now_s - self._told_s < HEARTBEAT_S:
@@ -335,15 +358,15 @@ class Agent:
         self._told, self._told_s = report, now_s
 
     def _with_memory(self, server_id: str) -> Observed:
-        """What was seen of a server, which orders were carried out, and what is wrong."""
+        """Return a server's observed state with its last completed order and its fault."""
         fault = self._faults.get(server_id)
-        one = self._observed.get(server_id) or Observed(server_id, ABSENT)
+        guest = self._observed.get(server_id) or Observed(server_id, ABSENT)
         if (
-            one.power == CRASHED and server_id in self._off
-        ):  # however it went off, it is as it should be
-            one = msgspec.structs.replace(one, power=STOPPED)
+            guest.power == CRASHED and server_id in self._off
+        ):  # A crashed guest whose desired state is stopped is reported as stopped.
+            guest = msgspec.structs.replace(guest, power=STOPPED)
         return msgspec.structs.replace(
-            one,
-            order_done=max(one.order_done, self._orders.done.get(server_id, 0)),
+            guest,
+            order_done=max(guest.order_done, self._orders.done.get(server_id, 0)),
             fault="" if fault is None else fault.reason,
         )

@@ -1,6 +1,8 @@
-"""The compute agent: runs the guests of one machine.
+"""The compute agent, which runs the guests of one machine.
 
-`python -m computed.agent.main --data DIR`. It may die at any time: guests run on, and the next one goes on where it was.
+Run it as `python -m computed.agent.main --data DIR`.
+
+The agent may die at any time. The guests keep running, and the next agent process resumes its work.
 """
 
 from __future__ import annotations
@@ -35,78 +37,78 @@ from core.runtime.netns import ensure, host_namespace
 log = logging.getLogger("ringstack.compute")
 
 KIB = 1024
-RESERVED_MB = 512  # of the machine's memory, for the cloud itself
+RESERVED_MB = 512  # Host memory reserved for the cloud's own processes.
 
 
-def capacity_of(place: HostPaths, kind: str) -> Capacity:
-    """What this machine offers to guests."""
+def capacity_of(paths: HostPaths, kind: str) -> Capacity:
+    """Return the resources that this machine offers to guests."""
     lines = Path("/proc/meminfo").read_text().splitlines()
     total_kib = next(int(line.split()[1]) for line in lines if line.startswith("MemTotal:"))
-    room = os.statvfs(place.directory)
+    room = os.statvfs(paths.directory)
     return Capacity(
         vcpus=os.cpu_count() or 1,
         memory_mb=max(0, total_kib // KIB - RESERVED_MB),
         disk_gb=room.f_blocks * room.f_frsize >> 30,
         hypervisor_type=kind.upper(),
         hypervisor_version=0,
-        hostname=place.host,
-        host_ip=place.address,
+        hostname=paths.host,
+        host_ip=paths.address,
         cpu_info={"arch": "x86_64"},
         traits=("HW_ARCH_X86_64", "COMPUTE_VIRTIO"),
     )
 
 
 async def serve(data: Path) -> None:
-    """Run until told to stop."""
+    """Run the agent until it receives a stop signal."""
     installation = Installation(data)
     config = installation.config()
-    place = HostPaths.of(installation, config)
+    paths = HostPaths.of(installation, config)
     env = RealEnv()
-    make_directory(place.machines)
+    make_directory(paths.machines)
     await ensure(host_namespace(installation))
-    libvirtd = Libvirtd(place.directory, host_namespace(installation))
-    host_uuid = place.host_uuid(env)
+    libvirtd = Libvirtd(paths.directory, host_namespace(installation))
+    host_uuid = paths.host_uuid(env)
     kind, _ = await asyncio.gather(acceleration.best(), libvirtd.start(host_uuid))
-    around = Surroundings(kind, str(place.machines))
-    hypervisor = LibvirtHypervisor(env, libvirtd.uri, around, capacity_of(place, kind))
+    around = Surroundings(kind, str(paths.machines))
+    hypervisor = LibvirtHypervisor(env, libvirtd.uri, around, capacity_of(paths, kind))
     link = ServiceLink.to_api(env, installation)
-    api = LinkedApi(link, place.host, installation)
-    freezer = Freezer(lambda _: hypervisor, place.machines)
+    api = LinkedApi(link, paths.host, installation)
+    freezer = Freezer(lambda _: hypervisor, paths.machines)
     freezer.recover()
-    asked = await listen(
-        env, installation, [place.host], AgentRpc(env, lambda _: hypervisor, freezer)
+    rpc_server = await listen(
+        env, installation, [paths.host], AgentRpc(env, lambda _: hypervisor, freezer)
     )
     boots_max = None if kind == "kvm" else os.cpu_count()
-    memory = NvramStore(place.machines, api)
-    orders = Orders(place.orders)
-    agent = Agent(place.host, hypervisor, api, orders, boots_max=boots_max, memory=memory)
+    memory = NvramStore(paths.machines, api)
+    orders = Orders(paths.orders)
+    agent = Agent(paths.host, hypervisor, api, orders, boots_max=boots_max, memory=memory)
 
     metrics_port = await daemon.serve_metrics(
         Metrics(lambda: {"compute_machines": len(agent.observed)})
     )
     daemon.report_ready({"metrics": metrics_port})
     log.info("guests run by %s", "the processor" if kind == "kvm" else "software emulation")
-    kept, look = place.directory / METERS, hypervisor.statistics
-    meters = partial(open_meters, env, place.host, look, link, kept, installation)
+    meters_dir, get_statistics = paths.directory / METERS, hypervisor.statistics
+    meters = partial(open_meters, env, paths.host, get_statistics, link, meters_dir, installation)
     running = [
         asyncio.create_task(agent.run_for_ever()),
         asyncio.create_task(memory.keep_for_ever()),
         asyncio.create_task(measure_for_ever(meters)),
         asyncio.create_task(libvirtd.keep(host_uuid)),
     ]
-    told = asyncio.create_task(daemon.wait_for_signal(asyncio.Event()))
-    await daemon.while_running(told, running)
+    stop_signal = asyncio.create_task(daemon.wait_for_signal(asyncio.Event()))
+    await daemon.while_running(stop_signal, running)
     for task in running:
         task.cancel()
     await asyncio.gather(*running, return_exceptions=True)
-    asked.close()
+    rpc_server.close()
     await freezer.close()
     link.close()
     hypervisor.close()
 
 
 def main() -> None:
-    """Parse arguments and serve."""
+    """Parse the arguments and run the agent."""
     parser = argparse.ArgumentParser(prog="computed.agent")
     parser.add_argument("--data", type=Path, required=True)
     arguments = parser.parse_args()

@@ -1,6 +1,9 @@
-"""What guests use: asked of the hypervisor once an interval, for all of them in one call, and sent until it is acknowledged.
+"""Collection and delivery of guest usage meters.
 
-Never two calls at a time: an interval that passes while one is under way is skipped.
+Once per interval, one hypervisor call measures all guests. Each batch is resent until it is
+acknowledged.
+
+Calls never overlap. An interval that passes during a call is skipped.
 """
 
 from __future__ import annotations
@@ -32,43 +35,46 @@ log = logging.getLogger("ringstack.compute")
 SECOND_US = 1_000_000
 RETRY_S = 5.0
 RETRY_S_MAX = 60.0
-ASK_EVERY_S = 300.0  # for settings, where nothing is to be sent
+ASK_EVERY_S = 300.0  # Interval for polling the settings when there is nothing to send.
 
 
 class MeterApi(Protocol):
-    """The Metric API as a host speaks to it."""
+    """The Metric API operations that a host uses."""
 
     async def settings(self) -> Settings:
-        """What is to be measured. Raises Unavailable."""
+        """Return the metering settings, or raise Unavailable."""
         ...
 
     async def deliver(self, batch: bytes) -> Settings:
-        """Have a batch taken, which may be repeated. Raises Unavailable, and Refused for one that will never be."""
+        """Deliver a batch idempotently and return the current metering settings.
+
+        Raises:
+            Unavailable: The delivery should be retried.
+            Refused: The batch is permanently rejected.
+        """
         ...
 
 
 class LinkedMeterApi:
-    """`MeterApi` over the link of a machine."""
+    """Implementation of `MeterApi` over the machine's service link."""
 
     def __init__(self, link: ServiceLink, host: str) -> None:
         self._link = link
         self._path = f"/metric/host/{quote(host, safe='')}"
 
     async def settings(self) -> Settings:
-        """See the protocol."""
         return await self._ask("GET")
 
     async def deliver(self, batch: bytes) -> Settings:
-        """See the protocol."""
         return await self._ask("POST", batch)
 
     async def _ask(self, method: str, body: Any = None) -> Settings:
         reply = await self._link.call(method, self._path, body)
-        told = f"the Metric API answers {reply.status}"
+        message = f"the Metric API answers {reply.status}"
         if reply.status in {400, 413}:
-            raise Refused("BadBatch", f"{told}: {reply.body[:300].decode(errors='replace')}")
+            raise Refused("BadBatch", f"{message}: {reply.body[:300].decode(errors='replace')}")
         if reply.status >= 300:
-            raise Unavailable("Metric", told)
+            raise Unavailable("Metric", message)
         try:
             return msgspec.json.decode(reply.body, type=Settings)
         except msgspec.MsgspecError as error:
@@ -83,14 +89,22 @@ def open_meters(
     directory: Path,
     installation: Installation,
 ) -> Meters:
-    """Those of a host, which keeps in a directory what is not delivered yet. Raises OSError, Corrupt."""
+    """Create a host's meters, which store undelivered batches in `directory`.
+
+    Raises:
+        OSError: The directory or the node key is inaccessible.
+        Corrupt: The stored data is invalid.
+    """
     outbox = Outbox(directory, env.wall_us() // SECOND_US)
     api, key = LinkedMeterApi(link, host), node_key(installation)
     return Meters(env, host, statistics, api, outbox, key)
 
 
 async def measure_for_ever(opened: Callable[[], Meters]) -> None:
-    """Have a host measure its guests until cancelled. Whatever fails here, they are run all the same: so nothing of it ends the agent."""
+    """Measure the host's guests until cancelled.
+
+    All errors are logged and retried, because a metering failure must not stop the agent.
+    """
     while True:
         try:
             await opened().run_for_ever()
@@ -100,14 +114,21 @@ async def measure_for_ever(opened: Callable[[], Meters]) -> None:
 
 
 def next_look_us(host: str, interval_s: int, now_us: int) -> int:
-    """When a host looks next: at the same place in every interval, which is another one for each host. Pure."""
+    """Return the time of a host's next measurement, in microseconds.
+
+    Each host uses a fixed offset within the interval, derived from its name.
+    """
     interval_us = interval_s * SECOND_US
     place_us = interval_us // 10 + zlib.crc32(host.encode()) % 1000 * interval_us * 8 // 10_000
     return (now_us - place_us) // interval_us * interval_us + interval_us + place_us
 
 
 class Meters:
-    """One host's. `statistics`: those of all guests by server id, in the form of libvirt. `run_for_ever` until cancelled."""
+    """The metering loop of one host.
+
+    `statistics` returns the libvirt statistics of all guests, keyed by server ID. Call
+    `run_for_ever` to run it until cancelled.
+    """
 
     def __init__(
         self,
@@ -121,11 +142,12 @@ class Meters:
         self._env, self._host, self._statistics, self._api = env, host, statistics, api
         self._outbox, self._key = outbox, key
         self._busy: dict[str, Busy] = {}
-        self._settings = Settings(0, ())  # until they are heard
+        # Placeholder until the settings arrive from the API.
+        self._settings = Settings(0, ())
         self._told, self._batched = asyncio.Event(), asyncio.Event()
 
     async def run_for_ever(self) -> None:
-        """Look and send until cancelled."""
+        """Measure and send until cancelled."""
         async with asyncio.TaskGroup() as group:
             group.create_task(self._look_for_ever())
             group.create_task(self._send_for_ever())
@@ -145,22 +167,27 @@ class Meters:
                 log.warning("what was measured cannot be kept: %s", error)
 
     async def look(self) -> None:
-        """Measure all guests once, and have it sent. Raises Unavailable, OSError."""
+        """Measure all guests once and queue the signed batch for delivery.
+
+        Raises:
+            Unavailable: The hypervisor is unreachable.
+            OSError: The batch could not be stored.
+        """
         meters = frozenset(self._settings.meters)
-        found = await self._statistics()
+        stats_by_server = await self._statistics()
         taken_us = self._env.wall_us()
         readings = itertools.chain.from_iterable(
             (
                 of_server(server_id, stats, self._busy.get(server_id), taken_us),
                 *of_parts(server_id, stats),
             )
-            for server_id, stats in sorted(found.items())
+            for server_id, stats in sorted(stats_by_server.items())
         )
-        some = tuple(chosen(readings, meters))
-        now = {server_id: busy_ns(stats) for server_id, stats in found.items()}
+        selected = tuple(chosen(readings, meters))
+        now = {server_id: busy_ns(stats) for server_id, stats in stats_by_server.items()}
         self._busy = {name: Busy(taken_us, ns) for name, ns in now.items() if ns is not None}
         outbox = self._outbox
-        batch = Batch(self._host, outbox.number + 1, taken_us, outbox.digest, some)
+        batch = Batch(self._host, outbox.number + 1, taken_us, outbox.digest, selected)
         outbox.add(sign(batch, self._key))
         self._batched.set()
 
@@ -181,7 +208,12 @@ class Meters:
                     await self._batched.wait()
 
     async def send(self) -> None:
-        """Deliver all that waits, the oldest first, or ask at least what is to be measured. Raises Unavailable, OSError."""
+        """Deliver all queued batches, oldest first, or fetch the settings if none are queued.
+
+        Raises:
+            Unavailable: The API is unreachable.
+            OSError: The outbox could not be accessed.
+        """
         first = self._outbox.first()
         if first is None:
             self._hear(await self._api.settings())

@@ -1,6 +1,7 @@
-"""What the UEFI of machines remembers (which disk to boot from, and how) is with the API as well, and so goes along with a server.
+"""Copies of guests' UEFI variables in the API, so that they move with a server.
 
-Disks are on the ring; this is the one file of a host without which a guest may not start elsewhere.
+The variables include the boot entries. Disks are on the ring, so this is the only host file that a
+guest may need to start on another host.
 """
 
 from __future__ import annotations
@@ -17,60 +18,78 @@ from core.real import write_durably
 
 log = logging.getLogger("ringstack.compute")
 
-EVERY_S = 30.0  # for a host that dies
-FILE_BYTES_MAX = 4 << 20  # of which firmware has half a MiB
+EVERY_S = 30.0  # Interval of the periodic upload, which protects against host failure.
+FILE_BYTES_MAX = 4 << 20  # The firmware's actual variable store is about half a MiB.
 
 
 class NvramApi(Protocol):
-    """The Compute API, which has it compressed."""
+    """The Compute API operations that store compressed UEFI variables."""
 
     async def firmware(self, server_id: str) -> bytes:
-        """What is kept for a server of this host; empty when there is nothing. Raises NotFound, Unavailable."""
+        """Return the stored variables of a server on this host, or empty bytes if none.
+
+        Raises:
+            NotFound: The server is not on this host.
+            Unavailable: The API is unreachable.
+        """
         ...
 
     async def keep_firmware(self, server_id: str, variables: bytes) -> None:
-        """Keep it. Raises NotFound for a server that is not this host's any more, Unavailable."""
+        """Store the compressed variables of a server.
+
+        Raises:
+            NotFound: The server is no longer on this host.
+            Unavailable: The API is unreachable.
+        """
         ...
 
 
 class NvramStore:
-    """Of the machines of one host. `directory`: where their files are."""
+    """Synchronizer of the UEFI variable files in `directory` with the API."""
 
-    def __init__(self, directory: Path, keeper: NvramApi) -> None:
+    def __init__(self, directory: Path, api: NvramApi) -> None:
         self._directory = directory
-        self._keeper = keeper
-        self._kept: dict[str, int] = {}  # when the file was written that the API has, by server
+        self._keeper = api
+        # Modification time of the last uploaded file, by server ID.
+        self._kept: dict[str, int] = {}
 
     def _path(self, server_id: str) -> Path:
         return Path(variables_path(str(self._directory), server_id))
 
     async def bring(self, server_id: str) -> None:
-        """Before a machine is made: the file, if it had one elsewhere. Raises Unavailable."""
+        """Download a server's variables if there is no local file, or raise Unavailable.
+
+        Call this before defining the guest.
+        """
         path = self._path(server_id)
         if not path.exists() and (data := await self._keeper.firmware(server_id)):
             try:
                 await asyncio.to_thread(lambda: write_durably(path, _unpacked(data)))
-            except Corrupt as error:  # most guests start without it
+            except Corrupt as error:  # Most guests can boot without their saved variables.
                 log.warning("server %s begins with new firmware variables: %s", server_id, error)
 
     async def keep(self, server_id: str) -> None:
-        """Before a machine goes, and now and then. Raises Unavailable."""
+        """Upload a server's variables if they have changed, or raise Unavailable.
+
+        This runs periodically and before a guest is destroyed.
+        """
         path = self._path(server_id)
         try:
             written = path.stat().st_mtime_ns
             if self._kept.get(server_id) == written:
                 return
             data = await asyncio.to_thread(lambda: zlib.compress(path.read_bytes(), 1))
-        except FileNotFoundError:  # it has none
+        except FileNotFoundError:  # The guest has no variables file.
             return
         try:
             await self._keeper.keep_firmware(server_id, data)
-        except NotFound:  # it is deleted, or another host's by now, which knows better
+        # The server was deleted or has moved to a host with newer variables.
+        except NotFound:
             return
         self._kept[server_id] = written
 
     async def keep_for_ever(self) -> None:
-        """All of them, again and again."""
+        """Upload all changed variable files every `EVERY_S` seconds."""
         while True:
             await asyncio.sleep(EVERY_S)
             names = {path.stem for path in self._directory.glob("*" + VARIABLES)}
@@ -84,12 +103,12 @@ class NvramStore:
 
 
 def _unpacked(data: bytes) -> bytes:
-    """What another host has packed, who may have written anything. Raises Corrupt."""
+    """Decompress untrusted data from another host with a size limit, or raise Corrupt."""
     unpacker = zlib.decompressobj()
     try:
-        found = unpacker.decompress(data, FILE_BYTES_MAX)
+        variables = unpacker.decompress(data, FILE_BYTES_MAX)
     except zlib.error as error:
         raise Corrupt("Firmware", f"what its UEFI remembers cannot be read: {error}") from None
     if not unpacker.eof:
         raise Corrupt("Firmware", "what its UEFI remembers is cut off, or too long")
-    return found
+    return variables

@@ -1,6 +1,9 @@
-"""Signed batches that nobody has acknowledged yet, oldest first, as files: an agent that begins anew goes on with its chain.
+"""On-disk queue of signed meter batches that have not been acknowledged.
 
-When nobody takes them for long, the oldest go; the chain tells that they are missing.
+A restarted agent continues its hash chain from these files.
+
+If batches are not accepted for a long time, the oldest are dropped. The gap is then visible in the
+chain.
 """
 
 from __future__ import annotations
@@ -14,28 +17,33 @@ from core.telemetry.batches import digest
 
 log = logging.getLogger("ringstack.compute")
 
-METERS = "meters"  # the directory of a host's own
-BATCHES_MAX = 1500  # a day of minutes
+METERS = "meters"  # Name of the host's outbox directory.
+BATCHES_MAX = 1500  # About one day at one batch per minute.
 BYTES_MAX = 256 << 20
 NUMBER = "[0-9]" * 12
 LOST = frozenset({errno.ENOENT, errno.EIO})
-SENT = ".sent"  # the last one stays when it was taken: the next names its digest
+# The last batch is kept after delivery, because the next batch includes its digest.
+SENT = ".sent"
 
 
 def last_taken(directory: Path) -> int | None:
-    """The number of the last batch of a host, if it was acknowledged."""
-    names = sorted(one.name for one in directory.glob(NUMBER + SENT))
+    """Return the number of a host's last batch if it was acknowledged, or else None."""
+    names = sorted(path.name for path in directory.glob(NUMBER + SENT))
     return int(names[-1].removesuffix(SENT)) if names else None
 
 
 class Outbox:
-    """Of one host. `first`: the number that the first batch of all gets: the time in seconds, so that numbers only grow, whatever is lost."""
+    """The queue of unacknowledged batches of one host.
+
+    `first` is the number of the very first batch. It is the current time in seconds, so numbers
+    keep increasing even if the files are lost.
+    """
 
     def __init__(self, directory: Path, first: int) -> None:
         make_directory(directory)
         self._directory = directory
-        self._bytes: dict[int, int] = {}  # sizes of those that wait, by number, in order
-        self.number, self.digest = first - 1, b""  # of the last one
+        self._bytes: dict[int, int] = {}  # Sizes of the queued batches, by number, in order.
+        self.number, self.digest = first - 1, b""  # Number and digest of the last batch.
         self._sent: Path | None = None
         names = sorted(directory.glob(NUMBER + "*"))
         for path in names:
@@ -47,14 +55,14 @@ class Outbox:
             self.number = int(names[-1].name[:12])
             try:
                 self.digest = digest(names[-1].read_bytes())
-            except OSError as error:  # the next one says that its node begins anew
+            except OSError as error:  # The next batch then starts a new chain for this node.
                 log.error("the last batch cannot be read any more: %s", error)
 
     def _path(self, number: int) -> Path:
         return self._directory / f"{number:012}"
 
     def add(self, raw: bytes) -> None:
-        """Keep the batch with the next number. Raises OSError."""
+        """Store a batch under the next number, or raise OSError."""
         number = self.number + 1
         write_durably(self._path(number), raw)
         self.number, self.digest = number, digest(raw)
@@ -68,7 +76,10 @@ class Outbox:
             self.take_out(oldest)
 
     def first(self) -> tuple[int, bytes] | None:
-        """The oldest that waits, with its number. One that its disk has lost keeps no others waiting. Raises OSError."""
+        """Return the number and data of the oldest queued batch, or None.
+
+        A batch that the disk has lost is skipped. Any other OSError is raised.
+        """
         for number in list(self._bytes):
             try:
                 return number, self._path(number).read_bytes()
@@ -81,7 +92,7 @@ class Outbox:
         return None
 
     def take_out(self, number: int) -> None:
-        """It was taken, or nobody will ever take it."""
+        """Remove a batch that was delivered or permanently dropped."""
         if self._bytes.pop(number, None) is None:
             return
         path = self._path(number)

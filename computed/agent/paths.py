@@ -1,4 +1,4 @@
-"""Where a host keeps what belongs to its guests, and what the host is called."""
+"""The host's name and the paths of its guest-related files."""
 
 from __future__ import annotations
 
@@ -23,25 +23,25 @@ class HostPaths:
 
     @classmethod
     def of(cls, installation: Installation, config: Config) -> HostPaths:
-        """The place of this machine; its directory is made."""
+        """Return the paths for this machine, creating the compute directory."""
         directory = installation.data / DIRECTORY
         make_directory(directory)
         return cls(config.node, reach_of(config), directory)
 
     @property
     def machines(self) -> Path:
-        """Sockets, logs and config drives."""
+        """The directory for guests' sockets, logs and config drives."""
         return self.directory / "m"
 
     @property
     def orders(self) -> Path:
-        """Which orders were carried out."""
+        """The file that records completed orders."""
         return self.directory / "orders.json"
 
     def host_uuid(self, env: Env) -> str:
-        """The id by which libvirt knows this host; made at the first start."""
+        """Return the host's UUID for libvirt, creating it at the first start."""
         path = self.directory / "host_uuid"
         if not path.exists():
-            made = uuid.UUID(bytes=env.random_bytes(16), version=4)
-            write_durably(path, str(made).encode())
+            new_uuid = uuid.UUID(bytes=env.random_bytes(16), version=4)
+            write_durably(path, str(new_uuid).encode())
         return path.read_text()

@@ -1,6 +1,7 @@
-"""What libvirt says of guests, as meters by the names and in the units that Ceilometer gave them. Pure.
+"""Conversion of libvirt statistics to meters with Ceilometer's names and units. Pure.
 
-Statistics come in the form of `virConnectGetAllDomainStats`: `{"cpu.time": 12, "net.0.name": "tap1", …}`.
+The input has the form of `virConnectGetAllDomainStats`, such as `{"cpu.time": 12, "net.0.name":
+"tap1"}`.
 """
 
 from __future__ import annotations
@@ -34,7 +35,7 @@ INTERFACE_METERS = {
     "network.outgoing.packets.drop": "tx.drop",
     "network.outgoing.packets.error": "tx.errs",
 }
-MEMORY_METERS = {  # MiB here, KiB there
+MEMORY_METERS = {  # The meters are in MiB, and libvirt reports KiB.
     "memory": "balloon.current",
     "memory.available": "balloon.available",
     "memory.resident": "balloon.rss",
@@ -44,28 +45,28 @@ MEMORY_METERS = {  # MiB here, KiB there
 
 
 class Busy(NamedTuple):
-    """For how long the processors of a guest had been busy at an instant, all together."""
+    """The total busy time of a guest's CPUs at one instant."""
 
     at_us: int
     busy_ns: int
 
 
 def cpu_ns(stats: Statistics) -> int | None:
-    """What a guest's processors have used since it was started; None for one that is off.
+    """Return the CPU time that a guest has used since it started, or None if off.
 
-    Where they are not counted one by one, it is what the whole machine has used, its devices included.
+    Without per-vCPU counters, this is the time of the whole domain, including device emulation.
     """
     count = stats.get("vcpu.maximum", 0)
     each = [stats.get(f"vcpu.{at}.time") for at in range(count)]
-    known = [one for one in each if one is not None]
-    if known and len(known) == stats.get("vcpu.current", count):
-        return int(sum(known))
-    whole: int | None = stats.get("cpu.time")
-    return whole
+    vcpu_times = [time_ns for time_ns in each if time_ns is not None]
+    if vcpu_times and len(vcpu_times) == stats.get("vcpu.current", count):
+        return int(sum(vcpu_times))
+    domain_time: int | None = stats.get("cpu.time")
+    return domain_time
 
 
 def busy_ns(stats: Statistics) -> int | None:
-    """The same, and for how long they had something to do while the host let them wait: what a guest itself calls busy."""
+    """Return a guest's CPU time plus its steal time, which the guest counts as busy."""
     used_ns = cpu_ns(stats)
     if used_ns is None:
         return None
@@ -74,9 +75,9 @@ def busy_ns(stats: Statistics) -> int | None:
 
 
 def cpu_util(before: Busy | None, now: Busy, vcpus: int) -> float | None:
-    """Percent of the time since the last look in which a guest's processors were busy.
+    """Return the percentage of time that a guest's CPUs were busy since `before`.
 
-    None when it has begun anew since, or nobody had looked.
+    Return None if there is no earlier sample or the guest has restarted.
     """
     if before is None or now.at_us <= before.at_us or now.busy_ns < before.busy_ns or vcpus < 1:
         return None
@@ -85,22 +86,22 @@ def cpu_util(before: Busy | None, now: Busy, vcpus: int) -> float | None:
 
 
 def of_server(server_id: str, stats: Statistics, before: Busy | None, at_us: int) -> Reading:
-    """Of the server as a whole."""
+    """Return the server-level CPU, memory and power meters of a guest."""
     vcpus = stats.get("vcpu.current", stats.get("vcpu.maximum"))
-    found = {name: stats.get(key) for name, key in MEMORY_METERS.items()}
-    found = {name: kib / KIB for name, kib in found.items() if kib is not None}
+    values = {name: stats.get(key) for name, key in MEMORY_METERS.items()}
+    values = {name: kib / KIB for name, kib in values.items() if kib is not None}
     free = stats.get("balloon.usable", stats.get("balloon.unused"))
-    if free is not None and "memory.available" in found:
-        found["memory.usage"] = found["memory.available"] - free / KIB
+    if free is not None and "memory.available" in values:
+        values["memory.usage"] = values["memory.available"] - free / KIB
     now_ns = busy_ns(stats)
     if now_ns is not None:
-        found["cpu_util"] = cpu_util(before, Busy(at_us, now_ns), vcpus or 0)
-    found |= {"cpu": cpu_ns(stats), "vcpus": vcpus, "power.state": stats.get("state.state")}
-    return Reading(server_id, SERVER, "", _known(found))
+        values["cpu_util"] = cpu_util(before, Busy(at_us, now_ns), vcpus or 0)
+    values |= {"cpu": cpu_ns(stats), "vcpus": vcpus, "power.state": stats.get("state.state")}
+    return Reading(server_id, SERVER, "", _known(values))
 
 
 def of_parts(server_id: str, stats: Statistics) -> Iterator[Reading]:
-    """Of its disks and interfaces."""
+    """Yield the readings of a guest's disks and interfaces."""
     for group, kind, meters in (
         ("block", DISK, DISK_METERS),
         ("net", INTERFACE, INTERFACE_METERS),
@@ -108,8 +109,8 @@ def of_parts(server_id: str, stats: Statistics) -> Iterator[Reading]:
         for at in range(stats.get(f"{group}.count", 0)):
             part = stats.get(f"{group}.{at}.name")
             values = {name: stats.get(f"{group}.{at}.{key}") for name, key in meters.items()}
-            if part and (known := _known(values)):
-                yield Reading(server_id, kind, str(part), known)
+            if part and (present := _known(values)):
+                yield Reading(server_id, kind, str(part), present)
 
 
 def _known(values: Mapping[str, float | None]) -> dict[str, float]:
@@ -117,8 +118,8 @@ def _known(values: Mapping[str, float | None]) -> dict[str, float]:
 
 
 def chosen(readings: Iterator[Reading], meters: frozenset[str]) -> Iterator[Reading]:
-    """What an operator wants to have of it."""
-    for one in readings:
-        values = {name: value for name, value in one.values.items() if name in meters}
+    """Yield the readings restricted to the meters that the operator has enabled."""
+    for reading in readings:
+        values = {name: value for name, value in reading.values.items() if name in meters}
         if values:
-            yield Reading(one.server_id, one.kind, one.part, values)
+            yield Reading(reading.server_id, reading.kind, reading.part, values)

@@ -1,8 +1,10 @@
-"""What the service asks a host's agent about one machine, over links alone.
+"""Requests from the compute service to a host agent, served only over node links.
 
-`GET /log/SERVER`, `/diagnostics/SERVER`, `/screenshot/SERVER`, `POST /password/SERVER`. `POST /vnc/SERVER` or `/serial/SERVER` opens a
-console, which is read and written by GET and POST of the `/line/NAME` that it answers, and closed by DELETE.
-`POST /freeze/SERVER` and `POST /thaw/SERVER` take a lease id as their body; see `freezer`.
+- `GET /log/SERVER`, `GET /diagnostics/SERVER` and `GET /screenshot/SERVER` inspect a guest.
+- `POST /password/SERVER` sets a password in the guest.
+- `POST /vnc/SERVER` and `POST /serial/SERVER` open a console and return its name. GET, POST and
+  DELETE on `/line/NAME` read, write and close it.
+- `POST /freeze/SERVER` and `POST /thaw/SERVER` take a lease ID as their body. See `freezer`.
 """
 
 from __future__ import annotations
@@ -29,14 +31,17 @@ TYPED_BYTES_MAX = 1 << 20
 
 
 class Password(msgspec.Struct, frozen=True):
-    """Whose password in the guest is to be what."""
+    """A guest user name and its new password."""
 
     user: str
     password: str
 
 
 class AgentRpc:
-    """Answers for the machines of this process; `holder` finds the hypervisor of a server, or raises NotFound."""
+    """Request handler for the guests of this process.
+
+    `holder` returns the hypervisor of a server or raises NotFound.
+    """
 
     def __init__(
         self, env: Env, holder: Callable[[str], Hypervisor], freezer: Freezer | None = None
@@ -46,7 +51,7 @@ class AgentRpc:
         self._lines = ConsoleLines(env)
 
     async def handle(self, request: Request) -> Response:
-        """One question."""
+        """Handle one request and convert errors to HTTP statuses."""
         try:
             return await self._answer(request)
         except NotFound as error:
@@ -69,8 +74,8 @@ class AgentRpc:
             case "GET", "diagnostics":
                 return _json(200, await hypervisor.diagnostics(server_id))
             case "POST", "password":
-                told = _password(await request.body.read_all(PASSWORD_BYTES_MAX))
-                await hypervisor.set_password(server_id, told.user, told.password)
+                credentials = _password(await request.body.read_all(PASSWORD_BYTES_MAX))
+                await hypervisor.set_password(server_id, credentials.user, credentials.password)
                 return _json(200, {})
             case "POST", ("freeze" | "thaw"):
                 return await self._quiesce(request, kind, server_id)
@@ -89,7 +94,7 @@ class AgentRpc:
         return _json(200, {})
 
     async def _line(self, request: Request, name: str) -> Response:
-        """A console that is open."""
+        """Read from, write to or close an open console."""
         if request.method == "GET":
             return Response(200, (), await self._lines.read(name))
         if request.method == "POST":
@@ -100,10 +105,10 @@ class AgentRpc:
 
 
 async def listen(
-    env: Env, installation: Installation, hosts: list[str], asked: AgentRpc
+    env: Env, installation: Installation, hosts: list[str], rpc: AgentRpc
 ) -> FrameServer:
-    """Answer at the socket of each of these hosts."""
-    calls = ServiceCalls(asked.handle)
+    """Serve agent requests on the socket of each given host."""
+    calls = ServiceCalls(rpc.handle)
 
     def handle(connection: ServerConnection, frame: Frame) -> None:
         if frame.operation == wire.HOST:

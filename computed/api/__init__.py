@@ -1,1 +1,1 @@
-"""The Compute API: one file for each kind of resource."""
+"""The Compute API, with one module per resource type."""

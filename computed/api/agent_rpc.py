@@ -1,6 +1,7 @@
-"""Between the service and the daemons of its hosts: what is wanted, what is reported, what guests may see.
+"""Internal API for host agents: desired state, state reports and guest metadata.
 
-Only services of the cloud may call these (`role:service`), and a host's agents speak for their own host alone.
+Only cloud services may call these endpoints (`role:service`). A host's agents may act only for
+their own host.
 """
 
 from __future__ import annotations
@@ -32,21 +33,21 @@ LOOK_EVERY_S = 2.0
 HOST_CHARS = 255
 METADATA_DEEP = 8
 PASSWORD_BYTES_MAX = 1020
-FIRMWARE_BYTES_MAX = 1 << 20  # of a file of half a MiB, in the form of JSON
+FIRMWARE_BYTES_MAX = 1 << 20  # Fits a 0.5 MiB file encoded as JSON.
 
 
 class HostCalls:
-    """Operations for hosts."""
+    """Handlers for requests from host agents."""
 
     def __init__(self, service: Service) -> None:
         self._service = service
         self._database = service.database
-        self._hearing = defaultdict[str, asyncio.Lock](asyncio.Lock)  # by host
+        self._hearing = defaultdict[str, asyncio.Lock](asyncio.Lock)  # Keyed by host name.
 
     def routes(self) -> list[Route]:
-        """What is served; metadata paths have as many segments as guests ask for."""
+        """Return the routes, with one metadata route for each supported path depth."""
         host, guests = "ringstack:compute:host", "ringstack:compute:metadata"
-        found = [
+        route_list = [
             Route("GET", "/host/{host}", host, self.wanted),
             Route("POST", "/host/{host}", host, self.reported, 204),
             Route("GET", "/host/{host}/firmware/{server_id}", host, self.firmware),
@@ -62,67 +63,74 @@ class HostCalls:
         ]
         path = "/metadata/{port_id}"
         for depth in range(METADATA_DEEP):
-            found.append(Route("GET", path, guests, self.metadata))
+            route_list.append(Route("GET", path, guests, self.metadata))
             path += f"/{{s{depth}}}"
-        kept = "/metadata/{port_id}/openstack/{version}/password"
-        found.append(Route("GET", kept, guests, self.password))
-        found.append(Route("POST", kept, guests, self.set_password, 200))
-        return found
+        password_path = "/metadata/{port_id}/openstack/{version}/password"
+        route_list.append(Route("GET", password_path, guests, self.password))
+        route_list.append(Route("POST", password_path, guests, self.set_password, 200))
+        return route_list
 
     async def wanted(self, call: ApiRequest) -> ApiResponse:
-        """All servers of a host, once they differ from what it has seen or its time is over."""
+        """Long-poll for the desired state of all servers on a host.
+
+        Return when its version differs from the `known_version` query parameter, or after `wait_s`
+        seconds.
+        """
         host = _host(call)
-        seen = call.query.get("seen") or ""
+        known_version = call.query.get("seen") or ""
         left_s = _seconds(call.query.get("wait_s"))
         feed = self._service.wanted.of(host)
         while True:
             mark = feed.mark
-            found = await desired_state.tell(self._service, host)
-            if found.version != seen or left_s <= 0:
-                return _json(found)
-            # another process that shares the database wakes nobody here
+            host_state = await desired_state.tell(self._service, host)
+            if host_state.version != known_version or left_s <= 0:
+                return _json(host_state)
+            # Poll as well, because a change by another process that shares the database does not
+            # wake this one.
             step_s = left_s if self._database.sqlite else min(LOOK_EVERY_S, left_s)
             await feed.wait(step_s, mark)
             left_s -= step_s
 
     async def reported(self, call: ApiRequest) -> None:
-        """What a host has."""
+        """Record the observed state that a host reports."""
         host = _host(call)
         try:
-            given = msgspec.json.decode(call.raw, type=HostReport)
+            report = msgspec.json.decode(call.raw, type=HostReport)
         except msgspec.MsgspecError as error:
             raise bad_request(f"The report cannot be read: {error}") from None
-        if not host or len(host) > HOST_CHARS or given.capacity.memory_mb < 0:
+        if not host or len(host) > HOST_CHARS or report.capacity.memory_mb < 0:
             raise bad_request("That is no host.")
         async with self._hearing[
             host
-        ]:  # a report that overtook a later one would undo what that has told
+        ]:  # Serialize reports per host, or an older report could overwrite a newer one.
             async with self._database.read() as db:
-                if not await observed_state.is_due(db, self._service, host, given):
+                if not await observed_state.is_due(db, self._service, host, report):
                     return
             async with self._database.write() as db:
-                await observed_state.hear(db, self._service, host, given)
+                await observed_state.hear(db, self._service, host, report)
 
     async def firmware(self, call: ApiRequest) -> ApiResponse:
-        """What the UEFI of a server remembers, for the host that it has come to."""
+        """Return a server's stored UEFI variables to the host that now runs it."""
         async with self._database.read() as db:
             row = await rows.by_id(db, servers.FIRMWARE, await _own(db, call))
         return _json(Remembered(row["variables"] if row else b""))
 
     async def keep_firmware(self, call: ApiRequest) -> None:
-        """The same, from the host that it is on."""
-        _host(call)  # whoever else asks is refused before anything of his is read
+        """Store a server's UEFI variables, as sent by its current host."""
+        _host(call)  # Reject unauthorized callers before parsing the body.
         try:
-            given = msgspec.json.decode(call.raw, type=Remembered)
+            uefi_state = msgspec.json.decode(call.raw, type=Remembered)
         except msgspec.MsgspecError as error:
             raise bad_request(f"That cannot be read: {error}") from None
         async with self._database.write() as db:
             server_id = await _own(db, call)
             await rows.delete(db, servers.FIRMWARE, servers.FIRMWARE.c.id == server_id)
-            await rows.insert(db, servers.FIRMWARE, {"id": server_id, "variables": given.variables})
+            await rows.insert(
+                db, servers.FIRMWARE, {"id": server_id, "variables": uefi_state.variables}
+            )
 
     async def metadata(self, call: ApiRequest) -> ApiResponse:
-        """What the guest behind a port is told."""
+        """Return the metadata document for the guest attached to a port."""
         call.allow()
         async with self._database.read() as db:
             row = await self._behind(db, call)
@@ -138,30 +146,32 @@ class HostCalls:
             call.variables[f"s{at}"] for at in range(METADATA_DEEP) if f"s{at}" in call.variables
         ]
         seed = self._service.env.random_bytes(metadata.SEED_BYTES)
-        found = metadata.answer("/".join(segments), Facts(row, disks, nics, addresses), seed)
-        if found is None:
+        document = metadata.answer("/".join(segments), Facts(row, disks, nics, addresses), seed)
+        if document is None:
             raise Fault(404, "There is nothing at that path.")
         kind = "application/json" if segments and segments[-1].endswith(".json") else "text/plain"
-        return ApiResponse(found, headers=(("Content-Type", kind),))
+        return ApiResponse(document, headers=(("Content-Type", kind),))
 
     async def why(self, call: ApiRequest) -> dict[str, Any]:
-        """Why a server is where it is, or nowhere."""
+        """Explain why a server was scheduled to its host, or why no host was found."""
         call.allow()
         async with self._database.read() as db:
             server = await servers.get(db, call.variables["server_id"])
             row = await select_host.why(db, server["id"])
-            known = len(await hosts.everyone(db))
+            host_count = len(await hosts.everyone(db))
         reasons = [] if row is None else row["reasons"]
         return {
             "server_id": server["id"],
             "host": server["host"],
             "fault": server["fault"],
-            "reasons": [dict(zip(("host", "filter", "why"), one, strict=True)) for one in reasons],
-            "host_count": known,
+            "reasons": [
+                dict(zip(("host", "filter", "why"), reason, strict=True)) for reason in reasons
+            ],
+            "host_count": host_count,
         }
 
     async def _behind(self, db: Connection, call: ApiRequest) -> Row:
-        """The server behind the port in the path. Raises Fault 404."""
+        """Return the server attached to the port in the path, or raise Fault 404."""
         where = tables.nic.c.port_id == call.variables["port_id"]
         nic = await rows.fetch_one(db, tables.nic.select().where(where))
         if nic is None:
@@ -169,7 +179,10 @@ class HostCalls:
         return await servers.get(db, nic["server_id"])
 
     async def password(self, call: ApiRequest) -> ApiResponse:
-        """The password that a guest has set; empty before, which is how Windows (cloudbase-init) learns that it may."""
+        """Return the password that the guest has set, or an empty body if there is none.
+
+        An empty body signals to Windows guests (cloudbase-init) that they may set one.
+        """
         call.allow()
         async with self._database.read() as db:
             row = await self._behind(db, call)
@@ -177,7 +190,10 @@ class HostCalls:
         return ApiResponse((row["password"] or "").encode(), headers=(kind,))
 
     async def set_password(self, call: ApiRequest) -> ApiResponse:
-        """Keep the password that a guest has made and encrypted; once, until its user has cleared it."""
+        """Store the encrypted password that a guest generated.
+
+        The password can be set only once, until the user clears it.
+        """
         call.allow()
         if not 0 < len(call.raw) <= PASSWORD_BYTES_MAX:
             raise bad_request(f"A password has 1 to {PASSWORD_BYTES_MAX} bytes.")
@@ -191,7 +207,7 @@ class HostCalls:
 
 
 def _host(call: ApiRequest) -> str:
-    """The host in the path, for which the caller may speak. Raises Fault 403."""
+    """Return the host in the path; raise Fault 403 unless the caller may act for it."""
     call.allow()
     host = call.variables["host"]
     if not call.identity.speaks_for(host):
@@ -200,7 +216,11 @@ def _host(call: ApiRequest) -> str:
 
 
 async def _own(db: Connection, call: ApiRequest) -> str:
-    """The server in the path, which is on the caller's host. Raises Fault 403, 404."""
+    """Return the server ID in the path after checking that it is on the caller's host.
+
+    Raises:
+        Fault: 403 if the caller may not act for the host, or 404 if the server is not on it.
+    """
     host, server_id = _host(call), call.variables["server_id"]
     if (await servers.get(db, server_id))["host"] != host:
         raise Fault(404, "That server is not on this host.")
@@ -214,5 +234,7 @@ def _seconds(text: str | None) -> float:
         raise bad_request("wait_s is a number of seconds.") from None
 
 
-def _json(found: DesiredHostState | Remembered) -> ApiResponse:
-    return ApiResponse(msgspec.json.encode(found), headers=(("Content-Type", "application/json"),))
+def _json(payload: DesiredHostState | Remembered) -> ApiResponse:
+    return ApiResponse(
+        msgspec.json.encode(payload), headers=(("Content-Type", "application/json"),)
+    )

@@ -1,4 +1,4 @@
-"""`/os-aggregates` and `/os-server-groups`: hosts that share something, and servers that belong together or apart."""
+"""Host aggregate and server group APIs (`/os-aggregates`, `/os-server-groups`)."""
 
 from __future__ import annotations
 
@@ -40,14 +40,13 @@ POLICIES = ("anti-affinity", "affinity", "soft-anti-affinity", "soft-affinity")
 
 
 class Aggregates:
-    """Groups of hosts."""
+    """Handlers for host aggregates."""
 
     def __init__(self, service: Service) -> None:
         self._service = service
         self._database = service.database
 
     def routes(self) -> list[Route]:
-        """What is served."""
         top, single, rule = "/os-aggregates", "/os-aggregates/{aggregate_id}", f"{API}os-aggregates"
         actions = [
             Action("add_host", f"{rule}:add_host", self.add_host, 200, HOST),
@@ -91,33 +90,30 @@ class Aggregates:
         return body
 
     async def _row(self, db: Connection, call: ApiRequest) -> Row:
-        wanted = call.variables["aggregate_id"]
+        aggregate_id = call.variables["aggregate_id"]
         for row in await hosts.aggregates(db):
-            if str(row["number"]) == wanted:
+            if str(row["number"]) == aggregate_id:
                 return row
-        raise Fault(404, f"Aggregate {wanted[:80]} could not be found.")
+        raise Fault(404, f"Aggregate {aggregate_id[:80]} could not be found.")
 
     async def list(self, call: ApiRequest) -> dict[str, Any]:
-        """All."""
         call.allow()
         async with self._database.read() as db:
-            held = await hosts.aggregates(db)
-        return {"aggregates": [self._shown(call, row) for row in held]}
+            aggregate_rows = await hosts.aggregates(db)
+        return {"aggregates": [self._shown(call, row) for row in aggregate_rows]}
 
     async def show(self, call: ApiRequest) -> dict[str, Any]:
-        """One."""
         call.allow()
         async with self._database.read() as db:
             return {"aggregate": self._shown(call, await self._row(db, call))}
 
     async def create(self, call: ApiRequest) -> dict[str, Any]:
-        """A new one."""
         call.allow()
-        given = call.part("aggregate")
-        zone = given.get("availability_zone")
+        fields = call.part("aggregate")
+        zone = fields.get("availability_zone")
         row = {
             "id": self._service.new_id(),
-            "name": given["name"],
+            "name": fields["name"],
             "metadata": {hosts.ZONE_KEY: zone} if zone else {},
             "hosts": [],
             "created_us": self._service.now_us(),
@@ -141,24 +137,24 @@ class Aggregates:
         return {"aggregate": self._shown(call, {**row, **columns})}
 
     async def update(self, call: ApiRequest) -> dict[str, Any]:
-        """Another name or zone."""
+        """Change an aggregate's name or availability zone."""
         call.allow()
-        given = call.part("aggregate")
+        fields = call.part("aggregate")
         async with self._database.write() as db:
             row = await self._row(db, call)
             columns: Row = {}
-            if "name" in given:
-                columns["name"] = given["name"]
-                same = (AGGREGATES.c.name == given["name"], AGGREGATES.c.id != row["id"])
+            if "name" in fields:
+                columns["name"] = fields["name"]
+                same = (AGGREGATES.c.name == fields["name"], AGGREGATES.c.id != row["id"])
                 if await rows.count(db, AGGREGATES, *same):
-                    raise conflict(f"Aggregate {given['name']} already exists.")
-            if given.get("availability_zone"):
-                zone = {hosts.ZONE_KEY: given["availability_zone"]}
+                    raise conflict(f"Aggregate {fields['name']} already exists.")
+            if fields.get("availability_zone"):
+                zone = {hosts.ZONE_KEY: fields["availability_zone"]}
                 columns["metadata"] = {**row["metadata"], **zone}
             return await self._write(db, call, row, columns)
 
     async def delete(self, call: ApiRequest) -> None:
-        """Remove one that has no host."""
+        """Delete an aggregate, which must have no hosts."""
         call.allow()
         async with self._database.write() as db:
             row = await self._row(db, call)
@@ -167,7 +163,7 @@ class Aggregates:
             await rows.delete(db, AGGREGATES, AGGREGATES.c.id == row["id"])
 
     async def add_host(self, call: ApiRequest) -> dict[str, Any]:
-        """A host in it; a host is in one zone only."""
+        """Add a host to an aggregate. A host can be in only one availability zone."""
         call.allow()
         name = call.body["add_host"]["host"]
         async with self._database.write() as db:
@@ -185,7 +181,6 @@ class Aggregates:
             return await self._write(db, call, row, {"hosts": [*row["hosts"], name]})
 
     async def remove_host(self, call: ApiRequest) -> dict[str, Any]:
-        """A host out of it."""
         call.allow()
         name = call.body["remove_host"]["host"]
         async with self._database.write() as db:
@@ -198,17 +193,17 @@ class Aggregates:
             return await self._write(db, call, row, {"hosts": left})
 
     async def set_metadata(self, call: ApiRequest) -> dict[str, Any]:
-        """Add to its metadata; null removes a key."""
+        """Merge keys into an aggregate's metadata; a null value removes the key."""
         call.allow()
-        given = call.body["set_metadata"]["metadata"]
+        updates = call.body["set_metadata"]["metadata"]
         async with self._database.write() as db:
             row = await self._row(db, call)
-            merged = {**row["metadata"], **given}
+            merged = {**row["metadata"], **updates}
             merged = {key: value for key, value in merged.items() if value is not None}
             return await self._write(db, call, row, {"metadata": merged})
 
     async def images(self, call: ApiRequest) -> None:
-        """Hosts keep no images, so there is nothing to fetch ahead."""
+        """Reject image pre-caching, because hosts do not cache images."""
         call.allow()
         async with self._database.read() as db:
             await self._row(db, call)
@@ -233,14 +228,13 @@ GROUP = ObjectSchema({"server_group": any_object}, ["server_group"], more=False)
 
 
 class ServerGroups:
-    """Groups of servers."""
+    """Handlers for server groups, which define affinity and anti-affinity."""
 
     def __init__(self, service: Service) -> None:
         self._service = service
         self._database = service.database
 
     def routes(self) -> list[Route]:
-        """What is served."""
         top, single, rule = (
             "/os-server-groups",
             "/os-server-groups/{group_id}",
@@ -258,11 +252,13 @@ class ServerGroups:
     async def _shown(self, db: Connection, call: ApiRequest, row: Row) -> dict[str, Any]:
         version, table = call.microversion, servers.TABLE
         same = (table.c.group_id == row["id"], table.c.deleted_us == 0)
-        held = await rows.fetch_all(db, sa.select(table.c.id).where(*same).order_by(table.c.number))
+        member_rows = await rows.fetch_all(
+            db, sa.select(table.c.id).where(*same).order_by(table.c.number)
+        )
         body: dict[str, Any] = {
             "id": row["id"],
             "name": row["name"],
-            "members": [one_of["id"] for one_of in held],
+            "members": [one_of["id"] for one_of in member_rows],
         }
         if version >= (2, 64):
             body |= {"policy": row["policy"], "rules": row["rules"]}
@@ -283,7 +279,7 @@ class ServerGroups:
         return row
 
     async def list(self, call: ApiRequest) -> dict[str, Any]:
-        """Those of the project, or all for administrators who ask."""
+        """List the project's server groups, or all groups if an admin sets `all_projects`."""
         authorize_for_project(call)
         where = [GROUPS.c.project_id == call.identity.project_id]
         if "all_projects" in call.query and call.may(f"{API}os-server-groups:index:all_projects"):
@@ -291,30 +287,30 @@ class ServerGroups:
         statement = sa.select(GROUPS).where(*where).order_by(GROUPS.c.created_us)
         start = listing.whole(call, "offset") or 0
         async with self._database.read() as db:
-            held = (await rows.fetch_all(db, statement))[start : start + listing.limit_of(call)]
-            return {"server_groups": [await self._shown(db, call, row) for row in held]}
+            group_rows = (await rows.fetch_all(db, statement))[
+                start : start + listing.limit_of(call)
+            ]
+            return {"server_groups": [await self._shown(db, call, row) for row in group_rows]}
 
     async def show(self, call: ApiRequest) -> dict[str, Any]:
-        """One."""
         async with self._database.read() as db:
             return {"server_group": await self._shown(db, call, await self._row(db, call))}
 
     async def create(self, call: ApiRequest) -> dict[str, Any]:
-        """A new one."""
         authorize_for_project(call)
-        given, version = call.part("server_group"), call.microversion
-        (NEW_GROUP if version >= (2, 64) else OLD_GROUP)(given, "server_group")
-        policy = given.get("policy") or given["policies"][0]
+        fields, version = call.part("server_group"), call.microversion
+        (NEW_GROUP if version >= (2, 64) else OLD_GROUP)(fields, "server_group")
+        policy = fields.get("policy") or fields["policies"][0]
         if policy.startswith("soft") and version < (2, 15):
             raise bad_request("Invalid input for field 'policies': it begins with version 2.15")
-        if given.get("rules") and policy != "anti-affinity":
+        if fields.get("rules") and policy != "anti-affinity":
             raise bad_request("Only anti-affinity policy supports rules.")
-        rules = {name: int(value) for name, value in (given.get("rules") or {}).items()}
+        rules = {name: int(value) for name, value in (fields.get("rules") or {}).items()}
         row = {
             "id": self._service.new_id(),
             "project_id": caller_project(call),
             "user_id": call.identity.user_id,
-            "name": given["name"],
+            "name": fields["name"],
             "policy": policy,
             "rules": rules,
             "created_us": self._service.now_us(),
@@ -328,7 +324,7 @@ class ServerGroups:
             return {"server_group": await self._shown(db, call, row)}
 
     async def delete(self, call: ApiRequest) -> None:
-        """Remove it; its servers stay where they are."""
+        """Delete a server group without moving its servers."""
         async with self._database.write() as db:
             row = await self._row(db, call)
             await rows.delete(db, GROUPS, GROUPS.c.id == row["id"])

@@ -1,4 +1,7 @@
-"""`/servers/{id}/os-volume_attachments` and `/os-interface`: disks and interfaces of servers that are there already."""
+"""APIs that attach volumes and network interfaces to existing servers.
+
+The paths are `/servers/{id}/os-volume_attachments` and `/servers/{id}/os-interface`.
+"""
 
 from __future__ import annotations
 
@@ -72,7 +75,7 @@ PLUG = one(
 
 
 def disk_shown(call: ApiRequest, row: Row) -> dict[str, Any]:
-    """An attached volume."""
+    """Return the API representation of a volume attachment."""
     version = call.microversion
     body: dict[str, Any] = {
         "volumeId": row["volume_id"],
@@ -92,14 +95,13 @@ def disk_shown(call: ApiRequest, row: Row) -> dict[str, Any]:
 
 
 class VolumeAttachments:
-    """Volumes of servers."""
+    """Handlers for a server's volume attachments."""
 
     def __init__(self, service: Service) -> None:
         self._service = service
         self._database = service.database
 
     def routes(self) -> list[Route]:
-        """What is served."""
         top = "/servers/{server_id}/os-volume_attachments"
         single, rule = f"{top}/{{volume_id}}", f"{API}os-volumes-attachments"
         return both(
@@ -113,47 +115,45 @@ class VolumeAttachments:
         )
 
     async def _disks(self, db: Connection, row: Row) -> list[Row]:
-        held = await servers.disks_of(db, row["id"])
-        return [one for one in held if not one["hidden"] and one["volume_id"]]
+        disk_rows = await servers.disks_of(db, row["id"])
+        return [disk for disk in disk_rows if not disk["hidden"] and disk["volume_id"]]
 
     async def _disk(self, db: Connection, call: ApiRequest, row: Row) -> Row:
-        wanted = call.variables["volume_id"]
+        volume_id = call.variables["volume_id"]
         for disk in await self._disks(db, row):
-            if disk["volume_id"] == wanted:
+            if disk["volume_id"] == volume_id:
                 return disk
-        raise Fault(404, f"Instance {row['id']} is not attached to volume {wanted[:80]}.")
+        raise Fault(404, f"Instance {row['id']} is not attached to volume {volume_id[:80]}.")
 
     async def list(self, call: ApiRequest) -> dict[str, Any]:
-        """All."""
         async with self._database.read() as db:
             row = await get_authorized_server(db, call)
-            held = await self._disks(db, row)
+            disk_rows = await self._disks(db, row)
         start = listing.whole(call, "offset") or 0
-        held = held[start : start + listing.limit_of(call)]
-        return {"volumeAttachments": [disk_shown(call, disk) for disk in held]}
+        disk_rows = disk_rows[start : start + listing.limit_of(call)]
+        return {"volumeAttachments": [disk_shown(call, disk) for disk in disk_rows]}
 
     async def show(self, call: ApiRequest) -> dict[str, Any]:
-        """One."""
         async with self._database.read() as db:
             row = await get_authorized_server(db, call)
             return {"volumeAttachment": disk_shown(call, await self._disk(db, call, row))}
 
     async def attach(self, call: ApiRequest) -> ApiResponse:
-        """Reserve the volume; the host plugs it in."""
-        given = call.part("volumeAttachment")
+        """Reserve the volume and start the job that attaches it on the host."""
+        fields = call.part("volumeAttachment")
         version = call.microversion
         for name, since in (("tag", (2, 49)), ("delete_on_termination", (2, 79))):
-            if name in given and version < since:
+            if name in fields and version < since:
                 raise bad_request(
                     f"Additional properties are not allowed ('{name}' was unexpected)"
                 )
         async with self._database.write() as db:
-            disk = await self._attach(db, call, given)
+            disk = await self._attach(db, call, fields)
         self._service.wake()
         return ApiResponse({"volumeAttachment": disk_shown(call, disk)})
 
-    async def _attach(self, db: Connection, call: ApiRequest, given: Row) -> Row:
-        """The disk, its volume's attachment and the job, or none of them."""
+    async def _attach(self, db: Connection, call: ApiRequest, fields: Row) -> Row:
+        """Create the disk row, the volume attachment and the job atomically."""
         row = await get_authorized_server(db, call)
         servers.check_unlocked(call, row)
         servers.check(row, "attach_volume")
@@ -162,12 +162,12 @@ class VolumeAttachments:
             raise conflict(
                 f"Cannot 'attach_volume' instance {row['id']} while it is in vm_state {row['vm_state']}"
             )
-        held = await servers.disks_of(db, row["id"])
-        if any(disk["volume_id"] == given["volumeId"] for disk in held):
+        disk_rows = await servers.disks_of(db, row["id"])
+        if any(disk["volume_id"] == fields["volumeId"] for disk in disk_rows):
             raise bad_request(
-                f"Invalid volume: volume {given['volumeId']} is already attached to instance {row['id']}"
+                f"Invalid volume: volume {fields['volumeId']} is already attached to instance {row['id']}"
             )
-        disk = await self._new_disk(db, call, row, held, given)
+        disk = await self._new_disk(db, call, row, disk_rows, fields)
         await rows.insert(db, servers.DISKS, disk)
         try:
             disk = await devices.claim_disk(db, self._service, row, disk)
@@ -178,9 +178,9 @@ class VolumeAttachments:
         return disk
 
     async def _new_disk(
-        self, db: Connection, call: ApiRequest, row: Row, held: Sequence[Row], given: Row
+        self, db: Connection, call: ApiRequest, row: Row, disk_rows: Sequence[Row], fields: Row
     ) -> Row:
-        volume_id = given["volumeId"]
+        volume_id = fields["volumeId"]
         try:
             volume = await self._service.volumes.volume(db, call, volume_id)
         except NotFound:
@@ -193,40 +193,40 @@ class VolumeAttachments:
             raise bad_request(
                 f"Invalid input received: Invalid volume: Volume {volume_id} status must be available, but it is {volume.status}."
             )
-        taken = {disk["device"] for disk in held}
+        used_devices = {disk["device"] for disk in disk_rows}
         if self._service.env.quirk("devices-not-asked"):
-            taken = {"vda"}
-        # guests name their disks by themselves, so the wish is not followed, as with other drivers of virtio
-        create_request.device_of(given.get("device"))
+            used_devices = {"vda"}
+        # Validate the requested device name but ignore it, as other virtio drivers do, because
+        # guests name their own disks.
+        create_request.device_of(fields.get("device"))
         disk = create_request.disk_row(
             self._service,
             "volume",
             volume_id,
             volume_id=volume_id,
             size_gb=volume.size_gb,
-            device=create_request.free_device(taken),
-            tag=given.get("tag"),
-            delete_with_server=as_bool(given.get("delete_on_termination", False)),
-            position=len(held),
+            device=create_request.free_device(used_devices),
+            tag=fields.get("tag"),
+            delete_with_server=as_bool(fields.get("delete_on_termination", False)),
+            position=len(disk_rows),
         )
         return disk | {"server_id": row["id"]}
 
     async def update(self, call: ApiRequest) -> None:
-        """Whether the volume goes with the server (2.85). Another volume in its place is not built."""
-        given = call.part("volumeAttachment")
+        """Set `delete_on_termination` (2.85). Swapping volumes is not implemented."""
+        fields = call.part("volumeAttachment")
         async with self._database.write() as db:
             row = await get_authorized_server(db, call)
             disk = await self._disk(db, call, row)
-            if given["volumeId"] != disk["volume_id"]:
+            if fields["volumeId"] != disk["volume_id"]:
                 call.allow(f"{API}os-volumes-attachments:swap")
                 raise Fault(501, "Swapping a volume is not built.")
             if call.microversion < (2, 85):
                 raise bad_request("The old and new volume must be different.")
-            goes = as_bool(given.get("delete_on_termination", False))
+            goes = as_bool(fields.get("delete_on_termination", False))
             await rows.update(db, servers.DISKS, disk["id"], {"delete_with_server": goes})
 
     async def detach(self, call: ApiRequest) -> None:
-        """Take it out."""
         async with self._database.write() as db:
             row = await get_authorized_server(db, call)
             servers.check_unlocked(call, row)
@@ -241,7 +241,7 @@ class VolumeAttachments:
 
 
 def nic_shown(call: ApiRequest, row: Row, port: Port | None) -> dict[str, Any]:
-    """An interface."""
+    """Return the API representation of an interface attachment."""
     fixed = () if port is None else port.addresses
     body: dict[str, Any] = {
         "net_id": row["network_id"],
@@ -256,14 +256,13 @@ def nic_shown(call: ApiRequest, row: Row, port: Port | None) -> dict[str, Any]:
 
 
 class Interfaces:
-    """Interfaces of servers."""
+    """Handlers for a server's network interfaces."""
 
     def __init__(self, service: Service) -> None:
         self._service = service
         self._database = service.database
 
     def routes(self) -> list[Route]:
-        """What is served."""
         top = "/servers/{server_id}/os-interface"
         single, rule = f"{top}/{{port_id}}", f"{API}os-attach-interfaces"
         return both(
@@ -276,23 +275,23 @@ class Interfaces:
         )
 
     async def list(self, call: ApiRequest) -> dict[str, Any]:
-        """All."""
         async with self._database.read() as db:
             row = await get_authorized_server(db, call)
             nics = await servers.nics_of(db, row["id"])
             ports = await devices.ports_of(db, self._service, nics)
-        shown = [nic_shown(call, nic, ports.get(nic["port_id"])) for nic in nics if nic["port_id"]]
-        return {"interfaceAttachments": shown}
+        rendered = [
+            nic_shown(call, nic, ports.get(nic["port_id"])) for nic in nics if nic["port_id"]
+        ]
+        return {"interfaceAttachments": rendered}
 
     async def _nic(self, db: Connection, call: ApiRequest, row: Row) -> Row:
-        wanted = call.variables["port_id"]
+        port_id = call.variables["port_id"]
         for nic in await servers.nics_of(db, row["id"]):
-            if nic["port_id"] == wanted:
+            if nic["port_id"] == port_id:
                 return nic
-        raise absent("Port", wanted)
+        raise absent("Port", port_id)
 
     async def show(self, call: ApiRequest) -> dict[str, Any]:
-        """One."""
         async with self._database.read() as db:
             row = await get_authorized_server(db, call)
             nic = await self._nic(db, call, row)
@@ -305,22 +304,22 @@ class Interfaces:
         return {"interfaceAttachment": nic_shown(call, nic, port)}
 
     async def attach(self, call: ApiRequest) -> dict[str, Any]:
-        """Make or take a port; the host plugs it in."""
-        given = call.body.get("interfaceAttachment") or {}
-        if given.get("net_id") and given.get("port_id"):
+        """Create or claim a port and start the job that attaches it on the host."""
+        fields = call.body.get("interfaceAttachment") or {}
+        if fields.get("net_id") and fields.get("port_id"):
             raise bad_request("Must not input both network_id and port_id")
-        if given.get("fixed_ips") and not given.get("net_id"):
+        if fields.get("fixed_ips") and not fields.get("net_id"):
             raise bad_request("Must input network_id when request IP address")
-        if "tag" in given and call.microversion < (2, 49):
+        if "tag" in fields and call.microversion < (2, 49):
             raise bad_request("Additional properties are not allowed ('tag' was unexpected)")
         async with self._database.write() as db:
             row = await get_authorized_server(db, call)
             servers.check_unlocked(call, row)
             servers.check(row, "attach_interface")
             servers.check_placed(row)
-            held = await servers.nics_of(db, row["id"])
-            nic = await self._wanted(db, call, row, given)
-            nic |= {"server_id": row["id"], "position": len(held), "tag": given.get("tag")}
+            nic_rows = await servers.nics_of(db, row["id"])
+            nic = await self._wanted(db, call, row, fields)
+            nic |= {"server_id": row["id"], "position": len(nic_rows), "tag": fields.get("tag")}
             await rows.insert(db, servers.NICS, nic)
             try:
                 port = await devices.claim_nic(db, self._service, row, nic)
@@ -332,28 +331,32 @@ class Interfaces:
         self._service.wake()
         return {"interfaceAttachment": nic_shown(call, nic, port)}
 
-    async def _wanted(self, db: Connection, call: ApiRequest, row: Row, given: Row) -> Row:
-        if given.get("port_id"):
+    async def _wanted(self, db: Connection, call: ApiRequest, row: Row, fields: Row) -> Row:
+        if fields.get("port_id"):
             try:
                 return await create_request.port_row(
-                    db, self._service, call, given["port_id"], row["project_id"]
+                    db, self._service, call, fields["port_id"], row["project_id"]
                 )
             except Fault as fault:
                 raise Fault(
                     404 if "could not be found" in fault.message else fault.status, fault.message
                 ) from None
-        asked = [{"uuid": given["net_id"]}] if given.get("net_id") else None
-        if asked and given.get("fixed_ips"):
-            asked[0]["fixed_ip"] = given["fixed_ips"][0]["ip_address"]
-        found = await create_request.nics_of(
-            db, self._service, call, {"networks": asked}, ["default"], project_id=row["project_id"]
+        requested_networks = [{"uuid": fields["net_id"]}] if fields.get("net_id") else None
+        if requested_networks and fields.get("fixed_ips"):
+            requested_networks[0]["fixed_ip"] = fields["fixed_ips"][0]["ip_address"]
+        resolved = await create_request.nics_of(
+            db,
+            self._service,
+            call,
+            {"networks": requested_networks},
+            ["default"],
+            project_id=row["project_id"],
         )
-        if not found.rows:
+        if not resolved.rows:
             raise bad_request("No suitable network is available to attach.")
-        return found.rows[0]
+        return resolved.rows[0]
 
     async def detach(self, call: ApiRequest) -> None:
-        """Take it out."""
         async with self._database.write() as db:
             row = await get_authorized_server(db, call)
             servers.check_unlocked(call, row)

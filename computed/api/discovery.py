@@ -1,4 +1,4 @@
-"""`/` and `/v2.1`: which versions there are, and where; and the list of extensions that version 2 had."""
+"""Version discovery (`/` and `/v2.1`) and the legacy version 2 extension list."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ UPDATED = "2013-07-23T11:33:21Z"
 
 
 def version(call: ApiRequest) -> dict[str, Any]:
-    """The one version's entry."""
+    """Return the discovery entry for version 2.1."""
     return {
         "id": "v2.1",
         "status": "CURRENT",
@@ -27,7 +27,7 @@ def version(call: ApiRequest) -> dict[str, Any]:
 
 
 def old_version(call: ApiRequest) -> dict[str, Any]:
-    """Version 2, which is 2.1 without microversions."""
+    """Return the discovery entry for version 2, which is 2.1 without microversions."""
     return {
         "id": "v2.0",
         "status": "SUPPORTED",
@@ -39,25 +39,23 @@ def old_version(call: ApiRequest) -> dict[str, Any]:
 
 
 class Discovery:
-    """What is served."""
+    """Handlers for version and extension discovery."""
 
     def routes(self) -> list[Route]:
-        """The entry points."""
-        found = [
+        route_list = [
             Route("GET", "/", PUBLIC, self.all_versions),
             Route("GET", "/v2.1", PUBLIC, self.one),
         ]
         for top in ("/v2.1", "/v2.1/{url_project}"):
-            found.append(Route("GET", f"{top}/extensions", OWN, self.extensions))
-            found.append(Route("GET", f"{top}/extensions/{{alias}}", OWN, self.extension))
-        return found
+            route_list.append(Route("GET", f"{top}/extensions", OWN, self.extensions))
+            route_list.append(Route("GET", f"{top}/extensions/{{alias}}", OWN, self.extension))
+        return route_list
 
     async def all_versions(self, call: ApiRequest) -> dict[str, Any]:
-        """All versions."""
         return {"versions": [old_version(call), version(call)]}
 
     async def one(self, call: ApiRequest) -> dict[str, Any]:
-        """Version 2.1."""
+        """Return the discovery document for version 2.1, or for 2.0 on the legacy path."""
         body = old_version(call) if "old" in call.request.context else version(call)
         body["links"].append(
             {"rel": "describedby", "type": "text/html", "href": "https://docs.openstack.org/"}
@@ -71,12 +69,12 @@ class Discovery:
         return {"version": body}
 
     async def extensions(self, call: ApiRequest) -> dict[str, Any]:
-        """What version 2 called extensions: all of it is part of 2.1."""
+        """List the version 2 extensions, all of which are built into 2.1."""
         del call
         return {"extensions": [entry(alias, name) for alias, name in EXTENSIONS.items()]}
 
     async def extension(self, call: ApiRequest) -> dict[str, Any]:
-        """One of them."""
+        """Show one extension by alias."""
         alias = call.variables["alias"]
         if alias not in EXTENSIONS:
             raise Fault(404, f"There is no extension {alias[:80]}.")
@@ -84,7 +82,7 @@ class Discovery:
 
 
 def entry(alias: str, name: str) -> dict[str, Any]:
-    """An extension as it is listed."""
+    """Return the API representation of an extension."""
     return {
         "alias": alias,
         "name": name,

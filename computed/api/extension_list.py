@@ -1,4 +1,4 @@
-"""The extensions of version 2 that clients may still look for. Pure."""
+"""Version 2 extensions that clients may still check for. Pure."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""`/flavors`: create, list, show, change, delete, extra specs, and who may use private ones."""
+"""Flavor API (`/flavors`), including extra specs and access to private flavors."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ FACTOR_MAX = 3.40282e38
 
 
 def factor(value: Any, where: str) -> None:
-    """A positive number."""
+    """Validate that the value is a positive number."""
     try:
         number = float(value)
     except (TypeError, ValueError):
@@ -41,7 +41,7 @@ def factor(value: Any, where: str) -> None:
 
 
 def flavor_id(value: Any, where: str) -> None:
-    """An id: text, or a number."""
+    """Validate a flavor ID, which is a string or an integer."""
     if isinstance(value, int) and not isinstance(value, bool):
         return
     if not isinstance(value, str) or not ID.fullmatch(value) or value.strip() != value:
@@ -49,7 +49,11 @@ def flavor_id(value: Any, where: str) -> None:
 
 
 def specs(value: Any, where: str) -> None:
-    """Extra specs: keys of letters, digits and a few marks; text or numbers."""
+    """Validate extra specs.
+
+    Keys consist of letters, digits, spaces and `_:.-`. Values are strings or numbers of at most 255
+    characters.
+    """
     any_object(value, where)
     for key, item in value.items():
         if not SPEC_KEY.fullmatch(key):
@@ -106,7 +110,7 @@ SORTS = {
 
 
 def shown(call: ApiRequest, row: Row) -> dict[str, Any]:
-    """A flavor in full."""
+    """Return the detailed API representation of a flavor."""
     body: dict[str, Any] = {
         "id": row["id"],
         "name": row["name"],
@@ -130,14 +134,13 @@ def shown(call: ApiRequest, row: Row) -> dict[str, Any]:
 
 
 class Flavors:
-    """Operations on flavors."""
+    """Handlers for flavors."""
 
     def __init__(self, service: Service) -> None:
         self._service = service
         self._database = service.database
 
     def routes(self) -> list[Route]:
-        """What is served."""
         top, single = "/flavors", "/flavors/{flavor_id}"
         manage, extra = f"{API}os-flavor-manage", f"{API}os-flavor-extra-specs"
         many, key = f"{single}/os-extra_specs", f"{single}/os-extra_specs/{{key}}"
@@ -177,21 +180,21 @@ class Flavors:
         return row
 
     def _conditions(self, call: ApiRequest) -> list[sa.ColumnElement[bool]]:
-        found: list[sa.ColumnElement[bool]] = []
+        conditions: list[sa.ColumnElement[bool]] = []
         for name, column in (("minRam", "ram_mb"), ("minDisk", "disk_gb")):
             raw = call.query.get(name)
             if raw is not None:
                 if not re.fullmatch(r"-?[0-9]{1,12}", raw):
                     raise bad_request(f"Invalid {name} filter [{raw[:80]}]")
-                found.append(TABLE.c[column] >= int(raw))
-        asked = call.query.get("is_public")
+                conditions.append(TABLE.c[column] >= int(raw))
+        is_public = call.query.get("is_public")
         if not is_admin(call):
-            found.append(flavors.visible_to(call.identity.project_id))
-        elif asked is None:
-            found.append(TABLE.c.public)
-        elif asked.lower() != "none":
-            found.append(TABLE.c.public == listing.truth(asked, "is_public"))
-        return found
+            conditions.append(flavors.visible_to(call.identity.project_id))
+        elif is_public is None:
+            conditions.append(TABLE.c.public)
+        elif is_public.lower() != "none":
+            conditions.append(TABLE.c.public == listing.truth(is_public, "is_public"))
+        return conditions
 
     async def _page(self, call: ApiRequest) -> listing.Page:
         call.allow(of={"project_id": call.identity.project_id})
@@ -206,10 +209,10 @@ class Flavors:
             return listing.cut(call, await rows.fetch_all(db, statement))
 
     async def list(self, call: ApiRequest) -> dict[str, Any]:
-        """Names and links."""
-        found = await self._page(call)
+        """List flavors with their names and links."""
+        page = await self._page(call)
         brief = []
-        for row in found.rows:
+        for row in page.rows:
             item = {
                 "id": row["id"],
                 "name": row["name"],
@@ -218,35 +221,34 @@ class Flavors:
             if call.microversion >= (2, 55):
                 item["description"] = row["description"]
             brief.append(item)
-        return {"flavors": brief} | listing.next_link(call, "flavors_links", found)
+        return {"flavors": brief} | listing.next_link(call, "flavors_links", page)
 
     async def detail(self, call: ApiRequest) -> dict[str, Any]:
-        """With everything."""
-        found = await self._page(call)
-        body: dict[str, Any] = {"flavors": [shown(call, row) for row in found.rows]}
-        return body | listing.next_link(call, "flavors_links", found)
+        """List flavors with all fields."""
+        page = await self._page(call)
+        body: dict[str, Any] = {"flavors": [shown(call, row) for row in page.rows]}
+        return body | listing.next_link(call, "flavors_links", page)
 
     async def create(self, call: ApiRequest) -> dict[str, Any]:
-        """A new flavor."""
         call.allow()
-        given = call.part("flavor")
-        if "description" in given and call.microversion < (2, 55):
+        fields = call.part("flavor")
+        if "description" in fields and call.microversion < (2, 55):
             raise bad_request(
                 "Additional properties are not allowed ('description' was unexpected)"
             )
-        name = given.get("id")
+        name = fields.get("id")
         row = flavors.new_row(
             self._service,
             self._service.new_id() if name in {None, "auto"} else str(name),
-            given["name"],
-            ram_mb=int(given["ram"]),
-            vcpus=int(given["vcpus"]),
-            disk_gb=int(given["disk"]),
-            ephemeral_gb=int(given.get("OS-FLV-EXT-DATA:ephemeral") or 0),
-            swap_mb=int(given.get("swap") or 0),
-            rxtx_factor=float(given.get("rxtx_factor") or 1.0),
-            public=as_bool(given.get("os-flavor-access:is_public", True)),
-            description=given.get("description"),
+            fields["name"],
+            ram_mb=int(fields["ram"]),
+            vcpus=int(fields["vcpus"]),
+            disk_gb=int(fields["disk"]),
+            ephemeral_gb=int(fields.get("OS-FLV-EXT-DATA:ephemeral") or 0),
+            swap_mb=int(fields.get("swap") or 0),
+            rxtx_factor=float(fields.get("rxtx_factor") or 1.0),
+            public=as_bool(fields.get("os-flavor-access:is_public", True)),
+            description=fields.get("description"),
         )
         async with self._database.write() as db:
             if await rows.by_id(db, TABLE, row["id"]) is not None:
@@ -260,13 +262,12 @@ class Flavors:
         await rows.insert(db, ACCESS, {"flavor_id": flavor, "project_id": project_id})
 
     async def show(self, call: ApiRequest) -> dict[str, Any]:
-        """Show a flavor."""
         call.allow(of={"project_id": call.identity.project_id})
         async with self._database.read() as db:
             return {"flavor": shown(call, await self._visible(db, call))}
 
     async def update(self, call: ApiRequest) -> dict[str, Any]:
-        """Change its description."""
+        """Change a flavor's description."""
         call.allow()
         async with self._database.write() as db:
             row = await flavors.get(db, call.variables["flavor_id"])
@@ -275,54 +276,54 @@ class Flavors:
         return {"flavor": shown(call, {**row, **changes})}
 
     async def delete(self, call: ApiRequest) -> None:
-        """Remove it; servers keep what they were made with."""
+        """Delete a flavor. Existing servers keep the values they were created with."""
         call.allow()
         async with self._database.write() as db:
             row = await flavors.get(db, call.variables["flavor_id"])
             await rows.delete(db, TABLE, TABLE.c.id == row["id"])
 
     async def specs(self, call: ApiRequest) -> dict[str, Any]:
-        """All extra specs."""
+        """List a flavor's extra specs."""
         call.allow(of={"project_id": call.identity.project_id})
         async with self._database.read() as db:
             return {"extra_specs": (await self._visible(db, call))["extra_specs"]}
 
     async def add_specs(self, call: ApiRequest) -> dict[str, Any]:
-        """Add to them."""
+        """Add or overwrite extra specs."""
         call.allow()
-        given = {key: str(value) for key, value in call.part("extra_specs").items()}
-        await self._write_specs(call, given)
-        return {"extra_specs": given}
+        new_specs = {key: str(value) for key, value in call.part("extra_specs").items()}
+        await self._write_specs(call, new_specs)
+        return {"extra_specs": new_specs}
 
-    async def _write_specs(self, call: ApiRequest, given: dict[str, str]) -> None:
+    async def _write_specs(self, call: ApiRequest, new_specs: dict[str, str]) -> None:
         async with self._database.write() as db:
             row = await flavors.get(db, call.variables["flavor_id"])
-            changes = {"extra_specs": {**row["extra_specs"], **given}}
+            changes = {"extra_specs": {**row["extra_specs"], **new_specs}}
             await rows.update(db, TABLE, row["id"], changes)
 
     async def spec(self, call: ApiRequest) -> dict[str, Any]:
-        """One of them."""
+        """Show one extra spec."""
         call.allow(of={"project_id": call.identity.project_id})
         key = call.variables["key"]
         async with self._database.read() as db:
-            held = (await self._visible(db, call))["extra_specs"]
-        if key not in held:
+            extra_specs = (await self._visible(db, call))["extra_specs"]
+        if key not in extra_specs:
             raise Fault(404, f"Flavor has no extra specs with key {key[:80]}.")
-        return {key: held[key]}
+        return {key: extra_specs[key]}
 
     async def set_spec(self, call: ApiRequest) -> dict[str, Any]:
-        """Set one."""
+        """Set one extra spec."""
         call.allow()
         key = call.variables["key"]
         specs(call.body, "extra_specs")
         if list(call.body) != [key]:
             raise bad_request("Request body and URI mismatch")
-        given = {key: str(call.body[key])}
-        await self._write_specs(call, given)
-        return given
+        new_specs = {key: str(call.body[key])}
+        await self._write_specs(call, new_specs)
+        return new_specs
 
     async def remove_spec(self, call: ApiRequest) -> None:
-        """Remove one."""
+        """Remove one extra spec."""
         call.allow()
         key = call.variables["key"]
         async with self._database.write() as db:
@@ -333,18 +334,19 @@ class Flavors:
             await rows.update(db, TABLE, row["id"], {"extra_specs": left})
 
     async def _listed(self, db: Connection, row: Row) -> dict[str, Any]:
-        held = await rows.fetch_all(
+        access_rows = await rows.fetch_all(
             db,
             sa.select(ACCESS).where(ACCESS.c.flavor_id == row["id"]).order_by(ACCESS.c.project_id),
         )
         return {
             "flavor_access": [
-                {"flavor_id": row["id"], "tenant_id": one_of["project_id"]} for one_of in held
+                {"flavor_id": row["id"], "tenant_id": one_of["project_id"]}
+                for one_of in access_rows
             ]
         }
 
     async def access(self, call: ApiRequest) -> dict[str, Any]:
-        """Projects that may use a private one."""
+        """List the projects that may use a private flavor."""
         call.allow()
         async with self._database.read() as db:
             row = await flavors.get(db, call.variables["flavor_id"])
@@ -353,7 +355,7 @@ class Flavors:
             return await self._listed(db, row)
 
     async def add_access(self, call: ApiRequest) -> dict[str, Any]:
-        """Let a project use it."""
+        """Grant a project access to a flavor."""
         call.allow()
         project_id = call.body["addTenantAccess"]["tenant"]
         async with self._database.write() as db:
@@ -369,7 +371,7 @@ class Flavors:
             return await self._listed(db, row)
 
     async def remove_access(self, call: ApiRequest) -> dict[str, Any]:
-        """Let it no more."""
+        """Revoke a project's access to a flavor."""
         call.allow()
         project_id = call.body["removeTenantAccess"]["tenant"]
         async with self._database.write() as db:

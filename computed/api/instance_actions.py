@@ -1,4 +1,4 @@
-"""What was done with servers and what is known of them: actions and events, migrations, consoles, diagnostics, topology."""
+"""APIs for instance actions, migrations, consoles, diagnostics and topology."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ from core.sql.rows import Row
 
 API = "os_compute_api:"
 ACTIONS = servers.ACTIONS
-SHOWN_AT_ONCE = 200  # records, before others have their turn
+SHOWN_AT_ONCE = 200  # Records rendered before yielding to other tasks.
 CONSOLE = one(
     "remote_console",
     ObjectSchema(
@@ -44,14 +44,13 @@ CONSOLE = one(
 
 
 class InstanceActions:
-    """What was asked of a server, and how it went."""
+    """Handlers for the history of actions on a server and their results."""
 
     def __init__(self, service: Service) -> None:
         self._service = service
         self._database = service.database
 
     def routes(self) -> list[Route]:
-        """What is served."""
         top, rule = "/servers/{server_id}/os-instance-actions", f"{API}os-instance-actions"
         return both(
             [
@@ -61,7 +60,7 @@ class InstanceActions:
         )
 
     async def _server(self, db: Connection, call: ApiRequest) -> Row:
-        """The server, from 2.21 on also one that was deleted."""
+        """Return the server in the path, including a deleted one from microversion 2.21."""
         if call.microversion < (2, 21):
             return await get_authorized_server(db, call)
         call.absence_is_open = True
@@ -86,38 +85,44 @@ class InstanceActions:
         return body
 
     async def list(self, call: ApiRequest) -> dict[str, Any]:
-        """All, the newest first."""
+        """List a server's actions, newest first."""
         paged = call.microversion >= (2, 58)
         async with self._database.read() as db:
             row = await self._server(db, call)
             where = [ACTIONS.c.server_id == row["id"]]
             where += listing.changed(ACTIONS.c.updated_us, dict(call.query.fields)) if paged else []
             statement = sa.select(ACTIONS).where(*where).order_by(ACTIONS.c.start_us.desc())
-            held = await rows.fetch_all(db, statement)
-        found = listing.cut(call, held, "request_id") if paged else listing.Page(held, more=False)
-        shown = [self._shown(call, one) async for one in in_turns(found.rows, SHOWN_AT_ONCE)]
-        body: dict[str, Any] = {"instanceActions": shown}
-        return body | (listing.next_link(call, "links", found, "request_id") if paged else {})
+            action_rows = await rows.fetch_all(db, statement)
+        page = (
+            listing.cut(call, action_rows, "request_id")
+            if paged
+            else listing.Page(action_rows, more=False)
+        )
+        rendered = [
+            self._shown(call, action) async for action in in_turns(page.rows, SHOWN_AT_ONCE)
+        ]
+        body: dict[str, Any] = {"instanceActions": rendered}
+        return body | (listing.next_link(call, "links", page, "request_id") if paged else {})
 
     async def show(self, call: ApiRequest) -> dict[str, Any]:
-        """One with its events."""
+        """Show one action with its events."""
         async with self._database.read() as db:
             row = await self._server(db, call)
             same = (
                 ACTIONS.c.server_id == row["id"],
                 ACTIONS.c.request_id == call.variables["request_id"],
             )
-            found = await rows.fetch_one(db, sa.select(ACTIONS).where(*same))
-        if found is None:
+            action = await rows.fetch_one(db, sa.select(ACTIONS).where(*same))
+        if action is None:
             raise Fault(
                 404,
                 f"Action for request_id {call.variables['request_id'][:80]} on instance {row['id']} not found",
             )
-        body = self._shown(call, found)
+        body = self._shown(call, action)
         if call.may(f"{API}os-instance-actions:events", of=policy_target(row)) and (
             call.microversion >= (2, 51) or call.may("context_is_admin")
         ):
-            body["events"] = [self._event(call, row, one) for one in found["events"]]
+            body["events"] = [self._event(call, row, event) for event in action["events"]]
         return {"instanceAction": body}
 
     def _event(self, call: ApiRequest, row: Row, event: Row) -> dict[str, Any]:
@@ -140,14 +145,13 @@ class InstanceActions:
 
 
 class Migrations:
-    """Moves of servers."""
+    """Handlers for server migrations."""
 
     def __init__(self, service: Service) -> None:
         self._service = service
         self._database = service.database
 
     def routes(self) -> list[Route]:
-        """What is served."""
         rule = f"{API}servers:migrations"
         top = "/servers/{server_id}/migrations"
         single = f"{top}/{{migration_id}}"
@@ -170,7 +174,7 @@ class Migrations:
         )
 
     async def list(self, call: ApiRequest) -> dict[str, Any]:
-        """All, the newest first."""
+        """List migrations, newest first."""
         call.allow()
         table, version = migration_records.TABLE, call.microversion
         where = (
@@ -194,11 +198,15 @@ class Migrations:
             where.append((table.c.source == host) | (table.c.target == host))
         async with self._database.read() as db:
             statement = sa.select(table).where(*where).order_by(table.c.number.desc())
-            held = await rows.fetch_all(db, statement)
+            migration_rows = await rows.fetch_all(db, statement)
         paged = version >= (2, 59)
-        found = listing.cut(call, held) if paged else listing.Page(held, more=False)
-        body: dict[str, Any] = {"migrations": [self._shown(call, one) for one in found.rows]}
-        return body | (listing.next_link(call, "migrations_links", found) if paged else {})
+        page = (
+            listing.cut(call, migration_rows) if paged else listing.Page(migration_rows, more=False)
+        )
+        body: dict[str, Any] = {
+            "migrations": [self._shown(call, migration) for migration in page.rows]
+        }
+        return body | (listing.next_link(call, "migrations_links", page) if paged else {})
 
     def _shown(self, call: ApiRequest, row: Row) -> dict[str, Any]:
         version = call.microversion
@@ -225,18 +233,18 @@ class Migrations:
         return body
 
     async def of_server(self, call: ApiRequest) -> dict[str, Any]:
-        """Live migrations of a server: none."""
+        """List a server's live migrations; the list is always empty."""
         async with self._database.read() as db:
             await get_visible_server(db, call)
         call.allow()
         return {"migrations": []}
 
     async def show(self, call: ApiRequest) -> None:
-        """None."""
+        """Raise Fault 404, because there are no live migrations."""
         await self.none(call)
 
     async def none(self, call: ApiRequest) -> None:
-        """There is no live migration to look at, hurry or stop."""
+        """Raise Fault 404: there is never a live migration to show, force or abort."""
         async with self._database.read() as db:
             row = await get_visible_server(db, call)
         call.allow()
@@ -247,19 +255,18 @@ class Migrations:
 
 
 def _number(flavor_id: str | None) -> int:
-    """Flavors have had numbers once; those whose id is one still do."""
+    """Return a numeric flavor ID as the legacy integer ID, or 0 for other IDs."""
     return int(flavor_id) if flavor_id and flavor_id.isdecimal() and len(flavor_id) < 10 else 0
 
 
 class Consoles:
-    """Consoles (2.6), and what a console's proxy asks."""
+    """Handlers for remote consoles (2.6) and token lookups by the console proxy."""
 
     def __init__(self, service: Service) -> None:
         self._service = service
         self._database = service.database
 
     def routes(self) -> list[Route]:
-        """What is served."""
         rule = f"{API}os-remote-consoles"
         top, single = "/servers/{server_id}/remote-consoles", "/os-console-auth-tokens/{token}"
         return both(
@@ -270,13 +277,13 @@ class Consoles:
         )
 
     async def open(self, call: ApiRequest) -> dict[str, Any]:
-        """A URL that opens one."""
-        given = call.part("remote_console")
-        url = await consoles.open_console(self._service, call, given["protocol"], given["type"])
-        return {"remote_console": {**given, "url": url}}
+        """Create a console and return its URL."""
+        fields = call.part("remote_console")
+        url = await consoles.open_console(self._service, call, fields["protocol"], fields["type"])
+        return {"remote_console": {**fields, "url": url}}
 
     async def token(self, call: ApiRequest) -> dict[str, Any]:
-        """What a token opens."""
+        """Return the server, host and port that a console token gives access to."""
         call.allow()
         row = await consoles.entry_of(self._service, call.variables["token"])
         if row is None:
@@ -292,21 +299,24 @@ class Consoles:
 
 
 NIC_FACTS = tuple(
-    f"{way}_{what}"
+    f"{way}_{counter}"
     for way in ("rx", "tx")
-    for what in ("octets", "errors", "drop", "packets", "rate")
+    for counter in ("octets", "errors", "drop", "packets", "rate")
 )
 DISK_FACTS = ("read_bytes", "read_requests", "write_bytes", "write_requests", "errors_count")
 
 
-def whole_diagnostics(found: dict[str, Any]) -> dict[str, Any]:
-    """Diagnostics with every key that 2.48 documents; what a host does not know is null. Pure."""
+def whole_diagnostics(reported: dict[str, Any]) -> dict[str, Any]:
+    """Return diagnostics with every key that microversion 2.48 documents.
+
+    Values that the host did not report are null. This function is pure.
+    """
 
     def filled(name: str, keys: tuple[str, ...]) -> list[dict[str, Any]]:
-        return [{**dict.fromkeys(keys), **dict(one_of)} for one_of in found.get(name) or ()]
+        return [{**dict.fromkeys(keys), **dict(one_of)} for one_of in reported.get(name) or ()]
 
     return {
-        **found,
+        **reported,
         "nic_details": filled("nic_details", ("mac_address", *NIC_FACTS)),
         "disk_details": filled("disk_details", DISK_FACTS),
         "cpu_details": filled("cpu_details", ("id", "time", "utilisation")),
@@ -314,14 +324,13 @@ def whole_diagnostics(found: dict[str, Any]) -> dict[str, Any]:
 
 
 class Facts:
-    """Diagnostics and topology of a machine."""
+    """Handlers for server diagnostics and topology."""
 
     def __init__(self, service: Service) -> None:
         self._service = service
         self._database = service.database
 
     def routes(self) -> list[Route]:
-        """What is served."""
         top = "/servers/{server_id}"
         return both(
             [
@@ -337,25 +346,25 @@ class Facts:
         )
 
     async def diagnostics(self, call: ApiRequest) -> dict[str, Any]:
-        """Counters, in the form of 2.48 or as a flat list of before."""
+        """Return the server's counters in the 2.48 format, or the older flat format."""
         async with self._database.read() as db:
             row = await get_authorized_server(db, call)
             servers.check(row, "get_diagnostics")
         servers.check_placed(row)
         try:
-            found = await self._service.daemons.diagnostics(row["host"], row["id"])
+            reported = await self._service.daemons.diagnostics(row["host"], row["id"])
         except RingstackError as error:
             raise Fault(409, f"The host cannot tell now: {error.message}") from None
         if call.microversion >= (2, 48):
-            return whole_diagnostics(found)
-        details = found.get("memory_details") or {}
+            return whole_diagnostics(reported)
+        details = reported.get("memory_details") or {}
         flat: dict[str, Any] = {"memory": int(details.get("maximum") or 0) * 1024}
-        for at, one_of in enumerate(found.get("cpu_details") or ()):
+        for at, one_of in enumerate(reported.get("cpu_details") or ()):
             flat[f"cpu{at}_time"] = one_of.get("time")
         return flat
 
     async def topology(self, call: ApiRequest) -> dict[str, Any]:
-        """Machines here have no topology of their own."""
+        """Return an empty topology, because guests have no NUMA topology."""
         async with self._database.read() as db:
             await get_authorized_server(db, call)
         return {"nodes": [], "pagesize_kb": None}

@@ -1,4 +1,7 @@
-"""Lists as the Compute API has them: `limit`, `marker`, `sort_key`, `sort_dir`, filters of servers, and the next link."""
+"""Pagination, sorting and server filters for Compute API lists.
+
+Handles `limit`, `marker`, `sort_key`, `sort_dir` and the link to the next page.
+"""
 
 from __future__ import annotations
 
@@ -24,7 +27,8 @@ from core.sql.rows import Row
 LIMIT_MAX = 1000
 NUMBER_MAX = 2**31 - 1
 TESTED_AT_ONCE = (
-    50  # before others have their turn; the slowest pattern takes a tenth of a millisecond for each
+    # Rows tested before yielding to other tasks. The slowest pattern takes 0.1 ms per row.
+    50
 )
 TABLE = servers.TABLE
 SORTS = {
@@ -96,14 +100,18 @@ PATTERNS = {"name": "name", "display_name": "name", "description": "description"
 
 
 class Page(NamedTuple):
-    """Rows of a page, and whether there may be more."""
+    """A page of rows and a flag for whether more may follow."""
 
     rows: list[Row]
     more: bool
 
 
 def whole(call: ApiRequest, name: str) -> int | None:
-    """A number in a query. Raises Fault 400."""
+    """Return a non-negative integer query parameter, or None if it is absent.
+
+    Raises:
+        Fault: 400 if the value is not a valid integer.
+    """
     raw = call.query.get(name)
     if raw is None:
         return None
@@ -113,46 +121,56 @@ def whole(call: ApiRequest, name: str) -> int | None:
 
 
 def limit_of(call: ApiRequest) -> int:
-    """How many a page may hold."""
+    """Return the requested page size, capped at `LIMIT_MAX`."""
     limit = whole(call, "limit")
     return LIMIT_MAX if limit is None else min(limit, LIMIT_MAX)
 
 
-def cut(call: ApiRequest, found: Sequence[Row], key: str = "id") -> Page:
-    """The page of rows that are all read. Raises Fault 400 for a marker that is not among them."""
+def cut(call: ApiRequest, all_rows: Sequence[Row], key: str = "id") -> Page:
+    """Return the requested page from rows that are already in memory.
+
+    Raises:
+        Fault: 400 if the marker matches no row.
+    """
     marker, start = call.query.get("marker"), 0
     if marker is not None:
-        names = [str(row[key]) for row in found]
+        names = [str(row[key]) for row in all_rows]
         if marker not in names:
             raise bad_request(f"marker [{marker[:80]}] not found")
         start = names.index(marker) + 1
     limit = limit_of(call)
-    chosen = list(found[start : start + limit])
+    chosen = list(all_rows[start : start + limit])
     return Page(chosen, len(chosen) == limit and limit > 0)
 
 
-def next_link(call: ApiRequest, name: str, found: Page, key: str = "id") -> dict[str, Any]:
-    """The link to the next page, when this one is full: as many as were asked for, or as a page may hold."""
-    if not found.more or not found.rows:
+def next_link(call: ApiRequest, name: str, page: Page, key: str = "id") -> dict[str, Any]:
+    """Return the link to the next page if this page is full, or an empty dict.
+
+    A page is full when it reaches the requested limit or the maximum page size.
+    """
+    if not page.more or not page.rows:
         return {}
     fields = [field for field in call.query.fields if field[0] != "marker"]
-    fields.append(("marker", str(found.rows[-1][key])))
+    fields.append(("marker", str(page.rows[-1][key])))
     path = call.request.path.partition("/v2.1")[2]
     href = f"{call.base}/v2.1{path}?{urlencode(fields)}"
     return {name: [{"rel": "next", "href": href}]}
 
 
-def truth(value: str, what: str) -> bool:
-    """A flag in a query. Raises Fault 400."""
+def truth(value: str, parameter: str) -> bool:
+    """Parse a boolean query parameter, or raise Fault 400."""
     if value in TRUE:
         return True
     if value in FALSE:
         return False
-    raise bad_request(f"Invalid input for query parameters {what}. Value: {value[:80]}.")
+    raise bad_request(f"Invalid input for query parameters {parameter}. Value: {value[:80]}.")
 
 
 def fields_of(call: ApiRequest) -> dict[str, list[str]]:
-    """The filters that this caller may use; administrators may use all, and what others may not is not there."""
+    """Return the filters in the query that the caller may use, dropping the rest.
+
+    Administrators may use every filter.
+    """
     allowed_ones = EVERYONES | {"all_tenants", "deleted"}
     version = call.microversion
     if version >= (2, 5):
@@ -166,37 +184,45 @@ def fields_of(call: ApiRequest) -> dict[str, list[str]]:
     if version >= (2, 83):
         allowed_ones |= SINCE_83
     everything = call.may("os_compute_api:servers:allow_all_filters")
-    found: dict[str, list[str]] = {}
+    filters: dict[str, list[str]] = {}
     for name, value in call.query.fields:
         if name in allowed_ones or everything:
-            found.setdefault(name, []).append(value)
-    return found
+            filters.setdefault(name, []).append(value)
+    return filters
 
 
 def conditions(call: ApiRequest, fields: dict[str, list[str]]) -> list[sa.ColumnElement[bool]]:
-    """What SQL can decide. Raises Fault 400."""
-    found: list[sa.ColumnElement[bool]] = []
+    """Return SQL conditions for the filters that the database can evaluate.
+
+    Raises:
+        Fault: 400 if a filter value is invalid.
+    """
+    clauses: list[sa.ColumnElement[bool]] = []
     for name, column in EXACT.items():
         if name in fields and name not in {"project_id", "tenant_id"}:
             values = [value.rpartition("/")[2] for value in fields[name]]
             if column in {"launch_index", "progress"}:
-                found.append(sa.cast(TABLE.c[column], sa.Text).in_(values))
+                clauses.append(sa.cast(TABLE.c[column], sa.Text).in_(values))
             else:
-                found.append(TABLE.c[column].in_(values))
+                clauses.append(TABLE.c[column].in_(values))
     if "locked" in fields:
-        found.append(TABLE.c.locked == truth(fields["locked"][-1], "locked"))
+        clauses.append(TABLE.c.locked == truth(fields["locked"][-1], "locked"))
     if "config_drive" in fields:
-        found.append(TABLE.c.config_drive == (fields["config_drive"][-1] in TRUE))
+        clauses.append(TABLE.c.config_drive == (fields["config_drive"][-1] in TRUE))
     if "power_state" in fields:
-        wanted = [
+        power_states = [
             word for word, no in states.POWER_NUMBERS.items() if str(no) in fields["power_state"]
         ]
-        found.append(TABLE.c.seen_power.in_(wanted))
-    return found + statuses(call, fields) + times(fields)
+        clauses.append(TABLE.c.seen_power.in_(power_states))
+    return clauses + statuses(call, fields) + times(fields)
 
 
 def statuses(call: ApiRequest, fields: dict[str, list[str]]) -> list[sa.ColumnElement[bool]]:
-    """The filter `status`. Raises Fault 400 (from 2.38 on) for what is none."""
+    """Return the SQL condition for the `status` filter.
+
+    Raises:
+        Fault: 400 for an unknown status, from microversion 2.38.
+    """
     if "status" not in fields:
         return []
     choices: list[sa.ColumnElement[bool]] = []
@@ -217,13 +243,21 @@ def statuses(call: ApiRequest, fields: dict[str, list[str]]) -> list[sa.ColumnEl
 
 
 def times(fields: dict[str, list[str]]) -> list[sa.ColumnElement[bool]]:
-    """`changes-since` and `changes-before` of servers. Raises Fault 400."""
+    """Return SQL conditions for `changes-since` and `changes-before` on servers.
+
+    Raises:
+        Fault: 400 if a timestamp is invalid.
+    """
     return changed(TABLE.c.updated_us, {name: values[-1] for name, values in fields.items()})
 
 
 def changed(column: sa.Column[Any], fields: Mapping[str, str]) -> list[sa.ColumnElement[bool]]:
-    """`changes-since` and `changes-before`, both included, of anything. Raises Fault 400."""
-    found: list[sa.ColumnElement[bool]] = []
+    """Return inclusive `changes-since` and `changes-before` conditions on `column`.
+
+    Raises:
+        Fault: 400 if a timestamp is invalid or the bounds are reversed.
+    """
+    clauses: list[sa.ColumnElement[bool]] = []
     bounds = {}
     for name in ("changes-since", "changes-before"):
         if name in fields:
@@ -233,16 +267,23 @@ def changed(column: sa.Column[Any], fields: Mapping[str, str]) -> list[sa.Column
                     f"Invalid input for query parameters {name}. Value: {fields[name][:80]}."
                 )
             bounds[name] = us
-            found.append(column >= us if name == "changes-since" else column <= end_of(us))
+            clauses.append(column >= us if name == "changes-since" else column <= end_of(us))
     if len(bounds) == 2 and bounds["changes-since"] > bounds["changes-before"]:
         raise bad_request(
             "The value of changes-since must be less than or equal to changes-before."
         )
-    return found
+    return clauses
 
 
 def living(call: ApiRequest, fields: dict[str, list[str]]) -> list[sa.ColumnElement[bool]]:
-    """Deleted servers are shown to who asks for changes, and to administrators who ask for them. Raises Fault 403."""
+    """Return SQL conditions that include or exclude deleted servers.
+
+    Deleted servers are listed for `changes-since` and `changes-before` queries, and for
+    administrators that request them.
+
+    Raises:
+        Fault: 403 if a non-administrator filters by the status DELETED.
+    """
     status = {value.upper() for value in fields.get("status", ())}
     if "DELETED" in status:
         if not is_admin(call):
@@ -257,7 +298,7 @@ def living(call: ApiRequest, fields: dict[str, list[str]]) -> list[sa.ColumnElem
 
 
 def tests_of(fields: dict[str, list[str]]) -> tuple[list[str], list[Callable[[Row], bool]]]:
-    """What SQL cannot decide: columns it needs, and the tests."""
+    """Return the required columns and predicates for filters that SQL cannot apply."""
     tests: list[Callable[[Row], bool]] = []
     columns: list[str] = []
     for name, column in PATTERNS.items():
@@ -268,27 +309,31 @@ def tests_of(fields: dict[str, list[str]]) -> tuple[list[str], list[Callable[[Ro
     tagged = {name: set(fields[name][-1].split(",")) for name in TAGS if name in fields}
     if tagged:
         columns.append("tags")
-        for name, wanted in tagged.items():
-            tests.append(lambda row, t=TAGS[name], w=wanted: t(set(row["tags"]), w))  # type: ignore[misc]
+        for name, requested_tags in tagged.items():
+            tests.append(lambda row, t=TAGS[name], w=requested_tags: t(set(row["tags"]), w))  # type: ignore[misc]
     return columns, tests
 
 
 TAGS: dict[str, Callable[[set[str], set[str]], bool]] = {
-    "tags": lambda held, wanted: wanted <= held,
-    "tags-any": lambda held, wanted: bool(wanted & held),
-    "not-tags": lambda held, wanted: not wanted <= held,
-    "not-tags-any": lambda held, wanted: not wanted & held,
+    "tags": lambda actual, requested: requested <= actual,
+    "tags-any": lambda actual, requested: bool(requested & actual),
+    "not-tags": lambda actual, requested: not requested <= actual,
+    "not-tags-any": lambda actual, requested: not requested & actual,
 }
 
 
 def order_of(call: ApiRequest) -> list[sa.ColumnElement[Any]]:
-    """The order asked for; newest first by default. Raises Fault 400, 403."""
+    """Return the requested sort order, which defaults to newest first.
+
+    Raises:
+        Fault: 400 for an invalid key or direction, or 403 for an admin-only key.
+    """
     keys = [value for name, value in call.query.fields if name == "sort_key"]
     directions = [value for name, value in call.query.fields if name == "sort_dir"] or ["desc"]
     order: list[sa.ColumnElement[Any]] = []
     for at, key in enumerate(keys or ["created_at"]):
         if key in keys[:at]:
-            continue  # what is named again changes nothing any more
+            continue  # A repeated sort key has no effect.
         if key not in SORTS:
             raise bad_request(f"Invalid input for query parameters sort_key. Value: {key[:80]}.")
         if key in ADMIN_SORTS and not is_admin(call):
@@ -307,21 +352,21 @@ def order_of(call: ApiRequest) -> list[sa.ColumnElement[Any]]:
 
 
 async def addressed(nics: Sequence[Row], fields: dict[str, list[str]]) -> set[str]:
-    """Ids of servers that have an interface whose addresses the filters `ip` and `ip6` match."""
+    """Return the IDs of servers with an address matching the `ip` or `ip6` filter."""
     patterns = [(Pattern(fields[name][-1]), name) for name in BY_ADDRESS if name in fields]
-    found: set[str] = set()
+    server_ids: set[str] = set()
     async for row in in_turns(nics, TESTED_AT_ONCE):
-        for one in row["addresses"]:
-            six = ":" in one["addr"]
+        for address in row["addresses"]:
+            six = ":" in address["addr"]
             if any(
-                (name == "ip6") == six and pattern.found_in(one["addr"])
+                (name == "ip6") == six and pattern.found_in(address["addr"])
                 for pattern, name in patterns
             ):
-                found.add(row["server_id"])
-    return found
+                server_ids.add(row["server_id"])
+    return server_ids
 
 
-# what no list tells is not read for a thousand servers
+# Skip the columns that no list displays, since a page may hold 1,000 servers.
 SHOWN = [
     column
     for column in TABLE.c
@@ -333,19 +378,20 @@ BRIEF = [TABLE.c.id, TABLE.c.name]
 async def page_of_servers(
     database: Database,
     call: ApiRequest,
-    shown: Sequence[sa.Column[Any]],
+    selected_columns: Sequence[sa.Column[Any]],
     *where: sa.ColumnElement[bool],
 ) -> Page:
-    """The page of servers that a query asks for, with the columns that are `shown`.
+    """Return the requested page of servers with the given columns.
 
-    However long a search takes, it keeps nobody from the database: it goes through what has been read.
+    Pattern filters run on rows already fetched, so a slow search does not hold a database
+    connection.
     """
     fields = fields_of(call)
     columns, tests = tests_of(fields)
-    wanted = (*where, *living(call, fields), *conditions(call, fields))
+    clauses = (*where, *living(call, fields), *conditions(call, fields))
     statement = (
         sa.select(TABLE.c.id, *(TABLE.c[name] for name in columns))
-        .where(*wanted)
+        .where(*clauses)
         .order_by(*order_of(call))
     )
     by_address = any(name in fields for name in BY_ADDRESS)
@@ -353,15 +399,15 @@ async def page_of_servers(
     simple = not tests and not by_address and marker is None
     nics: list[Row] = []
     async with database.read() as db:
-        held = await rows.fetch_all(db, statement.limit(limit) if simple else statement)
+        candidates = await rows.fetch_all(db, statement.limit(limit) if simple else statement)
         if by_address:
-            among = servers.NICS.c.server_id.in_(sa.select(TABLE.c.id).where(*wanted))
+            among = servers.NICS.c.server_id.in_(sa.select(TABLE.c.id).where(*clauses))
             columns_of_nics = (servers.NICS.c.server_id, servers.NICS.c.addresses)
             nics = await rows.fetch_all(db, sa.select(*columns_of_nics).where(among))
     within = await addressed(nics, fields) if by_address else set()
     ids = [
         str(row["id"])
-        async for row in in_turns(held, TESTED_AT_ONCE if tests else LIMIT_MAX)
+        async for row in in_turns(candidates, TESTED_AT_ONCE if tests else LIMIT_MAX)
         if (not by_address or row["id"] in within) and all(test(row) for test in tests)
     ]
     if marker is not None:
@@ -370,6 +416,8 @@ async def page_of_servers(
         ids = ids[ids.index(marker) + 1 :]
     chosen = ids[:limit]
     async with database.read() as db:
-        found = await rows.fetch_all(db, sa.select(*shown).where(TABLE.c.id.in_(chosen)))
-    by_id = {row["id"]: row for row in found}
+        server_rows = await rows.fetch_all(
+            db, sa.select(*selected_columns).where(TABLE.c.id.in_(chosen))
+        )
+    by_id = {row["id"]: row for row in server_rows}
     return Page([by_id[name] for name in chosen if name in by_id], 0 < limit == len(chosen))

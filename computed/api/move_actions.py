@@ -1,4 +1,4 @@
-"""Actions that move a server: resize, migrate, evacuate, shelve."""
+"""Server actions that move a server: resize, migrate, evacuate and shelve."""
 
 from __future__ import annotations
 
@@ -46,14 +46,13 @@ LIVE = ObjectSchema(
 
 
 class Moves:
-    """The actions."""
+    """Handlers for the actions that move a server."""
 
     def __init__(self, service: Service) -> None:
         self._service = service
         self._database = service.database
 
     def actions(self) -> list[Action]:
-        """What is served."""
         return [
             Action("resize", f"{API}servers:resize", self.resize, 202, RESIZE),
             Action("confirmResize", f"{API}servers:confirm_resize", self.confirm, 204, empty),
@@ -73,15 +72,15 @@ class Moves:
         return row
 
     async def resize(self, call: ApiRequest) -> None:
-        """Another flavor."""
-        given = call.body["resize"]
+        """Resize the server to another flavor."""
+        fields = call.body["resize"]
         async with self._database.read() as db:
             row = await self._row(db, call, "resize")
             servers.check_placed(row)
-            flavor_id = str(given["flavorRef"]).rpartition("/")[2]
+            flavor_id = str(fields["flavorRef"]).rpartition("/")[2]
             if flavor_id == row["flavor_id"]:
                 raise bad_request("When resizing, instances must change flavor!")
-            flavor = await create_request.flavor_of(db, call, given["flavorRef"])
+            flavor = await create_request.flavor_of(db, call, fields["flavorRef"])
         if row["image_id"] and flavor["disk_gb"] < row["flavor"]["disk_gb"]:
             if flavor["disk_gb"] == 0:
                 raise bad_request("Resize to zero disk flavor is not allowed.")
@@ -97,19 +96,19 @@ class Moves:
             }
             more = {name: amount for name, amount in more.items() if amount > 0}
             await quotas.check(db, row["project_id"], row["user_id"], more)
-            if given.get("OS-DCF:diskConfig"):
-                columns = {"disk_config": given["OS-DCF:diskConfig"]}
+            if fields.get("OS-DCF:diskConfig"):
+                columns = {"disk_config": fields["OS-DCF:diskConfig"]}
                 await servers.change(db, self._service, row["id"], **columns)
             await self._begin(db, call, row, flavor=new, kind="resize")
         self._service.wake()
 
     async def migrate(self, call: ApiRequest) -> None:
-        """The same size on another host."""
+        """Cold-migrate the server to another host, keeping its flavor."""
         host = ""
-        if call.microversion >= (2, 56):  # what earlier ones are given is not looked at
-            given = call.body["migrate"]
-            MIGRATE_TO(given, "migrate")
-            host = (given or {}).get("host") or ""
+        if call.microversion >= (2, 56):  # Earlier microversions ignore the body.
+            fields = call.body["migrate"]
+            MIGRATE_TO(fields, "migrate")
+            host = (fields or {}).get("host") or ""
         async with self._database.write() as db:
             row = await self._row(db, call, "migrate")
             servers.check_placed(row)
@@ -123,17 +122,21 @@ class Moves:
     async def _begin(
         self, db: Connection, call: ApiRequest, row: Row, *, flavor: Row, kind: str, host: str = ""
     ) -> None:
-        """Claim a place for what the server will be, and keep the one that it has. Raises Fault 400."""
+        """Claim resources on the target host, keep the old claim and start the move.
+
+        Raises:
+            Fault: 400 if no host is suitable.
+        """
         migration_id = self._service.new_id()
         owner = {"project_id": row["project_id"], "user_id": row["user_id"]}
         await claims.move(
             db, self._service, row["id"], migration_id, owner={**owner, "kind": "MIGRATION"}
         )
         excluded = frozenset({row["host"]}) if kind == "migration" else frozenset()
-        ask = await select_host.build_request_spec(
+        request_spec = await select_host.build_request_spec(
             db, {**row, "flavor": flavor}, host=host, excluded=excluded
         )
-        verdict = await select_host.select_and_claim(db, self._service, row, ask)
+        verdict = await select_host.select_and_claim(db, self._service, row, request_spec)
         if verdict.host is None:
             raise bad_request(verdict.summary())
         target = verdict.host.name
@@ -160,14 +163,14 @@ class Moves:
         )
 
     async def _open(self, db: Connection, row: Row) -> Row:
-        """The move that waits to be confirmed or reverted. Raises Fault 400."""
-        found = await migration_records.finished_of(db, row["id"])
-        if found is None:
+        """Return the migration awaiting confirmation or revert, or raise Fault 400."""
+        migration = await migration_records.finished_of(db, row["id"])
+        if migration is None:
             raise bad_request("Instance has not been resized.")
-        return found
+        return migration
 
     async def confirm(self, call: ApiRequest) -> None:
-        """It stays; the claim on the place before is given back."""
+        """Confirm the resize and release the claim on the source host."""
         async with self._database.write() as db:
             row = await self._row(db, call, "confirmResize")
             move = await self._open(db, row)
@@ -183,7 +186,7 @@ class Moves:
         self._service.wake()
 
     async def revert(self, call: ApiRequest) -> None:
-        """Back to what it was."""
+        """Revert the server to its previous flavor and host."""
         async with self._database.write() as db:
             row = await self._row(db, call, "revertResize")
             move = await self._open(db, row)
@@ -202,23 +205,23 @@ class Moves:
         self._service.wake()
 
     async def evacuate(self, call: ApiRequest) -> ApiResponse:
-        """Away from a host that is down. Raises Fault 400 while it is up."""
-        given = call.body["evacuate"]
+        """Move the server off a host that is down; raise Fault 400 if the host is up."""
+        fields = call.body["evacuate"]
         version = call.microversion
-        if "onSharedStorage" in given and version >= (2, 14):
+        if "onSharedStorage" in fields and version >= (2, 14):
             raise bad_request(
                 "Additional properties are not allowed ('onSharedStorage' was unexpected)"
             )
-        if "force" in given and not (2, 29) <= version < (2, 68):
+        if "force" in fields and not (2, 29) <= version < (2, 68):
             raise bad_request("Additional properties are not allowed ('force' was unexpected)")
         async with self._database.write() as db:
             row = await self._row(db, call, "evacuate")
             servers.check_placed(row)
-            await self._evacuate(db, call, row, given.get("host") or "")
+            await self._evacuate(db, call, row, fields.get("host") or "")
         self._service.wake()
         if version < (2, 14):
             return ApiResponse(
-                {"adminPass": given.get("adminPass") or create_request.password(self._service)}
+                {"adminPass": fields.get("adminPass") or create_request.password(self._service)}
             )
         return ApiResponse(None, 200)
 
@@ -230,11 +233,11 @@ class Moves:
             raise bad_request(f"Compute host {host[:80]} not found.")
         if host == row["host"]:
             raise bad_request("The target host can't be the same one.")
-        ask = await select_host.build_request_spec(
+        request_spec = await select_host.build_request_spec(
             db, row, host=host, excluded=frozenset({row["host"]})
         )
         await claims.release(db, self._service, row["id"])
-        verdict = await select_host.select_and_claim(db, self._service, row, ask)
+        verdict = await select_host.select_and_claim(db, self._service, row, request_spec)
         if verdict.host is None:
             raise bad_request(verdict.summary())
         migration_id = self._service.new_id()
@@ -268,7 +271,7 @@ class Moves:
         )
 
     async def shelve(self, call: ApiRequest) -> None:
-        """Away from its host, with an image of its disk."""
+        """Snapshot the server's disk to an image and remove the server from its host."""
         async with self._database.write() as db:
             row = await self._row(db, call, "shelve")
             servers.check_placed(row)
@@ -284,38 +287,41 @@ class Moves:
         self._service.wake()
 
     async def offload(self, call: ApiRequest) -> None:
-        """Shelving leaves the host at once, so there is nothing to offload."""
+        """Reject the request, because shelving already offloads the server."""
         async with self._database.read() as db:
             await self._row(db, call, "shelveOffload")
         raise conflict("The server is not on a host any more.")
 
     async def unshelve(self, call: ApiRequest) -> None:
-        """On a host again."""
-        given: dict[str, Any] = call.body["unshelve"] or {}
+        """Schedule a shelved server onto a host again."""
+        fields: dict[str, Any] = call.body["unshelve"] or {}
         version = call.microversion
-        if given and version < (2, 77):
+        if fields and version < (2, 77):
             raise bad_request("Invalid input for field 'unshelve': it is not of type 'null'")
         if call.body["unshelve"] == {} and (2, 77) <= version < (2, 91):
             raise bad_request("'availability_zone' is a required property")
-        if "host" in given:
+        if "host" in fields:
             if version < (2, 91):
                 raise bad_request("Additional properties are not allowed ('host' was unexpected)")
             call.allow(f"{API}os-shelve:unshelve_to_host")
         async with self._database.write() as db:
             row = await get_authorized_server(db, call)
             servers.check_unlocked(call, row)
-            # on no host it can be nothing else, whatever state somebody has set by hand
+            # A built server without a host must be offloaded, even if an operator has reset its
+            # state.
             away = servers.is_built(row) and not row["host"]
             servers.check({**row, "vm_state": states.OFFLOADED} if away else row, "unshelve")
-            if "availability_zone" in given:
-                zone = given["availability_zone"]
+            if "availability_zone" in fields:
+                zone = fields["availability_zone"]
                 if zone is not None and zone not in await hosts.zones(db):
                     raise bad_request(
                         f"The requested availability zone is not available: {zone[:80]}"
                     )
                 row = {**row, "pinned_zone": zone}
-            ask = await select_host.build_request_spec(db, row, host=given.get("host", ""))
-            verdict = await select_host.select_and_claim(db, self._service, row, ask)
+            request_spec = await select_host.build_request_spec(
+                db, row, host=fields.get("host", "")
+            )
+            verdict = await select_host.select_and_claim(db, self._service, row, request_spec)
             if verdict.host is None:
                 raise conflict(verdict.summary())
             columns = {
@@ -331,7 +337,7 @@ class Moves:
         self._service.wake()
 
     async def live(self, call: ApiRequest) -> None:
-        """Not built."""
+        """Validate the request and reject it, because live migration is not implemented."""
         async with self._database.read() as db:
             row = await self._row(db, call, "os-migrateLive")
             host = call.body["os-migrateLive"].get("host")

@@ -1,4 +1,8 @@
-"""Every operation has two addresses: below `/v2.1`, and with the project in the path as it was before 2.18."""
+"""Path helpers for the Compute API.
+
+Every operation is served both directly below `/v2.1` and with the project ID in the path, as was
+required before microversion 2.18.
+"""
 
 from __future__ import annotations
 
@@ -15,25 +19,32 @@ ROOT = "/v2.1"
 
 
 def both(routes: Iterable[Route], *, until: Version | None = None) -> list[Route]:
-    """Routes whose paths are given below `/v2.1`, at both addresses; after the version `until` they are not there."""
-    found = []
+    """Return each route twice below `/v2.1`, with and without a project ID.
+
+    The routes respond with 404 for microversions after `until`.
+    """
+    expanded = []
     for route in routes:
         handler = within_project(route.handler, until)
-        found.append(route._replace(path=f"{ROOT}{route.path}", handler=handler))
-        found.append(route._replace(path=f"{ROOT}/{{url_project}}{route.path}", handler=handler))
-    return found
+        expanded.append(route._replace(path=f"{ROOT}{route.path}", handler=handler))
+        expanded.append(route._replace(path=f"{ROOT}/{{url_project}}{route.path}", handler=handler))
+    return expanded
 
 
 def within_project(handler: Handler, until: Version | None) -> Handler:
-    """Refuse a path that names another project than the token's, and a version that has the operation no more."""
+    """Wrap a handler with checks of the path's project and the microversion.
+
+    The wrapper raises Fault 400 if the project differs from the token's, and Fault 404 for
+    microversions after `until`.
+    """
 
     @wraps(handler)
     async def checked(call: ApiRequest) -> Any:
-        own = call.identity.project_id
-        named = call.variables.pop("url_project", own)
-        if named != own and named.replace("-", "") != own:
+        token_project = call.identity.project_id
+        url_project = call.variables.pop("url_project", token_project)
+        if url_project != token_project and url_project.replace("-", "") != token_project:
             raise bad_request("Malformed request URL: URL's project_id doesn't match the token's")
-        call.variables["project_id"] = own
+        call.variables["project_id"] = token_project
         call.variables["user_id"] = call.identity.user_id
         if until is not None and call.microversion > until:
             raise Fault(404, "The resource could not be found.")
@@ -43,7 +54,7 @@ def within_project(handler: Handler, until: Version | None) -> Handler:
 
 
 def links(call: ApiRequest, *segments: str) -> list[dict[str, str]]:
-    """The links of one thing: with the version, and without as a bookmark."""
+    """Return a resource's versioned `self` link and unversioned `bookmark` link."""
     return [
         {"rel": "self", "href": call.url(ROOT[1:], *segments)},
         {"rel": "bookmark", "href": call.url(*segments)},
@@ -51,5 +62,5 @@ def links(call: ApiRequest, *segments: str) -> list[dict[str, str]]:
 
 
 def bookmark(call: ApiRequest, *segments: str) -> list[dict[str, str]]:
-    """The bookmark alone."""
+    """Return only a resource's `bookmark` link."""
     return [{"rel": "bookmark", "href": call.url(*segments)}]

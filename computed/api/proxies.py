@@ -1,6 +1,8 @@
-"""What version 2.1 passed on to other services until 2.35: images, networks, security groups, floating IPs, volumes.
+"""Legacy proxy APIs for images, networks, security groups and floating IPs.
 
-Clients that still speak so are served from those services with their own token; later versions do not have these calls.
+The Compute API proxied these resources, and volumes, up to microversion 2.35. Requests are
+forwarded to the owning service with the client's token. Later microversions do not have these
+calls.
 """
 
 from __future__ import annotations
@@ -41,40 +43,47 @@ PATCH = "application/openstack-images-v2.1-json-patch"
 
 
 class ProxyClient:
-    """One caller's requests to the services behind."""
+    """Client that forwards requests to other services on behalf of one caller."""
 
     def __init__(self, service: Service, call: ApiRequest) -> None:
         self._apps, self._call = service.apps, call
 
     async def network(self, method: str, path: str, body: Any = None, *, what: str = "") -> Any:
-        """To the Networking API. Raises Fault as it refuses."""
-        status, found = await self._apps.ask(self._call, method, f"/network/v2.0{path}", body)
-        return _checked(status, found, what)
+        """Call the Networking API and convert an error response to a Fault."""
+        status, response_body = await self._apps.ask(
+            self._call, method, f"/network/v2.0{path}", body
+        )
+        return _checked(status, response_body, what)
 
     async def image(self, method: str, path: str, body: Any = None, *, what: str = "") -> Any:
-        """To the Image API."""
-        status, found = await self._apps.ask(self._call, method, f"/image/v2{path}", body)
-        return _checked(status, found, what)
+        """Call the Image API and convert an error response to a Fault."""
+        status, response_body = await self._apps.ask(self._call, method, f"/image/v2{path}", body)
+        return _checked(status, response_body, what)
 
 
-def _checked(status: int, found: Any, what: str) -> Any:
+def _checked(status: int, response_body: Any, label: str) -> Any:
     if status < 300:
-        return found
+        return response_body
     if status == 404:
-        raise Fault(404, f"{what} could not be found." if what else error_message(found))
+        raise Fault(404, f"{label} could not be found." if label else error_message(response_body))
     if status == 409:
-        raise Fault(409 if "in use" in error_message(found).lower() else 400, error_message(found))
-    raise Fault(status if status in {400, 401, 403, 413, 503} else 500, error_message(found))
+        raise Fault(
+            409 if "in use" in error_message(response_body).lower() else 400,
+            error_message(response_body),
+        )
+    raise Fault(
+        status if status in {400, 401, 403, 413, 503} else 500, error_message(response_body)
+    )
 
 
 class ImageProxy:
-    """`/images`."""
+    """Handlers for the `/images` proxy API."""
 
     def __init__(self, service: Service) -> None:
         self._service = service
 
     def routes(self) -> list[Route]:
-        """What is served; metadata goes until 2.38."""
+        """Return the routes; the metadata routes are available up to microversion 2.38."""
         top, single, rule = "/images", "/images/{image_id}", f"{API}images"
         many, key, notes = (
             f"{single}/metadata",
@@ -108,8 +117,8 @@ class ImageProxy:
     async def _image(self, call: ApiRequest) -> Row:
         image_id = call.variables["image_id"]
         path = f"/images/{quote(image_id, safe='')}"
-        found = await self._ask(call).image("GET", path, what=f"Image {image_id[:80]}")
-        return dict(found)
+        image = await self._ask(call).image("GET", path, what=f"Image {image_id[:80]}")
+        return dict(image)
 
     async def _images(self, call: ApiRequest) -> Sequence[Row]:
         fields: list[tuple[str, str]] = []
@@ -127,11 +136,11 @@ class ImageProxy:
             elif name in {"minRam", "minDisk"}:
                 fields.append(({"minRam": "min_ram", "minDisk": "min_disk"}[name], value))
         listing.whole(call, "limit")
-        found = await self._ask(call).image("GET", f"/images?{urlencode(fields)}")
-        return list(found["images"])
+        response_body = await self._ask(call).image("GET", f"/images?{urlencode(fields)}")
+        return list(response_body["images"])
 
     def _shown(self, call: ApiRequest, image: Row) -> dict[str, Any]:
-        held = {
+        properties = {
             name: str(value)
             for name, value in image.items()
             if name not in KNOWN and value is not None
@@ -143,7 +152,7 @@ class ImageProxy:
             "progress": {"active": 100, "saving": 50, "queued": 25}.get(image["status"], 0),
             "minRam": image.get("min_ram", 0),
             "minDisk": image.get("min_disk", 0),
-            "metadata": held,
+            "metadata": properties,
             "created": image.get("created_at"),
             "updated": image.get("updated_at"),
             "OS-EXT-IMG-SIZE:size": image.get("size") or 0,
@@ -158,40 +167,38 @@ class ImageProxy:
         }
         server_id = image.get("instance_uuid")
         if server_id:
-            own = links(call, "servers", server_id)
-            body["server"] = {"id": server_id, "links": own}
+            server_links = links(call, "servers", server_id)
+            body["server"] = {"id": server_id, "links": server_links}
         return body
 
     async def list(self, call: ApiRequest) -> dict[str, Any]:
-        """Names and links."""
-        shown = []
+        """List images with their names and links."""
+        rendered = []
         for image in await self._images(call):
             full = self._shown(call, image)
-            shown.append({name: full[name] for name in ("id", "name", "links")})
-        return {"images": shown} | self._more(call, shown)
+            rendered.append({name: full[name] for name in ("id", "name", "links")})
+        return {"images": rendered} | self._more(call, rendered)
 
     async def detail(self, call: ApiRequest) -> dict[str, Any]:
-        """With everything."""
-        shown = [self._shown(call, image) for image in await self._images(call)]
-        return {"images": shown} | self._more(call, shown)
+        """List images with all fields."""
+        rendered = [self._shown(call, image) for image in await self._images(call)]
+        return {"images": rendered} | self._more(call, rendered)
 
-    def _more(self, call: ApiRequest, shown: Any) -> dict[str, Any]:
+    def _more(self, call: ApiRequest, rendered: Any) -> dict[str, Any]:
         limit = listing.whole(call, "limit")
-        page = listing.Page(shown, bool(limit) and len(shown) == limit)
+        page = listing.Page(rendered, bool(limit) and len(rendered) == limit)
         return listing.next_link(call, "images_links", page)
 
     async def show(self, call: ApiRequest) -> dict[str, Any]:
-        """One."""
         return {"image": self._shown(call, await self._image(call))}
 
     async def delete(self, call: ApiRequest) -> None:
-        """Remove it."""
         image_id = call.variables["image_id"]
         path = f"/images/{quote(image_id, safe='')}"
         await self._ask(call).image("DELETE", path, what=f"Image {image_id[:80]}")
 
     async def metadata(self, call: ApiRequest) -> dict[str, Any]:
-        """Its properties."""
+        """Return the image's properties as metadata."""
         return {"metadata": self._shown(call, await self._image(call))["metadata"]}
 
     async def _patch(self, call: ApiRequest, before: dict[str, str], after: dict[str, str]) -> None:
@@ -206,43 +213,43 @@ class ImageProxy:
                 changes.append({"op": "replace", "path": where, "value": after[name]})
         if changes:
             path = f"/image/v2/images/{quote(call.variables['image_id'], safe='')}"
-            status, found = await self._service.apps.ask(
+            status, response_body = await self._service.apps.ask(
                 call, "PATCH", path, changes, content_type=PATCH
             )
-            _checked(status, found, "Image")
+            _checked(status, response_body, "Image")
 
     async def add(self, call: ApiRequest) -> dict[str, Any]:
-        """Add to them."""
+        """Merge items into the image's metadata."""
         before = self._shown(call, await self._image(call))["metadata"]
         after = {**before, **call.part("metadata")}
         await self._patch(call, before, after)
         return {"metadata": after}
 
     async def replace(self, call: ApiRequest) -> dict[str, Any]:
-        """Others in their place."""
+        """Replace all of the image's metadata."""
         before = self._shown(call, await self._image(call))["metadata"]
         await self._patch(call, before, call.part("metadata"))
         return {"metadata": call.part("metadata")}
 
     async def item(self, call: ApiRequest) -> dict[str, Any]:
-        """One of them."""
+        """Show one metadata item."""
         key = call.variables["key"]
-        held = self._shown(call, await self._image(call))["metadata"]
-        if key not in held:
+        properties = self._shown(call, await self._image(call))["metadata"]
+        if key not in properties:
             raise Fault(404, "Metadata item was not found")
-        return {"meta": {key: held[key]}}
+        return {"meta": {key: properties[key]}}
 
     async def set_item(self, call: ApiRequest) -> dict[str, Any]:
-        """Set one."""
-        given, key = call.part("meta"), call.variables["key"]
-        if list(given) != [key]:
+        """Set one metadata item."""
+        meta, key = call.part("meta"), call.variables["key"]
+        if list(meta) != [key]:
             raise bad_request("Request body and URI mismatch")
         before = self._shown(call, await self._image(call))["metadata"]
-        await self._patch(call, before, {**before, **given})
-        return {"meta": given}
+        await self._patch(call, before, {**before, **meta})
+        return {"meta": meta}
 
     async def remove_item(self, call: ApiRequest) -> None:
-        """Remove one."""
+        """Remove one metadata item."""
         key = call.variables["key"]
         before = self._shown(call, await self._image(call))["metadata"]
         if key not in before:
@@ -265,13 +272,12 @@ RULE = ObjectSchema({"security_group_rule": any_object}, ["security_group_rule"]
 
 
 class NetworkProxy:
-    """Networks, floating IPs and security groups."""
+    """Handlers for the network, floating IP and security group proxy APIs."""
 
     def __init__(self, service: Service) -> None:
         self._service = service
 
     def routes(self) -> list[Route]:
-        """What is served."""
         groups, rules = "/os-security-groups", "/os-security-group-rules"
         floating = "/os-floating-ips"
         rule = f"{API}os-security-groups"
@@ -323,11 +329,11 @@ class NetworkProxy:
         return ProxyClient(self._service, call)
 
     async def _networks(self, call: ApiRequest) -> list[Row]:
-        found = await self._ask(call).network("GET", "/networks")
-        return list(found["networks"])
+        response_body = await self._ask(call).network("GET", "/networks")
+        return list(response_body["networks"])
 
     async def networks(self, call: ApiRequest) -> dict[str, Any]:
-        """Networks."""
+        """List networks."""
         return {
             "networks": [
                 {"id": row["id"], "label": row["name"]} for row in await self._networks(call)
@@ -337,40 +343,44 @@ class NetworkProxy:
     async def _one_network(self, call: ApiRequest) -> Row:
         name = call.variables["network_id"]
         path = f"/networks/{quote(name, safe='')}"
-        found = await self._ask(call).network("GET", path, what=f"Network {name[:80]}")
-        return dict(found["network"])
+        response_body = await self._ask(call).network("GET", path, what=f"Network {name[:80]}")
+        return dict(response_body["network"])
 
     async def network(self, call: ApiRequest) -> dict[str, Any]:
-        """One."""
+        """Show a network."""
         row = await self._one_network(call)
         return {"network": {"id": row["id"], "label": row["name"]}}
 
     async def own(self, call: ApiRequest) -> dict[str, Any]:
-        """The same, as another extension shows them."""
-        found = await self._networks(call)
+        """List networks in the `os-tenant-networks` format."""
+        network_rows = await self._networks(call)
         return {
-            "networks": [{"id": row["id"], "label": row["name"], "cidr": "None"} for row in found]
+            "networks": [
+                {"id": row["id"], "label": row["name"], "cidr": "None"} for row in network_rows
+            ]
         }
 
     async def own_one(self, call: ApiRequest) -> dict[str, Any]:
-        """One."""
+        """Show a network in the `os-tenant-networks` format."""
         row = await self._one_network(call)
         return {"network": {"id": row["id"], "label": row["name"], "cidr": "None"}}
 
-    async def _external(self, ask: ProxyClient) -> list[Row]:
-        found = await ask.network("GET", "/networks?router:external=true")
-        return list(found["networks"])
+    async def _external(self, client: ProxyClient) -> list[Row]:
+        response_body = await client.network("GET", "/networks?router:external=true")
+        return list(response_body["networks"])
 
     async def pools(self, call: ApiRequest) -> dict[str, Any]:
-        """Networks that floating IPs come from."""
-        found = await self._external(self._ask(call))
-        return {"floating_ip_pools": [{"name": row["name"] or row["id"]} for row in found]}
+        """List the external networks that floating IPs are allocated from."""
+        external_networks = await self._external(self._ask(call))
+        return {
+            "floating_ip_pools": [{"name": row["name"] or row["id"]} for row in external_networks]
+        }
 
-    async def _floating_shown(self, ask: ProxyClient, row: Row) -> dict[str, Any]:
-        pools = {one_of["id"]: one_of["name"] for one_of in await self._external(ask)}
+    async def _floating_shown(self, client: ProxyClient, row: Row) -> dict[str, Any]:
+        pools = {one_of["id"]: one_of["name"] for one_of in await self._external(client)}
         server_id = None
         if row.get("port_id"):
-            port = await ask.network("GET", f"/ports/{row['port_id']}")
+            port = await client.network("GET", f"/ports/{row['port_id']}")
             server_id = port["port"].get("device_id") or None
         return {
             "id": row["id"],
@@ -381,35 +391,38 @@ class NetworkProxy:
         }
 
     async def floating(self, call: ApiRequest) -> dict[str, Any]:
-        """Floating IPs of the project."""
-        ask = self._ask(call)
-        found = await ask.network("GET", f"/floatingips?tenant_id={quote(caller_project(call))}")
+        """List the project's floating IPs."""
+        client = self._ask(call)
+        response_body = await client.network(
+            "GET", f"/floatingips?tenant_id={quote(caller_project(call))}"
+        )
         return {
-            "floating_ips": [await self._floating_shown(ask, row) for row in found["floatingips"]]
+            "floating_ips": [
+                await self._floating_shown(client, row) for row in response_body["floatingips"]
+            ]
         }
 
     async def one(self, call: ApiRequest) -> dict[str, Any]:
-        """One."""
-        ask, name = self._ask(call), call.variables["floating_id"]
+        client, name = self._ask(call), call.variables["floating_id"]
         path = f"/floatingips/{quote(name, safe='')}"
-        found = await ask.network("GET", path, what=f"Floating IP {name[:80]}")
-        return {"floating_ip": await self._floating_shown(ask, found["floatingip"])}
+        response_body = await client.network("GET", path, what=f"Floating IP {name[:80]}")
+        return {"floating_ip": await self._floating_shown(client, response_body["floatingip"])}
 
     async def allocate(self, call: ApiRequest) -> dict[str, Any]:
-        """A new one."""
-        ask = self._ask(call)
-        wanted = call.raw and _json(call).get("pool")
-        pools = await self._external(ask)
-        if wanted:
-            pools = [row for row in pools if wanted in {row["name"], row["id"]}]
+        """Allocate a floating IP."""
+        client = self._ask(call)
+        pool_name = call.raw and _json(call).get("pool")
+        pools = await self._external(client)
+        if pool_name:
+            pools = [row for row in pools if pool_name in {row["name"], row["id"]}]
         if not pools:
             raise Fault(404, "Floating IP pool not found.")
         body = {"floatingip": {"floating_network_id": pools[0]["id"]}}
-        found = await ask.network("POST", "/floatingips", body)
-        return {"floating_ip": await self._floating_shown(ask, found["floatingip"])}
+        response_body = await client.network("POST", "/floatingips", body)
+        return {"floating_ip": await self._floating_shown(client, response_body["floatingip"])}
 
     async def free(self, call: ApiRequest) -> None:
-        """Give one back."""
+        """Release a floating IP."""
         name = call.variables["floating_id"]
         path = f"/floatingips/{quote(name, safe='')}"
         await self._ask(call).network("DELETE", path, what=f"Floating IP {name[:80]}")
@@ -455,22 +468,27 @@ class NetworkProxy:
         }
 
     async def _names(self, call: ApiRequest, ids: set[str | None]) -> dict[str, str]:
-        """Names of the groups that rules point at, as far as the caller may know them: a rule may name any id."""
-        named = sorted(one_of for one_of in ids if one_of)
+        """Return the names of the remote groups that are visible to the caller.
+
+        Visibility is checked because a rule may reference any group ID.
+        """
+        group_ids = sorted(one_of for one_of in ids if one_of)
         async with self._service.database.read() as db:
-            return await self._service.networks.group_names(db, call, named)
+            return await self._service.networks.group_names(db, call, group_ids)
 
     async def groups(self, call: ApiRequest) -> dict[str, Any]:
-        """Security groups of the project."""
-        ask = self._ask(call)
+        """List the project's security groups."""
+        client = self._ask(call)
         query = (
             ""
             if call.query.get("all_tenants") and call.may("context_is_admin")
             else f"?tenant_id={quote(caller_project(call))}"
         )
-        found = await ask.network("GET", f"/security-groups{query}")
+        response_body = await client.network("GET", f"/security-groups{query}")
         return {
-            "security_groups": [await self._group(call, row) for row in found["security_groups"]]
+            "security_groups": [
+                await self._group(call, row) for row in response_body["security_groups"]
+            ]
         }
 
     def _group_path(self, call: ApiRequest) -> tuple[str, str]:
@@ -480,57 +498,59 @@ class NetworkProxy:
         return f"/security-groups/{quote(name, safe='')}", f"Security group {name}"
 
     async def group(self, call: ApiRequest) -> dict[str, Any]:
-        """One."""
-        ask = self._ask(call)
-        path, what = self._group_path(call)
-        found = await ask.network("GET", path, what=what)
-        return {"security_group": await self._group(call, found["security_group"])}
+        """Show a security group."""
+        client = self._ask(call)
+        path, label = self._group_path(call)
+        response_body = await client.network("GET", path, what=label)
+        return {"security_group": await self._group(call, response_body["security_group"])}
 
     def _named(self, call: ApiRequest) -> dict[str, Any]:
-        given = call.part("security_group")
+        fields = call.part("security_group")
         for name in ("name", "description"):
-            value = given.get(name)
+            value = fields.get(name)
             if name == "name" and (value is None or not value.strip()):
                 raise bad_request(f"Security group {name} cannot be empty.")
         return {
-            "name": given["name"],
-            "description": (given.get("description") or "").strip(),
+            "name": fields["name"],
+            "description": (fields.get("description") or "").strip(),
         }
 
     async def create_group(self, call: ApiRequest) -> dict[str, Any]:
-        """A new one."""
-        ask = self._ask(call)
-        found = await ask.network("POST", "/security-groups", {"security_group": self._named(call)})
-        return {"security_group": await self._group(call, found["security_group"])}
+        client = self._ask(call)
+        response_body = await client.network(
+            "POST", "/security-groups", {"security_group": self._named(call)}
+        )
+        return {"security_group": await self._group(call, response_body["security_group"])}
 
     async def change_group(self, call: ApiRequest) -> dict[str, Any]:
-        """Another name or description."""
-        ask = self._ask(call)
-        path, what = self._group_path(call)
+        """Change a security group's name or description."""
+        client = self._ask(call)
+        path, label = self._group_path(call)
         body = {"security_group": self._named(call)}
-        found = await ask.network("PUT", path, body, what=what)
-        return {"security_group": await self._group(call, found["security_group"])}
+        response_body = await client.network("PUT", path, body, what=label)
+        return {"security_group": await self._group(call, response_body["security_group"])}
 
     async def delete_group(self, call: ApiRequest) -> None:
-        """Remove it."""
-        ask = self._ask(call)
-        path, what = self._group_path(call)
+        client = self._ask(call)
+        path, label = self._group_path(call)
         try:
-            await ask.network("DELETE", path, what=what)
+            await client.network("DELETE", path, what=label)
         except Fault as fault:
             raise Fault(400 if fault.status == 409 else fault.status, fault.message) from None
 
     async def create_rule(self, call: ApiRequest) -> dict[str, Any]:
-        """A new rule."""
-        ask, given = self._ask(call), call.part("security_group_rule")
-        group_id = str(given.get("parent_group_id") or "")
+        """Create an ingress security group rule."""
+        client, fields = self._ask(call), call.part("security_group_rule")
+        group_id = str(fields.get("parent_group_id") or "")
         if len(group_id.replace("-", "")) != 32:
             raise bad_request("Security group id should be uuid")
-        await ask.network("GET", f"/security-groups/{group_id}", what=f"Security group {group_id}")
-        protocol = given.get("ip_protocol")
-        low, high = _port(given, "from_port"), _port(given, "to_port")
-        cidr = given.get("cidr")
-        if protocol is None and not given.get("group_id"):
+        await client.network(
+            "GET", f"/security-groups/{group_id}", what=f"Security group {group_id}"
+        )
+        protocol = fields.get("ip_protocol")
+        low, high = _port(fields, "from_port"), _port(fields, "to_port")
+        cidr = fields.get("cidr")
+        if protocol is None and not fields.get("group_id"):
             raise bad_request("IP protocol is required.")
         if low is not None and high is not None and low > high >= 0:
             raise bad_request("Former value cannot be greater than the later")
@@ -545,17 +565,18 @@ class NetworkProxy:
             rule["port_range_min"] = low
         if high is not None and high >= 0:
             rule["port_range_max"] = high
-        if given.get("group_id"):
-            rule["remote_group_id"] = given["group_id"]
+        if fields.get("group_id"):
+            rule["remote_group_id"] = fields["group_id"]
         elif cidr:
             rule["remote_ip_prefix"] = cidr
-        found = await ask.network("POST", "/security-group-rules", {"security_group_rule": rule})
-        made = found["security_group_rule"]
-        names = await self._names(call, {made.get("remote_group_id")})
-        return {"security_group_rule": self._rule(made, names)}
+        response_body = await client.network(
+            "POST", "/security-group-rules", {"security_group_rule": rule}
+        )
+        created_rule = response_body["security_group_rule"]
+        names = await self._names(call, {created_rule.get("remote_group_id")})
+        return {"security_group_rule": self._rule(created_rule, names)}
 
     async def delete_rule(self, call: ApiRequest) -> None:
-        """Remove one."""
         name = call.variables["rule_id"]
         if len(name.replace("-", "")) != 32:
             raise bad_request("Rule id should be uuid")
@@ -563,8 +584,8 @@ class NetworkProxy:
         await self._ask(call).network("DELETE", path, what=f"Security group rule {name}")
 
     async def of_server(self, call: ApiRequest) -> dict[str, Any]:
-        """Those on a server's ports."""
-        ask = self._ask(call)
+        """List the security groups on a server's ports."""
+        client = self._ask(call)
         async with self._service.database.read() as db:
             row = await get_authorized_server(db, call)
             held_ports = await ports_of(db, self._service, await servers.nics_of(db, row["id"]))
@@ -572,14 +593,16 @@ class NetworkProxy:
         if not ids:
             return {"security_groups": []}
         query = urlencode([("id", one_of) for one_of in sorted(ids)])
-        held = await ask.network("GET", f"/security-groups?{query}")
+        response_body = await client.network("GET", f"/security-groups?{query}")
         return {
-            "security_groups": [await self._group(call, row) for row in held["security_groups"]]
+            "security_groups": [
+                await self._group(call, row) for row in response_body["security_groups"]
+            ]
         }
 
 
-def _port(given: Row, name: str) -> int | None:
-    value = given.get(name)
+def _port(fields: Row, name: str) -> int | None:
+    value = fields.get(name)
     if value is None or value == "":
         return None
     try:
@@ -594,7 +617,7 @@ def _port(given: Row, name: str) -> int | None:
 def _json(call: ApiRequest) -> Row:
 
     try:
-        found = decoded(call.raw)
+        body = decoded(call.raw)
     except ValueError:
         raise bad_request("Expecting to find valid JSON in the request body.") from None
-    return found if isinstance(found, dict) else {}
+    return body if isinstance(body, dict) else {}

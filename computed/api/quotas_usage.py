@@ -1,4 +1,4 @@
-"""What projects may have and have used: quotas, their classes, limits, and the usage of a time."""
+"""APIs for quotas, quota classes, limits and project usage reports."""
 
 from __future__ import annotations
 
@@ -42,24 +42,23 @@ COUNTED = (
 
 
 def names_of(call: ApiRequest) -> list[str]:
-    """The resources that a version knows."""
-    found = list(quotas.DEFAULTS)
+    """Return the quota resource names that exist in the request's microversion."""
+    resource_names = list(quotas.DEFAULTS)
     if call.microversion < (2, 36):
-        found += ["fixed_ips", "floating_ips", "security_groups", "security_group_rules"]
+        resource_names += ["fixed_ips", "floating_ips", "security_groups", "security_group_rules"]
     if call.microversion >= (2, 57):
-        found = [name for name in found if name not in FILES]
-    return found
+        resource_names = [name for name in resource_names if name not in FILES]
+    return resource_names
 
 
 class Quotas:
-    """Quotas of projects and users, and the defaults of all."""
+    """Handlers for project and user quotas and for the default quota class."""
 
     def __init__(self, service: Service) -> None:
         self._service = service
         self._database = service.database
 
     def routes(self) -> list[Route]:
-        """What is served."""
         single, rule = "/os-quota-sets/{target_id}", f"{API}os-quota-sets"
         top, classes = "/os-quota-class-sets/{class_name}", f"{API}os-quota-class-sets"
         return both(
@@ -82,58 +81,58 @@ class Quotas:
         return target
 
     async def show(self, call: ApiRequest) -> dict[str, Any]:
-        """Limits of a project or a user in it."""
+        """Show the limits of a project, or of a user within the project."""
         target = self._target(call)
         async with self._database.read() as db:
             limits = await quotas.limits_of(db, target, call.query.get("user_id") or "")
         return {"quota_set": {"id": target, **{name: limits[name] for name in names_of(call)}}}
 
     async def detail(self, call: ApiRequest) -> dict[str, Any]:
-        """With what is used."""
+        """Show the limits together with current usage."""
         target = self._target(call)
         user_id = call.query.get("user_id") or ""
         async with self._database.read() as db:
             limits = await quotas.limits_of(db, target, user_id)
             used = await quotas.used_by(db, target, user_id)
-        shown = {
+        details = {
             name: {"limit": limits[name], "in_use": used.get(name, 0), "reserved": 0}
             for name in names_of(call)
         }
-        return {"quota_set": {"id": target, **shown}}
+        return {"quota_set": {"id": target, **details}}
 
     async def defaults(self, call: ApiRequest) -> dict[str, Any]:
-        """Limits of a project that has none of its own."""
+        """Show the default limits, which apply to projects without their own."""
         target = call.variables["target_id"]
         call.allow(of={"project_id": call.identity.project_id})
         async with self._database.read() as db:
             limits = await quotas.defaults(db)
         return {"quota_set": {"id": target, **{name: limits[name] for name in names_of(call)}}}
 
-    def _limits(self, call: ApiRequest, given: Row) -> dict[str, int]:
-        found = {}
-        known = {*names_of(call), "force", "tenant_id", "id"}
-        for name, value in given.items():
-            if name not in known:
+    def _limits(self, call: ApiRequest, fields: Row) -> dict[str, int]:
+        limits = {}
+        allowed_keys = {*names_of(call), "force", "tenant_id", "id"}
+        for name, value in fields.items():
+            if name not in allowed_keys:
                 raise bad_request(
                     f"Additional properties are not allowed ('{name[:80]}' was unexpected)"
                 )
             if name == "force":
                 flag(value, "force")
             elif name not in {"tenant_id", "id"}:
-                found[name] = number(value, name, -1, AMOUNT_MAX)
-        return found
+                limits[name] = number(value, name, -1, AMOUNT_MAX)
+        return limits
 
     async def update(self, call: ApiRequest) -> dict[str, Any]:
-        """Set limits."""
+        """Set the limits of a project or user."""
         target = self._target(call)
         user_id = call.query.get("user_id") or ""
-        given = call.part("quota_set")
-        wanted = self._limits(call, given)
-        force = as_bool(given.get("force", False))
+        fields = call.part("quota_set")
+        new_limits = self._limits(call, fields)
+        force = as_bool(fields.get("force", False))
         async with self._database.write() as db:
             used = await quotas.used_by(db, target, user_id)
             above = await quotas.limits_of(db, target) if user_id else {}
-            for name, limit in wanted.items():
+            for name, limit in new_limits.items():
                 if not force and 0 <= limit < used.get(name, 0):
                     raise bad_request(
                         f"Quota limit {limit} for {name} must be greater than or equal to already used and reserved {used[name]}."
@@ -153,7 +152,7 @@ class Quotas:
             await rows.insert(db, table, {**key, "hard_limit": limit})
 
     async def delete(self, call: ApiRequest) -> None:
-        """Back to the defaults."""
+        """Reset the limits to the defaults."""
         target = self._target(call)
         table = quotas.TABLE
         same = [table.c.project_id == target]
@@ -163,7 +162,7 @@ class Quotas:
             await rows.delete(db, table, *same)
 
     async def show_class(self, call: ApiRequest) -> dict[str, Any]:
-        """Limits of a class; `default` is everybody's."""
+        """Show the limits of a quota class; the class `default` applies to all projects."""
         call.allow()
         name = call.variables["class_name"]
         async with self._database.read() as db:
@@ -171,45 +170,45 @@ class Quotas:
         return {"quota_class_set": {"id": name, **self._of_class(call, limits)}}
 
     def _of_class(self, call: ApiRequest, limits: dict[str, int]) -> dict[str, int]:
-        known = names_of(call)
+        resource_names = names_of(call)
         if call.microversion < (2, 50):
-            known = [one for one in known if not one.startswith("server_group")]
-        return {name: limits[name] for name in known}
+            resource_names = [
+                resource for resource in resource_names if not resource.startswith("server_group")
+            ]
+        return {name: limits[name] for name in resource_names}
 
     async def update_class(self, call: ApiRequest) -> dict[str, Any]:
-        """Set them."""
+        """Set the limits of a quota class."""
         call.allow()
         name = call.variables["class_name"]
-        wanted = self._limits(call, call.part("quota_class_set"))
+        new_limits = self._limits(call, call.part("quota_class_set"))
         async with self._database.write() as db:
-            for resource, limit in wanted.items():
+            for resource, limit in new_limits.items():
                 await self._put(db, quotas.CLASSES, {"name": name, "resource": resource}, limit)
             limits = await quotas.defaults(db, name)
         return {"quota_class_set": self._of_class(call, limits)}
 
 
 class Limits:
-    """`/limits`: what a project may have, and has."""
+    """Handler for `/limits`, which reports a project's limits and usage."""
 
     def __init__(self, service: Service) -> None:
         self._service = service
         self._database = service.database
 
     def routes(self) -> list[Route]:
-        """What is served."""
         return both([Route("GET", "/limits", f"{API}limits", self.show)])
 
     async def show(self, call: ApiRequest) -> dict[str, Any]:
-        """Show them."""
-        own = call.identity.project_id
-        call.allow(of={"project_id": own})
+        caller_project_id = call.identity.project_id
+        call.allow(of={"project_id": caller_project_id})
         target = call.query.get("tenant_id")
-        if target is not None and target != own:
+        if target is not None and target != caller_project_id:
             call.allow(f"{API}limits:other_project")
         async with self._database.read() as db:
-            limits = await quotas.limits_of(db, target or own)
-            used = await quotas.used_by(db, target or own)
-        shown = {
+            limits = await quotas.limits_of(db, target or caller_project_id)
+            used = await quotas.used_by(db, target or caller_project_id)
+        absolute = {
             "maxTotalInstances": limits["instances"],
             "maxTotalCores": limits["cores"],
             "maxTotalRAMSize": limits["ram"],
@@ -224,7 +223,7 @@ class Limits:
         }
         version = call.microversion
         if version < (2, 36):
-            shown |= {
+            absolute |= {
                 "maxTotalFloatingIps": -1,
                 "maxSecurityGroups": -1,
                 "maxSecurityGroupRules": -1,
@@ -232,22 +231,21 @@ class Limits:
                 "totalSecurityGroupsUsed": 0,
             }
         if version < (2, 39):
-            shown["maxImageMeta"] = limits["metadata_items"]
+            absolute["maxImageMeta"] = limits["metadata_items"]
         if version < (2, 57):
-            shown["maxPersonality"] = limits["injected_files"]
-            shown["maxPersonalitySize"] = limits["injected_file_content_bytes"]
-        return {"limits": {"rate": [], "absolute": shown}}
+            absolute["maxPersonality"] = limits["injected_files"]
+            absolute["maxPersonalitySize"] = limits["injected_file_content_bytes"]
+        return {"limits": {"rate": [], "absolute": absolute}}
 
 
 class Usage:
-    """What projects' servers took in a time."""
+    """Handlers for reports of projects' server usage over a period."""
 
     def __init__(self, service: Service) -> None:
         self._service = service
         self._database = service.database
 
     def routes(self) -> list[Route]:
-        """What is served."""
         top, rule = "/os-simple-tenant-usage", f"{API}os-simple-tenant-usage"
         audit = f"{API}os-instance-usage-audit-log"
         log = "/os-instance_usage_audit_log"
@@ -261,18 +259,22 @@ class Usage:
         )
 
     def _period(self, call: ApiRequest) -> tuple[int, int]:
-        """The time asked for; the last four weeks by default. Raises Fault 400."""
+        """Return the requested (start, end) in microseconds, by default the last 28 days.
+
+        Raises:
+            Fault: 400 if a time is invalid or the start is not before the end.
+        """
         now_us = self._service.now_us()
-        found = []
+        bounds = []
         for name, default in (("start", now_us - 28 * DAY_US), ("end", now_us)):
             raw = call.query.get(name)
             us = default if raw is None else parsed(raw)
             if us is None:
                 raise bad_request(f"datetime is in invalid format: {(raw or '')[:80]}")
-            found.append(us)
-        if found[0] >= found[1]:
+            bounds.append(us)
+        if bounds[0] >= bounds[1]:
             raise bad_request("Invalid start time. The start time cannot occur after the end time.")
-        return found[0], found[1]
+        return bounds[0], bounds[1]
 
     async def _servers(self, start_us: int, end_us: int, project_id: str = "") -> Sequence[Row]:
         table = servers.TABLE
@@ -292,7 +294,8 @@ class Usage:
         flavor = row["flavor"]
         began = max(start_us, row["launched_us"] or row["created_us"])
         until_us = row["deleted_us"] or self._service.now_us()
-        hours = max(0, min(end_us, until_us) - began) / HOUR_US  # none of those to come
+        # Future hours are not counted.
+        hours = max(0, min(end_us, until_us) - began) / HOUR_US
         return {
             "name": row["name"],
             "instance_id": row["id"],
@@ -311,62 +314,70 @@ class Usage:
         }
 
     def _sum(
-        self, target: str, held: Sequence[dict[str, Any]], period: tuple[int, int]
+        self, target: str, usages: Sequence[dict[str, Any]], period: tuple[int, int]
     ) -> dict[str, Any]:
         return {
             "tenant_id": target,
             "start": precise(period[0]),
             "stop": precise(period[1]),
-            "total_hours": sum(one["hours"] for one in held),
-            "total_local_gb_usage": sum(one["hours"] * one["local_gb"] for one in held),
-            "total_memory_mb_usage": sum(one["hours"] * one["memory_mb"] for one in held),
-            "total_vcpus_usage": sum(one["hours"] * one["vcpus"] for one in held),
+            "total_hours": sum(usage["hours"] for usage in usages),
+            "total_local_gb_usage": sum(usage["hours"] * usage["local_gb"] for usage in usages),
+            "total_memory_mb_usage": sum(usage["hours"] * usage["memory_mb"] for usage in usages),
+            "total_vcpus_usage": sum(usage["hours"] * usage["vcpus"] for usage in usages),
         }
 
-    def _page(self, call: ApiRequest, held: Sequence[Row], key: str) -> tuple[Sequence[Row], Row]:
-        """The servers of a page, whosever they are, and the link to the next one (2.40)."""
+    def _page(
+        self, call: ApiRequest, server_rows: Sequence[Row], key: str
+    ) -> tuple[Sequence[Row], Row]:
+        """Return a page of servers, regardless of project, and the next link (2.40)."""
         if call.microversion < (2, 40):
-            return held, {}
-        found = listing.cut(call, held)
-        return found.rows, listing.next_link(call, key, found)
+            return server_rows, {}
+        page = listing.cut(call, server_rows)
+        return page.rows, listing.next_link(call, key, page)
 
     async def list(self, call: ApiRequest) -> dict[str, Any]:
-        """Of all projects."""
+        """Report the usage of all projects."""
         call.allow()
         period = self._period(call)
-        held, links = self._page(call, await self._servers(*period), "tenant_usages_links")
+        server_rows, links = self._page(call, await self._servers(*period), "tenant_usages_links")
         by_project: dict[str, Any] = {}
-        for row in held:
+        for row in server_rows:
             by_project.setdefault(row["project_id"], []).append(self._one(row, *period))
         detailed = call.query.get("detailed") == "1"
-        found = []
+        tenant_usages = []
         for target, usages in by_project.items():
             body = self._sum(target, usages, period)
             if detailed:
                 body["server_usages"] = usages
-            found.append(body)
-        return {"tenant_usages": found} | links
+            tenant_usages.append(body)
+        return {"tenant_usages": tenant_usages} | links
 
     async def show(self, call: ApiRequest) -> dict[str, Any]:
-        """Of one."""
+        """Report the usage of one project."""
         target = call.variables["target_id"]
         call.allow(of={"project_id": target})
         period = self._period(call)
-        held, links = self._page(call, await self._servers(*period, target), "tenant_usage_links")
-        if not held:
+        server_rows, links = self._page(
+            call, await self._servers(*period, target), "tenant_usage_links"
+        )
+        if not server_rows:
             return {"tenant_usage": {}}
-        usages = [self._one(row, *period) for row in held]
+        usages = [self._one(row, *period) for row in server_rows]
         return {
             "tenant_usage": {**self._sum(target, usages, period), "server_usages": usages}
         } | links
 
     async def audit(self, call: ApiRequest) -> dict[str, Any]:
-        """Nothing is audited: hosts report at once, and their servers are in SQL."""
+        """Return an empty audit log.
+
+        No audit task runs, because hosts report immediately and their servers are recorded in the
+        database.
+        """
         call.allow()
         return {"instance_usage_audit_logs": self._log(self._service.now_us())}
 
     async def audit_before(self, call: ApiRequest) -> dict[str, Any]:
-        """The same, for a time."""
+        """Return an empty audit log for the period before a given time."""
         call.allow()
         us = parsed(call.variables["before"])
         if us is None:

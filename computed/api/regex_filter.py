@@ -1,8 +1,11 @@
-r"""Patterns of list filters: the regular expressions that names and addresses are filtered by, in linear time. Pure.
+"""Linear-time regular expressions for name and address filters. Pure.
 
-Characters, `.`, classes (`[a-z0-9]`, `\d`, `\w`, `\s`), `*`, `+`, `?` and the anchors; neither groups nor alternatives. All states are
-followed at once, as the bits of one number (Navarro and Raffinot, Flexible Pattern Matching in Strings, 4.5), so that a character
-costs half a microsecond, whoever wrote the pattern.
+Supported are literal characters, `.`, bracket classes such as `[a-z0-9]`, the digit, word and
+whitespace escapes, `*`, `+`, `?` and anchors. Groups and alternation are not supported.
+
+All states are tracked in parallel as the bits of one integer (Navarro and Raffinot, Flexible
+Pattern Matching in Strings, 4.5). Each input character costs half a microsecond, even with a
+hostile pattern.
 """
 
 from __future__ import annotations
@@ -13,7 +16,8 @@ from typing import NamedTuple
 from core.api.fault import bad_request
 
 PATTERN_CHARS = 255
-CLASSES_MAX = 16  # different ones, each of which is asked about each new character
+# Maximum number of distinct classes, since each is tested against every new character.
+CLASSES_MAX = 16
 Fits = Callable[[str], bool]
 CLASSES: dict[str, Fits] = {
     "d": lambda char: char.isdecimal(),
@@ -23,7 +27,7 @@ CLASSES: dict[str, Fits] = {
 
 
 class _Atom(NamedTuple):
-    """What one character may be: itself, or (`fits`) one of a class that is written so."""
+    """A pattern element that matches one character: a literal, or a class (`fits`)."""
 
     written: str
     fits: Fits | None
@@ -31,7 +35,7 @@ class _Atom(NamedTuple):
 
 
 class Pattern:
-    """A compiled pattern. Raises Fault 400 for one that cannot be read."""
+    """A compiled filter pattern. The constructor raises Fault 400 if the pattern is invalid."""
 
     def __init__(self, text: str) -> None:
         if len(text) > PATTERN_CHARS:
@@ -41,48 +45,53 @@ class Pattern:
         inner = text[1 if self._from_start else 0 : -1 if self._to_end else None]
         atoms = _parse(inner)
         self._end = 1 << len(atoms)
-        # bit n of a state: n atoms have been matched; bit n of a mask: it is about atom n
+        # In a state, bit n means that n atoms have matched. In a mask, bit n refers to atom n.
         self._optional = self._repeated = 0
-        self._chars: dict[str, int] = {}  # atoms that a character fits
-        self._known: dict[str, int] = {}  # the same, with the classes
+        # Mask of the literal atoms that each character matches.
+        self._chars: dict[str, int] = {}
+        # Cache of masks per character, including class atoms.
+        self._known: dict[str, int] = {}
         classes: dict[str, tuple[Fits, int]] = {}
-        for at, (written, fits, quantifier) in enumerate(atoms):
+        for at, (written, predicate, quantifier) in enumerate(atoms):
             bit = 1 << at
             self._optional |= bit * (quantifier in {"*", "?"})
             self._repeated |= bit * (quantifier in {"*", "+"})
-            if fits is None:
+            if predicate is None:
                 self._chars[written] = self._chars.get(written, 0) | bit
             else:
-                classes[written] = fits, classes.get(written, (fits, 0))[1] | bit
+                classes[written] = predicate, classes.get(written, (predicate, 0))[1] | bit
         if len(classes) > CLASSES_MAX:
             raise bad_request("The pattern has too many different classes.")
         self._classes = tuple(classes.values())
 
     def found_in(self, text: str) -> bool:
-        """Whether it matches somewhere in a text (where anchors do not say more)."""
+        """Return True if the pattern matches anywhere in `text` that its anchors allow."""
         begin = live = self._reach(1)
         if self._from_start:
             begin = 0
-        end, known, repeated = self._end, self._known, self._repeated
+        end, mask_cache, repeated = self._end, self._known, self._repeated
         for char in text:
             if live & end and not self._to_end:
                 return True
-            fitting = known.get(char)
+            fitting = mask_cache.get(char)
             if fitting is None:
-                fitting = known[char] = self._fitting(char)
+                fitting = mask_cache[char] = self._fitting(char)
             matched = live & fitting
             live = self._reach(matched << 1 | matched & repeated) | begin
         return bool(live & end)
 
     def _fitting(self, char: str) -> int:
-        found = self._chars.get(char, 0)
-        for fits, mask in self._classes:
-            if fits(char):
-                found |= mask
-        return found
+        matched_atoms = self._chars.get(char, 0)
+        for predicate, mask in self._classes:
+            if predicate(char):
+                matched_atoms |= mask
+        return matched_atoms
 
     def _reach(self, states: int) -> int:
-        """States with those that need no character more: a sum carries each through the optional atoms that follow it."""
+        """Return the epsilon closure of `states`.
+
+        The carry of an addition propagates each state through the optional atoms that follow it.
+        """
         optional = self._optional
         return states | ((states & optional) + optional) ^ optional
 
@@ -92,16 +101,19 @@ def _parse(text: str) -> list[_Atom]:
     at = 0
     while at < len(text):
         begin = at
-        fits, at = _one(text, at)
+        predicate, at = _one(text, at)
         written = text[begin:at]
         quantifier = text[at] if at < len(text) and text[at] in "*+?" else ""
         at += len(quantifier)
-        atoms.append(_Atom(written if fits else written[-1], fits, quantifier))
+        atoms.append(_Atom(written if predicate else written[-1], predicate, quantifier))
     return atoms
 
 
 def _one(text: str, at: int) -> tuple[Fits | None, int]:
-    """What fits there (None: the last character read, and no other), and where the next one begins."""
+    """Return the predicate of the atom at `at` and the offset of the next atom.
+
+    The predicate is None for a literal, which is the last character read.
+    """
     char = text[at]
     if char == "\\":
         if at + 1 >= len(text):
@@ -124,10 +136,10 @@ def _class(text: str, at: int) -> tuple[Fits, int]:
     negated = inside.startswith("^")
     chars, ranges = _members(inside.removeprefix("^"))
 
-    def fits(char: str) -> bool:
+    def matches(char: str) -> bool:
         return negated != (char in chars or any(low <= char <= high for low, high in ranges))
 
-    return fits, end + 1
+    return matches, end + 1
 
 
 def _members(inside: str) -> tuple[set[str], list[tuple[str, str]]]:

@@ -1,4 +1,4 @@
-"""Every kind of resource of the Compute API: what is in this list is served."""
+"""Registry of the resource handlers that the Compute API serves."""
 
 from __future__ import annotations
 

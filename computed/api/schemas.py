@@ -1,6 +1,6 @@
-"""Shapes that many bodies of the Compute API share. Pure.
+"""Shared validators for Compute API request bodies. Pure.
 
-Nova takes several spellings of a boolean and numbers as text; so do these.
+Like Nova, these accept several spellings of booleans, and numbers given as strings.
 """
 
 from __future__ import annotations
@@ -28,25 +28,25 @@ TAG_CHARS = 60
 
 
 def uuid(value: Any, where: str) -> None:
-    """A UUID, with dashes or without."""
+    """Validate a UUID, with or without dashes."""
     if not isinstance(value, str) or not UUID.fullmatch(value):
         raise invalid_field(where, value, "is not a 'uuid'")
 
 
 def flag(value: Any, where: str) -> None:
-    """A boolean in one of its spellings."""
+    """Validate a boolean in any accepted spelling."""
     if isinstance(value, (bool, str)) and (value in TRUE or value in FALSE):
         return
     raise invalid_field(where, value, "is not a boolean")
 
 
 def as_bool(value: Any) -> bool:
-    """What a flag that fits says; missing is no."""
+    """Convert a validated boolean to `bool`; a missing value is False."""
     return value in TRUE
 
 
 def whole(least: int, most: int = INT_MAX) -> Check:
-    """A whole number, or one written as text."""
+    """Return a validator for an integer in a range, which may be given as a string."""
 
     def check(value: Any, where: str) -> None:
         number(value, where, least, most)
@@ -55,7 +55,7 @@ def whole(least: int, most: int = INT_MAX) -> Check:
 
 
 def number(value: Any, where: str, least: int, most: int = INT_MAX) -> int:
-    """Such a number. Raises Fault 400."""
+    """Parse an integer or numeric string within a range, or raise Fault 400."""
     if isinstance(value, str) and re.fullmatch(r"-?[0-9]{1,18}", value):
         value = int(value)
     if isinstance(value, bool) or not isinstance(value, int):
@@ -66,28 +66,28 @@ def number(value: Any, where: str, least: int, most: int = INT_MAX) -> int:
 
 
 def name(value: Any, where: str) -> None:
-    """A name: 1 to 255 characters that can be printed, and not blank."""
+    """Validate a name of 1 to 255 printable characters that is not blank."""
     text(1, 255)(value, where)
     if not PRINTABLE.fullmatch(value) or not value.strip():
         raise invalid_field(where, value, "does not match what is allowed")
 
 
 def edged_name(value: Any, where: str) -> None:
-    """Such a name without blanks at its ends."""
+    """Validate a name that also has no leading or trailing whitespace."""
     name(value, where)
     if value != value.strip():
         raise invalid_field(where, value, "has blanks at its ends")
 
 
 def described(value: Any, where: str) -> None:
-    """A description: up to 255 characters that can be printed."""
+    """Validate a description of up to 255 printable characters."""
     text(0, 255)(value, where)
     if not PRINTABLE.fullmatch(value):
         raise invalid_field(where, value, "does not match what is allowed")
 
 
 def metadata(value: Any, where: str) -> None:
-    """An object of short texts."""
+    """Validate a metadata object whose values are strings of up to 255 characters."""
     any_object(value, where)
     for key, item in value.items():
         text(1, 255, pattern=KEY)(key, f"{where} key")
@@ -95,7 +95,7 @@ def metadata(value: Any, where: str) -> None:
 
 
 def aggregate_metadata(value: Any, where: str) -> None:
-    """The same, where null removes a key."""
+    """Validate aggregate metadata, in which a null value removes a key."""
     any_object(value, where)
     for key, item in value.items():
         text(1, 255, pattern=KEY)(key, f"{where} key")
@@ -103,24 +103,24 @@ def aggregate_metadata(value: Any, where: str) -> None:
 
 
 def address(version: int) -> Check:
-    """An IP address of a version."""
+    """Return a validator for an address of one IP version, or an empty string."""
 
     def check(value: Any, where: str) -> None:
         text(0, 64)(value, where)
         if value == "":
             return
         try:
-            fits = ipaddress.ip_address(value).version == version
+            is_valid = ipaddress.ip_address(value).version == version
         except ValueError:
-            fits = False
-        if not fits:
+            is_valid = False
+        if not is_valid:
             raise invalid_field(where, value, f"is not a 'ipv{version}'")
 
     return check
 
 
 def any_address(value: Any, where: str) -> None:
-    """An IP address."""
+    """Validate an IPv4 or IPv6 address."""
     text(1, 64)(value, where)
     try:
         ipaddress.ip_address(value)
@@ -129,7 +129,7 @@ def any_address(value: Any, where: str) -> None:
 
 
 def base64_text(most: int) -> Check:
-    """Base64 of at most so many characters."""
+    """Return a validator for a Base64 string of limited length."""
 
     def check(value: Any, where: str) -> None:
         text(0, most)(value, where)
@@ -142,22 +142,25 @@ def base64_text(most: int) -> Check:
 
 
 def one(key: str, inner: Check) -> ObjectSchema:
-    """A body with one key."""
+    """Return the schema of a request body that has exactly one key."""
     return ObjectSchema({key: inner}, [key], more=False)
 
 
 def tag(value: Any, where: str) -> None:
-    """A tag: up to 60 characters without slash and comma."""
+    """Validate a tag of up to 60 characters that contains no slash or comma."""
     text(1, TAG_CHARS, pattern=r"[^,/]*")(value, where)
 
 
 def empty(value: Any, where: str) -> None:
-    """What stands under an action that takes no arguments: null, mostly; some clients send more."""
+    """Validate the value of an action that takes no arguments.
+
+    The value is usually null, but some clients send an object or a string.
+    """
     if value is not None and not isinstance(value, (dict, str)):
         raise bad_request(f"Invalid input for field '{where}'")
 
 
 def null(value: Any, where: str) -> None:
-    """Nothing but null."""
+    """Validate that the value is null."""
     if value is not None:
         raise invalid_field(where, value, "is not of type 'null'")

@@ -1,4 +1,7 @@
-"""`/servers/{id}/action`: power, lock, rescue, rebuild, images, security groups, states set by hand."""
+"""Server actions API (`/servers/{id}/action`).
+
+Covers power, lock, rescue, rebuild, images, security groups and state resets.
+"""
 
 from __future__ import annotations
 
@@ -63,7 +66,8 @@ CONSOLE_TYPES: dict[str, str] = {
     "os-getRDPConsole": "rdp",
 }
 OUTPUT = nullable(ObjectSchema({"length": nullable(whole(-1))}, more=False))
-# action: rule, verb of the state table, wanted power, order, task is the table's
+# Maps each action to (policy rule, state table action, desired power state, order). The task state
+# comes from the state table.
 POWER: dict[str, tuple[str, str, str, str]] = {
     "os-start": ("servers:start", "start", RUNNING, "start"),
     "os-stop": ("servers:stop", "stop", STOPPED, ""),
@@ -80,14 +84,13 @@ FLOATING_UNTIL = (2, 43)
 
 
 class ServerActions:
-    """Actions on servers."""
+    """Handlers for server actions."""
 
     def __init__(self, service: Service) -> None:
         self._service = service
         self._database = service.database
 
     def routes(self) -> list[Route]:
-        """What is served."""
         here: list[tuple[str, str, Any, int, Check]] = [
             ("reboot", "servers:reboot", self.reboot, 202, REBOOT),
             ("lock", "os-lock-server:lock", self.lock, 202, LOCK),
@@ -116,16 +119,16 @@ class ServerActions:
                 empty,
             ),
         ]
-        found = [Action(key, API + rule, call, ok, body) for key, rule, call, ok, body in here]
-        found += [
+        actions = [Action(key, API + rule, call, ok, body) for key, rule, call, ok, body in here]
+        actions += [
             Action(key, API + rule, self.power, 202, empty) for key, (rule, *_) in POWER.items()
         ]
-        found += [
+        actions += [
             Action(key, f"{API}os-remote-consoles", self.console, 200, any_object)
             for key in CONSOLE_TYPES
         ]
-        found += Moves(self._service).actions()
-        return both([Actions("POST", "/servers/{server_id}/action", found).route])
+        actions += Moves(self._service).actions()
+        return both([Actions("POST", "/servers/{server_id}/action", actions).route])
 
     async def _row(self, db: Connection, call: ApiRequest, *, locked: bool = False) -> Row:
         row = await get_authorized_server(db, call)
@@ -134,7 +137,7 @@ class ServerActions:
         return row
 
     async def power(self, call: ApiRequest) -> None:
-        """Start, stop, pause, suspend and back."""
+        """Start, stop, pause, unpause, suspend or resume the server."""
         _, action, goal, order = POWER[next(iter(call.body))]
         async with self._database.write() as db:
             row = await self._row(db, call)
@@ -144,24 +147,23 @@ class ServerActions:
     async def begin_power(
         self, db: Connection, call: ApiRequest, row: Row, action: str, *, goal: str, order: str
     ) -> None:
-        """Wish a power state, in the transaction that says so."""
+        """Set the desired power state and add the power job in the caller's transaction."""
         servers.check(row, action)
         servers.check_placed(row)
         await power.give_way(db, self._service, row["id"])
-        wish = servers.power_request_columns(row, goal, order)
-        if (
-            order and row["rescue"]
-        ):  # somebody has set the state by hand: it begins with its own disk again
-            wish["rescue"] = None
+        columns = servers.power_request_columns(row, goal, order)
+        # The state was reset manually during a rescue, so boot from the server's own disk again.
+        if order and row["rescue"]:
+            columns["rescue"] = None
             disk_id = row["rescue"]["disk_id"]
             await servers.add_job(db, self._service, call, "disk.drop", row["id"], disk_id=disk_id)
-        shown = action.removesuffix("_hard")
-        doing = ActionStart(shown, "server.power", states.ACTIONS[action].task, STOP_S)
-        number = wish["order_number"] if order else 0
-        await servers.begin(db, self._service, call, row, doing, wish, power=goal, number=number)
+        action_name = action.removesuffix("_hard")
+        doing = ActionStart(action_name, "server.power", states.ACTIONS[action].task, STOP_S)
+        number = columns["order_number"] if order else 0
+        await servers.begin(db, self._service, call, row, doing, columns, power=goal, number=number)
 
     async def reboot(self, call: ApiRequest) -> None:
-        """By the guest, or by its power."""
+        """Reboot the server through the guest (soft) or by resetting its power (hard)."""
         hard = call.body["reboot"]["type"].upper() == "HARD"
         async with self._database.write() as db:
             row = await self._row(db, call)
@@ -170,9 +172,9 @@ class ServerActions:
         self._service.wake()
 
     async def lock(self, call: ApiRequest) -> None:
-        """Nobody but administrators may change it."""
-        given = call.body["lock"]
-        if given and call.microversion < (2, 73):
+        """Lock the server so that only administrators can change it."""
+        fields = call.body["lock"]
+        if fields and call.microversion < (2, 73):
             raise bad_request("Invalid input for field 'lock': reasons begin with version 2.73")
         async with self._database.write() as db:
             row = await self._row(db, call, locked=True)
@@ -187,11 +189,11 @@ class ServerActions:
                 row["id"],
                 locked=True,
                 locked_by="owner" if owner and not call.may("context_is_admin") else "admin",
-                locked_reason=(given or {}).get("locked_reason"),
+                locked_reason=(fields or {}).get("locked_reason"),
             )
 
     async def unlock(self, call: ApiRequest) -> None:
-        """Its owner may change it again; what an administrator locked, an administrator unlocks."""
+        """Unlock the server. Only an administrator can remove a lock that an administrator set."""
         async with self._database.write() as db:
             row = await self._row(db, call, locked=True)
             if row["locked"] and row["locked_by"] == "admin":
@@ -202,36 +204,39 @@ class ServerActions:
             await servers.change(db, self._service, row["id"], **columns)
 
     async def rescue(self, call: ApiRequest) -> dict[str, Any]:
-        """Boot from another image."""
-        given = call.body["rescue"] or {}
+        """Boot the server from a rescue image."""
+        fields = call.body["rescue"] or {}
         async with self._database.write() as db:
-            row = await self._rescue(db, call, given)
-            password = given.get("adminPass") or create_request.password(self._service)
+            row = await self._rescue(db, call, fields)
+            password = fields.get("adminPass") or create_request.password(self._service)
             await drive_secrets.store(db, self._service, row, rescue_pass=password)
         self._service.wake()
         return {"adminPass": password}
 
-    async def _rescue(self, db: Connection, call: ApiRequest, given: Row) -> Row:
+    async def _rescue(self, db: Connection, call: ApiRequest, fields: Row) -> Row:
         row = await self._row(db, call)
         disks = await servers.disks_of(db, row["id"])
         servers.check(row, "rescue")
         servers.check_placed(row)
-        reference = given.get("rescue_image_ref") or row["image_id"]
+        reference = fields.get("rescue_image_ref") or row["image_id"]
         if not row["image_id"] and call.microversion < (2, 87):
             raise bad_request("Cannot rescue a volume-backed instance")
         if not reference:
             raise bad_request("A volume-backed server is rescued with an image that is named.")
         image = await create_request.disk_image_of(db, self._service, call, reference)
         room_gb = max(
-            [row["flavor"]["disk_gb"], *(one["size_gb"] for one in disks if not one["boot_index"])]
+            [
+                row["flavor"]["disk_gb"],
+                *(server_disk["size_gb"] for server_disk in disks if not server_disk["boot_index"]),
+            ]
         )
         disk = create_request.root_of(self._service, image, {"disk_gb": 0}, room_gb)
         create_request.check_buses(row["image"].get("properties", {}), [*disks, disk])
-        taken = {one["device"] for one in disks}
+        used_devices = {server_disk["device"] for server_disk in disks}
         disk |= {
             "source": "rescue",
             "boot_index": -1,
-            "device": create_request.free_device(taken, disk["bus"]),
+            "device": create_request.free_device(used_devices, disk["bus"]),
             "server_id": row["id"],
             "position": len(disks),
         }
@@ -241,7 +246,7 @@ class ServerActions:
         return row
 
     async def unrescue(self, call: ApiRequest) -> None:
-        """Boot from its own disk again."""
+        """Boot the server from its own disk again."""
         async with self._database.write() as db:
             row = await self._row(db, call)
             servers.check(row, "unrescue")
@@ -250,66 +255,75 @@ class ServerActions:
         self._service.wake()
 
     async def rebuild(self, call: ApiRequest) -> ApiResponse:
-        """A fresh disk from an image."""
-        given = call.body["rebuild"]
+        """Rebuild the server with a new root disk from an image."""
+        fields = call.body["rebuild"]
         versions = server_schemas.REBUILD_VERSIONS
-        known, version = server_schemas.REBUILT, call.microversion
-        server_schemas.fit(given, known, version, versions=versions, required=("imageRef",))
+        validators, version = server_schemas.REBUILT, call.microversion
+        server_schemas.fit(fields, validators, version, versions=versions, required=("imageRef",))
         async with self._database.write() as db:
             row = await self._row(db, call)
             servers.check(row, "rebuild")
             servers.check_placed(row)
-            image = await create_request.disk_image_of(db, self._service, call, given["imageRef"])
-            own = bool(
+            image = await create_request.disk_image_of(db, self._service, call, fields["imageRef"])
+            has_local_root = bool(
                 row["image_id"]
-            )  # its disk is its own; otherwise it is a volume of the user's
-            create_request.check_size(image, row["flavor"], local=own)
-            again = own or await self._reimaged(db, call, row, image.id)
-            room_gb = 0 if own else image.min_disk  # a user's volume is as large as he likes
+            )  # Otherwise the server boots from a user's volume.
+            create_request.check_size(image, row["flavor"], local=has_local_root)
+            again = has_local_root or await self._reimaged(db, call, row, image.id)
+            room_gb = 0 if has_local_root else image.min_disk  # A user's volume may have any size.
             fresh = create_request.root_of(self._service, image, row["flavor"], room_gb)
-            held = await servers.disks_of(db, row["id"])
-            others = [one for one in held if one["boot_index"] != 0]
-            create_request.check_buses(image.properties, [*others, fresh] if own else held)
-            taken = {one["device"] for one in others}
-            device = create_request.free_device(taken, fresh["bus"])
+            disk_rows = await servers.disks_of(db, row["id"])
+            others = [disk for disk in disk_rows if disk["boot_index"] != 0]
+            create_request.check_buses(
+                image.properties, [*others, fresh] if has_local_root else disk_rows
+            )
+            used_devices = {disk["device"] for disk in others}
+            device = create_request.free_device(used_devices, fresh["bus"])
             fresh |= {"server_id": row["id"], "boot_index": -1, "device": device}
-            await transaction.check_items(db, row["project_id"], given)
-            columns = await self._rebuilt(db, call, row, given)
+            await transaction.check_items(db, row["project_id"], fields)
+            columns = await self._rebuilt(db, call, row, fields)
             columns["progress"], frozen = 0, create_request.frozen_image(image)
-            # a volume's machine is made for the image once the volume has it
-            asked: Row = {"image_id": image.id if again else "", "image": frozen}
-            if own:
+            # A volume-backed server takes on the image's properties only after the volume is
+            # reimaged.
+            job_params: Row = {"image_id": image.id if again else "", "image": frozen}
+            if has_local_root:
                 columns |= {"image_id": image.id, "image": frozen}
                 await rows.insert(db, servers.DISKS, fresh)
                 before = {name: row[name] for name in ("image_id", "image", "root_device")}
                 columns["root_device"] = device
-                asked = {"disk_id": fresh["id"], "before": before}
-            work = "server.rebuild" if own else "server.reimage"
+                job_params = {"disk_id": fresh["id"], "before": before}
+            work = "server.rebuild" if has_local_root else "server.reimage"
             doing = ActionStart("rebuild", work, "rebuilding")
-            await servers.begin(db, self._service, call, row, doing, columns, **asked)
+            await servers.begin(db, self._service, call, row, doing, columns, **job_params)
             await rename_ports(db, self._service, row, columns.get("hostname"))
-            password = given.get("adminPass") or create_request.password(self._service)
+            password = fields.get("adminPass") or create_request.password(self._service)
             await drive_secrets.store(db, self._service, row, admin_pass=password)
             row = await servers.get(db, row["id"])
-            shown = await view(db, self._service, call, row)
+            body = await view(db, self._service, call, row)
         self._service.wake()
-        shown = as_rebuilt(version, row, shown)
-        shown["adminPass"] = password
-        return ApiResponse({"server": shown}, headers=(("Location", shown["links"][0]["href"]),))
+        body = as_rebuilt(version, row, body)
+        body["adminPass"] = password
+        return ApiResponse({"server": body}, headers=(("Location", body["links"][0]["href"]),))
 
     async def _reimaged(self, db: Connection, call: ApiRequest, row: Row, image_id: str) -> bool:
-        """Whether the volume that a server boots from begins again with the image (2.93). Raises Fault 400, 409.
+        """Return True if the rebuild reimages the server's root volume (2.93).
 
-        Before that version its volume stays as it is, and only the image that it was made of may be named.
+        In earlier microversions the volume is unchanged, and the request must name the image that
+        the volume was created from.
+
+        Raises:
+            Fault: 400 if the image cannot be used, or 409 if there is no root volume.
         """
         disks = await servers.disks_of(db, row["id"])
-        root = next((one for one in disks if one["boot_index"] == 0), None)
+        root = next((disk for disk in disks if disk["boot_index"] == 0), None)
         if root is None:
             raise conflict(f"Cannot 'rebuild' instance {row['id']}: it has no root device volume")
         if call.microversion >= (2, 93):
-            own = self._service.context()
+            service_context = self._service.context()
             try:
-                await self._service.volumes.check_reimage(db, own, root["volume_id"], image_id)
+                await self._service.volumes.check_reimage(
+                    db, service_context, root["volume_id"], image_id
+                )
             except Refused as error:
                 raise bad_request(error.message) from None
             return True
@@ -320,8 +334,8 @@ class ServerActions:
             )
         return False
 
-    async def _rebuilt(self, db: Connection, call: ApiRequest, row: Row, given: Row) -> Row:
-        """Columns that a rebuild changes beside the image."""
+    async def _rebuilt(self, db: Connection, call: ApiRequest, row: Row, fields: Row) -> Row:
+        """Return the columns that a rebuild changes, other than the image."""
         columns: Row = {}
         for key, column in (
             ("name", "name"),
@@ -333,24 +347,24 @@ class ServerActions:
             ("user_data", "user_data"),
             ("hostname", "hostname"),
         ):
-            if key in given:
-                columns[column] = given[key]
-        if "key_name" in given:
-            pair = await transaction.keypair_of(db, call, given["key_name"])
+            if key in fields:
+                columns[column] = fields[key]
+        if "key_name" in fields:
+            pair = await transaction.keypair_of(db, call, fields["key_name"])
             columns["key_name"] = pair["name"] if pair else None
             columns["key_data"] = pair["public_key"] if pair else None
-        if "personality" in given:
+        if "personality" in fields:
             columns["files"] = {
-                one["path"]: one.get("contents", "") for one in given["personality"]
+                file["path"]: file.get("contents", "") for file in fields["personality"]
             }
         del row
         return columns
 
     async def create_image(self, call: ApiRequest) -> ApiResponse:
-        """An image of its disk."""
-        given = call.body["createImage"]
-        metadata = given.get("metadata") or {}
-        if not given["name"].strip():
+        """Create an image of the server's disk."""
+        fields = call.body["createImage"]
+        metadata = fields.get("metadata") or {}
+        if not fields["name"].strip():
             raise bad_request("Invalid input for field 'name'")
         async with self._database.write() as db:
             row = await self._row(db, call, locked=True)
@@ -358,17 +372,21 @@ class ServerActions:
             metadata_shape(metadata, "metadata")
             servers.check(row, "createImage")
             quiesce.check_possible(row)
-            work, asked = "server.image", Row(quiesce=quiesce.applies_to(row))
+            work, job_params = "server.image", Row(quiesce=quiesce.applies_to(row))
             if not row["image_id"]:
                 call.allow(f"{API}servers:create_image:allow_volume_backed", of=policy_target(row))
                 work = "server.volumes_image"
-                named, asked["snapshot_ids"] = await self._snapshots(db, call, row, given["name"])
-                metadata = {**metadata, **named}
+                image_metadata, job_params["snapshot_ids"] = await self._snapshots(
+                    db, call, row, fields["name"]
+                )
+                metadata = {**metadata, **image_metadata}
             image_id = await create_request.queued_image(
-                db, self._service, call, row, given["name"], metadata
+                db, self._service, call, row, fields["name"], metadata
             )
             doing = ActionStart("createImage", work, "image_snapshot", IMAGE_S)
-            await servers.begin(db, self._service, call, row, doing, image_id=image_id, **asked)
+            await servers.begin(
+                db, self._service, call, row, doing, image_id=image_id, **job_params
+            )
         self._service.wake()
         where = ("Location", call.url("images", image_id))
         if call.microversion >= (2, 45):
@@ -378,17 +396,21 @@ class ServerActions:
     async def _snapshots(
         self, db: Connection, call: ApiRequest, row: Row, name_: str
     ) -> tuple[dict[str, str], list[str]]:
-        """What the image of a server on volumes names. Raises Fault 403 when the quota of snapshots is full."""
+        """Snapshot a server's volumes; return the image metadata and the snapshot IDs.
+
+        Raises:
+            Fault: 403 if the snapshot quota is exceeded.
+        """
         try:
             return await images.of_volumes(db, self._service, call, row, name_)
         except Refused as error:
             raise Fault(403, error.message) from None
 
     async def backup(self, call: ApiRequest) -> ApiResponse:
-        """An image of its disk by a rota: of a kind, only the newest few are kept."""
-        given = call.body["createBackup"]
-        notes = {**(given.get("metadata") or {}), "backup_type": given["backup_type"]}
-        metadata_shape(given.get("metadata") or {}, "metadata")
+        """Create a backup image, keeping only the newest `rotation` backups of its type."""
+        fields = call.body["createBackup"]
+        notes = {**(fields.get("metadata") or {}), "backup_type": fields["backup_type"]}
+        metadata_shape(fields.get("metadata") or {}, "metadata")
         async with self._database.write() as db:
             row = await self._row(db, call)
             await quotas.check_items(db, row["project_id"], "metadata_items", len(notes))
@@ -397,19 +419,19 @@ class ServerActions:
                 raise bad_request("Backup is not supported for volume-backed instances.")
             quiesce.check_possible(row)
             image_id = await create_request.queued_image(
-                db, self._service, call, row, given["name"], notes, kind="backup"
+                db, self._service, call, row, fields["name"], notes, kind="backup"
             )
             doing = ActionStart("createBackup", "server.image", "image_backup", IMAGE_S)
-            kept = {"backup_type": given["backup_type"], "rotation": int(given["rotation"])}
-            made = {
+            retention = {"backup_type": fields["backup_type"], "rotation": int(fields["rotation"])}
+            backup_row = {
                 "id": image_id,
                 "server_id": row["id"],
                 "project_id": call.identity.project_id,
-                "kind": given["backup_type"],
+                "kind": fields["backup_type"],
                 "created_us": self._service.now_us(),
             }
-            await rows.insert(db, servers.BACKUPS, made)
-            parameters = Row(image_id=image_id, backup=kept, quiesce=quiesce.applies_to(row))
+            await rows.insert(db, servers.BACKUPS, backup_row)
+            parameters = Row(image_id=image_id, backup=retention, quiesce=quiesce.applies_to(row))
             await servers.begin(db, self._service, call, row, doing, **parameters)
         self._service.wake()
         if call.microversion >= (2, 45):
@@ -417,17 +439,21 @@ class ServerActions:
         return ApiResponse(None, 202, (("Location", call.url("images", image_id)),))
 
     async def add_floating(self, call: ApiRequest) -> None:
-        """Lead an outside address to one of its ports (until 2.43)."""
-        given = call.body["addFloatingIp"]
-        row, floating = await self._floating(call, given["address"])
+        """Associate a floating IP with one of the server's ports (up to 2.43)."""
+        fields = call.body["addFloatingIp"]
+        row, floating = await self._floating(call, fields["address"])
         if floating is None:
             raise Fault(404, "floating IP not found")
         async with self._database.read() as db:
             nics = await servers.nics_of(db, row["id"])
-        wanted = given.get("fixed_address")
+        fixed_address = fields.get("fixed_address")
         for nic in nics:
-            inside = [one["addr"] for one in nic["addresses"] if one["type"] == "fixed"]
-            inside = [one for one in inside if ":" not in one and wanted in {None, one}]
+            inside = [address["addr"] for address in nic["addresses"] if address["type"] == "fixed"]
+            inside = [
+                address
+                for address in inside
+                if ":" not in address and fixed_address in {None, address}
+            ]
             if nic["port_id"] and inside:
                 change = {"port_id": nic["port_id"], "fixed_ip_address": inside[0]}
                 await self._lead(call, floating, change)
@@ -435,7 +461,7 @@ class ServerActions:
         raise bad_request("No fixed IP addresses available: unable to associate floating IP.")
 
     async def remove_floating(self, call: ApiRequest) -> None:
-        """Lead it there no more."""
+        """Disassociate a floating IP from the server."""
         row, floating = await self._floating(call, call.body["removeFloatingIp"]["address"])
         if floating is None:
             raise Fault(404, "floating IP not found")
@@ -452,8 +478,8 @@ class ServerActions:
             row = await self._row(db, call, locked=True)
         path = f"/network/v2.0/floatingips?floating_ip_address={quote(address)}"
         status, body = await self._service.apps.ask(call, "GET", path)
-        found = body["floatingips"] if status == 200 else []
-        return row, found[0] if found else None
+        floating_ips = body["floatingips"] if status == 200 else []
+        return row, floating_ips[0] if floating_ips else None
 
     async def _lead(self, call: ApiRequest, floating: Row, change: Row) -> None:
         path = f"/network/v2.0/floatingips/{floating['id']}"
@@ -462,7 +488,7 @@ class ServerActions:
             raise bad_request(f"Unable to associate floating IP: {error_message(body)}")
 
     async def force_delete(self, call: ApiRequest) -> None:
-        """As delete: nothing is kept for a while here."""
+        """Delete the server like a normal delete, since there is no soft delete."""
         async with self._database.write() as db:
             row = await self._row(db, call)
             await begin_delete(db, self._service, call, row)
@@ -470,14 +496,15 @@ class ServerActions:
         self._service.reported.wake(row["id"])
 
     async def restore(self, call: ApiRequest) -> None:
-        """There is never a server that is deleted and still kept."""
+        """Reject the request, because servers are never soft-deleted."""
         async with self._database.read() as db:
             servers.check(await self._row(db, call), "restore")
 
     async def reset_state(self, call: ApiRequest) -> None:
-        """Set the state by hand; work on it that was under way ends without a word.
+        """Reset the server's state and silently cancel its running server jobs.
 
-        Devices come and go as before. A server that was still being built never will be: it gives back what it had.
+        Device attach and detach jobs continue. A server that was still building is never completed,
+        and its resources are released.
         """
         state = call.body["os-resetState"]["state"]
         async with self._database.write() as db:
@@ -498,84 +525,94 @@ class ServerActions:
         self._service.wake()
 
     async def _tidy(self, db: Connection, call: ApiRequest, row: Row) -> None:
-        """What is left of work on a server that ended without a word: claims, disks, and the image of one that is on a host."""
+        """Clean up the claims and disks left by cancelled jobs.
+
+        Also delete the shelved image if the server is still on a host.
+        """
         await move.end_moves(db, self._service, row)
         if row["host"] and row["hints"].get("shelved_image"):
             await self._service.images.delete(db, row["hints"]["shelved_image"])
         for disk in await servers.disks_of(db, row["id"]):
             if rescue_rebuild.is_left_over(disk, row):
-                asked = {"disk_id": disk["id"]}
-                await servers.add_job(db, self._service, call, "disk.drop", row["id"], **asked)
+                job_params = {"disk_id": disk["id"]}
+                await servers.add_job(db, self._service, call, "disk.drop", row["id"], **job_params)
 
     async def reset_network(self, call: ApiRequest) -> None:
-        """Nothing to do: guests' networks need no resetting."""
+        """Do nothing, because guest networks never need a reset."""
         async with self._database.read() as db:
             await self._row(db, call)
         if call.microversion >= (2, 93):
             raise Fault(410, "The action is gone.")
 
     async def add_group(self, call: ApiRequest) -> None:
-        """Put a security group on its ports."""
+        """Add a security group to the server's ports."""
         await self._change_groups(call, "addSecurityGroup", add=True)
 
     async def remove_group(self, call: ApiRequest) -> None:
-        """Take one off."""
+        """Remove a security group from the server's ports."""
         await self._change_groups(call, "removeSecurityGroup", add=False)
 
     async def _change_groups(self, call: ApiRequest, key: str, *, add: bool) -> None:
-        """All its ports, and what the server shows, or none of them."""
+        """Update the groups of all the server's ports and of the server row atomically."""
         async with self._database.write() as db:
             row = await self._row(db, call, locked=True)
             group_id = await self._group(db, call, call.body[key]["name"])
-            networks, own = self._service.networks, self._service.context()
-            found, held = set[str](), False
+            networks, service_context = self._service.networks, self._service.context()
+            remaining_group_ids, was_associated = set[str](), False
             nics = await servers.nics_of(db, row["id"])
             for port in (await ports_of(db, self._service, nics)).values():
                 if add and not port.addresses:
                     raise bad_request(
                         "Network requires port_security_enabled and subnet associated."
                     )
-                held = held or group_id in port.group_ids
-                left = [one for one in port.group_ids if one != group_id]
+                was_associated = was_associated or group_id in port.group_ids
+                left = [other_id for other_id in port.group_ids if other_id != group_id]
                 left += [group_id] if add else []
-                await networks.set_groups(db, own, port.id, left)
-                found |= set(left)
-            if not add and not held:
+                await networks.set_groups(db, service_context, port.id, left)
+                remaining_group_ids |= set(left)
+            if not add and not was_associated:
                 raise Fault(
                     404, f"Security group {group_id} not associated with the instance {row['id']}"
                 )
-            names = await networks.group_names(db, own, sorted(found))
+            names = await networks.group_names(db, service_context, sorted(remaining_group_ids))
             columns = {"security_groups": sorted(set(names.values()))}
             await servers.change(db, self._service, row["id"], **columns)
 
-    async def _group(self, db: Connection, call: ApiRequest, wanted: str) -> str:
-        """The id of the group that is named. Raises Fault 404, 409."""
+    async def _group(self, db: Connection, call: ApiRequest, name_or_id: str) -> str:
+        """Return the ID of the requested security group.
+
+        Raises:
+            Fault: 404 if there is no such group, or 409 if the name is ambiguous.
+        """
         try:
-            return (await self._service.networks.group_ids(db, call, [wanted]))[0]
+            return (await self._service.networks.group_ids(db, call, [name_or_id]))[0]
         except NotFound as error:
             raise Fault(404, error.message) from None
         except Conflict as error:
             raise conflict(error.message) from None
 
     async def change_password(self, call: ApiRequest) -> None:
-        """Set the password of the guest's administrator, by its QEMU guest agent if its image says that it has one."""
+        """Set the guest's administrator password through the QEMU guest agent.
+
+        The server's image must declare that it has the agent.
+        """
         async with self._database.read() as db:
             row = await self._row(db, call)
         servers.check_placed(row)
         servers.check(row, "changePassword")
         if not image_properties.has_agent(row):
             raise conflict("QEMU guest agent is not enabled")
-        given = call.body["changePassword"]["adminPass"]
+        password = call.body["changePassword"]["adminPass"]
         try:
             user = image_properties.administrator(row)
-            await self._service.daemons.set_password(row["host"], row["id"], user, given)
+            await self._service.daemons.set_password(row["host"], row["id"], user, password)
         except RingstackError as error:
             raise conflict(
                 f"Failed to set admin password on {row['id']} because {error.message}"
             ) from None
 
     async def crash_dump(self, call: ApiRequest) -> None:
-        """Hosts do not offer it."""
+        """Reject the request, because hosts do not support crash dumps."""
         if call.microversion < (2, 17):
             raise bad_request("There is no such action: trigger_crash_dump")
         async with self._database.read() as db:
@@ -583,9 +620,9 @@ class ServerActions:
         raise not_built("trigger_crash_dump")
 
     async def output(self, call: ApiRequest) -> dict[str, Any]:
-        """The last lines of its serial console."""
-        given = call.body["os-getConsoleOutput"] or {}
-        length = given.get("length")
+        """Return the last lines of the server's serial console output."""
+        fields = call.body["os-getConsoleOutput"] or {}
+        length = fields.get("length")
         async with self._database.read() as db:
             row = await self._row(db, call, locked=True)
         text_ = await consoles.output(self._service, row)
@@ -595,7 +632,7 @@ class ServerActions:
         return {"output": "\n".join(lines)}
 
     async def console(self, call: ApiRequest) -> dict[str, Any]:
-        """A console by the old actions (until 2.5)."""
+        """Create a remote console through the legacy actions (up to 2.5)."""
         key = next(iter(call.body))
         if call.microversion >= (2, 6):
             raise Fault(404, "The action is not there in this version of the API.")
@@ -605,21 +642,21 @@ class ServerActions:
         return {"console": {"type": kind, "url": url}}
 
 
-def as_rebuilt(version: Version, row: Row, shown: dict[str, Any]) -> dict[str, Any]:
-    """A server as the answer to a rebuild shows it, which tells less than a look at it does. Pure."""
+def as_rebuilt(version: Version, row: Row, body: dict[str, Any]) -> dict[str, Any]:
+    """Reduce a server representation to the fields of a rebuild response. This function is pure."""
     if version < (2, 75):
-        shown = {k: v for k, v in shown.items() if not k.startswith("OS-") or "DCF" in k}
+        body = {k: v for k, v in body.items() if not k.startswith("OS-") or "DCF" in k}
         for key in (
             "security_groups",
             "config_drive",
             "host_status",
             "os-extended-volumes:volumes_attached",
         ):
-            shown.pop(key, None)
-        shown["addresses"] = {net: plain(held) for net, held in shown["addresses"].items()}
+            body.pop(key, None)
+        body["addresses"] = {net: plain(entries) for net, entries in body["addresses"].items()}
         if version < (2, 54):
-            shown.pop("key_name", None)
+            body.pop("key_name", None)
     if version >= (2, 57):
-        shown.pop("OS-EXT-SRV-ATTR:user_data", None)
-        shown["user_data"] = row["user_data"]
-    return shown
+        body.pop("OS-EXT-SRV-ATTR:user_data", None)
+        body["user_data"] = row["user_data"]
+    return body

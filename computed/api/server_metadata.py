@@ -1,4 +1,4 @@
-"""What is noted on a server: metadata, tags, the password that its guest set, and who may read them."""
+"""APIs for a server's metadata, tags and guest-generated password."""
 
 from __future__ import annotations
 
@@ -23,14 +23,13 @@ TAG_COUNT_MAX = 50
 
 
 class Metadata:
-    """Operations on the metadata of servers."""
+    """Handlers for server metadata."""
 
     def __init__(self, service: Service) -> None:
         self._service = service
         self._database = service.database
 
     def routes(self) -> list[Route]:
-        """What is served."""
         top = "/servers/{server_id}/metadata"
         single, rule = f"{top}/{{key}}", f"{API}server-metadata"
         return both(
@@ -52,12 +51,11 @@ class Metadata:
         await servers.change(db, self._service, row["id"], metadata=new)
 
     async def list(self, call: ApiRequest) -> dict[str, Any]:
-        """All of it."""
         async with self._database.read() as db:
             return {"metadata": (await get_authorized_server(db, call))["metadata"]}
 
     async def add(self, call: ApiRequest) -> dict[str, Any]:
-        """Add to it."""
+        """Merge items into the server's metadata."""
         async with self._database.write() as db:
             row = await get_authorized_server(db, call)
             servers.check_unlocked(call, row)
@@ -66,7 +64,7 @@ class Metadata:
         return {"metadata": new}
 
     async def replace(self, call: ApiRequest) -> dict[str, Any]:
-        """Put something else in its place."""
+        """Replace all of the server's metadata."""
         async with self._database.write() as db:
             row = await get_authorized_server(db, call)
             servers.check_unlocked(call, row)
@@ -74,7 +72,6 @@ class Metadata:
         return {"metadata": call.part("metadata")}
 
     async def show(self, call: ApiRequest) -> dict[str, Any]:
-        """One item."""
         key = call.variables["key"]
         async with self._database.read() as db:
             row = await get_authorized_server(db, call)
@@ -83,18 +80,16 @@ class Metadata:
         return {"meta": {key: row["metadata"][key]}}
 
     async def set(self, call: ApiRequest) -> dict[str, Any]:
-        """Set one item."""
-        given, key = call.part("meta"), call.variables["key"]
-        if list(given) != [key]:
+        meta, key = call.part("meta"), call.variables["key"]
+        if list(meta) != [key]:
             raise bad_request("Request body and URI mismatch")
         async with self._database.write() as db:
             row = await get_authorized_server(db, call)
             servers.check_unlocked(call, row)
-            await self._write(db, row, {**row["metadata"], **given})
-        return {"meta": given}
+            await self._write(db, row, {**row["metadata"], **meta})
+        return {"meta": meta}
 
     async def remove(self, call: ApiRequest) -> None:
-        """Remove one item."""
         key = call.variables["key"]
         async with self._database.write() as db:
             row = await get_authorized_server(db, call)
@@ -106,14 +101,13 @@ class Metadata:
 
 
 class Tags:
-    """Operations on the tags of servers (2.26)."""
+    """Handlers for server tags (2.26)."""
 
     def __init__(self, service: Service) -> None:
         self._service = service
         self._database = service.database
 
     def routes(self) -> list[Route]:
-        """What is served."""
         top, single = "/servers/{server_id}/tags", "/servers/{server_id}/tags/{tag}"
         rule, since = f"{API}os-server-tags", (2, 26)
         return both(
@@ -128,7 +122,6 @@ class Tags:
         )
 
     async def list(self, call: ApiRequest) -> dict[str, Any]:
-        """All."""
         async with self._database.read() as db:
             return {"tags": (await get_authorized_server(db, call))["tags"]}
 
@@ -138,59 +131,58 @@ class Tags:
         await servers.change(db, self._service, call.variables["server_id"], tags=sorted(tags))
 
     async def replace(self, call: ApiRequest) -> dict[str, Any]:
-        """Others in their place."""
+        """Replace all tags."""
         async with self._database.write() as db:
             await get_authorized_server(db, call)
             await self._write(db, call, set(call.body["tags"]))
         return {"tags": sorted(set(call.body["tags"]))}
 
     async def clear(self, call: ApiRequest) -> None:
-        """None."""
+        """Remove all tags."""
         async with self._database.write() as db:
             await get_authorized_server(db, call)
             await self._write(db, call, set())
 
     async def show(self, call: ApiRequest) -> None:
-        """Whether a tag is there."""
+        """Check that the server has a tag, or raise Fault 404."""
         async with self._database.read() as db:
             row = await get_authorized_server(db, call)
         self._held(call, row)
 
     def _held(self, call: ApiRequest, row: Row) -> str:
-        wanted = call.variables["tag"]
-        if wanted not in row["tags"]:
-            raise Fault(404, f"Server {row['id']} has no tag '{wanted[:TAG_CHARS]}'")
-        return wanted
+        tag_name = call.variables["tag"]
+        if tag_name not in row["tags"]:
+            raise Fault(404, f"Server {row['id']} has no tag '{tag_name[:TAG_CHARS]}'")
+        return tag_name
 
     async def add(self, call: ApiRequest) -> ApiResponse:
-        """Add one."""
-        wanted = call.variables["tag"]
-        tag(wanted, "tag")
+        """Add a tag."""
+        tag_name = call.variables["tag"]
+        tag(tag_name, "tag")
         async with self._database.write() as db:
             row = await get_authorized_server(db, call)
-            if wanted in row["tags"]:
+            if tag_name in row["tags"]:
                 return ApiResponse(None, 204)
-            await self._write(db, call, {*row["tags"], wanted})
-        where = call.url("v2.1", "servers", row["id"], "tags", wanted)
+            await self._write(db, call, {*row["tags"], tag_name})
+        where = call.url("v2.1", "servers", row["id"], "tags", tag_name)
         return ApiResponse(None, 201, (("Location", where),))
 
     async def remove(self, call: ApiRequest) -> None:
-        """Remove one."""
+        """Remove a tag."""
         async with self._database.write() as db:
             row = await get_authorized_server(db, call)
-            wanted = self._held(call, row)
-            await self._write(db, call, set(row["tags"]) - {wanted})
+            tag_name = self._held(call, row)
+            await self._write(db, call, set(row["tags"]) - {tag_name})
 
 
 class Password:
-    """The password that a guest has set and encrypted with its user's key."""
+    """Handlers for the password that a guest set and encrypted with the user's key."""
 
     def __init__(self, service: Service) -> None:
         self._service = service
         self._database = service.database
 
     def routes(self) -> list[Route]:
-        """What is served."""
         top, rule = "/servers/{server_id}/os-server-password", f"{API}os-server-password"
         return both(
             [
@@ -200,12 +192,12 @@ class Password:
         )
 
     async def show(self, call: ApiRequest) -> dict[str, Any]:
-        """Show it, as the guest encrypted it."""
+        """Return the password as encrypted by the guest."""
         async with self._database.read() as db:
             return {"password": (await get_authorized_server(db, call))["password"] or ""}
 
     async def clear(self, call: ApiRequest) -> None:
-        """Forget it."""
+        """Clear the stored password."""
         async with self._database.write() as db:
             row = await get_authorized_server(db, call)
             await servers.change(db, self._service, row["id"], password=None)

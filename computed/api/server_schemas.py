@@ -1,4 +1,4 @@
-"""The bodies that make and change servers, by version. Pure."""
+"""Schemas of the requests that create and change servers, by microversion. Pure."""
 
 from __future__ import annotations
 
@@ -79,7 +79,7 @@ NETWORK = ObjectSchema(
 FILE = ObjectSchema({"path": text(), "contents": base64_text(1 << 20)}, ["path"], more=False)
 HEEDED = {"group": uuid, "different_host": any_value, "same_host": any_value}
 HINTS = ObjectSchema(HEEDED, more=False)
-# what a scheduler keeps for itself is not taken from users (CVE-2026-46448)
+# Hints internal to the scheduler are not accepted from users (CVE-2026-46448).
 HINTS_RESERVED = ("_", "source_node", "requested_destination", "shelved_image")
 HINTS_NOT_BUILT = frozenset(
     {"query", "target_cell", "different_cell", "build_near_host_ip", "cidr"}
@@ -87,36 +87,46 @@ HINTS_NOT_BUILT = frozenset(
 
 
 def hints(value: dict[str, Any], where: str) -> dict[str, Any]:
-    """Those hints that the scheduler heeds: others are for the filters of other clouds, as in Nova, and are not kept. Raises Fault 400, 501."""
+    """Validate scheduler hints and return those that the scheduler supports.
+
+    As in Nova, unknown hints are assumed to be meant for other clouds' filters. They are not
+    stored.
+
+    Raises:
+        Fault: 400 for an invalid or reserved hint, or 501 for an unimplemented one.
+    """
     for key in value:
         if key in HINTS_NOT_BUILT:
             raise not_built(f"The scheduler hint {key}")
     value = {
-        key: one for key, one in value.items() if key in HEEDED or key.startswith(HINTS_RESERVED)
+        key: hint for key, hint in value.items() if key in HEEDED or key.startswith(HINTS_RESERVED)
     }
     HINTS(value, where)
     for key in ("same_host", "different_host"):
-        named = value.get(key, [])
-        array(uuid)(named if isinstance(named, list) else [named], f"{where}.{key}")
+        server_ids = value.get(key, [])
+        array(uuid)(server_ids if isinstance(server_ids, list) else [server_ids], f"{where}.{key}")
     return value
 
 
 def networks(value: Any, where: str) -> None:
-    """A list of networks, or a word from 2.37 on (which is looked at later)."""
+    """Validate a list of networks, or the string `auto` or `none`.
+
+    The strings require microversion 2.37, which `fit` checks.
+    """
     if isinstance(value, str) and value in {"auto", "none"}:
         return
     array(NETWORK)(value, where)
 
 
 def config_drive(value: Any, where: str) -> None:
-    """A flag, or empty for none."""
+    """Validate a boolean, or an empty value that means no config drive."""
     if value is None or value == "":
         return
     flag(value, where)
 
 
 def group(value: Any, where: str) -> None:
-    """A security group by name."""
+    """Validate a reference to a security group by name."""
     ObjectSchema({"name": text(1, 255)}, more=False)(value, where)
 
 
@@ -163,7 +173,7 @@ CREATED: dict[str, Check] = {
     "os:scheduler_hints": any_object,
     "OS-SCH-HNT:scheduler_hints": any_object,
 }
-# attributes and the versions in which they are known: from, and before
+# Microversion range in which each attribute exists: (first, exclusive end).
 VERSIONS: dict[str, tuple[Version, Version]] = {
     "description": ((2, 19), (9, 0)),
     "tags": ((2, 52), (9, 0)),
@@ -193,28 +203,28 @@ UPDATED_LOCALLY: dict[str, Check] = {**UPDATED, "user_data": nullable(base64_tex
 
 
 def fit(
-    given: dict[str, Any],
-    known: dict[str, Check],
+    fields: dict[str, Any],
+    validators: dict[str, Check],
     version: Version,
     *,
     versions: dict[str, tuple[Version, Version]] = VERSIONS,
     required: tuple[str, ...] = (),
 ) -> None:
-    """Refuse what does not fit a version. Raises Fault 400."""
-    fits = {
+    """Validate server attributes for a microversion, or raise Fault 400."""
+    active_validators = {
         key: check
-        for key, check in known.items()
+        for key, check in validators.items()
         if key not in versions or versions[key][0] <= version < versions[key][1]
     }
-    if version >= (2, 63) and given.get("trusted_image_certificates"):
+    if version >= (2, 63) and fields.get("trusted_image_certificates"):
         raise not_built("Validation of images by certificates")
-    if version >= (2, 94) and "hostname" in fits:
-        fits["hostname"] = FULL_HOSTNAME
-    if version < (2, 37) and isinstance(given.get("networks"), str):
+    if version >= (2, 94) and "hostname" in active_validators:
+        active_validators["hostname"] = FULL_HOSTNAME
+    if version < (2, 37) and isinstance(fields.get("networks"), str):
         raise bad_request("Invalid input for field 'networks': it is not of type 'array'")
-    if version >= (2, 37) and "networks" in known and "networks" not in given:
+    if version >= (2, 37) and "networks" in validators and "networks" not in fields:
         raise bad_request("'networks' is a required property")
-    ObjectSchema(fits, required, more=False)(given, "server")
+    ObjectSchema(active_validators, required, more=False)(fields, "server")
 
 
 CREATE = ObjectSchema(

@@ -1,4 +1,4 @@
-"""Servers as clients see them; what is shown depends on the microversion and on who asks."""
+"""API representation of servers, which depends on the microversion and the caller."""
 
 from __future__ import annotations
 
@@ -22,32 +22,34 @@ ATTRIBUTE = "OS-EXT-SRV-ATTR:"
 
 
 class Context(NamedTuple):
-    """What the views of some servers need beside their rows."""
+    """Data needed to render a set of servers, in addition to their rows."""
 
     service: Service
     disks: dict[str, list[Row]]
     nics: dict[str, list[Row]]
     host_status: dict[str, str]
-    groups: dict[str, set[str]]  # names of security groups, by port
+    groups: dict[str, set[str]]  # Security group names by port ID.
     admin: bool
     specs: bool
 
 
 async def context_of(
-    db: Connection, service: Service, call: ApiRequest, found: Sequence[Row]
+    db: Connection, service: Service, call: ApiRequest, server_rows: Sequence[Row]
 ) -> Context:
-    """Read it."""
+    """Load the data needed to render the given servers."""
     disks: dict[str, list[Row]] = defaultdict(list)
     nics: dict[str, list[Row]] = defaultdict(list)
-    ids = [row["id"] for row in found]
+    ids = [row["id"] for row in server_rows]
     if ids:
         for row in await servers.disks_of(db, *ids):
             disks[row["server_id"]].append(row)
         for row in await servers.interfaces_of(db, service, *ids):
             nics[row["server_id"]].append(row)
-    held = {nic["port_id"] for found_ in nics.values() for nic in found_ if nic["port_id"]}
-    groups = await service.networks.groups_of(db, call, held)
-    own = {"project_id": call.identity.project_id}
+    port_ids = {
+        nic["port_id"] for server_nics in nics.values() for nic in server_nics if nic["port_id"]
+    }
+    groups = await service.networks.groups_of(db, call, port_ids)
+    caller_target = {"project_id": call.identity.project_id}
     statuses: dict[str, str] = {}
     if call.microversion >= (2, 16) and call.may("os_compute_api:servers:show:host_status"):
         for row in await hosts.signs(db):
@@ -62,43 +64,43 @@ async def context_of(
         statuses,
         groups,
         call.may("os_compute_api:os-extended-server-attributes"),
-        call.may("os_compute_api:servers:show:flavor-extra-specs", of=own),
+        call.may("os_compute_api:servers:show:flavor-extra-specs", of=caller_target),
     )
 
 
 def brief(call: ApiRequest, row: Row) -> dict[str, Any]:
-    """A server in a list without details."""
+    """Return the summary representation of a server, used in lists without details."""
     return {"id": row["id"], "name": row["name"], "links": links(call, "servers", row["id"])}
 
 
 def host_id(row: Row) -> str:
-    """A host's name that tells nothing of it, and is the same for servers of one project on one host."""
+    """Return an opaque host ID, identical for one project's servers on one host."""
     if not row["host"]:
         return ""
     return hashlib.sha224((row["project_id"] + row["host"]).encode()).hexdigest()
 
 
 def addresses(nics: Sequence[Row]) -> dict[str, list[dict[str, Any]]]:
-    """Addresses by the name of the network."""
-    found: dict[str, list[dict[str, Any]]] = {}
+    """Return the addresses of the given interfaces, grouped by network name."""
+    by_network: dict[str, list[dict[str, Any]]] = {}
     for nic in nics:
-        for one in nic["addresses"]:
-            found.setdefault(nic["network_name"], []).append(
+        for address in nic["addresses"]:
+            by_network.setdefault(nic["network_name"], []).append(
                 {
-                    "version": 6 if ":" in one["addr"] else 4,
-                    "addr": one["addr"],
-                    "OS-EXT-IPS:type": one["type"],
+                    "version": 6 if ":" in address["addr"] else 4,
+                    "addr": address["addr"],
+                    "OS-EXT-IPS:type": address["type"],
                     "OS-EXT-IPS-MAC:mac_addr": nic["mac"],
                 }
             )
-    return found
+    return by_network
 
 
 def flavor_shown(call: ApiRequest, flavor: Row, *, specs: bool) -> dict[str, Any]:
-    """The flavor inside a server."""
+    """Return the `flavor` field of a server representation."""
     if call.microversion < (2, 47):
         return {"id": flavor["id"], "links": bookmark(call, "flavors", flavor["id"])}
-    shown: dict[str, Any] = {
+    body: dict[str, Any] = {
         "vcpus": flavor["vcpus"],
         "ram": flavor["ram_mb"],
         "disk": flavor["disk_gb"],
@@ -107,42 +109,45 @@ def flavor_shown(call: ApiRequest, flavor: Row, *, specs: bool) -> dict[str, Any
         "original_name": flavor["name"],
     }
     if specs:
-        shown["extra_specs"] = flavor["extra_specs"]
-    return shown
+        body["extra_specs"] = flavor["extra_specs"]
+    return body
 
 
 def image_shown(call: ApiRequest, row: Row) -> Any:
-    """The image inside a server; text when it was booted from a volume."""
+    """Return a server's `image` field, or an empty string if it is volume-backed."""
     if not row["image_id"]:
         return ""
-    shown: dict[str, Any] = {
+    body: dict[str, Any] = {
         "id": row["image_id"],
         "links": bookmark(call, "images", row["image_id"]),
     }
     if call.microversion >= (2, 98):
-        shown["properties"] = row["image"].get("properties", {})
-    return shown
+        body["properties"] = row["image"].get("properties", {})
+    return body
 
 
 def volumes_shown(call: ApiRequest, disks: Sequence[Row]) -> list[dict[str, Any]]:
-    """Attached volumes; the server's own disk is none."""
-    found: list[dict[str, Any]] = []
+    """Return the attached volumes, excluding the server's local and rescue disks."""
+    attached: list[dict[str, Any]] = []
     for disk in disks:
         if disk["hidden"] or not disk["volume_id"] or disk["source"] == "rescue":
             continue
-        one: dict[str, Any] = {"id": disk["volume_id"]}
+        entry: dict[str, Any] = {"id": disk["volume_id"]}
         if call.microversion >= (2, 3):
-            one["delete_on_termination"] = disk["delete_with_server"]
-        found.append(one)
-    return found
+            entry["delete_on_termination"] = disk["delete_with_server"]
+        attached.append(entry)
+    return attached
 
 
 def full(call: ApiRequest, row: Row, context: Context, *, single: bool = True) -> dict[str, Any]:
-    """A server with everything. `single`: shown by itself, which tells a little more than a list."""
+    """Return the detailed representation of a server.
+
+    Pass `single=False` for list entries, which omit `server_groups`.
+    """
     version = call.microversion
     status = states.status_of(row["vm_state"], row["task_state"])
     disks, nics = context.disks.get(row["id"], []), context.nics.get(row["id"], [])
-    shown: dict[str, Any] = {
+    body: dict[str, Any] = {
         "id": row["id"],
         "name": row["name"],
         "status": status,
@@ -170,22 +175,25 @@ def full(call: ApiRequest, row: Row, context: Context, *, single: bool = True) -
         "os-extended-volumes:volumes_attached": volumes_shown(call, disks),
     }
     if status in IN_PROGRESS:
-        shown["progress"] = row["progress"]
+        body["progress"] = row["progress"]
     if row["fault"] and status in {"ERROR", "DELETED"}:
-        shown["fault"] = fault_shown(row["fault"])
+        body["fault"] = fault_shown(row["fault"])
     groups = group_names(row, nics, context)
     if groups:
-        shown["security_groups"] = [{"name": name} for name in groups]
+        body["security_groups"] = [{"name": name} for name in groups]
     if context.admin:
-        shown |= for_admins(call, row)
-    shown |= by_version(call, row, context)
+        body |= for_admins(call, row)
+    body |= by_version(call, row, context)
     if single and version >= (2, 71):
-        shown["server_groups"] = [row["group_id"]] if row["group_id"] else []
-    return shown
+        body["server_groups"] = [row["group_id"]] if row["group_id"] else []
+    return body
 
 
 def group_names(row: Row, nics: Sequence[Row], context: Context) -> list[str]:
-    """The security groups of its ports; those that were asked for, as long as it has none."""
+    """Return the security group names of a server's ports.
+
+    While the server has no ports, return the groups requested at creation.
+    """
     ports = [nic["port_id"] for nic in nics if nic["port_id"]]
     if not ports:
         return list(row["security_groups"])
@@ -193,7 +201,7 @@ def group_names(row: Row, nics: Sequence[Row], context: Context) -> list[str]:
 
 
 def fault_shown(fault: Row) -> dict[str, Any]:
-    """Why a server is in error."""
+    """Return the `fault` field, which explains why a server is in error."""
     return {
         "code": fault["code"],
         "created": instant(fault["created_us"]),
@@ -202,14 +210,14 @@ def fault_shown(fault: Row) -> dict[str, Any]:
 
 
 def for_admins(call: ApiRequest, row: Row) -> dict[str, Any]:
-    """Where a server is, and what it is called there."""
-    found: dict[str, Any] = {
+    """Return the admin-only attributes, such as the host and the instance name."""
+    attributes: dict[str, Any] = {
         f"{ATTRIBUTE}host": row["host"],
         f"{ATTRIBUTE}hypervisor_hostname": row["host"],
         f"{ATTRIBUTE}instance_name": f"instance-{row['number']:08x}",
     }
     if call.microversion >= (2, 3):
-        found |= {
+        attributes |= {
             f"{ATTRIBUTE}reservation_id": row["reservation_id"],
             f"{ATTRIBUTE}launch_index": row["launch_index"],
             f"{ATTRIBUTE}hostname": row["hostname"],
@@ -218,39 +226,39 @@ def for_admins(call: ApiRequest, row: Row) -> dict[str, Any]:
             f"{ATTRIBUTE}root_device_name": f"/dev/{row['root_device']}",
             f"{ATTRIBUTE}user_data": row["user_data"],
         }
-    return found
+    return attributes
 
 
 def by_version(call: ApiRequest, row: Row, context: Context) -> dict[str, Any]:
-    """What later versions added."""
+    """Return the fields that were added in later microversions."""
     version = call.microversion
-    shown: dict[str, Any] = {}
+    body: dict[str, Any] = {}
     if version >= (2, 9):
-        shown["locked"] = row["locked"]
+        body["locked"] = row["locked"]
     if version >= (2, 16) and context.host_status:
-        shown["host_status"] = context.host_status.get(row["host"] or "", "")
+        body["host_status"] = context.host_status.get(row["host"] or "", "")
     if version >= (2, 19):
-        shown["description"] = row["description"]
+        body["description"] = row["description"]
     if version >= (2, 26):
-        shown["tags"] = row["tags"]
+        body["tags"] = row["tags"]
     if version >= (2, 63):
-        shown["trusted_image_certificates"] = None
+        body["trusted_image_certificates"] = None
     if version >= (2, 73):
-        shown["locked_reason"] = row["locked_reason"]
+        body["locked_reason"] = row["locked_reason"]
     if version >= (2, 90):
-        shown[f"{ATTRIBUTE}hostname"] = row["hostname"]
+        body[f"{ATTRIBUTE}hostname"] = row["hostname"]
     if version >= (2, 96):
-        shown["pinned_availability_zone"] = row["pinned_zone"]
-    return shown
+        body["pinned_availability_zone"] = row["pinned_zone"]
+    return body
 
 
 async def view(db: Connection, service: Service, call: ApiRequest, row: Row) -> dict[str, Any]:
-    """One server in full."""
+    """Load the related data of one server and return its detailed representation."""
     return full(call, row, await context_of(db, service, call, [row]))
 
 
 async def reread(db: Connection, row: Row) -> Row:
-    """A server as it is now."""
-    found = await rows.by_id(db, servers.TABLE, row["id"])
-    assert found is not None
-    return found
+    """Return the server's current row from the database."""
+    current = await rows.by_id(db, servers.TABLE, row["id"])
+    assert current is not None
+    return current

@@ -1,4 +1,4 @@
-"""Hosts as administrators see them: services, hypervisors, the old host calls, availability zones."""
+"""Admin APIs for compute services, hypervisors, hosts and availability zones."""
 
 from __future__ import annotations
 
@@ -54,7 +54,7 @@ UPDATE = ObjectSchema(
 
 
 async def found_or_404(db: Connection, name: str) -> Row:
-    """A host by name. Raises Fault 404."""
+    """Return the host with the given name, or raise Fault 404."""
     try:
         return await hosts.get(db, name)
     except NotFound as error:
@@ -62,14 +62,13 @@ async def found_or_404(db: Connection, name: str) -> Row:
 
 
 class Services:
-    """Daemons that servers need: one on each host, and those of this process."""
+    """Handlers for compute services: one per host, plus those in this process."""
 
     def __init__(self, service: Service) -> None:
         self._service = service
         self._database = service.database
 
     def routes(self) -> list[Route]:
-        """What is served."""
         top, single, rule = "/os-services", "/os-services/{service_id}", f"{API}os-services"
         old = [
             Route("PUT", f"{top}/{verb}", f"{rule}:update", self.old_update, 200, UPDATE)
@@ -101,10 +100,10 @@ class Services:
         return body
 
     def _control(self) -> list[Row]:
-        """The parts that live in this process, and so are up whenever anybody asks."""
-        found = []
+        """Return the control services, which run in this process and so are always up."""
+        control_services = []
         for number, binary in enumerate(CONTROL):
-            found.append(
+            control_services.append(
                 {
                     "binary": binary,
                     "disabled_reason": None,
@@ -117,25 +116,25 @@ class Services:
                     "forced_down": False,
                 }
             )
-        return found
+        return control_services
 
     def _compute(self, row: Row) -> Row:
         state = "up" if hosts.alive(self._service, row) else "down"
         return {**row, "binary": BINARY, "state": state}
 
     async def list(self, call: ApiRequest) -> dict[str, Any]:
-        """All, or those of a host or a binary."""
+        """List services, optionally filtered by host or binary."""
         call.allow()
         async with self._database.read() as db:
             aggregates = await hosts.aggregates(db)
-            held = [self._compute(row) for row in await hosts.everyone(db)]
-        found = [(row, "internal") for row in self._control()]
-        found += [(row, hosts.zone_of(aggregates, row["name"])) for row in held]
+            compute_services = [self._compute(row) for row in await hosts.everyone(db)]
+        entries = [(row, "internal") for row in self._control()]
+        entries += [(row, hosts.zone_of(aggregates, row["name"])) for row in compute_services]
         for name, column in (("host", "name"), ("binary", "binary")):
-            wanted = call.query.get(name)
-            if wanted is not None:
-                found = [one for one in found if one[0][column] == wanted]
-        return {"services": [self._shown(call, row, zone) for row, zone in found]}
+            filter_value = call.query.get(name)
+            if filter_value is not None:
+                entries = [entry for entry in entries if entry[0][column] == filter_value]
+        return {"services": [self._shown(call, row, zone) for row, zone in entries]}
 
     async def _changed(self, db: Connection, row: Row, columns: Row) -> Row:
         columns["updated_us"] = self._service.now_us()
@@ -143,19 +142,19 @@ class Services:
         return {**row, **columns}
 
     async def update(self, call: ApiRequest) -> dict[str, Any]:
-        """Enable or disable a host, or say that it is down."""
+        """Enable or disable a host's compute service, or force it down."""
         call.allow()
-        given, table = call.body, hosts.TABLE
-        unknown = set(given) - {"status", "disabled_reason", "forced_down"}
+        fields, table = call.body, hosts.TABLE
+        unknown = set(fields) - {"status", "disabled_reason", "forced_down"}
         if unknown:
             raise bad_request(
                 f"Additional properties are not allowed ('{min(unknown)[:80]}' was unexpected)"
             )
-        if not {"status", "forced_down"} & given.keys():
+        if not {"status", "forced_down"} & fields.keys():
             raise bad_request(
                 "No updates were requested. Fields 'status' or 'forced_down' should be specified."
             )
-        if "disabled_reason" in given and given.get("status") != "disabled":
+        if "disabled_reason" in fields and fields.get("status") != "disabled":
             raise bad_request("Specifying 'disabled_reason' when status is 'enabled' is invalid.")
         async with self._database.write() as db:
             same = table.c.service_id == call.variables["service_id"]
@@ -163,39 +162,39 @@ class Services:
             if row is None:
                 raise Fault(404, f"Service {call.variables['service_id'][:80]} could not be found.")
             columns: Row = {}
-            if "status" in given:
-                columns["disabled"] = given["status"] == "disabled"
-                columns["disabled_reason"] = given.get("disabled_reason")
-            if "forced_down" in given:
-                columns["forced_down"] = as_bool(given["forced_down"])
+            if "status" in fields:
+                columns["disabled"] = fields["status"] == "disabled"
+                columns["disabled_reason"] = fields.get("disabled_reason")
+            if "forced_down" in fields:
+                columns["forced_down"] = as_bool(fields["forced_down"])
             row = await self._changed(db, row, columns)
             zone = hosts.zone_of(await hosts.aggregates(db), row["name"])
         return {"service": self._shown(call, self._compute(row), zone)}
 
     async def old_update(self, call: ApiRequest) -> dict[str, Any]:
-        """The same by name, as it was until 2.52."""
+        """Update a service identified by host and binary name (up to 2.52)."""
         call.allow()
-        given = call.body
+        fields = call.body
         verb = call.request.path.rpartition("/")[2]
         for name in ("host", "binary"):
-            if name not in given:
+            if name not in fields:
                 raise bad_request(f"'{name}' is a required property")
         columns: Row = {"disabled": verb != "enable", "disabled_reason": None}
         if verb == "disable-log-reason":
-            if "disabled_reason" not in given:
+            if "disabled_reason" not in fields:
                 raise bad_request("'disabled_reason' is a required property")
-            columns["disabled_reason"] = given["disabled_reason"]
+            columns["disabled_reason"] = fields["disabled_reason"]
         if verb == "force-down":
-            if call.microversion < (2, 11) or "forced_down" not in given:
+            if call.microversion < (2, 11) or "forced_down" not in fields:
                 raise Fault(404, "The resource could not be found.")
-            columns = {"forced_down": as_bool(given["forced_down"])}
+            columns = {"forced_down": as_bool(fields["forced_down"])}
         async with self._database.write() as db:
-            if given["binary"] != BINARY:
+            if fields["binary"] != BINARY:
                 raise Fault(
                     404,
-                    f"Host '{given['host']}' with service '{given['binary']}' could not be found.",
+                    f"Host '{fields['host']}' with service '{fields['binary']}' could not be found.",
                 )
-            row = await self._changed(db, await found_or_404(db, given["host"]), columns)
+            row = await self._changed(db, await found_or_404(db, fields["host"]), columns)
         body = {"host": row["name"], "binary": BINARY}
         if verb == "force-down":
             return {"service": {**body, "forced_down": row["forced_down"]}}
@@ -205,15 +204,15 @@ class Services:
         return {"service": body}
 
     async def delete(self, call: ApiRequest) -> None:
-        """Forget a host that is gone and has no server."""
+        """Delete a retired host, which must have no servers."""
         call.allow()
-        wanted, table = call.variables["service_id"], hosts.TABLE
+        service_id, table = call.variables["service_id"], hosts.TABLE
         async with self._database.write() as db:
             for row in await hosts.everyone(db):
-                if wanted in {row["service_id"], str(row["number"])}:
+                if service_id in {row["service_id"], str(row["number"])}:
                     break
             else:
-                raise Fault(404, f"Service {wanted[:80]} could not be found.")
+                raise Fault(404, f"Service {service_id[:80]} could not be found.")
             if await servers.of_host(db, row["name"]):
                 raise Fault(409, "Unable to delete compute service that is hosting instances.")
             back = servers.TABLE.c.old_host == row["name"], servers.TABLE.c.deleted_us == 0
@@ -226,14 +225,13 @@ class Services:
 
 
 class Hypervisors:
-    """What hosts run guests with."""
+    """Handlers for the hypervisors of compute hosts."""
 
     def __init__(self, service: Service) -> None:
         self._service = service
         self._database = service.database
 
     def routes(self) -> list[Route]:
-        """What is served."""
         top, rule = "/os-hypervisors", f"{API}os-hypervisors"
         single = f"{top}/{{hypervisor_id}}"
         return [
@@ -287,12 +285,12 @@ class Hypervisors:
         return body | await self._sizes(db, call, row)
 
     async def _sizes(self, db: Connection, call: ApiRequest, row: Row) -> dict[str, Any]:
-        """What was shown until 2.87."""
-        held = await hosts.usage(db, row["id"])
+        """Return the capacity and usage fields, which exist up to microversion 2.87."""
+        usage = await hosts.usage(db, row["id"])
         count = len(await servers.of_host(db, row["name"]))
 
-        def of(name: str, what: str) -> int:
-            return int(held[name][what]) if name in held else 0
+        def of(name: str, field: str) -> int:
+            return int(usage[name][field]) if name in usage else 0
 
         memory, disk = filters.MEMORY_MB, filters.DISK_GB
         info = row["capacity"].get("cpu_info") or {}
@@ -312,76 +310,76 @@ class Hypervisors:
         }
 
     async def _held(self, db: Connection, call: ApiRequest) -> listing.Page:
-        held = await hosts.everyone(db)
+        host_rows = await hosts.everyone(db)
         pattern = call.query.get("hypervisor_hostname_pattern")
         if pattern is not None and call.microversion >= (2, 53):
-            held = [row for row in held if pattern in row["name"]]
-            if not held:
+            host_rows = [row for row in host_rows if pattern in row["name"]]
+            if not host_rows:
                 raise Fault(404, f"No hypervisor matching '{pattern[:80]}' could be found.")
         if call.microversion >= (2, 33):
             key = "id" if call.microversion >= (2, 53) else "number"
-            return listing.cut(call, held, key)
-        return listing.Page(held, more=False)
+            return listing.cut(call, host_rows, key)
+        return listing.Page(host_rows, more=False)
 
     async def list(self, call: ApiRequest) -> dict[str, Any]:
-        """Names."""
+        """List hypervisors without details."""
         call.allow()
         async with self._database.read() as db:
-            found = await self._held(db, call)
-            shown = [
-                await self._with_servers(db, call, self._brief(call, row)) for row in found.rows
+            page = await self._held(db, call)
+            rendered = [
+                await self._with_servers(db, call, self._brief(call, row)) for row in page.rows
             ]
-        return {"hypervisors": shown} | self._link(call, found)
+        return {"hypervisors": rendered} | self._link(call, page)
 
-    def _link(self, call: ApiRequest, found: listing.Page) -> dict[str, Any]:
+    def _link(self, call: ApiRequest, page: listing.Page) -> dict[str, Any]:
         if call.microversion < (2, 33):
             return {}
         key = "id" if call.microversion >= (2, 53) else "number"
-        return listing.next_link(call, "hypervisors_links", found, key)
+        return listing.next_link(call, "hypervisors_links", page, key)
 
     async def _with_servers(
         self, db: Connection, call: ApiRequest, body: dict[str, Any]
     ) -> dict[str, Any]:
-        """With the servers of each (2.53)."""
+        """Add the hypervisor's servers to `body` if `with_servers` is set (2.53)."""
         if call.microversion < (2, 53) or not as_bool(call.query.get("with_servers") or "false"):
             return body
-        held = await servers.of_host(db, body["hypervisor_hostname"])
-        if held or call.microversion >= (2, 75):
+        server_rows = await servers.of_host(db, body["hypervisor_hostname"])
+        if server_rows or call.microversion >= (2, 75):
             body["servers"] = [
-                {"uuid": one["id"], "name": f"instance-{one['number']:08x}"} for one in held
+                {"uuid": server["id"], "name": f"instance-{server['number']:08x}"}
+                for server in server_rows
             ]
         return body
 
     async def detail(self, call: ApiRequest) -> dict[str, Any]:
-        """With everything."""
+        """List hypervisors with all fields."""
         call.allow()
         async with self._database.read() as db:
-            found = await self._held(db, call)
-            shown = [
+            page = await self._held(db, call)
+            rendered = [
                 await self._with_servers(db, call, await self._full(db, call, row))
-                for row in found.rows
+                for row in page.rows
             ]
-        return {"hypervisors": shown} | self._link(call, found)
+        return {"hypervisors": rendered} | self._link(call, page)
 
     async def _row(self, db: Connection, call: ApiRequest) -> Row:
-        wanted = call.variables["hypervisor_id"]
+        hypervisor_id = call.variables["hypervisor_id"]
         key = "id" if call.microversion >= (2, 53) else "number"
-        if key == "id" and len(wanted.replace("-", "")) != 32:
-            raise bad_request(f"Invalid uuid {wanted[:80]}")
+        if key == "id" and len(hypervisor_id.replace("-", "")) != 32:
+            raise bad_request(f"Invalid uuid {hypervisor_id[:80]}")
         for row in await hosts.everyone(db):
-            if str(row[key]) == wanted:
+            if str(row[key]) == hypervisor_id:
                 return row
-        raise Fault(404, f"Hypervisor with ID '{wanted[:80]}' could not be found.")
+        raise Fault(404, f"Hypervisor with ID '{hypervisor_id[:80]}' could not be found.")
 
     async def show(self, call: ApiRequest) -> dict[str, Any]:
-        """One."""
         call.allow()
         async with self._database.read() as db:
             body = await self._full(db, call, await self._row(db, call))
             return {"hypervisor": await self._with_servers(db, call, body)}
 
     async def uptime(self, call: ApiRequest) -> dict[str, Any]:
-        """How long it has been up: hosts do not tell."""
+        """Return an empty uptime, because hosts do not report it."""
         call.allow()
         async with self._database.read() as db:
             row = await self._row(db, call)
@@ -390,52 +388,52 @@ class Hypervisors:
         return {"hypervisor": {**self._brief(call, row), "uptime": ""}}
 
     async def statistics(self, call: ApiRequest) -> dict[str, Any]:
-        """All together."""
+        """Return capacity and usage totals over all hypervisors."""
         call.allow()
         async with self._database.read() as db:
-            held = [await self._sizes(db, call, row) for row in await hosts.everyone(db)]
-        found = {name: sum(one[name] for one in held) for name in TOTALS}
-        return {"hypervisor_statistics": {**found, "count": len(held)}}
+            host_sizes = [await self._sizes(db, call, row) for row in await hosts.everyone(db)]
+        totals = {name: sum(sizes[name] for sizes in host_sizes) for name in TOTALS}
+        return {"hypervisor_statistics": {**totals, "count": len(host_sizes)}}
 
     async def _matching(self, db: Connection, call: ApiRequest) -> Sequence[Row]:
-        wanted = call.variables["hypervisor_id"]
-        held = [row for row in await hosts.everyone(db) if wanted in row["name"]]
-        if not held:
-            raise Fault(404, f"No hypervisor matching '{wanted[:80]}' could be found.")
-        return held
+        substring = call.variables["hypervisor_id"]
+        host_rows = [row for row in await hosts.everyone(db) if substring in row["name"]]
+        if not host_rows:
+            raise Fault(404, f"No hypervisor matching '{substring[:80]}' could be found.")
+        return host_rows
 
     async def search(self, call: ApiRequest) -> dict[str, Any]:
-        """Those whose names hold a text."""
+        """List the hypervisors whose names contain a substring."""
         call.allow()
         async with self._database.read() as db:
-            held = await self._matching(db, call)
-        return {"hypervisors": [self._brief(call, row) for row in held]}
+            host_rows = await self._matching(db, call)
+        return {"hypervisors": [self._brief(call, row) for row in host_rows]}
 
     async def servers(self, call: ApiRequest) -> dict[str, Any]:
-        """The same with their servers."""
+        """List the hypervisors whose names contain a substring, with their servers."""
         call.allow()
-        found = []
+        rendered = []
         async with self._database.read() as db:
             for row in await self._matching(db, call):
                 body = self._brief(call, row)
-                held = await servers.of_host(db, row["name"])
-                if held:
+                server_rows = await servers.of_host(db, row["name"])
+                if server_rows:
                     body["servers"] = [
-                        {"uuid": one["id"], "name": f"instance-{one['number']:08x}"} for one in held
+                        {"uuid": server["id"], "name": f"instance-{server['number']:08x}"}
+                        for server in server_rows
                     ]
-                found.append(body)
-        return {"hypervisors": found}
+                rendered.append(body)
+        return {"hypervisors": rendered}
 
 
 class OldHosts:
-    """`/os-hosts`, until 2.42."""
+    """Handlers for the legacy `/os-hosts` API, available up to microversion 2.42."""
 
     def __init__(self, service: Service) -> None:
         self._service = service
         self._database = service.database
 
     def routes(self) -> list[Route]:
-        """What is served."""
         top, single, rule = "/os-hosts", "/os-hosts/{host_name}", f"{API}os-hosts"
         power = [
             Route("GET", f"{single}/{verb}", f"{rule}:{verb}", self.power)
@@ -453,33 +451,37 @@ class OldHosts:
         )
 
     async def list(self, call: ApiRequest) -> dict[str, Any]:
-        """Names, services and zones."""
+        """List hosts with their service and availability zone."""
         call.allow()
         zone = call.query.get("zone")
         async with self._database.read() as db:
             aggregates = await hosts.aggregates(db)
-            held = [
+            entries = [
                 (row["name"], "compute", hosts.zone_of(aggregates, row["name"]))
                 for row in await hosts.everyone(db)
             ]
-        held += [(self._service.node, name[5:], "internal") for name in CONTROL]
-        found = [
+        entries += [(self._service.node, name[5:], "internal") for name in CONTROL]
+        rendered = [
             {"host_name": name, "service": kind, "zone": in_zone}
-            for name, kind, in_zone in held
+            for name, kind, in_zone in entries
             if not zone or zone == in_zone
         ]
-        return {"hosts": found}
+        return {"hosts": rendered}
 
     async def show(self, call: ApiRequest) -> dict[str, Any]:
-        """What a host has, and what is used of it."""
+        """Show a host's total and used resources."""
         call.allow()
         async with self._database.read() as db:
             row = await found_or_404(db, call.variables["host_name"])
-            held = await hosts.usage(db, row["id"])
-        found = []
-        for project, what in (("(total)", "total"), ("(used_now)", "used"), ("(used_max)", "used")):
-            sizes = {name: int(one[what]) for name, one in held.items()}
-            found.append(
+            usage = await hosts.usage(db, row["id"])
+        entries = []
+        for project, field in (
+            ("(total)", "total"),
+            ("(used_now)", "used"),
+            ("(used_max)", "used"),
+        ):
+            sizes = {name: int(amounts[field]) for name, amounts in usage.items()}
+            entries.append(
                 {
                     "resource": {
                         "host": row["name"],
@@ -490,16 +492,16 @@ class OldHosts:
                     }
                 }
             )
-        return {"host": found}
+        return {"host": entries}
 
     async def update(self, call: ApiRequest) -> dict[str, Any]:
-        """Enable or disable it."""
+        """Enable or disable a host."""
         call.allow()
-        given = call.body
-        if not given or set(given) - {"status", "maintenance_mode"}:
+        fields = call.body
+        if not fields or set(fields) - {"status", "maintenance_mode"}:
             raise bad_request("Invalid update setting")
-        status = str(given.get("status", "enable")).lower()
-        if status not in {"enable", "disable"} or given.get("maintenance_mode") not in {
+        status = str(fields.get("status", "enable")).lower()
+        if status not in {"enable", "disable"} or fields.get("maintenance_mode") not in {
             None,
             "enable",
             "disable",
@@ -507,14 +509,14 @@ class OldHosts:
             raise bad_request("Invalid status")
         async with self._database.write() as db:
             row = await found_or_404(db, call.variables["host_name"])
-            if "maintenance_mode" in given:
+            if "maintenance_mode" in fields:
                 raise not_built("Maintenance mode of hosts")
             disabled = status == "disable"
             await rows.update(db, hosts.TABLE, row["id"], {"disabled": disabled})
         return {"host": row["name"], "status": "disabled" if disabled else "enabled"}
 
     async def power(self, call: ApiRequest) -> None:
-        """Not built: hosts are not powered from here."""
+        """Reject the request, because host power control is not implemented."""
         call.allow()
         async with self._database.read() as db:
             await found_or_404(db, call.variables["host_name"])
@@ -522,14 +524,13 @@ class OldHosts:
 
 
 class Zones:
-    """Availability zones."""
+    """Handlers for availability zones."""
 
     def __init__(self, service: Service) -> None:
         self._service = service
         self._database = service.database
 
     def routes(self) -> list[Route]:
-        """What is served."""
         top, rule = "/os-availability-zone", f"{API}os-availability-zone"
         return both(
             [
@@ -538,30 +539,30 @@ class Zones:
             ]
         )
 
-    def _available(self, held: list[Row]) -> bool:
-        return any(not row["disabled"] for row in held)
+    def _available(self, host_rows: list[Row]) -> bool:
+        return any(not row["disabled"] for row in host_rows)
 
     async def list(self, call: ApiRequest) -> dict[str, Any]:
-        """Names and whether they can be used."""
+        """List availability zones and whether each is available."""
         call.allow(of={"project_id": call.identity.project_id})
         async with self._database.read() as db:
-            found = await hosts.zones(db)
-        shown = [
+            hosts_by_zone = await hosts.zones(db)
+        rendered = [
             {
                 "zoneName": name,
-                "zoneState": {"available": self._available(held)},
+                "zoneState": {"available": self._available(host_rows)},
                 "hosts": None,
             }
-            for name, held in (found or {ZONE: []}).items()
+            for name, host_rows in (hosts_by_zone or {ZONE: []}).items()
         ]
-        return {"availabilityZoneInfo": shown}
+        return {"availabilityZoneInfo": rendered}
 
     async def detail(self, call: ApiRequest) -> dict[str, Any]:
-        """With their hosts."""
+        """List availability zones with their hosts."""
         call.allow()
         async with self._database.read() as db:
-            found = await hosts.zones(db)
-        shown: list[dict[str, Any]] = [
+            hosts_by_zone = await hosts.zones(db)
+        rendered: list[dict[str, Any]] = [
             {
                 "zoneName": "internal",
                 "zoneState": {"available": True},
@@ -573,7 +574,7 @@ class Zones:
                 },
             }
         ]
-        for name, held in found.items():
+        for name, host_rows in hosts_by_zone.items():
             inside = {
                 row["name"]: {
                     BINARY: self._entry(
@@ -582,11 +583,11 @@ class Zones:
                         up=hosts.alive(self._service, row),
                     )
                 }
-                for row in held
+                for row in host_rows
             }
-            state = {"available": self._available(held)}
-            shown.append({"zoneName": name, "zoneState": state, "hosts": inside})
-        return {"availabilityZoneInfo": shown}
+            state = {"available": self._available(host_rows)}
+            rendered.append({"zoneName": name, "zoneState": state, "hosts": inside})
+        return {"availabilityZoneInfo": rendered}
 
     def _entry(self, seen_us: int, *, active: bool, up: bool) -> dict[str, Any]:
         return {"active": active, "available": up, "updated_at": precise(seen_us)}

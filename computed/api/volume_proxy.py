@@ -1,4 +1,4 @@
-"""`/os-volumes` and `/os-snapshots`, which version 2.1 passed on to block storage until 2.35."""
+"""Legacy block storage proxy APIs (`/os-volumes`, `/os-snapshots`), up to 2.35."""
 
 from __future__ import annotations
 
@@ -51,15 +51,15 @@ SNAPSHOT = one(
 
 
 def volume_shown(volume: Mapping[str, Any]) -> dict[str, Any]:
-    """A volume in the words of version 2.1. Pure."""
+    """Convert a Block Storage volume to the Compute API format. This function is pure."""
     attached = [
         {
-            "id": held["volume_id"],
-            "volumeId": held["volume_id"],
-            "serverId": held["server_id"],
-            "device": held["device"],
+            "id": attachment["volume_id"],
+            "volumeId": attachment["volume_id"],
+            "serverId": attachment["server_id"],
+            "device": attachment["device"],
         }
-        for held in volume.get("attachments") or ()
+        for attachment in volume.get("attachments") or ()
     ]
     return {
         "id": volume["id"],
@@ -77,7 +77,7 @@ def volume_shown(volume: Mapping[str, Any]) -> dict[str, Any]:
 
 
 def snapshot_shown(snapshot: Mapping[str, Any]) -> dict[str, Any]:
-    """A snapshot in the words of version 2.1. Pure."""
+    """Convert a Block Storage snapshot to the Compute API format. This function is pure."""
     return {
         "id": snapshot["id"],
         "volumeId": snapshot["volume_id"],
@@ -90,13 +90,12 @@ def snapshot_shown(snapshot: Mapping[str, Any]) -> dict[str, Any]:
 
 
 class VolumeProxy:
-    """Volumes and snapshots."""
+    """Handlers that forward volume and snapshot requests to the Block Storage API."""
 
     def __init__(self, service: Service) -> None:
         self._service = service
 
     def routes(self) -> list[Route]:
-        """What is served."""
         top, pins = "/os-volumes", "/os-snapshots"
         snapshots = f"{API}:snapshots"
         return both(
@@ -117,75 +116,80 @@ class VolumeProxy:
 
     async def _ask(self, call: ApiRequest, method: str, path: str, body: Any = None) -> Any:
         call.allow(of={"project_id": caller_project(call)})
-        status, found = await self._service.apps.ask(call, method, f"/volume/v3{path}", body)
+        status, response_body = await self._service.apps.ask(
+            call, method, f"/volume/v3{path}", body
+        )
         if status < 300:
-            return found
+            return response_body
         if status == 413:
-            raise Fault(403, error_message(found))
-        raise Fault(status if status in {400, 401, 403, 404, 409} else 500, error_message(found))
+            raise Fault(403, error_message(response_body))
+        raise Fault(
+            status if status in {400, 401, 403, 404, 409} else 500, error_message(response_body)
+        )
 
-    def _page(self, call: ApiRequest, found: Sequence[Any]) -> list[Any]:
+    def _page(self, call: ApiRequest, items: Sequence[Any]) -> list[Any]:
         start = listing.whole(call, "offset") or 0
-        return list(found[start : start + listing.limit_of(call)])
+        return list(items[start : start + listing.limit_of(call)])
 
     async def volumes(self, call: ApiRequest) -> dict[str, Any]:
-        """All."""
+        """List volumes."""
         limit, offset = listing.limit_of(call), listing.whole(call, "offset") or 0
         query = urlencode({"limit": limit, "offset": offset})
-        found = await self._ask(call, "GET", f"/volumes/detail?{query}")
-        return {"volumes": [volume_shown(volume) for volume in found["volumes"]]}
+        response_body = await self._ask(call, "GET", f"/volumes/detail?{query}")
+        return {"volumes": [volume_shown(volume) for volume in response_body["volumes"]]}
 
     async def volume(self, call: ApiRequest) -> dict[str, Any]:
-        """One."""
+        """Show a volume."""
         path = f"/volumes/{quote(call.variables['name'], safe='')}"
         return {"volume": volume_shown((await self._ask(call, "GET", path))["volume"])}
 
     async def create(self, call: ApiRequest) -> dict[str, Any]:
-        """A new one."""
-        given = call.part("volume")
+        """Create a volume."""
+        fields = call.part("volume")
         body = {
-            "size": int(given["size"]),
-            "name": given.get("display_name"),
-            "description": given.get("display_description"),
-            "metadata": given.get("metadata") or {},
+            "size": int(fields["size"]),
+            "name": fields.get("display_name"),
+            "description": fields.get("display_description"),
+            "metadata": fields.get("metadata") or {},
         }
         for name in ("volume_type", "availability_zone", "snapshot_id"):
-            if given.get(name):
-                body[name] = given[name]
-        found = await self._ask(call, "POST", "/volumes", {"volume": body})
-        return {"volume": volume_shown(found["volume"])}
+            if fields.get(name):
+                body[name] = fields[name]
+        response_body = await self._ask(call, "POST", "/volumes", {"volume": body})
+        return {"volume": volume_shown(response_body["volume"])}
 
     async def delete(self, call: ApiRequest) -> None:
-        """Remove it."""
+        """Delete a volume."""
         await self._ask(call, "DELETE", f"/volumes/{quote(call.variables['name'], safe='')}")
 
     async def snapshots(self, call: ApiRequest) -> dict[str, Any]:
-        """All."""
-        found = await self._ask(call, "GET", "/snapshots/detail")
+        """List snapshots."""
+        response_body = await self._ask(call, "GET", "/snapshots/detail")
         return {
-            "snapshots": [snapshot_shown(one_of) for one_of in self._page(call, found["snapshots"])]
+            "snapshots": [
+                snapshot_shown(one_of) for one_of in self._page(call, response_body["snapshots"])
+            ]
         }
 
     async def snapshot(self, call: ApiRequest) -> dict[str, Any]:
-        """One."""
+        """Show a snapshot."""
         path = f"/snapshots/{quote(call.variables['name'], safe='')}"
         return {"snapshot": snapshot_shown((await self._ask(call, "GET", path))["snapshot"])}
 
     async def create_snapshot(self, call: ApiRequest) -> dict[str, Any]:
-        """A new one."""
-        given = call.part("snapshot")
-        force = given.get("force", False)
+        fields = call.part("snapshot")
+        force = fields.get("force", False)
         if not isinstance(force, (bool, str)):
             raise bad_request("Invalid input for field 'force'")
         body = {
-            "volume_id": given["volume_id"],
-            "name": given.get("display_name"),
-            "description": given.get("display_description"),
+            "volume_id": fields["volume_id"],
+            "name": fields.get("display_name"),
+            "description": fields.get("display_description"),
             "force": force,
         }
-        found = await self._ask(call, "POST", "/snapshots", {"snapshot": body})
-        return {"snapshot": snapshot_shown(found["snapshot"])}
+        response_body = await self._ask(call, "POST", "/snapshots", {"snapshot": body})
+        return {"snapshot": snapshot_shown(response_body["snapshot"])}
 
     async def drop(self, call: ApiRequest) -> None:
-        """Remove it."""
+        """Delete a snapshot."""
         await self._ask(call, "DELETE", f"/snapshots/{quote(call.variables['name'], safe='')}")

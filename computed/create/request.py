@@ -1,4 +1,7 @@
-"""What a request for servers means: images, disks, ports and groups looked up as the caller sees them, and checked."""
+"""Resolution and validation of the resources in a server-create request.
+
+Images, disks, ports and security groups are looked up with the caller's permissions.
+"""
 
 from __future__ import annotations
 
@@ -27,7 +30,7 @@ from networkd.port_api import Network
 
 GIB = 1 << 30
 LETTERS = "abcdefghijklmnopqrstuvwxy"  # sdz is reserved for the config drive
-PREFIXES = {"virtio": "vd", "ide": "hd"}  # of device names, by bus; "sd" on any other
+PREFIXES = {"virtio": "vd", "ide": "hd"}  # Device name prefix by bus; other buses use "sd".
 SOURCES = {
     ("volume", "volume"),
     ("snapshot", "volume"),
@@ -38,21 +41,25 @@ SOURCES = {
 }
 
 
-# properties of an image that name its disks, and are none of a server's that has disks of its own
+# Image properties that describe the image's disks. They are not copied to a server, which has its
+# own disks.
 OF_DISKS = frozenset({"block_device_mapping", "bdm_v2", "root_device_name"})
-# and what a volume notes of its image
+# Properties in which a volume records its source image; also not copied.
 OF_VOLUMES = frozenset({"image_id", "image_name"})
 
 
 class Nics(NamedTuple):
-    """Interfaces as rows without server; `allocate`: a network of the project's own is to be made."""
+    """Interface rows that are not yet assigned to a server.
+
+    `allocate` is True if a network must be auto-allocated for the project.
+    """
 
     rows: list[Row]
     allocate: bool = False
 
 
 async def flavor_of(db: Connection, call: ApiRequest, reference: Any) -> Row:
-    """The flavor that a request names by id or link. Raises Fault 400."""
+    """Return the flavor referenced by ID or URL, or raise Fault 400."""
     flavor_id = str(reference).rstrip("/").rpartition("/")[2]
     try:
         row = await flavors.get(db, flavor_id)
@@ -64,7 +71,7 @@ async def flavor_of(db: Connection, call: ApiRequest, reference: Any) -> Row:
 
 
 async def image_of(db: Connection, service: Service, call: ApiRequest, reference: str) -> Image:
-    """The image that a request names by id or link. Raises Fault 400."""
+    """Return the active image referenced by ID or URL, or raise Fault 400."""
     image_id = reference.rstrip("/").rpartition("/")[2]
     if not UUID.fullmatch(image_id):
         raise bad_request("Invalid imageRef provided.")
@@ -77,14 +84,14 @@ async def image_of(db: Connection, service: Service, call: ApiRequest, reference
     return image
 
 
-def check_hardware(properties: Mapping[str, Any], whose: str) -> None:
-    """Raises Fault 400 for what no machine has."""
+def check_hardware(properties: Mapping[str, Any], label: str) -> None:
+    """Raise Fault 400 if the image properties require unsupported hardware."""
     if unknown := image_properties.unknown_hardware(properties):
-        raise bad_request(f"{whose} asks for hardware that is not built: {unknown[:80]}.")
+        raise bad_request(f"{label} asks for hardware that is not built: {unknown[:80]}.")
 
 
 def check_buses(properties: Mapping[str, Any], disks: Iterable[Row]) -> None:
-    """Raises Fault 400 for disks that a machine has no room for."""
+    """Raise Fault 400 if the disks exceed the machine type's IDE slots."""
     if image_properties.too_many_ide(properties, [row["bus"] for row in disks]):
         raise bad_request(
             "Block Device Mapping is Invalid: a machine has at most four IDE disks, and none with hw_machine_type=q35."
@@ -92,7 +99,11 @@ def check_buses(properties: Mapping[str, Any], disks: Iterable[Row]) -> None:
 
 
 def frozen_image(image: Image) -> Row:
-    """What a server keeps of its image. Raises Fault 400 for hardware that no machine has."""
+    """Return the image attributes that a server stores a copy of.
+
+    Raises:
+        Fault: 400 if the image requires unsupported hardware.
+    """
     check_hardware(image.properties, f"Image {image.id}")
     return {
         "name": image.name,
@@ -107,15 +118,23 @@ def frozen_image(image: Image) -> Row:
 
 
 async def boot_image_metadata(
-    db: Connection, service: Service, call: ApiRequest, given: Row, image: Image | None
+    db: Connection, service: Service, call: ApiRequest, fields: Row, image: Image | None
 ) -> Row:
-    """What a server keeps of its image; of one that boots from a volume, of the image that is in there. Raises Fault 400.
+    """Return the image attributes to store for a new server.
 
-    The guest in it is the same, whatever its disk is called. What cannot be found `disks_of` refuses.
+    For a volume-backed server they come from the image in the boot volume, since the guest is the
+    same on either kind of disk.
+
+    A missing volume or snapshot yields an empty dict, and `disks_of` rejects it.
+
+    Raises:
+        Fault: 400 if the image is unusable or requires unsupported hardware.
     """
     if image is not None:
         return frozen_image(image)
-    roots = (one for one in mappings_of(call, given) if str(one.get("boot_index")) == "0")
+    roots = (
+        mapping for mapping in mappings_of(call, fields) if str(mapping.get("boot_index")) == "0"
+    )
     root = next(roots, Row())
     source, uuid = root.get("source_type") or "volume", str(root.get("uuid") or "")
     if source == "blank" or not UUID.fullmatch(uuid):
@@ -124,18 +143,24 @@ async def boot_image_metadata(
         return frozen_image(await image_of(db, service, call, uuid))
     find = service.volumes.snapshot if source == "snapshot" else service.volumes.volume
     try:
-        held = await find(db, call, uuid)
+        boot_source = await find(db, call, uuid)
     except Refused:
         return {}
-    known = properties_of(held.image_properties)
-    check_hardware(known, f"The image in {source} {uuid}")
-    return {"properties": {name: known[name] for name in known.keys() - OF_DISKS - OF_VOLUMES}}
+    properties = properties_of(boot_source.image_properties)
+    check_hardware(properties, f"The image in {source} {uuid}")
+    return {
+        "properties": {name: properties[name] for name in properties.keys() - OF_DISKS - OF_VOLUMES}
+    }
 
 
 async def disk_image_of(
     db: Connection, service: Service, call: ApiRequest, reference: str
 ) -> Image:
-    """An image for a server that is there, with a disk in it and for hardware that is built. Raises Fault 400."""
+    """Return an image that can be used to rebuild or rescue an existing server.
+
+    Raises:
+        Fault: 400 if the image is unavailable, has no disk or needs unsupported hardware.
+    """
     image = await image_of(db, service, call, reference)
     if not image.size and mappings_in(image):
         raise bad_request(f"Image {image.id} names snapshots of volumes, and has no disk.")
@@ -144,7 +169,10 @@ async def disk_image_of(
 
 
 def check_size(image: Image, flavor: Row, *, local: bool) -> None:
-    """Raises Fault 400 for an image that is too large for a flavor; `local`: the flavor makes the disk."""
+    """Raise Fault 400 if an image is too large for a flavor.
+
+    The disk size is checked only if `local` is set, meaning that the flavor provides the root disk.
+    """
     if image.min_ram > flavor["ram_mb"]:
         raise bad_request("Flavor's memory is too small for requested image.")
     disk_gb = flavor["disk_gb"]
@@ -164,7 +192,7 @@ def check_size(image: Image, flavor: Row, *, local: bool) -> None:
 
 
 def disk_row(service: Service, source: str, source_id: str, **columns: Any) -> Row:
-    """A disk; `columns` say what is not as usual."""
+    """Return a new disk row in which `columns` override the defaults."""
     return {
         "id": service.new_id(),
         "volume_id": None,
@@ -191,9 +219,15 @@ def disk_row(service: Service, source: str, source_id: str, **columns: Any) -> R
 
 
 def root_of(service: Service, image: Image, flavor: Row, room_gb: int = 0) -> Row:
-    """The server's own disk, a clone of its image: as large as the flavor says, or as what is in the image.
+    """Return a local root disk that clones an image.
 
-    What an image says of itself (`min_disk`) makes none larger than `room_gb`, for no quota knows of these disks. Raises Fault 400.
+    Its size comes from the flavor, or from the image if the flavor specifies none.
+
+    The image's `min_disk` cannot enlarge the disk beyond `room_gb`, because no quota covers local
+    disks.
+
+    Raises:
+        Fault: 400 if `min_disk` exceeds the allowed size.
     """
     least_gb = -(-max(image.virtual_size, image.size, 1) // GIB)
     if image.min_disk > max(flavor["disk_gb"], least_gb, room_gb):
@@ -214,7 +248,7 @@ def root_of(service: Service, image: Image, flavor: Row, room_gb: int = 0) -> Ro
 
 
 def flavor_disks(service: Service, flavor: Row, bus: str) -> list[Row]:
-    """Blank disks that a flavor promises beside the root: ephemeral, and swap. Their `source_id` says which they are."""
+    """Return the flavor's ephemeral and swap disks, distinguished by `source_id`."""
     usual: Row = {"bus": bus, "delete_with_server": True, "hidden": True}
     sizes = {"ephemeral": flavor["ephemeral_gb"], "swap": -(-flavor["swap_mb"] // 1024)}
     formats = {
@@ -228,16 +262,22 @@ def flavor_disks(service: Service, flavor: Row, bus: str) -> list[Row]:
     ]
 
 
-def default_blank_disks(asked: list[tuple[Row, str]], promised: list[Row]) -> list[Row]:
-    """Those blank disks of a flavor that a request does not divide by itself. Raises Fault 400 when it asks for more. Pure."""
+def default_blank_disks(requested: list[tuple[Row, str]], promised: list[Row]) -> list[Row]:
+    """Return the flavor's blank disks that the request does not lay out itself.
+
+    This function is pure.
+
+    Raises:
+        Fault: 400 if the request exceeds the flavor's sizes or has several swap disks.
+    """
     left = {row["source_id"]: row for row in promised}
-    for kind in {kind for _, kind in asked}:
-        size_mb = sum(_usable_mb(row) for row, other in asked if other == kind)
+    for kind in {kind for _, kind in requested}:
+        size_mb = sum(_usable_mb(row) for row, other in requested if other == kind)
         if kind not in left or size_mb > _usable_mb(left.pop(kind)):
             raise bad_request(
                 f"{kind.capitalize()} disks requested are larger than the instance type allows."
             )
-    if sum(kind == "swap" for _, kind in asked) > 1:
+    if sum(kind == "swap" for _, kind in requested) > 1:
         raise bad_request("Block Device Mapping is Invalid: More than one swap drive requested.")
     return list(left.values())
 
@@ -247,7 +287,10 @@ def _usable_mb(disk: Row) -> int:
 
 
 class Defined(msgspec.Struct, frozen=True):
-    """A block device mapping among an image's properties, as far as it counts. Anybody may have written it."""
+    """The relevant fields of a block device mapping in an image's properties.
+
+    The values are untrusted.
+    """
 
     snapshot_id: str | None = None
     boot_index: int | None = None
@@ -262,149 +305,173 @@ class Defined(msgspec.Struct, frozen=True):
 
 
 def mappings_in(image: Image | None) -> list[Row]:
-    """Block device mappings that an image brings along: one of a server whose disks are volumes has nothing else.
+    """Return the block device mappings in an image's properties.
 
-    Raises Fault 400 for what is none. Pure.
+    An image of a volume-backed server contains nothing else. This function is pure.
+
+    Raises:
+        Fault: 400 if the mappings are malformed.
     """
-    told = "" if image is None else image.properties.get("block_device_mapping", "")
+    encoded = "" if image is None else image.properties.get("block_device_mapping", "")
     try:
-        found = msgspec.json.decode(told, type=list[Defined], strict=False) if told else []
+        definitions = (
+            msgspec.json.decode(encoded, type=list[Defined], strict=False) if encoded else []
+        )
     except msgspec.MsgspecError as error:
         raise bad_request(f"Block Device Mapping is Invalid: that of the image: {error}") from None
     mappings = [
-        {**msgspec.structs.asdict(one), "uuid": one.snapshot_id, "source_type": "snapshot"}
-        for one in found
-        if one.snapshot_id and not one.no_device
+        {
+            **msgspec.structs.asdict(definition),
+            "uuid": definition.snapshot_id,
+            "source_type": "snapshot",
+        }
+        for definition in definitions
+        if definition.snapshot_id and not definition.no_device
     ]
-    for one in mappings:  # the same holds as for those of a request
+    for mapping in mappings:  # Apply the same schema as to a request's mappings.
         try:
-            MAPPING_2({name: value for name, value in one.items() if value is not None}, "it")
+            MAPPING_2({name: value for name, value in mapping.items() if value is not None}, "it")
         except Fault as fault:
             text = f"Block Device Mapping is Invalid: that of the image: {fault.message}"
             raise bad_request(text) from None
     return mappings
 
 
-def mappings_of(call: ApiRequest, given: Row, image: Image | None = None) -> list[Row]:
-    """Block device mappings in their second form, whichever was sent. Raises Fault 400.
+def mappings_of(call: ApiRequest, fields: Row, image: Image | None = None) -> list[Row]:
+    """Return the request's and the image's block device mappings in the v2 format.
 
-    Those of the image come last, and a device that the request names itself is the request's (as Nova merges them).
+    The image's mappings come last. As in Nova, the request wins if both name the same device.
+
+    Raises:
+        Fault: 400 if a mapping is invalid.
     """
-    old, new = given.get("block_device_mapping"), given.get("block_device_mapping_v2")
+    old, new = fields.get("block_device_mapping"), fields.get("block_device_mapping_v2")
     defined = mappings_in(image)
-    if any(one.get("boot_index") == 0 for one in defined):
-        # clients send the image itself as well; what it names is booted from instead
+    if any(mapping.get("boot_index") == 0 for mapping in defined):
+        # Clients also send a mapping for the image itself. Boot from the image's own mapping
+        # instead.
         new = [
-            one
-            for one in new or ()
-            if one.get("source_type") != "image" or one.get("boot_index") != 0
+            mapping
+            for mapping in new or ()
+            if mapping.get("source_type") != "image" or mapping.get("boot_index") != 0
         ]
     if old and new:
         raise bad_request(
             "Using different block_device_mapping syntaxes is not allowed in the same request."
         )
-    found: list[Row] = []
-    for one in old or ():
-        source = "snapshot" if one.get("snapshot_id") else "volume"
-        found.append(
+    requested: list[Row] = []
+    for entry in old or ():
+        source = "snapshot" if entry.get("snapshot_id") else "volume"
+        requested.append(
             {
                 "source_type": source,
                 "destination_type": "volume",
-                "uuid": one.get("snapshot_id") or one.get("volume_id"),
-                "volume_size": one.get("volume_size"),
-                "delete_on_termination": one.get("delete_on_termination", False),
-                "device_name": one.get("device_name"),
-                "boot_index": 0 if not found and not given.get("imageRef") else -1,
+                "uuid": entry.get("snapshot_id") or entry.get("volume_id"),
+                "volume_size": entry.get("volume_size"),
+                "delete_on_termination": entry.get("delete_on_termination", False),
+                "device_name": entry.get("device_name"),
+                "boot_index": 0 if not requested and not fields.get("imageRef") else -1,
             }
         )
-    for one in new or ():
-        if call.microversion < (2, 42) and "tag" in one and call.microversion != (2, 32):
+    for entry in new or ():
+        if call.microversion < (2, 42) and "tag" in entry and call.microversion != (2, 32):
             raise bad_request("Additional properties are not allowed ('tag' was unexpected)")
-        if call.microversion < (2, 67) and "volume_type" in one:
+        if call.microversion < (2, 67) and "volume_type" in entry:
             raise bad_request(
                 "Additional properties are not allowed ('volume_type' was unexpected)"
             )
-        if not one.get("no_device"):
-            found.append(one)
-    named_ones = {device_of(one.get("device_name")) for one in found} - {""}
-    return found + [one for one in defined if device_of(one.get("device_name")) not in named_ones]
+        if not entry.get("no_device"):
+            requested.append(entry)
+    named_ones = {device_of(mapping.get("device_name")) for mapping in requested} - {""}
+    return requested + [
+        mapping for mapping in defined if device_of(mapping.get("device_name")) not in named_ones
+    ]
 
 
 async def disks_of(
     db: Connection,
     service: Service,
     call: ApiRequest,
-    given: Row,
+    fields: Row,
     *,
     image: Image | None,
     origin: Row,
     flavor: Row,
 ) -> list[Row]:
-    """All disks of a server, the one to boot from first; `origin` as in `boot_image_metadata`. Raises Fault 400, 403."""
+    """Return all disk rows of a new server, with the boot disk first.
+
+    `origin` is the result of `boot_image_metadata`.
+
+    Raises:
+        Fault: 400 for invalid mappings, or 403 for too many disks.
+    """
     properties = origin.get("properties", {})
     bus = image_properties.disk_bus(properties)
-    mappings = mappings_of(call, given, image)
-    found = [
+    mappings = mappings_of(call, fields, image)
+    disks = [
         await _mapped(db, service, call, mapping, image=image, flavor=flavor, properties=properties)
         for mapping in mappings
     ]
     blank = [
         (row, "swap" if mapping.get("guest_format") == "swap" else "ephemeral")
-        for mapping, row in zip(mappings, found, strict=True)
+        for mapping, row in zip(mappings, disks, strict=True)
         if row["hidden"] and row["source"] == "blank"
     ]
-    boots = sorted(row["boot_index"] for row in found if row["boot_index"] >= 0)
+    boots = sorted(row["boot_index"] for row in disks if row["boot_index"] >= 0)
     if image is not None and 0 not in boots:
-        found.insert(0, root_of(service, image, flavor))
+        disks.insert(0, root_of(service, image, flavor))
         boots = sorted([0, *boots])
     if not boots:
         raise bad_request(
             "Block Device Mapping is Invalid: Boot sequence for the instance and image/block device mapping"
             " combination is not valid."
-            if found
+            if disks
             else "Invalid imageRef provided."
         )
     if boots != list(range(len(boots))):
         raise bad_request("Block Device Mapping is Invalid: Boot sequence is not valid.")
-    found += default_blank_disks(blank, flavor_disks(service, flavor, bus))
-    check_buses(properties, found)
-    found.sort(key=local_disks.device_order)
-    local_disks.assign_labels(found, properties)
-    return assign_device_names(found)
+    disks += default_blank_disks(blank, flavor_disks(service, flavor, bus))
+    check_buses(properties, disks)
+    disks.sort(key=local_disks.device_order)
+    local_disks.assign_labels(disks, properties)
+    return assign_device_names(disks)
 
 
-def assign_device_names(found: list[Row]) -> list[Row]:
-    """Disks with their positions and device names. Raises Fault 400, 403 for too many or equal names.
+def assign_device_names(disks: list[Row]) -> list[Row]:
+    """Assign a position and a device name to each disk.
 
-    A name that was asked for tells disks of a request apart and is not followed, as with Nova's driver of libvirt: a machine takes those
-    that fit the disk's bus, and its guest names disks by itself.
+    As in Nova's libvirt driver, a requested name only distinguishes disks within the request. The
+    assigned name matches the disk's bus, and the guest names its disks itself.
+
+    Raises:
+        Fault: 400 for duplicate names, or 403 for too many disks.
     """
-    asked = [row["device"] for row in found if row["device"]]
-    if len(set(asked)) != len(asked):
+    requested_names = [row["device"] for row in disks if row["device"]]
+    if len(set(requested_names)) != len(requested_names):
         raise bad_request("Block Device Mapping is Invalid: two devices have the same name.")
-    taken = set[str]()
-    for position, row in enumerate(found):
-        row |= {"position": position, "device": free_device(taken, row["bus"])}
-        taken.add(row["device"])
-    return found
+    used_names = set[str]()
+    for position, row in enumerate(disks):
+        row |= {"position": position, "device": free_device(used_names, row["bus"])}
+        used_names.add(row["device"])
+    return disks
 
 
-def free_device(taken: set[str], bus: str = "virtio") -> str:
-    """The first device name that is free on a bus. Raises Fault 403."""
-    if len(taken) < len(LETTERS):
+def free_device(used_names: set[str], bus: str = "virtio") -> str:
+    """Return the first free device name on a bus, or raise Fault 403 if none is left."""
+    if len(used_names) < len(LETTERS):
         prefix = PREFIXES.get(bus, "sd")
-        return next(name for letter in LETTERS if (name := prefix + letter) not in taken)
+        return next(name for letter in LETTERS if (name := prefix + letter) not in used_names)
     raise Fault(
         403,
         "The maximum allowed number of disk devices to attach to a single instance has been exceeded.",
     )
 
 
-def device_of(given: Any) -> str:
-    """A device name without its directory. Raises Fault 400."""
-    name = str(given or "").removeprefix("/dev/")
+def device_of(device_path: Any) -> str:
+    """Return a device name without `/dev/`, or raise Fault 400 if it is invalid."""
+    name = str(device_path or "").removeprefix("/dev/")
     if name and not re.fullmatch(r"[a-z]{1,8}[a-z0-9]{0,8}", name):
-        raise bad_request(f"The supplied device path ({str(given)[:80]}) is invalid.")
+        raise bad_request(f"The supplied device path ({str(device_path)[:80]}) is invalid.")
     return name
 
 
@@ -442,7 +509,7 @@ async def _mapped(
     }
     columns |= _kind_and_bus(mapping, properties, local=target == "local")
     if target == "local":
-        if columns["volume_type"]:  # it would be made with the service's rights
+        if columns["volume_type"]:  # A local disk is created with the service's permissions.
             raise bad_request("Block Device Mapping is Invalid: a local disk has no volume type.")
         if source == "blank":
             columns |= _blank_local(mapping.get("guest_format") or "", size, flavor)
@@ -455,12 +522,12 @@ async def _mapped(
         return await _volume(db, service, call, str(uuid), columns, imaged=image is not None)
     if source == "snapshot":
         try:
-            held = await service.volumes.snapshot(db, call, str(uuid))
+            snapshot = await service.volumes.snapshot(db, call, str(uuid))
         except Refused:
             raise bad_request(
                 f"Block Device Mapping is Invalid: failed to get snapshot {uuid}."
             ) from None
-        columns["size_gb"] = max(size, held.size_gb)
+        columns["size_gb"] = max(size, snapshot.size_gb)
     if source == "image":
         await image_of(db, service, call, str(uuid))
     return disk_row(service, source, str(uuid), **columns)
@@ -515,7 +582,10 @@ async def _volume(
     *,
     imaged: bool,
 ) -> Row:
-    """A volume of the caller's. `imaged`: the request names an image, so the volume may be blank."""
+    """Return the disk row for one of the caller's volumes.
+
+    If `imaged` is set, the request names an image, so the volume need not be bootable.
+    """
     try:
         volume = await service.volumes.volume(db, call, volume_id)
     except Refused:
@@ -534,7 +604,7 @@ async def _volume(
 
 
 def nic_row(service: Service, network_id: str, **columns: Any) -> Row:
-    """An interface; `columns` say what is not as usual."""
+    """Return a new interface row in which `columns` override the defaults."""
     return {
         "id": service.new_id(),
         "port_id": None,
@@ -557,33 +627,41 @@ async def nics_of(
     db: Connection,
     service: Service,
     call: ApiRequest,
-    given: Row,
+    fields: Row,
     group_names: list[str],
     *,
     project_id: str,
 ) -> Nics:
-    """The interfaces of a server of a project. Raises Fault 400, 403, 409."""
-    wanted = given.get("networks")
-    if wanted == "none":
+    """Return the requested interfaces for a server in the given project.
+
+    Raises:
+        Fault: 400 for invalid input, 403 for a forbidden network, or 409 for an ambiguous network
+            or a port in use.
+    """
+    requested = fields.get("networks")
+    if requested == "none":
         return Nics([])
-    if isinstance(wanted, str) and wanted != "auto":
+    if isinstance(requested, str) and requested != "auto":
         raise bad_request("Invalid input for field 'networks'")
-    if not isinstance(wanted, list) or not wanted:
-        if wanted == [] and call.microversion >= (2, 37):
+    if not isinstance(requested, list) or not requested:
+        if requested == [] and call.microversion >= (2, 37):
             return Nics([])
-        found = await service.networks.networks(db, call)
-        if len(found) > 1:
+        candidates = await service.networks.networks(db, call)
+        if len(candidates) > 1:
             raise conflict(
                 "Multiple possible networks found, use a Network ID to be more specific."
             )
-        rows_ = [nic_row(service, one.id, network_name=one.name, mtu=one.mtu) for one in found]
-        if not rows_ and wanted == "auto":
+        rows_ = [
+            nic_row(service, network.id, network_name=network.name, mtu=network.mtu)
+            for network in candidates
+        ]
+        if not rows_ and requested == "auto":
             return Nics([], allocate=True)
     else:
-        rows_ = await _named_nics(db, service, call, wanted, project_id)
+        rows_ = await _named_nics(db, service, call, requested, project_id)
     group_ids: list[str] = []
-    made = [row for row in rows_ if row["made"]]
-    if made and group_names != ["default"]:
+    new_port_rows = [row for row in rows_ if row["made"]]
+    if new_port_rows and group_names != ["default"]:
         try:
             group_ids = await service.networks.group_ids(db, call, group_names)
         except (NotFound, Conflict) as error:
@@ -597,56 +675,64 @@ async def nics_of(
 
 
 async def _named_nics(
-    db: Connection, service: Service, call: ApiRequest, wanted: list[Row], project_id: str
+    db: Connection, service: Service, call: ApiRequest, requested: list[Row], project_id: str
 ) -> list[Row]:
     networks = await _networks(
-        db, service, call, [str(one["uuid"]) for one in wanted if one.get("uuid")]
+        db, service, call, [str(entry["uuid"]) for entry in requested if entry.get("uuid")]
     )
-    found: list[Row] = []
-    for one in wanted:
+    nic_rows: list[Row] = []
+    for entry in requested:
         if (
-            one.get("tag") is not None
+            entry.get("tag") is not None
             and call.microversion < (2, 42)
             and call.microversion != (2, 32)
         ):
             raise bad_request("Additional properties are not allowed ('tag' was unexpected)")
-        port_id = one.get("port")
+        port_id = entry.get("port")
         if port_id:
-            tag = one.get("tag")
-            found.append(await port_row(db, service, call, str(port_id), project_id, tag=tag))
+            tag = entry.get("tag")
+            nic_rows.append(await port_row(db, service, call, str(port_id), project_id, tag=tag))
             continue
-        if not one.get("uuid"):
+        if not entry.get("uuid"):
             raise bad_request("Bad network format: missing 'uuid'")
-        network = networks[str(one["uuid"])]
-        asked = {"address": one["fixed_ip"]} if one.get("fixed_ip") else {}
-        known = {"network_name": network.name, "mtu": network.mtu}
-        found.append(nic_row(service, network.id, **known, asked=asked, tag=one.get("tag")))
-    ports = [row["port_id"] for row in found if row["port_id"]]
+        network = networks[str(entry["uuid"])]
+        port_request = {"address": entry["fixed_ip"]} if entry.get("fixed_ip") else {}
+        network_columns = {"network_name": network.name, "mtu": network.mtu}
+        nic_rows.append(
+            nic_row(
+                service, network.id, **network_columns, asked=port_request, tag=entry.get("tag")
+            )
+        )
+    ports = [row["port_id"] for row in nic_rows if row["port_id"]]
     if len(set(ports)) != len(ports):
         raise bad_request("A port is named twice.")
-    return found
+    return nic_rows
 
 
 async def _networks(
     db: Connection, service: Service, call: ApiRequest, ids: list[str]
 ) -> dict[str, Network]:
-    for one in ids:
-        if not UUID.fullmatch(one):
+    for network_id in ids:
+        if not UUID.fullmatch(network_id):
             raise bad_request(
-                f"Bad networks format: network uuid is not in proper format ({one[:80]})"
+                f"Bad networks format: network uuid is not in proper format ({network_id[:80]})"
             )
     if not ids:
         return {}
-    found = await service.networks.networks(db, call, ids)
-    held = {one.id: one for one in found}
-    for one in ids:
-        if one not in held:
-            raise bad_request(f"Network {one} could not be found.")
-        if held[one].external and not call.may("network:attach_external_network"):
-            raise Fault(403, f"It is not allowed to create an interface on external network {one}")
-        if not held[one].subnet_ids:
-            raise bad_request(f"Network {one} requires a subnet in order to boot instances on.")
-    return held
+    visible_networks = await service.networks.networks(db, call, ids)
+    by_id = {network.id: network for network in visible_networks}
+    for network_id in ids:
+        if network_id not in by_id:
+            raise bad_request(f"Network {network_id} could not be found.")
+        if by_id[network_id].external and not call.may("network:attach_external_network"):
+            raise Fault(
+                403, f"It is not allowed to create an interface on external network {network_id}"
+            )
+        if not by_id[network_id].subnet_ids:
+            raise bad_request(
+                f"Network {network_id} requires a subnet in order to boot instances on."
+            )
+    return by_id
 
 
 async def port_row(
@@ -658,9 +744,13 @@ async def port_row(
     *,
     tag: str | None = None,
 ) -> Row:
-    """The interface that a port makes for a server of its project. Raises Fault 400, 409.
+    """Return the interface row for an existing port of the server's project.
 
-    A caller sees more ports than that: the owner of a network sees all of it, an administrator everybody's.
+    Visibility is not enough, because a network's owner sees all its ports and an administrator sees
+    every project's ports.
+
+    Raises:
+        Fault: 400 if the port is missing or unusable, or 409 if it is in use.
     """
     try:
         port = await service.networks.port(db, call, port_id)
@@ -673,12 +763,21 @@ async def port_row(
     if not port.addresses:
         raise bad_request(f"Port {port_id} requires a FixedIP in order to be used.")
     network = await service.networks.network(db, port.network_id)
-    known = {"network_name": network.name, "mtu": network.mtu, "port_id": port.id, "mac": port.mac}
-    return nic_row(service, port.network_id, **known, made=False, tag=tag)
+    columns = {
+        "network_name": network.name,
+        "mtu": network.mtu,
+        "port_id": port.id,
+        "mac": port.mac,
+    }
+    return nic_row(service, port.network_id, **columns, made=False, tag=tag)
 
 
 async def default_network(service: Service, call: ApiRequest) -> str:
-    """A network of the project's own, made if need be (`auto`). Raises Fault 400."""
+    """Return the ID of the project's auto-allocated network, creating it if needed.
+
+    Raises:
+        Fault: 400 if the network cannot be allocated.
+    """
     path = f"/network/v2.0/auto-allocated-topology/{call.identity.project_id}"
     status, body = await service.apps.ask(call, "GET", path)
     if status != 200:
@@ -689,18 +788,18 @@ async def default_network(service: Service, call: ApiRequest) -> str:
 
 
 def canonical(address: str | None) -> str | None:
-    """An address in its shortest form. Pure."""
+    """Return an IP address in its shortest form. This function is pure."""
     return str(ipaddress.ip_address(address)) if address else None
 
 
 def hostname_of(name: str, server_id: str) -> str:
-    """A server's name as a name of a host. Pure."""
+    """Derive a valid hostname from a server's name. This function is pure."""
     clean = re.sub(r"[^a-z0-9-]+", "-", name.lower().replace("_", "-").replace(" ", "-"))
     return clean.strip("-.")[:63].strip("-") or f"server-{server_id}"
 
 
 def plain(value: Any) -> Any:
-    """A JSON copy, so that no two rows share an object."""
+    """Return a deep copy through JSON, so that rows never share an object."""
     return msgspec.json.decode(msgspec.json.encode(value))
 
 
@@ -724,7 +823,14 @@ async def queued_image(
     *,
     kind: str = "snapshot",
 ) -> str:
-    """Id of a new image of the caller's that a server's disk will fill. Raises Fault 400, 403."""
+    """Create a queued image, owned by the caller, to receive a server's disk.
+
+    Returns:
+        The ID of the image.
+
+    Raises:
+        Fault: 400 or 403 if the image service rejects the request.
+    """
     properties = {
         key: value
         for key, value in server["image"].get("properties", {}).items()

@@ -1,4 +1,8 @@
-"""New servers: rows, quotas, a host and a claim, in one transaction; the rest is work."""
+"""The transaction that creates servers.
+
+It checks quotas, inserts the rows, selects a host and claims its resources. A background job does
+the rest.
+"""
 
 from __future__ import annotations
 
@@ -26,15 +30,16 @@ from core.sql.database import Connection
 from core.sql.rows import Row
 from imaged.image_api import Image
 
-BUILD_S = 900  # an image may have to be converted first
+BUILD_S = 900  # Allows time to convert the image first.
 SERVER_COUNT_MAX = 1000
 ZERO_DISK = (
-    "os_compute_api:servers:create:zero_disk_flavor"  # no quota counts what the image makes of it
+    # Restricted because no quota covers a disk sized by its image.
+    "os_compute_api:servers:create:zero_disk_flavor"
 )
 
 
 class CreateRequest(NamedTuple):
-    """What a request asks for, looked up and checked."""
+    """A validated server-create request with its references resolved."""
 
     given: Row
     flavor: Row
@@ -50,10 +55,10 @@ class CreateRequest(NamedTuple):
     most: int
 
 
-def counts_of(given: Row) -> tuple[int, int]:
-    """The least and the most servers asked for. Raises Fault 400."""
-    least = int(given.get("min_count") or 1)
-    most = int(given.get("max_count") or least)
+def counts_of(fields: Row) -> tuple[int, int]:
+    """Return the requested `min_count` and `max_count`, or raise Fault 400."""
+    least = int(fields.get("min_count") or 1)
+    most = int(fields.get("max_count") or least)
     if least > most:
         raise bad_request("min_count must be <= max_count")
     if most > SERVER_COUNT_MAX:
@@ -61,19 +66,25 @@ def counts_of(given: Row) -> tuple[int, int]:
     return least, most
 
 
-async def zone_of(db: Connection, call: ApiRequest, given: Row) -> tuple[str, str]:
-    """Zone and host asked for (`zone:host` is an administrator's way). Raises Fault 400, 403."""
-    zone, _, rest = str(given.get("availability_zone") or "").partition(":")
+async def zone_of(db: Connection, call: ApiRequest, fields: Row) -> tuple[str, str]:
+    """Return the requested availability zone and host.
+
+    Administrators may force a host with the syntax `zone:host`.
+
+    Raises:
+        Fault: 400 for an unknown zone or host, or 403 if the caller may not choose a host.
+    """
+    zone, _, rest = str(fields.get("availability_zone") or "").partition(":")
     host = rest.partition(":")[0] or rest.partition(":")[2]
     target = {"project_id": call.identity.project_id, "user_id": call.identity.user_id}
     if host:
         call.allow("os_compute_api:servers:create:forced_host", of=target)
-    named = given.get("host") or given.get("hypervisor_hostname")
-    if named:
+    requested_host = fields.get("host") or fields.get("hypervisor_hostname")
+    if requested_host:
         call.allow("os_compute_api:servers:create:requested_destination", of=target)
         if host:
             raise bad_request("A host is named twice.")
-        host = str(named)
+        host = str(requested_host)
         if await hosts.get_by_name(db, host) is None:
             raise bad_request(f"Compute host {host[:80]} could not be found.")
     if zone and zone not in await hosts.zones(db):
@@ -82,7 +93,11 @@ async def zone_of(db: Connection, call: ApiRequest, given: Row) -> tuple[str, st
 
 
 async def keypair_of(db: Connection, call: ApiRequest, name: str | None) -> Row | None:
-    """The caller's key pair. Raises Fault 400."""
+    """Return the caller's key pair, or None if `name` is None.
+
+    Raises:
+        Fault: 400 if there is no such key pair.
+    """
     if name is None:
         return None
     table = flavor_tables.keypair
@@ -94,7 +109,11 @@ async def keypair_of(db: Connection, call: ApiRequest, name: str | None) -> Row 
 
 
 async def group_of(db: Connection, call: ApiRequest, hints: Row, more: int) -> Row | None:
-    """The server group that a hint names, which so many more join. Raises Fault 400, 403."""
+    """Return the server group in the `group` hint, or None if there is no such hint.
+
+    Raises:
+        Fault: 400 if the group is unknown, or 403 if `more` new members exceed its quota.
+    """
     group_id = hints.get("group")
     if not group_id:
         return None
@@ -110,61 +129,69 @@ async def group_of(db: Connection, call: ApiRequest, hints: Row, more: int) -> R
 
 
 async def resolve_request(
-    service: Service, call: ApiRequest, given: Row, hints: Row
+    service: Service, call: ApiRequest, fields: Row, hints: Row
 ) -> CreateRequest:
-    """All that a request names. Raises Fault 400, 403, 409."""
+    """Resolve and validate every resource that a create request references.
+
+    Raises:
+        Fault: 400, 403 or 409 if the request is invalid, forbidden or in conflict.
+    """
     async with service.database.read() as db:
-        wanted = await _look_up(db, service, call, given, hints)
-    if wanted.nics.allocate:
+        resolved = await _look_up(db, service, call, fields, hints)
+    if resolved.nics.allocate:
         network_id = await create_request.default_network(service, call)
-        wanted = wanted._replace(nics=Nics([create_request.nic_row(service, network_id)]))
-    return wanted
+        resolved = resolved._replace(nics=Nics([create_request.nic_row(service, network_id)]))
+    return resolved
 
 
 async def _look_up(
-    db: Connection, service: Service, call: ApiRequest, given: Row, hints: Row
+    db: Connection, service: Service, call: ApiRequest, fields: Row, hints: Row
 ) -> CreateRequest:
     image = None
-    least, most = counts_of(given)
-    if given.get("imageRef"):
-        image = await create_request.image_of(db, service, call, given["imageRef"])
-    flavor = await create_request.flavor_of(db, call, given["flavorRef"])
-    zone, host = await zone_of(db, call, given)
+    least, most = counts_of(fields)
+    if fields.get("imageRef"):
+        image = await create_request.image_of(db, service, call, fields["imageRef"])
+    flavor = await create_request.flavor_of(db, call, fields["flavorRef"])
+    zone, host = await zone_of(db, call, fields)
     groups = list(
-        dict.fromkeys(one.get("name", "default") for one in given.get("security_groups") or ())
+        dict.fromkeys(group.get("name", "default") for group in fields.get("security_groups") or ())
     )
     groups = groups or ["default"]
-    origin = await create_request.boot_image_metadata(db, service, call, given, image)
+    origin = await create_request.boot_image_metadata(db, service, call, fields, image)
     if origin.get("min_ram", 0) > flavor["ram_mb"]:
         raise bad_request("Flavor's memory is too small for requested image.")
     disks = await create_request.disks_of(
-        db, service, call, given, image=image, origin=origin, flavor=flavor
+        db, service, call, fields, image=image, origin=origin, flavor=flavor
     )
     if image is not None:
         create_request.check_size(image, flavor, local=disks[0]["hidden"])
     if disks[0]["hidden"] and not flavor["disk_gb"] and not call.may(ZERO_DISK):
         raise Fault(403, "Only volume-backed servers are allowed for flavors with zero disk.")
     project_id = call.identity.project_id
-    nics = await create_request.nics_of(db, service, call, given, groups, project_id=project_id)
+    nics = await create_request.nics_of(db, service, call, fields, groups, project_id=project_id)
     if most > 1 and any(row["source"] == "volume" for row in disks):
         raise bad_request("Cannot attach one or more volumes to multiple instances")
     if most > 1 and any(row["port_id"] or row["asked"].get("address") for row in nics.rows):
         raise bad_request("Unable to launch multiple instances with a single configured port ID.")
     return CreateRequest(
-        given, flavor, image, origin, disks, nics, groups, zone, host, hints, least, most
+        fields, flavor, image, origin, disks, nics, groups, zone, host, hints, least, most
     )
 
 
 async def create(
-    db: Connection, service: Service, call: ApiRequest, wanted: CreateRequest
+    db: Connection, service: Service, call: ApiRequest, resolved: CreateRequest
 ) -> list[Row]:
-    """Write the servers. Raises Fault 400, 403 (quota), in which case nothing is written."""
-    given, identity = wanted.given, call.identity
-    flavor = await flavors.get(db, wanted.flavor["id"])
-    keypair = await keypair_of(db, call, given.get("key_name"))
-    group = await group_of(db, call, wanted.hints, wanted.most)
-    await check_items(db, identity.project_id, given)
-    count = wanted.most
+    """Insert the requested servers and return their rows.
+
+    Raises:
+        Fault: 400 for an invalid request, or 403 for an exceeded quota. Nothing is written then.
+    """
+    fields, identity = resolved.given, call.identity
+    flavor = await flavors.get(db, resolved.flavor["id"])
+    keypair = await keypair_of(db, call, fields.get("key_name"))
+    group = await group_of(db, call, resolved.hints, resolved.most)
+    await check_items(db, identity.project_id, fields)
+    count = resolved.most
     await quotas.check(
         db,
         identity.project_id,
@@ -177,29 +204,29 @@ async def create(
     )
     reservation_id = "r-" + service.env.random_bytes(4).hex()
     number = await hosts.next_number(db, servers.TABLE)
-    found = []
+    created = []
     for index in range(count):
-        name = given["name"] if count == 1 else f"{given['name']}-{index + 1}"
-        row = server_row(service, call, wanted, name=name, keypair=keypair)
+        name = fields["name"] if count == 1 else f"{fields['name']}-{index + 1}"
+        row = server_row(service, call, resolved, name=name, keypair=keypair)
         row |= {
             "number": number + index,
             "launch_index": index,
             "reservation_id": reservation_id,
             "group_id": group["id"] if group else None,
         }
-        found.append(await _insert_server(db, service, call, row, wanted))
-    return found
+        created.append(await _insert_server(db, service, call, row, resolved))
+    return created
 
 
-async def check_items(db: Connection, project_id: str, given: Row) -> None:
-    """Raises Fault 403 for more metadata or files than a server may have."""
-    files = given.get("personality") or []
+async def check_items(db: Connection, project_id: str, fields: Row) -> None:
+    """Raise Fault 403 if the metadata or injected files exceed per-server quotas."""
+    files = fields.get("personality") or []
     counts = {
-        "metadata_items": len(given.get("metadata") or {}),
+        "metadata_items": len(fields.get("metadata") or {}),
         "injected_files": len(files),
-        "injected_file_path_bytes": max((len(one["path"]) for one in files), default=0),
+        "injected_file_path_bytes": max((len(file["path"]) for file in files), default=0),
         "injected_file_content_bytes": max(
-            (len(one.get("contents", "")) * 3 // 4 for one in files), default=0
+            (len(file.get("contents", "")) * 3 // 4 for file in files), default=0
         ),
     }
     for name, count in counts.items():
@@ -207,25 +234,28 @@ async def check_items(db: Connection, project_id: str, given: Row) -> None:
             await quotas.check_items(db, project_id, name, count)
 
 
-def root_image_id(wanted: CreateRequest) -> str:
-    """The image of a server's own disk; empty when it boots from a volume, whatever that was made of. Pure."""
-    return wanted.image.id if wanted.image and wanted.disks[0]["hidden"] else ""
+def root_image_id(resolved: CreateRequest) -> str:
+    """Return the ID of the local root disk's image, or an empty string if there is none.
+
+    A volume-backed server has none, even if its volume came from an image. This function is pure.
+    """
+    return resolved.image.id if resolved.image and resolved.disks[0]["hidden"] else ""
 
 
 def server_row(
-    service: Service, call: ApiRequest, wanted: CreateRequest, *, name: str, keypair: Row | None
+    service: Service, call: ApiRequest, resolved: CreateRequest, *, name: str, keypair: Row | None
 ) -> Row:
-    """A server that is about to be built."""
-    given, identity, now_us = wanted.given, call.identity, service.now_us()
+    """Return the initial row of a server that is about to be built."""
+    fields, identity, now_us = resolved.given, call.identity, service.now_us()
     server_id = service.new_id()
-    hints = dict(wanted.hints)
+    hints = dict(resolved.hints)
     return {
         "id": server_id,
         "project_id": identity.project_id,
         "user_id": identity.user_id,
         "name": name,
-        "hostname": given.get("hostname") or create_request.hostname_of(name, server_id),
-        "description": given.get("description", name if call.microversion < (2, 19) else None),
+        "hostname": fields.get("hostname") or create_request.hostname_of(name, server_id),
+        "description": fields.get("description", name if call.microversion < (2, 19) else None),
         "vm_state": states.BUILDING,
         "task_state": "scheduling",
         "power": STOPPED,
@@ -237,32 +267,34 @@ def server_row(
         "seen": {"disks": [], "interfaces": []},
         "seen_fault": "",
         "seen_vnc": 0,
-        "image_id": root_image_id(wanted),
-        "image": wanted.origin,
-        "flavor": flavors.frozen(wanted.flavor),
-        "flavor_id": wanted.flavor["id"],
+        "image_id": root_image_id(resolved),
+        "image": resolved.origin,
+        "flavor": flavors.frozen(resolved.flavor),
+        "flavor_id": resolved.flavor["id"],
         "old_flavor": None,
         "old_host": None,
         "key_name": keypair["name"] if keypair else None,
         "key_data": keypair["public_key"] if keypair else None,
-        "user_data": given.get("user_data") or None,
-        "config_drive": as_bool(given.get("config_drive", False)),
-        "files": {one["path"]: one.get("contents", "") for one in given.get("personality") or ()},
-        "availability_zone": wanted.zone,
-        "pinned_zone": wanted.zone or None,
+        "user_data": fields.get("user_data") or None,
+        "config_drive": as_bool(fields.get("config_drive", False)),
+        "files": {
+            file["path"]: file.get("contents", "") for file in fields.get("personality") or ()
+        },
+        "availability_zone": resolved.zone,
+        "pinned_zone": resolved.zone or None,
         "host": None,
-        "metadata": given.get("metadata") or {},
-        "tags": sorted(given.get("tags") or []),
-        "security_groups": wanted.groups,
+        "metadata": fields.get("metadata") or {},
+        "tags": sorted(fields.get("tags") or []),
+        "security_groups": resolved.groups,
         "hints": hints,
         "rescue": None,
         "locked": False,
         "locked_reason": None,
         "locked_by": None,
-        "access_ipv4": create_request.canonical(given.get("accessIPv4")),
-        "access_ipv6": create_request.canonical(given.get("accessIPv6")),
-        "disk_config": given.get("OS-DCF:diskConfig") or "MANUAL",
-        "root_device": wanted.disks[0]["device"],
+        "access_ipv4": create_request.canonical(fields.get("accessIPv4")),
+        "access_ipv6": create_request.canonical(fields.get("accessIPv6")),
+        "disk_config": fields.get("OS-DCF:diskConfig") or "MANUAL",
+        "root_device": resolved.disks[0]["device"],
         "fault": None,
         "password": None,
         "progress": 0,
@@ -275,35 +307,43 @@ def server_row(
 
 
 async def _insert_server(
-    db: Connection, service: Service, call: ApiRequest, row: Row, wanted: CreateRequest
+    db: Connection, service: Service, call: ApiRequest, row: Row, resolved: CreateRequest
 ) -> Row:
-    """Write one server with its disks and interfaces; place it, or say why it cannot be."""
+    """Insert one server with its disks and interfaces, and schedule it.
+
+    If scheduling fails, put the server in ERROR and record the reason.
+    """
     await rows.insert(db, servers.TABLE, row)
-    for table, asked in ((servers.DISKS, wanted.disks), (servers.NICS, wanted.nics.rows)):
-        own = {"server_id": row["id"]}
-        fresh = [{**create_request.plain(one), "id": service.new_id(), **own} for one in asked]
+    for table, templates in ((servers.DISKS, resolved.disks), (servers.NICS, resolved.nics.rows)):
+        owner_column = {"server_id": row["id"]}
+        fresh = [
+            {**create_request.plain(template), "id": service.new_id(), **owner_column}
+            for template in templates
+        ]
         await rows.insert_all(db, table, fresh)
     action_id = await servers.record_action_start(
         db, service, call, row["id"], "create", event="compute__do_build_and_run_instance"
     )
-    ask = await select_host.build_request_spec(db, row, host=wanted.host)
-    verdict = await select_host.select_and_claim(db, service, row, ask)
-    why, changes = "", Row()
+    request_spec = await select_host.build_request_spec(db, row, host=resolved.host)
+    verdict = await select_host.select_and_claim(db, service, row, request_spec)
+    failure, changes = "", Row()
     if verdict.host is None:
-        why = verdict.summary()
+        failure = verdict.summary()
     else:
         changes = {"host": verdict.host.name, "availability_zone": verdict.host.zone}
-        if wanted.most == 1:  # of many, each has a transaction of its own
-            why = await _claim(db, service, {**row, **changes})
-    if why:
+        # In a multi-create, each server claims its devices later, in its own transaction.
+        if resolved.most == 1:
+            failure = await _claim(db, service, {**row, **changes})
+    if failure:
         changes = {
             "vm_state": states.ERROR,
             "task_state": None,
-            "fault": fault_of(service, why),
+            "fault": fault_of(service, failure),
         }
-        await servers.record_action_finish(db, service, action_id, host=None, error=why)
+        await servers.record_action_finish(db, service, action_id, host=None, error=failure)
         await claims.release(db, service, row["id"])
-        # nothing was made for it, and nothing of the caller's may stay bound to it
+        # Nothing was created for this server, and none of the caller's resources may stay bound to
+        # it.
         await drop_parts(db, row["id"])
     else:
         await servers.add_job(
@@ -314,10 +354,16 @@ async def _insert_server(
 
 
 async def _claim(db: Connection, service: Service, row: Row) -> str:
-    """Volumes, attachments and ports of a new server; why it cannot have them, and then none are made.
+    """Claim a new server's volumes, attachments and ports atomically.
 
-    Raises Fault 409 for a port or volume that its user named and another has by now, 400 for such an address and for what is gone; a
-    server that cannot get any address is there, in error, as in Nova.
+    As in Nova, a server that cannot get any address is still created, in ERROR.
+
+    Returns:
+        An empty string on success, otherwise the reason for the failure.
+
+    Raises:
+        Fault: 409 if a requested port or volume is now in use, or 400 if a requested address is in
+            use or a resource no longer exists.
     """
     try:
         async with db.begin_nested():
@@ -333,6 +379,6 @@ async def _claim(db: Connection, service: Service, row: Row) -> str:
 
 
 async def drop_parts(db: Connection, server_id: str) -> None:
-    """Forget disks and interfaces of which nothing was made."""
+    """Delete the disk and interface rows of a server whose devices were never created."""
     for table in (servers.DISKS, servers.NICS):
         await rows.delete(db, table, table.c.server_id == server_id)

@@ -1,6 +1,8 @@
-"""Claims on hosts: allocations of a consumer, changed in the caller's transaction together with what they are for.
+"""Resource claims on hosts, stored as Placement allocations.
 
-The sum of an inventory's allocations stands beside it; both change here and nowhere else.
+Claims change in the caller's transaction, together with the server that they are for.
+
+Each inventory row stores the sum of its allocations. Only this module changes either.
 """
 
 from __future__ import annotations
@@ -15,30 +17,33 @@ from core.sql import rows
 from core.sql.database import Connection
 from core.sql.rows import Row
 
-Amounts = Mapping[str, Mapping[str, int]]  # provider id: resource class: how much
+Amounts = Mapping[str, Mapping[str, int]]  # Maps provider ID to resource class to amount.
 
 
 async def of(db: Connection, consumer_id: str) -> dict[str, dict[str, int]]:
-    """What a consumer has claimed."""
-    found: dict[str, dict[str, int]] = {}
+    """Return a consumer's allocations as amounts by provider and resource class."""
+    amounts: dict[str, dict[str, int]] = {}
     table = tables.allocation
     for row in await rows.fetch_all(db, sa.select(table).where(table.c.consumer_id == consumer_id)):
-        found.setdefault(row["provider_id"], {})[row["resource_class"]] = row["used"]
-    return found
+        amounts.setdefault(row["provider_id"], {})[row["resource_class"]] = row["used"]
+    return amounts
 
 
 async def put(
-    db: Connection, service: Service, consumer_id: str, wanted: Amounts, *, owner: Row
+    db: Connection, service: Service, consumer_id: str, desired: Amounts, *, owner: Row
 ) -> None:
-    """Replace all that a consumer has claimed. `owner` names project_id, user_id and, if it has one, kind.
+    """Replace all allocations of a consumer.
 
-    Room was looked at before, in the same transaction. Without anything claimed the consumer is forgotten.
+    `owner` holds `project_id`, `user_id` and optionally `kind`.
+
+    The caller must have checked capacity in the same transaction. A consumer with no allocations
+    left is deleted.
     """
     now_us = service.now_us()
-    held = await of(db, consumer_id)
+    current = await of(db, consumer_id)
     changes: list[Row] = []
-    for provider_id in held.keys() | wanted.keys():
-        before, after = held.get(provider_id, {}), wanted.get(provider_id, {})
+    for provider_id in current.keys() | desired.keys():
+        before, after = current.get(provider_id, {}), desired.get(provider_id, {})
         for name in before.keys() | after.keys():
             change = after.get(name, 0) - before.get(name, 0)
             if change:
@@ -46,7 +51,7 @@ async def put(
     if changes:
         await db.execute(ADD_USED, changes)
     table = tables.allocation
-    if held:
+    if current:
         await rows.delete(db, table, table.c.consumer_id == consumer_id)
     new = [
         {
@@ -57,7 +62,7 @@ async def put(
             "used": used,
             "updated_us": now_us,
         }
-        for provider_id, amounts in wanted.items()
+        for provider_id, amounts in desired.items()
         for name, used in amounts.items()
         if used
     ]
@@ -96,21 +101,27 @@ async def _consumer(
 
 
 async def release(db: Connection, service: Service, consumer_id: str) -> None:
-    """Give everything back."""
+    """Release all allocations of a consumer."""
     await put(db, service, consumer_id, {}, owner={"project_id": "", "user_id": ""})
 
 
 async def move(db: Connection, service: Service, source: str, target: str, *, owner: Row) -> None:
-    """What one consumer has claimed is another's from now on (a resize keeps the way back)."""
-    held = await of(db, source)
-    await put(db, service, target, held, owner=owner)
+    """Transfer all allocations from consumer `source` to consumer `target`.
+
+    A resize uses this to keep the old claim for a revert.
+    """
+    amounts = await of(db, source)
+    await put(db, service, target, amounts, owner=owner)
     await release(db, service, source)
 
 
 async def recount(db: Connection, provider_id: str, resource_class: str) -> None:
-    """Add up anew what is claimed of an inventory."""
-    held, claimed = tables.inventory.c, tables.allocation.c
+    """Recompute an inventory's `used` total from its allocations."""
+    inventory_columns, claimed = tables.inventory.c, tables.allocation.c
     same = (claimed.provider_id == provider_id, claimed.resource_class == resource_class)
     used = sa.select(sa.func.coalesce(sa.func.sum(claimed.used), 0)).where(*same).scalar_subquery()
-    its = (held.provider_id == provider_id, held.resource_class == resource_class)
+    its = (
+        inventory_columns.provider_id == provider_id,
+        inventory_columns.resource_class == resource_class,
+    )
     await rows.update_where(db, tables.inventory, {"used": used}, *its)

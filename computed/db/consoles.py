@@ -1,4 +1,4 @@
-"""Consoles: what a guest has written, and tokens that open its screen or its serial line for ten minutes."""
+"""Serial console output, and ten-minute tokens for VNC and serial consoles."""
 
 from __future__ import annotations
 
@@ -19,8 +19,8 @@ from core.errors import NotFound, Unavailable
 from core.sql import rows
 from core.sql.rows import Row
 
-PATH = "/screen"  # where `computed.console_proxy` is served, beside the APIs
-PREFIX = "rsc1."  # by which logs know what they must not hold (core/observability/redaction.py)
+PATH = "/screen"  # Where `computed.console_proxy` is served, next to the APIs.
+PREFIX = "rsc1."  # Lets log redaction recognize tokens (core/observability/redaction.py).
 TOKEN_BYTES = 24
 LASTS_US = 600_000_000
 KINDS = {("vnc", "novnc"): SCREEN, ("serial", "serial"): SERIAL}
@@ -29,32 +29,40 @@ OTHERS |= {("spice", "spice-direct")}
 
 
 async def output(service: Service, row: Row) -> str:
-    """The serial console's contents. Raises Fault 404, 409."""
+    """Return a server's serial console output.
+
+    Raises:
+        Fault: 404 if the host is unreachable, or 409 if the server is not ready.
+    """
     servers.check_placed(row)
     try:
-        found = await service.daemons.log(row["host"], row["id"])
+        log_bytes = await service.daemons.log(row["host"], row["id"])
     except NotFound:
         return ""
     except Unavailable as error:
         raise Fault(404, f"Unable to get console log of the server: {error.message}") from None
-    return found.decode("utf-8", "replace")
+    return log_bytes.decode("utf-8", "replace")
 
 
 def kind_of(protocol: str, name: str) -> str:
-    """Our kind of console. Raises Fault 400."""
+    """Return the internal console kind for a protocol and type, or raise Fault 400."""
     kind = KINDS.get((protocol, name))
     if kind is None:
-        shown = f"{protocol}/{name}"[:80]
+        label = f"{protocol}/{name}"[:80]
         raise bad_request(
-            f"Unavailable console type {shown}."
+            f"Unavailable console type {label}."
             if (protocol, name) in OTHERS
-            else f"Invalid console type {shown}"
+            else f"Invalid console type {label}"
         )
     return kind
 
 
 async def open_console(service: Service, call: ApiRequest, protocol: str, name: str) -> str:
-    """A URL that opens a console of the server in the path. Raises Fault 400, 404, 409."""
+    """Create a token and return a console URL for the server in the path.
+
+    Raises:
+        Fault: 400 for an unsupported type, 404 for an unknown server, or 409 if it is not active.
+    """
     kind = kind_of(protocol, name)
     async with service.database.read() as db:
         row = await get_authorized_server(db, call)
@@ -79,7 +87,11 @@ async def open_console(service: Service, call: ApiRequest, protocol: str, name: 
 
 
 async def entry_of(service: Service, token: str) -> Row | None:
-    """What a token opens, on the host that the server is on now; None when it is unknown or over, nobody's (of an earlier release), or its server has gone."""
+    """Return a token's console entry with the server's current host.
+
+    Return None if the token is unknown or expired, has no identity (from an earlier release), or
+    its server is gone.
+    """
     async with service.database.read() as db:
         name = hashlib.sha256(token.encode()).hexdigest()
         row = await rows.by_id(db, tables.console, name)

@@ -1,4 +1,4 @@
-"""Flavors in SQL."""
+"""Database access for flavors."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ ACCESS = tables.flavor_access
 
 
 def new_row(service: Service, flavor_id: str, name: str, **columns: object) -> Row:
-    """A flavor; `columns` say what is not as usual."""
+    """Return a new flavor row in which `columns` override the defaults."""
     return {
         "id": flavor_id,
         "name": name,
@@ -33,7 +33,7 @@ def new_row(service: Service, flavor_id: str, name: str, **columns: object) -> R
 
 
 async def get(db: Connection, flavor_id: str) -> Row:
-    """A flavor. Raises Fault 404."""
+    """Return a flavor row, or raise Fault 404."""
     row = await rows.by_id(db, TABLE, flavor_id)
     if row is None:
         raise Fault(404, f"Flavor {flavor_id[:80]} could not be found.")
@@ -41,7 +41,7 @@ async def get(db: Connection, flavor_id: str) -> Row:
 
 
 async def may_use(db: Connection, row: Row, project_id: str) -> bool:
-    """Whether a project may build servers of a flavor."""
+    """Return True if a project may create servers with a flavor."""
     if row["public"]:
         return True
     same = (ACCESS.c.flavor_id == row["id"], ACCESS.c.project_id == project_id)
@@ -49,12 +49,15 @@ async def may_use(db: Connection, row: Row, project_id: str) -> bool:
 
 
 def visible_to(project_id: str) -> sa.ColumnElement[bool]:
-    """The flavors that a project may use."""
-    own = sa.select(ACCESS.c.flavor_id).where(ACCESS.c.project_id == project_id)
-    return sa.or_(TABLE.c.public, TABLE.c.id.in_(own))
+    """Return an SQL condition for the flavors that a project may use."""
+    granted_ids = sa.select(ACCESS.c.flavor_id).where(ACCESS.c.project_id == project_id)
+    return sa.or_(TABLE.c.public, TABLE.c.id.in_(granted_ids))
 
 
 def frozen(row: Row) -> Row:
-    """A flavor as a server keeps it, whatever becomes of the flavor. Pure."""
+    """Return the copy of a flavor that a server stores, unaffected by later changes.
+
+    This function is pure.
+    """
     names = ("id", "name", "ram_mb", "vcpus", "disk_gb", "ephemeral_gb", "swap_mb", "extra_specs")
     return {name: row[name] for name in names} | {"rxtx_factor": row["rxtx_factor"]}

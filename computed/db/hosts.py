@@ -1,4 +1,7 @@
-"""Hosts: known once they report, alive while they do; and how the scheduler sees them."""
+"""Database access for compute hosts, and the scheduler's view of them.
+
+A host is registered by its first report and is alive while it keeps reporting.
+"""
 
 from __future__ import annotations
 
@@ -38,12 +41,12 @@ def heartbeat_age_us(service: Service, heartbeat_us: int) -> int:
 
 
 async def get_by_name(db: Connection, name: str) -> Row | None:
-    """A host by name."""
+    """Return the host with the given name, or None."""
     return await rows.fetch_one(db, sa.select(TABLE).where(TABLE.c.name == name))
 
 
 async def get(db: Connection, name: str) -> Row:
-    """The same. Raises NotFound."""
+    """Return the host with the given name, or raise NotFound."""
     row = await get_by_name(db, name)
     if row is None:
         raise NotFound("NoHost", f"Compute host {name[:80]} could not be found.")
@@ -51,24 +54,27 @@ async def get(db: Connection, name: str) -> Row:
 
 
 async def everyone(db: Connection) -> list[Row]:
-    """All hosts, in the order in which they came."""
+    """Return all hosts in registration order."""
     return await rows.fetch_all(db, sa.select(TABLE).order_by(TABLE.c.number))
 
 
 async def signs(db: Connection) -> list[Row]:
-    """As much of all hosts as tells whether they are up; what they can do is long."""
+    """Return only the liveness columns of all hosts, skipping the large `capacity`."""
     columns = TABLE.c.name, TABLE.c.forced_down, TABLE.c.seen_us, TABLE.c.disabled
     return await rows.fetch_all(db, sa.select(*columns))
 
 
 async def next_number(db: Connection, table: sa.Table) -> int:
-    """One more than the highest number ever given in a table that forgets nothing below it."""
-    found = (await db.execute(sa.select(sa.func.max(table.c.number)))).scalar()
-    return int(found or 0) + 1
+    """Return one more than the highest `number` in a table.
+
+    Numbers are not reused as long as the table retains its highest row.
+    """
+    highest = (await db.execute(sa.select(sa.func.max(table.c.number)))).scalar()
+    return int(highest or 0) + 1
 
 
 def inventory_of(capacity: Capacity) -> dict[str, Inventory]:
-    """What a host's capacity is in terms of Placement."""
+    """Convert a host's capacity to Placement inventories."""
     reserved = min(RESERVED_MB, capacity.memory_mb // 8)
     return {
         filters.VCPU: Inventory(capacity.vcpus, 0, 0, CPU_RATIO, capacity.vcpus),
@@ -80,12 +86,15 @@ def inventory_of(capacity: Capacity) -> dict[str, Inventory]:
 
 
 async def record_heartbeat(db: Connection, service: Service, name: str, capacity: Capacity) -> Row:
-    """What a host says of itself; a new name becomes a host, with a resource provider of the same id."""
+    """Record a host's heartbeat and capacity, and return its row.
+
+    An unknown name registers a new host and a resource provider with the same ID.
+    """
     now_us = service.now_us()
     row = await get_by_name(db, name)
-    told = msgspec.to_builtins(capacity)
-    told["traits"] = list(told["traits"])
-    changes = {"seen_us": now_us, "capacity": told}
+    reported = msgspec.to_builtins(capacity)
+    reported["traits"] = list(reported["traits"])
+    changes = {"seen_us": now_us, "capacity": reported}
     if row is None:
         row = {
             "id": service.new_id(),
@@ -105,18 +114,21 @@ async def record_heartbeat(db: Connection, service: Service, name: str, capacity
         await _provide(db, service, row, capacity)
         return row
     await rows.update(db, TABLE, row["id"], changes)
-    if row["capacity"] != told:
+    if row["capacity"] != reported:
         await _provide(db, service, row, capacity)
     return {**row, **changes}
 
 
 async def _provide(db: Connection, service: Service, row: Row, capacity: Capacity) -> None:
-    """The provider and the inventories of a host; ratios and reservations that an operator set stay."""
+    """Create or update a host's resource provider and inventories.
+
+    Allocation ratios and reserved amounts set by an operator are preserved.
+    """
     now_us = service.now_us()
     table = providers.provider
-    known = await rows.by_id(db, table, row["id"])
-    if known is None:
-        made = {
+    provider_row = await rows.by_id(db, table, row["id"])
+    if provider_row is None:
+        new_provider = {
             "id": row["id"],
             "name": row["name"],
             "generation": 1,
@@ -125,20 +137,20 @@ async def _provide(db: Connection, service: Service, row: Row, capacity: Capacit
             "created_us": now_us,
             "updated_us": now_us,
         }
-        await rows.insert(db, table, made)
+        await rows.insert(db, table, new_provider)
     else:
-        changes = {"generation": known["generation"] + 1, "updated_us": now_us}
+        changes = {"generation": provider_row["generation"] + 1, "updated_us": now_us}
         await rows.update(db, table, row["id"], changes)
-    held = {
-        one["resource_class"]: one
-        for one in await rows.filter_by(db, providers.inventory, provider_id=row["id"])
+    inventories = {
+        inventory_row["resource_class"]: inventory_row
+        for inventory_row in await rows.filter_by(db, providers.inventory, provider_id=row["id"])
     }
     for name, stock in inventory_of(capacity).items():
         if stock.total <= 0:
             continue
         sizes = {"total": stock.total, "max_unit": stock.max_unit, "updated_us": now_us}
-        if name in held:
-            await rows.update(db, providers.inventory, held[name]["id"], sizes)
+        if name in inventories:
+            await rows.update(db, providers.inventory, inventories[name]["id"], sizes)
             continue
         new = {
             "id": service.new_id(),
@@ -154,8 +166,8 @@ async def _provide(db: Connection, service: Service, row: Row, capacity: Capacit
         await rows.insert(db, providers.inventory, new)
     traits = providers.provider_trait
     have = {
-        one["trait"]
-        for one in await rows.fetch_all(
+        trait_row["trait"]
+        for trait_row in await rows.fetch_all(
             db, sa.select(traits).where(traits.c.provider_id == row["id"])
         )
     }
@@ -164,45 +176,48 @@ async def _provide(db: Connection, service: Service, row: Row, capacity: Capacit
 
 
 async def aggregates(db: Connection) -> list[Row]:
-    """All aggregates."""
+    """Return all host aggregates."""
     return await rows.fetch_all(db, sa.select(AGGREGATES).order_by(AGGREGATES.c.number))
 
 
-def zone_of(found: list[Row], name: str) -> str:
-    """The availability zone that a host's aggregates give it."""
-    for one in found:
-        if name in one["hosts"] and one["metadata"].get(ZONE_KEY):
-            return str(one["metadata"][ZONE_KEY])
+def zone_of(aggregate_rows: list[Row], name: str) -> str:
+    """Return a host's availability zone according to its aggregates."""
+    for aggregate in aggregate_rows:
+        if name in aggregate["hosts"] and aggregate["metadata"].get(ZONE_KEY):
+            return str(aggregate["metadata"][ZONE_KEY])
     return ZONE
 
 
 async def zones(db: Connection) -> dict[str, list[Row]]:
-    """Hosts by availability zone."""
-    found: dict[str, list[Row]] = {}
-    held = await aggregates(db)
+    """Return the hosts grouped by availability zone."""
+    by_zone: dict[str, list[Row]] = {}
+    aggregate_rows = await aggregates(db)
     for row in await everyone(db):
-        found.setdefault(zone_of(held, row["name"]), []).append(row)
-    return found
+        by_zone.setdefault(zone_of(aggregate_rows, row["name"]), []).append(row)
+    return by_zone
 
 
-async def views(db: Connection, service: Service, ask: RequestSpec) -> list[HostView]:
-    """All hosts, as the scheduler sees them for one server.
+async def views(db: Connection, service: Service, request_spec: RequestSpec) -> list[HostView]:
+    """Return the scheduler's view of all hosts for one request.
 
-    Every request that makes a server waits for this, so one row is read for each host, and what only some servers
-    ask for (traits, the kind of hypervisor) is read for those.
+    Every server creation waits for this, so it reads one row per host. Traits and the hypervisor
+    type are read only if the request needs them.
     """
     by_host: dict[str, list[dict[str, str]]] = {}
-    for one in await aggregates(db):
-        for name in one["hosts"]:
-            by_host.setdefault(name, []).append(one["metadata"])
+    for aggregate in await aggregates(db):
+        for name in aggregate["hosts"]:
+            by_host.setdefault(name, []).append(aggregate["metadata"])
     traits: dict[str, set[str]] = {}
-    if ask.required or ask.forbidden:
+    if request_spec.required or request_spec.forbidden:
         for provider_id, trait in (await db.execute(sa.select(providers.provider_trait))).all():
             traits.setdefault(provider_id, set()).add(trait)
     kinds: dict[str, str] = {}
-    if filters.wanted_hypervisor(ask):
-        found = await db.execute(sa.select(TABLE.c.id, TABLE.c.capacity))
-        kinds = {name: str(told.get("hypervisor_type", "")) for name, told in found.all()}
+    if filters.wanted_hypervisor(request_spec):
+        result = await db.execute(sa.select(TABLE.c.id, TABLE.c.capacity))
+        kinds = {
+            name: str(host_capacity.get("hypervisor_type", ""))
+            for name, host_capacity in result.all()
+        }
     now_us, outages = service.now_us(), service.database.outages
     none: frozenset[str] = frozenset()
     return [
@@ -221,29 +236,31 @@ async def views(db: Connection, service: Service, ask: RequestSpec) -> list[Host
             frozenset(traits[host_id]) if host_id in traits else none,
             tuple(by_host.get(name, ())),
             kinds.get(host_id, ""),
-            why or "",
+            disabled_reason or "",
         )
-        for host_id, name, forced_down, seen_us, disabled, why, *sizes in (
+        for host_id, name, forced_down, seen_us, disabled, disabled_reason, *sizes in (
             await db.execute(SIGHT)
         ).all()
     ]
 
 
-def _zone_in(held: Sequence[Mapping[str, str]]) -> str:
-    """The zone that the metadata of a host's aggregates give it."""
-    return next((str(one[ZONE_KEY]) for one in held if one.get(ZONE_KEY)), ZONE)
+def _zone_in(aggregate_metadata: Sequence[Mapping[str, str]]) -> str:
+    """Return the availability zone set in the metadata of a host's aggregates."""
+    return next((str(entry[ZONE_KEY]) for entry in aggregate_metadata if entry.get(ZONE_KEY)), ZONE)
 
 
 def _sight() -> sa.Select[Any]:
-    """One row for each host, with what it has of processors and memory."""
+    """Build a query for one row per host with its CPU and memory inventories."""
     joined: sa.FromClause = TABLE
     sizes: list[sa.ColumnElement[Any]] = []
     for name in (filters.VCPU, filters.MEMORY_MB):
-        held = providers.inventory.alias(f"held_{name.lower()}")
-        same = (held.c.provider_id == TABLE.c.id) & (held.c.resource_class == name)
-        joined = joined.outerjoin(held, same)
+        inventory_alias = providers.inventory.alias(f"held_{name.lower()}")
+        same = (inventory_alias.c.provider_id == TABLE.c.id) & (
+            inventory_alias.c.resource_class == name
+        )
+        joined = joined.outerjoin(inventory_alias, same)
         columns = ("total", "used", "reserved", "allocation_ratio", "max_unit")
-        sizes += [held.c[column] for column in columns]
+        sizes += [inventory_alias.c[column] for column in columns]
     of_host = ("id", "name", "forced_down", "seen_us", "disabled", "disabled_reason")
     chosen = sa.select(*(TABLE.c[column] for column in of_host), *sizes)
     return chosen.select_from(joined).order_by(TABLE.c.number)
@@ -253,17 +270,19 @@ SIGHT = _sight()
 
 
 async def usage(db: Connection, host_id: str) -> dict[str, Any]:
-    """Inventories of one host by class: (total, used)."""
+    """Return a host's inventory rows by resource class."""
     table = providers.inventory
-    found = await rows.fetch_all(db, sa.select(table).where(table.c.provider_id == host_id))
-    return {row["resource_class"]: row for row in found}
+    inventory_rows = await rows.fetch_all(
+        db, sa.select(table).where(table.c.provider_id == host_id)
+    )
+    return {row["resource_class"]: row for row in inventory_rows}
 
 
 async def forget(db: Connection, row: Row) -> None:
-    """What a host offered is offered no more, and no aggregate has it."""
+    """Delete a host's resource provider and remove the host from all aggregates."""
     table = providers.provider
     await rows.delete(db, table, table.c.id == row["id"])
-    for one in await aggregates(db):
-        if row["name"] in one["hosts"]:
-            left = [name for name in one["hosts"] if name != row["name"]]
-            await rows.update(db, AGGREGATES, one["id"], {"hosts": left})
+    for aggregate in await aggregates(db):
+        if row["name"] in aggregate["hosts"]:
+            left = [name for name in aggregate["hosts"] if name != row["name"]]
+            await rows.update(db, AGGREGATES, aggregate["id"], {"hosts": left})

@@ -1,4 +1,4 @@
-"""Moves of servers between sizes and hosts, as records: what the API calls migrations."""
+"""Migration records, which track moves of servers between flavors and hosts."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ TABLE = tables.migration
 async def add(
     db: Connection, service: Service, call: ApiRequest, server: Row, name: str, columns: Row
 ) -> None:
-    """Record that a move begins; `columns` say kind, target and flavors."""
+    """Record the start of a migration; `columns` set its kind, target and flavors."""
     now_us = service.now_us()
     row = {
         "id": name,
@@ -36,11 +36,11 @@ async def add(
 
 
 async def change(db: Connection, service: Service, name: str, status: str) -> None:
-    """How far it is."""
+    """Set the status of a migration."""
     await rows.update(db, TABLE, name, {"status": status, "updated_us": service.now_us()})
 
 
 async def finished_of(db: Connection, server_id: str) -> Row | None:
-    """The move of a server that waits to be confirmed or reverted."""
+    """Return a server's migration that awaits confirmation or revert, if any."""
     same = (TABLE.c.server_id == server_id, TABLE.c.status == "finished")
     return await rows.fetch_one(db, sa.select(TABLE).where(*same).order_by(TABLE.c.number.desc()))

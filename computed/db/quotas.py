@@ -1,4 +1,7 @@
-"""Quotas: what a project (and a user in it) may have; decided in the transaction that takes it."""
+"""Compute quotas of projects and users.
+
+A quota is checked in the same transaction that consumes it.
+"""
 
 from __future__ import annotations
 
@@ -33,76 +36,91 @@ TABLE, CLASSES = tables.quota, tables.quota_class
 
 
 async def defaults(db: Connection, name: str = DEFAULT_CLASS) -> dict[str, int]:
-    """Limits of a project that has none of its own."""
-    found = await rows.filter_in(db, CLASSES, "name", [name])
-    set_ones = {row["resource"]: row["hard_limit"] for row in found}
+    """Return the limits of a quota class, which apply to projects without their own."""
+    class_rows = await rows.filter_in(db, CLASSES, "name", [name])
+    set_ones = {row["resource"]: row["hard_limit"] for row in class_rows}
     return {key: set_ones.get(key, value) for key, value in (DEFAULTS | OLD).items()}
 
 
 async def limits_of(db: Connection, project_id: str, user_id: str = "") -> dict[str, int]:
-    """A project's limits, or those of a user in it."""
-    found = await defaults(db)
+    """Return the effective limits of a project, or of a user within it."""
+    limits = await defaults(db)
     same = (TABLE.c.project_id == project_id, TABLE.c.user_id.in_(["", user_id]))
-    held = await rows.fetch_all(db, sa.select(TABLE).where(*same).order_by(TABLE.c.user_id))
-    for row in held:
-        found[row["resource"]] = row["hard_limit"]
-    return found
+    override_rows = await rows.fetch_all(
+        db, sa.select(TABLE).where(*same).order_by(TABLE.c.user_id)
+    )
+    for row in override_rows:
+        limits[row["resource"]] = row["hard_limit"]
+    return limits
 
 
 async def used_by(db: Connection, project_id: str, user_id: str = "") -> dict[str, int]:
-    """What a project's servers (or a user's in it) take; of a resize, that is the larger size until it is confirmed or reverted."""
+    """Return the usage of a project, or of a user within it.
+
+    A resized server counts with the larger flavor until the resize is confirmed or reverted.
+    """
     table, jobs = servers.TABLE, servers.JOBS.table
     where = [table.c.project_id == project_id, table.c.deleted_us == 0]
     if user_id:
         where.append(table.c.user_id == user_id)
     resize = (jobs.c.subject_id == table.c.id) & (jobs.c.kind == "server.resize")
     sizes = sa.select(table.c.flavor, table.c.old_flavor, jobs.c.parameters)
-    found = await rows.fetch_all(db, sizes.select_from(table.outerjoin(jobs, resize)).where(*where))
+    server_rows = await rows.fetch_all(
+        db, sizes.select_from(table.outerjoin(jobs, resize)).where(*where)
+    )
     groups = tables.server_group
     return {
-        "instances": len(found),
-        "cores": sum(_largest(row, "vcpus") for row in found),
-        "ram": sum(_largest(row, "ram_mb") for row in found),
+        "instances": len(server_rows),
+        "cores": sum(_largest(row, "vcpus") for row in server_rows),
+        "ram": sum(_largest(row, "ram_mb") for row in server_rows),
         "server_groups": await rows.count(db, groups, groups.c.project_id == project_id),
     }
 
 
 def _largest(row: Row, name: str) -> int:
-    """Of the sizes that a server has, had before or was promised. Pure."""
+    """Return the largest value among a server's current, old and pending flavors.
+
+    This function is pure.
+    """
     promised = (row["parameters"] or {}).get("flavor")
     sizes = (row["flavor"], row["old_flavor"], promised)
-    return max(int(one[name]) for one in sizes if one)
+    return max(int(flavor[name]) for flavor in sizes if flavor)
 
 
 async def keypairs_of(db: Connection, user_id: str) -> int:
-    """How many key pairs a user has."""
+    """Return the number of key pairs that a user has."""
     return await rows.count(db, flavors.keypair, flavors.keypair.c.user_id == user_id)
 
 
-async def check(db: Connection, project_id: str, user_id: str, wanted: dict[str, int]) -> None:
-    """Raises Fault 403 when a project, or a user who has limits of his own there, would have more than it may."""
-    own = await rows.count(db, TABLE, TABLE.c.project_id == project_id, TABLE.c.user_id == user_id)
-    for who in ("", user_id) if own else ("",):
-        limits = await limits_of(db, project_id, who)
-        used = await used_by(db, project_id, who)
+async def check(db: Connection, project_id: str, user_id: str, requested: dict[str, int]) -> None:
+    """Raise Fault 403 if the requested amounts would exceed a quota.
+
+    The project's quota is always checked, and the user's if one is set in that project.
+    """
+    has_user_quota = await rows.count(
+        db, TABLE, TABLE.c.project_id == project_id, TABLE.c.user_id == user_id
+    )
+    for scope_user_id in ("", user_id) if has_user_quota else ("",):
+        limits = await limits_of(db, project_id, scope_user_id)
+        used = await used_by(db, project_id, scope_user_id)
         over = [
             name
-            for name, amount in wanted.items()
+            for name, amount in requested.items()
             if 0 <= limits[name] < used[name] + amount and amount > 0
         ]
         if over:
-            asked = ", ".join(str(wanted[name]) for name in over)
-            held = ", ".join(str(used[name]) for name in over)
+            requested_text = ", ".join(str(requested[name]) for name in over)
+            used_text = ", ".join(str(used[name]) for name in over)
             most = ", ".join(str(limits[name]) for name in over)
             raise Fault(
                 403,
-                f"Quota exceeded for {', '.join(over)}: Requested {asked}, but already used {held}"
+                f"Quota exceeded for {', '.join(over)}: Requested {requested_text}, but already used {used_text}"
                 f" of {most} {', '.join(over)}",
             )
 
 
 async def check_items(db: Connection, project_id: str, name: str, count: int) -> None:
-    """Raises Fault 403 when one server would have more of something than it may."""
+    """Raise Fault 403 if `count` exceeds the per-server quota `name`."""
     limit = (await limits_of(db, project_id))[name]
     if 0 <= limit < count:
         raise Fault(403, f"Maximum number of {name.replace('_', ' ')} exceeded")

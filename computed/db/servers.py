@@ -1,4 +1,4 @@
-"""Servers in SQL: rows, what is wanted of them, and the record of what was done with them."""
+"""Database access for servers, their desired state and their action history."""
 
 from __future__ import annotations
 
@@ -28,15 +28,16 @@ NICS = tables.nic
 ACTIONS = tables.action
 BACKUPS = tables.backup
 FIRMWARE = tables.firmware
-# what moves a machine's disks and ports waits until none of them is being plugged in or out
+# Jobs that move a server's disks and ports wait until no attach or detach is in progress.
 MOVES = ("resize", "revert", "evacuate", "shelve", "unshelve", "rebuild", "reimage", "rescue")
 JOBS = JobQueue(work_tables.work, [f"server.{move}" for move in (*MOVES, "unrescue")])
 EVENTS_MAX = 50
-ACCOUNTED = frozenset({"deleted_us", "flavor", "launched_us", "vm_state"})  # who pays for what
+# Columns that affect usage accounting.
+ACCOUNTED = frozenset({"deleted_us", "flavor", "launched_us", "vm_state"})
 
 
 async def get(db: Connection, server_id: str) -> Row:
-    """A server that is there, whoever asks. Raises Fault 404."""
+    """Return an undeleted server without any access check, or raise Fault 404."""
     row = await rows.by_id(db, TABLE, server_id)
     if row is None or row["deleted_us"]:
         raise absent("Instance", server_id)
@@ -44,40 +45,40 @@ async def get(db: Connection, server_id: str) -> Row:
 
 
 async def disks_of(db: Connection, *server_ids: str) -> list[Row]:
-    """Their disks, in order."""
+    """Return the disks of the given servers in order of position."""
     return await rows.filter_in(db, DISKS, "server_id", server_ids, "position", "created_us")
 
 
 async def leaving_disks(db: Connection, server_id: str) -> set[str]:
-    """Ids of disks that jobs are taking out of a server."""
+    """Return the IDs of the disks that pending jobs are removing from a server."""
     table = JOBS.table
     kinds = table.c.kind.in_(("disk.detach", "disk.drop"))
-    found = sa.select(table.c.parameters).where(table.c.subject_id == server_id, kinds)
-    asked = [row["parameters"] for row in await rows.fetch_all(db, found)]
-    return {str(one.get("part_id") or one.get("disk_id")) for one in asked}
+    query = sa.select(table.c.parameters).where(table.c.subject_id == server_id, kinds)
+    job_params = [row["parameters"] for row in await rows.fetch_all(db, query)]
+    return {str(params.get("part_id") or params.get("disk_id")) for params in job_params}
 
 
 async def nics_of(db: Connection, *server_ids: str) -> list[Row]:
-    """Their interfaces, in order."""
+    """Return the interfaces of the given servers in order of position."""
     return await rows.filter_in(db, NICS, "server_id", server_ids, "position", "created_us")
 
 
 async def interfaces_of(db: Connection, service: Service, *server_ids: str) -> list[Row]:
-    """The same for who looks at them: with the names that their networks have now."""
-    found = await nics_of(db, *server_ids)
-    names = await service.networks.network_names(db, {row["network_id"] for row in found})
-    for row in found:
+    """Return the servers' interfaces for display, with their current network names."""
+    nic_rows = await nics_of(db, *server_ids)
+    names = await service.networks.network_names(db, {row["network_id"] for row in nic_rows})
+    for row in nic_rows:
         row["network_name"] = names.get(row["network_id"], row["network_name"])
-    return found
+    return nic_rows
 
 
 def notify_host(db: Connection, service: Service, host: str | None) -> None:
-    """Have a host look, once this is committed, at what it is to have."""
+    """Wake a host's long poll for its desired state after this transaction commits."""
     after_commit(db, f"host {host}", partial(service.wanted.wake, host))
 
 
 async def change(db: Connection, service: Service, server_id: str, **columns: Any) -> None:
-    """Change a server; its `updated` says when. The host that it is on then hears of it."""
+    """Update a server's columns and `updated_us`, and notify its resulting host."""
     if not ACCOUNTED.isdisjoint(columns):
         changed(db, "server", server_id)
     changes = {**columns, "updated_us": service.now_us()}
@@ -87,39 +88,46 @@ async def change(db: Connection, service: Service, server_id: str, **columns: An
 
 
 def power_request_columns(row: Row, power: str, order: str = "", argument: str = "") -> Row:
-    """Columns that make a host bring a server to a power state, by an order if it has to happen anew. Pure."""
+    """Return the columns that set a server's desired power state.
+
+    Pass `order` for an action that must run even if that state is already reached. This function is
+    pure.
+    """
     columns: Row = {"power": power}
-    # a host remembers what it has carried out, also when this database was put back to an older copy
+    # The host remembers completed orders even if this database was restored from an older backup.
     number = max(row["order_number"], row["seen_order"])
-    kept = [one for one in row["orders"] if one["id"] > row["seen_order"]]
-    if power != row["power"]:  # what led elsewhere is taken back
-        kept = [one for one in kept if one["kind"] == "resize_disk"]
+    pending = [entry for entry in row["orders"] if entry["id"] > row["seen_order"]]
+    if power != row["power"]:  # Cancel orders that were meant for a different power state.
+        pending = [entry for entry in pending if entry["kind"] == "resize_disk"]
     if order:
         number += 1
-        kept.append({"id": number, "kind": order, "argument": argument})
-    return {**columns, "orders": kept, "order_number": number}
+        pending.append({"id": number, "kind": order, "argument": argument})
+    return {**columns, "orders": pending, "order_number": number}
 
 
 def check(row: Row, action: str) -> None:
-    """Raises Fault 409 when an action is not allowed now."""
+    """Raise Fault 409 if the server's state does not allow the action."""
     refused = refusal_of(action, row["vm_state"], row["task_state"], row["id"])
     if refused is not None:
         raise refused
 
 
 def check_unlocked(call: ApiRequest, row: Row) -> None:
-    """Raises Fault 409 for a server that somebody has locked, unless the caller may override it."""
+    """Raise Fault 409 if the server is locked and the caller may not override it."""
     if row["locked"] and not call.may("os_compute_api:os-lock-server:unlock:unlock_override"):
         raise conflict(f"Instance {row['id']} is locked")
 
 
 def is_built(row: Row) -> bool:
-    """Whether a server has ever had a machine, or a host is told to make it. What another one has of others is given back. Pure."""
+    """Return True if a server has ever launched or its host is instructed to create it.
+
+    The resources that any other server holds are released. This function is pure.
+    """
     return bool(row["launched_us"] or row["present"])
 
 
 def check_placed(row: Row) -> None:
-    """Raises Fault 409 for a server that is on no host, or has not come to anything there."""
+    """Raise Fault 409 if the server has no host or was never built."""
     if not (row["host"] and is_built(row)):
         raise conflict(f"Instance {row['id']} is not ready")
 
@@ -133,9 +141,11 @@ async def record_action_start(
     *,
     event: str = "",
 ) -> str:
-    """Record that an action was asked for; its id. `event` is the step that is recorded with it.
+    """Record the start of an instance action and return its ID.
 
-    Records are found by the request: what a service does without one gets a name of its own.
+    `event` names an event to record with it.
+
+    Actions are looked up by request ID, so one is generated for an internal action that has none.
     """
     now_us = service.now_us()
     action_id = service.new_id()
@@ -157,7 +167,7 @@ async def record_action_start(
 
 
 def begun(event: str, now_us: int) -> Row:
-    """An event that has begun."""
+    """Return the record of an event that has started but not finished."""
     return {
         "event": event,
         "start_us": now_us,
@@ -172,25 +182,25 @@ def begun(event: str, now_us: int) -> Row:
 async def record_action_finish(
     db: Connection, service: Service, action_id: str, *, host: str | None, error: str = ""
 ) -> None:
-    """Record how an action ended."""
+    """Record the result of an instance action and finish its open events."""
     row = await rows.by_id(db, ACTIONS, action_id) if action_id else None
     if row is None:
         return
-    if not all(one["finish_us"] for one in row["events"]):
-        what = f"{row['action']} failed" if error else row["action"]
-        happened(db, "server", what, {"id": row["server_id"]})
+    if not all(event["finish_us"] for event in row["events"]):
+        event_name = f"{row['action']} failed" if error else row["action"]
+        happened(db, "server", event_name, {"id": row["server_id"]})
     now_us = service.now_us()
     events = [
-        one
-        if one["finish_us"]
+        event
+        if event["finish_us"]
         else {
-            **one,
+            **event,
             "finish_us": now_us,
             "result": "Error" if error else "Success",
             "details": error or None,
             "host": host,
         }
-        for one in row["events"]
+        for event in row["events"]
     ]
     changes: Row = {"events": events[-EVENTS_MAX:], "updated_us": now_us}
     if error:
@@ -208,7 +218,7 @@ async def add_job(
     deadline_s: int = 300,
     **parameters: Any,
 ) -> None:
-    """Write the job that ends what begins in this transaction."""
+    """Add the job that completes the operation started in this transaction."""
     request_id = call.request_id
     requester = Requester(call.identity.project_id, call.identity.user_id, request_id)
     await JOBS.add(
@@ -229,7 +239,7 @@ async def add_job(
 async def add_followup_job(
     db: Connection, service: Service, before: Row, kind: str, **parameters: Any
 ) -> None:
-    """Add another job for whom another row of work was."""
+    """Add a job with the same server and requester as the job row `before`."""
     requester = Requester(before["project_id"], before["user_id"], before["request_id"])
     name = before["subject_id"]
     await JOBS.add(
@@ -239,7 +249,7 @@ async def add_followup_job(
 
 
 class ActionStart(NamedTuple):
-    """What is begun: the action as it is recorded, the work that ends it, and what it is called meanwhile."""
+    """An action to start: its recorded name, job kind, task state and deadline."""
 
     action: str
     work: str
@@ -256,9 +266,12 @@ async def begin(
     columns: Row | None = None,
     **parameters: Any,
 ) -> None:
-    """Start an action: the task is shown, the wish is written, and work promises its end.
+    """Start an action by recording it, setting the task state and adding its job.
 
-    It may have to wait for the guest to power itself off: one that may take longer than others has that time beside the action's own.
+    `columns` carries changes to the desired state.
+
+    The job may wait for a guest shutdown. If the image allows a longer shutdown than the default,
+    the extra time is added to the deadline.
     """
     event = f"compute_{doing.action.replace('-', '_')}"
     action_id = await record_action_start(db, service, call, row["id"], doing.action, event=event)
@@ -269,14 +282,14 @@ async def begin(
 
 
 async def of_host(db: Connection, name: str) -> list[Row]:
-    """Servers that are on a host."""
-    found = sa.select(TABLE).where(TABLE.c.host == name, TABLE.c.deleted_us == 0)
-    return await rows.fetch_all(db, found.order_by(TABLE.c.number))
+    """Return the undeleted servers on a host."""
+    query = sa.select(TABLE).where(TABLE.c.host == name, TABLE.c.deleted_us == 0)
+    return await rows.fetch_all(db, query.order_by(TABLE.c.number))
 
 
 async def project_of(db: Connection, ids: Sequence[str]) -> dict[str, str]:
-    """Projects of servers, by id."""
-    found = await rows.fetch_all(
+    """Return a mapping from server ID to project ID."""
+    server_rows = await rows.fetch_all(
         db, sa.select(TABLE.c.id, TABLE.c.project_id).where(TABLE.c.id.in_(ids))
     )
-    return {row["id"]: row["project_id"] for row in found}
+    return {row["id"]: row["project_id"] for row in server_rows}

@@ -1,7 +1,10 @@
-"""What an image says of the guest in it: whether an agent listens there, who its administrator is, how long it takes to end, which disks and interfaces it has drivers for. Pure.
+"""Interpretation of the image properties that describe a guest. Pure.
 
-The properties are those that the Image API documents for QEMU (`hw_disk_bus`, `hw_firmware_type`, `hw_machine_type`, `hw_qemu_guest_agent`,
-`hw_vif_model`, `os_admin_user`, `os_type`, `os_shutdown_timeout`). Anybody may have written them, also on a volume.
+They cover the guest agent, administrator name, shutdown timeout, and disk and network drivers.
+
+The properties are those that the Image API documents for QEMU: `hw_disk_bus`, `hw_firmware_type`,
+`hw_machine_type`, `hw_qemu_guest_agent`, `hw_vif_model`, `os_admin_user`, `os_type` and
+`os_shutdown_timeout`. Their values are untrusted, including on volumes.
 """
 
 from __future__ import annotations
@@ -14,19 +17,20 @@ from core.sql.rows import Row
 
 YES = frozenset({"yes", "y", "true", "t", "1", "on"})
 STOP_S = 60
-USUAL = "virtio"  # of disks and interfaces
+USUAL = "virtio"  # Default for disks and interfaces.
 CDROM_BUSES = ("ide", "sata", "scsi", "usb")
 NO = ("false", "no", "0", "off")
 X86 = ("x86_64", "amd64", "i686", "i386")
 HARDWARE: Mapping[
     str, tuple[str, ...]
-] = {  # what is built, and first what is meant when nothing is said
+] = {  # Supported values of each property; the first is the default.
     "architecture": X86,
     "hw_architecture": X86,
     "hw_cdrom_bus": (*CDROM_BUSES, USUAL),
     "hw_disk_bus": (USUAL, "scsi", "sata", "ide", "usb"),
     "hw_firmware_type": ("bios", "uefi"),
-    "hw_mem_encryption": NO,  # who asks for protection gets it, or no server
+    # Reject the server rather than silently omit the requested protection.
+    "hw_mem_encryption": NO,
     "hw_scsi_model": ("virtio-scsi",),
     "hw_tpm_version": ("",),
     "hw_vif_model": (USUAL, "e1000", "e1000e", "ne2k_pci", "pcnet", "rtl8139"),
@@ -34,38 +38,49 @@ HARDWARE: Mapping[
 }
 MACHINES = re.compile(
     r"(?:pc-)?(q35|i440fx|pc)(?:-[0-9.]{1,8})?"
-)  # of any version: the host's is taken
+)  # Any version is accepted, and the host's version is used.
 PC, Q35 = "pc", "q35"
-IDE_MAX = 4  # disks of a `pc`; a `q35` has none
+IDE_MAX = 4  # IDE disks on a `pc` machine; `q35` has none.
 
 
 def unknown_hardware(properties: Mapping[str, Any]) -> str:
-    """What an image asks for that no machine has, as `name=value`; empty when it asks for nothing such."""
-    told = properties.get("hw_machine_type")
-    if told and not MACHINES.fullmatch(str(told)):
-        return f"hw_machine_type={told}"
-    asked = ((name, properties.get(name) or known[0], known) for name, known in HARDWARE.items())
+    """Return the first unsupported property as `name=value`, or an empty string."""
+    machine_type = properties.get("hw_machine_type")
+    if machine_type and not MACHINES.fullmatch(str(machine_type)):
+        return f"hw_machine_type={machine_type}"
+    requested = (
+        (name, properties.get(name) or supported[0], supported)
+        for name, supported in HARDWARE.items()
+    )
     return next(
-        (f"{name}={value}" for name, value, known in asked if str(value).lower() not in known), ""
+        (
+            f"{name}={value}"
+            for name, value, supported in requested
+            if str(value).lower() not in supported
+        ),
+        "",
     )
 
 
 def _hardware(properties: Mapping[str, Any], name: str) -> str:
-    """What is built of a kind of hardware; the usual one for a server from before others were refused."""
-    told, known = str(properties.get(name) or "").lower(), HARDWARE[name]
-    return told if told in known else known[0]
+    """Return a hardware property's value if it is supported, otherwise the default.
+
+    Servers created before validation existed may have unsupported values.
+    """
+    value, supported = str(properties.get(name) or "").lower(), HARDWARE[name]
+    return value if value in supported else supported[0]
 
 
 def disk_bus(properties: Mapping[str, Any]) -> str:
-    """How disks of a machine are plugged in that are not said to be otherwise."""
+    """Return the default bus for a guest's disks."""
     return _hardware(properties, "hw_disk_bus")
 
 
 def cdrom_bus(properties: Mapping[str, Any]) -> str:
     """Return the bus for the config drive and other CD-ROMs.
 
-    Nova's defaults are IDE on `pc` and SATA on `q35`. Debian's cloud kernel has no SATA driver,
-    so a `q35` guest with virtio disks gets virtio-scsi instead, unless it runs Windows.
+    Nova's defaults are IDE on `pc` and SATA on `q35`. Debian's cloud kernel has no SATA driver, so
+    a `q35` guest with virtio disks gets virtio-scsi instead, unless it runs Windows.
     """
     bus = _hardware(properties, "hw_cdrom_bus")
     if bus == USUAL:  # virtio-blk has no CD-ROMs, but virtio-scsi does.
@@ -82,31 +97,31 @@ def is_windows(properties: Mapping[str, Any]) -> bool:
 
 
 def interface_model(properties: Mapping[str, Any]) -> str:
-    """Which network card a machine has."""
+    """Return the guest's network card model."""
     return _hardware(properties, "hw_vif_model")
 
 
 def has_uefi(properties: Mapping[str, Any]) -> bool:
-    """Whether it begins with UEFI."""
+    """Return True if the guest boots with UEFI."""
     return _hardware(properties, "hw_firmware_type") == "uefi"
 
 
 def machine(properties: Mapping[str, Any]) -> str:
-    """Its chipset: `pc` or `q35`."""
-    found = MACHINES.fullmatch(str(properties.get("hw_machine_type") or PC))
-    return Q35 if found and found[1] == Q35 else PC
+    """Return the guest's chipset, `pc` or `q35`."""
+    match = MACHINES.fullmatch(str(properties.get("hw_machine_type") or PC))
+    return Q35 if match and match[1] == Q35 else PC
 
 
 def too_many_ide(properties: Mapping[str, Any], buses: Iterable[str]) -> bool:
-    """Whether a machine has no room for disks on these buses."""
+    """Return True if `buses` has more IDE disks than the machine type supports."""
     most = 0 if machine(properties) == Q35 else IDE_MAX
     return sum(bus == "ide" for bus in buses) > most
 
 
 def has_agent(server: Row) -> bool:
-    """Whether a QEMU guest agent is promised."""
-    told = str(server["image"].get("properties", {}).get("hw_qemu_guest_agent", ""))
-    return told.lower() in YES
+    """Return True if the server's image declares a QEMU guest agent."""
+    value = str(server["image"].get("properties", {}).get("hw_qemu_guest_agent", ""))
+    return value.lower() in YES
 
 
 def requires_quiesce(server: Row) -> bool:
@@ -116,13 +131,13 @@ def requires_quiesce(server: Row) -> bool:
 
 
 def stop_s(server: Row) -> int:
-    """How long a guest may take to power itself off."""
-    told = str(server["image"].get("properties", {}).get("os_shutdown_timeout", ""))
-    return int(told) if told.isdecimal() and len(told) < 5 else STOP_S
+    """Return the number of seconds that a guest may take to shut down."""
+    value = str(server["image"].get("properties", {}).get("os_shutdown_timeout", ""))
+    return int(value) if value.isdecimal() and len(value) < 5 else STOP_S
 
 
 def administrator(server: Row) -> str:
-    """Whose password `changePassword` sets."""
+    """Return the name of the guest account whose password `changePassword` sets."""
     properties = server["image"].get("properties", {})
     usual = "Administrator" if properties.get("os_type") == "windows" else "root"
     return str(properties.get("os_admin_user") or usual)

@@ -1,7 +1,8 @@
-"""Keys of users: a given one read and its fingerprint, or a new pair made.
+"""Generation and fingerprinting of users' SSH keys and X.509 certificates.
 
-SSH keys, and certificates (`x509`) with which Windows' remote management lets a user in: as Nova makes them, the name of
-the user is the subject and, with `@localhost`, a user principal name among the alternative ones.
+Certificates (`x509`) are used to log in through Windows Remote Management. As in Nova, the subject
+is the user's name. That name plus `@localhost` is also added as a user principal name in the
+subject alternative names.
 """
 
 from __future__ import annotations
@@ -23,19 +24,24 @@ from core.api.fault import bad_request
 
 RSA_BITS = 2048
 YEARS_10 = timedelta(days=3650)
-PRINCIPAL_NAME = x509.ObjectIdentifier("1.3.6.1.4.1.311.20.2.3")  # Microsoft's UPN
+# Microsoft's user principal name (UPN).
+PRINCIPAL_NAME = x509.ObjectIdentifier("1.3.6.1.4.1.311.20.2.3")
 UTF8_STRING = 0x0C
 
 
 class Pair(NamedTuple):
-    """A new pair, as text."""
+    """A generated key pair, encoded as text."""
 
     public: str
     private: str
 
 
 def fingerprint_of(public: str) -> str:
-    """MD5 of an SSH public key, in pairs of digits. Raises Fault 400 for what is none."""
+    """Return the MD5 fingerprint of an SSH public key as colon-separated hex.
+
+    Raises:
+        Fault: 400 if the key is invalid.
+    """
     try:
         blob = base64.b64decode(public.split()[1], validate=True)
         serialization.load_ssh_public_key(" ".join(public.split()[:2]).encode())
@@ -46,20 +52,27 @@ def fingerprint_of(public: str) -> str:
 
 
 def fingerprint_of_certificate(public: str) -> str:
-    """SHA-1 of a certificate in PEM, in pairs of digits. Raises Fault 400 for what is none."""
+    """Return the SHA-1 fingerprint of a PEM certificate as colon-separated hex.
+
+    Raises:
+        Fault: 400 if the certificate is invalid.
+    """
     try:
-        found = x509.load_pem_x509_certificate(public.encode())
+        certificate = x509.load_pem_x509_certificate(public.encode())
     except ValueError:
         raise bad_request("Keypair data is invalid: failed to generate X509 fingerprint") from None
-    return found.fingerprint(hashes.SHA1()).hex(":")  # noqa: S303 (the API's)
+    return certificate.fingerprint(hashes.SHA1()).hex(":")  # noqa: S303 (the API's)
 
 
 def generate_certificate(user_id: str, now: datetime) -> Pair:
-    """A certificate that its own key has signed, and that key as PKCS #12 without a password, in base64."""
+    """Generate a self-signed certificate and its private key.
+
+    The key is returned as Base64-encoded PKCS #12 without a password.
+    """
     key = rsa.generate_private_key(public_exponent=65537, key_size=RSA_BITS)
     name = x509.Name([x509.NameAttribute(x509.NameOID.COMMON_NAME, user_id)])
     principal = f"{user_id}@localhost".encode()
-    length = len(principal)  # in DER, a length above 127 says first how many bytes tell it
+    length = len(principal)  # In DER, a length above 127 is preceded by its size in bytes.
     head = bytes(
         [UTF8_STRING, length] if length < 128 else [UTF8_STRING, 0x82, *divmod(length, 256)]
     )
@@ -84,7 +97,10 @@ def generate_certificate(user_id: str, now: datetime) -> Pair:
 
 
 def generate(comment: str = "Generated-by-Nova") -> Pair:
-    """A new RSA pair; the private part is remembered by nobody here. Takes tenths of a second."""
+    """Generate an RSA key pair, which takes a few tenths of a second.
+
+    The private key is not stored.
+    """
     key = rsa.generate_private_key(public_exponent=65537, key_size=RSA_BITS)
     public = key.public_key().public_bytes(
         serialization.Encoding.OpenSSH, serialization.PublicFormat.OpenSSH

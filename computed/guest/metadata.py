@@ -1,4 +1,4 @@
-"""What a guest is told of itself, in OpenStack's form and EC2's: for the metadata service and config drives. Pure.
+"""Guest metadata in OpenStack and EC2 formats, for HTTP and for config drives. Pure.
 
 Versions are dated directories. Each has the files and fields that Nova serves for that version
 (`nova.api.metadata.base`).
@@ -70,7 +70,11 @@ EC2_SINCE = {
 
 
 class Facts(NamedTuple):
-    """All that a guest is told of: rows of its server, disks and interfaces, and by port its fixed addresses with their subnets."""
+    """The inputs for a guest's metadata.
+
+    These are its server, disk and interface rows, and each port's fixed addresses with their
+    subnets.
+    """
 
     server: Row
     disks: list[Row]
@@ -79,9 +83,9 @@ class Facts(NamedTuple):
 
 
 def user_data_of(server: Row) -> bytes | None:
-    """User data as it was given, decoded; None when there is none."""
-    given = server["user_data"]
-    return base64.b64decode(given) if given else None
+    """Return the server's decoded user data, or None if it has none."""
+    encoded = server["user_data"]
+    return base64.b64decode(encoded) if encoded else None
 
 
 def _in_version(entries: Mapping[str, Any], version: str, since: Mapping[str, str]) -> Row:
@@ -121,8 +125,8 @@ def meta_data(facts: Facts, version: str, seed: bytes) -> dict[str, Any]:
 
 
 def devices(disks: list[Row], nics: list[Row]) -> list[dict[str, Any]]:
-    """Devices that their user has tagged."""
-    found: list[dict[str, Any]] = [
+    """Return the metadata entries of the disks and interfaces that have a tag."""
+    disk_entries: list[dict[str, Any]] = [
         {
             "type": "disk",
             "bus": "none",
@@ -134,7 +138,7 @@ def devices(disks: list[Row], nics: list[Row]) -> list[dict[str, Any]]:
         for row in disks
         if row["tag"] and row["volume_id"]
     ]
-    return found + [
+    return disk_entries + [
         {
             "type": "nic",
             "bus": "none",
@@ -149,7 +153,10 @@ def devices(disks: list[Row], nics: list[Row]) -> list[dict[str, Any]]:
 
 
 def network_data(facts: Facts) -> dict[str, Any]:
-    """`network_data.json`: links, and for each address whether the guest gets it by itself or has to take it as it stands here."""
+    """Return `network_data.json`: the links, and how each address is configured.
+
+    An address is either obtained automatically or set statically.
+    """
     links, networks = list[Row](), list[Row]()
     services: dict[str, None] = {}
     for row in facts.nics:
@@ -175,31 +182,32 @@ def network_data(facts: Facts) -> dict[str, Any]:
 
 
 def nameservers(addresses: Iterable[str]) -> list[Row]:
-    """Name servers as services."""
+    """Return DNS server addresses as `services` entries."""
     return [{"type": "dns", "address": address} for address in addresses]
 
 
 def addressing(address: str, subnet: Subnet) -> Row:
-    """How a guest comes to an address of a subnet, in the words of Nova's `network_data.json`."""
+    """Return how a guest configures an address, in Nova's `network_data.json` format."""
     kind, mode = f"ipv{subnet.ip_version}", subnet.ipv6_address_mode or subnet.ipv6_ra_mode
     if mode:
         kind += f"_{mode}"
-    elif subnet.dhcp and subnet.ip_version == 4:  # without a mode nobody answers for IPv6
+    # IPv6 without a mode has no DHCP or router advertisements.
+    elif subnet.dhcp and subnet.ip_version == 4:
         return {"type": f"{kind}_dhcp"}
     anywhere = "0.0.0.0/0" if subnet.ip_version == 4 else "::/0"
     routes = [(anywhere, subnet.gateway)] if subnet.gateway else []
-    routes += [(one.destination, one.nexthop) for one in subnet.routes]
+    routes += [(host_route.destination, host_route.nexthop) for host_route in subnet.routes]
     return {
         "type": kind,
         "ip_address": address,
         "netmask": str(ipaddress.ip_network(subnet.cidr).netmask),
-        "routes": [route(*one) for one in routes],
+        "routes": [route(*entry) for entry in routes],
         "services": nameservers(subnet.nameservers),
     }
 
 
 def route(destination: str, gateway: str) -> Row:
-    """A route as guests are told of it."""
+    """Return a route in the `network_data.json` format."""
     network = ipaddress.ip_network(destination)
     return {
         "network": str(network.network_address),
@@ -238,10 +246,10 @@ def ec2_tree(facts: Facts, version: str) -> dict[str, Any]:
     server, nics = facts.server, facts.nics
     local, public = "", ""
     for row in nics:
-        for one in row["addresses"]:
-            if ipaddress.ip_address(one["addr"]).version == 4:
-                local = local or (one["addr"] if one["type"] == "fixed" else "")
-                public = public or (one["addr"] if one["type"] == "floating" else "")
+        for address in row["addresses"]:
+            if ipaddress.ip_address(address["addr"]).version == 4:
+                local = local or (address["addr"] if address["type"] == "fixed" else "")
+                public = public or (address["addr"] if address["type"] == "floating" else "")
     tree: dict[str, Any] = {
         "ami-id": f"ami-{server['image_id'][:8]:0>8}",
         "ami-launch-index": server["launch_index"],
@@ -265,7 +273,10 @@ def ec2_tree(facts: Facts, version: str) -> dict[str, Any]:
 
 
 def listing(tree: dict[str, Any]) -> str:
-    """A directory of EC2's form: keys are `0=name`, directories end with a slash."""
+    """Return an EC2-style directory listing.
+
+    Keys are listed as `0=name`, and directories end with a slash.
+    """
     lines = []
     for name, value in sorted(tree.items()):
         if isinstance(value, dict) and "" in value:
@@ -276,15 +287,15 @@ def listing(tree: dict[str, Any]) -> str:
 
 
 def ec2_entry(tree: dict[str, Any], segments: list[str]) -> bytes | None:
-    """What stands at a path below `meta-data`; None when nothing does."""
-    held: Any = tree
+    """Return the content at a path below `meta-data`, or None if it does not exist."""
+    node: Any = tree
     for segment in segments:
-        if not isinstance(held, dict) or segment not in held:
+        if not isinstance(node, dict) or segment not in node:
             return None
-        held = held[segment]
-    if isinstance(held, list):
-        return "\n".join(held).encode()
-    return listing(held).encode() if isinstance(held, dict) else str(held).encode()
+        node = node[segment]
+    if isinstance(node, list):
+        return "\n".join(node).encode()
+    return listing(node).encode() if isinstance(node, dict) else str(node).encode()
 
 
 def answer(path: str, facts: Facts, seed: bytes) -> bytes | None:

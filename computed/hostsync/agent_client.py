@@ -1,4 +1,7 @@
-"""The agents of hosts as the service reaches them: over links, which prove who asks, by way of the node daemons of other machines."""
+"""Client that the compute service uses to call host agents.
+
+Calls use authenticated service links, and go through the node daemon for hosts on other machines.
+"""
 
 from __future__ import annotations
 
@@ -21,11 +24,11 @@ ASK_S = 10.0
 QUIESCE_S = FREEZE_TIMEOUT_S + THAW_TIMEOUT_S + ASK_S  # A request may queue behind the other verb.
 
 
-def check(reply: Reply, what: str) -> Any:
-    """The JSON of a success. Raises the error that the status stands for."""
+def check(reply: Reply, operation: str) -> Any:
+    """Return the JSON body of a successful reply, or raise the error for its status."""
     if reply.status < 300:
         return reply.json()
-    message = f"{what}: {error_message(reply.json(), f'status {reply.status}')}"
+    message = f"{operation}: {error_message(reply.json(), f'status {reply.status}')}"
     if reply.status == 404:
         raise NotFound("NotFound", message)
     if reply.status == 409:
@@ -36,28 +39,41 @@ def check(reply: Reply, what: str) -> Any:
 
 
 class ConsoleLine:
-    """A console that is open at a host's agent (`computed.agent.console_relay`)."""
+    """A console connection open at a host agent (`computed.agent.console_relay`)."""
 
     def __init__(self, link: ServiceLink, name: str) -> None:
         self._link = link
         self.path = f"/line/{name}"
 
     async def read(self) -> bytes:
-        """What the machine says, perhaps nothing for now. Raises NotFound at its end, Unavailable."""
+        """Read console output, which may be empty if none is available yet.
+
+        Raises:
+            NotFound: The console has closed.
+            Unavailable: The agent is unreachable.
+        """
         reply = await self._link.call("GET", self.path, timeout_s=ASK_S + WAIT_S)
         if reply.status != 200:
             check(reply, "console")
         return reply.body
 
     async def write(self, data: bytes) -> None:
-        """Tell the machine. Raises NotFound, Unavailable."""
+        """Send input to the console.
+
+        Raises:
+            NotFound: The console has closed.
+            Unavailable: The agent is unreachable.
+        """
         reply = await self._link.call("POST", self.path, data, timeout_s=ASK_S)
         if reply.status != 204:
             check(reply, "console")
 
 
 class HostDaemons:
-    """`computed.remote.Daemons` of an installation. A host that is no node of the cluster is on this machine."""
+    """Implementation of `computed.remote.Daemons` for an installation.
+
+    A host that is not a cluster node is assumed to be on this machine.
+    """
 
     def __init__(self, env: Env, installation: Installation) -> None:
         config = installation.config()
@@ -68,7 +84,7 @@ class HostDaemons:
         self._trust = Trust(installation.identity) if config.cluster_listen is not None else None
 
     def _link(self, host: str) -> ServiceLink:
-        """A line for one question: they are rare, and hosts come and go."""
+        """Open a link for a single request, since requests are rare and hosts change."""
         member = None if self._trust is None else self._trust.roster().member(host)
         if member is None or host == self._node:
             near = self._installation.host_socket(host)
@@ -85,19 +101,19 @@ class HostDaemons:
             link.close()
 
     async def log(self, host: str, server_id: str) -> bytes:
-        """The last of a server's serial console."""
+        """Return the tail of a server's serial console output."""
         reply = await self._ask(host, "GET", f"/log/{quote(server_id, safe='')}")
         if reply.status != 200:
             check(reply, "console log")
         return reply.body
 
     async def diagnostics(self, host: str, server_id: str) -> dict[str, Any]:
-        """Counters of a machine."""
+        """Return a guest's diagnostic counters."""
         reply = await self._ask(host, "GET", f"/diagnostics/{quote(server_id, safe='')}")
         return dict(check(reply, "diagnostics"))
 
     async def screenshot(self, host: str, server_id: str) -> bytes:
-        """The screen as a portable pixmap."""
+        """Return a screenshot of a guest as a portable pixmap (PPM)."""
         reply = await self._ask(host, "GET", f"/screenshot/{quote(server_id, safe='')}")
         if reply.status != 200:
             check(reply, "screenshot")
@@ -105,7 +121,12 @@ class HostDaemons:
 
     @contextlib.asynccontextmanager
     async def console(self, host: str, server_id: str, kind: str) -> AsyncIterator[ConsoleLine]:
-        """A machine's screen or serial line, while the block runs. Raises NotFound, Unavailable."""
+        """Open a guest's VNC or serial console for the duration of the context.
+
+        Raises:
+            NotFound: The guest has no such console.
+            Unavailable: The agent is unreachable.
+        """
         link = self._link(host)
         try:
             reply = await link.call("POST", f"/{kind}/{quote(server_id, safe='')}", timeout_s=ASK_S)
@@ -113,16 +134,17 @@ class HostDaemons:
             try:
                 yield line
             finally:
-                with contextlib.suppress(Unavailable):  # then it closes it by itself
+                # If this fails, the agent closes the console automatically.
+                with contextlib.suppress(Unavailable):
                     await link.call("DELETE", line.path, timeout_s=ASK_S)
         finally:
             link.close()
 
     async def set_password(self, host: str, server_id: str, user: str, password: str) -> None:
-        """Have the guest's agent set a password."""
-        told = {"user": user, "password": password}
+        """Set a user's password through the guest agent."""
+        body = {"user": user, "password": password}
         path = f"/password/{quote(server_id, safe='')}"
-        check(await self._ask(host, "POST", path, told), "the guest's agent")
+        check(await self._ask(host, "POST", path, body), "the guest's agent")
 
     async def freeze(self, host: str, server_id: str, lease_id: str) -> None:
         """Freeze the guest's file systems under a lease."""

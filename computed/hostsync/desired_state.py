@@ -1,6 +1,7 @@
-"""All that a host should have, from the rows of its servers, and the version that stands for it.
+"""Construction of a host's desired state, and its version, from server rows.
 
-What the host was told to have before, and is to have no more, is an order to remove it (`computed.hostsync.sent_state`).
+Anything that was sent to the host earlier and is no longer desired becomes an explicit removal
+(`computed.hostsync.sent_state`).
 """
 
 from __future__ import annotations
@@ -38,7 +39,7 @@ GIB = 1 << 30
 
 
 def disk_of(row: Row, boot_index: int) -> Disk:
-    """A disk whose way is known. Pure."""
+    """Convert a disk row that has connection details to a `Disk`."""
     data = row["connection"]
     return Disk(
         volume_id=row["volume_id"],
@@ -59,7 +60,7 @@ def disk_of(row: Row, boot_index: int) -> Disk:
 
 
 def disks_of(server: Row, disks: list[Row]) -> tuple[Disk, ...]:
-    """The disks of a machine; while it is being rescued, another one is booted from. Pure."""
+    """Return a guest's connected disks; during a rescue, the rescue disk boots."""
     rescue_id = (server["rescue"] or {}).get("disk_id")
     usable = [row for row in disks if row["connection"] and row["attachment_id"]]
     if rescue_id is None:
@@ -71,13 +72,13 @@ def disks_of(server: Row, disks: list[Row]) -> tuple[Disk, ...]:
 
 
 def interface_of(row: Row, model: str) -> Interface:
-    """An interface whose port is known. Pure."""
+    """Convert an interface row that has a port to an `Interface`."""
     tap = "tap" + row["port_id"][:11]
     return Interface(row["port_id"], row["mac"], tap, row["mtu"], model, row["tag"] or "")
 
 
 def domain_of(facts: Facts) -> Domain:
-    """The machine of a server. Pure."""
+    """Return the virtual machine definition of a server."""
     server, disks, nics, _ = facts
     flavor, properties = server["flavor"], server["image"].get("properties", {})
     model = image_properties.interface_model(properties)
@@ -104,7 +105,7 @@ def domain_of(facts: Facts) -> Domain:
 
 
 def _deduplicate(files: Mapping[str, bytes]) -> tuple[dict[str, str], dict[str, str]]:
-    """Split files into distinct contents (base64 by path) and copies (original path by path).
+    """Split files into distinct contents (Base64 by path) and copies (original by path).
 
     A config drive repeats the user data for each version, and hosts poll the whole desired state.
     """
@@ -117,22 +118,26 @@ def _deduplicate(files: Mapping[str, bytes]) -> tuple[dict[str, str], dict[str, 
 
 
 def lacks_root(facts: Facts) -> bool:
-    """There is no way yet to the disk that a server boots from: an action may have failed before it came to that. Pure."""
-    roots = [one for one in facts.disks if one["boot_index"] == 0]
+    """Return True if the server's boot disk is not connected yet.
+
+    This happens when an action fails before it connects the disk.
+    """
+    roots = [disk for disk in facts.disks if disk["boot_index"] == 0]
     return (
-        not facts.server["rescue"] and bool(roots) and not any(one["connection"] for one in roots)
+        not facts.server["rescue"] and bool(roots) and not any(root["connection"] for root in roots)
     )
 
 
 def desired_server(facts: Facts) -> DesiredServer:
-    """What one server should be on its host. Pure."""
+    """Return the desired state of one server on its host."""
     server = facts.server
     if not server["present"]:
         return DesiredServer(server["id"], None, ABSENT)
-    if lacks_root(facts):  # a machine that has found no disk does not look again
+    # Keep the guest stopped, because it would not retry after finding no boot disk.
+    if lacks_root(facts):
         return DesiredServer(server["id"], domain_of(facts), STOPPED, stop_s=0)
     orders = tuple(
-        Order(one["id"], one["kind"], one.get("argument", "")) for one in server["orders"]
+        Order(order["id"], order["kind"], order.get("argument", "")) for order in server["orders"]
     )
     hard = server["vm_state"] in {"rescued", "error"} or server["task_state"] == "rescuing"
     return DesiredServer(
@@ -145,9 +150,13 @@ def desired_server(facts: Facts) -> DesiredServer:
 
 
 async def of_host(db: Connection, service: Service, host: str) -> DesiredHostState:
-    """All servers of a host. One that cannot be told keeps the others from nothing, and stays as it is."""
-    found = await servers.of_host(db, host)
-    ids = [row["id"] for row in found]
+    """Return the desired state of all servers on a host.
+
+    If one server's state cannot be built, that server is left unchanged and the others are
+    unaffected.
+    """
+    server_rows = await servers.of_host(db, host)
+    ids = [row["id"] for row in server_rows]
     disks: dict[str, list[Row]] = {}
     nics: dict[str, list[Row]] = {}
     if ids:
@@ -155,37 +164,42 @@ async def of_host(db: Connection, service: Service, host: str) -> DesiredHostSta
             disks.setdefault(row["server_id"], []).append(row)
         for row in await servers.nics_of(db, *ids):
             nics.setdefault(row["server_id"], []).append(row)
-    # only config drives tell of subnets; other guests ask the metadata service
-    drives = [nic for row in found if row["config_drive"] for nic in nics.get(row["id"], ())]
+    # Only config drives need subnets here; other guests query the metadata service.
+    drives = [nic for row in server_rows if row["config_drive"] for nic in nics.get(row["id"], ())]
     addresses = await devices.addresses_of(db, service, drives) if drives else {}
-    known = await sent_state.of_host(db, host)
-    wanted: list[DesiredServer] = []
-    for row in found:
+    sent = await sent_state.of_host(db, host)
+    desired: list[DesiredServer] = []
+    for row in server_rows:
         row["drive_secrets"] = drive_secrets.decrypt(service, row)
         facts = Facts(row, disks.get(row["id"], []), nics.get(row["id"], []), addresses)
         try:
-            wanted.append(desired_server(facts))
+            desired.append(desired_server(facts))
         except Exception:
             log.exception("host %s is not told of server %s", host, row["id"])
-            known.pop(row["id"], None)  # or it would be removed
-    told_of = sent_state.with_removals(wanted, known)
+            sent.pop(row["id"], None)  # Otherwise the server would be removed.
+    told_of = sent_state.with_removals(desired, sent)
     version = hashlib.sha256(msgspec.json.encode(told_of)).hexdigest()[:32]
-    done = {row["id"]: row["seen_order"] for row in found}
-    return DesiredHostState(version, host, tuple(still_open(one, done) for one in told_of))
+    done = {row["id"]: row["seen_order"] for row in server_rows}
+    return DesiredHostState(
+        version, host, tuple(still_open(server_state, done) for server_state in told_of)
+    )
 
 
-def still_open(wanted: DesiredServer, done: Mapping[str, int]) -> DesiredServer:
-    """The same without orders that were carried out: a host that has lost its memory would do them again. Pure."""
-    left = tuple(one for one in wanted.orders if one.id > done.get(wanted.server_id, 0))
-    return wanted if left == wanted.orders else msgspec.structs.replace(wanted, orders=left)
+def still_open(desired: DesiredServer, done: Mapping[str, int]) -> DesiredServer:
+    """Return a server's desired state without its completed orders.
+
+    A host that has lost its order log would otherwise repeat them.
+    """
+    left = tuple(order for order in desired.orders if order.id > done.get(desired.server_id, 0))
+    return desired if left == desired.orders else msgspec.structs.replace(desired, orders=left)
 
 
 async def tell(service: Service, host: str) -> DesiredHostState:
-    """The same for the host itself: what it hears of for the first time is remembered before."""
+    """Return a host's desired state, first recording any new items as sent."""
     async with service.database.read() as db:
-        found = await of_host(db, service, host)
-        news = await sent_state.is_new(db, found)
+        desired = await of_host(db, service, host)
+        news = await sent_state.is_new(db, desired)
     if news:
         async with service.database.write() as db:
-            await sent_state.remember(db, service, found)
-    return found
+            await sent_state.remember(db, service, desired)
+    return desired

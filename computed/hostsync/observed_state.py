@@ -1,4 +1,4 @@
-"""What hosts report of their servers, and what follows from it at once."""
+"""Processing of the observed state that hosts report for their servers."""
 
 from __future__ import annotations
 
@@ -21,19 +21,22 @@ SEEN_EVERY_US = 4_000_000
 FAULT_CHARS = 1000
 
 
-def seen_columns(one: Observed) -> Row:
-    """What is remembered of an observation. Pure."""
+def seen_columns(observed: Observed) -> Row:
+    """Return the server columns that store an observation."""
     return {
-        "seen_power": one.power,
-        "seen_order": one.order_done,
-        "seen": {"disks": list(one.disks), "interfaces": list(one.interfaces)},
-        "seen_fault": one.fault[:FAULT_CHARS],
-        "seen_vnc": one.vnc_port,
+        "seen_power": observed.power,
+        "seen_order": observed.order_done,
+        "seen": {"disks": list(observed.disks), "interfaces": list(observed.interfaces)},
+        "seen_fault": observed.fault[:FAULT_CHARS],
+        "seen_vnc": observed.vnc_port,
     }
 
 
 def turned_off(row: Row) -> Row:
-    """Columns for a server that nobody is doing anything with and whose guest went off by itself. Pure."""
+    """Return the columns that mark an idle server stopped after a guest shutdown.
+
+    Return an empty dict if a task or order is pending or the guest did not shut down.
+    """
     if row["task_state"] or row["vm_state"] != states.ACTIVE or row["power"] != RUNNING:
         return {}
     if row["seen_power"] != STOPPED or row["seen_order"] < row["order_number"]:
@@ -42,14 +45,16 @@ def turned_off(row: Row) -> Row:
 
 
 async def hear(db: Connection, service: Service, host: str, report: HostReport) -> None:
-    """Take a report. Whoever waits for what it says of a server hears of it."""
-    known = await hosts.record_heartbeat(db, service, host, report.capacity)
-    seen = {one.server_id: one for one in report.servers}
-    held = await servers.of_host(db, host)
-    await _account(db, service, known, report, {row["id"] for row in held})
-    for row in held:
-        one = seen.get(row["id"]) or Observed(row["id"], ABSENT, order_done=row["seen_order"])
-        columns = seen_columns(one)
+    """Store a host's report and wake the tasks waiting on servers that changed."""
+    host_row = await hosts.record_heartbeat(db, service, host, report.capacity)
+    observed_by_id = {server_state.server_id: server_state for server_state in report.servers}
+    server_rows = await servers.of_host(db, host)
+    await _account(db, service, host_row, report, {row["id"] for row in server_rows})
+    for row in server_rows:
+        observed = observed_by_id.get(row["id"]) or Observed(
+            row["id"], ABSENT, order_done=row["seen_order"]
+        )
+        columns = seen_columns(observed)
         columns["seen_order"] = max(columns["seen_order"], row["seen_order"])
         if any(row[name] != value for name, value in columns.items()):
             await rows.update(db, servers.TABLE, row["id"], columns)
@@ -59,41 +64,50 @@ async def hear(db: Connection, service: Service, host: str, report: HostReport) 
         if after:
             await servers.change(db, service, row["id"], **after)
     await devices.record_attached(
-        db, service, host, {name for one in report.servers for name in one.disks}
+        db, service, host, {name for server_state in report.servers for name in server_state.disks}
     )
 
 
 async def _account(
-    db: Connection, service: Service, host: Row, report: HostReport, held: set[str]
+    db: Connection, service: Service, host: Row, report: HostReport, server_ids: set[str]
 ) -> None:
-    """What has gone as it was ordered is forgotten; guests of which nobody here knows are left alone and remembered."""
+    """Purge completed removals from the sent state, and record unknown guests.
+
+    Unknown guests are left running.
+    """
     if _is_settled(host, report):
-        wanted = await desired_state.of_host(db, service, host["name"])
-        if wanted.version == report.version:
-            await sent_state.forget(db, wanted, report)
+        desired = await desired_state.of_host(db, service, host["name"])
+        if desired.version == report.version:
+            await sent_state.forget(db, desired, report)
             await rows.update(db, hosts.TABLE, host["id"], {"version": report.version})
-    there = {one.server_id for one in report.servers if one.power != ABSENT}
-    strangers = sorted(there - held - (await sent_state.of_host(db, host["name"])).keys())
-    if strangers != host["strangers"]:
-        log.warning("guests on %s that no server here accounts for: %s", host["name"], strangers)
-        await rows.update(db, hosts.TABLE, host["id"], {"strangers": strangers})
+    present_ids = {observed.server_id for observed in report.servers if observed.power != ABSENT}
+    unknown_guests = sorted(
+        present_ids - server_ids - (await sent_state.of_host(db, host["name"])).keys()
+    )
+    if unknown_guests != host["strangers"]:
+        log.warning(
+            "guests on %s that no server here accounts for: %s", host["name"], unknown_guests
+        )
+        await rows.update(db, hosts.TABLE, host["id"], {"strangers": unknown_guests})
 
 
 def _is_settled(host: Row, report: HostReport) -> bool:
-    """Whether it has taken what was wanted, and has nothing to do any more, for the first time."""
+    """Return True if this is the host's first idle report for its desired version."""
     return not report.busy and report.version != host["version"]
 
 
 async def is_due(db: Connection, service: Service, host: str, report: HostReport) -> bool:
-    """Whether a report has to be written at all: something is new, or the last one is seconds ago."""
+    """Return True if a report has changes or the stored heartbeat needs refreshing."""
     row = await hosts.get_by_name(db, host)
     if row is None or service.now_us() - row["seen_us"] > SEEN_EVERY_US:
         return True
     if _is_settled(row, report):
         return True
-    seen = {one.server_id: one for one in report.servers}
-    for held in await servers.of_host(db, host):
-        one = seen.get(held["id"]) or Observed(held["id"], ABSENT, order_done=held["seen_order"])
-        if any(held[name] != value for name, value in seen_columns(one).items()):
+    observed_by_id = {server_state.server_id: server_state for server_state in report.servers}
+    for server_row in await servers.of_host(db, host):
+        observed = observed_by_id.get(server_row["id"]) or Observed(
+            server_row["id"], ABSENT, order_done=server_row["seen_order"]
+        )
+        if any(server_row[name] != value for name, value in seen_columns(observed).items()):
             return True
     return False

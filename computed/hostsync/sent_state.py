@@ -1,7 +1,8 @@
-"""What hosts were told to have, so that removing something is an order and never a gap in a list.
+"""Record of the servers and devices sent to each host, which makes removal explicit.
 
-A row is written before a host hears of a server or a device for the first time, and stays until the host has said that it is gone. So a
-database that was put back to an older copy orders nothing away that was made since: it has never told anybody to have it.
+A row is written before a server or device is first sent to a host, and stays until the host reports
+it gone. A database restored from an older backup has no rows for anything created since, so it
+never orders those removed.
 """
 
 from __future__ import annotations
@@ -17,69 +18,80 @@ from core.sql import rows
 from core.sql.database import Connection
 
 TABLE = tables.told
-Told = Mapping[str, set[str]]  # attachments and ports, by server
+Told = Mapping[str, set[str]]  # Attachment and port IDs by server ID.
 
 
 async def of_host(db: Connection, host: str) -> dict[str, set[str]]:
-    """What a host was told to have and has not said to be gone."""
-    found = await rows.filter_by(db, TABLE, host=host)
-    return {row["server_id"]: set(row["devices"]) for row in found}
+    """Return the devices, by server, that were sent to a host and not reported gone."""
+    sent_rows = await rows.filter_by(db, TABLE, host=host)
+    return {row["server_id"]: set(row["devices"]) for row in sent_rows}
 
 
-def with_removals(wanted: Sequence[DesiredServer], told: Told) -> tuple[DesiredServer, ...]:
-    """The same, and the order to remove what it does not name any more. Pure."""
-    named = {one.server_id for one in wanted}
-    kept = [
-        msgspec.structs.replace(one, gone=tuple(sorted(gone)))
-        if (gone := told.get(one.server_id, set()) - one.devices)
-        else one
-        for one in wanted
+def with_removals(desired: Sequence[DesiredServer], sent: Told) -> tuple[DesiredServer, ...]:
+    """Return the desired servers, plus removals for sent items no longer desired."""
+    desired_ids = {server.server_id for server in desired}
+    retained = [
+        msgspec.structs.replace(server, gone=tuple(sorted(gone)))
+        if (gone := sent.get(server.server_id, set()) - server.devices)
+        else server
+        for server in desired
     ]
-    return (*kept, *(DesiredServer(name, None, ABSENT) for name in sorted(told.keys() - named)))
+    return (
+        *retained,
+        *(DesiredServer(name, None, ABSENT) for name in sorted(sent.keys() - desired_ids)),
+    )
 
 
-def _news(wanted: DesiredHostState, told: Told) -> list[DesiredServer]:
+def _news(desired: DesiredHostState, sent: Told) -> list[DesiredServer]:
     return [
-        one
-        for one in wanted.servers
-        if one.domain and (one.server_id not in told or one.devices - told[one.server_id])
+        server
+        for server in desired.servers
+        if server.domain
+        and (server.server_id not in sent or server.devices - sent[server.server_id])
     ]
 
 
-async def is_new(db: Connection, wanted: DesiredHostState) -> bool:
-    """Whether a host would hear of something for the first time."""
-    return bool(_news(wanted, await of_host(db, wanted.host)))
+async def is_new(db: Connection, desired: DesiredHostState) -> bool:
+    """Return True if the desired state has a server or device not yet sent."""
+    return bool(_news(desired, await of_host(db, desired.host)))
 
 
-async def remember(db: Connection, service: Service, wanted: DesiredHostState) -> None:
-    """Before a host hears of it."""
-    told = await of_host(db, wanted.host)
-    for one in _news(wanted, told):
-        devices = sorted(one.devices | told.get(one.server_id, set()))
-        key = {"host": wanted.host, "server_id": one.server_id}
-        if one.server_id in told:
-            same = (TABLE.c.host == wanted.host, TABLE.c.server_id == one.server_id)
+async def remember(db: Connection, service: Service, desired: DesiredHostState) -> None:
+    """Record new servers and devices as sent. Call this before sending them to the host."""
+    sent = await of_host(db, desired.host)
+    for server in _news(desired, sent):
+        devices = sorted(server.devices | sent.get(server.server_id, set()))
+        key = {"host": desired.host, "server_id": server.server_id}
+        if server.server_id in sent:
+            same = (TABLE.c.host == desired.host, TABLE.c.server_id == server.server_id)
             await rows.update_where(db, TABLE, {"devices": devices}, *same)
         else:
             await rows.insert(db, TABLE, {"id": service.new_id(), **key, "devices": devices})
-    # what it has settled on before is no sign any more that something is gone
-    await rows.update_where(db, tables.host, {"version": ""}, tables.host.c.name == wanted.host)
+    # The version that the host last settled on no longer proves that an item is gone.
+    await rows.update_where(db, tables.host, {"version": ""}, tables.host.c.name == desired.host)
 
 
-async def forget(db: Connection, wanted: DesiredHostState, report: HostReport) -> None:
-    """What is gone from a host that has nothing left to do of what is wanted now."""
-    asked = {one.server_id: one for one in wanted.servers}
-    there = {
-        one.server_id: {*one.disks, *one.interfaces}
-        for one in report.servers
-        if one.power != ABSENT
+async def forget(db: Connection, desired: DesiredHostState, report: HostReport) -> None:
+    """Delete the records of items that are gone from a host.
+
+    The host must be idle and have applied the current desired state.
+    """
+    desired_by_id = {server.server_id: server for server in desired.servers}
+    present_devices = {
+        observed.server_id: {*observed.disks, *observed.interfaces}
+        for observed in report.servers
+        if observed.power != ABSENT
     }
-    for row in await rows.filter_by(db, TABLE, host=wanted.host):
+    for row in await rows.filter_by(db, TABLE, host=desired.host):
         name, devices = row["server_id"], set(row["devices"])
-        one = asked.get(name)
-        if name not in there and (one is None or one.domain is None):
+        desired_server = desired_by_id.get(name)
+        if name not in present_devices and (
+            desired_server is None or desired_server.domain is None
+        ):
             await rows.delete(db, TABLE, TABLE.c.id == row["id"])
             continue
-        kept = devices & (there.get(name, set()) | (one.devices if one else set()))
-        if kept != devices:
-            await rows.update(db, TABLE, row["id"], {"devices": sorted(kept)})
+        remaining = devices & (
+            present_devices.get(name, set()) | (desired_server.devices if desired_server else set())
+        )
+        if remaining != devices:
+            await rows.update(db, TABLE, row["id"], {"devices": sorted(remaining)})

@@ -1,1 +1,1 @@
-"""What servers need that outlives a request: one file for each kind."""
+"""Background jobs for server operations that outlive a request, one module per kind."""

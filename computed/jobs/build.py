@@ -1,4 +1,8 @@
-"""A server made: its disks and ports, then its machine; what cannot be made is given back with a clear fault."""
+"""Jobs that build and delete servers.
+
+A build prepares disks and ports, then starts the guest. A failed build records a fault and releases
+its resources.
+"""
 
 from __future__ import annotations
 
@@ -15,7 +19,7 @@ from core.sql.rows import Row
 
 
 async def build(service: Service, work: Row) -> Finish:
-    """From a row with a host to a machine that runs."""
+    """Build a scheduled server and wait until its guest is running."""
     job = ServerJob(service, work)
     row = await job.server()
     assert row["host"], "a server is placed before it is built"
@@ -23,15 +27,17 @@ async def build(service: Service, work: Row) -> Finish:
         await claim_late(job)
 
         async def start(db: Connection) -> None:
-            wish = servers.power_request_columns(await servers.get(db, row["id"]), RUNNING, "start")
+            power_columns = servers.power_request_columns(
+                await servers.get(db, row["id"]), RUNNING, "start"
+            )
             await servers.change(
-                db, service, row["id"], present=True, task_state="spawning", **wish
+                db, service, row["id"], present=True, task_state="spawning", **power_columns
             )
 
         await devices.make_disks(job, row["host"], start)
         row = await job.server()
     number = row["order_number"]
-    await job.until(lambda one: is_on(one, number))
+    await job.until(lambda server_row: is_on(server_row, number))
 
     async def finish(db: Connection) -> None:
         now_us = service.now_us()
@@ -43,27 +49,30 @@ async def build(service: Service, work: Row) -> Finish:
 
 
 async def claim_late(job: ServerJob) -> None:
-    """What one of many servers that were asked for together needs of others: a transaction for each, so that none is long."""
+    """Claim the volumes and ports of a server from a multi-create request.
+
+    Each server uses its own transaction, to keep transactions short.
+    """
     host, nics, disks = (await job.server())["host"], await job.nics(), await job.disks()
-    bound = all(one["asked"].get("bound") == host for one in nics)
-    if not bound or any(one["attachment_id"] is None for one in disks):
+    bound = all(nic["asked"].get("bound") == host for nic in nics)
+    if not bound or any(disk["attachment_id"] is None for disk in disks):
         async with job.writing() as db:
             await devices.claim(db, job.service, await servers.get(db, job.server_id))
 
 
 async def on_failure(service: Service, db: Connection, work: Row, reason: str) -> None:
-    """In error, on no host; what was made is given back by work of its own."""
+    """Put the server in ERROR and add a job that releases its host and resources."""
     job = ServerJob(service, work)
     row = await rows.by_id(db, servers.TABLE, job.server_id)
     if row is None or row["deleted_us"] or row["task_state"] == "deleting":
         return
-    why = row["seen_fault"] or reason
+    failure = row["seen_fault"] or reason
     await ended(
         job,
         db,
         states.ERROR,
-        error=why,
-        fault=fault_of(service, f"The server could not be built: {why}"),
+        error=failure,
+        fault=fault_of(service, f"The server could not be built: {failure}"),
         present=False,
         power=STOPPED,
         orders=[],
@@ -72,7 +81,7 @@ async def on_failure(service: Service, db: Connection, work: Row, reason: str) -
 
 
 async def clean_up_failed_build(service: Service, work: Row) -> Finish:
-    """Take back what a server that could not be built has of others, and its claims."""
+    """Release the volumes, ports and host claims of a server whose build failed."""
     job = ServerJob(service, work)
     row = await job.server()
     if not servers.is_built(row):
@@ -90,7 +99,7 @@ async def clean_up_failed_build(service: Service, work: Row) -> Finish:
 
 
 async def delete(service: Service, work: Row) -> Finish:
-    """Remove a server and all that it had of others."""
+    """Remove a server from its host and release all its resources."""
     job = ServerJob(service, work)
     row = await job.until_gone()
     await devices.close_disks(job)
@@ -102,7 +111,7 @@ async def delete(service: Service, work: Row) -> Finish:
 
 
 async def end(db: Connection, service: Service, row: Row, action_id: str) -> None:
-    """A server that no host has any more is deleted, and all that it had of others given back."""
+    """Mark a server that has left its host as deleted, and release its resources."""
     now_us = service.now_us()
     await devices.release_all(db, service, row, at_end=True)
     if row["hints"].get("shelved_image"):
@@ -122,7 +131,7 @@ async def end(db: Connection, service: Service, row: Row, action_id: str) -> Non
         terminated_us=now_us,
         host=None,
         orders=[],
-        # it is remembered for a month, its secrets and the larger part of its row are not
+        # The row is kept for a month, but its secrets and bulky columns are cleared now.
         user_data=None,
         files={},
         password=None,
@@ -131,7 +140,7 @@ async def end(db: Connection, service: Service, row: Row, action_id: str) -> Non
 
 
 async def on_delete_failure(service: Service, db: Connection, work: Row, reason: str) -> None:
-    """It stays, in error, and may be deleted again."""
+    """Put the server in ERROR, from which the delete can be retried."""
     job = ServerJob(service, work)
     await servers.record_action_finish(
         db, service, job.asked.get("action_id", ""), host=None, error=reason

@@ -1,6 +1,9 @@
-"""Disks and interfaces of a server, claimed and given back: volumes, attachments and ports change in the server's own transaction.
+"""Claiming and releasing the disks and interfaces of a server.
 
-What is remote (the data of a new volume, the daemon that serves one to a host) is waited for or told outside of it, and may be repeated.
+Volumes, attachments and ports change in the server's own transaction.
+
+Remote steps, such as waiting for a new volume's data or calling the daemon that exports it, run
+outside the transaction and are idempotent.
 """
 
 from __future__ import annotations
@@ -29,22 +32,26 @@ from networkd.contract import Subnet
 from networkd.port_api import Binding, Port
 
 OWN_NAME = "server-disk-"
-PASSING = frozenset({"rescue", "replaced"})  # sources of disks that a server has for a while only
-NOWHERE = ""  # where the disks of a shelved server are connected to
-SHELVED = "shelved"  # the host of its attachments
-LOST = "lost"  # said of a connection whose node has died: there will be another
+# Sources of disks that a server has only temporarily.
+PASSING = frozenset({"rescue", "replaced"})
+NOWHERE = ""  # Connection host of a shelved server's disks.
+SHELVED = "shelved"  # Host name on a shelved server's attachments.
+LOST = "lost"  # Marks a connection whose node has died and that will be replaced.
 Then = Callable[[Connection], Awaitable[None]]
 
 
 def owner_of(service: Service, server: Row, disk: Row) -> RequestContext:
-    """Whose the volume of a disk is: the server's own disks are the service's, all others its user's."""
+    """Return the context that owns a disk's volume.
+
+    Local disks belong to the service, and all others to the server's user.
+    """
     if disk["hidden"]:
         return service.context()
     return service.context(server["project_id"], server["user_id"])
 
 
 def volume_request_of(disk: Row) -> VolumeRequest:
-    """How the volume of a disk is to be. Pure."""
+    """Return the request that creates a disk's volume."""
     source = disk["source"]
     return VolumeRequest(
         OWN_NAME + disk["id"],
@@ -57,7 +64,11 @@ def volume_request_of(disk: Row) -> VolumeRequest:
 
 
 async def claim(db: Connection, service: Service, server: Row) -> None:
-    """All that a server needs of others, on its host. Raises Refused, and then nothing of it may be kept."""
+    """Claim all ports and volumes that a server needs on its host.
+
+    Raises:
+        Refused: A claim failed, and the caller must roll back all of them.
+    """
     for nic in await servers.nics_of(db, server["id"]):
         await claim_nic(db, service, server, nic)
     for disk in await servers.disks_of(db, server["id"]):
@@ -65,13 +76,18 @@ async def claim(db: Connection, service: Service, server: Row) -> None:
 
 
 async def claim_disk(db: Connection, service: Service, server: Row, disk: Row) -> Row:
-    """A disk with its volume, begun if need be, and an attachment of it. Raises Refused; Conflict when somebody else has it by now."""
+    """Create a disk's volume if needed and its attachment; return the updated row.
+
+    Raises:
+        Conflict: Another server has taken the volume.
+        Refused: The volume cannot be created.
+    """
     if disk["attachment_id"] is not None or disk["source"] == "replaced":
         return disk
     context, changes = owner_of(service, server, disk), Row(connection=None, plugged=False)
     if disk["volume_id"] is None:
-        made = await service.volumes.create(db, context, volume_request_of(disk))
-        changes |= {"volume_id": made.id, "size_gb": made.size_gb}
+        volume = await service.volumes.create(db, context, volume_request_of(disk))
+        changes |= {"volume_id": volume.id, "size_gb": volume.size_gb}
     volume_id = str(changes.get("volume_id", disk["volume_id"]))
     try:
         changes["attachment_id"] = await service.volumes.attachment_create(
@@ -79,14 +95,14 @@ async def claim_disk(db: Connection, service: Service, server: Row, disk: Row) -
         )
     except NotFound:
         raise
-    except Refused as error:  # it was free when it was looked up
+    except Refused as error:  # The volume was available when the request was validated.
         raise Conflict("VolumeInUse", error.message) from None
     await rows.update(db, servers.DISKS, disk["id"], changes)
     return {**disk, **changes}
 
 
 async def make_volume(job: ServerJob, disk: Row) -> Row:
-    """A disk whose volume is there, with its data."""
+    """Claim a disk if needed, wait for its volume's data and return the disk row."""
     if disk["attachment_id"] is None:
         async with job.writing() as db:
             disk = await claim_disk(db, job.service, await servers.get(db, job.server_id), disk)
@@ -94,38 +110,48 @@ async def make_volume(job: ServerJob, disk: Row) -> Row:
 
 
 async def volume_made(job: ServerJob, volume_id: str) -> Volume:
-    """A volume that has its contents and its size. Raises Refused when that has failed."""
+    """Wait until a volume has its contents and size, and return it.
+
+    Raises:
+        Refused: The volume is in an error state.
+    """
     for attempt in range(10_000):
         await job.server()
         async with job.service.database.read() as db:
-            held = await job.service.volumes.volume(db, job.service.context(), volume_id)
-        # one that could not be enlarged is what it was
-        if held.status.startswith("error") and held.status != "error_extending":
-            raise Refused("NoVolume", f"volume {held.id} could not be made: it is {held.status}")
-        if held.status not in {"creating", "downloading", "extending"}:
-            return held
+            volume = await job.service.volumes.volume(db, job.service.context(), volume_id)
+        # A volume that failed to extend is unchanged and still usable.
+        if volume.status.startswith("error") and volume.status != "error_extending":
+            raise Refused(
+                "NoVolume", f"volume {volume.id} could not be made: it is {volume.status}"
+            )
+        if volume.status not in {"creating", "downloading", "extending"}:
+            return volume
         await job.patience(attempt)
     raise busy(f"volume {volume_id} is not ready yet")
 
 
-async def follow_volume(db: Connection, service: Service, server_id: str, asked: Row) -> None:
-    """A rebuild waits no longer for its root volume: that keeps what it holds now, and the machine is made for the guest in it."""
-    disks, own = await servers.disks_of(db, server_id), service.context()
-    root = next((one for one in disks if one["boot_index"] == 0), None)
-    if root is None or "contents_id" not in asked:
+async def follow_volume(db: Connection, service: Service, server_id: str, job_params: Row) -> None:
+    """Stop waiting for a root volume reimage and match the server to the volume.
+
+    The volume keeps its current contents. If those are the new image, the server takes on that
+    image's properties.
+    """
+    disks, service_context = await servers.disks_of(db, server_id), service.context()
+    root = next((disk for disk in disks if disk["boot_index"] == 0), None)
+    if root is None or "contents_id" not in job_params:
         return
-    await service.volumes.give_up_reimage(db, own, asked["contents_id"])
+    await service.volumes.give_up_reimage(db, service_context, job_params["contents_id"])
     try:
-        held = await service.volumes.volume(db, own, root["volume_id"])
-    except NotFound:  # removed by force
+        volume = await service.volumes.volume(db, service_context, root["volume_id"])
+    except NotFound:  # The volume was force-deleted.
         return
-    if held.contents_id != asked["contents_id"]:
+    if volume.contents_id != job_params["contents_id"]:
         return
-    image: Row = asked.get("image") or (await servers.get(db, server_id))["image"]
+    image: Row = job_params.get("image") or (await servers.get(db, server_id))["image"]
     bus, changes = image_properties.disk_bus(image.get("properties", {})), Row(image=image)
-    if root["bus"] != bus:  # the new guest may have drivers for another one
+    if root["bus"] != bus:  # The new guest may have drivers for a different bus.
         device = create_request.free_device(
-            {one["device"] for one in disks if one is not root}, bus
+            {disk["device"] for disk in disks if disk is not root}, bus
         )
         await rows.update(db, servers.DISKS, root["id"], {"bus": bus, "device": device})
         changes["root_device"] = device
@@ -133,7 +159,10 @@ async def follow_volume(db: Connection, service: Service, server_id: str, asked:
 
 
 async def fit_disks(job: ServerJob, flavor: Row) -> None:
-    """A server has the disks that its new flavor promises, as large as it says; its machine is off. None becomes smaller, or goes."""
+    """Grow or add local disks to match a new flavor, while the guest is off.
+
+    Disks are never shrunk or removed.
+    """
     await _replace_small_swap(job, flavor)
     disks, properties = await job.disks(), (await job.server())["image"].get("properties", {})
     bus = image_properties.disk_bus(properties)
@@ -146,21 +175,25 @@ async def fit_disks(job: ServerJob, flavor: Row) -> None:
         size_gb = flavor["disk_gb"] if disk["boot_index"] == 0 else 0
         if disk["source"] == "blank":
             size_gb = promised.pop(disk["source_id"], disk)["size_gb"]
-            if not disk["source_id"]:  # asked for in place of them, or from before they had names
+            # The disk was requested in place of the flavor's disks, or predates named disks.
+            if not disk["source_id"]:
                 promised.clear()
         if disk["size_gb"] < size_gb:
             async with job.writing() as db:
-                own = job.service.context()
-                await job.service.volumes.extend(db, own, disk["volume_id"], size_gb)
+                service_context = job.service.context()
+                await job.service.volumes.extend(db, service_context, disk["volume_id"], size_gb)
             if (await volume_made(job, disk["volume_id"])).size_gb < size_gb:
                 raise Refused("NotExtended", f"volume {disk['volume_id']} could not be enlarged")
-    taken = {disk["device"] for disk in disks}
+    used_devices = {disk["device"] for disk in disks}
     local_disks.assign_labels([*disks, *promised.values()], properties)
     async with job.writing() as db:
         for disk in promised.values():
-            disk |= {"server_id": job.server_id, "device": create_request.free_device(taken, bus)}
-            disk["position"] = len(taken)
-            taken.add(disk["device"])
+            disk |= {
+                "server_id": job.server_id,
+                "device": create_request.free_device(used_devices, bus),
+            }
+            disk["position"] = len(used_devices)
+            used_devices.add(disk["device"])
             await rows.insert(db, servers.DISKS, disk)
 
 
@@ -182,14 +215,17 @@ async def _replace_small_swap(job: ServerJob, flavor: Row) -> None:
 
 
 async def make_disks(job: ServerJob, host: str, then: Then | None = None) -> None:
-    """All disks of a server, ready for a host; `then` changes more in the transaction that says so."""
+    """Connect all of a server's disks to a host.
+
+    The callback `then` runs in the transaction that records the connections.
+    """
     exports = []
     for disk in await job.staying_disks():
         if disk["source"] != "replaced" and needs_export(disk):
-            made = await make_volume(job, disk)
-            name = device_name(made)
-            opened = await job.service.volumes.open_export(made["attachment_id"], host, name)
-            exports.append((made, opened))
+            ready_disk = await make_volume(job, disk)
+            name = device_name(ready_disk)
+            opened = await job.service.volumes.open_export(ready_disk["attachment_id"], host, name)
+            exports.append((ready_disk, opened))
     async with job.writing() as db:
         for disk, opened in exports:
             await _connected(db, job, disk, host, opened)
@@ -198,39 +234,42 @@ async def make_disks(job: ServerJob, host: str, then: Then | None = None) -> Non
 
 
 def needs_export(disk: Row) -> bool:
-    """Its host has no way to it, or one that leads nowhere any more. Pure."""
+    """Return True if a disk has no connection or its connection was lost."""
     return disk["connection"] is None or LOST in disk["connection"]
 
 
 def device_name(disk: Row) -> str:
-    """`vdb`. Pure."""
+    """Return a disk's device name without `/dev/`, such as `vdb`."""
     return str(disk["device"]).removeprefix("/dev/")
 
 
 async def _connected(db: Connection, job: ServerJob, disk: Row, host: str, opened: Row) -> None:
-    """A host is told the way to a disk's volume."""
+    """Store the connection details that a host needs to reach a disk's volume."""
     info = await job.service.volumes.attachment_connected(
         db, disk["attachment_id"], host or SHELVED, device_name(disk), opened
     )
-    known = {"connection": {**info, "at": host}, "size_gb": disk["size_gb"]}
-    await rows.update(db, servers.DISKS, disk["id"], known)
+    columns = {"connection": {**info, "at": host}, "size_gb": disk["size_gb"]}
+    await rows.update(db, servers.DISKS, disk["id"], columns)
 
 
 async def connect_disk(job: ServerJob, disk: Row, host: str, then: Then | None = None) -> None:
-    """One disk, ready for a host; `then` changes more in the transaction that says so."""
-    made = await make_volume(job, disk)
+    """Connect one disk to a host.
+
+    The callback `then` runs in the transaction that records the connection.
+    """
+    ready_disk = await make_volume(job, disk)
     if needs_export(disk):
         opened = await job.service.volumes.open_export(
-            made["attachment_id"], host, device_name(made)
+            ready_disk["attachment_id"], host, device_name(ready_disk)
         )
         async with job.writing() as db:
-            await _connected(db, job, made, host, opened)
+            await _connected(db, job, ready_disk, host, opened)
             if then is not None:
                 await then(db)
 
 
 async def complete(db: Connection, service: Service, server_id: str) -> None:
-    """The machine has its disks."""
+    """Complete the attachments of all connected disks and mark the disks as plugged."""
     for disk in await servers.disks_of(db, server_id):
         if disk["attachment_id"] and disk["connection"] and not disk["plugged"]:
             await service.volumes.attachment_complete(db, disk["attachment_id"])
@@ -240,25 +279,34 @@ async def complete(db: Connection, service: Service, server_id: str) -> None:
 async def record_attached(
     db: Connection, service: Service, host: str, attachment_ids: Collection[str]
 ) -> None:
-    """The machines of a host have these disks: that is so whoever waited for it, also when he has given up."""
+    """Complete the attachments that a host reports as plugged.
+
+    This applies even if the job that waited for them has given up.
+    """
     disks, server = servers.DISKS, servers.TABLE
-    there = sa.select(server.c.id).where(server.c.host == host)
-    waiting = sa.select(disks).where(disks.c.server_id.in_(there), disks.c.plugged.is_(False))
+    server_ids_query = sa.select(server.c.id).where(server.c.host == host)
+    waiting = sa.select(disks).where(
+        disks.c.server_id.in_(server_ids_query), disks.c.plugged.is_(False)
+    )
     for disk in await rows.fetch_all(db, waiting):
         if disk["attachment_id"] in attachment_ids:
-            with suppress(NotFound):  # a host is heard whatever it says
+            # A host's report must be accepted regardless of its content.
+            with suppress(NotFound):
                 await service.volumes.attachment_complete(db, disk["attachment_id"])
             await rows.update(db, disks, disk["id"], {"plugged": True})
 
 
 async def complete_disks(job: ServerJob) -> None:
-    """The same, in a transaction of its own."""
+    """Run `complete` for the job's server in a separate transaction."""
     async with job.writing() as db:
         await complete(db, job.service, job.server_id)
 
 
 async def disconnect_disk(job: ServerJob, disk: Row) -> Row:
-    """The disk without a connection: its host reaches the volume no more, and nobody else can take it meanwhile."""
+    """Cut off the host's access to a disk and return the updated row.
+
+    The volume stays reserved for the server.
+    """
     if disk["attachment_id"] is None:
         return disk
     await job.service.volumes.close_export(disk["attachment_id"])
@@ -270,24 +318,27 @@ async def disconnect_disk(job: ServerJob, disk: Row) -> Row:
 
 
 async def hold_disk(job: ServerJob, disk: Row) -> None:
-    """Keep a volume for a server that is on no host: nobody else can have it meanwhile."""
-    held = disk["connection"] is not None and disk["connection"].get("at") == NOWHERE
-    if disk["volume_id"] is None or (held and disk["plugged"]):
+    """Keep a volume attached to a server without a host, so that no other can take it."""
+    is_parked = disk["connection"] is not None and disk["connection"].get("at") == NOWHERE
+    if disk["volume_id"] is None or (is_parked and disk["plugged"]):
         return
-    if disk["connection"] is not None and not held:
+    if disk["connection"] is not None and not is_parked:
         disk = await disconnect_disk(job, disk)
-    made = await make_volume(job, disk)
+    ready_disk = await make_volume(job, disk)
     opened = await job.service.volumes.open_export(
-        made["attachment_id"], SHELVED, device_name(made)
+        ready_disk["attachment_id"], SHELVED, device_name(ready_disk)
     )
     async with job.writing() as db:
-        await _connected(db, job, made, NOWHERE, opened)
-        await job.service.volumes.attachment_complete(db, made["attachment_id"])
+        await _connected(db, job, ready_disk, NOWHERE, opened)
+        await job.service.volumes.attachment_complete(db, ready_disk["attachment_id"])
         await rows.update(db, servers.DISKS, disk["id"], {"plugged": True})
 
 
 async def drop_disk(job: ServerJob, disk: Row, *, with_volume: bool) -> None:
-    """Give a disk back; `with_volume`: what was made for the server, and serves nobody else."""
+    """Close a disk's export and release the disk.
+
+    Set `with_volume` to also delete a volume that was created only for this server.
+    """
     if disk["attachment_id"]:
         await job.service.volumes.close_export(disk["attachment_id"])
     async with job.writing() as db:
@@ -296,14 +347,21 @@ async def drop_disk(job: ServerJob, disk: Row, *, with_volume: bool) -> None:
 
 
 def was_created_for_server(disk: Row) -> bool:
-    """Its volume was made for the server: it goes when what it was made for comes to nothing. Pure."""
+    """Return True if a disk's volume was created for the server.
+
+    Such a volume is deleted if the operation that created it fails.
+    """
     return bool(disk["source"] != "volume")
 
 
 async def release_disk(
     db: Connection, service: Service, server: Row, disk: Row, *, with_volume: bool
 ) -> None:
-    """A disk's attachment, its row, and its volume by a job of block storage: one that the disk never had stays."""
+    """Delete a disk's attachment and row, and optionally its volume.
+
+    A block storage job deletes the volume. An existing volume that was never attached as this disk
+    is kept.
+    """
     had = disk["attachment_id"] is not None
     if had:
         await service.volumes.attachment_delete(db, disk["attachment_id"])
@@ -313,7 +371,7 @@ async def release_disk(
 
 
 def binding_of(server: Row) -> Binding:
-    """What has the ports of a server. Pure."""
+    """Return the binding for a server's ports."""
     owner = f"compute:{server['availability_zone']}"
     hostname = server["hostname"].lower()
     # Older releases accepted host names that are not valid DNS names.
@@ -333,25 +391,25 @@ async def rename_ports(db: Connection, service: Service, server: Row, hostname: 
 
 
 def shown_addresses(port: Port) -> list[Row]:
-    """A port's addresses as servers show them. Pure."""
+    """Return a port's fixed and floating addresses in the format that servers store."""
     fixed = [{"addr": address, "type": "fixed"} for _, address in port.addresses]
     return fixed + [{"addr": address, "type": "floating"} for address in port.floating]
 
 
 async def ports_of(db: Connection, service: Service, nics: Sequence[Row]) -> dict[str, Port]:
-    """The ports of these interfaces, by id; without those that their servers do not have any more."""
+    """Return the interfaces' ports by ID, omitting any that left their server."""
     owners = {nic["port_id"]: nic["server_id"] for nic in nics if nic["port_id"]}
-    found = await service.networks.ports(db, list(owners)) if owners else []
-    return {port.id: port for port in found if port.device_id == owners[port.id]}
+    port_list = await service.networks.ports(db, list(owners)) if owners else []
+    return {port.id: port for port in port_list if port.device_id == owners[port.id]}
 
 
 async def addresses_of(
     db: Connection, service: Service, nics: Sequence[Row]
 ) -> dict[str, list[tuple[str, Subnet]]]:
-    """The fixed addresses of these interfaces with their subnets, by port."""
+    """Return the interfaces' fixed addresses with their subnets, by port ID."""
     ports = await ports_of(db, service, nics)
-    named = {subnet_id for port in ports.values() for subnet_id, _ in port.addresses}
-    subnets = await service.networks.subnets(db, named)
+    subnet_ids = {subnet_id for port in ports.values() for subnet_id, _ in port.addresses}
+    subnets = await service.networks.subnets(db, subnet_ids)
     return {
         port.id: [
             (address, subnets[subnet_id])
@@ -363,65 +421,75 @@ async def addresses_of(
 
 
 async def claim_nic(db: Connection, service: Service, server: Row, nic: Row) -> Port:
-    """An interface's port, made or taken, bound to the server's host.
+    """Create or claim an interface's port and bind it to the server's host.
 
-    Raises Conflict (it is another server's by now), Refused (no address is left).
+    Raises:
+        Conflict: Another server has taken the port.
+        Refused: No address is available.
     """
-    asked, binding = nic["asked"], binding_of(server)
+    port_request, binding = nic["asked"], binding_of(server)
     if nic["port_id"]:
         context = service.context()
         port = await service.networks.bind_port(db, context, nic["port_id"], binding)
     else:
         maker = str(
-            asked.get("user_id", "")
-        )  # an administrator's port may be what its user's may not
+            port_request.get("user_id", "")
+        )  # An administrator may create a port that the server's user may not.
         port = await service.networks.create_port(
             db,
             service.context(server["project_id"], maker) if maker else service.context(),
             nic["network_id"],
             binding,
             project_id=server["project_id"],
-            group_ids=tuple(asked.get("group_ids", ())),
-            address=str(asked.get("address", "")),
+            group_ids=tuple(port_request.get("group_ids", ())),
+            address=str(port_request.get("address", "")),
         )
-    known = {}
-    if not nic["mtu"] or "bound" in asked:  # else it has just been looked up
+    network_columns = {}
+    if not nic["mtu"] or "bound" in port_request:  # Otherwise the network was just looked up.
         network = await service.networks.network(db, port.network_id)
-        known = {"network_name": network.name, "mtu": network.mtu}
-    made = {
-        **known,
+        network_columns = {"network_name": network.name, "mtu": network.mtu}
+    columns = {
+        **network_columns,
         "port_id": port.id,
         "network_id": port.network_id,
         "mac": port.mac,
         "addresses": shown_addresses(port),
-        "asked": {**asked, "bound": binding.host},
+        "asked": {**port_request, "bound": binding.host},
     }
-    await rows.update(db, servers.NICS, nic["id"], made)
+    await rows.update(db, servers.NICS, nic["id"], columns)
     return port
 
 
 async def bind_nics(db: Connection, service: Service, server: Row) -> None:
-    """All ports of a server, bound to its host."""
+    """Bind all of a server's ports to its host."""
     for nic in await servers.nics_of(db, server["id"]):
         if nic["port_id"] is None or nic["asked"].get("bound") != server["host"]:
             await claim_nic(db, service, server, nic)
 
 
 async def release_nic(db: Connection, service: Service, server: Row, nic: Row) -> None:
-    """A port of the service's making goes, another is free again; one that is another server's is left alone."""
+    """Delete a port that the service created, or unbind one that the user supplied.
+
+    A port that now belongs to another server is left alone.
+    """
     if nic["port_id"]:
         host = await hosts.get_by_name(db, server["host"] or "")
-        heard = host is None or hosts.alive(service, host)
-        # a port that has not followed its server yet is where another machine may have it
-        there = nic["asked"].get("bound") == server["host"]
-        let_go = heard and there and nic["port_id"] not in server["seen"]["interfaces"]
+        host_is_responsive = host is None or hosts.alive(service, host)
+        # A port that has not yet moved with its server may still be in use by a guest on the old
+        # host.
+        bound_to_host = nic["asked"].get("bound") == server["host"]
+        is_unplugged = (
+            host_is_responsive
+            and bound_to_host
+            and nic["port_id"] not in server["seen"]["interfaces"]
+        )
         end = service.networks.delete_port if nic["made"] else service.networks.release_port
-        await end(db, nic["port_id"], nic["server_id"], let_go=let_go)
+        await end(db, nic["port_id"], nic["server_id"], let_go=is_unplugged)
     await rows.delete(db, servers.NICS, servers.NICS.c.id == nic["id"])
 
 
 async def close_disks(job: ServerJob) -> None:
-    """No daemon serves a server's disks any more."""
+    """Close the exports of all of a server's disks."""
     host = (await job.server())["host"] or ""
     for disk in await job.disks():
         if disk["attachment_id"]:
@@ -429,9 +497,10 @@ async def close_disks(job: ServerJob) -> None:
 
 
 async def release_all(db: Connection, service: Service, server: Row, *, at_end: bool) -> None:
-    """All that a server has of others.
+    """Release all of a server's disks and ports.
 
-    At its end that is also what its user wanted to go with it (`delete_on_termination`); otherwise only what was made for it.
+    If `at_end` is set, volumes marked `delete_on_termination` are deleted. Otherwise only volumes
+    created for the server are deleted.
     """
     for disk in await servers.disks_of(db, server["id"]):
         goes = disk["delete_with_server"] if at_end else was_created_for_server(disk)

@@ -1,4 +1,4 @@
-"""Disks and interfaces of a server that is there already: plugged in and pulled out, whether it runs or not."""
+"""Jobs that attach and detach disks and interfaces of running or stopped servers."""
 
 from __future__ import annotations
 
@@ -20,8 +20,8 @@ SHELVED = frozenset({states.SHELVED, states.OFFLOADED})
 
 
 async def _held(job: ServerJob, kind: str) -> Row | None:
-    found = await (job.disks() if kind == "disk" else job.nics())
-    return next((one for one in found if one["id"] == job.asked["part_id"]), None)
+    device_rows = await (job.disks() if kind == "disk" else job.nics())
+    return next((device for device in device_rows if device["id"] == job.asked["part_id"]), None)
 
 
 async def _nothing(db: Connection) -> None:
@@ -29,7 +29,7 @@ async def _nothing(db: Connection) -> None:
 
 
 def concluding(job: ServerJob, row: Row) -> Finish:
-    """The record of the action ends well."""
+    """Return a finish callback that records the action as successful."""
 
     async def finish(db: Connection) -> None:
         await servers.record_action_finish(
@@ -42,7 +42,7 @@ def concluding(job: ServerJob, row: Row) -> Finish:
 async def cancel_pending_attach(
     db: Connection, service: Service, server_id: str, part_id: str
 ) -> None:
-    """A disk or an interface is to be taken out: if it is still being plugged in, nobody waits for that any more, nor tries it again."""
+    """Cancel a pending attach job for a disk or interface that is being detached."""
     kinds = servers.JOBS.table.c.kind.in_(("disk.attach", "nic.attach"))
     statement = sa.select(servers.JOBS.table).where(
         servers.JOBS.table.c.subject_id == server_id, kinds
@@ -57,19 +57,20 @@ async def cancel_pending_attach(
 
 
 async def attach_disk(service: Service, work: Row) -> Finish:
-    """Connect the volume to the server's host and wait until the machine has it."""
+    """Connect the volume to the server's host and wait until the guest has it."""
     job = ServerJob(service, work)
     row = await job.server()
     disk = await _held(job, "disk")
     if disk is None:
         return _nothing
-    if row["vm_state"] in SHELVED or not row["host"]:  # kept until it is on a host again
+    # Reserve the volume until the server has a host again.
+    if row["vm_state"] in SHELVED or not row["host"]:
         await devices.hold_disk(job, disk)
         return concluding(job, row)
     await devices.connect_disk(job, disk, row["host"])
     attachment_id = disk["attachment_id"]
     if row["present"]:
-        await job.until(lambda one: attachment_id in one["seen"]["disks"])
+        await job.until(lambda server_row: attachment_id in server_row["seen"]["disks"])
 
     async def finish(db: Connection) -> None:
         await devices.complete(db, service, job.server_id)
@@ -79,14 +80,14 @@ async def attach_disk(service: Service, work: Row) -> Finish:
 
 
 async def on_attach_disk_failure(service: Service, db: Connection, work: Row, reason: str) -> None:
-    """The volume is given back."""
+    """Record the failure and add a job that releases the volume."""
     job = ServerJob(service, work)
     await servers.record_action_finish(db, service, job.asked["action_id"], host=None, error=reason)
     await servers.add_followup_job(db, service, work, "disk.drop", disk_id=job.asked["part_id"])
 
 
 async def detach_disk(service: Service, work: Row) -> Finish:
-    """Take it out of the machine, then end the attachment."""
+    """Unplug the disk from the guest, then delete the attachment."""
     job = ServerJob(service, work)
     row = await job.server()
     disk = await _held(job, "disk")
@@ -95,20 +96,20 @@ async def detach_disk(service: Service, work: Row) -> Finish:
             await job.change_disk(disk["id"], connection=None)
         attachment_id = disk["attachment_id"]
         if row["host"] and row["present"]:
-            # the way to a volume is closed behind a host that says nothing
+            # If the host is unresponsive, close the export without its confirmation.
             await job.until(partial(lacks_disk, attachment_id), or_silent=True)
         await devices.drop_disk(job, disk, with_volume=False)
     return concluding(job, row)
 
 
 async def on_detach_failure(service: Service, db: Connection, work: Row, reason: str) -> None:
-    """It is tried again on request; the record says why it failed."""
+    """Record why the detach failed; the user may request it again."""
     job = ServerJob(service, work)
     await servers.record_action_finish(db, service, job.asked["action_id"], host=None, error=reason)
 
 
 async def attach_nic(service: Service, work: Row) -> Finish:
-    """Wait until the machine has the interface."""
+    """Wait until the guest has the interface."""
     job = ServerJob(service, work)
     row = await job.server()
     nic = await _held(job, "nic")
@@ -116,13 +117,13 @@ async def attach_nic(service: Service, work: Row) -> Finish:
         return _nothing
     if row["host"] and row["present"]:
         port_id = nic["port_id"]
-        await job.until(lambda one: port_id in one["seen"]["interfaces"])
+        await job.until(lambda server_row: port_id in server_row["seen"]["interfaces"])
         await job.change_nic(nic["id"], plugged=True)
     return concluding(job, row)
 
 
 async def on_attach_nic_failure(service: Service, db: Connection, work: Row, reason: str) -> None:
-    """The port is given back."""
+    """Record the failure and add a job that releases the port."""
     job = ServerJob(service, work)
     await servers.record_action_finish(db, service, job.asked["action_id"], host=None, error=reason)
     again = {"part_id": job.asked["part_id"], "action_id": ""}
@@ -130,17 +131,17 @@ async def on_attach_nic_failure(service: Service, db: Connection, work: Row, rea
 
 
 async def detach_nic(service: Service, work: Row) -> Finish:
-    """Take it out of the machine, then give the port back."""
+    """Unplug the interface from the guest, then release the port."""
     job = ServerJob(service, work)
     row = await job.server()
     nic = await _held(job, "nic")
     if nic is not None:
         port_id = nic["port_id"]
-        # without its address in a network the machine's definition has it no more
+        # Clearing the MAC address removes the interface from the guest's definition.
         await job.change_nic(nic["id"], mac="")
         if row["host"] and row["present"] and port_id:
             row = await job.until(
-                lambda one: port_id not in one["seen"]["interfaces"], or_silent=True
+                lambda server_row: port_id not in server_row["seen"]["interfaces"], or_silent=True
             )
         async with job.writing() as db:
             await devices.release_nic(db, service, row, nic)
@@ -148,13 +149,17 @@ async def detach_nic(service: Service, work: Row) -> Finish:
 
 
 async def grow_disk(service: Service, work: Row) -> Finish:
-    """Tell a guest that a volume has grown."""
+    """Wait until the guest has been notified that a volume has grown."""
     job = ServerJob(service, work)
     row = await job.server()
     number = job.asked["number"]
     if row["host"] and row["present"] and row["power"] == "running":
-        # one that is put to sleep hears it when it wakes
-        await job.until(lambda one: one["seen_order"] >= number or one["power"] != "running")
+        # A guest that is paused or suspended meanwhile is notified when it resumes.
+        await job.until(
+            lambda server_row: (
+                server_row["seen_order"] >= number or server_row["power"] != "running"
+            )
+        )
     return concluding(job, row)
 
 

@@ -1,4 +1,7 @@
-"""An image of a server: a snapshot of its disk that the image begins as a clone of. No byte is copied."""
+"""Jobs that create an image of a server.
+
+The image starts as a clone of a disk snapshot, so no data is copied.
+"""
 
 from __future__ import annotations
 
@@ -22,7 +25,11 @@ SNAPSHOT_NAME = "server-image-"
 
 
 async def image_of(job: ServerJob, image_id: str) -> None:
-    """Fill a queued image with what the server's disk holds now. Raises Refused when it comes to nothing."""
+    """Fill a queued image with the current contents of the server's root disk.
+
+    Raises:
+        Refused: The image cannot be created.
+    """
     service = job.service
     root = next((disk for disk in await job.disks() if disk["boot_index"] == 0), None)
     if root is None or root["volume_id"] is None:
@@ -50,37 +57,37 @@ async def image_of(job: ServerJob, image_id: str) -> None:
 
 
 async def ready(job: ServerJob, owner: RequestContext, snapshot_ids: Sequence[str]) -> None:
-    """Wait until snapshots are there. Raises Refused when one could not be made."""
+    """Wait until snapshots are available, or raise Refused if one fails."""
     for snapshot_id in snapshot_ids:
         for attempt in range(10_000):
             async with job.service.database.read() as db:
-                held = await job.service.volumes.snapshot(db, owner, snapshot_id)
-            if held.status.startswith("error"):
+                snapshot = await job.service.volumes.snapshot(db, owner, snapshot_id)
+            if snapshot.status.startswith("error"):
                 raise Refused("NoSnapshot", f"snapshot {snapshot_id} could not be made")
-            if held.status == "available":
+            if snapshot.status == "available":
                 break
             await job.server()
             await job.patience(attempt)
 
 
 async def _active(job: ServerJob, image_id: str) -> None:
-    """Wait until an image has its contents: only then is it done."""
+    """Wait until an image is active, which means that it has its contents."""
     for attempt in range(10_000):
         async with job.service.database.read() as db:
             try:
-                held = await job.service.images.image(db, job.service.context(), image_id)
+                image = await job.service.images.image(db, job.service.context(), image_id)
             except NotFound:
                 raise Refused("Gone", "the image was deleted while it was made") from None
-        if held.status == "active":
+        if image.status == "active":
             return
-        if held.status == "killed":
+        if image.status == "killed":
             raise Refused("NoImage", "the image could not be made")
         await job.server()
         await job.patience(attempt)
 
 
 async def create(service: Service, work: Row) -> Finish:
-    """Make an image; the server runs on."""
+    """Create an image of a server without stopping it."""
     job = ServerJob(service, work)
     await job.change(task_state="image_pending_upload")
     await image_of(job, job.asked["image_id"])
@@ -96,14 +103,16 @@ async def create(service: Service, work: Row) -> Finish:
 
 
 async def rotate(db: Connection, service: Service, server_id: str, kind: str, keep: int) -> None:
-    """Remove a server's backups of a kind but the newest few.
+    """Delete all but the newest `keep` backups of one type for a server.
 
-    Which images those are is in a table: what images say of themselves is anybody's to write. One that an administrator has
-    given to another project is no backup any more.
+    Backups are tracked in a table, because image properties are user-writable. An image that an
+    administrator has transferred to another project no longer counts as a backup.
     """
     table = servers.BACKUPS
-    mine = (table.c.server_id == server_id, table.c.kind == kind)
-    newest_first = sa.select(table).where(*mine).order_by(table.c.created_us.desc(), table.c.id)
+    conditions = (table.c.server_id == server_id, table.c.kind == kind)
+    newest_first = (
+        sa.select(table).where(*conditions).order_by(table.c.created_us.desc(), table.c.id)
+    )
     for backup in await rows.fetch_all(db, newest_first):
         try:
             image = await service.images.image(db, service.context(), backup["id"])
@@ -122,10 +131,16 @@ async def rotate(db: Connection, service: Service, server_id: str, kind: str, ke
 async def of_volumes(
     db: Connection, service: Service, context: RequestContext, row: Row, name: str
 ) -> tuple[dict[str, str], list[str]]:
-    """What an image of a server on volumes names: properties, and the snapshots that are begun for it.
+    """Start the snapshots for an image of a volume-backed server.
 
-    It has no bytes of its own. The properties are Nova's (`API.snapshot_volume_backed`); a server that boots from such an image has
-    volumes of the snapshots. Disks that the flavor promises are made anew there. Raises Refused (the quota of snapshots).
+    The image has no data, only Nova's properties (`API.snapshot_volume_backed`). A server booted
+    from it gets volumes cloned from the snapshots, and new disks for its flavor.
+
+    Returns:
+        The image properties and the snapshot IDs.
+
+    Raises:
+        Refused: The snapshot quota is exceeded.
     """
     mapping, snapshot_ids = [], []
     for disk in await servers.disks_of(db, row["id"]):
@@ -146,7 +161,7 @@ async def of_volumes(
 
 
 async def create_of_volumes(service: Service, work: Row) -> Finish:
-    """The snapshots that an image names are there: it is done."""
+    """Wait for the snapshots of a volume-backed image, then activate the image."""
     job = ServerJob(service, work)
     await job.change(task_state="image_pending_upload")
 
@@ -163,7 +178,7 @@ async def create_of_volumes(service: Service, work: Row) -> Finish:
         row = await rows.by_id(db, servers.TABLE, job.server_id)
         try:
             await service.images.fill_empty(db, job.asked["image_id"])
-        except NotFound:  # deleted meanwhile: its snapshots are its user's
+        except NotFound:  # The image was deleted meanwhile; the user keeps its snapshots.
             await ended(job, db, (row or {})["vm_state"], error="the image is gone")
         else:
             await ended(job, db, (row or {})["vm_state"])
@@ -172,7 +187,7 @@ async def create_of_volumes(service: Service, work: Row) -> Finish:
 
 
 def mapping_of(disk: Row, snapshot_id: str) -> dict[str, Any]:
-    """A disk as a block device mapping that begins from a snapshot. Pure."""
+    """Return the block device mapping that recreates a disk from a snapshot."""
     return {
         "source_type": "snapshot",
         "destination_type": "volume",
@@ -193,7 +208,7 @@ def mapping_of(disk: Row, snapshot_id: str) -> dict[str, Any]:
 
 
 async def on_failure(service: Service, db: Connection, work: Row, reason: str) -> None:
-    """The server is as before; what was made for the image goes with it."""
+    """Return the server to its previous state and delete the image and its snapshots."""
     job = ServerJob(service, work)
     row = await rows.by_id(db, servers.TABLE, job.server_id)
     if row is not None:
@@ -202,9 +217,11 @@ async def on_failure(service: Service, db: Connection, work: Row, reason: str) -
 
 
 async def end_jobs(db: Connection, service: Service, server_id: str, kinds: str = "") -> None:
-    """Nothing that is under way with a server goes on but its removal: whoever is at it can write no more.
+    """Cancel a server's jobs, except deletion, so that their workers cannot write.
 
-    Images that were being made of it go, and its volume gets no other one. `kinds`: what the names of those jobs begin with that end.
+    Only jobs whose kind starts with `kinds` are cancelled.
+
+    Images being created from the server are deleted, and a pending volume reimage is abandoned.
     """
     table = servers.JOBS.table
     for work in await rows.filter_by(db, table, subject_id=server_id):
@@ -218,14 +235,15 @@ async def end_jobs(db: Connection, service: Service, server_id: str, kinds: str 
     await rows.delete(db, table, table.c.subject_id == server_id, *ending)
 
 
-async def drop(db: Connection, service: Service, asked: Row, *, done: bool = False) -> None:
-    """Remove an image that came to nothing, and the snapshots that were made for it.
+async def drop(db: Connection, service: Service, job_params: Row, *, done: bool = False) -> None:
+    """Delete an unfinished image and the snapshots taken for it.
 
-    One that has its contents is its user's, who waits for nothing else before he deletes the server; `done`: also such a one.
+    An image that already has its contents is kept unless `done` is set, because users wait only for
+    that before deleting the server.
     """
     remove = service.images.delete if done else service.images.give_up
-    await remove(db, asked["image_id"])
-    for snapshot_id in (*asked.get("snapshot_ids", ()), asked.get("snapshot_id")):
+    await remove(db, job_params["image_id"])
+    for snapshot_id in (*job_params.get("snapshot_ids", ()), job_params.get("snapshot_id")):
         if snapshot_id is not None:
             await service.volumes.snapshot_delete(db, service.context(), snapshot_id)
 

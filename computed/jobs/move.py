@@ -1,4 +1,7 @@
-"""A server on another host or of another size: resized, migrated, evacuated, shelved and back. Its disks are on the ring and stay there."""
+"""Jobs that resize, migrate, evacuate, shelve and unshelve servers.
+
+Disks are stored on the ring, so their data never moves.
+"""
 
 from __future__ import annotations
 
@@ -19,7 +22,11 @@ ENDED = frozenset({"confirmed", "reverted", "done", "error"})
 
 
 async def settle(job: ServerJob, host: str) -> None:
-    """Disks and ports to a host, and the machine there; it has left the one before. Whatever starts a server in error does this first."""
+    """Connect a server's disks and ports to a host and define the guest there.
+
+    The guest must have left its previous host. Every job that starts a server in ERROR does this
+    first.
+    """
     for disk in await job.disks():
         if disk["connection"] and disk["connection"].get("at") != host:
             await devices.disconnect_disk(job, disk)
@@ -32,30 +39,33 @@ async def settle(job: ServerJob, host: str) -> None:
 
 
 async def bring(job: ServerJob, host: str, *, power_on: bool) -> None:
-    """The same, until the machine is on or off there."""
+    """Run `settle`, then wait until the guest is on or off as requested."""
     await settle(job, host)
     await (job.on() if power_on else job.off())
     await devices.complete_disks(job)
 
 
 async def resize(service: Service, work: Row) -> Finish:
-    """Off, to its new size and host, and on; both claims stay until it is confirmed or reverted."""
+    """Stop the server, move it to its new flavor and host, and restore its power state.
+
+    Both claims are kept until the resize is confirmed or reverted.
+    """
     job = ServerJob(service, work)
-    asked = job.asked
+    params = job.asked
     row = await job.server()
-    if row["flavor"] != asked["flavor"] or row["host"] != asked["host"]:
+    if row["flavor"] != params["flavor"] or row["host"] != params["host"]:
         await job.change(task_state="resize_migrating")
         await job.off()
-        await devices.fit_disks(job, asked["flavor"])
-        if row["host"] != asked["host"]:
+        await devices.fit_disks(job, params["flavor"])
+        if row["host"] != params["host"]:
             await job.change(present=False)
             await job.until_gone()
-        await _take_size(job, row, asked["flavor"], asked["host"], asked["migration_id"])
+        await _take_size(job, row, params["flavor"], params["host"], params["migration_id"])
     await job.change(task_state="resize_finish")
-    await bring(job, asked["host"], power_on=asked["was"] == states.ACTIVE)
+    await bring(job, params["host"], power_on=params["was"] == states.ACTIVE)
 
     async def finish(db: Connection) -> None:
-        await _migration(db, service, asked["migration_id"], "finished")
+        await _migration(db, service, params["migration_id"], "finished")
         await ended(job, db, states.RESIZED, launched_us=service.now_us(), fault=None, progress=100)
 
     return finish
@@ -81,19 +91,19 @@ async def _migration(db: Connection, service: Service, migration_id: str, status
 
 
 async def on_resize_failure(service: Service, db: Connection, work: Row, reason: str) -> None:
-    """In error where it is now; of the two claims the one of that place stays."""
+    """Put the server in ERROR and keep only the claim for its current placement."""
     job = ServerJob(service, work)
     row = await rows.by_id(db, servers.TABLE, job.server_id)
     if row is None:
         return
     await _end_move(db, service, row, job.asked["migration_id"], moved=bool(row["old_flavor"]))
-    why = row["seen_fault"] or reason
+    failure = row["seen_fault"] or reason
     await ended(
         job,
         db,
         states.ERROR,
-        error=why,
-        fault=fault_of(service, f"The server could not be resized: {why}"),
+        error=failure,
+        fault=fault_of(service, f"The server could not be resized: {failure}"),
         old_flavor=None,
         old_host=None,
     )
@@ -102,7 +112,7 @@ async def on_resize_failure(service: Service, db: Connection, work: Row, reason:
 async def _end_move(
     db: Connection, service: Service, row: Row, migration_id: str, *, moved: bool
 ) -> None:
-    """A move comes to nothing. Of its two claims the one of where the server is stays."""
+    """Mark a migration as failed, keeping only the claim for the current placement."""
     if not moved:
         owner = {"project_id": row["project_id"], "user_id": row["user_id"]}
         await claims.release(db, service, row["id"])
@@ -112,82 +122,91 @@ async def _end_move(
 
 
 async def end_moves(db: Connection, service: Service, row: Row) -> None:
-    """Nobody goes on with a server's moves, and nobody can confirm or revert them."""
-    for one in await rows.filter_by(db, MIGRATIONS, server_id=row["id"]):
-        if one["status"] not in ENDED:
-            await _end_move(db, service, row, one["id"], moved=one["status"] != "pre-migrating")
+    """Fail a server's open migrations, so that none can continue, confirm or revert."""
+    for migration in await rows.filter_by(db, MIGRATIONS, server_id=row["id"]):
+        if migration["status"] not in ENDED:
+            await _end_move(
+                db, service, row, migration["id"], moved=migration["status"] != "pre-migrating"
+            )
 
 
 async def revert(service: Service, work: Row) -> Finish:
-    """Back to the size and the host before; a disk that has grown stays as large."""
+    """Restore the previous flavor and host; disks that have grown keep their size."""
     job = ServerJob(service, work)
     row = await job.server()
-    asked = job.asked
+    params = job.asked
     if row["old_flavor"] is not None:
         await job.off()
-        if row["host"] != asked["host"]:
+        if row["host"] != params["host"]:
             await job.change(present=False)
             await job.until_gone()
         async with service.database.write() as db:
             owner = {"project_id": row["project_id"], "user_id": row["user_id"]}
             await claims.release(db, service, job.server_id)
-            await claims.move(db, service, asked["migration_id"], job.server_id, owner=owner)
+            await claims.move(db, service, params["migration_id"], job.server_id, owner=owner)
             await servers.change(
                 db,
                 service,
                 job.server_id,
                 flavor=row["old_flavor"],
                 flavor_id=row["old_flavor"]["id"],
-                host=asked["host"],
+                host=params["host"],
                 old_flavor=None,
                 old_host=None,
-                seen_power=row["seen_power"] if row["host"] == asked["host"] else "absent",
+                seen_power=row["seen_power"] if row["host"] == params["host"] else "absent",
             )
-    await bring(job, asked["host"], power_on=asked["power_on"])
-    end = states.ACTIVE if asked["power_on"] else states.STOPPED
+    await bring(job, params["host"], power_on=params["power_on"])
+    end = states.ACTIVE if params["power_on"] else states.STOPPED
 
     async def finish(db: Connection) -> None:
-        await _migration(db, service, asked["migration_id"], "reverted")
+        await _migration(db, service, params["migration_id"], "reverted")
         await ended(job, db, end, launched_us=service.now_us())
 
     return finish
 
 
 async def on_revert_failure(service: Service, db: Connection, work: Row, reason: str) -> None:
-    """In error where it is now, which is all that it keeps."""
+    """Put the server in ERROR and keep only the claim for its current placement."""
     row = await rows.by_id(db, servers.TABLE, work["subject_id"])
-    if row is not None and row["old_flavor"] is not None:  # it has not moved
+    if row is not None and row["old_flavor"] is not None:  # The server has not moved back.
         await claims.release(db, service, work["parameters"]["migration_id"])
         await servers.change(db, service, row["id"], old_flavor=None, old_host=None)
     await on_failure(service, db, work, reason)
 
 
 async def on_failure(service: Service, db: Connection, work: Row, reason: str) -> None:
-    """In error where it is."""
+    """Put the server in ERROR on its current host."""
     job = ServerJob(service, work)
     row = await rows.by_id(db, servers.TABLE, job.server_id)
-    why = (row or {}).get("seen_fault") or reason
-    await ended(job, db, states.ERROR, error=why, fault=fault_of(service, why))
+    failure = (row or {}).get("seen_fault") or reason
+    await ended(job, db, states.ERROR, error=failure, fault=fault_of(service, failure))
     if job.asked.get("migration_id"):
         await _migration(db, service, job.asked["migration_id"], "error")
 
 
 async def evacuate(service: Service, work: Row) -> Finish:
-    """Away from a host that is down. Its block daemon may come back: attachments there are ended first, so it cannot write."""
+    """Move a server off a host that is down.
+
+    The old attachments are deleted first, so that the host's block daemon cannot write if it comes
+    back.
+    """
     job = ServerJob(service, work)
-    asked = job.asked
-    await bring(job, asked["host"], power_on=asked["power_on"])
-    end = states.ACTIVE if asked["power_on"] else states.STOPPED
+    params = job.asked
+    await bring(job, params["host"], power_on=params["power_on"])
+    end = states.ACTIVE if params["power_on"] else states.STOPPED
 
     async def finish(db: Connection) -> None:
-        await _migration(db, service, asked["migration_id"], "done")
+        await _migration(db, service, params["migration_id"], "done")
         await ended(job, db, end, launched_us=service.now_us(), fault=None)
 
     return finish
 
 
 async def shelve(service: Service, work: Row) -> Finish:
-    """Off, an image of its disk (no bytes are copied), and away from its host, whose resources others may have."""
+    """Stop the server, create an image of its disk and release its host resources.
+
+    The image is a clone, so no data is copied.
+    """
     job = ServerJob(service, work)
     row = await job.server()
     if row["present"] or row["task_state"] != "shelving_offloading":
@@ -213,7 +232,7 @@ async def shelve(service: Service, work: Row) -> Finish:
 
 
 async def on_shelve_failure(service: Service, db: Connection, work: Row, reason: str) -> None:
-    """In error where it is; its disk is there, so the image is of no use."""
+    """Put the server in ERROR and delete the image, since the disk is still intact."""
     row = await rows.by_id(db, servers.TABLE, work["subject_id"])
     if row is not None and work["parameters"].get("image_id"):
         await drop(db, service, work["parameters"], done=True)
@@ -222,12 +241,12 @@ async def on_shelve_failure(service: Service, db: Connection, work: Row, reason:
 
 
 def without_image(row: Row) -> Row:
-    """The hints of a server that is not shelved any more. Pure."""
+    """Return a server's hints without the `shelved_image` entry."""
     return {name: value for name, value in row["hints"].items() if name != "shelved_image"}
 
 
 async def unshelve(service: Service, work: Row) -> Finish:
-    """On a host again, as it was; the image is not needed any more."""
+    """Start a shelved server on its new host and delete the shelved image."""
     job = ServerJob(service, work)
     row = await job.server()
     await bring(job, row["host"], power_on=True)
@@ -242,7 +261,7 @@ async def unshelve(service: Service, work: Row) -> Finish:
 
 
 async def on_unshelve_failure(service: Service, db: Connection, work: Row, reason: str) -> None:
-    """It is shelved again, with the same image: what it had got of a host by then is given back on the way."""
+    """Shelve the server again with the same image, releasing any host resources."""
     job = ServerJob(service, work)
     columns = {"present": False, "power": STOPPED, "orders": [], "fault": fault_of(service, reason)}
     if await ended(job, db, states.OFFLOADED, error=reason, **columns):

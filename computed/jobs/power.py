@@ -1,4 +1,4 @@
-"""Power: what was wished in the request's transaction is waited for, and taken back when it does not come to pass."""
+"""Job that waits for a server's desired power state, and reverts it on failure."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ BY_POWER = {RUNNING: states.ACTIVE, PAUSED: states.PAUSED, SUSPENDED: states.SUS
 
 
 async def power(service: Service, work: Row) -> Finish:
-    """Wait until the machine is as it was wished."""
+    """Wait until the host reports the requested power state."""
     job = ServerJob(service, work)
     goal, number = job.asked["power"], job.asked["number"]
     row = await job.server()
@@ -41,7 +41,7 @@ async def power(service: Service, work: Row) -> Finish:
 
 
 async def give_way(db: Connection, service: Service, server_id: str) -> None:
-    """What was wished before is not waited for any more, nor taken back: something else is wished now."""
+    """Cancel a superseded power job without reverting the desired state."""
     same = {"subject_id": server_id, "kind": "server.power"}
     for work in await rows.filter_by(db, servers.JOBS.table, **same):
         action_id = work["parameters"]["action_id"]
@@ -52,30 +52,33 @@ async def give_way(db: Connection, service: Service, server_id: str) -> None:
 
 
 async def has_all_devices(job: ServerJob, row: Row) -> bool:
-    """Its host has what it needs to run it. An action that failed half way may have left it without."""
-    disks = [one for one in await job.staying_disks() if one["source"] != "replaced"]
-    served = [one["attachment_id"] for one in disks if one["connection"]]
+    """Return True if the server's host has everything needed to run the guest.
+
+    An action that failed partway may have left disks unconnected.
+    """
+    disks = [disk for disk in await job.staying_disks() if disk["source"] != "replaced"]
+    served = [disk["attachment_id"] for disk in disks if disk["connection"]]
     async with job.service.database.read() as db:
         lost = await job.service.volumes.without_way(db, served)
-    for one in disks:
-        if one["attachment_id"] in lost:
-            # still told to the host, which would start the machine without it
-            await job.change_disk(one["id"], connection={**one["connection"], devices.LOST: True})
+    for disk in disks:
+        if disk["attachment_id"] in lost:
+            # Keep the disk in the desired state, or the host would start the guest without it.
+            await job.change_disk(disk["id"], connection={**disk["connection"], devices.LOST: True})
     return bool(row["present"] and len(served) == len(disks) and not lost)
 
 
 async def on_failure(service: Service, db: Connection, work: Row, reason: str) -> None:
-    """The server is what its host says it is, and nothing goes on trying."""
+    """Adopt the power state that the host reports, and cancel pending orders."""
     job = ServerJob(service, work)
     row = await rows.by_id(db, servers.TABLE, job.server_id)
     if row is None:
         return
-    seen = row["seen_power"]
-    power_now = seen if seen in BY_POWER else STOPPED
+    observed_power = row["seen_power"]
+    power_now = observed_power if observed_power in BY_POWER else STOPPED
     await ended(
         job,
         db,
-        BY_POWER.get(seen, states.STOPPED),
+        BY_POWER.get(observed_power, states.STOPPED),
         error=row["seen_fault"] or reason,
         fault=fault_of(service, row["seen_fault"] or reason),
         power=power_now,

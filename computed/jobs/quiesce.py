@@ -41,12 +41,13 @@ def check_possible(server: Row) -> None:
 async def take_snapshots(
     job: ServerJob, take: Callable[[], Awaitable[None]], *, started: bool
 ) -> None:
-    """Run `take`, which starts the snapshots and waits for them, while the guest is frozen.
+    """Run `take`, which starts and awaits the snapshots, while the guest is frozen.
 
     `started` means that an earlier attempt at this job started the snapshots. Only that attempt's
     freeze counts then, because a new one would be too late.
 
-    Raises Refused if the image requires quiescing and the guest was not frozen throughout.
+    Raises:
+        Refused: The image requires quiescing and the guest was not frozen throughout.
     """
     if not job.asked.get("quiesce"):
         await take()

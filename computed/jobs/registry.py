@@ -1,4 +1,4 @@
-"""All kinds of work, by the name that rows of work carry."""
+"""Registry of all compute job handlers, keyed by job kind."""
 
 from __future__ import annotations
 

@@ -1,6 +1,6 @@
-"""A server that boots from a volume of its user's, rebuilt: the volume stays the same one and begins again with an image.
+"""Job that rebuilds a volume-backed server by reimaging its root volume in place.
 
-Before microversion 2.93 the volume keeps what it holds, and only the machine is made anew.
+Before microversion 2.93 the volume keeps its contents, and only the guest is recreated.
 """
 
 from __future__ import annotations
@@ -18,11 +18,12 @@ from core.errors import Refused
 from core.sql.database import Connection
 from core.sql.rows import Row
 
-IMAGED = 50  # the server's `progress` once its volume has begun again, so that no later attempt repeats that
+# The server's `progress` after the volume is reimaged, so that a retry skips that step.
+IMAGED = 50
 
 
 async def rebuild(service: Service, work: Row) -> Finish:
-    """Off, the volume out of the machine, the image into it, and back."""
+    """Stop the guest, detach and reimage its root volume, then restore its state."""
     job = ServerJob(service, work)
     row = await job.server()
     await job.off()
@@ -44,11 +45,15 @@ async def rebuild(service: Service, work: Row) -> Finish:
 
 
 async def _root(job: ServerJob) -> Row:
-    return next(one for one in await job.disks() if one["boot_index"] == 0)
+    return next(disk for disk in await job.disks() if disk["boot_index"] == 0)
 
 
 async def _begin_again(job: ServerJob, image_id: str) -> None:
-    """Give the root volume an image. It is reserved for the server meanwhile. Raises Refused when it cannot be."""
+    """Reimage the root volume, which stays reserved for the server meanwhile.
+
+    Raises:
+        Refused: The volume cannot be reimaged.
+    """
     disk = await _root(job)
     if "contents_id" not in job.asked:
         await job.change_disk(disk["id"], connection=None)
@@ -56,17 +61,19 @@ async def _begin_again(job: ServerJob, image_id: str) -> None:
         await devices.disconnect_disk(job, disk)
         async with job.writing() as db:
             row = await servers.get(db, job.server_id)
-            for held in await servers.disks_of(db, job.server_id):
-                await devices.claim_disk(db, job.service, row, held)
-            own = job.service.context()
-            promised = await job.service.volumes.reimage(db, own, disk["volume_id"], image_id)
+            for server_disk in await servers.disks_of(db, job.server_id):
+                await devices.claim_disk(db, job.service, row, server_disk)
+            service_context = job.service.context()
+            promised = await job.service.volumes.reimage(
+                db, service_context, disk["volume_id"], image_id
+            )
             await job.remember(db, contents_id=promised)
     if (await devices.volume_made(job, disk["volume_id"])).contents_id != job.asked["contents_id"]:
         raise Refused("NotImaged", f"volume {disk['volume_id']} could not be given the image")
 
 
 async def on_failure(service: Service, db: Connection, work: Row, reason: str) -> None:
-    """In error, with what its volume holds now."""
+    """Put the server in ERROR and match its image to the volume's current contents."""
     await devices.follow_volume(db, service, work["subject_id"], work["parameters"])
     await on_power_failure(service, db, work, reason)
 

@@ -1,4 +1,4 @@
-"""A server made anew in place: rescued with another disk, rebuilt from an image; and back again."""
+"""Jobs that rescue, unrescue and rebuild a server on its current host."""
 
 from __future__ import annotations
 
@@ -17,11 +17,12 @@ from core.sql.rows import Row
 
 
 async def rescue(service: Service, work: Row) -> Finish:
-    """Boot from a disk of another image, with the server's own disks beside it."""
+    """Boot the server from a rescue disk, with its own disks also attached."""
     job = ServerJob(service, work)
     row = await job.server()
     disk_id = job.asked["disk_id"]
-    if not row["present"]:  # or its machine would begin with the disk that it is rescued from
+    # Otherwise the guest would first boot from the disk that needs rescuing.
+    if not row["present"]:
         await job.off()
     await settle(job, row["host"])
     if row["rescue"] is None:
@@ -37,7 +38,7 @@ async def rescue(service: Service, work: Row) -> Finish:
 
 
 async def on_rescue_failure(service: Service, db: Connection, work: Row, reason: str) -> None:
-    """In error; the disk goes when the server does, or with the next rescue that ends."""
+    """Put the server in ERROR and add a job that deletes the rescue disk."""
     job = ServerJob(service, work)
     fault = fault_of(service, f"The server could not be rescued: {reason}")
     await ended(job, db, states.ERROR, error=reason, fault=fault, rescue=None, power=STOPPED)
@@ -45,7 +46,7 @@ async def on_rescue_failure(service: Service, db: Connection, work: Row, reason:
 
 
 async def unrescue(service: Service, work: Row) -> Finish:
-    """Boot from its own disk again."""
+    """Boot the server from its own disk again and delete the rescue disk."""
     job = ServerJob(service, work)
     row = await job.server()
     if row["rescue"] is not None:
@@ -63,25 +64,27 @@ async def unrescue(service: Service, work: Row) -> Finish:
 
 
 async def on_power_failure(service: Service, db: Connection, work: Row, reason: str) -> None:
-    """In error; a hard reboot may help."""
+    """Put the server in ERROR, from which a hard reboot may recover it."""
     job = ServerJob(service, work)
     row = await rows.by_id(db, servers.TABLE, job.server_id)
-    why = (row or {}).get("seen_fault") or reason
-    await ended(job, db, states.ERROR, error=why, fault=fault_of(service, why))
+    failure = (row or {}).get("seen_fault") or reason
+    await ended(job, db, states.ERROR, error=failure, fault=fault_of(service, failure))
 
 
 async def rebuild(service: Service, work: Row) -> Finish:
-    """A fresh disk of an image in the place of the old one; the machine keeps its ports and other disks."""
+    """Replace the root disk with a new clone of an image, keeping other devices."""
     job = ServerJob(service, work)
     row = await job.server()
     disk_id = job.asked["disk_id"]
-    fresh = next((one for one in await job.disks() if one["id"] == disk_id), None)
+    fresh = next(
+        (server_disk for server_disk in await job.disks() if server_disk["id"] == disk_id), None
+    )
     if fresh is not None and fresh["boot_index"] != 0:
-        made = await devices.make_volume(job, fresh)
+        ready_disk = await devices.make_volume(job, fresh)
         await job.change(task_state="rebuild_spawning")
         await job.off()
         now = await _row(job, disk_id)
-        now["size_gb"] = made["size_gb"]
+        now["size_gb"] = ready_disk["size_gb"]
         await devices.connect_disk(job, now, row["host"], partial(_swap, job.server_id, disk_id))
     await bring(job, row["host"], power_on=job.asked["was"] != states.STOPPED)
     for disk in await job.disks():
@@ -97,11 +100,14 @@ async def rebuild(service: Service, work: Row) -> Finish:
 
 
 async def _row(job: ServerJob, disk_id: str) -> Row:
-    return next(one for one in await job.disks() if one["id"] == disk_id)
+    return next(disk for disk in await job.disks() if disk["id"] == disk_id)
 
 
 async def _swap(server_id: str, disk_id: str, db: Connection) -> None:
-    """The fresh disk is the one to boot from, the old one is to go. A host never hears of both: they have one name."""
+    """Make the new disk the boot disk and mark the old one as replaced.
+
+    The host must never receive both, because they share a device name.
+    """
     for disk in await servers.disks_of(db, server_id):
         if disk["id"] == disk_id:
             await rows.update(db, servers.DISKS, disk_id, {"boot_index": 0, "position": 0})
@@ -111,20 +117,24 @@ async def _swap(server_id: str, disk_id: str, db: Connection) -> None:
 
 
 async def on_rebuild_failure(service: Service, db: Connection, work: Row, reason: str) -> None:
-    """In error, with the disk that it had if the new one never took its place; the other one goes."""
+    """Put the server in ERROR and delete whichever root disk is not in use.
+
+    The server keeps its old disk if the new one never replaced it.
+    """
     job = ServerJob(service, work)
     fault = fault_of(service, f"The server could not be rebuilt: {reason}")
     await ended(job, db, states.ERROR, error=reason, fault=fault)
     for disk in await servers.disks_of(db, job.server_id):
         fresh = disk["id"] == job.asked["disk_id"] and disk["boot_index"] != 0
-        if fresh:  # the machine is made for the disk that it boots from
+        # Restore the image attributes, which must match the disk that the guest boots from.
+        if fresh:
             await servers.change(db, service, job.server_id, **job.asked.get("before", {}))
         if fresh or disk["source"] == "replaced":
             await servers.add_followup_job(db, service, work, "disk.drop", disk_id=disk["id"])
 
 
 async def image_of_disk(db: Connection, row: Row) -> Row:
-    """What a server is to say again of its image, if the rebuild that is under way has not changed its disk yet."""
+    """Return the image columns to restore if a rebuild has not yet swapped the disk."""
     table = servers.JOBS.table
     for work in await rows.filter_by(db, table, subject_id=row["id"], kind="server.rebuild"):
         for disk in await servers.disks_of(db, row["id"]):
@@ -134,7 +144,7 @@ async def image_of_disk(db: Connection, row: Row) -> Row:
 
 
 def is_left_over(disk: Row, row: Row) -> bool:
-    """A disk that a rebuild or a rescue of which nobody is in charge any more has not come to, or has done with. Pure."""
+    """Return True for an unused disk left behind by a cancelled rebuild or rescue."""
     if disk["source"] == "rescue":
         return row["rescue"] is None
     unused = disk["source"] == "image" and disk["hidden"] and disk["boot_index"] != 0
@@ -142,18 +152,19 @@ def is_left_over(disk: Row, row: Row) -> bool:
 
 
 def lacks_disk(attachment_id: str | None, row: Row) -> bool:
-    """The machine does not have a disk. Pure."""
+    """Return True if the host does not report the attachment in the guest."""
     return attachment_id not in row["seen"]["disks"]
 
 
 async def drop(service: Service, work: Row) -> Finish:
-    """Give one disk back."""
+    """Unplug and release one disk."""
     job = ServerJob(service, work)
     for disk in await job.disks():
         if disk["id"] == job.asked["disk_id"]:
             await job.change_disk(disk["id"], connection=None)
             await job.until(partial(lacks_disk, disk["attachment_id"]), or_silent=True)
-            # a volume that the user had before stays, whatever was to become of it with the server
+            # Keep a volume that the user supplied, even if it was marked for deletion with the
+            # server.
             await devices.drop_disk(job, disk, with_volume=devices.was_created_for_server(disk))
 
     async def finish(db: Connection) -> None:

@@ -1,7 +1,7 @@
-"""One piece of work on a server, on its way: fresh rows, writes that wake the host, and waiting for what it reports.
+"""Helpers for jobs on a server: reading rows, notifying its host and awaiting reports.
 
-A job is a straight line of steps, each of which may be repeated. When the server is being deleted, every other work on
-it ends at its next look.
+A job is a linear sequence of idempotent steps. Once a server is being deleted, every other job on
+it ends at its next read of the server.
 """
 
 from __future__ import annotations
@@ -21,15 +21,18 @@ from core.sql.rows import Row
 JobHandler: TypeAlias = worker.JobHandler[Service]
 Finish = worker.Finish
 WAIT_S = 1.0
-SILENT_US = 30_000_000  # a host that reports nothing for so long is not waited for
-LOST_US = 20_000_000  # nor one that does not even say that a machine is gone
-NAP_US = 5_000_000  # a look takes a second: who finds that it took so long has slept himself, and heard nobody
+SILENT_US = 30_000_000  # Stop waiting for a host that has not reported for this long.
+# Stop waiting after this long for a host to confirm that a guest is gone.
+LOST_US = 20_000_000
+# A poll normally takes 1 s. A gap this long means that this process was paused and could not
+# receive reports.
+NAP_US = 5_000_000
 POLL_S = 0.05
 POLL_S_MAX = 0.5
 
 
 class ServerJob:
-    """Work on one server."""
+    """A running job on one server."""
 
     def __init__(self, service: Service, work: Row) -> None:
         self.service = service
@@ -38,13 +41,17 @@ class ServerJob:
         self.asked: Row = work["parameters"]
 
     async def server(self) -> Row:
-        """The server as it is now. Raises Refused when it is gone or going."""
+        """Return the current server row; raise Refused if it is deleted or deleting."""
         async with self.service.database.read() as db:
             return await self._living(db)
 
     @contextlib.asynccontextmanager
     async def writing(self) -> AsyncIterator[Connection]:
-        """A transaction in which the server is still there to be worked on; its host hears of it. Raises Refused."""
+        """Open a write transaction for the server and notify its host afterwards.
+
+        Raises:
+            Refused: The server is deleted or being deleted.
+        """
         async with self.service.database.write() as db:
             row = await self._living(db)
             yield db
@@ -59,63 +66,69 @@ class ServerJob:
         return row
 
     async def remember(self, db: Connection, **parameters: Any) -> None:
-        """Have later attempts at this job know what this one has made."""
+        """Store progress in the job's parameters so that later attempts can read it."""
         self.asked = {**self.asked, **parameters}
         await rows.update(db, servers.JOBS.table, self.work["id"], {"parameters": self.asked})
 
     async def disks(self) -> list[Row]:
-        """Its disks."""
+        """Return the server's disk rows."""
         async with self.service.database.read() as db:
             return await servers.disks_of(db, self.server_id)
 
     async def staying_disks(self) -> list[Row]:
-        """Its disks but those that another job is taking out."""
+        """Return the server's disks, except those that another job is removing."""
         async with self.service.database.read() as db:
             leaving = await servers.leaving_disks(db, self.server_id)
             return [
-                one
-                for one in await servers.disks_of(db, self.server_id)
-                if one["id"] not in leaving
+                disk
+                for disk in await servers.disks_of(db, self.server_id)
+                if disk["id"] not in leaving
             ]
 
     async def nics(self) -> list[Row]:
-        """Its interfaces."""
+        """Return the server's interface rows."""
         async with self.service.database.read() as db:
             return await servers.nics_of(db, self.server_id)
 
     async def change(self, **columns: Any) -> None:
-        """Change the server, and tell its host."""
+        """Update the server row and notify its host."""
         async with self.writing() as db:
             await servers.change(db, self.service, self.server_id, **columns)
 
     async def change_disk(self, disk_id: str, **columns: Any) -> None:
-        """Change one of its disks."""
+        """Update one of the server's disk rows and notify its host."""
         async with self.writing() as db:
             await rows.update(db, servers.DISKS, disk_id, columns)
 
     async def change_nic(self, nic_id: str, **columns: Any) -> None:
-        """Change one of its interfaces."""
+        """Update one of the server's interface rows and notify its host."""
         async with self.writing() as db:
             await rows.update(db, servers.NICS, nic_id, columns)
 
     async def wish(self, power: str, order: str = "") -> Row:
-        """Have the machine brought to a power state; the server as it is then. Orders that others give meanwhile stay."""
+        """Set the desired power state and return the updated server row.
+
+        Orders that other jobs added meanwhile are preserved.
+        """
         async with self.writing() as db:
             row = await servers.get(db, self.server_id)
-            wish = servers.power_request_columns(row, power, order)
-            await servers.change(db, self.service, self.server_id, **wish)
-        return {**row, **wish}
+            columns = servers.power_request_columns(row, power, order)
+            await servers.change(db, self.service, self.server_id, **columns)
+        return {**row, **columns}
 
     async def until_gone(self) -> Row:
-        """Wait until no machine is left, as far as anybody can tell."""
+        """Wait until the host reports the guest absent, or until `LOST_US` has passed."""
         return await self.until(is_gone, enough_us=LOST_US)
 
     async def until(
         self, holds: Callable[[Row], bool], *, or_silent: bool = False, enough_us: int = 0
     ) -> Row:
-        """Wait until the host has reported what is waited for; the worker's deadline ends it, or `enough_us`.
+        """Wait until the server row satisfies `holds`, and return the row.
 
-        When the host has been silent for so long that it will not come: raises Refused, unless that is as good (`or_silent`).
+        The wait also ends at the worker's deadline, or after `enough_us` if that is set.
+
+        Raises:
+            Refused: The host has stopped reporting, and `or_silent` is not set.
         """
         feed = self.service.reported.of(self.server_id)
         waited_us, before_us = 0, self.service.now_us()
@@ -136,7 +149,7 @@ class ServerJob:
             await feed.wait(WAIT_S, mark)
 
     async def _silence(self, row: Row) -> str:
-        """That a host has not been heard for too long, or nothing."""
+        """Return an error message if the host's reports are overdue, else an empty string."""
         async with self.service.database.read() as db:
             host = await hosts.get_by_name(db, row["host"] or "")
         silent_us = hosts.heartbeat_age_us(self.service, host["seen_us"] if host else 0)
@@ -145,42 +158,46 @@ class ServerJob:
         return f"host {row['host']} has not reported for {seconds} s" if late else ""
 
     async def off(self) -> Row:
-        """Power off and wait."""
+        """Power the guest off and wait until the host confirms it."""
         if (await self.server())["power"] != "stopped":
             await self.wish("stopped")
         return await self.until(is_off)
 
     async def on(self) -> Row:
-        """Power on with the machine as it is defined now, and wait."""
+        """Start the guest with its current definition and wait until it is running."""
         row = await self.wish("running", "start")
         number = row["order_number"]
-        return await self.until(lambda one: is_on(one, number))
+        return await self.until(lambda server_row: is_on(server_row, number))
 
     async def patience(self, attempt: int) -> None:
-        """A moment, longer each time, for what a neighbour does on its own."""
+        """Sleep with exponential backoff while polling another service."""
         pause_s = min(POLL_S_MAX, POLL_S * 2 ** min(attempt, 10))
         await self.service.reported.of(self.server_id).wait(pause_s)
 
 
 def is_gone(row: Row) -> bool:
-    """No host has its machine. Pure."""
+    """Return True if no host has the server's guest."""
     return row["host"] is None or row["seen_power"] == "absent"
 
 
 def is_off(row: Row) -> bool:
-    """The machine does not run. Pure."""
+    """Return True if the guest is stopped, crashed or absent."""
     return row["seen_power"] in {"stopped", "crashed", "absent"}
 
 
 def is_on(row: Row, number: int) -> bool:
-    """The machine runs, since an order. Pure."""
+    """Return True if the guest is running and order `number` has been completed."""
     return bool(row["seen_power"] == "running" and row["seen_order"] >= number)
 
 
 async def ended(
     job: ServerJob, db: Connection, vm_state: str, *, error: str = "", **columns: Any
 ) -> bool:
-    """Write the end of an action, unless the server has gone on to something else meanwhile; whether it was so."""
+    """Record the end of an action and set the server's final state.
+
+    Returns:
+        True if the state was set, or False if the server is deleted or being deleted.
+    """
     row = await rows.by_id(db, servers.TABLE, job.server_id)
     if row is None:
         return False
@@ -196,10 +213,10 @@ async def ended(
 
 
 def fault_of(service: Service, message: str, code: int = 500) -> Row:
-    """What a server in error shows. Pure but for the clock."""
+    """Return the timestamped `fault` value for a server in ERROR."""
     return {"code": code, "message": message[:1000], "created_us": service.now_us()}
 
 
-def busy(what: str) -> Unavailable:
-    """To be tried again."""
-    return Unavailable("Busy", what)
+def busy(message: str) -> Unavailable:
+    """Return an `Unavailable` error that causes the job to be retried."""
+    return Unavailable("Busy", message)

@@ -1,4 +1,4 @@
-"""Alembic migrations of servers. HEAD is the newest revision; a test keeps it true."""
+"""Alembic migrations for the compute service. A test checks that `HEAD` is the newest revision."""
 
 from __future__ import annotations
 

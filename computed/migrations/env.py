@@ -1,4 +1,4 @@
-"""What Alembic runs."""
+"""Alembic environment script for the compute tables."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The Placement API put together, over the tables of servers."""
+"""Assembly of the Placement API, which uses the compute service's tables."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ PREFIX = "/placement"
 
 
 async def versions(call: ApiRequest) -> dict[str, Any]:
-    """The one version there is."""
+    """Return the version discovery document, which lists only v1.0."""
     return {
         "versions": [
             {
@@ -34,15 +34,15 @@ async def versions(call: ApiRequest) -> dict[str, Any]:
 
 
 def routes_of(service: Service) -> list[Route]:
-    """Every operation of the Placement API."""
-    found = [Route("GET", "/", PUBLIC, versions)]
+    """Return all routes of the Placement API."""
+    route_list = [Route("GET", "/", PUBLIC, versions)]
     for resource in (Providers(service), Names(service), Allocations(service)):
-        found += resource.routes()
-    return found
+        route_list += resource.routes()
+    return route_list
 
 
 def make_app(service: Service, authenticate: Authenticate, address: str) -> App:
-    """The API over a service."""
+    """Create the Placement API application for a compute service."""
     return App(
         service.env,
         RouteTable(routes_of(service)),

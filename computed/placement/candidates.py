@@ -1,7 +1,7 @@
-"""Which providers could take a request: allocation candidates, by trees of providers. Pure.
+"""Computation of allocation candidates, per resource provider tree. Pure.
 
-The unnumbered group of a request may be spread over the providers of one tree; each numbered group is taken by one
-provider whole; with `isolate` no two numbered groups share one.
+The unnumbered request group may be spread over the providers of one tree. Each numbered group must
+be satisfied by a single provider. With `isolate`, numbered groups may not share a provider.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ COMBINATIONS_MAX = 1000
 
 
 class Offer(NamedTuple):
-    """A provider and what it has."""
+    """A resource provider with its inventories, traits and aggregates."""
 
     id: str
     root_id: str
@@ -29,7 +29,11 @@ class Offer(NamedTuple):
 
 
 class Group(NamedTuple):
-    """Resources that belong together. `required` and `member_of` are lists of which one each must hold."""
+    """A request group: resources that are requested together, with constraints.
+
+    `required` and `member_of` are sequences of sets, and at least one member of each set must
+    match.
+    """
 
     suffix: str
     resources: Mapping[str, int]
@@ -41,7 +45,7 @@ class Group(NamedTuple):
 
 
 class Candidate(NamedTuple):
-    """Amounts by provider and class, and which providers took which group."""
+    """An allocation candidate: amounts by provider and class, and providers by group."""
 
     root_id: str
     amounts: Mapping[str, Mapping[str, int]]
@@ -49,7 +53,7 @@ class Candidate(NamedTuple):
 
 
 def fits_amount(offer: Offer, name: str, amount: int) -> bool:
-    """Whether a provider has room for so much of a class."""
+    """Return True if a provider can allocate `amount` of the resource class `name`."""
     stock = offer.stocks.get(name)
     if stock is None or amount > stock.room:
         return False
@@ -58,24 +62,26 @@ def fits_amount(offer: Offer, name: str, amount: int) -> bool:
 
 
 def fits_group(offer: Offer, group: Group) -> bool:
-    """Traits, aggregates and tree."""
+    """Return True if a provider meets a group's trait and aggregate constraints."""
     return (
-        all(one & offer.traits for one in group.required)
+        all(any_of & offer.traits for any_of in group.required)
         and not group.forbidden & offer.traits
-        and all(one & offer.aggregates for one in group.member_of)
+        and all(any_of & offer.aggregates for any_of in group.member_of)
         and not group.not_member_of & offer.aggregates
     )
 
 
 def spread(tree: Sequence[Offer], group: Group) -> Iterator[dict[str, str]]:
-    """Ways to take the classes of the unnumbered group from a tree: class -> provider."""
+    """Yield each mapping of class to provider that satisfies the unnumbered group."""
     if group.in_tree and group.in_tree not in {offer.id for offer in tree}:
         return
     traits = frozenset[str]().union(*(offer.traits for offer in tree))
-    if not all(one & traits for one in group.required) or group.forbidden & traits:
+    if not all(any_of & traits for any_of in group.required) or group.forbidden & traits:
         return
     homes = [offer for offer in tree if not group.not_member_of & offer.aggregates]
-    homes = [offer for offer in homes if all(one & offer.aggregates for one in group.member_of)]
+    homes = [
+        offer for offer in homes if all(any_of & offer.aggregates for any_of in group.member_of)
+    ]
     names = sorted(group.resources)
     choices = [
         [offer.id for offer in homes if fits_amount(offer, name, group.resources[name])]
@@ -86,7 +92,7 @@ def spread(tree: Sequence[Offer], group: Group) -> Iterator[dict[str, str]]:
 
 
 def whole(tree: Sequence[Offer], group: Group) -> list[str]:
-    """Providers of a tree that can take a numbered group alone."""
+    """Return the IDs of the providers in a tree that can satisfy a numbered group."""
     if group.in_tree and group.in_tree not in {offer.id for offer in tree}:
         return []
     return [
@@ -100,22 +106,22 @@ def whole(tree: Sequence[Offer], group: Group) -> list[str]:
 def candidates(
     offers: Sequence[Offer], groups: Sequence[Group], *, isolate: bool = False
 ) -> list[Candidate]:
-    """All candidates, tree by tree."""
+    """Return all allocation candidates, ordered by provider tree."""
     trees: dict[str, list[Offer]] = {}
     for offer in offers:
         trees.setdefault(offer.root_id, []).append(offer)
     plain = [group for group in groups if not group.suffix]
     numbered = [group for group in groups if group.suffix]
-    found: list[Candidate] = []
+    results: list[Candidate] = []
     for root_id in sorted(trees):
         tree = trees[root_id]
         ways: list[list[dict[str, str] | str]] = [list(spread(tree, group)) for group in plain]
         ways += [list(whole(tree, group)) for group in numbered]
         for choice in itertools.islice(itertools.product(*ways), COMBINATIONS_MAX):
-            made = _candidate(tree, root_id, [*plain, *numbered], choice, isolate=isolate)
-            if made is not None:
-                found.append(made)
-    return found
+            candidate = _candidate(tree, root_id, [*plain, *numbered], choice, isolate=isolate)
+            if candidate is not None:
+                results.append(candidate)
+    return results
 
 
 def _candidate(
@@ -126,20 +132,27 @@ def _candidate(
     *,
     isolate: bool,
 ) -> Candidate | None:
-    """One choice for each group put together; None when they do not fit beside each other."""
-    alone = [one for one in choice if isinstance(one, str)]
+    """Combine one choice per group into a candidate, or return None if they conflict."""
+    alone = [selection for selection in choice if isinstance(selection, str)]
     if isolate and len(set(alone)) != len(alone):
         return None
     amounts: dict[str, dict[str, int]] = {}
     mappings: dict[str, tuple[str, ...]] = {}
-    for group, taken in zip(groups, choice, strict=True):
-        places = taken if isinstance(taken, dict) else dict.fromkeys(group.resources, taken)
+    for group, assignment in zip(groups, choice, strict=True):
+        places = (
+            assignment
+            if isinstance(assignment, dict)
+            else dict.fromkeys(group.resources, assignment)
+        )
         mappings[group.suffix] = tuple(sorted(set(places.values())))
         for name, provider_id in places.items():
-            held = amounts.setdefault(provider_id, {})
-            held[name] = held.get(name, 0) + group.resources[name]
+            provider_amounts = amounts.setdefault(provider_id, {})
+            provider_amounts[name] = provider_amounts.get(name, 0) + group.resources[name]
     by_id = {offer.id: offer for offer in tree}
-    for provider_id, held in amounts.items():
-        if not all(fits_amount(by_id[provider_id], name, amount) for name, amount in held.items()):
+    for provider_id, provider_amounts in amounts.items():
+        if not all(
+            fits_amount(by_id[provider_id], name, amount)
+            for name, amount in provider_amounts.items()
+        ):
             return None
     return Candidate(root_id, amounts, mappings)

@@ -1,4 +1,4 @@
-"""`/allocations`, `/allocation_candidates`, `/usages`: who has claimed what, who could, and sums."""
+"""Placement APIs `/allocations`, `/allocation_candidates` and `/usages`."""
 
 from __future__ import annotations
 
@@ -31,14 +31,13 @@ CONSUMER = {
 
 
 class Allocations:
-    """Who has claimed what."""
+    """Handlers for allocations, allocation candidates and usage totals."""
 
     def __init__(self, service: Service) -> None:
         self._service = service
         self._database = service.database
 
     def routes(self) -> list[Route]:
-        """What is served."""
         single, rule = "/allocations/{consumer_id}", "placement:allocations"
         return [
             Route("GET", single, f"{rule}:list", self.show),
@@ -56,17 +55,18 @@ class Allocations:
         ]
 
     async def show(self, call: ApiRequest) -> dict[str, Any]:
-        """A consumer's."""
+        """Show a consumer's allocations."""
         call.allow()
         name = call.variables["consumer_id"]
         async with self._database.read() as db:
-            held = await claims.of(db, name)
+            amounts = await claims.of(db, name)
             consumer = await rows.by_id(db, tables.consumer, name)
-            generations = await self._generations(db, held)
-        found = {
-            key: {"generation": generations[key], "resources": used} for key, used in held.items()
+            generations = await self._generations(db, amounts)
+        by_provider = {
+            key: {"generation": generations[key], "resources": used}
+            for key, used in amounts.items()
         }
-        body: dict[str, Any] = {"allocations": found}
+        body: dict[str, Any] = {"allocations": by_provider}
         if consumer is not None:
             if call.microversion >= (1, 12):
                 body |= {"project_id": consumer["project_id"], "user_id": consumer["user_id"]}
@@ -76,60 +76,64 @@ class Allocations:
 
     async def _generations(self, db: Connection, ids: Mapping[str, Any]) -> dict[str, int]:
         table = tables.provider
-        found = await rows.fetch_all(db, sa.select(table).where(table.c.id.in_(list(ids))))
-        return {row["id"]: row["generation"] for row in found}
+        provider_rows = await rows.fetch_all(db, sa.select(table).where(table.c.id.in_(list(ids))))
+        return {row["id"]: row["generation"] for row in provider_rows}
 
-    def _wanted(self, call: ApiRequest, given: Row) -> dict[str, dict[str, int]]:
-        """Amounts by provider, from the form of the version. Raises Fault 400."""
-        held = given.get("allocations")
+    def _wanted(self, call: ApiRequest, fields: Row) -> dict[str, dict[str, int]]:
+        """Parse amounts by provider in the microversion's format, or raise Fault 400."""
+        raw_allocations = fields.get("allocations")
         if call.microversion < (1, 12):
-            if not isinstance(held, list) or not held:
+            if not isinstance(raw_allocations, list) or not raw_allocations:
                 raise bad_request("'allocations' is a required property")
             pairs = [
-                ((one.get("resource_provider") or {}).get("uuid"), one.get("resources"))
-                for one in held
-                if isinstance(one, dict)
+                ((entry.get("resource_provider") or {}).get("uuid"), entry.get("resources"))
+                for entry in raw_allocations
+                if isinstance(entry, dict)
             ]
         else:
-            if not isinstance(held, dict):
+            if not isinstance(raw_allocations, dict):
                 raise bad_request("'allocations' is a required property")
             pairs = [
-                (key, one.get("resources") if isinstance(one, dict) else None)
-                for key, one in held.items()
+                (key, entry.get("resources") if isinstance(entry, dict) else None)
+                for key, entry in raw_allocations.items()
             ]
-        found: dict[str, dict[str, int]] = {}
+        amounts: dict[str, dict[str, int]] = {}
         for key, resources in pairs:
             uuid(key, "allocations")
             if not isinstance(resources, dict) or not resources:
                 raise bad_request(f"Invalid allocations of {str(key)[:80]}")
             for name, amount in resources.items():
                 integer(1, AMOUNT_MAX)(amount, f"allocations.{name}")
-            found[str(key)] = dict(resources)
-        return found
+            amounts[str(key)] = dict(resources)
+        return amounts
 
-    async def _replace(self, db: Connection, call: ApiRequest, name: str, given: Row) -> None:
-        """Replace a consumer's allocations. Raises Fault 400, 409."""
+    async def _replace(self, db: Connection, call: ApiRequest, name: str, fields: Row) -> None:
+        """Replace a consumer's allocations.
+
+        Raises:
+            Fault: 400 for invalid input, or 409 for a stale generation or insufficient capacity.
+        """
         version = call.microversion
-        wanted = self._wanted(call, given)
-        ObjectSchema(CONSUMER)(given, "")
+        desired = self._wanted(call, fields)
+        ObjectSchema(CONSUMER)(fields, "")
         consumer = await rows.by_id(db, tables.consumer, name)
-        if version >= (1, 8) and not {"project_id", "user_id"} <= given.keys():
+        if version >= (1, 8) and not {"project_id", "user_id"} <= fields.keys():
             raise bad_request("'project_id' and 'user_id' are required properties")
         if version >= (1, 28):
-            if "consumer_generation" not in given:
+            if "consumer_generation" not in fields:
                 raise bad_request("'consumer_generation' is a required property")
-            if given["consumer_generation"] != (consumer["generation"] if consumer else None):
+            if fields["consumer_generation"] != (consumer["generation"] if consumer else None):
                 raise concurrent(f"Consumer {name}")
-        held = await claims.of(db, name)
+        current = await claims.of(db, name)
         by_id = {offer.id: offer for offer in await offers(db)}
-        for provider_id, resources in wanted.items():
+        for provider_id, resources in desired.items():
             offer = by_id.get(provider_id)
             if offer is None:
                 raise bad_request(
                     f"Allocation for resource provider '{provider_id}' that does not exist."
                 )
             for resource, amount in resources.items():
-                more = amount - held.get(provider_id, {}).get(resource, 0)
+                more = amount - current.get(provider_id, {}).get(resource, 0)
                 stock = offer.stocks.get(resource)
                 if stock is None or more > stock.room or amount > stock.max_unit:
                     raise Fault(
@@ -137,13 +141,13 @@ class Allocations:
                         f"Unable to allocate inventory: Unable to create allocation for '{resource}' on resource provider '{provider_id}'. The requested amount would exceed the capacity.",
                     )
         owner = {
-            "project_id": given.get("project_id", ""),
-            "user_id": given.get("user_id", ""),
+            "project_id": fields.get("project_id", ""),
+            "user_id": fields.get("user_id", ""),
         }
-        await claims.put(db, self._service, name, wanted, owner=owner)
+        await claims.put(db, self._service, name, desired, owner=owner)
 
     async def put(self, call: ApiRequest) -> None:
-        """Replace a consumer's."""
+        """Replace a consumer's allocations."""
         call.allow()
         name = call.variables["consumer_id"]
         uuid(name, "consumer")
@@ -151,16 +155,16 @@ class Allocations:
             await self._replace(db, call, name, call.body)
 
     async def post(self, call: ApiRequest) -> None:
-        """Those of several consumers, all or none."""
+        """Replace the allocations of several consumers atomically."""
         call.allow()
         async with self._database.write() as db:
-            for name, given in call.body.items():
+            for name, fields in call.body.items():
                 uuid(name, "consumer")
-                any_object(given, name)
-                await self._replace(db, call, name, given)
+                any_object(fields, name)
+                await self._replace(db, call, name, fields)
 
     async def delete(self, call: ApiRequest) -> None:
-        """Give all back."""
+        """Release all of a consumer's allocations."""
         call.allow()
         name = call.variables["consumer_id"]
         async with self._database.write() as db:
@@ -169,7 +173,7 @@ class Allocations:
             await claims.release(db, self._service, name)
 
     async def candidates(self, call: ApiRequest) -> dict[str, Any]:
-        """Who could take a request."""
+        """List the allocation candidates for a request."""
         call.allow()
         groups = [group for group in groups_of(call) if group.resources]
         if not groups:
@@ -179,40 +183,46 @@ class Allocations:
             raise bad_request("Invalid query string parameters: group_policy")
         limit = call.query.limit()
         async with self._database.read() as db:
-            held = await offers(db)
-        found = candidates(held, groups, isolate=policy == "isolate")
-        found = found if limit is None else found[: max(1, limit)]
-        roots = {one.root_id for one in found}
+            provider_offers = await offers(db)
+        matches = candidates(provider_offers, groups, isolate=policy == "isolate")
+        matches = matches if limit is None else matches[: max(1, limit)]
+        roots = {candidate.root_id for candidate in matches}
         summaries = {
-            offer.id: self._summary(call, offer, groups) for offer in held if offer.root_id in roots
+            offer.id: self._summary(call, offer, groups)
+            for offer in provider_offers
+            if offer.root_id in roots
         }
         if call.microversion < (1, 29):
-            used = {name for one in found for name in one.amounts}
-            summaries = {name: one for name, one in summaries.items() if name in used}
+            used = {name for candidate in matches for name in candidate.amounts}
+            summaries = {name: summary for name, summary in summaries.items() if name in used}
         return {
-            "allocation_requests": [self._request(call, one) for one in found],
+            "allocation_requests": [self._request(call, candidate) for candidate in matches],
             "provider_summaries": summaries,
         }
 
-    def _request(self, call: ApiRequest, one: Candidate) -> dict[str, Any]:
+    def _request(self, call: ApiRequest, candidate: Candidate) -> dict[str, Any]:
         if call.microversion < (1, 12):
             return {
                 "allocations": [
-                    {"resource_provider": {"uuid": name}, "resources": held}
-                    for name, held in one.amounts.items()
+                    {"resource_provider": {"uuid": name}, "resources": resources}
+                    for name, resources in candidate.amounts.items()
                 ]
             }
-        return {"allocations": {name: {"resources": held} for name, held in one.amounts.items()}}
+        return {
+            "allocations": {
+                name: {"resources": resources} for name, resources in candidate.amounts.items()
+            }
+        }
 
     def _summary(self, call: ApiRequest, offer: Offer, groups: list[Group]) -> dict[str, Any]:
-        asked = {name for group in groups for name in group.resources}
+        requested_classes = {name for group in groups for name in group.resources}
         resources = {
             name: {
                 "capacity": int((stock.total - stock.reserved) * stock.ratio),
                 "used": stock.used,
             }
             for name, stock in offer.stocks.items()
-            if call.microversion >= (1, 27) or name in asked
+            if call.microversion >= (1, 27) or name in requested_classes
         }
         body: dict[str, Any] = {"resources": resources}
         if call.microversion >= (1, 17):
@@ -222,7 +232,7 @@ class Allocations:
         return body
 
     async def usages(self, call: ApiRequest) -> dict[str, Any]:
-        """Sums of a project's, or of a user's in it."""
+        """Show the total usage of a project, or of a user within it."""
         project_id, user_id = call.query.get("project_id"), call.query.get("user_id")
         if not project_id:
             raise bad_request("'project_id' is a required property")
@@ -232,9 +242,11 @@ class Allocations:
         if user_id:
             where.append(consumer.c.user_id == user_id)
         async with self._database.read() as db:
-            own = sa.select(consumer.c.id).where(*where)
-            held = await rows.fetch_all(db, sa.select(table).where(table.c.consumer_id.in_(own)))
+            consumer_ids = sa.select(consumer.c.id).where(*where)
+            allocation_rows = await rows.fetch_all(
+                db, sa.select(table).where(table.c.consumer_id.in_(consumer_ids))
+            )
         sums: dict[str, int] = {}
-        for row in held:
+        for row in allocation_rows:
             sums[row["resource_class"]] = sums.get(row["resource_class"], 0) + row["used"]
         return {"usages": sums}

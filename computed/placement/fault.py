@@ -1,4 +1,7 @@
-"""Refusals in the Placement API's form: {"errors": [{"status", "title", "detail", "code"}]}. Pure."""
+"""Errors in the Placement API format. Pure.
+
+The body is `{"errors": [{"status", "title", "detail", "code"}]}`.
+"""
 
 from __future__ import annotations
 
@@ -15,7 +18,7 @@ DUPLICATE = "placement.duplicate_name"
 
 
 class CodedFault(Fault):
-    """A refusal whose reason programs can tell (1.23)."""
+    """A fault with a machine-readable error code (microversion 1.23)."""
 
     def __init__(self, status: int, message: str, code: str) -> None:
         super().__init__(status, message)
@@ -23,7 +26,7 @@ class CodedFault(Fault):
 
 
 def refusal(fault: Fault) -> Response:
-    """The response to a refusal."""
+    """Return the HTTP response for a fault."""
     code = fault.reason if isinstance(fault, CodedFault) else "placement.undefined_code"
     error = {
         "status": fault.status,
@@ -34,6 +37,6 @@ def refusal(fault: Fault) -> Response:
     return Response(fault.status, [JSON, *fault.headers], msgspec.json.encode({"errors": [error]}))
 
 
-def concurrent(what: str) -> CodedFault:
-    """409: somebody else has changed it since."""
-    return CodedFault(409, f"{what} has been changed concurrently: read it again.", CONCURRENT)
+def concurrent(label: str) -> CodedFault:
+    """Return a 409 fault for a resource that was changed concurrently."""
+    return CodedFault(409, f"{label} has been changed concurrently: read it again.", CONCURRENT)

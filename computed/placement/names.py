@@ -1,4 +1,4 @@
-"""`/resource_classes` and `/traits`: the words that providers and requests use."""
+"""Placement APIs `/resource_classes` and `/traits`."""
 
 from __future__ import annotations
 
@@ -20,20 +20,19 @@ from core.sql.database import Connection
 
 
 class Names:
-    """Resource classes and traits."""
+    """Handlers for resource classes and traits."""
 
     def __init__(self, service: Service) -> None:
         self._service = service
         self._database = service.database
 
     def routes(self) -> list[Route]:
-        """What is served."""
         top, single, rule = (
             "/resource_classes",
             "/resource_classes/{name}",
             "placement:resource_classes",
         )
-        traits, one, own = "/traits", "/traits/{name}", "placement:traits"
+        traits, trait_path, trait_rule = "/traits", "/traits/{name}", "placement:traits"
         new = ObjectSchema({"name": text(1, 255)}, ["name"], more=False)
         return [
             Route("GET", top, f"{rule}:list", self.classes, since=(1, 2)),
@@ -41,29 +40,28 @@ class Names:
             Route("GET", single, f"{rule}:show", self.one_class, since=(1, 2)),
             Route("PUT", single, f"{rule}:update", self.ensure_class, 201, since=(1, 7)),
             Route("DELETE", single, f"{rule}:delete", self.drop_class, 204, since=(1, 2)),
-            Route("GET", traits, f"{own}:list", self.traits, since=(1, 6)),
-            Route("GET", one, f"{own}:show", self.one_trait, 204, since=(1, 6)),
-            Route("PUT", one, f"{own}:update", self.ensure_trait, 201, since=(1, 6)),
-            Route("DELETE", one, f"{own}:delete", self.drop_trait, 204, since=(1, 6)),
+            Route("GET", traits, f"{trait_rule}:list", self.traits, since=(1, 6)),
+            Route("GET", trait_path, f"{trait_rule}:show", self.one_trait, 204, since=(1, 6)),
+            Route("PUT", trait_path, f"{trait_rule}:update", self.ensure_trait, 201, since=(1, 6)),
+            Route("DELETE", trait_path, f"{trait_rule}:delete", self.drop_trait, 204, since=(1, 6)),
         ]
 
     async def _all(self, db: Connection, table: sa.Table, standard: Sequence[str]) -> Sequence[str]:
-        held = await rows.fetch_all(db, sa.select(table).order_by(table.c.name))
-        return [*standard, *(row["name"] for row in held if row["name"] not in standard)]
+        custom_rows = await rows.fetch_all(db, sa.select(table).order_by(table.c.name))
+        return [*standard, *(row["name"] for row in custom_rows if row["name"] not in standard)]
 
     def _class(self, name: str) -> dict[str, Any]:
-        own = f"/placement/resource_classes/{name}"
-        return {"name": name, "links": [{"rel": "self", "href": own}]}
+        href = f"/placement/resource_classes/{name}"
+        return {"name": name, "links": [{"rel": "self", "href": href}]}
 
     async def classes(self, call: ApiRequest) -> dict[str, Any]:
-        """All classes."""
+        """List all resource classes."""
         call.allow()
         async with self._database.read() as db:
-            found = await self._all(db, tables.resource_class, CLASSES)
-        return {"resource_classes": [self._class(name) for name in found]}
+            class_names = await self._all(db, tables.resource_class, CLASSES)
+        return {"resource_classes": [self._class(name) for name in class_names]}
 
     async def one_class(self, call: ApiRequest) -> dict[str, Any]:
-        """One."""
         call.allow()
         name = call.variables["name"]
         async with self._database.read() as db:
@@ -72,7 +70,7 @@ class Names:
         return self._class(name)
 
     async def add_class(self, call: ApiRequest) -> ApiResponse:
-        """A new one."""
+        """Create a custom resource class."""
         call.allow()
         name = call.body["name"]
         if not await self._ensure(tables.resource_class, name):
@@ -80,7 +78,11 @@ class Names:
         return ApiResponse(None, 201, (("Location", call.url("resource_classes", name)),))
 
     async def _ensure(self, table: sa.Table, name: str) -> bool:
-        """Whether it was new. Raises Fault 400."""
+        """Insert a custom name if it is missing, and return True if it was inserted.
+
+        Raises:
+            Fault: 400 if the name is not a valid custom name.
+        """
         if not CUSTOM.fullmatch(name):
             raise bad_request(
                 f"The name {name[:80]} must begin with CUSTOM_ and hold A-Z, 0-9 and _."
@@ -92,7 +94,7 @@ class Names:
         return True
 
     async def ensure_class(self, call: ApiRequest) -> ApiResponse:
-        """A new one, or the one there is."""
+        """Create a custom resource class unless it already exists."""
         call.allow()
         name = call.variables["name"]
         if name in CLASSES:
@@ -103,40 +105,42 @@ class Names:
         )
 
     async def drop_class(self, call: ApiRequest) -> None:
-        """Remove one that nobody has."""
+        """Delete a custom resource class that no inventory uses."""
         call.allow()
-        name, held = call.variables["name"], tables.inventory
+        name, inventory_table = call.variables["name"], tables.inventory
         if name in CLASSES:
             raise bad_request("Cannot delete standard resource class")
         async with self._database.write() as db:
-            if await rows.count(db, held, held.c.resource_class == name):
+            if await rows.count(db, inventory_table, inventory_table.c.resource_class == name):
                 raise Fault(409, f"Resource class {name[:80]} is in use.")
             table = tables.resource_class
             if not await rows.delete(db, table, table.c.name == name):
                 raise Fault(404, f"No such resource class {name[:80]}.")
 
     async def traits(self, call: ApiRequest) -> dict[str, Any]:
-        """All traits, or those that a query names."""
+        """List traits, optionally filtered by `name` and `associated`."""
         call.allow()
-        wanted = call.query.get("name") or ""
+        name_filter = call.query.get("name") or ""
         associated = call.query.get("associated")
         async with self._database.read() as db:
-            found = await self._all(db, tables.trait, TRAITS)
+            trait_names = await self._all(db, tables.trait, TRAITS)
             table = tables.provider_trait
             used = {row["trait"] for row in await rows.fetch_all(db, sa.select(table))}
-        found = [*found, *sorted(used - set(found))]
-        if wanted.startswith("in:"):
-            found = [name for name in found if name in wanted[3:].split(",")]
-        elif wanted.startswith("startswith:"):
-            found = [name for name in found if name.startswith(wanted[11:])]
-        elif wanted:
+        trait_names = [*trait_names, *sorted(used - set(trait_names))]
+        if name_filter.startswith("in:"):
+            trait_names = [name for name in trait_names if name in name_filter[3:].split(",")]
+        elif name_filter.startswith("startswith:"):
+            trait_names = [name for name in trait_names if name.startswith(name_filter[11:])]
+        elif name_filter:
             raise bad_request("Badly formatted name parameter.")
         if associated is not None:
-            found = [name for name in found if (name in used) == (associated.lower() == "true")]
-        return {"traits": found}
+            trait_names = [
+                name for name in trait_names if (name in used) == (associated.lower() == "true")
+            ]
+        return {"traits": trait_names}
 
     async def one_trait(self, call: ApiRequest) -> None:
-        """Whether it exists."""
+        """Check that a trait exists, or raise Fault 404."""
         call.allow()
         name = call.variables["name"]
         async with self._database.read() as db:
@@ -144,20 +148,20 @@ class Names:
                 raise Fault(404, f"No such trait(s): {name[:80]}.")
 
     async def ensure_trait(self, call: ApiRequest) -> ApiResponse:
-        """A new one, or the one there is."""
+        """Create a custom trait unless it already exists."""
         call.allow()
         name = call.variables["name"]
         new = await self._ensure(tables.trait, name)
         return ApiResponse(None, 201 if new else 204, (("Location", call.url("traits", name)),))
 
     async def drop_trait(self, call: ApiRequest) -> None:
-        """Remove one that nobody has."""
+        """Delete a custom trait that no provider has."""
         call.allow()
-        name, held, table = call.variables["name"], tables.provider_trait, tables.trait
+        name, provider_traits, table = call.variables["name"], tables.provider_trait, tables.trait
         if name in TRAITS:
             raise bad_request("Cannot delete standard traits")
         async with self._database.write() as db:
-            if await rows.count(db, held, held.c.trait == name):
+            if await rows.count(db, provider_traits, provider_traits.c.trait == name):
                 raise Fault(409, f"The trait {name[:80]} is in use by a resource provider.")
             if not await rows.delete(db, table, table.c.name == name):
                 raise Fault(404, f"No such trait(s): {name[:80]}.")

@@ -1,4 +1,7 @@
-"""`/resource_providers`: providers, their inventories, traits, aggregates, usages and allocations."""
+"""Placement API `/resource_providers` and its subresources.
+
+These are inventories, traits, aggregates, usages and allocations.
+"""
 
 from __future__ import annotations
 
@@ -29,7 +32,7 @@ RATIO_MAX = 3.40282e38
 
 
 def ratio(value: Any, where: str) -> None:
-    """A positive number."""
+    """Validate that the value is a positive number."""
     if isinstance(value, bool) or not isinstance(value, (int, float)) or not 0 < value <= RATIO_MAX:
         raise invalid_field(where, value, "is not a positive number")
 
@@ -42,7 +45,8 @@ INVENTORY: dict[str, Any] = {
     "step_size": integer(1, NUMBER_MAX),
     "allocation_ratio": ratio,
 }
-GENERATION = integer()  # whatever does not fit is 409, also a number that no provider ever had
+# Any integer is valid input. A mismatch returns 409, even for a value that no provider ever had.
+GENERATION = integer()
 CREATE = ObjectSchema(
     {"name": text(1, 200), "uuid": uuid, "parent_provider_uuid": nullable(uuid)},
     ["name"],
@@ -75,7 +79,7 @@ FIELDS = ("total", "reserved", "min_unit", "max_unit", "step_size", "allocation_
 
 
 async def provider_of(db: Connection, name: str) -> Row:
-    """A provider. Raises Fault 404."""
+    """Return a resource provider row, or raise Fault 404."""
     row = await rows.by_id(db, tables.provider, name)
     if row is None:
         raise Fault(404, f"No resource provider with uuid {name[:80]} found")
@@ -83,42 +87,44 @@ async def provider_of(db: Connection, name: str) -> Row:
 
 
 async def known_class(db: Connection, name: str) -> bool:
-    """Whether a resource class exists."""
+    """Return True if a resource class exists."""
     table = tables.resource_class
     return name in CLASSES or await rows.count(db, table, table.c.name == name) > 0
 
 
 async def known_traits(db: Connection, names: Sequence[str]) -> None:
-    """Raises Fault 400 for a trait that does not exist."""
+    """Raise Fault 400 if any of the traits does not exist."""
     table = tables.trait
-    held = {row["name"] for row in await rows.fetch_all(db, sa.select(table))}
-    missing = sorted(set(names) - held - set(TRAITS))
+    custom_traits = {row["name"] for row in await rows.fetch_all(db, sa.select(table))}
+    missing = sorted(set(names) - custom_traits - set(TRAITS))
     if missing:
         raise bad_request(f"No such trait(s): {', '.join(missing)[:200]}.")
 
 
 def inventory_shown(row: Row) -> dict[str, Any]:
-    """An inventory."""
+    """Return the API representation of an inventory."""
     return {name: row[name] for name in FIELDS}
 
 
-def check_generation(row: Row, given: int | None) -> None:
-    """Raises Fault 409 when somebody has changed a provider since."""
-    if given is not None and given != row["generation"]:
+def check_generation(row: Row, expected: int | None) -> None:
+    """Raise Fault 409 if the caller's generation differs from the provider's."""
+    if expected is not None and expected != row["generation"]:
         raise concurrent(f"Resource provider {row['id']}")
 
 
 class Providers:
-    """Operations on providers."""
+    """Handlers for resource providers."""
 
     def __init__(self, service: Service) -> None:
         self._service = service
         self._database = service.database
 
     def routes(self) -> list[Route]:
-        """What is served."""
         top, single = "/resource_providers", "/resource_providers/{provider_id}"
-        held, one = f"{single}/inventories", f"{single}/inventories/{{class_name}}"
+        inventories_path, inventory_path = (
+            f"{single}/inventories",
+            f"{single}/inventories/{{class_name}}",
+        )
         rule, traits = f"{RULE}:inventories", f"{single}/traits"
         groups = f"{single}/aggregates"
         return [
@@ -127,13 +133,17 @@ class Providers:
             Route("GET", single, f"{RULE}:show", self.show),
             Route("PUT", single, f"{RULE}:update", self.update, 200, UPDATE),
             Route("DELETE", single, f"{RULE}:delete", self.delete, 204),
-            Route("GET", held, f"{rule}:list", self.inventories),
-            Route("PUT", held, f"{rule}:update", self.set_inventories, 200, INVENTORIES),
-            Route("POST", held, f"{rule}:create", self.add_inventory, 201, NEW_INVENTORY),
-            Route("DELETE", held, f"{rule}:delete", self.clear, 204, since=(1, 5)),
-            Route("GET", one, f"{rule}:show", self.inventory),
-            Route("PUT", one, f"{rule}:update", self.set_inventory, 200, ONE_INVENTORY),
-            Route("DELETE", one, f"{rule}:delete", self.remove_inventory, 204),
+            Route("GET", inventories_path, f"{rule}:list", self.inventories),
+            Route(
+                "PUT", inventories_path, f"{rule}:update", self.set_inventories, 200, INVENTORIES
+            ),
+            Route(
+                "POST", inventories_path, f"{rule}:create", self.add_inventory, 201, NEW_INVENTORY
+            ),
+            Route("DELETE", inventories_path, f"{rule}:delete", self.clear, 204, since=(1, 5)),
+            Route("GET", inventory_path, f"{rule}:show", self.inventory),
+            Route("PUT", inventory_path, f"{rule}:update", self.set_inventory, 200, ONE_INVENTORY),
+            Route("DELETE", inventory_path, f"{rule}:delete", self.remove_inventory, 204),
             Route("GET", f"{single}/usages", f"{RULE}:usages", self.usages),
             Route("GET", f"{single}/allocations", f"{RULE}:allocations:list", self.allocations),
             Route("GET", traits, f"{RULE}:traits:list", self.traits, since=(1, 6)),
@@ -145,7 +155,7 @@ class Providers:
 
     def _shown(self, call: ApiRequest, row: Row) -> dict[str, Any]:
         version = call.microversion
-        own = f"/placement/resource_providers/{row['id']}"
+        href = f"/placement/resource_providers/{row['id']}"
         names = ["self", "inventories", "usages"]
         names += ["aggregates"] if version >= (1, 1) else []
         names += ["traits"] if version >= (1, 6) else []
@@ -154,23 +164,23 @@ class Providers:
             "uuid": row["id"],
             "name": row["name"],
             "generation": row["generation"],
-            "links": [{"rel": n, "href": own if n == "self" else f"{own}/{n}"} for n in names],
+            "links": [{"rel": n, "href": href if n == "self" else f"{href}/{n}"} for n in names],
         }
         if version >= (1, 14):
             body["parent_provider_uuid"] = row["parent_id"]
             body["root_provider_uuid"] = row["root_id"]
         return body
 
-    async def _bump(self, db: Connection, row: Row, given: int | None = None) -> int:
-        """A new generation. Raises Fault 409 when the caller's is an old one."""
-        check_generation(row, given)
+    async def _bump(self, db: Connection, row: Row, expected: int | None = None) -> int:
+        """Increment a provider's generation and return it; raise Fault 409 if stale."""
+        check_generation(row, expected)
         new: int = row["generation"] + 1
         changes = {"generation": new, "updated_us": self._service.now_us()}
         await rows.update(db, tables.provider, row["id"], changes)
         return new
 
     async def list(self, call: ApiRequest) -> dict[str, Any]:
-        """All, or those that fit."""
+        """List the providers that match the query's filters."""
         call.allow()
         table = tables.provider
         where: list[sa.ColumnElement[bool]] = []
@@ -181,11 +191,11 @@ class Providers:
             if "in_tree" in call.query:
                 root = await rows.by_id(db, table, call.query.get("in_tree") or "")
                 where.append(table.c.root_id == (root["root_id"] if root else ""))
-            held = await rows.fetch_all(
+            provider_rows = await rows.fetch_all(
                 db, sa.select(table).where(*where).order_by(table.c.created_us)
             )
-            held = [row for row in held if await self._fits(db, call, row)]
-        return {"resource_providers": [self._shown(call, row) for row in held]}
+            provider_rows = [row for row in provider_rows if await self._fits(db, call, row)]
+        return {"resource_providers": [self._shown(call, row) for row in provider_rows]}
 
     async def _fits(self, db: Connection, call: ApiRequest, row: Row) -> bool:
 
@@ -200,16 +210,15 @@ class Providers:
         )
 
     async def create(self, call: ApiRequest) -> ApiResponse:
-        """A new one."""
         call.allow()
-        given, now_us, table = call.body, self._service.now_us(), tables.provider
-        name_shape(given["name"], "name")
-        if "parent_provider_uuid" in given and call.microversion < (1, 14):
+        fields, now_us, table = call.body, self._service.now_us(), tables.provider
+        name_shape(fields["name"], "name")
+        if "parent_provider_uuid" in fields and call.microversion < (1, 14):
             raise bad_request(
                 "Additional properties are not allowed ('parent_provider_uuid' was unexpected)"
             )
-        parent_id = given.get("parent_provider_uuid")
-        name = given.get("uuid") or self._service.new_id()
+        parent_id = fields.get("parent_provider_uuid")
+        name = fields.get("uuid") or self._service.new_id()
         async with self._database.write() as db:
             root_id = name
             if parent_id:
@@ -217,15 +226,15 @@ class Providers:
                 if parent is None or parent_id == name:
                     raise bad_request("parent provider is not there")
                 root_id = parent["root_id"]
-            if await rows.count(db, table, (table.c.name == given["name"]) | (table.c.id == name)):
+            if await rows.count(db, table, (table.c.name == fields["name"]) | (table.c.id == name)):
                 raise CodedFault(
                     409,
-                    f"Conflicting resource provider name: {given['name']} already exists.",
+                    f"Conflicting resource provider name: {fields['name']} already exists.",
                     DUPLICATE,
                 )
             row = {
                 "id": name,
-                "name": given["name"],
+                "name": fields["name"],
                 "generation": 0,
                 "parent_id": parent_id,
                 "root_id": root_id,
@@ -243,30 +252,29 @@ class Providers:
         return await provider_of(db, call.variables["provider_id"])
 
     async def show(self, call: ApiRequest) -> dict[str, Any]:
-        """One."""
         async with self._database.read() as db:
             return self._shown(call, await self._row(db, call))
 
     async def update(self, call: ApiRequest) -> dict[str, Any]:
-        """Another name."""
-        given, table = call.body, tables.provider
+        """Rename a provider."""
+        fields, table = call.body, tables.provider
         async with self._database.write() as db:
             row = await self._row(db, call)
-            parent_id = given.get("parent_provider_uuid", row["parent_id"])
+            parent_id = fields.get("parent_provider_uuid", row["parent_id"])
             if parent_id != row["parent_id"]:
                 raise Fault(501, "Moving a provider to another parent is not built.")
-            same = (table.c.name == given["name"], table.c.id != row["id"])
+            same = (table.c.name == fields["name"], table.c.id != row["id"])
             if await rows.count(db, table, *same):
                 raise CodedFault(
                     409,
-                    f"Conflicting resource provider name: {given['name']} already exists.",
+                    f"Conflicting resource provider name: {fields['name']} already exists.",
                     DUPLICATE,
                 )
-            await rows.update(db, table, row["id"], {"name": given["name"]})
-        return self._shown(call, {**row, "name": given["name"]})
+            await rows.update(db, table, row["id"], {"name": fields["name"]})
+        return self._shown(call, {**row, "name": fields["name"]})
 
     async def delete(self, call: ApiRequest) -> None:
-        """Remove one that nobody uses and that has no children."""
+        """Delete a provider that has no allocations and no child providers."""
         table = tables.provider
         async with self._database.write() as db:
             row = await self._row(db, call)
@@ -287,50 +295,61 @@ class Providers:
 
     async def _held(self, db: Connection, provider_id: str) -> dict[str, Row]:
         table = tables.inventory
-        found = sa.select(table).where(table.c.provider_id == provider_id)
-        held = await rows.fetch_all(db, found.order_by(table.c.resource_class))
-        return {row["resource_class"]: row for row in held}
+        query = sa.select(table).where(table.c.provider_id == provider_id)
+        inventory_rows = await rows.fetch_all(db, query.order_by(table.c.resource_class))
+        return {row["resource_class"]: row for row in inventory_rows}
 
     async def inventories(self, call: ApiRequest) -> dict[str, Any]:
-        """What it has of each class."""
+        """List a provider's inventories."""
         async with self._database.read() as db:
             row = await self._row(db, call)
-            held = await self._held(db, row["id"])
+            by_class = await self._held(db, row["id"])
         return {
-            "inventories": {name: inventory_shown(one) for name, one in held.items()},
+            "inventories": {
+                name: inventory_shown(inventory_row) for name, inventory_row in by_class.items()
+            },
             "resource_provider_generation": row["generation"],
         }
 
     async def inventory(self, call: ApiRequest) -> dict[str, Any]:
-        """What it has of one."""
+        """Show a provider's inventory of one resource class."""
         name = call.variables["class_name"]
         async with self._database.read() as db:
             row = await self._row(db, call)
-            held = await self._held(db, row["id"])
-        if name not in held:
+            by_class = await self._held(db, row["id"])
+        if name not in by_class:
             raise Fault(404, f"No inventory of class {name[:80]} for {row['id']}")
-        return {**inventory_shown(held[name]), "resource_provider_generation": row["generation"]}
+        return {
+            **inventory_shown(by_class[name]),
+            "resource_provider_generation": row["generation"],
+        }
 
     async def _put(
-        self, db: Connection, call: ApiRequest, row: Row, wanted: dict[str, Row]
+        self, db: Connection, call: ApiRequest, row: Row, desired: dict[str, Row]
     ) -> None:
-        """These inventories and no others. Raises Fault 400, 409 (in use)."""
-        held = await self._held(db, row["id"])
-        for name, one in held.items():
-            if name not in wanted:
-                if one["used"]:
+        """Replace all of a provider's inventories.
+
+        Raises:
+            Fault: 400 for invalid input, or 409 if a removed inventory is in use.
+        """
+        current = await self._held(db, row["id"])
+        for name, inventory_row in current.items():
+            if name not in desired:
+                if inventory_row["used"]:
                     raise CodedFault(
                         409,
                         f"Inventory for '{name}' on resource provider '{row['id']}' in use.",
                         IN_USE,
                     )
-                await rows.delete(db, tables.inventory, tables.inventory.c.id == one["id"])
-        for name, given in wanted.items():
+                await rows.delete(
+                    db, tables.inventory, tables.inventory.c.id == inventory_row["id"]
+                )
+        for name, fields in desired.items():
             if not await known_class(db, name):
                 raise bad_request(f"Unknown resource class {name[:80]}")
-            columns = self._columns(call, name, given)
-            if name in held:
-                await rows.update(db, tables.inventory, held[name]["id"], columns)
+            columns = self._columns(call, name, fields)
+            if name in current:
+                await rows.update(db, tables.inventory, current[name]["id"], columns)
             else:
                 fresh = {
                     "id": self._service.new_id(),
@@ -340,142 +359,152 @@ class Providers:
                 }
                 await rows.insert(db, tables.inventory, {**fresh, **columns})
 
-    def _columns(self, call: ApiRequest, name: str, given: Row) -> Row:
-        ObjectSchema(INVENTORY, ["total"], more=False)(given, f"inventories.{name}")
-        reserved = given.get("reserved", 0)
+    def _columns(self, call: ApiRequest, name: str, fields: Row) -> Row:
+        ObjectSchema(INVENTORY, ["total"], more=False)(fields, f"inventories.{name}")
+        reserved = fields.get("reserved", 0)
         above = (
-            reserved > given["total"]
+            reserved > fields["total"]
             if call.microversion >= (1, 26)
-            else reserved >= given["total"]
+            else reserved >= fields["total"]
         )
         if above:
             raise bad_request(f"Invalid inventory for '{name}': the reserved value is too large.")
         return {
-            "total": given["total"],
+            "total": fields["total"],
             "reserved": reserved,
-            "min_unit": given.get("min_unit", 1),
-            "max_unit": given.get("max_unit", NUMBER_MAX),
-            "step_size": given.get("step_size", 1),
-            "allocation_ratio": float(given.get("allocation_ratio", 1.0)),
+            "min_unit": fields.get("min_unit", 1),
+            "max_unit": fields.get("max_unit", NUMBER_MAX),
+            "step_size": fields.get("step_size", 1),
+            "allocation_ratio": float(fields.get("allocation_ratio", 1.0)),
             "updated_us": self._service.now_us(),
         }
 
     async def set_inventories(self, call: ApiRequest) -> dict[str, Any]:
-        """Replace all."""
-        given = call.body["inventories"]
+        """Replace all of a provider's inventories."""
+        desired = call.body["inventories"]
         async with self._database.write() as db:
             row = await self._row(db, call)
             generation = await self._bump(db, row, call.body["resource_provider_generation"])
-            await self._put(db, call, row, given)
-            held = await self._held(db, row["id"])
+            await self._put(db, call, row, desired)
+            by_class = await self._held(db, row["id"])
         return {
-            "inventories": {name: inventory_shown(one) for name, one in held.items()},
+            "inventories": {
+                name: inventory_shown(inventory_row) for name, inventory_row in by_class.items()
+            },
             "resource_provider_generation": generation,
         }
 
     async def _one(self, call: ApiRequest, name: str, *, new: bool) -> dict[str, Any]:
-        given = {key: value for key, value in call.body.items() if key in INVENTORY}
+        fields = {key: value for key, value in call.body.items() if key in INVENTORY}
         async with self._database.write() as db:
             row = await self._row(db, call)
-            held = await self._held(db, row["id"])
-            if new == (name in held):
+            current = await self._held(db, row["id"])
+            if new == (name in current):
                 raise Fault(
                     409 if new else 400,
                     f"Inventory of {name[:80]}: it is {'there already' if new else 'not there'}.",
                 )
             generation = await self._bump(db, row, call.body.get("resource_provider_generation"))
-            wanted = {key: inventory_shown(one) for key, one in held.items()} | {name: given}
-            await self._put(db, call, row, wanted)
+            desired = {
+                key: inventory_shown(inventory_row) for key, inventory_row in current.items()
+            } | {name: fields}
+            await self._put(db, call, row, desired)
             now = (await self._held(db, row["id"]))[name]
         return {**inventory_shown(now), "resource_provider_generation": generation}
 
     async def add_inventory(self, call: ApiRequest) -> dict[str, Any]:
-        """One more."""
+        """Add an inventory of one resource class."""
         return await self._one(call, call.body["resource_class"], new=True)
 
     async def set_inventory(self, call: ApiRequest) -> dict[str, Any]:
-        """Change one."""
+        """Update the inventory of one resource class."""
         return await self._one(call, call.variables["class_name"], new=False)
 
     async def remove_inventory(self, call: ApiRequest) -> None:
-        """Remove one."""
+        """Remove the inventory of one resource class."""
         name = call.variables["class_name"]
         async with self._database.write() as db:
             row = await self._row(db, call)
-            held = await self._held(db, row["id"])
-            if name not in held:
+            current = await self._held(db, row["id"])
+            if name not in current:
                 raise Fault(404, f"No inventory of class {name[:80]} found for delete")
-            wanted = {key: inventory_shown(one) for key, one in held.items() if key != name}
-            await self._put(db, call, row, wanted)
+            remaining = {
+                key: inventory_shown(inventory_row)
+                for key, inventory_row in current.items()
+                if key != name
+            }
+            await self._put(db, call, row, remaining)
             await self._bump(db, row)
 
     async def clear(self, call: ApiRequest) -> None:
-        """Remove all."""
+        """Remove all of a provider's inventories."""
         async with self._database.write() as db:
             row = await self._row(db, call)
             await self._put(db, call, row, {})
             await self._bump(db, row)
 
     async def usages(self, call: ApiRequest) -> dict[str, Any]:
-        """What is used of each class."""
+        """Show a provider's usage of each resource class."""
         async with self._database.read() as db:
             row = await self._row(db, call)
-            held = await self._held(db, row["id"])
+            by_class = await self._held(db, row["id"])
         return {
             "resource_provider_generation": row["generation"],
-            "usages": {name: one["used"] for name, one in held.items()},
+            "usages": {name: inventory_row["used"] for name, inventory_row in by_class.items()},
         }
 
     async def allocations(self, call: ApiRequest) -> dict[str, Any]:
-        """Who uses it."""
+        """List a provider's allocations by consumer."""
         table = tables.allocation
         async with self._database.read() as db:
             row = await self._row(db, call)
-            held = await rows.fetch_all(
+            allocation_rows = await rows.fetch_all(
                 db, sa.select(table).where(table.c.provider_id == row["id"])
             )
             consumers = {
-                one["id"]: one["generation"]
-                for one in await rows.fetch_all(db, sa.select(tables.consumer))
+                consumer["id"]: consumer["generation"]
+                for consumer in await rows.fetch_all(db, sa.select(tables.consumer))
             }
-        found: dict[str, Any] = {}
-        for one in held:
-            entry = found.setdefault(one["consumer_id"], {"resources": {}})
-            entry["resources"][one["resource_class"]] = one["used"]
+        by_consumer: dict[str, Any] = {}
+        for allocation in allocation_rows:
+            entry = by_consumer.setdefault(allocation["consumer_id"], {"resources": {}})
+            entry["resources"][allocation["resource_class"]] = allocation["used"]
             if call.microversion >= (1, 28):
-                entry["consumer_generation"] = consumers.get(one["consumer_id"])
-        return {"allocations": found, "resource_provider_generation": row["generation"]}
+                entry["consumer_generation"] = consumers.get(allocation["consumer_id"])
+        return {"allocations": by_consumer, "resource_provider_generation": row["generation"]}
 
     async def _traits(self, db: Connection, provider_id: str) -> Sequence[str]:
         table = tables.provider_trait
-        held = await rows.fetch_all(db, sa.select(table).where(table.c.provider_id == provider_id))
-        return sorted(row["trait"] for row in held)
+        trait_rows = await rows.fetch_all(
+            db, sa.select(table).where(table.c.provider_id == provider_id)
+        )
+        return sorted(row["trait"] for row in trait_rows)
 
     async def traits(self, call: ApiRequest) -> dict[str, Any]:
-        """What it can."""
+        """List a provider's traits."""
         async with self._database.read() as db:
             row = await self._row(db, call)
-            held = await self._traits(db, row["id"])
-        return {"traits": held, "resource_provider_generation": row["generation"]}
+            trait_names = await self._traits(db, row["id"])
+        return {"traits": trait_names, "resource_provider_generation": row["generation"]}
 
-    async def _put_traits(self, db: Connection, row: Row, wanted: Sequence[str]) -> None:
+    async def _put_traits(self, db: Connection, row: Row, trait_names: Sequence[str]) -> None:
         table = tables.provider_trait
         await rows.delete(db, table, table.c.provider_id == row["id"])
-        for name in wanted:
+        for name in trait_names:
             await rows.insert(db, table, {"provider_id": row["id"], "trait": name})
 
     async def set_traits(self, call: ApiRequest) -> dict[str, Any]:
-        """Replace all."""
-        wanted = sorted(call.body["traits"])
+        """Replace all of a provider's traits."""
+        trait_names = sorted(call.body["traits"])
         async with self._database.write() as db:
             row = await self._row(db, call)
-            await known_traits(db, wanted)
+            await known_traits(db, trait_names)
             generation = await self._bump(db, row, call.body["resource_provider_generation"])
-            await self._put_traits(db, row, wanted)
-        return {"traits": wanted, "resource_provider_generation": generation}
+            await self._put_traits(db, row, trait_names)
+        return {"traits": trait_names, "resource_provider_generation": generation}
 
     async def clear_traits(self, call: ApiRequest) -> None:
-        """None."""
+        """Remove all of a provider's traits."""
         async with self._database.write() as db:
             row = await self._row(db, call)
             await self._bump(db, row)
@@ -483,11 +512,13 @@ class Providers:
 
     async def _aggregates(self, db: Connection, provider_id: str) -> Sequence[str]:
         table = tables.provider_aggregate
-        held = await rows.fetch_all(db, sa.select(table).where(table.c.provider_id == provider_id))
-        return sorted(row["aggregate_id"] for row in held)
+        membership_rows = await rows.fetch_all(
+            db, sa.select(table).where(table.c.provider_id == provider_id)
+        )
+        return sorted(row["aggregate_id"] for row in membership_rows)
 
     async def aggregates(self, call: ApiRequest) -> dict[str, Any]:
-        """What it belongs to."""
+        """List the aggregates that a provider belongs to."""
         async with self._database.read() as db:
             row = await self._row(db, call)
             body: dict[str, Any] = {"aggregates": await self._aggregates(db, row["id"])}
@@ -496,27 +527,27 @@ class Providers:
         return body
 
     async def set_aggregates(self, call: ApiRequest) -> dict[str, Any]:
-        """Replace all; a plain list before 1.19."""
-        given = json_of(call)
+        """Replace a provider's aggregates; before 1.19 the body is a plain list."""
+        payload = json_of(call)
         new = call.microversion >= (1, 19)
         if new:
             shape = {
                 "aggregates": array(uuid, unique=True),
                 "resource_provider_generation": GENERATION,
             }
-            ObjectSchema(shape, list(shape), more=False)(given, "")
-        wanted = given["aggregates"] if new else given
-        array(uuid, unique=True)(wanted, "aggregates")
+            ObjectSchema(shape, list(shape), more=False)(payload, "")
+        aggregate_ids = payload["aggregates"] if new else payload
+        array(uuid, unique=True)(aggregate_ids, "aggregates")
         table = tables.provider_aggregate
         async with self._database.write() as db:
             row = await self._row(db, call)
             generation = row["generation"]
             if new:
-                generation = await self._bump(db, row, given["resource_provider_generation"])
+                generation = await self._bump(db, row, payload["resource_provider_generation"])
             await rows.delete(db, table, table.c.provider_id == row["id"])
-            for name in wanted:
+            for name in aggregate_ids:
                 await rows.insert(db, table, {"provider_id": row["id"], "aggregate_id": name})
-        body: dict[str, Any] = {"aggregates": sorted(wanted)}
+        body: dict[str, Any] = {"aggregates": sorted(aggregate_ids)}
         if new:
             body["resource_provider_generation"] = generation
         return body

@@ -1,4 +1,4 @@
-"""What queries of the Placement API ask for, and what providers offer."""
+"""Parsing of Placement API queries, and loading of resource providers."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ AMOUNT_MAX = 2**31 - 1
 
 
 def json_of(call: ApiRequest) -> Any:
-    """A body that may be a list. Raises Fault 400."""
+    """Decode a JSON request body that may be a list, or raise Fault 400."""
     try:
         return decoded(call.raw)
     except ValueError:
@@ -31,8 +31,8 @@ def json_of(call: ApiRequest) -> Any:
 
 
 def resources_of(raw: str) -> dict[str, int]:
-    """`VCPU:2,MEMORY_MB:512`. Raises Fault 400."""
-    found: dict[str, int] = {}
+    """Parse a `resources` value such as `VCPU:2,MEMORY_MB:512`, or raise Fault 400."""
+    amounts: dict[str, int] = {}
     for part in raw.split(","):
         name, separator, amount = part.partition(":")
         if (
@@ -45,12 +45,12 @@ def resources_of(raw: str) -> dict[str, int]:
             raise bad_request(
                 f"Badly formed resources parameter. Expected resources query string parameter in form: ?resources=VCPU:2,MEMORY_MB:1024. Got: {raw[:80]}."
             )
-        found[name] = int(amount)
-    return found
+        amounts[name] = int(amount)
+    return amounts
 
 
 def _required(raw: str) -> tuple[list[frozenset[str]], set[str]]:
-    """Traits required (each entry: one of) and forbidden."""
+    """Parse a `required` value into any-of trait sets and forbidden traits."""
     if raw.startswith("in:"):
         return [frozenset(raw[3:].split(","))], set()
     required: list[frozenset[str]] = []
@@ -66,10 +66,10 @@ def _required(raw: str) -> tuple[list[frozenset[str]], set[str]]:
 
 
 def _member_of(raw: str) -> tuple[list[frozenset[str]], set[str]]:
-    """Aggregates: one of these, or none of these."""
+    """Parse a `member_of` value into any-of aggregate sets and forbidden aggregates."""
     negated = raw.startswith("!")
     ids = raw.removeprefix("!").removeprefix("in:").split(",")
-    if not all(UUID.fullmatch(one) for one in ids):
+    if not all(UUID.fullmatch(aggregate_id) for aggregate_id in ids):
         raise bad_request(
             f"Expected 'member_of' parameter to contain valid UUID(s). Got: {raw[:80]}"
         )
@@ -77,14 +77,14 @@ def _member_of(raw: str) -> tuple[list[frozenset[str]], set[str]]:
 
 
 def groups_of(call: ApiRequest, *, numbered: bool = True) -> list[Group]:
-    """The groups that a query asks for. Raises Fault 400."""
-    held: dict[str, Row] = {}
+    """Parse the request groups of a query, or raise Fault 400."""
+    by_suffix: dict[str, Row] = {}
     for field, value in call.query.fields:
-        found = SUFFIX.fullmatch(field)
-        if found is None or (found[2] and not numbered):
+        match = SUFFIX.fullmatch(field)
+        if match is None or (match[2] and not numbered):
             continue
-        group = held.setdefault(
-            found[2],
+        group = by_suffix.setdefault(
+            match[2],
             {
                 "resources": {},
                 "required": [],
@@ -94,55 +94,55 @@ def groups_of(call: ApiRequest, *, numbered: bool = True) -> list[Group]:
                 "tree": "",
             },
         )
-        if found[1] == "resources":
+        if match[1] == "resources":
             group["resources"] = resources_of(value)
-        elif found[1] == "required":
+        elif match[1] == "required":
             required, forbidden = _required(value)
             group["required"] += required
             group["forbidden"] |= forbidden
-        elif found[1] == "member_of":
-            wanted, refused = _member_of(value)
-            group["of"] += wanted
+        elif match[1] == "member_of":
+            any_of_sets, refused = _member_of(value)
+            group["of"] += any_of_sets
             group["not"] |= refused
         else:
             group["tree"] = value if numbered else ""
     return [
         Group(
             suffix,
-            one["resources"],
-            tuple(one["required"]),
-            frozenset(one["forbidden"]),
-            tuple(one["of"]),
-            frozenset(one["not"]),
-            one["tree"],
+            parsed_group["resources"],
+            tuple(parsed_group["required"]),
+            frozenset(parsed_group["forbidden"]),
+            tuple(parsed_group["of"]),
+            frozenset(parsed_group["not"]),
+            parsed_group["tree"],
         )
-        for suffix, one in held.items()
+        for suffix, parsed_group in by_suffix.items()
     ]
 
 
 async def offer_of(db: Connection, row: Row) -> Offer:
-    """One provider with what it has."""
+    """Load one provider with its inventories, traits and aggregates."""
     return (await offers(db, row["id"]))[0]
 
 
 async def offers(db: Connection, only: str = "") -> list[Offer]:
-    """All providers with what they have."""
+    """Load all providers, or the one with ID `only`, with inventories, traits and aggregates."""
 
     def where(column: sa.Column[Any]) -> list[sa.ColumnElement[bool]]:
         return [column == only] if only else []
 
     inventory, traits, groups = tables.inventory, tables.provider_trait, tables.provider_aggregate
-    held: dict[str, list[Row]] = {}
-    for one in await rows.fetch_all(
+    inventories: dict[str, list[Row]] = {}
+    for record in await rows.fetch_all(
         db, sa.select(inventory).where(*where(inventory.c.provider_id))
     ):
-        held.setdefault(one["provider_id"], []).append(one)
+        inventories.setdefault(record["provider_id"], []).append(record)
     able: dict[str, set[str]] = {}
-    for one in await rows.fetch_all(db, sa.select(traits).where(*where(traits.c.provider_id))):
-        able.setdefault(one["provider_id"], set()).add(one["trait"])
+    for record in await rows.fetch_all(db, sa.select(traits).where(*where(traits.c.provider_id))):
+        able.setdefault(record["provider_id"], set()).add(record["trait"])
     member: dict[str, set[str]] = {}
-    for one in await rows.fetch_all(db, sa.select(groups).where(*where(groups.c.provider_id))):
-        member.setdefault(one["provider_id"], set()).add(one["aggregate_id"])
+    for record in await rows.fetch_all(db, sa.select(groups).where(*where(groups.c.provider_id))):
+        member.setdefault(record["provider_id"], set()).add(record["aggregate_id"])
     table = tables.provider
     return [
         Offer(
@@ -150,17 +150,23 @@ async def offers(db: Connection, only: str = "") -> list[Offer]:
             row["root_id"],
             row["parent_id"],
             {
-                one["resource_class"]: Inventory(
-                    one["total"],
-                    one["used"],
-                    one["reserved"],
-                    one["allocation_ratio"],
-                    one["max_unit"],
+                inventory_row["resource_class"]: Inventory(
+                    inventory_row["total"],
+                    inventory_row["used"],
+                    inventory_row["reserved"],
+                    inventory_row["allocation_ratio"],
+                    inventory_row["max_unit"],
                 )
-                for one in held.get(row["id"], ())
+                for inventory_row in inventories.get(row["id"], ())
             },
-            {one["resource_class"]: one["min_unit"] for one in held.get(row["id"], ())},
-            {one["resource_class"]: one["step_size"] for one in held.get(row["id"], ())},
+            {
+                inventory_row["resource_class"]: inventory_row["min_unit"]
+                for inventory_row in inventories.get(row["id"], ())
+            },
+            {
+                inventory_row["resource_class"]: inventory_row["step_size"]
+                for inventory_row in inventories.get(row["id"], ())
+            },
             frozenset(able.get(row["id"], ())),
             frozenset(member.get(row["id"], ())),
         )

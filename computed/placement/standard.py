@@ -1,6 +1,7 @@
-"""The resource classes and traits that every Placement service knows. Pure.
+"""The standard resource classes and traits of the Placement API. Pure.
 
-The classes are all; of the traits, those that hosts here report or that are often asked for. Others may be added as CUSTOM_ ones.
+The list of classes is complete. The traits are those that hosts report or that clients commonly
+request. Others can be added with the `CUSTOM_` prefix.
 """
 
 from __future__ import annotations

@@ -1,7 +1,8 @@
-"""Which host a server goes to: filters, weighers, and the reasons of both. Pure.
+"""Scheduler filters and weighers, which select a host and record the reasons. Pure.
 
-Every filter looks at one host and says why it does not fit, in numbers, or nothing. All hosts that fit are weighed;
-equal ones are told apart by name. The reasons are kept, so that "no valid host" is an answer and not a riddle.
+Each filter checks one host and returns a rejection reason, with numbers, or an empty string. Hosts
+that pass are weighed, and ties are broken by name. The reasons are kept to explain a "no valid
+host" error.
 """
 
 from __future__ import annotations
@@ -15,7 +16,7 @@ SOFT = {"soft-affinity": 1, "soft-anti-affinity": -1}
 
 
 class Inventory(NamedTuple):
-    """What a host has of one class of resources."""
+    """A host's capacity and usage of one resource class."""
 
     total: int
     used: int
@@ -25,7 +26,7 @@ class Inventory(NamedTuple):
 
     @property
     def room(self) -> int:
-        """How much more may be claimed."""
+        """The amount that can still be claimed."""
         return int((self.total - self.reserved) * self.ratio) - self.used
 
 
@@ -33,7 +34,7 @@ NOTHING = Inventory(0, 0)
 
 
 class HostView(NamedTuple):
-    """A host as the scheduler sees it."""
+    """The scheduler's view of a host."""
 
     id: str
     name: str
@@ -42,142 +43,146 @@ class HostView(NamedTuple):
     enabled: bool
     stocks: Mapping[str, Inventory]
     traits: frozenset[str] = frozenset()
-    aggregates: tuple[Mapping[str, str], ...] = ()  # metadata of each
+    aggregates: tuple[Mapping[str, str], ...] = ()  # The metadata of each aggregate.
     hypervisor_type: str = ""
     why_disabled: str = ""
 
 
 class RequestSpec(NamedTuple):
-    """What a server needs."""
+    """A server's scheduling requirements."""
 
     resources: Mapping[str, int]
     zone: str = ""
-    host: str = ""  # the only one that will do
+    host: str = ""  # If set, the only acceptable host.
     required: frozenset[str] = frozenset()
     forbidden: frozenset[str] = frozenset()
     aggregate_specs: Mapping[str, str] = {}
     image: Mapping[str, str] = {}
     policy: str = ""
-    group_hosts: Mapping[str, int] = {}  # host: how many of the group are there
-    group_most: int = 1  # of an anti-affinity group on one host
+    group_hosts: Mapping[str, int] = {}  # Number of group members per host.
+    group_most: int = 1  # Maximum members of an anti-affinity group per host.
     excluded: frozenset[str] = frozenset()
     same_host: frozenset[str] = frozenset()
     different_host: frozenset[str] = frozenset()
 
 
 class SchedulingResult(NamedTuple):
-    """The host chosen, or none; `reasons`: why each of the others did not fit, or how it weighed."""
+    """The selected host, if any, and each host's rejection reason or weight."""
 
     host: HostView | None
-    reasons: tuple[tuple[str, str, str], ...]  # host, filter or weigher, what it said
+    # Tuples of host, filter name or `weight`, and message.
+    reasons: tuple[tuple[str, str, str], ...]
 
     def summary(self) -> str:
-        """The reasons in one line, for the fault of a server."""
+        """Return the reasons as one line for a server's fault message."""
         if not self.reasons:
             return "No valid host was found. There is no host."
-        shown = "; ".join(f"{host}: {why}" for host, _, why in self.reasons[:5])
+        details = "; ".join(f"{host}: {reason}" for host, _, reason in self.reasons[:5])
         more = len(self.reasons) - 5
-        return f"No valid host was found. {shown}" + (f"; and {more} more" if more > 0 else "")
+        return f"No valid host was found. {details}" + (f"; and {more} more" if more > 0 else "")
 
 
 Filter = Callable[[HostView, RequestSpec], str]
 
 
-def is_named(host: HostView, ask: RequestSpec) -> str:
-    """Only the host that was asked for."""
-    return f"it is not {ask.host}" if ask.host and host.name != ask.host else ""
+def is_named(host: HostView, spec: RequestSpec) -> str:
+    """Reject every host except the requested one, if a host was requested."""
+    return f"it is not {spec.host}" if spec.host and host.name != spec.host else ""
 
 
-def is_not_excluded(host: HostView, ask: RequestSpec) -> str:
-    """Not where the server is to leave."""
-    return "the server is to leave it" if host.name in ask.excluded else ""
+def is_not_excluded(host: HostView, spec: RequestSpec) -> str:
+    """Reject a host that the server must leave."""
+    return "the server is to leave it" if host.name in spec.excluded else ""
 
 
-def is_up(host: HostView, ask: RequestSpec) -> str:
-    """Its daemon reports, and no operator has disabled it."""
-    del ask
+def is_up(host: HostView, spec: RequestSpec) -> str:
+    """Reject a host that is disabled or has stopped reporting."""
+    del spec
     if not host.enabled:
         return "it is disabled" + (f" ({host.why_disabled})" if host.why_disabled else "")
     return "" if host.alive else "it is down"
 
 
-def is_in_zone(host: HostView, ask: RequestSpec) -> str:
-    """In the availability zone that was asked for."""
-    if ask.zone and host.zone != ask.zone:
-        return f"it is in zone {host.zone}, not {ask.zone}"
+def is_in_zone(host: HostView, spec: RequestSpec) -> str:
+    """Reject a host outside the requested availability zone."""
+    if spec.zone and host.zone != spec.zone:
+        return f"it is in zone {host.zone}, not {spec.zone}"
     return ""
 
 
-def has_capacity(host: HostView, ask: RequestSpec) -> str:
-    """Enough of everything; disks are on the ring and not on the host, so they are not looked at."""
+def has_capacity(host: HostView, spec: RequestSpec) -> str:
+    """Reject a host with too few free vCPUs or too little free memory.
+
+    Disk space is not checked, because disks are stored on the ring.
+    """
     short: list[str] = []
     for name, unit in UNITS.items():
-        wanted = ask.resources.get(name, 0)
+        requested = spec.resources.get(name, 0)
         stock = host.stocks.get(name, NOTHING)
-        if wanted > stock.max_unit:
-            short.append(f"{wanted} {unit} are more than one server may have there")
-        elif wanted > stock.room:
-            short.append(f"{unit} short by {wanted - stock.room}")
+        if requested > stock.max_unit:
+            short.append(f"{requested} {unit} are more than one server may have there")
+        elif requested > stock.room:
+            short.append(f"{unit} short by {requested - stock.room}")
     return ", ".join(short)
 
 
-def has_traits(host: HostView, ask: RequestSpec) -> str:
-    """What flavor and image require and forbid."""
-    missing = sorted(ask.required - host.traits)
-    unwanted = sorted(ask.forbidden & host.traits)
-    said = [f"it lacks {', '.join(missing)}"] if missing else []
-    return ", ".join(said + ([f"it has {', '.join(unwanted)}"] if unwanted else []))
+def has_traits(host: HostView, spec: RequestSpec) -> str:
+    """Reject a host that lacks a required trait or has a forbidden one."""
+    missing = sorted(spec.required - host.traits)
+    unwanted = sorted(spec.forbidden & host.traits)
+    problems = [f"it lacks {', '.join(missing)}"] if missing else []
+    return ", ".join(problems + ([f"it has {', '.join(unwanted)}"] if unwanted else []))
 
 
-def fits_aggregates(host: HostView, ask: RequestSpec) -> str:
-    """Each spec of the flavor holds in some aggregate of the host."""
-    for key, wanted in ask.aggregate_specs.items():
+def fits_aggregates(host: HostView, spec: RequestSpec) -> str:
+    """Reject a host unless each aggregate spec of the flavor matches one of its aggregates."""
+    for key, expected in spec.aggregate_specs.items():
         values = {
             value.strip()
-            for one in host.aggregates
-            for value in one.get(key, "").split(",")
+            for aggregate in host.aggregates
+            for value in aggregate.get(key, "").split(",")
             if value
         }
-        if not matches(wanted, values):
-            held = ", ".join(sorted(values)) or "nothing"
-            return f"{key} is {held}, not {wanted}"
+        if not matches(expected, values):
+            actual = ", ".join(sorted(values)) or "nothing"
+            return f"{key} is {actual}, not {expected}"
     return ""
 
 
-def matches(wanted: str, values: set[str]) -> bool:
-    """A value, or `<or> a <or> b`."""
-    choices = {one.strip() for one in wanted.split("<or>") if one.strip()}
+def matches(expression: str, values: set[str]) -> bool:
+    """Return True if `values` matches a single value or a list `<or> a <or> b`."""
+    choices = {choice.strip() for choice in expression.split("<or>") if choice.strip()}
     return bool(choices & values)
 
 
-def wanted_hypervisor(ask: RequestSpec) -> str:
-    """The kind of hypervisor that the image was made for; "" when any will do."""
-    return ask.image.get("img_hv_type", "") or ask.image.get("hypervisor_type", "")
+def wanted_hypervisor(spec: RequestSpec) -> str:
+    """Return the hypervisor type that the image requires, or an empty string for any."""
+    return spec.image.get("img_hv_type", "") or spec.image.get("hypervisor_type", "")
 
 
-def fits_image(host: HostView, ask: RequestSpec) -> str:
-    """The kind of hypervisor that the image was made for."""
-    wanted = wanted_hypervisor(ask)
-    if wanted and wanted.lower() != host.hypervisor_type.lower():
-        return f"the image wants {wanted}, the host runs {host.hypervisor_type}"
+def fits_image(host: HostView, spec: RequestSpec) -> str:
+    """Reject a host whose hypervisor type differs from the one the image requires."""
+    required_type = wanted_hypervisor(spec)
+    if required_type and required_type.lower() != host.hypervisor_type.lower():
+        return f"the image wants {required_type}, the host runs {host.hypervisor_type}"
     return ""
 
 
-def fits_group(host: HostView, ask: RequestSpec) -> str:
-    """Together or apart, as the server's group demands."""
-    here = ask.group_hosts.get(host.name, 0)
-    if ask.policy == "affinity" and ask.group_hosts and not here:
-        return f"its group is on {', '.join(sorted(ask.group_hosts))}"
-    if ask.policy == "anti-affinity" and here >= ask.group_most:
+def fits_group(host: HostView, spec: RequestSpec) -> str:
+    """Reject a host that violates the server group's affinity or anti-affinity."""
+    here = spec.group_hosts.get(host.name, 0)
+    if spec.policy == "affinity" and spec.group_hosts and not here:
+        return f"its group is on {', '.join(sorted(spec.group_hosts))}"
+    if spec.policy == "anti-affinity" and here >= spec.group_most:
         return f"{here} of its group are there already"
     return ""
 
 
-def fits_hints(host: HostView, ask: RequestSpec) -> str:
-    """With or without certain servers."""
-    if ask.same_host and host.name not in ask.same_host:
-        return f"not the same host as {', '.join(sorted(ask.same_host))}"
-    if host.name in ask.different_host:
+def fits_hints(host: HostView, spec: RequestSpec) -> str:
+    """Reject a host that violates the `same_host` or `different_host` hint."""
+    if spec.same_host and host.name not in spec.same_host:
+        return f"not the same host as {', '.join(sorted(spec.same_host))}"
+    if host.name in spec.different_host:
         return "a server that it is not to meet is there"
     return ""
 
@@ -196,45 +201,51 @@ FILTERS: Mapping[str, Filter] = {
 }
 
 
-def filters_of(ask: RequestSpec) -> dict[str, Filter]:
-    """The filters that can refuse a host to this server at all: most servers ask for room on a host that is up."""
+def filters_of(spec: RequestSpec) -> dict[str, Filter]:
+    """Return only the filters that could reject a host for this request.
+
+    Most requests need only the liveness and capacity filters.
+    """
     idle = {
-        "host": not ask.host,
-        "excluded": not ask.excluded,
-        "zone": not ask.zone,
-        "traits": not (ask.required or ask.forbidden),
-        "aggregates": not ask.aggregate_specs,
-        "image": not wanted_hypervisor(ask),
-        "group": not ask.policy,
-        "hints": not (ask.same_host or ask.different_host),
+        "host": not spec.host,
+        "excluded": not spec.excluded,
+        "zone": not spec.zone,
+        "traits": not (spec.required or spec.forbidden),
+        "aggregates": not spec.aggregate_specs,
+        "image": not wanted_hypervisor(spec),
+        "group": not spec.policy,
+        "hints": not (spec.same_host or spec.different_host),
     }
     return {name: check for name, check in FILTERS.items() if not idle.get(name)}
 
 
-def weight(host: HostView, ask: RequestSpec) -> float:
-    """More free memory and processors, in shares of the whole, are better; a soft policy outweighs both."""
-    found = 0.0
+def weight(host: HostView, spec: RequestSpec) -> float:
+    """Return a host's weight, which grows with its fractions of free memory and vCPUs.
+
+    A soft affinity or anti-affinity policy outweighs both.
+    """
+    score = 0.0
     for name in UNITS:
         stock = host.stocks.get(name)
         if stock is not None and stock.total:
-            found += stock.room / (stock.total * stock.ratio)
-    sign = SOFT.get(ask.policy, 0)
-    return found + 10 * sign * ask.group_hosts.get(host.name, 0)
+            score += stock.room / (stock.total * stock.ratio)
+    sign = SOFT.get(spec.policy, 0)
+    return score + 10 * sign * spec.group_hosts.get(host.name, 0)
 
 
-def choose(hosts: Sequence[HostView], ask: RequestSpec) -> SchedulingResult:
-    """The best host that fits."""
+def choose(hosts: Sequence[HostView], spec: RequestSpec) -> SchedulingResult:
+    """Select the host with the highest weight among those that pass all filters."""
     reasons: list[tuple[str, str, str]] = []
     best: tuple[float, HostView] | None = None
-    filters = tuple(filters_of(ask).items())
+    filters = tuple(filters_of(spec).items())
     for host in hosts:
         for name, check in filters:
-            why = check(host, ask)
-            if why:
-                reasons.append((host.name, name, why))
+            reason = check(host, spec)
+            if reason:
+                reasons.append((host.name, name, reason))
                 break
         else:
-            weighed = weight(host, ask)
+            weighed = weight(host, spec)
             reasons.append((host.name, "weight", f"{weighed:.3f}"))
             if best is None or (-weighed, host.name) < (-best[0], best[1].name):
                 best = (weighed, host)
@@ -242,10 +253,13 @@ def choose(hosts: Sequence[HostView], ask: RequestSpec) -> SchedulingResult:
 
 
 def resources_of(flavor: Mapping[str, object], *, local_disk: bool) -> dict[str, int]:
-    """What a server of a flavor claims; `resources:CLASS` of its extra specs overrides."""
+    """Return the resources that a server of a flavor claims, by resource class.
+
+    Extra specs of the form `resources:CLASS` override the amounts.
+    """
     disk = int(str(flavor["disk_gb"])) if local_disk else 0
     disk += int(str(flavor["ephemeral_gb"])) + -(-int(str(flavor["swap_mb"])) // 1024)
-    found = {
+    amounts = {
         VCPU: int(str(flavor["vcpus"])),
         MEMORY_MB: int(str(flavor["ram_mb"])),
         DISK_GB: disk,
@@ -254,19 +268,21 @@ def resources_of(flavor: Mapping[str, object], *, local_disk: bool) -> dict[str,
     assert isinstance(specs, dict)
     for key, value in specs.items():
         if key.startswith("resources:") and str(value).isdecimal():
-            found[key.removeprefix("resources:")] = int(value)
-    return {name: amount for name, amount in found.items() if amount}
+            amounts[key.removeprefix("resources:")] = int(value)
+    return {name: amount for name, amount in amounts.items() if amount}
 
 
 def needs_of(specs: Mapping[str, str], image: Mapping[str, str]) -> RequestSpec:
-    """Traits and aggregates that a flavor's extra specs and an image's properties ask for."""
+    """Return the trait and aggregate requirements of extra specs and image properties."""
     required: set[str] = set()
     forbidden: set[str] = set()
     for key, value in [*specs.items(), *image.items()]:
         if key.startswith("trait:"):
             (required if value == "required" else forbidden).add(key.removeprefix("trait:"))
     prefix = "aggregate_instance_extra_specs:"
-    wanted = {
+    aggregate_specs = {
         key.removeprefix(prefix): value for key, value in specs.items() if key.startswith(prefix)
     }
-    return RequestSpec({}, "", "", frozenset(required), frozenset(forbidden), wanted, image)
+    return RequestSpec(
+        {}, "", "", frozenset(required), frozenset(forbidden), aggregate_specs, image
+    )

@@ -1,4 +1,4 @@
-"""A server's way to a host: what it needs, the scheduler's verdict, its claim; all in the caller's transaction."""
+"""Host selection and resource claims for a server, in the caller's transaction."""
 
 from __future__ import annotations
 
@@ -20,57 +20,58 @@ HINTS = ("same_host", "different_host")
 async def build_request_spec(
     db: Connection, server: Row, *, host: str = "", excluded: frozenset[str] = frozenset()
 ) -> RequestSpec:
-    """What a server needs of a host."""
+    """Return a server's scheduling requirements, including hints and group policy."""
     flavor, properties = server["flavor"], server["image"].get("properties", {})
     needs = filters.needs_of(flavor["extra_specs"], properties)
-    found = needs._replace(
+    spec = needs._replace(
         resources=filters.resources_of(flavor, local_disk=bool(server["image_id"])),
         zone=server["pinned_zone"] or "",
         host=host,
         excluded=excluded,
     )
     for hint in HINTS:
-        named = server["hints"].get(hint) or []
-        ids = [named] if isinstance(named, str) else list(named)
+        hint_value = server["hints"].get(hint) or []
+        ids = [hint_value] if isinstance(hint_value, str) else list(hint_value)
         if ids:
-            # others' servers are not there: nobody chooses to be beside a stranger's
+            # Ignore other projects' servers, so that a user cannot choose to share a host with
+            # another tenant.
             table = servers.TABLE
             where = (table.c.id.in_(ids), table.c.project_id == server["project_id"])
-            held = await rows.fetch_all(db, sa.select(table.c.host).where(*where))
-            names = frozenset(str(row["host"]) for row in held if row["host"])
+            server_rows = await rows.fetch_all(db, sa.select(table.c.host).where(*where))
+            names = frozenset(str(row["host"]) for row in server_rows if row["host"])
             if hint == "same_host":
-                found = found._replace(same_host=names)
+                spec = spec._replace(same_host=names)
             else:
-                found = found._replace(different_host=names)
+                spec = spec._replace(different_host=names)
     if server["group_id"]:
-        found = await _with_group(db, server, found)
-    return found
+        spec = await _with_group(db, server, spec)
+    return spec
 
 
-async def _with_group(db: Connection, server: Row, ask: RequestSpec) -> RequestSpec:
+async def _with_group(db: Connection, server: Row, spec: RequestSpec) -> RequestSpec:
     group = await rows.by_id(db, host_tables.server_group, server["group_id"])
     if group is None:
-        return ask
+        return spec
     table = servers.TABLE
     same = (table.c.group_id == group["id"], table.c.deleted_us == 0, table.c.id != server["id"])
-    held: dict[str, int] = {}
+    members_by_host: dict[str, int] = {}
     for row in await rows.fetch_all(db, sa.select(table.c.host).where(*same)):
         if row["host"]:
-            held[row["host"]] = held.get(row["host"], 0) + 1
+            members_by_host[row["host"]] = members_by_host.get(row["host"], 0) + 1
     most = int(group["rules"].get("max_server_per_host", 1))
-    return ask._replace(policy=group["policy"], group_hosts=held, group_most=most)
+    return spec._replace(policy=group["policy"], group_hosts=members_by_host, group_most=most)
 
 
 async def select_and_claim(
-    db: Connection, service: Service, server: Row, ask: RequestSpec
+    db: Connection, service: Service, server: Row, spec: RequestSpec
 ) -> SchedulingResult:
-    """Choose a host and claim what the server needs of it. The verdict is kept for whoever asks why."""
-    verdict = filters.choose(await hosts.views(db, service, ask), ask)
+    """Select a host, claim the server's resources on it and store the result."""
+    verdict = filters.choose(await hosts.views(db, service, spec), spec)
     await record_result(db, service, server["id"], verdict)
     if verdict.host is not None:
         owner = {"project_id": server["project_id"], "user_id": server["user_id"]}
-        wanted = {verdict.host.id: dict(ask.resources)}
-        await claims.put(db, service, server["id"], wanted, owner={**owner, "kind": "INSTANCE"})
+        amounts = {verdict.host.id: dict(spec.resources)}
+        await claims.put(db, service, server["id"], amounts, owner={**owner, "kind": "INSTANCE"})
     return verdict
 
 
@@ -80,14 +81,14 @@ REASONS_KEPT = 200
 async def record_result(
     db: Connection, service: Service, server_id: str, verdict: SchedulingResult
 ) -> None:
-    """Keep why a server went where it went, or nowhere."""
+    """Store the scheduler's result and reasons for a server."""
     table = tables.verdict
     await rows.delete(db, table, table.c.id == server_id)
-    refused = [one for one in verdict.reasons if one[1] != "weight"]
-    weighed = [one for one in verdict.reasons if one[1] == "weight"]
+    refused = [reason for reason in verdict.reasons if reason[1] != "weight"]
+    weighed = [reason for reason in verdict.reasons if reason[1] == "weight"]
     row = {
         "id": server_id,
-        "reasons": [list(one) for one in (weighed + refused)[:REASONS_KEPT]],
+        "reasons": [list(reason) for reason in (weighed + refused)[:REASONS_KEPT]],
         "host": verdict.host.name if verdict.host else None,
         "created_us": service.now_us(),
     }
@@ -95,5 +96,8 @@ async def record_result(
 
 
 async def why(db: Connection, server_id: str) -> Row | None:
-    """The last verdict about a server: `reasons` are (host, filter or `weight`, what it said)."""
+    """Return the latest scheduling result for a server, if any.
+
+    Each entry of `reasons` is a host, a filter name or `weight`, and a message.
+    """
     return await rows.by_id(db, tables.verdict, server_id)

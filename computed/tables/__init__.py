@@ -1,4 +1,7 @@
-"""SQL tables of servers. A table is declared where its noun is; importing this package knows all."""
+"""SQL tables of the compute service, grouped by resource.
+
+Importing this package registers all of them.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Flavors, who may use private ones, and key pairs."""
+"""Tables for flavors, access to private flavors, and key pairs."""
 
 from __future__ import annotations
 

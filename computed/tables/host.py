@@ -1,4 +1,4 @@
-"""Hosts, aggregates of hosts, groups of servers, moves between hosts, and quotas."""
+"""Tables for hosts, host aggregates, server groups, migrations and quotas."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from core.sql.columns import (
 host = sa.Table(
     "compute_host",
     metadata,
-    id_column(),  # also of its resource provider and its hypervisor
+    id_column(),  # Also the ID of its resource provider and hypervisor.
     text_column("name", NAME_CHARS, unique=True),
     number_column("number", unique=True),
     text_column("service_id"),
@@ -31,10 +31,10 @@ host = sa.Table(
     time_column("seen_us"),
     text_column(
         "version", server_default=""
-    ),  # of what was wanted when it last had nothing left to do
+    ),  # Version of the desired state when the host was last idle.
     object_column(
         "strangers", server_default="[]"
-    ),  # guests there of which this database knows nothing
+    ),  # Guests on the host that are unknown to this database.
 )
 
 told = sa.Table(
@@ -43,7 +43,7 @@ told = sa.Table(
     id_column(),
     text_column("host", NAME_CHARS),
     text_column("server_id"),
-    object_column("devices"),  # attachments and ports
+    object_column("devices"),  # Attachment and port IDs.
     sa.UniqueConstraint("host", "server_id"),
 )
 
@@ -79,7 +79,7 @@ migration = sa.Table(
     text_column("server_id", index=True),
     text_column("project_id"),
     text_column("user_id"),
-    text_column("kind", 16),  # resize, migration, evacuation
+    text_column("kind", 16),  # One of resize, migration or evacuation.
     text_column("status", 32),
     text_column("source", NAME_CHARS, nullable=True),
     text_column("target", NAME_CHARS, nullable=True),
@@ -93,7 +93,8 @@ quota = sa.Table(
     "compute_quota",
     metadata,
     sa.Column("project_id", sa.String(NAME_CHARS), primary_key=True),
-    sa.Column("user_id", sa.String(NAME_CHARS), primary_key=True),  # "": the whole project
+    # Empty for the whole project.
+    sa.Column("user_id", sa.String(NAME_CHARS), primary_key=True),
     sa.Column("resource", sa.String(64), primary_key=True),
     number_column("hard_limit"),
 )

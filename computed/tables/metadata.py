@@ -1,4 +1,4 @@
-"""The tables of servers share one collection; every name begins with `compute_`."""
+"""SQLAlchemy metadata shared by the compute tables, all named `compute_*`."""
 
 from __future__ import annotations
 

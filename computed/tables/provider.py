@@ -1,7 +1,7 @@
-"""What hosts offer and who has claimed it, as the Placement API shows it.
+"""Placement tables: resource providers, their inventories and allocations.
 
-`used` of an inventory is the sum of its allocations, kept in the transaction that changes them, so that a scheduler
-reads one row for each host and class and never adds up ten thousand.
+An inventory's `used` is the sum of its allocations, updated in the same transaction. The scheduler
+therefore reads one row per host and class instead of summing thousands of allocations.
 """
 
 from __future__ import annotations

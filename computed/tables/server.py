@@ -1,7 +1,8 @@
-"""Servers, their disks, their interfaces, and what they were told to do.
+"""Tables for servers, their disks and interfaces, and their action history.
 
-A row stays after its server is gone (`deleted_us`), so that a client that asks for changes hears of it. `power` and
-`orders` are what the host is to make of it; `seen_*` is what the host last reported.
+A server's row remains after deletion (`deleted_us`), so that `changes-since` queries can report it.
+`power` and `orders` are the desired state. The `seen_*` columns are the state that the host last
+reported.
 """
 
 from __future__ import annotations
@@ -24,7 +25,7 @@ server = sa.Table(
     "compute_server",
     metadata,
     id_column(),
-    number_column("number", unique=True),  # makes its name on a host
+    number_column("number", unique=True),  # Determines the instance name on the host.
     text_column("project_id"),
     text_column("user_id"),
     text_column("name", NAME_CHARS),
@@ -35,23 +36,23 @@ server = sa.Table(
     text_column("power", 16),
     object_column("orders"),
     number_column("order_number"),
-    flag_column("present"),  # its machine is to exist on its host
+    flag_column("present"),  # The guest should exist on its host.
     text_column("seen_power", 16),
     number_column("seen_order"),
-    object_column("seen"),  # attachment ids and port ids in the machine
+    object_column("seen"),  # Attachment and port IDs plugged into the guest.
     text_column("seen_fault", 1000),
     number_column("seen_vnc"),
     text_column("image_id"),
-    object_column("image"),  # properties and sizes, as they were
+    object_column("image"),  # Image properties and sizes, copied when the image was used.
     object_column("flavor"),
     text_column("flavor_id", NAME_CHARS, index=True),
-    object_column("old_flavor", nullable=True),  # of a resize that is not confirmed
+    object_column("old_flavor", nullable=True),  # Set while a resize is unconfirmed.
     text_column("old_host", NAME_CHARS, nullable=True),
     text_column("key_name", NAME_CHARS, nullable=True),
     sa.Column("key_data", sa.Text),
     sa.Column("user_data", sa.Text),
     flag_column("config_drive"),
-    object_column("drive_secrets", nullable=True),  # see `computed.guest.drive_secrets`
+    object_column("drive_secrets", nullable=True),  # See `computed.guest.drive_secrets`.
     object_column("files"),
     text_column("availability_zone", NAME_CHARS),
     text_column("pinned_zone", NAME_CHARS, nullable=True),
@@ -72,14 +73,14 @@ server = sa.Table(
     text_column("root_device", 32),
     text_column("group_id", nullable=True, index=True),
     object_column("fault", nullable=True),
-    sa.Column("password", sa.Text),  # set by the guest, encrypted by it
+    sa.Column("password", sa.Text),  # Set and encrypted by the guest.
     number_column("progress"),
     time_column("created_us"),
     time_column("updated_us", index=True),
     time_column("launched_us", nullable=True),
     time_column("terminated_us", nullable=True),
-    time_column("deleted_us"),  # 0: it is there
-    sa.Index(None, "project_id", "deleted_us"),  # those that are gone are many
+    time_column("deleted_us"),  # 0 if not deleted.
+    sa.Index(None, "project_id", "deleted_us"),  # Lets queries skip the many deleted servers.
 )
 
 disk = sa.Table(
@@ -89,7 +90,7 @@ disk = sa.Table(
     reference("server_id", "compute_server.id", index=True),
     text_column("volume_id", nullable=True, index=True),
     text_column("attachment_id", nullable=True),
-    text_column("source", 16),  # image, volume, snapshot, blank
+    text_column("source", 16),  # One of image, volume, snapshot or blank.
     text_column("source_id"),
     number_column("size_gb"),
     text_column("device", 64),
@@ -99,12 +100,12 @@ disk = sa.Table(
     text_column("kind", 16),
     text_column("volume_type", NAME_CHARS, nullable=True),
     flag_column("delete_with_server"),
-    flag_column("hidden"),  # the server's own disk, no tenant's volume
+    flag_column("hidden"),  # A local disk of the server, not a tenant's volume.
     flag_column("plugged"),
     object_column("connection", nullable=True),
     object_column(
         "filesystem", nullable=True
-    ),  # of a local disk; see `computed.create.local_disks`
+    ),  # Local disks only; see `computed.create.local_disks`.
     sa.Column("serial_chars", sa.Integer),  # 20 for disks from older releases; NULL: no limit
     number_column("position"),
     time_column("created_us"),
@@ -120,10 +121,10 @@ nic = sa.Table(
     text_column("network_name", NAME_CHARS),
     text_column("mac", 32),
     number_column("mtu"),
-    object_column("asked"),  # fixed address, for a port that is still to be made
+    object_column("asked"),  # Requested fixed address for a port that is yet to be created.
     object_column("addresses"),
     text_column("tag", NAME_CHARS, nullable=True),
-    flag_column("made"),  # by the service, which removes it again
+    flag_column("made"),  # The service created the port and will delete it.
     flag_column("plugged"),
     number_column("position"),
     time_column("created_us"),
@@ -147,21 +148,22 @@ action = sa.Table(
 console = sa.Table(
     "compute_console",
     metadata,
-    id_column(),  # digest of the token
+    id_column(),  # Digest of the token.
     text_column("server_id", index=True),
     text_column("kind", 16),
     text_column("host", NAME_CHARS),
     number_column("port"),
-    object_column("identity"),  # whose token opened it: it ends with his rights
+    # The requester's identity. The console closes when that login is revoked.
+    object_column("identity"),
     time_column("expires_us"),
 )
 
 backup = sa.Table(
     "compute_backup",
     metadata,
-    id_column(),  # the image's
+    id_column(),  # The image ID.
     reference("server_id", "compute_server.id", index=True),
-    text_column("project_id"),  # the image's
+    text_column("project_id"),  # The project that owns the image.
     text_column("kind", NAME_CHARS),
     time_column("created_us"),
 )
@@ -170,13 +172,13 @@ firmware = sa.Table(
     "compute_firmware",
     metadata,
     reference("id", "compute_server.id", primary_key=True),
-    sa.Column("variables", sa.LargeBinary, nullable=False),  # compressed
+    sa.Column("variables", sa.LargeBinary, nullable=False),  # Compressed.
 )
 
 verdict = sa.Table(
     "compute_verdict",
     metadata,
-    id_column(),  # the server's
+    id_column(),  # The server ID.
     object_column("reasons"),
     text_column("host", NAME_CHARS, nullable=True),
     time_column("created_us"),

@@ -1,1 +1,1 @@
-"""The kit that every control-plane API is built from: routes as data, faults, shapes, listings, discovery."""
+"""Framework for control-plane APIs: routes, faults, schemas, lists and discovery."""

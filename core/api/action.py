@@ -1,7 +1,7 @@
-"""Actions: operations that share one path and are told apart by the one key of the body.
+"""Dispatch of actions, which share a path and are selected by the body's only key.
 
-`POST /volumes/{id}/action` with `{"os-extend": {"new_size": 2}}`. Each has a rule, a shape, a version and a status of
-its own, exactly as if it had a path of its own.
+An example is `POST /volumes/{id}/action` with `{"os-extend": {"new_size": 2}}`. Like a route, each
+action has its own policy rule, schema, minimum version and success status.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ from core.api.schema import Check, ObjectSchema
 
 
 class Action(NamedTuple):
-    """One action; `body` checks what stands under its name."""
+    """An action definition, in which `body` validates the value under its name."""
 
     name: str
     rule: str
@@ -28,7 +28,7 @@ class Action(NamedTuple):
 
 
 class Actions:
-    """The actions of one path."""
+    """A dispatcher for the actions on one path."""
 
     def __init__(self, method: str, path: str, actions: Iterable[Action]) -> None:
         self.actions = {action.name: action for action in actions}
@@ -36,7 +36,7 @@ class Actions:
         self.route = Route(method, path, first.rule, self.handle, first.success, ObjectSchema({}))
 
     async def handle(self, call: ApiRequest) -> Any:
-        """Find the action a body names, check what it says, and perform it."""
+        """Look up the action named in the body, validate its arguments and run it."""
         names = [name for name in call.body if name in self.actions]
         if len(call.body) != 1 or not names:
             raise bad_request(
@@ -49,9 +49,9 @@ class Actions:
         call.rule = action.rule
         if action.body is not None:
             action.body(call.body[action.name], action.name)
-        answer = await action.handler(call)
-        if isinstance(answer, ApiResponse) and answer.status:
-            return answer
-        if isinstance(answer, ApiResponse):
-            return answer._replace(status=action.success)
-        return ApiResponse(answer, action.success)
+        result = await action.handler(call)
+        if isinstance(result, ApiResponse) and result.status:
+            return result
+        if isinstance(result, ApiResponse):
+            return result._replace(status=action.success)
+        return ApiResponse(result, action.success)

@@ -1,4 +1,4 @@
-"""JSON as clients send it, decoded strictly. Pure."""
+"""Strict decoding of JSON request bodies. Pure."""
 
 from __future__ import annotations
 
@@ -6,21 +6,25 @@ from typing import Any
 
 import msgspec
 
-DEPTH_MAX = 100  # of objects and lists within each other
+DEPTH_MAX = 100  # Maximum nesting of objects and lists.
 
 
 def decoded(raw: bytes) -> Any:
-    """What a body says. Raises ValueError when it is no JSON, or deeper than anybody writes.
+    """Decode a JSON body whose nesting is within `DEPTH_MAX`.
 
-    How deep a decoder gets depends on where it is called: what can only just be read here might not be read again from a table.
+    The decoder's own depth limit depends on the call stack. Without a fixed limit, a body accepted
+    here might fail to decode when read back from the database.
+
+    Raises:
+        ValueError: The body is not JSON or is nested too deeply.
     """
     try:
-        found = msgspec.json.decode(raw)
+        document = msgspec.json.decode(raw)
     except (msgspec.MsgspecError, RecursionError, UnicodeDecodeError):
         raise ValueError("it is no JSON") from None
-    if raw.count(b"[") + raw.count(b"{") > DEPTH_MAX and _is_deep(found):
+    if raw.count(b"[") + raw.count(b"{") > DEPTH_MAX and _is_deep(document):
         raise ValueError("it is too deep")
-    return found
+    return document
 
 
 def _is_deep(value: Any) -> bool:
@@ -28,8 +32,8 @@ def _is_deep(value: Any) -> bool:
     for _ in range(DEPTH_MAX):
         level = [
             item
-            for one in level
-            for item in (one.values() if isinstance(one, dict) else one)
+            for container in level
+            for item in (container.values() if isinstance(container, dict) else container)
             if isinstance(item, (dict, list))
         ]
         if not level:

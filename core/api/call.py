@@ -1,6 +1,7 @@
-"""One request on its way through an API: what was matched, who asks, and the gate of policy.
+"""The request and response objects that API handlers work with.
 
-A handler gets the call, asks `allow` with what the rule is about, and returns a body, an Answer or None.
+A handler receives an `ApiRequest` and calls `allow` with the policy target. It returns a body, an
+`ApiResponse` or None.
 """
 
 from __future__ import annotations
@@ -17,10 +18,13 @@ from core.http.server import Request
 
 
 class ApiResponse(NamedTuple):
-    """A response: `body` is encoded as JSON unless it is None, bytes or an iterator of `length` bytes."""
+    """A handler's response.
+
+    `body` is encoded as JSON unless it is None, bytes, or an iterator that yields `length` bytes.
+    """
 
     body: Any = None
-    status: int = 0  # 0: the route's own
+    status: int = 0  # 0 means the route's success status.
     headers: tuple[tuple[str, str], ...] = ()
     length: int | None = None
 
@@ -49,16 +53,16 @@ class ApiRequest(RequestContext):
         )
         self.request = request
         self.route = route
-        self.base = base  # public address of the API, without a slash at the end
+        self.base = base  # Public base URL of the API, without a trailing slash.
         self.query = Query(request.query)
         self.body: dict[str, Any] = {}
-        self.raw = b""  # the body as it came
+        self.raw = b""  # The undecoded body.
 
     def part(self, name: str) -> dict[str, Any]:
-        """The object under the body's one key, already checked by the route's shape."""
-        found: dict[str, Any] = self.body[name]
-        return found
+        """Return the object under a body key, already validated by the route's schema."""
+        value: dict[str, Any] = self.body[name]
+        return value
 
     def url(self, *segments: str) -> str:
-        """Public address of something in this API."""
+        """Return the public URL of a path in this API."""
         return "/".join((self.base, *segments))

@@ -1,8 +1,13 @@
-"""A small HTTP client for calls within this cloud: JSON and byte strings, one connection a call. Others are asked by `core.http.external_client`.
+"""Minimal HTTP client for calls within this cloud.
 
-It goes only where its maker says (a base address that an operator chose), follows no redirect, and bounds time and
-size. With `https` the certificate must be one that the system trusts, for that name.
-What cannot be reached or does not answer in time is Unavailable; an answer of any status is an answer.
+It sends JSON or bytes and uses one connection per call. For external servers, use
+`core.http.external_client`.
+
+The client connects only to the base URL that an operator configured, follows no redirects, and
+limits time and response size. With `https`, the system must trust the certificate for that host
+name.
+
+A connection failure or timeout raises Unavailable. A response with any status is returned normally.
 """
 
 from __future__ import annotations
@@ -26,14 +31,14 @@ READ_BYTES = 256 << 10
 
 
 class Reply(NamedTuple):
-    """An answer; names of headers are lower case."""
+    """An HTTP response, with header names in lower case."""
 
     status: int
     headers: dict[str, str]
     body: bytes
 
     def json(self) -> Any:
-        """The body decoded, or None when it is not JSON."""
+        """Return the decoded JSON body, or None if the body is not JSON."""
         try:
             return msgspec.json.decode(self.body)
         except (msgspec.MsgspecError, UnicodeDecodeError):
@@ -41,7 +46,7 @@ class Reply(NamedTuple):
 
 
 class _Collector:
-    """Receives what the parser finds."""
+    """Parser callbacks that accumulate a response."""
 
     def __init__(self) -> None:
         self.headers: dict[str, str] = {}
@@ -66,7 +71,7 @@ class _Collector:
 
 
 class Client:
-    """Calls below one base address (`http://host:port/prefix`)."""
+    """An HTTP client for paths below one base URL (`http://host:port/prefix`)."""
 
     def __init__(self, base: str) -> None:
         parts = urlsplit(base)
@@ -86,7 +91,11 @@ class Client:
         headers: dict[str, str] | None = None,
         timeout_s: float = TIMEOUT_S,
     ) -> Reply:
-        """One request; `body` is bytes, or anything that becomes JSON. Raises Unavailable."""
+        """Send one request; `body` is bytes or a value to encode as JSON.
+
+        Raises:
+            Unavailable: The server is unreachable, times out or sends an incomplete response.
+        """
         data = b"" if body is None else body
         sent = {"Host": self._authority, "Connection": "close", **(headers or {})}
         if not isinstance(data, bytes):

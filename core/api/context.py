@@ -1,7 +1,8 @@
-"""For whom something is done, and what he may: the part of a request that services hand to each other.
+"""The request context: the caller's identity and its policy checks.
 
-A service asks its own policy. So what is done for a request in another service of the cloud gets the same identity under that
-service's rules (`under`), and what a service does for itself gets the service's own (`elevated`), never the caller's rights by accident.
+Each service checks its own policy. A call into another service keeps the identity but uses that
+service's rules (`under`). A service acting for itself uses the service identity (`elevated`), so it
+never uses the caller's rights by accident.
 """
 
 from __future__ import annotations
@@ -22,7 +23,7 @@ JUDGED_MAX = 1000
 
 
 class RequestContext:
-    """An identity under the policy of one service. `rule` is the one that `allow` asks when none is named."""
+    """An identity under one service's policy; `rule` is the default for `allow`."""
 
     def __init__(
         self,
@@ -39,52 +40,58 @@ class RequestContext:
         self.variables = variables or {}
         self.microversion = microversion
         self.allowed = rule in {PUBLIC, OWN}
-        self.absence_is_open = False  # who may not see a thing may still learn that it is not there
+        self.absence_is_open = False  # If set, a caller without access may still get a 404.
         self.known: dict[
             tuple[str, str], dict[str, Any]
-        ] = {}  # rows looked up for it, by kind and id
+        ] = {}  # Per-request cache of rows, keyed by kind and ID.
         self._judged: dict[str, bool] = {}
         self._policy = policy
         self._identity = identity
 
     def under(self, policy: Policy, rule: str = OWN) -> RequestContext:
-        """The same caller in another service, which knows one form of everything: the newest."""
+        """Return a context for the same caller under another service's policy.
+
+        The new context uses the newest microversion.
+        """
         return RequestContext(policy, self._identity, rule=rule, request_id=self.request_id)
 
     def elevated(self, policy: Policy) -> RequestContext:
-        """What a service does itself to answer this request."""
+        """Return a context with the service's own identity and this request's ID."""
         return RequestContext(policy, SERVICE, request_id=self.request_id)
 
     @property
     def identity(self) -> Identity:
-        """The caller. Raises Fault 401 when there was no token."""
+        """The caller's identity; raises Fault 401 if the request had no token."""
         if self._identity is None:
             raise unauthorized()
         return self._identity
 
     @property
     def anonymous(self) -> bool:
-        """No token came with it."""
+        """True if the request had no token."""
         return self._identity is None
 
     def may(self, rule: str, of: Mapping[str, Any] = NOTHING, **target: Any) -> bool:
-        """Whether the caller passes a rule for a target. A request asks policy once about the same: lists ask for each row."""
+        """Return True if the caller passes a policy rule for a target.
+
+        Results are cached per request, because lists check the same rule for each row.
+        """
         about = f"{rule} {of!r} {target!r}"
-        found = self._judged.get(about)
-        if found is None:
+        is_allowed = self._judged.get(about)
+        if is_allowed is None:
             facts = {**self.variables, "target": dict(target), **of}
-            found = self._policy.allows(rule, self.identity, facts)
+            is_allowed = self._policy.allows(rule, self.identity, facts)
             if len(self._judged) < JUDGED_MAX:
-                self._judged[about] = found
-        return found
+                self._judged[about] = is_allowed
+        return is_allowed
 
     def allow(
         self, rule: str | None = None, of: Mapping[str, Any] = NOTHING, **target: Any
     ) -> None:
-        """Pass the request's rule (or another) for a target, or raise Fault 403.
+        """Enforce the request's rule, or `rule`, for a target; raise Fault 403 if denied.
 
-        `target` becomes `%(target.<name>.<attribute>)s` of the rule; path variables are `%(<name>)s`, and so are the
-        attributes of what the rule is about (`of`), which come first.
+        Rules see `target` as `%(target.<name>.<attribute>)s`. They see path variables and the
+        resource's attributes (`of`) as `%(<name>)s`, with `of` taking precedence.
         """
         name = rule or self.rule
         if not self.may(name, of, **target):
@@ -92,5 +99,8 @@ class RequestContext:
         self.allowed = True
 
     def may_know_absence(self) -> bool:
-        """Whether the caller may learn that something is not there: as what is there, with nothing of it to go by."""
+        """Return True if the caller may get a 404 instead of a 403 for a missing resource.
+
+        Unless access was already granted, the rule is checked without any resource attributes.
+        """
         return self.allowed or self.absence_is_open or self.may(self.rule)

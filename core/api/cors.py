@@ -1,6 +1,7 @@
-"""Requests that a web page of another site makes with its user's token (Fetch standard, CORS): dashboards upload images this way.
+"""CORS support (Fetch standard), which dashboards need to upload images.
 
-Any origin may. A browser adds no token by itself, so a page that has none learns no more than everybody, and gets no further.
+Any origin is allowed. Browsers never add a token automatically, so a page without one has only
+anonymous access.
 """
 
 from __future__ import annotations
@@ -14,15 +15,15 @@ ANSWER = (ORIGIN, ("Access-Control-Expose-Headers", "*"))
 
 
 def is_preflight(request: Request) -> bool:
-    """Whether a browser asks what it may send."""
-    asked = request.header("access-control-request-method")
-    return request.method == "OPTIONS" and asked is not None
+    """Return True if the request is a CORS preflight."""
+    requested_method = request.header("access-control-request-method")
+    return request.method == "OPTIONS" and requested_method is not None
 
 
 def preflight(request: Request) -> Response:
-    """What it may send: every method of the API, with the headers that it names."""
+    """Return a preflight response that allows all API methods and the requested headers."""
     headers = [("Access-Control-Allow-Methods", METHODS), ("Access-Control-Max-Age", str(KEPT_S))]
-    named = request.header("access-control-request-headers")
-    if named:
-        headers.append(("Access-Control-Allow-Headers", named))
+    requested_headers = request.header("access-control-request-headers")
+    if requested_headers:
+        headers.append(("Access-Control-Allow-Headers", requested_headers))
     return Response(204, headers)

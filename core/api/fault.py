@@ -1,7 +1,7 @@
-"""An API's refusal in OpenStack's form: {"error": {"code", "message", "title"}}. Pure.
+"""API errors in OpenStack's format, `{"error": {"code", "message", "title"}}`. Pure.
 
-Raised anywhere below a handler; turned into a response in one place. The message is for a person and never
-holds a secret, another tenant's data or a traceback.
+A fault may be raised anywhere below a handler and is converted to a response in one place. Its
+message is meant for people. It never contains a secret, another tenant's data or a traceback.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ JSON = ("Content-Type", "application/json")
 
 
 class Fault(Refused):
-    """A refusal with an HTTP status (400 to 507)."""
+    """An API error with an HTTP status from 400 to 507."""
 
     def __init__(
         self, status: int, message: str, *, headers: tuple[tuple[str, str], ...] = ()
@@ -28,7 +28,7 @@ class Fault(Refused):
         self.headers = headers
 
     def body(self) -> bytes:
-        """The JSON to send."""
+        """Return the JSON response body."""
         error = {
             "code": self.status,
             "message": self.message,
@@ -39,10 +39,7 @@ class Fault(Refused):
 
 @contextlib.contextmanager
 def refusals() -> Iterator[None]:
-    """What services offer each other speaks no HTTP: a Fault inside becomes the error of `core.errors` that it stands for.
-
-    404 is NotFound, 409 Conflict, 413 Refused("OverQuota"), 503 Unavailable, 507 Full, and all others are Refused; the message stays.
-    """
+    """Convert a Fault to the matching `core.errors` exception, for non-HTTP callers."""
     try:
         yield
     except Fault as fault:
@@ -56,25 +53,25 @@ def refusals() -> Iterator[None]:
 
 
 def bad_request(message: str) -> Fault:
-    """400: the request itself is wrong."""
+    """Return a 400 fault for an invalid request."""
     return Fault(400, message)
 
 
 def unauthorized(message: str = "The request you have made requires authentication.") -> Fault:
-    """401: who is asking is not known."""
+    """Return a 401 fault for an unauthenticated caller."""
     return Fault(401, message)
 
 
 def forbidden(message: str = "You are not authorized to perform the requested action.") -> Fault:
-    """403: who is asking is known and may not."""
+    """Return a 403 fault for an authenticated caller that lacks permission."""
     return Fault(403, message)
 
 
-def not_found(what: str, name: str) -> Fault:
-    """404: the thing named does not exist, or must look as if it did not."""
-    return Fault(404, f"Could not find {what}: {name}.")
+def not_found(resource_type: str, name: str) -> Fault:
+    """Return a 404 fault for a resource that is missing or hidden from the caller."""
+    return Fault(404, f"Could not find {resource_type}: {name}.")
 
 
 def conflict(message: str) -> Fault:
-    """409: the thing's state forbids the change."""
+    """Return a 409 fault for a change that the resource's state forbids."""
     return Fault(409, message)

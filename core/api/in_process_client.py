@@ -1,7 +1,8 @@
-"""Requests that one API of this process passes on to another: the deprecated parts of Compute that only stand before its neighbours.
+"""In-process requests from one API to another, as used by Compute's proxy APIs.
 
-The caller comes along as who he has proved to be at the first door, so nothing is sealed, sent or verified again. The other API has
-transactions of its own: it must not be asked inside one that writes.
+The identity authenticated by the first API is passed along, so no token is created, sent or
+verified again. The target API opens its own transactions, so it must not be called inside a write
+transaction.
 """
 
 from __future__ import annotations
@@ -19,17 +20,17 @@ from core.rpc.service_server import CALLER, whole
 
 
 class InProcessClient:
-    """The APIs of this process, by prefix. They are added when all of them are there."""
+    """A client for this process's APIs, which are registered once all are created."""
 
     def __init__(self) -> None:
         self._apps: dict[str, App] = {}
 
     def add(self, *apps: App) -> None:
-        """These can be asked from now on."""
+        """Register APIs under their prefixes."""
         self._apps |= {app.prefix: app for app in apps}
 
     def has(self, prefix: str) -> bool:
-        """Whether an API is among them."""
+        """Return True if an API is registered under the prefix."""
         return prefix in self._apps
 
     async def ask(
@@ -42,9 +43,12 @@ class InProcessClient:
         content_type: str = JSON[1],
         version: str = "",
     ) -> tuple[int, Any]:
-        """One request (`/network/v2.0/ports?…`) with a caller's rights: status, and the answer's JSON if it has one.
+        """Send a request with the caller's identity; return the status and JSON body.
 
-        `version`: the microversion that it needs (`volume 3.42`).
+        The body is None if the response is empty.
+
+        `target` is a path with an optional query, such as `/network/v2.0/ports?…`. `version` is the
+        required microversion, such as `volume 3.42`.
         """
         path, _, query = target.partition("?")
         data = b"" if body is None else msgspec.json.encode(body)
@@ -61,5 +65,5 @@ class InProcessClient:
         if app is None:
             return 404, None
         response = await app.handle(request)
-        answer = await whole(response)
-        return response.status, msgspec.json.decode(answer) if answer else None
+        response_bytes = await whole(response)
+        return response.status, msgspec.json.decode(response_bytes) if response_bytes else None

@@ -1,4 +1,4 @@
-"""Answers that hold collections: rows, links and the mark that there are more."""
+"""Paginated list responses, with links and a truncation flag."""
 
 from __future__ import annotations
 
@@ -17,17 +17,19 @@ Render = Callable[[ApiRequest, dict[str, Any]], dict[str, Any]]
 def collection(
     call: ApiRequest, name: str, rows: Iterable[dict[str, Any]], render: Render, *filters: str
 ) -> dict[str, Any]:
-    """One page of `rows` (sorted by id) under `name`, each as `render` shows it.
+    """Return one page of `rows` under the key `name`, with Identity API links.
 
-    `filters` are the attributes that `name__contains` and its like may use. Links as the Identity API has them.
+    `rows` must be sorted by ID, and `render` converts each row.
+
+    `filters` lists the attributes that support inexact filters such as `name__contains`.
     """
     page = page_of(rows, call.query, *filters, limit_max=PAGE_ROWS_MAX)
-    own = call.base + call.route.path.format(**call.variables)
+    self_url = call.base + call.route.path.format(**call.variables)
     query = f"?{call.request.query}" if call.request.query else ""
-    links: dict[str, Any] = {"next": None, "self": own + query, "previous": None}
+    links: dict[str, Any] = {"next": None, "self": self_url + query, "previous": None}
     body: dict[str, Any] = {name: [render(call, row) for row in page.rows], "links": links}
     if page.truncated:
         fields = [field for field in call.query.fields if field[0] != "marker"]
-        links["next"] = own + "?" + urlencode([*fields, ("marker", page.rows[-1]["id"])])
+        links["next"] = self_url + "?" + urlencode([*fields, ("marker", page.rows[-1]["id"])])
         body["truncated"] = True
     return body

@@ -1,7 +1,8 @@
-"""Microversions: a client asks for `SERVICE x.y` in one header and is told which one answered. Pure.
+"""Microversion negotiation through the `OpenStack-API-Version: SERVICE x.y` header. Pure.
 
-As the API working group's guideline has it: no header means the lowest version, `latest` the highest; several services
-may share the header, separated by commas. What is no version is 400, what is not spoken here 406.
+This follows the API working group's guideline. No header selects the lowest version, and `latest`
+the highest. Several services may share the header, separated by commas. A malformed version returns
+400 and an unsupported one 406. The response names the version used.
 """
 
 from __future__ import annotations
@@ -18,45 +19,49 @@ Version = tuple[int, int]
 
 
 def version_text(version: Version) -> str:
-    """`3.27`."""
+    """Format a version as text, such as `3.27`."""
     return f"{version[0]}.{version[1]}"
 
 
 class Microversions(NamedTuple):
-    """The versions that a service speaks. `service` is its type, as the header names it."""
+    """A service's microversion range; `service` is the type used in the header."""
 
     service: str
     lowest: Version
     highest: Version
 
     def chosen(self, header: str | None) -> Version:
-        """The version for a request with this header. Raises Fault 400 or 406."""
-        wanted = self._wanted(header or "")
-        if wanted is None:
+        """Return the microversion that a request header selects.
+
+        Raises:
+            Fault: 400 if the version is malformed, or 406 if it is unsupported.
+        """
+        requested = self._wanted(header or "")
+        if requested is None:
             return self.lowest
-        if wanted == "latest":
+        if requested == "latest":
             return self.highest
-        found = VERSION.fullmatch(wanted)
-        if found is None:
-            raise bad_request(f"API Version String '{wanted[:80]}' is of invalid format.")
-        version = (int(found[1]), int(found[2]))
+        match = VERSION.fullmatch(requested)
+        if match is None:
+            raise bad_request(f"API Version String '{requested[:80]}' is of invalid format.")
+        version = (int(match[1]), int(match[2]))
         if not self.lowest <= version <= self.highest:
             raise Fault(
                 406,
-                f"Version {wanted} is not supported by the API. Minimum is {version_text(self.lowest)}"
+                f"Version {requested} is not supported by the API. Minimum is {version_text(self.lowest)}"
                 f" and maximum is {version_text(self.highest)}.",
             )
         return version
 
     def _wanted(self, header: str) -> str | None:
         for part in header.split(","):
-            service, _, wanted = part.strip().partition(" ")
+            service, _, requested = part.strip().partition(" ")
             if service.lower() == self.service:
-                return wanted.strip()
+                return requested.strip()
         return None
 
     def headers(self, version: Version) -> list[tuple[str, str]]:
-        """What an answer says about the version that made it."""
+        """Return the response headers that report the microversion used."""
         return [
             ("OpenStack-API-Version", f"{self.service} {version_text(version)}"),
             ("Vary", "OpenStack-API-Version"),

@@ -1,7 +1,8 @@
 """Query strings of list operations: filters, comparators, sorting and paging. Pure.
 
-`name=x` filters exactly, `name__contains=x` (startswith, endswith, and each with a leading `i` for any case) loosely,
-as the Identity API documents under "Filtering". Attributes that an operation does not name as filters are ignored.
+`name=x` is an exact filter, and `name__contains=x` an inexact one. The other comparators are
+`startswith` and `endswith`, and a leading `i` makes each case-insensitive. See "Filtering" in the
+Identity API reference. Attributes that an operation does not declare as filters are ignored.
 """
 
 from __future__ import annotations
@@ -16,31 +17,34 @@ LIMIT_MAX = 10_000
 FIELD_COUNT_MAX = 100
 
 COMPARATORS: Mapping[str, Callable[[str, str], bool]] = {
-    "contains": lambda value, wanted: wanted in value,
-    "startswith": lambda value, wanted: value.startswith(wanted),
-    "endswith": lambda value, wanted: value.endswith(wanted),
-    "icontains": lambda value, wanted: wanted.casefold() in value.casefold(),
-    "istartswith": lambda value, wanted: value.casefold().startswith(wanted.casefold()),
-    "iendswith": lambda value, wanted: value.casefold().endswith(wanted.casefold()),
-    "iequals": lambda value, wanted: value.casefold() == wanted.casefold(),
+    "contains": lambda value, operand: operand in value,
+    "startswith": lambda value, operand: value.startswith(operand),
+    "endswith": lambda value, operand: value.endswith(operand),
+    "icontains": lambda value, operand: operand.casefold() in value.casefold(),
+    "istartswith": lambda value, operand: value.casefold().startswith(operand.casefold()),
+    "iendswith": lambda value, operand: value.casefold().endswith(operand.casefold()),
+    "iequals": lambda value, operand: value.casefold() == operand.casefold(),
 }
 
 
 class Inexact(NamedTuple):
-    """A loose filter: attribute, comparator and the value wanted."""
+    """An inexact filter: an attribute, a comparator and the value to compare with."""
 
     attribute: str
     comparator: str
     wanted: str
 
     def fits(self, row: Mapping[str, Any]) -> bool:
-        """Whether a row passes; a missing attribute never does."""
+        """Return True if a row passes the filter; a missing attribute never passes."""
         value = row.get(self.attribute)
         return isinstance(value, str) and COMPARATORS[self.comparator](value, self.wanted)
 
 
 class Query:
-    """A parsed query string. Raises Fault 400 when it is not UTF-8 or absurdly long."""
+    """A parsed query string.
+
+    The constructor raises Fault 400 if the string is not UTF-8 or has too many fields.
+    """
 
     def __init__(self, raw: str) -> None:
         try:
@@ -54,36 +58,44 @@ class Query:
         self._last = dict(self.fields)
 
     def get(self, name: str) -> str | None:
-        """Last value of a field, or None."""
+        """Return the last value of a field, or None."""
         return self._last.get(name)
 
     def __contains__(self, name: str) -> bool:
         return name in self._last
 
     def flag(self, name: str) -> bool:
-        """A field that is set by its presence, and unset by `0` or `false` (Keystone's query_filter_is_true)."""
+        """Return True if a field is present with any value except a false one.
+
+        False values are `0`, `false`, `no` and `off`. This follows Keystone's
+        `query_filter_is_true`.
+        """
         value = self._last.get(name)
         return value is not None and value.strip().lower() not in {"0", "false", "no", "off"}
 
     def boolean(self, name: str) -> bool | None:
-        """None when the field is missing."""
+        """Return the value of `flag`, or None if the field is absent."""
         return self.flag(name) if name in self._last else None
 
     def exact(self, *attributes: str) -> dict[str, str]:
-        """Exact filters among `attributes`."""
+        """Return the exact filters that the query sets on `attributes`."""
         return {name: self._last[name] for name in attributes if name in self._last}
 
     def inexact(self, *attributes: str) -> list[Inexact]:
-        """Loose filters among `attributes`."""
-        found = []
-        for field, wanted in self.fields:
+        """Return the inexact filters that the query sets on `attributes`."""
+        filters = []
+        for field, operand in self.fields:
             name, separator, comparator = field.partition("__")
             if separator and name in attributes and comparator in COMPARATORS:
-                found.append(Inexact(name, comparator, wanted))
-        return found
+                filters.append(Inexact(name, comparator, operand))
+        return filters
 
     def limit(self) -> int | None:
-        """Largest page the caller wants. Raises Fault 400 when it is no positive number."""
+        """Return the requested page size, capped at `LIMIT_MAX`, or None if unset.
+
+        Raises:
+            Fault: 400 if the limit is not a non-negative integer.
+        """
         raw = self._last.get("limit")
         if raw is None:
             return None
@@ -92,30 +104,31 @@ class Query:
         return min(int(raw), LIMIT_MAX)
 
     def marker(self) -> str | None:
-        """Id of the last row of the page before."""
+        """Return the marker, which is the ID of the last row of the previous page."""
         return self._last.get("marker")
 
 
 class Page(NamedTuple):
-    """Rows of one page, and whether there are more."""
+    """A page of rows and a flag for whether more follow."""
 
     rows: list[dict[str, Any]]
     truncated: bool
 
 
 def page_of(rows: Iterable[dict[str, Any]], query: Query, *filters: str, limit_max: int) -> Page:
-    """Filter and cut rows that are in order of their ids.
+    """Filter and paginate rows that are sorted by ID.
 
-    `filters` are the attributes whose loose filters apply. A marker need not exist any more.
+    `filters` lists the attributes that support inexact filters. The marker's row need not exist any
+    more.
     """
-    wanted = query.inexact(*filters)
+    inexact_filters = query.inexact(*filters)
     limit = query.limit() or limit_max
     marker = query.marker()
     page: list[dict[str, Any]] = []
     for row in rows:
         if marker is not None and row["id"] <= marker:
             continue
-        if not all(one.fits(row) for one in wanted):
+        if not all(row_filter.fits(row) for row_filter in inexact_filters):
             continue
         if len(page) == limit:
             return Page(page, truncated=True)

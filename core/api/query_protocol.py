@@ -1,6 +1,7 @@
-"""Amazon's query protocol: parameters with dots in their names, answers and errors in XML. Pure.
+"""The AWS Query protocol: dotted parameter names, with XML responses and errors. Pure.
 
-`Tags.member.1.Key=a` is {"Tags": [{"Key": "a"}]}. A service's answers name its namespace. Reference: botocore, "AWS Query protocol".
+For example, `Tags.member.1.Key=a` decodes to {"Tags": [{"Key": "a"}]}. Responses carry the
+service's XML namespace. Reference: botocore, "AWS Query protocol".
 """
 
 from __future__ import annotations
@@ -18,17 +19,17 @@ FIELDS_MAX = 2000
 DEPTH_MAX = 8
 NUMBER = re.compile(r"[0-9]{1,6}")
 XML = ("Content-Type", "text/xml")
-FORM = "form"  # in a request's context: its parameters, read where it was authenticated
-SIGNED = re.compile(  # parameters that are part of every request
+FORM = "form"  # Request context key for the parameters parsed during authentication.
+SIGNED = re.compile(  # Parameters common to every request.
     r"Action|Version|X-Amz-.*|AWSAccessKeyId|Signature(Method|Version)?|Timestamp|SecurityToken"
 )
 BARE = re.compile(
     r"[^\t\n\r\x20-\ud7ff\ue000-\ufffd\U00010000-\U0010ffff]"
-)  # no XML can hold these
+)  # Characters that XML cannot represent.
 
 
 class QueryFault(Fault):
-    """A refusal with Amazon's code."""
+    """A fault with an AWS error code."""
 
     def __init__(self, code: str, message: str, status: int = 400) -> None:
         super().__init__(status, message)
@@ -36,12 +37,12 @@ class QueryFault(Fault):
 
 
 def invalid(message: str) -> QueryFault:
-    """What Amazon says of nearly everything."""
+    """Return a `ValidationError` fault, which AWS uses for most invalid input."""
     return QueryFault("ValidationError", message)
 
 
 def fields(raw: str) -> dict[str, str]:
-    """The parameters of a form or a query string. Raises QueryFault."""
+    """Parse a form body or query string, or raise QueryFault if it is malformed."""
     try:
         pairs = parse_qsl(
             raw,
@@ -56,7 +57,13 @@ def fields(raw: str) -> dict[str, str]:
 
 
 def form_of(request: Request, raw: bytes) -> dict[str, str]:
-    """The parameters of a request: those of a GET are in its address, those of a POST in its body alone, which is what is signed. Raises QueryFault."""
+    """Return a request's parameters: from the URL for GET, from the body for POST.
+
+    A POST must not have a query string, because only its body is signed.
+
+    Raises:
+        QueryFault: The parameters are malformed or in the wrong place.
+    """
     if request.method == "GET":
         return fields(request.query)
     if request.query:
@@ -67,10 +74,14 @@ def form_of(request: Request, raw: bytes) -> dict[str, str]:
         raise QueryFault("MalformedQueryString", "the request is not UTF-8") from None
 
 
-def nested(given: Mapping[str, str]) -> dict[str, Any]:
-    """Parameters as objects and lists. Raises QueryFault."""
+def nested(params: Mapping[str, str]) -> dict[str, Any]:
+    """Convert dotted parameters to nested dicts and lists.
+
+    Raises:
+        QueryFault: A name is duplicated or nested too deeply.
+    """
     top: dict[str, Any] = {}
-    for name, value in given.items():
+    for name, value in params.items():
         node, steps = top, name.split(".")
         if len(steps) > DEPTH_MAX:
             raise invalid(f"{name[:100]} is too deep")
@@ -81,27 +92,27 @@ def nested(given: Mapping[str, str]) -> dict[str, Any]:
         if steps[-1] in node:
             raise invalid(f"{name[:100]} is given twice")
         node[steps[-1]] = value
-    return {name: _lists(one) for name, one in top.items()}
+    return {name: _lists(child) for name, child in top.items()}
 
 
 def _lists(value: Any) -> Any:
     if not isinstance(value, dict):
         return value
     if value.keys() == {"member"} and isinstance(value["member"], dict):
-        several = value["member"]
-        if all(NUMBER.fullmatch(name) for name in several):
-            return [_lists(several[name]) for name in sorted(several, key=int)]
-    return {name: _lists(one) for name, one in value.items()}
+        members = value["member"]
+        if all(NUMBER.fullmatch(name) for name in members):
+            return [_lists(members[name]) for name in sorted(members, key=int)]
+    return {name: _lists(child) for name, child in value.items()}
 
 
 def element(name: str, value: Any) -> str:
-    """An element: a list has `member`s, null is not there at all."""
+    """Serialize a value as XML; list items become `member` and None is omitted."""
     if value is None:
         return ""
     if isinstance(value, Mapping):
-        inner = "".join(element(key, one) for key, one in value.items())
+        inner = "".join(element(key, child) for key, child in value.items())
     elif isinstance(value, (list, tuple)):
-        inner = "".join(element("member", one) for one in value)
+        inner = "".join(element("member", child) for child in value)
     elif isinstance(value, bool):
         inner = str(value).lower()
     else:
@@ -110,16 +121,16 @@ def element(name: str, value: Any) -> str:
 
 
 def answer(namespace: str, action: str, result: Mapping[str, Any] | None, request_id: str) -> bytes:
-    """The document of an answer."""
+    """Return the XML document of a successful response."""
     inner = "" if result is None else element(f"{action}Result", result)
     inner += element("ResponseMetadata", {"RequestId": request_id})
     return f'<{action}Response xmlns="{namespace}">{inner}</{action}Response>'.encode()
 
 
 def refusal(namespace: str, fault: Fault) -> Response:
-    """The response to a refusal."""
-    own = isinstance(fault, QueryFault)
-    code = fault.code if own else CODES.get(fault.status, "ValidationError")
+    """Return the XML error response for a fault."""
+    has_aws_code = isinstance(fault, QueryFault)
+    code = fault.code if has_aws_code else CODES.get(fault.status, "ValidationError")
     kind = "Sender" if fault.status < 500 else "Receiver"
     error = element("Error", {"Type": kind, "Code": code, "Message": fault.message})
     body = f'<ErrorResponse xmlns="{namespace}">{error}</ErrorResponse>'

@@ -1,8 +1,8 @@
-"""Routes as data, and the table that finds one for a request. Pure.
+"""Declarative routes and the table that matches requests to them. Pure.
 
-A route is a method, a path template (`/v3/users/{user_id}`), the name of the policy rule that guards it, and its
-handler. HEAD is answered through GET's route unless a route of its own is given. The table tells apart "no such
-path" (404) and "not with this method" (405 with Allow).
+A route has a method, a path template such as `/v3/users/{user_id}`, a policy rule and a handler.
+HEAD uses the GET route unless it has its own. The table distinguishes an unknown path (404) from an
+unsupported method (405 with `Allow`).
 """
 
 from __future__ import annotations
@@ -17,8 +17,8 @@ from core.api.schema import Check
 
 A = TypeVar("A")
 
-# Instead of a rule's name. PUBLIC: no token is looked at before the handler; OWN: any valid token will do,
-# because the answer holds only what belongs to the caller.
+# Special values for a route's rule. PUBLIC checks no token before the handler. OWN accepts any
+# valid token, because the response contains only the caller's own data.
 PUBLIC = "@public"
 OWN = "@own"
 
@@ -31,10 +31,13 @@ Handler = Callable[[Any], Awaitable[Any]]
 class Route(NamedTuple):
     """One operation of an API.
 
-    `rule` is a policy rule, PUBLIC or OWN. `success` is the status of an answer that does not say otherwise.
-    `body` checks the decoded JSON body; without it the operation takes none. With `streams` the handler reads the
-    body itself, however long it is, from `call.request.body`. Before the microversion `since` it is
-    as if it were not there. `body_bytes_max` is how long a body may be that is read for the handler.
+    Attributes:
+        rule: A policy rule name, PUBLIC or OWN.
+        success: The default status of a successful response.
+        body: Validator for the decoded JSON body, or None if the operation takes none.
+        since: The first microversion in which the route exists.
+        streams: If set, the handler reads a body of any length from `call.request.body`.
+        body_bytes_max: The maximum size of a body that is read for the handler.
     """
 
     method: str
@@ -49,14 +52,14 @@ class Route(NamedTuple):
 
 
 class Match(NamedTuple):
-    """A route and the values of its template's variables, decoded."""
+    """A matched route and the decoded values of its path variables."""
 
     route: Route
     variables: dict[str, str]
 
 
 class _Node(Generic[A]):
-    """One level of the tree of path segments."""
+    """A node in the trie of path segments."""
 
     __slots__ = ("fixed", "names", "routes", "variable")
 
@@ -68,7 +71,10 @@ class _Node(Generic[A]):
 
 
 class RouteTable:
-    """All routes of one API. `not_built`: paths below which a documented API begins that is not there."""
+    """All routes of one API.
+
+    `not_built` lists the path prefixes of documented extensions that are not implemented.
+    """
 
     def __init__(self, routes: Iterable[Route], *, not_built: Iterable[str] = ()) -> None:
         self.routes = tuple(routes)
@@ -92,13 +98,18 @@ class RouteTable:
         node.names[route.method] = tuple(names)
 
     def find(self, method: str, path: str) -> Match:
-        """Route of a request; `path` is raw. Raises Fault 400, 404, 405 or 501."""
+        """Return the route for a method and a path that is still percent-encoded.
+
+        Raises:
+            Fault: 400 for a malformed path, 404 for an unknown one, 405 for an unsupported method,
+                or 501 for an unimplemented extension.
+        """
         if f"{path.strip('/')}/".startswith(self._not_built):
             raise Fault(501, "This extension of the API is not built.")
-        found = self._walk(self._root, path.strip("/").split("/"), 0, ())
-        if found is None:
+        leaf = self._walk(self._root, path.strip("/").split("/"), 0, ())
+        if leaf is None:
             raise Fault(404, "The resource could not be found.")
-        node, values = found
+        node, values = leaf
         route = node.routes.get(method)
         if route is None and method == "HEAD":
             route = node.routes.get("GET")
@@ -119,16 +130,20 @@ class RouteTable:
         raw = segments[at]
         fixed = node.fixed.get(raw)
         if fixed is not None:
-            found = self._walk(fixed, segments, at + 1, values)
-            if found is not None:
-                return found
+            leaf = self._walk(fixed, segments, at + 1, values)
+            if leaf is not None:
+                return leaf
         if node.variable is None or not raw:
             return None
         return self._walk(node.variable, segments, at + 1, (*values, decoded(raw)))
 
 
 def decoded(segment: str) -> str:
-    """A path segment or query value as text. Raises Fault 400 on what is not UTF-8 or holds NUL."""
+    """Percent-decode a path segment or query value.
+
+    Raises:
+        Fault: 400 if the value is not UTF-8 or contains NUL.
+    """
     try:
         value = unquote(segment, errors="strict")
     except UnicodeDecodeError:

@@ -1,7 +1,8 @@
-"""Shapes of JSON bodies: what each attribute may be, checked strictly and told precisely. Pure.
+"""Strict validators for JSON request bodies. Pure.
 
-A subset of JSON Schema with the meaning of JSON Schema: `"true"` is not a boolean, `1` is not a boolean, `True`
-is not an integer. Lengths are characters. A refusal is Fault 400 and names the attribute.
+They implement a subset of JSON Schema with its semantics: `"true"` and `1` are not booleans, and
+`True` is not an integer. Lengths count characters. A failure raises Fault 400 and names the
+attribute.
 """
 
 from __future__ import annotations
@@ -22,15 +23,18 @@ ID_PATTERN = r"[a-zA-Z0-9-]+"
 
 @dataclass(frozen=True, slots=True)
 class ObjectSchema:
-    """An object: its known attributes, those that must be there, and whether others may be."""
+    """A validator for an object's known and required attributes.
+
+    `more` allows additional attributes.
+    """
 
     attributes: Attributes
     required: Sequence[str] = ()
     more: bool = True
-    least: int = 0  # attributes
+    least: int = 0  # Minimum number of attributes.
 
     def __call__(self, value: Any, where: str) -> None:
-        """Refuse a value that does not fit."""
+        """Raise Fault 400 if the value does not match the schema."""
         if not isinstance(value, dict):
             raise invalid_field(where, value, "is not of type 'object'")
         for name in self.required:
@@ -48,16 +52,16 @@ class ObjectSchema:
                 )
 
 
-def invalid_field(where: str, value: Any, why: str) -> Exception:
-    """The refusal of one value; long values are cut."""
-    shown = repr(value)
-    if len(shown) > 80:
-        shown = shown[:77] + "..."
-    return bad_request(f"Invalid input for field '{where}': {shown} {why}")
+def invalid_field(where: str, value: Any, reason: str) -> Exception:
+    """Return a 400 fault for an invalid value, truncating long values in the message."""
+    value_text = repr(value)
+    if len(value_text) > 80:
+        value_text = value_text[:77] + "..."
+    return bad_request(f"Invalid input for field '{where}': {value_text} {reason}")
 
 
 def text(least: int = 0, most: int | None = None, *, pattern: str | None = None) -> Check:
-    """A string of `least` to `most` characters, matching all of `pattern`."""
+    """Return a validator for a string of limited length that fully matches `pattern`."""
     compiled = re.compile(pattern) if pattern else None
 
     def check(value: Any, where: str) -> None:
@@ -76,13 +80,13 @@ def text(least: int = 0, most: int | None = None, *, pattern: str | None = None)
 
 
 def boolean(value: Any, where: str) -> None:
-    """True or False, and nothing that merely reads like it."""
+    """Validate a JSON boolean, rejecting strings and numbers."""
     if not isinstance(value, bool):
         raise invalid_field(where, value, "is not of type 'boolean'")
 
 
 def integer(least: int = -INTEGER_MAX, most: int = INTEGER_MAX) -> Check:
-    """A whole number."""
+    """Return a validator for an integer within an inclusive range."""
 
     def check(value: Any, where: str) -> None:
         if isinstance(value, bool) or not isinstance(value, int):
@@ -94,7 +98,7 @@ def integer(least: int = -INTEGER_MAX, most: int = INTEGER_MAX) -> Check:
 
 
 def choice(*values: str) -> Check:
-    """One of some strings."""
+    """Return a validator for a string that must be one of `values`."""
 
     def check(value: Any, where: str) -> None:
         if not isinstance(value, str) or value not in values:
@@ -104,7 +108,7 @@ def choice(*values: str) -> Check:
 
 
 def nullable(inner: Check) -> Check:
-    """The same, or null."""
+    """Return a validator that accepts null or a value that passes `inner`."""
 
     def check(value: Any, where: str) -> None:
         if value is not None:
@@ -114,7 +118,7 @@ def nullable(inner: Check) -> Check:
 
 
 def array(inner: Check, *, least: int = 0, most: int = 10_000, unique: bool = False) -> Check:
-    """A list of values that fit."""
+    """Return a validator for a list whose items all pass `inner`."""
 
     def check(value: Any, where: str) -> None:
         if not isinstance(value, list):
@@ -130,12 +134,12 @@ def array(inner: Check, *, least: int = 0, most: int = 10_000, unique: bool = Fa
 
 
 def any_value(value: Any, where: str) -> None:
-    """Whatever JSON can say."""
+    """Accept any JSON value."""
     del value, where
 
 
 def any_object(value: Any, where: str) -> None:
-    """Any object."""
+    """Validate that the value is a JSON object."""
     if not isinstance(value, dict):
         raise invalid_field(where, value, "is not of type 'object'")
 

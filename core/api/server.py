@@ -1,7 +1,8 @@
-"""The server of the control plane: aiohttp, with the promises of `core.http.listener`.
+"""The control-plane HTTP server: aiohttp with the limits of `core.http.listener`.
 
-aiohttp parses and frames, keeps connections and speaks WebSockets. Handlers get the `Request` and give the `Response` that they also
-get and give when the console or a stack asks them within the process. Bodies are never decompressed.
+aiohttp handles parsing, framing, keep-alive and WebSockets. Handlers use the same `Request` and
+`Response` types as for in-process calls from the console or a stack. Request bodies are never
+decompressed.
 """
 
 from __future__ import annotations
@@ -32,21 +33,26 @@ from core.http.message import Body, Request, Response
 from core.http.websocket import WebSocketUpgrade
 
 log = logging.getLogger("ringstack.api_server")
-# What strangers send that is no HTTP is answered 400. In the log it would be a traceback each time, with a header's value in it.
+# Malformed HTTP from untrusted clients gets a 400 and is not logged. Each log entry would be a
+# traceback that contains a header value.
 log.addFilter(lambda record: not isinstance((record.exc_info or (0, 0))[1], HttpProcessingError))
 
-READ_BYTES = 64 * limits.KIB  # aiohttp reads on until twice as much of a body waits
+# aiohttp keeps reading until twice this much of a body is buffered.
+READ_BYTES = 64 * limits.KIB
 
 
 class ApiServer(Listener):
-    """Serves `handler` with aiohttp."""
+    """A listener that serves `handler` with aiohttp."""
 
     def _connection(self) -> ApiConnection:
         return ApiConnection(self)
 
 
 class ApiConnection(Connection):
-    """Stands between a socket and aiohttp's protocol, which neither limits connections nor minds a slow client or half a close."""
+    """An adapter between a socket and aiohttp's protocol.
+
+    On its own, aiohttp does not limit connections, time out slow clients or handle a half-close.
+    """
 
     def __init__(self, server: ApiServer) -> None:
         super().__init__(server)
@@ -63,21 +69,26 @@ class ApiConnection(Connection):
             max_field_size=limits.HEADER_BYTES_MAX,
             max_headers=limits.HEADER_COUNT_MAX,
         )()
-        self._content: StreamReader | None = None  # of the last request that aiohttp took up
-        self._turns: asyncio.Task[None] | None = None  # aiohttp's, from one request to the next
-        self._handing_over = False  # that request has not reached `_serve` yet
-        self._waiting = False  # a handler waits for more of it
-        self._fed_at = 0.0  # loop time since when none waits: that time is not the client's
+        # Body stream of the latest request that aiohttp started.
+        self._content: StreamReader | None = None
+        # aiohttp's task that loops over requests.
+        self._turns: asyncio.Task[None] | None = None
+        self._handing_over = False  # The latest request has not reached `_serve` yet.
+        self._waiting = False  # A handler is waiting for more of the body.
+        # Loop time when the handler stopped waiting. Time since then does not count against the
+        # client.
+        self._fed_at = 0.0
         self._continue_wanted = False
-        self._between = True  # the next byte begins a request
-        self._held_bytes = 0  # that aiohttp has got of requests which are not begun
-        self._switched = False  # to a WebSocket
+        self._between = True  # The next byte starts a new request.
+        self._held_bytes = 0  # Bytes that aiohttp has buffered for requests not yet started.
+        self._switched = False  # Upgraded to a WebSocket.
 
     # -- transport callbacks -------------------------------------------------------------------
 
     def _take(self, data: bytes) -> None:
         assert self._transport is not None
-        if not self._protocol.connected:  # only now it is known whether there is TLS below
+        # Connect late, because only now is it known whether the transport uses TLS.
+        if not self._protocol.connected:
             self._protocol.connection_made(self._transport)
         content = self._content
         all_came = (content is None or content.is_eof()) and not self._queued
@@ -98,7 +109,10 @@ class ApiConnection(Connection):
         self._pass_body()
 
     def eof_received(self) -> bool:
-        """Half-close: a complete request is still answered, also one that aiohttp has not handed over yet."""
+        """Handle a half-close, still responding to any complete request.
+
+        This includes a request that aiohttp has not handed over yet.
+        """
         self._ended = True
         self._pass_body()
         if self._asks_no_more and not self.busy:
@@ -106,22 +120,23 @@ class ApiConnection(Connection):
         return not self._switched
 
     def connection_lost(self, exc: Exception | None) -> None:
-        """Tell aiohttp, after the body has got what came of it."""
+        """Deliver the body data already received, then notify aiohttp."""
         self._lost = self._waiting = True
         self._pass_body()
         self._protocol.connection_lost(exc)
         turns, self._turns = self._turns, None
         if turns is not None and not self.busy:
-            turns.cancel()  # or it waits on for the rest of a refused body, and nobody counts it
+            # Otherwise the task keeps waiting, untracked, for the rest of a rejected body.
+            turns.cancel()
         super().connection_lost(exc)
 
     def pause_writing(self) -> None:
-        """The client reads slower than we write."""
+        """Start the timeout for a client that reads more slowly than the server writes."""
         self._arm(limits.BODY_TIMEOUT_S)
         self._protocol.pause_writing()
 
     def resume_writing(self) -> None:
-        """The client caught up."""
+        """Resume writing after the client has caught up."""
         if self.busy:
             self._disarm()
         self._protocol.resume_writing()
@@ -129,7 +144,7 @@ class ApiConnection(Connection):
     # -- body flow -----------------------------------------------------------------------------
 
     def want_body(self) -> None:
-        """The handler waits: send `100 Continue` if the client waits for that, and fetch what there is."""
+        """Fetch buffered body data for the handler, first sending `100 Continue` if due."""
         assert self._transport is not None
         if self._continue_wanted and not self._closing:
             self._continue_wanted = False
@@ -140,15 +155,15 @@ class ApiConnection(Connection):
         self._loop.call_soon(self._pass_body)
 
     def resume_input(self) -> None:
-        """Nothing is fetched before the handler waits for it."""
+        """Do nothing, because body data is fetched only when the handler waits for it."""
 
     def _pass_body(self) -> None:
-        """From aiohttp's buffer to a handler that waits."""
+        """Move body data from aiohttp's buffer to a waiting handler."""
         if self._at_work is None or self._content is None or not self._waiting:
             return
         body, content = self._at_work.body, self._content
         try:
-            # to take some makes the parser go on with what it has put aside
+            # Reading makes the parser resume with the input that it had set aside.
             while data := content.read_nowait():
                 self._waiting, self._fed_at = False, self._loop.time()
                 body.feed(data)
@@ -158,7 +173,8 @@ class ApiConnection(Connection):
         self._body_bytes = content.total_bytes
         if content.at_eof():
             body.finish()
-        elif self._queued:  # as an error, of which the body is not told
+        # aiohttp queued a parse error without reporting it to the body stream.
+        elif self._queued:
             body.fail("the framing of the body is broken")
         elif self._lost or self._ended:
             body.fail("the body ended early")
@@ -173,7 +189,7 @@ class ApiConnection(Connection):
 
     @property
     def _queued(self) -> bool:
-        """Aiohttp has parsed more than it has taken up."""
+        """True if aiohttp has parsed messages that it has not started to handle."""
         return bool(self._protocol._messages)  # noqa: SLF001 - nothing public tells
 
     def _next(
@@ -184,21 +200,28 @@ class ApiConnection(Connection):
         writer: AbstractStreamWriter,
         task: asyncio.Task[None],
     ) -> web.BaseRequest:
-        """Aiohttp takes up a request, some turns before `_serve` gets it. The host of a target is dropped: to decode it can raise."""
+        """Create aiohttp's request object, a few loop iterations before `_serve` runs.
+
+        The host of an absolute target is dropped, because decoding it can raise.
+        """
         self._content, self._turns, self._handing_over = content, task, True
         if message.url.absolute:
             message = message._replace(url=message.url.relative())
         return web.BaseRequest(message, content, protocol, writer, task, self._loop)
 
-    async def _serve(self, asked: web.BaseRequest) -> web.StreamResponse:
-        """Answer whole, so that the connection is busy until all is written; aiohttp finds nothing left to do."""
-        answer = web.StreamResponse(status=500)  # never sent: the connection is cut then
+    async def _serve(self, web_request: web.BaseRequest) -> web.StreamResponse:
+        """Handle a request and write the whole response, leaving nothing to aiohttp.
+
+        This keeps the connection marked as busy until everything is written.
+        """
+        # Placeholder that is never sent, because the connection is closed in that case.
+        web_response = web.StreamResponse(status=500)
         self._handing_over = False
         if self._closing:
-            return answer
-        request = self._begin(asked)
+            return web_response
+        request = self._begin(web_request)
         try:
-            fault = fault_of_framing(request) or _fault_of_size(asked)
+            fault = fault_of_framing(request) or _fault_of_size(web_request)
             if fault is None:
                 response = await self._handler()(request)
             else:
@@ -207,9 +230,9 @@ class ApiConnection(Connection):
                 response = Response(fault[0], [("Content-Type", "text/plain")], text)
             if isinstance(response, WebSocketUpgrade):
                 self._switched = True
-                answer = await response.run(asked)
+                web_response = await response.run(web_request)
             else:
-                answer = await self._respond(asked, request, response)
+                web_response = await self._respond(web_request, request, response)
         except (Exception, asyncio.CancelledError) as error:
             report_failure(request, error)
             self.abort()
@@ -219,32 +242,37 @@ class ApiConnection(Connection):
         if self._asks_no_more and not self._closing:
             self.close()
         elif not self._closing:
-            self._arm(limits.IDLE_TIMEOUT_S if answer.keep_alive else limits.BODY_TIMEOUT_S)
-        return answer
+            self._arm(limits.IDLE_TIMEOUT_S if web_response.keep_alive else limits.BODY_TIMEOUT_S)
+        return web_response
 
-    def _begin(self, asked: web.BaseRequest) -> Request:
+    def _begin(self, web_request: web.BaseRequest) -> Request:
         headers: dict[bytes, bytes] = {}
-        for given, value in asked.raw_headers:
-            name = given.lower()
+        for raw_name, value in web_request.raw_headers:
+            name = raw_name.lower()
             headers[name] = headers[name] + b"," + value if name in headers else value
-        target = asked.raw_path if asked.raw_path.startswith("/") else asked.rel_url.raw_path_qs
+        target = (
+            web_request.raw_path
+            if web_request.raw_path.startswith("/")
+            else web_request.rel_url.raw_path_qs
+        )
         path, _, query = target.partition("?")
-        request = Request(asked.method, path if path.startswith("/") else "/", query, headers)
-        request.version = "{}.{}".format(*asked.version)
+        request = Request(web_request.method, path if path.startswith("/") else "/", query, headers)
+        request.version = "{}.{}".format(*web_request.version)
         chunked = b"transfer-encoding" in headers
-        # Nothing may follow an offer: aiohttp forgets what came with one that it does not know. Nor chunks: it makes their last
-        # trailer a header of the next request, which behind a proxy is somebody else's.
-        request.keep_alive = asked.keep_alive and b"upgrade" not in headers and not chunked
+        # Close after an upgrade offer, because aiohttp drops data that follows an unknown upgrade.
+        # Also close after a chunked body, because aiohttp turns its last trailer into a header of
+        # the next request. Behind a proxy, that request may be another client's.
+        request.keep_alive = web_request.keep_alive and b"upgrade" not in headers and not chunked
         self._introduce(request)
         is_sized = not chunked and fault_of_framing(request) is None
-        request.body = Body(self, asked.content_length or 0 if is_sized else None)
-        content = asked.content
+        request.body = Body(self, web_request.content_length or 0 if is_sized else None)
+        content = web_request.content
         if content.at_eof():
             request.body.finish()
         expects = headers.get(b"expect", b"").lower() == b"100-continue"
         self._continue_wanted = expects and not content.total_bytes and not content.is_eof()
-        taken = len(target) + _header_bytes(asked) + content.total_bytes + limits.KIB
-        self._held_bytes = max(0, self._held_bytes - taken)
+        consumed = len(target) + _header_bytes(web_request) + content.total_bytes + limits.KIB
+        self._held_bytes = max(0, self._held_bytes - consumed)
         self._task, self._at_work, self._waiting = asyncio.current_task(), request, False
         self._body_from = self._fed_at = self._loop.time()
         self._body_bytes = 0
@@ -252,9 +280,13 @@ class ApiConnection(Connection):
         return request
 
     async def _respond(
-        self, asked: web.BaseRequest, request: Request, response: Response
+        self, web_request: web.BaseRequest, request: Request, response: Response
     ) -> web.StreamResponse:
-        """Raises ConnectionError when the client has gone, and what the body raises."""
+        """Write a response, propagating any error from its body iterator.
+
+        Raises:
+            ConnectionError: The client has disconnected.
+        """
         body, size = response.body, response.length
         headers = [*response.headers, ("Server", "Ringstack")]
         if isinstance(body, bytes) and size is None:
@@ -262,51 +294,57 @@ class ApiConnection(Connection):
         if size is not None and response.status not in BODYLESS:
             headers.append(("Content-Length", str(size)))
         if isinstance(body, bytes):
-            answer: web.StreamResponse = web.Response(
+            web_response: web.StreamResponse = web.Response(
                 status=response.status, headers=headers, body=body
             )
         else:
-            answer = web.StreamResponse(status=response.status, headers=headers)
-        if self._is_last(asked, request) or (size is None and request.version == "1.0"):
-            answer.headers["Connection"] = "close"
-            answer.force_close()
+            web_response = web.StreamResponse(status=response.status, headers=headers)
+        if self._is_last(web_request, request) or (size is None and request.version == "1.0"):
+            web_response.headers["Connection"] = "close"
+            web_response.force_close()
         try:
-            with contextlib.suppress(ConnectionError):  # raised again by the next write
-                await answer.prepare(asked)
+            with contextlib.suppress(ConnectionError):  # The next write raises it again.
+                await web_response.prepare(web_request)
             if not (
                 isinstance(body, bytes) or response.status in BODYLESS or request.method == "HEAD"
             ):
-                await self._stream(body, answer, size)
+                await self._stream(body, web_response, size)
         finally:
             await close_body(body)
-        await answer.write_eof()
-        await (
-            asked.writer.drain()
-        )  # aiohttp does not after a short stream, of which any number may be asked for
-        return answer
+        await web_response.write_eof()
+        # aiohttp does not drain after a short stream, and a client can pipeline any number of them.
+        await web_request.writer.drain()
+        return web_response
 
     @property
     def _asks_no_more(self) -> bool:
-        """The client has ended, and no request of it waits for its turn."""
+        """True if the client has half-closed and none of its requests is queued."""
         follows = self._queued and (self._content is None or self._content.is_eof())
         return self._ended and not follows and not self._handing_over
 
-    def _is_last(self, asked: web.BaseRequest, request: Request) -> bool:
-        """The connection ends with this answer: somebody says so, or more of the body is left than is worth swallowing."""
+    def _is_last(self, web_request: web.BaseRequest, request: Request) -> bool:
+        """Return True if the connection must close after this response.
+
+        That is the case if either side requests it, or if the unread body is too large to drain.
+        """
         if self._asks_no_more or self._server.draining or not request.keep_alive:
             return True
         is_large = (request.body.length or 0) > limits.BODY_DRAIN_BYTES_MAX
-        return not asked.content.is_eof() and (self._continue_wanted or is_large)
+        return not web_request.content.is_eof() and (self._continue_wanted or is_large)
 
     async def _stream(
-        self, body: AsyncIterator[bytes], answer: web.StreamResponse, size: int | None
+        self, body: AsyncIterator[bytes], web_response: web.StreamResponse, size: int | None
     ) -> None:
-        """Send an iterator. That of a change is run to its end for nobody: making the answer may be the work."""
+        """Stream a response body.
+
+        For a mutating request, the iterator is exhausted even if the client has disconnected,
+        because producing the response may perform the change.
+        """
         sent = 0
         async for chunk in body:
             sent += len(chunk)
             try:
-                await answer.write(chunk)
+                await web_response.write(chunk)
             except ConnectionError:
                 if not self._changes:
                     raise
@@ -315,11 +353,11 @@ class ApiConnection(Connection):
             self.abort()
 
 
-def _header_bytes(asked: web.BaseRequest) -> int:
-    return sum(len(name) + len(value) + 4 for name, value in asked.raw_headers)
+def _header_bytes(web_request: web.BaseRequest) -> int:
+    return sum(len(name) + len(value) + 4 for name, value in web_request.raw_headers)
 
 
-def _fault_of_size(asked: web.BaseRequest) -> tuple[int, str] | None:
-    """Aiohttp limits each header, and their number; not their sum."""
-    is_small = _header_bytes(asked) <= limits.HEADER_BYTES_MAX
+def _fault_of_size(web_request: web.BaseRequest) -> tuple[int, str] | None:
+    """Check the total header size, since aiohttp limits only each size and the count."""
+    is_small = _header_bytes(web_request) <= limits.HEADER_BYTES_MAX
     return None if is_small else (431, "the request headers are too large")

@@ -1,7 +1,7 @@
-"""Access rules of application credentials: which requests of which services a token may make. Pure.
+"""Access rules, which restrict the requests that an application credential may make. Pure.
 
-A rule names a service type, a method and a path in which `{name}` and `*` stand for one segment and `**` for any
-number (OpenStack Identity API, "Application credentials, access rules").
+A rule has a service type, a method and a path. In the path, `{name}` and `*` match one segment and
+`**` matches any number (OpenStack Identity API, "Application credentials, access rules").
 """
 
 from __future__ import annotations
@@ -12,13 +12,13 @@ from functools import lru_cache
 from typing import NamedTuple
 
 WILD = re.compile(r"(\*\*|\*|\{[^{}/]*\})")
-STEPS_MAX = 100_000  # characters that are held against rules for one request
-# other names of a type of service, as the Service Types Authority lists them; catalogs and rules have either
+STEPS_MAX = 100_000  # Budget of path characters matched against rules per request.
+# Service type aliases from the Service Types Authority. Catalogs and rules may use either name.
 ALIASES = dict.fromkeys(("volume", "volumev2", "volumev3", "block-store"), "block-storage")
 
 
 class AccessRule(NamedTuple):
-    """One kind of request that is allowed."""
+    """One allowed combination of service type, method and path pattern."""
 
     service: str
     method: str
@@ -26,14 +26,15 @@ class AccessRule(NamedTuple):
 
 
 def type_of(service: str) -> str:
-    """The type of a service that is named by an alias, or by its own name."""
+    """Return the official service type for an alias or official name."""
     return ALIASES.get(service, service)
 
 
 def permits(rules: Iterable[AccessRule], service: str, method: str, path: str) -> bool:
-    """Whether some rule covers a request; a HEAD is covered by rules for HEAD only.
+    """Return True if any rule allows a request; HEAD requires a rule for HEAD.
 
-    Whoever wrote the rules and the path, it takes some 30 ms at most: beyond that nothing is covered.
+    Matching takes at most about 30 ms, even with hostile rules and paths. A request that exceeds
+    this budget is denied.
     """
     left = STEPS_MAX
     for rule in rules:
@@ -51,13 +52,17 @@ def permits(rules: Iterable[AccessRule], service: str, method: str, path: str) -
 
 
 class PathPattern:
-    """A rule's path. All states are followed at once, as in `computed.api.regex_filter`: bit n of one says that n atoms have been matched."""
+    """A compiled path pattern of an access rule.
+
+    As in `computed.api.regex_filter`, all states are tracked in parallel, and bit n means that n
+    atoms have matched.
+    """
 
     def __init__(self, text: str) -> None:
         pieces = WILD.split(text)
         self.beginning = pieces[0]
-        self._chars: dict[str, int] = {}  # atoms that are this character
-        # atoms for any number of characters: of a segment, or of the whole path
+        self._chars: dict[str, int] = {}  # Mask of the literal atoms for each character.
+        # Masks of the wildcard atoms that match within one segment and across segments.
         self._within = self._across = 0
         bit = 1
         for number, piece in enumerate(pieces):
@@ -68,13 +73,13 @@ class PathPattern:
             elif piece != "**":
                 self._within |= bit
                 bit <<= 1
-            elif not self._across & bit >> 1:  # two in a row are one
+            elif not self._across & bit >> 1:  # Consecutive `**` wildcards collapse into one.
                 self._across |= bit
                 bit <<= 1
         self._end = bit
 
     def fits(self, path: str) -> bool:
-        """Whether it is this path, from its beginning to its end."""
+        """Return True if the pattern matches the entire path."""
         across, repeated = self._across, self._across | self._within
         live = 1 | (across & 1) << 1
         for char in path:
@@ -83,11 +88,11 @@ class PathPattern:
             if not matched:
                 return False
             live = matched << 1 | matched & repeated
-            live |= (live & across) << 1  # which may stand for nothing
+            live |= (live & across) << 1  # `**` may also match the empty string.
         return bool(live & self._end)
 
 
 @lru_cache(maxsize=4096)
 def pattern_of(path: str) -> PathPattern:
-    """A rule's path, read once."""
+    """Return the compiled pattern for a rule's path, with caching."""
     return PathPattern(path)

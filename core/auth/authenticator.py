@@ -1,7 +1,7 @@
-"""Verifies bearer tokens inside a service: keys from the data directory, revocations as they were pushed.
+"""Local verification of bearer tokens, using key files and pushed revocations.
 
-Nothing is asked of the identity service, so tokens go on being verified while it is down. Tokens that
-were verified are remembered (a bounded number); expiry and revocation are checked every time.
+The identity service is never called, so verification keeps working while it is down. Verified
+tokens are held in a bounded cache. Expiry and revocation are checked on every use.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ RELOAD_EVERY_US = 1_000_000
 
 
 class Authenticator:
-    """Turns tokens into identities."""
+    """A verifier that converts tokens to identities."""
 
     def __init__(self, env: Env, keyring: Keyring, revoked: RevocationList) -> None:
         self._env = env
@@ -29,16 +29,18 @@ class Authenticator:
         self._looked_us = 0
 
     def verify(self, token: str, *, limited: bool = False) -> Identity:
-        """The identity of a token that holds now.
+        """Return the identity of a token that is currently valid.
 
-        A token with access rules is good for certain requests only: it is refused unless the caller says with
-        `limited` that it does not act on the token or holds the request against the rules. Raises
-        Refused("BadToken", "UnknownKey", "ExpiredToken", "RevokedToken" or "LimitedToken").
+        A token with access rules is rejected unless `limited` is set. By setting it, the caller
+        promises to enforce the rules or not to act on the token.
+
+        Raises:
+            Refused: With code BadToken, UnknownKey, ExpiredToken, RevokedToken or LimitedToken.
         """
         now_us = self._env.wall_us()
         if self._generation != self._keyring.generation:
             self._generation = self._keyring.generation
-            self._remembered.clear()  # a key may have gone
+            self._remembered.clear()  # A key may have been removed.
         identity = self._remembered.get(token)
         if identity is None:
             identity = self._open(token, now_us)
@@ -58,7 +60,8 @@ class Authenticator:
         try:
             return unseal(self._keyring.keys, token)
         except Refused as error:
-            # somebody may have rotated keys; looked at now and then, so that bad tokens cost no disk
+            # The keys may have been rotated. Reloads are rate-limited so that bad tokens cannot
+            # cause disk load.
             if error.code != "UnknownKey" or abs(now_us - self._looked_us) < RELOAD_EVERY_US:
                 raise
             self._looked_us = now_us

@@ -1,8 +1,10 @@
-"""Signatures of EC2's query API (version 2 and version 4), verified from a description of the request. Pure.
+"""Verification of EC2 Query API signatures, versions 2 and 4. Pure.
 
-The description is what an EC2 front sends to the identity service: verb, host, path, params, headers and the
-SHA-256 of the body. Versions 0 and 1 cover neither path nor host and are refused. References: AWS General
-Reference, "Signature Version 2" and "Signature Version 4".
+The input is the request description that an EC2 endpoint sends to the identity service: verb, host,
+path, params, headers and the body's SHA-256. Versions 0 and 1 are rejected, because they cover
+neither path nor host.
+
+References: AWS General Reference, "Signature Version 2" and "Signature Version 4".
 """
 
 from __future__ import annotations
@@ -23,7 +25,7 @@ SKEW_MAX_S = 15 * 60
 
 
 class SignedRequest(NamedTuple):
-    """A signed request as a service describes it."""
+    """A service's description of a signed request."""
 
     access: str
     signature: str
@@ -36,7 +38,11 @@ class SignedRequest(NamedTuple):
 
 
 def verify(request: SignedRequest, secret: str, now_s: int) -> None:
-    """Accept a good and timely signature. Raises Refused("BadSignature")."""
+    """Verify a request's signature and timestamp.
+
+    Raises:
+        Refused: With code BadSignature, if either is invalid.
+    """
     if _is_v4(request):
         _verify_v4(request, secret, now_s)
     elif request.params.get("SignatureVersion") == "2":
@@ -45,13 +51,13 @@ def verify(request: SignedRequest, secret: str, now_s: int) -> None:
         raise bad("the signature version is not supported")
 
 
-def bad(why: str) -> Refused:
-    """The refusal of a signature."""
-    return Refused("BadSignature", why)
+def bad(reason: str) -> Refused:
+    """Return the error for an invalid signature."""
+    return Refused("BadSignature", reason)
 
 
-def _compare(expected: str, given: str) -> None:
-    if not hmac.compare_digest(expected.encode(), given.encode("utf-8", "replace")):
+def _compare(expected: str, actual: str) -> None:
+    if not hmac.compare_digest(expected.encode(), actual.encode("utf-8", "replace")):
         raise bad("the signature does not match")
 
 
@@ -89,11 +95,11 @@ def _verify_v2(request: SignedRequest, secret: str, now_s: int) -> None:
         raise bad("the signature method is not supported")
     matches = []
     for host in dict.fromkeys((request.host, request.host.rpartition(":")[0])):
-        # some clients sign the host without its port
+        # Some clients sign the host without its port.
         if host:
             text = "\n".join((request.verb, host, request.path, _query(params)))
-            made = hmac.digest(secret.encode(), text.encode(), digest)
-            matches.append(base64.b64encode(made).decode())
+            mac = hmac.digest(secret.encode(), text.encode(), digest)
+            matches.append(base64.b64encode(mac).decode())
     for expected in matches[1:]:
         if hmac.compare_digest(expected.encode(), request.signature.encode("utf-8", "replace")):
             return
@@ -150,13 +156,16 @@ def _authorization(header: str) -> dict[str, str]:
 
 
 def verify_s3(string_to_sign: bytes, signature: str, secret: str) -> None:
-    """Accept an S3 signature (version 2's SHA-1 or version 4) over a given string to sign.
+    """Verify an S3 signature, version 2 (SHA-1) or 4, over a given string to sign.
 
-    Raises Refused("BadSignature"). The caller has the request; here only the arithmetic is checked.
+    Only the HMAC is checked here, so the caller must validate the request itself.
+
+    Raises:
+        Refused: With code BadSignature, if the signature does not match.
     """
     if not string_to_sign.startswith(b"AWS4"):
-        made = hmac.digest(secret.encode(), string_to_sign, "sha1")
-        _compare(base64.b64encode(made).decode(), signature)
+        mac = hmac.digest(secret.encode(), string_to_sign, "sha1")
+        _compare(base64.b64encode(mac).decode(), signature)
         return
     lines = string_to_sign.split(b"\n")
     scope = lines[2].split(b"/") if len(lines) == 4 and lines[0] == ALGORITHM.encode() else []

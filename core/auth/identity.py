@@ -1,7 +1,8 @@
-"""Who is asking: the identity that travels in-process from authentication to the handlers. Pure.
+"""The caller's identity, passed in-process from authentication to the handlers. Pure.
 
-An identity is made only by opening a token or verifying a signature, never from a client's headers. It holds
-what a policy needs, so that every service decides without asking the identity service.
+An identity is created only by decrypting a token or verifying a signature, never from client
+headers. It contains everything that policy checks need, so services do not call the identity
+service.
 """
 
 from __future__ import annotations
@@ -12,11 +13,14 @@ import msgspec
 
 
 class Identity(msgspec.Struct, frozen=True, kw_only=True):
-    """A verified caller, and what it may act on.
+    """An authenticated caller and its authorization scope.
 
-    At most one of `project_id`, `domain_id` and `system` is set; with none the identity is unscoped. Times are
-    microseconds since 1970 UTC; `expires_us` is exclusive. Names are those of when it was made. `audit_ids` are the token's own and, when it
-    was made from another, that of the first of the chain.
+    At most one of `project_id`, `domain_id` and `system` is set. With none, the identity is
+    unscoped. Times are microseconds since the Unix epoch, and `expires_us` is exclusive. Names are
+    those at the time of issue.
+
+    `audit_ids` holds the token's own audit ID and, for a derived token, that of the first token in
+    the chain.
     """
 
     user_id: str
@@ -33,35 +37,42 @@ class Identity(msgspec.Struct, frozen=True, kw_only=True):
     expires_us: int = 0
     audit_ids: tuple[str, ...] = ()
     trust_id: str = ""
-    trustor_id: str = ""  # whose roles a trust lends
+    trustor_id: str = ""  # The user whose roles the trust delegates.
     application_credential_id: str = ""
-    access_limited: bool = False  # its application credential has access rules
-    federation: tuple[str, str, tuple[str, ...]] | None = None  # provider, protocol, group ids
-    access_key: str = ""  # the EC2 credential that signed the request; never in a token
-    thumbprint: str = ""  # of the client's certificate (OAuth2 with mutual TLS)
-    node: str = ""  # the other machine whose daemon asks, proved by its link; never in a token
+    access_limited: bool = False  # The application credential has access rules.
+    # Identity provider, protocol and group IDs.
+    federation: tuple[str, str, tuple[str, ...]] | None = None
+    # The EC2 credential that signed the request. Never stored in a token.
+    access_key: str = ""
+    thumbprint: str = ""  # Thumbprint of the client certificate (OAuth2 with mutual TLS).
+    # The remote node whose daemon is calling, as authenticated by its link. Never stored in a
+    # token.
+    node: str = ""
 
     @property
     def unscoped(self) -> bool:
-        """It acts on nothing but itself."""
+        """True if the identity has no project, domain or system scope."""
         return not (self.project_id or self.domain_id or self.system)
 
     @property
     def audit_id(self) -> str:
-        """The token's own audit id."""
+        """The token's own audit ID."""
         return self.audit_ids[0] if self.audit_ids else ""
 
     @property
     def chain_id(self) -> str:
-        """Audit id of the first token of the chain."""
+        """The audit ID of the first token in the chain."""
         return self.audit_ids[-1] if self.audit_ids else ""
 
     def speaks_for(self, host: str) -> bool:
-        """A daemon of another machine speaks for that machine alone."""
+        """Return True if the caller may act for a host.
+
+        A daemon on a remote node may act only for that node.
+        """
         return self.node in {"", host}
 
     def credentials(self) -> dict[str, Any]:
-        """The identity as oslo.policy's checks read it."""
+        """Return the identity as an oslo.policy credentials dict."""
         token: dict[str, Any] = {}
         if self.project_id:
             token["project"] = {"id": self.project_id, "domain": {"id": self.project_domain_id}}

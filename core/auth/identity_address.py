@@ -1,7 +1,8 @@
-"""Where the identity service is, seen from one node.
+"""Location of the identity service, as seen from one node.
 
-There is one for the whole cluster. With a database that all nodes share (PostgreSQL) each node runs its own
-process of it; without one it runs on the keeper alone, and the other nodes reach it through the keeper's node daemon.
+The cluster has one logical identity service. With a shared database (PostgreSQL), every node runs
+its own process. Otherwise it runs only on the primary node, and other nodes connect through that
+node's daemon.
 """
 
 from __future__ import annotations
@@ -13,7 +14,13 @@ from core.rpc.mtls import Trust
 
 
 class IdentityAddress(NamedTuple):
-    """`here`: this node runs the service. `address`: where its followers connect; `trust` for TLS."""
+    """The location of the identity service.
+
+    Attributes:
+        here: True if this node runs the service.
+        address: The address that clients connect to.
+        trust: The TLS trust for a remote address.
+    """
 
     here: bool
     address: str
@@ -21,12 +28,12 @@ class IdentityAddress(NamedTuple):
 
 
 def identity_place(installation: Installation, config: Config) -> IdentityAddress:
-    """Where the identity service of this node is."""
+    """Return the address of the identity service for this node."""
     if config.cluster_listen is None or config.database:
         return IdentityAddress(True, installation.api_socket, None)
     trust = Trust(installation.identity)
     roster = trust.roster()
-    keeper = roster.member(roster.keeper)
-    if keeper is None or keeper.name == config.node:
+    primary = roster.member(roster.keeper)
+    if primary is None or primary.name == config.node:
         return IdentityAddress(True, installation.api_socket, None)
-    return IdentityAddress(False, keeper.address, trust)
+    return IdentityAddress(False, primary.address, trust)

@@ -1,7 +1,8 @@
-"""A service's line to the identity service: revocations as they happen, and the few look-ups a token cannot answer.
+"""Client of the identity service, for revocations and lookups that tokens lack.
 
-While the identity service is down, what is known goes on counting: tokens are verified, access keys that were
-used lately sign. Before the first contact nothing counts, because a token may have been revoked.
+While the identity service is down, cached state stays in effect: tokens are verified and recently
+used access keys still work. Before the first contact nothing is accepted, because any token might
+have been revoked.
 """
 
 from __future__ import annotations
@@ -30,7 +31,8 @@ log = logging.getLogger("ringstack.identity")
 ASK_TIMEOUT_S = 10.0
 RETRY_S = 0.1
 KEYS_MAX = 10_000
-KEY_FRESH_US = 300_000_000  # asked for again after this, when there is somebody to ask
+# After this, a cached key is refreshed if the identity service is reachable.
+KEY_FRESH_US = 300_000_000
 ABSENT_FRESH_US = 1_000_000
 FORGET_EVERY_US = 600_000_000
 
@@ -41,7 +43,7 @@ class _Known(NamedTuple):
 
 
 class IdentityLink:
-    """Tokens, access keys and log-ins for one service process."""
+    """A service process's client for tokens, access keys and logins."""
 
     def __init__(
         self,
@@ -65,7 +67,7 @@ class IdentityLink:
         self._forgot_us = 0
 
     def start(self) -> None:
-        """Begin following."""
+        """Connect and start following revocations and key rotations."""
         self._link.start()
         loop = asyncio.get_running_loop()
         self._tasks = [
@@ -74,22 +76,24 @@ class IdentityLink:
         ]
 
     async def wait_synced(self, timeout_s: float) -> bool:
-        """Wait until all revocations so far are known; False when that took too long."""
+        """Wait until all revocations so far are loaded; return False on timeout."""
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(timeout_s):
                 await self._synced.wait()
         return self._synced.is_set()
 
     def close(self) -> None:
-        """Stop following."""
+        """Stop the background tasks and close the link."""
         for task in self._tasks:
             task.cancel()
         self._link.close()
 
     def verify(self, token: str) -> Identity:
-        """The identity of a token; if it is limited, its `access_rules` are the caller's to ask.
+        """Return a token's identity; the caller must enforce any `access_rules`.
 
-        Raises Refused, or Unavailable before the first contact.
+        Raises:
+            Refused: The token is invalid.
+            Unavailable: The identity service has not been reached yet.
         """
         self._need_contact()
         return self._authenticator.verify(token, limited=True)
@@ -99,17 +103,23 @@ class IdentityLink:
             raise Unavailable("NoIdentityService", "the identity service has not been reached yet")
 
     async def access_key(self, access: str, token: str = "") -> wire.KeyReply | None:
-        """An access key, with its session token if it is a temporary one; None when there is none. Raises Unavailable."""
+        """Look up an access key, or return None if it does not exist.
+
+        A temporary key also requires its session `token`.
+
+        Raises:
+            Unavailable: The identity service is unreachable and no usable entry is cached.
+        """
         self._need_contact()
         name = f"{access}/{hashlib.sha256(token.encode()).hexdigest()}" if token else access
-        known = self._keys.get(name)
-        if known is not None and self._fresh(known):
-            return known.key
+        cached = self._keys.get(name)
+        if cached is not None and self._fresh(cached):
+            return cached.key
         try:
             frame_status, head = await self._ask(wire.ACCESS_KEY, wire.KeyCall(access, token))
         except Unavailable:
-            if known is not None and known.key and not self._withdrawn(known.key):
-                return known.key
+            if cached is not None and cached.key and not self._withdrawn(cached.key):
+                return cached.key
             raise
         key = None
         if frame_status == wire.OK:
@@ -119,29 +129,33 @@ class IdentityLink:
         self._keys[name] = _Known(key, self._env.wall_us())
         return key
 
-    def _fresh(self, known: _Known) -> bool:
-        age_us = abs(self._env.wall_us() - known.asked_us)
-        if known.key is None:
+    def _fresh(self, cached: _Known) -> bool:
+        age_us = abs(self._env.wall_us() - cached.asked_us)
+        if cached.key is None:
             return age_us < ABSENT_FRESH_US
-        changed = self.revoked.superseded(known.key.identity)
-        return age_us < KEY_FRESH_US and not changed and not self._withdrawn(known.key)
+        changed = self.revoked.superseded(cached.key.identity)
+        return age_us < KEY_FRESH_US and not changed and not self._withdrawn(cached.key)
 
     def _withdrawn(self, key: wire.KeyReply) -> bool:
-        """Whether something that a key could do has ended. The session of a role ends with the key of who has assumed it.
+        """Return True if any of a key's permissions may have been revoked.
 
-        A change of an account's policies concerns nobody whose roles say what they may do.
+        A role session ends with the key that assumed the role.
+
+        A change to an account's policies does not affect callers that are authorized by roles.
         """
-        known = self.revoked
+        revocations = self.revoked
         return (
-            known.revoked(key.identity)
-            or (key.parent is not None and known.revoked(key.parent))
-            or (key.policies is not None and known.superseded(key.identity))
+            revocations.revoked(key.identity)
+            or (key.parent is not None and revocations.revoked(key.parent))
+            or (key.policies is not None and revocations.superseded(key.identity))
         )
 
     async def access_rules(self, credential: str) -> tuple[AccessRule, ...]:
-        """The access rules of an application credential. They never change, so they are asked for once.
+        """Return an application credential's access rules, which are immutable and cached.
 
-        Raises Refused("NotCovered") when the credential is not known, Unavailable.
+        Raises:
+            Refused: With code NotCovered, if the credential is unknown.
+            Unavailable: The identity service is unreachable.
         """
         rules = self._rules.get(credential)
         if rules is None:
@@ -156,33 +170,55 @@ class IdentityLink:
         return rules
 
     async def domain_of(self, project_id: str) -> str:
-        """Id of the domain of a project, which never changes; "" when there is no such project. Raises Unavailable."""
+        """Return a project's immutable domain ID, or an empty string if it is unknown.
+
+        Raises:
+            Unavailable: The identity service is unreachable.
+        """
         return (await self._project(project_id)).domain_id
 
     async def account_number(self, project_id: str) -> str:
-        """The twelve digits of a project, which never change; "" when there is no such project. Raises Unavailable."""
+        """Return a project's immutable 12-digit account number, or an empty string if unknown.
+
+        Raises:
+            Unavailable: The identity service is unreachable.
+        """
         return (await self._project(project_id)).account_number
 
     async def _project(self, project_id: str) -> wire.ProjectReply:
-        known = self._projects.get(project_id)
-        if known is not None:
-            return known
+        cached = self._projects.get(project_id)
+        if cached is not None:
+            return cached
         status, head = await self._ask(wire.PROJECT, wire.ProjectCall(project_id))
         if status != wire.OK:
             return wire.ProjectReply("")
-        found = msgspec.msgpack.decode(head, type=wire.ProjectReply)
+        reply = msgspec.msgpack.decode(head, type=wire.ProjectReply)
         if len(self._projects) >= KEYS_MAX:
             self._projects.clear()
-        self._projects[project_id] = found
-        return found
+        self._projects[project_id] = reply
+        return reply
 
-    async def ids_of(self, named: tuple[wire.PrincipalName, ...]) -> dict[str, tuple[str, ...]]:
-        """Ids of those whom a policy names, by its words; who is missing is nobody. Raises Unavailable."""
-        _, head = await self._ask(wire.PEOPLE, wire.PeopleCall(named))
+    async def ids_of(
+        self, principals: tuple[wire.PrincipalName, ...]
+    ) -> dict[str, tuple[str, ...]]:
+        """Resolve a policy's principals to IDs, keyed by their text in the policy.
+
+        Unknown principals are omitted.
+
+        Raises:
+            Unavailable: The identity service is unreachable.
+        """
+        _, head = await self._ask(wire.PEOPLE, wire.PeopleCall(principals))
         return msgspec.msgpack.decode(head, type=wire.PeopleReply).ids
 
     async def login(self, user: str, key: str, source: str = "") -> wire.LoginReply | None:
-        """Log in by name and password from an address; None when refused. Raises Unavailable."""
+        """Log in with a user name and password; return None if the login is rejected.
+
+        `source` is the client's address.
+
+        Raises:
+            Unavailable: The identity service is unreachable.
+        """
         frame_status, head = await self._ask(wire.LOGIN, wire.LoginCall(user, key, source))
         if frame_status != wire.OK:
             return None
@@ -201,7 +237,7 @@ class IdentityLink:
         return frame.status, frame.head
 
     async def _follow(self) -> None:
-        """Apply revocations as they come, for ever."""
+        """Long-poll for revocations and apply them, until cancelled."""
         while True:
             if not await self._link.wait_up(wire.POLL_S):
                 continue

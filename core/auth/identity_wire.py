@@ -1,7 +1,8 @@
-"""Calls between services and the identity service, over the frames of `core.rpc.link`. Pure.
+"""Messages between services and the identity service, sent over `core.rpc.link`. Pure.
 
-Heads are msgpack. EVENTS is a long poll: it is answered when there are revocations after a number, or after
-a while with none; so a revocation is everywhere within a moment of its commit.
+Frame heads are msgpack. EVENTS is a long poll that returns when there are revocations after a given
+number, or empty after a timeout. A revocation therefore reaches every service almost immediately
+after its commit.
 """
 
 from __future__ import annotations
@@ -10,7 +11,7 @@ import msgspec
 
 from core.auth.identity import Identity
 
-# operations
+# Operations.
 EVENTS = 64
 ACCESS_KEY = 65
 LOGIN = 66
@@ -19,45 +20,52 @@ PROJECT = 68
 PEOPLE = 69
 OPERATIONS = frozenset(
     {EVENTS, ACCESS_KEY, LOGIN, ACCESS_RULES, PROJECT, PEOPLE}
-)  # no other daemon has these numbers
+)  # No other daemon uses these numbers.
 
-# statuses of replies
+# Reply statuses.
 OK = 0
-ABSENT = 3  # no such access key, or the log-in was refused
-FAILED = 6  # the service could not look; ask again
-BAD = 7  # the call is malformed
+ABSENT = 3  # The access key is unknown, or the login was rejected.
+FAILED = 6  # The lookup failed; retry.
+BAD = 7  # The call is malformed.
 
 POLL_S = 20.0
-REVOCATION_KEPT_US = 86_400_000_000  # no token lives longer than this
+REVOCATION_KEPT_US = 86_400_000_000  # The maximum lifetime of a token.
 
 
 class EventsCall(msgspec.Struct, array_like=True, frozen=True):
-    """Ask for the revocations after event `after`; `wait` until there is one."""
+    """A request for the revocations after event `after`; `wait` makes it a long poll."""
 
     after: int
     wait: bool
 
 
 class EventsReply(msgspec.Struct, array_like=True, frozen=True):
-    """Revocations: (number, kind, key, until in microseconds), oldest first. `synced`: these were the last."""
+    """Revocations as (number, kind, key, until in microseconds), oldest first.
+
+    `synced` is True if no more are pending.
+    """
 
     events: tuple[tuple[int, str, str, int], ...]
     synced: bool
 
 
 class KeyCall(msgspec.Struct, array_like=True, frozen=True):
-    """Ask for the secret of an EC2 access key, or with its token of a temporary one."""
+    """A request for an EC2 access key's secret; temporary keys need their token."""
 
     access_key: str
     token: str = ""
 
 
 class KeyReply(msgspec.Struct, array_like=True, frozen=True):
-    """A secret, and who signs with it.
+    """The secret of an access key and the identity that signs with it.
 
-    `policies`: all that they may do with buckets, as documents of IAM, where each group must allow it; None for people, whom their roles
-    allow. `role`: which they have assumed, with its path. `account_number`: what else policies call their project. `ends_us`: of a temporary key
-    (exclusive), 0 for others. `parent`: whose key the session of a role ends with.
+    Attributes:
+        policies: Groups of IAM policy documents for bucket access; every group must allow a
+            request. None for users that are authorized by roles.
+        role: The assumed role, with its path.
+        account_number: The project's alternative name in policies.
+        ends_us: The exclusive expiry time of a temporary key, otherwise 0.
+        parent: The identity whose key a role session ends with.
     """
 
     secret: str
@@ -70,7 +78,7 @@ class KeyReply(msgspec.Struct, array_like=True, frozen=True):
 
 
 class LoginCall(msgspec.Struct, array_like=True, frozen=True):
-    """Log in with `project:user` (or `user`) in the default domain, as Swift's /auth/v1.0 has it.
+    """A login as `project:user` or `user` in the default domain (Swift's /auth/v1.0).
 
     `source` is the client's address.
     """
@@ -81,39 +89,43 @@ class LoginCall(msgspec.Struct, array_like=True, frozen=True):
 
 
 class LoginReply(msgspec.Struct, array_like=True, frozen=True):
-    """A project-scoped token and what is in it."""
+    """A project-scoped token and its identity."""
 
     token: str
     identity: Identity
 
 
 class RulesCall(msgspec.Struct, array_like=True, frozen=True):
-    """Ask for the access rules of an application credential."""
+    """A request for the access rules of an application credential."""
 
     application_credential_id: str
 
 
 class RulesReply(msgspec.Struct, array_like=True, frozen=True):
-    """Its rules: (service type, method, path)."""
+    """Access rules as (service type, method, path)."""
 
     rules: tuple[tuple[str, str, str], ...]
 
 
 class ProjectCall(msgspec.Struct, array_like=True, frozen=True):
-    """Ask for what never changes of a project."""
+    """A request for a project's immutable attributes."""
 
     project_id: str
 
 
 class ProjectReply(msgspec.Struct, array_like=True, frozen=True):
-    """Its domain's id, and the twelve digits by which Amazon's programs know it."""
+    """A project's domain ID and its 12-digit AWS account number."""
 
     domain_id: str
     account_number: str = ""
 
 
 class PrincipalName(msgspec.Struct, array_like=True, frozen=True):
-    """Somebody as a policy names them (`text`): a "user" or a "role" of an account, by name or id; or with neither the account."""
+    """A principal in a policy, where it is written as `text`.
+
+    It is a "user" or "role" of an account, given by name or ID. Without a kind, it is the account
+    itself.
+    """
 
     text: str
     account: str
@@ -122,12 +134,12 @@ class PrincipalName(msgspec.Struct, array_like=True, frozen=True):
 
 
 class PeopleCall(msgspec.Struct, array_like=True, frozen=True):
-    """Ask who these are."""
+    """A request to resolve principals to IDs."""
 
     named: tuple[PrincipalName, ...]
 
 
 class PeopleReply(msgspec.Struct, array_like=True, frozen=True):
-    """Their ids by the policy's words; who is nobody is not in it."""
+    """Principal IDs keyed by their text in the policy, omitting unknown principals."""
 
     ids: dict[str, tuple[str, ...]]

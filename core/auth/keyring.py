@@ -1,8 +1,11 @@
-"""The keys that seal tokens: files that every service of the machine reads, rotated without a gap.
+"""Token encryption keys, stored in files that all services on a machine read.
 
-`DATA/keys/token/N` holds 32 bytes in hexadecimal. The highest number is the primary (it seals), 0 is staged (it
-becomes the next primary), the others are secondary (they still open). Because the staged key has been
-read by everybody before it seals, a rotation refuses nobody's token.
+`DATA/keys/token/N` holds 32 bytes in hexadecimal. The highest number is the primary key, which
+encrypts new tokens. Key 0 is staged to become the next primary. The others are secondary keys,
+which only decrypt.
+
+Every service reads the staged key before it becomes primary, so a rotation never causes a new token
+to be rejected.
 """
 
 from __future__ import annotations
@@ -23,54 +26,66 @@ from core.real import make_directory, write_durably
 log = logging.getLogger("ringstack.keys")
 
 LOOK_EVERY_S = 0.5
-KEPT = 4  # staged, primary and two secondaries
+KEPT = 4  # The staged key, the primary and two secondaries.
 
 
 class Keyring:
-    """The keys of an installation as one process knows them."""
+    """One process's in-memory copy of an installation's token keys."""
 
     def __init__(self, directory: Path) -> None:
         self.directory = directory
         self.keys: dict[bytes, Key] = {}
         self.primary: Key | None = None
-        self.generation = 0  # how often the keys were read
+        self.generation = 0  # Number of times the keys were loaded.
         self._seen: Stamp = ()
 
     def load(self) -> None:
-        """Read all keys. Raises Corrupt when there is none, or one is damaged or open to others."""
-        seen = stamp(self.directory)
+        """Read all keys from the directory.
+
+        Raises:
+            Corrupt: There are no keys, or a key is damaged or accessible to other users.
+        """
+        directory_stamp = stamp(self.directory)
         keys = {number: key_of(secret) for number, secret in read(self.directory).items()}
         if not keys:
             raise Corrupt("NoKeys", f"there are no token keys in {self.directory}")
         self.primary = keys[max(keys)]
         self.keys = {key.print: key for key in keys.values()}
         self.generation += 1
-        self._seen = seen
+        self._seen = directory_stamp
 
     def reload_if_changed(self) -> bool:
-        """Read again when the files have changed since; True when they had. Raises as `load`."""
-        seen = stamp(self.directory)
-        changed = seen not in ((), self._seen)
+        """Reload the keys if the files have changed, and return True if they had.
+
+        Errors are the same as for `load`.
+        """
+        directory_stamp = stamp(self.directory)
+        changed = directory_stamp not in ((), self._seen)
         if changed:
             self.load()
         return changed
 
 
 async def follow(keyring: Keyring) -> None:
-    """Notice rotations within a second, for ever."""
+    """Poll the key files until cancelled, picking up rotations within a second."""
     while True:
         await asyncio.sleep(LOOK_EVERY_S)
         try:
             keyring.reload_if_changed()
+        # A rotation is in progress or a file is damaged, so keep the current keys.
         except (
             Corrupt,
             OSError,
-        ) as error:  # half-way through a rotation, or damaged: keep what is known
+        ) as error:
             log.warning("the token keys could not be read again: %s", error)
 
 
 async def loaded(directory: Path, timeout_s: float) -> Keyring:
-    """The keys of a directory that another process may only just be making. Raises Corrupt as `load`."""
+    """Load a keyring, waiting up to `timeout_s` for another process to create it.
+
+    Raises:
+        Corrupt: The keys are missing or damaged, as for `Keyring.load`.
+    """
     keyring = Keyring(directory)
     loop = asyncio.get_running_loop()
     deadline = loop.time() + timeout_s
@@ -84,33 +99,41 @@ Stamp = tuple[tuple[str, int], ...]
 
 
 def stamp(directory: Path) -> Stamp:
-    """What differs whenever a key has come, gone or been replaced: names and inodes. () without a directory or files.
+    """Return the names and inodes of the key files, for change detection.
 
-    Times of directories would not do: two changes can have the same one.
+    The result is empty if there is no directory or no key.
+
+    The directory's mtime is not sufficient, because two changes can have the same timestamp.
     """
     try:
         with os.scandir(directory) as entries:
-            return tuple(sorted((one.name, one.inode()) for one in entries if one.name.isdigit()))
+            return tuple(
+                sorted((entry.name, entry.inode()) for entry in entries if entry.name.isdigit())
+            )
     except FileNotFoundError:
         return ()
 
 
 def numbered(directory: Path) -> dict[int, Path]:
-    """Key files by number."""
+    """Return the paths of the key files by key number."""
     if not directory.is_dir():
         return {}
     return {int(path.name): path for path in directory.iterdir() if path.name.isdigit()}
 
 
 def read(directory: Path) -> dict[int, bytes]:
-    """Secrets of KEY_BYTES by number; none without a directory. Raises Corrupt for one that is damaged or open to others."""
+    """Return the `KEY_BYTES` secrets by key number, or none if there is no directory.
+
+    Raises:
+        Corrupt: A key is damaged or accessible to other users.
+    """
     secrets = {}
     for number, path in numbered(directory).items():
         try:
             if path.stat().st_mode & 0o077:
                 raise Corrupt("OpenKey", f"{path} can be read by others: chmod 600 it")
             secret = bytes.fromhex(path.read_text().strip())
-        except FileNotFoundError:  # an old one that goes just now
+        except FileNotFoundError:  # An old key was removed concurrently.
             continue
         except ValueError:
             secret = b""
@@ -121,7 +144,10 @@ def read(directory: Path) -> dict[int, bytes]:
 
 
 def replace(directory: Path, secrets: Mapping[int, bytes]) -> None:
-    """Keep these keys and no others, under the lock. The highest comes first: whoever reads meanwhile misses none of them."""
+    """Replace all keys with `secrets`; the caller must hold the lock.
+
+    The highest number is written first, so that a concurrent reader misses no key.
+    """
     old = numbered(directory)
     for number in sorted(secrets, reverse=True):
         data = _encoded(secrets[number])
@@ -133,7 +159,7 @@ def replace(directory: Path, secrets: Mapping[int, bytes]) -> None:
 
 @contextmanager
 def locked(directory: Path) -> Iterator[None]:
-    """Keep others from changing these keys; they wait."""
+    """Hold an exclusive lock on the key directory, blocking other writers."""
     make_directory(directory)
     descriptor = os.open(directory, os.O_RDONLY | os.O_CLOEXEC)
     try:
@@ -144,24 +170,28 @@ def locked(directory: Path) -> Iterator[None]:
 
 
 def create(directory: Path, env: Env) -> None:
-    """Make the first staged and primary key, unless there are keys."""
+    """Create the first staged and primary keys, unless keys already exist."""
     with locked(directory):
         if not numbered(directory):
             replace(directory, {1: env.random_bytes(KEY_BYTES), 0: env.random_bytes(KEY_BYTES)})
 
 
-def rotate(directory: Path, env: Env, kept: int = KEPT) -> int:
-    """The staged key becomes primary, a new one is staged, the oldest beyond `kept` go.
+def rotate(directory: Path, env: Env, keep_count: int = KEPT) -> int:
+    """Promote the staged key, stage a new one and delete the oldest surplus keys.
 
-    Returns the number of the new primary. Tokens sealed by a key that goes are refused from then on.
+    Tokens encrypted with a deleted key are rejected from then on.
+
+    Returns:
+        The number of the new primary key.
     """
     with locked(directory):
         secrets = read(directory)
         staged = secrets.pop(0, None)
-        if staged is None or staged in secrets.values():  # the last rotation was cut off
+        # The previous rotation was interrupted.
+        if staged is None or staged in secrets.values():
             staged = env.random_bytes(KEY_BYTES)
         primary = max(secrets, default=0) + 1
-        for number in sorted(secrets)[: max(0, len(secrets) + 2 - kept)]:
+        for number in sorted(secrets)[: max(0, len(secrets) + 2 - keep_count)]:
             del secrets[number]
         replace(directory, secrets | {primary: staged, 0: env.random_bytes(KEY_BYTES)})
     return primary

@@ -1,7 +1,7 @@
-"""Policy: oslo.policy with defaults in code, overrides in a YAML file, and no as the answer to the unknown.
+"""Policy enforcement with oslo.policy: defaults in code and overrides in YAML.
 
-Operators override a rule by writing it in `DATA/policy/<service>.yaml`; the file is read again when it
-changes. A rule that no default names is refused, whatever the file says about a rule called `default`.
+Operators override a rule in `DATA/policy/<service>.yaml`, which is reloaded when it changes. A rule
+without a registered default is always denied, even if the file defines a rule named `default`.
 """
 
 from __future__ import annotations
@@ -21,12 +21,13 @@ from core.auth.identity import Identity
 log = logging.getLogger("ringstack.policy")
 
 
-# oslo.policy takes this rule for one that is missing. No file can hold this name, so missing is denied.
+# oslo.policy falls back to this rule for a missing one. No file can contain this name, so missing
+# rules are denied.
 NO_DEFAULT = "\0none"
 
 
 class Rule(NamedTuple):
-    """A rule's documented default: oslo.policy's check string, and the scopes a token may have."""
+    """A rule's documented default: an oslo.policy check string and allowed token scopes."""
 
     name: str
     check: str
@@ -34,44 +35,47 @@ class Rule(NamedTuple):
 
 
 class Comparison(oslo.Check):
-    """`attribute:%(target)s`, as oslo.policy means it, except that two missing values are not equal.
+    """The `attribute:%(target)s` check, changed so that two missing values differ.
 
-    oslo.policy compares texts, so a target without a domain (None) would equal a caller without one, and
-    `domain_id:%(target.domain_id)s` would let every project's reader in.
+    oslo.policy compares strings, so a target without a domain (None) would equal a caller without
+    one. `domain_id:%(target.domain_id)s` would then admit every project's readers.
     """
 
     def __call__(
         self, target: Mapping[str, Any], creds: Mapping[str, Any], *others: object, **more: object
     ) -> bool:
-        """Whether it holds."""
+        """Return True if the credentials match the target."""
         del others, more
         try:
-            wanted = self.match % target
+            expected = self.match % target
         except KeyError:
             return False
         try:
-            return bool(wanted == str(ast.literal_eval(self.kind)))
+            return bool(expected == str(ast.literal_eval(self.kind)))
         except ValueError:
             pass
-        if "%(" in self.match and wanted == "None":
+        if "%(" in self.match and expected == "None":
             return False
-        return _holds(creds, self.kind.split("."), wanted)
+        return _holds(creds, self.kind.split("."), expected)
 
 
-def _holds(value: Any, path: list[str], wanted: str) -> bool:
-    """Whether something at a path of nested dictionaries and lists reads like `wanted`."""
+def _holds(value: Any, path: list[str], expected: str) -> bool:
+    """Return True if a value at a path in nested dicts and lists matches as a string."""
     if isinstance(value, list):
-        return any(_holds(item, path, wanted) for item in value)
+        return any(_holds(item, path, expected) for item in value)
     if not path:
-        return str(value) == wanted
+        return str(value) == expected
     return (
-        isinstance(value, Mapping) and path[0] in value and _holds(value[path[0]], path[1:], wanted)
+        isinstance(value, Mapping)
+        and path[0] in value
+        and _holds(value[path[0]], path[1:], expected)
     )
 
 
 oslo.register(None, Comparison)
-# Otherwise the first rule searches all installed packages for kinds of checks, which is a good part of a service's start. It
-# would find `http:` and `https:`, which hold up every request until another server answers: here they are refused.
+# Disable extension checks. Otherwise parsing the first rule scans all installed packages, which
+# takes much of a service's startup time. The scan would find `http:` and `https:`, which block each
+# request on a remote server and are not allowed here.
 checks.extension_checks = {}
 
 
@@ -82,7 +86,10 @@ def _check(
     enforcer: oslo.Enforcer,
     current_rule: str | None,
 ) -> bool:
-    """Ask one check. oslo.policy's own finds out each time how many arguments it takes: all that there are take four."""
+    """Evaluate one check without oslo.policy's per-call signature inspection.
+
+    All checks in use take four arguments.
+    """
     return rule(target, creds, enforcer, current_rule)
 
 
@@ -90,7 +97,7 @@ checks._check = _check  # noqa: SLF001
 
 
 class Enforcer(oslo.Enforcer):
-    """Goes through all rules again when their file has changed, not at each question."""
+    """An enforcer that reloads rules only when the file changes, not on every check."""
 
     def __init__(self, conf: cfg.ConfigOpts, overrides: Path) -> None:
         super().__init__(conf, policy_file=str(overrides), default_rule=NO_DEFAULT)
@@ -98,24 +105,24 @@ class Enforcer(oslo.Enforcer):
         self._loaded: tuple[int, int, int] | None = None
 
     def load_rules(self, force_reload: bool = False) -> None:  # noqa: FBT001, FBT002 - as it is called
-        """Be up to date with the file."""
-        found = _stamp(self._overrides)
-        if force_reload or self._loaded != found:
+        """Reload the rules if the overrides file has changed."""
+        file_stamp = _stamp(self._overrides)
+        if force_reload or self._loaded != file_stamp:
             super().load_rules(force_reload=True)
-            self._loaded = found
+            self._loaded = file_stamp
 
 
 def _stamp(path: Path) -> tuple[int, int, int]:
-    """What changes with a file's content; zeros while there is none."""
+    """Return a file's inode, size and mtime, or zeros if it does not exist."""
     try:
-        found = path.stat()
+        file_stat = path.stat()
     except FileNotFoundError:
         return 0, 0, 0
-    return found.st_ino, found.st_size, found.st_mtime_ns
+    return file_stat.st_ino, file_stat.st_size, file_stat.st_mtime_ns
 
 
 class Policy:
-    """The rules of one service."""
+    """The policy rules of one service."""
 
     def __init__(self, rules: Iterable[Rule], overrides: Path) -> None:
         conf = cfg.ConfigOpts()
@@ -124,15 +131,18 @@ class Policy:
         conf.set_override("policy_dirs", [], group="oslo_policy")
         self.names: frozenset[str] = frozenset()
         defaults = [oslo.RuleDefault(r.name, r.check, scope_types=list(r.scopes)) for r in rules]
-        # `register_defaults` would copy each of them deeply, which takes longer than all the rest
+        # Avoid `register_defaults`, whose deep copies take longer than the rest of the setup.
         self._enforcer.registered_rules = {default.name: default for default in defaults}
         self.names = frozenset(self._enforcer.registered_rules)
         assert len(self.names) == len(defaults), "a rule is named twice"
-        # parsed once now: a broken file stops the start instead of a request
+        # Parse now, so that a broken file fails at startup instead of during a request.
         self._enforcer.load_rules()
 
     def allows(self, rule: str, identity: Identity, target: Mapping[str, Any]) -> bool:
-        """Whether a caller may; `target` is what the rule's `%(…)s` are about, nested dictionaries flattened."""
+        """Return True if the identity passes a rule.
+
+        `target` supplies the rule's `%(…)s` values, with nested dicts flattened to dotted keys.
+        """
         if rule not in self.names:
             log.error("the policy rule %s is not known, so it denies", rule)
             return False
@@ -142,11 +152,11 @@ class Policy:
 
 
 def flat(target: Mapping[str, Any], prefix: str = "") -> dict[str, Any]:
-    """`{"user": {"id": 1}}` as `{"user.id": 1}`."""
-    found: dict[str, Any] = {}
+    """Flatten nested dicts, so that `{"user": {"id": 1}}` becomes `{"user.id": 1}`."""
+    flattened: dict[str, Any] = {}
     for name, value in target.items():
         if isinstance(value, Mapping):
-            found.update(flat(value, f"{prefix}{name}."))
+            flattened.update(flat(value, f"{prefix}{name}."))
         else:
-            found[prefix + name] = value
-    return found
+            flattened[prefix + name] = value
+    return flattened

@@ -1,4 +1,4 @@
-"""Secrets that people paste into command lines."""
+"""Random secrets that are safe to paste into command lines."""
 
 from __future__ import annotations
 
@@ -7,7 +7,10 @@ from collections.abc import Callable
 
 
 def secret_word(random_bytes: Callable[[int], bytes], size: int) -> str:
-    """Of so many random bytes. It never begins with a dash: after `--os-password` that would be taken for an option."""
-    while (found := base64.urlsafe_b64encode(random_bytes(size))).startswith(b"-"):
+    """Return a URL-safe Base64 secret of `size` random bytes.
+
+    It never starts with a dash, which would be parsed as an option after `--os-password`.
+    """
+    while (encoded := base64.urlsafe_b64encode(random_bytes(size))).startswith(b"-"):
         pass
-    return found.decode().rstrip("=")
+    return encoded.decode().rstrip("=")

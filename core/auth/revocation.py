@@ -1,7 +1,8 @@
-"""Which tokens no longer count: a short list of events that every service keeps and checks by itself. Pure.
+"""The token revocation list, which every service stores and checks locally. Pure.
 
-An event says "tokens with this mark, issued up to then, are revoked". A token bears a handful of marks (its
-audit ids, its user, its project, …), so checking one is a few dictionary look-ups, however long the list.
+An event revokes all tokens that have a given mark and were issued up to a given time. A token has
+only a few marks, such as its audit IDs, user and project. A check therefore takes a few dict
+lookups, regardless of the list's length.
 """
 
 from __future__ import annotations
@@ -11,19 +12,22 @@ from typing import NamedTuple
 
 from core.auth.identity import Identity
 
-# What a mark may be about. `grant` marks join two ids by "/": a user, and a project, domain or "system".
-AUDIT = "audit"  # one token
-CHAIN = "chain"  # a token and all that were made from it
+# Kinds of marks. The key of a `grant` mark is a user ID, "/", and a project ID, a domain ID or
+# "system".
+AUDIT = "audit"  # One token.
+CHAIN = "chain"  # A token and all tokens derived from it.
 USER = "user"
-PROJECT = "project"  # tokens scoped to it
-DOMAIN = "domain"  # its users' tokens, and tokens scoped to it or to a project of it
-GRANT = "grant"  # a user's tokens for one target
+PROJECT = "project"  # Tokens scoped to the project.
+# Tokens of the domain's users, and tokens scoped to the domain or its projects.
+DOMAIN = "domain"
+GRANT = "grant"  # A user's tokens for one scope.
 TRUST = "trust"
 APPLICATION_CREDENTIAL = "application_credential"
-PROVIDER = "provider"  # tokens that an identity provider vouched for
-CREDENTIAL = "credential"  # an EC2 credential, by access key
-ROLE = "role"  # tokens that carry a role of this name
-ACCOUNT = "account"  # ends nothing: what the access keys of a project may do has changed
+PROVIDER = "provider"  # Tokens issued through an identity provider.
+CREDENTIAL = "credential"  # An EC2 credential, by access key.
+ROLE = "role"  # Tokens that carry a role with this name.
+# Revokes nothing, but signals that the permissions of a project's access keys changed.
+ACCOUNT = "account"
 KINDS = (
     AUDIT,
     CHAIN,
@@ -41,7 +45,10 @@ KINDS = (
 
 
 class Revocation(NamedTuple):
-    """Tokens with mark (kind, key) issued at or before `until_us` are revoked."""
+    """An event that revokes tokens with mark (kind, key) issued up to `until_us`.
+
+    The bound is inclusive.
+    """
 
     number: int
     kind: str
@@ -50,7 +57,7 @@ class Revocation(NamedTuple):
 
 
 def marks_of(identity: Identity) -> Iterator[tuple[str, str]]:
-    """Marks of a token."""
+    """Yield the (kind, key) marks by which a token can be revoked."""
     yield AUDIT, identity.audit_id
     yield CHAIN, identity.chain_id
     yield USER, identity.user_id
@@ -79,23 +86,23 @@ def marks_of(identity: Identity) -> Iterator[tuple[str, str]]:
 
 
 class RevocationList:
-    """All revocations that can still matter."""
+    """The revocation events that can still affect unexpired tokens."""
 
     def __init__(self) -> None:
         self._until: dict[tuple[str, str], int] = {}
-        self.last = 0  # number of the newest event applied
+        self.last = 0  # Number of the newest applied event.
 
     def __len__(self) -> int:
         return len(self._until)
 
     def add(self, event: Revocation) -> None:
-        """Apply an event; any order and repetition give the same list."""
+        """Apply an event; the operation is idempotent and independent of order."""
         mark = (event.kind, event.key)
         self._until[mark] = max(event.until_us, self._until.get(mark, 0))
         self.last = max(self.last, event.number)
 
     def revoked(self, identity: Identity) -> bool:
-        """Whether a token has been revoked."""
+        """Return True if the token has been revoked."""
         until = self._until
         if not until:
             return False
@@ -103,9 +110,9 @@ class RevocationList:
         return any(until.get(mark, -1) >= issued_us for mark in marks_of(identity))
 
     def superseded(self, identity: Identity) -> bool:
-        """Whether what the holder of an access key may do has changed since it was looked up."""
+        """Return True if an access key's permissions changed after it was looked up."""
         return self._until.get((ACCOUNT, identity.project_id), -1) >= identity.issued_us
 
     def forget_before(self, us: int) -> None:
-        """Drop events that only concern tokens which have expired by now."""
+        """Drop events older than `us`, which affect only expired tokens."""
         self._until = {mark: until for mark, until in self._until.items() if until >= us}

@@ -1,6 +1,8 @@
-"""Requests to an S3 service, signed with Signature Version 4 (AWS General Reference, "Signature Version 4"). Pure.
+"""Signing of S3 requests with AWS Signature Version 4. Pure.
 
-What backups and the console need: headers with the body's SHA-256, or a URL; no query but sorted pairs.
+It covers the needs of backups and the console: signed headers with the body's SHA-256, and
+presigned URLs. Queries are limited to sorted name and value pairs. Reference: AWS General
+Reference, "Signature Version 4".
 """
 
 from __future__ import annotations
@@ -13,11 +15,12 @@ from urllib.parse import quote
 
 ALGORITHM = "AWS4-HMAC-SHA256"
 SIGNED = "host;x-amz-content-sha256;x-amz-date"
-FOR_ORIGIN = "x-for-origin"  # in a URL's query: pages of this origin may use it, whatever the CORS rules of the bucket
+# Query parameter that lets pages of this origin use the URL, regardless of the bucket's CORS rules.
+FOR_ORIGIN = "x-for-origin"
 
 
 class Account(NamedTuple):
-    """Who signs, and for which region."""
+    """The credentials and region used for signing."""
 
     access_key: str
     secret_key: str
@@ -25,12 +28,12 @@ class Account(NamedTuple):
 
 
 def path_of(bucket: str, key: str) -> str:
-    """The path of an object (or of a bucket, when the key is empty), as it is sent and signed."""
+    """Return the canonical path of an object, or of the bucket if `key` is empty."""
     return "/" + quote(f"{bucket}/{key}" if key else bucket, safe="/-._~")
 
 
 def query_of(pairs: dict[str, str]) -> str:
-    """A query, as it is sent and signed."""
+    """Return the canonical query string, which is both sent and signed."""
     return "&".join(
         f"{quote(name, safe='-._~')}={quote(value, safe='-._~')}"
         for name, value in sorted(pairs.items())
@@ -40,7 +43,7 @@ def query_of(pairs: dict[str, str]) -> str:
 def headers_for(
     account: Account, method: str, host: str, path: str, *, query: str, body: bytes, now_us: int
 ) -> dict[str, str]:
-    """The headers that make a request this account's."""
+    """Return the headers that authenticate a request as the account."""
     moment, scope = _scope_of(account, now_us)
     digest = hashlib.sha256(body).hexdigest()
     lines = f"host:{host}\nx-amz-content-sha256:{digest}\nx-amz-date:{moment}\n"
@@ -64,7 +67,10 @@ def signed_url(
     life_s: int,
     now_us: int,
 ) -> str:
-    """A URL by which anybody makes one request as this account, for `life_s` seconds. `site` is SCHEME://HOST[:PORT]."""
+    """Return a presigned URL for one request, valid for `life_s` seconds.
+
+    `site` has the form SCHEME://HOST[:PORT].
+    """
     moment, scope = _scope_of(account, now_us)
     pairs = query_of(
         query
@@ -77,14 +83,15 @@ def signed_url(
         }
     )
     scheme, _, host = site.partition("://")
-    host = host.removesuffix(":443" if scheme == "https" else ":80")  # as clients send it
+    # Clients omit the default port.
+    host = host.removesuffix(":443" if scheme == "https" else ":80")
     canonical = f"{method}\n{path}\n{pairs}\nhost:{host}\n\nhost\nUNSIGNED-PAYLOAD"
     signature = _sign(account, moment, scope, canonical)
     return f"{site}{path}?{pairs}&X-Amz-Signature={signature}"
 
 
 def _scope_of(account: Account, now_us: int) -> tuple[str, str]:
-    """The moment as it is signed, and what a signature then holds for."""
+    """Return the signature's timestamp and credential scope."""
     moment = datetime.fromtimestamp(now_us // 1_000_000, UTC).strftime("%Y%m%dT%H%M%SZ")
     return moment, f"{moment[:8]}/{account.region}/s3/aws4_request"
 

@@ -1,8 +1,8 @@
-"""Tokens with which services of this cloud speak to each other: sealed here, verified like any other.
+"""Tokens that this cloud's services issue to themselves to call each other.
 
-A service that has the token keys needs nobody's leave for its own work. Its identity is a user and a project that no
-table holds, so nobody can log in as it, and what it owns is in no tenant's reach. Tokens last ten minutes and are
-made anew long before.
+Any service with the token keys can issue one, and it is verified like any other token. The service
+user and project exist in no table, so logging in as them is impossible and tenants cannot reach
+their resources. Tokens last ten minutes and are renewed well before they expire.
 """
 
 from __future__ import annotations
@@ -18,7 +18,8 @@ from core.errors import Unavailable
 USER_ID = "ringstack-service"
 PROJECT_ID = "ringstack-service"
 MACHINE_ID = (
-    "ringstack-machine"  # whoever is at the command line of a machine, and may read its keys
+    # The identity of a local command-line user with read access to the machine's keys.
+    "ringstack-machine"
 )
 ROLES = ("service", "admin", "manager", "member", "reader", "ResellerAdmin")
 LASTS_US = 600_000_000
@@ -37,12 +38,15 @@ SERVICE = Identity(
 
 
 def is_service(identity: Identity) -> bool:
-    """Whether a service of this cloud asks for itself; so does a daemon of it."""
+    """Return True if the identity is one of this cloud's services or daemons."""
     return identity.user_id == USER_ID
 
 
 def on_behalf(project_id: str, user_id: str, *, is_admin: bool = False) -> Identity:
-    """To make in a project what a user of it was granted before; `is_admin`: also what only administrators may."""
+    """Return an identity for doing already authorized work for a user in a project.
+
+    With `is_admin`, it also has the admin role.
+    """
     return Identity(
         user_id=user_id,
         user_domain_id="default",
@@ -53,12 +57,16 @@ def on_behalf(project_id: str, user_id: str, *, is_admin: bool = False) -> Ident
 
 
 def daemon_of(node: str) -> Identity:
-    """A daemon that its link has proved, of another machine or (`""`) of this one. It is a service and no administrator."""
+    """Return the identity of a daemon authenticated by its link.
+
+    `node` is its machine, or empty for this machine. The identity has the service role but not the
+    admin role.
+    """
     return msgspec.structs.replace(SERVICE, roles=("service",), node=node)
 
 
 class ServiceIdentity:
-    """Makes tokens of the cloud's own services."""
+    """An issuer of tokens for the cloud's own services."""
 
     def __init__(self, env: Env, keyring: Keyring) -> None:
         self._env = env
@@ -68,7 +76,11 @@ class ServiceIdentity:
         self._generation = -1
 
     def token(self) -> str:
-        """A token that holds for at least five minutes. Raises Unavailable before there are keys."""
+        """Return a service token that is valid for at least five more minutes.
+
+        Raises:
+            Unavailable: There are no token keys yet.
+        """
         now_us = self._env.wall_us()
         ahead_us = self._renew_us - now_us
         if 0 < ahead_us <= RENEWED_US and self._generation == self._keyring.generation:
@@ -79,7 +91,11 @@ class ServiceIdentity:
         return self._token
 
     def sealed(self, identity: Identity, lasts_us: int = LASTS_US) -> str:
-        """A token that makes its bearer `identity` from now on. Raises Unavailable before there are keys."""
+        """Issue a token for `identity` that is valid from now for `lasts_us`.
+
+        Raises:
+            Unavailable: There are no token keys yet.
+        """
         return self._sealed(identity, self._env.wall_us(), lasts_us)
 
     def _sealed(self, identity: Identity, now_us: int, lasts_us: int = LASTS_US) -> str:

@@ -1,8 +1,8 @@
-"""Bearer tokens: an identity sealed with AES-256-GCM, verified by every service without asking anybody. Pure.
+"""Bearer tokens: identities encrypted with AES-256-GCM and verified locally. Pure.
 
-A token is `rs1.` + base64url(key print (4 bytes), nonce (12), ciphertext, tag (16)). What is sealed is a compact
-msgpack array; ids that are UUIDs take 16 bytes. Only the canonical base64 form is accepted, so that flipping
-any bit of a token makes it worthless.
+A token is `rs1.` followed by the base64url encoding of a key fingerprint (4 bytes), a nonce (12),
+the ciphertext and a tag (16). The plaintext is a compact msgpack array in which UUIDs take 16
+bytes. Only canonical Base64 is accepted, so flipping any bit invalidates a token.
 """
 
 from __future__ import annotations
@@ -27,7 +27,8 @@ NONCE_BYTES = 12
 UUID_BYTES = 16
 TOKEN_CHARS_MAX = 4096
 FORMAT = 1
-RECEIPT_PREFIX = "rsr1."  # what a log-in that lacks a factor gets: no service takes it for a token
+# Prefix of the auth receipt for a login that lacks a factor. No service accepts it as a token.
+RECEIPT_PREFIX = "rsr1."
 METHODS = (
     "password",
     "token",
@@ -45,26 +46,26 @@ _METHOD_BITS = {name: 1 << number for number, name in enumerate(METHODS)}
 
 
 class Key(NamedTuple):
-    """A sealing key and the mark by which tokens name it."""
+    """A token encryption key and the fingerprint by which tokens refer to it."""
 
     print: bytes
     cipher: AESGCM
 
 
 def key_of(secret: bytes) -> Key:
-    """The key of 32 random bytes."""
+    """Return the key for a secret of 32 random bytes."""
     assert len(secret) == KEY_BYTES
     return Key(hashlib.sha256(b"print" + secret).digest()[:PRINT_BYTES], AESGCM(secret))
 
 
 class _Payload(msgspec.Struct, array_like=True, frozen=True):
-    """What is sealed, in this order."""
+    """The plaintext of a token; the field order is the wire format."""
 
     format: int
     methods: int
     user: bytes
     user_domain: bytes
-    scope: str  # "p", "d", "s" or ""
+    scope: str  # "p" (project), "d" (domain), "s" (system) or "" (unscoped).
     target: bytes
     target_domain: bytes
     roles: tuple[str, ...]
@@ -87,7 +88,10 @@ _HEX = frozenset("0123456789abcdef")
 
 
 def _pack(text: str) -> bytes:
-    """A UUID without dashes as 16 bytes; any other text after `~`, never 16 bytes long."""
+    """Pack a dashless UUID as 16 bytes, and other text with a `~` prefix.
+
+    Packed text is never exactly 16 bytes long.
+    """
     if len(text) == 32 and _HEX.issuperset(text):
         return bytes.fromhex(text)
     packed = b"~" + text.encode()
@@ -103,9 +107,9 @@ def _audit(text: str) -> bytes:
 
 
 def seal(key: Key, nonce: bytes, identity: Identity, prefix: str = PREFIX) -> str:
-    """Make a token under `key`; `nonce` is 12 bytes that are never used twice.
+    """Encrypt an identity into a token; the 12-byte `nonce` must never be reused.
 
-    The prefix is part of what is authenticated: a token of one kind is none of another.
+    The prefix is authenticated, so one kind of token cannot be used as another.
     """
     scope, target = "", ""
     if identity.project_id:
@@ -146,10 +150,10 @@ def seal(key: Key, nonce: bytes, identity: Identity, prefix: str = PREFIX) -> st
 
 
 def unseal(keys: Mapping[bytes, Key], token: str, prefix: str = PREFIX) -> Identity:
-    """Identity in a token, whether or not it has expired or been revoked.
+    """Decrypt a token and return its identity, without checking expiry or revocation.
 
-    Raises Refused("UnknownKey") when no key of ours made it (or none that is still kept), else
-    Refused("BadToken").
+    Raises:
+        Refused: With code UnknownKey if its key is not in `keys`, otherwise BadToken.
     """
     if not token.startswith(prefix) or len(token) > TOKEN_CHARS_MAX:
         raise Refused("BadToken", "this is not a token")
@@ -213,5 +217,5 @@ def _methods(bits: int) -> tuple[str, ...]:
 
 
 def audit_text(raw: bytes) -> str:
-    """16 random bytes as an audit id."""
+    """Encode 16 random bytes as an audit ID."""
     return base64.urlsafe_b64encode(raw).decode().rstrip("=")

@@ -1,9 +1,12 @@
-"""Which connections a server keeps when more come than it can hold.
+"""Admission control that decides which connections an overloaded server keeps.
 
-Whoever connects needs no account, so connections are shared out by the address they come from: one address may hold as many as are
-still free. So a proxy in front may have half of all, and each crowd leaves as much to others as it takes. Beyond that, connections
-which wait for their client make way for new ones: first those of the address that holds most, and of these the ones that are due
-soonest. Only when nothing waits is the newcomer refused.
+Clients are not authenticated when they connect, so slots are shared by source address. One address
+may hold as many connections as remain free. A reverse proxy can thus use half of all slots, and
+each address leaves as many as it takes.
+
+Beyond that limit, connections that are waiting for their client are evicted. Eviction starts with
+the address that holds the most, and with its earliest deadlines. A new connection is rejected only
+if none can be evicted.
 """
 
 from __future__ import annotations
@@ -13,30 +16,32 @@ import math
 from collections.abc import Iterator
 from typing import Generic, Protocol, TypeVar
 
-AT_ONCE = 100  # one in so many goes when somebody must: to look for them takes a while
-PAUSE_S = 0.1  # between two searches that find nobody
-SITE_PREFIX = 64  # bits of an IPv6 address that one customer always has to himself (RFC 6177)
+# Evict this fraction (1 in N) of the limit per search, because searching is slow.
+AT_ONCE = 100
+PAUSE_S = 0.1  # Pause after a search that found nothing to evict.
+# Length of the IPv6 prefix that always belongs to a single customer (RFC 6177).
+SITE_PREFIX = 64
 
 
-def has_share(held: int, taken: int, most: int) -> bool:
-    """Whether somebody may have one more of `most` places, of which `taken` are: as many as are left free. Pure."""
-    return held < most - taken
+def has_share(own_count: int, used_count: int, most: int) -> bool:
+    """Return True if a client may take another slot: it holds fewer than remain free."""
+    return own_count < most - used_count
 
 
 class Visitor(Protocol):
-    """A connection."""
+    """A connection as seen by admission control."""
 
     @property
     def origin(self) -> str:
-        """Whom it counts for, see `origin_of`."""
+        """The source that the connection counts against; see `origin_of`."""
         ...
 
     def due(self) -> float:
-        """When the client must have done what is waited for, in seconds; infinity while the client waits for us."""
+        """Return the client's deadline in seconds, or infinity while the server is busy."""
         ...
 
     def abort(self) -> None:
-        """Go at once."""
+        """Close the connection immediately."""
         ...
 
 
@@ -44,20 +49,20 @@ V = TypeVar("V", bound=Visitor)
 
 
 def origin_of(address: str) -> str:
-    """Whom an address belongs to: itself, or the network of an IPv6 address."""
+    """Return the accounting key of an address: the address, or its IPv6 network."""
     try:
-        found = ipaddress.ip_address(address.partition("%")[0])
+        parsed = ipaddress.ip_address(address.partition("%")[0])
     except ValueError:
         return address
-    if found.version == 4:
+    if parsed.version == 4:
         return address
-    if found.ipv4_mapped is not None:
-        return str(found.ipv4_mapped)
-    return str(ipaddress.ip_network((found, SITE_PREFIX), strict=False))
+    if parsed.ipv4_mapped is not None:
+        return str(parsed.ipv4_mapped)
+    return str(ipaddress.ip_network((parsed, SITE_PREFIX), strict=False))
 
 
 class Admission(Generic[V]):
-    """All connections of a server, at most `most`."""
+    """The set of a server's connections, limited to `most`."""
 
     def __init__(self, most: int) -> None:
         self._most = most
@@ -70,45 +75,50 @@ class Admission(Generic[V]):
         return self._count
 
     def __iter__(self) -> Iterator[V]:
-        for some in self._held.values():
-            yield from some
+        for connections in self._held.values():
+            yield from connections
 
-    def admit(self, one: V, now: float) -> bool:
-        """Count a newcomer, for whom others may have to go. False when there is no room; it counts until it is discarded."""
-        self._held.setdefault(one.origin, set()).add(one)
+    def admit(self, connection: V, now: float) -> bool:
+        """Add a new connection, evicting others if needed; return False if it must close.
+
+        The connection is counted until it is discarded, even if it was rejected.
+        """
+        self._held.setdefault(connection.origin, set()).add(connection)
         self._count += 1
-        if len(self._held[one.origin]) <= self._most - self._count:
+        if len(self._held[connection.origin]) <= self._most - self._count:
             return True
-        leaving = self._making_way(one, now)
+        leaving = self._making_way(connection, now)
         for other in leaving:
             self.discard(other)
             other.abort()
         return bool(leaving)
 
-    def discard(self, one: V) -> None:
-        """Count it no more; it may have gone already."""
-        some = self._held.get(one.origin, set())
-        if one in some:
-            some.remove(one)
+    def discard(self, connection: V) -> None:
+        """Stop counting a connection, if it is still counted."""
+        connections = self._held.get(connection.origin, set())
+        if connection in connections:
+            connections.remove(connection)
             self._count -= 1
-            if not some:
-                del self._held[one.origin]
+            if not connections:
+                del self._held[connection.origin]
 
     def _making_way(self, newcomer: V, now: float) -> list[V]:
-        held = len(self._held[newcomer.origin])
-        if now < self._vain_until and held >= self._vain_held:
+        newcomer_count = len(self._held[newcomer.origin])
+        if now < self._vain_until and newcomer_count >= self._vain_held:
             return []
         greediest, waiting = 0, list[tuple[float, V]]()
-        for some in self._held.values():
-            if len(some) < max(held, greediest):
+        for connections in self._held.values():
+            if len(connections) < max(newcomer_count, greediest):
                 continue
-            found = [
-                (due, one) for one in some if one is not newcomer and (due := one.due()) < math.inf
+            evictable = [
+                (due, connection)
+                for connection in connections
+                if connection is not newcomer and (due := connection.due()) < math.inf
             ]
-            if found and len(some) > greediest:
-                greediest, waiting = len(some), []
-            waiting += found
+            if evictable and len(connections) > greediest:
+                greediest, waiting = len(connections), []
+            waiting += evictable
         if not waiting:
-            self._vain_until, self._vain_held = now + PAUSE_S, held
+            self._vain_until, self._vain_held = now + PAUSE_S, newcomer_count
         waiting.sort(key=lambda pair: pair[0])
-        return [one for _, one in waiting[: max(1, self._most // AT_ONCE)]]
+        return [connection for _, connection in waiting[: max(1, self._most // AT_ONCE)]]

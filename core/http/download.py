@@ -1,7 +1,9 @@
-"""Fetches an image or a template from the web: HTTP/1.1 over addresses that were checked, redirects followed by hand.
+"""Download of images and templates from the web, with address checks.
 
-The name is resolved once for each hop, every address is checked, and the connection goes to the checked address itself;
-TLS still verifies the name. Bodies come as a stream with back-pressure; one that ends early is an error.
+It uses HTTP/1.1 and follows redirects manually. For each hop the name is resolved once, every
+address is checked, and the connection goes to a checked address. TLS still verifies the host name.
+
+Bodies are streamed with back-pressure, and a truncated body is an error.
 """
 
 from __future__ import annotations
@@ -22,45 +24,50 @@ REDIRECT_COUNT_MAX = 5
 
 
 class Download(NamedTuple):
-    """A body that is coming; `length` in bytes, or None when the server does not say."""
+    """A streaming response body; `length` is in bytes, or None if unknown."""
 
     length: int | None
     chunks: AsyncIterator[bytes]
 
 
 class Fetcher:
-    """Fetches from where it may connect to."""
+    """A downloader that connects only to allowed addresses."""
 
     def __init__(self, allowed: GuardedClient) -> None:
         self._outside = allowed
 
     @contextlib.asynccontextmanager
     async def open(self, url: str) -> AsyncIterator[Download]:
-        """The body behind a URL. Raises Refused("BadUrl") and Unavailable."""
+        """Open the body at a URL, following redirects.
+
+        Raises:
+            Refused: With code BadUrl, if a URL is invalid or not allowed.
+            Unavailable: The server is unreachable or returns an unusable response.
+        """
         where = place(url)
         for _ in range(REDIRECT_COUNT_MAX + 1):
-            async with self._outside.ask("GET", where, {}) as answer:
-                if answer.status in REDIRECTS:
-                    where = _next(where, answer.headers.get("Location", ""))
+            async with self._outside.ask("GET", where, {}) as response:
+                if response.status in REDIRECTS:
+                    where = _next(where, response.headers.get("Location", ""))
                     continue
-                if answer.status != 200:
-                    raise Unavailable("BadAnswer", f"the server answers {answer.status}")
-                if answer.headers.get("Content-Encoding", "identity").lower() != "identity":
+                if response.status != 200:
+                    raise Unavailable("BadAnswer", f"the server answers {response.status}")
+                if response.headers.get("Content-Encoding", "identity").lower() != "identity":
                     raise Unavailable(
                         "BadAnswer", "the server compresses although it was asked not to"
                     )
-                yield Download(answer.content_length, _paced(chunks_of(answer)))
+                yield Download(response.content_length, _paced(chunks_of(response)))
                 return
         raise refused("there are too many redirects")
 
 
 async def _paced(chunks: AsyncIterator[bytes]) -> AsyncIterator[bytes]:
-    """A server that sends a byte now and then does not keep a place among all imports: it must reach a least rate."""
-    clock, taken = asyncio.get_running_loop().time, 0
+    """Enforce a minimum transfer rate, so that a slow server cannot hold an import slot."""
+    clock, received = asyncio.get_running_loop().time, 0
     end = clock() + BODY_GRACE_S
     async for chunk in chunks:
-        taken += len(chunk)
-        if clock() > end + taken / BODY_BYTES_PER_S_MIN:
+        received += len(chunk)
+        if clock() > end + received / BODY_BYTES_PER_S_MIN:
             raise Unavailable("TooSlow", "the server sends too slowly")
         yield chunk
 

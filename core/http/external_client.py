@@ -1,8 +1,10 @@
-"""Requests to servers that are not of this cloud, by aiohttp.
+"""HTTP clients for servers outside this cloud, built on aiohttp.
 
-Where users say (`GuardedClient`), they go to addresses that were checked, whatever name led there: the name is resolved once for each
-request, every address is checked, and the connection goes to the checked address itself; TLS still verifies the name. Where the
-operator says (`ExternalClient`), they go unchecked. No redirect is followed, no cookie kept, no body decompressed.
+`GuardedClient` is for URLs supplied by users. It resolves the name once per request, checks every
+address and connects to a checked address. TLS still verifies the host name. `ExternalClient` is for
+URLs configured by the operator and does no address checks.
+
+Neither client follows redirects, stores cookies or decompresses bodies.
 """
 
 from __future__ import annotations
@@ -23,7 +25,8 @@ from core.http.ssrf import Network, ParsedUrl, check
 from core.observability.trace import Span
 
 if TYPE_CHECKING:
-    from aiohttp import ClientResponse  # 8 MB, which only a process that asks somebody shall pay
+    # Imported lazily, because aiohttp costs 8 MB in processes that may never need it.
+    from aiohttp import ClientResponse
 
 CONNECT_TIMEOUT_S = 10.0
 IDLE_TIMEOUT_S = 30.0
@@ -37,7 +40,11 @@ HEADERS = {"User-Agent": "ringstack", "Accept-Encoding": "identity"}
 async def _asked(
     method: str, url: str, headers: Mapping[str, str], body: bytes | None, **options: Any
 ) -> AsyncIterator[ClientResponse]:
-    """The answer to one request, on a connection of its own; `url` is sent as it is. Raises Unavailable."""
+    """Send one request on a new connection, using `url` without re-encoding it.
+
+    Raises:
+        Unavailable: The request failed or the response's framing is invalid.
+    """
     import aiohttp
     import yarl
 
@@ -56,23 +63,24 @@ async def _asked(
     target = yarl.URL(url, encoded=True)
     async with session:
         with _as_unavailable():
-            answer = await session.request(
+            response = await session.request(
                 method, target, headers=headers, data=body, allow_redirects=False, **options
             )
-        async with answer:
-            encoding = answer.headers.get("Transfer-Encoding", "chunked").lower()
-            length = answer.headers.get("Content-Length", "")
+        async with response:
+            encoding = response.headers.get("Transfer-Encoding", "chunked").lower()
+            length = response.headers.get("Content-Length", "")
             if encoding != "chunked" or len(length) > LENGTH_DIGITS_MAX:
                 raise Unavailable("BadAnswer", "the server does not tell where its answer ends")
-            yield answer
+            yield response
 
 
-async def chunks_of(answer: ClientResponse) -> AsyncIterator[bytes]:
-    """The body of an answer. Raises Unavailable, also when it ends early."""
+async def chunks_of(response: ClientResponse) -> AsyncIterator[bytes]:
+    """Yield a response body in chunks; raise Unavailable if it fails or is truncated."""
     with _as_unavailable():
         while True:
-            async with asyncio.timeout(IDLE_TIMEOUT_S):  # framing alone does not count
-                chunk = await answer.content.readany()
+            # Framing bytes alone do not reset the timeout.
+            async with asyncio.timeout(IDLE_TIMEOUT_S):
+                chunk = await response.content.readany()
             if not chunk:
                 return
             yield chunk
@@ -80,7 +88,10 @@ async def chunks_of(answer: ClientResponse) -> AsyncIterator[bytes]:
 
 @contextlib.contextmanager
 def _as_unavailable() -> Iterator[None]:
-    """Not in aiohttp's words: they repeat the URL, which may hold a secret."""
+    """Convert aiohttp errors to Unavailable, with new messages.
+
+    The original messages include the URL, which may contain a secret.
+    """
     import aiohttp
 
     try:
@@ -89,7 +100,7 @@ def _as_unavailable() -> Iterator[None]:
         reason = getattr(error, "os_error", "no answer in time")
         if (
             isinstance(reason, ConnectionError) and reason.errno
-        ):  # of which asyncio tells the number alone
+        ):  # asyncio's message has only the error number.
             reason = os.strerror(reason.errno)
         raise Unavailable("NoConnection", f"the server cannot be reached: {reason}") from None
     except aiohttp.ClientPayloadError:
@@ -101,14 +112,20 @@ def _as_unavailable() -> Iterator[None]:
 
 
 def _proxy_for(url: str) -> str | None:
-    """By `https_proxy` and its kin. aiohttp would look there too, but then also in `.netrc`."""
+    """Return the proxy for a URL from `https_proxy` and related variables.
+
+    Letting aiohttp read them would also make it read `.netrc`.
+    """
     parts = urlsplit(url)
     proxy = None if proxy_bypass(parts.netloc) else getproxies().get(parts.scheme)
     return proxy if proxy is None or "://" in proxy else f"http://{proxy}"
 
 
 class ExternalClient:
-    """Calls below a base address that the operator chose; `by_proxy`: through the proxy that the environment names."""
+    """A client for paths below a base URL configured by the operator.
+
+    With `by_proxy`, it uses the proxy named in the environment.
+    """
 
     def __init__(self, base: str = "", *, by_proxy: bool = False) -> None:
         self._base, self._by_proxy = base, by_proxy
@@ -123,28 +140,33 @@ class ExternalClient:
         timeout_s: float = TIMEOUT_S,
         size_max: int = BODY_BYTES_MAX,
     ) -> Reply:
-        """One request, whose answer has at most `size_max` bytes. Raises Unavailable."""
-        url, found = self._base + path, bytearray()
-        headers = {"Host": urlsplit(url).netloc.rpartition("@")[2], **headers}  # as it is signed
+        """Send one request and return the reply, of at most `size_max` bytes.
+
+        Raises:
+            Unavailable: The request failed or timed out, or the body is too large.
+        """
+        url, received = self._base + path, bytearray()
+        # Send the host exactly as it was signed.
+        headers = {"Host": urlsplit(url).netloc.rpartition("@")[2], **headers}
         proxy = _proxy_for(url) if self._by_proxy else None
         try:
             async with (
                 Span(f"{method} {path.partition('?')[0]}", self._base or "outside"),
                 asyncio.timeout(timeout_s),
-                _asked(method, url, headers, body, proxy=proxy) as answer,
+                _asked(method, url, headers, body, proxy=proxy) as response,
             ):
-                async for piece in chunks_of(answer):
-                    found += piece
-                    if len(found) > size_max:
+                async for piece in chunks_of(response):
+                    received += piece
+                    if len(received) > size_max:
                         raise Unavailable("LongAnswer", "the answer is longer than it may be")
         except TimeoutError:
             raise Unavailable("NoAnswer", "the server does not answer in time") from None
-        told = {name.lower(): value for name, value in answer.headers.items()}
-        return Reply(answer.status, told, bytes(found))
+        response_headers = {name.lower(): value for name, value in response.headers.items()}
+        return Reply(response.status, response_headers, bytes(received))
 
 
 class GuardedClient:
-    """What is public on the Internet, and the networks that the operator allows besides."""
+    """A client restricted to public addresses and networks allowed by the operator."""
 
     def __init__(self, allow: Iterable[Network], ports: Container[int]) -> None:
         self._allow = tuple(allow)
@@ -154,7 +176,12 @@ class GuardedClient:
     async def ask(
         self, method: str, where: ParsedUrl, headers: Mapping[str, str], body: bytes | None = None
     ) -> AsyncIterator[ClientResponse]:
-        """An answer whose body is still to come. Raises Refused("BadUrl") and Unavailable."""
+        """Send a request and yield the response before its body is read.
+
+        Raises:
+            Refused: With code BadUrl, if the address is not allowed.
+            Unavailable: The request failed.
+        """
         *others, last = await self.resolve(where)
         headers = {"Host": where.authority, **headers}
         name = where.host if where.tls else None
@@ -162,25 +189,34 @@ class GuardedClient:
             for address in (*others, last):
                 url = f"{where.scheme}://{where._replace(host=address).authority}{where.target}"
                 try:
-                    asked = _asked(method, url, headers, body, server_hostname=name)
-                    with _as_unavailable():  # a head may come byte by byte, or after endless others
+                    pending_request = _asked(method, url, headers, body, server_hostname=name)
+                    # Limit the total time, since headers may trickle in or follow endless interim
+                    # responses.
+                    with _as_unavailable():
                         async with asyncio.timeout(CONNECT_TIMEOUT_S + IDLE_TIMEOUT_S):
-                            answer = await stack.enter_async_context(asked)
+                            response = await stack.enter_async_context(pending_request)
                     break
                 except Unavailable as error:
                     if address == last or error.code != "NoConnection":
                         raise
-            yield answer
+            yield response
 
     async def resolve(self, where: ParsedUrl) -> list[str]:
-        """Addresses that may be connected to. Raises Refused("BadUrl") and Unavailable."""
+        """Resolve a URL's host and return its addresses after checking all of them.
+
+        Raises:
+            Refused: With code BadUrl, if an address is not allowed.
+            Unavailable: The host cannot be resolved.
+        """
         loop = asyncio.get_running_loop()
         try:
             async with asyncio.timeout(CONNECT_TIMEOUT_S):
-                found = await loop.getaddrinfo(where.host, where.port, type=socket.SOCK_STREAM)
+                address_info = await loop.getaddrinfo(
+                    where.host, where.port, type=socket.SOCK_STREAM
+                )
         except (OSError, UnicodeError, TimeoutError):
             raise Unavailable("NoHost", f"the host {where.host} cannot be found") from None
-        addresses = list(dict.fromkeys(str(entry[4][0]) for entry in found))
+        addresses = list(dict.fromkeys(str(entry[4][0]) for entry in address_info))
         for address in addresses:
             check(ipaddress.ip_address(address), where.port, self._allow, self._ports)
         return addresses

@@ -1,4 +1,7 @@
-"""aiohttp's connections to servers outside, made to tell a whole body from one that is not. `core.http.external_client` loads it at the first need."""
+"""An aiohttp connector that reliably detects truncated response bodies.
+
+It is imported lazily by `core.http.external_client`.
+"""
 
 from __future__ import annotations
 
@@ -10,7 +13,7 @@ from aiohttp.client_proto import ResponseHandler
 
 
 class Connector(aiohttp.TCPConnector):
-    """Its connections are `_Careful`."""
+    """A TCP connector whose connections use the `_Careful` protocol."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -19,16 +22,19 @@ class Connector(aiohttp.TCPConnector):
 
 
 class _Careful(ResponseHandler):
-    _ended = False  # the server has said so
+    _ended = False  # The server closed the connection cleanly.
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        """The TLS of uvloop drops what waits for a slow reader when the socket ends: so the socket is not read while anything waits."""
+        """Stop reading the socket while any TLS data is buffered.
+
+        Otherwise uvloop's TLS drops data buffered for a slow reader when the socket closes.
+        """
         super().connection_made(transport)
         if (limit := getattr(transport, "set_read_buffer_limits", None)) is not None:
             limit(high=1, low=0)
 
     def pause_reading(self) -> None:
-        """The socket, and not the parser too: what that has put aside is lost with the connection."""
+        """Pause only the socket, because a paused parser loses its data on disconnect."""
         self._reading_paused = True
         self._pause_transport_reading()
         self._drop_timeout()
@@ -38,7 +44,10 @@ class _Careful(ResponseHandler):
         super().eof_received()
 
     def connection_lost(self, exc: BaseException | None) -> None:
-        """Tell the body, which would take a reset for its end, and wait for ever after a bad chunk."""
+        """Fail an unfinished body if the connection broke.
+
+        Otherwise the body would treat a reset as its end, or wait forever after a bad chunk.
+        """
         is_broken = self.exception() is not None or (exc is not None and not self._ended)
         if is_broken and self._payload is not None and not self._payload.is_eof():
             self._payload.set_exception(aiohttp.ClientPayloadError())

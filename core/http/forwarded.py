@@ -1,4 +1,4 @@
-"""What proxies in front of a server say of its clients: believed from the addresses that an operator lists, from nobody else."""
+"""Handling of `X-Forwarded-*` headers, trusted only from configured proxies."""
 
 from __future__ import annotations
 
@@ -13,28 +13,31 @@ SCHEMES = frozenset({"http", "https"})
 
 
 class TrustedProxies:
-    """Addresses and networks whose X-Forwarded-For, -Proto and -Host count. Raises Refused for what is neither."""
+    """The addresses and networks whose X-Forwarded-For, -Proto and -Host are trusted.
+
+    The constructor raises Refused for an entry that is not an address or network.
+    """
 
     def __init__(self, networks: Sequence[str] = ()) -> None:
         try:
-            self._networks = [ipaddress.ip_network(one, strict=False) for one in networks]
+            self._networks = [ipaddress.ip_network(network, strict=False) for network in networks]
         except ValueError as error:
             raise Refused("BadNetwork", f"not an address or a network: {error}") from None
         self.trusts = lru_cache(maxsize=1024)(self._trusts)
 
     def _trusts(self, address: str) -> bool:
-        """Whether this address is a proxy's."""
+        """Return True if the address belongs to a trusted proxy."""
         if not self._networks:
             return False
         try:
-            found = ipaddress.ip_address(address)
+            parsed = ipaddress.ip_address(address)
         except ValueError:
             return False
-        mapped = found.ipv4_mapped if isinstance(found, ipaddress.IPv6Address) else None
-        return any((mapped or found) in network for network in self._networks)
+        mapped = parsed.ipv4_mapped if isinstance(parsed, ipaddress.IPv6Address) else None
+        return any((mapped or parsed) in network for network in self._networks)
 
     def apply(self, request: Request) -> None:
-        """Put the client in the place of the proxy that speaks for it, if one does."""
+        """Apply the forwarded address, scheme and host if the peer is a trusted proxy."""
         if not self.trusts(request.peer):
             return
         headers = request.headers
@@ -50,11 +53,14 @@ class TrustedProxies:
             self._client(header_text(headers.get(b"x-forwarded-for", b""))) or request.peer
         )
 
-    def _client(self, told: str) -> str:
-        """The last address that no trusted proxy has: what stands before it was told by the client itself."""
-        for one in reversed([part.strip() for part in told.split(",")]):
+    def _client(self, forwarded_for: str) -> str:
+        """Return the rightmost address that is not a trusted proxy.
+
+        Entries to its left were supplied by the client and cannot be trusted.
+        """
+        for entry in reversed([part.strip() for part in forwarded_for.split(",")]):
             try:
-                address = str(ipaddress.ip_address(one.strip("[]")))
+                address = str(ipaddress.ip_address(entry.strip("[]")))
             except ValueError:
                 return ""
             if not self.trusts(address):

@@ -1,9 +1,15 @@
-"""Listening for HTTP, whoever parses it: the engine of the object port (`core.http.server`) or aiohttp (`core.api.server`).
+"""HTTP listener shared by the object server and the control-plane server.
 
-It promises: connections are shared out among addresses (`core.http.admission`), and one whose client dawdles is ended. A request that may
-change something is finished once all of it has arrived, whether its client stays or not, and counts as a connection until then; one that
-only reads is cancelled with its connection. With a certificate, HTTPS and HTTP come in by the same port; HTTP is then served to the
-machine itself and to trusted proxies, others are led to HTTPS.
+Those are `core.http.server` and the aiohttp-based `core.api.server`.
+
+It guarantees the following:
+
+- Connections are shared fairly among addresses (`core.http.admission`), and slow clients are
+  disconnected.
+- A fully received mutating request runs to completion even if its client disconnects, and counts as
+  a connection until then. A read-only request is cancelled with its connection.
+- With a certificate, one port accepts both HTTPS and HTTP. Plain HTTP is then served only to this
+  machine and trusted proxies, and other clients are redirected to HTTPS.
 """
 
 from __future__ import annotations
@@ -30,48 +36,52 @@ from core.http.tls_transport import HANDSHAKE, TlsTransport
 
 log = logging.getLogger("ringstack.http")
 
-# A parser keeps an unfinished header line or trailer to itself; this is how much of it we let come.
+# Limit on the bytes that a parser may buffer for an unfinished header line or trailer.
 BARREN_BYTES_MAX = limits.URL_BYTES_MAX + limits.HEADER_BYTES_MAX + 512 * limits.KIB
 NOT_ASCII = re.compile(rb"[\x80-\xff]")
 REQUEST_LINE = re.compile(rb"[A-Z]+ (/|http)")
-LENGTH_DIGITS_MAX = 64  # llhttp takes any number of zeros before a length, and `int` does not
+# llhttp accepts any number of leading zeros in a length, but `int` does not.
+LENGTH_DIGITS_MAX = 64
 REASONS = {status.value: status.phrase for status in HTTPStatus}
 SWEEP_S = 1.0
 BODYLESS = frozenset({204, 304})
-READING = frozenset({"GET", "HEAD", "OPTIONS"})  # the safe methods of RFC 9110, section 9.2.1
+# The safe methods of RFC 9110, section 9.2.1.
+READING = frozenset({"GET", "HEAD", "OPTIONS"})
 CONTINUE = b"HTTP/1.1 100 Continue\r\n\r\n"
 
 Handler = Callable[[Request], Awaitable[Response]]
 
 
 class Connection(asyncio.Protocol, ABC):
-    """One client: who it is, its TLS, how long it may take, and the request at work."""
+    """One client connection, with its address, TLS state, deadline and current request."""
 
     def __init__(self, server: Listener) -> None:
         self._server = server
         self._loop = asyncio.get_running_loop()
         self._transport: asyncio.Transport | None = None
         self._task: asyncio.Task[object] | None = None
-        self._at_work: Request | None = None  # what the task answers
-        self._deadline = 0.0  # loop time at which it goes unless the client acts; 0 = none
-        self._body_from = 0.0  # loop time since when the client could have sent the body
+        self._at_work: Request | None = None  # The request that the task is handling.
+        # Loop time at which an inactive client is disconnected; 0 means none.
+        self._deadline = 0.0
+        self._body_from = 0.0  # Loop time from which the client could send the body.
         self._body_bytes = 0
         self._lost = self._closing = self._ended = False
         self._peer = self.origin = ""
         self._tls: TlsTransport | None = None
-        self._begun = False  # something has come
+        self._begun = False  # Some data has been received.
 
     @abstractmethod
     def _take(self, data: bytes) -> None:
-        """What the client says, decrypted."""
+        """Process decrypted bytes from the client."""
 
     @abstractmethod
     def _awaited_body(self) -> Body | None:
-        """The body that the client is to send now."""
+        """Return the request body that the server is waiting for, if any."""
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        """Register and start the idle clock."""
-        self._transport = cast("asyncio.Transport", transport)  # uvloop's is not a subclass
+        """Register the connection and start the header timeout."""
+        # uvloop's transport is not a subclass.
+        self._transport = cast("asyncio.Transport", transport)
         self._peer = _address_of(transport.get_extra_info("peername"))
         self.origin = origin_of(self._peer)
         self._transport.set_write_buffer_limits(high=1 << 20)
@@ -81,21 +91,24 @@ class Connection(asyncio.Protocol, ABC):
             self.close()
 
     def connection_lost(self, exc: Exception | None) -> None:
-        """Nobody reads on for a client that has gone; a change counts until it is finished, see `_rest`."""
+        """Cancel a read-only request; a mutating one stays counted until `_rest` runs."""
         del exc
         self._closing = self._lost = True
         self._disarm()
         if self._changes:
             return
         if self._task is not None:
-            self._task.cancel()  # one that has not begun does nothing more, so it is not left to the task to discard us
+            # A task cancelled before it starts runs no cleanup, so the connection is discarded
+            # below.
+            self._task.cancel()
         self._server.connections.discard(self)
 
     def data_received(self, data: bytes) -> None:
-        """Decrypt, if the connection began with TLS."""
+        """Pass on received data, decrypting it if the connection started with TLS."""
         if self._closing:
             return
-        # later it would be too late: who sits in between could have asked for an answer that the client then takes for its own
+        # Accept TLS only at the first byte. Otherwise an attacker could inject a plaintext request
+        # whose response the client would take as its own.
         if self._tls is not None or (not self._begun and data[0] == HANDSHAKE):
             data = self._decrypt(data)
         self._begun = True
@@ -110,7 +123,7 @@ class Connection(asyncio.Protocol, ABC):
             self.close()
 
     def _decrypt(self, data: bytes) -> bytes:
-        """What a client that speaks TLS says; empty when that is nothing yet, or when it is no TLS that we speak."""
+        """Return the plaintext of TLS data; empty if there is none yet or TLS failed."""
         transport = self._transport
         assert transport is not None
         if self._tls is None:
@@ -126,14 +139,14 @@ class Connection(asyncio.Protocol, ABC):
         return data
 
     def _introduce(self, request: Request) -> None:
-        """Tell a request who sent it, and how."""
+        """Set a request's peer address, scheme and TLS version."""
         request.peer = self._peer
         if self._tls is not None:
             request.scheme, request.tls_version = "https", self._tls.version
         self._server.proxies.apply(request)
 
     def _handler(self) -> Handler:
-        """The server's, unless strangers on the way could read this connection, and need not."""
+        """Return the server's handler, or an HTTPS redirect for untrusted plain HTTP."""
         if self._server.tls is None or self._tls is not None or self._transport is None:
             return self._server.handler
         is_near = self._peer == _address_of(self._transport.get_extra_info("sockname"))
@@ -142,11 +155,11 @@ class Connection(asyncio.Protocol, ABC):
 
     @property
     def _changes(self) -> bool:
-        """The request at work may change something, so it is not left half done."""
+        """True if the current request may change state and so must run to completion."""
         return self._at_work is not None and self._at_work.method not in READING
 
     def _rest(self) -> None:
-        """The request at work has ended."""
+        """Clear the current request after it has finished."""
         self._task = self._at_work = None
         if self._lost:
             self._server.connections.discard(self)
@@ -158,10 +171,10 @@ class Connection(asyncio.Protocol, ABC):
         self._deadline = 0.0
 
     def due(self) -> float:
-        """Loop time by which the client must have acted; infinity while it waits for us.
+        """Return the client's deadline in loop time, or infinity while the server is busy.
 
-        A head has a time of its own. A body may take a while to begin, and must then come at a least rate, of which a
-        fast client has soon put by enough for a long pause.
+        Headers have a fixed timeout. A body has a grace period and must then arrive at a minimum
+        average rate, so a fast client earns time for a long pause.
         """
         if self._deadline:
             return self._deadline
@@ -172,7 +185,10 @@ class Connection(asyncio.Protocol, ABC):
         )
 
     def sweep(self, now: float) -> None:
-        """End what the client has kept waiting for too long (called by the server now and then)."""
+        """Close the connection or fail the body if the client missed its deadline.
+
+        The server calls this periodically.
+        """
         if now < self.due():
             return
         if self._deadline and self._task is None and not self._closing:
@@ -183,14 +199,14 @@ class Connection(asyncio.Protocol, ABC):
             body.fail("the client sends the body too slowly", code=STALLED)
 
     def abort(self) -> None:
-        """Close at once; what is written may be lost."""
+        """Close immediately, possibly discarding unsent data."""
         self._closing = True
         self._disarm()
         if self._transport is not None:
             self._transport.abort()
 
     def close(self) -> None:
-        """Close after what is written has been sent."""
+        """Close after sending any buffered data."""
         self._closing = True
         if self._transport is not None:
             unsent = self._transport.get_write_buffer_size()
@@ -199,12 +215,12 @@ class Connection(asyncio.Protocol, ABC):
 
     @property
     def busy(self) -> bool:
-        """A handler is at work."""
+        """True while a handler is running."""
         return self._task is not None
 
 
 class Listener(ABC):
-    """Listening sockets and their connections. `tls` is the context for HTTPS, None for none."""
+    """Listening sockets and their connections; `tls` is the HTTPS context or None."""
 
     def __init__(
         self,
@@ -226,7 +242,10 @@ class Listener(ABC):
     async def listen(
         self, host: str = "", port: int = 0, *, listener: socket.socket | None = None
     ) -> int:
-        """Listen on host:port (0 = any free port), or on a socket that listens; returns the port."""
+        """Listen on `host` and `port`, or on an existing socket, and return the port.
+
+        Port 0 selects any free port.
+        """
         loop = asyncio.get_running_loop()
         if listener is None:
             server = await loop.create_server(self._connection, host, port, backlog=1024)
@@ -239,21 +258,21 @@ class Listener(ABC):
 
     @abstractmethod
     def _connection(self) -> Connection:
-        """What speaks with a new client."""
+        """Create the protocol object for a new client."""
 
     def admit(self, connection: Connection) -> bool:
-        """Take a new connection; False when there is no room."""
+        """Register a new connection; return False if the server is at capacity."""
         return self.connections.admit(connection, asyncio.get_running_loop().time())
 
     def _sweep(self) -> None:
-        """Look for idle connections once a second: cheaper than a timer for each request."""
+        """Check all deadlines once a second, which is cheaper than a timer per request."""
         loop = asyncio.get_running_loop()
         for connection in list(self.connections):
             connection.sweep(loop.time())
         self._sweeper = loop.call_later(SWEEP_S, self._sweep)
 
     async def stop(self, grace_s: float = 5.0) -> None:
-        """Stop listening, let running requests finish for `grace_s`, then close."""
+        """Stop listening, give running requests `grace_s` to finish, then close."""
         self.draining = True
         if self._sweeper is not None:
             self._sweeper.cancel()
@@ -271,14 +290,14 @@ class Listener(ABC):
 
 
 def _address_of(end: object) -> str:
-    """An end of a socket as policies name it: one of IPv4 as such, also where a socket of IPv6 took it."""
+    """Return a socket address as policies expect it, unmapping IPv4-mapped IPv6."""
     if not isinstance(end, tuple):
         return "local"
     return str(end[0]).removeprefix("::ffff:") if "." in end[0] else str(end[0])
 
 
 def most_connections() -> int:
-    """How many clients a process can serve at once: it needs some of the files that it may open for other things."""
+    """Return the connection limit, reserving some file descriptors for other uses."""
     files, _ = resource.getrlimit(resource.RLIMIT_NOFILE)
     if files == resource.RLIM_INFINITY:
         return limits.CONNECTIONS_MAX
@@ -286,12 +305,12 @@ def most_connections() -> int:
 
 
 def reason(status: int) -> bytes:
-    """Reason phrase of a status code."""
+    """Return the reason phrase of a status code."""
     return REASONS.get(status, "Status").encode()
 
 
 def refusal(status: int, message: str) -> bytes:
-    """The last answer on a connection, to what no handler gets to see."""
+    """Return a connection-closing HTTP error for a request that reaches no handler."""
     text = f"{message}\n".encode("ascii", "replace")
     return (
         b"HTTP/1.1 %d %s\r\nContent-Type: text/plain\r\nContent-Length: %d\r\n"
@@ -301,7 +320,10 @@ def refusal(status: int, message: str) -> bytes:
 
 
 def fault_of_framing(request: Request) -> tuple[int, str] | None:
-    """Status and reason for a head that llhttp lets pass and RFC 9112 does not (sections 3.2 and 6), or that is not for us. Pure."""
+    """Return the status and reason for rejecting a request's headers, or None.
+
+    This catches CONNECT, and violations of RFC 9112 (sections 3.2 and 6) that llhttp accepts.
+    """
     headers = request.headers
     encoding, length = headers.get(b"transfer-encoding"), headers.get(b"content-length")
     if request.method == "CONNECT":
@@ -318,17 +340,18 @@ def fault_of_framing(request: Request) -> tuple[int, str] | None:
 
 
 def report_failure(request: Request, error: BaseException) -> None:
-    """Log why a request got no whole answer, unless the reason is its client."""
+    """Log why a response was not completed, unless the client caused the failure."""
     if isinstance(error, BodyTruncated | ConnectionError | asyncio.CancelledError):
         return
-    if isinstance(error, RingstackError):  # in mid-body: the head is sent, so the connection is cut
+    # The headers were already sent, so the connection is closed mid-body.
+    if isinstance(error, RingstackError):
         log.warning("%s %s was cut short: %s", request.method, request.path, error.message)
     else:
         log.error("request handler failed", exc_info=error)
 
 
 async def _lead_to_https(request: Request) -> Response:
-    """The answer to who came by HTTP and must not."""
+    """Redirect a plain HTTP request to HTTPS."""
     target = f"{request.path}?{request.query}" if request.query else request.path
     where = request.site.replace("http:", "https:", 1) + target
     text = b"This server speaks HTTPS: begin its address with https://\n"
@@ -336,16 +359,16 @@ async def _lead_to_https(request: Request) -> Response:
 
 
 async def close_body(body: object) -> None:
-    """Let the body of an answer give back what it holds."""
+    """Close a response body iterator to release its resources."""
     close = getattr(body, "aclose", None)
     if close is not None:
         await close()
 
 
 def ascii_request_line(data: bytes) -> bytes:
-    """Percent-encode bytes outside ASCII in the first line: some clients send their targets raw."""
+    """Percent-encode non-ASCII bytes in the request line, which some clients send raw."""
     end = data.find(b"\n")
     line = data if end < 0 else data[:end]
     if line.isascii() or not REQUEST_LINE.match(line):
         return data
-    return NOT_ASCII.sub(lambda found: b"%%%02X" % found[0][0], line) + data[len(line) :]
+    return NOT_ASCII.sub(lambda match: b"%%%02X" % match[0][0], line) + data[len(line) :]

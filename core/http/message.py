@@ -1,7 +1,7 @@
-"""What an HTTP server hands to a handler and takes back: requests with streaming bodies, responses.
+"""HTTP request and response types for handlers, with streaming bodies.
 
-A body has one reader, who pulls; the connection behind it is told when more may come. The end of a body
-is known only from its framing, so that a client which goes away never looks like one that is done.
+A body has one reader, which pulls data and signals the connection when it can take more. Only the
+framing marks the end of a body, so a disconnect is never mistaken for completion.
 """
 
 from __future__ import annotations
@@ -16,28 +16,31 @@ from core import limits
 from core.errors import Refused
 
 Headers = Sequence[tuple[str, str]]
-STALLED = "RequestTimeout"  # clients try again what ended so
+STALLED = "RequestTimeout"  # Error code that clients treat as retryable.
 TOKEN = re.compile(r"[0-9A-Za-z!#$%&'*+.^_`|~-]+")
 
 
 class Flow(Protocol):
-    """The connection as a body sees it."""
+    """The flow control interface that a connection offers to a body."""
 
     def want_body(self) -> None:
-        """The reader waits for more."""
+        """Signal that the reader is waiting for more data."""
         ...
 
     def resume_input(self) -> None:
-        """There is room for more."""
+        """Signal that the buffer has space for more data."""
         ...
 
 
 class BodyTruncated(Refused):
-    """The client went away or broke its framing before the body was complete; with the code STALLED it was too slow."""
+    """The client disconnected or broke the framing before the body was complete.
+
+    The code `STALLED` means that the client was too slow.
+    """
 
 
 class Body:
-    """The request body as a stream of chunks with back-pressure. One reader."""
+    """A request body as a stream of chunks, with back-pressure and a single reader."""
 
     __slots__ = (
         "_chunks",
@@ -56,12 +59,16 @@ class Body:
         self._waiter: asyncio.Future[None] | None = None
         self._error: BodyTruncated | None = None
         self.buffered = 0
-        self.taken = 0  # bytes that the reader has got
+        self.taken = 0  # Bytes consumed by the reader.
         self.complete = False
-        self.length = length  # Content-Length in bytes, or None when chunked
+        self.length = length  # Content-Length in bytes, or None if chunked.
 
     async def read(self) -> bytes:
-        """Return the next piece, `b""` at the end. Raises BodyTruncated."""
+        """Return the next chunk, or empty bytes at the end of the body.
+
+        Raises:
+            BodyTruncated: The body ended early or stalled.
+        """
         while not self._chunks:
             if self.complete:
                 return b""
@@ -85,7 +92,11 @@ class Body:
         return chunk
 
     async def read_all(self, size_max: int) -> bytes:
-        """Whole body of at most `size_max` bytes; raises Refused("EntityTooLarge") beyond it."""
+        """Read the entire body.
+
+        Raises:
+            Refused: With code EntityTooLarge, if it exceeds `size_max` bytes.
+        """
         if self.length is not None and self.length > size_max:
             raise Refused("EntityTooLarge", f"the body is larger than {size_max} bytes")
         parts: list[bytes] = []
@@ -98,23 +109,23 @@ class Body:
         return b"".join(parts)
 
     async def __aiter__(self) -> AsyncIterator[bytes]:
-        """All pieces in order."""
+        """Yield all chunks in order."""
         while chunk := await self.read():
             yield chunk
 
     def feed(self, chunk: bytes) -> None:
-        """Take a piece from the parser."""
+        """Buffer a chunk from the parser."""
         self._chunks.append(chunk)
         self.buffered += len(chunk)
         self._wake()
 
     def finish(self) -> None:
-        """Mark the end."""
+        """Mark the body as complete."""
         self.complete = True
         self._wake()
 
     def fail(self, message: str, *, code: str = "BodyTruncated") -> None:
-        """Break the stream; pieces already buffered are still read first."""
+        """Fail the stream; the reader still receives buffered chunks first."""
         if not self.complete and self._error is None:
             self._error = BodyTruncated(code, message)
         self._wake()
@@ -125,12 +136,16 @@ class Body:
 
 
 class Request:
-    """One request. `path` and `query` are the raw, still percent-encoded parts of the target.
+    """An HTTP request.
 
-    `headers` maps lower-case names to values as bytes; repeated headers are joined with `, `.
-    `peer` is the client's address and `scheme` how it came: "http" or "https".
-    `tls_version` is "1.2" or "1.3" if the client's TLS connection ends here, otherwise empty.
-    `context` is filled on the way in (request id, identity, timings) and never from headers.
+    Attributes:
+        path: The path of the target, still percent-encoded.
+        query: The query string, still percent-encoded.
+        headers: Byte values by lower-case name. Repeated headers are joined with commas.
+        peer: The client's address.
+        scheme: "http" or "https".
+        tls_version: "1.2" or "1.3" if the client's TLS connection ends here, otherwise empty.
+        context: Request ID, identity and timings. Set by the server, never from headers.
     """
 
     __slots__ = (
@@ -162,17 +177,17 @@ class Request:
 
     @property
     def site(self) -> str:
-        """Where the client found this server, as the beginning of a URL."""
+        """The scheme and host that the client used, as a URL prefix."""
         return f"{self.scheme}://{self.headers.get(b'host', b'localhost').decode('latin-1')}"
 
     def header(self, name: str) -> str | None:
-        """Value of a header as text (UTF-8, else Latin-1), or None."""
+        """Return a header's value as text (UTF-8, else Latin-1), or None."""
         value = self.headers.get(name.lower().encode("latin-1"))
         return None if value is None else header_text(value)
 
 
 def header_text(value: bytes) -> str:
-    """Decode a header value: UTF-8 as today's clients send, Latin-1 as RFC 9110 once had it."""
+    """Decode a header value as UTF-8, falling back to the historical Latin-1 (RFC 9110)."""
     try:
         return value.decode()
     except UnicodeDecodeError:
@@ -180,16 +195,18 @@ def header_text(value: bytes) -> str:
 
 
 def is_header_name(name: str) -> bool:
-    """Whether a name that did not come as a header could leave as one (RFC 9110, section 5.6.2: token)."""
+    """Return True if a name is a valid header name (a token, RFC 9110 section 5.6.2)."""
     return TOKEN.fullmatch(name) is not None
 
 
 class Response:
-    """An answer. `body` is bytes, or an async iterator of chunks.
+    """An HTTP response whose `body` is bytes or an async iterator of chunks.
 
-    With an iterator, `length` is its total size in bytes (sent as Content-Length) or None (chunked).
-    For HEAD, `length` gives the Content-Length to announce. `abort` after the head cuts the connection,
-    the only honest signal when a body cannot be completed.
+    For an iterator, `length` is the total size in bytes, sent as Content-Length, or None for
+    chunked encoding. For HEAD, `length` is the Content-Length to report.
+
+    An abort after the headers closes the connection, which is the only way to signal that a body
+    cannot be completed.
     """
 
     __slots__ = ("body", "headers", "length", "status")

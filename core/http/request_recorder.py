@@ -1,4 +1,4 @@
-"""Every front has its requests answered here: they are counted and written to the access log, with a trace of those that were slow."""
+"""Metrics, access logging and slow-request traces for all API endpoints."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ SLOW_S = 0.1
 
 
 class RequestRecorder:
-    """One for each process that answers requests."""
+    """The request recorder of one serving process."""
 
     def __init__(self, env: Env, metrics: Metrics, access: AccessLog) -> None:
         self._env = env
@@ -22,7 +22,10 @@ class RequestRecorder:
         self._access = access
 
     async def answer(self, api: str, handler: Handler, request: Request) -> Response:
-        """Have a request answered by the API of that name. What another request asks for on its way is a part of that one's trace."""
+        """Run a handler and record the request under the name `api`.
+
+        A request made while handling another becomes a span in the outer request's trace.
+        """
         outer, trace = TRACE.get(), Trace()
         loop = asyncio.get_running_loop()
         start_s, wall_us = loop.time(), self._env.wall_us()

@@ -1,11 +1,17 @@
-"""HTTP/1.1 server engine of the object port: requests with streaming bodies in, responses out.
+"""The HTTP/1.1 server of the object store, with streaming request bodies.
 
-Built on uvloop/asyncio protocols and llhttp (through httptools), because the object path needs three
-times what a general framework gives per core. It promises: strict framing (a request with both
-Content-Length and Transfer-Encoding, a bad chunk or a torn header is answered 400 and closed; RFC 9112
-section 6), back-pressure in both directions, `100 Continue` only when the handler wants the body, one
-request at a time per connection in order, and that a handler sees `BodyTruncated` when the client goes.
-What all listeners promise besides is in `core.http.listener`. It knows nothing of S3, Swift, names or users.
+It is built on asyncio protocols (uvloop) and llhttp (httptools), because the object path needs
+three times the per-core throughput of a general framework. It has no knowledge of S3, Swift, names
+or users.
+
+In addition to the guarantees of `core.http.listener`, it provides:
+
+- Strict framing (RFC 9112, section 6). A request with both Content-Length and Transfer-Encoding, a
+  bad chunk or a malformed header gets 400, and the connection is closed.
+- Back-pressure in both directions.
+- `100 Continue` only when the handler reads the body.
+- In-order handling of one request at a time per connection.
+- `BodyTruncated` in the handler when the client disconnects.
 """
 
 from __future__ import annotations
@@ -66,7 +72,7 @@ SINGLE_HEADERS = frozenset({b"host", b"content-length", b"transfer-encoding"})
 
 
 class _DateCache:
-    """The Date header, formatted once a second."""
+    """A cache of the Date header, which is formatted once per second."""
 
     second = -1.0
     line = b""
@@ -80,13 +86,13 @@ class _DateCache:
 
 
 class HttpConnection(Connection):
-    """One client connection: parser callbacks on one side, a handler task on the other."""
+    """A client connection that links parser callbacks to a handler task."""
 
     def __init__(self, server: HttpServer) -> None:
         super().__init__(server)
         self._parser: Any = httptools.HttpRequestParser(self)
         self._queue: collections.deque[Request] = collections.deque()
-        self._incoming: Request | None = None  # its body is still arriving
+        self._incoming: Request | None = None  # The request whose body is still arriving.
         self._url = b""
         self._headers: dict[bytes, bytes] = {}
         self._header_bytes = 0
@@ -96,19 +102,20 @@ class HttpConnection(Connection):
         self._writable.set()
         self._continue_wanted: Request | None = None
         self._paused_at = 0.0
-        self._between = True  # the next byte begins a request
-        self._head_known = False  # the head that the parser shows next is not the client's
+        self._between = True  # The next byte starts a new request.
+        # The next headers are synthetic, not from the client; see `_parse`.
+        self._head_known = False
         self._lingering = False
         self._lingered = 0
         self._barren = (
-            0  # bytes taken in since the parser last had a head or a piece of body to show
+            0  # Bytes received since the parser last produced complete headers or body data.
         )
         self._refusal: tuple[int, str] | None = None
 
     # -- transport callbacks -------------------------------------------------------------------
 
     def connection_lost(self, exc: Exception | None) -> None:
-        """Tell the reader of a body, and whoever waits to write."""
+        """Fail the incoming body and wake any writer waiting on flow control."""
         if self._incoming is not None:
             self._incoming.body.fail("the client closed the connection")
         self._queue.clear()
@@ -116,7 +123,7 @@ class HttpConnection(Connection):
         super().connection_lost(exc)
 
     def data_received(self, data: bytes) -> None:
-        """Take what comes, or swallow it once all is said."""
+        """Parse received data, or discard it during a lingering close."""
         if self._lingering:
             self._lingered += len(data)
             if self._lingered > limits.LINGER_BYTES_MAX and self._transport is not None:
@@ -125,7 +132,7 @@ class HttpConnection(Connection):
             super().data_received(data)
 
     def _take(self, data: bytes) -> None:
-        """Feed the parser; anything it refuses ends the connection with 400."""
+        """Feed the parser; a parse error ends the connection with a 400 response."""
         if self._between and not data.isascii():
             data = ascii_request_line(data)
         try:
@@ -133,7 +140,7 @@ class HttpConnection(Connection):
         except httptools.HttpParserInvalidMethodError:
             self._refuse(405, "the method is not known")
         except httptools.HttpParserError as error:
-            # set by a callback of ours while the parser ran, when the reason is our own
+            # A parser callback sets this when it rejects the request itself.
             reason_given: tuple[int, str] | None = self._refusal
             self._refuse(*(reason_given or (400, f"malformed request: {error}")))
         self._barren += len(data)
@@ -143,10 +150,14 @@ class HttpConnection(Connection):
             self._pause()
 
     def _parse(self, data: bytes) -> None:
-        """Feed the parser. Raises HttpParserError.
+        """Feed the parser, continuing past an upgrade offer.
 
-        It ends a request that offers another protocol with its head. Whether the offer is taken only the answer tells, so the request is
-        an ordinary one (RFC 9110, section 7.8), and a new parser that is told only how its body is framed reads on.
+        The parser ends a request with an upgrade offer at its headers. Until a response accepts the
+        offer, it is an ordinary request (RFC 9110, section 7.8). A new parser, primed with only the
+        body's framing, therefore reads the rest.
+
+        Raises:
+            HttpParserError: The input is malformed.
         """
         while data:
             try:
@@ -165,24 +176,24 @@ class HttpConnection(Connection):
             self._parser.feed_data(b"POST / HTTP/1.1\r\n%s\r\n\r\n" % framing)
 
     def eof_received(self) -> bool:
-        """Half-close: a complete request is still answered."""
+        """Handle a half-close, still responding to a complete request."""
         self._ended = True
         if self._incoming is not None:
             self._incoming.body.fail("the body ended early")
         return self._task is not None
 
     def pause_writing(self) -> None:
-        """The client reads slower than we write."""
+        """Block writers, because the client reads more slowly than the server writes."""
         self._writable.clear()
 
     def resume_writing(self) -> None:
-        """The client caught up."""
+        """Unblock writers after the client has caught up."""
         self._writable.set()
 
     # -- parser callbacks ----------------------------------------------------------------------
 
     def on_message_begin(self) -> None:
-        """Start collecting a request."""
+        """Reset the state for a new request."""
         self._between = False
         self._url = b""
         self._headers = {}
@@ -192,13 +203,13 @@ class HttpConnection(Connection):
             self._arm(limits.HEADER_TIMEOUT_S)
 
     def on_url(self, url: bytes) -> None:
-        """Collect the target (may come in pieces)."""
+        """Accumulate the request target, which may arrive in pieces."""
         self._url += url
         if len(self._url) > limits.URL_BYTES_MAX:
             self._reject(414, "the request target is too long")
 
     def on_header(self, name: bytes, value: bytes) -> None:
-        """Collect one header line."""
+        """Validate and store one header."""
         self._header_bytes += len(name) + len(value) + 4
         self._header_count += 1
         if (
@@ -209,10 +220,10 @@ class HttpConnection(Connection):
         if b"\n" in value or b"\r" in value or b"\0" in value:
             self._reject(400, "a header value holds a line break or NUL")
         name = name.lower()
-        known = self._headers.get(name)
-        if known is not None and name in SINGLE_HEADERS:
+        previous = self._headers.get(name)
+        if previous is not None and name in SINGLE_HEADERS:
             self._reject(400, f"the header {name.decode('latin-1')} is given twice")
-        self._headers[name] = value if known is None else known + b"," + value
+        self._headers[name] = value if previous is None else previous + b"," + value
 
     def on_headers_complete(self) -> None:
         """Build the request and queue it for the handler."""
@@ -225,10 +236,11 @@ class HttpConnection(Connection):
         if not path.startswith(b"/"):
             path = _path_of_absolute(path)
         method: bytes = self._parser.get_method()
-        # llhttp has refused every byte of the target outside printable ASCII
+        # llhttp has already rejected any target byte outside printable ASCII.
         request = Request(method.decode(), path.decode("ascii"), query.decode("ascii"), headers)
         request.version = self._parser.get_http_version()
-        self._headers = {}  # trailers are read and forgotten, never mixed with the headers
+        # Trailers are parsed and discarded, never merged with the headers.
+        self._headers = {}
         if (fault := fault_of_framing(request)) is not None:
             self._reject(*fault)
         chunked = b"transfer-encoding" in headers
@@ -244,30 +256,30 @@ class HttpConnection(Connection):
         self._start_next()
 
     def on_body(self, body: bytes) -> None:
-        """Pass a piece of body on."""
+        """Deliver a chunk to the request body."""
         request = self._incoming
         self._barren = 0
         self._body_bytes += len(body)
         if request is not None:
             if self._continue_wanted is request:
-                self._continue_wanted = None  # the client did not wait for it
+                self._continue_wanted = None  # The client did not wait for `100 Continue`.
             request.body.feed(body)
 
     def on_message_complete(self) -> None:
-        """The request's last byte has arrived, or the parser gives up at an offer, see `_parse`."""
+        """Finish the body, unless the parser stopped at an upgrade offer (see `_parse`)."""
         if self._parser.should_upgrade():
             return
         self._between = True
         if self._incoming is not None:
             if self._continue_wanted is self._incoming:
-                self._continue_wanted = None  # an empty body need not be asked for
+                self._continue_wanted = None  # An empty body needs no `100 Continue`.
             self._incoming.body.finish()
             self._incoming = None
 
     # -- body flow -----------------------------------------------------------------------------
 
     def want_body(self) -> None:
-        """The handler reads: send `100 Continue` if the client waits for it, and resume input."""
+        """Resume input for the handler, sending `100 Continue` if the client expects it."""
         if self._continue_wanted is not None and self._transport is not None:
             self._continue_wanted = None
             self._body_from = self._loop.time()
@@ -275,7 +287,7 @@ class HttpConnection(Connection):
         self.resume_input()
 
     def resume_input(self) -> None:
-        """Read from the socket again if it was paused."""
+        """Resume reading from the socket if it was paused and the buffers have space."""
         if not self._reading and not self._closing and not self._must_pause():
             assert self._transport is not None
             self._reading = True
@@ -289,7 +301,7 @@ class HttpConnection(Connection):
         return incoming.body
 
     def _must_pause(self) -> bool:
-        """More is buffered than a connection may hold: of the body at work, or of pipelined requests."""
+        """Return True if buffered body data or pipelined requests exceed their limits."""
         queue = self._queue
         if not queue:
             incoming = self._incoming
@@ -335,7 +347,8 @@ class HttpConnection(Connection):
             else:
                 self.close()
             return
-        if self._refusal is not None:  # of what came after the answer, which had promised to go on
+        # A malformed request followed a response that kept the connection open.
+        if self._refusal is not None:
             self._refuse(*self._refusal)
             return
         self._arm(limits.IDLE_TIMEOUT_S)
@@ -343,7 +356,7 @@ class HttpConnection(Connection):
         self.resume_input()
 
     async def _drain(self, request: Request) -> bool:
-        """Swallow what the handler did not read; False when the connection must close instead."""
+        """Discard the unread request body; return False if the connection must close."""
         body = request.body
         if body.complete and not body.buffered:
             return True
@@ -362,7 +375,8 @@ class HttpConnection(Connection):
     async def _respond(self, request: Request, response: Response) -> bool:
         if self._closing or self._transport is None:
             if self._changes and not isinstance(response.body, bytes):
-                async for _ in response.body:  # what makes the answer may be the work
+                # Producing the response may perform the change.
+                async for _ in response.body:
                     pass
             await close_body(response.body)
             return False
@@ -384,7 +398,7 @@ class HttpConnection(Connection):
             size = response.length
             chunked = size is None and not bodyless
             if chunked and request.version == "1.0":
-                chunked = keep = False  # the end of the connection ends the body
+                chunked = keep = False  # Closing the connection marks the end of the body.
         if chunked:
             lines.append(b"Transfer-Encoding: chunked")
         elif size is not None and response.status not in BODYLESS:
@@ -406,7 +420,7 @@ class HttpConnection(Connection):
         return await self._stream(body, chunked=chunked, size=size) and keep
 
     async def _stream(self, body: AsyncIterator[bytes], *, chunked: bool, size: int | None) -> bool:
-        """Send an iterator; a body that fails or ends short cuts the connection."""
+        """Stream a response body, aborting the connection if it fails or ends early."""
         sent = 0
         transport = self._transport
         assert transport is not None
@@ -439,20 +453,20 @@ class HttpConnection(Connection):
         return True
 
     async def _wait_writable(self) -> None:
-        """Wait until the client has read, or has gone."""
+        """Wait until the client has read the buffered data or disconnected."""
         self._arm(limits.BODY_TIMEOUT_S)
         await self._writable.wait()
         self._disarm()
 
-    # -- refusal and end -----------------------------------------------------------------------
+    # -- rejection and closing --------------------------------------------------------------------
 
     def _reject(self, status: int, message: str) -> None:
-        """Refuse from inside a parser callback: the parser stops at the exception."""
+        """Reject a request from a parser callback, raising an error to stop the parser."""
         self._refusal = (status, message)
         raise ValueError(message)
 
     def _refuse(self, status: int, message: str) -> None:
-        """Answer an unparseable request and close; a handler at work keeps its answer."""
+        """Respond to an unparseable request and close, letting a running handler finish."""
         self._refusal = (status, message)
         if self._incoming is not None:
             self._incoming.body.fail(message)
@@ -465,10 +479,10 @@ class HttpConnection(Connection):
         self._linger()
 
     def _linger(self) -> None:
-        """Close with a body still arriving: end our side, then swallow some of it.
+        """Half-close and discard input for a while, because a body is still arriving.
 
-        Closing at once would reset the connection and could take the answer with it before the client,
-        busy sending, has read it (RFC 9112 section 9.6).
+        Closing immediately would reset the connection. That could destroy the response before the
+        client, which is still sending, has read it (RFC 9112, section 9.6).
         """
         transport = self._transport
         if transport is None or self._closing or self._ended or not transport.can_write_eof():
@@ -484,7 +498,7 @@ class HttpConnection(Connection):
 
 
 class HttpServer(Listener):
-    """Serves `handler` with the engine."""
+    """A listener that serves `handler` with `HttpConnection`."""
 
     def _connection(self) -> HttpConnection:
         return HttpConnection(self)
@@ -498,7 +512,7 @@ def _lines_of(response: Response) -> list[bytes]:
 
 
 def _head_of(lines: list[bytes]) -> bytes:
-    """Raises Refused for a header that would be several."""
+    """Join the header lines, raising Refused if one contains a line break."""
     head = b"\r\n".join(lines)
     if not head.count(b"\n") == head.count(b"\r") == len(lines) - 1:
         raise Refused("BadHeader", "a response header holds a line break")
@@ -506,7 +520,10 @@ def _head_of(lines: list[bytes]) -> bytes:
 
 
 def _path_of_absolute(target: bytes) -> bytes:
-    """Path of an absolute-form target (RFC 9112 section 3.2.2); `*` and others become `/`."""
+    """Return the path of an absolute-form target (RFC 9112, section 3.2.2).
+
+    Other forms, such as `*`, become `/`.
+    """
     if b"://" in target:
         rest = target.split(b"://", 1)[1]
         slash = rest.find(b"/")

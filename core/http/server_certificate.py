@@ -1,7 +1,8 @@
-"""The certificate that clients see when they come by HTTPS: an operator's own, or one that this machine made.
+"""The HTTPS server certificate, supplied by the operator or generated locally.
 
-Its files may be replaced at any time, as tools that renew certificates do: the next handshake shows the new one. A new one that cannot be
-read changes nothing, so that a renewal that is half done, or has failed, does not end a service.
+Its files may be replaced at any time, as renewal tools do, and the next handshake uses the new
+certificate. Unreadable new files are ignored, so a partial or failed renewal does not take a
+service down.
 """
 
 from __future__ import annotations
@@ -20,16 +21,20 @@ Stamp = tuple[tuple[int, int], ...]
 
 
 def tls_context(config: Config) -> ssl.SSLContext | None:
-    """For listeners of clients; None on a machine that has no certificate. Raises Refused."""
+    """Return the TLS context for client listeners, or None if there is no certificate.
+
+    Raises:
+        Refused: The certificate or key is unusable.
+    """
     if not config.certificate:
         return None
     return ServerCertificate(Path(config.certificate), Path(config.certificate_key)).context
 
 
 class ServerCertificate:
-    """A certificate and its key in PEM files, as a context for TLS that follows them.
+    """A TLS context that reloads its PEM certificate and key when the files change.
 
-    Raises Refused when they are missing, do not belong together, or need a pass phrase.
+    The constructor raises Refused if the files are missing, do not match or need a passphrase.
     """
 
     def __init__(self, certificate: Path, key: Path) -> None:
@@ -47,7 +52,7 @@ class ServerCertificate:
     def _choose(
         self, connection: ssl.SSLSocket | ssl.SSLObject, name: str | None, context: ssl.SSLContext
     ) -> None:
-        """Called in each handshake, with or without a name."""
+        """Switch to the newest certificate; this runs in every handshake, even without SNI."""
         del name, context
         stamp = self._look()
         if stamp != self._stamp:
@@ -61,10 +66,10 @@ class ServerCertificate:
 
     def _look(self) -> Stamp:
         try:
-            found = [path.stat() for path in self._files]
+            stats = [path.stat() for path in self._files]
         except OSError:
             return ()
-        return tuple((one.st_mtime_ns, one.st_ino) for one in found)
+        return tuple((file_stat.st_mtime_ns, file_stat.st_ino) for file_stat in stats)
 
     def _load(self) -> ssl.SSLContext:
         context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)

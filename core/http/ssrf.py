@@ -1,8 +1,11 @@
-"""Which URLs of its users the cloud may ask (for an image, or because of an alarm), and which addresses it may connect to. Pure.
+"""Protection against server-side request forgery (CVE-2026-34881). Pure.
 
-Against server-side request forgery (CVE-2026-34881): only what is public on the Internet, unless the operator names a
-network. Decided on the address that is connected to and never on the name, so that no spelling of an address, no
-redirect and no name server that changes its mind leads inside. An address that carries another is judged by both.
+It applies to URLs supplied by users, such as image sources and alarm actions. Only public Internet
+addresses are allowed, plus networks that the operator lists.
+
+Checks apply to the address that is connected to, never to the name. Alternative address spellings,
+redirects and DNS rebinding therefore cannot reach internal hosts. If an address embeds another,
+both are checked.
 """
 
 from __future__ import annotations
@@ -17,16 +20,17 @@ from core.errors import Refused
 PORTS = {"http": 80, "https": 443}
 URL_CHARS_MAX = 2048
 NAT64 = ipaddress.ip_network("64:ff9b::/96")
-# all of IPv6 that the Internet has; fec0::/10, say, is a site's own
+# All global IPv6 unicast. Other ranges, such as fec0::/10, are local.
 UNICAST = ipaddress.ip_network("2000::/3")
-ISATAP = frozenset({0x0000_5EFE, 0x0200_5EFE})  # RFC 5214, section 6.1: before the IPv4 address
+# Bits that precede the embedded IPv4 address (RFC 5214, section 6.1).
+ISATAP = frozenset({0x0000_5EFE, 0x0200_5EFE})
 
 Address = ipaddress.IPv4Address | ipaddress.IPv6Address
 Network = ipaddress.IPv4Network | ipaddress.IPv6Network
 
 
 class ParsedUrl(NamedTuple):
-    """A URL taken apart. `target` is the path and the query; `host` has no brackets."""
+    """A parsed URL. `target` is the path and query, and `host` has no brackets."""
 
     scheme: str
     host: str
@@ -35,18 +39,18 @@ class ParsedUrl(NamedTuple):
 
     @property
     def tls(self) -> bool:
-        """Whether it is fetched over TLS."""
+        """True if the URL uses HTTPS."""
         return self.scheme == "https"
 
     @property
     def authority(self) -> str:
-        """Host and port as the Host header has them."""
+        """The host and port as they appear in the Host header."""
         host = f"[{self.host}]" if ":" in self.host else self.host
         return host if self.port == PORTS[self.scheme] else f"{host}:{self.port}"
 
 
 def place(url: str) -> ParsedUrl:
-    """Take a URL apart. Raises Refused("BadUrl")."""
+    """Parse and validate an HTTP or HTTPS URL, or raise Refused("BadUrl")."""
     if len(url) > URL_CHARS_MAX or not all("!" <= char <= "~" for char in url):
         raise refused("the URL is too long, or holds characters that must be escaped")
     try:
@@ -64,12 +68,16 @@ def place(url: str) -> ParsedUrl:
 
 
 def refused(message: str) -> Refused:
-    """A refusal of a URL."""
+    """Return the error for an invalid or forbidden URL."""
     return Refused("BadUrl", message)
 
 
 def check_literal(where: ParsedUrl, allow: Iterable[Network], ports: Container[int]) -> None:
-    """Refuse what can be refused without asking a name server. Raises Refused("BadUrl")."""
+    """Check a URL whose host is `localhost` or an IP literal, without a DNS lookup.
+
+    Raises:
+        Refused: With code BadUrl, if the address or port is not allowed.
+    """
     if where.host.lower().rstrip(".") == "localhost":
         check(ipaddress.ip_address("127.0.0.1"), where.port, allow, ports)
     address = literal(where.host)
@@ -78,7 +86,7 @@ def check_literal(where: ParsedUrl, allow: Iterable[Network], ports: Container[i
 
 
 def literal(host: str) -> Address | None:
-    """The address that a host is, when it is no name."""
+    """Return the host as an IP address, or None if it is a name."""
     try:
         return ipaddress.ip_address(host)
     except ValueError:
@@ -86,10 +94,10 @@ def literal(host: str) -> Address | None:
 
 
 def check(address: Address, port: int, allow: Iterable[Network], ports: Container[int]) -> None:
-    """Refuse an address and port that must not be connected to. Raises Refused("BadUrl")."""
+    """Raise Refused("BadUrl") unless connecting to the address and port is allowed."""
     if any(address.version == network.version and address in network for network in allow):
         return
-    if any(not _public(one) for one in {address, *embedded(address)}):
+    if any(not _public(candidate) for candidate in {address, *embedded(address)}):
         raise refused(f"the address {address} is not public")
     if port not in PORTS.values() and port not in ports:
         raise refused(f"the port {port} is not one that may be asked")
@@ -109,13 +117,16 @@ def _public(address: Address) -> bool:
 
 
 def embedded(address: Address) -> list[Address]:
-    """IPv4 addresses that an IPv6 address stands for: mapped, compatible, 6to4, Teredo, NAT64, ISATAP."""
+    """Return the IPv4 addresses embedded in an IPv6 address.
+
+    This covers IPv4-mapped, IPv4-compatible, 6to4, Teredo, NAT64 and ISATAP addresses.
+    """
     if address.version == 4:
         return []
-    found: list[Address | None] = [address.ipv4_mapped, address.sixtofour]
+    candidates: list[Address | None] = [address.ipv4_mapped, address.sixtofour]
     if address.teredo:
-        found += address.teredo
+        candidates += address.teredo
     number = int(address)
     if address in NAT64 or number >> 32 == 0 or number >> 32 & 0xFFFF_FFFF in ISATAP:
-        found.append(ipaddress.IPv4Address(number & 0xFFFF_FFFF))
-    return [one for one in found if one is not None]
+        candidates.append(ipaddress.IPv4Address(number & 0xFFFF_FFFF))
+    return [candidate for candidate in candidates if candidate is not None]

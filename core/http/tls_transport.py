@@ -1,7 +1,8 @@
-"""TLS on a connection that has begun: the first byte tells whether a client speaks it, so that one port serves both.
+"""TLS on an already open connection, so that one port serves HTTP and HTTPS.
 
-The event loop offers TLS only to those who know before the first byte. This transport stands between a protocol and its socket instead:
-what comes from the socket goes through `receive`, what is written leaves encrypted.
+The first byte shows whether a client uses TLS, but the event loop's own TLS must be chosen before
+that. This transport sits between a protocol and its socket instead. Incoming data passes through
+`receive`, and written data is encrypted.
 """
 
 from __future__ import annotations
@@ -13,28 +14,30 @@ from collections.abc import Iterable, Iterator
 from typing import Any
 
 HANDSHAKE = (
-    0x16  # first byte of a TLS connection (RFC 8446, section 5.1); no HTTP request begins so
+    # First byte of a TLS connection (RFC 8446, section 5.1). No HTTP request starts with it.
+    0x16
 )
-HEAD_BYTES = 5  # of a record: its type, a version, and the length of what follows
-RECORD_BYTES_MAX = 16 << 10  # of what one says
-PIECE_BYTES = (
-    64 << 10
-)  # encrypted at once: room for the largest is kept for as long as a connection lasts
-SILENT_RECORDS_MAX = 1000  # a handshake needs ten, and new keys one in many gigabytes; but each may cost us a fifth of a millisecond
+HEAD_BYTES = 5  # Record header: type, version and payload length.
+RECORD_BYTES_MAX = 16 << 10  # Maximum plaintext per record.
+# Bytes encrypted per write. The buffer keeps its largest size for the life of the connection.
+PIECE_BYTES = 64 << 10
+# Limit on records without data, each of which can cost 0.2 ms. A handshake needs ten, and a key
+# update one per many gigabytes.
+SILENT_RECORDS_MAX = 1000
 
 
 class TlsTransport(asyncio.Transport):
-    """The server's side of TLS above a transport."""
+    """Server-side TLS on top of another transport."""
 
     def __init__(self, below: asyncio.Transport, context: ssl.SSLContext) -> None:
         super().__init__()
         self._below = below
         self._coming, self._leaving = ssl.MemoryBIO(), ssl.MemoryBIO()
         self._tls = context.wrap_bio(self._coming, self._leaving, server_side=True)
-        self._rest = b""  # a record that has not come to its end
-        self._silent = 0  # records that said nothing
+        self._rest = b""  # An incomplete record.
+        self._silent = 0  # Count of records without application data.
         self._ready = False
-        self.ended = False  # the client has said that it sends no more
+        self.ended = False  # The client has sent close_notify.
 
     @property
     def version(self) -> str:
@@ -42,7 +45,11 @@ class TlsTransport(asyncio.Transport):
         return (self._tls.version() or "").removeprefix("TLSv")
 
     def receive(self, data: bytes) -> bytes:
-        """What the client says with bytes from the socket; empty while it shakes hands. Raises ssl.SSLError, with its reason sent."""
+        """Decrypt bytes from the socket; the result is empty during the handshake.
+
+        Raises:
+            ssl.SSLError: TLS failed, and the alert has been sent to the client.
+        """
         pieces: list[bytes] = []
         try:
             for record in self._records(data):
@@ -53,7 +60,7 @@ class TlsTransport(asyncio.Transport):
         return b"".join(pieces)
 
     def _records(self, data: bytes) -> Iterator[memoryview]:
-        """One at a time, so that they can be counted."""
+        """Yield complete records one at a time, so that they can be counted."""
         view = memoryview(self._rest + data)
         while len(view) >= HEAD_BYTES:
             end = HEAD_BYTES + int.from_bytes(view[3:HEAD_BYTES], "big")
@@ -64,7 +71,7 @@ class TlsTransport(asyncio.Transport):
         self._rest = bytes(view)
 
     def _said(self) -> bytes:
-        """What the client says with a record."""
+        """Process one record and return its plaintext, if any."""
         try:
             if self._ready:
                 piece = self._tls.read(RECORD_BYTES_MAX)
@@ -82,10 +89,10 @@ class TlsTransport(asyncio.Transport):
         if self._leaving.pending:
             self._below.write(self._leaving.read())
 
-    # -- as the protocol sees it ---------------------------------------------------------------
+    # -- transport interface ----------------------------------------------------------------------
 
     def write(self, data: bytes | bytearray | memoryview[Any]) -> None:
-        """Encrypt and send."""
+        """Encrypt and send data."""
         if self._below.is_closing():
             return
         left = memoryview(data)
@@ -93,58 +100,51 @@ class TlsTransport(asyncio.Transport):
             while left:
                 left = left[self._tls.write(left[:PIECE_BYTES]) :]
                 self._flush()
-        except ssl.SSLError:  # the client has ended it with an alert
+        except ssl.SSLError:  # The client has ended the session with an alert.
             self._below.abort()
 
     def writelines(self, list_of_data: Iterable[bytes | bytearray | memoryview[Any]]) -> None:
-        """Encrypt and send as one piece."""
+        """Encrypt and send several buffers as one."""
         self.write(b"".join(list_of_data))
 
     def can_write_eof(self) -> bool:
-        """TLS has an end of its own, after which the client may still send."""
+        """Return True, because the client may keep sending after a TLS close_notify."""
         return True
 
     def write_eof(self) -> None:
-        """Say that nothing more will be sent."""
+        """Send close_notify and half-close the socket."""
         self._say_end()
         self._below.write_eof()
 
     def close(self) -> None:
-        """Say so, and close once all is sent."""
+        """Send close_notify and close after all data is sent."""
         self._say_end()
         self._below.close()
 
     def _say_end(self) -> None:
-        with contextlib.suppress(
-            ssl.SSLError
-        ):  # the client has not said it too: we don't wait for it
+        with contextlib.suppress(ssl.SSLError):  # Do not wait for the client's close_notify.
             self._tls.unwrap()
         self._flush()
 
     def abort(self) -> None:
-        """Close at once."""
         self._below.abort()
 
     def is_closing(self) -> bool:
-        """The socket is on its way out."""
         return self._below.is_closing()
 
     def is_reading(self) -> bool:
-        """Something may come."""
         return self._below.is_reading()
 
     def pause_reading(self) -> None:
-        """Let the client wait."""
         self._below.pause_reading()
 
     def resume_reading(self) -> None:
-        """Read on."""
         self._below.resume_reading()
 
     def get_write_buffer_size(self) -> int:
-        """Bytes not yet sent, encrypted."""
+        """Return the number of encrypted bytes not yet sent."""
         return self._below.get_write_buffer_size()
 
     def get_extra_info(self, name: str, default: Any = None) -> Any:
-        """Of the socket."""
+        """Return information about the underlying socket."""
         return self._below.get_extra_info(name, default)

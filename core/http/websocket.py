@@ -1,6 +1,8 @@
-"""WebSockets of the control plane: a handler answers with `WebSocketUpgrade`, and aiohttp does the rest.
+"""WebSockets for the control plane.
 
-A client that says nothing, not even that it is there, is let go after a minute.
+A handler returns `WebSocketUpgrade`, and aiohttp runs the protocol.
+
+A client that sends nothing, not even a pong, is disconnected after a minute.
 """
 
 from __future__ import annotations
@@ -13,52 +15,63 @@ from aiohttp import WSMsgType, web
 
 from core.http.message import Request, Response
 
-# It warns of each subprotocol that it does not know, in the words of whoever offers it.
+# aiohttp warns about each unknown subprotocol, which would log client-controlled text.
 logging.getLogger("aiohttp.websocket").setLevel(logging.ERROR)
 
 MESSAGE_BYTES_MAX = 1 << 20
-PING_S = 40.0  # of silence; the answer may take half as long
-NORMAL, REFUSED, LATER = 1000, 1008, 1013  # why one ends (RFC 6455, section 7.4.1)
+PING_S = 40.0  # Idle time before a ping. The pong may take half as long.
+NORMAL, REFUSED, LATER = 1000, 1008, 1013  # Close codes (RFC 6455, section 7.4.1).
 
 
 def is_offered(request: Request) -> bool:
-    """Whether a client wants a request to become a WebSocket."""
+    """Return True if the request offers an upgrade to WebSocket."""
     offered = (request.header("upgrade") or "").lower().split(",")
-    return "websocket" in (one.strip() for one in offered)
+    return "websocket" in (protocol.strip() for protocol in offered)
 
 
 class WebSocket:
-    """One connection as its server has it: an iterator over the messages that come, text or not."""
+    """The server side of a WebSocket, which iterates over text and binary messages."""
 
     def __init__(self, socket: web.WebSocketResponse) -> None:
         self._socket = socket
 
     async def __aiter__(self) -> AsyncIterator[bytes]:
-        """What the client sends, until it ends."""
+        """Yield the client's messages as bytes until the connection closes."""
         async for message in self._socket:
             if message.type is WSMsgType.ERROR:
                 return
             yield message.data.encode() if message.type is WSMsgType.TEXT else message.data
-            await asyncio.sleep(0)  # thousands may have come at once: others have their turn
+            # Yield to other tasks, since thousands of messages may be buffered.
+            await asyncio.sleep(0)
 
     async def send(self, data: bytes) -> None:
-        """One message; waits while the client does not read. Raises ConnectionError when it has gone."""
+        """Send one binary message, waiting while the client is not reading.
+
+        Raises:
+            ConnectionError: The client has disconnected.
+        """
         await self._socket.send_bytes(data)
 
     async def close(self, code: int = NORMAL, reason: str = "") -> None:
-        """Say why it ends. May be repeated."""
+        """Close the WebSocket with a code and reason; the call is idempotent."""
         await self._socket.close(code=code, message=reason.encode())
 
 
 class WebSocketUpgrade(Response):
-    """The answer that makes a WebSocket of a request, with the first of these subprotocols that is offered; `talk` is its other end."""
+    """A response that upgrades a request to a WebSocket and runs `talk` on it.
+
+    It selects the first of `subprotocols` that the client offers.
+    """
 
     def __init__(self, talk: Callable[[WebSocket], Awaitable[None]], *subprotocols: str) -> None:
         super().__init__(101)
         self._talk, self._subprotocols = talk, subprotocols
 
-    async def run(self, asked: web.BaseRequest) -> web.StreamResponse:
-        """Shake hands and talk, until one of both ends it; a handshake that is none is answered 400."""
+    async def run(self, web_request: web.BaseRequest) -> web.StreamResponse:
+        """Complete the handshake and run `talk` until either side closes.
+
+        An invalid handshake gets a 400 response.
+        """
         socket = web.WebSocketResponse(
             protocols=self._subprotocols,
             heartbeat=PING_S,
@@ -67,14 +80,14 @@ class WebSocketUpgrade(Response):
         )
         socket.headers.extend([*self.headers, ("Server", "Ringstack")])
         try:
-            is_handshake = asked.method == "GET" and bool(socket.can_prepare(asked))
-        except ValueError:  # of bytes outside ASCII
+            is_handshake = web_request.method == "GET" and bool(socket.can_prepare(web_request))
+        except ValueError:  # Raised for non-ASCII bytes.
             is_handshake = False
         if not is_handshake:
             refusal = web.Response(status=400, text="this is no handshake of a WebSocket\n")
             refusal.force_close()
             return refusal
-        await socket.prepare(asked)
+        await socket.prepare(web_request)
         await self._talk(WebSocket(socket))
         await socket.close()
         return socket

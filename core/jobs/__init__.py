@@ -1,1 +1,1 @@
-"""Work that outlives its request: the rows that say what is still to be done, and the worker that does it."""
+"""Background jobs that outlive their request: the job queue and its worker."""

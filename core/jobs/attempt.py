@@ -1,9 +1,13 @@
-"""One attempt at a job, which does nothing more once another has begun.
+"""Fencing of job attempts, so that an old attempt stops once a newer one starts.
 
-Each attempt has a number, and the job's row says which one holds it. Every write transaction of a task that works on a job asks
-first whether it is still its own, without being told to (`core.sql.database.GUARD`). Whoever was frozen, or could not renew its lease, is
-stopped there, wherever in its work it was. What it overwrites or destroys outside SQL comes after `confirm`, and names what it had seen
-before that and a later attempt has changed: a volume's writer (`volume.contract`). What it makes has a name that no other attempt uses.
+Each attempt has a number, and the job row records which attempt holds it. Every write transaction
+of a job's task first checks this automatically (`core.sql.database.GUARD`). A worker that was
+paused or failed to renew its lease is stopped at that check.
+
+Before overwriting or destroying anything outside SQL, an attempt calls `confirm`. The operation
+must also be conditional on a value read before `confirm` that a later attempt changes, such as a
+volume's writer (`volume.contract`). Anything that an attempt creates has a name unique to that
+attempt.
 """
 
 from __future__ import annotations
@@ -19,18 +23,21 @@ from core.sql.rows import Row
 
 
 class AttemptLost(Exception):
-    """The job is somebody else's, or has ended. No error of the tree: nobody tries again, and nobody gives up because of it."""
+    """The job has ended or is held by another attempt.
+
+    This is not a `RingstackError`, because it must cause neither a retry nor a failure of the job.
+    """
 
 
 class Attempt(NamedTuple):
-    """`row` as it was claimed."""
+    """One attempt at a job; `row` is the job row at the time it was claimed."""
 
     database: Database
     queue: JobQueue
     row: Row
 
     async def check(self, db: Connection) -> None:
-        """Raises AttemptLost."""
+        """Raise AttemptLost if this attempt no longer holds the job."""
         if not await self.queue.holds(db, self.row):
             raise AttemptLost(f"attempt {self.row['attempts']} is over")
 
@@ -40,7 +47,10 @@ CURRENT: ContextVar[Attempt | None] = ContextVar("attempt", default=None)
 
 @contextlib.contextmanager
 def current(attempt: Attempt) -> Iterator[None]:
-    """What this task writes in the block, it writes for an attempt. Any write raises AttemptLost once that is over."""
+    """Fence this task's writes in the context with `attempt`.
+
+    Any write raises AttemptLost after the attempt has lost the job.
+    """
     token, guard = CURRENT.set(attempt), GUARD.set(attempt.check)
     try:
         yield
@@ -51,7 +61,7 @@ def current(attempt: Attempt) -> Iterator[None]:
 
 @contextlib.contextmanager
 def none() -> Iterator[None]:
-    """What this task writes in the block, it writes for nobody: to tidy up after an attempt that is over."""
+    """Disable attempt fencing in the context, to clean up after a lost attempt."""
     token, guard = CURRENT.set(None), GUARD.set(None)
     try:
         yield
@@ -61,7 +71,10 @@ def none() -> Iterator[None]:
 
 
 async def confirm() -> None:
-    """Before something outside SQL is overwritten or destroyed. Raises AttemptLost when this task's attempt is over."""
+    """Raise AttemptLost if this task's attempt has lost its job.
+
+    Call this before overwriting or destroying anything outside SQL.
+    """
     attempt = CURRENT.get()
     if attempt is not None:
         async with attempt.database.read() as db:

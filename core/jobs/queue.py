@@ -1,9 +1,11 @@
-"""Work that outlives its request, as rows of one table of each service.
+"""The job queue, stored as one SQL table per service.
 
-What was promised with 202 is a row with a deadline, and an owner while somebody is at it. A row is written in the
-transaction that puts its subject into an `-ing` status and removed in the one that ends that status, so that nothing
-stays in one without somebody who will end it. All functions run inside the caller's transaction. Times are the database's
-(`Database.now_us`), so that machines agree on whose lease is over.
+A request accepted with 202 becomes a row with a deadline, and with an owner while a worker runs it.
+The row is inserted in the transaction that sets a transitional (`-ing`) status and deleted in the
+one that ends it. No resource can therefore be stuck in such a status without a job.
+
+All methods run in the caller's transaction. Times come from the database (`Database.now_us`), so
+that all machines agree on lease expiry.
 """
 
 from __future__ import annotations
@@ -25,11 +27,11 @@ SECOND_US = 1_000_000
 FOLLOW_S = 3600
 PUT_OFF_S = 3600
 NOTHING: Mapping[str, str] = {}
-SLOW = "slow "  # before a project's id
+SLOW = "slow "  # Prefixed to a project ID to form the party of its slow jobs.
 
 
 def job_table(name: str, metadata: sa.MetaData) -> sa.Table:
-    """A service's table of work."""
+    """Define a service's job table."""
     return sa.Table(
         name,
         metadata,
@@ -49,7 +51,7 @@ def job_table(name: str, metadata: sa.MetaData) -> sa.Table:
 
 
 class Requester(NamedTuple):
-    """For whom something is done."""
+    """The project, user and request that a job runs for."""
 
     project_id: str
     user_id: str
@@ -57,7 +59,7 @@ class Requester(NamedTuple):
 
 
 class Job(NamedTuple):
-    """Something to be done by a deadline; `delay_s` is when somebody looks first."""
+    """A job to complete by a deadline; `delay_s` postpones the first attempt."""
 
     id: str
     kind: str
@@ -70,9 +72,11 @@ class Job(NamedTuple):
 
 
 class JobQueue:
-    """The rows of one service's work. Kinds that are `alone` wait until whatever was begun with their subject before them has ended.
+    """The job queue of one service.
 
-    Those that are `slow` may take hours: all together they have half of the places, so that nobody's quick ones wait for them.
+    Kinds listed in `alone` wait until all earlier jobs on the same subject have ended. Kinds listed
+    in `slow` may take hours. Together they get at most half of the worker slots, so that they
+    cannot starve quick jobs.
     """
 
     def __init__(
@@ -83,11 +87,14 @@ class JobQueue:
         self._slow = slow
 
     def party_of(self, row: Row) -> str:
-        """With what a job shares its places: all of its project, or what is slow of that."""
+        """Return the key for a job's share of slots: its project, with slow jobs separate."""
         return (SLOW if row["kind"] in self._slow else "") + str(row["project_id"])
 
     async def add(self, db: Connection, job: Job, owner: str | None = None) -> Row:
-        """Write the job that ends what begins in this transaction. With an `owner` the first attempt has begun, and is his."""
+        """Insert the job that completes the operation started in this transaction.
+
+        With `owner`, the first attempt is already started and held by that owner.
+        """
         first_us = job.now_us + job.delay_s * SECOND_US
         row: dict[str, Any] = {
             "id": job.id,
@@ -115,36 +122,42 @@ class JobQueue:
         at_work: Mapping[str, str] = NOTHING,
         kinds: Collection[str] | None = None,
     ) -> list[Row]:
-        """Take rows that nobody holds (or whose holder has gone silent), the oldest of each project first.
+        """Claim jobs that are unowned or whose lease has expired, oldest first per project.
 
-        `at_work` are the parties (`party_of`) of jobs that the owner is at, by id: it never takes these again. `kinds` are those that it knows, all when
-        None: others are for processes of a newer release. One project has as many places as it
-        leaves to others, so that none can keep all of them waiting for what never ends. `attempts` of a row is the number of
-        this attempt.
+        `at_work` maps the IDs of the owner's running jobs to their parties (`party_of`), and these
+        are never claimed again. `kinds` lists the kinds that the owner supports, or None for all.
+        Other kinds are left to processes of a newer release.
+
+        A project may hold only as many of the `places` slots as it leaves for others, so its stuck
+        jobs cannot block everyone.
+
+        Returns:
+            The claimed rows, in which `attempts` is the number of the new attempt.
         """
         table = self.table
         party = sa.case((table.c.kind.in_(list(self._slow)), SLOW), else_="") + table.c.project_id
-        place = sa.func.row_number().over(
+        rank = sa.func.row_number().over(
             partition_by=party, order_by=(table.c.created_us, table.c.id)
         )
         free = (
-            sa.select(table, place.label("place"))
+            sa.select(table, rank.label("place"))
             .where(*self._free(now_us, at_work, kinds))
             .subquery()
         )
         in_turn = sa.select(free).where(free.c.place <= places)
-        held, claimed = Counter(at_work.values()), list[Row]()
+        slots_by_party, claimed = Counter(at_work.values()), list[Row]()
         for row in await rows.fetch_all(db, in_turn.order_by(free.c.place, free.c.created_us)):
             name = self.party_of(row)
-            if not has_free_slot(name, held, places):
+            if not has_free_slot(name, slots_by_party, places):
                 continue
-            held[name] += 1
+            slots_by_party[name] += 1
             del row["place"]
-            if row["kind"] in self._slow and not row["attempts"]:  # others may have taken days
+            # Do not count the time spent queued behind other slow jobs, which can be days.
+            if row["kind"] in self._slow and not row["attempts"]:
                 row["deadline_us"] += now_us - row["lease_us"]
             row |= {"owner": owner, "lease_us": now_us + LEASE_US, "attempts": row["attempts"] + 1}
-            taken = {name: row[name] for name in ("owner", "lease_us", "attempts", "deadline_us")}
-            await rows.update(db, table, row["id"], taken)
+            changes = {name: row[name] for name in ("owner", "lease_us", "attempts", "deadline_us")}
+            await rows.update(db, table, row["id"], changes)
             claimed.append(row)
         return claimed
 
@@ -164,49 +177,54 @@ class JobQueue:
         return [*free, in_turn]
 
     async def renew(self, db: Connection, claimed: Iterable[Row], now_us: int) -> set[str]:
-        """Say that these attempts are still at work; the ids of those that hold their rows."""
-        table, wanted = self.table, {row["id"]: _holder(row) for row in claimed}
-        found = sa.select(table).where(table.c.id.in_(wanted.keys()))
-        kept = {
+        """Renew the leases of these attempts, and return the IDs of the jobs they still hold."""
+        table, expected_holders = self.table, {row["id"]: _holder(row) for row in claimed}
+        query = sa.select(table).where(table.c.id.in_(expected_holders.keys()))
+        renewed_ids = {
             row["id"]
-            for row in await rows.fetch_all(db, found)
-            if _holder(row) == wanted[row["id"]]
+            for row in await rows.fetch_all(db, query)
+            if _holder(row) == expected_holders[row["id"]]
         }
-        if kept:
+        if renewed_ids:
             renewed = {"lease_us": now_us + LEASE_US}
-            await rows.update_where(db, table, renewed, table.c.id.in_(kept))
-        return kept
+            await rows.update_where(db, table, renewed, table.c.id.in_(renewed_ids))
+        return renewed_ids
 
     async def holds(self, db: Connection, claimed: Row) -> bool:
-        """Whether a row is still there and held by the attempt that claimed it."""
+        """Return True if the job still exists and is held by the attempt that claimed it."""
         row = await rows.by_id(db, self.table, claimed["id"])
         return row is not None and _holder(row) == _holder(claimed)
 
     async def release(self, db: Connection, work_id: str, until_us: int) -> None:
-        """Let it be tried again from a time on."""
+        """Release a job so that it can be retried from `until_us`."""
         await rows.update(db, self.table, work_id, {"owner": None, "lease_us": until_us})
 
     async def put_off(self, db: Connection, work_id: str, now_us: int) -> None:
-        """Let it begin anew in an hour."""
+        """Postpone a job by an hour and give it a new deadline."""
         until_us = now_us + PUT_OFF_S * SECOND_US
         later = {"lease_us": until_us, "deadline_us": until_us + FOLLOW_S * SECOND_US}
         await rows.update(db, self.table, work_id, {"owner": None, **later})
 
     async def take_over(self, db: Connection, node: str, now_us: int) -> None:
-        """A process of this node begins: what an earlier one held is free at once, and what has waited for somebody has its time still."""
+        """Release the jobs of this node's previous process, at startup.
+
+        Jobs that were waiting for a worker have their deadlines extended by the time they waited.
+        """
         table = self.table
-        mine = table.c.owner.startswith(f"{node}/", autoescape=True)
-        await rows.update_where(db, table, {"lease_us": now_us}, mine, table.c.lease_us > now_us)
-        await rows.update_where(db, table, {"owner": None}, mine)
+        owned_by_node = table.c.owner.startswith(f"{node}/", autoescape=True)
+        await rows.update_where(
+            db, table, {"lease_us": now_us}, owned_by_node, table.c.lease_us > now_us
+        )
+        await rows.update_where(db, table, {"owner": None}, owned_by_node)
         waited = {"deadline_us": table.c.deadline_us + now_us - table.c.lease_us}
         await rows.update_where(db, table, waited | {"lease_us": now_us}, table.c.lease_us < now_us)
 
     async def end(self, db: Connection, work_id: str) -> None:
-        """It is done or given up."""
+        """Delete a job that has completed or been abandoned."""
         await rows.delete(db, self.table, self.table.c.id == work_id)
 
     async def end_for(self, db: Connection, subject_id: str, *kinds: str) -> None:
-        """What was to happen with something need not happen any more."""
+        """Cancel a subject's jobs of the given kinds."""
         same = (self.table.c.subject_id == subject_id, self.table.c.kind.in_(kinds))
         await rows.delete(db, self.table, *same)
 
@@ -217,25 +235,27 @@ class JobQueue:
         at_work: Collection[str] = (),
         kinds: Collection[str] | None = None,
     ) -> int:
-        """How many rows somebody could take who is at some already, and knows these kinds."""
+        """Count the claimable jobs of the given `kinds`, excluding those in `at_work`."""
         return await rows.count(db, self.table, *self._free(now_us, at_work, kinds))
 
     async def has(self, db: Connection, subject_id: str, kind: str) -> bool:
-        """Whether something of a kind is still to happen with something."""
+        """Return True if a subject has a pending job of the given kind."""
         same = (self.table.c.subject_id == subject_id, self.table.c.kind == kind)
         return await rows.count(db, self.table, *same) > 0
 
     async def pending(self, db: Connection) -> int:
-        """How many rows there are."""
+        """Return the number of jobs in the queue."""
         return await rows.count(db, self.table)
 
 
-def has_free_slot(party: str, held: Counter[str], places: int) -> bool:
-    """Whether a party (`JobQueue.party_of`) may do one more thing beside what all have `held`. Pure."""
+def has_free_slot(party: str, slots_by_party: Counter[str], places: int) -> bool:
+    """Return True if a party (`JobQueue.party_of`) may take another worker slot."""
     if not party.startswith(SLOW):
-        return has_share(held[party], held.total(), places)
-    slow = sum(count for name, count in held.items() if name.startswith(SLOW))
-    return held.total() < places and has_share(held[party], slow, max(1, places // 2))
+        return has_share(slots_by_party[party], slots_by_party.total(), places)
+    slow = sum(count for name, count in slots_by_party.items() if name.startswith(SLOW))
+    return slots_by_party.total() < places and has_share(
+        slots_by_party[party], slow, max(1, places // 2)
+    )
 
 
 def _holder(row: Row) -> tuple[str | None, int]:

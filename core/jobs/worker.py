@@ -1,9 +1,13 @@
-"""Does what was promised with 202: claims rows of work, performs them side by side, retries, gives up at the deadline.
+"""The job worker, which claims jobs, runs them concurrently and retries them.
 
-A job's `perform` does everything outside SQL (again and again if need be: the library's verbs may be repeated) and
-returns the change of rows that ends it, which commits together with the removal of the work's row. After a crash the
-rows are still there, so another process goes on; nothing stays in an `-ing` status. An attempt whose lease could not be renewed ends
-before anybody else may begin the next one, by this process's own clock; see `core.jobs.attempt` for one that was frozen.
+A job is abandoned at its deadline.
+
+A handler's `perform` does all work outside SQL and must be idempotent. It returns a callback whose
+row changes commit together with the deletion of the job. Jobs survive a crash and another process
+continues them, so nothing stays in an `-ing` status.
+
+An attempt that cannot renew its lease stops, by this process's clock, before another may start. For
+a paused process, see `core.jobs.attempt`.
 """
 
 from __future__ import annotations
@@ -29,46 +33,47 @@ log = logging.getLogger("ringstack.worker")
 
 LOOK_EVERY_S = 2.0
 RENEW_EVERY_S = 5.0
-HOLD_S = LEASE_US / SECOND_US - 4.0  # how long one goes on without renewing: less than others wait
+# How long an attempt continues without renewal; shorter than the lease that other workers wait for.
+HOLD_S = LEASE_US / SECOND_US - 4.0
 LEAVE_S = 1.0
-SIDE_BY_SIDE = 16  # half of it for one project
+SIDE_BY_SIDE = 16  # Concurrent jobs, at most half per project.
 PAUSE_S_MAX = 30
 TIDY_EVERY_US = 3600 * SECOND_US
 
 
 class JobHost(Protocol):
-    """The service that a worker works for."""
+    """The service that a worker runs jobs for."""
 
     @property
     def env(self) -> Env:
-        """Chance, and in the simulator which rules are left out."""
+        """The environment, for randomness and the simulator's disabled rules."""
         ...
 
     @property
     def database(self) -> Database:
-        """Where its work is written."""
+        """The database that holds the job table."""
         ...
 
     @property
     def node(self) -> str:
-        """The machine's name."""
+        """The name of this machine."""
         ...
 
     @property
     def woken(self) -> asyncio.Event:
-        """Set when there is work."""
+        """An event that is set when new jobs are available."""
         ...
 
     def now_us(self) -> int:
-        """Microseconds since 1970 UTC, by the database's clock."""
+        """Return microseconds since the Unix epoch, by the database's clock."""
         ...
 
     def new_id(self) -> str:
-        """A fresh UUID."""
+        """Return a new random UUID."""
         ...
 
     def wake(self) -> None:
-        """There is work."""
+        """Signal that new jobs are available."""
         ...
 
 
@@ -78,7 +83,10 @@ Tidy = Callable[[Connection, int], Awaitable[object]]
 
 
 class Reschedule(Exception):
-    """Raised by a handler whose work goes on elsewhere: the job is free for others meanwhile, holds no place, and nothing has failed."""
+    """Raised by a handler to run its job again later, while work continues elsewhere.
+
+    This is not a failure. The job is released and holds no worker slot meanwhile.
+    """
 
     def __init__(self, after_s: float) -> None:
         super().__init__()
@@ -86,26 +94,29 @@ class Reschedule(Exception):
 
 
 class JobHandler(NamedTuple, Generic[S]):
-    """One kind of work, and what it leaves behind when it cannot be done. Without `on_failure` it is tried for as long as it takes."""
+    """The handler of one job kind, with an optional callback for final failure.
+
+    Without `on_failure`, the job is retried indefinitely.
+    """
 
     perform: Callable[[S, Row], Awaitable[Finish]]
     on_failure: Callable[[S, Connection, Row, str], Awaitable[None]] | None = None
 
 
 class _Held(NamedTuple):
-    """A row that this process holds, and when it lets go unless it is renewed."""
+    """A job that this process holds, and the timeout that ends it unless renewed."""
 
     row: Row
     lease: asyncio.Timeout
 
 
 def pause_s(attempts: int) -> int:
-    """How long to wait before trying again: 1, 2, 4 … seconds."""
+    """Return the retry delay in seconds: 1, 2, 4 and so on, up to `PAUSE_S_MAX`."""
     return min(PAUSE_S_MAX, 1 << min(attempts - 1, 10))
 
 
 class Worker(Generic[S]):
-    """One process's share of the work. `tidy` forgets what is old, once an hour."""
+    """The job worker of one process. The `tidy` callback purges old data hourly."""
 
     def __init__(
         self,
@@ -123,12 +134,12 @@ class Worker(Generic[S]):
         self._side_by_side = side_by_side
         self._owner = f"{service.node}/{service.new_id()}"[:64]
         self._tasks: set[asyncio.Task[None]] = set()
-        self._at_work: dict[str, str] = {}  # parties of the jobs that are being done, by id
+        self._at_work: dict[str, str] = {}  # Parties of the running jobs, by job ID.
         self._held: dict[str, _Held] = {}
         self._tidied_us = 0
 
     async def run_for_ever(self) -> None:
-        """Take over what an earlier process left, then work until cancelled."""
+        """Take over the previous process's jobs, then run jobs until cancelled."""
         has_taken_over = False
         renewing = asyncio.create_task(self._renew_for_ever())
         try:
@@ -147,10 +158,10 @@ class Worker(Generic[S]):
             for task in tasks:
                 task.cancel()
             await asyncio.gather(*tasks, return_exceptions=True)
-            self._at_work.clear()  # some may not have begun
+            self._at_work.clear()  # Some tasks may have been cancelled before they started.
 
     async def take_over(self) -> None:
-        """What an earlier process of this node was at is free at once."""
+        """Release the jobs that this node's previous process held."""
         async with self._service.database.write() as db:
             await self._queue.take_over(db, self._service.node, self._service.now_us())
 
@@ -158,14 +169,14 @@ class Worker(Generic[S]):
         try:
             async with asyncio.timeout(
                 LOOK_EVERY_S
-            ):  # (`wait_for` of 3.11 may lose a cancellation)
+            ):  # Avoid `wait_for`, which can lose a cancellation in Python 3.11.
                 await self._service.woken.wait()
         except TimeoutError:
             return
         self._service.woken.clear()
 
     async def tidy(self) -> None:
-        """Forget what is old, now and then."""
+        """Run the purge callback, at most once per hour."""
         now_us = self._service.now_us()
         if self._forget is None or now_us - self._tidied_us < TIDY_EVERY_US:
             return
@@ -207,31 +218,37 @@ class Worker(Generic[S]):
                 log.warning("work could not be renewed: %s", error)
 
     async def _renew(self) -> None:
-        began_s, held = asyncio.get_running_loop().time(), dict(self._held)
-        claimed = [one.row for one in held.values()]
+        began_s, held_jobs = asyncio.get_running_loop().time(), dict(self._held)
+        claimed = [held_job.row for held_job in held_jobs.values()]
         async with self._service.database.write() as db:
-            kept = await self._queue.renew(db, claimed, self._service.now_us())
-        for name, one in held.items():
-            if self._held.get(name) is one and not one.lease.expired():
-                # whoever has just ended his own job is on his way out
+            renewed_ids = await self._queue.renew(db, claimed, self._service.now_us())
+        for name, held_job in held_jobs.items():
+            if self._held.get(name) is held_job and not held_job.lease.expired():
+                # An attempt that has just completed its own job gets a moment to exit.
                 over_s = asyncio.get_running_loop().time() + LEAVE_S
-                one.lease.reschedule(began_s + HOLD_S if name in kept else over_s)
+                held_job.lease.reschedule(began_s + HOLD_S if name in renewed_ids else over_s)
 
     async def begin(self, db: Connection, job: Job) -> Row:
-        """Add a job whose first attempt is the caller's: he goes on inside `hold`. When he dies, the handler finds attempt 2."""
+        """Add a job whose first attempt the caller runs itself, inside `hold`.
+
+        If the caller dies, the handler continues with attempt 2.
+        """
         return await self._queue.add(db, job, self._owner)
 
     @contextlib.asynccontextmanager
     async def hold(self, row: Row, began_s: float) -> AsyncIterator[None]:
-        """Be the attempt that claimed a row, at `began_s` of the loop's time, while the block runs: its lease is renewed.
+        """Run the context as the attempt that claimed `row`, renewing its lease.
 
-        Raises AttemptLost when it has been lost or could not be renewed.
+        `began_s` is the loop time of the claim.
+
+        Raises:
+            AttemptLost: The lease was lost or could not be renewed.
         """
         lease = asyncio.timeout_at(began_s + HOLD_S)
-        held = _Held(row, lease)
+        held_job = _Held(row, lease)
         try:
             async with lease:
-                self._held[row["id"]] = held
+                self._held[row["id"]] = held_job
                 attempt = Attempt(self._service.database, self._queue, row)
                 fenced = not self._service.env.quirk("attempt-not-fenced")
                 with current(attempt) if fenced else contextlib.nullcontext():
@@ -241,7 +258,7 @@ class Worker(Generic[S]):
                 raise
             raise AttemptLost("it has ended, or its lease could not be renewed") from None
         finally:
-            if self._held.get(row["id"]) is held:
+            if self._held.get(row["id"]) is held_job:
                 del self._held[row["id"]]
 
     async def _do(self, row: Row, began_s: float) -> None:
@@ -254,7 +271,7 @@ class Worker(Generic[S]):
             self._service.wake()
 
     async def perform(self, row: Row, began_s: float) -> None:
-        """One attempt at one row that this worker has claimed."""
+        """Run one attempt at a job that this worker has claimed."""
         try:
             async with self.hold(row, began_s):
                 await self._attempt(self._handlers[row["kind"]], row)
@@ -308,13 +325,13 @@ class Worker(Generic[S]):
             if handler.on_failure is None:
                 await self._queue.put_off(db, row["id"], self._service.now_us())
                 return
-            # with what this attempt has written down of what it made
+            # Reread the row to include the progress that this attempt recorded.
             now = await rows.by_id(db, self._queue.table, row["id"]) or row
             await handler.on_failure(self._service, db, now, reason)
             await self._queue.end(db, row["id"])
 
     async def run_until_idle(self, rounds: int = 200) -> None:
-        """Do everything that is ready, until nothing is: for tests, beside or instead of `run_for_ever`."""
+        """Run ready jobs until none is left, for tests, with or without `run_for_ever`."""
         for _ in range(rounds):
             began_s = asyncio.get_running_loop().time()
             claimed = await self._claim()

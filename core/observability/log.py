@@ -1,7 +1,8 @@
-"""Structured logs: one JSON object a line on standard error, which the supervisor appends to a file.
+"""Structured logging as JSON lines on standard error, which the supervisor saves.
 
-Access lines are gathered and written four times a second. Nothing here is given headers, bodies or
-query strings; what looks like a secret in a path, a message or a traceback is taken out (`core.observability.redaction`).
+Access log lines are batched and written four times per second. Headers, bodies and query strings
+are never passed to this module. Apparent secrets in paths, messages and tracebacks are redacted
+(`core.observability.redaction`).
 """
 
 from __future__ import annotations
@@ -20,16 +21,17 @@ from core.observability.trace import Trace
 
 FLUSH_S = 0.25
 PATH_CHARS_MAX = (
-    4096  # the longest name of an object, with every byte encoded, and its container's beginning
+    # Fits the longest object name, fully percent-encoded, plus the start of its container's name.
+    4096
 )
 _encode = msgspec.json.Encoder().encode
 
 
 class JsonFormatter(logging.Formatter):
-    """A log record as a JSON line."""
+    """A formatter that renders a log record as one JSON line."""
 
     def format(self, record: logging.LogRecord) -> str:
-        """Time, level, logger, message, and the traceback if there is one."""
+        """Return the time, level, logger, message and any traceback as JSON."""
         line: dict[str, Any] = {
             "time": self.formatTime(record, "%Y-%m-%dT%H:%M:%S"),
             "level": record.levelname.lower(),
@@ -42,7 +44,7 @@ class JsonFormatter(logging.Formatter):
 
 
 def setup() -> None:
-    """Send everything from warnings up, and our own notices, to standard error."""
+    """Log to standard error: Ringstack's loggers from INFO, all others from WARNING."""
     handler = logging.StreamHandler(sys.stderr)
     handler.setFormatter(JsonFormatter())
     root = logging.getLogger()
@@ -52,37 +54,41 @@ def setup() -> None:
 
 
 class AccessLog:
-    """Access lines, written in batches."""
+    """An access log that writes its lines in batches."""
 
     def __init__(self) -> None:
         self._lines: list[bytes] = []
         self._scheduled = False
 
     def add(self, fields: tuple[str, str, str, str, int, int, str]) -> None:
-        """Queue (time, request id, method, path, status, microseconds of work, peer)."""
+        """Queue a line of (time, request ID, method, path, status, microseconds, peer)."""
         time, request_id, method, path, *rest = fields
         if len(path) > PATH_CHARS_MAX:
             path = path[:PATH_CHARS_MAX]
         self._queue(_encode((time, request_id, method, redacted(path), *rest)))
 
     def add_trace(self, request_id: str, trace: Trace, start_s: float) -> None:
-        """Queue what a request waited for: for each call (what, where, device, microseconds after the start, microseconds), -1 without an answer."""
+        """Queue the trace of a request.
+
+        Each call is logged as (operation, target, device, start offset, duration), in microseconds.
+        The duration is -1 if there was no reply.
+        """
         calls = [
             (
-                redacted(str(one.what)[:PATH_CHARS_MAX]),
-                one.where.rpartition("/")[2].removesuffix(".sock"),
-                one.device,
-                int((one.began_s - start_s) * 1e6),
-                int((one.ended_s - one.began_s) * 1e6) if one.ended_s else -1,
+                redacted(str(call.what)[:PATH_CHARS_MAX]),
+                call.where.rpartition("/")[2].removesuffix(".sock"),
+                call.device,
+                int((call.began_s - start_s) * 1e6),
+                int((call.ended_s - call.began_s) * 1e6) if call.ended_s else -1,
             )
-            for one in trace.calls
+            for call in trace.calls
         ]
         self._queue(_encode({"trace": request_id, "calls": calls}))
 
     def add_notes(self, request_id: str, notes: Sequence[str]) -> None:
-        """Queue why a request was answered as it was."""
-        said = [redacted(one[:PATH_CHARS_MAX]) for one in notes]
-        self._queue(_encode({"why": request_id, "said": said}))
+        """Queue the notes that explain a request's outcome."""
+        redacted_notes = [redacted(note_text[:PATH_CHARS_MAX]) for note_text in notes]
+        self._queue(_encode({"why": request_id, "said": redacted_notes}))
 
     def _queue(self, line: bytes) -> None:
         self._lines.append(line)
@@ -91,10 +97,10 @@ class AccessLog:
             asyncio.get_running_loop().call_later(FLUSH_S, self.flush)
 
     def flush(self) -> None:
-        """Write what is queued."""
+        """Write the queued lines."""
         self._scheduled = False
         if self._lines:
             lines, self._lines = self._lines, []
-            with contextlib.suppress(OSError):  # a full disk loses log lines, and nothing else
+            with contextlib.suppress(OSError):  # A full disk must lose only log lines.
                 sys.stderr.buffer.write(b"\n".join(lines) + b"\n")
                 sys.stderr.buffer.flush()

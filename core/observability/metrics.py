@@ -1,8 +1,11 @@
-"""Counters and histograms in memory, shown as Prometheus text when somebody asks.
+"""In-memory counters and histograms, exposed in the Prometheus text format.
 
-Counting is a dictionary addition, so that it costs the data path nothing; text is only made during a scrape.
-Names and label values come from small fixed sets, never from users, so nothing needs escaping. Prometheus' own library would cost 3 MB
-in each of ten processes for writing these lines; it reads them, in the node daemon and in the tests.
+Counting is a dict update, which is negligible on the data path, and text is generated only during a
+scrape. Names and label values come from small fixed sets, never from users, so they need no
+escaping.
+
+The Prometheus client library would cost 3 MB in each of ten processes. It is used only to parse
+this output, in the node daemon and in tests.
 """
 
 from __future__ import annotations
@@ -21,7 +24,7 @@ Gauges = Callable[[], dict[str, float]]
 
 
 class Metrics:
-    """The metrics of one process. `gauges` is asked at each scrape."""
+    """The metrics of one process; `gauges` is called at each scrape."""
 
     def __init__(self, gauges: Gauges | None = None) -> None:
         self._gauges = gauges
@@ -29,11 +32,11 @@ class Metrics:
         self._counters: dict[str, int] = {}
 
     def count(self, name: str, amount: int = 1) -> None:
-        """Add to a counter."""
+        """Increment a counter."""
         self._counters[name] = self._counters.get(name, 0) + amount
 
     def request(self, api: str, method: str, status: int, seconds: float) -> None:
-        """Record one answered request."""
+        """Record the status and duration of one request."""
         labels = (api, method, f"{status // 100}xx")
         row = self._requests.get(labels)
         if row is None:
@@ -42,7 +45,7 @@ class Metrics:
         row[-1] += seconds
 
     def _lines(self) -> Iterator[str]:
-        """In the text format 0.0.4."""
+        """Yield the metrics in the Prometheus text format 0.0.4."""
         name = "ringstack_request_seconds"
         yield from _head(name, "histogram", "Time until the answer's head was ready.")
         for (api, method, status), row in sorted(self._requests.items()):
@@ -61,7 +64,7 @@ class Metrics:
                 yield f"{name} {float(value)}"
 
     async def handle(self, request: Request) -> Response:
-        """`GET /metrics` on the loopback listener."""
+        """Serve `GET /metrics` on the loopback listener."""
         if request.path != "/metrics":
             return Response(404, [("Content-Type", "text/plain")], b"only /metrics is here\n")
         text = "".join(f"{line}\n" for line in self._lines())

@@ -1,7 +1,8 @@
-"""Where the time of a request goes: what it asks of others, with beginnings and ends.
+"""Request tracing, which records the start and end of each call that a request makes.
 
-Whatever works for a request finds the trace of it by itself. It is written down only when the request was slow (`core.http.request_recorder`), so
-it costs a microsecond a call at most, and nothing where nobody waits.
+The current trace is found through a context variable. It is logged only for slow requests
+(`core.http.request_recorder`). Tracing costs at most a microsecond per call, and nothing for
+background work.
 """
 
 from __future__ import annotations
@@ -13,17 +14,21 @@ from typing import TypeVar
 
 T = TypeVar("T")
 
-CALLS_MAX = 100  # that a trace remembers
+CALLS_MAX = 100  # Maximum calls recorded per trace.
 NOTES_MAX = 20
 
 
 class Call:
-    """Something that a request asks of somebody: `device` is a number of the ring, or -1. Loop times; it ended at 0 while nobody has answered."""
+    """One call made for a request.
+
+    `device` is a ring device number, or -1. Times are loop times, and `ended_s` is 0 until the
+    reply arrives.
+    """
 
     __slots__ = ("began_s", "device", "ended_s", "what", "where")
 
-    def __init__(self, what: str | int, where: str, device: int, began_s: float) -> None:
-        self.what = what
+    def __init__(self, operation: str | int, where: str, device: int, began_s: float) -> None:
+        self.what = operation
         self.where = where
         self.device = device
         self.began_s = began_s
@@ -31,42 +36,48 @@ class Call:
 
 
 class Trace:
-    """The calls of one request. `is_over` once it is answered: what goes on in its name is no part of it."""
+    """The calls of one request.
+
+    `is_over` is set once the response is ready, and later background work is not recorded.
+    """
 
     __slots__ = ("calls", "is_over", "notes", "now", "rested_s")
 
     def __init__(self) -> None:
         self.now = asyncio.get_running_loop().time
         self.calls: list[Call] = []
-        self.notes: list[str] = []  # why it was answered as it was, for operators
+        self.notes: list[str] = []  # Explanations of the outcome, for operators.
         self.is_over = False
-        self.rested_s = 0.0  # until there was news, as its client wished
+        self.rested_s = 0.0  # Time spent in a long poll that the client requested.
 
-    def begin(self, what: str | int, where: str, device: int = -1) -> Call | None:
-        """Remember a call that begins now, if there is room."""
+    def begin(self, operation: str | int, where: str, device: int = -1) -> Call | None:
+        """Record the start of a call; return None if the trace is over or full."""
         if self.is_over or len(self.calls) == CALLS_MAX:
             return None
-        call = Call(what, where, device, self.now())
+        call = Call(operation, where, device, self.now())
         self.calls.append(call)
         return call
 
     def timed(
-        self, reply: Callable[[T], None], what: int, where: str, device: int
+        self, reply: Callable[[T], None], operation: int, where: str, device: int
     ) -> Callable[[T], None]:
-        """The callback for an answer, which also notes when it came."""
-        call = self.begin(what, where, device)
+        """Wrap a reply callback so that it also records the reply's arrival time."""
+        call = self.begin(operation, where, device)
         if call is None:
             return reply
 
-        def answered(answer: T) -> None:
+        def on_reply(result: T) -> None:
             call.ended_s = self.now()
-            reply(answer)
+            reply(result)
 
-        return answered
+        return on_reply
 
 
 def note(text: str) -> None:
-    """Have operators know why the request at work is answered as it is. Clients never see it."""
+    """Add an explanation of the current request's outcome to the log for operators.
+
+    Clients never see it.
+    """
     trace = TRACE.get()
     if trace is not None and not trace.is_over and len(trace.notes) < NOTES_MAX:
         trace.notes.append(text)
@@ -76,12 +87,15 @@ TRACE: ContextVar[Trace | None] = ContextVar("trace", default=None)
 
 
 class Span:
-    """`async with Asking("GET /v1/a", "objects")`: a call of the request at work, if there is one."""
+    """A context manager that records a call in the current request's trace, if any.
+
+    An example is `async with Span("GET /v1/a", "objects")`.
+    """
 
     __slots__ = ("_call", "_what", "_where")
 
-    def __init__(self, what: str, where: str) -> None:
-        self._what = what
+    def __init__(self, operation: str, where: str) -> None:
+        self._what = operation
         self._where = where
         self._call: Call | None = None
 

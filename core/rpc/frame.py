@@ -1,9 +1,10 @@
-"""Frames between our own processes, and the handshake that opens a connection. Pure.
+"""Frames between Ringstack processes, and the connection handshake. Pure.
 
-A frame is a fixed 24-byte header, a head (msgpack) and a body (raw bytes). The handshake proves, both
-ways, knowledge of the installation's key: the server sends a nonce; the client answers with its own
-nonce and a MAC over both; the server answers with its MAC. The roles are part of what is MACed, so
-neither message can be replayed as the other, and fresh nonces make old ones worthless.
+A frame is a fixed 24-byte header, a msgpack head and a raw body.
+
+The handshake proves that both sides know the installation's key. The server sends a nonce, the
+client replies with its own nonce and a MAC over both, and the server replies with its MAC. Each MAC
+covers the sender's role, which prevents reflection, and fresh nonces prevent replay.
 """
 
 from __future__ import annotations
@@ -17,7 +18,7 @@ from core import limits
 from core.data_format import DATA_FORMAT, describe_mismatch
 from core.errors import Corrupt
 
-# head length, body length, call number, ring epoch, device, operation, status
+# Fields: head length, body length, call number, ring epoch, device, operation, status.
 HEADER = struct.Struct("<IIIIIBBxx")
 HEADER_BYTES = HEADER.size
 NONCE_BYTES = 32
@@ -29,7 +30,11 @@ PROOF_BYTES = NONCE_BYTES + MAC_BYTES
 
 
 class Frame(NamedTuple):
-    """One message. `status` is 0 for success in replies; in calls it is 1 when no client waits."""
+    """One message.
+
+    In replies, `status` 0 means success. In calls, `status` 1 marks background work for which no
+    client is waiting.
+    """
 
     call: int
     operation: int
@@ -41,7 +46,7 @@ class Frame(NamedTuple):
 
 
 class FrameHead(NamedTuple):
-    """The decoded fixed header."""
+    """A decoded fixed header."""
 
     head_bytes: int
     body_bytes: int
@@ -53,7 +58,7 @@ class FrameHead(NamedTuple):
 
 
 def encode_header(frame: Frame) -> bytes:
-    """Fixed header of a frame."""
+    """Return the fixed header of a frame."""
     return HEADER.pack(
         len(frame.head),
         len(frame.body),
@@ -66,7 +71,7 @@ def encode_header(frame: Frame) -> bytes:
 
 
 def decode_header(data: bytes | memoryview | bytearray, offset: int = 0) -> FrameHead:
-    """Decode and bound-check a header. Raises Corrupt when a length is beyond its limit."""
+    """Decode a header, raising Corrupt if a length exceeds its limit."""
     head = FrameHead(*HEADER.unpack_from(data, offset))
     if head.head_bytes > limits.FRAME_HEAD_BYTES_MAX or head.body_bytes > limits.FRAME_BYTES_MAX:
         raise Corrupt("FrameTooLarge", "a frame announces more than its limit")
@@ -74,14 +79,14 @@ def decode_header(data: bytes | memoryview | bytearray, offset: int = 0) -> Fram
 
 
 def mac(key: bytes, role: bytes, server_nonce: bytes, client_nonce: bytes) -> bytes:
-    """Keyed BLAKE2b over the role and both nonces, 32 bytes."""
+    """Return the 32-byte keyed BLAKE2b of the role and both nonces."""
     return hashlib.blake2b(
         role + server_nonce + client_nonce, key=key, digest_size=MAC_BYTES
     ).digest()
 
 
 def hello(nonce: bytes) -> bytes:
-    """What the server sends first."""
+    """Return the server's first handshake message."""
     return MAGIC + nonce
 
 
@@ -100,12 +105,12 @@ def read_hello(data: bytes) -> bytes:
 
 
 def client_proof(key: bytes, server_nonce: bytes, client_nonce: bytes) -> bytes:
-    """What the client answers."""
+    """Return the client's handshake message: its nonce and its MAC."""
     return client_nonce + mac(key, b"client", server_nonce, client_nonce)
 
 
 def check_client_proof(key: bytes, server_nonce: bytes, proof: bytes) -> bytes | None:
-    """Server's final message when the proof is right, else None."""
+    """Verify the client's proof; return the server's MAC, or None if it is invalid."""
     client_nonce, claimed = proof[:NONCE_BYTES], proof[NONCE_BYTES:]
     if not hmac.compare_digest(claimed, mac(key, b"client", server_nonce, client_nonce)):
         return None
@@ -113,5 +118,5 @@ def check_client_proof(key: bytes, server_nonce: bytes, proof: bytes) -> bytes |
 
 
 def check_server_proof(key: bytes, server_nonce: bytes, client_nonce: bytes, proof: bytes) -> bool:
-    """True when the server proved that it knows the key."""
+    """Return True if the server's MAC proves that it knows the key."""
     return hmac.compare_digest(proof, mac(key, b"server", server_nonce, client_nonce))

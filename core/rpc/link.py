@@ -1,9 +1,15 @@
-"""Pipelined frame connections: a server that dispatches calls, and a client link that makes them.
+"""Pipelined RPC connections: a server that dispatches calls, and a client link.
 
-Promises: both ends have proved the installation's key before the first frame is dispatched; between
-machines, inside TLS with certificates of nodes that belong to the cluster (`core.rpc.mtls`); frames arrive whole and in order; a lost connection fails every call in flight at once; large bodies are
-received into their own buffer without a join. A link reconnects by itself, and while a peer cannot be
-reached, calls to it fail immediately rather than queue.
+The guarantees are:
+
+- Both ends prove the installation's key before any frame is dispatched.
+- Links between machines use TLS with certificates of cluster nodes (`core.rpc.mtls`).
+- Frames arrive complete and in order.
+- A lost connection immediately fails every call in flight.
+- Large bodies are received into their own buffer, without joining chunks.
+
+A link reconnects automatically. While the peer is unreachable, calls fail immediately instead of
+queueing.
 """
 
 from __future__ import annotations
@@ -30,25 +36,29 @@ log = logging.getLogger("ringstack.link")
 
 BUFFER_BYTES = 128 * 1024
 WRITE_HIGH_BYTES = 8 * 1024 * 1024
-SMALL_BODY_BYTES = 16 * 1024  # larger bodies are written as they are, without a copy
+SMALL_BODY_BYTES = 16 * 1024  # Larger bodies are written directly, without a copy.
 CLOGGED_BYTES = 32 * 1024 * 1024
 RECONNECT_S = (0.02, 0.05, 0.1, 0.25, 0.5)
 CONNECT_TIMEOUT_S = 3.0
-HANDSHAKE_TIMEOUT_S = 10.0  # a client that has not proved the key by then is cut off
-GUEST_TIMEOUT_S = 30.0  # for all that a peer without a certificate wants, its answer included
+HANDSHAKE_TIMEOUT_S = 10.0  # A client that has not proved the key by then is disconnected.
+# Total connection time for a peer without a certificate, including the reply.
+GUEST_TIMEOUT_S = 30.0
 UNIX_PATH_BYTES_MAX = 100
-SILENCE_S = 3  # after which a link to another machine is cut and made anew
-TLS_S = 5.0  # for a TLS handshake, and for a farewell
+SILENCE_S = 3  # A silent link to another machine is closed and reopened after this.
+TLS_S = 5.0  # Timeout for the TLS handshake and shutdown.
 
-UNHURRIED_S = 0.02  # that a frame may wait for others when nobody waits for it
+UNHURRIED_S = 0.02  # How long a non-urgent frame may wait to be batched with others.
 
-LOST = 255  # status of a reply that never came
+LOST = 255  # Reply status for a call that got no reply.
 
 Reply = Callable[[Frame], None]
 
 
 class FrameProtocol(asyncio.BufferedProtocol):
-    """Cuts a byte stream into handshake messages and frames; subclasses say what they mean."""
+    """A protocol that splits a byte stream into handshake messages and frames.
+
+    Subclasses interpret them.
+    """
 
     def __init__(self) -> None:
         self._buffer = bytearray(BUFFER_BYTES)
@@ -58,28 +68,29 @@ class FrameProtocol(asyncio.BufferedProtocol):
         self._large: bytearray | None = None
         self._large_head: framing.FrameHead | None = None
         self._large_end = 0
-        self._raw_bytes = 0  # length of the handshake message we wait for; 0 = frames
+        # Length of the expected handshake message, or 0 when expecting frames.
+        self._raw_bytes = 0
         self.transport: asyncio.Transport | None = None
-        self._out: list[Buffer] = []  # frames of this turn of the loop
-        self.flushing = False  # what is queued goes at the end of this turn
+        self._out: list[Buffer] = []  # Frames queued in this loop iteration.
+        self.flushing = False  # A flush is scheduled for the end of this iteration.
         self._unhurried: asyncio.TimerHandle | None = None
         self._writable: asyncio.Future[None] | None = None
         self._frame_bytes_max = limits.FRAME_BYTES_MAX + limits.FRAME_HEAD_BYTES_MAX
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        """Keep the transport."""
+        """Store the transport and enable dead peer detection."""
         self.transport = cast("asyncio.Transport", transport)
         self.transport.set_write_buffer_limits(high=WRITE_HIGH_BYTES)
         notice_silence(transport)
 
     def connection_lost(self, exc: Exception | None) -> None:
-        """Wake writers; subclasses fail what is in flight."""
+        """Wake blocked writers; subclasses also fail the calls in flight."""
         del exc
         self.transport = None
         self.resume_writing()
 
     def get_buffer(self, sizehint: int) -> memoryview:
-        """Where the next bytes go."""
+        """Return the buffer that receives the next bytes."""
         del sizehint
         if self._large is not None:
             return memoryview(self._large)[self._large_end :]
@@ -168,10 +179,10 @@ class FrameProtocol(asyncio.BufferedProtocol):
         )
 
     def send(self, frame: Frame, *, at_once: bool = False) -> None:
-        """Queue a frame; nothing happens when the connection is gone.
+        """Queue a frame, or do nothing if the connection is closed.
 
-        Small frames of one turn of the loop go out together: a system call costs more than a frame. `at_once`: this one does
-        not wait for others.
+        Small frames of one loop iteration are sent together, because a system call costs more than
+        a frame. `at_once` sends the frame immediately.
         """
         if self.transport is None:
             return
@@ -190,7 +201,7 @@ class FrameProtocol(asyncio.BufferedProtocol):
             self.transport.write(frame.body)
 
     def send_later(self, frame: Frame) -> None:
-        """Queue a small frame that nobody waits for; it goes with the next one, or after a moment."""
+        """Queue a small, non-urgent frame to go with the next one or after a short delay."""
         if self.transport is None:
             return
         self._out += (framing.encode_header(frame), frame.head, frame.body)
@@ -199,7 +210,7 @@ class FrameProtocol(asyncio.BufferedProtocol):
             self._unhurried = loop.call_later(UNHURRIED_S, self.flush)
 
     def flush(self) -> None:
-        """Send what is queued now instead of at the end of this turn of the loop."""
+        """Send the queued frames now instead of at the end of this loop iteration."""
         self.flushing = False
         if self._unhurried is not None:
             self._unhurried.cancel()
@@ -209,18 +220,18 @@ class FrameProtocol(asyncio.BufferedProtocol):
             self.transport.write(b"".join(out))
 
     def pause_writing(self) -> None:
-        """The peer reads slower than we write."""
+        """Block writers, because the peer is reading too slowly."""
         self._writable = asyncio.get_running_loop().create_future()
 
     def resume_writing(self) -> None:
-        """The peer caught up."""
+        """Unblock writers after the peer has caught up."""
         if self._writable is not None and not self._writable.done():
             self._writable.set_result(None)
         self._writable = None
 
     @property
     def clogged(self) -> bool:
-        """More waits to be sent than a healthy peer leaves; new small calls are refused at once."""
+        """True if the backlog exceeds a healthy peer's; new calls then fail immediately."""
         return (
             self._writable is not None
             and self.transport is not None
@@ -229,7 +240,7 @@ class FrameProtocol(asyncio.BufferedProtocol):
 
     @property
     def congested(self) -> bool:
-        """The send buffer is above its limit."""
+        """True if the send buffer is above its limit."""
         return self._writable is not None
 
     async def writable(self) -> None:
@@ -238,25 +249,25 @@ class FrameProtocol(asyncio.BufferedProtocol):
             await asyncio.shield(self._writable)
 
     def abort(self) -> None:
-        """Cut the connection; what has been received and not dispatched yet never will be."""
+        """Close the connection, dropping received frames that were not yet dispatched."""
         transport, self.transport = self.transport, None
         if transport is not None:
             transport.abort()
 
     def raw_received(self, data: bytes) -> None:
-        """Take a handshake message."""
+        """Handle a handshake message."""
         raise NotImplementedError
 
     def frame_received(self, frame: Frame) -> None:
-        """Take a frame."""
+        """Handle a frame."""
         raise NotImplementedError
 
 
 def notice_silence(transport: asyncio.BaseTransport) -> None:
-    """Have the kernel cut a connection whose other machine has gone without a word.
+    """Enable TCP keepalive and a user timeout to detect a vanished peer quickly.
 
-    Otherwise its death shows after many minutes, and after a long partition the kernel's next try may
-    be a minute away, while a new connection would work at once.
+    Otherwise a dead machine is noticed only after many minutes. After a long partition the kernel's
+    next retransmission may also be a minute away, while a new connection would work immediately.
     """
     link = transport.get_extra_info("socket")
     if link is None or link.family not in {socket.AF_INET, socket.AF_INET6}:
@@ -269,15 +280,15 @@ def notice_silence(transport: asyncio.BaseTransport) -> None:
 
 
 class ReplySink(Protocol):
-    """What takes the answers to calls."""
+    """The destination of replies to calls."""
 
     def reply(self, call: Frame, status: int, head: bytes = b"", body: Buffer = b"") -> None:
-        """Answer a call."""
+        """Send the reply to a call."""
         ...
 
 
 class ServerConnection(FrameProtocol):
-    """One authenticated client of a `FrameServer`."""
+    """The server end of a connection to a `FrameServer`."""
 
     def __init__(self, server: FrameServer) -> None:
         super().__init__()
@@ -285,11 +296,11 @@ class ServerConnection(FrameProtocol):
         self._nonce = server.env.random_bytes(framing.NONCE_BYTES)
         self._raw_bytes = framing.PROOF_BYTES
         self._patience: asyncio.TimerHandle | None = None
-        self.peer: str | None = None  # name of the other node, on links that leave the host
+        self.peer: str | None = None  # The remote node's name, on links between machines.
         self.guest = False
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        """Challenge the client; over TLS, first see who it is."""
+        """Send the challenge, after checking the client's certificate on TLS links."""
         super().connection_made(transport)
         self._server.connections[self] = None
         loop = asyncio.get_running_loop()
@@ -312,7 +323,7 @@ class ServerConnection(FrameProtocol):
         self.transport.write(framing.hello(self._nonce))
 
     def connection_lost(self, exc: Exception | None) -> None:
-        """Forget the client."""
+        """Unregister the connection."""
         super().connection_lost(exc)
         self._be_patient()
         self._server.connections.pop(self, None)
@@ -324,18 +335,18 @@ class ServerConnection(FrameProtocol):
 
     def raw_received(self, data: bytes) -> None:
         """Verify the client's proof before anything else is read."""
-        answer = framing.check_client_proof(self._server.key, self._nonce, data)
-        if answer is None:
+        server_proof = framing.check_client_proof(self._server.key, self._nonce, data)
+        if server_proof is None:
             log.warning("refused a connection that does not know the installation's key")
             self.abort()
             return
         self._raw_bytes = 0
         self._be_patient()
         assert self.transport is not None
-        self.transport.write(answer)
+        self.transport.write(server_proof)
 
     def frame_received(self, frame: Frame) -> None:
-        """Hand a call to the server's handler."""
+        """Dispatch a call to the server's handler."""
         if self.guest:
             assert self._server.guests is not None
             self._server.guests(self, frame)
@@ -343,7 +354,7 @@ class ServerConnection(FrameProtocol):
         self._server.handler(self, frame)
 
     def reply(self, call: Frame, status: int, head: bytes = b"", body: Buffer = b"") -> None:
-        """Answer a call."""
+        """Send the reply to a call."""
         self.send(
             Frame(
                 call.call,
@@ -361,10 +372,12 @@ FrameHandler = Callable[[ServerConnection, Frame], None]
 
 
 class FrameServer:
-    """Listens for links. `handler` is called for each frame, in order, and must not block.
+    """An RPC server that calls `handler` for each frame, in order.
 
-    `trust` is needed for `tls:` addresses. `guests`, if there, gets the frames of peers that show no
-    certificate, which are small, few and trusted with nothing.
+    The handler must not block.
+
+    `tls:` addresses require `trust`. The optional `guests` handler receives the frames of peers
+    without a certificate, such as joining nodes. Those frames are small, few and untrusted.
     """
 
     def __init__(
@@ -381,12 +394,13 @@ class FrameServer:
         self.handler = handler
         self.guests = guests
         self.epoch = 0
-        self.connections: dict[ServerConnection, None] = {}  # ordered: the simulator repeats runs
+        # A dict keeps the order deterministic for the simulator.
+        self.connections: dict[ServerConnection, None] = {}
         self._trust = trust
         self._servers: list[asyncio.Server] = []
 
     async def listen(self, address: str) -> None:
-        """Listen at `unix:PATH`, `tcp:HOST:PORT` or `tls:HOST:PORT`; may be called for several."""
+        """Listen at `unix:PATH`, `tcp:HOST:PORT` or `tls:HOST:PORT`. Call this once per address."""
         loop = asyncio.get_running_loop()
         kind, _, rest = address.partition(":")
         if kind == "unix":
@@ -414,23 +428,23 @@ class FrameServer:
         self._servers.append(server)
 
     def admits(self, peer: str | None) -> bool:
-        """A node of that name may speak to us."""
+        """Return True if the named node is allowed to connect."""
         return trusting(self._trust).admits(peer)
 
     def drop_removed(self) -> None:
-        """Cut the links of nodes that are not on the list any more."""
+        """Disconnect nodes that are no longer in the membership list."""
         for connection in list(self.connections):
             if connection.peer is not None and not self.admits(connection.peer):
                 log.warning("cut a link of node %s: it was removed", connection.peer)
                 connection.abort()
 
     def flush(self) -> None:
-        """Send what has been answered now instead of at the end of this turn of the loop."""
-        for connection in [one for one in self.connections if one.flushing]:
+        """Send all queued replies now instead of at the end of this loop iteration."""
+        for connection in [candidate for candidate in self.connections if candidate.flushing]:
             connection.flush()
 
     def close(self) -> None:
-        """Stop listening and cut all links."""
+        """Stop listening and abort all connections."""
         for server in self._servers:
             server.close()
         for connection in list(self.connections):
@@ -438,26 +452,26 @@ class FrameServer:
 
 
 def trusting(trust: Trust | None) -> Trust:
-    """What a `tls:` address cannot do without. Raises Bug."""
+    """Return `trust`, or raise Bug if it is None, since `tls:` addresses require it."""
     if trust is None:
         raise Bug("NoTrust", "a link between nodes needs this node's certificate")
     return trust
 
 
 def split_host(rest: str) -> tuple[str, int]:
-    """HOST:PORT, where HOST may be an IPv6 address in brackets."""
+    """Split HOST:PORT, where HOST may be an IPv6 address in brackets."""
     host, _, port = rest.rpartition(":")
     return host.strip("[]"), int(port)
 
 
 def remove_socket(path: Path) -> None:
-    """Remove what an earlier process left at a socket's path."""
+    """Remove a stale socket file left by an earlier process."""
     path.unlink(missing_ok=True)
 
 
 @contextlib.contextmanager
 def short_path(path: str) -> Iterator[str]:
-    """Yield a name for a unix socket that fits sun_path (108 bytes), through /proc for deep directories."""
+    """Yield a Unix socket path that fits sun_path (108 bytes), via /proc if needed."""
     if len(os.fsencode(path)) <= UNIX_PATH_BYTES_MAX:
         yield path
         return
@@ -481,21 +495,21 @@ class LinkConnection(FrameProtocol):
         self.ready: asyncio.Future[None] = asyncio.get_running_loop().create_future()
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        """Over TLS, see that the server is a node of ours."""
+        """On TLS links, check that the server is the expected cluster node."""
         super().connection_made(transport)
         tls = transport.get_extra_info("ssl_object")
         if tls is None:
             return
-        name, wanted = peer_name(tls), self._link.node
+        name, expected_name = peer_name(tls), self._link.node
         if not trusting(self._link.trust).admits(name):
             log.warning("%s is not on the list of nodes", name)
             self.abort()
-        elif wanted not in {"", name}:
-            log.warning("%s is at the address of %s", name, wanted)
+        elif expected_name not in {"", name}:
+            log.warning("%s is at the address of %s", name, expected_name)
             self.abort()
 
     def raw_received(self, data: bytes) -> None:
-        """Answer the challenge, then verify the server's own proof."""
+        """Respond to the challenge, then verify the server's proof."""
         assert self.transport is not None
         if not self._server_nonce:
             self._server_nonce = framing.read_hello(data)
@@ -512,7 +526,7 @@ class LinkConnection(FrameProtocol):
             self.ready.set_result(None)
 
     def frame_received(self, frame: Frame) -> None:
-        """Complete a call."""
+        """Complete the call that a reply belongs to."""
         self._link.complete(frame)
 
     def connection_lost(self, exc: Exception | None) -> None:
@@ -525,11 +539,12 @@ class LinkConnection(FrameProtocol):
 
 
 class Link:
-    """A self-healing client connection to one address.
+    """A client connection to one address that reconnects automatically.
 
-    `call` sends at once when connected and otherwise answers LOST; `reply` callbacks run in the event
-    loop, exactly once. `up` tells whether a call would be sent now. `node`: who has to be there, where it matters which of the cloud's
-    nodes answers; an address may have another owner by now.
+    `call` sends immediately if connected, and otherwise replies with LOST. Each `reply` callback
+    runs exactly once, in the event loop. `up` is True if a call would be sent now.
+
+    Set `node` to require a specific cluster node, because an address may have been reassigned.
     """
 
     def __init__(
@@ -541,12 +556,12 @@ class Link:
         self.trust = trust
         self.node = node
         self.epoch = 0
-        self.background = False  # no client waits for what is called here
-        self.slow_until_s: dict[int, float] = {}  # devices that kept a caller waiting
-        self.silent_until_s: dict[int, float] = {}  # those that have not answered at all
-        self.peer_epoch = 0  # of its last answer
+        self.background = False  # No client is waiting for the calls on this link.
+        self.slow_until_s: dict[int, float] = {}  # Devices that replied slowly.
+        self.silent_until_s: dict[int, float] = {}  # Devices that did not reply at all.
+        self.peer_epoch = 0  # Ring epoch of the peer's latest reply.
         self.gone_since_s: float | None = (
-            None  # loop time at which it was last lost, or first wanted
+            None  # Loop time of the last disconnect, or of the first connection attempt.
         )
         self.on_other_epoch: Callable[[Link, int], None] | None = None
         self._connection: LinkConnection | None = None
@@ -558,16 +573,16 @@ class Link:
 
     @property
     def near(self) -> bool:
-        """The peer is on this machine."""
+        """True if the peer is on this machine."""
         return self.address.startswith("unix:")
 
     @property
     def up(self) -> bool:
-        """Connected and proven."""
+        """True if the link is connected and authenticated."""
         return self._connection is not None
 
     def start(self) -> None:
-        """Begin (re)connecting in the background."""
+        """Start connecting in the background."""
         if self._task is None and not self._closed and self._connection is None:
             loop = asyncio.get_running_loop()
             if self.gone_since_s is None:
@@ -575,13 +590,13 @@ class Link:
             self._task = loop.create_task(self._connect_forever())
 
     async def wait_up(self, timeout_s: float) -> bool:
-        """Wait for a connection; False when it did not come in time."""
+        """Wait for a connection; return False on timeout."""
         loop = asyncio.get_running_loop()
         deadline = loop.time() + timeout_s
         self.start()
         while not self.up and loop.time() < deadline:
             if self._changed is None or self._changed.done():
-                self._changed = loop.create_future()  # one for all who wait
+                self._changed = loop.create_future()  # Shared by all waiters.
             await asyncio.wait([self._changed], timeout=deadline - loop.time())
         return self.up
 
@@ -604,7 +619,7 @@ class Link:
             self._task = None
 
     async def _open(self) -> LinkConnection:
-        """Connect and prove. A connection that does not get that far is cut, never left behind."""
+        """Connect and authenticate, aborting the connection if the handshake fails."""
         connection = await self._connect()
         try:
             await connection.ready
@@ -635,7 +650,7 @@ class Link:
         return protocol
 
     def tell(self, operation: int, device: int, head: bytes, body: Buffer) -> None:
-        """Make a small call in a moment, whose answer nobody waits for. A dead link takes nothing."""
+        """Queue a small, non-urgent call whose reply is ignored; drop it if the link is down."""
         if self._connection is not None and not self._connection.clogged:
             self._next_call = (self._next_call + 1) & 0xFFFFFFFF
             background = int(self.background)
@@ -652,7 +667,10 @@ class Link:
         *,
         at_once: bool = False,
     ) -> int:
-        """Send a call; returns its number for `forget`. A dead link replies LOST at once."""
+        """Send a call and return its number, for use with `forget`.
+
+        If the link is down, `reply` immediately receives a LOST frame.
+        """
         self._next_call = (self._next_call + 1) & 0xFFFFFFFF
         number = self._next_call
         if self._connection is None or self._connection.clogged:
@@ -676,7 +694,7 @@ class Link:
         return number
 
     async def ask(self, operation: int, device: int, head: bytes, body: Buffer = b"") -> Frame:
-        """Make one call and wait for its reply, as long as it takes."""
+        """Send a call and wait for its reply, without a timeout."""
         future: asyncio.Future[Frame] = asyncio.get_running_loop().create_future()
 
         def done(frame: Frame) -> None:
@@ -690,24 +708,25 @@ class Link:
             self._pending.pop(number, None)
 
     def forget(self, number: int) -> None:
-        """Drop interest in a call; a late reply is ignored."""
+        """Abandon a call, so that a late reply is ignored."""
         self._pending.pop(number, None)
 
     @property
     def congested(self) -> bool:
-        """The peer has not taken what was sent before; a large send would have to wait."""
+        """True if the send buffer is above its limit, so a large send would have to wait."""
         return self._connection is not None and self._connection.congested
 
     async def writable(self) -> None:
-        """Wait until large sends may go on."""
+        """Wait until large sends can continue."""
         if self._connection is not None:
             await self._connection.writable()
 
     def complete(self, frame: Frame) -> None:
-        """Deliver a reply."""
+        """Deliver a reply to its callback."""
         self.peer_epoch = frame.epoch
         if self.silent_until_s:
-            self.silent_until_s.pop(frame.device, None)  # however late it answers
+            # Even a late reply shows that the device is alive.
+            self.silent_until_s.pop(frame.device, None)
         if frame.epoch != self.epoch and self.on_other_epoch is not None:
             self.on_other_epoch(self, frame.epoch)
         reply = self._pending.pop(frame.call, None)
@@ -715,7 +734,7 @@ class Link:
             reply(frame)
 
     def lost(self, connection: LinkConnection) -> None:
-        """Fail what was in flight and reconnect."""
+        """Fail the calls in flight and start reconnecting."""
         if self._connection is not connection:
             return
         self._connection = None
@@ -727,7 +746,7 @@ class Link:
         self.start()
 
     def close(self) -> None:
-        """Close for good."""
+        """Close the link permanently."""
         self._closed = True
         if self._task is not None:
             self._task.cancel()

@@ -1,8 +1,8 @@
-"""The list of a cluster's nodes: who belongs to it, and whose certificate counts no more. Pure.
+"""The cluster's membership list, with its current and removed nodes. Pure.
 
-The keeper (the node that made the cloud) writes it with a rising version and signs it; the others
-hand it on as it is: a newer keeper may say more than they understand. A name that was removed stays refused for ever and is
-never given again.
+The primary node, which created the cloud, signs each version of the list. Other nodes forward it
+byte for byte, because a newer primary may add fields that they do not know. A removed name is
+rejected forever and never reused.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ PREFIX = b"ringstack roster\x00"
 
 
 class Member(msgspec.Struct, frozen=True):
-    """One node: its name in the ring, where its noded listens, and its place."""
+    """A node's name in the ring, its noded address, and its zone and region."""
 
     name: str
     address: str
@@ -30,7 +30,7 @@ class Member(msgspec.Struct, frozen=True):
 
 
 class Membership(msgspec.Struct, frozen=True):
-    """All nodes of the cluster, in the order in which they came, and the names of those removed."""
+    """The cluster's nodes in joining order, and the names of removed nodes."""
 
     version: int
     keeper: str
@@ -38,21 +38,26 @@ class Membership(msgspec.Struct, frozen=True):
     removed: tuple[str, ...] = ()
 
     def member(self, name: str) -> Member | None:
-        """The node of that name."""
-        return next((one for one in self.members if one.name == name), None)
+        """Return the member with the given name, or None."""
+        return next((entry for entry in self.members if entry.name == name), None)
 
     def admits(self, name: str) -> bool:
-        """A certificate of that name counts."""
+        """Return True if a certificate with this node name is accepted."""
         return name not in self.removed and self.member(name) is not None
 
     def with_member(self, member: Member) -> Membership:
-        """The next version, with one node more. Raises Refused, Conflict."""
+        """Return the next version of the list, with a node added.
+
+        Raises:
+            Refused: The node is invalid or the list is full.
+            Conflict: The name or address is taken, or the name was removed.
+        """
         check_member(member)
         if member.name in self.removed:
             raise Conflict("NodeRemoved", f"node {member.name} was removed: choose another name")
         if self.member(member.name) is not None:
             raise Conflict("NodeExists", f"there is a node {member.name} already")
-        if any(one.address == member.address for one in self.members):
+        if any(existing.address == member.address for existing in self.members):
             raise Conflict("AddressTaken", f"another node listens at {member.address}")
         if len(self.members) >= MEMBERS_MAX:
             raise Refused("TooManyNodes", f"a cluster has at most {MEMBERS_MAX} nodes")
@@ -61,19 +66,30 @@ class Membership(msgspec.Struct, frozen=True):
         )
 
     def with_address(self, name: str, address: str) -> Membership:
-        """The next version, in which a node listens elsewhere. Raises NotFound, Refused, Conflict."""
-        known = self.member(name)
-        if known is None:
+        """Return the next version of the list, with a node's address changed.
+
+        Raises:
+            NotFound: The node is unknown.
+            Refused: The address is invalid.
+            Conflict: The address is taken.
+        """
+        current = self.member(name)
+        if current is None:
             raise NotFound("UnknownNode", f"there is no node {name}")
-        moved = msgspec.structs.replace(known, address=address)
+        moved = msgspec.structs.replace(current, address=address)
         check_member(moved)
-        if any(one.address == address for one in self.members):
+        if any(existing.address == address for existing in self.members):
             raise Conflict("AddressTaken", f"another node listens at {address}")
-        members = tuple(moved if one.name == name else one for one in self.members)
+        members = tuple(moved if existing.name == name else existing for existing in self.members)
         return msgspec.structs.replace(self, version=self.version + 1, members=members)
 
     def without(self, name: str) -> Membership:
-        """The next version, in which a node is removed for good. Raises NotFound, Refused."""
+        """Return the next version of the list, with a node permanently removed.
+
+        Raises:
+            NotFound: The node is unknown.
+            Refused: The node is the primary.
+        """
         if self.member(name) is None:
             raise NotFound("UnknownNode", f"there is no node {name}")
         if name == self.keeper:
@@ -81,13 +97,13 @@ class Membership(msgspec.Struct, frozen=True):
         return msgspec.structs.replace(
             self,
             version=self.version + 1,
-            members=tuple(one for one in self.members if one.name != name),
+            members=tuple(existing for existing in self.members if existing.name != name),
             removed=(*self.removed, name),
         )
 
 
 def check_member(member: Member) -> None:
-    """Raises Refused when a name or address cannot be."""
+    """Raise Refused if a node's name or address is malformed."""
     if NODE_NAME.match(member.name) is None:
         raise Refused(
             "InvalidNode", f"{member.name!r} is not 1 to 64 letters, digits, '.', '_' or '-'"
@@ -100,7 +116,7 @@ def check_member(member: Member) -> None:
 
 
 class Signed(NamedTuple):
-    """A list and the keeper's signature of it."""
+    """A membership list and the primary node's signature of it."""
 
     roster: Membership
     signature: bytes
@@ -116,24 +132,28 @@ class _Told(msgspec.Struct, frozen=True):
 
 
 def signed_bytes(roster: Membership) -> bytes:
-    """What is signed: the same list gives the same bytes."""
+    """Return the deterministic byte string that is signed for a membership list."""
     return PREFIX + msgspec.json.encode(roster)
 
 
 def signed_payload(data: bytes | memoryview) -> bytes:
-    """What was signed of a file that `decode_signed` takes, with all that the keeper has said."""
-    told = msgspec.json.decode(data, type=_Told)
-    return PREFIX + msgspec.json.format(bytes(told.roster), indent=-1)
+    """Return the signed bytes of a membership file, including any unknown fields."""
+    document = msgspec.json.decode(data, type=_Told)
+    return PREFIX + msgspec.json.format(bytes(document.roster), indent=-1)
 
 
 def encode_signed(signed: Signed) -> bytes:
-    """The file, indented JSON."""
+    """Encode a signed membership list as indented JSON."""
     document = _Document(signed.roster, signed.signature)
     return msgspec.json.format(msgspec.json.encode(document), indent=2) + b"\n"
 
 
 def decode_signed(data: bytes | memoryview) -> Signed:
-    """Read the file; the signature is not checked here. Raises Corrupt."""
+    """Decode a membership file without verifying its signature.
+
+    Raises:
+        Corrupt: The file is malformed.
+    """
     try:
         document = msgspec.json.decode(data, type=_Document)
         for member in document.roster.members:

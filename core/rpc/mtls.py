@@ -1,9 +1,11 @@
-"""Mutual TLS between nodes: which certificates this node shows, and which it believes.
+"""Mutual TLS between nodes: this node's certificate and the peers that it trusts.
 
-TLS 1.3 only. A peer must show a certificate of this installation's own authority whose name is on the
-list of nodes; a node that was removed is refused from the moment the list says so, on links that are
-open too. The list is read again when its file changes. Signatures of lists are checked by noded before
-it stores them, so that no other process needs the libraries for that.
+Only TLS 1.3 is used. A peer must present a certificate from this installation's CA, with a name in
+the membership list. A removed node is rejected as soon as the list changes, including on open
+links.
+
+The list is reloaded when its file changes. noded verifies signatures before storing a list, so
+other processes do not need the libraries for that.
 """
 
 from __future__ import annotations
@@ -18,14 +20,14 @@ from core.rpc.membership import Membership, decode_signed
 log = logging.getLogger("ringstack.trust")
 
 AUTHORITY = "authority.crt"
-AUTHORITY_KEY = "authority.key"  # on the keeper only
+AUTHORITY_KEY = "authority.key"  # Only on the primary node.
 CERTIFICATE = "node.crt"
 KEY = "node.key"
 ROSTER = "roster.json"
 
 
 class Trust:
-    """What a node's `identity` directory says."""
+    """The certificates and membership list in a node's `identity` directory."""
 
     def __init__(self, directory: Path) -> None:
         self.directory = directory
@@ -36,18 +38,21 @@ class Trust:
 
     @property
     def exists(self) -> bool:
-        """This node has a certificate."""
+        """True if this node has a certificate."""
         return (self.directory / CERTIFICATE).exists()
 
     def roster(self) -> Membership:
-        """The newest list of nodes. Raises Corrupt when it is missing or damaged."""
+        """Return the latest membership list, or raise Corrupt if it is missing or damaged."""
         self.refresh()
         if self._roster is None:
             raise Corrupt("NoRoster", f"{self.directory / ROSTER} is missing or damaged")
         return self._roster
 
     def refresh(self) -> bool:
-        """Read the list again if it has changed; True when it had. A damaged one changes nothing."""
+        """Reload the list if its file has changed, and return True if it was reloaded.
+
+        A damaged file is ignored.
+        """
         path = self.directory / ROSTER
         try:
             status = path.stat()
@@ -60,16 +65,18 @@ class Trust:
             log.error("the list of nodes cannot be read: %s", error)
             return False
         self._roster = roster
-        self._admitted = frozenset(one.name for one in roster.members) - frozenset(roster.removed)
+        self._admitted = frozenset(member.name for member in roster.members) - frozenset(
+            roster.removed
+        )
         return True
 
     def admits(self, name: str | None) -> bool:
-        """A peer of that name may speak to us now."""
+        """Return True if the named peer is currently allowed to connect."""
         self.refresh()
         return name in self._admitted
 
     def server_context(self, *, guests: bool = False) -> ssl.SSLContext:
-        """For listening. With `guests`, peers without a certificate get as far as the handler."""
+        """Return a TLS server context; with `guests`, client certificates are optional."""
         context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
         self._load(context)
         context.verify_mode = ssl.CERT_OPTIONAL if guests else ssl.CERT_REQUIRED
@@ -77,10 +84,11 @@ class Trust:
         return context
 
     def client_context(self) -> ssl.SSLContext:
-        """For connecting."""
+        """Return the cached TLS client context."""
         if self._client is None:
             context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-            context.check_hostname = False  # names are those of nodes, and checked against the list
+            # Certificates carry node names, which are checked against the membership list.
+            context.check_hostname = False
             self._load(context)
             context.verify_mode = ssl.CERT_REQUIRED
             self._client = context
@@ -93,7 +101,7 @@ class Trust:
 
 
 def peer_name(tls: ssl.SSLObject | ssl.SSLSocket | None) -> str | None:
-    """The node's name in the certificate that the other side has shown; None without one."""
+    """Return the node name in the peer's certificate, or None if it presented none."""
     certificate = None if tls is None else tls.getpeercert()
     if not certificate:
         return None

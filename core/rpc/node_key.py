@@ -1,4 +1,7 @@
-"""The key with which a node signs what it says of itself: that of its certificate in a cluster, one of its own where it is alone."""
+"""The key with which a node signs statements about itself.
+
+A cluster node uses its certificate's key, and a standalone node generates its own.
+"""
 
 from __future__ import annotations
 
@@ -17,11 +20,24 @@ from core.rpc.mtls import KEY
 
 
 def node_key(installation: Installation) -> Ed25519PrivateKey:
-    """The same at every start, also when a node that was alone gets others. Raises Corrupt."""
-    own = installation.keys.parent / "signing.key"
-    path = next((one for one in (own, installation.identity / KEY) if one.exists()), None)
+    """Return this node's signing key, generating one if needed.
+
+    The key is stable across restarts, even after a standalone node becomes part of a cluster.
+
+    Raises:
+        Corrupt: The key file is not a valid Ed25519 key.
+    """
+    standalone_path = installation.keys.parent / "signing.key"
+    path = next(
+        (
+            candidate
+            for candidate in (standalone_path, installation.identity / KEY)
+            if candidate.exists()
+        ),
+        None,
+    )
     if path is None:
-        path = own
+        path = standalone_path
         pem = Ed25519PrivateKey.generate().private_bytes(
             Encoding.PEM, PrivateFormat.PKCS8, NoEncryption()
         )

@@ -1,6 +1,9 @@
-"""Requests to another daemon of this cloud: `call` as `core.api.client.Client` has it, over a link that proves who asks.
+"""RPC client that sends HTTP-style requests to another daemon of this cloud.
 
-Nothing that opens anything goes over a wire in clear: on one machine the link is a unix socket, between machines TLS.
+`call` has the same interface as in `core.api.client.Client`, but the link authenticates the caller.
+
+Credentials never cross the network in plaintext: the link is a Unix socket on one machine and TLS
+between machines.
 """
 
 from __future__ import annotations
@@ -23,7 +26,10 @@ CONNECT_S = 5.0
 
 
 class ServiceLink:
-    """The API process of the cloud, or with `host` the agent of that host. It connects at the first call."""
+    """Client for the API process or, if `host` is set, for that host's agent.
+
+    It connects on the first call.
+    """
 
     def __init__(
         self, env: Env, address: str, key: bytes, *, trust: Trust | None = None, host: str = ""
@@ -35,13 +41,13 @@ class ServiceLink:
 
     @classmethod
     def to_api(cls, env: Env, installation: Installation) -> ServiceLink:
-        """The APIs of the cloud that this machine belongs to."""
-        place = identity_place(installation, installation.config())
+        """Return a client for the API process of this machine's cloud."""
+        endpoint = identity_place(installation, installation.config())
         key = installation.secrets().cluster_key
-        return cls(env, place.address, key, trust=place.trust)
+        return cls(env, endpoint.address, key, trust=endpoint.trust)
 
     def close(self) -> None:
-        """Let go of the connection."""
+        """Close the connection."""
         self._link.close()
 
     async def call(
@@ -53,7 +59,13 @@ class ServiceLink:
         headers: dict[str, str] | None = None,
         timeout_s: float = TIMEOUT_S,
     ) -> Reply:
-        """One request; `body` is bytes, or anything that becomes JSON. Raises Unavailable."""
+        """Send one request and return the complete reply.
+
+        A `body` that is not bytes is encoded as JSON.
+
+        Raises:
+            Unavailable: The daemon is unreachable, fails or does not reply within `timeout_s`.
+        """
         sent = dict(headers or {})
         data = b"" if body is None else body
         if not isinstance(data, bytes):
@@ -64,19 +76,19 @@ class ServiceLink:
             async with asyncio.timeout(timeout_s):
                 if not self._link.up and not await self._link.wait_up(CONNECT_S):
                     raise Unavailable("NoAnswer", f"{self._name} cannot be reached")
-                answer, body = await self._ask(head, data)
-                pieces, rest = [body], answer.rest
+                reply_head, body = await self._ask(head, data)
+                pieces, rest = [body], reply_head.rest
                 while rest:
                     more, body = await self._ask(wire.CallHead("", "", (), self._host, rest=rest))
                     pieces.append(body)
                     rest = more.rest
         except TimeoutError:
             raise Unavailable("NoAnswer", f"{self._name} does not answer: too slow") from None
-        names = {name.lower(): value for name, value in answer.headers}
-        return Reply(answer.status, names, b"".join(pieces))
+        names = {name.lower(): value for name, value in reply_head.headers}
+        return Reply(reply_head.status, names, b"".join(pieces))
 
     async def _ask(self, head: wire.CallHead, data: bytes = b"") -> tuple[wire.ReplyHead, bytes]:
-        """One frame there and one back. Raises Unavailable."""
+        """Send one frame and return the reply's head and body, or raise Unavailable."""
         frame = await self._link.ask(self._operation, 0, wire.encode(head), data)
         if frame.status != wire.OK:
             raise Unavailable("NoAnswer", f"{self._name} does not answer")

@@ -1,4 +1,7 @@
-"""The answering end of `core.rpc.service_client`: requests that came over a link, given to a handler as an HTTP server gives them."""
+"""Server side of `core.rpc.service_client`.
+
+Requests that arrive over a link are passed to a handler in the same form as HTTP requests.
+"""
 
 from __future__ import annotations
 
@@ -20,12 +23,15 @@ from core.rpc.link import ServerConnection
 
 log = logging.getLogger("ringstack.calls")
 
-REST_S = 30.0  # for which the rest of a long answer is kept
-CALLER = "caller"  # where a request's context has the identity that its link has proved
+REST_S = 30.0  # How long the remainder of a long response is retained.
+CALLER = "caller"  # Request context key for the identity that the link authenticated.
 
 
 class ServiceCalls:
-    """Answers calls, each in a task of its own; a caller that goes does not end what it has begun."""
+    """Dispatcher that runs each call in a separate task.
+
+    A call continues even if the caller disconnects.
+    """
 
     def __init__(self, handler: Handler) -> None:
         self._handler = handler
@@ -33,10 +39,10 @@ class ServiceCalls:
         self._numbers = itertools.count(1)
         self._rests: dict[
             tuple[str, int], bytes
-        ] = {}  # of long answers, by who has asked and number
+        ] = {}  # Remainders of long responses, by calling node and number.
 
     def handle(self, connection: ServerConnection, frame: Frame) -> None:
-        """Answer one frame, later."""
+        """Start a background task that replies to the frame."""
         task = asyncio.ensure_future(self._answer(connection, frame))
         self._tasks.add(task)
         task.add_done_callback(self._tasks.discard)
@@ -63,31 +69,38 @@ class ServiceCalls:
             log.exception("%s %s failed", request.method, request.path)
             connection.reply(frame, wire.FAILED)
         else:
-            answer = wire.ReplyHead(response.status, tuple(response.headers))
-            self._reply(connection, frame, head.node, answer, body)
+            reply_head = wire.ReplyHead(response.status, tuple(response.headers))
+            self._reply(connection, frame, head.node, reply_head, body)
 
     def _reply(
         self,
         connection: ServerConnection,
         frame: Frame,
-        asker: str,
-        answer: wire.ReplyHead,
+        caller_node: str,
+        reply_head: wire.ReplyHead,
         body: bytes | None,
     ) -> None:
-        """Send what fits into a frame, and keep the rest for a while; None is a rest that is not there any more."""
+        """Send one frame of the body and retain the remainder for `REST_S` seconds.
+
+        A `body` of None means that the requested remainder is no longer available.
+        """
         if body is None:
             connection.reply(frame, wire.FAILED)
             return
         if len(body) > limits.FRAME_BYTES_MAX:
-            key = asker, next(self._numbers)
+            key = caller_node, next(self._numbers)
             self._rests[key] = body[limits.FRAME_BYTES_MAX :]
             asyncio.get_running_loop().call_later(REST_S, self._rests.pop, key, None)
-            answer = msgspec.structs.replace(answer, rest=key[1])
-        connection.reply(frame, wire.OK, wire.encode(answer), body[: limits.FRAME_BYTES_MAX])
+            reply_head = msgspec.structs.replace(reply_head, rest=key[1])
+        connection.reply(frame, wire.OK, wire.encode(reply_head), body[: limits.FRAME_BYTES_MAX])
 
 
 def request_of(head: wire.CallHead, body: bytes) -> Request:
-    """A call as a request whose whole body is there. Raises ValueError for a target that no URL has."""
+    """Convert a call to a request with a fully buffered body.
+
+    Raises:
+        ValueError: The target is not an absolute ASCII path.
+    """
     if not head.target.startswith("/") or not head.target.isascii():
         raise ValueError("the target is no path")
     path, _, query = head.target.partition("?")
@@ -103,13 +116,13 @@ def request_of(head: wire.CallHead, body: bytes) -> Request:
 
 
 def caller_of(request: Request) -> Identity | None:
-    """Who the link of a request has proved to ask; None for one that came over HTTP."""
-    found: Identity | None = request.context.get(CALLER)
-    return found
+    """Return the identity authenticated by the link, or None for an HTTP request."""
+    identity: Identity | None = request.context.get(CALLER)
+    return identity
 
 
 async def whole(response: Response) -> bytes:
-    """The body in one piece."""
+    """Return the complete response body as bytes."""
     if isinstance(response.body, bytes):
         pieces = [response.body]
     else:

@@ -1,31 +1,37 @@
-"""Requests between daemons of one cloud, over the frames of `core.rpc.link`. Pure.
+"""Wire format for requests between daemons, carried in `core.rpc.link` frames. Pure.
 
-Who asks is known from the link (the installation's key, between machines the node's certificate), so no request needs a token.
-CALL goes to the API process, wherever it is; HOST goes to the agent of a host. Both carry an HTTP request, heads are msgpack.
-The body of a request has at most `limits.FRAME_BYTES_MAX` bytes. That of an answer is as long as it is: what does not fit into
-a frame is asked for, piece by piece, by the number that the answer gives it (`rest`).
+Requests need no token, because the link authenticates the caller with the installation key or,
+between machines, the node certificate. CALL is routed to the API process and HOST to a host agent.
+Both carry an HTTP request with a msgpack head.
+
+A request body is limited to `limits.FRAME_BYTES_MAX` bytes. A response body has no limit: the
+client fetches each further chunk using the `rest` number in the previous reply.
 """
 
 from __future__ import annotations
 
 import msgspec
 
-# operations
+# Operations.
 CALL = 96
 HOST = 97
-OPERATIONS = frozenset({CALL, HOST})  # no other daemon has these numbers
+OPERATIONS = frozenset({CALL, HOST})  # No other daemon uses these operation codes.
 
-# statuses of replies
-OK = 0  # there is an answer, of whatever HTTP status
-FAILED = 6  # nobody there could be asked
-BAD = 7  # the call is malformed
+# Reply statuses.
+OK = 0  # The reply carries an HTTP response of any status.
+FAILED = 6  # No handler could serve the call.
+BAD = 7  # The call is malformed.
 
 
 class CallHead(msgspec.Struct, array_like=True, frozen=True):
-    """A request. `target` is its path and query as they stand in a URL.
+    """Header of a request.
 
-    `host`: whose agent is meant, with HOST. `node`: the other machine that asks; the node daemon that has seen its
-    certificate writes it, whatever stood there before. `rest`: no request, but the next piece of an answer.
+    Attributes:
+        target: The path and query, as in a URL.
+        host: For HOST calls, the host of the target agent.
+        node: The remote calling node. The node daemon that verified its certificate overwrites this
+            field.
+        rest: If nonzero, the call fetches the next chunk of an earlier response.
     """
 
     method: str
@@ -37,7 +43,10 @@ class CallHead(msgspec.Struct, array_like=True, frozen=True):
 
 
 class ReplyHead(msgspec.Struct, array_like=True, frozen=True):
-    """An answer: its HTTP status and headers; with `rest`, there is more of it."""
+    """HTTP status and headers of a response.
+
+    A nonzero `rest` identifies the next chunk of the body.
+    """
 
     status: int
     headers: tuple[tuple[str, str], ...] = ()
@@ -45,10 +54,10 @@ class ReplyHead(msgspec.Struct, array_like=True, frozen=True):
 
 
 def encode(head: msgspec.Struct) -> bytes:
-    """A head as it travels."""
+    """Encode a call or reply head as msgpack."""
     return msgspec.msgpack.encode(head)
 
 
 def call_of(raw: bytes) -> CallHead:
-    """The head of a call. Raises msgspec.MsgspecError."""
+    """Decode a call head, or raise msgspec.MsgspecError."""
     return msgspec.msgpack.decode(raw, type=CallHead)

@@ -1,4 +1,7 @@
-"""An error of `core.errors` on its way from one process to another: it arrives as what it was. Pure."""
+"""Serialisation of `core.errors` exceptions between processes. Pure.
+
+The error family is preserved.
+"""
 
 from __future__ import annotations
 
@@ -17,7 +20,7 @@ _FAMILIES: tuple[type[RingstackError], ...] = (
 
 
 class Failure(msgspec.Struct, frozen=True):
-    """An error: its family, code and message."""
+    """Wire form of an error: its family, code and message."""
 
     family: str
     code: str
@@ -25,12 +28,17 @@ class Failure(msgspec.Struct, frozen=True):
 
 
 def failure_of(error: RingstackError) -> Failure:
-    """An error as it travels."""
-    family = next((one for one in _FAMILIES if isinstance(error, one)), Unavailable)
+    """Convert an exception to its wire form."""
+    family = next(
+        (error_type for error_type in _FAMILIES if isinstance(error, error_type)), Unavailable
+    )
     return Failure(family.__name__, error.code, error.message)
 
 
 def error_of(failure: Failure) -> RingstackError:
-    """The error again."""
-    family = next((one for one in _FAMILIES if one.__name__ == failure.family), Unavailable)
+    """Rebuild an exception from its wire form. An unknown family becomes Unavailable."""
+    family = next(
+        (error_type for error_type in _FAMILIES if error_type.__name__ == failure.family),
+        Unavailable,
+    )
     return family(failure.code, failure.message)

@@ -1,6 +1,8 @@
-"""A trusted tool of the system, run and waited for: its status and what it printed. No shell is involved.
+"""Runner for trusted system commands that captures exit status and output.
 
-For what a stranger made there is `core.runtime.sandbox`.
+No shell is involved.
+
+Use `core.runtime.sandbox` for commands that process untrusted input.
 """
 
 from __future__ import annotations
@@ -17,7 +19,7 @@ TIMEOUT_S = 30.0
 
 
 class CommandResult(NamedTuple):
-    """How a tool ended."""
+    """Exit status, standard output and standard error of a command."""
 
     status: int
     output: bytes
@@ -25,9 +27,11 @@ class CommandResult(NamedTuple):
 
 
 async def run(*command: str, data: bytes = b"", timeout_s: float = TIMEOUT_S) -> CommandResult:
-    """Run a tool with `data` as its input.
+    """Run a command with `data` on standard input and wait for it to exit.
 
-    Raises NotFound("NoTool") when it is not installed, Unavailable when it does not end in time.
+    Raises:
+        NotFound: The command is not installed (code "NoTool").
+        Unavailable: The command cannot be started or exceeds `timeout_s`.
     """
     try:
         process = await asyncio.create_subprocess_exec(

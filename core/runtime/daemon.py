@@ -1,7 +1,7 @@
-"""What every daemon of ours does at its start and end.
+"""Start-up and shutdown code shared by all daemons.
 
-A daemon tells its supervisor that it is ready through an inherited pipe, listens for metrics on a loopback
-port, stops cleanly on SIGTERM or SIGINT, and goes when its supervisor goes.
+A daemon reports readiness to its supervisor through an inherited pipe and serves metrics on a
+loopback port. It stops cleanly on SIGTERM or SIGINT, and exits when its supervisor exits.
 """
 
 from __future__ import annotations
@@ -31,22 +31,23 @@ from core.runtime.parent_death import ALIVE_FD, LISTEN_FD, PARENT, exit_with_par
 READY_FD = "RINGSTACK_READY_FD"
 FOLLOW_S = 0.5
 BEAT_S = 2.0
-SWITCH_S = 0.0002  # a call between processes beside a thread that computes took 10 ms with Python's 5, and takes 0.5
+# Next to a CPU-bound thread, an RPC takes 0.5 ms, against 10 ms with Python's 5 ms default.
+SWITCH_S = 0.0002
 
 
 async def serve_metrics(metrics: Metrics) -> int:
-    """Listen on a loopback port for scrapes; returns the port."""
+    """Serve metrics on a loopback port and return the port number."""
     return await HttpServer(metrics.handle).listen("127.0.0.1", 0)
 
 
 def inherited_listener() -> socket.socket | None:
-    """The listening socket that the supervisor shares among the proxies, if there is one."""
+    """Return the listening socket that the supervisor shares among proxies, if any."""
     fd = os.environ.pop(LISTEN_FD, "")
     return socket.socket(fileno=int(fd)) if fd else None
 
 
 def report_ready(ports: dict[str, int]) -> None:
-    """Tell the supervisor that this process serves, and on which ports."""
+    """Report readiness and the listening ports to the supervisor."""
     fd = os.environ.pop(READY_FD, None)
     if fd is not None:
         os.write(int(fd), msgspec.json.encode(ports))
@@ -66,21 +67,21 @@ def report_waiting(dependency: str) -> None:
 
 
 async def send_heartbeats() -> None:
-    """Tell the supervisor again and again that the event loop goes round."""
-    told = os.environ.pop(ALIVE_FD, "")
-    if not told:
+    """Send periodic heartbeats to the supervisor to show that the event loop runs."""
+    fd_value = os.environ.pop(ALIVE_FD, "")
+    if not fd_value:
         return
-    fd = int(told)
+    fd = int(fd_value)
     os.set_inheritable(fd, False)
     os.set_blocking(fd, False)
     while True:
-        with contextlib.suppress(OSError):  # a supervisor that does not listen is no reason to wait
+        with contextlib.suppress(OSError):  # Do not block if the supervisor is not reading.
             os.write(fd, b".")
         await asyncio.sleep(BEAT_S)
 
 
 async def watch_membership(trust: Trust, server: FrameServer) -> None:
-    """Cut the links of nodes soon after they were removed."""
+    """Periodically close the connections of nodes that were removed from the cluster."""
     while True:
         await asyncio.sleep(FOLLOW_S)
         trust.refresh()
@@ -95,25 +96,29 @@ async def wait_for_signal(stop: asyncio.Event) -> None:
     await stop.wait()
 
 
-async def while_running(told: asyncio.Task[None], works: Iterable[asyncio.Task[None]]) -> None:
-    """Wait until told to stop. Raises what has ended one of the works, which go on for ever.
+async def while_running(stop_task: asyncio.Task[None], works: Iterable[asyncio.Task[None]]) -> None:
+    """Wait for the stop task, and re-raise the error of any failed background task.
 
-    A new process does better than one that only seems to work.
+    Background tasks are meant to run forever. Restarting the process is better than running it with
+    one of them dead.
     """
-    done, _ = await asyncio.wait([told, *works], return_when=asyncio.FIRST_COMPLETED)
+    done, _ = await asyncio.wait([stop_task, *works], return_when=asyncio.FIRST_COMPLETED)
     for task in done:
         task.result()
 
 
 def collect_rarely() -> None:
-    """Let the garbage collector pass over what is there already, which lives for ever, and look seldom at the rest."""
+    """Freeze existing objects and raise the garbage collection thresholds.
+
+    Objects that exist at this point live as long as the process.
+    """
     gc.collect()
     gc.freeze()
     gc.set_threshold(50_000, 20, 50)
 
 
 def run(main: Callable[[], Awaitable[None]]) -> None:
-    """Run a daemon: logs, parent watch, event loop."""
+    """Set up logging and parent monitoring, then run `main` in the event loop."""
     log.setup()
     # The kernel's parent-death signal follows the thread that started this process. A daemon that
     # an arbitrary program started would stop silently when that thread ends, so it is opt-in.
@@ -121,8 +126,9 @@ def run(main: Callable[[], Awaitable[None]]) -> None:
         exit_with_parent(parent)
     sys.setswitchinterval(SWITCH_S)
     _, most = resource.getrlimit(resource.RLIMIT_NOFILE)
-    resource.setrlimit(resource.RLIMIT_NOFILE, (most, most))  # of which clients take the most
-    if READY_FD in os.environ:  # what this daemon starts must not hold the pipe open
+    # Client connections use most of the descriptors.
+    resource.setrlimit(resource.RLIMIT_NOFILE, (most, most))
+    if READY_FD in os.environ:  # Child processes must not hold the pipe open.
         os.set_inheritable(int(os.environ[READY_FD]), False)
 
     async def body() -> None:

@@ -1,7 +1,8 @@
-"""Memory of processes that move data: kept by the C library while they are busy, given back once they are not.
+"""Allocator tuning for data-path processes: retain memory while busy, trim idle.
 
-A buffer of a MiB that is fresh from the system costs more to touch (256 page faults, 0.5 to 1 ms) than all that is
-done with it. So the supervisor tells the allocator to keep what is freed, and each process gives it back after a while.
+Touching a fresh 1 MiB buffer costs 256 page faults (0.5 to 1 ms), which is more than processing it.
+The supervisor therefore configures the allocator to retain freed memory, and each process releases
+that memory once it is idle.
 """
 
 from __future__ import annotations
@@ -12,7 +13,7 @@ import gc
 import resource
 
 LOOK_S = 10.0
-QUIET_CPU_S = 0.2  # in LOOK_S
+QUIET_CPU_S = 0.2  # A process that uses less CPU time than this per LOOK_S is idle.
 
 _new_bytearray = ctypes.pythonapi.PyByteArray_FromStringAndSize
 _new_bytearray.argtypes = (ctypes.c_char_p, ctypes.c_ssize_t)
@@ -20,25 +21,29 @@ _new_bytearray.restype = ctypes.py_object
 
 
 def unfilled(length: int) -> bytearray:
-    """A buffer with anything in it, for whoever fills all of it: zeros before that are a twentieth of a stream of writes."""
+    """Return an uninitialised buffer, which the caller must overwrite completely.
+
+    Zeroing the buffer would cost about 5% of the time of a streaming write.
+    """
     buffer: bytearray = _new_bytearray(None, length)
     return buffer
 
 
 def cpu_s() -> float:
-    """CPU time that this process has used."""
+    """Return the CPU time used by this process, in seconds."""
     used = resource.getrusage(resource.RUSAGE_SELF)
     return used.ru_utime + used.ru_stime
 
 
 async def trim_heap_when_idle() -> None:
-    """For ever: after each time of work, return what is free to the system."""
+    """Release free heap memory to the system after each busy period, forever."""
     before, busy = cpu_s(), True
     while True:
         await asyncio.sleep(LOOK_S)
         now = cpu_s()
         quiet, before = now - before < QUIET_CPU_S, now
         if quiet and busy:
-            gc.collect()  # errors that lead to their own frames keep what those had
+            # Exceptions in reference cycles with their frames keep those frames' data alive.
+            gc.collect()
             ctypes.CDLL(None).malloc_trim(0)
         busy = not quiet

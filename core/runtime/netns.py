@@ -1,8 +1,8 @@
-"""Network namespaces of a cloud: one for its host, one for each network and router, all named after the cloud.
+"""Network namespaces of a cloud: one for the host and one per network and router.
 
-Several clouds live side by side on one machine, each with tenants' networks that may overlap, so nothing of a cloud's data plane is in
-the machine's own namespace. Names begin with `rs-` and eight digits that follow from the data directory; removing every
-namespace with that prefix removes all of it.
+Several clouds can share a machine and their tenant networks may overlap, so no part of the data
+plane is in the machine's own namespace. Names start with `rs-` and eight hex digits derived from
+the data directory. Deleting every namespace with that prefix removes the whole data plane.
 """
 
 from __future__ import annotations
@@ -15,33 +15,42 @@ from core.errors import Unavailable, failure_reason
 from core.installation import Installation
 from core.runtime.command import run
 
-NAMED = Path("/run/netns")  # where `ip netns` keeps them
+NAMED = Path("/run/netns")  # Directory used by `ip netns`.
 DIGITS = 8
 TRIES = 20
 RETRY_S = 0.05
 
 
 def host_namespace(installation: Installation) -> str:
-    """Name of the namespace that stands for this cloud's host; those of its networks and routers begin with it."""
+    """Return the name of this cloud's host namespace.
+
+    It is also the prefix of the cloud's network and router namespaces.
+    """
     digest = hashlib.sha256(bytes(installation.data)).hexdigest()
     return f"rs-{digest[:DIGITS]}"
 
 
 def named(prefix: str) -> list[str]:
-    """Namespaces of a cloud that exist: the one of this name, and those that begin with it and a hyphen."""
+    """Return the existing namespaces that are named `prefix` or `prefix-*`."""
     if not NAMED.is_dir():
         return []
-    found = (one.name for one in NAMED.iterdir())
-    return sorted(name for name in found if name == prefix or name.startswith(f"{prefix}-"))
+    existing = (entry.name for entry in NAMED.iterdir())
+    return sorted(name for name in existing if name == prefix or name.startswith(f"{prefix}-"))
 
 
 async def ensure(name: str) -> None:
-    """Make a namespace, with its loopback up, unless it is there. Raises NotFound("NoTool"), Unavailable."""
+    """Create a namespace if it does not exist, and bring its loopback interface up.
+
+    Raises:
+        NotFound: A required command is not installed (code "NoTool").
+        Unavailable: A command failed.
+    """
     if not (NAMED / name).exists():
         try:
             await _run("ip", "netns", "add", name)
         except Unavailable:
-            if not (NAMED / name).exists():  # somebody else is just making it
+            # Another process may be creating it concurrently.
+            if not (NAMED / name).exists():
                 raise
     for attempt in range(TRIES):
         try:
@@ -55,7 +64,12 @@ async def ensure(name: str) -> None:
 
 
 async def remove(name: str) -> None:
-    """Remove a namespace, and with it all that is in it. Raises NotFound("NoTool"), Unavailable."""
+    """Delete a namespace and everything in it, if it exists.
+
+    Raises:
+        NotFound: `ip` is not installed (code "NoTool").
+        Unavailable: The command failed.
+    """
     if (NAMED / name).exists():
         await _run("ip", "netns", "del", name)
 

@@ -1,7 +1,8 @@
-"""A process that must not outlive the one that started it.
+"""Termination of a child process when its parent exits.
 
-The kernel sends SIGTERM when the parent dies. That leaves a gap while a child starts, so the parent also says
-who it is, and a child that finds itself with another parent goes at once. Light to import.
+The kernel sends SIGTERM when the parent dies, but that does not cover the child's start-up. The
+parent therefore also passes its PID, and a child that finds a different parent exits immediately.
+This module is cheap to import.
 """
 
 from __future__ import annotations
@@ -11,14 +12,14 @@ import os
 import signal
 import sys
 
-PARENT = "RINGSTACK_PARENT"  # environment: process id of the supervisor
-LISTEN_FD = "RINGSTACK_LISTEN_FD"  # the listening socket that proxies share
-ALIVE_FD = "RINGSTACK_ALIVE_FD"  # where a daemon says that its event loop goes round
+PARENT = "RINGSTACK_PARENT"  # Environment variable with the supervisor's PID.
+LISTEN_FD = "RINGSTACK_LISTEN_FD"  # Descriptor of the listening socket shared by proxies.
+ALIVE_FD = "RINGSTACK_ALIVE_FD"  # Descriptor to which a daemon writes heartbeats.
 PR_SET_PDEATHSIG = 1
 
 
 def exit_with_parent(parent: str | None) -> None:
-    """Be told to stop when the parent dies; exit now if it has died already."""
+    """Request SIGTERM on parent death, and exit now if the parent is already dead."""
     ctypes.CDLL(None).prctl(PR_SET_PDEATHSIG, signal.SIGTERM)
     if parent is not None and os.getppid() != int(parent):
         sys.exit("the process that started this one has gone")

@@ -1,8 +1,12 @@
-"""A cage for a tool that reads what a stranger made: the one place that starts such a process.
+"""Sandbox for commands that process untrusted input.
 
-Promises: no network, no other process in sight, nobody's user, bounded memory, processor time, file size and run
-time, an environment of two variables, and files handed over as open descriptors alone, so that a path in the
-input leads nowhere. Where the kernel gives this process no namespaces they are left out, but never the limits.
+All such processes are started here.
+
+A sandboxed command has no network, sees no other process, runs as the unprivileged user 65534 and
+has only two environment variables. Its memory, CPU time, file size and run time are limited. Files
+are passed only as open descriptors, so a path in the input leads nowhere.
+
+If the kernel denies namespaces, they are omitted. The resource limits always apply.
 """
 
 from __future__ import annotations
@@ -24,7 +28,10 @@ KEPT = {"PATH": "/usr/sbin:/usr/bin:/sbin:/bin", "LC_ALL": "C"}
 
 
 class Bounds(NamedTuple):
-    """What a caged tool may use: seconds on the clock and of the processor, bytes of memory, bytes of any file."""
+    """Resource limits of a sandboxed command.
+
+    Wall-clock and CPU time are in seconds; memory and per-file size are in bytes.
+    """
 
     wall_s: float
     cpu_s: int
@@ -33,14 +40,17 @@ class Bounds(NamedTuple):
 
 
 class Outcome(NamedTuple):
-    """How it ended: exit status (negative: a signal; None: out of time) and what it printed, cut."""
+    """Exit status and truncated output of a sandboxed command.
+
+    The status is negative if a signal killed the command, and None on timeout.
+    """
 
     status: int | None
     output: str
 
 
 def found(tool: str) -> str:
-    """Where a tool is. Raises NotFound("NoTool")."""
+    """Return the path of a system command, or raise NotFound("NoTool")."""
     path = shutil.which(tool, path=KEPT["PATH"])
     if path is None:
         raise NotFound("NoTool", f"{tool} is not installed")
@@ -52,14 +62,14 @@ NAMESPACES = ("--net", "--ipc", "--pid", "--fork", "--kill-child")
 
 @functools.cache
 def walls(*, root: bool) -> tuple[str, ...]:
-    """The namespaces that this process may make for a tool: all of them, or none where the kernel says no."""
+    """Return the `unshare` command prefix, or () if the kernel denies namespaces."""
     command = (found("unshare"), *(() if root else ("--user",)), *NAMESPACES)
     tried = os.spawnv(os.P_WAIT, command[0], [*command, "true"])  # noqa: S606 - no shell is the point
     return command if tried == 0 else ()
 
 
 def cage(bounds: Bounds, *, root: bool) -> list[str]:
-    """The command that a tool's own is appended to."""
+    """Return the command prefix that runs a command in the sandbox."""
     limits = [
         found("prlimit"),
         f"--as={bounds.memory_bytes}",
@@ -71,15 +81,19 @@ def cage(bounds: Bounds, *, root: bool) -> list[str]:
     ]
     if not root:
         return [*walls(root=root), *limits]
-    who = [found("setpriv"), f"--reuid={NOBODY}", f"--regid={NOBODY}", "--clear-groups"]
+    drop_privileges = [found("setpriv"), f"--reuid={NOBODY}", f"--regid={NOBODY}", "--clear-groups"]
     no_more = ["--no-new-privs", "--bounding-set=-all", "--inh-caps=-all"]
-    return [*walls(root=root), *who, *no_more, *limits]
+    return [*walls(root=root), *drop_privileges, *no_more, *limits]
 
 
 async def run(command: Sequence[str], files: Sequence[int], bounds: Bounds) -> Outcome:
-    """Run a tool in the cage; `files` are descriptors that it inherits under their numbers.
+    """Run a command in the sandbox.
 
-    Raises NotFound("NoTool"), and Unavailable when no process can be started.
+    The command inherits the descriptors in `files` under the same numbers.
+
+    Raises:
+        NotFound: A required command is not installed (code "NoTool").
+        Unavailable: The process cannot be started.
     """
     full = [*cage(bounds, root=os.geteuid() == 0), found(command[0]), *command[1:]]
     try:
@@ -110,7 +124,7 @@ async def run(command: Sequence[str], files: Sequence[int], bounds: Bounds) -> O
 
 async def _read(process: asyncio.subprocess.Process) -> str:
     assert process.stdout is not None
-    kept = b""
+    output = b""
     while chunk := await process.stdout.read(OUTPUT_BYTES_MAX):
-        kept = (kept + chunk)[:OUTPUT_BYTES_MAX]
-    return kept.decode("utf-8", "replace").strip()
+        output = (output + chunk)[:OUTPUT_BYTES_MAX]
+    return output.decode("utf-8", "replace").strip()

@@ -1,8 +1,11 @@
-"""How a service hears of what happens to things of another, below it, in the transaction in which it happens.
+"""Transactional callbacks from a lower-level service to the services above it.
 
-Services depend on each other in one direction only: servers know ports, ports know no servers. The way back is here, with the words of
-neutron-lib: whoever puts the services together (`apid`) subscribes the upper one to resources of the lower. A callback changes rows of its
-own service alone, in the transaction that it is given, calls nothing remote, and may refuse what is about to happen (`BEFORE_…`) with a Fault.
+Dependencies between services go in one direction: servers depend on ports, but ports do not depend
+on servers. Callbacks provide the reverse direction, using neutron-lib's terms. `apid` subscribes
+the upper service to resources of the lower one.
+
+A callback changes only its own service's rows, uses the transaction passed to it and makes no
+remote calls. It may veto a `BEFORE_…` event by raising a Fault.
 """
 
 from __future__ import annotations
@@ -16,7 +19,7 @@ Callback = Callable[[Connection, Sequence[str]], Awaitable[None]]
 
 
 class Event(Enum):
-    """What happens to a resource."""
+    """Lifecycle event of a resource."""
 
     BEFORE_DELETE = "before_delete"
     AFTER_UPDATE = "after_update"
@@ -24,16 +27,19 @@ class Event(Enum):
 
 
 class Callbacks:
-    """Who hears of what, for one process."""
+    """Per-process registry of callbacks by resource type and event."""
 
     def __init__(self) -> None:
         self._subscribed: dict[tuple[str, Event], list[Callback]] = {}
 
     def subscribe(self, callback: Callback, resource: str, event: Event) -> None:
-        """Have `callback(db, ids)` called for each such event. `resource` is the API's own word: `port`, `volume`, `image`."""
+        """Register `callback(db, ids)` for an event.
+
+        `resource` is the API's name for the resource type, such as `port`, `volume` or `image`.
+        """
         self._subscribed.setdefault((resource, event), []).append(callback)
 
     async def notify(self, db: Connection, resource: str, event: Event, ids: Sequence[str]) -> None:
-        """Tell all, in the order of their subscription. Raises the Fault of whoever refuses."""
+        """Call the subscribers in subscription order, propagating any Fault they raise."""
         for callback in self._subscribed.get((resource, event), ()) if ids else ():
             await callback(db, ids)

@@ -1,7 +1,8 @@
-"""Which changes concern whom, so that of many who wait for news only those look again who have something of what has changed.
+"""Log of changed resource IDs, so that only affected waiters reload their state.
 
-Whoever writes says which things he changes, as a row of the same transaction: every process of a cloud reads it, one that was away as
-well. Whoever waits knows the number of the last change that he has seen, and the things that what he saw is made of.
+A writer records the IDs that it changes in a row of the same transaction. Every process can read
+that row, even after downtime. A waiter tracks the last change number that it saw and the IDs that
+its state depends on.
 """
 
 from __future__ import annotations
@@ -18,26 +19,26 @@ from core.sql import rows
 from core.sql.columns import number_column, object_column
 from core.sql.database import Connection, Database, after_commit
 
-KEPT = 1000  # changes; who has seen none of them looks again whatever they were
-SWEPT = 100  # of so many one takes older ones away
+KEPT = 1000  # Changes retained. A waiter that is further behind always reloads.
+SWEPT = 100  # Old changes are purged once per this many changes.
 
 
 class Change(NamedTuple):
-    """Ids of what has changed; none of them: it may be anything."""
+    """Numbered change with the affected IDs. An empty set means that anything may have changed."""
 
     number: int
     things: frozenset[str]
 
 
 def change_table(name: str, metadata: sa.MetaData) -> sa.Table:
-    """A service's table of changes."""
+    """Define a service's change log table."""
     return sa.Table(
         name, metadata, number_column("number", primary_key=True), object_column("things")
     )
 
 
 class ChangeLog:
-    """The changes of one service, as one process knows them. `feed` wakes those who wait in it."""
+    """One process's view of a service's change log. `feed` wakes the waiters in this process."""
 
     def __init__(self, database: Database, table: sa.Table) -> None:
         self.feed = Notifier()
@@ -45,47 +46,52 @@ class ChangeLog:
         self._table = table
         self._last = sa.select(sa.func.max(table.c.number))
         self._changes: deque[Change] = deque(maxlen=KEPT)
-        self._since = 0  # all changes after this one are known
-        self._mark = -1  # of the feed, when they were read
+        self._since = 0  # All changes after this number are cached.
+        self._mark = -1  # The feed's mark at the last read.
         self._reading = asyncio.Lock()
 
     async def last(self, db: Connection) -> int:
-        """The number of the last change that a transaction sees."""
+        """Return the number of the latest change visible to the transaction."""
         return int((await db.execute(self._last)).scalar() or 0)
 
-    async def add(self, db: Connection, things: Collection[str] = ()) -> int:
-        """This write transaction changes these things, or (without names) anything; the number of the change."""
+    async def add(self, db: Connection, resource_ids: Collection[str] = ()) -> int:
+        """Record a change in this write transaction and return its number.
+
+        Passing no IDs means that anything may have changed.
+        """
         number = await self.last(db) + 1
-        await rows.insert(db, self._table, {"number": number, "things": sorted(things)})
+        await rows.insert(db, self._table, {"number": number, "things": sorted(resource_ids)})
         if number % SWEPT == 0:
             await rows.delete(db, self._table, self._table.c.number <= number - KEPT)
         after_commit(db, self._table.name, self.feed.wake)
         return number
 
-    async def concerns(self, seen: int, things: frozenset[str]) -> bool:
-        """Whether one of these things may have changed after the change `seen`."""
+    async def concerns(self, last_seen: int, resource_ids: frozenset[str]) -> bool:
+        """Return True if any of the resources may have changed since a change number."""
         await self._read()
-        return seen < self._since or any(
-            one.number > seen and (not one.things or not one.things.isdisjoint(things))
-            for one in self._changes
+        return last_seen < self._since or any(
+            change.number > last_seen
+            and (not change.things or not change.things.isdisjoint(resource_ids))
+            for change in self._changes
         )
 
     async def _read(self) -> None:
-        """Learn of new changes: once for all who have been woken together."""
+        """Load new changes, once for all waiters that were woken together."""
         async with self._reading:
             if self._mark == self.feed.mark and self._database.sqlite:
-                return  # nobody else writes
+                return  # With SQLite, no other process writes.
             mark, table = self.feed.mark, self._table
-            known = self._changes[-1].number if self._changes else self._since
+            last_cached = self._changes[-1].number if self._changes else self._since
             async with self._database.read() as db:
-                statement = sa.select(table).where(table.c.number > known)
-                found = await rows.fetch_all(db, statement.order_by(table.c.number))
+                statement = sa.select(table).where(table.c.number > last_cached)
+                change_rows = await rows.fetch_all(db, statement.order_by(table.c.number))
             self._mark = mark
-            if found and found[0]["number"] != known + 1:  # some are forgotten
+            # Some changes have already been purged.
+            if change_rows and change_rows[0]["number"] != last_cached + 1:
                 self._changes.clear()
-                self._since = found[-1]["number"]
+                self._since = change_rows[-1]["number"]
                 return
-            for row in found:
+            for row in change_rows:
                 if len(self._changes) == KEPT:
                     self._since = self._changes[0].number
                 self._changes.append(Change(row["number"], frozenset(row["things"])))

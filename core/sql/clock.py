@@ -1,20 +1,22 @@
-"""The time that all processes of one database compare: hosts' signs of life, leases, deadlines.
+"""Clock shared by all processes of a database, for heartbeats, leases, deadlines.
 
-With PostgreSQL it is the server's, heard with every write and carried on between. With SQLite all processes are on one
-machine, whose clock it is. When that is put right by some minutes, the difference is made up slowly, so that nobody's lease ends and
-no host seems silent because a clock was wrong; and time never goes backwards.
+With PostgreSQL, the server's time is read on every write and extrapolated in between. With SQLite,
+all processes run on one machine and use its clock. A clock step of a few minutes is slewed
+gradually, so that it neither expires leases nor makes hosts appear down. Time never goes backwards
+while slewing.
 """
 
 from __future__ import annotations
 
 import asyncio
 
-STEP_US_MAX = 600 * 1_000_000  # beyond it the clock was never right, or the machine slept
-SLEW = 0.5  # how much quicker or slower than time itself a difference is made up
+# A larger step means a wrong clock or a suspend, and is not slewed.
+STEP_US_MAX = 600 * 1_000_000
+SLEW = 0.5  # Maximum slew, as a fraction of the elapsed time.
 
 
 class Clock:
-    """Microseconds since 1970 UTC, as one process knows them."""
+    """One process's estimate of the shared time, in microseconds since 1970 UTC."""
 
     def __init__(self) -> None:
         self._us = 0
@@ -26,19 +28,19 @@ class Clock:
         return bool(self._us)
 
     def set(self, now_us: int) -> None:
-        """It is so late now."""
+        """Set the current time."""
         self._us, self._at_s = now_us, asyncio.get_running_loop().time()
 
     def age_s(self) -> float:
-        """How long nobody has set it."""
+        """Return the seconds since the clock was last set, or infinity if it never was."""
         return asyncio.get_running_loop().time() - self._at_s if self._us else float("inf")
 
     def now_us(self) -> int:
-        """As it was set, and the time since."""
+        """Return the last set time plus the time elapsed since then."""
         return self._us + int(self.age_s() * 1e6)
 
     def follow(self, wall_us: int) -> int:
-        """The time by this machine's clock, whose steps are made up slowly."""
+        """Update the clock from the local wall clock, slewing steps, and return the time."""
         if self._us:
             passed_us, expected_us = int(self.age_s() * 1e6), self.now_us()
             error_us = wall_us - expected_us

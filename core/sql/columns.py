@@ -1,7 +1,7 @@
-"""What the tables of every service share: the naming of constraints and the types of columns.
+"""Column types and constraint naming shared by the tables of all services.
 
-Several services share one database, so the names of a service's tables begin with its own word. Times are
-microseconds since 1970 UTC. Ids are text.
+Services share one database, so each service prefixes its table names. Times are microseconds since
+1970 UTC. IDs are strings.
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ NAME_CHARS = 255
 
 
 def new_metadata() -> sa.MetaData:
-    """An empty collection of tables whose constraints are named by rule."""
+    """Return an empty MetaData with the naming convention for constraints."""
     return sa.MetaData(
         naming_convention={
             "ix": "ix_%(table_name)s_%(column_0_N_name)s",
@@ -27,12 +27,12 @@ def new_metadata() -> sa.MetaData:
 
 
 def id_column(name: str = "id", **options: Any) -> sa.Column[str]:
-    """A primary key of text."""
+    """Return a string primary key column."""
     return sa.Column(name, sa.String(ID_CHARS), primary_key=True, **options)
 
 
 def reference(name: str, target: str, **options: Any) -> sa.Column[str]:
-    """A foreign key that goes when what it points at goes; NOT NULL unless told otherwise."""
+    """Return a foreign key column with ON DELETE CASCADE, NOT NULL by default."""
     options.setdefault("nullable", False)
     return sa.Column(
         name, sa.String(ID_CHARS), sa.ForeignKey(target, ondelete="CASCADE"), **options
@@ -40,28 +40,28 @@ def reference(name: str, target: str, **options: Any) -> sa.Column[str]:
 
 
 def text_column(name: str, chars: int = ID_CHARS, **options: Any) -> sa.Column[str]:
-    """Text of at most so many characters; NOT NULL unless told otherwise."""
+    """Return a string column of at most `chars` characters, NOT NULL by default."""
     options.setdefault("nullable", False)
     return sa.Column(name, sa.String(chars), **options)
 
 
 def number_column(name: str, **options: Any) -> sa.Column[int]:
-    """A whole number; NOT NULL unless told otherwise."""
+    """Return a 64-bit integer column, NOT NULL by default."""
     options.setdefault("nullable", False)
     return sa.Column(name, sa.BigInteger, **options)
 
 
 def time_column(name: str, **options: Any) -> sa.Column[int]:
-    """Microseconds since 1970 UTC."""
+    """Return a timestamp column in microseconds since 1970 UTC."""
     return number_column(name, **options)
 
 
 def flag_column(name: str) -> sa.Column[bool]:
-    """True or false."""
+    """Return a NOT NULL boolean column."""
     return sa.Column(name, sa.Boolean, nullable=False)
 
 
 def object_column(name: str = "extra", **options: Any) -> sa.Column[Any]:
-    """A JSON object; NOT NULL unless told otherwise."""
+    """Return a JSON column, NOT NULL by default."""
     options.setdefault("nullable", False)
     return sa.Column(name, sa.JSON, **options)

@@ -1,8 +1,11 @@
-"""SQL for the control plane: SQLite beside the data by default, PostgreSQL when configured.
+"""Control plane database: SQLite in the data directory, or PostgreSQL.
 
-Promises the same on both: reads see one consistent snapshot, writers run one after the other (an immediate
-transaction in SQLite, an advisory lock in PostgreSQL), so that a check made inside a write transaction still
-holds when it commits. Within a process they go round among projects. Statements take bound parameters only.
+Both backends give the same guarantees. Reads see one consistent snapshot. Writers are serialised,
+by an immediate transaction in SQLite and an advisory lock in PostgreSQL, so a check made in a write
+transaction still holds at commit.
+
+Within a process, the write lock is granted round-robin among projects. Statements use bound
+parameters only.
 """
 
 from __future__ import annotations
@@ -39,18 +42,20 @@ ALTER = "ringstack_alter"
 AFTER = "ringstack_after"
 CHANGED = "ringstack_changed"
 HAPPENED = "ringstack_happened"
-ADVISORY_LOCK = 0x52_49_4E_47  # any number of ours
+ADVISORY_LOCK = 0x52_49_4E_47  # Arbitrary application-specific lock ID.
 SERVER_US = "(extract(epoch from clock_timestamp()) * 1000000)::bigint"
 CLOCK_OLD_S = 5.0
-# what SQLite and PostgreSQL say when it is not the statement that is wrong: locked, input or output, full, cannot be opened;
-# connections, resources, an operator who stops it, the system
+# Error codes that mean the database is unavailable, rather than that the statement is wrong.
+# SQLite: locked, I/O error, full, cannot open. PostgreSQL: connection, resources, operator
+# intervention, system error.
 SQLITE_AWAY = frozenset({5, 6, 10, 13, 14})
 POSTGRESQL_FULL = "53100"
 FULL = "The disk of the cloud's database is full: remove something, then try again."
 AWAY = "The database cannot be used for now. Please try again later."
 POSTGRESQL_AWAY = frozenset({"08", "53", "57", "58"})
 POSTGRESQL_READ_ONLY = "25006"  # A standby, or a primary during a switchover.
-# so that a client that lost its cable, or is frozen, keeps others from writing for some seconds only
+# These timeouts ensure that a disconnected or frozen client blocks other writers for only a few
+# seconds.
 POSTGRESQL_SETTINGS = {
     "idle_in_transaction_session_timeout": "8000",
     "tcp_keepalives_idle": "3",
@@ -59,54 +64,68 @@ POSTGRESQL_SETTINGS = {
 }
 
 Connection = AsyncConnection
-Changes = Mapping[str, set[str]]  # ids by kind
+Changes = Mapping[str, set[str]]  # Changed IDs by resource type.
 Account = Callable[[AsyncConnection, Changes], Awaitable[None]]
 Connect = Callable[[str], Awaitable[aiosqlite.Connection]]
-# asked at the beginning of each write of a task; raises when the task may not write any more (see core/jobs/attempt.py)
+# Called at the start of each write transaction of a task. It raises if the task may no longer write
+# (see core/jobs/attempt.py).
 GUARD: ContextVar[Callable[[AsyncConnection], Awaitable[None]] | None] = ContextVar(
     "guard", default=None
 )
 
 
 def after_commit(db: Connection, name: str, wake: Callable[[], None]) -> None:
-    """Have somebody woken when this write transaction has been committed; once for each name, and not when it fails."""
+    """Call `wake` after this write transaction commits, once per `name`.
+
+    It is not called if the transaction fails.
+    """
     db.info[AFTER][name] = wake
 
 
 def changed(db: Connection, kind: str, *names: str) -> None:
-    """Say that things of a kind (`server`, `volume`) become others in this write transaction: who keeps account of them looks at its end."""
+    """Mark resources as changed in this write transaction.
+
+    `kind` is a resource type such as `server` or `volume`. The hooks in `Database.accounts` process
+    the changes just before commit.
+    """
     db.info[CHANGED].setdefault(kind, set()).update(names)
 
 
 class ResourceEvent(NamedTuple):
-    """What has been done (`create`) to a thing of a kind. `row` has its id, and all of it if it is removed."""
+    """Action, such as `create`, performed on a resource.
+
+    `row` contains the resource's ID, or the whole row if the resource was deleted.
+    """
 
     kind: str
     what: str
     row: Mapping[str, Any]
 
 
-def happened(db: Connection, kind: str, what: str, row: Mapping[str, Any]) -> None:
-    """Say that something is done with this write transaction: who keeps account finds it in `happenings` at its end."""
-    db.info[HAPPENED].append(ResourceEvent(kind, what, row))
+def happened(db: Connection, kind: str, action: str, row: Mapping[str, Any]) -> None:
+    """Record a resource event in this write transaction.
+
+    The hooks in `Database.accounts` read it with `happenings` just before commit.
+    """
+    db.info[HAPPENED].append(ResourceEvent(kind, action, row))
 
 
 def happenings(db: Connection) -> list[ResourceEvent]:
-    """What this write transaction has done, in order."""
+    """Return the resource events of this write transaction, in order."""
     return list(db.info[HAPPENED])
 
 
 def is_away(error: sa.exc.DBAPIError) -> bool:
-    """Whether the database cannot be used for now, whatever it is asked. Pure."""
+    """Return True if the error means that the database is temporarily unavailable."""
     number = getattr(error.orig, "sqlite_errorcode", 0) & 0xFF
     state = getattr(error.orig, "sqlstate", None) or ""
     away = number in SQLITE_AWAY or state[:2] in POSTGRESQL_AWAY or state == POSTGRESQL_READ_ONLY
-    # asyncpg says so of a connection on which something was broken off
+    # asyncpg raises InternalError on a connection whose operation was interrupted.
     return error.connection_invalidated or away or isinstance(error, sa.exc.InternalError)
 
 
 def is_full(error: Exception) -> bool:
-    """Whether the disk of the database has no room. Pure."""
+    """Return True if the error means that the database's disk is full."""
     cause = getattr(error, "orig", error)
     number = getattr(cause, "sqlite_errorcode", 0) & 0xFF
     return number == sqlite3.SQLITE_FULL or getattr(cause, "sqlstate", None) == POSTGRESQL_FULL
@@ -116,7 +135,7 @@ TOGETHER: ContextVar[AsyncConnection | None] = ContextVar("together", default=No
 
 
 class Database:
-    """One database of one process; `connect` opens the file of SQLite."""
+    """One process's handle to the database. `connect` opens the SQLite file."""
 
     def __init__(self, url: str, connect: Connect = sqlite.connect) -> None:
         self.url = url
@@ -124,8 +143,9 @@ class Database:
         self.engine: AsyncEngine = create_async_engine(
             url,
             pool_size=POOL_SIZE,
-            hide_parameters=True,  # of statements that fail: they would be in the log
-            json_serializer=partial(json.dumps, allow_nan=False),  # it could not be read again
+            hide_parameters=True,  # Keep the parameters of failed statements out of the log.
+            # NaN could not be decoded again.
+            json_serializer=partial(json.dumps, allow_nan=False),
             json_deserializer=msgspec.json.decode,
             async_creator=partial(connect, url) if self.sqlite else None,
             connect_args={} if self.sqlite else {"server_settings": POSTGRESQL_SETTINGS},
@@ -134,26 +154,35 @@ class Database:
         self._writer: asyncio.Task[Any] | None = None
         self._clock = Clock()
         self.outages = OutageTracker()
-        # each sees what `changed` named, as it is at the end of a write transaction and inside it
+        # Accounting hooks. Each runs inside a write transaction, just before commit, and receives
+        # the IDs passed to `changed`.
         self.accounts: list[Account] = []
-        # awaited after each commit, before the writer goes on
+        # Hooks awaited after each commit, before the writer continues.
         self.committed: list[Callable[[], Awaitable[None]]] = []
         if self.sqlite:
             sa.event.listen(self.engine.sync_engine, "connect", _prepare_sqlite)
             sa.event.listen(self.engine.sync_engine, "begin", _begin_sqlite)
 
     def now_us(self, wall_us: int) -> int:
-        """The time that all who use this database compare, microseconds since 1970 UTC; `wall_us` is this machine's."""
+        """Return the shared database time in microseconds since 1970 UTC.
+
+        `wall_us` is this machine's wall-clock time.
+        """
         return self._clock.follow(wall_us) if self.sqlite else self._clock.now_us()
 
     async def _hear_time(self, connection: AsyncConnection, first: str = "1") -> None:
-        """Ask the server for the time, after something else."""
-        found = await connection.execute(sa.text(f"SELECT {first}, {SERVER_US}"))
-        self._clock.set(int(found.one()[1]))
+        """Evaluate the SQL expression `first`, then set the clock to the server's time."""
+        result = await connection.execute(sa.text(f"SELECT {first}, {SERVER_US}"))
+        self._clock.set(int(result.one()[1]))
 
     @contextlib.asynccontextmanager
     async def _connected(self) -> AsyncIterator[AsyncConnection]:
-        """A connection. Raises Unavailable when the database is away, full or locked for too long."""
+        """Yield a connection.
+
+        Raises:
+            Full: The database's disk is full.
+            Unavailable: The database is unreachable or stays locked for too long.
+        """
         connected = False
         try:
             async with self.engine.connect() as connection:
@@ -172,10 +201,13 @@ class Database:
 
     @contextlib.asynccontextmanager
     async def together(self) -> AsyncIterator[AsyncConnection]:
-        """`write`, and all that this task reads and writes meanwhile is in the same transaction, whichever service does it.
+        """Open a write transaction that all of this task's reads and writes join.
 
-        So one service can have another answer a request as a client would, and keep what came of it or nothing. Each inner transaction is
-        whole or not at all by itself. Nothing that waits for anything but the database may be asked here.
+        One service can thus call another as a client would, and commit or roll back the combined
+        result.
+
+        Each inner transaction is a savepoint and is atomic on its own. Code in the block must not
+        wait for anything except the database.
         """
         async with self.write() as connection:
             token = TOGETHER.set(connection)
@@ -185,14 +217,18 @@ class Database:
                 TOGETHER.reset(token)
 
     def _shared(self) -> AsyncConnection | None:
-        """The connection of `together` around this task, if it is."""
-        found = TOGETHER.get()  # tasks that were begun inside it have it, too, and may outlive it
-        is_ours = found is not None and not found.closed and self._writer is asyncio.current_task()
-        return found if is_ours else None
+        """Return the connection of this task's enclosing `together` block, or None."""
+        connection = TOGETHER.get()  # Child tasks inherit the variable and may outlive the block.
+        is_ours = (
+            connection is not None
+            and not connection.closed
+            and self._writer is asyncio.current_task()
+        )
+        return connection if is_ours else None
 
     @contextlib.asynccontextmanager
     async def read(self) -> AsyncIterator[AsyncConnection]:
-        """A snapshot to read from. Raises Unavailable, as `write` does."""
+        """Yield a connection with a consistent snapshot, or raise Unavailable."""
         if (shared := self._shared()) is not None:
             yield shared
             return
@@ -205,17 +241,22 @@ class Database:
 
     @contextlib.asynccontextmanager
     async def write(self) -> AsyncIterator[AsyncConnection]:
-        """A transaction that commits when the block ends well, alone among writers: whoever has one already hands it on.
+        """Open an exclusive write transaction that commits if the block succeeds.
 
-        Raises Unavailable when the database does not answer; when that happens at the end, it may have been committed.
+        Calls must not be nested: a caller that already has a transaction must pass its connection
+        on.
+
+        Raises:
+            Unavailable: The database does not respond. If this happens at commit, the transaction
+                may have been committed.
         """
         if (shared := self._shared()) is not None:
-            before = len(told := shared.info[HAPPENED])
+            before = len(resource_events := shared.info[HAPPENED])
             try:
                 async with shared.begin_nested():
                     yield shared
             except BaseException:
-                del told[before:]
+                del resource_events[before:]
                 raise
             return
         assert self._writer is not asyncio.current_task(), "this task would wait for itself"
@@ -223,7 +264,7 @@ class Database:
             await connection.execution_options(**{WRITE: True})
             connection.info[AFTER] = after = dict[str, Callable[[], None]]()
             connection.info[CHANGED] = changes = dict[str, set[str]]()
-            connection.info[HAPPENED] = told = list[ResourceEvent]()
+            connection.info[HAPPENED] = resource_events = list[ResourceEvent]()
             self._writer = asyncio.current_task()
             try:
                 async with connection.begin():
@@ -232,21 +273,26 @@ class Database:
                     if (guard := GUARD.get()) is not None:
                         await guard(connection)
                     yield connection
-                    for look in self.accounts if changes or told else ():
-                        await self._account(look, connection, changes)
+                    for account_hook in self.accounts if changes or resource_events else ():
+                        await self._account(account_hook, connection, changes)
                     await self._check_open(connection)
             finally:
                 self._writer = None
         for wake in after.values():
             wake()
-        for tell in self.committed:
-            await tell()
+        for commit_hook in self.committed:
+            await commit_hook()
 
-    async def _account(self, look: Account, connection: AsyncConnection, changes: Changes) -> None:
-        """Have somebody look. What he cannot do keeps nobody from his work: then only his own part is taken back."""
+    async def _account(
+        self, account_hook: Account, connection: AsyncConnection, changes: Changes
+    ) -> None:
+        """Run an accounting hook in a savepoint.
+
+        If the hook fails, only its changes are rolled back and the transaction continues.
+        """
         try:
             async with connection.begin_nested():
-                await look(connection, changes)
+                await account_hook(connection, changes)
         except Exception as error:
             if isinstance(error, sa.exc.DBAPIError) and is_away(error):
                 raise
@@ -254,9 +300,10 @@ class Database:
             log.exception("no account is kept of %s", ", ".join(sorted(changes)))
 
     async def _check_open(self, connection: AsyncConnection) -> None:
-        """Raise Unavailable when SQLite has taken back the whole transaction with one statement of it, as it does when a disk fails or is full.
+        """Raise Unavailable if SQLite has rolled back the whole transaction.
 
-        Who has caught the error of that statement would else commit nothing, and believe that it was everything.
+        SQLite does that when a statement hits a full or failing disk. A caller that caught the
+        statement's error would otherwise commit nothing and assume success.
         """
         if self.sqlite:
             raw = await connection.get_raw_connection()
@@ -265,10 +312,14 @@ class Database:
 
     @contextlib.asynccontextmanager
     async def alter(self) -> AsyncIterator[AsyncConnection]:
-        """`write` for whoever changes tables.
+        """Open a write transaction for schema changes.
 
-        SQLite changes a column by making the table anew, and with the old one would go every row that refers to it. So references
-        are not acted on meanwhile, but must be whole at the end. Raises Corrupt, and changes nothing, when they are not.
+        SQLite alters a column by recreating the table, and dropping the old table would cascade to
+        every referencing row. Foreign keys are therefore disabled during the transaction and
+        checked at the end.
+
+        Raises:
+            Corrupt: A foreign key would be violated. Nothing is changed.
         """
         if not self.sqlite:
             async with self.write() as connection:
@@ -284,10 +335,11 @@ class Database:
                         tables = ", ".join(sorted({str(row[0]) for row in torn}))
                         raise Corrupt("References", f"rows would refer to nothing in {tables}")
             finally:
-                await connection.invalidate()  # the next one acts on references again
+                # The next connection enforces foreign keys again.
+                await connection.invalidate()
 
     async def close(self) -> None:
-        """Close all connections; one that does not answer is left to the system after a while."""
+        """Close all connections, abandoning any that do not close within `CLOSE_S`."""
         try:
             async with asyncio.timeout(CLOSE_S):
                 await self.engine.dispose()
@@ -297,7 +349,8 @@ class Database:
 
 def _prepare_sqlite(connection: Any, record: object) -> None:
     del record
-    connection.isolation_level = None  # transactions begin where we say, see `_begin_sqlite`
+    # Transactions are started explicitly; see `_begin_sqlite`.
+    connection.isolation_level = None
     cursor = connection.cursor()
     for pragma in (
         "journal_mode=WAL",
@@ -311,14 +364,14 @@ def _prepare_sqlite(connection: Any, record: object) -> None:
 
 def _begin_sqlite(connection: sa.Connection) -> None:
     options = connection.get_execution_options()
-    if options.get(ALTER):  # has no effect inside a transaction
+    if options.get(ALTER):  # This pragma has no effect inside a transaction.
         connection.exec_driver_sql("PRAGMA foreign_keys=OFF")
     write = options.get(WRITE)
     connection.exec_driver_sql(sqlite.BEGIN_TO_WRITE if write else "BEGIN")
 
 
 class Schema(NamedTuple):
-    """A service's tables: as they are now, and the Alembic scripts that lead to revision `head`."""
+    """A service's current tables and the Alembic scripts that lead to revision `head`."""
 
     metadata: sa.MetaData
     scripts: str
@@ -327,11 +380,14 @@ class Schema(NamedTuple):
 
 
 async def migrate(database: Database, schema: Schema) -> None:
-    """Bring a service's tables to the newest revision, in one transaction.
+    """Upgrade a service's tables to the latest revision in one transaction.
 
-    Alembic is imported only when there is something to change: it costs time and memory at each start. An
-    empty database gets the newest tables at once (a test proves that both ways lead to the same). Raises Refused for a database
-    that a newer version has changed, and leaves it as it is.
+    Alembic is imported only when a migration is needed, because it costs time and memory at each
+    start. An empty database gets the latest tables directly; a test verifies that both paths give
+    the same schema.
+
+    Raises:
+        Refused: A newer version has already migrated the database, which is left unchanged.
     """
     async with database.read() as connection:
         current = await connection.run_sync(lambda c: _revision(c, schema.version_table))
@@ -342,7 +398,7 @@ async def migrate(database: Database, schema: Schema) -> None:
 
 
 def _migrate(connection: sa.Connection, schema: Schema) -> None:
-    """Another process may have done it meanwhile."""
+    """Recheck the revision, as another process may have migrated, then migrate."""
     current = _revision(connection, schema.version_table)
     if current is None:
         _create(connection, schema)
@@ -357,8 +413,8 @@ def _revision(connection: sa.Connection, version_table: str) -> str | None:
     if not sa.inspect(connection).has_table(version_table):
         return None
     table = sa.table(version_table, sa.column("version_num"))
-    found = connection.execute(sa.select(table.c.version_num)).scalar()
-    return None if found is None else str(found)
+    revision = connection.execute(sa.select(table.c.version_num)).scalar()
+    return None if revision is None else str(revision)
 
 
 def _create(connection: sa.Connection, schema: Schema) -> None:

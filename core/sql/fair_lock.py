@@ -1,7 +1,7 @@
-"""A lock for which everybody waits in a queue of his own.
+"""Lock with one queue per requester, served round-robin.
 
-It goes round among those who ask: a thousand requests of one project wait for each other, and anybody else's next one comes after
-one of these.
+A thousand requests from one project wait for each other, but another project's next request waits
+for only one of them.
 """
 
 from __future__ import annotations
@@ -10,26 +10,28 @@ import asyncio
 from collections import deque
 from contextvars import ContextVar
 
-ASKER: ContextVar[str] = ContextVar("asker", default="")  # on whose behalf the task works
+# The requester on whose behalf the task runs.
+ASKER: ContextVar[str] = ContextVar("asker", default="")
 
 
 class FairLock:
-    """So many holders at a time."""
+    """Fair semaphore that admits up to `places` holders at a time."""
 
     def __init__(self, places: int = 1) -> None:
         self._free = places
-        self._waiting: dict[str, deque[asyncio.Future[None]]] = {}  # whose turn is next comes first
+        # Ordered by turn, next requester first.
+        self._waiting: dict[str, deque[asyncio.Future[None]]] = {}
 
     async def __aenter__(self) -> None:
         if self._free:
             self._free -= 1
             return
-        place = asyncio.get_running_loop().create_future()
-        self._waiting.setdefault(ASKER.get(), deque()).append(place)
+        waiter = asyncio.get_running_loop().create_future()
+        self._waiting.setdefault(ASKER.get(), deque()).append(waiter)
         try:
-            await place
+            await waiter
         except asyncio.CancelledError:
-            if not place.cancelled():  # the lock had come already
+            if not waiter.cancelled():  # The lock had already been granted.
                 self._pass_on()
             raise
 
@@ -38,12 +40,12 @@ class FairLock:
 
     def _pass_on(self) -> None:
         while self._waiting:
-            asker = next(iter(self._waiting))
-            places = self._waiting.pop(asker)
-            place = places.popleft()
+            requester = next(iter(self._waiting))
+            places = self._waiting.pop(requester)
+            waiter = places.popleft()
             if places:
-                self._waiting[asker] = places
-            if not place.done():
-                place.set_result(None)
+                self._waiting[requester] = places
+            if not waiter.done():
+                waiter.set_result(None)
                 return
         self._free += 1

@@ -1,8 +1,11 @@
-"""Alembic for every service: brings old tables up to date, and drafts the next revision.
+"""Alembic support for all services: upgrading tables and drafting revisions.
 
-`python -m core.sql.migration SERVICE "what is new"` writes the migration of a service (`authd`, say) from its newest revision to
-its tables. Review what it writes: it sees columns and constraints, not what should happen to the rows. Then set
-the service's HEAD. Importing this costs time and memory, so `core.sql.database` does it only when there is something to change.
+`python -m core.sql.migration SERVICE "message"` generates a migration from the latest revision of a
+service (such as `authd`) to its current tables. Review the result, because it covers columns and
+constraints but not data changes. Then update the service's HEAD.
+
+This module is expensive to import, so `core.sql.database` imports it only when a migration is
+needed.
 """
 
 from __future__ import annotations
@@ -20,7 +23,7 @@ from core.sql.database import Database, Schema
 
 
 def config_of(connection: sa.Connection, schema: Schema) -> Config:
-    """What Alembic needs to know of a service, and the connection to work on."""
+    """Return the Alembic configuration for a service's schema and a connection."""
     config = Config()
     config.set_main_option("script_location", schema.scripts)
     config.set_main_option("file_template", "%%(rev)s_%%(slug)s")
@@ -30,22 +33,24 @@ def config_of(connection: sa.Connection, schema: Schema) -> Config:
 
 
 def upgrade(connection: sa.Connection, schema: Schema) -> None:
-    """Run what is missing, one revision after the other."""
+    """Apply all pending revisions in order."""
     command.upgrade(config_of(connection, schema), "head")
 
 
 def run_revisions(metadata: sa.MetaData) -> None:
-    """What a service's `env.py` does: migrate inside the caller's connection and transaction.
+    """Run migrations in the caller's transaction, on behalf of a service's `env.py`.
 
-    Other services' tables, which begin with other words, are left alone.
+    Tables with another service's prefix are ignored.
     """
     attributes = context.config.attributes
-    own = str(attributes["version_table"]).removesuffix("version")
+    table_prefix = str(attributes["version_table"]).removesuffix("version")
     context.configure(
         connection=attributes["connection"],
         target_metadata=metadata,
         version_table=attributes["version_table"],
-        include_name=lambda name, kind, _parents: kind != "table" or (name or "").startswith(own),
+        include_name=lambda name, kind, _parents: (
+            kind != "table" or (name or "").startswith(table_prefix)
+        ),
         render_as_batch=True,
         transactional_ddl=True,
     )
@@ -53,13 +58,13 @@ def run_revisions(metadata: sa.MetaData) -> None:
 
 
 async def migrate_fully(database: Database, schema: Schema) -> None:
-    """Every migration one after the other, as an old database would meet them."""
+    """Apply every migration in order, as when upgrading an old database."""
     async with database.alter() as connection:
         await connection.run_sync(lambda c: upgrade(c, schema))
 
 
 async def draft(schema: Schema, message: str) -> None:
-    """Write the next revision, against a fresh SQLite database."""
+    """Generate the next revision script, using a temporary SQLite database."""
     with tempfile.TemporaryDirectory() as directory:
         database = Database(f"sqlite+aiosqlite:///{directory}/draft.db")
         if schema.head:

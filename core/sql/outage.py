@@ -34,8 +34,8 @@ class OutageTracker:
     def record_probe(self, now_us: int) -> None:
         """Record a successful probe of the database.
 
-        A gap between probes reveals outages that raise no error, such as a frozen database server
-        or a suspended API process.
+        A gap between probes reveals outages that raise no error, for example a frozen database
+        server or a suspended API process.
         """
         self._start_us, self._end_us = self._latest(now_us)
         self._last_probe_us = now_us

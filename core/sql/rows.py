@@ -1,4 +1,4 @@
-"""Rows as dictionaries: the one way in which services read and change their tables."""
+"""Helpers that all services use to read and write table rows as dictionaries."""
 
 from __future__ import annotations
 
@@ -19,51 +19,51 @@ ROWS_AT_ONCE = 200
 async def fetch_one(
     db: Connection, statement: sa.Select[Any], values: Row | None = None
 ) -> Row | None:
-    """First row, or None. `values`: of the statement's parameters."""
-    found = (await db.execute(statement, values)).mappings().first()
-    return None if found is None else dict(found)
+    """Return the first row, or None. `values` binds the statement's parameters."""
+    row = (await db.execute(statement, values)).mappings().first()
+    return None if row is None else dict(row)
 
 
 async def fetch_all(
     db: Connection, statement: sa.Select[Any], values: Row | None = None
 ) -> list[Row]:
-    """All rows. Names are read once: SQLAlchemy's own mappings look them up for each row.
+    """Return all rows, yielding to the event loop between batches.
 
-    Where there are many, others have their turn in between.
+    Column names are read once, because SQLAlchemy's mappings look them up for each row.
     """
-    found = await db.execute(statement, values)
-    names = tuple(found.keys())
-    every: list[Row] = []
-    while some := found.fetchmany(ROWS_AT_ONCE):
-        every += [dict(zip(names, row, strict=True)) for row in some]
-        if len(some) == ROWS_AT_ONCE:
+    result = await db.execute(statement, values)
+    names = tuple(result.keys())
+    all_rows: list[Row] = []
+    while batch := result.fetchmany(ROWS_AT_ONCE):
+        all_rows += [dict(zip(names, row, strict=True)) for row in batch]
+        if len(batch) == ROWS_AT_ONCE:
             await asyncio.sleep(0)
-    return every
+    return all_rows
 
 
 async def by_id(db: Connection, table: sa.Table, name: str) -> Row | None:
-    """Row of a primary key, or None."""
+    """Return the row with this primary key, or None."""
     return await fetch_one(db, _by_id(table), {"wanted_id": name})
 
 
 @cache
 def _by_id(table: sa.Table) -> sa.Select[Any]:
-    """Made once, because making it takes longer than finding the row."""
+    """Return a cached statement, since building it is slower than running it."""
     return sa.select(table).where(table.c.id == sa.bindparam("wanted_id"))
 
 
-async def filter_by(db: Connection, table: sa.Table, **wanted: Any) -> list[Row]:
-    """Rows whose columns have these values, in order of their ids."""
-    asked = tuple((name, value is None) for name, value in wanted.items())
-    return await fetch_all(db, _matching(table, asked), wanted)
+async def filter_by(db: Connection, table: sa.Table, **filters: Any) -> list[Row]:
+    """Return the rows whose columns equal the given values, ordered by ID."""
+    filter_columns = tuple((name, value is None) for name, value in filters.items())
+    return await fetch_all(db, _matching(table, filter_columns), filters)
 
 
 @cache
-def _matching(table: sa.Table, asked: tuple[tuple[str, bool], ...]) -> sa.Select[Any]:
-    """By the names of columns, and whether they are to be null."""
+def _matching(table: sa.Table, filter_columns: tuple[tuple[str, bool], ...]) -> sa.Select[Any]:
+    """Return a cached SELECT for a tuple of (column name, is null) pairs."""
     conditions = [
         table.c[name].is_(None) if is_null else table.c[name] == sa.bindparam(name)
-        for name, is_null in asked
+        for name, is_null in filter_columns
     ]
     return sa.select(table).where(*conditions).order_by(table.c.id)
 
@@ -71,36 +71,36 @@ def _matching(table: sa.Table, asked: tuple[tuple[str, bool], ...]) -> sa.Select
 async def filter_in(
     db: Connection, table: sa.Table, column: str, values: Iterable[str], *order: str
 ) -> list[Row]:
-    """Rows that have one of these values in a column, ordered by other columns."""
+    """Return the rows whose `column` is in `values`, sorted by the `order` columns."""
     return await fetch_all(db, _among(table, column, order), {"among": list(values)})
 
 
 @cache
 def _among(table: sa.Table, column: str, order: tuple[str, ...]) -> sa.Select[Any]:
     values: sa.BindParameter[Any] = sa.bindparam("among", expanding=True)
-    found = sa.select(table).where(table.c[column].in_(values))
-    return found.order_by(*(table.c[name] for name in order))
+    statement = sa.select(table).where(table.c[column].in_(values))
+    return statement.order_by(*(table.c[name] for name in order))
 
 
 async def count(db: Connection, table: sa.FromClause, *conditions: sa.ColumnElement[bool]) -> int:
-    """How many rows there are."""
+    """Return the number of rows that match the conditions."""
     statement = sa.select(sa.func.count()).select_from(table).where(*conditions)
     return int((await db.execute(statement)).scalar_one())
 
 
 async def insert(db: Connection, table: sa.Table, row: Row) -> None:
-    """Add a row."""
+    """Insert a row."""
     await db.execute(sa.insert(table), row)
 
 
-async def insert_all(db: Connection, table: sa.Table, several: Sequence[Row]) -> None:
-    """Add rows, all with the same columns."""
-    if several:
-        await db.execute(sa.insert(table), several)
+async def insert_all(db: Connection, table: sa.Table, new_rows: Sequence[Row]) -> None:
+    """Insert rows that all have the same columns."""
+    if new_rows:
+        await db.execute(sa.insert(table), new_rows)
 
 
 async def update(db: Connection, table: sa.Table, name: str, changes: Row) -> None:
-    """Change columns of the row with this id."""
+    """Update columns of the row whose ID is `name`."""
     if any(isinstance(value, sa.ClauseElement) for value in changes.values()):
         await update_where(db, table, changes, table.c.id == name)
     elif changes:
@@ -115,23 +115,27 @@ def _update(table: sa.Table) -> sa.Update:
 async def update_where(
     db: Connection, table: sa.Table, changes: Row, *conditions: sa.ColumnElement[bool]
 ) -> int:
-    """Change columns of the rows that fit; returns how many."""
+    """Update the rows that match the conditions and return their number."""
     return int((await db.execute(sa.update(table).where(*conditions).values(changes))).rowcount)
 
 
 async def transition(db: Connection, table: sa.Table, name: str, event: Step, changes: Row) -> bool:
-    """Change the status of a row, and other columns with it, if an event may happen in its state; whether it did."""
+    """Apply a status transition and `changes` to a row if its status allows it.
+
+    Returns:
+        True if the row was updated.
+    """
     same = (table.c.id == name, table.c.status.in_(event.sources))
     return await update_where(db, table, {**changes, "status": event.to}, *same) > 0
 
 
 async def delete(db: Connection, table: sa.Table, *conditions: sa.ColumnElement[bool]) -> int:
-    """Remove rows; returns how many."""
+    """Delete the rows that match the conditions and return their number."""
     assert conditions, "nothing deletes a whole table"
     return int((await db.execute(sa.delete(table).where(*conditions))).rowcount)
 
 
-def split_extra(given: Row, columns: frozenset[str]) -> tuple[Row, Row]:
-    """A body's attributes that have columns of their own, and the others."""
-    known = {name: value for name, value in given.items() if name in columns}
-    return known, {name: value for name, value in given.items() if name not in columns}
+def split_extra(attributes: Row, columns: frozenset[str]) -> tuple[Row, Row]:
+    """Split attributes into those that have a column and the rest."""
+    column_values = {name: value for name, value in attributes.items() if name in columns}
+    return column_values, {name: value for name, value in attributes.items() if name not in columns}

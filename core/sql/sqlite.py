@@ -1,9 +1,12 @@
-"""Connections to SQLite that answer at once what does not wait.
+"""SQLite connections that run non-blocking calls directly in the event loop.
 
-aiosqlite hands each call to a thread of the connection and waits for it there and back, which takes several times as long as
-most calls themselves. Here only those go to the thread that may wait for the disk or for another process that writes. So that a long
-transaction does not hold up everybody who waits for no database, others have their turn after some calls. A SELECT that turns out
-to take long is broken off, which leaves its transaction as it was, and asked again in the thread.
+aiosqlite sends every call to the connection's thread, and that round trip takes several times as
+long as most calls. Here, only calls that may wait for the disk or for another writing process use
+the thread.
+
+The connection periodically yields to the event loop, so that a long transaction does not delay
+other tasks. A slow SELECT is interrupted, which does not affect its transaction, and is run again
+in the thread.
 """
 
 from __future__ import annotations
@@ -22,25 +25,27 @@ from core.real import worked_s
 BEGIN_TO_WRITE = "BEGIN IMMEDIATE"
 WAITING = {"commit", "close"}
 CHUNK_ROWS = 64
-CALLS_AT_ONCE = 64  # of which each statement makes some four; a few milliseconds
-ROWS_AT_ONCE = 200  # wide ones take a millisecond
-READ_S = 0.02  # for which a SELECT may have the loop at a time
-LOOK_STEPS = 1000  # of SQLite's machine, between two looks at the clock
+# Calls between yields: about four per statement, a few milliseconds in total.
+CALLS_AT_ONCE = 64
+ROWS_AT_ONCE = 200  # Takes about a millisecond for wide rows.
+READ_S = 0.02  # Longest time for which a SELECT may block the event loop.
+LOOK_STEPS = 1000  # SQLite VM instructions between clock checks.
 THREAD_STEPS = (
-    50_000  # between two looks of the thread, for each of which it waits for the interpreter
+    # VM instructions between cancellation checks in the thread. Each check needs the GIL.
+    50_000
 )
 
 
 class Connection(aiosqlite.Connection):
-    """One connection, for one task at a time."""
+    """SQLite connection for use by one task at a time."""
 
     _queued = False
     _calls = 0
-    _select: tuple[Any, ...] = ()  # the last statement with its parameters, if it only reads
+    _select: tuple[Any, ...] = ()  # The last statement and its parameters, if it is a SELECT.
     _until_s = 0.0
 
     async def _execute(self, fn: Callable[..., Any], *args: Any, **kwargs: Any) -> Any:
-        """Every call of the connection and its cursors comes this way."""
+        """Run a call of the connection or its cursors, either inline or in the thread."""
         cursor, name = getattr(fn, "__self__", None), fn.__name__
         of_cursor = isinstance(cursor, sqlite3.Cursor)
         if name.startswith("execute"):
@@ -58,28 +63,29 @@ class Connection(aiosqlite.Connection):
         return fn(*args, **kwargs)
 
     async def _in_thread(self, call: Callable[[], Any]) -> Any:
-        self._queued = True  # whoever is cancelled leaves it so: what follows waits for its turn
+        # Stays set on cancellation, so that later calls queue behind this one.
+        self._queued = True
         result = await super()._execute(call)  # type: ignore[no-untyped-call]
         self._queued = False
         return result
 
     async def _read(self, execute: Callable[[], Any]) -> Any:
-        """Begin a SELECT."""
-        found = self._briefly(execute)
-        return await self._at_length(execute) if found is None else found
+        """Start a SELECT inline, falling back to the thread if it is slow."""
+        result = self._briefly(execute)
+        return await self._at_length(execute) if result is None else result
 
     async def _rows(self, cursor: sqlite3.Cursor) -> Any:
-        """All rows of a SELECT: some at a time while they come quickly."""
-        found: list[Any] = []
-        while (some := self._briefly(partial(cursor.fetchmany, ROWS_AT_ONCE))) is not None:
-            found += some
-            if len(some) < ROWS_AT_ONCE:
-                return found
+        """Fetch all rows in batches, rerunning the SELECT in the thread if it is slow."""
+        all_rows: list[Any] = []
+        while (batch := self._briefly(partial(cursor.fetchmany, ROWS_AT_ONCE))) is not None:
+            all_rows += batch
+            if len(batch) < ROWS_AT_ONCE:
+                return all_rows
             await asyncio.sleep(0)
         return await self._at_length(lambda: cursor.execute(*self._select).fetchall())
 
     def _briefly(self, read: Callable[[], Any]) -> Any:
-        """What is read here and now; None when it was broken off."""
+        """Run a read inline and return its result, or None if it was interrupted."""
         self._until_s = 0.0
         self._conn.set_progress_handler(self._is_late, LOOK_STEPS)
         try:
@@ -92,12 +98,15 @@ class Connection(aiosqlite.Connection):
             self._conn.set_progress_handler(None, 0)
 
     def _is_late(self) -> bool:
-        """Counted from the first look: most statements are over before it."""
+        """Return True if the inline read has exceeded `READ_S`.
+
+        Timing starts at the first check, because most statements finish before it.
+        """
         self._until_s = self._until_s or worked_s() + READ_S
         return worked_s() > self._until_s
 
     async def _at_length(self, read: Callable[[], Any]) -> Any:
-        """What is read in the thread, which stops when its caller is cancelled."""
+        """Run a read in the thread, interrupting it if the caller is cancelled."""
         opened, is_left = self._conn, False
 
         def stoppable() -> Any:
@@ -114,10 +123,15 @@ class Connection(aiosqlite.Connection):
 
 
 async def connect(url: str) -> aiosqlite.Connection:
-    """Open the file that SQLAlchemy's address of a database names. Raises sqlite3.OperationalError when it cannot be opened."""
+    """Open the SQLite file named by an SQLAlchemy URL.
+
+    Raises:
+        sqlite3.OperationalError: The file cannot be opened.
+    """
     path = sa.make_url(url).database
     assert path, "connections share a file, never memory"
-    # before there is a thread: one whose file does not open would answer a loop that may have ended
+    # Open the file before starting the thread. Otherwise the thread could report a failure to an
+    # event loop that has already closed.
     opened = sqlite3.connect(path, check_same_thread=False)
     connection = Connection(lambda: opened, CHUNK_ROWS)
     connection._thread.daemon = True  # noqa: SLF001 - as SQLAlchemy does: no process waits for it

@@ -1,7 +1,8 @@
-"""States of things as tables: in which states an event may happen, and which state it leads to. Pure.
+"""State machines as tables of events with their source and target states. Pure.
 
-A service lists the events of a kind of thing (`blockd/states.py`) and changes a status by `core.sql.rows.transition` alone: the condition is in the
-same statement as the change, so nothing is decided on a state that has passed.
+A service lists the events of a resource type (see `blockd/states.py`) and changes a status only
+through `core.sql.rows.transition`. That function checks and updates the status in one statement, so
+it never acts on a stale state.
 """
 
 from __future__ import annotations
@@ -10,12 +11,12 @@ from typing import NamedTuple
 
 
 class Step(NamedTuple):
-    """An event: the states in which it may happen, and the one after it."""
+    """Transition with its allowed source states and its target state."""
 
     sources: frozenset[str]
     to: str
 
 
 def step(to: str, *sources: str) -> Step:
-    """One row of a table."""
+    """Return a transition from any of `sources` to `to`."""
     return Step(frozenset(sources), to)

@@ -1,7 +1,8 @@
-"""What hosts measure, on its way to the Metric API: one batch for each interval, signed, with the digest of the one before. Pure.
+"""Signed, hash-chained batches of host measurements for the Metric API. Pure.
 
-What a node has signed it can not deny later, and nobody can change, drop or repeat one of its batches without leaving a trace.
-Instants are microseconds since 1970 UTC.
+A host sends one batch per interval, which includes the digest of the previous batch. A node cannot
+repudiate a batch, and any modified, dropped or replayed batch is detectable. Timestamps are
+microseconds since 1970 UTC.
 """
 
 from __future__ import annotations
@@ -17,13 +18,17 @@ from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey,
 from core.errors import Corrupt
 
 SERVER, DISK, INTERFACE = "server", "disk", "interface"
-BATCH_BYTES_MAX = 4 << 20  # as it travels
+BATCH_BYTES_MAX = 4 << 20  # Limit on the encoded size.
 UNPACKED_BYTES_MAX = 32 << 20
-PURPOSE = b"ringstack meter batch\0"  # a node's key signs other things as well
+# Domain separator, because the node key also signs other data.
+PURPOSE = b"ringstack meter batch\0"
 
 
 class Reading(msgspec.Struct, array_like=True, frozen=True):
-    """Values of one server, or of one disk (`vda`) or interface (its tap) of it, by meter."""
+    """Values by meter for a server, or one of its disks or interfaces.
+
+    `part` is the disk name (`vda`) or the interface's tap device.
+    """
 
     server_id: str
     kind: str
@@ -32,7 +37,11 @@ class Reading(msgspec.Struct, array_like=True, frozen=True):
 
 
 class Batch(msgspec.Struct, array_like=True, frozen=True):
-    """All that a host has measured at one instant. Numbers of a host grow by one; `previous` is the digest of the batch before."""
+    """All readings of a host at one time.
+
+    `number` increases by one per batch of a host, and `previous` is the digest of the preceding
+    batch.
+    """
 
     host: str
     number: int
@@ -42,7 +51,10 @@ class Batch(msgspec.Struct, array_like=True, frozen=True):
 
 
 class Signed(msgspec.Struct, array_like=True, frozen=True):
-    """A batch as it travels and is kept: compressed, signed as it stands there, and the public key of the node."""
+    """Wire and storage form of a batch.
+
+    It holds the compressed batch, a signature over the compressed bytes and the node's public key.
+    """
 
     packed: bytes
     signature: bytes
@@ -50,26 +62,30 @@ class Signed(msgspec.Struct, array_like=True, frozen=True):
 
 
 class Settings(msgspec.Struct, frozen=True):
-    """What hosts are to measure, and how often."""
+    """The meters that hosts collect and the collection interval."""
 
     interval_s: int
     meters: tuple[str, ...]
 
 
 def sign(batch: Batch, key: Ed25519PrivateKey) -> bytes:
-    """A batch as it travels."""
+    """Compress, sign and encode a batch."""
     packed = zlib.compress(msgspec.msgpack.encode(batch), 6)
     public = key.public_key().public_bytes_raw()
     return msgspec.msgpack.encode(Signed(packed, key.sign(PURPOSE + packed), public))
 
 
 def digest(raw: bytes) -> bytes:
-    """SHA-256 of a batch as it travels: what the next one names."""
+    """Return the SHA-256 of an encoded batch, for the next batch's `previous`."""
     return hashlib.sha256(raw).digest()
 
 
 def read(raw: bytes) -> tuple[Batch, bytes]:
-    """A batch and the public key that has signed it. Raises Corrupt for one that is damaged or was not signed by it."""
+    """Verify and decode a batch, returning it with the signer's public key.
+
+    Raises:
+        Corrupt: The batch is damaged or its signature does not match that key.
+    """
     signed: Signed = _decoded(raw, Signed)
     try:
         Ed25519PublicKey.from_public_bytes(signed.key).verify(

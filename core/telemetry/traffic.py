@@ -1,4 +1,4 @@
-"""What a door of the object store has let in and out since it told last, as it travels to the API. Pure."""
+"""Incremental traffic reports that object store proxies send to the API. Pure."""
 
 from __future__ import annotations
 
@@ -6,15 +6,15 @@ from typing import Annotated
 
 import msgspec
 
-BUCKETS_MAX = 5000  # of one report
-USED_MAX = 25_000  # with projects
-NAME_BYTES_MAX = 256  # of a bucket
-REPORT_BYTES_MAX = 8 << 20  # none that keeps to these is longer
+BUCKETS_MAX = 5000  # Per report.
+USED_MAX = 25_000  # Entries per report, including project totals.
+NAME_BYTES_MAX = 256  # Limit on a bucket name.
+REPORT_BYTES_MAX = 8 << 20  # Upper bound on a report within the limits above.
 Count = Annotated[int, msgspec.Meta(ge=0, le=1 << 62)]
 
 
 class Used(msgspec.Struct, array_like=True):
-    """Of one bucket; without its name, of the project as a whole."""
+    """Traffic of one bucket, or of the whole project if `bucket` is empty."""
 
     project_id: str
     bucket: str
@@ -24,7 +24,7 @@ class Used(msgspec.Struct, array_like=True):
 
 
 class Report(msgspec.Struct, array_like=True, frozen=True):
-    """`taken_us` tells it from all others: the same one counts once, however often it is sent."""
+    """One traffic report. `taken_us` identifies it, so a resent report is counted only once."""
 
     taken_us: Count
     used: list[Used]

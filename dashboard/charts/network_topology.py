@@ -1,6 +1,8 @@
-"""The drawing of a project's networks: each is a lane that runs down beside the rows of what is on it. Pure.
+"""Layout of a project's network topology diagram. Pure.
 
-It is as wide as there are networks at one height, so it fits a telephone, and a row is a line of text that leads to its page.
+Each network is a vertical lane next to the rows of the resources attached to it. The width depends
+only on how many lanes overlap, so the diagram fits a phone. Each row is a line of text that links
+to the resource's page.
 """
 
 from __future__ import annotations
@@ -8,12 +10,16 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from typing import Any, NamedTuple
 
-STEP = 20  # pixels between lanes
-HIGH = 36  # of a row
+STEP = 20  # Pixels between lanes.
+HIGH = 36  # Row height in pixels.
 
 
 class TopologyNode(NamedTuple):
-    """A network, a router or a server. `places`: networks it is on, with its addresses there; a network is on itself."""
+    """Network, router or server in the diagram.
+
+    `places` maps each attached network's ID to the addresses on it. A network is attached to
+    itself.
+    """
 
     kind: str
     id: str
@@ -22,7 +28,11 @@ class TopologyNode(NamedTuple):
 
 
 class Row(NamedTuple):
-    """A thing with its piece of the drawing: lanes that come from above, that go on below, and those that it is on."""
+    """One resource and its slice of the diagram.
+
+    `above` and `below` are the lanes that enter and leave the row; `dots` are the lanes that the
+    resource is attached to.
+    """
 
     thing: TopologyNode
     above: tuple[int, ...]
@@ -31,7 +41,7 @@ class Row(NamedTuple):
 
     @property
     def paths(self) -> list[str]:
-        """Lines of an SVG of `HIGH` pixels: down the lanes, and across between the dots."""
+        """SVG paths for this row: vertical lanes and a horizontal line joining the dots."""
         half = HIGH // 2
         lines = [f"M{_x(lane)} 0V{half}" for lane in self.above]
         lines += [f"M{_x(lane)} {half}V{HIGH}" for lane in self.below]
@@ -41,13 +51,17 @@ class Row(NamedTuple):
 
     @property
     def centres(self) -> list[int]:
-        """Where the dots are."""
+        """The x coordinates of the dots."""
         return [_x(lane) for lane in self.dots]
 
     @property
     def addresses(self) -> list[str]:
-        """All of the thing's."""
-        return [one for some in self.thing.places.values() for one in some]
+        """All IP addresses of the resource."""
+        return [
+            address
+            for network_addresses in self.thing.places.values()
+            for address in network_addresses
+        ]
 
 
 def _x(lane: int) -> int:
@@ -60,72 +74,78 @@ def topology_nodes(
     ports: Sequence[Mapping[str, Any]],
     servers: Sequence[Mapping[str, Any]],
 ) -> list[TopologyNode]:
-    """What there is to draw, from the answers of the APIs; networks that only others are on are left out with them."""
+    """Build the diagram's nodes from API listings of a project's resources."""
     places: dict[str, dict[str, list[str]]] = {}
     for port in ports:
         if port["device_owner"].startswith(("compute:", "network:router_interface")):
-            held = places.setdefault(port["device_id"], {}).setdefault(port["network_id"], [])
-            held += [one["ip_address"] for one in port["fixed_ips"]]
+            addresses = places.setdefault(port["device_id"], {}).setdefault(port["network_id"], [])
+            addresses += [fixed_ip["ip_address"] for fixed_ip in port["fixed_ips"]]
     for router in routers:
         gateway = router["external_gateway_info"]
         if gateway:
-            found = [one["ip_address"] for one in gateway.get("external_fixed_ips", [])]
-            places.setdefault(router["id"], {})[gateway["network_id"]] = found
-    made = [
+            gateway_ips = [
+                fixed_ip["ip_address"] for fixed_ip in gateway.get("external_fixed_ips", [])
+            ]
+            places.setdefault(router["id"], {})[gateway["network_id"]] = gateway_ips
+    nodes = [
         TopologyNode(
-            "outside" if one["router:external"] else "network",
-            one["id"],
-            one["name"],
-            {one["id"]: []},
+            "outside" if network["router:external"] else "network",
+            network["id"],
+            network["name"],
+            {network["id"]: []},
         )
-        for one in networks
+        for network in networks
     ]
-    for kind, some in (("router", routers), ("server", servers)):
-        made += [
-            TopologyNode(kind, one["id"], one["name"], places.get(one["id"], {})) for one in some
+    for kind, devices in (("router", routers), ("server", servers)):
+        nodes += [
+            TopologyNode(kind, device["id"], device["name"], places.get(device["id"], {}))
+            for device in devices
         ]
-    return made
+    return nodes
 
 
-def ordered(found: Sequence[TopologyNode]) -> list[TopologyNode]:
-    """Outside first; each network is followed by what has all its networks by then, routers before servers."""
+def ordered(nodes: Sequence[TopologyNode]) -> list[TopologyNode]:
+    """Sort nodes into rows, with external networks first.
+
+    Each router or server follows the last of its networks, and routers precede servers.
+    """
     kinds = ("outside", "network", "router", "server")
     sorted_ones = sorted(
-        found, key=lambda one: (kinds.index(one.kind), one.name.casefold(), one.id)
+        nodes, key=lambda node: (kinds.index(node.kind), node.name.casefold(), node.id)
     )
-    networks = [one for one in sorted_ones if one.id in one.places]
-    begins = {one.id: index for index, one in enumerate(networks)}
-    groups: list[list[TopologyNode]] = [[one] for one in networks]
+    networks = [node for node in sorted_ones if node.id in node.places]
+    begins = {network.id: index for index, network in enumerate(networks)}
+    groups: list[list[TopologyNode]] = [[network] for network in networks]
     alone: list[TopologyNode] = []
-    for one in sorted_ones:
-        if one.id not in begins:
-            known = [begins[name] for name in one.places if name in begins]
-            (groups[max(known)] if known else alone).append(one)
-    return [one for group in groups for one in group] + alone
+    for node in sorted_ones:
+        if node.id not in begins:
+            network_indexes = [begins[name] for name in node.places if name in begins]
+            (groups[max(network_indexes)] if network_indexes else alone).append(node)
+    return [node for group in groups for node in group] + alone
 
 
-def drawn(found: Sequence[TopologyNode]) -> list[Row]:
-    """The rows of the drawing, from top to bottom."""
-    rows = ordered(found)
-    first = {one.id: index for index, one in enumerate(rows) if one.id in one.places}
-    last = {name: index for index, one in enumerate(rows) for name in one.places if name in first}
+def drawn(nodes: Sequence[TopologyNode]) -> list[Row]:
+    """Return the rows of the diagram from top to bottom."""
+    rows = ordered(nodes)
+    first = {node.id: index for index, node in enumerate(rows) if node.id in node.places}
+    last = {name: index for index, node in enumerate(rows) for name in node.places if name in first}
     lanes: dict[str, int] = {}
-    until: list[int] = []  # the last row of who has a lane now
+    until: list[int] = []  # For each lane, the last row of its current network.
     for name, start in first.items():
         free = (lane for lane, end in enumerate(until) if end < start)
         lanes[name] = next(free, len(until))
         until[lanes[name] : lanes[name] + 1] = [last[name]]
     drawing: list[Row] = []
-    going: set[int] = set()  # lanes between this row and the next
-    for index, one in enumerate(rows):
+    going: set[int] = set()  # Lanes that continue from this row to the next.
+    for index, node in enumerate(rows):
         above = tuple(sorted(going))
-        dots = {name: lanes[name] for name in one.places if name in lanes}
+        dots = {name: lanes[name] for name in node.places if name in lanes}
         going |= set(dots.values())
         going -= {lane for name, lane in dots.items() if last[name] == index}
-        drawing.append(Row(one, above, tuple(sorted(going)), tuple(sorted(dots.values()))))
+        drawing.append(Row(node, above, tuple(sorted(going)), tuple(sorted(dots.values()))))
     return drawing
 
 
 def width(rows: Sequence[Row]) -> int:
-    """Of the drawing, in pixels."""
+    """Return the width of the diagram in pixels."""
     return STEP * (1 + max((max(row.dots, default=0) for row in rows), default=0))

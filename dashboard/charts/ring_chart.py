@@ -1,7 +1,8 @@
-"""Drawings as numbers that templates fill in: the ring, and space over time. Pure.
+"""Geometry of the ring chart and the capacity chart, for use in templates. Pure.
 
-The ring has a circle for each copy, each with every slice once. It opens at the top, where hashes start and end. A circle is drawn once for each device that has a part of it, in dashes, which keeps
-the page small; what is missing or moves lies over it.
+The ring has one circle per replica, and each circle contains every slice once. The gap at the top
+is where the hash range starts and ends. To keep the page small, a circle is drawn as one dashed
+stroke per device. Missing and moving replicas are drawn on top.
 """
 
 from __future__ import annotations
@@ -10,8 +11,9 @@ import math
 from collections.abc import Collection, Mapping, Sequence
 from typing import Any, NamedTuple
 
-SIZE, OUTER, INNER = 520, 246, 140  # of the drawing, and its band
-OPEN = 4  # slices' worth of opening, in which the circles are numbered
+# Size of the drawing, and the outer and inner radii of its band.
+SIZE, OUTER, INNER = 520, 246, 140
+OPEN = 4  # Width in slices of the gap that holds the circles' numbers.
 SHADES = 4
 SPOKES_MAX = 256
 CHART_S_MIN = 2 * 86_400
@@ -19,7 +21,7 @@ MARKS = (("next", "wait"), ("moving", "now"), ("missing", "lost"))
 
 
 class Stroke(NamedTuple):
-    """A circle in dashes; `device` is whose part it is, if anybody's."""
+    """Dashed circle. `device` is the device that owns the dashes, if any."""
 
     radius: float
     width: float
@@ -29,7 +31,11 @@ class Stroke(NamedTuple):
 
 
 class Drawing(NamedTuple):
-    """`turn` is the length of a circle in slices, `angle` where it begins; `labels` are heights of the circles' numbers."""
+    """Ring chart.
+
+    `turn` is the circumference in slices, `angle` is the start angle and `labels` are the y
+    coordinates of the circles' numbers.
+    """
 
     turn: int
     angle: float
@@ -39,46 +45,58 @@ class Drawing(NamedTuple):
 
 
 def ring(places: Mapping[str, Any], *, small: bool = False) -> Drawing:
-    """The places of copies, as `/operate/v1/ring` tells them. `small`: without the devices."""
+    """Lay out the replica placement returned by `/operate/v1/ring`.
+
+    If `small` is set, individual devices are not distinguished.
+    """
     rows: Sequence[Sequence[int]] = places["copies"]
     count = len(rows[0])
     pitch = min(35.0, (OUTER - INNER) / len(rows))
     width = pitch * 0.86
     strokes: list[Stroke] = []
-    known = sorted({home for homes in rows for home in homes})
-    shades = {device: place % SHADES + 1 for place, device in enumerate(known)}
+    device_ids = sorted({home for homes in rows for home in homes})
+    shades = {device: index % SHADES + 1 for index, device in enumerate(device_ids)}
     radii = [OUTER - pitch * (row + 0.5) for row in range(len(rows))]
     for row, (radius, homes) in enumerate(zip(radii, rows, strict=True)):
         marked = {
-            name: {place for at, place in places[name] if at == row} for name in ("missing", "next")
+            name: {slice_index for at, slice_index in places[name] if at == row}
+            for name in ("missing", "next")
         }
-        marked["moving"] = {place for at, place in places["moving"] if at == row}
+        marked["moving"] = {slice_index for at, slice_index in places["moving"] if at == row}
         marked["next"] -= marked["moving"]
         special = marked["missing"] | marked["next"] | marked["moving"]
-        settled = [None if place in special else home for place, home in enumerate(homes)]
+        settled = [
+            None if slice_index in special else home for slice_index, home in enumerate(homes)
+        ]
         if small:
-            plain = {place for place, home in enumerate(settled) if home is not None}
+            plain = {slice_index for slice_index, home in enumerate(settled) if home is not None}
             strokes.append(Stroke(radius, width, "s3", dashes(plain, count)))
         for device in () if small else sorted(set(homes)):
-            own = {place for place, home in enumerate(settled) if home == device}
-            if own:
+            device_slices = {
+                slice_index for slice_index, home in enumerate(settled) if home == device
+            }
+            if device_slices:
                 kind = f"s{shades[device]}"
-                strokes.append(Stroke(radius, width, kind, dashes(own, count), device))
+                strokes.append(Stroke(radius, width, kind, dashes(device_slices, count), device))
         for name, kind in MARKS:
             if marked[name]:
                 thick = width / 3 if kind == "lost" and not small else width
                 strokes.append(Stroke(radius, thick, kind, dashes(marked[name], count)))
     turn = count + OPEN
-    angle = (OPEN / 2 + 0.5) * 360 / turn - 90  # a browser's joints fall between slices
+    # Offset so that the browser's arc joints fall between slices.
+    angle = (OPEN / 2 + 0.5) * 360 / turn - 90
     spokes = "" if small or count > SPOKES_MAX else _spokes(count)
     labels = [SIZE / 2 - radius + 4.5 for radius in radii]
     return Drawing(turn, angle, strokes, spokes, [] if small else labels)
 
 
 def dashes(on: Collection[int], count: int) -> str:
-    """Slices as a dash pattern that begins with "on" and ends with the opening; one number a run."""
+    """Return an SVG dash array that draws the slices in `on`.
+
+    It has one number per run, starts with an "on" run and ends with the ring's gap.
+    """
     runs, state = [0], True
-    for flag in [*(place in on for place in range(count)), *[False] * OPEN]:
+    for flag in [*(slice_index in on for slice_index in range(count)), *[False] * OPEN]:
         if flag != state:
             runs.append(0)
             state = flag
@@ -87,10 +105,10 @@ def dashes(on: Collection[int], count: int) -> str:
 
 
 def _spokes(count: int) -> str:
-    """A line between any two slices: one place on the circle, all its copies."""
+    """Return an SVG path with a radial line between each pair of adjacent slices."""
     lines, middle = [], SIZE / 2
-    for place in range(1, count):
-        angle = 2 * math.pi * (place + OPEN / 2) / (count + OPEN)
+    for slice_index in range(1, count):
+        angle = 2 * math.pi * (slice_index + OPEN / 2) / (count + OPEN)
         x, y = math.sin(angle), -math.cos(angle)
         inner, outer = INNER - 4, OUTER + 4
         begin = f"{middle + inner * x:.1f} {middle + inner * y:.1f}"
@@ -101,18 +119,27 @@ def _spokes(count: int) -> str:
 def circle_names(
     rows: Sequence[Sequence[int]], devices: Mapping[int, Mapping[str, Any]]
 ) -> list[str]:
-    """What each circle is: a zone, a node or a device, where no other has a part of it; else nothing."""
+    """Return the zone, node or device name that corresponds to each circle.
+
+    The list is empty unless every circle maps to exactly one distinct zone, node or device.
+    """
     for kind in ("zone", "node", "name"):
-        found = [{str(devices[one][kind]) for one in row if one in devices} for row in rows]
-        apart = len(set().union(*found)) == sum(map(len, found))
-        if apart and all(len(one) == 1 for one in found):
+        row_labels = [
+            {str(devices[device_id][kind]) for device_id in row if device_id in devices}
+            for row in rows
+        ]
+        apart = len(set().union(*row_labels)) == sum(map(len, row_labels))
+        if apart and all(len(labels) == 1 for labels in row_labels):
             prefix = "zone " if kind == "zone" else ""
-            return [prefix + next(iter(one)) for one in found]
+            return [prefix + next(iter(labels)) for labels in row_labels]
     return []
 
 
 class Chart(NamedTuple):
-    """Space over time in a frame of 600 by 100, whose top is all there is. `now` is where the guess begins; times in seconds."""
+    """Used capacity over time in a 600 by 100 frame whose top is the total capacity.
+
+    `now` is the x coordinate where the forecast starts. Durations are in seconds.
+    """
 
     line: str
     guess: str
@@ -122,7 +149,7 @@ class Chart(NamedTuple):
 
 
 def space(history: Sequence[tuple[int, int, int]], full_in_s: float | None) -> Chart | None:
-    """What was taken, and what will be at this pace; None while there are less than two days to show."""
+    """Chart past and projected usage, or return None with under two days of history."""
     if not history or history[-1][0] - history[0][0] < CHART_S_MIN * 1e6:
         return None
     begin_us, now_us = history[0][0], history[-1][0]
@@ -130,12 +157,10 @@ def space(history: Sequence[tuple[int, int, int]], full_in_s: float | None) -> C
     future_s = min(full_in_s, past_s * 0.6) if full_in_s is not None else 0.0
     used, total = history[-1][1], history[-1][1] + history[-1][2]
 
-    def point(after_s: float, taken: float) -> str:
-        return (
-            f"{600 * after_s / (past_s + future_s):.1f} {100 - 100 * min(taken, total) / total:.1f}"
-        )
+    def point(after_s: float, used_bytes: float) -> str:
+        return f"{600 * after_s / (past_s + future_s):.1f} {100 - 100 * min(used_bytes, total) / total:.1f}"
 
-    line = "L".join(point((us - begin_us) / 1e6, taken) for us, taken, _ in history)
+    line = "L".join(point((us - begin_us) / 1e6, used_bytes) for us, used_bytes, _ in history)
     guess = ""
     if full_in_s:
         then = used + (total - used) * future_s / full_in_s

@@ -1,17 +1,17 @@
-"""The drawing of a stack: each resource to the right of all that it needs. Pure."""
+"""Layout of a stack's dependency graph, with dependencies on the left. Pure."""
 
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 from typing import Any, NamedTuple
 
-WIDE, HIGH = 168, 32  # of a place, in pixels
+WIDE, HIGH = 168, 32  # Size of a node in pixels.
 NAME_CHARS = 18
 DRAWN_MAX = 60
 
 
 class NodePosition(NamedTuple):
-    """A resource in the drawing: where its dot is, and how it stands."""
+    """Position, name and status of a resource in the graph."""
 
     x: int
     y: int
@@ -21,7 +21,7 @@ class NodePosition(NamedTuple):
 
 
 class Layers(NamedTuple):
-    """All places, and the lines between them as paths of an SVG."""
+    """Graph layout: the node positions and the SVG paths of the edges."""
 
     width: int
     height: int
@@ -30,13 +30,16 @@ class Layers(NamedTuple):
 
 
 def drawing(resources: Sequence[Mapping[str, Any]]) -> Layers | None:
-    """A stack's resources as the Orchestration API lists them; None for none, and for more than anybody can look at."""
+    """Lay out the resources listed by the Orchestration API.
+
+    Return None for fewer than two resources or more than `DRAWN_MAX`.
+    """
     if not 1 < len(resources) <= DRAWN_MAX:
         return None
-    known = {one["resource_name"]: one for one in resources}
-    needs: dict[str, set[str]] = {name: set() for name in known}
-    for name, one in known.items():
-        for other in set(one["required_by"]) & known.keys():
+    by_name = {resource["resource_name"]: resource for resource in resources}
+    needs: dict[str, set[str]] = {name: set() for name in by_name}
+    for name, resource in by_name.items():
+        for other in set(resource["required_by"]) & by_name.keys():
             needs[other].add(name)
     columns = _columns(needs)
     rows: dict[str, int] = {}
@@ -49,7 +52,7 @@ def drawing(resources: Sequence[Mapping[str, Any]]) -> Layers | None:
             HIGH // 2 + HIGH * rows[name],
             name,
             name if len(name) <= NAME_CHARS else f"{name[: NAME_CHARS - 1]}…",
-            str(known[name]["resource_status"]),
+            str(by_name[name]["resource_status"]),
         )
         for at, column in enumerate(columns)
         for name in column
@@ -61,22 +64,32 @@ def drawing(resources: Sequence[Mapping[str, Any]]) -> Layers | None:
 
 
 def _height(needs: set[str], rows: Mapping[str, int], otherwise: int) -> float:
-    """The middle of what a resource needs."""
-    found = [rows[one] for one in needs if one in rows]
-    return sum(found) / len(found) if found else otherwise
+    """Return the mean row of a resource's dependencies, or `otherwise` if it has none."""
+    dependency_rows = [rows[dependency] for dependency in needs if dependency in rows]
+    return sum(dependency_rows) / len(dependency_rows) if dependency_rows else otherwise
 
 
 def _columns(needs: Mapping[str, set[str]]) -> list[list[str]]:
-    """Names in order of need: each right before the first that needs it, which keeps lines short."""
+    """Group resources into columns in dependency order.
+
+    Each resource goes just before its first dependent, which keeps edges short.
+    """
     depth: dict[str, int] = {}
     left = set(needs)
     while left:
         ready = sorted(name for name in left if needs[name] <= depth.keys()) or sorted(left)
-        for name in ready:  # of a circle, which two revisions may make, all at once
-            depth[name] = max((depth.get(one, 0) + 1 for one in needs[name]), default=0)
+        # Two template revisions can form a cycle; its members are placed together.
+        for name in ready:
+            depth[name] = max(
+                (depth.get(dependency, 0) + 1 for dependency in needs[name]), default=0
+            )
         left -= set(ready)
     for name in sorted(needs, key=lambda name: (-depth[name], name)):
-        users = [depth[one] for one in needs if name in needs[one] and depth[one] > depth[name]]
+        users = [
+            depth[dependent]
+            for dependent in needs
+            if name in needs[dependent] and depth[dependent] > depth[name]
+        ]
         depth[name] = min(users, default=depth[name] + 1) - 1
     last = max(depth.values())
     columns = [[name for name in needs if depth[name] == at] for at in range(last + 1)]
@@ -84,17 +97,17 @@ def _columns(needs: Mapping[str, set[str]]) -> list[list[str]]:
 
 
 def _near(needs: Mapping[str, set[str]], name: str) -> set[str]:
-    """What a resource needs that nothing else it needs has needed already: the other lines say nothing new."""
+    """Return a resource's direct dependencies, omitting those implied transitively."""
     through: set[str] = set()
     waiting = list(needs[name])
     while waiting:
-        for one in needs[waiting.pop()] - through - {name}:
-            through.add(one)
-            waiting.append(one)
+        for dependency in needs[waiting.pop()] - through - {name}:
+            through.add(dependency)
+            waiting.append(dependency)
     return needs[name] - through
 
 
 def _line(begin: NodePosition, end: NodePosition) -> str:
-    """A curve from dot to dot that leaves and arrives level."""
+    """Return an SVG curve between two nodes that is horizontal at both ends."""
     middle = (begin.x + end.x) // 2
     return f"M{begin.x} {begin.y}C{middle} {begin.y} {middle} {end.y} {end.x} {end.y}"

@@ -1,6 +1,6 @@
-"""Measurements over time as lines that a page draws. Pure.
+"""Line charts of measurements over time. Pure.
 
-A drawing is 600 wide and 100 high, whatever its scale; time goes to the right.
+Every chart is 600 wide and 100 high regardless of its scale. Time runs to the right.
 """
 
 from __future__ import annotations
@@ -10,13 +10,13 @@ from collections.abc import Callable, Sequence
 from typing import NamedTuple
 
 WIDTH, HEIGHT = 600.0, 100.0
-GAP_STEPS = 3  # missing in a row: the line is broken there
+GAP_STEPS = 3  # A gap longer than this many steps breaks the line.
 
-Point = tuple[float, float]  # seconds since 1970 UTC, and a value
+Point = tuple[float, float]  # Seconds since 1970 UTC, and a value.
 
 
 class Curve(NamedTuple):
-    """A line, and what it comes to in words."""
+    """SVG path of a series, with its formatted latest and maximum values."""
 
     name: str
     path: str
@@ -25,7 +25,7 @@ class Curve(NamedTuple):
 
 
 class Chart(NamedTuple):
-    """Lines on one scale from nothing to `top`."""
+    """Curves that share one scale from zero to `top`."""
 
     title: str
     top: str
@@ -33,7 +33,7 @@ class Chart(NamedTuple):
 
 
 def rounded_up(value: float) -> float:
-    """The next of 1, 2 and 5 with any number of zeros, which scales end in."""
+    """Round up to 1, 2 or 5 times a power of ten, for the top of a scale."""
     if value <= 0:
         return 1.0
     power: float = 10.0 ** math.floor(math.log10(value))
@@ -43,7 +43,10 @@ def rounded_up(value: float) -> float:
 def path_of(
     points: Sequence[Point], start_s: float, end_s: float, step_s: float, top: float
 ) -> str:
-    """A line through points, broken where measurements are missing. A point without neighbours is a short line, or nobody would see it."""
+    """Return an SVG path through the points, broken where measurements are missing.
+
+    An isolated point becomes a short line so that it is visible.
+    """
     runs, before = list[list[str]](), -math.inf
     for time_s, value in points:
         x = WIDTH * (time_s - start_s) / max(end_s - start_s, 1)
@@ -59,25 +62,26 @@ def chart_of(
     title: str,
     lines: Sequence[tuple[str, Sequence[Point]]],
     span: tuple[float, float, float],
-    told: Callable[[float], str],
+    format_value: Callable[[float], str],
     *,
     top: float = 0,
 ) -> Chart | None:
-    """A drawing of named lines; None when nothing was measured.
+    """Return a chart of named series, or None if they have no points.
 
-    `span`: its start, end and step in seconds. `told` says a value in words; `top` is the end of the scale where it has one.
+    `span` is (start, end, step) in seconds. `format_value` converts a value to a label. A nonzero
+    `top` fixes the top of the scale.
     """
-    known = [(name, points) for name, points in lines if points]
-    if not known:
+    series = [(name, points) for name, points in lines if points]
+    if not series:
         return None
-    end = top or rounded_up(max(value for _, points in known for _, value in points))
+    end = top or rounded_up(max(value for _, points in series for _, value in points))
     curves = (
         Curve(
             name,
             path_of(points, *span, end),
-            told(points[-1][1]),
-            told(max(value for _, value in points)),
+            format_value(points[-1][1]),
+            format_value(max(value for _, value in points)),
         )
-        for name, points in known
+        for name, points in series
     )
-    return Chart(title, told(end), tuple(curves))
+    return Chart(title, format_value(end), tuple(curves))

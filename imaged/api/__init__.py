@@ -1,1 +1,1 @@
-"""The HTTP face of the image service: one module for each kind of resource."""
+"""HTTP handlers of the image service, with one module per resource type."""

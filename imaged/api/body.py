@@ -1,4 +1,4 @@
-"""Bodies of requests that the kit's shapes do not cover: JSON of any kind, decoded strictly."""
+"""Strict decoding of JSON request bodies that have no API schema."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from core.api.fault import bad_request
 
 
 def decoded(call: ApiRequest) -> Any:
-    """Whatever JSON the body is. Raises Fault 400."""
+    """Return the body decoded as any JSON value, or raise Fault 400."""
     if not call.raw:
         raise bad_request("Body expected in request.")
     try:
@@ -20,13 +20,13 @@ def decoded(call: ApiRequest) -> Any:
 
 
 def json_object(call: ApiRequest) -> dict[str, Any]:
-    """The body when it is an object. Raises Fault 400."""
-    found = decoded(call)
-    if not isinstance(found, dict):
+    """Return the body decoded as a JSON object, or raise Fault 400."""
+    value = decoded(call)
+    if not isinstance(value, dict):
         raise bad_request("Expected a JSON object in the request body.")
-    return found
+    return value
 
 
 def kind(call: ApiRequest) -> str:
-    """The media type of the body, without parameters."""
+    """Return the body's media type in lower case, without parameters."""
     return (call.request.header("content-type") or "").partition(";")[0].strip().lower()

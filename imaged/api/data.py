@@ -1,4 +1,4 @@
-"""`/v2/images/{id}/file` and `/stage`: the bytes of an image, in and out."""
+"""Image data upload and download: `/v2/images/{id}/file` and `/stage`."""
 
 from __future__ import annotations
 
@@ -22,41 +22,42 @@ CONTENT_RANGE = re.compile(r"bytes (\d{1,18})-(\d{1,18})/(\d{1,18}|\*)")
 
 
 class Part(NamedTuple):
-    """A run of bytes of an image; `whole` when no range was asked for."""
+    """Byte range of an image. `whole` is True if no range was requested."""
 
     offset: int
     length: int
     whole: bool
 
 
-def part_of(size: int, wanted: str | None, content_range: str | None) -> Part:
-    """The bytes that a download asks for. Raises Fault 416.
+def part_of(size: int, range_header: str | None, content_range: str | None) -> Part:
+    """Return the byte range that a download requests, or raise Fault 416.
 
-    A `Range` of one run, or, as the API once had it, a `Content-Range` in the request.
+    The request may have a single-range `Range` header or, as in older API versions, a
+    `Content-Range` header.
     """
-    if wanted is None and content_range is None:
+    if range_header is None and content_range is None:
         return Part(0, size, whole=True)
-    if wanted is not None:
-        found = RANGE.fullmatch(wanted.strip())
-        if found is None or not (found[1] or found[2]):
+    if range_header is not None:
+        match = RANGE.fullmatch(range_header.strip())
+        if match is None or not (match[1] or match[2]):
             raise unsatisfiable(size)
-        first, last = found[1], found[2]
+        first, last = match[1], match[2]
         if not first:
             begin, end = max(0, size - int(last)), size
         else:
             begin, end = int(first), min(size, int(last) + 1 if last else size)
     else:
-        found = CONTENT_RANGE.fullmatch((content_range or "").strip())
-        if found is None:
+        match = CONTENT_RANGE.fullmatch((content_range or "").strip())
+        if match is None:
             raise unsatisfiable(size)
-        begin, end = int(found[1]), int(found[2]) + 1
+        begin, end = int(match[1]), int(match[2]) + 1
     if begin >= end or end > size:
         raise unsatisfiable(size)
     return Part(begin, end - begin, whole=False)
 
 
 def unsatisfiable(size: int) -> Fault:
-    """416: there are no such bytes."""
+    """Return a 416 Fault for an image of `size` bytes."""
     return Fault(
         416,
         f"Range not satisfiable: the image has {size} bytes.",
@@ -65,7 +66,7 @@ def unsatisfiable(size: int) -> Fault:
 
 
 class Data:
-    """Uploads and downloads."""
+    """Handlers for uploading, staging and downloading image data."""
 
     def __init__(self, library: Service, contents: Contents, intake: Uploader) -> None:
         self._library = library
@@ -73,16 +74,15 @@ class Data:
         self._intake = intake
 
     def routes(self) -> list[Route]:
-        """What is served."""
-        one = "/v2/images/{image_id}"
+        image_path = "/v2/images/{image_id}"
         return [
-            Route("GET", f"{one}/file", "download_image", self.download),
-            Route("PUT", f"{one}/file", "upload_image", self.upload, 204, streams=True),
-            Route("PUT", f"{one}/stage", "modify_image", self.stage, 204, streams=True),
+            Route("GET", f"{image_path}/file", "download_image", self.download),
+            Route("PUT", f"{image_path}/file", "upload_image", self.upload, 204, streams=True),
+            Route("PUT", f"{image_path}/stage", "modify_image", self.stage, 204, streams=True),
         ]
 
     async def upload(self, call: ApiRequest) -> None:
-        """Take the bytes and make the image active."""
+        """Store the uploaded data and activate the image."""
         store = call.request.header("x-image-meta-store") or STORE
         if store != STORE:
             raise bad_request(f"Store for identifier {store[:80]} not found")
@@ -91,7 +91,7 @@ class Data:
         await self._intake.upload(claim, aiter(call.request.body), size)
 
     async def stage(self, call: ApiRequest) -> None:
-        """Take the bytes and keep them until they are imported."""
+        """Stage the uploaded data for a later import."""
         size = announced(call)
         claim = await self._claimed(call, states.UPLOADING, size)
         await self._intake.stage(claim, aiter(call.request.body), size)
@@ -101,29 +101,29 @@ class Data:
         if kind(call) != OCTETS:
             raise Fault(415, f"Content type must be {OCTETS}")
         async with self._library.database.write() as db:
-            found = await access.open_image(call, db)
-            if found.row["status"] != states.QUEUED:
-                states.check_move(found.row["status"], status)
-                raise conflict(f"Image {found.row['id']} has bytes already.")
-            wanted = {quota.UPLOADING: 1, quota.bytes_of(status): quota.mib(size or 1)}
-            await limits.check(db, call, found.row["owner"], wanted)
-            _check_described(found.row, status)
-            return await self._intake.claim(db, found.row, status)
+            image = await access.open_image(call, db)
+            if image.row["status"] != states.QUEUED:
+                states.check_move(image.row["status"], status)
+                raise conflict(f"Image {image.row['id']} has bytes already.")
+            requested_quota = {quota.UPLOADING: 1, quota.bytes_of(status): quota.mib(size or 1)}
+            await limits.check(db, call, image.row["owner"], requested_quota)
+            _check_described(image.row, status)
+            return await self._intake.claim(db, image.row, status)
 
     async def download(self, call: ApiRequest) -> ApiResponse:
-        """The bytes, or a run of them; 204 as long as there are none."""
+        """Stream the image data or a range of it, or return 204 if there is no data."""
         async with self._library.database.read() as db:
-            found = await access.seen(call, db)
-        row = found.row
+            image = await access.seen(call, db)
+        row = image.row
         deactivated = row["status"] == states.DEACTIVATED
         if deactivated and not access.is_admin(call):
             raise forbidden(
                 "The requested image has been deactivated. Image data download is forbidden."
             )
-        access.allow(call, found)
+        access.allow(call, image)
         prefer = call.query.get("prefer")
         if prefer:
-            access.allow(call, found, "download_from_store")
+            access.allow(call, image, "download_from_store")
             for store in prefer.split(","):
                 if store.strip() not in {STORE, ""}:
                     raise bad_request(f"Store '{store.strip()[:80]}' is not configured.")
@@ -147,7 +147,11 @@ class Data:
 
 
 def announced(call: ApiRequest) -> int | None:
-    """Bytes that an upload says it has. Raises Fault 400."""
+    """Return the declared upload size in bytes, or None if it is unknown.
+
+    Raises:
+        Fault: 400 if the size header is invalid or differs from the body length.
+    """
     text = call.request.header("x-openstack-image-size")
     if text is None:
         return call.request.body.length
@@ -160,7 +164,7 @@ def announced(call: ApiRequest) -> int | None:
 
 
 def _check_described(row: Row, status: str) -> None:
-    """An upload needs to know what the bytes are meant to be. Raises Fault 400."""
+    """Raise Fault 400 if a direct upload lacks the disk or container format."""
     if status == states.SAVING and not (row["disk_format"] and row["container_format"]):
         raise bad_request(
             "Properties disk_format, container_format must be set prior to saving data."

@@ -19,7 +19,7 @@ TOP = "/v2/metadefs/namespaces/{namespace}"
 
 
 class Definitions:
-    """Operations that all kinds of definitions share."""
+    """Base class with the operations shared by all metadata definition types."""
 
     def __init__(self, library: Service) -> None:
         self._library = library
@@ -70,33 +70,32 @@ class Definitions:
 
 
 class Objects(Definitions):
-    """`…/objects`."""
+    """Handlers for `/v2/metadefs/namespaces/{namespace}/objects`."""
 
     def routes(self) -> list[Route]:
-        """What is served."""
-        top, one = f"{TOP}/objects", f"{TOP}/objects/{{object_name}}"
+        top, item_path = f"{TOP}/objects", f"{TOP}/objects/{{object_name}}"
         return [
             Route("GET", top, "get_metadef_objects", self.list),
             Route("POST", top, "add_metadef_object", self.create, 201),
             Route("DELETE", top, "delete_metadef_namespace", self.empty, 204),
-            Route("GET", one, "get_metadef_object", self.show),
-            Route("PUT", one, "modify_metadef_object", self.update),
-            Route("DELETE", one, "delete_metadef_object", self.delete, 204),
+            Route("GET", item_path, "get_metadef_object", self.show),
+            Route("PUT", item_path, "modify_metadef_object", self.update),
+            Route("DELETE", item_path, "delete_metadef_object", self.delete, 204),
         ]
 
     async def list(self, call: ApiRequest) -> dict[str, Any]:
-        """All objects."""
-        within, found = await self._listed(call, OBJECT)
-        shown = [object_shown(within["namespace"], row) for row in found]
-        return {"objects": shown, "schema": "v2/schemas/metadefs/objects"}
+        """List the namespace's objects."""
+        within, definitions = await self._listed(call, OBJECT)
+        objects = [object_shown(within["namespace"], row) for row in definitions]
+        return {"objects": objects, "schema": "v2/schemas/metadefs/objects"}
 
     async def show(self, call: ApiRequest) -> dict[str, Any]:
-        """One object."""
+        """Return one object."""
         within, row = await self._shown(call, OBJECT, call.variables["object_name"])
         return object_shown(within["namespace"], row)
 
     async def create(self, call: ApiRequest) -> dict[str, Any]:
-        """Define an object."""
+        """Create an object."""
         within, row = await self._made(call, OBJECT, checked(call, CHECK_OBJECT))
         return object_shown(within["namespace"], row)
 
@@ -107,42 +106,44 @@ class Objects(Definitions):
         return object_shown(within["namespace"], row)
 
     async def delete(self, call: ApiRequest) -> None:
-        """Remove an object."""
+        """Delete an object."""
         await self._removed(call, OBJECT, call.variables["object_name"])
 
     async def empty(self, call: ApiRequest) -> None:
-        """Remove all objects."""
+        """Delete all objects in the namespace."""
         await self._emptied(call, OBJECT)
 
 
 class Properties(Definitions):
-    """`…/properties`."""
+    """Handlers for `/v2/metadefs/namespaces/{namespace}/properties`."""
 
     def routes(self) -> list[Route]:
-        """What is served."""
-        top, one = f"{TOP}/properties", f"{TOP}/properties/{{property_name}}"
+        top, item_path = f"{TOP}/properties", f"{TOP}/properties/{{property_name}}"
         return [
             Route("GET", top, "get_metadef_properties", self.list),
             Route("POST", top, "add_metadef_property", self.create, 201),
             Route("DELETE", top, "delete_metadef_namespace", self.empty, 204),
-            Route("GET", one, "get_metadef_property", self.show),
-            Route("PUT", one, "modify_metadef_property", self.update),
-            Route("DELETE", one, "remove_metadef_property", self.delete, 204),
+            Route("GET", item_path, "get_metadef_property", self.show),
+            Route("PUT", item_path, "modify_metadef_property", self.update),
+            Route("DELETE", item_path, "remove_metadef_property", self.delete, 204),
         ]
 
     async def list(self, call: ApiRequest) -> dict[str, Any]:
-        """All properties by name."""
-        _, found = await self._listed(call, PROPERTY)
-        return {"properties": {row["name"]: row["body"] for row in found}}
+        """List the namespace's properties, keyed by name."""
+        _, definitions = await self._listed(call, PROPERTY)
+        return {"properties": {row["name"]: row["body"] for row in definitions}}
 
     async def show(self, call: ApiRequest) -> dict[str, Any]:
-        """One property; with `resource_type`, under the name that it has there."""
+        """Return one property. With `resource_type`, the name must carry that type's prefix."""
         name, kind = call.variables["property_name"], call.query.get("resource_type")
         if kind is not None:
             async with self._database.read() as db:
                 within = await open_namespace(call, db)
                 applied = await metadefs_db.associations(db, within["id"])
-            prefix = next((one["prefix"] for one in applied if one["name"] == kind), None)
+            prefix = next(
+                (association["prefix"] for association in applied if association["name"] == kind),
+                None,
+            )
             if not prefix or not name.startswith(prefix):
                 raise Fault(
                     404,
@@ -154,7 +155,7 @@ class Properties(Definitions):
         return {"name": row["name"], **row["body"]}
 
     async def create(self, call: ApiRequest) -> dict[str, Any]:
-        """Define a property."""
+        """Create a property."""
         _, row = await self._made(call, PROPERTY, checked(call, CHECK_ATTRIBUTE))
         return {"name": row["name"], **row["body"]}
 
@@ -165,37 +166,36 @@ class Properties(Definitions):
         return {"name": row["name"], **row["body"]}
 
     async def delete(self, call: ApiRequest) -> None:
-        """Remove a property."""
+        """Delete a property."""
         await self._removed(call, PROPERTY, call.variables["property_name"])
 
     async def empty(self, call: ApiRequest) -> None:
-        """Remove all properties."""
+        """Delete all properties in the namespace."""
         await self._emptied(call, PROPERTY)
 
 
 class MetadefTags(Definitions):
-    """`…/tags`."""
+    """Handlers for `/v2/metadefs/namespaces/{namespace}/tags`."""
 
     def routes(self) -> list[Route]:
-        """What is served."""
-        top, one = f"{TOP}/tags", f"{TOP}/tags/{{tag_name}}"
+        top, item_path = f"{TOP}/tags", f"{TOP}/tags/{{tag_name}}"
         return [
             Route("GET", top, "get_metadef_tags", self.list),
             Route("POST", top, "add_metadef_tags", self.replace, 201),
             Route("DELETE", top, "delete_metadef_tags", self.empty, 204),
-            Route("GET", one, "get_metadef_tag", self.show),
-            Route("POST", one, "add_metadef_tag", self.create, 201),
-            Route("PUT", one, "modify_metadef_tag", self.update),
-            Route("DELETE", one, "delete_metadef_tag", self.delete, 204),
+            Route("GET", item_path, "get_metadef_tag", self.show),
+            Route("POST", item_path, "add_metadef_tag", self.create, 201),
+            Route("PUT", item_path, "modify_metadef_tag", self.update),
+            Route("DELETE", item_path, "delete_metadef_tag", self.delete, 204),
         ]
 
     async def list(self, call: ApiRequest) -> dict[str, Any]:
-        """All tags, the newest first."""
-        _, found = await self._listed(call, TAG)
-        return {"tags": [{"name": row["name"]} for row in reversed(found)]}
+        """List the namespace's tags, newest first."""
+        _, definitions = await self._listed(call, TAG)
+        return {"tags": [{"name": row["name"]} for row in reversed(definitions)]}
 
     async def replace(self, call: ApiRequest) -> ApiResponse:
-        """Put these tags in the place of all (or, with `X-OpenStack-Append`, beside them)."""
+        """Replace all tags, or add to them if `X-OpenStack-Append` is set."""
         body = checked(call, CHECK_TAGS)
         names = [tag["name"] for tag in body["tags"]]
         if len(set(names)) != len(names):
@@ -210,11 +210,11 @@ class MetadefTags(Definitions):
         return ApiResponse({"tags": [{"name": name} for name in names]})
 
     async def show(self, call: ApiRequest) -> dict[str, Any]:
-        """One tag."""
+        """Return one tag."""
         return _tag((await self._shown(call, TAG, call.variables["tag_name"]))[1])
 
     async def create(self, call: ApiRequest) -> dict[str, Any]:
-        """Define a tag."""
+        """Create a tag."""
         body = {"name": call.variables["tag_name"]}
         CHECK_TAG(body, "")
         return _tag((await self._made(call, TAG, body))[1])
@@ -225,11 +225,11 @@ class MetadefTags(Definitions):
         return _tag((await self._remade(call, TAG, call.variables["tag_name"], body))[1])
 
     async def delete(self, call: ApiRequest) -> None:
-        """Remove a tag."""
+        """Delete a tag."""
         await self._removed(call, TAG, call.variables["tag_name"])
 
     async def empty(self, call: ApiRequest) -> None:
-        """Remove all tags."""
+        """Delete all tags in the namespace."""
         await self._emptied(call, TAG)
 
 

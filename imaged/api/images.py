@@ -1,4 +1,4 @@
-"""`/v2/images`: register, list, look at, change and delete images; take them out of service and back."""
+"""Image records at `/v2/images`: CRUD, listing, deactivation and reactivation."""
 
 from __future__ import annotations
 
@@ -20,52 +20,51 @@ from imaged.service import STORE, Service
 
 
 class Images:
-    """Operations on images as records."""
+    """Handlers for image records."""
 
     def __init__(self, library: Service) -> None:
         self._library = library
         self._database = library.database
 
     def routes(self) -> list[Route]:
-        """What is served."""
-        top, one = "/v2/images", "/v2/images/{image_id}"
+        top, image_path = "/v2/images", "/v2/images/{image_id}"
         return [
             Route("GET", top, "get_images", self.list),
             Route("POST", top, "add_image", self.create, 201),
-            Route("GET", one, "get_image", self.show),
-            Route("PATCH", one, "modify_image", self.update),
-            Route("DELETE", one, "delete_image", self.delete, 204),
-            Route("GET", f"{one}/tasks", "get_image", self.tasks),
-            Route("POST", f"{one}/actions/deactivate", "deactivate", self.deactivate, 204),
-            Route("POST", f"{one}/actions/reactivate", "reactivate", self.reactivate, 204),
+            Route("GET", image_path, "get_image", self.show),
+            Route("PATCH", image_path, "modify_image", self.update),
+            Route("DELETE", image_path, "delete_image", self.delete, 204),
+            Route("GET", f"{image_path}/tasks", "get_image", self.tasks),
+            Route("POST", f"{image_path}/actions/deactivate", "deactivate", self.deactivate, 204),
+            Route("POST", f"{image_path}/actions/reactivate", "reactivate", self.reactivate, 204),
         ]
 
     def _shown(self, call: ApiRequest, row: Row) -> dict[str, Any]:
         return view.image(row, self._library.settings.property_protection, call.identity.roles)
 
     async def list(self, call: ApiRequest) -> dict[str, Any]:
-        """Images that the caller sees, a page at a time."""
+        """Return a page of the images visible to the caller."""
         call.allow(None, {"project_id": call.identity.project_id})
-        wanted = listing.wanted(call.query)
+        list_query = listing.wanted(call.query)
         page, shared = await images.listed(
-            self._database, call.identity, wanted, everything=access.sees_everything(call)
+            self._database, call.identity, list_query, everything=access.sees_everything(call)
         )
-        shown = [
+        visible_images = [
             self._shown(call, row)
             for row in page.rows
             if access.may(call, VisibleImage(row, row["id"] in shared), "get_image")
         ]
         fields = [field for field in call.query.fields if field[0] != "marker"]
-        body = {"images": shown, "schema": "/v2/schemas/images", "first": _link(fields)}
+        body = {"images": visible_images, "schema": "/v2/schemas/images", "first": _link(fields)}
         if page.next is not None:
             body["next"] = _link([*fields, ("marker", page.next)])
         return body
 
     async def create(self, call: ApiRequest) -> ApiResponse:
-        """Register an image; its bytes come later."""
-        given = json_object(call)
+        """Create an image record. The data is uploaded separately."""
+        attributes = json_object(call)
         async with self._database.write() as db:
-            row = await registry.create(db, self._library, call, given)
+            row = await registry.create(db, self._library, call, attributes)
         headers = (
             ("Location", f"{call.base}/v2/images/{row['id']}"),
             ("OpenStack-image-import-methods", ",".join(METHODS)),
@@ -74,64 +73,65 @@ class Images:
         return ApiResponse(self._shown(call, row), headers=headers)
 
     async def show(self, call: ApiRequest) -> dict[str, Any]:
-        """One image."""
+        """Return one image."""
         async with self._database.read() as db:
-            found = await access.open_image(call, db)
-        return self._shown(call, found.row)
+            image = await access.open_image(call, db)
+        return self._shown(call, image.row)
 
     async def update(self, call: ApiRequest) -> dict[str, Any]:
-        """Change an image by JSON patch."""
+        """Update an image with a JSON patch."""
         changes = parse(kind(call), decoded(call))
         async with self._database.write() as db:
-            found = await access.open_image(call, db)
-            row = await registry.change(db, self._library, call, found, changes)
+            image = await access.open_image(call, db)
+            row = await registry.change(db, self._library, call, image, changes)
         return self._shown(call, row)
 
     async def delete(self, call: ApiRequest) -> None:
-        """Delete an image; its bytes go once no upload of them is under way."""
+        """Delete an image. Its data is removed once no upload is in progress."""
         async with self._database.write() as db:
-            found = await access.open_image(call, db)
-            if found.row["protected"]:
-                raise forbidden(f"Image {found.row['id']} is protected and cannot be deleted.")
-            for name in found.row["properties"]:
+            image = await access.open_image(call, db)
+            if image.row["protected"]:
+                raise forbidden(f"Image {image.row['id']} is protected and cannot be deleted.")
+            for name in image.row["properties"]:
                 access.check_touch(self._library, call, "delete", name)
-            await registry.delete(db, self._library, found.row)
+            await registry.delete(db, self._library, image.row)
 
     async def tasks(self, call: ApiRequest) -> dict[str, Any]:
-        """Import tasks of an image, for whoever began them: they name where its bytes are from, with what opens that.
+        """List the image's import tasks that the caller's project started.
 
-        The image's owner sees the others as well, without that.
+        The image's owner also sees other projects' tasks, but without their input, which can
+        contain source URLs and credentials. Administrators and services see all tasks.
         """
-        own, everything = call.identity.project_id, access.sees_everything(call)
+        project_id, everything = call.identity.project_id, access.sees_everything(call)
         async with self._database.read() as db:
-            found = await access.open_image(call, db)
-            done = await tasks.of_image(db, found.row["id"])
-        shown = []
+            image = await access.open_image(call, db)
+            done = await tasks.of_image(db, image.row["id"])
+        visible_tasks = []
         for row in done:
-            if everything or row["owner"] == own:
-                shown.append(view.image_task(row))
-            elif found.row["owner"] == own:
-                shown.append({**view.image_task(row), "input": {}})
-        return {"tasks": shown}
+            if everything or row["owner"] == project_id:
+                visible_tasks.append(view.image_task(row))
+            elif image.row["owner"] == project_id:
+                visible_tasks.append({**view.image_task(row), "input": {}})
+        return {"tasks": visible_tasks}
 
     async def deactivate(self, call: ApiRequest) -> None:
-        """Nobody but administrators may download it."""
+        """Deactivate an image, so that only administrators can download it."""
         await self._switch(call, states.ACTIVE, states.DEACTIVATED)
 
     async def reactivate(self, call: ApiRequest) -> None:
-        """Everybody may download it again."""
+        """Reactivate an image, allowing downloads again."""
         await self._switch(call, states.DEACTIVATED, states.ACTIVE)
 
     async def _switch(self, call: ApiRequest, status: str, to: str) -> None:
         async with self._database.write() as db:
-            found = await access.open_image(call, db)
-            if found.row["status"] == to:
+            image = await access.open_image(call, db)
+            if image.row["status"] == to:
                 return
-            if found.row["status"] != status:
+            if image.row["status"] != status:
                 raise bad_request(
-                    f"Image status transition from {found.row['status']} to {to} is not allowed"
+                    f"Image status transition from {image.row['status']} to {to} is not allowed"
                 )
-            await images.move(db, found.row, to, self._library.now_us())
+            await images.move(db, image.row, to, self._library.now_us())
 
 
 def _link(fields: list[tuple[str, str]]) -> str:

@@ -1,7 +1,9 @@
-"""`/v2/images/{id}/import`, `/v2/images/{id}/locations` and `/v2/stores/{store}/{id}`: other ways for bytes to come and go.
+"""Image import, location and store endpoints.
 
-An image by location copies nothing: a frozen volume of this cloud becomes the image's by a clone. Only services may name
-one, because the URL would otherwise be a way to read any volume.
+The paths are `/v2/images/{id}/import`, `/v2/images/{id}/locations` and `/v2/stores/{store}/{id}`.
+
+Adding a location copies no data: the image becomes a clone of a frozen volume in this cloud. Only
+services may add one, because the URL would otherwise give access to any volume.
 """
 
 from __future__ import annotations
@@ -34,42 +36,43 @@ WAIT = {DIRECT: states.UPLOADING, WEB: states.QUEUED, COPY: states.ACTIVE}
 
 
 class Imports:
-    """Imports and locations."""
+    """Handlers for image imports and locations."""
 
     def __init__(self, library: Service) -> None:
         self._library = library
         self._database = library.database
 
     def routes(self) -> list[Route]:
-        """What is served."""
-        one = "/v2/images/{image_id}"
+        image_path = "/v2/images/{image_id}"
         return [
-            Route("POST", f"{one}/import", "modify_image", self.start, 202),
-            Route("GET", f"{one}/locations", "fetch_image_location", self.locations),
-            Route("POST", f"{one}/locations", "add_image_location", self.add_location, 202),
-            Route("POST", f"{one}/actions/boot-form", "prepare_boot_form", self.boot_form, 202),
+            Route("POST", f"{image_path}/import", "modify_image", self.start, 202),
+            Route("GET", f"{image_path}/locations", "fetch_image_location", self.locations),
+            Route("POST", f"{image_path}/locations", "add_image_location", self.add_location, 202),
+            Route(
+                "POST", f"{image_path}/actions/boot-form", "prepare_boot_form", self.boot_form, 202
+            ),
             Route(
                 "DELETE", "/v2/stores/{store_id}/{image_id}", "delete_image_location", self.leave
             ),
         ]
 
     async def start(self, call: ApiRequest) -> ApiResponse:
-        """Begin an import; the image's tasks say how it goes."""
+        """Start an import. The image's tasks report its progress."""
         call.absence_is_open = True
         body = json_object(call)
         method, url = _method(body)
         async with self._database.read() as db:
-            found = await access.seen(call, db)
-        _check_start(found.row, method)
-        access.allow(call, found, "copy_image" if method == COPY else None)
+            image = await access.seen(call, db)
+        _check_start(image.row, method)
+        access.allow(call, image, "copy_image" if method == COPY else None)
         _check_stores(body, method)
         if method == COPY:
             async with self._database.write() as db:
-                await rows.update(db, images.TABLE, found.row["id"], {"failed_import": ""})
+                await rows.update(db, images.TABLE, image.row["id"], {"failed_import": ""})
             return ApiResponse(b"", headers=(("Content-Type", "text/html; charset=UTF-8"),))
         if method == WEB:
             self._check_url(url)
-        await self._queue(call, found, body)
+        await self._queue(call, image, body)
         return ApiResponse(b"", headers=(("Content-Type", "text/html; charset=UTF-8"),))
 
     def _check_url(self, url: str) -> None:
@@ -81,12 +84,12 @@ class Imports:
                 f"URI for web-download does not pass filtering: {url[:500]} ({error.message})"
             ) from None
 
-    async def _queue(self, call: ApiRequest, found: VisibleImage, body: dict[str, Any]) -> None:
-        task = self._task(call, tasks.IMAGE_IMPORT, found.row["id"], body)
+    async def _queue(self, call: ApiRequest, image: VisibleImage, body: dict[str, Any]) -> None:
+        task = self._task(call, tasks.IMAGE_IMPORT, image.row["id"], body)
         async with self._database.write() as db:
-            row = await images.get(db, found.row["id"])
+            row = await images.get(db, image.row["id"])
             if row is None:
-                raise images.absent(found.row["id"])
+                raise images.absent(image.row["id"])
             _check_start(row, body["method"]["name"])
             await limits.check(db, call, row["owner"], {quota.SIZE: quota.mib(row["size"] or 1)})
             await rows.insert(db, tasks.TABLE, task)
@@ -97,12 +100,12 @@ class Imports:
             await job_queue.add(db, library, job)
 
     def _task(self, call: ApiRequest, kind: str, image_id: str, body: dict[str, Any]) -> Row:
-        given = {"image_id": image_id, "import_req": body, "backend": [STORE]}
+        task_input = {"image_id": image_id, "import_req": body, "backend": [STORE]}
         return {
             **tasks.new_row(
                 uuid_text(self._library.env),
                 kind,
-                given,
+                task_input,
                 identity=call.identity,
                 now_us=self._library.now_us(),
                 request_id=str(call.request.context.get("id", "")),
@@ -111,19 +114,24 @@ class Imports:
         }
 
     async def locations(self, call: ApiRequest) -> list[dict[str, Any]]:
-        """Where the bytes are: the image itself and, last, the form that a volume begins from.
+        """Return the image's locations, with its boot form last.
 
-        Asking makes that form and waits for it. Raises Fault 409 when there can be none.
+        The boot form is the representation that volumes are cloned from. This call creates it if
+        necessary and waits for it.
+
+        Raises:
+            Fault: 409 if no boot form can be created.
         """
         async with self._database.read() as db:
-            found = await access.open_image(call, db)
-        return locations.shown(await locations.with_boot_form(self._library, found.row))
+            image = await access.open_image(call, db)
+        return locations.shown(await locations.with_boot_form(self._library, image.row))
 
     async def add_location(self, call: ApiRequest) -> ApiResponse:
-        """Make an image of a frozen volume; nothing is copied, and its hash follows.
+        """Set an image's data to a frozen volume without copying it.
 
-        As the Image API's guide on locations has it: active as soon as it has its contents, or, when the caller says what the
-        hash has to be, as soon as the bytes have proved it.
+        The hash is computed afterwards. As in the Image API's guide on locations, the image becomes
+        active once it has its contents. If the caller supplies a hash, the image becomes active
+        only after verification.
         """
         call.absence_is_open = True
         body = json_object(call)
@@ -131,11 +139,11 @@ class Imports:
         validation = _validation(body)
         await self._check_there(source)
         async with self._database.write() as db:
-            found = await access.open_image(call, db)
+            image = await access.open_image(call, db)
             await locations.begin(
                 db,
                 self._library,
-                found.row,
+                image.row,
                 source,
                 identity=call.identity,
                 request_id=call.request_id,
@@ -144,7 +152,7 @@ class Imports:
         return ApiResponse(b"", headers=(("Content-Type", "text/html; charset=UTF-8"),))
 
     async def _check_there(self, source: Location) -> None:
-        """What is certainly wrong is said at once. Raises Fault 400."""
+        """Raise Fault 400 early if the source volume or snapshot does not exist."""
         with suppress(NotFound):
             info = await self._library.volumes.describe(source.volume_id, of=BLOCK_STORAGE)
             if source.snapshot_id in {pin.id for pin in info.snapshots}:
@@ -152,10 +160,13 @@ class Imports:
         raise bad_request("There is no such frozen volume.")
 
     async def boot_form(self, call: ApiRequest) -> dict[str, Any]:
-        """Ask for the form that a volume begins from; `ready`, `wanted` or `impossible`, with its locations."""
+        """Request the image's boot form, and return its state and the locations.
+
+        The state is `ready`, `wanted` or `impossible`.
+        """
         async with self._database.write() as db:
-            found = await access.open_image(call, db)
-            row = found.row
+            image = await access.open_image(call, db)
+            row = image.row
             if row["status"] != states.ACTIVE:
                 raise conflict("The image is not active.")
             state = locations.form_of(row, again=True)
@@ -164,15 +175,15 @@ class Imports:
         return {"boot_form": state, "locations": locations.shown({**row, "boot_form": state})}
 
     async def leave(self, call: ApiRequest) -> None:
-        """Take an image out of a store: it is in one only, and must be in one."""
+        """Reject removing an image from a store, because there is only one store."""
         async with self._database.read() as db:
-            found = await access.open_image(call, db)
+            image = await access.open_image(call, db)
         if call.variables["store_id"] != STORE:
             raise conflict("The selected store is not available on this node.")
-        if found.row["status"] not in states.READABLE:
-            raise Fault(404, f"Image {found.row['id']} is not stored in the store '{STORE}'.")
+        if image.row["status"] not in states.READABLE:
+            raise Fault(404, f"Image {image.row['id']} is not stored in the store '{STORE}'.")
         raise forbidden(
-            f"Image {found.row['id']} is in the store '{STORE}' alone and cannot be taken out of it."
+            f"Image {image.row['id']} is in the store '{STORE}' alone and cannot be taken out of it."
         )
 
 
@@ -217,8 +228,8 @@ def _check_stores(body: dict[str, Any], method: str) -> None:
             raise bad_request("All_stores parameter can't be used with stores")
         return
     if stores is not None:
-        known = isinstance(stores, list) and all(store == STORE for store in stores)
-        if not known:
+        stores_valid = isinstance(stores, list) and all(store == STORE for store in stores)
+        if not stores_valid:
             raise conflict("A store that was asked for is not available on this node.")
     if method == COPY:
         raise bad_request(f"Image is already present at store '{STORE}'")
@@ -228,25 +239,28 @@ def _ours(call: ApiRequest, body: dict[str, Any]) -> Location:
     url = body.get("url")
     if not isinstance(url, str):
         raise bad_request("'url' is a required property")
-    found = locations.parsed(url)
-    if found is None:
+    location = locations.parsed(url)
+    if location is None:
         scheme = urlsplit(url).scheme if url.isprintable() and "[" not in url else ""
         raise bad_request(
             f"Locations of the scheme '{scheme[:20]}' are not stored here; only {SCHEME} is."
         )
     if not call.may("service_api"):
         raise forbidden("Only services may name a volume as a location.")
-    return found
+    return location
 
 
 def _validation(body: dict[str, Any]) -> str | None:
-    given = body.get("validation_data")
-    if given is None or given == {}:
+    validation_data = body.get("validation_data")
+    if validation_data is None or validation_data == {}:
         return None
-    if not isinstance(given, dict) or set(given) != {"os_hash_algo", "os_hash_value"}:
+    if not isinstance(validation_data, dict) or set(validation_data) != {
+        "os_hash_algo",
+        "os_hash_value",
+    }:
         raise bad_request("validation_data holds os_hash_algo and os_hash_value")
-    value = given["os_hash_value"]
-    if given["os_hash_algo"] != HASH_ALGORITHM or not isinstance(value, str):
+    value = validation_data["os_hash_value"]
+    if validation_data["os_hash_algo"] != HASH_ALGORITHM or not isinstance(value, str):
         raise bad_request(f"The hash algorithm is {HASH_ALGORITHM} here.")
     if HEX.fullmatch(value.lower()) is None:
         raise bad_request("os_hash_value is no SHA-512 in hexadecimal.")

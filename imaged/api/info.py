@@ -1,4 +1,4 @@
-"""`/v2/info/…` and the versions: what this service offers, and how much of it a project uses."""
+"""Version discovery and `/v2/info/…`: import methods, stores and quota usage."""
 
 from __future__ import annotations
 
@@ -16,13 +16,12 @@ SUPPORTED = tuple(f"v2.{minor}" for minor in (15, 13, 12, 11, 10, 9, 8, 7, 6, 5,
 
 
 class Info:
-    """Discovery of methods, stores, usage and versions."""
+    """Handlers for discovering import methods, stores, usage and API versions."""
 
     def __init__(self, library: Service) -> None:
         self._library = library
 
     def routes(self) -> list[Route]:
-        """What is served."""
         return [
             Route("GET", "/", PUBLIC, self.choices, 300),
             Route("GET", "/versions", PUBLIC, self.versions),
@@ -39,15 +38,15 @@ class Info:
         return {"versions": [{"id": name, "status": state, "links": links} for name, state in rows]}
 
     async def choices(self, call: ApiRequest) -> ApiResponse:
-        """All versions, as several to choose from."""
+        """List the API versions with status 300 Multiple Choices."""
         return ApiResponse(self._versions(call), 300)
 
     async def versions(self, call: ApiRequest) -> dict[str, Any]:
-        """All versions."""
+        """List the API versions."""
         return self._versions(call)
 
     async def methods(self, call: ApiRequest) -> dict[str, Any]:
-        """Import methods."""
+        """List the import methods."""
         del call
         value = {
             "description": "Import methods available.",
@@ -57,28 +56,28 @@ class Info:
         return {"import-methods": value}
 
     async def stores(self, call: ApiRequest) -> dict[str, Any]:
-        """The one store."""
+        """List the single store."""
         del call
         return {"stores": [_store()]}
 
     async def stores_detail(self, call: ApiRequest) -> dict[str, Any]:
-        """The one store, with what there is to know about it."""
+        """List the single store with its type and properties."""
         call.allow()
         properties = {"chunk_size": 4 << 20, "thin_provisioning": True}
         detail = {**_store(), "type": "ringstack", "weight": 0, "properties": properties}
         return {"stores": [detail]}
 
     async def usage(self, call: ApiRequest) -> dict[str, Any]:
-        """What the caller's project uses of its limits."""
+        """Return the quota usage and limits of the caller's project."""
         project_id = call.identity.project_id
         if not project_id:
             return {"usage": {}}
         async with self._library.database.read() as db:
-            given = await limits.of_project(db, project_id)
+            project_limits = await limits.of_project(db, project_id)
             used = quota.usage(await images.owned(db, project_id))
         return {
             "usage": {
-                name: {"usage": used[name], "limit": given.get(name, -1)}
+                name: {"usage": used[name], "limit": project_limits.get(name, -1)}
                 for name in quota.RESOURCES
             }
         }

@@ -1,4 +1,4 @@
-"""`/v2/images/{id}/members` and `/v2/images/{id}/tags/{tag}`: with whom an image is shared, and what it is filed under."""
+"""Image members (`/v2/images/{id}/members`) and tags (`…/tags/{tag}`)."""
 
 from __future__ import annotations
 
@@ -24,46 +24,45 @@ STATUSES = ("pending", "accepted", "rejected")
 
 
 class Members:
-    """Operations on members of images."""
+    """Handlers for image members."""
 
     def __init__(self, library: Service) -> None:
         self._library = library
         self._database = library.database
 
     def routes(self) -> list[Route]:
-        """What is served."""
         top = "/v2/images/{image_id}/members"
-        one = top + "/{member_id}"
+        member_path = top + "/{member_id}"
         return [
             Route("GET", top, "get_members", self.list),
             Route("POST", top, "add_member", self.create),
-            Route("GET", one, "get_member", self.show),
-            Route("PUT", one, "modify_member", self.update),
-            Route("DELETE", one, "delete_member", self.delete, 204),
+            Route("GET", member_path, "get_member", self.show),
+            Route("PUT", member_path, "modify_member", self.update),
+            Route("DELETE", member_path, "delete_member", self.delete, 204),
         ]
 
     async def _open(self, call: ApiRequest, db: Connection) -> VisibleImage:
-        found = await access.seen(call, db)
-        if found.row["visibility"] != "shared":
+        image = await access.seen(call, db)
+        if image.row["visibility"] != "shared":
             raise forbidden("Only shared images have members.")
-        access.allow(call, found)
-        return found
+        access.allow(call, image)
+        return image
 
-    def _sees_itself_alone(self, call: ApiRequest, found: VisibleImage) -> bool:
-        """A member learns nothing of others, unless it is the image's own project or an administrator asks."""
-        own = found.row["owner"] == call.identity.project_id
-        return found.member and not own and not access.sees_everything(call)
+    def _sees_itself_alone(self, call: ApiRequest, image: VisibleImage) -> bool:
+        """Return True if the caller is only a member, and so may not see other members."""
+        is_owner = image.row["owner"] == call.identity.project_id
+        return image.member and not is_owner and not access.sees_everything(call)
 
     async def list(self, call: ApiRequest) -> dict[str, Any]:
-        """Members of an image; a member sees itself alone."""
+        """List an image's members. A member sees only its own entry."""
         async with self._database.read() as db:
-            found = await self._open(call, db)
-            statement = sa.select(MEMBERS).where(MEMBERS.c.image_id == found.row["id"])
+            image = await self._open(call, db)
+            statement = sa.select(MEMBERS).where(MEMBERS.c.image_id == image.row["id"])
             members = await rows.fetch_all(db, statement.order_by(MEMBERS.c.created_us))
-        if self._sees_itself_alone(call, found):
+        if self._sees_itself_alone(call, image):
             members = [row for row in members if row["member_id"] == call.identity.project_id]
-        shown = [view.member(row) for row in members]
-        return {"members": shown, "schema": "/v2/schemas/members"}
+        member_views = [view.member(row) for row in members]
+        return {"members": member_views, "schema": "/v2/schemas/members"}
 
     async def create(self, call: ApiRequest) -> dict[str, Any]:
         """Share an image with a project."""
@@ -72,8 +71,8 @@ class Members:
             raise bad_request("Member to be added not specified")
         now_us = self._library.now_us()
         async with self._database.write() as db:
-            found = await self._open(call, db)
-            image_id = found.row["id"]
+            image = await self._open(call, db)
+            image_id = image.row["id"]
             if await images.membership(db, image_id, member_id) is not None:
                 raise conflict(f"Member {member_id} is duplicated for image {image_id}")
             count = await rows.count(db, MEMBERS, MEMBERS.c.image_id == image_id)
@@ -91,59 +90,58 @@ class Members:
         return view.member(row)
 
     async def _one(self, call: ApiRequest, db: Connection) -> Row:
-        found = await self._open(call, db)
+        image = await self._open(call, db)
         member_id = call.variables["member_id"]
-        row = await images.membership(db, found.row["id"], member_id)
-        hidden = member_id != call.identity.project_id and self._sees_itself_alone(call, found)
+        row = await images.membership(db, image.row["id"], member_id)
+        hidden = member_id != call.identity.project_id and self._sees_itself_alone(call, image)
         if row is None or hidden:
             raise Fault(
-                404, f"{member_id} not found in the member list of the image {found.row['id']}."
+                404, f"{member_id} not found in the member list of the image {image.row['id']}."
             )
         return row
 
     async def show(self, call: ApiRequest) -> dict[str, Any]:
-        """One member."""
+        """Return one member."""
         async with self._database.read() as db:
             return view.member(await self._one(call, db))
 
     async def update(self, call: ApiRequest) -> dict[str, Any]:
-        """A member says whether it wants the image in its lists."""
+        """Set a member's status, which controls whether the image appears in its listings."""
         status = json_object(call).get("status")
         if status not in STATUSES:
             raise bad_request(f"Status must be one of {', '.join(STATUSES)}.")
         changes = {"status": status, "updated_us": self._library.now_us()}
         async with self._database.write() as db:
             row = await self._one(call, db)
-            # an owner may be a member too, which says nothing of the others
+            # The owner may also be a member, but must not set other members' status.
             if row["member_id"] != call.identity.project_id and not access.sees_everything(call):
                 raise forbidden("A project says for itself whether it wants an image.")
             await rows.update(db, MEMBERS, row["id"], changes)
         return view.member({**row, **changes})
 
     async def delete(self, call: ApiRequest) -> None:
-        """Share it no longer."""
+        """Stop sharing the image with a project."""
         async with self._database.write() as db:
             row = await self._one(call, db)
             await rows.delete(db, MEMBERS, MEMBERS.c.id == row["id"])
 
 
 class Tags:
-    """Tags of images, one at a time."""
+    """Handlers for adding and removing single image tags."""
 
     def __init__(self, library: Service) -> None:
         self._library = library
         self._database = library.database
 
     def routes(self) -> list[Route]:
-        """What is served."""
-        one = "/v2/images/{image_id}/tags/{tag_value}"
+        tag_path = "/v2/images/{image_id}/tags/{tag_value}"
         return [
-            Route("PUT", one, "modify_image", self.add, 204),
-            Route("DELETE", one, "modify_image", self.remove, 204),
+            Route("PUT", tag_path, "modify_image", self.add, 204),
+            Route("DELETE", tag_path, "modify_image", self.remove, 204),
         ]
 
     async def add(self, call: ApiRequest) -> None:
-        """Put an image under a tag."""
+        """Add a tag to an image."""
         tag = call.variables["tag_value"]
         if len(tag) > NAME_CHARS_MAX:
             raise bad_request(f"A tag has at most {NAME_CHARS_MAX} characters.")
@@ -157,11 +155,11 @@ class Tags:
             await images.change(db, row, self._library.now_us(), tags=unique([*tags, tag]))
 
     async def remove(self, call: ApiRequest) -> None:
-        """Take a tag off."""
+        """Remove a tag from an image."""
         tag = call.variables["tag_value"]
         async with self._database.write() as db:
             row = (await access.open_image(call, db)).row
             if tag not in row["tags"]:
                 raise Fault(404, f"Tag {tag[:80]} was not found.")
-            tags = [one for one in row["tags"] if one != tag]
+            tags = [existing_tag for existing_tag in row["tags"] if existing_tag != tag]
             await images.change(db, row, self._library.now_us(), tags=tags)

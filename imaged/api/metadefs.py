@@ -1,6 +1,6 @@
-"""`/v2/metadefs/namespaces` and `/v2/metadefs/resource_types`: the catalogue of metadata definitions.
+"""Metadata definitions: `/v2/metadefs/namespaces` and `…/resource_types`.
 
-A namespace that is private exists for its own project and administrators alone.
+A private namespace is visible only to its project and to administrators.
 """
 
 from __future__ import annotations
@@ -29,7 +29,11 @@ SORT_KEYS = {name: name for name in ("namespace", "id")} | {
 
 
 def checked(call: ApiRequest, check: Any) -> dict[str, Any]:
-    """The body, without what clients send back of what they were shown. Raises Fault 400 or 403."""
+    """Return the JSON body after validating it with `check`.
+
+    Raises:
+        Fault: 400 if the body is invalid, or 403 if it sets a read-only attribute.
+    """
     body = json_object(call)
     for name in READ_ONLY:
         if name in body:
@@ -39,12 +43,12 @@ def checked(call: ApiRequest, check: Any) -> dict[str, Any]:
 
 
 def about(row: Row) -> Row:
-    """A namespace as policy rules name it."""
+    """Return the policy target for a namespace."""
     return {"project_id": row["owner"], "visibility": row["visibility"]}
 
 
 async def open_namespace(call: ApiRequest, db: Connection, *, rule: str | None = None) -> Row:
-    """The namespace of the path, with the route's rule passed for it. Raises Fault 403 or 404."""
+    """Return the namespace in the path after enforcing a rule; raise Fault 403 or 404."""
     call.absence_is_open = True
     row = await metadefs_db.namespace(db, call.variables["namespace"])
     if not call.may("get_metadef_namespace", about(row)):
@@ -57,10 +61,10 @@ async def open_namespace(call: ApiRequest, db: Connection, *, rule: str | None =
 
 
 def namespace_shown(row: Row) -> dict[str, Any]:
-    """A namespace by itself."""
-    shown = {name: row[name] for name in COLUMNS if row[name] is not None}
+    """Return the API representation of a namespace, without its contents."""
+    attributes = {name: row[name] for name in COLUMNS if row[name] is not None}
     return {
-        **shown,
+        **attributes,
         "created_at": times.shown(row["created_us"]),
         "updated_at": times.shown(row["updated_us"]),
         "self": f"/v2/metadefs/namespaces/{row['namespace']}",
@@ -69,17 +73,17 @@ def namespace_shown(row: Row) -> dict[str, Any]:
 
 
 def association_shown(row: Row) -> dict[str, Any]:
-    """A resource type that a namespace applies to."""
-    shown = {name: row[name] for name in ("name", "prefix", "properties_target")}
+    """Return the API representation of a resource type association."""
+    attributes = {name: row[name] for name in ("name", "prefix", "properties_target")}
     return {
-        **{name: value for name, value in shown.items() if value is not None},
+        **{name: value for name, value in attributes.items() if value is not None},
         "created_at": times.shown(row["created_us"]),
         "updated_at": times.shown(row["updated_us"]),
     }
 
 
 def object_shown(namespace: str, row: Row) -> dict[str, Any]:
-    """An object of a namespace."""
+    """Return the API representation of a metadata object."""
     return {
         "name": row["name"],
         "required": [],
@@ -93,23 +97,22 @@ def object_shown(namespace: str, row: Row) -> dict[str, Any]:
 
 
 class Namespaces:
-    """Operations on namespaces and on what they apply to."""
+    """Handlers for namespaces and their resource type associations."""
 
     def __init__(self, library: Service) -> None:
         self._library = library
         self._database = library.database
 
     def routes(self) -> list[Route]:
-        """What is served."""
-        top, one = "/v2/metadefs/namespaces", "/v2/metadefs/namespaces/{namespace}"
-        types = f"{one}/resource_types"
+        top, namespace_path = "/v2/metadefs/namespaces", "/v2/metadefs/namespaces/{namespace}"
+        types = f"{namespace_path}/resource_types"
         add, remove = (f"{verb}_metadef_resource_type_association" for verb in ("add", "remove"))
         return [
             Route("GET", top, "get_metadef_namespaces", self.list),
             Route("POST", top, "add_metadef_namespace", self.create, 201),
-            Route("GET", one, "get_metadef_namespace", self.show),
-            Route("PUT", one, "modify_metadef_namespace", self.update),
-            Route("DELETE", one, "delete_metadef_namespace", self.delete, 204),
+            Route("GET", namespace_path, "get_metadef_namespace", self.show),
+            Route("PUT", namespace_path, "modify_metadef_namespace", self.update),
+            Route("DELETE", namespace_path, "delete_metadef_namespace", self.delete, 204),
             Route("GET", "/v2/metadefs/resource_types", "list_metadef_resource_types", self.types),
             Route("GET", types, "get_metadef_resource_type", self.associations),
             Route("POST", types, add, self.associate, 201),
@@ -117,7 +120,7 @@ class Namespaces:
         ]
 
     async def list(self, call: ApiRequest) -> dict[str, Any]:
-        """Namespaces that the caller sees, a page at a time."""
+        """Return a page of the namespaces visible to the caller."""
         call.allow(None, {"project_id": call.identity.project_id})
         query = call.query
         visibility = query.get("visibility")
@@ -125,71 +128,94 @@ class Namespaces:
             raise bad_request(f"Invalid visibility value: {str(visibility)[:80]}")
         wanted_types = [name for name in (query.get("resource_types") or "").split(",") if name]
         async with self._database.read() as db:
-            seen = [
+            visible_rows = [
                 row
                 for row in await metadefs_db.namespaces(db)
                 if call.may("get_metadef_namespace", about(row))
                 and visibility in {None, "", row["visibility"]}
             ]
-            applied = {row["id"]: await metadefs_db.associations(db, row["id"]) for row in seen}
+            applied = {
+                row["id"]: await metadefs_db.associations(db, row["id"]) for row in visible_rows
+            }
         if wanted_types:
-            seen = [
+            visible_rows = [
                 row
-                for row in seen
-                if any(one["name"] in wanted_types for one in applied[row["id"]])
+                for row in visible_rows
+                if any(association["name"] in wanted_types for association in applied[row["id"]])
             ]
         marker = query.marker()
-        known = {row["namespace"]: row["id"] for row in seen}
-        if marker is not None and marker not in known:
+        ids_by_name = {row["namespace"]: row["id"] for row in visible_rows}
+        if marker is not None and marker not in ids_by_name:
             raise metadefs_db.no_namespace(marker)
         page = listing.page(
-            seen,
+            visible_rows,
             listing.order_of(query, SORT_KEYS),
             limit=listing.limit_of(query),
-            marker=None if marker is None else known[marker],
+            marker=None if marker is None else ids_by_name[marker],
         )
-        shown = []
+        items = []
         for row in page.rows:
-            types = [association_shown(one) for one in applied[row["id"]]]
+            types = [association_shown(association) for association in applied[row["id"]]]
             extra = {"resource_type_associations": types} if types else {}
-            shown.append({**namespace_shown(row), **extra})
-        return _page(call, shown, page.next)
+            items.append({**namespace_shown(row), **extra})
+        return _page(call, items, page.next)
 
     async def create(self, call: ApiRequest) -> ApiResponse:
-        """Add a namespace with everything that is defined in it."""
+        """Create a namespace together with its definitions."""
         body = checked(call, CHECK_NAMESPACE)
         call.allow(None, {"project_id": call.identity.project_id})
         async with self._database.write() as db:
             row = await metadefs_db.create(db, self._library, body, owner=call.identity.project_id)
         parts = ("resource_type_associations", "properties", "objects", "tags")
-        shown = {**namespace_shown(row), **{name: body[name] for name in parts if name in body}}
-        return ApiResponse(shown, headers=(("Location", shown["self"]),))
+        response_body = {
+            **namespace_shown(row),
+            **{name: body[name] for name in parts if name in body},
+        }
+        return ApiResponse(response_body, headers=(("Location", response_body["self"]),))
 
     async def show(self, call: ApiRequest) -> dict[str, Any]:
-        """A namespace with everything in it; names with the prefix of a resource type when one is asked for."""
+        """Return a namespace and its contents.
+
+        With `resource_type`, property names get that type's prefix.
+        """
         async with self._database.read() as db:
             row = await open_namespace(call, db)
             types = await metadefs_db.associations(db, row["id"])
             objects = await metadefs_db.defined(db, row["id"], OBJECT)
             properties = await metadefs_db.defined(db, row["id"], PROPERTY)
             tags = await metadefs_db.defined(db, row["id"], TAG)
-        wanted = call.query.get("resource_type")
-        prefix = next((one["prefix"] for one in types if one["name"] == wanted), None) or ""
-        shown = namespace_shown(row)
+        resource_type = call.query.get("resource_type")
+        prefix = (
+            next(
+                (
+                    association["prefix"]
+                    for association in types
+                    if association["name"] == resource_type
+                ),
+                None,
+            )
+            or ""
+        )
+        body = namespace_shown(row)
         if objects:
-            shown["objects"] = [
-                _prefixed(object_shown(row["namespace"], one), prefix) for one in objects
+            body["objects"] = [
+                _prefixed(object_shown(row["namespace"], object_row), prefix)
+                for object_row in objects
             ]
         if properties:
-            shown["properties"] = {prefix + one["name"]: one["body"] for one in properties}
+            body["properties"] = {
+                prefix + property_row["name"]: property_row["body"] for property_row in properties
+            }
         if types:
-            shown["resource_type_associations"] = [association_shown(one) for one in types]
+            body["resource_type_associations"] = [
+                association_shown(association) for association in types
+            ]
         if tags:
-            shown["tags"] = [{"name": one["name"]} for one in tags]
-        return shown
+            body["tags"] = [{"name": tag["name"]} for tag in tags]
+        return body
 
     async def update(self, call: ApiRequest) -> dict[str, Any]:
-        """Replace what a namespace says of itself."""
+        """Replace a namespace's attributes, leaving its contents unchanged."""
         body = checked(call, CHECK_NAMESPACE)
         async with self._database.write() as db:
             row = await open_namespace(call, db)
@@ -206,7 +232,7 @@ class Namespaces:
         return namespace_shown({**row, **changes})
 
     async def delete(self, call: ApiRequest) -> None:
-        """Remove a namespace and everything in it."""
+        """Delete a namespace and its contents."""
         async with self._database.write() as db:
             row = await open_namespace(call, db)
             if row["protected"]:
@@ -216,7 +242,7 @@ class Namespaces:
             await rows.delete(db, metadefs_db.NAMESPACES, metadefs_db.NAMESPACES.c.id == row["id"])
 
     async def types(self, call: ApiRequest) -> dict[str, Any]:
-        """Every resource type that is known."""
+        """List all known resource types."""
         call.allow(None, {"project_id": call.identity.project_id, "visibility": "public"})
         async with self._database.read() as db:
             names = await metadefs_db.resource_types(db)
@@ -228,25 +254,29 @@ class Namespaces:
         }
 
     async def associations(self, call: ApiRequest) -> dict[str, Any]:
-        """What a namespace applies to."""
+        """List a namespace's resource type associations."""
         async with self._database.read() as db:
             row = await open_namespace(call, db)
-            found = await metadefs_db.associations(db, row["id"])
-        return {"resource_type_associations": [association_shown(one) for one in found]}
+            association_rows = await metadefs_db.associations(db, row["id"])
+        return {
+            "resource_type_associations": [
+                association_shown(association) for association in association_rows
+            ]
+        }
 
     async def associate(self, call: ApiRequest) -> dict[str, Any]:
-        """Let a namespace apply to a resource type."""
+        """Associate a namespace with a resource type."""
         body = checked(call, CHECK_ASSOCIATION)
         async with self._database.write() as db:
             row = await open_namespace(call, db)
-            made = metadefs_db.new_association(
+            association = metadefs_db.new_association(
                 self._library.new_id(), row, body, self._library.now_us()
             )
-            await metadefs_db.associate(db, row, made)
-        return association_shown(made)
+            await metadefs_db.associate(db, row, association)
+        return association_shown(association)
 
     async def dissociate(self, call: ApiRequest) -> None:
-        """Let it apply no longer."""
+        """Remove a namespace's association with a resource type."""
         async with self._database.write() as db:
             row = await open_namespace(call, db)
             if row["protected"]:
@@ -257,22 +287,22 @@ class Namespaces:
                 raise Fault(404, f"Failed to find resource type {call.variables['name']} to delete")
 
 
-def _prefixed(shown: dict[str, Any], prefix: str) -> dict[str, Any]:
+def _prefixed(definition: dict[str, Any], prefix: str) -> dict[str, Any]:
     return {
-        **shown,
-        "properties": {prefix + name: value for name, value in shown["properties"].items()},
-        "required": [prefix + name for name in shown["required"]],
+        **definition,
+        "properties": {prefix + name: value for name, value in definition["properties"].items()},
+        "required": [prefix + name for name in definition["required"]],
     }
 
 
-def _page(call: ApiRequest, shown: list[dict[str, Any]], following: str | None) -> dict[str, Any]:
+def _page(call: ApiRequest, items: list[dict[str, Any]], following: str | None) -> dict[str, Any]:
     top = "/v2/metadefs/namespaces"
     fields = [field for field in call.query.fields if field[0] != "marker"]
     body: dict[str, Any] = {
-        "namespaces": shown,
+        "namespaces": items,
         "first": top + (f"?{urlencode(fields)}" if fields else ""),
         "schema": "/v2/schemas/metadefs/namespaces",
     }
     if following is not None:
-        body["next"] = f"{top}?{urlencode([*fields, ('marker', shown[-1]['namespace'])])}"
+        body["next"] = f"{top}?{urlencode([*fields, ('marker', items[-1]['namespace'])])}"
     return body

@@ -1,4 +1,4 @@
-"""`/v2/schemas/…`: the JSON schema of every resource."""
+"""JSON schemas of all resources, at `/v2/schemas/…`."""
 
 from __future__ import annotations
 
@@ -11,15 +11,14 @@ from imaged.metadefs import schemas as metadef_schemas
 
 
 class Schemas:
-    """Documents that never change."""
+    """Handler for the static schema documents."""
 
     def __init__(self) -> None:
         self._documents = schemas.documents() | metadef_schemas.documents()
 
     def routes(self) -> list[Route]:
-        """What is served."""
         return [Route("GET", f"/v2/schemas/{name}", OWN, self.show) for name in self._documents]
 
     async def show(self, call: ApiRequest) -> dict[str, Any]:
-        """One document."""
+        """Return the schema document for the request path."""
         return self._documents[call.route.path.removeprefix("/v2/schemas/")]

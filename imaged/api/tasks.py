@@ -1,4 +1,7 @@
-"""`/v2/tasks`: the older way to import, and a look at what imports do; administrators only, as documented."""
+"""Task API at `/v2/tasks`: legacy imports and import status.
+
+It is restricted to administrators, as upstream documents.
+"""
 
 from __future__ import annotations
 
@@ -29,14 +32,13 @@ NEEDED = ("import_from", "import_from_format", "image_properties")
 
 
 class Tasks:
-    """Operations on tasks."""
+    """Handlers for tasks."""
 
     def __init__(self, library: Service) -> None:
         self._library = library
         self._database = library.database
 
     def routes(self) -> list[Route]:
-        """What is served."""
         rule = "tasks_api_access"
         return [
             Route("GET", "/v2/tasks", rule, self.list),
@@ -46,18 +48,20 @@ class Tasks:
         ]
 
     async def list(self, call: ApiRequest) -> dict[str, Any]:
-        """Tasks, a page at a time."""
+        """Return a page of tasks."""
         call.allow()
-        wanted = call.query.exact("status", "type")
-        if wanted.get("status", "pending") not in STATUSES:
-            raise bad_request(f"Invalid status value: {wanted['status'][:80]}")
+        filters = call.query.exact("status", "type")
+        if filters.get("status", "pending") not in STATUSES:
+            raise bad_request(f"Invalid status value: {filters['status'][:80]}")
         marker = call.query.marker()
         if marker is not None and re.fullmatch(UUID, marker) is None:
             raise bad_request("Invalid marker format")
         order, limit = listing.order_of(call.query, SORT_KEYS), listing.limit_of(call.query)
         async with self._database.read() as db:
-            found = await tasks.visible(db, call.identity.project_id, admin=access.is_admin(call))
-        fitting = [row for row in found if all(row[name] == wanted[name] for name in wanted)]
+            task_rows = await tasks.visible(
+                db, call.identity.project_id, admin=access.is_admin(call)
+            )
+        fitting = [row for row in task_rows if all(row[name] == filters[name] for name in filters)]
         page = listing.page(fitting, order, limit=limit, marker=marker)
         fields = [field for field in call.query.fields if field[0] != "marker"]
         body: dict[str, Any] = {
@@ -70,14 +74,14 @@ class Tasks:
         return body
 
     async def create(self, call: ApiRequest) -> ApiResponse:
-        """Import a new image from a URL."""
+        """Create a task that imports a new image from a URL."""
         call.allow()
         body = json_object(call)
-        given = self._checked(body)
+        task_input = self._checked(body)
         row = tasks.new_row(
             self._library.new_id(),
             tasks.LEGACY,
-            given,
+            task_input,
             identity=call.identity,
             now_us=self._library.now_us(),
             request_id=str(call.request.context.get("id", "")),
@@ -94,38 +98,38 @@ class Tasks:
         for name in ("type", "input"):
             if name not in body:
                 raise bad_request(f"Task '{name}' is required")
-        given = body["input"]
-        if body["type"] != tasks.LEGACY or not isinstance(given, dict):
+        task_input = body["input"]
+        if body["type"] != tasks.LEGACY or not isinstance(task_input, dict):
             raise bad_request("The only type of task that can be made is 'import'.")
         for name in NEEDED:
-            if name not in given:
+            if name not in task_input:
                 raise bad_request(f"Input does not contain '{name}' field")
-        if not isinstance(given["image_properties"], dict):
+        if not isinstance(task_input["image_properties"], dict):
             raise bad_request("'image_properties' must be an object")
-        if given["import_from_format"] not in DISK_FORMATS:
+        if task_input["import_from_format"] not in DISK_FORMATS:
             raise bad_request("'import_from_format' is no disk format")
-        split(dict(given["image_properties"]))
-        settings, url = self._library.settings, str(given["import_from"])
+        split(dict(task_input["image_properties"]))
+        settings, url = self._library.settings, str(task_input["import_from"])
         try:
             check_literal(place(url), settings.networks(), settings.download_ports)
         except Refused as error:
             raise bad_request(
                 f"URI for legacy import task does not pass filtering: {url[:500]} ({error.message})"
             ) from None
-        return given
+        return task_input
 
     async def show(self, call: ApiRequest) -> dict[str, Any]:
-        """One task."""
+        """Return one task."""
         call.allow()
         async with self._database.read() as db:
             row = await rows.by_id(db, tasks.TABLE, call.variables["task_id"])
-        own = row is not None and row["owner"] == call.identity.project_id
-        if row is None or not (own or access.is_admin(call)):
+        is_owner = row is not None and row["owner"] == call.identity.project_id
+        if row is None or not (is_owner or access.is_admin(call)):
             raise Fault(404, f"No task found with ID {call.variables['task_id']}")
         return view.task(row)
 
     async def delete(self, call: ApiRequest) -> None:
-        """Tasks go by themselves."""
+        """Reject the request with 405, because tasks are deleted when they expire."""
         call.allow()
         raise Fault(
             405,

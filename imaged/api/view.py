@@ -1,4 +1,4 @@
-"""An image, a member and a task as the API shows them."""
+"""API representations of images, members and tasks."""
 
 from __future__ import annotations
 
@@ -23,38 +23,38 @@ PLAIN = (
     "id",
     "tags",
 )
-# Known before the image is active, and nobody's business until then.
+# Hidden until the image is active, except for the size.
 CONTENT = ("size", "virtual_size", "checksum", "os_hash_algo", "os_hash_value")
 
 
 def image(row: Row, rules: tuple[PropertyRule, ...], roles: tuple[str, ...]) -> dict[str, Any]:
-    """An image; properties that its reader must not read are left out."""
-    shown = {
+    """Render an image, omitting protected properties that the caller may not read."""
+    body = {
         name: value for name, value in row["properties"].items() if may(rules, "read", name, roles)
     }
     if row["task_id"] is not None:
-        shown["os_glance_import_task"] = row["task_id"]
-    if row["failed_import"] is not None:  # there has been an import
-        shown["os_glance_importing_to_stores"] = "" if row["task_id"] is None else STORE
-        shown["os_glance_failed_import"] = row["failed_import"]
-    shown |= {name: row[name] for name in PLAIN}
-    whole = row["status"] in states.READABLE
-    shown |= {name: row[name] if whole or name == "size" else None for name in CONTENT}
-    own = f"/v2/images/{row['id']}"
-    shown |= {
+        body["os_glance_import_task"] = row["task_id"]
+    if row["failed_import"] is not None:  # An import has been started at some point.
+        body["os_glance_importing_to_stores"] = "" if row["task_id"] is None else STORE
+        body["os_glance_failed_import"] = row["failed_import"]
+    body |= {name: row[name] for name in PLAIN}
+    is_readable = row["status"] in states.READABLE
+    body |= {name: row[name] if is_readable or name == "size" else None for name in CONTENT}
+    image_path = f"/v2/images/{row['id']}"
+    body |= {
         "created_at": times.shown(row["created_us"]),
         "updated_at": times.shown(row["updated_us"]),
-        "self": own,
-        "file": f"{own}/file",
+        "self": image_path,
+        "file": f"{image_path}/file",
         "schema": "/v2/schemas/image",
     }
-    if whole:
-        shown["stores"] = STORE
-    return shown
+    if is_readable:
+        body["stores"] = STORE
+    return body
 
 
 def member(row: Row) -> dict[str, Any]:
-    """A member of an image."""
+    """Render an image member."""
     return {
         "member_id": row["member_id"],
         "image_id": row["image_id"],
@@ -66,8 +66,8 @@ def member(row: Row) -> dict[str, Any]:
 
 
 def task_stub(row: Row) -> dict[str, Any]:
-    """A task in a list."""
-    shown = {
+    """Render a task for a listing."""
+    body = {
         "id": row["id"],
         "type": row["type"],
         "status": row["status"],
@@ -78,27 +78,27 @@ def task_stub(row: Row) -> dict[str, Any]:
         "schema": "/v2/schemas/task",
     }
     if row["expires_us"] is not None:
-        shown["expires_at"] = times.shown(row["expires_us"])
-    return shown
+        body["expires_at"] = times.shown(row["expires_us"])
+    return body
 
 
 def task(row: Row) -> dict[str, Any]:
-    """A task by itself."""
-    shown = task_stub(row) | {name: row[name] for name in ("input", "result", "message")}
-    named = {name: row[name] for name in ("image_id", "request_id", "user_id") if row[name]}
-    return shown | named
+    """Render a task in full."""
+    body = task_stub(row) | {name: row[name] for name in ("input", "result", "message")}
+    references = {name: row[name] for name in ("image_id", "request_id", "user_id") if row[name]}
+    return body | references
 
 
 def image_task(row: Row) -> dict[str, Any]:
-    """A task among those of an image."""
-    shown = task(row)
-    shown.pop("self"), shown.pop("schema")
+    """Render a task for an image's task list."""
+    body = task(row)
+    body.pop("self"), body.pop("schema")
     return {
-        **shown,
+        **body,
         "image_id": row["image_id"],
         "request_id": row["request_id"],
         "user_id": row["user_id"],
-        "expires_at": shown.get("expires_at"),
+        "expires_at": body.get("expires_at"),
         "deleted": False,
         "deleted_at": None,
     }

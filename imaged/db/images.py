@@ -1,4 +1,4 @@
-"""Images in SQL: who sees which, one look or a list, and changes that hold only from the state they were decided on."""
+"""SQL access to images: visibility, lookup, listing and conditional updates."""
 
 from __future__ import annotations
 
@@ -20,25 +20,25 @@ from imaged.tables import former, image, member
 
 TABLE = image.image
 FORMER = former.former
-ACCOUNTED = frozenset({"owner", "size", "status"})  # who pays for what
+ACCOUNTED = frozenset({"owner", "size", "status"})  # Columns that affect usage accounting.
 MEMBERS = member.member
-READ_AT_ONCE = 200  # rows that a list goes through before others have their turn
+READ_AT_ONCE = 200  # Rows that a listing processes before yielding to other tasks.
 
 
 class VisibleImage(NamedTuple):
-    """An image that the caller may know of; `member`: it is shared with the caller's project."""
+    """Image visible to the caller. `member` is True if it is shared with the caller's project."""
 
     row: Row
     member: bool
 
 
 def absent(image_id: str) -> Fault:
-    """404, in the API's words."""
+    """Return the Image API's 404 Fault for an image."""
     return Fault(404, f"No image found with ID {image_id}")
 
 
-def new_row(image_id: str, now_us: int, **given: Any) -> Row:
-    """A queued image with these attributes and the API's defaults for the others."""
+def new_row(image_id: str, now_us: int, **attributes: Any) -> Row:
+    """Return the row of a queued image, with API defaults for missing attributes."""
     return {
         "id": image_id,
         "name": None,
@@ -64,12 +64,12 @@ def new_row(image_id: str, now_us: int, **given: Any) -> Row:
         "failed_import": None,
         "volume_id": "",
         "boot_form": states.NOT_ASKED,
-        **given,
+        **attributes,
     }
 
 
 async def get(db: Connection, image_id: str) -> Row | None:
-    """An image that has not been deleted."""
+    """Return an image's row, or None if it is missing or deleted."""
     row = await rows.by_id(db, TABLE, image_id)
     return None if row is None or row["status"] == states.DELETED else row
 
@@ -77,7 +77,7 @@ async def get(db: Connection, image_id: str) -> Row | None:
 async def find(
     db: Connection, identity: Identity, image_id: str, *, everything: bool
 ) -> VisibleImage:
-    """An image that the caller may know of. Raises Fault 404."""
+    """Return an image that is visible to the caller, or raise Fault 404."""
     row = await get(db, image_id)
     if row is None:
         raise absent(image_id)
@@ -90,28 +90,29 @@ async def find(
 async def named(
     db: Connection, identity: Identity, name: str, *, everything: bool
 ) -> list[VisibleImage]:
-    """Images of a name, as a list shows them to the caller who says no more than that; two at most."""
+    """Return up to two images with this name from the caller's default listing."""
     project_id = identity.project_id
     shared = sa.select(MEMBERS.c.image_id).where(
         MEMBERS.c.member_id == project_id, MEMBERS.c.status == "accepted"
     )
-    own = (TABLE.c.owner == project_id) if project_id else sa.false()
-    mine = own | ((TABLE.c.visibility == "shared") & TABLE.c.id.in_(shared))
+    is_owner = (TABLE.c.owner == project_id) if project_id else sa.false()
+    owned_or_shared = is_owner | ((TABLE.c.visibility == "shared") & TABLE.c.id.in_(shared))
     others = TABLE.c.visibility != "community" if everything else TABLE.c.visibility == "public"
     statement = sa.select(TABLE).where(
         TABLE.c.name == name,
         TABLE.c.status != states.DELETED,
         TABLE.c.os_hidden.is_(False),
-        mine | others,
+        owned_or_shared | others,
     )
-    found = await rows.fetch_all(db, statement.order_by(TABLE.c.id).limit(2))
+    image_rows = await rows.fetch_all(db, statement.order_by(TABLE.c.id).limit(2))
     return [
-        VisibleImage(row, await membership(db, row["id"], project_id) is not None) for row in found
+        VisibleImage(row, await membership(db, row["id"], project_id) is not None)
+        for row in image_rows
     ]
 
 
 async def membership(db: Connection, image_id: str, project_id: str) -> Row | None:
-    """What a project says to an image that is shared with it; None when it is not."""
+    """Return a project's member row for an image, or None if it is not a member."""
     if not project_id:
         return None
     return await rows.fetch_one(
@@ -121,65 +122,72 @@ async def membership(db: Connection, image_id: str, project_id: str) -> Row | No
 
 
 async def listed(
-    database: Database, identity: Identity, wanted: ListQuery, *, everything: bool
+    database: Database, identity: Identity, query: ListQuery, *, everything: bool
 ) -> tuple[Page, set[str]]:
-    """One page of what a caller sees, and the ids of images that are shared with its project.
+    """Return a page of visible images and the IDs of those shared with the project.
 
-    However long it takes, it keeps nobody from the database: each read ends before the next part is looked through.
+    Each batch is read in a separate transaction, so a long listing does not block other database
+    users.
     """
     project_id = identity.project_id
-    mine = sa.select(MEMBERS.c.image_id, MEMBERS.c.status).where(MEMBERS.c.member_id == project_id)
-    if wanted.member_status != "all":
-        mine = mine.where(MEMBERS.c.status == wanted.member_status)
+    memberships = sa.select(MEMBERS.c.image_id, MEMBERS.c.status).where(
+        MEMBERS.c.member_id == project_id
+    )
+    if query.member_status != "all":
+        memberships = memberships.where(MEMBERS.c.status == query.member_status)
     shared: dict[str, str] = {}
     if project_id:
         async with database.read() as db:
-            shared = {row["image_id"]: row["status"] for row in await rows.fetch_all(db, mine)}
+            shared = {
+                row["image_id"]: row["status"] for row in await rows.fetch_all(db, memberships)
+            }
     statement = sa.select(TABLE).where(TABLE.c.status != states.DELETED)
-    if wanted.owner:
-        statement = statement.where(TABLE.c.owner == wanted.owner)
-    if wanted.visibility not in {None, "all"}:
-        statement = statement.where(TABLE.c.visibility == wanted.visibility)
+    if query.owner:
+        statement = statement.where(TABLE.c.owner == query.owner)
+    if query.visibility not in {None, "all"}:
+        statement = statement.where(TABLE.c.visibility == query.visibility)
     if not everything:
-        # whatever strangers make or offer and nobody has asked for is not even read
-        others = ("public",) if wanted.visibility is None else ("public", "community")
+        # Do not even read other tenants' images or sharing offers unless the query requests them.
+        others = ("public",) if query.visibility is None else ("public", "community")
         statement = statement.where(
             TABLE.c.visibility.in_(others)
             | (TABLE.c.owner == project_id)
-            | TABLE.c.id.in_(mine.with_only_columns(MEMBERS.c.image_id))
+            | TABLE.c.id.in_(memberships.with_only_columns(MEMBERS.c.image_id))
         )
-    found = [
+    image_rows = [
         {name: row[name] for name in listing.SORT_KEYS.values()}
         async for row in _every(database, statement)
         if listing.shows(
-            row, wanted, project_id=project_id, admin=everything, status=shared.get(row["id"])
+            row, query, project_id=project_id, admin=everything, status=shared.get(row["id"])
         )
     ]
-    page = listing.page(found, wanted.order, limit=wanted.limit, marker=wanted.marker)
+    page = listing.page(image_rows, query.order, limit=query.limit, marker=query.marker)
     names = [row["id"] for row in page.rows]
     async with database.read() as db:
-        found = await rows.fetch_all(db, sa.select(TABLE).where(TABLE.c.id.in_(names)))
-    whole = {row["id"]: row for row in found}
-    return page._replace(rows=[whole[name] for name in names if name in whole]), set(shared)
+        image_rows = await rows.fetch_all(db, sa.select(TABLE).where(TABLE.c.id.in_(names)))
+    rows_by_id = {row["id"]: row for row in image_rows}
+    return page._replace(rows=[rows_by_id[name] for name in names if name in rows_by_id]), set(
+        shared
+    )
 
 
 async def _every(database: Database, statement: sa.Select[Any]) -> AsyncIterator[Row]:
-    """All images that a statement selects, a few at a time: with their properties they may be large."""
+    """Yield the selected images in batches, because their properties can be large."""
     last = ""
     while True:
-        some = statement.where(TABLE.c.id > last).order_by(TABLE.c.id).limit(READ_AT_ONCE)
+        batch_query = statement.where(TABLE.c.id > last).order_by(TABLE.c.id).limit(READ_AT_ONCE)
         async with database.read() as db:
-            found = await rows.fetch_all(db, some)
-        for row in found:
+            batch = await rows.fetch_all(db, batch_query)
+        for row in batch:
             yield row
-        if len(found) < READ_AT_ONCE:
+        if len(batch) < READ_AT_ONCE:
             return
-        last = found[-1]["id"]
+        last = batch[-1]["id"]
         await give_way()
 
 
 async def owned(db: Connection, project_id: str) -> list[Row]:
-    """Size and status of all images of a project."""
+    """Return the size and status of each of a project's images."""
     statement = sa.select(TABLE.c.size, TABLE.c.status).where(
         TABLE.c.owner == project_id, TABLE.c.status != states.DELETED
     )
@@ -187,7 +195,7 @@ async def owned(db: Connection, project_id: str) -> list[Row]:
 
 
 async def create(db: Connection, row: Row) -> None:
-    """Add an image. Raises Fault 409 when its id is taken, or ever was."""
+    """Insert an image, or raise Fault 409 if its ID is or ever was in use."""
     for table in (TABLE, FORMER):
         if await rows.by_id(db, table, row["id"]) is not None:
             raise conflict(f"Image ID {row['id']} already exists!")
@@ -197,13 +205,13 @@ async def create(db: Connection, row: Row) -> None:
 
 
 async def bury(db: Connection, image_id: str, now_us: int) -> None:
-    """Remove the row of a deleted image; its id is never given again."""
+    """Remove a deleted image's row and record its ID so that it is never reused."""
     if await rows.delete(db, TABLE, TABLE.c.id == image_id):
         await rows.insert(db, FORMER, {"id": image_id, "deleted_us": now_us})
 
 
 async def change(db: Connection, row: Row, now_us: int, **changes: Any) -> Row:
-    """Change what clients see of an image; returns the row as it is now."""
+    """Update client-visible columns of an image and return the updated row."""
     if not ACCOUNTED.isdisjoint(changes):
         changed(db, "image", row["id"])
     changes["updated_us"] = now_us
@@ -213,7 +221,11 @@ async def change(db: Connection, row: Row, now_us: int, **changes: Any) -> Row:
 
 
 async def move(db: Connection, row: Row, to: str, now_us: int, **changes: Any) -> Row:
-    """Change an image's state. Raises Fault 409 when it does not follow the one that the image has now."""
+    """Change an image's status and return the updated row.
+
+    Raises:
+        Fault: 409 if the transition is not allowed or the status changed concurrently.
+    """
     states.check_move(row["status"], to)
     changed(db, "image", row["id"])
     changes |= {"status": to, "updated_us": now_us}

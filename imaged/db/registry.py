@@ -1,6 +1,6 @@
-"""Images registered, changed and deleted: what the API's handlers and other services of the cloud do alike.
+"""Image creation, update and deletion, shared by the API and other services.
 
-All functions run inside the caller's transaction, and ask the image service's policy.
+These operations run in the caller's transaction and apply the image service's policy.
 """
 
 from __future__ import annotations
@@ -30,10 +30,10 @@ from imaged.service import Service
 
 
 async def create(
-    db: Connection, library: Service, context: RequestContext, given: Mapping[str, Any]
+    db: Connection, library: Service, context: RequestContext, attributes: Mapping[str, Any]
 ) -> Row:
-    """Register an image; its bytes come later. Raises Fault 400, 403, 409, 413."""
-    base, properties = split(dict(given))
+    """Create a queued image without data, or raise Fault 400, 403, 409 or 413."""
+    base, properties = split(dict(attributes))
     check_counts(base.get("tags", []), properties)
     for name in properties:
         access.check_touch(library, context, "create", name)
@@ -61,17 +61,23 @@ async def change(
     db: Connection,
     library: Service,
     context: RequestContext,
-    found: VisibleImage,
+    image: VisibleImage,
     changes: Iterable[Change],
 ) -> Row:
-    """Change an image that the caller may change; returns it as it is now. Raises Fault 403, 409, 413."""
-    row, changes = found.row, list(changes)
+    """Apply changes to an image and return the updated row.
+
+    The caller must already have checked permission to modify it.
+
+    Raises:
+        Fault: 403, 409 or 413 if a change is not allowed.
+    """
+    row, changes = image.row, list(changes)
     edited = {**row, "properties": {**row["properties"]}}
-    for one in changes:
-        _apply(library, context, edited, one)
+    for edit in changes:
+        _apply(library, context, edited, edit)
     check_counts(edited["tags"], edited["properties"])
     if edited["visibility"] != row["visibility"]:
-        access.check_visibility(context, row, edited["visibility"], member=found.member)
+        access.check_visibility(context, row, edited["visibility"], member=image.member)
     _check_formats(row, edited)
     different = {name: edited[name] for name in row if edited[name] != row[name]}
     return await images.change(db, row, library.now_us(), **different) if changes else row
@@ -90,12 +96,12 @@ def _apply(library: Service, context: RequestContext, row: Row, change: Change) 
             raise conflict(f"Property {name} already present.")
         row[name] = unique(value) if name == "tags" else value
         return
-    there = name in properties
-    if change.operation != "add" and not there:
+    exists = name in properties
+    if change.operation != "add" and not exists:
         raise conflict(f"Property {name} does not exist.")
-    if change.operation == "add" and there and change.fresh_only:
+    if change.operation == "add" and exists and change.fresh_only:
         raise conflict(f"Property {name} already present.")
-    verb = {"remove": "delete"}.get(change.operation, "update" if there else "create")
+    verb = {"remove": "delete"}.get(change.operation, "update" if exists else "create")
     access.check_touch(library, context, verb, name)
     if change.operation == "remove":
         del properties[name]
@@ -104,11 +110,15 @@ def _apply(library: Service, context: RequestContext, row: Row, change: Change) 
 
 
 async def delete(db: Connection, library: Service, row: Row) -> None:
-    """Delete an image: nobody finds it any more, and whoever is at its bytes has lost them. Raises Fault 409.
+    """Mark an image as deleted and end the jobs working on its data.
 
-    Its bytes go once nobody reads them (`check_unread`).
+    The data is removed once nothing reads it; see `check_unread`.
+
+    Raises:
+        Fault: 409 if the status does not allow deletion.
     """
-    waits = row["boot_form"] == states.WANTED  # whoever still needs that form asks again
+    # A caller that still needs the boot form requests it again.
+    waits = row["boot_form"] == states.WANTED
     changes = {"boot_form": states.NOT_ASKED} if waits else {}
     await images.move(db, row, states.DELETED, library.now_us(), **changes)
     await job_queue.JOBS.end_for(db, row["id"], *job_queue.AT_BYTES)
@@ -118,7 +128,7 @@ async def delete(db: Connection, library: Service, row: Row) -> None:
 
 
 async def check_unread(library: Service, image_id: str) -> None:
-    """Whether the bytes of a deleted image may go: what was promised of them is kept. Raises Unavailable while somebody needs them."""
+    """Raise Unavailable while another service still needs a deleted image's data."""
     async with library.database.write() as db:
         try:
             await library.callbacks.notify(db, "image", Event.BEFORE_DELETE, [image_id])
@@ -127,7 +137,7 @@ async def check_unread(library: Service, image_id: str) -> None:
 
 
 def check_counts(tags: list[str], properties: Mapping[str, str]) -> None:
-    """Refuse what lists could not carry. Raises Fault 413."""
+    """Raise Fault 413 if the tags or properties exceed the limits for listings."""
     if len(tags) > TAG_COUNT_MAX:
         raise Fault(413, f"An image has at most {TAG_COUNT_MAX} tags.")
     if len(properties) > PROPERTY_COUNT_MAX:
@@ -137,7 +147,7 @@ def check_counts(tags: list[str], properties: Mapping[str, str]) -> None:
 
 
 def _check_formats(row: Row, edited: Row) -> None:
-    """What its bytes have been screened as stays. Raises Fault 403."""
+    """Raise Fault 403 if a format changes after the data was screened against it."""
     if row["status"] in {states.QUEUED, states.UPLOADING}:
         return
     for name in ("disk_format", "container_format"):

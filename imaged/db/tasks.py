@@ -1,4 +1,4 @@
-"""Tasks in SQL: what was asked for, how it went, and when it is forgotten."""
+"""SQL access to tasks: their input, result and expiry."""
 
 from __future__ import annotations
 
@@ -20,9 +20,9 @@ UNFINISHED = (states.PENDING, states.PROCESSING)
 
 
 def new_row(
-    task_id: str, kind: str, given: Any, *, identity: Identity, now_us: int, request_id: str
+    task_id: str, kind: str, task_input: Any, *, identity: Identity, now_us: int, request_id: str
 ) -> Row:
-    """A pending task."""
+    """Return the row of a pending task."""
     return {
         "id": task_id,
         "type": kind,
@@ -31,7 +31,7 @@ def new_row(
         "user_id": identity.user_id,
         "request_id": request_id,
         "image_id": None,
-        "input": given,
+        "input": task_input,
         "result": None,
         "message": "",
         "created_us": now_us,
@@ -41,13 +41,13 @@ def new_row(
 
 
 async def of_image(db: Connection, image_id: str) -> list[Row]:
-    """Tasks of one image, newest first."""
+    """Return an image's tasks, newest first."""
     statement = sa.select(TABLE).where(TABLE.c.image_id == image_id)
     return await rows.fetch_all(db, statement.order_by(TABLE.c.created_us.desc()))
 
 
 async def visible(db: Connection, project_id: str, *, admin: bool) -> list[Row]:
-    """Tasks that a caller sees."""
+    """Return the project's tasks, or all tasks for an administrator."""
     statement = sa.select(TABLE)
     if not admin:
         statement = statement.where(TABLE.c.owner == project_id)
@@ -55,7 +55,7 @@ async def visible(db: Connection, project_id: str, *, admin: bool) -> list[Row]:
 
 
 async def located(db: Connection, image_id: str) -> list[Row]:
-    """Tasks of an image that has been given a location and waits for its hash."""
+    """Return an image's unfinished location tasks, which are waiting for its hash."""
     statement = sa.select(TABLE).where(TABLE.c.image_id == image_id, TABLE.c.type == LOCATION)
     return await rows.fetch_all(db, statement.where(TABLE.c.status.in_(UNFINISHED)))
 
@@ -63,7 +63,7 @@ async def located(db: Connection, image_id: str) -> list[Row]:
 async def finish(
     db: Connection, task_id: str, now_us: int, *, result: Any = None, message: str = ""
 ) -> None:
-    """A task ends: well with a result, badly with a message."""
+    """Mark a task as failed if `message` is set, otherwise as successful."""
     changes = {
         "status": states.FAILURE if message else states.SUCCESS,
         "result": result,
@@ -75,5 +75,5 @@ async def finish(
 
 
 async def forget_expired(db: Connection, now_us: int) -> int:
-    """Remove what has expired; returns how many."""
+    """Delete expired tasks and return their number."""
     return await rows.delete(db, TABLE, TABLE.c.expires_us < now_us)

@@ -1,7 +1,8 @@
-"""Who sees an image, and what a policy rule is told about it. Pure.
+"""Image visibility rules and policy targets. Pure.
 
-As the Image API has it: public and community images are everybody's to see, shared ones their members', private ones
-their owner's; an administrator sees all. Who that is, the policy says, and whoever asks here has asked it.
+As in the Image API, public and community images are visible to all, shared images to their members
+and private images to their owner. Administrators see all images. Callers determine administrator
+status from the policy beforehand.
 """
 
 from __future__ import annotations
@@ -14,9 +15,10 @@ Row = dict[str, Any]
 
 
 def visible(row: Row, identity: Identity, *, member: bool, everything: bool) -> bool:
-    """Whether a caller may know of an image.
+    """Return True if the image is visible to the caller.
 
-    `member`: it is shared with the caller's project; `everything`: the caller is an administrator, or a service.
+    `member` means that it is shared with the caller's project. `everything` means that the caller
+    is an administrator or a service.
     """
     if everything or row["owner"] is None:
         return True
@@ -28,7 +30,10 @@ def visible(row: Row, identity: Identity, *, member: bool, everything: bool) -> 
 
 
 def target(row: Row, identity: Identity, *, member: bool) -> Row:
-    """An image as policy rules name it. Its properties are left out: a client could name one `project_id`."""
+    """Return the policy target for an image.
+
+    Custom properties are excluded, because a client could name one `project_id`.
+    """
     return {
         **{name: value for name, value in row.items() if isinstance(value, str | int | None)},
         "project_id": row["owner"],

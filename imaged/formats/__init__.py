@@ -1,5 +1,6 @@
-"""Formats of disk images: what a file says it is, and what it must not say.
+"""Detection and safety checks for disk image formats.
 
-Parsers are pure generators: they yield which bytes they need and are sent them, so the same parser reads a volume, a
-file or a fuzzer's bytes. None of them trusts a number from the file before it has a bound.
+Parsers are pure generators that yield the byte ranges they need and receive the bytes. The same
+parser can therefore read a volume, a file or fuzzer input. Every number from the file is
+bounds-checked before use.
 """

@@ -1,7 +1,8 @@
-"""Which format a file is, looking for every one of them, and whether that is what its owner said. Pure.
+"""Detection of a file's format and comparison with the declared format. Pure.
 
-A file that is two formats at once is refused: different tools would see different disks in it. Two pairs are no contradiction: discs
-and encrypted volumes may begin with a boot sector. What is nothing else is raw.
+A file that matches two formats is rejected, because different tools would see different disks in
+it. The exceptions are ISO and LUKS images, which may also begin with a boot sector. A file that
+matches no format is raw.
 """
 
 from __future__ import annotations
@@ -12,18 +13,18 @@ from imaged.formats import plain, qcow2, vdi, vhd, vhdx, vmdk
 from imaged.formats.finding import SECTOR, Finding, Need, Parser
 
 HEAD_BYTES = 64 << 10
-# Containers whose contents are opaque here; they are kept as they are and never converted.
+# Opaque container formats, which are stored unchanged and never converted.
 OPAQUE = frozenset({"docker", "compressed", "ovf"})
 MACHINE = frozenset({"ami", "aki", "ari"})
 BARE_RAW = frozenset({"raw", "gpt"})
-# What qemu-img converts, by the API's name and by qemu's.
+# Formats that qemu-img converts, mapped from API name to QEMU name.
 CONVERTED = {"qcow2": "qcow2", "vmdk": "vmdk", "vhd": "vpc", "vhdx": "vhdx", "vdi": "vdi"}
 
 
 def detect(size: int) -> Parser:
-    """The format of a file of `size` bytes."""
+    """Detect the format of a file of `size` bytes by trying every parser."""
     head = yield Need(0, HEAD_BYTES)
-    found = [
+    findings = [
         finding
         for finding in (
             plain.iso(head, size),
@@ -37,16 +38,16 @@ def detect(size: int) -> Parser:
     ]
     for parser in (yield from _tooled(head, size)):
         finding = yield from parser
-        found.append(finding)
+        findings.append(finding)
     if head[vdi.MAGIC_OFFSET : vdi.MAGIC_OFFSET + 4] == vdi.MAGIC:
-        found.append(vdi.parse(head))
-    names = {finding.format for finding in found}
+        findings.append(vdi.parse(head))
+    names = {finding.format for finding in findings}
     if names - {"gpt"} and "gpt" in names and names <= {"gpt", "iso", "luks"}:
-        found = [finding for finding in found if finding.format != "gpt"]
-    if len(found) > 1:
-        several = ", ".join(sorted(names))
-        return Finding("several", None, (f"it is several formats at once: {several}",))
-    return found[0] if found else Finding("raw", size)
+        findings = [finding for finding in findings if finding.format != "gpt"]
+    if len(findings) > 1:
+        format_names = ", ".join(sorted(names))
+        return Finding("several", None, (f"it is several formats at once: {format_names}",))
+    return findings[0] if findings else Finding("raw", size)
 
 
 def _tooled(head: bytes, size: int) -> Generator[Need, bytes, list[Parser]]:
@@ -65,12 +66,12 @@ def _tooled(head: bytes, size: int) -> Generator[Need, bytes, list[Parser]]:
     return parsers
 
 
-def refusal(disk_format: str | None, container_format: str | None, found: Finding) -> str | None:
-    """Why an image that is declared so must not be what it is; None when all is well."""
+def refusal(disk_format: str | None, container_format: str | None, finding: Finding) -> str | None:
+    """Return why the detected content is unacceptable as declared, or None."""
     if container_format in OPAQUE:
         return None
-    if found.problems:
-        return "; ".join(found.problems)
+    if finding.problems:
+        return "; ".join(finding.problems)
     if container_format == "ova":
         allowed = frozenset({"ova"})
     elif disk_format in {"raw", "ploop", None}:
@@ -79,13 +80,13 @@ def refusal(disk_format: str | None, container_format: str | None, found: Findin
         allowed = BARE_RAW | {"iso", "tar"}
     else:
         allowed = frozenset({str(disk_format)})
-    if found.format in allowed:
+    if finding.format in allowed:
         return None
-    return f"Image content does not match disk_format: {disk_format} was declared, {found.format} found"
+    return f"Image content does not match disk_format: {disk_format} was declared, {finding.format} found"
 
 
 def bootable(disk_format: str | None, container_format: str | None) -> str | None:
-    """What becomes of an image when a volume begins from it: `raw` as it is, a format to convert, or None."""
+    """Return "raw" for a directly bootable image, the format to convert, or None."""
     if container_format != "bare":
         return None
     if disk_format in {"raw", "iso"}:

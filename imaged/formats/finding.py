@@ -1,7 +1,7 @@
-"""What a parser asks for and what it finds. Pure.
+"""Request and result types for format parsers. Pure.
 
-A parser is a generator of `Need` that is sent the bytes (fewer at the end of the file) and returns a Finding. It asks
-for at most READ_BYTES_MAX at a time.
+A parser is a generator that yields `Need`, receives the bytes (fewer at the end of the file) and
+returns a Finding. It requests at most READ_BYTES_MAX at a time.
 """
 
 from __future__ import annotations
@@ -15,14 +15,17 @@ SECTOR = 512
 
 
 class Need(NamedTuple):
-    """Bytes that a parser wants to see."""
+    """Byte range that a parser requests."""
 
     offset: int
     length: int
 
 
 class Finding(NamedTuple):
-    """A format, the bytes of the disk inside (None: not known), and reasons not to let any tool open it."""
+    """Detected format, virtual size in bytes (None if unknown) and safety problems.
+
+    No tool may open a file that has problems.
+    """
 
     format: str
     virtual_size: int | None = None
@@ -33,7 +36,7 @@ Parser = Generator[Need, bytes, Finding]
 
 
 def run(parser: Parser, data: bytes) -> Finding:
-    """Feed a parser from memory."""
+    """Run a parser on bytes in memory."""
     try:
         need = next(parser)
         while True:
@@ -44,12 +47,12 @@ def run(parser: Parser, data: bytes) -> Finding:
 
 
 def number(data: bytes, offset: int, length: int, *, little: bool = False) -> int:
-    """An unsigned number of a header; 0 beyond its end."""
+    """Read an unsigned integer from a header, or 0 if it lies beyond the end."""
     return int.from_bytes(data[offset : offset + length], "little" if little else "big")
 
 
 def sized(virtual_size: int, problems: list[str]) -> int | None:
-    """A virtual size, or None (and a problem) when it is absurd."""
+    """Return the virtual size, or record a problem and return None if out of range."""
     if 0 <= virtual_size <= VIRTUAL_BYTES_MAX:
         return virtual_size
     problems.append(f"it says that it holds {virtual_size} bytes")

@@ -1,6 +1,7 @@
-"""What needs no tool to be read: partition tables, file systems of discs, archives, encrypted volumes. Pure.
+"""Detection of formats that are recognised from their first bytes alone. Pure.
 
-ISO 9660 (ECMA-119), GPT and MBR, LUKS 1 and 2, tar (an OVA is one), and Parallels' image for ploop.
+These are ISO 9660 (ECMA-119), GPT and MBR, LUKS 1 and 2, tar (including OVA) and the Parallels
+image used by ploop.
 """
 
 from __future__ import annotations
@@ -19,7 +20,7 @@ OVF_SUFFIX = b".ovf"
 
 
 def iso(head: bytes, size: int) -> Finding | None:
-    """A disc image."""
+    """Detect an ISO 9660 disc image."""
     if not any(head[offset : offset + 5] == ISO_MAGIC for offset in ISO_OFFSETS):
         return None
     blocks = number(head, ISO_VOLUME + 80, 4, little=True)
@@ -28,7 +29,7 @@ def iso(head: bytes, size: int) -> Finding | None:
 
 
 def partitioned(head: bytes, size: int) -> Finding | None:
-    """A disk with a GUID partition table or a master boot record."""
+    """Detect a disk with a GUID partition table or a master boot record."""
     if head[SECTOR : SECTOR + 8] == GPT_MAGIC:
         return Finding("gpt", size)
     if head[510:512] != b"\x55\xaa":
@@ -40,7 +41,7 @@ def partitioned(head: bytes, size: int) -> Finding | None:
 
 
 def luks(head: bytes, size: int) -> Finding | None:
-    """An encrypted volume."""
+    """Detect a LUKS encrypted volume."""
     if not head.startswith(LUKS_MAGIC):
         return None
     version = number(head, 6, 2)
@@ -49,7 +50,10 @@ def luks(head: bytes, size: int) -> Finding | None:
 
 
 def tar(head: bytes) -> Finding | None:
-    """An archive; `ova` when it begins with an OVF descriptor, as the OVF specification demands."""
+    """Detect a tar archive.
+
+    It is an `ova` if its first member is an OVF descriptor, as the OVF specification requires.
+    """
     if head[257:262] != TAR_MAGIC:
         return None
     name = head[:100].partition(b"\0")[0].lower()
@@ -57,10 +61,10 @@ def tar(head: bytes) -> Finding | None:
 
 
 def ploop(head: bytes, size: int) -> Finding | None:
-    """Parallels' expanding image."""
+    """Detect a Parallels expanding image."""
     return Finding("ploop", size) if head.startswith(PLOOP_MAGICS) else None
 
 
 def qed(head: bytes) -> Finding | None:
-    """QEMU's abandoned format: nobody declares it, and it can have a backing file."""
+    """Detect and reject QEMU's obsolete QED format, which can have a backing file."""
     return Finding("qed", None, ("QED images are not allowed",)) if head[:4] == QED_MAGIC else None

@@ -1,7 +1,8 @@
-"""QEMU's qcow2: header, feature bits and header extensions. Pure.
+"""Parser for the qcow2 header, feature bits and header extensions. Pure.
 
-After docs/interop/qcow2.txt. Refused: a backing file and an external data file, which make whoever opens the image read
-another file of the host (CVE-2024-32498), and features that are not known here.
+It follows QEMU's docs/interop/qcow2.txt. Backing files and external data files are rejected,
+because they make a tool read another file on the host (CVE-2024-32498). Unknown features are also
+rejected.
 """
 
 from __future__ import annotations
@@ -19,7 +20,7 @@ EXTENSION_AREA_BYTES_MAX = 64 << 10
 
 
 def parse(head: bytes) -> Parser:
-    """A file that begins with MAGIC."""
+    """Parse a qcow2 file, whose `head` starts with MAGIC."""
     problems: list[str] = []
     version, cluster_bits = number(head, 4, 4), number(head, 20, 4)
     if version not in {2, 3}:

@@ -1,6 +1,6 @@
-"""VirtualBox's VDI: the header of version 1.1. Pure.
+"""Parser for the VirtualBox VDI header, version 1.1. Pure.
 
-Undo and differencing images, and images with a parent, are refused.
+Undo images, differencing images and images with a parent are rejected.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ VERSION = 0x00010001
 
 
 def parse(head: bytes) -> Finding:
-    """A file with MAGIC at MAGIC_OFFSET."""
+    """Parse a VDI file, whose `head` has MAGIC at MAGIC_OFFSET."""
     problems: list[str] = []
     if number(head, 68, 4, little=True) != VERSION:
         problems.append("its version is not known")

@@ -1,6 +1,7 @@
-"""Microsoft's VHD: the footer at the end (and, of a dynamic disk, a copy of it at the beginning). Pure.
+"""Parser for the VHD footer, which a dynamic disk also has at its start. Pure.
 
-After the Virtual Hard Disk Image Format Specification. Differencing disks are refused: they name a parent.
+It follows Microsoft's Virtual Hard Disk Image Format Specification. Differencing disks are rejected
+because they refer to a parent.
 """
 
 from __future__ import annotations
@@ -13,7 +14,7 @@ DYNAMIC_BYTES = 1024
 
 
 def parse(footer: bytes) -> Parser:
-    """A file with this footer."""
+    """Parse a VHD file, given its footer."""
     problems: list[str] = []
     kind = number(footer, 60, 4)
     virtual_size = sized(number(footer, 48, 8), problems)

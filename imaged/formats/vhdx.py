@@ -1,6 +1,7 @@
-"""Microsoft's VHDX: region table, then metadata table. Pure.
+"""Parser for the VHDX region table and metadata table. Pure.
 
-After [MS-VHDX]. A disk with a parent is refused, and so is one whose tables are not where the specification has them.
+It follows [MS-VHDX]. A disk is rejected if it has a parent or its tables are not at the specified
+locations.
 """
 
 from __future__ import annotations
@@ -20,13 +21,13 @@ OFFSET_MAX = 1 << 50
 
 
 def parse() -> Parser:
-    """A file that begins with MAGIC."""
+    """Parse a VHDX file, which starts with MAGIC."""
     problems: list[str] = []
     regions = yield Need(REGION_TABLE, TABLE_BYTES)
-    place = _region(regions)
-    if place is None:
+    metadata_offset = _region(regions)
+    if metadata_offset is None:
         return Finding("vhdx", None, ("its metadata region is missing",))
-    table = yield Need(place, TABLE_BYTES)
+    table = yield Need(metadata_offset, TABLE_BYTES)
     if not table.startswith(b"metadata"):
         return Finding("vhdx", None, ("its metadata table is missing",))
     items = _items(table)
@@ -34,13 +35,13 @@ def parse() -> Parser:
         problems.append("it names a parent")
     virtual_size = None
     if FILE_PARAMETERS in items:
-        flags = yield Need(place + items[FILE_PARAMETERS], 8)
+        flags = yield Need(metadata_offset + items[FILE_PARAMETERS], 8)
         if number(flags, 4, 4, little=True) & HAS_PARENT:
             problems.append("it has a parent")
     else:
         problems.append("its file parameters are missing")
     if DISK_SIZE in items:
-        raw = yield Need(place + items[DISK_SIZE], 8)
+        raw = yield Need(metadata_offset + items[DISK_SIZE], 8)
         virtual_size = sized(number(raw, 0, 8, little=True), problems)
     return Finding("vhdx", virtual_size, tuple(problems))
 
@@ -50,8 +51,8 @@ def _region(table: bytes) -> int | None:
         return None
     for entry in _entries(table, number(table, 8, 4, little=True), begin=16):
         if entry[:16] == METADATA_REGION:
-            place = number(entry, 16, 8, little=True)
-            return place if place < OFFSET_MAX else None
+            offset = number(entry, 16, 8, little=True)
+            return offset if offset < OFFSET_MAX else None
     return None
 
 

@@ -1,8 +1,8 @@
-"""VMware's VMDK: the sparse header and the descriptor inside it. Pure.
+"""Parser for the VMDK sparse header and its embedded descriptor. Pure.
 
-After VMware's Virtual Disk Format 5.0. Allowed are files that are whole by themselves (monolithicSparse and
-streamOptimized); refused is every descriptor that names another file (CVE-2022-47951), and a header that sends the
-reader elsewhere for the descriptor.
+It follows VMware's Virtual Disk Format 5.0. Only self-contained files (monolithicSparse and
+streamOptimized) are allowed. A descriptor that names another file is rejected (CVE-2022-47951), as
+is a header that points elsewhere for the descriptor.
 """
 
 from __future__ import annotations
@@ -21,10 +21,10 @@ NO_PARENT = "ffffffff"
 
 
 def parse(head: bytes, size: int) -> Parser:
-    """A file that begins with one of the magics, or is a bare descriptor."""
+    """Parse a VMDK file that starts with a magic number or is a bare descriptor."""
     if not head.startswith(MAGIC):
-        what = "descriptor" if TEXT.match(head) else "ESX"
-        return Finding("vmdk", None, (f"a VMDK of the {what} kind consists of other files",))
+        variant = "descriptor" if TEXT.match(head) else "ESX"
+        return Finding("vmdk", None, (f"a VMDK of the {variant} kind consists of other files",))
     problems: list[str] = []
     if number(head, 4, 4, little=True) not in {1, 2, 3}:
         problems.append("its version is not known")
@@ -46,7 +46,7 @@ def parse(head: bytes, size: int) -> Parser:
 
 
 def descriptor_problems(raw: bytes) -> list[str]:
-    """What a descriptor must not say."""
+    """Return the reasons to reject a VMDK descriptor."""
     text = raw.decode("latin-1")
     lines = text.splitlines()
     settings = dict(_setting(line) for line in lines if "=" in line)
@@ -56,7 +56,8 @@ def descriptor_problems(raw: bytes) -> list[str]:
         problems.append(f"a VMDK of the type {kind[:40]!r} is not allowed")
     if (
         settings.get("parentcid", NO_PARENT).lower() != NO_PARENT
-        or "parentfilenamehint" in text.lower()  # qemu finds it in a comment, too
+        # QEMU honours this hint even inside a comment.
+        or "parentfilenamehint" in text.lower()
     ):
         problems.append("it has a parent")
     extents = [line for line in lines if EXTENT.match(line)]
@@ -66,6 +67,9 @@ def descriptor_problems(raw: bytes) -> list[str]:
 
 
 def _setting(line: str) -> tuple[str, str]:
-    """Name and value of `name = "value"`, quoted or not. Anybody's text: an expression for all of it would take hours."""
+    """Split a `name = "value"` line, with optional quotes.
+
+    The input is untrusted, and a regular expression could backtrack for hours on it.
+    """
     name, _, value = line.partition("=")
     return name.strip().lower(), value.strip().removeprefix('"').removesuffix('"')

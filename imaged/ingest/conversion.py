@@ -1,7 +1,8 @@
-"""The raw form of an image in another format, made by qemu-img in a cage, so that a volume can begin from it.
+"""Conversion of images to raw format with a sandboxed qemu-img, for booting.
 
-The tool sees a read-only copy, is told the format and never guesses it, and is started only for what the screening has just passed.
-Its sparse output goes to a volume of its own, holes left out, and is frozen there.
+The tool runs only on data that has just passed screening. It reads a read-only copy and is given
+the format explicitly, so it never probes. Its sparse output is written to a separate volume without
+the holes, and frozen.
 """
 
 from __future__ import annotations
@@ -26,7 +27,7 @@ SECONDS_MIN, BYTES_A_SECOND = 120.0, 16 << 20
 
 
 def installed() -> bool:
-    """Whether the tool is there."""
+    """Return True if qemu-img is installed."""
     try:
         sandbox.found(TOOL)
     except NotFound:
@@ -35,7 +36,7 @@ def installed() -> bool:
 
 
 class Converter:
-    """Makes raw forms, one at a time."""
+    """Converter of images to raw format that runs one conversion at a time."""
 
     def __init__(self, library: Service, contents: Contents) -> None:
         self._library = library
@@ -43,9 +44,11 @@ class Converter:
         self._one = FairLock()
 
     async def convert(self, row: Row) -> int:
-        """Make the raw form of an active image; returns its bytes.
+        """Convert an active image to raw format and return the raw size in bytes.
 
-        Raises Refused("NoTool", "Hostile", "TooLarge", "Unconvertible"), Unavailable.
+        Raises:
+            Refused: With code "NoTool", "Hostile", "TooLarge" or "Unconvertible".
+            Unavailable: Scratch space or storage is temporarily unavailable.
         """
         async with self._one:
             virtual_size = await self._check(row)
@@ -110,16 +113,16 @@ class Converter:
         bounds = sandbox.Bounds(seconds, int(seconds), MEMORY_BYTES, virtual_size + (1 << 20))
         outcome = await sandbox.run(command, [reader, target.fd], bounds)
         if outcome.status != 0:
-            why = "it took too long" if outcome.status is None else outcome.output[:300]
-            raise Refused("Unconvertible", f"qemu-img could not convert the image: {why}")
+            reason = "it took too long" if outcome.status is None else outcome.output[:300]
+            raise Refused("Unconvertible", f"qemu-img could not convert the image: {reason}")
 
     async def _copy_in(self, source_id: str, target: ScratchFile) -> int:
         volume_id, size, volumes = raw_volume(source_id), target.size(), self._library.volumes
         await confirm()
         await self._contents.drop(volume_id, source_id)
-        made = await volumes.create(volume_id, rounded(size))
+        raw_info = await volumes.create(volume_id, rounded(size))
         await confirm()
-        disk = await volumes.attach(volume_id, self._library.owner, made.writer)
+        disk = await volumes.attach(volume_id, self._library.owner, raw_info.writer)
         try:
             for begin, length in await self._library.env.offload(lambda: list(target.data_runs())):
                 for offset in range(begin, begin + length, PIECE_BYTES):

@@ -1,4 +1,4 @@
-"""The gate in front of every consumer: the bytes of an image are looked at before anything else sees them."""
+"""Screening of image data before any other component reads it."""
 
 from __future__ import annotations
 
@@ -10,7 +10,10 @@ LOOK_COUNT_MAX = 64
 
 
 async def screen(disk: Disk, size: int) -> Finding:
-    """What the first `size` bytes of a volume are. Raises Unavailable, Corrupt."""
+    """Detect the format of a volume's first `size` bytes.
+
+    Read failures raise Unavailable or Corrupt.
+    """
     parser = detect(size)
     try:
         need = next(parser)

@@ -1,8 +1,10 @@
-"""Hashes of images that were made by naming where their bytes are.
+"""Background hashing of images that were created from a location.
 
-Nobody has read such bytes when the image is made, so they are read afterwards, as a job (Glance: `do_secure_hash`).
-The task `location_import` ends with that. An image that was given together with its hash is not active before the bytes
-have proved it; when they do not, it is queued again and the task says why.
+Such data has not been read when the image is created, so a job hashes it afterwards (Glance's
+`do_secure_hash`) and then ends the `location_import` task.
+
+If the client supplied a hash, the image becomes active only after it is verified. On a mismatch the
+image returns to `queued` and the task reports the reason.
 """
 
 from __future__ import annotations
@@ -18,7 +20,7 @@ from imaged.service import Service
 
 
 async def hash_contents(library: Service, job: Row) -> Finish:
-    """Read what nobody has read. Raises NotFound when its bytes are gone."""
+    """Job handler that hashes an image's data. Raises NotFound if the data is gone."""
     image_id = job["subject_id"]
     async with library.database.read() as db:
         row = await images.get(db, image_id)
@@ -26,26 +28,26 @@ async def hash_contents(library: Service, job: Row) -> Finish:
     if row is None:
         raise images.absent(image_id)
     stored = await Contents(library).digest(row["volume_id"], row["size"])
-    why = refusal(promised, stored.hash_value)
+    mismatch = refusal(promised, stored.hash_value)
 
     async def finish(db: Connection) -> None:
         now = await images.get(db, image_id)
         if now is None or now["volume_id"] != row["volume_id"]:
             return
         changes = columns(stored)
-        if now["status"] == states.IMPORTING and why:
+        if now["status"] == states.IMPORTING and mismatch:
             await job_queue.discard(db, library, row["volume_id"])
             changes = {**EMPTY, "status": states.QUEUED}
         elif now["status"] == states.IMPORTING:
             changes["status"] = states.ACTIVE
         await images.change(db, now, library.now_us(), **changes)
-        await end(db, library, image_id, why)
+        await end(db, library, image_id, mismatch)
 
     return finish
 
 
 async def on_failure(library: Service, db: Connection, job: Row, reason: str) -> None:
-    """Nobody will know the hash; an image that waits for it never gets its contents."""
+    """Fail the hash tasks, and kill the image if it was waiting for verification."""
     row = await images.get(db, job["subject_id"])
     if row is not None and row["status"] == states.IMPORTING:
         await job_queue.discard(db, library, row["volume_id"])
@@ -54,20 +56,20 @@ async def on_failure(library: Service, db: Connection, job: Row, reason: str) ->
     await end(db, library, job["subject_id"], reason)
 
 
-async def end(db: Connection, library: Service, image_id: str, why: str) -> None:
-    """End the tasks that waited for an image's hash; `why` it came to nothing, if it did."""
+async def end(db: Connection, library: Service, image_id: str, failure_reason: str) -> None:
+    """End the tasks waiting for an image's hash, as failed if a reason is given."""
     for task in await tasks.located(db, image_id):
-        result = None if why else {"image_id": image_id}
-        await tasks.finish(db, task["id"], library.now_us(), result=result, message=why)
+        result = None if failure_reason else {"image_id": image_id}
+        await tasks.finish(db, task["id"], library.now_us(), result=result, message=failure_reason)
 
 
-def promised_of(held: list[Row]) -> str | None:
-    """The hash that whoever gave the location said the bytes have. Pure."""
-    return next((task["input"].get("validation_data") for task in held), None)
+def promised_of(location_tasks: list[Row]) -> str | None:
+    """Return the hash that the client supplied with the location, or None."""
+    return next((task["input"].get("validation_data") for task in location_tasks), None)
 
 
-def refusal(promised: str | None, found: str) -> str:
-    """Why bytes are not what they were said to be; "" when they are, or when nobody said. Pure."""
-    if promised is None or promised == found:
+def refusal(promised: str | None, actual: str) -> str:
+    """Return an error message if an expected hash does not match, otherwise ""."""
+    if promised is None or promised == actual:
         return ""
-    return f"os_hash_value: ({promised}) not matched with actual os_hash_value: ({found})"
+    return f"os_hash_value: ({promised}) not matched with actual os_hash_value: ({actual})"

@@ -1,7 +1,8 @@
-"""Import tasks: what has been staged, or what a URL gives, becomes an active image.
+"""Import tasks, which turn staged or downloaded data into an active image.
 
-A task is what the API shows of it; the job beside it outlives every process. An import is tried once: one whose process died
-fails, with its image back where another import can begin.
+The task is the API's view of an import; its job persists across process restarts. An import is
+attempted only once. If its process dies, the import fails and the image returns to a state from
+which a new import can start.
 """
 
 from __future__ import annotations
@@ -27,12 +28,12 @@ METHODS = (DIRECT, WEB, COPY)
 DIED = "the process that worked on it has died"
 TOLD_US = 2_000_000
 MIB = 1 << 20
-# for bytes, or for an import
+# Statuses of an image that is waiting for data or for an import.
 WAITING = frozenset({states.IMPORTING, states.QUEUED, states.UPLOADING})
 
 
 class Importer:
-    """Does import tasks."""
+    """Job handler for import tasks."""
 
     def __init__(self, library: Service, intake: Uploader, fetcher: Fetcher) -> None:
         self._library = library
@@ -40,7 +41,7 @@ class Importer:
         self._fetcher = fetcher
 
     async def perform(self, library: Service, job: Row) -> Finish:
-        """Do the task of a job. Raises Refused with whatever stood in the way."""
+        """Run a job's import task. Every failure is raised as Refused."""
         if job["attempts"] > 1:
             raise Refused("Died", DIED)
         task_id = job["parameters"]["task_id"]
@@ -75,7 +76,9 @@ class Importer:
             virtual_size = await self._intake.finish(image, stored)
         return self._activated(job, image, virtual_size, **columns(stored))
 
-    def _activated(self, job: Row, image: Row, virtual_size: int | None, **known: Any) -> Finish:
+    def _activated(
+        self, job: Row, image: Row, virtual_size: int | None, **content_columns: Any
+    ) -> Finish:
         library, image_id, task_id = self._library, image["id"], job["parameters"]["task_id"]
 
         async def finish(db: Connection) -> None:
@@ -84,16 +87,17 @@ class Importer:
                 await job_queue.discard(db, library, image["volume_id"])
                 await tasks.finish(db, task_id, now_us, message=gone(image_id).message)
                 return
-            if "size" in known:  # here it begins to count, and others may have taken the room
+            # The size starts to count now, and other images may have used up the quota.
+            if "size" in content_columns:
                 try:
-                    await limits.check_bytes(db, row, known["size"])
+                    await limits.check_bytes(db, row, content_columns["size"])
                 except Fault as fault:
                     await on_failure(library, db, job, fault.message)
                     return
-            given = {"virtual_size": virtual_size, "boot_form": boot_form(row), **known}
-            given |= {"task_id": None, "failed_import": ""}
-            await images.change(db, row, now_us, status=states.ACTIVE, **given)
-            if given["boot_form"] == states.WANTED:
+            changes = {"virtual_size": virtual_size, "boot_form": boot_form(row), **content_columns}
+            changes |= {"task_id": None, "failed_import": ""}
+            await images.change(db, row, now_us, status=states.ACTIVE, **changes)
+            if changes["boot_form"] == states.WANTED:
                 await job_queue.add(
                     db, library, job_queue.job(library, job_queue.CONVERT, image_id, row["owner"])
                 )
@@ -102,7 +106,10 @@ class Importer:
         return finish
 
     async def _begin(self, image_id: str, *, fresh: bool) -> Row:
-        """The image is being imported; bytes from the web get a volume of their own, staged ones count from now on."""
+        """Move the image to `importing`.
+
+        A download gets a new volume, and staged data counts against the size quota from now on.
+        """
         async with self._library.database.write() as db:
             row = await images.get(db, image_id)
             if row is None:
@@ -131,7 +138,10 @@ class Importer:
 
 
 async def telling(library: Service, task_id: str, download: Download) -> AsyncIterator[bytes]:
-    """The pieces of a download. Every other second its task says how much has come, as Glance's does."""
+    """Yield a download's chunks, updating the task's progress every two seconds.
+
+    Glance reports progress in the same way.
+    """
     count, told_us = 0, library.now_us()
     async for piece in download.chunks:
         yield piece
@@ -140,14 +150,14 @@ async def telling(library: Service, task_id: str, download: Download) -> AsyncIt
         if now_us - told_us < TOLD_US:
             continue
         told_us = now_us
-        whole = f" of {download.length // MIB}" if download.length else ""
-        changes = {"message": f"Copied {count // MIB}{whole} MiB", "updated_us": now_us}
+        total_suffix = f" of {download.length // MIB}" if download.length else ""
+        changes = {"message": f"Copied {count // MIB}{total_suffix} MiB", "updated_us": now_us}
         async with library.database.write() as db:
             await rows.update(db, tasks.TABLE, task_id, changes)
 
 
 async def on_failure(library: Service, db: Connection, job: Row, reason: str) -> None:
-    """The task says why. Staged bytes stay for another attempt; bytes from the web go."""
+    """Record the failure in the task. Keep staged data for a retry, but discard downloaded data."""
     task = await rows.by_id(db, tasks.TABLE, job["parameters"]["task_id"])
     if task is None:
         return
@@ -157,7 +167,7 @@ async def on_failure(library: Service, db: Connection, job: Row, reason: str) ->
     if row is None or row["task_id"] != task["id"]:
         return
     changes: dict[str, Any] = {"task_id": None}
-    if row["status"] in WAITING:  # else somebody uploads its bytes, or has done so
+    if row["status"] in WAITING:  # Otherwise a direct upload is in progress or has finished.
         changes["failed_import"] = STORE
     if row["status"] == states.IMPORTING and row["size"] is not None:
         changes["status"] = states.UPLOADING

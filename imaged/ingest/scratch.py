@@ -1,6 +1,7 @@
-"""Scratch files of conversions: one for what goes into the tool and one for what comes out of it.
+"""Scratch files for the input and output of image conversions.
 
-They live below `DATA/scratch`, are opened once and unlinked at once, so that nothing of them outlives the process.
+They are created under `DATA/scratch` and unlinked immediately after opening, so they never outlive
+the process.
 """
 
 from __future__ import annotations
@@ -14,7 +15,7 @@ from core.runtime.sandbox import NOBODY
 
 
 class ScratchFile:
-    """An open file without a name. Blocking: call it through `Env.offload`."""
+    """Open, unlinked file. Its methods block, so call them through `Env.offload`."""
 
     def __init__(self, directory: Path, name: str) -> None:
         directory.mkdir(mode=0o700, parents=True, exist_ok=True)
@@ -28,44 +29,44 @@ class ScratchFile:
             path.unlink()
 
     def write(self, offset: int, data: bytes) -> None:
-        """All bytes at an offset. Raises OSError."""
+        """Write all of `data` at an offset, or raise OSError."""
         view = memoryview(data)
         while view:
             count = os.pwrite(self.fd, view, offset)
             view, offset = view[count:], offset + count
 
     def read(self, offset: int, length: int) -> bytes:
-        """Bytes at an offset, fewer at the end."""
+        """Read `length` bytes at an offset, or fewer at the end of the file."""
         return os.pread(self.fd, length, offset)
 
     def size(self) -> int:
-        """Bytes."""
+        """Return the file size in bytes."""
         return os.fstat(self.fd).st_size
 
     def grant(self) -> None:
-        """Let the caged user write it."""
+        """Make the file writable by the sandbox user."""
         if os.geteuid() == 0:
             os.fchown(self.fd, NOBODY, NOBODY)
 
     def readable(self) -> int:
-        """A descriptor that can only be read from, for the caged user."""
+        """Return a read-only descriptor for the sandbox user."""
         assert self._reader is not None
         os.fchmod(self.fd, 0o444)
         return self._reader
 
     def data_runs(self) -> Iterator[tuple[int, int]]:
-        """Offsets and lengths of what is no hole."""
+        """Yield the (offset, length) of each region that is not a hole."""
         end, offset = self.size(), 0
         while offset < end:
             try:
                 begin = os.lseek(self.fd, offset, os.SEEK_DATA)
-            except OSError:  # ENXIO: nothing but a hole follows
+            except OSError:  # ENXIO means that only a hole remains.
                 return
             offset = os.lseek(self.fd, begin, os.SEEK_HOLE)
             yield begin, offset - begin
 
     def close(self) -> None:
-        """Let it go."""
+        """Close both descriptors, which frees the file."""
         for fd in (self.fd, self._reader):
             if fd is not None:
                 with contextlib.suppress(OSError):
@@ -73,7 +74,7 @@ class ScratchFile:
 
 
 def free_bytes(directory: Path) -> int:
-    """Room on the file system of a directory."""
+    """Return the free bytes on a directory's file system, creating the directory."""
     directory.mkdir(mode=0o700, parents=True, exist_ok=True)
     status = os.statvfs(directory)
     return status.f_bavail * status.f_frsize

@@ -1,8 +1,10 @@
-"""How bytes become an image: claimed, written, screened, frozen, and only then active.
+"""Image upload: the image is claimed, written, screened, frozen, then activated.
 
-Whatever ends an intake early (a client that goes away, a hostile file, a full disk) leaves the image queued and without
-bytes, so that it can be tried again. If this process dies or falls silent, a worker does that. The row names the volume before
-there is one, so that none is forgotten; every attempt has its own, so whoever comes late has nobody else's bytes in his hands.
+If an upload ends early (client disconnect, malicious file, full disk), the image returns to
+`queued` without data and can be retried. If the process dies or hangs, a worker does that cleanup.
+
+The image's row names the volume before it is created, so no volume is leaked. Each attempt has its
+own volume, so a stale attempt cannot touch another attempt's data.
 """
 
 from __future__ import annotations
@@ -40,7 +42,7 @@ EMPTY: dict[str, Any] = {
 
 
 def gone(image_id: str) -> Fault:
-    """410: the image was deleted while its bytes came."""
+    """Return the 410 Fault for an image that was deleted during its upload."""
     return Fault(
         410,
         f"Image {image_id} could not be found after upload. The image may have been deleted during the upload.",
@@ -48,7 +50,10 @@ def gone(image_id: str) -> Fault:
 
 
 class Claim(NamedTuple):
-    """An image that gets bytes in this request, the job that this is, and when it began by the loop's clock."""
+    """Image that this request uploads to, its intake job and the start time.
+
+    `began_s` is on the event loop's clock.
+    """
 
     row: Row
     work: Row
@@ -56,7 +61,7 @@ class Claim(NamedTuple):
 
 
 class Uploader:
-    """Uploads, staged uploads, and the last steps of an import."""
+    """Handler of direct uploads, staged uploads and the final steps of an import."""
 
     def __init__(self, library: Service, contents: Contents, worker: Worker[Service]) -> None:
         self._library = library
@@ -64,7 +69,7 @@ class Uploader:
         self._worker = worker
 
     async def claim(self, db: Connection, row: Row, status: str) -> Claim:
-        """Begin: the image is this request's own from now on. Raises Fault 409."""
+        """Reserve an image for this request's upload, or raise Fault 409."""
         library, began_s = self._library, asyncio.get_running_loop().time()
         volume_id = library.new_volume_id()
         row = await images.move(db, row, status, library.now_us(), volume_id=volume_id)
@@ -74,24 +79,32 @@ class Uploader:
     async def upload(
         self, claim: Claim, chunks: AsyncIterator[bytes], size_hint: int | None
     ) -> None:
-        """Take the bytes of a claimed image and make it active. Raises Fault 400, 409, 410, 413, 415."""
+        """Store a claimed image's data and activate the image.
+
+        Raises:
+            Fault: With status 400, 409, 410, 413 or 415.
+        """
         async with self._undone(claim):
             stored = await self.take(claim.row, chunks, size_hint)
             virtual_size = await self.finish(claim.row, stored)
-            known = {**columns(stored), "virtual_size": virtual_size}
-            await self._end(claim, states.ACTIVE, **known)
+            content_columns = {**columns(stored), "virtual_size": virtual_size}
+            await self._end(claim, states.ACTIVE, **content_columns)
 
     async def stage(
         self, claim: Claim, chunks: AsyncIterator[bytes], size_hint: int | None
     ) -> None:
-        """Take the bytes of a claimed image and keep them until they are imported. Raises as `upload`."""
+        """Store a claimed image's data for a later import. Raises Fault like `upload`."""
         async with self._undone(claim):
             stored = await self.take(claim.row, chunks, size_hint)
             await self._end(claim, states.UPLOADING, **columns(stored))
 
     @contextlib.asynccontextmanager
     async def _undone(self, claim: Claim) -> AsyncIterator[None]:
-        """An intake that does not end well is undone; cancelling it counts. Raises Fault 409, 410 when somebody else has done that."""
+        """Hold the intake job, and roll the upload back if it fails or is cancelled.
+
+        Raises:
+            Fault: 410 if the image was deleted, or 409 if this attempt was otherwise superseded.
+        """
         image_id, database = claim.row["id"], self._library.database
         try:
             async with (
@@ -116,13 +129,17 @@ class Uploader:
             row = await images.get(db, claim.row["id"])
             if row is None:
                 raise gone(claim.row["id"])
-            # here its size begins to count, and others may have taken the room
+            # The size starts to count now, and other images may have used up the quota.
             await limits.check_bytes(db, row, changes["size"])
             await images.change(db, row, self._library.now_us(), status=status, **changes)
             await job_queue.JOBS.end(db, claim.work["id"])
 
     async def take(self, row: Row, chunks: AsyncIterator[bytes], size_hint: int | None) -> Stored:
-        """Write bytes to the new volume that an image names. Raises Fault 400, 413."""
+        """Write data to the new volume named in the image's row.
+
+        Raises:
+            Fault: 400 if the size differs from `size_hint`, or 413 if it exceeds a limit.
+        """
         try:
             stored = await self._contents.store(
                 row["volume_id"],
@@ -141,7 +158,7 @@ class Uploader:
     async def _with_room(
         self, row: Row, chunks: AsyncIterator[bytes], announced: int
     ) -> AsyncIterator[bytes]:
-        """The same bytes, for as long as the image's project has room for them. Raises Fault 413."""
+        """Yield the chunks, raising Fault 413 once they exceed the project's quota."""
         count, room = 0, 0.0
         async for piece in chunks:
             count += len(piece)
@@ -151,7 +168,11 @@ class Uploader:
             yield piece
 
     async def finish(self, row: Row, stored: Stored) -> int | None:
-        """Screen what is there and freeze it; returns the size of the disk inside. Raises Fault 415."""
+        """Screen and freeze the stored data, and return its virtual size.
+
+        Raises:
+            Fault: 415 if the data is unsafe or does not match the declared format.
+        """
         finding = await self._screened(row, stored.size)
         await self._contents.freeze(row["volume_id"])
         return finding.virtual_size
@@ -170,7 +191,7 @@ class Uploader:
 
 
 async def undo(db: Connection, library: Service, intake: Row) -> None:
-    """Back to the beginning: the image may be tried again, and the bytes of this attempt go."""
+    """Return the image to `queued` and discard the volume of this upload attempt."""
     row, volume_id = await images.get(db, intake["subject_id"]), intake["parameters"]["volume_id"]
     if row is not None and row["volume_id"] == volume_id:
         await images.change(db, row, library.now_us(), status=states.QUEUED, **EMPTY)
@@ -178,7 +199,7 @@ async def undo(db: Connection, library: Service, intake: Row) -> None:
 
 
 async def abandoned(library: Service, intake: Row) -> Finish:
-    """An intake that a worker finds has lost its request."""
+    """Job handler that rolls back an upload whose request no longer holds the job."""
 
     async def finish(db: Connection) -> None:
         await undo(db, library, intake)
@@ -187,13 +208,13 @@ async def abandoned(library: Service, intake: Row) -> Finish:
 
 
 def boot_form(row: Row) -> str:
-    """Whether an image whose bytes have come is also wanted in a form that volumes begin from."""
+    """Return an image's `boot_form` state: WANTED if its format needs conversion."""
     how = bootable(row["disk_format"], row["container_format"])
     return states.WANTED if how in CONVERTED else str(row["boot_form"])
 
 
 def columns(stored: Stored) -> dict[str, Any]:
-    """What is known of an image's bytes, as the table has it."""
+    """Return the image table's columns for the size and digests of stored data."""
     return {
         "size": stored.size,
         "checksum": stored.checksum,
@@ -203,5 +224,5 @@ def columns(stored: Stored) -> dict[str, Any]:
 
 
 def stored_of(row: Row) -> Stored:
-    """The same, read back."""
+    """Return the size and digests recorded in an image's row."""
     return Stored(row["size"], row["checksum"], row["os_hash_value"])

@@ -1,4 +1,4 @@
-"""Metadata definitions in SQL: namespaces and what is defined in them."""
+"""SQL access to metadata definitions: namespaces and their contents."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ DEFINITIONS = metadef.definition
 ASSOCIATIONS = metadef.association
 OBJECT, PROPERTY, TAG = "object", "property", "tag"
 COLUMNS = ("namespace", "display_name", "description", "visibility", "protected", "owner")
-# Resource types that exist without anybody having said so, as Heat names them.
+# Built-in resource types, named as in Heat.
 RESOURCE_TYPES = (
     "OS::Cinder::Volume",
     "OS::Glance::Image",
@@ -30,7 +30,7 @@ RESOURCE_TYPES = (
 
 
 async def namespace(db: Connection, name: str) -> Row:
-    """A namespace. Raises Fault 404."""
+    """Return a namespace by name, or raise Fault 404."""
     row = await rows.fetch_one(db, sa.select(NAMESPACES).where(NAMESPACES.c.namespace == name))
     if row is None:
         raise no_namespace(name)
@@ -38,17 +38,17 @@ async def namespace(db: Connection, name: str) -> Row:
 
 
 def no_namespace(name: str) -> Fault:
-    """404, in the API's words."""
+    """Return the Image API's 404 Fault for a namespace."""
     return Fault(404, f"Namespace {name} not found")
 
 
 async def namespaces(db: Connection) -> list[Row]:
-    """All namespaces."""
+    """Return all namespaces."""
     return await rows.fetch_all(db, sa.select(NAMESPACES))
 
 
 async def create(db: Connection, library: Service, body: Row, *, owner: str) -> Row:
-    """Add a namespace with everything that its body defines. Raises Fault 409."""
+    """Create a namespace with the definitions in `body`, or raise Fault 409."""
     now_us = library.now_us()
     row = {
         "id": library.new_id(),
@@ -62,15 +62,16 @@ async def create(db: Connection, library: Service, body: Row, *, owner: str) -> 
         "updated_us": now_us,
     }
     await _create_namespace(db, row)
-    for given in body.get("resource_type_associations", []):
-        await associate(db, row, new_association(library.new_id(), row, given, now_us))
-    definitions = [(OBJECT, given) for given in body.get("objects", [])]
-    definitions += [(TAG, given) for given in body.get("tags", [])]
+    for spec in body.get("resource_type_associations", []):
+        await associate(db, row, new_association(library.new_id(), row, spec, now_us))
+    definitions = [(OBJECT, object_spec) for object_spec in body.get("objects", [])]
+    definitions += [(TAG, tag_spec) for tag_spec in body.get("tags", [])]
     definitions += [
-        (PROPERTY, {**given, "name": name}) for name, given in body.get("properties", {}).items()
+        (PROPERTY, {**property_spec, "name": name})
+        for name, property_spec in body.get("properties", {}).items()
     ]
-    for kind, given in definitions:
-        await define(db, row, new_definition(library.new_id(), row, kind, given, now_us))
+    for kind, spec in definitions:
+        await define(db, row, new_definition(library.new_id(), row, kind, spec, now_us))
     return row
 
 
@@ -82,7 +83,7 @@ async def _create_namespace(db: Connection, row: Row) -> None:
 
 
 async def update_namespace(db: Connection, old: Row, changes: Row) -> None:
-    """Change a namespace. Raises Fault 409 when its new name is taken."""
+    """Update a namespace, or raise Fault 409 if its new name is in use."""
     name = changes["namespace"]
     if name != old["namespace"]:
         statement = sa.select(NAMESPACES).where(NAMESPACES.c.namespace == name)
@@ -92,7 +93,7 @@ async def update_namespace(db: Connection, old: Row, changes: Row) -> None:
 
 
 async def defined(db: Connection, namespace_id: str, kind: str) -> list[Row]:
-    """What is defined in a namespace of one kind, by age."""
+    """Return a namespace's definitions of one kind, oldest first."""
     statement = sa.select(DEFINITIONS).where(
         DEFINITIONS.c.namespace_id == namespace_id, DEFINITIONS.c.kind == kind
     )
@@ -111,7 +112,7 @@ async def _named(db: Connection, namespace_id: str, kind: str, name: str) -> Row
 
 
 async def definition(db: Connection, within: Row, kind: str, name: str) -> Row:
-    """One definition. Raises Fault 404."""
+    """Return a definition by kind and name, or raise Fault 404."""
     row = await _named(db, within["id"], kind, name)
     if row is None:
         raise Fault(
@@ -122,7 +123,7 @@ async def definition(db: Connection, within: Row, kind: str, name: str) -> Row:
 
 
 def new_definition(row_id: str, within: Row, kind: str, body: Row, now_us: int) -> Row:
-    """A row for a definition."""
+    """Return the row for a new definition."""
     return {
         "id": row_id,
         "namespace_id": within["id"],
@@ -135,21 +136,21 @@ def new_definition(row_id: str, within: Row, kind: str, body: Row, now_us: int) 
 
 
 async def define(db: Connection, within: Row, row: Row) -> None:
-    """Add a definition. Raises Fault 409."""
+    """Insert a definition, or raise Fault 409 if its name is in use."""
     if await _named(db, within["id"], row["kind"], row["name"]) is not None:
         raise taken(within, row["kind"], row["name"])
     await rows.insert(db, DEFINITIONS, row)
 
 
 def taken(within: Row, kind: str, name: str) -> Fault:
-    """409: it is defined already."""
+    """Return the 409 Fault for a duplicate definition."""
     return conflict(
         f"A metadata definition {kind} with name={name} already exists in namespace={within['namespace']}."
     )
 
 
 async def redefine(db: Connection, within: Row, old: Row, body: Row, now_us: int) -> Row:
-    """Replace a definition, perhaps under another name. Raises Fault 409."""
+    """Replace and possibly rename a definition; raise Fault 409 if the name is used."""
     name = body["name"]
     if name != old["name"] and await _named(db, within["id"], old["kind"], name) is not None:
         raise taken(within, old["kind"], name)
@@ -163,25 +164,25 @@ async def redefine(db: Connection, within: Row, old: Row, body: Row, now_us: int
 
 
 async def undefine(db: Connection, *conditions: sa.ColumnElement[bool]) -> int:
-    """Remove definitions; returns how many."""
+    """Delete the matching definitions and return their number."""
     return await rows.delete(db, DEFINITIONS, *conditions)
 
 
 async def undefine_all(db: Connection, namespace_id: str, kind: str) -> int:
-    """Remove all definitions of a kind from a namespace."""
+    """Delete a namespace's definitions of one kind and return their number."""
     return await undefine(
         db, DEFINITIONS.c.namespace_id == namespace_id, DEFINITIONS.c.kind == kind
     )
 
 
 async def associations(db: Connection, namespace_id: str) -> list[Row]:
-    """What a namespace applies to."""
+    """Return a namespace's resource type associations, sorted by name."""
     statement = sa.select(ASSOCIATIONS).where(ASSOCIATIONS.c.namespace_id == namespace_id)
     return await rows.fetch_all(db, statement.order_by(ASSOCIATIONS.c.name))
 
 
 async def associate(db: Connection, within: Row, row: Row) -> None:
-    """Let a namespace apply to a resource type. Raises Fault 409."""
+    """Associate a namespace with a resource type, or raise Fault 409 if it already is."""
     for other in await associations(db, within["id"]):
         if other["name"] == row["name"]:
             raise conflict(
@@ -192,7 +193,7 @@ async def associate(db: Connection, within: Row, row: Row) -> None:
 
 
 def new_association(row_id: str, within: Row, body: dict[str, Any], now_us: int) -> Row:
-    """A row for an association."""
+    """Return the row for a new resource type association."""
     return {
         "id": row_id,
         "namespace_id": within["id"],
@@ -205,7 +206,7 @@ def new_association(row_id: str, within: Row, body: dict[str, Any], now_us: int)
 
 
 async def dissociate(db: Connection, namespace_id: str, name: str) -> int:
-    """Let it apply no longer; returns how many went."""
+    """Delete a resource type association and return the number of deleted rows."""
     return await rows.delete(
         db,
         ASSOCIATIONS,
@@ -215,7 +216,7 @@ async def dissociate(db: Connection, namespace_id: str, name: str) -> int:
 
 
 async def resource_types(db: Connection) -> list[str]:
-    """Names of resource types that are known."""
+    """Return the sorted names of the built-in and associated resource types."""
     statement = sa.select(ASSOCIATIONS.c.name).distinct()
-    named = {row["name"] for row in await rows.fetch_all(db, statement)}
-    return sorted({*RESOURCE_TYPES, *named})
+    associated_types = {row["name"] for row in await rows.fetch_all(db, statement)}
+    return sorted({*RESOURCE_TYPES, *associated_types})

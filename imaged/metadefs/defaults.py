@@ -1,6 +1,7 @@
-"""Metadata definitions that a new cloud begins with: what its own services read, for each kind of thing that dashboards describe.
+"""Default metadata definitions for the properties that the cloud's services read.
 
-Dashboards offer the definitions of a thing's kind when it is made, so there is at least one for each. An operator may change or remove them.
+Dashboards offer a resource type's definitions when such a resource is created, so each type has at
+least one. An operator may change or delete them.
 """
 
 from __future__ import annotations
@@ -17,13 +18,13 @@ FLAVOR, AGGREGATE = "OS::Nova::Flavor", "OS::Nova::Aggregate"
 
 
 def choice(title: str, description: str, *values: str) -> Row:
-    """A property that has one of some values; any text without them."""
+    """Return a string property limited to `values`, or unrestricted without any."""
     among = {"enum": list(values)} if values else {}
     return {"title": title, "description": description, "type": "string", **among}
 
 
 def trait(description: str) -> Row:
-    """A trait that hosts may have."""
+    """Return a property that requires or forbids a host trait."""
     return choice("Trait of hosts", description, "required", "forbidden")
 
 
@@ -104,12 +105,12 @@ NAMESPACES: tuple[Row, ...] = (
 
 
 async def load(library: Service) -> None:
-    """Define them in a cloud that has no images and no definitions yet."""
+    """Create the default definitions if there are no images or definitions yet."""
     async with library.database.read() as db:
         if await _is_filled(db):
             return
     async with library.database.write() as db:
-        if await _is_filled(db):  # another process was quicker
+        if await _is_filled(db):  # Another process created them first.
             return
         for body in NAMESPACES:
             shared = {"visibility": "public", "protected": True}

@@ -1,4 +1,4 @@
-"""JSON schemas of the metadata definitions, as `/v2/schemas/metadefs` shows them, and their counterparts that check. Pure."""
+"""JSON schemas and validators for metadata definitions (`/v2/schemas/metadefs`). Pure."""
 
 from __future__ import annotations
 
@@ -123,10 +123,10 @@ NAMESPACE: Schema = {
 
 
 def documents() -> dict[str, Schema]:
-    """Every schema of metadata definitions by its path below `/v2/schemas`."""
+    """Return the metadata definition schemas by their path below `/v2/schemas`."""
     defined: dict[str, Any] = {"definitions": DEFINITIONS}
     namespace = whole("namespace", NAMESPACE, required=["namespace"], **defined)
-    thing = whole("object", OBJECT, required=["name"], **defined)
+    object_schema = whole("object", OBJECT, required=["name"], **defined)
     attribute = whole("property", PROPERTY, required=["type", "title", "name"], **defined)
     listed = whole("property", PROPERTY, required=["type", "title"], **defined)
     tag = whole("tag", TAG, required=["name"])
@@ -134,8 +134,8 @@ def documents() -> dict[str, Schema]:
     return {
         "metadefs/namespace": namespace,
         "metadefs/namespaces": collection("namespaces", namespace),
-        "metadefs/object": thing,
-        "metadefs/objects": collection("objects", thing),
+        "metadefs/object": object_schema,
+        "metadefs/objects": collection("objects", object_schema),
         "metadefs/property": attribute,
         "metadefs/properties": collection("properties", listed, by_name=True),
         "metadefs/tag": tag,
@@ -174,7 +174,7 @@ _ATTRIBUTE: dict[str, Check] = {
     "uniqueItems": boolean,
     "additionalItems": boolean,
 }
-# Names end up in paths of their own, so a slash would make them unreachable.
+# Names become URL path segments, so a slash would make them unreachable.
 _NAMED = r"[^/\0]+"
 
 

@@ -1,4 +1,4 @@
-"""Alembic migrations of the image service. HEAD is the newest revision; a test keeps it true."""
+"""Alembic migrations of the image service. A test checks that HEAD is the latest revision."""
 
 from __future__ import annotations
 

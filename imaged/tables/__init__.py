@@ -1,4 +1,4 @@
-"""SQL tables of the image service. A table is declared where its noun is; importing this package knows all."""
+"""SQL tables of the image service. Importing this package registers all of them."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Ids of images that have been deleted: whoever still names one must not get another's image instead (OSSN-0075)."""
+"""IDs of deleted images, retained so that they are never reused (OSSN-0075)."""
 
 from __future__ import annotations
 

@@ -1,7 +1,7 @@
-"""Images: what clients see of them, and where their bytes are.
+"""Table of images: their client-visible attributes and data volume.
 
-A deleted image keeps its row until its volumes are gone. `volume_id` names the volume that holds
-its bytes, or is to hold them; "" while there is none.
+A deleted image keeps its row until its volumes are removed. `volume_id` names the volume that holds
+or will hold the data, or is "" if there is none.
 """
 
 from __future__ import annotations

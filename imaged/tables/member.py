@@ -1,4 +1,4 @@
-"""Projects that an image is shared with, and what they say to it."""
+"""Table of the projects that an image is shared with, and their member status."""
 
 from __future__ import annotations
 

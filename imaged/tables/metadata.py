@@ -1,4 +1,4 @@
-"""The collection that all tables of the image service belong to; their names begin with `image_`."""
+"""SQLAlchemy metadata for the image service's tables, whose prefix is `image_`."""
 
 from __future__ import annotations
 

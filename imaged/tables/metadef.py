@@ -1,6 +1,6 @@
-"""The catalogue of metadata definitions: namespaces, what is defined in them, and what they apply to.
+"""Tables of metadata namespaces, definitions and resource type associations.
 
-Objects, properties and tags are one table, because they differ only in their bodies.
+Objects, properties and tags share one table, because only their bodies differ.
 """
 
 from __future__ import annotations

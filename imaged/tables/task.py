@@ -1,4 +1,4 @@
-"""Tasks: imports and what became of them. They outlive their image, and go when they expire."""
+"""Table of import tasks. A task outlives its image and is deleted when it expires."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What images were promised and is not done yet; see core/jobs/queue.py."""
+"""Table of the image service's pending jobs; see core/jobs/queue.py."""
 
 from __future__ import annotations
 

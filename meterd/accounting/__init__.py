@@ -1,1 +1,4 @@
-"""Who had what, from when to when, and what it costs: from rows of the services, written in the transaction of each change, never from samples."""
+"""Usage accounting and pricing.
+
+Usage is recorded from the services' rows in the transaction of each change, never from samples.
+"""

@@ -1,4 +1,4 @@
-"""What projects hold now, as far as a bill depends on it: from the rows of the services that keep it."""
+"""Current billable resources of projects, read from each service's tables."""
 
 from __future__ import annotations
 
@@ -24,7 +24,11 @@ AT_ONCE = 500
 
 
 class Holding(NamedTuple):
-    """`product`: the name of its flavor or volume type. `quantity`: GiB of volumes and snapshots, bytes of images, and 1 of others."""
+    """Billable state of one resource.
+
+    `product` is the name of its flavor or volume type. `quantity` is GiB for volumes and snapshots,
+    bytes for images and 1 otherwise.
+    """
 
     name: str
     project_id: str
@@ -35,7 +39,7 @@ class Holding(NamedTuple):
 
     @property
     def facts(self) -> Row:
-        """What begins a new row of usage when it changes."""
+        """The fields whose change starts a new usage row."""
         names = "project_id", "product", "quantity", "details"
         return {name: getattr(self, name) for name in names}
 
@@ -63,12 +67,15 @@ def _floating_ip(row: Row) -> Holding:
 
 def _with_type(table: sa.Table) -> sa.Select[Any]:
     kinds = volume_type.c.id == table.c.volume_type_id
-    found = sa.select(table, volume_type.c.name.label("type_name")).outerjoin(volume_type, kinds)
-    # what the service itself has are disks of servers: their flavors say how large
-    return found.where(table.c.consumes_quota, table.c.project_id != SERVICE.project_id)
+    statement = sa.select(table, volume_type.c.name.label("type_name")).outerjoin(
+        volume_type, kinds
+    )
+    # Service-owned volumes are server disks, which are billed through the flavor.
+    return statement.where(table.c.consumes_quota, table.c.project_id != SERVICE.project_id)
 
 
-# A server counts from its first start to its removal, also while it is off; not while it is shelved, when it holds no host.
+# A server is billed from first boot to deletion, even while stopped. It is not billed while shelved
+# and offloaded from its host.
 RUNNING = (
     server.c.deleted_us == 0,
     server.c.launched_us.is_not(None),
@@ -87,13 +94,13 @@ KINDS: Mapping[str, Kind] = {
 async def held(
     db: Connection, kind: str, names: Collection[str] | None = None
 ) -> dict[str, Holding]:
-    """Things of a kind that somebody holds, by id: all, or those of some ids."""
+    """Return billable resources of one type by ID, limited to `names` if given."""
     table, statement, read = KINDS[kind]
     if names is None:
         return {row["id"]: read(row) for row in await rows.fetch_all(db, statement)}
-    found: dict[str, Holding] = {}
+    holdings: dict[str, Holding] = {}
     ordered = sorted(names)
     for at in range(0, len(ordered), AT_ONCE):
-        some = statement.where(table.c.id.in_(ordered[at : at + AT_ONCE]))
-        found |= {row["id"]: read(row) for row in await rows.fetch_all(db, some)}
-    return found
+        batch_query = statement.where(table.c.id.in_(ordered[at : at + AT_ONCE]))
+        holdings |= {row["id"]: read(row) for row in await rows.fetch_all(db, batch_query)}
+    return holdings

@@ -1,4 +1,4 @@
-"""Usage in the columns of FOCUS 1.0, the form in which tools for costs read the bills of all clouds. Pure."""
+"""Export of usage in FOCUS 1.0, the cross-cloud billing format for cost tools. Pure."""
 
 from __future__ import annotations
 
@@ -19,63 +19,63 @@ HOUR_S = 3600
 
 
 def _time(written: str) -> str:
-    """An instant in the form that FOCUS has: whole seconds, in UTC."""
+    """Truncate a UTC timestamp to whole seconds, as FOCUS requires."""
     return f"{written[:19]}Z"
 
 
 GIB = 1 << 30
 
 
-def quantity_of(one: Mapping[str, Any]) -> Decimal:
-    """How much of its unit a charge of `/v1/usage` is for; images are told there in bytes."""
-    return Decimal(one["quantity"]) / (GIB if one["kind"] == "image" else 1)
+def quantity_of(charge: Mapping[str, Any]) -> Decimal:
+    """Return a `/v1/usage` charge's quantity in pricing units (GiB for images)."""
+    return Decimal(charge["quantity"]) / (GIB if charge["kind"] == "image" else 1)
 
 
 def focus_row(
-    one: Mapping[str, Any], *, currency: str, period: tuple[str, str], region: str
+    charge: Mapping[str, Any], *, currency: str, period: tuple[str, str], region: str
 ) -> dict[str, str]:
-    """A row for one charge of `/v1/usage`; `period` is that of the bill."""
-    category, service, kind = CATEGORIES[one["kind"]]
-    units = f"{(Decimal(one['seconds']) * quantity_of(one) / HOUR_S).normalize():f}"
-    unit = "GiB-Hours" if one["unit"] == "GiB-hour" else "Hours"
-    product = one["product"] or one["kind"]
+    """Convert a `/v1/usage` charge to a FOCUS row. `period` is the billing period."""
+    category, service, kind = CATEGORIES[charge["kind"]]
+    units = f"{(Decimal(charge['seconds']) * quantity_of(charge) / HOUR_S).normalize():f}"
+    unit = "GiB-Hours" if charge["unit"] == "GiB-hour" else "Hours"
+    product = charge["product"] or charge["kind"]
     money = dict.fromkeys(
-        ("BilledCost", "ContractedCost", "EffectiveCost", "ListCost"), one["cost"]
+        ("BilledCost", "ContractedCost", "EffectiveCost", "ListCost"), charge["cost"]
     )
     return {
         "AvailabilityZone": "",
         **money,
-        "BillingAccountId": one["project_id"],
-        "BillingAccountName": one["project_name"],
+        "BillingAccountId": charge["project_id"],
+        "BillingAccountName": charge["project_name"],
         "BillingCurrency": currency,
         "BillingPeriodStart": _time(period[0]),
         "BillingPeriodEnd": _time(period[1]),
         "ChargeCategory": "Usage",
         "ChargeClass": "",
-        "ChargeDescription": f"{kind} {product}, {one['unit']}",
+        "ChargeDescription": f"{kind} {product}, {charge['unit']}",
         "ChargeFrequency": "Usage-Based",
-        "ChargePeriodStart": _time(one["start"]),
-        "ChargePeriodEnd": _time(one["end"]),
+        "ChargePeriodStart": _time(charge["start"]),
+        "ChargePeriodEnd": _time(charge["end"]),
         "ConsumedQuantity": units,
         "ConsumedUnit": unit,
-        "ContractedUnitPrice": one["price"] or "",
+        "ContractedUnitPrice": charge["price"] or "",
         "InvoiceIssuerName": "Ringstack",
-        "ListUnitPrice": one["price"] or "",
-        "PricingCategory": "Standard" if one["price"] is not None else "Other",
+        "ListUnitPrice": charge["price"] or "",
+        "PricingCategory": "Standard" if charge["price"] is not None else "Other",
         "PricingQuantity": units,
         "PricingUnit": unit,
         "ProviderName": "Ringstack",
         "PublisherName": "Ringstack",
         "RegionId": region,
         "RegionName": region,
-        "ResourceId": one["id"],
-        "ResourceName": one["name"],
+        "ResourceId": charge["id"],
+        "ResourceName": charge["name"],
         "ResourceType": kind,
         "ServiceCategory": category,
         "ServiceName": service,
-        "SkuId": f"{one['kind']}/{one['product']}",
-        "SkuPriceId": f"{one['kind']}/{one['product']}/{one['price'] or ''}",
-        "SubAccountId": one["project_id"],
-        "SubAccountName": one["project_name"],
-        "Tags": msgspec.json.encode(one["details"]).decode(),
+        "SkuId": f"{charge['kind']}/{charge['product']}",
+        "SkuPriceId": f"{charge['kind']}/{charge['product']}/{charge['price'] or ''}",
+        "SubAccountId": charge["project_id"],
+        "SubAccountName": charge["project_name"],
+        "Tags": msgspec.json.encode(charge["details"]).decode(),
     }

@@ -1,15 +1,16 @@
-"""What things cost, in `DATA/policy/prices.yaml`: prices by the hour, each list from a date on. Pure but for `load`.
+"""Hourly prices from `DATA/policy/prices.yaml`.
 
-```yaml
-currency: EUR
-prices:
-  - from: 2026-01-01
-    server: {tiny: 0.0052, "*": 0.02}     # by flavor; `*` is any other
-    volume: {"*": 0.00008}                # per GiB, by type
-    snapshot: {"*": 0.00004}              # per GiB, by the volume's type
-    image: 0.00003                        # per GiB
-    floating_ip: 0.004
-```
+Only `load` performs I/O.
+
+The file has a `currency`, such as `EUR`, and a list `prices`. Each entry of the list has these
+keys:
+
+- `from: 2026-01-01`: the date from which the entry applies.
+- `server: {tiny: 0.0052, "*": 0.02}`: by flavor; `*` matches any other.
+- `volume: {"*": 0.00008}`: per GiB, by volume type.
+- `snapshot: {"*": 0.00004}`: per GiB, by the volume's type.
+- `image: 0.00003`: per GiB.
+- `floating_ip: 0.004`: per address.
 """
 
 from __future__ import annotations
@@ -38,7 +39,8 @@ LISTS_MAX = 1000
 PRODUCTS_MAX = 10_000
 ANY = "*"
 PRICE = re.compile(r"\d{1,12}(\.\d{1,18})?", re.ASCII)
-UNITS: Mapping[str, tuple[str, int]] = {  # what a price is for, and how much of a quantity that is
+# Each type's pricing unit, and the quantity that makes up one unit.
+UNITS: Mapping[str, tuple[str, int]] = {
     "server": ("hour", 1),
     "volume": ("GiB-hour", 1),
     "snapshot": ("GiB-hour", 1),
@@ -49,26 +51,26 @@ assert UNITS.keys() == KINDS.keys()
 
 
 class PriceList(NamedTuple):
-    """Prices from an instant on, by kind and product."""
+    """Prices by resource type and product, valid from `start_us`."""
 
     start_us: int
     prices: Mapping[str, Mapping[str, Fraction]]
 
     def of(self, kind: str, product: str) -> Fraction | None:
-        """What a unit costs for an hour; None when nobody has said."""
-        known = self.prices.get(kind, {})
-        return known.get(product, known.get(ANY))
+        """Return the hourly price of one unit, or None if no price is configured."""
+        product_prices = self.prices.get(kind, {})
+        return product_prices.get(product, product_prices.get(ANY))
 
 
 class Prices(NamedTuple):
-    """All lists, the oldest first."""
+    """Currency and all price lists, oldest first."""
 
     currency: str
     lists: Sequence[PriceList]
 
 
 class Charge(NamedTuple):
-    """A time in which a thing had one price."""
+    """Cost of a resource over a period with a single price."""
 
     start_us: int
     end_us: int
@@ -79,29 +81,31 @@ class Charge(NamedTuple):
 NOTHING = Prices("", ())
 
 
-def _price(value: Any, place: Place = ()) -> Fraction:
-    """Numbers are as they were written: see `_Loader`."""
+def _price(value: Any, path: Place = ()) -> Fraction:
+    """Parse a price exactly. `_Loader` leaves numbers as strings."""
     if not isinstance(value, str) or not PRICE.fullmatch(value):
-        raise wrong_value("expected a price", place)
+        raise wrong_value("expected a price", path)
     return Fraction(value)
 
 
-def _by_product(value: Any, place: Place = ()) -> dict[str, Fraction]:
+def _by_product(value: Any, path: Place = ()) -> dict[str, Fraction]:
     if not isinstance(value, dict):
-        return {ANY: _price(value, place)}
-    found: dict[str, Fraction] = mapping(text(255, 1), _price, PRODUCTS_MAX)(value, place)
-    return found
+        return {ANY: _price(value, path)}
+    prices_by_product: dict[str, Fraction] = mapping(text(255, 1), _price, PRODUCTS_MAX)(
+        value, path
+    )
+    return prices_by_product
 
 
-def _date(value: Any, place: Place = ()) -> int:
-    """Midnight in UTC, or an instant with its zone."""
+def _date(value: Any, path: Place = ()) -> int:
+    """Parse a date (midnight UTC) or a timestamp into microseconds since 1970 UTC."""
     try:
-        found = dt.datetime.fromisoformat(value if isinstance(value, str) else "")
+        parsed = dt.datetime.fromisoformat(value if isinstance(value, str) else "")
     except ValueError:
-        raise wrong_value("expected a date", place) from None
-    if found.tzinfo is None:
-        found = found.replace(tzinfo=dt.UTC)
-    return (found - dt.datetime(1970, 1, 1, tzinfo=dt.UTC)) // dt.timedelta(microseconds=1)
+        raise wrong_value("expected a date", path) from None
+    if parsed.tzinfo is None:
+        parsed = parsed.replace(tzinfo=dt.UTC)
+    return (parsed - dt.datetime(1970, 1, 1, tzinfo=dt.UTC)) // dt.timedelta(microseconds=1)
 
 
 CHECK = fields(
@@ -116,27 +120,35 @@ CHECK = fields(
 
 
 class _Loader(yaml.SafeLoader):  # type: ignore[misc]
-    """Numbers and dates stay texts: 0.1 is a tenth, not the nearest number that a processor has."""
+    """YAML loader that leaves numbers and dates as strings, so that 0.1 is exact."""
 
 
 _Loader.yaml_implicit_resolvers = {
-    sign: [one for one in several if one[0].rpartition(":")[2] in {"null", "bool", "merge"}]
-    for sign, several in yaml.SafeLoader.yaml_implicit_resolvers.items()
+    sign: [
+        resolver
+        for resolver in resolvers
+        if resolver[0].rpartition(":")[2] in {"null", "bool", "merge"}
+    ]
+    for sign, resolvers in yaml.SafeLoader.yaml_implicit_resolvers.items()
 }
 
 
 def prices_of(written: str) -> Prices:
-    """Prices as they are written. Raises Refused, with the line."""
-    given = read(written, CHECK, _Loader)
+    """Parse a price file, or raise Refused with the line number of the error."""
+    document = read(written, CHECK, _Loader)
     lists = [
-        PriceList(one["from"], {name: one[name] for name in one if name != "from"})
-        for one in given["prices"]
+        PriceList(entry["from"], {name: entry[name] for name in entry if name != "from"})
+        for entry in document["prices"]
     ]
-    return Prices(given["currency"], sorted(lists, key=lambda one: one.start_us))
+    return Prices(document["currency"], sorted(lists, key=lambda price_list: price_list.start_us))
 
 
 def load(directory: Path | None) -> Prices:
-    """The prices of an installation; none when nobody has written any. Raises Refused."""
+    """Load the installation's prices, which are empty if there is no price file.
+
+    Raises:
+        Refused: The file is unreadable or invalid.
+    """
     try:
         written = "" if directory is None else (directory / FILE).read_text("utf-8")
     except FileNotFoundError:
@@ -150,15 +162,22 @@ def load(directory: Path | None) -> Prices:
 
 
 def charges(row: Row, start_us: int, end_us: int, prices: Prices) -> list[Charge]:
-    """What a row of usage costs between two instants, exactly: one charge for each price that it had."""
+    """Return a usage row's exact charges within a period, one per price in effect."""
     start_us = max(start_us, row["start_us"])
     end_us = min(end_us, end_us if row["end_us"] is None else row["end_us"])
-    changes = [one.start_us for one in prices.lists if start_us < one.start_us < end_us]
+    changes = [
+        price_list.start_us
+        for price_list in prices.lists
+        if start_us < price_list.start_us < end_us
+    ]
     edges = [start_us, *changes, end_us] if start_us < end_us else []
-    found = []
+    period_charges = []
     for first, last in itertools.pairwise(edges):
-        now = next((one for one in reversed(prices.lists) if one.start_us <= first), None)
+        now = next(
+            (price_list for price_list in reversed(prices.lists) if price_list.start_us <= first),
+            None,
+        )
         price = None if now is None else now.of(row["kind"], row["product"])
         units = Fraction((last - first) * row["quantity"], HOUR_US * UNITS[row["kind"]][1])
-        found.append(Charge(first, last, price, units * (price or 0)))
-    return found
+        period_charges.append(Charge(first, last, price, units * (price or 0)))
+    return period_charges

@@ -1,4 +1,7 @@
-"""Rows of usage: one for as long as nothing changes that a bill depends on, ended and begun in the transaction of the change."""
+"""Recording of usage rows, each covering a period of constant billable state.
+
+A row is ended and the next begun in the transaction that changes the resource.
+"""
 
 from __future__ import annotations
 
@@ -26,22 +29,22 @@ LOOK_EVERY_S = 60.0
 NAME_CHARS = 255
 FILLED = frozenset(
     {"image"}
-)  # nobody holds anything before it has its content, long after it was made
+)  # Billing starts when the content arrives, which may be long after creation.
 
 
 class Record:
-    """Keeps the table true. `subscribe` first."""
+    """Recorder that keeps the usage table up to date. Call `subscribe` first."""
 
     def __init__(self, service: Service) -> None:
         self._service, self._database = service, service.database
         self._settings = SettingsFile(service.choices)
 
     def subscribe(self) -> None:
-        """Look at every change from now on."""
+        """Register the recorder as an accounting hook for all write transactions."""
         self._database.accounts.append(self.look)
 
     async def look(self, db: Connection, changes: Changes) -> None:
-        """Have the table say what changed things are now. Where this fails, `check` makes up for it."""
+        """Update the usage rows of changed resources. If this fails, `check` repairs it."""
         for kind in sorted(changes.keys() & KINDS.keys()):
             await self._write(db, kind, changes[kind], begins_now=kind in FILLED)
 
@@ -51,17 +54,18 @@ class Record:
         now = await held(db, kind, names)
         now_us = self._service.now_us()
         same = (usage.c.kind == kind, usage.c.thing_id.in_(sorted(names)))
-        known = await rows.fetch_all(db, sa.select(usage).where(*same))
-        lasting = {row["thing_id"]: row for row in known if row["end_us"] is None}
+        usage_rows = await rows.fetch_all(db, sa.select(usage).where(*same))
+        open_rows = {row["thing_id"]: row for row in usage_rows if row["end_us"] is None}
         before: dict[str, list[Row]] = {}
-        for row in known:
+        for row in usage_rows:
             before.setdefault(row["thing_id"], []).append(row)
         for name in sorted(names):
             holding = now.get(name)
-            if _is_so(lasting.get(name), holding):
+            if _is_so(open_rows.get(name), holding):
                 continue
             for row in before.get(name, ()):
-                if row["end_us"] is None or row["end_us"] > now_us:  # by a clock that was ahead
+                # A future end time was written by a clock that was ahead.
+                if row["end_us"] is None or row["end_us"] > now_us:
                     end_us = max(now_us, row["start_us"])
                     await rows.update(db, usage, row["id"], {"end_us": end_us})
             if holding is not None:
@@ -83,10 +87,10 @@ class Record:
             "end_us": None,
         }
 
-    # -- what was there before anybody kept account, and what nobody has told ---------------------
+    # -- Reconciliation of pre-existing resources and missed changes ------------------------------
 
     async def run_for_ever(self) -> None:
-        """Compare the table with all that there is, once an hour, until cancelled."""
+        """Reconcile the usage table with all resources every hour, until cancelled."""
         while True:
             try:
                 if await periodic_lease.take(self._service, "usage", CHECK_EVERY_S):
@@ -94,24 +98,24 @@ class Record:
                     await self._forget()
             except (RingstackError, sa.exc.SQLAlchemyError) as error:
                 log.warning("usage is not compared for now: %s", error)
-            except Exception:  # the other services run in this process
+            except Exception:  # Do not crash: the other services share this process.
                 log.exception("usage is not compared for now")
             await asyncio.sleep(LOOK_EVERY_S)
 
     async def check(self) -> int:
-        """Put right what differs; of how many things."""
+        """Repair usage rows that differ from the resources, and return how many differed."""
         count = 0
         for kind in KINDS:
             async with self._database.read() as db:
                 now = await held(db, kind)
                 lasts = sa.select(usage).where(usage.c.kind == kind, usage.c.end_us.is_(None))
-                known = {row["thing_id"]: row for row in await rows.fetch_all(db, lasts)}
+                open_rows = {row["thing_id"]: row for row in await rows.fetch_all(db, lasts)}
             wrong = [
                 name
-                for name in sorted(now.keys() | known.keys())
-                if not _is_so(known.get(name), now.get(name))
+                for name in sorted(now.keys() | open_rows.keys())
+                if not _is_so(open_rows.get(name), now.get(name))
             ]
-            if wrong and known:
+            if wrong and open_rows:
                 log.warning("usage of %d things of the kind %s was not kept", len(wrong), kind)
             for at in range(0, len(wrong), AT_ONCE):
                 async with self._database.write() as db:
@@ -126,7 +130,7 @@ class Record:
 
 
 def _is_so(row: Row | None, holding: Holding | None) -> bool:
-    """Whether a row that lasts says what is held."""
+    """Return True if an open usage row matches the resource, or both are absent."""
     if row is None or holding is None:
         return row is None and holding is None
     return all(row[name] == value for name, value in holding.facts.items())

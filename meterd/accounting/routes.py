@@ -1,4 +1,4 @@
-"""`/v1/usage`: who had what between two instants, to the microsecond, and what it cost."""
+"""`/v1/usage`: resource usage and cost for a period, with microsecond precision."""
 
 from __future__ import annotations
 
@@ -29,43 +29,45 @@ PLACES = 12
 
 
 def decimal_text(value: Fraction) -> str:
-    """A sum with all its digits, or as many as anybody counts. Pure."""
+    """Format a fraction as a decimal with at most `PLACES` decimal places."""
     with localcontext() as context:
         context.prec = 60
-        found = Decimal(value.numerator) / Decimal(value.denominator)
-        return f"{found.quantize(Decimal(1).scaleb(-PLACES)).normalize():f}"
+        quotient = Decimal(value.numerator) / Decimal(value.denominator)
+        return f"{quotient.quantize(Decimal(1).scaleb(-PLACES)).normalize():f}"
 
 
-def shown(row: Row, start_us: int, end_us: int, known: Prices) -> Iterator[dict[str, Any]]:
-    """A row as clients read it, once for each price that it had. Pure."""
+def shown(row: Row, start_us: int, end_us: int, price_table: Prices) -> Iterator[dict[str, Any]]:
+    """Yield a usage row's API representation once for each price in effect."""
     names = "kind", "name", "project_id", "project_name", "product", "quantity", "details"
-    for one in prices.charges(row, start_us, end_us, known):
+    for charge in prices.charges(row, start_us, end_us, price_table):
         yield {
             "id": row["thing_id"],
             **{name: row[name] for name in names},
-            "start": instant_text(one.start_us),
-            "end": instant_text(one.end_us),
-            "seconds": decimal_text(Fraction(one.end_us - one.start_us, 1_000_000)),
+            "start": instant_text(charge.start_us),
+            "end": instant_text(charge.end_us),
+            "seconds": decimal_text(Fraction(charge.end_us - charge.start_us, 1_000_000)),
             "unit": UNITS[row["kind"]][0],
-            "price": None if one.price is None else decimal_text(one.price),
-            "cost": decimal_text(one.cost),
+            "price": None if charge.price is None else decimal_text(charge.price),
+            "cost": decimal_text(charge.cost),
         }
 
 
 class Usage:
-    """What is told of it."""
+    """Handler for the usage API."""
 
     def __init__(self, service: Service) -> None:
         self._service = service
 
     def routes(self) -> list[Route]:
-        """What is served."""
         return [Route("GET", "/v1/usage", RULE, self.index)]
 
     async def index(self, call: ApiRequest) -> dict[str, Any]:
-        """Of a project, or for administrators of all; `next` is the marker of what follows."""
+        """List usage for a project, or for all projects if the caller is an administrator.
+
+        `next` is the marker for the next page.
+        """
         start_us, end_us = self._span(call)
-        wanted = [
+        conditions = [
             usage.c.start_us < end_us,
             usage.c.end_us.is_(None) | (usage.c.end_us > start_us),
             usage.c.id > (call.query.get("marker") or ""),
@@ -77,24 +79,26 @@ class Usage:
         if project_id is not None:
             if not project_id:
                 raise forbidden()
-            wanted.append(usage.c.project_id == project_id)
+            conditions.append(usage.c.project_id == project_id)
         try:
-            known = prices.load(self._service.choices)
+            price_table = prices.load(self._service.choices)
         except Refused as error:
             raise MetricFault(503, f"Prices cannot be read: {error.message}") from None
         async with self._service.database.read() as db:
-            some = sa.select(usage).where(*wanted).order_by(usage.c.id).limit(ROWS_MAX)
-            found = await rows.fetch_all(db, some)
+            statement = sa.select(usage).where(*conditions).order_by(usage.c.id).limit(ROWS_MAX)
+            usage_rows = await rows.fetch_all(db, statement)
         return {
             "start": instant_text(start_us),
             "end": instant_text(end_us),
-            "currency": known.currency or None,
-            "usage": [one for row in found for one in shown(row, start_us, end_us, known)],
-            "next": found[-1]["id"] if len(found) == ROWS_MAX else None,
+            "currency": price_table.currency or None,
+            "usage": [
+                charge for row in usage_rows for charge in shown(row, start_us, end_us, price_table)
+            ],
+            "next": usage_rows[-1]["id"] if len(usage_rows) == ROWS_MAX else None,
         }
 
     def _span(self, call: ApiRequest) -> tuple[int, int]:
-        """From when to when, at most until now. Raises 400."""
+        """Return the requested period in microseconds, capped at now, or raise Fault 400."""
         now_us = self._service.now_us()
         start_ns, end_ns = (instant(call, name, now_us * 1000) for name in ("start", "end"))
         if start_ns is None:

@@ -1,1 +1,4 @@
-"""What points of metrics amount to: steps of time, operations across metrics. Numbers only: the meter daemon alone imports this."""
+"""Numeric aggregation of metrics over time and across metrics.
+
+Only the meter daemon imports this package.
+"""

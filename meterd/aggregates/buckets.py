@@ -1,7 +1,8 @@
-"""Points in steps of time, and the one value that an aggregation method makes of each step. Pure.
+"""Aggregation of points into time steps, with one value per step. Pure.
 
-Sums are added in the order of time, as Gnocchi adds them, so that results are the same to the last digit. `rate:` methods are of the
-differences between neighbours, each of which belongs to the later one's step. `std` needs two points in a step.
+Sums are added in time order, as in Gnocchi, so that results match to the last digit. `rate:`
+methods aggregate the differences between adjacent points, and each difference belongs to the later
+point's step. `std` needs two points in a step.
 """
 
 from __future__ import annotations
@@ -15,16 +16,17 @@ from meterd.points import Series
 
 DAY_NS = 86_400_000_000_000
 RATE = "rate:"
-Step = int | str  # ns, or a letter of the calendar: Year, Half, Quarter, Month, Week from Sunday
+# Nanoseconds, or a calendar letter: Year, Half, Quarter, Month, Week (from Sunday).
+Step = int | str
 Times = NDArray[np.int64]
 Values = NDArray[np.float64]
 Method = Callable[
     [Values, Times, Times], Values
-]  # of values in order, starts of steps and how many each has
+]  # Arguments: values in time order, each step's first index, each step's count.
 
 
 def _days(days: NDArray[np.int64], letter: str) -> NDArray[np.int64]:
-    """First day of the part of the calendar that each day is in, in days since 1970."""
+    """Return the first day of each day's calendar period, in days since 1970."""
     if letter == "W":
         return (days + 4) // 7 * 7 - 4
     months = days.astype("datetime64[D]").astype("datetime64[M]").astype(np.int64)
@@ -34,14 +36,14 @@ def _days(days: NDArray[np.int64], letter: str) -> NDArray[np.int64]:
 
 
 def starts(timestamps: Times, step: Step) -> Times:
-    """Start of the step that each instant is in, ns since 1970 UTC."""
+    """Return the start of each timestamp's step, in nanoseconds since 1970 UTC."""
     if isinstance(step, str):
         return _days(timestamps // DAY_NS, step) * DAY_NS
     return timestamps // step * step
 
 
 def start(timestamp: int, step: Step) -> int:
-    """The same of one instant."""
+    """Return the start of one timestamp's step, in nanoseconds since 1970 UTC."""
     return int(starts(np.array([timestamp], np.int64), step)[0])
 
 
@@ -74,9 +76,9 @@ def _median(values: Values, first: Times, counts: Times) -> Values:
 def _percentile(percent: int) -> Method:
     def method(values: Values, first: Times, counts: Times) -> Values:
         ordered = _in_order(values, counts)
-        place = first + (counts - 1) * (percent / 100)
-        low, high = np.floor(place).astype(np.int64), np.ceil(place).astype(np.int64)
-        between = ordered[low] * (high - place) + ordered[high] * (place - low)
+        position = first + (counts - 1) * (percent / 100)
+        low, high = np.floor(position).astype(np.int64), np.ceil(position).astype(np.int64)
+        between = ordered[low] * (high - position) + ordered[high] * (position - low)
         return np.where(low == high, ordered[low], between)
 
     return method
@@ -85,8 +87,8 @@ def _percentile(percent: int) -> Method:
 def _reduced(extreme: np.ufunc) -> Method:
     def method(values: Values, first: Times, counts: Times) -> Values:
         del counts
-        found: Values = extreme.reduceat(values, first)
-        return found
+        extremes: Values = extreme.reduceat(values, first)
+        return extremes
 
     return method
 
@@ -106,7 +108,7 @@ METHODS: Mapping[str, Method] = {
     "mean": _mean,
     "std": _std,
     "median": _median,
-    "min": _reduced(np.fmin),  # Gnocchi's least ignores what is no number, its greatest does not
+    "min": _reduced(np.fmin),  # Gnocchi's min ignores NaN, but its max does not.
     "max": _reduced(np.maximum),
     "first": _first,
     "last": lambda values, first, counts: values[first + counts - 1],
@@ -116,7 +118,11 @@ METHODS: Mapping[str, Method] = {
 
 
 def aggregated(series: Series, step: Step, method: str) -> Series:
-    """One value for each step that has points. Raises KeyError for a method that is none."""
+    """Aggregate a series to one value per non-empty step.
+
+    Raises:
+        KeyError: The method is unknown.
+    """
     timestamps, values = series
     if method.startswith(RATE):
         timestamps, values, method = timestamps[1:], np.diff(values), method.removeprefix(RATE)

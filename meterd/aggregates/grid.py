@@ -1,4 +1,7 @@
-"""Metrics side by side: instants that any of them has, holes filled as asked, or refused when too few overlap. Pure."""
+"""Alignment of several metrics on the union of their timestamps. Pure.
+
+Gaps are filled as requested; without a fill, too little overlap is an error.
+"""
 
 from __future__ import annotations
 
@@ -19,43 +22,48 @@ FILLS = {
     "full_ffill": FORWARD + BACKWARD,
     "full_bfill": BACKWARD + FORWARD,
 }
-DROPPING = frozenset({"dropna", *FILLS})  # what still has no value is left out of the answer
+# With these fills, points that still have no value are omitted.
+DROPPING = frozenset({"dropna", *FILLS})
 
 
 def _forward(values: NDArray[np.float64]) -> NDArray[np.float64]:
-    """Holes get the value before them."""
+    """Fill each gap with the preceding value."""
     rows = np.arange(len(values)).reshape(-1, 1)
     last = np.maximum.accumulate(np.where(np.isnan(values), 0, rows), axis=0)
     return np.take_along_axis(values, last, axis=0)
 
 
 def filled(values: NDArray[np.float64], fill: Fill) -> NDArray[np.float64]:
-    """Values with holes filled from their neighbours in time, if that is asked."""
+    """Fill gaps from adjacent points in time, if `fill` names such a method."""
     for way in FILLS.get(fill, "") if isinstance(fill, str) else "":
         values = _forward(values) if way == FORWARD else _forward(values[::-1])[::-1]
     return values
 
 
-def grid_of(several: Sequence[Series], step: int, fill: Fill) -> Grid:
-    """All series in one grid. Raises Unaggregable when that is too large."""
+def grid_of(series_list: Sequence[Series], step: int, fill: Fill) -> Grid:
+    """Align the series in one grid, or raise Unaggregable if it is too large."""
     times, places = np.unique(
-        np.concatenate([one.timestamps for one in several]), return_inverse=True
+        np.concatenate([series.timestamps for series in series_list]), return_inverse=True
     )
-    if len(times) * len(several) > CELLS_MAX:
-        told = f"{len(several)} metrics at {len(times)} instants are too many: ask for a shorter time or a coarser granularity"
-        raise Unaggregable(told)
+    if len(times) * len(series_list) > CELLS_MAX:
+        message = f"{len(series_list)} metrics at {len(times)} instants are too many: ask for a shorter time or a coarser granularity"
+        raise Unaggregable(message)
     hole = fill if isinstance(fill, float) else np.nan
-    values = np.full((len(times), len(several)), hole)
+    values = np.full((len(times), len(series_list)), hole)
     begun = 0
-    for column, one in enumerate(several):
-        end = begun + len(one.timestamps)
-        values[places[begun:end], column] = one.values
+    for column, series in enumerate(series_list):
+        end = begun + len(series.timestamps)
+        values[places[begun:end], column] = series.values
         begun = end
     return Grid(step, times, filled(values, fill))
 
 
 def overlapping(grid: Grid, needed_percent: float, *, open_start: bool, open_end: bool) -> Grid:
-    """A grid between the first and the last instant that all metrics have, where the request sets no bounds. Raises Unaggregable."""
+    """Trim a grid's open ends to the timestamps that all metrics share.
+
+    Raises:
+        Unaggregable: Less than `needed_percent` of the timestamps overlap.
+    """
     times, values = grid.times, grid.values
     common = np.flatnonzero(~np.isnan(values).any(axis=1))
     if common.size == 0 and needed_percent > 0:
@@ -68,8 +76,8 @@ def overlapping(grid: Grid, needed_percent: float, *, open_start: bool, open_end
         times, values = times[first:end], values[first:end]
     percent = common.size * 100.0 / times.size
     if percent < needed_percent:
-        told = (
+        message = (
             f"Less than {needed_percent:f}% of datapoints overlap in this timespan ({percent:.2f}%)"
         )
-        raise Unaggregable(told)
+        raise Unaggregable(message)
     return grid._replace(times=times, values=values)

@@ -1,7 +1,8 @@
-"""Work on many numbers beside the daemon's loop, which has others to serve meanwhile.
+"""Offloading of large calculations from the daemon's event loop to threads.
 
-Each calculation that has a place has a thread, so none waits for another's work. Whoever is cancelled tells his work to stop, and waits
-until it has: a place is free when its thread and its memory are.
+There is one thread per calculation slot, so calculations do not wait for each other. A cancelled
+caller signals its calculation to stop and waits until it has. A slot is thus freed only when its
+thread and memory are.
 """
 
 from __future__ import annotations
@@ -17,14 +18,19 @@ from meterd.contract import CALCULATED_AT_ONCE
 
 P = ParamSpec("P")
 T = TypeVar("T")
-GoOn = Callable[[], None]  # raises when nobody waits for the work any more
+# Cancellation check, which raises once the caller has been cancelled.
+GoOn = Callable[[], None]
 
-SMALL = 20_000  # numbers that are worked on in a few milliseconds, for which no thread is worth its trouble
+# Up to this many values take a few milliseconds, so a thread is not worthwhile.
+SMALL = 20_000
 THREADS = ThreadPoolExecutor(CALCULATED_AT_ONCE, "calculations")
 
 
 async def in_thread(work: Callable[[GoOn], T]) -> T:
-    """What `work` returns or raises. It calls what it is given between its pieces, each of which is short."""
+    """Run `work` in a thread and return its result.
+
+    `work` must frequently call the cancellation check passed to it.
+    """
     left = threading.Event()
 
     def go_on() -> None:
@@ -41,16 +47,22 @@ async def in_thread(work: Callable[[GoOn], T]) -> T:
         raise
 
 
-async def run_in_thread(size: int, work: Callable[P, T], *given: P.args, **named: P.kwargs) -> T:
-    """What `work` makes of so many numbers, in one piece; others have their turn at least once before."""
+async def run_in_thread(size: int, work: Callable[P, T], *args: P.args, **kwargs: P.kwargs) -> T:
+    """Run uninterruptible `work` on `size` values, in a thread if the size is large.
+
+    The event loop runs other tasks at least once first.
+    """
     if size <= SMALL:
         await asyncio.sleep(0)
-        return work(*given, **named)
-    return await in_thread(lambda _: work(*given, **named))
+        return work(*args, **kwargs)
+    return await in_thread(lambda _: work(*args, **kwargs))
 
 
 async def turns_aside(work: Callable[[], Coroutine[Any, Any, T]]) -> T:
-    """What a coroutine returns that waits for nothing but its turn (`asyncio.sleep(0)`), which is where it can be stopped."""
+    """Run a coroutine in a thread and return its result.
+
+    The coroutine may await only `asyncio.sleep(0)`, and can be cancelled at those points.
+    """
 
     def driven(go_on: GoOn) -> T:
         with contextlib.closing(work()) as coroutine:
@@ -59,7 +71,7 @@ async def turns_aside(work: Callable[[], Coroutine[Any, Any, T]]) -> T:
                     coroutine.send(None)
                     go_on()
             except StopIteration as end:
-                found: T = end.value
-                return found
+                return_value: T = end.value
+                return return_value
 
     return await in_thread(driven)

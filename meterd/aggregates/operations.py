@@ -1,6 +1,8 @@
-"""The tree of operations across metrics: `["aggregate", "mean", ["metric", ["cpu", "max"], ["disk", "max"]]]`. Pure.
+"""Evaluation of operation trees across metrics. Pure.
 
-It works on a grid, whose rows are instants and whose columns are metrics; a number stands for itself.
+An example is `["aggregate", "mean", ["metric", ["cpu", "max"], ["disk", "max"]]]`. Operations work
+on a grid whose rows are timestamps and whose columns are metrics. A number in the tree is a
+constant.
 """
 
 from __future__ import annotations
@@ -18,21 +20,22 @@ from meterd.aggregates.buckets import METHODS, RATE, Step, aggregated
 from meterd.points import Series
 
 SECOND_NS = 1e9
-ROLLED_MAX = 5_000_000  # values of all windows together, which numpy copies
+ROLLED_MAX = 5_000_000  # Total values in all rolling windows, which numpy copies.
 Numbers = NDArray[Any]
 
 
 class Unaggregable(Refused):
-    """Metrics do not fit together; the message says why."""
+    """Error for metrics that cannot be combined. The message gives the reason."""
 
     def __init__(self, reason: str) -> None:
         super().__init__("Unaggregable", reason)
 
 
 class Grid(NamedTuple):
-    """Values of several metrics at the same instants: `values[instant, metric]`, NaN where there is none.
+    """Values of several metrics at shared timestamps, as `values[time, metric]`.
 
-    `joined`: they are not those of single metrics any more.
+    Missing values are NaN. `joined` is True once the columns no longer correspond to single
+    metrics.
     """
 
     step: Step
@@ -42,7 +45,7 @@ class Grid(NamedTuple):
 
 
 Node = Grid | float
-Keys = Sequence[Sequence[str]]  # name and method of each column
+Keys = Sequence[Sequence[str]]  # Metric name and aggregation method of each column.
 
 ACROSS: Mapping[str, Callable[..., Any]] = {
     "mean": np.nanmean,
@@ -83,14 +86,17 @@ UNARY: Mapping[str, Callable[[Any], Any]] = {
 
 
 def evaluate(tree: Any, grid: Grid, keys: Keys, go_on: Callable[[], None] = lambda: None) -> Grid:
-    """What a tree makes of a grid; `go_on` is called before each operation. Raises Unaggregable; the tree's form has been checked before."""
+    """Evaluate a validated operation tree on a grid, or raise Unaggregable.
+
+    The cancellation check `go_on` is called before each operation.
+    """
     with np.errstate(all="ignore"), warnings.catch_warnings():
-        warnings.simplefilter("ignore", RuntimeWarning)  # a mean of nothing is nothing
+        warnings.simplefilter("ignore", RuntimeWarning)  # The mean of no values is NaN.
         try:
-            found = _node(tree, grid, keys, go_on)
-        except TypeError:  # of yes and no, which comparisons give, there is no difference
+            result = _node(tree, grid, keys, go_on)
+        except TypeError:  # Comparisons produce booleans, which numpy cannot subtract.
             raise Unaggregable("Comparisons cannot be computed with like numbers") from None
-    return _grid(found)
+    return _grid(result)
 
 
 def _grid(node: Node) -> Grid:
@@ -104,8 +110,8 @@ def _node(tree: Any, grid: Grid, keys: Keys, go_on: Callable[[], None]) -> Node:
         return float(tree)
     name, *rest = tree
     if name == "metric":
-        wanted = rest if isinstance(rest[0], list) else [rest]
-        chosen = [at for at, key in enumerate(keys) if list(key) in wanted]
+        selected_keys = rest if isinstance(rest[0], list) else [rest]
+        chosen = [at for at, key in enumerate(keys) if list(key) in selected_keys]
         return grid._replace(values=grid.values[:, chosen])
     if name in {"aggregate", "rolling", "resample"}:
         method, *arguments, inner = rest
@@ -114,7 +120,7 @@ def _node(tree: Any, grid: Grid, keys: Keys, go_on: Callable[[], None]) -> Node:
         if name == "aggregate":
             return _across(method, inside)
         return (_rolled if name == "rolling" else _resampled)(method, arguments[0], inside)
-    nodes = [_node(one, grid, keys, go_on) for one in rest]
+    nodes = [_node(operand, grid, keys, go_on) for operand in rest]
     go_on()
     if name == "clip":
         return _clipped(nodes)
@@ -127,12 +133,12 @@ def _node(tree: Any, grid: Grid, keys: Keys, go_on: Callable[[], None]) -> Node:
 
 
 def _method(name: str, values: Numbers, axis: int) -> Numbers:
-    found = np.asarray(ACROSS[name.removeprefix(RATE)](values, axis=axis), np.float64)
-    return np.diff(found) if name.startswith(RATE) else found
+    result = np.asarray(ACROSS[name.removeprefix(RATE)](values, axis=axis), np.float64)
+    return np.diff(result) if name.startswith(RATE) else result
 
 
 def _across(method: str, grid: Grid) -> Grid:
-    """One column out of all."""
+    """Aggregate all columns into one."""
     if grid.values.shape[1] == 0:
         raise Unaggregable("There is nothing to aggregate")
     values = _method(method, grid.values, 1)
@@ -141,11 +147,11 @@ def _across(method: str, grid: Grid) -> Grid:
 
 
 def _rolled(method: str, window: int, grid: Grid) -> Grid:
-    """Each instant with so many before it."""
+    """Aggregate each column over a rolling window of `window` points."""
     if window > len(grid.times):
         length = len(grid.times)
-        told = f"Rolling window '{window}' is greater than serie length '{length}'"
-        raise Unaggregable(told)
+        message = f"Rolling window '{window}' is greater than serie length '{length}'"
+        raise Unaggregable(message)
     if window * grid.values.size > ROLLED_MAX:
         raise Unaggregable("The rolling window is too long for so many measures")
     values = _method(method, sliding_window_view(grid.values.T, window, axis=1), -1)
@@ -154,7 +160,7 @@ def _rolled(method: str, window: int, grid: Grid) -> Grid:
 
 
 def _resampled(method: str, step: int, grid: Grid) -> Grid:
-    """The same columns in other steps of time."""
+    """Resample each column to a different step."""
     if not grid.values.shape[1]:
         return grid
     plain = method.removeprefix(RATE)
@@ -164,12 +170,15 @@ def _resampled(method: str, step: int, grid: Grid) -> Grid:
         aggregated(Series(grid.times, column.astype(np.float64)), step, method)
         for column in grid.values.T
     ]
-    values = np.array([one.values for one in columns]).T
+    values = np.array([series.values for series in columns]).T
     return grid._replace(step=step, times=columns[0].timestamps, values=values)
 
 
 def _changes(grid: Grid, *, per_second: bool) -> Grid:
-    """Differences between neighbours; per second, the first has none and stays without a value."""
+    """Return the differences between adjacent points.
+
+    With `per_second`, the first timestamp is kept and has the value NaN.
+    """
     if not per_second:
         return grid._replace(times=grid.times[1:], values=np.diff(grid.values, axis=0))
     if not len(grid.times):
@@ -185,31 +194,33 @@ def _values(node: Node) -> Any:
 
 
 def _paired(
-    operator: Callable[[Any, Any], Any], nodes: Sequence[Node], told: Sequence[Any]
+    operator: Callable[[Any, Any], Any], nodes: Sequence[Node], operands: Sequence[Any]
 ) -> Node:
     grids = [node for node in nodes if isinstance(node, Grid)]
     if len(grids) == 2:
-        _check_same(grids, told)
+        _check_same(grids, operands)
     try:
         values = operator(*(_values(node) for node in nodes))
     except ValueError:
         raise Unaggregable("Series of different numbers of metrics cannot be computed") from None
     if not grids:
         return float(values)
-    joined = len(grids) == 2 or any(one.joined for one in grids)
+    joined = len(grids) == 2 or any(grid.joined for grid in grids)
     return grids[0]._replace(values=values, joined=joined)
 
 
-def _check_same(grids: Sequence[Grid], told: Sequence[Any]) -> None:
+def _check_same(grids: Sequence[Grid], operands: Sequence[Any]) -> None:
     first = grids[0]
     for other in grids[1:]:
         if first.step != other.step or not np.array_equal(first.times, other.times):
-            shown = " <> ".join(str(one)[:200] for one in told)
-            reason = f"Can't compute timeseries with different granularity {shown}"
+            operands_text = " <> ".join(str(operand)[:200] for operand in operands)
+            reason = f"Can't compute timeseries with different granularity {operands_text}"
             raise Unaggregable(reason)
 
 
 def _clipped(nodes: Sequence[Node]) -> Node:
-    """Values no less than the second and no more than the third, if there is one."""
-    found = _paired(np.maximum, nodes[:2], nodes[:2])
-    return found if len(nodes) < 3 else _paired(np.minimum, [found, nodes[2]], nodes)
+    """Clip the first node to a minimum (second node) and optional maximum (third)."""
+    lower_clipped = _paired(np.maximum, nodes[:2], nodes[:2])
+    return (
+        lower_clipped if len(nodes) < 3 else _paired(np.minimum, [lower_clipped, nodes[2]], nodes)
+    )

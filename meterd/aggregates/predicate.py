@@ -1,4 +1,7 @@
-"""Queries on values: `{"and": [{">": 5}, {"=": [{"%": 2}, 0]}]}`. Pure. Their form has been checked before."""
+"""Evaluation of value queries such as `{"and": [{">": 5}, {"=": [{"%": 2}, 0]}]}`.
+
+Queries must already have been validated.
+"""
 
 from __future__ import annotations
 
@@ -18,14 +21,19 @@ JOINS: Mapping[str, Callable[[Any, Any], Any]] = {
 
 
 def holds(query: Any, values: NDArray[np.float64], go_on: Callable[[], None]) -> Any:
-    """What a query makes of each value: a number, which is 1 or 0 for whether something holds. `go_on` is called before each operation."""
+    """Evaluate a query for each value.
+
+    Conditions give 1 for true and 0 for false. The cancellation check `go_on` is called before each
+    operation.
+    """
     if not isinstance(query, dict):
         return np.float64(query)
     ((operator, inner),) = query.items()
     if isinstance(inner, list):
-        sides = (holds(one, values, go_on) for one in inner)  # few of them in memory at once
+        # A generator keeps few operands in memory at a time.
+        sides = (holds(operand, values, go_on) for operand in inner)
     else:
-        sides = (one for one in (values, holds(inner, values, go_on)))
+        sides = (operand for operand in (values, holds(inner, values, go_on)))
     go_on()
     with np.errstate(all="ignore"):
         return np.asarray(reduce(JOINS.get(operator) or BINARY[operator], sides), np.float64)

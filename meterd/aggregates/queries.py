@@ -1,7 +1,8 @@
-"""Calculations of the Metric API: from a request of plain data to JSON that the API process passes on as it is.
+"""Metric API calculations, which return JSON that the API process forwards as is.
 
-A request names metrics with their steps and spans, since archive policies are rows and the daemon knows none. Whatever may be large is
-counted before it is made, and others have their turn in between.
+A request includes each metric's granularities and timespans, because the daemon has no access to
+the archive policies in SQL. Large results are counted before they are built, and calculations yield
+to other tasks.
 """
 
 from __future__ import annotations
@@ -30,7 +31,11 @@ YEAR_NS = 366 * 86_400 * 1_000_000_000
 
 
 class MetricQuery(msgspec.Struct):
-    """One metric: `spans` are its granularities and how far back each is shown, ns; `key` is how operations name it."""
+    """Query for one metric.
+
+    `spans` maps each granularity to its timespan, in nanoseconds. `key` is the name by which
+    operations refer to the metric.
+    """
 
     id: str
     method: str
@@ -39,7 +44,10 @@ class MetricQuery(msgspec.Struct):
 
 
 class MetricResult(msgspec.Struct):
-    """One metric in all of its asked steps, the coarsest first, or in other ones made of the only one."""
+    """Request for one metric's measures at each granularity, coarsest first.
+
+    With `resample`, its single granularity is resampled to that step.
+    """
 
     metric: MetricQuery
     start: int | None = None
@@ -48,7 +56,10 @@ class MetricResult(msgspec.Struct):
 
 
 class Job(msgspec.Struct):
-    """Operations on metrics. `overlap` is how many percent of instants all must have, when nothing fills holes."""
+    """Request to evaluate operations on metrics.
+
+    Without a `fill`, `overlap` is the percentage of timestamps that all metrics must share.
+    """
 
     metrics: list[MetricQuery]
     operations: Any
@@ -59,7 +70,7 @@ class Job(msgspec.Struct):
 
 
 class Searched(msgspec.Struct):
-    """Metrics, of which only such values are told that a query holds for."""
+    """Request for the values of metrics that match a query."""
 
     metrics: list[MetricQuery]
     query: Any
@@ -72,24 +83,25 @@ def _told_step(step: Step) -> float | str:
 
 
 def check_length(count: int) -> None:
-    """Raises Refused for more values than one answer may have."""
+    """Raise Refused if a response would contain too many values."""
     if count > ANSWER_VALUES_MAX:
-        told = f"More than {ANSWER_VALUES_MAX} measures"
-        raise Refused("TooMany", f"{told}: ask for a shorter time or a coarser granularity")
+        message = f"More than {ANSWER_VALUES_MAX} measures"
+        raise Refused("TooMany", f"{message}: ask for a shorter time or a coarser granularity")
 
 
 async def written(series: Sequence[tuple[Step, NDArray[np.int64], Any]]) -> bytes:
-    """`[[instant, step in seconds, value], …]` as JSON; what is no number is null."""
+    """Encode series as JSON `[[timestamp, step in seconds, value], …]`; NaN is null."""
     parts: list[bytes] = []
     check_length(sum(len(times) for _, times, _ in series))
     for step, times, values in series:
         step_told = _told_step(step)
         for at in range(0, len(times), ROWS_AT_ONCE):
-            some = slice(at, at + ROWS_AT_ONCE)
-            texts = np.datetime_as_string(times[some].astype("datetime64[ns]"), unit="s")
-            numbers = np.asarray(values[some], np.float64).tolist()
+            batch = slice(at, at + ROWS_AT_ONCE)
+            texts = np.datetime_as_string(times[batch].astype("datetime64[ns]"), unit="s")
+            numbers = np.asarray(values[batch], np.float64).tolist()
             rows = [
-                (f"{text}+00:00", step_told, one) for text, one in zip(texts, numbers, strict=True)
+                (f"{text}+00:00", step_told, number)
+                for text, number in zip(texts, numbers, strict=True)
             ]
             parts.append(msgspec.json.encode(rows)[1:-1])
             await asyncio.sleep(0)
@@ -97,111 +109,122 @@ async def written(series: Sequence[tuple[Step, NDArray[np.int64], Any]]) -> byte
 
 
 async def _series(points: Points, metric: MetricQuery, window: Window) -> list[tuple[int, Series]]:
-    """A metric in all its steps, the coarsest first."""
-    found = []
+    """Read a metric at each of its granularities, coarsest first."""
+    series_by_step = []
     for step in sorted(metric.spans, reverse=True):
-        wanted = [ReadRequest(metric.id, metric.method, metric.spans[step])]
-        (series,) = await in_steps(points, wanted, step, window)
-        found.append((step, series))
-    return found
+        reads = [ReadRequest(metric.id, metric.method, metric.spans[step])]
+        (series,) = await in_steps(points, reads, step, window)
+        series_by_step.append((step, series))
+    return series_by_step
 
 
 async def measures(points: Points, request: Any) -> bytes:
-    """What one metric was."""
-    asked = msgspec.convert(request, MetricResult, strict=False)
-    if asked.resample is None:
-        found = await _series(points, asked.metric, Window(asked.start, asked.stop))
-        return await written([(step, *series) for step, series in found])
-    step = asked.resample
-    if isinstance(step, str) and asked.metric.method.startswith("rate:"):
+    """Return one metric's measures as JSON, resampled if requested."""
+    query = msgspec.convert(request, MetricResult, strict=False)
+    if query.resample is None:
+        series_by_step = await _series(points, query.metric, Window(query.start, query.stop))
+        return await written([(step, *series) for step, series in series_by_step])
+    step = query.resample
+    if isinstance(step, str) and query.metric.method.startswith("rate:"):
         raise Refused("Resample", "A rate has no calendar")
-    begin = None if asked.start is None else start(asked.start, step)
-    end = asked.stop
-    if end is not None:  # the last step is whole
+    begin = None if query.start is None else start(query.start, step)
+    end = query.stop
+    if end is not None:  # Extend the window so that the last step is complete.
         end = start(end - 1, step) + (YEAR_NS if isinstance(step, str) else step)
-    ((_, fine),) = await _series(points, asked.metric, Window(begin, end))
+    ((_, fine),) = await _series(points, query.metric, Window(begin, end))
     times, values = await run_in_thread(
-        len(fine.timestamps), aggregated, fine, step, asked.metric.method
+        len(fine.timestamps), aggregated, fine, step, query.metric.method
     )
     chosen = slice(
         *np.searchsorted(
-            times, (begin or 0, np.iinfo(np.int64).max if asked.stop is None else asked.stop)
+            times, (begin or 0, np.iinfo(np.int64).max if query.stop is None else query.stop)
         )
     )
     return await written([(step, times[chosen], values[chosen])])
 
 
 async def _grids(points: Points, job: Job) -> list[Grid]:
-    """What operations make of metrics, in each step that they have in common."""
-    found = []
+    """Evaluate a job's operations at each granularity that its metrics share."""
+    grids = []
     fill: Fill = float(job.fill) if isinstance(job.fill, int) else job.fill
     for step in sorted(job.metrics[0].spans, reverse=True):
-        wanted = [ReadRequest(one.id, one.method, one.spans[step]) for one in job.metrics]
-        several = await in_steps(points, wanted, step, Window(job.start, job.stop))
-        found.append(await in_thread(partial(_worked_out, several, step, fill, job)))
-    return found
+        reads = [
+            ReadRequest(metric.id, metric.method, metric.spans[step]) for metric in job.metrics
+        ]
+        series_list = await in_steps(points, reads, step, Window(job.start, job.stop))
+        grids.append(await in_thread(partial(_worked_out, series_list, step, fill, job)))
+    return grids
 
 
-def _worked_out(several: Sequence[Series], step: int, fill: Fill, job: Job, go_on: GoOn) -> Grid:
-    """Operations may make much work of few numbers."""
-    grid = grid_of(several, step, fill)
+def _worked_out(
+    series_list: Sequence[Series], step: int, fill: Fill, job: Job, go_on: GoOn
+) -> Grid:
+    """Build the grid and evaluate the job. Even few values can take a long time."""
+    grid = grid_of(series_list, step, fill)
     if fill is None:
         ends = {"open_start": job.start is None, "open_end": job.stop is None}
         grid = overlapping(grid, job.overlap, **ends)
-    return evaluate(job.operations, grid, [one.key for one in job.metrics], go_on)
+    return evaluate(job.operations, grid, [metric.key for metric in job.metrics], go_on)
 
 
 def _column(grid: Grid, column: int, fill: Fill) -> tuple[Step, NDArray[np.int64], Any]:
-    """One series of a grid, without what has no value if that is dropped."""
+    """Return one series of a grid, without missing values if the fill drops them."""
     values = grid.values[:, column]
     if isinstance(fill, str) and fill in DROPPING:
-        there = np.isfinite(values.astype(np.float64))
-        return grid.step, grid.times[there], values[there]
+        finite = np.isfinite(values.astype(np.float64))
+        return grid.step, grid.times[finite], values[finite]
     return grid.step, grid.times, values
 
 
 async def _answer(points: Points, job: Job) -> dict[str, Any]:
     grids = await _grids(points, job)
-    if any(one.joined for one in grids):
-        return {"aggregated": await written([_column(one, 0, job.fill) for one in grids])}
-    check_length(sum(one.values.size for one in grids))
-    several = [
-        await written([_column(one, column, job.fill) for one in grids])
-        for column in range(min(one.values.shape[1] for one in grids))
+    if any(grid.joined for grid in grids):
+        return {"aggregated": await written([_column(grid, 0, job.fill) for grid in grids])}
+    check_length(sum(grid.values.size for grid in grids))
+    encoded_series = [
+        await written([_column(grid, column, job.fill) for grid in grids])
+        for column in range(min(grid.values.shape[1] for grid in grids))
     ]
-    return {"series": several}
+    return {"series": encoded_series}
 
 
 async def aggregates(points: Points, request: Any) -> list[dict[str, Any]]:
-    """For each job `{"aggregated": JSON}`, or `{"series": [JSON of each metric]}` when operations leave them single.
+    """Evaluate each job and return one result per job.
 
-    Metrics that do not fit together are `{"refused": why, "keys": [[name, method], …]}`.
+    A result is `{"aggregated": JSON}`, or `{"series": [JSON per metric]}` if the operations keep
+    the metrics separate. Metrics that cannot be combined give `{"refused": reason, "keys": [[name,
+    method], …]}`.
     """
     answers: list[dict[str, Any]] = []
     size = 0
     for job in msgspec.convert(request, list[Job], strict=False):
         try:
-            answer = await _answer(points, job)
+            result = await _answer(points, job)
         except Unaggregable as error:
-            answer = {"refused": error.message, "keys": [list(one.key) for one in job.metrics]}
-        size += sum(len(one) for one in answer.get("series", [answer.get("aggregated", b"")]))
+            result = {
+                "refused": error.message,
+                "keys": [list(metric.key) for metric in job.metrics],
+            }
+        size += sum(
+            len(encoded) for encoded in result.get("series", [result.get("aggregated", b"")])
+        )
         if size > ANSWER_VALUES_MAX * 50:
             raise Refused(
                 "TooMany", "The answer is too long: ask for a shorter time or fewer groups"
             )
-        answers.append(answer)
+        answers.append(result)
     return answers
 
 
 def shares(times: NDArray[np.int64], step: int, window: Window) -> NDArray[np.float64]:
-    """How much of each step lies in a window, from 0 to 1."""
+    """Return the fraction of each step that lies within a window, from 0 to 1."""
     low = times if window.start is None else np.maximum(times, window.start)
     high = times + step if window.stop is None else np.minimum(times + step, window.stop)
     return (high - low) / step
 
 
 async def history(points: Points, request: Any) -> list[dict[str, Any]]:
-    """For each group of jobs one sum: each job counts with the share of each step that lies in its own window."""
+    """Sum each group of jobs, weighting steps by their overlap with the job's window."""
     answers: list[dict[str, Any]] = []
     count = 0
     for jobs in msgspec.convert(request, list[list[Job]], strict=False):
@@ -211,10 +234,10 @@ async def history(points: Points, request: Any) -> list[dict[str, Any]]:
                 grids = await _grids(points, job)
             except Unaggregable as error:
                 answers.append(
-                    {"refused": error.message, "keys": [list(one.key) for one in job.metrics]}
+                    {"refused": error.message, "keys": [list(metric.key) for metric in job.metrics]}
                 )
                 break
-            await run_in_thread(sum(len(one.times) for one in grids), _add, sums, grids, job)
+            await run_in_thread(sum(len(grid.times) for grid in grids), _add, sums, grids, job)
             check_length(sum(map(len, sums.values())))
         else:
             summed = await run_in_thread(sum(map(len, sums.values())), _summed, sums)
@@ -229,34 +252,36 @@ def _add(sums: dict[int, dict[int, float]], grids: Sequence[Grid], job: Job) -> 
         if not grid.joined or isinstance(grid.step, str):
             raise Refused("History", "Only what is aggregated can be summed over history")
         step, times, values = _column(grid, 0, job.fill)
-        held = sums.setdefault(int(step), {})
+        step_sums = sums.setdefault(int(step), {})
         parts = values * shares(times, int(step), Window(job.start, job.stop))
         for time, value in zip(times.tolist(), parts.tolist(), strict=True):
-            held[time] = held.get(time, 0.0) + value
+            step_sums[time] = step_sums.get(time, 0.0) + value
 
 
 def _summed(
     sums: Mapping[int, Mapping[int, float]],
 ) -> list[tuple[Step, NDArray[np.int64], NDArray[np.float64]]]:
-    found: list[tuple[Step, NDArray[np.int64], NDArray[np.float64]]] = []
+    series_by_step: list[tuple[Step, NDArray[np.int64], NDArray[np.float64]]] = []
     for step in sorted(sums, reverse=True):
         times = np.array(sorted(sums[step]), np.int64)
-        found.append((step, times, np.array([sums[step][time] for time in times.tolist()])))
-    return found
+        series_by_step.append(
+            (step, times, np.array([sums[step][time] for time in times.tolist()]))
+        )
+    return series_by_step
 
 
 async def searched(points: Points, request: Any) -> dict[str, bytes]:
-    """Values for which a query holds, by metric."""
-    asked = msgspec.convert(request, Searched, strict=False)
-    found, count = {}, 0
-    for metric in asked.metrics:
-        several = await _series(points, metric, Window(asked.start, asked.stop))
-        kept = []
-        for step, (times, values) in several:
-            told = await in_thread(partial(holds, asked.query, values))
-            fits = np.broadcast_to(told, values.shape).astype(bool)
-            count += int(fits.sum())
+    """Return the values that match a query, as JSON by metric ID."""
+    search = msgspec.convert(request, Searched, strict=False)
+    matches_by_metric, count = {}, 0
+    for metric in search.metrics:
+        series_by_step = await _series(points, metric, Window(search.start, search.stop))
+        matching_series = []
+        for step, (times, values) in series_by_step:
+            result = await in_thread(partial(holds, search.query, values))
+            mask = np.broadcast_to(result, values.shape).astype(bool)
+            count += int(mask.sum())
             check_length(count)
-            kept.append((step, times[fits], values[fits]))
-        found[metric.id] = await written(kept)
-    return found
+            matching_series.append((step, times[mask], values[mask]))
+        matches_by_metric[metric.id] = await written(matching_series)
+    return matches_by_metric

@@ -1,4 +1,4 @@
-"""Metrics in steps of time, from their points: read in pieces, so that memory is bounded however long the time is."""
+"""Reading of aggregated metrics in chunks, so that memory stays bounded."""
 
 from __future__ import annotations
 
@@ -13,13 +13,16 @@ from meterd.aggregates.offload import run_in_thread
 from meterd.points import NOTHING, Points, Series, merged
 
 HOUR_NS = 3_600_000_000_000
-POINTS_AIM = 200_000  # in one piece, of all metrics together
+POINTS_AIM = 200_000  # Target number of points per chunk, over all metrics.
 METRICS_AT_ONCE = 50
 VALUES_MAX = 2_000_000
 
 
 class ReadRequest(NamedTuple):
-    """A metric and how it is asked for; `timespan` back from its newest point, ns, is all that is shown."""
+    """Metric, aggregation method and timespan to read.
+
+    `timespan` limits the result to that many nanoseconds before the newest point.
+    """
 
     metric_id: str
     method: str
@@ -27,16 +30,16 @@ class ReadRequest(NamedTuple):
 
 
 class Window(NamedTuple):
-    """Between two instants, ns since 1970 UTC, the second not included; without one, as far as there are points."""
+    """Half-open time range in nanoseconds since 1970 UTC. None means unbounded."""
 
     start: int | None = None
     stop: int | None = None
 
 
-def bounds(one: ReadRequest, newest: int, step: int, window: Window) -> tuple[int, int]:
-    """From which step on, and to the end of which, a metric is shown."""
+def bounds(request: ReadRequest, newest: int, step: int, window: Window) -> tuple[int, int]:
+    """Return the start of the first step and the end of the last step to report."""
     last = start(newest, step)
-    low = 0 if one.timespan is None else max(0, last - one.timespan + step)
+    low = 0 if request.timespan is None else max(0, last - request.timespan + step)
     if window.start is not None:
         low = max(low, start(window.start, step))
     high = last + step
@@ -46,55 +49,60 @@ def bounds(one: ReadRequest, newest: int, step: int, window: Window) -> tuple[in
 
 
 async def in_steps(
-    points: Points, wanted: Sequence[ReadRequest], step: int, window: Window
+    points: Points, requests: Sequence[ReadRequest], step: int, window: Window
 ) -> list[Series]:
-    """Each metric in steps of so many ns. Raises Refused when that is too much for one answer."""
-    found: list[Series] = []
+    """Aggregate each metric to `step` nanoseconds, or raise Refused if too large."""
+    results: list[Series] = []
     count = 0
-    for at in range(0, len(wanted), METRICS_AT_ONCE):
-        some = await _some(points, wanted[at : at + METRICS_AT_ONCE], step, window)
-        count += sum(len(one.timestamps) for one in some)
+    for at in range(0, len(requests), METRICS_AT_ONCE):
+        batch = await _some(points, requests[at : at + METRICS_AT_ONCE], step, window)
+        count += sum(len(series.timestamps) for series in batch)
         _check(count)
-        found += some
-    return found
+        results += batch
+    return results
 
 
 def _check(count: int) -> None:
     if count > VALUES_MAX:
-        told = f"More than {VALUES_MAX} measures: ask for a shorter time or a coarser granularity"
-        raise Refused("TooMany", told)
+        message = (
+            f"More than {VALUES_MAX} measures: ask for a shorter time or a coarser granularity"
+        )
+        raise Refused("TooMany", message)
 
 
 async def _some(
-    points: Points, wanted: Sequence[ReadRequest], step: int, window: Window
+    points: Points, requests: Sequence[ReadRequest], step: int, window: Window
 ) -> list[Series]:
-    """A few metrics, from their newest points back: how dense they are tells how much to read next.
+    """Aggregate a batch of metrics, reading backwards from their newest points.
 
-    What has been read of a metric waits until the point before it is known, because the first step's rate needs it.
+    The density of each chunk determines the width of the next. A chunk is aggregated only once the
+    preceding point is known, because the first step's rate needs it.
     """
-    names = sorted({one.metric_id for one in wanted})
+    names = sorted({request.metric_id for request in requests})
     newest = await points.newest(names)
-    shown = [
-        bounds(one, newest[one.metric_id], step, window) if one.metric_id in newest else (0, 0)
-        for one in wanted
+    ranges = [
+        bounds(request, newest[request.metric_id], step, window)
+        if request.metric_id in newest
+        else (0, 0)
+        for request in requests
     ]
-    there = [(low, high) for low, high in shown if low < high]
-    if not there:
-        return [NOTHING] * len(wanted)
-    begin, at = min(low for low, _ in there), max(high for _, high in there)
-    parts: list[list[Series]] = [[] for _ in wanted]
+    nonempty_ranges = [(low, high) for low, high in ranges if low < high]
+    if not nonempty_ranges:
+        return [NOTHING] * len(requests)
+    begin, at = min(low for low, _ in nonempty_ranges), max(high for _, high in nonempty_ranges)
+    parts: list[list[Series]] = [[] for _ in requests]
     waiting: dict[str, Series] = {}
 
     async def settle(before: Mapping[str, Series], names: Iterable[str]) -> None:
-        """Make steps of what waits."""
+        """Aggregate the pending chunks of the named metrics."""
         series = {name: waiting.pop(name) for name in names if name in waiting}
-        for number, one in enumerate(wanted):
-            if one.metric_id in series:
-                some = await _aggregated(
-                    series[one.metric_id], before.get(one.metric_id), one, step
+        for number, request in enumerate(requests):
+            if request.metric_id in series:
+                steps = await _aggregated(
+                    series[request.metric_id], before.get(request.metric_id), request, step
                 )
-                parts[number].append(_cut(some, *shown[number]))
-        _check(sum(len(one.timestamps) for several in parts for one in several))
+                parts[number].append(_cut(steps, *ranges[number]))
+        _check(sum(len(part.timestamps) for metric_parts in parts for part in metric_parts))
 
     width = HOUR_NS
     while at > begin:
@@ -102,23 +110,25 @@ async def _some(
         piece = await points.read(names, low, at)
         await settle(piece, piece)
         waiting |= piece
-        held = sum(len(one.timestamps) for one in piece.values())
-        width = max(HOUR_NS, (at - low) * POINTS_AIM // max(held, POINTS_AIM // 4))
+        point_count = sum(len(chunk.timestamps) for chunk in piece.values())
+        width = max(HOUR_NS, (at - low) * POINTS_AIM // max(point_count, POINTS_AIM // 4))
         at = low
-    is_rated = any(one.method.startswith(RATE) for one in wanted)
+    is_rated = any(request.method.startswith(RATE) for request in requests)
     near = max(0, begin - max(HOUR_NS, 2 * step))
     await settle(await points.read(names, near, begin) if is_rated else {}, names)
-    return [_joined(several[::-1]) for several in parts]
+    return [_joined(metric_parts[::-1]) for metric_parts in parts]
 
 
 def _last(series: Series) -> Series:
     return Series(series.timestamps[-1:], series.values[-1:])
 
 
-async def _aggregated(series: Series, before: Series | None, one: ReadRequest, step: int) -> Series:
-    if before is not None and one.method.startswith(RATE):
+async def _aggregated(
+    series: Series, before: Series | None, request: ReadRequest, step: int
+) -> Series:
+    if before is not None and request.method.startswith(RATE):
         series = merged(_last(before), series.timestamps, series.values)
-    return await run_in_thread(len(series.timestamps), aggregated, series, step, one.method)
+    return await run_in_thread(len(series.timestamps), aggregated, series, step, request.method)
 
 
 def _cut(series: Series, low: int, high: int) -> Series:
@@ -130,6 +140,6 @@ def _joined(parts: Sequence[Series]) -> Series:
     if not parts:
         return NOTHING
     return Series(
-        np.concatenate([one.timestamps for one in parts]),
-        np.concatenate([one.values for one in parts]),
+        np.concatenate([part.timestamps for part in parts]),
+        np.concatenate([part.values for part in parts]),
     )

@@ -1,1 +1,1 @@
-"""The Alarming API as Aodh speaks it (v2): rules over metrics, their states and what happens then."""
+"""Aodh-compatible Alarming API (v2): alarm rules, states and actions."""

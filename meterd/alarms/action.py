@@ -1,7 +1,8 @@
-"""What an alarm does when its state changes: an address, checked when it is given, and where it leads. Pure.
+"""Validation and routing of alarm action URLs. Pure.
 
-`log://` writes a line; `http(s)://` is told from outside of the cloud; the address of a signal to a stack's resource, with its secret or with
-`trust+` before it, is delivered within this cloud, whatever host it names.
+`log://` writes a log line, and `http(s)://` calls a webhook outside the cloud. A stack resource's
+signal URL that has a secret or a `trust+` prefix is delivered within this cloud. With `trust+`, the
+host in the URL is ignored.
 """
 
 from __future__ import annotations
@@ -24,23 +25,27 @@ NOT_BUILT = {
     "trust+heat": "it belongs to alarms on members of load balancers, which this cloud does not have",
 }
 UNVERIFIED = "aodh-alarm-ssl-verify=0"
-# with the secret that is part of it, and as the API has it for who has rights
+# Signal paths: one with an embedded secret, and the API path that requires authorisation.
 _SIGNAL = re.compile(r"/signal/[\w-]{1,64}/[\w.=-]{1,255}")
 _RIGHTFUL = re.compile(
     r"/orchestration/v1/[\w-]{1,64}/stacks/[^/?#]+/[\w-]{1,64}/resources/[^/?#]+/signal"
 )
-METADATA_HOST = "169.254.169.254"  # where stacks say that they hear
+METADATA_HOST = "169.254.169.254"  # Host that stacks advertise in their signal URLs.
 
 
 class InternalAction(NamedTuple):
-    """A path of this process's APIs. `by_right`: the owner of the alarm must be allowed to ask it."""
+    """Path of an in-process API. With `by_right`, the alarm's owner needs permission."""
 
     path: str
     by_right: bool
 
 
 def inside(url: str) -> InternalAction | None:
-    """Where an address of this cloud leads; None for one outside. Raises Refused for what `trust+` cannot reach."""
+    """Return the internal target of an action URL, or None for an external one.
+
+    Raises:
+        Refused: A `trust+` URL is not a stack resource signal.
+    """
     with_trust = url.startswith(TRUST)
     where = place(url.removeprefix(TRUST))
     if _SIGNAL.fullmatch(where.target) and (with_trust or where.host == METADATA_HOST):
@@ -53,7 +58,12 @@ def inside(url: str) -> InternalAction | None:
 
 
 def check(url: str, allow: Iterable[Network], ports: Container[int], *, is_admin: bool) -> None:
-    """Refuse an address that could never be told anything. Raises Fault 400, 401 and 501."""
+    """Validate an action URL.
+
+    Raises:
+        Fault: 400 if the URL is unusable, 401 if only administrators may use it, or 501 if it is
+            not implemented.
+    """
     scheme = url.partition(":")[0].lower()
     if scheme in NOT_BUILT:
         raise not_built(f"{scheme}:// actions are not built: {NOT_BUILT[scheme]}.")
@@ -77,6 +87,6 @@ def check(url: str, allow: Iterable[Network], ports: Container[int], *, is_admin
 
 
 def shown(url: str) -> str:
-    """As Aodh shows it: an address without a host ends at its colon."""
+    """Format an action as Aodh does: `log://` and `test://` lose their slashes."""
     scheme, _, rest = url.partition("://")
     return f"{scheme}:" if not rest and scheme in LOGS else url

@@ -1,4 +1,4 @@
-"""Rows of alarms: how they are kept and shown, and that whatever happens to one is in its history."""
+"""Storage and API representation of alarms. Every change is recorded in history."""
 
 from __future__ import annotations
 
@@ -21,10 +21,11 @@ from meterd.service import Service
 from meterd.tables import alarm as tables
 
 TABLE, CHANGES, QUOTAS = tables.alarm, tables.change, tables.quota
-EVERY_US = 60_000_000  # between two looks at an alarm
-HISTORY_MAX = 1000  # changes of one alarm; the oldest go
-HISTORY_CHARS_MAX = 256 << 10  # of their details, whenever a definition is added
-ALARMS_MAX = 1000  # of a project that has no quota of its own
+EVERY_US = 60_000_000  # Interval between evaluations of an alarm.
+HISTORY_MAX = 1000  # History entries per alarm; the oldest are deleted.
+# Total size of an alarm's history details, enforced on each rule change.
+HISTORY_CHARS_MAX = 256 << 10
+ALARMS_MAX = 1000  # Default for projects without their own quota.
 CREATION, RULE_CHANGE, TRANSITION = "creation", "rule change", "state transition"
 ACTION_FAILED = "action failed"
 NOT_EVALUATED, BY_HAND = "Not evaluated yet", "Manually set via API"
@@ -32,7 +33,7 @@ EPOCH = dt.datetime(1970, 1, 1)  # noqa: DTZ001 - Aodh's times have no zone
 
 
 class Actor(NamedTuple):
-    """Who changes an alarm."""
+    """Project and user that change an alarm."""
 
     project_id: str
     user_id: str
@@ -42,18 +43,18 @@ ITSELF = Actor(SERVICE.project_id, SERVICE.user_id)
 
 
 def time_text(time_us: int | None) -> str | None:
-    """`2026-12-21T15:04:05.000001`, in UTC. Pure."""
+    """Format a timestamp in UTC, like `2026-12-21T15:04:05.000001`."""
     return None if time_us is None else (EPOCH + dt.timedelta(microseconds=time_us)).isoformat()
 
 
 def history_detail(row: Row) -> Row:
-    """What is said of an alarm in its history. Pure."""
+    """Return the alarm attributes that are recorded in its history."""
     columns = ("name", "description", "enabled", "type", "severity", "state", "state_reason")
     return {
         "alarm_id": row["id"],
         **{name: row[name] for name in (*columns, "project_id", "user_id", "repeat_actions")},
         **{
-            name: [shown_action(one) for one in row["actions"][state]]
+            name: [shown_action(url) for url in row["actions"][state]]
             for state, name in ACTIONS.items()
         },
         "time_constraints": row["time_constraints"],
@@ -64,14 +65,14 @@ def history_detail(row: Row) -> Row:
 
 
 def shown(row: Row) -> Row:
-    """An alarm as its users see it. Pure."""
-    found = history_detail(row)
-    found[f"{row['type']}_rule"] = found.pop("rule")
-    return found | {"evaluate_timestamp": time_text(row["evaluated_us"])}
+    """Return the API representation of an alarm."""
+    body = history_detail(row)
+    body[f"{row['type']}_rule"] = body.pop("rule")
+    return body | {"evaluate_timestamp": time_text(row["evaluated_us"])}
 
 
 def shown_change(row: Row) -> Row:
-    """A part of the history as users see it. Pure."""
+    """Return the API representation of a history entry."""
     columns = ("alarm_id", "type", "detail", "project_id", "user_id", "on_behalf_of", "severity")
     return {
         "event_id": row["id"],
@@ -81,9 +82,10 @@ def shown_change(row: Row) -> Row:
 
 
 def due_us(row: Row, now_us: int) -> int | None:
-    """When an alarm that has just been changed is looked at: now, unless it waits for events or for nothing. Pure.
+    """Return when to evaluate a just-changed alarm, or None if it needs no evaluation.
 
-    One that waits in vain is told so like any other, by the next look; until then it is "Not evaluated yet", as clients expect.
+    Enabled metric alarms are due immediately. An event or pool alarm that can never fire gets its
+    reason at the next interval. Until then it reports "Not evaluated yet", as clients expect.
     """
     if not row["enabled"] or row["type"] not in UNMEASURED:
         return now_us if row["enabled"] else None
@@ -91,7 +93,7 @@ def due_us(row: Row, now_us: int) -> int | None:
 
 
 def in_vain(row: Row) -> str:
-    """Why an alarm on events, or on a pool, waits in vain, if it does. Pure."""
+    """Return why an event or pool alarm can never fire, or "" if it can."""
     if row["type"] == MEMBER_HEALTH:
         return f"{NEVER}this cloud has no load balancers, and so no pool {row['rule']['pool_id']}"
     return unmatchable_reason(row["rule"]) if row["type"] == EVENT else ""
@@ -100,38 +102,42 @@ def in_vain(row: Row) -> str:
 async def record(
     db: Connection, service: Service, row: Row, kind: str, detail: Mapping[str, Any], by: Actor
 ) -> None:
-    """Write down what has happened to an alarm."""
-    own = CHANGES.c.alarm_id == row["id"]
-    newest = await db.execute(sa.select(sa.func.max(CHANGES.c.number)).where(own))
+    """Append an entry to an alarm's history and trim the oldest entries."""
+    of_alarm = CHANGES.c.alarm_id == row["id"]
+    newest = await db.execute(sa.select(sa.func.max(CHANGES.c.number)).where(of_alarm))
     number = (newest.scalar() or 0) + 1
     change: Row = {"id": service.new_id(), "alarm_id": row["id"], "number": number, "type": kind}
     change |= {"detail": json.dumps(detail), **by._asdict(), "on_behalf_of": row["project_id"]}
     change |= {"severity": row["severity"], "changed_us": service.now_us()}
     await rows.insert(db, CHANGES, change)
-    await rows.delete(db, CHANGES, own, CHANGES.c.number <= number - HISTORY_MAX)
+    await rows.delete(db, CHANGES, of_alarm, CHANGES.c.number <= number - HISTORY_MAX)
     if kind == RULE_CHANGE:
         newer = sa.func.sum(sa.func.length(CHANGES.c.detail)).over(order_by=CHANGES.c.number.desc())
-        sizes = sa.select(CHANGES.c.number, newer.label("chars")).where(own).subquery()
+        sizes = sa.select(CHANGES.c.number, newer.label("chars")).where(of_alarm).subquery()
         old = sa.select(sizes.c.number).where(sizes.c.chars > HISTORY_CHARS_MAX)
-        await rows.delete(db, CHANGES, own, CHANGES.c.number.in_(old))
+        await rows.delete(db, CHANGES, of_alarm, CHANGES.c.number.in_(old))
 
 
-async def record_failure(db: Connection, service: Service, name: str, url: str, why: str) -> None:
-    """Write down that an address has not heard of an alarm: once, until something else happens to it."""
-    row, detail = await rows.by_id(db, TABLE, name), {"action": url, "reason": why}
-    own = CHANGES.c.alarm_id == name
-    other = sa.select(sa.func.max(CHANGES.c.number)).where(own, CHANGES.c.type != ACTION_FAILED)
+async def record_failure(
+    db: Connection, service: Service, name: str, url: str, reason: str
+) -> None:
+    """Record a failed action in the history, once until the alarm next changes."""
+    row, detail = await rows.by_id(db, TABLE, name), {"action": url, "reason": reason}
+    of_alarm = CHANGES.c.alarm_id == name
+    other = sa.select(sa.func.max(CHANGES.c.number)).where(
+        of_alarm, CHANGES.c.type != ACTION_FAILED
+    )
     since = CHANGES.c.number > ((await db.execute(other)).scalar() or 0)
     same = CHANGES.c.detail == json.dumps(detail)
-    if row is not None and not await rows.count(db, CHANGES, own, since, same):
+    if row is not None and not await rows.count(db, CHANGES, of_alarm, since, same):
         await record(db, service, row, ACTION_FAILED, detail, ITSELF)
 
 
-async def create(db: Connection, service: Service, given: Row, by: Actor) -> Row:
-    """Keep a new alarm. Raises Fault 403 when its project has as many as it may."""
-    await check_quota(db, given)
+async def create(db: Connection, service: Service, definition: Row, by: Actor) -> Row:
+    """Create an alarm, or raise Fault 403 if the project's quota is exhausted."""
+    await check_quota(db, definition)
     now_us = service.now_us()
-    row: Row = {"id": service.new_id(), **given, "state_reason": NOT_EVALUATED}
+    row: Row = {"id": service.new_id(), **definition, "state_reason": NOT_EVALUATED}
     row |= {"state_us": now_us, "changed_us": now_us, "evaluated_us": None}
     row["due_us"] = due_us(row, now_us)
     await rows.insert(db, TABLE, row)
@@ -139,25 +145,25 @@ async def create(db: Connection, service: Service, given: Row, by: Actor) -> Row
     return row
 
 
-async def check_quota(db: Connection, given: Row) -> None:
-    """Raise Fault 403 for one alarm too many."""
-    project_id = given["project_id"]
+async def check_quota(db: Connection, definition: Row) -> None:
+    """Raise Fault 403 if another alarm would exceed the project's quota."""
+    project_id = definition["project_id"]
     most = await alarms_max(db, project_id)
     if 0 <= most <= await rows.count(db, TABLE, TABLE.c.project_id == project_id):
-        told_ = f"Alarm quota exceeded for user {given['user_id']} on project {project_id}"
-        raise Fault(403, told_)
+        message = f"Alarm quota exceeded for user {definition['user_id']} on project {project_id}"
+        raise Fault(403, message)
 
 
 async def alarms_max(db: Connection, project_id: str) -> int:
-    """How many alarms a project may have; -1 for any number."""
-    found = await rows.fetch_one(db, sa.select(QUOTAS).where(QUOTAS.c.project_id == project_id))
-    return ALARMS_MAX if found is None else int(found["alarms_max"])
+    """Return a project's alarm quota; -1 means unlimited."""
+    quota_row = await rows.fetch_one(db, sa.select(QUOTAS).where(QUOTAS.c.project_id == project_id))
+    return ALARMS_MAX if quota_row is None else int(quota_row["alarms_max"])
 
 
-async def replace(db: Connection, service: Service, row: Row, given: Row, by: Actor) -> Row:
-    """Give an alarm another definition; what has changed is in its history."""
+async def replace(db: Connection, service: Service, row: Row, definition: Row, by: Actor) -> Row:
+    """Replace an alarm's definition and record the changed attributes in its history."""
     now_us = service.now_us()
-    changed = {**row, **given, "changed_us": now_us}
+    changed = {**row, **definition, "changed_us": now_us}
     if changed["state"] != row["state"]:
         changed |= {"state_us": now_us, "state_reason": BY_HAND}
     if changed["state_reason"] == in_vain(row):
@@ -178,7 +184,7 @@ async def replace(db: Connection, service: Service, row: Row, given: Row, by: Ac
 
 
 async def set_state(db: Connection, service: Service, row: Row, state: str, by: Actor) -> None:
-    """Say by hand in which state an alarm is. Its actions are for what is found, so none follows."""
+    """Set an alarm's state manually. No actions run; only evaluation triggers them."""
     columns = {"state": state, "state_reason": BY_HAND, "state_us": service.now_us()}
     await rows.update(db, TABLE, row["id"], columns)
     detail = {"state": state, "state_reason": BY_HAND}
@@ -186,6 +192,6 @@ async def set_state(db: Connection, service: Service, row: Row, state: str, by: 
 
 
 async def remove(db: Connection, name: str) -> None:
-    """Forget an alarm, its history, and what was still to be said of it."""
+    """Delete an alarm with its history and pending notifications."""
     await rows.delete(db, tables.work, tables.work.c.subject_id == name)
     await rows.delete(db, TABLE, TABLE.c.id == name)

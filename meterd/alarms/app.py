@@ -1,4 +1,4 @@
-"""The Alarming API put together: routes under their prefix."""
+"""Assembly of the Alarming API application."""
 
 from __future__ import annotations
 
@@ -15,13 +15,16 @@ PREFIX = "/alarming"
 
 
 def routes_of(service: Service) -> list[Route]:
-    """Every operation of the Alarming API."""
-    several = (Alarms(service), Queries(service), Quotas(service), Discovery())
-    return [route for one in several for route in one.routes()]
+    """Return all routes of the Alarming API."""
+    handlers = (Alarms(service), Queries(service), Quotas(service), Discovery())
+    return [route for handler in handlers for route in handler.routes()]
 
 
 def make_app(service: Service, authenticate: Authenticate, address: str) -> App:
-    """The API over a service. `address` is where it is when a client does not say (`http://host:port`)."""
+    """Build the Alarming API application.
+
+    `address` (`http://host:port`) is the base URL for requests that do not name a host.
+    """
     return App(
         service.env,
         RouteTable(routes_of(service)),

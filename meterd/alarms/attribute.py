@@ -1,4 +1,7 @@
-"""Attributes of JSON objects as Aodh takes them: numbers and flags may also come as text, null is as if nothing were there. Pure."""
+"""Parsing of JSON attributes with Aodh's leniency. Pure.
+
+Numbers and booleans may be sent as strings, and null counts as absent.
+"""
 
 from __future__ import annotations
 
@@ -10,42 +13,43 @@ from typing import Any, NamedTuple
 from core.api.fault import bad_request
 from meterd.alarms.fault import invalid
 
-Read = Callable[[str, Any], Any]  # name and value; returns what is kept, or raises Fault 400
+# Takes the name and value; returns the parsed value or raises Fault 400.
+Read = Callable[[str, Any], Any]
 REQUIRED = object()
 TRUE = frozenset({"true", "t", "yes", "y", "on", "1"})
 FALSE = frozenset({"false", "f", "no", "n", "off", "0"})
 
 
 class Attribute(NamedTuple):
-    """How a value is read, and what it is when none is given."""
+    """Parser and default value of an attribute."""
 
     read: Read
     default: Any = REQUIRED
 
 
 def parse_attributes(
-    attributes: Mapping[str, Attribute], given: Any, where: str = ""
+    attributes: Mapping[str, Attribute], body: Any, where: str = ""
 ) -> dict[str, Any]:
-    """All attributes of an object, defaults where nothing is given. Raises Fault 400."""
-    if not isinstance(given, dict):
-        raise invalid(where or "body", given, "It should be an object.")
-    unknown = sorted(str(name)[:80] for name in given.keys() - attributes.keys())
+    """Parse an object's attributes and fill in defaults, or raise Fault 400."""
+    if not isinstance(body, dict):
+        raise invalid(where or "body", body, "It should be an object.")
+    unknown = sorted(str(name)[:80] for name in body.keys() - attributes.keys())
     if unknown:
         raise bad_request(f"Unknown attribute: {', '.join(unknown[:10])}")
-    found = {}
+    parsed = {}
     for name, (read, default) in attributes.items():
-        value = given.get(name)
+        value = body.get(name)
         if value is not None:
-            found[name] = read(name, value)
+            parsed[name] = read(name, value)
         elif default is REQUIRED:
             raise invalid(name, None, "Mandatory field missing.")
         else:
-            found[name] = default
-    return found
+            parsed[name] = default
+    return parsed
 
 
 def text(most: int, least: int = 0) -> Read:
-    """Text of so many characters."""
+    """Return a parser for a string of `least` to `most` characters."""
 
     def read(name: str, value: Any) -> str:
         if not isinstance(value, str) or "\0" in value:
@@ -58,7 +62,7 @@ def text(most: int, least: int = 0) -> Read:
 
 
 def flag(name: str, value: Any) -> bool:
-    """True or false."""
+    """Parse a boolean, or raise Fault 400."""
     if isinstance(value, bool):
         return value
     word = str(value).lower()
@@ -68,28 +72,28 @@ def flag(name: str, value: Any) -> bool:
 
 
 def number(name: str, value: Any) -> float:
-    """A finite number."""
+    """Parse a finite number, or raise Fault 400."""
     with contextlib.suppress(ValueError, TypeError, OverflowError):
-        found = float(value)
-        if not isinstance(value, bool) and math.isfinite(found):
-            return found
+        parsed = float(value)
+        if not isinstance(value, bool) and math.isfinite(parsed):
+            return parsed
     raise invalid(name, value, "It should be a number.")
 
 
 def integer(least: int, most: int) -> Read:
-    """A whole number."""
+    """Return a parser for an integer from `least` to `most`."""
 
     def read(name: str, value: Any) -> int:
-        found = number(name, value)
-        if found != int(found) or not least <= found <= most:
+        parsed = number(name, value)
+        if parsed != int(parsed) or not least <= parsed <= most:
             raise invalid(name, value, f"It should be a whole number from {least} to {most}.")
-        return int(found)
+        return int(parsed)
 
     return read
 
 
 def choice(*values: str) -> Read:
-    """One of some words."""
+    """Return a parser that accepts only the given strings."""
 
     def read(name: str, value: Any) -> str:
         if not isinstance(value, str) or value not in values:
@@ -100,13 +104,13 @@ def choice(*values: str) -> Read:
 
 
 def several(read_one: Read, most: int) -> Read:
-    """A list."""
+    """Return a parser for a list of at most `most` items."""
 
     def read(name: str, value: Any) -> list[Any]:
         if not isinstance(value, list):
             raise invalid(name, value, "It should be a list.")
         if len(value) > most:
             raise invalid(name, f"{len(value)} items", f"{name} count exceeds maximum value {most}")
-        return [read_one(name, one) for one in value]
+        return [read_one(name, item) for item in value]
 
     return read

@@ -1,4 +1,4 @@
-"""What somebody says of an alarm, checked, and with Aodh's defaults. Pure."""
+"""Validation of alarm definitions, with Aodh's defaults. Pure."""
 
 from __future__ import annotations
 
@@ -26,15 +26,16 @@ OK, ALARM, UNKNOWN = "ok", "alarm", "insufficient data"
 STATES = (OK, ALARM, UNKNOWN)
 SEVERITIES = ("low", "moderate", "critical")
 ACTIONS = {state: state.replace(" ", "_") + "_actions" for state in STATES}
-ACTIONS_MAX = 10  # for each state
+ACTIONS_MAX = 10  # Per state.
 ACTION_CHARS_MAX = 2048
 YEAR_S = 365 * time_constraints.DAY_S
 QUERY_CHARS_MAX = 8192
 METRICS_MAX = 100
 EVENT_CONDITIONS_MAX = 20
 CONSTRAINTS_MAX = 20
-DEPTH_MAX = 5  # of composite rules within each other
-BASIC_RULES_MAX = 20  # of a composite one: each asks for its statistics each time
+DEPTH_MAX = 5  # Nesting depth of composite rules.
+# Per composite rule, because each one queries its statistics at every evaluation.
+BASIC_RULES_MAX = 20
 
 RESOURCES = "gnocchi_resources_threshold"
 BY_METRICS = "gnocchi_aggregation_by_metrics_threshold"
@@ -42,28 +43,28 @@ BY_RESOURCES = "gnocchi_aggregation_by_resources_threshold"
 PROMETHEUS, EVENT, COMPOSITE = "prometheus", "event", "composite"
 MEMBER_HEALTH = "loadbalancer_member_health"
 TYPES = (RESOURCES, BY_METRICS, BY_RESOURCES, PROMETHEUS, EVENT, COMPOSITE, MEMBER_HEALTH)
-UNMEASURED = (EVENT, MEMBER_HEALTH)  # they ask nothing of metrics
+UNMEASURED = (EVENT, MEMBER_HEALTH)  # Alarm types that do not query metrics.
 
 _PLAIN = ("mean", "sum", "last", "max", "min", "std", "median", "first", "count")
 _AGGREGATIONS = (*_PLAIN, *(f"{percent}pct" for percent in range(1, 100)))
-AGGREGATIONS = frozenset(_AGGREGATIONS) | {f"rate:{one}" for one in _AGGREGATIONS}
+AGGREGATIONS = frozenset(_AGGREGATIONS) | {f"rate:{method}" for method in _AGGREGATIONS}
 
 
 def aggregation(name: str, value: Any) -> str:
-    """One that metrics may have."""
+    """Validate an aggregation method name, or raise Fault 400."""
     if not isinstance(value, str) or value not in AGGREGATIONS:
-        known = ", ".join(_PLAIN)
-        told = f"aggregation_method should be one of {known}, 1pct to 99pct, each also after rate:"
-        raise invalid(name, value, told)
+        method_names = ", ".join(_PLAIN)
+        message = f"aggregation_method should be one of {method_names}, 1pct to 99pct, each also after rate:"
+        raise invalid(name, value, message)
     return value
 
 
 def search(name: str, value: Any) -> str:
-    """A query for resources: JSON as text."""
-    found = text(QUERY_CHARS_MAX)(name, value)
+    """Validate a resource query, which is a JSON object encoded as a string."""
+    query_text = text(QUERY_CHARS_MAX)(name, value)
     with contextlib.suppress(ValueError):
-        if isinstance(decoded(found.encode()), dict):
-            return str(found)
+        if isinstance(decoded(query_text.encode()), dict):
+            return str(query_text)
     raise invalid(name, value, "It should be an object of JSON.")
 
 
@@ -101,18 +102,18 @@ CONDITION = {
 
 
 def condition(name: str, value: Any) -> Row:
-    """What an event is to have."""
-    found = parse_attributes(CONDITION, value, name)
+    """Parse one condition of an event rule's query, or raise Fault 400."""
+    parsed = parse_attributes(CONDITION, value, name)
     if any(
-        not (char.isascii() and char.isalnum()) and char not in ".',_-" for char in found["field"]
+        not (char.isascii() and char.isalnum()) and char not in ".',_-" for char in parsed["field"]
     ):
-        raise invalid("field", found["field"], "Query value or traits invalid.")
-    typed(found["value"], found["type"])
-    return found
+        raise invalid("field", parsed["field"], "Query value or traits invalid.")
+    typed(parsed["value"], parsed["type"])
+    return parsed
 
 
 def typed(value: str, kind: str) -> Any:
-    """A value as its type says. Raises Fault 400."""
+    """Convert a condition's value to its declared type, or raise Fault 400."""
     try:
         if kind == "integer":
             return int(value)
@@ -120,8 +121,8 @@ def typed(value: str, kind: str) -> Any:
             return float(value)
         return flag("value", value) if kind == "boolean" else value
     except ValueError:
-        told = f"Unable to convert the value {value[:80]} to the expected data type {kind}."
-        raise bad_request(told) from None
+        message = f"Unable to convert the value {value[:80]} to the expected data type {kind}."
+        raise bad_request(message) from None
 
 
 _EVENT = {
@@ -131,62 +132,65 @@ _EVENT = {
 
 
 def composite(name: str, value: Any) -> Row:
-    """`{"and" or "or": [rule, …]}` of rules that have a `type`, or are such ones themselves."""
-    found = _part(name, value, 1)
-    if sum(1 for _ in basic_rules(found)) > BASIC_RULES_MAX:
+    """Parse a composite rule: `{"and" or "or": [rule, …]}`.
+
+    Each element is a threshold rule with a `type`, or another composite rule.
+    """
+    parsed = _part(name, value, 1)
+    if sum(1 for _ in basic_rules(parsed)) > BASIC_RULES_MAX:
         raise bad_request(f"A composite rule has at most {BASIC_RULES_MAX} threshold rules")
-    return found
+    return parsed
 
 
 def _part(name: str, value: Any, depth: int) -> Row:
     if not isinstance(value, dict) or depth > DEPTH_MAX:
-        told = "It should be an object, within at most five others"
-        raise bad_request(f"Invalid input composite rule: {str(value)[:80]}. {told}")
+        message = "It should be an object, within at most five others"
+        raise bad_request(f"Invalid input composite rule: {str(value)[:80]}. {message}")
     if len(value) != 1:
         kind = value.get("type")
         if not kind:
             raise bad_request("type must be set in every rule")
         if not isinstance(kind, str) or kind not in THRESHOLDS:
-            told = f"should be one of: {', '.join(sorted(THRESHOLDS))}"
+            message = f"should be one of: {', '.join(sorted(THRESHOLDS))}"
             raise bad_request(
-                f"Unsupported sub-rule type :{str(kind)[:80]} in composite rule, {told}"
+                f"Unsupported sub-rule type :{str(kind)[:80]} in composite rule, {message}"
             )
-        rest = {key: one for key, one in value.items() if key != "type"}
+        rest = {key: item for key, item in value.items() if key != "type"}
         return {**parse_attributes(THRESHOLDS[kind], rest, name), "type": kind}
     word, parts = next(iter(value.items()))
     if word not in {"and", "or"}:
         raise bad_request('Threshold rules should be combined with "and" or "or"')
     if not isinstance(parts, list) or not 1 <= len(parts) <= BASIC_RULES_MAX:
-        told = f'"{word}" takes a list of 1 to {BASIC_RULES_MAX} rules'
-        raise bad_request(f"Invalid input composite rule: {told}")
-    return {word: [_part(name, one, depth + 1) for one in parts]}
+        message = f'"{word}" takes a list of 1 to {BASIC_RULES_MAX} rules'
+        raise bad_request(f"Invalid input composite rule: {message}")
+    return {word: [_part(name, part, depth + 1) for part in parts]}
 
 
 def basic_rules(rule: Row) -> Iterator[Row]:
-    """The threshold rules of a composite one, in the order in which they stand."""
+    """Yield the threshold rules of a composite rule, in order."""
     if "type" in rule:
         yield rule
         return
     for parts in rule.values():
-        for one in parts:
-            yield from basic_rules(one)
+        for part in parts:
+            yield from basic_rules(part)
 
 
 def constraint(name: str, value: Any) -> Row:
-    """A window of time."""
-    found = parse_attributes(CONSTRAINT, value, name)
+    """Parse a time constraint, validating its cron schedule and time zone."""
+    parsed = parse_attributes(CONSTRAINT, value, name)
     try:
-        time_constraints.schedule(found["start"])
+        time_constraints.schedule(parsed["start"])
     except ValueError as error:
-        raise invalid("start", found["start"], f"It should be in cron format: {error}.") from None
+        raise invalid("start", parsed["start"], f"It should be in cron format: {error}.") from None
     try:
-        time_constraints.zone(found["timezone"])
+        time_constraints.zone(parsed["timezone"])
     except ValueError as error:
         raise bad_request(str(error)) from None
-    if not found["description"]:
-        start, duration = found["start"], found["duration"]
-        found["description"] = f"Time constraint at {start} lasting for {duration} seconds"
-    return found
+    if not parsed["description"]:
+        start, duration = parsed["start"], parsed["duration"]
+        parsed["description"] = f"Time constraint at {start} lasting for {duration} seconds"
+    return parsed
 
 
 CONSTRAINT = {
@@ -199,12 +203,12 @@ CONSTRAINT = {
 
 
 def ignored(name: str, value: Any) -> None:
-    """What answers have and requests may give back: it is not the client's to say."""
+    """Discard a read-only attribute that clients may echo from a response."""
     del name, value
 
 
 def as_it_is(name: str, value: Any) -> Any:
-    """A rule, which is read when its type is known."""
+    """Return a rule unparsed; it is parsed once the alarm's type is known."""
     del name
     return value
 
@@ -230,48 +234,59 @@ ALARM_ATTRIBUTES = {
 }
 
 
-def alarm(given: Any) -> Row:
-    """Columns of an alarm, with `project_id` and `user_id` empty when they are not said. Raises Fault 400."""
-    found = parse_attributes(ALARM_ATTRIBUTES, given)
-    kind = found["type"]
-    rules = {one: found.pop(f"{one}_rule") for one in TYPES}
+def alarm(body: Any) -> Row:
+    """Parse an alarm definition into table columns, or raise Fault 400.
+
+    `project_id` and `user_id` are empty if they are not given.
+    """
+    parsed = parse_attributes(ALARM_ATTRIBUTES, body)
+    kind = parsed["type"]
+    rules = {alarm_type: parsed.pop(f"{alarm_type}_rule") for alarm_type in TYPES}
     if rules[kind] is None:
         raise bad_request(f"{kind}_rule must be set for {kind} type alarm")
-    others = [one for one in TYPES if one != kind and rules[one] is not None]
+    others = [
+        alarm_type for alarm_type in TYPES if alarm_type != kind and rules[alarm_type] is not None
+    ]
     if others:
         raise bad_request(f"{kind}_rule and {others[0]}_rule cannot be set at the same time")
-    names = [one["name"] for one in found["time_constraints"]]
+    names = [time_constraint["name"] for time_constraint in parsed["time_constraints"]]
     if len(set(names)) < len(names):
         raise bad_request("Time constraint names must be unique for a given alarm.")
     rule = _rule(kind, rules[kind])
     columns = ("name", "enabled", "repeat_actions", "type", "time_constraints")
     return {
-        **{name: found[name] for name in (*columns, "project_id", "user_id", "state", "severity")},
-        "description": found["description"] or _description(kind, rule),
-        # each address once, in the order in which they came
-        "actions": {state: list(dict.fromkeys(found[name])) for state, name in ACTIONS.items()},
+        **{name: parsed[name] for name in (*columns, "project_id", "user_id", "state", "severity")},
+        "description": parsed["description"] or _description(kind, rule),
+        # Deduplicate the URLs, preserving their order.
+        "actions": {state: list(dict.fromkeys(parsed[name])) for state, name in ACTIONS.items()},
         "rule": rule,
     }
 
 
-def _rule(kind: str, given: Any) -> Row:
+def _rule(kind: str, raw_rule: Any) -> Row:
     if kind == MEMBER_HEALTH:
-        return parse_attributes(_POOL, given, f"{kind}_rule")
+        return parse_attributes(_POOL, raw_rule, f"{kind}_rule")
     if kind == COMPOSITE:
-        return composite("composite_rule", given)
+        return composite("composite_rule", raw_rule)
     if kind == EVENT:
-        return _event_rule(given)
-    return parse_attributes(THRESHOLDS[kind], given, f"{kind}_rule")
+        return _event_rule(raw_rule)
+    return parse_attributes(THRESHOLDS[kind], raw_rule, f"{kind}_rule")
 
 
-def _event_rule(given: Any) -> Row:
-    """Types of other clouds are refused. Any mere word, a type without its end and any trait is taken, as Aodh's own tests demand: the alarm's reason tells."""
-    rule = parse_attributes(_EVENT, given, "event_rule")
-    wanted = rule["event_type"]
-    if "." in wanted and not any(map(event_types.kinds_of, (wanted, f"{wanted}.end"))):
-        known = sorted({name for one in event_types.KINDS.values() for name in one.types.values()})
-        told = f"This cloud has no such events. It has: {', '.join(known)}"
-        raise invalid("event_type", wanted, told)
+def _event_rule(raw_rule: Any) -> Row:
+    """Parse an event rule, rejecting dotted event types that this cloud lacks.
+
+    Aodh's tests require accepting any type without a dot, a type missing its `.end`, and any trait.
+    The alarm's reason then explains why it cannot fire.
+    """
+    rule = parse_attributes(_EVENT, raw_rule, "event_rule")
+    event_type = rule["event_type"]
+    if "." in event_type and not any(map(event_types.kinds_of, (event_type, f"{event_type}.end"))):
+        known_types = sorted(
+            {name for source in event_types.KINDS.values() for name in source.types.values()}
+        )
+        message = f"This cloud has no such events. It has: {', '.join(known_types)}"
+        raise invalid("event_type", event_type, message)
     return rule
 
 

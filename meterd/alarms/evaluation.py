@@ -1,4 +1,4 @@
-"""What an alarm comes to when its statistics are known: its state, the reason in Aodh's words, and data for whoever is told. Pure."""
+"""Alarm evaluation: the state, Aodh-style reason and data for given statistics. Pure."""
 
 from __future__ import annotations
 
@@ -20,14 +20,18 @@ OUTCOMES = {
 
 
 class Statistics(NamedTuple):
-    """Values of the last periods, the oldest first; `missing` says why there are none."""
+    """Values of the latest periods, oldest first. `missing` explains absent data."""
 
     values: Sequence[float]
     missing: str = ""
 
 
 class ThresholdResult(NamedTuple):
-    """What one threshold rule comes to. Where values are on both sides `state` is None, and `trend` is the side of the last one."""
+    """Result of one threshold rule.
+
+    If values lie on both sides of the threshold, `state` is None and `trend` is the side of the
+    latest value.
+    """
 
     state: str | None
     trend: str | None
@@ -37,39 +41,40 @@ class ThresholdResult(NamedTuple):
 
 
 class Decision(NamedTuple):
-    """A state, which may be the one before, why, and the same as data."""
+    """Evaluated state (possibly unchanged), with its reason as text and as data."""
 
     state: str
     reason: str
     data: Row
 
 
-def compare_to_threshold(rule: Row, found: Statistics) -> ThresholdResult:
-    """Compare values with a rule's threshold."""
+def compare_to_threshold(rule: Row, stats: Statistics) -> ThresholdResult:
+    """Compare statistics with a rule's threshold."""
     periods = rule.get("evaluation_periods")
-    missing = found.missing
-    if not missing and len(found.values) < (periods or 1):
+    missing = stats.missing
+    if not missing and len(stats.values) < (periods or 1):
         missing = f"{periods} datapoints are unknown" if periods else "datapoints are unknown"
     if missing:
-        return ThresholdResult(UNKNOWN, None, found.values, 0, missing)
+        return ThresholdResult(UNKNOWN, None, stats.values, 0, missing)
     compare, limit = COMPARISONS[rule["comparison_operator"]], rule["threshold"]
-    compared = [compare(value, limit) for value in found.values]
+    compared = [compare(value, limit) for value in stats.values]
     last = ALARM if compared[-1] else OK
     outside = sum(compared)
     if outside in {0, len(compared)}:
-        return ThresholdResult(last, None, found.values, outside)
-    return ThresholdResult(None, last, found.values, outside)
+        return ThresholdResult(last, None, stats.values, outside)
+    return ThresholdResult(None, last, stats.values, outside)
 
 
-def decide(alarm: Row, found: Sequence[Statistics]) -> Decision | None:
-    """The state of an alarm with the statistics of each of its threshold rules; None when there is nothing to say.
+def decide(alarm: Row, rule_stats: Sequence[Statistics]) -> Decision | None:
+    """Decide an alarm's state from the statistics of each of its threshold rules.
 
-    Without `repeat_actions` a state that stays is not worth a word, unless nothing is known.
+    Return None if the state is unchanged, unless the alarm has `repeat_actions` or the state is
+    "insufficient data".
     """
     if alarm["type"] == COMPOSITE:
-        decision = _composite(alarm, found)
+        decision = _composite(alarm, rule_stats)
     else:
-        decision = _threshold(alarm, compare_to_threshold(alarm["rule"], found[0]))
+        decision = _threshold(alarm, compare_to_threshold(alarm["rule"], rule_stats[0]))
     stays = decision.state == alarm["state"]
     return None if stays and decision.state != UNKNOWN and not alarm["repeat_actions"] else decision
 
@@ -99,22 +104,31 @@ def _data(disposition: str, count: int, last: float | None) -> Row:
     }
 
 
-def _composite(alarm: Row, found: Sequence[Statistics]) -> Decision:
-    """All rules together. One that changes sides has the state that it had, as far as that can be told."""
+def _composite(alarm: Row, rule_stats: Sequence[Statistics]) -> Decision:
+    """Decide a composite alarm's state.
+
+    If the result is otherwise unknown, a rule with mixed values counts as its inferred previous
+    state.
+    """
     rules = list(basic_rules(alarm["rule"]))
-    several = [compare_to_threshold(rule, one) for rule, one in zip(rules, found, strict=True)]
-    sure = [one.state for one in several]
+    results = [
+        compare_to_threshold(rule, stats) for rule, stats in zip(rules, rule_stats, strict=True)
+    ]
+    sure = [result.state for result in results]
     state = _combined(alarm["rule"], iter(sure))
     if state == UNKNOWN:
         opposite = {ALARM: OK, OK: ALARM}
         sure = [
-            one.state or (one.trend if alarm["state"] == UNKNOWN else opposite[str(one.trend)])
-            for one in several
+            result.state
+            or (result.trend if alarm["state"] == UNKNOWN else opposite[str(result.trend)])
+            for result in results
         ]
         state = _combined(alarm["rule"], iter(sure))
     names = (f"rule{number + 1}" for number in range(len(rules)))
     form = _form(alarm["rule"], names)
-    causes = {f"rule{at + 1}": rules[at] for at, one in enumerate(sure) if one == state}
+    causes = {
+        f"rule{at + 1}": rules[at] for at, rule_state in enumerate(sure) if rule_state == state
+    }
     begin = "transition to" if alarm["state"] != state else "remaining as"
     reason = (
         f"Composite rule alarm with composition form: {form} {begin} {state}, due to rules: "
@@ -125,19 +139,19 @@ def _composite(alarm: Row, found: Sequence[Statistics]) -> Decision:
 
 
 def _combined(rule: Row, states: Iterator[str | None]) -> str:
-    """The state of a rule of rules; `states` are those of the threshold rules in their order."""
+    """Combine the threshold rules' `states`, given in order, with and/or."""
     if "type" in rule:
         return next(states) or UNKNOWN
     word, parts = next(iter(rule.items()))
-    held = [_combined(one, states) for one in parts]
+    part_states = [_combined(part, states) for part in parts]
     one_is_enough, all_are_needed = (OK, ALARM) if word == "and" else (ALARM, OK)
-    if one_is_enough in held:
+    if one_is_enough in part_states:
         return one_is_enough
-    return all_are_needed if set(held) == {all_are_needed} else UNKNOWN
+    return all_are_needed if set(part_states) == {all_are_needed} else UNKNOWN
 
 
 def _form(rule: Row, names: Iterator[str]) -> str:
     if "type" in rule:
         return next(names)
     word, parts = next(iter(rule.items()))
-    return f"({f' {word} '.join([_form(one, names) for one in parts])})"
+    return f"({f' {word} '.join([_form(part, names) for part in parts])})"

@@ -1,9 +1,11 @@
-"""Looks at each alarm once a minute, in whichever API process comes first.
+"""Evaluation of each alarm once a minute, by whichever API process claims it.
 
-Who takes alarms sets, in the same transaction, when they are due again. So a process that dies leaves them to others a minute later; one that was
-frozen meanwhile finds that they have been taken anew, or changed, and leaves them as they are.
+A process claims alarms by setting their next due time in one transaction. If it dies, another
+process evaluates them a minute later. A process that was frozen finds them reclaimed or changed,
+and discards its results.
 
-Projects take turns, and each has one alarm looked at at a time: who asks much of metrics keeps his own alarms waiting.
+Projects take turns, with one alarm per project evaluated at a time. Expensive queries therefore
+delay only their own project's alarms.
 """
 
 from __future__ import annotations
@@ -30,14 +32,17 @@ from meterd.service import Service
 log = logging.getLogger("ringstack.alarms")
 
 LOOK_EVERY_S = 5.0
-AT_ONCE = 100  # taken in one transaction
-SIDE_BY_SIDE = 4  # projects
-LOOK_S = 20.0  # after which nothing more is begun: what is left is due still
+AT_ONCE = 100  # Alarms claimed per transaction.
+SIDE_BY_SIDE = 4  # Projects evaluated concurrently.
+LOOK_S = 20.0  # No evaluation starts after this long; the remaining alarms stay due.
 REASON_CHARS_MAX = 4000
 
 
 class MetricQueryCache:
-    """What one look asks of metrics, each thing once: a group's alarms for much and for little load ask the same."""
+    """Deduplication of metric queries within one evaluation pass.
+
+    For example, a scaling group's high-load and low-load alarms share a query.
+    """
 
     def __init__(self, service: Service, group: asyncio.TaskGroup) -> None:
         self._service = service
@@ -45,9 +50,9 @@ class MetricQueryCache:
         self._asked: dict[bytes, asyncio.Task[Statistics]] = {}
 
     async def ask(self, alarm: Row, rule: Row) -> Statistics:
-        """The values of a rule. Whatever goes wrong is the reason why nothing is known."""
-        asked = question(rule, alarm["evaluated_us"])
-        name = msgspec.json.encode((alarm["project_id"], alarm["user_id"], asked))
+        """Return a rule's statistics. Any error becomes the reason for missing data."""
+        metric_query = question(rule, alarm["evaluated_us"])
+        name = msgspec.json.encode((alarm["project_id"], alarm["user_id"], metric_query))
         if name not in self._asked:
             self._asked[name] = self._group.create_task(self._answer(alarm, rule))
         return await self._asked[name]
@@ -61,14 +66,17 @@ class MetricQueryCache:
 
 
 class Evaluator:
-    """One process's share of the alarms."""
+    """Alarm evaluation loop of one process."""
 
     def __init__(self, service: Service) -> None:
         self._service = service
         self._database = service.database
 
     async def put_right(self) -> None:
-        """Have those looked at that are put off for longer than anybody does: a clock was ahead, and would keep them silent until then."""
+        """Make alarms due now if they are scheduled over two intervals ahead.
+
+        That happens when a clock was ahead, and would silence them until then.
+        """
         now_us = self._service.now_us()
         ahead = TABLE.c.due_us > now_us + 2 * EVERY_US
         async with self._database.read() as db:
@@ -78,7 +86,7 @@ class Evaluator:
             await rows.update_where(db, TABLE, {"due_us": now_us}, ahead)
 
     async def run_for_ever(self) -> None:
-        """Look again and again until cancelled."""
+        """Evaluate due alarms repeatedly until cancelled."""
         while True:
             try:
                 await self.put_right()
@@ -86,20 +94,20 @@ class Evaluator:
                     pass
             except (Unavailable, sa.exc.SQLAlchemyError) as error:
                 log.warning("alarms wait for the database: %s", error)
-            except Exception:  # the other services run in this process, and end with it
+            except Exception:  # Do not crash: the other services share this process.
                 log.exception("alarms are not looked at for now")
             await asyncio.sleep(LOOK_EVERY_S)
 
     async def look(self) -> int:
-        """Take some alarms that are due, and evaluate them; how many."""
-        taken = await self._take()
+        """Claim and evaluate a batch of due alarms, and return the number claimed."""
+        claimed = await self._take()
         by_project: dict[str, list[Row]] = {}
-        for alarm in taken:
+        for alarm in claimed:
             by_project.setdefault(alarm["project_id"], []).append(alarm)
         left: list[Row] = []
         places, until_s = asyncio.Semaphore(SIDE_BY_SIDE), _time_s() + LOOK_S
 
-        async def some(waiting: list[Row], questions: MetricQueryCache) -> None:
+        async def evaluate_project(waiting: list[Row], questions: MetricQueryCache) -> None:
             for alarm in waiting:
                 async with places:
                     if _time_s() < until_s:
@@ -110,13 +118,13 @@ class Evaluator:
         async with asyncio.TaskGroup() as group:
             questions = MetricQueryCache(self._service, group)
             for waiting in by_project.values():
-                group.create_task(some(waiting, questions))
+                group.create_task(evaluate_project(waiting, questions))
         if left:
             await self._leave(left)
-        return len(taken)
+        return len(claimed)
 
     async def _leave(self, left: Sequence[Row]) -> None:
-        """Let alarms be due still that nobody has taken or changed meanwhile."""
+        """Make unevaluated alarms due again, unless reclaimed or changed meanwhile."""
         log.warning("%d alarms wait: others of their projects take long", len(left))
         async with self._database.write() as db:
             for alarm in left:
@@ -124,43 +132,46 @@ class Evaluator:
                 await rows.update_where(db, TABLE, {"due_us": alarm["evaluated_us"]}, *same)
 
     async def _take(self) -> list[Row]:
-        async with self._database.read() as db:  # mostly there is nothing, and no writer waits
+        # Usually nothing is due, so avoid taking the write lock.
+        async with self._database.read() as db:
             if not await self._due(db):
                 return []
         async with self._database.write() as db:
-            taken = await self._due(db)
+            claimed = await self._due(db)
             now_us = self._service.now_us()
             times = {"due_us": now_us + EVERY_US, "evaluated_us": now_us}
-            await rows.update_where(db, TABLE, times, TABLE.c.id.in_([row["id"] for row in taken]))
-        return [{**row, **times} for row in taken]
+            await rows.update_where(
+                db, TABLE, times, TABLE.c.id.in_([row["id"] for row in claimed])
+            )
+        return [{**row, **times} for row in claimed]
 
     async def _due(self, db: Connection) -> list[Row]:
         order = (TABLE.c.due_us, TABLE.c.id)
-        place = sa.func.row_number().over(partition_by=TABLE.c.project_id, order_by=order)
-        due = sa.select(TABLE.c.id, TABLE.c.due_us, place.label("place"))
+        rank_in_project = sa.func.row_number().over(partition_by=TABLE.c.project_id, order_by=order)
+        due = sa.select(TABLE.c.id, TABLE.c.due_us, rank_in_project.label("place"))
         first = due.where(TABLE.c.due_us <= self._service.now_us()).subquery()
         in_turn = sa.select(TABLE).join(first, first.c.id == TABLE.c.id)
         return await rows.fetch_all(db, in_turn.order_by(first.c.place, *order).limit(AT_ONCE))
 
     async def _evaluate(self, alarm: Row, questions: MetricQueryCache) -> None:
-        """One alarm. What fails here is tried again with the next look, and stops no other."""
+        """Evaluate one alarm. A failure is logged and retried at the next evaluation."""
         try:
             if alarm["type"] in UNMEASURED:
                 await self._tell_in_vain(alarm)
             elif time_constraints.any_open(alarm["time_constraints"], alarm["evaluated_us"]):
                 until_s = _time_s() + TIMEOUT_S
-                found = [
+                rule_stats = [
                     await questions.ask(alarm, rule) if _time_s() < until_s else TOO_LONG
                     for rule in rules_of(alarm)
                 ]
-                await self._conclude(alarm, found)
+                await self._conclude(alarm, rule_stats)
         except (Unavailable, sa.exc.SQLAlchemyError) as error:
             log.warning("alarm %s keeps its state for now: %s", alarm["id"], error)
         except Exception:
             log.exception("alarm %s", alarm["id"])
 
     async def _tell_in_vain(self, alarm: Row) -> None:
-        """An alarm that asks nothing of metrics is looked at once, and only if it can never be raised."""
+        """Record why an event or pool alarm can never fire, and stop evaluating it."""
         columns = {"state_reason": alarms.in_vain(alarm) or alarm["state_reason"], "due_us": None}
         same = TABLE.c.id == alarm["id"], TABLE.c.due_us == alarm["due_us"]
         async with self._database.write() as db:
@@ -168,8 +179,8 @@ class Evaluator:
                 db, TABLE, columns, *same, TABLE.c.changed_us == alarm["changed_us"]
             )
 
-    async def _conclude(self, alarm: Row, found: Sequence[Statistics]) -> None:
-        decision = decide(alarm, found)
+    async def _conclude(self, alarm: Row, rule_stats: Sequence[Statistics]) -> None:
+        decision = decide(alarm, rule_stats)
         if decision is None:
             return
         is_news = (decision.state, decision.reason) != (alarm["state"], alarm["state_reason"])
@@ -191,7 +202,7 @@ def _time_s() -> float:
 
 
 async def enter(db: Connection, service: Service, alarm: Row, decision: Decision) -> None:
-    """Put an alarm into a state, write that down, and have its actions done."""
+    """Apply a decision to an alarm, record any transition and queue its actions."""
     decision = decision._replace(reason=decision.reason[:REASON_CHARS_MAX])
     columns: Row = {"state": decision.state, "state_reason": decision.reason}
     stays = decision.state == alarm["state"]

@@ -1,6 +1,7 @@
-"""Whether an event is one that an alarm waits for. Pure.
+"""Matching of events against event alarm rules. Pure.
 
-An event is as Ceilometer has it: `{"message_id", "event_type", "generated", "traits": [[name, type, value], …]}`.
+Events use Ceilometer's format: `{"message_id", "event_type", "generated", "traits": [[name, type,
+value], …]}`.
 """
 
 from __future__ import annotations
@@ -17,25 +18,26 @@ from meterd.alarms.event_types import TRAIT
 
 
 def matches(rule: Row, event: Row) -> bool:
-    """Whether the type is right, and all conditions hold."""
+    """Return True if the event's type matches and all of the rule's conditions hold."""
     is_wanted = fnmatchcase(event["event_type"], rule["event_type"])
     return is_wanted and all(_holds(condition, event) for condition in rule["query"])
 
 
 def _holds(condition: Row, event: Row) -> bool:
-    found, wanted = _value(condition["field"], event), condition["value"]
-    if found is None:
+    actual, expected = _value(condition["field"], event), condition["value"]
+    if actual is None:
         return False
-    if not condition["type"] and isinstance(found, int):  # as texts, 2 is more than 10
+    # Compare numerically, because as strings "2" is greater than "10".
+    if not condition["type"] and isinstance(actual, int):
         with contextlib.suppress(ValueError):
-            wanted = float(wanted)
+            expected = float(expected)
     elif condition["type"] in {"", "string"}:
-        found = str(found)
+        actual = str(actual)
     else:
-        wanted = typed(wanted, condition["type"])
+        expected = typed(expected, condition["type"])
     try:
-        return COMPARISONS[condition["op"]](found, wanted)
-    except TypeError:  # a text is neither less nor greater than a number
+        return COMPARISONS[condition["op"]](actual, expected)
+    except TypeError:  # A string cannot be ordered against a number.
         return False
 
 
@@ -46,7 +48,7 @@ def _value(name: str, event: Row) -> Any:
 
 
 def decided(alarm: Row, event: Row) -> Decision:
-    """What such an event makes of an alarm."""
+    """Return the "alarm" decision for an event that matches the alarm's rule."""
     query = json.dumps(alarm["rule"]["query"], sort_keys=True)
     kind = event["event_type"]
     reason = f"Event <id={event['message_id']},event_type={kind}> hits the query <query={query}>."

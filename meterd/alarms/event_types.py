@@ -1,4 +1,7 @@
-"""Which events there are, under the names and with the traits that Ceilometer gives those of Nova, Cinder, Glance and Neutron. Pure."""
+"""Event types and traits, named as in Ceilometer. Pure.
+
+They cover Nova, Cinder, Glance and Neutron resources.
+"""
 
 from __future__ import annotations
 
@@ -10,25 +13,30 @@ from core.sql.rows import Row
 
 NEVER = "This alarm can never be raised: "
 TRAIT = "traits."
-TEXT, INTEGER = 1, 2  # types of traits
-FIELDS = frozenset({"message_id", "event_type", "generated"})  # beside traits
-CHANGED = "changed"  # what happens to a server whenever it comes into another state
+TEXT, INTEGER = 1, 2  # Trait type codes.
+# Event fields other than traits.
+FIELDS = frozenset({"message_id", "event_type", "generated"})
+CHANGED = "changed"  # Action reported for every state change of a server.
 
 
 class EventSource(NamedTuple):
-    """Events of a kind of thing, by what its service says has happened; and traits, by where they stand in its row (`flavor.name`)."""
+    """Events of one resource type.
+
+    `types` maps the service's actions to event types, and `traits` maps trait names to paths in the
+    row, such as `flavor.name`.
+    """
 
     types: Mapping[str, str]
     traits: Mapping[str, str]
 
 
-def _traits(owner: str = "project_id", **own: str) -> dict[str, str]:
-    return {"tenant_id": owner, "project_id": owner, "resource_id": "id", **own}
+def _traits(owner: str = "project_id", **extra_traits: str) -> dict[str, str]:
+    return {"tenant_id": owner, "project_id": owner, "resource_id": "id", **extra_traits}
 
 
 def _ends(prefix: str, *same: str, **other: str) -> dict[str, str]:
     names = {name: name for name in same} | other
-    return {what: f"{prefix}.{name}.end" for what, name in names.items()}
+    return {action: f"{prefix}.{name}.end" for action, name in names.items()}
 
 
 _SERVER = "compute.instance"
@@ -42,10 +50,10 @@ KINDS: Mapping[str, EventSource] = {
             **_ends(_SERVER, start="power_on", stop="power_off", createImage="snapshot"),
             **_ends(_SERVER, migrate="resize", evacuate="rebuild"),
             **_ends(f"{_SERVER}.resize", confirmResize="confirm", revertResize="revert"),
-            **{f"{what}_volume": f"{_SERVER}.volume.{what}" for what in ("attach", "detach")},
+            **{f"{action}_volume": f"{_SERVER}.volume.{action}" for action in ("attach", "detach")},
             **{
-                f"{what} failed": f"{_SERVER}.{what}.error"
-                for what in ("create", "rebuild", "resize")
+                f"{action} failed": f"{_SERVER}.{action}.error"
+                for action in ("create", "rebuild", "resize")
             },
             "migrate failed": f"{_SERVER}.resize.error",
             "evacuate failed": f"{_SERVER}.rebuild.error",
@@ -78,18 +86,18 @@ KINDS: Mapping[str, EventSource] = {
 
 
 def traits_of(kind: EventSource, row: Row) -> list[list[Any]]:
-    """Name, type and value of those that a thing has."""
-    found = []
-    for name, place in kind.traits.items():
-        column, _, within = place.partition(".")
+    """Return `[name, type, value]` for each trait that is set in a resource's row."""
+    traits = []
+    for name, path in kind.traits.items():
+        column, _, within = path.partition(".")
         value = row[column][within] if within else row[column]
         if value is not None:
-            found.append([name, INTEGER if isinstance(value, int) else TEXT, value])
-    return found
+            traits.append([name, INTEGER if isinstance(value, int) else TEXT, value])
+    return traits
 
 
 def kinds_of(pattern: str) -> list[EventSource]:
-    """Things that have events of such a type."""
+    """Return the event sources that have an event type matching a glob pattern."""
     return [
         kind
         for kind in KINDS.values()
@@ -98,10 +106,12 @@ def kinds_of(pattern: str) -> list[EventSource]:
 
 
 def unmatchable_reason(rule: Row) -> str:
-    """Why no event can ever be one that a rule waits for; nothing when one can."""
+    """Return why no event can ever match a rule, or "" if one can."""
     kinds = kinds_of(rule["event_type"])
     if not kinds:
         return f"{NEVER}this cloud has no events of the type {rule['event_type']}"
-    asked = {condition["field"] for condition in rule["query"]} - FIELDS
-    lacking = min((asked - {TRAIT + name for name in kind.traits} for kind in kinds), key=len)
+    trait_fields = {condition["field"] for condition in rule["query"]} - FIELDS
+    lacking = min(
+        (trait_fields - {TRAIT + name for name in kind.traits} for kind in kinds), key=len
+    )
     return f"{NEVER}its events have no {', '.join(sorted(lacking))}" if lacking else ""

@@ -1,7 +1,9 @@
-"""Alarms on events hear of them: of what has happened to servers, volumes, snapshots, images and floating addresses.
+"""Delivery of resource events to event alarms.
 
-What has happened is written down in the transaction in which it happens, which is one row whatever many alarms a project has. Who waits for it is
-looked for afterwards, some in each transaction, so nobody's alarms keep a server from its work.
+Events come from servers, volumes, snapshots, images and floating IPs.
+
+An event is recorded as one job row in the transaction that causes it, regardless of the number of
+alarms. Alarms are matched afterwards in batches, so they never delay a resource operation.
 """
 
 from __future__ import annotations
@@ -28,12 +30,12 @@ from meterd.service import Service
 from meterd.tables.alarm import work
 
 KIND = "alarm.event"
-AT_ONCE = 20  # alarms in one transaction
+AT_ONCE = 20  # Alarms per transaction.
 WAITING = (TABLE.c.type == EVENT, TABLE.c.enabled)
 
 
 def subscribe(service: Service) -> None:
-    """Have alarms hear of what happens, and of the end of their projects."""
+    """Subscribe alarms to resource events and to the deletion of their projects."""
     project_cleanup.subscribe(service)
 
     async def hear(db: Connection, changes: Changes) -> None:
@@ -44,35 +46,41 @@ def subscribe(service: Service) -> None:
     service.database.accounts.append(hear)
 
 
-async def tell(service: Service, db: Connection, several: Sequence[ResourceEvent]) -> None:
-    """Write down those events for which an alarm waits, with things as they are at the end of the transaction."""
-    for one in several:
-        kind = KINDS[one.kind]
-        if one.what not in kind.types:
+async def tell(service: Service, db: Connection, resource_events: Sequence[ResourceEvent]) -> None:
+    """Queue a job for each event whose project has an enabled event alarm.
+
+    Traits reflect the resource at the end of the transaction.
+    """
+    for resource_event in resource_events:
+        kind = KINDS[resource_event.kind]
+        if resource_event.what not in kind.types:
             continue
-        table, _, _ = billable_resources.KINDS[one.kind]
-        row = await rows.by_id(db, table, one.row["id"]) or dict(one.row)
+        table, _, _ = billable_resources.KINDS[resource_event.kind]
+        row = await rows.by_id(db, table, resource_event.row["id"]) or dict(resource_event.row)
         project_id = row.get(kind.traits["project_id"])
         waiting = sa.select(TABLE.c.id).where(TABLE.c.project_id == project_id, *WAITING)
-        if project_id is None or not await rows.fetch_one(db, waiting.limit(1)):  # as nearly always
+        # This is the usual case.
+        if project_id is None or not await rows.fetch_one(db, waiting.limit(1)):
             continue
         now_us, name = service.now_us(), service.new_id()
-        event: Row = {"message_id": name, "event_type": kind.types[one.what]}
+        event: Row = {"message_id": name, "event_type": kind.types[resource_event.what]}
         event |= {"traits": traits_of(kind, row), "generated": time_text(now_us)}
         by = Requester(project_id, row.get("user_id", ""), f"req-{name}")
-        told = {"event": event, "after": ""}
-        await JOBS.add(db, Job(name, KIND, row["id"], by, now_us, notifier.DEADLINE_S, 0, told))
+        parameters = {"event": event, "after": ""}
+        await JOBS.add(
+            db, Job(name, KIND, row["id"], by, now_us, notifier.DEADLINE_S, 0, parameters)
+        )
         after_commit(db, "alarms", service.wake)
 
 
 async def raise_all(service: Service, row: Row) -> Finish:
-    """Tell an event to the alarms of its project, each once."""
+    """Job handler that matches an event once against each of its project's alarms."""
     event, after = row["parameters"]["event"], row["parameters"]["after"]
     while True:
         async with service.database.write() as db:
-            mine = (TABLE.c.project_id == row["project_id"], *WAITING, TABLE.c.id > after)
-            some = sa.select(TABLE).where(*mine).order_by(TABLE.c.id).limit(AT_ONCE)
-            alarms = await rows.fetch_all(db, some)
+            conditions = (TABLE.c.project_id == row["project_id"], *WAITING, TABLE.c.id > after)
+            batch_query = sa.select(TABLE).where(*conditions).order_by(TABLE.c.id).limit(AT_ONCE)
+            alarms = await rows.fetch_all(db, batch_query)
             if not alarms:
                 return nothing
             await occurred(db, service, alarms, event, row["created_us"])
@@ -84,7 +92,10 @@ async def raise_all(service: Service, row: Row) -> Finish:
 async def occurred(
     db: Connection, service: Service, alarms: Sequence[Row], event: Row, when_us: int
 ) -> None:
-    """Raise those alarms that wait for an event; one that is raised already only when it repeats."""
+    """Fire the alarms that match an event.
+
+    An alarm that is already firing fires again only with `repeat_actions`.
+    """
     for alarm in alarms:
         if alarm["state"] == ALARM and not alarm["repeat_actions"]:
             continue
@@ -95,6 +106,6 @@ async def occurred(
 
 
 def worker_of(service: Service) -> Worker[Service]:
-    """One process's share of what alarms are to hear, and of what is to be said of them."""
+    """Return this process's worker for event, notification and project cleanup jobs."""
     handlers = {KIND: JobHandler(raise_all), notifier.KIND: notifier.HANDLER}
     return Worker(service, JOBS, handlers | {project_cleanup.KIND: project_cleanup.HANDLER})

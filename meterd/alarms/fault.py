@@ -1,4 +1,7 @@
-"""Refusals in the Alarming API's form: {"error_message": {"faultstring", "faultcode", "debuginfo"}}. Pure."""
+"""Errors in the Alarming API's format. Pure.
+
+The body is `{"error_message": {"faultstring", "faultcode", "debuginfo"}}`.
+"""
 
 from __future__ import annotations
 
@@ -11,29 +14,29 @@ from core.http.server import Response
 
 
 def refusal(fault: Fault) -> Response:
-    """The response to a refusal."""
-    told = {
+    """Render a Fault as an Aodh error response."""
+    error_message = {
         "faultstring": fault.message,
         "faultcode": "Client" if fault.status < 500 else "Server",
         "debuginfo": None,
     }
-    body = msgspec.json.encode({"error_message": told})
+    body = msgspec.json.encode({"error_message": error_message})
     return Response(fault.status, [JSON, *fault.headers], body)
 
 
-def invalid(name: str, value: Any, why: str) -> Fault:
-    """400 for one attribute; long values are cut."""
-    shown = str(value)
-    if len(shown) > 80:
-        shown = shown[:77] + "..."
-    return bad_request(f"Invalid input for field/attribute {name}. Value: '{shown}'. {why}")
+def invalid(name: str, value: Any, reason: str) -> Fault:
+    """Return a 400 Fault for an invalid attribute, truncating long values."""
+    value_text = str(value)
+    if len(value_text) > 80:
+        value_text = value_text[:77] + "..."
+    return bad_request(f"Invalid input for field/attribute {name}. Value: '{value_text}'. {reason}")
 
 
 def not_authorized(aspect: str, name: str) -> Fault:
-    """401 for what is somebody else's, as Aodh has it."""
+    """Return Aodh's 401 Fault for access to another project's or user's resource."""
     return Fault(401, f"Not Authorized to access {aspect} {name[:80]}")
 
 
-def not_built(what: str) -> Fault:
-    """501 for what is documented and not here."""
-    return Fault(501, what)
+def not_built(message: str) -> Fault:
+    """Return a 501 Fault for a documented feature that is not implemented."""
+    return Fault(501, message)

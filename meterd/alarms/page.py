@@ -1,4 +1,4 @@
-"""Pages of a table in any order: the next one begins behind a row that the client names, whatever has been added since."""
+"""Marker-based pagination of a table in any order, stable under insertions."""
 
 from __future__ import annotations
 
@@ -26,10 +26,13 @@ async def page(
     limit: int | None = None,
     marker: str | None = None,
 ) -> list[Row]:
-    """Rows in an order (fields, and whether the greatest come first); without one the newest first. Raises Fault 400."""
-    wanted = list(dict(order).items()) or [("timestamp", True)]
-    columns = [(fields[name].column, descending) for name, descending in wanted]
-    columns.append((table.c.id, columns[-1][1]))  # so that no two rows are equal
+    """Return a page of rows, or raise Fault 400 for an unknown marker.
+
+    `order` has (field, descending) pairs; the default is newest first.
+    """
+    sort_keys = list(dict(order).items()) or [("timestamp", True)]
+    columns = [(fields[name].column, descending) for name, descending in sort_keys]
+    columns.append((table.c.id, columns[-1][1]))  # The ID breaks ties.
     statement = sa.select(table).where(*conditions)
     if marker:
         values = sa.select(*(column for column, _ in columns)).where(*conditions)
@@ -44,10 +47,12 @@ async def page(
 
 
 def _behind(columns: list[tuple[sa.ColumnElement[Any], bool]], last: Sequence[Any]) -> Condition:
-    """What comes after a row: the same at first, then one value that is further on."""
-    several = []
-    for place, (column, descending) in enumerate(columns):
-        same = [one == last[at] for at, (one, _) in enumerate(columns[:place])]
-        further = column < last[place] if descending else column > last[place]
-        several.append(sa.and_(*same, further))
-    return sa.or_(*several)
+    """Return the condition for rows that sort after `last`."""
+    alternatives = []
+    for index, (column, descending) in enumerate(columns):
+        same = [
+            earlier_column == last[at] for at, (earlier_column, _) in enumerate(columns[:index])
+        ]
+        further = column < last[index] if descending else column > last[index]
+        alternatives.append(sa.and_(*same, further))
+    return sa.or_(*alternatives)

@@ -1,4 +1,7 @@
-"""What may be asked of alarms and of their history, as conditions of SQL: `q.field=…` of lists, and Aodh's small language of JSON."""
+"""Translation of alarm and history queries into SQL conditions.
+
+It covers `q.field=…` list filters and Aodh's JSON query language.
+"""
 
 from __future__ import annotations
 
@@ -31,20 +34,20 @@ COMPARISONS: Mapping[str, Callable[[Any, Any], Any]] = {
     "=>": operator.ge,
 }
 LEAVES_MAX = 100
-DEPTH_MAX = 20  # SQLite reads not many more parentheses within each other
+DEPTH_MAX = 20  # SQLite cannot parse much deeper nesting.
 VALUES_MAX = 500
 OTHER_NAMES = {"user": "user_id", "project": "project_id"}
 
 
 class Field(NamedTuple):
-    """An attribute by which one may ask and sort."""
+    """Filterable and sortable attribute: its column and its value parser."""
 
     column: sa.ColumnElement[Any]
     read: Read
 
 
 class QueryFilter(NamedTuple):
-    """One `q` of a list: `op` is as the client wrote it."""
+    """One `q` filter of a list request. `op` is not yet validated."""
 
     field: str
     op: str
@@ -52,17 +55,17 @@ class QueryFilter(NamedTuple):
 
 
 def time_us(name: str, value: Any) -> int:
-    """ISO 8601, in UTC when it does not say."""
+    """Parse an ISO 8601 time, UTC by default, into microseconds since 1970."""
     try:
-        found = dt.datetime.fromisoformat(value)
-        aware = found if found.tzinfo else found.replace(tzinfo=dt.UTC)
+        parsed = dt.datetime.fromisoformat(value)
+        aware = parsed if parsed.tzinfo else parsed.replace(tzinfo=dt.UTC)
         return (aware - dt.datetime.fromtimestamp(0, dt.UTC)) // dt.timedelta(microseconds=1)
     except (TypeError, ValueError, OverflowError):
         raise invalid(name, value, "Failed to parse the timestamp value.") from None
 
 
 WORDS: Read = text(1024)
-_RANK = {name: place for place, name in enumerate(SEVERITIES)}
+_RANK = {name: rank for rank, name in enumerate(SEVERITIES)}
 
 
 def _texts(table: sa.Table, *names: str) -> dict[str, Field]:
@@ -76,7 +79,7 @@ def _rank(name: str, value: Any) -> int:
 
 
 def _severity(table: sa.Table) -> Field:
-    """By what it means, not by its letters."""
+    """Return a field that compares severities by rank rather than alphabetically."""
     return Field(sa.case(_RANK, value=table.c.severity, else_=0), _rank)
 
 
@@ -92,7 +95,7 @@ ALARM_FIELDS: Mapping[str, Field] = {
 ALARM_MORE = {**ALARM_FIELDS, **_texts(alarm, "description", "state_reason")}
 CHANGE_FIELDS: Mapping[
     str, Field
-] = {  # not `detail`: questions would tell bit by bit what is hidden in it
+] = {  # `detail` is excluded, because filters could reveal its hidden secrets bit by bit.
     "event_id": Field(change.c.id, WORDS),
     **_texts(change, "alarm_id", "on_behalf_of", "project_id", "user_id", "type"),
     "timestamp": Field(change.c.changed_us, time_us),
@@ -101,59 +104,73 @@ CHANGE_FIELDS: Mapping[
 
 
 def asked(query: Query) -> list[QueryFilter]:
-    """What `q.field`, `q.op` and `q.value` say, which belong together by their order. Raises Fault 400."""
-    given: dict[str, list[str]] = {"field": [], "op": [], "value": [], "type": []}
+    """Pair up `q.field`, `q.op` and `q.value` by position, or raise Fault 400."""
+    values_by_part: dict[str, list[str]] = {"field": [], "op": [], "value": [], "type": []}
     for name, value in query.fields:
         start, _, part = name.partition(".")
-        if start == "q" and part in given:
-            given[part].append(value)
+        if start == "q" and part in values_by_part:
+            values_by_part[part].append(value)
         elif start == "q":
             raise bad_request(f'Unknown argument: "{name[:80]}"')
-    count = len(given["field"])
-    if len(given["value"]) != count or not {len(given["op"]), len(given["type"])} <= {0, count}:
+    count = len(values_by_part["field"])
+    if len(values_by_part["value"]) != count or not {
+        len(values_by_part["op"]),
+        len(values_by_part["type"]),
+    } <= {0, count}:
         raise bad_request("Each q.field needs a q.value, and q.op and q.type for all or for none")
     if count > LEAVES_MAX:
         raise bad_request(f"There are at most {LEAVES_MAX} q.field")
-    ops = given["op"] or ["eq"] * count
-    return [QueryFilter(*one) for one in zip(given["field"], ops, given["value"], strict=True)]
+    ops = values_by_part["op"] or ["eq"] * count
+    return [
+        QueryFilter(*parts)
+        for parts in zip(values_by_part["field"], ops, values_by_part["value"], strict=True)
+    ]
 
 
-def filtered(tree: Any, fields: Mapping[str, Field], own: str, project_id: str | None) -> Condition:
-    """A filter as a condition. Who is limited to a project may name no other in the field `own`. Raises Fault 400, 401, 501."""
+def filtered(
+    tree: Any, fields: Mapping[str, Field], project_field: str, project_id: str | None
+) -> Condition:
+    """Translate a JSON filter into an SQL condition.
+
+    If `project_id` is set, the filter may not name another project in `project_field`.
+
+    Raises:
+        Fault: 400 if invalid, 401 for another project, or 501 for the `=~` operator.
+    """
     count = 0
 
-    def leaf(compare: Callable[[Any, Any], Any], given: Any) -> Condition:
+    def leaf(compare: Callable[[Any, Any], Any], comparison: Any) -> Condition:
         nonlocal count
         count += 1
-        if not isinstance(given, dict) or len(given) != 1 or count > LEAVES_MAX:
+        if not isinstance(comparison, dict) or len(comparison) != 1 or count > LEAVES_MAX:
             raise _wrong(f"a comparison has one field, and there are at most {LEAVES_MAX}")
-        said, value = next(iter(given.items()))
-        name = str(OTHER_NAMES.get(said, said))
+        field_name, value = next(iter(comparison.items()))
+        name = str(OTHER_NAMES.get(field_name, field_name))
         if name not in fields:
             raise _wrong(f"{name[:80]} is none of {', '.join(fields)}")
-        if name == own and project_id is not None and value != project_id:
+        if name == project_field and project_id is not None and value != project_id:
             raise not_authorized("project", str(value))
-        found: Condition = compare(fields[name], (name, value))
-        return found
+        condition: Condition = compare(fields[name], (name, value))
+        return condition
 
-    def one_of(field: Field, given: tuple[str, Any]) -> Any:
-        name, values = given
+    def one_of(field: Field, operand: tuple[str, Any]) -> Any:
+        name, values = operand
         if not isinstance(values, list) or not 1 <= len(values) <= VALUES_MAX:
             raise _wrong(f'"in" takes a list of 1 to {VALUES_MAX} values')
         return field.column.in_([field.read(name, value) for value in values])
 
-    def part(given: Any, depth: int) -> Condition:
+    def part(node: Any, depth: int) -> Condition:
         if depth > DEPTH_MAX:
             raise _wrong(f"there are at most {DEPTH_MAX} levels")
-        if not isinstance(given, dict) or len(given) != 1:
+        if not isinstance(node, dict) or len(node) != 1:
             raise _wrong("each part is an object with one operator")
-        word, rest = next(iter(given.items()))
+        word, rest = next(iter(node.items()))
         word = word.lower()
         if word in {"and", "or"}:
             if not isinstance(rest, list) or len(rest) < 2:
                 raise _wrong(f'"{word}" takes a list of two or more')
-            several = [part(one, depth + 1) for one in rest]
-            return sa.and_(*several) if word == "and" else sa.or_(*several)
+            conditions = [part(child, depth + 1) for child in rest]
+            return sa.and_(*conditions) if word == "and" else sa.or_(*conditions)
         if word == "not":
             return sa.not_(part(rest, depth + 1))
         if word == "in":
@@ -167,45 +184,49 @@ def filtered(tree: Any, fields: Mapping[str, Field], own: str, project_id: str |
     return part(tree, 0)
 
 
-def _compared(word: str, field: Field, given: tuple[str, Any]) -> Any:
-    value = field.read(*given)
+def _compared(word: str, field: Field, operand: tuple[str, Any]) -> Any:
+    value = field.read(*operand)
     if isinstance(value, bool) and word not in {"=", "!="}:
-        raise _wrong(f"{given[0]} is neither less nor greater than another")
+        raise _wrong(f"{operand[0]} is neither less nor greater than another")
     return COMPARISONS[word](field.column, value)
 
 
-def _wrong(why: str) -> Exception:
-    return bad_request(f"Filter expression not valid: {why}")
+def _wrong(reason: str) -> Exception:
+    return bad_request(f"Filter expression not valid: {reason}")
 
 
 def read_json(name: str, value: Any) -> Any:
-    """JSON within a text. Raises Fault 400."""
+    """Decode JSON embedded in a string, or raise Fault 400."""
     try:
         return decoded(value.encode())
     except (AttributeError, ValueError):
         raise bad_request(f"{name} expression not valid: it is no JSON") from None
 
 
-def order(given: Any, fields: Mapping[str, Field]) -> Iterator[tuple[str, bool]]:
-    """Names of fields, and whether the greatest come first: `[{"name": "asc"}, …]`. Raises Fault 400."""
-    if not isinstance(given, list) or len(given) > len(fields):
+def order(order_by: Any, fields: Mapping[str, Field]) -> Iterator[tuple[str, bool]]:
+    """Yield (field, descending) pairs from `[{"name": "asc"}, …]`, or raise Fault 400."""
+    if not isinstance(order_by, list) or len(order_by) > len(fields):
         raise bad_request("Order-by expression not valid: it is a list of objects")
-    for one in given:
-        name, way = next(iter(one.items())) if isinstance(one, dict) and len(one) == 1 else ("", "")
+    for item in order_by:
+        name, way = (
+            next(iter(item.items())) if isinstance(item, dict) and len(item) == 1 else ("", "")
+        )
         name = OTHER_NAMES.get(name, name)
         if name not in fields or str(way).lower() not in {"asc", "desc"}:
-            raise bad_request(f"Order-by expression not valid: {str(one)[:80]}")
+            raise bad_request(f"Order-by expression not valid: {str(item)[:80]}")
         yield name, str(way).lower() == "desc"
 
 
 def sorts(query: Query, fields: Mapping[str, Field]) -> Iterator[tuple[str, bool]]:
-    """The same of a list's `sort=name:asc`. Raises Fault 400."""
+    """Yield (field, descending) pairs from `sort=name:asc`, or raise Fault 400."""
     for field, value in query.fields:
         name, _, way = value.partition(":")
         if field == "sort" and (name not in fields or way not in {"", "asc", "desc"}):
-            told = (
+            expected = (
                 "a pair of sort key and sort dir combined with ':', of which 'asc' is the default"
             )
-            raise invalid("sort", value, f"It should be {told}; the keys are: {', '.join(fields)}")
+            raise invalid(
+                "sort", value, f"It should be {expected}; the keys are: {', '.join(fields)}"
+            )
         if field == "sort":
             yield name, way == "desc"

@@ -1,4 +1,4 @@
-"""The policy rules of the Alarming API with their documented defaults, by Aodh's names."""
+"""Policy rules of the Alarming API, with Aodh's names and documented defaults."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ WRITE = (
 )
 ADMINISTER = (
     *("telemetry:delete_quotas", "telemetry:get_alarms:all_projects", "telemetry:update_quotas"),
-    "segregation",  # who sees and makes alarms of all projects and users
+    "segregation",  # Allows viewing and creating alarms for all projects and users.
 )
 RULES = (
     Rule("context_is_admin", "role:admin"),

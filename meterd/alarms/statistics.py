@@ -1,4 +1,7 @@
-"""What alarms ask of metrics: the APIs of this process, with no more than the rights of the alarm's project."""
+"""Retrieval of alarm statistics through in-process APIs.
+
+Queries run with only the rights of the alarm's project.
+"""
 
 from __future__ import annotations
 
@@ -34,44 +37,44 @@ from meterd.service import Service
 
 METRIC, PROMQL = "/metric/v1", "/prometheus/api/v1/query"
 SECOND_US = 1_000_000
-TIMEOUT_S = 20.0  # of all rules of an alarm
+TIMEOUT_S = 20.0  # For all rules of one alarm together.
 FAILED = "alarm statistics retrieval failed: "
 TOO_LONG = Statistics((), f"{FAILED}it took too long")
 NO_STEP = "No datapoint for granularity {}"
 
 
 def rules_of(alarm: Row) -> list[Row]:
-    """The threshold rules of an alarm, each with its type. Pure."""
+    """Return an alarm's threshold rules, each including its type."""
     if alarm["type"] == COMPOSITE:
         return list(basic_rules(alarm["rule"]))
     return [] if alarm["type"] in UNMEASURED else [{**alarm["rule"], "type": alarm["type"]}]
 
 
 async def statistics(service: Service, alarm: Row, rule: Row, now_us: int) -> Statistics:
-    """Values of the last periods of a rule. Whatever goes wrong is said in them."""
+    """Return a rule's values for the latest periods. Errors are reported in `missing`."""
     method, target, body = question(rule, now_us)
     context = service.context(alarm["project_id"], alarm["user_id"])
     try:
         async with asyncio.timeout(TIMEOUT_S):
-            status, answer = await service.apps.ask(context, method, target, body)
+            status, response_body = await service.apps.ask(context, method, target, body)
     except TimeoutError:
         return TOO_LONG
     if status == 404:
-        return Statistics((), absent(rule, _message(answer)))
+        return Statistics((), absent(rule, _message(response_body)))
     if status >= 300:
-        return Statistics((), f"{FAILED}{_message(answer)} (HTTP {status})")
+        return Statistics((), f"{FAILED}{_message(response_body)} (HTTP {status})")
     is_traffic = rule.get("metric") in file_in(service.choices).now().traffic
     return read(
-        rule, answer, now_us if is_traffic and rule["aggregation_method"] == "sum" else None
+        rule, response_body, now_us if is_traffic and rule["aggregation_method"] == "sum" else None
     )
 
 
 def question(rule: Row, now_us: int) -> tuple[str, str, Any]:
-    """Method, target and body of the request for a rule's values. Pure."""
+    """Return the method, target and body of the request for a rule's values."""
     if rule["type"] == PROMETHEUS:
-        asked = {"query": rule["query"], "time": f"{now_us / SECOND_US:.3f}"}
-        return "GET", f"{PROMQL}?{urlencode(asked)}", None
-    # one more than are compared: the last is not complete yet
+        params = {"query": rule["query"], "time": f"{now_us / SECOND_US:.3f}"}
+        return "GET", f"{PROMQL}?{urlencode(params)}", None
+    # Request one extra period, because the latest is still incomplete.
     window_us = rule["granularity"] * (rule["evaluation_periods"] + 1) * SECOND_US
     times = {"start": time_text(now_us - window_us), "stop": time_text(now_us)}
     common = {**times, "granularity": rule["granularity"]}
@@ -84,41 +87,52 @@ def question(rule: Row, now_us: int) -> tuple[str, str, Any]:
     plain = method.removeprefix("rate:")
     values: list[Any] = ["metric", *([name, plain] for name in metrics)]
     if plain != method:
-        # of each metric: that of the mean would fall when one joins that begins at 0
+        # Take each metric's rate first. The rate of the mean would drop when a new metric starts at
+        # 0.
         values = ["rateofchange", values]
-    # metrics have no order and are few: of the last, first or percentile of each the mean is taken
+    # The metrics are few and unordered, so last, first and percentiles are combined with the mean.
     body: Row = {"operations": ["aggregate", plain if plain in ACROSS else "mean", values]}
     if rule["type"] == BY_RESOURCES:
         search = decoded(rule["query"].encode())
         body |= {"search": search, "resource_type": rule["resource_type"]}
-    # members of a group come and go, so what is there is compared
+    # Group members come and go, so no overlap is required.
     return "POST", f"{METRIC}/aggregates?{urlencode({**common, 'needed_overlap': 0})}", body
 
 
-def read(rule: Row, answer: Any, counted_until_us: int | None = None) -> Statistics:
-    """Values of an answer, the oldest first; `counted_until_us` is given for sums of traffic. Pure."""
+def read(rule: Row, body: Any, counted_until_us: int | None = None) -> Statistics:
+    """Extract a rule's values from a response, oldest first.
+
+    `counted_until_us` is set for traffic sums, whose idle periods count as 0.
+    """
     try:
         if rule["type"] == PROMETHEUS:
-            data = answer["data"]
+            data = body["data"]
             is_scalar = data["resultType"] == "scalar"
-            pairs = [data["result"]] if is_scalar else [one["value"] for one in data["result"]]
+            pairs = (
+                [data["result"]] if is_scalar else [sample["value"] for sample in data["result"]]
+            )
             return Statistics(_finite(value for _, value in pairs))
-        measures = answer["measures"]["aggregated"] if isinstance(answer, Mapping) else answer
-        known = [(time, value) for time, span, value in measures if span == rule["granularity"]]
-        wanted = [value for _, value in known]
+        measures = body["measures"]["aggregated"] if isinstance(body, Mapping) else body
+        points = [(time, value) for time, span, value in measures if span == rule["granularity"]]
+        values = [value for _, value in points]
         if counted_until_us is not None:
-            wanted = _with_idle(rule, dict(known), counted_until_us // SECOND_US)
+            values = _with_idle(rule, dict(points), counted_until_us // SECOND_US)
     except (KeyError, TypeError, ValueError):
         return Statistics((), f"{FAILED}the answer cannot be read")
-    if not wanted:
+    if not values:
         return Statistics((), NO_STEP.format(rule["granularity"]))
-    return Statistics(_finite(wanted[-rule["evaluation_periods"] :]))
+    return Statistics(_finite(values[-rule["evaluation_periods"] :]))
 
 
-def _with_idle(rule: Row, known: Mapping[str, Any], now_s: int) -> list[Any]:
-    """Nothing is written of a period without traffic: where values are too few, the last such periods that are over count as 0."""
+def _with_idle(rule: Row, values_by_time: Mapping[str, Any], now_s: int) -> list[Any]:
+    """Pad too few values with 0 for the latest completed periods without data.
+
+    Periods without traffic have no stored points.
+    """
     step_s, periods = rule["granularity"], rule["evaluation_periods"]
-    values = {dt.datetime.fromisoformat(time).timestamp(): value for time, value in known.items()}
+    values = {
+        dt.datetime.fromisoformat(time).timestamp(): value for time, value in values_by_time.items()
+    }
     for back in range(1, periods + 1):
         if len(values) < periods:
             values.setdefault((now_s // step_s - back) * step_s, 0)
@@ -126,19 +140,19 @@ def _with_idle(rule: Row, known: Mapping[str, Any], now_s: int) -> list[Any]:
 
 
 def _finite(values: Any) -> list[float]:
-    found = [float(value) for value in values if value is not None]
-    return [value for value in found if math.isfinite(value)]
+    numbers = [float(value) for value in values if value is not None]
+    return [value for value in numbers if math.isfinite(value)]
 
 
 def absent(rule: Row, message: str) -> str:
-    """What is not there, in Aodh's words. Pure."""
-    what = message.lower()
-    if "granularity" in what:
+    """Translate a 404 message into Aodh's wording for the missing item."""
+    lowered = message.lower()
+    if "granularity" in lowered:
         return NO_STEP.format(rule["granularity"])
-    one = rule.get("resource_id")
-    if one is not None and what.startswith("resource"):
-        return f"resource {one} does not exists"
-    method, has_method = rule.get("aggregation_method"), "aggregation" not in what
+    resource_id = rule.get("resource_id")
+    if resource_id is not None and lowered.startswith("resource"):
+        return f"resource {resource_id} does not exists"
+    method, has_method = rule.get("aggregation_method"), "aggregation" not in lowered
     if rule["type"] == BY_METRICS:
         if has_method:
             return f"At least of metrics in {rule['metrics']} does not exist"
@@ -146,28 +160,31 @@ def absent(rule: Row, message: str) -> str:
     if rule["type"] == PROMETHEUS:
         return f"{FAILED}{message}"
     if has_method:
-        where = "" if one is None else f" for resource {one}"
+        where = "" if resource_id is None else f" for resource {resource_id}"
         return f"metric {rule['metric']}{where} does not exists"
     of = (
         "at least one metric of the query"
-        if one is None
-        else f"metric {rule['metric']} of resource {one}"
+        if resource_id is None
+        else f"metric {rule['metric']} of resource {resource_id}"
     )
     return f"aggregation {method} does not exist for {of}"
 
 
-def _message(answer: Any) -> str:
-    """What an API says of its refusal."""
-    told = answer if isinstance(answer, Mapping) else {}
-    found = told.get("description") or told.get("error") or "there is no answer"
-    if isinstance(found, Mapping):  # {"cause": "Invalid input", "reason": …}
-        parts = (found.get(name) for name in ("cause", "reason", "message"))
-        found = ": ".join(str(one) for one in parts if one) or "it is refused"
-    return str(found)[:1000]
+def _message(body: Any) -> str:
+    """Extract the error message from an API response body."""
+    error_body = body if isinstance(body, Mapping) else {}
+    description = error_body.get("description") or error_body.get("error") or "there is no answer"
+    if isinstance(description, Mapping):  # For example {"cause": "Invalid input", "reason": …}.
+        parts = (description.get(name) for name in ("cause", "reason", "message"))
+        description = ": ".join(str(part) for part in parts if part) or "it is refused"
+    return str(description)[:1000]
 
 
 async def check_rule(service: Service, alarm: Row) -> None:
-    """Refuse what could never be asked, without asking it: a stack may be waiting in its transaction. Raises Fault 400."""
+    """Raise Fault 400 for a rule whose query can never succeed.
+
+    The query is not run, because a stack may be calling from within its transaction.
+    """
     for rule in rules_of(alarm):
         if rule["type"] == BY_METRICS and not rule["metrics"]:
             raise bad_request("The rule names no metrics.")
@@ -180,6 +197,7 @@ async def check_rule(service: Service, alarm: Row) -> None:
             if search := decoded(rule["query"].encode()):
                 Search(fields_of(kind, creator, service.now_us() * 1000)).condition(search)
         except Fault as fault:
-            if fault.status == 400:  # a type may still be made
-                why = fault.reason if isinstance(fault, InputFault) else fault.message
-                raise bad_request(f"The query of the rule is refused: {why}") from None
+            # Ignore a missing resource type, which may be created later.
+            if fault.status == 400:
+                reason = fault.reason if isinstance(fault, InputFault) else fault.message
+                raise bad_request(f"The query of the rule is refused: {reason}") from None

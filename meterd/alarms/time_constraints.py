@@ -1,6 +1,6 @@
-"""When an alarm is looked at at all: windows that begin as cron says and last for some seconds. Pure.
+"""Alarm time constraints: evaluation windows with a cron start and a duration. Pure.
 
-Time zones are the system's tables, which are constant while a process runs.
+Time zones come from the system's tables, which are constant while a process runs.
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ from typing import NamedTuple
 from core.sql.rows import Row
 
 DAY_S = 86_400
-EXACT_S = 59  # cron's starts are minutes: a window is open for the whole first one
+EXACT_S = 59  # Cron has minute resolution, so a window is open for at least its first minute.
 MONTHS = ("jan", "feb", "mar", "apr", "may", "jun", "jul", "aug", "sep", "oct", "nov", "dec")
 DAYS = ("sun", "mon", "tue", "wed", "thu", "fri", "sat")
 FIELDS: tuple[tuple[int, int, tuple[str, ...]], ...] = (
@@ -28,17 +28,20 @@ FIELDS: tuple[tuple[int, int, tuple[str, ...]], ...] = (
 
 
 class Schedule(NamedTuple):
-    """What the five fields of a line of cron allow. `either`: a day fits by its date or by its weekday, as both are given."""
+    """Values allowed by the five fields of a cron expression.
+
+    `either` is True if both date and weekday are restricted, so that matching one is enough.
+    """
 
     minutes: frozenset[int]
     hours: frozenset[int]
     dates: frozenset[int]
     months: frozenset[int]
-    weekdays: frozenset[int]  # 0 is Sunday
+    weekdays: frozenset[int]  # Sunday is 0.
     either: bool
 
     def days(self, last: dt.date, count: int) -> Iterator[dt.date]:
-        """Days on which something begins, among so many until the last, which comes first."""
+        """Yield the scheduled days among the `count` days up to `last`, latest first."""
         first = last - dt.timedelta(days=count - 1)
         dates = range(1, 32) if self.either else self.dates
         for month in range(last.year * 12 + last.month - 1, first.year * 12 + first.month - 2, -1):
@@ -59,7 +62,10 @@ class Schedule(NamedTuple):
 
 @lru_cache(maxsize=1000)
 def schedule(text: str) -> Schedule:
-    """Five fields: lists, ranges, steps, English names. Raises ValueError."""
+    """Parse a five-field cron expression, or raise ValueError.
+
+    Lists, ranges, steps and English names are supported.
+    """
     fields = text.lower().split()
     if len(fields) != len(FIELDS) or len(text) > 255:
         raise ValueError("a line of cron has five fields")
@@ -71,7 +77,7 @@ def schedule(text: str) -> Schedule:
 
 
 def _allowed(field: str, least: int, most: int, names: tuple[str, ...]) -> frozenset[int]:
-    found: set[int] = set()
+    values: set[int] = set()
     for part in field.split(","):
         span, stepped, step = part.partition("/")
         first, ranged, last = span.partition("-")
@@ -83,8 +89,8 @@ def _allowed(field: str, least: int, most: int, names: tuple[str, ...]) -> froze
         by = _number(step, 1, ()) if stepped else 1
         if not least <= begin <= end <= most or by < 1:
             raise ValueError(f"{part} is not within {least} and {most}")
-        found.update(range(begin, end + 1, by))
-    return frozenset(found)
+        values.update(range(begin, end + 1, by))
+    return frozenset(values)
 
 
 def _number(text: str, least: int, names: tuple[str, ...]) -> int:
@@ -96,7 +102,7 @@ def _number(text: str, least: int, names: tuple[str, ...]) -> int:
 
 
 def zone(name: str) -> dt.tzinfo:
-    """A time zone; none is UTC. Raises ValueError."""
+    """Return the named time zone, or UTC for "". Raises ValueError if unknown."""
     if not name:
         return dt.UTC
     try:
@@ -106,7 +112,10 @@ def zone(name: str) -> dt.tzinfo:
 
 
 def is_open(constraint: Row, now_us: int) -> bool:
-    """Whether a window is open: {"start", "duration" in seconds, "timezone"}."""
+    """Return True if a constraint's window is open.
+
+    The constraint has "start", "duration" (seconds) and "timezone".
+    """
     where, allowed = zone(constraint["timezone"]), schedule(constraint["start"])
     now = dt.datetime.fromtimestamp(now_us / 1e6, where)
     lasts_s = max(constraint["duration"], EXACT_S + 1)
@@ -119,8 +128,8 @@ def is_open(constraint: Row, now_us: int) -> bool:
 
 
 def _last_start(allowed: Schedule, day: dt.date, now: dt.datetime) -> dt.datetime | None:
-    """The last start of a day that is not after `now`, in UTC, where no hour comes twice."""
-    # what the clock does not show yet is still to come, unless it has been put back
+    """Return a day's latest start not after `now`, in UTC to avoid DST ambiguity."""
+    # Later local times are still in the future, unless the clock has just been set back.
     until = (24 if now.fold or day < now.date() else now.hour, now.minute)
     for hour in sorted(allowed.hours, reverse=True):
         for minute in sorted(allowed.minutes, reverse=True) if hour <= until[0] else ():
@@ -133,6 +142,6 @@ def _last_start(allowed: Schedule, day: dt.date, now: dt.datetime) -> dt.datetim
 
 
 def any_open(constraints: Iterable[Row], now_us: int) -> bool:
-    """Whether one of them is open, or there is none."""
-    several = list(constraints)
-    return not several or any(is_open(one, now_us) for one in several)
+    """Return True if any window is open, or if there are no constraints."""
+    windows = list(constraints)
+    return not windows or any(is_open(window, now_us) for window in windows)

@@ -1,1 +1,4 @@
-"""What the cloud measures of itself: taken from hosts and from rows, and put under the resources and metrics of its tenants."""
+"""Collection of the cloud's own measurements, from hosts and database rows.
+
+They are stored under the tenants' resources and metrics.
+"""

@@ -1,4 +1,4 @@
-"""Whether batches are what their node has signed, all of them and in their order. Pure."""
+"""Verification that a node's batches are authentic, complete and in order. Pure."""
 
 from __future__ import annotations
 
@@ -11,38 +11,40 @@ from meterd.metrics.times import instant_text
 
 
 class Finding(NamedTuple):
-    """What is wrong with a batch. `number` and `taken_us` are those under which it was kept."""
+    """Problem with a batch, identified by its stored `number` and `taken_us`."""
 
     number: int
     taken_us: int
     what: str
 
     def __str__(self) -> str:
-        """For people."""
         return f"batch {self.number} of {instant_text(self.taken_us)}: {self.what}"
 
 
 class Link(NamedTuple):
-    """What the next batch has to follow."""
+    """The chain's latest batch, which the next batch must refer to."""
 
     number: int
     taken_us: int
-    digest: bytes  # the beginning is enough where the batch itself was altered
+    digest: bytes  # Only a prefix if the batch itself was altered.
 
 
 class Chain:
-    """That of one host, from any batch on."""
+    """Verifier of one host's chain of batches, which can start at any batch."""
 
     def __init__(self, host: str) -> None:
         self._host = host
         self.last: Link | None = None
-        self.key = b""  # the public one that has signed the last
+        self.key = b""  # Public key that signed the latest batch.
         self.count = 0
 
     def add(self, number: int, taken_us: int, short: str, raw: bytes) -> Iterator[Finding]:
-        """Look at the next batch; `short` is the beginning of the digest under which it was kept, in hex."""
+        """Verify the next batch and yield its problems.
+
+        `short` is the hex digest prefix under which it was stored.
+        """
         self.count += 1
-        found = batches.digest(raw)
+        actual_digest = batches.digest(raw)
         try:
             batch, key = batches.read(raw)
         except Corrupt as error:
@@ -50,8 +52,8 @@ class Chain:
             yield from self._gap(number, taken_us)
             self.last = Link(number, taken_us, bytes.fromhex(short))
             return
-        told = batch.host, batch.number, batch.taken_us, found[:8].hex()
-        if told != (self._host, number, taken_us, short):
+        claimed = batch.host, batch.number, batch.taken_us, actual_digest[:8].hex()
+        if claimed != (self._host, number, taken_us, short):
             where = f"batch {batch.number} of {batch.host}"
             yield Finding(number, taken_us, f"altered: {where} stands in its place")
         if self.key and key != self.key:
@@ -62,10 +64,10 @@ class Chain:
             yield from self._gap(number, taken_us)
         elif self.last is not None and not batch.previous.startswith(self.last.digest):
             yield Finding(number, taken_us, "altered: it does not follow the one before")
-        self.last, self.key = Link(number, taken_us, found), key
+        self.last, self.key = Link(number, taken_us, actual_digest), key
 
     def _gap(self, number: int, taken_us: int) -> Iterator[Finding]:
-        """What is missing before a batch, or is there twice."""
+        """Yield a finding if batches are missing before this one or its number repeats."""
         if self.last is None or number == self.last.number + 1:
             return
         if number <= self.last.number:
@@ -76,7 +78,7 @@ class Chain:
         yield Finding(number, taken_us, f"lost: {missing} before it, since {since}")
 
     def end(self, number: int) -> Iterator[Finding]:
-        """Compare with the last that the node itself knows to be kept."""
+        """Yield a finding if the chain ends before the node's last acknowledged batch."""
         if self.last is not None and number > self.last.number:
             missing = number - self.last.number
             yield Finding(self.last.number, self.last.taken_us, f"lost: {missing} after it")

@@ -1,6 +1,6 @@
-"""What hosts are told to measure, and what they have measured.
+"""API through which hosts fetch metering settings and submit measurements.
 
-Only daemons of the cloud may call these (`role:service`), and a host speaks for itself alone.
+Only the cloud's daemons may call it (`role:service`), and a host may report only for itself.
 """
 
 from __future__ import annotations
@@ -26,12 +26,13 @@ from meterd.service import Service
 log = logging.getLogger("ringstack.metering")
 
 RULE = "ringstack:metric:host"
-AHEAD_US_MAX = 300_000_000  # for which a point may be of the future
-WAITS_US_MAX = 3_600_000_000  # a host keeps what is measured that much too early, and all after it, until it is time
+AHEAD_US_MAX = 300_000_000  # How far in the future a point may be.
+# A batch up to this far ahead is deferred: the host keeps it and all later ones, and retries.
+WAITS_US_MAX = 3_600_000_000
 
 
 class HostCalls:
-    """Operations for hosts."""
+    """Handlers for the hosts' metering calls."""
 
     def __init__(self, service: Service) -> None:
         self._service = service
@@ -39,7 +40,6 @@ class HostCalls:
         self._register = ResourceRegistry(service, self._settings)
 
     def routes(self) -> list[Route]:
-        """What is served."""
         path = "/host/{host}"
         return [
             Route("GET", path, RULE, self.settings),
@@ -47,7 +47,7 @@ class HostCalls:
         ]
 
     async def settings(self, call: ApiRequest) -> ApiResponse:
-        """What a host is to measure."""
+        """Return the meters and the interval for hosts."""
         _host(call)
         return self._told()
 
@@ -55,7 +55,7 @@ class HostCalls:
         return ApiResponse(msgspec.json.encode(self._settings.now().servers), headers=(JSON,))
 
     async def take(self, call: ApiRequest) -> ApiResponse:
-        """Keep a batch, once or again: each of its values has its place and its instant."""
+        """Store a batch. This is idempotent, as each value has a fixed metric and time."""
         host = _host(call)
         try:
             batch, _ = batches.read(call.raw)
@@ -63,10 +63,10 @@ class HostCalls:
             raise bad_request(f"The batch is refused: {error.message}") from None
         self._check(host, batch)
         async with self._service.database.read() as db:
-            found = await servers.owned(db, host, batch.taken_us, batch.readings)
-        if now := self._measured(batch, found.now):
+            host_resources = await servers.owned(db, host, batch.taken_us, batch.readings)
+        if now := self._measured(batch, host_resources.now):
             await self._register.write(now)
-        if then := self._measured(batch, found.then):
+        if then := self._measured(batch, host_resources.then):
             await self._register.write_late(then)
         keep_s = self._settings.now().batches_s
         signed = SignedBatch(host, batch.number, batch.taken_us, call.raw, keep_s)
@@ -83,24 +83,29 @@ class HostCalls:
                 raise Unavailable("Early", "The batch is of the future: it may come again then.")
             raise bad_request("The batch is of the future.")
         if batch.taken_us < 0 or any(
-            one.kind not in servers.TYPES or not all(map(math.isfinite, one.values.values()))
-            for one in batch.readings
+            reading.kind not in servers.TYPES
+            or not all(map(math.isfinite, reading.values.values()))
+            for reading in batch.readings
         ):
             raise bad_request("The batch has values that nothing can have.")
 
     def _measured(
-        self, batch: Batch, found: Sequence[tuple[MeteredResource, Reading]]
+        self, batch: Batch, readings: Sequence[tuple[MeteredResource, Reading]]
     ) -> list[ResourceSample]:
         meters = frozenset(self._settings.now().servers.meters)
-        every = (
-            (thing, {name: value for name, value in one.values.items() if name in meters})
-            for thing, one in found
+        filtered = (
+            (resource, {name: value for name, value in reading.values.items() if name in meters})
+            for resource, reading in readings
         )
-        return [ResourceSample(thing, batch.taken_us, values) for thing, values in every if values]
+        return [
+            ResourceSample(resource, batch.taken_us, values)
+            for resource, values in filtered
+            if values
+        ]
 
 
 def _host(call: ApiRequest) -> str:
-    """The host in the path, for which the caller may speak. Raises Fault 403."""
+    """Return the host in the path, or raise Fault 403 if the caller is not that host."""
     call.allow()
     host = call.variables["host"]
     if not call.identity.speaks_for(host):

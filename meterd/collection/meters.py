@@ -1,4 +1,4 @@
-"""All that is measured: meters by the names that Ceilometer gave them, with their units, and of which type of resource they are. Pure."""
+"""Catalogue of meters by resource type, with Ceilometer's names and units. Pure."""
 
 from __future__ import annotations
 
@@ -25,9 +25,9 @@ OF_SERVERS: Mapping[str, Mapping[str, str]] = {
         ),
     },
     "instance_network_interface": {
-        f"network.{way}.{what}": unit
+        f"network.{way}.{counter}": unit
         for way in ("incoming", "outgoing")
-        for what, unit in {
+        for counter, unit in {
             "bytes": BYTES,
             "packets": PACKETS,
             "packets.drop": PACKETS,
@@ -47,7 +47,8 @@ LEVELS: Mapping[str, Mapping[str, str]] = {
         "storage.containers.objects.size": BYTES,
     },
 }
-# requests, bytes in, bytes out. A bucket's have names of their own, so no sum has anything twice.
+# Requests, bytes in and bytes out. Bucket meters have separate names, so that sums count nothing
+# twice.
 OF_ACCOUNTS = (
     "storage.api.request",
     "storage.objects.incoming.bytes",
@@ -61,12 +62,12 @@ TRAFFIC: Mapping[str, Mapping[str, str]] = {
 }
 UNITS: Mapping[str, str] = {
     name: unit
-    for several in (OF_SERVERS, LEVELS, TRAFFIC)
-    for meters in several.values()
+    for group in (OF_SERVERS, LEVELS, TRAFFIC)
+    for meters in group.values()
     for name, unit in meters.items()
 }
 
 
 def names_of(group: Mapping[str, Mapping[str, str]]) -> tuple[str, ...]:
-    """All meters of a group."""
+    """Return the names of all meters in a group."""
     return tuple(name for meters in group.values() for name in meters)

@@ -1,4 +1,4 @@
-"""What is done again and again for the whole cloud, by one process at a time."""
+"""Leases that let one process at a time run a cloud-wide periodic task."""
 
 from __future__ import annotations
 
@@ -13,10 +13,15 @@ SECOND_US = 1_000_000
 
 
 async def take(service: Service, name: str, every_s: int) -> bool:
-    """Whether it is to be done now, by who asks: nobody else does it for that long. Raises Unavailable."""
+    """Return True if the task is due and this process has claimed the interval.
+
+    Raises:
+        Unavailable: The database is unavailable.
+    """
     now_us, every_us = service.now_us(), every_s * SECOND_US
     same = sa.select(turn).where(turn.c.id == name)
-    async with service.database.read() as db:  # mostly it is not, and no writer waits
+    # Usually the task is not due, so avoid taking the write lock.
+    async with service.database.read() as db:
         if not _is_due(await rows.fetch_one(db, same), now_us, every_us):
             return False
     due_us = now_us // every_us * every_us + every_us
@@ -32,5 +37,5 @@ async def take(service: Service, name: str, every_s: int) -> bool:
 
 
 def _is_due(row: Row | None, now_us: int, every_us: int) -> bool:
-    """Also when it had been put off for longer than it is done now."""
+    """Return True if the task is due, or scheduled more than one interval ahead."""
     return row is None or not now_us < row["due_us"] <= now_us + every_us

@@ -1,6 +1,7 @@
-"""What is measured without asking a host, because it stands in rows: sizes of volumes, snapshots, backups and images, floating addresses, objects.
+"""Polling of sizes and counts that need no host agent.
 
-One process looks, once an interval. The same look finds what is gone, and ends its resources.
+It covers volumes, snapshots, backups, images, floating IPs and object storage. One process polls
+per interval. The same pass ends the metered resources of deleted items.
 """
 
 from __future__ import annotations
@@ -49,9 +50,11 @@ LOOK_EVERY_S = 10.0
 SWEEP_EVERY_S = 86_400
 AT_ONCE = 500
 ACCOUNTS_AT_ONCE = 4
-GONE_BUCKETS_MAX = 1000  # of a project: no quota keeps it from making and deleting them without end
-NOBODYS = SERVICE.project_id  # disks that belong to a server: its flavor says how large
-ACCOUNT = "swift_account"  # the type of buckets, too
+# Deleted buckets retained per project, because no quota limits creating and deleting them.
+GONE_BUCKETS_MAX = 1000
+# Owner of server disks, whose size is reported through the flavor.
+NOBODYS = SERVICE.project_id
+ACCOUNT = "swift_account"  # Also the resource type of buckets.
 Level = tuple[MeteredResource, Mapping[str, float]]
 LASTING = (CURRENT, OURS, RESOURCES.c.ended_us.is_(None))
 IS_BUCKET = (RESOURCES.c.type == ACCOUNT) & (
@@ -81,32 +84,38 @@ def _copy(row: Row, meter: str) -> Level:
 def _image(row: Row) -> Level:
     names = "container_format", "disk_format"
     attributes = {"name": row["name"] or "", **{name: row[name] for name in names}}
-    thing = MeteredResource("image", row["id"], row["owner"], None, row["created_us"], attributes)
-    return thing, {"image.size": row["size"] or 0}
+    resource = MeteredResource(
+        "image", row["id"], row["owner"], None, row["created_us"], attributes
+    )
+    return resource, {"image.size": row["size"] or 0}
 
 
 def _address(row: Row) -> Level:
-    thing = MeteredResource("network", row["id"], row["project_id"], None, row["created_us"], {})
-    return thing, {"ip.floating": 1}
+    resource = MeteredResource("network", row["id"], row["project_id"], None, row["created_us"], {})
+    return resource, {"ip.floating": 1}
 
 
 def account_resource(project_id: str, now_us: int) -> MeteredResource:
-    """The objects of a project. Pure."""
+    """Return the metered resource for a project's object storage account."""
     return MeteredResource(ACCOUNT, project_id, project_id, None, now_us, {})
 
 
 def caller_thing(project_id: str, now_us: int) -> MeteredResource:
-    """A project as who asks the APIs. Pure."""
+    """Return the metered resource for a project's API requests."""
     return MeteredResource("identity", f"api-{project_id}", project_id, None, now_us, {})
 
 
 def bucket_resources(
     project_id: str, names: Iterable[str], now_us: int
 ) -> dict[str, MeteredResource]:
-    """Buckets by their names; those of resources are `PROJECT_BUCKET`, as Ceilometer's. Pure."""
-    every = ((name, f"{project_id}_{name}") for name in names if {"/", "\0"}.isdisjoint(name))
+    """Return metered resources by bucket name, named `PROJECT_BUCKET` like Ceilometer."""
+    name_pairs = ((name, f"{project_id}_{name}") for name in names if {"/", "\0"}.isdisjoint(name))
     account = account_resource(project_id, now_us)
-    return {name: account._replace(name=own) for name, own in every if len(own) <= CHARS_MAX}
+    return {
+        name: account._replace(name=resource_name)
+        for name, resource_name in name_pairs
+        if len(resource_name) <= CHARS_MAX
+    }
 
 
 def _objects(project_id: str, account: Account, now_us: int) -> Iterator[Level]:
@@ -116,25 +125,30 @@ def _objects(project_id: str, account: Account, now_us: int) -> Iterator[Level]:
         "storage.objects.containers": account.containers,
     }
     yield account_resource(project_id, now_us), values
-    for name, thing in bucket_resources(project_id, account.buckets, now_us).items():
+    for name, resource in bucket_resources(project_id, account.buckets, now_us).items():
         count, size = account.buckets[name]
-        yield thing, {"storage.containers.objects": count, "storage.containers.objects.size": size}
+        yield (
+            resource,
+            {"storage.containers.objects": count, "storage.containers.objects.size": size},
+        )
 
 
 async def in_rows(db: Connection) -> AsyncIterator[Level]:
-    """All that has a size, with it."""
+    """Yield each volume, snapshot, backup, image and floating IP with its level."""
     attached = sa.select(attachment.c.volume_id, sa.func.min(attachment.c.instance_id).label("at"))
-    held = attached.group_by(attachment.c.volume_id).subquery()
+    attachments = attached.group_by(attachment.c.volume_id).subquery()
     volumes = (
-        sa.select(volume, volume_type.c.name.label("type_name"), held.c.at.label("instance_id"))
+        sa.select(
+            volume, volume_type.c.name.label("type_name"), attachments.c.at.label("instance_id")
+        )
         .outerjoin(volume_type, volume_type.c.id == volume.c.volume_type_id)
-        .outerjoin(held, held.c.volume_id == volume.c.id)
+        .outerjoin(attachments, attachments.c.volume_id == volume.c.id)
         .where(volume.c.consumes_quota, volume.c.project_id != NOBODYS)
     )
     for row in await rows.fetch_all(db, volumes):
         yield _volume(row)
-    own = snapshot.c.consumes_quota, snapshot.c.project_id != NOBODYS
-    for row in await rows.fetch_all(db, sa.select(snapshot).where(*own)):
+    billable = snapshot.c.consumes_quota, snapshot.c.project_id != NOBODYS
+    for row in await rows.fetch_all(db, sa.select(snapshot).where(*billable)):
         yield _copy(row, "volume.snapshot.size")
     for row in await rows.fetch_all(db, sa.select(backup)):
         yield _copy(row, "volume.backup.size")
@@ -145,34 +159,35 @@ async def in_rows(db: Connection) -> AsyncIterator[Level]:
 
 
 async def servers_there(db: Connection) -> set[str]:
-    """Names of all servers, their disks and interfaces, as resources have them."""
-    there = sa.select(servers.TABLE.c.id, servers.TABLE.c.number)
-    found = {
+    """Return the resource names of all existing servers, disks and interfaces."""
+    statement = sa.select(servers.TABLE.c.id, servers.TABLE.c.number)
+    servers_by_id = {
         row["id"]: row
-        for row in await rows.fetch_all(db, there.where(servers.TABLE.c.deleted_us == 0))
+        for row in await rows.fetch_all(db, statement.where(servers.TABLE.c.deleted_us == 0))
     }
-    names = set(found)
-    ids = list(found)
+    names = set(servers_by_id)
+    ids = list(servers_by_id)
     for at in range(0, len(ids), AT_ONCE):
         for server_id, kind, part in await parts_of(db, ids[at : at + AT_ONCE]):
-            names.add(name_of(found[server_id], kind, part))
+            names.add(name_of(servers_by_id[server_id], kind, part))
         await asyncio.sleep(0)
     return names
 
 
 async def deleted_resources(
-    db: Connection, there: set[str], images: set[str], now_us: int
+    db: Connection, existing: set[str], images: set[str], now_us: int
 ) -> list[tuple[str, int]]:
-    """Resources of ours whose thing is not there any more, and since when; of servers and their parts that is known to the microsecond.
+    """Return (resource ID, end time) for metered resources that no longer exist.
 
-    `images` are apart from all else that is `there`: users choose their ids.
+    Deleted servers and their devices get the exact deletion time; others get `now_us`. `images` is
+    separate from `existing` because users can choose image IDs.
     """
     of = RESOURCES.c.attributes["instance_id"].as_string().label("of")
     names = RESOURCES.c.id, RESOURCES.c.original_resource_id, RESOURCES.c.type, of
     left = [
         row
         for row in await rows.fetch_all(db, sa.select(*names).where(*LASTING, ~IS_BUCKET))
-        if row["original_resource_id"] not in (images if row["type"] == "image" else there)
+        if row["original_resource_id"] not in (images if row["type"] == "image" else existing)
     ]
     server_of = {
         row["id"]: row["id"] if row["type"] == TYPES[SERVER] else row["of"]
@@ -182,44 +197,54 @@ async def deleted_resources(
     since: dict[str, int] = {}
     were = sorted(set(server_of.values()))
     for at in range(0, len(were), AT_ONCE):
-        some = await rows.filter_in(db, servers.TABLE, "id", were[at : at + AT_ONCE])
-        since |= {row["id"]: row["deleted_us"] for row in some if row["deleted_us"]}
+        server_rows = await rows.filter_in(db, servers.TABLE, "id", were[at : at + AT_ONCE])
+        since |= {row["id"]: row["deleted_us"] for row in server_rows if row["deleted_us"]}
     return [(row["id"], since.get(server_of.get(row["id"], ""), now_us)) for row in left]
 
 
-async def buckets_gone(db: Connection, there: set[str], unknown: set[str]) -> list[str]:
-    """Resources of buckets that are not there any more, but for the projects of which that is not known."""
+async def buckets_gone(db: Connection, existing: set[str], unknown: set[str]) -> list[str]:
+    """Return the resource IDs of deleted buckets, skipping projects in `unknown`."""
     names = RESOURCES.c.id, RESOURCES.c.original_resource_id, RESOURCES.c.project_id
     return [
         row["id"]
         for row in await rows.fetch_all(db, sa.select(*names).where(*LASTING, IS_BUCKET))
-        if row["original_resource_id"] not in there and row["project_id"] not in unknown
+        if row["original_resource_id"] not in existing and row["project_id"] not in unknown
     ]
 
 
 class Pollsters:
-    """Looks again and again."""
+    """Polling loop for levels."""
 
     def __init__(self, service: Service) -> None:
         self._service = service
         self._settings = SettingsFile(service.choices)
         self._register = ResourceRegistry(service, self._settings)
-        self._is_left = False  # what there was at the last look could not be kept
+        self._is_left = False  # True if the last poll could not be stored.
 
     async def run_for_ever(self) -> None:
-        """Look until cancelled. What could not be kept is looked at again soon, for the same instant if it is not over."""
+        """Poll until cancelled.
+
+        A poll that could not be stored is retried soon, with the same timestamp if its interval has
+        not ended.
+        """
         while True:
             try:
                 await self.do_what_is_due()
             except (RingstackError, sa.exc.SQLAlchemyError) as error:
                 log.warning("what stands in rows is not measured for now: %s", error)
-            except Exception:  # the other services run in this process
+            except Exception:  # Do not crash: the other services share this process.
                 self._is_left = False
                 log.exception("what stands in rows is not measured for now")
             await asyncio.sleep(LOOK_EVERY_S)
 
     async def do_what_is_due(self) -> None:
-        """What no other process is at: look, and remove points that a crash or an absence of the meter daemon has left. Raises Unavailable."""
+        """Run the poll and the daily sweep if due and not claimed by another process.
+
+        The sweep deletes points left behind by a crash or a meter daemon outage.
+
+        Raises:
+            Unavailable: The database or the meter daemon is unavailable.
+        """
         interval_s = self._settings.now().levels.interval_s
         if self._is_left or await periodic_lease.take(self._service, "levels", interval_s):
             self._is_left = True
@@ -229,27 +254,30 @@ class Pollsters:
             await metrics.sweep(self._service)
 
     async def look(self) -> None:
-        """Write down what there is now, and end what is not there any more. Raises Unavailable."""
+        """Record current levels and end deleted resources, or raise Unavailable."""
         service = self._service
         await self._register.keep_policy()
         interval_us = self._settings.now().levels.interval_s * periodic_lease.SECOND_US
         now_us = service.now_us()
-        taken_us = now_us // interval_us * interval_us  # another process writes the same
+        # Aligned, so that another process would write the same timestamp.
+        taken_us = now_us // interval_us * interval_us
         async with service.database.read() as db:
-            found = [one async for one in in_rows(db)]
-            images = {thing.name for thing, _ in found if thing.type == "image"}
-            there = {thing.name for thing, _ in found if thing.type != "image"}
-            there |= await servers_there(db)
+            levels = [level async for level in in_rows(db)]
+            images = {resource.name for resource, _ in levels if resource.type == "image"}
+            existing = {resource.name for resource, _ in levels if resource.type != "image"}
+            existing |= await servers_there(db)
             projects = await self._projects(db)
-            there |= {caller_thing(row["id"], now_us).name for row in projects}
+            existing |= {caller_thing(row["id"], now_us).name for row in projects}
             left = await deleted_resources(
-                db, there | {row["id"] for row in projects}, images, now_us
+                db, existing | {row["id"] for row in projects}, images, now_us
             )
-        await self._keep(found, taken_us)
-        kept, unknown = await self._accounts(projects)
-        await self._keep(kept, taken_us)
+        await self._keep(levels, taken_us)
+        object_levels, unknown = await self._accounts(projects)
+        await self._keep(object_levels, taken_us)
         async with service.database.read() as db:
-            buckets = await buckets_gone(db, {thing.name for thing, _ in kept}, unknown)
+            buckets = await buckets_gone(
+                db, {resource.name for resource, _ in object_levels}, unknown
+            )
         left += [(name, now_us) for name in buckets]
         await self._register.end(left)
         while await self._register.forget():
@@ -259,44 +287,51 @@ class Pollsters:
         while await series.forget(service):
             pass
 
-    async def _keep(self, found: Sequence[Level], taken_us: int) -> None:
+    async def _keep(self, levels: Sequence[Level], taken_us: int) -> None:
         meters = frozenset(self._settings.now().levels.meters)
-        for at in range(0, len(found), AT_ONCE):
-            some = (
+        for at in range(0, len(levels), AT_ONCE):
+            samples = (
                 ResourceSample(
-                    thing, taken_us, {n: float(v) for n, v in values.items() if n in meters}
+                    resource, taken_us, {n: float(v) for n, v in values.items() if n in meters}
                 )
-                for thing, values in found[at : at + AT_ONCE]
+                for resource, values in levels[at : at + AT_ONCE]
             )
-            await self._register.write([one for one in some if one.values])
+            await self._register.write([sample for sample in samples if sample.values])
             await asyncio.sleep(0)
 
     async def _projects(self, db: Connection) -> list[Row]:
         table = identity.project
-        found = sa.select(table.c.id, table.c.name).where(sa.not_(table.c.is_domain))
-        return await rows.fetch_all(db, found)
+        statement = sa.select(table.c.id, table.c.name).where(sa.not_(table.c.is_domain))
+        return await rows.fetch_all(db, statement)
 
     async def _accounts(self, projects: Iterable[Row]) -> tuple[list[Level], set[str]]:
-        """What projects keep as objects, of those that keep anything or have; and those that could not be asked."""
-        ask, found, now_us = self._service.account_of, list[Level](), self._service.now_us()
+        """Return object storage levels, and the IDs of projects that could not be read.
+
+        Only projects that have containers or were measured before are included.
+        """
+        fetch_account, levels, now_us = (
+            self._service.account_of,
+            list[Level](),
+            self._service.now_us(),
+        )
         settings, unknown = self._settings.now(), set[str]()
         meters = (*settings.levels.meters, *settings.traffic)
-        if ask is None or not any(name.startswith("storage.") for name in meters):
-            return found, unknown
+        if fetch_account is None or not any(name.startswith("storage.") for name in meters):
+            return levels, unknown
         waiting = iter(projects)
 
-        async def some() -> None:
+        async def poll_accounts() -> None:
             for row in waiting:
                 try:
-                    account = await ask(row["id"])
+                    account = await fetch_account(row["id"])
                 except RingstackError as error:
                     log.warning("objects of project %s are not counted now: %s", row["id"], error)
                     unknown.add(row["id"])
                     continue
                 if account.containers or self._register.knows(account_resource(row["id"], now_us)):
-                    found.extend(_objects(row["id"], account, now_us))
+                    levels.extend(_objects(row["id"], account, now_us))
 
         async with asyncio.TaskGroup() as group:
             for _ in range(ACCOUNTS_AT_ONCE):
-                group.create_task(some())
-        return found, unknown
+                group.create_task(poll_accounts())
+        return levels, unknown

@@ -1,6 +1,7 @@
-"""How often each project asks the APIs of this process: one point a minute in which it has, so their `sum` is the requests of a time.
+"""Counting of API requests per project in this process.
 
-All count whose caller is known, whatever the answer. What one service asks of another does not.
+One point is written for each minute with requests, so `sum` gives the total for a period. Every
+authenticated request counts, regardless of its status. Calls between services do not.
 """
 
 from __future__ import annotations
@@ -26,7 +27,7 @@ LAST_S = 1.0
 
 
 class Requests:
-    """Of one process."""
+    """Request counter of one process."""
 
     def __init__(self, service: Service) -> None:
         self._service = service
@@ -35,15 +36,15 @@ class Requests:
         self._counted = Counter[str]()
         self._left: list[
             ResourceSample
-        ] = []  # written again at the same instant, so that it counts once
+        ] = []  # Unwritten samples, retried with the same timestamp so that they count once.
 
     def count(self, project_id: str) -> None:
-        """One more; a caller without a project is nobody's."""
+        """Count one request, unless it has no project or comes from a service."""
         if project_id and project_id != SERVICE.project_id:
             self._counted[project_id] += 1
 
     async def keep(self) -> None:
-        """Write down what was counted. Raises Unavailable and Full: then it is kept the next time."""
+        """Write the counts. After Unavailable or Full, the next call writes them."""
         await self._write()
         counted, self._counted, now_us = self._counted, Counter(), self._service.now_us()
         if API_REQUEST in self._settings.now().traffic:
@@ -61,7 +62,7 @@ class Requests:
             del self._left[:AT_ONCE]
 
     async def keep_last(self) -> None:
-        """The process ends in order; what cannot be written at once is lost."""
+        """Write the counts at shutdown, dropping any not written within `LAST_S`."""
         try:
             async with asyncio.timeout(LAST_S):
                 await self.keep()
@@ -69,13 +70,13 @@ class Requests:
             log.warning("the last requests are not written down: %s", error)
 
     async def run_for_ever(self) -> None:
-        """Again and again, until cancelled."""
+        """Write the counts every minute until cancelled."""
         while True:
             await asyncio.sleep(EVERY_S)
             try:
                 await self.keep()
             except (RingstackError, sa.exc.SQLAlchemyError) as error:
                 log.warning("requests are written down later: %s", error)
-            except Exception:  # the other services run in this process
+            except Exception:  # Do not crash: the other services share this process.
                 self._left = []
                 log.exception("requests are not written down now")

@@ -1,7 +1,10 @@
-"""Resources and metrics of what the cloud measures: made when they are missing, changed when the thing has changed, ended when it is gone.
+"""Creation, update and ending of the resources and metrics that the cloud meters.
 
-They are told as things are now, never from what a host says of them, so it does not matter in which order measurements come. What is
-known is kept in memory: while nothing is new, no SQL is asked. A resource is of one project for all its life: what changes hands begins anew.
+Attributes come from the current database state, never from a host's report, so the order of
+measurements does not matter. Rows are cached in memory, so unchanged resources need no SQL.
+
+A resource belongs to one project for its whole life. A transfer to another project starts a new
+resource.
 """
 
 from __future__ import annotations
@@ -31,15 +34,13 @@ RESOURCES, METRICS, POLICIES = tables.resource, tables.metric, tables.archive_po
 MADE_BY = creator.made_by(SERVICE)
 CREATOR = creator.creator_of(SERVICE)
 OURS = RESOURCES.c.creator_user_id == SERVICE.user_id
-SURE_US = (
-    600_000_000  # for which rows are believed to be as they were: administrators may remove them
-)
-AT_ONCE = 50  # resources in one transaction
+SURE_US = 600_000_000  # Cache lifetime of rows, which administrators may delete.
+AT_ONCE = 50  # Resources per transaction.
 CHARS_MAX = 255
 
 
 class MeteredResource(NamedTuple):
-    """What is measured, as it is now. `name`: its id, or any text that is its own among all things."""
+    """Current state of a metered item. `name` is its ID or another globally unique string."""
 
     type: str
     name: str
@@ -50,12 +51,12 @@ class MeteredResource(NamedTuple):
 
     @property
     def id(self) -> str:
-        """Of its resource."""
+        """The resource ID derived from the name."""
         return resource_id(self.name, CREATOR)
 
 
 class ResourceSample(NamedTuple):
-    """A thing, and what its meters showed at an instant."""
+    """Meter values of a resource at one time."""
 
     thing: MeteredResource
     taken_us: int
@@ -63,180 +64,195 @@ class ResourceSample(NamedTuple):
 
 
 class Metric(NamedTuple):
-    """Where values of a meter go."""
+    """Metric that stores a meter's values, with its archive policy."""
 
     id: str
     policy: str
 
 
 class StoredResource(NamedTuple):
-    """A resource as it stands in its row, with the metrics that we have made."""
+    """Cached resource row, with the metrics that the cloud created for it."""
 
     row: Row
     metrics: dict[str, Metric]
     seen_us: int
 
-    def yields_to(self, thing: MeteredResource) -> bool:
-        """Whether a thing with its id may have it. Users choose the ids of images: such a one takes nothing that is another's."""
-        if thing.type != "image":
+    def yields_to(self, resource: MeteredResource) -> bool:
+        """Return True if a metered resource with the same ID may take over this row.
+
+        Users can choose image IDs, so an image must not take over another owner's row.
+        """
+        if resource.type != "image":
             return True
         if self.row["creator_user_id"] == SERVICE.user_id:
             return bool(self.row["type"] == "image")
-        return bool(self.row["creator_project_id"] == thing.project_id)
+        return bool(self.row["creator_project_id"] == resource.project_id)
 
-    def tells(self, thing: MeteredResource) -> bool:
-        """Whether nothing is to be changed."""
+    def tells(self, resource: MeteredResource) -> bool:
+        """Return True if the row already matches the resource."""
         row = self.row
         return (
             row["creator_user_id"] == SERVICE.user_id
             and row["ended_us"] is None
             and (row["type"], row["project_id"], row["user_id"])
-            == (thing.type, thing.project_id, thing.user_id)
+            == (resource.type, resource.project_id, resource.user_id)
             and all(
-                row["attributes"].get(name) == value for name, value in thing.attributes.items()
+                row["attributes"].get(name) == value for name, value in resource.attributes.items()
             )
         )
 
 
 class ResourceRegistry:
-    """What is known of them in this process."""
+    """Writer of samples, with this process's cache of resources and metrics."""
 
     def __init__(self, service: Service, settings: SettingsFile) -> None:
         self._service, self._settings = service, settings
         self._held: dict[str, StoredResource] = {}
-        self._keep_s: dict[str, int] = {}  # by archive policy
-        self._keep_us = 0  # when that was read
+        self._keep_s: dict[str, int] = {}  # Retention by archive policy.
+        self._keep_us = 0  # When the retention was last read.
 
-    def knows(self, thing: MeteredResource) -> bool:
-        """Whether it has been measured before, by this process."""
-        return thing.id in self._held
+    def knows(self, resource: MeteredResource) -> bool:
+        """Return True if the resource is in this process's cache."""
+        return resource.id in self._held
 
-    async def write(self, several: Sequence[ResourceSample]) -> None:
-        """Keep what was measured. Raises Unavailable and Full: then it is to be written again."""
-        await self._make(several)
-        await self._write(several)
+    async def write(self, samples: Sequence[ResourceSample]) -> None:
+        """Store samples, creating resources and metrics as needed.
 
-    async def write_late(self, several: Sequence[ResourceSample]) -> None:
-        """Keep what was measured of things that have changed or gone since: only where there are metrics."""
-        await self._see([one for one in several if one.thing.id not in self._held])
-        await self._write(several)
+        After Unavailable or Full, the caller must retry.
+        """
+        await self._make(samples)
+        await self._write(samples)
 
-    async def _write(self, several: Sequence[ResourceSample]) -> None:
-        found = [
-            (metric, one.taken_us * 1000, one.values[name])
-            for one in several
-            if (held := self._held.get(one.thing.id)) is not None
-            for name, metric in held.metrics.items()
-            if name in one.values
+    async def write_late(self, samples: Sequence[ResourceSample]) -> None:
+        """Store samples of since-changed or deleted resources, in existing metrics only."""
+        await self._see([sample for sample in samples if sample.thing.id not in self._held])
+        await self._write(samples)
+
+    async def _write(self, samples: Sequence[ResourceSample]) -> None:
+        points = [
+            (metric, sample.taken_us * 1000, sample.values[name])
+            for sample in samples
+            if (stored := self._held.get(sample.thing.id)) is not None
+            for name, metric in stored.metrics.items()
+            if name in sample.values
         ]
-        await self._see_policies({metric.policy for metric, _, _ in found})
+        await self._see_policies({metric.policy for metric, _, _ in points})
         batch = {
             metric.id: Incoming([taken_ns], [value], self._keep_s[metric.policy])
-            for metric, taken_ns, value in found
+            for metric, taken_ns, value in points
             if metric.policy in self._keep_s
         }
         if batch:
             await self._service.measures.write(batch)
 
-    async def _see_policies(self, wanted: Collection[str] = ()) -> None:
-        """Know how long points are kept, under some policies at least: they may be new."""
+    async def _see_policies(self, policy_names: Collection[str] = ()) -> None:
+        """Reload the policies' retention if it is stale or lacks a requested policy."""
         now_us = self._service.now_us()
-        is_known = self._keep_s and self._keep_s.keys() >= set(wanted)
+        is_known = self._keep_s and self._keep_s.keys() >= set(policy_names)
         if is_known and abs(now_us - self._keep_us) < SURE_US:
             return
         async with self._service.database.read() as db:
-            found = await rows.fetch_all(db, sa.select(POLICIES))
-        self._keep_s = {row["name"]: archive_policy.keep_s(row) for row in found}
+            policy_rows = await rows.fetch_all(db, sa.select(POLICIES))
+        self._keep_s = {row["name"]: archive_policy.keep_s(row) for row in policy_rows}
         self._keep_us = now_us
-        for name, held in list(self._held.items()):  # what is there is read again before
-            if abs(now_us - held.seen_us) > 2 * SURE_US:
+        # Evict stale entries; active resources are reloaded before they get this old.
+        for name, stored in list(self._held.items()):
+            if abs(now_us - stored.seen_us) > 2 * SURE_US:
                 del self._held[name]
 
-    # -- rows ----------------------------------------------------------------------------------
+    # -- Database rows ----------------------------------------------------------------------------
 
-    def _is_known(self, one: ResourceSample) -> bool:
-        held = self._held.get(one.thing.id)
-        if held is None or abs(self._service.now_us() - held.seen_us) > SURE_US:
+    def _is_known(self, sample: ResourceSample) -> bool:
+        stored = self._held.get(sample.thing.id)
+        if stored is None or abs(self._service.now_us() - stored.seen_us) > SURE_US:
             return False
-        if not held.yields_to(one.thing):
+        if not stored.yields_to(sample.thing):
             return True
-        return held.tells(one.thing) and one.values.keys() <= held.metrics.keys()
+        return stored.tells(sample.thing) and sample.values.keys() <= stored.metrics.keys()
 
-    async def _see(self, several: Sequence[ResourceSample]) -> None:
-        if several:
+    async def _see(self, samples: Sequence[ResourceSample]) -> None:
+        if samples:
             async with self._service.database.read() as db:
-                await self._read(db, [one.thing.id for one in several])
+                await self._read(db, [sample.thing.id for sample in samples])
 
     async def _read(self, db: Connection, ids: Sequence[str]) -> None:
-        found = await resources.by_ids(db, ids)
+        resource_rows = await resources.by_ids(db, ids)
         metrics_of = await metrics.of_resources(db, ids)
         for name in ids:
             self._held.pop(name, None)
-        for row in found:
-            known = {
-                one["name"]: Metric(one["id"], one["archive_policy_name"])
-                for one in metrics_of.get(row["id"], ())
-                if one["creator_user_id"] == SERVICE.user_id
+        for row in resource_rows:
+            metrics_by_name = {
+                metric_row["name"]: Metric(metric_row["id"], metric_row["archive_policy_name"])
+                for metric_row in metrics_of.get(row["id"], ())
+                if metric_row["creator_user_id"] == SERVICE.user_id
             }
-            self._held[row["id"]] = StoredResource(row, known, self._service.now_us())
+            self._held[row["id"]] = StoredResource(row, metrics_by_name, self._service.now_us())
 
-    async def _make(self, several: Sequence[ResourceSample]) -> None:
-        unsure = [one for one in several if not self._is_known(one)]
+    async def _make(self, samples: Sequence[ResourceSample]) -> None:
+        unsure = [sample for sample in samples if not self._is_known(sample)]
         await self._see(unsure)
-        new = list({one.thing.id: one for one in unsure if not self._is_known(one)}.values())
+        new = list(
+            {sample.thing.id: sample for sample in unsure if not self._is_known(sample)}.values()
+        )
         for at in range(0, len(new), AT_ONCE):
-            some = new[at : at + AT_ONCE]
-            ids = [one.thing.id for one in some]
+            batch = new[at : at + AT_ONCE]
+            ids = [sample.thing.id for sample in batch]
             lost: list[str] = []
             try:
                 async with self._service.database.write() as db:
-                    await self._read(db, ids)  # another process may have been first
-                    for one in some:
-                        lost += await self._tell(db, one)
+                    # Another process may have created them meanwhile.
+                    await self._read(db, ids)
+                    for sample in batch:
+                        lost += await self._tell(db, sample)
                     await self._read(db, ids)
             except BaseException:
-                for name in ids:  # what was read in there may not have come to be
+                # The transaction may not have committed, so drop the rows cached within it.
+                for name in ids:
                     self._held.pop(name, None)
                 raise
             await metrics.forget(self._service, lost)
 
-    async def _tell(self, db: Connection, one: ResourceSample) -> list[str]:
-        """Make a resource and its metrics what they should be. Returns metrics of others that were in the way."""
-        thing, held = one.thing, self._held.get(one.thing.id)
+    async def _tell(self, db: Connection, sample: ResourceSample) -> list[str]:
+        """Create or update a resource and its metrics.
+
+        Return the IDs of conflicting metrics that were deleted.
+        """
+        resource, stored = sample.thing, self._held.get(sample.thing.id)
         lost: list[str] = []
-        if held is not None and not held.yields_to(thing):
+        if stored is not None and not stored.yields_to(resource):
             return lost
-        if held is not None and held.row["creator_user_id"] != SERVICE.user_id:
-            # somebody has used the id of this thing for a resource of his own: nothing that he says of it stays
-            lost, held = await resources.delete(db, [thing.id]), None
-        if held is not None and held.row["project_id"] != thing.project_id:
-            await resources.leave_behind(self._service, db, held.row)
-            held = None
+        if stored is not None and stored.row["creator_user_id"] != SERVICE.user_id:
+            # A user created a resource with this ID. Delete it, so that none of the user's data
+            # remains.
+            lost, stored = await resources.delete(db, [resource.id]), None
+        if stored is not None and stored.row["project_id"] != resource.project_id:
+            await resources.leave_behind(self._service, db, stored.row)
+            stored = None
         facts = {
-            "user_id": thing.user_id,
-            "project_id": thing.project_id,
-            "attributes": thing.attributes,
+            "user_id": resource.user_id,
+            "project_id": resource.project_id,
+            "attributes": resource.attributes,
         }
-        if held is None:
-            await self._need_type(db, thing.type)
-            new = {**facts, "id": (thing.name, thing.id), "started_us": thing.started_us}
-            await resources.create(self._service, db, {"name": thing.type}, MADE_BY, new)
-        elif not held.tells(thing):
-            row = held.row
-            if row["type"] != thing.type:
-                await self._need_type(db, thing.type)
-                columns = {"type": thing.type}
-                await rows.update_where(db, RESOURCES, columns, RESOURCES.c.id == thing.id)
+        if stored is None:
+            await self._need_type(db, resource.type)
+            new = {**facts, "id": (resource.name, resource.id), "started_us": resource.started_us}
+            await resources.create(self._service, db, {"name": resource.type}, MADE_BY, new)
+        elif not stored.tells(resource):
+            row = stored.row
+            if row["type"] != resource.type:
+                await self._need_type(db, resource.type)
+                columns = {"type": resource.type}
+                await rows.update_where(db, RESOURCES, columns, RESOURCES.c.id == resource.id)
                 row = row | columns
-            times = {"started_us": thing.started_us, "ended_us": None}
+            times = {"started_us": resource.started_us, "ended_us": None}
             await resources.change(self._service, db, row, {**facts, **times})
-        missing = one.values.keys() - (held.metrics.keys() if held else set())
+        missing = sample.values.keys() - (stored.metrics.keys() if stored else set())
         if missing:
-            lost += await self._add_metrics(db, thing.id, sorted(missing))
+            lost += await self._add_metrics(db, resource.id, sorted(missing))
         return lost
 
     async def _need_type(self, db: Connection, name: str) -> None:
-        """An administrator may have removed it."""
+        """Recreate a built-in resource type if an administrator has deleted it."""
         types = tables.resource_type
         if not await rows.count(db, types, types.c.name == name):
             assert name in TYPES
@@ -246,18 +262,20 @@ class ResourceRegistry:
         self, db: Connection, thing_id: str, names: Collection[str]
     ) -> list[str]:
         same = (METRICS.c.resource_id == thing_id, METRICS.c.name.in_(names))
-        taken = [row["id"] for row in await rows.fetch_all(db, sa.select(METRICS).where(*same))]
-        if taken:
-            await rows.delete(db, METRICS, METRICS.c.id.in_(taken))
+        conflicting_ids = [
+            row["id"] for row in await rows.fetch_all(db, sa.select(METRICS).where(*same))
+        ]
+        if conflicting_ids:
+            await rows.delete(db, METRICS, METRICS.c.id.in_(conflicting_ids))
         settings = self._settings.now()
-        known = set((await db.execute(sa.select(POLICIES.c.name))).scalars())
-        if POLICY not in known:
+        policy_names = set((await db.execute(sa.select(POLICIES.c.name))).scalars())
+        if POLICY not in policy_names:
             await rows.insert(db, POLICIES, {"name": POLICY, **settings.policy})
             self._keep_us = 0
         new = []
         for name in names:
             policy = settings.policy_of(name)
-            if policy not in known | {POLICY}:
+            if policy not in policy_names | {POLICY}:
                 log.error("there is no archive policy %s for %s: it gets %s", policy, name, POLICY)
                 policy = POLICY
             new.append(
@@ -271,46 +289,50 @@ class ResourceRegistry:
                 }
             )
         await rows.insert_all(db, METRICS, new)
-        return taken
+        return conflicting_ids
 
     async def keep_policy(self) -> None:
-        """Have the archive policy say what the operator's file says."""
-        wanted, same = self._settings.now().policy, POLICIES.c.name == POLICY
+        """Update the archive policy to match the operator's settings file."""
+        desired, same = self._settings.now().policy, POLICIES.c.name == POLICY
         async with self._service.database.read() as db:
             row = await rows.fetch_one(db, sa.select(POLICIES).where(same))
-        if row is not None and any(row[name] != value for name, value in wanted.items()):
+        if row is not None and any(row[name] != value for name, value in desired.items()):
             async with self._service.database.write() as db:
-                await rows.update_where(db, POLICIES, wanted, same)
+                await rows.update_where(db, POLICIES, desired, same)
             self._keep_us = 0
 
     async def forget(self) -> int:
-        """Remove some of what is gone for so long that nothing of its numbers is left; of how many things."""
+        """Delete a batch of ended resources past all retention, and return the count."""
         await self._see_policies()
         until_us = self._service.now_us() - max(self._keep_s.values()) * 1_000_000
         old = (resources.CURRENT, OURS, RESOURCES.c.ended_us < until_us)
         return await self._remove(sa.select(RESOURCES.c.id).where(*old))
 
     async def forget_beyond(self, which: sa.ColumnElement[bool], count_max: int) -> int:
-        """Remove some of a kind that is gone, where a project has had more than so many of it, the oldest first; of how many things."""
+        """Delete ended resources beyond each project's newest `count_max`.
+
+        Only resources matching `which` count. One batch is deleted per call, and its size is
+        returned.
+        """
         order = RESOURCES.c.ended_us.desc(), RESOURCES.c.id
         age = sa.func.row_number().over(partition_by=RESOURCES.c.project_id, order_by=order)
         ended = resources.CURRENT, OURS, RESOURCES.c.ended_us.is_not(None), which
         ranked = sa.select(RESOURCES.c.id, age.label("age")).where(*ended).subquery()
         return await self._remove(sa.select(ranked.c.id).where(ranked.c.age > count_max))
 
-    async def _remove(self, wanted: sa.Select[Any]) -> int:
-        found = wanted.limit(AT_ONCE)
+    async def _remove(self, id_query: sa.Select[Any]) -> int:
+        batch_query = id_query.limit(AT_ONCE)
         async with self._service.database.read() as db:
-            if not (await db.execute(found)).first():
+            if not (await db.execute(batch_query)).first():
                 return 0
         async with self._service.database.write() as db:
-            names = list((await db.execute(found)).scalars())
+            names = list((await db.execute(batch_query)).scalars())
             lost = await resources.delete(db, names)
         await metrics.forget(self._service, lost)
         return len(names)
 
     async def end(self, gone: Iterable[tuple[str, int]]) -> None:
-        """Say since when things are gone, by the ids of their resources."""
+        """Set the end time of resources, given (resource ID, end time) pairs."""
         ended = dict(gone)
         names = list(ended)
         for at in range(0, len(names), AT_ONCE):

@@ -1,4 +1,4 @@
-"""Servers, their disks and interfaces, as things that are measured: from Compute's rows."""
+"""Metered resources for servers, disks and interfaces, from Compute's rows."""
 
 from __future__ import annotations
 
@@ -16,12 +16,13 @@ from core.telemetry.batches import DISK, INTERFACE, SERVER, Reading
 from meterd.collection.resource_registry import RESOURCES, MeteredResource
 from networkd.contract import tap_name
 
-GROUP = "metering.server_group"  # of a server's metadata: by it Heat's alarms know the servers of a stack
+# Server metadata key by which Heat's alarms select a stack's servers.
+GROUP = "metering.server_group"
 TYPES = {SERVER: "instance", DISK: "instance_disk", INTERFACE: "instance_network_interface"}
 
 
 def name_of(row: Row, kind: str, part: str) -> str:
-    """By which Ceilometer's users know a server, or a disk or interface of it. Pure."""
+    """Return Ceilometer's resource name for a server, disk or interface."""
     if kind == SERVER:
         return str(row["id"])
     if kind == DISK:
@@ -30,7 +31,7 @@ def name_of(row: Row, kind: str, part: str) -> str:
 
 
 def to_resource(row: Row, kind: str, part: str) -> MeteredResource:
-    """What is told of it. Pure."""
+    """Return the metered resource for a server or one of its devices."""
     if kind == SERVER:
         attributes = {
             "display_name": row["name"],
@@ -50,28 +51,33 @@ def to_resource(row: Row, kind: str, part: str) -> MeteredResource:
     return MeteredResource(TYPES[kind], name_of(row, kind, part), *owner, started_us, attributes)
 
 
-def with_sizes(row: Row, one: Reading) -> Reading:
-    """What a host has measured of a server, and what its flavor says. Pure."""
-    if one.kind != SERVER:
-        return one
+def with_sizes(row: Row, reading: Reading) -> Reading:
+    """Add the flavor's disk sizes to a server's reading."""
+    if reading.kind != SERVER:
+        return reading
     flavor = row["flavor"]
     sizes = {"disk.root.size": flavor["disk_gb"], "disk.ephemeral.size": flavor["ephemeral_gb"]}
-    return replace(one, values={**one.values, **{name: float(gb) for name, gb in sizes.items()}})
+    return replace(
+        reading, values={**reading.values, **{name: float(gb) for name, gb in sizes.items()}}
+    )
 
 
 class HostResources(NamedTuple):
-    """Of which things the readings of a host are: those that it has, and those that it had then."""
+    """A host's readings paired with their resources.
+
+    `now` covers servers still on the host, and `then` those that were on it when measured.
+    """
 
     now: Sequence[tuple[MeteredResource, Reading]]
     then: Sequence[tuple[MeteredResource, Reading]]
 
 
 async def parts_of(db: Connection, server_ids: Sequence[str]) -> set[tuple[str, str, str]]:
-    """Devices that servers have, as (server, kind, name on the host)."""
+    """Return the servers' devices as (server ID, kind, name on the host)."""
     disks = await servers.disks_of(db, *server_ids)
     nics = await servers.nics_of(db, *server_ids)
-    found = {(row["server_id"], DISK, row["device"].removeprefix("/dev/")) for row in disks}
-    return found | {
+    disk_parts = {(row["server_id"], DISK, row["device"].removeprefix("/dev/")) for row in disks}
+    return disk_parts | {
         (row["server_id"], INTERFACE, tap_name(row["port_id"])) for row in nics if row["port_id"]
     }
 
@@ -79,21 +85,27 @@ async def parts_of(db: Connection, server_ids: Sequence[str]) -> set[tuple[str, 
 async def owned(
     db: Connection, host: str, taken_us: int, readings: Sequence[Reading]
 ) -> HostResources:
-    """What a host may report of. Readings of other servers, and of what is no device of theirs (config drives), are left out."""
-    held = {row["id"]: row for row in await servers.of_host(db, host)}
-    named = {one.server_id for one in readings}
-    parts = await parts_of(db, sorted(named & held.keys()))
+    """Pair a host's readings with the resources that it may report on.
+
+    Readings of other hosts' servers and of unknown devices, such as config drives, are dropped.
+    """
+    host_servers = {row["id"]: row for row in await servers.of_host(db, host)}
+    reported_ids = {reading.server_id for reading in readings}
+    parts = await parts_of(db, sorted(reported_ids & host_servers.keys()))
     now = [
-        (to_resource(held[one.server_id], one.kind, one.part), with_sizes(held[one.server_id], one))
-        for one in readings
-        if one.server_id in held
-        and (one.kind == SERVER or (one.server_id, one.kind, one.part) in parts)
+        (
+            to_resource(host_servers[reading.server_id], reading.kind, reading.part),
+            with_sizes(host_servers[reading.server_id], reading),
+        )
+        for reading in readings
+        if reading.server_id in host_servers
+        and (reading.kind == SERVER or (reading.server_id, reading.kind, reading.part) in parts)
     ]
-    left = await _had(db, host, taken_us, sorted(named - held.keys()))
+    left = await _had(db, host, taken_us, sorted(reported_ids - host_servers.keys()))
     then = [
-        (to_resource(left[one.server_id], one.kind, one.part), one)
-        for one in readings
-        if one.server_id in left
+        (to_resource(left[reading.server_id], reading.kind, reading.part), reading)
+        for reading in readings
+        if reading.server_id in left
     ]
     return HostResources(now, then)
 
@@ -101,16 +113,20 @@ async def owned(
 async def _had(
     db: Connection, host: str, taken_us: int, server_ids: Sequence[str]
 ) -> Mapping[str, Row]:
-    """Servers that were on a host at an instant, as far as their resources tell, and are elsewhere or gone."""
+    """Return the moved or deleted servers that resource history places on the host."""
     if not server_ids:
         return {}
     former = await rows.fetch_all(db, sa.select(RESOURCES).where(RESOURCES.c.id.in_(server_ids)))
     were = {row["id"] for row in former if _was_on(row, host, taken_us)}
-    found = await rows.filter_in(db, servers.TABLE, "id", sorted(were))
-    return {row["id"]: row for row in found}
+    server_rows = await rows.filter_in(db, servers.TABLE, "id", sorted(were))
+    return {row["id"]: row for row in server_rows}
 
 
 def _was_on(row: Row, host: str, taken_us: int) -> bool:
     begun = row["revision"] == 1 or row["revision_start_us"] <= taken_us
-    ends = [one for one in (row["revision_end_us"], row["ended_us"]) if one is not None]
-    return row["attributes"].get("host") == host and begun and all(taken_us < one for one in ends)
+    ends = [end_us for end_us in (row["revision_end_us"], row["ended_us"]) if end_us is not None]
+    return (
+        row["attributes"].get("host") == host
+        and begun
+        and all(taken_us < end_us for end_us in ends)
+    )

@@ -1,6 +1,8 @@
-"""What operators choose: which meters, how often, how long it is kept, and whom alarms may tell, in `DATA/policy/metering.yaml`.
+"""Operator settings for metering, in `DATA/policy/metering.yaml`.
 
-What the file does not say stands in `DEFAULTS`. It is read again when it changes; one with a mistake changes nothing, and the error names the line.
+They cover meters, intervals, retention and allowed webhook targets. Missing settings come from
+`DEFAULTS`. The file is reloaded when it changes. An invalid file is ignored, and the error names
+the line.
 """
 
 from __future__ import annotations
@@ -32,7 +34,7 @@ log = logging.getLogger("ringstack.metering")
 FILE = "metering.yaml"
 BYTES_MAX = 100_000
 INTERVAL_S = (10, 3600)
-POLICY = "metering"  # the archive policy that the file describes
+POLICY = "metering"  # Name of the archive policy that the file defines.
 
 DEFAULTS = """\
 # What this cloud measures of itself. `ringstack meter config` prints what holds.
@@ -62,90 +64,90 @@ webhooks:               # of alarms: they reach what is public on the Internet, 
 
 
 class Webhooks(NamedTuple):
-    """Where alarms may tell of themselves: networks that are not public, and ports beside those of the web."""
+    """Non-public networks and additional ports that alarm webhooks may reach."""
 
     allow: tuple[Network, ...]
     ports: tuple[int, ...]
 
 
 class Settings(NamedTuple):
-    """What holds."""
+    """Effective metering settings."""
 
     servers: HostSettings
     levels: HostSettings
-    traffic: tuple[str, ...]  # meters
-    policy: Row  # columns of the archive policy but its name
+    traffic: tuple[str, ...]  # Names of the enabled traffic meters.
+    policy: Row  # Columns of the archive policy, except its name.
     other_policies: Mapping[str, str]
     batches_s: int
     usage_s: int
     webhooks: Webhooks
 
     def policy_of(self, meter: str) -> str:
-        """The archive policy of a new metric."""
+        """Return the name of the archive policy for a meter's new metrics."""
         return self.other_policies.get(meter, POLICY)
 
 
-def _interval(value: Any, place: Place = ()) -> int:
-    seconds = span(value, place) / SECOND_NS
+def _interval(value: Any, path: Place = ()) -> int:
+    seconds = span(value, path) / SECOND_NS
     least, most = INTERVAL_S
     if not least <= seconds <= most or seconds != int(seconds):
-        raise wrong_value(f"an interval has {least} to {most} whole seconds", place)
+        raise wrong_value(f"an interval has {least} to {most} whole seconds", path)
     return int(seconds)
 
 
-def _seconds(value: Any, place: Place = ()) -> int:
-    return span(value, place) // SECOND_NS
+def _seconds(value: Any, path: Place = ()) -> int:
+    return span(value, path) // SECOND_NS
 
 
 def _meters_of(group: Mapping[str, Mapping[str, str]]) -> Check:
-    known = names_of(group)
+    meter_names = names_of(group)
 
     def name(value: Any, place: Place) -> str:
-        if value not in known:
+        if value not in meter_names:
             raise InputFault(f"there is no meter {str(value)[:80]!r} here", place)
         return str(value)
 
-    several = listed(name, most=len(known))
+    check_list = listed(name, most=len(meter_names))
 
-    def check(value: Any, place: Place = ()) -> tuple[str, ...]:
-        return known if value == "all" else tuple(dict.fromkeys(several(value, place)))
+    def check(value: Any, path: Place = ()) -> tuple[str, ...]:
+        return meter_names if value == "all" else tuple(dict.fromkeys(check_list(value, path)))
 
     return check
 
 
-def _method(value: Any, place: Place) -> str:
+def _method(value: Any, path: Place) -> str:
     if value not in archive_policy.METHODS:
-        raise InputFault(f"there is no aggregation method {str(value)[:80]!r}", place)
+        raise InputFault(f"there is no aggregation method {str(value)[:80]!r}", path)
     return str(value)
 
 
-def _policy(value: Any, place: Place = ()) -> Row:
-    given = fields(
+def _policy(value: Any, path: Place = ()) -> Row:
+    parsed = fields(
         {"aggregation_methods": listed(_method, least=1), "definition": SPANS},
         ("aggregation_methods", "definition"),
-    )(value, place)
+    )(value, path)
     try:
-        spans = archive_policy.definition_of(given["definition"])
+        spans = archive_policy.definition_of(parsed["definition"])
     except ValueError as error:
-        raise InputFault(str(error), (*place, "definition")) from None
+        raise InputFault(str(error), (*path, "definition")) from None
     return {
         "back_window": 0,
-        "definition": [list(one) for one in spans],
-        "aggregation_methods": sorted(set(given["aggregation_methods"])),
+        "definition": [list(archive_span) for archive_span in spans],
+        "aggregation_methods": sorted(set(parsed["aggregation_methods"])),
     }
 
 
-def _meter(value: Any, place: Place) -> str:
+def _meter(value: Any, path: Place) -> str:
     if value not in UNITS:
-        raise InputFault(f"there is no meter {str(value)[:80]!r}", place)
+        raise InputFault(f"there is no meter {str(value)[:80]!r}", path)
     return str(value)
 
 
-def _network(value: Any, place: Place) -> Network:
+def _network(value: Any, path: Place) -> Network:
     try:
-        return ipaddress.ip_network(text(64, 1)(value, place))
+        return ipaddress.ip_network(text(64, 1)(value, path))
     except ValueError as error:
-        raise InputFault(str(error), place) from None
+        raise InputFault(str(error), path) from None
 
 
 CHECK = fields(
@@ -163,29 +165,33 @@ CHECK = fields(
 
 
 def read(written: str) -> Settings:
-    """The settings in a text; the defaults where it says nothing. Raises Refused, whose message names the line."""
-    found, given = yaml_lines.read(DEFAULTS, CHECK), yaml_lines.read(written, CHECK)
-    for name, value in given.items():
+    """Parse settings over the defaults, or raise Refused with the line number."""
+    merged, overrides = yaml_lines.read(DEFAULTS, CHECK), yaml_lines.read(written, CHECK)
+    for name, value in overrides.items():
         is_part = name in {"servers", "levels", "traffic", "batches", "usage", "webhooks"}
-        found[name] = found[name] | value if is_part else value
+        merged[name] = merged[name] | value if is_part else value
     servers, levels = (
-        HostSettings(found[name]["interval"], found[name]["meters"])
+        HostSettings(merged[name]["interval"], merged[name]["meters"])
         for name in ("servers", "levels")
     )
     return Settings(
         servers,
         levels,
-        found["traffic"]["meters"],
-        found["archive_policy"],
-        found["other_policies"],
-        found["batches"]["timespan"],
-        found["usage"]["timespan"],
-        Webhooks(tuple(found["webhooks"]["allow"]), tuple(found["webhooks"]["ports"])),
+        merged["traffic"]["meters"],
+        merged["archive_policy"],
+        merged["other_policies"],
+        merged["batches"]["timespan"],
+        merged["usage"]["timespan"],
+        Webhooks(tuple(merged["webhooks"]["allow"]), tuple(merged["webhooks"]["ports"])),
     )
 
 
 def load(path: Path) -> Settings:
-    """The settings in a file; the defaults when there is none. Raises Refused."""
+    """Load the settings, or the defaults if the file is missing.
+
+    Raises:
+        Refused: The file is unreadable or invalid.
+    """
     try:
         raw = path.read_bytes()
     except FileNotFoundError:
@@ -203,7 +209,7 @@ def load(path: Path) -> Settings:
 
 
 class SettingsFile:
-    """The settings as they are now."""
+    """Settings that are reloaded when their file changes."""
 
     def __init__(self, directory: Path | None) -> None:
         self._path = None if directory is None else directory / FILE
@@ -211,12 +217,12 @@ class SettingsFile:
         self._settings = read("")
 
     def now(self) -> Settings:
-        """What holds. After a mistake in the file that is what held before."""
+        """Return the current settings, or the previous ones if the file is invalid."""
         if self._path is None:
             return self._settings
         try:
-            found = self._path.stat()
-            stamp = found.st_ino, found.st_size, found.st_mtime_ns
+            file_stat = self._path.stat()
+            stamp = file_stat.st_ino, file_stat.st_size, file_stat.st_mtime_ns
         except OSError:
             stamp = 0, 0, 0
         if stamp != self._stamp:
@@ -230,18 +236,18 @@ class SettingsFile:
 
 @cache
 def file_in(directory: Path | None) -> SettingsFile:
-    """The same for all who have no place to keep it."""
+    """Return a shared SettingsFile, for callers that do not hold their own."""
     return SettingsFile(directory)
 
 
 def shown(settings: Settings) -> str:
-    """Settings as the file has them."""
+    """Serialise settings as YAML in the file's format."""
 
-    def part(found: HostSettings) -> dict[str, Any]:
-        return {"interval": f"{found.interval_s} s", "meters": list(found.meters)}
+    def part(host_settings: HostSettings) -> dict[str, Any]:
+        return {"interval": f"{host_settings.interval_s} s", "meters": list(host_settings.meters)}
 
     spans = archive_policy.spans_of(settings.policy)
-    told = {
+    document = {
         "servers": part(settings.servers),
         "levels": part(settings.levels),
         "traffic": {"meters": list(settings.traffic)},
@@ -250,19 +256,19 @@ def shown(settings: Settings) -> str:
             "definition": [
                 {
                     name: value if name == "points" else f"{int(value) // SECOND_NS} s"
-                    for name, value in one._asdict().items()
+                    for name, value in archive_span._asdict().items()
                     if value is not None
                 }
-                for one in spans
+                for archive_span in spans
             ],
         },
         "other_policies": dict(settings.other_policies),
         "batches": {"timespan": f"{settings.batches_s} s"},
         "usage": {"timespan": f"{settings.usage_s} s"},
         "webhooks": {
-            "allow": [str(one) for one in settings.webhooks.allow],
+            "allow": [str(network) for network in settings.webhooks.allow],
             "ports": list(settings.webhooks.ports),
         },
     }
-    written: str = yaml.safe_dump(told, sort_keys=False, width=100)
+    written: str = yaml.safe_dump(document, sort_keys=False, width=100)
     return written

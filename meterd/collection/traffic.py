@@ -1,6 +1,7 @@
-"""What the doors of the object store have counted: each report is one point of each meter, so their `sum` is the traffic of a time.
+"""Ingestion of traffic reports from the object store's proxies.
 
-Only daemons of the cloud may tell it (`role:service`).
+Each report is one point per meter, so `sum` gives the traffic of a period. Only the cloud's daemons
+may send reports (`role:service`).
 """
 
 from __future__ import annotations
@@ -24,7 +25,7 @@ from meterd.service import Service
 
 
 class TrafficCalls:
-    """The operation for proxies."""
+    """Handler for the proxies' traffic reports."""
 
     def __init__(self, service: Service) -> None:
         self._service = service
@@ -32,12 +33,11 @@ class TrafficCalls:
         self._register = ResourceRegistry(service, self._settings)
 
     def routes(self) -> list[Route]:
-        """What is served."""
         path = "/host/{host}/traffic"
         return [Route("POST", path, RULE, self.take, 204, body_bytes_max=REPORT_BYTES_MAX)]
 
     async def take(self, call: ApiRequest) -> None:
-        """Keep a report, once or again. Accounts that are no projects, as the cloud's own, are left out."""
+        """Store a report idempotently, skipping accounts that are not projects."""
         call.allow()
         if not call.identity.speaks_for(call.variables["host"]):
             raise forbidden("A host speaks for itself alone.")
@@ -48,33 +48,46 @@ class TrafficCalls:
         if report.taken_us > self._service.now_us() + AHEAD_US_MAX:
             raise bad_request("The report is of the future.")
         by_project: dict[str, list[Used]] = {}
-        for one in report.used if self._settings.now().traffic else ():
-            by_project.setdefault(one.project_id, []).append(one)
-        names, found = sorted(by_project), list[ResourceSample]()
+        for entry in report.used if self._settings.now().traffic else ():
+            by_project.setdefault(entry.project_id, []).append(entry)
+        names, samples = sorted(by_project), list[ResourceSample]()
         for at in range(0, len(names), AT_ONCE):
             async with self._service.database.read() as db:
-                there = await rows.filter_in(db, identity.project, "id", names[at : at + AT_ONCE])
-            for row in there:
-                found += await self._of_project(by_project[row["id"]], report.taken_us)
-        for at in range(0, len(found), AT_ONCE):
-            await self._register.write([one for one in found[at : at + AT_ONCE] if one.values])
+                project_rows = await rows.filter_in(
+                    db, identity.project, "id", names[at : at + AT_ONCE]
+                )
+            for row in project_rows:
+                samples += await self._of_project(by_project[row["id"]], report.taken_us)
+        for at in range(0, len(samples), AT_ONCE):
+            await self._register.write(
+                [sample for sample in samples[at : at + AT_ONCE] if sample.values]
+            )
 
-    async def _of_project(self, several: Sequence[Used], taken_us: int) -> list[ResourceSample]:
-        """All together, and each of the buckets that are measured. Raises Unavailable."""
-        project_id, ask = several[0].project_id, self._service.account_of
-        named = {one.bucket: one for one in several if one.bucket}
-        things = bucket_resources(project_id, named, taken_us)
-        if not all(map(self._register.knows, things.values())):
-            there = (await ask(project_id)).buckets if ask is not None else {}
-            things = {name: thing for name, thing in things.items() if name in there}
-        found = [self._sum(account_resource(project_id, taken_us), OF_ACCOUNTS, several)]
-        return found + [self._sum(one, OF_BUCKETS, [named[name]]) for name, one in things.items()]
+    async def _of_project(self, entries: Sequence[Used], taken_us: int) -> list[ResourceSample]:
+        """Return samples for a project's total and its buckets, or raise Unavailable."""
+        project_id, fetch_account = entries[0].project_id, self._service.account_of
+        by_bucket = {entry.bucket: entry for entry in entries if entry.bucket}
+        resources_by_bucket = bucket_resources(project_id, by_bucket, taken_us)
+        if not all(map(self._register.knows, resources_by_bucket.values())):
+            existing_buckets = (
+                (await fetch_account(project_id)).buckets if fetch_account is not None else {}
+            )
+            resources_by_bucket = {
+                name: resource
+                for name, resource in resources_by_bucket.items()
+                if name in existing_buckets
+            }
+        totals = [self._sum(account_resource(project_id, taken_us), OF_ACCOUNTS, entries)]
+        return totals + [
+            self._sum(bucket_resource, OF_BUCKETS, [by_bucket[name]])
+            for name, bucket_resource in resources_by_bucket.items()
+        ]
 
     def _sum(
-        self, thing: MeteredResource, meters: Sequence[str], several: Sequence[Used]
+        self, resource: MeteredResource, meters: Sequence[str], entries: Sequence[Used]
     ) -> ResourceSample:
-        counts = ((one.requests, one.incoming_bytes, one.outgoing_bytes) for one in several)
+        counts = ((entry.requests, entry.incoming_bytes, entry.outgoing_bytes) for entry in entries)
         values = zip(meters, map(sum, zip(*counts, strict=True)), strict=True)
         chosen = self._settings.now().traffic
-        kept = {name: float(value) for name, value in values if name in chosen}
-        return ResourceSample(thing, thing.started_us, kept)
+        enabled_values = {name: float(value) for name, value in values if name in chosen}
+        return ResourceSample(resource, resource.started_us, enabled_values)

@@ -1,4 +1,7 @@
-"""Files in YAML that operators write: checked like the body of a request, and a mistake is told with its line. Pure."""
+"""Validation of operators' YAML files, with line numbers in error messages. Pure.
+
+It uses the same validators as request bodies.
+"""
 
 from __future__ import annotations
 
@@ -12,15 +15,15 @@ from meterd.metrics.fault import InputFault
 from meterd.metrics.validators import Check
 
 
-def line_of(node: yaml.Node | None, place: Sequence[Any]) -> int:
-    """The line (from 1) of what a path leads to, or of the last thing on the way."""
+def line_of(node: yaml.Node | None, path: Sequence[Any]) -> int:
+    """Return the 1-based line of a path's node, or of its deepest existing ancestor."""
     line = 0 if node is None else node.start_mark.line
-    for step in place:
+    for step in path:
         if isinstance(node, yaml.MappingNode):
-            found = next(((key, item) for key, item in node.value if key.value == str(step)), None)
-            if found is None:
+            entry = next(((key, item) for key, item in node.value if key.value == str(step)), None)
+            if entry is None:
                 break
-            line, node = found[0].start_mark.line, found[1]
+            line, node = entry[0].start_mark.line, entry[1]
         elif isinstance(node, yaml.SequenceNode) and isinstance(step, int):
             node = node.value[step]
             line = node.start_mark.line
@@ -28,14 +31,14 @@ def line_of(node: yaml.Node | None, place: Sequence[Any]) -> int:
 
 
 def _check_names(node: yaml.Node | None) -> None:
-    """Raise Refused for a name that stands twice: one of the two would be ignored."""
+    """Raise Refused for a duplicate key, which YAML would silently ignore."""
     if isinstance(node, yaml.MappingNode):
-        seen: set[str] = set()
+        seen_keys: set[str] = set()
         for key, item in node.value:
-            if str(key.value) in seen:
+            if str(key.value) in seen_keys:
                 line = key.start_mark.line + 1
                 raise Refused("BadSettings", f"line {line}: {key.value} stands there twice")
-            seen.add(str(key.value))
+            seen_keys.add(str(key.value))
             _check_names(item)
     elif isinstance(node, yaml.SequenceNode):
         for item in node.value:
@@ -43,23 +46,24 @@ def _check_names(node: yaml.Node | None) -> None:
 
 
 def read(written: str, check: Check, loader: type[yaml.SafeLoader] = yaml.SafeLoader) -> Any:
-    """What a text says. Raises Refused, whose message begins with the line."""
+    """Parse and validate YAML, or raise Refused with the line number in its message."""
     try:
         node = yaml.compose(written, loader)
         _check_names(node)
-        given = yaml.load(written, loader)  # noqa: S506 - one of SafeLoader's kind
+        document = yaml.load(written, loader)  # noqa: S506 - one of SafeLoader's kind
     except yaml.YAMLError as error:
         mark = getattr(error, "problem_mark", None)
-        place = f"line {mark.line + 1}: " if mark else ""
-        raise Refused("BadSettings", f"{place}{getattr(error, 'problem', error)}") from None
-    except (ValueError, AttributeError, TypeError) as error:  # a date that no calendar has, say
+        line_prefix = f"line {mark.line + 1}: " if mark else ""
+        raise Refused("BadSettings", f"{line_prefix}{getattr(error, 'problem', error)}") from None
+    # For example, an impossible date.
+    except (ValueError, AttributeError, TypeError) as error:
         raise Refused("BadSettings", f"a value cannot be read: {error}") from None
     except RecursionError:
         raise Refused("BadSettings", "line 1: it is nested too deeply") from None
     try:
-        return check({} if given is None else given, ())
+        return check({} if document is None else document, ())
     except InputFault as fault:
-        told = fault.reason.removesuffix(" for dictionary value")
+        reason = fault.reason.removesuffix(" for dictionary value")
         where = ".".join(map(str, fault.path))
         line = line_of(node, fault.path)
-        raise Refused("BadSettings", f"line {line}: {where}: {told}") from None
+        raise Refused("BadSettings", f"line {line}: {where}: {reason}") from None

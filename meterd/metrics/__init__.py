@@ -1,1 +1,4 @@
-"""The Metric API as Gnocchi speaks it (v1): resources with their history, metrics, measures, archive policies, aggregates."""
+"""Gnocchi-compatible Metric API (v1).
+
+It covers resources and their history, metrics, measures, archive policies and aggregates.
+"""

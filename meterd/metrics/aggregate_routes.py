@@ -1,4 +1,7 @@
-"""`/v1/aggregates`: operations on many metrics, whose result may be told apart by what their resources are or were."""
+"""`/v1/aggregates`: operations on many metrics, optionally grouped.
+
+Groups use the current or historical attributes of the metrics' resources.
+"""
 
 from __future__ import annotations
 
@@ -31,7 +34,7 @@ BODY = fields({"operations": _any, "resource_type": text(), "search": _any}, ("o
 
 
 class AggregateQuery(NamedTuple):
-    """What is to be worked out, from which metrics, and how it is to be told."""
+    """Parsed aggregates request: operations, metric references and output options."""
 
     operations: Any
     references: list[Reference]
@@ -40,24 +43,23 @@ class AggregateQuery(NamedTuple):
     details: bool
 
     def nothing(self) -> MetricFault:
-        """The refusal when no metric has any of the names."""
+        """Return the error for a query whose references match no metric."""
         return metrics.no_such_metric(sorted({name for name, _ in self.references}))
 
 
 class Aggregates:
-    """Operations on the measures of many metrics."""
+    """Handler for operations on the measures of many metrics."""
 
     def __init__(self, service: Service) -> None:
         self._service = service
         self._database = service.database
 
     def routes(self) -> list[Route]:
-        """What is served."""
         large = partial(Route, body_bytes_max=BODY_BYTES_MAX)
         return [large("POST", "/v1/aggregates", "get metric", self.aggregates)]
 
     async def aggregates(self, call: ApiRequest) -> Any:
-        """Operations on metrics that are named by their ids, or by name within resources that are searched for."""
+        """Evaluate operations on metrics given by ID, or by name in searched resources."""
         history, details = (arguments.flag(call, name) for name in ("use_history", "details"))
         about = reading.asked(self._service, call)
         if about.fill is None and about.overlap is None:
@@ -79,59 +81,64 @@ class Aggregates:
         references = question.references
         names = [uuid_text(name) or "" for name, _ in references]
         if "" in names:
-            told = {"reason": "badly formed hexadecimal UUID string", "detail": references}
-            raise MetricFault(400, {"cause": "Invalid metric references", **told})
-        found = await selection.by_ids(self._service, call, names)
-        if missing := sorted(set(names) - set(found.metrics)):
-            told = {"reason": "Provided metrics don't exists", "detail": missing}
-            raise MetricFault(404, {"cause": "Unknown metrics", **told})
+            description = {"reason": "badly formed hexadecimal UUID string", "detail": references}
+            raise MetricFault(400, {"cause": "Invalid metric references", **description})
+        selected = await selection.by_ids(self._service, call, names)
+        if missing := sorted(set(names) - set(selected.metrics)):
+            description = {"reason": "Provided metrics don't exists", "detail": missing}
+            raise MetricFault(404, {"cause": "Unknown metrics", **description})
         referred = [
-            Referred(found.metrics[name], found.policy_of(found.metrics[name]), key[1], key)
+            Referred(
+                selected.metrics[name], selected.policy_of(selected.metrics[name]), key[1], key
+            )
             for name, key in zip(names, references, strict=True)
         ]
-        (answer,) = await self._calculate([job_of(referred, question.operations, question.about)])
-        body: dict[str, Any] = {"measures": _measures(answer, referred)}
+        (result,) = await self._calculate([job_of(referred, question.operations, question.about)])
+        body: dict[str, Any] = {"measures": _measures(result, referred)}
         if question.details:
             body["references"] = [
-                metrics.shown(row, found.policy_of(row))
-                | {"resource": _owner(found.resources.get(row["resource_id"]))}
-                for row in found.metrics.values()
+                metrics.shown(row, selected.policy_of(row))
+                | {"resource": _owner(selected.resources.get(row["resource_id"]))}
+                for row in selected.metrics.values()
             ]
         return body
 
     async def _calculate(self, jobs: list[dict[str, Any]]) -> list[Any]:
-        found: list[Any] = await self._service.measures.calculate("metric.aggregates", jobs)
-        return [answered(answer) for answer in found]
+        results: list[Any] = await self._service.measures.calculate("metric.aggregates", jobs)
+        return [answered(result) for result in results]
 
     async def _of_resources(self, call: ApiRequest, question: AggregateQuery, body: Row) -> Any:
-        kind, found = await selection.searched(
+        kind, resource_rows = await selection.searched(
             self._service, call, body["resource_type"], body["search"], question.groups
         )
         async with self._database.read() as db:
-            shown = await resources.all_shown(db, kind, found)
-            by_resource = await selection.referred(db, found, question.references)
+            resource_views = await resources.all_shown(db, kind, resource_rows)
+            by_resource = await selection.referred(db, resource_rows, question.references)
         parts: list[tuple[dict[str, Any], list[Referred]]] = []
-        for group, members in groupby(shown, partial(group_of, question.groups)):
-            referred = [one for member in members for one in by_resource[member["id"]]]
+        for group, members in groupby(resource_views, partial(group_of, question.groups)):
+            referred = [reference for member in members for reference in by_resource[member["id"]]]
             if referred:
                 parts.append((group, referred))
         if not parts:
             raise question.nothing()
         selection.check_size([referred for _, referred in parts])
         answers = await self._calculate(
-            [job_of(some, question.operations, question.about) for _, some in parts]
+            [
+                job_of(group_metrics, question.operations, question.about)
+                for _, group_metrics in parts
+            ]
         )
         bodies = []
-        for (group, referred), answer in zip(parts, answers, strict=True):
-            measures: dict[str, Any] = {"measures": _measures(answer, referred)}
+        for (group, referred), result in zip(parts, answers, strict=True):
+            measures: dict[str, Any] = {"measures": _measures(result, referred)}
             if question.details:
-                measures["references"] = _references(shown, referred)
+                measures["references"] = _references(resource_views, referred)
             bodies.append({"group": group, "measures": measures})
         return bodies if question.groups else bodies[0]["measures"]
 
     async def _of_history(self, call: ApiRequest, question: AggregateQuery, body: Row) -> Any:
-        """Each resource counts in the group that it was in at the time."""
-        kind, found = await selection.searched(
+        """Aggregate by group, counting each resource in the group it had at each time."""
+        kind, revision_rows = await selection.searched(
             self._service,
             call,
             body["resource_type"],
@@ -140,44 +147,54 @@ class Aggregates:
             during=question.about,
         )
         async with self._database.read() as db:
-            shown = await resources.all_shown(db, kind, found)
-            held = await selection.referred(db, found, question.references)
+            resource_views = await resources.all_shown(db, kind, revision_rows)
+            metrics_by_resource = await selection.referred(db, revision_rows, question.references)
         parts = []
-        for group, several in resource_history.grouped(
-            found, shown, question.groups, question.about
+        for group, periods in resource_history.grouped(
+            revision_rows, resource_views, question.groups, question.about
         ):
-            there = [one for one in several if held[one.resource_id]]
+            measured_periods = [
+                period for period in periods if metrics_by_resource[period.resource_id]
+            ]
             jobs = [
                 job_of(
-                    held[one.resource_id],
+                    metrics_by_resource[period.resource_id],
                     question.operations,
-                    question.about._replace(start=one.start, stop=one.stop),
+                    question.about._replace(start=period.start, stop=period.stop),
                 )
-                for one in there
+                for period in measured_periods
             ]
             if jobs:
                 parts.append(
-                    (group, jobs, [one for each in there for one in held[each.resource_id]])
+                    (
+                        group,
+                        jobs,
+                        [
+                            reference
+                            for each in measured_periods
+                            for reference in metrics_by_resource[each.resource_id]
+                        ],
+                    )
                 )
         selection.check_size([referred for _, _, referred in parts])
         request = [jobs for _, jobs, _ in parts]
         answers = await self._service.measures.calculate("metric.history", request)
         bodies = []
-        for (group, _, referred), answer in zip(parts, answers, strict=True):
-            aggregated = answered(answer)["aggregated"]
+        for (group, _, referred), result in zip(parts, answers, strict=True):
+            aggregated = answered(result)["aggregated"]
             if aggregated != b"[]":
                 measures: dict[str, Any] = {"measures": {"aggregated": msgspec.Raw(aggregated)}}
                 if question.details:
-                    measures["references"] = _references(shown, referred)
+                    measures["references"] = _references(resource_views, referred)
                 bodies.append({"group": group, "measures": measures})
         if not bodies:
             raise question.nothing()
         return bodies
 
 
-def group_of(names: Sequence[str], shown: Row) -> dict[str, Any]:
-    """What a resource has in the attributes that tell groups apart."""
-    return {name: shown[name] for name in names}
+def group_of(names: Sequence[str], resource_view: Row) -> dict[str, Any]:
+    """Return a resource's values for the group-by attributes."""
+    return {name: resource_view[name] for name in names}
 
 
 def _owner(row: Row | None) -> dict[str, Any] | None:
@@ -185,21 +202,25 @@ def _owner(row: Row | None) -> dict[str, Any] | None:
 
 
 def _references(
-    shown: Sequence[dict[str, Any]], referred: Sequence[Referred]
+    resource_views: Sequence[dict[str, Any]], referred: Sequence[Referred]
 ) -> list[dict[str, Any]]:
-    """The resources whose metrics are in an answer."""
-    names = {one.resource["id"] for one in referred if one.resource is not None}
-    return [one for one in {each["id"]: each for each in shown}.values() if one["id"] in names]
+    """Return the resources that own the referenced metrics."""
+    names = {reference.resource["id"] for reference in referred if reference.resource is not None}
+    return [
+        resource_view
+        for resource_view in {each["id"]: each for each in resource_views}.values()
+        if resource_view["id"] in names
+    ]
 
 
-def _measures(answer: Any, referred: Sequence[Referred]) -> dict[str, Any]:
-    """One series, or those of each metric by resource, name and method."""
-    if "aggregated" in answer:
-        return {"aggregated": msgspec.Raw(answer["aggregated"])}
-    found: dict[str, Any] = {}
-    for one, json in zip(referred, answer["series"], strict=False):
-        held = found
-        if one.resource is not None:
-            held = held.setdefault(one.resource["id"], {})
-        held.setdefault(one.name, {})[one.method] = msgspec.Raw(json)
-    return found
+def _measures(result: Any, referred: Sequence[Referred]) -> dict[str, Any]:
+    """Return the aggregated series, or each series by resource, name and method."""
+    if "aggregated" in result:
+        return {"aggregated": msgspec.Raw(result["aggregated"])}
+    measures_tree: dict[str, Any] = {}
+    for reference, json in zip(referred, result["series"], strict=False):
+        branch = measures_tree
+        if reference.resource is not None:
+            branch = branch.setdefault(reference.resource["id"], {})
+        branch.setdefault(reference.name, {})[reference.method] = msgspec.Raw(json)
+    return measures_tree

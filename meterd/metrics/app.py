@@ -1,4 +1,4 @@
-"""The Metric API put together: tables brought up to date and filled, routes, and the form in which refusals go out."""
+"""Assembly of the Metric API: migrations, defaults, routes and error format."""
 
 from __future__ import annotations
 
@@ -38,29 +38,33 @@ SLASHES = re.compile("/{2,}")
 NOT_BUILT = ("/v1/influxdb", "/v1/prometheus")
 JSON_TYPES = frozenset({"application/json", "application/*", "*/*"})
 PAGE_TYPES = frozenset({"text/html", "text/*", "*/*"})
-SPACED_BYTES_MAX = 100_000  # up to here answers have spaces as Gnocchi's have: its users' scripts search in the text
+# Smaller responses are spaced like Gnocchi's, because users' scripts search the text.
+SPACED_BYTES_MAX = 100_000
 
 
 async def prepare(service: Service) -> None:
-    """Bring the tables up to date, and fill those of a new cloud."""
+    """Migrate the tables, and insert the defaults in a new cloud."""
     await migrate(service.database, SCHEMA)
     await fill(service)
 
 
 def _open(handler: Handler) -> Handler:
-    """What is not there may be told to everybody: ids are no secrets, and clients make what they miss."""
+    """Wrap a handler so that any caller may receive a 404.
+
+    IDs are not secret, and clients create the resources that are missing.
+    """
 
     @wraps(handler)
-    async def answer(call: ApiRequest) -> Any:
+    async def wrapper(call: ApiRequest) -> Any:
         call.absence_is_open = True
         return await handler(call)
 
-    return answer
+    return wrapper
 
 
 def routes_of(service: Service) -> list[Route]:
-    """Every operation of the Metric API."""
-    several = (
+    """Return all routes of the Metric API."""
+    handlers = (
         Discovery(),
         ArchivePolicies(service),
         ResourceTypes(service),
@@ -73,15 +77,15 @@ def routes_of(service: Service) -> list[Route]:
         Usage(service),
         LegacyAggregation(service),
     )
-    every = [route for one in several for route in one.routes()]
-    return [route._replace(handler=_open(route.handler)) for route in every]
+    all_routes = [route for handler in handlers for route in handler.routes()]
+    return [route._replace(handler=_open(route.handler)) for route in all_routes]
 
 
 def accepted(request: Request) -> list[str]:
-    """Media types that a client takes, the best first; anything when it does not say."""
+    """Return the accepted media types, most preferred first; `*/*` by default."""
     weighed: list[tuple[float, int, str]] = []
-    for one in (request.header("accept") or "*/*").lower().split(","):
-        kind, *parameters = (part.strip() for part in one.split(";"))
+    for media_range in (request.header("accept") or "*/*").lower().split(","):
+        kind, *parameters = (part.strip() for part in media_range.split(";"))
         weight = next((part[2:] for part in parameters if part.startswith("q=")), "1")
         try:
             weighed.append((-float(weight), len(weighed), kind))
@@ -91,17 +95,19 @@ def accepted(request: Request) -> list[str]:
 
 
 class MetricApp(App):
-    """Answers in JSON; refusals also as a page, which is what Gnocchi sends to who does not ask for JSON."""
+    """Metric API application.
+
+    Like Gnocchi, it sends errors as HTML unless the client requests JSON.
+    """
 
     async def handle(self, request: Request) -> Response:
-        """See `App`."""
-        request.path = SLASHES.sub("/", request.path)  # gnocchiclient writes some twice
+        request.path = SLASHES.sub("/", request.path)  # gnocchiclient doubles some slashes.
         kinds = accepted(request)
         if JSON_TYPES.isdisjoint(kinds):
             refused = refusal(Fault(406, "Answers are application/json."))
             return page_of(refused)
         response = await super().handle(request)
-        # Gnocchi's users count on pages for their own mistakes alone
+        # Gnocchi's clients expect HTML by default only for client errors.
         pages = PAGE_TYPES if response.status < 500 else PAGE_TYPES - JSON_TYPES
         if response.status >= 400 and kinds[0] in pages:
             return page_of(response)
@@ -111,7 +117,10 @@ class MetricApp(App):
 
 
 def make_app(service: Service, authenticate: Authenticate, address: str) -> App:
-    """The API over a service. `address` is where it is when a client does not say (`http://host:port`)."""
+    """Build the Metric API application.
+
+    `address` (`http://host:port`) is the base URL for requests that do not name a host.
+    """
     return MetricApp(
         service.env,
         RouteTable(routes_of(service), not_built=NOT_BUILT),

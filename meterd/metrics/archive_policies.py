@@ -1,4 +1,7 @@
-"""`/v1/archive_policy` and `/v1/archive_policy_rule`: how finely and how long metrics are shown, and which ones get what."""
+"""`/v1/archive_policy` and `/v1/archive_policy_rule`.
+
+Policies set the granularity and retention of metrics; rules choose a metric's policy.
+"""
 
 from __future__ import annotations
 
@@ -57,18 +60,18 @@ RENAME = fields({"name": text(255, 1)}, ("name",))
 
 
 async def policy_named(db: Connection, name: str) -> Row | None:
-    """The row of an archive policy."""
+    """Return an archive policy's row by name, or None."""
     return await rows.fetch_one(db, sa.select(POLICIES).where(POLICIES.c.name == name))
 
 
 async def rules_in_order(db: Connection) -> list[Row]:
-    """All rules, the one that is asked first first."""
+    """Return all archive policy rules in matching order."""
     order = (RULES.c.metric_pattern.desc(), RULES.c.name)
     return await rows.fetch_all(db, sa.select(RULES).order_by(*order))
 
 
 def policy_for(rules: Iterable[Row], metric_name: str | None) -> str:
-    """Name of the policy that rules have for a metric. Raises 400 when there is none."""
+    """Return the policy of the first rule that matches a metric name, or raise 400."""
     for rule in rules:
         if fnmatchcase(metric_name or "", rule["metric_pattern"]):
             return str(rule["archive_policy_name"])
@@ -77,18 +80,17 @@ def policy_for(rules: Iterable[Row], metric_name: str | None) -> str:
 
 
 def no_such_policy(name: str, status: int = 400) -> MetricFault:
-    """The refusal of a name."""
+    """Return the error for an unknown archive policy."""
     return MetricFault(status, f"Archive policy {name} does not exist")
 
 
 class ArchivePolicies:
-    """Operations on archive policies and on the rules that choose them."""
+    """Handlers for archive policies and archive policy rules."""
 
     def __init__(self, service: Service) -> None:
         self._database = service.database
 
     def routes(self) -> list[Route]:
-        """What is served."""
         return [
             Route("GET", TOP, "list archive policy", self.index),
             Route("POST", TOP, "create archive policy", self.create, 201),
@@ -103,25 +105,25 @@ class ArchivePolicies:
         ]
 
     async def index(self, call: ApiRequest) -> list[dict[str, Any]]:
-        """All policies."""
+        """List all archive policies."""
         call.allow()
         async with self._database.read() as db:
-            held = await rows.fetch_all(db, sa.select(POLICIES).order_by(POLICIES.c.name))
-        return [archive_policy.shown(row) for row in held]
+            policy_rows = await rows.fetch_all(db, sa.select(POLICIES).order_by(POLICIES.c.name))
+        return [archive_policy.shown(row) for row in policy_rows]
 
     async def create(self, call: ApiRequest) -> ApiResponse:
-        """Keep one."""
+        """Create an archive policy."""
         call.allow()
-        given = GIVEN(body_of(call), ())
-        methods = given.get("aggregation_methods", archive_policy.DEFAULT_METHODS)
+        body = GIVEN(body_of(call), ())
+        methods = body.get("aggregation_methods", archive_policy.DEFAULT_METHODS)
         try:
-            definition = archive_policy.definition_of(given["definition"])
+            definition = archive_policy.definition_of(body["definition"])
         except ValueError as error:
             raise MetricFault(400, str(error)) from None
         row = {
-            "name": given["name"],
-            "back_window": given.get("back_window", 0),
-            "definition": [list(one) for one in definition],
+            "name": body["name"],
+            "back_window": body.get("back_window", 0),
+            "definition": [list(archive_span) for archive_span in definition],
             "aggregation_methods": archive_policy.methods_of(methods),
         }
         async with self._database.write() as db:
@@ -132,7 +134,7 @@ class ArchivePolicies:
         return ApiResponse(archive_policy.shown(row), headers=where)
 
     async def show(self, call: ApiRequest) -> dict[str, Any]:
-        """One."""
+        """Return one archive policy."""
         call.allow()
         async with self._database.read() as db:
             return archive_policy.shown(await self._one(db, call))
@@ -145,31 +147,31 @@ class ArchivePolicies:
         return row
 
     async def update(self, call: ApiRequest) -> dict[str, Any]:
-        """Show more or fewer points of the same granularities."""
+        """Change a policy's point counts or back window. Granularities cannot change."""
         call.allow()
         async with self._database.read() as db:
             await self._one(db, call)
-        given = CHANGE(body_of(call), ())
+        body = CHANGE(body_of(call), ())
         async with self._database.write() as db:
             row = await self._one(db, call)
             try:
-                new = archive_policy.definition_of(given["definition"])
+                new = archive_policy.definition_of(body["definition"])
             except ValueError as error:
                 raise MetricFault(400, str(error)) from None
             try:
                 spans = archive_policy.changed(row, new)
             except ValueError as error:
-                told = f"Archive policy {row['name']} does not support change: {error}"
-                raise MetricFault(400, told) from None
+                message = f"Archive policy {row['name']} does not support change: {error}"
+                raise MetricFault(400, message) from None
             changes = {
-                "definition": [list(one) for one in spans],
-                "back_window": given.get("back_window", row["back_window"]),
+                "definition": [list(archive_span) for archive_span in spans],
+                "back_window": body.get("back_window", row["back_window"]),
             }
             await rows.update_where(db, POLICIES, changes, POLICIES.c.name == row["name"])
         return archive_policy.shown(row | changes)
 
     async def delete(self, call: ApiRequest) -> None:
-        """Forget one that nothing names."""
+        """Delete an archive policy that no metric or rule uses."""
         call.allow()
         async with self._database.write() as db:
             name = (await self._one(db, call))["name"]
@@ -179,13 +181,13 @@ class ArchivePolicies:
             await rows.delete(db, POLICIES, POLICIES.c.name == name)
 
     async def rule_index(self, call: ApiRequest) -> list[Row]:
-        """All rules, in the order in which they are asked."""
+        """List all rules in matching order."""
         call.allow()
         async with self._database.read() as db:
             return await rules_in_order(db)
 
     async def create_rule(self, call: ApiRequest) -> ApiResponse:
-        """Keep a rule."""
+        """Create an archive policy rule."""
         call.allow()
         row = RULE(body_of(call), ())
         async with self._database.write() as db:
@@ -212,13 +214,13 @@ class ArchivePolicies:
         return row
 
     async def show_rule(self, call: ApiRequest) -> Row:
-        """One rule."""
+        """Return one archive policy rule."""
         call.allow()
         async with self._database.read() as db:
             return await self._one_rule(db, call)
 
     async def rename_rule(self, call: ApiRequest) -> Row:
-        """Give a rule another name."""
+        """Rename an archive policy rule."""
         call.allow()
         async with self._database.read() as db:
             await self._one_rule(db, call)
@@ -235,7 +237,7 @@ class ArchivePolicies:
         return row | {"name": name}
 
     async def delete_rule(self, call: ApiRequest) -> None:
-        """Forget a rule."""
+        """Delete an archive policy rule."""
         call.allow()
         async with self._database.write() as db:
             row = await self._one_rule(db, call)

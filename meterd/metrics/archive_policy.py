@@ -1,4 +1,4 @@
-"""Archive policies: in which steps of time a metric is shown, how far back, and with which aggregation methods. Pure."""
+"""Archive policies: a metric's granularities, timespans and aggregation methods. Pure."""
 
 from __future__ import annotations
 
@@ -18,18 +18,21 @@ FOREVER_S = SPAN_NS_MAX // SECOND_NS
 
 
 class Span(NamedTuple):
-    """One resolution: a value every `granularity` ns, `points` of them; without points all are kept."""
+    """One resolution: `points` values, one per `granularity` nanoseconds.
+
+    If `points` is None, all values are retained.
+    """
 
     granularity: int
     points: int | None
 
     @property
     def timespan(self) -> int | None:
-        """How far back from the newest, ns."""
+        """Retention before the newest point in nanoseconds, or None if unlimited."""
         return None if self.points is None else self.granularity * self.points
 
     def shown(self) -> dict[str, Any]:
-        """As clients read it."""
+        """Return the API representation of the span."""
         timespan = self.timespan
         return {
             "granularity": span_text(self.granularity),
@@ -38,10 +41,13 @@ class Span(NamedTuple):
         }
 
 
-def span_of(given: Mapping[str, int]) -> Span:
-    """From any two of granularity, points and timespan, or from the granularity alone. Raises ValueError."""
-    granularity, points = given.get("granularity"), given.get("points")
-    timespan = given.get("timespan")
+def span_of(spec: Mapping[str, int]) -> Span:
+    """Build a Span from two of granularity, points and timespan, or raise ValueError.
+
+    The granularity alone is also enough.
+    """
+    granularity, points = spec.get("granularity"), spec.get("points")
+    timespan = spec.get("timespan")
     if granularity is None:
         if points is None or timespan is None:
             raise ValueError("At least two of granularity/points/timespan must be provided")
@@ -59,63 +65,69 @@ def span_of(given: Mapping[str, int]) -> Span:
     return Span(granularity, points)
 
 
-def definition_of(given: Iterable[Mapping[str, int]]) -> list[Span]:
-    """All resolutions of a policy. Raises ValueError."""
-    spans = [span_of(one) for one in given]
-    seen: set[int] = set()
-    for one in spans:
-        if one.granularity in seen:
-            step = seconds_of(one.granularity)
+def definition_of(specs: Iterable[Mapping[str, int]]) -> list[Span]:
+    """Parse a policy's resolutions, or raise ValueError."""
+    spans = [span_of(spec) for spec in specs]
+    granularities: set[int] = set()
+    for span in spans:
+        if span.granularity in granularities:
+            step = seconds_of(span.granularity)
             raise ValueError(f"More than one archive policy uses granularity `{step}'")
-        seen.add(one.granularity)
+        granularities.add(span.granularity)
     return spans
 
 
-def methods_of(given: Iterable[str]) -> list[str]:
-    """Methods by name; `*` is all, `-x` and `+x` change all or the default ones."""
-    entries = set(given)
+def methods_of(method_specs: Iterable[str]) -> list[str]:
+    """Resolve a list of aggregation methods to sorted names.
+
+    `*` means all methods; `-x` and `+x` modify all or the default methods.
+    """
+    entries = set(method_specs)
     if "*" in entries:
-        found = set(METHODS)
-    elif all(one[0] in "+-" for one in entries):
-        found = set(DEFAULT_METHODS)
+        methods = set(METHODS)
+    elif all(entry[0] in "+-" for entry in entries):
+        methods = set(DEFAULT_METHODS)
     else:
-        found = {one for one in entries if one[0] not in "+-"}
-    found -= {one[1:] for one in entries if one[0] == "-"}
-    found |= {one[1:] for one in entries if one[0] == "+"}
-    return sorted(found)
+        methods = {entry for entry in entries if entry[0] not in "+-"}
+    methods -= {entry[1:] for entry in entries if entry[0] == "-"}
+    methods |= {entry[1:] for entry in entries if entry[0] == "+"}
+    return sorted(methods)
 
 
 def spans_of(row: Mapping[str, Any]) -> list[Span]:
-    """Resolutions of a row."""
-    return [Span(*one) for one in row["definition"]]
+    """Return the resolutions of a policy row."""
+    return [Span(*pair) for pair in row["definition"]]
 
 
 def keep_s(row: Mapping[str, Any]) -> int:
-    """How long points are needed: for the longest span, and two steps more for what begins in it."""
+    """Return how long raw points are needed, in seconds.
+
+    That is the longest span plus two steps, to cover steps that start within it.
+    """
     spans = spans_of(row)
-    if any(one.points is None for one in spans):
+    if any(span.points is None for span in spans):
         return FOREVER_S
-    longest = max(one.granularity * ((one.points or 0) + 2) for one in spans)
+    longest = max(span.granularity * ((span.points or 0) + 2) for span in spans)
     return min(FOREVER_S, -(-longest // SECOND_NS))
 
 
 def shown(row: Mapping[str, Any]) -> dict[str, Any]:
-    """A policy as clients read it."""
+    """Return the API representation of an archive policy."""
     return {
         "name": row["name"],
         "back_window": row["back_window"],
-        "definition": [one.shown() for one in spans_of(row)],
+        "definition": [span.shown() for span in spans_of(row)],
         "aggregation_methods": row["aggregation_methods"],
     }
 
 
 def changed(row: Mapping[str, Any], spans: Iterable[Span]) -> list[Span]:
-    """New lengths for the same granularities. Raises ValueError."""
+    """Return the new spans, or raise ValueError if their granularities differ."""
     new = list(spans)
-    old = sorted(spans_of(row), key=lambda one: one.granularity)
+    old = sorted(spans_of(row), key=lambda span: span.granularity)
     if len(old) != len(new):
         raise ValueError("Cannot add or drop granularities")
-    for before, after in zip(old, sorted(new, key=lambda one: one.granularity), strict=True):
+    for before, after in zip(old, sorted(new, key=lambda span: span.granularity), strict=True):
         if before.granularity != after.granularity:
             step = seconds_of(before.granularity)
             raise ValueError(f"{step} granularity interval was changed")

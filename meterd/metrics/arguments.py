@@ -1,4 +1,4 @@
-"""Fields of query strings, read as Gnocchi reads them. Pure."""
+"""Parsing of query string parameters, compatible with Gnocchi. Pure."""
 
 from __future__ import annotations
 
@@ -11,11 +11,11 @@ from meterd.metrics.times import instant_ns, span_ns
 
 YES = frozenset({"t", "true", "on", "y", "yes", "1"})
 NO = frozenset({"f", "false", "off", "n", "no", "0"})
-CALENDAR = frozenset("YHQMW")  # years, halves, quarters, months and weeks
+CALENDAR = frozenset("YHQMW")  # Years, half-years, quarters, months and weeks.
 
 
 def flag(call: ApiRequest, name: str, *, default: bool = False) -> bool:
-    """Yes or no. Raises 400."""
+    """Parse a boolean parameter, or raise Fault 400."""
     raw = call.query.get(name)
     word = "" if raw is None else raw.strip().lower()
     if raw is None or word in YES | NO:
@@ -24,7 +24,7 @@ def flag(call: ApiRequest, name: str, *, default: bool = False) -> bool:
 
 
 def get_all(call: ApiRequest, name: str) -> list[str]:
-    """All values of a field that may be there several times."""
+    """Return all values of a repeatable parameter."""
     return [value for field, value in call.query.fields if field == name]
 
 
@@ -39,21 +39,25 @@ def _read(call: ApiRequest, name: str, read: Callable[[str], Any], reason: str =
 
 
 def instant(call: ApiRequest, name: str, now_ns: int) -> int | None:
-    """An instant in ns, or None. Raises 400."""
-    found: int | None = _read(
+    """Parse a timestamp parameter in nanoseconds (None if absent), or raise Fault 400."""
+    timestamp_ns: int | None = _read(
         call, name, lambda raw: instant_ns(raw, now_ns), "Must be a datetime or a timestamp"
     )
-    return found
+    return timestamp_ns
 
 
 def granularity(call: ApiRequest) -> int | None:
-    """A step in ns, or None. Raises 400."""
-    found: int | None = _read(call, "granularity", span_ns)
-    return found
+    """Parse `granularity` in nanoseconds (None if absent), or raise Fault 400."""
+    step_ns: int | None = _read(call, "granularity", span_ns)
+    return step_ns
 
 
 def resampling(call: ApiRequest) -> int | str | None:
-    """A step in ns or a letter of CALENDAR. Raises 400, also when no granularity says from what."""
+    """Parse `resample` as nanoseconds or a CALENDAR letter; None if absent.
+
+    Raises:
+        Fault: 400 if the value is invalid or `granularity` is missing.
+    """
     raw = call.query.get("resample")
     if not raw:
         return None

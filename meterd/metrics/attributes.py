@@ -1,6 +1,6 @@
-"""Attributes of resource types: what each may hold, and what values become in a row. Pure.
+"""Attributes of resource types: their specifications, validation and storage. Pure.
 
-A row keeps a date as microseconds since 1970 UTC, and everything else as JSON has it.
+Dates are stored as microseconds since 1970 UTC, and other values as plain JSON.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ from meterd.metrics.validators import (
     text,
 )
 
-Spec = dict[str, Any]  # type, required, and the limits that the type has
+Spec = dict[str, Any]  # Holds `type`, `required` and the type's limits.
 
 ATTRIBUTES_MAX = 100
 CHARS_MAX = 256
@@ -49,46 +49,49 @@ DEFAULTS: Mapping[str, Spec] = {
 
 
 def check_name(name: str) -> None:
-    """Raises 400 for a name that an attribute cannot have."""
+    """Raise Fault 400 for a reserved or malformed attribute name."""
     if name in TAKEN or not NAME.fullmatch(name):
-        told = f"Invalid input: Resource attribute name {name[:80]} is invalid"
-        raise MetricFault(400, told)
+        message = f"Invalid input: Resource attribute name {name[:80]} is invalid"
+        raise MetricFault(400, message)
 
 
 def spec_of(value: Any, path: Path = (), *, options: bool = False) -> Spec:
-    """An attribute as a client defines it. With `options` it may say what resources that exist have in it (`fill`)."""
+    """Parse an attribute definition.
+
+    With `options`, it may include the `fill` value for existing resources.
+    """
     if not isinstance(value, dict):
         raise wrong_value("expected a dictionary", path)
     kind = value.get("type")
     if not isinstance(kind, str) or kind not in LIMITS:
         raise wrong_value("not a valid value", (*path, "type"))
-    known = {"type": text(), "required": flag, **LIMITS[kind]}
+    validators = {"type": text(), "required": flag, **LIMITS[kind]}
     if options:
-        known["options"] = fields({"fill": lambda given, _: given})
-    given = fields(known)(value, path)
-    spec = {"type": kind, "required": True, **DEFAULTS.get(kind, {}), **given}
+        validators["options"] = fields({"fill": lambda fill, _: fill})
+    parsed = fields(validators)(value, path)
+    spec = {"type": kind, "required": True, **DEFAULTS.get(kind, {}), **parsed}
     least = spec.get("min_length", spec.get("min"))
     most = spec.get("max_length", spec.get("max"))
     if least is not None and most is not None and least > most:
-        told = f"Resource attribute value min (or min_length) {least} must be less or equal to max (or max_length) {most}!"
-        raise MetricFault(400, f"Invalid input: {told}")
+        message = f"Resource attribute value min (or min_length) {least} must be less or equal to max (or max_length) {most}!"
+        raise MetricFault(400, f"Invalid input: {message}")
     return spec
 
 
 def specs_of(value: Any, path: Path = ()) -> dict[str, Spec]:
-    """All attributes of a type."""
+    """Parse all attribute definitions of a resource type."""
     if not isinstance(value, dict):
         raise wrong_value("expected a dictionary", path)
     if len(value) > ATTRIBUTES_MAX:
         raise wrong_value(f"length of value must be at most {ATTRIBUTES_MAX}", path)
-    found = {name: spec_of(item, (*path, name)) for name, item in value.items()}
-    for name in found:
+    specs = {name: spec_of(item, (*path, name)) for name, item in value.items()}
+    for name in specs:
         check_name(name)
-    return found
+    return specs
 
 
 def check_of(spec: Spec, now_ns: int) -> Check:
-    """What a value of an attribute must be."""
+    """Return the validator for an attribute's values."""
     kind = spec["type"]
     if kind == "string":
         return text(spec["max_length"], spec["min_length"])
@@ -103,18 +106,18 @@ def check_of(spec: Spec, now_ns: int) -> Check:
 
 def _between(least: float | None, most: float | None) -> Check:
     def check(value: Any, path: Path = ()) -> float | int:
-        found: float | int = real(value, path)
-        if least is not None and found < least:
+        number: float | int = real(value, path)
+        if least is not None and number < least:
             raise wrong_value(f"value must be at least {least}", path)
-        if most is not None and found > most:
+        if most is not None and number > most:
             raise wrong_value(f"value must be at most {most}", path)
-        return found
+        return number
 
     return check
 
 
 def instant(now_ns: int) -> Check:
-    """A time, as microseconds since 1970 UTC."""
+    """Return a validator that converts a time to microseconds since 1970 UTC."""
 
     def check(value: Any, path: Path = ()) -> int:
         try:
@@ -126,22 +129,26 @@ def instant(now_ns: int) -> Check:
 
 
 def fill_of(name: str, spec: Spec, now_ns: int) -> Any:
-    """What resources that exist get in a new attribute. Raises 400 when they would lack what they must have."""
+    """Return the value of a new attribute for existing resources.
+
+    Raises:
+        Fault: 400 if `fill` is invalid, or missing for a required attribute.
+    """
     fill = spec.get("options", {}).get("fill")
-    why = "must not be empty if required=True"
+    reason = "must not be empty if required=True"
     if fill is not None:
         try:
             return check_of(spec, now_ns)(fill, ())
         except InputFault as fault:
-            why = fault.reason
+            reason = fault.reason
     elif not spec["required"]:
         return None
-    told = f"Option 'fill' of resource attribute {name} is invalid: {why}"
-    raise MetricFault(400, f"Invalid input: {told}")
+    message = f"Option 'fill' of resource attribute {name} is invalid: {reason}"
+    raise MetricFault(400, f"Invalid input: {message}")
 
 
 def shown(specs: Mapping[str, Spec], values: Mapping[str, Any]) -> dict[str, Any]:
-    """Values of a row as clients read them."""
+    """Return the API representation of a row's attribute values."""
     return {
         name: instant_text(values[name])
         if spec["type"] == "datetime" and values.get(name) is not None

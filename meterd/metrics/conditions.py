@@ -1,4 +1,4 @@
-"""Conditional requests (RFC 9110, section 13) for what has an entity tag and a time of its last change. Pure."""
+"""Conditional requests by ETag and modification time (RFC 9110, section 13). Pure."""
 
 from __future__ import annotations
 
@@ -14,45 +14,47 @@ Headers = tuple[tuple[str, str], ...]
 def _tags(header: str | None) -> set[str] | None:
     if header is None:
         return None
-    return {one.strip().removeprefix("W/").strip('"') for one in header.split(",")}
+    return {etag.strip().removeprefix("W/").strip('"') for etag in header.split(",")}
 
 
 def _moment(header: str | None) -> datetime | None:
-    """A date of a header; one that cannot be read is as if it were not there."""
+    """Parse an HTTP date. An invalid date is treated as absent."""
     if header is None:
         return None
     try:
-        found = parsedate_to_datetime(header)
+        parsed = parsedate_to_datetime(header)
     except (TypeError, ValueError):
         return None
-    return found.replace(tzinfo=UTC) if found.tzinfo is None else found
+    return parsed.replace(tzinfo=UTC) if parsed.tzinfo is None else parsed
 
 
 def moment_of(changed_us: int) -> datetime:
-    """Time of a change, to the second, as headers tell it."""
+    """Convert a timestamp to a datetime with the one-second precision of HTTP dates."""
     return datetime.fromtimestamp(changed_us // 1_000_000, UTC)
 
 
 def headers(tag: str, changed_us: int) -> Headers:
-    """What an answer says for later conditions."""
+    """Return the ETag and Last-Modified response headers."""
     changed = format_datetime(moment_of(changed_us), usegmt=True)
     return (("ETag", f'"{tag}"'), ("Last-Modified", changed))
 
 
 def check(request: Request, tag: str, changed_us: int) -> None:
-    """Raises 412, or 304 when a reader has the newest already."""
+    """Raise Fault 412 if a precondition fails, or 304 if a reader is up to date."""
     changed = moment_of(changed_us)
     reads = request.method in {"GET", "HEAD"}
-    wanted, known = (_tags(request.header(name)) for name in ("if-match", "if-none-match"))
-    if wanted is not None:
-        if not wanted & {tag, "*"}:
+    if_match, if_none_match = (
+        _tags(request.header(name)) for name in ("if-match", "if-none-match")
+    )
+    if if_match is not None:
+        if not if_match & {tag, "*"}:
             raise Fault(412, "The resource has changed.")
     else:
         before = _moment(request.header("if-unmodified-since"))
         if before is not None and before < changed:
             raise Fault(412, "The resource has changed.")
-    if known is not None:
-        if known & {tag, "*"}:
+    if if_none_match is not None:
+        if if_none_match & {tag, "*"}:
             raise Fault(304 if reads else 412, "The resource has not changed.")
     elif reads:
         since = _moment(request.header("if-modified-since"))

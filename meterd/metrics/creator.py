@@ -1,4 +1,4 @@
-"""Who has made something, and whose project may see it."""
+"""Creators of resources and metrics, and the visibility rules based on them."""
 
 from __future__ import annotations
 
@@ -14,12 +14,15 @@ from core.sql.rows import Row
 
 
 def made_by(identity: Identity) -> Row:
-    """The columns that say who has made a row."""
+    """Return the creator columns for a row that this identity creates."""
     return {"creator_user_id": identity.user_id, "creator_project_id": identity.project_id}
 
 
 def told(row: Mapping[str, Any]) -> dict[str, Any]:
-    """The same as clients and policy rules read it: a creator is `user:project`, or a user who has no project."""
+    """Return a row's creator fields for API responses and policy rules.
+
+    `creator` is `user:project`, or just the user if there is no project.
+    """
     user, project = row["creator_user_id"], row["creator_project_id"]
     return {
         "creator": f"{user}:{project}" if project else user,
@@ -29,12 +32,12 @@ def told(row: Mapping[str, Any]) -> dict[str, Any]:
 
 
 def creator_of(identity: Identity) -> str:
-    """Who asks, in the form of a creator."""
+    """Return the caller's creator string."""
     return str(told(made_by(identity))["creator"])
 
 
 def column_of(table: sa.FromClause) -> sa.ColumnElement[str]:
-    """A creator in SQL."""
+    """Return the SQL expression for a row's creator string."""
     user, project = table.c.creator_user_id, table.c.creator_project_id
     return sa.case((project == "", user), else_=user + ":" + project)
 
@@ -46,9 +49,13 @@ def visible(
     project_of_resource: sa.ColumnElement[bool] | None,
     within: str = "",
 ) -> sa.ColumnElement[bool]:
-    """Rows that a caller may have in a list, by asking policy about his own project. Raises 403 when there can be none.
+    """Return the SQL condition for the rows that policy lets the caller list.
 
-    `project_of_resource`: the condition of what belongs to his project; `within` is the name under which the rule knows it.
+    `project_of_resource` selects rows that belong to the caller's project, and `within` is the key
+    under which the rule sees that resource.
+
+    Raises:
+        Fault: 403 if no row can be visible.
     """
     if call.may(rule):
         call.allow(rule)
@@ -57,8 +64,12 @@ def visible(
     project = identity.project_id
     ways: list[sa.ColumnElement[bool]] = []
     if call.may(rule, told(made_by(identity))):
-        made = table.c.creator_project_id == project
-        ways.append(made if project else made & (table.c.creator_user_id == identity.user_id))
+        created_by_project = table.c.creator_project_id == project
+        ways.append(
+            created_by_project
+            if project
+            else created_by_project & (table.c.creator_user_id == identity.user_id)
+        )
     owned: dict[str, Any] = {"project_id": project or None}
     if project_of_resource is not None and call.may(rule, {within: owned} if within else owned):
         ways.append(project_of_resource)

@@ -1,4 +1,4 @@
-"""What a new cloud has: Gnocchi's archive policies, and the resource types and policies that Ceilometer's users know."""
+"""Defaults of a new cloud: Gnocchi's and Ceilometer's policies and resource types."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ MEDIUM = ((MINUTE_S, 7 * DAY_S), (HOUR_S, 365 * DAY_S))
 HIGH = ((1, HOUR_S), (MINUTE_S, 7 * DAY_S), (HOUR_S, 365 * DAY_S))
 FINE = ((1, HOUR_S), (MINUTE_S, DAY_S), (HOUR_S, 365 * DAY_S))
 MEAN, RATE = ("mean",), ("mean", "rate:mean")
-POLICIES = {  # granularities and spans in seconds, methods, back window
+POLICIES = {  # Values are (granularity, timespan) pairs in seconds, methods and back window.
     "low": (LOW, DEFAULT_METHODS, 0),
     "medium": (MEDIUM, DEFAULT_METHODS, 0),
     "high": (HIGH, DEFAULT_METHODS, 0),
@@ -80,12 +80,12 @@ TYPES: dict[str, dict[str, Any]] = {
 
 
 def attributes_of(name: str) -> dict[str, Spec]:
-    """Attributes of a type with all their limits."""
+    """Return the complete attribute specifications of a built-in resource type."""
     return specs_of(TYPES[name])
 
 
 def policy_rows() -> list[Row]:
-    """Archive policies as they are kept."""
+    """Return the table rows of the default archive policies."""
     return [
         {
             "name": name,
@@ -98,12 +98,15 @@ def policy_rows() -> list[Row]:
 
 
 async def fill(service: Service) -> None:
-    """Make all that a new cloud has; what an operator has removed from an older one does not come back."""
+    """Insert the defaults in a new cloud.
+
+    Defaults that an operator has deleted are not restored.
+    """
     async with service.database.read() as db:
         if await rows.count(db, resource_type):
             return
     async with service.database.write() as db:
-        if await rows.count(db, resource_type):  # another process was first
+        if await rows.count(db, resource_type):  # Another process inserted them first.
             return
         types = [{"name": name, "attributes": attributes_of(name)} for name in TYPES]
         await rows.insert_all(db, resource_type, types)

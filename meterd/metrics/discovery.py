@@ -1,4 +1,4 @@
-"""What the Metric API is and can: versions, addresses, aggregation methods, and how much waits to be worked on (nothing ever does)."""
+"""Metric API discovery: versions, links, aggregation methods and status."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from core.api.route import OWN, PUBLIC, Route
 from meterd.metrics.archive_policy import METHODS
 from meterd.metrics.arguments import flag
 
-SPOKEN = "4.7.1"  # the Gnocchi whose API this is: Ceilometer asks for 4.2 or later
+SPOKEN = "4.7.1"  # Gnocchi version reported to clients. Ceilometer requires 4.2 or later.
 PARTS = (
     *("aggregates", "aggregation", "archive_policy", "archive_policy_rule", "batch"),
     *("capabilities", "metric", "resource", "resource_type", "search", "status"),
@@ -17,11 +17,10 @@ PARTS = (
 
 
 class Discovery:
-    """What is told of the API itself."""
+    """Routes that describe the API itself."""
 
     @staticmethod
     def routes() -> list[Route]:
-        """What is served."""
         return [
             Route("GET", "/", PUBLIC, versions),
             Route("GET", "/v1", OWN, parts),
@@ -31,27 +30,27 @@ class Discovery:
 
 
 async def versions(call: ApiRequest) -> dict[str, Any]:
-    """The one version, and the build."""
+    """Return the API version and the build number."""
     links = [{"rel": "self", "href": call.url("v1", "")}]
     version = {"id": "v1.0", "status": "CURRENT", "updated": "2015-03-19", "links": links}
     return {"build": SPOKEN, "versions": [version]}
 
 
 async def parts(call: ApiRequest) -> dict[str, Any]:
-    """Where everything is."""
+    """Return links to the API's collections."""
     links = [{"rel": "self", "href": call.url("v1")}]
     links += [{"rel": name, "href": call.url("v1", name)} for name in PARTS]
     return {"version": "1.0", "links": links}
 
 
 async def capabilities(call: ApiRequest) -> dict[str, list[str]]:
-    """All aggregation methods."""
+    """List all aggregation methods."""
     del call
     return {"aggregation_methods": sorted(METHODS)}
 
 
 async def status(call: ApiRequest) -> dict[str, Any]:
-    """Whoever writes measures is answered when they can be read, so none wait."""
+    """Report an empty backlog, since measures are readable once they are acknowledged."""
     call.allow()
     storage: dict[str, Any] = {"summary": {"metrics": 0, "measures": 0}}
     if flag(call, "details", default=True):

@@ -1,6 +1,7 @@
-"""Refusals in the Metric API's form: {"code", "title", "description"}, or a page for who did not ask for JSON. Pure.
+"""Errors in the Metric API's format, as JSON or as an HTML page. Pure.
 
-A description is a text, or {"cause", "reason", "detail"}.
+The JSON body is `{"code", "title", "description"}`. The description is a string or `{"cause",
+"reason", "detail"}`.
 """
 
 from __future__ import annotations
@@ -23,7 +24,7 @@ EXPLANATIONS = {
 
 
 class MetricFault(Fault):
-    """A refusal with a description of its own."""
+    """Fault whose description is a string or a structured value."""
 
     def __init__(self, status: int, description: Any) -> None:
         super().__init__(status, str(description))
@@ -31,33 +32,33 @@ class MetricFault(Fault):
 
 
 class InputFault(MetricFault):
-    """400: something in a body is not as it should be; `path` leads to it."""
+    """400 Fault for an invalid value in the body. `path` locates the value."""
 
     def __init__(self, reason: str, path: Sequence[Any] = ()) -> None:
-        place = f" @ data[{']['.join(map(repr, path))}]" if path else ""
-        told = {
+        location = f" @ data[{']['.join(map(repr, path))}]" if path else ""
+        description = {
             "cause": "Invalid input",
-            "reason": reason + place,
-            "detail": [str(one) for one in path],
+            "reason": reason + location,
+            "detail": [str(segment) for segment in path],
         }
-        super().__init__(400, told)
+        super().__init__(400, description)
         self.reason = reason
         self.path = tuple(path)
 
 
 def wrong_value(reason: str, path: Sequence[Any]) -> InputFault:
-    """A value that does not fit, in the words that clients know."""
+    """Return an InputFault for an invalid value, worded as Gnocchi's clients expect."""
     inside = " for dictionary value" if path and isinstance(path[-1], str) else ""
     return InputFault(reason + inside, path)
 
 
 def wrong_argument(name: str, reason: str) -> MetricFault:
-    """400: a field of the query string."""
+    """Return a 400 Fault for an invalid query parameter."""
     return MetricFault(400, {"cause": "Argument value error", "detail": name, "reason": reason})
 
 
 def refusal(fault: Fault) -> Response:
-    """The response to a refusal."""
+    """Render a Fault as a Gnocchi JSON error response."""
     body = {
         "code": fault.status,
         "title": HTTPStatus(fault.status).phrase,
@@ -67,17 +68,17 @@ def refusal(fault: Fault) -> Response:
 
 
 def page_of(refused: Response) -> Response:
-    """The same refusal as HTML."""
+    """Convert a JSON error response to an HTML page."""
     assert isinstance(refused.body, bytes)
-    told = msgspec.json.decode(refused.body)
-    title = f"{told['code']} {told['title']}"
-    text = escape(str(told["description"]))
-    why = EXPLANATIONS.get(told["code"], "")
+    error_body = msgspec.json.decode(refused.body)
+    title = f"{error_body['code']} {error_body['title']}"
+    text = escape(str(error_body["description"]))
+    explanation = EXPLANATIONS.get(error_body["code"], "")
     page = (
         f"<html>\n <head>\n  <title>{title}</title>\n </head>\n <body>\n  <h1>{title}</h1>\n"
-        f"  {why}<br /><br />\n{text}\n </body>\n</html>"
+        f"  {explanation}<br /><br />\n{text}\n </body>\n</html>"
     )
-    headers = [one for one in refused.headers if one[0] != JSON[0]]
+    headers = [header for header in refused.headers if header[0] != JSON[0]]
     return Response(
         refused.status,
         [(JSON[0], "text/html; charset=UTF-8"), *headers],

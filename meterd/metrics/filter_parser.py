@@ -1,7 +1,8 @@
-"""The search language as one line (`server_group = "x" and not id in [a, b]`) becomes the tree that bodies hold. Pure.
+"""Parser that turns a filter string into the search tree used in request bodies. Pure.
 
-Conditions are a name, an operator and a value; `not` binds before `and`, and that before `or`. As in Gnocchi, `==` is no
-operator here, though it is one in bodies.
+An example is `server_group = "x" and not id in [a, b]`. A condition is a name, an operator and a
+value. `not` binds tighter than `and`, which binds tighter than `or`. As in Gnocchi, `==` is valid
+in bodies but not here.
 """
 
 from __future__ import annotations
@@ -37,22 +38,22 @@ END: Token = ("end", "end of text")
 
 
 def tokens_of(text: str) -> list[Token]:
-    """Pieces of a line, with what they are. Raises 400."""
+    """Split a filter string into (kind, text) tokens, or raise Fault 400."""
     if len(text) > CHARS_MAX:
         raise MetricFault(400, f"Invalid filter: more than {CHARS_MAX} characters")
-    found: list[Token] = []
+    tokens: list[Token] = []
     at, end = 0, len(text.rstrip())
     while at < end:
         piece = TOKEN.match(text, at)
         if piece is None or piece.lastgroup is None:
             raise MetricFault(400, f"Invalid filter: Expected a name or a value (at char {at})")
-        found.append((piece.lastgroup, piece[piece.lastgroup]))
+        tokens.append((piece.lastgroup, piece[piece.lastgroup]))
         at = piece.end()
-    return found
+    return tokens
 
 
 class _Reader:
-    """Walks along the tokens once."""
+    """Single-pass recursive descent parser over the tokens."""
 
     def __init__(self, tokens: list[Token]) -> None:
         self._tokens = tokens
@@ -61,16 +62,18 @@ class _Reader:
     def peek(self) -> Token:
         return self._tokens[self._at] if self._at < len(self._tokens) else END
 
-    def take(self, *wanted: str) -> bool:
-        """Whether the next token is one of these; then it is passed."""
+    def take(self, *candidates: str) -> bool:
+        """Consume the next token and return True if it is one of the candidates."""
         kind, text = self.peek()
-        if kind in {"word", "sign"} and text in wanted:
+        if kind in {"word", "sign"} and text in candidates:
             self._at += 1
             return True
         return False
 
-    def fail(self, wanted: str) -> NoReturn:
-        raise MetricFault(400, f"Invalid filter: Expected {wanted}, found '{self.peek()[1][:80]}'")
+    def fail(self, expected: str) -> NoReturn:
+        raise MetricFault(
+            400, f"Invalid filter: Expected {expected}, found '{self.peek()[1][:80]}'"
+        )
 
     def either(self, depth: int) -> Any:
         parts = [self.both(depth)]
@@ -126,7 +129,7 @@ class _Reader:
 
 
 def tree_of(text: str) -> Any:
-    """The tree of a line. Raises 400."""
+    """Parse a filter string into a search tree, or raise Fault 400."""
     reader = _Reader(tokens_of(text))
     tree = reader.either(0)
     if reader.peek() is not END:

@@ -1,4 +1,7 @@
-"""`/v1/aggregation`, which `/v1/aggregates` has replaced but clients still ask, and `/v1/search/metric`."""
+"""`/v1/aggregation` and `/v1/search/metric`.
+
+`/v1/aggregates` supersedes the former, but clients still use it.
+"""
 
 from __future__ import annotations
 
@@ -29,14 +32,13 @@ IDS = listed(identifier, most=selection.METRICS_MAX)
 
 
 class LegacyAggregation:
-    """One series of several metrics, and values that fit a query."""
+    """Handlers for legacy cross-metric aggregation and value search."""
 
     def __init__(self, service: Service) -> None:
         self._service = service
         self._database = service.database
 
     def routes(self) -> list[Route]:
-        """What is served."""
         old = "/v1/aggregation"
         large = partial(Route, body_bytes_max=BODY_BYTES_MAX)
         of_type = f"{old}/resource/{{type}}/metric/{{name}}"
@@ -48,29 +50,31 @@ class LegacyAggregation:
         ]
 
     async def across(self, call: ApiRequest) -> Any:
-        """Metrics by their ids, aggregated once more across them."""
-        given = arguments.get_all(call, "metric") if call.request.method == "GET" else body_of(call)
-        found = await self._named(call, given)
-        return await self._across(call, found, list(found.metrics.values()))
+        """Aggregate the measures of metrics, given by ID, into one series."""
+        raw_ids = (
+            arguments.get_all(call, "metric") if call.request.method == "GET" else body_of(call)
+        )
+        selected = await self._named(call, raw_ids)
+        return await self._across(call, selected, list(selected.metrics.values()))
 
-    async def _named(self, call: ApiRequest, given: Any) -> Named:
-        """Metrics by their ids. Raises 400, 403, 404."""
-        names = IDS(given, ())
-        found = await selection.by_ids(self._service, call, names)
+    async def _named(self, call: ApiRequest, raw_ids: Any) -> Named:
+        """Return metrics by their IDs, or raise Fault 400, 403 or 404."""
+        names = IDS(raw_ids, ())
+        selected = await selection.by_ids(self._service, call, names)
         for name in names:
-            if name not in found.metrics:
+            if name not in selected.metrics:
                 raise metrics.no_such_metric(name)
         call.allowed = True
-        return found
+        return selected
 
     async def across_resources(self, call: ApiRequest) -> Any:
-        """The metric of a name of all resources that fit a query, also by groups."""
+        """Aggregate a named metric across the matching resources, optionally by group."""
         groups = sorted(set(arguments.get_all(call, "groupby")))
         async with self._database.read() as db:
             await type_named(db, call.variables["type"])
         tree = filter_of(call) or {}
         try:
-            kind, found = await selection.searched(
+            kind, resource_rows = await selection.searched(
                 self._service, call, call.variables["type"], tree, groups
             )
         except MetricFault as fault:
@@ -78,59 +82,69 @@ class LegacyAggregation:
                 raise MetricFault(400, "Invalid groupby attribute") from None
             raise
         async with self._database.read() as db:
-            shown = await resources.all_shown(db, kind, found)
-            held = await metrics.of_resources(db, (row["id"] for row in found))
-            named = {
-                owner: one
-                for owner, several in held.items()
-                for one in several
-                if one["name"] == call.variables["name"]
+            resource_views = await resources.all_shown(db, kind, resource_rows)
+            metrics_by_resource = await metrics.of_resources(
+                db, (row["id"] for row in resource_rows)
+            )
+            metric_of_resource = {
+                owner: metric_row
+                for owner, metric_rows in metrics_by_resource.items()
+                for metric_row in metric_rows
+                if metric_row["name"] == call.variables["name"]
             }
-            policies = await metrics.policies_of(db, named.values())
-        every = Named({row["id"]: row for row in named.values()}, policies, {})
+            policies = await metrics.policies_of(db, metric_of_resource.values())
+        selected = Named({row["id"]: row for row in metric_of_resource.values()}, policies, {})
         bodies: list[Any] = []
-        for group, members in groupby(shown, partial(group_of, groups)):
+        for group, members in groupby(resource_views, partial(group_of, groups)):
             if len(bodies) >= selection.GROUPS_MAX:
                 raise MetricFault(400, f"More than {selection.GROUPS_MAX} groups")
-            some = [named[one["id"]] for one in members if one["id"] in named]
-            bodies.append({"group": group, "measures": await self._across(call, every, some)})
+            group_metrics = [
+                metric_of_resource[member["id"]]
+                for member in members
+                if member["id"] in metric_of_resource
+            ]
+            bodies.append(
+                {"group": group, "measures": await self._across(call, selected, group_metrics)}
+            )
         if groups:
             return bodies
         return bodies[0]["measures"] if bodies else []
 
-    async def _across(self, call: ApiRequest, named: Named, found: Sequence[Row]) -> Any:
-        """Measures of several metrics as one series."""
+    async def _across(self, call: ApiRequest, selected: Named, metric_rows: Sequence[Row]) -> Any:
+        """Combine the measures of several metrics into one series."""
         about = reading.asked(self._service, call)
         resample = arguments.resampling(call)
-        arguments.flag(call, "refresh")  # what has been written is always there
+        # Validated but ignored, because written measures are always readable.
+        arguments.flag(call, "refresh")
         method = call.query.get("aggregation") or "mean"
         again = call.query.get("reaggregation") or method
-        if not found:
+        if not metric_rows:
             return []
-        if len(found) == 1:
-            policy = named.policy_of(found[0])
-            return msgspec.Raw(await reading.of_metric(self._service, call, found[0], policy))
-        for row in found:
-            steps = list(reading.spans(named.policy_of(row), about.granularity))
-            known = method in named.policy_of(row)["aggregation_methods"]
-            if not steps or not known:
+        if len(metric_rows) == 1:
+            policy = selected.policy_of(metric_rows[0])
+            return msgspec.Raw(await reading.of_metric(self._service, call, metric_rows[0], policy))
+        for row in metric_rows:
+            steps = list(reading.spans(selected.policy_of(row), about.granularity))
+            has_method = method in selected.policy_of(row)["aggregation_methods"]
+            if not steps or not has_method:
                 raise reading.no_aggregation(row["id"], method, about.granularity or steps[0])
         if again not in ACROSS:
             raise MetricFault(400, f"'{again[:80]}' does not aggregate across metrics")
         referred = [
-            Referred(row, named.policy_of(row), method, (row["id"], method)) for row in found
+            Referred(row, selected.policy_of(row), method, (row["id"], method))
+            for row in metric_rows
         ]
         selection.check_size([referred])
-        inner: list[Any] = ["metric", *([row["id"], method] for row in found)]
+        inner: list[Any] = ["metric", *([row["id"], method] for row in metric_rows)]
         if resample is not None:
             inner = ["resample", method, resample, inner]
         job = job_of(referred, ["aggregate", again, inner], about)
-        (answer,) = await self._service.measures.calculate("metric.aggregates", [job])
-        return msgspec.Raw(answered(answer)["aggregated"])
+        (result,) = await self._service.measures.calculate("metric.aggregates", [job])
+        return msgspec.Raw(answered(result)["aggregated"])
 
     async def search(self, call: ApiRequest) -> Any:
-        """Measures whose values fit a query."""
-        found = await self._named(call, arguments.get_all(call, "metric_id"))
+        """Return the measures whose values match a query."""
+        selected = await self._named(call, arguments.get_all(call, "metric_id"))
         if not call.raw:
             raise MetricFault(400, "No query specified in body")
         query = checked(body_of(call))
@@ -141,25 +155,28 @@ class LegacyAggregation:
             except MetricFault:
                 raise MetricFault(400, f"Invalid value for {name}") from None
         method = call.query.get("aggregation") or "mean"
-        steps = [_step(one) for one in arguments.get_all(call, "granularity")]
-        asked = []
-        for row in found.metrics.values():
-            policy = found.policy_of(row)
-            held = reading.spans(policy, None)
+        steps = [_step(granularity) for granularity in arguments.get_all(call, "granularity")]
+        metric_queries = []
+        for row in selected.metrics.values():
+            policy = selected.policy_of(row)
+            spans_by_step = reading.spans(policy, None)
             for step in steps:
-                if step not in held or method not in policy["aggregation_methods"]:
+                if step not in spans_by_step or method not in policy["aggregation_methods"]:
                     detail = {"granularity": seconds_of(step), "aggregation_method": method}
-                    told = {"cause": "Aggregation does not exist", "detail": detail}
-                    raise MetricFault(400, told)
-            one = reading.metric_of(row, policy, method, None)
-            asked.append(one | {"spans": {step: held[step] for step in steps or held}})
-        request = {"metrics": asked, "query": query, **window}
-        answer = await self._service.measures.calculate("metric.search", request)
-        return {name: msgspec.Raw(json) for name, json in answer.items()}
+                    description = {"cause": "Aggregation does not exist", "detail": detail}
+                    raise MetricFault(400, description)
+            metric_query = reading.metric_of(row, policy, method, None)
+            metric_queries.append(
+                metric_query
+                | {"spans": {step: spans_by_step[step] for step in steps or spans_by_step}}
+            )
+        request = {"metrics": metric_queries, "query": query, **window}
+        results = await self._service.measures.calculate("metric.search", request)
+        return {name: msgspec.Raw(json) for name, json in results.items()}
 
 
-def _step(given: str) -> int:
+def _step(raw: str) -> int:
     try:
-        return span_ns(given)
+        return span_ns(raw)
     except ValueError as error:
         raise MetricFault(400, str(error)) from None

@@ -1,4 +1,4 @@
-"""Measures as clients send them, and their way to where points are kept."""
+"""Parsing and storage of the measures that clients submit."""
 
 from __future__ import annotations
 
@@ -15,57 +15,57 @@ from meterd.metrics.times import instants_ns
 from meterd.metrics.validators import Path
 from meterd.service import Service
 
-MEASURES_MAX = 20_000  # in one request
+MEASURES_MAX = 20_000  # Per request.
 BODY_BYTES_MAX = 2 << 20
-AT_ONCE = 1000  # between two turns of others
+AT_ONCE = 1000  # Measures parsed between yields to the event loop.
 
 
 class Points(NamedTuple):
-    """Instants in ns since 1970 UTC and their values, as they came."""
+    """Timestamps in nanoseconds since 1970 UTC and their values, in request order."""
 
     timestamps: list[int]
     values: list[float]
 
 
-def _value(given: Any) -> float:
-    found = float(given)
-    if not math.isfinite(found):
+def _value(raw: Any) -> float:
+    number = float(raw)
+    if not math.isfinite(number):
         raise ValueError
-    return found
+    return number
 
 
 class Reader:
-    """Reads the measures of one request, and counts them."""
+    """Parser of one request's measures that enforces the total limit."""
 
     def __init__(self, now_ns: int) -> None:
         self._now_ns = now_ns
         self._count = 0
 
     async def points(self, measures: Any, path: Path = ()) -> Points:
-        """Measures of one metric: `[{"timestamp", "value"}, …]`. Raises 400."""
+        """Parse one metric's `[{"timestamp", "value"}, …]`, or raise Fault 400."""
         if not isinstance(measures, list):
             raise wrong_value("unexpected measures format", path)
         self._count += len(measures)
         if self._count > MEASURES_MAX:
             raise wrong_value(f"more than {MEASURES_MAX} measures in one request", path)
-        found = Points([], [])
+        parsed = Points([], [])
         for at in range(0, len(measures), AT_ONCE):
-            self._add(found, measures[at : at + AT_ONCE], path)
+            self._add(parsed, measures[at : at + AT_ONCE], path)
             await asyncio.sleep(0)
-        return found
+        return parsed
 
-    def _add(self, found: Points, measures: list[Any], path: Path) -> None:
+    def _add(self, parsed: Points, measures: list[Any], path: Path) -> None:
         try:
-            stamps = [one["timestamp"] for one in measures]
-            values = [one["value"] for one in measures]
+            stamps = [measure["timestamp"] for measure in measures]
+            values = [measure["value"] for measure in measures]
         except (KeyError, TypeError):
             raise wrong_value("unexpected measures format", path) from None
         try:
-            found.timestamps.extend(instants_ns(stamps, self._now_ns))
+            parsed.timestamps.extend(instants_ns(stamps, self._now_ns))
         except ValueError as error:
             raise wrong_value(f"unexpected timestamp '{error}'", path) from None
         try:
-            found.values.extend(_value(one) for one in values)
+            parsed.values.extend(_value(raw_value) for raw_value in values)
         except (TypeError, ValueError, OverflowError):
             raise wrong_value("unexpected measures value", path) from None
 
@@ -76,11 +76,13 @@ async def keep(
     policies: Mapping[str, Row],
     points: Mapping[str, Points],
 ) -> None:
-    """Keep points of metrics, by their ids. Raises Unavailable and Full."""
+    """Store points by metric ID, or raise Unavailable or Full."""
     batch = {
-        name: Incoming(*some, archive_policy.keep_s(policies[metrics[name]["archive_policy_name"]]))
-        for name, some in points.items()
-        if some.timestamps
+        name: Incoming(
+            *metric_points, archive_policy.keep_s(policies[metrics[name]["archive_policy_name"]])
+        )
+        for name, metric_points in points.items()
+        if metric_points.timestamps
     }
     if batch:
         await service.measures.write(batch)

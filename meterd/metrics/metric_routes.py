@@ -1,4 +1,4 @@
-"""`/v1/metric`, and the same metrics by name below their resource."""
+"""Metric endpoints: `/v1/metric` by ID, and by name under the owning resource."""
 
 from __future__ import annotations
 
@@ -30,48 +30,47 @@ FILTERS = ("id", "name", "unit", "archive_policy_name", "resource_id")
 
 
 class Metrics:
-    """Operations on metrics and their measures."""
+    """Handlers for metrics and their measures."""
 
     def __init__(self, service: Service) -> None:
         self._service = service
         self._database = service.database
 
     def routes(self) -> list[Route]:
-        """What is served."""
-        found = [
+        all_routes = [
             Route("GET", TOP, "list metric", self.index),
             Route("POST", TOP, "create metric", self.create, 201),
             Route("GET", OF_RESOURCE, "get resource", self.of_resource),
             Route("POST", OF_RESOURCE, "update resource", self.add, body_bytes_max=1 << 20),
         ]
-        for one in (ONE, NAMED):
-            found += [
-                Route("GET", one, "get metric", self.show),
-                Route("DELETE", one, "delete metric", self.delete, 204),
-                Route("GET", f"{one}/measures", "get measures", self.measured),
+        for metric_path in (ONE, NAMED):
+            all_routes += [
+                Route("GET", metric_path, "get metric", self.show),
+                Route("DELETE", metric_path, "delete metric", self.delete, 204),
+                Route("GET", f"{metric_path}/measures", "get measures", self.measured),
                 Route(
                     "POST",
-                    f"{one}/measures",
+                    f"{metric_path}/measures",
                     "post measures",
                     self.measure,
                     202,
                     body_bytes_max=measures.BODY_BYTES_MAX,
                 ),
             ]
-        return found
+        return all_routes
 
     async def _one(self, db: Connection, call: ApiRequest) -> tuple[Row, Row | None]:
-        """The metric of the address and its resource, if the caller may."""
+        """Return the metric in the path and its resource, after checking policy."""
         metric_id = call.variables.get("metric_id")
         if metric_id is not None:
-            wanted = METRICS.c.id == uuid_text(metric_id)
+            condition = METRICS.c.id == uuid_text(metric_id)
             missing = metrics.no_such_metric(metric_id)
         else:
             _, resource = await resources.addressed(db, call)
             name = call.variables["name"]
-            wanted = (METRICS.c.resource_id == resource["id"]) & (METRICS.c.name == name)
+            condition = (METRICS.c.resource_id == resource["id"]) & (METRICS.c.name == name)
             missing = metrics.no_such_metric(name)
-        row = await rows.fetch_one(db, sa.select(METRICS).where(wanted))
+        row = await rows.fetch_one(db, sa.select(METRICS).where(condition))
         if row is None:
             raise missing
         same = (RESOURCES.c.id == row["resource_id"], resources.CURRENT)
@@ -80,31 +79,38 @@ class Metrics:
         return row, owner
 
     async def index(self, call: ApiRequest) -> ApiResponse:
-        """Metrics that the caller may see."""
+        """List the metrics visible to the caller."""
         page = page_of(call, "id:asc")
         project = call.identity.project_id
-        mine = sa.select(RESOURCES.c.id).where(RESOURCES.c.project_id == project, resources.CURRENT)
-        owned = METRICS.c.resource_id.in_(mine)
-        wanted = [creator.visible(call, "list metric", METRICS, owned, "resource")]
-        wanted += [METRICS.c[name] == value for name, value in call.query.exact(*FILTERS).items()]
-        if (made := call.query.get("creator")) is not None:
-            wanted.append(creator.column_of(METRICS) == made)
+        project_resources = sa.select(RESOURCES.c.id).where(
+            RESOURCES.c.project_id == project, resources.CURRENT
+        )
+        owned = METRICS.c.resource_id.in_(project_resources)
+        conditions = [creator.visible(call, "list metric", METRICS, owned, "resource")]
+        conditions += [
+            METRICS.c[name] == value for name, value in call.query.exact(*FILTERS).items()
+        ]
+        if (creator_filter := call.query.get("creator")) is not None:
+            conditions.append(creator.column_of(METRICS) == creator_filter)
         for name in ("user_id", "project_id"):
             if (value := call.query.get(name)) is not None:
-                wanted.append(METRICS.c[f"creator_{name}"] == value)
+                conditions.append(METRICS.c[f"creator_{name}"] == value)
         if (status := call.query.get("status")) not in {None, "active"}:
             if status != "delete":
                 raise MetricFault(400, "Invalid input: not a valid value @ data['status']")
-            wanted.append(sa.false())  # what is deleted is gone at once
+            # Metrics are deleted immediately, so none has this status.
+            conditions.append(sa.false())
         async with self._database.read() as db:
-            found = await self._page(db, page, wanted)
-            policies = await metrics.policies_of(db, found)
-        shown = [metrics.shown(row, policies[row["archive_policy_name"]]) for row in found]
-        return ApiResponse(shown, headers=next_link(call, page, found, lambda row: str(row["id"])))
+            metric_rows = await self._page(db, page, conditions)
+            policies = await metrics.policies_of(db, metric_rows)
+        body = [metrics.shown(row, policies[row["archive_policy_name"]]) for row in metric_rows]
+        return ApiResponse(
+            body, headers=next_link(call, page, metric_rows, lambda row: str(row["id"]))
+        )
 
     @staticmethod
     async def _page(
-        db: Connection, page: paging.Page, wanted: list[sa.ColumnElement[bool]]
+        db: Connection, page: paging.Page, conditions: list[sa.ColumnElement[bool]]
     ) -> list[Row]:
         def column_of(name: str) -> sa.ColumnElement[Any]:
             if name == "creator":
@@ -116,26 +122,30 @@ class Metrics:
         keys = paging.keys_of(page.sorts, ("id",), column_of)
         if page.marker is not None:
             values = sa.select(*(key.column.label(f"k{at}") for at, key in enumerate(keys)))
-            same = values.where(METRICS.c.id == page.marker, *wanted)
+            same = values.where(METRICS.c.id == page.marker, *conditions)
             marker = (await db.execute(same)).first()
             if marker is None:
                 raise paging.invalid(f"Invalid marker: `{page.marker[:80]}'")
-            wanted = [*wanted, paging.behind(keys, marker)]
+            conditions = [*conditions, paging.behind(keys, marker)]
         order = [part for key in keys for part in key.order()]
-        statement = sa.select(METRICS).where(*wanted).order_by(*order)
+        statement = sa.select(METRICS).where(*conditions).order_by(*order)
         return await rows.fetch_all(db, statement.limit(page.limit))
 
     async def create(self, call: ApiRequest) -> ApiResponse:
-        """Keep a metric, alone or of a resource."""
-        asking = creator.creator_of(call.identity)
-        known = {"name": metrics.metric_name, "resource_id": id_by(asking), **metrics.DEFINITION}
-        given = fields(known)(body_of(call), ())
+        """Create a metric, optionally attached to a resource."""
+        caller = creator.creator_of(call.identity)
+        validators = {
+            "name": metrics.metric_name,
+            "resource_id": id_by(caller),
+            **metrics.DEFINITION,
+        }
+        body = fields(validators)(body_of(call), ())
         call.allow()
-        name, owner = given.get("name"), given.get("resource_id")
+        name, owner = body.get("name"), body.get("resource_id")
         if owner is not None and name is None:
             reason = "Name cannot be null if resource_id is not null"
-            told = {"cause": "Attribute value error", "detail": "name", "reason": reason}
-            raise MetricFault(400, told)
+            description = {"cause": "Attribute value error", "detail": "name", "reason": reason}
+            raise MetricFault(400, description)
         async with self._database.write() as db:
             await quota.check(db, call)
             if owner is not None:
@@ -147,60 +157,60 @@ class Metrics:
             made_by = creator.made_by(call.identity)
             try:
                 (row,) = await metrics.create(
-                    self._service, db, made_by, [metrics.New(name, owner, given)]
+                    self._service, db, made_by, [metrics.New(name, owner, body)]
                 )
             except MetricFault as fault:
                 if fault.status != 409:
                     raise
-                told = {"cause": "Named metric already exists", "detail": name}
-                raise MetricFault(400, told) from None
+                description = {"cause": "Named metric already exists", "detail": name}
+                raise MetricFault(400, description) from None
         return ApiResponse(
             metrics.shown(row), headers=(("Location", call.url("v1", "metric", row["id"])),)
         )
 
     async def show(self, call: ApiRequest) -> dict[str, Any]:
-        """One, with its policy and its resource."""
+        """Return a metric with its archive policy and resource."""
         async with self._database.read() as db:
             row, owner = await self._one(db, call)
             policies = await metrics.policies_of(db, [row])
-        shown = metrics.shown(row, policies[row["archive_policy_name"]])
-        del shown["resource_id"]
-        return shown | {"resource": None if owner is None else resources.shown(owner, {}, None)}
+        body = metrics.shown(row, policies[row["archive_policy_name"]])
+        del body["resource_id"]
+        return body | {"resource": None if owner is None else resources.shown(owner, {}, None)}
 
     async def delete(self, call: ApiRequest) -> None:
-        """Forget one and its measures."""
+        """Delete a metric and its measures."""
         async with self._database.write() as db:
             row, _ = await self._one(db, call)
             await rows.delete(db, METRICS, METRICS.c.id == row["id"])
         await metrics.forget(self._service, [row["id"]])
 
     async def _shown_of(self, db: Connection, resource: Row) -> list[dict[str, Any]]:
-        found = (await metrics.of_resources(db, [resource["id"]])).get(resource["id"], [])
-        policies = await metrics.policies_of(db, found)
-        return [metrics.shown(row, policies[row["archive_policy_name"]]) for row in found]
+        metric_rows = (await metrics.of_resources(db, [resource["id"]])).get(resource["id"], [])
+        policies = await metrics.policies_of(db, metric_rows)
+        return [metrics.shown(row, policies[row["archive_policy_name"]]) for row in metric_rows]
 
     async def of_resource(self, call: ApiRequest) -> list[dict[str, Any]]:
-        """All metrics of a resource."""
+        """List a resource's metrics."""
         async with self._database.read() as db:
             _, resource = await resources.addressed(db, call)
             call.allow(None, resources.facts(resource))
             return await self._shown_of(db, resource)
 
     async def add(self, call: ApiRequest) -> list[dict[str, Any]]:
-        """Give a resource more metrics."""
+        """Add metrics to a resource."""
         async with self._database.read() as db:
             _, resource = await resources.addressed(db, call)
             call.allow(None, resources.facts(resource))
-        wanted = metrics.BY_NAME(body_of(call), ())
+        new_metrics = metrics.BY_NAME(body_of(call), ())
         async with self._database.write() as db:
             _, resource = await resources.addressed(db, call)
             call.allow(None, resources.facts(resource))
             await quota.check(db, call)
-            await metrics.attach(self._service, db, resource, wanted)
+            await metrics.attach(self._service, db, resource, new_metrics)
             return await self._shown_of(db, resource)
 
     async def measure(self, call: ApiRequest) -> None:
-        """Keep measures of a metric."""
+        """Store measures for a metric."""
         async with self._database.read() as db:
             row, _ = await self._one(db, call)
             policies = await metrics.policies_of(db, [row])
@@ -209,7 +219,7 @@ class Metrics:
         await measures.keep(self._service, {row["id"]: row}, policies, {row["id"]: points})
 
     async def measured(self, call: ApiRequest) -> bytes:
-        """What a metric was, in steps."""
+        """Return a metric's aggregated measures as JSON."""
         async with self._database.read() as db:
             row, _ = await self._one(db, call)
             policies = await metrics.policies_of(db, [row])

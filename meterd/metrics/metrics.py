@@ -1,6 +1,7 @@
-"""Rows of metrics: made, found, removed. Removing a row comes first, then its points; what a crash leaves between is swept.
+"""Creation, lookup and deletion of metric rows.
 
-Whoever writes points for a metric needs a row here first: points without one are removed.
+A row is deleted before its points, and the sweep removes points left by a crash in between. A
+writer must therefore create the metric's row first, or its points are swept.
 """
 
 from __future__ import annotations
@@ -28,27 +29,27 @@ METRICS = tables.metric
 log = logging.getLogger("ringstack.metrics")
 
 AT_ONCE = 500
-METRICS_MAX = 200  # of one resource in one request
+METRICS_MAX = 200  # Per resource in one request.
 
 
 def metric_name(value: Any, path: Path = ()) -> str:
-    """The name of a metric."""
-    found: str = text(255)(value, path)
-    if "/" in found:
+    """Validate a metric name, or raise Fault 400."""
+    name: str = text(255)(value, path)
+    if "/" in name:
         raise wrong_value("'/' is not supported in metric name", path)
-    return found
+    return name
 
 
 DEFINITION: Mapping[str, Check] = {"archive_policy_name": text(), "unit": text(31)}
 
 
 def _wanted(value: Any, path: Path) -> str | Row:
-    """A metric that is there already, by its id, or the definition of a new one."""
+    """Parse the ID of an existing metric, or the definition of a new one."""
     if isinstance(value, dict):
-        found: Row = fields({**DEFINITION, "name": metric_name})(value, path)
-        if found.pop("name", path[-1]) != path[-1]:
+        definition: Row = fields({**DEFINITION, "name": metric_name})(value, path)
+        if definition.pop("name", path[-1]) != path[-1]:
             raise wrong_value("a metric is named as its resource calls it", (*path, "name"))
-        return found
+        return definition
     name = uuid_text(value)
     if name is None:
         raise wrong_value("expected a dictionary", path)
@@ -59,54 +60,62 @@ BY_NAME = mapping(metric_name, _wanted, METRICS_MAX)
 
 
 def no_such_metric(name: object, status: int = 404) -> MetricFault:
-    """The refusal of a name or an id."""
+    """Return the error for an unknown metric name or ID."""
     return MetricFault(status, f"Metric {name} does not exist")
 
 
 def already(name: str, status: int = 409) -> MetricFault:
-    """The refusal of a second metric with the same name."""
+    """Return the error for a duplicate metric name on a resource."""
     return MetricFault(status, f"Named metric {name} already exists")
 
 
 class New(NamedTuple):
-    """A metric that is to be made."""
+    """Specification of a metric to create."""
 
     name: str | None
     resource_id: str | None
-    definition: Row  # `archive_policy_name` and `unit`, if they are given
+    definition: Row  # Optional `archive_policy_name` and `unit`.
 
 
-async def create(
-    service: Service, db: Connection, made_by: Row, wanted: Sequence[New]
-) -> list[Row]:
-    """Keep metrics. Raises 400 when one has no archive policy, 409 when its resource has one of that name."""
-    given = {one.definition.get("archive_policy_name") for one in wanted}
-    rules = await rules_in_order(db) if None in given else []
+async def create(service: Service, db: Connection, made_by: Row, specs: Sequence[New]) -> list[Row]:
+    """Create metrics and return their rows.
+
+    Raises:
+        Fault: 400 if a metric has no archive policy, or 409 if its resource already has that name.
+    """
+    explicit_policies = {spec.definition.get("archive_policy_name") for spec in specs}
+    rules = await rules_in_order(db) if None in explicit_policies else []
     policies = [
-        one.definition.get("archive_policy_name") or policy_for(rules, one.name) for one in wanted
+        spec.definition.get("archive_policy_name") or policy_for(rules, spec.name) for spec in specs
     ]
-    known = {
+    existing_policies = {
         row["name"] for row in await rows.filter_in(db, POLICIES, "name", sorted(set(policies)))
     }
-    held = await of_resources(db, [one.resource_id for one in wanted if one.resource_id])
-    taken = {(owner, row["name"]) for owner, several in held.items() for row in several}
-    made = []
-    for one, policy in zip(wanted, policies, strict=True):
-        if policy not in known:
+    metrics_by_resource = await of_resources(
+        db, [spec.resource_id for spec in specs if spec.resource_id]
+    )
+    used_names = {
+        (owner, row["name"])
+        for owner, metric_rows in metrics_by_resource.items()
+        for row in metric_rows
+    }
+    new_rows = []
+    for spec, policy in zip(specs, policies, strict=True):
+        if policy not in existing_policies:
             raise no_such_policy(policy)
-        if (one.resource_id, one.name) in taken:
-            raise already(one.name or "")
+        if (spec.resource_id, spec.name) in used_names:
+            raise already(spec.name or "")
         row = {
             **made_by,
             "id": service.new_id(),
             "archive_policy_name": policy,
-            "resource_id": one.resource_id,
-            "name": one.name,
-            "unit": one.definition.get("unit"),
+            "resource_id": spec.resource_id,
+            "name": spec.name,
+            "unit": spec.definition.get("unit"),
         }
-        made.append(row)
-    await rows.insert_all(db, METRICS, made)
-    return made
+        new_rows.append(row)
+    await rows.insert_all(db, METRICS, new_rows)
+    return new_rows
 
 
 async def _is_taken(db: Connection, resource_id: str, name: str) -> bool:
@@ -115,70 +124,79 @@ async def _is_taken(db: Connection, resource_id: str, name: str) -> bool:
 
 
 async def attach(
-    service: Service, db: Connection, resource: Row, wanted: Mapping[str, str | Row]
+    service: Service, db: Connection, resource: Row, specs: Mapping[str, str | Row]
 ) -> None:
-    """Give a resource metrics by name: new ones, or such that its creator has made. Raises 400 and 409."""
+    """Attach named metrics to a resource, or raise Fault 400 or 409.
+
+    Each is a new metric, or an existing one with the same creator as the resource.
+    """
     made_by = {name: resource[name] for name in ("creator_user_id", "creator_project_id")}
-    new = [New(name, resource["id"], one) for name, one in wanted.items() if isinstance(one, dict)]
+    new = [
+        New(name, resource["id"], definition)
+        for name, definition in specs.items()
+        if isinstance(definition, dict)
+    ]
     await create(service, db, made_by, new)
-    for name, one in wanted.items():
-        if isinstance(one, dict):
+    for name, spec in specs.items():
+        if isinstance(spec, dict):
             continue
         same = [METRICS.c[column] == value for column, value in made_by.items()]
-        row = await rows.fetch_one(db, sa.select(METRICS).where(METRICS.c.id == one, *same))
+        row = await rows.fetch_one(db, sa.select(METRICS).where(METRICS.c.id == spec, *same))
         if row is None:
-            raise no_such_metric(one, 400)
+            raise no_such_metric(spec, 400)
         if (row["resource_id"], row["name"]) == (resource["id"], name):
             continue
         if await _is_taken(db, resource["id"], name):
             raise already(name)
-        await rows.update(db, METRICS, one, {"resource_id": resource["id"], "name": name})
+        await rows.update(db, METRICS, spec, {"resource_id": resource["id"], "name": name})
 
 
 async def of_resources(db: Connection, resource_ids: Iterable[str]) -> dict[str, list[Row]]:
-    """Metrics of resources, by the resource's id."""
-    found: dict[str, list[Row]] = {}
+    """Return the metric rows of resources, by resource ID."""
+    metrics_by_resource: dict[str, list[Row]] = {}
     for row in await in_pieces(db, "resource_id", list(dict.fromkeys(resource_ids))):
-        found.setdefault(row["resource_id"], []).append(row)
-    return found
+        metrics_by_resource.setdefault(row["resource_id"], []).append(row)
+    return metrics_by_resource
 
 
 async def in_pieces(db: Connection, column: str, values: Sequence[str]) -> list[Row]:
-    """Metrics with one of many values in a column."""
-    found: list[Row] = []
+    """Return the metrics whose `column` is in `values`, querying in batches."""
+    metric_rows: list[Row] = []
     for at in range(0, len(values), AT_ONCE):
-        found += await rows.filter_in(db, METRICS, column, values[at : at + AT_ONCE], "name", "id")
-    return found
+        metric_rows += await rows.filter_in(
+            db, METRICS, column, values[at : at + AT_ONCE], "name", "id"
+        )
+    return metric_rows
 
 
 async def policies_of(db: Connection, metrics: Iterable[Row]) -> dict[str, Row]:
-    """Archive policies of metrics, by name."""
+    """Return the archive policies of the metrics, by name."""
     names = sorted({row["archive_policy_name"] for row in metrics})
-    found: list[Row] = []
+    policy_rows: list[Row] = []
     for at in range(0, len(names), AT_ONCE):
-        found += await rows.filter_in(db, POLICIES, "name", names[at : at + AT_ONCE])
-    return {row["name"]: row for row in found}
+        policy_rows += await rows.filter_in(db, POLICIES, "name", names[at : at + AT_ONCE])
+    return {row["name"]: row for row in policy_rows}
 
 
 def shown(row: Row, policy: Row | None = None) -> dict[str, Any]:
-    """A metric as clients read it, with its whole policy or the policy's name."""
-    found = {
+    """Render a metric with its full policy if given, otherwise the policy's name."""
+    body = {
         **{name: row[name] for name in ("id", "name", "unit", "resource_id")},
         **creator.told(row),
     }
     if policy is None:
-        return found | {"archive_policy_name": row["archive_policy_name"]}
-    return found | {"archive_policy": archive_policy.shown(policy)}
+        return body | {"archive_policy_name": row["archive_policy_name"]}
+    return body | {"archive_policy": archive_policy.shown(policy)}
 
 
 def facts(row: Row, resource: Row | None) -> dict[str, Any]:
-    """What policy rules ask of a metric."""
+    """Return the policy target for a metric."""
     owner = None if resource is None else resource["project_id"]
     return {**creator.told(row), "resource": {"project_id": owner}}
 
 
 async def forget(service: Service, metric_ids: Sequence[str]) -> None:
-    """Remove the points of metrics whose rows are gone. When that fails now, the sweep does it."""
+    """Delete the points of deleted metrics. If that fails, the sweep does it later."""
     try:
         for at in range(0, len(metric_ids), AT_ONCE):
             await service.measures.forget(metric_ids[at : at + AT_ONCE])
@@ -187,19 +205,23 @@ async def forget(service: Service, metric_ids: Sequence[str]) -> None:
 
 
 async def sweep(service: Service) -> int:
-    """Remove points of metrics that have no row; returns of how many. Raises Unavailable.
+    """Delete the points of metrics without a row, and return the number of metrics.
 
-    Points are looked for before rows: a metric's row is there before its first point.
+    Points are listed before rows are checked, which is safe because a metric's row exists before
+    its first point.
+
+    Raises:
+        Unavailable: The database or the meter daemon is unavailable.
     """
     removed, after = 0, ""
     while metric_ids := await service.measures.metric_ids(after, AT_ONCE):
         after = metric_ids[-1]
         async with service.database.read() as db:
-            known = {row["id"] for row in await in_pieces(db, "id", metric_ids)}
-            known |= {
+            existing_ids = {row["id"] for row in await in_pieces(db, "id", metric_ids)}
+            existing_ids |= {
                 row["id"] for row in await rows.filter_in(db, tables.series, "id", metric_ids)
             }
-        lost = [one for one in metric_ids if one not in known]
+        lost = [metric_id for metric_id in metric_ids if metric_id not in existing_ids]
         if lost:
             await service.measures.forget(lost)
             removed += len(lost)

@@ -1,6 +1,7 @@
-"""The tree of operations as clients write it, as nested lists or as text: `(aggregate mean (metric cpu.util mean))`. Pure.
+"""Parsing and validation of operation trees, given as nested lists or a string. Pure.
 
-`meterd.aggregates.operations` works out what this lets through.
+An example is `(aggregate mean (metric cpu.util mean))`. `meterd.aggregates.operations` evaluates
+the validated tree.
 """
 
 from __future__ import annotations
@@ -48,17 +49,20 @@ UNARY = frozenset(
     }
 )
 WORD = re.compile(r"\s*(?:([()])|\"([^\"]*)\"|'([^']*)'|([^\s()\"']+))")
-Reference = tuple[str, str]  # a metric's id, or a pattern of names; and the method
+Reference = tuple[str, str]  # A metric ID or name pattern, and the aggregation method.
 
 
 def unparsable(detail: str) -> MetricFault:
-    """400: a text that is no tree."""
+    """Return the 400 Fault for an operations string that cannot be parsed."""
     reason = "Fail to parse the operations string"
     return MetricFault(400, {"cause": "Invalid operations", "reason": reason, "detail": detail})
 
 
 def lists_of(text: str) -> list[Any]:
-    """Nested lists of a text with parentheses. As in Gnocchi, too many that close at the end do no harm. Raises 400."""
+    """Parse a parenthesised string into nested lists, or raise Fault 400.
+
+    As in Gnocchi, extra closing parentheses at the end are ignored.
+    """
     text = text.rstrip()
     text = text[: len(text) - max(0, min(text.count(")") - text.count("("), _closing(text)))]
     if len(text) > CHARS_MAX:
@@ -76,39 +80,39 @@ def lists_of(text: str) -> list[Any]:
         elif word[1] == ")":
             open_lists.pop()
         else:
-            open_lists[-1].append(next(one for one in word.groups()[1:] if one is not None))
+            open_lists[-1].append(next(group for group in word.groups()[1:] if group is not None))
         if not open_lists or len(open_lists) > DEPTH_MAX + 2:
             raise unparsable(f"Unexpected parenthesis (at char {at})")
         at = word.end()
     if len(open_lists) > 1 or len(top) != 1 or not isinstance(top[0], list):
         raise unparsable(f"Expected ')', found end of text (at char {end})")
-    found: list[Any] = top[0]
-    return found
+    tree: list[Any] = top[0]
+    return tree
 
 
 def _closing(text: str) -> int:
-    """How many parentheses close at the end."""
+    """Return the number of closing parentheses at the end of the string."""
     return len(text) - len(text.rstrip(")"))
 
 
 class Reader:
-    """Checks one tree, and gathers the metrics that it names."""
+    """Validator of one operation tree that collects its metric references."""
 
     def __init__(self) -> None:
-        self.references: dict[Reference, None] = {}  # in the order in which they are named
+        self.references: dict[Reference, None] = {}  # In order of first appearance.
         self._nodes = 0
 
     def operations(self, value: Any, path: Path = ()) -> list[Any]:
-        """A tree that can be worked out. Raises 400."""
+        """Validate and return an operation tree, or raise Fault 400."""
         tree = lists_of(value) if isinstance(value, str) else value
         if not isinstance(tree, list):
             raise wrong_value(f"Expected a tuple/list, got a {type(tree)}", path)
-        found = self._node(tree, path, 0)
+        validated = self._node(tree, path, 0)
         if not self.references:
             reason = "At least one 'metric' is required"
-            told = {"cause": "Operations is invalid", "reason": reason, "detail": found}
-            raise MetricFault(400, told)
-        return found
+            description = {"cause": "Operations is invalid", "reason": reason, "detail": validated}
+            raise MetricFault(400, description)
+        return validated
 
     def _inner(self, value: Any, path: Path, depth: int) -> Any:
         if isinstance(value, list):
@@ -134,30 +138,30 @@ class Reader:
         if not isinstance(name, str):
             raise wrong
         counts = {"aggregate": 2, "rolling": 3, "resample": 3, "clip": (2, 3)}
-        wanted = counts.get(name, 2 if name in BINARY else 1 if name in UNARY else None)
-        if wanted is None or len(rest) not in (wanted if isinstance(wanted, tuple) else (wanted,)):
+        arity = counts.get(name, 2 if name in BINARY else 1 if name in UNARY else None)
+        if arity is None or len(rest) not in (arity if isinstance(arity, tuple) else (arity,)):
             raise wrong
         if name not in counts or name == "clip":
-            return [name, *(self._inner(one, path, depth) for one in rest)]
+            return [name, *(self._inner(operand, path, depth) for operand in rest)]
         method, *arguments, inner = rest
         if not isinstance(method, str) or method not in ACROSS:
             raise wrong
         try:
             read = [
-                (span if name == "resample" else integer(1, WINDOW_MAX))(one, ())
-                for one in arguments
+                (span if name == "resample" else integer(1, WINDOW_MAX))(argument, ())
+                for argument in arguments
             ]
         except InputFault:
             raise wrong from None
         return [name, method, *read, self._inner(inner, path, depth)]
 
     def _metrics(self, rest: list[Any], path: Path) -> list[Any]:
-        several = rest if isinstance(rest[0], list) else [rest]
-        if len(several) + len(self.references) > METRICS_MAX:
+        pairs = rest if isinstance(rest[0], list) else [rest]
+        if len(pairs) + len(self.references) > METRICS_MAX:
             raise wrong_value(f"more than {METRICS_MAX} metrics", path)
-        for one in several:
-            fits = isinstance(one, list) and len(one) == 2
-            if not fits or not all(isinstance(part, str) and len(part) <= 255 for part in one):
+        for pair in pairs:
+            is_pair = isinstance(pair, list) and len(pair) == 2
+            if not is_pair or not all(isinstance(part, str) and len(part) <= 255 for part in pair):
                 raise wrong_value("'metric' operation invalid", path)
-            self.references[one[0], one[1]] = None
+            self.references[pair[0], pair[1]] = None
         return rest

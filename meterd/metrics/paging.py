@@ -1,4 +1,4 @@
-"""Lists in pieces: `limit`, `marker` and `sort` of a query string, and the link to what comes next."""
+"""Pagination: the `limit`, `marker` and `sort` parameters, and the next link."""
 
 from __future__ import annotations
 
@@ -26,14 +26,14 @@ Column = sa.ColumnElement[Any]
 
 
 class Key(NamedTuple):
-    """One thing to sort by."""
+    """Sort key with its direction and its position for NULLs."""
 
     column: Column
     descending: bool
     nulls_last: bool
 
     def order(self) -> list[Column]:
-        """For ORDER BY, the same on every database."""
+        """Return ORDER BY clauses that sort NULLs identically on every database."""
         missing = sa.case((self.column.is_(None), 1), else_=0)
         return [
             missing.asc() if self.nulls_last else missing.desc(),
@@ -41,19 +41,19 @@ class Key(NamedTuple):
         ]
 
     def after(self, value: Any) -> Column:
-        """Rows behind one that has this value."""
+        """Return the condition for rows that sort after this value."""
         if value is None:
             return sa.false() if self.nulls_last else self.column.is_not(None)
         behind = self.column < value if self.descending else self.column > value
         return sa.or_(behind, self.column.is_(None)) if self.nulls_last else behind
 
     def same(self, value: Any) -> Column:
-        """Rows that have this value."""
+        """Return the condition for rows that have this value."""
         return self.column.is_(None) if value is None else self.column == value
 
 
 class Page(NamedTuple):
-    """What part of a list is asked for."""
+    """Pagination parameters of a request."""
 
     limit: int
     marker: str | None
@@ -61,12 +61,12 @@ class Page(NamedTuple):
 
 
 def invalid(reason: str) -> MetricFault:
-    """400: there is no such page."""
+    """Return the 400 Fault for invalid pagination."""
     return MetricFault(400, f"Invalid pagination: `{reason}'")
 
 
 def page_of(call: ApiRequest, *default: str) -> Page:
-    """The page of a request; `default` is how to sort. Raises 400."""
+    """Parse pagination parameters, or raise Fault 400. `default` is the default sort."""
     raw = call.query.get("limit")
     limit = LIMIT_MAX
     if raw is not None:
@@ -81,23 +81,23 @@ def page_of(call: ApiRequest, *default: str) -> Page:
 def keys_of(
     sorts: Sequence[str], unique: Sequence[str], column_of: Callable[[str], Column]
 ) -> list[Key]:
-    """What to sort by; `unique` columns come last, so that no two rows are alike. Raises 400."""
+    """Parse sort keys, appending `unique` columns as tie-breakers; or raise Fault 400."""
     if len(sorts) > KEYS_MAX:
         raise invalid(f"More than {KEYS_MAX} sort keys")
-    found: dict[str, Key] = {}
+    keys_by_name: dict[str, Key] = {}
     for sort in [*sorts, *unique]:
         name, _, direction = sort.partition(":")
         name = name.strip()
-        if name in found:
+        if name in keys_by_name:
             continue
         if (direction or "asc") not in DIRECTIONS:
             raise invalid(f"Unknown sort direction: {direction[:80]}")
-        found[name] = Key(column_of(name), *DIRECTIONS[direction or "asc"])
-    return list(found.values())
+        keys_by_name[name] = Key(column_of(name), *DIRECTIONS[direction or "asc"])
+    return list(keys_by_name.values())
 
 
 def behind(keys: Sequence[Key], marker: Sequence[Any]) -> Column:
-    """Rows that come after the one with the marker's values."""
+    """Return the condition for rows that sort after the marker's values."""
     ways = [
         sa.and_(
             *(k.same(v) for k, v in zip(keys[:at], marker, strict=False)),
@@ -111,20 +111,25 @@ def behind(keys: Sequence[Key], marker: Sequence[Any]) -> Column:
 def next_link(
     call: ApiRequest,
     page: Page,
-    shown: Sequence[Row],
+    page_rows: Sequence[Row],
     marker_of: Callable[[Mapping[str, Any]], str],
 ) -> tuple[tuple[str, str], ...]:
-    """The Link header when there may be more."""
-    if len(shown) < page.limit:
+    """Return the Link header for the next page, or () if this page is not full."""
+    if len(page_rows) < page.limit:
         return ()
-    given = [one for one in call.query.fields if one[0] not in {"limit", "marker", "sort"}]
-    every = [
-        *given,
+    other_params = [
+        param for param in call.query.fields if param[0] not in {"limit", "marker", "sort"}
+    ]
+    params = [
+        *other_params,
         ("limit", str(page.limit)),
-        ("marker", marker_of(shown[-1])),
-        *(("sort", one) for one in page.sorts),
+        ("marker", marker_of(page_rows[-1])),
+        *(("sort", sort) for sort in page.sorts),
     ]
     address = call.base + call.request.path.removeprefix("/metric").rstrip("/")
     return (
-        ("Link", f'<{address}?{urlencode(sorted(every, key=lambda one: one[0]))}>; rel="next"'),
+        (
+            "Link",
+            f'<{address}?{urlencode(sorted(params, key=lambda param: param[0]))}>; rel="next"',
+        ),
     )

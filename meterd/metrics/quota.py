@@ -1,4 +1,4 @@
-"""How much a project may have of what users can make without end: metrics, and resources with all that they ever were."""
+"""Per-project quota on metrics and resource revisions."""
 
 from __future__ import annotations
 
@@ -9,17 +9,20 @@ from meterd import tables
 from meterd.metrics.fault import MetricFault
 
 ROWS_MAX = 20_000
-UNLIMITED = frozenset({"admin", "service"})  # who measures the whole cloud
+UNLIMITED = frozenset({"admin", "service"})  # Roles that meter the whole cloud are exempt.
 
 
 async def check(db: Connection, call: ApiRequest) -> None:
-    """Raises 413 when the caller's project has as much as it may; one request more than that is let through."""
+    """Raise Fault 413 if the caller's project has reached a quota.
+
+    A single request can exceed the quota, because only existing rows are counted.
+    """
     identity = call.identity
     if UNLIMITED & set(identity.roles):
         return
-    for table, what in ((tables.metric, "metrics"), (tables.resource, "revisions of resources")):
-        mine = table.c.creator_project_id == identity.project_id
+    for table, label in ((tables.metric, "metrics"), (tables.resource, "revisions of resources")):
+        created_by_caller = table.c.creator_project_id == identity.project_id
         if not identity.project_id:
-            mine &= table.c.creator_user_id == identity.user_id
-        if await rows.count(db, table, mine) >= ROWS_MAX:
-            raise MetricFault(413, f"A project has at most {ROWS_MAX} {what}: remove some")
+            created_by_caller &= table.c.creator_user_id == identity.user_id
+        if await rows.count(db, table, created_by_caller) >= ROWS_MAX:
+            raise MetricFault(413, f"A project has at most {ROWS_MAX} {label}: remove some")

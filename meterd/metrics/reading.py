@@ -1,4 +1,4 @@
-"""What is asked of the daemon that has the points: metrics with their steps and spans, as their archive policies have them."""
+"""Construction of meter daemon queries from requests and archive policies."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ METHOD_MISSING = "Aggregation method does not exist for this metric"
 
 
 class MeasuresQuery(NamedTuple):
-    """Which part of time a request is about, in which steps, and what becomes of holes."""
+    """Time range, granularity and gap handling of a measures request."""
 
     start: int | None
     stop: int | None
@@ -29,7 +29,10 @@ class MeasuresQuery(NamedTuple):
 
 
 class Referred(NamedTuple):
-    """A metric as operations name it, with its archive policy, and its resource if it was found by that."""
+    """Metric referenced by an operation, with its archive policy.
+
+    `resource` is set if the metric was found through its resource.
+    """
 
     metric: Row
     policy: Row
@@ -39,12 +42,12 @@ class Referred(NamedTuple):
 
     @property
     def name(self) -> str:
-        """What refusals call it."""
+        """The metric's name if it was found through a resource, otherwise its ID."""
         return str(self.metric["id"] if self.resource is None else self.metric["name"])
 
 
 def asked(service: Service, call: ApiRequest) -> MeasuresQuery:
-    """The common fields of a query string. Raises 400."""
+    """Parse the common measures parameters of a query string, or raise Fault 400."""
     now_ns = service.now_us() * 1000
     overlap = call.query.get("needed_overlap")
     try:
@@ -66,28 +69,30 @@ def _fill(raw: str | None) -> float | str | None:
     try:
         return float(raw)
     except ValueError:
-        told = "Must be a float, 'dropna', 'null', 'ffill', 'bfill', 'full_ffill' or 'full_bfill'"
-        raise wrong_argument("fill", told) from None
+        message = (
+            "Must be a float, 'dropna', 'null', 'ffill', 'bfill', 'full_ffill' or 'full_bfill'"
+        )
+        raise wrong_argument("fill", message) from None
 
 
 def spans(policy: Row, granularity: int | None) -> dict[int, int | None]:
-    """Steps of a policy with how far back each is shown; of one granularity alone if it is given."""
+    """Return a policy's timespans by granularity, limited to `granularity` if given."""
     return {
-        one.granularity: one.timespan
-        for one in archive_policy.spans_of(policy)
-        if granularity in {None, one.granularity}
+        span.granularity: span.timespan
+        for span in archive_policy.spans_of(policy)
+        if granularity in {None, span.granularity}
     }
 
 
 def no_aggregation(metric_id: str, method: str, granularity: int) -> MetricFault:
-    """404: a metric has no such step."""
+    """Return the 404 Fault for a granularity that a metric does not have."""
     step = seconds_of(granularity)
-    told = f"Aggregation method '{method}' at granularity '{step}' for metric {metric_id}"
-    return MetricFault(404, f"{told} does not exist")
+    subject = f"Aggregation method '{method}' at granularity '{step}' for metric {metric_id}"
+    return MetricFault(404, f"{subject} does not exist")
 
 
 def metric_of(metric: Row, policy: Row, method: str, granularity: int | None) -> dict[str, Any]:
-    """One metric in a request to the daemon. Raises 404 when it has no such method or step."""
+    """Return one metric's daemon query; raise Fault 404 for a missing method or step."""
     if method not in policy["aggregation_methods"]:
         detail = {"metric": metric["id"], "aggregation_method": method}
         raise MetricFault(404, {"cause": METHOD_MISSING, "detail": detail})
@@ -98,10 +103,11 @@ def metric_of(metric: Row, policy: Row, method: str, granularity: int | None) ->
 
 
 async def of_metric(service: Service, call: ApiRequest, metric: Row, policy: Row) -> bytes:
-    """Measures of one metric, as JSON."""
+    """Return one metric's measures as JSON."""
     resample = arguments.resampling(call)
     about = asked(service, call)
-    arguments.flag(call, "refresh")  # what has been written is always there
+    # Validated but ignored, because written measures are always readable.
+    arguments.flag(call, "refresh")
     method = call.query.get("aggregation") or "mean"
     request = {
         "metric": metric_of(metric, policy, method, about.granularity),
@@ -109,45 +115,52 @@ async def of_metric(service: Service, call: ApiRequest, metric: Row, policy: Row
         "stop": about.stop,
         "resample": resample,
     }
-    found: bytes = await service.measures.calculate(CALCULATE, request)
-    return found
+    encoded: bytes = await service.measures.calculate(CALCULATE, request)
+    return encoded
 
 
 def apart(reason: str, keys: Sequence[Any]) -> MetricFault:
-    """400: metrics do not fit together."""
+    """Return the 400 Fault for metrics that cannot be aggregated together."""
     cause = "Metrics cannot be aggregated"
     return MetricFault(400, {"cause": cause, "reason": reason, "detail": list(keys)})
 
 
 def job_of(referred: Sequence[Referred], operations: Any, about: MeasuresQuery) -> dict[str, Any]:
-    """Operations on several metrics, in one granularity or in all that they have in common. Raises 400 and 404."""
-    steps = [spans(one.policy, None) for one in referred]
+    """Build a daemon job for the requested granularity, or for all common ones.
+
+    Raises:
+        Fault: 400 if the granularities do not match, or 404 for an unknown aggregation method.
+    """
+    steps = [spans(reference.policy, None) for reference in referred]
     if about.granularity is None:
         common = [step for step in steps[0] if all(step in others for others in steps)]
         if not common:
-            raise apart("No granularity match", [[one.name, one.method] for one in referred])
+            raise apart(
+                "No granularity match",
+                [[reference.name, reference.method] for reference in referred],
+            )
     else:
         common = [about.granularity]
-    for one in referred:
-        if one.method not in one.policy["aggregation_methods"]:
-            detail = [[one.metric["id"], one.method]]
+    for reference in referred:
+        if reference.method not in reference.policy["aggregation_methods"]:
+            detail = [[reference.metric["id"], reference.method]]
             raise MetricFault(404, {"cause": "Metrics with unknown aggregation", "detail": detail})
     missing = [
-        [one.name, one.method, seconds_of(common[0])]
-        for one, held in zip(referred, steps, strict=True)
-        if common[0] not in held
+        [reference.name, reference.method, seconds_of(common[0])]
+        for reference, metric_spans in zip(referred, steps, strict=True)
+        if common[0] not in metric_spans
     ]
     if missing:
         raise apart("Granularities are missing", missing)
     return {
         "metrics": [
             {
-                "id": one.metric["id"],
-                "method": one.method,
-                "key": list(one.key),
-                "spans": {step: held[step] for step in common},
+                "id": reference.metric["id"],
+                "method": reference.method,
+                "key": list(reference.key),
+                "spans": {step: metric_spans[step] for step in common},
             }
-            for one, held in zip(referred, steps, strict=True)
+            for reference, metric_spans in zip(referred, steps, strict=True)
         ],
         "operations": operations,
         "start": about.start,
@@ -157,8 +170,8 @@ def job_of(referred: Sequence[Referred], operations: Any, about: MeasuresQuery) 
     }
 
 
-def answered(answer: Mapping[str, Any]) -> Mapping[str, Any]:
-    """The answer to a job. Raises 400 when its metrics did not fit together."""
-    if "refused" in answer:
-        raise apart(answer["refused"], answer["keys"])
-    return answer
+def answered(result: Mapping[str, Any]) -> Mapping[str, Any]:
+    """Return a job's result, or raise Fault 400 if its metrics were incompatible."""
+    if "refused" in result:
+        raise apart(result["refused"], result["keys"])
+    return result

@@ -1,4 +1,4 @@
-"""Resources as they were: for how long each was in which group. Pure."""
+"""Grouping of resource revisions into the intervals spent in each group. Pure."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ RESOURCES = tables.resource
 
 
 class GroupInterval(NamedTuple):
-    """A resource between two instants in ns; without one, as long as it has measures."""
+    """Interval of a resource in nanoseconds. None means unbounded on that side."""
 
     resource_id: str
     start: int | None
@@ -23,7 +23,7 @@ class GroupInterval(NamedTuple):
 
 
 def condition(about: MeasuresQuery) -> sa.ColumnElement[bool]:
-    """What resources were at some time of a request; all that they ever were if it names no time."""
+    """Select the revisions that overlap a query's range, or all if it is unbounded."""
     if about.start is None or about.stop is None:
         return sa.true()
     end = RESOURCES.c.revision_end_us
@@ -32,27 +32,34 @@ def condition(about: MeasuresQuery) -> sa.ColumnElement[bool]:
 
 
 def grouped(
-    found: Sequence[Row], shown: Sequence[Row], names: Sequence[str], about: MeasuresQuery
+    revision_rows: Sequence[Row],
+    revision_views: Sequence[Row],
+    names: Sequence[str],
+    about: MeasuresQuery,
 ) -> list[tuple[dict[str, Any], list[GroupInterval]]]:
-    """Stints of resources by the values that they had in some attributes.
+    """Group the resources' intervals by the values of the named attributes.
 
-    The first of each goes back to the beginning: measures may be older than what is known of their resource.
+    Each resource's first interval extends back to the start of the query, because measures can
+    predate the resource's first revision.
     """
-    order = sorted(range(len(found)), key=lambda at: (found[at]["id"], found[at]["revision"]))
+    order = sorted(
+        range(len(revision_rows)),
+        key=lambda at: (revision_rows[at]["id"], revision_rows[at]["revision"]),
+    )
     groups: dict[str, tuple[dict[str, Any], list[GroupInterval]]] = {}
     last = ""
     for at in order:
-        row = found[at]
-        group = {name: shown[at][name] for name in names}
+        row = revision_rows[at]
+        group = {name: revision_views[at][name] for name in names}
         start = about.start
         if row["id"] == last:
             start = max(row["revision_start_us"] * 1000, about.start or 0)
         last, stop = row["id"], about.stop
         if row["revision_end_us"] is not None:
             stop = min(row["revision_end_us"] * 1000, stop or row["revision_end_us"] * 1000)
-        _, several = groups.setdefault(repr(group), (group, []))
-        if several and several[-1].resource_id == row["id"] and several[-1].stop == start:
-            several[-1] = several[-1]._replace(stop=stop)
+        _, intervals = groups.setdefault(repr(group), (group, []))
+        if intervals and intervals[-1].resource_id == row["id"] and intervals[-1].stop == start:
+            intervals[-1] = intervals[-1]._replace(stop=stop)
         else:
-            several.append(GroupInterval(row["id"], start, stop))
+            intervals.append(GroupInterval(row["id"], start, stop))
     return [groups[key] for key in sorted(groups)]

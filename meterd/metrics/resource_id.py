@@ -1,4 +1,4 @@
-"""Ids of resources: a UUID, or any short text, which becomes one that depends on who has written it. Pure."""
+"""Resource IDs: a UUID, or a short string hashed to a UUID with its creator. Pure."""
 
 from __future__ import annotations
 
@@ -8,17 +8,18 @@ from uuid import UUID, uuid5
 from meterd.metrics.fault import wrong_value
 from meterd.metrics.validators import Check, Path, uuid_text
 
-NAMESPACE = UUID("0a7a15ff-aa13-4ac2-897c-9bdf30ce175b")  # the same in every Gnocchi
+# The same UUID namespace as Gnocchi's.
+NAMESPACE = UUID("0a7a15ff-aa13-4ac2-897c-9bdf30ce175b")
 CHARS_MAX = 289
 
 
 def resource_id(value: str, creator: str) -> str:
-    """The UUID that a text stands for. Raises ValueError."""
+    """Return the UUID for a resource ID string, or raise ValueError."""
     if "/" in value or "\0" in value:
         raise ValueError("'/' is not supported in resource id")
-    found = uuid_text(value)
-    if found is not None:
-        return found
+    parsed_uuid = uuid_text(value)
+    if parsed_uuid is not None:
+        return parsed_uuid
     if len(value) > CHARS_MAX:
         raise ValueError(f"transformable resource id >{CHARS_MAX} max allowed characters")
     try:
@@ -28,7 +29,7 @@ def resource_id(value: str, creator: str) -> str:
 
 
 def id_by(creator: str) -> Check:
-    """The check of an id that somebody names."""
+    """Return a validator that resolves resource IDs on behalf of a creator."""
 
     def check(value: Any, path: Path = ()) -> str:
         if not isinstance(value, str):

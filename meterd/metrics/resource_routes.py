@@ -1,4 +1,4 @@
-"""`/v1/resource/{type}` and `/v1/search/resource/{type}`: what metrics are of."""
+"""Resource endpoints: `/v1/resource/{type}` and `/v1/search/resource/{type}`."""
 
 from __future__ import annotations
 
@@ -35,17 +35,21 @@ FIELDS_MAX = 100
 
 
 def tag_of(row: Row) -> str:
-    """Entity tag of a resource."""
+    """Return a resource's ETag."""
     return hashlib.sha256(f"{row['id']}@{row['revision_start_us']}".encode()).hexdigest()[:40]
 
 
 def headers_of(row: Row) -> conditions.Headers:
-    """What an answer with a resource says of it."""
+    """Return the ETag and Last-Modified headers for a resource."""
     return conditions.headers(tag_of(row), row["revision_start_us"])
 
 
 def filter_of(call: ApiRequest) -> Any:
-    """What a request searches for: a body, else the query string's line; None when it says nothing. Raises 400 and 415."""
+    """Return the search tree from the body or the `filter` parameter, or None.
+
+    Raises:
+        Fault: 400 for an invalid filter, or 415 for a wrong content type.
+    """
     if call.raw:
         return body_of(call)
     line = call.query.get("filter")
@@ -53,27 +57,29 @@ def filter_of(call: ApiRequest) -> Any:
 
 
 def allow_project(call: ApiRequest, project_id: str | None, kind: Row) -> None:
-    """Raises 403 if the caller may not make a resource of a project; one of none is as his own."""
+    """Raise Fault 403 if the caller may not create a resource in the project.
+
+    A resource without a project counts as belonging to the caller's.
+    """
     owner = project_id or call.identity.project_id or None
     call.allow("create resource", {"project_id": owner, "resource_type": kind["name"]})
 
 
 class Resources:
-    """Operations on resources."""
+    """Handlers for resources."""
 
     def __init__(self, service: Service) -> None:
         self._service = service
         self._database = service.database
 
     def routes(self) -> list[Route]:
-        """What is served."""
         large = partial(Route, body_bytes_max=BODY_BYTES_MAX)
-        found = "/v1/search/resource/{type}"
+        search_path = "/v1/search/resource/{type}"
         return [
             Route("GET", TOP, "list resource", self.index),
             large("POST", TOP, "create resource", self.create, 201),
             large("DELETE", TOP, "delete resources", self.delete_some),
-            large("POST", found, "search resource", self.search),
+            large("POST", search_path, "search resource", self.search),
             Route("GET", ONE, "get resource", self.show),
             large("PATCH", ONE, "update resource", self.update),
             Route("DELETE", ONE, "delete resource", self.delete, 204),
@@ -84,90 +90,92 @@ class Resources:
         return self._service.now_us() * 1000
 
     async def _one(self, db: Connection, call: ApiRequest) -> tuple[Row, Row]:
-        """The type and the resource of the address, if the caller may."""
-        kind, found = await resources.addressed(db, call)
-        call.allow(None, resources.facts(found))
-        return kind, found
+        """Return the type and the resource in the path, after checking policy."""
+        kind, resource_row = await resources.addressed(db, call)
+        call.allow(None, resources.facts(resource_row))
+        return kind, resource_row
 
     async def _listed(
         self, call: ApiRequest, tree: Any, *, history_of: str | None = None
     ) -> ApiResponse:
-        """One page of what the caller may see of a type, or of one resource's history."""
+        """Return a page of a type's visible resources, or of one resource's history."""
         history = history_of is not None or flag(call, "history")
         details, page = flag(call, "details"), page_of(call, *resources.SORTS)
         only = [value for name, value in call.query.fields if name == "attrs"]
         async with self._service.searches.read(self._database) as db:
             kind = await type_named(db, call.variables["type"])
             project = RESOURCES.c.project_id == call.identity.project_id
-            own = visible(call, call.rule, RESOURCES, project)
+            is_visible = visible(call, call.rule, RESOURCES, project)
             if history_of is not None:
-                own &= RESOURCES.c.id == history_of
+                is_visible &= RESOURCES.c.id == history_of
             field_of = resources.fields_of(kind, creator_of(call.identity), self._now_ns())
-            wanted = sa.and_(own, resources.of_type(kind))
+            condition = sa.and_(is_visible, resources.of_type(kind))
             if tree is not None:
-                wanted = sa.and_(wanted, Search(field_of).condition(tree))
-            found = await resources.listed(db, field_of, wanted, page, history=history)
-            shown = await resources.all_shown(db, kind, found, details=details, only=only)
-        link = next_link(call, page, found, lambda row: resources.marker_of(row, history=history))
-        return ApiResponse(shown, headers=link)
+                condition = sa.and_(condition, Search(field_of).condition(tree))
+            resource_rows = await resources.listed(db, field_of, condition, page, history=history)
+            body = await resources.all_shown(db, kind, resource_rows, details=details, only=only)
+        link = next_link(
+            call, page, resource_rows, lambda row: resources.marker_of(row, history=history)
+        )
+        return ApiResponse(body, headers=link)
 
     async def index(self, call: ApiRequest) -> ApiResponse:
-        """Resources of a type."""
+        """List the resources of a type."""
         return await self._listed(call, None)
 
     async def search(self, call: ApiRequest) -> ApiResponse:
-        """Those that fit a query."""
+        """List the resources that match a search query."""
         return await self._listed(call, filter_of(call))
 
     async def history(self, call: ApiRequest) -> ApiResponse:
-        """What one resource was, while the caller could see it."""
+        """List the revisions of a resource that are visible to the caller."""
         async with self._database.read() as db:
             _, row = await self._one(db, call)
         return await self._listed(call, None, history_of=row["id"])
 
     async def create(self, call: ApiRequest) -> ApiResponse:
-        """Keep a resource."""
+        """Create a resource."""
         async with self._database.read() as db:
             kind = await type_named(db, call.variables["type"])
         id_check = id_by(creator_of(call.identity))
-        given = resources.body_check(kind, self._now_ns(), id_check)(body_of(call))
-        allow_project(call, given.get("project_id"), kind)
+        values = resources.body_check(kind, self._now_ns(), id_check)(body_of(call))
+        allow_project(call, values.get("project_id"), kind)
         async with self._database.write() as db:
             await quota.check(db, call)
             kind = await type_named(db, kind["name"])
-            row = await resources.create(self._service, db, kind, made_by(call.identity), given)
-            (shown,) = await resources.all_shown(db, kind, [row])
+            row = await resources.create(self._service, db, kind, made_by(call.identity), values)
+            (body,) = await resources.all_shown(db, kind, [row])
         where = ("Location", call.url("v1", "resource", kind["name"], row["id"]))
-        return ApiResponse(shown, headers=(where, *headers_of(row)))
+        return ApiResponse(body, headers=(where, *headers_of(row)))
 
     async def show(self, call: ApiRequest) -> ApiResponse:
-        """One, with its metrics."""
+        """Return a resource with its metrics."""
         async with self._database.read() as db:
             kind, row = await self._one(db, call)
             conditions.check(call.request, tag_of(row), row["revision_start_us"])
-            (shown,) = await resources.all_shown(db, kind, [row])
-        return ApiResponse(shown, headers=headers_of(row))
+            (body,) = await resources.all_shown(db, kind, [row])
+        return ApiResponse(body, headers=headers_of(row))
 
     async def update(self, call: ApiRequest) -> ApiResponse:
-        """Change one; what it was stays in its history."""
+        """Update a resource, keeping the previous revision in its history."""
         async with self._database.read() as db:
             kind, _ = await self._one(db, call)
-        given = resources.body_check(kind, self._now_ns())(body_of(call))
+        changes = resources.body_check(kind, self._now_ns())(body_of(call))
         async with self._database.write() as db:
             kind, row = await self._one(db, call)
             conditions.check(call.request, tag_of(row), row["revision_start_us"])
             await quota.check(db, call)
-            is_moved = given.get("project_id", row["project_id"]) != row["project_id"]
+            is_moved = changes.get("project_id", row["project_id"]) != row["project_id"]
             if is_moved and row["creator_user_id"] == SERVICE.user_id:
                 raise MetricFault(409, "The cloud measures this resource, and knows whose it is")
-            if given.get("project_id") not in {None, row["project_id"]}:
-                allow_project(call, given["project_id"], kind)
-            row = await resources.change(self._service, db, row, given)
-            (shown,) = await resources.all_shown(db, kind, [row])
-        return ApiResponse(shown, headers=headers_of(row))
+            if changes.get("project_id") not in {None, row["project_id"]}:
+                allow_project(call, changes["project_id"], kind)
+            row = await resources.change(self._service, db, row, changes)
+            (body,) = await resources.all_shown(db, kind, [row])
+        return ApiResponse(body, headers=headers_of(row))
 
     async def delete(self, call: ApiRequest) -> None:
-        """Forget one with its history and its metrics."""
+        """Delete a resource with its history and metrics."""
         async with self._database.write() as db:
             _, row = await self._one(db, call)
             conditions.check(call.request, tag_of(row), row["revision_start_us"])
@@ -175,7 +183,7 @@ class Resources:
         await metrics.forget(self._service, removed)
 
     async def delete_some(self, call: ApiRequest) -> dict[str, int]:
-        """Forget all that fit a query, some in each transaction. One that says nothing is refused."""
+        """Delete all resources that match a query, in batches. An empty query is rejected."""
         tree = filter_of(call)
         if not tree:
             raise MetricFault(
@@ -185,18 +193,23 @@ class Resources:
         async with self._database.read() as db:
             kind = await type_named(db, call.variables["type"])
         project = RESOURCES.c.project_id == call.identity.project_id
-        own = visible(call, call.rule, RESOURCES, project)
+        is_visible = visible(call, call.rule, RESOURCES, project)
         field_of = resources.fields_of(kind, creator_of(call.identity), self._now_ns())
-        wanted = (own, resources.CURRENT, resources.of_type(kind), Search(field_of).condition(tree))
-        fitting = sa.select(RESOURCES.c.id).where(*wanted)
-        # among all rows while nobody waits for it; those that are removed are looked at once more
+        filters = (
+            is_visible,
+            resources.CURRENT,
+            resources.of_type(kind),
+            Search(field_of).condition(tree),
+        )
+        fitting = sa.select(RESOURCES.c.id).where(*filters)
+        # Scan without holding the write lock. Each batch is rechecked before deletion.
         async with self._service.searches.read(self._database) as db:
             names = list((await db.execute(fitting)).scalars())
         for at in range(0, len(names), DELETED_AT_ONCE):
-            some = fitting.where(RESOURCES.c.id.in_(names[at : at + DELETED_AT_ONCE]))
+            batch_query = fitting.where(RESOURCES.c.id.in_(names[at : at + DELETED_AT_ONCE]))
             async with self._database.write() as db:
-                found = list((await db.execute(some)).scalars())
-                removed = await resources.delete(db, found)
+                batch_ids = list((await db.execute(batch_query)).scalars())
+                removed = await resources.delete(db, batch_ids)
             await metrics.forget(self._service, removed)
-            count += len(found)
+            count += len(batch_ids)
         return {"deleted": count}

@@ -1,4 +1,7 @@
-"""`/v1/resource_type`: which attributes the resources of a type have. No table is changed when a type is: see `meterd.tables.metric`."""
+"""`/v1/resource_type`: resource types and their attributes.
+
+Changing a type needs no schema change; see `meterd.tables.metric`.
+"""
 
 from __future__ import annotations
 
@@ -56,12 +59,12 @@ CHANGES = listed(
 
 
 def shown(row: Row) -> dict[str, Any]:
-    """A type as clients read it."""
+    """Return the API representation of a resource type."""
     return {"name": row["name"], "attributes": row["attributes"], "state": "active"}
 
 
 async def type_named(db: Connection, name: str, status: int = 404) -> Row:
-    """The row of a type. Raises 404 or another status."""
+    """Return a resource type's row, or raise a Fault with `status`."""
     row = await rows.fetch_one(db, sa.select(TYPES).where(TYPES.c.name == name))
     if row is None:
         raise MetricFault(status, f"Resource type {name} does not exist")
@@ -69,7 +72,10 @@ async def type_named(db: Connection, name: str, status: int = 404) -> Row:
 
 
 def patched(row: Row, changes: list[dict[str, Any]], now_ns: int) -> tuple[dict[str, Spec], Row]:
-    """A type's attributes after changes, and what resources that exist get in those that are new or have become required."""
+    """Apply patch operations to a type, and return its attributes and fill values.
+
+    The fill values are for existing resources, in attributes that are new or changed.
+    """
     specs, fills = dict(row["attributes"]), dict[str, Any]()
     for number, change in enumerate(changes):
         name = change["path"]
@@ -85,8 +91,10 @@ def patched(row: Row, changes: list[dict[str, Any]], now_ns: int) -> tuple[dict[
         plain = {key: value for key, value in spec.items() if key != "options"}
         before = row["attributes"].get(name)
         if before is not None and before["type"] != spec["type"]:
-            told = f"Type update is not available yet. Changing {before['type']} to {spec['type']}"
-            raise MetricFault(400, f"{told} for attribute {name} of resource {row['name']}")
+            message = (
+                f"Type update is not available yet. Changing {before['type']} to {spec['type']}"
+            )
+            raise MetricFault(400, f"{message} for attribute {name} of resource {row['name']}")
         if plain != before:
             fills[name] = fill_of(name, spec, now_ns)
         specs[name] = plain
@@ -95,14 +103,15 @@ def patched(row: Row, changes: list[dict[str, Any]], now_ns: int) -> tuple[dict[
     return specs, fills
 
 
-def filled(row: Row, fills: Row, known: Row) -> Row:
-    """Attributes of a resource after a change of its type.
+def filled(row: Row, fills: Row, old_attributes: Row) -> Row:
+    """Return a resource's attributes with the fill values applied.
 
-    What it has under a name that the type did not know is from an attribute of former times.
+    A stored value for an attribute that the type lacked is left over from a removed attribute, and
+    is dropped.
     """
     values = dict(row["attributes"])
     for name, fill in fills.items():
-        if name not in known:
+        if name not in old_attributes:
             values.pop(name, None)
         if values.get(name) is None and fill is not None:
             values[name] = fill
@@ -110,14 +119,13 @@ def filled(row: Row, fills: Row, known: Row) -> Row:
 
 
 class ResourceTypes:
-    """Operations on resource types."""
+    """Handlers for resource types."""
 
     def __init__(self, service: Service) -> None:
         self._service = service
         self._database = service.database
 
     def routes(self) -> list[Route]:
-        """What is served."""
         return [
             Route("GET", TOP, "list resource type", self.index),
             Route("POST", TOP, "create resource type", self.create, 201),
@@ -132,17 +140,17 @@ class ResourceTypes:
             return await rows.fetch_all(db, sa.select(TYPES).order_by(TYPES.c.name))
 
     async def index(self, call: ApiRequest) -> list[dict[str, Any]]:
-        """All types."""
+        """List all resource types."""
         call.allow()
         return [shown(row) for row in await self._all()]
 
     async def addresses(self, call: ApiRequest) -> dict[str, str]:
-        """Where the resources of each type are."""
+        """Return the URL of each type's resource collection."""
         call.allow()
         return {row["name"]: call.url("v1", "resource", row["name"]) for row in await self._all()}
 
     async def create(self, call: ApiRequest) -> ApiResponse:
-        """Keep a type."""
+        """Create a resource type."""
         call.allow()
         row = {"attributes": {}, **GIVEN(body_of(call), ())}
         if "/" in row["name"]:
@@ -155,15 +163,16 @@ class ResourceTypes:
         return ApiResponse(shown(row), headers=where)
 
     async def show(self, call: ApiRequest) -> dict[str, Any]:
-        """One."""
+        """Return one resource type."""
         call.allow()
         async with self._database.read() as db:
             return shown(await type_named(db, call.variables["name"]))
 
     async def update(self, call: ApiRequest) -> dict[str, Any]:
-        """Add, change or remove attributes.
+        """Add, change or remove attributes of a resource type.
 
-        Most resources are filled before the type changes, when nobody sees it; whoever is stopped in between may begin again.
+        Most resources are filled before the type changes, while the new values are still invisible.
+        An interrupted update can safely be repeated.
         """
         call.allow()
         name = call.variables["name"]
@@ -197,7 +206,10 @@ class ResourceTypes:
         after: tuple[str, int] = ("", 0),
         since_us: int | None = None,
     ) -> tuple[str, int] | None:
-        """Fill some resources behind the one named, or all that have changed since; returns the last, or None at the end."""
+        """Fill a batch of revisions after `after`, or all changed since `since_us`.
+
+        Return the last key of a full batch, or None at the end.
+        """
         key = sa.tuple_(RESOURCES.c.id, RESOURCES.c.revision)
         columns = (RESOURCES.c.id, RESOURCES.c.revision, RESOURCES.c.attributes)
         statement = (
@@ -207,16 +219,23 @@ class ResourceTypes:
             statement = statement.where(key > sa.tuple_(*after)).limit(ROWS_AT_ONCE)
         else:
             statement = statement.where(RESOURCES.c.revision_start_us >= since_us)
-        found = await rows.fetch_all(db, statement)
-        for row in found:
+        revision_rows = await rows.fetch_all(db, statement)
+        for row in revision_rows:
             values = filled(row, fills, kind["attributes"])
             if values != row["attributes"]:
-                one = (RESOURCES.c.id == row["id"], RESOURCES.c.revision == row["revision"])
-                await rows.update_where(db, RESOURCES, {"attributes": values}, *one)
-        return (found[-1]["id"], found[-1]["revision"]) if len(found) == ROWS_AT_ONCE else None
+                this_revision = (
+                    RESOURCES.c.id == row["id"],
+                    RESOURCES.c.revision == row["revision"],
+                )
+                await rows.update_where(db, RESOURCES, {"attributes": values}, *this_revision)
+        return (
+            (revision_rows[-1]["id"], revision_rows[-1]["revision"])
+            if len(revision_rows) == ROWS_AT_ONCE
+            else None
+        )
 
     async def delete(self, call: ApiRequest) -> None:
-        """Forget a type that no resource has."""
+        """Delete a resource type that no resource uses."""
         call.allow()
         name = call.variables["name"]
         async with self._database.write() as db:

@@ -1,4 +1,4 @@
-"""Rows of resources: each is what a resource was from one change to the next, so that its history can be asked like the present."""
+"""Resource rows, one per revision, so that history is queried like current state."""
 
 from __future__ import annotations
 
@@ -43,24 +43,29 @@ def _lifespan(value: Any, path: Path = ()) -> int:
 
 
 def _attribute(spec: Spec, name: str, now_ns: int) -> Field:
-    held = RESOURCES.c.attributes[name]
+    json_value = RESOURCES.c.attributes[name]
     kind = spec["type"]
     if kind == "number":
-        return Field(held.as_float(), as_number)
+        return Field(json_value.as_float(), as_number)
     if kind == "datetime":
-        return Field(sa.cast(held.as_string(), sa.BigInteger), attributes.instant(now_ns))
+        return Field(sa.cast(json_value.as_string(), sa.BigInteger), attributes.instant(now_ns))
     if kind == "bool":
-        return Field(held.as_boolean(), attributes.check_of(spec, now_ns))
-    return Field(held.as_string(), identifier if kind == "uuid" else as_text, is_text=True)
+        return Field(json_value.as_boolean(), attributes.check_of(spec, now_ns))
+    return Field(json_value.as_string(), identifier if kind == "uuid" else as_text, is_text=True)
 
 
-def fields_of(kind: Row, asking: str, now_ns: int) -> FieldOf:
-    """What resources of a type can be searched for, sorted and grouped by; `asking`: who names ids, as a creator."""
+def fields_of(kind: Row, caller: str, now_ns: int) -> FieldOf:
+    """Return the lookup of a type's fields for searching, sorting and grouping.
+
+    `caller` is the creator string used to resolve resource IDs.
+    """
     c = RESOURCES.c
-    known = {name: Field(c[name], as_text, is_text=True) for name in TEXTS}
-    known |= {name: Field(c[column], attributes.instant(now_ns)) for name, column in TIMES.items()}
-    known |= {
-        "id": Field(c.id, id_by(asking)),
+    common_fields = {name: Field(c[name], as_text, is_text=True) for name in TEXTS}
+    common_fields |= {
+        name: Field(c[column], attributes.instant(now_ns)) for name, column in TIMES.items()
+    }
+    common_fields |= {
+        "id": Field(c.id, id_by(caller)),
         "revision": Field(c.revision, as_number),
         "creator": Field(creator.column_of(RESOURCES), as_text, is_text=True),
         "created_by_user_id": Field(c.creator_user_id, as_text, is_text=True),
@@ -69,58 +74,58 @@ def fields_of(kind: Row, asking: str, now_ns: int) -> FieldOf:
     }
 
     def field_of(name: str) -> Field:
-        if name in known:
-            return known[name]
+        if name in common_fields:
+            return common_fields[name]
         spec = kind["attributes"].get(name)
         if spec is None:
-            told = f"Resource type {kind['name']} has no {name[:80]} attribute"
-            raise MetricFault(400, told)
+            message = f"Resource type {kind['name']} has no {name[:80]} attribute"
+            raise MetricFault(400, message)
         return _attribute(spec, name, now_ns)
 
     return field_of
 
 
 def of_type(kind: Row) -> sa.ColumnElement[bool]:
-    """Resources that a type's address holds: the generic one's holds all."""
+    """Return the condition for a type's resources. The generic type matches all."""
     return sa.true() if kind["name"] == GENERIC else RESOURCES.c.type == kind["name"]
 
 
 async def current(db: Connection, kind: Row, resource_id: str) -> Row | None:
-    """A resource as it is now."""
+    """Return a resource's current revision, or None."""
     same = (RESOURCES.c.id == resource_id, CURRENT, of_type(kind))
     return await rows.fetch_one(db, sa.select(RESOURCES).where(*same))
 
 
 async def by_ids(db: Connection, resource_ids: Sequence[str]) -> list[Row]:
-    """Resources as they are now, of whatever type."""
-    found: list[Row] = []
+    """Return the current revisions of resources of any type."""
+    resource_rows: list[Row] = []
     for at in range(0, len(resource_ids), metrics.AT_ONCE):
-        some = RESOURCES.c.id.in_(resource_ids[at : at + metrics.AT_ONCE])
-        found += await rows.fetch_all(db, sa.select(RESOURCES).where(CURRENT, some))
-    return found
+        in_batch = RESOURCES.c.id.in_(resource_ids[at : at + metrics.AT_ONCE])
+        resource_rows += await rows.fetch_all(db, sa.select(RESOURCES).where(CURRENT, in_batch))
+    return resource_rows
 
 
 def no_such_resource(name: str) -> MetricFault:
-    """404."""
+    """Return the 404 Fault for an unknown resource."""
     return MetricFault(404, f"Resource {name} does not exist")
 
 
 async def addressed(db: Connection, call: ApiRequest) -> tuple[Row, Row]:
-    """The type and the resource that an address names. Raises 404; whether the caller may is not asked here."""
+    """Return the type and resource in the path, or raise Fault 404. Policy is not checked here."""
     kind = await type_named(db, call.variables["type"])
     name = call.variables["id"]
     try:
         name = resource_id(name, creator.creator_of(call.identity))
     except ValueError:
         raise no_such_resource(name) from None
-    found = await current(db, kind, name)
-    if found is None:
+    resource_row = await current(db, kind, name)
+    if resource_row is None:
         raise no_such_resource(name)
-    return kind, found
+    return kind, resource_row
 
 
 def marker_of(row: Mapping[str, Any], *, history: bool) -> str:
-    """What names a row of a list; of a history, the last revision is -1."""
+    """Return a row's pagination marker. In a history, the current revision is -1."""
     revision = -1 if row["revision_end_us"] is None else row["revision"]
     return f"{row['id']}@{revision}" if history else str(row["id"])
 
@@ -133,23 +138,23 @@ async def listed(
     *,
     history: bool = False,
 ) -> list[Row]:
-    """One page of resources. Raises 400 for a sort key or a marker that is none."""
+    """Return a page of resources, or raise Fault 400 for a bad sort key or marker."""
 
     def column_of(name: str) -> sa.ColumnElement[Any]:
         try:
-            found: sa.ColumnElement[Any] = field_of(name).column
+            column: sa.ColumnElement[Any] = field_of(name).column
         except MetricFault:
             raise paging.invalid(f"Sort key supplied is invalid: {name[:80]}") from None
-        return found
+        return column
 
     keys = paging.keys_of(page.sorts, ("id", "revision") if history else ("id",), column_of)
-    wanted = [condition] if history else [condition, CURRENT]
+    conditions = [condition] if history else [condition, CURRENT]
     if page.marker is not None:
         name, _, revision = page.marker.partition("@")
         same = [
             condition,
             RESOURCES.c.id == name,
-        ]  # else it would tell of what the asker cannot see
+        ]  # Apply the condition here too, or the marker could reveal hidden resources.
         if history and revision != "-1":
             if not revision.isascii() or not revision.isdigit() or len(revision) > 15:
                 raise paging.invalid(f"Invalid marker: `{page.marker[:80]}'")
@@ -160,18 +165,21 @@ async def listed(
         marker = (await db.execute(values.where(*same))).first()
         if marker is None:
             raise paging.invalid(f"Invalid marker: `{page.marker[:80]}'")
-        wanted.append(paging.behind(keys, marker))
+        conditions.append(paging.behind(keys, marker))
     order = [part for key in keys for part in key.order()]
     return await rows.fetch_all(
-        db, sa.select(RESOURCES).where(*wanted).order_by(*order).limit(page.limit)
+        db, sa.select(RESOURCES).where(*conditions).order_by(*order).limit(page.limit)
     )
 
 
 def shown(
-    row: Row, specs: Mapping[str, Spec], held: Sequence[Row] | None, only: Collection[str] = ()
+    row: Row,
+    specs: Mapping[str, Spec],
+    metric_rows: Sequence[Row] | None,
+    only: Collection[str] = (),
 ) -> dict[str, Any]:
-    """A resource as clients read it, with its metrics if they are given; `only` some of its attributes."""
-    found = {
+    """Render a resource, with its metrics if given. `only` restricts the attributes."""
+    body = {
         **attributes.shown(specs, row["attributes"]),
         **{name: row[name] for name in ("id", *TEXTS)},
         **creator.told(row),
@@ -180,46 +188,52 @@ def shown(
             for name, column in TIMES.items()
         },
     }
-    if held is not None:
-        found["metrics"] = {one["name"]: one["id"] for one in held}
-    return {name: found[name] for name in found if name in only} if only else found
+    if metric_rows is not None:
+        body["metrics"] = {metric_row["name"]: metric_row["id"] for metric_row in metric_rows}
+    return {name: body[name] for name in body if name in only} if only else body
 
 
 async def all_shown(
     db: Connection,
     kind: Row,
-    found: Sequence[Row],
+    resource_rows: Sequence[Row],
     *,
     details: bool = False,
     only: Collection[str] = (),
 ) -> list[dict[str, Any]]:
-    """Resources with their metrics; with `details`, each with the attributes that its own type has."""
-    held = await metrics.of_resources(db, (row["id"] for row in found))
+    """Render resources with their metrics.
+
+    With `details`, each includes the attributes of its own type.
+    """
+    metrics_by_resource = await metrics.of_resources(db, (row["id"] for row in resource_rows))
     specs = {kind["name"]: kind["attributes"]}
     if details:
-        types = await rows.filter_in(db, TYPES, "name", {row["type"] for row in found})
+        types = await rows.filter_in(db, TYPES, "name", {row["type"] for row in resource_rows})
         specs = {row["name"]: row["attributes"] for row in types}
     return [
         shown(
             row,
             specs.get(row["type"] if details else kind["name"], {}),
-            held.get(row["id"], ()),
+            metrics_by_resource.get(row["id"], ()),
             only,
         )
-        for row in found
+        for row in resource_rows
     ]
 
 
 def facts(row: Row) -> dict[str, Any]:
-    """What policy rules ask of a resource."""
+    """Return the policy target for a resource."""
     return {**creator.told(row), "project_id": row["project_id"], "resource_type": row["type"]}
 
 
 def body_check(kind: Row, now_ns: int, id_check: Check | None = None) -> Callable[[Any], Row]:
-    """What a body says of a resource of a type, as columns and `metrics`; with `id_check` it is a new one, which must have all that its type requires."""
+    """Return a parser that converts a resource body to columns and `metrics`.
+
+    With `id_check`, the body creates a resource and must have all required attributes.
+    """
     specs: Mapping[str, Spec] = kind["attributes"]
     moment = attributes.instant(now_ns)
-    known: dict[str, Check] = {
+    validators: dict[str, Check] = {
         **{name: attributes.check_of(spec, now_ns) for name, spec in specs.items()},
         "started_at": moment,
         "ended_at": optional(moment),
@@ -229,31 +243,35 @@ def body_check(kind: Row, now_ns: int, id_check: Check | None = None) -> Callabl
     }
     required: list[str] = []
     if id_check is not None:
-        known["id"] = lambda value, path: (value, id_check(value, path))
+        validators["id"] = lambda value, path: (value, id_check(value, path))
         required = ["id", *(name for name, spec in specs.items() if spec["required"])]
-    check = fields(known, required)
+    check = fields(validators, required)
 
     def read(body: Any) -> Row:
-        given = check(body, ())
-        found = {name: value for name, value in given.items() if name not in specs}
+        parsed = check(body, ())
+        columns = {name: value for name, value in parsed.items() if name not in specs}
         for name in ("started_at", "ended_at"):
-            if name in found:
-                found[TIMES[name]] = found.pop(name)
-        found["attributes"] = {name: given[name] for name in given if name in specs}
-        return found
+            if name in columns:
+                columns[TIMES[name]] = columns.pop(name)
+        columns["attributes"] = {name: parsed[name] for name in parsed if name in specs}
+        return columns
 
     return read
 
 
 def check_times(row: Row) -> None:
-    """Raises 400 when a resource ends before it starts."""
+    """Raise Fault 400 if a resource ends before it starts."""
     if row["ended_us"] is not None and row["started_us"] > row["ended_us"]:
         raise MetricFault(400, "Start timestamp cannot be after end timestamp")
 
 
-async def create(service: Service, db: Connection, kind: Row, made_by: Row, given: Row) -> Row:
-    """Keep a resource with its metrics. Raises 409 when it is there, 400 and 409 for its metrics."""
-    original, resource_id = given["id"]
+async def create(service: Service, db: Connection, kind: Row, made_by: Row, values: Row) -> Row:
+    """Create a resource with its metrics.
+
+    Raises:
+        Fault: 409 if the resource exists, or 400 or 409 for an invalid metric.
+    """
+    original, resource_id = values["id"]
     now_us = service.now_us()
     row = {
         **made_by,
@@ -263,24 +281,24 @@ async def create(service: Service, db: Connection, kind: Row, made_by: Row, give
         "revision_start_us": now_us,
         "revision_end_us": None,
         "type": kind["name"],
-        "user_id": given.get("user_id"),
-        "project_id": given.get("project_id"),
-        "started_us": given.get("started_us", now_us),
-        "ended_us": given.get("ended_us"),
-        "attributes": given["attributes"],
+        "user_id": values.get("user_id"),
+        "project_id": values.get("project_id"),
+        "started_us": values.get("started_us", now_us),
+        "ended_us": values.get("ended_us"),
+        "attributes": values["attributes"],
     }
     check_times(row)
     if await rows.count(db, RESOURCES, RESOURCES.c.id == resource_id):
         raise MetricFault(409, f"Resource {resource_id} already exists")
     await rows.insert(db, RESOURCES, row)
-    await metrics.attach(service, db, row, given.get("metrics", {}))
+    await metrics.attach(service, db, row, values.get("metrics", {}))
     return row
 
 
-async def change(service: Service, db: Connection, row: Row, given: Row) -> Row:
-    """Change a resource; what it was is kept, if anything but its metrics changes."""
-    new = {name: value for name, value in given.items() if name in COLUMNS}
-    new["attributes"] = row["attributes"] | given["attributes"]
+async def change(service: Service, db: Connection, row: Row, changes: Row) -> Row:
+    """Update a resource, adding a revision if anything but its metrics changes."""
+    new = {name: value for name, value in changes.items() if name in COLUMNS}
+    new["attributes"] = row["attributes"] | changes["attributes"]
     changed = row | new
     if changed != row:
         check_times(changed)
@@ -289,16 +307,19 @@ async def change(service: Service, db: Connection, row: Row, given: Row) -> Row:
         await rows.update_where(db, RESOURCES, {"revision_end_us": now_us}, *same)
         changed |= {"revision": row["revision"] + 1, "revision_start_us": now_us}
         await rows.insert(db, RESOURCES, changed)
-    if "metrics" in given:
+    if "metrics" in changes:
         free = {"resource_id": None}
         table = tables.metric
         await rows.update_where(db, table, free, table.c.resource_id == row["id"])
-        await metrics.attach(service, db, changed, given["metrics"])
+        await metrics.attach(service, db, changed, changes["metrics"])
     return changed
 
 
 async def leave_behind(service: Service, db: Connection, row: Row) -> None:
-    """End a resource, and give it another id with its history and its metrics: its own is free for one that has no past."""
+    """End a resource and move it, with its history and metrics, to a new ID.
+
+    The original ID is then free for a new resource.
+    """
     if row["ended_us"] is None:
         ended_us = max(service.now_us(), row["started_us"])
         await change(service, db, row, {"ended_us": ended_us, "attributes": {}})
@@ -308,8 +329,8 @@ async def leave_behind(service: Service, db: Connection, row: Row) -> None:
 
 
 async def delete(db: Connection, resource_ids: Sequence[str]) -> list[str]:
-    """Remove resources with their history and the rows of their metrics; returns the metrics' ids."""
-    held = await metrics.of_resources(db, resource_ids)
+    """Delete resources with their history and metric rows; return the metric IDs."""
+    metrics_by_resource = await metrics.of_resources(db, resource_ids)
     for table, column in ((tables.metric, "resource_id"), (RESOURCES, "id")):
         await rows.delete(db, table, table.c[column].in_(resource_ids))
-    return [row["id"] for several in held.values() for row in several]
+    return [row["id"] for metric_rows in metrics_by_resource.values() for row in metric_rows]

@@ -1,8 +1,10 @@
-"""The policy rules of the Metric API with their documented defaults, by Gnocchi's names.
+"""Policy rules of the Metric API, with Gnocchi's names and documented defaults.
 
-What a caller owns is what was made from his project, and what is told of resources of his project. Two defaults are stricter. In
-Gnocchi everybody may say of a resource that it is of any project, and so would have a word in others' alarms and autoscaling; and
-it knows no readers, who here change nothing.
+A caller owns the items created from its project and the data about its project's resources.
+
+Two defaults are stricter than Gnocchi's. There, any user can assign a resource to any project, and
+thus influence that project's alarms and autoscaling. Gnocchi also has no reader role; here, readers
+cannot change anything.
 """
 
 from __future__ import annotations
@@ -28,7 +30,7 @@ ADMINS = (
 RULES = (
     Rule("context_is_admin", ADMIN),
     Rule("admin_or_service", "role:admin or role:service"),
-    # who has no project has made it himself
+    # A creator without a project is matched by user ID.
     Rule("creator", "project_id:%(created_by_project_id)s or user_id:%(creator)s"),
     Rule("admin_or_creator", "role:admin or rule:creator"),
     Rule("resource_owner", "project_id:%(project_id)s"),
@@ -51,7 +53,7 @@ RULES = (
     Rule("search metric", READ_METRIC),
     Rule("delete metric", f"{ADMIN} or {CHANGE}"),
     Rule("post measures", f"{SERVICE} or {CHANGE}"),
-    # between the service and the daemons of its hosts
+    # For calls from the hosts' daemons to this service.
     Rule("ringstack:metric:host", "role:service"),
     Rule("ringstack:metric:usage", "role:admin or (role:reader and project_id:%(project_id)s)"),
     Rule("get measures", f"{SERVICE} or rule:creator or rule:metric_owner"),

@@ -1,6 +1,7 @@
-"""The search language of bodies (`{"and": [{"=": {"project_id": "x"}}, …]}`) as a condition in SQL. Pure.
+"""Translation of JSON search trees into SQL conditions. Pure.
 
-Values only ever become bound parameters, and names only choose among the columns that a table or a resource type has.
+An example is `{"and": [{"=": {"project_id": "x"}}, …]}`. Values only become bound parameters, and
+names only select among the columns of a table or resource type.
 """
 
 from __future__ import annotations
@@ -14,9 +15,9 @@ from meterd.metrics.fault import InputFault, MetricFault, wrong_value
 from meterd.metrics.validators import Check, Path, real, text
 
 DEPTH_MAX = 20
-PARTS_MAX = 5000  # conditions and values together
-CONDITIONS_MAX = 900  # SQLite takes a thousand, each of which it puts within the next
-LIKES_MAX = 20  # each may cost as much as hundreds of other conditions
+PARTS_MAX = 5000  # Conditions and values together.
+CONDITIONS_MAX = 900  # SQLite nests conditions and allows a depth of 1,000.
+LIKES_MAX = 20  # Each can cost as much as hundreds of other conditions.
 Condition = sa.ColumnElement[bool]
 
 
@@ -43,24 +44,24 @@ JOINS: Mapping[str, Callable[..., Any]] = {
 
 
 class Field(NamedTuple):
-    """What can be searched for: an expression, and what its values become; `is_text` for `like`."""
+    """Searchable field: its SQL expression and value parser. `is_text` allows `like`."""
 
     column: Any
     check: Check
     is_text: bool = False
 
 
-FieldOf = Callable[[str], Field]  # raises 400 for a name that is none
+FieldOf = Callable[[str], Field]  # Raises Fault 400 for an unknown name.
 
 
 def as_text(value: Any, path: Path = ()) -> str:
-    """What is compared with a text."""
-    found: str = text(1000)(value if isinstance(value, str) else str(value), path)
-    return found
+    """Convert a search value to a string for comparison."""
+    string: str = text(1000)(value if isinstance(value, str) else str(value), path)
+    return string
 
 
 def as_number(value: Any, path: Path = ()) -> float | int:
-    """What is compared with a number, which may be written as text."""
+    """Convert a search value, which may be a numeric string, to a number."""
     try:
         return real(float(value) if isinstance(value, str) else value, path)
     except ValueError:
@@ -68,14 +69,14 @@ def as_number(value: Any, path: Path = ()) -> float | int:
 
 
 class Search:
-    """Makes conditions of trees, and counts their parts."""
+    """Builder of SQL conditions from search trees that enforces the size limits."""
 
     def __init__(self, field_of: FieldOf) -> None:
         self._field_of = field_of
         self._parts = self._conditions = self._likes = 0
 
     def condition(self, tree: Any, path: Path = ()) -> Condition:
-        """The condition of a tree; an empty one is always true. Raises 400."""
+        """Return a tree's SQL condition, or raise Fault 400. An empty tree matches all."""
         self._count(path)
         self._conditions += 1
         if self._conditions > CONDITIONS_MAX:
@@ -113,7 +114,7 @@ class Search:
             raise wrong_value("expected a list", at)
         if not inner:
             raise wrong_value("length of value must be at least 1", at)
-        parts = [self.condition(one, (*at, number)) for number, one in enumerate(inner)]
+        parts = [self.condition(child, (*at, number)) for number, child in enumerate(inner)]
         joined: Condition = JOINS[operator](*parts)
         return joined
 
@@ -127,16 +128,19 @@ class Search:
         at = (*at, name)
         if operator == "like" and name == "id":
             raise InputFault("value must not be one of ['id']", at)
-        given = value if operator == "in" else [value]
-        if not isinstance(given, list):
+        operands = value if operator == "in" else [value]
+        if not isinstance(operands, list):
             raise wrong_value("expected a list", at)
-        if not given:
+        if not operands:
             raise wrong_value("length of value must be at least 1", at)
-        self._count(at, len(given))
-        if any(isinstance(one, (dict, list)) for one in given):
+        self._count(at, len(operands))
+        if any(isinstance(operand, (dict, list)) for operand in operands):
             raise wrong_value("expected str", at)
         field = self._field_of(name)
-        values = [None if one is None else self._value(field, name, one, at) for one in given]
+        values = [
+            None if operand is None else self._value(field, name, operand, at)
+            for operand in operands
+        ]
         return self._applied(operator, field, values, at)
 
     @staticmethod
@@ -146,23 +150,23 @@ class Search:
         try:
             return field.check(value, at)
         except InputFault:
-            told = f"Invalid value: `{str(value)[:80]}' for field `{name}'"
-            raise MetricFault(400, told) from None
+            message = f"Invalid value: `{str(value)[:80]}' for field `{name}'"
+            raise MetricFault(400, message) from None
 
     @staticmethod
     def _applied(operator: str, field: Field, values: Sequence[Any], at: Path) -> Condition:
-        found: Condition
+        clause: Condition
         if operator == "in":
-            found = field.column.in_([one for one in values if one is not None])
-            return found
+            clause = field.column.in_([operand for operand in values if operand is not None])
+            return clause
         (value,) = values
         if operator == "like":
             if not field.is_text or value is None:
                 raise wrong_value("only texts are like others", at)
-            found = field.column.like(value)
-            return found
+            clause = field.column.like(value)
+            return clause
         has_order = value is not None and not isinstance(value, bool)
         if not has_order and COMPARISONS[operator] not in {_equal, _unequal}:
             raise wrong_value("null, true and false are neither less nor greater", at)
-        found = COMPARISONS[operator](field.column, value)
-        return found
+        clause = COMPARISONS[operator](field.column, value)
+        return clause

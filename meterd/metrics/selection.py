@@ -1,4 +1,4 @@
-"""Which metrics a request is about: named by their ids, or by name within resources that are searched for."""
+"""Selection of a request's metrics, by ID or by name within searched resources."""
 
 from __future__ import annotations
 
@@ -27,31 +27,31 @@ RESOURCES = tables.resource
 RESOURCES_MAX = METRICS_MAX = 2000
 GROUPS_MAX = 1000
 PATTERNS_MAX = 50
-UNSEEN = frozenset({"lifespan", "revision"})  # can be searched for, but no answer has them
+UNSEEN = frozenset({"lifespan", "revision"})  # Searchable, but not included in responses.
 
 
 class Named(NamedTuple):
-    """Metrics by id, their policies by name and their resources by id."""
+    """Selected metrics by ID, their policies by name and their resources by ID."""
 
     metrics: dict[str, Row]
     policies: dict[str, Row]
     resources: dict[str, Row]
 
     def policy_of(self, metric: Row) -> Row:
-        """The archive policy of one of the metrics."""
+        """Return the archive policy of one of the metrics."""
         return self.policies[metric["archive_policy_name"]]
 
 
 async def by_ids(service: Service, call: ApiRequest, names: Sequence[str]) -> Named:
-    """Those that are there. Raises 403 unless the caller may see them all."""
+    """Return the existing metrics among the IDs; raise Fault 403 if any is forbidden."""
     async with service.database.read() as db:
-        found = await metrics.in_pieces(db, "id", list(dict.fromkeys(names)))
-        owners = sorted({row["resource_id"] for row in found if row["resource_id"]})
-        held = {row["id"]: row for row in await resources.by_ids(db, owners)}
-        for row in found:
-            call.allow(None, metrics.facts(row, held.get(row["resource_id"])))
-        policies = await metrics.policies_of(db, found)
-    return Named({row["id"]: row for row in found}, policies, held)
+        metric_rows = await metrics.in_pieces(db, "id", list(dict.fromkeys(names)))
+        owners = sorted({row["resource_id"] for row in metric_rows if row["resource_id"]})
+        resources_by_id = {row["id"]: row for row in await resources.by_ids(db, owners)}
+        for row in metric_rows:
+            call.allow(None, metrics.facts(row, resources_by_id.get(row["resource_id"])))
+        policies = await metrics.policies_of(db, metric_rows)
+    return Named({row["id"]: row for row in metric_rows}, policies, resources_by_id)
 
 
 async def searched(
@@ -63,55 +63,76 @@ async def searched(
     *,
     during: MeasuresQuery | None = None,
 ) -> tuple[Row, list[Row]]:
-    """A type and the resources of it that fit a query, in the order of their groups; with `during`, all that they were then. Raises 400."""
+    """Return a type and its matching resources, sorted by group; or raise Fault 400.
+
+    With `during`, all revisions in that time range are returned.
+    """
     async with service.searches.read(service.database) as db:
         kind = await type_named(db, type_name, 400)
         project = RESOURCES.c.project_id == call.identity.project_id
-        own = visible(call, "search resource", RESOURCES, project)
+        is_visible = visible(call, "search resource", RESOURCES, project)
         field_of = resources.fields_of(kind, creator_of(call.identity), service.now_us() * 1000)
         check_groups(groups, field_of)
         if isinstance(tree, str):
             tree = filter_parser.tree_of(tree)
-        wanted = [own, resources.of_type(kind), Search(field_of).condition(tree, ("search",))]
+        conditions = [
+            is_visible,
+            resources.of_type(kind),
+            Search(field_of).condition(tree, ("search",)),
+        ]
         if during is not None:
-            # its metrics go with a resource: who had it once does not see them any more
-            still = sa.select(RESOURCES.c.id).where(own, resources.CURRENT).correlate(None)
-            wanted += [resource_history.condition(during), RESOURCES.c.id.in_(still)]
+            # Metrics move with their resource, so a former owner must no longer see them.
+            still = sa.select(RESOURCES.c.id).where(is_visible, resources.CURRENT).correlate(None)
+            conditions += [resource_history.condition(during), RESOURCES.c.id.in_(still)]
         page = Page(RESOURCES_MAX + 1, None, [*groups] or list(resources.SORTS))
         history = during is not None
-        found = await resources.listed(db, field_of, sa.and_(*wanted), page, history=history)
-    if len(found) > RESOURCES_MAX:
+        resource_rows = await resources.listed(
+            db, field_of, sa.and_(*conditions), page, history=history
+        )
+    if len(resource_rows) > RESOURCES_MAX:
         raise MetricFault(400, f"More than {RESOURCES_MAX} resources: search for fewer")
-    return kind, found
+    return kind, resource_rows
 
 
 async def referred(
-    db: Connection, found: Sequence[Row], references: Sequence[Reference]
+    db: Connection, resource_rows: Sequence[Row], references: Sequence[Reference]
 ) -> dict[str, list[Referred]]:
-    """Metrics of resources whose names fit patterns, by the resource's id. Raises 400 for too many patterns."""
+    """Return the metrics whose names match the references, by resource ID.
+
+    Raises:
+        Fault: 400 if there are too many patterns.
+    """
     if len(references) > PATTERNS_MAX:
         raise MetricFault(400, f"More than {PATTERNS_MAX} names of metrics")
-    held = await metrics.of_resources(db, (row["id"] for row in found))
-    every = [one for some in held.values() for one in some]
-    policies = await metrics.policies_of(db, every)
-    names = {one["name"] for one in every}
-    fits: dict[str, frozenset[str]] = {}
+    metrics_by_resource = await metrics.of_resources(db, (row["id"] for row in resource_rows))
+    all_metrics = [
+        metric_row for metric_rows in metrics_by_resource.values() for metric_row in metric_rows
+    ]
+    policies = await metrics.policies_of(db, all_metrics)
+    names = {metric_row["name"] for metric_row in all_metrics}
+    names_by_pattern: dict[str, frozenset[str]] = {}
     for pattern, _ in references:
-        fits[pattern] = frozenset(fitting(names, pattern))
+        names_by_pattern[pattern] = frozenset(fitting(names, pattern))
         await asyncio.sleep(0)
     return {
         row["id"]: [
-            Referred(one, policies[one["archive_policy_name"]], method, (pattern, method), row)
+            Referred(
+                metric_row,
+                policies[metric_row["archive_policy_name"]],
+                method,
+                (pattern, method),
+                row,
+            )
             for pattern, method in references
-            for one in held.get(row["id"], ())
-            if one["name"] in fits[pattern]
+            for metric_row in metrics_by_resource.get(row["id"], ())
+            if metric_row["name"] in names_by_pattern[pattern]
         ]
-        for row in found
+        for row in resource_rows
     }
 
 
 def check_groups(names: Sequence[str], field_of: FieldOf) -> None:
-    """Raises 400 for what resources do not have."""
+    """Raise Fault 400 for a group-by attribute that resources do not expose."""
     for name in names:
         try:
             field_of(name)
@@ -122,7 +143,9 @@ def check_groups(names: Sequence[str], field_of: FieldOf) -> None:
 
 
 def check_size(parts: Sequence[Sequence[Referred]]) -> None:
-    """Raises 400 for more than one answer can be about."""
+    """Raise Fault 400 if there are too many groups or metrics for one response."""
     if len(parts) > GROUPS_MAX or sum(map(len, parts)) > METRICS_MAX:
-        told = f"More than {METRICS_MAX} metrics or {GROUPS_MAX} groups: search for fewer resources"
-        raise MetricFault(400, told)
+        message = (
+            f"More than {METRICS_MAX} metrics or {GROUPS_MAX} groups: search for fewer resources"
+        )
+        raise MetricFault(400, message)

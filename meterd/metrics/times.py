@@ -1,7 +1,8 @@
-"""Instants and spans as Gnocchi's clients write and read them. Pure.
+"""Parsing and formatting of timestamps and timespans in Gnocchi's formats. Pure.
 
-An instant is seconds since 1970 as a number, ISO 8601 (UTC unless it says otherwise, up to nanoseconds), or relative to now
-("-5 minutes"). A span is seconds, or words and clocks ("5 minutes", "1d12h", "30 days, 0:05:00").
+A timestamp is a number of seconds since 1970, an ISO 8601 string (UTC by default, up to nanosecond
+precision), or an offset from now ("-5 minutes"). A timespan is a number of seconds, or a string of
+units and clock notation ("5 minutes", "1d12h", "30 days, 0:05:00").
 """
 
 from __future__ import annotations
@@ -13,7 +14,8 @@ from decimal import Decimal, InvalidOperation
 from typing import Any
 
 SECOND_NS = 1_000_000_000
-NS_MAX = 5_680_281_600 * SECOND_NS  # the year 2150: with any span on top it still has 63 bits
+# The year 2150. Adding any allowed timespan still fits in 63 bits.
+NS_MAX = 5_680_281_600 * SECOND_NS
 TEXT_CHARS_MAX = 100
 ISO = re.compile(
     r"(\d{4})(?:-(\d\d)(?:-(\d\d)(?:[T ](\d\d)(?::?(\d\d)(?::?(\d\d)(?:\.(\d{1,9})\d*)?)?)?)?)?)?"
@@ -32,7 +34,7 @@ CLOCK = re.compile(r"(?:(\d+):)?(\d+):(\d\d(?:\.\d+)?)", re.ASCII)
 
 
 def _number_ns(value: Any) -> int | None:
-    """Nanoseconds of seconds given as a number or as its text; None when it is neither."""
+    """Convert seconds (a number or numeric string) to nanoseconds, or return None."""
     if isinstance(value, bool) or not isinstance(value, (int, float, str)):
         return None
     if isinstance(value, str) and len(value) > TEXT_CHARS_MAX:
@@ -47,10 +49,10 @@ def _number_ns(value: Any) -> int | None:
 
 
 def _iso_ns(text: str) -> int | None:
-    found = ISO.fullmatch(text.strip())
-    if found is None:
+    match = ISO.fullmatch(text.strip())
+    if match is None:
         return None
-    year, month, day, hour, minute, second, fraction, sign, zone_h, zone_min = found.groups()
+    year, month, day, hour, minute, second, fraction, sign, zone_h, zone_min = match.groups()
     try:
         moment = datetime(
             int(year),
@@ -69,24 +71,32 @@ def _iso_ns(text: str) -> int | None:
 
 
 def instant_ns(value: Any, now_ns: int) -> int:
-    """Nanoseconds since 1970 UTC. Raises ValueError, also for what was before."""
-    found = _number_ns(value)
-    if found is None and isinstance(value, str):
-        found = now_ns if value.strip() == "now" else _iso_ns(value)
-        if found is None:
-            found = now_ns + _span_ns(value)
-    if found is None:
+    """Parse a timestamp into nanoseconds since 1970 UTC.
+
+    Raises:
+        ValueError: The value is malformed, before 1970 or after `NS_MAX`.
+    """
+    timestamp_ns = _number_ns(value)
+    if timestamp_ns is None and isinstance(value, str):
+        timestamp_ns = now_ns if value.strip() == "now" else _iso_ns(value)
+        if timestamp_ns is None:
+            timestamp_ns = now_ns + _span_ns(value)
+    if timestamp_ns is None:
         raise ValueError("Unable to convert timestamps")
-    if found < 0:
+    if timestamp_ns < 0:
         raise ValueError("Timestamp must be after Epoch")
-    if found > NS_MAX:
+    if timestamp_ns > NS_MAX:
         raise ValueError("Unable to convert timestamps")
-    return found
+    return timestamp_ns
 
 
 def instants_ns(values: Sequence[Any], now_ns: int) -> list[int]:
-    """The same for many, which are all written in the way of the first. Raises ValueError."""
-    return [instant_ns(one, now_ns) for one in values if _is_like(one, values[0])]
+    """Parse a list of timestamps into nanoseconds since 1970 UTC.
+
+    Raises:
+        ValueError: A value is invalid or uses a different notation than the first value.
+    """
+    return [instant_ns(value, now_ns) for value in values if _is_like(value, values[0])]
 
 
 def _is_like(value: Any, first: Any) -> bool:
@@ -96,7 +106,7 @@ def _is_like(value: Any, first: Any) -> bool:
 
 
 def _way(value: Any) -> str:
-    """How an instant is written, by its first signs alone."""
+    """Classify the notation of a timestamp as "number", "date" or "words"."""
     if not isinstance(value, str):
         return "number"
     if value[4:5] == "-":
@@ -105,9 +115,9 @@ def _way(value: Any) -> str:
 
 
 def _span_ns(value: Any) -> int:
-    found = _number_ns(value)
-    if found is not None:
-        return found
+    duration_ns = _number_ns(value)
+    if duration_ns is not None:
+        return duration_ns
     if not isinstance(value, str) or len(value) > TEXT_CHARS_MAX:
         raise ValueError("Unable to parse timespan")
     text = value.strip().lower()
@@ -128,25 +138,29 @@ def _span_ns(value: Any) -> int:
 
 
 def span_ns(value: Any) -> int:
-    """Nanoseconds of a span that is longer than nothing. Raises ValueError."""
-    found = _span_ns(value)
-    if found <= 0:
+    """Parse a positive timespan into nanoseconds.
+
+    Raises:
+        ValueError: The value is malformed, not positive or too long.
+    """
+    duration_ns = _span_ns(value)
+    if duration_ns <= 0:
         raise ValueError("Timespan must be positive")
-    if found > NS_MAX // 2:
+    if duration_ns > NS_MAX // 2:
         raise ValueError("Timespan is too long")
-    return found
+    return duration_ns
 
 
 def span_text(span: int) -> str:
-    """Nanoseconds as `30 days, 0:05:00`."""
+    """Format a timespan in nanoseconds as a string such as `30 days, 0:05:00`."""
     return str(timedelta(microseconds=span / 1000))
 
 
 def instant_text(instant_us: int) -> str:
-    """Microseconds since 1970 as ISO 8601 in UTC."""
+    """Format microseconds since 1970 as an ISO 8601 timestamp in UTC."""
     return (datetime(1970, 1, 1, tzinfo=UTC) + timedelta(microseconds=instant_us)).isoformat()
 
 
 def seconds_of(span: int) -> float:
-    """Nanoseconds as seconds."""
+    """Convert nanoseconds to seconds."""
     return span / SECOND_NS

@@ -1,6 +1,8 @@
-"""What bodies may hold: each check gives back the value as it is worked with, or refuses it and says where it is. Pure.
+"""Validators for the request bodies of the metric API. Pure.
 
-The words are those that Gnocchi's clients and tests know ("extra keys not allowed", "required key not provided").
+Each validator returns the normalised value or raises an error that includes the path of the value.
+The messages match those that Gnocchi's clients and tests expect ("extra keys not allowed",
+"required key not provided").
 """
 
 from __future__ import annotations
@@ -25,22 +27,26 @@ DEPTH_MAX = 40
 
 
 def body_of(call: ApiRequest, kind: str = JSON_TYPE) -> Any:
-    """A request's JSON. Raises 415 for another type, 400 for what is none."""
-    given = (call.request.header("content-type") or "").partition(";")[0].strip().lower()
-    if given != kind:
+    """Decode the JSON body of a request.
+
+    Raises:
+        Fault: 415 if the media type is not `kind`, or 400 if the body is not valid JSON.
+    """
+    media_type = (call.request.header("content-type") or "").partition(";")[0].strip().lower()
+    if media_type != kind:
         raise Fault(415, f"Unsupported Media Type: {kind} is expected.")
     try:
         return msgspec.json.decode(call.raw)
     except (msgspec.DecodeError, RecursionError) as error:
         reason = "Expected object or value" if not call.raw.strip() else str(error)
-        told = {"cause": "Unable to decode body", "reason": reason, "detail": []}
-        raise MetricFault(400, told) from None
+        description = {"cause": "Unable to decode body", "reason": reason, "detail": []}
+        raise MetricFault(400, description) from None
 
 
 def fields(
     attributes: Mapping[str, Check], required: Collection[str] = (), *, least: int = 0
 ) -> Check:
-    """An object with known attributes."""
+    """Return a validator for an object with a fixed set of attributes."""
 
     def check(value: Any, path: Path = ()) -> dict[str, Any]:
         if not isinstance(value, dict):
@@ -59,26 +65,30 @@ def fields(
 
 
 def mapping(key: Check, inner: Check, most: int) -> Check:
-    """An object with names that the client chose. One that is there twice, in two ways of writing it, is refused: half of it would be lost."""
+    """Return a validator for an object with client-chosen keys.
+
+    Two keys that normalise to the same value are rejected, because one of the entries would be
+    lost.
+    """
 
     def check(value: Any, path: Path = ()) -> dict[Any, Any]:
         if not isinstance(value, dict):
             raise wrong_value("expected a dictionary", path)
         if len(value) > most:
             raise wrong_value(f"length of value must be at most {most}", path)
-        found: dict[Any, Any] = {}
+        validated: dict[Any, Any] = {}
         for name, item in value.items():
-            known = key(name, (*path, name))
-            if known in found:
-                raise wrong_value(f"{known} is there twice", (*path, name))
-            found[known] = inner(item, (*path, name))
-        return found
+            normalised_key = key(name, (*path, name))
+            if normalised_key in validated:
+                raise wrong_value(f"{normalised_key} is there twice", (*path, name))
+            validated[normalised_key] = inner(item, (*path, name))
+        return validated
 
     return check
 
 
 def listed(inner: Check, *, least: int = 0, most: int = 1000) -> Check:
-    """A list."""
+    """Return a validator for a list of `least` to `most` items."""
 
     def check(value: Any, path: Path = ()) -> list[Any]:
         if not isinstance(value, list):
@@ -93,7 +103,7 @@ def listed(inner: Check, *, least: int = 0, most: int = 1000) -> Check:
 
 
 def text(most: int = 255, least: int = 0) -> Check:
-    """A string of so many characters."""
+    """Return a validator for a string of `least` to `most` characters."""
 
     def check(value: Any, path: Path = ()) -> str:
         if not isinstance(value, str):
@@ -110,7 +120,7 @@ def text(most: int = 255, least: int = 0) -> Check:
 
 
 def optional(inner: Check) -> Check:
-    """The same, or null."""
+    """Wrap a validator so that it also accepts null."""
 
     def check(value: Any, path: Path = ()) -> Any:
         return None if value is None else inner(value, path)
@@ -119,41 +129,41 @@ def optional(inner: Check) -> Check:
 
 
 def flag(value: Any, path: Path = ()) -> bool:
-    """True or false."""
+    """Validate a boolean."""
     if not isinstance(value, bool):
         raise wrong_value("expected bool", path)
     return value
 
 
 def real(value: Any, path: Path = ()) -> float | int:
-    """A number that has a size."""
+    """Validate a finite number with a magnitude below 2**63."""
     is_number = isinstance(value, (int, float)) and not isinstance(value, bool)
     if not is_number or not math.isfinite(value) or abs(value) >= 1 << 63:
         raise wrong_value("expected Real", path)
-    found: float | int = value
-    return found
+    number: float | int = value
+    return number
 
 
 def integer(least: int, most: int = (1 << 31) - 1) -> Check:
-    """A whole number, or the text of one."""
+    """Return a validator for an integer or integer string from `least` to `most`."""
 
     def check(value: Any, path: Path = ()) -> int:
         try:
-            found = int(value) if not isinstance(value, str) or len(value) < 20 else None
+            number = int(value) if not isinstance(value, str) or len(value) < 20 else None
         except (TypeError, ValueError, OverflowError):
-            found = None
-        if found is None:
+            number = None
+        if number is None:
             raise wrong_value("expected int", path)
-        if not least <= found <= most:
-            edge = f"at least {least}" if found < least else f"at most {most}"
+        if not least <= number <= most:
+            edge = f"at least {least}" if number < least else f"at most {most}"
             raise wrong_value(f"value must be {edge}", path)
-        return found
+        return number
 
     return check
 
 
 def span(value: Any, path: Path = ()) -> int:
-    """Nanoseconds of a span."""
+    """Validate a timespan and return it in nanoseconds."""
     try:
         return span_ns(value)
     except ValueError as error:
@@ -161,15 +171,15 @@ def span(value: Any, path: Path = ()) -> int:
 
 
 def identifier(value: Any, path: Path = ()) -> str:
-    """A UUID in its usual form."""
-    found = uuid_text(value)
-    if found is None:
+    """Validate a UUID and return its canonical form."""
+    canonical = uuid_text(value)
+    if canonical is None:
         raise wrong_value("badly formed hexadecimal UUID string", path)
-    return found
+    return canonical
 
 
 def uuid_text(value: Any) -> str | None:
-    """The usual form of a UUID, or None."""
+    """Return the canonical form of a UUID, or None if the value is not a UUID."""
     try:
         return str(UUID(value)) if isinstance(value, str) and len(value) <= 50 else None
     except ValueError:

@@ -1,4 +1,4 @@
-"""Queries on the values of measures, as bodies have them: their form, checked. Pure. `meterd.aggregates.predicate` works them out."""
+"""Validation of queries on measure values. `meterd.aggregates.predicate` evaluates the queries."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ NODES_MAX = 500
 
 
 def checked(query: Any) -> dict[str, Any]:
-    """The same query. Raises 400."""
+    """Validate a value query and return it unchanged. An invalid query raises a 400 error."""
     if not isinstance(query, dict):
         raise wrong_value("expected a dictionary", ())
     _node(query, (), [0])
@@ -45,5 +45,5 @@ def _node(node: Any, path: Path, count: list[int]) -> None:
         raise InputFault("extra keys not allowed", at)
     elif isinstance(inner, list) and len(inner) != 2:
         raise wrong_value("length of value must be 2", at)
-    for number, one in enumerate(inner if isinstance(inner, list) else [inner]):
-        _node(one, (*at, number), count)
+    for number, operand in enumerate(inner if isinstance(inner, list) else [inner]):
+        _node(operand, (*at, number), count)

@@ -1,4 +1,4 @@
-"""Alembic migrations of telemetry. HEAD is the newest revision; a test keeps it true."""
+"""Alembic migrations for telemetry. HEAD is the newest revision, which a test verifies."""
 
 from __future__ import annotations
 

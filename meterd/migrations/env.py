@@ -1,4 +1,4 @@
-"""What Alembic runs."""
+"""Alembic entry point for the telemetry migrations."""
 
 from __future__ import annotations
 

@@ -1,1 +1,1 @@
-"""Prometheus's API: queries for Grafana and its like, and `remote_write` for what people measure themselves."""
+"""Prometheus API: queries for clients such as Grafana, and `remote_write`."""

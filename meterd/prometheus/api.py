@@ -1,4 +1,7 @@
-"""`/api/v1/…` as Prometheus documents it: what Grafana, its own command-line tools and `remote_write` ask for."""
+"""The `/api/v1/…` endpoints of the Prometheus API.
+
+They serve Grafana, Prometheus's command-line tools and `remote_write`.
+"""
 
 from __future__ import annotations
 
@@ -29,12 +32,14 @@ from meterd.service import Service
 
 TOP = "/api/v1"
 FORM = "application/x-www-form-urlencoded"
-AHEAD_MS = 600_000  # of the cloud's clock; a point of next year would end all those of today
-LATE_MS = 120_000  # by which the next measurement may come after its instant
-KNOWN_MAX = 100_000  # series whose metrics are remembered
+# Maximum lead of a sample over the cloud's clock. A sample dated next year would expire all current
+# samples.
+AHEAD_MS = 600_000
+LATE_MS = 120_000  # Maximum delay between a measurement's timestamp and its arrival.
+KNOWN_MAX = 100_000  # Maximum number of series in the metric ID cache.
 QUERY_S = 60.0
 MATCHES_MAX = 100
-SERIES_AT_ONCE = 1000  # between two turns of others
+SERIES_AT_ONCE = 1000  # Series processed before yielding to the event loop.
 MS_NS = 1_000_000
 
 Given = dict[str, str]
@@ -42,10 +47,10 @@ Handler = Callable[[ApiRequest], Awaitable[Any]]
 
 
 def told(handler: Handler) -> Handler:
-    """Answers as Prometheus gives them; a refusal gets the kind of its error."""
+    """Wrap a handler to return Prometheus's response envelope and error types."""
 
     @wraps(handler)
-    async def answer(call: ApiRequest) -> Any:
+    async def wrapper(call: ApiRequest) -> Any:
         try:
             data = await handler(call)
         except Fault:
@@ -53,18 +58,19 @@ def told(handler: Handler) -> Handler:
         except QueryRefused as error:
             raise QueryFault(error.code, error.message) from None
         except TimeoutError:
-            told = "query timed out in expression evaluation"
-            raise QueryFault("timeout", told) from None
-        except Refused as error:  # from the daemon, which names the kind alike
+            message = "query timed out in expression evaluation"
+            raise QueryFault("timeout", message) from None
+        # Raised by the meter daemon, which uses the same error type names.
+        except Refused as error:
             kind = error.code if error.code in {BAD_DATA, EXECUTION} else BAD_DATA
             raise QueryFault(kind, error.message) from None
         return data if isinstance(data, ApiResponse) else {"status": "success", "data": data}
 
-    return answer
+    return wrapper
 
 
 class Prometheus:
-    """Operations on series."""
+    """Request handlers of the Prometheus API."""
 
     def __init__(self, service: Service) -> None:
         self._service = service
@@ -72,9 +78,9 @@ class Prometheus:
         self._known: OrderedDict[tuple[str, str], series.CachedSeries] = OrderedDict()
 
     def routes(self) -> list[Route]:
-        """What is served."""
+        """Return the routes of the API."""
         both = ("GET", "POST")
-        several: list[tuple[Sequence[str], str, str, Handler]] = [
+        endpoints: list[tuple[Sequence[str], str, str, Handler]] = [
             (both, "/query", "telemetry:query", self.query),
             (both, "/query_range", "telemetry:query", self.query_range),
             (both, "/series", "telemetry:series", self.list_series),
@@ -83,12 +89,12 @@ class Prometheus:
             (("GET",), "/metadata", "telemetry:metadata", self.metadata),
             (("GET",), "/status/buildinfo", "telemetry:status", self.build),
         ]
-        found = [
+        query_routes = [
             Route(method, TOP + path, rule, told(handler))
-            for methods, path, rule, handler in several
+            for methods, path, rule, handler in endpoints
             for method in methods
         ]
-        found.append(Route("GET", f"{TOP}/status/runtimeinfo", PUBLIC, told(self.runtime)))
+        query_routes.append(Route("GET", f"{TOP}/status/runtimeinfo", PUBLIC, told(self.runtime)))
         write = Route(
             "POST",
             f"{TOP}/write",
@@ -106,10 +112,10 @@ class Prometheus:
             body_bytes_max=remote_write.BODY_BYTES_MAX,
         )
         ready = [Route("GET", f"/-/{name}", PUBLIC, self.ready) for name in ("healthy", "ready")]
-        return [*found, write, node, *ready]
+        return [*query_routes, write, node, *ready]
 
     async def ready(self, call: ApiRequest) -> ApiResponse:
-        """For who looks whether anybody is there."""
+        """Answer a health or readiness probe."""
         del call
         return ApiResponse(
             b"Prometheus Server is Ready.\n",
@@ -117,46 +123,51 @@ class Prometheus:
         )
 
     def _sight(self, call: ApiRequest) -> series.TenantScope:
-        """Whose series a caller sees."""
+        """Authorise the request and return the scope of series visible to the caller."""
         call.allow()
         return series.TenantScope(
             call.identity.project_id, of_all=call.may("telemetry:query:all_projects")
         )
 
     async def query(self, call: ApiRequest) -> Any:
-        """An expression at one moment."""
-        given = _given(call)
+        """Evaluate an expression at a single time."""
+        params = _given(call)
         return await self._answered(
-            call, given, arguments.moment(given, self._service.now_us() // 1000)
+            call, params, arguments.moment(params, self._service.now_us() // 1000)
         )
 
     async def query_range(self, call: ApiRequest) -> Any:
-        """An expression at each step of a time."""
-        given = _given(call)
-        return await self._answered(call, given, arguments.span(given))
+        """Evaluate an expression at each step of a time range."""
+        params = _given(call)
+        return await self._answered(call, params, arguments.span(params))
 
-    async def _answered(self, call: ApiRequest, given: Given, span: arguments.Span) -> Any:
+    async def _answered(self, call: ApiRequest, params: Given, span: arguments.Span) -> Any:
         sight, measures = self._sight(call), self._service.measures
         timeout_s = (
-            min(QUERY_S, arguments.duration_ms("timeout", given["timeout"]) / 1000)
-            if given.get("timeout")
+            min(QUERY_S, arguments.duration_ms("timeout", params["timeout"]) / 1000)
+            if params.get("timeout")
             else QUERY_S
         )
         request: dict[str, Any] = {
-            "query": given.get("query", ""),
+            "query": params.get("query", ""),
             **span._asdict(),
-            "lookback_ms": arguments.lookback_ms(given),
-            "longer_ms": {} if given.get("lookback_delta") else self._longer_ms(),
+            "lookback_ms": arguments.lookback_ms(params),
+            "longer_ms": {} if params.get("lookback_delta") else self._longer_ms(),
         }
         async with asyncio.timeout(timeout_s):
             selectors = await measures.calculate("prometheus.selectors", request)
-            found = [
-                await series.matching(self._database, sight, _matchers(one)) for one in selectors
+            matches = [
+                await series.matching(self._database, sight, _matchers(selector))
+                for selector in selectors
             ]
-            return await measures.calculate("prometheus.query", request | {"series": found})
+            return await measures.calculate("prometheus.query", request | {"series": matches})
 
     def _longer_ms(self) -> dict[str, int]:
-        """How old a sample may be of what the cloud measures so seldom that it would vanish in between, by name."""
+        """Return longer lookback periods in milliseconds, by series name.
+
+        They apply to meters that the cloud polls so rarely that their series would disappear
+        between samples.
+        """
         settings = file_in(self._service.choices).now()
         return {
             series.name_of(meter): lasts_ms
@@ -165,73 +176,84 @@ class Prometheus:
             for meter in part.meters
         }
 
-    async def _selected(self, call: ApiRequest, given: Sequence[tuple[str, str]]) -> list[Series]:
-        """Series that any `match[]` names, all of them without one; with `start` or `end`, those that have a sample then."""
-        sight, times = self._sight(call), arguments.times(dict(given))
-        wanted = [value for name, value in given if name == "match[]"]
-        if len(wanted) > MATCHES_MAX:
+    async def _selected(self, call: ApiRequest, params: Sequence[tuple[str, str]]) -> list[Series]:
+        """Return the series that match any `match[]` selector, or all if there is none.
+
+        If `start` or `end` is set, only series with a sample in that range are returned.
+        """
+        sight, times = self._sight(call), arguments.times(dict(params))
+        match_params = [value for name, value in params if name == "match[]"]
+        if len(match_params) > MATCHES_MAX:
             raise QueryRefused(f"there are more than {MATCHES_MAX} match[] parameters", BAD_DATA)
-        several: list[Sequence[Matcher]] = [] if wanted else [()]
-        for text in wanted:
+        matcher_sets: list[Sequence[Matcher]] = [] if match_params else [()]
+        for text in match_params:
             request = {"query": text, "start_ms": 0, "end_ms": 0}
             selectors = await self._service.measures.calculate("prometheus.selectors", request)
             if len(selectors) != 1:
                 raise QueryRefused(
                     'invalid parameter "match[]": it is no selector of series', BAD_DATA
                 )
-            several.append(_matchers(selectors[0]))
-        found: dict[str, Series] = {}
+            matcher_sets.append(_matchers(selectors[0]))
+        series_by_id: dict[str, Series] = {}
         async with asyncio.timeout(QUERY_S):
-            for matchers in several:
-                some = await series.matching(self._database, sight, matchers)
-                found |= {one.metric_id: one for one in some}
+            for matchers in matcher_sets:
+                matches = await series.matching(self._database, sight, matchers)
+                series_by_id |= {match.metric_id: match for match in matches}
             if not times:
-                return list(found.values())
-            request = {"metric_ids": list(found), **times}
-            there = await self._service.measures.calculate("prometheus.present", request)
-        return [found[metric_id] for metric_id in there]
+                return list(series_by_id.values())
+            request = {"metric_ids": list(series_by_id), **times}
+            present_ids = await self._service.measures.calculate("prometheus.present", request)
+        return [series_by_id[metric_id] for metric_id in present_ids]
 
     async def list_series(self, call: ApiRequest) -> list[Mapping[str, str]]:
-        """Labels of series."""
+        """Return the labels of each series that matches a `match[]` selector."""
         fields = _fields(call)
         if not any(name == "match[]" for name, _ in fields):
             call.allow()
             raise QueryRefused("no match[] parameter provided", BAD_DATA)
-        return [one.labels for one in await self._selected(call, fields)]
+        return [match.labels for match in await self._selected(call, fields)]
 
     async def labels(self, call: ApiRequest) -> list[str]:
-        """Names of labels."""
+        """Return the sorted label names of the selected series."""
         return sorted(
-            {name for one in await self._selected(call, _fields(call)) for name in one.labels}
+            {name for match in await self._selected(call, _fields(call)) for name in match.labels}
         )
 
     async def values(self, call: ApiRequest) -> list[str]:
-        """What a label is."""
+        """Return the sorted values of one label across the selected series."""
         name = call.variables["name"]
         if not series.LABEL.fullmatch(name):
             call.allow()
             raise QueryRefused(f"invalid label name: {name[:80]!r}", BAD_DATA)
-        found = await self._selected(call, _fields(call))
-        return sorted({one.labels[name] for one in found if name in one.labels})
+        matches = await self._selected(call, _fields(call))
+        return sorted({match.labels[name] for match in matches if name in match.labels})
 
     async def metadata(self, call: ApiRequest) -> dict[str, list[dict[str, str]]]:
-        """Names of metrics with their units; of what programs send nothing more is known."""
-        found = await self._selected(call, [])
-        wanted = call.query.get("metric")
+        """Return the metric names with their units.
+
+        No other metadata is stored for series that clients write.
+        """
+        matches = await self._selected(call, [])
+        metric_name = call.query.get("metric")
         return {
-            one.labels[NAME]: [{"type": "unknown", "help": "", "unit": one.labels.get("unit", "")}]
-            for one in found
-            if wanted in {None, "", one.labels[NAME]}
+            match.labels[NAME]: [
+                {"type": "unknown", "help": "", "unit": match.labels.get("unit", "")}
+            ]
+            for match in matches
+            if metric_name in {None, "", match.labels[NAME]}
         }
 
     async def runtime(self, call: ApiRequest) -> dict[str, str]:
-        """By which clients see, without credentials, that somebody is here: the time, and nothing of the process."""
+        """Return the server time, so that clients can probe the API without credentials.
+
+        The response reveals nothing about the process.
+        """
         del call
         now = datetime.fromtimestamp(self._service.now_us() / 1e6, UTC)
         return {"serverTime": now.isoformat().replace("+00:00", "Z")}
 
     async def build(self, call: ApiRequest) -> dict[str, str]:
-        """Whose language is spoken."""
+        """Return the Prometheus version that this API is compatible with."""
         call.allow()
         return {
             "version": "2.42.0",
@@ -243,7 +265,11 @@ class Prometheus:
         }
 
     async def write(self, call: ApiRequest) -> None:
-        """Keep what a Prometheus sends. It never sends again what was refused, so what is wrong stops nothing beside it."""
+        """Store the samples of a `remote_write` request.
+
+        Prometheus never resends a rejected request, so the valid series are stored even if others
+        are invalid.
+        """
         call.allow()
         header = call.request.header
         remote_write.check_kind(header("content-type") or "", header("content-encoding") or "")
@@ -252,33 +278,33 @@ class Prometheus:
             raise QueryRefused("series belong to a project, and this log-in has none", BAD_DATA)
         until_ms = self._service.now_us() // 1000 + AHEAD_MS
         fit, wrong = list[tuple[str, Sent]](), list[str]()
-        for one in remote_write.decoded(call.raw):
-            if one is None:
+        for sent in remote_write.decoded(call.raw):
+            if sent is None:
                 await give_way()
                 continue
-            kept, why = _fit(one, until_ms)
-            if kept.values:
-                fit.append((series.digest_of(kept.labels), kept))
-            if why:
-                wrong.append(why)
-        several = {digest: one.labels for digest, one in fit}
-        metric_ids = await self._metrics(project, several)
+            accepted, problem = _fit(sent, until_ms)
+            if accepted.values:
+                fit.append((series.digest_of(accepted.labels), accepted))
+            if problem:
+                wrong.append(problem)
+        labels_by_digest = {digest: sent.labels for digest, sent in fit}
+        metric_ids = await self._metrics(project, labels_by_digest)
         batch: dict[str, Incoming] = {}
-        async for digest, one in in_turns(fit, SERIES_AT_ONCE):
+        async for digest, sent in in_turns(fit, SERIES_AT_ONCE):
             metric_id = metric_ids.get(digest)
             if metric_id is None:
                 wrong.append(f"a project has at most {series.SERIES_MAX} series")
                 continue
-            held = batch.setdefault(metric_id, Incoming([], [], series.KEEP_S))
-            held.timestamps.extend(time * MS_NS for time in one.times_ms)
-            held.values.extend(one.values)
+            incoming = batch.setdefault(metric_id, Incoming([], [], series.KEEP_S))
+            incoming.timestamps.extend(time * MS_NS for time in sent.times_ms)
+            incoming.values.extend(sent.values)
         if batch:
             await self._service.measures.write(batch)
         if wrong:
             raise QueryRefused(f"{len(wrong)} series are not kept as sent: {wrong[0]}", BAD_DATA)
 
     async def take(self, call: ApiRequest) -> None:
-        """Keep what the processes of a node tell of themselves, for administrators."""
+        """Store the metrics scraped from a node's processes, for administrators to query."""
         call.allow()
         if not call.identity.speaks_for(call.variables["node"]):
             raise forbidden("A node speaks for itself alone.")
@@ -288,10 +314,10 @@ class Prometheus:
             raise QueryRefused("the body cannot be read", BAD_DATA) from None
         if len(scrape.series) > SERIES_MAX:
             raise QueryRefused(f"a node has at most {SERIES_MAX} series", BAD_DATA)
-        told_of = [(series.checked(one.labels), one.value) for one in scrape.series]
+        told_of = [(series.checked(sample.labels), sample.value) for sample in scrape.series]
         values = {series.digest_of(labels): (labels, value) for labels, value in told_of}
-        several = {digest: labels for digest, (labels, _) in values.items()}
-        metrics = await self._metrics(call.identity.project_id, several)
+        labels_by_digest = {digest: labels for digest, (labels, _) in values.items()}
+        metrics = await self._metrics(call.identity.project_id, labels_by_digest)
         batch = {
             metric_id: Incoming([scrape.time_ms * MS_NS], [values[digest][1]], series.KEEP_S)
             for digest, metric_id in metrics.items()
@@ -299,39 +325,41 @@ class Prometheus:
         if batch:
             await self._service.measures.write(batch)
 
-    async def _metrics(self, project: str, several: Mapping[str, Labels]) -> dict[str, str]:
-        """Metrics by the digests of their series; those that a project has no room for are left out."""
-        now_us, known = self._service.now_us(), self._known
-        found = {digest: known.get((project, digest)) for digest in several}
+    async def _metrics(
+        self, project: str, labels_by_digest: Mapping[str, Labels]
+    ) -> dict[str, str]:
+        """Return metric IDs by series digest, omitting series over the project's limit."""
+        now_us, cache = self._service.now_us(), self._known
+        entries = {digest: cache.get((project, digest)) for digest in labels_by_digest}
         missing = {
-            digest: several[digest]
-            for digest, one in found.items()
-            if one is None or one.until_us <= now_us
+            digest: labels_by_digest[digest]
+            for digest, entry in entries.items()
+            if entry is None or entry.until_us <= now_us
         }
         if missing:
-            made = await series.ids_of(self._service, project, missing)
-            known.update(((project, digest), one) for digest, one in made.items())
-            found |= dict.fromkeys(missing) | made
-            while len(known) > KNOWN_MAX:
-                known.popitem(last=False)
-        return {digest: one.metric_id for digest, one in found.items() if one is not None}
+            loaded = await series.ids_of(self._service, project, missing)
+            cache.update(((project, digest), entry) for digest, entry in loaded.items())
+            entries |= dict.fromkeys(missing) | loaded
+            while len(cache) > KNOWN_MAX:
+                cache.popitem(last=False)
+        return {digest: entry.metric_id for digest, entry in entries.items() if entry is not None}
 
 
-def _fit(one: Sent, until_ms: int) -> tuple[Sent, str]:
-    """What of a series can be kept, and what is wrong with the rest."""
+def _fit(sent: Sent, until_ms: int) -> tuple[Sent, str]:
+    """Return the valid part of a series and an error message for the rest, if any."""
     try:
-        labels = series.checked(one.labels)
-        if one.wrong:
-            raise QueryRefused(one.wrong, BAD_DATA)
+        labels = series.checked(sent.labels)
+        if sent.wrong:
+            raise QueryRefused(sent.wrong, BAD_DATA)
     except QueryRefused as error:
         return Sent({}, [], []), error.message
     samples = [
         (time, value)
-        for time, value in zip(one.times_ms, one.values, strict=True)
+        for time, value in zip(sent.times_ms, sent.values, strict=True)
         if 0 <= time <= until_ms
     ]
     fit = Sent(labels, [time for time, _ in samples], [value for _, value in samples])
-    if len(samples) < len(one.values):
+    if len(samples) < len(sent.values):
         return fit, f"{labels[NAME]} has samples of the future, or of before 1970"
     return fit, ""
 
@@ -343,7 +371,7 @@ def _matchers(selector: Sequence[Sequence[str]]) -> list[Matcher]:
 
 
 def _fields(call: ApiRequest) -> list[tuple[str, str]]:
-    """Parameters of the address, and of a form."""
+    """Return the parameters from the query string and from a form body."""
     fields = list(call.query.fields)
     kind = (call.request.header("content-type") or "").partition(";")[0].strip().lower()
     if call.raw and kind == FORM:

@@ -1,4 +1,4 @@
-"""Prometheus's API put together: routes under their prefix."""
+"""Assembly of the Prometheus API application under its URL prefix."""
 
 from __future__ import annotations
 
@@ -22,12 +22,15 @@ NOT_BUILT = (
 
 
 def routes_of(service: Service) -> list[Route]:
-    """Every operation of Prometheus's API that is built."""
+    """Return the routes of all implemented Prometheus API operations."""
     return Prometheus(service).routes()
 
 
 def make_app(service: Service, authenticate: Authenticate, address: str) -> App:
-    """The API over a service. `address` is where it is when a client does not say (`http://host:port`)."""
+    """Create the Prometheus API application.
+
+    `address` (`http://host:port`) is the base URL to use when a request does not specify one.
+    """
     return App(
         service.env,
         RouteTable(routes_of(service), not_built=NOT_BUILT),

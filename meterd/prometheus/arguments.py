@@ -1,4 +1,4 @@
-"""Parameters of queries: times, durations and what else Prometheus's API takes. Pure."""
+"""Parsing of Prometheus query parameters, such as times and durations. Pure."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from meterd.promql.errors import BAD_DATA, QueryRefused
 
 LOOKBACK_MS = 300_000
 TIME_MS_MAX = 1 << 53
-# as Prometheus's own client says "since ever" and "for ever"
+# Prometheus's own client sends these timestamps for an unbounded start and end.
 ENDLESS_MS = {
     "-292273086-05-16T16:47:06Z": -TIME_MS_MAX,
     "292277025-08-18T07:12:54.999999999Z": TIME_MS_MAX,
@@ -24,82 +24,101 @@ UNITS_MS = (365 * 86_400_000, 7 * 86_400_000, 86_400_000, 3_600_000, 60_000, 100
 
 
 class Span(NamedTuple):
-    """Which moments a query is about; `step_ms` is 0 for a single one."""
+    """The evaluation times of a query. `step_ms` is 0 for an instant query."""
 
     start_ms: int
     end_ms: int
     step_ms: int
 
 
-def _wrong(name: str, why: str) -> QueryRefused:
-    return QueryRefused(f'invalid parameter "{name}": {why}', BAD_DATA)
+def _wrong(name: str, reason: str) -> QueryRefused:
+    return QueryRefused(f'invalid parameter "{name}": {reason}', BAD_DATA)
 
 
 def time_ms(name: str, text: str, *, is_bound: bool = False) -> int:
-    """Seconds since 1970 UTC with fractions, or RFC 3339; a bound may be beyond all times. Raises QueryRefused."""
+    """Parse a timestamp into milliseconds since 1970 UTC.
+
+    The text is a number of seconds, optionally fractional, or RFC 3339. If `is_bound` is true, an
+    out-of-range time is clamped instead of rejected.
+
+    Raises:
+        QueryRefused: The timestamp is invalid.
+    """
     if is_bound and text in ENDLESS_MS:
         return ENDLESS_MS[text]
     try:
         seconds = float(text)
     except ValueError:
         try:
-            found = dt.datetime.fromisoformat(text)
+            parsed = dt.datetime.fromisoformat(text)
         except ValueError:
             raise _wrong(name, f'cannot parse "{text[:80]}" to a valid timestamp') from None
-        if found.tzinfo is None:
+        if parsed.tzinfo is None:
             raise _wrong(name, f'"{text[:80]}" has no time zone') from None
-        seconds = found.timestamp()
+        seconds = parsed.timestamp()
     if not math.isfinite(seconds) or (abs(seconds * 1000) > TIME_MS_MAX and not is_bound):
         raise _wrong(name, f'"{text[:80]}" is no time')
     return round(max(-TIME_MS_MAX, min(seconds * 1000, TIME_MS_MAX)))
 
 
 def duration_ms(name: str, text: str) -> int:
-    """Seconds with fractions, or `1h30m`; more than nothing. Raises QueryRefused."""
+    """Parse fractional seconds or a duration such as `1h30m` into milliseconds.
+
+    Raises:
+        QueryRefused: The duration is malformed, too long or not positive.
+    """
     try:
-        found = float(text) * 1000
+        milliseconds = float(text) * 1000
     except ValueError:
         match = DURATION.fullmatch(text[:80])
         if match is None or not text:
             raise _wrong(name, f'cannot parse "{text[:80]}" to a valid duration') from None
-        found = sum(
+        milliseconds = sum(
             int(count or 0) * unit for count, unit in zip(match.groups(), UNITS_MS, strict=True)
         )
-    if not 1 <= found <= TIME_MS_MAX:
+    if not 1 <= milliseconds <= TIME_MS_MAX:
         text_ = (
             "zero or negative query resolution step widths are not accepted. Try a positive integer"
         )
         raise _wrong(name, text_)
-    return round(found)
+    return round(milliseconds)
 
 
-def moment(given: Mapping[str, str], now_ms: int) -> Span:
-    """Of a query for one time, which is now if it does not say."""
-    at = time_ms("time", given["time"]) if given.get("time") else now_ms
+def moment(params: Mapping[str, str], now_ms: int) -> Span:
+    """Return the span of an instant query, whose `time` defaults to now."""
+    at = time_ms("time", params["time"]) if params.get("time") else now_ms
     return Span(at, at, 0)
 
 
-def span(given: Mapping[str, str]) -> Span:
-    """Of a query over a range. Raises QueryRefused."""
+def span(params: Mapping[str, str]) -> Span:
+    """Return the span of a range query.
+
+    Raises:
+        QueryRefused: `start`, `end` or `step` is missing or invalid.
+    """
     for name in ("start", "end", "step"):
-        if not given.get(name):
+        if not params.get(name):
             raise _wrong(name, "it is missing")
-    start, end = (time_ms(name, given[name]) for name in ("start", "end"))
+    start, end = (time_ms(name, params[name]) for name in ("start", "end"))
     if end < start:
         raise _wrong("end", "end timestamp must not be before start time")
-    return Span(start, end, duration_ms("step", given["step"]))
+    return Span(start, end, duration_ms("step", params["step"]))
 
 
-def times(given: Mapping[str, str]) -> dict[str, int]:
-    """`start_ms` and `end_ms` of a question about series, as far as it names them. Raises QueryRefused."""
+def times(params: Mapping[str, str]) -> dict[str, int]:
+    """Return `start_ms` and `end_ms` of a series lookup, each only if specified.
+
+    Raises:
+        QueryRefused: A timestamp is invalid.
+    """
     return {
-        f"{name}_ms": time_ms(name, given[name], is_bound=True)
+        f"{name}_ms": time_ms(name, params[name], is_bound=True)
         for name in ("start", "end")
-        if given.get(name)
+        if params.get(name)
     }
 
 
-def lookback_ms(given: Mapping[str, str]) -> int:
-    """How old the newest sample of a series may be."""
-    text = given.get("lookback_delta")
+def lookback_ms(params: Mapping[str, str]) -> int:
+    """Return the maximum age in milliseconds of the newest sample of a series."""
+    text = params.get("lookback_delta")
     return duration_ms("lookback_delta", text) if text else LOOKBACK_MS

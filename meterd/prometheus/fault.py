@@ -1,4 +1,4 @@
-"""Refusals in Prometheus's form: {"status": "error", "errorType", "error"}. Pure."""
+"""Error responses in Prometheus's format: {"status": "error", "errorType", "error"}. Pure."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ KINDS = {
 
 
 class QueryFault(Fault):
-    """A refusal with Prometheus's name of the kind of error."""
+    """An API error with a Prometheus `errorType`."""
 
     def __init__(self, kind: str, message: str) -> None:
         super().__init__(STATUS.get(kind, 400), message)
@@ -27,7 +27,7 @@ class QueryFault(Fault):
 
 
 def refusal(fault: Fault) -> Response:
-    """The response to a refusal."""
+    """Convert a fault into a Prometheus error response."""
     kind = getattr(
         fault, "kind", KINDS.get(fault.status, "internal" if fault.status >= 500 else "bad_data")
     )

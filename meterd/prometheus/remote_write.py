@@ -1,7 +1,7 @@
-"""What Prometheus sends (`remote_write` 1.0): protocol buffers, packed with snappy. Pure.
+"""Decoder for Prometheus `remote_write` 1.0: snappy-compressed protocol buffers. Pure.
 
-Reference: the messages WriteRequest, TimeSeries, Label and Sample of prometheus/prompb. Fields that are not known are left out, as the
-format wants; exemplars are such.
+Reference: the messages WriteRequest, TimeSeries, Label and Sample of prometheus/prompb. Unknown
+fields, including exemplars, are skipped, as the format requires.
 """
 
 from __future__ import annotations
@@ -16,25 +16,29 @@ import cramjam
 from core.api.fault import Fault
 from meterd.promql.errors import BAD_DATA, QueryRefused
 
-BODY_BYTES_MAX = 4 << 20  # as it comes
+BODY_BYTES_MAX = 4 << 20  # Compressed size.
 UNPACKED_BYTES_MAX = 32 << 20
 SAMPLES_MAX = 100_000
-SERIES_MAX = 20_000  # Prometheus sends 2,000 at most, unless it is told otherwise
-FIELDS_AT_ONCE = 1000  # a few milliseconds
-INNER_FIELDS_MAX = 16  # of a label or a sample, which have two
+SERIES_MAX = 20_000  # Prometheus sends at most 2,000 by default.
+FIELDS_AT_ONCE = 1000  # A few milliseconds of decoding.
+INNER_FIELDS_MAX = 16  # Per label or sample, which normally has two fields.
 PROTO = "proto=prometheus.writerequest"
-LABELS_MAX = 1000  # of one series, as they come
+LABELS_MAX = 1000  # Per series, counted before validation.
 FIELDS_MAX = (
-    1_000_000  # of all messages within each other: an empty one has two bytes, which pack well
+    # Total over all nested messages. An empty message takes two bytes, which compress well.
+    1_000_000
 )
 VARINT, FIXED64, LENGTH, FIXED32 = 0, 1, 2, 5
 
 
-HISTOGRAMS = 4  # a field of a series
+HISTOGRAMS = 4  # Field number in TimeSeries.
 
 
 class Sent(NamedTuple):
-    """One series with its samples; times are milliseconds since 1970 UTC. `wrong`: why it cannot be kept."""
+    """One received series with its samples.
+
+    Times are milliseconds since 1970 UTC. If the series cannot be stored, `wrong` holds the reason.
+    """
 
     labels: dict[str, str]
     times_ms: list[int]
@@ -42,20 +46,30 @@ class Sent(NamedTuple):
     wrong: str = ""
 
 
-def _malformed(what: str) -> QueryRefused:
-    return QueryRefused(f"the body cannot be read: {what}", BAD_DATA)
+def _malformed(reason: str) -> QueryRefused:
+    return QueryRefused(f"the body cannot be read: {reason}", BAD_DATA)
 
 
 def check_kind(content_type: str, encoding: str) -> None:
-    """Whether a body is what is read here: one of a later version would be taken for an empty one. Raises Fault."""
-    parameters = [one.strip().replace('"', "") for one in content_type.lower().split(";")[1:]]
-    proto = next((one for one in parameters if one.startswith("proto=")), PROTO)
+    """Raise a 415 fault unless the headers indicate `remote_write` 1.0 with snappy.
+
+    A body of a later version would otherwise decode as an empty request.
+    """
+    parameters = [
+        parameter.strip().replace('"', "") for parameter in content_type.lower().split(";")[1:]
+    ]
+    proto = next((parameter for parameter in parameters if parameter.startswith("proto=")), PROTO)
     if encoding.strip().lower() not in {"", "snappy"} or proto != PROTO:
         raise Fault(415, "remote_write 1.0 is understood (prometheus.WriteRequest, in snappy)")
 
 
 def unpacked(body: bytes) -> bytes:
-    """The message. Raises QueryRefused, before any memory is taken for one that is too long."""
+    """Decompress a request body.
+
+    Raises:
+        QueryRefused: The body is corrupt or too large. The size is checked before any memory is
+            allocated.
+    """
     try:
         length, _ = _varint(body, 0)
         if length > UNPACKED_BYTES_MAX:
@@ -66,7 +80,12 @@ def unpacked(body: bytes) -> bytes:
 
 
 def _varint(data: bytes, at: int) -> tuple[int, int]:
-    """A number and where it ends. Raises IndexError, QueryRefused."""
+    """Decode the varint at offset `at` and return its value and end offset.
+
+    Raises:
+        IndexError: The data is truncated.
+        QueryRefused: The varint is too long.
+    """
     value = shift = 0
     while True:
         byte = data[at]
@@ -80,13 +99,13 @@ def _varint(data: bytes, at: int) -> tuple[int, int]:
 
 
 class _Count:
-    """How many fields a request has had."""
+    """Counter of the fields decoded so far in one request."""
 
     fields = 0
     _paused = 0
 
     def is_time(self) -> bool:
-        """Whether enough has been read since the last pause for another one."""
+        """Return True if enough fields were decoded since the last pause to pause again."""
         if self.fields - self._paused < FIELDS_AT_ONCE:
             return False
         self._paused = self.fields
@@ -94,7 +113,12 @@ class _Count:
 
 
 def _fields(data: bytes, count: _Count) -> Iterator[tuple[int, int | bytes]]:
-    """Numbers and contents of a message's fields. Raises IndexError, QueryRefused."""
+    """Yield the number and content of each field of a message.
+
+    Raises:
+        IndexError: A varint is truncated.
+        QueryRefused: The message is malformed or has too many fields.
+    """
     at = 0
     while at < len(data):
         count.fields += 1
@@ -128,25 +152,31 @@ def _text(value: int | bytes) -> str:
 
 
 def _message(value: int | bytes, count: _Count) -> dict[int, int | bytes]:
-    """The last of each field of a message within."""
+    """Decode a nested message, keeping the last value of each field."""
     if not isinstance(value, bytes):
         raise _malformed("a message is a number")
-    found = list(islice(_fields(value, count), INNER_FIELDS_MAX + 1))
-    if len(found) > INNER_FIELDS_MAX:
+    fields = list(islice(_fields(value, count), INNER_FIELDS_MAX + 1))
+    if len(fields) > INNER_FIELDS_MAX:
         raise _malformed(f"a label or a sample has more than {INNER_FIELDS_MAX} fields")
-    return dict(found)
+    return dict(fields)
 
 
 def _sample(value: int | bytes, count: _Count) -> tuple[int, float]:
-    found = _message(value, count)
-    time, number = found.get(2, 0), found.get(1, b"\0" * 8)
+    fields = _message(value, count)
+    time, number = fields.get(2, 0), fields.get(1, b"\0" * 8)
     if not isinstance(time, int) or not isinstance(number, bytes) or len(number) != 8:
         raise _malformed("a sample is no number with a time")
     return time - (1 << 64) if time >> 63 else time, struct.unpack("<d", number)[0]
 
 
 def decoded(body: bytes) -> Iterator[Sent | None]:
-    """All series of a request, one after the other; between them None, where others are to have their turn. Raises QueryRefused."""
+    """Yield each series of a request body.
+
+    A yielded None signals that the caller should let other tasks run.
+
+    Raises:
+        QueryRefused: The body is malformed or exceeds a limit.
+    """
     try:
         yield from _request(unpacked(body))
     except IndexError:
@@ -162,15 +192,15 @@ def _request(message: bytes) -> Iterator[Sent | None]:
             continue
         if not isinstance(value, bytes):
             raise _malformed("a series is a number")
-        one = yield from _series(value, count)
-        series, samples = series + 1, samples + len(one.values)
+        sent = yield from _series(value, count)
+        series, samples = series + 1, samples + len(sent.values)
         if series > SERIES_MAX or samples > SAMPLES_MAX:
             raise _malformed(f"it has more than {SERIES_MAX} series or {SAMPLES_MAX} samples")
-        yield one
+        yield sent
 
 
 def _series(message: bytes, count: _Count) -> Generator[None, None, Sent]:
-    one, labels, wrong = Sent({}, [], []), 0, ""
+    sent, labels, wrong = Sent({}, [], []), 0, ""
     for part, inner in _fields(message, count):
         if count.is_time():
             yield None
@@ -180,12 +210,12 @@ def _series(message: bytes, count: _Count) -> Generator[None, None, Sent]:
                 raise _malformed(f"a series has more than {LABELS_MAX} fields of labels")
             label = _message(inner, count)
             name = _text(label.get(1, b""))
-            wrong = f"the label {name[:80]!r} comes twice" if name in one.labels else wrong
-            one.labels[name] = _text(label.get(2, b""))
+            wrong = f"the label {name[:80]!r} comes twice" if name in sent.labels else wrong
+            sent.labels[name] = _text(label.get(2, b""))
         elif part == 2:
             time_ms, sample = _sample(inner, count)
-            one.times_ms.append(time_ms)
-            one.values.append(sample)
+            sent.times_ms.append(time_ms)
+            sent.values.append(sample)
         elif part == HISTOGRAMS:
             wrong = "native histograms are not kept"
-    return one._replace(wrong=wrong)
+    return sent._replace(wrong=wrong)

@@ -1,4 +1,7 @@
-"""The policy rules of Prometheus's API, by the names that OpenStack's own gate before it (Aetos) has."""
+"""Policy rules of the Prometheus API.
+
+The names match those of Aetos, OpenStack's proxy for Prometheus.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What the processes of a node tell of themselves at one moment, as it travels from the node to the API. Pure."""
+"""Wire format of the process metrics that a node sends to the API. Pure."""
 
 from __future__ import annotations
 
@@ -7,29 +7,34 @@ from collections.abc import Iterator, Mapping
 
 import msgspec
 
-SERIES_MAX = 20_000  # of a node
+SERIES_MAX = 20_000  # Per node.
 
 
 class Measured(msgspec.Struct, array_like=True, frozen=True):
-    """A value with its labels."""
+    """One sample value with its labels."""
 
     labels: dict[str, str]
     value: float
 
 
 class Scrape(msgspec.Struct, array_like=True, frozen=True):
-    """All values of one moment, in milliseconds since 1970 UTC."""
+    """All samples of one scrape, with its time in milliseconds since 1970 UTC."""
 
     time_ms: int
     series: list[Measured]
 
 
 def measured(text: str, labels: Mapping[str, str]) -> Iterator[Measured]:
-    """The samples of an exposition, with more labels. Raises ValueError for what is none."""
-    from prometheus_client.parser import text_string_to_metric_families  # only nodes need it
+    """Yield the finite samples of a Prometheus text exposition, with `labels` added.
+
+    Raises:
+        ValueError: The text is not a valid exposition.
+    """
+    # Only nodes need this import.
+    from prometheus_client.parser import text_string_to_metric_families
 
     for family in text_string_to_metric_families(text):
         for sample in family.samples:
             if math.isfinite(sample.value):
-                named = {"__name__": sample.name, **sample.labels, **labels}
-                yield Measured(named, float(sample.value))
+                sample_labels = {"__name__": sample.name, **sample.labels, **labels}
+                yield Measured(sample_labels, float(sample.value))

@@ -1,6 +1,10 @@
-"""Which series there are: those that programs have sent, and the cloud's own metrics under the names that Ceilometer's exporter gives them.
+"""Index of Prometheus series.
 
-A caller's project is part of every question to the database, so a query finds nothing of others whatever its conditions say.
+It covers the series that clients write and the cloud's own metrics, which are named as in
+Ceilometer's exporter.
+
+Every database query filters by the caller's project, so no selector can match the series of another
+project.
 """
 
 from __future__ import annotations
@@ -26,101 +30,120 @@ from meterd.service import Service
 
 SERIES, METRICS, RESOURCES = tables.series, tables.metric, tables.resource
 NAME = "__name__"
-OWN = "ceilometer_"  # with which the names of the cloud's metrics begin
-ABOUT = ("resource", "instance")  # labels that say which one thing a series is about
+OWN = "ceilometer_"  # Name prefix of the cloud's own metrics.
+ABOUT = ("resource", "instance")  # Labels that identify the resource of a series.
 
-KEEP_S = 31 * 86_400  # of what programs send
-SEEN_US = 86_400 * 1_000_000  # a series that is sent is written down as such so often
-SERIES_MAX = 100_000  # of a project
-FOUND_MAX = 20_000  # of one selector
+KEEP_S = 31 * 86_400  # Retention of the series that clients write.
+SEEN_US = 86_400 * 1_000_000  # Interval at which `seen_us` of an active series is refreshed.
+SERIES_MAX = 100_000  # Per project.
+FOUND_MAX = 20_000  # Per selector.
 AT_ONCE = 500
 LABELS_MAX = 64
 VALUE_CHARS_MAX = 2048
 METRIC = re.compile(r"[a-zA-Z_:][a-zA-Z0-9_:]{0,254}")
 STRANGE = re.compile(r"[^a-zA-Z0-9_]")
-LEADING = re.compile(r"^(?=[0-9]|$)")  # no label begins with a digit, or is empty
+LEADING = re.compile(r"^(?=[0-9]|$)")  # A label name cannot be empty or start with a digit.
 LABEL = re.compile(r"[a-zA-Z_][a-zA-Z0-9_]{0,254}")
 
 Labels = dict[str, str]
 
 
 class Series(NamedTuple):
-    """A series: the metric whose points it has, and its labels."""
+    """A series: its labels and the ID of the metric that stores its points."""
 
     metric_id: str
     labels: Labels
 
 
 def checked(labels: Mapping[str, str]) -> Labels:
-    """Labels that a series can have, without empty ones. Raises QueryRefused."""
-    kept = {name: value for name, value in labels.items() if value}
-    if not METRIC.fullmatch(kept.get(NAME, "")):
-        raise QueryRefused(f"a series has no valid name: {kept.get(NAME, '')[:80]!r}", BAD_DATA)
-    if len(kept) > LABELS_MAX:
+    """Validate the labels of a series and return them without the empty ones.
+
+    Raises:
+        QueryRefused: The metric name is invalid or reserved, a label is invalid, or there are too
+            many labels.
+    """
+    non_empty = {name: value for name, value in labels.items() if value}
+    if not METRIC.fullmatch(non_empty.get(NAME, "")):
+        raise QueryRefused(
+            f"a series has no valid name: {non_empty.get(NAME, '')[:80]!r}", BAD_DATA
+        )
+    if len(non_empty) > LABELS_MAX:
         raise QueryRefused(f"a series has at most {LABELS_MAX} labels", BAD_DATA)
-    for name, value in kept.items():
+    for name, value in non_empty.items():
         if not LABEL.fullmatch(name) or len(value) > VALUE_CHARS_MAX or "\0" in value:
             raise QueryRefused(f"the label {name[:80]!r} cannot be kept", BAD_DATA)
-    if kept[NAME].startswith(OWN):
+    if non_empty[NAME].startswith(OWN):
         raise QueryRefused(f"names that begin with {OWN} are the cloud's own", BAD_DATA)
-    return kept
+    return non_empty
 
 
 def digest_of(labels: Mapping[str, str]) -> str:
-    """What tells one set of labels from another."""
+    """Return the SHA-256 digest that identifies a set of labels."""
     return hashlib.sha256(msgspec.json.encode(sorted(labels.items()))).hexdigest()
 
 
 class CachedSeries(NamedTuple):
-    """The metric of a series, and until when nobody need look whether it is still there."""
+    """The metric ID of a series, and the time until which it needs no revalidation."""
 
     metric_id: str
     until_us: int
 
 
 async def ids_of(
-    service: Service, project_id: str, several: Mapping[str, Labels]
+    service: Service, project_id: str, labels_by_digest: Mapping[str, Labels]
 ) -> dict[str, CachedSeries]:
-    """The metrics of series, by their digests. New ones are made, as far as a project has room for them: the others are left out."""
+    """Return the metric of each series by digest, creating missing series.
+
+    New series that would exceed the project's limit are omitted.
+    """
     now_us = service.now_us()
     async with service.database.read() as db:
-        known = await _known(db, project_id, list(several))
-        held = await rows.count(db, SERIES, SERIES.c.project_id == project_id)
-    new = [digest for digest in several if digest not in known][: max(0, SERIES_MAX - held)]
-    old = [digest for digest, one in known.items() if one.until_us <= now_us]
+        entries = await _known(db, project_id, list(labels_by_digest))
+        series_count = await rows.count(db, SERIES, SERIES.c.project_id == project_id)
+    new = [digest for digest in labels_by_digest if digest not in entries][
+        : max(0, SERIES_MAX - series_count)
+    ]
+    old = [digest for digest, entry in entries.items() if entry.until_us <= now_us]
     unsure = new + old
     for at in range(0, len(unsure), AT_ONCE):
-        some = {digest: several[digest] for digest in unsure[at : at + AT_ONCE]}
-        known |= await _written_down(service, project_id, some)
-    return known
+        batch = {digest: labels_by_digest[digest] for digest in unsure[at : at + AT_ONCE]}
+        entries |= await _written_down(service, project_id, batch)
+    return entries
 
 
 async def _written_down(
-    service: Service, project_id: str, several: Mapping[str, Labels]
+    service: Service, project_id: str, labels_by_digest: Mapping[str, Labels]
 ) -> dict[str, CachedSeries]:
-    """Say of some series that they are sent now, in one transaction."""
+    """Create the missing series and mark stale ones as seen, in one transaction."""
     now_us = service.now_us()
     async with service.database.write() as db:
-        there = await _known(db, project_id, list(several))  # others may have been quicker
-        missing = [digest for digest in several if digest not in there]
-        made = [_row(service, project_id, digest, several[digest]) for digest in missing]
-        await rows.insert_all(db, SERIES, made)
-        if names := [one.metric_id for one in there.values() if one.until_us <= now_us]:
+        # A concurrent request may have created some of the series.
+        existing = await _known(db, project_id, list(labels_by_digest))
+        missing = [digest for digest in labels_by_digest if digest not in existing]
+        new_rows = [
+            _row(service, project_id, digest, labels_by_digest[digest]) for digest in missing
+        ]
+        await rows.insert_all(db, SERIES, new_rows)
+        if names := [entry.metric_id for entry in existing.values() if entry.until_us <= now_us]:
             await rows.update_where(db, SERIES, {"seen_us": now_us}, SERIES.c.id.in_(names))
-    names_of = {digest: one.metric_id for digest, one in there.items()}
-    names_of |= {row["digest"]: row["id"] for row in made}
+    names_of = {digest: entry.metric_id for digest, entry in existing.items()}
+    names_of |= {row["digest"]: row["id"] for row in new_rows}
     return {digest: CachedSeries(name, now_us + SEEN_US) for digest, name in names_of.items()}
 
 
 async def forget(service: Service) -> int:
-    """Remove some series that nobody has sent for so long that nothing of them is to be kept; of how many."""
+    """Delete one batch of series that were last written before the retention period.
+
+    Returns:
+        The number of series deleted.
+    """
     until_us = service.now_us() - KEEP_S * 1_000_000 - SEEN_US
-    found = sa.select(SERIES.c.id).where(SERIES.c.seen_us < until_us).limit(AT_ONCE)
+    expired_query = sa.select(SERIES.c.id).where(SERIES.c.seen_us < until_us).limit(AT_ONCE)
     async with service.database.read() as db:
-        if not (await db.execute(found)).first():
+        if not (await db.execute(expired_query)).first():
             return 0
     async with service.database.write() as db:
-        names = list((await db.execute(found)).scalars())
+        names = list((await db.execute(expired_query)).scalars())
         await rows.delete(db, SERIES, SERIES.c.id.in_(names))
     await metrics.forget(service, names)
     return len(names)
@@ -142,35 +165,45 @@ def _row(service: Service, project_id: str, digest: str, labels: Labels) -> Row:
 async def _known(
     db: Connection, project_id: str, digests: Sequence[str]
 ) -> dict[str, CachedSeries]:
-    found: dict[str, CachedSeries] = {}
+    entries: dict[str, CachedSeries] = {}
     for at in range(0, len(digests), AT_ONCE):
-        some = SERIES.c.digest.in_(digests[at : at + AT_ONCE])
+        in_batch = SERIES.c.digest.in_(digests[at : at + AT_ONCE])
         statement = sa.select(SERIES.c.digest, SERIES.c.id, SERIES.c.seen_us).where(
-            SERIES.c.project_id == project_id, some
+            SERIES.c.project_id == project_id, in_batch
         )
-        found |= {
+        entries |= {
             row["digest"]: CachedSeries(row["id"], row["seen_us"] + SEEN_US)
             for row in await rows.fetch_all(db, statement)
         }
-    return found
+    return entries
 
 
-Matcher = tuple[str, str, str]  # label, operator, value
+Matcher = tuple[str, str, str]  # Label, operator and value.
 
 
 class Source(NamedTuple):
-    """Where series stand: the ids of some, then rows by their ids, however many there are, and what each row is."""
+    """A source of series: a query for IDs, a query for rows by ID, and a row parser.
+
+    The lookup by ID does not depend on the total number of rows.
+    """
 
     ids: sa.Select[Any]
     rows: sa.Select[Any]
     key: sa.ColumnElement[str]
     read: Callable[[Row], Series]
-    projects: Collection[str]  # whose they may be, unless the caller sees all
+    # Projects whose rows are visible, unless the caller can see all projects.
+    projects: Collection[str]
 
 
 def condition_of(matchers: Iterable[Matcher]) -> Callable[[Mapping[str, str]], bool]:
-    """Whether labels fit a selector; a label that is not there is empty. Raises QueryRefused."""
-    tests = [_test(*one) for one in matchers]
+    """Return a predicate that tests labels against matchers.
+
+    A missing label counts as empty.
+
+    Raises:
+        QueryRefused: A regular expression is invalid.
+    """
+    tests = [_test(*matcher) for matcher in matchers]
     return lambda labels: all(test(labels) for test in tests)
 
 
@@ -179,15 +212,20 @@ def _test(label: str, operator: str, value: str) -> Callable[[Mapping[str, str]]
         return lambda labels: labels.get(label, "") == value
     if operator == "!=":
         return lambda labels: labels.get(label, "") != value
-    pattern, wanted = pattern_of(value), operator == "=~"
-    return lambda labels: (pattern.match(labels.get(label, "")) is not None) is wanted
+    pattern, should_match = pattern_of(value), operator == "=~"
+    return lambda labels: (pattern.match(labels.get(label, "")) is not None) is should_match
 
 
 class TenantScope(NamedTuple):
-    """Whose series a caller sees: what programs have sent to the own project, and the cloud's metrics of it, or of all projects.
+    """The set of series that a caller can see.
 
-    Nobody sees what programs send to others. It has the same labels everywhere (`up{job="prometheus"}`), so a stranger's would stand
-    among the own, and no query that wants them unique would be answered any more. Who sees all sees what the cloud's processes tell as well.
+    A caller sees the series written to its project, and the cloud's metrics for that project. With
+    `of_all`, it also sees the cloud's metrics for all projects and the metrics of the cloud's
+    processes.
+
+    Series written to other projects are never visible. They use the same labels in every project
+    (`up{job="prometheus"}`), so they would collide with the caller's series and break queries that
+    require unique labels.
     """
 
     project_id: str
@@ -197,80 +235,95 @@ class TenantScope(NamedTuple):
 async def matching(
     database: Database, sight: TenantScope, matchers: Sequence[Matcher]
 ) -> list[Series]:
-    """Series that a caller sees and that fit; others have their turn in between. Raises QueryRefused for too many."""
+    """Return the visible series that match a selector, yielding between batches.
+
+    Raises:
+        QueryRefused: More than `FOUND_MAX` series match.
+    """
     name = next(
         (value for label, operator, value in matchers if (label, operator) == (NAME, "=")), None
     )
-    named = {  # the database leaves out what is about others, or the work would grow with the cloud
+    # Filter by resource in the database, or the work would grow with the size of the cloud.
+    resource_labels = {
         label: value
         for label, operator, value in matchers
         if label in ABOUT and operator == "=" and value and value.isprintable()
     }
-    fits = condition_of(matchers)
-    found: list[Series] = []
-    known = set[int]()  # hashes: so many labels would keep the collector of garbage busy
-    for source in (_sent(sight, name, named), _own(sight, name, named)):
+    is_match = condition_of(matchers)
+    matches: list[Series] = []
+    # Store hashes, because this many label sets would burden the garbage collector.
+    seen_hashes = set[int]()
+    for source in (_sent(sight, name, resource_labels), _own(sight, name, resource_labels)):
         async with database.read() as db:
             ids = [row["id"] for row in await rows.fetch_all(db, source.ids.order_by(source.key))]
         for at in range(0, len(ids), AT_ONCE):
-            some = source.rows.where(source.key.in_(ids[at : at + AT_ONCE]))
+            batch_query = source.rows.where(source.key.in_(ids[at : at + AT_ONCE]))
             async with database.read() as db:
-                held = await rows.fetch_all(db, some.order_by(source.key))
-            async for row in in_turns(held, max(1, 2 * AT_ONCE // (1 + len(matchers)))):
+                batch_rows = await rows.fetch_all(db, batch_query.order_by(source.key))
+            async for row in in_turns(batch_rows, max(1, 2 * AT_ONCE // (1 + len(matchers)))):
                 if row["project_id"] not in source.projects and not sight.of_all:
-                    continue  # it has changed hands meanwhile
-                one = source.read(row)
-                told = hash(tuple(one.labels.items()))
-                if told in known:  # users of a project may call resources alike
-                    one.labels["resource_id"] = row["row_id"]
-                known.add(told)
-                if fits(one.labels):
-                    found.append(one)
-            if len(found) > FOUND_MAX:
+                    continue  # The row has moved to another project since the ID query.
+                candidate = source.read(row)
+                label_hash = hash(tuple(candidate.labels.items()))
+                # Users of a project can give different resources the same name.
+                if label_hash in seen_hashes:
+                    candidate.labels["resource_id"] = row["row_id"]
+                seen_hashes.add(label_hash)
+                if is_match(candidate.labels):
+                    matches.append(candidate)
+            if len(matches) > FOUND_MAX:
                 text = f"a selector matches more than {FOUND_MAX} series: name more labels"
                 raise QueryRefused(text)
             await give_way()
-    return found
+    return matches
 
 
-def _sent(sight: TenantScope, name: str | None, named: Labels) -> Source:
-    seen = {sight.project_id} | ({SERVICE.project_id} if sight.of_all else set())
-    ids = sa.select(SERIES.c.id).where(SERIES.c.project_id.in_(seen))
+def _sent(sight: TenantScope, name: str | None, resource_labels: Labels) -> Source:
+    visible_projects = {sight.project_id} | ({SERVICE.project_id} if sight.of_all else set())
+    ids = sa.select(SERIES.c.id).where(SERIES.c.project_id.in_(visible_projects))
     if name is not None:
         ids = ids.where(SERIES.c.name == name)
-    ids = ids.where(*(SERIES.c.labels[one].as_string() == value for one, value in named.items()))
+    ids = ids.where(
+        *(SERIES.c.labels[label].as_string() == value for label, value in resource_labels.items())
+    )
     columns = SERIES.c.id, SERIES.c.id.label("row_id"), SERIES.c.project_id, SERIES.c.labels
-    every = sa.select(*columns)
-    return Source(ids, every, SERIES.c.id, lambda row: Series(row["id"], row["labels"]), seen)
+    row_query = sa.select(*columns)
+    return Source(
+        ids, row_query, SERIES.c.id, lambda row: Series(row["id"], row["labels"]), visible_projects
+    )
 
 
-def _own(sight: TenantScope, name: str | None, named: Labels) -> Source:
+def _own(sight: TenantScope, name: str | None, resource_labels: Labels) -> Source:
     now = (RESOURCES.c.id == METRICS.c.resource_id) & RESOURCES.c.revision_end_us.is_(None)
     columns: list[sa.ColumnElement[Any]] = [METRICS.c.id, METRICS.c.name, METRICS.c.unit]
     columns.append(RESOURCES.c.id.label("row_id"))
     columns += [
-        RESOURCES.c[one] for one in ("project_id", "user_id", "original_resource_id", "attributes")
+        RESOURCES.c[column_name]
+        for column_name in ("project_id", "user_id", "original_resource_id", "attributes")
     ]
-    every = sa.select(*columns).join(RESOURCES, now)
+    row_query = sa.select(*columns).join(RESOURCES, now)
     ids = sa.select(METRICS.c.id).join(RESOURCES, now).where(METRICS.c.name.is_not(None))
     if not sight.of_all:
         ids = ids.where(RESOURCES.c.project_id == sight.project_id)
     if name is not None:
         is_ours = name.startswith(OWN) and METRIC.fullmatch(name)
-        # what Prometheus does not have in names is `_` there, and that is any character to LIKE
+        # Characters that Prometheus forbids in names appear as `_`, which LIKE treats as any
+        # character.
         same = METRICS.c.name.like(name.removeprefix(OWN))
         ids = ids.where(same if is_ours else sa.false())
     resource = RESOURCES.c.original_resource_id
-    if "resource" in named:
-        ids = ids.where(resource == named["resource"])
-    if "instance" in named:
+    if "resource" in resource_labels:
+        ids = ids.where(resource == resource_labels["resource"])
+    if "instance" in resource_labels:
         server = sa.cast(RESOURCES.c.attributes["instance_id"].as_string(), sa.String)
-        ids = ids.where((resource == named["instance"]) | (server == named["instance"]))
-    return Source(ids, every, METRICS.c.id, _measured, {sight.project_id})
+        ids = ids.where(
+            (resource == resource_labels["instance"]) | (server == resource_labels["instance"])
+        )
+    return Source(ids, row_query, METRICS.c.id, _measured, {sight.project_id})
 
 
 def name_of(meter: str) -> str:
-    """What the series of a meter are called."""
+    """Return the Prometheus series name for a meter."""
     return OWN + STRANGE.sub("_", meter)
 
 
@@ -279,12 +332,13 @@ def _measured(row: Row) -> Series:
 
 
 def _labels(row: Row) -> Labels:
-    """As Ceilometer's exporter has them."""
+    """Return the labels that Ceilometer's exporter would give a metric row."""
     parts, attributes = row["name"].split("."), row["attributes"]
     resource, server = row["original_resource_id"], attributes.get("instance_id")
-    if not isinstance(server, str):  # databases would spell it otherwise, and not find it
+    # Databases format non-string values differently, so a lookup would not find them.
+    if not isinstance(server, str):
         server = ""
-    told: dict[str, Any] = {
+    labels: dict[str, Any] = {
         LEADING.sub("_", STRANGE.sub("_", parts[0])): parts[2] if len(parts) > 2 else resource,
         NAME: name_of(row["name"]),
         "publisher": "ceilometer",
@@ -294,9 +348,9 @@ def _labels(row: Row) -> Labels:
         "user": row["user_id"],
         "unit": row["unit"],
         "resource": resource,
-        "instance": server or resource,  # a server's with its disks and interfaces
+        "instance": server or resource,  # Groups a server with its disks and interfaces.
         "vm_instance": attributes.get("host"),
         "resource_name": attributes.get("display_name") or attributes.get("name"),
         "server_group": attributes.get("server_group"),
     }
-    return {name: str(value) for name, value in told.items() if value}
+    return {name: str(value) for name, value in labels.items() if value}

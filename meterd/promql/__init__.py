@@ -1,4 +1,5 @@
-"""PromQL over points: what Prometheus 2.42 answers, calculated for all steps of a query at once.
+"""PromQL evaluator compatible with Prometheus 2.42, vectorised over query steps.
 
-The evaluator only ever gets the series that its caller may see, so no query can reach another project's.
+The evaluator receives only the series that the caller may see, so a query cannot reach another
+project's series.
 """

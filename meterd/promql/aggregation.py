@@ -1,4 +1,4 @@
-"""Many series become few: `sum by (job) (…)`. Pure."""
+"""PromQL aggregation operators, such as `sum by (job) (…)`. Pure."""
 
 from __future__ import annotations
 
@@ -18,22 +18,27 @@ from meterd.promql.vector import (
     key_of,
 )
 
-GROUPS_MAX = 10_000  # of count_values
-CELLS_MAX = 5_000_000  # of their values at all steps
+GROUPS_MAX = 10_000  # Maximum number of series that count_values creates.
+CELLS_MAX = 5_000_000  # Maximum number of values in those series, over all steps.
 
 
 def grouped(
     rows: Sequence[Row], labels: Sequence[str] | None, *, without: bool
 ) -> list[tuple[Labels, list[Row]]]:
-    """Rows that agree in some labels, or in all but those; without any, all rows together."""
+    """Group rows by `labels`, or by all other labels if `without` is true.
+
+    Grouping by no labels puts all rows in one group.
+    """
     groups: dict[tuple[tuple[str, str], ...], tuple[Labels, list[Row]]] = {}
-    named = frozenset(labels or ())
+    label_names = frozenset(labels or ())
     for row in rows:
         if without:
-            kept = {k: v for k, v in row.labels.items() if k not in named and k != NAME}
+            group_labels = {
+                k: v for k, v in row.labels.items() if k not in label_names and k != NAME
+            }
         else:
-            kept = {k: v for k, v in row.labels.items() if k in named}
-        groups.setdefault(key_of(kept), (kept, []))[1].append(row)
+            group_labels = {k: v for k, v in row.labels.items() if k in label_names}
+        groups.setdefault(key_of(group_labels), (group_labels, []))[1].append(row)
     return list(groups.values())
 
 
@@ -86,7 +91,7 @@ SIMPLE: Mapping[str, Callable[[Floats, Flags], Floats]] = {
 
 
 def _quantiles(values: Floats, present: Flags, share: Floats) -> Floats:
-    """Of each step, by linear interpolation; what is no number comes first."""
+    """Return the quantile at each step by linear interpolation. NaN sorts first."""
     order = np.lexsort((values, ~np.isnan(values), ~present), axis=0)
     ordered = np.take_along_axis(values, order, 0)
     last = np.maximum(present.sum(0) - 1, 0)
@@ -101,22 +106,25 @@ def _quantiles(values: Floats, present: Flags, share: Floats) -> Floats:
 
 
 def _first(rows: Sequence[Row], count: Floats, *, largest: bool) -> list[Row]:
-    """The largest or smallest of each step, by themselves; of one step they come in order."""
+    """Select the `count` largest or smallest rows, independently at each step.
+
+    For a single step, the rows are returned in sorted order.
+    """
     values, present = _stacked(rows)
     if np.isnan(count).any() or (np.abs(count) > 1 << 62).any():
         raise QueryRefused("Scalar value overflows int64")
     order = np.lexsort((-values if largest else values, ~present), axis=0)  # NaN sorts last.
-    place = np.empty_like(order)
-    np.put_along_axis(place, order, np.arange(len(rows))[:, None], 0)
-    kept = present & (place < np.floor(count))
-    chosen = [row._replace(present=flags) for row, flags in zip(rows, kept, strict=True)]
-    if kept.shape[1] == 1:
+    rank = np.empty_like(order)
+    np.put_along_axis(rank, order, np.arange(len(rows))[:, None], 0)
+    selected = present & (rank < np.floor(count))
+    chosen = [row._replace(present=flags) for row, flags in zip(rows, selected, strict=True)]
+    if selected.shape[1] == 1:
         chosen = [chosen[number] for number in order[:, 0]]
     return [row for row in chosen if row.present.any()]
 
 
 def _values(labels: Labels, rows: Sequence[Row], name: str) -> list[Row]:
-    """How often each value is there."""
+    """Count the occurrences of each distinct value at each step."""
     values, present = _stacked(rows)
     steps = present.shape[1]
     different, number = np.unique(values[present], return_inverse=True)
@@ -133,16 +141,21 @@ def _values(labels: Labels, rows: Sequence[Row], name: str) -> list[Row]:
 
 
 def _summed(rows: Sequence[Row]) -> list[Row]:
-    """Groups that differed in the label which now has the value are one."""
-    found: dict[tuple[tuple[str, str], ...], Row] = {}
+    """Sum rows with equal labels.
+
+    Such rows come from groups that differed only in the label that count_values overwrote.
+    """
+    rows_by_key: dict[tuple[tuple[str, str], ...], Row] = {}
     for row in rows:
         key = key_of(row.labels)
-        held = found.get(key)
-        if held is None:
-            found[key] = row
+        existing = rows_by_key.get(key)
+        if existing is None:
+            rows_by_key[key] = row
         else:
-            found[key] = Row(held.labels, held.values + row.values, held.present | row.present)
-    return list(found.values())
+            rows_by_key[key] = Row(
+                existing.labels, existing.values + row.values, existing.present | row.present
+            )
+    return list(rows_by_key.values())
 
 
 def aggregated(
@@ -153,23 +166,28 @@ def aggregated(
     *,
     without: bool,
 ) -> list[Row]:
-    """What an aggregation operator makes of rows. Raises QueryRefused."""
+    """Apply an aggregation operator to rows.
+
+    Raises:
+        QueryRefused: The operator is unsupported, its parameter is out of range, or the result is
+            too large.
+    """
     result: list[Row] = []
-    for kept, members in grouped(rows, labels, without=without):
+    for group_labels, members in grouped(rows, labels, without=without):
         if operation in {"topk", "bottomk"}:
             assert isinstance(parameter, np.ndarray)
             result += _first(members, parameter, largest=operation == "topk")
         elif operation == "count_values":
             assert isinstance(parameter, str)
-            result += _values(kept, members, parameter)
+            result += _values(group_labels, members, parameter)
         else:
             values, present = _stacked(members)
             if operation == "quantile":
                 assert isinstance(parameter, np.ndarray)
-                made = _quantiles(values, present, parameter)
+                group_values = _quantiles(values, present, parameter)
             elif operation in SIMPLE:
-                made = SIMPLE[operation](values, present)
+                group_values = SIMPLE[operation](values, present)
             else:
                 raise QueryRefused(f"the operator {operation} is not built", "bad_data")
-            result.append(Row(kept, made, np.asarray(present.any(0))))
+            result.append(Row(group_labels, group_values, np.asarray(present.any(0))))
     return _summed(result) if operation == "count_values" else result

@@ -1,6 +1,8 @@
-"""PromQL as the meter daemon answers it: which selectors a query has, and its result in the form of Prometheus's API.
+"""PromQL calculations of the meter daemon: list selectors and evaluate queries.
 
-Requests are plain data. The API process asks for the selectors first, finds the series of its caller that match, and sends them along.
+Requests are plain data, and results have the format of the Prometheus API. The API process first
+requests the selectors of a query. It then finds the caller's matching series and sends them with
+the query.
 """
 
 from __future__ import annotations
@@ -24,16 +26,19 @@ from meterd.promql.text import number_text
 from meterd.promql.vector import Floats, Labels, Row, Times
 
 MS_NS = 1_000_000
-STEPS_MAX = 11_000  # as in Prometheus
-READ_SERIES = 200  # at once
-SAMPLES_MAX = 10_000_000  # of all selectors of a query together, which are in memory at once
-VALUES_MAX = 2_000_000  # in one answer
+STEPS_MAX = 11_000  # Same limit as in Prometheus.
+READ_SERIES = 200  # Series per read call.
+# Total over all selectors of a query, whose samples are in memory together.
+SAMPLES_MAX = 10_000_000
+VALUES_MAX = 2_000_000  # Per response.
 
 
 class QueryRequest(msgspec.Struct, frozen=True):
-    """A query. `step_ms` is 0 for one moment. `series`: of each selector, in the order of `selectors`, the caller's metrics with their labels.
+    """A PromQL query with the series that it may read.
 
-    `longer_ms` stands for `lookback_ms` with series of some names.
+    `step_ms` is 0 for an instant query. `series` lists the caller's metric IDs and labels for each
+    selector, in the order that `selectors` returns. `longer_ms` overrides `lookback_ms` by series
+    name.
     """
 
     query: str
@@ -45,58 +50,84 @@ class QueryRequest(msgspec.Struct, frozen=True):
     longer_ms: dict[str, int] = {}
 
 
-def _needs(asked: QueryRequest, root: Any) -> dict[Selector, tuple[int, int]]:
-    """Each selector once, with the times between which its samples are needed."""
-    found: dict[Selector, tuple[int, int]] = {}
+def _needs(query_request: QueryRequest, root: Any) -> dict[Selector, tuple[int, int]]:
+    """Return each distinct selector with the time range of the samples it needs."""
+    ranges: dict[Selector, tuple[int, int]] = {}
     need: SelectorRange
-    for need in queries.needs(root, asked.start_ms, asked.end_ms, asked.lookback_ms):
-        first, last = found.get(need.selector, (need.first_ms, need.last_ms))
-        found[need.selector] = (min(first, need.first_ms), max(last, need.last_ms))
-    return found
+    for need in queries.needs(
+        root, query_request.start_ms, query_request.end_ms, query_request.lookback_ms
+    ):
+        first, last = ranges.get(need.selector, (need.first_ms, need.last_ms))
+        ranges[need.selector] = (min(first, need.first_ms), max(last, need.last_ms))
+    return ranges
 
 
 async def selectors(points: Points, request: Any) -> list[list[Matcher]]:
-    """What a query selects: lists of (label, operator, value). Raises QueryRefused."""
+    """Return the selectors of a query, each as a list of (label, operator, value).
+
+    Raises:
+        QueryRefused: The query is invalid.
+    """
     del points
-    asked = msgspec.convert(request, QueryRequest)
-    return [list(selector) for selector in _needs(asked, queries.parsed(asked.query))]
+    query_request = msgspec.convert(request, QueryRequest)
+    return [
+        list(selector) for selector in _needs(query_request, queries.parsed(query_request.query))
+    ]
 
 
 async def evaluate(points: Points, request: Any) -> dict[str, Any]:
-    """`{"resultType": …, "result": …}`. Raises QueryRefused."""
-    asked = msgspec.convert(request, QueryRequest)
-    root = queries.parsed(asked.query)
-    times = _times(asked)
-    needs = _needs(asked, root)
-    if len(needs) != len(asked.series):
+    """Evaluate a query and return `{"resultType": …, "result": …}`.
+
+    Raises:
+        QueryRefused: The query is invalid or exceeds a limit.
+    """
+    query_request = msgspec.convert(request, QueryRequest)
+    root = queries.parsed(query_request.query)
+    times = _times(query_request)
+    needs = _needs(query_request, root)
+    if len(needs) != len(query_request.series):
         raise QueryRefused("the series of each selector have to be given", "bad_data")
-    held: dict[Selector, list[tuple[Labels, Samples]]] = {}
-    count, query = 0, Query(asked.start_ms, asked.end_ms, asked.lookback_ms, asked.longer_ms)
-    for selector, series in zip(needs, asked.series, strict=True):
+    loaded: dict[Selector, list[tuple[Labels, Samples]]] = {}
+    count, query = (
+        0,
+        Query(
+            query_request.start_ms,
+            query_request.end_ms,
+            query_request.lookback_ms,
+            query_request.longer_ms,
+        ),
+    )
+    for selector, series in zip(needs, query_request.series, strict=True):
         first_ms, last_ms = needs[selector]
         if series:
-            first_ms -= max(query.lookback_of(labels) for _, labels in series) - asked.lookback_ms
-        held[selector] = await _read(points, series, first_ms, last_ms, SAMPLES_MAX - count)
-        count += sum(len(samples.times) for _, samples in held[selector])
-    evaluation = Evaluation(query, held)
-    return await turns_aside(partial(_answered, evaluation, asked, root, times))
+            first_ms -= (
+                max(query.lookback_of(labels) for _, labels in series) - query_request.lookback_ms
+            )
+        loaded[selector] = await _read(points, series, first_ms, last_ms, SAMPLES_MAX - count)
+        count += sum(len(samples.times) for _, samples in loaded[selector])
+    evaluation = Evaluation(query, loaded)
+    return await turns_aside(partial(_answered, evaluation, query_request, root, times))
 
 
-async def _answered(evaluation: Evaluation, asked: QueryRequest, root: Any, times: Times) -> Any:
-    if not asked.step_ms and queries.is_range(root):
-        found = await evaluation.ranges(root, times)
-        return _matrix([(labels, _within(window)) for labels, window in found])
+async def _answered(
+    evaluation: Evaluation, query_request: QueryRequest, root: Any, times: Times
+) -> Any:
+    if not query_request.step_ms and queries.is_range(root):
+        windows = await evaluation.ranges(root, times)
+        return _matrix([(labels, _within(window)) for labels, window in windows])
     value = await evaluation.value(root, times)
-    return _range(value, times) if asked.step_ms else _moment(value, times)
+    return _range(value, times) if query_request.step_ms else _moment(value, times)
 
 
-def _times(asked: QueryRequest) -> Times:
-    if not asked.step_ms:
-        return np.array([asked.start_ms], np.int64)
-    if (asked.end_ms - asked.start_ms) // asked.step_ms >= STEPS_MAX:
+def _times(query_request: QueryRequest) -> Times:
+    if not query_request.step_ms:
+        return np.array([query_request.start_ms], np.int64)
+    if (query_request.end_ms - query_request.start_ms) // query_request.step_ms >= STEPS_MAX:
         message = "exceeded maximum resolution of 11,000 points per timeseries. Try decreasing the query resolution (?step=XX)"
         raise QueryRefused(message, "bad_data")
-    return np.arange(asked.start_ms, asked.end_ms + 1, asked.step_ms, dtype=np.int64)
+    return np.arange(
+        query_request.start_ms, query_request.end_ms + 1, query_request.step_ms, dtype=np.int64
+    )
 
 
 async def _read(
@@ -106,26 +137,30 @@ async def _read(
     last_ms: int,
     most: int,
 ) -> list[tuple[Labels, Samples]]:
-    """Samples of series between two times. Raises QueryRefused for more than `most`."""
-    found: list[tuple[Labels, Samples]] = []
+    """Read the samples of the series from `first_ms` to `last_ms`, inclusive.
+
+    Raises:
+        QueryRefused: There are more than `most` samples.
+    """
+    loaded: list[tuple[Labels, Samples]] = []
     start_ns, stop_ns = max(first_ms * MS_NS, START_NS), min((last_ms + 1) * MS_NS, END_NS)
     for start in range(0, len(series), READ_SERIES):
-        some = series[start : start + READ_SERIES]
-        ids = [metric_id for metric_id, _ in some]
+        batch = series[start : start + READ_SERIES]
+        ids = [metric_id for metric_id, _ in batch]
         read = await points.read(ids, start_ns, stop_ns)
-        most -= sum(len(one.timestamps) for one in read.values())
+        most -= sum(len(stored_series.timestamps) for stored_series in read.values())
         if most < 0:
             raise QueryRefused(f"the query needs more than {SAMPLES_MAX} samples: ask for less")
-        for metric_id, labels in some:
+        for metric_id, labels in batch:
             if metric_id in read:
-                held = read[metric_id]
-                found.append((labels, Samples(held.timestamps // MS_NS, held.values)))
+                stored = read[metric_id]
+                loaded.append((labels, Samples(stored.timestamps // MS_NS, stored.values)))
         await asyncio.sleep(0)
-    return found
+    return loaded
 
 
 def _within(window: Any) -> Samples:
-    """The samples of the only window of a query for one moment."""
+    """Return the samples in the single window of an instant query."""
     part = slice(int(window.start[0]), int(window.end[0]))
     return Samples(window.samples.times[part], window.samples.values[part])
 
@@ -141,17 +176,17 @@ def _seconds(time_ms: int) -> float:
     return time_ms // 1000 if time_ms % 1000 == 0 else time_ms / 1000
 
 
-def _matrix(found: Sequence[tuple[Labels, Samples]]) -> dict[str, Any]:
-    if sum(len(samples.times) for _, samples in found) > VALUES_MAX:
+def _matrix(labelled_samples: Sequence[tuple[Labels, Samples]]) -> dict[str, Any]:
+    if sum(len(samples.times) for _, samples in labelled_samples) > VALUES_MAX:
         raise QueryRefused(f"the answer would have more than {VALUES_MAX} values")
     result = [
         {"metric": dict(labels), "values": _pairs(*samples)}
-        for labels, samples in found
+        for labels, samples in labelled_samples
         if len(samples.times)
     ]
     return {
         "resultType": "matrix",
-        "result": sorted(result, key=lambda one: sorted(one["metric"].items())),
+        "result": sorted(result, key=lambda entry: sorted(entry["metric"].items())),
     }
 
 

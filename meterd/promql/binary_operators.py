@@ -1,4 +1,4 @@
-"""Operators between two sides: numbers, series, or both (`a / on (job) group_left b`). Pure."""
+"""PromQL binary operators on scalars and vectors (`a / on (job) group_left b`). Pure."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from meterd.promql.vector import NAME, Flags, Floats, Labels, Row, united, unnam
 
 MANY = "multiple matches for labels: many-to-one matching must be explicit (group_left/group_right)"
 TWICE = "multiple matches for labels: grouping labels must ensure unique matches"
-PAIRS_MAX = 200_000  # of series that one operator brings together
+PAIRS_MAX = 200_000  # Maximum number of series pairs that one operator may match.
 
 ARITHMETIC: Mapping[str, Callable[[Floats, Floats], Floats]] = {
     "+": np.add,
@@ -31,21 +31,25 @@ COMPARISONS: Mapping[str, Callable[[Floats, Floats], Flags]] = {
     ">=": np.greater_equal,
     "<=": np.less_equal,
 }
-KEEPS_NAME = frozenset({"atan2"})  # between series, as in Prometheus
+KEEPS_NAME = frozenset({"atan2"})  # Between two vectors, as in Prometheus.
 SETS = frozenset({"and", "or", "unless"})
 
 
 class Matching(NamedTuple):
-    """How series of both sides find each other. `many`: the side of which several may have one partner, "left", "right" or none."""
+    """The vector matching rules of a binary operation.
+
+    `many` names the side on which several series may match one series: "left", "right" or empty.
+    """
 
     labels: frozenset[str] = frozenset()
     on: bool = False
     many: str = ""
-    included: tuple[str, ...] = ()  # labels that the many take over from the one
-    as_flag: bool = False  # comparisons give 0 or 1 and keep all
+    included: tuple[str, ...] = ()  # Labels copied from the "one" side to the "many" side.
+    # The `bool` modifier: comparisons return 0 or 1 instead of filtering.
+    as_flag: bool = False
 
     def signature(self, labels: Labels) -> tuple[tuple[str, str], ...]:
-        """What partners have in common."""
+        """Return the labels on which two matching series must agree."""
         if self.on:
             return tuple(sorted((k, v) for k, v in labels.items() if k in self.labels))
         return tuple(
@@ -54,7 +58,7 @@ class Matching(NamedTuple):
 
 
 def of_numbers(operation: str, left: Floats, right: Floats) -> Floats:
-    """Both sides are numbers; a comparison gives 0 or 1."""
+    """Apply an operator to two scalars. A comparison returns 0 or 1."""
     if operation in ARITHMETIC:
         return ARITHMETIC[operation](left, right)
     return COMPARISONS[operation](left, right).astype(np.float64)
@@ -63,53 +67,58 @@ def of_numbers(operation: str, left: Floats, right: Floats) -> Floats:
 def with_number(
     operation: str, rows: Sequence[Row], number: Floats, *, first: bool, as_flag: bool
 ) -> list[Row]:
-    """One side is a number, with `first` the left one."""
+    """Apply an operator to a vector and a scalar.
+
+    If `first` is true, the scalar is the left operand.
+    """
     result = []
     for row in rows:
         left, right = (number, row.values) if first else (row.values, number)
         if operation in COMPARISONS and not as_flag:
-            kept = row.present & COMPARISONS[operation](left, right)
-            result.append(row._replace(present=kept))
+            passes = row.present & COMPARISONS[operation](left, right)
+            result.append(row._replace(present=passes))
         else:
-            made = of_numbers(operation, left, right)
-            result.append(Row(unnamed(row.labels), made, row.present))
+            values = of_numbers(operation, left, right)
+            result.append(Row(unnamed(row.labels), values, row.present))
     return _told(result)
 
 
 def _told(rows: Sequence[Row]) -> list[Row]:
-    found = [row for row in rows if row.present.any()]
-    return united(found, "vector cannot contain metrics with the same labelset")
+    non_empty = [row for row in rows if row.present.any()]
+    return united(non_empty, "vector cannot contain metrics with the same labelset")
 
 
 def _by_signature(
     rows: Sequence[Row], matching: Matching
 ) -> dict[tuple[tuple[str, str], ...], list[Row]]:
-    found: dict[tuple[tuple[str, str], ...], list[Row]] = {}
+    groups: dict[tuple[tuple[str, str], ...], list[Row]] = {}
     for row in rows:
-        found.setdefault(matching.signature(row.labels), []).append(row)
-    return found
+        groups.setdefault(matching.signature(row.labels), []).append(row)
+    return groups
 
 
 def _any(rows: Sequence[Row], steps: int) -> Flags:
-    found = np.zeros(steps, np.bool_)
+    present = np.zeros(steps, np.bool_)
     for row in rows:
-        found |= row.present
-    return found
+        present |= row.present
+    return present
 
 
 def of_sets(
     operation: str, left: Sequence[Row], right: Sequence[Row], matching: Matching
 ) -> list[Row]:
-    """`and`, `or`, `unless`."""
+    """Apply one of the set operators `and`, `or` and `unless`."""
     if not left or not right:
         return {"and": [], "or": [*left, *right], "unless": list(left)}[operation]
     steps = len(left[0].present)
     if operation == "or":
-        known = _by_signature(left, matching)
-        there = {key: _any(rows, steps) for key, rows in known.items()}
+        left_groups = _by_signature(left, matching)
+        left_present = {key: _any(rows, steps) for key, rows in left_groups.items()}
         nowhere = np.zeros(steps, np.bool_)
         more = [
-            row._replace(present=row.present & ~there.get(matching.signature(row.labels), nowhere))
+            row._replace(
+                present=row.present & ~left_present.get(matching.signature(row.labels), nowhere)
+            )
             for row in right
         ]
         return _told([*left, *more])
@@ -119,14 +128,14 @@ def of_sets(
         partner = others.get(matching.signature(row.labels))
         if partner is None:
             partner = np.zeros(steps, np.bool_)
-        kept = row.present & (partner if operation == "and" else ~partner)
-        if kept.any():
-            result.append(row._replace(present=kept))
+        present = row.present & (partner if operation == "and" else ~partner)
+        if present.any():
+            result.append(row._replace(present=present))
     return result
 
 
-def _labels(operation: str, many: Labels, one: Labels, matching: Matching) -> Labels:
-    """What the result of a pair is called."""
+def _labels(operation: str, many: Labels, one_side: Labels, matching: Matching) -> Labels:
+    """Return the result labels for a matched pair of series."""
     labels = dict(many)
     if operation in ARITHMETIC.keys() - KEEPS_NAME or matching.as_flag:
         labels.pop(NAME, None)
@@ -136,8 +145,8 @@ def _labels(operation: str, many: Labels, one: Labels, matching: Matching) -> La
         else:
             labels = {k: v for k, v in labels.items() if k not in matching.labels}
     for name in matching.included:
-        if one.get(name):
-            labels[name] = one[name]
+        if one_side.get(name):
+            labels[name] = one_side[name]
         else:
             labels.pop(name, None)
     return labels
@@ -146,7 +155,11 @@ def _labels(operation: str, many: Labels, one: Labels, matching: Matching) -> La
 def of_series(
     operation: str, left: Sequence[Row], right: Sequence[Row], matching: Matching
 ) -> list[Row]:
-    """Arithmetic and comparisons, pair by pair. Raises QueryRefused where a partner is not the only one."""
+    """Apply an arithmetic or comparison operator to each matched pair of series.
+
+    Raises:
+        QueryRefused: A match is ambiguous, or there are more than `PAIRS_MAX` pairs.
+    """
     swapped = matching.many == "right"
     many, ones = (right, left) if swapped else (left, right)
     partners = _by_signature(ones, matching)
@@ -156,24 +169,26 @@ def of_series(
             message = f"found duplicate series for the match group on the {side} hand-side of the operation: many-to-many matching not allowed: matching labels must be unique on one side"
             raise QueryRefused(message)
     result, count = [], 0
-    taken: dict[tuple[tuple[str, str], ...], Flags] = {}
+    matched_steps: dict[tuple[tuple[str, str], ...], Flags] = {}
     for row in many:
         key = matching.signature(row.labels)
-        for one in partners.get(key, ()):
+        for partner in partners.get(key, ()):
             count += 1
             if count > PAIRS_MAX:
                 raise QueryRefused(f"an operator brings together more than {PAIRS_MAX} series")
-            present = row.present & one.present
+            present = row.present & partner.present
             if not matching.many:
-                if key in taken and (taken[key] & present).any():
+                if key in matched_steps and (matched_steps[key] & present).any():
                     raise QueryRefused(MANY)
-                taken[key] = taken[key] | present if key in taken else present
-            a, b = (one.values, row.values) if swapped else (row.values, one.values)
+                matched_steps[key] = (
+                    matched_steps[key] | present if key in matched_steps else present
+                )
+            a, b = (partner.values, row.values) if swapped else (row.values, partner.values)
             if operation in COMPARISONS and not matching.as_flag:
-                present, made = present & COMPARISONS[operation](a, b), a
+                present, values = present & COMPARISONS[operation](a, b), a
             else:
-                made = of_numbers(operation, a, b)
+                values = of_numbers(operation, a, b)
             if present.any():
-                labels = _labels(operation, row.labels, one.labels, matching)
-                result.append(Row(labels, made, present))
+                labels = _labels(operation, row.labels, partner.labels, matching)
+                result.append(Row(labels, values, present))
     return united(result, TWICE)

@@ -1,4 +1,7 @@
-"""Why a query cannot be answered: without numpy, because the API process knows it too. Pure."""
+"""PromQL errors. Pure.
+
+This module avoids numpy because the API process also imports it.
+"""
 
 from __future__ import annotations
 
@@ -8,7 +11,7 @@ BAD_DATA, EXECUTION = "bad_data", "execution"
 
 
 class QueryRefused(Refused):
-    """A query that cannot be answered; `code` is Prometheus's name of the kind of error."""
+    """A query that cannot be evaluated. `code` is the Prometheus error type."""
 
     def __init__(self, message: str, kind: str = EXECUTION) -> None:
         super().__init__(kind, message)

@@ -1,4 +1,7 @@
-"""Expressions to values at all steps of a query. It reads nothing: the samples of each selector are given to it."""
+"""Evaluation of PromQL expressions at all steps of a query.
+
+The evaluator does no I/O: the caller supplies the samples of each selector.
+"""
 
 from __future__ import annotations
 
@@ -30,14 +33,14 @@ from meterd.promql.vector import (
 )
 
 SUBQUERY_STEPS_MAX = 50_000
-VALUES_MAX = 20_000_000  # series times steps, of all selectors of a query together
+VALUES_MAX = 20_000_000  # Series times steps, totalled over all selectors of a query.
 
 Held = Mapping[Selector, Sequence[tuple[Labels, Samples]]]
 Value = Floats | str | list[Row]
 
 
 class Query(NamedTuple):
-    """When an expression is looked at; milliseconds."""
+    """The time range and lookback periods of a query, in milliseconds."""
 
     start_ms: int
     end_ms: int
@@ -45,28 +48,35 @@ class Query(NamedTuple):
     longer_ms: Mapping[str, int]
 
     def lookback_of(self, labels: Labels) -> int:
-        """How old the last sample of a series may be."""
+        """Return the maximum age in milliseconds of the last sample of a series."""
         return self.longer_ms.get(labels.get(NAME, ""), self.lookback_ms)
 
 
 class Evaluation:
-    """One query over samples that were read for it."""
+    """The evaluation of one query over preloaded samples."""
 
-    def __init__(self, query: Query, held: Held) -> None:
+    def __init__(self, query: Query, loaded: Held) -> None:
         self._query = query
-        self._held = held
+        self._held = loaded
         self._values = 0
 
     async def value(self, node: Any, times: Times) -> Value:
-        """An expression at each time: a number, a text, or series. Raises QueryRefused."""
+        """Evaluate an expression at each time, returning a scalar, string or vector.
+
+        Raises:
+            QueryRefused: The expression is unsupported or exceeds a limit.
+        """
         with np.errstate(all="ignore"):
             return await self._value(node, times)
 
     async def _value(self, node: Any, times: Times) -> Value:
-        """Each operation is followed by a turn, also those of which one's result is the next one's argument."""
-        found = await self._worked_out(node, times)
+        """Evaluate a node, then yield to the event loop.
+
+        This also yields between operations that are nested in each other.
+        """
+        result = await self._worked_out(node, times)
         await asyncio.sleep(0)
-        return found
+        return result
 
     async def _worked_out(self, node: Any, times: Times) -> Value:
         if isinstance(node, parser.ParenExpr):
@@ -88,19 +98,22 @@ class Evaluation:
         raise QueryRefused(f"{type(node).__name__} stands where it cannot", "bad_data")
 
     async def rows(self, node: Any, times: Times) -> list[Row]:
-        """An expression that is series."""
-        found = await self._value(node, times)
-        assert isinstance(found, list), "the parser has seen to it"
-        return found
+        """Evaluate an expression of type instant vector."""
+        result = await self._value(node, times)
+        assert isinstance(result, list), "the parser has seen to it"
+        return result
 
     async def number(self, node: Any, times: Times) -> Floats:
-        """An expression that is a number at each step."""
-        found = await self._value(node, times)
-        assert isinstance(found, np.ndarray), "the parser has seen to it"
-        return found
+        """Evaluate an expression of type scalar."""
+        result = await self._value(node, times)
+        assert isinstance(result, np.ndarray), "the parser has seen to it"
+        return result
 
     def _count(self, values: int) -> None:
-        """Whatever an expression keeps of them, there is memory for no more. Raises QueryRefused."""
+        """Count values against `VALUES_MAX` and raise QueryRefused beyond it.
+
+        The limit bounds memory even if the expression retains every value.
+        """
         self._values += values
         if self._values > VALUES_MAX:
             raise QueryRefused("the query has too many series and steps: ask for fewer")
@@ -111,50 +124,54 @@ class Evaluation:
         return moved - milliseconds(node.offset)
 
     async def _latest(self, node: Any, times: Times, *, when: bool = False) -> list[Row]:
-        """The last sample of each series that is not too old; with `when`, its time in seconds."""
+        """Return the latest sample of each series within its lookback period.
+
+        If `when` is true, return the sample's timestamp in seconds instead of its value.
+        """
         moved, result = self._moved(node, times), []
-        held = self._held.get(selector_of(node), ())
-        self._count(len(held) * len(times))
-        for labels, samples in held:
+        selected = self._held.get(selector_of(node), ())
+        self._count(len(selected) * len(times))
+        for labels, samples in selected:
             await asyncio.sleep(0)
             if not len(samples.times):
                 continue
-            place = np.searchsorted(samples.times, moved, side="right") - 1
-            at = np.maximum(place, 0)
+            index = np.searchsorted(samples.times, moved, side="right") - 1
+            at = np.maximum(index, 0)
             values = samples.values[at]
             fresh = samples.times[at] >= moved - self._query.lookback_of(labels)
-            present = (place >= 0) & fresh & (values.view(np.int64) != STALE_BITS)
+            present = (index >= 0) & fresh & (values.view(np.int64) != STALE_BITS)
             if present.any():
-                told = samples.times[at] / 1000 if when else values
-                result.append(Row(labels, told, present))
+                output = samples.times[at] / 1000 if when else values
+                result.append(Row(labels, output, present))
         return result
 
     async def ranges(self, node: Any, times: Times) -> list[tuple[Labels, Windows]]:
-        """Each series of a range expression with its window at each step."""
+        """Return each series of a range expression with its window at each step."""
         while isinstance(node, parser.ParenExpr):
             node = node.expr
         length = milliseconds(node.range)
         if isinstance(node, parser.MatrixSelector):
             until = self._moved(node.vector_selector, times)
-            held = self._held.get(selector_of(node.vector_selector), ())
+            selected = self._held.get(selector_of(node.vector_selector), ())
         else:
             until = self._moved(node, times)
-            held = await self._subquery(node, until, length)
-        self._count(len(held) * len(times))
+            selected = await self._subquery(node, until, length)
+        self._count(len(selected) * len(times))
         result = []
-        for labels, samples in held:
+        for labels, samples in selected:
             await asyncio.sleep(0)
-            known = range_functions.drop_stale_markers(samples)
-            result.append((labels, range_functions.windows_of(known, until, length, times)))
+            live_samples = range_functions.drop_stale_markers(samples)
+            result.append((labels, range_functions.windows_of(live_samples, until, length, times)))
         return result
 
     async def _subquery(
         self, node: Any, until: Times, length_ms: int
     ) -> list[tuple[Labels, Samples]]:
         step = milliseconds(node.step) or SUBQUERY_STEP_MS
-        first = -((length_ms - int(until.min())) // step) * step  # rounded up to a whole step
+        # Round up to a multiple of the step.
+        first = -((length_ms - int(until.min())) // step) * step
         last = int(until.max())
-        if (last - first) // step >= SUBQUERY_STEPS_MAX:  # before there is any memory for them
+        if (last - first) // step >= SUBQUERY_STEPS_MAX:  # Check before allocating the steps.
             raise QueryRefused(f"a subquery has at most {SUBQUERY_STEPS_MAX} steps")
         grid = np.arange(first, last + 1, step, dtype=np.int64)
         if not len(grid):
@@ -202,56 +219,59 @@ class Evaluation:
             return united(
                 [row._replace(labels=unnamed(row.labels)) for row in rows], functions.SAME
             )
-        given = [await self._value(one, times) for one in arguments]
-        return _called(name, given, times)
+        argument_values = [await self._value(argument, times) for argument in arguments]
+        return _called(name, argument_values, times)
 
     async def _over_ranges(self, name: str, arguments: list[Any], times: Times) -> list[Row]:
         numbers, ranges = [], []
-        for one in arguments:
-            if isinstance(_bare(one), parser.MatrixSelector | parser.SubqueryExpr):
-                ranges = await self.ranges(one, times)
+        for argument in arguments:
+            if isinstance(_bare(argument), parser.MatrixSelector | parser.SubqueryExpr):
+                ranges = await self.ranges(argument, times)
             else:
-                numbers.append(await self.number(one, times))
+                numbers.append(await self.number(argument, times))
         result = []
         for labels, window in ranges:
             parts = []
             for part in range_functions.in_slices(name, window, *numbers):
                 parts.append(part)
                 await asyncio.sleep(0)
-            values, present = (np.concatenate(some) for some in zip(*parts, strict=True))
+            values, present = (np.concatenate(arrays) for arrays in zip(*parts, strict=True))
             if present.any():
-                kept = labels if name == "last_over_time" else unnamed(labels)
-                result.append(Row(kept, values, present))
+                result_labels = labels if name == "last_over_time" else unnamed(labels)
+                result.append(Row(result_labels, values, present))
         return united(result, functions.SAME)
 
     async def _absent(self, name: str, argument: Any, times: Times) -> list[Row]:
-        """One series with the labels that were asked for, at steps where nothing else is."""
-        there = np.zeros(len(times), np.bool_)
+        """Return a series that has a value at each step where the argument has none.
+
+        Its labels come from the selector.
+        """
+        present = np.zeros(len(times), np.bool_)
         if name == "absent":
             for row in await self.rows(argument, times):
-                there |= row.present
+                present |= row.present
         else:
             for _, window in await self.ranges(argument, times):
-                there |= window.end > window.start
-        if there.all():
+                present |= window.end > window.start
+        if present.all():
             return []
-        return [Row(_asked_labels(argument), np.ones(len(times)), ~there)]
+        return [Row(_asked_labels(argument), np.ones(len(times)), ~present)]
 
 
-def _called(name: str, given: list[Value], times: Times) -> Value:
-    """A function that looks at nothing but its arguments."""
+def _called(name: str, arguments: list[Value], times: Times) -> Value:
+    """Evaluate a function that depends only on its argument values and the step times."""
     seconds, steps = times / 1000, len(times)
     if name == "time":
         return seconds
     if name == "pi":
         return np.full(steps, np.pi)
     if name == "vector":
-        return [Row({}, np.asarray(given[0]), np.ones(steps, np.bool_))]
-    if name in functions.CALENDAR and not given:
+        return [Row({}, np.asarray(arguments[0]), np.ones(steps, np.bool_))]
+    if name in functions.CALENDAR and not arguments:
         return [Row({}, functions.CALENDAR[name](seconds), np.ones(steps, np.bool_))]
-    rows = next((one for one in given if isinstance(one, list)), [])
-    numbers = [one for one in given if isinstance(one, np.ndarray)]
-    texts = [one for one in given if isinstance(one, str)]
+    rows = next((argument for argument in arguments if isinstance(argument, list)), [])
+    numbers = [argument for argument in arguments if isinstance(argument, np.ndarray)]
+    texts = [argument for argument in arguments if isinstance(argument, str)]
     if name == "scalar":
         return functions.scalar_of(rows, steps)
     if name in {"sort", "sort_desc"}:
@@ -286,18 +306,21 @@ def _negative(value: Value) -> Value:
 
 
 def _asked_labels(node: Any) -> Labels:
-    """What a selector names exactly, and once."""
+    """Return the labels that a selector constrains with a single equality matcher."""
     node = _bare(node)
     if isinstance(node, parser.MatrixSelector):
         node = node.vector_selector
     if not isinstance(node, parser.VectorSelector):
         return {}
-    selector = [one for one in selector_of(node) if one.label != NAME]
-    count = {one.label: sum(other.label == one.label for other in selector) for one in selector}
+    selector = [matcher for matcher in selector_of(node) if matcher.label != NAME]
+    count = {
+        matcher.label: sum(other.label == matcher.label for other in selector)
+        for matcher in selector
+    }
     return {
-        one.label: one.value
-        for one in selector
-        if one.operator == "=" and one.value and count[one.label] == 1
+        matcher.label: matcher.value
+        for matcher in selector
+        if matcher.operator == "=" and matcher.value and count[matcher.label] == 1
     }
 
 
@@ -308,12 +331,12 @@ def _matching_of(modifier: Any) -> binary_operators.Matching:
         (parser.VectorMatchCardinality.ManyToOne, "left"),
         (parser.VectorMatchCardinality.OneToMany, "right"),
     )
-    given = modifier.matching
+    clause = modifier.matching
     if modifier.fill_values.lhs is not None or modifier.fill_values.rhs is not None:
         raise QueryRefused("fill modifiers are not built", "bad_data")
     return binary_operators.Matching(
-        labels=frozenset(given.labels if given else ()),
-        on=given is not None and given.type == parser.LabelModifierType.Include,
+        labels=frozenset(clause.labels if clause else ()),
+        on=clause is not None and clause.type == parser.LabelModifierType.Include,
         many=next((side for kind, side in sides if kind == modifier.card), ""),
         included=tuple(modifier.group_labels or ()),
         as_flag=modifier.return_bool,

@@ -1,4 +1,4 @@
-"""Functions over values at one moment (`clamp_max(x, 5)`). Pure."""
+"""PromQL functions on instant vectors, such as `clamp_max(x, 5)`. Pure."""
 
 from __future__ import annotations
 
@@ -20,7 +20,8 @@ from meterd.promql.vector import (
     unnamed,
 )
 
-LABEL_CHARS_MAX = 8192  # functions inside functions would double it again and again
+# Without a limit, nested functions could double a label's length repeatedly.
+LABEL_CHARS_MAX = 8192
 LABEL = re.compile(r"[a-zA-Z_][a-zA-Z0-9_]*")
 REFERENCE = re.compile(r"\$(?:(\$)|(\w+)|\{(\w+)\})")
 SAME = "vector cannot contain metrics with the same labelset"
@@ -69,7 +70,7 @@ ELEMENTS: Mapping[str, Callable[..., Floats]] = {
 
 
 def _part(unit: str, within: str) -> Callable[[Floats], Floats]:
-    """How many of a unit have passed within a larger one."""
+    """Return a function that counts the `unit`s elapsed in the current `within` unit."""
 
     def count(seconds: Floats) -> Floats:
         moment = seconds.astype("datetime64[s]")
@@ -85,7 +86,7 @@ def _days_in_month(seconds: Floats) -> Floats:
     return np.asarray(length, np.float64)
 
 
-# of seconds since 1970 UTC
+# Calendar functions, which take seconds since 1970 UTC.
 CALENDAR: Mapping[str, Callable[[Floats], Floats]] = {
     "day_of_month": lambda seconds: _part("D", "M")(seconds) + 1,
     "day_of_week": lambda seconds: (np.floor(seconds / 86400) + 4) % 7,
@@ -103,27 +104,34 @@ CALENDAR: Mapping[str, Callable[[Floats], Floats]] = {
 def label_replaced(
     rows: Sequence[Row], label: str, template: str, source: str, text: str
 ) -> list[Row]:
-    """Where a label matches, another is set from the parts of it that `template` names ($1). Raises QueryRefused."""
+    """Implement `label_replace`.
+
+    If the `source` label matches the pattern `text`, set `label` to `template` with its group
+    references (`$1`) expanded.
+
+    Raises:
+        QueryRefused: The pattern or label is invalid, or two results have the same labels.
+    """
     pattern = pattern_of(text)
     _check_label(label, "label_replace")
     result = []
     for row in rows:
-        found = pattern.match(row.labels.get(source, ""))
+        match = pattern.match(row.labels.get(source, ""))
         result.append(
             row
-            if found is None
-            else row._replace(labels=_set(row.labels, label, _expanded(template, found)))
+            if match is None
+            else row._replace(labels=_set(row.labels, label, _expanded(template, match)))
         )
     return united(result, SAME)
 
 
-def _expanded(template: str, found: Any) -> str:
+def _expanded(template: str, match: Any) -> str:
     def part(reference: re.Match[str]) -> str:
         if reference[1]:
             return "$"
         name = reference[2] or reference[3]
         try:
-            return found.group(int(name) if name.isdigit() else name) or ""
+            return match.group(int(name) if name.isdigit() else name) or ""
         except (IndexError, KeyError):
             return ""
 
@@ -133,7 +141,7 @@ def _expanded(template: str, found: Any) -> str:
 def _set(labels: Labels, name: str, value: str) -> Labels:
     if len(value) > LABEL_CHARS_MAX:
         raise QueryRefused(f"a label has at most {LABEL_CHARS_MAX} characters")
-    rest = {key: held for key, held in labels.items() if key != name}
+    rest = {key: label_value for key, label_value in labels.items() if key != name}
     return {**rest, name: value} if value else rest
 
 
@@ -143,12 +151,16 @@ def _check_label(name: str, function: str) -> None:
 
 
 def label_joined(rows: Sequence[Row], label: str, separator: str, *sources: str) -> list[Row]:
-    """A label is set to several others in a row. Raises QueryRefused."""
+    """Implement `label_join`: set `label` to the joined values of the `sources` labels.
+
+    Raises:
+        QueryRefused: The label is invalid or too long, or two results have the same labels.
+    """
     _check_label(label, "label_join")
     joined = [
         row._replace(
             labels=_set(
-                row.labels, label, separator.join(row.labels.get(one, "") for one in sources)
+                row.labels, label, separator.join(row.labels.get(source, "") for source in sources)
             )
         )
         for row in rows
@@ -157,7 +169,7 @@ def label_joined(rows: Sequence[Row], label: str, separator: str, *sources: str)
 
 
 def scalar_of(rows: Sequence[Row], steps: int) -> Floats:
-    """The value of the only series at each step; without one, or with several, no number."""
+    """Return the value of the only series at each step, or NaN unless exactly one."""
     if not rows:
         return np.full(steps, np.nan)
     present = np.array([row.present for row in rows])
@@ -166,7 +178,7 @@ def scalar_of(rows: Sequence[Row], steps: int) -> Floats:
 
 
 def ordered(rows: Sequence[Row], *, descending: bool) -> list[Row]:
-    """By value, if there is one step; queries over ranges have no order."""
+    """Sort rows by value for an instant query. Range query results stay unsorted."""
     if not rows or len(rows[0].values) != 1:
         return list(rows)
     sign = -1 if descending else 1
@@ -174,7 +186,7 @@ def ordered(rows: Sequence[Row], *, descending: bool) -> list[Row]:
 
 
 def histogram_quantiles(share: Floats, rows: Sequence[Row]) -> list[Row]:
-    """The quantile of histograms whose buckets are series with the label `le`."""
+    """Return a quantile of each histogram, whose buckets are series labelled `le`."""
     histograms: dict[tuple[tuple[str, str], ...], list[tuple[float, Row]]] = {}
     for row in rows:
         try:
@@ -184,59 +196,69 @@ def histogram_quantiles(share: Floats, rows: Sequence[Row]) -> list[Row]:
         rest = {name: value for name, value in row.labels.items() if name != "le"}
         histograms.setdefault(tuple(sorted(rest.items())), []).append((bound, row))
     with np.errstate(all="ignore"):
-        made = [
+        quantiles = [
             _quantile(unnamed(dict(labels)), buckets, share)
             for labels, buckets in histograms.items()
         ]
-    return united(made, SAME)
+    return united(quantiles, SAME)
 
 
 def _quantile(labels: Labels, buckets: list[tuple[float, Row]], share: Floats) -> Row:
     bounds = sorted({bound for bound, _ in buckets})
     present = np.zeros((len(bounds), len(share)), np.bool_)
     counts = np.zeros(present.shape)
-    for bound, row in buckets:  # equal bounds are one bucket ("1" and "1.0")
-        place = bounds.index(bound)
-        counts[place] += np.where(row.present, row.values, 0.0)
-        present[place] |= row.present
-    there = np.asarray(present.any(0))
+    for bound, row in buckets:  # Equal bounds ("1" and "1.0") form one bucket.
+        index = bounds.index(bound)
+        counts[index] += np.where(row.present, row.values, 0.0)
+        present[index] |= row.present
+    any_present = np.asarray(present.any(0))
     if math.isinf(bounds[-1]) and len(bounds) > 1:
         values = _interpolated(np.array(bounds), counts, present, share)
     else:
         values = np.full(len(share), np.nan)
     values = np.where(share < 0, -np.inf, np.where(share > 1, np.inf, values))
-    return Row(labels, np.where(np.isnan(share), np.nan, values), there)
+    return Row(labels, np.where(np.isnan(share), np.nan, values), any_present)
 
 
 def _interpolated(bounds: Floats, counts: Floats, present: Flags, share: Floats) -> Floats:
-    """Where the rank falls within its bucket, at each step; buckets that are missing there are as if they had never been."""
+    """Interpolate the quantile within its bucket at each step.
+
+    Buckets that have no value at a step are ignored for that step.
+    """
     counts = np.maximum.accumulate(np.where(present, counts, -np.inf), axis=0)
     steps, last = np.arange(len(share)), len(bounds) - 1
     number = np.arange(len(bounds))[:, None]
     before = np.maximum.accumulate(np.where(present, number, -1), axis=0)
-    before = np.vstack((np.full(len(share), -1), before[:-1]))  # the last bucket there, below each
+    # For each bucket, the nearest lower bucket that is present.
+    before = np.vstack((np.full(len(share), -1), before[:-1]))
     total = counts[last]
     rank = share * total
     reached = present & (counts >= rank)
     reached[last] = True
-    place = np.argmax(reached, axis=0)
-    below = before[place, steps]
+    bucket = np.argmax(reached, axis=0)
+    below = before[bucket, steps]
     start = np.where(below >= 0, bounds[below], 0.0)
     passed = np.where(below >= 0, counts[below, steps], 0.0)
-    end, count = bounds[place], counts[place, steps] - passed
+    end, count = bounds[bucket], counts[bucket, steps] - passed
     result = start + (end - start) * ((rank - passed) / count)
     result = np.where((below < 0) & (end <= 0), end, result)
-    result = np.where(place == last, start, result)
+    result = np.where(bucket == last, start, result)
     usable = present[last] & (present.sum(0) >= 2) & (total != 0)
     return np.where(usable, result, np.nan)
 
 
 def elementwise(name: str, rows: Sequence[Row], numbers: Sequence[Floats]) -> list[Row]:
-    """A function of each value. Raises QueryRefused."""
+    """Apply a function to each value of each row.
+
+    Raises:
+        QueryRefused: The function is unsupported, or two results have the same labels.
+    """
     function = ELEMENTS.get(name) or CALENDAR.get(name)
     if function is None:
         raise QueryRefused(f"the function {name} is not built", "bad_data")
     if name == "clamp":
         rows = [row._replace(present=row.present & ~(numbers[0] > numbers[1])) for row in rows]
-    made = [Row(unnamed(row.labels), function(row.values, *numbers), row.present) for row in rows]
-    return united([row for row in made if row.present.any()], SAME)
+    results = [
+        Row(unnamed(row.labels), function(row.values, *numbers), row.present) for row in rows
+    ]
+    return united([row for row in results if row.present.any()], SAME)

@@ -1,4 +1,4 @@
-"""Regular expressions of queries, which cannot take long (RE2). Pure."""
+"""Regular expressions in queries, compiled with RE2 to bound the matching time. Pure."""
 
 from __future__ import annotations
 
@@ -10,7 +10,11 @@ from meterd.promql.errors import BAD_DATA, QueryRefused
 
 
 def pattern_of(text: str) -> Any:
-    """A regular expression that has to match from end to end. Raises QueryRefused."""
+    """Compile a regular expression that is anchored at both ends.
+
+    Raises:
+        QueryRefused: The expression is invalid.
+    """
     options = re2.Options()
     options.log_errors = False
     try:

@@ -1,4 +1,4 @@
-"""Which series have a sample within some time, found by reading as little as can be."""
+"""Lookup of the series that have a sample in a time range, with minimal reads."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ SERIES_AT_ONCE = 200
 
 
 class PresenceQuery(msgspec.Struct, frozen=True):
-    """Metrics, and two instants that both belong to the time."""
+    """Metric IDs and a time range that includes both ends."""
 
     metric_ids: list[str]
     start_ms: int = 0
@@ -23,21 +23,25 @@ class PresenceQuery(msgspec.Struct, frozen=True):
 
 
 async def present(points: Points, request: Any) -> list[str]:
-    """Those that have a point then, in the same order."""
-    asked = msgspec.convert(request, PresenceQuery)
-    start_ns, stop_ns = max(asked.start_ms * MS_NS, 0), min((asked.end_ms + 1) * MS_NS, END_NS)
-    found: set[str] = set()
-    for at in range(0, len(asked.metric_ids), SERIES_AT_ONCE):
-        newest = await points.newest(asked.metric_ids[at : at + SERIES_AT_ONCE])
-        found |= {name for name, last in newest.items() if start_ns <= last < stop_ns}
+    """Return the IDs of the metrics with a point in the range, in request order."""
+    query = msgspec.convert(request, PresenceQuery)
+    start_ns, stop_ns = max(query.start_ms * MS_NS, 0), min((query.end_ms + 1) * MS_NS, END_NS)
+    present_ids: set[str] = set()
+    for at in range(0, len(query.metric_ids), SERIES_AT_ONCE):
+        newest = await points.newest(query.metric_ids[at : at + SERIES_AT_ONCE])
+        present_ids |= {name for name, last in newest.items() if start_ns <= last < stop_ns}
         later = {name for name, last in newest.items() if last >= stop_ns}
-        found |= await _with_points(points, later, start_ns, stop_ns)
+        present_ids |= await _with_points(points, later, start_ns, stop_ns)
         await asyncio.sleep(0)
-    return [name for name in asked.metric_ids if name in found]
+    return [name for name in query.metric_ids if name in present_ids]
 
 
 async def _with_points(points: Points, names: set[str], start_ns: int, stop_ns: int) -> set[str]:
-    """From the end back, in ever longer pieces: most have one in the first."""
+    """Return the metrics with a point in the range.
+
+    The search runs backwards in doubling intervals, because most metrics have a point in the first
+    interval.
+    """
     left, width_ns = set(names), HOUR_NS
     while left and stop_ns > start_ns:
         low_ns = max(start_ns, stop_ns - width_ns)

@@ -1,6 +1,7 @@
-"""A query as it is asked, and which series and times it needs. Pure.
+"""PromQL parsing, and analysis of the series and time ranges that a query needs. Pure.
 
-`needs` answers before anything is read: the API process finds the series of each selector among those of the caller's project.
+`needs` works without reading any data. The API process then resolves each selector against the
+series of the caller's project.
 """
 
 from __future__ import annotations
@@ -16,14 +17,16 @@ from meterd.promql.errors import QueryRefused
 from meterd.promql.vector import NAME
 
 QUERY_CHARS_MAX = 16_384
-DEPTH_MAX = 50  # of parentheses
-SIGNS_MAX = 1000  # of operators: the parser goes one level deeper for each, and a process whose stack is full is gone
-LEVELS_MAX = 100  # of expressions within each other
+DEPTH_MAX = 50  # Maximum nesting of parentheses.
+# Maximum number of operators. The parser recurses for each one, and a stack overflow kills the
+# process.
+SIGNS_MAX = 1000
+LEVELS_MAX = 100  # Maximum nesting of expressions.
 TIME_MS_MAX = 1 << 53
 TEXT = re.compile(r"""\"(?:[^\\"]|\\.)*\"|'(?:[^\\']|\\.)*'|`[^`]*`|\#[^\n]*""", re.DOTALL)
 OPERATOR = re.compile(r"[-+*/%^<>=!~]|\b(?:and|or|unless|atan2)\b", re.IGNORECASE)
-SUBQUERY_STEP_MS = 60_000  # where none is given, as in Prometheus
-SIGNS = (  # they cannot be keys
+SUBQUERY_STEP_MS = 60_000  # Default subquery step, as in Prometheus.
+SIGNS = (  # A list of pairs, because the operators are not hashable.
     (parser.MatchOp.Equal, "="),
     (parser.MatchOp.NotEqual, "!="),
     (parser.MatchOp.Re, "=~"),
@@ -31,7 +34,7 @@ SIGNS = (  # they cannot be keys
 )
 
 
-# which the parser has under its newer name alone
+# The parser supports `holt_winters` only under its newer name.
 parser.register_extra_functions(
     [
         parser.Function(
@@ -55,7 +58,7 @@ Selector = tuple[Matcher, ...]
 
 
 class SelectorRange(NamedTuple):
-    """Series that a selector matches, between two times (ms, both included)."""
+    """A selector and the time range that it needs, in milliseconds, inclusive."""
 
     selector: Selector
     first_ms: int
@@ -63,10 +66,14 @@ class SelectorRange(NamedTuple):
 
 
 def parsed(text: str) -> Any:
-    """The expression. Raises QueryRefused."""
+    """Parse a query and return its syntax tree.
+
+    Raises:
+        QueryRefused: The query is malformed or exceeds a size, depth or time limit.
+    """
     if len(text) > QUERY_CHARS_MAX:
         raise QueryRefused(f"a query has at most {QUERY_CHARS_MAX} characters", "bad_data")
-    signs = TEXT.sub('""', text)  # what stands in texts and comments is no sign of anything
+    signs = TEXT.sub('""', text)  # Ignore parentheses and operators in strings and comments.
     if _depth(signs) > DEPTH_MAX:
         raise QueryRefused(f"a query has at most {DEPTH_MAX} levels", "bad_data")
     if sum(1 for _ in OPERATOR.finditer(signs)) > SIGNS_MAX:
@@ -80,7 +87,7 @@ def parsed(text: str) -> Any:
 
 
 def _depth(text: str) -> int:
-    """How deep parentheses go, at most; the parser itself has no limit."""
+    """Return the maximum nesting of parentheses, which the parser does not limit."""
     deepest = depth = 0
     for char in text:
         depth += (char == "(") - (char == ")")
@@ -89,15 +96,17 @@ def _depth(text: str) -> int:
 
 
 def _check(root: Any) -> None:
-    """Raises QueryRefused for an expression that is too deep to be worked out, or has times that nothing can have."""
+    """Raise QueryRefused if the tree is too deep or has an out-of-range time."""
     level = [root]
     for _ in range(LEVELS_MAX):
         for node in level:
             try:
-                is_far = any(abs(one) > TIME_MS_MAX for one in _spans(node))
-            except (ValueError, OverflowError):  # of the parser's own numbers
+                is_far = any(abs(time_ms) > TIME_MS_MAX for time_ms in _spans(node))
+            # Raised when converting the parser's numbers.
+            except (ValueError, OverflowError):
                 is_far = True
-            except BaseException as error:  # the parser's, too: it has no other way to say it
+            # The parser can report some out-of-range values only by panicking.
+            except BaseException as error:
                 if type(error).__name__ != "PanicException":
                     raise
                 is_far = True
@@ -110,7 +119,7 @@ def _check(root: Any) -> None:
 
 
 def _spans(node: Any) -> Iterator[int]:
-    """All times and durations of a node itself, in ms."""
+    """Yield the times and durations of a node in milliseconds, excluding children."""
     if isinstance(node, parser.MatrixSelector | parser.SubqueryExpr):
         yield milliseconds(node.range)
     if isinstance(node, parser.MatrixSelector):
@@ -123,24 +132,31 @@ def _spans(node: Any) -> Iterator[int]:
 
 
 def milliseconds(delta: timedelta | None) -> int:
-    """A duration; none is 0."""
+    """Convert a duration to milliseconds, treating None as 0."""
     return 0 if delta is None else round(delta.total_seconds() * 1000)
 
 
 def selector_of(node: Any) -> Selector:
-    """What a vector selector asks for. Raises QueryRefused."""
+    """Return the matchers of a vector selector.
+
+    Raises:
+        QueryRefused: The selector uses `or` between matchers.
+    """
     if node.matchers.or_matchers:
         raise QueryRefused("`or` between matchers is not built", "bad_data")
-    found = [Matcher(one.name, _sign(one.op), one.value) for one in node.matchers.matchers]
-    return ((Matcher(NAME, "=", node.name),) if node.name else ()) + tuple(found)
+    matchers = [
+        Matcher(matcher.name, _sign(matcher.op), matcher.value)
+        for matcher in node.matchers.matchers
+    ]
+    return ((Matcher(NAME, "=", node.name),) if node.name else ()) + tuple(matchers)
 
 
 def _sign(operator: Any) -> str:
-    return next(sign for known, sign in SIGNS if known == operator)
+    return next(sign for match_op, sign in SIGNS if match_op == operator)
 
 
 def fixed_ms(node: Any, start_ms: int, end_ms: int) -> int | None:
-    """The time that `@` names, if the expression has one."""
+    """Return the time of a node's `@` modifier in milliseconds, or None if absent."""
     if node.at is None:
         return None
     if node.at.type == parser.AtModifierType.Start:
@@ -152,7 +168,7 @@ def fixed_ms(node: Any, start_ms: int, end_ms: int) -> int | None:
 
 
 def children(node: Any) -> list[Any]:
-    """The expressions that one is made of."""
+    """Return the direct subexpressions of a node."""
     if isinstance(node, parser.Call):
         return list(node.args)
     if isinstance(node, parser.BinaryExpr):
@@ -165,7 +181,7 @@ def children(node: Any) -> list[Any]:
 
 
 def needs(root: Any, start_ms: int, end_ms: int, lookback_ms: int) -> Iterator[SelectorRange]:
-    """What has to be read for an expression at all steps between two times."""
+    """Yield the selectors and time ranges needed to evaluate a query over a range."""
 
     def walk(node: Any, first: int, last: int) -> Iterator[SelectorRange]:
         if isinstance(node, parser.MatrixSelector):
@@ -192,7 +208,10 @@ def needs(root: Any, start_ms: int, end_ms: int, lookback_ms: int) -> Iterator[S
 
 
 def is_range(node: Any) -> bool:
-    """Whether an expression is all samples of a time (`x[5m]`), which only a query for one moment may be."""
+    """Return True if the expression is a range vector, such as `x[5m]`.
+
+    Only an instant query may return a range vector.
+    """
     while isinstance(node, parser.ParenExpr):
         node = node.expr
     return isinstance(node, parser.MatrixSelector | parser.SubqueryExpr)

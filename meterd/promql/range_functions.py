@@ -1,6 +1,7 @@
-"""Functions over ranges (`rate(x[5m])`): one call answers for many steps of a query. Pure.
+"""PromQL range functions, such as `rate(x[5m])`, vectorised over query steps. Pure.
 
-Formulas are those of Prometheus 2.42: a range holds both of its ends, and a rate is extrapolated to them.
+The formulas follow Prometheus 2.42: a range includes both ends, and a rate is extrapolated to the
+ends.
 """
 
 from __future__ import annotations
@@ -15,53 +16,62 @@ from meterd.promql.errors import QueryRefused
 from meterd.promql.summation import Extended, corrected_sums, to_doubles
 from meterd.promql.vector import Flags, Floats, Times
 
-SAMPLES_MAX = 50_000_000  # that one function looks at, as in Prometheus
-SMOOTHED_MAX = 2_000_000  # that are looked at one after the other
-SLICE_SAMPLES = 200_000  # of all windows of one slice, but for its first
-WINDOW_SAMPLES = 500  # as so many a window counts beside its own: what it takes to begin with one
-STALE_BITS = 0x7FF0000000000002  # the value with which a scraper says that a series has ended
+SAMPLES_MAX = 50_000_000  # Samples that one function may process, as in Prometheus.
+SMOOTHED_MAX = 2_000_000  # Limit for `holt_winters`, which processes samples sequentially.
+SLICE_SAMPLES = 200_000  # Samples in all windows of one slice, excluding its first window.
+WINDOW_SAMPLES = 500  # Fixed overhead of a window, expressed in samples.
+# Stale marker: the value that a scraper writes when a series ends.
+STALE_BITS = 0x7FF0000000000002
 
 
 class Samples(NamedTuple):
-    """Points of one series in order."""
+    """The samples of one series, in time order."""
 
     times: Times
     values: Floats
 
 
 class Windows(NamedTuple):
-    """For each step the samples `start` to `end` (indexes, the end not included) between `since` and `until`."""
+    """The window of each query step.
+
+    A window covers the times `since` to `until` and the sample indexes `start` to `end`, with `end`
+    excluded.
+    """
 
     samples: Samples
     start: Times
     end: Times
     since: Times
     until: Times
-    asked: Times  # times of the steps themselves, which an offset does not move
+    asked: Times  # Evaluation times of the steps, not shifted by any offset.
 
 
 Result = tuple[Floats, Flags]
 
 
 def drop_stale_markers(samples: Samples) -> Samples:
-    """Without the marks of scrapers."""
+    """Return the samples without stale markers."""
     stale = samples.values.view(np.int64) == STALE_BITS
     return Samples(samples.times[~stale], samples.values[~stale]) if stale.any() else samples
 
 
-def windows_of(samples: Samples, until: Times, range_ms: int, asked: Times) -> Windows:
-    """The window of each step. Raises QueryRefused."""
+def windows_of(samples: Samples, until: Times, range_ms: int, step_times: Times) -> Windows:
+    """Return the window of samples for each step.
+
+    Raises:
+        QueryRefused: The windows hold more than `SAMPLES_MAX` samples in total.
+    """
     since = until - range_ms
     start = np.searchsorted(samples.times, since, side="left")
     end = np.searchsorted(samples.times, until, side="right")
     if int((end - start).sum()) > SAMPLES_MAX:
         message = "query processing would load too many samples into memory in query execution"
         raise QueryRefused(message)
-    return Windows(samples, start, end, since, until, asked)
+    return Windows(samples, start, end, since, until, step_times)
 
 
 def _reduced(operation: np.ufunc, windows: Windows, values: Floats | None = None) -> Result:
-    """One number for each window that holds anything."""
+    """Reduce each non-empty window to one number."""
     present = windows.end > windows.start
     values = windows.samples.values if values is None else values
     if not present.any():
@@ -108,7 +118,7 @@ def _last(windows: Windows) -> Result:
 
 
 def _at(values: Floats, index: Times, present: Flags) -> Floats:
-    """Values at indexes that mean something only where `present`."""
+    """Return the values at `index`. The result is meaningful only where `present`."""
     if not len(values):
         return np.zeros(len(index))
     return values[np.where(present, index, 0)]
@@ -130,7 +140,7 @@ def _deviation(windows: Windows) -> Result:
 
 
 def quantile_of(ordered: Floats, share: float) -> float:
-    """The quantile of values in order, by linear interpolation."""
+    """Return a quantile of sorted values, using linear interpolation."""
     if not len(ordered) or np.isnan(share):
         return float("nan")
     if share < 0 or share > 1:
@@ -143,7 +153,7 @@ def quantile_of(ordered: Floats, share: float) -> float:
 
 
 def in_order(values: Floats) -> Floats:
-    """Sorted, with what is no number first."""
+    """Sort values with NaN first."""
     return np.concatenate((values[np.isnan(values)], np.sort(values[~np.isnan(values)])))
 
 
@@ -157,11 +167,11 @@ def _quantile(windows: Windows, share: Floats) -> Result:
 
 
 def _changed(windows: Windows, change: Flags) -> Result:
-    """How many of the samples behind the first of each window are marked."""
+    """Count the flagged samples in each window, excluding its first sample."""
     present = windows.end > windows.start
     if not present.any():
         return np.zeros(len(present)), present
-    count = np.concatenate(([0], np.cumsum(change)))  # marked ones up to each sample
+    count = np.concatenate(([0], np.cumsum(change)))  # Running count of flagged samples.
     first, last = (np.where(present, index, 0) for index in (windows.start, windows.end - 1))
     return (count[last] - count[first]).astype(np.float64), present
 
@@ -195,14 +205,14 @@ def _extrapolated(windows: Windows, *, is_counter: bool, is_rate: bool) -> Resul
     to_end = (windows.until - times[last]) / 1000
     sampled = (times[last] - times[first]) / 1000
     between = sampled / np.maximum(count - 1, 1)
-    if is_counter:  # which cannot have begun below zero
+    if is_counter:  # A counter cannot have started below zero.
         to_zero = sampled * (values[first] / result)
         grows = (result > 0) & (values[first] >= 0) & (to_zero < to_start)
         to_start = np.where(grows, to_zero, to_start)
     near = between * 1.1
-    whole = sampled + np.where(to_start < near, to_start, between / 2)
-    whole = whole + np.where(to_end < near, to_end, between / 2)
-    factor = whole / sampled
+    extrapolated_s = sampled + np.where(to_start < near, to_start, between / 2)
+    extrapolated_s = extrapolated_s + np.where(to_end < near, to_end, between / 2)
+    factor = extrapolated_s / sampled
     if is_rate:
         factor = factor / ((windows.until - windows.since) / 1000)
     return result * factor, present
@@ -242,7 +252,10 @@ def _idelta(windows: Windows) -> Result:
 
 
 def _line(windows: Windows, *, ahead_s: Floats | None) -> Result:
-    """The slope of the line through each window, or where it is `ahead_s` after the step."""
+    """Return each window's regression slope, or its prediction `ahead_s` ahead.
+
+    The prediction is relative to the time of the step.
+    """
     present = windows.end - windows.start >= 2
     result = np.zeros(len(present))
     for step in np.flatnonzero(present):
@@ -255,7 +268,7 @@ def _line(windows: Windows, *, ahead_s: Floats | None) -> Result:
 
 
 def _regression(seconds: Floats, values: Floats) -> tuple[float, float]:
-    """Slope and value at zero of the line with the least squares."""
+    """Return the slope and intercept of the least-squares line."""
     if (values == values[0]).all():
         return (float("nan"),) * 2 if np.isinf(values[0]) else (0.0, float(values[0]))
     x, y = seconds - seconds.mean(), values - values.mean()
@@ -272,7 +285,7 @@ def _predicted(windows: Windows, ahead_s: Floats) -> Result:
 
 
 def _smoothed(windows: Windows, level_factor: Floats, trend_factor: Floats) -> Result:
-    """Double exponential smoothing."""
+    """Apply double exponential smoothing."""
     for name, factor in (("smoothing", level_factor), ("trend", trend_factor)):
         if not ((factor > 0) & (factor < 1)).all():
             raise QueryRefused(f"invalid {name} factor. Expected: 0 < factor < 1")
@@ -312,7 +325,8 @@ FUNCTIONS: Mapping[str, Callable[..., Result]] = {
     "stdvar_over_time": _variance,
     "sum_over_time": _sum,
 }
-# these go through each window by itself in Python; the others are one call of numpy, which SAMPLES_MAX keeps short
+# These functions loop over windows in Python. The others are a single numpy call, whose duration
+# `SAMPLES_MAX` bounds.
 ONE_BY_ONE = frozenset(
     {"deriv", "holt_winters", "predict_linear"}
     | {"quantile_over_time", "stddev_over_time", "stdvar_over_time"}
@@ -321,7 +335,11 @@ ONE_BY_ONE = frozenset(
 
 
 def in_slices(name: str, windows: Windows, *numbers: Floats) -> Iterator[Result]:
-    """What a function makes of windows, for some steps after the others: no slice takes long. Raises QueryRefused."""
+    """Apply a range function in slices of steps, so that no slice takes long.
+
+    Raises:
+        QueryRefused: A parameter is invalid, or there are too many samples.
+    """
     if name not in ONE_BY_ONE:
         yield FUNCTIONS[name](windows, *numbers)
         return
@@ -332,12 +350,14 @@ def in_slices(name: str, windows: Windows, *numbers: Floats) -> Iterator[Result]
     edges = [0, *(np.flatnonzero(np.diff(slices)) + 1).tolist(), len(counts)]
     for first, end in pairwise(edges):
         steps = slice(first, end)
-        yield FUNCTIONS[name](_part(windows, steps), *(one[steps] for one in numbers))
+        yield FUNCTIONS[name](_part(windows, steps), *(parameter[steps] for parameter in numbers))
 
 
 def _part(windows: Windows, steps: slice) -> Windows:
-    """Some steps, with no more samples than theirs."""
+    """Return the windows of a slice of steps, with only the samples that they need."""
     samples, start, end, *times = windows
     low, high = int(start[steps].min()), int(end[steps].max())
-    held = Samples(samples.times[low:high], samples.values[low:high])
-    return Windows(held, start[steps] - low, end[steps] - low, *(one[steps] for one in times))
+    sliced = Samples(samples.times[low:high], samples.values[low:high])
+    return Windows(
+        sliced, start[steps] - low, end[steps] - low, *(column[steps] for column in times)
+    )

@@ -1,4 +1,4 @@
-"""Numbers as Prometheus writes them. Pure."""
+"""Number formatting that matches Prometheus. Pure."""
 
 from __future__ import annotations
 
@@ -9,7 +9,10 @@ WHOLE_MAX = 1 << 53
 
 
 def number_text(value: float) -> str:
-    """The shortest decimal that means the same, without an exponent: "0.1", "100000000000000000000", "+Inf", "NaN"."""
+    """Format a number as the shortest round-trip decimal, without an exponent.
+
+    Examples: "0.1", "100000000000000000000", "+Inf", "NaN".
+    """
     if math.isnan(value):
         return "NaN"
     if math.isinf(value):

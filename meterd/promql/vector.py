@@ -1,4 +1,4 @@
-"""What expressions become: for each series a value at every step, or none there. Pure."""
+"""PromQL vectors: for each series, an optional value at every query step. Pure."""
 
 from __future__ import annotations
 
@@ -12,14 +12,14 @@ from meterd.promql.errors import QueryRefused
 
 Floats: TypeAlias = NDArray[np.float64]
 Flags: TypeAlias = NDArray[np.bool_]
-Times: TypeAlias = NDArray[np.int64]  # milliseconds since 1970 UTC
+Times: TypeAlias = NDArray[np.int64]  # Milliseconds since 1970 UTC.
 Labels: TypeAlias = Mapping[str, str]
 
 NAME = "__name__"
 
 
 class Row(NamedTuple):
-    """One series: its value at each step, where `present` says that it has one."""
+    """One series of a vector. Its value at a step is valid only where `present`."""
 
     labels: Labels
     values: Floats
@@ -27,26 +27,30 @@ class Row(NamedTuple):
 
 
 def key_of(labels: Labels) -> tuple[tuple[str, str], ...]:
-    """What equal labels have in common."""
+    """Return a hashable key for a set of labels."""
     return tuple(sorted(labels.items()))
 
 
 def unnamed(labels: Labels) -> Labels:
-    """Labels of a result that is no longer the metric it was made of."""
+    """Return the labels without the metric name."""
     return {name: value for name, value in labels.items() if name != NAME}
 
 
 def united(rows: Iterable[Row], problem: str) -> list[Row]:
-    """Rows of which none has another's labels. Raises QueryRefused with `problem` when two would stand at one step."""
-    found: dict[tuple[tuple[str, str], ...], Row] = {}
+    """Merge rows that have the same labels.
+
+    Raises:
+        QueryRefused: Two such rows have a value at the same step. The message is `problem`.
+    """
+    rows_by_key: dict[tuple[tuple[str, str], ...], Row] = {}
     for row in rows:
         key = key_of(row.labels)
-        held = found.get(key)
-        if held is None:
-            found[key] = row
+        existing = rows_by_key.get(key)
+        if existing is None:
+            rows_by_key[key] = row
             continue
-        if (held.present & row.present).any():
+        if (existing.present & row.present).any():
             raise QueryRefused(problem)
-        values = np.where(row.present, row.values, held.values)
-        found[key] = Row(held.labels, values, held.present | row.present)
-    return list(found.values())
+        values = np.where(row.present, row.values, existing.values)
+        rows_by_key[key] = Row(existing.labels, values, existing.present | row.present)
+    return list(rows_by_key.values())

@@ -1,1 +1,1 @@
-"""Ceilometer's own API v2, for reading: what the cloud measures as resources, meters, samples and statistics."""
+"""Read-only Ceilometer API v2: resources, meters, samples and statistics."""

@@ -1,4 +1,7 @@
-"""`/v2/resources`, `/v2/meters` and `/v2/samples`: nothing is changed here, and the rules of the Metric API say who sees what."""
+"""Read-only endpoints `/v2/resources`, `/v2/meters` and `/v2/samples`.
+
+The policy rules of the Metric API control access.
+"""
 
 from __future__ import annotations
 
@@ -29,7 +32,7 @@ from meterd.service import Service
 
 PREFIX = "/metering"
 NOT_BUILT = ("/v2/query", "/v2/events", "/v2/event_types", "/v2/alarms")
-METERS_MAX = 5000  # whose samples one request is about
+METERS_MAX = 5000  # Maximum number of meters whose samples one request may read.
 GROUPS = ("project_id", "resource_id", "source", "user_id")
 SAMPLE = re.compile(r"([0-9a-f-]{36})-([0-9]{1,19})")
 JOINED = RESOURCES.join(METRICS, METRICS.c.resource_id == RESOURCES.c.id)
@@ -40,8 +43,8 @@ ORDER = RESOURCES.c.id, METRICS.c.name
 CAPABILITIES = {
     "api": {
         **{
-            f"{what}:query:{how}": True
-            for what in ("meters", "resources", "samples", "statistics")
+            f"{collection}:query:{how}": True
+            for collection in ("meters", "resources", "samples", "statistics")
             for how in ("simple", "metadata")
         },
         "samples:query:complex": False,
@@ -55,13 +58,13 @@ CAPABILITIES = {
 
 
 class Samples:
-    """All operations."""
+    """Request handlers of the Ceilometer API v2."""
 
     def __init__(self, service: Service) -> None:
         self._service = service
 
     def routes(self) -> list[Route]:
-        """What is served."""
+        """Return the routes of the API."""
         return [
             Route("GET", "/", PUBLIC, Discovery().versions),
             Route("GET", "/v2/capabilities", OWN, self.capabilities),
@@ -76,12 +79,12 @@ class Samples:
         ]
 
     async def capabilities(self, call: ApiRequest) -> dict[str, Any]:
-        """What queries may say."""
+        """Return the supported query features."""
         del call
         return CAPABILITIES
 
     async def post(self, call: ApiRequest) -> None:
-        """It is for reading."""
+        """Reject new samples, because this API is read-only."""
         del call
         raise not_built("Samples are not taken here: the Metric API takes measures.")
 
@@ -90,28 +93,28 @@ class Samples:
             return await rows.fetch_all(db, statement)
 
     async def resources(self, call: ApiRequest) -> list[Row]:
-        """Those that were there at some time of the span, each with links to its meters."""
-        asked = selection(call, "limit", "meter_links")
+        """List the resources that existed in the time range, with links to their meters."""
+        selected = selection(call, "limit", "meter_links")
         links = call.query.boolean("meter_links") is not False
-        return await self._resources(call, _then(asked), limit_of(call), links=links)
+        return await self._resources(call, _then(selected), limit_of(call), links=links)
 
     async def resource(self, call: ApiRequest) -> Row:
-        """One."""
+        """Return one resource by its ID."""
         name = call.variables["resource_id"]
-        wanted = [*_then(selection(call)), RESOURCES.c.original_resource_id == name]
-        return _one(call, await self._resources(call, wanted, 1, links=True), "Resource", name)
+        conditions = [*_then(selection(call)), RESOURCES.c.original_resource_id == name]
+        return _one(call, await self._resources(call, conditions, 1, links=True), "Resource", name)
 
     async def _resources(
         self, call: ApiRequest, conditions: Sequence[Condition], limit: int, *, links: bool
     ) -> list[Row]:
         first = sa.select(RESOURCES.c.id).select_from(JOINED).where(*conditions).distinct()
         ids = [row["id"] for row in await self._rows(first.order_by(ORDER[0]).limit(limit))]
-        found: dict[str, Row] = {}
-        some = METERS.where(*conditions, RESOURCES.c.id.in_(ids)).order_by(*ORDER)
-        for row in await self._rows(some):
+        by_name: dict[str, Row] = {}
+        statement = METERS.where(*conditions, RESOURCES.c.id.in_(ids)).order_by(*ORDER)
+        for row in await self._rows(statement):
             name = row["original_resource_id"]
-            if name not in found:
-                found[name] = view.owner(row) | {
+            if name not in by_name:
+                by_name[name] = view.owner(row) | {
                     "metadata": view.metadata(row),
                     "first_sample_timestamp": time_text(row["started_us"]),
                     "last_sample_timestamp": time_text(row["ended_us"]),
@@ -120,15 +123,15 @@ class Samples:
             if links:
                 query = urlencode({"q.field": "resource_id", "q.value": name})
                 href = f"{call.url('v2', 'meters', row['meter'])}?{query}"
-                found[name]["links"].append({"rel": row["meter"], "href": href})
-        return list(found.values())
+                by_name[name]["links"].append({"rel": row["meter"], "href": href})
+        return list(by_name.values())
 
     async def meters(self, call: ApiRequest) -> list[Row]:
-        """Each of each resource, or with `unique` each name once."""
+        """List the meters of each resource, or each meter name once if `unique` is set."""
         conditions, limit = _then(selection(call, "limit", "unique")), limit_of(call)
         if not call.query.flag("unique"):
-            found = await self._rows(METERS.where(*conditions).order_by(*ORDER).limit(limit))
-            return [view.meter(row) for row in found]
+            meter_rows = await self._rows(METERS.where(*conditions).order_by(*ORDER).limit(limit))
+            return [view.meter(row) for row in meter_rows]
         names = sa.select(METRICS.c.name, METRICS.c.unit).select_from(JOINED).where(*conditions)
         nobody = dict.fromkeys((*GROUPS, "meter_id"))
         return [
@@ -136,84 +139,95 @@ class Samples:
             for row in await self._rows(names.distinct().order_by(METRICS.c.name).limit(limit))
         ]
 
-    async def _selected(self, call: ApiRequest, asked: Selection) -> dict[str, Row]:
-        """Meters by the ids of their metrics. Raises Fault 400 for too many."""
-        statement = METERS.where(*asked.conditions).order_by(*ORDER).limit(METERS_MAX + 1)
+    async def _selected(self, call: ApiRequest, selected: Selection) -> dict[str, Row]:
+        """Return the selected meters by metric ID, or raise a 400 fault if too many."""
+        statement = METERS.where(*selected.conditions).order_by(*ORDER).limit(METERS_MAX + 1)
         if "name" in call.variables:
             statement = statement.where(METRICS.c.name == call.variables["name"])
-        found = await self._rows(statement)
-        if len(found) > METERS_MAX:
+        meter_rows = await self._rows(statement)
+        if len(meter_rows) > METERS_MAX:
             raise bad_request(f"More than {METERS_MAX} meters fit: name a meter or a project.")
-        return {row["metric_id"]: row for row in found}
+        return {row["metric_id"]: row for row in meter_rows}
 
-    async def _newest(self, call: ApiRequest, asked: Selection, limit: int) -> list[Row]:
-        meters = await self._selected(call, asked)
-        question = Newest(list(meters), asked.start_us * 1000, asked.stop_us * 1000, limit)
-        found = await self._service.measures.calculate(NEWEST, question)
-        return [view.sample(meters[name], time_ns, value) for time_ns, name, value in found]
+    async def _newest(self, call: ApiRequest, selected: Selection, limit: int) -> list[Row]:
+        meters = await self._selected(call, selected)
+        question = Newest(list(meters), selected.start_us * 1000, selected.stop_us * 1000, limit)
+        newest_points = await self._service.measures.calculate(NEWEST, question)
+        return [view.sample(meters[name], time_ns, value) for time_ns, name, value in newest_points]
 
     async def samples(self, call: ApiRequest) -> list[Row]:
-        """The newest first."""
+        """List samples, newest first."""
         return await self._newest(call, selection(call, "limit"), limit_of(call))
 
     async def old_samples(self, call: ApiRequest) -> list[Row]:
-        """Those of one meter."""
-        return [view.old_sample(one) for one in await self.samples(call)]
+        """List the samples of one meter in the legacy sample format."""
+        return [view.old_sample(sample) for sample in await self.samples(call)]
 
     async def sample(self, call: ApiRequest) -> Row:
-        """One, whose id says of which metric and instant it is."""
+        """Return one sample. Its ID encodes the metric ID and the timestamp."""
         name, conditions = call.variables["sample_id"], selection(call).conditions
-        parts, found = SAMPLE.fullmatch(name), list[Row]()
+        parts, matches = SAMPLE.fullmatch(name), list[Row]()
         if parts is not None and (time_us := int(parts[2]) // 1000) < END_US:
-            asked = Selection([*conditions, METRICS.c.id == parts[1]], time_us, time_us + 1)
-            found = [one for one in await self._newest(call, asked, 1) if one["id"] == name]
-        return _one(call, found, "Sample", name)
+            selected = Selection([*conditions, METRICS.c.id == parts[1]], time_us, time_us + 1)
+            matches = [
+                candidate
+                for candidate in await self._newest(call, selected, 1)
+                if candidate["id"] == name
+            ]
+        return _one(call, matches, "Sample", name)
 
     async def statistics(self, call: ApiRequest) -> list[Row]:
-        """Of one meter, by groups and periods."""
-        asked = selection(call, "groupby", "period", "aggregate.func")
+        """Return the statistics of one meter, by group and period."""
+        selected = selection(call, "groupby", "period", "aggregate.func")
         period_s = integer(0, YEAR_S)("period", call.query.get("period") or "0")
         by, chosen = _among(call, "groupby", GROUPS), _among(call, "aggregate.func", view.FUNCTIONS)
-        meters = await self._selected(call, asked)
-        keys = {name: tuple(view.owner(row)[one] for one in by) for name, row in meters.items()}
+        meters = await self._selected(call, selected)
+        keys = {name: tuple(view.owner(row)[field] for field in by) for name, row in meters.items()}
         groups = {key: number for number, key in enumerate(dict.fromkeys(keys.values()))}
         numbers = {name: groups[key] for name, key in keys.items()}
-        span_ns = asked.start_us * 1000, asked.stop_us * 1000
+        span_ns = selected.start_us * 1000, selected.stop_us * 1000
         question = Summed(numbers, *span_ns, period_s * view.SECOND_NS)
-        told = [dict(zip(by, key, strict=True)) or None for key in groups]
+        group_fields = [dict(zip(by, key, strict=True)) or None for key in groups]
         unit = next((row["unit"] for row in meters.values()), None)
         return [
             view.statistics(Figures(*figures), start_ns, period_s, chosen)
-            | {"groupby": told[group], "unit": unit}
+            | {"groupby": group_fields[group], "unit": unit}
             for group, start_ns, figures in await self._service.measures.calculate(SUMMED, question)
         ]
 
 
-def _then(asked: Selection) -> list[Condition]:
-    """With those of resources that were there at some time of the span."""
-    lasted = sa.func.coalesce(RESOURCES.c.ended_us, END_US) >= asked.start_us
-    return [*asked.conditions, lasted, RESOURCES.c.started_us < asked.stop_us]
+def _then(selected: Selection) -> list[Condition]:
+    """Return the selection's conditions, limited to resources alive in its range."""
+    lasted = sa.func.coalesce(RESOURCES.c.ended_us, END_US) >= selected.start_us
+    return [*selected.conditions, lasted, RESOURCES.c.started_us < selected.stop_us]
 
 
-def _among(call: ApiRequest, name: str, known: Sequence[str]) -> list[str]:
-    """Values of an argument that may be repeated. Raises Fault 400."""
-    found = list(dict.fromkeys(value for field, value in call.query.fields if field == name))
-    for value in found:
-        if value not in known:
-            raise invalid(name, value, f"It should be one of: {', '.join(known)}")
-    return found
+def _among(call: ApiRequest, name: str, allowed: Sequence[str]) -> list[str]:
+    """Return the distinct values of a repeatable query parameter.
+
+    Raises:
+        Fault: 400 if a value is not allowed.
+    """
+    values = list(dict.fromkeys(value for field, value in call.query.fields if field == name))
+    for value in values:
+        if value not in allowed:
+            raise invalid(name, value, f"It should be one of: {', '.join(allowed)}")
+    return values
 
 
-def _one(call: ApiRequest, found: Sequence[Row], kind: str, name: str) -> Row:
-    """Raises Fault 404, for what is another project's as well."""
-    if not found:
+def _one(call: ApiRequest, matches: Sequence[Row], kind: str, name: str) -> Row:
+    """Return the first match, or raise 404, which also covers other projects' items."""
+    if not matches:
         call.absence_is_open = True
         raise Fault(404, f"{kind} {name[:80]} Not Found")
-    return found[0]
+    return matches[0]
 
 
 def make_app(service: Service, authenticate: Authenticate, address: str) -> App:
-    """The API over a service. `address` is where it is when a client does not say (`http://host:port`)."""
+    """Create the Ceilometer API application.
+
+    `address` (`http://host:port`) is the base URL to use when a request does not specify one.
+    """
     return App(
         service.env,
         RouteTable(Samples(service).routes(), not_built=NOT_BUILT),

@@ -1,6 +1,6 @@
-"""What the API asks the meter daemon about samples, and what statistics come to. Pure.
+"""Messages between the samples API and the meter daemon. Pure.
 
-Instants are nanoseconds since 1970 UTC; `stop_ns` is not included.
+Timestamps are nanoseconds since 1970 UTC, and `stop_ns` is exclusive.
 """
 
 from __future__ import annotations
@@ -11,7 +11,7 @@ NEWEST, SUMMED = "samples.newest", "samples.statistics"
 
 
 class Newest(NamedTuple):
-    """The newest points of some metrics."""
+    """A request for the newest points of a set of metrics."""
 
     metric_ids: list[str]
     start_ns: int
@@ -20,7 +20,11 @@ class Newest(NamedTuple):
 
 
 class Summed(NamedTuple):
-    """Statistics of metrics, each with the number of its group. `start_ns` and `period_ns` are 0 where nobody has said them."""
+    """A request for statistics.
+
+    `groups` maps each metric ID to its group number. `start_ns` and `period_ns` are 0 if the client
+    did not specify them.
+    """
 
     groups: dict[str, int]
     start_ns: int
@@ -29,7 +33,10 @@ class Summed(NamedTuple):
 
 
 class Figures(NamedTuple):
-    """Of some points. `squares`: the sum of those of their distances from their mean."""
+    """Summary statistics of a set of points.
+
+    `squares` is the sum of the squared deviations from the mean.
+    """
 
     samples: int
     total: float

@@ -1,4 +1,7 @@
-"""What a request to Ceilometer's API is about: `q.field=…` as conditions on the cloud's own resources and metrics, and as a span of time."""
+"""Parsing of Ceilometer `q.field=…` filters into SQL conditions and a time range.
+
+The conditions apply to the cloud's own resources and metrics.
+"""
 
 from __future__ import annotations
 
@@ -30,57 +33,65 @@ COLUMNS: dict[str, sa.ColumnElement[str]] = {
 
 
 class Selection(NamedTuple):
-    """Conditions on resources joined with their metrics; from an instant, until before another."""
+    """Conditions on resources joined with their metrics, and a half-open time range."""
 
     conditions: list[Condition]
     start_us: int
     stop_us: int
 
 
-def selection(call: ApiRequest, *known: str) -> Selection:
-    """What a caller asks for, of what the Metric API would show him. `known`: arguments beside `q`. Raises Fault 400, 401, 403."""
-    _check_arguments(call, known)
-    own = call.identity.project_id
+def selection(call: ApiRequest, *allowed: str) -> Selection:
+    """Return the selection of a request, limited to data visible in the Metric API.
+
+    `allowed` names the query arguments that are accepted in addition to `q.*`.
+
+    Raises:
+        Fault: 400 for an invalid filter, or 401 or 403 if the caller is not authorised.
+    """
+    _check_arguments(call, allowed)
+    caller_project = call.identity.project_id
     within = "" if call.rule.endswith("resource") else "resource"
-    seen = creator.visible(call, call.rule, RESOURCES, RESOURCES.c.project_id == own, within)
-    ours = METRICS.c.creator_user_id == RESOURCES.c.creator_user_id
-    conditions, start_us, stop_us = [seen, CURRENT, OURS, ours], 0, END_US
-    for said, op, value in asked(call.query):
-        field = OTHER_NAMES.get(said, said)
+    is_visible = creator.visible(
+        call, call.rule, RESOURCES, RESOURCES.c.project_id == caller_project, within
+    )
+    same_creator = METRICS.c.creator_user_id == RESOURCES.c.creator_user_id
+    conditions, start_us, stop_us = [is_visible, CURRENT, OURS, same_creator], 0, END_US
+    for raw_field, op, value in asked(call.query):
+        field = OTHER_NAMES.get(raw_field, raw_field)
         if field == "timestamp" and op in {"gt", "ge"}:
             start_us = min(END_US, max(start_us, time_us(field, value) + (op == "gt")))
         elif field == "timestamp" and op in {"lt", "le"}:
             stop_us = max(0, min(stop_us, time_us(field, value) + (op == "le")))
         elif field == "timestamp" or op != "eq":
             raise invalid("op", op, f"unimplemented operator for {field[:80]}")
-        elif field == "project_id" and value != own and not call.may(call.rule):
+        elif field == "project_id" and value != caller_project and not call.may(call.rule):
             raise not_authorized("project", value)
         else:
             conditions.append(_column(field) == value)
     return Selection(conditions, start_us, stop_us)
 
 
-def _check_arguments(call: ApiRequest, known: Collection[str]) -> None:
+def _check_arguments(call: ApiRequest, allowed: Collection[str]) -> None:
     for name, _ in call.query.fields:
-        if name not in known and not name.startswith("q."):
+        if name not in allowed and not name.startswith("q."):
             raise bad_request(f'Unknown argument: "{name[:80]}"')
 
 
 def _column(field: str) -> sa.ColumnElement[str]:
     name = field.removeprefix(METADATA)
     if name != field and name.isascii() and name.isidentifier():
-        found: sa.ColumnElement[str] = RESOURCES.c.attributes[name].as_string()
-        return found
+        attribute: sa.ColumnElement[str] = RESOURCES.c.attributes[name].as_string()
+        return attribute
     if field not in COLUMNS:
-        told = (
+        hint = (
             f"unrecognized field in query, valid keys: {', '.join(COLUMNS)}, timestamp, {METADATA}…"
         )
-        raise bad_request(f'Unknown argument: "{field[:80]}": {told}')
+        raise bad_request(f'Unknown argument: "{field[:80]}": {hint}')
     return COLUMNS[field]
 
 
 def limit_of(call: ApiRequest) -> int:
-    """How many are wanted. Raises Fault 400."""
+    """Return the request's `limit`, or the default. An invalid limit raises a 400 fault."""
     limit = call.query.limit()
     if limit is not None and not 1 <= limit <= LIMIT_MAX:
         raise invalid("limit", call.query.get("limit"), f"It should be 1 to {LIMIT_MAX}.")

@@ -1,3 +1,6 @@
-"""Points of metrics on the ring: a log of what came last, and immutable blocks of what came before."""
+"""Storage of metric points on the ring.
 
-ACCOUNT = ".meters"  # which no dialect can name
+Recent points are in a log, and older points are in immutable blocks.
+"""
+
+ACCOUNT = ".meters"  # Not addressable through the S3 or Swift API.

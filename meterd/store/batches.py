@@ -1,7 +1,10 @@
-"""Signed batches of measurements as hosts sent them, on the ring: so that somebody can prove later what was measured.
+"""Archive on the ring of the signed measurement batches that hosts sent.
 
-Each is an object of its own at first; when there are many, they become one. What is old goes. Any number of processes may do this, and any
-of them may die at any time: a batch may be there twice for a while, and never not at all.
+The archive makes it possible to prove later which values were measured.
+
+Each batch is first stored as a separate object. Once there are many, they are joined into one
+object. Expired batches are deleted. Any number of processes may do this concurrently and may crash
+at any time: a batch may be duplicated temporarily, but is never lost.
 """
 
 from __future__ import annotations
@@ -28,14 +31,12 @@ from volume.objects import StoreObjects
 
 log = logging.getLogger("ringstack.meter")
 
-ACCOUNT = ".batches"  # with a room for each host
+ACCOUNT = ".batches"  # Has one container per host.
 NEW, JOINED = "new/", "joined/"
 LOOK_S = 900.0
 JOINED_MIN, JOINED_MAX = 240, 1440
 JOINED_BYTES_MAX = 32 << 20
-OVERLAPPING_MAX = (
-    3  # a host repeats the batch that it sent last, and two processes may join the same ones
-)
+OVERLAPPING_MAX = 3  # A host resends its last batch, and two processes may join the same batches.
 LISTED_MAX = 1000
 AT_ONCE = 8
 SECOND_US = 1_000_000
@@ -43,7 +44,7 @@ NAME = re.compile(r"[0-9a-f]{12}-[0-9a-f]{16}-[0-9a-f]{16}")
 
 
 class Label(NamedTuple):
-    """What the name of a batch says of it; names sort as numbers do."""
+    """The fields in the object name of a batch. Names sort in numeric order."""
 
     number: int
     taken_us: int
@@ -51,12 +52,12 @@ class Label(NamedTuple):
 
     @property
     def name(self) -> str:
-        """As it stands in the store."""
+        """The object name of the batch, without a prefix."""
         return f"{self.number:012x}-{self.taken_us:016x}-{self.digest}"
 
     @classmethod
     def of(cls, name: str) -> Label:
-        """Read one. Raises Corrupt for what is no name of a batch."""
+        """Parse an object name, raising Corrupt if it is not a batch name."""
         plain = name.rpartition("/")[2]
         if not NAME.fullmatch(plain):
             raise Corrupt("BadBatches", f"{name!r} is no name of a batch")
@@ -65,15 +66,20 @@ class Label(NamedTuple):
 
 
 class RingBatches:
-    """All that were kept."""
+    """The archive of signed batches on the ring."""
 
     def __init__(self, env: Env, store: Store) -> None:
         self._env = env
         self._objects = StoreObjects(store, ACCOUNT)
-        self._keep_s = 0  # as it was said last
+        self._keep_s = 0  # Retention specified by the most recent batch.
 
     async def keep(self, batch: SignedBatch) -> None:
-        """Keep one, once. Raises Unavailable, Full."""
+        """Store a batch idempotently.
+
+        Raises:
+            Unavailable: The store is unreachable.
+            Full: The store has no free space.
+        """
         self._keep_s = batch.keep_s
         room = quote(batch.host, safe="")
         short = digest(batch.raw)[:8].hex()
@@ -86,61 +92,69 @@ class RingBatches:
         except PreconditionFailed:
             log.debug("a batch came again")
 
-    # -- reading -------------------------------------------------------------------------------
+    # -- Reading ----------------------------------------------------------------------------------
 
     async def hosts(self) -> list[str]:
-        """Whose there are."""
-        found: list[str] = []
-        while some := await self._objects.volumes(found[-1] if found else "", LISTED_MAX):
-            found += some
-        return [unquote(one) for one in found]
+        """Return the hosts that have archived batches."""
+        containers: list[str] = []
+        while page := await self._objects.volumes(containers[-1] if containers else "", LISTED_MAX):
+            containers += page
+        return [unquote(container) for container in containers]
 
     async def read(self, host: str, since_us: int = 0) -> AsyncIterator[tuple[Label, bytes]]:
-        """Batches of a host in their order, from about an instant on; one that was kept in two places comes once.
+        """Yield the batches of a host in order, starting at approximately `since_us`.
 
-        What cannot be read is an empty one: so it is named, and hides nothing of what follows.
+        A batch that is stored twice is yielded once.
+
+        A damaged batch is yielded with an empty body, so that it is reported and does not hide
+        later batches.
         """
         room = quote(host, safe="")
-        # these first: what is joined with others meanwhile is then found there
-        new = [one.removeprefix(NEW) async for one in self._names(room, NEW)]
-        joined = [one async for one in self._names(room, JOINED)]
+        # List the new batches first, so that any that are joined meanwhile appear in the second
+        # listing.
+        new = [object_name.removeprefix(NEW) async for object_name in self._names(room, NEW)]
+        joined = [object_name async for object_name in self._names(room, JOINED)]
         before = sum(Label.of(after).taken_us < since_us for after in joined[1:])
-        seen = deque[set[str]](maxlen=OVERLAPPING_MAX)  # the last name may be what was altered
-        async for found in self._of_joined(room, joined[before:], seen):
-            yield found
+        # Compare sets of names, because the last name alone may have been tampered with.
+        recent_names = deque[set[str]](maxlen=OVERLAPPING_MAX)
+        async for batch in self._of_joined(room, joined[before:], recent_names):
+            yield batch
         alone = set[str]()
-        seen.append(alone)
-        for one in new:
-            if any(one in names for names in seen) or Label.of(one).taken_us < since_us:
+        recent_names.append(alone)
+        for batch_name in new:
+            if (
+                any(batch_name in names for names in recent_names)
+                or Label.of(batch_name).taken_us < since_us
+            ):
                 continue
             try:
-                raw = await self._body(room, NEW + one)
+                raw = await self._body(room, NEW + batch_name)
             except NotFound:
                 later = [name async for name in self._names(room, JOINED) if name not in joined]
                 joined += later
-                async for found in self._of_joined(room, later, seen):
-                    yield found
+                async for batch in self._of_joined(room, later, recent_names):
+                    yield batch
                 continue
             except Corrupt as error:
                 log.error("a batch of %s is damaged: %s", room, error.message)
                 raw = b""
-            alone.add(one)
-            yield Label.of(one), raw
+            alone.add(batch_name)
+            yield Label.of(batch_name), raw
 
     async def _of_joined(
-        self, room: str, joined: Sequence[str], seen: deque[set[str]]
+        self, room: str, joined: Sequence[str], recent_names: deque[set[str]]
     ) -> AsyncIterator[tuple[Label, bytes]]:
-        """What was joined, but for what was seen in those before."""
+        """Yield the batches of joined objects, skipping those that were already yielded."""
         for name in joined:
             try:
-                several = await self._unpacked(room, name)
+                batches = await self._unpacked(room, name)
             except Corrupt as error:
                 log.error("batches of %s are damaged: %s", room, error.message)
-                several = [(name.removeprefix(JOINED), b"")]
-            for one, raw in several:
-                if not any(one in names for names in seen):
-                    yield Label.of(one), raw
-            seen.append({one for one, _ in several})
+                batches = [(name.removeprefix(JOINED), b"")]
+            for batch_name, raw in batches:
+                if not any(batch_name in names for names in recent_names):
+                    yield Label.of(batch_name), raw
+            recent_names.append({batch_name for batch_name, _ in batches})
 
     async def _names(self, room: str, prefix: str) -> AsyncIterator[str]:
         after = ""
@@ -154,20 +168,20 @@ class RingBatches:
         return bytes(await self._objects.read(piece, 0, piece.size))
 
     async def _unpacked(self, room: str, name: str) -> list[tuple[str, bytes]]:
-        """What was joined. Raises Corrupt."""
+        """Return the names and bodies of the batches in a joined object, or raise Corrupt."""
         body = await self._body(room, name)
         try:
-            found = msgspec.msgpack.decode(body, type=list[tuple[str, bytes]])
+            batches = msgspec.msgpack.decode(body, type=list[tuple[str, bytes]])
         except (msgspec.MsgspecError, UnicodeDecodeError) as error:
             raise Corrupt("BadBatches", f"{name} of {room} cannot be read: {error}") from None
-        for one, _ in found:
-            Label.of(one)
-        return found
+        for batch_name, _ in batches:
+            Label.of(batch_name)
+        return batches
 
-    # -- upkeep --------------------------------------------------------------------------------
+    # -- Maintenance ------------------------------------------------------------------------------
 
     async def run(self) -> None:
-        """For ever: join what are many, and remove what is old."""
+        """Periodically join new batches and delete expired ones, forever."""
         while True:
             await asyncio.sleep(LOOK_S * (1 + self._env.random()))
             try:
@@ -179,32 +193,33 @@ class RingBatches:
                 log.warning("signed batches are not put in order now: %s", error.message)
 
     async def join(self, room: str) -> bool:
-        """Make one object of many; False when there are not many."""
-        names = [one async for one in self._names(room, NEW)][:JOINED_MAX]
+        """Join new batches into one object. Return False if there are too few."""
+        names = [object_name async for object_name in self._names(room, NEW)][:JOINED_MAX]
         if len(names) < JOINED_MIN:
             return False
         bodies = await each(names, partial(self._body, room), at_once=AT_ONCE)
-        some: list[tuple[str, bytes]] = []
+        batches: list[tuple[str, bytes]] = []
         size = 0
         for name, raw in zip(names, bodies, strict=True):
             size += len(raw)
-            if some and size > JOINED_BYTES_MAX:
+            if batches and size > JOINED_BYTES_MAX:
                 break
-            some.append((name.removeprefix(NEW), raw))
-        whole = JOINED + some[0][0]
+            batches.append((name.removeprefix(NEW), raw))
+        joined_name = JOINED + batches[0][0]
         try:
-            await self._objects.add(room, whole, msgspec.msgpack.encode(some), "batches")
-        except PreconditionFailed:  # by another process, or one that died before it removed them
-            some = await self._unpacked(room, whole)
-        await self._remove(room, [NEW + name for name, _ in some])
+            await self._objects.add(room, joined_name, msgspec.msgpack.encode(batches), "batches")
+        # Another process joined these batches, and may have crashed before deleting the originals.
+        except PreconditionFailed:
+            batches = await self._unpacked(room, joined_name)
+        await self._remove(room, [NEW + name for name, _ in batches])
         return True
 
     async def forget(self, room: str) -> None:
-        """Remove what nobody needs any more."""
+        """Delete the joined objects whose batches are all past the retention period."""
         if not self._keep_s:
             return
         until_us = self._env.wall_us() - self._keep_s * SECOND_US
-        joined = [one async for one in self._names(room, JOINED)]
+        joined = [object_name async for object_name in self._names(room, JOINED)]
         old = [
             name
             for name, after in itertools.pairwise(joined)

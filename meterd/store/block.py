@@ -1,7 +1,9 @@
-"""Blocks: immutable objects with many metrics, for each a column of timestamps and one of values, and an index at the end. Pure.
+"""Blocks: immutable objects that store the points of many metrics. Pure.
 
-Format: docs/reference/formats/points.md. The same points give the same bytes. A long series is several chunks, one after the other in time, so
-that any part of it is read without the rest. Each column has its checksum, and so has the index.
+Each metric has a timestamp column and a value column, and the block ends with an index. The format
+is described in docs/reference/formats/points.md. The same points always encode to the same bytes. A long
+series is split into consecutive chunks, so that any part can be read separately. Each column and
+the index have their own checksum.
 """
 
 from __future__ import annotations
@@ -20,12 +22,13 @@ from core.limits import STRIPE_BYTES
 from meterd.points import Series
 from meterd.store.entry import KEY_BYTES, SUM
 
-BLOCK_BYTES_MAX = STRIPE_BYTES  # one blob, of which stretches can be read
+BLOCK_BYTES_MAX = STRIPE_BYTES  # One blob, which supports range reads.
 CHUNK_POINTS_MAX = 16_384
-LEVEL = 4  # of pcodec: 8 takes five times as long for 2 % less
+LEVEL = 4  # Compression level of pcodec. Level 8 takes five times as long and saves 2 %.
 
 MAGIC = b"RSMB"
-TRAILER = struct.Struct("<4sII")  # magic, metrics, chunks; a checksum of the whole index follows
+# Magic, metric count and chunk count. A checksum of the whole index follows.
+TRAILER = struct.Struct("<4sII")
 METRIC = np.dtype([("keep_s", "<u8"), ("chunks", "<u4"), ("afresh", "<u4")])
 CHUNK = np.dtype(
     [("first", "<i8"), ("last", "<i8"), ("count", "<u4")]
@@ -39,7 +42,7 @@ _CONFIG = ChunkConfig(compression_level=LEVEL)
 
 
 class Column(NamedTuple):
-    """Where it is in the block, and its checksum (xxh3-64)."""
+    """The position of a column in its block, and its checksum (xxh3-64)."""
 
     start: int
     length: int
@@ -47,7 +50,7 @@ class Column(NamedTuple):
 
 
 class Chunk(NamedTuple):
-    """Points of one metric: the first and last timestamp, and how many there are."""
+    """Consecutive points of one metric: their time range, count and columns."""
 
     first: int
     last: int
@@ -57,7 +60,10 @@ class Chunk(NamedTuple):
 
 
 class Row(NamedTuple):
-    """A metric in a block. `afresh`: what older blocks have of it was forgotten."""
+    """The index entry of a metric.
+
+    If `afresh` is true, the metric was deleted and its points in older blocks are obsolete.
+    """
 
     keep_s: int
     afresh: bool
@@ -65,7 +71,7 @@ class Row(NamedTuple):
 
 
 class Block(NamedTuple):
-    """A finished one. `first` and `last` are keys of metrics."""
+    """A finished block. `first` and `last` are its lowest and highest metric keys."""
 
     body: bytes
     index_bytes: int
@@ -75,7 +81,10 @@ class Block(NamedTuple):
 
 
 class BlockWriter:
-    """Makes blocks of metrics that are given in the order of their keys; those that are full wait in `finished`."""
+    """Builder of blocks from metrics that are added in key order.
+
+    Full blocks accumulate in `finished`.
+    """
 
     def __init__(self, bytes_max: int = BLOCK_BYTES_MAX) -> None:
         self.finished: list[Block] = []
@@ -87,10 +96,14 @@ class BlockWriter:
         self._keys: list[bytes] = []
         self._metrics: list[tuple[int, int, bool]] = []
         self._chunks: list[tuple[int, ...]] = []
-        self._known: dict[bytes, tuple[Column, bytes]] = {}  # what came together has equal times
+        # Metrics written together have identical timestamps, so they share a column.
+        self._known: dict[bytes, tuple[Column, bytes]] = {}
 
     def add(self, key: bytes, keep_s: int, series: Series, *, afresh: bool) -> None:
-        """A metric, or what follows in time of the one that was added last. Without points it says no more than `afresh`."""
+        """Add a metric, or later points of the most recently added metric.
+
+        An empty series only records the `afresh` flag.
+        """
         if not len(series.timestamps):
             self._add_row(key, keep_s, afresh=afresh)
         for start in range(0, len(series.timestamps), CHUNK_POINTS_MAX):
@@ -130,7 +143,7 @@ class BlockWriter:
         return len(self._body) + rows + TRAILER.size + SUM.size
 
     def finish(self) -> None:
-        """What was added last is complete."""
+        """Complete the current block, if it is not empty, and append it to `finished`."""
         if not self._keys:
             return
         index = b"".join(self._keys)
@@ -150,10 +163,14 @@ def _packed(column: NDArray[Any]) -> bytes:
 
 
 class Index:
-    """Which metrics a block has, and where."""
+    """The index of a block, which maps metric keys to chunks."""
 
     def __init__(self, data: bytes | memoryview, name: str) -> None:
-        """The end of a block that was read under a name. Raises Corrupt, which names it."""
+        """Parse the index at the end of a block.
+
+        Raises:
+            Corrupt: The index is damaged or has an unknown format. The message includes `name`.
+        """
         raw = bytes(data)
         body, end = raw[: -SUM.size], raw[-SUM.size :]
         if len(body) < TRAILER.size or SUM.pack(xxhash.xxh3_64_intdigest(body)) != end:
@@ -173,12 +190,12 @@ class Index:
         return self._raw[KEY_BYTES * number : KEY_BYTES * (number + 1)]
 
     def keys_after(self, key: bytes, limit: int) -> list[bytes]:
-        """The next metrics."""
+        """Return up to `limit` metric keys that follow `key`."""
         start = bisect_right(range(self._count), key, key=self._key)
         return [self._key(number) for number in range(start, min(self._count, start + limit))]
 
     def find(self, key: bytes) -> Row | None:
-        """What the block has of a metric."""
+        """Return the index entry of a metric, or None if the block lacks it."""
         number = bisect_left(range(self._count), key, key=self._key)
         if number == self._count or self._key(number) != key:
             return None
@@ -194,7 +211,11 @@ def _chunk(first: int, last: int, points: int, *columns: int) -> Chunk:
 
 
 def series_of(chunk: Chunk, times: bytes, values: bytes, name: str) -> Series:
-    """A chunk's two columns, as they were read from the block of this name. Raises Corrupt, which names it."""
+    """Verify and decode the two columns of a chunk.
+
+    Raises:
+        Corrupt: A column is damaged. The message includes the block's `name`.
+    """
     for column, data in ((chunk.times, times), (chunk.values, values)):
         if len(data) != column.length or xxhash.xxh3_64_intdigest(data) != column.checksum:
             raise Corrupt("BadBlock", f"{name} is damaged at byte {column.start}")

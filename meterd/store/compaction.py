@@ -1,7 +1,8 @@
-"""What happens to points after they were written: the log becomes blocks, blocks are merged, what was replaced is removed.
+"""Compaction of points: seal the log, merge blocks and delete replaced objects.
 
-Each step writes new blocks and then changes the manifest, if nobody else has since it was read; otherwise what it wrote is removed with all
-else that no manifest names. So any number of processes may do this, and any of them may die at any time.
+Each step writes new blocks and then updates the manifest with compare-and-swap. If the swap fails,
+the new blocks are later deleted with all other unreferenced blocks. Any number of processes may
+therefore compact concurrently and may crash at any time.
 """
 
 from __future__ import annotations
@@ -24,12 +25,12 @@ from volume.objects import Objects
 
 log = logging.getLogger("ringstack.meter")
 
-HEAD_POINTS_MAX = 1_000_000  # some 25 MB
-HEAD_ENTRIES_MAX = 2048  # who starts reads them all: some seconds
+HEAD_POINTS_MAX = 1_000_000  # About 25 MB.
+HEAD_ENTRIES_MAX = 2048  # A starting process reads all entries, which takes a few seconds.
 HEAD_AGE_US = 2 * 3600 * 1_000_000
 LOOK_S = 15.0
 TIDY_S = 600.0
-LOST_US = 3600 * 1_000_000  # a block that nobody has named by then is removed
+LOST_US = 3600 * 1_000_000  # A block that is still unreferenced at this age is deleted.
 BLOCKS = "block/"
 METRICS_AT_ONCE = 1000
 LISTED_MAX = 1000
@@ -37,7 +38,7 @@ REMOVED_AT_ONCE = 8
 
 
 def is_due(head: Head, now_us: int) -> bool:
-    """The log is long or old enough to become blocks."""
+    """Return True if the log is large or old enough to be sealed into blocks."""
     if not head.entries:
         return False
     large = head.points >= HEAD_POINTS_MAX or head.entries >= HEAD_ENTRIES_MAX
@@ -45,7 +46,7 @@ def is_due(head: Head, now_us: int) -> bool:
 
 
 class Compactor:
-    """Keeps the blocks few and large."""
+    """Background task that keeps the blocks few and large."""
 
     def __init__(self, env: Env, objects: Objects, journal: Journal, reader: Reader) -> None:
         self._env = env
@@ -55,7 +56,10 @@ class Compactor:
         self.woken = asyncio.Event()
 
     async def run(self) -> None:
-        """For ever: whatever is due. It begins with what an earlier process has left in the log."""
+        """Run compaction steps as they become due, forever.
+
+        The first pass handles the log entries left by an earlier process.
+        """
         loop = asyncio.get_running_loop()
         tidied_s = loop.time()
         self.woken.set()
@@ -79,15 +83,15 @@ class Compactor:
                 await asyncio.sleep(LOOK_S)
 
     async def seal(self) -> bool:
-        """Make blocks of the log as it is; False when there is nothing, or somebody else did it."""
+        """Seal the log into blocks. Return False if it is empty or another process won."""
         frozen = await self._journal.freeze()
         if frozen is None:
             return False
         (manifest, tag), head = frozen
         writer, places, keys = BlockWriter(), [], head.metrics()
         for start in range(0, len(keys), METRICS_AT_ONCE):
-            some = keys[start : start + METRICS_AT_ONCE]
-            adding = partial(add_head, writer, head, some, oldest=not manifest.runs)
+            batch = keys[start : start + METRICS_AT_ONCE]
+            adding = partial(add_head, writer, head, batch, oldest=not manifest.runs)
             await self._env.offload(adding)
             places += await self._store(writer)
         writer.finish()
@@ -97,7 +101,10 @@ class Compactor:
         )
 
     async def merge(self) -> bool:
-        """Make one run of several, if there are too many; False when there are not, or somebody else was faster."""
+        """Merge runs if there are too many.
+
+        Return False if no merge is needed or another process changed the manifest first.
+        """
         manifest, tag = await self._journal.current()
         start = merge_from([run.size for run in manifest.runs])
         if start is None:
@@ -115,22 +122,22 @@ class Compactor:
     async def _parts(
         self, runs: tuple[Run, ...], *, oldest: bool
     ) -> AsyncIterator[tuple[list[_Known], Columns]]:
-        """All that runs have, a few metrics at a time."""
+        """Yield the contents of the runs, a few metrics at a time."""
         after, now_ns = b"", self._env.wall_us() * 1000
         while keys := await self._reader.keys_after(runs, after, METRICS_AT_ONCE):
             after = keys[-1]
             located = await self._reader.located(runs, keys)
-            every = (
+            all_parts = (
                 part
                 for key in keys
                 for part in _known_parts(key, located[key], now_ns, oldest=oldest)
             )
-            for parts in grouped((part, _points(part)) for part in every):
-                references = [one for _, references in parts for one in references]
+            for parts in grouped((part, _points(part)) for part in all_parts):
+                references = [reference for _, references in parts for reference in references]
                 yield parts, await self._reader.columns(references)
 
     async def _store(self, writer: BlockWriter) -> list[BlockRef]:
-        """Write the blocks that are finished."""
+        """Store the writer's finished blocks and return their references."""
         places = []
         for block in writer.finished:
             made_us = self._env.wall_us()
@@ -145,8 +152,8 @@ class Compactor:
         return places
 
     async def tidy(self) -> None:
-        """Remove what has been replaced for some time, and what others have left when they died."""
-        await self._journal.current()  # which makes the room for all this, the first time
+        """Delete objects whose grace period has passed, and blocks orphaned by crashes."""
+        await self._journal.current()  # The first call also creates the container.
         listed = [name async for name in self._names(BLOCKS)]
         manifest, tag = await self._journal.current()
         now_us = self._env.wall_us()
@@ -154,13 +161,13 @@ class Compactor:
         useless = _useless(listed, manifest, rested, now_us)
         if useless or rested.retired != manifest.retired:
             if not await self._journal.change(rested, tag):
-                return  # somebody may have named one of them
+                return  # Another process may have added one of these blocks to the manifest.
             await self._remove(useless)
         end = entry_name(manifest.removable(now_us))
         await self._remove([name async for name in self._names(LOG, end)])
 
     async def _names(self, prefix: str, end: str = "") -> AsyncIterator[str]:
-        """All objects of a kind, up to one that is called `end`."""
+        """Yield the object names with a prefix, up to and including `end` if it is set."""
         after = ""
         while names := await self._objects.names(ROOM, prefix, after, LISTED_MAX):
             after = names[-1]
@@ -174,12 +181,12 @@ class Compactor:
 
 
 def _useless(listed: Iterable[str], old: Manifest, new: Manifest, now_us: int) -> list[str]:
-    """Blocks that were replaced long ago, and those that nobody has named since they were made."""
-    named, before = new.names(), old.names()
+    """Return the blocks that were replaced long ago or are old and unreferenced."""
+    referenced, before = new.names(), old.names()
     return [
         name
         for name in listed
-        if name not in named and (name in before or abs(now_us - _made_us(name)) >= LOST_US)
+        if name not in referenced and (name in before or abs(now_us - _made_us(name)) >= LOST_US)
     ]
 
 
@@ -191,18 +198,18 @@ _Known = tuple[Part, tuple[Reference, ...]]
 
 
 def _known_parts(key: bytes, located: Located, now_ns: int, *, oldest: bool) -> Iterator[_Known]:
-    """A metric in pieces, each with where its chunks are."""
+    """Yield the parts of a metric, each with the references to its chunks."""
     where = located.references
     chunks = [reference.chunk for reference in where]
     afresh = located.afresh and not oldest
     for part in parts_of(key, located.keep_s, chunks, now_ns, afresh=afresh):
-        yield part, tuple(one for one in where if part.needs(one.chunk))
+        yield part, tuple(reference for reference in where if part.needs(reference.chunk))
 
 
-def _points(known: _Known) -> int:
-    return sum(reference.chunk.points for reference in known[1])
+def _points(located_part: _Known) -> int:
+    return sum(reference.chunk.points for reference in located_part[1])
 
 
 def _add_parts(writer: BlockWriter, parts: Iterable[_Known], columns: Columns) -> None:
     for part, references in parts:
-        add_part(writer, part, [decoded(one, columns) for one in references])
+        add_part(writer, part, [decoded(reference, columns) for reference in references])

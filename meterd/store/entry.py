@@ -1,6 +1,8 @@
-"""Entries of the log: what was written together, and which metrics were forgotten before that. Pure.
+"""Encoding of log entries. Pure.
 
-Format: docs/reference/formats/points.md. An entry ends with a checksum of itself.
+An entry holds the points that were written together and the metrics deleted before them.
+
+The format is described in docs/reference/formats/points.md. Each entry ends with its own checksum.
 """
 
 from __future__ import annotations
@@ -20,21 +22,22 @@ from meterd.contract import Batch, Incoming
 from meterd.points import END_NS
 
 MAGIC = b"RSME"
-HEADER = struct.Struct("<4sIIIQ8s")  # magic, forgotten, metrics, points, time in µs, nonce
+# Magic, counts of deleted metrics, metrics and points, time in µs, and nonce.
+HEADER = struct.Struct("<4sIIIQ8s")
 SUM = struct.Struct("<Q")
 KEY_BYTES = 16
 NUMBER_BYTES = 8
-METRIC_BYTES = 2 * NUMBER_BYTES  # how long it is kept, and how many points there are
+METRIC_BYTES = 2 * NUMBER_BYTES  # Retention and point count.
 POINT_BYTES = 2 * NUMBER_BYTES
 KEEP_S_MAX = 1 << 40
-LEVEL = 1  # of zlib: an entry lives for hours
+LEVEL = 1  # Low zlib level, because an entry lives only for hours.
 
-assert sys.byteorder == "little"  # columns are written as they are in memory
+assert sys.byteorder == "little"  # Columns are written in native byte order.
 _ID = re.compile(r"[0-9a-f]{8}-[0-9a-f]{4}-[0-9a-f]{4}-[0-9a-f]{4}-[0-9a-f]{12}")
 
 
 class Arrived(NamedTuple):
-    """Points of one metric in the order in which they came, in seconds to keep them."""
+    """The points of one metric in arrival order, with their retention in seconds."""
 
     key: bytes
     keep_s: int
@@ -43,7 +46,11 @@ class Arrived(NamedTuple):
 
 
 class Entry(NamedTuple):
-    """`forgotten` metrics lose what they had before this entry. `time_us`: when it was written, since 1970."""
+    """One log entry.
+
+    The `forgotten` metrics lose all points from before this entry. `time_us` is the write time in
+    microseconds since 1970.
+    """
 
     time_us: int
     forgotten: tuple[bytes, ...]
@@ -51,20 +58,28 @@ class Entry(NamedTuple):
 
 
 def key_of(metric_id: str) -> bytes:
-    """16 bytes, which sort as the ids do. Raises Refused("BadMetric")."""
+    """Convert a metric ID to a 16-byte key with the same sort order.
+
+    Raises:
+        Refused: "BadMetric" if the ID is not a lower-case UUID.
+    """
     if not _ID.fullmatch(metric_id):
         raise Refused("BadMetric", "the id of a metric is a UUID in lower case")
     return bytes.fromhex(metric_id.replace("-", ""))
 
 
 def id_of(key: bytes) -> str:
-    """The UUID again."""
+    """Convert a metric key back to its UUID."""
     text = key.hex()
     return f"{text[:8]}-{text[8:12]}-{text[12:16]}-{text[16:20]}-{text[20:]}"
 
 
 def arrived_of(batch: Batch) -> list[Arrived]:
-    """A batch in arrays, without metrics that have no points. Raises Refused("BadMetric" | "BadPoints")."""
+    """Convert a batch to arrays, omitting metrics that have no points.
+
+    Raises:
+        Refused: "BadMetric" for an invalid ID, or "BadPoints" for invalid points.
+    """
     return [
         _arrived(key_of(metric_id), incoming)
         for metric_id, incoming in batch.items()
@@ -87,16 +102,16 @@ def _arrived(key: bytes, incoming: Incoming) -> Arrived:
 
 
 def encode(entry: Entry, nonce: bytes) -> bytes:
-    """An entry as it is stored; `nonce` (8 bytes) tells it from others with the same content."""
+    """Encode an entry. The 8-byte `nonce` distinguishes entries with equal content."""
     arrived = entry.arrived
-    counts = [len(one.timestamps) for one in arrived]
+    counts = [len(metric.timestamps) for metric in arrived]
     columns = (
         *entry.forgotten,
-        *(one.key for one in arrived),
-        array("q", [one.keep_s for one in arrived]).tobytes(),
+        *(metric.key for metric in arrived),
+        array("q", [metric.keep_s for metric in arrived]).tobytes(),
         array("q", counts).tobytes(),
-        *(one.timestamps.tobytes() for one in arrived),
-        *(one.values.tobytes() for one in arrived),
+        *(metric.timestamps.tobytes() for metric in arrived),
+        *(metric.values.tobytes() for metric in arrived),
     )
     sizes = len(entry.forgotten), len(arrived), sum(counts)
     header = HEADER.pack(MAGIC, *sizes, entry.time_us, nonce)
@@ -105,14 +120,19 @@ def encode(entry: Entry, nonce: bytes) -> bytes:
 
 
 def decode(data: bytes | memoryview, name: str) -> Entry:
-    """An entry that was read under a name. Raises Corrupt, which names it, and Unavailable for one of a newer release."""
+    """Decode the entry that is stored under `name`.
+
+    Raises:
+        Corrupt: The entry is damaged.
+        Unavailable: A newer release wrote the entry.
+    """
     raw = bytes(data)
     body, end = raw[: -SUM.size], raw[-SUM.size :]
     if len(body) < HEADER.size or SUM.pack(xxhash.xxh3_64_intdigest(body)) != end:
         raise Corrupt("BadEntry", f"{name} is damaged")
     magic, forgotten, metrics, points, time_us, _ = HEADER.unpack_from(body)
     if magic != MAGIC:
-        # to take it for damaged would be to lose what is in it
+        # Treating the entry as damaged would discard its points.
         raise Unavailable("NewerEntry", f"{name} is of a newer release: install that again")
     columns = memoryview(zlib.decompress(body[HEADER.size :]))
     ends = (KEY_BYTES * (forgotten + metrics), METRIC_BYTES * metrics, POINT_BYTES * points)
@@ -125,7 +145,7 @@ def decode(data: bytes | memoryview, name: str) -> Entry:
 
 
 def _halves(columns: memoryview) -> tuple[memoryview, memoryview]:
-    """Two columns of the same length."""
+    """Split a buffer into two columns of equal length."""
     middle = len(columns) // 2
     return columns[:middle], columns[middle:]
 
@@ -137,7 +157,7 @@ def _cut(
     timestamps: memoryview,
     values: memoryview,
 ) -> Iterator[Arrived]:
-    """Joined columns, metric by metric."""
+    """Split concatenated columns into the points of each metric."""
     at = 0
     for key, keep_s, count in zip(keys, keeps, counts, strict=True):
         end = at + NUMBER_BYTES * count

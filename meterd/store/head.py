@@ -1,4 +1,4 @@
-"""The newest part of all metrics: what entries of the log say that are in no block yet. Pure."""
+"""The head: the in-memory points of log entries that are not yet in a block. Pure."""
 
 from __future__ import annotations
 
@@ -14,7 +14,10 @@ from meterd.store.entry import Entry
 
 
 class Recent(NamedTuple):
-    """Of one metric. `afresh`: what is older than this was forgotten."""
+    """The unsealed points of one metric.
+
+    If `afresh` is true, the metric was deleted and all earlier points are obsolete.
+    """
 
     keep_s: int
     afresh: bool
@@ -22,7 +25,7 @@ class Recent(NamedTuple):
 
 
 class _Column:
-    """Points of one metric as they came."""
+    """The points of one metric in arrival order."""
 
     __slots__ = ("keep_s", "timestamps", "values")
 
@@ -33,7 +36,10 @@ class _Column:
 
 
 class Head:
-    """Entries from `after` + 1 to `last`. `since_us`: when the first was written."""
+    """The contents of log entries `after` + 1 to `last`.
+
+    `since_us` is the write time of the first entry.
+    """
 
     def __init__(self, after: int) -> None:
         self.after = self.last = after
@@ -44,11 +50,11 @@ class Head:
 
     @property
     def entries(self) -> int:
-        """How many there are."""
+        """The number of log entries in the head."""
         return self.last - self.after
 
     def add(self, entry: Entry) -> None:
-        """The next entry."""
+        """Apply the next log entry."""
         self.last += 1
         self.since_us = self.since_us or entry.time_us
         for key in entry.forgotten:
@@ -64,15 +70,15 @@ class Head:
             self.points += len(arrived.timestamps)
 
     def metrics(self) -> list[bytes]:
-        """Metrics of which it says anything, in order."""
+        """Return the sorted keys of all metrics that were written or deleted."""
         return sorted(self._columns.keys() | self._forgotten)
 
     def keys_after(self, key: bytes, limit: int) -> list[bytes]:
-        """The next metrics of which it has points."""
-        return nsmallest(limit, (one for one in self._columns if one > key))
+        """Return up to `limit` keys after `key` of metrics that have points here."""
+        return nsmallest(limit, (metric_key for metric_key in self._columns if metric_key > key))
 
     def recent(self, key: bytes) -> Recent | None:
-        """What it has of a metric; None if nothing was said of it."""
+        """Return the unsealed state of a metric, or None if no entry mentions it."""
         column, afresh = self._columns.get(key), key in self._forgotten
         if column is None:
             return Recent(0, True, NOTHING) if afresh else None
@@ -83,17 +89,20 @@ class Head:
 
 
 def recent_of(heads: Sequence[Head], keys: Iterable[bytes]) -> dict[bytes, Recent]:
-    """What several heads, the oldest first, have of metrics; those that none speaks of are left out."""
-    found = {}
+    """Combine the state of metrics over several heads, given oldest first.
+
+    Metrics that appear in no head are omitted.
+    """
+    recent_by_key = {}
     for key in keys:
-        whole: Recent | None = None
+        combined: Recent | None = None
         for head in heads:
             newer = head.recent(key)
-            if newer is None or whole is None or newer.afresh:
-                whole = newer or whole
+            if newer is None or combined is None or newer.afresh:
+                combined = newer or combined
             else:
-                series = merged(whole.series, newer.series.timestamps, newer.series.values)
-                whole = Recent(newer.keep_s, whole.afresh, series)
-        if whole is not None:
-            found[key] = whole
-    return found
+                series = merged(combined.series, newer.series.timestamps, newer.series.values)
+                combined = Recent(newer.keep_s, combined.afresh, series)
+        if combined is not None:
+            recent_by_key[key] = combined
+    return recent_by_key

@@ -1,11 +1,13 @@
-"""The log of a store of points and its manifest: what counts at this moment, whoever wrote it.
+"""The log and manifest of the point store, consistent across all processes.
 
-Promises: `append` returns when an entry is durable and counts; a view has every entry whose `append` had returned before it was asked
-for, in any process. Entries have numbers without gaps, and each name is written once. The newest one is never removed: so a listing
-behind the last that is known tells with one question that there is no other.
+`append` returns once the entry is durable and visible. A view includes every entry whose `append`
+returned, in any process, before the view was requested. Entries are numbered without gaps, and each
+name is written once. The newest entry is never deleted, so one listing after the last known entry
+shows whether newer entries exist.
 
-A process that slept may write an entry where others had one and removed it. It notices, because the manifest covers that number
-by then, and writes it again; who reads such an entry notices in the same way.
+A process that was paused may write an entry under a number that other processes already used and
+deleted. It detects this because the manifest covers that number, and writes the entry again.
+Readers detect such an entry in the same way.
 """
 
 from __future__ import annotations
@@ -32,44 +34,44 @@ ROOM = "points"
 LOG = "log/"
 MANIFEST = "manifest"
 NONCE_BYTES = 8
-ENTRY_POINTS_MAX = 50_000  # of several writers together
-LISTED_MAX = 32  # some 50 MB if all are as large as they may be
+ENTRY_POINTS_MAX = 50_000  # Total over the writers that share one entry.
+LISTED_MAX = 32  # About 50 MB if all entries have the maximum size.
 READ_AT_ONCE = 16
 NO_ENTRY = Entry(0, (), ())
 
 
 def entry_name(number: int) -> str:
-    """Names sort as numbers do."""
+    """Return the object name of a log entry. Names sort in numeric order."""
     return f"{LOG}{number:012x}"
 
 
 class View(NamedTuple):
-    """What counts at one moment: blocks, and what is newer of the metrics that were asked for."""
+    """A consistent snapshot: the runs, and the unsealed points of selected metrics."""
 
     runs: tuple[Run, ...]
     recent: dict[bytes, Recent]
 
 
 class Current(NamedTuple):
-    """The manifest, and what changes it: see `Journal.change`."""
+    """The manifest with the tag that `Journal.change` needs to replace it."""
 
     manifest: Manifest
     tag: str
 
 
 class _Change:
-    """What somebody wants to be in the log."""
+    """A pending append to the log."""
 
     def __init__(self, forgotten: Sequence[bytes], arrived: Sequence[Arrived]) -> None:
         self.forgotten = forgotten
         self.arrived = arrived
-        self.points = sum(len(one.timestamps) for one in arrived)
+        self.points = sum(len(metric.timestamps) for metric in arrived)
         self.done = False
         self.error: RingstackError | None = None
 
 
 class Journal:
-    """One process's end of the log."""
+    """One process's handle on the log."""
 
     def __init__(self, env: Env, objects: Objects) -> None:
         self._env = env
@@ -78,47 +80,51 @@ class Journal:
         self._heads = [Head(0)]
         self._turn = asyncio.Lock()
         self._waiting: list[_Change] = []
-        self._asked = 0  # views so far
-        self._answered = 0  # the last that was asked for before we looked for news
+        self._asked = 0  # Number of views requested so far.
+        # The last view that was requested before the latest catch-up started.
+        self._answered = 0
 
     @property
     def heads(self) -> Sequence[Head]:
-        """What is in no block yet, the oldest first."""
+        """The heads that are not yet sealed into blocks, oldest first."""
         return self._heads
 
     @property
     def _last(self) -> int:
         return self._heads[-1].last
 
-    # -- reading -------------------------------------------------------------------------------
+    # -- Reading ----------------------------------------------------------------------------------
 
     async def view(self, keys: Collection[bytes]) -> View:
-        """What counts now. Raises Unavailable."""
+        """Return an up-to-date view of the given metrics, or raise Unavailable."""
         async with self._informed():
             return View(self._current.manifest.runs, recent_of(self._heads, keys))
 
     async def keys_after(self, key: bytes, limit: int) -> tuple[View, list[bytes]]:
-        """The next metrics of which the log has points, and a view of them."""
+        """Return a view and the keys of the next metrics that have points in the log."""
         async with self._informed():
-            news = sorted({one for head in self._heads for one in head.keys_after(key, limit)})[
-                :limit
-            ]
+            news = sorted(
+                {metric_key for head in self._heads for metric_key in head.keys_after(key, limit)}
+            )[:limit]
             return View(self._current.manifest.runs, recent_of(self._heads, news)), news
 
     @asynccontextmanager
     async def _informed(self) -> AsyncIterator[None]:
-        """A turn with everything that had been written when it was asked for; those who wait together ask once."""
+        """Hold the lock, with every entry loaded that was written before the call.
+
+        Callers that wait concurrently share one catch-up.
+        """
         self._asked += 1
         number = self._asked
         async with self._turn:
             if self._answered < number:
-                asked = self._asked
+                last_requested = self._asked
                 await self._catch_up()
-                self._answered = asked
+                self._answered = last_requested
             yield
 
     async def _catch_up(self) -> None:
-        """Read what others have written."""
+        """Read the entries that other processes have appended."""
         if not self._current.tag:
             await self._refresh()
         while True:
@@ -126,16 +132,19 @@ class Journal:
             names = await self._objects.names(ROOM, LOG, entry_name(last), LISTED_MAX)
             if not names:
                 return
-            found = await each(names, self._read, at_once=READ_AT_ONCE)
+            loaded = await each(names, self._read, at_once=READ_AT_ONCE)
             await self._refresh()
-            for name, entry in zip(names, found, strict=True):
+            for name, entry in zip(names, loaded, strict=True):
                 if entry is not None and name == entry_name(self._last + 1):
                     self._heads[-1].add(entry)
             if self._last == last:
                 raise Corrupt("LostEntry", f"{entry_name(last + 1)} is missing from the log")
 
     async def _read(self, name: str) -> Entry | None:
-        """An entry; None if it has gone. One that is damaged is empty: nobody shall wait for it for ever."""
+        """Read an entry, or return None if it was deleted.
+
+        A damaged entry is treated as empty, so that it does not block the log forever.
+        """
         for _ in range(2):
             try:
                 piece = await self._objects.find(ROOM, name)
@@ -146,10 +155,17 @@ class Journal:
                 log.error("points are lost: %s", error.message)
         return NO_ENTRY
 
-    # -- writing -------------------------------------------------------------------------------
+    # -- Writing ----------------------------------------------------------------------------------
 
     async def append(self, forgotten: Sequence[bytes], arrived: Sequence[Arrived]) -> None:
-        """Write an entry, together with all who wait. Raises Unavailable, Full: then it may count or not."""
+        """Append to the log, sharing one entry with other waiting writers.
+
+        After an error, the change may or may not have taken effect.
+
+        Raises:
+            Unavailable: The store is unreachable.
+            Full: The store has no free space.
+        """
         change = _Change(forgotten, arrived)
         self._waiting.append(change)
         try:
@@ -180,7 +196,7 @@ class Journal:
 
     async def _write(self, group: Sequence[_Change]) -> None:
         forgotten = tuple(key for change in group for key in change.forgotten)
-        arrived = tuple(one for change in group for one in change.arrived)
+        arrived = tuple(metric for change in group for metric in change.arrived)
         entry = Entry(self._env.wall_us(), forgotten, arrived)
         body = entries.encode(entry, self._env.random_bytes(NONCE_BYTES))
         if not self._current.tag:
@@ -189,9 +205,9 @@ class Journal:
             number = self._last + 1
             try:
                 await self._objects.add(ROOM, entry_name(number), body, DATA_MARK)
-            except (
-                PreconditionFailed
-            ):  # by another process, or by an earlier try of ours: twice does no harm
+            # Another process or an earlier attempt took this number. Writing the entry twice is
+            # harmless.
+            except PreconditionFailed:
                 await self._catch_up()
                 continue
             await self._refresh()
@@ -203,16 +219,16 @@ class Journal:
                 await self._catch_up()
             return
 
-    # -- the manifest --------------------------------------------------------------------------
+    # -- Manifest ---------------------------------------------------------------------------------
 
     async def current(self) -> Current:
-        """The manifest as it is now."""
+        """Fetch and return the current manifest."""
         async with self._turn:
             await self._refresh()
             return self._current
 
     async def freeze(self) -> tuple[Current, Head] | None:
-        """What is to become blocks next: it does not change any more. None if there is nothing."""
+        """Freeze and return the next head to seal, or None if the log is empty."""
         async with self._informed():
             if len(self._heads) == 1:
                 if not self._heads[0].entries:
@@ -220,18 +236,22 @@ class Journal:
                 self._heads.append(Head(self._last))
             return self._current, self._heads[0]
 
-    async def change(self, wanted: Manifest, tag: str) -> bool:
-        """Replace the manifest if it still is what had this tag; False when it is not. Raises Unavailable: then it may be."""
+    async def change(self, replacement: Manifest, tag: str) -> bool:
+        """Replace the manifest if its tag is still `tag`, and return whether it succeeded.
+
+        Raises:
+            Unavailable: The outcome is unknown.
+        """
         async with self._turn:
             try:
-                await self._objects.swap(ROOM, MANIFEST, manifests.encode(wanted), tag)
+                await self._objects.swap(ROOM, MANIFEST, manifests.encode(replacement), tag)
             except PreconditionFailed:
                 log.info("another process has changed the manifest of points")
             await self._refresh()
-            return self._current.manifest == wanted
+            return self._current.manifest == replacement
 
     async def _refresh(self) -> None:
-        """Have the manifest as it is now."""
+        """Reload the manifest if it has changed."""
         while True:
             piece = await self._find_manifest()
             if piece.tag == self._current.tag:
@@ -239,7 +259,7 @@ class Journal:
             try:
                 body = await self._objects.read(piece, 0, piece.size)
             except NotFound:
-                continue  # it has been replaced since
+                continue  # The manifest was replaced after the lookup.
             self._take(Current(manifests.decode(body), piece.tag))
             return
 
@@ -255,7 +275,10 @@ class Journal:
         return await self._objects.find(ROOM, MANIFEST)
 
     def _take(self, current: Current) -> None:
-        """Let go of what is in blocks now. If others have cut the log elsewhere, it is read again from there."""
+        """Adopt a manifest and drop the heads that its blocks cover.
+
+        If another process sealed the log at a different entry, the log is read again from there.
+        """
         self._current = current
         covered = current.manifest.covered
         self._heads = [head for head in self._heads if head.last > covered]

@@ -1,7 +1,8 @@
-"""The one object that says which blocks count, and which entries of the log they replace. Pure.
+"""The manifest: the object that lists live blocks and the log entries they cover. Pure.
 
-It changes under the condition that it is still what was read before the new blocks were written. So whoever removes blocks that
-nobody names changes it first: then none of them can get a name any more.
+It is updated by compare-and-swap against the version read before the new blocks were written. A
+process that deletes unreferenced blocks therefore changes the manifest first, after which none of
+those blocks can become referenced.
 """
 
 from __future__ import annotations
@@ -16,11 +17,12 @@ from core.errors import Corrupt
 
 VERSION: Final = 1
 SUM_BYTES = 8
-REST_US = 600_000_000  # for which what was replaced is kept: slower readers may be at it
+# Grace period for replaced objects, which slow readers may still be using.
+REST_US = 600_000_000
 
 
 class BlockRef(msgspec.Struct, array_like=True, frozen=True):
-    """A block: its name, bytes, those of its index, the first and last metric in it, and how many points."""
+    """A block's name, size, index size, first and last metric key, and point count."""
 
     name: str
     size: int
@@ -31,32 +33,39 @@ class BlockRef(msgspec.Struct, array_like=True, frozen=True):
 
 
 class Run(msgspec.Struct, array_like=True, frozen=True):
-    """Blocks in the order of their metrics that were made together; a long series goes on in the next one."""
+    """Blocks that were written together, in metric order.
+
+    A long series continues in the next block.
+    """
 
     places: tuple[BlockRef, ...]
 
     @property
     def size(self) -> int:
-        """Bytes."""
-        return sum(place.size for place in self.places)
+        """The total size of the blocks in bytes."""
+        return sum(block.size for block in self.places)
 
 
 class Sealed(msgspec.Struct, array_like=True, frozen=True):
-    """Up to which entry of the log blocks had everything, from a time on."""
+    """A record that, from `time_us`, blocks cover the log up to entry `covered`."""
 
     covered: int
     time_us: int
 
 
 class Retired(msgspec.Struct, array_like=True, frozen=True):
-    """A block that was replaced, and when."""
+    """A replaced block and the time of its replacement."""
 
     name: str
     time_us: int
 
 
 class Manifest(msgspec.Struct, array_like=True, frozen=True):
-    """`runs` from the oldest to the newest, which wins. `turn` makes each version another one."""
+    """The list of live blocks.
+
+    `runs` is ordered oldest first, and newer runs take precedence. `turn` is a counter that makes
+    every version distinct.
+    """
 
     version: int = VERSION
     turn: int = 0
@@ -66,23 +75,29 @@ class Manifest(msgspec.Struct, array_like=True, frozen=True):
 
     @property
     def covered(self) -> int:
-        """The last entry of the log that blocks have."""
+        """The number of the last log entry that the blocks cover."""
         return self.sealed[-1].covered
 
     def removable(self, now_us: int) -> int:
-        """Entries up to this one are of no use to anybody. The last that is covered stays, so that the log has an end."""
-        old = [one.covered for one in self.sealed if _rested(one.time_us, now_us)]
+        """Return the highest log entry number that may be deleted.
+
+        The last covered entry is always kept, so that it marks the end of the log.
+        """
+        old = [seal.covered for seal in self.sealed if _rested(seal.time_us, now_us)]
         return min(max(old, default=0), self.covered - 1)
 
     def names(self) -> set[str]:
-        """All blocks that are named."""
-        live = {place.name for run in self.runs for place in run.places}
-        return live | {one.name for one in self.retired}
+        """Return the names of all referenced blocks, whether live or retired."""
+        live = {block.name for run in self.runs for block in run.places}
+        return live | {retired.name for retired in self.retired}
 
     def with_sealed(self, run: Run, covered: int, now_us: int) -> Manifest:
-        """Blocks of the entries up to `covered` are there; none if they say nothing."""
-        rested = [one for one in self.sealed if _rested(one.time_us, now_us)]
-        recent = [one for one in self.sealed if one not in rested]
+        """Return a manifest with a new run that covers the log up to `covered`.
+
+        An empty run is not listed.
+        """
+        rested = [seal for seal in self.sealed if _rested(seal.time_us, now_us)]
+        recent = [seal for seal in self.sealed if seal not in rested]
         return replace(
             self,
             turn=self.turn + 1,
@@ -91,8 +106,8 @@ class Manifest(msgspec.Struct, array_like=True, frozen=True):
         )
 
     def with_merged(self, start: int, run: Run, now_us: int) -> Manifest:
-        """The runs from `start` on are replaced by one."""
-        old = [place.name for one in self.runs[start:] for place in one.places]
+        """Return a manifest in which `run` replaces the runs from `start` onwards."""
+        old = [block.name for old_run in self.runs[start:] for block in old_run.places]
         return replace(
             self,
             turn=self.turn + 1,
@@ -101,9 +116,11 @@ class Manifest(msgspec.Struct, array_like=True, frozen=True):
         )
 
     def with_rested(self, now_us: int) -> Manifest:
-        """Nobody reads any more what was replaced long ago."""
-        kept = tuple(one for one in self.retired if not _rested(one.time_us, now_us))
-        return replace(self, turn=self.turn + 1, retired=kept)
+        """Return a manifest without the retired blocks whose grace period has passed."""
+        still_retired = tuple(
+            retired for retired in self.retired if not _rested(retired.time_us, now_us)
+        )
+        return replace(self, turn=self.turn + 1, retired=still_retired)
 
 
 def _rested(time_us: int, now_us: int) -> bool:
@@ -111,13 +128,13 @@ def _rested(time_us: int, now_us: int) -> bool:
 
 
 def encode(manifest: Manifest) -> bytes:
-    """As it is stored."""
+    """Encode a manifest as msgpack followed by a checksum."""
     body = msgspec.msgpack.encode(manifest)
     return body + xxhash.xxh3_64_digest(body)
 
 
 def decode(data: bytes | memoryview) -> Manifest:
-    """Raises Corrupt."""
+    """Decode a manifest, raising Corrupt if it is damaged or from a newer release."""
     raw = bytes(data)
     body, end = raw[:-SUM_BYTES], raw[-SUM_BYTES:]
     if xxhash.xxh3_64_digest(body) != end:

@@ -1,7 +1,8 @@
-"""Which runs of blocks become one, and what of a metric goes into it. Pure.
+"""Merge policy for runs of blocks, and selection of the points to keep. Pure.
 
-Each run is at least twice as large as all newer ones together: so there are few, and a point is written again seldom. A merge takes
-the newest run and all up to some older one, so it knows the newest point of each metric but for what is still in the log.
+Each run is at least twice as large as all newer runs together, so there are few runs and points are
+rarely rewritten. A merge always takes the newest runs. It therefore knows the newest point of each
+metric, except for points still in the log.
 """
 
 from __future__ import annotations
@@ -17,14 +18,14 @@ from meterd.store.block import BlockWriter, Chunk
 from meterd.store.head import Head
 
 RATIO = 2
-PIECE_POINTS = 500_000  # in memory at once: 8 MB, and what they are made of
+PIECE_POINTS = 500_000  # Points in memory at a time: 8 MB, plus their encoded columns.
 SECOND_NS = 1_000_000_000
 
 T = TypeVar("T")
 
 
 class Part(NamedTuple):
-    """Points of a metric with start <= timestamp < stop."""
+    """The points of a metric with start <= timestamp < stop."""
 
     key: bytes
     keep_s: int
@@ -33,12 +34,15 @@ class Part(NamedTuple):
     stop: int
 
     def needs(self, chunk: Chunk) -> bool:
-        """Some of it may be in the part."""
+        """Return True if the chunk's time range overlaps this part."""
         return chunk.first < self.stop and chunk.last >= self.start
 
 
 def merge_from(sizes: Sequence[int]) -> int | None:
-    """The run from which on all become one, given the bytes of each, the oldest first; None while there is no need."""
+    """Return the index of the first run to merge, or None if no merge is needed.
+
+    `sizes` gives the size of each run in bytes, oldest first.
+    """
     start, newer = None, 0
     for number in reversed(range(len(sizes))):
         if newer and sizes[number] < RATIO * newer:
@@ -56,9 +60,11 @@ def parts_of(
     afresh: bool,
     points: int = PIECE_POINTS,
 ) -> Iterator[Part]:
-    """A metric in pieces, in order, without what is too old. `afresh`: older blocks still have something that was forgotten.
+    """Split a metric into parts in time order, dropping expired points.
 
-    A point of the future, from a clock that was wrong, makes nothing old.
+    `afresh` means that older blocks still hold deleted points of the metric.
+
+    A point dated in the future by a wrong clock does not cause other points to expire.
     """
     if not chunks:
         if afresh:
@@ -72,32 +78,35 @@ def parts_of(
 
 
 def _stretches(chunks: Iterable[Chunk], points: int) -> Iterator[tuple[int, int]]:
-    """All of time, cut where chunks begin, so that not many more than so many points are in each stretch."""
-    start, held = START_NS, 0
-    for chunk in sorted(chunks, key=lambda one: one.first):
-        if held and held + chunk.points > points and chunk.first > start:
+    """Split all time at chunk starts into ranges of about `points` points at most."""
+    start, count = START_NS, 0
+    for chunk in sorted(chunks, key=lambda candidate: candidate.first):
+        if count and count + chunk.points > points and chunk.first > start:
             yield start, chunk.first
-            start, held = chunk.first, 0
-        held += chunk.points
+            start, count = chunk.first, 0
+        count += chunk.points
     yield start, END_NS
 
 
 def grouped(items: Iterable[tuple[T, int]], most: int = PIECE_POINTS) -> Iterator[list[T]]:
-    """Things with their numbers of points in groups that have few enough, but for a single one."""
+    """Batch (item, point count) pairs into groups of at most `most` points.
+
+    A single larger item forms its own group.
+    """
     group: list[T] = []
-    held = 0
+    count = 0
     for item, points in items:
-        if group and held + points > most:
+        if group and count + points > most:
             yield group
-            group, held = [], 0
+            group, count = [], 0
         group.append(item)
-        held += points
+        count += points
     if group:
         yield group
 
 
 def joined(parts: Sequence[Series]) -> Series:
-    """One series of several; where they have the same instant the last one wins."""
+    """Merge several series into one. For equal timestamps, the last series wins."""
     full = [part for part in parts if len(part.timestamps)]
     if len(full) < 2:
         return full[0] if full else NOTHING
@@ -109,14 +118,17 @@ def joined(parts: Sequence[Series]) -> Series:
 
 
 def add_part(writer: BlockWriter, part: Part, series: Sequence[Series]) -> None:
-    """Write a part, given the points of its chunks."""
-    whole = between(joined(series), part.start, part.stop)
-    if part.afresh or len(whole.timestamps):
-        writer.add(part.key, part.keep_s, whole, afresh=part.afresh)
+    """Add a part to the writer, given the decoded series of its chunks."""
+    part_series = between(joined(series), part.start, part.stop)
+    if part.afresh or len(part_series.timestamps):
+        writer.add(part.key, part.keep_s, part_series, afresh=part.afresh)
 
 
 def add_head(writer: BlockWriter, head: Head, keys: Iterable[bytes], *, oldest: bool) -> None:
-    """Write metrics of the log. `oldest`: there are no blocks yet, so what was forgotten is nowhere."""
+    """Add metrics from the head to the writer.
+
+    `oldest` means that no blocks exist yet, so deletions need not be recorded.
+    """
     for key in keys:
         recent = head.recent(key)
         if recent is not None and (len(recent.series.timestamps) or not oldest):

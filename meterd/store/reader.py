@@ -1,6 +1,7 @@
-"""What blocks have of metrics: found by their indexes, of which the last used are kept, and read by stretches.
+"""Reader of blocks, which uses an LRU cache of block indexes and range reads.
 
-Raises NotFound when a block has been replaced and removed since its run was looked up: the manifest then names others.
+Reads raise NotFound if a block was replaced and deleted after its run was looked up. The current
+manifest then lists the replacement blocks.
 """
 
 from __future__ import annotations
@@ -21,7 +22,7 @@ from store.concurrent import each
 from volume.objects import Objects, Piece
 
 INDEX_BYTES_MAX = 16 * MIB
-INDEX_OWN_BYTES = 1024  # of an index, beside what it was read from
+INDEX_OWN_BYTES = 1024  # Memory overhead of an index beyond its raw bytes.
 AT_ONCE = 16
 
 
@@ -40,18 +41,21 @@ class Reference(NamedTuple):
 
 
 class Located(NamedTuple):
-    """Where blocks have points of a metric, the oldest run first. `afresh`: still older ones have something that was forgotten."""
+    """The chunks of a metric, oldest run first.
+
+    If `afresh` is true, still older runs hold deleted points of the metric.
+    """
 
     keep_s: int
     afresh: bool
     references: tuple[Reference, ...]
 
 
-Columns = dict[tuple[str, Column], bytes]  # by the name of their block
+Columns = dict[tuple[str, Column], bytes]  # Keyed by block name and column.
 
 
 class Reader:
-    """Reads blocks of a store of points."""
+    """Reader of the blocks in a point store."""
 
     def __init__(self, objects: Objects) -> None:
         self._objects = objects
@@ -59,25 +63,36 @@ class Reader:
         self._bytes = 0
 
     async def located(self, runs: Sequence[Run], keys: Iterable[bytes]) -> dict[bytes, Located]:
-        """Where metrics are, for those that any block speaks of."""
-        wanted = {key: [_places_of(run, key) for run in runs] for key in keys}
-        every = {place.name: place for runs in wanted.values() for run in runs for place in run}
-        opened = await self._open_all(every.values())
-        found = {key: _locate(key, places, opened) for key, places in wanted.items()}
-        return {key: located for key, located in found.items() if located is not None}
+        """Return the location of each given metric that appears in any block."""
+        candidates = {key: [_places_of(run, key) for run in runs] for key in keys}
+        blocks = {
+            block_ref.name: block_ref
+            for runs in candidates.values()
+            for run in runs
+            for block_ref in run
+        }
+        opened = await self._open_all(blocks.values())
+        locations = {key: _locate(key, places, opened) for key, places in candidates.items()}
+        return {key: located for key, located in locations.items() if located is not None}
 
     async def keys_after(self, runs: Sequence[Run], key: bytes, limit: int) -> list[bytes]:
-        """The next metrics that any of the runs speaks of."""
-        found = [await self._keys_of(run, key, limit) for run in runs]
-        full = [keys[-1] for keys in found if len(keys) == limit]
-        end = min(full, default=None)  # behind it some run may have others
-        keys = {one for keys in found for one in keys if end is None or one <= end}
+        """Return up to `limit` metric keys after `key` from all the runs."""
+        keys_by_run = [await self._keys_of(run, key, limit) for run in runs]
+        full = [keys[-1] for keys in keys_by_run if len(keys) == limit]
+        # Beyond this key, a run may have keys that were not listed.
+        end = min(full, default=None)
+        keys = {
+            metric_key
+            for keys in keys_by_run
+            for metric_key in keys
+            if end is None or metric_key <= end
+        }
         return sorted(keys)[:limit]
 
     async def _keys_of(self, run: Run, key: bytes, limit: int) -> list[bytes]:
         keys: list[bytes] = []
-        for place in run.places[bisect_right(run.places, key, key=_last) :]:
-            (opened,) = (await self._open_all([place])).values()
+        for block_ref in run.places[bisect_right(run.places, key, key=_last) :]:
+            (opened,) = (await self._open_all([block_ref])).values()
             after = max(key, keys[-1]) if keys else key
             keys += opened.contents.keys_after(after, limit - len(keys))
             if len(keys) == limit:
@@ -85,28 +100,30 @@ class Reader:
         return keys
 
     async def _open_all(self, places: Iterable[BlockRef]) -> dict[str, Opened]:
-        """Blocks by name, with their indexes."""
-        wanted = list(places)
+        """Open blocks and return them with their indexes, by name."""
+        block_refs = list(places)
         return dict(
             zip(
-                [place.name for place in wanted],
-                await each(wanted, self._open, at_once=AT_ONCE),
+                [block_ref.name for block_ref in block_refs],
+                await each(block_refs, self._open, at_once=AT_ONCE),
                 strict=True,
             )
         )
 
-    async def _open(self, place: BlockRef) -> Opened:
-        known = self._opened.get(place.name)
-        if known is not None:
-            self._opened.move_to_end(place.name)
-            return known
-        piece = await self._objects.find(ROOM, place.name)
-        if piece.size != place.size:
-            raise Corrupt("BadBlock", f"{place.name} has {piece.size} bytes, not {place.size}")
-        start = place.size - place.index_bytes
-        raw = await self._objects.read(piece, start, place.index_bytes)
-        opened = Opened(piece, Index(raw, place.name))
-        self._keep(place.name, opened)
+    async def _open(self, block_ref: BlockRef) -> Opened:
+        cached = self._opened.get(block_ref.name)
+        if cached is not None:
+            self._opened.move_to_end(block_ref.name)
+            return cached
+        piece = await self._objects.find(ROOM, block_ref.name)
+        if piece.size != block_ref.size:
+            raise Corrupt(
+                "BadBlock", f"{block_ref.name} has {piece.size} bytes, not {block_ref.size}"
+            )
+        start = block_ref.size - block_ref.index_bytes
+        raw = await self._objects.read(piece, start, block_ref.index_bytes)
+        opened = Opened(piece, Index(raw, block_ref.name))
+        self._keep(block_ref.name, opened)
         return opened
 
     def _keep(self, name: str, opened: Opened) -> None:
@@ -118,47 +135,47 @@ class Reader:
             self._bytes -= old.contents.size + INDEX_OWN_BYTES
 
     async def columns(self, references: Iterable[Reference]) -> Columns:
-        """What chunks are made of, each column once."""
-        wanted = {
+        """Read the encoded columns of the chunks, fetching shared columns only once."""
+        ranges = {
             (piece.name, column): (piece, column.start, column.length)
             for piece, chunk in references
             for column in (chunk.times, chunk.values)
         }
-        found: Columns = {}
-        far = [key for key, (piece, _, _) in wanted.items() if piece.inline is None]
+        loaded: Columns = {}
+        far = [key for key, (piece, _, _) in ranges.items() if piece.inline is None]
         if far:
-            read = await self._objects.read_some([wanted[key] for key in far])
-            found = {
+            read = await self._objects.read_some([ranges[key] for key in far])
+            loaded = {
                 key: bytes(data) for key, data in zip(far, read, strict=True) if data is not None
             }
-        rest = [key for key in wanted if key not in found]
-        others = await each(rest, partial(self._read, wanted), at_once=AT_ONCE)
-        return found | dict(zip(rest, others, strict=True))
+        rest = [key for key in ranges if key not in loaded]
+        others = await each(rest, partial(self._read, ranges), at_once=AT_ONCE)
+        return loaded | dict(zip(rest, others, strict=True))
 
     async def _read(
         self,
-        wanted: dict[tuple[str, Column], tuple[Piece, int, int]],
+        ranges: dict[tuple[str, Column], tuple[Piece, int, int]],
         key: tuple[str, Column],
     ) -> bytes:
-        return bytes(await self._objects.read(*wanted[key]))
+        return bytes(await self._objects.read(*ranges[key]))
 
 
 def decoded(reference: Reference, columns: Columns) -> Series:
-    """The points of a chunk. Raises Corrupt."""
+    """Decode the points of a chunk, raising Corrupt if a column is damaged."""
     name, chunk = reference.piece.name, reference.chunk
     return series_of(chunk, columns[name, chunk.times], columns[name, chunk.values], name)
 
 
-def _first(place: BlockRef) -> bytes:
-    return place.first
+def _first(block_ref: BlockRef) -> bytes:
+    return block_ref.first
 
 
-def _last(place: BlockRef) -> bytes:
-    return place.last
+def _last(block_ref: BlockRef) -> bytes:
+    return block_ref.last
 
 
 def _places_of(run: Run, key: bytes) -> tuple[BlockRef, ...]:
-    """The blocks of a run that may have a metric."""
+    """Return the blocks of a run whose key range includes `key`."""
     start = bisect_left(run.places, key, key=_last)
     end = bisect_right(run.places, key, key=_first)
     return run.places[start:end]
@@ -167,7 +184,7 @@ def _places_of(run: Run, key: bytes) -> tuple[BlockRef, ...]:
 def _locate(
     key: bytes, runs: Sequence[Sequence[BlockRef]], opened: dict[str, Opened]
 ) -> Located | None:
-    """What is found of a metric, from the newest run back to one that begins afresh."""
+    """Collect a metric's chunks from the newest run back to one marked `afresh`."""
     keep_s, afresh = None, False
     references: list[Reference] = []
     for places in reversed(runs):
@@ -184,7 +201,7 @@ def _locate(
 def _rows(
     key: bytes, places: Sequence[BlockRef], opened: dict[str, Opened]
 ) -> Iterator[tuple[Piece, Row]]:
-    for place in places:
-        row = opened[place.name].contents.find(key)
+    for block_ref in places:
+        row = opened[block_ref.name].contents.find(key)
         if row is not None:
-            yield opened[place.name].piece, row
+            yield opened[block_ref.name].piece, row

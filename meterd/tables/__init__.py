@@ -1,4 +1,7 @@
-"""SQL tables of telemetry. A table is declared where its noun is; importing this package knows all."""
+"""SQL tables of telemetry.
+
+Each table is declared in the module for its subject, and importing this package registers them all.
+"""
 
 from __future__ import annotations
 

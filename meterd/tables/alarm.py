@@ -1,4 +1,4 @@
-"""Alarms, what has happened to them, how many a project may have, and what is still to be said of them."""
+"""Tables for alarms, alarm history, alarm quotas and pending alarm jobs."""
 
 from __future__ import annotations
 
@@ -17,7 +17,8 @@ from core.sql.columns import (
 )
 from meterd.tables.metadata import metadata
 
-# `actions`: lists of addresses by state. `due_us`: when it is looked at next; null when nobody is to look.
+# `actions` maps each state to a list of URLs. `due_us` is the time of the next evaluation, or null
+# if none is scheduled.
 alarm = sa.Table(
     "meter_alarm",
     metadata,

@@ -1,4 +1,4 @@
-"""The collection that all tables of telemetry are in."""
+"""The SQLAlchemy metadata of all telemetry tables."""
 
 from __future__ import annotations
 

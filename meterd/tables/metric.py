@@ -1,4 +1,4 @@
-"""Metrics and the resources that they are of. Their points are no rows: see `meterd.contract`."""
+"""Tables for metrics and their resources. Points are not stored in SQL: see `meterd.contract`."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ archive_policy = sa.Table(
     metadata,
     text_column("name", NAME_CHARS, primary_key=True),
     number_column("back_window"),
-    object_column("definition"),  # see `meterd.metrics.archive_policy.Span`
+    object_column("definition"),  # See `meterd.metrics.archive_policy.Span`.
     object_column("aggregation_methods"),
 )
 
@@ -44,10 +44,10 @@ resource_type = sa.Table(
     "meter_resource_type",
     metadata,
     text_column("name", NAME_CHARS, primary_key=True),
-    object_column("attributes"),  # see `meterd.metrics.attributes`
+    object_column("attributes"),  # See `meterd.metrics.attributes`.
 )
 
-# Each row is what a resource was for a while; the one that has no end is how it is now.
+# Each row is one revision of a resource. The revision without an end time is the current one.
 resource = sa.Table(
     "meter_resource",
     metadata,

@@ -1,4 +1,7 @@
-"""Series that programs have sent, each with its labels. Their points are no rows: see `meterd.contract`."""
+"""Table of the labelled series that clients write.
+
+Points are not stored in SQL: see `meterd.contract`.
+"""
 
 from __future__ import annotations
 
@@ -13,10 +16,10 @@ series = sa.Table(
     id_column(),
     text_column("project_id"),
     text_column("name", NAME_CHARS),
-    text_column("digest"),  # of all labels
+    text_column("digest"),  # Digest of all labels.
     object_column("labels"),
     time_column("created_us"),
-    time_column("seen_us", index=True),  # when it was last sent, to the day
+    time_column("seen_us", index=True),  # Time of the last write, accurate to a day.
     sa.UniqueConstraint("project_id", "digest"),
     sa.Index(None, "project_id", "name"),
 )

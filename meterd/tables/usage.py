@@ -1,4 +1,4 @@
-"""Who had what, from when to when; and when the cloud looks again at what it has."""
+"""Tables for usage records and for the schedule of the cloud's periodic polls."""
 
 from __future__ import annotations
 
@@ -14,21 +14,22 @@ from core.sql.columns import (
 )
 from meterd.tables.metadata import metadata
 
-# One row for as long as nothing changes that a bill depends on. The names are those of its last moment: their owners may be gone.
+# One row covers a period in which no billable property changes. Names are copied as of the end of
+# the period, because their owners may be deleted.
 usage = sa.Table(
     "meter_usage",
     metadata,
     id_column(),
-    text_column("kind"),  # see `meterd.usage.kinds`
+    text_column("kind"),  # See `meterd.usage.kinds`.
     text_column("thing_id"),
     text_column("name", NAME_CHARS),
     text_column("project_id"),
     text_column("project_name", NAME_CHARS),
-    text_column("product", NAME_CHARS),  # the name of its flavor or volume type
+    text_column("product", NAME_CHARS),  # Name of the flavor or volume type.
     number_column("quantity"),
     object_column("details"),
     time_column("start_us"),
-    time_column("end_us", nullable=True),  # it lasts
+    time_column("end_us", nullable=True),  # Null while the period is still open.
     sa.Index(None, "kind", "thing_id"),
     sa.Index(None, "end_us"),
     sa.Index(None, "project_id"),

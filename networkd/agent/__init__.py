@@ -1,1 +1,1 @@
-"""The Linux network agent: makes a host's kernel what the Networking API wants it to be."""
+"""Linux network agent, which applies the desired state to a host's kernel."""

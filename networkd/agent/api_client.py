@@ -1,4 +1,4 @@
-"""The Networking API as the agent speaks with it: the state that a host should have, and what became of it."""
+"""The agent's Networking API client, which fetches desired state and reports status."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ SLACK_S = 10.0
 
 
 class Control:
-    """Calls about one host."""
+    """Networking API client for one host."""
 
     def __init__(self, api: ServiceLink, host: str) -> None:
         self._api = api
@@ -30,14 +30,21 @@ class Control:
             raise Unavailable("Networking", f"the Networking API answers {reply.status}")
         return reply
 
-    async def wanted(self, seen: str, wait_s: int = WAIT_S) -> HostState:
-        """The state, as soon as it is another than the version seen. Raises Unavailable, NotFound before the first report."""
-        reply = await self._call("GET", f"{self._path}?seen={quote(seen, safe='')}&wait_s={wait_s}")
+    async def wanted(self, known_version: str, wait_s: int = WAIT_S) -> HostState:
+        """Long-poll for a desired state whose version differs from `known_version`.
+
+        Raises:
+            Unavailable: The API failed or returned an invalid reply.
+            NotFound: The host has not sent its first report.
+        """
+        reply = await self._call(
+            "GET", f"{self._path}?seen={quote(known_version, safe='')}&wait_s={wait_s}"
+        )
         try:
             return msgspec.json.decode(reply.body, type=HostState)
         except msgspec.MsgspecError as error:
             raise Unavailable("Networking", f"the Networking API answers oddly: {error}") from None
 
     async def report(self, report: HostReport) -> None:
-        """Tell what has become of it. Raises Unavailable."""
+        """Send the host's status report, raising Unavailable if the API fails."""
         await self._call("POST", self._path, msgspec.to_builtins(report))

@@ -1,7 +1,8 @@
-"""Steps carried out in the kernel by netlink, ioctl and settings. Each may be repeated.
+"""Idempotent execution of plan steps through netlink, ioctl and sysctl settings.
 
-Interfaces are made from the machine's namespace into the one that they are for: so both ends of a pair are made at once, and
-a tunnel's packets leave through the machine. Everything else runs in a thread that is in the namespace.
+Interfaces are created from the machine's namespace directly into their target namespace. Both ends
+of a veth pair are therefore created together, and tunnel packets leave through the machine. All
+other steps run in a thread inside the target namespace.
 """
 
 from __future__ import annotations
@@ -37,17 +38,18 @@ from networkd.plan.step import (
     Step,
 )
 
-NO_DAD = 0x02  # IFA_F_NODAD: our own addresses are known to be nobody else's
+# IFA_F_NODAD: skip duplicate address detection, because the agent's addresses are unique.
+NO_DAD = 0x02
 THERE = frozenset({errno.EEXIST})
 GONE = frozenset({errno.ENOENT, errno.ENODEV, errno.EADDRNOTAVAIL, errno.ESRCH})
-ANY_SCOPE = 255  # RT_SCOPE_NOWHERE, of what is removed
+ANY_SCOPE = 255  # RT_SCOPE_NOWHERE, which matches any scope when deleting.
 ONLY_HERE = 253  # RT_SCOPE_LINK
-METRIC_NEAR = {4: 0, 6: 256}  # what the kernel gives its own routes
+METRIC_NEAR = {4: 0, 6: 256}  # Metrics that the kernel gives its own routes, by IP version.
 
 
 @contextlib.contextmanager
 def tolerant(codes: frozenset[int]) -> Iterator[None]:
-    """What is already so is no failure."""
+    """Suppress netlink errors whose code means that the step is already done."""
     try:
         yield
     except NetlinkError as error:
@@ -56,15 +58,18 @@ def tolerant(codes: frozenset[int]) -> Iterator[None]:
 
 
 def index_of(kernel: Any, name: str) -> int:
-    """An interface's index. Raises OSError."""
-    found = kernel.link_lookup(ifname=name)
-    if not found:
+    """Return the index of an interface, raising OSError if it does not exist."""
+    indexes = kernel.link_lookup(ifname=name)
+    if not indexes:
         raise OSError(errno.ENODEV, f"there is no interface {name}")
-    return int(found[0])
+    return int(indexes[0])
 
 
 def _space(stack: ExitStack, name: str) -> dict[str, int]:
-    """Where a new interface shall be; nothing for the machine."""
+    """Return the netlink arguments that put a new interface in a namespace.
+
+    The machine's namespace needs none.
+    """
     if name == MACHINE:
         return {}
     file = os.open(path_of(name), os.O_RDONLY | os.O_CLOEXEC)
@@ -73,7 +78,7 @@ def _space(stack: ExitStack, name: str) -> dict[str, int]:
 
 
 def _remove_far_end(link: Link) -> None:
-    """What is left of an earlier pair."""
+    """Delete any leftover peer of an earlier veth pair."""
 
     def work() -> None:
         with IPRoute() as kernel, tolerant(GONE):
@@ -84,77 +89,90 @@ def _remove_far_end(link: Link) -> None:
 
 
 def add_link(space: str, link: Link) -> None:
-    """Make an interface, from the machine's namespace."""
+    """Create an interface. The calling thread must be in the machine's namespace."""
     if link.kind == TAP:
         within(space, lambda: tap.make(link.name))
         return
     if link.kind == VETH:
         _remove_far_end(link)
     with ExitStack() as stack, IPRoute() as kernel, tolerant(THERE):
-        wanted: dict[str, Any] = {"ifname": link.name, "kind": link.kind, "mtu": link.mtu}
-        wanted |= _space(stack, space)
+        options: dict[str, Any] = {"ifname": link.name, "kind": link.kind, "mtu": link.mtu}
+        options |= _space(stack, space)
         if link.mac:
-            wanted["address"] = link.mac
+            options["address"] = link.mac
         if link.kind == BRIDGE:
-            wanted |= {"br_mcast_snooping": 0, "br_forward_delay": 0}
+            options |= {"br_mcast_snooping": 0, "br_forward_delay": 0}
         elif link.kind == VETH:
             far = _space(stack, link.peer_space)
-            wanted["peer"] = {"ifname": link.peer, "mtu": link.mtu, **far}
+            options["peer"] = {"ifname": link.peer, "mtu": link.mtu, **far}
         elif link.kind == VXLAN:
             key = "vxlan_local" if ip_address(link.local).version == 4 else "vxlan_local6"
-            wanted |= {"vxlan_id": link.number, key: link.local, "vxlan_port": link.port}
-            wanted["vxlan_learning"] = 1
+            options |= {"vxlan_id": link.number, key: link.local, "vxlan_port": link.port}
+            options["vxlan_learning"] = 1
             if link.device:
-                wanted["vxlan_link"] = index_of(kernel, link.device)
+                options["vxlan_link"] = index_of(kernel, link.device)
         try:
-            kernel.link("add", **wanted)
+            kernel.link("add", **options)
         except NetlinkError as error:
             if link.kind == VXLAN and error.code in THERE:
-                what = f"VXLAN {link.number} at port {link.port} is somebody else's on this machine"
-                raise OSError(errno.EEXIST, what) from None
+                message = (
+                    f"VXLAN {link.number} at port {link.port} is somebody else's on this machine"
+                )
+                raise OSError(errno.EEXIST, message) from None
             raise
 
 
 def _route(kernel: Any, paths: tuple[Path, ...]) -> dict[str, Any]:
-    """A route as the library wants it. Raises OSError."""
+    """Convert paths to pyroute2 route arguments. A missing interface raises OSError."""
     first = paths[0]
     version = ip_network(first.destination).version
-    found: dict[str, Any] = {
+    route: dict[str, Any] = {
         "family": AF_INET if version == 4 else AF_INET6,
         "dst": first.destination,
     }
     if first.metric:
-        found["priority"] = first.metric
-    if not first.link:  # leads nowhere
-        return found | {"type": 0}
+        route["priority"] = first.metric
+    if not first.link:  # The route has no next hop.
+        return route | {"type": 0}
     hops: list[dict[str, Any]] = [
         {
-            "oif": index_of(kernel, one.link),
-            "gateway": one.via or None,
-            "flags": ON_LINK if one.on_link and one.via else 0,
+            "oif": index_of(kernel, path.link),
+            "gateway": path.via or None,
+            "flags": ON_LINK if path.on_link and path.via else 0,
         }
-        for one in paths
+        for path in paths
     ]
     if len(hops) > 1:
-        return found | {"multipath": hops}
+        return route | {"multipath": hops}
     if not first.via and not first.on_link:
-        found |= _near(kernel, first, hops[0]["oif"], version)
-    return found | {key: value for key, value in hops[0].items() if value}
+        route |= _near(kernel, first, hops[0]["oif"], version)
+    return route | {key: value for key, value in hops[0].items() if value}
 
 
 def _near(kernel: Any, path: Path, index: int, version: int) -> dict[str, Any]:
-    """What the kernel's own route to a network of an address has beside other routes."""
-    found: dict[str, Any] = {"proto": OF_KERNEL, "priority": METRIC_NEAR[version]}
+    """Return the extra attributes that the kernel sets on a connected route."""
+    attributes: dict[str, Any] = {"proto": OF_KERNEL, "priority": METRIC_NEAR[version]}
     if version == 4:
-        own = [one.get_attr("IFA_LOCAL") for one in kernel.get_addr(index=index, family=AF_INET)]
-        sources = [one for one in own if ip_address(one) in ip_network(path.destination)]
-        found |= {"scope": ONLY_HERE, "prefsrc": sources[0] if sources else None}
-    return found
+        link_addresses = [
+            entry.get_attr("IFA_LOCAL") for entry in kernel.get_addr(index=index, family=AF_INET)
+        ]
+        sources = [
+            address
+            for address in link_addresses
+            if ip_address(address) in ip_network(path.destination)
+        ]
+        attributes |= {"scope": ONLY_HERE, "prefsrc": sources[0] if sources else None}
+    return attributes
 
 
 @singledispatch
 def perform(step: Step, kernel: Any) -> None:
-    """Carry out a step in this thread's namespace. Raises OSError, NetlinkError."""
+    """Execute a step in the calling thread's namespace.
+
+    Raises:
+        OSError: An interface or setting is missing or unwritable.
+        NetlinkError: The kernel rejected the change.
+    """
     del kernel
     raise TypeError(f"{type(step).__name__} is no step of the kernel")
 
@@ -176,9 +194,8 @@ def _(step: SetLink, kernel: Any) -> None:
         kernel.link("set", index=index, master=master)
     if step.up is not None:
         kernel.link("set", index=index, state="up" if step.up else "down")
-    if (
-        step.mtu is not None
-    ):  # last: a tunnel's device may refuse it, and carries shorter frames then
+    # Set the MTU last. A tunnel device may reject it, and then still carries shorter frames.
+    if step.mtu is not None:
         kernel.link("set", index=index, mtu=step.mtu)
 
 
@@ -234,7 +251,10 @@ def _(step: Setting, kernel: Any) -> None:
 
 
 def perform_all(steps: list[Step]) -> list[tuple[Step, str]]:
-    """Carry out steps of one namespace, in this thread, which is in it; those that failed, and why."""
+    """Execute steps in the calling thread's namespace.
+
+    Return each failed step with its error message.
+    """
     failed: list[tuple[Step, str]] = []
     with IPRoute() as kernel:
         for step in steps:
@@ -247,18 +267,21 @@ def perform_all(steps: list[Step]) -> list[tuple[Step, str]]:
 
 
 def announced(steps: list[Step]) -> list[tuple[str, str]]:
-    """Interfaces and their new addresses of which neighbours shall hear."""
-    found = []
+    """Return the (interface, IPv4 address) pairs to announce with gratuitous ARP."""
+    announcements = []
     for step in steps:
         if isinstance(step, AddAddress) and step.link != "lo":
             parsed = ip_interface(step.address)
             if parsed.version == 4:
-                found.append((step.link, str(parsed.ip)))
-    return found
+                announcements.append((step.link, str(parsed.ip)))
+    return announcements
 
 
 def make_links(steps: list[AddLink]) -> list[tuple[Step, str]]:
-    """Make interfaces, in a thread that is in the machine's namespace; those that failed, and why."""
+    """Create interfaces from a thread in the machine's namespace.
+
+    Return each failed step with its error message.
+    """
     failed: list[tuple[Step, str]] = []
     for step in steps:
         try:

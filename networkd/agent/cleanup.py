@@ -1,7 +1,9 @@
-"""Everything of a cloud's networks on this machine, removed: dnsmasq processes and their files, namespaces with all that is in them.
+"""Removal of all of a cloud's network state from this machine.
 
-`python -m networkd.agent.cleanup --data DIR`, and a function for whoever stops the cloud for good. The agent must have
-ended. Guests that still run in the host's namespace keep it, nameless, until they end.
+This covers the dnsmasq processes with their files, and the namespaces with their contents. Run
+`python -m networkd.agent.cleanup --data DIR`, or call `remove_all` when shutting the cloud down
+permanently. The agent must have stopped. Guests that still run in the host's namespace keep it
+alive, unnamed, until they exit.
 """
 
 from __future__ import annotations
@@ -24,7 +26,7 @@ from networkd.plan.names import mark
 
 
 async def remove_all(env: Env, host: str) -> list[str]:
-    """Remove all of a host's; what could not be removed, in words."""
+    """Remove all network state of a host and return a message for each failure."""
     await Dnsmasqs(env, host).stop_all()
     failed = []
     for name in reversed(netns.named(host)):
@@ -37,7 +39,7 @@ async def remove_all(env: Env, host: str) -> list[str]:
         if done.status and device in machine_links(host):
             failed.append(f"{device}: {done.errors}")
     table = f"table {host_firewall.FAMILY} {host_firewall.name(host)}"
-    if shutil.which("nft", path=command.PATH):  # without it there never was one
+    if shutil.which("nft", path=command.PATH):  # Without nft, the table was never created.
         try:
             await forwarding.settle(host_firewall.name(host), ())
         except RingstackError as error:
@@ -50,7 +52,10 @@ async def remove_all(env: Env, host: str) -> list[str]:
 
 
 def machine_links(host: str) -> list[str]:
-    """The machine's own ends of the ways to physical networks; a namespace that a process still holds keeps them."""
+    """Return the machine-side interfaces of the links to physical networks.
+
+    They outlive the removal of a namespace that a process still holds open.
+    """
     return [name for _, name in socket.if_nameindex() if name.startswith(f"rs{mark(host)}")]
 
 

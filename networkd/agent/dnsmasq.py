@@ -1,12 +1,16 @@
-"""The dnsmasq of each network and of each router that advertises: files, start, reload, stop.
+"""Management of the dnsmasq process of each network and each advertising router.
 
-They are daemons of their own, so guests get their addresses while the agent is away; which one runs is known from its files in
-`/run`, as the namespaces are. A process drops root, reads changed addresses again on SIGHUP without forgetting a lease, and is
-started again only when ranges change, or when an address is leased to a MAC that has it no more; once a minute at most also when nobody
-has it, because names of leases are answered for as long as they last.
+The processes are independent daemons, so guests still get addresses while the agent is down. As
+with namespaces, files in `/run` record which ones are running. Each process drops root and reloads
+changed addresses on SIGHUP without losing leases.
 
-Whatever moment an agent dies at, the next one sees what its processes have read: one that is to read another configuration is ended before
-that is written, and `read` says which of the other files it has been told of.
+A process restarts only if its ranges change, or if an address is leased to a MAC that no longer
+owns it. At most once a minute, it also restarts if a leased address has no owner, because dnsmasq
+resolves a lease's name until the lease expires.
+
+After a crash at any point, the next agent can determine which files each process has loaded. A
+process is stopped before its new configuration is written, and the `read` file records the version
+of the other files that it was signalled to load.
 """
 
 from __future__ import annotations
@@ -47,7 +51,7 @@ LOG_BYTES_MAX = 1 << 20
 
 
 def user() -> str:
-    """Whom a dnsmasq becomes once it has its sockets."""
+    """Return the user that dnsmasq switches to after opening its sockets."""
     for name in USERS:
         with contextlib.suppress(KeyError):
             return pwd.getpwnam(name).pw_name
@@ -55,7 +59,7 @@ def user() -> str:
 
 
 def configuration(service: Service, directory: Path) -> str:
-    """The whole configuration of one."""
+    """Return the complete configuration file of one dnsmasq process."""
     lines = [
         *GENERAL,
         f"user={user()}",
@@ -69,34 +73,34 @@ def configuration(service: Service, directory: Path) -> str:
 
 
 def parse_leases(text: str) -> set[tuple[str, str]]:
-    """(MAC, address) of each IPv4 lease in dnsmasq's file."""
+    """Return (MAC, address) for each IPv4 lease in a dnsmasq lease file."""
     rows = (line.split() for line in text.splitlines())
     return {(row[1], row[2]) for row in rows if len(row) == 5 and row[1].count(":") == 5}
 
 
-def of_nobody(text: str, wanted: Iterable[tuple[str, str]]) -> set[str]:
-    """Addresses of both versions that are leased in dnsmasq's file and belong to nobody any more."""
+def of_nobody(text: str, assignments: Iterable[tuple[str, str]]) -> set[str]:
+    """Return the leased IPv4 and IPv6 addresses that no longer have an owner."""
     rows = (line.split() for line in text.splitlines())
-    return {row[2] for row in rows if len(row) == 5} - {address for _, address in wanted}
+    return {row[2] for row in rows if len(row) == 5} - {address for _, address in assignments}
 
 
-def in_the_way(held: set[tuple[str, str]], wanted: Iterable[tuple[str, str]]) -> set[str]:
-    """Addresses that are leased to a MAC but belong to another."""
+def in_the_way(leases: set[tuple[str, str]], assignments: Iterable[tuple[str, str]]) -> set[str]:
+    """Return the addresses that are leased to one MAC but assigned to another."""
     owners: dict[str, set[str]] = {}
-    for mac, address in wanted:
+    for mac, address in assignments:
         owners.setdefault(address, set()).add(mac)
-    return {address for mac, address in held if address in owners and mac not in owners[address]}
+    return {address for mac, address in leases if address in owners and mac not in owners[address]}
 
 
 def text_of(path: Path) -> str:
-    """What is in a file; nothing when it is not there."""
+    """Return the contents of a file, or an empty string if it does not exist."""
     with contextlib.suppress(FileNotFoundError):
         return path.read_text()
     return ""
 
 
 def replace(path: Path, text: str) -> bool:
-    """Write a file whole, or not at all; False when it was like that already."""
+    """Replace a file atomically. Return False if it already had this content."""
     if path.exists() and text_of(path) == text:
         return False
     temporary = path.with_name(f".{path.name}.new")
@@ -107,7 +111,7 @@ def replace(path: Path, text: str) -> bool:
 
 
 def process_of(directory: Path) -> int | None:
-    """The running process of a directory."""
+    """Return the PID of the dnsmasq running for a directory, or None."""
     try:
         pid = int((directory / PID).read_text())
         command_line = Path(f"/proc/{pid}/cmdline").read_bytes()
@@ -117,7 +121,7 @@ def process_of(directory: Path) -> int | None:
 
 
 def is_within(pid: int, space: str) -> bool:
-    """A process is in the namespace that has this name now."""
+    """Return True if a process is in the namespace that currently has this name."""
     try:
         return Path(f"/proc/{pid}/ns/net").stat().st_ino == netns.path_of(space).stat().st_ino
     except OSError:
@@ -125,15 +129,16 @@ def is_within(pid: int, space: str) -> bool:
 
 
 class Dnsmasqs:
-    """All of one host."""
+    """The dnsmasq processes of one host."""
 
     def __init__(self, env: Env, host_space: str, root: Path = ROOT) -> None:
         self._env = env
         self._root = root / host_space
-        self._running: frozenset[str] = frozenset()  # as far as is known
+        # Services that were running after the last pass.
+        self._running: frozenset[str] = frozenset()
 
     def _must_begin_anew(self, service: Service, *, full: bool) -> bool:
-        """The configuration is another one, a lease has to go, or the process is in a namespace that somebody removed."""
+        """Return True if the configuration changed, a lease is stale or the namespace is gone."""
         directory = self._root / service.id
         pid = process_of(directory)
         if pid is not None and not is_within(pid, service.space):
@@ -143,13 +148,13 @@ class Dnsmasqs:
         return bool(self._stale(service, full=full))
 
     def _stale(self, service: Service, *, full: bool) -> set[str]:
-        """Addresses whose leases have to go."""
+        """Return the addresses whose leases must be removed."""
         text = text_of(self._root / service.id / LEASES)
-        found = in_the_way(parse_leases(text), service.leases)
-        return found | of_nobody(text, service.leases) if full else found
+        conflicting = in_the_way(parse_leases(text), service.leases)
+        return conflicting | of_nobody(text, service.leases) if full else conflicting
 
     def _write(self, service: Service) -> str:
-        """Write what differs; the fingerprint of what is read again on SIGHUP."""
+        """Write the changed files and return a digest of those that SIGHUP reloads."""
         directory = self._root / service.id
         directory.mkdir(parents=True, exist_ok=True, mode=0o755)
         changed = [replace(directory / name, text) for name, text in service.files.items()]
@@ -159,11 +164,14 @@ class Dnsmasqs:
         return digest("\0".join(service.files.values()))
 
     async def settle(self, services: dict[str, Service], *, full: bool = False) -> dict[str, str]:
-        """Make the running ones the wanted ones; what failed, by id. `full`: leases of nobody go, too."""
+        """Start, reload and stop processes to match `services`, and return errors by ID.
+
+        If `full` is true, leases of addresses without an owner are also removed.
+        """
         faults: dict[str, str] = {}
-        for one in self._directories() - services.keys():
-            await self.stop(one)
-            shutil.rmtree(self._root / one, ignore_errors=True)
+        for service_id in self._directories() - services.keys():
+            await self.stop(service_id)
+            shutil.rmtree(self._root / service_id, ignore_errors=True)
         for service in services.values():
             try:
                 await self._settle_one(service, full=full)
@@ -173,15 +181,15 @@ class Dnsmasqs:
         return faults
 
     async def disturbed(self) -> bool:
-        """One of those that ran has ended."""
+        """Return True if a process that was running has exited."""
         running = self._running
         return await self._env.offload(
-            lambda: any(process_of(self._root / one) is None for one in running)
+            lambda: any(process_of(self._root / service_id) is None for service_id in running)
         )
 
     def _directories(self) -> set[str]:
         with contextlib.suppress(FileNotFoundError):
-            return {one.name for one in self._root.iterdir() if one.is_dir()}
+            return {path.name for path in self._root.iterdir() if path.is_dir()}
         return set()
 
     async def _settle_one(self, service: Service, *, full: bool) -> None:
@@ -203,22 +211,26 @@ class Dnsmasqs:
         replace(read, files)
 
     def _purge(self, service: Service) -> None:
-        """Take leases that have to go out of the file; nobody has it open."""
+        """Remove stale leases from the lease file. The process must be stopped."""
         path = self._root / service.id / LEASES
         if away := self._stale(service, full=True):
             lines = text_of(path).splitlines()
-            kept = [line for line in lines if not away.intersection(line.split()[2:3])]
-            replace(path, "".join(f"{line}\n" for line in kept))
+            remaining = [line for line in lines if not away.intersection(line.split()[2:3])]
+            replace(path, "".join(f"{line}\n" for line in remaining))
 
     def bound_logs(self) -> None:
-        """Begin long logs anew: guests cause lines as fast as they ask for addresses, and `/run` is memory."""
+        """Truncate large logs.
+
+        Every address request from a guest can add lines, and `/run` is held in memory.
+        """
         for path in self._root.glob(f"*/{LOG}"):
             with contextlib.suppress(OSError):
                 if path.stat().st_size > LOG_BYTES_MAX:
-                    os.truncate(path, 0)  # dnsmasq appends
+                    # This is safe because dnsmasq opens the log in append mode.
+                    os.truncate(path, 0)
 
     async def stop(self, service_id: str) -> None:
-        """End a process; what it has leased stays in its file."""
+        """Stop a process, leaving its leases in the lease file."""
         pid = process_of(self._root / service_id)
         if pid is None:
             return
@@ -232,7 +244,7 @@ class Dnsmasqs:
             await asyncio.sleep(LOOK_S)
 
     async def stop_all(self) -> None:
-        """End them all and forget their files."""
-        for one in self._directories():
-            await self.stop(one)
+        """Stop all processes and delete their files."""
+        for service_id in self._directories():
+            await self.stop(service_id)
         shutil.rmtree(self._root, ignore_errors=True)

@@ -1,7 +1,7 @@
-"""Tracked connections end with what made them possible: those of guests' ports that have gone, and those that a router translates no longer.
+"""Removal of conntrack entries for deleted ports and obsolete router translations.
 
-They end beside the agent's rounds, which do not wait for them: there may be as many as the kernel tracks. What cannot be ended is
-told as a fault and tried again in the next round.
+Removal runs concurrently with the agent's reconcile passes, which do not wait for it, because it
+may cover the whole conntrack table. A failure is reported as a fault and retried in the next pass.
 """
 
 from __future__ import annotations
@@ -18,90 +18,114 @@ from networkd.contract import Router
 from networkd.plan.conntrack_limits import BEGAN, SPOKEN_TO
 from networkd.plan.flows import Translations
 
-Work = Callable[[], object]  # in a thread that is in the namespace
+Work = Callable[[], object]  # Runs in a thread inside the namespace.
 Done = Callable[[], None]
 
 
 def end_stale(router: Router, left: frozenset[str]) -> int:
-    """End what a router would not translate so today, and what was of addresses that somebody has left; how many. Raises OSError."""
+    """Delete the connections that a router's current translations do not allow.
+
+    This includes connections of the released addresses in `left`.
+
+    Returns:
+        The number of connections deleted.
+
+    Raises:
+        OSError: A netlink request failed.
+    """
     allow = Translations(router, left).allow
     return netfilter.end(
-        one for one in netfilter.tracked(AF_INET) if not allow(netfilter.flow(one))
+        connection
+        for connection in netfilter.tracked(AF_INET)
+        if not allow(netfilter.flow(connection))
     )
 
 
 def end_owned(numbers: set[int]) -> None:
-    """End all connections of the ports that marks know by these numbers. Raises OSError."""
+    """Delete all connections marked with the given port numbers, or raise OSError."""
     for number in sorted(numbers):
         netfilter.end_marked(number << 16, BEGAN)
         netfilter.end_marked(number, SPOKEN_TO)
 
 
 def end_others(owners: set[int]) -> None:
-    """End all connections of ports that are not among these. Raises OSError."""
-    found = netfilter.marks()
-    end_owned({half for one in found for half in halves(one)} - owners)
+    """Delete all connections of ports that are not in `owners`, or raise OSError."""
+    marks = netfilter.marks()
+    end_owned({half for mark in marks for half in halves(mark)} - owners)
 
 
 def halves(mark: int) -> set[int]:
-    """The numbers of the ports in a connection's mark."""
+    """Return the port numbers encoded in a connection mark."""
     return {(mark & BEGAN) >> 16, mark & SPOKEN_TO} - {0}
 
 
 class Flows:
-    """Those of one host."""
+    """Background cleanup of the tracked connections of one host."""
 
     def __init__(self, env: Env) -> None:
         self._env = env
-        self._translated: dict[str, Router] = {}  # as the connections of each namespace are
-        # whose connections may be there, by namespace: (address, port) behind routers; ports with their numbers
+        # By namespace, the router state that its connections already match.
+        self._translated: dict[str, Router] = {}
+        # Possible owners of connections, by namespace: (address, port) pairs behind routers, and
+        # ports with their mark numbers.
         self._held: dict[str, set[tuple[str, str]]] = {}
         self._owned: dict[str, set[tuple[str, int]]] = {}
         self._due: dict[str, tuple[str, Work, Done]] = {}
         self._running: dict[str, asyncio.Task[None]] = {}
-        self._one = asyncio.Lock()  # at a time: the rounds need threads too
+        # Run one cleanup at a time, because reconcile passes also need threads.
+        self._one = asyncio.Lock()
         self._failed: dict[str, tuple[str, str]] = {}
 
     @property
     def faults(self) -> dict[str, str]:
-        """Why connections could not be ended, by what they concern."""
+        """The cleanup errors, by the ID of the affected router or namespace."""
         return dict(self._failed.values())
 
     def own(self, space: str, owners: dict[str, int]) -> None:
-        """Only these ports are there now, by their numbers. What others had before this agent began is looked for once."""
-        now, held = set(owners.items()), self._owned.get(space)
-        if held is None:
+        """Record the current ports and mark numbers, and delete removed ports' connections.
+
+        The first call also scans for connections left from before this agent started.
+        """
+        now, tracked = set(owners.items()), self._owned.get(space)
+        if tracked is None:
             work, done = partial(end_others, set(owners.values())), self._owned.__setitem__
             self._start(space, space, work, partial(done, space, now))
             return
-        held |= now
-        if gone := held - now:
+        tracked |= now
+        if gone := tracked - now:
             numbers = {number for _, number in gone}
             self._start(
-                space, space, partial(end_owned, numbers), partial(held.difference_update, gone)
+                space, space, partial(end_owned, numbers), partial(tracked.difference_update, gone)
             )
 
     def translate(self, space: str, router: Router, holders: Iterable[tuple[str, str]]) -> None:
-        """A router translates so now, and these (address, port) are behind it."""
-        now, held = set(holders), self._held.setdefault(space, set())
-        held |= now
-        gone = held - now
+        """Record a router's translations and the (address, port) pairs behind it.
+
+        If they changed, start deleting the stale connections.
+        """
+        now, tracked = set(holders), self._held.setdefault(space, set())
+        tracked |= now
+        gone = tracked - now
         if gone or self._translated.get(space) != router:
 
             def done() -> None:
                 self._translated[space] = router
-                held.difference_update(gone)
+                tracked.difference_update(gone)
 
             left = frozenset(address for address, _ in gone)
             self._start(space, router.id, partial(end_stale, router, left), done)
 
     def forget(self, space: str) -> None:
-        """A namespace has gone, and its connections with it."""
-        for kept in (self._translated, self._held, self._owned, self._due, self._failed):
-            kept.pop(space, None)
+        """Drop the state of a deleted namespace, whose connections were deleted with it."""
+        for by_namespace in (self._translated, self._held, self._owned, self._due, self._failed):
+            by_namespace.pop(space, None)
 
     def _start(self, space: str, concerns: str, work: Work, done: Done) -> None:
-        """One after another in each namespace; of those that wait only the last one counts, which knows all that the others did."""
+        """Schedule a cleanup.
+
+        Cleanups run sequentially in each namespace, and a new one replaces a waiting one because it
+        covers the same work.
+        """
         self._due[space] = concerns, work, done
         if space not in self._running:
             task = asyncio.create_task(self._run(space))

@@ -1,9 +1,12 @@
-"""Lets guests' packets through the machine, where its operator wants them to reach the world (`ringstack nat on`).
+"""Forwarding rules that let guest traffic leave the machine (`ringstack nat on`).
 
-Our own table translates them, but a packet passes only when no other table drops it, and Docker's chain of forwarded packets drops what it
-does not know. So every such chain gets two rules at its head for each network, known by their comment; those that are not wanted go.
-What such a policy protects stays protected by our own table (`plan.machine`): these two are as simple as `iptables` can show them, which would lose
-the rest.
+The agent's own table translates the packets, but a packet passes only if no other table drops it,
+and Docker's forward chain drops unknown traffic. Each such chain therefore gets two accept rules
+per network at its head. The rules are identified by their comment, and obsolete ones are deleted.
+
+The agent's own table (`plan.machine`) still protects everything that such a drop policy protected.
+The two rules are kept simple enough for `iptables` to display, because it would lose any further
+conditions.
 """
 
 from __future__ import annotations
@@ -21,7 +24,7 @@ SIDES = ("saddr", "daddr")
 
 
 async def _nft(*arguments: str) -> bytes:
-    """What `nft` says. Raises Unavailable."""
+    """Run `nft` and return its output, raising Unavailable if it fails."""
     done = await command.run("nft", *arguments)
     if done.status:
         raise Unavailable(
@@ -31,28 +34,34 @@ async def _nft(*arguments: str) -> bytes:
 
 
 async def _items(kind: str, *listed: str) -> list[dict[str, Any]]:
-    """Chains or rules of the machine. Raises Unavailable."""
-    found = msgspec.json.decode(await _nft("-j", "-a", "list", *listed))["nftables"]
-    return [item[kind] for item in found if kind in item]
+    """List the machine's chains or rules, raising Unavailable if `nft` fails."""
+    items = msgspec.json.decode(await _nft("-j", "-a", "list", *listed))["nftables"]
+    return [item[kind] for item in items if kind in item]
 
 
 async def settle(mark: str, networks: Iterable[str]) -> None:
-    """Let packets of these networks pass wherever others are dropped, and no others by rules with this mark. Raises Unavailable."""
-    wanted = {f"{mark} {side} {one}" for one in networks for side in SIDES}
+    """Add accept rules for `networks` to each forward chain whose policy is drop.
+
+    Other rules that carry `mark` are deleted.
+
+    Raises:
+        Unavailable: `nft` failed.
+    """
+    desired = {f"{mark} {side} {cidr}" for cidr in networks for side in SIDES}
     for chain in await _items("chain", "chains"):
         if chain.get("hook") != "forward" or chain["family"] not in FAMILIES:
             continue
-        place = (chain["family"], chain["table"], chain["name"])
-        rules = await _items("rule", "chain", *place)
-        ours = {
+        chain_path = (chain["family"], chain["table"], chain["name"])
+        rules = await _items("rule", "chain", *chain_path)
+        handles = {
             rule["comment"]: str(rule["handle"])
             for rule in rules
             if rule.get("comment", "").startswith(f"{mark} ")
         }
-        for comment in ours.keys() - wanted:
-            await _nft("delete", "rule", *place, "handle", ours[comment])
+        for comment in handles.keys() - desired:
+            await _nft("delete", "rule", *chain_path, "handle", handles[comment])
         if chain.get("policy") == "drop":
-            for comment in sorted(wanted - ours.keys()):
+            for comment in sorted(desired - handles.keys()):
                 _, side, network = comment.split()
                 match = ("ip", side, network, "counter", "accept", "comment", f'"{comment}"')
-                await _nft("insert", "rule", *place, *match)
+                await _nft("insert", "rule", *chain_path, *match)

@@ -1,4 +1,4 @@
-"""Gratuitous ARP (RFC 5227 section 3): neighbours learn at once where an address has gone."""
+"""Gratuitous ARP (RFC 5227 section 3), so that neighbours learn of moved addresses."""
 
 from __future__ import annotations
 
@@ -15,25 +15,35 @@ REQUEST, ANSWER = 1, 2
 
 
 def frame(mac: bytes, address: str, operation: int) -> bytes:
-    """An announcement of an IPv4 address."""
-    own = socket.inet_aton(address)
+    """Build an ARP frame that announces an IPv4 address."""
+    packed_address = socket.inet_aton(address)
     head = BROADCAST + mac + struct.pack("!H", ETHERTYPE_ARP)
-    return head + struct.pack("!HHBBH", 1, 0x0800, 6, 4, operation) + mac + own + BROADCAST + own
+    return (
+        head
+        + struct.pack("!HHBBH", 1, 0x0800, 6, 4, operation)
+        + mac
+        + packed_address
+        + BROADCAST
+        + packed_address
+    )
 
 
 def send_all(announced: Iterable[tuple[str, str]]) -> None:
-    """Announce addresses of interfaces."""
+    """Announce each (interface, address) pair."""
     for link, address in announced:
         send(link, address)
 
 
 def send(link: str, address: str) -> None:
-    """Announce an address of an interface of this thread's namespace, as request and as answer; silent when that fails."""
+    """Announce an address as both an ARP request and a reply, ignoring errors.
+
+    The interface must be in the calling thread's namespace.
+    """
     with (
         contextlib.suppress(OSError),
         socket.socket(socket.AF_PACKET, socket.SOCK_RAW, socket.htons(ETHERTYPE_ARP)) as sender,
     ):
         sender.bind((link, 0))
-        found = fcntl.ioctl(sender.fileno(), SIOCGIFHWADDR, struct.pack("16s16x", link.encode()))
+        ifreq = fcntl.ioctl(sender.fileno(), SIOCGIFHWADDR, struct.pack("16s16x", link.encode()))
         for operation in (REQUEST, ANSWER):
-            sender.send(frame(found[18:24], address, operation))
+            sender.send(frame(ifreq[18:24], address, operation))

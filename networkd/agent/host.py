@@ -1,7 +1,8 @@
-"""One round of the agent: from a plan to a host that is so, and the report about it.
+"""The agent's reconcile pass, which applies a plan to a host and builds a report.
 
-A namespace that was found as planned is not looked at again until its plan changes, or a full round is due. Nothing here is
-kept on disk, and nothing that is kept matters: a new process finds what is there and changes what differs.
+A namespace that matches its plan is not inspected again until the plan changes or a full pass is
+due. No state is stored on disk, and the in-memory state is only a cache. A new process observes the
+host and changes the differences.
 """
 
 from __future__ import annotations
@@ -29,7 +30,7 @@ ROUNDS_MAX = 3
 
 
 class Host:
-    """What this agent is the agent of."""
+    """Reconciler of one host's network state."""
 
     def __init__(self, env: Env, host_space: str, metadata: Metadata | None) -> None:
         self._kernel = Kernel(env)
@@ -38,15 +39,17 @@ class Host:
         self._host_space = host_space
         self._settled: dict[str, Space] = {}
         self._seen: dict[str, ObservedNamespace] = {}
-        self._ruled: dict[str, tuple[Table, ...]] = {}  # rules that were seen to be there
-        self._clashes: dict[str, str] = {}  # addresses that the machine cannot have, by network
+        # Rules observed to be loaded, by namespace.
+        self._ruled: dict[str, tuple[Table, ...]] = {}
+        self._clashes: dict[str, str] = {}  # Address conflicts on the machine, by network.
         self._flows = Flows(env)
-        # networks that others' rules let out; not known before the first look, and after one that failed
+        # Networks that other firewalls' chains allow out. None before the first pass and after a
+        # failure.
         self._nat: frozenset[str] | None = None
-        self.steps = 0  # done so far
+        self.steps = 0  # Number of steps executed so far.
 
     async def settle(self, plan: Plan, *, full: bool) -> dict[str, str]:
-        """Make the host what the plan says; what could not be, by id."""
+        """Apply a plan to the host and return the errors by object ID."""
         if full:
             self._settled.clear()
         failed: dict[str, str] = {}
@@ -65,7 +68,7 @@ class Host:
         return faults | self._flows.faults
 
     async def _let_out(self, plan: Plan) -> dict[str, str]:
-        """Have others' rules let through what the machine translates."""
+        """Make other firewalls' chains accept the traffic that the machine translates."""
         try:
             if plan.nat or self._nat != plan.nat:
                 await forwarding.settle(host_firewall.name(self._host_space), plan.nat)
@@ -76,11 +79,11 @@ class Host:
         return {}
 
     def _is_ruled(self, plan: Plan, space: str) -> bool:
-        """A namespace has its rules, whatever else it may lack."""
+        """Return True if a namespace has its planned rules, even if other parts are missing."""
         return self._ruled.get(space) == plan.spaces[space].tables
 
     def _end_flows(self, plan: Plan) -> None:
-        """Have connections ended that nothing allows any more, once the rules are so."""
+        """Delete the connections that are no longer allowed, once the rules are loaded."""
         if self._is_ruled(plan, plan.host_space):
             self._flows.own(plan.host_space, plan.owners)
         for space, router in plan.translations.items():
@@ -88,26 +91,30 @@ class Host:
                 self._flows.translate(space, router, plan.holders[space])
 
     async def disturbed(self) -> bool:
-        """Somebody else has changed something, or ended a daemon, since the last look. A few milliseconds."""
+        """Return True if the kernel state changed or a daemon exited since the last check.
+
+        The check takes a few milliseconds.
+        """
         try:
             changed = await self._kernel.changed(self._settled)
-            found = await self._kernel.disturbed(self._settled.values())
+            modified = await self._kernel.disturbed(self._settled.values())
         except RingstackError as error:
             log.warning(
                 "it cannot be seen whether the rules are as they were made: %s", error.message
             )
             return True
-        for name in found:
+        for name in modified:
             log.warning(
                 "%s is no longer as it was made: it is looked at again", name or "the machine"
             )
             self._settled.pop(name, None)
-        for name in changed:  # guests come and go as well: most of it is no difference
+        # Guests starting and stopping also cause changes, so most of these need no repair.
+        for name in changed:
             self._settled.pop(name, None)
-        return bool(found or changed) or await self._dnsmasqs.disturbed()
+        return bool(modified or changed) or await self._dnsmasqs.disturbed()
 
     async def _round(self, plan: Plan) -> tuple[dict[str, str], int]:
-        """Compare and change what is not settled; what failed, and how many steps there were."""
+        """Reconcile the unsettled namespaces once. Return the errors and the step count."""
         making: list[Step] = []
         wiring: list[Step] = []
         clean: list[Space] = []
@@ -116,35 +123,39 @@ class Host:
             if self._settled.get(space.name) == space:
                 continue
             try:
-                seen = await self._kernel.see(space)
+                observed = await self._kernel.see(space)
             except Unavailable as error:
                 failed[space.owner or space.name] = error.message
                 continue
-            made, wired = steps(space, seen, self._host_space)
-            if not any(isinstance(step, Rules) for step in made):
+            created, wired = steps(space, observed, self._host_space)
+            if not any(isinstance(step, Rules) for step in created):
                 self._ruled[space.name] = space.tables
-            if seen is not None:
-                self._seen[space.name] = seen
-            if space.name == MACHINE and seen is not None:
-                found = clashes(space, seen)
-                self._clashes = {space.links[link].owner: why for (link, _), why in found.items()}
-            if made or wired:
-                # it is neither what it was nor yet what it shall be
+            if observed is not None:
+                self._seen[space.name] = observed
+            if space.name == MACHINE and observed is not None:
+                conflicts = clashes(space, observed)
+                self._clashes = {
+                    space.links[link].owner: reason for (link, _), reason in conflicts.items()
+                }
+            if created or wired:
+                # The namespace now matches neither its old plan nor its new one.
                 self._settled.pop(space.name, None)
-                making += made
+                making += created
                 wiring += wired
             else:
                 clean.append(space)
-        # what is settled may lose something by what is done elsewhere (an end of a pair), so this comes first
+        # Record these before executing steps. A step in another namespace can remove an interface
+        # here, such as one end of a veth pair.
         self._settled.update({space.name: space for space in clean})
         wrong = await self._kernel.do(making)
-        # without its rules nothing of a namespace is turned on
+        # Enable nothing in a namespace whose rules failed to load.
         open_spaces = {step.space for step, _ in wrong if isinstance(step, Rules)}
-        if MACHINE in open_spaces:  # they say who may send into the host's tunnels
+        # The machine's rules control which senders may use the host's tunnels.
+        if MACHINE in open_spaces:
             open_spaces.add(plan.host_space)
-        wrong += await self._kernel.do(one for one in wiring if one.space not in open_spaces)
+        wrong += await self._kernel.do(step for step in wiring if step.space not in open_spaces)
         self.steps += len(making) + len(wiring)
-        # of several failures of one thing the first says most
+        # If an object has several failures, keep the first, which is the most informative.
         failed |= {
             step.owner or step.space: f"{what(step)}: {error}" for step, error in wrong[::-1]
         }
@@ -154,8 +165,8 @@ class Host:
         for name in netns.named(self._host_space):
             if name not in plan.spaces:
                 self._kernel.forget(name)
-                for kept in (self._settled, self._seen, self._ruled):
-                    kept.pop(name, None)
+                for by_namespace in (self._settled, self._seen, self._ruled):
+                    by_namespace.pop(name, None)
                 self._flows.forget(name)
                 try:
                     await netns.remove(name)
@@ -163,24 +174,28 @@ class Host:
                     log.warning("%s could not be removed: %s", name, error.message)
 
     def bound_logs(self) -> None:
-        """Keep what guests can make daemons write from filling the machine."""
+        """Limit the size of daemon logs, so that guests cannot fill the machine."""
         self._dnsmasqs.bound_logs()
 
     def wired(self, space: str, link: str) -> bool:
-        """An interface is there and up, as far as it was seen."""
-        seen = self._seen.get(space)
-        return seen is not None and link in seen.links and seen.links[link].up
+        """Return True if an interface existed and was up when last observed."""
+        observed = self._seen.get(space)
+        return observed is not None and link in observed.links and observed.links[link].up
 
     async def introduction(self, ground: HostConfig) -> HostReport:
-        """What others need to know of this host before it is told anything. Raises Unavailable."""
-        seen = await self._kernel.see(Space(MACHINE)) or NOTHING
-        mtus = underlay.mtus(ground, seen.links, seen.addresses)
+        """Return the host's initial report, sent before it receives any desired state.
+
+        Raises:
+            Unavailable: The machine's namespace cannot be read.
+        """
+        observed = await self._kernel.see(Space(MACHINE)) or NOTHING
+        mtus = underlay.mtus(ground, observed.links, observed.addresses)
         return HostReport("", ground.tunnel_address, physical=dict(ground.bridges), mtus=mtus)
 
     def report(self, plan: Plan, ground: HostConfig, faults: dict[str, str]) -> HostReport:
-        """What there is now."""
-        ports = [port for port, place in plan.ports.items() if self.wired(*place)]
-        seen = self._seen.get(MACHINE, NOTHING)
+        """Return a report of the host's observed state."""
+        ports = [port for port, location in plan.ports.items() if self.wired(*location)]
+        observed = self._seen.get(MACHINE, NOTHING)
         routers = [router for router, space in plan.routers.items() if space in self._seen]
         return HostReport(
             plan.version,
@@ -188,6 +203,6 @@ class Host:
             tuple(ports),
             tuple(routers),
             ground.bridges,
-            {key: why for key, why in faults.items() if key != MACHINE},
-            mtus=underlay.mtus(ground, seen.links, seen.addresses),
+            {key: reason for key, reason in faults.items() if key != MACHINE},
+            mtus=underlay.mtus(ground, observed.links, observed.addresses),
         )

@@ -1,10 +1,15 @@
-"""The kernel as the agent's loop sees it: a namespace is read, steps are carried out, rules are replaced.
+"""The agent's interface to the kernel: read namespaces, execute steps, load rules.
 
-Whether rules are still what was loaded is told by the generation that the kernel gives to every change of a namespace's rules, whoever
-makes it: 1 ms of processor time, where a list of 200 ports' chains alone takes 46. Rules of another generation than that of our own last
-change, and all that an earlier agent left, are loaded anew, as a whole; tracked connections are no part of them and stay.
-In the machine's own namespace others change rules all the time (Docker, another cloud): there our one table is read back.
-Of interfaces, addresses and routes the kernel itself says that something has changed, and they are compared again.
+To detect changed rules, the agent compares the nftables generation, which the kernel increments on
+every change in a namespace. This costs 1 ms of CPU time, whereas only listing the chains of 200
+ports costs 46 ms.
+
+Rules are reloaded completely if their generation differs from that of the agent's last change, or
+if an earlier agent left them. Tracked connections are separate and survive the reload.
+
+In the machine's namespace, other software (Docker, another cloud) changes rules constantly, so the
+agent reads back its one table instead. For interfaces, addresses and routes, kernel notifications
+trigger a new comparison.
 """
 
 from __future__ import annotations
@@ -33,7 +38,10 @@ AGAIN_S = (0.5, 2.0)
 
 
 class Loaded(msgspec.Struct, frozen=True):
-    """Tables as they are in the kernel while its rules are of that generation; `text` is how it shows those of the machine."""
+    """The tables loaded in the kernel at a given nftables generation.
+
+    For the machine's namespace, `text` is their `nft` listing.
+    """
 
     generation: int
     tables: dict[tuple[str, str], Table]
@@ -41,44 +49,51 @@ class Loaded(msgspec.Struct, frozen=True):
 
 
 class Kernel:
-    """One host's kernel."""
+    """Reader and writer of one host's kernel network state."""
 
     def __init__(self, env: Env) -> None:
         self._env = env
         self._announcing: set[asyncio.Task[None]] = set()
-        self._loaded: dict[str, Loaded] = {}  # by namespace
+        self._loaded: dict[str, Loaded] = {}  # By namespace.
         self._changes = Changes()
 
-    async def see(self, wanted: Space) -> ObservedNamespace | None:
-        """What a namespace has; None when there is none. Raises Unavailable."""
+    async def see(self, desired: Space) -> ObservedNamespace | None:
+        """Return the observed state of a namespace, or None if it does not exist.
 
-        def look() -> ObservedNamespace:
-            devices = dict(socket.if_nameindex())  # of the machine, which tunnels leave by
+        Raises:
+            Unavailable: The namespace or its rules cannot be read.
+        """
+
+        def observe_namespace() -> ObservedNamespace:
+            # The machine's devices, which tunnels use for egress.
+            devices = dict(socket.if_nameindex())
 
             def work() -> ObservedNamespace:
-                self._changes.begin(wanted.name)
-                return observe.seen(tuple(wanted.settings), devices)
+                self._changes.begin(desired.name)
+                return observe.seen(tuple(desired.settings), devices)
 
-            return inside.within(wanted.name, work)
+            return inside.within(desired.name, work)
 
         try:
-            if wanted.name != MACHINE and not inside.path_of(wanted.name).exists():
-                self.forget(wanted.name)
+            if desired.name != MACHINE and not inside.path_of(desired.name).exists():
+                self.forget(desired.name)
                 return None
-            found = await self._env.offload(look)
+            observed = await self._env.offload(observe_namespace)
         except (OSError, NetlinkError) as error:
-            raise Unavailable("Kernel", f"{wanted.name}: {error}") from None
-        if not wanted.tables:
-            return found
-        loaded = await self._standing(wanted.name)
+            raise Unavailable("Kernel", f"{desired.name}: {error}") from None
+        if not desired.tables:
+            return observed
+        loaded = await self._standing(desired.name)
         if loaded is None:
-            tables = dict.fromkeys(await self._tables(wanted), "")
-            return msgspec.structs.replace(found, tables=tables)
+            tables = dict.fromkeys(await self._tables(desired), "")
+            return msgspec.structs.replace(observed, tables=tables)
         digests = {key: table.digest for key, table in loaded.tables.items()}
-        return msgspec.structs.replace(found, tables=digests, loaded=tuple(loaded.tables.values()))
+        return msgspec.structs.replace(
+            observed, tables=digests, loaded=tuple(loaded.tables.values())
+        )
 
     async def _standing(self, space: str) -> Loaded | None:
-        """What was loaded, if it is still as it was. Raises Unavailable."""
+        """Return the loaded tables if they are unchanged, else None. Can raise Unavailable."""
         loaded = self._loaded.get(space)
         if loaded is None:
             return None
@@ -91,31 +106,34 @@ class Kernel:
         return loaded
 
     async def _text(self, tables: Iterable[tuple[str, str]]) -> bytes:
-        """Tables of the machine as the kernel has them; nothing of one that has gone."""
-        shown = [
+        """Return the `nft` listing of the machine's tables. Missing tables add nothing."""
+        listings = [
             await command.run("nft", "-s", "list", "table", family, name) for family, name in tables
         ]
-        return b"".join(done.output for done in shown)
+        return b"".join(done.output for done in listings)
 
     def forget(self, space: str) -> None:
-        """A namespace has gone."""
+        """Drop the cached state of a deleted namespace."""
         self._loaded.pop(space, None)
         self._changes.forget(space)
 
     async def changed(self, spaces: Iterable[str]) -> list[str]:
-        """Namespaces in which interfaces, addresses or routes have changed since they were looked at, by somebody or by themselves."""
+        """Return the namespaces whose interfaces, addresses or routes have changed.
+
+        Any change since the last observation counts, regardless of its cause.
+        """
         looked_at = list(spaces)
         return await self._env.offload(lambda: list(filter(self._changes.heard, looked_at)))
 
     async def disturbed(self, spaces: Iterable[Space]) -> list[str]:
-        """Namespaces whose rules or settings somebody else has changed, or that have gone."""
+        """Return the namespaces that are gone or whose rules or settings were altered."""
         looked_at = [space for space in spaces if space.name != MACHINE]
-        found = await self._env.offload(
+        modified = await self._env.offload(
             lambda: [space.name for space in looked_at if not self._undisturbed(space)]
         )
         if MACHINE in self._loaded and await self._standing(MACHINE) is None:
-            found.append(MACHINE)
-        return found
+            modified.append(MACHINE)
+        return modified
 
     def _undisturbed(self, space: Space) -> bool:
         loaded = self._loaded.get(space.name)
@@ -128,45 +146,48 @@ class Kernel:
         return settings == space.settings and (loaded is None or loaded.generation == generation)
 
     async def _generation(self, space: str) -> int:
-        """Raises Unavailable."""
+        """Return the nftables generation of a namespace, or raise Unavailable."""
         try:
             return await self._env.offload(partial(inside.within, space, netfilter.generation))
         except OSError as error:
             raise Unavailable("Rules", f"{space}: {error}") from None
 
     async def _tables(self, space: Space) -> list[tuple[str, str]]:
-        """Our tables in a namespace; in the machine's, which may have those of other clouds, the wanted ones. Raises Unavailable."""
+        """List the agent's tables in a namespace, or raise Unavailable.
+
+        In the machine's namespace, which other clouds may share, only planned tables are listed.
+        """
         done = await command.run(*inside.tool(space.name, "nft", "-j", "list", "tables"))
         if done.status:
             raise Unavailable("Rules", f"{space.name}: {done.errors}")
         rows = [item.get("table") for item in msgspec.json.decode(done.output)["nftables"]]
-        found = [(row["family"], row["name"]) for row in rows if row]
-        own = {(table.family, table.name) for table in space.tables}
+        existing = [(row["family"], row["name"]) for row in rows if row]
+        planned = {(table.family, table.name) for table in space.tables}
         return [
-            one
-            for one in found
-            if (one in own if space.name == MACHINE else one[1].startswith(TABLES))
+            table_key
+            for table_key in existing
+            if (table_key in planned if space.name == MACHINE else table_key[1].startswith(TABLES))
         ]
 
     async def do(self, steps: Iterable[Step]) -> list[tuple[Step, str]]:
-        """Carry out steps in order; those that failed, and why."""
+        """Execute steps in order and return each failed step with its error message."""
         failed: list[tuple[Step, str]] = []
-        for (kind, space), some in groupby(steps, _place):
+        for (kind, space), group in groupby(steps, _place):
             if kind == "rules":
-                for step in some:
+                for step in group:
                     failed += await self._replace(step)
             elif kind == "space":
-                for step in some:
+                for step in group:
                     failed += await self._add_space(step)
             else:
-                failed += await self._offloaded(kind, space, list(some))
+                failed += await self._offloaded(kind, space, list(group))
         return failed
 
     async def _offloaded(self, kind: str, space: str, steps: list[Step]) -> list[tuple[Step, str]]:
         try:
             if kind == "links":
-                made = [step for step in steps if isinstance(step, AddLink)]
-                return await self._env.offload(lambda: apply.make_links(made))
+                link_steps = [step for step in steps if isinstance(step, AddLink)]
+                return await self._env.offload(lambda: apply.make_links(link_steps))
             work = partial(apply.perform_all, steps)
             if space == MACHINE:
                 return await self._env.offload(work)
@@ -180,10 +201,10 @@ class Kernel:
         return failed
 
     async def _announce_again(self, space: str, announced: list[tuple[str, str]]) -> None:
-        """A new interface may have carried nothing yet when its addresses were announced."""
+        """Repeat announcements, because a new interface may not have carried the first."""
         for wait_s in AGAIN_S:
             await asyncio.sleep(wait_s)
-            with contextlib.suppress(OSError):  # the namespace may have gone
+            with contextlib.suppress(OSError):  # The namespace may have been deleted.
                 await self._env.offload(
                     lambda: inside.within(space, partial(gratuitous_arp.send_all, announced))
                 )
@@ -200,7 +221,8 @@ class Kernel:
         try:
             before = await self._generation(step.space)
             loaded = self._loaded.pop(step.space, None)
-            if loaded is None or loaded.generation != before:  # changed since they were looked at
+            # The rules changed since they were observed.
+            if loaded is None or loaded.generation != before:
                 loaded = Loaded(before, {})
                 step = msgspec.structs.replace(step, known=())
             data = transaction(step).encode()
@@ -208,18 +230,20 @@ class Kernel:
             after = await self._generation(step.space)
         except RingstackError as error:
             return [(step, error.message)]
-        if done.status:  # the next attempt replaces them as a whole
+        if done.status:  # The next attempt replaces the tables completely.
             return [(step, done.errors[:500])]
-        if after <= before + 1:  # nobody else has changed anything meanwhile
-            made = {(table.family, table.name): table for table in step.tables}
-            kept = {key: table for key, table in loaded.tables.items() if key not in step.stale}
-            text = await self._text(made) if step.space == MACHINE else b""
-            self._loaded[step.space] = Loaded(after, kept | made, text)
+        if after <= before + 1:  # No other process changed the rules meanwhile.
+            replaced = {(table.family, table.name): table for table in step.tables}
+            unchanged = {
+                key: table for key, table in loaded.tables.items() if key not in step.stale
+            }
+            text = await self._text(replaced) if step.space == MACHINE else b""
+            self._loaded[step.space] = Loaded(after, unchanged | replaced, text)
         return []
 
 
 def _place(step: Step) -> tuple[str, str]:
-    """Steps that go together."""
+    """Return the key by which consecutive steps are batched."""
     if isinstance(step, Rules):
         return "rules", step.space
     if isinstance(step, AddSpace):
@@ -230,7 +254,7 @@ def _place(step: Step) -> tuple[str, str]:
 
 
 def what(step: Step) -> str:
-    """A step in words."""
+    """Return a short description of a step for error messages."""
     name = getattr(step, "name", "") or getattr(step, "link", "")
     name = getattr(name, "name", name)
     return " ".join(part for part in (type(step).__name__, step.space, str(name)) if part)

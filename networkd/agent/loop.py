@@ -1,8 +1,8 @@
-"""The agent's loop: ask what should be, make it so, say what is.
+"""The agent's main loop: fetch the desired state, apply it and report the result.
 
-One task waits at the API for another state, one works: at each new state at once, soon after somebody else has changed rules,
-settings or daemons, at every full round whether or not there is anything, and more and more slowly while something fails. A report
-goes out after each piece of work and as a sign of life in between.
+One task long-polls the API, and another reconciles. A reconcile pass runs immediately for each new
+state, soon after an external change to rules, settings or daemons, and at every full-pass interval.
+Failures are retried with backoff. A report is sent after each pass, and as a heartbeat in between.
 """
 
 from __future__ import annotations
@@ -29,20 +29,23 @@ from networkd.plan.state import plan
 
 log = logging.getLogger("ringstack.network")
 
-LIFE_S = 4.0  # between signs of life; a host counts as dead after 15 s
+LIFE_S = 4.0  # Heartbeat interval. A host counts as dead after 15 s.
 FULL_ROUND_S = 60.0
-LOOK_S = 5.0  # between looks at whether somebody else has changed something
+LOOK_S = 5.0  # Interval between checks for external changes.
 RETRY_S, RETRY_MAX_S = 0.2, 5.0
 
 
 def give_back() -> None:
-    """Return memory to the system: the kernel's answers are large, and forgotten after each look."""
+    """Return freed memory to the system.
+
+    The kernel's replies are large and are discarded after each pass.
+    """
     gc.collect()
     ctypes.CDLL(None).malloc_trim(0)
 
 
 class Loop:
-    """The agent of one host."""
+    """The main loop of one host's agent."""
 
     def __init__(
         self,
@@ -51,7 +54,7 @@ class Loop:
         host: Host,
         ground: HostConfig,
         memory: Memory,
-        shown: dict[str, float],
+        gauges: dict[str, float],
         follow: Callable[[HostConfig], HostConfig],
     ) -> None:
         self._env = env
@@ -59,31 +62,32 @@ class Loop:
         self._host = host
         self._ground = ground
         self._memory = memory
-        self._shown = shown  # metrics
-        self._follow = follow  # the ground as it is now
+        self._shown = gauges  # Exported metrics.
+        self._follow = follow  # Returns the refreshed host configuration.
         self._changed = asyncio.Event()
         self.state: HostState | None = None
         self.askers = MetadataPorts(HostState("", ""))
         self.faults: dict[str, str] = {}
         self._report: HostReport | None = None
         self._told: dict[str, str] = {}
-        self._things: dict[str, Network | Router] = {}  # as they were planned last
+        self._things: dict[str, Network | Router] = {}  # As of the last plan.
         self._watch = Watch(env, ground.host_space, self.gone)
-        self._wanted: frozenset[str] = frozenset()  # interfaces of the host's namespace
+        # Planned interfaces of the host's namespace.
+        self._wanted: frozenset[str] = frozenset()
         self._disturbed = False
 
     def gone(self, name: str) -> None:
-        """An interface has gone. When it should be there, everything is looked at again."""
+        """Trigger a full pass if the removed interface is part of the plan."""
         if name in self._wanted:
             self._disturbed = True
             self._changed.set()
 
     def owner(self, network: str, address: str) -> str | None:
-        """The port that has an address in a network."""
+        """Return the ID of the port that has an address in a network, or None."""
         return self.askers.owner(network, address)
 
     async def follow(self) -> None:
-        """Learn of new states, for ever."""
+        """Poll the API for new desired states, forever."""
         delay_s = RETRY_S
         while True:
             try:
@@ -103,12 +107,12 @@ class Loop:
                 self._changed.set()
 
     async def _introduce(self) -> None:
-        """Say that this host exists; the API knows it from its first report."""
+        """Register this host with the API by sending its first report."""
         with contextlib.suppress(RingstackError):
             await self._control.report(await self._host.introduction(self._ground))
 
     async def work(self) -> None:
-        """Make the host so, for ever."""
+        """Run reconcile passes, forever."""
         loop = asyncio.get_running_loop()
         delay_s = RETRY_S
         full_at = loop.time()
@@ -135,7 +139,11 @@ class Loop:
                 delay_s = RETRY_S
 
     async def _hears(self, wait_s: float) -> bool:
-        """Wait until there is something to do, at most so long; whether it was heard of, not found by looking."""
+        """Wait up to `wait_s` seconds for work.
+
+        Return True if a notification arrived, or False after a timeout or a change found by
+        polling.
+        """
         loop = asyncio.get_running_loop()
         end = loop.time() + wait_s
         while not self._changed.is_set():
@@ -151,24 +159,25 @@ class Loop:
         state = self.state
         assert state is not None
         try:
-            wanted = plan(state, self._ground, self._things)
-            self._things = wanted.things
+            host_plan = plan(state, self._ground, self._things)
+            self._things = host_plan.things
             self.askers = MetadataPorts(state)
-            self._wanted = frozenset(wanted.spaces[wanted.host_space].links)
-            self.faults = await self._host.settle(wanted, full=full)
+            self._wanted = frozenset(host_plan.spaces[host_plan.host_space].links)
+            self.faults = await self._host.settle(host_plan, full=full)
             await self._watch.ensure()
         except RingstackError as error:
             self.faults = {self._ground.host_space: error.message}
             log.error("the networks could not be made: %s", error.message)
             return
-        except Exception as error:  # the loop must live: the next state may be one that it can do
+        # Keep the loop running, because the next state may succeed.
+        except Exception as error:
             self.faults = {self._ground.host_space: f"{type(error).__name__}: {error}"}
             log.exception("the networks could not be made")
             return
         for key in sorted(self.faults.keys() - self._told.keys()):
             log.warning("%s: %s", key, self.faults[key])
         self._told = dict(self.faults)
-        report = self._host.report(wanted, self._ground, self.faults)
+        report = self._host.report(host_plan, self._ground, self.faults)
         report = msgspec.structs.replace(report, kept=self._memory.kept)
         if report != self._report:
             self._report = report
@@ -176,11 +185,12 @@ class Loop:
 
     async def _tell(self) -> None:
         if self._report is not None:
-            with contextlib.suppress(RingstackError):  # told again with the next sign of life
+            # The next heartbeat resends the report.
+            with contextlib.suppress(RingstackError):
                 await self._control.report(self._report)
 
     async def live(self) -> None:
-        """Give signs of life, and let no guest fill a log, for ever."""
+        """Send heartbeats and limit the size of logs that guests can fill, forever."""
         while True:
             await asyncio.sleep(LIFE_S)
             self._host.bound_logs()

@@ -1,7 +1,8 @@
-"""The network agent: makes this machine's kernel what the Networking API wants, and answers guests' metadata questions.
+"""Entry point of the network agent, which also serves metadata to guests.
 
-`python -m networkd.agent.main --data DIR`. It may die at any time: everything it has made stands and goes on working, and the
-next one finds it as it should be.
+The agent applies the Networking API's desired state to this machine's kernel. Run it with `python
+-m networkd.agent.main --data DIR`. It may crash at any time: everything that it created keeps
+working, and the next agent adopts it.
 """
 
 from __future__ import annotations
@@ -28,29 +29,34 @@ LOOK_AGAIN_S = 10.0
 
 
 async def serve(data: Path) -> None:
-    """Run until told to stop; without what it needs, say so and look again now and then."""
+    """Run the agent until it is signalled to stop.
+
+    While prerequisites are missing, log them and check again periodically.
+    """
     _, most = resource.getrlimit(resource.RLIMIT_NOFILE)
-    resource.setrlimit(resource.RLIMIT_NOFILE, (most, most))  # guests' connections are files too
+    # Each guest connection uses a file descriptor.
+    resource.setrlimit(resource.RLIMIT_NOFILE, (most, most))
     installation = Installation(data)
     config = installation.config()
     env = RealEnv()
     stop = asyncio.Event()
-    shown: dict[str, float] = {}
-    metrics_port = await daemon.serve_metrics(Metrics(lambda: shown))
+    gauges: dict[str, float] = {}
+    metrics_port = await daemon.serve_metrics(Metrics(lambda: gauges))
     missing = prerequisites.missing()
     daemon.report_ready({"metrics": metrics_port})
     waiting = asyncio.create_task(daemon.wait_for_signal(stop))
-    said = ""
+    last_message = ""
     while missing and not stop.is_set():
-        if said != (said := "; ".join(missing)):
-            log.error("there are no networks on this machine: %s", said)
+        if last_message != (last_message := "; ".join(missing)):
+            log.error("there are no networks on this machine: %s", last_message)
         await asyncio.wait([waiting], timeout=LOOK_AGAIN_S)
         missing = prerequisites.missing()
     if stop.is_set():
         return
-    if why := prerequisites.make_room():
-        log.warning("%s", why)
-    from networkd.agent.host import Host  # the netlink library takes a tenth of a second and 12 MB
+    if problem := prerequisites.make_room():
+        log.warning("%s", problem)
+    # Imported late, because the netlink library costs 0.1 s and 12 MB.
+    from networkd.agent.host import Host
     from networkd.agent.loop import Loop
     from networkd.agent.metadata import Metadata
     from networkd.agent.state_file import FILE, Memory
@@ -58,13 +64,13 @@ async def serve(data: Path) -> None:
     api = ServiceLink.to_api(env, installation)
     space = host_namespace(installation)
     closed = settings.closed(installation, config)
-    told = settings.load(installation.data)
-    ground = settings.ground(told, config, space, closed)
+    host_settings = settings.load(installation.data)
+    ground = settings.ground(host_settings, config, space, closed)
     metadata = Metadata(env, api)
     host = Host(env, space, metadata)
     memory = Memory(installation.data / FILE)
-    follow = partial(settings.follow_names, settings=told)
-    loop = Loop(env, Control(api, config.node), host, ground, memory, shown, follow)
+    follow = partial(settings.follow_names, settings=host_settings)
+    loop = Loop(env, Control(api, config.node), host, ground, memory, gauges, follow)
     metadata.owner = loop.owner
     works = (loop.follow(), loop.work(), loop.live())
     tasks = [asyncio.create_task(work) for work in works]

@@ -1,9 +1,11 @@
-"""Metadata for guests: listeners inside their networks and routers, who asks, and the answer of the Compute API.
+"""Metadata proxy that listens in guests' networks and forwards to the Compute API.
 
-Who asks is the port that has the connection's source address in the network that it came from. The network is known from the interface: each
-has a listener of its own, whose answers leave by it as well. The address is the port's own because no tap lets another one through to here
-(`networkd.plan.port_security`). No header of the guest is passed on; the question goes to the Compute API over the link of this host.
-A question has been read before it takes one of the places that all share, so a slow guest makes nobody wait but itself.
+The caller is the port that owns the connection's source address in the network that it came from.
+Each interface has its own listener, which identifies the network and also carries the replies. The
+source address can be trusted because taps drop spoofed addresses (`networkd.plan.port_security`).
+
+No guest header is forwarded, and the request reaches the Compute API over this host's service link.
+A request is read completely before it takes a shared slot, so a slow guest delays only itself.
 """
 
 from __future__ import annotations
@@ -29,29 +31,29 @@ ADDRESS, PORT = "169.254.169.254", 80
 IFNAME_BYTES = 16
 BODY_BYTES_MAX = 64 << 10
 SIGNAL = "/signal/"
-READ_S = 10.0  # from the end of a question's head to that of its body
+READ_S = 10.0  # Time allowed between the end of a request's headers and the end of its body.
 TIMEOUT_S = 20.0
 AT_ONCE_MAX = 32
-AT_ONCE_LINK_MAX = 8  # of the guests behind one interface
-AT_ONCE_PORT_MAX = 4  # of one guest
+AT_ONCE_LINK_MAX = 8  # For all guests behind one interface.
+AT_ONCE_PORT_MAX = 4  # For one guest.
 METHODS = frozenset({"GET", "HEAD", "POST", "PUT"})
 
 Owner = Callable[[str, str], str | None]
 
 
 def nobody(network: str, address: str) -> str | None:
-    """No port at all."""
+    """Return None. This is the default owner lookup, which finds no port."""
     del network, address
     return None
 
 
 def plain(status: int, text: str) -> Response:
-    """An answer in plain words."""
+    """Return a plain-text response."""
     return Response(status, [("Content-Type", "text/plain; charset=utf-8")], f"{text}\n".encode())
 
 
 def safe_path(path: str) -> bool:
-    """The path stays below the port's own metadata."""
+    """Return True if the path cannot escape the port's own metadata."""
     lowered = path.lower().replace("%2e", ".").replace("%2f", "/").replace("%5c", "\\")
     parts = lowered.replace("\\", "/").split("/")
     return path.startswith("/") and ".." not in parts and "." not in parts
@@ -72,60 +74,68 @@ def _socket(link: str) -> socket.socket:
 
 
 class MetadataListener(NamedTuple):
-    """A listener at work."""
+    """A running listener with its socket and HTTP server."""
 
     listener: Listener
     socket: socket.socket
     server: HttpServer
 
-    def stands(self, wanted: Listener) -> bool:
-        """It listens where it should. One whose interface has gone hears nothing more, also when there is a new one of that name."""
+    def stands(self, desired: Listener) -> bool:
+        """Return True if the listener matches `desired` and its interface still exists.
+
+        A socket bound to a deleted interface receives nothing, even if a new interface has the same
+        name.
+        """
         try:
             self.socket.getsockopt(socket.SOL_SOCKET, socket.SO_BINDTODEVICE, IFNAME_BYTES)
         except OSError:
             return False
-        return self.listener == wanted
+        return self.listener == desired
 
 
 class Metadata:
-    """All listeners of a host. Whoever knows sets `owner`, which finds the port with an address in a network."""
+    """The metadata listeners of a host.
+
+    The caller must set `owner`, which finds the port that has an address in a network.
+    """
 
     def __init__(self, env: Env, api: ServiceLink) -> None:
         self._env = env
         self._api = api
         self.owner: Owner = nobody
-        self._doors: dict[str, MetadataListener] = {}  # by port of ours
+        # By the ID of the port that the agent listens on.
+        self._doors: dict[str, MetadataListener] = {}
         self._free = asyncio.Semaphore(AT_ONCE_MAX)
-        self._asking: Counter[str] = Counter()  # by port
+        self._asking: Counter[str] = Counter()  # Requests in progress, by port.
 
-    async def settle(self, wanted: dict[str, Listener]) -> dict[str, str]:
-        """Listen where it is wanted, and nowhere else; what failed, by port of ours."""
+    async def settle(self, desired: dict[str, Listener]) -> dict[str, str]:
+        """Open and close listeners to match `desired`, and return errors by port ID."""
         faults: dict[str, str] = {}
-        for port_id, door in list(self._doors.items()):
-            if port_id not in wanted or not door.stands(wanted[port_id]):
+        for port_id, running in list(self._doors.items()):
+            if port_id not in desired or not running.stands(desired[port_id]):
                 await self.close(port_id)
-        for port_id in wanted.keys() - self._doors.keys():
+        for port_id in desired.keys() - self._doors.keys():
             try:
-                self._doors[port_id] = await self._open(wanted[port_id])
+                self._doors[port_id] = await self._open(desired[port_id])
             except OSError as error:
                 faults[port_id] = f"metadata: {error}"
         return faults
 
     async def _open(self, listener: Listener) -> MetadataListener:
-        made = await self._env.offload(
+        bound_socket = await self._env.offload(
             lambda: within(listener.space, partial(_socket, listener.link))
         )
         places = asyncio.Semaphore(AT_ONCE_LINK_MAX)
         server = HttpServer(partial(self._handle, listener.network, places))
-        await server.listen(listener=made)
-        return MetadataListener(listener, made, server)
+        await server.listen(listener=bound_socket)
+        return MetadataListener(listener, bound_socket, server)
 
     async def close(self, port_id: str) -> None:
-        """Listen there no more."""
+        """Close the listener on a port."""
         await self._doors.pop(port_id).server.stop(0.0)
 
     async def stop(self) -> None:
-        """Listen nowhere."""
+        """Close all listeners."""
         for port_id in list(self._doors):
             await self.close(port_id)
 
@@ -154,12 +164,13 @@ class Metadata:
             return plain(413 if error.code == "EntityTooLarge" else 400, error.message)
         finally:
             self._asking[port_id] -= 1
-            self._asking += Counter()  # forgets those that ask nothing
+            self._asking += Counter()  # Drop the entries whose count is zero.
 
     async def _ask(self, port_id: str, request: Request, body: bytes) -> Response:
         method = "GET" if request.method == "HEAD" else request.method
         path = f"/compute/metadata/{port_id}{request.path}"
-        if request.path.startswith(SIGNAL):  # to a stack: its own secret is in it
+        # A signal to a stack, which carries its own secret in the path.
+        if request.path.startswith(SIGNAL):
             path = f"/orchestration{request.path}"
         reply = await self._api.call(method, path, body or None, timeout_s=TIMEOUT_S)
         if reply.status in {401, 403} or reply.status >= 500:

@@ -1,7 +1,7 @@
-"""Questions to the kernel's netfilter, as netlink messages: which generation its rules are of, and what connections it tracks.
+"""Netlink requests to netfilter for the rule generation and tracked connections.
 
-Everything here runs in a thread that is in the namespace. Bytes are taken and given as they are, because there may be hundreds of
-thousands of connections, and no process is started for any of them. Raises OSError.
+Every function must run in a thread inside the namespace, and may raise OSError. The module works on
+raw bytes and starts no processes, because there can be hundreds of thousands of connections.
 """
 
 from __future__ import annotations
@@ -17,32 +17,34 @@ from itertools import islice
 from networkd.plan.flows import ANY_PORT, Flow
 
 NETLINK_NETFILTER = 12
-HEAD = struct.Struct("=IHHII")  # length, type, flags, sequence, port (netlink(7))
+HEAD = struct.Struct("=IHHII")  # Length, type, flags, sequence and port (netlink(7)).
 ATTRIBUTE = struct.Struct("=HH")
 FAMILY = struct.Struct("=BBH")  # nfgenmsg
 NUMBER = struct.Struct("!I")
-KIND, NESTED = 0x3FFF, 0x8000  # of an attribute, without its flags; a flag
+# Mask for an attribute's type without its flags, and the nested flag.
+KIND, NESTED = 0x3FFF, 0x8000
 REQUEST, ACKNOWLEDGE, DUMP = 1, 4, 0x300
 ERROR, DONE = 2, 3
 GET_GENERATION, GENERATION_ID = 10 << 8 | 16, 1  # nf_tables.h
-GET, DELETE = 1 << 8 | 1, 1 << 8 | 2  # nfnetlink_conntrack.h, as all below
+GET, DELETE = 1 << 8 | 1, 1 << 8 | 2  # From nfnetlink_conntrack.h, like all constants below.
 OWN, MARK, ZONE, MARK_MASK = 1, 8, 18, 21
 MARKED = re.compile(re.escape(ATTRIBUTE.pack(8, MARK)) + b"(.{4})", re.DOTALL)
-# one side of a connection of IPv4: source, target, protocol, and the ports of those that have them
+# One direction of an IPv4 connection: source, destination, protocol, and ports if the protocol has
+# them.
 SIDE = struct.Struct("!12x4s4x4s8xB3x4xH2x4xH")
 READ_BYTES = 1 << 18
-BATCH = 64  # messages at a time: a socket has room for what is answered
+BATCH = 64  # Messages per send, so that the replies fit in the socket buffer.
 NAMES = {6: "tcp", 17: "udp", 33: "dccp", 132: "sctp"}
 WITH_PORTS = NAMES.keys() | {136}
 
 
 def attribute(kind: int, value: bytes) -> bytes:
-    """An attribute, padded."""
+    """Encode a netlink attribute with padding."""
     return ATTRIBUTE.pack(ATTRIBUTE.size + len(value), kind) + value + b"\0" * (-len(value) % 4)
 
 
 def attributes(data: memoryview) -> Iterator[tuple[int, memoryview]]:
-    """Kinds and values of a row of attributes."""
+    """Yield the type and value of each netlink attribute in a buffer."""
     at = 0
     while at + ATTRIBUTE.size <= len(data):
         length, kind = ATTRIBUTE.unpack_from(data, at)
@@ -58,17 +60,17 @@ def _message(kind: int, flags: int, body: bytes, family: int = socket.AF_UNSPEC)
 
 
 def _opened() -> socket.socket:
-    made = socket.socket(
+    netlink = socket.socket(
         socket.AF_NETLINK, socket.SOCK_RAW | socket.SOCK_CLOEXEC, NETLINK_NETFILTER
     )
-    made.bind((0, 0))
-    return made
+    netlink.bind((0, 0))
+    return netlink
 
 
-def _answers(asked: socket.socket) -> Iterator[memoryview]:
-    """What is answered, until the kernel says that this is all."""
+def _answers(netlink: socket.socket) -> Iterator[memoryview]:
+    """Yield the bodies of reply messages until the kernel signals the end."""
     while True:
-        data = memoryview(asked.recv(READ_BYTES))
+        data = memoryview(netlink.recv(READ_BYTES))
         at = 0
         while at + HEAD.size <= len(data):
             length, kind, *_ = HEAD.unpack_from(data, at)
@@ -83,50 +85,56 @@ def _answers(asked: socket.socket) -> Iterator[memoryview]:
 
 
 def generation() -> int:
-    """The number of the rules' last change, whoever made it."""
-    with _opened() as asked:
-        asked.send(_message(GET_GENERATION, ACKNOWLEDGE, b""))
-        found = [dict(attributes(body)) for body in _answers(asked)]
-    return int(NUMBER.unpack(found[0][GENERATION_ID])[0])
+    """Return the nftables generation, which every change to the rules increments."""
+    with _opened() as netlink:
+        netlink.send(_message(GET_GENERATION, ACKNOWLEDGE, b""))
+        replies = [dict(attributes(body)) for body in _answers(netlink)]
+    return int(NUMBER.unpack(replies[0][GENERATION_ID])[0])
 
 
 def tracked(family: int = socket.AF_UNSPEC) -> Iterator[memoryview]:
-    """All connections, as attributes."""
-    with _opened() as asked:
-        asked.send(_message(GET, DUMP, b"", family))
-        yield from _answers(asked)
+    """Yield the raw attributes of each tracked connection."""
+    with _opened() as netlink:
+        netlink.send(_message(GET, DUMP, b"", family))
+        yield from _answers(netlink)
 
 
 def marks() -> set[int]:
-    """The marks that connections have, and perhaps numbers that look like one: everything is read, little is looked at."""
-    found: set[bytes] = set()
-    with _opened() as asked:
-        asked.send(_message(GET, DUMP, b""))
-        while HEAD.unpack_from(data := asked.recv(READ_BYTES))[1] not in {ERROR, DONE}:
-            found.update(MARKED.findall(data))
-    return {int(NUMBER.unpack(one)[0]) for one in found}
+    """Return the marks of all connections, possibly with false positives.
+
+    The dump is searched for a byte pattern instead of being parsed.
+    """
+    raw_marks: set[bytes] = set()
+    with _opened() as netlink:
+        netlink.send(_message(GET, DUMP, b""))
+        while HEAD.unpack_from(data := netlink.recv(READ_BYTES))[1] not in {ERROR, DONE}:
+            raw_marks.update(MARKED.findall(data))
+    return {int(NUMBER.unpack(raw_mark)[0]) for raw_mark in raw_marks}
 
 
 def end_marked(mark: int, mask: int) -> None:
-    """End all connections whose mark is that under a mask, in one go."""
+    """Delete all connections whose masked mark equals `mark`, in one request."""
     assert mark
     assert mask
     body = attribute(MARK, NUMBER.pack(mark)) + attribute(MARK_MASK, NUMBER.pack(mask))
-    with _opened() as asked:
-        asked.send(_message(DELETE, ACKNOWLEDGE, body))
-        for _ in _answers(asked):
+    with _opened() as netlink:
+        netlink.send(_message(DELETE, ACKNOWLEDGE, body))
+        for _ in _answers(netlink):
             pass
 
 
 def end(connections: Iterable[memoryview]) -> int:
-    """End connections of `tracked`; how many there were. Those that have ended meanwhile are no failure."""
+    """Delete connections from `tracked` and return their number.
+
+    Connections that have already ended are not an error.
+    """
     left, count = iter(connections), 0
-    with _opened() as asked:
-        while batch := [_ending(one) for one in islice(left, BATCH)]:
-            asked.send(b"".join(batch))
+    with _opened() as netlink:
+        while batch := [_ending(connection) for connection in islice(left, BATCH)]:
+            netlink.send(b"".join(batch))
             for _ in batch:
                 try:
-                    for _ in _answers(asked):
+                    for _ in _answers(netlink):
                         pass
                 except OSError as error:
                     if error.errno != errno.ENOENT:
@@ -135,19 +143,21 @@ def end(connections: Iterable[memoryview]) -> int:
     return count
 
 
-def _ending(one: memoryview) -> bytes:
+def _ending(connection: memoryview) -> bytes:
     body = b"".join(
         attribute(kind | (NESTED if kind == OWN else 0), bytes(value))
-        for kind, value in attributes(one)
+        for kind, value in attributes(connection)
         if kind in {OWN, ZONE}
     )
     return _message(DELETE, ACKNOWLEDGE, body, socket.AF_INET)
 
 
-def flow(one: memoryview) -> Flow:
-    """A connection of IPv4 as the plan looks at it."""
-    source, target, number, _, target_port = SIDE.unpack_from(one)
-    far, near, _, answer_port, _ = SIDE.unpack_from(one, ATTRIBUTE.unpack_from(one)[0])
+def flow(connection: memoryview) -> Flow:
+    """Decode an IPv4 connection into the plan's `Flow`."""
+    source, target, number, _, target_port = SIDE.unpack_from(connection)
+    far, near, _, answer_port, _ = SIDE.unpack_from(
+        connection, ATTRIBUTE.unpack_from(connection)[0]
+    )
     ported = number in WITH_PORTS
     return Flow(
         NAMES.get(number, str(number)),

@@ -1,4 +1,4 @@
-"""Being in a network namespace: for a moment, in a thread, or for good, as a tool's process."""
+"""Helpers that run a function or an external tool in a network namespace."""
 
 from __future__ import annotations
 
@@ -18,16 +18,17 @@ T = TypeVar("T")
 
 
 def path_of(name: str) -> Path:
-    """The file that stands for a namespace."""
+    """Return the path of a named namespace's file."""
     assert name
     assert "/" not in name
     return NAMED / name
 
 
 def tool(space: str, *command: str) -> tuple[str, ...]:
-    """A tool's command in a namespace.
+    """Return the command line that runs a tool in a namespace.
 
-    Not `ip netns exec`: that has a copy of the machine's mounts, and what is unmounted stays busy until it ends.
+    This avoids `ip netns exec`, which copies the machine's mounts and so keeps unmounted file
+    systems busy until it exits.
     """
     return command if space == MACHINE else ("nsenter", f"--net={path_of(space)}", *command)
 
@@ -39,19 +40,23 @@ def _set(file: int) -> None:
 
 
 def within(name: str, function: Callable[[], T]) -> T:
-    """Call a function while this thread is in a namespace. Never in the event loop's own thread (`Env.offload`).
+    """Call a function with the current thread inside a namespace.
 
-    Sockets that it makes belong to that namespace for good. Raises OSError when there is no such namespace.
+    Never call this in the event loop's thread: use `Env.offload`. Sockets that the function creates
+    stay in that namespace permanently.
+
+    Raises:
+        OSError: The namespace does not exist.
     """
     if name == MACHINE:
         return function()
     home = os.open(CURRENT, os.O_RDONLY | os.O_CLOEXEC)
     try:
-        there = os.open(path_of(name), os.O_RDONLY | os.O_CLOEXEC)
+        target = os.open(path_of(name), os.O_RDONLY | os.O_CLOEXEC)
         try:
-            _set(there)
+            _set(target)
         finally:
-            os.close(there)
+            os.close(target)
         try:
             return function()
         finally:

@@ -1,6 +1,6 @@
-"""What a namespace has: interfaces, addresses, routes, tunnels' neighbours and settings, read from the kernel.
+"""Reading of a namespace's interfaces, addresses, routes, VXLAN peers and settings.
 
-Everything here runs in a thread that is in the namespace.
+Every function must run in a thread inside the namespace.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ MAIN_TABLE = 254
 ON_LINK = 4  # RTNH_F_ONLINK
 OF_KERNEL, ADVERTISED = 2, 9  # RTPROT_KERNEL, RTPROT_RA
 UNICAST = 1  # RTN_UNICAST
-# of routes that were given none; of version 6 and the kernel's own: 256
+# Metrics of routes that were added without one. The kernel's own IPv6 routes have 256.
 METRICS = frozenset({None, 1024})
 SETTINGS = File("/proc/sys/net")
 FLOOD = "00:00:00:00:00:00"
@@ -31,23 +31,28 @@ ANYWHERE = {AF_INET: "0.0.0.0", AF_INET6: "::"}  # noqa: S104 - the default rout
 def links(
     kernel: Any, devices: Mapping[int, str] = MappingProxyType({})
 ) -> tuple[dict[str, Link], dict[int, str]]:
-    """Interfaces by name, and their names by index. `devices`: those of the machine, also by index."""
-    found = list(kernel.get_links())
-    indexes = {one["index"]: one.get_attr("IFLA_IFNAME") for one in found}
-    return {indexes[one["index"]]: _link(one, indexes, devices) for one in found}, indexes
+    """Return the interfaces by name, and the interface names by index.
+
+    `devices` maps the machine's interface indexes to names.
+    """
+    messages = list(kernel.get_links())
+    indexes = {message["index"]: message.get_attr("IFLA_IFNAME") for message in messages}
+    return {
+        indexes[message["index"]]: _link(message, indexes, devices) for message in messages
+    }, indexes
 
 
-def _link(one: Any, indexes: dict[int, str], devices: Mapping[int, str]) -> Link:
-    info = one.get_attr("IFLA_LINKINFO")
+def _link(message: Any, indexes: dict[int, str], devices: Mapping[int, str]) -> Link:
+    info = message.get_attr("IFLA_LINKINFO")
     kind = str(info.get_attr("IFLA_INFO_KIND") or "") if info else ""
     data = info.get_attr("IFLA_INFO_DATA") if info and kind == VXLAN else None
     return Link(
-        indexes[one["index"]],
+        indexes[message["index"]],
         kind,
-        one.get_attr("IFLA_MTU") or 0,
-        master=indexes.get(one.get_attr("IFLA_MASTER"), ""),
-        mac=one.get_attr("IFLA_ADDRESS") or "",
-        up=bool(one["flags"] & UP),
+        message.get_attr("IFLA_MTU") or 0,
+        master=indexes.get(message.get_attr("IFLA_MASTER"), ""),
+        mac=message.get_attr("IFLA_ADDRESS") or "",
+        up=bool(message["flags"] & UP),
         number=data.get_attr("IFLA_VXLAN_ID") if data else 0,
         local=(data.get_attr("IFLA_VXLAN_LOCAL") or data.get_attr("IFLA_VXLAN_LOCAL6") or "")
         if data
@@ -58,29 +63,31 @@ def _link(one: Any, indexes: dict[int, str], devices: Mapping[int, str]) -> Link
 
 
 def addresses(kernel: Any, indexes: dict[int, str]) -> dict[str, frozenset[str]]:
-    """Addresses with the lengths of their networks, by interface."""
-    found: dict[str, set[str]] = {}
-    for one in kernel.get_addr():
-        address = one.get_attr("IFA_LOCAL") or one.get_attr("IFA_ADDRESS")
-        found.setdefault(indexes.get(one["index"], ""), set()).add(f"{address}/{one['prefixlen']}")
-    return {name: frozenset(values) for name, values in found.items()}
+    """Return the addresses with their prefix lengths, by interface name."""
+    by_link: dict[str, set[str]] = {}
+    for message in kernel.get_addr():
+        address = message.get_attr("IFA_LOCAL") or message.get_attr("IFA_ADDRESS")
+        by_link.setdefault(indexes.get(message["index"], ""), set()).add(
+            f"{address}/{message['prefixlen']}"
+        )
+    return {name: frozenset(values) for name, values in by_link.items()}
 
 
 def paths(kernel: Any, indexes: dict[int, str]) -> frozenset[Path]:
-    """All routes, whoever made them, but those that somebody advertised."""
+    """Return all routes of the main table except those from router advertisements."""
     return frozenset(
         path
         for family in (AF_INET, AF_INET6)
-        for one in kernel.get_routes(family=family, table=MAIN_TABLE)
-        if one["proto"] != ADVERTISED
+        for route in kernel.get_routes(family=family, table=MAIN_TABLE)
+        if route["proto"] != ADVERTISED
         for path in _paths(
-            one, f"{one.get_attr('RTA_DST') or ANYWHERE[family]}/{one['dst_len']}", indexes
+            route, f"{route.get_attr('RTA_DST') or ANYWHERE[family]}/{route['dst_len']}", indexes
         )
     )
 
 
 def _paths(route: Any, destination: str, indexes: dict[int, str]) -> Iterator[Path]:
-    """The ways of one route; one that leads nowhere has no link."""
+    """Yield the next hops of a route. A non-unicast route yields a path with no link."""
     of_kernel, metric = route["proto"] == OF_KERNEL, route.get_attr("RTA_PRIORITY")
     metric = 0 if of_kernel or metric in METRICS else metric
     if route["type"] != UNICAST:
@@ -95,39 +102,49 @@ def _paths(route: Any, destination: str, indexes: dict[int, str]) -> Iterator[Pa
 
 
 def floods(
-    kernel: Any, seen: dict[str, Link], indexes: dict[int, str]
+    kernel: Any, observed_links: dict[str, Link], indexes: dict[int, str]
 ) -> dict[str, frozenset[str]]:
-    """Where VXLAN devices flood to. One look at all forwarding tables, because the kernel shows no part of them."""
-    found: dict[str, set[str]] = {name: set() for name, link in seen.items() if link.kind == VXLAN}
-    for one in kernel.fdb("dump") if found else ():
-        name = indexes.get(one["ifindex"], "")
-        peer = one.get_attr("NDA_DST")
-        if peer and name in found and one.get_attr("NDA_LLADDR") == FLOOD:
-            found[name].add(str(peer))
-    return {name: frozenset(peers) for name, peers in found.items()}
+    """Return the flood destinations of each VXLAN device.
+
+    This dumps all forwarding tables once, because the kernel cannot return a subset.
+    """
+    peers_by_link: dict[str, set[str]] = {
+        name: set() for name, link in observed_links.items() if link.kind == VXLAN
+    }
+    for entry in kernel.fdb("dump") if peers_by_link else ():
+        name = indexes.get(entry["ifindex"], "")
+        peer = entry.get_attr("NDA_DST")
+        if peer and name in peers_by_link and entry.get_attr("NDA_LLADDR") == FLOOD:
+            peers_by_link[name].add(str(peer))
+    return {name: frozenset(peers) for name, peers in peers_by_link.items()}
 
 
 def settings(keys: Iterable[str]) -> dict[str, str]:
-    """Settings below /proc/sys/net; those that are not there are left out."""
-    found = {}
+    """Read settings under /proc/sys/net, omitting those that do not exist."""
+    values = {}
     for key in keys:
         try:
-            found[key] = (SETTINGS / key).read_text().strip()
+            values[key] = (SETTINGS / key).read_text().strip()
         except OSError:
             continue
-    return found
+    return values
 
 
 def seen(
     keys: Iterable[str], devices: Mapping[int, str] = MappingProxyType({})
 ) -> ObservedNamespace:
-    """All of this thread's namespace but its rules. Raises OSError and what the kernel refuses."""
+    """Return the state of the calling thread's namespace, except its rules.
+
+    Raises:
+        OSError: A system call failed.
+        NetlinkError: The kernel rejected a request.
+    """
     with IPRoute() as kernel:
-        found, indexes = links(kernel, devices)
+        observed_links, indexes = links(kernel, devices)
         return ObservedNamespace(
-            links=found,
+            links=observed_links,
             addresses=addresses(kernel, indexes),
             paths=paths(kernel, indexes),
-            floods=floods(kernel, found, indexes),
+            floods=floods(kernel, observed_links, indexes),
             settings=settings(keys),
         )

@@ -1,12 +1,16 @@
-"""`DATA/network.json`: what one host's networks are connected to. Without the file everything stays on this machine.
+"""Host network settings in `DATA/network.json`.
 
-    {"tunnel_address": "192.0.2.11", "tunnel_device": "eth1", "bridges": {"public": "br-ex"}, "nat": true}
+Without the file, all traffic stays on this machine. Example: `{"tunnel_address": "192.0.2.11",
+"tunnel_device": "eth1", "bridges": {"public": "br-ex"}, "nat": true}`.
 
-`tunnel_address` is where other hosts reach this one's VXLAN tunnels; without it the address of `cluster_listen` is taken, if it
-is one. `tunnel_mtu` is for ways between hosts that carry less than their interfaces say. Tunnels are not encrypted: they belong on a network that only hosts can reach. `bridges` names a bridge of
-the machine for each physical network that leaves it; a network without one ends in the machine, which holds its gateway address.
-With `nat` (`ringstack nat on`) the machine lets guests of such networks out to the world, and the names of the world are asked of
-`name_servers`, or else of the machine's own.
+- `tunnel_address` is the address at which other hosts reach this host's VXLAN tunnels. It defaults
+  to the address in `cluster_listen`, if that is an IP address. Tunnels are not encrypted, so use a
+  network that only hosts can reach.
+- `tunnel_mtu` is for paths between hosts whose MTU is lower than that of their interfaces.
+- `bridges` names a bridge on the machine for each physical network that leaves it. A network
+  without a bridge ends in the machine, which holds its gateway address.
+- `nat` (`ringstack nat on`) gives guests on such networks outbound access. DNS queries then go to
+  `name_servers`, or by default to the machine's name servers.
 """
 
 from __future__ import annotations
@@ -28,8 +32,8 @@ from networkd.plan import values
 from networkd.plan.host_config import TRACKED_MAX, TUNNEL_PORT, HostConfig
 
 FILE = "network.json"
-VOLUMES_PORT = "block/port"  # written by blockd, which serves before this agent starts
-NODE_PORTS = 128  # above noded's, one for each objectd
+VOLUMES_PORT = "block/port"  # Written by blockd, which starts before this agent.
+NODE_PORTS = 128  # Ports above that of noded, one for each objectd.
 PORT_MAX = 65_535
 RESOLVERS = (Path("/etc/resolv.conf"), Path("/run/systemd/resolve/resolv.conf"))
 NAME_SERVER = re.compile(r"^nameserver\s+(\d+\.\d+\.\d+\.\d+)\s*$", re.MULTILINE)
@@ -37,7 +41,7 @@ TRACKED_MAX_FILE = Path("/proc/sys/net/netfilter/nf_conntrack_max")
 
 
 class Settings(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """The file."""
+    """The contents of `network.json`."""
 
     tunnel_address: str = ""
     tunnel_device: str = ""
@@ -49,86 +53,94 @@ class Settings(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
 
 def load(data: Path) -> Settings:
-    """Read the file. Raises Corrupt."""
+    """Load the settings, or the defaults if the file does not exist.
+
+    Raises:
+        Corrupt: The file is invalid.
+    """
     path = data / FILE
     try:
-        found = msgspec.json.decode(path.read_bytes(), type=Settings)
-        for one in (found.tunnel_device, *found.bridges.values()):
-            if one:
-                values.device(one)
-        for one in (found.tunnel_address, *found.name_servers):
-            if one:
-                values.address(one)
+        settings = msgspec.json.decode(path.read_bytes(), type=Settings)
+        for value in (settings.tunnel_device, *settings.bridges.values()):
+            if value:
+                values.device(value)
+        for value in (settings.tunnel_address, *settings.name_servers):
+            if value:
+                values.address(value)
     except FileNotFoundError:
         return Settings()
     except (msgspec.MsgspecError, ValueError) as error:
         raise Corrupt("BadFile", f"{path}: {error}") from None
-    return found
+    return settings
 
 
 def save(data: Path, settings: Settings) -> None:
-    """Write the file; the agent reads it when it starts."""
+    """Write the settings file. The agent reads it at startup."""
     write_durably(data / FILE, msgspec.json.format(msgspec.json.encode(settings)))
 
 
 def name_servers(files: Iterable[Path] = RESOLVERS) -> tuple[str, ...]:
-    """The machine's own, from the first file that names any which are elsewhere."""
+    """Return the machine's name servers, from the first file with non-loopback ones."""
     for path in files:
         with contextlib.suppress(OSError):
-            named = NAME_SERVER.findall(path.read_text())
-            if found := [one for one in named if not ip_address(one).is_loopback]:
-                return tuple(found)
+            addresses = NAME_SERVER.findall(path.read_text())
+            if remote := [address for address in addresses if not ip_address(address).is_loopback]:
+                return tuple(remote)
     return ()
 
 
 def follow_names(
     ground: HostConfig, settings: Settings, files: Iterable[Path] = RESOLVERS
 ) -> HostConfig:
-    """The same with the name servers that the machine has now: one that is carried about meets others every day."""
+    """Return the host configuration updated with the machine's current name servers.
+
+    These change often on a portable machine.
+    """
     if not settings.nat or settings.name_servers:
         return ground
     return msgspec.structs.replace(ground, name_servers=name_servers(files) or ground.name_servers)
 
 
 def tunnel_address(settings: Settings, config: Config) -> str:
-    """Where other hosts reach this one's tunnels; empty when nowhere."""
+    """Return the address at which other hosts reach this host's tunnels, or ""."""
     if settings.tunnel_address or not config.cluster_listen:
         return settings.tunnel_address
     host = config.cluster_listen.rpartition(":")[0].strip("[]")
     try:
-        found = ip_address(host)
+        address = ip_address(host)
     except ValueError:
         return ""
-    return "" if found.is_unspecified or found.is_loopback else str(found)
+    return "" if address.is_unspecified or address.is_loopback else str(address)
 
 
 def closed(installation: Installation, config: Config) -> tuple[tuple[int, int], ...]:
-    """Ports at which daemons of nodes speak with one another: noded's, those above it (`ring.new_devices`), and that of volumes.
+    """Return the ranges of ports that node daemons use among themselves.
 
-    The API's and the object store's are public wherever they are.
+    These are the port of noded, the ports above it (`ring.new_devices`) and the volume port. The
+    API and object store ports are always public and are excluded.
     """
-    found: set[int] = set()
+    internal_ports: set[int] = set()
     if config.cluster_listen is not None:
         first = int(config.cluster_listen.rpartition(":")[2])
-        found |= set(range(first, min(first + NODE_PORTS, PORT_MAX) + 1))
+        internal_ports |= set(range(first, min(first + NODE_PORTS, PORT_MAX) + 1))
     with contextlib.suppress(FileNotFoundError):
-        found.add(int((installation.data / VOLUMES_PORT).read_text()))
-    found -= {config.api_port, config.object_port}
-    ends = sorted(one for one in found if one + 1 not in found)
-    starts = sorted(one for one in found if one - 1 not in found)
+        internal_ports.add(int((installation.data / VOLUMES_PORT).read_text()))
+    internal_ports -= {config.api_port, config.object_port}
+    ends = sorted(port for port in internal_ports if port + 1 not in internal_ports)
+    starts = sorted(port for port in internal_ports if port - 1 not in internal_ports)
     return tuple(zip(starts, ends, strict=True))
 
 
 def tracked_max() -> int:
-    """How many connections this kernel tracks."""
+    """Return the maximum number of connections that the kernel tracks."""
     try:
         return int(TRACKED_MAX_FILE.read_text())
-    except OSError:  # it does so from the first rule on that asks for it
+    except OSError:  # The kernel only starts tracking once a rule requires it.
         return first_tracked_max(os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE"))
 
 
 def first_tracked_max(memory_bytes: int) -> int:
-    """What a kernel begins with (nf_conntrack_init_start)."""
+    """Return the kernel's default conntrack limit (see nf_conntrack_init_start)."""
     if memory_bytes > 4 << 30:
         return TRACKED_MAX
     return 1 << 16 if memory_bytes > 1 << 30 else max(memory_bytes >> 17, 1024)
@@ -140,7 +152,7 @@ def ground(
     host_space: str,
     closed_ports: tuple[tuple[int, int], ...] = (),
 ) -> HostConfig:
-    """What the plan needs to know of this host."""
+    """Return the host configuration that the planner needs."""
     return HostConfig(
         host_space,
         tunnel_address=tunnel_address(settings, config),

@@ -1,4 +1,7 @@
-"""What this host has, on disk: the one thing that the agent remembers, for when the API does not (`networkd.plan.retained_ports`)."""
+"""On-disk record of this host's resources, the agent's only persistent state.
+
+It is used if the API loses track of them (see `networkd.plan.retained_ports`).
+"""
 
 from __future__ import annotations
 
@@ -18,31 +21,35 @@ NOTHING = HostState("", "")
 
 
 class Memory:
-    """A file. Without it, or when it cannot be written, the host is as it is told."""
+    """The agent's state file.
+
+    If the file is missing or cannot be written, the host follows the desired state alone.
+    """
 
     def __init__(self, path: Path) -> None:
         self._path = path
         self._raw = path.read_bytes() if path.exists() else b""
         self._has = NOTHING
-        self.kept: dict[str, RetainedPort] = {}  # of which the last state said nothing
+        # Retained ports that the last desired state did not mention.
+        self.kept: dict[str, RetainedPort] = {}
         try:
             self._has = msgspec.json.decode(self._raw, type=HostState) if self._raw else NOTHING
         except msgspec.MsgspecError as error:
             log.error("%s cannot be read: %s", path, error)
 
     def complete(self, state: HostState) -> HostState:
-        """A state that was told, and what else this host has and was not told to remove."""
-        found = with_kept(state, self._has)
-        self.kept, before = strange(found, state), self.kept
+        """Return the desired state plus local resources that were not explicitly removed."""
+        completed = with_kept(state, self._has)
+        self.kept, before = strange(completed, state), self.kept
         if self.kept.keys() - before.keys():
-            unknown = ", ".join(sorted(found.own - state.own))
+            unknown = ", ".join(sorted(completed.own - state.own))
             log.warning("the API knows nothing of %s: they stay as they are", unknown)
-        self._has = own_part(found)
+        self._has = own_part(completed)
         raw = msgspec.json.encode(self._has)
         if raw != self._raw:
             try:
                 write_durably(self._path, raw)
                 self._raw = raw
-            except OSError as error:  # a full disk keeps nobody from the network
+            except OSError as error:  # A full disk must not interrupt networking.
                 log.error("%s cannot be written: %s", self._path, error)
-        return found
+        return completed

@@ -1,4 +1,4 @@
-"""Persistent tap devices: made once, opened by whoever runs the guest, there until they are removed."""
+"""Persistent tap devices, which exist until deleted and which guest runners open."""
 
 from __future__ import annotations
 
@@ -12,7 +12,13 @@ IFF_TAP, IFF_NO_PI, IFF_VNET_HDR = 0x0002, 0x1000, 0x4000
 
 
 def opened(name: str, flags: int = IFF_TAP | IFF_NO_PI) -> int:
-    """A descriptor of the tap of that name in this thread's namespace; the caller closes it. Raises OSError."""
+    """Open a tap in the calling thread's namespace and return its file descriptor.
+
+    The caller must close the descriptor.
+
+    Raises:
+        OSError: The tap cannot be opened.
+    """
     file = os.open(TUN, os.O_RDWR | os.O_CLOEXEC | os.O_NONBLOCK)
     try:
         fcntl.ioctl(file, TUNSETIFF, struct.pack("16sH22x", name.encode(), flags))
@@ -23,7 +29,11 @@ def opened(name: str, flags: int = IFF_TAP | IFF_NO_PI) -> int:
 
 
 def make(name: str) -> None:
-    """Make a persistent tap in this thread's namespace, down. Raises OSError."""
+    """Create a persistent tap, initially down, in the calling thread's namespace.
+
+    Raises:
+        OSError: The tap cannot be created.
+    """
     file = opened(name, IFF_TAP | IFF_NO_PI | IFF_VNET_HDR)
     try:
         fcntl.ioctl(file, TUNSETPERSIST, 1)

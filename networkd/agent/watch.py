@@ -1,9 +1,11 @@
-"""Hearing from the kernel what others change.
+"""Kernel notifications about external changes to network state.
 
-An interface of the host's namespace that has gone is made again at once; a namespace whose interfaces, addresses or routes have changed is
-looked at again soon.
-Both ends of a pair go together, so the host's namespace tells of all interfaces that go. What is missed (the buffer is full) is found by the
-next full round.
+An interface that disappears from the host's namespace is recreated immediately. A namespace whose
+interfaces, addresses or routes changed is inspected again soon.
+
+Both ends of a veth pair are deleted together, so watching the host's namespace covers all deleted
+interfaces. The next full pass finds any changes that were missed because the socket buffer was
+full.
 """
 
 from __future__ import annotations
@@ -17,12 +19,12 @@ from collections.abc import Callable, Iterator
 from core.env import Env
 from networkd.agent.netns import within
 
-HEAD = struct.Struct("=IHHII")  # length, type, flags, sequence, port (netlink(7))
+HEAD = struct.Struct("=IHHII")  # Length, type, flags, sequence and port (netlink(7)).
 ATTRIBUTE = struct.Struct("=HH")
 BODY_BYTES = 16  # ifinfomsg (rtnetlink(7))
 DELLINK, IFNAME = 17, 3
 LINK_GROUP = 1
-# and those of addresses and routes of both versions (RTMGRP_…)
+# Multicast groups for links, and for IPv4 and IPv6 addresses and routes (RTMGRP_…).
 CHANGES = LINK_GROUP | 0x10 | 0x40 | 0x100 | 0x400
 ALIGNMENT = 4
 
@@ -32,7 +34,10 @@ def _aligned(length: int) -> int:
 
 
 def removed(data: bytes) -> Iterator[str]:
-    """Names of the interfaces that a datagram of the kernel says have gone, from the namespace or from their bridge."""
+    """Yield the interfaces that a netlink datagram reports as removed.
+
+    The removal may be from the namespace or from a bridge.
+    """
     at = 0
     while at + HEAD.size <= len(data):
         length, kind, *_ = HEAD.unpack_from(data, at)
@@ -57,42 +62,51 @@ def _names(attributes: bytes) -> Iterator[str]:
 
 
 def _socket(groups: int = LINK_GROUP) -> socket.socket:
-    made = socket.socket(socket.AF_NETLINK, socket.SOCK_RAW, socket.NETLINK_ROUTE)
-    made.setblocking(False)
-    made.bind((0, groups))
-    return made
+    netlink = socket.socket(socket.AF_NETLINK, socket.SOCK_RAW, socket.NETLINK_ROUTE)
+    netlink.setblocking(False)
+    netlink.bind((0, groups))
+    return netlink
 
 
 class Changes:
-    """Whether something has changed in namespaces since they were looked at, whoever did it. Asked and told in threads."""
+    """Detector of any change in a namespace since it was last observed.
+
+    Its methods run in worker threads.
+    """
 
     def __init__(self) -> None:
         self._sockets: dict[str, socket.socket] = {}
 
     def begin(self, space: str) -> None:
-        """A namespace, in which this thread is, is about to be looked at. Raises OSError."""
+        """Start watching a namespace and discard pending events before an observation.
+
+        The calling thread must be in the namespace.
+
+        Raises:
+            OSError: The netlink socket cannot be opened.
+        """
         if space not in self._sockets:
             self._sockets[space] = _socket(CHANGES)
         while self.heard(space):
             pass
 
     def heard(self, space: str) -> bool:
-        """Something has changed since the look began, or since this was asked last."""
+        """Return True if an event has arrived since `begin` or the previous call."""
         try:
             return space in self._sockets and bool(self._sockets[space].recv(1 << 16))
         except BlockingIOError:
             return False
-        except OSError:  # more than there is room for
+        except OSError:  # The socket buffer overflowed.
             return True
 
     def forget(self, space: str) -> None:
-        """A namespace has gone."""
+        """Stop watching a deleted namespace."""
         if space in self._sockets:
             self._sockets.pop(space).close()
 
 
 class Watch:
-    """Calls `gone` with the name of each interface that has gone from a namespace."""
+    """Watcher that calls `gone` with the name of each interface a namespace loses."""
 
     def __init__(self, env: Env, space: str, gone: Callable[[str], None]) -> None:
         self._env = env
@@ -101,7 +115,7 @@ class Watch:
         self._socket: socket.socket | None = None
 
     async def ensure(self) -> None:
-        """Listen, once the namespace is there."""
+        """Start listening if the namespace exists and no socket is open yet."""
         if self._socket is None:
             with contextlib.suppress(OSError):
                 self._socket = await self._env.offload(lambda: within(self._space, _socket))
@@ -109,13 +123,13 @@ class Watch:
 
     def _read(self) -> None:
         assert self._socket is not None
-        with contextlib.suppress(OSError):  # nothing left, or some were lost
+        with contextlib.suppress(OSError):  # No events are left, or some were lost.
             while data := self._socket.recv(1 << 16):
                 for name in removed(data):
                     self._gone(name)
 
     def close(self) -> None:
-        """Listen no more."""
+        """Stop listening."""
         if self._socket is not None:
             asyncio.get_running_loop().remove_reader(self._socket.fileno())
             self._socket.close()

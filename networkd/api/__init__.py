@@ -1,1 +1,1 @@
-"""Operations of the Networking API, one module for each kind of thing."""
+"""Request handlers of the Networking API, with one module per resource type."""

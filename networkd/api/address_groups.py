@@ -1,4 +1,4 @@
-"""`/address-groups`: addresses that rules may name together."""
+"""The `/address-groups` API: sets of addresses that security group rules can use."""
 
 from __future__ import annotations
 
@@ -29,17 +29,18 @@ from networkd.tables import security_group
 
 
 def prefix(value: Any, name: str) -> str:
-    """A network; one address is a prefix of full length."""
-    found: str = cidr(value, name)
-    return found
+    """Validate a CIDR. A single address becomes a full-length prefix."""
+    normalised: str = cidr(value, name)
+    return normalised
 
 
 ADDRESSES = array(prefix)
-ADDRESSES_MAX = 1000  # of one group; hosts are told all of them for each rule that names it
+# Per group. Hosts receive all of a group's addresses for each rule that references it.
+ADDRESSES_MAX = 1000
 
 
 class AddressGroups(Resource):
-    """Operations on groups of addresses."""
+    """Request handlers for address groups."""
 
     singular = "address_group"
     plural = "address_groups"
@@ -56,7 +57,7 @@ class AddressGroups(Resource):
     }
 
     def routes(self) -> list[Route]:
-        """Also addresses one by one."""
+        """Return the standard routes plus those that add and remove addresses."""
         single = f"{self.path}/{{id}}"
         return [
             *super().routes(),
@@ -64,8 +65,7 @@ class AddressGroups(Resource):
             Route("PUT", f"{single}/remove_addresses", "remove_addresses", self.take, 200, _any),
         ]
 
-    async def shown(self, db: Connection, found: list[Row]) -> list[View]:
-        """As they are."""
+    async def shown(self, db: Connection, group_rows: list[Row]) -> list[View]:
         del db
         return [
             {
@@ -75,18 +75,18 @@ class AddressGroups(Resource):
                 "shared": False,
                 "tags": row["tags"],
             }
-            for row in found
+            for row in group_rows
         ]
 
-    async def create(self, db: Connection, context: RequestContext, given: Row) -> str:
-        """With its first addresses."""
+    async def create(self, db: Connection, context: RequestContext, values: Row) -> str:
+        """Create an address group with its initial addresses."""
         del context
-        row = self.new_row(given)
+        row = self.new_row(values)
         await rows.insert(db, self.table, row)
         return str(row["id"])
 
     async def delete(self, db: Connection, context: RequestContext, row: Row) -> None:
-        """Unless rules name it."""
+        """Delete an address group, unless a security group rule references it."""
         if await rows.count(
             db, security_groups.RULES, security_groups.RULES.c.remote_address_group_id == row["id"]
         ):
@@ -100,10 +100,10 @@ class AddressGroups(Resource):
         item = call.body.get(self.singular, call.body)
         if not isinstance(item, dict) or set(item) != {"addresses"}:
             raise malformed("The body must be an address group with its addresses.")
-        found: list[str] = convert(item["addresses"], "addresses")
-        if not found:
+        addresses: list[str] = convert(item["addresses"], "addresses")
+        if not addresses:
             raise bad("No addresses are given.")
-        return found
+        return addresses
 
     async def _change(
         self, db: Connection, call: ApiRequest, row: Row, addresses: list[str]
@@ -116,8 +116,8 @@ class AddressGroups(Resource):
         return {"address_group": await self.answer(db, call, row["id"])}
 
     async def add(self, call: ApiRequest) -> dict[str, Any]:
-        """Addresses that are not in it yet."""
-        given = self._given(call)
+        """Add addresses to a group, rejecting any that it already contains."""
+        requested = self._given(call)
         name = call.variables["id"]
         async with (
             self.service.database.write() as db,
@@ -125,17 +125,21 @@ class AddressGroups(Resource):
         ):
             row, view = await self.seen(db, call, call.variables["id"])
             self.permit(call, "add_addresses", target_of(view))
-            known = sorted(set(given) & set(row["addresses"]))
-            if known:
+            duplicates = sorted(set(requested) & set(row["addresses"]))
+            if duplicates:
                 raise bad(
-                    f"Addresses {', '.join(known)} already exist in the address group {row['id']}.",
+                    f"Addresses {', '.join(duplicates)} already exist in the address group {row['id']}.",
                     "AddressesAlreadyExist",
                 )
-            return await self._change(db, call, row, [*row["addresses"], *given])
+            return await self._change(db, call, row, [*row["addresses"], *requested])
 
     async def take(self, call: ApiRequest) -> dict[str, Any]:
-        """Addresses that are in it; one that is no network cannot be."""
-        given = self._given(call, array(address_or_cidr))
+        """Remove addresses from a group.
+
+        Any address that is not in the group causes a 404, including one that is not a valid
+        network.
+        """
+        requested = self._given(call, array(address_or_cidr))
         name = call.variables["id"]
         async with (
             self.service.database.write() as db,
@@ -143,15 +147,15 @@ class AddressGroups(Resource):
         ):
             row, view = await self.seen(db, call, call.variables["id"])
             self.permit(call, "remove_addresses", target_of(view))
-            unknown = sorted(set(given) - set(row["addresses"]))
+            unknown = sorted(set(requested) - set(row["addresses"]))
             if unknown:
                 raise NetworkFault(
                     404,
                     "AddressesNotFound",
                     f"Addresses {', '.join(unknown)} not found in the address group {row['id']}.",
                 )
-            gone = set(given)
-            rest = [one for one in row["addresses"] if one not in gone]
+            gone = set(requested)
+            rest = [address for address in row["addresses"] if address not in gone]
             return await self._change(db, call, row, rest)
 
 

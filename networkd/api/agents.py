@@ -1,6 +1,7 @@
-"""`/agents`, and which routers and networks are served where.
+"""The `/agents` API, including the scheduling of routers and networks to hosts.
 
-One process does it all on a host; it is shown as the agents that Neutron has, because that is what tools look for.
+A single process does all the work on a host. The API presents it as Neutron's separate agents,
+because tools expect those.
 """
 
 from __future__ import annotations
@@ -31,7 +32,7 @@ BINARY = {
     METADATA_AGENT: "neutron-metadata-agent",
 }
 Views = list[View]
-NULL = ApiResponse(b"null")  # what Neutron answers when it has nothing to say
+NULL = ApiResponse(b"null")  # Neutron's response body for operations without a result.
 ATTRIBUTES = frozenset(
     {
         "id",
@@ -48,7 +49,7 @@ ATTRIBUTES = frozenset(
 
 
 def view_of(row: Row) -> View:
-    """An agent as the API shows it."""
+    """Return the API representation of an agent."""
     reported = row["_host"]
     settings: dict[str, Any] = {"tunneling_ip": reported["tunnel_address"]}
     if row["kind"] == L2_AGENT:
@@ -80,7 +81,10 @@ def view_of(row: Row) -> View:
 
 
 class Agents:
-    """Operations on agents. `networks` and `routers` show what they serve."""
+    """Request handlers for agents.
+
+    `shown_networks` and `shown_routers` render the resources that agents host.
+    """
 
     TABLE: ClassVar = host.agent
 
@@ -90,7 +94,7 @@ class Agents:
         self._routers = shown_routers
 
     def routes(self) -> list[Route]:
-        """What is served."""
+        """Return the routes for agents and scheduling."""
         many, single = "/v2.0/agents", "/v2.0/agents/{id}"
         return [
             Route("GET", many, "get_agent", self.list),
@@ -138,36 +142,36 @@ class Agents:
         raise absent("Agent", name)
 
     async def list(self, call: ApiRequest) -> dict[str, Any]:
-        """All; to who may see none of them the list is empty."""
+        """List agents. The list is empty if the caller may not see agents."""
         call.allowed = True
-        wanted = asked(call.query.fields, ATTRIBUTES)
+        query = asked(call.query.fields, ATTRIBUTES)
         async with self._service.database.read() as db:
-            found = await hosts.agents(db, self._service) if call.may("get_agent") else []
-        views = [view_of(row) for row in found]
-        return listed(call, "agents", page(views, wanted))
+            agent_rows = await hosts.agents(db, self._service) if call.may("get_agent") else []
+        views = [view_of(row) for row in agent_rows]
+        return listed(call, "agents", page(views, query))
 
     async def show(self, call: ApiRequest) -> dict[str, Any]:
-        """One."""
+        """Return one agent."""
         async with self._service.database.read() as db:
             return {"agent": view_of(await self._agent(db, call))}
 
     async def update(self, call: ApiRequest) -> dict[str, Any]:
-        """Close one, or describe it."""
-        given = call.body.get("agent")
-        if not isinstance(given, dict) or not set(given) <= {"admin_state_up", "description"}:
+        """Update an agent's `admin_state_up` or description."""
+        changes = call.body.get("agent")
+        if not isinstance(changes, dict) or not set(changes) <= {"admin_state_up", "description"}:
             raise malformed("Only admin_state_up and description of an agent can be changed.")
         columns: Row = {}
-        if "admin_state_up" in given:
-            columns["admin_state_up"] = boolean(given["admin_state_up"], "admin_state_up")
-        if "description" in given:
-            columns["description"] = text(255)(given["description"] or "", "description")
+        if "admin_state_up" in changes:
+            columns["admin_state_up"] = boolean(changes["admin_state_up"], "admin_state_up")
+        if "description" in changes:
+            columns["description"] = text(255)(changes["description"] or "", "description")
         async with self._service.database.write() as db:
             row = await self._agent(db, call)
             await rows.update(db, self.TABLE, row["id"], columns)
             return {"agent": view_of(await self._agent(db, call))}
 
     async def remove(self, call: ApiRequest) -> None:
-        """Forget one; it comes back when its host reports again."""
+        """Delete an agent. It reappears when its host next reports."""
         async with self._service.database.write() as db:
             row = await self._agent(db, call)
             await rows.delete(db, self.TABLE, self.TABLE.c.id == row["id"])
@@ -175,14 +179,16 @@ class Agents:
                 await rows.delete(db, hosts.HOSTS, hosts.HOSTS.c.host == row["host"])
                 await self._service.changes.add(db)
 
-    # routers
+    # Router scheduling.
 
     async def routers_of(self, call: ApiRequest) -> dict[str, Any]:
-        """The routers on an agent's host."""
+        """List the routers on an agent's host."""
         async with self._service.database.read() as db:
             agent = await self._agent(db, call, L3_AGENT)
-            found = await rows.filter_by(db, routers.TABLE, host=agent["host"])
-            return {"routers": [_public(one) for one in await self._routers.shown(db, found)]}
+            router_rows = await rows.filter_by(db, routers.TABLE, host=agent["host"])
+            return {
+                "routers": [_public(view) for view in await self._routers.shown(db, router_rows)]
+            }
 
     def _named(self, call: ApiRequest, name: str) -> str:
         if set(call.body) != {name}:
@@ -190,7 +196,7 @@ class Agents:
         return str(uuid(call.body[name], name))
 
     async def add_router(self, call: ApiRequest) -> ApiResponse:
-        """Let a router live there. Raises Fault 409 when it lives elsewhere."""
+        """Schedule a router to an agent's host. Raises a 409 fault if another host has it."""
         name = self._named(call, "router_id")
         async with self._service.database.write() as db:
             agent = await self._agent(db, call, L3_AGENT)
@@ -209,7 +215,7 @@ class Agents:
         return NULL
 
     async def drop_router(self, call: ApiRequest) -> None:
-        """Take a router from there; another living host gets it, if there is one."""
+        """Remove a router from an agent, and move it to another live host if there is one."""
         name = call.variables["router_id"]
         async with self._service.database.write() as db:
             agent = await self._agent(db, call, L3_AGENT)
@@ -220,15 +226,15 @@ class Agents:
                     f"The router {name} is not hosted by L3 agent {agent['id']}.",
                 )
             others = [
-                one
-                for one in await agent_scheduler.routing_hosts(db, self._service)
-                if one != row["host"]
+                candidate
+                for candidate in await agent_scheduler.routing_hosts(db, self._service)
+                if candidate != row["host"]
             ]
             async with changing(db, self._service, "router", name):
                 await agent_scheduler.place_router(db, row, others[0] if others else "")
 
     async def of_router(self, call: ApiRequest) -> dict[str, Any]:
-        """The agent on whose host a router lives."""
+        """List the L3 agent that hosts a router."""
         call.allow()
         async with self._service.database.read() as db:
             row = await routers.get(db, call.variables["id"])
@@ -241,25 +247,31 @@ class Agents:
             if row["kind"] == kind and row["host"] in names
         ]
 
-    # networks
+    # Network scheduling.
 
     async def _serving(self, db: Connection, network_id: str) -> set[str]:
-        found = await rows.filter_by(db, port.port, network_id=network_id, device_owner=ports.DHCP)
-        return {row["host"] for row in found} | await agent_scheduler.given_hosts(db, network_id)
+        dhcp_ports = await rows.filter_by(
+            db, port.port, network_id=network_id, device_owner=ports.DHCP
+        )
+        return {row["host"] for row in dhcp_ports} | await agent_scheduler.given_hosts(
+            db, network_id
+        )
 
     async def networks_of(self, call: ApiRequest) -> dict[str, Any]:
-        """The networks that an agent's host serves."""
+        """List the networks for which an agent's host serves DHCP."""
         async with self._service.database.read() as db:
             agent = await self._agent(db, call, DHCP_AGENT)
-            found = [
+            network_rows = [
                 row
                 for row in await rows.filter_by(db, networks.TABLE)
                 if agent["host"] in await self._serving(db, row["id"])
             ]
-            return {"networks": [_public(one) for one in await self._networks.shown(db, found)]}
+            return {
+                "networks": [_public(view) for view in await self._networks.shown(db, network_rows)]
+            }
 
     async def add_network(self, call: ApiRequest) -> ApiResponse:
-        """Let a host serve a network although no guest of it is there."""
+        """Schedule a network to a DHCP agent, even if its host has no guests on the network."""
         name = self._named(call, "network_id")
         async with self._service.database.write() as db:
             agent = await self._agent(db, call, DHCP_AGENT)
@@ -277,7 +289,12 @@ class Agents:
         return NULL
 
     async def drop_network(self, call: ApiRequest) -> None:
-        """Take that back. Raises Fault 409 while guests are there."""
+        """Remove a network from a DHCP agent.
+
+        Raises:
+            Fault: 400 if the host has guests on the network, or 409 if the network is not scheduled
+                to the agent.
+        """
         name = call.variables["network_id"]
         async with self._service.database.write() as db:
             agent = await self._agent(db, call, DHCP_AGENT)
@@ -294,7 +311,7 @@ class Agents:
             await self._service.changes.add(db, [name, agent["host"]])
 
     async def of_network(self, call: ApiRequest) -> dict[str, Any]:
-        """The agents whose hosts serve a network."""
+        """List the DHCP agents that serve a network."""
         call.allow()
         async with self._service.database.read() as db:
             row = await networks.get(db, call.variables["id"])

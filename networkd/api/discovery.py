@@ -1,4 +1,4 @@
-"""`/`, `/v2.0` and `/extensions`: what there is."""
+"""Discovery endpoints: `/`, `/v2.0` and `/extensions`."""
 
 from __future__ import annotations
 
@@ -29,10 +29,10 @@ COLLECTIONS = {
 
 
 class Discovery:
-    """What is served without looking at anything."""
+    """Request handlers for static discovery documents."""
 
     def routes(self) -> list[Route]:
-        """The entry points and the list of extensions."""
+        """Return the routes for versions, collections and extensions."""
         return [
             Route("GET", "/", PUBLIC, self.versions),
             Route("GET", "/v2.0", OWN, self.resources),
@@ -41,12 +41,12 @@ class Discovery:
         ]
 
     async def versions(self, call: ApiRequest) -> dict[str, Any]:
-        """All versions."""
+        """List the API versions."""
         link = {"rel": "self", "href": f"{call.base}/v2.0/"}
         return {"versions": [{"id": "v2.0", "status": "CURRENT", "links": [link]}]}
 
     async def resources(self, call: ApiRequest) -> dict[str, Any]:
-        """The collections of version 2."""
+        """List the collections of API version 2."""
         return {
             "resources": [
                 {
@@ -59,12 +59,12 @@ class Discovery:
         }
 
     async def extensions(self, call: ApiRequest) -> dict[str, Any]:
-        """All that are built."""
+        """List the implemented extensions."""
         del call
         return {"extensions": [shown(alias) for alias in EXTENSIONS]}
 
     async def extension(self, call: ApiRequest) -> dict[str, Any]:
-        """One of them."""
+        """Return one extension by its alias."""
         alias = call.variables["alias"]
         if alias not in EXTENSIONS:
             raise NetworkFault(

@@ -1,6 +1,7 @@
-"""The extensions of the Networking API that are built: alias, name and what they add. Pure.
+"""The implemented Networking API extensions, with alias, name and description. Pure.
 
-The list tells the truth: clients ask it what they may use, so what is half there is not in it (docs/reference/conformance-network.md).
+Clients use this list to detect features, so partly implemented extensions are not listed (see
+docs/reference/conformance-network.md).
 """
 
 from __future__ import annotations
@@ -85,7 +86,7 @@ EXTENSIONS: dict[str, tuple[str, str]] = {
 
 
 def shown(alias: str) -> dict[str, Any]:
-    """An extension as the API shows it."""
+    """Return the API representation of an extension."""
     name, description = EXTENSIONS[alias]
     return {
         "alias": alias,

@@ -1,4 +1,4 @@
-"""`/floatingips` and their forwarded ports."""
+"""The `/floatingips` API, including port forwarding."""
 
 from __future__ import annotations
 
@@ -59,7 +59,7 @@ DETAILS = (
 
 
 class FloatingIps(Resource):
-    """Operations on floating addresses."""
+    """Request handlers for floating IPs."""
 
     singular = "floatingip"
     plural = "floatingips"
@@ -84,9 +84,9 @@ class FloatingIps(Resource):
         "port_forwardings": SHOWN_ONLY,
     }
 
-    async def shown(self, db: Connection, found: list[Row]) -> list[View]:
-        """With what they point at, and what hosts say of them."""
-        inner = [row["port_id"] for row in found if row["port_id"]]
+    async def shown(self, db: Connection, floating_rows: list[Row]) -> list[View]:
+        """Render floating IPs with their port details and the status that hosts report."""
+        inner = [row["port_id"] for row in floating_rows if row["port_id"]]
         targets = {
             row["id"]: row
             for part in ports.pieces(inner)
@@ -96,30 +96,30 @@ class FloatingIps(Resource):
         }
         home = router.router.c
         up = sa.select(home.id).where(
-            home.up, home.id.in_({row["router_id"] for row in found} - {None})
+            home.up, home.id.in_({row["router_id"] for row in floating_rows} - {None})
         )
-        living = {str(name) for name in (await db.execute(up)).scalars()}
+        active_routers = {str(name) for name in (await db.execute(up)).scalars()}
         faults = await hosts.faults(db)
-        troubled = {row["id"] for row in found if row["id"] in faults}
+        troubled = {row["id"] for row in floating_rows if row["id"] in faults}
         forwarded: dict[str, list[View]] = {}
-        for part in ports.pieces(row["id"] for row in found):
-            for one in await floating_ips.forwardings_of(db, *part):
-                forwarded.setdefault(one["floatingip_id"], []).append(summary(one))
-                if one["id"] in faults:
-                    troubled.add(one["floatingip_id"])
+        for part in ports.pieces(row["id"] for row in floating_rows):
+            for forwarding in await floating_ips.forwardings_of(db, *part):
+                forwarded.setdefault(forwarding["floatingip_id"], []).append(summary(forwarding))
+                if forwarding["id"] in faults:
+                    troubled.add(forwarding["floatingip_id"])
         return [
             {
-                **self._view(row, row["router_id"] in living),
+                **self._view(row, row["router_id"] in active_routers),
                 **({"status": ERROR} if row["id"] in troubled else {}),
                 "port_details": {name: targets[row["port_id"]][name] for name in DETAILS}
                 if row["port_id"] in targets
                 else None,
                 "port_forwardings": forwarded.get(row["id"], []),
             }
-            for row in found
+            for row in floating_rows
         ]
 
-    def _view(self, row: Row, living: bool) -> View:  # noqa: FBT001
+    def _view(self, row: Row, router_is_up: bool) -> View:  # noqa: FBT001
         plain_ones = (
             "floating_network_id",
             "floating_ip_address",
@@ -133,35 +133,37 @@ class FloatingIps(Resource):
         return {
             **standard_view(row),
             **{name: row[name] for name in plain_ones},
-            "status": "ACTIVE" if row["router_id"] and living else "DOWN",
+            "status": "ACTIVE" if row["router_id"] and router_is_up else "DOWN",
         }
 
     async def surroundings(
-        self, db: Connection, context: RequestContext, given: Row
+        self, db: Connection, context: RequestContext, values: Row
     ) -> dict[str, Any]:
-        """The external network, which the caller must be able to see."""
-        await visible_network(db, context, given["floating_network_id"])
+        """Check that the external network is visible to the caller."""
+        await visible_network(db, context, values["floating_network_id"])
         return {}
 
-    async def create(self, db: Connection, context: RequestContext, given: Row) -> str:
-        """An address of the external network, perhaps pointed at a port."""
-        name = given["floating_network_id"]
-        wanted = {
-            key: given[attribute]
+    async def create(self, db: Connection, context: RequestContext, values: Row) -> str:
+        """Allocate a floating IP on an external network, optionally associating a port."""
+        name = values["floating_network_id"]
+        fixed_ip = {
+            key: values[attribute]
             for key, attribute in (
                 ("ip_address", "floating_ip_address"),
                 ("subnet_id", "subnet_id"),
             )
-            if given[attribute] is not None
+            if values[attribute] is not None
         }
-        if ":" in wanted.get("ip_address", ""):
+        if ":" in fixed_ip.get("ip_address", ""):
             raise bad("A floating IP is an IPv4 address.")
-        held, found = await floating_ips.outside_port(db, self.service, name, wanted)
-        inside = await self._inside_of(db, context, {**given, "id": ""}, given)
+        external_port, allocated_address = await floating_ips.outside_port(
+            db, self.service, name, fixed_ip
+        )
+        inside = await self._inside_of(db, context, {**values, "id": ""}, values)
         row = {
-            **self.new_row(given),
-            "floating_ip_address": found,
-            "floating_port_id": held["id"],
+            **self.new_row(values),
+            "floating_ip_address": allocated_address,
+            "floating_port_id": external_port["id"],
             "port_id": inside.port_id,
             "fixed_ip_address": inside.address,
             "router_id": inside.router_id,
@@ -169,21 +171,21 @@ class FloatingIps(Resource):
         await rows.insert(db, self.table, row)
         changed(db, "floating_ip", row["id"])
         happened(db, "floating_ip", "create", row)
-        await rows.update(db, ports.TABLE, held["id"], {"device_id": row["id"]})
+        await rows.update(db, ports.TABLE, external_port["id"], {"device_id": row["id"]})
         await ports.tell(db, self.service, Event.AFTER_UPDATE, inside.port_id)
         return str(row["id"])
 
     async def _inside_of(
-        self, db: Connection, context: RequestContext, row: Row, given: Row
+        self, db: Connection, context: RequestContext, row: Row, values: Row
     ) -> InternalTarget:
-        port_id, text_ = given.get("port_id"), given.get("fixed_ip_address")
+        port_id, text_ = values.get("port_id"), values.get("fixed_ip_address")
         if port_id is None:
             if text_ is not None:
                 raise bad("fixed_ip_address cannot be specified without a port_id")
             return InternalTarget()
         inner = await ports.get(db, port_id)
-        own = inner["project_id"] in {row["project_id"], context.identity.project_id}
-        if not own and not context.may("context_is_admin"):
+        is_owned = inner["project_id"] in {row["project_id"], context.identity.project_id}
+        if not is_owned and not context.may("context_is_admin"):
             home = await networks.get(db, inner["network_id"])
             if not context.may("get_port", of={**inner, "network:project_id": home["project_id"]}):
                 raise absent("Port", port_id)
@@ -193,21 +195,21 @@ class FloatingIps(Resource):
         network_id = row["floating_network_id"]
         return await floating_ips.point(db, network_id, inner, text_, own=row["id"])
 
-    async def update(self, db: Connection, context: RequestContext, row: Row, given: Row) -> None:
-        """`port_id` null lets go of the port."""
-        columns = {name: value for name, value in given.items() if name == "description"}
-        if not given:  # as in Neutron, an empty change lets go of the port
-            given = {"port_id": None}
-        if "port_id" in given or "fixed_ip_address" in given:
-            wanted = {"port_id": row["port_id"], **given}
+    async def update(self, db: Connection, context: RequestContext, row: Row, changes: Row) -> None:
+        """Update a floating IP. A null `port_id` disassociates it from its port."""
+        columns = {name: value for name, value in changes.items() if name == "description"}
+        if not changes:  # As in Neutron, an empty update disassociates the port.
+            changes = {"port_id": None}
+        if "port_id" in changes or "fixed_ip_address" in changes:
+            association = {"port_id": row["port_id"], **changes}
             forwards = await floating_ips.forwardings_of(db, row["id"])
-            if wanted["port_id"] and forwards:
+            if association["port_id"] and forwards:
                 raise in_use(
                     "FipAssociated",
                     f"Floating IP {row['id']} has forwarded ports, so it cannot be associated with a port.",
                 )
-            if "port_id" in given or given.get("fixed_ip_address") is not None:
-                inside = await self._inside_of(db, context, row, wanted)
+            if "port_id" in changes or changes.get("fixed_ip_address") is not None:
+                inside = await self._inside_of(db, context, row, association)
                 columns |= {
                     "port_id": inside.port_id,
                     "fixed_ip_address": inside.address,
@@ -220,7 +222,7 @@ class FloatingIps(Resource):
             await ports.tell(db, self.service, Event.AFTER_UPDATE, *concerned)
 
     async def delete(self, db: Connection, context: RequestContext, row: Row) -> None:
-        """With its port, unless it forwards ports."""
+        """Delete a floating IP and its external port, unless it has port forwardings."""
         del context
         if await floating_ips.forwardings_of(db, row["id"]):
             raise in_use(
@@ -231,14 +233,14 @@ class FloatingIps(Resource):
         await ports.tell(db, self.service, Event.AFTER_UPDATE, row["port_id"])
 
 
-# forwarded ports
+# Port forwarding.
 
 
 def port_range(value: Any, name: str) -> str:
-    """`80`, or `80:90`. Raises Fault 400."""
+    """Validate `80` or `80:90` and return it as `first:last`, or raise a 400 fault."""
     low, _, high = str(value).partition(":")
-    for one in (low, high or low):
-        if not re.fullmatch(r"[0-9]{1,9}", one) or not 1 <= int(one) <= 65_535:
+    for bound in (low, high or low):
+        if not re.fullmatch(r"[0-9]{1,9}", bound) or not 1 <= int(bound) <= 65_535:
             raise wrong(name, value, "is not a port or a range of ports")
     if high and int(low) > int(high):
         raise wrong(name, value, "is not a range of ports")
@@ -246,7 +248,7 @@ def port_range(value: Any, name: str) -> str:
 
 
 def brief(row: Row) -> View:
-    """A forwarded port as its floating address shows it."""
+    """Return the API representation of a port forwarding."""
     view: View = {
         "id": row["id"],
         "protocol": row["protocol"],
@@ -264,7 +266,7 @@ def brief(row: Row) -> View:
 
 
 def summary(row: Row) -> View:
-    """A forwarded port in the view of its floating address."""
+    """Return the short form of a port forwarding that its floating IP's view embeds."""
     view = brief(row)
     names = ["protocol", "internal_ip_address", "internal_port", "external_port"]
     if "external_port" not in view or "internal_port" not in view:
@@ -273,7 +275,7 @@ def summary(row: Row) -> View:
 
 
 class Forwardings(Resource):
-    """Operations on the forwarded ports of a floating address."""
+    """Request handlers for the port forwardings of a floating IP."""
 
     singular = "port_forwarding"
     plural = "port_forwardings"
@@ -294,13 +296,13 @@ class Forwardings(Resource):
     }
 
     def within(self, context: RequestContext) -> Conditions:
-        """Those of the floating address in the path."""
+        """Restrict queries to the floating IP in the request path."""
         return [self.table.c.floatingip_id == context.variables["floatingip_id"]]
 
-    async def shown(self, db: Connection, found: list[Row]) -> list[View]:
-        """As the floating address shows them."""
+    async def shown(self, db: Connection, forwarding_rows: list[Row]) -> list[View]:
+        """Render port forwardings, with their floating IP's project as the policy target."""
         owners: dict[str, Row] = {}
-        for row in found:
+        for row in forwarding_rows:
             name = row["floatingip_id"]
             if name not in owners:
                 owners[name] = await rows.by_id(db, router.floatingip, name) or {}
@@ -312,7 +314,7 @@ class Forwardings(Resource):
                     "project_id": owners[row["floatingip_id"]]["project_id"],
                 },
             }
-            for row in found
+            for row in forwarding_rows
         ]
 
     async def _parent(self, db: Connection, context: RequestContext) -> Row:
@@ -323,50 +325,62 @@ class Forwardings(Resource):
         return row
 
     async def surroundings(
-        self, db: Connection, context: RequestContext, given: Row
+        self, db: Connection, context: RequestContext, values: Row
     ) -> dict[str, Any]:
-        """The floating address, which the caller must be able to see."""
+        """Check that the floating IP is visible to the caller, and inherit its project."""
         parent = await self._parent(db, context)
-        given["project_id"] = parent["project_id"]
+        values["project_id"] = parent["project_id"]
         return {"ext_parent:project_id": parent["project_id"]}
 
-    async def create(self, db: Connection, context: RequestContext, given: Row) -> str:
-        """On an address that points nowhere else."""
+    async def create(self, db: Connection, context: RequestContext, values: Row) -> str:
+        """Create a port forwarding on a floating IP that has no associated port."""
         parent = await self._parent(db, context)
         if parent["port_id"] is not None:
             raise in_use(
                 "FipAssociated",
                 f"Floating IP {parent['id']} is associated with port {parent['port_id']}, so it cannot forward ports.",
             )
-        row = {**self.new_row(given), "floatingip_id": parent["id"], **spans(given)}
+        row = {**self.new_row(values), "floatingip_id": parent["id"], **spans(values)}
         await self._settle(db, context, parent, row)
         await rows.insert(db, self.table, row)
         return str(row["id"])
 
     async def _settle(self, db: Connection, context: RequestContext, parent: Row, row: Row) -> None:
-        """The inner address and the router; no two on one outer port. Raises Fault 400, 404."""
+        """Resolve a forwarding's internal address and router, and reject overlapping ports.
+
+        Raises:
+            Fault: 400 for an invalid or overlapping forwarding, 404 if the port is not found, or
+                409 if the address has a floating IP.
+        """
         inner = await ports.get(db, row["internal_port_id"])
-        own = inner["project_id"] in {parent["project_id"], context.identity.project_id}
-        if not own and not context.may("context_is_admin"):
+        is_owned = inner["project_id"] in {parent["project_id"], context.identity.project_id}
+        if not is_owned and not context.may("context_is_admin"):
             raise absent("Port", inner["id"])
-        held = (await ports.addresses_of(db, [inner["id"]])).get(inner["id"], [])
-        wanted = row.get("internal_ip_address")
-        four = [one for one in held if ":" not in one.address and wanted in {None, one.address}]
+        port_addresses = (await ports.addresses_of(db, [inner["id"]])).get(inner["id"], [])
+        requested_address = row.get("internal_ip_address")
+        four = [
+            candidate
+            for candidate in port_addresses
+            if ":" not in candidate.address and requested_address in {None, candidate.address}
+        ]
         if not four:
-            raise bad(f"Port {inner['id']} does not have the IPv4 address {wanted or 'needed'}.")
+            raise bad(
+                f"Port {inner['id']} does not have the IPv4 address {requested_address or 'needed'}."
+            )
         row["internal_ip_address"] = four[0].address
         outside = parent["floating_network_id"]
         router_id = await floating_ips.router_between(db, outside, inner["id"], four[0])
         await self._check_unpointed(db, inner["id"], four[0].address)
         others = await floating_ips.forwardings_of(db, parent["id"])
         if (
-            shifted(row) + sum(shifted(one) for one in others if one["id"] != row["id"])
+            shifted(row)
+            + sum(shifted(forwarding) for forwarding in others if forwarding["id"] != row["id"])
             > SHIFTED_MAX
         ):
             raise bad(
                 f"At most {SHIFTED_MAX} ports of a floating IP are forwarded in ranges to other numbers than their own."
             )
-        alone = all(one["id"] == row["id"] for one in others)
+        alone = all(forwarding["id"] == row["id"] for forwarding in others)
         if not alone and parent["router_id"] not in {None, router_id}:
             raise bad("All forwarded ports of a floating IP lie behind one router.")
         for other in others:
@@ -390,7 +404,7 @@ class Forwardings(Resource):
         await touch(db, self.service, router.floatingip, parent["id"])
 
     async def _check_unpointed(self, db: Connection, port_id: str, address_: str) -> None:
-        """Raise Fault 409 when a floating address points at the inner one."""
+        """Raise a 409 fault if a floating IP is associated with the internal address."""
         table = router.floatingip
         if await rows.count(
             db, table, table.c.port_id == port_id, table.c.fixed_ip_address == address_
@@ -400,27 +414,27 @@ class Forwardings(Resource):
                 f"Cannot create port forwarding to port {port_id}: a floating IP points at {address_}.",
             )
 
-    async def update(self, db: Connection, context: RequestContext, row: Row, given: Row) -> None:
-        """With the same checks as a new one."""
+    async def update(self, db: Connection, context: RequestContext, row: Row, changes: Row) -> None:
+        """Update a port forwarding, with the same checks as on creation."""
         parent = await self._parent(db, context)
-        after = {**row, **{name: given[name] for name in given if name in self.table.c}}
-        if "internal_port_id" in given and "internal_ip_address" not in given:
+        after = {**row, **{name: changes[name] for name in changes if name in self.table.c}}
+        if "internal_port_id" in changes and "internal_ip_address" not in changes:
             after["internal_ip_address"] = None
-        if any("_port" in name and name != "internal_port_id" for name in given):
-            held = brief(row)
+        if any("_port" in name and name != "internal_port_id" for name in changes):
+            current = brief(row)
             sides = {
-                f"{side}_port_range": held[f"{side}_port_range"]
+                f"{side}_port_range": current[f"{side}_port_range"]
                 for side in ("internal", "external")
             }
             for side in ("internal", "external"):
-                if given.get(f"{side}_port") is not None:
+                if changes.get(f"{side}_port") is not None:
                     sides.pop(f"{side}_port_range")
-            after |= spans({**sides, **given})
+            after |= spans({**sides, **changes})
         await self._settle(db, context, parent, after)
         await rows.update(db, self.table, row["id"], after)
 
     async def delete(self, db: Connection, context: RequestContext, row: Row) -> None:
-        """The last one lets go of the router."""
+        """Delete a port forwarding. Deleting the last one clears the floating IP's router."""
         await super().delete(db, context, row)
         name = row["floatingip_id"]
         if not await floating_ips.forwardings_of(db, name):
@@ -429,27 +443,30 @@ class Forwardings(Resource):
 
 
 def shifted(row: Row) -> int:
-    """How many ports of a range lead to another number each; a router looks these up one by one."""
+    """Return how many ports of a range are each mapped to a different port number.
+
+    A router has to look these up individually.
+    """
     if row["internal_first"] in {row["internal_last"], row["external_first"]}:
         return 0
     return int(row["external_last"] - row["external_first"] + 1)
 
 
-def spans(given: Row) -> dict[str, int]:
-    """First and last ports on both sides. Raises Fault 400."""
-    found: dict[str, int] = {}
+def spans(values: Row) -> dict[str, int]:
+    """Return the first and last internal and external ports, or raise a 400 fault."""
+    bounds: dict[str, int] = {}
     for side in ("internal", "external"):
-        single, whole = given.get(f"{side}_port"), given.get(f"{side}_port_range")
-        if single is not None and whole is not None and whole != f"{single}:{single}":
+        single, range_text = values.get(f"{side}_port"), values.get(f"{side}_port_range")
+        if single is not None and range_text is not None and range_text != f"{single}:{single}":
             raise bad(f"Only one of {side}_port and {side}_port_range may be given.")
-        if single is None and whole is None:
+        if single is None and range_text is None:
             raise bad(f"{side}_port or {side}_port_range must be given.")
-        low, _, high = (whole or f"{single}:{single}").partition(":")
-        found |= {f"{side}_first": int(low), f"{side}_last": int(high)}
-    outer = found["external_first"], found["external_last"]
-    inner_ports = found["internal_first"], found["internal_last"]
+        low, _, high = (range_text or f"{single}:{single}").partition(":")
+        bounds |= {f"{side}_first": int(low), f"{side}_last": int(high)}
+    outer = bounds["external_first"], bounds["external_last"]
+    inner_ports = bounds["internal_first"], bounds["internal_last"]
     try:
         Forwarding("", "", "", outer, "", inner_ports).check()
     except ValueError as error:
         raise bad(f"Ports cannot be forwarded so: {error}.") from None
-    return found
+    return bounds

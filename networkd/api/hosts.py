@@ -1,4 +1,7 @@
-"""`/host/{host}`: what a host's agent asks for and reports. For services of the cloud alone."""
+"""The `/host/{host}` API, through which agents fetch desired state and report.
+
+Only the cloud's own services may call it.
+"""
 
 from __future__ import annotations
 
@@ -20,12 +23,13 @@ from networkd.service import Service
 NAME = re.compile(r"[A-Za-z0-9._-]{1,200}")
 WAIT_S_MAX = 60.0
 AGAIN_S = 2.0
-LOOK_EVERY_S = 300.0  # also when nothing has changed, for what was written past the services
+# Rebuild the state this often even without changes, to catch writes that bypassed the services.
+LOOK_EVERY_S = 300.0
 LOOKS_AT_ONCE = 2
 
 
 class Seen(NamedTuple):
-    """What a host should have, as far as it needs to be remembered (`networkd.hostsync.hosts.HostSnapshot`)."""
+    """The parts of a `networkd.hostsync.hosts.HostSnapshot` needed to detect changes."""
 
     version: str
     things: frozenset[str]
@@ -34,16 +38,16 @@ class Seen(NamedTuple):
 
 
 class Hosts:
-    """The two operations of an agent."""
+    """Request handlers for host agents."""
 
     def __init__(self, service: Service) -> None:
         self._service = service
         self._seen: dict[str, Seen] = {}
         self._looking = asyncio.Semaphore(LOOKS_AT_ONCE)
-        self._hearing = defaultdict[str, asyncio.Lock](asyncio.Lock)  # by host
+        self._hearing = defaultdict[str, asyncio.Lock](asyncio.Lock)  # By host.
 
     def routes(self) -> list[Route]:
-        """What is served."""
+        """Return the routes for fetching state and for reporting."""
         return [
             Route("GET", "/host/{host}", "get_host_state", self.state),
             Route("POST", "/host/{host}", "report_host", self.report, 204, _any),
@@ -59,70 +63,75 @@ class Hosts:
         return name
 
     async def state(self, call: ApiRequest) -> ApiResponse:
-        """The whole state, of a host that has reported: at once when it differs from the version `seen`.
+        """Long-poll for the desired state of a host that has already reported.
 
-        When it still does not after `wait_s` seconds, the answer is that version alone. The state is composed anew only after a change of
-        something that it is made of.
+        The full state is returned as soon as its version differs from the `known_version`
+        parameter. If it is unchanged after `wait_s` seconds, the response contains only that
+        version. The state is rebuilt only after one of its inputs changes.
         """
-        name, seen = self._name(call), call.query.get("seen")
+        name, known_version = self._name(call), call.query.get("seen")
         try:
             left_s = min(max(float(call.query.get("wait_s") or 0), 0.0), WAIT_S_MAX)
         except ValueError:
             raise bad("wait_s is a number of seconds.") from None
         changes, loop = self._service.changes, asyncio.get_running_loop()
-        # where several processes may share the database, one of them hears of another's changes by looking again
+        # If several processes may share the database, each must poll to notice the others' changes.
         alone = self._service.database.sqlite
         while True:
             mark, began = changes.feed.mark, loop.time()
-            if not await self._is_known(name, seen):
-                found = await self._look(name)
-                if found.version != seen:
-                    return ApiResponse(msgspec.json.encode(found))
+            if not await self._is_known(name, known_version):
+                desired = await self._look(name)
+                if desired.version != known_version:
+                    return ApiResponse(msgspec.json.encode(desired))
             if left_s <= 0:
-                return ApiResponse(msgspec.json.encode(HostState(seen or "", name)))
+                return ApiResponse(msgspec.json.encode(HostState(known_version or "", name)))
             await changes.feed.wait(left_s if alone else min(left_s, AGAIN_S), mark)
             left_s -= loop.time() - began
 
     async def _is_known(self, name: str, version: str | None) -> bool:
-        """Whether a host should have what it had at that version, as far as changes tell."""
-        seen = self._seen.get(name)
+        """Return True if the change log shows that a host's version is still current."""
+        cached = self._seen.get(name)
         if (
-            seen is None
-            or seen.version != version
-            or asyncio.get_running_loop().time() > seen.until_s
+            cached is None
+            or cached.version != version
+            or asyncio.get_running_loop().time() > cached.until_s
         ):
             return False
-        return not await self._service.changes.concerns(seen.number, seen.things)
+        return not await self._service.changes.concerns(cached.number, cached.things)
 
     async def _look(self, name: str) -> HostState:
-        """One or two at a time: each takes a moment, and a change may concern all hosts."""
+        """Build a host's desired state.
+
+        Concurrency is limited, because each build is slow and one change may affect all hosts.
+        """
         async with self._looking, self._service.database.read() as db:
             if not await hosts.is_known(db, name):
                 raise absent("Host", name)
-            found = await hosts.look(db, self._service, name)
-        # before the rows are written: a report of the version before must not take for gone what the host is about to hear of
-        self._service.told.remember(found.state, found.number)
-        if not found.state.own <= found.held:
+            snapshot = await hosts.look(db, self._service, name)
+        # Do this before writing the rows. Otherwise a report on the previous version could treat
+        # resources that the host is about to receive as deleted.
+        self._service.told.remember(snapshot.state, snapshot.number)
+        if not snapshot.state.own <= snapshot.held:
             async with self._service.database.write() as db:
-                await sent_state.remember(db, name, found.state.own)
+                await sent_state.remember(db, name, snapshot.state.own)
         until_s = asyncio.get_running_loop().time() + LOOK_EVERY_S
-        self._seen[name] = Seen(found.state.version, found.things, found.number, until_s)
-        return found.state
+        self._seen[name] = Seen(snapshot.state.version, snapshot.things, snapshot.number, until_s)
+        return snapshot.state
 
     async def report(self, call: ApiRequest) -> None:
-        """What has been done."""
+        """Record a host's status report."""
         name = self._name(call)
         try:
-            told = msgspec.convert(call.body, HostReport)
+            host_report = msgspec.convert(call.body, HostReport)
         except msgspec.ValidationError as error:
             raise malformed(f"That is no report: {error}") from None
         service = self._service
-        async with self._hearing[name]:  # in order
+        async with self._hearing[name]:  # Process each host's reports in order.
             async with service.database.read() as db:
-                if not await hosts.is_news(db, service, name, told):
+                if not await hosts.is_news(db, service, name, host_report):
                     return
             async with service.database.write() as db:
-                if await hosts.record(db, service, name, told):
+                if await hosts.record(db, service, name, host_report):
                     await service.changes.add(db)
 
 

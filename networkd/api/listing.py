@@ -1,7 +1,8 @@
-"""Lists as the Networking API has them: filters, tags, sorting, pages and fields of what is shown. Pure.
+"""Filtering, sorting, pagination and field selection for Networking API lists. Pure.
 
-Filters compare what is shown: several values of one attribute are alternatives, several attributes are all needed. An empty
-value matches what is empty. Names of attributes that a resource does not have are refused (`filter-validation`).
+Filters apply to the rendered views. Multiple values for one attribute are ORed, and different
+attributes are ANDed. An empty value matches an empty attribute. Unknown attribute names are
+rejected (`filter-validation`).
 """
 
 from __future__ import annotations
@@ -21,19 +22,19 @@ LIMIT_MAX = 10_000
 
 
 class ListQuery(NamedTuple):
-    """What a query wants."""
+    """The parsed query parameters of a list request."""
 
     filters: Mapping[str, list[str]]
     tags: Mapping[str, frozenset[str]]
     fields: frozenset[str]
-    sorts: tuple[tuple[str, bool], ...]  # attribute, descending
+    sorts: tuple[tuple[str, bool], ...]  # Pairs of attribute name and descending flag.
     limit: int | None
     marker: str | None
     reverse: bool
 
 
 class Page(NamedTuple):
-    """The rows of a page, and whether there may be others on either side."""
+    """One page of views, with flags for whether more may follow or precede it."""
 
     views: list[View]
     more_after: bool
@@ -41,7 +42,7 @@ class Page(NamedTuple):
 
 
 def truth(text: str, name: str) -> bool:
-    """A flag in a query. Raises Fault 400."""
+    """Parse a boolean query parameter, raising a 400 fault if it is invalid."""
     read = text.strip().lower()
     if read in TRUE or read in FALSE:
         return read in TRUE
@@ -50,9 +51,13 @@ def truth(text: str, name: str) -> bool:
     )
 
 
-def asked(fields: Fields, known: Iterable[str]) -> ListQuery:
-    """A query's meaning for a resource with some attributes. Raises Fault 400."""
-    names = frozenset(known)
+def asked(fields: Fields, attribute_names: Iterable[str]) -> ListQuery:
+    """Parse the query of a list request for a resource with the given attributes.
+
+    Raises:
+        Fault: 400 for an unknown attribute or an invalid paging or sorting parameter.
+    """
+    names = frozenset(attribute_names)
     filters: dict[str, list[str]] = {}
     tags: dict[str, frozenset[str]] = {}
     for name, value in fields:
@@ -98,37 +103,40 @@ def _sorts(fields: Fields, names: frozenset[str]) -> tuple[tuple[str, bool], ...
         if direction not in {"asc", "desc"}:
             raise malformed(f"['{direction[:80]}'] is invalid value for sort_dirs")
     directions = directions or ["asc"] * len(keys)
-    found: dict[str, bool] = {}  # what is named again changes nothing any more
+    descending_by_key: dict[str, bool] = {}  # A repeated sort key has no further effect.
     for key, direction in zip(keys, directions, strict=True):
-        found.setdefault(key, direction == "desc")
-    return tuple(found.items())
+        descending_by_key.setdefault(key, direction == "desc")
+    return tuple(descending_by_key.items())
 
 
-def fits(view: View, wanted: ListQuery) -> bool:
-    """Whether something passes all filters."""
+def fits(view: View, query: ListQuery) -> bool:
+    """Return True if a view passes all filters of the query."""
     return all(
         _equal(view.get(name, view.get(f"_{name}")), values, name)
-        for name, values in wanted.filters.items()
-    ) and _tagged(frozenset(view.get("tags", ())), wanted.tags)
+        for name, values in query.filters.items()
+    ) and _tagged(frozenset(view.get("tags", ())), query.tags)
 
 
-def _equal(value: Any, wanted: list[str], name: str) -> bool:
+def _equal(value: Any, accepted: list[str], name: str) -> bool:
     if isinstance(value, bool):
-        return any(truth(one, name) == value for one in wanted)
+        return any(truth(text, name) == value for text in accepted)
     if value is None:
-        return any(one in {"", "None"} for one in wanted)
+        return any(text in {"", "None"} for text in accepted)
     if name == "fixed_ips":
-        return _addressed(value, wanted)
+        return _addressed(value, accepted)
     if isinstance(value, list):
-        return any(one in map(str, value) for one in wanted) or ("" in wanted and not value)
-    return str(value) in wanted
+        return any(text in map(str, value) for text in accepted) or ("" in accepted and not value)
+    return str(value) in accepted
 
 
-def _addressed(value: list[dict[str, str]], wanted: list[str]) -> bool:
-    """`fixed_ips=ip_address=…`, `subnet_id=…`, `ip_address_substr=…`: one address must pass for each kind."""
+def _addressed(value: list[dict[str, str]], filters: list[str]) -> bool:
+    """Apply the `fixed_ips` filters `ip_address`, `subnet_id` and `ip_address_substr`.
+
+    For each filter type, at least one address must match.
+    """
     by_kind: dict[str, list[str]] = {}
-    for one in wanted:
-        kind, _, rest = one.partition("=")
+    for expression in filters:
+        kind, _, rest = expression.partition("=")
         by_kind.setdefault(kind, []).append(rest)
     for kind, texts in by_kind.items():
         if kind == "ip_address_substr":
@@ -142,17 +150,17 @@ def _addressed(value: list[dict[str, str]], wanted: list[str]) -> bool:
     return True
 
 
-def _tagged(tags: frozenset[str], wanted: Mapping[str, frozenset[str]]) -> bool:
+def _tagged(tags: frozenset[str], tag_filters: Mapping[str, frozenset[str]]) -> bool:
     return (
-        wanted.get("tags", frozenset()) <= tags
-        and ("tags-any" not in wanted or bool(wanted["tags-any"] & tags))
-        and ("not-tags" not in wanted or not wanted["not-tags"] <= tags)
-        and not wanted.get("not-tags-any", frozenset()) & tags
+        tag_filters.get("tags", frozenset()) <= tags
+        and ("tags-any" not in tag_filters or bool(tag_filters["tags-any"] & tags))
+        and ("not-tags" not in tag_filters or not tag_filters["not-tags"] <= tags)
+        and not tag_filters.get("not-tags-any", frozenset()) & tags
     )
 
 
 def _order(value: Any) -> tuple[int, Any]:
-    """Values of different kinds beside each other: nothing, then numbers, then texts."""
+    """Return a sort key that orders None first, then numbers, then strings."""
     if value is None:
         return 0, 0
     if isinstance(value, bool | int):
@@ -160,39 +168,43 @@ def _order(value: Any) -> tuple[int, Any]:
     return 2, str(value)
 
 
-def page(views: Iterable[View], wanted: ListQuery) -> Page:
-    """What of the things that fit is on the page, in order. Raises Fault 404 for a marker that is not there.
+def page(views: Iterable[View], query: ListQuery) -> Page:
+    """Filter and sort views, and return the requested page.
 
-    Things without an id (zones, availabilities) have nothing that a marker could name: they come on one page.
+    Views without an ID (zones, availabilities) cannot be named by a marker, so they are returned on
+    a single page.
+
+    Raises:
+        Fault: 404 if the marker is not found.
     """
-    found = [view for view in views if fits(view, wanted)]
-    found.sort(key=lambda view: str(view.get("id", "")))
-    for name, descending in reversed(wanted.sorts):
-        found.sort(key=lambda view: _order(view.get(name)), reverse=descending)
-    if wanted.reverse:
-        found.reverse()
-    if wanted.marker is not None:
-        at = next((n for n, view in enumerate(found) if view.get("id") == wanted.marker), None)
+    matches = [view for view in views if fits(view, query)]
+    matches.sort(key=lambda view: str(view.get("id", "")))
+    for name, descending in reversed(query.sorts):
+        matches.sort(key=lambda view: _order(view.get(name)), reverse=descending)
+    if query.reverse:
+        matches.reverse()
+    if query.marker is not None:
+        at = next((n for n, view in enumerate(matches) if view.get("id") == query.marker), None)
         if at is None:
             raise NetworkFault(
-                404, "MarkerNotFound", f"The marker {wanted.marker[:80]} could not be found."
+                404, "MarkerNotFound", f"The marker {query.marker[:80]} could not be found."
             )
-        found = found[at + 1 :]
-    if found and "id" not in found[0]:
-        return Page(found, more_after=False, more_before=False)
-    short = wanted.limit is not None and len(found) < wanted.limit
-    found = found[: wanted.limit]
-    if wanted.reverse:
-        found.reverse()
+        matches = matches[at + 1 :]
+    if matches and "id" not in matches[0]:
+        return Page(matches, more_after=False, more_before=False)
+    short = query.limit is not None and len(matches) < query.limit
+    matches = matches[: query.limit]
+    if query.reverse:
+        matches.reverse()
     return Page(
-        found,
-        more_after=wanted.reverse or not short,
-        more_before=not wanted.reverse or not short,
+        matches,
+        more_after=query.reverse or not short,
+        more_before=not query.reverse or not short,
     )
 
 
 def chosen(view: View, fields: frozenset[str]) -> View:
-    """Only the attributes asked for; private ones (which begin with `_`) never."""
+    """Return the requested fields of a view, never those that start with `_`."""
     return {
         name: value
         for name, value in view.items()

@@ -1,4 +1,4 @@
-"""`/networks`: what subnets and ports lie on."""
+"""The `/networks` API."""
 
 from __future__ import annotations
 
@@ -45,7 +45,7 @@ ZONES = array(choice(ZONE))
 
 
 class Networks(Resource):
-    """Operations on networks."""
+    """Request handlers for networks."""
 
     singular = "network"
     plural = "networks"
@@ -77,16 +77,16 @@ class Networks(Resource):
     }
 
     def sight(self, context: RequestContext) -> Conditions:
-        """One's own, shared and external ones."""
+        """Return the visibility conditions: the caller's, shared and external networks."""
         table = self.table
         return [*super().sight(context), table.c.shared, table.c.external]
 
-    async def shown(self, db: Connection, found: list[Row]) -> list[View]:
-        """With the ids of their subnets, and what hosts say of them."""
+    async def shown(self, db: Connection, network_rows: list[Row]) -> list[View]:
+        """Render networks with their subnet IDs and the status that hosts report."""
         table = network.subnet
         columns = sa.select(table.c.network_id, table.c.id).order_by(table.c.created_us, table.c.id)
         subnets: dict[str, list[str]] = {}
-        for part in ports.pieces(row["id"] for row in found):
+        for part in ports.pieces(row["id"] for row in network_rows):
             statement = columns.where(table.c.network_id.in_(part))
             for network_id, subnet_id in (await db.execute(statement)).all():
                 subnets.setdefault(network_id, []).append(subnet_id)
@@ -99,7 +99,7 @@ class Networks(Resource):
                 if not faults.keys().isdisjoint([row["id"], *subnets.get(row["id"], [])])
                 else ACTIVE,
             }
-            for row in found
+            for row in network_rows
         ]
 
     def _view(self, row: Row, subnets: list[str]) -> View:
@@ -124,48 +124,52 @@ class Networks(Resource):
         return view
 
     async def create_all(
-        self, db: Connection, context: RequestContext, given: Sequence[Row]
+        self, db: Connection, context: RequestContext, items: Sequence[Row]
     ) -> Sequence[str]:
-        """Tunnelled ones, which are all that tenants make, are made together; their numbers are read once."""
-        if any(
-            one["is_default"] or one.get(TYPE) or one.get(PHYSICAL) or one.get(NUMBER)
-            for one in given
-        ):
-            return await super().create_all(db, context, given)
-        numbers, carried = await networks.free_numbers(db, len(given)), await networks.carried(db)
-        made = [
-            self._new_network(one, {"kind": VXLAN, "physical": "", "number": number}, carried)
-            for one, number in zip(given, numbers, strict=True)
-        ]
-        await rows.insert_all(db, self.table, made)
-        for project_id in {one["project_id"] for one in given} - {""}:
-            await security_groups.ensure_default(db, self.service, project_id)
-        return [str(row["id"]) for row in made]
+        """Create networks in bulk.
 
-    async def create(self, db: Connection, context: RequestContext, given: Row) -> str:
-        """On the segment that an administrator names."""
+        Default VXLAN networks, the only type that tenants create, are inserted together and get
+        their segment IDs from one query.
+        """
+        if any(
+            item["is_default"] or item.get(TYPE) or item.get(PHYSICAL) or item.get(NUMBER)
+            for item in items
+        ):
+            return await super().create_all(db, context, items)
+        numbers, carried = await networks.free_numbers(db, len(items)), await networks.carried(db)
+        new_rows = [
+            self._new_network(item, {"kind": VXLAN, "physical": "", "number": number}, carried)
+            for item, number in zip(items, numbers, strict=True)
+        ]
+        await rows.insert_all(db, self.table, new_rows)
+        for project_id in {item["project_id"] for item in items} - {""}:
+            await security_groups.ensure_default(db, self.service, project_id)
+        return [str(row["id"]) for row in new_rows]
+
+    async def create(self, db: Connection, context: RequestContext, values: Row) -> str:
+        """Create one network, on the provider segment if an administrator specifies one."""
         del context
-        segment = await self._segment(db, given)
-        if given["is_default"]:
-            await self._only_default(db, given, "")
-        row = self._new_network(given, segment, await networks.carried(db))
+        segment = await self._segment(db, values)
+        if values["is_default"]:
+            await self._only_default(db, values, "")
+        row = self._new_network(values, segment, await networks.carried(db))
         await rows.insert(db, self.table, row)
-        if given["project_id"]:
-            await security_groups.ensure_default(db, self.service, given["project_id"])
+        if values["project_id"]:
+            await security_groups.ensure_default(db, self.service, values["project_id"])
         return str(row["id"])
 
-    def _new_network(self, given: Row, segment: Row, carried: Mapping[str, int]) -> Row:
+    def _new_network(self, values: Row, segment: Row, carried: Mapping[str, int]) -> Row:
         return {
-            **self.new_row(given),
+            **self.new_row(values),
             **segment,
-            "external": given["router:external"],
-            "mtu": chosen_mtu(given.get("mtu", 0), segment, carried),
+            "external": values["router:external"],
+            "mtu": chosen_mtu(values.get("mtu", 0), segment, carried),
         }
 
-    async def _segment(self, db: Connection, given: Row) -> Row:
-        kind: str = given.get(TYPE) or VXLAN
-        physical, number = given.get(PHYSICAL), given.get(NUMBER)
-        if given.get(TYPE) is None and (physical or number):
+    async def _segment(self, db: Connection, values: Row) -> Row:
+        kind: str = values.get(TYPE) or VXLAN
+        physical, number = values.get(PHYSICAL), values.get(NUMBER)
+        if values.get(TYPE) is None and (physical or number):
             raise invalid("provider:network_type required")
         if kind == FLAT:
             if not physical:
@@ -183,40 +187,44 @@ class Networks(Resource):
             await networks.check_number(db, number)
         return {"kind": kind, "physical": physical or "", "number": number}
 
-    async def _only_default(self, db: Connection, given: Row, own: str) -> None:
-        """One network at most is what routers go out by when nobody says which."""
-        if not given.get("router:external", True):
+    async def _only_default(self, db: Connection, values: Row, network_id: str) -> None:
+        """Check that a network can become the only default external network."""
+        if not values.get("router:external", True):
             raise bad("The default network must be an external one.")
-        others = self.table.c.id != own
+        others = self.table.c.id != network_id
         if await rows.count(db, self.table, self.table.c.is_default, others):
             raise in_use(
                 "DefaultExternalNetworkExists",
                 "A default external network already exists.",
             )
 
-    async def update(self, db: Connection, context: RequestContext, row: Row, given: Row) -> None:
-        """What others rely on stays: a shared network that they use, an external one with gateways."""
+    async def update(self, db: Connection, context: RequestContext, row: Row, changes: Row) -> None:
+        """Update a network.
+
+        It must stay shared while other projects use it, and external while it has gateways or
+        floating IPs.
+        """
         del context
-        columns = {name: value for name, value in given.items() if name in self.table.c}
+        columns = {name: value for name, value in changes.items() if name in self.table.c}
         for name, column in ((TYPE, "kind"), (PHYSICAL, "physical"), (NUMBER, "number")):
-            if name in given and given[name] != (row[column] or None):
+            if name in changes and changes[name] != (row[column] or None):
                 raise invalid("Plugin does not support updating provider attributes.")
-        if "mtu" in given:
-            columns["mtu"] = chosen_mtu(given["mtu"], row, await networks.carried(db))
+        if "mtu" in changes:
+            columns["mtu"] = chosen_mtu(changes["mtu"], row, await networks.carried(db))
             await self._check_mtu_of_subnets(db, row, columns["mtu"])
-        if given.get("is_default"):
-            after = {**given, "router:external": given.get("router:external", row["external"])}
+        if changes.get("is_default"):
+            after = {**changes, "router:external": changes.get("router:external", row["external"])}
             await self._only_default(db, after, row["id"])
-        if row["shared"] and given.get("shared") is False:
+        if row["shared"] and changes.get("shared") is False:
             await self._check_unshared(db, row)
-        if "router:external" in given:
-            columns["external"] = given["router:external"]
-            if row["external"] and not given["router:external"]:
+        if "router:external" in changes:
+            columns["external"] = changes["router:external"]
+            if row["external"] and not changes["router:external"]:
                 await self._check_inner(db, row)
         await rows.update(db, self.table, row["id"], columns)
 
     async def _check_mtu_of_subnets(self, db: Connection, row: Row, mtu: int) -> None:
-        for version in {one["ip_version"] for one in await ports.subnets_of(db, row["id"])}:
+        for version in {subnet["ip_version"] for subnet in await ports.subnets_of(db, row["id"])}:
             subnets.check_mtu(mtu, version)
 
     async def _check_unshared(self, db: Connection, row: Row) -> None:
@@ -244,22 +252,28 @@ class Networks(Resource):
             )
 
     async def delete(self, db: Connection, context: RequestContext, row: Row) -> None:
-        """With its subnets, its own ports, and floating addresses that point nowhere."""
+        """Delete a network with its subnets, service ports and unassociated floating IPs."""
         del context
         await networks.check_unused(db, row["id"])
-        for one in await rows.filter_by(db, floating_ips.TABLE, floating_network_id=row["id"]):
-            await floating_ips.remove(db, one)
+        for floating_ip in await rows.filter_by(
+            db, floating_ips.TABLE, floating_network_id=row["id"]
+        ):
+            await floating_ips.remove(db, floating_ip)
         await rows.delete(db, self.table, self.table.c.id == row["id"])
 
 
-def chosen_mtu(wanted: int, segment: Row, carried: Mapping[str, int]) -> int:
-    """The MTU asked for, or the usual one for 0. Raises Fault 400 for what no link has, and for more than what carries the network does."""
+def chosen_mtu(requested_mtu: int, segment: Row, carried: Mapping[str, int]) -> int:
+    """Return the requested MTU, or the default for the network type if it is 0.
+
+    Raises:
+        Fault: 400 if the MTU is below the minimum or above that of the underlying network.
+    """
     kind = segment["kind"]
-    if not wanted:
+    if not requested_mtu:
         return MTU_DEFAULT[kind]
     most = MTU_MAX[kind] if kind == LOCAL else carried.get(segment["physical"], MTU_MAX[kind])
-    if wanted > most:
-        raise invalid(f"Requested MTU {wanted} is larger than {most}.")
-    if wanted < MTU_MIN[4]:
-        raise invalid(f"Requested MTU {wanted} is smaller than {MTU_MIN[4]}.")
-    return wanted
+    if requested_mtu > most:
+        raise invalid(f"Requested MTU {requested_mtu} is larger than {most}.")
+    if requested_mtu < MTU_MIN[4]:
+        raise invalid(f"Requested MTU {requested_mtu} is smaller than {MTU_MIN[4]}.")
+    return requested_mtu

@@ -1,4 +1,7 @@
-"""`/availability_zones`, `/service-providers` and `/network-ip-availabilities`: read, never changed."""
+"""Read-only APIs for availability zones, service providers and IP availability.
+
+The paths are `/availability_zones`, `/service-providers` and `/network-ip-availabilities`.
+"""
 
 from __future__ import annotations
 
@@ -23,13 +26,13 @@ FILTERS = ("network_id", "network_name", "tenant_id", "project_id", "ip_version"
 
 
 class Overview:
-    """What is known without being a thing of its own."""
+    """Request handlers for derived information that has no stored resource."""
 
     def __init__(self, service: Service) -> None:
         self._service = service
 
     def routes(self) -> list[Route]:
-        """What is served."""
+        """Return the routes for zones, providers and IP availability."""
         addresses = "/v2.0/network-ip-availabilities"
         return [
             Route("GET", "/v2.0/availability_zones", "get_availability_zone", self.zones),
@@ -44,36 +47,36 @@ class Overview:
         ]
 
     async def zones(self, call: ApiRequest) -> dict[str, Any]:
-        """The one there is, for networks and for routers."""
+        """List the single availability zone, once for networks and once for routers."""
         call.allow()
-        wanted = asked(call.query.fields, ("name", "resource", "state"))
+        query = asked(call.query.fields, ("name", "resource", "state"))
         views = [
             {"name": ZONE, "resource": resource, "state": "available"}
             for resource in ("network", "router")
         ]
-        return listed(call, "availability_zones", page(views, wanted))
+        return listed(call, "availability_zones", page(views, query))
 
     async def providers(self, call: ApiRequest) -> dict[str, Any]:
-        """Who makes routers."""
+        """List the single service provider, which implements routers."""
         call.allow()
-        wanted = asked(call.query.fields, ("service_type", "name", "default"))
+        query = asked(call.query.fields, ("service_type", "name", "default"))
         views = [{"service_type": "L3_ROUTER_NAT", "name": "single_node", "default": True}]
-        return listed(call, "service_providers", page([dict(view) for view in views], wanted))
+        return listed(call, "service_providers", page([dict(view) for view in views], query))
 
     async def availabilities(self, call: ApiRequest) -> dict[str, Any]:
-        """Of every network; to who may see none of them the list is empty."""
+        """List the IP availability of all networks, or nothing if the caller lacks access."""
         call.allowed = True
         fields = [pair for pair in call.query.fields if pair[0] != "ip_version"]
         versions = {value for name, value in call.query.fields if name == "ip_version"}
-        wanted = asked(fields, FILTERS)
+        query = asked(fields, FILTERS)
         async with self._service.database.read() as db:
             allowed = call.may("get_network_ip_availability")
-            found = await rows.filter_by(db, networks.TABLE) if allowed else []
-            views = [await self._view(db, row, versions) for row in found]
-        return listed(call, "network_ip_availabilities", page(views, wanted))
+            network_rows = await rows.filter_by(db, networks.TABLE) if allowed else []
+            views = [await self._view(db, row, versions) for row in network_rows]
+        return listed(call, "network_ip_availabilities", page(views, query))
 
     async def availability(self, call: ApiRequest) -> dict[str, Any]:
-        """Of one network."""
+        """Return the IP availability of one network."""
         call.allow()
         async with self._service.database.read() as db:
             row = await networks.get(db, call.variables["network_id"])
@@ -109,14 +112,14 @@ class Overview:
             "network_name": row["name"],
             "project_id": row["project_id"],
             "tenant_id": row["project_id"],
-            "total_ips": sum(one["total_ips"] for one in details),
-            "used_ips": sum(one["used_ips"] for one in details),
+            "total_ips": sum(detail["total_ips"] for detail in details),
+            "used_ips": sum(detail["used_ips"] for detail in details),
             "subnet_ip_availability": details,
         }
 
 
 def total(subnet: Row) -> int:
-    """How many addresses ports may have in a subnet: those of its pools, or all that hosts can have."""
+    """Return the size of a subnet's allocation pools, or of its CIDR if it has none."""
     pools = subnet["allocation_pools"]
     if pools:
         return sum(number(pool["end"]) - number(pool["start"]) + 1 for pool in pools)

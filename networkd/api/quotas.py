@@ -1,4 +1,4 @@
-"""`/quotas`: limits of projects."""
+"""The `/quotas` API for per-project limits."""
 
 from __future__ import annotations
 
@@ -20,13 +20,13 @@ LIMIT = integer(-1)
 
 
 class Quotas:
-    """Limits of projects, and what they use."""
+    """Request handlers for project quotas and usage."""
 
     def __init__(self, service: Service) -> None:
         self._service = service
 
     def routes(self) -> list[Route]:
-        """What is served."""
+        """Return the quota routes."""
         many, single = "/v2.0/quotas", "/v2.0/quotas/{id}"
         return [
             Route("GET", many, "get_quota", self.list),
@@ -39,7 +39,11 @@ class Quotas:
         ]
 
     def _project(self, call: ApiRequest, *, reads: bool = False) -> str:
-        """The project in the path. Everybody reads the limits of the own one, as in Neutron; the rule is about others and changes."""
+        """Authorise the request and return the project ID from the path.
+
+        As in Neutron, any caller may read its own project's quotas. The policy rule applies to
+        other projects and to changes.
+        """
         name = call.variables["id"]
         if name in {"tenant", "project"}:
             name = call.identity.project_id
@@ -52,36 +56,39 @@ class Quotas:
         return name
 
     async def list(self, call: ApiRequest) -> dict[str, Any]:
-        """Of projects that have limits of their own."""
+        """List the quotas of projects that have custom limits."""
         call.allow(of={"project_id": call.identity.project_id})
         async with self._service.database.read() as db:
             statement = sa.select(quotas.LIMITS.c.project_id).distinct()
             if not call.may("context_is_admin"):
                 statement = statement.where(quotas.LIMITS.c.project_id == call.identity.project_id)
             names = sorted(str(name) for name in (await db.execute(statement)).scalars())
-            found = [
+            views = [
                 {"project_id": name, "tenant_id": name, **await quotas.limits_of(db, name)}
                 for name in names
             ]
-        return {"quotas": found}
+        return {"quotas": views}
 
     async def show(self, call: ApiRequest) -> dict[str, Any]:
-        """Of one; `tenant` is the caller's own."""
+        """Return a project's quotas. The ID `tenant` returns the caller's project ID."""
         if call.variables["id"] in {"tenant", "project"}:
             call.allowed = True
-            own = call.identity.project_id
-            return {"tenant": {"tenant_id": own, "project_id": own}}
+            caller_project = call.identity.project_id
+            return {"tenant": {"tenant_id": caller_project, "project_id": caller_project}}
         name = self._project(call, reads=True)
         async with self._service.database.read() as db:
             return {"quota": await quotas.limits_of(db, name)}
 
     async def default(self, call: ApiRequest) -> dict[str, Any]:
-        """What holds for projects without limits of their own."""
+        """Return the default quotas."""
         self._project(call, reads=True)
         return {"quota": dict(quotas.DEFAULTS)}
 
     async def details(self, call: ApiRequest) -> dict[str, Any]:
-        """With usage. Nothing is ever reserved: what a request takes it has taken when it is answered."""
+        """Return a project's quotas with usage.
+
+        `reserved` is always 0, because a request has consumed its quota by the time it returns.
+        """
         name = self._project(call, reads=True)
         async with self._service.database.read() as db:
             limits, used = await quotas.limits_of(db, name), await quotas.used_by(db, name)
@@ -93,33 +100,33 @@ class Quotas:
         }
 
     async def update(self, call: ApiRequest) -> dict[str, Any]:
-        """Change some; with `check_limit` none below what is used."""
+        """Update quotas. With `check_limit`, reject a limit below the current usage."""
         name = self._project(call)
-        given = call.body.get("quota")
-        if not isinstance(given, dict) or set(call.body) != {"quota"}:
+        changes = call.body.get("quota")
+        if not isinstance(changes, dict) or set(call.body) != {"quota"}:
             raise malformed("Unable to find 'quota' in request body")
-        given = dict(given)
-        check = boolean(given.pop("check_limit", False), "check_limit")
-        boolean(given.pop("force", False), "force")
+        changes = dict(changes)
+        check = boolean(changes.pop("check_limit", False), "check_limit")
+        boolean(changes.pop("force", False), "force")
         for field in ("project_id", "tenant_id"):
-            given.pop(field, None)
-        unknown = sorted(set(given) - set(quotas.DEFAULTS))
+            changes.pop(field, None)
+        unknown = sorted(set(changes) - set(quotas.DEFAULTS))
         if unknown:
             raise malformed(f"Unrecognized attribute(s) '{unknown[0][:80]}'")
-        wanted = {resource: LIMIT(value, resource) for resource, value in given.items()}
+        limits = {resource: LIMIT(value, resource) for resource, value in changes.items()}
         async with self._service.database.write() as db:
             if check:
-                await self._check(db, name, wanted)
-            for resource, limit in wanted.items():
+                await self._check(db, name, limits)
+            for resource, limit in limits.items():
                 key = (quotas.LIMITS.c.project_id == name, quotas.LIMITS.c.resource == resource)
                 await rows.delete(db, quotas.LIMITS, *key)
                 row = {"project_id": name, "resource": resource, "hard_limit": limit}
                 await rows.insert(db, quotas.LIMITS, row)
             return {"quota": await quotas.limits_of(db, name)}
 
-    async def _check(self, db: Connection, name: str, wanted: dict[str, int]) -> None:
+    async def _check(self, db: Connection, name: str, limits: dict[str, int]) -> None:
         used = await quotas.used_by(db, name)
-        for resource, limit in wanted.items():
+        for resource, limit in limits.items():
             if 0 <= limit < used[resource]:
                 raise bad(
                     f"Quota limit {limit} for {resource} must be greater than or equal to already used"
@@ -128,7 +135,7 @@ class Quotas:
                 )
 
     async def reset(self, call: ApiRequest) -> None:
-        """Back to the defaults."""
+        """Reset a project's quotas to the defaults."""
         name = self._project(call)
         async with self._service.database.write() as db:
             if not await rows.delete(db, quotas.LIMITS, quotas.LIMITS.c.project_id == name):

@@ -1,7 +1,8 @@
-"""What the operations on one kind of thing have in common: list, show, create (one or many), change, remove.
+"""Base class for the list, show, create, bulk create, update and delete operations.
 
-A kind says how its rows are shown, who may see them, and what must hold when they are made, changed and removed. Policy is
-asked for the operation, for each attribute that a body names, and for each attribute that is shown.
+Each subclass defines how its rows are rendered, which callers may see them, and the conditions for
+creating, updating and deleting them. Policy is checked for the operation, for each attribute in the
+request body, and for each attribute in the response.
 """
 
 from __future__ import annotations
@@ -32,9 +33,9 @@ from networkd.times import instant
 
 Conditions = Sequence[sa.ColumnElement[bool]]
 
-UNTOLD = frozenset({"name", "description"})  # attributes that no host knows
+UNTOLD = frozenset({"name", "description"})  # Attributes that are never sent to hosts.
 BULK_MAX = 500
-SEEN_AT_ONCE = 200  # rows that a list goes through before others have their turn
+SEEN_AT_ONCE = 200  # Rows that a list processes before yielding to the event loop.
 TAG, TAGS_MAX = plain(255), 50
 MATCH = re.compile(r"revision_number=(\d{1,18})")
 PROJECT = re.compile(r"[A-Za-z0-9_-]{0,64}")
@@ -51,7 +52,7 @@ NAMED: Mapping[str, Attribute] = {"name": Attribute(text(255), "")}
 
 
 def tags_in_order(value: Any, name: str) -> list[str]:
-    """Tags, sorted: clients compare lists of them."""
+    """Validate tags and return them sorted, because clients compare tag lists."""
     return sorted(array(TAG, most=TAGS_MAX)(value, name))
 
 
@@ -59,7 +60,7 @@ TAGGED: Mapping[str, Attribute] = {"tags": Attribute(tags_in_order, [], put=Fals
 
 
 def standard_view(row: Row) -> View:
-    """What is shown of everything."""
+    """Return the attributes that all resources have."""
     return {
         "id": row["id"],
         "project_id": row["project_id"],
@@ -72,7 +73,7 @@ def standard_view(row: Row) -> View:
 
 
 async def touch(db: Connection, service: Service, table: sa.Table, *names: str) -> None:
-    """Something that belongs to a row has changed: its revision grows."""
+    """Increment the revision number of rows after a change to them or their children."""
     await rows.update_where(
         db,
         table,
@@ -82,26 +83,27 @@ async def touch(db: Connection, service: Service, table: sa.Table, *names: str) 
 
 
 def target_of(view: View) -> dict[str, Any]:
-    """Something as policy rules see it."""
+    """Return the policy target for a view."""
     shared = view.get("shared", view.get("_shared"))
     return {**view, "shared": shared, **view.get("_target", {})}
 
 
 class Resource:
-    """One kind of thing."""
+    """Base request handlers for one resource type."""
 
     singular: ClassVar[str]
     plural: ClassVar[str]
     path: ClassVar[str]
-    what: ClassVar[str]  # in words, for refusals
+    what: ClassVar[str]  # Human-readable name, for error messages.
     table: ClassVar[sa.Table]
     attributes: ClassVar[Mapping[str, Attribute]]
     pushed: ClassVar[
         tuple[str, ...]
-    ] = ()  # attributes with columns of their own, worth a filter in SQL
-    flags: ClassVar[Mapping[str, str]] = {}  # the same of truth values, and their columns
+    ] = ()  # Attributes with their own column, which are filtered in SQL.
+    # Boolean attributes that are filtered in SQL, with their columns.
+    flags: ClassVar[Mapping[str, str]] = {}
     quota: ClassVar[str] = ""
-    rule: ClassVar[str] = ""  # of policy, where it is not the singular
+    rule: ClassVar[str] = ""  # Name in policy rules, if it differs from `singular`.
     updatable: ClassVar[bool] = True
 
     def __init__(self, service: Service) -> None:
@@ -115,89 +117,95 @@ class Resource:
         ]
 
     def routes(self) -> list[Route]:
-        """What is served."""
-        single, one, many = f"{self.path}/{{id}}", self.about, self.path
-        found = [
-            Route("GET", many, f"get_{one}", self.list),
-            Route("POST", many, f"create_{one}", self.post, 201, _object),
-            Route("GET", single, f"get_{one}", self.show),
-            Route("DELETE", single, f"delete_{one}", self.remove, 204),
+        """Return the standard routes of the resource type."""
+        single, rule_name, many = f"{self.path}/{{id}}", self.about, self.path
+        standard = [
+            Route("GET", many, f"get_{rule_name}", self.list),
+            Route("POST", many, f"create_{rule_name}", self.post, 201, _object),
+            Route("GET", single, f"get_{rule_name}", self.show),
+            Route("DELETE", single, f"delete_{rule_name}", self.remove, 204),
         ]
         if self.updatable:
-            found.append(Route("PUT", single, f"update_{one}", self.put, 200, _object))
-        return found
+            standard.append(Route("PUT", single, f"update_{rule_name}", self.put, 200, _object))
+        return standard
 
-    # what a kind says
+    # Hooks for subclasses.
 
     def sight(self, context: RequestContext) -> Conditions:
-        """Which rows might be seen by a caller who is no administrator; policy has the last word."""
+        """Return SQL conditions, to be ORed, for rows that a non-administrator may see.
+
+        Policy makes the final decision.
+        """
         return [self.table.c.project_id == context.identity.project_id]
 
     def within(self, context: RequestContext) -> Conditions:
-        """What is looked at at all."""
+        """Return SQL conditions that restrict every query for this request."""
         del context
         return []
 
-    async def shown(self, db: Connection, found: list[Row]) -> list[View]:
-        """Rows as the API shows them to an administrator; names with `_` in front are for policy alone."""
+    async def shown(self, db: Connection, resource_rows: list[Row]) -> list[View]:
+        """Render rows as an administrator sees them.
+
+        Keys that start with `_` are only for policy.
+        """
         raise NotImplementedError
 
     async def surroundings(
-        self, db: Connection, context: RequestContext, given: Row
+        self, db: Connection, context: RequestContext, values: Row
     ) -> dict[str, Any]:
-        """What policy must know of a new one beside what the body says."""
-        del db, context, given
+        """Return the policy attributes of a new resource that are not in the request body."""
+        del db, context, values
         return {}
 
-    async def create(self, db: Connection, context: RequestContext, given: Row) -> str:
-        """Make one and return its id; `given` is complete and in normal form."""
+    async def create(self, db: Connection, context: RequestContext, values: Row) -> str:
+        """Create a resource from complete, normalised values and return its ID."""
         raise NotImplementedError
 
     async def create_all(
-        self, db: Connection, context: RequestContext, given: Sequence[Row]
+        self, db: Connection, context: RequestContext, items: Sequence[Row]
     ) -> Sequence[str]:
-        """Make several: one after the other, unless a kind can do better."""
-        return [await self.create(db, context, one) for one in given]
+        """Create several resources in sequence. Subclasses may override this to batch."""
+        return [await self.create(db, context, item) for item in items]
 
-    async def update(self, db: Connection, context: RequestContext, row: Row, given: Row) -> None:
-        """Change one."""
+    async def update(self, db: Connection, context: RequestContext, row: Row, changes: Row) -> None:
+        """Apply validated changes to a row."""
         del context
-        await rows.update(db, self.table, row["id"], given)
+        await rows.update(db, self.table, row["id"], changes)
 
     async def delete(self, db: Connection, context: RequestContext, row: Row) -> None:
-        """Remove one."""
+        """Delete a row."""
         del context
         await rows.delete(db, self.table, self.table.c.id == row["id"])
 
     async def prepare(self, call: ApiRequest) -> None:
-        """Before a list or a look."""
+        """Run any setup needed before a list, show or create request."""
 
-    # policy
+    # Policy.
 
     def permit(self, context: RequestContext, rule: str, target: Mapping[str, Any]) -> None:
-        """Pass a rule, or raise Fault 403."""
+        """Enforce a policy rule, raising a 403 fault if it denies the request."""
         if not context.may(rule, of=target):
             raise NetworkFault(403, "PolicyNotAuthorized", f"rule:{rule} is disallowed by policy")
         context.allowed = True
 
     def permit_change(
-        self, context: RequestContext, held: Mapping[str, Any], given: Mapping[str, Any]
+        self, context: RequestContext, current: Mapping[str, Any], changes: Mapping[str, Any]
     ) -> None:
-        """Let a caller change some attributes of what policy sees as `held`, or raise Fault 403."""
-        target = {**held, **{name: value for name, value in given.items() if name != "shared"}}
-        owned = {**target, "project_id": held["project_id"]}
+        """Authorise an update of attributes on the policy target `current`, or raise 403."""
+        target = {**current, **{name: value for name, value in changes.items() if name != "shared"}}
+        owned = {**target, "project_id": current["project_id"]}
         self.permit(context, f"update_{self.about}", owned)
-        self._permit_attributes(context, "update", given, target)
+        self._permit_attributes(context, "update", changes, target)
 
     def _permit_attributes(
         self,
         context: RequestContext,
         verb: str,
-        given: Mapping[str, Any],
+        values: Mapping[str, Any],
         target: Mapping[str, Any],
     ) -> None:
         names = self.service.policy.names
-        for name, value in given.items():
+        for name, value in values.items():
             rule = f"{verb}_{self.about}:{name}"
             if rule not in names:
                 continue
@@ -210,8 +218,13 @@ class Resource:
                 if f"{rule}:{part}" in names:
                     self.permit(context, f"{rule}:{part}", target)
 
-    def _visible(self, context: RequestContext, view: View, known: dict[Any, bool]) -> View | None:
-        """What a caller may see of something, or None; `known` remembers answers within a request."""
+    def _visible(
+        self, context: RequestContext, view: View, decisions: dict[Any, bool]
+    ) -> View | None:
+        """Return the part of a view that the caller may see, or None.
+
+        `decisions` caches policy results within one request.
+        """
         target = target_of(view)
 
         def may(rule: str) -> bool:
@@ -222,19 +235,19 @@ class Resource:
                 target.get("router:external"),
                 repr(view.get("_target")),
             )
-            if about not in known:
-                known[about] = context.may(rule, of=target)
-            return known[about]
+            if about not in decisions:
+                decisions[about] = context.may(rule, of=target)
+            return decisions[about]
 
         if not may(f"get_{self.about}"):
             return None
         hidden = [name for name, rule in self._hidden if not may(rule)]
         return {name: value for name, value in view.items() if name not in hidden}
 
-    # rows
+    # Rows.
 
-    def new_row(self, given: Mapping[str, Any]) -> Row:
-        """The standard columns of a new row, with those of `given` that the table has."""
+    def new_row(self, values: Mapping[str, Any]) -> Row:
+        """Return a new row with the standard columns and the `values` that are columns."""
         now_us = self.service.now_us()
         row: Row = {
             "id": self.service.new_id(),
@@ -245,19 +258,19 @@ class Resource:
             "updated_us": now_us,
             "revision_number": 1,
         }
-        row.update({name: value for name, value in given.items() if name in self.table.c})
+        row.update({name: value for name, value in values.items() if name in self.table.c})
         return row
 
     async def row(self, db: Connection, context: RequestContext, name: str) -> Row:
-        """A row that the caller may see. Raises Fault 404."""
+        """Return a row that the caller may see, or raise a 404 fault."""
         row, _ = await self.seen(db, context, name)
         return row
 
     async def seen(self, db: Connection, context: RequestContext, name: str) -> tuple[Row, View]:
-        """A row that the caller may see, and all that is shown of it."""
+        """Return a row that the caller may see with its full view, or raise a 404 fault."""
         context.absence_is_open = True
-        wanted = sa.select(self.table).where(self.table.c.id == name, *self.within(context))
-        row = await rows.fetch_one(db, wanted)
+        statement = sa.select(self.table).where(self.table.c.id == name, *self.within(context))
+        row = await rows.fetch_one(db, statement)
         if row is not None:
             view = (await self.shown(db, [row]))[0]
             if self._visible(context, view, {}) is not None:
@@ -265,54 +278,56 @@ class Resource:
         raise absent(self.what, name)
 
     async def answer(self, db: Connection, context: RequestContext, name: str) -> View:
-        """A row as its caller may see it, after a change."""
+        """Return the caller's view of a row, for the response to a change."""
         return (await self.answers(db, context, [name]))[0]
 
     async def answers(
         self, db: Connection, context: RequestContext, names: Sequence[str]
     ) -> Sequence[View]:
-        """Rows as their caller may see them, in the order of their ids given."""
-        found = {row["id"]: row for row in await rows.filter_in(db, self.table, "id", names)}
-        views = await self.shown(db, [found[name] for name in names])
-        known: dict[Any, bool] = {}
-        return [chosen(self._visible(context, one, known) or one, frozenset()) for one in views]
+        """Return the caller's views of rows, in the order of `names`."""
+        rows_by_id = {row["id"]: row for row in await rows.filter_in(db, self.table, "id", names)}
+        views = await self.shown(db, [rows_by_id[name] for name in names])
+        decisions: dict[Any, bool] = {}
+        return [
+            chosen(self._visible(context, view, decisions) or view, frozenset()) for view in views
+        ]
 
-    # operations
+    # Operations.
 
     async def list(self, call: ApiRequest) -> dict[str, Any]:
-        """A page of what the caller may see."""
+        """Return one page of the resources that the caller may see."""
         call.allowed = True
-        known = self.known()
-        wanted = asked(call.query.fields, known)
+        attribute_names = self.known()
+        query = asked(call.query.fields, attribute_names)
         await self.prepare(call)
         conditions = list(self.within(call))
         if not call.may("context_is_admin"):
             conditions.append(sa.or_(*self.sight(call)))
-        for name, values in wanted.filters.items():
+        for name, values in query.filters.items():
             column = "project_id" if name == "tenant_id" else name
             if column in {"id", "project_id", *self.pushed}:
                 conditions.append(self.table.c[column].in_(values))
             elif name in self.flags:
-                told = [truth(one, name) for one in values]
-                conditions.append(self.table.c[self.flags[name]].in_(told))
+                booleans = [truth(value, name) for value in values]
+                conditions.append(self.table.c[self.flags[name]].in_(booleans))
         remembered: dict[Any, bool] = {}
         async with self.service.database.read() as db:
-            every = await self.shown(
+            all_views = await self.shown(
                 db, await rows.fetch_all(db, sa.select(self.table).where(*conditions))
             )
         views = [
             view
-            async for one in in_turns(every, SEEN_AT_ONCE)
-            if (view := self._visible(call, one, remembered)) is not None
+            async for full_view in in_turns(all_views, SEEN_AT_ONCE)
+            if (view := self._visible(call, full_view, remembered)) is not None
         ]
-        return listed(call, self.plural, page(views, wanted))
+        return listed(call, self.plural, page(views, query))
 
     def known(self) -> set[str]:
-        """Names of all attributes."""
+        """Return the attribute names that lists can filter and sort by."""
         return set(self.attributes)
 
     async def show(self, call: ApiRequest) -> dict[str, Any]:
-        """One of them."""
+        """Return one resource."""
         await self.prepare(call)
         async with self.service.database.read() as db:
             _, view = await self.seen(db, call, call.variables["id"])
@@ -321,7 +336,7 @@ class Resource:
         return {self.singular: chosen(self._visible(call, view, {}) or view, fields)}
 
     async def post(self, call: ApiRequest) -> dict[str, Any]:
-        """Make one, or several in one transaction."""
+        """Create one resource, or several in one transaction."""
         call.absence_is_open = True
         await self.prepare(call)
         many = set(call.body) == {self.plural}
@@ -330,12 +345,12 @@ class Resource:
             raise malformed("Resources required")
         if len(items) > BULK_MAX:
             raise bad(f"At most {BULK_MAX} can be made at once.")
-        asked = [self._asked(call, item) for item in items]
+        requests = [self._asked(call, item) for item in items]
         async with self.service.database.write() as db:
-            names = await self.make(db, call, asked)
+            names = await self.make(db, call, requests)
             await tell(db, self.service, self.singular, *names)
-            made = await self.answers(db, call, names)
-        return {self.plural: made} if many else {self.singular: made[0]}
+            created = await self.answers(db, call, names)
+        return {self.plural: created} if many else {self.singular: created[0]}
 
     def _inside(self, call: ApiRequest) -> Any:
         if set(call.body) != {self.singular}:
@@ -343,66 +358,80 @@ class Resource:
         return call.body[self.singular]
 
     def _asked(self, call: ApiRequest, item: Any) -> tuple[Row, Sequence[str]]:
-        """A new thing in normal form, and the attributes that its body names. Raises Fault 400."""
+        """Return a new resource's normalised values and the attribute names in its body.
+
+        An invalid body raises a 400 fault.
+        """
         if not isinstance(item, dict):
             raise malformed(f"Invalid input for {self.singular}: it is not an object.")
         if set(item) == {self.singular} and isinstance(item[self.singular], dict):
-            item = item[self.singular]  # how bulk requests were once written
+            item = item[self.singular]  # Legacy format of bulk requests.
         body = dict(item)
         project_id = own_project(call, body)
-        given = decoded(self.attributes, body, new=True)
-        given["project_id"] = project_id
-        return given, list(body)
+        values = decoded(self.attributes, body, new=True)
+        values["project_id"] = project_id
+        return values, list(body)
 
     async def make(
-        self, db: Connection, context: RequestContext, asked: Sequence[tuple[Row, Sequence[str]]]
+        self, db: Connection, context: RequestContext, requests: Sequence[tuple[Row, Sequence[str]]]
     ) -> Sequence[str]:
-        """Make things in normal form, each with the attributes that its maker named and must be allowed; returns their ids.
+        """Check policy and quota, create resources and return their IDs.
 
-        Others wait for this transaction, so what things have in common is looked at once. Raises Fault 403, 404, 409.
+        Each request holds normalised values and the attribute names that the client set, which
+        policy must allow. Identical policy checks run only once, because other writers wait for
+        this transaction.
+
+        Raises:
+            Fault: 403 if policy denies a request, 404 for a missing reference, or 409 for a
+                conflict or exceeded quota.
         """
         permitted: set[str] = set()
         counts: Counter[str] = Counter()
-        for given, names in asked:
-            project_id = given["project_id"]
+        for values, names in requests:
+            project_id = values["project_id"]
             counts[project_id] += 1
-            around = await self.surroundings(db, context, given)
-            target = {**given, "tenant_id": project_id, **around}
+            around = await self.surroundings(db, context, values)
+            target = {**values, "tenant_id": project_id, **around}
             about = repr((names, target))
             if about not in permitted:
                 permitted.add(about)
                 self.permit(context, f"create_{self.about}", target)
-                named = {name: given[name] for name in names}
-                self._permit_attributes(context, "create", named, target)
+                explicit = {name: values[name] for name in names}
+                self._permit_attributes(context, "create", explicit, target)
         if self.quota:
             for project_id, count in counts.items():
                 await quotas.check(db, project_id, self.quota, count)
-        return await self.create_all(db, context, [given for given, _ in asked])
+        return await self.create_all(db, context, [values for values, _ in requests])
 
     async def put(self, call: ApiRequest) -> dict[str, Any]:
-        """Change one."""
+        """Update one resource."""
         item = self._inside(call)
         if not isinstance(item, dict):
             raise malformed(f"Invalid input for {self.singular}: it is not an object.")
-        given = decoded(self.attributes, item, new=False)
+        changes = decoded(self.attributes, item, new=False)
         async with self.service.database.write() as db:
             row, view = await self.seen(db, call, call.variables["id"])
             call.absence_is_open = False
-            self.permit_change(call, target_of(view), given)
+            self.permit_change(call, target_of(view), changes)
             check_revision(call, row)
-            async with self._changing(db, row["id"], given):
-                await self.update(db, call, row, given)
+            async with self._changing(db, row["id"], changes):
+                await self.update(db, call, row, changes)
             await touch(db, self.service, self.table, row["id"])
             return {self.singular: await self.answer(db, call, row["id"])}
 
-    def _changing(self, db: Connection, name: str, given: Row) -> AbstractAsyncContextManager[None]:
-        """Hosts hear of a change of these attributes, if they know any of them; an empty change may be one."""
-        if given and given.keys() <= UNTOLD:
+    def _changing(
+        self, db: Connection, name: str, changes: Row
+    ) -> AbstractAsyncContextManager[None]:
+        """Return a context that notifies hosts, unless no changed attribute is sent to them.
+
+        An empty update also notifies, because it may have an effect.
+        """
+        if changes and changes.keys() <= UNTOLD:
             return nullcontext()
         return changing(db, self.service, self.singular, name)
 
     async def remove(self, call: ApiRequest) -> None:
-        """Remove one."""
+        """Delete one resource."""
         async with self.service.database.write() as db:
             row, view = await self.seen(db, call, call.variables["id"])
             self.permit(call, f"delete_{self.about}", target_of(view))
@@ -417,62 +446,66 @@ def _object(value: Any, where: str) -> None:
 
 
 def own_project(context: RequestContext, body: dict[str, Any]) -> str:
-    """The project that a new thing belongs to; its names are taken out of the body.
+    """Remove `project_id` and `tenant_id` from a body and return the owning project.
 
-    Raises Fault 400 when the two names differ, or name another project than the caller's without the right to.
+    Raises:
+        Fault: 400 if the two differ, or if they name another project and the caller is not
+            privileged.
     """
     both = [body.pop(name, None) for name in ("project_id", "tenant_id")]
-    given = [value for value in both if value is not None]
-    own = context.identity.project_id
-    if not given:
-        if not own:
+    specified = [value for value in both if value is not None]
+    caller_project = context.identity.project_id
+    if not specified:
+        if not caller_project:
             raise malformed("Running without a project: project_id must be specified.")
-        return own
-    if len(given) > 1 and given[0] != given[1]:
+        return caller_project
+    if len(specified) > 1 and specified[0] != specified[1]:
         raise bad("'project_id' and 'tenant_id' do not match.", "HTTPBadRequest")
-    wanted = given[0]
-    if not isinstance(wanted, str) or not PROJECT.fullmatch(wanted):
+    project_id = specified[0]
+    if not isinstance(project_id, str) or not PROJECT.fullmatch(project_id):
         raise malformed("Invalid input for project_id: it is not the id of a project.")
-    if wanted != own and not (context.may("context_is_admin") or context.may("service_api")):
+    if project_id != caller_project and not (
+        context.may("context_is_admin") or context.may("service_api")
+    ):
         raise malformed(
             "Specifying 'project_id' or 'tenant_id' other than the authenticated project in request"
             " requires admin privileges"
         )
-    return wanted
+    return project_id
 
 
 def check_revision(call: ApiRequest, row: Row) -> None:
-    """`If-Match: revision_number=N` holds. Raises Fault 412."""
+    """Enforce `If-Match: revision_number=N`, raising a 412 fault on a mismatch."""
     condition = call.request.header("if-match")
     if condition is None:
         return
-    found = MATCH.fullmatch(condition.strip().strip('"'))
-    if found is None:
+    match = MATCH.fullmatch(condition.strip().strip('"'))
+    if match is None:
         raise bad("The If-Match header must be revision_number=NUMBER.")
-    if int(found[1]) != row["revision_number"]:
+    if int(match[1]) != row["revision_number"]:
         raise NetworkFault(
             412,
             "RevisionNumberConstraintFailed",
-            f"Constrained to {found[1]}, but current revision is {row['revision_number']}",
+            f"Constrained to {match[1]}, but current revision is {row['revision_number']}",
         )
 
 
-def listed(call: ApiRequest, plural: str, found: Page) -> dict[str, Any]:
-    """The body of a list, with links when the caller asked for pages."""
+def listed(call: ApiRequest, plural: str, result_page: Page) -> dict[str, Any]:
+    """Return the body of a list response, with pagination links if `limit` is set."""
     fields = frozenset(value for name, value in call.query.fields if name == "fields" and value)
-    body: dict[str, Any] = {plural: [chosen(view, fields) for view in found.views]}
+    body: dict[str, Any] = {plural: [chosen(view, fields) for view in result_page.views]}
     if not call.query.get("limit"):
         return body
-    own = call.base + call.route.path.format(**call.variables)
+    url = call.base + call.route.path.format(**call.variables)
     rest = [pair for pair in call.query.fields if pair[0] not in {"marker", "page_reverse"}]
     links = []
-    if found.more_after:
-        place = [("marker", found.views[-1]["id"])] if found.views else []
-        links.append({"rel": "next", "href": f"{own}?{urlencode([*rest, *place])}"})
-    if found.more_before:
-        place = [("marker", found.views[0]["id"])] if found.views else []
-        query = urlencode([*rest, *place, ("page_reverse", "True")])
-        links.append({"rel": "previous", "href": f"{own}?{query}"})
+    if result_page.more_after:
+        marker = [("marker", result_page.views[-1]["id"])] if result_page.views else []
+        links.append({"rel": "next", "href": f"{url}?{urlencode([*rest, *marker])}"})
+    if result_page.more_before:
+        marker = [("marker", result_page.views[0]["id"])] if result_page.views else []
+        query = urlencode([*rest, *marker, ("page_reverse", "True")])
+        links.append({"rel": "previous", "href": f"{url}?{query}"})
     if links:
         body[f"{plural}_links"] = links
     return body

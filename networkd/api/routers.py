@@ -1,4 +1,4 @@
-"""`/routers`, their interfaces and extra routes."""
+"""The `/routers` API, including router interfaces and extra routes."""
 
 from __future__ import annotations
 
@@ -60,7 +60,7 @@ ROUTES = array(ROUTE, most=100, unique=False)
 
 
 class Routers(Resource):
-    """Operations on routers."""
+    """Request handlers for routers."""
 
     singular = "router"
     plural = "routers"
@@ -85,7 +85,7 @@ class Routers(Resource):
     }
 
     def routes(self) -> list[Route]:
-        """Also interfaces and extra routes."""
+        """Return the standard routes plus the actions for interfaces and extra routes."""
         single = f"{self.path}/{{id}}"
         return [
             *super().routes(),
@@ -100,21 +100,21 @@ class Routers(Resource):
             ),
         ]
 
-    async def shown(self, db: Connection, found: list[Row]) -> list[View]:
-        """With the addresses of their gateways, and what hosts say of them."""
-        gateways = [row["gateway_port_id"] for row in found if row["gateway_port_id"]]
-        held = await ports.addresses_of(db, gateways)
+    async def shown(self, db: Connection, router_rows: list[Row]) -> list[View]:
+        """Render routers with their gateway addresses and the status that hosts report."""
+        gateways = [row["gateway_port_id"] for row in router_rows if row["gateway_port_id"]]
+        addresses = await ports.addresses_of(db, gateways)
         faults = await hosts.faults(db)
         views = []
-        for row in found:
+        for row in router_rows:
             info = None
             if row["gateway_port_id"] is not None:
                 info = {
                     "network_id": row["gateway_network_id"],
                     "enable_snat": row["enable_snat"],
                     "external_fixed_ips": [
-                        {"subnet_id": one.subnet_id, "ip_address": one.address}
-                        for one in held.get(row["gateway_port_id"], [])
+                        {"subnet_id": fixed_ip.subnet_id, "ip_address": fixed_ip.address}
+                        for fixed_ip in addresses.get(row["gateway_port_id"], [])
                     ],
                 }
             views.append(
@@ -135,10 +135,10 @@ class Routers(Resource):
             )
         return views
 
-    async def create(self, db: Connection, context: RequestContext, given: Row) -> str:
-        """With a gateway when one is asked for."""
+    async def create(self, db: Connection, context: RequestContext, values: Row) -> str:
+        """Create a router, with an external gateway if one is requested."""
         row = {
-            **self.new_row(given),
+            **self.new_row(values),
             "enable_snat": True,
             "gateway_port_id": None,
             "gateway_network_id": None,
@@ -147,7 +147,7 @@ class Routers(Resource):
             "routes": [],
         }
         await rows.insert(db, self.table, row)
-        info = given.get("external_gateway_info")
+        info = values.get("external_gateway_info")
         await self._check_outside(db, context, info)
         await routers.set_gateway(db, self.service, row, info)
         return str(row["id"])
@@ -155,34 +155,38 @@ class Routers(Resource):
     async def _check_outside(
         self, db: Connection, context: RequestContext, info: Row | None
     ) -> None:
-        """The network must be one that the caller sees."""
+        """Check that the gateway's network is visible to the caller."""
         if info and info.get("network_id"):
             await visible_network(db, context, info["network_id"])
 
-    async def update(self, db: Connection, context: RequestContext, row: Row, given: Row) -> None:
-        """Gateway and routes are checked against each other."""
-        columns = {name: given[name] for name in given if name in self.table.c and name != "routes"}
+    async def update(self, db: Connection, context: RequestContext, row: Row, changes: Row) -> None:
+        """Update a router, validating its gateway and routes against each other."""
+        columns = {
+            name: changes[name] for name in changes if name in self.table.c and name != "routes"
+        }
         await rows.update(db, self.table, row["id"], columns)
-        if "external_gateway_info" in given:
-            await self._check_outside(db, context, given["external_gateway_info"])
-            await routers.set_gateway(db, self.service, row, given["external_gateway_info"])
-        if "routes" in given:
-            await self._put_routes(db, row, given["routes"])
+        if "external_gateway_info" in changes:
+            await self._check_outside(db, context, changes["external_gateway_info"])
+            await routers.set_gateway(db, self.service, row, changes["external_gateway_info"])
+        if "routes" in changes:
+            await self._put_routes(db, row, changes["routes"])
 
-    async def _put_routes(self, db: Connection, row: Row, wanted: list[dict[str, str]]) -> None:
-        unique = list({(one["destination"], one["nexthop"]): one for one in wanted}.values())
+    async def _put_routes(self, db: Connection, row: Row, requested: list[dict[str, str]]) -> None:
+        unique = list(
+            {(route["destination"], route["nexthop"]): route for route in requested}.values()
+        )
         await routers.check_routes(db, row, unique)
         await rows.update(db, self.table, row["id"], {"routes": unique})
 
     async def delete(self, db: Connection, context: RequestContext, row: Row) -> None:
-        """Unless it has inner legs."""
+        """Delete a router, unless it still has interfaces."""
         del context
         if await routers.legs(db, row["id"], INTERFACE):
             raise in_use("RouterInUse", f"Router {row['id']} still has ports")
         await routers.clear_gateway(db, row)
         await rows.delete(db, self.table, self.table.c.id == row["id"])
 
-    # interfaces
+    # Interfaces.
 
     async def _for_action(self, db: Connection, call: ApiRequest) -> Row:
         row, view = await self.seen(db, call, call.variables["id"])
@@ -194,27 +198,29 @@ class Routers(Resource):
         unknown = sorted(set(call.body) - {"subnet_id", "port_id"})
         if unknown:
             raise malformed(f"Unrecognized attribute(s) '{unknown[0][:80]}'")
-        found = [
+        ids = [
             uuid(call.body[name], name) if call.body.get(name) is not None else None
             for name in ("subnet_id", "port_id")
         ]
-        if found == [None, None]:
+        if ids == [None, None]:
             raise bad("Either subnet_id or port_id must be specified")
-        return found[0], found[1]
+        return ids[0], ids[1]
 
     async def _check_leave(
-        self, db: Connection, context: RequestContext, network_id: str, what: str
+        self, db: Connection, context: RequestContext, network_id: str, description: str
     ) -> None:
-        """Raise Fault 400 unless the network's owner asks, or an administrator.
+        """Raise a 400 fault unless the caller owns the network or is an administrator.
 
-        To see a network, because it is shared, is not to lead its guests' traffic; Neutron refuses it since bug 1757482. Ours also by a port.
+        Access to a shared network does not grant the right to route its guests' traffic. Neutron
+        has rejected this since bug 1757482. Ringstack also rejects it when the interface is added
+        by port.
         """
         home = await networks.get(db, network_id)
         if home["project_id"] != context.identity.project_id and not context.may(
             "context_is_admin"
         ):
             raise bad(
-                f"Cannot add interface to router because {what} is not owned by project making the request"
+                f"Cannot add interface to router because {description} is not owned by project making the request"
             )
 
     async def _subnet(self, db: Connection, context: RequestContext, name: str) -> Row:
@@ -226,7 +232,7 @@ class Routers(Resource):
         return row
 
     async def add_interface(self, call: ApiRequest) -> dict[str, Any]:
-        """By a subnet, whose gateway's address it gets, or by a port."""
+        """Add a router interface by port, or by subnet using the subnet's gateway address."""
         subnet_id, port_id = self._named(call)
         if subnet_id and port_id:
             raise bad("Cannot specify both subnet-id and port-id")
@@ -239,22 +245,26 @@ class Routers(Resource):
             if subnet_id:
                 subnet = await self._subnet(db, call, subnet_id)
                 await self._check_leave(db, call, subnet["network_id"], f"subnet {subnet_id}")
-                made = await routers.add_subnet(db, self.service, row, subnet)
+                interface_port = await routers.add_subnet(db, self.service, row, subnet)
                 subnet_ids = [subnet_id]
             else:
-                made = await ports.get(db, port_id or "")
-                if made["project_id"] != row["project_id"] and not call.may("context_is_admin"):
-                    raise absent("Port", made["id"])
-                network_id = made["network_id"]
+                interface_port = await ports.get(db, port_id or "")
+                if interface_port["project_id"] != row["project_id"] and not call.may(
+                    "context_is_admin"
+                ):
+                    raise absent("Port", interface_port["id"])
+                network_id = interface_port["network_id"]
                 await self._check_leave(db, call, network_id, f"network {network_id}")
-                subnet_ids = await routers.add_port(db, self.service, row, made)
-                if made["host"]:
-                    await agent_scheduler.refresh_dhcp(db, self.service, network_id, made["host"])
+                subnet_ids = await routers.add_port(db, self.service, row, interface_port)
+                if interface_port["host"]:
+                    await agent_scheduler.refresh_dhcp(
+                        db, self.service, network_id, interface_port["host"]
+                    )
             await touch(db, self.service, self.table, row["id"])
-        return _told(row, made, subnet_ids)
+        return _told(row, interface_port, subnet_ids)
 
     async def remove_interface(self, call: ApiRequest) -> dict[str, Any]:
-        """By a subnet, a port, or both."""
+        """Remove a router interface identified by subnet, port or both."""
         subnet_id, port_id = self._named(call)
         name = call.variables["id"]
         async with (
@@ -263,19 +273,19 @@ class Routers(Resource):
         ):
             row = await self._for_action(db, call)
             for leg in await routers.legs(db, row["id"], INTERFACE):
-                held = [choice.subnet_id for choice in leg.addresses]
+                subnet_ids = [choice.subnet_id for choice in leg.addresses]
                 if port_id and leg.port["id"] != port_id:
                     continue
-                if subnet_id and subnet_id not in held:
+                if subnet_id and subnet_id not in subnet_ids:
                     if port_id:
                         raise bad(
                             f"Subnet on port {port_id} does not match the requested subnet {subnet_id}.",
                             "SubnetMismatchForPort",
                         )
                     continue
-                gone = [subnet_id] if subnet_id else held
+                gone = [subnet_id] if subnet_id else subnet_ids
                 if port_id:
-                    await routers.check_removable(db, row, leg, set(held))
+                    await routers.check_removable(db, row, leg, set(subnet_ids))
                     await ports.drop(db, leg.port["id"])
                 else:
                     await routers.remove_subnet(db, row, leg, gone[0])
@@ -294,31 +304,31 @@ class Routers(Resource):
                 f"Router {row['id']} has no interface on subnet {subnet_id}",
             )
 
-    # extra routes, one by one
+    # Atomic changes to extra routes.
 
     async def add_routes(self, call: ApiRequest) -> dict[str, Any]:
-        """Those that are there already stay."""
+        """Add extra routes. Routes that already exist are not an error."""
         return await self._change_routes(call, add=True)
 
     async def remove_routes(self, call: ApiRequest) -> dict[str, Any]:
-        """Those that are not there do not matter."""
+        """Remove extra routes. Routes that do not exist are ignored."""
         return await self._change_routes(call, add=False)
 
     async def _change_routes(self, call: ApiRequest, *, add: bool) -> dict[str, Any]:
         item = self._inside(call)
         if not isinstance(item, dict) or set(item) != {"routes"}:
             raise malformed("The body must be a router with its routes.")
-        wanted = ROUTES(item["routes"], "routes")
+        requested = ROUTES(item["routes"], "routes")
         name = call.variables["id"]
         async with (
             self.service.database.write() as db,
             changing(db, self.service, self.singular, name),
         ):
             row = await self._for_action(db, call)
-            named = set(map(_route, wanted))
-            after = [one for one in row["routes"] if _route(one) not in named]
+            requested_keys = set(map(_route, requested))
+            after = [route for route in row["routes"] if _route(route) not in requested_keys]
             if add:
-                await self._put_routes(db, row, after + wanted)
+                await self._put_routes(db, row, after + requested)
             else:
                 await rows.update(db, self.table, row["id"], {"routes": after})
             await touch(db, self.service, self.table, row["id"])
@@ -326,7 +336,7 @@ class Routers(Resource):
 
 
 def _route(route: dict[str, str]) -> tuple[Net, str]:
-    """A route as it is compared: networks may be written in several ways."""
+    """Return a comparison key for a route, since a CIDR can have several spellings."""
     return ipaddress.ip_network(route["destination"]), route["nexthop"]
 
 

@@ -1,4 +1,4 @@
-"""`/security-groups` and `/security-group-rules`."""
+"""The `/security-groups` and `/security-group-rules` APIs."""
 
 from __future__ import annotations
 
@@ -38,7 +38,7 @@ from networkd.tables import port, security_group
 
 
 def rule_view(row: Row, group: Row) -> View:
-    """A rule as the API shows it."""
+    """Return the API representation of a security group rule."""
     plain_ones = (
         "security_group_id",
         "direction",
@@ -60,7 +60,7 @@ def rule_view(row: Row, group: Row) -> View:
 
 
 class SecurityGroups(Resource):
-    """Operations on security groups."""
+    """Request handlers for security groups."""
 
     singular = "security_group"
     plural = "security_groups"
@@ -79,19 +79,19 @@ class SecurityGroups(Resource):
     }
 
     async def prepare(self, call: ApiRequest) -> None:
-        """Every project has its default group as soon as it looks."""
+        """Create the default security group of the caller's project on first use."""
         project_id = call.identity.project_id
         if not project_id:
             return
         async with self.service.database.read() as db:
-            found = await security_groups.default_of(db, project_id)
-        if found is None:
+            default_group = await security_groups.default_of(db, project_id)
+        if default_group is None:
             async with self.service.database.write() as db:
                 await security_groups.ensure_default(db, self.service, project_id)
 
-    async def shown(self, db: Connection, found: list[Row]) -> list[View]:
-        """With their rules."""
-        rules = await security_groups.rules_of(db, [row["id"] for row in found])
+    async def shown(self, db: Connection, group_rows: list[Row]) -> list[View]:
+        """Render security groups with their rules."""
+        rules = await security_groups.rules_of(db, [row["id"] for row in group_rows])
         return [
             {
                 **standard_view(row),
@@ -100,48 +100,55 @@ class SecurityGroups(Resource):
                 "shared": False,
                 "tags": row["tags"],
                 "security_group_rules": [
-                    {name: value for name, value in rule_view(one, row).items() if name[0] != "_"}
-                    for one in rules[row["id"]]
+                    {
+                        name: value
+                        for name, value in rule_view(rule_row, row).items()
+                        if name[0] != "_"
+                    }
+                    for rule_row in rules[row["id"]]
                 ],
             }
-            for row in found
+            for row in group_rows
         ]
 
-    async def create(self, db: Connection, context: RequestContext, given: Row) -> str:
-        """All may go out, nothing may come in."""
+    async def create(self, db: Connection, context: RequestContext, values: Row) -> str:
+        """Create a security group that allows all egress and no ingress."""
         del context
-        if given["name"] == DEFAULT:
+        if values["name"] == DEFAULT:
             raise in_use(
                 "SecurityGroupDefaultAlreadyExists", "Default security group already exists."
             )
-        if given["project_id"]:
-            await security_groups.ensure_default(db, self.service, given["project_id"])
+        if values["project_id"]:
+            await security_groups.ensure_default(db, self.service, values["project_id"])
         await quotas.check(
-            db, given["project_id"], "security_group_rule", len(security_groups.ETHERTYPES)
+            db, values["project_id"], "security_group_rule", len(security_groups.ETHERTYPES)
         )
-        row = {**self.new_row(given), "is_default": False}
+        row = {**self.new_row(values), "is_default": False}
         await rows.insert(db, self.table, row)
         await security_groups.add_first_rules(db, self.service, row)
         return str(row["id"])
 
-    async def update(self, db: Connection, context: RequestContext, row: Row, given: Row) -> None:
-        """The default group keeps its name; a group that ports have keeps its kind."""
+    async def update(self, db: Connection, context: RequestContext, row: Row, changes: Row) -> None:
+        """Update a security group.
+
+        The default group cannot be renamed, and `stateful` cannot change while ports use the group.
+        """
         del context
-        name = given.get("name", row["name"])
+        name = changes.get("name", row["name"])
         if name != row["name"] and DEFAULT in {name, row["name"]}:
             raise in_use(
                 "SecurityGroupCannotUpdateDefault", "Updating default security group not allowed."
             )
-        if given.get("stateful", row["stateful"]) != row["stateful"]:
+        if changes.get("stateful", row["stateful"]) != row["stateful"]:
             await self._check_unused(db, row)
-        await rows.update(db, self.table, row["id"], given)
+        await rows.update(db, self.table, row["id"], changes)
 
     async def _check_unused(self, db: Connection, row: Row) -> None:
         if await rows.count(db, port.port_group, port.port_group.c.group_id == row["id"]):
             raise in_use("SecurityGroupInUse", f"Security Group {row['id']} in use.")
 
     async def delete(self, db: Connection, context: RequestContext, row: Row) -> None:
-        """Rules that name it as their remote go with it."""
+        """Delete a security group and the rules that reference it as their remote group."""
         if row["is_default"] and not context.may("context_is_admin"):
             raise in_use(
                 "SecurityGroupCannotRemoveDefault",
@@ -155,7 +162,7 @@ class SecurityGroups(Resource):
 
 
 class SecurityGroupRules(Resource):
-    """Operations on rules."""
+    """Request handlers for security group rules."""
 
     singular = "security_group_rule"
     plural = "security_group_rules"
@@ -179,55 +186,55 @@ class SecurityGroupRules(Resource):
         "belongs_to_default_sg": SHOWN_ONLY,
     }
 
-    async def shown(self, db: Connection, found: list[Row]) -> list[View]:
-        """With what policy wants to know of their groups."""
+    async def shown(self, db: Connection, rule_rows: list[Row]) -> list[View]:
+        """Render rules with the policy attributes of their groups."""
         table = security_group.security_group
         homes: dict[str, Row] = {}
-        for row in found:
+        for row in rule_rows:
             name = row["security_group_id"]
             if name not in homes:
                 homes[name] = await rows.by_id(db, table, name) or {}
-        return [rule_view(row, homes[row["security_group_id"]]) for row in found]
+        return [rule_view(row, homes[row["security_group_id"]]) for row in rule_rows]
 
     async def surroundings(
-        self, db: Connection, context: RequestContext, given: Row
+        self, db: Connection, context: RequestContext, values: Row
     ) -> dict[str, Any]:
-        """The group, which the caller must be able to see."""
-        group = await self._group(db, context, given["security_group_id"])
-        given["project_id"] = group["project_id"]
+        """Check that the security group is visible, and inherit its project."""
+        group = await self._group(db, context, values["security_group_id"])
+        values["project_id"] = group["project_id"]
         return {"security_group:project_id": group["project_id"]}
 
     async def create_all(
-        self, db: Connection, context: RequestContext, given: Sequence[Row]
+        self, db: Connection, context: RequestContext, items: Sequence[Row]
     ) -> Sequence[str]:
-        """Once each: a rule that says the same is refused. What they have in common is read once."""
-        group_ids = {one["security_group_id"] for one in given}
-        held = await security_groups.rules_of(db, list(group_ids))
-        made = []
-        for one in given:
-            security.check(one)
-            if one["remote_group_id"] is not None:
-                await self._group(db, context, one["remote_group_id"])
-            if one["remote_address_group_id"] is not None:
-                await self._address_group(db, context, one["remote_address_group_id"])
-            beside = held[one["security_group_id"]]
+        """Create rules in bulk, rejecting duplicates. Shared data is read only once."""
+        group_ids = {item["security_group_id"] for item in items}
+        rules_by_group = await security_groups.rules_of(db, list(group_ids))
+        new_rows = []
+        for item in items:
+            security.check(item)
+            if item["remote_group_id"] is not None:
+                await self._group(db, context, item["remote_group_id"])
+            if item["remote_address_group_id"] is not None:
+                await self._address_group(db, context, item["remote_address_group_id"])
+            beside = rules_by_group[item["security_group_id"]]
             for other in beside:
-                if security.same(other, one):
+                if security.same(other, item):
                     raise in_use(
                         "SecurityGroupRuleExists",
                         f"Security group rule already exists. Rule id is {other['id']}.",
                     )
-            row = self.new_row(one)
+            row = self.new_row(item)
             beside.append(row)
-            made.append(row)
-        for project_id, count in Counter(one["project_id"] for one in given).items():
+            new_rows.append(row)
+        for project_id, count in Counter(item["project_id"] for item in items).items():
             await quotas.check(db, project_id, "security_group_rule", count)
-        await rows.insert_all(db, self.table, made)
+        await rows.insert_all(db, self.table, new_rows)
         await touch(db, self.service, security_group.security_group, *group_ids)
-        return [str(row["id"]) for row in made]
+        return [str(row["id"]) for row in new_rows]
 
     async def _group(self, db: Connection, context: RequestContext, name: str) -> Row:
-        """A group that the caller may see; a request looks once. Raises Fault 404."""
+        """Return a visible security group, cached per request, or raise a 404 fault."""
         about = ("security_group", name)
         if about not in context.known:
             group = await security_groups.get(db, name)
@@ -246,7 +253,7 @@ class SecurityGroupRules(Resource):
         context.known[about] = row
 
     async def delete(self, db: Connection, context: RequestContext, row: Row) -> None:
-        """The group changes with it."""
+        """Delete a rule and increment the revision of its group."""
         await super().delete(db, context, row)
         group_id = row["security_group_id"]
         await touch(db, self.service, security_group.security_group, group_id)

@@ -1,4 +1,4 @@
-"""`/subnetpools`: where the addresses of subnets come from."""
+"""The `/subnetpools` API: address ranges from which subnets are allocated."""
 
 from __future__ import annotations
 
@@ -46,7 +46,7 @@ SMALLEST = {4: 8, 6: 64}
 
 
 class SubnetPools(Resource):
-    """Operations on pools."""
+    """Request handlers for subnet pools."""
 
     singular = "subnetpool"
     plural = "subnetpools"
@@ -71,7 +71,7 @@ class SubnetPools(Resource):
     }
 
     def routes(self) -> list[Route]:
-        """Also prefixes one by one."""
+        """Return the standard routes plus those that add and remove prefixes."""
         single = f"{self.path}/{{id}}"
         return [
             *super().routes(),
@@ -80,11 +80,10 @@ class SubnetPools(Resource):
         ]
 
     def sight(self, context: RequestContext) -> Conditions:
-        """One's own and shared ones."""
+        """Return the visibility conditions: the caller's pools and shared pools."""
         return [*super().sight(context), self.table.c.shared]
 
-    async def shown(self, db: Connection, found: list[Row]) -> list[View]:
-        """As they are."""
+    async def shown(self, db: Connection, pool_rows: list[Row]) -> list[View]:
         del db
         plain_ones = (
             "name",
@@ -99,24 +98,25 @@ class SubnetPools(Resource):
             {
                 **standard_view(row),
                 **{name: row[name] for name in plain_ones},
-                **{name: str(row[name]) for name in LENGTHS},  # texts, as the reference has them
+                # Strings, as in the API reference.
+                **{name: str(row[name]) for name in LENGTHS},
                 "address_scope_id": None,
             }
-            for row in found
+            for row in pool_rows
         ]
 
-    async def create(self, db: Connection, context: RequestContext, given: Row) -> str:
-        """With bounds that go with the prefixes."""
+    async def create(self, db: Connection, context: RequestContext, values: Row) -> str:
+        """Create a subnet pool whose prefix length bounds are valid for its prefixes."""
         del context
-        if not given["prefixes"]:
+        if not values["prefixes"]:
             raise bad("Empty subnet pool prefix list.", "EmptySubnetPoolPrefixList")
-        net = ipaddress.ip_network(given["prefixes"][0])
-        least = given.get("min_prefixlen")
-        most = given.get("max_prefixlen")
+        net = ipaddress.ip_network(values["prefixes"][0])
+        least = values.get("min_prefixlen")
+        most = values.get("max_prefixlen")
         least = SMALLEST[net.version] if least is None else least
-        usual = given.get("default_prefixlen")
+        usual = values.get("default_prefixlen")
         row = {
-            **self.new_row(given),
+            **self.new_row(values),
             "ip_version": net.version,
             "min_prefixlen": least,
             "max_prefixlen": net.max_prefixlen if most is None else most,
@@ -140,12 +140,15 @@ class SubnetPools(Resource):
                 f"A default subnetpool for this IP family has already been set: IPv{row['ip_version']}"
             )
 
-    async def update(self, db: Connection, context: RequestContext, row: Row, given: Row) -> None:
-        """Prefixes may be added, not taken away; bounds must go with them."""
+    async def update(self, db: Connection, context: RequestContext, row: Row, changes: Row) -> None:
+        """Update a subnet pool.
+
+        Prefixes may be added but not removed, and the length bounds must stay valid for them.
+        """
         del context
         columns = {
             name: value
-            for name, value in given.items()
+            for name, value in changes.items()
             if name in self.table.c and (value is not None or name == "default_quota")
         }
         after = {**row, **columns}
@@ -156,12 +159,12 @@ class SubnetPools(Resource):
                 f"Illegal update to prefixes: {lost} would be left out.",
                 "IllegalSubnetPoolPrefixUpdate",
             )
-        if given.get("is_default"):
+        if changes.get("is_default"):
             await self._only_default(db, after)
         await rows.update(db, self.table, row["id"], columns)
 
     async def delete(self, db: Connection, context: RequestContext, row: Row) -> None:
-        """Unless subnets were cut from it."""
+        """Delete a subnet pool, unless subnets are allocated from it."""
         if await subnets.nets_of(db, row["id"]):
             raise in_use(
                 "SubnetPoolInUse",
@@ -173,8 +176,8 @@ class SubnetPools(Resource):
         body = call.body.get("subnetpool", call.body)
         if not isinstance(body, dict) or set(body) != {"prefixes"}:
             raise malformed("The body must hold prefixes.")
-        found: list[str] = PREFIXES(body["prefixes"], "prefixes")
-        return found
+        prefixes: list[str] = PREFIXES(body["prefixes"], "prefixes")
+        return prefixes
 
     async def _change(self, db: Connection, row: Row, prefixes: list[str]) -> dict[str, Any]:
         after = {**row, "prefixes": prefixes}
@@ -184,24 +187,24 @@ class SubnetPools(Resource):
         return {"prefixes": prefixes}
 
     async def add(self, call: ApiRequest) -> dict[str, Any]:
-        """More prefixes."""
-        given = self._given(call)
+        """Add prefixes to a subnet pool."""
+        requested = self._given(call)
         async with self.service.database.write() as db:
             row, view = await self.seen(db, call, call.variables["id"])
             self.permit(call, "add_prefixes", target_of(view))
             check_revision(call, row)
-            return await self._change(db, row, [*row["prefixes"], *given])
+            return await self._change(db, row, [*row["prefixes"], *requested])
 
     async def take(self, call: ApiRequest) -> dict[str, Any]:
-        """Fewer, as long as no subnet was cut from them."""
-        given = self._given(call)
+        """Remove prefixes from a subnet pool, unless a subnet is allocated from them."""
+        requested = self._given(call)
         async with self.service.database.write() as db:
             row, view = await self.seen(db, call, call.variables["id"])
             self.permit(call, "remove_prefixes", target_of(view))
             check_revision(call, row)
-            rest = without(row["prefixes"], given)
-            held = await subnets.nets_of(db, row["id"])
-            lost = outside([subnet["cidr"] for subnet in held], rest)
+            rest = without(row["prefixes"], requested)
+            allocated = await subnets.nets_of(db, row["id"])
+            lost = outside([subnet["cidr"] for subnet in allocated], rest)
             if lost is not None:
                 raise bad(
                     f"Illegal update to prefixes: subnet {lost} was cut from them.",

@@ -1,4 +1,4 @@
-"""`/subnets`: addresses of networks."""
+"""The `/subnets` API: the address ranges of networks."""
 
 from __future__ import annotations
 
@@ -51,7 +51,7 @@ ROUTE = record({"destination": cidr, "nexthop": address}, "destination", "nextho
 
 
 class Subnets(Resource):
-    """Operations on subnets."""
+    """Request handlers for subnets."""
 
     singular = "subnet"
     plural = "subnets"
@@ -84,25 +84,33 @@ class Subnets(Resource):
     }
 
     def known(self) -> set[str]:
-        """Networks are shared, not subnets; yet lists may be filtered by it."""
+        """Return the filterable attributes.
+
+        They include `shared`, although sharing is a property of the network.
+        """
         return super().known() - {"prefixlen", "use_default_subnetpool"}
 
     def sight(self, context: RequestContext) -> Conditions:
-        """One's own, and all of networks that are one's own, shared or external."""
-        table = network.network
-        own = table.c.project_id == context.identity.project_id
-        seen = sa.select(table.c.id).where(sa.or_(own, table.c.shared, table.c.external))
-        return [*super().sight(context), self.table.c.network_id.in_(seen)]
+        """Return the visibility conditions for subnets.
 
-    async def shown(self, db: Connection, found: list[Row]) -> list[View]:
-        """With what policy wants to know of their networks."""
+        A caller sees its own subnets and all subnets on its own, shared or external networks.
+        """
+        table = network.network
+        is_owned = table.c.project_id == context.identity.project_id
+        visible_networks = sa.select(table.c.id).where(
+            sa.or_(is_owned, table.c.shared, table.c.external)
+        )
+        return [*super().sight(context), self.table.c.network_id.in_(visible_networks)]
+
+    async def shown(self, db: Connection, subnet_rows: list[Row]) -> list[View]:
+        """Render subnets with the policy attributes of their networks."""
         table = network.network
         columns = sa.select(table.c.id, table.c.project_id, table.c.shared, table.c.external)
         homes: dict[str, Row] = {}
-        for part in ports.pieces({row["network_id"] for row in found}):
+        for part in ports.pieces({row["network_id"] for row in subnet_rows}):
             statement = columns.where(table.c.id.in_(part))
             homes |= {row["id"]: row for row in await rows.fetch_all(db, statement)}
-        return [self._view(row, homes[row["network_id"]]) for row in found]
+        return [self._view(row, homes[row["network_id"]]) for row in subnet_rows]
 
     def _view(self, row: Row, home: Row) -> View:
         plain_ones = (
@@ -131,47 +139,50 @@ class Subnets(Resource):
         }
 
     async def surroundings(
-        self, db: Connection, context: RequestContext, given: Row
+        self, db: Connection, context: RequestContext, values: Row
     ) -> dict[str, Any]:
-        """The network, which the caller must be able to see."""
-        home = await visible_network(db, context, given["network_id"])
+        """Check that the network is visible, and return its policy attributes."""
+        home = await visible_network(db, context, values["network_id"])
         return {"network:project_id": home["project_id"], "shared": home["shared"]}
 
     async def create_all(
-        self, db: Connection, context: RequestContext, given: Sequence[Row]
+        self, db: Connection, context: RequestContext, items: Sequence[Row]
     ) -> Sequence[str]:
-        """One after the other, as each must leave room for the next; their networks follow once."""
-        made = [await self.create(db, context, one) for one in given]
-        for network_id in {one["network_id"] for one in given}:
-            await self._follow(db, network_id)
-        return made
+        """Create subnets in sequence, then refresh each affected network once.
 
-    async def create(self, db: Connection, context: RequestContext, given: Row) -> str:
-        """From the cidr given, or cut from a pool."""
-        if given["ip_version"] == 5:
+        The order is sequential because each allocation restricts the next.
+        """
+        subnet_ids = [await self.create(db, context, item) for item in items]
+        for network_id in {item["network_id"] for item in items}:
+            await self._follow(db, network_id)
+        return subnet_ids
+
+    async def create(self, db: Connection, context: RequestContext, values: Row) -> str:
+        """Create a subnet with the given CIDR, or allocate one from a subnet pool."""
+        if values["ip_version"] == 5:
             raise invalid("ip_version is 4 or 6")
-        pool = await subnets.pool_of(db, given, given["ip_version"])
+        pool = await subnets.pool_of(db, values, values["ip_version"])
         if pool is not None and not (
             pool["shared"]
             or pool["project_id"] == context.identity.project_id
             or context.may("context_is_admin")
         ):
             raise absent("Subnet pool", pool["id"])
-        if pool is None and given["cidr"] is None:
+        if pool is None and values["cidr"] is None:
             raise bad("A cidr must be specified in the absence of a subnet pool")
-        text = given["cidr"] if pool is None else await subnets.cut_from(db, pool, given)
+        text = values["cidr"] if pool is None else await subnets.cut_from(db, pool, values)
         net = ipaddress.ip_network(text)
-        subnets.check_net(net, given["ip_version"])
-        home = await visible_network(db, context, given["network_id"])
-        subnets.check_mtu(home["mtu"], given["ip_version"])
-        subnets.check_modes(given, net)
-        subnets.check_names(net, given)
-        await subnets.check_alone(db, given["network_id"], net)
-        gateway = given["gateway_ip"] if "gateway_ip" in given else default_gateway(net)
+        subnets.check_net(net, values["ip_version"])
+        home = await visible_network(db, context, values["network_id"])
+        subnets.check_mtu(home["mtu"], values["ip_version"])
+        subnets.check_modes(values, net)
+        subnets.check_names(net, values)
+        await subnets.check_alone(db, values["network_id"], net)
+        gateway = values["gateway_ip"] if "gateway_ip" in values else default_gateway(net)
         subnets.check_gateway(net, gateway)
-        pools = given.get("allocation_pools")
+        pools = values.get("allocation_pools")
         row = {
-            **self.new_row(given),
+            **self.new_row(values),
             "cidr": str(net),
             "gateway_ip": gateway,
             "subnetpool_id": None if pool is None else pool["id"],
@@ -189,19 +200,23 @@ class Subnets(Resource):
         await agent_scheduler.refresh_dhcp(db, self.service, network_id)
         await touch(db, self.service, network.network, network_id)
 
-    async def update(self, db: Connection, context: RequestContext, row: Row, given: Row) -> None:
-        """A gateway that a router has stays; pools and gateway must go together."""
+    async def update(self, db: Connection, context: RequestContext, row: Row, changes: Row) -> None:
+        """Update a subnet.
+
+        A gateway address that a router uses cannot change, and the allocation pools must be
+        consistent with the gateway.
+        """
         del context
         net = ipaddress.ip_network(row["cidr"])
-        columns = {name: value for name, value in given.items() if name in self.table.c}
-        subnets.check_names(net, given)
+        columns = {name: value for name, value in changes.items() if name in self.table.c}
+        subnets.check_names(net, changes)
         after = {**row, **columns}
-        if "enable_dhcp" in given:
+        if "enable_dhcp" in changes:
             subnets.check_modes(after, net)
-        if "gateway_ip" in given and given["gateway_ip"] != row["gateway_ip"]:
-            subnets.check_gateway(net, given["gateway_ip"])
+        if "gateway_ip" in changes and changes["gateway_ip"] != row["gateway_ip"]:
+            subnets.check_gateway(net, changes["gateway_ip"])
             await subnets.check_gateway_free(db, row)
-        if "gateway_ip" in given or "allocation_pools" in given:
+        if "gateway_ip" in changes or "allocation_pools" in changes:
             pools = after["allocation_pools"]
             columns["allocation_pools"] = check_pools(net, pools, after["gateway_ip"])
         await rows.update(db, self.table, row["id"], columns)
@@ -210,14 +225,18 @@ class Subnets(Resource):
         await touch(db, self.service, network.network, row["network_id"])
 
     async def delete(self, db: Connection, context: RequestContext, row: Row) -> None:
-        """Unless ports have addresses of it."""
+        """Delete a subnet, unless ports have addresses in it."""
         del context
         await subnets.remove(db, self.service, row)
         await self._follow(db, row["network_id"])
 
 
 async def visible_network(db: Connection, context: RequestContext, network_id: str) -> Row:
-    """A network that the caller may see; a request looks once, whatever it is asked for. Raises Fault 404."""
+    """Return a network that the caller may see, cached for the whole request.
+
+    Raises:
+        Fault: 404 if the network does not exist or is not visible.
+    """
     about = ("network", network_id)
     if about not in context.known:
         row = await networks.get(db, network_id)

@@ -1,4 +1,4 @@
-"""Tags of everything that can be named: `/{collection}/{id}/tags` and `/tags/{tag}`."""
+"""The tag APIs: `/{collection}/{id}/tags` and `/{collection}/{id}/tags/{tag}`."""
 
 from __future__ import annotations
 
@@ -23,19 +23,22 @@ from networkd.service import Service
 
 
 class Tags:
-    """The tags of one kind of thing. Some clients spell its path with an underscore."""
+    """Request handlers for the tags of one resource type.
+
+    The path is also served with underscores, which some clients use.
+    """
 
     def __init__(self, service: Service, kind: Resource) -> None:
         self._service = service
         self._kind = kind
 
     def routes(self) -> list[Route]:
-        """What is served."""
+        """Return the tag routes."""
         about = self._kind.about
-        found = []
+        tag_routes = []
         for path in dict.fromkeys((self._kind.path, self._kind.path.replace("-", "_"))):
             many, single = f"{path}/{{id}}/tags", f"{path}/{{id}}/tags/{{tag}}"
-            found += [
+            tag_routes += [
                 Route("GET", many, f"get_{about}:tags", self.list),
                 Route("PUT", many, f"update_{about}:tags", self.replace, 200, _any),
                 Route("POST", many, f"create_{about}:tags", self.extend, 200, _any),
@@ -44,7 +47,7 @@ class Tags:
                 Route("PUT", single, f"create_{about}:tags", self.add, 201),
                 Route("DELETE", single, f"delete_{about}:tags", self.remove, 204),
             ]
-        return found
+        return tag_routes
 
     async def _row(self, db: Connection, call: ApiRequest) -> Row:
         row, view = await self._kind.seen(db, call, call.variables["id"])
@@ -70,40 +73,40 @@ class Tags:
         return NetworkFault(404, "TagNotFound", f"Tag {tag[:80]} could not be found.")
 
     async def list(self, call: ApiRequest) -> dict[str, Any]:
-        """All."""
+        """List the tags of a resource."""
         async with self._service.database.read() as db:
             return {"tags": (await self._row(db, call))["tags"]}
 
     async def replace(self, call: ApiRequest) -> dict[str, Any]:
-        """These and no others."""
+        """Replace all tags of a resource."""
         tags = self._given(call)
         async with self._service.database.write() as db:
             await self._put(db, call, await self._row(db, call), tags)
         return {"tags": tags}
 
     async def extend(self, call: ApiRequest) -> dict[str, Any]:
-        """These as well."""
+        """Add several tags to a resource."""
         tags = self._given(call)
         async with self._service.database.write() as db:
             row = await self._row(db, call)
-            every = sorted({*row["tags"], *tags})
-            await self._put(db, call, row, every)
-        return {"tags": every}
+            merged = sorted({*row["tags"], *tags})
+            await self._put(db, call, row, merged)
+        return {"tags": merged}
 
     async def clear(self, call: ApiRequest) -> None:
-        """None."""
+        """Remove all tags from a resource."""
         async with self._service.database.write() as db:
             await self._put(db, call, await self._row(db, call), [])
 
     async def check(self, call: ApiRequest) -> None:
-        """Whether it has one."""
+        """Raise a 404 fault unless the resource has the tag."""
         async with self._service.database.read() as db:
             row = await self._row(db, call)
         if call.variables["tag"] not in row["tags"]:
             raise self._absent(call.variables["tag"])
 
     async def add(self, call: ApiRequest) -> None:
-        """One more."""
+        """Add one tag to a resource."""
         tag = self._named(call)
         async with self._service.database.write() as db:
             row = await self._row(db, call)
@@ -111,13 +114,15 @@ class Tags:
                 await self._put(db, call, row, sorted([*row["tags"], tag]))
 
     async def remove(self, call: ApiRequest) -> None:
-        """One less."""
+        """Remove one tag from a resource."""
         tag = call.variables["tag"]
         async with self._service.database.write() as db:
             row = await self._row(db, call)
             if tag not in row["tags"]:
                 raise self._absent(tag)
-            await self._put(db, call, row, [one for one in row["tags"] if one != tag])
+            await self._put(
+                db, call, row, [existing for existing in row["tags"] if existing != tag]
+            )
 
 
 def _any(value: Any, where: str) -> None:

@@ -1,4 +1,4 @@
-"""`/auto-allocated-topology`: a network of one's own with a way out, made when it is first asked for."""
+"""The `/auto-allocated-topology` API: a routed project network created on demand."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ NAME = "auto_allocated_network"
 
 
 class Topology:
-    """Operations on the network that a project is given."""
+    """Request handlers for a project's auto-allocated topology."""
 
     def __init__(
         self,
@@ -40,7 +40,7 @@ class Topology:
         self._routers = made_routers
 
     def routes(self) -> list[Route]:
-        """What is served."""
+        """Return the routes for auto-allocated topologies."""
         path = "/v2.0/auto-allocated-topology/{project_id}"
         return [
             Route("GET", path, "get_auto_allocated_topology", self.show),
@@ -57,32 +57,41 @@ class Topology:
         return name
 
     async def show(self, call: ApiRequest) -> dict[str, Any]:
-        """Its id; `fields=dry-run` only tells whether it could be made."""
+        """Return the ID of the project's network, creating the topology if needed.
+
+        With `fields=dry-run`, only check that it could be created.
+        """
         name = self._project(call)
         dry = any(pair == ("fields", "dry-run") for pair in call.query.fields)
         async with self._service.database.write() as db:
-            found = await self._made(db, call, name)
-            if found is None:
+            topology_row = await self._made(db, call, name)
+            if topology_row is None:
                 outside, pools = await self._requirements(db)
                 if dry:
                     return self._told(name, "dry-run=pass")
-                found = await self._make(db, call, name, (outside, pools))
-            return self._told(name, "dry-run=pass" if dry else found["network_id"])
+                topology_row = await self._make(db, call, name, (outside, pools))
+            return self._told(name, "dry-run=pass" if dry else topology_row["network_id"])
 
     async def _made(self, db: Connection, call: ApiRequest, name: str) -> Row | None:
-        """What a project was given, unless its network has been deleted since: then it gets another."""
-        found = await rows.fetch_one(db, TABLE.select().where(TABLE.c.project_id == name))
-        if found is None or await rows.by_id(db, networks.TABLE, found["network_id"]):
-            return found
-        router = await rows.by_id(db, routers.TABLE, found["router_id"])
+        """Return the project's topology row, or None.
+
+        If its network has been deleted, the stale topology is removed so that a new one can be
+        created.
+        """
+        topology_row = await rows.fetch_one(db, TABLE.select().where(TABLE.c.project_id == name))
+        if topology_row is None or await rows.by_id(db, networks.TABLE, topology_row["network_id"]):
+            return topology_row
+        router = await rows.by_id(db, routers.TABLE, topology_row["router_id"])
         if router is not None and not await routers.legs(db, router["id"], INTERFACE):
             await self._routers.delete(db, call, router)
             await self._service.changes.add(db)
         await rows.delete(db, TABLE, TABLE.c.project_id == name)
         return None
 
-    def _told(self, name: str, what: str) -> dict[str, Any]:
-        return {"auto_allocated_topology": {"id": what, "project_id": name, "tenant_id": name}}
+    def _told(self, name: str, topology_id: str) -> dict[str, Any]:
+        return {
+            "auto_allocated_topology": {"id": topology_id, "project_id": name, "tenant_id": name}
+        }
 
     async def _requirements(self, db: Connection) -> tuple[Row, list[Row]]:
         outside = await rows.filter_by(db, networks.TABLE, is_default=True, external=True)
@@ -93,35 +102,37 @@ class Topology:
             raise self._impossible("No default subnetpools defined")
         return outside[0], pools
 
-    def _impossible(self, why: str) -> NetworkFault:
+    def _impossible(self, reason: str) -> NetworkFault:
         return NetworkFault(
             409,
             "AutoAllocationFailure",
-            f"Deployment error: {why}.",
+            f"Deployment error: {reason}.",
         )
 
     async def _make(
-        self, db: Connection, call: ApiRequest, name: str, given: tuple[Row, list[Row]]
+        self, db: Connection, call: ApiRequest, name: str, requirements: tuple[Row, list[Row]]
     ) -> Row:
-        outside, pools = given
+        outside, pools = requirements
 
         def body(kind: Any, **attributes: Any) -> Row:
             return {**decoded(kind.attributes, attributes, new=True), "project_id": name}
 
         network_id = await self._networks.create(db, call, body(self._networks, name=NAME))
         info = {"network_id": outside["id"]}
-        wanted = body(self._routers, name="auto_allocated_router", external_gateway_info=info)
-        router_id = await self._routers.create(db, call, wanted)
+        router_values = body(
+            self._routers, name="auto_allocated_router", external_gateway_info=info
+        )
+        router_id = await self._routers.create(db, call, router_values)
         for pool in pools:
             version = pool["ip_version"]
-            asked = body(
+            subnet_values = body(
                 self._subnets,
                 name=f"auto_allocated_subnet_v{version}",
                 network_id=network_id,
                 ip_version=version,
                 subnetpool_id=pool["id"],
             )
-            (subnet_id,) = await self._subnets.create_all(db, call, [asked])
+            (subnet_id,) = await self._subnets.create_all(db, call, [subnet_values])
             subnet = await rows.by_id(db, self._subnets.table, subnet_id)
             assert subnet is not None
             router = await routers.get(db, router_id)
@@ -132,25 +143,27 @@ class Topology:
         return row
 
     async def remove(self, call: ApiRequest) -> None:
-        """All of it. Raises Fault 409 while it is used."""
+        """Delete the whole topology, raising a 409 fault while it is in use."""
         name = self._project(call)
         async with self._service.database.write() as db:
-            found = await rows.fetch_one(db, TABLE.select().where(TABLE.c.project_id == name))
-            if found is None:
+            topology_row = await rows.fetch_one(
+                db, TABLE.select().where(TABLE.c.project_id == name)
+            )
+            if topology_row is None:
                 raise NetworkFault(
                     404,
                     "AutoAllocatedTopologyNotFound",
                     f"No auto-allocated topology of project {name} could be found.",
                 )
-            router = await rows.by_id(db, routers.TABLE, found["router_id"])
+            router = await rows.by_id(db, routers.TABLE, topology_row["router_id"])
             if router is not None:
                 for leg in await routers.legs(db, router["id"], INTERFACE):
                     await routers.check_removable(
-                        db, router, leg, {one.subnet_id for one in leg.addresses}
+                        db, router, leg, {fixed_ip.subnet_id for fixed_ip in leg.addresses}
                     )
                     await ports.drop(db, leg.port["id"])
                 await self._routers.delete(db, call, router)
-            row = await rows.by_id(db, networks.TABLE, found["network_id"])
+            row = await rows.by_id(db, networks.TABLE, topology_row["network_id"])
             if row is not None:
                 await self._networks.delete(db, call, row)
             await rows.delete(db, TABLE, TABLE.c.project_id == name)

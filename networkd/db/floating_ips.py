@@ -1,4 +1,8 @@
-"""Floating addresses in SQL: made on an external network, pointed at a port behind a router that has its gateway there."""
+"""Database operations for floating IPs.
+
+A floating IP is allocated on an external network, and targets a port behind a router with a gateway
+on that network.
+"""
 
 from __future__ import annotations
 
@@ -23,7 +27,7 @@ FORWARDINGS = router.forwarding
 
 
 class InternalTarget(NamedTuple):
-    """Where a floating address points."""
+    """The port, fixed IP and router with which a floating IP is associated."""
 
     port_id: str | None = None
     address: str | None = None
@@ -31,33 +35,43 @@ class InternalTarget(NamedTuple):
 
 
 async def outside_port(
-    db: Connection, service: Service, network_id: str, wanted: dict[str, str]
+    db: Connection, service: Service, network_id: str, fixed_ip: dict[str, str]
 ) -> tuple[Row, str]:
-    """A port on an external network, and its IPv4 address. `wanted` may name `ip_address` and `subnet_id`."""
+    """Create a floating IP's port on an external network.
+
+    `fixed_ip` may specify `ip_address` and `subnet_id`.
+
+    Returns:
+        The port row and its IPv4 address.
+    """
     outside = await networks.get(db, network_id)
     if not outside["external"]:
         raise bad(f"Network {network_id} is not a valid external network")
-    four = [one for one in await ports.subnets_of(db, network_id) if one["ip_version"] == 4]
+    four = [
+        subnet for subnet in await ports.subnets_of(db, network_id) if subnet["ip_version"] == 4
+    ]
     if not four:
         raise bad(
             f"Unable to find any IP address on external network {network_id}.",
             "ExternalIpAddressExhausted",
         )
-    if wanted.get("ip_address") in {one["gateway_ip"] for one in four} - {None}:
+    if fixed_ip.get("ip_address") in {subnet["gateway_ip"] for subnet in four} - {None}:
         raise in_use(
             "IpAddressInUse",
-            f"{wanted['ip_address']} is the gateway's address on external network {network_id}.",
+            f"{fixed_ip['ip_address']} is the gateway's address on external network {network_id}.",
         )
-    requests = [wanted] if wanted else [{"subnet_id": one["id"]} for one in four]
+    requests = [fixed_ip] if fixed_ip else [{"subnet_id": subnet["id"]} for subnet in four]
     for number, request in enumerate(requests):
-        wish = PortRequest(network_id, ports.FLOATING, "", "", [request], status=NOT_APPLICABLE)
+        port_request = PortRequest(
+            network_id, ports.FLOATING, "", "", [request], status=NOT_APPLICABLE
+        )
         try:
-            made, choices = await ports.make(db, service, wish)
+            port_row, choices = await ports.make(db, service, port_request)
         except NetworkFault as fault:
             if fault.kind != "IpAddressGenerationFailure" or number == len(requests) - 1:
                 raise
             continue
-        return made, _four(choices)[0].address
+        return port_row, _four(choices)[0].address
     raise bad(f"Unable to find any IP address on external network {network_id}.")
 
 
@@ -68,22 +82,29 @@ def _four(choices: list[Choice]) -> list[Choice]:
 async def point(
     db: Connection, network_id: str, inner: Row, address: str | None, *, own: str = ""
 ) -> InternalTarget:
-    """Where a floating address of an external network points when it points at a port. Raises Fault 400, 404, 409."""
-    held = _four((await ports.addresses_of(db, [inner["id"]])).get(inner["id"], []))
-    if not held:
+    """Resolve the target for associating a floating IP with the port `inner`.
+
+    Raises:
+        Fault: 400 if the port has no suitable fixed IP, 404 if no router connects the networks, or
+            409 if the fixed IP already has a floating IP.
+    """
+    ipv4_addresses = _four((await ports.addresses_of(db, [inner["id"]])).get(inner["id"], []))
+    if not ipv4_addresses:
         raise bad(f"Cannot add floating IP to port {inner['id']} that has no fixed IPv4 addresses")
     if address is not None:
-        chosen = next((one for one in held if one.address == address), None)
+        chosen = next(
+            (fixed_ip for fixed_ip in ipv4_addresses if fixed_ip.address == address), None
+        )
         if chosen is None:
             raise bad(f"Port {inner['id']} does not have fixed ip {address}")
-    elif len(held) > 1:
+    elif len(ipv4_addresses) > 1:
         raise bad(
             f"Port {inner['id']} has multiple fixed IPv4 addresses.  Must provide a specific IPv4 address"
             " when assigning a floating IP"
         )
     else:
-        chosen = held[0]
-    taken = await rows.count(
+        chosen = ipv4_addresses[0]
+    association_count = await rows.count(
         db,
         TABLE,
         TABLE.c.port_id == inner["id"],
@@ -91,7 +112,7 @@ async def point(
         TABLE.c.floating_network_id == network_id,
         TABLE.c.id != own,
     )
-    if taken:
+    if association_count:
         raise in_use(
             "FloatingIPPortAlreadyAssociated",
             f"Cannot associate floating IP with port {inner['id']} using fixed IP {chosen.address}, as that"
@@ -113,7 +134,11 @@ async def point(
 
 
 async def router_between(db: Connection, network_id: str, port_id: str, inner: Choice) -> str:
-    """The router with a leg on an address's subnet and its gateway on an external network. Raises Fault 404."""
+    """Return the ID of the router between a fixed IP's subnet and an external network.
+
+    Raises:
+        Fault: 404 if there is no such router.
+    """
     table, addresses = port.port, ports.ADDRESSES
     statement = (
         sa.select(router.router.c.id, addresses.c.address)
@@ -126,8 +151,8 @@ async def router_between(db: Connection, network_id: str, port_id: str, inner: C
         )
         .order_by(router.router.c.id)
     )
-    found = (await db.execute(statement)).all()
-    if not found:
+    candidates = (await db.execute(statement)).all()
+    if not candidates:
         raise NetworkFault(
             404,
             "ExternalGatewayForFloatingIPNotFound",
@@ -135,19 +160,25 @@ async def router_between(db: Connection, network_id: str, port_id: str, inner: C
             f" associate Port {port_id} with a Floating IP.",
         )
     subnet = (await routers.subnet_rows(db, {inner.subnet_id}))[inner.subnet_id]
-    first = next((one for one in found if one[1] == subnet["gateway_ip"]), found[0])
+    first = next(
+        (candidate for candidate in candidates if candidate[1] == subnet["gateway_ip"]),
+        candidates[0],
+    )
     return str(first[0])
 
 
 async def forwardings_of(db: Connection, *floatingip_ids: str) -> list[Row]:
-    """The forwarded ports of some floating addresses."""
+    """Return the port forwardings of the given floating IPs, oldest first."""
     table = FORWARDINGS
     statement = sa.select(table).where(table.c.floatingip_id.in_(floatingip_ids))
     return await rows.fetch_all(db, statement.order_by(table.c.created_us, table.c.id))
 
 
 async def remove(db: Connection, row: Row) -> None:
-    """Remove a floating address with its port. The host of its router may answer for it until it hears of that."""
+    """Delete a floating IP and its port, and quarantine the address.
+
+    The router's host may keep answering for the address until it receives the change.
+    """
     await quarantine.add_floating(db, TABLE.c.id == row["id"])
     await rows.delete(db, TABLE, TABLE.c.id == row["id"])
     changed(db, "floating_ip", row["id"])

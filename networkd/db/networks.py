@@ -1,4 +1,4 @@
-"""Networks in SQL: look up, numbers of tunnels, and what stands in the way of a removal."""
+"""Database operations for networks: lookup, VXLAN IDs and checks before deletion."""
 
 from __future__ import annotations
 
@@ -17,12 +17,12 @@ from networkd.tables import host, network, port, router
 
 TABLE = network.network
 VXLAN, FLAT, LOCAL = "vxlan", "flat", "local"
-# ports that nobody made and that go with their network
+# Owners of automatically created ports, which are deleted with their network.
 OWN_PORTS = ("network:dhcp",)
 
 
 async def get(db: Connection, network_id: str) -> Row:
-    """A network, whoever asks. Raises Fault 404."""
+    """Return a network without checking access, or raise a 404 fault."""
     row = await rows.by_id(db, TABLE, network_id)
     if row is None:
         raise absent("Network", network_id)
@@ -30,42 +30,45 @@ async def get(db: Connection, network_id: str) -> Row:
 
 
 def may_see(context: RequestContext, row: Row) -> bool:
-    """Whether a caller may see a network."""
+    """Return True if the caller may see a network."""
     return context.may("get_network", of={**row, "router:external": row["external"]})
 
 
 async def carried(db: Connection) -> dict[str, int]:
-    """How large packets may be that all hosts carry, by physical network; in tunnels under the empty name."""
-    found: dict[str, int] = {}
-    for told in (await db.execute(sa.select(host.host.c.mtus))).scalars():
-        for name, mtu in told.items():
-            found[name] = min(mtu, found.get(name, mtu))
-    return found
+    """Return the lowest MTU that any host reports, by physical network.
+
+    The empty name stands for tunnels.
+    """
+    lowest: dict[str, int] = {}
+    for host_mtus in (await db.execute(sa.select(host.host.c.mtus))).scalars():
+        for name, mtu in host_mtus.items():
+            lowest[name] = min(mtu, lowest.get(name, mtu))
+    return lowest
 
 
 def mtu_of(row: Row, carried: Mapping[str, int]) -> int:
-    """A network's MTU: what it was given, or what fits between the hosts if that is less."""
-    fits = None if row["kind"] == LOCAL else carried.get(row["physical"])
-    return int(row["mtu"] if fits is None else min(row["mtu"], fits))
+    """Return a network's configured MTU, capped at the MTU between hosts."""
+    underlay_mtu = None if row["kind"] == LOCAL else carried.get(row["physical"])
+    return int(row["mtu"] if underlay_mtu is None else min(row["mtu"], underlay_mtu))
 
 
 async def free_numbers(db: Connection, count: int) -> list[int]:
-    """The lowest numbers that no VXLAN has. Raises Fault 503 when there are too few."""
-    taken = set((await db.execute(sa.select(TABLE.c.number))).scalars())
-    for kept in (await db.execute(sa.select(host.host.c.kept))).scalars():
-        taken |= {one["number"] for one in kept.values()}
+    """Return the `count` lowest unused VXLAN IDs, or raise a 503 fault if too few."""
+    used = set((await db.execute(sa.select(TABLE.c.number))).scalars())
+    for retained in (await db.execute(sa.select(host.host.c.kept))).scalars():
+        used |= {retained_port["number"] for retained_port in retained.values()}
     first, last = VXLAN_NUMBERS
-    free = (number for number in range(first, last + 1) if number not in taken)
-    found = list(itertools.islice(free, count))
-    if len(found) < count:
+    free = (number for number in range(first, last + 1) if number not in used)
+    numbers = list(itertools.islice(free, count))
+    if len(numbers) < count:
         raise NetworkFault(
             503, "NoNetworkAvailable", "Unable to create the network. No tunnel number is left."
         )
-    return found
+    return numbers
 
 
 async def check_number(db: Connection, number: int) -> None:
-    """Raise Fault 409 when another network has a number."""
+    """Raise a 409 fault if a network already uses a VXLAN ID."""
     if await rows.count(db, TABLE, TABLE.c.number == number):
         raise in_use(
             "TunnelIdInUse",
@@ -74,7 +77,7 @@ async def check_number(db: Connection, number: int) -> None:
 
 
 async def check_physical(db: Connection, physical: str) -> None:
-    """Raise Fault 409 when another flat network lies on a physical one."""
+    """Raise a 409 fault if a flat network already uses a physical network."""
     if await rows.count(db, TABLE, TABLE.c.kind == FLAT, TABLE.c.physical == physical):
         raise in_use(
             "FlatNetworkInUse",
@@ -83,9 +86,9 @@ async def check_physical(db: Connection, physical: str) -> None:
 
 
 async def check_unused(db: Connection, network_id: str) -> None:
-    """Raise Fault 409 when ports that somebody uses are on a network.
+    """Raise a 409 fault if a network still has ports in use.
 
-    Floating addresses that point nowhere do not count: they go with the network.
+    Unassociated floating IPs do not count, because they are deleted with the network.
     """
     table = port.port
     idle = sa.select(router.floatingip.c.floating_port_id).where(
@@ -102,10 +105,10 @@ async def check_unused(db: Connection, network_id: str) -> None:
         .order_by(table.c.id)
         .limit(10)
     )
-    found = [str(name) for name in (await db.execute(statement)).scalars()]
-    if found:
+    port_ids = [str(name) for name in (await db.execute(statement)).scalars()]
+    if port_ids:
         raise in_use(
             "NetworkInUse",
             f"Unable to complete operation on network {network_id}. There are one or more ports still in use"
-            f" on the network, id for these ports is {', '.join(found)}.",
+            f" on the network, id for these ports is {', '.join(port_ids)}.",
         )

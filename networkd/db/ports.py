@@ -1,4 +1,4 @@
-"""Ports in SQL: their addresses, how services of ours make and remove them, and what follows from a removal."""
+"""Database operations for ports: addresses, service ports and deletion."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ NOWHERE: Row = {"port_id": None, "fixed_ip_address": None, "router_id": None}
 
 
 class PortRequest(NamedTuple):
-    """A port that a service of ours makes."""
+    """A request to create a service port, such as a router or DHCP port."""
 
     network_id: str
     owner: str
@@ -49,7 +49,7 @@ class PortRequest(NamedTuple):
 
 
 async def get(db: Connection, port_id: str) -> Row:
-    """A port, whoever asks. Raises Fault 404."""
+    """Return a port without checking access, or raise a 404 fault."""
     row = await rows.by_id(db, TABLE, port_id)
     if row is None:
         raise absent("Port", port_id)
@@ -57,49 +57,56 @@ async def get(db: Connection, port_id: str) -> Row:
 
 
 async def tell(db: Connection, service: Service, event: Event, *port_ids: str | None) -> None:
-    """Tell the services above what happens to ports, in its transaction: addresses (floating ones too), groups or device.
+    """Notify subscribed services of a port event, within the current transaction.
 
-    Raises the Fault of whoever refuses.
+    Events cover changes to addresses (including floating IPs), security groups and the device.
+
+    Raises:
+        Fault: A subscriber rejected the change.
     """
-    for part in pieces(one for one in port_ids if one):
+    for part in pieces(port_id for port_id in port_ids if port_id):
         await service.callbacks.notify(db, "port", event, part)
 
 
 def pieces(names: Iterable[str]) -> Iterable[list[str]]:
-    """Names in parts that one statement may hold."""
-    every = list(names)
-    return (every[at : at + IN_MAX] for at in range(0, len(every), IN_MAX))
+    """Split IDs into chunks that fit in one SQL statement."""
+    all_names = list(names)
+    return (all_names[at : at + IN_MAX] for at in range(0, len(all_names), IN_MAX))
 
 
 async def addresses_of(db: Connection, port_ids: Iterable[str]) -> dict[str, list[Choice]]:
-    """The addresses of some ports, in their order."""
-    found: dict[str, list[Choice]] = {}
+    """Return the fixed IPs of each port in their stored order, by port ID."""
+    by_port: dict[str, list[Choice]] = {}
     for part in pieces(port_ids):
         for row in await rows.filter_in(db, ADDRESSES, "port_id", part, "port_id", "position"):
             choice = Choice(row["subnet_id"], row["address"])
-            found.setdefault(row["port_id"], []).append(choice)
-    return found
+            by_port.setdefault(row["port_id"], []).append(choice)
+    return by_port
 
 
 async def groups_of(db: Connection, port_ids: Iterable[str]) -> dict[str, list[str]]:
-    """Ids of the security groups of some ports."""
-    found: dict[str, list[str]] = {}
+    """Return the security group IDs of each port, by port ID."""
+    by_port: dict[str, list[str]] = {}
     for part in pieces(port_ids):
         for row in await rows.filter_in(db, GROUPS, "port_id", part, "group_id"):
-            found.setdefault(row["port_id"], []).append(row["group_id"])
-    return found
+            by_port.setdefault(row["port_id"], []).append(row["group_id"])
+    return by_port
 
 
 async def subnets_of(db: Connection, network_id: str) -> list[Row]:
-    """The subnets of a network, oldest first."""
+    """Return the subnets of a network, oldest first."""
     return await rows.filter_in(db, network.subnet, "network_id", [network_id], "created_us", "id")
 
 
 async def choose(
-    db: Connection, asking: AddressRequest, requested: Sequence[Mapping[str, str]] | None
+    db: Connection, request: AddressRequest, requested: Sequence[Mapping[str, str]] | None
 ) -> list[Choice]:
-    """Addresses for a port, by what is taken now. Raises Fault 400, 409."""
-    return (await choose_all(db, asking.network_id, [(asking, requested)]))[0]
+    """Choose free addresses for a port.
+
+    Raises:
+        Fault: 400 for an invalid request, or 409 if an address is in use or none is free.
+    """
+    return (await choose_all(db, request.network_id, [(request, requested)]))[0]
 
 
 async def choose_all(
@@ -107,40 +114,46 @@ async def choose_all(
     network_id: str,
     wishes: Sequence[tuple[AddressRequest, Sequence[Mapping[str, str]] | None]],
 ) -> list[list[Choice]]:
-    """The same for several ports of one network, which are made together.
+    """Choose addresses for several ports that are created together on one network.
 
-    Of what is taken only that is read which matters to them: the addresses that they name or make themselves, and the lowest free ones.
+    Only the relevant allocations are read: the requested and EUI-64 addresses, and the lowest free
+    ones.
     """
     spaces = [space_of(subnet) for subnet in await subnets_of(db, network_id)]
-    named = {
-        one["ip_address"] for _, wanted in wishes for one in wanted or () if "ip_address" in one
+    explicit = {
+        fixed_ip["ip_address"]
+        for _, requested in wishes
+        for fixed_ip in requested or ()
+        if "ip_address" in fixed_ip
     }
-    own = {
-        written(eui64(space.net, asking.mac), space.net)
+    derived = {
+        written(eui64(space.net, request.mac), space.net)
         for space in spaces
         if space.automatic
-        for asking, _ in wishes
+        for request, _ in wishes
     }
-    held = await quarantine.among(db, spaces, {asking.port_id for asking, _ in wishes})
-    taken = {
-        subnet_id: values | held[subnet_id]
-        for subnet_id, values in (await taken_among(db, spaces, named | own)).items()
+    quarantined = await quarantine.among(db, spaces, {request.port_id for request, _ in wishes})
+    unavailable = {
+        subnet_id: values | quarantined[subnet_id]
+        for subnet_id, values in (await taken_among(db, spaces, explicit | derived)).items()
     }
-    count = sum(len(wanted or ()) or 1 for _, wanted in wishes) + sum(map(len, held.values()))
+    count = sum(len(requested or ()) or 1 for _, requested in wishes) + sum(
+        map(len, quarantined.values())
+    )
     free = [space._replace(pools=await free_in(db, space, count)) for space in spaces]
-    return allocate_all(free, taken, wishes)
+    return allocate_all(free, unavailable, wishes)
 
 
 async def put_addresses(db: Connection, port_id: str, choices: Sequence[Choice]) -> None:
-    """Give a port these addresses and no others; those that it loses rest."""
-    lost = ADDRESSES.c.address.not_in([one.address for one in choices])
+    """Replace a port's addresses and quarantine those that it loses."""
+    lost = ADDRESSES.c.address.not_in([fixed_ip.address for fixed_ip in choices])
     await quarantine.add_ports(db, TABLE.c.id == port_id, lost)
     await rows.delete(db, ADDRESSES, ADDRESSES.c.port_id == port_id)
     await rows.insert_all(db, ADDRESSES, address_rows(port_id, choices))
 
 
 def address_rows(port_id: str, choices: Sequence[Choice]) -> list[Row]:
-    """A port's addresses as rows."""
+    """Return the address table rows for a port."""
     return [
         {
             "subnet_id": choice.subnet_id,
@@ -154,44 +167,51 @@ def address_rows(port_id: str, choices: Sequence[Choice]) -> list[Row]:
 
 
 async def put_groups(db: Connection, port_id: str, group_ids: Sequence[str]) -> None:
-    """Give a port these security groups and no others."""
+    """Replace a port's security groups."""
     await rows.delete(db, GROUPS, GROUPS.c.port_id == port_id)
     await rows.insert_all(db, GROUPS, group_rows(port_id, group_ids))
 
 
 def group_rows(port_id: str, group_ids: Sequence[str]) -> list[Row]:
-    """A port's security groups as rows."""
+    """Return the security group membership rows for a port."""
     return [{"port_id": port_id, "group_id": group_id} for group_id in group_ids]
 
 
-async def mac_for(db: Connection, service: Service, network_id: str, wanted: str = "") -> str:
-    """A MAC that is free on a network: the one wanted, or any. Raises Fault 409."""
-    return (await macs_for(db, service, network_id, [wanted]))[0]
+async def mac_for(db: Connection, service: Service, network_id: str, requested: str = "") -> str:
+    """Return the requested MAC, or a random one, that is unused on a network.
+
+    Raises:
+        Fault: 409 if the requested MAC is in use, or 503 if no unused MAC could be generated.
+    """
+    return (await macs_for(db, service, network_id, [requested]))[0]
 
 
 async def macs_for(
-    db: Connection, service: Service, network_id: str, wanted: Sequence[str]
+    db: Connection, service: Service, network_id: str, requested: Sequence[str]
 ) -> list[str]:
-    """The same for several ports, which are made together."""
-    found = dict.fromkeys(range(len(wanted)), "")
+    """Return unused MACs for several ports that are created together.
+
+    An empty string in `requested` stands for a random MAC.
+    """
+    assigned = dict.fromkeys(range(len(requested)), "")
     for _ in range(MAC_TRIES):
         tried = {
-            at: wanted[at] or f"{MAC_BASE}:{service.env.random_bytes(3).hex(':')}"
-            for at, mac in found.items()
+            at: requested[at] or f"{MAC_BASE}:{service.env.random_bytes(3).hex(':')}"
+            for at, mac in assigned.items()
             if not mac
         }
-        taken = await _macs_among(db, network_id, set(tried.values())) | set(found.values())
+        used = await _macs_among(db, network_id, set(tried.values())) | set(assigned.values())
         for at, mac in tried.items():
-            if mac not in taken:
-                found[at] = mac
-                taken.add(mac)
-            elif wanted[at]:
+            if mac not in used:
+                assigned[at] = mac
+                used.add(mac)
+            elif requested[at]:
                 raise in_use(
                     "MacAddressInUse",
                     f"Unable to complete operation for network {network_id}. The mac address {mac} is in use.",
                 )
-        if all(found.values()):
-            return list(found.values())
+        if all(assigned.values()):
+            return list(assigned.values())
     raise NetworkFault(
         503,
         "MacAddressGenerationFailure",
@@ -200,32 +220,32 @@ async def macs_for(
 
 
 async def _macs_among(db: Connection, network_id: str, macs: set[str]) -> set[str]:
-    """Those that ports of a network have."""
+    """Return the subset of `macs` that ports on a network use."""
     statement = sa.select(TABLE.c.mac_address).where(
         TABLE.c.network_id == network_id, TABLE.c.mac_address.in_(macs)
     )
     return {str(mac) for mac in (await db.execute(statement)).scalars()}
 
 
-def blank(service: Service, wish: PortRequest) -> Row:
-    """The row of a new port of ours, without security."""
+def blank(service: Service, request: PortRequest) -> Row:
+    """Return the row of a new service port, with port security disabled."""
     now_us = service.now_us()
     return {
         "id": service.new_id(),
-        "project_id": wish.project_id,
-        "name": wish.name,
+        "project_id": request.project_id,
+        "name": request.name,
         "description": "",
         "tags": [],
         "created_us": now_us,
         "updated_us": now_us,
         "revision_number": 1,
-        "network_id": wish.network_id,
+        "network_id": request.network_id,
         "mac_address": "",
         "admin_state_up": True,
-        "status": wish.status,
-        "device_id": wish.device_id,
-        "device_owner": wish.owner,
-        "host": wish.host,
+        "status": request.status,
+        "device_id": request.device_id,
+        "device_owner": request.owner,
+        "host": request.host,
         "vnic_type": "normal",
         "profile": {},
         "port_security_enabled": False,
@@ -236,19 +256,23 @@ def blank(service: Service, wish: PortRequest) -> Row:
     }
 
 
-async def make(db: Connection, service: Service, wish: PortRequest) -> tuple[Row, list[Choice]]:
-    """A port of ours with its addresses. Raises Fault 409 when there are none left."""
-    row = blank(service, wish)
-    row["mac_address"] = await mac_for(db, service, wish.network_id)
-    asking = AddressRequest(wish.network_id, row["mac_address"], wish.owner)
-    choices = await choose(db, asking, wish.fixed_ips)
+async def make(db: Connection, service: Service, request: PortRequest) -> tuple[Row, list[Choice]]:
+    """Create a service port and return its row and addresses.
+
+    Raises:
+        Fault: 409 if no address is available.
+    """
+    row = blank(service, request)
+    row["mac_address"] = await mac_for(db, service, request.network_id)
+    address_request = AddressRequest(request.network_id, row["mac_address"], request.owner)
+    choices = await choose(db, address_request, request.fixed_ips)
     await rows.insert(db, TABLE, row)
     await rows.insert_all(db, ADDRESSES, address_rows(row["id"], choices))
     return row, choices
 
 
 async def change_floating(db: Connection, columns: Row, *which: sa.ColumnElement[bool]) -> None:
-    """Change floating addresses; those that leave their router by that rest."""
+    """Update floating IPs, and quarantine those that leave their router as a result."""
     table = router.floatingip
     if "router_id" in columns:
         leaving = table.c.router_id.is_distinct_from(columns["router_id"])
@@ -257,7 +281,10 @@ async def change_floating(db: Connection, columns: Row, *which: sa.ColumnElement
 
 
 async def drop(db: Connection, port_id: str) -> None:
-    """Remove a port, whose addresses rest; floating addresses and forwarded ports that pointed at it do so no more."""
+    """Delete a port and quarantine its addresses.
+
+    Its floating IPs are disassociated and its port forwardings are deleted.
+    """
     await quarantine.add_ports(db, TABLE.c.id == port_id)
     await change_floating(db, NOWHERE, router.floatingip.c.port_id == port_id)
     table = router.forwarding
@@ -266,22 +293,22 @@ async def drop(db: Connection, port_id: str) -> None:
     await rows.delete(db, TABLE, TABLE.c.id == port_id)
 
 
-async def forget_addresses(db: Connection, port_id: str, kept: set[str]) -> None:
-    """Floating addresses and forwarded ports that pointed at other addresses of a port do so no more."""
+async def forget_addresses(db: Connection, port_id: str, remaining: set[str]) -> None:
+    """Remove floating IP associations and forwardings to a port's former addresses."""
     await change_floating(
         db,
         NOWHERE,
         router.floatingip.c.port_id == port_id,
-        router.floatingip.c.fixed_ip_address.not_in(kept),
+        router.floatingip.c.fixed_ip_address.not_in(remaining),
     )
     table = router.forwarding
-    gone = (table.c.internal_port_id == port_id, table.c.internal_ip_address.not_in(kept))
+    gone = (table.c.internal_port_id == port_id, table.c.internal_ip_address.not_in(remaining))
     if await rows.delete(db, table, *gone):
         await _let_go(db)
 
 
 async def _let_go(db: Connection) -> None:
-    """Floating addresses that point nowhere and forward nothing any more need no router."""
+    """Clear the router of floating IPs that have neither a port nor a forwarding."""
     table = router.floatingip
     await change_floating(
         db,

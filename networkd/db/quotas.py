@@ -1,7 +1,7 @@
-"""Quotas: limits of a project, what it uses, and the check that is made inside the transaction that uses more.
+"""Project quotas: limits, usage and the check inside the creating transaction.
 
-Usage is counted from the rows, so it cannot drift; writers run one after the other, so two requests cannot both take
-the last of a quota. -1 is no limit.
+Usage is counted from the rows, so it cannot drift. Writers are serialised, so two requests cannot
+both take the last unit of a quota. A limit of -1 means unlimited.
 """
 
 from __future__ import annotations
@@ -39,13 +39,13 @@ TABLES: Mapping[str, sa.Table] = {
 
 
 async def limits_of(db: Connection, project_id: str) -> dict[str, int]:
-    """Limits of a project."""
-    found = await rows.filter_in(db, LIMITS, "project_id", [project_id])
-    return {**DEFAULTS, **{row["resource"]: row["hard_limit"] for row in found}}
+    """Return a project's limits by resource, including defaults."""
+    overrides = await rows.filter_in(db, LIMITS, "project_id", [project_id])
+    return {**DEFAULTS, **{row["resource"]: row["hard_limit"] for row in overrides}}
 
 
 async def used_by(db: Connection, project_id: str) -> dict[str, int]:
-    """What a project uses of every resource."""
+    """Return a project's usage of each resource."""
     return {
         name: await rows.count(db, table, table.c.project_id == project_id)
         for name, table in TABLES.items()
@@ -53,7 +53,7 @@ async def used_by(db: Connection, project_id: str) -> dict[str, int]:
 
 
 async def check(db: Connection, project_id: str, resource: str, more: int = 1) -> None:
-    """Let a project use so many more, or raise Fault 409 (OverQuota)."""
+    """Raise a 409 fault (OverQuota) unless the project may create `more` resources."""
     if not project_id:
         return
     limit = (await limits_of(db, project_id))[resource]

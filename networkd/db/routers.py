@@ -1,4 +1,4 @@
-"""Routers in SQL: legs on subnets, the gateway, extra routes, and what stands in the way of taking one away."""
+"""Database operations for routers: interfaces, gateways and extra routes."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ ROUTES_MAX = 30
 
 
 class RouterInterface(NamedTuple):
-    """A port of a router, its addresses, and their subnets."""
+    """A router port with its addresses and their subnets."""
 
     port: Row
     addresses: list[Choice]
@@ -36,7 +36,7 @@ class RouterInterface(NamedTuple):
 
 
 async def get(db: Connection, router_id: str) -> Row:
-    """A router, whoever asks. Raises Fault 404."""
+    """Return a router without checking access, or raise a 404 fault."""
     row = await rows.by_id(db, TABLE, router_id)
     if row is None:
         raise absent("Router", router_id)
@@ -44,13 +44,13 @@ async def get(db: Connection, router_id: str) -> Row:
 
 
 async def subnet_rows(db: Connection, names: set[str]) -> dict[str, Row]:
-    """Subnets by id."""
+    """Return the rows of the given subnets, by ID."""
     statement = sa.select(SUBNETS).where(SUBNETS.c.id.in_(names))
     return {row["id"]: row for row in await rows.fetch_all(db, statement)}
 
 
 async def legs(db: Connection, router_id: str, *owners: str) -> list[RouterInterface]:
-    """The ports of a router, of some owners (inner ones and the gateway by default)."""
+    """Return a router's ports with the given owners (default: interfaces and gateway)."""
     table = port.port
     statement = (
         sa.select(table)
@@ -59,44 +59,52 @@ async def legs(db: Connection, router_id: str, *owners: str) -> list[RouterInter
         )
         .order_by(table.c.created_us, table.c.id)
     )
-    found = await rows.fetch_all(db, statement)
-    held = await ports.addresses_of(db, [row["id"] for row in found])
-    names = {choice.subnet_id for choices in held.values() for choice in choices}
+    port_rows = await rows.fetch_all(db, statement)
+    addresses = await ports.addresses_of(db, [row["id"] for row in port_rows])
+    names = {choice.subnet_id for choices in addresses.values() for choice in choices}
     subnets = await subnet_rows(db, names)
     return [
         RouterInterface(
             row,
-            held.get(row["id"], []),
-            [subnets[one.subnet_id] for one in held.get(row["id"], [])],
+            addresses.get(row["id"], []),
+            [subnets[fixed_ip.subnet_id] for fixed_ip in addresses.get(row["id"], [])],
         )
-        for row in found
+        for row in port_rows
     ]
 
 
 async def check_overlap(
-    db: Connection, router_id: str, wanted: Sequence[Row], *, but: str = ""
+    db: Connection, router_id: str, new_subnets: Sequence[Row], *, but: str = ""
 ) -> None:
-    """Raise Fault 400 when new subnets of a router share addresses with what it has (but those of one port)."""
+    """Raise a 400 fault if new subnets overlap a router's existing subnets.
+
+    The port `but` is ignored.
+    """
     for leg in await legs(db, router_id):
-        for held in leg.subnets:
-            for subnet in wanted:
-                if held["id"] == subnet["id"] and leg.port["id"] != but:
+        for attached in leg.subnets:
+            for subnet in new_subnets:
+                if attached["id"] == subnet["id"] and leg.port["id"] != but:
                     raise bad(f"Router already has a port on subnet {subnet['id']}")
-                nets = [ipaddress.ip_network(held["cidr"])]
+                nets = [ipaddress.ip_network(attached["cidr"])]
                 if leg.port["id"] != but and overlap(ipaddress.ip_network(subnet["cidr"]), nets):
                     raise bad(
-                        f"Cidr {subnet['cidr']} of subnet {subnet['id']} overlaps with cidr {held['cidr']}"
-                        f" of subnet {held['id']}."
+                        f"Cidr {subnet['cidr']} of subnet {subnet['id']} overlaps with cidr {attached['cidr']}"
+                        f" of subnet {attached['id']}."
                     )
 
 
-# the gateway
+# External gateway.
 
 
 async def set_gateway(
     db: Connection, service: Service, row: Row, info: Mapping[str, Any] | None
 ) -> None:
-    """Give a router a gateway, another one, or none. Raises Fault 400, 404, 409."""
+    """Set, change or clear a router's external gateway.
+
+    Raises:
+        Fault: 400 for an invalid gateway, 404 if the network is not found, or 409 if the old
+            gateway or an address is in use.
+    """
     if not info:
         await clear_gateway(db, row)
         return
@@ -107,55 +115,68 @@ async def set_gateway(
     if not outside["external"]:
         raise bad(f"Network {name} is not an external network")
     snat = info.get("enable_snat", True)
-    wanted = info.get("external_fixed_ips")
+    fixed_ips = info.get("external_fixed_ips")
     if row["gateway_network_id"] == name:
-        if wanted:
-            await _move_gateway(db, row, wanted)
+        if fixed_ips:
+            await _move_gateway(db, row, fixed_ips)
         await rows.update(db, TABLE, row["id"], {"enable_snat": snat})
         return
     await clear_gateway(db, row)
-    wish = PortRequest(name, GATEWAY, row["id"], "", wanted or None, row["host"])
-    made, choices = await ports.make(db, service, wish)
-    await check_overlap(db, row["id"], await _subnets_of(db, choices), but=made["id"])
-    columns = {"gateway_port_id": made["id"], "gateway_network_id": name, "enable_snat": snat}
+    port_request = PortRequest(name, GATEWAY, row["id"], "", fixed_ips or None, row["host"])
+    gateway_port, choices = await ports.make(db, service, port_request)
+    await check_overlap(db, row["id"], await _subnets_of(db, choices), but=gateway_port["id"])
+    columns = {
+        "gateway_port_id": gateway_port["id"],
+        "gateway_network_id": name,
+        "enable_snat": snat,
+    }
     await rows.update(db, TABLE, row["id"], columns)
     await agent_scheduler.schedule_router(db, service, row["id"])
 
 
 async def _subnets_of(db: Connection, choices: Sequence[Choice]) -> list[Row]:
-    found = await subnet_rows(db, {choice.subnet_id for choice in choices})
-    return list(found.values())
+    subnets_by_id = await subnet_rows(db, {choice.subnet_id for choice in choices})
+    return list(subnets_by_id.values())
 
 
-async def _move_gateway(db: Connection, row: Row, wanted: Sequence[Mapping[str, str]]) -> None:
-    held = await ports.get(db, row["gateway_port_id"])
-    own = (await ports.addresses_of(db, [held["id"]])).get(held["id"], [])
-    asking = AddressRequest(
-        held["network_id"], held["mac_address"], GATEWAY, tuple(own), held["id"]
+async def _move_gateway(db: Connection, row: Row, fixed_ips: Sequence[Mapping[str, str]]) -> None:
+    gateway_port = await ports.get(db, row["gateway_port_id"])
+    current = (await ports.addresses_of(db, [gateway_port["id"]])).get(gateway_port["id"], [])
+    request = AddressRequest(
+        gateway_port["network_id"],
+        gateway_port["mac_address"],
+        GATEWAY,
+        tuple(current),
+        gateway_port["id"],
     )
-    chosen = await ports.choose(db, asking, wanted)
-    await ports.put_addresses(db, held["id"], chosen)
+    chosen = await ports.choose(db, request, fixed_ips)
+    await ports.put_addresses(db, gateway_port["id"], chosen)
 
 
 async def address_gateways(db: Connection, subnet: Row) -> None:
-    """Gateways that have no address of a new subnet's version get one there: an external network may get its first subnet late."""
+    """Allocate an address in a new subnet to each gateway that lacks its IP version.
+
+    An external network may get its first subnet after gateways were created.
+    """
     table = port.port
     gateways = await rows.filter_by(
         db, table, network_id=subnet["network_id"], device_owner=GATEWAY
     )
-    held = await ports.addresses_of(db, [one["id"] for one in gateways])
-    for one in sorted(gateways, key=lambda row: str(row["id"])):
-        own = held.get(one["id"], [])
-        if any(ipaddress.ip_address(it.address).version == subnet["ip_version"] for it in own):
+    addresses = await ports.addresses_of(db, [gateway["id"] for gateway in gateways])
+    for gateway in sorted(gateways, key=lambda row: str(row["id"])):
+        current = addresses.get(gateway["id"], [])
+        if any(ipaddress.ip_address(it.address).version == subnet["ip_version"] for it in current):
             continue
-        asking = AddressRequest(subnet["network_id"], one["mac_address"], GATEWAY, tuple(own))
-        kept = [{"subnet_id": it.subnet_id, "ip_address": it.address} for it in own]
-        chosen = await ports.choose(db, asking, [*kept, {"subnet_id": subnet["id"]}])
-        await ports.put_addresses(db, one["id"], chosen)
+        request = AddressRequest(
+            subnet["network_id"], gateway["mac_address"], GATEWAY, tuple(current)
+        )
+        retained = [{"subnet_id": it.subnet_id, "ip_address": it.address} for it in current]
+        chosen = await ports.choose(db, request, [*retained, {"subnet_id": subnet["id"]}])
+        await ports.put_addresses(db, gateway["id"], chosen)
 
 
 async def clear_gateway(db: Connection, row: Row) -> None:
-    """Take a router's gateway away. Raises Fault 409 while floating addresses need it."""
+    """Remove a router's gateway, or raise a 409 fault if floating IPs need it."""
     if row["gateway_port_id"] is None:
         return
     outside = row["gateway_network_id"]
@@ -176,49 +197,54 @@ async def clear_gateway(db: Connection, row: Row) -> None:
     await ports.drop(db, row["gateway_port_id"])
 
 
-# inner legs
+# Router interfaces.
 
 
 async def add_subnet(db: Connection, service: Service, row: Row, subnet: Row) -> Row:
-    """A leg on a subnet, with its gateway's address; returns the port."""
+    """Attach a router to a subnet at the gateway address and return the port."""
     gateway = subnet["gateway_ip"]
     if gateway is None:
         raise bad(f"Subnet for router interface must have a gateway IP: {subnet['id']} has none.")
     await check_overlap(db, row["id"], [subnet])
-    wanted = [{"subnet_id": subnet["id"], "ip_address": gateway}]
+    fixed_ips = [{"subnet_id": subnet["id"], "ip_address": gateway}]
     for leg in await legs(db, row["id"], INTERFACE):
         same = leg.port["network_id"] == subnet["network_id"] and subnet["ip_version"] == 6
-        if same and all(held["ip_version"] == 6 for held in leg.subnets):
-            kept = [
-                {"subnet_id": one.subnet_id, "ip_address": one.address} for one in leg.addresses
+        if same and all(attached["ip_version"] == 6 for attached in leg.subnets):
+            retained = [
+                {"subnet_id": fixed_ip.subnet_id, "ip_address": fixed_ip.address}
+                for fixed_ip in leg.addresses
             ]
-            asking = AddressRequest(
+            request = AddressRequest(
                 subnet["network_id"], leg.port["mac_address"], INTERFACE, tuple(leg.addresses)
             )
-            choices = await ports.choose(db, asking, kept + wanted)
+            choices = await ports.choose(db, request, retained + fixed_ips)
             await ports.put_addresses(db, leg.port["id"], choices)
             return leg.port
-    wish = PortRequest(
-        subnet["network_id"], INTERFACE, row["id"], row["project_id"], wanted, row["host"]
+    port_request = PortRequest(
+        subnet["network_id"], INTERFACE, row["id"], row["project_id"], fixed_ips, row["host"]
     )
-    made, _ = await ports.make(db, service, wish)
+    new_port, _ = await ports.make(db, service, port_request)
     await agent_scheduler.schedule_router(db, service, row["id"])
-    return made
+    return new_port
 
 
-async def add_port(db: Connection, service: Service, row: Row, given: Row) -> list[str]:
-    """Make a port a leg; returns the ids of its subnets. Raises Fault 400, 409."""
-    if given["device_id"] or given["device_owner"]:
+async def add_port(db: Connection, service: Service, row: Row, port_row: Row) -> list[str]:
+    """Turn an existing port into a router interface and return its subnet IDs.
+
+    Raises:
+        Fault: 400 if the port's addresses are unsuitable, or 409 if the port is in use.
+    """
+    if port_row["device_id"] or port_row["device_owner"]:
         raise in_use(
             "PortInUse",
-            f"Unable to complete operation on port {given['id']} for network {given['network_id']}."
-            f" Port already has an attached device {given['device_id']}.",
+            f"Unable to complete operation on port {port_row['id']} for network {port_row['network_id']}."
+            f" Port already has an attached device {port_row['device_id']}.",
         )
-    choices = (await ports.addresses_of(db, [given["id"]])).get(given["id"], [])
+    choices = (await ports.addresses_of(db, [port_row["id"]])).get(port_row["id"], [])
     subnets = await subnet_rows(db, {choice.subnet_id for choice in choices})
     if not choices:
-        raise bad(f"Port {given['id']} has no fixed IPs: a router port needs one.")
-    if sum(1 for one in choices if subnets[one.subnet_id]["ip_version"] == 4) > 1:
+        raise bad(f"Port {port_row['id']} has no fixed IPs: a router port needs one.")
+    if sum(1 for fixed_ip in choices if subnets[fixed_ip.subnet_id]["ip_version"] == 4) > 1:
         raise bad("Cannot have multiple IPv4 subnets on router port")
     await check_overlap(db, row["id"], list(subnets.values()))
     columns = {
@@ -229,15 +255,20 @@ async def add_port(db: Connection, service: Service, row: Row, given: Row) -> li
         "allowed_address_pairs": [],
         "status": PortEvent.BOUND.value.to,
     }
-    async with changing(db, service, "port", given["id"]):  # it leaves its groups, and its host
-        await rows.update(db, ports.TABLE, given["id"], columns)
-        await ports.put_groups(db, given["id"], [])
+    # The port leaves its security groups and its host.
+    async with changing(db, service, "port", port_row["id"]):
+        await rows.update(db, ports.TABLE, port_row["id"], columns)
+        await ports.put_groups(db, port_row["id"], [])
     await agent_scheduler.schedule_router(db, service, row["id"])
     return [choice.subnet_id for choice in choices]
 
 
 async def remove_subnet(db: Connection, row: Row, leg: RouterInterface, subnet_id: str) -> None:
-    """Take a subnet from a leg, and the leg with its last one. Raises Fault 409 for what needs it."""
+    """Remove a subnet from a router interface, deleting the port with its last subnet.
+
+    Raises:
+        Fault: 409 if a route or floating IP needs the subnet.
+    """
     await check_removable(db, row, leg, {subnet_id})
     rest = [choice for choice in leg.addresses if choice.subnet_id != subnet_id]
     if rest:
@@ -249,8 +280,10 @@ async def remove_subnet(db: Connection, row: Row, leg: RouterInterface, subnet_i
 async def check_removable(
     db: Connection, row: Row, leg: RouterInterface, subnet_ids: set[str]
 ) -> None:
-    """Raise Fault 409 when floating addresses or extra routes need some subnets of a leg."""
-    nets = [ipaddress.ip_network(one["cidr"]) for one in leg.subnets if one["id"] in subnet_ids]
+    """Raise a 409 fault if floating IPs or extra routes need any of the subnets."""
+    nets = [
+        ipaddress.ip_network(subnet["cidr"]) for subnet in leg.subnets if subnet["id"] in subnet_ids
+    ]
     for route in row["routes"]:
         if any(ipaddress.ip_address(route["nexthop"]) in net for net in nets):
             raise in_use(
@@ -259,7 +292,9 @@ async def check_removable(
                 " is required by one or more routes.",
             )
     inner = await rows.fetch_all(db, sa.select(FLOATING).where(FLOATING.c.router_id == row["id"]))
-    fixed = [one["fixed_ip_address"] for one in inner if one["fixed_ip_address"]]
+    fixed = [
+        floating_ip["fixed_ip_address"] for floating_ip in inner if floating_ip["fixed_ip_address"]
+    ]
     fixed += await _forwarded(db, row["id"])
     if any(ipaddress.ip_address(text) in net for text in fixed for net in nets):
         raise in_use(
@@ -279,28 +314,28 @@ async def _forwarded(db: Connection, router_id: str) -> list[str]:
     return [str(text) for text in (await db.execute(statement)).scalars()]
 
 
-# extra routes
+# Extra routes.
 
 
 async def check_routes(db: Connection, row: Row, routes: Sequence[Mapping[str, str]]) -> None:
-    """Raise Fault 400 for next hops that a router cannot reach, or is itself."""
+    """Raise a 400 fault if a next hop is unreachable or is the router's own address."""
     if len(routes) > ROUTES_MAX:
         raise bad(
             f"Unable to complete operation for {row['id']}. The number of routes exceeds the maximum {ROUTES_MAX}.",
             "RoutesExhausted",
         )
-    every = await legs(db, row["id"])
-    own = {choice.address for leg in every for choice in leg.addresses}
-    nets = [ipaddress.ip_network(subnet["cidr"]) for leg in every for subnet in leg.subnets]
+    interfaces = await legs(db, row["id"])
+    router_addresses = {choice.address for leg in interfaces for choice in leg.addresses}
+    nets = [ipaddress.ip_network(subnet["cidr"]) for leg in interfaces for subnet in leg.subnets]
     for route in routes:
         hop = ipaddress.ip_address(route["nexthop"])
         if ipaddress.ip_network(route["destination"]).version != hop.version:
             raise _invalid_route(route, "the destination and the nexthop are of different versions")
         if not any(hop in net for net in nets):
             raise _invalid_route(route, "the nexthop is not connected with router")
-        if str(hop) in own:
+        if str(hop) in router_addresses:
             raise _invalid_route(route, "the nexthop is used by router")
 
 
-def _invalid_route(route: Mapping[str, str], why: str) -> NetworkFault:
-    return bad(f"Invalid format for routes: {dict(route)}, {why}", "InvalidRoutes")
+def _invalid_route(route: Mapping[str, str], reason: str) -> NetworkFault:
+    return bad(f"Invalid format for routes: {dict(route)}, {reason}", "InvalidRoutes")

@@ -1,4 +1,4 @@
-"""Security groups in SQL: the default group of a project, and the rules that every group begins with."""
+"""Database operations for security groups: default groups and initial rules."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ ETHERTYPES = ("IPv4", "IPv6")
 
 
 async def get(db: Connection, group_id: str) -> Row:
-    """A group, whoever asks. Raises Fault 404."""
+    """Return a security group without checking access, or raise a 404 fault."""
     row = await rows.by_id(db, TABLE, group_id)
     if row is None:
         raise absent("Security group", group_id)
@@ -43,7 +43,7 @@ def _standard(service: Service, project_id: str) -> Row:
 
 
 def rule_row(service: Service, group: Row, direction: str, ethertype: str) -> Row:
-    """A rule of a group that lets everything through."""
+    """Return the row of a rule that allows all traffic in one direction and ethertype."""
     return {
         **_standard(service, group["project_id"]),
         "security_group_id": group["id"],
@@ -59,7 +59,10 @@ def rule_row(service: Service, group: Row, direction: str, ethertype: str) -> Ro
 
 
 async def add_first_rules(db: Connection, service: Service, group: Row) -> None:
-    """What every group begins with: all may go out; into the default group may come what has it as well."""
+    """Add a new group's initial rules, which allow all egress.
+
+    The default group also allows ingress from its own members.
+    """
     for ethertype in ETHERTYPES:
         await rows.insert(db, RULES, rule_row(service, group, "egress", ethertype))
         if group["is_default"]:
@@ -68,17 +71,17 @@ async def add_first_rules(db: Connection, service: Service, group: Row) -> None:
 
 
 async def default_of(db: Connection, project_id: str) -> str | None:
-    """Id of a project's default group, if it has been made."""
+    """Return the ID of a project's default group, or None if it does not exist yet."""
     statement = sa.select(TABLE.c.id).where(TABLE.c.project_id == project_id, TABLE.c.is_default)
-    found = (await db.execute(statement)).scalar()
-    return None if found is None else str(found)
+    group_id = (await db.execute(statement)).scalar()
+    return None if group_id is None else str(group_id)
 
 
 async def ensure_default(db: Connection, service: Service, project_id: str) -> str:
-    """Id of a project's default group, which is made when it is first needed."""
-    found = await default_of(db, project_id)
-    if found is not None:
-        return found
+    """Return the ID of a project's default group, creating the group if needed."""
+    group_id = await default_of(db, project_id)
+    if group_id is not None:
+        return group_id
     group = {
         **_standard(service, project_id),
         "name": DEFAULT,
@@ -92,8 +95,8 @@ async def ensure_default(db: Connection, service: Service, project_id: str) -> s
 
 
 async def rules_of(db: Connection, group_ids: Sequence[str]) -> dict[str, list[Row]]:
-    """The rules of some groups, oldest first."""
-    found: dict[str, list[Row]] = {name: [] for name in group_ids}
+    """Return the rules of each group, oldest first, by group ID."""
+    by_group: dict[str, list[Row]] = {name: [] for name in group_ids}
     for row in await rows.filter_in(db, RULES, "security_group_id", group_ids, "created_us", "id"):
-        found[row["security_group_id"]].append(row)
-    return found
+        by_group[row["security_group_id"]].append(row)
+    return by_group

@@ -1,6 +1,6 @@
-"""Subnets: the rules that a new or changed one must keep, and where its addresses come from.
+"""Validation and allocation of subnets.
 
-Lookups are SQL; what may stand beside what is decided in `addresses`.
+This module does the SQL lookups, and `addresses` decides which ranges may coexist.
 """
 
 from __future__ import annotations
@@ -40,12 +40,12 @@ POOLS = network.subnetpool
 OWN_PORTS = (ports.DHCP,)
 NAMESERVERS_MAX = 5
 ROUTES_MAX = 20
-PREFIXES_MAX = 1000  # of a pool
+PREFIXES_MAX = 1000  # Per subnet pool.
 MTU_MIN = {4: 68, 6: 1280}
 
 
 async def get(db: Connection, subnet_id: str) -> Row:
-    """A subnet, whoever asks. Raises Fault 404."""
+    """Return a subnet without checking access, or raise a 404 fault."""
     row = await rows.by_id(db, TABLE, subnet_id)
     if row is None:
         raise absent("Subnet", subnet_id)
@@ -53,7 +53,7 @@ async def get(db: Connection, subnet_id: str) -> Row:
 
 
 def check_net(net: Net, version: int) -> None:
-    """Raise Fault 400 for networks that hosts cannot have."""
+    """Raise a 400 fault if a CIDR cannot be used for a subnet of this IP version."""
     if net.version != version:
         raise invalid(f"ip_version {version} does not match the cidr {net}")
     if net.prefixlen == 0:
@@ -67,7 +67,7 @@ def check_net(net: Net, version: int) -> None:
 
 
 def check_mtu(mtu: int, version: int) -> None:
-    """Raise Fault 409 when a network is too narrow for a version of IP (RFC 791, RFC 8200)."""
+    """Raise a 409 fault if an MTU is too small for an IP version (RFC 791, RFC 8200)."""
     least = MTU_MIN[version]
     if mtu < least:
         raise in_use(
@@ -76,14 +76,14 @@ def check_mtu(mtu: int, version: int) -> None:
         )
 
 
-def check_modes(given: Mapping[str, Any], net: Net) -> None:
-    """Raise Fault 400 for modes of IPv6 that do not go together (or with DHCP, or with the prefix)."""
-    advertised, mode = given.get("ipv6_ra_mode"), given.get("ipv6_address_mode")
+def check_modes(values: Mapping[str, Any], net: Net) -> None:
+    """Raise a 400 fault if IPv6 modes conflict with each other, DHCP or the prefix."""
+    advertised, mode = values.get("ipv6_ra_mode"), values.get("ipv6_address_mode")
     if advertised is None and mode is None:
         return
     if net.version == 4:
         raise invalid("ipv6_ra_mode or ipv6_address_mode cannot be set when ip_version is not 6")
-    if not given["enable_dhcp"]:
+    if not values["enable_dhcp"]:
         raise invalid(
             "ipv6_ra_mode or ipv6_address_mode cannot be set when enable_dhcp is set to False"
         )
@@ -100,7 +100,7 @@ def check_modes(given: Mapping[str, Any], net: Net) -> None:
 
 
 def check_gateway(net: Net, gateway: str | None) -> None:
-    """Raise Fault 400 for a gateway of the other version, or that no host can have."""
+    """Raise a 400 fault if a gateway has the wrong IP version or is no host address."""
     if gateway is None:
         return
     if ipaddress.ip_address(gateway).version != net.version:
@@ -109,22 +109,22 @@ def check_gateway(net: Net, gateway: str | None) -> None:
         raise invalid(f"Gateway is not valid on subnet {net}: {gateway}")
 
 
-def check_names(net: Net, given: Mapping[str, Any]) -> None:
-    """Raise Fault 400 for too many name servers or routes, or of the other version."""
-    if len(given.get("dns_nameservers", ())) > NAMESERVERS_MAX:
+def check_names(net: Net, values: Mapping[str, Any]) -> None:
+    """Raise a 400 fault if name servers or routes are too many or of the wrong version."""
+    if len(values.get("dns_nameservers", ())) > NAMESERVERS_MAX:
         raise bad(
             f"Unable to complete operation. The number of DNS nameservers exceeds the limit {NAMESERVERS_MAX}.",
             "DNSNameServersExhausted",
         )
-    if len(given.get("host_routes", ())) > ROUTES_MAX:
+    if len(values.get("host_routes", ())) > ROUTES_MAX:
         raise bad(
             f"Unable to complete operation. The number of host routes exceeds the limit {ROUTES_MAX}.",
             "HostRoutesExhausted",
         )
-    for text in given.get("dns_nameservers", ()):
+    for text in values.get("dns_nameservers", ()):
         if ipaddress.ip_address(text).version != net.version:
             raise invalid(f"name server {text} is not of the version of {net}")
-    for route in given.get("host_routes", ()):
+    for route in values.get("host_routes", ()):
         versions = {
             ipaddress.ip_network(route["destination"]).version,
             ipaddress.ip_address(route["nexthop"]).version,
@@ -134,7 +134,7 @@ def check_names(net: Net, given: Mapping[str, Any]) -> None:
 
 
 async def check_alone(db: Connection, network_id: str, net: Net) -> None:
-    """Raise Fault 400 when a network has another subnet with some of these addresses."""
+    """Raise a 400 fault if a CIDR overlaps another subnet of the network."""
     others = [ipaddress.ip_network(row["cidr"]) for row in await ports.subnets_of(db, network_id)]
     if overlap(net, others) is not None:
         raise invalid(
@@ -143,7 +143,7 @@ async def check_alone(db: Connection, network_id: str, net: Net) -> None:
 
 
 async def check_unused(db: Connection, row: Row) -> None:
-    """Raise Fault 409 when ports have addresses of a subnet that they did not make themselves."""
+    """Raise a 409 fault if ports use a subnet, ignoring DHCP and EUI-64 addresses."""
     table, addresses = port.port, ports.ADDRESSES
     conditions = [addresses.c.subnet_id == row["id"], table.c.device_owner.not_in(OWN_PORTS)]
     if space_of(row).automatic:
@@ -160,7 +160,7 @@ async def check_unused(db: Connection, row: Row) -> None:
 
 
 async def check_gateway_free(db: Connection, row: Row) -> None:
-    """Raise Fault 409 when a router has the gateway's address of a subnet."""
+    """Raise a 409 fault if a router interface uses a subnet's gateway address."""
     table, addresses = port.port, ports.ADDRESSES
     statement = (
         sa.select(table.c.id)
@@ -171,16 +171,16 @@ async def check_gateway_free(db: Connection, row: Row) -> None:
             table.c.device_owner == ports.INTERFACE,
         )
     )
-    found = (await db.execute(statement)).scalar()
-    if found is not None:
+    port_id = (await db.execute(statement)).scalar()
+    if port_id is not None:
         raise in_use(
             "GatewayIpInUse",
-            f"Current gateway ip {row['gateway_ip']} already in use by port {found}. Unable to update.",
+            f"Current gateway ip {row['gateway_ip']} already in use by port {port_id}. Unable to update.",
         )
 
 
 async def add_own_addresses(db: Connection, service: Service, row: Row) -> None:
-    """Ports that are there already get the addresses that they make themselves in a new subnet."""
+    """Add EUI-64 addresses in a new autoconfigured subnet to the existing ports."""
     space = space_of(row)
     if not space.automatic:
         return
@@ -188,40 +188,50 @@ async def add_own_addresses(db: Connection, service: Service, row: Row) -> None:
     statement = sa.select(table).where(
         table.c.network_id == row["network_id"], table.c.device_owner.not_in(ports.OF_ROUTERS)
     )
-    found = await rows.fetch_all(db, statement)
-    held = await ports.addresses_of(db, [one["id"] for one in found])
+    port_rows = await rows.fetch_all(db, statement)
+    current = await ports.addresses_of(db, [port_row["id"] for port_row in port_rows])
     added: list[Row] = []
-    for one in found:
-        address = written(eui64(space.net, one["mac_address"]), space.net)
-        every = [*held.get(one["id"], ()), Choice(row["id"], address)]
-        added.append(ports.address_rows(one["id"], every)[-1])
+    for port_row in port_rows:
+        address = written(eui64(space.net, port_row["mac_address"]), space.net)
+        with_new = [*current.get(port_row["id"], ()), Choice(row["id"], address)]
+        added.append(ports.address_rows(port_row["id"], with_new)[-1])
     await rows.insert_all(db, ports.ADDRESSES, added)
-    await ports.tell(db, service, Event.AFTER_UPDATE, *(one["id"] for one in found))
+    await ports.tell(db, service, Event.AFTER_UPDATE, *(port_row["id"] for port_row in port_rows))
 
 
 async def remove(db: Connection, service: Service, row: Row) -> None:
-    """Remove a subnet with the addresses that ports have made themselves there. Raises Fault 409 when others are used."""
+    """Delete a subnet together with the automatic addresses that ports have in it.
+
+    Raises:
+        Fault: 409 if other addresses are in use.
+    """
     await check_unused(db, row)
     table = ports.ADDRESSES
     statement = sa.select(table.c.port_id).where(table.c.subnet_id == row["id"])
-    held = list((await db.execute(statement)).scalars())
-    await rows.delete(db, TABLE, TABLE.c.id == row["id"])  # its addresses go with it
-    await ports.tell(db, service, Event.AFTER_UPDATE, *held)
+    port_ids = list((await db.execute(statement)).scalars())
+    # The deletion cascades to the subnet's addresses.
+    await rows.delete(db, TABLE, TABLE.c.id == row["id"])
+    await ports.tell(db, service, Event.AFTER_UPDATE, *port_ids)
 
 
-# pools
+# Subnet pools.
 
 
-async def pool_of(db: Connection, given: Mapping[str, Any], version: int) -> Row | None:
-    """The pool that a new subnet is cut from, if any. Raises Fault 400, 404."""
-    name = given.get("subnetpool_id")
-    if given.get("use_default_subnetpool"):
-        if name or given.get("cidr"):
+async def pool_of(db: Connection, values: Mapping[str, Any], version: int) -> Row | None:
+    """Return the pool from which a new subnet is allocated, or None.
+
+    Raises:
+        Fault: 400 for conflicting options, a missing default pool or the wrong IP version, or 404
+            if the pool is not found.
+    """
+    name = values.get("subnetpool_id")
+    if values.get("use_default_subnetpool"):
+        if name or values.get("cidr"):
             raise bad("subnetpool_id and use_default_subnetpool cannot both be specified")
-        found = await rows.filter_by(db, POOLS, is_default=True, ip_version=version)
-        if not found:
+        default_pools = await rows.filter_by(db, POOLS, is_default=True, ip_version=version)
+        if not default_pools:
             raise bad(f"No default subnetpool found for IPv{version}")
-        return found[0]
+        return default_pools[0]
     if name is None:
         return None
     row = await rows.by_id(db, POOLS, name)
@@ -235,38 +245,43 @@ async def pool_of(db: Connection, given: Mapping[str, Any], version: int) -> Row
 
 
 async def nets_of(db: Connection, pool_id: str) -> list[Row]:
-    """The subnets that were cut from a pool."""
+    """Return the subnets that are allocated from a pool."""
     return await rows.filter_by(db, TABLE, subnetpool_id=pool_id)
 
 
-async def cut_from(db: Connection, pool: Row, given: Mapping[str, Any]) -> str:
-    """The prefix that a new subnet gets from a pool: the one asked for, or the lowest free one. Raises Fault 400, 409."""
-    held = await nets_of(db, pool["id"])
-    asked = given.get("cidr")
-    length = given.get("prefixlen")
-    if asked is not None:
-        length = ipaddress.ip_network(asked).prefixlen
+async def cut_from(db: Connection, pool: Row, values: Mapping[str, Any]) -> str:
+    """Return the requested CIDR, or the lowest free one, from a subnet pool.
+
+    Raises:
+        Fault: 400 for a disallowed prefix length, or 409 if the range is unavailable or the pool
+            quota is exceeded.
+    """
+    allocated = await nets_of(db, pool["id"])
+    requested_cidr = values.get("cidr")
+    length = values.get("prefixlen")
+    if requested_cidr is not None:
+        length = ipaddress.ip_network(requested_cidr).prefixlen
     length = pool["default_prefixlen"] if length is None else length
     check_length(pool, length)
-    await _check_quota(db, pool, held, given["project_id"], length)
-    taken = [row["cidr"] for row in held]
-    if asked is None:
-        found = cut(pool["prefixes"], taken, length)
-        if found is None:
+    await _check_quota(db, pool, allocated, values["project_id"], length)
+    used_cidrs = [row["cidr"] for row in allocated]
+    if requested_cidr is None:
+        free_cidr = cut(pool["prefixes"], used_cidrs, length)
+        if free_cidr is None:
             raise _not_cut(f"Insufficient prefix space to allocate subnet size /{length}")
-        return found
-    clash = overlap(ipaddress.ip_network(asked), map(ipaddress.ip_network, taken))
-    if clash is not None or outside([asked], pool["prefixes"]):
+        return free_cidr
+    clash = overlap(ipaddress.ip_network(requested_cidr), map(ipaddress.ip_network, used_cidrs))
+    if clash is not None or outside([requested_cidr], pool["prefixes"]):
         raise _not_cut("Cannot allocate requested subnet from the available set of prefixes")
-    return str(asked)
+    return str(requested_cidr)
 
 
-def _not_cut(why: str) -> NetworkFault:
-    return NetworkFault(409, "SubnetAllocationError", f"Failed to allocate subnet: {why}.")
+def _not_cut(reason: str) -> NetworkFault:
+    return NetworkFault(409, "SubnetAllocationError", f"Failed to allocate subnet: {reason}.")
 
 
 def check_length(pool: Mapping[str, Any], length: int) -> None:
-    """Raise Fault 400 for a prefix that a pool does not give."""
+    """Raise a 400 fault if a prefix length is outside a pool's bounds."""
     if length < pool["min_prefixlen"]:
         raise bad(
             f"Unable to allocate subnet with prefix length {length}, minimum allowed prefix is"
@@ -282,12 +297,12 @@ def check_length(pool: Mapping[str, Any], length: int) -> None:
 
 
 async def _check_quota(
-    db: Connection, pool: Row, held: list[Row], project_id: str, length: int
+    db: Connection, pool: Row, allocated: list[Row], project_id: str, length: int
 ) -> None:
     del db
     if pool["default_quota"] is None:
         return
-    # addresses in IPv4, /64s in IPv6
+    # The quota counts addresses for IPv4 and /64 networks for IPv6.
     unit = 32 if pool["ip_version"] == 4 else 64
 
     def size(bits: int) -> int:
@@ -295,7 +310,7 @@ async def _check_quota(
 
     used = sum(
         size(ipaddress.ip_network(row["cidr"]).prefixlen)
-        for row in held
+        for row in allocated
         if row["project_id"] == project_id
     )
     if used + size(length) > pool["default_quota"]:
@@ -305,7 +320,12 @@ async def _check_quota(
 
 
 def check_prefixes(pool: Mapping[str, Any]) -> list[str]:
-    """The prefixes of a pool in their normal form. Raises Fault 400 for those that do not go with its bounds."""
+    """Return a pool's prefixes in compacted form.
+
+    Raises:
+        Fault: 400 if the prefixes are empty, too many or of mixed versions, or if the length bounds
+            are invalid.
+    """
     if len(pool["prefixes"]) > PREFIXES_MAX:
         raise bad(f"A subnet pool has at most {PREFIXES_MAX} prefixes.")
     nets = [ipaddress.ip_network(prefix) for prefix in pool["prefixes"]]

@@ -1,8 +1,8 @@
-"""Where networks are served: the DHCP ports of hosts, and the hosts on which routers live.
+"""Scheduling of DHCP ports and routers to hosts.
 
-A host that has guests of a network serves DHCP, names and metadata there, through a port of its own; the port is made in the
-transaction that puts the first guest there and goes with the last. A router lives on the host of an agent that is
-alive, and is moved when that one has fallen silent.
+A host with guests on a network serves DHCP, DNS and metadata there through its own port. The port
+is created in the transaction that binds the first guest, and is deleted with the last guest. A
+router is scheduled to a host with a live agent, and is moved when that agent's heartbeats stop.
 """
 
 from __future__ import annotations
@@ -42,12 +42,12 @@ def alive(service: Service, row: Row) -> bool:
 
 
 def _on(column: sa.Column[str], among: Sequence[str]) -> sa.ColumnElement[bool]:
-    """On some hosts, or on any."""
+    """Return a condition that matches the hosts in `among`, or any host if it is empty."""
     return column.in_(among) if among else column != ""
 
 
 async def hosts_with_guests(db: Connection, network_id: str, *among: str) -> set[str]:
-    """Hosts, of some or of all, to which guests' ports of a network are bound."""
+    """Return the hosts with guest ports on a network, optionally limited to `among`."""
     statement = (
         sa.select(PORTS.c.host)
         .distinct()
@@ -61,24 +61,25 @@ async def hosts_with_guests(db: Connection, network_id: str, *among: str) -> set
 
 
 async def given_hosts(db: Connection, network_id: str, *among: str) -> set[str]:
-    """Hosts, of some or of all, that an operator told to serve a network."""
+    """Return the hosts that an operator assigned to a network, optionally from `among`."""
     conditions = GIVEN.c.network_id == network_id, _on(GIVEN.c.host, among)
     statement = sa.select(GIVEN.c.host).where(*conditions)
     return {str(name) for name in (await db.execute(statement)).scalars()}
 
 
 async def refresh_dhcp(db: Connection, service: Service, network_id: str, *among: str) -> None:
-    """Make and remove the DHCP ports of a network, and give them addresses in all subnets that have DHCP.
+    """Create and delete a network's DHCP ports, with an address in each DHCP subnet.
 
-    `among`: the hosts to which guests have come or that they have left; the others' ports are as they were. All when subnets change.
+    `among` limits the work to hosts that gained or lost guests, and leaves the other hosts' ports
+    unchanged. Omit it when subnets change.
     """
-    wanted = [
+    fixed_ips = [
         {"subnet_id": subnet["id"]}
         for subnet in await ports.subnets_of(db, network_id)
         if subnet["enable_dhcp"]
     ]
     hosts: set[str] = set()
-    if wanted:
+    if fixed_ips:
         hosts = await hosts_with_guests(db, network_id, *among)
         hosts |= await given_hosts(db, network_id, *among)
     statement = sa.select(PORTS).where(
@@ -90,33 +91,33 @@ async def refresh_dhcp(db: Connection, service: Service, network_id: str, *among
     for row in present:
         if row["host"] not in hosts:
             await ports.drop(db, row["id"])
-    await _follow_subnets(db, [row for row in present if row["host"] in hosts], wanted)
+    await _follow_subnets(db, [row for row in present if row["host"] in hosts], fixed_ips)
     for name in sorted(hosts - {row["host"] for row in present}):
         project_id = await _owner(db, network_id)
         device_id = f"dhcp-{name}-{network_id}"
-        wish = PortRequest(network_id, DHCP, device_id, project_id, wanted, name)
-        await ports.make(db, service, wish)
+        port_request = PortRequest(network_id, DHCP, device_id, project_id, fixed_ips, name)
+        await ports.make(db, service, port_request)
 
 
 async def _follow_subnets(
-    db: Connection, present: Sequence[Row], wanted: Sequence[Mapping[str, str]]
+    db: Connection, present: Sequence[Row], fixed_ips: Sequence[Mapping[str, str]]
 ) -> None:
-    """Give DHCP ports of a network an address in each subnet wanted, and none elsewhere."""
-    held = await ports.addresses_of(db, [row["id"] for row in present])
-    subnet_ids = {one["subnet_id"] for one in wanted}
+    """Give each DHCP port an address in each requested subnet, and in no other."""
+    addresses = await ports.addresses_of(db, [row["id"] for row in present])
+    subnet_ids = {fixed_ip["subnet_id"] for fixed_ip in fixed_ips}
     changing = [
         row
         for row in present
-        if subnet_ids != {choice.subnet_id for choice in held.get(row["id"], ())}
+        if subnet_ids != {choice.subnet_id for choice in addresses.get(row["id"], ())}
     ]
     if not changing:
         return
     wishes = [
         (
             AddressRequest(
-                row["network_id"], row["mac_address"], DHCP, tuple(held.get(row["id"], ()))
+                row["network_id"], row["mac_address"], DHCP, tuple(addresses.get(row["id"], ()))
             ),
-            wanted,
+            fixed_ips,
         )
         for row in changing
     ]
@@ -132,15 +133,16 @@ async def _owner(db: Connection, network_id: str) -> str:
 
 
 async def routing_hosts(db: Connection, service: Service) -> list[str]:
-    """Hosts that may take routers: alive, and not closed by an operator; the one with the fewest routers first.
+    """Return the hosts that can accept routers, in order of preference.
 
-    Those whose machines carry physical networks come before the others. On these, external networks end in the machine, and the
-    API's own is the one that people are on.
+    A host must be alive and not disabled by an operator. Hosts that carry physical networks come
+    first. On other hosts, external networks end in the machine, so the API's own host comes next
+    because users work there. Ties go to the host with the fewest routers.
     """
     closed = {
         row["host"] for row in await rows.filter_by(db, AGENTS, kind=L3_AGENT, admin_state_up=False)
     }
-    found = {
+    rank_by_host = {
         str(row["host"]): 0 if row["physical"] else 1 if row["host"] == service.node else 2
         for row in await rows.fetch_all(db, sa.select(HOSTS))
         if alive(service, row) and row["host"] not in closed
@@ -149,11 +151,11 @@ async def routing_hosts(db: Connection, service: Service) -> list[str]:
     statement = sa.select(ROUTERS.c.host, sa.func.count()).group_by(ROUTERS.c.host)
     for name, count in (await db.execute(statement)).all():
         counts[str(name)] = int(count)
-    return sorted(found, key=lambda name: (found[name], counts.get(name, 0), name))
+    return sorted(rank_by_host, key=lambda name: (rank_by_host[name], counts.get(name, 0), name))
 
 
 async def place_router(db: Connection, row: Row, name: str) -> None:
-    """Let a router live on a host, with all its ports."""
+    """Move a router and all its ports to a host."""
     legs = (
         PORTS.c.device_id == row["id"],
         PORTS.c.device_owner.in_((ports.INTERFACE, ports.GATEWAY)),
@@ -165,7 +167,7 @@ async def place_router(db: Connection, row: Row, name: str) -> None:
 
 
 async def schedule_router(db: Connection, service: Service, router_id: str) -> None:
-    """Find a host for a router that has none; it stays without one while no agent is alive."""
+    """Assign a host to an unscheduled router. With no live agent, it stays unscheduled."""
     row = await rows.by_id(db, ROUTERS, router_id)
     assert row is not None
     if row["host"]:
@@ -176,14 +178,17 @@ async def schedule_router(db: Connection, service: Service, router_id: str) -> N
 
 
 async def lost_routers(db: Connection, service: Service) -> list[Row]:
-    """Routers in use whose host is none, or has been silent while another one was heard.
+    """Return the routers with ports that have no host or whose host is dead.
 
-    When the API or its database was away, all hosts were silent: whoever is heard first is the only one that seems alive.
+    A host counts as dead only if another host kept reporting during that time. After an outage of
+    the API or database, the first host to report would otherwise appear to be the only live one.
     """
-    every = await rows.fetch_all(db, sa.select(HOSTS))
+    host_rows = await rows.fetch_all(db, sa.select(HOSTS))
     lasting_us = service.now_us() - ALIVE_US
-    heard = any(alive(service, row) and row["started_us"] < lasting_us for row in every)
-    living = {row["host"] for row in every if alive(service, row) or not heard}
+    has_steady_host = any(
+        alive(service, row) and row["started_us"] < lasting_us for row in host_rows
+    )
+    live_hosts = {row["host"] for row in host_rows if alive(service, row) or not has_steady_host}
     has_leg = sa.exists().where(PORTS.c.device_id == ROUTERS.c.id)
-    statement = sa.select(ROUTERS).where(ROUTERS.c.host.not_in(living), has_leg)
+    statement = sa.select(ROUTERS).where(ROUTERS.c.host.not_in(live_hosts), has_leg)
     return await rows.fetch_all(db, statement.order_by(ROUTERS.c.id))

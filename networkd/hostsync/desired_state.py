@@ -1,7 +1,7 @@
-"""The whole state that a host should have, composed from rows. Pure.
+"""Composition of a host's complete desired state from database rows. Pure.
 
-Equal rows give an equal state with an equal version, whatever their order, so a host whose state has not changed is not
-bothered, and a restart on either side does no harm.
+Equal rows produce an equal state and version, regardless of their order. A host whose state is
+unchanged therefore receives no update, and a restart on either side is harmless.
 """
 
 from __future__ import annotations
@@ -38,27 +38,29 @@ GATEWAY = "network:router_gateway"
 
 
 class Rows(NamedTuple):
-    """What a host's state is made of: rows by id, and what belongs to them."""
+    """The database rows from which a host's desired state is composed."""
 
     networks: Mapping[str, Row]
     subnets: Mapping[str, Row]
-    ports: Mapping[str, Row]  # all of the networks
-    addresses: Mapping[str, list[Choice]]  # by port
-    port_groups: Mapping[str, list[str]]  # by port
-    routers: Mapping[str, Row]  # of the host
-    floating: Iterable[Row]  # of these routers
-    forwardings: Iterable[Row]  # with `outside`, their floating address, and its `router_id`
+    ports: Mapping[str, Row]  # All ports of these networks.
+    addresses: Mapping[str, list[Choice]]  # By port.
+    port_groups: Mapping[str, list[str]]  # By port.
+    routers: Mapping[str, Row]  # Routers scheduled to the host.
+    floating: Iterable[Row]  # Floating IPs of these routers.
+    # Each also has `outside` (its floating IP address) and that floating IP's `router_id`.
+    forwardings: Iterable[Row]
     groups: Mapping[str, Row]
-    rules: Mapping[str, Sequence[Row]]  # by group
+    rules: Mapping[str, Sequence[Row]]  # By security group.
     address_groups: Mapping[str, Row]
-    members: Mapping[str, tuple[str, ...]]  # addresses by group
-    tunnels: Mapping[str, str]  # tunnel addresses by host
-    keepers: Mapping[str, set[str]]  # hosts that have more guests than are known, by network
-    held: frozenset[str]  # ports and routers that the host has, as far as that is known
+    members: Mapping[str, tuple[str, ...]]  # Member addresses, by security group.
+    tunnels: Mapping[str, str]  # Tunnel addresses, by host.
+    # Hosts with retained ports that the database lacks, by network.
+    keepers: Mapping[str, set[str]]
+    held: frozenset[str]  # Ports and routers that the host is known to have.
 
 
 def compose(host: str, rows: Rows) -> HostState:
-    """The state of a host, with its version."""
+    """Return the desired state of a host. Its version is a digest of the content."""
     state = HostState(
         "",
         host,
@@ -73,7 +75,7 @@ def compose(host: str, rows: Rows) -> HostState:
 
 
 def _used(rows: Rows) -> set[str]:
-    """Routers with a leg; the others need nothing of a host."""
+    """Return the IDs of routers with a port. Other routers need nothing on a host."""
     return rows.routers.keys() & {port["device_id"] for port in rows.ports.values()}
 
 
@@ -90,7 +92,9 @@ def _network(host: str, rows: Rows, row: Row) -> Network:
     ]
     elsewhere = {port["host"] for port in ports} | rows.keepers.get(row["id"], set())
     elsewhere -= {host, ""}
-    own = [port["id"] for port in ports if port["device_owner"] == DHCP and port["host"] == host]
+    dhcp_port_ids = [
+        port["id"] for port in ports if port["device_owner"] == DHCP and port["host"] == host
+    ]
     return Network(
         id=row["id"],
         kind=row["kind"],
@@ -102,13 +106,13 @@ def _network(host: str, rows: Rows, row: Row) -> Network:
         subnets=tuple(map(subnet_of, subnets)),
         ports=tuple(_port(rows, port) for port in ports),
         peers=tuple(sorted(rows.tunnels[name] for name in elsewhere if rows.tunnels.get(name))),
-        dhcp_port=own[0] if own else "",
+        dhcp_port=dhcp_port_ids[0] if dhcp_port_ids else "",
         up=row["admin_state_up"],
     )
 
 
 def subnet_of(row: Row) -> Subnet:
-    """A subnet as it is told to others."""
+    """Convert a subnet row to its contract type."""
     return Subnet(
         id=row["id"],
         cidr=row["cidr"],
@@ -122,8 +126,8 @@ def subnet_of(row: Row) -> Subnet:
     )
 
 
-def _routes(found: Iterable[Row]) -> tuple[Route, ...]:
-    pairs = sorted((one["destination"], one["nexthop"]) for one in found)
+def _routes(routes: Iterable[Row]) -> tuple[Route, ...]:
+    pairs = sorted((route["destination"], route["nexthop"]) for route in routes)
     return tuple(Route(destination, nexthop) for destination, nexthop in pairs)
 
 
@@ -133,7 +137,8 @@ def _port(rows: Rows, row: Row) -> Port:
         network_id=row["network_id"],
         mac=row["mac_address"],
         addresses=tuple(
-            Address(one.subnet_id, one.address) for one in rows.addresses.get(row["id"], ())
+            Address(fixed_ip.subnet_id, fixed_ip.address)
+            for fixed_ip in rows.addresses.get(row["id"], ())
         ),
         owner=row["device_owner"],
         device_id=row["device_id"],
@@ -146,8 +151,8 @@ def _port(rows: Rows, row: Row) -> Port:
         ),
         groups=tuple(sorted(rows.port_groups.get(row["id"], ()))),
         options=tuple(
-            DhcpOption(one["opt_name"], one["opt_value"], int(one["ip_version"]))
-            for one in row["extra_dhcp_opts"]
+            DhcpOption(option["opt_name"], option["opt_value"], int(option["ip_version"]))
+            for option in row["extra_dhcp_opts"]
         ),
         hostname=row["dns_name"],
         project_id=row["project_id"],
@@ -157,13 +162,15 @@ def _port(rows: Rows, row: Row) -> Port:
 
 def _leg(rows: Rows, row: Row) -> RouterPort:
     choices = rows.addresses.get(row["id"], ())
-    cidrs = [rows.subnets[one.subnet_id]["cidr"] for one in choices]
+    cidrs = [rows.subnets[fixed_ip.subnet_id]["cidr"] for fixed_ip in choices]
     lengths = [ipaddress.ip_network(cidr).prefixlen for cidr in cidrs]
     return RouterPort(
         port_id=row["id"],
         network_id=row["network_id"],
         mac=row["mac_address"],
-        addresses=tuple((one.address, bits) for one, bits in zip(choices, lengths, strict=True)),
+        addresses=tuple(
+            (fixed_ip.address, bits) for fixed_ip, bits in zip(choices, lengths, strict=True)
+        ),
         cidrs=tuple(sorted(set(cidrs))),
     )
 
@@ -174,7 +181,7 @@ def _router(rows: Rows, row: Row) -> Router:
         for name in sorted(rows.ports)
         if rows.ports[name]["device_id"] == row["id"]
     ]
-    outer = next((one for one in legs if one["device_owner"] == GATEWAY), None)
+    outer = next((port for port in legs if port["device_owner"] == GATEWAY), None)
     hops = []
     if outer is not None:
         for choice in rows.addresses.get(outer["id"], ()):
@@ -184,36 +191,38 @@ def _router(rows: Rows, row: Row) -> Router:
     return Router(
         id=row["id"],
         up=row["admin_state_up"],
-        ports=tuple(_leg(rows, one) for one in legs if one["device_owner"] == INTERFACE),
+        ports=tuple(_leg(rows, port) for port in legs if port["device_owner"] == INTERFACE),
         gateway=None if outer is None else _leg(rows, outer),
         gateway_addresses=tuple(hops),
         translate=row["enable_snat"],
         routes=_routes(row["routes"]),
         floating=tuple(
-            FloatingAddress(one["id"], one["floating_ip_address"], one["fixed_ip_address"])
-            for one in sorted(rows.floating, key=lambda one: str(one["id"]))
-            if one["router_id"] == row["id"] and one["fixed_ip_address"]
+            FloatingAddress(entry["id"], entry["floating_ip_address"], entry["fixed_ip_address"])
+            for entry in sorted(rows.floating, key=lambda candidate: str(candidate["id"]))
+            if entry["router_id"] == row["id"] and entry["fixed_ip_address"]
         ),
         forwardings=tuple(
             Forwarding(
-                one["id"],
-                one["outside"],
-                one["protocol"],
-                (one["external_first"], one["external_last"]),
-                one["internal_ip_address"],
-                (one["internal_first"], one["internal_last"]),
+                entry["id"],
+                entry["outside"],
+                entry["protocol"],
+                (entry["external_first"], entry["external_last"]),
+                entry["internal_ip_address"],
+                (entry["internal_first"], entry["internal_last"]),
             )
-            for one in sorted(rows.forwardings, key=lambda one: str(one["id"]))
-            if one["router_id"] == row["id"]
+            for entry in sorted(rows.forwardings, key=lambda candidate: str(candidate["id"]))
+            if entry["router_id"] == row["id"]
         ),
         project_id=row["project_id"],
     )
 
 
 def _group(rows: Rows, row: Row) -> Group:
-    rules = sorted(rows.rules.get(row["id"], ()), key=lambda one: str(one["id"]))
+    rules = sorted(rows.rules.get(row["id"], ()), key=lambda rule_row: str(rule_row["id"]))
     return Group(
-        id=row["id"], stateful=row["stateful"], rules=tuple(_rule(rows, one) for one in rules)
+        id=row["id"],
+        stateful=row["stateful"],
+        rules=tuple(_rule(rows, rule_row) for rule_row in rules),
     )
 
 
@@ -226,7 +235,8 @@ def _rule(rows: Rows, row: Row) -> Rule:
     remote = row["remote_group_id"] or ""
     if group is not None:
         cidrs = sorted(cidr for cidr in group["addresses"] if (":" in cidr) == (version == 6))
-        if not cidrs:  # nobody is in it, which is not the same as anybody
+        # An empty address group must match no address, whereas an empty CIDR list would match all.
+        if not cidrs:
             remote = group["id"]
     return Rule(
         direction=row["direction"],

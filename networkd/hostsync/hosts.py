@@ -1,4 +1,4 @@
-"""Hosts in SQL: what one should have, what it has reported, and what follows from that."""
+"""Database operations for hosts: building desired state and recording reports."""
 
 from __future__ import annotations
 
@@ -22,8 +22,8 @@ from networkd.tables import host, network, port, router, security_group
 
 HOSTS = host.host
 PORTS = port.port
-REPORT_US = 4_000_000  # a report without news is written down this often
-GAP_US = 10_000_000  # after so long without one, a host has not been heard all the while
+REPORT_US = 4_000_000  # Interval at which an unchanged report is written to the database.
+GAP_US = 10_000_000  # A longer gap between reports resets the host's start time.
 
 
 async def _by_id(db: Connection, table: sa.Table, *where: sa.ColumnElement[bool]) -> dict[str, Row]:
@@ -32,9 +32,11 @@ async def _by_id(db: Connection, table: sa.Table, *where: sa.ColumnElement[bool]
 
 
 class HostSnapshot(NamedTuple):
-    """What a host should have as of a change, and the ids of what that is made of: when none of them changes, it stays so.
+    """A host's desired state as of change `number`, with the IDs that it depends on.
 
-    `held`: what it was told to have before (`networkd.hostsync.sent_state`).
+    The state stays valid until one of `things` changes.
+
+    `held` lists the ports and routers previously sent to the host (`networkd.hostsync.sent_state`).
     """
 
     state: HostState
@@ -44,16 +46,18 @@ class HostSnapshot(NamedTuple):
 
 
 async def look(db: Connection, service: Service, name: str) -> HostSnapshot:
-    """All that a host should have now.
+    """Build the current desired state of a host.
 
-    Of a network that is everything on it, of a router everything that leads through it, of a group its rules or its members' addresses.
+    A dependency on a network covers everything on it. A router covers everything routed through it,
+    and a security group covers its rules or its members' addresses.
     """
     routers = await _by_id(db, router.router, router.router.c.host == name)
-    legs = PORTS.c.device_owner.in_((ports.INTERFACE, ports.GATEWAY))  # others say what they like
+    # On other ports, clients can set any `device_id`.
+    legs = PORTS.c.device_owner.in_((ports.INTERFACE, ports.GATEWAY))
     here = sa.or_(PORTS.c.host == name, PORTS.c.device_id.in_(list(routers)) & legs)
     network_ids = {
-        str(one)
-        for one in (
+        str(network_id)
+        for network_id in (
             await db.execute(sa.select(PORTS.c.network_id).distinct().where(here))
         ).scalars()
     }
@@ -65,37 +69,45 @@ async def look(db: Connection, service: Service, name: str) -> HostSnapshot:
         ).items()
     }
     subnets = await _by_id(db, network.subnet, network.subnet.c.network_id.in_(network_ids))
-    every = await _by_id(db, PORTS, PORTS.c.network_id.in_(network_ids))
-    members = await ports.groups_of(db, every)
-    own = {
+    all_ports = await _by_id(db, PORTS, PORTS.c.network_id.in_(network_ids))
+    members = await ports.groups_of(db, all_ports)
+    local_groups = {
         group
-        for one in every.values()
-        if one["host"] == name
-        for group in members.get(one["id"], ())
+        for port_row in all_ports.values()
+        if port_row["host"] == name
+        for group in members.get(port_row["id"], ())
     }
-    rules = await security_groups.rules_of(db, sorted(own))
-    remote = {rule["remote_group_id"] for found in rules.values() for rule in found} - {None}
-    named = {rule["remote_address_group_id"] for found in rules.values() for rule in found} - {None}
+    rules = await security_groups.rules_of(db, sorted(local_groups))
+    remote = {rule["remote_group_id"] for group_rules in rules.values() for rule in group_rules} - {
+        None
+    }
+    address_group_ids = {
+        rule["remote_address_group_id"] for group_rules in rules.values() for rule in group_rules
+    } - {None}
     table = security_group.address_group
-    address_groups = await _by_id(db, table, table.c.id.in_(named))
+    address_groups = await _by_id(db, table, table.c.id.in_(address_group_ids))
     floating = await rows.fetch_all(
         db, sa.select(router.floatingip).where(router.floatingip.c.router_id.in_(list(routers)))
     )
     lists = await _members(db, remote)
-    lists.update({one: () for one, row in address_groups.items() if one not in lists and row})
+    lists.update(
+        {group_id: () for group_id, row in address_groups.items() if group_id not in lists and row}
+    )
     has = await sent_state.of_host(db, name)
     state = compose(
         name,
         Rows(
             networks=networks,
             subnets=subnets,
-            ports=every,
-            addresses=await ports.addresses_of(db, every),
+            ports=all_ports,
+            addresses=await ports.addresses_of(db, all_ports),
             port_groups=members,
             routers=routers,
             floating=floating,
             forwardings=await _forwardings(db, floating),
-            groups=await _by_id(db, security_groups.TABLE, security_groups.TABLE.c.id.in_(own)),
+            groups=await _by_id(
+                db, security_groups.TABLE, security_groups.TABLE.c.id.in_(local_groups)
+            ),
             rules=rules,
             address_groups=address_groups,
             members=lists,
@@ -107,8 +119,10 @@ async def look(db: Connection, service: Service, name: str) -> HostSnapshot:
             keepers=await sent_state.keepers(db),
         ),
     )
-    things = frozenset({name, *network_ids, *routers, *own, *remote, *named})
-    return HostSnapshot(state, things, await service.changes.last(db), has)
+    dependencies = frozenset(
+        {name, *network_ids, *routers, *local_groups, *remote, *address_group_ids}
+    )
+    return HostSnapshot(state, dependencies, await service.changes.last(db), has)
 
 
 async def _forwardings(db: Connection, floating: list[Row]) -> list[Row]:
@@ -126,8 +140,8 @@ async def _forwardings(db: Connection, floating: list[Row]) -> list[Row]:
 
 
 async def _members(db: Connection, group_ids: set[str]) -> dict[str, tuple[str, ...]]:
-    """Addresses and allowed pairs of all ports that have some groups."""
-    found: dict[str, set[str]] = {name: set() for name in group_ids}
+    """Return the addresses and allowed address pairs of each group's member ports."""
+    by_group: dict[str, set[str]] = {name: set() for name in group_ids}
     links, addresses = ports.GROUPS, ports.ADDRESSES
     statement = (
         sa.select(links.c.group_id, addresses.c.address)
@@ -135,30 +149,34 @@ async def _members(db: Connection, group_ids: set[str]) -> dict[str, tuple[str, 
         .where(links.c.group_id.in_(group_ids))
     )
     for name, text in (await db.execute(statement)).all():
-        found[name].add(text)
+        by_group[name].add(text)
     pairs = (
         sa.select(links.c.group_id, PORTS.c.allowed_address_pairs)
         .join(PORTS, PORTS.c.id == links.c.port_id)
         .where(links.c.group_id.in_(group_ids))
     )
     for name, allowed in (await db.execute(pairs)).all():
-        found[name].update(pair["ip_address"] for pair in allowed)
-    return {name: tuple(sorted(texts)) for name, texts in found.items()}
+        by_group[name].update(pair["ip_address"] for pair in allowed)
+    return {name: tuple(sorted(texts)) for name, texts in by_group.items()}
 
 
 async def faults_by_host(db: Connection) -> dict[str, dict[str, str]]:
-    """What hosts have said that they cannot make as it should be: why, by id of the thing, by host."""
+    """Return the faults that each host reported, as error messages by resource ID."""
     statement = sa.select(HOSTS.c.host, HOSTS.c.faults).order_by(HOSTS.c.host)
     return {name: dict(faults) for name, faults in (await db.execute(statement)).all()}
 
 
 async def faults(db: Connection) -> dict[str, str]:
-    """The same of all hosts together."""
-    return {key: why for one in (await faults_by_host(db)).values() for key, why in one.items()}
+    """Return the faults of all hosts combined, by resource ID."""
+    return {
+        key: reason
+        for host_faults in (await faults_by_host(db)).values()
+        for key, reason in host_faults.items()
+    }
 
 
 async def is_known(db: Connection, name: str) -> bool:
-    """Whether a host's agent has ever reported."""
+    """Return True if a host's agent has ever reported."""
     return await rows.count(db, HOSTS, HOSTS.c.host == name) > 0
 
 
@@ -177,17 +195,24 @@ def _columns(report: HostReport, now_us: int) -> Row:
 
 
 async def is_news(db: Connection, service: Service, name: str, report: HostReport) -> bool:
-    """Whether a report must be written down: it tells something new, the last one is old, or a router needs a host."""
+    """Return True if a report must be stored because it differs or the last is old.
+
+    Storing a report also reschedules routers that need a host.
+    """
     before = await rows.fetch_one(db, sa.select(HOSTS).where(HOSTS.c.host == name))
     now_us = service.now_us()
     if before is None or now_us - before["seen_us"] >= REPORT_US:
         return True
-    told = _columns(report, before["seen_us"])
-    return any(before[column] != value for column, value in told.items())
+    columns = _columns(report, before["seen_us"])
+    return any(before[column] != value for column, value in columns.items())
 
 
 async def record(db: Connection, service: Service, name: str, report: HostReport) -> bool:
-    """Take a report in: ports and routers are up or down by it. True when other hosts may be concerned."""
+    """Store a host's report and update the status of its ports and routers.
+
+    Returns:
+        True if the change may affect other hosts.
+    """
     now_us = service.now_us()
     before = await rows.fetch_one(db, sa.select(HOSTS).where(HOSTS.c.host == name))
     columns = _columns(report, now_us)
@@ -202,23 +227,32 @@ async def record(db: Connection, service: Service, name: str, report: HostReport
         before[column] != columns[column] for column in ("tunnel_address", "mtus")
     )
     moved = await _move_lost(db, service)
-    if report.version:  # without one the agent only says that it is there
+    if report.version:  # A report without a version only registers the agent.
         await quarantine.release(db, service.told, name, report)
         await sent_state.forget(db, service.told, name, report)
         if columns["kept"] != (before["kept"] if before else {}):
-            await service.changes.add(db, {one.network_id for one in report.kept.values()} | {name})
+            await service.changes.add(
+                db, {retained.network_id for retained in report.kept.values()} | {name}
+            )
         await quarantine.hold(db, name, report.kept)
-        known = {*before["ports"], *before["routers"]} if before else set()
-        if {*report.ports, *report.routers} - known - service.told.things(name, report.version):
-            await service.changes.add(db, [name])  # that may be elsewhere by now
+        previous_ids = {*before["ports"], *before["routers"]} if before else set()
+        if (
+            {*report.ports, *report.routers}
+            - previous_ids
+            - service.told.things(name, report.version)
+        ):
+            # The host reported a port or router that may have moved elsewhere.
+            await service.changes.add(db, [name])
         await _set_statuses(db, service, name, report)
     return changed or moved
 
 
 async def _add_agents(db: Connection, service: Service, name: str) -> None:
-    """Those that are not there: a host is new, or somebody has had one of its agents forgotten."""
-    held = {row["kind"] for row in await rows.filter_by(db, host.agent, host=name)}
-    for kind in [one for one in agent_scheduler.KINDS if one not in held]:
+    """Create the missing agent rows of a host that is new or had an agent deleted."""
+    existing_kinds = {row["kind"] for row in await rows.filter_by(db, host.agent, host=name)}
+    for kind in [
+        candidate for candidate in agent_scheduler.KINDS if candidate not in existing_kinds
+    ]:
         row = {
             "id": service.new_id(),
             "host": name,
@@ -231,7 +265,7 @@ async def _add_agents(db: Connection, service: Service, name: str) -> None:
 
 
 async def _move_lost(db: Connection, service: Service) -> bool:
-    """Routers without a living host get one, as long as there is one."""
+    """Reschedule routers that lack a live host. Return True if any router moved."""
     moved = False
     for row in await agent_scheduler.lost_routers(db, service):
         hosts = await agent_scheduler.routing_hosts(db, service)
@@ -243,15 +277,15 @@ async def _move_lost(db: Connection, service: Service) -> bool:
 
 async def _set_statuses(db: Connection, service: Service, name: str, report: HostReport) -> None:
     table = router.router
-    own = await rows.fetch_all(db, sa.select(table).where(table.c.host == name))
-    for row in own:
+    router_rows = await rows.fetch_all(db, sa.select(table).where(table.c.host == name))
+    for row in router_rows:
         up = row["id"] in report.routers
         if row["up"] != up:
             await rows.update(db, table, row["id"], {"up": up})
-    lasting = {row["id"] for row in own if row["id"] in report.routers}
+    active_routers = {row["id"] for row in router_rows if row["id"] in report.routers}
     for row in await rows.fetch_all(db, sa.select(PORTS).where(PORTS.c.host == name)):
-        known = service.told.may_know(name, report.version, row["id"])
-        wired = known and _wired(row, report, lasting)
+        was_sent = service.told.may_know(name, report.version, row["id"])
+        wired = was_sent and _wired(row, report, active_routers)
         event = (PortEvent.WIRED if wired else PortEvent.UNWIRED).value
         if row["status"] in event.sources:
             await rows.transition(db, PORTS, row["id"], event, {})
@@ -268,7 +302,7 @@ def _wired(row: Row, report: HostReport, routers: set[str]) -> bool:
 
 
 async def agents(db: Connection, service: Service) -> list[dict[str, Any]]:
-    """All agents with the row of their host under `_host`."""
+    """Return all agent rows, each with its host's row under `_host`."""
     hosts = {row["host"]: row for row in await rows.fetch_all(db, sa.select(HOSTS))}
     statement = sa.select(host.agent).order_by(host.agent.c.id)
     return [

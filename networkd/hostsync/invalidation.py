@@ -1,4 +1,7 @@
-"""Which hosts hear of a change: those whose state is made of something that it touches (`networkd.hostsync.hosts.look`). Others are not woken."""
+"""Notification of hosts about changes to their desired state.
+
+Only hosts whose state depends on a changed resource are woken (see `networkd.hostsync.hosts.look`).
+"""
 
 from __future__ import annotations
 
@@ -23,14 +26,15 @@ Query = sa.Select[Any]
 
 
 def _of(*columns: Column, by: Column | None = None) -> Iterable[Query]:
-    """These columns of rows that are found by their id, or by another column."""
+    """Return one query per column, selecting rows by ID or by the column `by`."""
     return [
-        sa.select(one).where((one.table.c.id if by is None else by).in_(NAMES)) for one in columns
+        sa.select(column).where((column.table.c.id if by is None else by).in_(NAMES))
+        for column in columns
     ]
 
 
 def _groups_on(networks: Query) -> Query:
-    """Security groups of all ports of some networks."""
+    """Return a query for the security groups of all ports on the given networks."""
     members = MEMBERS.join(PORTS, PORTS.c.id == MEMBERS.c.port_id)
     groups = sa.select(MEMBERS.c.group_id).select_from(members)
     return groups.where(PORTS.c.network_id.in_(networks))
@@ -38,19 +42,21 @@ def _groups_on(networks: Query) -> Query:
 
 HOMES = sa.select(SUBNETS.c.network_id).where(SUBNETS.c.id.in_(NAMES))
 PARENTS = sa.select(FORWARDINGS.c.floatingip_id).where(FORWARDINGS.c.id.in_(NAMES))
-# ids of what hosts know, by what the API calls a thing. Statements are made once, because making them takes longer than finding rows
+# Queries for the dependency IDs that a change affects, by API resource type. They are built once,
+# because building takes longer than executing them.
 KNOWN: Mapping[str, sa.CompoundSelect[Any]] = {
     kind: sa.union(*queries)
     for kind, queries in {
         "network": _of(network.network.c.id),
-        # ports may make addresses of it by themselves, which are in their groups
+        # Ports may get automatic addresses in the subnet, which changes their groups' member
+        # addresses.
         "subnet": [HOMES, _groups_on(HOMES)],
-        # its addresses count for its network, and wherever a rule names one of its groups
+        # A port's addresses affect its network and every rule that references one of its groups.
         "port": [
             *_of(PORTS.c.network_id, PORTS.c.host),
             *_of(MEMBERS.c.group_id, by=MEMBERS.c.port_id),
         ],
-        # the other hosts of its networks know where its legs are
+        # The other hosts on a router's networks need to know where its ports are.
         "router": [
             *_of(router.router.c.id, router.router.c.host),
             *_of(PORTS.c.network_id, by=PORTS.c.device_id),
@@ -68,13 +74,16 @@ UNKNOWN = frozenset({"subnetpool"})
 async def _known(db: Connection, kind: str, names: Sequence[str]) -> set[str]:
     if kind in UNKNOWN:
         return set()
-    found = await db.execute(KNOWN[kind], {"names": list(names)})
-    return {str(one) for one in found.scalars() if one}
+    result = await db.execute(KNOWN[kind], {"names": list(names)})
+    return {str(affected_id) for affected_id in result.scalars() if affected_id}
 
 
 @contextlib.asynccontextmanager
 async def changing(db: Connection, service: Service, kind: str, *names: str) -> AsyncIterator[None]:
-    """Things are changed or removed in this block, in the caller's transaction: hosts that know or knew of them hear of it."""
+    """Wrap an update or deletion, and notify the hosts affected before or after it.
+
+    The block runs in the caller's transaction.
+    """
     before = await _known(db, kind, names)
     yield
     await tell(db, service, kind, *names, before=before)
@@ -83,7 +92,10 @@ async def changing(db: Connection, service: Service, kind: str, *names: str) -> 
 async def tell(
     db: Connection, service: Service, kind: str, *names: str, before: set[str] | None = None
 ) -> None:
-    """Things are new, or as they are now (`before`: what hosts knew them by)."""
-    found = (before or set()) | await _known(db, kind, names)
-    if found:
-        await service.changes.add(db, found)
+    """Notify hosts that resources were created or changed.
+
+    `before` holds the dependency IDs that the resources affected before the change.
+    """
+    affected = (before or set()) | await _known(db, kind, names)
+    if affected:
+        await service.changes.add(db, affected)

@@ -1,7 +1,8 @@
-"""What hosts have, so that removing it is an order and never a gap in a list (`computed.hostsync.sent_state` is the same for guests and their devices).
+"""Record of the ports and routers sent to each host, which makes deletion explicit.
 
-A row is written before a host hears of a port or a router for the first time, and stays until the host has done without it. So a database
-that was put back to an older copy orders nothing away that was made since.
+A row is written before a port or router is first sent to a host, and stays until the host confirms
+its removal. A database restored from an older copy therefore never deletes resources that were
+created since. `computed.hostsync.sent_state` does the same for guests and their devices.
 """
 
 from __future__ import annotations
@@ -21,46 +22,53 @@ TABLE = host.told
 
 async def _told(db: Connection, name: str) -> set[str]:
     statement = sa.select(TABLE.c.thing_id).where(TABLE.c.host == name)
-    return {str(one) for one in (await db.execute(statement)).scalars()}
+    return {str(resource_id) for resource_id in (await db.execute(statement)).scalars()}
 
 
 async def of_host(db: Connection, name: str) -> frozenset[str]:
-    """Ports and routers that a host was told to have, and those that it has reported although they are elsewhere."""
+    """Return the ports and routers that were sent to a host.
+
+    This includes those that the host reported although they are bound elsewhere.
+    """
     reported = sa.select(host.host.c.ports, host.host.c.routers).where(host.host.c.host == name)
-    found = (await db.execute(reported)).one_or_none() or ((), ())
+    reported_ids = (await db.execute(reported)).one_or_none() or ((), ())
     return frozenset(
         await _told(db, name)
-        | await _elsewhere(db, port.port, name, found[0])
-        | await _elsewhere(db, router.router, name, found[1])
+        | await _elsewhere(db, port.port, name, reported_ids[0])
+        | await _elsewhere(db, router.router, name, reported_ids[1])
     )
 
 
-async def _elsewhere(db: Connection, table: sa.Table, name: str, things: Iterable[str]) -> set[str]:
-    """Those that are there, but not on this host."""
-    statement = sa.select(table.c.id).where(table.c.id.in_(list(things)), table.c.host != name)
-    return {str(one) for one in (await db.execute(statement)).scalars()}
+async def _elsewhere(db: Connection, table: sa.Table, name: str, ids: Iterable[str]) -> set[str]:
+    """Return the IDs that exist in `table` but are not bound to this host."""
+    statement = sa.select(table.c.id).where(table.c.id.in_(list(ids)), table.c.host != name)
+    return {str(resource_id) for resource_id in (await db.execute(statement)).scalars()}
 
 
 async def keepers(db: Connection) -> dict[str, set[str]]:
-    """Hosts that have guests of a network without having been told, by network."""
-    found: dict[str, set[str]] = {}
-    for name, kept in (await db.execute(sa.select(host.host.c.host, host.host.c.kept))).all():
-        for one in kept.values():
-            found.setdefault(one["network_id"], set()).add(name)
-    return found
+    """Return the hosts that retain guest ports unknown to the API, by network."""
+    by_network: dict[str, set[str]] = {}
+    for name, retained in (await db.execute(sa.select(host.host.c.host, host.host.c.kept))).all():
+        for retained_port in retained.values():
+            by_network.setdefault(retained_port["network_id"], set()).add(name)
+    return by_network
 
 
-async def remember(db: Connection, name: str, things: Collection[str]) -> None:
-    """A host is about to hear of these."""
-    fresh = sorted(set(things) - await _told(db, name))
-    await rows.insert_all(db, TABLE, [{"host": name, "thing_id": one} for one in fresh])
+async def remember(db: Connection, name: str, ids: Collection[str]) -> None:
+    """Record ports and routers that are about to be sent to a host."""
+    fresh = sorted(set(ids) - await _told(db, name))
+    await rows.insert_all(
+        db, TABLE, [{"host": name, "thing_id": resource_id} for resource_id in fresh]
+    )
 
 
-async def forget(db: Connection, told: SentVersions, name: str, report: HostReport) -> None:
-    """What is gone from a host that has done the last that it was told."""
-    wanted = told.last(name, report.version)
-    if wanted is None:
+async def forget(
+    db: Connection, sent_versions: SentVersions, name: str, report: HostReport
+) -> None:
+    """Delete the records of removed resources once a host has applied its last state."""
+    desired_ids = sent_versions.last(name, report.version)
+    if desired_ids is None:
         return
-    gone = await _told(db, name) - wanted - {*report.ports, *report.routers}
+    gone = await _told(db, name) - desired_ids - {*report.ports, *report.routers}
     if gone:
         await rows.delete(db, TABLE, TABLE.c.host == name, TABLE.c.thing_id.in_(gone))

@@ -1,7 +1,8 @@
-"""What hosts have been told, by version of their state: a report about a version speaks of that alone.
+"""In-memory record of the state versions sent to hosts.
 
-It is remembered for the last few versions of each host and lost with the process; a version that nobody remembers is
-taken to have held everything, because what it lacked would be told again soon.
+A report refers only to the contents of its version. The last few versions of each host are kept,
+and are lost when the process exits. An unknown version is assumed to have contained everything,
+because anything that it lacked would soon be sent again.
 """
 
 from __future__ import annotations
@@ -15,23 +16,23 @@ VERSIONS_MAX = 16
 
 
 class Version(NamedTuple):
-    """A state of a host: all its ports and routers, and the number of the last change that was taken into account."""
+    """The ports and routers of one sent state, and the last change number it includes."""
 
     things: frozenset[str]
     number: int
 
 
 class SentVersions:
-    """Versions by host, the last one told at the end."""
+    """The recently sent versions of each host, newest last."""
 
     def __init__(self) -> None:
         self._hosts: dict[str, OrderedDict[str, Version]] = {}
 
     def remember(self, state: HostState, number: int) -> None:
-        """A host is told a state, or has it already."""
+        """Record that a state is being sent to a host, or that the host already has it."""
         versions = self._hosts.setdefault(state.host, OrderedDict())
-        every = (port for network in state.networks for port in network.ports)
-        ports = frozenset(one.id for one in every if one.host == state.host)
+        all_ports = (port for network in state.networks for port in network.ports)
+        ports = frozenset(port.id for port in all_ports if port.host == state.host)
         versions[state.version] = Version(ports | state.own, number)
         versions.move_to_end(state.version)
         while len(versions) > VERSIONS_MAX:
@@ -42,22 +43,22 @@ class SentVersions:
         return None if versions is None else versions.get(version)
 
     def may_know(self, host: str, version: str, port_id: str) -> bool:
-        """Whether a host that has done what a version says may have known of a port."""
-        found = self._version(host, version)
-        return found is None or port_id in found.things
+        """Return True if a version contained a port, or if the version is unknown."""
+        sent = self._version(host, version)
+        return sent is None or port_id in sent.things
 
     def things(self, host: str, version: str) -> frozenset[str]:
-        """The ports and routers of a version, as far as anybody remembers."""
-        found = self._version(host, version)
-        return frozenset() if found is None else found.things
+        """Return the ports and routers of a version, or an empty set if it is unknown."""
+        sent = self._version(host, version)
+        return frozenset() if sent is None else sent.things
 
     def number(self, host: str, version: str) -> int:
-        """Which changes a host that has done a version knows of: all until this one; 0 when nobody remembers."""
-        found = self._version(host, version)
-        return 0 if found is None else found.number
+        """Return the last change number included in a version, or 0 if it is unknown."""
+        sent = self._version(host, version)
+        return 0 if sent is None else sent.number
 
     def last(self, host: str, version: str) -> frozenset[str] | None:
-        """The ports and routers of a version, if it is the last that the host was told."""
+        """Return a version's ports and routers if it is the latest sent, otherwise None."""
         versions = self._hosts.get(host)
         if not versions or next(reversed(versions)) != version:
             return None

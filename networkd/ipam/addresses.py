@@ -1,8 +1,9 @@
-"""Which addresses a port gets, and what a subnet may be made of. Pure.
+"""Address allocation for ports, and validation of subnet ranges. Pure.
 
-Subnets are looked at as spaces: a network, the pools that automatic choice draws from, and whether hosts make their
-addresses themselves (SLAAC, RFC 4862: prefix and modified EUI-64 of the MAC). A choice is made from the addresses
-that are taken, inside the transaction that takes one, so no two ports get the same.
+A subnet is modelled as a `Space`: a network, its allocation pools, and whether hosts autoconfigure
+their addresses. Autoconfiguration is SLAAC (RFC 4862), which combines the prefix with the modified
+EUI-64 of the MAC. Addresses are chosen inside the transaction that stores them, so no two ports get
+the same one.
 """
 
 from __future__ import annotations
@@ -20,11 +21,11 @@ from networkd.fault import NetworkFault, bad, in_use, invalid
 AUTOMATIC_MODES = frozenset({"slaac", "dhcpv6-stateless"})
 ROUTER_OWNERS = frozenset({"network:router_interface"})
 SLAAC_PREFIX = 64
-Range = tuple[int, int]  # first and last address, as numbers
+Range = tuple[int, int]  # First and last address, as integers.
 
 
 class Space(NamedTuple):
-    """A subnet, as far as addresses go."""
+    """The properties of a subnet that matter for address allocation."""
 
     id: str
     net: Net
@@ -34,14 +35,18 @@ class Space(NamedTuple):
 
 
 class Choice(NamedTuple):
-    """An address of a subnet."""
+    """An address allocated in a subnet."""
 
     subnet_id: str
     address: str
 
 
 class AddressRequest(NamedTuple):
-    """The port that wants addresses. `own`: those that it has already, which it may keep; `port_id`, when it is not new."""
+    """The port for which addresses are allocated.
+
+    `own` lists its current addresses, which it may keep. `port_id` is set only for an existing
+    port.
+    """
 
     network_id: str
     mac: str
@@ -54,18 +59,18 @@ Taken = Mapping[str, set[int]]
 
 
 def number(text: str) -> int:
-    """An address as a number."""
+    """Convert an IP address to an integer."""
     return int(ipaddress.ip_address(text))
 
 
 def written(value: int, net: Net) -> str:
-    """A number as an address of a network's version."""
+    """Format an integer as an address of the network's IP version."""
     kind = ipaddress.IPv4Address if net.version == 4 else ipaddress.IPv6Address
     return str(kind(value))
 
 
 def space_of(subnet: Mapping[str, Any]) -> Space:
-    """A subnet's row as a space."""
+    """Convert a subnet row to a `Space`."""
     return Space(
         subnet["id"],
         ipaddress.ip_network(subnet["cidr"]),
@@ -77,14 +82,14 @@ def space_of(subnet: Mapping[str, Any]) -> Space:
 
 
 def eui64(net: Net, mac: str) -> int:
-    """The address that a host with this MAC makes itself (RFC 4291, appendix A)."""
+    """Return the SLAAC address of a host with this MAC (RFC 4291, appendix A)."""
     octets = bytes.fromhex(mac.replace(":", ""))
     interface = bytes([octets[0] ^ 2]) + octets[1:3] + b"\xff\xfe" + octets[3:]
     return int(net.network_address) | int.from_bytes(interface, "big")
 
 
 def is_host(net: Net, value: int) -> bool:
-    """Whether a number is an address of the network that a host may have."""
+    """Return True if an integer is a usable host address in the network."""
     first, last = int(net.network_address), int(net.broadcast_address)
     if not first <= value <= last:
         return False
@@ -94,7 +99,7 @@ def is_host(net: Net, value: int) -> bool:
 
 
 def hosts_of(net: Net) -> Range:
-    """First and last address that hosts may have."""
+    """Return the first and last usable host address of a network."""
     first, last = int(net.network_address), int(net.broadcast_address)
     if net.num_addresses <= 2:
         return first, last
@@ -102,12 +107,12 @@ def hosts_of(net: Net) -> Range:
 
 
 def default_gateway(net: Net) -> str | None:
-    """The first address; none where there is no room for hosts beside it."""
+    """Return the first host address, or None if the network is too small for a gateway."""
     return written(hosts_of(net)[0], net) if net.num_addresses > 2 else None
 
 
 def default_pools(net: Net, gateway: str | None) -> list[dict[str, str]]:
-    """All addresses of hosts but the gateway's."""
+    """Return allocation pools that cover all host addresses except the gateway."""
     first, last = hosts_of(net)
     ranges = [(first, last)]
     if gateway is not None and first <= number(gateway) <= last:
@@ -123,22 +128,27 @@ def default_pools(net: Net, gateway: str | None) -> list[dict[str, str]]:
 def check_pools(
     net: Net, pools: Sequence[Mapping[str, str]], gateway: str | None
 ) -> list[dict[str, str]]:
-    """Allocation pools in order. Raises Fault 400 or 409 as Neutron does for what cannot be."""
+    """Validate allocation pools and return them sorted.
+
+    Raises:
+        Fault: As in Neutron, 400 for an invalid or out-of-bounds pool, or 409 if a pool overlaps
+            the gateway or another pool.
+    """
     ranges: list[Range] = []
     for pool in pools:
         start, end = ipaddress.ip_address(pool["start"]), ipaddress.ip_address(pool["end"])
-        shown = f"{start}-{end}"
+        pool_text = f"{start}-{end}"
         if start.version != net.version or end.version != net.version or int(start) > int(end):
-            raise bad(f"The allocation pool {shown} is not valid.", "InvalidAllocationPool")
+            raise bad(f"The allocation pool {pool_text} is not valid.", "InvalidAllocationPool")
         if not (is_host(net, int(start)) and is_host(net, int(end))):
             raise bad(
-                f"The allocation pool {shown} spans beyond the subnet cidr {net}.",
+                f"The allocation pool {pool_text} spans beyond the subnet cidr {net}.",
                 "OutOfBoundsAllocationPool",
             )
         if gateway is not None and int(start) <= number(gateway) <= int(end):
             raise in_use(
                 "GatewayConflictWithAllocationPools",
-                f"Gateway ip {gateway} conflicts with allocation pool {shown}.",
+                f"Gateway ip {gateway} conflicts with allocation pool {pool_text}.",
             )
         ranges.append((int(start), int(end)))
     ranges.sort()
@@ -153,17 +163,17 @@ def check_pools(
 
 
 def overlap(net: Net, others: Iterable[Net]) -> Net | None:
-    """The first of some networks that shares addresses with one."""
+    """Return the first of `others` that overlaps `net`, or None."""
     return next(
         (other for other in others if other.version == net.version and net.overlaps(other)), None
     )
 
 
-def free(space: Space, taken: set[int]) -> int | None:
-    """The lowest address of the pools that nobody has."""
+def free(space: Space, used: set[int]) -> int | None:
+    """Return the lowest unused address in the allocation pools, or None."""
     for first, last in space.pools:
         value = first
-        while value <= last and value in taken:
+        while value <= last and value in used:
             value += 1
         if value <= last:
             return value
@@ -171,59 +181,63 @@ def free(space: Space, taken: set[int]) -> int | None:
 
 
 def suits(space: Space, owner: str) -> bool:
-    """Whether ports of an owner may have addresses of a subnet by themselves (its service types)."""
+    """Return True if a subnet's service types allow automatic allocation to an owner."""
     return not space.service_types or any(owner.startswith(kind) for kind in space.service_types)
 
 
 def allocate(
     spaces: Sequence[Space],
-    taken: Taken,
+    allocated: Taken,
     requested: Sequence[Mapping[str, str]] | None,
-    asking: AddressRequest,
+    request: AddressRequest,
 ) -> list[Choice]:
-    """The addresses of a port. `requested` is its `fixed_ips`; with None one address of each version is chosen.
+    """Allocate the addresses of a port.
 
-    Subnets whose hosts make their addresses themselves always add theirs, except to routers. Raises Fault 400 for what the
-    subnets do not hold, 409 for what is taken (IpAddressInUse) or when nothing is left (IpAddressGenerationFailure).
+    `requested` is the port's `fixed_ips`. If it is None, one address of each IP version is chosen.
+    Autoconfigured subnets always add their address, except to router interfaces.
+
+    Raises:
+        Fault: 400 for an address outside the subnets, or 409 if an address is in use
+            (IpAddressInUse) or none is left (IpAddressGenerationFailure).
     """
-    return allocate_all(spaces, taken, [(asking, requested)])[0]
+    return allocate_all(spaces, allocated, [(request, requested)])[0]
 
 
 def allocate_all(
     spaces: Sequence[Space],
-    taken: Taken,
+    allocated: Taken,
     wishes: Iterable[tuple[AddressRequest, Sequence[Mapping[str, str]] | None]],
 ) -> list[list[Choice]]:
-    """The addresses of several ports that are made together; see `allocate`."""
-    used = {space.id: set(taken.get(space.id, ())) for space in spaces}
-    return [_allocated(spaces, used, requested, asking) for asking, requested in wishes]
+    """Allocate addresses for several ports that are created together. See `allocate`."""
+    used = {space.id: set(allocated.get(space.id, ())) for space in spaces}
+    return [_allocated(spaces, used, requested, request) for request, requested in wishes]
 
 
 def _allocated(
     spaces: Sequence[Space],
     used: dict[str, set[int]],
     requested: Sequence[Mapping[str, str]] | None,
-    asking: AddressRequest,
+    request: AddressRequest,
 ) -> list[Choice]:
-    for choice in asking.own:
+    for choice in request.own:
         used.get(choice.subnet_id, set()).discard(number(choice.address))
     chosen: list[Choice] = []
     if requested is None:
-        chosen += _automatic(spaces, used, asking)
+        chosen += _automatic(spaces, used, request)
     else:
-        # explicit addresses first, so that an automatic choice does not take them
-        for item in sorted(requested, key=lambda one: "ip_address" not in one):
-            chosen.append(_requested(spaces, used, item, asking))
-    if asking.owner not in ROUTER_OWNERS:
-        named = {choice.subnet_id for choice in chosen}
+        # Allocate explicit addresses first, so that automatic allocation cannot take them.
+        for item in sorted(requested, key=lambda fixed_ip: "ip_address" not in fixed_ip):
+            chosen.append(_requested(spaces, used, item, request))
+    if request.owner not in ROUTER_OWNERS:
+        chosen_subnets = {choice.subnet_id for choice in chosen}
         for space in spaces:
-            if space.automatic and space.id not in named and suits(space, asking.owner):
-                chosen.append(_take(space, used, eui64(space.net, asking.mac), asking))
+            if space.automatic and space.id not in chosen_subnets and suits(space, request.owner):
+                chosen.append(_take(space, used, eui64(space.net, request.mac), request))
     return chosen
 
 
 def _automatic(
-    spaces: Sequence[Space], used: dict[str, set[int]], asking: AddressRequest
+    spaces: Sequence[Space], used: dict[str, set[int]], request: AddressRequest
 ) -> list[Choice]:
     chosen = []
     for version in (4, 6):
@@ -231,31 +245,31 @@ def _automatic(
             space
             for space in spaces
             if space.net.version == version
-            and (not space.automatic or asking.owner in ROUTER_OWNERS)
-            and suits(space, asking.owner)
+            and (not space.automatic or request.owner in ROUTER_OWNERS)
+            and suits(space, request.owner)
         ]
-        # a subnet that names the owner goes before those for everybody
+        # Prefer a subnet whose service types name the owner over unrestricted subnets.
         fitting.sort(key=lambda space: not space.service_types)
         if fitting:
-            chosen.append(_from_pools(fitting, used, asking))
+            chosen.append(_from_pools(fitting, used, request))
     return chosen
 
 
 def _from_pools(
-    fitting: Sequence[Space], used: dict[str, set[int]], asking: AddressRequest
+    fitting: Sequence[Space], used: dict[str, set[int]], request: AddressRequest
 ) -> Choice:
     for space in fitting:
-        for own in asking.own:
-            value = number(own.address)
-            if own.subnet_id == space.id and value not in used[space.id]:
-                return _take(space, used, value, asking)
-        found = free(space, used[space.id])
-        if found is not None:
-            return _take(space, used, found, asking)
+        for current in request.own:
+            value = number(current.address)
+            if current.subnet_id == space.id and value not in used[space.id]:
+                return _take(space, used, value, request)
+        lowest_free = free(space, used[space.id])
+        if lowest_free is not None:
+            return _take(space, used, lowest_free, request)
     raise NetworkFault(
         409,
         "IpAddressGenerationFailure",
-        f"No more IP addresses available on network {asking.network_id}.",
+        f"No more IP addresses available on network {request.network_id}.",
     )
 
 
@@ -263,20 +277,20 @@ def _requested(
     spaces: Sequence[Space],
     used: dict[str, set[int]],
     item: Mapping[str, str],
-    asking: AddressRequest,
+    request: AddressRequest,
 ) -> Choice:
     text = item.get("ip_address")
     if "subnet_id" in item:
-        found = next((space for space in spaces if space.id == item["subnet_id"]), None)
-        if found is None:
+        target_space = next((space for space in spaces if space.id == item["subnet_id"]), None)
+        if target_space is None:
             raise invalid(
-                f"Failed to create port on network {asking.network_id}, because fixed_ips included"
+                f"Failed to create port on network {request.network_id}, because fixed_ips included"
                 f" invalid subnet {item['subnet_id']}."
             )
     elif text is not None:
         address = ipaddress.ip_address(text)
-        found = next((space for space in spaces if address in space.net), None)
-        if found is None:
+        target_space = next((space for space in spaces if address in space.net), None)
+        if target_space is None:
             raise bad(
                 f"IP address {text} is not a valid IP for any of the subnets on the specified network.",
                 "InvalidIpForNetwork",
@@ -284,49 +298,51 @@ def _requested(
     else:
         raise invalid("IP allocation requires subnet_id or ip_address.")
     if text is not None:
-        return _explicit(found, used, text, asking)
-    if found.automatic and asking.owner not in ROUTER_OWNERS:
-        return _take(found, used, eui64(found.net, asking.mac), asking)
-    return _from_pools([found], used, asking)
+        return _explicit(target_space, used, text, request)
+    if target_space.automatic and request.owner not in ROUTER_OWNERS:
+        return _take(target_space, used, eui64(target_space.net, request.mac), request)
+    return _from_pools([target_space], used, request)
 
 
-def _explicit(space: Space, used: dict[str, set[int]], text: str, asking: AddressRequest) -> Choice:
+def _explicit(
+    space: Space, used: dict[str, set[int]], text: str, request: AddressRequest
+) -> Choice:
     address: Ip = ipaddress.ip_address(text)
     if address not in space.net or not is_host(space.net, int(address)):
         raise bad(
             f"IP address {text} is not a valid IP for the specified subnet.", "InvalidIpForSubnet"
         )
-    own = int(address) == eui64(space.net, asking.mac)
-    if space.automatic and asking.owner not in ROUTER_OWNERS and not own:
+    is_eui64 = int(address) == eui64(space.net, request.mac)
+    if space.automatic and request.owner not in ROUTER_OWNERS and not is_eui64:
         raise invalid(
             f"IPv6 address {text} can not be directly assigned to a port on subnet {space.id} since the"
             " subnet is configured for automatic addresses."
         )
-    return _take(space, used, int(address), asking)
+    return _take(space, used, int(address), request)
 
 
-def _take(space: Space, used: dict[str, set[int]], value: int, asking: AddressRequest) -> Choice:
+def _take(space: Space, used: dict[str, set[int]], value: int, request: AddressRequest) -> Choice:
     text = written(value, space.net)
     if value in used[space.id]:
         raise in_use(
             "IpAddressInUse",
-            f"Unable to complete operation for network {asking.network_id}. The IP address {text} is in use.",
+            f"Unable to complete operation for network {request.network_id}. The IP address {text} is in use.",
         )
     used[space.id].add(value)
     return Choice(space.id, text)
 
 
 def compacted(prefixes: Iterable[str]) -> list[str]:
-    """The same addresses in as few prefixes as there can be, in order. All are of one version."""
+    """Collapse prefixes of one IP version into the shortest sorted list."""
     nets: list[Any] = [ipaddress.ip_network(prefix) for prefix in prefixes]
     return [str(net) for net in ipaddress.collapse_addresses(nets)]
 
 
-def cut(prefixes: Iterable[str], taken: Iterable[str], length: int) -> str | None:
-    """The lowest network of so many bits inside some prefixes that shares nothing with what is taken."""
-    held = sorted(
+def cut(prefixes: Iterable[str], allocated: Iterable[str], length: int) -> str | None:
+    """Return the lowest free CIDR of the given length within the prefixes, or None."""
+    used_ranges = sorted(
         (int(net.network_address), int(net.broadcast_address))
-        for net in map(ipaddress.ip_network, taken)
+        for net in map(ipaddress.ip_network, allocated)
     )
     for prefix in sorted(
         map(ipaddress.ip_network, prefixes), key=lambda net: int(net.network_address)
@@ -335,7 +351,7 @@ def cut(prefixes: Iterable[str], taken: Iterable[str], length: int) -> str | Non
             continue
         size = 1 << (prefix.max_prefixlen - length)
         start, last = int(prefix.network_address), int(prefix.broadcast_address)
-        for low, high in held:
+        for low, high in used_ranges:
             if high >= start and low <= start + size - 1:
                 start = -(-(high + 1) // size) * size
         if start + size - 1 <= last:
@@ -344,7 +360,10 @@ def cut(prefixes: Iterable[str], taken: Iterable[str], length: int) -> str | Non
 
 
 def outside(nets: Iterable[str], prefixes: Iterable[str]) -> str | None:
-    """The first of some networks that does not lie in one of some prefixes, which share no addresses (`compacted`)."""
+    """Return the first network that is not contained in any prefix, or None.
+
+    The prefixes must not overlap (see `compacted`).
+    """
     ranges = sorted(map(_range, prefixes))
     for net in nets:
         version, first, last = _range(net)
@@ -355,7 +374,7 @@ def outside(nets: Iterable[str], prefixes: Iterable[str]) -> str | None:
 
 
 def without(prefixes: Iterable[str], gone: Iterable[str]) -> list[str]:
-    """Prefixes of one version with some addresses taken out, in as few as there can be."""
+    """Subtract `gone` from prefixes of one IP version and return the compacted rest."""
     cuts = sorted(map(_range, gone))
     rest: list[str] = []
     for net in map(ipaddress.ip_network, prefixes):
@@ -369,14 +388,14 @@ def without(prefixes: Iterable[str], gone: Iterable[str]) -> list[str]:
 
 
 def _between(first: int, last: int, net: Net) -> list[str]:
-    """All addresses from one to another as prefixes."""
+    """Return the prefixes that cover the addresses from `first` to `last`."""
     if first > last:
         return []
     ends: list[Any] = [ipaddress.ip_address(written(value, net)) for value in (first, last)]
-    return [str(one) for one in ipaddress.summarize_address_range(*ends)]
+    return [str(prefix) for prefix in ipaddress.summarize_address_range(*ends)]
 
 
 def _range(text: str) -> tuple[int, int, int]:
-    """Version, first and last address of a network."""
+    """Return the IP version, first address and last address of a CIDR."""
     net = ipaddress.ip_network(text)
     return net.version, int(net.network_address), int(net.broadcast_address)

@@ -1,6 +1,7 @@
-"""Free addresses in SQL: the lowest ones of a subnet, found without reading all that are taken.
+"""SQL search for a subnet's lowest free addresses without reading all allocations.
 
-Many writers wait for the transaction that takes one, and a subnet may hold thousands.
+Many writers wait for the allocating transaction, and a subnet may have thousands of addresses in
+use.
 """
 
 from __future__ import annotations
@@ -22,45 +23,51 @@ READ_AT_ONCE = 100
 async def taken_among(
     db: Connection, spaces: Sequence[Space], addresses: Iterable[str]
 ) -> dict[str, set[int]]:
-    """Those of some addresses that ports have, by subnet."""
-    found: dict[str, set[int]] = {space.id: set() for space in spaces}
-    octets = {ipaddress.ip_address(one).packed.hex() for one in addresses}
+    """Return the subset of `addresses` that ports use, as integers by subnet ID."""
+    by_subnet: dict[str, set[int]] = {space.id: set() for space in spaces}
+    octets = {ipaddress.ip_address(address).packed.hex() for address in addresses}
     if not octets:
-        return found
+        return by_subnet
     statement = sa.select(TABLE.c.subnet_id, TABLE.c.packed).where(
-        TABLE.c.subnet_id.in_(found), TABLE.c.packed.in_(octets)
+        TABLE.c.subnet_id.in_(by_subnet), TABLE.c.packed.in_(octets)
     )
     for subnet_id, packed in (await db.execute(statement)).all():
-        found[subnet_id].add(int(packed, 16))
-    return found
+        by_subnet[subnet_id].add(int(packed, 16))
+    return by_subnet
 
 
 async def free_in(db: Connection, space: Space, count: int) -> tuple[Range, ...]:
-    """The lowest free addresses of a subnet's pools: at least so many, or all that there are."""
-    found: list[Range] = []
+    """Return ranges with at least the `count` lowest free addresses in a subnet's pools.
+
+    If fewer are free, return all of them.
+    """
+    ranges: list[Range] = []
     for first, last in space.pools:
         low = first
         while low <= last and count > 0:
-            taken = await _taken_from(db, space, low, last)
-            for value in [*taken, last + 1] if len(taken) < READ_AT_ONCE else taken:
+            used = await _taken_from(db, space, low, last)
+            for value in [*used, last + 1] if len(used) < READ_AT_ONCE else used:
                 if value > low:
-                    found.append((low, value - 1))
+                    ranges.append((low, value - 1))
                     count -= value - low
                 low = value + 1
             if low <= last and count > 0:
                 low = await _first_free(db, space, low, last)
-    return tuple(found)
+    return tuple(ranges)
 
 
 async def _taken_from(db: Connection, space: Space, first: int, last: int) -> list[int]:
-    """The next taken addresses, in order."""
+    """Return the next batch of used addresses in a range, in order."""
     statement = sa.select(TABLE.c.packed).where(*_between(space, first, last))
-    found = await db.execute(statement.order_by(TABLE.c.packed).limit(READ_AT_ONCE))
-    return [int(packed, 16) for packed in found.scalars()]
+    result = await db.execute(statement.order_by(TABLE.c.packed).limit(READ_AT_ONCE))
+    return [int(packed, 16) for packed in result.scalars()]
 
 
 async def _first_free(db: Connection, space: Space, first: int, last: int) -> int:
-    """The first address that nobody has, or the one after the last: by halves, because as many are taken before it as there are addresses."""
+    """Return the first free address in a range, or `last` + 1 if there is none.
+
+    The binary search relies on a fully used range having as many rows as addresses.
+    """
     span = await rows.count(db, TABLE, *_between(space, first, last))
     while span:
         half = (span + 1) // 2

@@ -1,7 +1,11 @@
-"""Addresses that have left a host, where a machine or a router may still use them: nobody else gets them until that host has taken them away.
+"""Quarantine for addresses that left a host where they may still be in use.
 
-Whoever deletes a port under a server is answered at once; the server's host hears of it a moment later, or much later when it is cut off.
-An address is written down when it leaves the host, whether its port goes or stays: when that goes later, no row says any more where it was.
+A quarantined address is not reallocated until that host confirms its removal. Deleting a server's
+port returns immediately, but the host learns of it a moment later, or much later if it is
+disconnected.
+
+An address is recorded as soon as it leaves the host, even if its port remains. If the port is
+deleted later, no other row would show the former host.
 """
 
 from __future__ import annotations
@@ -23,7 +27,7 @@ TABLE = port.quarantine
 PORTS, ADDRESSES, SUBNETS = port.port, port.address, network.subnet
 FLOATING, ROUTERS, HOSTS = router.floatingip, router.router, host.host
 Condition = sa.ColumnElement[bool]
-# hosts without an agent are told nothing and say nothing
+# Hosts without an agent are excluded, because they receive no state and never report.
 HELD = sa.select(
     ADDRESSES.c.subnet_id, ADDRESSES.c.address, ADDRESSES.c.port_id, HOSTS.c.host
 ).select_from(ADDRESSES)
@@ -31,7 +35,8 @@ OF_PORTS = (
     HELD.join(PORTS, PORTS.c.id == ADDRESSES.c.port_id)
     .join(HOSTS, HOSTS.c.host == PORTS.c.host)
     .join(SUBNETS, SUBNETS.c.id == ADDRESSES.c.subnet_id)
-    # what serves a subnet is needed again at once: by the next router, or on the host to which the last guest has moved
+    # DHCP and gateway addresses are exempt. The next router, or the host that the last guest moved
+    # to, needs them immediately.
     .where(
         PORTS.c.device_owner != "network:dhcp",
         (PORTS.c.device_owner != "network:router_interface")
@@ -46,52 +51,55 @@ OF_FLOATING = (
 
 
 async def add_ports(db: Connection, *which: Condition) -> None:
-    """These addresses of ports are about to leave their hosts."""
+    """Quarantine the matching port addresses, which are about to leave their hosts."""
     await _add(db, OF_PORTS.where(*which))
 
 
 async def add_floating(db: Connection, *which: Condition) -> None:
-    """These floating addresses are about to leave the hosts of their routers."""
+    """Quarantine the matching floating IPs, which are about to leave their routers' hosts."""
     await _add(db, OF_FLOATING.where(*which))
 
 
 async def _add(db: Connection, leaving: sa.Select[Any]) -> None:
-    if not (found := await rows.fetch_all(db, leaving)):
+    if not (leaving_rows := await rows.fetch_all(db, leaving)):
         return
     last = (await db.execute(sa.select(sa.func.max(host.change.c.number)))).scalar()
     key = sa.tuple_(TABLE.c.subnet_id, TABLE.c.address, TABLE.c.host)
-    again = [(one["subnet_id"], one["address"], one["host"]) for one in found]
+    again = [(row["subnet_id"], row["address"], row["host"]) for row in leaving_rows]
     await rows.delete(db, TABLE, key.in_(again))
-    await rows.insert_all(db, TABLE, [{**one, "number": last or 0} for one in found])
+    await rows.insert_all(db, TABLE, [{**row, "number": last or 0} for row in leaving_rows])
 
 
 async def lift(db: Connection, holder: Row) -> None:
-    """The machine that had a port on its host has let go of it; other hosts that it has left have not said so."""
+    """End the quarantine of a port's addresses on its host after the guest released it.
+
+    Entries for the port's former hosts remain until those hosts confirm.
+    """
     await rows.delete(db, TABLE, TABLE.c.port_id == holder["id"], TABLE.c.host == holder["host"])
 
 
-async def hold(db: Connection, name: str, kept: Mapping[str, RetainedPort]) -> None:
-    """A host has ports of which nobody knows: so are their addresses used, unless somebody has got them already."""
-    wanted = {
-        (one.subnet_id, one.address): port_id
-        for port_id, found in kept.items()
-        for one in found.addresses
+async def hold(db: Connection, name: str, retained: Mapping[str, RetainedPort]) -> None:
+    """Quarantine the addresses of a host's retained ports, unless already allocated."""
+    port_by_address = {
+        (fixed_ip.subnet_id, fixed_ip.address): port_id
+        for port_id, retained_port in retained.items()
+        for fixed_ip in retained_port.addresses
     }
-    if not wanted:
+    if not port_by_address:
         return
-    subnets = {subnet_id for subnet_id, _ in wanted}
-    known = sa.select(network.subnet.c.id).where(network.subnet.c.id.in_(subnets))
-    taken = {
+    subnets = {subnet_id for subnet_id, _ in port_by_address}
+    subnet_query = sa.select(network.subnet.c.id).where(network.subnet.c.id.in_(subnets))
+    unavailable = {
         (subnet_id, address)
         for table in (TABLE, port.address)
         for subnet_id, address in (await db.execute(_pairs(table, subnets))).all()
     }
-    there = set((await db.execute(known)).scalars())
+    existing_subnets = set((await db.execute(subnet_query)).scalars())
     columns = {"host": name, "number": 0}
     fresh = [
-        {"subnet_id": one[0], "address": one[1], "port_id": port_id, **columns}
-        for one, port_id in wanted.items()
-        if one[0] in there and one not in taken
+        {"subnet_id": key[0], "address": key[1], "port_id": port_id, **columns}
+        for key, port_id in port_by_address.items()
+        if key[0] in existing_subnets and key not in unavailable
     ]
     await rows.insert_all(db, TABLE, fresh)
 
@@ -102,24 +110,32 @@ def _pairs(table: sa.Table, subnets: Collection[str]) -> sa.Select[Any]:
 
 
 async def among(
-    db: Connection, spaces: Sequence[Space], own: Collection[str]
+    db: Connection, spaces: Sequence[Space], exempt_ports: Collection[str]
 ) -> dict[str, set[int]]:
-    """Addresses of some subnets that are not to be given yet; ports may have their own back."""
-    found: dict[str, set[int]] = {space.id: set() for space in spaces}
+    """Return the quarantined addresses by subnet ID.
+
+    The addresses of `exempt_ports` are omitted, because a port may reclaim its own.
+    """
+    by_subnet: dict[str, set[int]] = {space.id: set() for space in spaces}
     statement = sa.select(TABLE.c.subnet_id, TABLE.c.address).where(
-        TABLE.c.subnet_id.in_(found), TABLE.c.port_id.not_in(own)
+        TABLE.c.subnet_id.in_(by_subnet), TABLE.c.port_id.not_in(exempt_ports)
     )
     for subnet_id, address in (await db.execute(statement)).all():
-        found[subnet_id].add(number(address))
-    return found
+        by_subnet[subnet_id].add(number(address))
+    return by_subnet
 
 
-async def release(db: Connection, told: SentVersions, name: str, report: HostReport) -> None:
-    """Free what a host has taken away: it has done what it was told since, and has no port wired that is gone from it."""
-    done = TABLE.c.number < told.number(name, report.version)
-    found = sa.select(TABLE.c.port_id).where(TABLE.c.host == name, done)
-    if not (since := set((await db.execute(found)).scalars())):
+async def release(
+    db: Connection, sent_versions: SentVersions, name: str, report: HostReport
+) -> None:
+    """Release the quarantined addresses that a host's report shows to be removed.
+
+    The host must have applied a later state, and must no longer report the departed port as wired.
+    """
+    done = TABLE.c.number < sent_versions.number(name, report.version)
+    releasable_query = sa.select(TABLE.c.port_id).where(TABLE.c.host == name, done)
+    if not (since := set((await db.execute(releasable_query)).scalars())):
         return
-    lasting = sa.select(PORTS.c.id).where(PORTS.c.id.in_(since), PORTS.c.host == name)
-    wired = since & set(report.ports) - set((await db.execute(lasting)).scalars())
+    still_bound = sa.select(PORTS.c.id).where(PORTS.c.id.in_(since), PORTS.c.host == name)
+    wired = since & set(report.ports) - set((await db.execute(still_bound)).scalars())
     await rows.delete(db, TABLE, TABLE.c.host == name, done, TABLE.c.port_id.in_(since - wired))

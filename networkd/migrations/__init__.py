@@ -1,4 +1,4 @@
-"""Alembic migrations of Networking. HEAD is the newest revision; a test keeps it true."""
+"""Alembic migrations for networking. HEAD is the newest revision, which a test verifies."""
 
 from __future__ import annotations
 

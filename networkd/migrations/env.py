@@ -1,4 +1,4 @@
-"""What Alembic runs."""
+"""Alembic entry point for the networking migrations."""
 
 from __future__ import annotations
 

@@ -1,1 +1,4 @@
-"""What a host's state means for its kernel: namespaces, devices, addresses, rules and files, as plain values."""
+"""Translation of desired state into namespaces, devices, addresses, rules and files.
+
+The results are plain values.
+"""

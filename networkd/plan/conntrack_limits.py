@@ -1,15 +1,18 @@
-"""Whose a tracked connection is, and how many a project may have. Pure.
+"""Ownership of tracked connections, and per-project connection limits. Pure.
 
-All guests of a host share one table of tracked connections. The mark of each says which port began it (upper half) and which one it
-was begun to (lower half), so answers reach nobody who has only taken over an address, and all of a port can be forgotten at once.
+All guests of a host share one conntrack table. The upper half of a connection's mark identifies the
+initiating port, and the lower half the destination port. Replies therefore never reach a port that
+merely took over an address, and all of a port's connections can be deleted at once.
 
-A project has a share of the table: as many connections at a time, and as many new ones a second, as leave room for others. The first
-packet of each is counted for the project of the guest or router that begins it, or else that is spoken to, or else of the network. On
-networks of another project (shared ones, and external ones, where all routers meet) it has a share beside its own, so an
-administrator's guests in the networks of several tenants take nothing from one another.
+Each project gets a share of the table: a limit on concurrent connections and on new connections per
+second. The first packet is charged to the project of the initiating guest or router, else that of
+the destination, else that of the network.
 
-The kernel walks a list to count, so a share is counted in parts, of which `ct id` chooses one: with a single list of 16,384 each new
-connection took 660 µs.
+On another project's network (shared or external), a project gets a separate share. An
+administrator's guests in several tenants' networks therefore do not compete with each other.
+
+The kernel counts by walking a list, so each share is split into buckets selected by `ct id`. With a
+single list of 16,384 entries, each new connection took 660 µs.
 """
 
 from __future__ import annotations
@@ -22,13 +25,18 @@ from networkd.plan import names
 from networkd.plan.plan import Table
 
 FAMILY, NAME = "inet", "rs_shares"
-BEGAN, SPOKEN_TO = 0x7FFF0000, 0x00007FFF  # halves of a connection's mark
-COUNTED = 0x80000000  # its first packet has passed here; older connections have no owner yet
-SHARE = 8  # a project has an eighth of the table, and as much again of what has just ended
-PART_MAX = 32  # connections in one part
+# Halves of a connection's mark: the initiating port and the destination port.
+BEGAN, SPOKEN_TO = 0x7FFF0000, 0x00007FFF
+# Set once the first packet has passed this table. Older connections have no owner yet.
+COUNTED = 0x80000000
+# A project gets an eighth of the table, and as much again for recently closed connections.
+SHARE = 8
+PART_MAX = 32  # Connections per bucket.
 PARTS_MAX = 1 << 16
-CLOSED_S = 10  # how long the kernel keeps what has ended, which is not counted: so much of a rate is in the table
-SETTINGS = {  # seconds; what is silent for longer has ended (RFC 5382 section 5, RFC 4787 section 4.3)
+# How long the kernel keeps closed connections. They are not counted, so the rate limit bounds their
+# number.
+CLOSED_S = 10
+SETTINGS = {  # Idle timeouts in seconds (RFC 5382 section 5, RFC 4787 section 4.3).
     "netfilter/nf_conntrack_tcp_timeout_established": "7440",
     "netfilter/nf_conntrack_tcp_timeout_syn_sent": "30",
     "netfilter/nf_conntrack_tcp_timeout_syn_recv": "30",
@@ -38,7 +46,7 @@ SETTINGS = {  # seconds; what is silent for longer has ended (RFC 5382 section 5
 
 
 def marked(half: int, number: int) -> tuple[str, str]:
-    """How the half of a connection's mark that names a port is compared, and how it is set."""
+    """Return the nft expressions that match and set a port's half of the mark."""
     value = number << 16 if half == BEGAN else number
     rest = ~half & 0xFFFFFFFF
     return (
@@ -48,9 +56,10 @@ def marked(half: int, number: int) -> tuple[str, str]:
 
 
 def _limits(number: int, tracked_max: int) -> list[str]:
-    """The set and the chain of a project, for a table of `tracked_max` connections."""
-    wanted = max(tracked_max // SHARE // PART_MAX, 1)
-    parts = min(1 << (wanted.bit_length() - 1), PARTS_MAX)  # a power of two: chosen by a mask
+    """Return a project's set and chain, for a conntrack table of `tracked_max` entries."""
+    bucket_count = max(tracked_max // SHARE // PART_MAX, 1)
+    # A power of two, because a mask selects the bucket.
+    parts = min(1 << (bucket_count.bit_length() - 1), PARTS_MAX)
     part = max(tracked_max // SHARE // parts, 1)
     rate = max(tracked_max // SHARE // CLOSED_S, 1)
     return [
@@ -69,7 +78,10 @@ def _map(name: str, kind: str, elements: Iterable[str]) -> str:
 
 
 def _free(number: int, payer: int) -> list[str]:
-    """The chains that give connections of a port without port security their owner: groups, which do it for others, know none."""
+    """Return the chains that mark the connections of a port without port security.
+
+    For other ports, the security group rules set the mark.
+    """
     return [
         f"chain b_{number} {{",
         marked(BEGAN, number)[1],
@@ -89,16 +101,22 @@ def table(
     tracked_max: int,
     legs: Mapping[str, tuple[str, str]] = MappingProxyType({}),
 ) -> Table:
-    """The whole table: guests' ports of a host, its networks, project and network of each port of a router here; all ports with their numbers.
+    """Return the table that enforces connection limits.
 
-    Raises ValueError.
+    `ports` holds the host's guest ports. `legs` maps each local router port to its project and
+    network. `numbers` holds the mark numbers of all these ports.
+
+    Raises:
+        ValueError: An ID is invalid, or there are too many shares.
     """
-    projects = {one.id: one.project_id for one in networks}
-    bridges = {names.bridge(key): f"{who} {who}" for key, who in projects.items()}
+    projects = {network.id: network.project_id for network in networks}
+    bridges = {names.bridge(key): f"{project} {project}" for key, project in projects.items()}
     guests = {
         key: f"{port.project_id} {projects.get(port.network_id, '')}" for key, port in ports.items()
     }
-    routers = {key: f"{who} {projects.get(network, '')}" for key, (who, network) in legs.items()}
+    routers = {
+        key: f"{project} {projects.get(network, '')}" for key, (project, network) in legs.items()
+    }
     payers = names.numbered({*guests.values(), *routers.values(), *bridges.values()})
     lines: list[str] = []
     began, spoken_to = [], []
@@ -111,10 +129,12 @@ def table(
         first, second = (f"c_{payer}",) * 2 if port.guarded else (f"b_{number}", f"s_{number}")
         began.append(f"{number << 16:#010x} : goto {first}")
         spoken_to.append(f"{number:#010x} : goto {second}")
-    for port_id, who in sorted(routers.items()):
-        began.append(f"{numbers[port_id] << 16:#010x} : goto c_{payers[who]}")
-        spoken_to.append(f"{numbers[port_id]:#010x} : goto c_{payers[who]}")
-    crossed = [f'"{bridge}" : goto c_{payers[who]}' for bridge, who in sorted(bridges.items())]
+    for port_id, share_key in sorted(routers.items()):
+        began.append(f"{numbers[port_id] << 16:#010x} : goto c_{payers[share_key]}")
+        spoken_to.append(f"{numbers[port_id]:#010x} : goto c_{payers[share_key]}")
+    crossed = [
+        f'"{bridge}" : goto c_{payers[share_key]}' for bridge, share_key in sorted(bridges.items())
+    ]
     lines += [
         _map("began", "mark", began),
         _map("spoken_to", "mark", spoken_to),

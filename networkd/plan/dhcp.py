@@ -1,7 +1,8 @@
-"""The files of a network's dnsmasq: fixed addresses by MAC, options, names. Pure.
+"""Generation of a network's dnsmasq files: static leases, options and names. Pure.
 
-Every value is checked again on its way into a file (CVE-2021-40085); an option that does not pass is left out. Addresses
-and names are in files that dnsmasq reads again when it is told; ranges are in its configuration, with which it is started.
+Every value is validated again before it is written to a file (CVE-2021-40085), and invalid options
+are omitted. Addresses and names are in files that dnsmasq reloads on a signal. Ranges are in the
+configuration, which it reads only at startup.
 """
 
 from __future__ import annotations
@@ -17,36 +18,43 @@ from networkd.plan.plan import Service
 
 DOMAIN = "openstacklocal"
 LEASE_S = 86_400
-ROUTED = "network:router_interface"  # the owner of a router's port
+ROUTED = "network:router_interface"  # The `device_owner` of a router interface.
 METADATA = "169.254.169.254/32"
 ANY = {4: "0.0.0.0/0", 6: "::/0"}
 BY_DHCP = frozenset({"dhcpv6-stateful", "dhcpv6-stateless"})
-# proxies of browsers, tunnels, metadata of cloud-init and others: whoever has such a name is believed
+# Names that browsers, tunnel clients, cloud-init and other software look up and trust
+# automatically.
 ASKED_FOR = frozenset({"gateway", "instance-data", "isatap", "localhost", "metadata", "wpad"})
 NONE = "0.0.0.0"  # noqa: S104 - of a name server: there shall be none
 
 
 def tag(identity: str) -> str:
-    """What a line of one subnet or port is recognised by."""
+    """Return the dnsmasq tag of a subnet or port."""
     return f"t-{values.identifier(identity)}"
 
 
 def made_name(address: str) -> str:
-    """The name of an address."""
+    """Return the host name that is generated from an address."""
     return "host-" + address.replace(".", "-").replace(":", "-").strip("-")
 
 
 class Name(NamedTuple):
-    """What a guest is called, and the names by which others find it."""
+    """A guest's host name, and the DNS names that resolve to it."""
 
     label: str
     answered: tuple[str, ...]
 
 
-def host_name(own: str, address: str) -> Name:
-    """A port's own name, or one made from an address. One that ends with a dot is whole, others are of our domain. Raises ValueError."""
-    name = own or made_name(values.address(address))
-    labels = [values.label(one) for one in name.removesuffix(".").split(".")]
+def host_name(dns_name: str, address: str) -> Name:
+    """Return the names for a port's `dns_name`, or for its address if that is empty.
+
+    A name with a trailing dot is fully qualified, and others are in `DOMAIN`.
+
+    Raises:
+        ValueError: The name or address is invalid.
+    """
+    name = dns_name or made_name(values.address(address))
+    labels = [values.label(part) for part in name.removesuffix(".").split(".")]
     short = ".".join(labels)
     if name.endswith("."):
         return Name(labels[0], (short,))
@@ -54,141 +62,155 @@ def host_name(own: str, address: str) -> Name:
 
 
 def host_names(network: Network) -> dict[str, str]:
-    """The ports' own names, by port, as far as their owners have a right to them.
+    """Return the custom host names that ports are entitled to, by port ID.
 
-    A name is of the project that had it first, and the network's owner goes before the others: on a shared network nobody
-    answers for a neighbour. Names of addresses are theirs alone; those that programs ask for by themselves, and whole names of any domain, are
-    the owner's. DHCP answers for a name's first label as well.
+    A name belongs to the project that claimed it first, and the network's owner has priority. On a
+    shared network, one tenant therefore cannot impersonate another.
+
+    Names generated from addresses cannot be claimed. Only the network's owner may use fully
+    qualified names and the names in `ASKED_FOR`. A claim includes the name's first label, because
+    DHCP also answers for it.
     """
-    made = {made_name(one.address) for port in network.ports for one in port.addresses}
+    generated = {
+        made_name(fixed_ip.address) for port in network.ports for fixed_ip in port.addresses
+    }
 
     def foreign(port: Port) -> bool:
         return port.project_id != network.project_id
 
-    held: dict[str, str] = {}
-    found: dict[str, str] = {}
+    project_by_name: dict[str, str] = {}
+    granted: dict[str, str] = {}
     claims = [port for port in network.ports if port.hostname]
-    for port in sorted(claims, key=lambda one: (foreign(one), one.named_us)):
+    for port in sorted(claims, key=lambda claimant: (foreign(claimant), claimant.named_us)):
         name = port.hostname.lower()
         project = port.project_id or port.id
         claimed = {name.removesuffix("."), name.partition(".")[0]}
         reserved = name.endswith(".") or not ASKED_FOR.isdisjoint(claimed)
-        refused = not made.isdisjoint(claimed) or (reserved and foreign(port))
-        if not refused and all(held.get(one, project) == project for one in claimed):
-            held |= dict.fromkeys(claimed, project)
-            found[port.id] = port.hostname
-    return found
+        refused = not generated.isdisjoint(claimed) or (reserved and foreign(port))
+        if not refused and all(
+            project_by_name.get(claimed_name, project) == project for claimed_name in claimed
+        ):
+            project_by_name |= dict.fromkeys(claimed, project)
+            granted[port.id] = port.hostname
+    return granted
 
 
 def assigns(subnet: Subnet) -> bool:
-    """Its addresses are given by DHCP."""
+    """Return True if DHCP assigns the addresses of a subnet."""
     if subnet.ip_version == 4:
         return subnet.dhcp
     return subnet.dhcp and subnet.ipv6_address_mode == "dhcpv6-stateful"
 
 
 def answers(subnet: Subnet) -> bool:
-    """DHCP says something on it."""
+    """Return True if DHCP answers on a subnet, with addresses or only with options."""
     return subnet.dhcp and (subnet.ip_version == 4 or subnet.ipv6_address_mode in BY_DHCP)
 
 
 def own_addresses(network: Network) -> dict[str, str]:
-    """Addresses of the port that DHCP uses here, by subnet."""
+    """Return the addresses of this host's DHCP port, by subnet ID."""
     for port in network.ports:
         if port.id == network.dhcp_port:
-            return {one.subnet_id: values.address(one.address) for one in port.addresses}
+            return {
+                fixed_ip.subnet_id: values.address(fixed_ip.address) for fixed_ip in port.addresses
+            }
     return {}
 
 
 def served(network: Network) -> list[Subnet]:
-    """The subnets that this host's dnsmasq answers on."""
-    own = own_addresses(network)
-    return [subnet for subnet in network.subnets if answers(subnet) and subnet.id in own]
+    """Return the subnets that this host's dnsmasq serves."""
+    server_addresses = own_addresses(network)
+    return [
+        subnet for subnet in network.subnets if answers(subnet) and subnet.id in server_addresses
+    ]
 
 
 def ranges(network: Network) -> Iterator[str]:
-    """The subnets as ranges in which every address is somebody's."""
+    """Yield `dhcp-range` lines for the served subnets, with static leases only."""
     for subnet in served(network):
         parsed = ip_network(subnet.cidr)
         start = f"dhcp-range=set:{tag(subnet.id)}"
         if parsed.version == 4:
             yield f"{start},{parsed.network_address},static,{parsed.netmask},{LEASE_S}s"
             continue
-        # dnsmasq takes no range of version 6 that is larger than a /64: those in which there is somebody
+        # dnsmasq accepts no IPv6 range larger than a /64, so list each /64 that has a port.
         length = max(parsed.prefixlen, 64)
         parts = {
-            ip_network((one.address, length), strict=False)
+            ip_network((fixed_ip.address, length), strict=False)
             for port in network.ports
-            for one in port.addresses
-            if one.subnet_id == subnet.id
+            for fixed_ip in port.addresses
+            if fixed_ip.subnet_id == subnet.id
         }
-        for part in sorted(parts, key=lambda one: int(one.network_address)):
+        for part in sorted(parts, key=lambda prefix: int(prefix.network_address)):
             yield f"{start},{part.network_address},static,{length},{LEASE_S}s"
 
 
-def host_lines(network: Network, port: Port, own: str) -> Iterator[str]:
-    """What dnsmasq hands out to one port."""
+def host_lines(network: Network, port: Port, dns_name: str) -> Iterator[str]:
+    """Yield the static lease lines of one port."""
     subnets = {subnet.id: subnet for subnet in served(network) if assigns(subnet)}
-    for one in port.addresses:
-        subnet = subnets.get(one.subnet_id)
+    for fixed_ip in port.addresses:
+        subnet = subnets.get(fixed_ip.subnet_id)
         if subnet is None:
             continue
-        address = values.address(one.address)
-        given = address if subnet.ip_version == 4 else f"[{address}]"
-        yield f"{values.mac(port.mac)},{host_name(own, address).label}.{DOMAIN},{given}"
+        address = values.address(fixed_ip.address)
+        address_field = address if subnet.ip_version == 4 else f"[{address}]"
+        yield f"{values.mac(port.mac)},{host_name(dns_name, address).label}.{DOMAIN},{address_field}"
 
 
-def name_lines(port: Port, own: str) -> Iterator[str]:
-    """The names of one port."""
-    for one in port.addresses:
-        answered = host_name(own, one.address).answered
-        yield f"{values.address(one.address)}\t{' '.join(answered)}"
+def name_lines(port: Port, dns_name: str) -> Iterator[str]:
+    """Yield the DNS hosts file lines of one port."""
+    for fixed_ip in port.addresses:
+        aliases = host_name(dns_name, fixed_ip.address).answered
+        yield f"{values.address(fixed_ip.address)}\t{' '.join(aliases)}"
 
 
 def port_options(port: Port) -> tuple[list[str], str]:
-    """The options that a port's owner wants for its guest, and what is wrong with the others."""
-    found, wrong = [], []
-    for one in port.options:
+    """Return a port's valid DHCP option lines, and an error message for invalid ones."""
+    lines, wrong = [], []
+    for option in port.options:
         try:
-            line = dhcp_options.line(one.name, one.value, one.ip_version)
+            line = dhcp_options.line(option.name, option.value, option.ip_version)
         except dhcp_options.OtherVersion:
             continue
         except ValueError as error:
             wrong.append(str(error))
         else:
-            found.append(f"tag:{tag(port.id)},{line}")
-    return found, "; ".join(wrong)
+            lines.append(f"tag:{tag(port.id)},{line}")
+    return lines, "; ".join(wrong)
 
 
-def _four(subnet: Subnet, own: str) -> Iterator[str]:
+def _four(subnet: Subnet, server_address: str) -> Iterator[str]:
     mark = f"tag:{tag(subnet.id)}"
     gateway = values.address(subnet.gateway) if subnet.gateway else ""
     yield f"{mark},option:router,{gateway}" if gateway else f"{mark},option:router"
-    servers = [values.address(one) for one in subnet.nameservers] or [own]
+    servers = [values.address(server) for server in subnet.nameservers] or [server_address]
     yield (
         f"{mark},option:dns-server"
         if servers == [NONE]
         else f"{mark},option:dns-server,{','.join(servers)}"
     )
-    routes = [(METADATA, own)]
-    routes += [(values.cidr(one.destination), values.address(one.nexthop)) for one in subnet.routes]
+    routes = [(METADATA, server_address)]
+    routes += [
+        (values.cidr(route.destination), values.address(route.nexthop)) for route in subnet.routes
+    ]
     if gateway and all(destination != ANY[4] for destination, _ in routes):
         if ip_address(gateway) not in ip_network(subnet.cidr):
-            routes.append((f"{gateway}/32", NONE))  # it is on the link all the same
+            # A gateway outside the subnet is still on-link.
+            routes.append((f"{gateway}/32", NONE))
         routes.append((ANY[4], gateway))
     text = ",".join(f"{destination},{via}" for destination, via in routes)
     yield f"{mark},option:classless-static-route,{text}"
     yield f"{mark},249,{text}"
 
 
-def _six(subnet: Subnet, own: str) -> Iterator[str]:
-    servers = [values.address(one) for one in subnet.nameservers] or [own]
-    yield f"tag:{tag(subnet.id)},option6:dns-server,{','.join(f'[{one}]' for one in servers)}"
+def _six(subnet: Subnet, server_address: str) -> Iterator[str]:
+    servers = [values.address(server) for server in subnet.nameservers] or [server_address]
+    yield f"tag:{tag(subnet.id)},option6:dns-server,{','.join(f'[{server}]' for server in servers)}"
     yield f"tag:{tag(subnet.id)},option6:domain-search,{DOMAIN}"
 
 
 def check(subnet: Subnet) -> None:
-    """Raise ValueError for a subnet of which guests cannot be told."""
+    """Raise ValueError if a subnet's settings cannot be written as DHCP options."""
     values.cidr(subnet.cidr)
     if answers(subnet):
         for _ in (_four if subnet.ip_version == 4 else _six)(subnet, ""):
@@ -196,23 +218,33 @@ def check(subnet: Subnet) -> None:
 
 
 def subnet_options(network: Network) -> Iterator[str]:
-    """What every guest of the network's subnets is told. An address 0.0.0.0 of a name server means none, as in Neutron."""
-    own = own_addresses(network)
+    """Yield the DHCP options of the served subnets.
+
+    As in Neutron, the name server 0.0.0.0 means no name server.
+    """
+    server_addresses = own_addresses(network)
     for subnet in served(network):
-        yield from (_four if subnet.ip_version == 4 else _six)(subnet, own[subnet.id])
+        yield from (_four if subnet.ip_version == 4 else _six)(subnet, server_addresses[subnet.id])
 
 
 def upstream(network: Network, name_servers: Iterable[str]) -> Iterator[str]:
-    """Who is asked for names that are not ours: where a router may lead there, since others would wait for an answer."""
+    """Yield the upstream DNS server lines if the network has a router interface.
+
+    Without a router, forwarded queries would only time out.
+    """
     if any(port.owner == ROUTED for port in network.ports):
-        yield from (f"server={values.address(one)}" for one in name_servers)
-        yield "bogus-priv"  # nobody outside knows whose private addresses are
+        yield from (f"server={values.address(server)}" for server in name_servers)
+        yield "bogus-priv"  # External servers cannot resolve private addresses.
 
 
 def service(
     network: Network, space: str, name_servers: Iterable[str] = ()
 ) -> tuple[Service, dict[str, str]]:
-    """A network's dnsmasq, and what could not be put into its files by id of the port. Raises ValueError."""
+    """Return a network's dnsmasq service, and errors by port ID for omitted entries.
+
+    Raises:
+        ValueError: A network or subnet setting is invalid.
+    """
     hosts: list[str] = []
     options = list(subnet_options(network))
     marks: list[str] = []
@@ -220,30 +252,39 @@ def service(
     leases: set[tuple[str, str]] = set()
     faults: dict[str, str] = {}
     own_names = host_names(network)
-    whole = sorted({one.lower().removesuffix(".") for one in own_names.values() if one[-1] == "."})
-    for port in sorted(network.ports, key=lambda one: one.id):
+    qualified_names = sorted(
+        {
+            hostname.lower().removesuffix(".")
+            for hostname in own_names.values()
+            if hostname[-1] == "."
+        }
+    )
+    for port in sorted(network.ports, key=lambda candidate: candidate.id):
         try:
-            own = own_names.get(port.id, "")
-            lines = list(host_lines(network, port, own))
-            addresses = list(name_lines(port, own))
+            dns_name = own_names.get(port.id, "")
+            lines = list(host_lines(network, port, dns_name))
+            addresses = list(name_lines(port, dns_name))
         except ValueError as error:
             faults[port.id] = str(error)
             continue
         hosts += lines
         listed += addresses
-        leases |= {(values.mac(port.mac), values.address(one.address)) for one in port.addresses}
+        leases |= {
+            (values.mac(port.mac), values.address(fixed_ip.address)) for fixed_ip in port.addresses
+        }
         own_options, wrong = port_options(port)
         if wrong:
             faults[port.id] = wrong
         if own_options:
             options += own_options
-            # not as `set:` in the file of hosts, where dnsmasq 2.90 dies of it when it reads the file again
+            # Do not use `set:` in the hosts file, because dnsmasq 2.90 then crashes on reload.
             marks.append(f"dhcp-mac=set:{tag(port.id)},{values.mac(port.mac)}")
     config = (
         f"interface={names.inner(network.dhcp_port)}",
         f"domain={DOMAIN}",
-        # what is not in the file does not exist, rather than being refused: also an address of another version
-        *(f"local=/{one}/" for one in (DOMAIN, *whole)),
+        # Answer that unlisted names do not exist, instead of refusing the query. This also covers
+        # the other IP version.
+        *(f"local=/{domain}/" for domain in (DOMAIN, *qualified_names)),
         "local=//",
         *(upstream(network, name_servers) if name_servers else ()),
         "dhcp-authoritative",

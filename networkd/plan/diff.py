@@ -1,8 +1,9 @@
-"""From what should be and what is to the steps between. Pure.
+"""Comparison of desired and observed state to produce kernel steps. Pure.
 
-What we did not make is left alone: interfaces of other names, addresses that the kernel makes, routes of its own.
-Rules come after interfaces exist and before taps are up; the kernel is read again after the steps, so one round need not foresee
-what another step takes along (a route goes with its interface).
+Objects that the agent did not create are left alone: interfaces with other names, and the kernel's
+own addresses and routes. Rules are loaded after interfaces exist and before taps go up. The kernel
+is read again after the steps, so a pass need not predict side effects, such as a route disappearing
+with its interface.
 """
 
 from __future__ import annotations
@@ -30,11 +31,15 @@ from networkd.plan.step import (
     Step,
 )
 
-TABLES = "rs_"  # how the names of our tables begin
+TABLES = "rs_"  # Name prefix of the agent's nftables tables.
 
 
 class ObservedNamespace(msgspec.Struct, frozen=True):
-    """What a namespace has. `tables`: the digest of each table of ours, empty when its rules are not known; `loaded`: those that are."""
+    """The observed state of a namespace.
+
+    `tables` maps each of the agent's tables to its digest, which is empty if the contents are
+    unknown. `loaded` holds the tables with known contents.
+    """
 
     links: dict[str, Link] = {}
     addresses: dict[str, frozenset[str]] = {}
@@ -49,178 +54,199 @@ NOTHING = ObservedNamespace(links={"lo": Link("lo", "", 65_536, up=False)})
 
 
 def is_ours(name: str, space: str, host_space: str) -> bool:
-    """An interface of that name was made by us."""
+    """Return True if the agent created the interface with this name."""
     if space == MACHINE:
         return name.startswith(f"rs{names.mark(host_space)}")
     return name.startswith(names.KINDS)
 
 
-def alike(wanted: Link, seen: Link) -> bool:
-    """The interface can be changed into the wanted one; otherwise it is made anew."""
-    if wanted.kind != seen.kind:
+def alike(desired: Link, observed: Link) -> bool:
+    """Return True if an interface can be updated in place instead of recreated."""
+    if desired.kind != observed.kind:
         return False
-    return wanted.kind != VXLAN or _tunnel(seen) == _tunnel(wanted)
+    return desired.kind != VXLAN or _tunnel(observed) == _tunnel(desired)
 
 
 def _tunnel(link: Link) -> tuple[object, ...]:
     return link.number, link.local, link.port, link.device
 
 
-def _links(wanted: Space, seen: ObservedNamespace, host_space: str) -> Iterator[Step]:
-    for name, link in sorted(seen.links.items()):
-        if name not in wanted.links and is_ours(name, wanted.name, host_space):
-            yield RemoveLink(wanted.name, name, wanted.owner)
-        elif name in wanted.links and not alike(wanted.links[name], link):
-            yield RemoveLink(wanted.name, name, wanted.links[name].owner)
+def _links(desired: Space, observed: ObservedNamespace, host_space: str) -> Iterator[Step]:
+    for name, link in sorted(observed.links.items()):
+        if name not in desired.links and is_ours(name, desired.name, host_space):
+            yield RemoveLink(desired.name, name, desired.owner)
+        elif name in desired.links and not alike(desired.links[name], link):
+            yield RemoveLink(desired.name, name, desired.links[name].owner)
 
 
-def _made(wanted: Space, seen: ObservedNamespace) -> Iterator[Step]:
-    for name, link in wanted.links.items():
+def _made(desired: Space, observed: ObservedNamespace) -> Iterator[Step]:
+    for name, link in desired.links.items():
         made_here = link.kind != "veth" or link.peer
-        if made_here and (name not in seen.links or not alike(link, seen.links[name])):
-            yield AddLink(wanted.name, link, link.owner)
+        if made_here and (name not in observed.links or not alike(link, observed.links[name])):
+            yield AddLink(desired.name, link, link.owner)
 
 
-def _change(space: str, link: Link, seen: Link | None) -> SetLink | None:
-    """What an interface lacks; of one that has just been made everything."""
-    mtu = None if seen is not None and seen.mtu == link.mtu else link.mtu
-    mac = link.mac if link.mac and (seen is None or seen.mac != link.mac) else None
-    master = None if seen is not None and seen.master == link.master else link.master
-    up = None if seen is not None and seen.up == link.up else link.up
-    if seen is None and not link.master:
+def _change(space: str, link: Link, observed: Link | None) -> SetLink | None:
+    """Return the step that updates an interface, or None. A new one gets all settings."""
+    mtu = None if observed is not None and observed.mtu == link.mtu else link.mtu
+    mac = link.mac if link.mac and (observed is None or observed.mac != link.mac) else None
+    master = None if observed is not None and observed.master == link.master else link.master
+    up = None if observed is not None and observed.up == link.up else link.up
+    if observed is None and not link.master:
         master = None
-    if all(one is None for one in (mtu, mac, master, up)):
+    if all(value is None for value in (mtu, mac, master, up)):
         return None
     return SetLink(space, link.name, link.owner, mtu=mtu, mac=mac, master=master, up=up)
 
 
-def _changes(wanted: Space, seen: ObservedNamespace) -> Iterator[Step]:
-    if not seen.links.get("lo", Link("lo", "", 0)).up:
-        yield SetLink(wanted.name, "lo", wanted.owner, up=True)
-    for name, link in wanted.links.items():
-        found = seen.links.get(name)
-        change = _change(wanted.name, link, found if found and alike(link, found) else None)
+def _changes(desired: Space, observed: ObservedNamespace) -> Iterator[Step]:
+    if not observed.links.get("lo", Link("lo", "", 0)).up:
+        yield SetLink(desired.name, "lo", desired.owner, up=True)
+    for name, link in desired.links.items():
+        existing = observed.links.get(name)
+        change = _change(
+            desired.name, link, existing if existing and alike(link, existing) else None
+        )
         if change is not None:
             yield change
 
 
-def clashes(wanted: Space, seen: ObservedNamespace) -> dict[tuple[str, str], str]:
-    """Addresses that the machine cannot have as well, because another interface is in their network already, and why."""
-    found: dict[tuple[str, str], str] = {}
-    if wanted.name != MACHINE:
-        return found
-    for link, addresses in wanted.addresses.items():
-        for one in addresses - seen.addresses.get(link, frozenset()):
-            network = ip_interface(one).network
-            for other, held in sorted(seen.addresses.items()):
-                near = [two for two in held if ip_interface(two).network.version == network.version]
+def clashes(desired: Space, observed: ObservedNamespace) -> dict[tuple[str, str], str]:
+    """Return the machine's desired addresses that overlap another interface's network.
+
+    The result maps (interface, address) to an error message.
+    """
+    conflicts: dict[tuple[str, str], str] = {}
+    if desired.name != MACHINE:
+        return conflicts
+    for link, addresses in desired.addresses.items():
+        for address in addresses - observed.addresses.get(link, frozenset()):
+            network = ip_interface(address).network
+            for other, other_addresses in sorted(observed.addresses.items()):
+                near = [
+                    two
+                    for two in other_addresses
+                    if ip_interface(two).network.version == network.version
+                ]
                 if other != link and any(
                     network.overlaps(ip_interface(two).network) for two in near
                 ):
-                    found[link, one] = (
-                        f"{one} is left out: {other} of this machine is in that network"
+                    conflicts[link, address] = (
+                        f"{address} is left out: {other} of this machine is in that network"
                     )
-    return found
+    return conflicts
 
 
 def kept(address: str, link: str) -> bool:
-    """An address that the kernel made, or of the loopback: not ours to remove."""
+    """Return True for a link-local or loopback address, which must not be removed."""
     return link == "lo" or ip_interface(address).is_link_local
 
 
-def _addresses(wanted: Space, seen: ObservedNamespace) -> Iterator[Step]:
-    left_out = clashes(wanted, seen)
-    for link in [*wanted.links, *(("lo",) if "lo" in wanted.addresses else ())]:
-        owner = wanted.links[link].owner if link in wanted.links else wanted.owner
-        should, has = wanted.addresses.get(link, frozenset()), seen.addresses.get(link, frozenset())
-        for one in sorted(has - should):
-            if not kept(one, link):
-                yield RemoveAddress(wanted.name, link, one, owner)
-        for one in sorted(should - has):
-            if (link, one) not in left_out:
-                yield AddAddress(wanted.name, link, one, owner)
+def _addresses(desired: Space, observed: ObservedNamespace) -> Iterator[Step]:
+    left_out = clashes(desired, observed)
+    for link in [*desired.links, *(("lo",) if "lo" in desired.addresses else ())]:
+        owner = desired.links[link].owner if link in desired.links else desired.owner
+        should, has = (
+            desired.addresses.get(link, frozenset()),
+            observed.addresses.get(link, frozenset()),
+        )
+        for address in sorted(has - should):
+            if not kept(address, link):
+                yield RemoveAddress(desired.name, link, address, owner)
+        for address in sorted(should - has):
+            if (link, address) not in left_out:
+                yield AddAddress(desired.name, link, address, owner)
 
 
-def near(wanted: Space, seen: ObservedNamespace) -> Iterator[Path]:
-    """The networks of addresses that are there: the kernel makes these routes with the address, and never again."""
-    for link, addresses in wanted.addresses.items():
-        if link in seen.links and seen.links[link].up and link in wanted.links:
-            for one in addresses & seen.addresses.get(link, frozenset()):
-                network = ip_interface(one).network
+def near(desired: Space, observed: ObservedNamespace) -> Iterator[Path]:
+    """Yield the connected routes of existing addresses.
+
+    The kernel creates these only when an address is added, and does not restore them.
+    """
+    for link, addresses in desired.addresses.items():
+        if link in observed.links and observed.links[link].up and link in desired.links:
+            for address in addresses & observed.addresses.get(link, frozenset()):
+                network = ip_interface(address).network
                 if network.prefixlen < network.max_prefixlen:
                     yield Path(str(network), "", link)
 
 
 def _routes(paths: Iterable[Path]) -> dict[tuple[str, int], tuple[Path, ...]]:
-    """Ways by what they lead to."""
-    found: dict[tuple[str, int], tuple[Path, ...]] = {}
-    for one in sorted(paths):
-        key = one.destination, one.metric
-        found[key] = (*found.get(key, ()), one)
-    return found
+    """Group paths by destination and metric."""
+    grouped: dict[tuple[str, int], tuple[Path, ...]] = {}
+    for path in sorted(paths):
+        key = path.destination, path.metric
+        grouped[key] = (*grouped.get(key, ()), path)
+    return grouped
 
 
-def _paths(wanted: Space, seen: ObservedNamespace) -> Iterator[Step]:
-    if wanted.name == MACHINE:
+def _paths(desired: Space, observed: ObservedNamespace) -> Iterator[Step]:
+    if desired.name == MACHINE:
         return
-    should, has = _routes({*wanted.paths, *near(wanted, seen)}), _routes(seen.paths)
+    should, has = _routes({*desired.paths, *near(desired, observed)}), _routes(observed.paths)
     for key, paths in has.items():
-        of_kernel = all(not one.via and not one.on_link for one in paths)  # goes with its address
-        goes_anyway = any(one.link and one.link not in wanted.links for one in paths)
+        # The kernel removes such a route with its address.
+        of_kernel = all(not path.via and not path.on_link for path in paths)
+        goes_anyway = any(path.link and path.link not in desired.links for path in paths)
         if key not in should and not of_kernel and not goes_anyway:
-            yield RemoveRoute(wanted.name, paths, wanted.owner)
+            yield RemoveRoute(desired.name, paths, desired.owner)
     for key, paths in should.items():
-        if has.get(key) != paths and all(wanted.links[one.link].up for one in paths):
-            yield SetRoute(wanted.name, paths, wanted.owner)
+        if has.get(key) != paths and all(desired.links[path.link].up for path in paths):
+            yield SetRoute(desired.name, paths, desired.owner)
 
 
-def _floods(wanted: Space, seen: ObservedNamespace) -> Iterator[Step]:
-    for link, should in wanted.floods.items():
-        owner = wanted.links[link].owner
-        has = seen.floods.get(link, frozenset())
-        yield from (RemoveFlood(wanted.name, link, one, owner) for one in sorted(has - should))
-        yield from (AddFlood(wanted.name, link, one, owner) for one in sorted(should - has))
+def _floods(desired: Space, observed: ObservedNamespace) -> Iterator[Step]:
+    for link, should in desired.floods.items():
+        owner = desired.links[link].owner
+        has = observed.floods.get(link, frozenset())
+        yield from (RemoveFlood(desired.name, link, peer, owner) for peer in sorted(has - should))
+        yield from (AddFlood(desired.name, link, peer, owner) for peer in sorted(should - has))
 
 
-def _rules(wanted: Space, seen: ObservedNamespace) -> Iterator[Step]:
-    should = {(table.family, table.name): table for table in wanted.tables}
-    changed = tuple(table for key, table in should.items() if seen.tables.get(key) != table.digest)
-    stale = tuple(sorted(seen.tables.keys() - should.keys()))
+def _rules(desired: Space, observed: ObservedNamespace) -> Iterator[Step]:
+    should = {(table.family, table.name): table for table in desired.tables}
+    changed = tuple(
+        table for key, table in should.items() if observed.tables.get(key) != table.digest
+    )
+    stale = tuple(sorted(observed.tables.keys() - should.keys()))
     if changed or stale:
-        known = tuple(
+        unchanged_since_load = tuple(
             table
-            for table in seen.loaded
-            if seen.tables.get((table.family, table.name)) == table.digest
+            for table in observed.loaded
+            if observed.tables.get((table.family, table.name)) == table.digest
         )
-        yield Rules(wanted.name, changed, stale, wanted.owner, known)
+        yield Rules(desired.name, changed, stale, desired.owner, unchanged_since_load)
 
 
 def steps(
-    wanted: Space, seen: ObservedNamespace | None, host_space: str
+    desired: Space, observed: ObservedNamespace | None, host_space: str
 ) -> tuple[list[Step], list[Step]]:
-    """What is to be done to a namespace: first its making, then, when that is done everywhere, its wiring."""
+    """Return the creation steps and the wiring steps for a namespace.
+
+    Run the wiring steps only after the creation steps of all namespaces.
+    """
     making: list[Step] = []
-    if seen is None:
-        making.append(AddSpace(wanted.name, wanted.owner))
-    now = seen or NOTHING
-    making += _links(wanted, now, host_space)
+    if observed is None:
+        making.append(AddSpace(desired.name, desired.owner))
+    now = observed or NOTHING
+    making += _links(desired, now, host_space)
     making += [
-        Setting(wanted.name, key, value, wanted.owner)
-        for key, value in wanted.settings.items()
+        Setting(desired.name, key, value, desired.owner)
+        for key, value in desired.settings.items()
         if now.settings.get(key) != value
     ]
-    making += _made(wanted, now)
-    making += _rules(wanted, now)
+    making += _made(desired, now)
+    making += _rules(desired, now)
     wiring: list[Step] = []
-    wiring += _floods(wanted, now)
-    changes = list(_changes(wanted, now))
-    # taps last: by then the network that they lead to is there
-    changes.sort(key=lambda one: isinstance(one, SetLink) and _is_tap(wanted, one.name))
-    wiring += _addresses(wanted, now)
+    wiring += _floods(desired, now)
+    changes = list(_changes(desired, now))
+    # Bring taps up last, when their network is ready.
+    changes.sort(key=lambda step: isinstance(step, SetLink) and _is_tap(desired, step.name))
+    wiring += _addresses(desired, now)
     wiring += changes
-    wiring += _paths(wanted, now)
+    wiring += _paths(desired, now)
     return making, wiring
 
 
-def _is_tap(wanted: Space, name: str) -> bool:
-    return name in wanted.links and wanted.links[name].kind == TAP
+def _is_tap(desired: Space, name: str) -> bool:
+    return name in desired.links and desired.links[name].kind == TAP

@@ -1,8 +1,9 @@
-"""Tracked connections that a router's translations no longer allow. Pure.
+"""Detection of tracked connections that a router's translations no longer allow. Pure.
 
-A connection keeps the translation that it began with. When a floating address or a forwarded port is taken away or given to
-another guest, connections by it end, or they would go on to the old one. So do those of a guest whose address is no longer its
-own, or the next one to have it would be sent what it never asked for.
+A connection keeps its initial translation. When a floating IP or port forwarding is removed or
+reassigned, its connections must be deleted, or they would still reach the old guest. The same
+applies when a guest loses an address, because the next owner would otherwise receive unsolicited
+traffic.
 """
 
 from __future__ import annotations
@@ -16,7 +17,10 @@ ANY_PORT = -1
 
 
 class Flow(NamedTuple):
-    """A translated connection: its own direction, then what the answers look like. `ANY_PORT` where there are none."""
+    """A translated connection: its original direction, then its reply direction.
+
+    Ports are `ANY_PORT` if the protocol has none.
+    """
 
     protocol: str
     source: str
@@ -28,16 +32,21 @@ class Flow(NamedTuple):
 
 
 class Translations:
-    """What a router translates today, to be asked about many connections. `left`: inside addresses that somebody has had to leave."""
+    """A router's current translations, prepared for checking many connections.
+
+    `left` holds the internal addresses that their ports have lost.
+    """
 
     def __init__(self, router: Router, left: frozenset[str] = frozenset()) -> None:
         self._left = left
         self._own, self._translate = own_address(router), router.translate
-        self._floating = {(one.outside, one.inside) for one in router.floating}
+        self._floating = {
+            (floating_ip.outside, floating_ip.inside) for floating_ip in router.floating
+        }
         self._forwardings = router.forwardings
 
     def allow(self, flow: Flow) -> bool:
-        """The router would translate the connection in the same way today."""
+        """Return True if the router would still translate the connection the same way."""
         inward, outward = flow.target != flow.answer_source, flow.source != flow.answer_target
         if inward and (flow.answer_source in self._left or not self._inward(flow)):
             return False
@@ -45,15 +54,15 @@ class Translations:
             return True
         if flow.source in self._left:
             return False
-        if flow.answer_target == self._own:  # by the router itself, or a hairpin
+        if flow.answer_target == self._own:  # SNAT to the router's address, or a hairpin.
             return self._translate or inward
         return (flow.answer_target, flow.source) in self._floating
 
     def _inward(self, flow: Flow) -> bool:
         return (flow.target, flow.answer_source) in self._floating or any(
             (flow.protocol, flow.target, flow.answer_source)
-            == (one.protocol, one.outside, one.inside)
-            and one.outside_ports[0] <= flow.target_port <= one.outside_ports[1]
-            and flow.answer_port == one.inner(flow.target_port)
-            for one in self._forwardings
+            == (forwarding.protocol, forwarding.outside, forwarding.inside)
+            and forwarding.outside_ports[0] <= flow.target_port <= forwarding.outside_ports[1]
+            and flow.answer_port == forwarding.inner(flow.target_port)
+            for forwarding in self._forwardings
         )

@@ -1,13 +1,16 @@
-"""Security groups as rules of the kernel. Pure.
+"""Translation of security groups into nftables rules. Pure.
 
-One table of the inet family in the host's namespace. Packets that pass a bridge come here with the marks of `guard`; what a port
-sends is judged by the chain `egress`, what it is sent by `ingress`.
+The rules form one inet table in the host's namespace. Bridged packets arrive with the marks that
+`guard` set. The `egress` chain checks the packets that a port sends, and `ingress` those that it
+receives.
 
-Nothing passes because something passed before. A packet in a connection's own direction is judged by the rules every time; an answer,
-and an error about a packet, by whether today's rules let that connection begin, and only when it is this port's own (`owners`). So
-whatever takes a right away (a rule, a group, a member of a remote group, an address) ends what it allowed, both ways, with the
-transaction that changes the rules. Each network has a zone of its own, so that equal addresses of two tenants are never one
-connection.
+No packet is accepted merely because its connection is established. Packets in the original
+direction are checked against the rules every time. Replies and ICMP errors pass only if the current
+rules allow the connection and it belongs to this port (`owners`).
+
+Removing a rule, group, remote group member or address therefore stops its traffic in both
+directions, in the transaction that changes the rules. Each network has its own conntrack zone, so
+equal addresses of two tenants never share a connection.
 """
 
 from __future__ import annotations
@@ -28,13 +31,15 @@ OTHER = {SENT: RECEIVED, RECEIVED: SENT}
 FAR = {SENT: "daddr", RECEIVED: "saddr"}
 VERSIONS = {"IPv4": 4, "IPv6": 6}
 WITH_PORTS = frozenset({6, 17, 33, 132, 136})
-IN_HEADERS = frozenset({0, 43, 44, 60})  # extension headers of IPv6: not what is inside them
-ANSWERS = {  # types of ICMP that begin a connection, and their answers (nf_conntrack_proto_icmp, …_icmpv6)
+# IPv6 extension headers, which are matched by next header instead of by payload protocol.
+IN_HEADERS = frozenset({0, 43, 44, 60})
+# ICMP types that start a connection, with their reply types (nf_conntrack_proto_icmp, …_icmpv6).
+ANSWERS = {
     1: {8: 0, 13: 14, 15: 16, 17: 18},
     58: {128: 129, 139: 140},
 }
 ALWAYS = {
-    # what makes addresses work at all; forged ones do not get this far
+    # Always allow DHCP, neighbour discovery and MLD. Spoofed packets are dropped before this point.
     SENT: (
         "udp sport 68 udp dport 67 accept",
         "udp sport 546 udp dport 547 accept",
@@ -55,7 +60,7 @@ def _bounded(value: int, most: int) -> int:
 
 
 def _ports(rule: Rule) -> str:
-    """The rule's ports, as one or a range; empty for any. Raises ValueError."""
+    """Return a rule's port or port range, or "" for any. Bad ranges raise ValueError."""
     low, high = rule.port_min, rule.port_max
     if low is None and high is None:
         return ""
@@ -84,7 +89,7 @@ def _protocol(rule: Rule) -> str:
 
 
 def _answering(rule: Rule) -> list[str]:
-    """Matches of what comes back by connections of the rule's protocol: answers, then errors about any of their packets."""
+    """Return matches for the replies and ICMP errors of a rule's protocol."""
     number = number_of(rule.protocol, rule.ethertype)
     if number is None:
         return [""]
@@ -94,19 +99,29 @@ def _answering(rule: Rule) -> list[str]:
     if number in WITH_PORTS and (ports := _ports(rule)):
         return [f"meta l4proto {number} th sport {ports}", errors]
     if number in {1, 58} and rule.port_min is not None:
-        answer = ANSWERS[number].get(rule.port_min)
+        reply_type = ANSWERS[number].get(rule.port_min)
         kind = "icmp" if number == 1 else "icmpv6"
-        return [] if answer is None else [f"meta l4proto {number} {kind} type {answer} ", errors]
+        return (
+            []
+            if reply_type is None
+            else [f"meta l4proto {number} {kind} type {reply_type} ", errors]
+        )
     return [f"ct original protocol {number} "]
 
 
 def members_set(group_id: str, version: int) -> str:
-    """The name of the set of a remote group's addresses."""
+    """Return the name of the nft set that holds a remote group's addresses."""
     return f"m{version}_{names.symbol(group_id)}"
 
 
 def _far(rule: Rule, members: Mapping[str, Iterable[str]], where: str) -> str | None:
-    """The rule's far side, looked for at a `where` of the packet or its connection; None when there is nobody. Raises ValueError."""
+    """Return the match for a rule's remote side, or None if it matches no address.
+
+    `where` is a prefix that selects the packet's or the connection's address.
+
+    Raises:
+        ValueError: The ethertype or an address is invalid.
+    """
     version = VERSIONS.get(rule.ethertype)
     if version is None:
         raise ValueError(f"{rule.ethertype[:80]!r} is no ethertype")
@@ -126,46 +141,79 @@ def _far(rule: Rule, members: Mapping[str, Iterable[str]], where: str) -> str | 
 
 
 def match(rule: Rule, members: Mapping[str, Iterable[str]]) -> str | None:
-    """A rule as a match of packets; None when it lets nothing through. Raises ValueError."""
+    """Return the packet match for a rule, or None if the rule allows nothing.
+
+    Raises:
+        ValueError: The rule is invalid.
+    """
     far = _far(rule, members, "")
     return None if far is None else far + _protocol(rule)
 
 
 def answers(rule: Rule, members: Mapping[str, Iterable[str]]) -> list[str]:
-    """Matches of what comes back by the connections that a rule lets begin. Raises ValueError."""
+    """Return the matches for return traffic of the connections that a rule allows.
+
+    Raises:
+        ValueError: The rule is invalid.
+    """
     far = _far(rule, members, "ct original ")
-    return [] if far is None else [far + one for one in _answering(rule)]
+    return [] if far is None else [far + protocol_match for protocol_match in _answering(rule)]
 
 
 def group_chains(group: Group, side: str, members: Mapping[str, Iterable[str]]) -> list[str]:
-    """The chains of one direction of a group: of packets, and of what comes back by connections that they begin. Raises ValueError."""
+    """Return a group's two chains for one direction: new traffic and return traffic.
+
+    Raises:
+        ValueError: A rule is invalid.
+    """
     rules = [rule for rule in group.rules if rule.direction == side]
-    found = {one for rule in rules if (one := match(rule, members)) is not None}
-    back = {one for rule in rules for one in answers(rule, members)} if group.stateful else ()
+    forward = {expression for rule in rules if (expression := match(rule, members)) is not None}
+    back = (
+        {expression for rule in rules for expression in answers(rule, members)}
+        if group.stateful
+        else ()
+    )
     name = f"{SIDES[side]}_{names.symbol(group.id)}"
-    lines = [f"chain g{name} {{", *(f"{one}accept" for one in sorted(found)), "}"]
-    return [*lines, f"chain b{name} {{", *(f"{one}accept" for one in sorted(back)), "}"]
+    lines = [f"chain g{name} {{", *(f"{expression}accept" for expression in sorted(forward)), "}"]
+    return [
+        *lines,
+        f"chain b{name} {{",
+        *(f"{expression}accept" for expression in sorted(back)),
+        "}",
+    ]
 
 
 def _own_addresses(port: Port) -> list[str]:
-    """What is still said to an address that the port has no more ends. Raises ValueError."""
-    held = sources(port)
-    known = [one for networks in held.values() for one in networks]
-    known += [values.link_local(mac) + "/128" for mac in held]
+    """Return rules that drop established traffic to addresses that the port has lost.
+
+    Raises:
+        ValueError: An address of the port is invalid.
+    """
+    by_mac = sources(port)
+    allowed = [cidr for networks in by_mac.values() for cidr in networks]
+    allowed += [values.link_local(mac) + "/128" for mac in by_mac]
     lines = []
     for version, family in ((4, "ip"), (6, "ip6")):
-        found = values.collapsed(known, version)
-        outside = f"{family} daddr != {one_of(found)}" if found else f"meta nfproto ipv{version}"
+        of_version = values.collapsed(allowed, version)
+        outside = (
+            f"{family} daddr != {one_of(of_version)}"
+            if of_version
+            else f"meta nfproto ipv{version}"
+        )
         lines.append(f"ct state established,related {outside} drop")
     return lines
 
 
 def _tracked(number: int, side: str, groups: list[Group]) -> list[str]:
-    """What a port's connections let through: those that it began by its rules of egress, those that were begun to it by ingress."""
+    """Return the rules that mark a port's connections and check their return traffic.
+
+    Connections that the port initiated use its egress rules, and others use its ingress rules.
+    """
     ahead, back = (BEGAN, SPOKEN_TO) if side == SENT else (SPOKEN_TO, BEGAN)
     is_ahead, own_ahead = marked(ahead, number)
     is_back, own_back = marked(back, number)
-    ownerless = f"ct mark & {COUNTED:#010x} == 0x00000000"  # begun before there were owners
+    # Connections that started before ownership marks were in place.
+    ownerless = f"ct mark & {COUNTED:#010x} == 0x00000000"
     lines = [
         "ct state invalid drop",
         f"ct state new,established ct direction original {own_ahead}",
@@ -180,7 +228,7 @@ def _tracked(number: int, side: str, groups: list[Group]) -> list[str]:
 
 
 def port_chain(number: int, side: str, groups: list[Group], port: Port) -> list[str]:
-    """The chain of one direction of a port. Raises ValueError."""
+    """Return a port's chain for one direction. Invalid values raise ValueError."""
     lines = [f"chain {SIDES[side]}_{number} {{"]
     if all(group.stateful for group in groups):
         if side == RECEIVED:
@@ -212,15 +260,30 @@ def table(
     members: Mapping[str, Iterable[str]],
     zones: Mapping[str, int],
 ) -> Table:
-    """The whole table: guarded ports by id with their numbers, groups and members by id, zones by bridge. Raises ValueError."""
+    """Return the security group table of a host.
+
+    Args:
+        ports: Ports with port security, by ID.
+        numbers: Mark numbers, by port ID.
+        groups: Security groups, by ID.
+        members: Member addresses, by group ID.
+        zones: Conntrack zones, by bridge name.
+
+    Raises:
+        ValueError: A rule, address or ID is invalid.
+    """
     lines = _sets((rule for group in groups.values() for rule in group.rules), members)
     for _, group in sorted(groups.items()):
         lines += group_chains(group, SENT, members) + group_chains(group, RECEIVED, members)
     sent, received = [], []
     for port_id, port in sorted(ports.items()):
         number = numbers[port_id]
-        own = [groups[one] for one in sorted(set(port.groups)) if one in groups]
-        lines += port_chain(number, SENT, own, port) + port_chain(number, RECEIVED, own, port)
+        port_groups = [
+            groups[group_id] for group_id in sorted(set(port.groups)) if group_id in groups
+        ]
+        lines += port_chain(number, SENT, port_groups, port) + port_chain(
+            number, RECEIVED, port_groups, port
+        )
         sent.append(f"{number << 16:#010x} : jump e_{number}")
         received.append(f"{number:#010x} : jump i_{number}")
     zone_lines = [

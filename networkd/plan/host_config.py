@@ -1,26 +1,29 @@
-"""What a host is told by its operator, as the plan needs it. Pure."""
+"""The operator's configuration of a host, in the form that the planner needs. Pure."""
 
 from __future__ import annotations
 
 import msgspec
 
 TUNNEL_PORT = 4789  # RFC 7348
-TRACKED_MAX = 1 << 18  # connections that a kernel tracks, where it does not say
+TRACKED_MAX = 1 << 18  # Size of the conntrack table if the kernel does not report it.
 
 
 class HostConfig(msgspec.Struct, frozen=True):
-    """A host's own facts. `bridges`: physical networks that an existing bridge of the machine carries.
+    """The local configuration of a host.
 
-    Every other physical network ends in the machine itself, which then holds the gateway's address, and with `nat` lets guests out to the
-    world with its own. `name_servers`: who is asked for the world's names. `closed`: first and last of
-    TCP ports of the machine that guests have no business with.
+    `bridges` maps physical networks to existing bridges of the machine. Every other physical
+    network ends in the machine, which holds its gateway address. With `nat`, the machine also
+    masquerades that network's outbound traffic.
+
+    `name_servers` are the upstream DNS servers. `closed` lists the TCP port ranges of the machine
+    that guests must not reach.
     """
 
     host_space: str
-    tunnel_address: str = ""  # no tunnels when empty
+    tunnel_address: str = ""  # Empty to disable tunnels.
     tunnel_device: str = ""
     tunnel_port: int = TUNNEL_PORT
-    tunnel_mtu: int = 0  # of packets between hosts; 0 for what their interfaces say
+    tunnel_mtu: int = 0  # MTU between hosts, or 0 to use that of their interfaces.
     bridges: dict[str, str] = {}
     nat: bool = False
     name_servers: tuple[str, ...] = ()

@@ -1,9 +1,12 @@
-"""What the machine itself takes of guests and of other hosts: one table of the inet family in its own namespace. Pure.
+"""The machine's firewall against guests and other hosts, as one inet table. Pure.
 
-The kernel hears VXLAN at every address of the machine, and guests reach some of them: that of the external network's gateway is the machine's. So a
-frame for one of this cloud's networks is taken only from a host that has the network as well, at the tunnels' own address, and by the way that leads to that host.
-Frames with other numbers are other people's affair. What comes from guests' networks has a source that is reached there, and does
-not get as far as the daemons of nodes, which speak with one another only.
+The kernel accepts VXLAN on every address of the machine, and guests can reach some of them, such as
+the external network's gateway. A frame for one of this cloud's networks is therefore accepted only
+from a host that also has the network. It must arrive at the tunnel address, on the interface that
+leads to that host. Frames with other VXLAN IDs are not filtered.
+
+Traffic from guest networks must pass a reverse-path check, and cannot reach the node daemons'
+internal ports.
 """
 
 from __future__ import annotations
@@ -18,24 +21,26 @@ from networkd.plan.plan import VXLAN, Link, Table
 from networkd.plan.port_security import one_of
 
 FAMILY = "inet"
-NUMBER = "@th,96,24"  # of the network, twelve bytes into UDP (RFC 7348 section 5)
+NUMBER = "@th,96,24"  # The VXLAN ID, 12 bytes into the UDP datagram (RFC 7348 section 5).
 HEADERS = {4: "ip", 6: "ip6"}
-# bridges of containers and virtual machines that other programs' rules protect; their published ports are translated, and open
+# Container and VM bridges that other programs' rules protect. Their published ports use DNAT and
+# stay reachable.
 SHELTERED = ("docker*", "br-*", "podman*", "cni*", "virbr*")
-SETTINGS = {  # of a machine that translates
+SETTINGS = {  # Settings of a machine that performs NAT.
     "ipv4/ip_forward": "1",
-    # one TCP segment outside the window would not be translated back, and the machine itself would answer with a reset
+    # Otherwise an out-of-window TCP segment is not translated back, and the machine answers it with
+    # a reset.
     "netfilter/nf_conntrack_tcp_be_liberal": "1",
 }
 
 
 def name(host_space: str) -> str:
-    """The table's name: the machine may have several clouds."""
+    """Return the table's name, which is unique for each cloud on the machine."""
     return f"{TABLES}{names.mark(host_space)}"
 
 
 def inside(host_space: str) -> str:
-    """A match of what comes from the physical networks that end in the machine: guests, by their routers."""
+    """Return a match for guest traffic from physical networks that end in the machine."""
     return f'iifname "rs{names.mark(host_space)}*"'
 
 
@@ -45,7 +50,7 @@ def _set(title: str, kind: str, elements: Iterable[str]) -> str:
 
 
 def _tunnels(ground: HostConfig, tunnels: Mapping[Link, frozenset[str]]) -> list[str]:
-    """Sets and chain of the tunnels of this host, each with the hosts that it leads to."""
+    """Return the sets and chain that restrict each tunnel to its peer hosts."""
     header = HEADERS[ip_address(ground.tunnel_address).version]
     peers = {
         f"{peer} . {link.local} . {link.number:#x}"
@@ -71,9 +76,16 @@ def _tunnels(ground: HostConfig, tunnels: Mapping[Link, frozenset[str]]) -> list
 
 
 def translated(ground: HostConfig, addresses: Iterable[frozenset[str]]) -> frozenset[str]:
-    """The external networks that leave by the machine's own address, from the addresses that it has there."""
-    every = (ip_interface(one) for held in addresses for one in held) if ground.nat else ()
-    return frozenset(str(one.network) for one in every if one.version == 4)
+    """Return the IPv4 external networks that the machine masquerades.
+
+    They are derived from the machine's addresses on those networks.
+    """
+    interfaces = (
+        (ip_interface(address) for link_addresses in addresses for address in link_addresses)
+        if ground.nat
+        else ()
+    )
+    return frozenset(str(interface.network) for interface in interfaces if interface.version == 4)
 
 
 def table(
@@ -82,7 +94,14 @@ def table(
     floods: Mapping[str, frozenset[str]],
     nat: Iterable[str] = (),
 ) -> Table:
-    """The whole table, from the interfaces of the host's namespace, where its tunnels lead, and what leaves by the machine. Raises ValueError."""
+    """Return the machine's firewall table.
+
+    `links` are the interfaces of the host's namespace, `floods` the peers of each tunnel, and `nat`
+    the networks to masquerade.
+
+    Raises:
+        ValueError: An address or device name is invalid.
+    """
     guests = inside(ground.host_space)
     tunnels = {link: floods[link.name] for link in links.values() if link.kind == VXLAN}
     lines = _tunnels(ground, tunnels) if tunnels else []
@@ -105,8 +124,8 @@ def table(
             "}",
             "chain passing { type filter hook forward priority -10; policy accept;",
             *(
-                f'ip saddr {inner} ct state new ct status ! dnat oifname "{one}" drop'
-                for one in SHELTERED
+                f'ip saddr {inner} ct state new ct status ! dnat oifname "{pattern}" drop'
+                for pattern in SHELTERED
             ),
             "}",
         ]

@@ -1,15 +1,15 @@
-"""What the namespaces of networks and routers answer themselves: no guest holds more than its share of metadata's connections. Pure."""
+"""Per-guest limit on metadata connections in network and router namespaces. Pure."""
 
 from __future__ import annotations
 
 from networkd.plan.plan import Table
 
 FAMILY, NAME = "inet", "rs_service"
-CONNECTIONS_MAX = 16  # of one address
+CONNECTIONS_MAX = 16  # Per source address.
 
 
 def lines(*more: str) -> list[str]:
-    """The set and the chain of what is for the namespace itself."""
+    """Return the set and the input chain of a namespace, with `more` rules appended."""
     return [
         "set askers { type ipv4_addr; size 65535; flags dynamic; }",
         "chain answering { type filter hook input priority 0; policy accept;",
@@ -20,5 +20,5 @@ def lines(*more: str) -> list[str]:
 
 
 def table() -> Table:
-    """The rules of a network's namespace."""
+    """Return the rule table of a network's namespace."""
     return Table(FAMILY, NAME, "\n".join(lines()))

@@ -1,4 +1,4 @@
-"""Who asks for metadata: the port that has an address in a network. Pure."""
+"""Identification of metadata clients by network and source address. Pure."""
 
 from __future__ import annotations
 
@@ -7,18 +7,18 @@ from networkd.plan import values
 
 
 class MetadataPorts:
-    """Guests' ports by network and address."""
+    """Index of guest ports by network and address."""
 
     def __init__(self, state: HostState) -> None:
         self._ports: dict[tuple[str, str], str] = {}
         for network in state.networks:
             for port in network.ports:
                 if port.owner and not port.owner.startswith(SERVICE):
-                    for one in port.addresses:
-                        self._ports[network.id, one.address] = port.id
+                    for fixed_ip in port.addresses:
+                        self._ports[network.id, fixed_ip.address] = port.id
 
     def owner(self, network: str, address: str) -> str | None:
-        """The port with that address in that network."""
+        """Return the ID of the guest port with an address in a network, or None."""
         try:
             plain = values.address(address.partition("%")[0])
         except ValueError:

@@ -1,6 +1,7 @@
-"""Names of what the agent makes. Pure.
+"""Names of the namespaces and interfaces that the agent creates. Pure.
 
-A namespace's name begins with its host's (`core.runtime.netns`), an interface's with its kind; the rest is of the id of what it is for.
+A namespace name starts with that of its host (`core.runtime.netns`), and an interface name starts
+with its type. The rest comes from the ID of the resource.
 """
 
 from __future__ import annotations
@@ -11,84 +12,89 @@ from collections.abc import Iterable
 from networkd.contract import tap_name
 from networkd.plan.values import identifier
 
-KINDS = ("br", "vx", "tap", "leg", "phy", "port")  # of interfaces in namespaces of ours
-NUMBERS = 0x7FFF  # marks and zones are 1 … this
+# Interface name prefixes in the agent's namespaces.
+KINDS = ("br", "vx", "tap", "leg", "phy", "port")
+NUMBERS = 0x7FFF  # Marks and zones range from 1 to this value.
 
 
 def bridge(network_id: str) -> str:
-    """The bridge of a network in its host's namespace."""
+    """Return the name of a network's bridge in the host's namespace."""
     return f"br{identifier(network_id)[:11]}"
 
 
 def vxlan(network_id: str) -> str:
-    """A network's way to other hosts."""
+    """Return the name of a network's VXLAN device."""
     return f"vx{identifier(network_id)[:11]}"
 
 
 def tap(port_id: str) -> str:
-    """A guest's interface."""
+    """Return the name of a guest port's tap."""
     return tap_name(identifier(port_id))
 
 
 def leg(port_id: str) -> str:
-    """The bridge's end of a port that is a router's or DHCP's."""
+    """Return the name of the bridge-side veth of a router or DHCP port."""
     return f"leg{identifier(port_id)[:11]}"
 
 
 def inner(port_id: str) -> str:
-    """The other end of a leg, in the namespace of its owner."""
+    """Return the name of a router or DHCP port's veth inside its own namespace."""
     return f"port{identifier(port_id)[:11]}"
 
 
 def outlet(physical: str) -> str:
-    """The bridge's end of the way to a physical network."""
+    """Return the name of the bridge-side veth that leads to a physical network."""
     return f"phy{digest(physical)[:8]}"
 
 
 def outside(host_space: str, physical: str) -> str:
-    """The machine's end of the way to a physical network."""
+    """Return the name of the machine-side veth of a physical network."""
     return f"rs{mark(host_space)}{digest(physical)[:4]}"
 
 
 def mark(host_space: str) -> str:
-    """The eight digits that tell the clouds of one machine apart."""
+    """Return the eight digits that distinguish the clouds on one machine."""
     return host_space.rpartition("-")[2][:8]
 
 
 def network_space(host_space: str, network_id: str) -> str:
-    """The namespace of a network's DHCP, name service and metadata."""
+    """Return the name of the namespace for a network's DHCP, DNS and metadata."""
     return f"{host_space}-n-{identifier(network_id)[:8]}"
 
 
 def router_space(host_space: str, router_id: str) -> str:
-    """The namespace of a router."""
+    """Return the name of a router's namespace."""
     return f"{host_space}-r-{identifier(router_id)[:8]}"
 
 
 def symbol(identity: str) -> str:
-    """An id as part of a name in a ruleset."""
+    """Convert an ID for use in an nftables identifier."""
     return identifier(identity).replace("-", "_")
 
 
 def digest(text: str) -> str:
-    """A short fingerprint, 16 hexadecimal digits."""
+    """Return a short digest of 16 hexadecimal digits."""
     return hashlib.sha256(text.encode()).hexdigest()[:16]
 
 
 def numbered(ids: Iterable[str]) -> dict[str, int]:
-    """A number of 15 bits, not 0, for each id: of the id itself, and the next free one where two meet.
+    """Assign each ID a non-zero 15-bit number from its hash, probing on collisions.
 
-    So a number stays when others come and go, but for one meeting in thousands. Raises ValueError when there are too many.
+    A number therefore stays stable as other IDs come and go, except after a collision, which
+    happens about once in thousands.
+
+    Raises:
+        ValueError: There are too many IDs.
     """
-    wanted = sorted(set(ids))
-    if len(wanted) > NUMBERS // 2:
-        raise ValueError(f"{len(wanted)} are more than one host can have")
-    taken: set[int] = set()
-    found: dict[str, int] = {}
-    for one in wanted:
-        number = int(digest(one), 16) % NUMBERS
-        while number + 1 in taken:
+    sorted_ids = sorted(set(ids))
+    if len(sorted_ids) > NUMBERS // 2:
+        raise ValueError(f"{len(sorted_ids)} are more than one host can have")
+    used: set[int] = set()
+    number_by_id: dict[str, int] = {}
+    for identity in sorted_ids:
+        number = int(digest(identity), 16) % NUMBERS
+        while number + 1 in used:
             number = (number + 1) % NUMBERS
-        taken.add(number + 1)
-        found[one] = number + 1
-    return found
+        used.add(number + 1)
+        number_by_id[identity] = number + 1
+    return number_by_id

@@ -1,8 +1,8 @@
-"""A router's rules: what it translates, and what it does not let pass. Pure.
+"""A router's NAT and filter rules, as one inet table in its namespace. Pure.
 
-One table of the inet family in the router's namespace. Floating addresses are translated both ways, also for guests on the same
-side (whose answers have to come back through the router); the rest of what leaves is given the router's own address.
-What comes in from outside unasked reaches only what is translated to, when the router translates.
+Floating IPs are translated in both directions. This includes hairpin traffic from guests on the
+same side, whose replies must return through the router. Other outbound traffic gets the router's
+own address. With SNAT enabled, unsolicited inbound traffic reaches only DNAT targets.
 """
 
 from __future__ import annotations
@@ -20,16 +20,16 @@ METADATA = "169.254.169.254"
 
 
 @lru_cache(1024)
-def forwarding_rule(one: Forwarding) -> str:
-    """The rule of one port forwarding. Raises ValueError."""
-    if one.protocol not in {"tcp", "udp", "sctp", "dccp"}:
-        raise ValueError(f"{one.protocol[:80]!r} is no protocol of port forwarding")
-    one.check()
-    outside, inside = values.address(one.outside), values.address(one.inside)
-    (low, high), first = one.outside_ports, one.inside_ports[0]
-    match = f"ip daddr {outside} meta l4proto {one.protocol} "
+def forwarding_rule(forwarding: Forwarding) -> str:
+    """Return the DNAT rule of a port forwarding, raising ValueError if it is invalid."""
+    if forwarding.protocol not in {"tcp", "udp", "sctp", "dccp"}:
+        raise ValueError(f"{forwarding.protocol[:80]!r} is no protocol of port forwarding")
+    forwarding.check()
+    outside, inside = values.address(forwarding.outside), values.address(forwarding.inside)
+    (low, high), first = forwarding.outside_ports, forwarding.inside_ports[0]
+    match = f"ip daddr {outside} meta l4proto {forwarding.protocol} "
     outer = str(low) if low == high else f"{low}-{high}"
-    if one.leads_to_one:
+    if forwarding.leads_to_one:
         return f"{match}th dport {outer} dnat ip to {inside}:{first}"
     if first == low:
         return f"{match}th dport {outer} dnat ip to {inside}"
@@ -37,12 +37,12 @@ def forwarding_rule(one: Forwarding) -> str:
     return f"{match}dnat ip to th dport map {{ {pairs} }}"
 
 
-def pair(one: FloatingAddress) -> tuple[str, str]:
-    """The outer and the inner address. Raises ValueError."""
-    found = values.address(one.outside), values.address(one.inside)
-    if any(values.version(address) != 4 for address in found):
-        raise ValueError(f"{one.outside} and {one.inside} are not both of IPv4")
-    return found
+def pair(floating_ip: FloatingAddress) -> tuple[str, str]:
+    """Return a floating IP's external and internal IPv4 address, or raise ValueError."""
+    addresses = values.address(floating_ip.outside), values.address(floating_ip.inside)
+    if any(values.version(address) != 4 for address in addresses):
+        raise ValueError(f"{floating_ip.outside} and {floating_ip.inside} are not both of IPv4")
+    return addresses
 
 
 def _address_map(name: str, pairs: list[tuple[str, str]]) -> list[str]:
@@ -52,16 +52,19 @@ def _address_map(name: str, pairs: list[tuple[str, str]]) -> list[str]:
 
 
 def own_address(router: Router) -> str:
-    """The address that a router translates to; empty when it has none of version 4."""
-    found = router.gateway.addresses if router.gateway else ()
-    return next((values.address(one) for one, _ in found if values.version(one) == 4), "")
+    """Return the router's IPv4 SNAT address, or an empty string if it has none."""
+    addresses = router.gateway.addresses if router.gateway else ()
+    return next(
+        (values.address(address) for address, _ in addresses if values.version(address) == 4), ""
+    )
 
 
 def _incoming(router: Router, gateway: str) -> list[str]:
     lines = ["chain incoming { type nat hook prerouting priority -100; policy accept;"]
     if gateway:
         lines += [
-            forwarding_rule(one) for one in sorted(router.forwardings, key=lambda one: one.id)
+            forwarding_rule(forwarding)
+            for forwarding in sorted(router.forwardings, key=lambda candidate: candidate.id)
         ]
         lines.append("dnat ip to ip daddr map @floating_in")
     return [*lines, "}"]
@@ -69,16 +72,19 @@ def _incoming(router: Router, gateway: str) -> list[str]:
 
 def _outgoing(router: Router, gateway: str) -> list[str]:
     lines = ["chain outgoing { type nat hook postrouting priority 100; policy accept;"]
-    own = own_address(router)
+    router_address = own_address(router)
     if gateway:
         lines.append(f'oifname "{gateway}" snat ip to ip saddr map @floating_out')
-        # a guest that asks for a floating address of its own side: the answer has to come through here
+        # Hairpin NAT: when a guest connects to a floating IP on its own side, replies must return
+        # through the router.
         hairpin = f'oifname != "{gateway}" ct status dnat meta mark != {OUTSIDE_MARK}'
         lines.append(f"{hairpin} snat ip to ip saddr map @floating_out")
-        if own:
-            lines.append(f"{hairpin} meta nfproto ipv4 snat ip to {own}")
-        if own and router.translate:
-            lines.append(f'oifname "{gateway}" ip saddr != {own} snat ip to {own}')
+        if router_address:
+            lines.append(f"{hairpin} meta nfproto ipv4 snat ip to {router_address}")
+        if router_address and router.translate:
+            lines.append(
+                f'oifname "{gateway}" ip saddr != {router_address} snat ip to {router_address}'
+            )
     return [*lines, "}"]
 
 
@@ -86,7 +92,8 @@ def _passing(router: Router, gateway: str) -> list[str]:
     lines = [
         "chain marks { type filter hook prerouting priority -150; policy accept;",
         "meta mark set 0",
-        # part of no connection, so nothing here would translate it: the router itself would answer, with a reset
+        # A packet outside any connection is not translated, so the router itself would answer it
+        # with a reset.
         "ct state invalid fib daddr type local drop",
     ]
     if gateway:
@@ -95,7 +102,8 @@ def _passing(router: Router, gateway: str) -> list[str]:
     lines += [
         "}",
         "chain passing { type filter hook forward priority 0; policy accept;",
-        "ct state new udp dport { 68, 546 } drop",  # a DHCP server answers its clients on their own link
+        # DHCP servers answer clients only on their own link.
+        "ct state new udp dport { 68, 546 } drop",
     ]
     if gateway and router.translate:
         lines.append(f'oifname "{gateway}" meta nfproto ipv4 ct state invalid drop')
@@ -107,17 +115,22 @@ def _passing(router: Router, gateway: str) -> list[str]:
 
 
 def table(router: Router, sources: Sequence[str] = ()) -> Table:
-    """A router's table, with the chains about where addresses come from. Raises ValueError."""
+    """Return a router's table, including the source address chains in `sources`.
+
+    Raises:
+        ValueError: An address or port forwarding is invalid.
+    """
     gateway = names.inner(router.gateway.port_id) if router.gateway else ""
     floating = list(map(pair, router.floating))
-    # of two outside addresses of one inside address the lower one speaks
+    # If an internal address has two floating IPs, outbound traffic uses the lower one.
     outward = {inside: outside for outside, inside in sorted(floating, reverse=True)}
     lines = [
         *_address_map("floating_in", floating),
         *_address_map("floating_out", list(outward.items())),
         *sources,
         *_passing(router, gateway),
-        *metadata_limits.lines("udp dport 547 drop"),  # DHCPv6 is the networks' own affair
+        # The network namespaces serve DHCPv6, not the router.
+        *metadata_limits.lines("udp dport 547 drop"),
         *_incoming(router, gateway),
         *_outgoing(router, gateway),
     ]

@@ -1,4 +1,4 @@
-"""A network on a host: its bridge, its way to other hosts or to the machine, and the namespace of its DHCP. Pure."""
+"""Plan of one network on a host: its bridge, its uplink and its DHCP namespace. Pure."""
 
 from __future__ import annotations
 
@@ -11,14 +11,16 @@ from networkd.plan.host_config import HostConfig
 from networkd.plan.plan import BRIDGE, TAP, VETH, VXLAN, Link, Path, Space
 
 METADATA = "169.254.169.254/32"
-SETTINGS = {  # of a namespace that answers but never forwards, and takes no advice
+# Settings for a namespace that never forwards and ignores router advertisements.
+SETTINGS = {
     "ipv4/ip_forward": "0",
     "ipv6/conf/all/accept_ra": "0",
     "ipv6/conf/default/accept_ra": "0",
     "ipv6/conf/all/autoconf": "0",
     "ipv6/conf/default/autoconf": "0",
 }
-# All guests' fragments wait in one place to be put together, where 4 MiB for 30 s were full of one guest's loose ends at 155 a second.
+# All guests share one fragment reassembly buffer. With 4 MiB and 30 s, one guest filled it at 155
+# incomplete packets per second.
 FRAGMENTS_BYTES, FRAGMENTS_S = str(256 << 20), "2"
 HOST_SETTINGS = {
     "ipv4/ipfrag_high_thresh": FRAGMENTS_BYTES,
@@ -37,19 +39,19 @@ HOST_SETTINGS = {
 
 
 def mtu(network: Network) -> int:
-    """The network's MTU. Raises ValueError."""
+    """Return the network's MTU, raising ValueError if it is out of range."""
     if not 68 <= network.mtu <= 65_535:
         raise ValueError(f"{network.mtu} is no MTU")
     return network.mtu
 
 
 def bridge(network: Network) -> Link:
-    """The bridge."""
+    """Return the bridge of a network."""
     return Link(names.bridge(network.id), BRIDGE, mtu(network), owner=network.id, up=network.up)
 
 
 def tap(network: Network, port: Port) -> Link:
-    """A guest's interface; down when its port is."""
+    """Return the tap of a guest port, which is down if the port is."""
     return Link(
         names.tap(port.id),
         TAP,
@@ -61,14 +63,14 @@ def tap(network: Network, port: Port) -> Link:
 
 
 def leg(network: Network, port_id: str, owner: str, *, up: bool = True) -> Link:
-    """The bridge's end of a port of ours."""
+    """Return the bridge-side veth of a router or DHCP port."""
     return Link(
         names.leg(port_id), VETH, mtu(network), owner=owner, master=names.bridge(network.id), up=up
     )
 
 
 def tunnel(network: Network, ground: HostConfig) -> tuple[Link, frozenset[str]] | None:
-    """The VXLAN device and the hosts it floods to; None for a network that does not leave its host."""
+    """Return a network's VXLAN device and flood peers, or None if it has no tunnel."""
     if network.kind != "vxlan" or not ground.tunnel_address:
         return None
     if not 1 <= network.number < 1 << 24:
@@ -85,26 +87,31 @@ def tunnel(network: Network, ground: HostConfig) -> tuple[Link, frozenset[str]] 
         device=values.device(ground.tunnel_device) if ground.tunnel_device else "",
         port=ground.tunnel_port,
     )
-    return link, frozenset(values.address(one) for one in network.peers) - {local}
+    return link, frozenset(values.address(peer) for peer in network.peers) - {local}
 
 
 def outlet(network: Network, ground: HostConfig) -> tuple[Link, Link, frozenset[str]] | None:
-    """The bridge's end of the way out, the machine's, and the addresses that the machine has there."""
+    """Return a flat network's bridge-side veth, machine-side veth and machine addresses.
+
+    Return None for other network types.
+    """
     if network.kind != "flat":
         return None
     inside = names.outlet(network.physical)
-    there = ground.bridges.get(network.physical, "")
+    machine_bridge = ground.bridges.get(network.physical, "")
     near = Link(inside, VETH, mtu(network), owner=network.id, master=names.bridge(network.id))
     far = Link(
         names.outside(ground.host_space, network.physical),
         VETH,
         mtu(network),
         owner=network.id,
-        master=values.device(there) if there else "",
+        master=values.device(machine_bridge) if machine_bridge else "",
         peer=inside,
         peer_space=ground.host_space,
     )
-    addresses = frozenset() if there or not network.external else frozenset(_gateways(network))
+    addresses = (
+        frozenset() if machine_bridge or not network.external else frozenset(_gateways(network))
+    )
     return near, far, addresses
 
 
@@ -115,12 +122,16 @@ def _gateways(network: Network) -> Iterator[str]:
 
 
 def dhcp_port(network: Network) -> Port | None:
-    """The port that DHCP uses on this host."""
+    """Return the network's DHCP port on this host, or None."""
     return next((port for port in network.ports if port.id == network.dhcp_port), None)
 
 
 def service_space(network: Network, ground: HostConfig) -> Space | None:
-    """The namespace of DHCP, name service and metadata. Raises ValueError."""
+    """Return the namespace for DHCP, DNS and metadata, or None without a DHCP port.
+
+    Raises:
+        ValueError: An ID, address or MTU is invalid.
+    """
     port = dhcp_port(network)
     if port is None:
         return None
@@ -137,16 +148,16 @@ def service_space(network: Network, ground: HostConfig) -> Space | None:
         peer=names.leg(port.id),
         peer_space=ground.host_space,
     )
-    own = frozenset(
-        values.interface(f"{one.address}/{lengths[one.subnet_id]}")
-        for one in port.addresses
-        if one.subnet_id in lengths
+    port_addresses = frozenset(
+        values.interface(f"{fixed_ip.address}/{lengths[fixed_ip.subnet_id]}")
+        for fixed_ip in port.addresses
+        if fixed_ip.subnet_id in lengths
     )
     return Space(
         name,
         owner=network.id,
         links={device: link},
-        addresses={device: own, "lo": frozenset({METADATA})},
+        addresses={device: port_addresses, "lo": frozenset({METADATA})},
         paths=frozenset(_default(network, port, device)),
         settings=SETTINGS,
         tables=(metadata_limits.table(),),
@@ -154,10 +165,10 @@ def service_space(network: Network, ground: HostConfig) -> Space | None:
 
 
 def _default(network: Network, port: Port, device: str) -> Iterator[Path]:
-    """Answers to guests of routed subnets (a name server may be asked from there) go by the gateway."""
-    own = {one.subnet_id for one in port.addresses}
+    """Yield a default route via the gateway, for DNS replies to routed subnets."""
+    subnet_ids = {fixed_ip.subnet_id for fixed_ip in port.addresses}
     for subnet in network.subnets:
-        if subnet.gateway and subnet.ip_version == 4 and subnet.id in own:
+        if subnet.gateway and subnet.ip_version == 4 and subnet.id in subnet_ids:
             gateway = ip_address(subnet.gateway)
             elsewhere = gateway not in ip_network(subnet.cidr)
             yield Path("0.0.0.0/0", str(gateway), device, on_link=elsewhere)

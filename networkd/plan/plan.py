@@ -1,7 +1,8 @@
-"""What a host's kernel and daemons should have, as values. Pure.
+"""Value types for the planned state of a host's kernel and daemons. Pure.
 
-A `Space` is a network namespace; the one with the empty name is the machine's own, of which only the interfaces named here
-are ours. A `Service` is a dnsmasq with its files. A `Listener` is where guests ask for metadata.
+A `Space` is a network namespace. The one with the empty name is the machine's own, where only the
+interfaces listed in the plan belong to the agent. A `Service` is a dnsmasq process with its files.
+A `Listener` is a metadata endpoint for guests.
 """
 
 from __future__ import annotations
@@ -11,40 +12,49 @@ import msgspec
 from networkd.contract import Network, Router
 from networkd.plan import names
 
-BRIDGE, VETH, VXLAN, TAP = "bridge", "veth", "vxlan", "tun"  # as the kernel calls them
-MACHINE = ""  # the name of the machine's own namespace
+# The kernel's names for these link types.
+BRIDGE, VETH, VXLAN, TAP = "bridge", "veth", "vxlan", "tun"
+MACHINE = ""  # Name of the machine's own namespace.
 
 
 class Link(msgspec.Struct, frozen=True):
-    """An interface. One of a pair names its other end when it is the end that the pair is made from."""
+    """A network interface.
+
+    In a veth pair, only the end from which the pair is created sets `peer`.
+    """
 
     name: str
     kind: str
     mtu: int
-    owner: str = ""  # id of what it is for: whom a failure concerns
+    owner: str = ""  # ID of the resource against which failures are reported.
     master: str = ""
     mac: str = ""
     up: bool = True
     peer: str = ""
     peer_space: str = ""
-    number: int = 0  # of a VXLAN
+    number: int = 0  # VXLAN ID.
     local: str = ""
     device: str = ""
     port: int = 0
 
 
 class Path(msgspec.Struct, frozen=True, order=True):
-    """A way to a destination; several to one share its connections. Without `via` it is a network of the link itself."""
+    """One next hop of a route.
+
+    Several paths to a destination share its connections. A path without `via` is directly
+    connected.
+    """
 
     destination: str
     via: str
     link: str
-    on_link: bool = False  # the next hop (or the destination) is in no network of the link
-    metric: int = 0  # as the kernel gives it to our own
+    on_link: bool = False  # The next hop (or the destination) is outside the link's networks.
+    # 0 stands for the default metric that the kernel gives the agent's routes.
+    metric: int = 0
 
 
 class Table(msgspec.Struct, frozen=True):
-    """A table of rules; `text` is what is between its braces."""
+    """An nftables table. `text` is the content between its braces."""
 
     family: str
     name: str
@@ -52,12 +62,16 @@ class Table(msgspec.Struct, frozen=True):
 
     @property
     def digest(self) -> str:
-        """A fingerprint."""
+        """A short digest of the table's text."""
         return names.digest(self.text)
 
 
 class Space(msgspec.Struct, frozen=True):
-    """A namespace. `floods`: where a VXLAN device sends what it knows no place for. `settings`: below /proc/sys/net."""
+    """A network namespace.
+
+    `floods` lists the peers to which each VXLAN device sends unknown traffic. The keys of
+    `settings` are paths under /proc/sys/net.
+    """
 
     name: str
     owner: str = ""
@@ -70,17 +84,18 @@ class Space(msgspec.Struct, frozen=True):
 
 
 class Service(msgspec.Struct, frozen=True):
-    """A dnsmasq: when `config` changes it has to be started again, when only `files` do it reads them again."""
+    """A dnsmasq process. Changing `config` needs a restart, and changing `files` a reload."""
 
     id: str
     space: str
     config: tuple[str, ...]
     files: dict[str, str]
-    leases: frozenset[tuple[str, str]] = frozenset()  # (MAC, address) that may be held
+    # The (MAC, address) pairs that may hold a lease.
+    leases: frozenset[tuple[str, str]] = frozenset()
 
 
 class Listener(msgspec.Struct, frozen=True):
-    """Where guests of a network ask for metadata: an interface of a namespace that leads to that network only."""
+    """A metadata endpoint: a namespace interface that leads to exactly one network."""
 
     space: str
     link: str
@@ -88,18 +103,22 @@ class Listener(msgspec.Struct, frozen=True):
 
 
 class Plan(msgspec.Struct, frozen=True):
-    """All of a host. `ports` and `routers`: what has to stand for each before it is reported."""
+    """The complete plan for a host.
+
+    `ports` and `routers` name the kernel objects that must exist before each is reported as ready.
+    """
 
     version: str
     host_space: str
     spaces: dict[str, Space] = {}
     services: dict[str, Service] = {}
-    listeners: dict[str, Listener] = {}  # by the port whose interface it is
-    ports: dict[str, tuple[str, str]] = {}  # port: its namespace and interface
-    routers: dict[str, str] = {}  # router: its namespace
-    translations: dict[str, Router] = {}  # what is translated, by namespace
-    holders: dict[str, frozenset[tuple[str, str]]] = {}  # (address, port) behind it, by namespace
-    nat: frozenset[str] = frozenset()  # networks that the machine lets out
-    things: dict[str, Network | Router] = {}  # as they are planned
-    owners: dict[str, int] = {}  # guests' ports with the numbers that marks know them by
+    listeners: dict[str, Listener] = {}  # By the ID of the port whose interface is used.
+    ports: dict[str, tuple[str, str]] = {}  # Namespace and interface, by port ID.
+    routers: dict[str, str] = {}  # Namespace, by router ID.
+    translations: dict[str, Router] = {}  # The router whose translations apply, by namespace.
+    # The (address, port) pairs behind each router, by namespace.
+    holders: dict[str, frozenset[tuple[str, str]]] = {}
+    nat: frozenset[str] = frozenset()  # Networks that the machine masquerades.
+    things: dict[str, Network | Router] = {}  # The networks and routers as planned, by ID.
+    owners: dict[str, int] = {}  # Mark numbers, by guest port ID.
     faults: dict[str, str] = {}

@@ -1,13 +1,19 @@
-"""What a guest may send on its network, and how its packets are marked for the security groups. Pure.
+"""Anti-spoofing rules for guest ports, and packet marks for security groups. Pure.
 
-One table of the bridge family in the host's namespace, ahead of br_netfilter, which hands IP packets to the inet family where
-connections are tracked. A frame of a guarded port is ARP, IPv4 or IPv6 of its own addresses and allowed pairs, or it is dropped;
-router advertisements, redirects and what goes to a DHCP client never pass. The upper half of a packet's mark says which port sent it,
-the lower which one it goes to. A tap without rules passes nothing.
+The rules form one bridge table in the host's namespace. It runs before br_netfilter, which passes
+IP packets to the inet family for connection tracking. The upper half of a packet's mark identifies
+the sending port, and the lower half the receiving port. A tap without rules passes no traffic.
 
-Metadata is told to an address, so no port at all, guarded or not, sends there from another than its own. Nor does any have more
-than some MAC addresses: all hosts of a network learn each, and the kernel has no bound for them. And nothing leaves for a physical
-network that would arrive at a node as a tunnel's frame.
+A port with port security may send only ARP, IPv4 and IPv6 from its own addresses and allowed
+address pairs. It can never send router advertisements, redirects or packets to DHCP clients.
+
+Three rules apply regardless of port security:
+
+- Metadata requests must come from the port's own address, because that address identifies the
+  guest.
+- The number of source MACs is limited, because every host of the network learns each one and the
+  kernel sets no limit.
+- Packets that would reach a node as tunnel frames cannot leave for a physical network.
 """
 
 from __future__ import annotations
@@ -26,14 +32,17 @@ from networkd.plan.plan import Table
 
 FAMILY, NAME = "bridge", "rs_guard"
 PORTS_KEPT = (
-    4096  # whose rules are remembered: most ports are in the next plan as they were in this one
+    # Size of the per-port rule cache. Most ports are unchanged from one plan to the next.
+    4096
 )
-MACS_MAX, MACS_S = 1024, 300  # of a port without port security; a bridge forgets them after as long
+# MAC limit and timeout for a port without port security. The timeout matches the bridge's ageing
+# time.
+MACS_MAX, MACS_S = 1024, 300
 UNSPECIFIED = "0.0.0.0"  # noqa: S104 - the source of a DHCP client, not a listener
-UNADDRESSED = (  # what a host may say before it has an address
+UNADDRESSED = (  # ICMPv6 types that a host may send before it has an address.
     "{ nd-neighbor-solicit, nd-router-solicit, mld-listener-report, mld2-listener-report }"
 )
-HEADERS_BYTES = {"ip": 40, "ip6": 60}  # with TCP's own
+HEADERS_BYTES = {"ip": 40, "ip6": 60}  # Includes the TCP header.
 PREAMBLE = """
 chain prerouting { type filter hook prerouting priority -350; policy accept;
   meta mark set 0
@@ -58,16 +67,16 @@ chain six { icmpv6 type { nd-router-advert, nd-redirect } drop
 
 
 def sources(port: Port) -> dict[str, list[str]]:
-    """What a port may send from: networks by MAC address. Raises ValueError."""
-    own = values.mac(port.mac)
-    found = {own: [values.cidr(one.address) for one in port.addresses]}
+    """Return a port's allowed source networks by MAC. Bad values raise ValueError."""
+    port_mac = values.mac(port.mac)
+    by_mac = {port_mac: [values.cidr(fixed_ip.address) for fixed_ip in port.addresses]}
     for pair in port.pairs:
-        found.setdefault(values.mac(pair.mac or own), []).append(values.cidr(pair.cidr))
-    return found
+        by_mac.setdefault(values.mac(pair.mac or port_mac), []).append(values.cidr(pair.cidr))
+    return by_mac
 
 
 def one_of(networks: list[str]) -> str:
-    """The right side of a comparison with networks."""
+    """Format networks as the right-hand side of an nft match."""
     return networks[0] if len(networks) == 1 else "{ " + ", ".join(networks) + " }"
 
 
@@ -82,9 +91,13 @@ def _arp(number: int, allowed: Mapping[str, list[str]]) -> list[str]:
 
 
 def _asking(port: Port) -> str:
-    """Metadata is asked from the port's own address. Raises ValueError."""
-    own = values.collapsed((one.address for one in port.addresses), 4)
-    return f"ip daddr {METADATA} {f'ip saddr != {one_of(own)} ' if own else ''}drop"
+    """Return the rule that drops metadata requests from other source addresses.
+
+    Raises:
+        ValueError: An address is invalid.
+    """
+    addresses = values.collapsed((fixed_ip.address for fixed_ip in port.addresses), 4)
+    return f"ip daddr {METADATA} {f'ip saddr != {one_of(addresses)} ' if addresses else ''}drop"
 
 
 def _four(number: int, allowed: Mapping[str, list[str]], port: Port) -> list[str]:
@@ -100,7 +113,10 @@ def _four(number: int, allowed: Mapping[str, list[str]], port: Port) -> list[str
 
 
 def neighbour_target(network: str) -> str:
-    """A match of the target of a neighbour advertisement (RFC 4861 section 4.4), which lies eight bytes into ICMPv6."""
+    """Return a match on the target of a neighbour advertisement.
+
+    The target is eight bytes into the ICMPv6 message (RFC 4861 section 4.4).
+    """
     parsed = ip_network(network)
     if not parsed.prefixlen:
         return ""
@@ -113,8 +129,8 @@ def _six(number: int, allowed: Mapping[str, list[str]]) -> list[str]:
     for mac, networks in allowed.items():
         local = values.link_local(mac) + "/128"
         lines += [
-            f"ether saddr {mac} icmpv6 type nd-neighbor-advert {neighbour_target(one)}goto n_{number}"
-            for one in values.collapsed([*networks, local], 6)
+            f"ether saddr {mac} icmpv6 type nd-neighbor-advert {neighbour_target(prefix)}goto n_{number}"
+            for prefix in values.collapsed([*networks, local], 6)
         ]
     lines.append("icmpv6 type nd-neighbor-advert drop")
     lines += [f"goto n_{number}", "}", f"chain n_{number} {{"]
@@ -130,7 +146,11 @@ def _six(number: int, allowed: Mapping[str, list[str]]) -> list[str]:
 
 @lru_cache(PORTS_KEPT)
 def sending(number: int, port: Port) -> tuple[str, ...]:
-    """The chains that a guarded port's frames pass. Raises ValueError."""
+    """Return the chains for frames from a port with port security.
+
+    Raises:
+        ValueError: A MAC or address is invalid.
+    """
     allowed = sources(port)
     marking = [f"chain m_{number} {{", f"meta mark set {number << 16:#010x} accept", "}"]
     choice = (
@@ -148,7 +168,11 @@ def sending(number: int, port: Port) -> tuple[str, ...]:
 
 @lru_cache(PORTS_KEPT)
 def unguarded(number: int, port: Port) -> tuple[str, ...]:
-    """The chains of frames from and to a port without port security. Raises ValueError."""
+    """Return the chains for frames from and to a port without port security.
+
+    Raises:
+        ValueError: An address is invalid.
+    """
     return (
         f"set k_{number} {{ type ether_addr; size {MACS_MAX}; flags dynamic,timeout; timeout {MACS_S}s; }}",
         f"chain u_{number} {{",
@@ -163,7 +187,7 @@ def unguarded(number: int, port: Port) -> tuple[str, ...]:
 
 
 def _routed(number: int) -> list[str]:
-    """The chains that mark what a router sends and is sent: it pays for its connections as guests do."""
+    """Return the chains that mark a router port's traffic for connection limits."""
     return [
         f"chain u_{number} {{",
         f"meta mark set {number << 16:#010x} accept",
@@ -176,19 +200,24 @@ def _routed(number: int) -> list[str]:
 
 
 def _outward(nodes: Iterable[str], tunnel_port: int) -> list[str]:
-    """The chain of what leaves for a physical network: no tunnel of a node is reached that way."""
+    """Return the chain that drops tunnel packets to nodes via a physical network."""
     lines = ["chain outward {"]
     for version, header in ((4, "ip"), (6, "ip6")):
-        if found := values.collapsed(
-            (one for one in nodes if values.version(one) == version), version
+        if node_addresses := values.collapsed(
+            (node for node in nodes if values.version(node) == version), version
         ):
-            lines.append(f"{header} daddr {one_of(found)} udp dport {int(tunnel_port)} drop")
+            lines.append(
+                f"{header} daddr {one_of(node_addresses)} udp dport {int(tunnel_port)} drop"
+            )
     return [*lines, "}"]
 
 
 @lru_cache(PORTS_KEPT)
 def receiving(number: int, port: Port) -> tuple[str, ...]:
-    """The chain of frames that go to a guarded port: nobody else's, and nothing that the groups cannot see."""
+    """Return the chain for frames to a port with port security.
+
+    It drops unicast frames for other MACs, and protocols that security groups cannot filter.
+    """
     macs = one_of(sorted(sources(port)))
     return (
         f"chain t_{number} {{",
@@ -201,7 +230,10 @@ def receiving(number: int, port: Port) -> tuple[str, ...]:
 
 
 def _narrow(widths: Mapping[str, int]) -> list[str]:
-    """TCP asks for segments that fit into a tunnel, also of guests that have not heard how narrow it is: a bridge sends no errors."""
+    """Return rules that clamp the TCP MSS to each tunnel's MTU.
+
+    A guest may not know the MTU, and a bridge sends no ICMP errors.
+    """
     lines = []
     for mtu in sorted(set(widths.values())):
         lines.append(f"chain w_{mtu} {{")
@@ -211,7 +243,7 @@ def _narrow(widths: Mapping[str, int]) -> list[str]:
         lines.append("}")
     return [
         *lines,
-        *_map("widths", ((one, f"jump w_{mtu}") for one, mtu in sorted(widths.items()))),
+        *_map("widths", ((device, f"jump w_{mtu}") for device, mtu in sorted(widths.items()))),
     ]
 
 
@@ -228,7 +260,7 @@ def _set(name: str, elements: Iterable[str]) -> list[str]:
 
 
 class Tunnels(NamedTuple):
-    """Between hosts: where they end and at which UDP port, and the MTU of each interface that leads into one."""
+    """The tunnels between hosts: node addresses, UDP port and each VXLAN device's MTU."""
 
     nodes: frozenset[str] = frozenset()
     port: int = TUNNEL_PORT
@@ -246,16 +278,28 @@ def table(
     legs: Iterable[str] = (),
     exits: Mapping[str, Iterable[str]] = MappingProxyType({}),
 ) -> Table:
-    """The whole table: guests' ports of a host, networks that have DHCP here, tunnels, ports of routers; all ports with their numbers.
+    """Return the port security table of a host.
 
-    `exits`: interfaces of each bridge that lead to no guest. What a client asks of DHCP stays on its host, where it is answered. A frame for a guest of this host goes to its tap alone, also while the
-    bridge has not learned where that is: a copy that leaves elsewhere would have the kernel track a connection that the guest refuses, and
-    take the guest's own for its answers. Raises ValueError.
+    DHCP requests stay on their host, where they are answered. A frame for a local guest goes only
+    to its tap, even before the bridge has learned the MAC. A flooded copy would make the kernel
+    track a connection that the guest rejects, and mistake the guest's own connection for its
+    replies.
+
+    Args:
+        ports: The host's guest ports, by ID.
+        numbers: Mark numbers of all guest and router ports.
+        served: Networks with DHCP on this host.
+        tunnels: The host's tunnels.
+        legs: IDs of the local router ports.
+        exits: For each bridge, the interfaces that do not lead to a guest.
+
+    Raises:
+        ValueError: An ID, MAC or address is invalid.
     """
     elsewhere = (
-        f'"{device}" . {values.mac(one.mac)}'
-        for one in ports.values()
-        for device in exits.get(names.bridge(one.network_id), ())
+        f'"{device}" . {values.mac(guest.mac)}'
+        for guest in ports.values()
+        for device in exits.get(names.bridge(guest.network_id), ())
     )
     lines = [*_set("elsewhere", sorted(elsewhere)), *_outward(tunnels.nodes, tunnels.port)]
     lines += _narrow(tunnels.widths)
@@ -276,6 +320,10 @@ def table(
         lines += _routed(number)
         senders.append((device, f"goto u_{number}"))
         receivers.append((device, f"goto v_{number}"))
-    asking = [(names.vxlan(network.id), "goto client") for network in served]
-    maps = _map("senders", senders) + _map("receivers", receivers) + _map("tunnels", sorted(asking))
+    dhcp_filters = [(names.vxlan(network.id), "goto client") for network in served]
+    maps = (
+        _map("senders", senders)
+        + _map("receivers", receivers)
+        + _map("tunnels", sorted(dhcp_filters))
+    )
     return Table(FAMILY, NAME, "\n".join([*maps, *lines]) + PREAMBLE)

@@ -1,6 +1,8 @@
-"""What a host keeps although nobody speaks of it: guests' ports and routers that it was told of and never told to remove. Pure.
+"""Retention of guest ports and routers that the desired state no longer mentions. Pure.
 
-After the cloud's database was put back to an older copy, that is all that is younger. It keeps its networks, groups and rules as they were.
+A host keeps everything that it was sent and never ordered to remove. After the database is restored
+from an older copy, this covers all newer resources. They keep their last known networks, security
+groups and rules.
 """
 
 from __future__ import annotations
@@ -13,34 +15,47 @@ from networkd.contract import HostState, Network, RetainedPort, Router, is_guest
 
 
 def own_part(state: HostState) -> HostState:
-    """As much of a state as is of this host alone: to be remembered."""
+    """Return the part of a state that is local to this host, for the state file."""
     needed = set(_needed(state))
     networks = tuple(
-        msgspec.structs.replace(one, ports=tuple(p for p in one.ports if p.host == state.host))
-        for one in state.networks
-        if one.id in needed
+        msgspec.structs.replace(
+            network, ports=tuple(p for p in network.ports if p.host == state.host)
+        )
+        for network in state.networks
+        if network.id in needed
     )
     return msgspec.structs.replace(state, version="", networks=networks, gone=())
 
 
 def with_kept(state: HostState, has: HostState) -> HostState:
-    """A state, and what the host has (`own_part` of what it was before) that is neither named there nor to go."""
+    """Return the desired state plus resources that it neither lists nor deletes.
+
+    `has` is the `own_part` of the previous state.
+    """
     if state.gone is None:
         return state
     ports = {port.id for network in state.networks for port in network.ports}
-    left = _without(has, ports | {one.id for one in state.routers} | {*state.gone})
-    networks = {one.id: one for one in state.networks}
-    taken = {one.number for one in state.networks if one.number}
-    usable = {one.id for one in left.networks if one.id in networks or one.number not in taken}
-    routers = tuple(one for one in left.routers if usable.issuperset(_networks_of(one)))
+    left = _without(has, ports | {router.id for router in state.routers} | {*state.gone})
+    networks = {network.id: network for network in state.networks}
+    used_vxlan_ids = {network.number for network in state.networks if network.number}
+    usable = {
+        network.id
+        for network in left.networks
+        if network.id in networks or network.number not in used_vxlan_ids
+    }
+    routers = tuple(router for router in left.routers if usable.issuperset(_networks_of(router)))
     left = msgspec.structs.replace(left, routers=routers)
     needed = usable.intersection(_needed(left))
     if not needed:
         return state
-    for one in left.networks:
-        if one.id in needed:
-            networks[one.id] = _joined(networks[one.id], one) if one.id in networks else one
-    groups = {one.id: one for one in (*left.groups, *state.groups)}
+    for old_network in left.networks:
+        if old_network.id in needed:
+            networks[old_network.id] = (
+                _joined(networks[old_network.id], old_network)
+                if old_network.id in networks
+                else old_network
+            )
+    groups = {group.id: group for group in (*left.groups, *state.groups)}
     return msgspec.structs.replace(
         state,
         networks=tuple(networks.values()),
@@ -50,32 +65,34 @@ def with_kept(state: HostState, has: HostState) -> HostState:
     )
 
 
-def strange(found: HostState, told: HostState) -> dict[str, RetainedPort]:
-    """Ports that a host has beside those that it was told of: of guests, and what serves them."""
-    known = {port.id for one in told.networks for port in one.ports}
+def strange(completed: HostState, desired: HostState) -> dict[str, RetainedPort]:
+    """Return the guest and service ports in `completed` that `desired` lacks, by ID."""
+    desired_ids = {port.id for network in desired.networks for port in network.ports}
     return {
-        port.id: RetainedPort(one.id, one.number, port.owner, port.device_id, port.addresses)
-        for one in (found.networks if found is not told else ())
-        for port in one.ports
-        if port.id not in known
+        port.id: RetainedPort(
+            network.id, network.number, port.owner, port.device_id, port.addresses
+        )
+        for network in (completed.networks if completed is not desired else ())
+        for port in network.ports
+        if port.id not in desired_ids
     }
 
 
-def _without(state: HostState, named: set[str]) -> HostState:
-    """The rest of a state without these ports and routers."""
+def _without(state: HostState, ids: set[str]) -> HostState:
+    """Return a state without the given ports and routers."""
     networks = tuple(
-        msgspec.structs.replace(one, ports=tuple(p for p in one.ports if p.id not in named))
-        for one in state.networks
+        msgspec.structs.replace(network, ports=tuple(p for p in network.ports if p.id not in ids))
+        for network in state.networks
     )
-    routers = tuple(one for one in state.routers if one.id not in named)
+    routers = tuple(router for router in state.routers if router.id not in ids)
     return msgspec.structs.replace(state, networks=networks, routers=routers)
 
 
 def _needed(state: HostState) -> Iterator[str]:
-    """Networks that guests and routers of the host are on."""
-    for one in state.networks:
-        if any(is_guest(port, state.host) for port in one.ports):
-            yield one.id
+    """Yield the IDs of the networks that the host's guests and routers use."""
+    for network in state.networks:
+        if any(is_guest(port, state.host) for port in network.ports):
+            yield network.id
     for router in state.routers:
         yield from _networks_of(router)
 
@@ -84,11 +101,11 @@ def _networks_of(router: Router) -> Iterator[str]:
     yield from (leg.network_id for leg in (*router.ports, router.gateway) if leg is not None)
 
 
-def _joined(network: Network, kept: Network) -> Network:
-    """A network with more ports, and the way to where their neighbours are."""
+def _joined(network: Network, retained: Network) -> Network:
+    """Return a network with the ports and tunnel peers of its retained version added."""
     return msgspec.structs.replace(
         network,
-        ports=(*network.ports, *kept.ports),
-        peers=tuple(sorted({*network.peers, *kept.peers})),
-        dhcp_port=network.dhcp_port or kept.dhcp_port,
+        ports=(*network.ports, *retained.ports),
+        peers=tuple(sorted({*network.peers, *retained.peers})),
+        dhcp_port=network.dhcp_port or retained.dhcp_port,
     )

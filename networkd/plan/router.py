@@ -1,4 +1,4 @@
-"""A router: its namespace, legs, addresses, routes, rules and advertisements. Pure."""
+"""Plan of a router: its namespace, interfaces, addresses, routes and rules. Pure."""
 
 from __future__ import annotations
 
@@ -29,80 +29,96 @@ SETTINGS = {
 
 
 def legs(router: Router) -> list[RouterPort]:
-    """Its legs, the gateway's among them."""
+    """Return a router's ports, including the gateway port."""
     return [*router.ports, *([router.gateway] if router.gateway else [])]
 
 
 def host_links(router: Router, networks: dict[str, Network]) -> dict[str, Link]:
-    """The bridges' ends of its legs. Raises ValueError."""
-    found = [
-        leg(networks[one.network_id], one.port_id, router.id, up=router.up)
-        for one in legs(router)
-        if one.network_id in networks
+    """Return the bridge-side veths of a router's ports. Bad values raise ValueError."""
+    veths = [
+        leg(networks[router_port.network_id], router_port.port_id, router.id, up=router.up)
+        for router_port in legs(router)
+        if router_port.network_id in networks
     ]
-    return {link.name: link for link in found}
+    return {link.name: link for link in veths}
 
 
-def _link(one: RouterPort, router: Router, network: Network, ground: HostConfig) -> Link:
+def _link(router_port: RouterPort, router: Router, network: Network, ground: HostConfig) -> Link:
     return Link(
-        names.inner(one.port_id),
+        names.inner(router_port.port_id),
         VETH,
         mtu(network),
         owner=router.id,
-        mac=values.mac(one.mac),
+        mac=values.mac(router_port.mac),
         up=router.up,
-        peer=names.leg(one.port_id),
+        peer=names.leg(router_port.port_id),
         peer_space=ground.host_space,
     )
 
 
-def _addresses(one: RouterPort) -> frozenset[str]:
-    return frozenset(values.interface(f"{address}/{length}") for address, length in one.addresses)
+def _addresses(router_port: RouterPort) -> frozenset[str]:
+    return frozenset(
+        values.interface(f"{address}/{length}") for address, length in router_port.addresses
+    )
 
 
 def extra_addresses(router: Router) -> frozenset[str]:
-    """What the gateway leg answers for beside its own: floating and forwarded addresses."""
-    found = {values.address(one.outside) for one in router.floating}
-    found |= {values.address(one.outside) for one in router.forwardings}
-    own = {values.address(one) for one, _ in router.gateway.addresses} if router.gateway else set()
-    return frozenset(f"{one}/{ip_address(one).max_prefixlen}" for one in found - own)
+    """Return the floating and forwarded addresses that the gateway port also carries."""
+    external = {values.address(floating_ip.outside) for floating_ip in router.floating}
+    external |= {values.address(forwarding.outside) for forwarding in router.forwardings}
+    gateway_addresses = (
+        {values.address(address) for address, _ in router.gateway.addresses}
+        if router.gateway
+        else set()
+    )
+    return frozenset(
+        f"{address}/{ip_address(address).max_prefixlen}" for address in external - gateway_addresses
+    )
 
 
-def _near(address: str, one: RouterPort) -> bool:
-    """A leg has the address in a network of its own."""
+def _near(address: str, router_port: RouterPort) -> bool:
+    """Return True if an address is in one of a router port's subnets."""
     return any(
-        ip_address(address) in ip_network(f"{own}/{length}", strict=False)
-        for own, length in one.addresses
+        ip_address(address) in ip_network(f"{port_address}/{length}", strict=False)
+        for port_address, length in router_port.addresses
     )
 
 
 def check(route: Route) -> None:
-    """Raise ValueError for a route that cannot be."""
+    """Raise ValueError if a route is malformed or mixes IP versions."""
     if values.version(values.cidr(route.destination)) != values.version(route.nexthop):
         raise ValueError(f"{route.destination} is not reached by {route.nexthop}")
 
 
 def _extra(router: Router) -> dict[str, list[Path]]:
-    """The ways of its extra routes, by destination; without those that no leg leads to."""
-    found: dict[str, list[Path]] = {}
+    """Return the paths of extra routes by destination, omitting unreachable next hops."""
+    by_destination: dict[str, list[Path]] = {}
     for route in router.routes:
         destination, via = values.cidr(route.destination), values.address(route.nexthop)
-        leg_there = next((one for one in legs(router) if _near(via, one)), None)
+        leg_there = next(
+            (router_port for router_port in legs(router) if _near(via, router_port)), None
+        )
         if leg_there is not None:
             path = Path(destination, via, names.inner(leg_there.port_id))
-            found.setdefault(destination, []).append(path)
-    return found
+            by_destination.setdefault(destination, []).append(path)
+    return by_destination
 
 
 def paths(router: Router) -> Iterator[Path]:
-    """Its routes: the extra ones, and by the gateway what none of them leads to.
+    """Yield a router's extra routes, and its default routes unless they are overridden.
 
-    One to a subnet that the router is in (through a firewall, say) is made of the subnet's two halves, which go before the kernel's own route
-    and leave it where it is: the next hop is found by it, and so is everybody once the extra route is removed.
+    An extra route to an attached subnet (through a firewall, for example) is installed as the
+    subnet's two halves. The halves take precedence over the connected route without replacing it.
+    The connected route still resolves the next hop, and applies again when the extra route is
+    removed.
     """
     extra = _extra(router)
-    own = {values.cidr(f"{one}/{bits}") for leg_ in legs(router) for one, bits in leg_.addresses}
-    for destination in own & extra.keys():
+    attached = {
+        values.cidr(f"{address}/{bits}")
+        for leg_ in legs(router)
+        for address, bits in leg_.addresses
+    }
+    for destination in attached & extra.keys():
         network = ip_network(destination)
         if network.prefixlen < network.max_prefixlen:
             ways = extra.pop(destination)
@@ -114,32 +130,36 @@ def paths(router: Router) -> Iterator[Path]:
     for ways in extra.values():
         yield from ways
     if router.gateway:
-        found = {
+        hop_by_version = {
             values.version(text): values.address(text) for text in router.gateway_addresses[::-1]
         }
-        for version, via in found.items():
+        for version, via in hop_by_version.items():
             if DEFAULT[version] not in extra:
                 device = names.inner(router.gateway.port_id)
                 yield Path(DEFAULT[version], via, device, on_link=not _near(via, router.gateway))
 
 
 def space(router: Router, networks: dict[str, Network], ground: HostConfig) -> Space:
-    """The namespace of a router. Legs of networks that are not known here are left out. Raises ValueError."""
+    """Return a router's namespace, omitting ports on networks that this host lacks.
+
+    Raises:
+        ValueError: An ID, address or rule is invalid.
+    """
     links: dict[str, Link] = {}
     addresses: dict[str, frozenset[str]] = {"lo": frozenset({METADATA})}
-    known = [one for one in legs(router) if one.network_id in networks]
-    for one in known:
-        link = _link(one, router, networks[one.network_id], ground)
+    router_ports = [candidate for candidate in legs(router) if candidate.network_id in networks]
+    for router_port in router_ports:
+        link = _link(router_port, router, networks[router_port.network_id], ground)
         links[link.name] = link
-        addresses[link.name] = _addresses(one)
-    if router.gateway in known and router.gateway is not None:
+        addresses[link.name] = _addresses(router_port)
+    if router.gateway in router_ports and router.gateway is not None:
         addresses[names.inner(router.gateway.port_id)] |= extra_addresses(router)
     return Space(
         names.router_space(ground.host_space, router.id),
         owner=router.id,
         links=links,
         addresses=addresses,
-        paths=frozenset(one for one in paths(router) if one.link in links),
+        paths=frozenset(path for path in paths(router) if path.link in links),
         settings=SETTINGS,
-        tables=(nat.table(router, reverse_path.lines(known, networks)),),
+        tables=(nat.table(router, reverse_path.lines(router_ports, networks)),),
     )

@@ -1,8 +1,8 @@
-"""The plan of a host: from what it is told to all that its kernel and daemons should have. Pure.
+"""The planner, which turns a host's desired state into its complete plan. Pure.
 
-What is bad in itself (an address that is none, a rule that cannot be) is left out and reported under its id, and never stops
-the rest. A network or router that cannot be made as it is now stays as it was. A guest's port that is left out has a tap that
-passes nothing.
+An invalid item, such as a malformed address or rule, is omitted and reported under its ID, and
+never blocks the rest. A network or router whose new definition is invalid keeps its previous one.
+An omitted guest port has a tap that passes no traffic.
 """
 
 from __future__ import annotations
@@ -37,7 +37,7 @@ WRONG = (ValueError, KeyError)
 
 
 class Draft:
-    """A plan in the making."""
+    """A plan under construction."""
 
     def __init__(self, state: HostState, ground: HostConfig) -> None:
         self.state, self.ground = state, ground
@@ -52,46 +52,46 @@ class Draft:
         self.services: dict[str, Service] = {}
         self.listeners: dict[str, Listener] = {}
         self.guests: dict[str, Port] = {}
-        self.legs: dict[str, tuple[str, str]] = {}  # project and network, by port of a router
+        self.legs: dict[str, tuple[str, str]] = {}  # Project and network, by router port ID.
         self.ports: dict[str, tuple[str, str]] = {}
         self.routers: dict[str, str] = {}
         self.translations: dict[str, Router] = {}
         self.holders: dict[str, frozenset[tuple[str, str]]] = {}
 
-    def add(self, make: Callable[[Thing], None], one: Thing, before: Thing | None) -> None:
-        """A network or router, or what it was before when it cannot be as it is now."""
+    def add(self, make: Callable[[Thing], None], resource: Thing, before: Thing | None) -> None:
+        """Plan a network or router, falling back to `before` if the new one is invalid."""
         try:
-            make(one)
+            make(resource)
         except WRONG as error:
-            self.faults[one.id] = str(error)
-            if before is not None and before != one:
+            self.faults[resource.id] = str(error)
+            if before is not None and before != resource:
                 self.add(make, before, None)
 
     def sound(
         self, parts: Iterable[Part], check: Callable[[Part], object], owner: str = ""
     ) -> tuple[Part, ...]:
-        """Those parts that can be made. What is wrong with the others stands under their ids, or their owner's."""
-        found = []
-        for one in parts:
+        """Return the valid parts, and record errors under `owner` or each part's ID."""
+        valid = []
+        for part in parts:
             try:
-                check(one)
+                check(part)
             except WRONG as error:
-                self.faults[owner or getattr(one, "id", "")] = str(error)
+                self.faults[owner or getattr(part, "id", "")] = str(error)
             else:
-                found.append(one)
-        return tuple(found)
+                valid.append(part)
+        return tuple(valid)
 
-    def add_network(self, given: Network) -> None:
-        """A network's bridge, ways out, guests, DHCP. Raises ValueError."""
-        subnets = self.sound(given.subnets, dhcp.check)
-        one = msgspec.structs.replace(given, subnets=subnets)
-        links = [network.bridge(one)]
-        tunnel = network.tunnel(one, self.ground)
-        outlet = network.outlet(one, self.ground)
-        space = network.service_space(one, self.ground)
+    def add_network(self, desired: Network) -> None:
+        """Plan a network's bridge, uplinks, guests and DHCP. Bad values raise ValueError."""
+        subnets = self.sound(desired.subnets, dhcp.check)
+        net = msgspec.structs.replace(desired, subnets=subnets)
+        links = [network.bridge(net)]
+        tunnel = network.tunnel(net, self.ground)
+        outlet = network.outlet(net, self.ground)
+        space = network.service_space(net, self.ground)
         service = None
-        if space is not None and dhcp.served(one):
-            service = dhcp.service(one, space.name, self.ground.name_servers)
+        if space is not None and dhcp.served(net):
+            service = dhcp.service(net, space.name, self.ground.name_servers)
         if tunnel is not None:
             links.append(tunnel[0])
             self.floods[tunnel[0].name] = tunnel[1]
@@ -100,93 +100,96 @@ class Draft:
             links.append(near)
             self.machine_links[far.name] = far
             self.machine_addresses[far.name] = addresses
-        self.networks[one.id] = one
+        self.networks[net.id] = net
         self.links |= {link.name: link for link in links}
         if space is not None:
-            self.add_service_space(one, space)
+            self.add_service_space(net, space)
         if service is not None:
             self.services[service[0].id] = service[0]
             self.faults |= service[1]
-        for port in one.ports:
+        for port in net.ports:
             if is_guest(port, self.state.host):
-                self.add_guest(one, port)
+                self.add_guest(net, port)
 
-    def add_service_space(self, one: Network, space: Space) -> None:
-        """The namespace of a network's DHCP and metadata."""
-        port = network.dhcp_port(one)
+    def add_service_space(self, net: Network, space: Space) -> None:
+        """Plan the namespace for a network's DHCP and metadata."""
+        port = network.dhcp_port(net)
         assert port is not None
-        link = network.leg(one, port.id, port.id, up=port.up)
+        link = network.leg(net, port.id, port.id, up=port.up)
         self.links[link.name] = link
         self.spaces[space.name] = space
-        self.listeners[port.id] = Listener(space.name, names.inner(port.id), one.id)
+        self.listeners[port.id] = Listener(space.name, names.inner(port.id), net.id)
         self.ports[port.id] = (space.name, names.inner(port.id))
 
-    def add_guest(self, one: Network, port: Port) -> None:
-        """A guest's tap; with rules only when they can be made."""
+    def add_guest(self, net: Network, port: Port) -> None:
+        """Plan a guest's tap if its rules are valid, otherwise record a fault."""
         try:
-            link = network.tap(one, port)
+            link = network.tap(net, port)
             (port_security.sending if port.guarded else port_security.unguarded)(1, port)
         except ValueError as error:
             self.faults[port.id] = str(error)
             return
         self.links[link.name] = link
         self.guests[port.id] = port
-        if port.up and one.up:
+        if port.up and net.up:
             self.ports[port.id] = (self.host, link.name)
 
-    def add_router(self, given: Router) -> None:
-        """A router's namespace and legs. Raises ValueError."""
-        one = msgspec.structs.replace(
-            given,
-            forwardings=self.sound(given.forwardings, translation.forwarding_rule),
-            floating=self.sound(given.floating, translation.pair),
-            routes=self.sound(given.routes, router.check, given.id),
+    def add_router(self, desired: Router) -> None:
+        """Plan a router's namespace and ports. Bad values raise ValueError."""
+        valid_router = msgspec.structs.replace(
+            desired,
+            forwardings=self.sound(desired.forwardings, translation.forwarding_rule),
+            floating=self.sound(desired.floating, translation.pair),
+            routes=self.sound(desired.routes, router.check, desired.id),
         )
-        space = router.space(one, self.networks, self.ground)
-        links = router.host_links(one, self.networks)
-        service = router_advertisements.service(one, self.networks, space.name)
+        space = router.space(valid_router, self.networks, self.ground)
+        links = router.host_links(valid_router, self.networks)
+        service = router_advertisements.service(valid_router, self.networks, space.name)
         self.links |= links
         self.spaces[space.name] = space
         if service is not None:
             self.services[service.id] = service
-        for leg in router.legs(one):
+        for leg in router.legs(valid_router):
             if leg.network_id in self.networks:
-                self.legs[leg.port_id] = (one.project_id, leg.network_id)
-        for leg in one.ports:
+                self.legs[leg.port_id] = (valid_router.project_id, leg.network_id)
+        for leg in valid_router.ports:
             device = names.inner(leg.port_id)
-            if one.up and device in space.links:
+            if valid_router.up and device in space.links:
                 self.listeners[leg.port_id] = Listener(space.name, device, leg.network_id)
-        self.routers[one.id] = space.name
-        self.translations[space.name] = one
+        self.routers[valid_router.id] = space.name
+        self.translations[space.name] = valid_router
         self.holders[space.name] = frozenset(
             (address.address, port.id)
-            for leg in one.ports
+            for leg in valid_router.ports
             if leg.network_id in self.networks
             for port in self.networks[leg.network_id].ports
             for address in port.addresses
         )
-        if one.up:
-            known = [leg for leg in router.legs(one) if leg.network_id in self.networks]
-            self.ports |= {leg.port_id: (space.name, names.inner(leg.port_id)) for leg in known}
+        if valid_router.up:
+            attached = [leg for leg in router.legs(valid_router) if leg.network_id in self.networks]
+            self.ports |= {leg.port_id: (space.name, names.inner(leg.port_id)) for leg in attached}
 
     def numbers(self) -> dict[str, int]:
-        """The numbers by which marks know the ports of guests and routers. Raises ValueError."""
+        """Return the mark numbers of guest and router ports, or raise ValueError."""
         return names.numbered([*self.guests, *self.legs])
 
     def tables(self) -> tuple[Table, ...]:
-        """The rules of the host's namespace. Raises ValueError."""
+        """Return the nftables tables of the host's namespace, or raise ValueError."""
         numbers = self.numbers()
-        zones = names.numbered(names.bridge(one) for one in self.networks)
+        zones = names.numbered(names.bridge(network_id) for network_id in self.networks)
         guarded = {key: port for key, port in self.guests.items() if port.guarded}
         members = {
-            values.identifier(key): usable(found) for key, found in self.state.members.items()
+            values.identifier(key): usable(addresses)
+            for key, addresses in self.state.members.items()
         }
         served = [
-            one
-            for one in self.networks.values()
-            if names.vxlan(one.id) in self.links and dhcp.served(one)
+            net
+            for net in self.networks.values()
+            if names.vxlan(net.id) in self.links and dhcp.served(net)
         ]
-        nodes = {one.local for one in self.links.values() if one.local}.union(*self.floods.values())
+        nodes = {device.local for device in self.links.values() if device.local}.union(
+            *self.floods.values()
+        )
         widths = {name: link.mtu for name, link in self.links.items() if link.kind == VXLAN}
         exits = defaultdict(list)
         for link in self.links.values():
@@ -208,8 +211,8 @@ class Draft:
         )
 
     def good_groups(self, members: dict[str, list[str]]) -> dict[str, Group]:
-        """The groups with those of their rules that can be made."""
-        found: dict[str, Group] = {}
+        """Return the security groups with only their valid rules, recording faults."""
+        valid_groups: dict[str, Group] = {}
         for group in self.state.groups:
             rules = []
             for rule in group.rules:
@@ -219,19 +222,21 @@ class Draft:
                     self.faults[group.id] = str(error)
                 else:
                     rules.append(rule)
-            found[values.identifier(group.id)] = msgspec.structs.replace(group, rules=tuple(rules))
-        return found
+            valid_groups[values.identifier(group.id)] = msgspec.structs.replace(
+                group, rules=tuple(rules)
+            )
+        return valid_groups
 
 
 def usable(addresses: Iterable[str]) -> list[str]:
-    """Those that are addresses or networks."""
-    found = []
-    for one in addresses:
+    """Return the valid addresses and networks as CIDRs, dropping the rest."""
+    cidrs = []
+    for address in addresses:
         try:
-            found.append(values.cidr(one))
+            cidrs.append(values.cidr(address))
         except ValueError:
             continue
-    return found
+    return cidrs
 
 
 def plan(
@@ -239,14 +244,17 @@ def plan(
     ground: HostConfig,
     before: Mapping[str, Network | Router] = MappingProxyType({}),
 ) -> Plan:
-    """Everything that a host should have. `before`: the networks and routers of its last plan (`Plan.things`)."""
+    """Return the complete plan for a host.
+
+    `before` holds the networks and routers of the previous plan (`Plan.things`).
+    """
     draft = Draft(state, ground)
-    for one in sorted(state.networks, key=lambda network: network.id):
-        was = before.get(one.id)
-        draft.add(draft.add_network, one, was if isinstance(was, Network) else None)
-    for wanted in sorted(state.routers, key=lambda one: one.id):
-        was = before.get(wanted.id)
-        draft.add(draft.add_router, wanted, was if isinstance(was, Router) else None)
+    for net in sorted(state.networks, key=lambda network: network.id):
+        was = before.get(net.id)
+        draft.add(draft.add_network, net, was if isinstance(was, Network) else None)
+    for desired_router in sorted(state.routers, key=lambda candidate: candidate.id):
+        was = before.get(desired_router.id)
+        draft.add(draft.add_router, desired_router, was if isinstance(was, Router) else None)
     host = Space(
         draft.host,
         links=draft.links,
@@ -255,7 +263,7 @@ def plan(
         tables=draft.tables(),
     )
     nat = host_firewall.translated(ground, draft.machine_addresses.values())
-    own = Space(
+    machine = Space(
         MACHINE,
         links=draft.machine_links,
         addresses=draft.machine_addresses,
@@ -265,7 +273,7 @@ def plan(
     return Plan(
         state.version,
         draft.host,
-        {draft.host: host, MACHINE: own, **draft.spaces},
+        {draft.host: host, MACHINE: machine, **draft.spaces},
         draft.services,
         draft.listeners,
         draft.ports,
@@ -273,7 +281,8 @@ def plan(
         draft.translations,
         draft.holders,
         nat,
-        draft.networks | {one.id: one for one in draft.translations.values()},
+        draft.networks
+        | {planned_router.id: planned_router for planned_router in draft.translations.values()},
         draft.numbers(),
         draft.faults,
     )

@@ -1,4 +1,7 @@
-"""What the agent does to the kernel, one step after another. Each may be repeated, each says whom its failure concerns. Pure."""
+"""Idempotent steps that change the kernel. Pure.
+
+Each step's `owner` is the resource against which a failure is reported.
+"""
 
 from __future__ import annotations
 
@@ -9,14 +12,14 @@ from networkd.plan.plan import Link, Path, Table
 
 
 class AddSpace(msgspec.Struct, frozen=True):
-    """Make a namespace."""
+    """A step that creates a namespace."""
 
     space: str
     owner: str = ""
 
 
 class RemoveLink(msgspec.Struct, frozen=True):
-    """Remove an interface."""
+    """A step that deletes an interface."""
 
     space: str
     name: str
@@ -24,7 +27,7 @@ class RemoveLink(msgspec.Struct, frozen=True):
 
 
 class AddLink(msgspec.Struct, frozen=True):
-    """Make an interface, down; of a pair both ends."""
+    """A step that creates an interface in the down state, or both ends of a veth pair."""
 
     space: str
     link: Link
@@ -32,7 +35,7 @@ class AddLink(msgspec.Struct, frozen=True):
 
 
 class SetLink(msgspec.Struct, frozen=True):
-    """Change what is not None. An empty master is none."""
+    """A step that sets the attributes that are not None. An empty `master` detaches the link."""
 
     space: str
     name: str
@@ -44,7 +47,7 @@ class SetLink(msgspec.Struct, frozen=True):
 
 
 class AddAddress(msgspec.Struct, frozen=True):
-    """Give an interface an address, and tell its network when it is one of version 4."""
+    """A step that adds an address, and sends a gratuitous ARP if it is IPv4."""
 
     space: str
     link: str
@@ -53,7 +56,7 @@ class AddAddress(msgspec.Struct, frozen=True):
 
 
 class RemoveAddress(msgspec.Struct, frozen=True):
-    """Take an address away."""
+    """A step that removes an address from an interface."""
 
     space: str
     link: str
@@ -62,7 +65,7 @@ class RemoveAddress(msgspec.Struct, frozen=True):
 
 
 class SetRoute(msgspec.Struct, frozen=True):
-    """Let the ways to a destination be these and no others."""
+    """A step that replaces all paths to a destination."""
 
     space: str
     paths: tuple[Path, ...]
@@ -70,7 +73,7 @@ class SetRoute(msgspec.Struct, frozen=True):
 
 
 class RemoveRoute(msgspec.Struct, frozen=True):
-    """Remove the ways to a destination."""
+    """A step that deletes the route to a destination."""
 
     space: str
     paths: tuple[Path, ...]
@@ -78,7 +81,7 @@ class RemoveRoute(msgspec.Struct, frozen=True):
 
 
 class AddFlood(msgspec.Struct, frozen=True):
-    """Let a VXLAN device flood to a host."""
+    """A step that adds a host to the flood list of a VXLAN device."""
 
     space: str
     link: str
@@ -87,7 +90,7 @@ class AddFlood(msgspec.Struct, frozen=True):
 
 
 class RemoveFlood(msgspec.Struct, frozen=True):
-    """Let it no longer."""
+    """A step that removes a host from the flood list of a VXLAN device."""
 
     space: str
     link: str
@@ -96,7 +99,7 @@ class RemoveFlood(msgspec.Struct, frozen=True):
 
 
 class Setting(msgspec.Struct, frozen=True):
-    """Write a setting below /proc/sys/net."""
+    """A step that writes a setting under /proc/sys/net."""
 
     space: str
     key: str
@@ -105,7 +108,10 @@ class Setting(msgspec.Struct, frozen=True):
 
 
 class Rules(msgspec.Struct, frozen=True):
-    """Make tables so in one transaction; `stale` ones go. `known` ones are in the kernel, and are changed where they differ."""
+    """A step that loads tables and deletes the `stale` ones in one transaction.
+
+    Tables in `known` are already in the kernel and are patched instead of replaced.
+    """
 
     space: str
     tables: tuple[Table, ...]
@@ -131,13 +137,16 @@ Step = (
 
 
 def transaction(step: Rules) -> str:
-    """What `nft -f -` is given. A table is added before it is deleted, so that it need not be there."""
+    """Return the input for `nft -f -`.
+
+    Each replaced table is added before it is deleted, so that it need not already exist.
+    """
     lines: list[str] = []
-    known = {(table.family, table.name): table for table in step.known}
+    loaded = {(table.family, table.name): table for table in step.known}
     for family, name in step.stale:
         lines.append(f"delete table {family} {name}")
     for table in step.tables:
-        before = known.get((table.family, table.name))
+        before = loaded.get((table.family, table.name))
         text = None if before is None else change(before, table)
         if before is not None and text is not None:
             lines.append(text)

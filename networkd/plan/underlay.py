@@ -1,7 +1,8 @@
-"""How large packets of networks may be, by what carries them between hosts. Pure.
+"""MTU limits that the underlay between hosts imposes on networks. Pure.
 
-A tunnel adds its own headers to each frame (RFC 7348 section 5), and what is larger than the way between the hosts is lost without a word:
-a bridge sends no errors. The way's own size is that of the interface at which tunnels end, or what the operator knows to be less.
+A tunnel adds headers to each frame (RFC 7348 section 5). Frames that exceed the path MTU are
+dropped silently, because a bridge sends no ICMP errors. The path MTU is that of the tunnel's
+interface, unless the operator configures a lower one.
 """
 
 from __future__ import annotations
@@ -13,39 +14,42 @@ from networkd.plan import names, values
 from networkd.plan.host_config import HostConfig
 from networkd.plan.plan import Link
 
-OVERHEAD = {4: 50, 6: 70}  # outer IP, UDP, VXLAN, inner Ethernet
+OVERHEAD = {4: 50, 6: 70}  # Outer IP, UDP, VXLAN and inner Ethernet headers.
 TUNNELS = ""
 
 
 def _device(ground: HostConfig, addresses: Mapping[str, frozenset[str]]) -> str:
-    """The interface at which tunnels end."""
-    own = values.address(ground.tunnel_address)
-    found = (
+    """Return the name of the interface on which tunnels terminate."""
+    local = values.address(ground.tunnel_address)
+    candidates = (
         link
-        for link, held in sorted(addresses.items())
-        if any(str(ip_interface(one).ip) == own for one in held)
+        for link, link_addresses in sorted(addresses.items())
+        if any(str(ip_interface(address).ip) == local for address in link_addresses)
     )
-    return ground.tunnel_device or next(found, "")
+    return ground.tunnel_device or next(candidates, "")
 
 
 def mtus(
     ground: HostConfig, links: Mapping[str, Link], addresses: Mapping[str, frozenset[str]]
 ) -> dict[str, int]:
-    """What fits, by physical network, and into tunnels under `TUNNELS`, from interfaces and addresses of the machine."""
-    found: dict[str, int] = {}
+    """Return the usable MTU by physical network, and that of tunnels under `TUNNELS`.
+
+    `links` and `addresses` are those of the machine.
+    """
+    limits: dict[str, int] = {}
     if ground.tunnel_address:
         device = links.get(_device(ground, addresses))
         size = ground.tunnel_mtu or (device.mtu if device else 0)
         if size:
-            found[TUNNELS] = size - OVERHEAD[values.version(ground.tunnel_address)]
-    own = f"rs{names.mark(ground.host_space)}"
+            limits[TUNNELS] = size - OVERHEAD[values.version(ground.tunnel_address)]
+    agent_prefix = f"rs{names.mark(ground.host_space)}"
     for physical, bridge in ground.bridges.items():
-        # not the bridge's own, which follows ours
+        # Ignore the bridge's own MTU, which follows that of the agent's veth.
         carriers = [
-            one.mtu
-            for one in links.values()
-            if one.master == bridge and not one.name.startswith(own)
+            link.mtu
+            for link in links.values()
+            if link.master == bridge and not link.name.startswith(agent_prefix)
         ]
         if carriers:
-            found[physical] = min(carriers)
-    return found
+            limits[physical] = min(carriers)
+    return limits

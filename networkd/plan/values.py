@@ -1,7 +1,7 @@
-"""Values that reach a device, a rule or a file: each is checked again where it is used. Pure.
+"""Validation of values at the point where they enter a device, rule or file. Pure.
 
-They come from our own API, which has checked them; a line break that slipped through would still be a line of somebody's
-configuration. A bad value raises ValueError, and what it belongs to is left out and reported.
+The API has already validated them, but a line break that slipped through would inject a
+configuration line. An invalid value raises ValueError, and its resource is omitted and reported.
 """
 
 from __future__ import annotations
@@ -23,59 +23,59 @@ LABEL = re.compile(r"[A-Za-z0-9]([A-Za-z0-9-]{0,61}[A-Za-z0-9])?")
 DEVICE = re.compile(r"[A-Za-z0-9][A-Za-z0-9_.-]{0,14}")
 
 
-def _matched(pattern: re.Pattern[str], value: str, what: str) -> str:
+def _matched(pattern: re.Pattern[str], value: str, description: str) -> str:
     if not pattern.fullmatch(value):
-        raise ValueError(f"{value[:80]!r} is no {what}")
+        raise ValueError(f"{value[:80]!r} is no {description}")
     return value
 
 
 def identifier(value: str) -> str:
-    """An id of the API."""
+    """Validate an API resource ID."""
     return _matched(UUID, value, "id")
 
 
 def mac(value: str) -> str:
-    """An Ethernet address, in lower case."""
+    """Validate a MAC address and return it in lower case."""
     return _matched(MAC, value.lower(), "MAC address")
 
 
 def label(value: str) -> str:
-    """One label of a host's name (RFC 1123)."""
+    """Validate one label of a host name (RFC 1123)."""
     return _matched(LABEL, value, "host name")
 
 
 def device(value: str) -> str:
-    """The name of an interface."""
+    """Validate an interface name."""
     return _matched(DEVICE, value, "interface")
 
 
 def address(value: str) -> str:
-    """An IP address in its usual form."""
+    """Return an IP address in canonical form."""
     return str(ip_address(value))
 
 
 def version(value: str) -> int:
-    """4 or 6, of an address or network."""
+    """Return the IP version (4 or 6) of an address or network."""
     return ip_network(value.partition("/")[0]).version
 
 
 def cidr(value: str) -> str:
-    """A network; a single address is one of its full length."""
+    """Return a canonical CIDR. A single address becomes a full-length prefix."""
     return str(ip_network(value, strict=False))
 
 
 def interface(value: str) -> str:
-    """An address with the length of its network (`10.0.0.1/24`)."""
+    """Return an address with its prefix length in canonical form (`10.0.0.1/24`)."""
     return str(ip_interface(value))
 
 
 def length(value: str) -> int:
-    """Prefix length of a network."""
+    """Return the prefix length of a network."""
     return ip_network(value, strict=False).prefixlen
 
 
 def collapsed(values: Iterable[str], ip_version: int) -> list[str]:
-    """The networks of one version, without overlaps, in order; what rules need."""
+    """Return the networks of one IP version, merged and sorted as nft sets require."""
     four: list[IPv4Network] = []
     six: list[IPv6Network] = []
     for value in values:
@@ -84,12 +84,12 @@ def collapsed(values: Iterable[str], ip_version: int) -> list[str]:
             four.append(network)
         else:
             six.append(network)
-    found = collapse_addresses(four) if ip_version == 4 else collapse_addresses(six)
-    return [str(network) for network in found]
+    merged = collapse_addresses(four) if ip_version == 4 else collapse_addresses(six)
+    return [str(network) for network in merged]
 
 
 def link_local(mac_address: str) -> str:
-    """The link-local address that a MAC makes (RFC 4291 appendix A)."""
+    """Return the IPv6 link-local address derived from a MAC (RFC 4291 appendix A)."""
     octets = [int(part, 16) for part in mac(mac_address).split(":")]
     octets[0] ^= 2
     groups = [*octets[:3], 0xFF, 0xFE, *octets[3:]]

@@ -1,4 +1,4 @@
-"""The tables of Networking; their names begin with `network_`."""
+"""SQL tables of the Networking service. Their names start with `network_`."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Hosts whose agent has reported, the agents that they are shown as, and networks that an operator gave a host."""
+"""Tables for reporting hosts, their agents and operator-assigned DHCP networks."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ host = sa.Table(
 
 change = change_table("network_change", metadata)
 
-# what a host was told to have, and has not said to be gone
+# Ports and routers that were sent to a host and whose removal it has not confirmed.
 told = sa.Table(
     "network_told",
     metadata,

@@ -1,4 +1,4 @@
-"""The collection of Networking's tables, and the columns that most of them begin with."""
+"""SQLAlchemy metadata of the networking tables, and their common columns."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ metadata = new_metadata()
 
 
 def standard() -> list[sa.Column[Any]]:
-    """Id, owner, name, description, tags, times and revision."""
+    """Return the columns for ID, owner, name, description, tags, times and revision."""
     return [
         id_column(),
         text_column("project_id", index=True),
@@ -34,6 +34,6 @@ def standard() -> list[sa.Column[Any]]:
 
 
 def one_of_each(name: str, condition: str, *columns: sa.Column[Any]) -> sa.Index:
-    """Among rows that fit a condition of SQL no two have the same in these columns."""
+    """Return a unique index on `columns` over the rows that match an SQL condition."""
     where = sa.text(condition)
     return sa.Index(name, *columns, unique=True, sqlite_where=where, postgresql_where=where)

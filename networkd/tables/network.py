@@ -1,4 +1,4 @@
-"""Networks, their subnets, and pools that subnets are cut from."""
+"""Tables for networks, subnets and subnet pools."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Ports, and the addresses and security groups that they have."""
+"""Tables for ports, their addresses and their security groups."""
 
 from __future__ import annotations
 
@@ -45,7 +45,8 @@ address = sa.Table(
     metadata,
     reference("subnet_id", "network_subnet.id", primary_key=True),
     text_column("address", primary_key=True),
-    text_column("packed"),  # its octets in hexadecimal, which are in order where texts are not
+    # The address bytes in hexadecimal, which sort correctly, unlike the text form.
+    text_column("packed"),
     reference("port_id", "network_port.id", index=True),
     number_column("position"),
     sa.UniqueConstraint("subnet_id", "packed"),
@@ -64,7 +65,7 @@ quarantine = sa.Table(
         primary_key=True,
         index=True,
     ),
-    number_column("number"),  # of the last change before the address left the host
+    number_column("number"),  # Number of the last change before the address left the host.
 )
 
 port_group = sa.Table(

@@ -1,4 +1,4 @@
-"""Limits of projects that differ from the defaults."""
+"""Table of project quotas that differ from the defaults."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Routers, floating addresses and forwarded ports."""
+"""Tables for routers, floating IPs and port forwardings."""
 
 from __future__ import annotations
 

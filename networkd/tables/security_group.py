@@ -1,4 +1,4 @@
-"""Security groups, their rules, and groups of addresses that rules may name."""
+"""Tables for security groups, their rules and address groups."""
 
 from __future__ import annotations
 

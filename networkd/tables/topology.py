@@ -1,4 +1,4 @@
-"""The network that a project was given automatically."""
+"""Table of the projects' auto-allocated topologies."""
 
 from __future__ import annotations
 

@@ -1,9 +1,10 @@
-"""The index of a device: an ordered map of byte strings, derived from the log.
+"""The index interface of a device: an ordered byte-string map derived from the log.
 
-Two implementations obey `tests/contract/test_index.py`: `LmdbIndex` and `MemoryIndex`. A write is seen
-at once by reads, and kept across a crash from the next `commit` on; a commit is all or nothing. A commit
-that fails (a full disk) takes everything since the last one back, also for reads: the caller applies it
-again from the log. The table of keys is in `objectd/index/rows.py`.
+`LmdbIndex` and `MemoryIndex` implement it, as verified by `tests/contract/test_index.py`. Reads see
+a write immediately, and the write survives a crash after the next `commit`. Commits are atomic.
+
+A failed commit, for example on a full disk, rolls back all writes since the previous one, also for
+reads. The caller then replays them from the log. The key layout is in `objectd/index/rows.py`.
 """
 
 from __future__ import annotations
@@ -11,46 +12,56 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Protocol
 
-FORMAT = 7  # of keys and values; an index of another format is removed and built again
+FORMAT = 7  # Version of the key and value layout. An index with another version is rebuilt.
 
-BAD_ROW = "BadRow"  # code of the error that says that the index is not what was written
-LOST_LOG = "LostLog"  # and of that which says that it has records that the log has lost
+BAD_ROW = "BadRow"  # Error code for an index that differs from the data written to it.
+LOST_LOG = "LostLog"  # Error code for an index with records that the log has lost.
 MADE_AGAIN = frozenset({BAD_ROW, LOST_LOG})
 
 
 class Index(Protocol):
-    """An ordered map with commits."""
+    """An ordered map with atomic commits."""
 
     def get(self, key: bytes) -> bytes | None:
-        """Value of a key, or None."""
+        """Return the value of a key, or None."""
         ...
 
     def put(self, key: bytes, value: bytes) -> None:
-        """Set a key (1-511 bytes)."""
+        """Set the value of a key, which must be 1 to 511 bytes long."""
         ...
 
     def delete(self, key: bytes) -> None:
-        """Remove a key; missing is fine."""
+        """Delete a key if it exists."""
         ...
 
     def scan(
         self, start: bytes, end: bytes, *, reverse: bool = False
     ) -> Iterator[tuple[bytes, bytes]]:
-        """Pairs with start <= key < end in key order (or reversed). Do not write while iterating."""
+        """Yield the pairs with start <= key < end, in key order or reversed.
+
+        Do not write while iterating.
+        """
         ...
 
     def commit(self) -> None:
-        """Keep what was written so far. Raises OSError when it cannot; the index is then as last committed."""
+        """Commit all writes so far.
+
+        Raises:
+            OSError: The commit failed, and the index reverted to the previous commit.
+        """
         ...
 
     def distrust(self) -> None:
-        """It was found not to be what was written: have it built again at the next start."""
+        """Mark the index as corrupt, so that the next start rebuilds it."""
         ...
 
     def lasted(self) -> None:
-        """The process has lived with it for a while. Raises OSError."""
+        """Record that the process has run stably with this index. May raise OSError."""
         ...
 
     def close(self, *, clean: bool) -> None:
-        """Close; what was not committed is lost. `clean` syncs, so that the index survives a power loss."""
+        """Close the index and discard uncommitted writes.
+
+        If `clean` is true, sync it so that it survives a power loss.
+        """
         ...

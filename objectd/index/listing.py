@@ -1,9 +1,11 @@
-"""Pages of a range: a scan of the index with prefix, delimiter, markers, direction and limit. Pure.
+"""Listing pages of a range, with prefix, delimiter, markers, direction and limit. Pure.
 
-Cost is proportional to the rows returned, not to the names skipped: after a common prefix the scan
-seeks past everything that begins with it. The usual page (no delimiter, no cut names) is one loop. A page
-ends early (truncated) before it grows beyond a frame. Tombstones have to be passed over one by one, so a
-scan through many of them can be done in steps, with other work in between.
+The cost is proportional to the rows returned, not to the names skipped, because the scan seeks past
+each common prefix. The usual page, with no delimiter and no truncated keys, is a single loop. A
+page is truncated before it outgrows a frame.
+
+Tombstones must be skipped one at a time, so a scan over many of them can run in steps, with other
+work in between.
 """
 
 from __future__ import annotations
@@ -17,22 +19,24 @@ from objectd.index import rows
 from objectd.index.interface import BAD_ROW, Index
 from objectd.wire import NAME_BYTES_MAX, SUMMARY_BYTES_MAX, digest_of
 
-TOP = b"\xff" * 8  # above every UTF-8 name and every cut key that can follow
+TOP = b"\xff" * 8  # Sorts above every UTF-8 name and every truncated key that can follow.
 MORE, DONE = b"+", b"."
-DAMAGED = b"damaged here"  # with who says so: such a page has a digest that no other replica's has
-PAGE_BYTES_MAX = 8 * MIB  # of names and summaries
-ROW_BYTES = 40  # what a row costs beside them, at most
-SKIPS_MAX = 5_000  # tombstones passed over in one step
+# Combined with the device ID, this makes the page's digest differ from that of every other replica.
+DAMAGED = b"damaged here"
+PAGE_BYTES_MAX = 8 * MIB  # Total size of names and summaries.
+ROW_BYTES = 40  # Maximum overhead of a row beyond its name and summary.
+SKIPS_MAX = 5_000  # Tombstones skipped per step.
 
 assert PAGE_BYTES_MAX + 2 * NAME_BYTES_MAX + SUMMARY_BYTES_MAX + ROW_BYTES < FRAME_BYTES_MAX
 
-NameRow = tuple[bytes, bytes, bytes]  # name, packed register row, witness of a common prefix
+# Name, packed register row, and the witness of a common prefix.
+NameRow = tuple[bytes, bytes, bytes]
 
 
 def list_page(
     index: Index, call: wire.ListCall, *, device: int = 0, bytes_max: int = PAGE_BYTES_MAX
 ) -> bytes:
-    """The encoded `wire.Page` that answers a ListCall; with `digest_only` it has no rows."""
+    """Return the encoded `wire.Page` for a ListCall. With `digest_only`, it has no rows."""
     pager = Pager(call, device=device, bytes_max=bytes_max)
     while True:
         page = pager.step(index)
@@ -41,9 +45,12 @@ def list_page(
 
 
 class Pager:
-    """A page in the making. The index may change between two steps, as it may between two pages.
+    """Incremental builder of one page.
 
-    A row whose record is damaged here has no summary: its state must be learned elsewhere, also where a majority has lost it.
+    The index may change between steps, as it may between pages.
+
+    A row whose record is damaged on this device has no summary. Its state must be fetched from
+    another replica, even if a majority has lost it.
     """
 
     def __init__(
@@ -58,8 +65,8 @@ class Pager:
         self._size = 0
 
     def step(self, index: Index, skips_max: int = SKIPS_MAX) -> bytes | None:
-        """The encoded page; None when so many tombstones were met that there should be a pause."""
-        call, page, seen = self._call, self._page, self._seen
+        """Return the encoded page, or None to pause after skipping `skips_max` tombstones."""
+        call, page, digest_parts = self._call, self._page, self._seen
         digest_only, limit, bytes_max = call.digest_only, call.limit, self._bytes_max
         size = self._size
         truncated = False
@@ -67,11 +74,11 @@ class Pager:
         for name, value, witness in walk(index, call, self._low, self._high, skips_max):
             if not value:
                 if not name and call.reverse:
-                    continue  # nothing comes before the empty name
+                    continue  # No name precedes the empty name.
                 self._go_on_after(name)
                 self._size = size
                 return None
-            if len(seen) >= limit or size > bytes_max:
+            if len(digest_parts) >= limit or size > bytes_max:
                 truncated = True
                 break
             if not rows.sound(value):
@@ -79,15 +86,15 @@ class Pager:
             ballot, flags = value[:16], value[16]
             summary = b"" if witness else rows.peek_summary(value)
             size += len(name) + len(witness) + len(summary) + ROW_BYTES
-            seen.append(name + ballot + witness)
-            shown = flags & (wire.LIVE | wire.HIDDEN)
+            digest_parts.append(name + ballot + witness)
+            row_flags = flags & (wire.LIVE | wire.HIDDEN)
             if flags & rows.DAMAGED:
-                seen[-1] += self._damaged
-                shown |= wire.DAMAGED
+                digest_parts[-1] += self._damaged
+                row_flags |= wire.DAMAGED
             if not digest_only:
-                page.append(wire.encode_row(name, ballot, shown, summary, witness))
-        seen.append(MORE if truncated else DONE)
-        return wire.encode_page(page, truncated=truncated, digest=digest_of(b"".join(seen)))
+                page.append(wire.encode_row(name, ballot, row_flags, summary, witness))
+        digest_parts.append(MORE if truncated else DONE)
+        return wire.encode_page(page, truncated=truncated, digest=digest_of(b"".join(digest_parts)))
 
     def _go_on_after(self, name: bytes) -> None:
         if self._call.reverse:
@@ -99,12 +106,12 @@ class Pager:
 def _plain(
     index: Index, call: wire.ListCall, low: bytes, high: bytes, skips_max: int
 ) -> Iterable[NameRow]:
-    """Every wanted name in order; an empty value where a pause is due."""
+    """Yield every matching name in order. An empty value signals a pause."""
     base = rows.REGISTER_TABLE + call.range_id
-    wanted = call.shown
+    flag_mask = call.shown
     dead = call.dead
     for name, value in _ordered(index, base, low, high, reverse=call.reverse):
-        if dead or value[16] & wanted:
+        if dead or value[16] & flag_mask:
             yield name, value, b""
             continue
         skips_max -= 1
@@ -115,17 +122,20 @@ def _plain(
 def _names(
     index: Index, call: wire.ListCall, low: bytes, high: bytes, skips_max: int
 ) -> Iterator[NameRow]:
-    """Names and common prefixes in order; a prefix has a witness, the first live name under it.
+    """Yield names and common prefixes in order.
 
-    A common prefix is shown when a name under it lies beyond the marker, unless it is the marker itself:
-    then the page before ended with it. An empty value stands where a pause is due.
+    An empty value signals a pause.
+
+    Each common prefix has a witness, the first live name under it. A prefix is listed if a name
+    under it lies beyond the marker. It is skipped if it equals the marker, because the previous
+    page ended with it.
     """
-    prefix, delimiter, wanted = call.prefix, call.delimiter, call.shown
+    prefix, delimiter, flag_mask = call.prefix, call.delimiter, call.shown
     base = rows.REGISTER_TABLE + call.range_id
     while True:
         jumped = False
         for name, value in _ordered(index, base, low, high, reverse=call.reverse):
-            if not (call.dead or rows.peek_flags(value) & wanted):
+            if not (call.dead or rows.peek_flags(value) & flag_mask):
                 skips_max -= 1
                 if not skips_max:
                     yield name, b"", b""
@@ -148,7 +158,7 @@ def _names(
 
 
 def _bounds(call: wire.ListCall) -> tuple[bytes, bytes]:
-    """Names to visit: low <= name < high (high b"" = no bound)."""
+    """Return the name bounds, low <= name < high. An empty `high` means unbounded."""
     low, high = call.prefix, _after_prefix(call.prefix) if call.prefix else b""
     after, before = call.marker, call.end_marker
     if call.reverse:
@@ -161,7 +171,7 @@ def _bounds(call: wire.ListCall) -> tuple[bytes, bytes]:
 
 
 def _after_prefix(prefix: bytes) -> bytes:
-    """Smallest byte string above everything that begins with `prefix` (b"" when there is none)."""
+    """Return the smallest byte string above all that start with `prefix`, or b""."""
     stripped = prefix.rstrip(b"\xff")
     if not stripped:
         return b""
@@ -171,19 +181,20 @@ def _after_prefix(prefix: bytes) -> bytes:
 def _ordered(
     index: Index, base: bytes, low: bytes, high: bytes, *, reverse: bool
 ) -> Iterator[tuple[bytes, bytes]]:
-    """(full name, value) with low <= name < high, in order, cut names included in their right place."""
+    """Yield (full name, value) for low <= name < high, in order of the full names."""
     skip, cut_at = len(base), rows.NAME_CUT_BYTES
     start = base + low[:cut_at]
     end = base + (high[:cut_at] + TOP * 3 if len(high) > cut_at else high or TOP)
     uncut_bytes = skip + cut_at
-    exact = len(low) <= cut_at and len(high) <= cut_at  # then the scan's own bounds are the bounds
+    # In this case the scan's bounds are exact.
+    exact = len(low) <= cut_at and len(high) <= cut_at
     group: list[tuple[bytes, bytes]] = []
     for key, value in index.scan(start, end, reverse=reverse):
         if len(key) < uncut_bytes and exact and not group:
             yield key[skip:], value
             continue
         name = rows.peek_name(value) if len(key) > uncut_bytes else key[skip:]
-        # names that share the cut are in the order of their hashes: gather and sort them
+        # Names with the same truncated key are stored in hash order, so collect and sort them.
         if group and group[0][0][:cut_at] != name[:cut_at]:
             yield from _in_bounds(group, low, high, reverse=reverse)
             group = []

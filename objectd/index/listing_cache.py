@@ -1,7 +1,7 @@
-"""Encoded pages of listings, kept while their range does not change. Pure.
+"""Cache of encoded listing pages, valid while their range is unchanged. Pure.
 
-A page is valid for exactly the digest and the highest ballot of its range, which every stored record
-changes. Tools list the same names again and again; then a listing costs a lookup.
+A page is valid only for one digest and highest ballot of its range, and every stored record changes
+these. Tools list the same names repeatedly, and a repeated listing then costs one lookup.
 """
 
 from __future__ import annotations
@@ -12,11 +12,11 @@ from core.limits import MIB
 
 BYTES_MAX = 8 * MIB
 
-Version = tuple[bytes, bytes]  # digest and highest ballot of the range
+Version = tuple[bytes, bytes]  # Digest and highest ballot of the range.
 
 
 class PageCache:
-    """The pages used last, at most BYTES_MAX together."""
+    """An LRU cache of pages with a limit on their total size."""
 
     def __init__(self, bytes_max: int = BYTES_MAX) -> None:
         self._pages: OrderedDict[bytes, tuple[Version, bytes]] = OrderedDict()
@@ -24,18 +24,18 @@ class PageCache:
         self._bytes = 0
 
     def get(self, key: bytes, version: Version) -> bytes | None:
-        """The page of a call, if its range is still at this version."""
-        found = self._pages.get(key)
-        if found is None:
+        """Return the cached page for a call if its range is still at `version`, or None."""
+        entry = self._pages.get(key)
+        if entry is None:
             return None
-        if found[0] != version:
+        if entry[0] != version:
             self._drop(key)
             return None
         self._pages.move_to_end(key)
-        return found[1]
+        return entry[1]
 
     def put(self, key: bytes, version: Version, page: bytes) -> None:
-        """Keep a page, letting go of those unused for longest."""
+        """Cache a page, evicting the least recently used pages if needed."""
         self._drop(key)
         self._pages[key] = (version, page)
         self._bytes += len(key) + len(page)
@@ -43,6 +43,6 @@ class PageCache:
             self._drop(next(iter(self._pages)))
 
     def _drop(self, key: bytes) -> None:
-        found = self._pages.pop(key, None)
-        if found is not None:
-            self._bytes -= len(key) + len(found[1])
+        entry = self._pages.pop(key, None)
+        if entry is not None:
+            self._bytes -= len(key) + len(entry[1])

@@ -1,12 +1,19 @@
-"""The index in LMDB: the only importer of lmdb.
+"""The LMDB implementation of the index, and the only module that imports lmdb.
 
-One write transaction stays open between commits, so reads see every write without a second structure.
-Commits are not synced, because the log is the truth: killing the process loses nothing that was
-committed, but a power loss, or a disk that goes away, may tear the file. So an index is trusted only when it was closed cleanly
-(synced, marked) or when the kernel still has in memory what was written (`core.real.memory_id`) and no write of it has failed; otherwise
-it is removed and rebuilt from the log, and so is one of another format, and a file that is not as it was left: a copy may have been made
-while it was written. A page that cannot be read, or is missing, ends the process (the
-file is mapped into memory): so an index with which three processes in a row have not lived for long is not trusted either. When a full disk has no room for the mark, the index works and is not trusted later.
+One write transaction stays open between commits, so reads see every write without a second data
+structure. Commits are not synced, because the log is authoritative. Killing the process loses no
+committed data, but a power loss or a vanished disk may tear the file.
+
+An index is therefore trusted only if it was closed cleanly (synced and marked), or if the kernel
+still caches its writes (`core.real.memory_id`) and none has failed. Any other index is deleted and
+rebuilt from the log. So is an index in these cases:
+
+- It has another format.
+- Its file differs from how it was left, since it may have been copied during a write.
+- Three consecutive processes died soon after opening it. The file is memory-mapped, so an
+  unreadable or missing page kills the process.
+
+If a full disk has no space for the marker, the index works but is not trusted at the next start.
 """
 
 from __future__ import annotations
@@ -27,21 +34,22 @@ from core.errors import Corrupt
 from core.real import make_directory, memory_id, write_durably
 from objectd.index.interface import BAD_ROW, FORMAT
 
-MAP_BYTES = 1 << 38  # address space only
+MAP_BYTES = 1 << 38  # Reserves address space only.
 CLEAN = "clean"
-STARTS = "starts"  # how often it was opened by processes that died soon
+STARTS = "starts"  # Counts consecutive opens by processes that died soon afterwards.
 STARTS_MAX = 3
 DATA = "data.mdb"
-LEFT = "left"  # how the file was left by its last commit, or when it was closed
-COMMIT_NS = 2 * 10**9  # a commit takes milliseconds
-DISORDER = "the keys of the index are not in order"  # a page was taken for another one
-FIRST_GENERATION = (0, 9)  # of LMDB: nothing is said of it
+LEFT = "left"  # Records the state of the data file at its last commit or close.
+COMMIT_NS = 2 * 10**9  # Generous bound on the duration of a commit, which takes milliseconds.
+# This means that one page was mistaken for another.
+DISORDER = "the keys of the index are not in order"
+FIRST_GENERATION = (0, 9)  # The LMDB version that is omitted from the marker.
 DAMAGED = (lmdb.CorruptedError, lmdb.PageNotFoundError, lmdb.PageFullError, lmdb.CursorFullError)
-LmdbError = lmdb.Error  # what it raises for a file or a file system that it cannot use
+LmdbError = lmdb.Error  # Raised for a file or file system that LMDB cannot use.
 
 
 class LmdbIndex:
-    """An LMDB environment in its own directory."""
+    """An index stored as an LMDB environment in its own directory."""
 
     def __init__(self, path: Path) -> None:
         self._path = path
@@ -52,7 +60,7 @@ class LmdbIndex:
             shutil.rmtree(path)
             starts = 0
         make_directory(path)
-        with contextlib.suppress(OSError):  # on a full disk nothing is counted
+        with contextlib.suppress(OSError):  # On a full disk, the start is not counted.
             (path / STARTS).write_bytes(b"%d" % (starts + 1))
         try:
             write_durably(marker, _mark(memory_id(path)))
@@ -71,21 +79,24 @@ class LmdbIndex:
         self._note_change()
 
     def _note_change(self, ahead_ns: int = 0) -> None:
-        """Note when the file was changed last, or that it may be from now on for so long. Where that fails, the index is made again."""
+        """Record the file's last change time, or allow changes for `ahead_ns` from now.
+
+        If this fails, the index is rebuilt at the next start.
+        """
         with contextlib.suppress(OSError):
             status = (self._path / DATA).stat()
             fd = os.open(self._path / LEFT, os.O_WRONLY | os.O_CREAT | os.O_CLOEXEC, 0o600)
             try:
                 until_ns = status.st_ctime_ns
                 if ahead_ns:
-                    os.utime(fd)  # it is the file system's clock that counts
+                    os.utime(fd)  # Use the file system's clock, which sets the change times.
                     until_ns = os.fstat(fd).st_ctime_ns + ahead_ns
                 os.write(fd, b"%016x%016x" % (status.st_ino, until_ns))
             finally:
                 os.close(fd)
 
     def get(self, key: bytes) -> bytes | None:
-        """Value or None. Raises Corrupt when the file is damaged."""
+        """Return the value of a key or None, raising Corrupt if the file is damaged."""
         try:
             value: bytes | None = self._txn.get(key)
         except lmdb.Error as error:
@@ -93,14 +104,14 @@ class LmdbIndex:
         return value
 
     def put(self, key: bytes, value: bytes) -> None:
-        """Set. Raises Corrupt when the file is damaged, and OSError."""
+        """Set a key. Raises Corrupt if the file is damaged, and OSError for other failures."""
         try:
             self._txn.put(key, value)
         except lmdb.Error as error:
             raise _failure(error) from None
 
     def delete(self, key: bytes) -> None:
-        """Remove. Raises Corrupt when the file is damaged, and OSError."""
+        """Delete a key. Raises Corrupt if the file is damaged, and OSError for other failures."""
         try:
             self._txn.delete(key)
         except lmdb.Error as error:
@@ -109,7 +120,7 @@ class LmdbIndex:
     def scan(
         self, start: bytes, end: bytes, *, reverse: bool = False
     ) -> Iterator[tuple[bytes, bytes]]:
-        """Pairs in order. Raises Corrupt when the file is damaged."""
+        """Yield pairs in key order, raising Corrupt if the file is damaged."""
         try:
             yield from self._scan(start, end, reverse=reverse)
         except lmdb.Error as error:
@@ -144,48 +155,49 @@ class LmdbIndex:
                 yield key, value
 
     def commit(self) -> None:
-        """Hand everything to the kernel and begin again."""
-        self._note_change(COMMIT_NS)  # should the process be killed meanwhile
+        """Commit to the page cache, without syncing, and start a new transaction."""
+        # Covers the case that the process is killed during the commit.
+        self._note_change(COMMIT_NS)
         try:
             self._txn.commit()
-        except (
-            lmdb.Error
-        ) as error:  # LMDB names a full disk in several ways; the old state is whole
+        # LMDB reports a full disk with several different errors. The previous state is intact.
+        except lmdb.Error as error:
             raise OSError(errno.EIO, str(error)) from None
         finally:
             self._note_change()
             self._txn = self._env.begin(write=True)
 
     def distrust(self) -> None:
-        """Without its mark it is removed at the next start."""
+        """Delete the marker, so that the next start rebuilds the index."""
         self._distrusted = True
         (self._path / CLEAN).unlink(missing_ok=True)
 
     def lasted(self) -> None:
-        """It can be read: this process lives on."""
+        """Reset the count of early crashes, because the index has proved readable."""
         (self._path / STARTS).unlink(missing_ok=True)
 
     def close(self, *, clean: bool) -> None:
-        """Drop what was not committed; when clean, sync and say so."""
+        """Discard uncommitted writes. If `clean` is true, sync and write the clean marker."""
         with contextlib.suppress(OSError):
             self.lasted()
         self._txn.abort()
         if clean and not self._distrusted:
-            with contextlib.suppress(lmdb.Error, OSError):  # then it is trusted less, not wrong
+            # A failure here only makes the index less trusted, not incorrect.
+            with contextlib.suppress(lmdb.Error, OSError):
                 self._env.sync(True)
                 _mark_clean(self._path)
         self._env.close()
 
 
 def _failure(error: lmdb.Error) -> Corrupt | OSError:
-    """What a write that failed says of the file: pages that are not what they should be, or a disk without room."""
+    """Convert an LMDB write error to Corrupt for damaged pages, or else to OSError."""
     if isinstance(error, DAMAGED):
         return Corrupt(BAD_ROW, f"the index is damaged: {error}")
     return OSError(errno.EIO, str(error))
 
 
 def copy_trusted(path: Path, to: Path) -> bool:
-    """Copy an index that nobody has open; False when it would not be trusted."""
+    """Copy an index that no process has open. Return False if it is not trustworthy."""
     if not _trusted(path):
         return False
     make_directory(to)
@@ -205,11 +217,11 @@ def _starts(path: Path) -> int:
 
 
 def _trusted(path: Path) -> bool:
-    """It was closed in order, or the kernel still has all that was written, and no write has failed since."""
+    """Return True if the index was closed cleanly, or is fully cached with no failed write."""
     try:
         written = (path / CLEAN).read_bytes()
         if written == _mark(CLEAN.encode()):
-            left = path / LEFT  # earlier releases have none
+            left = path / LEFT  # Earlier releases did not write this file.
             return not left.exists() or left.read_bytes() == _last_commit(path)
         memory = memory_id(path)
         if not memory or written != _mark(memory):
@@ -229,20 +241,30 @@ def _mark_clean(path: Path) -> None:
 
 
 def _is_untouched(path: Path) -> bool:
-    """It is the same file, and was not changed since: no program can give a copy an earlier time of change. Raises OSError, ValueError."""
+    """Return True if the data file has the recorded inode and no later change time.
+
+    No program can give a copy an earlier change time.
+
+    Raises:
+        OSError: A file cannot be read.
+        ValueError: The record is malformed.
+    """
     status, left = (path / DATA).stat(), (path / LEFT).read_bytes()
     return status.st_ino == int(left[:16], 16) and status.st_ctime_ns <= int(left[16:], 16)
 
 
 def _last_commit(path: Path) -> bytes:
-    """Digest of the file's length and of its first two pages, in which LMDB names the last commit."""
+    """Return a digest of the file's size and of LMDB's two pages that name the last commit."""
     with (path / DATA).open("rb") as data:
         size = os.fstat(data.fileno()).st_size
         return xxhash.xxh3_128_hexdigest(data.read(2 * mmap.PAGESIZE), size).encode()
 
 
 def _mark(text: bytes) -> bytes:
-    """Files of another format, or of another generation of LMDB, are made again."""
+    """Return marker contents that include the format and the LMDB version.
+
+    An index with a different format or version is therefore rebuilt.
+    """
     generation = lmdb.version()[:2]
-    told = b"" if generation == FIRST_GENERATION else b" %d.%d" % generation
-    return b"%s %d%s" % (text, FORMAT, told)
+    suffix = b"" if generation == FIRST_GENERATION else b" %d.%d" % generation
+    return b"%s %d%s" % (text, FORMAT, suffix)

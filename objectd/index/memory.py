@@ -1,7 +1,7 @@
-"""The index in memory: for the simulator and for tests.
+"""In-memory index for the simulator and tests.
 
-`crash` gives back what a process killed now would find: everything up to the last commit. `full` makes
-commits fail, as a disk without room does.
+`crash` returns the state that a restart would find, which is everything up to the last commit.
+Setting `full` makes commits fail, as on a full disk.
 """
 
 from __future__ import annotations
@@ -13,7 +13,7 @@ from sortedcontainers import SortedDict
 
 
 class MemoryIndex:
-    """A sorted dictionary with commits."""
+    """An index backed by a sorted dictionary, with simulated commits."""
 
     def __init__(self, committed: dict[bytes, bytes] | None = None) -> None:
         self._committed = dict(committed or {})
@@ -23,30 +23,26 @@ class MemoryIndex:
         self.distrusted = False
 
     def get(self, key: bytes) -> bytes | None:
-        """Value or None."""
         value: bytes | None = self._rows.get(key)
         return value
 
     def put(self, key: bytes, value: bytes) -> None:
-        """Set."""
         assert 0 < len(key) <= 511, "keys are 1-511 bytes"
         self._rows[key] = value
         self._touched.add(key)
 
     def delete(self, key: bytes) -> None:
-        """Remove."""
         self._rows.pop(key, None)
         self._touched.add(key)
 
     def scan(
         self, start: bytes, end: bytes, *, reverse: bool = False
     ) -> Iterator[tuple[bytes, bytes]]:
-        """Pairs in order."""
         for key in self._rows.irange(start, end, (True, False), reverse):
             yield key, self._rows[key]
 
     def commit(self) -> None:
-        """Keep everything, or nothing when there is no room."""
+        """Commit all writes, or roll them back and raise OSError if `full` is set."""
         if self.full and self._touched:
             self._rows = SortedDict(self._committed)
             self._touched.clear()
@@ -59,18 +55,18 @@ class MemoryIndex:
         self._touched.clear()
 
     def crash(self, *, trusted: bool = False) -> MemoryIndex:
-        """What a new process finds. `trusted`: in any case."""
+        """Return the index that a new process would find. `trusted` overrides `distrust`."""
         return MemoryIndex(self._committed if trusted or not self.distrusted else None)
 
     def distrust(self) -> None:
-        """A new process finds nothing."""
+        """Make `crash` return an empty index."""
         self.distrusted = True
 
     def lasted(self) -> None:
-        """Memory is always there."""
+        """Do nothing, because reading memory cannot crash the process."""
 
     def close(self, *, clean: bool) -> None:
-        """Forget what was not committed."""
+        """Discard uncommitted writes."""
         del clean
         self._rows = SortedDict(self._committed)
         self._touched.clear()

@@ -1,8 +1,9 @@
-"""Tallies of partitions: what a device holds of each, in a few numbers and a digest.
+"""Partition tallies: counts and a digest of a device's data in each partition.
 
-Kept in the index, in the transaction of the records they count, so they are true whenever the index is, and
-rebuilt with it. Two devices that hold the same of a partition have equal rows: comparing a million blobs
-is comparing one row for each partition. A row that would count nothing is not there.
+Tallies are stored in the index, in the same transaction as the records that they count. They are
+therefore always consistent with the index and are rebuilt with it. Devices with the same data in a
+partition have equal rows, so comparing a million blobs takes one row per partition. Empty tallies
+are not stored.
 """
 
 from __future__ import annotations
@@ -17,7 +18,7 @@ _NOTHING = PartitionDigest()
 def count_piece(
     index: Index, partition: int, blob_fragment: bytes, row: BlobRow, *, sign: int
 ) -> None:
-    """Add (sign 1) or take away (-1) one piece of a blob; a bad one does not count."""
+    """Add (`sign` 1) or subtract (`sign` -1) a blob piece. Corrupt pieces are ignored."""
     if row.bad:
         return
     key = rows.piece_tally_key(row.policy, partition, blob_fragment[-1])
@@ -33,7 +34,7 @@ def count_piece(
 def count_range(
     index: Index, partition: int, range_id: bytes, *, old: StatsRow, new: StatsRow
 ) -> None:
-    """Replace what one range adds to its partition."""
+    """Replace a range's contribution to its partition's tally."""
     if old == new:
         return
     key = rows.range_tally_key(partition)

@@ -1,4 +1,4 @@
-"""Statistics of the index ranges of a device: cached, and written to the index with their tallies."""
+"""Cached statistics of a device's ranges, written to the index with their tallies."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ CACHED_MAX = 50_000
 
 
 class RangeStats:
-    """Rows of statistics by range. What was put is in the index after the next `flush`."""
+    """Write-back cache of statistics rows by range. `flush` writes changes to the index."""
 
     def __init__(self, index: Index, partition_of: Callable[[bytes], int]) -> None:
         self._index = index
@@ -21,7 +21,7 @@ class RangeStats:
         self._dirty: set[bytes] = set()
 
     def get(self, range_id: bytes) -> StatsRow:
-        """The row of a range; an empty one when nothing is known of it."""
+        """Return the statistics of a range, or an empty row if it is unknown."""
         row = self._rows.get(range_id)
         if row is None:
             row = self._rows[range_id] = self._stored(range_id)
@@ -37,7 +37,7 @@ class RangeStats:
         return StatsRow() if value is None else rows.unpack_stats(value)
 
     def flush(self) -> None:
-        """Write what has changed."""
+        """Write the changed rows and their partition tallies to the index."""
         for range_id in sorted(self._dirty):
             partition, new = self._partition_of(range_id), self._rows[range_id]
             partition_digest.count_range(
@@ -49,12 +49,12 @@ class RangeStats:
             self._rows.clear()
 
     def known(self) -> list[bytes]:
-        """Ids of all ranges."""
+        """Return the IDs of all ranges."""
         self.flush()
-        found = self._index.scan(rows.STATS_TABLE, rows.after_table(rows.STATS_TABLE))
-        return [key[rows.PARTITIONED_BYTES :] for key, _ in found]
+        entries = self._index.scan(rows.STATS_TABLE, rows.after_table(rows.STATS_TABLE))
+        return [key[rows.PARTITIONED_BYTES :] for key, _ in entries]
 
     def forget(self) -> None:
-        """The index has lost what was not committed."""
+        """Drop the cache after the index has lost its uncommitted writes."""
         self._rows.clear()
         self._dirty.clear()

@@ -1,4 +1,4 @@
-"""The one way of a register's record into the index."""
+"""The only code path that applies a register record to the index."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ if TYPE_CHECKING:
 
 
 def apply_register(device: Device, scanned: Scanned, body: bytes) -> None:
-    """Let a register's row follow a record: the highest ballot wins, in whatever order they come."""
+    """Update a register's row from a record. The highest ballot wins in any order."""
     head = records.decode_register_head(scanned.head)
     range_id, name = scanned.key[: wire.RANGE_BYTES], scanned.key[wire.RANGE_BYTES :]
     key = rows.register_key(range_id, name)
@@ -25,7 +25,7 @@ def apply_register(device: Device, scanned: Scanned, body: bytes) -> None:
         if old.ballot > head.ballot or (old.ballot == head.ballot and old.place == scanned.place):
             return
         if old.ballot == head.ballot and not body and scanned.header.body_bytes:
-            return  # a damaged copy never replaces a good one
+            return  # A damaged copy never replaces an intact one.
         device.account_segment(old.place, -1)
         if old.ballot < head.ballot:
             device.generation.replacing(old)

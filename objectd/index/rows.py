@@ -1,14 +1,19 @@
-"""Keys and values of the index (docs/reference/formats/device-index.md). Pure.
+"""Encoding of index keys and values (see docs/reference/formats/device-index.md). Pure.
 
-The first byte of a key is its table:
-R range name -> register row     E expiry range name -> (empty), ordered by time
-B partition blob fragment -> blob row            S partition range -> statistics and stage
-P policy partition fragment -> tally of pieces   Q partition -> tally of ranges
-G segment -> living bytes                        M name -> device state
-W generation number -> register row that was replaced while a sweep was under way
+The first byte of a key selects its table:
 
-LMDB keys end at 511 bytes and names may have 1,024, so a longer name is cut and its hash appended; rows
-whose keys share such a cut are put in order by their full names when they are listed.
+- `R range name`: register row.
+- `E expiry range name`: empty value, ordered by time.
+- `B partition blob fragment`: blob row.
+- `S partition range`: statistics and ballot stage.
+- `P policy partition fragment`: tally of pieces.
+- `Q partition`: tally of ranges.
+- `G segment`: live bytes.
+- `M name`: device state.
+- `W generation number`: register row that was replaced during a sweep.
+
+LMDB keys are limited to 511 bytes and names may have 1,024, so a long name is truncated and its
+hash is appended. Listings sort rows with the same truncated prefix by their full names.
 """
 
 from __future__ import annotations
@@ -33,20 +38,23 @@ RANGE_TALLY_TABLE = b"Q"
 SEGMENT_TABLE = b"G"
 REPLACED_TABLE = b"W"
 META_TABLE = b"M"
-FIRST_KEY, LAST_KEY = b"A", b"Z"  # all tables are between them
+FIRST_KEY, LAST_KEY = b"A", b"Z"  # All table prefixes lie between these.
 
-NAME_CUT_BYTES = 440  # keeps E keys (1 + 8 + 16 + cut + 1 + 16) below LMDB's 511
-PARTITIONED_BYTES = 5  # table and partition, in keys that begin with them
-CUT_MARK = b"\xff"  # never part of UTF-8, so cut keys sort after every name they begin with
+# Keeps E keys (1 + 8 + 16 + truncated name + 1 + 16) below LMDB's limit of 511.
+NAME_CUT_BYTES = 440
+PARTITIONED_BYTES = 5  # Length of the table and partition prefix, in keys that have one.
+# Never occurs in UTF-8, so a truncated key sorts after every name that it starts with.
+CUT_MARK = b"\xff"
 META_IN_ROW_BYTES_MAX = 2048
-SIZES = (
-    1 << 64
-)  # the sum of a range's sizes goes on from zero there: large objects may name the same bytes again and again
-ROW_SUM_BYTES = 8  # xxh3-64 at the end of each value that is not empty
+# A range's total size wraps around here, because large objects can reference the same bytes
+# repeatedly.
+SIZES = 1 << 64
+ROW_SUM_BYTES = 8  # Every non-empty value ends with an xxh3-64 checksum.
 _DAMAGED = b"damaged here"
-DAMAGED = 0x80  # a flag of our own: the record's body is lost, only its ballot is known
+DAMAGED = 0x80  # Local flag: the record's body is lost, and only its ballot is known.
 
-# ballot, flags, size, expires_s, digest, segment, offset, length, name, summary, meta, inline bytes
+# Fields: ballot, flags, size, expires_s, digest, segment, offset, length, then the lengths of name,
+# summary, meta and inline data.
 _REGISTER = struct.Struct(">16sBQQ16sIQIHHII")
 _BLOB = struct.Struct(">IQIIIQHI?I")
 _STATS = struct.Struct(">QQ16s16sQQ16s")
@@ -54,7 +62,7 @@ _TALLY = struct.Struct(">QQ16s")
 
 
 class RegisterRow(NamedTuple):
-    """What the index keeps of a register. `meta` is empty when it is only in the log."""
+    """The index row of a register. `meta` is empty if it is stored only in the log."""
 
     ballot: bytes
     flags: int
@@ -65,28 +73,28 @@ class RegisterRow(NamedTuple):
     summary_bytes: int
     meta_bytes: int
     inline_bytes: int
-    name: bytes  # only of cut names, else empty
+    name: bytes  # The full name if the key is truncated, otherwise empty.
     summary: bytes
     meta: bytes
 
     @property
     def damaged(self) -> bool:
-        """The body is lost; what is held is known only by its ballot."""
+        """True if the body is lost and only the ballot is known."""
         return bool(self.flags & DAMAGED)
 
     @property
     def whole_bytes(self) -> int:
-        """Length of summary + meta + inline."""
+        """The combined length of the summary, meta and inline data."""
         return self.summary_bytes + self.meta_bytes + self.inline_bytes
 
     @property
     def body_offset(self) -> int:
-        """Where summary + meta + inline begin in the segment."""
+        """The offset in the segment at which the summary, meta and inline data start."""
         return self.place.offset + self.place.length - self.whole_bytes
 
 
 class BlobRow(NamedTuple):
-    """What the index keeps of a blob: its record, its body, the length of its head, what it is part of."""
+    """The index row of a blob piece: log position, sizes, policy and total blob size."""
 
     place: LogPosition
     head_bytes: int
@@ -94,34 +102,37 @@ class BlobRow(NamedTuple):
     wall_us: int
     policy: int
     total: int
-    bad: bool = False  # it was found not to verify, and counts as missing
-    stamp: int = 0  # generation in which it was written or touched
+    bad: bool = False  # The piece failed verification and counts as missing.
+    stamp: int = 0  # Sweep generation in which the piece was written or touched.
 
     @property
     def body_offset(self) -> int:
-        """Where the body begins in the segment."""
+        """The offset in the segment at which the body starts."""
         return self.place.offset + self.place.length - self.body_bytes
 
 
 class StatsRow(NamedTuple):
-    """Statistics and stage of a range."""
+    """The statistics and ballot stage of a range."""
 
     live_count: int = 0
     size_bytes: int = 0
     digest: bytes = bytes(16)
     top: bytes = ZERO
     stage: int = 0
-    held: int = 0  # registers, tombstones included
-    floor: bytes = ZERO  # nothing at or below it is promised or accepted
+    held: int = 0  # Number of registers, including tombstones.
+    floor: bytes = ZERO  # No ballot at or below this is promised or accepted.
 
     @property
     def empty(self) -> bool:
-        """Nothing is held and nothing was fenced, as of a range never heard of."""
+        """True if the range has no registers and no fence, like a range that was never used."""
         return not (self.held or self.stage)
 
 
 class PartitionDigest(NamedTuple):
-    """A partition in short: pieces and their bytes, or ranges and their registers; and a digest of them."""
+    """A partition's tally and digest.
+
+    It counts either pieces and their bytes, or ranges and their registers.
+    """
 
     members: int = 0
     size: int = 0
@@ -129,59 +140,59 @@ class PartitionDigest(NamedTuple):
 
 
 def name_key(name: bytes) -> bytes:
-    """A name as it stands in keys."""
+    """Return a name as it appears in keys, truncated and hashed if it is too long."""
     if len(name) <= NAME_CUT_BYTES:
         return name
     return name[:NAME_CUT_BYTES] + CUT_MARK + xxhash.xxh3_128_digest(name)
 
 
 def register_key(range_id: bytes, name: bytes) -> bytes:
-    """Key of a register; also its identity inside the acceptor."""
+    """Return the index key of a register, which also identifies it in the acceptor."""
     return REGISTER_TABLE + range_id + name_key(name)
 
 
 def expiry_key(expires_s: int, range_id: bytes, name: bytes) -> bytes:
-    """Key of an expiry."""
+    """Return the key of a register's entry in the expiry table."""
     return EXPIRY_TABLE + expires_s.to_bytes(8, "big") + range_id + name_key(name)
 
 
 def blob_prefix(partition: int, blob: bytes) -> bytes:
-    """What the keys of all fragments of a blob begin with."""
+    """Return the key prefix shared by all fragments of a blob."""
     return BLOB_TABLE + partition.to_bytes(4, "big") + blob
 
 
 def blob_key(partition: int, blob: bytes, fragment: int) -> bytes:
-    """Key of a blob or fragment."""
+    """Return the key of a blob or fragment."""
     return blob_prefix(partition, blob) + bytes((fragment,))
 
 
 def stats_key(partition: int, range_id: bytes) -> bytes:
-    """Key of a range's statistics."""
+    """Return the key of a range's statistics."""
     return STATS_TABLE + partition.to_bytes(4, "big") + range_id
 
 
 def after_table(table: bytes) -> bytes:
-    """First key beyond a table."""
+    """Return the first key after all keys of a table."""
     return bytes((table[0] + 1,))
 
 
 def segment_key(number: int) -> bytes:
-    """Key of a segment's living bytes."""
+    """Return the key of a segment's live byte count."""
     return SEGMENT_TABLE + number.to_bytes(4, "big")
 
 
 def piece_tally_key(policy: int, partition: int, fragment: int) -> bytes:
-    """Key of the tally of one fragment number in a partition, 0 for replicas."""
+    """Return the key of a partition's tally for one fragment number (0 for replicas)."""
     return PIECE_TALLY_TABLE + wire.piece_partition(policy, partition, fragment)
 
 
 def range_tally_key(partition: int) -> bytes:
-    """Key of the tally of a partition's ranges."""
+    """Return the key of a partition's tally of ranges."""
     return RANGE_TALLY_TABLE + partition.to_bytes(4, "big")
 
 
 def pack_register(row: RegisterRow) -> bytes:
-    """Value of a register row, its checksum at the end."""
+    """Encode a register row, followed by its checksum."""
     value = (
         _REGISTER.pack(
             row.ballot,
@@ -205,24 +216,24 @@ def pack_register(row: RegisterRow) -> bytes:
 
 
 def with_sum(value: bytes) -> bytes:
-    """A value as it stands in the index."""
+    """Append the checksum to a value."""
     return value + xxhash.xxh3_64_digest(value)
 
 
 def sound(value: bytes) -> bool:
-    """A value of the index is what was put there."""
+    """Return True if a stored value matches its checksum."""
     return xxhash.xxh3_64_digest(value[:-ROW_SUM_BYTES]) == value[-ROW_SUM_BYTES:]
 
 
 def without_sum(value: bytes) -> bytes:
-    """What was packed. Raises Corrupt(BAD_ROW) when it is something else by now."""
+    """Verify and strip a value's checksum, raising Corrupt(BAD_ROW) on a mismatch."""
     if not sound(value):
         raise Corrupt(BAD_ROW, "a row of the index does not verify")
     return value[:-ROW_SUM_BYTES]
 
 
 def unpack_register(value: bytes) -> RegisterRow:
-    """The whole row. Raises Corrupt(BAD_ROW), as all that unpack."""
+    """Decode a register row. Like all unpack functions, this may raise Corrupt(BAD_ROW)."""
     value = without_sum(value)
     (
         ballot,
@@ -257,12 +268,12 @@ def unpack_register(value: bytes) -> RegisterRow:
 
 
 def peek_ballot(value: bytes) -> bytes:
-    """Ballot of a packed row, without unpacking the rest."""
+    """Return the ballot of a packed register row without decoding the rest."""
     return value[:16]
 
 
 def peek_flags(value: bytes) -> int:
-    """Flags of a packed row."""
+    """Return the flags of a packed register row."""
     return value[16]
 
 
@@ -271,20 +282,20 @@ _LENGTHS = struct.Struct(">HH")
 
 
 def peek_name(value: bytes) -> bytes:
-    """Full name of a cut row, else empty."""
+    """Return the full name from a packed row with a truncated key, otherwise b""."""
     (name_bytes, _) = _LENGTHS.unpack_from(value, _NAME_AT)
     return value[_REGISTER.size : _REGISTER.size + name_bytes]
 
 
 def peek_summary(value: bytes) -> bytes:
-    """Summary of a packed row."""
+    """Return the summary of a packed register row."""
     name_bytes, summary_bytes = _LENGTHS.unpack_from(value, _NAME_AT)
     start = _REGISTER.size + name_bytes
     return value[start : start + summary_bytes]
 
 
 def pack_blob(row: BlobRow) -> bytes:
-    """Value of a blob row."""
+    """Encode a blob row with its checksum."""
     return with_sum(
         _BLOB.pack(
             row.place.segment,
@@ -302,43 +313,43 @@ def pack_blob(row: BlobRow) -> bytes:
 
 
 def unpack_blob(value: bytes) -> BlobRow:
-    """The row."""
+    """Verify and decode a blob row."""
     segment, offset, length, *rest = _BLOB.unpack(without_sum(value))
     return BlobRow(LogPosition(segment, offset, length), *rest)
 
 
 def pack_stats(row: StatsRow) -> bytes:
-    """Value of a statistics row."""
+    """Encode a statistics row with its checksum."""
     return with_sum(_STATS.pack(*row))
 
 
 def unpack_stats(value: bytes) -> StatsRow:
-    """The row."""
+    """Verify and decode a statistics row."""
     return StatsRow(*_STATS.unpack(without_sum(value)))
 
 
 def pack_tally(row: PartitionDigest) -> bytes:
-    """Value of a tally."""
+    """Encode a partition tally with its checksum."""
     return with_sum(_TALLY.pack(*row))
 
 
 def unpack_tally(value: bytes) -> PartitionDigest:
-    """The row."""
+    """Verify and decode a partition tally."""
     return PartitionDigest(*_TALLY.unpack(without_sum(value)))
 
 
 def pack_number(number: int) -> bytes:
-    """Value of a single number: living bytes, a clock."""
+    """Encode one number, such as a byte count or clock, with its checksum."""
     return with_sum(number.to_bytes(8, "big"))
 
 
 def unpack_number(value: bytes) -> int:
-    """The number."""
+    """Verify and decode a single number."""
     return int.from_bytes(without_sum(value), "big")
 
 
 def fold(digest: bytes, *others: bytes) -> bytes:
-    """XOR of 16-byte digests: order does not matter, and adding twice removes."""
+    """XOR 16-byte digests. Order does not matter, and adding a digest twice removes it."""
     total = int.from_bytes(digest, "big")
     for other in others:
         total ^= int.from_bytes(other, "big")
@@ -346,17 +357,20 @@ def fold(digest: bytes, *others: bytes) -> bytes:
 
 
 def register_digest(name: bytes, ballot: bytes, *, damaged: bool = False) -> bytes:
-    """What one register adds to its range's digest; a damaged one differs from all others."""
+    """Return a register's contribution to its range's digest.
+
+    A damaged register differs from every intact one.
+    """
     return xxhash.xxh3_128_digest(name + ballot + _DAMAGED if damaged else name + ballot)
 
 
 def piece_digest(blob: bytes) -> bytes:
-    """What a blob adds to the digest of its partition, whichever of its fragments is held."""
+    """Return a blob's contribution to its partition's digest, equal for all fragments."""
     return xxhash.xxh3_128_digest(blob)
 
 
 def range_digest(range_id: bytes, row: StatsRow) -> bytes:
-    """What a range adds to the digest of its partition; nothing when it is as if it had never been."""
+    """Return a range's contribution to its partition's digest, or zeros if it is empty."""
     if row.empty:
         return bytes(16)
     return xxhash.xxh3_128_digest(range_id + row.digest + row.stage.to_bytes(8, "big"))

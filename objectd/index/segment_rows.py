@@ -1,4 +1,4 @@
-"""What the index knows of one segment: for when the segment itself cannot tell."""
+"""Access to a segment's records through the index, for unreadable segments."""
 
 from __future__ import annotations
 
@@ -17,11 +17,11 @@ from objectd.log import record as records
 from objectd.log.record import HEADER_BYTES, LogPosition
 from objectd.log.segment_scanner import Scanned
 
-INDEX_ROWS = 2000  # looked at in one turn of the loop
+INDEX_ROWS = 2000  # Index rows scanned per event loop iteration.
 
 
 class IndexedRecord(NamedTuple):
-    """A record that the index points to: its place, kind and key in the log."""
+    """The log position, kind and key of a record that the index points to."""
 
     place: LogPosition
     kind: int
@@ -29,7 +29,7 @@ class IndexedRecord(NamedTuple):
 
 
 class Read(NamedTuple):
-    """A record that was read back whole and good."""
+    """A record that was read back complete and verified."""
 
     scanned: Scanned
     raw: bytes
@@ -37,15 +37,18 @@ class Read(NamedTuple):
 
 
 async def rows_of(device: Device, segment: int) -> AsyncGenerator[IndexedRecord, None]:
-    """Records of a segment that the index points to. Looks through the whole index, in steps."""
+    """Yield the records of a segment that the index points to.
+
+    This scans the whole index in batches.
+    """
     for table in (rows.BLOB_TABLE, rows.REGISTER_TABLE):
         start, end = table, rows.after_table(table)
         while True:
             step = list(itertools.islice(device.index.scan(start, end), INDEX_ROWS))
             for key, value in step:
-                known = _known(key, value)
-                if known.place.segment == segment:
-                    yield known
+                record = _known(key, value)
+                if record.place.segment == segment:
+                    yield record
             if len(step) < INDEX_ROWS:
                 break
             start = step[-1][0] + b"\0"
@@ -62,15 +65,22 @@ def _known(key: bytes, value: bytes) -> IndexedRecord:
     return IndexedRecord(row.place, records.REGISTER, range_id + (row.name or name))
 
 
-async def read_known(device: Device, known: IndexedRecord) -> Read | None:
-    """The record at its place; None when it is not there, whole and good. Raises OSError when the disk has failed."""
-    place = known.place
+async def read_known(device: Device, indexed: IndexedRecord) -> Read | None:
+    """Read and verify an indexed record.
+
+    Returns:
+        The record, or None if it is missing, incomplete or corrupt.
+
+    Raises:
+        OSError: The disk has failed.
+    """
+    position = indexed.place
     try:
-        raw = await device.log.read(place.segment, place.offset, place.length)
+        raw = await device.log.read(position.segment, position.offset, position.length)
         header = records.decode_header(raw[:HEADER_BYTES])
         key, head = records.check_prefix(raw, header)
-        body = raw[place.length - header.body_bytes :]
-        if (header.kind, key) != known[1:] or header.total != place.length:
+        body = raw[position.length - header.body_bytes :]
+        if (header.kind, key) != indexed[1:] or header.total != position.length:
             return None
         if not records.body_matches(header, head, body):
             return None
@@ -80,10 +90,10 @@ async def read_known(device: Device, known: IndexedRecord) -> Read | None:
         if not device.damage.read_failed(error):
             raise
         return None
-    return Read(Scanned(place, header, key, head), raw, body)
+    return Read(Scanned(position, header, key, head), raw, body)
 
 
-def mark(device: Device, known: IndexedRecord) -> None:
-    """What the index knows of a place is not there: take it out of service."""
-    header = records.RecordHeader(known.kind, len(known.key), 0, 0, 0, b"")
-    device.damage.record(Scanned(known.place, header, known.key, b"", intact=False))
+def mark(device: Device, indexed: IndexedRecord) -> None:
+    """Mark an indexed record that is missing from the log as damaged."""
+    header = records.RecordHeader(indexed.kind, len(indexed.key), 0, 0, 0, b"")
+    device.damage.record(Scanned(indexed.place, header, indexed.key, b"", intact=False))

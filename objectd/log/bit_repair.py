@@ -1,7 +1,8 @@
-"""One flipped bit, found and turned back: the checksum says when the right one has been tried. Pure.
+"""Repair of single-bit errors by trying each bit against the checksum. Pure.
 
-Bits that rot on a disk or in its cache are single ones, while what a torn write leaves differs in many. So a record that one bit makes
-whole was written whole, and nothing of it is lost. Checksums have 128 bits: no other change can be taken for the right one.
+Bit rot on a disk or in its cache affects single bits, whereas a torn write changes many. A record
+that verifies after one bit flip was therefore written completely, and no data is lost. Checksums
+have 128 bits, so a wrong flip cannot pass as the right one.
 """
 
 from __future__ import annotations
@@ -15,19 +16,24 @@ from core.errors import Corrupt
 from objectd.log import record as records
 from objectd.log.record import HEADER_BYTES, RecordHeader
 
-TRIED_BYTES_MAX = 20 * 1024  # of a key and head; a longer one would take seconds
+TRIED_BYTES_MAX = 20 * 1024  # Limit for key plus head. A longer search would take seconds.
 TRIED_BODY_BYTES_MAX = 8 * 1024
 
 
 def mended_prefix(data: bytes, total: int | None = None) -> tuple[RecordHeader, bytes] | None:
-    """The header, and header, key and head as they were before one bit of them was flipped; None when that is not what happened.
+    """Repair a single flipped bit in a record's header, key or head.
 
-    `data` begins with them; `total` is the length of the whole record, if known. Every kind is tried, too: what is lost with a record is judged by it.
+    `data` starts with the record. `total` is the length of the whole record, if known. Every record
+    kind is also tried, because the kind determines which data is lost with a record.
+
+    Returns:
+        The decoded header and the repaired bytes of header, key and head, or None if the damage
+        cannot be repaired.
     """
     if len(data) < HEADER_BYTES:
         return None
-    found = data[:HEADER_BYTES]
-    for first in (found, *flipped(found), *records.of_every_kind(found)):
+    stored_header = data[:HEADER_BYTES]
+    for first in (stored_header, *flipped(stored_header), *records.of_every_kind(stored_header)):
         try:
             header = records.decode_header(first)
         except Corrupt:
@@ -53,7 +59,7 @@ def mended_prefix(data: bytes, total: int | None = None) -> tuple[RecordHeader, 
 
 
 def is_flipped_body(header: RecordHeader, head: bytes, body: bytes) -> bool:
-    """A body that does not verify would, were it not for one bit."""
+    """Return True if a corrupt body would verify after flipping one bit."""
     if len(body) != header.body_bytes:
         return False
     if header.kind == records.REGISTER:
@@ -71,11 +77,11 @@ def is_flipped_body(header: RecordHeader, head: bytes, body: bytes) -> bool:
 def _is_flipped(data: bytes, digest: bytes) -> bool:
     if len(data) > TRIED_BODY_BYTES_MAX:
         return False
-    return any(xxhash.xxh3_128_digest(one) == digest for one in flipped(data))
+    return any(xxhash.xxh3_128_digest(candidate) == digest for candidate in flipped(data))
 
 
 def flipped(data: bytes) -> Iterator[bytes]:
-    """With each bit flipped in turn."""
+    """Yield copies of `data` with each bit flipped in turn."""
     changed = bytearray(data)
     for at, old in enumerate(data):
         for bit in range(8):

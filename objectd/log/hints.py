@@ -1,9 +1,12 @@
-"""Hints beside sealed segments: what an index needs of a segment, without its bodies (docs/reference/formats/log.md).
+"""Hint files, which speed up index rebuilds (docs/reference/formats/log.md).
 
-After a power loss the index is built again from the whole log. A hint holds the header, key and head of each record of
-its segment, and of registers the part of the body that the index keeps, so that what the segment mostly consists
-of need not be read. It is derived and may be missing: one that is not whole, or not for a segment of just this length,
-is not used. It is made in the background once its segment is sealed, where it is worth it.
+After a power loss, the index is rebuilt from the whole log. A hint holds the header, key and head
+of each record in a sealed segment. For registers, it also holds the part of the body that the index
+stores. The rebuild can then skip the bulk of the segment.
+
+Hints are derived data and may be missing. A hint is ignored if it is corrupt or was written for a
+segment of another length. It is written in the background after its segment is sealed, if it is
+small enough to save time.
 """
 
 from __future__ import annotations
@@ -32,27 +35,30 @@ log = logging.getLogger("ringstack.objectd")
 
 MAGIC = b"RSHT"
 VERSION = 1
-_HEADER = struct.Struct("<4sB3xQQ")  # magic, version, length of the segment, number of records
+_HEADER = struct.Struct("<4sB3xQQ")  # Magic, version, segment length, record count.
 _ENTRY = struct.Struct(
     "<QII"
-)  # offset, length of header + key + head, length of what follows of the body
-IN_LOG = 0xFFFFFFFF  # the body has to be read from the log
+)  # Offset, length of header + key + head, length of the body prefix that follows.
+IN_LOG = 0xFFFFFFFF  # The body must be read from the log.
 SUM_BYTES = 16
-WORTH_SHARE = 8  # a hint that is not this much shorter than its segment saves nothing
+WORTH_SHARE = 8  # A hint saves nothing unless it is this many times shorter than its segment.
 RATE_BYTES_S = 64 * MIB
 BATCH_RECORDS = 256
-RESTS = 9  # times as long as a batch took: nobody waits for a hint, and small records take more time than bytes say
+# Pause as a multiple of the batch duration. Hints are not urgent, and small records cost more time
+# than their size suggests.
+RESTS = 9
 
-Hinted = tuple[Scanned, bytes | None]  # a record, and the front of a register's body if it is told
+# A record, and the prefix of a register's body if the hint includes it.
+Hinted = tuple[Scanned, bytes | None]
 
 
 def hint_path(number: int) -> str:
-    """Path of a segment's hint below the device's directory."""
+    """Return the path of a segment's hint, relative to the device directory."""
     return f"{DIRECTORY}/{number:08d}.hint"
 
 
 def read_hint(data: bytes | None, number: int, segment_bytes: int) -> Iterator[Hinted] | None:
-    """The records that a hint tells of, or None when it cannot be used for this segment."""
+    """Return the records in a hint, or None if it is unusable for this segment."""
     if data is None or len(data) < _HEADER.size + SUM_BYTES:
         return None
     magic, version, told_bytes, count = _HEADER.unpack_from(data)
@@ -72,8 +78,8 @@ def _entries(data: bytes, number: int, count: int) -> Iterator[Hinted]:
         at += prefix_bytes
         header = records.decode_header(prefix)
         key_end = HEADER_BYTES + header.key_bytes
-        place = LogPosition(number, offset, header.total)
-        scanned = Scanned(place, header, prefix[HEADER_BYTES:key_end], prefix[key_end:])
+        position = LogPosition(number, offset, header.total)
+        scanned = Scanned(position, header, prefix[HEADER_BYTES:key_end], prefix[key_end:])
         if front_bytes == IN_LOG:
             yield scanned, None
             continue
@@ -82,7 +88,7 @@ def _entries(data: bytes, number: int, count: int) -> Iterator[Hinted]:
 
 
 class HintWriter:
-    """A hint in the making, from the records of a segment in their order."""
+    """Incremental builder of a hint from a segment's records, in log order."""
 
     def __init__(self, log_: Log, segment: int) -> None:
         self._log = log_
@@ -94,29 +100,40 @@ class HintWriter:
 
     @property
     def worth_it(self) -> bool:
-        """What there is so far is much shorter than the segment."""
+        """Whether the hint so far is much shorter than the segment."""
         return self.size * WORTH_SHARE <= self._log.segment_bytes(self._segment)
 
     def step(self) -> int:
-        """Add some records; how many bytes of the log they are, 0 at the end. Raises Corrupt, OSError."""
+        """Add one batch of records to the hint.
+
+        Returns:
+            The number of log bytes covered, or 0 at the end of the segment.
+
+        Raises:
+            Corrupt: The segment is damaged.
+            OSError: The disk has failed.
+        """
         passed = 0
         for scanned in itertools.islice(self._scan, BATCH_RECORDS):
-            place, header = scanned.place, scanned.header
+            position, header = scanned.place, scanned.header
             if not scanned.intact:
                 raise Corrupt("DamagedLog", "it is damaged and is read itself")
-            prefix_bytes = place.length - header.body_bytes
-            prefix = self._log.read_record(place._replace(length=prefix_bytes))
+            prefix_bytes = position.length - header.body_bytes
+            prefix = self._log.read_record(position._replace(length=prefix_bytes))
             front = self._front(scanned)
-            told = IN_LOG if front is None else len(front)
-            entry = (_ENTRY.pack(place.offset, prefix_bytes, told), prefix, front or b"")
+            front_bytes = IN_LOG if front is None else len(front)
+            entry = (_ENTRY.pack(position.offset, prefix_bytes, front_bytes), prefix, front or b"")
             self._parts.extend(entry)
             self._count += 1
             self.size += sum(map(len, entry))
-            passed += place.length
+            passed += position.length
         return passed
 
     def _front(self, scanned: Scanned) -> bytes | None:
-        """What the index keeps of a register's body; None when it keeps nothing or the body is bad."""
+        """Return the prefix of a register's body that the index stores.
+
+        Return None if the index stores none of it or the body is corrupt.
+        """
         if scanned.header.kind != records.REGISTER:
             return b""
         head = records.decode_register_head(scanned.head)
@@ -127,10 +144,10 @@ class HintWriter:
         if not records.body_matches(scanned.header, scanned.head, body):
             return None
         front = body[: head.summary_bytes + head.meta_bytes]
-        return front or None  # an empty one would stand for a body that is lost
+        return front or None  # An empty prefix would denote a lost body.
 
     def finish(self) -> bytes:
-        """The whole file."""
+        """Return the contents of the hint file."""
         segment_bytes = self._log.segment_bytes(self._segment)
         start = _HEADER.pack(MAGIC, VERSION, segment_bytes, self._count)
         data = b"".join((start, *self._parts))
@@ -138,16 +155,21 @@ class HintWriter:
 
 
 async def write_missing(device: Device) -> int:
-    """Make hints of sealed segments that have none; returns how many were made. Raises OSError."""
-    made = 0
-    there = set(device.disk.list_directory(DIRECTORY))
+    """Write hints for sealed segments that have none, and return how many.
+
+    Raises:
+        OSError: A disk operation failed.
+    """
+    written = 0
+    existing_files = set(device.disk.list_directory(DIRECTORY))
     for segment in device.log.segments:
         if segment == device.log.active or segment in device.unhinted:
             continue
-        device.unhinted.add(segment)  # it has one by now, or is not worth one
-        if hint_path(segment).removeprefix(f"{DIRECTORY}/") not in there:
-            made += await _write(device, segment)
-    return made
+        # After this pass the segment either has a hint or is not worth one.
+        device.unhinted.add(segment)
+        if hint_path(segment).removeprefix(f"{DIRECTORY}/") not in existing_files:
+            written += await _write(device, segment)
+    return written
 
 
 async def _write(device: Device, segment: int) -> bool:
@@ -163,7 +185,7 @@ async def _write(device: Device, segment: int) -> bool:
     except Corrupt as error:
         log.info("%s: no hint for segment %d: %s", device.identity.name, segment, error.message)
         return False
-    if segment not in device.log.segments:  # compaction was faster
+    if segment not in device.log.segments:  # Compaction removed the segment meanwhile.
         return False
     data = writer.finish()
     await device.env.offload(lambda: device.disk.write_file(hint_path(segment), data))

@@ -1,8 +1,9 @@
-"""Records of the log: what is on disk, byte for byte (docs/reference/formats/log.md). Pure.
+"""On-disk format of log records (docs/reference/formats/log.md). Pure.
 
-header (48 bytes) | key | head | body. The checksum in the header covers header, key and head; the body
-is covered by digests inside the head (registers) or by its block sums (blobs), so a record can be
-trusted without reading a large body and a body can be verified in part.
+A record consists of a 48-byte header, a key, a head and a body. The checksum in the header covers
+the header, key and head. The body is covered by digests in the head (registers) or by block
+checksums (blobs). A record can therefore be trusted without reading a large body, and a body can be
+verified in part.
 """
 
 from __future__ import annotations
@@ -23,7 +24,7 @@ VERSION = 1
 # magic, kind, version, key bytes, head bytes, body bytes, wall clock (µs), reserved, checksum
 HEADER = struct.Struct("<4sBBHIIQ8s16s")
 HEADER_BYTES = HEADER.size
-_SUMMED = struct.Struct("<4sBBHIIQ8x")  # what its checksum covers of it
+_SUMMED = struct.Struct("<4sBBHIIQ8x")  # The part of the header that the checksum covers.
 LOG_KEY_BYTES = 16
 PIECE_BYTES = BLOB_ID_BYTES + 1  # key of a BLOB record
 
@@ -36,8 +37,9 @@ FLOOR = 10
 FORGET = 11
 GENERATION = 12
 TOUCH = 13
-GROUP = 6  # begins what is synced together; all before it was synced when it was written
-DROP_PIECES = 16  # like DROP, of single fragments
+# Starts a group of records synced together. All earlier records were synced before it was written.
+GROUP = 6
+DROP_PIECES = 16  # Like DROP, but for individual fragments.
 KINDS = frozenset(
     {BLOB, REGISTER, CEILING, FENCE, DROP, GROUP, DROP_PIECES, FLOOR, FORGET, GENERATION, TOUCH}
 )
@@ -77,12 +79,12 @@ class RecordHeader(NamedTuple):
 
     @property
     def total(self) -> int:
-        """Bytes of the whole record on disk."""
+        """Size of the whole record on disk, in bytes."""
         return HEADER_BYTES + self.key_bytes + self.head_bytes + self.body_bytes
 
 
 class LogPosition(NamedTuple):
-    """Where a record begins in the log, and its length in bytes."""
+    """The start of a record in the log, and its length in bytes."""
 
     segment: int
     offset: int
@@ -90,7 +92,10 @@ class LogPosition(NamedTuple):
 
 
 class ForgetHead(msgspec.Struct, array_like=True, frozen=True):
-    """Head of a FORGET record; key = range id, then perhaps a limit as in DROP records."""
+    """Head of a FORGET record.
+
+    The key is a range ID, optionally followed by a limit as in DROP records.
+    """
 
     rows: list[tuple[bytes, bytes]]
 
@@ -99,27 +104,31 @@ _MARK = struct.Struct("<16sIQ")
 
 
 def encode_mark(log_key: bytes, segment: int, offset: int, lengths: Sequence[int]) -> bytes:
-    """The GROUP record at a place, with the lengths of the records behind it.
+    """Encode the GROUP record (mark) that lists the lengths of a group's records.
 
-    Nobody else can write one: `log_key` (16 bytes) is known to the device alone. So a mark can be searched for behind damage, where
-    bodies hold whatever clients have put there.
+    Clients cannot forge a mark, because the 16-byte `log_key` is private to the device. Recovery
+    can therefore search for marks after a damaged region, even though bodies contain arbitrary
+    client data.
     """
     key = mark_key(log_key, segment, offset)
     return encode_prefix(GROUP, key, struct.pack(f"<{len(lengths)}I", *lengths), 0, 0)
 
 
 def mark_key(log_key: bytes, segment: int, offset: int) -> bytes:
-    """Key of the GROUP record at a place."""
+    """Return the key of the GROUP record at a log position."""
     return _MARK.pack(log_key, segment, offset)
 
 
 def mark_bytes(count: int) -> int:
-    """Length of the mark of so many records."""
+    """Return the size in bytes of the mark for a group of `count` records."""
     return HEADER_BYTES + _MARK.size + 4 * count
 
 
 def decode_lengths(head: bytes) -> tuple[int, ...]:
-    """Lengths of a group's records from the head of its mark; none are told in groups of the first releases."""
+    """Decode the lengths of a group's records from the head of its mark.
+
+    Marks written by the earliest releases contain no lengths.
+    """
     return struct.unpack_from(f"<{len(head) // 4}I", head)
 
 
@@ -130,7 +139,7 @@ decode_forget_head = msgspec.msgpack.Decoder(ForgetHead).decode
 
 
 def is_register_head(head: bytes) -> bool:
-    """It reads as the head of a register."""
+    """Return True if `head` decodes as a register head."""
     try:
         decode_register_head(head)
     except msgspec.MsgspecError:
@@ -142,14 +151,15 @@ _LIMIT = struct.Struct("<IQ")
 
 
 def encode_drop_limit(limit: LogPosition) -> bytes:
-    """Key of a DROP record that was written again later: it concerns only what lay before `limit`."""
+    """Encode the key of a rewritten DROP record. The record applies only to data before `limit`."""
     return _LIMIT.pack(limit.segment, limit.offset)
 
 
 def drop_limit(key: bytes) -> LogPosition | None:
-    """Limit in the key of a DROP record, or behind the range in that of a FORGET record.
+    """Decode the limit of a DROP or FORGET record.
 
-    None when it is the record's own place.
+    `key` is the key of a DROP record, or the part after the range ID in the key of a FORGET record.
+    Return None if the limit is the record's own position.
     """
     if not key:
         return None
@@ -158,36 +168,39 @@ def drop_limit(key: bytes) -> LogPosition | None:
 
 
 def pieces_of(kind: int, head: bytes) -> list[bytes]:
-    """Blob ids of a DROP record; blob ids and fragments of a DROP_PIECES record."""
+    """Split the head of a DROP or DROP_PIECES record into its entries.
+
+    Entries are blob IDs for DROP, and blob IDs with a fragment number for DROP_PIECES.
+    """
     size = piece_bytes(kind)
     return [head[start : start + size] for start in range(0, len(head), size)]
 
 
 def encode_prefix(kind: int, key: bytes, head: bytes, body_bytes: int, wall_us: int) -> bytes:
-    """Header, key and head of a record; the body follows it in the log."""
+    """Encode a record's header, key and head, which precede the body in the log."""
     start = _SUMMED.pack(MAGIC, kind, VERSION, len(key), len(head), body_bytes, wall_us)
     checksum = xxhash.xxh3_128_digest(start + key + head)
     return b"".join((start, checksum, key, head))
 
 
 def checksum_of(header: bytes | memoryview, rest: bytes) -> bytes:
-    """What a record's checksum is when its header begins so, and its key and head are `rest`."""
+    """Return a record's checksum from its header and its key plus head (`rest`)."""
     return xxhash.xxh3_128_digest(bytes(header[: _SUMMED.size]) + rest)
 
 
 def of_every_kind(header: bytes) -> list[bytes]:
-    """A header with each kind in the place of its own."""
+    """Return one copy of `header` for each record kind, with the kind replaced."""
     at = len(MAGIC)
     return [header[:at] + bytes((kind,)) + header[at + 1 :] for kind in sorted(KINDS)]
 
 
 def piece_bytes(kind: int) -> int:
-    """Length of each name in the head of a DROP or DROP_PIECES record."""
+    """Return the size of each entry in the head of a DROP or DROP_PIECES record."""
     return BLOB_ID_BYTES + (kind == DROP_PIECES)
 
 
 def is_newer(data: bytes | memoryview) -> bool:
-    """A whole record begins here whose version or kind this release does not know."""
+    """Return True if `data` starts with a valid record of unknown version or kind."""
     if len(data) < HEADER_BYTES:
         return False
     magic, kind, version, key_bytes, head_bytes, _, _, _, checksum = HEADER.unpack_from(data)
@@ -198,7 +211,11 @@ def is_newer(data: bytes | memoryview) -> bool:
 
 
 def decode_header(data: bytes | memoryview) -> RecordHeader:
-    """Decode a fixed header. Raises Corrupt when it cannot be one."""
+    """Decode a fixed header.
+
+    Raises:
+        Corrupt: The data is truncated or is not a record header.
+    """
     if len(data) < HEADER_BYTES:
         raise Corrupt("TornRecord", "the log ends inside a record header")
     magic, kind, version, key_bytes, head_bytes, body_bytes, wall_us, _, checksum = (
@@ -210,9 +227,10 @@ def decode_header(data: bytes | memoryview) -> RecordHeader:
 
 
 def check_prefix(data: bytes | memoryview, header: RecordHeader) -> tuple[bytes, bytes]:
-    """Key and head of a record whose header, key and head are at the start of `data`.
+    """Verify the record prefix at the start of `data` and return its key and head.
 
-    Raises Corrupt when they do not match the checksum.
+    Raises:
+        Corrupt: The prefix is truncated or does not match the checksum.
     """
     end = HEADER_BYTES + header.key_bytes + header.head_bytes
     if len(data) < end:
@@ -225,7 +243,7 @@ def check_prefix(data: bytes | memoryview, header: RecordHeader) -> tuple[bytes,
 
 
 def body_matches(header: RecordHeader, head: bytes, body: bytes | memoryview) -> bool:
-    """True when the body agrees with what the head says of it."""
+    """Return True if the body matches its recorded length and checksums."""
     if len(body) != header.body_bytes:
         return False
     if header.kind == REGISTER:

@@ -1,7 +1,8 @@
-"""The list of a log's segments, beside them: compaction removes any of them, so only a list tells that one was lost.
+"""The segment list file, used to detect lost segments.
 
-A file system that was repaired may lack files, or their ends. What was in them must not be forgotten in silence: where the list is wrong, a
-device learns again what it had, which costs time and nothing else.
+Compaction may remove any segment, so only a list can reveal that one was lost. A repaired file
+system may lack files or their ends, and that loss must not go unnoticed. If the list is wrong, the
+device relearns its contents, which costs only time.
 """
 
 from __future__ import annotations
@@ -21,9 +22,11 @@ PATH = "log/segments"
 
 
 class SegmentList(msgspec.Struct, frozen=True):
-    """`sizes`: bytes that each of `segments` has at least. `active`: the one that was written; none from it on has been removed.
+    """The segments that must exist.
 
-    Earlier releases tell neither.
+    `sizes` holds the minimum size in bytes of each entry in `segments`. `active` is the segment
+    that was being written; neither it nor any later segment has been removed. Earlier releases
+    write neither field.
     """
 
     segments: Sequence[int]
@@ -32,13 +35,22 @@ class SegmentList(msgspec.Struct, frozen=True):
 
 
 def write_list(disk: Disk, sizes: Mapping[int, int], active: int) -> bool:
-    """These have to be there from now on. False on a full disk, where the list stays as it was. Raises OSError."""
-    kept = [
+    """Record the segments that must exist from now on.
+
+    Returns:
+        False if the disk is full, in which case the list is unchanged.
+
+    Raises:
+        OSError: The write failed for another reason.
+    """
+    nonempty_segments = [
         number for number, size in sizes.items() if size
-    ]  # the name of an empty one is not durable
-    told = SegmentList(kept, [sizes[number] for number in kept], active)
+    ]  # The directory entry of an empty segment is not durable.
+    segment_list = SegmentList(
+        nonempty_segments, [sizes[number] for number in nonempty_segments], active
+    )
     try:
-        disk.write_file(PATH, with_sum(msgspec.json.encode(told)))
+        disk.write_file(PATH, with_sum(msgspec.json.encode(segment_list)))
     except OSError as error:
         if error.errno not in NO_ROOM:
             raise
@@ -47,16 +59,19 @@ def write_list(disk: Disk, sizes: Mapping[int, int], active: int) -> bool:
 
 
 def lost_places(disk: Disk, sizes: Mapping[int, int]) -> list[LogPosition]:
-    """What is missing of a log whose segments have so many bytes. Of a list that is damaged: a place in segment 0, which there never is."""
+    """Return the log regions that are missing, given the actual segment sizes.
+
+    If the list itself is damaged, return a position in segment 0, which never exists.
+    """
     try:
         data = read_beside(disk, PATH)
         if data is None:
             return []
-        told = msgspec.json.decode(without_sum(data, PATH), type=SegmentList)
+        segment_list = msgspec.json.decode(without_sum(data, PATH), type=SegmentList)
     except (Corrupt, msgspec.MsgspecError):
         return [LogPosition(0, 0, 0)]
-    sealed_since = range(told.active, max(sizes)) if told.active else ()
-    least = dict.fromkeys([*told.segments, *sealed_since], 1)
-    least.update(zip(told.segments, told.sizes, strict=False))
-    found = ((number, sizes.get(number, 0), size) for number, size in sorted(least.items()))
-    return [LogPosition(number, has, size - has) for number, has, size in found if has < size]
+    sealed_since = range(segment_list.active, max(sizes)) if segment_list.active else ()
+    least = dict.fromkeys([*segment_list.segments, *sealed_since], 1)
+    least.update(zip(segment_list.segments, segment_list.sizes, strict=False))
+    size_checks = ((number, sizes.get(number, 0), size) for number, size in sorted(least.items()))
+    return [LogPosition(number, has, size - has) for number, has, size in size_checks if has < size]

@@ -1,9 +1,15 @@
-"""Goes through a segment from record to record, and past what is damaged.
+"""Record-by-record scan of a segment that can skip damaged regions.
 
-Where a record cannot be read, these are tried in turn: one bit of it is turned back (`objectd.log.bit_repair`); the mark of its group says where the
-next one begins; the next mark is searched for; in a sealed segment, the rest of its last group is lost. So damage costs what it hit and no
-more. Bytes of bodies are never searched for records: a client may have put some there. Only a mark, which nobody else can write, is looked
-for in them. A place that the disk cannot read is damage like any other.
+If a record is unreadable, the scanner tries these steps in order, so that only the damaged data is
+lost:
+
+- Repair a single flipped bit (`objectd.log.bit_repair`).
+- Locate the next record using the lengths in the group's mark.
+- Search for the next mark.
+- In a sealed segment, treat the rest of the last group as lost.
+
+Bodies are never searched for records, because client data may contain some. They are searched only
+for marks, which clients cannot forge. An unreadable sector is treated like any other damage.
 """
 
 from __future__ import annotations
@@ -23,18 +29,21 @@ from objectd.log.record import HEADER_BYTES, LogPosition, RecordHeader, piece_by
 log = logging.getLogger("ringstack.objectd")
 
 SCAN_BYTES = 1024 * 1024
-SCAN_SPARSE_BYTES = 16 * 1024  # read at a time where records are larger than what a scan looks at
-PREFIX_BYTES_MAX = 128 * 1024  # of a header, key and head
+# Read size where records are much larger than the prefix that a scan needs.
+SCAN_SPARSE_BYTES = 16 * 1024
+PREFIX_BYTES_MAX = 128 * 1024  # Maximum size of header, key and head.
 MARK_BYTES_MAX = records.mark_bytes(limits.GROUP_RECORDS_MAX)
-ONE_GROUP_BYTES_MAX = limits.GROUP_BYTES_MAX + limits.FRAME_BYTES_MAX  # no group is longer
+# Upper bound on the size of a group.
+ONE_GROUP_BYTES_MAX = limits.GROUP_BYTES_MAX + limits.FRAME_BYTES_MAX
 PAGE_BYTES = 4096
-UNREADABLE_PAGES_MAX = 64  # met by one walk: more are not a few bad sectors
+UNREADABLE_PAGES_MAX = 64  # Limit per walk. More than this is not just a few bad sectors.
 
 
 class Scanned(NamedTuple):
-    """One record met by a scan. `intact` is False when it does not verify as it stands on the disk.
+    """One record found by a scan.
 
-    Header, key and head are right all the same; `flipped` says that no more than one bit of them was wrong.
+    `intact` is False if the record does not verify as stored on disk. The header, key and head are
+    correct even then. `flipped` means that at most one of their bits was wrong.
     """
 
     place: LogPosition
@@ -49,19 +58,22 @@ Lost = Callable[[LogPosition], None]
 
 
 class Readable:
-    """A segment whose unreadable pages are zeros. Raises OSError when there are too many of them, or the disk is gone."""
+    """A segment reader that returns zeros for unreadable pages.
+
+    Reads raise OSError if too many pages are unreadable or the disk is gone.
+    """
 
     def __init__(self, file: File) -> None:
         self._file = file
-        self.unreadable: set[int] = set()  # where such pages begin
+        self.unreadable: set[int] = set()  # Start offsets of the unreadable pages.
 
     @property
     def size(self) -> int:
-        """Length of the segment, bytes."""
+        """Length of the segment in bytes."""
         return self._file.size
 
     def read_now(self, offset: int, length: int) -> bytes:
-        """Up to `length` bytes, blocking."""
+        """Read up to `length` bytes, blocking."""
         try:
             return self._file.read_now(offset, length)
         except OSError as error:
@@ -89,7 +101,14 @@ class Readable:
 
 
 def read_beside(disk: Disk, path: str) -> bytes | None:
-    """A file beside the segments, None when there is none; one with a sector that cannot be read is empty. Raises OSError."""
+    """Read an auxiliary file stored next to the segments.
+
+    Returns:
+        The contents, None if the file is missing, or empty bytes if a sector is unreadable.
+
+    Raises:
+        OSError: The read failed with an error other than EIO.
+    """
     try:
         return disk.read_file(path)
     except OSError as error:
@@ -100,9 +119,11 @@ def read_beside(disk: Disk, path: str) -> bytes | None:
 
 
 class Walk:
-    """Of one segment. `lost` is told of bytes of which nothing is known any more; without it they are an error.
+    """A scan of one segment.
 
-    `sealed`: all of it was synced, so what cannot be told apart at its end is lost, too.
+    The `lost` callback receives each unrecoverable region. Without the callback, such a region is
+    an error. `sealed` means that the whole segment was synced, so unparsable bytes at its end also
+    count as lost.
     """
 
     def __init__(
@@ -124,7 +145,11 @@ class Walk:
         self._mark: Scanned | None = None
 
     def records(self, offset: int) -> Iterator[Scanned]:
-        """Records and marks of groups, in order. Raises Corrupt at a place that is neither, and behind which nothing certain follows."""
+        """Yield records and group marks in log order.
+
+        Raises:
+            Corrupt: A position holds neither, and no reliable record follows it.
+        """
         file = self._file
         window = b""
         window_start = offset
@@ -144,11 +169,11 @@ class Walk:
                 key, head = records.check_prefix(window[relative : relative + need], header)
                 met = Scanned(LogPosition(self._segment, offset, header.total), header, key, head)
             except Corrupt as error:
-                found = self._mended(offset)
-                if found is None:
+                repaired = self._mended(offset)
+                if repaired is None:
                     offset = self._behind(offset, error)
                     continue
-                met = found
+                met = repaired
             header = met.header
             if header.kind == records.GROUP:
                 self._mark = met
@@ -162,13 +187,19 @@ class Walk:
                 read_bytes = SCAN_BYTES if header.total < SCAN_BYTES // 4 else SCAN_SPARSE_BYTES
 
     def _learn_key(self, mark: Scanned) -> None:
-        """The key in the marks of this segment counts, should the device have lost its own and have another now."""
+        """Also accept the log key found in this segment's marks.
+
+        The device may have lost its original key and now have another.
+        """
         key = mark.key[: records.LOG_KEY_BYTES]
         if key and key != self._log_keys[-1]:
             self._log_keys = [self._log_keys[0], key]
 
     def _told_length(self, offset: int) -> int | None:
-        """Length of the record that begins here by the mark of its group; 0 where the next group begins, None when nothing is told."""
+        """Return the length of the record at `offset` according to its group's mark.
+
+        Return 0 if the next group starts there, or None if the length is unknown.
+        """
         if self._mark is None:
             return None if offset else 0
         start = self._mark.place.offset + self._mark.place.length
@@ -179,25 +210,32 @@ class Walk:
         return 0 if start == offset and self._mark.head else None
 
     def _mended(self, offset: int) -> Scanned | None:
-        """The record here, if one bit makes it whole. Raises Corrupt when a newer release wrote it."""
+        """Return the record at `offset` if it can be repaired, otherwise None.
+
+        Raises:
+            Corrupt: A newer release wrote the record.
+        """
         data = self._file.read_now(offset, PREFIX_BYTES_MAX)
         where = f"segment {self._segment}, byte {offset}"
         if records.is_newer(data):
             raise Corrupt("NewerRelease", f"{where}: a newer release has written this device")
         length = self._told_length(offset) or None
-        found = mended_prefix(data, length)
-        if found is None:
+        repaired = mended_prefix(data, length)
+        if repaired is None:
             return self._list_of_blobs(offset, length)
-        if offset + found[0].total > self._file.size:
+        if offset + repaired[0].total > self._file.size:
             return None
-        header, prefix = found
+        header, prefix = repaired
         log.error("%s: a bit of a record was flipped", where)
         end = HEADER_BYTES + header.key_bytes
-        place = LogPosition(self._segment, offset, header.total)
-        return Scanned(place, header, prefix[HEADER_BYTES:end], prefix[end:], False, True)
+        position = LogPosition(self._segment, offset, header.total)
+        return Scanned(position, header, prefix[HEADER_BYTES:end], prefix[end:], False, True)
 
     def _list_of_blobs(self, offset: int, length: int | None) -> Scanned | None:
-        """A DROP record whose head is damaged: what is wrong there names no blob, and the rest counts."""
+        """Salvage a DROP record with a damaged head.
+
+        Corrupt entries match no blob, and the other entries still apply.
+        """
         try:
             header = records.decode_header(self._file.read_now(offset, HEADER_BYTES))
         except Corrupt:
@@ -211,7 +249,11 @@ class Walk:
         return Scanned(LogPosition(self._segment, offset, length), header, b"", head, False, True)
 
     def _behind(self, offset: int, error: Corrupt) -> int:
-        """Where the next record begins behind one that is lost. Raises Corrupt when nothing certain follows."""
+        """Return the offset of the record that follows a lost one.
+
+        Raises:
+            Corrupt: No reliable record follows.
+        """
         following = self._after_mark(offset) or self._after_blob(offset)
         if following is not None:
             return following
@@ -227,7 +269,10 @@ class Walk:
         return following
 
     def _after_mark(self, offset: int) -> int | None:
-        """Behind a mark that is lost, which costs nothing: its lengths are no record, so the first one found follows it."""
+        """Return the offset after a lost mark, if no record was lost with it.
+
+        A mark contains only lengths, so the first record found is the one that follows it.
+        """
         if self._told_length(offset) != 0:
             return None
         data = self._file.read_now(offset, MARK_BYTES_MAX + HEADER_BYTES)
@@ -235,14 +280,17 @@ class Walk:
         if at < 0 or not self._is_record(offset + at):
             return None
         lengths = records.decode_lengths(data[records.mark_bytes(0) : at])
-        # otherwise records are lost as well: zeros, say, where a sector was
+        # If these checks fail, records were lost too, for example to a zeroed sector.
         is_whole = lengths == (0,) or all(length >= HEADER_BYTES for length in lengths)
         end = offset + at + sum(lengths)
         is_first = at == HEADER_BYTES or end == self._file.size or self._is_record(end)
         return offset + at if is_whole and is_first else None
 
     def _after_blob(self, offset: int) -> int | None:
-        """Behind a damaged blob, if a record follows right there: repair knows what is missing."""
+        """Return the offset after a damaged blob, if a record starts exactly there.
+
+        Repair detects the missing blob separately.
+        """
         try:
             header = records.decode_header(self._file.read_now(offset, HEADER_BYTES))
         except Corrupt:
@@ -252,7 +300,8 @@ class Walk:
         if not is_blob or not self._is_record(following):
             return None
         head = self._file.read_now(offset + HEADER_BYTES + header.key_bytes, header.head_bytes)
-        if records.is_register_head(head):  # with a name of one byte
+        # A register with a one-byte name has the same key length.
+        if records.is_register_head(head):
             return None
         log.error("segment %d, byte %d: a blob is lost", self._segment, offset)
         return following
@@ -266,9 +315,11 @@ class Walk:
         return True
 
     def _next_mark(self, offset: int) -> int | None:
-        """The next place where a group of this segment begins."""
-        found = [self._next_mark_with(key, offset) for key in self._log_keys]
-        return min((place for place in found if place is not None), default=None)
+        """Return the offset of the next group in this segment, or None."""
+        mark_offsets = [self._next_mark_with(key, offset) for key in self._log_keys]
+        return min(
+            (mark_offset for mark_offset in mark_offsets if mark_offset is not None), default=None
+        )
 
     def _next_mark_with(self, log_key: bytes, offset: int) -> int | None:
         start = offset
@@ -276,9 +327,9 @@ class Walk:
             window = self._file.read_now(start, SCAN_BYTES)
             at = window.find(log_key)
             while at >= 0:
-                place = start + at - HEADER_BYTES
-                if place > offset and self._is_mark(log_key, place):
-                    return place
+                mark_offset = start + at - HEADER_BYTES
+                if mark_offset > offset and self._is_mark(log_key, mark_offset):
+                    return mark_offset
                 at = window.find(log_key, at + 1)
             if len(window) < SCAN_BYTES:
                 return None
@@ -292,5 +343,5 @@ class Walk:
             key, _ = records.check_prefix(data, header)
         except Corrupt:
             return False
-        wanted = records.mark_key(log_key, self._segment, offset)
-        return header.kind == records.GROUP and key == wanted
+        expected_key = records.mark_key(log_key, self._segment, offset)
+        return header.kind == records.GROUP and key == expected_key

@@ -1,10 +1,15 @@
-"""The append-only log of a device: segments, group commit, scan.
+"""The append-only log of a device: segments, group commit and scanning.
 
-Promises: `append`'s callback runs only after the record is on stable storage (one fdatasync for all
-that waited together); a failed write answers every record of its group with the error and leaves
-nothing behind that recovery could take for a record that was acknowledged; records never move, only
-whole sealed segments go. The log is the truth; everything else can be rebuilt from `scan`. Each group
-begins with a mark, so that recovery can tell the last one, which may be torn, from those that were synced.
+The log guarantees the following:
+
+- The `append` callback runs only after the record is on stable storage. One fdatasync covers all
+  records that waited together.
+- A failed write reports the error for every record in its group. It leaves nothing that recovery
+  could mistake for an acknowledged record.
+- Records never move. Only whole sealed segments are removed.
+
+The log is the source of truth, and all other state can be rebuilt from `scan`. Each group starts
+with a mark, so that recovery can distinguish the last group, which may be torn, from synced groups.
 """
 
 from __future__ import annotations
@@ -35,7 +40,7 @@ from objectd.log.segment_scanner import (
 log = logging.getLogger("ringstack.objectd")
 
 DIRECTORY = "log"
-GAP_BYTES = 32  # of zeros; a sector has more
+GAP_BYTES = 32  # Length of a run of zeros that counts as a gap. A sector is longer.
 
 
 Done = Callable[[LogPosition | OSError], None]
@@ -49,16 +54,16 @@ class _Waiting(NamedTuple):
 
 
 def segment_path(number: int) -> str:
-    """Path of a segment below the device's directory."""
+    """Return the path of a segment, relative to the device directory."""
     return f"{DIRECTORY}/{number:08d}.seg"
 
 
 def _nothing(_: int) -> None:
-    """Nobody listens."""
+    """Do nothing (the default callback)."""
 
 
 class Log:
-    """Segments of one device, the last of which is being written."""
+    """The segments of one device, of which the last is being written."""
 
     def __init__(self, disk: Disk, log_key: bytes) -> None:
         self._disk = disk
@@ -67,11 +72,12 @@ class Log:
         self._waiting: deque[_Waiting] = deque()
         self._task: asyncio.Task[None] | None = None
         self._roll = False
-        self._open_group = True  # the last one may have no mark behind it
+        self._open_group = True  # The last group may have no mark after it.
         self.failed: OSError | None = None
         self.on_failure: Callable[[], None] = lambda: None
         self.answered: Callable[[int], None] = (
-            _nothing  # after the last `durable` of a group; how many
+            # Called after a group's last `durable` callback, with the number of callbacks.
+            _nothing
         )
         try:
             self._open_all()
@@ -88,7 +94,7 @@ class Log:
         if not self._files:
             self._open(1)
 
-    # -- writing -------------------------------------------------------------------------------
+    # -- Writing ----------------------------------------------------------------------------------
 
     def append(
         self,
@@ -99,10 +105,11 @@ class Log:
         *,
         alone: bool = False,
     ) -> None:
-        """Queue a record; `done` gets its place once durable, or the error.
+        """Queue a record and pass its position, once durable, or the error to `done`.
 
-        `durable` is called before every `done` of its group: what it answers can be on its way while they work.
-        `alone`: nobody is likely to ask for anything else meanwhile, so both may be called before this returns.
+        `durable` is called before any `done` callback of the group, so its response can be sent
+        while those callbacks run. Set `alone` if no concurrent request is likely. Both callbacks
+        may then run before this method returns.
         """
         if self.failed is not None:
             done(self.failed)
@@ -117,11 +124,15 @@ class Log:
             self._task = asyncio.get_running_loop().create_task(self._commit_groups())
 
     async def _commit_groups(self) -> None:
-        """Write groups until nothing waits; what arrives meanwhile forms the next group."""
+        """Write groups until the queue is empty.
+
+        Records that arrive during a write form the next group.
+        """
         try:
             while self._waiting:
-                # a turn of the loop lets everything that has already come join the group: a sync costs
-                # far more than a turn (a sixth less CPU for each small PUT)
+                # Yield once so that requests that have already arrived can join the group. A sync
+                # costs far more than a loop iteration, so this saves a sixth of the CPU per small
+                # PUT.
                 await asyncio.sleep(0)
                 await self._commit(self._take_group())
         finally:
@@ -138,7 +149,10 @@ class Log:
         return group
 
     def _commit_now(self, waiting: _Waiting) -> bool:
-        """Write a group of one at once, if the disk is quick; False when nothing was done."""
+        """Write a one-record group synchronously if the disk is fast.
+
+        Return False if nothing was done.
+        """
         file = self._files[self.active]
         offset = file.size
         if offset >= limits.SEGMENT_BYTES or self._roll:
@@ -157,7 +171,7 @@ class Log:
         offset = file.size
         try:
             if offset >= limits.SEGMENT_BYTES or self._roll:
-                await file.seal()  # it ends with its last record
+                await file.seal()  # A sealed segment ends with its last record.
                 file, offset = self._open(self.active + 1), 0
             parts = [part for waiting in group for part in waiting.buffers]
             await file.append_synced([self._mark(group, offset), *parts])
@@ -171,10 +185,10 @@ class Log:
         return records.encode_mark(self._log_key, self.active, offset, lengths)
 
     def _tell(self, group: list[_Waiting], offset: int) -> None:
-        """A group is durable from `offset` on in the active segment."""
+        """Run the callbacks of a group that is durable at `offset` in the active segment."""
         answers = [waiting.durable for waiting in group if waiting.durable is not None]
-        for answer in answers:
-            answer()
+        for callback in answers:
+            callback()
         if answers:
             self.answered(len(answers))
         segment = self.active
@@ -184,9 +198,10 @@ class Log:
             offset += waiting.length
 
     def _refuse(self, file: File, offset: int, group: list[_Waiting], error: OSError) -> None:
-        """Take a failed group back. After anything but a full disk the device takes no more writes.
+        """Roll back a failed group and report the error.
 
-        A failed sync may have lost pages that later syncs would not report, so it is never retried.
+        After any error except a full disk, the device accepts no more writes. A failed sync is
+        never retried, because it may have lost pages that later syncs would not report.
         """
         if error.errno in NO_ROOM:
             try:
@@ -201,14 +216,17 @@ class Log:
             self._fail(self.failed)
 
     def _fail(self, error: OSError) -> None:
-        """Take nothing more."""
+        """Mark the log as failed and reject all queued records."""
         self.failed = error
         self.on_failure()
         while self._waiting:
             self._waiting.popleft().done(error)
 
     def check_place(self) -> None:
-        """What is written to a file that nobody can find later is lost: the log has failed then."""
+        """Fail the log if its directory was removed, moved or replaced.
+
+        Writes to a file that can no longer be found would be lost.
+        """
         if self.failed is None:
             try:
                 self.require_place()
@@ -216,7 +234,10 @@ class Log:
                 self._fail(error)
 
     def require_place(self) -> None:
-        """Whoever writes beside the log asks first: another device may have the directory by now. Raises OSError."""
+        """Raise OSError if the log's directory was removed, moved or replaced.
+
+        Call this before writing next to the log, because another device may now own the directory.
+        """
         if not self._files[self.active].named():
             raise OSError(errno.ENODEV, "its directory was removed, moved or replaced")
 
@@ -227,7 +248,11 @@ class Log:
         return self._files[number]
 
     def close_group(self) -> None:
-        """Write a mark when nobody else writes: so it is known later that the last group was synced, and what is damaged in it is not torn."""
+        """Write an empty group if the log is idle.
+
+        Its mark proves to recovery that the previous group was synced, so damage there is not a
+        torn write.
+        """
         is_idle = self._task is None and self.failed is None
         if self._open_group and is_idle and self._files[self.active].size:
             self._open_group = False
@@ -237,34 +262,54 @@ class Log:
         self._open_group |= isinstance(result, OSError)
 
     def roll(self) -> None:
-        """Let the next group begin a new segment, so that this one can be compacted."""
+        """Start a new segment with the next group, so that this one can be compacted."""
         self._roll = self._files[self.active].size > 0
 
     async def idle(self) -> None:
-        """Wait until everything queued has been written or refused."""
+        """Wait until every queued record has been written or rejected."""
         while self._task is not None:
             await asyncio.shield(self._task)
 
-    # -- reading -------------------------------------------------------------------------------
+    # -- Reading ----------------------------------------------------------------------------------
 
     def shared_path(self, segment: int) -> str:
-        """Where other processes of this machine can read a segment; empty if they cannot."""
+        """Return a segment's path for other local processes, or "" if it is unshared."""
         return self._disk.shared_path(segment_path(segment))
 
     def read_cached(self, segment: int, offset: int, length: int) -> bytes | None:
-        """Bytes of a segment if they are in memory. Raises Corrupt when the segment is gone."""
+        """Return bytes of a segment if they are in memory, otherwise None.
+
+        Raises:
+            Corrupt: The segment is missing.
+        """
         return self._file(segment).read_cached(offset, length)
 
     def will_read(self, segment: int, offset: int, length: int) -> None:
-        """Have bytes of a segment on their way into memory. Raises Corrupt when the segment is gone."""
+        """Start prefetching bytes of a segment into memory.
+
+        Raises:
+            Corrupt: The segment is missing.
+        """
         self._file(segment).will_read(offset, length)
 
     async def read(self, segment: int, offset: int, length: int) -> bytes:
-        """Bytes of a segment. Raises Corrupt when the segment is gone."""
+        """Read bytes of a segment.
+
+        Raises:
+            Corrupt: The segment is missing.
+        """
         return await self._file(segment).read(offset, length)
 
     async def punch(self, segment: int, holes: Sequence[tuple[int, int]]) -> bool:
-        """Give back the space of (offset, length) in a segment that is never written again; False when it cannot be. Raises Corrupt, OSError."""
+        """Punch (offset, length) holes in a segment that will never be written again.
+
+        Returns:
+            False if the space cannot be released this way.
+
+        Raises:
+            Corrupt: The segment is missing.
+            OSError: The disk operation failed.
+        """
         assert segment < self.synced[0], "what may be torn is told by its zeros"
         return await self._file(segment).punch(holes)
 
@@ -281,10 +326,10 @@ class Log:
 
     @property
     def synced(self) -> tuple[int, int]:
-        """The same, of the last segment that is known to be on the disk: it never goes back."""
+        """Number and size of the last segment known to be on disk. The value never decreases."""
         if size := self._files[self.active].size:
             return self.active, size
-        return max((one for one in self.sizes.items() if one[1]), default=(0, 0))
+        return max((entry for entry in self.sizes.items() if entry[1]), default=(0, 0))
 
     @property
     def segments(self) -> list[int]:
@@ -293,42 +338,55 @@ class Log:
 
     @property
     def sizes(self) -> dict[int, int]:
-        """Bytes of all segments, oldest first. A thread may ask while another segment is begun."""
+        """Size in bytes of each segment, oldest first.
+
+        It is safe to read from a thread while a new segment is being opened.
+        """
         return {number: file.size for number, file in sorted(self._files.copy().items())}
 
     def segment_bytes(self, number: int) -> int:
-        """Length of a segment."""
+        """Return the length of a segment in bytes."""
         return self._files[number].size
 
     def remove(self, number: int) -> None:
-        """Delete a sealed segment whose living records have been written again."""
+        """Delete a sealed segment whose live records have been rewritten."""
         assert number != self.active, "the active segment cannot be removed"
         self._files.pop(number).close()
         self._disk.remove(segment_path(number))
 
-    # -- recovery ------------------------------------------------------------------------------
+    # -- Recovery ---------------------------------------------------------------------------------
 
     def recover_tail(self, offset: int = 0) -> None:
-        """Cut the active segment where its last group is torn, and make the rest of it durable.
+        """Truncate a torn last group from the active segment and sync the rest.
 
-        A process that was killed may leave whole records that were never synced: they may not be shown
-        before they are.
-        Only the last, unacknowledged group can be torn: the next one is written after the one before it
-        was synced. Bodies are verified too, since a header may be whole and its body not. What is bad
-        before the last mark, or before anything that was written behind its group, was whole once and stays, and so does what only one
-        flipped bit keeps from being whole, or what is wrong and lacks no sector.
-        Raises Corrupt when more is unreadable than one group can be: in a segment of the first releases, say,
-        whose marks cannot be searched for.
+        A killed process may leave complete records that were never synced. They must not be served
+        until they are durable.
+
+        Only the last, unacknowledged group can be torn, because each group is written after the
+        previous one was synced. Bodies are verified too, since a header may be complete while its
+        body is not.
+
+        A damaged record was once complete, and is kept, in these cases:
+
+        - It lies before the last mark, or data was written after its group.
+        - Only one bit is flipped.
+        - It is corrupt, but no sector is missing.
+
+        Raises:
+            Corrupt: More than one group's worth of data is unreadable. This can happen in segments
+                of the earliest releases, whose marks cannot be searched for.
         """
         file = self._files[self.active]
         assert offset <= file.size, "the index has nothing that the log lacks"
         if offset == file.size:
             return
-        file.settle(offset)  # pages of a failed write may look as if they had been written
+        # Cached pages of a failed write may look as if they had been written.
+        file.settle(offset)
         readable = Readable(file)
         end = self._whole_end(readable, offset)
         if readable.unreadable or end is None:
-            # pages that are written in part have to be read, and what tells of damage has to stay
+            # Partly written pages would have to be read first, and the evidence of the damage must
+            # be preserved.
             log.error("segment %d is damaged and not written any more", self.active)
             self._open(self.active + 1)
             return
@@ -337,12 +395,16 @@ class Log:
         file.truncate(end)
 
     def _whole_end(self, file: Readable, offset: int) -> int | None:
-        """Where the active segment ends, or its last group is torn. Raises Corrupt.
+        """Return the end of the active segment, or the offset of the tear in it.
 
-        None when that is damaged and not torn, which only what was written behind it tells: the next group was begun.
+        Return None if the last group is damaged instead of torn. The only evidence for that is data
+        after the group, which shows that the next group was started.
+
+        Raises:
+            Corrupt: More than one group is unreadable, or a newer release wrote the log.
         """
         end = group_end = offset
-        torn: list[int] = []  # places in the group met last
+        torn: list[int] = []  # Offsets of damage in the most recent group.
         walk = Walk(
             file,
             self.active,
@@ -365,20 +427,28 @@ class Log:
         return None if end < group_end and _is_written(file, group_end) else end
 
     def scan(self, segment: int, offset: int = 0, lost: Lost | None = None) -> Iterator[Scanned]:
-        """Records of a segment in order. Raises Corrupt at a place that is no whole record, unless `lost` is told of such."""
+        """Yield the records of a segment in order.
+
+        Raises:
+            Corrupt: A region holds no complete record, and there is no `lost` callback to report it
+                to.
+        """
         file, sealed = Readable(self._file(segment)), segment != self.active
         for met in Walk(file, segment, self._log_key, lost=lost, sealed=sealed).records(offset):
             if met.header.kind != records.GROUP:
                 yield met
 
     def walk_verified(self, segment: int, offset: int = 0) -> Iterator[Scanned]:
-        """Records and marks of groups in order, bodies verified. Raises Corrupt as `scan`."""
+        """Yield records and group marks in order, verifying bodies.
+
+        Raise Corrupt as `scan` does.
+        """
         file = Readable(self._file(segment))
         return Walk(file, segment, self._log_key, verify_bodies=True).records(offset)
 
-    def read_record(self, place: LogPosition) -> bytes:
-        """A whole record, blocking; zeros where the disk cannot read it."""
-        return Readable(self._file(place.segment)).read_now(place.offset, place.length)
+    def read_record(self, position: LogPosition) -> bytes:
+        """Read a whole record, blocking, with zeros in place of unreadable pages."""
+        return Readable(self._file(position.segment)).read_now(position.offset, position.length)
 
     def close(self) -> None:
         """Close every file."""
@@ -387,7 +457,10 @@ class Log:
 
 
 def _was_whole(file: Readable, met: Scanned) -> bool:
-    """The body of a record has been written whole and was damaged since: one bit is wrong, or no part of it is missing."""
+    """Return True if a corrupt body was fully written and damaged later.
+
+    That is the case if one bit is wrong or no part is missing.
+    """
     size = met.header.body_bytes
     at = met.place.offset + met.place.length - size
     body = file.read_now(at, size)
@@ -395,12 +468,12 @@ def _was_whole(file: Readable, met: Scanned) -> bool:
 
 
 def _has_gap(body: bytes) -> bool:
-    """Sectors that a torn write has left out may be in it, or reach into it: there are zeros."""
+    """Return True if zeros in or at the edges of the body suggest a torn write."""
     return not (body[0] and body[-1]) or bytes(GAP_BYTES) in body
 
 
 def _is_written(file: Readable, offset: int) -> bool:
-    """There is something else than zeros from here on."""
+    """Return True if the file has any nonzero byte at or after `offset`."""
     return any(
         file.read_now(start, SCAN_BYTES).strip(b"\0")
         for start in range(offset, file.size, SCAN_BYTES)

@@ -1,10 +1,14 @@
-"""Giving space back: sealed segments that are mostly dead are copied out and removed.
+"""Log compaction: mostly dead sealed segments are copied out and removed.
 
-`choose` is pure. Copying re-appends each record the index still points to (its last copy wins at
-recovery, registers by ballot and blobs by place), and a segment goes only when nothing points to it any
-more. Background work: one segment at a time, at a bounded rate. A segment with a record that does not
-verify stays; the others go on. On a disk that is nearly full only what fits is copied, the segment being written is
-closed early when some of it is dead, and dead blobs give their space back where they lie (`objectd.maintenance.hole_punch`).
+Compaction re-appends each record that the index still points to. At recovery the latest copy wins:
+registers by ballot, blobs by log position. A segment is removed only when nothing points to it.
+`choose` is a pure function.
+
+Compaction runs in the background, one segment at a time, at a bounded rate. A segment with a
+corrupt record is kept, and the others are still compacted.
+
+On a nearly full disk, only segments that fit are copied, and the active segment is sealed early if
+part of it is dead. Dead blobs are also released in place (`objectd.maintenance.hole_punch`).
 """
 
 from __future__ import annotations
@@ -34,27 +38,29 @@ from objectd.maintenance.hole_punch import punch_dead_blobs
 
 log = logging.getLogger("ringstack.objectd")
 
-LIVE_RATIO_MAX = 0.6  # a segment with more living bytes than this is not worth the copying
+LIVE_RATIO_MAX = 0.6  # A segment with a higher share of live bytes is not worth copying.
 DEAD_BYTES_MIN = 1 * MIB
-# of living bytes in the segment being written, on a disk that is nearly full
+# Maximum share of live bytes at which the active segment is sealed early on a nearly full disk.
 CLOSE_RATIO_MAX = 7 / 8
-# there it is closed at this size in any case: what lives in it must fit into what is left
+# On a nearly full disk, the active segment is always sealed at this size, because its live data
+# must fit in the remaining space.
 CLOSE_BYTES = 32 * MIB
 LITTLE_BYTES = 4 * MIB
-SHARING = 4  # devices that may copy into the same free space at the same time
+SHARING = 4  # Number of devices that may copy into the same free space concurrently.
 CHECK_S = 30.0
-LOW_CHECK_S = 5.0  # on such a disk
+LOW_CHECK_S = 5.0  # Check interval on a nearly full disk.
 RATE_BYTES_S = 64 * MIB
-BATCH_RECORDS = 128  # copied at a time, so that they share their sync
+BATCH_RECORDS = 128  # Records copied per batch, so that they share one sync.
 BATCH_BYTES = 4 * MIB
-STAGE_BYTES = 4  # of a FENCE record
-CARRIED_S = 3600.0  # state that had to be copied is taken to be needed for so long, or it would be copied without an end
-SALVAGE_AGAIN_S = 300.0  # or earlier, when repair has replaced something
-STAMPED_AT_ONCE = 10_000  # blobs in one TOUCH record
+STAGE_BYTES = 4  # Size of the stage in a FENCE record.
+# Copied state records count as live for this long. Otherwise they would be copied endlessly.
+CARRIED_S = 3600.0
+SALVAGE_AGAIN_S = 300.0  # Salvage is retried earlier if repair has replaced a record.
+STAMPED_AT_ONCE = 10_000  # Blobs per TOUCH record.
 
 
 class Candidate(NamedTuple):
-    """A sealed segment: its length, and how much of it would have to be copied, as far as that is known."""
+    """A sealed segment, with its size and the known number of bytes to copy."""
 
     segment: int
     total_bytes: int
@@ -67,7 +73,10 @@ def choose(
     ratio_max: float = LIVE_RATIO_MAX,
     room_bytes: int | None = None,
 ) -> int | None:
-    """The segment that gives back most for its copying, or None when none is worth it or fits."""
+    """Return the segment with the lowest share of live bytes.
+
+    Return None if no segment is worth compacting or fits in `room_bytes`.
+    """
     worth = [
         candidate
         for candidate in candidates
@@ -81,7 +90,7 @@ def choose(
 
 
 def candidates(device: Device) -> list[Candidate]:
-    """Sealed segments of a device, but for those that could not be copied out."""
+    """Return a device's sealed segments, except those that cannot be copied out."""
     return [
         candidate_of(device, number)
         for number in device.log.segments
@@ -92,19 +101,19 @@ def candidates(device: Device) -> list[Candidate]:
 
 
 def _stuck(device: Device, number: int) -> bool:
-    """It has records that cannot be copied out, and none of them has been replaced since."""
+    """Return True if a segment has uncopyable records, none of them replaced yet."""
     return device.stuck_segments.get(number) == device.segment_live(number)
 
 
 def candidate_of(device: Device, number: int) -> Candidate:
-    """A segment as `choose` sees it."""
+    """Return the compaction candidate for a segment."""
     carried, until_s = device.carried.get(number, (0, 0.0))
     state = carried if _now_s() < until_s else 0
     return Candidate(number, device.log.segment_bytes(number), device.segment_live(number) + state)
 
 
 async def compact_once(device: Device, *, ratio_max: float = LIVE_RATIO_MAX) -> int | None:
-    """Copy out and remove one segment; returns its number, or None when there was nothing to do."""
+    """Compact one segment and return its number, or None if there was no work."""
     if device.log.failed is None and _is_low(device):
         await _close_dead_segment(device)
         await _give_back(device)
@@ -134,7 +143,11 @@ async def compact_once(device: Device, *, ratio_max: float = LIVE_RATIO_MAX) -> 
 
 
 def _room_bytes(device: Device) -> int:
-    """How much may be copied: a little in any case, since what is nearly dead may be all that can go."""
+    """Return how many bytes may be copied.
+
+    A small amount is always allowed, because a nearly dead segment may be the only one that can be
+    removed.
+    """
     free_bytes = device.disk.free_bytes()
     little = min(LITTLE_BYTES, free_bytes + device.aside_bytes) // SHARING
     return max(little, (free_bytes - INDEX_ROOM_BYTES) // SHARING)
@@ -150,24 +163,30 @@ async def _give_back(device: Device) -> None:
     except Corrupt as error:
         if error.code == BAD_ROW:
             device.index_is_bad(error)
-        else:  # the scrub sees to it
+        else:  # The scrub handles this damage.
             log.info("%s: dead blobs stay: %s", device.identity.name, error.message)
 
 
 async def compact_segment(device: Device, segment: int) -> None:
-    """Copy a sealed segment's living records out and remove it. Raises OSError, Corrupt."""
-    device.commit_index()  # what it has not seen yet would have to be copied as well
+    """Copy the live records out of a sealed segment and remove it.
+
+    Raises:
+        Corrupt: A record is damaged, or part of the segment is still in use.
+        OSError: A disk operation failed.
+    """
+    # Otherwise, records that the index has not committed would also need copying.
+    device.commit_index()
     scan = device.log.scan(segment)
     copied = 0
     while batch := await device.env.offload(lambda: _next_batch(scan)):
-        wanted = [scanned for scanned in batch if needed(device, scanned)]
+        live_records = [scanned for scanned in batch if needed(device, scanned)]
         results = await asyncio.gather(
-            *(_copy(device, scanned) for scanned in wanted), return_exceptions=True
+            *(_copy(device, scanned) for scanned in live_records), return_exceptions=True
         )
         for result in results:
             if isinstance(result, BaseException):
                 raise result
-        size = sum(scanned.place.length for scanned in wanted)
+        size = sum(scanned.place.length for scanned in live_records)
         copied += size
         await asyncio.sleep(size / RATE_BYTES_S)
     await _remove(device, segment)
@@ -175,12 +194,12 @@ async def compact_segment(device: Device, segment: int) -> None:
 
 
 def _broken(device: Device) -> int | None:
-    """A segment whose records cannot all be told apart, while there is something to save of it."""
+    """Return a segment with broken record boundaries that is due for salvage."""
     if device.generation.kept_segments:
-        return None  # a sweep needs old records where they are
+        return None  # A sweep needs the old records to stay in place.
     for number in sorted(device.damage.broken_segments):
         if number == device.log.active:
-            device.log.roll()  # saved once something else has been written
+            device.log.roll()  # The segment is salvaged after the next write has sealed it.
         elif number not in device.log.segments:
             device.damage.broken_segments.discard(number)
         else:
@@ -195,21 +214,24 @@ def _now_s() -> float:
 
 
 async def salvage_segment(device: Device, segment: int) -> None:
-    """Write again what the index knows of a broken segment, and all state that it may have held; remove it.
+    """Rewrite a broken segment's indexed records and state, then remove it.
 
-    Raises OSError, and Corrupt while some of what it held has not been replaced by repair.
+    The segment may have held deletion records. They apply to older records that are gone from the
+    index but that a rebuild would find again. Every older segment is therefore rewritten too.
 
-    It may have held records that say what is to be forgotten. Those concern older records, which the index
-    does not know any more but a rebuild would find: so every older segment is rewritten, too.
+    Raises:
+        Corrupt: Repair has not yet replaced all damaged records, or older segments cannot be
+            rewritten.
+        OSError: A disk operation failed.
     """
-    async with contextlib.aclosing(rows_of(device, segment)) as found:
-        async for known in found:
-            read = await read_known(device, known)
+    async with contextlib.aclosing(rows_of(device, segment)) as indexed_records:
+        async for indexed in indexed_records:
+            read = await read_known(device, indexed)
             if read is None:
-                mark(device, known)
+                mark(device, indexed)
             elif needed(device, read.scanned):
                 await _written(partial(device.write_again, read.scanned, read.raw, read.body))
-                await asyncio.sleep(known.place.length / RATE_BYTES_S)
+                await asyncio.sleep(indexed.place.length / RATE_BYTES_S)
     await _write_state(device)
     for older in device.log.segments:
         if older < segment and older not in device.damage.broken_segments:
@@ -224,7 +246,10 @@ async def salvage_segment(device: Device, segment: int) -> None:
 
 
 async def _write_state(device: Device) -> None:
-    """Ceiling, generation, stamps, stages and floors once more: their records may be among what was lost."""
+    """Rewrite the ceiling, generation, blob stamps, stages and floors.
+
+    Their records may be among those lost.
+    """
     await _written(lambda done: device.write_ceiling(device.stored_ceiling_us, done))
     if device.generation.number:
         await _written(partial(device.generation.raise_to, device.generation.number))
@@ -243,17 +268,17 @@ async def _write_state(device: Device) -> None:
 
 
 def _stamps(device: Device) -> dict[int, list[bytes]]:
-    """Blobs by their stamp, as far as stamps still matter."""
-    found: dict[int, list[bytes]] = {}
+    """Return blob IDs grouped by stamp, for the stamps that still matter."""
+    blobs_by_stamp: dict[int, list[bytes]] = {}
     for key, value in device.index.scan(rows.BLOB_TABLE, rows.after_table(rows.BLOB_TABLE)):
         stamp = rows.unpack_blob(value).stamp
         if stamp and stamp >= device.generation.number - 1:
-            found.setdefault(stamp, []).append(key[rows.PARTITIONED_BYTES : -1])
-    return found
+            blobs_by_stamp.setdefault(stamp, []).append(key[rows.PARTITIONED_BYTES : -1])
+    return blobs_by_stamp
 
 
 async def _written(write: Callable[[Callable[[OSError | None], None]], None]) -> None:
-    """Wait until a write is durable. Raises OSError."""
+    """Wait until a write is durable, and raise OSError if it fails."""
     done: asyncio.Future[OSError | None] = asyncio.get_running_loop().create_future()
     write(done.set_result)
     error = await done
@@ -262,7 +287,8 @@ async def _written(write: Callable[[Callable[[OSError | None], None]], None]) ->
 
 
 async def _remove(device: Device, segment: int) -> None:
-    device.log.require_place()  # another disk may be where this one was: its segments have the same names
+    # Another disk may now be mounted here, with segments of the same names.
+    device.log.require_place()
     await device.env.offload(partial(device.list_segments, without=segment))
     if device.segment_live(segment) > 0:
         raise Corrupt("StillAlive", f"{device.segment_live(segment)} bytes of it are in use")
@@ -284,7 +310,7 @@ def _next_batch(scan: Iterator[Scanned]) -> list[Scanned]:
 
 
 async def _close_dead_segment(device: Device) -> None:
-    """Go on in a new segment when enough of the one being written is dead, or much of it lives."""
+    """Start a new segment if the active one is dead enough or too large."""
     active = candidate_of(device, device.log.active)
     if active.total_bytes < CLOSE_BYTES and choose([active], ratio_max=CLOSE_RATIO_MAX) is None:
         return
@@ -294,7 +320,7 @@ async def _close_dead_segment(device: Device) -> None:
 
 
 def needed(device: Device, scanned: Scanned) -> bool:
-    """The index points to this record, or it holds state that must outlive its segment."""
+    """Return True if a record is indexed or holds state that must be preserved."""
     kind = scanned.header.kind
     if kind in {records.REGISTER, records.BLOB}:
         return device.points_to(scanned)
@@ -305,7 +331,7 @@ def needed(device: Device, scanned: Scanned) -> bool:
     if kind in {
         records.DROP,
         records.DROP_PIECES,
-    }:  # an older segment may still have a copy, which must stay dropped
+    }:  # An older segment may still hold a copy, which must stay dropped.
         limit = records.drop_limit(scanned.key) or scanned.place
         return device.log.segments[0] < limit.segment or device.unseen(scanned.place)
     if kind == records.FLOOR:
@@ -315,25 +341,30 @@ def needed(device: Device, scanned: Scanned) -> bool:
         return device.log.segments[0] < limit.segment or device.unseen(scanned.place)
     if kind == records.GENERATION:
         return device.generation.number <= int.from_bytes(scanned.head, "big")
-    if kind == records.TOUCH:  # an older stamp is as good as none
+    if kind == records.TOUCH:  # An older stamp is equivalent to no stamp.
         return device.generation.number <= int.from_bytes(scanned.key, "big") + 1
     return False
 
 
 async def _copy(device: Device, scanned: Scanned) -> None:
-    """Append a record again and wait until it is durable and indexed. Raises OSError, and Corrupt when it is damaged."""
-    place = scanned.place
+    """Append a record again and wait until it is durable and indexed.
+
+    Raises:
+        Corrupt: The record is damaged.
+        OSError: A disk operation failed.
+    """
+    position = scanned.place
     try:
-        raw = await device.log.read(place.segment, place.offset, place.length)
+        raw = await device.log.read(position.segment, position.offset, position.length)
     except OSError as unread:
         if not device.damage.read_failed(unread):
             raise
         raw = b""
-    body = raw[place.length - scanned.header.body_bytes :]
+    body = raw[position.length - scanned.header.body_bytes :]
     if not raw or not records.body_matches(scanned.header, scanned.head, body):
         device.damage.record(scanned)
-        raise Corrupt("BadRecord", f"the record at byte {place.offset} does not verify")
-    if not scanned.intact:  # a bit of its front was flipped
+        raise Corrupt("BadRecord", f"the record at byte {position.offset} does not verify")
+    if not scanned.intact:  # A bit in its header, key or head was flipped.
         header = scanned.header
         prefix = records.encode_prefix(
             header.kind, scanned.key, scanned.head, header.body_bytes, header.wall_us
@@ -343,17 +374,18 @@ async def _copy(device: Device, scanned: Scanned) -> None:
         return
     if scanned.header.kind == records.REGISTER and device.reclaim.forgetting(scanned.key):
         return
-    if not needed(device, scanned):  # it was dropped, forgotten or replaced while it was read
+    # The record was dropped, reclaimed or replaced during the read.
+    if not needed(device, scanned):
         return
     done: asyncio.Future[OSError | None] = asyncio.get_running_loop().create_future()
     kind = scanned.header.kind
     if kind in {records.DROP, records.DROP_PIECES}:
-        limit = records.drop_limit(scanned.key) or place
+        limit = records.drop_limit(scanned.key) or position
         write = device.write_drop if kind == records.DROP else device.write_drop_pieces
         write(records.pieces_of(kind, scanned.head), done.set_result, limit=limit)
     elif kind == records.FORGET:
         range_id = scanned.key[: wire.RANGE_BYTES]
-        limit = records.drop_limit(scanned.key[wire.RANGE_BYTES :]) or place
+        limit = records.drop_limit(scanned.key[wire.RANGE_BYTES :]) or position
         names = records.decode_forget_head(scanned.head).rows
         device.reclaim.write_forget(range_id, names, done.set_result, limit=limit)
     else:
@@ -365,11 +397,14 @@ async def _copy(device: Device, scanned: Scanned) -> None:
         raise error
     if kind not in {records.BLOB, records.REGISTER}:
         carried, _ = device.carried.get(device.log.active, (0, 0.0))
-        device.carried[device.log.active] = (carried + place.length, _now_s() + CARRIED_S)
+        device.carried[device.log.active] = (carried + position.length, _now_s() + CARRIED_S)
 
 
 def _stamped(device: Device, scanned: Scanned, raw: bytes, body: bytes) -> tuple[Scanned, bytes]:
-    """The record of a piece with the stamp it has by now: the touch that gave it may lie before the copy."""
+    """Return a fragment's record updated with its current stamp.
+
+    The TOUCH record that set the stamp may precede the copy in the log.
+    """
     head = records.decode_blob_head(scanned.head)
     row = device.blob(scanned.key[:-1], scanned.key[-1])
     assert row is not None
@@ -385,7 +420,11 @@ def _stamped(device: Device, scanned: Scanned, raw: bytes, body: bytes) -> tuple
 
 
 async def upkeep(device: Device) -> None:
-    """All that there is to do for a device now; nothing for one that has failed. Raises OSError."""
+    """Run all pending maintenance on a device, unless it has failed.
+
+    Raises:
+        OSError: A disk operation failed.
+    """
     if device.log.failed is not None:
         return
     device.aside_bytes = await device.env.offload(device.disk.set_aside)
@@ -396,7 +435,7 @@ async def upkeep(device: Device) -> None:
 
 
 async def run_for_ever(devices: Sequence[Device]) -> None:
-    """Compact now and then, and make hints of what is sealed, for the life of the process."""
+    """Periodically compact the devices and write hints until the process exits."""
     while True:
         low = any(_is_low(device) for device in devices)
         await asyncio.sleep(LOW_CHECK_S if low else CHECK_S)
@@ -405,5 +444,5 @@ async def run_for_ever(devices: Sequence[Device]) -> None:
                 await upkeep(device)
             except OSError as error:
                 log.error("compaction of %s stopped: %s", device.identity.name, error)
-            except Exception:  # the others need theirs all the same
+            except Exception:  # The other devices still need compaction.
                 log.exception("compaction of %s stopped", device.identity.name)

@@ -1,8 +1,9 @@
-"""What is done for the devices of a process beside answering calls: scrub, and getting over a failure.
+"""Background tasks for a process's devices: scrubbing and failure recovery.
 
-A device that failed a write takes no more (what a failed sync has lost cannot be known), and goes on answering
-reads. It is probed now and then; once its directory is the right one and takes writes again, it is closed and
-opened like after a crash. Others are not concerned.
+After a failed write, a device accepts no more writes, because the data lost by a failed sync is
+unknown. It continues to serve reads and is probed periodically. Once the correct directory is
+present and writable, the device is closed and reopened as after a crash. Other devices are
+unaffected.
 """
 
 from __future__ import annotations
@@ -18,13 +19,16 @@ from objectd.rpc.server import ObjectServer
 log = logging.getLogger("ringstack.objectd")
 
 PROBE_S = (2.0, 5.0, 10.0, 30.0, 60.0)
-DRAIN_S = 0.5  # calls under way on a device that is closed may end
+DRAIN_S = 0.5  # Time for in-flight calls to finish before a device is closed.
 
 Probe = Callable[[Device], Awaitable[bool]]
 
 
 class DeviceMaintenance:
-    """Looks after the devices of a server. `opened` is the list that makes a missing device be opened again."""
+    """Manager of the background tasks for a server's devices.
+
+    Removing a device from the shared `opened` list causes it to be reopened.
+    """
 
     def __init__(self, server: ObjectServer, opened: list[Device], probe: Probe) -> None:
         self._server = server
@@ -33,7 +37,7 @@ class DeviceMaintenance:
         self._tasks: dict[int, list[asyncio.Task[None]]] = {}
 
     def begin(self, device: Device) -> None:
-        """A device has been opened: serve and look after it."""
+        """Serve a newly opened device and start its background tasks."""
         number = device.identity.device
         self._server.serve(device)
         scrub = Scrub(device, client_calls=lambda: self._server.client_calls)
@@ -46,17 +50,23 @@ class DeviceMaintenance:
             self._tasks[number].append(loop.create_task(device.note()))
 
     def leave(self, device: Device) -> None:
-        """The ring has no such device any more: its disk may be taken away, and its number given to another."""
+        """Release a device that has left the ring.
+
+        Its disk may then be removed and its number reused.
+        """
         tasks = self._tasks.get(device.identity.device)
-        if tasks is not None and device in self._opened:  # else it is being let go of
+        # Otherwise the device is already being released.
+        if tasks is not None and device in self._opened:
             tasks[1].cancel()
             tasks[1] = asyncio.get_running_loop().create_task(self._let_go(device))
 
     async def stop(self) -> None:
-        """Cancel all background tasks and wait for them. Call this before closing the devices.
+        """Cancel and await all background tasks.
 
-        A health check that ran on a closed device would report it as failed, and the failure
-        would discard the device's index.
+        Call this before closing the devices.
+
+        A health check on a closed device would report it as failed, and the failure would discard
+        the device's index.
         """
         tasks = [task for device_tasks in self._tasks.values() for task in device_tasks]
         for task in tasks:
@@ -64,7 +74,7 @@ class DeviceMaintenance:
         await asyncio.gather(*tasks, return_exceptions=True)
 
     async def _watch(self, device: Device) -> None:
-        """Wait until the device has failed and could be opened again; then let go of it."""
+        """Wait until the device has failed and is usable again, then release it."""
         attempt = 0
         while True:
             await asyncio.sleep(PROBE_S[min(attempt, len(PROBE_S) - 1)])
@@ -86,7 +96,7 @@ class DeviceMaintenance:
         scrub, _, *others = self._tasks.pop(number)
         for task in (scrub, *others):
             task.cancel()
-        await device.log.idle()  # whoever opens it next writes at the same place
+        await device.log.idle()  # The next opener of the device writes at the same offset.
         await asyncio.sleep(DRAIN_S)
         device.close(clean=False)
         self._opened.remove(device)

@@ -1,9 +1,12 @@
-"""Reading everything again and again, so that rot is found before the last good copy is needed.
+"""Periodic scrub that finds bit rot before the last good copy is needed.
 
-A round reads every record of every segment, oldest first, and verifies it. What does not verify is taken out
-of service (`objectd.damage`) and repair is told. Where the chain of records itself is broken, the
-index tells what lies behind; such a segment is given to compaction, which saves what is good of it. The
-rate is set, lower while clients are busy; the position survives a restart. Reads go past the page cache.
+A round reads and verifies every record of every segment, oldest first. Corrupt records are taken
+out of service (`objectd.damage`) and reported to repair. If the chain of records is broken, the
+index locates the records after the break. Compaction then salvages the good records of that
+segment.
+
+The rate is configurable and is reduced while clients are busy. The position survives a restart.
+Reads bypass the page cache.
 """
 
 from __future__ import annotations
@@ -27,16 +30,16 @@ log = logging.getLogger("ringstack.objectd")
 
 POSITION = "scrub.json"
 RATE_BYTES_S = 20 * MIB
-BUSY_SHARE = 0.25  # of the rate, while clients are busy
+BUSY_SHARE = 0.25  # Share of the rate used while clients are busy.
 BUSY_CALLS_S = 25.0
 BATCH_BYTES = 1 * MIB
 BATCH_RECORDS = 64
-REST_S = 6 * 3600.0  # from the begin of a round to that of the next
+REST_S = 6 * 3600.0  # Time from the start of one round to the start of the next.
 SAVE_S = 20.0
 
 
 class Position(msgspec.Struct):
-    """Where the scrub of a device is; a small file at its root."""
+    """The scrub position of a device, stored in a small file at its root."""
 
     segment: int = 0
     offset: int = 0
@@ -45,7 +48,7 @@ class Position(msgspec.Struct):
 
 
 class Scrub:
-    """The scrub of one device. `client_calls` counts what clients have asked for so far."""
+    """The scrubber of one device. `client_calls` returns the number of client calls so far."""
 
     def __init__(
         self,
@@ -63,20 +66,20 @@ class Scrub:
         self._busy = (0.0, 0)
         device.damage.begin_scrub = self.begin
 
-    # -- rounds --------------------------------------------------------------------------------
+    # -- Rounds -----------------------------------------------------------------------------------
 
     def begin(self, rate_bytes_s: float | None = None) -> None:
-        """Let a round begin now, at a rate that holds from now on; one under way goes on."""
+        """Start a round now, optionally at a new permanent rate. A round in progress continues."""
         if rate_bytes_s is not None:
             self._rate = rate_bytes_s
         self._begun.set()
 
     async def run(self) -> None:
-        """Round after round, for the life of the process."""
+        """Run scrub rounds until the process exits or the device fails."""
         while True:
             await self._rest()
             if self._device.log.failed is not None:
-                return  # nothing could be put right here
+                return  # Nothing can be repaired on a failed device.
             try:
                 await self.round()
             except OSError as error:
@@ -85,11 +88,11 @@ class Scrub:
     async def _rest(self) -> None:
         position = self._position
         if position.segment or position.offset:
-            return  # one is under way
+            return  # A round is in progress.
         passed_s = (self._device.env.wall_us() - position.began_us) / 1e6
         rest_s = REST_S - passed_s if 0 <= passed_s < REST_S else 0.0
         if not position.began_us:
-            rest_s = REST_S * self._device.env.random()  # not all devices of a node at once
+            rest_s = REST_S * self._device.env.random()  # Stagger the devices of a node.
         try:
             async with asyncio.timeout(max(1.0, rest_s)):
                 await self._begun.wait()
@@ -98,9 +101,13 @@ class Scrub:
         self._begun.clear()
 
     async def round(self) -> int:
-        """Read everything from the saved position on; returns how much damage was found. Raises OSError."""
+        """Scrub from the saved position and return the number of damaged items found.
+
+        Raises:
+            OSError: The disk has failed.
+        """
         device, position = self._device, self._position
-        found = device.damage.found
+        damage_before = device.damage.found
         if not position.segment:
             position.began_us = device.env.wall_us()
         for segment in device.log.segments:
@@ -114,10 +121,10 @@ class Scrub:
         position.rounds += 1
         device.damage.scrubbed, device.damage.scrub_rounds = 0.0, position.rounds
         await self._save()
-        return device.damage.found - found
+        return device.damage.found - damage_before
 
     async def _index(self) -> None:
-        """Verify every row: what is answered from them, and what is thought to be dead."""
+        """Verify every index row, since responses and liveness decisions rely on them."""
         device = self._device
         start, end = rows.FIRST_KEY, rows.LAST_KEY
         try:
@@ -131,10 +138,10 @@ class Scrub:
             device.damage.found += 1
             device.index_is_bad(error)
 
-    # -- one segment ---------------------------------------------------------------------------
+    # -- Scrubbing one segment --------------------------------------------------------------------
 
     async def _segment(self, segment: int) -> None:
-        """Verify a segment from the position on."""
+        """Verify a segment, starting at the current position."""
         device, position = self._device, self._position
         while True:
             scan = device.log.walk_verified(segment, position.offset)
@@ -143,7 +150,7 @@ class Scrub:
                 return
             except Corrupt as error:
                 if segment not in device.log.segments:
-                    return  # compacted meanwhile
+                    return  # The segment was compacted meanwhile.
                 log.error("%s: %s", device.identity.name, error.message)
             except OSError as error:
                 self._judge(error)
@@ -154,7 +161,7 @@ class Scrub:
             position.offset = behind
 
     async def _walk(self, scan: Iterator[Scanned]) -> None:
-        """Verify what a walk meets. Raises Corrupt, OSError where it cannot go on."""
+        """Verify the records of a scan. Raise Corrupt or OSError if the scan cannot continue."""
         device, position = self._device, self._position
         while True:
             batch, error = await device.env.offload(lambda: _next_batch(scan))
@@ -173,35 +180,42 @@ class Scrub:
                 return
 
     async def _between(self, segment: int, start: int, end: int) -> None:
-        """A damaged blob was passed over: mark it."""
-        async with contextlib.aclosing(rows_of(self._device, segment)) as found:
-            async for known in found:
-                if start <= known.place.offset < end:
-                    await self._verify(known)
+        """Mark a damaged blob that the scan skipped between `start` and `end`."""
+        async with contextlib.aclosing(rows_of(self._device, segment)) as indexed_records:
+            async for indexed in indexed_records:
+                if start <= indexed.place.offset < end:
+                    await self._verify(indexed)
 
     async def _beyond(self, segment: int, start: int) -> int | None:
-        """Behind a place where no record can be told: the next one that the index knows and that is good.
+        """Return the offset of the first good indexed record after a break, or None.
 
-        What the index knows in between is marked. None when nothing follows.
+        Bad indexed records before it are marked as damaged.
         """
-        behind = [one async for one in rows_of(self._device, segment) if one.place.offset >= start]
-        for known in sorted(behind):
-            if await self._verify(known) and known.place.offset > start:
-                return known.place.offset
+        behind = [
+            candidate
+            async for candidate in rows_of(self._device, segment)
+            if candidate.place.offset >= start
+        ]
+        for indexed in sorted(behind):
+            if await self._verify(indexed) and indexed.place.offset > start:
+                return indexed.place.offset
         return None
 
-    async def _verify(self, known: IndexedRecord) -> bool:
-        """Read one record alone; mark it when it is bad. Raises OSError when the disk has failed."""
-        read = await read_known(self._device, known)
-        await self._pace(known.place.length)
+    async def _verify(self, indexed: IndexedRecord) -> bool:
+        """Read one record and mark it if it is bad. Raise OSError if the disk has failed."""
+        read = await read_known(self._device, indexed)
+        await self._pace(indexed.place.length)
         if read is None:
-            mark(self._device, known)
+            mark(self._device, indexed)
         return read is not None
 
-    # -- pace and place ------------------------------------------------------------------------
+    # -- Pacing and position ----------------------------------------------------------------------
 
     def _judge(self, error: OSError) -> None:
-        """A place that cannot be read is damage; a disk that cannot be read has failed. Raises OSError."""
+        """Re-raise a read error if the whole disk has failed.
+
+        An unreadable sector counts only as damage.
+        """
         if not self._device.damage.read_failed(error):
             raise error
 
@@ -223,7 +237,7 @@ class Scrub:
         return calls - before > BUSY_CALLS_S * max(1.0, now_s - before_s)
 
     def _share(self) -> float:
-        """How much of the log this round has behind it, 0 to 1."""
+        """Return the fraction of the log that this round has covered, from 0 to 1."""
         log_, position = self._device.log, self._position
         sizes = {number: log_.segment_bytes(number) for number in log_.segments}
         behind = sum(size for number, size in sizes.items() if number < position.segment)
@@ -248,7 +262,7 @@ def _load(device: Device) -> Position:
 
 
 def _next_batch(scan: Iterator[Scanned]) -> tuple[list[Scanned], Exception | None]:
-    """Some more records, and why there are no more behind them, if something is wrong."""
+    """Return the next batch of records, and the error that ended the scan, if any."""
     batch: list[Scanned] = []
     size = 0
     try:

@@ -1,7 +1,8 @@
-"""A device against itself: every row of its index leads to its record, every count is what is counted.
+"""Consistency check of a device's index and counters against its log.
 
-Findings are pairs of a kind (`log`, `bad`, `count`) and a text. Reads every record's header, key and head, and
-the bodies of registers; bodies of blobs too when `deep`.
+Every index row must point to its record, and every counter must match a recount. A finding is a
+pair of a kind (`log`, `bad` or `count`) and a message. The check reads each record's header, key
+and head, and the bodies of registers. With `deep`, it also reads blob bodies.
 """
 
 from __future__ import annotations
@@ -26,25 +27,28 @@ UNCOMPARED = (
     b"Mceiling",
     b"Mgeneration",
     b"Mlog",
-)  # they depend on when the index was written
+)  # These rows depend on when the index was written.
 
 
 def verify_device(device: Device, *, deep: bool) -> Iterator[Found]:
-    """Everything that is wrong with a device."""
+    """Yield every inconsistency found on a device."""
     device.flush_stats()
     yield from _segments(device)
-    living: dict[int, int] = defaultdict(int)
-    yield from _registers(device, living)
-    yield from _blobs(device, living, deep=deep)
+    live_bytes: dict[int, int] = defaultdict(int)
+    yield from _registers(device, live_bytes)
+    yield from _blobs(device, live_bytes, deep=deep)
     yield from _expiries(device)
     for number in device.log.segments:
-        if device.segment_live(number) != living[number]:
-            said = device.segment_live(number)
-            yield "count", f"segment {number}: {said} bytes said to live, {living[number]} do"
+        if device.segment_live(number) != live_bytes[number]:
+            recorded = device.segment_live(number)
+            yield (
+                "count",
+                f"segment {number}: {recorded} bytes said to live, {live_bytes[number]} do",
+            )
 
 
 def _segments(device: Device) -> Iterator[Found]:
-    """Walk every segment from its first byte: each record follows the one before it."""
+    """Scan each segment from its start and check that the records are contiguous."""
     for number in device.log.segments:
         try:
             for _ in device.log.scan(number):
@@ -54,28 +58,31 @@ def _segments(device: Device) -> Iterator[Found]:
             yield "log", f"segment {number}: {text}"
 
 
-def _prefix(device: Device, place: LogPosition, body_bytes: int) -> tuple[bytes, bytes]:
-    """Key and head of the record at a place. Raises Corrupt, OSError."""
+def _prefix(device: Device, position: LogPosition, body_bytes: int) -> tuple[bytes, bytes]:
+    """Return the key and head of the record at a log position.
+
+    Raise Corrupt or OSError if it is unreadable.
+    """
     raw = device.log.read_record(
-        LogPosition(place.segment, place.offset, place.length - body_bytes)
+        LogPosition(position.segment, position.offset, position.length - body_bytes)
     )
     return records.check_prefix(raw, records.decode_header(raw))
 
 
-def _registers(device: Device, living: dict[int, int]) -> Iterator[Found]:
+def _registers(device: Device, live_bytes: dict[int, int]) -> Iterator[Found]:
     counted: dict[bytes, StatsRow] = defaultdict(StatsRow)
     for key, value in device.index.scan(rows.REGISTER_TABLE, b"S"):
         row = rows.unpack_register(value)
         range_id, name = key[1:17], row.name or key[17:]
-        living[row.place.segment] += row.place.length
+        live_bytes[row.place.segment] += row.place.length
         digest = rows.register_digest(name, row.ballot, damaged=row.damaged)
-        one = counted[range_id]
+        totals = counted[range_id]
         has_bytes = bool(row.flags & (wire.LIVE | wire.HIDDEN))
-        counted[range_id] = one._replace(
-            live_count=one.live_count + bool(row.flags & wire.LIVE),
-            size_bytes=(one.size_bytes + has_bytes * row.size) % rows.SIZES,
-            digest=rows.fold(one.digest, digest),
-            held=one.held + 1,
+        counted[range_id] = totals._replace(
+            live_count=totals.live_count + bool(row.flags & wire.LIVE),
+            size_bytes=(totals.size_bytes + has_bytes * row.size) % rows.SIZES,
+            digest=rows.fold(totals.digest, digest),
+            held=totals.held + 1,
         )
         problem = "its body is lost" if row.damaged else _register_problem(device, key, row)
         if problem:
@@ -84,7 +91,7 @@ def _registers(device: Device, living: dict[int, int]) -> Iterator[Found]:
 
 
 def _register_problem(device: Device, key: bytes, row: RegisterRow) -> str:
-    """What is wrong with the record behind a row, or nothing."""
+    """Describe the problem with a row's record, or return "" if there is none."""
     try:
         logged, packed = _prefix(device, row.place, row.whole_bytes)
         head = records.decode_register_head(packed)
@@ -98,36 +105,36 @@ def _register_problem(device: Device, key: bytes, row: RegisterRow) -> str:
 
 
 def _statistics(device: Device, counted: dict[bytes, StatsRow]) -> Iterator[Found]:
-    total = sum(one.held for one in counted.values())
+    total = sum(range_stats.held for range_stats in counted.values())
     if device.register_count != total:
         yield "count", f"{device.register_count} registers said to be held, {total} are"
     ranges: dict[bytes, PartitionDigest] = defaultdict(PartitionDigest)
     for range_id in {*counted, *device.ranges()}:
-        said, one = device.stats(range_id), counted[range_id]
-        if (said.live_count, said.size_bytes, said.digest, said.held) != (
-            one.live_count,
-            one.size_bytes,
-            one.digest,
-            one.held,
+        recorded, actual = device.stats(range_id), counted[range_id]
+        if (recorded.live_count, recorded.size_bytes, recorded.digest, recorded.held) != (
+            actual.live_count,
+            actual.size_bytes,
+            actual.digest,
+            actual.held,
         ):
             yield "count", f"statistics of range {range_id.hex()} are not what is counted"
         where = rows.range_tally_key(device.partition_of(range_id))
         tally = ranges[where]
-        digest = rows.fold(tally.digest, rows.range_digest(range_id, said))
+        digest = rows.fold(tally.digest, rows.range_digest(range_id, recorded))
         ranges[where] = PartitionDigest(
-            tally.members + (not said.empty), tally.size + said.held, digest
+            tally.members + (not recorded.empty), tally.size + recorded.held, digest
         )
     yield from _tallies(device, rows.RANGE_TALLY_TABLE, ranges)
 
 
-def _blobs(device: Device, living: dict[int, int], *, deep: bool) -> Iterator[Found]:
+def _blobs(device: Device, live_bytes: dict[int, int], *, deep: bool) -> Iterator[Found]:
     counted: dict[bytes, PartitionDigest] = defaultdict(PartitionDigest)
     total = 0
     for key, value in device.index.scan(rows.BLOB_TABLE, b"C"):
         row = rows.unpack_blob(value)
         piece = key[rows.PARTITIONED_BYTES :]
         total += 1
-        living[row.place.segment] += row.place.length
+        live_bytes[row.place.segment] += row.place.length
         if not row.bad:
             where = rows.piece_tally_key(row.policy, int.from_bytes(key[1:5], "big"), piece[-1])
             tally = counted[where]
@@ -161,27 +168,29 @@ def _blob_problem(device: Device, piece: bytes, row: BlobRow, *, deep: bool) -> 
 def _tallies(
     device: Device, table: bytes, counted: dict[bytes, PartitionDigest]
 ) -> Iterator[Found]:
-    found = device.index.scan(table, rows.after_table(table))
-    said = {key: rows.unpack_tally(value) for key, value in found}
-    for key in said.keys() | counted.keys():
-        one = counted.get(key, PartitionDigest())
-        if said.get(key, PartitionDigest()) != (one if one.members else PartitionDigest()):
+    tally_rows = device.index.scan(table, rows.after_table(table))
+    recorded = {key: rows.unpack_tally(value) for key, value in tally_rows}
+    for key in recorded.keys() | counted.keys():
+        actual = counted.get(key, PartitionDigest())
+        if recorded.get(key, PartitionDigest()) != (
+            actual if actual.members else PartitionDigest()
+        ):
             yield "count", f"partition table {key.hex()} is not what is counted"
 
 
 def _expiries(device: Device) -> Iterator[Found]:
-    said = {key for key, _ in device.index.scan(rows.EXPIRY_TABLE, b"F")}
-    wanted = set()
+    recorded = {key for key, _ in device.index.scan(rows.EXPIRY_TABLE, b"F")}
+    expected = set()
     for key, value in device.index.scan(rows.REGISTER_TABLE, b"S"):
         row = rows.unpack_register(value)
         if row.expires_s and row.flags & wire.LIVE:
-            wanted.add(rows.expiry_key(row.expires_s, key[1:17], row.name or key[17:]))
-    if said != wanted:
-        yield "count", f"{len(said ^ wanted)} expiries are not those of the registers"
+            expected.add(rows.expiry_key(row.expires_s, key[1:17], row.name or key[17:]))
+    if recorded != expected:
+        yield "count", f"{len(recorded ^ expected)} expiries are not those of the registers"
 
 
 def differences(old: Index, new: Index, generation: int) -> Iterator[str]:
-    """Where two indexes of one log say different things. Stamps that no longer matter are left out."""
+    """Yield the differences between two indexes of one log, ignoring obsolete stamps."""
     before, after = _entries(old, generation), _entries(new, generation)
     left, right = next(before, None), next(after, None)
     while left is not None or right is not None:

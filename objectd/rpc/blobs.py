@@ -1,6 +1,6 @@
-"""Calls on pieces of blobs: store one, read a part of one, forget some.
+"""RPC handlers that store, read and drop blob fragments.
 
-What is read from the disk is verified, and known to be what was asked for, before it is sent.
+Before data is sent, it is verified against its checksums and the requested blob ID.
 """
 
 from __future__ import annotations
@@ -29,14 +29,17 @@ from objectd.rpc.shared_memory import LentMemory
 
 log = logging.getLogger("ringstack.objectd")
 
-LARGE_READ_BYTES = 256 * 1024  # above this a read never blocks the loop, cached or not
-STRETCHES_AT_ONCE = 16  # read before others get their turn
+LARGE_READ_BYTES = 256 * 1024  # Larger reads never block the event loop, even if cached.
+STRETCHES_AT_ONCE = 16  # Byte ranges read before yielding to other tasks.
 
 Spawn = Callable[[Coroutine[Any, Any, None]], None]
 
 
 class BlobCalls:
-    """Answers calls on blobs. `spawn` runs what has to wait for the disk, `epoch` is the ring's in force."""
+    """Handlers for blob calls.
+
+    `spawn` runs coroutines that wait for the disk, and `epoch` returns the ring epoch in force.
+    """
 
     def __init__(self, env: Env, spawn: Spawn, epoch: Callable[[], int]) -> None:
         self._lent = LentMemory(env)
@@ -81,9 +84,9 @@ class BlobCalls:
         call: Frame,
         work: Coroutine[Any, Any, None],
     ) -> None:
-        """Answer later; a call that meets damage of the index has failed."""
+        """Handle a call in the background, and fail it if the index is damaged."""
 
-        async def answer() -> None:
+        async def run_call() -> None:
             try:
                 await work
             except Corrupt as error:
@@ -92,40 +95,44 @@ class BlobCalls:
                 device.index_is_bad(error)
                 connection.reply(call, wire.FAILED)
 
-        self._spawn(answer())
+        self._spawn(run_call())
 
     async def _send_blob(
         self, device: Device, connection: ServerConnection, call: Frame, message: wire.GetBlob
     ) -> None:
-        """Read the wanted blocks and their sums, verify, send."""
-        await connection.writable()  # a peer that does not read must not fill our memory
+        """Read, verify and send the requested blocks with their checksums."""
+        # A peer that does not read must not fill this process's memory.
+        await connection.writable()
         while True:
             row = device.blob(message.blob, message.fragment)
             if row is None:
                 connection.reply(call, wire.ABSENT)
                 return
             try:
-                found = await self._read_blob(device, message, row)
+                blob_part = await self._read_blob(device, message, row)
                 break
             except (OSError, Corrupt, msgspec.MsgspecError) as error:
                 if device.blob(message.blob, message.fragment) != row:
-                    continue  # compaction moved it meanwhile
+                    continue  # Compaction moved the record meanwhile.
                 if not isinstance(error, OSError) or device.damage.read_failed(
                     error
-                ):  # so that repair brings a good one
+                ):  # Mark the fragment as damaged, so that repair replaces it.
                     device.damage.piece(message.blob + bytes((message.fragment,)), row)
                     connection.reply(call, wire.CORRUPT)
                 else:
                     log.error("a blob cannot be read from %s: %s", device.identity.name, error)
                     connection.reply(call, wire.FAILED)
                 return
-        head, data = found
+        head, data = blob_part
         connection.reply(call, wire.OK, wire.encode(head), data)
 
     async def _read_blob(
         self, device: Device, message: wire.GetBlob, row: BlobRow
     ) -> tuple[wire.BlobBytes, bytes]:
-        """Whole blocks around the wanted bytes. Raises Corrupt unless they are this blob's own."""
+        """Read the whole blocks that cover the requested bytes.
+
+        Raise Corrupt if they do not verify as part of this blob.
+        """
         blob_head = await self._read_head(device, message.blob, message.fragment, row)
         start, end, sums = blocks_around(
             row.body_bytes, blob_head.sums, message.start, message.start + message.length
@@ -135,15 +142,15 @@ class BlobCalls:
         )
         if not sums_match(data, sums):
             raise Corrupt("BadSums", "a blob does not verify")
-        answer = wire.BlobBytes(
+        reply_head = wire.BlobBytes(
             start, row.body_bytes, blob_head.total, sums, blob_head.owner, row.stamp
         )
-        return answer, data
+        return reply_head, data
 
     async def _read_head(
         self, device: Device, blob: bytes, fragment: int, row: BlobRow
     ) -> records.BlobHead:
-        """What the record says of its body. Raises Corrupt unless it is this blob's own."""
+        """Read a fragment's record head. Raise Corrupt if it belongs to another blob."""
         segment, offset, _ = row.place
         prefix = await self._bytes(device, segment, offset, row.body_offset - offset)
         key, head = records.check_prefix(prefix, records.decode_header(prefix))
@@ -158,7 +165,10 @@ class BlobCalls:
     async def _tell_place(
         self, device: Device, connection: ServerConnection, call: Frame, message: wire.PlaceBlob
     ) -> None:
-        """Where the body is, for a reader that verifies it; ABSENT when there is no such place, or it is in doubt."""
+        """Send the file location of a body to a reader that verifies the data.
+
+        Reply ABSENT if there is no such location or it is unreliable.
+        """
         row = device.blob(message.blob, message.fragment)
         path = "" if row is None else device.log.shared_path(row.place.segment)
         if row is None or not path:
@@ -167,18 +177,19 @@ class BlobCalls:
         try:
             head = await self._read_head(device, message.blob, message.fragment, row)
         except (OSError, Corrupt, msgspec.MsgspecError):
-            connection.reply(call, wire.ABSENT)  # whoever reads it is told what is wrong
+            # A regular read will report the actual error.
+            connection.reply(call, wire.ABSENT)
             return
-        place = wire.BlobPlace(path, row.body_offset, row.body_bytes, head.sums)
-        connection.reply(call, wire.OK, wire.encode(place))
+        location = wire.BlobPlace(path, row.body_offset, row.body_bytes, head.sums)
+        connection.reply(call, wire.OK, wire.encode(location))
 
     def _get_stretches(self, device: Device, connection: ServerConnection, call: Frame) -> None:
-        wanted = wire.decode_get_stretches(call.head).wanted
-        if sum(length for _, _, _, length in wanted) > FRAME_BYTES_MAX:
+        byte_ranges = wire.decode_get_stretches(call.head).wanted
+        if sum(length for _, _, _, length in byte_ranges) > FRAME_BYTES_MAX:
             connection.reply(call, wire.BAD)
             return
         self._begin(
-            device, connection, call, self._send_stretches(device, connection, call, wanted)
+            device, connection, call, self._send_stretches(device, connection, call, byte_ranges)
         )
 
     async def _send_stretches(
@@ -186,14 +197,17 @@ class BlobCalls:
         device: Device,
         connection: ServerConnection,
         call: Frame,
-        wanted: list[tuple[bytes, int, int, int]],
+        byte_ranges: list[tuple[bytes, int, int, int]],
     ) -> None:
-        """Each is cut out of verified blocks. Whoever misses one asks for it alone, and then damage is noted."""
+        """Send byte ranges cut from verified blocks.
+
+        The caller requests any missing range separately, and that read records the damage.
+        """
         await connection.writable()
-        for blob, fragment, start, length in wanted:
+        for blob, fragment, start, length in byte_ranges:
             self._will_read(device, device.blob(blob, fragment), start, length)
         parts: list[bytes] = []
-        for number, (blob, fragment, start, length) in enumerate(wanted, 1):
+        for number, (blob, fragment, start, length) in enumerate(byte_ranges, 1):
             row = device.blob(blob, fragment)
             part = b""
             if row is not None and start + length <= row.body_bytes:
@@ -209,13 +223,13 @@ class BlobCalls:
 
     @staticmethod
     def _will_read(device: Device, row: BlobRow | None, start: int, length: int) -> None:
-        """Have the head and some of a blob on their way into memory."""
+        """Prefetch the head and the requested blocks of a blob."""
         if row is None:
             return
         segment, offset, _ = row.place
         low = start - start % SUM_BLOCK_BYTES
         high = -(-(start + length) // SUM_BLOCK_BYTES) * SUM_BLOCK_BYTES
-        with contextlib.suppress(OSError, Corrupt):  # the reading that follows tells what is wrong
+        with contextlib.suppress(OSError, Corrupt):  # The following read reports any error.
             device.log.will_read(segment, offset, row.body_offset - offset)
             device.log.will_read(segment, row.body_offset + low, high - low)
 
@@ -228,40 +242,44 @@ class BlobCalls:
 
     def _drop_blobs(self, device: Device, connection: ServerConnection, call: Frame) -> None:
         message = wire.decode_drop(call.head)
-        if message.below >= max(1, device.generation.number):  # it may not even know of that pass
+        # The device may not have seen that sweep pass yet.
+        if message.below >= max(1, device.generation.number):
             connection.reply(call, wire.BAD)
             return
-        held = [blob for blob in message.blobs if device.has_any(blob)]
+        stored_blobs = [blob for blob in message.blobs if device.has_any(blob)]
         if message.below:
-            held = device.generation.droppable(held, message.below)
-        if not held:
+            stored_blobs = device.generation.droppable(stored_blobs, message.below)
+        if not stored_blobs:
             connection.reply(call, wire.OK)
             return
-        device.write_drop(held, lambda error: connection.reply(call, status_of(error)))
+        device.write_drop(stored_blobs, lambda error: connection.reply(call, status_of(error)))
 
     def _drop_pieces(self, device: Device, connection: ServerConnection, call: Frame) -> None:
-        """A piece is given up because it is held where the ring wants it: both must mean the same ring.
+        """Drop fragments that are now stored where the ring assigns them.
 
-        Otherwise two devices that follow different rings could each give up theirs for the other's sake.
+        The caller and the device must use the same ring epoch. Otherwise, two devices on different
+        rings could each drop their copy in favour of the other's.
         """
         message = wire.decode_drop_pieces(call.head)
         if call.epoch != self._epoch():
             older = call.epoch < self._epoch()
             connection.reply(call, wire.OLD_RING if older else wire.NEW_RING)
             return
-        held = [
+        stored_pieces = [
             blob + bytes((fragment,))
             for blob, fragment in message.pieces
             if device.blob(blob, fragment) is not None
         ]
-        if not held:
+        if not stored_pieces:
             connection.reply(call, wire.OK)
             return
-        device.write_drop_pieces(held, lambda error: connection.reply(call, status_of(error)))
+        device.write_drop_pieces(
+            stored_pieces, lambda error: connection.reply(call, status_of(error))
+        )
 
 
 def status_of(error: OSError | None) -> int:
-    """Reply status of a finished write."""
+    """Return the reply status for a finished write."""
     if error is None:
         return wire.OK
     return wire.FULL if error.errno in {errno.ENOSPC, errno.EDQUOT} else wire.FAILED

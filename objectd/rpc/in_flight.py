@@ -1,4 +1,4 @@
-"""Blobs and pieces that are on their way to the log, counted until they are there."""
+"""Counting of blobs and fragments whose log writes are in flight."""
 
 from __future__ import annotations
 

@@ -1,6 +1,6 @@
-"""Calls of the reclaim of tombstones: raise a floor, tell of tombstones, forget names.
+"""RPC handlers for tombstone reclamation: raise floors, list and remove names.
 
-Each is for one replica set of its range, and refused when that is not the one here.
+Each call names a replica set of its range, and is rejected if this process uses a different one.
 """
 
 from __future__ import annotations
@@ -22,7 +22,10 @@ Misplaced = Callable[[ServerConnection, Frame, bytes, int], bool]
 
 
 class ReclaimCalls:
-    """Answers them. `misplaced` refuses a call that was made for another replica set."""
+    """Handlers for reclaim calls.
+
+    `misplaced` rejects a call that is addressed to another replica set.
+    """
 
     def __init__(self, misplaced: Misplaced) -> None:
         self._misplaced = misplaced
@@ -37,17 +40,17 @@ class ReclaimCalls:
         message = wire.decode_floor(call.head)
         if self._misplaced(connection, call, message.range_id, message.config):
             return
-        own = device.stats(message.range_id).floor
-        if message.known and not is_reached(message.known, own) and not device.state.doubt:
+        local_floor = device.stats(message.range_id).floor
+        if message.known and not is_reached(message.known, local_floor) and not device.state.doubt:
             log.error("%s is an older copy: it has forgotten a floor", device.identity.name)
             connection.reply(call, wire.FAILED)
             try:
                 device.begin_doubt()
-            except OSError as error:  # it cannot even remember that
+            except OSError as error:  # The device cannot even persist its doubt.
                 device.behind = True
                 give_up(device, error)
             return
-        if own >= message.floor:
+        if local_floor >= message.floor:
             connection.reply(call, wire.OK)
             return
         device.reclaim.write_floor(
@@ -65,26 +68,26 @@ class ReclaimCalls:
     def _holds(self, device: Device, connection: ServerConnection, call: Frame) -> None:
         message = wire.decode_rows(call.head)
         if not self._misplaced(connection, call, message.range_id, message.config):
-            answer = device.reclaim.holds(message.range_id, message.rows)
-            connection.reply(call, wire.OK, b"", wire.encode(answer))
+            tombstone_flags = device.reclaim.holds(message.range_id, message.rows)
+            connection.reply(call, wire.OK, b"", wire.encode(tombstone_flags))
 
     def _reclaim(self, device: Device, connection: ServerConnection, call: Frame) -> None:
         message = wire.decode_rows(call.head)
         if self._misplaced(connection, call, message.range_id, message.config):
             return
         names = device.reclaim.reclaimable(message.range_id, message.rows)
-        answer = wire.encode(len(names))
+        reply_body = wire.encode(len(names))
         if not names:
-            connection.reply(call, wire.OK, b"", answer)
+            connection.reply(call, wire.OK, b"", reply_body)
             return
         if message.floor > device.stats(message.range_id).floor:
             device.reclaim.write_floor(message.range_id, message.floor, _nothing)
         device.reclaim.write_forget(
             message.range_id,
             names,
-            lambda error: connection.reply(call, status_of(error), b"", answer),
+            lambda error: connection.reply(call, status_of(error), b"", reply_body),
         )
 
 
 def _nothing(_: OSError | None) -> None:
-    """What comes behind it in the log fails as well."""
+    """Ignore the result, because a failure also fails the next record in the log."""

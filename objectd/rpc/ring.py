@@ -1,7 +1,7 @@
-"""Calls about the ring: which epoch is obeyed here, and what a device forgets when ranges come or go.
+"""RPC handlers for ring epochs, and cleanup of ranges that move between devices.
 
-A device that a partition moves to begins it with nothing: what it may still hold from an earlier time, when
-it was a replica before, could be older than a deletion that everybody else has long forgotten.
+A device starts empty for each partition that moves to it. Data left from an earlier time as a
+replica could predate a deletion whose tombstone all other replicas have reclaimed.
 """
 
 from __future__ import annotations
@@ -27,21 +27,24 @@ from ring.file import decode_epoch, encode_epoch
 log = logging.getLogger("ringstack.objectd")
 
 FORGOTTEN_AT_ONCE = 500
-ANSWER_S = 20.0  # a device that takes longer for one write has failed
+ANSWER_S = 20.0  # A device that takes longer for one write counts as failed.
 ADMIT_AGAIN_S = 5.0
 
 Slot = tuple[int, bytes]
 
 
 class Awaited(NamedTuple):
-    """Whose write is waited for, and until when."""
+    """A device with a pending write, and the deadline for that write."""
 
     device: Device
     until_s: float
 
 
 class RingCalls:
-    """The ring as one objectd obeys it. `writing` are the registers whose accepts are being written."""
+    """The ring state and ring handlers of one objectd process.
+
+    `writing` returns the registers whose accepts are being written.
+    """
 
     def __init__(
         self,
@@ -62,13 +65,13 @@ class RingCalls:
         self.whole = {wire.RING: self._give, wire.TELL_RING: self._told}
         self.operations = {wire.FORGET_RANGES: self._forget_ranges}
 
-    # -- which epoch ---------------------------------------------------------------------------
+    # -- Epoch changes ----------------------------------------------------------------------------
 
     def admit(self, device: Device) -> None:
-        """Let a device take part, once it has forgotten what it joined while it was away.
+        """Start serving a device once it has cleared partitions it joined while offline.
 
-        One that has followed a newer ring than this process knows brings it along. One that should hold something and
-        never did learns from the others first.
+        If the device has followed a newer ring than this process, that ring is installed. A device
+        that should hold data but was never written first relearns from the other replicas.
         """
         epoch = self.placement.epoch
         if _is_missed(device, epoch):
@@ -78,7 +81,7 @@ class RingCalls:
                 give_up(device, error)
                 return
         if self._learning.locked():
-            self._spawn(self._admit(device))  # behind the ring that is being taken up
+            self._spawn(self._admit(device))  # Wait for the ring that is being installed.
         elif device.state.epoch == epoch.number:
             self._devices[device.identity.device] = device
         elif device.state.epoch > epoch.number or _joined_by(device, epoch):
@@ -96,8 +99,8 @@ class RingCalls:
         return True
 
     async def _admit(self, device: Device) -> None:
-        """What stands in the way on this machine, a full disk perhaps, may pass."""
-        told = False
+        """Admit a device, retrying after local errors such as a full disk."""
+        logged = False
         while device.log.failed is None:
             try:
                 if device.state.epoch > self.placement.epoch.number:
@@ -108,13 +111,13 @@ class RingCalls:
                             self._devices[device.identity.device] = device
                         return
             except (OSError, Corrupt, Conflict) as error:
-                if not told:
+                if not logged:
                     log.error("%s is not served yet: %s", device.identity.name, error)
-                told = True
+                logged = True
             await asyncio.sleep(ADMIT_AGAIN_S)
 
     async def _take_ring(self, device: Device) -> None:
-        """Obey the ring that a device has followed. Raises OSError, Corrupt, Conflict."""
+        """Install the ring stored on a device. Raise OSError, Corrupt or Conflict on failure."""
         ring = followed_ring(device.disk, device.identity.name)
         if ring is None or ring.number < device.state.epoch:
             raise Corrupt("NoRing", f"it has followed ring {device.state.epoch}, which is missing")
@@ -122,32 +125,39 @@ class RingCalls:
         await self.install(ring)
 
     async def _follow(self, device: Device, epoch: Epoch) -> bool:
-        """Have a device forget what it joins, and follow a ring; one that cannot has failed."""
+        """Clear the partitions that a device joins and move it to `epoch`.
+
+        On error, mark the device as failed and return False.
+        """
         try:
             for partition in _joined_by(device, epoch):
                 await forget_partition(device, partition)
             async with asyncio.timeout(ANSWER_S):
                 await device.env.offload(lambda: device.follow(epoch))
-        except OSError as error:  # TimeoutError is one, too
+        except OSError as error:  # This includes TimeoutError.
             give_up(device, error)
             return False
         return True
 
     async def install(self, epoch: Epoch) -> None:
-        """Keep and obey a newer ring. Raises OSError, or Conflict when it is not the one we know.
+        """Store and activate a newer ring.
 
-        A device that cannot follow is served no more, and stands in nobody's way.
+        A device that cannot follow the ring is no longer served and does not block the others.
 
-        Accepts for an older replica set that are being written may still become durable; until they have,
-        no call for the newer set is answered, so that whoever reads at the new epoch reads them too. A device that does not
-        end them has failed.
+        In-flight accepts for an older replica set may still become durable. Calls for the newer set
+        are not served until then, so that reads at the new epoch see those accepts. A device that
+        does not finish them counts as failed.
+
+        Raises:
+            OSError: The ring cannot be stored.
+            Conflict: The ring conflicts with the known one.
         """
         async with self._learning:
             old = self.placement.epoch
             if epoch.number <= old.number:
                 return
             devices = list(self._devices.items())
-            followed = await asyncio.gather(*(self._follow(one, epoch) for _, one in devices))
+            followed = await asyncio.gather(*(self._follow(device, epoch) for _, device in devices))
             for (number, _), good in zip(devices, followed, strict=True):
                 if not good:
                     self._devices.pop(number, None)
@@ -155,7 +165,7 @@ class RingCalls:
             self._settle()
 
     def _settle(self) -> None:
-        """Wait for what is being written on devices that are served."""
+        """Start waiting for the in-flight writes of all served devices."""
         loop = asyncio.get_running_loop()
         until_s = loop.time() + ANSWER_S
         for slot in self._writing():
@@ -167,7 +177,7 @@ class RingCalls:
         self.written(None)
 
     def _leave_behind(self, now_s: float) -> None:
-        """Nobody waits any longer for devices that have not written what they were writing when a ring came."""
+        """Fail devices whose writes from before a ring change have missed the deadline."""
         for slot, (device, until_s) in list(self._settling.items()):
             if until_s > now_s:
                 continue
@@ -178,17 +188,18 @@ class RingCalls:
         self.written(None)
 
     def written(self, slot: Slot | None) -> None:
-        """An accept is on disk, or will never be."""
+        """Record that an accept is durable or has failed."""
         if slot is not None:
             self._settling.pop(slot, None)
         if not self._settling:
             self._frames.epoch = self.placement.epoch.number
 
     def misplaced(self, connection: ReplySink, call: Frame, range_id: bytes, config: int) -> bool:
-        """Refuse a call that was made for another replica set of its range."""
+        """Reject a call for another replica set of its range, and return True if so."""
         status = self.placement.refusal(range_id, config)
         if status is None and wire.ANY_CONFIG > config > self._frames.epoch:
-            status = wire.NEW_RING  # in a moment: writes for the old set are still settling
+            # Temporary rejection while writes for the old replica set finish.
+            status = wire.NEW_RING
         if status is None:
             return False
         connection.reply(call, status)
@@ -214,10 +225,10 @@ class RingCalls:
         else:
             connection.reply(call, wire.OK)
 
-    # -- ranges that have left -----------------------------------------------------------------
+    # -- Ranges that have moved away --------------------------------------------------------------
 
     def _forget_ranges(self, device: Device, connection: ServerConnection, call: Frame) -> None:
-        """FORGET_RANGES: the device makes sure for itself that the partition is not its own."""
+        """Handle FORGET_RANGES, after verifying that the device is not a replica."""
         message = wire.decode_forget_ranges(call.head)
         epoch = self.placement.epoch
         if not message.partition < epoch.part_count:
@@ -240,23 +251,27 @@ class RingCalls:
 
 
 def is_member(epoch: Epoch, device: Device, partition: int) -> bool:
-    """The device is a replica of the partition's ranges, by the old or the new set."""
+    """Return True if the device is in the partition's old or new index replica set."""
     number = device.identity.device
-    return any(one.id == number for members in epoch.index_sets(partition) for one in members)
+    return any(member.id == number for members in epoch.index_sets(partition) for member in members)
 
 
 def give_up(device: Device, error: OSError) -> None:
-    """Let a device that cannot write down what it has to know count as failed: it is opened again once it takes writes (`objectd.maintenance.device_recovery`)."""
+    """Mark a device that cannot persist its state as failed.
+
+    It is reopened once it accepts writes again (`objectd.maintenance.device_recovery`).
+    """
     log.error("%s takes part no more: %s", device.identity.name, error)
     if device.log.failed is None:
         device.log.failed = OSError(errno.EIO, f"the device could not keep its state: {error}")
 
 
 def _is_missed(device: Device, epoch: Epoch) -> bool:
-    """Nothing was ever written on a device that others count on: an empty directory was taken for its disk.
+    """Return True if a device that should hold data has never been written.
 
-    So it is when this machine's own disk was put back to a copy that knows neither the device nor where to mount it. Devices that
-    were there from the first epoch on are known to every copy.
+    An empty directory was then mistaken for its disk. This happens when the system disk is restored
+    from a copy that predates the device and its mount. Every copy includes the devices of the first
+    epoch.
     """
     if device.state.epoch or device.log.synced != (0, 0):
         return False
@@ -268,31 +283,38 @@ def _is_missed(device: Device, epoch: Epoch) -> bool:
 
 
 def _joined_by(device: Device, epoch: Epoch) -> list[int]:
-    """Partitions that a device has joined since the ring that it has followed; unknown for those of the first releases."""
-    known = device.state.epoch
-    return joined(epoch, device.identity.device, known) if known else []
+    """Return the partitions that a device has joined since its last followed ring.
 
-
-def joined(epoch: Epoch, device: int, known: int) -> list[int]:
-    """Partitions whose ranges move to a device by a change that began after epoch `known`.
-
-    Epochs in which nothing moves may have come after that change.
+    Devices of the earliest releases have no recorded ring, so the result is empty.
     """
-    found = epoch.sources.get(epoch.index_replicas)
-    if found is None or epoch.turned_back:
+    followed_epoch = device.state.epoch
+    return joined(epoch, device.identity.device, followed_epoch) if followed_epoch else []
+
+
+def joined(epoch: Epoch, device: int, followed_epoch: int) -> list[int]:
+    """Return the partitions moved to a device by a change begun after an epoch.
+
+    Later epochs in which nothing moves may have followed that change.
+    """
+    sources = epoch.sources.get(epoch.index_replicas)
+    if sources is None or epoch.turned_back:
         return []
     width = epoch.index_replicas
-    settled = not epoch.joint  # one epoch after it began
+    settled = not epoch.joint  # A change settles one epoch after it began.
     return [
         partition
-        for partition, replica in zip(found.partitions, found.replicas, strict=True)
-        if epoch.since[partition] - settled > known
+        for partition, replica in zip(sources.partitions, sources.replicas, strict=True)
+        if epoch.since[partition] - settled > followed_epoch
         and epoch.primaries(partition, width)[replica].id == device
     ]
 
 
 async def forget_partition(device: Device, partition: int) -> None:
-    """Forget every register of a partition's ranges, durably. Raises OSError."""
+    """Durably remove every register in a partition's ranges.
+
+    Raises:
+        OSError: A write failed or timed out.
+    """
     device.flush_stats()
     start = rows.STATS_TABLE + partition.to_bytes(4, "big")
     end = rows.STATS_TABLE + (partition + 1).to_bytes(4, "big")

@@ -1,10 +1,11 @@
-"""Frames to calls: what objectd answers, for a group of devices.
+"""The objectd RPC server, which dispatches frames to a group of devices.
 
-Registers: a call on a register whose accept is still being written waits for it, so the acceptor's
-state never runs ahead of the disk, and a fence counts from the moment it is on its way there. A device
-that has failed answers FAILED to writes and goes on reading; one without room answers FULL to everything
-that grows, tombstones excepted. Whatever is read from the disk is verified, and known to be what was asked
-for, before it is sent.
+A call on a register waits for any accept being written to it, so acceptor state never runs ahead of
+the disk. A fence applies as soon as its write is queued.
+
+A failed device returns FAILED for writes and still serves reads. A full device returns FULL for
+every write that needs space, except tombstones. Data read from disk is verified against its
+checksum and the request before it is sent.
 """
 
 from __future__ import annotations
@@ -42,28 +43,29 @@ log = logging.getLogger("ringstack.objectd")
 
 SMALL_RECORD_BYTES = 512
 CHANGED_RECORD_BYTES = 4096
-CHANGE_RESERVE_BYTES = 4 * MIB  # kept free for deletions when something small is changed
+CHANGE_RESERVE_BYTES = 4 * MIB  # Space that small updates must leave free for deletions.
 
-FLAGS = wire.LIVE | wire.GONE | wire.NAMES | wire.HIDDEN  # that a record may have on the wire
+# Flags that a record may have on the wire.
+FLAGS = wire.LIVE | wire.GONE | wire.NAMES | wire.HIDDEN
 
-# what does not rest on the index having everything that was accepted
+# Operations that do not require the index to contain every accepted record.
 _BLOB_READS = frozenset({wire.GET_BLOB, wire.GET_STRETCHES, wire.PLACE_BLOB})
 
-# by which a device takes part in a decision
+# Operations by which a device takes part in a decision.
 _VOTES = frozenset({wire.PREPARE, wire.PREPARE_SERIES, wire.BEGIN_SWEEP, wire.NAMING})
 
 Operation = Callable[[Device, ServerConnection, Frame], None]
 
 
 class RangeFence(NamedTuple):
-    """The range's floor (empty: none) and the device's generation, as of when a row was looked at."""
+    """A range's floor (empty if none) and the device's generation when a row was read."""
 
     floor: bytes
     generation: int
 
 
 class ObjectServer:
-    """Dispatches frames to the devices of one process."""
+    """Dispatcher of frames to the devices of one process."""
 
     def __init__(
         self,
@@ -110,28 +112,28 @@ class ObjectServer:
             self.serve(device)
 
     def serve(self, device: Device) -> None:
-        """Answer calls on a device from now on, or as soon as it has followed the ring to where it is by now."""
+        """Start serving a device, as soon as it has caught up with the current ring."""
         device.log.answered = self._answered
         self.ring.admit(device)
 
     def _answered(self, count: int) -> None:
-        """Records are durable: their answers go out before the work that they leave behind here."""
+        """Flush the replies for durable records before doing their follow-up work."""
         self.frames.flush()
         if count == 1:
             self.env.step_aside()
 
     def handle(self, connection: ServerConnection, call: Frame) -> None:
-        """Answer one frame, now or later."""
+        """Handle one frame, replying immediately or later."""
         self.calls[call.operation] = self.calls.get(call.operation, 0) + 1
         self.client_calls += not call.status
-        whole = self._whole.get(call.operation)
+        process_handler = self._whole.get(call.operation)
         operation = self._operations.get(call.operation)
-        if whole is None and operation is None:
+        if process_handler is None and operation is None:
             connection.reply(call, wire.BAD)
             return
         try:
-            if whole is not None:
-                whole(connection, call)
+            if process_handler is not None:
+                process_handler(connection, call)
                 return
             assert operation is not None
             device = self.devices.get(call.device)
@@ -147,7 +149,7 @@ class ObjectServer:
     def _perform(
         operation: Operation, device: Device, connection: ServerConnection, call: Frame
     ) -> None:
-        """Answer a call on a device; one that meets damage of the index has failed."""
+        """Run a call on a device, and fail it if the index is damaged."""
         try:
             operation(device, connection, call)
         except Corrupt as error:
@@ -156,10 +158,13 @@ class ObjectServer:
             device.index_is_bad(error)
             connection.reply(call, wire.FAILED)
 
-    # -- registers -----------------------------------------------------------------------------
+    # -- Registers --------------------------------------------------------------------------------
 
     def _later(self, device: Device, key: bytes, again: Callable[[], None]) -> bool:
-        """Queue `again` behind the accept that is being written on this register, if there is one."""
+        """Queue `again` behind this register's in-flight accept, if any.
+
+        Return True if it was queued.
+        """
         waiting = self._writing.get((device.identity.device, key))
         if waiting is None:
             return False
@@ -170,10 +175,10 @@ class ObjectServer:
         self, device: Device, connection: ReplySink, call: Frame, range_id: bytes, stage: int
     ) -> bool:
         coming = self._fencing.get((device.identity.device, range_id), 0)
-        seen = max(device.stats(range_id).stage, coming)
-        if stage >= seen:
+        fenced_stage = max(device.stats(range_id).stage, coming)
+        if stage >= fenced_stage:
             return False
-        refusal = wire.Refusal(make_ballot(seen, 0, 0))
+        refusal = wire.Refusal(make_ballot(fenced_stage, 0, 0))
         connection.reply(call, wire.STALE, wire.encode(refusal))
         return True
 
@@ -203,22 +208,22 @@ class ObjectServer:
         if not self._may_promise(device, connection, call, message):
             return
         self._promise(device, key, ballot)
-        told = told_of(device, message.range_id)
-        self._reply_held(device, connection, call, row, want=message.want, told=told)
+        fence = told_of(device, message.range_id)
+        self._reply_held(device, connection, call, row, want=message.want, told=fence)
 
     def _promise(self, device: Device, key: bytes, ballot: bytes) -> None:
-        """Promise, and have the ceiling raised before it is reached."""
+        """Promise a ballot, and raise the promise ceiling before it is reached."""
         device.acceptor.promise(key, ballot)
         ahead = device.acceptor.wants_ceiling(clock_of(ballot))
         if ahead is not None and device.identity.device not in self._ceiling_waiters:
             self._raise_ceiling(device, ahead, _nothing, _nothing)
 
     def _prepare_series(self, device: Device, connection: ServerConnection, call: Frame) -> None:
-        """Promise every name of a range to whoever will add those from `first` on."""
+        """Promise all names of a range to a proposer that adds names from `first` on."""
         message = wire.decode_prepare_series(call.head)
         range_id, ballot = message.range_id, message.ballot
         if max(len(message.first), len(message.end)) > rows.NAME_CUT_BYTES:
-            connection.reply(call, wire.BAD)  # longer names are not in order
+            connection.reply(call, wire.BAD)  # Longer names are not stored in order.
             return
         start = rows.register_key(range_id, message.first)
         end = rows.register_key(range_id, message.end)
@@ -230,8 +235,10 @@ class ObjectServer:
             return
         if self._stale(device, connection, call, range_id, stage_of(ballot)):
             return
-        held = next((rows.peek_ballot(value) for _, value in device.index.scan(start, end)), b"")
-        blocking = device.acceptor.series_refusal(range_id, ballot, held)
+        existing_ballot = next(
+            (rows.peek_ballot(value) for _, value in device.index.scan(start, end)), b""
+        )
+        blocking = device.acceptor.series_refusal(range_id, ballot, existing_ballot)
         floor = device.reclaim.floor(range_id)
         if blocking is None and ballot <= floor:
             blocking = floor
@@ -239,8 +246,8 @@ class ObjectServer:
             connection.reply(call, wire.REFUSED, wire.encode(wire.Refusal(blocking)))
         elif self._may_promise(device, connection, call, message):
             self._promise(device, range_id, ballot)
-            told = told_of(device, range_id)
-            self._reply_held(device, connection, call, None, want=wire.WANT_BALLOT, told=told)
+            fence = told_of(device, range_id)
+            self._reply_held(device, connection, call, None, want=wire.WANT_BALLOT, told=fence)
 
     def _may_promise(
         self,
@@ -249,10 +256,10 @@ class ObjectServer:
         call: Frame,
         message: wire.Prepare | wire.PrepareSeries,
     ) -> bool:
-        """False when the disk must learn something first; the call is repeated after that.
+        """Return False if state must be persisted first; the call is then retried.
 
-        A promise is kept in memory only. After a restart the ceiling stands for its clock, and the fence
-        for its stage, which outranks any clock.
+        Promises are held only in memory. After a restart, the ceiling replaces a promise's clock,
+        and the fence replaces its stage, which outranks any clock.
         """
 
         def again() -> None:
@@ -261,11 +268,11 @@ class ObjectServer:
         def failed() -> None:
             connection.reply(call, wire.FAILED)
 
-        def told(error: OSError | None) -> None:
+        def on_written(error: OSError | None) -> None:
             again() if error is None else failed()
 
         if message.generation > device.generation.coming:
-            device.generation.raise_to(message.generation, told)
+            device.generation.raise_to(message.generation, on_written)
             return False
         stage = stage_of(message.ballot)
         if stage > device.stats(message.range_id).stage:
@@ -273,7 +280,7 @@ class ObjectServer:
                 device,
                 message.range_id,
                 stage,
-                told,
+                on_written,
             )
             return False
         needed = device.acceptor.needs_ceiling(message.ballot)
@@ -289,7 +296,7 @@ class ObjectServer:
         again: Callable[[], None],
         failed: Callable[[], None],
     ) -> None:
-        """Sync a higher promise ceiling, then go on."""
+        """Sync a higher promise ceiling, then call `again`, or `failed` on error."""
         waiters = self._ceiling_waiters.get(device.identity.device)
         if waiters is not None:
             waiters.append(again)
@@ -301,7 +308,7 @@ class ObjectServer:
             if error is None:
                 device.acceptor.ceiling_synced(ceiling_us)
             else:
-                if device.log.failed is None:  # else it has been said
+                if device.log.failed is None:  # A failed log has already been reported.
                     log.error("cannot sync a promise ceiling: %s", error)
                 failed()
                 waiting.pop(0)
@@ -311,7 +318,7 @@ class ObjectServer:
         device.write_ceiling(ceiling_us, done)
 
     def _accept_all(self, device: Device, connection: ServerConnection, call: Frame) -> None:
-        """The same record for several names, with one answer."""
+        """Accept the same record under several names and send one reply."""
         heads = wire.decode_accept_all(call.head).heads
         together = _Together(connection, len(heads))
         for head in heads:
@@ -335,15 +342,17 @@ class ObjectServer:
             return
         value = device.index.get(key)
         row = None if value is None else rows.unpack_register(value)
-        held = ZERO if row is None else row.ballot
+        stored_ballot = ZERO if row is None else row.ballot
         damaged = row is not None and row.damaged
-        if held == message.ballot and not damaged:  # again: its first answer was lost
+        # This is a retry after the first reply was lost.
+        if stored_ballot == message.ballot and not damaged:
             connection.reply(call, wire.OK)
             return
-        if message.chosen:  # a fact to be learned: only something newer can stand in its way
-            blocking = held if held > message.ballot else None
+        # A chosen record is already decided, so only a newer record can block it.
+        if message.chosen:
+            blocking = stored_ballot if stored_ballot > message.ballot else None
         else:
-            blocking = device.acceptor.accept_refusal(key, message.ballot, held)
+            blocking = device.acceptor.accept_refusal(key, message.ballot, stored_ballot)
         floor = device.reclaim.floor(message.range_id)
         if blocking is None and message.ballot <= floor and not _harmless(message, floor):
             blocking = floor
@@ -364,12 +373,12 @@ class ObjectServer:
         slot = (device.identity.device, key)
         self._writing[slot] = []
 
-        answered = False
+        replied = False
 
         def durable() -> None:
-            nonlocal answered
-            answered = not device.broken
-            if answered:
+            nonlocal replied
+            replied = not device.broken
+            if replied:
                 connection.reply(call, wire.OK)
 
         def done(error: OSError | None) -> None:
@@ -377,7 +386,7 @@ class ObjectServer:
             self.ring.written(slot)
             if error is None:
                 device.acceptor.stored(key, message.ballot)
-            if not answered:
+            if not replied:
                 connection.reply(call, status_of(error))
             for again in waiting:
                 again()
@@ -395,8 +404,8 @@ class ObjectServer:
             return
         value = device.index.get(key)
         row = None if value is None else rows.unpack_register(value)
-        told = told_of(device, message.range_id)
-        self._reply_held(device, connection, call, row, want=message.want, told=told)
+        fence = told_of(device, message.range_id)
+        self._reply_held(device, connection, call, row, want=message.want, told=fence)
 
     def _reply_held(
         self,
@@ -408,7 +417,7 @@ class ObjectServer:
         want: int,
         told: RangeFence,
     ) -> None:
-        """Answer with what is held, and as much of its body as is wanted."""
+        """Reply with the stored register state and the requested part of its body."""
         if row is None:
             head = (
                 _HELD_NOTHING
@@ -417,7 +426,7 @@ class ObjectServer:
             )
             connection.reply(call, wire.OK, head)
             return
-        if row.damaged:  # that it was accepted is known all the same
+        if row.damaged:  # The accepted ballot is still known and is reported.
             connection.reply(call, wire.CORRUPT, held_of(row, told))
             return
         in_row = bool(row.meta) or not row.meta_bytes
@@ -438,7 +447,7 @@ class ObjectServer:
         want: int,
         told: RangeFence,
     ) -> None:
-        """Answer with a body from the log, at once when it is in memory."""
+        """Reply with a body from the log, immediately if it is cached."""
         try:
             data = device.log.read_cached(row.place.segment, row.body_offset, row.whole_bytes)
         except (OSError, Corrupt):
@@ -482,10 +491,12 @@ class ObjectServer:
     def _write_fence(
         self, device: Device, range_id: bytes, stage: int, done: Callable[[OSError | None], None]
     ) -> None:
-        """Make a fence durable. It counts at once.
+        """Write a fence durably.
 
-        What would be accepted at an older stage from now on would be durable after the fence, and a listing
-        behind the fence could miss it.
+        It takes effect immediately.
+
+        Otherwise, a later accept at an older stage would become durable after the fence, and a
+        listing that follows the fence could miss it.
         """
         slot = (device.identity.device, range_id)
         self._fencing[slot] = max(stage, self._fencing.get(slot, 0))
@@ -497,7 +508,7 @@ class ObjectServer:
 
         device.write(records.FENCE, range_id, stage.to_bytes(4, "big"), (), written)
 
-    # -- ranges --------------------------------------------------------------------------------
+    # -- Ranges -----------------------------------------------------------------------------------
 
     def _list(self, device: Device, connection: ServerConnection, call: Frame) -> None:
         message = wire.decode_list(call.head)
@@ -526,7 +537,10 @@ class ObjectServer:
         pager: Pager,
         version: tuple[bytes, bytes],
     ) -> None:
-        """Go on with a scan through many tombstones, letting others in between. `version`: of the range before its first step."""
+        """Continue a scan through many tombstones, yielding between steps.
+
+        `version` is the range's version before the first step.
+        """
         message, page = wire.decode_list(call.head), None
         try:
             while page is None:
@@ -541,7 +555,10 @@ class ObjectServer:
         _reply_page(connection, call, message, page)
 
     def _known_page(self, device: Device, message: wire.ListCall) -> bytes | None:
-        """The page from the cache, while nothing in its range has changed; with rows if they may go out."""
+        """Return the cached page if its range is unchanged, otherwise None.
+
+        A page cached without rows is returned only if the caller needs no rows.
+        """
         version = _version(device, message)
         full = msgspec.structs.replace(message, digest_only=False)
         page = self._pages.get(_page_key(device, full), version)
@@ -555,7 +572,7 @@ class ObjectServer:
 
     def _stats(self, device: Device, connection: ServerConnection, call: Frame) -> None:
         message = wire.decode_stats_call(call.head)
-        answer = []
+        range_stats = []
         if len(message.configs) != len(message.range_ids):
             connection.reply(call, wire.BAD)
             return
@@ -563,7 +580,7 @@ class ObjectServer:
             if self.ring.misplaced(connection, call, range_id, config):
                 return
             row = device.stats(range_id)
-            answer.append(
+            range_stats.append(
                 wire.RangeStats(
                     row.live_count,
                     row.size_bytes,
@@ -574,14 +591,14 @@ class ObjectServer:
                     row.floor,
                 )
             )
-        connection.reply(call, wire.OK, b"", wire.encode(answer))
+        connection.reply(call, wire.OK, b"", wire.encode(range_stats))
 
     def _expired(self, device: Device, connection: ServerConnection, call: Frame) -> None:
         message = wire.decode_expired_call(call.head)
         end = rows.EXPIRY_TABLE + message.before_s.to_bytes(8, "big")
-        found: list[wire.ExpiredRow] = []
+        expired_rows: list[wire.ExpiredRow] = []
         for key, _ in device.index.scan(rows.EXPIRY_TABLE, end):
-            if len(found) >= message.limit:
+            if len(expired_rows) >= message.limit:
                 break
             range_id = key[9 : 9 + wire.RANGE_BYTES]
             value = device.index.get(rows.REGISTER_TABLE + key[9:])
@@ -590,8 +607,8 @@ class ObjectServer:
             row = rows.unpack_register(value)
             name = row.name or key[9 + wire.RANGE_BYTES :]
             stage = device.stats(range_id).stage
-            found.append(wire.ExpiredRow(range_id, name, row.ballot, stage))
-        connection.reply(call, wire.OK, b"", wire.encode(found))
+            expired_rows.append(wire.ExpiredRow(range_id, name, row.ballot, stage))
+        connection.reply(call, wire.OK, b"", wire.encode(expired_rows))
 
     def _relearned(self, device: Device, connection: ServerConnection, call: Frame) -> None:
         message = wire.decode_relearned(call.head)
@@ -615,7 +632,7 @@ class ObjectServer:
         else:
             connection.reply(call, wire.OK)
 
-    # -- the node ------------------------------------------------------------------------------
+    # -- Node status ------------------------------------------------------------------------------
 
     def _status_all(self, connection: ServerConnection, call: Frame) -> None:
         statuses = [self._status_of(device) for device in self.devices.values()]
@@ -638,7 +655,10 @@ class ObjectServer:
 
 
 class _Together:
-    """Answers a call once all its parts are answered: with one that is not OK, if there is one."""
+    """Collector that sends one reply after all parts of a call have finished.
+
+    If any part failed, the reply has a failed part's status.
+    """
 
     def __init__(self, connection: ReplySink, parts: int) -> None:
         self._connection = connection
@@ -646,7 +666,7 @@ class _Together:
         self._answer = (wire.OK, b"")
 
     def reply(self, call: Frame, status: int, head: bytes = b"", body: Buffer = b"") -> None:
-        """See `Answering`."""
+        """Record one part's result, and send the reply after the last part."""
         del body
         if status != wire.OK:
             self._answer = (status, head)
@@ -656,10 +676,14 @@ class _Together:
 
 
 def _kept_bytes(message: wire.Accept, size: int, old: RegisterRow | None) -> int:
-    """What a record must leave free: deletions may take the last of a disk, and changes of what is there more than what is added.
+    """Return the free space that a record must leave on the disk.
 
-    Removing a volume, say, begins with a change of its state. What one replica took just before the others were full must not keep anybody
-    from reading the name. Versions of an object are removed by a change as well, which leaves less than there was.
+    Deletions may use the last free space, and updates may use more than additions. For example,
+    deleting a volume starts with a state update. Object versions are also removed by an update,
+    which shrinks the record.
+
+    A record that one replica accepted just before the others filled up must not block reads of that
+    name.
     """
     is_less = old is not None and (message.size < old.size or size < old.whole_bytes)
     if message.settles or is_less or (old is not None and size <= CHANGED_RECORD_BYTES):
@@ -668,7 +692,7 @@ def _kept_bytes(message: wire.Accept, size: int, old: RegisterRow | None) -> int
 
 
 def _cannot_answer(device: Device, call: Frame) -> bool:
-    """The answer would rest on what the device may have forgotten."""
+    """Return True if the reply would depend on state the device may have lost."""
     if device.behind:
         return call.operation not in _BLOB_READS
     if not device.state.doubt:
@@ -677,7 +701,10 @@ def _cannot_answer(device: Device, call: Frame) -> bool:
 
 
 def _is_counted(call: Frame) -> bool:
-    """What is read counts as the word of a replica; who only compares replicas asks whatever their set is."""
+    """Return True if a read counts as a replica's vote.
+
+    Calls that only compare replicas use ANY_CONFIG and do not count.
+    """
     if call.operation == wire.READ:
         return wire.decode_read(call.head).config != wire.ANY_CONFIG
     if call.operation == wire.LIST:
@@ -685,7 +712,9 @@ def _is_counted(call: Frame) -> bool:
     if call.operation == wire.RANGES:
         return wire.decode_ranges_call(call.head).counted
     if call.operation == wire.STATS:
-        return any(one != wire.ANY_CONFIG for one in wire.decode_stats_call(call.head).configs)
+        return any(
+            config != wire.ANY_CONFIG for config in wire.decode_stats_call(call.head).configs
+        )
     return False
 
 
@@ -695,33 +724,33 @@ _ABSENT = (ZERO, 0, 0, 0, b"", 0, 0, 0)
 
 
 def _version(device: Device, message: wire.ListCall) -> tuple[bytes, bytes]:
-    """What changes with every record of a range."""
+    """Return a value that changes with every record written to a range."""
     stats = device.stats(message.range_id)
     return stats.digest, stats.top
 
 
 def _page_key(device: Device, message: wire.ListCall) -> bytes:
-    wanted = msgspec.structs.replace(message, known=b"")
-    return device.identity.device.to_bytes(4, "big") + wire.encode(wanted)
+    page_request = msgspec.structs.replace(message, known=b"")
+    return device.identity.device.to_bytes(4, "big") + wire.encode(page_request)
 
 
 def _reply_page(
     connection: ServerConnection, call: Frame, message: wire.ListCall, page: bytes
 ) -> None:
-    """Send a page; without its rows when the caller wants or has only the digest."""
+    """Send a page, omitting its rows if the caller needs only the digest."""
     if message.digest_only or message.known == wire.digest_of_page(page):
         page = wire.without_rows(page)
     connection.reply(call, wire.OK, b"", page)
 
 
 def told_of(device: Device, range_id: bytes) -> RangeFence:
-    """What the head of such a reply tells beside that."""
+    """Return the range floor and device generation to include in a register reply."""
     floor = device.reclaim.floor(range_id)
     return RangeFence(b"" if floor == ZERO else floor, device.generation.number)
 
 
-def held_of(row: RegisterRow, told: RangeFence) -> bytes:
-    """Head of a reply that tells what is held."""
+def held_of(row: RegisterRow, fence: RangeFence) -> bytes:
+    """Encode the reply head that describes a stored register."""
     return wire.encode(
         wire.ReplicaState(
             row.ballot,
@@ -732,7 +761,7 @@ def held_of(row: RegisterRow, told: RangeFence) -> bytes:
             row.summary_bytes,
             row.meta_bytes,
             row.inline_bytes,
-            *told,
+            *fence,
         )
     )
 
@@ -747,7 +776,7 @@ def _reply_verified(
     told: RangeFence,
     data: bytes,
 ) -> None:
-    """Send what is wanted of a body read from the log, once all of it has been verified."""
+    """Verify a whole body read from the log, then send the requested part."""
     if wire.digest_of(data) != row.digest:
         decode = wire.decode_read if call.operation == wire.READ else wire.decode_prepare
         message = decode(call.head)
@@ -760,9 +789,12 @@ def _reply_verified(
 
 
 def _harmless(message: wire.Accept, floor: bytes) -> bool:
-    """What may be stored at or below a floor: a dead record, or one chosen and held since the floor rose."""
+    """Return True if a record may be stored at or below a floor.
+
+    It must be chosen, and be either a tombstone or held by a majority since the floor was raised.
+    """
     return message.chosen and (bool(message.flags & wire.GONE) or message.floor >= floor)
 
 
 def _nothing() -> None:
-    """For a ceiling that nobody waits for."""
+    """Do nothing (callback for a ceiling write that no call waits for)."""

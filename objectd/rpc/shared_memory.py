@@ -1,4 +1,4 @@
-"""Bodies that clients on this machine leave in their own memory, for us to read there."""
+"""Access to request bodies that local clients pass in shared memory."""
 
 from __future__ import annotations
 
@@ -8,11 +8,11 @@ from weakref import WeakKeyDictionary
 from core.env import Env
 from core.rpc.link import ServerConnection
 
-KNOWN_MAX = 32  # of each client, who has fewer at a time
+KNOWN_MAX = 32  # Mappings cached per client. A client uses fewer at a time.
 
 
 class LentMemory:
-    """What clients have shown us, for as long as they are connected."""
+    """Cache of clients' shared memory mappings, kept while they are connected."""
 
     def __init__(self, env: Env) -> None:
         self._env = env
@@ -21,15 +21,18 @@ class LentMemory:
         )
 
     def body(self, connection: ServerConnection, handle: str, length: int) -> memoryview | None:
-        """The first `length` bytes; None when they cannot be read from here. They stay until the client has its answer."""
-        known = self._known.setdefault(connection, OrderedDict())
-        memory = known.get(handle)
+        """Return the first `length` bytes of shared memory, or None if unreadable.
+
+        The bytes stay valid until the client receives its reply.
+        """
+        mappings = self._known.setdefault(connection, OrderedDict())
+        memory = mappings.get(handle)
         if memory is None:
             memory = self._env.open_memory(handle)
             if memory is None:
                 return None
-            known[handle] = memory
-            if len(known) > KNOWN_MAX:
-                known.popitem(last=False)
-        known.move_to_end(handle)
+            mappings[handle] = memory
+            if len(mappings) > KNOWN_MAX:
+                mappings.popitem(last=False)
+        mappings.move_to_end(handle)
         return memory[:length] if length <= len(memory) else None

@@ -1,4 +1,4 @@
-"""Calls of the orphan sweep: begin a pass and end it, tell what names blobs, touch blobs."""
+"""RPC handlers for the orphan sweep: passes, blob references and blob touches."""
 
 from __future__ import annotations
 
@@ -20,14 +20,14 @@ from objectd.rpc.blobs import status_of
 
 log = logging.getLogger("ringstack.objectd")
 
-LOOKED_MAX = 4000  # rows of one page
+LOOKED_MAX = 4000  # Maximum rows scanned per page.
 PAGE_BYTES = 2 * MIB
 
 Spawn = Callable[[Coroutine[Any, Any, None]], None]
 
 
 class SweepCalls:
-    """Answers them. `spawn` runs what has to wait for the disk."""
+    """Handlers for sweep calls. `spawn` runs coroutines that wait for the disk."""
 
     def __init__(self, spawn: Spawn) -> None:
         self._spawn = spawn
@@ -41,12 +41,12 @@ class SweepCalls:
 
     @staticmethod
     def _generation(device: Device, connection: ServerConnection, call: Frame) -> None:
-        one = device.generation
-        state = wire.GenerationState(one.number, one.begun_us, one.whole)
+        generation = device.generation
+        state = wire.GenerationState(generation.number, generation.begun_us, generation.whole)
         connection.reply(call, wire.OK, wire.encode(state))
 
     def _begin(self, device: Device, connection: ServerConnection, call: Frame) -> None:
-        """Raise the generation, unless it is there already."""
+        """Raise the sweep generation, unless the device has already reached it."""
         message = wire.decode_sweep(call.head)
         if message.number <= device.generation.number:
             self._generation(device, connection, call)
@@ -67,23 +67,23 @@ class SweepCalls:
 
     def _naming(self, device: Device, connection: ServerConnection, call: Frame) -> None:
         message = wire.decode_naming_call(call.head)
-        one = device.generation
+        generation = device.generation
         if not _known(device, message):
             connection.reply(call, wire.ABSENT)
             return
-        walk = one.replaced if message.replaced else one.held
+        walk = generation.replaced if message.replaced else generation.held
         looked = size = 0
-        last, found = b"", list[Named]()
-        for named in itertools.islice(walk(message.after), LOOKED_MAX):
+        last, references = b"", list[Named]()
+        for reference in itertools.islice(walk(message.after), LOOKED_MAX):
             looked += 1
-            last = named.key
-            if named.row is not None:
-                found.append(named)
-                size += named.row.meta_bytes
+            last = reference.key
+            if reference.row is not None:
+                references.append(reference)
+                size += reference.row.meta_bytes
                 if size > PAGE_BYTES:
                     break
         more = looked == LOOKED_MAX or size > PAGE_BYTES
-        self._spawn(_tell(device, connection, call, found, last if more else b""))
+        self._spawn(_tell(device, connection, call, references, last if more else b""))
 
     @staticmethod
     def _touch(device: Device, connection: ServerConnection, call: Frame) -> None:
@@ -97,65 +97,70 @@ class SweepCalls:
 
 
 async def _tell(
-    device: Device, connection: ServerConnection, call: Frame, found: list[Named], after: bytes
+    device: Device, connection: ServerConnection, call: Frame, references: list[Named], after: bytes
 ) -> None:
-    """Answer with the metas; those that are not in their rows come from the log, verified."""
+    """Reply with the records' metadata.
+
+    Metadata that is not stored in the index is read from the log and verified.
+    """
     await connection.writable()
     message = wire.decode_naming_call(call.head)
-    told: list[wire.NamingRow] = []
-    for named in found:
+    naming_rows: list[wire.NamingRow] = []
+    for reference in references:
         try:
-            meta = await _meta_of(device, named, replaced=message.replaced)
+            meta = await _meta_of(device, reference, replaced=message.replaced)
         except (OSError, Corrupt) as error:
             log.error("%s: a record that names blobs: %s", device.identity.name, error)
             connection.reply(call, wire.CORRUPT)
             return
         if meta:
-            told.append(_row(named, meta, replaced=message.replaced))
+            naming_rows.append(_row(reference, meta, replaced=message.replaced))
     if not _known(device, message):
         connection.reply(call, wire.ABSENT)
         return
-    connection.reply(call, wire.OK, b"", wire.encode(wire.Naming(told, after)))
+    connection.reply(call, wire.OK, b"", wire.encode(wire.Naming(naming_rows, after)))
 
 
 def _known(device: Device, message: wire.NamingCall) -> bool:
-    """What is asked for can be told."""
-    one = device.generation
+    """Return True if the device has complete data for the requested generation."""
+    generation = device.generation
     if not message.number:
         return not message.replaced
-    return one.number == message.number and one.whole
+    return generation.number == message.number and generation.whole
 
 
-def _row(named: Named, meta: bytes, *, replaced: bool) -> wire.NamingRow:
-    assert named.row is not None
+def _row(reference: Named, meta: bytes, *, replaced: bool) -> wire.NamingRow:
+    assert reference.row is not None
     if replaced:
-        return wire.NamingRow(b"", b"", named.row.ballot, meta)
-    range_id, key = named.key[: wire.RANGE_BYTES], named.key[wire.RANGE_BYTES :]
-    return wire.NamingRow(range_id, named.row.name or key, named.row.ballot, meta)
+        return wire.NamingRow(b"", b"", reference.row.ballot, meta)
+    range_id, key = reference.key[: wire.RANGE_BYTES], reference.key[wire.RANGE_BYTES :]
+    return wire.NamingRow(range_id, reference.row.name or key, reference.row.ballot, meta)
 
 
-async def _meta_of(device: Device, named: Named, *, replaced: bool) -> bytes:
-    """Meta of a register; nothing when it has been replaced, for then it is told with those.
+async def _meta_of(device: Device, reference: Named, *, replaced: bool) -> bytes:
+    """Return a register's metadata, or empty bytes if it was replaced meanwhile.
 
-    Raises OSError, Corrupt when it cannot be told.
+    It is then listed with the replaced records.
+
+    Raise OSError or Corrupt if the metadata is unreadable.
     """
-    row = named.row
+    row = reference.row
     while True:
         assert row is not None
         try:
             return await _meta(device, row)
         except (OSError, Corrupt):
-            value = device.index.get(rows.REGISTER_TABLE + named.key)
+            value = device.index.get(rows.REGISTER_TABLE + reference.key)
             now = None if replaced or value is None else rows.unpack_register(value)
             if replaced or now == row:
                 raise
             if now is None or now.ballot != row.ballot:
                 return b""
-            row = now  # compaction moved it meanwhile
+            row = now  # Compaction moved the record meanwhile.
 
 
 async def _meta(device: Device, row: RegisterRow) -> bytes:
-    """Raises OSError, Corrupt when it cannot be told."""
+    """Return a row's metadata. Raise OSError or Corrupt if it is unreadable."""
     if row.damaged:
         raise Corrupt("Damaged", "its body is lost here")
     if row.meta or not row.meta_bytes:

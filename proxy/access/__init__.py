@@ -1,1 +1,4 @@
-"""Who may do what to buckets and objects: policies, access control lists, ownership. No HTTP, no I/O."""
+"""Access control for buckets and objects: policies, ACLs and ownership.
+
+This package has no HTTP handling and no I/O.
+"""

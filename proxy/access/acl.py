@@ -1,6 +1,8 @@
-"""Access control lists: who has which permission on a bucket or an object, as it is asked for and as it is kept. Pure.
+"""S3 access control lists for buckets and objects: parsing and storage format. Pure.
 
-A list only adds to what an owner may do anyway. It is kept as `PERMISSION=grantee` pairs; a resource without one is private.
+An ACL only adds to the owner's permissions. It is stored as `PERMISSION=grantee` pairs, and a
+resource without an ACL is private.
+
 Reference: Amazon S3 User Guide, "Access control list (ACL) overview".
 """
 
@@ -34,7 +36,7 @@ READ_ACP = "READ_ACP"
 WRITE_ACP = "WRITE_ACP"
 PERMISSIONS = frozenset({FULL_CONTROL, READ, WRITE, READ_ACP, WRITE_ACP})
 
-# the one permission that allows an action, of the bucket's list or of the object's
+# The permission that allows each action, in the bucket's ACL or the object's ACL.
 OF_BUCKET = {
     "s3:ListBucket": READ,
     "s3:ListBucketVersions": READ,
@@ -68,17 +70,21 @@ _OF_BUCKET_OWNER = {BUCKET_OWNER_READ: READ, BUCKET_OWNER_FULL_CONTROL: FULL_CON
 _CANONICAL_ID = re.compile(r"[0-9a-f]{64}\Z")
 _GRANTEE = re.compile(r'\s*(id|uri|emailAddress)\s*=\s*(?:"([^"]*)"|([^",\s]*))\s*\Z')
 
-Resolve = Callable[[str], str | None]  # the canonical id of the account with an e-mail address
+# Maps an email address to the canonical ID of its account.
+Resolve = Callable[[str], str | None]
 
 
 class Grant(NamedTuple):
-    """`grantee`: a canonical user id or the name of a group."""
+    """One ACL entry. `grantee` is a canonical user ID or a group name."""
 
     grantee: str
     permission: str
 
     def reaches(self, principal: Principal, *, by_role: bool) -> bool:
-        """Whether it is for somebody. `by_role`: what is given to the account is theirs to use."""
+        """Return True if the grant applies to a principal.
+
+        `by_role` means that the principal may use grants made to its account.
+        """
         if self.grantee == ALL_USERS:
             return True
         if self.grantee == AUTHENTICATED_USERS:
@@ -88,7 +94,7 @@ class Grant(NamedTuple):
         )
 
     def gives(self, permission: str) -> bool:
-        """Whether it includes a permission."""
+        """Return True if the grant includes a permission."""
         return self.permission in {permission, FULL_CONTROL}
 
 
@@ -96,16 +102,20 @@ Grants = tuple[Grant, ...]
 
 
 def checked(grants: Sequence[Grant]) -> Grants:
-    """The grants, each once. Raises MalformedACLError for more than a list can have."""
-    found = tuple(dict.fromkeys(grants))
-    if len(found) > GRANTS_MAX:
+    """Return the grants without duplicates.
+
+    Raises:
+        Refused: There are more than GRANTS_MAX grants (MalformedACLError).
+    """
+    unique_grants = tuple(dict.fromkeys(grants))
+    if len(unique_grants) > GRANTS_MAX:
         text = f"The access control list has more than {GRANTS_MAX} grants."
         raise Refused("MalformedACLError", text)
-    return found
+    return unique_grants
 
 
 def canned(name: str, owner: str, bucket_owner: str) -> Grants | None:
-    """What a canned list means on a resource of the account `owner`; None for an unknown name."""
+    """Expand a canned ACL for a resource of account `owner`, or None if unknown."""
     if name not in _CANNED:
         return None
     full = Grant(canonical_id(owner), FULL_CONTROL)
@@ -116,29 +126,33 @@ def canned(name: str, owner: str, bucket_owner: str) -> Grants | None:
 
 
 def private(owner: str) -> Grants:
-    """The list of a resource that was given none."""
+    """Return the default private ACL for a resource of account `owner`."""
     return (Grant(canonical_id(owner), FULL_CONTROL),)
 
 
 def of_headers(headers: Mapping[str, str], resolve: Resolve | None = None) -> Grants:
-    """What `x-amz-grant-*` headers ask for, given as texts by permission.
+    """Parse the values of `x-amz-grant-*` headers, keyed by permission.
 
-    Raises Refused: InvalidArgument, MalformedACLError, UnresolvableGrantByEmailAddress, and NotImplemented for addresses that
-    nobody can look up.
+    Raises:
+        Refused: InvalidArgument, MalformedACLError or UnresolvableGrantByEmailAddress, or
+            NotImplemented for an email address if there is no resolver.
     """
     grants = []
     for permission, text in headers.items():
         for part in text.split(","):
-            found = _GRANTEE.match(part)
-            if found is None:
+            match = _GRANTEE.match(part)
+            if match is None:
                 raise Refused("InvalidArgument", "Argument format not recognized")
-            kind, value = found[1], found[2] if found[2] is not None else found[3]
+            kind, value = match[1], match[2] if match[2] is not None else match[3]
             grants.append(Grant(grantee(kind, value, resolve), permission))
     return checked(grants)
 
 
 def grantee(kind: str, value: str, resolve: Resolve | None = None) -> str:
-    """Who is meant by an `id`, `uri` or `emailAddress`. Raises Refused as `of_headers` does."""
+    """Resolve an `id`, `uri` or `emailAddress` to a canonical ID or group name.
+
+    Raise Refused as `of_headers` does.
+    """
     if kind == "uri":
         if value not in GROUP_OF_URI:
             raise Refused("InvalidArgument", "Invalid group uri")
@@ -146,50 +160,53 @@ def grantee(kind: str, value: str, resolve: Resolve | None = None) -> str:
     if kind == "emailAddress":
         if resolve is None:
             raise Refused("NotImplemented", "Grants by emailAddress are not supported.")
-        found = resolve(value)
-        if found is None:
+        resolved_id = resolve(value)
+        if resolved_id is None:
             raise Refused("UnresolvableGrantByEmailAddress")
-        return found
+        return resolved_id
     if not _CANONICAL_ID.match(value):
         raise Refused("InvalidArgument", "Invalid id")
     return value
 
 
 def gives_others(grants: Grants, owner: str, permission: str | None = None) -> bool:
-    """Whether anybody but the account `owner` is given a permission, or any at all."""
-    own = canonical_id(owner)
+    """Return True if a grantee other than `owner` has `permission` (any, if None)."""
+    owner_id = canonical_id(owner)
     return any(
-        grant.grantee != own and (permission is None or grant.gives(permission)) for grant in grants
+        grant.grantee != owner_id and (permission is None or grant.gives(permission))
+        for grant in grants
     )
 
 
 def is_public(grants: Grants) -> bool:
-    """Whether anybody without a name is given anything."""
+    """Return True if the ACL grants anything to a public group."""
     return any(grant.grantee in PUBLIC_GROUPS for grant in grants)
 
 
 def without_public(grants: Grants) -> Grants:
-    """What is left for those with a name."""
+    """Return the ACL without its grants to public groups."""
     return tuple(grant for grant in grants if grant.grantee not in PUBLIC_GROUPS)
 
 
 def to_attribute(grants: Grants, owner: str) -> str | None:
-    """A list as one attribute of a resource of the account `owner`; a private one needs none."""
+    """Encode an ACL as an attribute value, or return None if it is private to `owner`."""
     return None if grants == private(owner) else encoded(grants)
 
 
 def encoded(grants: Grants) -> str:
-    """A list as text."""
-    return " ".join(f"{permission}={who}" for who, permission in grants)
+    """Encode an ACL as space-separated `PERMISSION=grantee` pairs."""
+    return " ".join(f"{permission}={grantee_id}" for grantee_id, permission in grants)
 
 
 @lru_cache(maxsize=1024)
 def decoded(text: str) -> Grants:
-    """The list of an attribute. Raises Corrupt."""
+    """Decode an ACL from its attribute value. Raise Corrupt if it is invalid."""
     grants = []
     for pair in text.split():
-        permission, _, who = pair.partition("=")
-        if permission not in PERMISSIONS or not (who in GROUP_URIS or _CANONICAL_ID.match(who)):
+        permission, _, grantee_id = pair.partition("=")
+        if permission not in PERMISSIONS or not (
+            grantee_id in GROUP_URIS or _CANONICAL_ID.match(grantee_id)
+        ):
             raise Corrupt("BadACL", f"an access control list cannot be read: {text[:200]}")
-        grants.append(Grant(who, permission))
+        grants.append(Grant(grantee_id, permission))
     return tuple(grants)

@@ -1,4 +1,4 @@
-"""The actions that permissions are about, and whether each is about a bucket or an object. Pure.
+"""The S3 actions used in permissions, and the resource type of each. Pure.
 
 Reference: Service Authorization Reference, "Actions, resources, and condition keys for Amazon S3".
 """
@@ -45,17 +45,20 @@ ACTIONS = (
     | {"s3:" + name: OBJECT for name in _OF_OBJECTS.split()}
 )
 ASSUME_ROLE = "sts:AssumeRole"
-NAMED = ACTIONS | {ASSUME_ROLE: ROLE}  # all that policies can be about
+NAMED = ACTIONS | {ASSUME_ROLE: ROLE}  # All actions that a policy can name.
 _LOWER = {action.lower(): action for action in NAMED}
 
 
 def reads(action: str) -> bool:
-    """Whether it changes nothing."""
+    """Return True if the action is read-only."""
     return action.startswith(("s3:Get", "s3:List"))
 
 
 @lru_cache(maxsize=1024)
 def actions_like(pattern: str) -> frozenset[str]:
-    """The actions that a policy's `Action` names, in whatever case; none when there is no such action."""
-    wanted = wildcards(pattern.lower())
-    return frozenset(action for lower, action in _LOWER.items() if matches(wanted, lower))
+    """Return the actions that match a policy's `Action` pattern, ignoring case.
+
+    The set is empty if no action matches.
+    """
+    action_pattern = wildcards(pattern.lower())
+    return frozenset(action for lower, action in _LOWER.items() if matches(action_pattern, lower))

@@ -1,8 +1,10 @@
-"""Conditions of a policy's statements: the operators, and the keys that a request is asked about. Pure.
+"""Policy conditions: the operators and the supported condition keys. Pure.
 
-The answer is None where a value cannot be read (no number, no date, a variable without a value, a text without end): whoever decides then
-takes the closed one.
-Reference: IAM User Guide, "IAM JSON policy elements: Condition operators", "Creating a condition with multiple keys or values".
+Evaluation returns None if a value is unusable, such as an invalid number or date, an unset variable
+or an overlong string. The caller then fails closed.
+
+Reference: IAM User Guide, "IAM JSON policy elements: Condition operators", "Creating a condition
+with multiple keys or values".
 """
 
 from __future__ import annotations
@@ -37,59 +39,69 @@ KEYS = frozenset(
 OBJECT_TAG = "s3:existingobjecttag/"
 REQUEST_TAG = "s3:requestobjecttag/"
 ARN_PARTS = 6
-UNKNOWN = "\udfff"  # what a request would say if anybody could: no text has this character
-TEXT_CHARS_MAX = 4096  # of what a request says; a longer text could be compared for too long
+# Placeholder for a request value that cannot be determined. No decoded string contains this
+# character.
+UNKNOWN = "\udfff"
+# Limit for request values. Comparing a longer string could take too long.
+TEXT_CHARS_MAX = 4096
 _NUMBER = re.compile(r"-?[0-9]{1,20}(\.[0-9]{1,10})?\Z")
 _CIDR = re.compile(r"[0-9A-Fa-f.:]+(/[0-9]{1,3})?\Z")
 
-Compare = Callable[[Any, str, Context], bool | None]  # what was parsed with what the request says
+# Compares a parsed policy value with a request value.
+Compare = Callable[[Any, str, Context], bool | None]
 
 
 class Parse(Protocol):
-    """Reads a value of the policy."""
+    """Parser for one value of a policy condition."""
 
     def __call__(self, value: str, *, variables: bool) -> Any:
-        """`variables`: whether `${key}` means one. Raises ValueError."""
+        """Parse a value, treating `${key}` as a variable if `variables` is set.
+
+        Raise ValueError if the value is invalid.
+        """
         ...
 
 
 def any_of(answers: Iterable[bool | None]) -> bool | None:
-    """Whether one of them is yes; None when it may be."""
+    """Return the three-valued OR of the results, where None means unknown."""
     unclear = False
-    for answer in answers:
-        if answer:
+    for result in answers:
+        if result:
             return True
-        unclear = unclear or answer is None
+        unclear = unclear or result is None
     return None if unclear else False
 
 
 def all_of(answers: Iterable[bool | None]) -> bool | None:
-    """Whether all of them are yes; None when they may be."""
-    return opposite(any_of(opposite(answer) for answer in answers))
+    """Return the three-valued AND of the results, where None means unknown."""
+    return opposite(any_of(opposite(result) for result in answers))
 
 
-def opposite(answer: bool | None) -> bool | None:  # noqa: FBT001 - it is all there is
-    """Yes for no; what is unclear stays so."""
-    return None if answer is None else not answer
+def opposite(result: bool | None) -> bool | None:  # noqa: FBT001 - it is all there is
+    """Return the three-valued NOT of a result, where None means unknown."""
+    return None if result is None else not result
 
 
 def is_key(name: str) -> bool:
-    """Whether requests are known to say something under a key (in lower case)."""
+    """Return True if a lower-case name is a supported condition key."""
     if name.startswith((OBJECT_TAG, REQUEST_TAG)):
         return not name.endswith("/")
     return name in KEYS
 
 
 def of_tags(prefix: str, tags: Iterable[tuple[str, str]]) -> dict[str, tuple[str, ...]]:
-    """What conditions may ask of tags, under keys that begin so: of those that differ in case alone, no value is known."""
-    found: dict[str, tuple[str, ...]] = {}
+    """Return condition values for tags, keyed by `prefix` plus the lower-case name.
+
+    Tags whose names differ only in case get the value UNKNOWN.
+    """
+    tag_values: dict[str, tuple[str, ...]] = {}
     for name, value in tags:
         key = prefix + name.lower()
-        found[key] = (UNKNOWN,) if key in found else (value,)
-    return found
+        tag_values[key] = (UNKNOWN,) if key in tag_values else (value,)
+    return tag_values
 
 
-# -- values --------------------------------------------------------------------------------------
+# -- Values ---------------------------------------------------------------------------------------
 
 
 def _text(value: str, *, variables: bool) -> Template:
@@ -111,27 +123,27 @@ def _arn(value: str, *, variables: bool) -> Template:
     return parsed
 
 
-def _same(expected: Template, given: str, context: Context) -> bool | None:
+def _same(expected: Template, actual: str, context: Context) -> bool | None:
     text = expected.resolve(context)
-    return None if text is None else text == given
+    return None if text is None else text == actual
 
 
-def _same_any_case(expected: Template, given: str, context: Context) -> bool | None:
+def _same_any_case(expected: Template, actual: str, context: Context) -> bool | None:
     text = expected.resolve(context)
-    return None if text is None else text.casefold() == given.casefold()
+    return None if text is None else text.casefold() == actual.casefold()
 
 
-def _like(expected: Template, given: str, context: Context) -> bool | None:
+def _like(expected: Template, actual: str, context: Context) -> bool | None:
     pattern = expected.resolve(context)
-    return None if pattern is None else matches(pattern, given)
+    return None if pattern is None else matches(pattern, actual)
 
 
-def _like_arn(expected: Template, given: str, context: Context) -> bool | None:
-    """Each of the six parts by itself."""
+def _like_arn(expected: Template, actual: str, context: Context) -> bool | None:
+    """Match each of the six ARN parts separately."""
     pattern = expected.resolve(context)
     if pattern is None:
         return None
-    patterns, parts = pattern.split(":", ARN_PARTS - 1), given.split(":", ARN_PARTS - 1)
+    patterns, parts = pattern.split(":", ARN_PARTS - 1), actual.split(":", ARN_PARTS - 1)
     return len(patterns) == len(parts) and all(map(matches, patterns, parts))
 
 
@@ -142,11 +154,11 @@ def _number(value: str) -> Decimal:
 
 
 def _moment(value: str) -> Decimal:
-    """Seconds since 1970, of an ISO 8601 date or of such a number."""
+    """Parse an ISO 8601 date or a Unix timestamp into seconds since 1970."""
     if _NUMBER.match(value):
         return Decimal(value)
-    found = dt.datetime.fromisoformat(value)
-    since = (found if found.tzinfo else found.replace(tzinfo=dt.UTC)) - _EPOCH
+    parsed = dt.datetime.fromisoformat(value)
+    since = (parsed if parsed.tzinfo else parsed.replace(tzinfo=dt.UTC)) - _EPOCH
     return Decimal(since.days * 86_400 + since.seconds)
 
 
@@ -174,10 +186,10 @@ def _network(value: str) -> ipaddress.IPv4Network | ipaddress.IPv6Network:
 
 
 def _within(
-    network: ipaddress.IPv4Network | ipaddress.IPv6Network, given: str, _context: Context
+    network: ipaddress.IPv4Network | ipaddress.IPv6Network, actual: str, _context: Context
 ) -> bool | None:
     try:
-        address = ipaddress.ip_address(given)
+        address = ipaddress.ip_address(actual)
     except ValueError:
         return None
     mapped = address.ipv4_mapped if isinstance(address, ipaddress.IPv6Address) else None
@@ -185,7 +197,7 @@ def _within(
 
 
 def _plain(parse: Callable[[str], Any]) -> Parse:
-    """For values that have no variables."""
+    """Adapt a parser for values that cannot contain variables."""
 
     def read(value: str, *, variables: bool) -> Any:
         del variables
@@ -195,11 +207,11 @@ def _plain(parse: Callable[[str], Any]) -> Parse:
 
 
 def _by(parse: Callable[[str], Any], compare: Callable[[Any, Any], bool]) -> Compare:
-    """Read what the request says as the policy's value was read."""
+    """Return a comparison that parses the request value like the policy value."""
 
-    def decide(expected: Any, given: str, _context: Context) -> bool | None:
+    def decide(expected: Any, actual: str, _context: Context) -> bool | None:
         try:
-            return compare(parse(given), expected)
+            return compare(parse(actual), expected)
         except (ValueError, OverflowError):
             return None
 
@@ -207,7 +219,10 @@ def _by(parse: Callable[[str], Any], compare: Callable[[Any, Any], bool]) -> Com
 
 
 class Operator(NamedTuple):
-    """How values are read and compared. `negated`: the condition holds when none of them fits."""
+    """The parser and comparison of a condition operator.
+
+    If `negated`, the condition holds when no value matches.
+    """
 
     parse: Parse
     compare: Compare
@@ -248,11 +263,15 @@ def _operators() -> dict[str, Operator]:
 OPERATORS = _operators()
 
 
-# -- conditions ----------------------------------------------------------------------------------
+# -- Conditions -----------------------------------------------------------------------------------
 
 
 class Condition(NamedTuple):
-    """One key under one operator. `quantifier`: "", "ForAllValues" or "ForAnyValue". `lenient`: holds when the key is absent."""
+    """One condition key with its operator and values.
+
+    `quantifier` is "", "ForAllValues" or "ForAnyValue". If `lenient`, the condition holds when the
+    key is absent.
+    """
 
     operator: str
     key: str
@@ -261,31 +280,35 @@ class Condition(NamedTuple):
     lenient: bool = False
 
     def holds(self, context: Context) -> bool | None:
-        """Decide on what a request says; None when nobody can."""
-        given = context.get(self.key, ())
+        """Evaluate the condition for a request. Return None if it is undecidable."""
+        request_values = context.get(self.key, ())
         if self.operator == "Null":
-            return (not given) in self.values
+            return (not request_values) in self.values
         negated = OPERATORS[self.operator].negated
-        if not given:
+        if not request_values:
             if self.lenient or self.quantifier:
                 return self.lenient or self.quantifier == "ForAllValues"
             return negated
-        every = self.quantifier == "ForAllValues" or (negated and not self.quantifier)
-        return (all_of if every else any_of)(self._fits(text, context) for text in given)
+        require_all = self.quantifier == "ForAllValues" or (negated and not self.quantifier)
+        return (all_of if require_all else any_of)(
+            self._fits(text, context) for text in request_values
+        )
 
     def _fits(self, text: str, context: Context) -> bool | None:
-        """Decide on one of the request's values."""
+        """Evaluate the condition for one of the request's values."""
         if text == UNKNOWN or len(text) > TEXT_CHARS_MAX:
             return None
         chosen = OPERATORS[self.operator]
-        found = any_of(chosen.compare(value, text, context) for value in self.values)
-        return opposite(found) if chosen.negated else found
+        matched = any_of(chosen.compare(value, text, context) for value in self.values)
+        return opposite(matched) if chosen.negated else matched
 
 
 def condition(name: str, key: str, values: Sequence[str], *, variables: bool) -> Condition:
-    """Read one key of a statement's `Condition`; `name` is that of its operator.
+    """Parse one key of a statement's `Condition`, under the operator `name`.
 
-    Raises KeyError for an unknown operator and ValueError for a value that it cannot have.
+    Raises:
+        KeyError: The operator is unknown.
+        ValueError: A value is invalid for the operator.
     """
     quantifier, colon, rest = name.partition(":")
     if not colon:
@@ -306,12 +329,12 @@ def condition(name: str, key: str, values: Sequence[str], *, variables: bool) ->
 
 
 def is_fixed(value: Any) -> bool:
-    """Whether a value of a text operator stands for one text."""
+    """Return True if a string operator's value has no wildcards or variables."""
     return isinstance(value, Template) and not (ANY in value.widest or ONE in value.widest)
 
 
 def request_tag_conditions(encoded_tags: str) -> dict[str, tuple[str, ...]]:
-    """Return the condition values for the tags that a request sets, given as in `x-amz-tagging`."""
+    """Return the condition values for request tags in `x-amz-tagging` format."""
     tags = parse_qsl(encoded_tags, keep_blank_values=True)
     if not tags:
         return {}

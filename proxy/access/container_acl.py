@@ -1,8 +1,9 @@
-"""Container ACLs: cleaning what a client sends, and deciding who may pass. Pure.
+"""Swift container ACLs: normalization and evaluation. Pure.
 
-Syntax (OpenStack docs, "Access Control Lists"): comma-separated items; `.r:*`, `.r:host`, `.r:.domain`
-and `.r:-host` speak about the Referer header, `.rlistings` lets referrers list, everything else names a
-user, account or `account:user`, with `*` for any. Referrers make no sense for writing and are refused.
+An ACL is a comma-separated list (OpenStack docs, "Access Control Lists"). `.r:*`, `.r:host`,
+`.r:.domain` and `.r:-host` match the Referer header, and `.rlistings` lets referrers list the
+container. Any other item names a user, an account or `account:user`, with `*` as a wildcard.
+Referrer items are rejected in write ACLs.
 """
 
 from __future__ import annotations
@@ -13,16 +14,21 @@ from urllib.parse import urlsplit
 
 from proxy.caller import Identity
 
-READ, WRITE = "swift:read", "swift:write"  # attributes of a container
+READ, WRITE = "swift:read", "swift:write"  # Container attributes.
 DEFAULT_DOMAIN = "default"
-EVERYBODY = "*:*"  # whoever has a token
-# names that read like an id, a pair or a wildcard never grant: somebody could be named after another
+EVERYBODY = "*:*"  # Any caller with a token.
+# Names that look like an ID, a pair or a wildcard never grant access, because they could
+# impersonate another user.
 PLAIN = re.compile(r"(?![0-9a-f]{32}$)[^:*,]+")
 REFERRER_NAMES = frozenset({".r", ".ref", ".referer", ".referrer"})
 
 
 def clean(value: str, *, write: bool) -> str:
-    """Canonical form of an ACL header; raises ValueError with a message for the client."""
+    """Return the canonical form of an ACL header.
+
+    Raises:
+        ValueError: The header is invalid. The message is meant for the client.
+    """
     items: list[str] = []
     for raw in value.split(","):
         item = raw.strip()
@@ -52,7 +58,7 @@ def _clean_host(host: str, item: str) -> str:
 
 
 def referrer_allowed(referer: str, items: list[str]) -> bool:
-    """True when the last referrer item that matches the Referer's host grants access."""
+    """Return True if the last item that matches the Referer's host grants access."""
     allowed = False
     try:
         host = urlsplit(referer).hostname or "unknown"
@@ -71,7 +77,10 @@ def referrer_allowed(referer: str, items: list[str]) -> bool:
 
 
 def has_names(identity: Identity) -> bool:
-    """Whether a caller can be granted to by name: only inside the default domain names stand for one thing."""
+    """Return True if a caller can be granted access by name.
+
+    Names are unambiguous only in the default domain.
+    """
     verified = identity.verified
     return (
         verified is not None
@@ -80,11 +89,11 @@ def has_names(identity: Identity) -> bool:
 
 
 def groups_of(identity: Identity, *, named: bool, own: bool) -> frozenset[str]:
-    """What an ACL can call a caller.
+    """Return the ACL items that identify a caller, as in Swift's keystoneauth.
 
-    As Swift's keystoneauth: `project:user` by ids, with `*` for any of either; roles by name where the list is of their `own`
-    project, in which they have these. With `named` also by the names of project and user: when both and the account that grants
-    are of the default domain.
+    These are `project:user` pairs of IDs, with `*` for either part. If the ACL belongs to the
+    caller's project (`own`), role names are included. With `named`, project and user names are
+    included too. That requires both, and the granting account, to be in the default domain.
     """
     verified = identity.verified
     if verified is None:
@@ -108,7 +117,7 @@ def groups_of(identity: Identity, *, named: bool, own: bool) -> frozenset[str]:
 
 
 def is_public(acl: str) -> bool:
-    """Whether a list lets anybody pass who is not named."""
+    """Return True if an ACL grants access to callers that it does not name."""
     return any(
         item == EVERYBODY or (item.startswith(".r:") and not item.startswith(".r:-"))
         for item in acl.split(",")
@@ -123,9 +132,10 @@ def permits(
     listing: bool = False,
     ignore_public: bool = False,
 ) -> bool:
-    """Whether an ACL lets a caller pass whom it can call any of `groups`. `listing`: the request lists a container.
+    """Return True if an ACL admits a caller identified by any of `groups`.
 
-    `ignore_public`: only what is given to somebody by name counts.
+    `listing` means that the request lists a container. With `ignore_public`, only grants to named
+    callers count.
     """
     items = acl.split(",")
     if ignore_public:

@@ -1,10 +1,19 @@
-"""The decision whether somebody may do something to a bucket or an object. Pure.
+"""Authorization of requests on buckets and objects. Pure.
 
-In this order: what a statement of the policy denies is denied, except that the operators of the bucket's account can always see and
-replace the policy; those people may do what their roles allow; others need a statement of the policy or a grant of an access control
-list. An object that another account wrote is that account's: the bucket's owner may delete it, and reads it by a grant only. What
-cannot be read or decided is refused. Users and roles of IAM have their own policies where people have roles: what these deny is denied, what
-they allow is allowed in the account's own buckets, and in another's if that allows it as well.
+The rules apply in this order:
+
+- An explicit deny in the bucket policy wins, except that operators of the bucket's account can
+  always read and replace the policy.
+- Users of the bucket's account have the permissions of their roles.
+- Other callers need a policy statement or an ACL grant.
+
+An object written by another account belongs to that account. The bucket owner may delete it, but
+needs a grant to read it. Unreadable or undecidable rules deny access.
+
+IAM users and roles have identity policies instead of Keystone roles. A deny in those policies wins.
+An allow is sufficient in the account's own buckets; another account's bucket must allow the request
+as well.
+
 Reference: Amazon S3 User Guide, "How Amazon S3 authorizes a request".
 """
 
@@ -25,7 +34,7 @@ from proxy.access.public_access_block import block_of
 
 TAGS_ATTRIBUTE = "s3:tags"
 POLICY_ACTIONS = frozenset({"s3:GetBucketPolicy", "s3:PutBucketPolicy", "s3:DeleteBucketPolicy"})
-# what an object's owner decides on; all else is the bucket's
+# Actions that the object's owner controls. The bucket's owner controls all others.
 OF_OBJECT_OWNER = frozenset(acl.OF_OBJECT) | {
     "s3:GetObjectAttributes",
     "s3:GetObjectTorrent",
@@ -36,9 +45,10 @@ OF_UPLOADER = frozenset({"s3:AbortMultipartUpload", "s3:ListMultipartUploadParts
 
 
 class AccessRequest(NamedTuple):
-    """May `principal` do `action` (`s3:GetObject`) to `key` in a bucket of the account `owner`?
+    """A request by `principal` to perform `action` on `key` in a bucket of `owner`.
 
-    `context`: what else the request says, by condition key in lower case. `owner_number`: twelve digits that mean the owner as well.
+    `action` is a name such as `s3:GetObject`. `context` holds the request's other values, by
+    lower-case condition key. `owner_number` is the owner's twelve-digit account number.
     """
 
     principal: Principal
@@ -47,19 +57,20 @@ class AccessRequest(NamedTuple):
     bucket: str
     key: str = ""
     context: Mapping[str, Sequence[str]] = {}
-    permitted: bool = False  # by the principal's own policies, where there are any
+    # Whether the principal's identity policies, if any, allow the request.
+    permitted: bool = False
     owner_number: str = ""
 
     @property
     def own(self) -> bool:
-        """Whether the bucket is of the account that they work in."""
+        """Whether the principal's account owns the bucket. Always True for an administrator."""
         return self.principal.administrator or (
             bool(self.owner) and self.principal.account == self.owner
         )
 
     @property
     def by_role(self) -> bool:
-        """Whether they may do it where their account may."""
+        """Whether the principal may use its account's permission for this action."""
         principal = self.principal
         if principal.policies is not None:
             return self.permitted
@@ -71,7 +82,11 @@ class AccessRequest(NamedTuple):
 
 
 class AccessDecision(NamedTuple):
-    """`reason` names the statement, grant or rule that decided, for operators alone. `final`: nothing else may allow it."""
+    """The result of an authorization check.
+
+    `reason` names the deciding statement, grant or rule, and is shown only to operators. `final`
+    means that no other mechanism may allow the request.
+    """
 
     allowed: bool
     reason: str
@@ -79,7 +94,7 @@ class AccessDecision(NamedTuple):
 
 
 class _Finding(NamedTuple):
-    """A verdict, and whether it holds whatever the object is."""
+    """A decision, and whether it is independent of the object."""
 
     verdict: AccessDecision
     settled: bool = True
@@ -88,18 +103,21 @@ class _Finding(NamedTuple):
 def decide(
     question: AccessRequest, bucket: Mapping[str, str], object_: Mapping[str, str] | None = None
 ) -> AccessDecision:
-    """Decide on the attributes of both records; without `object_`, there is no object or it is about none.
+    """Decide a request from the attributes of the bucket and the object.
 
-    An upload that brings an access control list asks twice: for `s3:PutObject` with the object that it replaces, and for
-    `s3:PutObjectAcl` with the attributes that the new one will have.
+    `object_` is None if the object does not exist or the request involves none.
+
+    An upload with an ACL needs two decisions: `s3:PutObject` with the replaced object, and
+    `s3:PutObjectAcl` with the new object's attributes.
     """
     return _find(question, bucket, object_).verdict
 
 
 def needs_object(question: AccessRequest, bucket: Mapping[str, str]) -> bool:
-    """Whether the object's own list, owner or tags can change the answer, so that it has to be read before.
+    """Return True if the object's ACL, owner or tags can change the decision.
 
-    Never for a bucket's own people while no other account was ever allowed to write into it and no policy asks for tags.
+    The object must then be read first. This is never needed for users of the bucket's account,
+    unless another account was ever allowed to write or a policy uses tags.
     """
     return ACTIONS.get(question.action) == OBJECT and not _find(question, bucket, None).settled
 
@@ -129,35 +147,37 @@ def _find(
 def _by_person(
     question: AccessRequest, bucket: Mapping[str, str], object_: Mapping[str, str] | None
 ) -> _Finding:
-    """What the principal's own policies say, and then whoever else has a say."""
+    """Evaluate the principal's identity policies, then the bucket's rules."""
     context = _context(question, object_)
-    found = identity_policy.evaluate(
+    result = identity_policy.evaluate(
         question.principal, question.action, _target(question), context
     )
-    if found.denying:
-        text = f"{found.denying} of the caller's own policies denies it"
-        return _Finding(AccessDecision(False, text, final=True), not found.reads_tags)
-    if not found.permitted and (not question.own or len(question.principal.policies or ()) > 1):
+    if result.denying:
+        text = f"{result.denying} of the caller's own policies denies it"
+        return _Finding(AccessDecision(False, text, final=True), not result.reads_tags)
+    if not result.permitted and (not question.own or len(question.principal.policies or ()) > 1):
         text = "none of the caller's own policies allows it"
-        return _Finding(AccessDecision(False, text, final=True), not found.reads_tags)
-    finding = _by_bucket(question._replace(permitted=found.permitted), bucket, object_)
-    return finding._replace(settled=finding.settled and not found.reads_tags)
+        return _Finding(AccessDecision(False, text, final=True), not result.reads_tags)
+    finding = _by_bucket(question._replace(permitted=result.permitted), bucket, object_)
+    return finding._replace(settled=finding.settled and not result.reads_tags)
 
 
 def _by_bucket(
     question: AccessRequest, bucket: Mapping[str, str], object_: Mapping[str, str] | None
 ) -> _Finding:
-    """What the bucket's policy says, its owner and its access control lists."""
+    """Evaluate the bucket's policy, ownership and ACLs."""
     text = bucket.get(policy.ATTRIBUTE)
     if text is None:
         return _by_owner_or_grant(question, bucket, object_, None)
-    known = policy.parse(text, question.bucket, bucket.get(policy.PEOPLE_ATTRIBUTE, "{}"))
-    finding = _by_policy(question, bucket, object_, known)
-    return finding._replace(settled=finding.settled and not known.reads_tags(question.action))
+    bucket_policy = policy.parse(text, question.bucket, bucket.get(policy.PEOPLE_ATTRIBUTE, "{}"))
+    finding = _by_policy(question, bucket, object_, bucket_policy)
+    return finding._replace(
+        settled=finding.settled and not bucket_policy.reads_tags(question.action)
+    )
 
 
 def _target(question: AccessRequest) -> str:
-    """The resource as patterns below `arn:aws:s3:::` name it."""
+    """Return the resource name that follows `arn:aws:s3:::`."""
     is_of_object = ACTIONS[question.action] == OBJECT
     return f"{question.bucket}/{question.key}" if is_of_object else question.bucket
 
@@ -175,20 +195,20 @@ def _by_policy(
     question: AccessRequest,
     bucket: Mapping[str, str],
     object_: Mapping[str, str] | None,
-    known: Policy,
+    bucket_policy: Policy,
 ) -> _Finding:
-    """What a policy denies comes before all else."""
+    """Evaluate a bucket policy, checking explicit denies first."""
     context = _context(question, object_)
     target = _target(question)
-    denying = known.denying(question.principal, question.action, target, context)
+    denying = bucket_policy.denying(question.principal, question.action, target, context)
     if denying is not None and not _keeps_policy(question):
         return _Finding(
             AccessDecision(False, f"{denying.label} of the policy denies it", final=True)
         )
-    allowing = known.allowing(
+    allowing = bucket_policy.allowing(
         question.principal, question.action, target, context, by_role=question.by_role
     )
-    if not question.own and block_of(bucket).restrict_buckets and policy.is_public(known):
+    if not question.own and block_of(bucket).restrict_buckets and policy.is_public(bucket_policy):
         text = "the public access block closes a bucket with a public policy to other accounts"
         return _Finding(AccessDecision(False, text, final=True))
     label = None if allowing is None else allowing.label
@@ -201,7 +221,10 @@ def _by_owner_or_grant(
     object_: Mapping[str, str] | None,
     allowing: str | None,
 ) -> _Finding:
-    """`allowing` names the statement of the policy that allows it, if one does."""
+    """Decide by ownership, policy allow or ACL.
+
+    `allowing` is the label of the policy statement that allows the request, if any.
+    """
     action, principal = question.action, question.principal
     owners_say = action in OF_OBJECT_OWNER and not principal.administrator
     foreign = (
@@ -239,7 +262,7 @@ def _by_initiator(question: AccessRequest, upload: Mapping[str, str] | None) -> 
 def _by_grant(
     question: AccessRequest, bucket: Mapping[str, str], object_: Mapping[str, str] | None
 ) -> _Finding:
-    """What access control lists give, and what the owner of an object has without any."""
+    """Decide by ACL grants and the object owner's implicit permissions."""
     action, principal = question.action, question.principal
     holds = (
         object_ is not None
@@ -263,7 +286,7 @@ def _by_grant(
     grant = _grant(question, grants, acl.OF_BUCKET[action], ignore_public=ignore_public)
     if grant is None or ACTIONS[action] != OBJECT:
         return _granted(grant, "bucket", settled=True)
-    # WRITE makes new objects; those that exist are changed by their owners alone
+    # WRITE allows creating objects. Only their owners may change existing objects.
     if holds or (object_ is None and action == "s3:PutObject"):
         return _granted(grant, "bucket", settled=False)
     text = "a grant to write into the bucket reaches new objects and the caller's own"
@@ -279,18 +302,18 @@ def _grant(
     return None
 
 
-def _granted(grant: acl.Grant | None, whose: str, *, settled: bool) -> _Finding:
+def _granted(grant: acl.Grant | None, resource_type: str, *, settled: bool) -> _Finding:
     if grant is None:
         return _Finding(AccessDecision(False, "no statement and no grant allows it"), settled)
-    text = f"the {whose}'s access control list grants {grant.permission} to {grant.grantee}"
+    text = f"the {resource_type}'s access control list grants {grant.permission} to {grant.grantee}"
     return _Finding(AccessDecision(True, text), settled)
 
 
 def context_of(principal: Principal) -> dict[str, Sequence[str]]:
-    """What conditions may ask about a caller."""
+    """Return the condition values that describe a principal."""
     name = "" if principal.role else principal.user
     if principal.policies is not None:
-        name = name.rpartition("/")[2]  # the path before it is part of the ARN alone
+        name = name.rpartition("/")[2]  # The path before the name belongs only in the ARN.
     return {
         "aws:principalarn": principal.arns,
         "aws:principalaccount": principal.accounts,
@@ -302,7 +325,10 @@ def context_of(principal: Principal) -> dict[str, Sequence[str]]:
 def _context(
     question: AccessRequest, object_: Mapping[str, str] | None
 ) -> Mapping[str, Sequence[str]]:
-    """All that conditions may ask for. What is known of the caller and the object is never taken from the request."""
+    """Return all condition values.
+
+    Values that describe the caller and the object are never taken from the request.
+    """
     principal = question.principal
     context = {**question.context, **context_of(principal)}
     names = (project_of(question.owner), question.owner_number)

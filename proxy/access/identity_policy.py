@@ -1,4 +1,4 @@
-"""What users and roles of IAM may do by their own policies, and who may assume a role. Pure.
+"""Evaluation of IAM identity policies and role trust policies. Pure.
 
 Reference: IAM User Guide, "Policy evaluation logic", "Cross-account policy evaluation logic".
 """
@@ -15,23 +15,33 @@ from proxy.access.pattern import Context
 from proxy.access.policy import Policy, check_cost, parse_identity
 from proxy.access.principal import Principal
 
-CHARS_MAX = 128 * KIB  # of all policies that somebody has: each request asks all of them
+# Limit for all of a principal's policies together, because every request evaluates them all.
+CHARS_MAX = 128 * KIB
 
 
 @lru_cache(maxsize=256)
 def joined(texts: tuple[str, ...]) -> Policy:
-    """All policies of somebody as one. Raises Refused for one that cannot be read, and for more than a request can be held up by."""
+    """Parse a principal's policies and combine them into one.
+
+    Raises:
+        Refused: A policy is malformed, or the policies are too large or costly to evaluate.
+    """
     if sum(map(len, texts)) > CHARS_MAX:
         raise Refused("LimitExceeded", f"Policies may have {CHARS_MAX} characters together.")
-    policy = Policy(tuple(one for text in texts for one in parse_identity(text).statements))
+    policy = Policy(
+        tuple(statement for text in texts for statement in parse_identity(text).statements)
+    )
     check_cost(policy)
     return policy
 
 
 class IdentityPolicyResult(NamedTuple):
-    """What somebody's policies say of one request. `denying` names the statement that forbids it.
+    """The result of evaluating a principal's identity policies for one request.
 
-    `permitted`: every group of them allows it. `reads_tags`: the answer depends on the tags of the object.
+    Attributes:
+        permitted: Every group of policies allows the request.
+        denying: Label of the statement that denies it, if any.
+        reads_tags: The result depends on the object's tags.
     """
 
     permitted: bool
@@ -42,7 +52,11 @@ class IdentityPolicyResult(NamedTuple):
 def evaluate(
     principal: Principal, action: str, resource: str, context: Context
 ) -> IdentityPolicyResult:
-    """Ask the policies of a principal who has some. Raises Refused for one that cannot be read."""
+    """Evaluate the identity policies of a principal that has some.
+
+    Raises:
+        Refused: A policy is malformed.
+    """
     assert principal.policies is not None
     permitted, reads_tags = True, False
     for texts in principal.policies:
@@ -61,18 +75,21 @@ def evaluate(
 def may_assume(
     principal: Principal, role: str, owner: str, trusted: Policy, context: Context
 ) -> bool:
-    """Whether somebody may assume the role with this ARN, of the account `owner`, by what `trusted`, its policy, says of whom it trusts.
+    """Return True if a principal may assume the role with ARN `role`.
 
-    In their own account it is enough to be named there; who is only of an account that is named, or comes from another, also needs the
-    permission of their own. People who work in their account with a role of the identity service have it.
+    `owner` is the role's account, and `trusted` is its trust policy. Within the same account, being
+    named in the trust policy is sufficient. A principal trusted only through its account, or from
+    another account, also needs its own permission. Users with a Keystone operator role have that
+    permission.
     """
     permitted = principal.operator
     if principal.policies is not None:
         personal = evaluate(principal, ASSUME_ROLE, role, context)
         if personal.denying or (len(principal.policies) > 1 and not personal.permitted):
-            return False  # a session with a policy of its own does nothing that this does not allow
+            # A session with a session policy is limited to the actions that this policy allows.
+            return False
         permitted = personal.permitted
     if trusted.denying(principal, ASSUME_ROLE, role, context) is not None:
         return False
-    named = trusted.allowing(principal, ASSUME_ROLE, role, context, by_role=permitted)
-    return named is not None and (permitted or principal.account == owner)
+    allowing = trusted.allowing(principal, ASSUME_ROLE, role, context, by_role=permitted)
+    return allowing is not None and (permitted or principal.account == owner)

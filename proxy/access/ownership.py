@@ -1,6 +1,7 @@
-"""Object ownership: whether a bucket has access control lists, and whose an object is that another account writes. Pure.
+"""Object ownership: whether ACLs apply, and the owner of cross-account writes. Pure.
 
-Reference: Amazon S3 User Guide, "Controlling ownership of objects and disabling ACLs for your bucket".
+Reference: Amazon S3 User Guide, "Controlling ownership of objects and disabling ACLs for your
+bucket".
 """
 
 from __future__ import annotations
@@ -10,10 +11,12 @@ from collections.abc import Mapping
 from proxy.access.principal import Principal
 
 ATTRIBUTE = "s3:ownership"
-OWNER_ATTRIBUTE = "s3:owner"  # of objects: the account that has it, when that is not the bucket's
-INITIATOR_ATTRIBUTE = "s3:upload-initiator"  # of multipart uploads: the account that started it
+OWNER_ATTRIBUTE = "s3:owner"  # On objects: the owning account, if it is not the bucket's.
+# On multipart uploads: the account that started the upload.
+INITIATOR_ATTRIBUTE = "s3:upload-initiator"
 FOREIGN_ATTRIBUTE = (
-    "s3:foreign-writes"  # of buckets: set for good once another account may have written into it
+    # On buckets: set permanently once another account may have written objects.
+    "s3:foreign-writes"
 )
 ENFORCED = "BucketOwnerEnforced"
 PREFERRED = "BucketOwnerPreferred"
@@ -22,25 +25,26 @@ SETTINGS = frozenset({ENFORCED, PREFERRED, WRITER})
 
 
 def setting_of(bucket: Mapping[str, str]) -> str:
-    """The setting of a bucket by its attributes; one that nobody knows is the strictest."""
+    """Return a bucket's ownership setting. An unknown value counts as the strictest."""
     setting = bucket.get(ATTRIBUTE, WRITER)
     return setting if setting in SETTINGS else ENFORCED
 
 
 def has_acls(bucket: Mapping[str, str]) -> bool:
-    """Whether access control lists count in a bucket."""
+    """Return True if ACLs are enabled for a bucket."""
     return setting_of(bucket) != ENFORCED
 
 
 def owner_of(bucket: Mapping[str, str], owner: str, object_: Mapping[str, str]) -> str:
-    """The account that an object belongs to, `owner` being the bucket's."""
+    """Return the account that owns an object in a bucket of account `owner`."""
     return object_.get(OWNER_ATTRIBUTE, owner) if has_acls(bucket) else owner
 
 
 def initiator_of(owner: str, upload: Mapping[str, str]) -> str:
-    """Return the account that started a multipart upload in a bucket of the account `owner`.
+    """Return the account that started a multipart upload in a bucket of `owner`.
 
-    Anonymous uploads and those from earlier releases name no initiator; their owner is returned.
+    Anonymous uploads and uploads from earlier releases record no initiator, so their owner is
+    returned.
     """
     return upload.get(INITIATOR_ATTRIBUTE) or upload.get(OWNER_ATTRIBUTE, owner)
 
@@ -48,10 +52,10 @@ def initiator_of(owner: str, upload: Mapping[str, str]) -> str:
 def owner_of_new(
     principal: Principal, bucket: Mapping[str, str], owner: str, *, full_control: bool = False
 ) -> str:
-    """The account that will have what somebody writes into a bucket of `owner`.
+    """Return the account that will own an object written to a bucket of `owner`.
 
-    `full_control`: the request asks for `bucket-owner-full-control`. What nobody signed for belongs to the bucket's owner, and so
-    does what an administrator writes.
+    `full_control` means that the request sets `bucket-owner-full-control`. Anonymous and
+    administrator writes belong to the bucket's owner.
     """
     if not principal.account or principal.administrator or not has_acls(bucket):
         return owner

@@ -1,8 +1,8 @@
-"""Patterns of policies: `*` for any text, `?` for any character, `${key}` for what the request says. Pure.
+"""Policy patterns with `*` and `?` wildcards and `${key}` variables. Pure.
 
-Whoever may write a policy chooses the patterns, and whoever asks chooses the texts, so matching never goes back: its time is bounded
-by the product of both lengths in machine words. Patterns are ordinary strings in which two characters that no text can hold stand for
-the wildcards.
+Both patterns and matched strings come from untrusted clients, so matching never backtracks. Its
+time is bounded by the product of both lengths in machine words. A pattern is an ordinary string in
+which two otherwise impossible characters represent the wildcards.
 """
 
 from __future__ import annotations
@@ -12,7 +12,7 @@ from collections.abc import Mapping, Sequence
 from functools import lru_cache
 from typing import NamedTuple
 
-ANY = "\ud800"  # lone surrogates: no decoded text has any
+ANY = "\ud800"  # Lone surrogates, which no decoded string contains.
 ONE = "\ud801"
 RESOLVED_CHARS_MAX = 32_768
 _WILDCARDS = str.maketrans({"*": ANY, "?": ONE})
@@ -20,45 +20,49 @@ _SURROGATE = re.compile("[\ud800-\udfff]")
 _VARIABLE = re.compile(r"\$\{([^{}]*)\}")
 _DEFAULT = re.compile(r"\s*([^\s,']+)\s*(?:,\s*'([^']*)'\s*)?\Z")
 _SPECIAL = {"*": "*", "?": "?", "$": "$"}
-_SYNONYMS = frozenset({"aws:principalaccount", "aws:principalarn"})  # their values all say the same
+# Keys whose multiple values are all equivalent.
+_SYNONYMS = frozenset({"aws:principalaccount", "aws:principalarn"})
 
 Context = Mapping[str, Sequence[str]]
 
 
 def wildcards(text: str) -> str:
-    """A text of a policy as a pattern."""
+    """Convert a policy string with `*` and `?` into a pattern."""
     return text.translate(_WILDCARDS)
 
 
 class Variable(NamedTuple):
-    """`${key, 'default'}`; `key` in lower case."""
+    """A policy variable, `${key, 'default'}`, with `key` in lower case."""
 
     key: str
     default: str | None
 
 
 class Template(NamedTuple):
-    """A pattern whose variables are still open."""
+    """A pattern with unresolved variables."""
 
     parts: tuple[str | Variable, ...]
 
     def resolve(self, context: Context) -> str | None:
-        """The pattern for one request; None when a variable has no single value there, or too long a one."""
+        """Return the pattern for one request.
+
+        Return None if a variable has no single value or the result is too long.
+        """
         if len(self.parts) == 1 and isinstance(self.parts[0], str):
             return self.parts[0]
         filled = [part if isinstance(part, str) else _value(part, context) for part in self.parts]
         texts = [text for text in filled if text is not None]
-        whole = len(texts) == len(filled) and sum(map(len, texts)) <= RESOLVED_CHARS_MAX
-        return "".join(texts) if whole else None
+        is_valid = len(texts) == len(filled) and sum(map(len, texts)) <= RESOLVED_CHARS_MAX
+        return "".join(texts) if is_valid else None
 
     @property
     def variables(self) -> list[Variable]:
-        """Those that it has."""
+        """The variables in the template."""
         return [part for part in self.parts if isinstance(part, Variable)]
 
     @property
     def widest(self) -> str:
-        """The pattern that matches whatever this can match."""
+        """A pattern that matches every string that this template can match."""
         return "".join(part if isinstance(part, str) else ANY for part in self.parts)
 
 
@@ -72,24 +76,28 @@ def _value(variable: Variable, context: Context) -> str | None:
 
 
 def template(text: str, *, wild: bool, variables: bool) -> Template:
-    """Read a text of a policy. `wild`: it may hold wildcards. `variables`: and variables. Raises ValueError."""
+    """Parse a policy string, optionally with wildcards (`wild`) and `variables`.
+
+    Raises:
+        ValueError: A variable is malformed.
+    """
     parts: list[str | Variable] = []
     literal = ""
     end = 0
-    for found in _VARIABLE.finditer(text) if variables else ():
-        literal += _literal(text[end : found.start()], wild=wild)
-        end = found.end()
-        name = found[1]
+    for match in _VARIABLE.finditer(text) if variables else ():
+        literal += _literal(text[end : match.start()], wild=wild)
+        end = match.end()
+        name = match[1]
         if name in _SPECIAL:
             literal += _SPECIAL[name]
             continue
-        said = _DEFAULT.match(name)
-        if said is None:
-            raise ValueError(found[0])
+        variable_match = _DEFAULT.match(name)
+        if variable_match is None:
+            raise ValueError(match[0])
         if literal:
             parts.append(literal)
             literal = ""
-        parts.append(Variable(said[1].lower(), said[2]))
+        parts.append(Variable(variable_match[1].lower(), variable_match[2]))
     literal += _literal(text[end:], wild=wild)
     if variables and "${" in _VARIABLE.sub("", text):
         raise ValueError(text)
@@ -103,7 +111,7 @@ def _literal(text: str, *, wild: bool) -> str:
 
 
 def matches(pattern: str, text: str) -> bool:
-    """Whether the whole text fits."""
+    """Return True if the whole string matches the pattern."""
     if ONE in pattern:
         shortest = len(pattern) - pattern.count(ANY)
         return shortest <= len(text) and _accepts(pattern, text)
@@ -124,17 +132,24 @@ def matches(pattern: str, text: str) -> bool:
 
 @lru_cache(maxsize=128)
 def _accepts(pattern: str, text: str) -> bool:
-    """It takes long, and a request about a thousand keys asks the same of its circumstances for each."""
+    """Match with the automaton.
+
+    The result is cached because matching is slow, and a request for a thousand keys repeats the
+    same condition checks.
+    """
     return _Automaton.of(pattern).accepts(text)
 
 
 def continues(pattern: str, beginning: str) -> bool:
-    """Whether a longer text that begins so can fit."""
+    """Return True if a longer string that starts with `beginning` can match."""
     return _Automaton.of(pattern).continues(beginning)
 
 
 class _Automaton(NamedTuple):
-    """All ways to read a text at once. Bit n of a state: the first n characters of the pattern have been met."""
+    """A bit-parallel automaton that tracks all partial matches at once.
+
+    Bit n of a state means that the first n pattern characters have matched.
+    """
 
     length: int
     characters: Mapping[str, int]
@@ -158,14 +173,14 @@ class _Automaton(NamedTuple):
         return _Automaton(length, characters, anything, loops)
 
     def accepts(self, text: str) -> bool:
-        """Whether the whole text fits."""
+        """Return True if the whole string matches."""
         return bool(self._read(text) >> self.length & 1)
 
     def continues(self, beginning: str) -> bool:
-        """Whether a longer text that begins so can fit."""
+        """Return True if a longer string that starts with `beginning` can match."""
         states = self._read(beginning)
-        whole = 1 << self.length
-        return bool(states & (whole - 1)) or bool(states & whole & self.loops)
+        final_state = 1 << self.length
+        return bool(states & (final_state - 1)) or bool(states & final_state & self.loops)
 
     def _read(self, text: str) -> int:
         _, characters, anything, loops = self

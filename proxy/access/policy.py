@@ -1,10 +1,14 @@
-"""Policies of buckets, of users and of roles: read strictly, then asked whether a statement is about a request. Pure.
+"""Strict parsing and evaluation of bucket, user and role policies. Pure.
 
-What cannot be read is refused by name when it is given (`MalformedPolicy`), so a stored policy has no part without a meaning.
-Accounts are projects: `arn:aws:iam::<project id>:root`, `arn:aws:iam::<project id>:user/<name or id>`, where the twelve digits of IAM
-do as well. A grant to an account is used by
-its people as far as their roles go; a grant to a user, or to everybody, is theirs.
-Reference: IAM User Guide, "Grammar of the IAM JSON policy language"; Amazon S3 User Guide, "Bucket policies".
+An unsupported element is rejected by name on submission (`MalformedPolicy`), so every part of a
+stored policy has a meaning.
+
+Accounts are projects: `arn:aws:iam::<project id>:root` or `arn:aws:iam::<project id>:user/<name or
+id>`. The twelve-digit IAM account number may replace the project ID. Users may use a grant to their
+account only as far as their roles allow. A grant to a user or to `*` applies directly.
+
+Reference: IAM User Guide, "Grammar of the IAM JSON policy language"; Amazon S3 User Guide, "Bucket
+policies".
 """
 
 from __future__ import annotations
@@ -30,9 +34,11 @@ from proxy.access.principal import People, Principal, project_of
 from proxy.access.statement import Principals, Statement
 
 ATTRIBUTE = "s3:policy"
-PEOPLE_ATTRIBUTE = "s3:policy-people"  # who its names meant when it was given
+# The IDs that the policy's principal names resolved to on submission.
+PEOPLE_ATTRIBUTE = "s3:policy-people"
 POLICY_BYTES_MAX = 20 * KIB
-SINGLE_WILDCARDS_MAX = 20  # patterns with `?`: the slow ones, and a request may meet all of them
+# Limit for patterns with `?`. They are slow, and one request may evaluate all of them.
+SINGLE_WILDCARDS_MAX = 20
 VERSIONS = ("2008-10-17", "2012-10-17")
 ARN_OF_BUCKETS = "arn:aws:s3:::"
 _FIXED_KEYS = frozenset(
@@ -40,7 +46,7 @@ _FIXED_KEYS = frozenset(
         "aws:principalaccount", "aws:principalarn", "aws:userid", "s3:x-amz-server-side-encryption-aws-kms-key-id",
     }
 )  # fmt: skip
-NOBODY = "anonymous"  # the `aws:userid` of who has none
+NOBODY = "anonymous"  # The `aws:userid` of an anonymous caller.
 _FIXED_OPERATORS = frozenset(
     {"StringEquals", "StringEqualsIgnoreCase", "StringLike", "ArnEquals", "ArnLike"}
 )
@@ -58,28 +64,31 @@ _CANONICAL_ID = re.compile(r"[0-9a-f]{64}\Z")
 
 
 def malformed(message: str) -> Refused:
-    """The error of a policy that cannot be read."""
+    """Return a MalformedPolicy error with the given message."""
     return Refused("MalformedPolicy", message)
 
 
 class Policy(NamedTuple):
-    """A policy as it was read."""
+    """A parsed policy."""
 
     statements: tuple[Statement, ...]
 
     def denying(
         self, principal: Principal, action: str, resource: str, context: Context
     ) -> Statement | None:
-        """The statement that forbids it, if any; one that cannot be decided does."""
+        """Return the statement that denies the request, if any.
+
+        An undecidable deny statement counts as a match.
+        """
         for statement in self.statements:
             if statement.allows:
                 continue
-            who = statement.principals
+            principals = statement.principals
             if statement.but_principals:
-                meant = not who.spare(principal)
+                applies = not principals.spare(principal)
             else:
-                meant = who.name_person(principal) or who.name_account(principal)
-            if meant and statement.covers(action, resource, context) is not False:
+                applies = principals.name_person(principal) or principals.name_account(principal)
+            if applies and statement.covers(action, resource, context) is not False:
                 return statement
         return None
 
@@ -92,37 +101,46 @@ class Policy(NamedTuple):
         *,
         by_role: bool,
     ) -> Statement | None:
-        """The statement that allows it, if any. `by_role`: what is given to the account is theirs to use."""
+        """Return the statement that allows the request, if any.
+
+        `by_role` means that the principal may use grants made to its account.
+        """
         for statement in self.statements:
-            who = statement.principals
+            principals = statement.principals
             if (
                 statement.allows
-                and (who.name_person(principal) or (by_role and who.name_account(principal)))
+                and (
+                    principals.name_person(principal)
+                    or (by_role and principals.name_account(principal))
+                )
                 and statement.covers(action, resource, context)
             ):
                 return statement
         return None
 
     def reads_tags(self, action: str) -> bool:
-        """Whether any statement needs to know the object's tags for this action."""
+        """Return True if any statement needs the object's tags for this action."""
         return any(statement.reads_tags(action) for statement in self.statements)
 
     def allows_others(self, actions: Iterable[str], owner: str) -> bool:
-        """Whether it may let anybody outside of the owner's account do any of this."""
-        wanted = frozenset(actions)
+        """Return True if any of `actions` may be allowed outside the owner's account."""
+        action_set = frozenset(actions)
         return any(
             statement.allows
-            and not wanted.isdisjoint(statement.actions)
+            and not action_set.isdisjoint(statement.actions)
             and statement.principals.name_others(owner)
             for statement in self.statements
         )
 
 
-# -- public policies -----------------------------------------------------------------------------
+# -- Public policies ------------------------------------------------------------------------------
 
 
 def is_public(policy: Policy) -> bool:
-    """Whether it gives anybody access who is not named, by a fixed value of one of the documented keys."""
+    """Return True if a policy grants access to unnamed principals.
+
+    A statement is not public if it requires a fixed value for one of the documented keys.
+    """
     return any(
         statement.allows
         and (statement.principals.everybody or statement.principals.federated)
@@ -131,31 +149,34 @@ def is_public(policy: Policy) -> bool:
     )
 
 
-def _narrows(one: Condition) -> bool:
-    if one.lenient or one.quantifier == "ForAllValues":
-        return False  # it holds as well when the request says nothing
-    if one.operator == "IpAddress":
-        return one.key == "aws:sourceip" and not any(map(_is_broad, one.values))
+def _narrows(clause: Condition) -> bool:
+    if clause.lenient or clause.quantifier == "ForAllValues":
+        return False  # The condition also holds when the request has no value.
+    if clause.operator == "IpAddress":
+        return clause.key == "aws:sourceip" and not any(map(_is_broad, clause.values))
     return (
-        one.key in _FIXED_KEYS
-        and one.operator in _FIXED_OPERATORS
-        and all(map(condition.is_fixed, one.values))
-        and not (one.key == "aws:userid" and any(value.widest == NOBODY for value in one.values))
+        clause.key in _FIXED_KEYS
+        and clause.operator in _FIXED_OPERATORS
+        and all(map(condition.is_fixed, clause.values))
+        and not (
+            clause.key == "aws:userid" and any(value.widest == NOBODY for value in clause.values)
+        )
     )
 
 
 def _is_broad(network: ipaddress.IPv4Network | ipaddress.IPv6Network) -> bool:
-    """Broader than /8 of IPv4 or /32 of IPv6."""
+    """Return True if a network is wider than /8 (IPv4) or /32 (IPv6)."""
     return network.prefixlen < (8 if network.version == 4 else 32)
 
 
-# -- reading -------------------------------------------------------------------------------------
+# -- Parsing --------------------------------------------------------------------------------------
 
 
 class _Subject(NamedTuple):
-    """What a policy belongs to, which leaves out what follows from that: a bucket, a person, or a role that others may assume.
+    """The resource that a policy is attached to: a bucket, an identity or a role.
 
-    `people`: whom it names by other words than their ids; who was given such a name later is not meant.
+    The subject determines which elements are implied and must be omitted. `people` maps principal
+    names to the IDs they had on submission, so a later holder of a name is not matched.
     """
 
     bucket: str = ""
@@ -169,19 +190,33 @@ _PERSON = _Subject(has_principal=False)
 
 @lru_cache(maxsize=256)
 def parse(text: str, bucket: str, people: str = "{}") -> Policy:
-    """Read the policy of a bucket; `people` as `people_of` found them, in JSON. Raises Refused("MalformedPolicy") with a message that names what is wrong."""
+    """Parse a bucket policy.
+
+    `people` is the result of `people_of` as JSON.
+
+    Raises:
+        Refused: MalformedPolicy, with a message that names the problem.
+    """
     return _parse(text, _Subject(bucket, people=json.loads(people)))
 
 
 @lru_cache(maxsize=1024)
 def parse_identity(text: str) -> Policy:
-    """Read a policy of a user, group or role, which says what they may do. Raises Refused("MalformedPolicy")."""
+    """Parse the identity policy of a user, group or role.
+
+    Raises:
+        Refused: The policy is invalid (MalformedPolicy).
+    """
     return _parse(text, _PERSON)
 
 
 @lru_cache(maxsize=256)
 def parse_trust(text: str, people: str = "{}") -> Policy:
-    """Read who may assume a role; `people` as for `parse`. Raises Refused("MalformedPolicy")."""
+    """Parse a role's trust policy, with `people` as for `parse`.
+
+    Raises:
+        Refused: The policy is invalid (MalformedPolicy).
+    """
     return _parse(text, _Subject(has_resource=False, people=json.loads(people)))
 
 
@@ -195,15 +230,15 @@ def _parse(text: str, subject: _Subject) -> Policy:
         raise malformed(f"The policy must contain a valid version string: {_shown(version)}")
     if not isinstance(document.get("Id", ""), str):
         raise malformed("Id must be a string.")
-    given = document.get("Statement")
-    statements = given if isinstance(given, list) else [given]
-    if not given:
+    element = document.get("Statement")
+    statements = element if isinstance(element, list) else [element]
+    if not element:
         raise malformed("Missing required field Statement")
     variables = version == VERSIONS[1]
     policy = Policy(
         tuple(
-            _statement(one, number, subject, variables=variables)
-            for number, one in enumerate(statements, 1)
+            _statement(raw_statement, number, subject, variables=variables)
+            for number, raw_statement in enumerate(statements, 1)
         )
     )
     check_cost(policy)
@@ -212,7 +247,7 @@ def _parse(text: str, subject: _Subject) -> Policy:
 
 def _json(text: str) -> dict[str, Any]:
     try:
-        msgspec.json.decode(text)  # the stricter of both
+        msgspec.json.decode(text)  # This is the stricter of the two parsers.
         document = json.loads(text, object_pairs_hook=_unique)
     except (ValueError, RecursionError):
         document = None
@@ -222,7 +257,7 @@ def _json(text: str) -> dict[str, Any]:
 
 
 def _unique(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
-    """An object whose names say one thing each: people and programs must read the same policy."""
+    """Build a JSON object and reject duplicate names, which could be read two ways."""
     result = dict(pairs)
     if len(result) < len(pairs):
         names = [name for name, _ in pairs]
@@ -232,39 +267,42 @@ def _unique(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
 
 
 def _shown(value: Any) -> str:
-    """A part of the policy in a message."""
+    """Truncate a policy value for use in an error message."""
     return str(value)[:200]
 
 
-def _check_fields(document: Mapping[str, Any], known: frozenset[str]) -> None:
+def _check_fields(document: Mapping[str, Any], allowed_fields: frozenset[str]) -> None:
     for name in document:
-        if name not in known:
+        if name not in allowed_fields:
             raise malformed(f"Unknown field {_shown(name)}")
 
 
-def _statement(given: Any, number: int, subject: _Subject, *, variables: bool) -> Statement:
-    if not isinstance(given, dict):
+def _statement(raw_statement: Any, number: int, subject: _Subject, *, variables: bool) -> Statement:
+    if not isinstance(raw_statement, dict):
         raise malformed("Statement must be an object or a list of objects.")
-    _check_fields(given, _STATEMENT_FIELDS)
-    name = given.get("Sid", "")
+    _check_fields(raw_statement, _STATEMENT_FIELDS)
+    name = raw_statement.get("Sid", "")
     if not isinstance(name, str):
         raise malformed("Sid must be a string.")
-    effect = given.get("Effect")
+    effect = raw_statement.get("Effect")
     if effect not in ("Allow", "Deny"):
         raise malformed(
             f"Invalid effect: {_shown(effect)}"
-            if "Effect" in given
+            if "Effect" in raw_statement
             else "Missing required field Effect"
         )
     principals, but_principals = _one_of(
-        given, "Principal", "*" if not subject.has_principal else None
+        raw_statement, "Principal", "*" if not subject.has_principal else None
     )
     if but_principals and effect == "Allow":
         raise malformed("Allow with NotPrincipal is not allowed.")
-    named, but_actions = _one_of(given, "Action")
-    resources, but_resources = _one_of(given, "Resource", "*" if not subject.has_resource else None)
+    action_names, but_actions = _one_of(raw_statement, "Action")
+    resources, but_resources = _one_of(
+        raw_statement, "Resource", "*" if not subject.has_resource else None
+    )
     patterns = tuple(
-        _resource(one, subject, variables=variables) for one in _texts(resources, "Resource")
+        _resource(resource_text, subject, variables=variables)
+        for resource_text in _texts(resources, "Resource")
     )
     kinds = {BUCKET, OBJECT} if but_resources and subject.bucket else _kinds(patterns, subject)
     statement = Statement(
@@ -272,37 +310,46 @@ def _statement(given: Any, number: int, subject: _Subject, *, variables: bool) -
         effect == "Allow",
         _principals(principals, subject.people),
         but_principals,
-        _actions(_texts(named, "Action"), kinds, but=but_actions),
+        _actions(_texts(action_names, "Action"), kinds, but=but_actions),
         patterns,
         but_resources,
-        _conditions(given.get("Condition", {}), variables=variables),
+        _conditions(raw_statement.get("Condition", {}), variables=variables),
     )
     uses_tags = any(key.startswith(condition.OBJECT_TAG) for key in statement.condition_keys())
     return statement._replace(uses_object_tags=uses_tags)
 
 
-def _one_of(given: Mapping[str, Any], name: str, implied: str | None = None) -> tuple[Any, bool]:
-    """The value of an element or of its opposite, and whether it was that. `implied`: what it always is, without being said."""
+def _one_of(
+    raw_statement: Mapping[str, Any], name: str, implied: str | None = None
+) -> tuple[Any, bool]:
+    """Return the value of an element or its `Not` form, and whether it is negated.
+
+    If `implied` is set, it is the value and the element must be absent.
+    """
     opposite = "Not" + name
     if implied is not None:
-        if name in given or opposite in given:
+        if name in raw_statement or opposite in raw_statement:
             raise malformed(f"Policy document should not specify a {name.lower()}.")
         return implied, False
-    if name in given and opposite in given:
+    if name in raw_statement and opposite in raw_statement:
         raise malformed(f"Statement cannot have both {name} and {opposite}")
-    if name not in given and opposite not in given:
+    if name not in raw_statement and opposite not in raw_statement:
         raise malformed(f"Missing required field {name}")
-    return (given[opposite], True) if opposite in given else (given[name], False)
+    return (
+        (raw_statement[opposite], True)
+        if opposite in raw_statement
+        else (raw_statement[name], False)
+    )
 
 
 def _texts(value: Any, name: str) -> list[str]:
     values = value if isinstance(value, list) else [value]
-    if not values or not all(isinstance(one, str) and one for one in values):
+    if not values or not all(isinstance(item, str) and item for item in values):
         raise malformed(f"Policy has invalid {name.lower()}")
     return values
 
 
-def _principals(value: Any, who: People) -> Principals:
+def _principals(value: Any, resolved_names: People) -> Principals:
     if value == "*":
         return Principals(everybody=True)
     if not isinstance(value, dict) or not value:
@@ -310,22 +357,22 @@ def _principals(value: Any, who: People) -> Principals:
     accounts, canonical_ids = set(), set()
     people: dict[str, set[tuple[str, str]]] = {"user": set(), "role": set()}
     everybody = False
-    for kind, given in value.items():
+    for kind, entries in value.items():
         if kind not in _PRINCIPAL_TYPES:
             raise malformed(f"Invalid principal in policy: {_shown(kind)}")
-        for text in _texts(given, "Principal"):
+        for text in _texts(entries, "Principal"):
             if text != "*" and ("*" in text or "?" in text):
                 raise malformed(f"Invalid principal in policy: {_shown(text)}")
-            found = _PRINCIPAL_ARN.match(text)
+            match = _PRINCIPAL_ARN.match(text)
             if kind == "CanonicalUser" and _CANONICAL_ID.match(text):
                 canonical_ids.add(text)
             elif kind == "AWS" and text == "*":
                 everybody = True
-            elif kind == "AWS" and found is not None and found[3] is not None:
-                names = who.get(text, (found[4],))
-                people[found[3]].update((project_of(found[1]), name) for name in names)
-            elif kind == "AWS" and (found is not None or _ACCOUNT.match(text)):
-                accounts.add(project_of(text if found is None else found[1]))
+            elif kind == "AWS" and match is not None and match[3] is not None:
+                names = resolved_names.get(text, (match[4],))
+                people[match[3]].update((project_of(match[1]), name) for name in names)
+            elif kind == "AWS" and (match is not None or _ACCOUNT.match(text)):
+                accounts.add(project_of(text if match is None else match[1]))
             elif kind in {"AWS", "CanonicalUser"} or text == "*":
                 raise malformed(f"Invalid principal in policy: {_shown(text)}")
     return Principals(
@@ -340,40 +387,56 @@ def _principals(value: Any, who: People) -> Principals:
 
 
 def principals_in(text: str) -> tuple[PrincipalName, ...]:
-    """All whom a policy names one by one, with `Principal` or `NotPrincipal`; it has been read before."""
-    given = json.loads(text)["Statement"]
-    found = dict.fromkeys(
-        one
-        for statement in (given if isinstance(given, list) else [given])
+    """Return the principals named in `Principal` or `NotPrincipal`, except `*`.
+
+    The policy must already have been validated.
+    """
+    element_value = json.loads(text)["Statement"]
+    unique_names = dict.fromkeys(
+        principal_text
+        for statement in (element_value if isinstance(element_value, list) else [element_value])
         for element in (statement.get("Principal"), statement.get("NotPrincipal"))
         if isinstance(element, dict) and "AWS" in element
-        for one in _texts(element["AWS"], "Principal")
-        if one != "*"
+        for principal_text in _texts(element["AWS"], "Principal")
+        if principal_text != "*"
     )
-    return tuple(map(_name_of, found))
+    return tuple(map(_name_of, unique_names))
 
 
 def _name_of(text: str) -> PrincipalName:
-    found = _PRINCIPAL_ARN.match(text)
-    if found is None:
+    match = _PRINCIPAL_ARN.match(text)
+    if match is None:
         return PrincipalName(text, project_of(text))
-    return PrincipalName(text, project_of(found[1]), found[3] or "", found[4] or "")
+    return PrincipalName(text, project_of(match[1]), match[3] or "", match[4] or "")
 
 
-def check_principals_exist(named: Iterable[PrincipalName], ids: People) -> None:
-    """Refuse a policy that names somebody who is nobody: what it denies them would be open. Raises Refused("MalformedPolicy")."""
-    for one in named:
-        if one.text not in ids:
-            raise malformed(f"Invalid principal in policy: {_shown(one.text)}")
+def check_principals_exist(principal_names: Iterable[PrincipalName], ids: People) -> None:
+    """Reject a policy that names an unknown principal.
+
+    A deny for that principal would have no effect.
+
+    Raises:
+        Refused: A principal does not exist (MalformedPolicy).
+    """
+    for principal_name in principal_names:
+        if principal_name.text not in ids:
+            raise malformed(f"Invalid principal in policy: {_shown(principal_name.text)}")
 
 
-def people_of(named: Iterable[PrincipalName], ids: People) -> dict[str, Sequence[str]]:
-    """Whom a policy names by other words than their ids: what has to be kept with it."""
-    return {one.text: ids[one.text] for one in named if one.kind and one.name not in ids[one.text]}
+def people_of(principal_names: Iterable[PrincipalName], ids: People) -> dict[str, Sequence[str]]:
+    """Return the IDs of principals that a policy names by name, to store with it."""
+    return {
+        principal_name.text: ids[principal_name.text]
+        for principal_name in principal_names
+        if principal_name.kind and principal_name.name not in ids[principal_name.text]
+    }
 
 
 def _resource(text: str, subject: _Subject, *, variables: bool) -> Template:
-    """A pattern below `arn:aws:s3:::`, which has to be able to mean the bucket or what is in it; for people also a role's whole name."""
+    """Parse a resource pattern that follows `arn:aws:s3:::`.
+
+    It must be able to match the bucket or its objects. Identity policies may also name a role ARN.
+    """
     path = text.removeprefix(ARN_OF_BUCKETS)
     is_role = not subject.bucket and _ROLE_ARN.match(text) is not None
     if path == text and text != "*" and not is_role:
@@ -389,7 +452,10 @@ def _resource(text: str, subject: _Subject, *, variables: bool) -> Template:
 
 
 def _kinds(patterns: Sequence[Template], subject: _Subject) -> set[str]:
-    """Whether they can mean the bucket, its objects, or both. People are not held to it: their policies are about many things."""
+    """Return the resource types that the patterns can match.
+
+    Identity policies are not restricted, because they cover many resources.
+    """
     bucket = subject.bucket
     if not bucket:
         return {SERVICE, BUCKET, OBJECT, ROLE} if subject.has_resource else {ROLE}
@@ -403,32 +469,32 @@ def _kinds(patterns: Sequence[Template], subject: _Subject) -> set[str]:
 
 
 def _actions(names: Sequence[str], kinds: set[str], *, but: bool) -> frozenset[str]:
-    named: frozenset[str] = frozenset()
+    matched_actions: frozenset[str] = frozenset()
     for name in names:
-        found = actions_like(name)
-        if not found:
+        matching = actions_like(name)
+        if not matching:
             raise malformed(f"Policy has invalid action: {_shown(name)}")
-        if not (but or any(NAMED[action] in kinds for action in found)):
+        if not (but or any(NAMED[action] in kinds for action in matching)):
             text = f"Action does not apply to any resource(s) in statement: {_shown(name)}"
             raise malformed(text)
-        named |= found
-    return frozenset(NAMED) - named if but else named
+        matched_actions |= matching
+    return frozenset(NAMED) - matched_actions if but else matched_actions
 
 
-def _conditions(given: Any, *, variables: bool) -> tuple[Condition, ...]:
-    if not isinstance(given, dict):
+def _conditions(element: Any, *, variables: bool) -> tuple[Condition, ...]:
+    if not isinstance(element, dict):
         raise malformed("Condition must be an object.")
     result = []
-    for name, keys in given.items():
+    for name, keys in element.items():
         if not isinstance(keys, dict):
             raise malformed(f"Invalid Condition type: {_shown(name)}")
         for key, value in keys.items():
             lower = key.lower()
             if not condition.is_key(lower):
                 raise malformed(f"Policy has an invalid condition key: {_shown(key)}")
-            texts = [_scalar(one, key) for one in (value if isinstance(value, list) else [value])]
+            texts = [_scalar(item, key) for item in (value if isinstance(value, list) else [value])]
             try:
-                one = condition.condition(name, lower, texts, variables=variables)
+                clause = condition.condition(name, lower, texts, variables=variables)
             except KeyError:
                 raise malformed(f"Invalid Condition type: {_shown(name)}") from None
             except ValueError:
@@ -436,9 +502,9 @@ def _conditions(given: Any, *, variables: bool) -> tuple[Condition, ...]:
                 raise malformed(text) from None
             if not texts:
                 raise malformed(f"Condition without a value: {_shown(key)}")
-            for pattern in one.values:
+            for pattern in clause.values:
                 _check_variables(pattern)
-            result.append(one)
+            result.append(clause)
     return tuple(result)
 
 
@@ -457,16 +523,18 @@ def _scalar(value: Any, key: str) -> str:
 
 
 def check_bucket_keys(policy: Policy) -> None:
-    """Reject the condition keys that no request to an existing bucket has a value for.
+    """Reject condition keys that no request to an existing bucket has a value for.
 
-    This runs on submission only, so stored policies stay readable.
-    Raises Refused("MalformedPolicy").
+    This check runs only on submission, so stored policies stay readable.
+
+    Raises:
+        Refused: The policy uses such a key (MalformedPolicy).
     """
     _reject_keys(policy, ("sts:", "s3:locationconstraint"))
 
 
 def check_trust_keys(policy: Policy) -> None:
-    """Reject the condition keys that AssumeRole has no value for; see `check_bucket_keys`."""
+    """Reject condition keys that AssumeRole has no value for. See `check_bucket_keys`."""
     _reject_keys(policy, ("s3:",))
 
 
@@ -478,13 +546,17 @@ def _reject_keys(policy: Policy, prefixes: tuple[str, ...]) -> None:
 
 
 def check_cost(policy: Policy) -> None:
-    """Whether a request may be made to meet all of it. Raises Refused("MalformedPolicy")."""
+    """Reject a policy that is too costly to evaluate for each request.
+
+    Raises:
+        Refused: It has too many patterns with `?` (MalformedPolicy).
+    """
     patterns = [
         pattern
         for statement in policy.statements
         for pattern in (
             *statement.resources,
-            *(value for one in statement.conditions for value in one.values),
+            *(value for clause in statement.conditions for value in clause.values),
         )
         if isinstance(pattern, Template) and ONE in pattern.widest
     ]

@@ -1,4 +1,4 @@
-"""Who asks for access, and the names that policies and access control lists know them by. Pure."""
+"""Principals, and the names that identify them in policies and ACLs. Pure."""
 
 from __future__ import annotations
 
@@ -9,16 +9,22 @@ from functools import lru_cache
 from typing import NamedTuple
 
 ACCOUNT_PREFIX = "AUTH_"
-People = Mapping[str, Sequence[str]]  # ids by the words of a policy; who is missing is nobody
+# Maps principal strings of a policy to IDs. A missing entry means that the principal does not
+# exist.
+People = Mapping[str, Sequence[str]]
 _PROJECT_ID = re.compile(r"[0-9a-f]{32}\Z")
 
 
 class Principal(NamedTuple):
-    """Who asks. `account` is a storage account (`AUTH_<project id>`), "" for nobody.
+    """The caller of a request.
 
-    `operator`: may do everything in their own account. `reader`: may read everything there. `administrator`: owns every account.
-    `policies`: of users and roles of IAM, who may do what each group of these documents allows; None for people with roles of the
-    identity service. `role`: which they have assumed; `user` is then `ROLE/SESSION`. `number`: twelve digits that mean their account.
+    `account` is a storage account (`AUTH_<project id>`), or "" if anonymous, and `number` is its
+    twelve-digit account number. An `operator` has full access to that account, and a `reader` has
+    read access. An `administrator` owns every account.
+
+    For IAM users and roles, `policies` holds groups of policy documents, and every group must allow
+    an action. It is None for users with Keystone roles. `role` is the assumed role, in which case
+    `user` is `ROLE/SESSION`.
     """
 
     account: str = ""
@@ -33,12 +39,12 @@ class Principal(NamedTuple):
 
     @property
     def anonymous(self) -> bool:
-        """Nobody has proven who they are."""
+        """Whether the caller is unauthenticated."""
         return not (self.account or self.user_id or self.administrator)
 
     @property
     def accounts(self) -> tuple[str, ...]:
-        """What policies call the account."""
+        """The identifiers of the account in policies."""
         if not self.account:
             return ()
         project = project_of(self.account)
@@ -46,9 +52,9 @@ class Principal(NamedTuple):
 
     @property
     def arns(self) -> tuple[str, ...]:
-        """The names in policies, none for nobody."""
+        """The principal's ARNs, which are empty for an anonymous caller."""
         name = f"role/{self.role}" if self.role else f"user/{self.user}"
-        return tuple(f"arn:aws:iam::{one}:{name}" for one in self.accounts)
+        return tuple(f"arn:aws:iam::{account_id}:{name}" for account_id in self.accounts)
 
 
 ANONYMOUS = Principal()
@@ -56,13 +62,13 @@ ANONYMOUS = Principal()
 
 @lru_cache(maxsize=1024)
 def canonical_id(account: str) -> str:
-    """The canonical user id of an account, 64 hexadecimal digits as S3's are."""
+    """Return an account's canonical user ID: 64 hexadecimal digits, as in S3."""
     return hashlib.sha256(b"owner:" + account.encode()).hexdigest()
 
 
 @lru_cache(maxsize=1024)
 def project_of(account: str) -> str:
-    """The project id of an account, however it is written: with or without `AUTH_`, and with or without dashes."""
+    """Return an account's project ID, accepting an optional `AUTH_` and dashes."""
     project = account.removeprefix(ACCOUNT_PREFIX)
     compact = project.replace("-", "").lower()
     return compact if _PROJECT_ID.match(compact) else project

@@ -1,4 +1,4 @@
-"""The public access block: four switches that keep a bucket from becoming public, whatever policies and lists say. Pure.
+"""The public access block: four settings that override public policies and ACLs. Pure.
 
 Reference: Amazon S3 User Guide, "Blocking public access to your Amazon S3 storage".
 """
@@ -12,15 +12,15 @@ ATTRIBUTE = "s3:public-access-block"
 
 
 class PublicBlock(NamedTuple):
-    """The switches, in the order of Amazon's document."""
+    """The four settings, in the order of Amazon's configuration document."""
 
-    block_acls: bool = False  # a request that brings a public list is refused
-    ignore_acls: bool = False  # grants to everybody count for nothing
-    block_policy: bool = False  # a public policy is refused
-    restrict_buckets: bool = False  # with a public policy, only the owner's account gets in
+    block_acls: bool = False  # Reject requests that set a public ACL.
+    ignore_acls: bool = False  # Ignore public ACL grants.
+    block_policy: bool = False  # Reject public policies.
+    restrict_buckets: bool = False  # If the policy is public, admit only the owner's account.
 
     def encoded(self) -> str:
-        """The switches as one attribute."""
+        """Encode the settings as an attribute value."""
         return "".join("1" if switch else "0" for switch in self)
 
 
@@ -29,7 +29,7 @@ ALL = PublicBlock(block_acls=True, ignore_acls=True, block_policy=True, restrict
 
 
 def block_of(bucket: Mapping[str, str]) -> PublicBlock:
-    """The switches of a bucket by its attributes; all are on when they cannot be read."""
+    """Return a bucket's settings. If the attribute is unreadable, all are enabled."""
     text = bucket.get(ATTRIBUTE)
     if text is None:
         return OFF

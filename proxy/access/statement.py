@@ -1,4 +1,4 @@
-"""A statement of a policy: whom it names, and what on which resources under which circumstances. Pure."""
+"""Policy statements: principals, actions, resources and conditions. Pure."""
 
 from __future__ import annotations
 
@@ -14,32 +14,41 @@ _USER_ID = re.compile(r"[0-9a-f]{32}([0-9a-f]{32})?\Z")
 
 
 class Principals(NamedTuple):
-    """Whom a statement names. `accounts` are project ids, `users` pairs of a project id and a name or id."""
+    """The principals that a statement names.
+
+    `accounts` holds project IDs, and `users` holds pairs of a project ID and a user name or ID.
+    """
 
     everybody: bool = False
     accounts: frozenset[str] = frozenset()
     users: frozenset[tuple[str, str]] = frozenset()
     canonical_ids: frozenset[str] = frozenset()
-    services: bool = False  # of Amazon's, which never ask here
-    federated: bool = False  # likewise
-    roles: frozenset[tuple[str, str]] = frozenset()  # as `users`
+    services: bool = False  # Amazon service principals, which never make requests here.
+    federated: bool = False  # Federated principals, which never make requests here either.
+    roles: frozenset[tuple[str, str]] = frozenset()  # Same format as `users`.
 
     def name_person(self, principal: Principal) -> bool:
-        """Whether they name somebody as a person, or as one of everybody."""
+        """Return True if the principal is named individually or by `*`."""
         if self.everybody:
             return True
         if principal.role:
             names = {principal.role, principal.user_id}
-            return any((one, name) in self.roles for one in principal.accounts for name in names)
+            return any(
+                (account_id, name) in self.roles
+                for account_id in principal.accounts
+                for name in names
+            )
         if not self.users:
             return False
         names = {principal.user_id}
         if not _USER_ID.match(principal.user):
             names.add(principal.user)
-        return any((one, name) in self.users for one in principal.accounts for name in names)
+        return any(
+            (account_id, name) in self.users for account_id in principal.accounts for name in names
+        )
 
     def name_account(self, principal: Principal) -> bool:
-        """Whether they name the account that somebody works in."""
+        """Return True if the principal's account is named."""
         account = principal.account
         if not account:
             return False
@@ -48,19 +57,20 @@ class Principals(NamedTuple):
         )
 
     def spare(self, principal: Principal) -> bool:
-        """Whether somebody is excepted where these are the `NotPrincipal`.
+        """Return True if a principal is exempt when these form a `NotPrincipal`.
 
-        An account beside users of its own only completes their names, as Amazon asks for it.
+        An account listed together with its own users does not exempt the whole account. It only
+        completes their names, as Amazon requires.
         """
         if self.name_person(principal):
             return True
-        own = principal.accounts
+        account_ids = principal.accounts
         return self.name_account(principal) and all(
-            owner not in own for owner, _ in self.users | self.roles
+            owner not in account_ids for owner, _ in self.users | self.roles
         )
 
     def name_others(self, owner: str) -> bool:
-        """Whether they may name anybody outside of an account."""
+        """Return True if a principal outside the account `owner` may be named."""
         project = project_of(owner)
         return (
             self.everybody
@@ -71,42 +81,51 @@ class Principals(NamedTuple):
 
 
 class Statement(NamedTuple):
-    """One statement. `label` names it to a person. `but_*`: the elements say what it is not about."""
+    """One policy statement.
+
+    `label` identifies it in messages, and each `but_*` flag marks the `Not` form of an element.
+    """
 
     label: str
     allows: bool
     principals: Principals
     but_principals: bool
     actions: frozenset[str]
-    resources: tuple[Template, ...]  # below `arn:aws:s3:::`
+    resources: tuple[Template, ...]  # The part after `arn:aws:s3:::`.
     but_resources: bool
     conditions: tuple[Condition, ...]
-    uses_object_tags: bool = False  # derived from `condition_keys` when the policy is parsed
+    uses_object_tags: bool = False  # Derived from `condition_keys` when the policy is parsed.
 
     def covers(self, action: str, resource: str, context: Context) -> bool | None:
-        """Whether it is about this action on a bucket or on `bucket/key`, under these circumstances; None when nobody can say."""
+        """Return whether the statement matches an action, resource and context.
+
+        `resource` is a bucket or `bucket/key`. Return None if the match is undecidable.
+        """
         if action not in self.actions:
             return False
-        found = any_of(self._names(pattern, resource, context) for pattern in self.resources)
+        matched = any_of(self._names(pattern, resource, context) for pattern in self.resources)
         if self.but_resources:
-            found = opposite(found)
-        if found is False:
+            matched = opposite(matched)
+        if matched is False:
             return False
-        return all_of((found, all_of(one.holds(context) for one in self.conditions)))
+        return all_of((matched, all_of(clause.holds(context) for clause in self.conditions)))
 
     def _names(self, template: Template, resource: str, context: Context) -> bool | None:
-        """A variable without a value names nothing, and nothing that could be excepted either."""
+        """Match one resource pattern.
+
+        An unresolved variable matches nothing in `Resource` and is undecidable in `NotResource`.
+        """
         pattern = template.resolve(context)
         if pattern is None:
             return None if self.but_resources else False
         return matches(pattern, resource)
 
     def reads_tags(self, action: str) -> bool:
-        """Whether it needs to know the object's tags for this action."""
+        """Return True if the statement needs the object's tags for this action."""
         return action in self.actions and self.uses_object_tags
 
     def condition_keys(self) -> Iterator[str]:
-        """Yield the lower-case keys that the statement uses, in conditions or as variables."""
+        """Yield the lower-case keys that the statement uses in conditions or variables."""
         values: list[object] = [*self.resources]
         for entry in self.conditions:
             yield entry.key

@@ -1,1 +1,1 @@
-"""Encryption of stored bodies: a store over another one, so that no reader or writer above it needs to know."""
+"""Encryption of object bodies, as a store layer transparent to those above it."""

@@ -1,4 +1,4 @@
-"""What a container says of the encryption of new objects in it: S3's bucket encryption, kept with the container. Pure."""
+"""S3 default bucket encryption, stored as a container attribute. Pure."""
 
 from __future__ import annotations
 
@@ -14,9 +14,12 @@ ATTRIBUTE = "s3:encryption"
 
 
 class BucketEncryption(msgspec.Struct, frozen=True, omit_defaults=True):
-    """`algorithm` is AES256 or aws:kms; `key_id` as it was written; `blocks_customer_keys`: objects with a customer's key are refused.
+    """The default encryption settings of a bucket.
 
-    `blocks_none`: it says that nothing is refused, which is so without saying, but who said it looks for it.
+    `algorithm` is AES256 or aws:kms, and `key_id` is stored as the client sent it.
+    `blocks_customer_keys` rejects objects with a customer-provided key. `blocks_none` records that
+    the client explicitly blocked nothing. That is also the default, but the client expects to read
+    it back.
     """
 
     algorithm: str = AES256
@@ -27,7 +30,7 @@ class BucketEncryption(msgspec.Struct, frozen=True, omit_defaults=True):
 
     @property
     def method(self) -> Method:
-        """For a new object."""
+        """The encryption method for new objects."""
         return Method(self.algorithm, name_of(self.key_id), bucket_key=self.bucket_key)
 
 
@@ -35,7 +38,10 @@ _decode = msgspec.json.Decoder(BucketEncryption).decode
 
 
 def default_of(attributes: Mapping[str, str]) -> BucketEncryption | None:
-    """Of a container's attributes; None when it says nothing. Raises Corrupt."""
+    """Return a container's default encryption, or None if it has none.
+
+    Raise Corrupt if the attribute is unreadable.
+    """
     text = attributes.get(ATTRIBUTE)
     return None if text is None else _decoded(text)
 
@@ -49,5 +55,5 @@ def _decoded(text: str) -> BucketEncryption:
 
 
 def kept(default: BucketEncryption) -> str:
-    """The attribute."""
+    """Encode default encryption settings as an attribute value."""
     return msgspec.json.encode(default).decode()

@@ -1,8 +1,11 @@
-"""Bodies in chunks that are each encrypted and authenticated alone (AES-256-GCM), so that any range can be read. Pure.
+"""Chunked AES-256-GCM encryption of bodies, which allows range reads. Pure.
 
-A body is written as one sequence of chunks under a key of its own, made of the object's data key and a salt that is
-used once. The nonce of a chunk is its number, so no chunk can stand for another, of this body or of a different one. How long each
-sequence is, and which follows which, is what the `Layout` says; whoever keeps it has to authenticate it.
+Each chunk is encrypted and authenticated separately. A body is one sequence of chunks under its own
+key, derived from the object's data key and a single-use salt. A chunk's nonce is its number, so no
+chunk can replace another, in this body or any other.
+
+The `Layout` records the length and order of the sequences. The code that stores the layout must
+authenticate it.
 """
 
 from __future__ import annotations
@@ -29,42 +32,46 @@ _DOMAIN = b"ringstack body 1"
 
 
 def derive_cipher(key: bytes, domain: bytes, salt: bytes) -> AESGCM:
-    """A cipher of its own for one use of a key."""
+    """Derive a cipher for one use of a key, from a domain and a salt."""
     return AESGCM(hmac.digest(key, domain + salt, hashlib.sha256))
 
 
 def ciphertext_size(size: int) -> int:
-    """Bytes of a sequence that holds `size` bytes."""
+    """Return the stored size of a sequence with `size` bytes of plaintext."""
     return size + TAG_BYTES * -(-size // CHUNK_BYTES)
 
 
 class Body(NamedTuple):
-    """One body as it was written: `size` in bytes of plain text."""
+    """One encrypted sequence: its salt and its plaintext `size` in bytes."""
 
     salt: bytes
     size: int
 
 
 class Layout(msgspec.Struct, array_like=True, frozen=True):
-    """The sequences of an object, in order. `runs` are (size, how many of it follow each other)."""
+    """The sequences of an object, in order.
+
+    `runs` holds (size, count) pairs for consecutive sequences of equal size.
+    """
 
     salts: bytes = b""
     runs: tuple[tuple[int, int], ...] = ()
 
     @property
     def size(self) -> int:
-        """Bytes of plain text."""
+        """Plaintext size in bytes."""
         return sum(size * count for size, count in self.runs)
 
     @property
     def sealed_size(self) -> int:
-        """Bytes that are stored."""
+        """Stored size in bytes."""
         return sum(ciphertext_size(size) * count for size, count in self.runs)
 
     def bodies(self, start: int, end: int) -> Iterator[tuple[Body, int, int]]:
-        """Those that have any of the plain text from `start` to `end`, and where each begins: in the text, and as it is stored.
+        """Yield the bodies that overlap the plaintext range from `start` to `end`.
 
-        Ten thousand parts cost no more than one where their sizes are equal.
+        Each item is (body, plaintext offset, stored offset). Ten thousand parts of equal size cost
+        no more than one.
         """
         number = begins = stored_at = 0
         for size, count in self.runs:
@@ -81,14 +88,14 @@ class Layout(msgspec.Struct, array_like=True, frozen=True):
 
 
 def layout_of(sequences: Sequence[Body]) -> Layout:
-    """The layout of some sequences."""
-    groups = itertools.groupby(one.size for one in sequences)
+    """Return the layout of the given sequences."""
+    groups = itertools.groupby(sequence.size for sequence in sequences)
     runs = tuple((size, sum(1 for _ in group)) for size, group in groups)
-    return Layout(b"".join(one.salt for one in sequences), runs)
+    return Layout(b"".join(sequence.salt for sequence in sequences), runs)
 
 
 class ChunkEncryptor:
-    """Encrypts one body. `feed` and `finish` give what is to be stored, in order."""
+    """Encryptor for one body. `feed` and `finish` return the ciphertext in order."""
 
     def __init__(self, data_key: bytes, salt: bytes) -> None:
         assert len(salt) == SALT_BYTES
@@ -97,14 +104,14 @@ class ChunkEncryptor:
         self._count = 0
 
     def feed(self, data: bytes) -> bytes:
-        """Every whole chunk that is there now."""
+        """Add plaintext and return the ciphertext of all complete chunks."""
         data = self._rest + data if self._rest else data
-        whole = len(data) - len(data) % CHUNK_BYTES
-        self._rest = data[whole:]
-        return self._sealed(memoryview(data)[:whole])
+        complete_bytes = len(data) - len(data) % CHUNK_BYTES
+        self._rest = data[complete_bytes:]
+        return self._sealed(memoryview(data)[:complete_bytes])
 
     def finish(self) -> bytes:
-        """The last chunk, if anything is left."""
+        """Return the ciphertext of the final partial chunk, if any."""
         rest, self._rest = self._rest, b""
         return self._sealed(memoryview(rest))
 
@@ -118,7 +125,7 @@ class ChunkEncryptor:
 
 
 class Piece(NamedTuple):
-    """One chunk to be read: `length` stored bytes, of whose plain text [start, end) is wanted."""
+    """One chunk to read: `length` stored bytes, for plaintext range [start, end)."""
 
     cipher: AESGCM
     number: int
@@ -127,7 +134,10 @@ class Piece(NamedTuple):
     end: int
 
     def opened(self, data: bytes | memoryview) -> bytes:
-        """The wanted bytes. Raises Corrupt when these are not the chunk's."""
+        """Decrypt the chunk and return the requested bytes.
+
+        Raise Corrupt if it fails authentication.
+        """
         try:
             plain = self.cipher.decrypt(self.number.to_bytes(NONCE_BYTES, "big"), data, None)
         except InvalidTag:
@@ -136,7 +146,7 @@ class Piece(NamedTuple):
 
 
 class Plan(NamedTuple):
-    """How to read a range: `length` stored bytes from `start` on, and the chunks in them."""
+    """A range read: `length` stored bytes from `start`, and the chunks in them."""
 
     start: int
     length: int
@@ -144,25 +154,25 @@ class Plan(NamedTuple):
 
 
 def plan(layout: Layout, data_key: bytes, start: int, length: int) -> Plan:
-    """What has to be read for bytes [start, start+length) of the plain text."""
+    """Return the read plan for plaintext bytes [start, start+length)."""
     first = last = 0
-    found: list[tuple[Body, int, int]] = []
-    for one, begins, stored_at in layout.bodies(start, start + length):
-        low, high = max(start - begins, 0), min(start + length - begins, one.size)
+    body_ranges: list[tuple[Body, int, int]] = []
+    for body, begins, stored_at in layout.bodies(start, start + length):
+        low, high = max(start - begins, 0), min(start + length - begins, body.size)
         end = -(-high // CHUNK_BYTES) * CHUNK_BYTES
-        if not found:
+        if not body_ranges:
             first = stored_at + ciphertext_size(low // CHUNK_BYTES * CHUNK_BYTES)
-        last = stored_at + ciphertext_size(min(end, one.size))
-        found.append((one, low, high))
-    return Plan(first, last - first, _pieces(data_key, found))
+        last = stored_at + ciphertext_size(min(end, body.size))
+        body_ranges.append((body, low, high))
+    return Plan(first, last - first, _pieces(data_key, body_ranges))
 
 
-def _pieces(data_key: bytes, found: Sequence[tuple[Body, int, int]]) -> Iterator[Piece]:
-    for one, low, high in found:
-        cipher = derive_cipher(data_key, _DOMAIN, one.salt)
+def _pieces(data_key: bytes, body_ranges: Sequence[tuple[Body, int, int]]) -> Iterator[Piece]:
+    for body, low, high in body_ranges:
+        cipher = derive_cipher(data_key, _DOMAIN, body.salt)
         for number in range(low // CHUNK_BYTES, -(-high // CHUNK_BYTES)):
             begins = number * CHUNK_BYTES
-            size = min(CHUNK_BYTES, one.size - begins)
+            size = min(CHUNK_BYTES, body.size - begins)
             yield Piece(
                 cipher,
                 number,

@@ -1,4 +1,4 @@
-"""One body on its way to the store: hashed and encrypted while it streams, in bounded memory."""
+"""Streaming hashing and encryption of one body, in bounded memory."""
 
 from __future__ import annotations
 
@@ -12,12 +12,12 @@ from proxy.encryption.chunks import Body, ChunkEncryptor, Layout, layout_of
 from proxy.encryption.envelope import DataKey
 from store.record import BodyDigest
 
-OFFLOAD_BYTES = 64 * KIB  # more is hashed and encrypted beside the event loop
+OFFLOAD_BYTES = 64 * KIB  # Larger inputs are hashed and encrypted off the event loop.
 BATCH_BYTES = 1 * MIB
 
 
 class EncryptingStream:
-    """`stream` is read once; the rest is known after it."""
+    """Single-use encryptor of a body. Its properties are valid after `stream` ends."""
 
     def __init__(self, env: Env, data_key: bytes, salt: bytes) -> None:
         self._env = env
@@ -29,21 +29,21 @@ class EncryptingStream:
 
     @property
     def key(self) -> DataKey:
-        """What opens it, once it is complete."""
+        """The data key and plaintext MD5, valid once the stream is complete."""
         return DataKey(self._data_key, self._md5.digest())
 
     @property
     def digest(self) -> BodyDigest:
-        """Of the plain text."""
+        """The size and MD5 of the plaintext."""
         return BodyDigest(self._size, self._md5.hexdigest())
 
     @property
     def layout(self) -> Layout:
-        """Of this body alone."""
+        """The layout of this single body."""
         return layout_of([Body(self._salt, self._size)] if self._size else [])
 
     async def stream(self, body: AsyncIterator[bytes]) -> AsyncIterator[bytes]:
-        """The encrypted body."""
+        """Yield the encrypted body."""
         batch: list[bytes] = []
         have = 0
         async for piece in body:

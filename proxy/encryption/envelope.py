@@ -1,8 +1,10 @@
-"""What the record of an encrypted object says of its encryption. Pure.
+"""The encryption envelope stored in an encrypted object's record. Pure.
 
-The data key is sealed by a master key together with the object's place, what encrypts it and its layout: a record that was moved to
-another name, or whose parts were exchanged or cut off, does not open. With a customer's key it is sealed by that first, so both keys
-are needed. Keys are never used directly, only what is derived of them with a random salt; so no nonce can repeat.
+A master key wraps the data key and binds it to the object's path, encryption method and layout.
+Unwrapping fails if the record was moved to another name, or its parts were swapped or truncated.
+With SSE-C, the customer key wraps the data key first, so both keys are needed.
+
+Keys are used only through derivation with a random salt, so no nonce can repeat.
 """
 
 from __future__ import annotations
@@ -19,32 +21,36 @@ from core.errors import Corrupt
 from proxy.encryption.chunks import DATA_KEY_BYTES, NONCE_BYTES, SALT_BYTES, Layout, derive_cipher
 from store.record import ObjectName
 
-ATTRIBUTE = "encryption:seal"  # of an object, and of an upload before there is one
-PART = "encryption:salt"  # of a part, in hexadecimal; its upload has the seal
+ATTRIBUTE = "encryption:seal"  # On an object, or on an upload before its object exists.
+PART = "encryption:salt"  # On a part, in hexadecimal. The part's upload has the envelope.
 AES256, KMS, CUSTOMER = "AES256", "aws:kms", "SSE-C"
 HIDDEN = b"attributes"
-_TELLING = "s3:checksum-"  # what such attributes begin with
+_TELLING = "s3:checksum-"  # Prefix of attributes that reveal information about the plaintext.
 _DOMAIN = b"ringstack seal 1"
-_NONCE = bytes(NONCE_BYTES)  # each derived key seals once
+# A fixed nonce is safe because each derived key encrypts only once.
+_NONCE = bytes(NONCE_BYTES)
 
 
 class Method(NamedTuple):
-    """What an object is to be encrypted with. `key_id`: of a KMS key, "" for the cluster's own."""
+    """An object's encryption method. `key_id` names a KMS key, or is "" for the cluster key."""
 
     kind: str
     key_id: str = ""
-    context: str = ""  # of KMS, base64 of JSON
+    context: str = ""  # KMS encryption context, as base64-encoded JSON.
     bucket_key: bool = False
     customer_key: bytes = b""
 
     @property
     def is_opaque(self) -> bool:
-        """S3 shows no MD5 of such objects."""
+        """Whether S3 hides the MD5 of objects encrypted with this method."""
         return self.kind != AES256
 
 
 class EncryptionEnvelope(msgspec.Struct, array_like=True, frozen=True):
-    """`master`: which master key has sealed `sealed`."""
+    """An object's wrapped data key and encryption parameters.
+
+    `master` identifies the master key version that wrapped `sealed`.
+    """
 
     kind: str
     key_id: str
@@ -53,27 +59,27 @@ class EncryptionEnvelope(msgspec.Struct, array_like=True, frozen=True):
     master: bytes
     sealed: bytes
     layout: Layout = Layout()
-    hidden: bytes = b""  # attributes that would tell something of the text
+    hidden: bytes = b""  # Attributes that would reveal information about the plaintext.
 
     @property
     def method(self) -> Method:
-        """What the object is encrypted with, but for a customer's key."""
+        """The object's encryption method, without any customer key."""
         return Method(self.kind, self.key_id, self.context, self.bucket_key)
 
     def bound(self, where: ObjectName) -> bytes:
-        """All that has to be as it was when the key was sealed."""
+        """Return the associated data that must be unchanged to unwrap the key."""
         return _encode((object_path(where), self.kind, self.key_id, self.context, self.layout))
 
 
 class DataKey(NamedTuple):
-    """The key of an object, and the MD5 of its plain text when that is known."""
+    """An object's data key, with the MD5 of its plaintext if known."""
 
     key: bytes
     md5: bytes = b""
 
     @property
     def packed(self) -> bytes:
-        """Both in one."""
+        """The key and the MD5, concatenated."""
         return self.key + self.md5
 
 
@@ -82,22 +88,26 @@ _decode = msgspec.msgpack.Decoder(EncryptionEnvelope).decode
 
 
 def data_key(packed: bytes) -> DataKey:
-    """The parts of `DataKey.packed`."""
+    """Split the output of `DataKey.packed` into a `DataKey`."""
     return DataKey(packed[:DATA_KEY_BYTES], packed[DATA_KEY_BYTES:])
 
 
 def object_path(where: ObjectName) -> tuple[str, str, str]:
-    """Account, container and name; records that are kept beside an object have more in theirs, after a NUL."""
+    """Return (account, container, name), without an auxiliary record's NUL suffix."""
     return where.account, where.container, where.name.partition("\0")[0]
 
 
 def seal_of(attributes: Mapping[str, str]) -> EncryptionEnvelope | None:
-    """The seal of a record, None when it is not encrypted. Raises Corrupt."""
+    """Return a record's encryption envelope, or None if it is not encrypted.
+
+    Raise Corrupt if the envelope is unreadable.
+    """
     text = attributes.get(ATTRIBUTE)
     return None if text is None else _decoded(text)
 
 
-@lru_cache(maxsize=32)  # one request looks several times, and that of ten thousand parts is long
+# One request decodes the envelope several times, and it is large with ten thousand parts.
+@lru_cache(maxsize=32)
 def _decoded(text: str) -> EncryptionEnvelope:
     try:
         return _decode(binascii.a2b_base64(text, strict_mode=True))
@@ -106,23 +116,23 @@ def _decoded(text: str) -> EncryptionEnvelope:
 
 
 def sensitive_attributes(attributes: Mapping[str, str]) -> dict[str, str]:
-    """Those by which somebody could see whether he has guessed a text."""
-    return {name: one for name, one in attributes.items() if name.startswith(_TELLING)}
+    """Return the attributes that would let a reader confirm a guessed plaintext."""
+    return {name: value for name, value in attributes.items() if name.startswith(_TELLING)}
 
 
 def attribute_of(seal: EncryptionEnvelope) -> str:
-    """The seal as an attribute."""
+    """Encode an envelope as an attribute value."""
     return binascii.b2a_base64(_encode(seal), newline=False).decode()
 
 
 def wrap(key: bytes, secret: bytes, bound: bytes, salt: bytes) -> bytes:
-    """Seal a secret by a key; `salt` is random and used for nothing else."""
+    """Encrypt a secret with a key. `salt` must be random and never reused."""
     assert len(salt) == SALT_BYTES
     return salt + derive_cipher(key, _DOMAIN, salt).encrypt(_NONCE, secret, bound)
 
 
 def unwrap(key: bytes, wrapped: bytes, bound: bytes) -> bytes | None:
-    """The secret; None when the key is another one, or anything was changed."""
+    """Decrypt a wrapped secret. Return None if the key is wrong or any input changed."""
     salt, rest = wrapped[:SALT_BYTES], wrapped[SALT_BYTES:]
     try:
         return derive_cipher(key, _DOMAIN, salt).decrypt(_NONCE, rest, bound)
@@ -130,11 +140,11 @@ def unwrap(key: bytes, wrapped: bytes, bound: bytes) -> bytes | None:
         return None
 
 
-DEFAULT = "default"  # the KMS key of those who name none: the cluster's own
+DEFAULT = "default"  # The KMS key used when none is named, which is the cluster key.
 
 
 def name_of(key_id: str) -> str:
-    """The name in a KMS key id: itself, an alias or an ARN of either; "" for the default key."""
+    """Extract the key name from a KMS key ID, alias or ARN. Return "" for the default key."""
     name = key_id.strip()
     if name.startswith("arn:") and name.count(":") >= 5:
         name = name.split(":", 5)[-1]

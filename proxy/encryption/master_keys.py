@@ -1,8 +1,10 @@
-"""Master keys: those of the cluster, in files that every node has, and named ones, which lie wrapped in the store.
+"""Master keys: cluster keys in files on every node, and named keys in the store.
 
-`DATA/keys/objects/N` are files as `core.auth.keyring` keeps them: the highest number seals, 0 comes next, all of them open. They go to
-nodes that join and never to a device. A named key (what S3 calls a KMS key) has versions, too: the last one seals. Without its master key an
-object cannot be read by anybody; so no rotation removes any.
+The files `DATA/keys/objects/N` follow the `core.auth.keyring` format. The highest number encrypts,
+0 is the next key, and all of them decrypt. They are copied to joining nodes, but never to a device.
+
+A named key (a KMS key in S3) is stored wrapped and also has versions, of which the last encrypts.
+An object is unreadable without its master key, so rotation never removes a version.
 """
 
 from __future__ import annotations
@@ -25,26 +27,32 @@ from store.record import Draft, ListQuery, ObjectName, ObjectRecord, StoredObjec
 
 KEY_BYTES = 32
 MARK_BYTES = 8
-KEPT_MAX = 100_000  # versions of the cluster's key: none is ever removed
-VERSIONS_MAX = 100  # of a named key
+KEPT_MAX = 100_000  # Limit for versions of the cluster key. None is ever removed.
+VERSIONS_MAX = 100  # Limit for versions of a named key.
 ACCOUNT, ROOM = ".encryption", "keys"
-REMEMBERED_US = 5_000_000  # so long a key that was disabled may still be used elsewhere
-NAMES_MAX = 1000  # remembered at a time
+# Cache lifetime. Other processes may use a disabled key for this long.
+REMEMBERED_US = 5_000_000
+NAMES_MAX = 1000  # Maximum number of cached keys.
 _NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]{0,127}\Z")
 
 
 class Keys(NamedTuple):
-    """Versions of one master key by their marks."""
+    """The versions of one master key, indexed by their marks (fingerprints)."""
 
     newest: bytes
     secrets: Mapping[bytes, bytes]
 
     def seal(self, secret: bytes, bound: bytes, salt: bytes) -> tuple[bytes, bytes]:
-        """The mark of the version that seals, and what it has sealed."""
+        """Wrap a secret with the newest version, and return its mark and the result."""
         return self.newest, wrap(self.secrets[self.newest], secret, bound, salt)
 
     def open(self, mark: bytes, sealed: bytes, bound: bytes) -> bytes:
-        """What was sealed. Raises Unavailable when this version is not here, Corrupt."""
+        """Unwrap a secret with the version that has `mark`.
+
+        Raises:
+            Unavailable: This machine lacks that version.
+            Corrupt: The wrapped secret does not verify.
+        """
         secret = self.secrets.get(mark)
         if secret is None:
             raise Unavailable(
@@ -58,32 +66,31 @@ class Keys(NamedTuple):
 
 
 def keys_of(secrets: list[bytes], newest: int = -1) -> Keys:
-    """Keys from their secrets."""
+    """Build `Keys` from secrets, where `newest` indexes the one that encrypts."""
     marks = [hashlib.sha256(b"mark" + secret).digest()[:MARK_BYTES] for secret in secrets]
     return Keys(marks[newest], dict(zip(marks, secrets, strict=True)))
 
 
 class MasterKeys(Protocol):
-    """Where the cluster's master keys are."""
+    """A source of the cluster's master keys."""
 
     def current(self) -> Keys:
-        """All versions. Raises Unavailable when there are none."""
+        """Return all versions. Raise Unavailable if there are none."""
         ...
 
 
 class FixedMasters:
-    """For tests and simulations: a key that is given."""
+    """Fixed master keys for tests and simulations."""
 
     def __init__(self, *secrets: bytes) -> None:
         self.secrets = list(secrets)
 
     def current(self) -> Keys:
-        """See the protocol."""
         return keys_of(self.secrets)
 
 
 class FileMasters:
-    """The files of a machine, read again when they change."""
+    """Master keys read from local files, and reloaded when the files change."""
 
     def __init__(self, directory: Path) -> None:
         self._directory = directory
@@ -91,11 +98,14 @@ class FileMasters:
         self._keys: Keys | None = None
 
     def current(self) -> Keys:
-        """See the protocol. Raises Corrupt for a file that holds no key or is open to others."""
-        seen = keyring.stamp(self._directory)
-        if seen != self._seen or self._keys is None:
+        """Return all versions.
+
+        Raise Corrupt if a file holds no key or is accessible to other users.
+        """
+        file_stamp = keyring.stamp(self._directory)
+        if file_stamp != self._seen or self._keys is None:
             self._keys = self._load()
-            self._seen = seen
+            self._seen = file_stamp
         return self._keys
 
     def _load(self) -> Keys:
@@ -107,14 +117,17 @@ class FileMasters:
             )
         return keys_of(
             [secrets[number] for number in sorted(secrets)]
-        )  # 0, which is to come, first
+        )  # Key 0, the next key, sorts first.
 
 
-# -- named keys ----------------------------------------------------------------------------------
+# -- Named keys -----------------------------------------------------------------------------------
 
 
 class NamedKey(msgspec.Struct, array_like=True, frozen=True):
-    """A key that has a name. `versions` are secrets, the newest last; times are microseconds since 1970."""
+    """A named key.
+
+    `versions` holds its secrets, newest last, and times are in microseconds since 1970.
+    """
 
     versions: tuple[bytes, ...]
     created_us: int
@@ -123,10 +136,10 @@ class NamedKey(msgspec.Struct, array_like=True, frozen=True):
 
 
 class NamedKeys(Protocol):
-    """Where named keys are: S3's KMS."""
+    """A source of named keys, equivalent to S3's KMS."""
 
     async def get(self, name: str) -> NamedKey:
-        """A key. Raises Refused("KMS.NotFoundException")."""
+        """Return a key, or raise Refused("KMS.NotFoundException")."""
         ...
 
 
@@ -141,7 +154,10 @@ _decode_key = msgspec.msgpack.Decoder(NamedKey).decode
 
 
 class StoredKeys:
-    """Named keys in a reserved account of the store, wrapped by the cluster's: every node knows them at once."""
+    """Named keys, wrapped by the cluster key and stored in a reserved account.
+
+    Every node can read them immediately.
+    """
 
     def __init__(self, store: Store, env: Env, masters: MasterKeys) -> None:
         self._store = store
@@ -150,11 +166,11 @@ class StoredKeys:
         self._known: dict[str, tuple[int, NamedKey]] = {}
 
     async def get(self, name: str) -> NamedKey:
-        """See the protocol; at most REMEMBERED_US old."""
+        """Return a key, from a cache that is at most REMEMBERED_US old."""
         now_us = self._env.wall_us()
-        known = self._known.get(name)
-        if known is not None and 0 <= now_us - known[0] < REMEMBERED_US:
-            return known[1]
+        cached = self._known.get(name)
+        if cached is not None and 0 <= now_us - cached[0] < REMEMBERED_US:
+            return cached[1]
         key = self._opened(name, await self._find(name))
         if len(self._known) >= NAMES_MAX:
             self._known.clear()
@@ -169,30 +185,35 @@ class StoredKeys:
         except NotFound:
             raise _absent(name) from None
 
-    def _opened(self, name: str, found: StoredObject) -> NamedKey:
+    def _opened(self, name: str, key_object: StoredObject) -> NamedKey:
         try:
-            kept = _decode_kept(found.inline)
-            opened = self._masters.current().open(kept.master, kept.sealed, _bound(name))
+            wrapped = _decode_kept(key_object.inline)
+            opened = self._masters.current().open(wrapped.master, wrapped.sealed, _bound(name))
             return _decode_key(opened)
         except msgspec.MsgspecError:
             raise Corrupt("BadKey", f"key {name!r} cannot be read") from None
 
     async def _write(self, name: str, key: NamedKey, old: StoredObject | None) -> NamedKey:
-        """Store a key if nobody else has changed it. Raises PreconditionFailed."""
+        """Store a key, or raise PreconditionFailed if it changed since `old` was read."""
         salt = self._env.random_bytes(SALT_BYTES)
-        kept = _Kept(*self._masters.current().seal(_encode(key), _bound(name), salt))
+        wrapped = _Kept(*self._masters.current().seal(_encode(key), _bound(name), salt))
         draft = Draft("application/octet-stream", {}, etag=self._env.random_bytes(16).hex())
 
         def check(record: ObjectRecord | None) -> None:
             if (record and record.etag) != (old and old.record.etag):
                 raise PreconditionFailed("KeyChanged", f"key {name!r} is there, or has changed")
 
-        await self._store.put_bytes(_where(name), _encode(kept), draft, check=check)
+        await self._store.put_bytes(_where(name), _encode(wrapped), draft, check=check)
         self._known.pop(name, None)
         return key
 
     async def create(self, name: str) -> NamedKey:
-        """A new random key. Raises Refused("BadName"), PreconditionFailed when there is one of that name."""
+        """Create a random key.
+
+        Raises:
+            Refused: The name is invalid (BadName).
+            PreconditionFailed: A key of that name exists.
+        """
         if not _NAME.match(name) or name == DEFAULT:
             raise Refused(
                 "BadName",
@@ -204,23 +225,35 @@ class StoredKeys:
         return await self._write(name, key, None)
 
     async def rotate(self, name: str) -> NamedKey:
-        """Another version, which seals from now on; the others still open. Raises Refused."""
-        found = await self._find(name)
-        key = self._opened(name, found)
+        """Add a version that encrypts from now on.
+
+        Older versions still decrypt.
+
+        Raises:
+            Refused: The key does not exist or has too many versions.
+        """
+        key_object = await self._find(name)
+        key = self._opened(name, key_object)
         if len(key.versions) >= VERSIONS_MAX:
             raise Refused("TooManyVersions", f"a key has at most {VERSIONS_MAX} versions")
         versions = (*key.versions, self._env.random_bytes(KEY_BYTES))
         new = msgspec.structs.replace(key, versions=versions, rotated_us=self._env.wall_us())
-        return await self._write(name, new, found)
+        return await self._write(name, new, key_object)
 
     async def enable(self, name: str, *, enabled: bool) -> NamedKey:
-        """Let a key be used, or not: neither for new objects nor to read old ones. Raises Refused."""
-        found = await self._find(name)
-        key = msgspec.structs.replace(self._opened(name, found), enabled=enabled)
-        return await self._write(name, key, found)
+        """Enable or disable a key.
+
+        A disabled key neither encrypts nor decrypts objects.
+
+        Raises:
+            Refused: The key does not exist.
+        """
+        key_object = await self._find(name)
+        key = msgspec.structs.replace(self._opened(name, key_object), enabled=enabled)
+        return await self._write(name, key, key_object)
 
     async def names(self) -> list[str]:
-        """All of them."""
+        """Return the names of all keys."""
         names: list[str] = []
         marker, truncated = "", True
         while truncated:

@@ -1,8 +1,11 @@
-"""A store whose bodies are encrypted: everything above it reads and writes plain text (implements `store.contract.Store`).
+"""A `store.contract.Store` wrapper that encrypts object bodies.
 
-What is encrypted, and with what, is asked for by a request (`for_request`) or by the container. Records tell sizes of the plain text, and
-what they were sealed with stays with them, whoever changes their metadata. A copy is never less protected than its source. Objects of a
-customer's key can be described, moved out of the way and deleted by all who may, but read only through a store that has the key.
+Layers above it read and write plaintext. The request (`for_request`) or the container selects the
+encryption method. Records report plaintext sizes and keep their envelope across metadata changes. A
+copy is never less protected than its source.
+
+Any authorized caller can inspect, move or delete an SSE-C object. Reading it requires a store view
+that has the customer key.
 """
 
 from __future__ import annotations
@@ -49,26 +52,29 @@ from store.record import (
     StoredObject,
 )
 
-RESERVED = "."  # begins accounts in which the cloud keeps notes of its own, without bodies
-NUMBER_BYTES = 2  # of a part, in its salt
+RESERVED = "."  # Prefix of the internal accounts, which hold system records without bodies.
+NUMBER_BYTES = 2  # Size of the part number at the start of a part's salt.
 
 
 class SseParameters(NamedTuple):
-    """What a request says of encryption. `read_key`: a customer's key for what it reads."""
+    """A request's encryption parameters. `read_key` is the customer key for reads."""
 
     method: Method | None = None
     read_key: bytes = b""
 
 
 class Part(NamedTuple):
-    """The part of an upload that a request brings."""
+    """The upload part that a request writes."""
 
     upload: StoredObject
     number: int
 
 
 class View(NamedTuple):
-    """Who looks at the store. `shows_md5`: entity tags are the MD5s of plain bodies, whatever encrypts them."""
+    """Per-request settings of the store.
+
+    If `shows_md5`, entity tags are plaintext MD5s for every encryption method.
+    """
 
     asked: SseParameters = SseParameters()
     part: Part | None = None
@@ -76,7 +82,11 @@ class View(NamedTuple):
 
 
 class EncryptedStore:
-    """`default`: what encrypts where neither request nor container say anything; None for nothing."""
+    """A store that encrypts and decrypts bodies.
+
+    `default` applies if neither the request nor the container selects a method; None means no
+    encryption.
+    """
 
     def __init__(
         self,
@@ -95,7 +105,7 @@ class EncryptedStore:
         self.default = default
         self._view = view
         self._asked, self._part, self._shows_md5 = view
-        # what has no body needs no help
+        # Operations without a body are delegated directly.
         self.get_account = store.get_account
         self.account_attributes = store.account_attributes
         self.update_account = store.update_account
@@ -120,7 +130,7 @@ class EncryptedStore:
         self.prune_versions = store.prune_versions
         self.policies = store.policies
 
-    # -- views ---------------------------------------------------------------------------------
+    # -- Views ------------------------------------------------------------------------------------
 
     def _seen(self, view: View) -> EncryptedStore:
         return EncryptedStore(
@@ -134,25 +144,30 @@ class EncryptedStore:
 
     @property
     def asked(self) -> SseParameters:
-        """What the request says for which this view was made."""
+        """The encryption parameters of this view's request."""
         return self._asked
 
     def with_opaque_tags(self) -> EncryptedStore:
-        """The same store as S3 shows it: entity tags are MD5s only where its documentation says so."""
+        """Return a view whose entity tags are MD5s only where S3 documents that."""
         return self._seen(self._view._replace(shows_md5=False))
 
-    def for_request(self, asked: SseParameters) -> EncryptedStore:
-        """The same store for one request."""
-        return self._seen(self._view._replace(asked=asked))
+    def for_request(self, parameters: SseParameters) -> EncryptedStore:
+        """Return a view with one request's encryption parameters."""
+        return self._seen(self._view._replace(asked=parameters))
 
     def for_part(self, upload: StoredObject, number: int) -> EncryptedStore:
-        """The same store for a part of an upload, which is encrypted like the upload."""
+        """Return a view for writing a part, which is encrypted like its upload."""
         return self._seen(self._view._replace(part=Part(upload, number)))
 
-    # -- keys ----------------------------------------------------------------------------------
+    # -- Keys -------------------------------------------------------------------------------------
 
     async def _keys(self, method: Method) -> Keys:
-        """The master keys of a method. Raises Refused("KMS..."), Unavailable."""
+        """Return the master keys for a method.
+
+        Raises:
+            Refused: The KMS key is missing or disabled.
+            Unavailable: The keys cannot be loaded.
+        """
         if method.kind != KMS or not method.key_id:
             return self._masters.current()
         key = await self._named_keys.get(method.key_id)
@@ -164,7 +179,10 @@ class EncryptedStore:
         return self._env.random_bytes(SALT_BYTES)
 
     def _secret_of(self, where: ObjectName, method: Method, key: DataKey) -> bytes:
-        """What a master key seals of an object's key."""
+        """Return the secret for the master key to wrap.
+
+        With SSE-C, this is the data key already wrapped by the customer key.
+        """
         if method.kind != CUSTOMER:
             return key.packed
         return envelope.wrap(method.customer_key, key.packed, _own(where), self._salt())
@@ -172,39 +190,44 @@ class EncryptedStore:
     def _sealed(
         self, keys: Keys, where: ObjectName, method: Method, secret: bytes, layout: Layout
     ) -> Callable[[Mapping[str, str]], dict[str, str]]:
-        """Makes the attributes that are stored of those that an object shall have."""
+        """Return a function that converts an object's attributes to their stored form."""
 
-        def attributes_of(wanted: Mapping[str, str]) -> dict[str, str]:
-            told = (method.kind, method.key_id, method.context, method.bucket_key)
-            new = EncryptionEnvelope(*told, b"", b"", layout)
+        def attributes_of(plain_attributes: Mapping[str, str]) -> dict[str, str]:
+            method_fields = (method.kind, method.key_id, method.context, method.bucket_key)
+            new = EncryptionEnvelope(*method_fields, b"", b"", layout)
             bound = new.bound(where)
             master, sealed = keys.seal(secret, bound, self._salt())
-            hidden = envelope.sensitive_attributes(wanted) if method.is_opaque else {}
-            kept = b""
+            hidden = envelope.sensitive_attributes(plain_attributes) if method.is_opaque else {}
+            wrapped_hidden = b""
             if hidden:
                 packed = msgspec.msgpack.encode(hidden)
-                _, kept = keys.seal(packed, bound + envelope.HIDDEN, self._salt())
-            new = msgspec.structs.replace(new, master=master, sealed=sealed, hidden=kept)
-            shown = {name: value for name, value in wanted.items() if name not in hidden}
-            return {**shown, envelope.ATTRIBUTE: envelope.attribute_of(new)}
+                _, wrapped_hidden = keys.seal(packed, bound + envelope.HIDDEN, self._salt())
+            new = msgspec.structs.replace(new, master=master, sealed=sealed, hidden=wrapped_hidden)
+            visible = {
+                name: value for name, value in plain_attributes.items() if name not in hidden
+            }
+            return {**visible, envelope.ATTRIBUTE: envelope.attribute_of(new)}
 
         return attributes_of
 
     async def _hidden(self, where: ObjectName, sealed: EncryptionEnvelope) -> dict[str, str]:
-        """Attributes that are told to those only who have the store's keys."""
+        """Decrypt the attributes that are hidden from readers without the store's keys."""
         keys = await self._keys(sealed.method)
         packed = keys.open(sealed.master, sealed.hidden, sealed.bound(where) + envelope.HIDDEN)
         return msgspec.msgpack.decode(packed, type=dict[str, str])
 
     async def _secret(self, where: ObjectName, sealed: EncryptionEnvelope) -> bytes:
-        """What the master key has sealed. Raises Corrupt, Refused, Unavailable."""
+        """Unwrap the envelope's secret. Raise Corrupt, Refused or Unavailable on failure."""
         keys = await self._keys(sealed.method)
         return keys.open(sealed.master, sealed.sealed, sealed.bound(where))
 
     async def _data_key(
         self, where: ObjectName, sealed: EncryptionEnvelope, customer_key: bytes
     ) -> DataKey:
-        """The key of an object. Raises Refused when it needs a customer's key and that is none or another."""
+        """Return an object's data key.
+
+        Raise Refused if a required customer key is missing or wrong.
+        """
         secret = await self._secret(where, sealed)
         if sealed.kind == CUSTOMER:
             if not customer_key:
@@ -215,87 +238,89 @@ class EncryptedStore:
             secret = opened
         return envelope.data_key(secret)
 
-    async def check_key(self, found: StoredObject) -> None:
-        """See that this request can read an object. Raises as `_data_key`."""
-        sealed = seal_of(found.record.attributes)
+    async def check_key(self, stored: StoredObject) -> None:
+        """Check that this request can decrypt an object, raising as `_data_key` does."""
+        sealed = seal_of(stored.record.attributes)
         if sealed is not None:
-            await self._data_key(found.where, sealed, self._asked.read_key)
+            await self._data_key(stored.where, sealed, self._asked.read_key)
 
     async def has_key_of(self, upload: StoredObject) -> bool:
-        """Return True if this request writes with the customer key of an SSE-C upload."""
+        """Return True if this request has the customer key of an SSE-C upload."""
         sealed, method = seal_of(upload.record.attributes), self._asked.method
         if sealed is None or method is None:
             return False
         secret = await self._secret(upload.where, sealed)
         return envelope.unwrap(method.customer_key, secret, _own(upload.where)) is not None
 
-    # -- reading -------------------------------------------------------------------------------
+    # -- Reading ----------------------------------------------------------------------------------
 
     async def get_object(
         self, where: ObjectName, *, version_id: bytes | None = None
     ) -> StoredObject:
-        """See the port."""
-        found = await self._store.get_object(where, version_id=version_id)
-        if envelope.ATTRIBUTE not in found.record.attributes:
-            return found
-        return await self._plain(found, is_read=self._shows_md5)
+        """Return an object, with its record describing the plaintext."""
+        stored = await self._store.get_object(where, version_id=version_id)
+        if envelope.ATTRIBUTE not in stored.record.attributes:
+            return stored
+        return await self._plain(stored, is_read=self._shows_md5)
 
     async def _plain(
-        self, found: StoredObject, key: DataKey | None = None, *, is_read: bool = False
+        self, stored: StoredObject, key: DataKey | None = None, *, is_read: bool = False
     ) -> StoredObject:
-        """An encrypted object as its readers see it. Without its key a small body is left out.
+        """Convert an encrypted object to its plaintext view.
 
-        `is_read`: raise when a key of ours may not be used, as its MD5 cannot be shown then.
+        If the key is unavailable, the inline body is omitted. With `is_read`, an unusable
+        server-side key raises instead, because the MD5 cannot be shown.
         """
-        sealed = seal_of(found.record.attributes)
+        sealed = seal_of(stored.record.attributes)
         assert sealed is not None
-        size, inline, etag = sealed.layout.size, b"", found.record.etag
+        size, inline, etag = sealed.layout.size, b"", stored.record.etag
         can_open = sealed.kind != CUSTOMER or bool(self._asked.read_key)
-        if key is None and can_open and (found.inline or sealed.hidden or self._shows_md5):
+        if key is None and can_open and (stored.inline or sealed.hidden or self._shows_md5):
             try:
-                key = await self._data_key(found.where, sealed, self._asked.read_key)
-            except Refused:  # a disabled or another key: reading will say so
+                key = await self._data_key(stored.where, sealed, self._asked.read_key)
+            except Refused:  # The key is disabled or wrong. A later read reports the error.
                 if is_read and sealed.kind != CUSTOMER:
                     raise
         if key is not None:
-            if found.inline:
+            if stored.inline:
                 plan = chunks.plan(sealed.layout, key.key, 0, size)
-                inline = b"".join(_opened_whole(plan.pieces, found.inline))
+                inline = b"".join(_opened_whole(plan.pieces, stored.inline))
             if self._shows_md5 and sealed.method.is_opaque and len(etag) == 2 * len(key.md5):
-                etag = key.md5.hex()  # tags of manifests and links are longer
-        attributes = found.record.attributes
+                etag = key.md5.hex()  # Entity tags of manifests and links are longer.
+        attributes = stored.record.attributes
         if sealed.hidden and key is not None:
-            attributes = {**attributes, **await self._hidden(found.where, sealed)}
+            attributes = {**attributes, **await self._hidden(stored.where, sealed)}
         record = msgspec.structs.replace(
-            found.record, body_size=size, etag=etag, attributes=attributes
+            stored.record, body_size=size, etag=etag, attributes=attributes
         )
-        return found._replace(record=record, inline=inline)
+        return stored._replace(record=record, inline=inline)
 
     def read(
-        self, found: StoredObject, start: int = 0, length: int | None = None
+        self, stored_object: StoredObject, start: int = 0, length: int | None = None
     ) -> AsyncIterator[bytes]:
-        """See the port. Raises Refused when this needs a customer's key."""
-        sealed = seal_of(found.record.attributes)
+        """Stream plaintext bytes. Raise Refused if a required customer key is missing."""
+        sealed = seal_of(stored_object.record.attributes)
         if sealed is None:
-            return self._store.read(found, start, length)
+            return self._store.read(stored_object, start, length)
         size = sealed.layout.size
         length = size - start if length is None else min(length, size - start)
-        if found.inline:
-            return _once(found.inline[start : start + length])
+        if stored_object.inline:
+            return _once(stored_object.inline[start : start + length])
         if sealed.kind == CUSTOMER and not self._asked.read_key:
             raise key_required()
-        return self._read(found, sealed, start, length)
+        return self._read(stored_object, sealed, start, length)
 
     async def _read(
-        self, found: StoredObject, sealed: EncryptionEnvelope, start: int, length: int
+        self, stored_object: StoredObject, sealed: EncryptionEnvelope, start: int, length: int
     ) -> AsyncIterator[bytes]:
-        key = await self._data_key(found.where, sealed, self._asked.read_key)
+        key = await self._data_key(stored_object.where, sealed, self._asked.read_key)
         if length <= 0:
             return
         plan = chunks.plan(sealed.layout, key.key, start, length)
-        stored = self._store.read(self._stored(found, sealed), plan.start, plan.length)
+        stored = self._store.read(self._stored(stored_object, sealed), plan.start, plan.length)
         try:
-            rest, ready = memoryview(b""), list[bytes]()  # each piece that is sent costs time
+            # Batch the chunks, because each yielded piece has a cost.
+            rest, ready = memoryview(b""), list[bytes]()
             for piece in plan.pieces:
                 chunk, rest = rest[: piece.length], rest[piece.length :]
                 while len(chunk) < piece.length:
@@ -317,32 +342,44 @@ class EncryptedStore:
                 await close()
 
     @staticmethod
-    def _stored(found: StoredObject, sealed: EncryptionEnvelope) -> StoredObject:
-        """What the store below has."""
-        record = msgspec.structs.replace(found.record, body_size=sealed.layout.sealed_size)
-        return found._replace(record=record)
+    def _stored(stored_object: StoredObject, sealed: EncryptionEnvelope) -> StoredObject:
+        """Return the object with the ciphertext size that the underlying store uses."""
+        record = msgspec.structs.replace(stored_object.record, body_size=sealed.layout.sealed_size)
+        return stored_object._replace(record=record)
 
-    def near(self, found: StoredObject) -> Near | None:
-        """See the port: nothing encrypted lies in memory as it reads."""
-        if envelope.ATTRIBUTE in found.record.attributes:
+    def near(self, stored_object: StoredObject) -> Near | None:
+        """Return direct access to a body, or None if it is encrypted."""
+        if envelope.ATTRIBUTE in stored_object.record.attributes:
             return None
-        return self._store.near(found)
+        return self._store.near(stored_object)
 
     async def read_stretches(
-        self, wanted: Sequence[tuple[StoredObject, int, int]]
+        self, byte_ranges: Sequence[tuple[StoredObject, int, int]]
     ) -> list[Buffer | None]:
-        """See the port."""
-        plain = [envelope.ATTRIBUTE not in found.record.attributes for found, _, _ in wanted]
+        """Read byte ranges of unencrypted objects, returning None for encrypted ones."""
+        plain = [
+            envelope.ATTRIBUTE not in stored_object.record.attributes
+            for stored_object, _, _ in byte_ranges
+        ]
         read = await self._store.read_stretches(
-            [one for one, is_plain in zip(wanted, plain, strict=True) if is_plain]
+            [
+                byte_range
+                for byte_range, is_plain in zip(byte_ranges, plain, strict=True)
+                if is_plain
+            ]
         )
         rest = iter(read)
         return [next(rest) if is_plain else None for is_plain in plain]
 
-    # -- writing -------------------------------------------------------------------------------
+    # -- Writing ----------------------------------------------------------------------------------
 
     async def _method(self, where: ObjectName) -> Method | None:
-        """What a new object is to be encrypted with. Raises NotFound, Refused."""
+        """Return the encryption method for a new object, or None.
+
+        Raises:
+            NotFound: The container is missing.
+            Refused: The bucket blocks customer keys.
+        """
         if where.space == PARTS or where.account.startswith(RESERVED):
             return None
         default = default_of(await self._store.container_attributes(where.account, where.container))
@@ -364,7 +401,7 @@ class EncryptedStore:
         hashed: bool = True,
         policy: str = "",
     ) -> StoredObject:
-        """See the port. What is encrypted here has its MD5 kept in any case."""
+        """Store a streamed object. An encrypted body is always hashed, despite `hashed`."""
         if self._part is not None:
             return await self._put_part(self._part, where, body, finish, check, policy)
         method = await self._method(where)
@@ -383,7 +420,7 @@ class EncryptedStore:
         check: Check | None,
         policy: str,
     ) -> StoredObject:
-        keys = await self._keys(method)  # whether there are any is said before the body is read
+        keys = await self._keys(method)  # Report missing keys before reading the body.
         writing = EncryptingStream(self._env, self._env.random_bytes(DATA_KEY_BYTES), self._salt())
 
         def sealed(_: BodyDigest) -> Draft:
@@ -401,7 +438,7 @@ class EncryptedStore:
     def _draft(
         self, draft: Draft, method: Method, digest: BodyDigest, attributes: dict[str, str]
     ) -> Draft:
-        """What the store below is told of a body that was encrypted."""
+        """Return the draft that describes an encrypted body to the underlying store."""
         return draft._replace(
             attributes=attributes,
             size=digest.size if draft.size is None else draft.size,
@@ -409,7 +446,7 @@ class EncryptedStore:
         )
 
     def _tag(self, method: Method, md5: str) -> str:
-        """Entity tag of a new body."""
+        """Return the entity tag of a new body."""
         is_opaque = method.is_opaque and not self._shows_md5
         return self._env.random_bytes(16).hex() if is_opaque else md5
 
@@ -422,7 +459,10 @@ class EncryptedStore:
         check: Check | None,
         policy: str,
     ) -> StoredObject:
-        """A part is encrypted under its upload's key; its salt begins with its number, so none can take another's place."""
+        """Store a part, encrypted with its upload's key.
+
+        The salt starts with the part number, so that no part can replace another.
+        """
         of = seal_of(part.upload.record.attributes)
         if of is None:
             return await self._store.put_object(where, body, finish, check=check, policy=policy)
@@ -451,9 +491,10 @@ class EncryptedStore:
         series: str = "",
         stored: Callable[[], None] | None = None,
     ) -> StoredObject:
-        """See the port."""
+        """Store an object from bytes, encrypting it if required."""
         method = await self._method(where)
-        if method is None or draft.etag is None:  # the latter is refused below
+        # The underlying store rejects a draft without an entity tag.
+        if method is None or draft.etag is None:
             return await self._store.put_bytes(
                 where, body, draft, check=check, series=series, stored=stored
             )
@@ -463,10 +504,10 @@ class EncryptedStore:
         secret = self._secret_of(where, method, writing.key)
         attributes_of = self._sealed(keys, where, method, secret, writing.layout)
         draft = self._draft(draft, method, writing.digest, attributes_of(draft.attributes))
-        found = await self._store.put_bytes(
+        written = await self._store.put_bytes(
             where, body, draft, check=check, series=series, stored=stored
         )
-        return await self._plain(found, writing.key)
+        return await self._plain(written, writing.key)
 
     async def update_object(
         self,
@@ -478,7 +519,7 @@ class EncryptedStore:
         bypass_lock: bool = False,
         unless_locked: bool = False,
     ) -> StoredObject:
-        """See the port: whatever changes, the seal stays."""
+        """Update an object's metadata, always preserving its envelope."""
 
         def keep(record: ObjectRecord) -> Draft:
             draft = change(record)
@@ -487,7 +528,7 @@ class EncryptedStore:
                 return draft
             return draft._replace(attributes={**draft.attributes, envelope.ATTRIBUTE: sealed})
 
-        found = await self._store.update_object(
+        updated = await self._store.update_object(
             where,
             keep,
             touch=touch,
@@ -495,9 +536,9 @@ class EncryptedStore:
             bypass_lock=bypass_lock,
             unless_locked=unless_locked,
         )
-        if envelope.ATTRIBUTE not in found.record.attributes:
-            return found
-        return await self._plain(found)
+        if envelope.ATTRIBUTE not in updated.record.attributes:
+            return updated
+        return await self._plain(updated)
 
     async def reseal(
         self,
@@ -507,10 +548,14 @@ class EncryptedStore:
         version_id: bytes | None = None,
         check: Check | None = None,
     ) -> StoredObject:
-        """Seal the key of an object by another master key, or by the newest version of the same; nothing else changes.
+        """Rewrap an object's data key with another master key or the newest version.
 
-        `check` runs on the record at the commit.
-        Raises NotFound, Refused("NotEncrypted" | "CustomerKeyRequired" | "KMS..."), PreconditionFailed("SourceChanged").
+        Nothing else changes. `check` runs on the record at commit time.
+
+        Raises:
+            NotFound: The object does not exist.
+            Refused: NotEncrypted, CustomerKeyRequired or a KMS error.
+            PreconditionFailed: The object changed meanwhile (SourceChanged).
         """
         old = await self._store.get_object(where, version_id=version_id)
         sealed = seal_of(old.record.attributes)
@@ -536,10 +581,10 @@ class EncryptedStore:
                 parts=record.parts,
             )
 
-        found = await self._store.update_object(where, change, touch=False, version_id=version_id)
-        return await self._plain(found)
+        updated = await self._store.update_object(where, change, touch=False, version_id=version_id)
+        return await self._plain(updated)
 
-    # -- copies --------------------------------------------------------------------------------
+    # -- Copies -----------------------------------------------------------------------------------
 
     async def copy_object(
         self,
@@ -550,7 +595,11 @@ class EncryptedStore:
         check: Check | None = None,
         policy: str | None = None,
     ) -> StoredObject:
-        """See the port. Between keys of ours only the data key is sealed anew; else the body is written anew."""
+        """Copy an object.
+
+        Between server-side keys, only the data key is rewrapped. Otherwise, an encrypted copy
+        rewrites the body.
+        """
         sealed = seal_of(source.record.attributes)
         method = await self._method(where)
         if method is None:
@@ -577,7 +626,11 @@ class EncryptedStore:
     def _copied(
         self, source: ObjectRecord, sealed: EncryptionEnvelope | None, method: Method, draft: Draft
     ) -> Draft:
-        """The draft of a copy that goes through here. Its tag is the source's, unless one of both is no MD5 and shall not or must be."""
+        """Return the draft for an encrypted copy.
+
+        It keeps the source's entity tag, unless the copy must hide an MD5 or must show one that the
+        source lacks.
+        """
         draft = draft._replace(size=source.size if draft.size is None else draft.size)
         if draft.etag is not None:
             return draft
@@ -588,7 +641,7 @@ class EncryptedStore:
             is_kept = not was_opaque or bool(source.parts)
         if is_kept:
             return draft._replace(etag=source.etag)
-        if source.parts:  # the MD5s of its parts would tell as much
+        if source.parts:  # The MD5s of the parts would reveal as much.
             parts = tuple(msgspec.structs.replace(part, etag="") for part in source.parts)
             tag = f"{self._env.random_bytes(16).hex()}-{len(parts)}"
             return draft._replace(etag=tag, parts=parts)
@@ -597,13 +650,16 @@ class EncryptedStore:
     async def _stored_now(
         self, source: StoredObject, sealed: EncryptionEnvelope | None
     ) -> StoredObject:
-        """A source as the store below knows it. Raises PreconditionFailed("SourceChanged")."""
+        """Return a source object as the underlying store holds it.
+
+        Raise PreconditionFailed("SourceChanged") if it has changed.
+        """
         if sealed is None:
             return source
         if not sealed.method.is_opaque:
             return self._stored(source, sealed)
         version_id = None if source.record.versions is None else source.record.version_id
-        # not all of it is as it was shown
+        # The plaintext view differs from the stored record, so read the record again.
         now = await self._store.get_object(source.where, version_id=version_id)
         if _described(now.record) != _described(source.record):
             raise source_changed()
@@ -620,7 +676,11 @@ class EncryptedStore:
         request_id: bytes = b"",
         policy: str = "",
     ) -> StoredObject:
-        """See the port. Parts of an encrypted upload are joined as they are; of anything else that is encrypted a new body is written."""
+        """Compose an object from pieces.
+
+        Parts of an encrypted upload are joined unchanged. Other encrypted pieces are written as a
+        new body.
+        """
         join = partial(
             self._store.compose_object,
             check=check,
@@ -633,8 +693,10 @@ class EncryptedStore:
             pieces, draft = await self._parts(where, of, pieces, draft)
             return await self._plain(await join(where, pieces, draft))
         upload = {} if self._part is None else self._part.upload.record.attributes
-        attributes = (upload, *(found.record.attributes for found, _, _ in pieces))
-        if draft.etag is None or not any(envelope.ATTRIBUTE in one for one in attributes):
+        attributes = (upload, *(piece_object.record.attributes for piece_object, _, _ in pieces))
+        if draft.etag is None or not any(
+            envelope.ATTRIBUTE in attribute_set for attribute_set in attributes
+        ):
             return await join(where, pieces, draft)
         assert not request_id, "only parts are joined by several"
         new = draft if self._part is None else draft._replace(etag=None)
@@ -648,33 +710,39 @@ class EncryptedStore:
         pieces: Sequence[tuple[StoredObject, int, int]],
         draft: Draft,
     ) -> tuple[list[tuple[StoredObject, int, int]], Draft]:
-        """What the store below joins, and the object that it becomes, of parts under the seal of their upload. Raises Corrupt."""
-        found = [one for one, _, _ in pieces]
-        marked = zip(found, draft.parts, strict=True)
-        layout = layout_of([_part_body(one.record, mark) for one, mark in marked])
+        """Return the ciphertext pieces and draft for joining an encrypted upload's parts.
+
+        Raise Corrupt if a part is invalid.
+        """
+        part_objects = [part for part, _, _ in pieces]
+        marked = zip(part_objects, draft.parts, strict=True)
+        layout = layout_of([_part_body(part.record, mark) for part, mark in marked])
         secret = await self._secret(where, of)
         attributes_of = self._sealed(await self._keys(of.method), where, of.method, secret, layout)
         digest = BodyDigest(layout.size, "")
-        stored = [(one, 0, chunks.ciphertext_size(one.record.size)) for one in found]
+        stored = [(part, 0, chunks.ciphertext_size(part.record.size)) for part in part_objects]
         return stored, self._draft(draft, of.method, digest, attributes_of(draft.attributes))
 
     async def _joined(
         self, pieces: Sequence[tuple[StoredObject, int, int]]
     ) -> AsyncIterator[bytes]:
-        for found, start, length in pieces:
-            async for data in self.read(found, start, length):
+        for piece_object, start, length in pieces:
+            async for data in self.read(piece_object, start, length):
                 yield data
 
 
 def _described(record: ObjectRecord) -> tuple[object, ...]:
-    """What is the same whoever looks. The seal is another one for every body."""
-    telling = envelope.sensitive_attributes(record.attributes)
-    shown = {name: one for name, one in record.attributes.items() if name not in telling}
-    return record.modified_us, record.content_type, record.expires_s, shown
+    """Return the record fields that are equal in every view.
+
+    They include the envelope, which is unique to each body.
+    """
+    sensitive = envelope.sensitive_attributes(record.attributes)
+    visible = {name: value for name, value in record.attributes.items() if name not in sensitive}
+    return record.modified_us, record.content_type, record.expires_s, visible
 
 
 def _part_body(record: ObjectRecord, mark: PartMark) -> Body:
-    """A part in its layout. Raises Corrupt when it is that of another number."""
+    """Return a part's layout entry. Raise Corrupt if its salt has another part number."""
     salt = bytes.fromhex(record.attributes.get(envelope.PART, ""))
     if int.from_bytes(salt[:NUMBER_BYTES], "big") != mark.number or len(salt) != SALT_BYTES:
         raise Corrupt("BadPart", f"part {mark.number} of an upload is not what was sent as that")
@@ -694,12 +762,12 @@ async def _once(data: bytes) -> AsyncIterator[bytes]:
 
 
 def _own(where: ObjectName) -> bytes:
-    """What a customer's key is bound to."""
+    """Return the associated data for wrapping with a customer key."""
     return "\0".join(envelope.object_path(where)).encode()
 
 
 def key_required() -> Refused:
-    """The object has a customer's key, which the request does not."""
+    """Return the error for a request that lacks an object's customer key."""
     return Refused(
         "CustomerKeyRequired",
         "The object was stored using a form of Server Side Encryption. The correct parameters must "

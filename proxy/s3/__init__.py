@@ -1,1 +1,1 @@
-"""The S3 dialect."""
+"""The S3 API."""

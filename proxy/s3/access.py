@@ -1,6 +1,6 @@
-"""Who else may use a bucket: its policy, access control lists, object ownership and public access block.
+"""S3 operations for bucket policies, ACLs, ownership and public access blocks.
 
-What these mean is decided in `proxy/access/`; here they are read, checked, kept with the bucket or the object, and shown.
+This module parses, validates, stores and returns these settings. `proxy/access/` evaluates them.
 """
 
 from __future__ import annotations
@@ -23,19 +23,19 @@ from proxy.s3.versioning import version_of
 from proxy.s3.xml import Node, document, element
 from store.record import Draft, ObjectRecord
 
-WRITING = ("s3:PutObject",)  # what lets others have objects in a bucket
+WRITING = ("s3:PutObject",)  # Actions that let other accounts create objects in a bucket.
 OWNERSHIP_HEADER = b"x-amz-object-ownership"
 SWITCHES = ("BlockPublicAcls", "IgnorePublicAcls", "BlockPublicPolicy", "RestrictPublicBuckets")
 JSON_TYPE = ("Content-Type", "application/json")
 
 
 async def _attributes(call: Call) -> Mapping[str, str]:
-    """Those of the bucket. Raises NotFound."""
+    """Return the bucket's attributes, or raise NotFound."""
     return (await call.store.get_container(call.account, call.bucket)).attributes
 
 
 async def _set(call: Call, change: Mapping[str, str | None], *, foreign: bool = False) -> None:
-    """Change attributes of the bucket. `foreign`: from now on others may write into it."""
+    """Change bucket attributes. `foreign` records that other accounts may now write."""
     more = {FOREIGN_ATTRIBUTE: "1"} if foreign else {}
     await call.store.update_container(call.account, call.bucket, {**change, **more})
 
@@ -44,11 +44,14 @@ def _missing(call: Call, code: str) -> S3Error:
     return S3Error(code, fields=(("BucketName", call.bucket),))
 
 
-# -- policy --------------------------------------------------------------------------------------
+# -- Policy ---------------------------------------------------------------------------------------
 
 
 def _check_own(call: Call) -> None:
-    """Policies are for the people of the bucket's account, whatever others are allowed. Raises MethodNotAllowed."""
+    """Raise MethodNotAllowed unless the caller is of the bucket's account or an admin.
+
+    Other accounts cannot manage the policy, regardless of their grants.
+    """
     if call.identity.account != call.account and not call.identity.admin:
         raise S3Error(
             "MethodNotAllowed", fields=(("Method", call.method), ("ResourceType", "BUCKETPOLICY"))
@@ -63,13 +66,13 @@ async def _policy(call: Call) -> str:
 
 
 async def get_bucket_policy(call: Call) -> Response:
-    """GetBucketPolicy: the document as it was given."""
+    """Handle GetBucketPolicy: return the document as it was submitted."""
     _check_own(call)
     return Response(200, [JSON_TYPE], (await _policy(call)).encode())
 
 
 async def put_bucket_policy(call: Call) -> Response:
-    """PutBucketPolicy. A public one is refused where the public access block says so."""
+    """Handle PutBucketPolicy. The public access block may reject a public policy."""
     _check_own(call)
     bucket = await _attributes(call)
     try:
@@ -78,28 +81,28 @@ async def put_bucket_policy(call: Call) -> Response:
         raise S3Error("MalformedPolicy", "Policies must be UTF-8.") from None
     parsed = policy.parse(text, call.bucket)
     policy.check_bucket_keys(parsed)
-    named = policy.principals_in(text)
-    ids = await call.accounts.ids_of(named)
-    policy.check_principals_exist(named, ids)
+    principal_names = policy.principals_in(text)
+    ids = await call.accounts.ids_of(principal_names)
+    policy.check_principals_exist(principal_names, ids)
     if block_of(bucket).block_policy and policy.is_public(parsed):
         raise S3Error(
             "AccessDenied", "The public access block of the bucket refuses public policies."
         )
-    people = json.dumps(policy.people_of(named, ids))
+    people = json.dumps(policy.people_of(principal_names, ids))
     change = {policy.ATTRIBUTE: text, policy.PEOPLE_ATTRIBUTE: people}
     await _set(call, change, foreign=parsed.allows_others(WRITING, call.account))
     return Response(204)
 
 
 async def delete_bucket_policy(call: Call) -> Response:
-    """DeleteBucketPolicy."""
+    """Handle DeleteBucketPolicy."""
     _check_own(call)
     await _set(call, {policy.ATTRIBUTE: None, policy.PEOPLE_ATTRIBUTE: None})
     return Response(204)
 
 
 async def get_bucket_policy_status(call: Call) -> Response:
-    """GetBucketPolicyStatus."""
+    """Handle GetBucketPolicyStatus."""
     public = policy.is_public(policy.parse(await _policy(call), call.bucket))
     return xml_response(document("PolicyStatus", element("IsPublic", _flag(public))))
 
@@ -108,19 +111,19 @@ def _flag(value: bool) -> str:  # noqa: FBT001 - it is what is shown
     return "true" if value else "false"
 
 
-# -- access control lists ------------------------------------------------------------------------
+# -- Access control lists -------------------------------------------------------------------------
 
 
 async def get_bucket_acl(call: Call) -> Response:
-    """GetBucketAcl: what is in effect, as Amazon shows it."""
+    """Handle GetBucketAcl: return the effective ACL, as Amazon does."""
     bucket = await _attributes(call)
     return _shown(call, bucket, bucket, call.account)
 
 
 async def get_object_acl(call: Call) -> Response:
-    """GetObjectAcl."""
-    found = await find(call, call.snapshot(version_of(call.query)))
-    object_ = found.record.attributes
+    """Handle GetObjectAcl."""
+    stored_object = await find(call, call.snapshot(version_of(call.query)))
+    object_ = stored_object.record.attributes
     bucket = await _attributes(call)
     return _shown(call, bucket, object_, ownership.owner_of(bucket, call.account, object_))
 
@@ -138,7 +141,7 @@ def _shown(
 
 
 async def put_bucket_acl(call: Call) -> Response:
-    """PutBucketAcl."""
+    """Handle PutBucketAcl."""
     bucket = await _attributes(call)
     grants = await _asked(call, call.account)
     _check_grants(bucket, grants, call.account)
@@ -148,14 +151,14 @@ async def put_bucket_acl(call: Call) -> Response:
 
 
 async def put_object_acl(call: Call) -> Response:
-    """PutObjectAcl."""
+    """Handle PutObjectAcl."""
     version_id = version_of(call.query)
     object_ = (await find(call, call.snapshot(version_id))).record.attributes
     bucket = await _attributes(call)
     owner = ownership.owner_of(bucket, call.account, object_)
     grants = await _asked(call, owner)
     _check_grants(bucket, grants, owner)
-    kept = lists.to_attribute(grants, owner)
+    acl_attribute = lists.to_attribute(grants, owner)
 
     def change(record: ObjectRecord) -> Draft:
         reauthorize(call, record)
@@ -163,7 +166,8 @@ async def put_object_acl(call: Call) -> Response:
             raise S3Error("OperationAborted")
         attributes = {k: v for k, v in record.attributes.items() if k != lists.ATTRIBUTE}
         return metadata.redraft(
-            record, attributes if kept is None else attributes | {lists.ATTRIBUTE: kept}
+            record,
+            attributes if acl_attribute is None else attributes | {lists.ATTRIBUTE: acl_attribute},
         )
 
     await call.store.update_object(call.where, change, touch=False, version_id=version_id)
@@ -171,7 +175,7 @@ async def put_object_acl(call: Call) -> Response:
 
 
 async def _asked(call: Call, owner: str) -> Grants:
-    """The list that a request brings, in its headers or in its body."""
+    """Return the ACL from a request's headers or body."""
     if not acl.has_headers(call.headers):
         return acl.of_document(await _document(call), owner)
     if (await call.text()).strip():
@@ -189,7 +193,7 @@ async def _document(call: Call) -> Node:
 
 
 def _check_grants(bucket: Mapping[str, str], grants: Grants, owner: str) -> None:
-    """Raise what a bucket has against a list: it has none at all, or none that is public."""
+    """Reject an ACL if the bucket disables ACLs, or blocks public ones and it is one."""
     if not ownership.has_acls(bucket) and grants != lists.private(owner):
         raise S3Error("AccessControlListNotSupported")
     if block_of(bucket).block_acls and lists.is_public(grants):
@@ -197,7 +201,10 @@ def _check_grants(bucket: Mapping[str, str], grants: Grants, owner: str) -> None
 
 
 def of_new_object(call: Call, headers: Mapping[bytes, bytes]) -> dict[str, str]:
-    """Attributes of a new object that say whose it is and who else may use it. Raises S3Error, Refused."""
+    """Return the owner and ACL attributes for a new object.
+
+    Raise S3Error or Refused if the ACL is invalid or not allowed.
+    """
     owner, bucket, identity = call.account, call.settings, call.identity
     result: dict[str, str] = {}
     if identity.account != owner and not identity.admin:
@@ -208,16 +215,20 @@ def of_new_object(call: Call, headers: Mapping[bytes, bytes]) -> dict[str, str]:
     if not acl.has_headers(headers):
         return result
     grants = acl.of_headers(headers, owner, call.account)
-    kept = lists.to_attribute(grants, owner)
-    if kept is not None:
+    acl_attribute = lists.to_attribute(grants, owner)
+    if acl_attribute is not None:
         _check_grants(bucket, grants, owner)
-        result[lists.ATTRIBUTE] = kept
+        result[lists.ATTRIBUTE] = acl_attribute
         check_acl_of_new(call, result)
     return result
 
 
 def of_new_bucket(headers: Mapping[bytes, bytes], account: str) -> dict[str, str]:
-    """What the headers of CreateBucket say. Raises InvalidArgument, InvalidBucketAclWithObjectOwnership and others."""
+    """Return the ownership and ACL attributes from CreateBucket headers.
+
+    Raises:
+        S3Error: InvalidArgument, InvalidBucketAclWithObjectOwnership or another ACL error.
+    """
     result: dict[str, str] = {}
     if OWNERSHIP_HEADER in headers:
         setting = header_text(headers[OWNERSHIP_HEADER])
@@ -227,26 +238,26 @@ def of_new_bucket(headers: Mapping[bytes, bytes], account: str) -> dict[str, str
         result[ownership.ATTRIBUTE] = setting
     if acl.has_headers(headers):
         grants = acl.of_headers(headers, account, account)
-        kept = lists.to_attribute(grants, account)
-        if kept is not None:
+        acl_attribute = lists.to_attribute(grants, account)
+        if acl_attribute is not None:
             _check_ownership(result, grants, account)
-            result[lists.ATTRIBUTE] = kept
+            result[lists.ATTRIBUTE] = acl_attribute
         if lists.gives_others(grants, account, lists.WRITE):
             result[FOREIGN_ATTRIBUTE] = "1"
     return result
 
 
 def _check_ownership(bucket: Mapping[str, str], grants: Grants, account: str) -> None:
-    """Lists can be turned off only while the bucket's own gives nobody else anything."""
+    """Reject disabling ACLs while the bucket's ACL grants access to others."""
     if not ownership.has_acls(bucket) and lists.gives_others(grants, account):
         raise S3Error("InvalidBucketAclWithObjectOwnership")
 
 
-# -- ownership -----------------------------------------------------------------------------------
+# -- Ownership ------------------------------------------------------------------------------------
 
 
 async def get_bucket_ownership_controls(call: Call) -> Response:
-    """GetBucketOwnershipControls."""
+    """Handle GetBucketOwnershipControls."""
     setting = (await _attributes(call)).get(ownership.ATTRIBUTE)
     if setting is None:
         raise _missing(call, "OwnershipControlsNotFoundError")
@@ -255,7 +266,10 @@ async def get_bucket_ownership_controls(call: Call) -> Response:
 
 
 async def put_bucket_ownership_controls(call: Call) -> Response:
-    """PutBucketOwnershipControls. Lists can be turned off when the bucket's own gives nobody else anything."""
+    """Handle PutBucketOwnershipControls.
+
+    ACLs can be disabled only if the bucket's ACL grants nothing to others.
+    """
     bucket = await _attributes(call)
     node = await call.document("OwnershipControls")
     rule = node.one("Rule")
@@ -269,40 +283,40 @@ async def put_bucket_ownership_controls(call: Call) -> Response:
 
 
 async def delete_bucket_ownership_controls(call: Call) -> Response:
-    """DeleteBucketOwnershipControls."""
+    """Handle DeleteBucketOwnershipControls."""
     await _set(call, {ownership.ATTRIBUTE: None})
     return Response(204)
 
 
-# -- public access block -------------------------------------------------------------------------
+# -- Public access block --------------------------------------------------------------------------
 
 
 async def get_public_access_block(call: Call) -> Response:
-    """GetPublicAccessBlock."""
+    """Handle GetPublicAccessBlock."""
     bucket = await _attributes(call)
     if public_access_block.ATTRIBUTE not in bucket:
         raise _missing(call, "NoSuchPublicAccessBlockConfiguration")
     switches = zip(SWITCHES, block_of(bucket), strict=True)
-    shown = "".join(element(name, _flag(switch)) for name, switch in switches)
-    return xml_response(document("PublicAccessBlockConfiguration", shown))
+    elements = "".join(element(name, _flag(switch)) for name, switch in switches)
+    return xml_response(document("PublicAccessBlockConfiguration", elements))
 
 
 async def put_public_access_block(call: Call) -> Response:
-    """PutPublicAccessBlock: all four switches; one that is not named is off."""
+    """Handle PutPublicAccessBlock. It sets all four settings, and omitted ones are off."""
     node = await call.document("PublicAccessBlockConfiguration")
     if not node.children:
         raise S3Error("InvalidRequest", "Must specify at least one configuration.")
     if any(child.name not in SWITCHES for child in node.children):
         raise S3Error("MalformedXML")
-    given = [(node.value(name) or "false").strip().lower() for name in SWITCHES]
-    if not {"true", "false"}.issuperset(given):
+    flags = [(node.value(name) or "false").strip().lower() for name in SWITCHES]
+    if not {"true", "false"}.issuperset(flags):
         raise S3Error("MalformedXML")
-    block = PublicBlock(*(text == "true" for text in given))
+    block = PublicBlock(*(text == "true" for text in flags))
     await _set(call, {public_access_block.ATTRIBUTE: block.encoded()})
     return Response(200)
 
 
 async def delete_public_access_block(call: Call) -> Response:
-    """DeletePublicAccessBlock."""
+    """Handle DeletePublicAccessBlock."""
     await _set(call, {public_access_block.ATTRIBUTE: None})
     return Response(204)

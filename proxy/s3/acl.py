@@ -1,6 +1,6 @@
-"""Access control lists as S3 clients send and see them: headers and the `<AccessControlPolicy>` document. Pure.
+"""The S3 wire format of ACLs: headers and the `<AccessControlPolicy>` document. Pure.
 
-What a list means is said in `proxy/access/acl.py`.
+The semantics of ACLs are in `proxy/access/acl.py`.
 """
 
 from __future__ import annotations
@@ -22,32 +22,36 @@ GRANT_HEADERS = {
     b"x-amz-grant-write": acl.WRITE,
     b"x-amz-grant-write-acp": acl.WRITE_ACP,
 }
-NOT_BUILT = frozenset({"aws-exec-read"})  # it is for Amazon's own servers
+# This canned ACL applies only to Amazon's own servers.
+NOT_BUILT = frozenset({"aws-exec-read"})
 _INSTANCE = "http://www.w3.org/2001/XMLSchema-instance"
 _KINDS = {"ID": "id", "URI": "uri", "EmailAddress": "emailAddress"}
 
 
 def canned_of(headers: Mapping[bytes, bytes]) -> str:
-    """The canned list that a request names, "" for none."""
+    """Return the name of a request's canned ACL, or "" if there is none."""
     value = headers.get(CANNED_HEADER)
     return "" if value is None else header_text(value)
 
 
 def has_headers(headers: Mapping[bytes, bytes]) -> bool:
-    """Whether a request brings a list in its headers."""
+    """Return True if a request has ACL headers."""
     return CANNED_HEADER in headers or not GRANT_HEADERS.keys().isdisjoint(headers)
 
 
 def of_headers(headers: Mapping[bytes, bytes], owner: str, bucket_owner: str) -> Grants:
-    """The list in a request's headers, for a resource of the account `owner`. Raises S3Error, Refused."""
-    given = {
+    """Parse a request's ACL headers for a resource of account `owner`.
+
+    Raise S3Error or Refused if they are invalid.
+    """
+    header_grants = {
         permission: header_text(headers[name])
         for name, permission in GRANT_HEADERS.items()
         if name in headers
     }
     if CANNED_HEADER not in headers:
-        return acl.of_headers(given)
-    if given:
+        return acl.of_headers(header_grants)
+    if header_grants:
         text = "Specifying both Canned ACLs and Header Grants is not allowed"
         raise S3Error("InvalidRequest", text)
     name = canned_of(headers)
@@ -60,14 +64,16 @@ def of_headers(headers: Mapping[bytes, bytes], owner: str, bucket_owner: str) ->
 
 
 def of_document(policy: Node, owner: str) -> Grants:
-    """The list of an `<AccessControlPolicy>` for a resource of the account `owner`.
+    """Parse an `<AccessControlPolicy>` for a resource of account `owner`.
 
-    Raises MalformedACLError, AccessDenied for a document that gives the resource away, and Refused as `acl.grantee` does.
+    Raises:
+        S3Error: MalformedACLError, or AccessDenied if the document changes the owner.
+        Refused: A grantee is invalid, as in `acl.grantee`.
     """
-    who, listed = policy.one("Owner"), policy.one("AccessControlList")
-    if who is None or listed is None or len(policy.children) != 2:
+    owner_node, listed = policy.one("Owner"), policy.one("AccessControlList")
+    if owner_node is None or listed is None or len(policy.children) != 2:
         raise S3Error("MalformedACLError")
-    if who.only("ID", "DisplayName").value("ID") != canonical_id(owner):
+    if owner_node.only("ID", "DisplayName").value("ID") != canonical_id(owner):
         raise S3Error("AccessDenied", "The owner of a bucket or an object cannot be changed.")
     return acl.checked([_grant(node) for node in listed.children])
 
@@ -77,29 +83,34 @@ def _grant(node: Node) -> Grant:
     grantee, permission = node.one("Grantee"), node.value("Permission")
     if node.name != "Grant" or grantee is None or permission not in acl.PERMISSIONS:
         raise S3Error("MalformedACLError")
-    named = [child for child in grantee.children if child.name != "DisplayName"]
-    if len(named) != 1 or named[0].name not in _KINDS:
+    identifiers = [child for child in grantee.children if child.name != "DisplayName"]
+    if len(identifiers) != 1 or identifiers[0].name not in _KINDS:
         raise S3Error("MalformedACLError")
-    return Grant(acl.grantee(_KINDS[named[0].name], named[0].text), permission)
+    return Grant(acl.grantee(_KINDS[identifiers[0].name], identifiers[0].text), permission)
 
 
 def render(grants: Grants, owner: str, name: str = "") -> bytes:
-    """The `<AccessControlPolicy>` of a resource of the account `owner`; `name` is what its people know it by."""
-    own = canonical_id(owner)
-    shown = element("ID", own) + (element("DisplayName", name) if name else "")
-    rendered = "".join(_rendered(grant, shown if grant.grantee == own else "") for grant in grants)
+    """Render the `<AccessControlPolicy>` of a resource of account `owner`.
+
+    `name` is the owner's display name.
+    """
+    owner_id = canonical_id(owner)
+    owner_xml = element("ID", owner_id) + (element("DisplayName", name) if name else "")
+    rendered = "".join(
+        _rendered(grant, owner_xml if grant.grantee == owner_id else "") for grant in grants
+    )
     return document(
         "AccessControlPolicy",
-        f"<Owner>{shown}</Owner><AccessControlList>{rendered}</AccessControlList>",
+        f"<Owner>{owner_xml}</Owner><AccessControlList>{rendered}</AccessControlList>",
     )
 
 
-def _rendered(grant: Grant, shown: str) -> str:
+def _rendered(grant: Grant, identity_xml: str) -> str:
     kind = "CanonicalUser"
     if grant.grantee in acl.GROUP_URIS:
-        kind, shown = "Group", element("URI", acl.GROUP_URIS[grant.grantee])
-    who = shown or element("ID", grant.grantee)
+        kind, identity_xml = "Group", element("URI", acl.GROUP_URIS[grant.grantee])
+    grantee_xml = identity_xml or element("ID", grant.grantee)
     return (
-        f'<Grant><Grantee xmlns:xsi="{_INSTANCE}" xsi:type="{kind}">{who}</Grantee>'
+        f'<Grant><Grantee xmlns:xsi="{_INSTANCE}" xsi:type="{kind}">{grantee_xml}</Grantee>'
         f"{element('Permission', grant.permission)}</Grant>"
     )

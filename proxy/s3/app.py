@@ -1,10 +1,12 @@
-"""The S3 dialect's front: target, signature, operation, handler, and every error in S3's own form.
+"""The S3 request pipeline: target, signature, operation, handler and errors.
 
-Nothing but parsing happens before the signature is verified. Who sends none is nobody, and may do what a bucket allows to
-everybody. A browser's form upload carries its signature in the form: its handler verifies it before it touches anything.
+Only parsing happens before the signature is verified. An unsigned request is anonymous and gets
+only a bucket's public permissions. A browser form upload carries its signature in the form, and its
+handler verifies that first.
 
-Buckets of all accounts share their paths, so a script that a browser keeps for a path (a service worker) would see what its user gets from
-a bucket of the same name, signed URLs included: browsers say what they ask for, and get none.
+Service worker scripts are never served. Buckets of all accounts share paths, so a service worker
+could see its user's traffic to another bucket of the same name, including signed URLs. Browsers
+identify such requests with a header.
 """
 
 from __future__ import annotations
@@ -69,8 +71,10 @@ log = logging.getLogger("ringstack.s3")
 
 Handler = Callable[[Call], Awaitable[Response]]
 HOSTS_MAX = 1024
-SENDER = (b"referer", b"user-agent")  # what conditions may ask of whatever request
-# Pages of all buckets share an origin: none shall find in the browser's cache what another one's signature was answered
+# Headers that policy conditions may use for any request.
+SENDER = (b"referer", b"user-agent")
+# Pages of all buckets share one origin. A page must not find the response to another page's signed
+# request in the browser cache.
 SIGNER_ONLY = ("Vary", "Authorization")
 
 
@@ -157,7 +161,11 @@ HANDLERS = _handlers()
 
 
 class S3Front:
-    """The dialect over one store. `domains`: names under which buckets are host labels; `classes`: what `storage_class.checked` gives."""
+    """The S3 API over one store.
+
+    `domains` lists the domains for virtual-hosted-style bucket addressing. `classes` is the result
+    of `storage_class.checked`.
+    """
 
     def __init__(
         self,
@@ -187,7 +195,10 @@ class S3Front:
         )
 
     async def handle(self, request: Request) -> Response:
-        """Answer a request; every failure becomes an S3 error document, or a page where the host is a website's."""
+        """Handle a request.
+
+        Every failure becomes an S3 error document, or an error page for a website host.
+        """
         request_id = request.context.get("id")
         if request_id is None:
             request_id = self._env.random_bytes(8).hex().upper()
@@ -270,7 +281,7 @@ class S3Front:
         verified: Verified,
         pairs: Sequence[tuple[str, str]],
     ) -> Response:
-        """A request of the S3 Control API."""
+        """Handle a request of the S3 Control API."""
         operation, target = control.operation_of(request.method, request.path)
         call = self._call(request, target, identity, verified)
         call.headers = request.headers
@@ -284,7 +295,7 @@ class S3Front:
     def _call(
         self, request: Request, target: Target, identity: Identity, verified: Verified
     ) -> Call:
-        """What handlers get of a request, but for its bucket."""
+        """Build the `Call` for a request, without resolving its bucket."""
         call = Call(
             self._store,
             self._env,
@@ -305,14 +316,14 @@ class S3Front:
         return call
 
     async def _place(self, bucket: str, identity: Identity) -> BucketLocation:
-        """The bucket that the caller means. Raises NoSuchBucket."""
-        place = await self._directory.find(bucket, identity.account)
-        if place is None:
+        """Resolve a bucket name for the caller, or raise NoSuchBucket."""
+        location = await self._directory.find(bucket, identity.account)
+        if location is None:
             raise S3Error("NoSuchBucket")
-        return place
+        return location
 
     async def _form(self, request: Request) -> Response:
-        """A browser's form, which signs itself."""
+        """Handle a browser form upload, which carries its own signature."""
         target = self._target(request)
         if target.level != BUCKET:
             raise S3Error("AccessDenied")
@@ -337,7 +348,7 @@ class S3Front:
         return await post.post_object(upload, request.headers[b"content-type"].decode("latin-1"))
 
     async def _told_to_pages(self, request: Request) -> Sequence[tuple[str, str]]:
-        """Headers by which a page of another site may read the answer, if it may."""
+        """Return the CORS headers for the response, if the origin is allowed."""
         try:
             account, target = await self._account_named(request), self._target(request)
         except RingstackError:
@@ -345,7 +356,7 @@ class S3Front:
         return await self._cross_origin.headers(request, target, account)
 
     async def _account_named(self, request: Request) -> str:
-        """Account of the key that a request names, whether it is proven or not; "" without one."""
+        """Return the account of a request's access key, unverified, or "" if none."""
         pairs = query_pairs(request.query)
         message = Message(request.method, request.path, pairs, request.headers)
         if sigv2.is_used(message):
@@ -358,7 +369,7 @@ class S3Front:
             access = signed.scope.access_key if signed else ""
         try:
             key = await self._key_of(access, message.token) if access else None
-        except S3Error:  # a temporary key that is over
+        except S3Error:  # The temporary key has expired.
             return ""
         return key.identity.account if key else ""
 
@@ -367,7 +378,10 @@ class S3Front:
         return target_of(request.path, host, self._domains)
 
     async def _verify(self, message: Message) -> tuple[Verified, AccessKey] | None:
-        """The verified signature and whose it is, or None for a request without any. Raises S3Error."""
+        """Return the verified signature and its key, or None for an unsigned request.
+
+        Raise S3Error if verification fails.
+        """
         now_s = self._env.wall_us() // 1_000_000
         if sigv2.is_used(message):
             key = await self._key_of(sigv2.access_key_of(message), message.token)
@@ -394,7 +408,10 @@ class S3Front:
         return verified, key
 
     async def _key_of(self, access: str, token: str) -> AccessKey | None:
-        """What a client signs with, if it is text at all. Raises InvalidToken, ExpiredToken."""
+        """Look up an access key, or return None if it is unknown or not valid text.
+
+        Raise InvalidToken or ExpiredToken for a bad session token.
+        """
         if not is_text(access) or not is_text(token):
             return None
         key = await self._gate.access_key(access, token)
@@ -405,7 +422,7 @@ class S3Front:
         return key
 
     def _host(self, header: bytes) -> str:
-        """The host of a Host header without its port, lower-case; remembered, it seldom changes."""
+        """Return the lower-case host of a Host header, without the port (cached)."""
         host = self._hosts.get(header)
         if host is None:
             host = header.decode("latin-1").strip().lower()
@@ -417,7 +434,7 @@ class S3Front:
         return host
 
     def _subject(self, request: Request, code: str) -> tuple[tuple[str, str], ...]:
-        """What an error is about, for the codes that say so."""
+        """Return the error fields that identify the resource, for codes that have them."""
         if code == "NoSuchKey":
             return (("Key", self._target(request).key),)
         if code == "NoSuchVersion":
@@ -428,9 +445,10 @@ class S3Front:
         return ()
 
     def _refuse(self, request: Request, error: S3Error, request_id: str) -> Response:
-        """The error document; HEAD has no body to put it in."""
+        """Build the error response. A HEAD response has no body."""
         headers = [XML_TYPE, *error.headers]
-        if error.status in {400, 403}:  # clients of another region look here for the right one
+        # Clients configured for another region read the correct one from this header.
+        if error.status in {400, 403}:
             headers.append(("x-amz-bucket-region", self._region))
         if request.method == "HEAD":
             return Response(error.status, headers)

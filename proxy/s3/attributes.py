@@ -1,4 +1,4 @@
-"""GetObjectAttributes: what is known of an object, in one document and without its body."""
+"""GetObjectAttributes, which returns an object's metadata as one document."""
 
 from __future__ import annotations
 
@@ -18,21 +18,21 @@ NAMES = frozenset({"ETag", "Checksum", "ObjectParts", "StorageClass", "ObjectSiz
 
 
 async def get_object_attributes(call: Call) -> Response:
-    """GetObjectAttributes."""
-    asked = _asked(call)
+    """Handle GetObjectAttributes."""
+    requested = _asked(call)
     source = await open_source(call, call.snapshot(version_of(call.query)))
     record = source.record
     parts: list[str] = []
-    if "ETag" in asked:
+    if "ETag" in requested:
         parts.append(element("ETag", source.etag))
-    if "Checksum" in asked:
-        known = render_checksum(record.attributes, counted=False)
-        parts.append(f"<Checksum>{known}</Checksum>" if known else "")
-    if "ObjectParts" in asked and record.parts:
+    if "Checksum" in requested:
+        checksum_xml = render_checksum(record.attributes, counted=False)
+        parts.append(f"<Checksum>{checksum_xml}</Checksum>" if checksum_xml else "")
+    if "ObjectParts" in requested and record.parts:
         parts.append(_parts(call, record))
-    if "StorageClass" in asked:
+    if "StorageClass" in requested:
         parts.append(element("StorageClass", class_of(record.attributes)))
-    if "ObjectSize" in asked:
+    if "ObjectSize" in requested:
         parts.append(element("ObjectSize", source.size))
     return xml_response(
         document("GetObjectAttributesResponse", *parts),
@@ -60,24 +60,24 @@ def _number(call: Call, name: bytes, default: int) -> int:
 
 
 def _parts(call: Call, record: ObjectRecord) -> str:
-    """`<ObjectParts>`; single parts are listed only when they carry checksums, as S3 does."""
+    """Render `<ObjectParts>`. As in S3, parts are listed only if they have checksums."""
     limit = min(_number(call, b"x-amz-max-parts", KEYS_MAX), KEYS_MAX)
     marker = _number(call, b"x-amz-part-number-marker", 0)
     total = element("PartsCount", len(record.parts))
-    known = checksum.stored(record.attributes)
-    if known is None:
+    stored_checksum = checksum.stored(record.attributes)
+    if stored_checksum is None:
         return f"<ObjectParts>{total}</ObjectParts>"
     rest = [part for part in record.parts if part.number > marker]
-    shown = rest[:limit]
+    page = rest[:limit]
     fields = (
         total
         + element("PartNumberMarker", marker)
-        + element("NextPartNumberMarker", shown[-1].number if shown else marker)
+        + element("NextPartNumberMarker", page[-1].number if page else marker)
         + element("MaxParts", limit)
-        + element("IsTruncated", "true" if len(rest) > len(shown) else "false")
+        + element("IsTruncated", "true" if len(rest) > len(page) else "false")
     )
-    tag = known[0].tag
-    return f"<ObjectParts>{fields}{''.join(_part(part, tag) for part in shown)}</ObjectParts>"
+    tag = stored_checksum[0].tag
+    return f"<ObjectParts>{fields}{''.join(_part(part, tag) for part in page)}</ObjectParts>"
 
 
 def _part(part: PartMark, tag: str) -> str:

@@ -1,7 +1,7 @@
-"""Which permission an S3 request needs, and whether its caller has it.
+"""Mapping of S3 operations to permissions, and authorization of requests.
 
-What the rules of access may ask about a request is gathered only where a bucket has a policy; the object is read first only where
-it can change the answer. A stranger who is refused does not learn whether the object exists.
+Condition values are gathered only if a policy applies. The object is read first only if it can
+change the result. A denied caller does not learn whether the object exists.
 """
 
 from __future__ import annotations
@@ -40,7 +40,8 @@ from proxy.snapshot import Snapshot
 from store.contract import Check
 from store.record import OBJECTS, UPLOADS, ObjectName, ObjectRecord
 
-# By operation, without the `s3:`. Deletions of many objects are decided one by one, copies for their source too.
+# The action for each operation, without `s3:`. Bulk deletions are authorized per object, and copies
+# also for their source.
 ACTIONS = {
     "ListBuckets": "ListAllMyBuckets",
     "HeadBucket": "ListBucket",
@@ -78,13 +79,13 @@ ACTIONS = {
     "CompleteMultipartUpload": "PutObject",
     "ListParts": "ListMultipartUploadParts",
 }
-# Their handlers ask: for each object, or once they know what the document says.
+# Operations that their handlers authorize, per object or after parsing the request document.
 UNDECIDED = frozenset(
     {
         "CreateBucket", "DeleteObjects", "PutObjectTagging", "PutObjectRetention", "PutObjectLegalHold",
     }
 )  # fmt: skip
-# actions that have another name for a version that the request names
+# Actions that have a different name when the request names a version.
 OF_VERSIONS = frozenset(
     {
         "GetObject", "DeleteObject", "GetObjectAcl", "PutObjectAcl", "GetObjectTagging", "PutObjectTagging",
@@ -110,36 +111,41 @@ _Said = TypeVar("_Said")
 
 
 async def allow(call: Call, operation: str) -> None:
-    """Raise AccessDenied unless the caller may do what was asked."""
+    """Raise AccessDenied unless the caller may perform the operation."""
     if operation not in UNDECIDED:
         await _allow(call, operation)
 
 
 async def authorize_with_body(
-    call: Call, operation: str, reading: Awaitable[_Said], tell: Callable[[_Said], Told]
+    call: Call,
+    operation: str,
+    reading: Awaitable[_Said],
+    extract_conditions: Callable[[_Said], Told],
 ) -> _Said:
-    """The same where a document says what conditions may ask, which `tell` finds in it. Gives back what was read.
+    """Read a request document, authorize with its condition values and return it.
 
-    Who may not do it whatever the document says is not told what is wrong with it.
+    The callback extracts the condition values from the result of `reading`. If the document is
+    invalid, an unauthorized caller gets AccessDenied instead of the parse error.
     """
     try:
-        said = await reading
+        parsed = await reading
     except RingstackError:
         await _allow(call, operation)
         raise
-    call.told = tell(said)
+    call.told = extract_conditions(parsed)
     await _allow(call, operation)
-    return said
+    return parsed
 
 
 async def _allow(call: Call, operation: str) -> None:
-    identity, place = call.identity, call.place
+    identity, location = call.identity, call.place
     if (
         identity.operator
-        and identity.account == place.account
-        and not is_restricted(place.attributes)
+        and identity.account == location.account
+        and not is_restricted(location.attributes)
     ):
-        return  # the usual case, made short: their role lets them do everything there
+        # Fast path for the usual case: the caller's role allows every action in this bucket.
+        return
     name = ACTIONS.get(operation, operation)
     version_id = None
     if name in OF_VERSIONS or name in TAKES_VERSION:
@@ -148,9 +154,9 @@ async def _allow(call: Call, operation: str) -> None:
             name = name.replace("Object", "ObjectVersion", 1)
     action = "s3:" + name
     if action in OF_UPLOADER:
-        await require(call, action, place, _upload_of(call))
+        await require(call, action, location, _upload_of(call))
         return
-    if name in CHANGES and has_policy(identity, place.attributes):
+    if name in CHANGES and has_policy(identity, location.attributes):
         call.told = {**call.told, **await _write_values(call, operation, name)}
     await require_addressed(call, action, version_id)
     if name == "PutObject" and b"x-amz-tagging" in call.headers:
@@ -158,10 +164,10 @@ async def _allow(call: Call, operation: str) -> None:
     if name in CHANGES and tells(call.headers):
         read = "s3:GetObject" if version_id is None else "s3:GetObjectVersion"
         await require_addressed(call, read, version_id)
-    if name.endswith("Attributes"):  # they tell of what is in it
+    if name.endswith("Attributes"):  # The attributes reveal the object's content.
         await require_addressed(call, action.removesuffix("Attributes"), version_id)
     if name in {"GetObject", "GetObjectAttributes"} and call.answers:
-        await hide_if_missing(call, place, call.snapshot())
+        await hide_if_missing(call, location, call.snapshot())
 
 
 def _upload_of(call: Call) -> Snapshot:
@@ -183,7 +189,7 @@ async def _write_values(call: Call, operation: str, action_name: str) -> Told:
 
 
 async def _inherited_values(call: Call) -> Told:
-    """Return the condition values of the CreateMultipartUpload request that this one continues."""
+    """Return the condition values from this upload's CreateMultipartUpload request."""
     attributes = await _upload_of(call).attributes()
     if attributes is None:
         # The retry of a successful completion finds the object in place of the upload.
@@ -198,16 +204,20 @@ async def _inherited_values(call: Call) -> Told:
 
 
 async def require(
-    call: Call, action: str, place: BucketLocation, target: Snapshot, extra: Told | None = None
+    call: Call, action: str, location: BucketLocation, target: Snapshot, extra: Told | None = None
 ) -> AuthorizationResult | None:
-    """Authorize `action` on `target`, an object, an upload or (without a name) the bucket `place`.
+    """Authorize `action` on `target`: an object, an upload or, if unnamed, the bucket.
 
-    `extra` has condition values that apply to this target alone.
-    Returns the answer for `at_commit`, or None if the caller's role alone allows the action.
-    Raises AccessDenied, or NoSuchKey for a read of a missing key that the caller may list.
+    `extra` has condition values that apply only to this target.
+
+    Returns:
+        The result for `at_commit`, or None if the caller's role alone allows the action.
+
+    Raises:
+        S3Error: AccessDenied, or NoSuchKey for a read of a missing key that the caller may list.
     """
-    if is_allowed_by_role(call.identity, place.account, action) and not is_restricted(
-        place.attributes
+    if is_allowed_by_role(call.identity, location.account, action) and not is_restricted(
+        location.attributes
     ):
         return None
 
@@ -216,15 +226,15 @@ async def require(
         # A request for an object cannot choose the prefix of a dynamic large object's listing.
         return {**values, **LISTING_UNKNOWN} if action == LISTING and call.key else values
 
-    answer = await authorize(call.store, _asker(call, context), action, place, target)
-    if answer.allowed:
-        return answer
+    result = await authorize(call.store, _asker(call, context), action, location, target)
+    if result.allowed:
+        return result
     where = target.where
     if (
         reads(action)
         and where.name
         and where.space == OBJECTS
-        and await _may_list(call, place, where)
+        and await _may_list(call, location, where)
         and await target.attributes() is None
     ):
         raise S3Error("NoSuchKey", fields=(("Key", where.name),))
@@ -232,28 +242,28 @@ async def require(
 
 
 async def require_addressed(call: Call, action: str, version_id: bytes | None = None) -> None:
-    """Authorize `action` on the addressed object or bucket, and record it in `call.answers`.
+    """Authorize `action` on the addressed object or bucket, raising as `require` does.
 
-    Raises the errors of `require`.
+    The result is recorded in `call.answers`.
     """
-    answer = await require(call, action, call.place, call.snapshot(version_id))
-    if answer is not None:
-        call.answers.append(answer)
+    result = await require(call, action, call.place, call.snapshot(version_id))
+    if result is not None:
+        call.answers.append(result)
 
 
-async def hide_if_missing(call: Call, place: BucketLocation, target: Snapshot) -> None:
+async def hide_if_missing(call: Call, location: BucketLocation, target: Snapshot) -> None:
     """Raise AccessDenied for a missing key that the caller may not list.
 
     Reference: Amazon S3 API, "GetObject", Permissions.
     """
-    if await target.attributes() is None and not await _may_list(call, place, target.where):
+    if await target.attributes() is None and not await _may_list(call, location, target.where):
         raise _denied()
 
 
-async def _may_list(call: Call, place: BucketLocation, where: ObjectName) -> bool:
+async def _may_list(call: Call, location: BucketLocation, where: ObjectName) -> bool:
     """Return True if the caller may list the bucket with the key as the prefix."""
-    if is_allowed_by_role(call.identity, place.account, LISTING) and not is_restricted(
-        place.attributes
+    if is_allowed_by_role(call.identity, location.account, LISTING) and not is_restricted(
+        location.attributes
     ):
         return True
 
@@ -261,11 +271,11 @@ async def _may_list(call: Call, place: BucketLocation, where: ObjectName) -> boo
         return {**context_of(call), **LISTING_UNKNOWN, "s3:prefix": (where.name,)}
 
     bucket = Snapshot(call.store, where._replace(name=""))
-    return (await authorize(call.store, _asker(call, context), LISTING, place, bucket)).allowed
+    return (await authorize(call.store, _asker(call, context), LISTING, location, bucket)).allowed
 
 
 async def may(call: Call, action: str, version: bytes | None = None) -> bool:
-    """Whether the caller may do an action to the object that a request is about."""
+    """Return True if the caller may perform an action on the addressed object."""
     try:
         await require(call, action, call.place, call.snapshot(version))
     except S3Error:
@@ -280,12 +290,12 @@ def _asker(call: Call, context: Callable[[], Told]) -> AccessRequester:
 def at_commit(
     answers: Iterable[AuthorizationResult | None], check: Check | None = None
 ) -> Check | None:
-    """Return the condition of a write: `answers` still hold for the record, and so does `check`."""
+    """Return a write condition that re-checks `answers` and then runs `check`."""
     return with_reauthorization(answers, check, _denied)
 
 
 def reauthorize(call: Call, record: ObjectRecord | None) -> None:
-    """Raise AccessDenied unless the request is allowed on the record that it is about to change."""
+    """Raise AccessDenied unless the request may change this record."""
     check = at_commit(call.answers)
     if check is not None:
         check(record)
@@ -296,7 +306,7 @@ def _denied() -> S3Error:
 
 
 def check_acl_of_new(call: Call, attributes: Mapping[str, str]) -> None:
-    """Who writes an object with an access control list needs the right to set one. Raises AccessDenied."""
+    """Raise AccessDenied unless the caller may set the ACL of a new object."""
     if not call.answers:
         return  # The caller's role allows every action in this bucket.
     write, bucket = call.answers[0].question, call.settings
@@ -314,15 +324,19 @@ def _header_values(headers: Mapping[str, str]) -> dict[str, Sequence[str]]:
     values: dict[str, Sequence[str]] = {f"s3:{name}": (text,) for name, text in headers.items()}
     if KEY_ID in values:
         key_name = name_of(values[KEY_ID][0])
-        values[KEY_ID] = (*values[KEY_ID], key_name, f"alias/{key_name}")  # all mean the same key
+        # All three forms identify the same key.
+        values[KEY_ID] = (*values[KEY_ID], key_name, f"alias/{key_name}")
     return values
 
 
 def context_of(call: Call, version: bytes | None = None) -> dict[str, Sequence[str]]:
-    """What conditions may ask of a request, by their keys in lower case. `version`: which of an object it is about, if it names one."""
+    """Return a request's condition values, by lower-case key.
+
+    `version` is the addressed object version, if any.
+    """
     now_us = call.env.wall_us()
-    found: dict[str, Sequence[str]] = {}
-    found |= authorization.context_of(
+    values: dict[str, Sequence[str]] = {}
+    values |= authorization.context_of(
         now_us,
         call.peer,
         is_secure=call.site.startswith("https:"),
@@ -330,7 +344,7 @@ def context_of(call: Call, version: bytes | None = None) -> dict[str, Sequence[s
         referer=call.header(b"referer"),
         user_agent=call.header(b"user-agent"),
     )
-    found |= _header_values(
+    values |= _header_values(
         {
             header_text(name): header_text(value)
             for name, value in call.headers.items()
@@ -339,28 +353,31 @@ def context_of(call: Call, version: bytes | None = None) -> dict[str, Sequence[s
     )
     if b"x-amz-copy-source" in call.headers:
         source = source_path(header_text(call.headers[b"x-amz-copy-source"]))[0]
-        found["s3:x-amz-copy-source"] = (source, "/" + source)  # policies are written either way
+        values["s3:x-amz-copy-source"] = (source, "/" + source)  # Policies use either form.
     for key in ("prefix", "delimiter", "max-keys"):
         if key in call.query and not call.key:
-            found["s3:" + key] = (call.query[key],)
+            values["s3:" + key] = (call.query[key],)
     if version is not None:
-        found["s3:versionid"] = (shown(version),)
+        values["s3:versionid"] = (shown(version),)
     elif "versionId" in call.query:
-        found["s3:versionid"] = (call.query["versionId"],)
+        values["s3:versionid"] = (call.query["versionId"],)
     if (
         b"x-amz-copy-source" not in call.headers
         or call.headers.get(b"x-amz-tagging-directive") == b"REPLACE"
-    ):  # else they are not those of the copy
-        found |= request_tag_conditions(call.header(b"x-amz-tagging") or "")
-    found |= _lock_told(call, now_us)
+    ):  # Otherwise, the copy does not get the request's tags.
+        values |= request_tag_conditions(call.header(b"x-amz-tagging") or "")
+    values |= _lock_told(call, now_us)
     if call.identity.account:
-        found |= _signature_told(call, now_us)
-    found |= call.told
-    return found
+        values |= _signature_told(call, now_us)
+    values |= call.told
+    return values
 
 
 def _signature_told(call: Call, now_us: int) -> Told:
-    """How a request was signed. When is unknown of the older links and forms: conditions on it are then undecided."""
+    """Return the condition values for a request's signature.
+
+    Older presigned URLs and forms have no signing time, so conditions on the age are undecidable.
+    """
     signed = call.verified.signed
     is_link = b"authorization" not in call.headers
     begun_s = None if is_link and not signed.presigned else parse_time(signed.timestamp)
@@ -373,7 +390,10 @@ def _signature_told(call: Call, now_us: int) -> Told:
 
 
 def _lock_told(call: Call, now_us: int) -> Told:
-    """What conditions may ask of the retention and the hold that headers bring; the handler refuses what cannot be read."""
+    """Return the condition values for retention and legal hold headers.
+
+    Invalid headers are ignored here and rejected by the handler.
+    """
     try:
         return lock.told(lock.of_headers(call.headers, now_us), now_us)
     except S3Error:

@@ -1,8 +1,8 @@
-"""Buckets: create, list, look at, delete, and the configurations a bucket can be asked for.
+"""S3 bucket operations: create, list, head, delete and configuration.
 
-A bucket is the container of the same name. Creating one follows S3's naming rules; every other
-operation also reaches containers whose names only the other dialect allows. Configurations that are
-never set answer what S3 documents for "not configured", and deleting them succeeds.
+A bucket is the container of the same name. Creation enforces S3's naming rules, but other
+operations also accept names that only Swift allows. An unset configuration returns S3's documented
+"not configured" response, and deleting it succeeds.
 """
 
 from __future__ import annotations
@@ -32,7 +32,7 @@ _RESERVED_ENDS = ("-s3alias", "--ol-s3", ".mrap", "--x-s3", "--table-s3")
 DEFAULT_REGION = "us-east-1"
 _REGION = re.compile(r"[a-z]{2}(-[a-z]+)+-\d\Z|EU\Z")
 
-# what a new bucket may be given besides its name, and the actions that allow it
+# Optional settings of a new bucket, and the action that each requires.
 OF_NEW = {
     acl.ATTRIBUTE: "s3:PutBucketAcl",
     ownership.ATTRIBUTE: "s3:PutBucketOwnershipControls",
@@ -41,11 +41,11 @@ OF_NEW = {
     ATTRIBUTE: "s3:PutBucketVersioning",
 }
 
-# what GET answers for a configuration that was never set
+# Error codes for a GET of a configuration that was never set.
 ABSENT = {
     "GetBucketReplication": "ReplicationConfigurationNotFoundError",
 }
-# documents that say "default" by being (nearly) empty
+# Empty or nearly empty documents that represent a default configuration.
 EMPTY = {
     "GetBucketAccelerateConfiguration": document("AccelerateConfiguration"),
     "GetBucketLogging": document("BucketLoggingStatus"),
@@ -54,7 +54,7 @@ EMPTY = {
         "RequestPaymentConfiguration", element("Payer", "BucketOwner")
     ),
 }
-# what can only be set to its default, by the root of its document
+# Operations that accept only the default value, with the root element of their document.
 SETTINGS = {
     "PutBucketLogging": "BucketLoggingStatus",
     "PutBucketNotificationConfiguration": "NotificationConfiguration",
@@ -63,10 +63,11 @@ SETTINGS = {
 
 
 def check_name(name: str) -> None:
-    """S3's rules for new buckets. Raises InvalidBucketName."""
+    """Raise InvalidBucketName unless a name follows S3's rules for new buckets."""
     good = (
         _NAME.match(name) is not None
-        and not any(pair in name for pair in ("..", ".-", "-."))  # each label is a DNS label
+        # Each label must be a valid DNS label.
+        and not any(pair in name for pair in ("..", ".-", "-."))
         and not name.startswith(_RESERVED_STARTS)
         and not name.endswith(_RESERVED_ENDS)
         and not _is_address(name)
@@ -84,7 +85,7 @@ def _is_address(name: str) -> bool:
 
 
 async def list_buckets(call: Call) -> Response:
-    """ListBuckets."""
+    """Handle ListBuckets."""
     query = call.query
     prefix = query.get("prefix", "")
     limit = _limit(query.get("max-buckets"))
@@ -128,7 +129,7 @@ def _limit(text: str | None) -> int:
 
 
 async def create_bucket(call: Call) -> Response:
-    """CreateBucket. In us-east-1 creating one's own bucket again succeeds, as S3 documents."""
+    """Handle CreateBucket. As in S3, recreating an owned bucket succeeds in us-east-1."""
     has_policies = call.identity.holder.policies is not None
     if not call.identity.operator and not has_policies:
         raise S3Error("AccessDenied")
@@ -156,14 +157,17 @@ async def create_bucket(call: Call) -> Response:
 
 
 async def _check_may_create(call: Call, settings: Mapping[str, str | None]) -> None:
-    """Users and roles of IAM need the permission, and others for what the new bucket is to have. Raises AccessDenied."""
-    wanted = ["s3:CreateBucket", *(OF_NEW[name] for name in OF_NEW if name in settings)]
-    for action in wanted:
+    """Raise AccessDenied unless an IAM user or role may create this bucket.
+
+    Each initial setting needs an additional permission.
+    """
+    required_actions = ["s3:CreateBucket", *(OF_NEW[name] for name in OF_NEW if name in settings)]
+    for action in required_actions:
         await require_addressed(call, action)
 
 
 async def _create(call: Call, change: dict[str, str | None], access_of_new: dict[str, str]) -> bool:
-    """Whether it is new. Creating a bucket that exists already changes nothing of it."""
+    """Create the container and return True if it is new. An existing one is unchanged."""
     is_locking = object_lock.BUCKET in change
     try:
         return await call.store.create_container(
@@ -183,7 +187,7 @@ async def _create(call: Call, change: dict[str, str | None], access_of_new: dict
 
 
 async def _configuration(call: Call) -> dict[str, str | None]:
-    """Attributes from the body of CreateBucket, which may be empty."""
+    """Return the attributes from the CreateBucket body, which may be empty."""
     try:
         node = await call.document("CreateBucketConfiguration")
     except S3Error as error:
@@ -208,18 +212,18 @@ async def _configuration(call: Call) -> dict[str, str | None]:
     if tags is None:
         return {}
     pairs = [(tag.value("Key") or "", tag.value("Value") or "") for tag in tags.all("Tag")]
-    kept = tagging.encoded(tagging.checked(pairs, tagging.BUCKET_TAGS_MAX))
-    return {tagging.ATTRIBUTE: kept} if kept else {}
+    encoded_tags = tagging.encoded(tagging.checked(pairs, tagging.BUCKET_TAGS_MAX))
+    return {tagging.ATTRIBUTE: encoded_tags} if encoded_tags else {}
 
 
 async def head_bucket(call: Call) -> Response:
-    """HeadBucket."""
+    """Handle HeadBucket."""
     await call.store.get_container(call.account, call.bucket)
     return Response(200, [("x-amz-bucket-region", call.region), XML_TYPE])
 
 
 async def delete_bucket(call: Call) -> Response:
-    """DeleteBucket. Versions and delete markers that no plain listing shows keep it as well."""
+    """Handle DeleteBucket. Noncurrent versions and delete markers also prevent it."""
     try:
         await call.directory.delete(call.bucket, call.account)
     except Conflict as error:
@@ -231,36 +235,38 @@ async def delete_bucket(call: Call) -> Response:
 
 
 async def get_bucket_location(call: Call) -> Response:
-    """GetBucketLocation: us-east-1 is written as nothing."""
+    """Handle GetBucketLocation. The region us-east-1 is returned as an empty value."""
     await call.store.get_container(call.account, call.bucket)
     region = "" if call.region == DEFAULT_REGION else call.region
     return xml_response(document("LocationConstraint", region))
 
 
 async def get_bucket_tagging(call: Call) -> Response:
-    """GetBucketTagging: a bucket without tags has no set."""
+    """Handle GetBucketTagging. A bucket without tags returns NoSuchTagSet."""
     record = await call.store.get_container(call.account, call.bucket)
-    kept = record.attributes.get(tagging.ATTRIBUTE)
-    if not kept:
+    encoded_tags = record.attributes.get(tagging.ATTRIBUTE)
+    if not encoded_tags:
         raise S3Error("NoSuchTagSet", fields=(("BucketName", call.bucket),))
-    return xml_response(tagging.render(kept))
+    return xml_response(tagging.render(encoded_tags))
 
 
 async def put_bucket_tagging(call: Call) -> Response:
-    """PutBucketTagging."""
-    kept = tagging.of_document(await call.document("Tagging"), tagging.BUCKET_TAGS_MAX)
-    await call.store.update_container(call.account, call.bucket, {tagging.ATTRIBUTE: kept or None})
+    """Handle PutBucketTagging."""
+    encoded_tags = tagging.of_document(await call.document("Tagging"), tagging.BUCKET_TAGS_MAX)
+    await call.store.update_container(
+        call.account, call.bucket, {tagging.ATTRIBUTE: encoded_tags or None}
+    )
     return Response(204)
 
 
 async def delete_bucket_tagging(call: Call) -> Response:
-    """DeleteBucketTagging."""
+    """Handle DeleteBucketTagging."""
     await call.store.update_container(call.account, call.bucket, {tagging.ATTRIBUTE: None})
     return Response(204)
 
 
 async def get_bucket_lifecycle(call: Call) -> Response:
-    """GetBucketLifecycleConfiguration."""
+    """Handle GetBucketLifecycleConfiguration."""
     record = await call.store.get_container(call.account, call.bucket)
     rules = lifecycle.rules_of(record.attributes)
     if not rules:
@@ -270,7 +276,7 @@ async def get_bucket_lifecycle(call: Call) -> Response:
 
 
 async def put_bucket_lifecycle(call: Call) -> Response:
-    """PutBucketLifecycleConfiguration: all rules at once."""
+    """Handle PutBucketLifecycleConfiguration, which replaces all rules."""
     await call.store.get_container(call.account, call.bucket)
     new_ids = iter(lambda: call.env.random_bytes(16).hex(), "")
     rules = lifecycle.of_document(await call.document("LifecycleConfiguration"), new_ids)
@@ -278,32 +284,35 @@ async def put_bucket_lifecycle(call: Call) -> Response:
     change = {lifecycle.ATTRIBUTE: lifecycle.kept(rules), lifecycle.MINIMUM_ATTRIBUTE: minimum}
     await expiration.note(call.env, call.store, call.account, call.bucket)
     await call.store.update_container(call.account, call.bucket, change)
-    # A pass by the old rules may have begun, or even ended, since the first note.
+    # A lifecycle pass with the old rules may have started, or even finished, since the first note.
     await expiration.note(call.env, call.store, call.account, call.bucket)
     return Response(200, [(lifecycle.MINIMUM_HEADER, minimum or lifecycle.MINIMUM)])
 
 
 async def delete_bucket_lifecycle(call: Call) -> Response:
-    """DeleteBucketLifecycle."""
+    """Handle DeleteBucketLifecycle."""
     change = {lifecycle.ATTRIBUTE: None, lifecycle.MINIMUM_ATTRIBUTE: None}
     await call.store.update_container(call.account, call.bucket, change)
     return Response(204)
 
 
 async def absent(call: Call, operation: str) -> Response:
-    """A configuration that was never set."""
+    """Raise the "not found" error for a configuration that was never set."""
     await call.store.get_container(call.account, call.bucket)
     raise S3Error(ABSENT[operation], fields=(("BucketName", call.bucket),))
 
 
 async def empty(call: Call, operation: str) -> Response:
-    """A configuration at its default."""
+    """Return the default document of a configuration."""
     await call.store.get_container(call.account, call.bucket)
     return xml_response(EMPTY[operation])
 
 
 async def keep_default(call: Call, operation: str) -> Response:
-    """Setting what is always so, as programs do to switch something off. Raises NotImplemented for anything else."""
+    """Accept a configuration that equals the default, and reject any other.
+
+    Clients send the default to turn a feature off. Other values raise NotImplemented.
+    """
     root = SETTINGS[operation]
     node = await call.document(root)
     await call.store.get_container(call.account, call.bucket)
@@ -319,7 +328,7 @@ async def keep_default(call: Call, operation: str) -> Response:
 
 
 async def forget(call: Call, operation: str) -> Response:
-    """Deleting what was never set."""
+    """Return success for deleting a configuration that was never set."""
     del operation
     await call.store.get_container(call.account, call.bucket)
     return Response(204)

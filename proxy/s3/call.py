@@ -1,4 +1,4 @@
-"""One verified S3 request on its way through a handler, and what every handler answers with."""
+"""The context of a verified S3 request, and response helpers for handlers."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ _NUMBER = re.compile(r"[0-9]{12}\Z")
 
 
 class Call:
-    """What a handler gets: the request's parts, who sent it, the bucket that it is about, and the store."""
+    """The input of an S3 handler: request data, caller, bucket and store."""
 
     __slots__ = (
         "_snapshot", "accounts", "answers", "body", "bucket", "classes", "directory", "env",
@@ -62,24 +62,24 @@ class Call:
         self.place = BucketLocation(identity.account, {})
         self.answers: list[
             AuthorizationResult
-        ] = []  # the permissions granted on the addressed object
+        ] = []  # The permissions granted on the addressed object.
         self._snapshot: Snapshot | None = None
         self.tls_version = ""
         self.method = ""
-        self.peer = ""  # the client's address
+        self.peer = ""  # The client's address.
         self.region = ""
         self.classes: Policies = {}
-        self.site = ""  # where the client found the store, as the beginning of a URL
+        self.site = ""  # The base URL by which the client reached the store.
         self.query: Mapping[str, str] = {}
         self.headers: Mapping[bytes, bytes] = {}
         self.told: Mapping[
             str, Sequence[str]
-        ] = {}  # what conditions may ask that stands in no header
+        ] = {}  # Condition values that do not come from headers.
         self.body = Body(None, 0)
 
     @property
     def account(self) -> str:
-        """The storage account that has the bucket; the caller's own where there is none."""
+        """The storage account that owns the bucket, or the caller's if there is no bucket."""
         return self.place.account
 
     @property
@@ -89,36 +89,46 @@ class Call:
 
     @property
     def where(self) -> ObjectName:
-        """The object addressed."""
+        """The name of the addressed object."""
         return ObjectName(self.place.account, self.bucket, self.key)
 
     def snapshot(self, version_id: bytes | None = None) -> Snapshot:
-        """Return the addressed object or version; authorization and the handler share this read."""
+        """Return the addressed object or version, read once for authorization and handler."""
         if self._snapshot is None or self._snapshot.version_id != version_id:
             self._snapshot = Snapshot(self.store, self.where, version_id)
         return self._snapshot
 
     def name_of(self, name: str, space: str = OBJECTS) -> ObjectName:
-        """Another record in the same bucket."""
+        """Return the name of another record in the same bucket."""
         return ObjectName(self.place.account, self.bucket, name, space)
 
     async def room(self, size: int | None, *, part: bool = False) -> int | None:
-        """Bytes that quotas leave in the bucket, None for any; `size` of what comes. Raises QuotaExceeded, NotFound."""
+        """Return the bytes that quotas still allow in the bucket, or None if unlimited.
+
+        `size` is the size of the upload, if known.
+
+        Raises:
+            QuotaExceeded: The upload exceeds a quota.
+            NotFound: The bucket is missing.
+        """
         return await self.quotas.room(
             self.account, self.bucket, size, now_us=self.env.wall_us(), part=part
         )
 
     def header(self, name: bytes) -> str | None:
-        """A header as text, by lower-case name."""
+        """Return a header as a string, by lower-case name, or None if it is absent."""
         value = self.headers.get(name)
         return None if value is None else header_text(value)
 
     async def check_owner(self, expected: bytes) -> None:
-        """x-amz-expected-bucket-owner. Raises AccessDenied, Unavailable."""
+        """Check x-amz-expected-bucket-owner, raising as `check_owner_of` does."""
         await self.check_owner_of(self.account, expected)
 
     async def check_owner_of(self, account: str, expected: bytes) -> None:
-        """The account is the one that a client expects, by any of its names. Raises AccessDenied, Unavailable."""
+        """Raise AccessDenied unless `expected` is one of the account's identifiers.
+
+        Raise Unavailable if the account number cannot be looked up.
+        """
         name = expected.decode("latin-1")
         if name in {account, canonical_id(account), project_of(account)}:
             return
@@ -133,9 +143,12 @@ class Call:
         elements_max: int = ELEMENTS_MAX,
         announced: bool = True,
     ) -> Node:
-        """The request's XML body. Raises MalformedXML and whatever its digests refuse.
+        """Read and parse the request's XML body.
 
-        `announced`: checksums in the headers are those of this body.
+        `announced` means that the checksums in the headers describe this body.
+
+        Raises:
+            S3Error: The XML is missing or malformed, or a digest does not match.
         """
         data = await self.text(size_max=size_max, announced=announced)
         if not data.strip():
@@ -143,7 +156,7 @@ class Call:
         return parse(data, root, elements_max=elements_max)
 
     async def text(self, *, size_max: int = DOCUMENT_BYTES_MAX, announced: bool = True) -> bytes:
-        """The request's body, whatever is in it, with its digests checked as `document` does."""
+        """Read the raw request body, checking its digests as `document` does."""
         payload = Payload(
             self.body, self.headers, self.verified, size_max=size_max, announced=announced
         )
@@ -151,7 +164,7 @@ class Call:
 
 
 def xml_response(body: bytes, headers: Headers = (), status: int = 200) -> Response:
-    """An XML document."""
+    """Return a response with an XML body."""
     return Response(status, [XML_TYPE, *headers], body)
 
 
@@ -161,10 +174,10 @@ def _http_date(seconds: int) -> str:
 
 
 def http_date(microseconds: int) -> str:
-    """A time as Last-Modified shows it (whole seconds, rounded down)."""
+    """Format a time for Last-Modified, rounded down to whole seconds."""
     return _http_date(microseconds // 1_000_000)
 
 
 def xml_date(microseconds: int) -> str:
-    """The same time as documents show it, so that a listing and a HEAD always agree."""
+    """Format a time for XML, rounded like `http_date` so that listings and HEAD agree."""
     return iso_time(microseconds // 1_000_000)

@@ -1,8 +1,10 @@
-"""The additional checksums of S3: algorithms, their headers, and how parts combine. Pure.
+"""S3 additional checksums: algorithms, headers and combination of parts. Pure.
 
-An object carries at most one. For a multipart object it is either COMPOSITE (the checksum of the
-parts' checksums, written `<base64>-<parts>`) or FULL_OBJECT (that of all bytes, for CRCs combined from
-the parts' without reading data). Values travel as base64 in `x-amz-checksum-<name>`.
+An object has at most one. A multipart object's checksum is either COMPOSITE or FULL_OBJECT.
+COMPOSITE is the checksum of the parts' checksums, written `<base64>-<parts>`. FULL_OBJECT covers
+all bytes, and is combined from the parts' CRCs without reading data. Values are sent as base64 in
+`x-amz-checksum-<name>`.
+
 Reference: Amazon S3 User Guide, "Checking object integrity".
 """
 
@@ -30,19 +32,19 @@ _NOT_VALUES = frozenset(
 
 
 class Hasher(Protocol):
-    """Takes bytes and gives a digest."""
+    """An incremental hash function."""
 
     def update(self, data: bytes, /) -> Any:
-        """Take more bytes."""
+        """Add bytes to the hash."""
         ...
 
     def digest(self) -> bytes:
-        """Digest of everything taken."""
+        """Return the digest of all bytes added so far."""
         ...
 
 
 class _Crc:
-    """A CRC as a hasher."""
+    """A CRC with the `Hasher` interface."""
 
     __slots__ = ("_model", "_size", "_value")
 
@@ -52,11 +54,10 @@ class _Crc:
         self._value = model.calc(b"")
 
     def update(self, data: bytes, /) -> None:
-        """Take more bytes."""
         self._value = self._model.calc(data, self._value)
 
     def digest(self) -> bytes:
-        """Big-endian value."""
+        """Return the CRC as big-endian bytes."""
         return int(self._value).to_bytes(self._size, "big")
 
 
@@ -66,27 +67,27 @@ _CRC64NVME = anycrc.Model("CRC64-NVME")
 
 
 class Algorithm(NamedTuple):
-    """One algorithm: its name in the API, in headers, and what it can do."""
+    """A checksum algorithm with its API name and capabilities."""
 
     name: str
     new: Callable[[], Hasher]
-    size: int  # bytes of a digest
-    types: tuple[str, ...]  # what a multipart upload may ask for, the default first
-    model: Any = None  # CRCs combine
+    size: int  # Digest size in bytes.
+    types: tuple[str, ...]  # Checksum types allowed for multipart uploads, the default first.
+    model: Any = None  # CRC model, used to combine the CRCs of parts.
 
     @property
     def header(self) -> str:
-        """`x-amz-checksum-crc32`."""
+        """The header name, such as `x-amz-checksum-crc32`."""
         return HEADER_PREFIX + self.name.lower()
 
     @property
     def attribute(self) -> str:
-        """`s3:checksum-crc32`."""
+        """The attribute name, such as `s3:checksum-crc32`."""
         return ATTRIBUTE_PREFIX + self.name.lower()
 
     @property
     def tag(self) -> str:
-        """`ChecksumCRC32`."""
+        """The XML element name, such as `ChecksumCRC32`."""
         return "Checksum" + self.name
 
 
@@ -110,7 +111,7 @@ BY_HEADER = {algorithm.header.encode(): algorithm for algorithm in ALGORITHMS.va
 
 
 class RequestedChecksum(NamedTuple):
-    """What a request says of its body's checksum; `value` is None when a trailer will bring it."""
+    """The checksum that a request declares. `value` is None if a trailer carries it."""
 
     algorithm: Algorithm
     value: str | None
@@ -118,12 +119,12 @@ class RequestedChecksum(NamedTuple):
 
 
 def encode(digest: bytes) -> str:
-    """Base64 as S3 writes it."""
+    """Encode a digest in base64, as S3 does."""
     return base64.b64encode(digest).decode()
 
 
 def check_value(algorithm: Algorithm, value: str) -> str:
-    """The value itself if it is a digest of the algorithm. Raises InvalidRequest."""
+    """Return `value` if it is a valid digest, or raise InvalidRequest."""
     try:
         good = len(base64.b64decode(value, validate=True)) == algorithm.size
     except (binascii.Error, ValueError):
@@ -134,7 +135,7 @@ def check_value(algorithm: Algorithm, value: str) -> str:
 
 
 def named(name: str) -> Algorithm:
-    """The algorithm of an API name. Raises InvalidRequest."""
+    """Return the algorithm with an API name, or raise InvalidRequest."""
     algorithm = ALGORITHMS.get(name.upper())
     if algorithm is None:
         raise S3Error(
@@ -146,29 +147,35 @@ def named(name: str) -> Algorithm:
 
 
 def of_headers(headers: Mapping[bytes, bytes]) -> tuple[Algorithm, str] | None:
-    """The one `x-amz-checksum-*` value among headers, or None. Raises InvalidRequest."""
-    found = None
+    """Return the algorithm and value of the `x-amz-checksum-*` header, or None.
+
+    Raise InvalidRequest for an unknown algorithm or multiple headers.
+    """
+    header_checksum = None
     for name in headers:
         if name.startswith(b"x-amz-checksum-") and name not in _NOT_VALUES:
             algorithm = BY_HEADER.get(name)
-            if algorithm is None or found is not None:
+            if algorithm is None or header_checksum is not None:
                 raise S3Error(
                     "InvalidRequest",
                     "Expecting a single x-amz-checksum- header. Multiple checksum Types are not "
                     "allowed.",
                 )
-            found = (algorithm, headers[name].decode("latin-1"))
-    return found
+            header_checksum = (algorithm, headers[name].decode("latin-1"))
+    return header_checksum
 
 
 def wanted(headers: Mapping[bytes, bytes]) -> RequestedChecksum | None:
-    """What the headers of an upload announce. Raises InvalidRequest."""
+    """Return the checksum that an upload's headers declare, or None.
+
+    Raise InvalidRequest if the headers are invalid or inconsistent.
+    """
     trailer = headers.get(b"x-amz-trailer")
-    found = of_headers(headers)
+    header_checksum = of_headers(headers)
     announced = headers.get(b"x-amz-sdk-checksum-algorithm")
     result = None
-    if found is not None:
-        algorithm, value = found
+    if header_checksum is not None:
+        algorithm, value = header_checksum
         result = RequestedChecksum(algorithm, check_value(algorithm, value), trailing=False)
     if trailer is not None:
         result = _trailing(trailer, result)
@@ -187,27 +194,27 @@ def wanted(headers: Mapping[bytes, bytes]) -> RequestedChecksum | None:
     return result
 
 
-def _trailing(trailer: bytes, known: RequestedChecksum | None) -> RequestedChecksum | None:
-    """The checksum that `x-amz-trailer` promises."""
+def _trailing(trailer: bytes, requested: RequestedChecksum | None) -> RequestedChecksum | None:
+    """Return the checksum that `x-amz-trailer` declares."""
     for part in trailer.lower().split(b","):
         name = part.strip()
         if name.startswith(b"x-amz-checksum-"):
             algorithm = BY_HEADER.get(name)
-            if algorithm is None or known is not None:
+            if algorithm is None or requested is not None:
                 raise S3Error(
                     "InvalidRequest",
                     "The value specified in the x-amz-trailer header is not supported",
                 )
-            known = RequestedChecksum(algorithm, None, trailing=True)
+            requested = RequestedChecksum(algorithm, None, trailing=True)
         elif name:
             raise S3Error(
                 "InvalidRequest", "The value specified in the x-amz-trailer header is not supported"
             )
-    return known
+    return requested
 
 
 def mismatch(algorithm: Algorithm) -> S3Error:
-    """The body is not what the checksum says."""
+    """Return the error for a body that does not match its checksum."""
     return S3Error(
         "BadDigest",
         f"The {algorithm.name} you specified did not match the calculated checksum.",
@@ -215,7 +222,7 @@ def mismatch(algorithm: Algorithm) -> S3Error:
 
 
 def stored(attributes: Mapping[str, str]) -> tuple[Algorithm, str, str] | None:
-    """Algorithm, value and type kept with an object, or None."""
+    """Return the (algorithm, value, type) stored with an object, or None."""
     kind = attributes.get(TYPE_ATTRIBUTE)
     if kind is None:
         return None
@@ -227,25 +234,28 @@ def stored(attributes: Mapping[str, str]) -> tuple[Algorithm, str, str] | None:
 
 
 def attributes_of(algorithm: Algorithm, value: str, kind: str = FULL_OBJECT) -> dict[str, str]:
-    """What to keep with an object."""
+    """Return the attributes that store a checksum with an object."""
     return {algorithm.attribute: value, TYPE_ATTRIBUTE: kind}
 
 
-def multipart_type(algorithm: Algorithm, asked: str | None) -> str:
-    """The checksum type of a multipart upload. Raises InvalidRequest."""
-    if asked is None:
+def multipart_type(algorithm: Algorithm, requested_type: str | None) -> str:
+    """Return a multipart upload's checksum type.
+
+    Raise InvalidRequest if the algorithm does not support the requested type.
+    """
+    if requested_type is None:
         return algorithm.types[0]
-    if asked.upper() not in algorithm.types:
+    if requested_type.upper() not in algorithm.types:
         raise S3Error(
             "InvalidRequest",
-            f"The {asked.upper()} checksum type cannot be used with the {algorithm.name.lower()} "
+            f"The {requested_type.upper()} checksum type cannot be used with the {algorithm.name.lower()} "
             "checksum algorithm.",
         )
-    return asked.upper()
+    return requested_type.upper()
 
 
 def composite(algorithm: Algorithm, values: Iterable[str]) -> str:
-    """Checksum of the parts' checksums, `<base64>-<parts>`."""
+    """Return the checksum of the parts' checksums, as `<base64>-<parts>`."""
     hasher = algorithm.new()
     count = 0
     for value in values:
@@ -255,7 +265,7 @@ def composite(algorithm: Algorithm, values: Iterable[str]) -> str:
 
 
 def combined(algorithm: Algorithm, parts: Iterable[tuple[str, int]]) -> str:
-    """CRC of all bytes from each part's CRC and size in bytes."""
+    """Return the CRC of all bytes, given each part's CRC and size in bytes."""
     model = algorithm.model
     total = model.calc(b"")
     for value, size in parts:

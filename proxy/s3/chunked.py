@@ -1,11 +1,12 @@
-"""The aws-chunked body encoding as an incremental state machine. Pure.
+"""Incremental decoder for the aws-chunked body encoding. Pure.
 
-Bytes go in as they arrive, decoded pieces come out; nothing is buffered but an unfinished line, whose
-length is bounded. Each chunk's signature (when the mode signs chunks) is decided when its last byte
-has passed, the trailer's when the trailer ends; a caller commits nothing before `finish` returns. A
-body that ends early is IncompleteBody, unless it lacks only the final empty line.
-Reference: Amazon S3 API, "Signature Calculations for the Authorization Header: Transferring Payload in
-Multiple Chunks" and "... Including Trailing Headers".
+The decoder buffers only an unfinished line, whose length is bounded. In signed modes, each chunk's
+signature is verified after its last byte, and the trailer's when the trailer ends. A caller must
+commit nothing before `finish` returns. A truncated body raises IncompleteBody, unless it lacks only
+the final empty line.
+
+Reference: Amazon S3 API, "Signature Calculations for the Authorization Header: Transferring Payload
+in Multiple Chunks" and "... Including Trailing Headers".
 """
 
 from __future__ import annotations
@@ -33,7 +34,7 @@ HEAD, DATA, DATA_END, TRAILER, DONE = "head", "data", "data-end", "trailer", "do
 
 
 class Chain(NamedTuple):
-    """What signs the chunks: the derived key, time and scope, and the signature of the headers."""
+    """Inputs for chunk signatures: derived key, time, scope and seed signature."""
 
     key: bytes
     timestamp: str
@@ -42,7 +43,7 @@ class Chain(NamedTuple):
 
 
 class Decoder:
-    """One body. `length` is x-amz-decoded-content-length in bytes."""
+    """Decoder for one body. `length` is x-amz-decoded-content-length in bytes."""
 
     def __init__(
         self, mode: str, length: int, *, chain: Chain | None, announced: frozenset[str]
@@ -54,18 +55,18 @@ class Decoder:
         self._previous = "" if chain is None else chain.seed
         self._with_trailer = mode != SIGNED
         self._announced = announced
-        self._left = length  # decoded bytes still to come
+        self._left = length  # Decoded bytes still expected.
         self._state = HEAD
         self._line = bytearray()
         self._chunk_left = 0
-        self._last = False  # the chunk under way is the empty one
+        self._last = False  # The current chunk is the final, empty one.
         self._signature = ""
         self._hash = hashlib.sha256()
-        self._lines: list[bytes] = []  # trailer lines, for their signature
-        self._parted = False  # an empty line has followed them
+        self._lines: list[bytes] = []  # Trailer lines, collected to verify their signature.
+        self._parted = False  # An empty line has followed the trailer lines.
 
     def feed(self, data: bytes) -> list[bytes]:
-        """Take a piece of the encoded body, return the decoded pieces in it. Raises S3Error."""
+        """Decode a piece of the body and return the data in it. Raise S3Error if invalid."""
         pieces: list[bytes] = []
         position = 0
         end = len(data)
@@ -82,7 +83,7 @@ class Decoder:
         return pieces
 
     def finish(self) -> None:
-        """The encoded body is over. Raises IncompleteBody unless it was complete."""
+        """End the body, and raise IncompleteBody unless it was complete."""
         if not self._line:
             # Some clients omit the final empty line, which carries no information.
             if self._state is TRAILER and (self._parted or self._has_whole_trailer()):
@@ -107,7 +108,7 @@ class Decoder:
             self._state = DATA_END
 
     def _read_line(self, data: bytes, position: int) -> int:
-        """Collect a line up to its LF; return the position after what was used."""
+        """Buffer input up to the next LF, and return the position after the bytes used."""
         newline = data.find(b"\n", position)
         stop = len(data) if newline < 0 else newline + 1
         if len(self._line) + stop - position > LINE_BYTES_MAX:
@@ -135,7 +136,7 @@ class Decoder:
             self._on_trailer(line)
 
     def _on_head(self, line: bytes) -> None:
-        """`<hex size>[;chunk-signature=<hex>]`."""
+        """Parse a chunk header, `<hex size>[;chunk-signature=<hex>]`."""
         digits, _, extension = line.partition(b";")
         if not digits or len(digits) > SIZE_DIGITS_MAX or digits.translate(None, _HEX_DIGITS):
             raise _malformed("a chunk size is not a hexadecimal number")
@@ -167,18 +168,19 @@ class Decoder:
         )
         self._hash = hashlib.sha256()
 
-    def _verify(self, to_sign: str, given: str) -> None:
+    def _verify(self, to_sign: str, signature: str) -> None:
         assert self._chain is not None
         expected = hmac.digest(self._chain.key, to_sign.encode("utf-8", "replace"), "sha256").hex()
-        if not hmac.compare_digest(expected.encode(), given.encode("utf-8", "replace")):
+        if not hmac.compare_digest(expected.encode(), signature.encode("utf-8", "replace")):
             raise S3Error("SignatureDoesNotMatch")
         self._previous = expected
 
     def _on_trailer(self, line: bytes) -> None:
-        """`<name>:<value>`.
+        """Parse a trailer line, `<name>:<value>`.
 
-        In the reference's grammar such a line ends in LF alone, and an empty one parts it from the signature; its
-        example and most clients have CR LF and no empty line. minio-go has that line also where no signature follows.
+        In the reference grammar, the line ends in a bare LF and an empty line precedes the
+        signature. The reference example and most clients use CR LF and no empty line. minio-go
+        sends the empty line even if no signature follows.
         """
         if not line:
             if _SIGNATURE.decode() in self.trailers or self._parted or not self._lines:
@@ -200,16 +202,16 @@ class Decoder:
             self._lines.append(name + b":" + value.strip() + b"\n")
 
     def _end_trailer(self) -> None:
-        """The trailer must be what the headers announced, and signed if the chunks are."""
-        given = self.trailers.pop(_SIGNATURE.decode(), None)
+        """Check that the trailer has the declared fields and, if required, a signature."""
+        signature = self.trailers.pop(_SIGNATURE.decode(), None)
         if self._chain is not None:
             digest = hashlib.sha256(b"".join(sorted(self._lines))).hexdigest()
             self._verify(
                 f"AWS4-HMAC-SHA256-TRAILER\n{self._chain.timestamp}\n{self._chain.scope}\n"
                 f"{self._previous}\n{digest}",
-                given or "",
+                signature or "",
             )
-        elif given is not None:
+        elif signature is not None:
             raise S3Error("MalformedTrailerError")
         if frozenset(self.trailers) != self._announced:
             raise S3Error("MalformedTrailerError")
@@ -217,7 +219,11 @@ class Decoder:
 
 
 def decoded_length(value: bytes | None) -> int:
-    """x-amz-decoded-content-length in bytes. Raises MissingContentLength, InvalidArgument."""
+    """Parse x-amz-decoded-content-length, in bytes.
+
+    Raises:
+        S3Error: MissingContentLength or InvalidArgument.
+    """
     if value is None:
         raise S3Error("MissingContentLength")
     if not value.isdigit() or len(value) > 20:

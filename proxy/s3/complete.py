@@ -1,10 +1,16 @@
-"""CompleteMultipartUpload: the parts become one object, moving no data.
+"""CompleteMultipartUpload, which joins parts into one object without moving data.
 
-The order makes it safe to die anywhere and to be asked again, at several proxies at once: (1) everything that can be
-refused is; (2) the upload record enters `completing` with the chosen parts and the id of one request; (3) the object is composed
-under that id, so once, whoever does it and how late; (4) part records go, then the upload record; (5) whoever saw
-that to its end says that the object has its blobs to itself. A repetition resumes where the first try stopped, and
-after (4) the object itself tells that it came from this upload.
+The order of steps makes it safe to crash anywhere and to retry, even at several proxies
+concurrently:
+
+- First, the request is fully validated.
+- The upload record enters `completing`, with the chosen parts and one request ID.
+- The object is composed under that ID, so it is written only once, regardless of retries or delays.
+- The part records are deleted, and then the upload record.
+- The request that finished the cleanup marks the object as the sole owner of its blobs.
+
+A retry resumes where the first attempt stopped. After the cleanup, the object records which upload
+created it.
 """
 
 from __future__ import annotations
@@ -39,20 +45,20 @@ from store.concurrent import each
 from store.record import PARTS, Draft, ObjectRecord, PartMark, StoredObject
 
 DOCUMENT_BYTES_MAX = 4 * limits.MIB
-ELEMENTS_MAX = 100_000  # ten thousand parts with all that may be said of each
+ELEMENTS_MAX = 100_000  # Enough for ten thousand parts with all their elements.
 
 
 class Claim(NamedTuple):
-    """What the client says of one part."""
+    """One entry of the client's part list."""
 
     number: int
     etag: str
-    checksum: str  # base64, or empty
+    checksum: str  # Base64, or empty.
 
 
 async def complete_upload(call: Call) -> Response:
-    """CompleteMultipartUpload."""
-    # x-amz-checksum-* headers are about the object here, not about this document
+    """Handle CompleteMultipartUpload."""
+    # Here, the x-amz-checksum-* headers describe the object, not this document.
     node = await call.document(
         "CompleteMultipartUpload",
         size_max=DOCUMENT_BYTES_MAX,
@@ -62,55 +68,66 @@ async def complete_upload(call: Call) -> Response:
     claims = read_claims(node)
     upload_id = call.query.get("uploadId", "")
     try:
-        found = await find_upload(call, states=(upload.OPEN, upload.COMPLETING))
-        made = await _complete(call, found, claims)
+        upload_object = await find_upload(call, states=(upload.OPEN, upload.COMPLETING))
+        completed = await _complete(call, upload_object, claims)
     except S3Error as error:
         if error.code != "NoSuchUpload" or not upload.is_id(upload_id):
             raise
         finished = await _composed(call, upload_id)
         if finished is None:
             raise
-        made = finished
+        completed = finished
     if [(claim.number, claim.etag) for claim in claims] != [
-        (part.number, part.etag) for part in made.record.parts
+        (part.number, part.etag) for part in completed.record.parts
     ]:
-        raise no_such_upload(upload_id)  # it was completed before, with other parts
-    return _answer(call, made.record)
+        # The upload was already completed with different parts.
+        raise no_such_upload(upload_id)
+    return _answer(call, completed.record)
 
 
-async def _complete(call: Call, found: StoredObject, claims: Sequence[Claim]) -> StoredObject:
-    """Go all the way. Raises NoSuchUpload when somebody else has, or has ended the upload."""
+async def _complete(
+    call: Call, upload_object: StoredObject, claims: Sequence[Claim]
+) -> StoredObject:
+    """Run all completion steps.
+
+    Raise NoSuchUpload if another request has already completed or aborted the upload.
+    """
     upload_id = call.query["uploadId"]
     rows = await part_rows(call, upload_id)
-    made = None
-    if upload.state_of(found.record) == upload.COMPLETING:
-        made = await _composed(call, upload_id)
-    chosen = upload.chosen_names(found.record, upload_id)
-    there = [row for row in rows if row.name in chosen]
-    if made is None and len(there) == len(chosen):  # else they are being removed: it is over
-        parts = choose(claims, upload.current_or(there, rows))
-        draft = _draft(call, found.record, parts)
+    completed = None
+    if upload.state_of(upload_object.record) == upload.COMPLETING:
+        completed = await _composed(call, upload_id)
+    chosen = upload.chosen_names(upload_object.record, upload_id)
+    remaining_rows = [row for row in rows if row.name in chosen]
+    # Otherwise the parts are being removed, so the upload has ended.
+    if completed is None and len(remaining_rows) == len(chosen):
+        parts = choose(claims, upload.current_or(remaining_rows, rows))
+        draft = _draft(call, upload_object.record, parts)
         await call.room(sum(part.size for part in parts))
         pieces = await _open_parts(call, parts)
-        found = await _enter(call, found, parts)
+        upload_object = await _enter(call, upload_object, parts)
         try:
-            made = await _compose(call, found, pieces, draft)
+            completed = await _compose(call, upload_object, pieces, draft)
         except UnknownOutcome as error:
             if error.code != "Forgotten":
                 raise
-            found = await _enter(call, found, parts, forgotten=True)
-            made = await _compose(call, found, pieces, draft)
-    taken = () if made is None else upload.chosen_names(found.record, upload_id)
-    ended = await clear(call, found, rows, taken)
-    if made is None:
+            upload_object = await _enter(call, upload_object, parts, forgotten=True)
+            completed = await _compose(call, upload_object, pieces, draft)
+    used_parts = () if completed is None else upload.chosen_names(upload_object.record, upload_id)
+    ended = await clear(call, upload_object, rows, used_parts)
+    if completed is None:
         raise no_such_upload(upload_id)
     if ended:
-        await call.store.own_blobs(made)
-    return made
+        await call.store.own_blobs(completed)
+    return completed
 
 
 def read_claims(node: Node) -> list[Claim]:
-    """The part list of the request. Raises MalformedXML, InvalidPartOrder, InvalidPart."""
+    """Parse the request's part list.
+
+    Raises:
+        S3Error: MalformedXML or InvalidPartOrder.
+    """
     claims = []
     for child in node.all("Part"):
         number = child.number("PartNumber")
@@ -132,10 +149,17 @@ def read_claims(node: Node) -> list[Claim]:
 
 
 def choose(claims: Sequence[Claim], current: dict[int, list[Part]]) -> list[Part]:
-    """The parts that the client names. Raises InvalidPart, EntityTooSmall, EntityTooLarge."""
+    """Return the stored parts that the client's list selects.
+
+    Raises:
+        S3Error: InvalidPart, EntityTooSmall or EntityTooLarge.
+    """
     parts = []
     for claim in claims:
-        part = next((one for one in current.get(claim.number, []) if _is(one, claim)), None)
+        part = next(
+            (candidate for candidate in current.get(claim.number, []) if _is(candidate, claim)),
+            None,
+        )
         if part is None:
             raise S3Error(
                 "InvalidPart", fields=(("PartNumber", str(claim.number)), ("ETag", claim.etag))
@@ -158,19 +182,22 @@ def choose(claims: Sequence[Claim], current: dict[int, list[Part]]) -> list[Part
 
 
 def _is(part: Part, claim: Claim) -> bool:
-    """The client means this one."""
+    """Return True if a stored part matches the client's entry."""
     same = not (claim.checksum and part.checksum) or claim.checksum == part.checksum
     return same and part.etag == claim.etag
 
 
 def multipart_etag(parts: Sequence[Part]) -> str:
-    """MD5 of the parts' MD5s, and their number."""
+    """Return the multipart etag: the MD5 of the parts' MD5s, and the part count."""
     digests = b"".join(bytes.fromhex(part.etag) for part in parts)
     return f"{hashlib.md5(digests, usedforsecurity=False).hexdigest()}-{len(parts)}"
 
 
 def _draft(call: Call, record: ObjectRecord, parts: Sequence[Part]) -> Draft:
-    """The final object. Raises what its announced size and checksum refuse."""
+    """Return the draft of the final object.
+
+    Raise S3Error if the declared size or checksum does not match.
+    """
     size = sum(part.size for part in parts)
     announced = call.header(b"x-amz-mp-object-size")
     if announced is not None and announced.strip() != str(size):
@@ -186,12 +213,15 @@ def _draft(call: Call, record: ObjectRecord, parts: Sequence[Part]) -> Draft:
 
 
 def _checksum(call: Call, record: ObjectRecord, parts: Sequence[Part]) -> dict[str, str]:
-    """The final checksum, compared with what the client expects. Raises BadDigest, InvalidRequest."""
+    """Return the final checksum attributes, verified against the client's value.
+
+    Raise BadDigest or InvalidRequest on a mismatch.
+    """
     algorithm = upload.algorithm_of(record.attributes)
     kind = record.attributes.get(upload.TYPE, "")
     expected = checksum.of_headers(call.headers)
-    asked = call.header(b"x-amz-checksum-type")
-    if asked is not None and asked.upper() != kind:
+    requested_type = call.header(b"x-amz-checksum-type")
+    if requested_type is not None and requested_type.upper() != kind:
         raise S3Error(
             "InvalidRequest",
             f"The upload was created using the {kind or 'default'} checksum mode. The complete "
@@ -211,7 +241,10 @@ def _checksum(call: Call, record: ObjectRecord, parts: Sequence[Part]) -> dict[s
 
 
 async def _open_parts(call: Call, parts: Sequence[Part]) -> list[StoredObject]:
-    """Raises NoSuchUpload when one has gone, EntityTooLarge."""
+    """Read the part records.
+
+    Raise NoSuchUpload if one is missing, or EntityTooLarge if they have too many extents.
+    """
 
     async def work(part: Part) -> StoredObject:
         return await call.store.get_object(call.name_of(part.record_name, PARTS))
@@ -231,12 +264,13 @@ async def _open_parts(call: Call, parts: Sequence[Part]) -> list[StoredObject]:
 
 
 async def _enter(
-    call: Call, found: StoredObject, parts: Sequence[Part], *, forgotten: bool = False
+    call: Call, upload_object: StoredObject, parts: Sequence[Part], *, forgotten: bool = False
 ) -> StoredObject:
-    """Mark the upload `completing` with its choice of parts; the condition is looked at first.
+    """Check the write condition, then mark the upload `completing` with its parts.
 
-    Another choice that was never completed is given up. `forgotten`: it began so long ago that nobody knows how far it
-    came; so it is done now, and shares its blobs with what may have been made then.
+    An earlier, unfinished selection of parts is cancelled. `forgotten` means that an earlier
+    attempt is too old for its outcome to be known. The object is then composed again, and shares
+    its blobs with any object from that attempt.
     """
     condition = write_condition(call.headers)
     if condition is not None:
@@ -245,15 +279,15 @@ async def _enter(
         reauthorize(call, current)
         condition.check(current)
     chosen = ",".join(part.token for part in parts)
-    known = found.record.attributes.get(upload.REQUEST, "")
-    given_up = known if forgotten else ""
-    if known and found.record.attributes[upload.CHOSEN] != chosen:
-        given_up, forgotten = known, not await _give_up(call, known)
+    previous_request = upload_object.record.attributes.get(upload.REQUEST, "")
+    given_up = previous_request if forgotten else ""
+    if previous_request and upload_object.record.attributes[upload.CHOSEN] != chosen:
+        given_up, forgotten = previous_request, not await _give_up(call, previous_request)
     request = (await call.store.new_request(call.where)).hex()
-    wanted = upload.Completion(chosen, request, forgotten)
+    completion = upload.Completion(chosen, request, forgotten)
     try:
         return await call.store.update_object(
-            found.where, lambda record: upload.completing(record, wanted, given_up)
+            upload_object.where, lambda record: upload.completing(record, completion, given_up)
         )
     except NotFound as error:
         if error.code != "NoSuchObject":
@@ -262,24 +296,35 @@ async def _enter(
 
 
 async def _give_up(call: Call, request: str) -> bool:
-    """See that another choice makes no object; False: nobody knows whether it had. Raises NoSuchUpload: it is there."""
+    """Prevent an earlier attempt from creating an object.
+
+    Return False if it is unknown whether the attempt created one. Raise NoSuchUpload if its object
+    exists.
+    """
     try:
         return await cancelled(call, request)
     except S3Error:
         if await _composed(call, call.query["uploadId"]) is not None:
             raise
-        return False  # it was given up before, by who then died; or its object has gone
+        # A request that later crashed already cancelled it, or its object has been deleted.
+        return False
 
 
 async def _compose(
-    call: Call, found: StoredObject, pieces: Sequence[StoredObject], draft: Draft
+    call: Call, upload_object: StoredObject, pieces: Sequence[StoredObject], draft: Draft
 ) -> StoredObject | None:
-    """Write the object, once; None when that was done before, and it has been replaced or deleted since.
+    """Write the object at most once.
 
-    Raises PreconditionFailed, NoSuchUpload, UnknownOutcome("Forgotten").
+    Returns:
+        The object, or None if it was written earlier and has since been replaced or deleted.
+
+    Raises:
+        PreconditionFailed: A write condition failed.
+        S3Error: The upload has ended (NoSuchUpload).
+        UnknownOutcome: The request ID is too old (Forgotten).
     """
     condition = write_condition(call.headers)
-    attributes = found.record.attributes
+    attributes = upload_object.record.attributes
     try:
         return await call.store.compose_object(
             call.where,
@@ -297,7 +342,8 @@ async def _compose(
     except PreconditionFailed as error:
         if error.code != "SourceChanged":
             raise
-        raise no_such_upload(call.query["uploadId"]) from None  # its parts go already
+        # The parts are already being removed.
+        raise no_such_upload(call.query["uploadId"]) from None
 
 
 async def _current(call: Call) -> StoredObject | None:
@@ -310,10 +356,10 @@ async def _current(call: Call) -> StoredObject | None:
 
 
 async def _composed(call: Call, upload_id: str) -> StoredObject | None:
-    """The object at the key, if it came from this upload."""
-    found = await _current(call)
-    if found is not None and found.record.attributes.get(upload.UPLOAD_ID) == upload_id:
-        return found
+    """Return the object at the key if this upload created it, otherwise None."""
+    current = await _current(call)
+    if current is not None and current.record.attributes.get(upload.UPLOAD_ID) == upload_id:
+        return current
     return None
 
 

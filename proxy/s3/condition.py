@@ -1,8 +1,8 @@
-"""Conditions on requests: when to answer 304, 412 or 404 instead of acting. Pure.
+"""Conditional requests, which return 304, 412 or 404 instead of proceeding. Pure.
 
-Reading follows RFC 9110 section 13.2.2 (entity tags before dates). Writing follows the S3 API: a
-failed `If-Match` on a missing key is NoSuchKey. Every function takes the record as it is now (None when
-absent) and raises; a write runs it on the record its commit rests on.
+Reads follow RFC 9110 section 13.2.2 (entity tags before dates). Writes follow the S3 API, where
+`If-Match` on a missing key is NoSuchKey. The checks take the current record (None if absent) and
+raise on failure. A write runs its check on the record that its commit is based on.
 """
 
 from __future__ import annotations
@@ -24,14 +24,14 @@ _TELLING = (
 
 
 class NotModified(NamedTuple):
-    """The reader has this version already: answer 304."""
+    """Result for a client that already has this version, returned as 304."""
 
 
 NOT_MODIFIED = NotModified()
 
 
 class ReadCondition(NamedTuple):
-    """Conditions of GET, HEAD and of a copy's source. Dates are seconds since 1970."""
+    """Conditions of a GET, a HEAD or a copy source. Dates are seconds since 1970."""
 
     match: str | None
     none_match: str | None
@@ -39,7 +39,7 @@ class ReadCondition(NamedTuple):
     unmodified_since_s: int | None
 
     def decide(self, etag: str, modified_us: int) -> NotModified | None:
-        """None to go on, NOT_MODIFIED for 304. Raises PreconditionFailed (412)."""
+        """Return NOT_MODIFIED for 304, or None to proceed. Raise PreconditionFailed for 412."""
         modified_s = modified_us // 1_000_000
         if self.match is not None:
             if not matches(self.match, etag):
@@ -54,7 +54,10 @@ class ReadCondition(NamedTuple):
 
 
 def read_condition(headers: Mapping[bytes, bytes], prefix: bytes = b"") -> ReadCondition | None:
-    """The conditions among headers, or None. `prefix` is `x-amz-copy-source-` for a copy's source."""
+    """Parse the read conditions in the headers, or return None if there are none.
+
+    `prefix` is `x-amz-copy-source-` for a copy source.
+    """
     fields = [
         headers.get(prefix + name)
         for name in (b"if-match", b"if-none-match", b"if-modified-since", b"if-unmodified-since")
@@ -66,13 +69,16 @@ def read_condition(headers: Mapping[bytes, bytes], prefix: bytes = b"") -> ReadC
 
 
 def decide_copy_source(condition: ReadCondition, etag: str, modified_us: int) -> None:
-    """Conditions on a copy's source: all failures are 412 (CopyObject reference)."""
+    """Check a copy source's conditions. Every failure is 412 (CopyObject reference)."""
     if condition.decide(etag, modified_us) is not None:
         raise failed("x-amz-copy-source-If-None-Match")
 
 
 class WriteCondition(NamedTuple):
-    """Conditions on what a write replaces. `size` and `modified` only for deletes."""
+    """Conditions on the object that a write replaces.
+
+    `size` and `modified_s` apply only to deletes.
+    """
 
     match: str | None = None
     none_match: str | None = None
@@ -80,11 +86,11 @@ class WriteCondition(NamedTuple):
     modified_s: int | None = None
 
     def check(self, record: ObjectRecord | None) -> None:
-        """Raise PreconditionFailed or NoSuchKey when the record forbids the write."""
+        """Raise PreconditionFailed or NoSuchKey if the record fails the condition."""
         if record is None:
             if self.match is not None:
                 raise S3Error("NoSuchKey")
-            return  # a missing object satisfies conditions on size and time (DeleteObject)
+            return  # A missing object satisfies conditions on size and time (DeleteObject).
         if self.none_match is not None and matches(self.none_match, record.etag):
             raise failed("If-None-Match")
         if self.match is not None and not matches(self.match, record.etag):
@@ -96,7 +102,7 @@ class WriteCondition(NamedTuple):
 
 
 def write_condition(headers: Mapping[bytes, bytes]) -> WriteCondition | None:
-    """`If-Match` and `If-None-Match` of a PUT, copy or completion, or None."""
+    """Parse `If-Match` and `If-None-Match` of a PUT, copy or completion, if present."""
     match = headers.get(b"if-match")
     none_match = headers.get(b"if-none-match")
     if match is None and none_match is None:
@@ -105,7 +111,7 @@ def write_condition(headers: Mapping[bytes, bytes]) -> WriteCondition | None:
 
 
 def delete_condition(headers: Mapping[bytes, bytes]) -> WriteCondition | None:
-    """Conditions of a DELETE, or None. Raises InvalidArgument."""
+    """Parse the conditions of a DELETE, if any. Raise InvalidArgument if invalid."""
     match = _text(headers.get(b"if-match"))
     size = _text(headers.get(b"x-amz-if-match-size"))
     modified = _text(headers.get(b"x-amz-if-match-last-modified-time"))
@@ -117,19 +123,25 @@ def delete_condition(headers: Mapping[bytes, bytes]) -> WriteCondition | None:
 def entry_condition(
     etag: str | None, size: str | None, modified: str | None
 ) -> WriteCondition | None:
-    """Conditions of one entry of DeleteObjects, or None. Raises InvalidArgument."""
+    """Parse a DeleteObjects entry's conditions, if any.
+
+    Raise InvalidArgument if they are invalid.
+    """
     if etag is None and size is None and modified is None:
         return None
     return WriteCondition(etag, None, _size(size), _moment(modified))
 
 
 def tells(headers: Mapping[bytes, bytes]) -> bool:
-    """Whether the outcome of a write on these conditions says more of an object than that it is there."""
+    """Return True if a conditional write reveals more than the object's existence."""
     return any(headers.get(name, b"*").strip() != b"*" for name in _TELLING)
 
 
 def matches(condition: str, etag: str) -> bool:
-    """A list of entity tags, `*`, or a bare tag without quotes as S3 accepts; weak tags match too."""
+    """Return True if an etag matches `*` or a list of entity tags.
+
+    Weak tags match too, and so do unquoted tags, as in S3.
+    """
     condition = condition.strip()
     if condition == "*":
         return True
@@ -140,12 +152,15 @@ def matches(condition: str, etag: str) -> bool:
 
 
 def failed(condition: str) -> S3Error:
-    """PreconditionFailed that names the condition."""
+    """Return a PreconditionFailed error that names the condition."""
     return S3Error("PreconditionFailed", fields=(("Condition", condition),))
 
 
 def http_seconds(text: str) -> int | None:
-    """Seconds since 1970 of an HTTP date, or None when it is not one (then it is ignored)."""
+    """Parse an HTTP date into seconds since 1970.
+
+    Return None for an invalid date, which callers ignore.
+    """
     try:
         moment = parsedate_to_datetime(text)
     except (ValueError, IndexError, TypeError, OverflowError):
@@ -173,7 +188,7 @@ def _size(text: str | None) -> int | None:
 
 
 def _moment(text: str | None) -> int | None:
-    """An HTTP date (header) or ISO 8601 (document), as seconds."""
+    """Parse an HTTP date (header) or ISO 8601 time (document) into seconds."""
     if text is None:
         return None
     seconds = http_seconds(text)

@@ -1,4 +1,4 @@
-"""Continuation tokens: the last name of a page, made opaque. Pure."""
+"""Continuation tokens, which opaquely encode the last name of a page. Pure."""
 
 from __future__ import annotations
 
@@ -9,12 +9,15 @@ from proxy.s3.errors import invalid_argument
 
 
 def encode_token(name: str) -> str:
-    """A token that continues after `name`."""
+    """Return a token that continues a listing after `name`."""
     return base64.urlsafe_b64encode(b"1" + name.encode()).decode()
 
 
 def decode_token(token: str) -> str:
-    """The name in a token; an empty token starts at the beginning. Raises InvalidArgument."""
+    """Return the name in a token, or "" for an empty token.
+
+    Raise InvalidArgument if the token is invalid.
+    """
     if not token:
         return ""
     try:

@@ -1,6 +1,7 @@
-"""Tags of buckets through the S3 Control API, which Terraform's provider asks first: ListTagsForResource, TagResource, UntagResource.
+"""Bucket tagging through the S3 Control API, which Terraform's provider tries first.
 
-Its requests have paths of their own and name an account in a header. The rest of that API is not built.
+ListTagsForResource, TagResource and UntagResource are the only implemented operations. S3 Control
+requests have their own paths and name an account in a header.
 """
 
 from __future__ import annotations
@@ -25,29 +26,33 @@ Pairs = Sequence[tuple[str, str]]
 
 
 class Operation(NamedTuple):
-    """`action` is the operation of S3 itself that needs the same right."""
+    """An S3 Control operation. `action` is the S3 operation with the same permission."""
 
     action: str
     handle: Callable[[Call, Pairs], Awaitable[Response]]
 
 
 def is_meant(path: str, headers: Mapping[bytes, bytes]) -> bool:
-    """Whether a request is one of this API, and not about a key in a bucket called v20180820."""
+    """Return True for an S3 Control request, as opposed to a bucket named v20180820."""
     return ACCOUNT in headers and path.startswith("/v20180820/")
 
 
 def operation_of(method: str, path: str) -> tuple[Operation, Target]:
-    """What is asked of which bucket. Raises NotImplemented, InvalidRequest."""
+    """Return a request's operation and bucket.
+
+    Raises:
+        S3Error: NotImplemented or InvalidRequest.
+    """
     if not path.startswith(_TAGS) or method not in OPERATIONS:
         raise not_implemented(path.split("/")[2])
-    found = _BUCKET.match(decoded(path.removeprefix(_TAGS)))
-    if found is None:
+    match = _BUCKET.match(decoded(path.removeprefix(_TAGS)))
+    if match is None:
         raise S3Error("InvalidRequest", "Only buckets have tags here: arn:aws:s3:::NAME.")
-    return OPERATIONS[method], Target(found[1], "")
+    return OPERATIONS[method], Target(match[1], "")
 
 
 async def list_tags(call: Call, pairs: Pairs) -> Response:
-    """ListTagsForResource: none are an empty list."""
+    """Handle ListTagsForResource. A bucket without tags returns an empty list."""
     del pairs
     tags = "".join(
         f"<Tag>{element('Key', key)}{element('Value', value)}</Tag>"
@@ -57,18 +62,18 @@ async def list_tags(call: Call, pairs: Pairs) -> Response:
 
 
 async def tag(call: Call, pairs: Pairs) -> Response:
-    """TagResource: those of other names stay."""
+    """Handle TagResource. Existing tags with other keys are preserved."""
     del pairs
     node = (await call.document("TagResourceRequest")).only("Tags").one("Tags")
     if node is None:
         raise S3Error("MalformedXML")
-    given = dict(tagging.pairs_of(node))
-    await _keep(call, {**dict(tagging.decoded(await _kept(call))), **given})
+    new_tags = dict(tagging.pairs_of(node))
+    await _keep(call, {**dict(tagging.decoded(await _kept(call))), **new_tags})
     return Response(204)
 
 
 async def untag(call: Call, pairs: Pairs) -> Response:
-    """UntagResource: names that no tag has are no error."""
+    """Handle UntagResource. Unknown keys are ignored."""
     gone = {value for name, value in pairs if name == "tagKeys"}
     if not gone:
         raise invalid_argument("tagKeys", "", "At least one key has to be named.")
@@ -83,8 +88,10 @@ async def _kept(call: Call) -> str:
 
 
 async def _keep(call: Call, tags: Mapping[str, str]) -> None:
-    kept = tagging.encoded(tagging.checked(list(tags.items()), tagging.BUCKET_TAGS_MAX))
-    await call.store.update_container(call.account, call.bucket, {tagging.ATTRIBUTE: kept or None})
+    encoded_tags = tagging.encoded(tagging.checked(list(tags.items()), tagging.BUCKET_TAGS_MAX))
+    await call.store.update_container(
+        call.account, call.bucket, {tagging.ATTRIBUTE: encoded_tags or None}
+    )
 
 
 OPERATIONS = {

@@ -1,8 +1,8 @@
-"""CopyObject and the source of every copy.
+"""CopyObject, and source handling for all copy operations.
 
-Copies name the source's blobs and move no data, unless a new checksum must be computed or the source
-is a large object of the other dialect. Both kinds of copy find, authorise and condition their source
-through `open_copy_source`.
+A copy references the source's blobs and moves no data, unless it needs a new checksum or the source
+is a Swift large object. CopyObject and UploadPartCopy both use `open_copy_source` to find and
+authorise the source and check its conditions.
 """
 
 from __future__ import annotations
@@ -47,9 +47,10 @@ TRIES_MAX = 5
 
 
 def copy_source(header: str) -> tuple[str, str, bytes | None]:
-    """Bucket, key and version id of an x-amz-copy-source header. Raises InvalidArgument.
+    """Parse an x-amz-copy-source header into bucket, key and version ID.
 
-    `[/]bucket/key[?versionId=ID]`, percent-encoded.
+    The format is `[/]bucket/key[?versionId=ID]`, percent-encoded. Raise InvalidArgument for any
+    other value.
     """
     path, version = source_path(header)
     version_id = None if version is None else version_named(version)
@@ -65,19 +66,19 @@ def copy_source(header: str) -> tuple[str, str, bytes | None]:
 
 
 async def open_copy_source(call: Call) -> Source:
-    """Find the source, if the caller may read it, and decide the x-amz-copy-source-if-* headers."""
+    """Find and authorise the source, and check the x-amz-copy-source-if-* headers."""
     bucket, key, version_id = copy_source(call.header(b"x-amz-copy-source") or "")
-    place = await call.directory.find(bucket, call.identity.account)
-    if place is None:
+    location = await call.directory.find(bucket, call.identity.account)
+    if location is None:
         raise S3Error("NoSuchBucket")
     owner = call.headers.get(b"x-amz-source-expected-bucket-owner")
     if owner is not None:
-        await call.check_owner_of(place.account, owner)
+        await call.check_owner_of(location.account, owner)
     action = "s3:GetObject" if version_id is None else "s3:GetObjectVersion"
-    snapshot = Snapshot(call.store, ObjectName(place.account, place.name, key), version_id)
-    await require(call, action, place, snapshot)
+    snapshot = Snapshot(call.store, ObjectName(location.account, location.name, key), version_id)
+    await require(call, action, location, snapshot)
     if version_id is None:
-        await hide_if_missing(call, place, snapshot)
+        await hide_if_missing(call, location, snapshot)
     try:
         source = await open_source(call, snapshot)
     except NotFound as error:
@@ -92,7 +93,7 @@ async def open_copy_source(call: Call) -> Source:
 async def with_source(
     call: Call, work: Callable[[Source], Awaitable[StoredObject]]
 ) -> StoredObject:
-    """Do `work` on the source; again with the new one when it was replaced meanwhile."""
+    """Run `work` on the source, and retry if the source is replaced meanwhile."""
     for _ in range(TRIES_MAX):
         source = await open_copy_source(call)
         try:
@@ -104,7 +105,7 @@ async def with_source(
 
 
 async def copy_object(call: Call) -> Response:
-    """CopyObject."""
+    """Handle CopyObject."""
     headers = call.headers
     if b"range" in headers:
         raise S3Error(
@@ -114,8 +115,8 @@ async def copy_object(call: Call) -> Response:
     replace_tags = _directive(call, b"x-amz-tagging-directive") == REPLACE
     new = metadata.attributes(headers, tags=replace_tags)
     new_only = access.of_new_object(call, headers) | await lock_enforcement.asked(call)
-    asked = call.header(b"x-amz-checksum-algorithm")
-    algorithm = None if asked is None else checksum.named(asked)
+    algorithm_name = call.header(b"x-amz-checksum-algorithm")
+    algorithm = None if algorithm_name is None else checksum.named(algorithm_name)
 
     copied: list[tuple[str, str]] = []
 
@@ -128,27 +129,30 @@ async def copy_object(call: Call) -> Response:
         kind = metadata.content_type(headers) if replace else source.record.content_type
         return await _store(call, source, Draft(kind, attributes | new_only), algorithm)
 
-    found = await with_source(call, work)
+    new_object = await with_source(call, work)
     return xml_response(
         document(
             "CopyObjectResult",
-            element("LastModified", xml_date(found.record.modified_us)),
-            element("ETag", f'"{found.record.etag}"'),
-            render_checksum(found.record.attributes),
+            element("LastModified", xml_date(new_object.record.modified_us)),
+            element("ETag", f'"{new_object.record.etag}"'),
+            render_checksum(new_object.record.attributes),
         ),
         [
-            *headers_of(call, found.record),
+            *headers_of(call, new_object.record),
             *copied,
-            *encryption.shown(call.store, found.record),
-            *expiration_of(call.settings, call.key, found.record),
+            *encryption.shown(call.store, new_object.record),
+            *expiration_of(call.settings, call.key, new_object.record),
         ],
     )
 
 
 async def _allow_tags(call: Call, source: Source) -> None:
-    """Tags that are copied are read there and written here. Raises AccessDenied."""
-    kept = source.record.attributes.get(tagging.ATTRIBUTE)
-    if kept is None:
+    """Authorise reading the source's tags and writing them to the copy.
+
+    Raise AccessDenied if either is not allowed.
+    """
+    source_tags = source.record.attributes.get(tagging.ATTRIBUTE)
+    if source_tags is None:
         return
     tagged = source.found if source.large is None else source.large.found
     where = tagged.where
@@ -158,16 +162,16 @@ async def _allow_tags(call: Call, source: Source) -> None:
     else:
         action = "s3:GetObjectVersionTagging"
     attributes = await call.store.container_attributes(where.account, where.container)
-    place = BucketLocation(where.account, attributes)
-    await require(call, action, place, Snapshot(call.store, where, version_id, tagged))
+    location = BucketLocation(where.account, attributes)
+    await require(call, action, location, Snapshot(call.store, where, version_id, tagged))
     request_values = call.told
-    call.told = {**request_values, **request_tag_conditions(kept)}
+    call.told = {**request_values, **request_tag_conditions(source_tags)}
     await require_addressed(call, "s3:PutObjectTagging")
     call.told = request_values
 
 
 def source_headers(source: Source) -> list[tuple[str, str]]:
-    """Which version was copied, where there are any."""
+    """Return the header that names the copied version, if the source is versioned."""
     record = source.found.record
     if record.versions is None:
         return []
@@ -175,7 +179,7 @@ def source_headers(source: Source) -> list[tuple[str, str]]:
 
 
 def _check_source(call: Call, source: Source, *, changes: bool) -> None:
-    """Too large, or a copy onto itself that changes nothing: InvalidRequest."""
+    """Raise InvalidRequest if the source is too large or a self-copy changes nothing."""
     if source.size > PUT_BYTES_MAX:
         raise S3Error(
             "InvalidRequest",
@@ -192,7 +196,10 @@ def _check_source(call: Call, source: Source, *, changes: bool) -> None:
 
 
 def _changes(call: Call, algorithm: Algorithm | None) -> bool:
-    """A copy onto itself that says what to change besides metadata, brings back an old version, or is encrypted as its bucket says by now."""
+    """Return True if a self-copy changes something other than metadata.
+
+    That includes restoring an old version and applying the bucket's default encryption.
+    """
     is_old = b"?versionId=" in call.headers.get(b"x-amz-copy-source", b"")
     changing = (storage_class.HEADER.encode(), metadata.REDIRECT_HEADER.encode())
     is_told = encryption.is_asked(call) or any(name in call.headers for name in changing)
@@ -210,7 +217,7 @@ def _directive(call: Call, name: bytes) -> str:
 def _attributes(
     source: Source, new: dict[str, str], *, replace: bool, replace_tags: bool
 ) -> dict[str, str]:
-    """Attributes of the copy: what the directives say, and what belongs to the bytes."""
+    """Return the copy's attributes according to the directives. Checksums are always preserved."""
     result = {}
     for key, value in source.record.attributes.items():
         if metadata.is_described(key):
@@ -232,19 +239,21 @@ def _attributes(
 async def _store(
     call: Call, source: Source, draft: Draft, algorithm: Algorithm | None
 ) -> StoredObject:
-    """Name the source's bytes, or stream them when they must be read."""
+    """Store the copy by referencing the source's blobs, or by streaming if necessary."""
     keeps_old_version = VERSIONING in call.settings or ARCHIVE in call.settings
     if source.found.where != call.where or source.large is not None or keeps_old_version:
         await call.room(source.size)
     condition = write_condition(call.headers)
     check = at_commit(call.answers, None if condition is None else condition.check)
     if algorithm is not None:
-        known = checksum.stored(draft.attributes)
-        if known is not None and (known[0] is not algorithm or known[2] != checksum.FULL_OBJECT):
-            for key in (known[0].attribute, checksum.TYPE_ATTRIBUTE):
+        stored_checksum = checksum.stored(draft.attributes)
+        if stored_checksum is not None and (
+            stored_checksum[0] is not algorithm or stored_checksum[2] != checksum.FULL_OBJECT
+        ):
+            for key in (stored_checksum[0].attribute, checksum.TYPE_ATTRIBUTE):
                 draft.attributes.pop(key)
-            known = None
-        if known is None:
+            stored_checksum = None
+        if stored_checksum is None:
             value = await checksum_of(source, algorithm)
             draft.attributes.update(checksum.attributes_of(algorithm, value))
     policy = storage_class.policy_of_copy(source.record.attributes, draft.attributes, call.classes)
@@ -269,7 +278,7 @@ async def _store(
 async def checksum_of(
     source: Source, algorithm: Algorithm, start: int = 0, length: int = -1
 ) -> str:
-    """Base64 checksum of bytes of a source (all of them by default), by reading them."""
+    """Read a range of a source (all of it by default) and return its base64 checksum."""
     hasher = algorithm.new()
     async for piece in source.read(start, source.size if length < 0 else length):
         hasher.update(piece)

@@ -1,7 +1,9 @@
-"""CORS rules of a bucket: the document that clients send, which rule a page's request meets, and what the answer tells its browser. Pure.
+"""Bucket CORS rules: parsing, matching and response headers. Pure.
 
-Reference: Amazon S3 User Guide, "Using cross-origin resource sharing". The first rule that fits decides. A refused page learns nothing from
-the answer, but its request is carried out: only preflights are refused.
+The first matching rule applies. If none matches, the request is still executed, but the page cannot
+read the response. Only preflights are rejected.
+
+Reference: Amazon S3 User Guide, "Using cross-origin resource sharing".
 """
 
 from __future__ import annotations
@@ -19,10 +21,12 @@ from proxy.s3.xml import Node, document, element, optional
 
 ATTRIBUTE = "s3:cors"
 RULES_MAX = 100
-KEPT_BYTES_MAX = 32 * 1024  # the record of a bucket, with all its configurations, has 64 KiB
+# A bucket's record, with all its configurations, is limited to 64 KiB.
+KEPT_BYTES_MAX = 32 * 1024
 ID_CHARS_MAX = 255
 MAX_AGE_S_MAX = (1 << 31) - 1
-REQUESTED_HEADERS_MAX = 100  # each is compared with all that a rule allows, for anybody who asks
+# Each is compared with every header that a rule allows, even for anonymous callers.
+REQUESTED_HEADERS_MAX = 100
 METHODS = frozenset({"GET", "PUT", "POST", "DELETE", "HEAD"})
 CHILDREN = frozenset(
     {"ID", "AllowedOrigin", "AllowedMethod", "AllowedHeader", "ExposeHeader", "MaxAgeSeconds"}
@@ -31,7 +35,10 @@ VARY = ("Vary", "Origin, Access-Control-Request-Headers, Access-Control-Request-
 
 
 class CorsRequest(NamedTuple):
-    """What a browser says of a page's request. `headers`: names in lower case, as a preflight lists them."""
+    """The origin, method and headers of a cross-origin request.
+
+    `headers` holds the lower-case names that a preflight lists.
+    """
 
     origin: str
     method: str
@@ -39,7 +46,7 @@ class CorsRequest(NamedTuple):
 
 
 class Rule(msgspec.Struct, frozen=True, omit_defaults=True):
-    """One rule. An origin or an allowed header may hold one `*`, which stands for any text."""
+    """One CORS rule. An origin or allowed header may contain one `*` wildcard."""
 
     origins: tuple[str, ...]
     methods: tuple[str, ...]
@@ -49,14 +56,14 @@ class Rule(msgspec.Struct, frozen=True, omit_defaults=True):
     id: str = ""
 
     def allowed_origin(self, origin: str) -> str:
-        """The value of Access-Control-Allow-Origin, "" for an origin that is not allowed."""
+        """Return the Access-Control-Allow-Origin value, or "" if the origin is denied."""
         for pattern in self.origins:
             if _fits(pattern, origin):
                 return "*" if pattern == "*" else origin
         return ""
 
     def fits(self, question: CorsRequest) -> bool:
-        """Whether it allows what a page asks."""
+        """Return True if the rule allows the request's origin, method and headers."""
         if question.method not in self.methods or not self.allowed_origin(question.origin):
             return False
         allowed = [pattern.lower() for pattern in self.headers]
@@ -64,37 +71,44 @@ class Rule(msgspec.Struct, frozen=True, omit_defaults=True):
 
 
 def question_of(method: str, headers: Mapping[bytes, bytes]) -> CorsRequest | None:
-    """What a request asks for its page; None without an origin. A preflight names the method it is about."""
+    """Return the CORS request described by the headers, or None without an Origin.
+
+    For a preflight, the method is the one being requested.
+    """
     origin = headers.get(b"origin")
     if origin is None:
         return None
-    wanted = headers.get(b"access-control-request-method")
+    requested_method = headers.get(b"access-control-request-method")
     listed = headers.get(b"access-control-request-headers", b"").decode("latin-1").lower()
     names = tuple(name.strip() for name in listed.split(",") if name.strip())
-    return CorsRequest(header_text(origin), wanted.decode("latin-1") if wanted else method, names)
+    return CorsRequest(
+        header_text(origin),
+        requested_method.decode("latin-1") if requested_method else method,
+        names,
+    )
 
 
 def answer_headers(rules: Sequence[Rule], question: CorsRequest) -> list[tuple[str, str]] | None:
-    """What the answer tells the browser by the first rule that fits; None when none does."""
+    """Return the CORS response headers of the first matching rule, or None."""
     if len(question.headers) > REQUESTED_HEADERS_MAX:
         return None
     rule = next((rule for rule in rules if rule.fits(question)), None)
     if rule is None:
         return None
     origin = rule.allowed_origin(question.origin)
-    told = [
+    response_headers = [
         ("Access-Control-Allow-Origin", origin),
         ("Access-Control-Allow-Methods", ", ".join(rule.methods)),
     ]
     if question.headers:
-        told.append(("Access-Control-Allow-Headers", ", ".join(question.headers)))
+        response_headers.append(("Access-Control-Allow-Headers", ", ".join(question.headers)))
     if rule.exposed:
-        told.append(("Access-Control-Expose-Headers", ", ".join(rule.exposed)))
+        response_headers.append(("Access-Control-Expose-Headers", ", ".join(rule.exposed)))
     if rule.max_age_s is not None:
-        told.append(("Access-Control-Max-Age", str(rule.max_age_s)))
+        response_headers.append(("Access-Control-Max-Age", str(rule.max_age_s)))
     if origin != "*":
-        told.append(("Access-Control-Allow-Credentials", "true"))
-    return [*told, VARY]
+        response_headers.append(("Access-Control-Allow-Credentials", "true"))
+    return [*response_headers, VARY]
 
 
 def _fits(pattern: str, text: str) -> bool:
@@ -104,11 +118,11 @@ def _fits(pattern: str, text: str) -> bool:
     return len(text) >= len(head) + len(tail) and text.startswith(head) and text.endswith(tail)
 
 
-# -- as it is kept -------------------------------------------------------------------------------
+# -- Storage format -------------------------------------------------------------------------------
 
 
 def kept(rules: Sequence[Rule]) -> str:
-    """Rules as one attribute of the bucket. Raises InvalidRequest when they are too long."""
+    """Encode rules as a bucket attribute. Raise InvalidRequest if they are too long."""
     text = msgspec.json.encode(rules)
     if len(text) > KEPT_BYTES_MAX:
         raise S3Error("InvalidRequest", f"The rules take more than {KEPT_BYTES_MAX} bytes.")
@@ -116,7 +130,7 @@ def kept(rules: Sequence[Rule]) -> str:
 
 
 def rules_of(attributes: Mapping[str, str]) -> tuple[Rule, ...]:
-    """The rules of a bucket, none if it has no configuration. Raises Corrupt."""
+    """Return a bucket's rules, if any. Raise Corrupt if they are unreadable."""
     text = attributes.get(ATTRIBUTE)
     return _decoded(text) if text else ()
 
@@ -129,18 +143,18 @@ def _decoded(text: str) -> tuple[Rule, ...]:
         raise Corrupt("BadRules", f"CORS rules cannot be read: {error}") from None
 
 
-# -- as it is sent -------------------------------------------------------------------------------
+# -- Wire format ----------------------------------------------------------------------------------
 
 
 def of_document(node: Node) -> tuple[Rule, ...]:
-    """Rules of a `<CORSConfiguration>`. Raises S3Error as Amazon does."""
-    found = node.all("CORSRule")
-    if not found or len(found) != len(node.children):
+    """Parse a `<CORSConfiguration>`, raising the same S3Error codes as Amazon."""
+    rule_nodes = node.all("CORSRule")
+    if not rule_nodes or len(rule_nodes) != len(node.children):
         raise S3Error("MalformedXML")
-    if len(found) > RULES_MAX:
+    if len(rule_nodes) > RULES_MAX:
         text = f"The number of CORS rules should not exceed allowed limit of {RULES_MAX} rules."
         raise S3Error("InvalidRequest", text)
-    return tuple(_rule(one) for one in found)
+    return tuple(_rule(rule_node) for rule_node in rule_nodes)
 
 
 def _rule(node: Node) -> Rule:
@@ -179,7 +193,7 @@ def _check_wildcards(name: str, patterns: Iterable[str]) -> None:
 
 
 def _check_exposed(names: Iterable[str]) -> None:
-    """They leave as part of a header. Raises InvalidRequest."""
+    """Raise InvalidRequest unless each name is valid in a response header."""
     for name in names:
         if "*" in name:
             text = (
@@ -192,7 +206,7 @@ def _check_exposed(names: Iterable[str]) -> None:
 
 
 def render(rules: Iterable[Rule]) -> bytes:
-    """The document again."""
+    """Render rules as a `<CORSConfiguration>` document."""
     return document("CORSConfiguration", *(_rendered(rule) for rule in rules))
 
 

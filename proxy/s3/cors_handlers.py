@@ -1,8 +1,11 @@
-"""Requests of web pages from other sites: preflights, the headers that let a page read an answer, and the three operations on a bucket's rules.
+"""CORS preflights, response headers and the three bucket CORS operations.
 
-The rules of the bucket decide. Where it has none, pages of any site may use a signed URL, and nothing else: whoever has the URL could as
-well use it without a browser. Where it has some, a signed URL may still name one origin that its signer means it for
-(`core.auth.s3_signature.FOR_ORIGIN`): the signature covers that. So the console uploads into every bucket, wherever it is found itself.
+The bucket's rules decide. If it has none, pages of any origin may use presigned URLs and nothing
+else, since the URL's holder could use it without a browser.
+
+If it has rules, a presigned URL may still allow one origin, which the signature covers
+(`core.auth.s3_signature.FOR_ORIGIN`). The console uses this to upload to any bucket from any
+address.
 """
 
 from __future__ import annotations
@@ -27,9 +30,10 @@ NOT_ALLOWED = (
 
 
 class CrossOrigin:
-    """What a front tells browsers. `account` is that of whoever signed, "" when nobody did.
+    """CORS handling for one endpoint.
 
-    `has_links`: the front verifies signed URLs; another takes one for any URL.
+    In the methods, `account` is the signer's account, or "" for an unsigned request. `has_links`
+    means that the endpoint verifies presigned URLs. Otherwise it treats them like any other URL.
     """
 
     def __init__(self, directory: Directory, *, has_links: bool = True) -> None:
@@ -37,16 +41,16 @@ class CrossOrigin:
         self._has_links = has_links
 
     async def preflight(self, request: Request, target: Target, account: str) -> Response:
-        """Whether a page may send what it is about to. Raises AccessForbidden, BadRequest."""
+        """Handle a preflight request. Raise AccessForbidden or BadRequest to reject it."""
         question = cors.question_of(request.method, request.headers)
         if question is None:
             raise S3Error("BadRequest", "Insufficient information. Origin request header needed.")
         is_complete = b"access-control-request-method" in request.headers
         rules = await self._rules(target.bucket, account)
         if is_complete and self._is_open(request.query, question.origin, rules):
-            answer = any_origin.preflight(request)
-            answer.headers.append(any_origin.ORIGIN)
-            return answer
+            response = any_origin.preflight(request)
+            response.headers.append(any_origin.ORIGIN)
+            return response
         if not target.bucket:
             about = (("Method", "OPTIONS"), ("ResourceType", "BUCKET"))
             raise S3Error("AccessForbidden", "CORSResponse: Bucket not found", fields=about)
@@ -63,7 +67,7 @@ class CrossOrigin:
     async def headers(
         self, request: Request, target: Target, account: str
     ) -> Sequence[tuple[str, str]]:
-        """What lets the page that sent a request read the answer, whatever became of it. Raises nothing."""
+        """Return the CORS headers for a response of any status. This never raises."""
         question = cors.question_of(request.method, request.headers)
         if question is None:
             return ()
@@ -78,12 +82,15 @@ class CrossOrigin:
         return cors.answer_headers(rules, question) or (cors.VARY,)
 
     async def _rules(self, bucket: str, account: str) -> Sequence[cors.Rule]:
-        """The rules of the bucket that the signer means by the name."""
-        found = await self._directory.find(bucket, account) if bucket else None
-        return () if found is None else cors.rules_of(found.attributes)
+        """Return the rules of the bucket that the name resolves to for the signer."""
+        location = await self._directory.find(bucket, account) if bucket else None
+        return () if location is None else cors.rules_of(location.attributes)
 
     def _is_open(self, query: str, origin: str, rules: Sequence[cors.Rule]) -> bool:
-        """The URL is signed, or refused, and may be used by pages of this origin whatever the rules say."""
+        """Return True if a presigned URL is open to this origin regardless of the rules.
+
+        The signature is verified elsewhere, and an invalid one is rejected.
+        """
         if not self._has_links or "Signature=" not in query:
             return False
         pairs = query_pairs(query)
@@ -93,11 +100,11 @@ class CrossOrigin:
         return not rules and names.issuperset({"AWSAccessKeyId", "Signature"})
 
 
-# -- operations ----------------------------------------------------------------------------------
+# -- Operations -----------------------------------------------------------------------------------
 
 
 async def get_bucket_cors(call: Call) -> Response:
-    """GetBucketCors."""
+    """Handle GetBucketCors."""
     record = await call.store.get_container(call.account, call.bucket)
     rules = cors.rules_of(record.attributes)
     if not rules:
@@ -106,7 +113,7 @@ async def get_bucket_cors(call: Call) -> Response:
 
 
 async def put_bucket_cors(call: Call) -> Response:
-    """PutBucketCors: all rules at once."""
+    """Handle PutBucketCors, which replaces all rules."""
     await call.store.get_container(call.account, call.bucket)
     rules = cors.of_document(await call.document("CORSConfiguration"))
     await call.store.update_container(call.account, call.bucket, {cors.ATTRIBUTE: cors.kept(rules)})
@@ -114,6 +121,6 @@ async def put_bucket_cors(call: Call) -> Response:
 
 
 async def delete_bucket_cors(call: Call) -> Response:
-    """DeleteBucketCors."""
+    """Handle DeleteBucketCors."""
     await call.store.update_container(call.account, call.bucket, {cors.ATTRIBUTE: None})
     return Response(204)

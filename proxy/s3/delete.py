@@ -35,7 +35,7 @@ class Entry(NamedTuple):
 
 
 class Outcome(NamedTuple):
-    """What became of one entry; `error` is None when it is gone."""
+    """The result for one entry. `error` is None if the deletion succeeded."""
 
     entry: Entry
     error: S3Error | None
@@ -43,7 +43,7 @@ class Outcome(NamedTuple):
 
 
 async def delete_objects(call: Call) -> Response:
-    """DeleteObjects. The body must be covered by Content-MD5 or a checksum, as S3 requires."""
+    """Handle DeleteObjects. As in S3, the body needs Content-MD5 or a checksum."""
     if b"content-md5" not in call.headers and checksum.wanted(call.headers) is None:
         raise S3Error(
             "InvalidRequest",
@@ -57,7 +57,7 @@ async def delete_objects(call: Call) -> Response:
     quiet = (node.value("Quiet") or "").strip().lower() == "true"
     if is_allowed_by_role(
         call.identity, call.account, "s3:DeleteObject"
-    ):  # others do not learn whether it is there
+    ):  # Other callers must not learn whether the bucket exists.
         await call.store.get_container(call.account, call.bucket)
     outcomes = await _delete_all(call, entries)
     return xml_response(
@@ -77,7 +77,7 @@ def _entry(node: Node) -> Entry:
 
 
 async def _delete_all(call: Call, entries: Sequence[Entry]) -> list[Outcome]:
-    """Return the outcomes in the order of the entries. Keys are processed concurrently."""
+    """Delete keys concurrently and return the outcomes in the order of the entries."""
     by_key: dict[str, list[Entry]] = {}
     for entry in entries:
         by_key.setdefault(entry.key, []).append(entry)
@@ -91,7 +91,10 @@ async def _delete_all(call: Call, entries: Sequence[Entry]) -> list[Outcome]:
 
 
 async def _delete_key(call: Call, entries: Sequence[Entry]) -> list[Outcome]:
-    """Process the entries of one key. Its versions share a record, so they go in one mutation."""
+    """Process the entries of one key.
+
+    Its versions share a record, so one mutation deletes them all.
+    """
     outcomes: dict[int, Outcome] = {}
     batch: dict[int, VersionDelete] = {}
     for index, entry in enumerate(entries):
@@ -129,7 +132,7 @@ async def _delete_versions(
 
 
 async def _authorize(call: Call, entry: Entry, version_id: bytes | None) -> Check | None:
-    """Authorize one entry and return the condition for its commit. Raises S3Error."""
+    """Authorize one entry and return its commit condition, or raise S3Error."""
     check_key(entry.key)
     condition, suffix = entry.condition, "" if version_id is None else "Version"
     actions = ["s3:DeleteObject" + suffix]

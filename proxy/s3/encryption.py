@@ -1,8 +1,9 @@
-"""Server-side encryption as S3 asks for it and tells of it: request headers, response headers, and the configuration of buckets.
+"""S3 server-side encryption: headers and bucket configuration.
 
-SSE-S3 (`AES256`), SSE-KMS (`aws:kms`) and SSE-C (a key in each request). How bodies are encrypted is the business of
-`proxy.encryption`; here it is decided what a request may ask for, and which of the documented errors it gets. Amazon takes customers' keys
-over HTTPS only; here HTTP is accepted, because HTTPS may end at a proxy in front of this one.
+The methods are SSE-S3 (`AES256`), SSE-KMS (`aws:kms`) and SSE-C (a key in each request). This
+module validates requests and returns the documented errors, and `proxy.encryption` encrypts the
+bodies. Amazon accepts customer keys only over HTTPS. HTTP is accepted here, because TLS may
+terminate at a reverse proxy.
 """
 
 from __future__ import annotations
@@ -55,12 +56,15 @@ NOTHING = "NONE"
 
 
 def as_shown(store: Store) -> Store:
-    """A store as this dialect shows it."""
+    """Return the view of a store that the S3 API uses, with opaque entity tags."""
     return store.with_opaque_tags() if isinstance(store, EncryptedStore) else store
 
 
 def store_of(store: Store, operation: str, headers: Mapping[bytes, bytes]) -> Store:
-    """The store as a request sees it that may say something of encryption. Raises S3Error."""
+    """Return the store view for a request's encryption headers.
+
+    Raise S3Error if the headers are invalid.
+    """
     if HEADERS.isdisjoint(headers) or operation not in KEYED:
         return store
     if not isinstance(store, EncryptedStore):
@@ -91,7 +95,10 @@ def _text(headers: Mapping[bytes, bytes], name: str) -> str | None:
 
 
 def _method(headers: Mapping[bytes, bytes]) -> Method | None:
-    """SSE-S3 or SSE-KMS, as the headers name them. Raises InvalidArgument, NotImplemented."""
+    """Parse the SSE-S3 or SSE-KMS headers.
+
+    Raise InvalidArgument or NotImplemented if they are invalid or unsupported.
+    """
     kind = _text(headers, SSE)
     key_id, context = _text(headers, _KEY_ID), _text(headers, _CONTEXT)
     bucket_key = (_text(headers, _BUCKET_KEY) or "").lower()
@@ -115,7 +122,10 @@ def _method(headers: Mapping[bytes, bytes]) -> Method | None:
 
 
 def _context(text: str) -> str:
-    """A KMS encryption context: base64 of a JSON object of texts. Raises InvalidArgument."""
+    """Validate a KMS encryption context, a base64-encoded JSON object of strings.
+
+    Raise InvalidArgument if it is invalid.
+    """
     if not text:
         return ""
     try:
@@ -136,7 +146,11 @@ def _context(text: str) -> str:
 
 
 def _customer_key(headers: Mapping[bytes, bytes], start: str, *, needs_md5: bool) -> bytes:
-    """A customer's key of 32 bytes, or none. Raises InvalidArgument, InvalidEncryptionAlgorithmError."""
+    """Return the 32-byte customer key from the headers, or empty bytes if absent.
+
+    Raises:
+        S3Error: InvalidArgument or InvalidEncryptionAlgorithmError.
+    """
     algorithm, key, md5 = (_text(headers, start + field) for field in _FIELDS)
     if algorithm is None and key is None and md5 is None:
         return b""
@@ -165,27 +179,32 @@ def _customer_key(headers: Mapping[bytes, bytes], start: str, *, needs_md5: bool
     return secret
 
 
-def _bad(name: str, what: str) -> S3Error:
-    told = "Requests specifying Server Side Encryption with Customer provided keys must " + what
-    return invalid_argument(name, "", told)
+def _bad(name: str, requirement: str) -> S3Error:
+    message = (
+        "Requests specifying Server Side Encryption with Customer provided keys must " + requirement
+    )
+    return invalid_argument(name, "", message)
 
 
 def key_md5(key: bytes) -> str:
-    """How requests and answers name a customer's key."""
+    """Return the base64 MD5 that identifies a customer key in headers."""
     return base64.b64encode(hashlib.md5(key, usedforsecurity=False).digest()).decode()
 
 
 def is_asked(call: Call) -> bool:
-    """The request says how its object is to be encrypted."""
+    """Return True if the request specifies an encryption method."""
     return isinstance(call.store, EncryptedStore) and call.store.asked.method is not None
 
 
-# -- objects -------------------------------------------------------------------------------------
+# -- Objects --------------------------------------------------------------------------------------
 
 
-async def check_source(call: Call, found: StoredObject) -> None:
-    """See that a request has the key of what it reads, and has none when there is none. Raises InvalidRequest, AccessDenied."""
-    sealed = seal_of(found.record.attributes)
+async def check_source(call: Call, source: StoredObject) -> None:
+    """Check that a request has the object's customer key, or none if it needs none.
+
+    A missing or superfluous key causes InvalidRequest, and a wrong key causes AccessDenied.
+    """
+    sealed = seal_of(source.record.attributes)
     store = call.store
     key = store.asked.read_key if isinstance(store, EncryptedStore) else b""
     if sealed is None or sealed.kind != CUSTOMER:
@@ -196,11 +215,14 @@ async def check_source(call: Call, found: StoredObject) -> None:
         return
     if not key or not isinstance(store, EncryptedStore):
         raise key_required()
-    await store.check_key(found)
+    await store.check_key(source)
 
 
 async def enter_upload(call: Call, upload: StoredObject, number: int) -> None:
-    """From here on the call's store writes a part of an upload. Raises InvalidRequest when the keys of both differ."""
+    """Switch the call's store to writing a part of an upload.
+
+    Raise InvalidRequest if the request's key differs from the upload's.
+    """
     store = call.store
     sealed = seal_of(upload.record.attributes)
     has_key = isinstance(store, EncryptedStore) and store.asked.method is not None
@@ -227,13 +249,13 @@ async def enter_upload(call: Call, upload: StoredObject, number: int) -> None:
 
 
 def shown(store: Store, record: ObjectRecord) -> list[tuple[str, str]]:
-    """What an answer says of an object's encryption; `store` is the request's."""
+    """Return an object's encryption response headers. `store` is the request's view."""
     sealed = seal_of(record.attributes)
     if sealed is None:
         return []
-    asked = store.asked if isinstance(store, EncryptedStore) else SseParameters()
+    parameters = store.asked if isinstance(store, EncryptedStore) else SseParameters()
     if sealed.kind == CUSTOMER:
-        key = asked.read_key if asked.method is None else asked.method.customer_key
+        key = parameters.read_key if parameters.method is None else parameters.method.customer_key
         headers = [(_CUSTOMER + "algorithm", AES256)]
         return [*headers, (_CUSTOMER + "key-MD5", key_md5(key))] if key else headers
     headers = [(SSE, sealed.kind)]
@@ -241,13 +263,17 @@ def shown(store: Store, record: ObjectRecord) -> list[tuple[str, str]]:
         headers.append((_KEY_ID, sealed.key_id or "default"))
         if sealed.bucket_key:
             headers.append((_BUCKET_KEY, "true"))
-        if sealed.context and asked.method is not None:  # only who writes is told
+        # The context is returned only for writes.
+        if sealed.context and parameters.method is not None:
             headers.append((_CONTEXT, sealed.context))
     return headers
 
 
 async def update_object_encryption(call: Call) -> Response:
-    """UpdateObjectEncryption: from SSE-S3 or one KMS key to a KMS key, moving no data."""
+    """Handle UpdateObjectEncryption: switch from SSE-S3 or SSE-KMS to a KMS key.
+
+    No data is moved.
+    """
     store = call.store
     if not isinstance(store, EncryptedStore):
         raise not_implemented("encryption")
@@ -274,16 +300,16 @@ async def update_object_encryption(call: Call) -> Response:
 
 
 def _new_method(node: Node) -> Method:
-    """Raises InvalidRequest."""
-    wanted = node.one("SSE-KMS")
-    if wanted is None:
+    """Parse the new SSE-KMS method, or raise InvalidRequest."""
+    kms_node = node.one("SSE-KMS")
+    if kms_node is None:
         raise S3Error(
             "InvalidRequest",
             "Requests that modify an object encryption configuration require a valid new encryption "
             "type. Valid values are SSEKMS.",
         )
-    key_id = (wanted.value("KMSKeyArn") or "").strip()
-    bucket_key = (wanted.value("BucketKeyEnabled") or "false").strip()
+    key_id = (kms_node.value("KMSKeyArn") or "").strip()
+    bucket_key = (kms_node.value("BucketKeyEnabled") or "false").strip()
     if not key_id:
         raise S3Error("InvalidRequest", "SSE-KMS requires a KMS key.")
     if bucket_key not in {"true", "false"}:
@@ -291,11 +317,11 @@ def _new_method(node: Node) -> Method:
     return Method(KMS, name_of(key_id), bucket_key=bucket_key == "true")
 
 
-# -- buckets -------------------------------------------------------------------------------------
+# -- Buckets --------------------------------------------------------------------------------------
 
 
 async def get_bucket_encryption(call: Call) -> Response:
-    """GetBucketEncryption."""
+    """Handle GetBucketEncryption."""
     record = await call.store.get_container(call.account, call.bucket)
     rule = bucket_default.default_of(record.attributes)
     if rule is None and isinstance(call.store, EncryptedStore):
@@ -321,7 +347,7 @@ async def get_bucket_encryption(call: Call) -> Response:
 
 
 async def put_bucket_encryption(call: Call) -> Response:
-    """PutBucketEncryption: for objects that are written from then on."""
+    """Handle PutBucketEncryption, which applies to objects written afterwards."""
     if not isinstance(call.store, EncryptedStore):
         raise not_implemented("encryption")
     rule = rule_of(await call.document("ServerSideEncryptionConfiguration"))
@@ -331,13 +357,17 @@ async def put_bucket_encryption(call: Call) -> Response:
 
 
 async def delete_bucket_encryption(call: Call) -> Response:
-    """DeleteBucketEncryption."""
+    """Handle DeleteBucketEncryption."""
     await call.store.update_container(call.account, call.bucket, {bucket_default.ATTRIBUTE: None})
     return Response(204)
 
 
 def rule_of(node: Node) -> BucketEncryption:
-    """The one rule of a configuration. Raises MalformedXML, InvalidArgument, NotImplemented."""
+    """Parse the single rule of an encryption configuration.
+
+    Raises:
+        S3Error: MalformedXML, InvalidArgument or NotImplemented.
+    """
     rule = node.only("Rule").one("Rule")
     if rule is None:
         raise S3Error("MalformedXML")
@@ -359,7 +389,11 @@ def rule_of(node: Node) -> BucketEncryption:
         )
     bucket_key = (rule.value("BucketKeyEnabled") or "false").strip()
     types = rule.one("BlockedEncryptionTypes")
-    blocked = [one.text.strip() for one in types.only("EncryptionType").children] if types else []
+    blocked = (
+        [type_node.text.strip() for type_node in types.only("EncryptionType").children]
+        if types
+        else []
+    )
     if bucket_key not in {"true", "false"} or set(blocked) not in ({CUSTOMER}, {NOTHING}, set()):
         raise S3Error("MalformedXML")
     return BucketEncryption(

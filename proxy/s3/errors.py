@@ -1,8 +1,9 @@
-"""S3's form of an error: a code, a message, a status and the documented extra fields. Pure.
+"""S3 errors: codes, messages, statuses and the documented extra fields. Pure.
 
-`S3Error` is raised anywhere in the dialect, including in the store's `check` callbacks and in a body
-being stored. Errors of the store and of the engine keep their own types until `of_failure` translates
-them. Codes, statuses and messages: Amazon S3 API reference, "Error responses".
+`S3Error` may be raised anywhere in the S3 API, including the store's `check` callbacks and body
+streams. Store and HTTP engine errors keep their own types until `of_failure` translates them.
+
+Reference: Amazon S3 API reference, "Error responses".
 """
 
 from __future__ import annotations
@@ -246,9 +247,10 @@ MESSAGES: dict[str, tuple[int, str]] = {
 
 
 class S3Error(Refused):
-    """Ends a request with `code`; `fields` are extra elements of the error document, `headers` of the answer.
+    """An error that ends a request with an S3 error `code`.
 
-    `status` and `message` default to those of the code. Raises KeyError for an unknown code.
+    `fields` are extra elements of the error document, and `headers` are extra response headers.
+    `status` and `message` default to those of the code. An unknown code raises KeyError.
     """
 
     def __init__(
@@ -268,25 +270,28 @@ class S3Error(Refused):
 
 
 def invalid_argument(name: str, value: str, message: str) -> S3Error:
-    """InvalidArgument that names the argument at fault."""
+    """Return an InvalidArgument error that names the offending argument."""
     return S3Error(
         "InvalidArgument", message, fields=(("ArgumentName", name), ("ArgumentValue", value))
     )
 
 
 def check_header_value(name: str, value: str) -> None:
-    """Raise InvalidArgument for text that could not leave as a header. Blanks of every script can: names of files have them."""
+    """Raise InvalidArgument if a value cannot be sent as a header.
+
+    Unicode spaces are allowed, because file names contain them.
+    """
     if _NO_VALUE.search(value):
         raise invalid_argument(name, value, "Header value cannot be represented.")
 
 
 def not_implemented(header: str) -> S3Error:
-    """501 for a header or query parameter whose function does not exist here."""
+    """Return a 501 error for an unsupported header or query parameter."""
     return S3Error("NotImplemented", fields=(("Header", header),))
 
 
 def of_failure(error: RingstackError) -> S3Error:
-    """Translate an error of the store or of the engine into S3's form."""
+    """Translate a store or HTTP engine error into an S3Error."""
     if isinstance(error, S3Error):
         return error
     if error.code in _OF_ENGINE:

@@ -1,8 +1,12 @@
-"""Carries out lifecycle rules: deletes objects whose time has come or moves them, and gives up uploads that nobody finished.
+"""Execution of lifecycle rules: expiry, transitions and aborting stale uploads.
 
-Each bucket with rules is noted in a reserved account, so nobody has to look at all buckets; the note is written before the rules and
-removed after them. It also says how far a pass has come and when that began: whoever goes on after a crash begins there, and a pass of an earlier
-day is followed by today's. What an object is deleted or moved for is decided on its record and by the bucket's rules at that very moment.
+Each bucket with rules has a note in a reserved account, so no scan of all buckets is needed. The
+note is written before the rules and removed after them. It also records the position and start time
+of the current pass. After a crash, the pass resumes there, and a pass from an earlier day is
+followed by today's.
+
+Each deletion or transition is decided from the object's record and the bucket's rules at that
+moment.
 """
 
 from __future__ import annotations
@@ -45,28 +49,30 @@ from store.versions import ATTRIBUTE
 log = logging.getLogger("ringstack.lifecycle")
 
 ACCOUNT, ROOM = ".lifecycle", "buckets"
-# Of a note: when its last whole pass began, where the present one is, and when that began.
+# Attributes of a note: the start of the last complete pass, and the position and start of the
+# current pass.
 DONE, PLACE, BEGUN = "s3:done-us", "s3:place", "s3:begun-us"
-YOUNG_US = 3600 * SECOND_US  # the rules that such a note is for may still be on their way
-VERSIONS = "versions"  # gone through after the objects
+# A note younger than this may belong to rules that are still being written.
+YOUNG_US = 3600 * SECOND_US
+VERSIONS = "versions"  # Processed after the objects.
 PAGE = 1000
 AT_ONCE = 8
-MOVES_AT_ONCE = 2  # each holds several stripes
+MOVES_AT_ONCE = 2  # Each move holds several stripes in memory.
 LOOK_S = 600.0
 
 
 class Counts(NamedTuple):
-    """What a pass has done."""
+    """Counts of the actions of a lifecycle pass."""
 
     objects: int = 0
     uploads: int = 0
     versions: int = 0
-    moved: int = 0  # objects and versions that have another storage class now
+    moved: int = 0  # Objects and versions moved to another storage class.
 
     def __add__(self, other: object) -> Counts:
-        """Both together."""
+        """Return the field-wise sum."""
         assert isinstance(other, Counts)
-        return Counts(*(mine + more for mine, more in zip(self, other, strict=True)))
+        return Counts(*(count + more for count, more in zip(self, other, strict=True)))
 
 
 def _note(account: str, bucket: str) -> ObjectName:
@@ -74,7 +80,7 @@ def _note(account: str, bucket: str) -> ObjectName:
 
 
 async def note(env: Env, store: Store, account: str, bucket: str) -> None:
-    """Remember that a bucket is to have rules, which are new: its next pass begins soon."""
+    """Record that a bucket is getting new rules, so that its next pass starts soon."""
     draft = Draft("application/x-ringstack-lifecycle", {}, etag=env.random_bytes(16).hex())
     try:
         await store.put_bytes(_note(account, bucket), b"", draft)
@@ -88,9 +94,11 @@ async def _at_once(byte_count: int) -> None:
 
 
 class Expiration:
-    """The work on one store. `day_us`: how long a day of a rule is; tests have shorter ones.
+    """The lifecycle worker for one store.
 
-    `classes`: which have a storage policy of their own; `take` waits until so many bytes may be written anew beside clients.
+    `day_us` is the length of a rule's day, which tests shorten. `classes` maps storage classes to
+    their storage policies. `take` throttles rewrites by waiting until the given number of bytes may
+    be written.
     """
 
     def __init__(
@@ -109,12 +117,15 @@ class Expiration:
         self._classes = classes
         self._take = take
         self.done = Counts()
-        self._missed = False  # something of this bucket that failed has to be tried again
+        self._missed = False  # An action in the current bucket failed and must be retried.
 
     async def run_for_ever(
         self, is_ours: Callable[[], bool], now_us: Callable[[], Awaitable[int]]
     ) -> None:
-        """Look now and then, while it is this process's turn. `now_us` is a clock that is never ahead."""
+        """Run passes periodically while `is_ours` returns True.
+
+        `now_us` is a clock that is never ahead.
+        """
         pause_s = min(LOOK_S, self._day_us / SECOND_US / 2)
         while True:
             await asyncio.sleep(pause_s * (0.75 + 0.5 * self._env.random()))
@@ -125,7 +136,7 @@ class Expiration:
             except RingstackError as error:
                 log.warning("lifecycle rules will be carried out later: %s", error.message)
                 continue
-            except Exception:  # nobody would begin it again
+            except Exception:  # Nothing would restart this task.
                 log.exception("lifecycle rules will be carried out later")
                 continue
             if any(counts):
@@ -136,20 +147,23 @@ class Expiration:
                 )
 
     async def one_pass(self, now_us: int) -> Counts:
-        """Every bucket whose last pass was not today. Raises Unavailable."""
+        """Process every bucket that has had no pass today.
+
+        Raise Unavailable if the notes cannot be listed.
+        """
         counts, marker = Counts(), ""
         while True:
             try:
                 page = await self._store.list_objects(
                     ACCOUNT, ROOM, ListQuery(marker=marker, limit=PAGE)
                 )
-            except NotFound:  # no bucket has ever had rules
+            except NotFound:  # No bucket has ever had rules.
                 return counts
             for row in page.rows:
                 account, _, bucket = row.name.partition("/")
                 try:
                     counts += await self._see_to(account, bucket, now_us)
-                except Exception:  # the other buckets have their turn all the same
+                except Exception:  # Continue with the other buckets.
                     log.exception("the rules of %s will be carried out later", row.name)
             if not page.truncated or not page.rows:
                 return counts
@@ -158,36 +172,37 @@ class Expiration:
     async def _see_to(self, account: str, bucket: str, now_us: int) -> Counts:
         where = _note(account, bucket)
         try:
-            found = (await self._store.get_object(where)).record
+            note_record = (await self._store.get_object(where)).record
         except NotFound:
             return Counts()
-        held, mark = found.attributes, found.etag
-        if now_us // self._day_us == int(held.get(DONE, "0")) // self._day_us:
+        progress, mark = note_record.attributes, note_record.etag
+        if now_us // self._day_us == int(progress.get(DONE, "0")) // self._day_us:
             return Counts()
         self._missed = False
-        counts, place = Counts(), held.get(PLACE, "")
-        begun = held.get(BEGUN, "0") if place else str(now_us)
+        counts, marker = Counts(), progress.get(PLACE, "")
+        begun = progress.get(BEGUN, "0") if marker else str(now_us)
         for space in (OBJECTS, VERSIONS, UPLOADS):
             while True:
                 rules = await self._rules(account, bucket)
                 if not rules:
                     await self._forget(account, bucket, now_us)
                     return counts
-                page, more = await self._page(account, bucket, space, place, rules)
+                page, more = await self._page(account, bucket, space, marker, rules)
                 counts += await self._end(account, bucket, space, page, rules, now_us)
                 if self._missed:
-                    begun = "0"  # so another pass follows
+                    begun = "0"  # This forces another pass.
                 if not more:
                     break
-                place = page[-1].name
-                if space == OBJECTS:  # the others begin anew
-                    await self._remember(where, mark, {PLACE: place, BEGUN: begun})
-            place = ""
+                marker = page[-1].name
+                # The other spaces restart from the beginning after a crash.
+                if space == OBJECTS:
+                    await self._remember(where, mark, {PLACE: marker, BEGUN: begun})
+            marker = ""
         await self._remember(where, mark, {PLACE: "", DONE: begun})
         return counts
 
     async def _rules(self, account: str, bucket: str) -> tuple[Rule, ...]:
-        """Those that hold now; none when the bucket has gone."""
+        """Return a bucket's current rules, or none if the bucket is deleted."""
         try:
             record = await self._store.get_container(account, bucket)
         except NotFound:
@@ -195,7 +210,7 @@ class Expiration:
         return lifecycle.rules_of(record.attributes)
 
     async def _forget(self, account: str, bucket: str, now_us: int) -> None:
-        """The bucket has no rules any more, unless somebody gives it some just now."""
+        """Remove the note of a bucket without rules, unless new rules are being set."""
 
         def check(record: ObjectRecord | None) -> None:
             if record is not None and record.modified_us + YOUNG_US > now_us:
@@ -207,7 +222,7 @@ class Expiration:
                 await note(self._env, self._store, account, bucket)
 
     async def _remember(self, where: ObjectName, mark: str, change: dict[str, str]) -> None:
-        """Change a note, unless it is another one by now: new rules begin at the first object."""
+        """Update a note unless it was replaced, because new rules restart the pass."""
 
         def noted(record: ObjectRecord) -> Draft:
             if record.etag != mark:
@@ -220,11 +235,11 @@ class Expiration:
     async def _page(
         self, account: str, bucket: str, space: str, marker: str, rules: Sequence[Rule]
     ) -> tuple[list[ObjectRow], bool]:
-        """The next names that any rule may be about, and whether others follow."""
-        wanted = [rule.prefix for rule in rules if rule.enabled]
-        if not wanted:
+        """Return the next page of names that any rule may match, and whether more follow."""
+        prefixes = [rule.prefix for rule in rules if rule.enabled]
+        if not prefixes:
             return [], False
-        prefix = commonprefix(wanted)  # noqa: RUF071 -- of characters, as those of keys are
+        prefix = commonprefix(prefixes)  # noqa: RUF071 -- of characters, as those of keys are
         query = ListQuery(prefix=prefix, marker=marker, limit=PAGE)
         try:
             if space == VERSIONS:
@@ -237,7 +252,7 @@ class Expiration:
     async def _names_with_versions(
         self, account: str, bucket: str, query: ListQuery
     ) -> tuple[list[ObjectRow], bool]:
-        """Each name that has an older version or a marker, once."""
+        """List each name that has a noncurrent version or a delete marker, once."""
         if ATTRIBUTE not in await self._store.container_attributes(account, bucket):
             return [], False
         page = await self._store.list_versions(account, bucket, query)
@@ -248,7 +263,7 @@ class Expiration:
         }
         last = page.rows[-1].name if page.rows else ""
         if last and last not in names:
-            names[last] = ObjectRow(last, None)  # where to go on
+            names[last] = ObjectRow(last, None)  # The marker for the next page.
         return list(names.values()), page.truncated and bool(page.rows)
 
     async def _end(
@@ -266,14 +281,14 @@ class Expiration:
             ended = await each(
                 left, lambda row: self._abort(account, bucket, row, now_us), at_once=AT_ONCE
             )
-            found = Counts(uploads=sum(ended))
+            counts = Counts(uploads=sum(ended))
         elif space == VERSIONS:
             pruned = await each(
                 [row.name for row in page],
                 lambda name: self._prune(account, bucket, name, now_us),
                 at_once=AT_ONCE,
             )
-            found = sum(pruned, Counts())
+            counts = sum(pruned, Counts())
         else:
             due = [row.name for row in page if self._is_due(row, enabled, now_us)]
             ended = await each(
@@ -292,12 +307,12 @@ class Expiration:
                 lambda name: self._move(account, bucket, name, now_us),
                 at_once=MOVES_AT_ONCE,
             )
-            found = Counts(objects=sum(ended), moved=sum(moved))
-        self.done += found
-        return found
+            counts = Counts(objects=sum(ended), moved=sum(moved))
+        self.done += counts
+        return counts
 
     def _is_due(self, row: ObjectRow, rules: Sequence[Rule], now_us: int) -> bool:
-        """Whether a listing's row may be of an object that has expired; its tags are not known yet."""
+        """Return True if a listed object may have expired. Its tags are not checked yet."""
         summary = row.summary
         return summary is not None and any(
             rule.covers(row.name, summary.size)
@@ -310,7 +325,7 @@ class Expiration:
         return end_us is not None and end_us <= now_us
 
     async def _delete(self, account: str, bucket: str, key: str, now_us: int) -> bool:
-        """Delete an object if a rule still says so; whether it did."""
+        """Delete an object if a rule still requires it, and return True if deleted."""
         rules = [rule for rule in await self._rules(account, bucket) if rule.enabled]
 
         def check(record: ObjectRecord | None) -> None:
@@ -329,24 +344,24 @@ class Expiration:
         return True
 
     def _is_movable(self, row: ObjectRow, rules: Sequence[Rule], now_us: int) -> bool:
-        """Whether a listing's row may be of an object that is to have another class; its tags are not known yet."""
-        one = row.summary
-        if one is None:
+        """Return True if a listed object may need a transition. Tags are not checked yet."""
+        summary = row.summary
+        if summary is None:
             return False
-        wanted = (
-            rule.classes_of(one.size, one.modified_us, now_us, self._day_us)
+        due_classes = (
+            rule.classes_of(summary.size, summary.modified_us, now_us, self._day_us)
             for rule in rules
-            if rule.transitions and rule.covers(row.name, one.size)
+            if rule.transitions and rule.covers(row.name, summary.size)
         )
-        now = one.storage_class or storage_class.STANDARD
-        return bool(storage_class.onward(now, chain.from_iterable(wanted)))
+        now = summary.storage_class or storage_class.STANDARD
+        return bool(storage_class.onward(now, chain.from_iterable(due_classes)))
 
     async def _move(self, account: str, bucket: str, key: str, now_us: int) -> bool:
-        """Give an object the class that rules have for it now; whether it has another one."""
+        """Move an object to the class that the rules require, and return True if moved."""
         rules = [rule for rule in await self._rules(account, bucket) if rule.enabled]
         where = ObjectName(account, bucket, key)
 
-        def wanted(record: ObjectRecord) -> str:
+        def target_class(record: ObjectRecord) -> str:
             names = (
                 rule.classes_of(record.size, record.modified_us, now_us, self._day_us)
                 for rule in rules
@@ -361,23 +376,23 @@ class Expiration:
             return False
         except RingstackError as error:
             return self._miss(bucket, key, error)
-        name = wanted(record)
+        name = target_class(record)
         if not name:
             return False
         await self._take(record.body_size)
-        return await self._put_into(where, name, wanted)
+        return await self._put_into(where, name, target_class)
 
     async def _put_into(
         self,
         where: ObjectName,
         name: str,
-        wanted: Callable[[ObjectRecord], str],
+        target_class: Callable[[ObjectRecord], str],
         version_id: bytes | None = None,
     ) -> bool:
-        """Give an object or version a class, if `wanted` still says so when it has been written anew."""
+        """Move an object or version to class `name`, if still required at commit time."""
 
         def check(record: ObjectRecord | None) -> None:
-            if record is None or wanted(record) != name:
+            if record is None or target_class(record) != name:
                 raise PreconditionFailed("NotMoved", "no rule gives this object that class now")
 
         change = {STORAGE_CLASS: name}
@@ -392,13 +407,13 @@ class Expiration:
         return True
 
     async def _prune(self, account: str, bucket: str, key: str, now_us: int) -> Counts:
-        """Remove the versions of an object that rules end now, and move those that they move."""
+        """Delete an object's expired versions, and move those due for a transition."""
         rules = [rule for rule in await self._rules(account, bucket) if rule.enabled]
         where = ObjectName(account, bucket, key)
-        found: list[ObjectRecord] = []
+        all_versions: list[ObjectRecord] = []
 
         def choose(versions: Sequence[ObjectRecord]) -> Sequence[ObjectRecord]:
-            found[:] = versions
+            all_versions[:] = versions
             return lifecycle.over(rules, key, versions, now_us, self._day_us)
 
         try:
@@ -408,28 +423,28 @@ class Expiration:
         except RingstackError as error:
             self._miss(bucket, key, error)
             return Counts()
-        ids = {one.version_id for one in gone}
+        ids = {version.version_id for version in gone}
         count = 0
-        for one, name in lifecycle.moved(rules, key, found, now_us, self._day_us):
-            if one.version_id in ids:
+        for version, name in lifecycle.moved(rules, key, all_versions, now_us, self._day_us):
+            if version.version_id in ids:
                 continue
-            before = storage_class.class_of(one.attributes)
+            before = storage_class.class_of(version.attributes)
 
-            def wanted(record: ObjectRecord, name: str = name, before: str = before) -> str:
+            def target_class(record: ObjectRecord, name: str = name, before: str = before) -> str:
                 return name if storage_class.class_of(record.attributes) == before else ""
 
-            await self._take(one.body_size)
-            count += await self._put_into(where, name, wanted, one.version_id)
+            await self._take(version.body_size)
+            count += await self._put_into(where, name, target_class, version.version_id)
         return Counts(versions=len(gone), moved=count)
 
     def _miss(self, bucket: str, key: str, error: RingstackError) -> bool:
-        """What fails keeps nothing else from its end."""
+        """Log a failure and schedule a retry, without blocking other objects."""
         log.warning("%s/%s will expire or move later: %s", bucket, key, error.message)
         self._missed = True
         return False
 
     def _is_left(self, row: ObjectRow, rules: Sequence[Rule], now_us: int) -> bool:
-        """Whether an upload has waited long enough."""
+        """Return True if an upload is old enough to be aborted."""
         key, _ = upload.split_name(row.name)
         if row.summary is None:
             return False
@@ -441,12 +456,12 @@ class Expiration:
         return any(end_us is not None and end_us <= now_us for end_us in ends)
 
     async def _abort(self, account: str, bucket: str, row: ObjectRow, now_us: int) -> bool:
-        """Give an upload up, as its owner would, if a rule still says so; whether it did."""
+        """Abort an upload as its owner if a rule still requires it. Return True if done."""
         rules = [rule for rule in await self._rules(account, bucket) if rule.enabled]
         if not self._is_left(row, rules, now_us):
             return False
         key, upload_id = upload.split_name(row.name)
-        nobody = cast("Verified", None)  # no body is read, so no signature is needed
+        nobody = cast("Verified", None)  # No body is read, so no signature is needed.
         call = Call(
             self._store,
             self._env,

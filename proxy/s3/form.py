@@ -1,8 +1,8 @@
-"""A multipart/form-data body as an incremental state machine. Pure.
+"""Incremental parser for multipart/form-data (RFC 7578, RFC 2046 section 5.1). Pure.
 
-Fields come before the file and are kept, within bounds; the file's bytes come out as they arrive;
-what follows the file is ignored, as S3 documents. Nothing is buffered but a field, a part's headers,
-or the last few bytes that may begin a boundary (RFC 7578, RFC 2046 section 5.1).
+Fields precede the file and are stored, within limits. The file's bytes are returned as they arrive.
+Data after the file is ignored, as S3 documents. The parser buffers only one field, one part's
+headers, or the last bytes that may start a boundary.
 """
 
 from __future__ import annotations
@@ -11,17 +11,20 @@ from email.message import Message
 
 from proxy.s3.errors import S3Error
 
-FIELD_BYTES_MAX = 20 * 1024  # all fields together, S3's own limit
+FIELD_BYTES_MAX = 20 * 1024  # S3's limit for all fields together.
 HEADER_BYTES_MAX = 8 * 1024
 BOUNDARY_BYTES_MAX = 70
 FIELD_COUNT_MAX = 500
-SEMICOLONS_MAX = 32  # of a header: to take it apart costs their square
+SEMICOLONS_MAX = 32  # Limit per header, because parsing time is quadratic in this number.
 
 START, HEADERS, FIELD, FILE, END = "start", "headers", "field", "file", "end"
 
 
 class Form:
-    """One body. `fields` have lower-case names; `in_file` is true once the file has begun."""
+    """Parser for one body.
+
+    `fields` has lower-case names, and `in_file` is True once the file has started.
+    """
 
     def __init__(self, boundary: bytes) -> None:
         self.fields: dict[str, str] = {}
@@ -29,34 +32,38 @@ class Form:
         self.file_type = ""
         self.in_file = False
         self._delimiter = b"\r\n--" + boundary
-        self._buffer = b"\r\n"  # so that the first boundary looks like the others
+        self._buffer = b"\r\n"  # Lets the first boundary parse like the others.
         self._state = START
         self._name = ""
         self._field_bytes = 0
 
     def feed(self, data: bytes) -> list[bytes]:
-        """Take a piece of the body, return the pieces of the file in it. Raises S3Error."""
+        """Parse a piece of the body and return its file data. Raise S3Error if invalid."""
         pieces: list[bytes] = []
         if self.in_file:
             self._buffer += data
             while self._step(pieces):
                 pass
             return pieces
-        for start in range(0, len(data), HEADER_BYTES_MAX):  # each field copies what follows it
+        # Feed in slices, because each parsed field copies the rest of the buffer.
+        for start in range(0, len(data), HEADER_BYTES_MAX):
             self._buffer += data[start : start + HEADER_BYTES_MAX]
             while not self.in_file and self._step(pieces):
                 pass
         return pieces
 
     def finish(self) -> None:
-        """The body is over. Raises IncompleteBody unless the file was complete."""
+        """End the body.
+
+        Raise IncompleteBody if the file is truncated, or MalformedPOSTRequest if it never started.
+        """
         if self._state is not END:
             if not self.in_file:
                 raise S3Error("MalformedPOSTRequest")
             raise S3Error("IncompleteBody")
 
     def _step(self, pieces: list[bytes]) -> bool:
-        """Make progress; False when more bytes are needed."""
+        """Advance the state machine, and return False if it must pause for more input."""
         if self._state is START:
             return self._boundary(discard=True)
         if self._state is HEADERS:
@@ -69,15 +76,15 @@ class Form:
         return False
 
     def _boundary(self, *, discard: bool) -> bool:
-        """Skip to after a boundary; decide whether a part or the end follows."""
+        """Skip past a boundary, and detect whether a part or the end follows."""
         at = self._buffer.find(self._delimiter)
         if at < 0:
             if discard and len(self._buffer) > HEADER_BYTES_MAX:
                 raise S3Error("MalformedPOSTRequest")
             return False
         rest = self._buffer[at + len(self._delimiter) :]
-        line, found, tail = rest.partition(b"\r\n")
-        if not found and not rest.startswith(b"--"):
+        line, separator, tail = rest.partition(b"\r\n")
+        if not separator and not rest.startswith(b"--"):
             if len(rest) > HEADER_BYTES_MAX:
                 raise S3Error("MalformedPOSTRequest")
             return False
@@ -91,15 +98,15 @@ class Form:
             return False
         if line.strip():
             raise S3Error("MalformedPOSTRequest")
-        self._buffer = b"\r\n" + tail  # a part may have no headers at all
+        self._buffer = b"\r\n" + tail  # A part may have no headers.
         self._state = END if self.in_file else HEADERS
         return True
 
     def _headers(self) -> bool:
-        head, found, tail = self._buffer.partition(b"\r\n\r\n")
+        head, separator, tail = self._buffer.partition(b"\r\n\r\n")
         if len(head) > HEADER_BYTES_MAX:
             raise S3Error("MalformedPOSTRequest")
-        if not found:
+        if not separator:
             return False
         message = Message()
         kind = ""
@@ -113,14 +120,14 @@ class Form:
         if not name:
             raise S3Error("MalformedPOSTRequest")
         self._name = name.lower()
-        self._buffer = b"\r\n" + tail  # a boundary may follow at once
+        self._buffer = b"\r\n" + tail  # A boundary may follow immediately.
         if self._name == "file":
             self.in_file = True
             self.filename = _parameter(message, "filename").replace("\\", "/").rpartition("/")[2]
             self.file_type = kind
             self._buffer = tail
             self._state = FILE
-            return False  # let the caller look at the fields first
+            return False  # Let the caller inspect the fields first.
         self._state = FIELD
         return True
 
@@ -171,7 +178,7 @@ def _parameter(message: Message, name: str) -> str:
 
 
 def boundary_of(content_type: str) -> bytes:
-    """The boundary of a Content-Type. Raises MalformedPOSTRequest."""
+    """Return the boundary from a Content-Type, or raise MalformedPOSTRequest."""
     message = Message()
     message["content-type"] = _few_parameters(content_type.replace("\r", " ").replace("\n", " "))
     boundary = message.get_param("boundary", "")

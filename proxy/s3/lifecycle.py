@@ -1,4 +1,4 @@
-"""Lifecycle rules of a bucket: the document that clients send, and which objects and uploads a rule ends or moves when. Pure.
+"""Bucket lifecycle rules: parsing, rendering and evaluation. Pure.
 
 Reference: Amazon S3 User Guide, "Managing the lifecycle of objects".
 """
@@ -24,16 +24,17 @@ from store import object_lock
 from store.record import ObjectRecord
 
 ATTRIBUTE = "s3:lifecycle"
-# What objects are too small for transitions. Both settings say the same of all classes but archives; programs wait until a bucket says
-# what they set.
+# The minimum object size setting for transitions. Both values are equivalent except for archive
+# classes, but clients wait until the bucket returns the value they set.
 MINIMUM_ATTRIBUTE = "s3:lifecycle-minimum"
 MINIMUM_HEADER = "x-amz-transition-default-minimum-object-size"
 MINIMUM = "all_storage_classes_128K"
-MOVED_BYTES_MIN = 128 * 1024  # unless the rule itself is about sizes
+MOVED_BYTES_MIN = 128 * 1024  # Applies unless the rule has its own size filter.
 SECOND_US = 1_000_000
 DAY_US = 86_400 * SECOND_US
 RULES_MAX = 1000
-KEPT_CHARS_MAX = 64 * 1024  # it is part of the bucket's record, which every request reads
+# The rules are part of the bucket's record, which every request reads.
+KEPT_CHARS_MAX = 64 * 1024
 ID_CHARS_MAX = 255
 PREFIX_CHARS_MAX = 1024
 DAYS_MAX = 1 << 31
@@ -50,7 +51,10 @@ NEWER_MAX = 100
 
 
 class Transition(msgspec.Struct, frozen=True, omit_defaults=True):
-    """When objects get another class: after `days`, or from a date on. `kept`: so many of the newest old versions stay."""
+    """A storage class transition, after `days` or from a date.
+
+    `kept` is the number of newest noncurrent versions that are exempt.
+    """
 
     storage_class: str
     days: int = 0
@@ -58,22 +62,25 @@ class Transition(msgspec.Struct, frozen=True, omit_defaults=True):
     kept: int = 0
 
     def is_due(self, since_us: int, now_us: int, day_us: int) -> bool:
-        """Whether the time has come for what was changed, or followed by a newer version, then."""
+        """Return True if due for an object modified, or made noncurrent, at `since_us`."""
         return (self.date_us or _after(since_us, self.days, day_us)) <= now_us
 
 
 class Rule(msgspec.Struct, frozen=True, omit_defaults=True):
-    """One rule. `days` and `abort_days` are 0 where there is no such action, `date_us` likewise.
+    """One lifecycle rule.
 
-    `noncurrent_days`, `noncurrent_kept` and `markers` are about versions. `plain`: its prefix stood outside of a filter; `blank`: the
-    filter names an empty one. Terraform waits for the very rule that it sent.
+    `days`, `date_us` and `abort_days` are 0 if the action is absent. `noncurrent_days`,
+    `noncurrent_kept` and `markers` apply to versions.
+
+    `plain` means that the prefix was outside a filter, and `blank` that the filter has an empty
+    prefix. Both are preserved because Terraform waits to read back exactly the rule it sent.
     """
 
     id: str
     enabled: bool
     prefix: str = ""
     tags: tuple[tuple[str, str], ...] = ()
-    larger_than: int | None = None  # bytes
+    larger_than: int | None = None  # In bytes.
     smaller_than: int | None = None
     days: int = 0
     date_us: int = 0
@@ -87,7 +94,7 @@ class Rule(msgspec.Struct, frozen=True, omit_defaults=True):
     blank: bool = False
 
     def covers(self, key: str, size: int) -> bool:
-        """Whether it is about an object, as far as a listing tells."""
+        """Return True if the rule's prefix and size filters match an object."""
         if not key.startswith(self.prefix):
             return False
         if self.larger_than is not None and size <= self.larger_than:
@@ -95,44 +102,44 @@ class Rule(msgspec.Struct, frozen=True, omit_defaults=True):
         return self.smaller_than is None or size < self.smaller_than
 
     def fits(self, key: str, record: ObjectRecord) -> bool:
-        """Whether it is about an object."""
+        """Return True if the rule matches an object, including its tags."""
         if not self.covers(key, record.size):
             return False
-        held = dict(tagging.decoded(record.attributes.get(tagging.ATTRIBUTE, "")))
-        return all(held.get(name) == value for name, value in self.tags)
+        object_tags = dict(tagging.decoded(record.attributes.get(tagging.ATTRIBUTE, "")))
+        return all(object_tags.get(name) == value for name, value in self.tags)
 
     def end_us(self, modified_us: int, day_us: int = DAY_US) -> int | None:
-        """When an object that was last changed then expires; None for never.
+        """Return the expiry time of an object modified at `modified_us`, or None.
 
-        Days end at midnight UTC, but for those of tests, which are shorter.
+        Times are rounded up to midnight UTC, except with the shorter days that tests use.
         """
         if self.date_us:
             return self.date_us
         return _after(modified_us, self.days, day_us) if self.days else None
 
     def abort_us(self, begun_us: int, day_us: int = DAY_US) -> int | None:
-        """When an upload that was begun then is given up; None for never."""
+        """Return the abort time of an upload started at `begun_us`, or None for never."""
         return _after(begun_us, self.abort_days, day_us) if self.abort_days else None
 
     def classes_of(self, size: int, modified_us: int, now_us: int, day_us: int) -> set[str]:
-        """Storage classes that it has by now for an object that it is about."""
+        """Return the storage classes of the transitions due for a matching object."""
         return {
-            one.storage_class
-            for one in self.transitions
-            if self._moves(size) and one.is_due(modified_us, now_us, day_us)
+            transition.storage_class
+            for transition in self.transitions
+            if self._moves(size) and transition.is_due(modified_us, now_us, day_us)
         }
 
     def classes_of_version(
         self, versions: Sequence[ObjectRecord], number: int, now_us: int, day_us: int
     ) -> set[str]:
-        """The same for one of an object's older versions (newest first)."""
+        """Return the storage classes due for noncurrent version `number` (newest first)."""
         followed_us = versions[number - 1].modified_us
         return {
-            one.storage_class
-            for one in self.noncurrent_transitions
-            if number > one.kept
+            transition.storage_class
+            for transition in self.noncurrent_transitions
+            if number > transition.kept
             and self._moves(versions[number].size)
-            and one.is_due(followed_us, now_us, day_us)
+            and transition.is_due(followed_us, now_us, day_us)
         }
 
     def _moves(self, size: int) -> bool:
@@ -142,7 +149,7 @@ class Rule(msgspec.Struct, frozen=True, omit_defaults=True):
     def ends_version(
         self, key: str, versions: Sequence[ObjectRecord], number: int, now_us: int, day_us: int
     ) -> bool:
-        """Whether it is about one of an object's versions (newest first), which a newer one has followed for long enough."""
+        """Return True if the rule expires noncurrent version `number` (newest first)."""
         if not self.noncurrent_days or number <= self.noncurrent_kept:
             return False
         followed_us = versions[number - 1].modified_us
@@ -150,7 +157,7 @@ class Rule(msgspec.Struct, frozen=True, omit_defaults=True):
         return is_due and self.fits(key, versions[number])
 
     def ends_marker(self, key: str, marker: ObjectRecord, now_us: int, day_us: int) -> bool:
-        """Whether it is about a marker that has no version under it any more."""
+        """Return True if the rule removes a delete marker with no remaining versions."""
         if not key.startswith(self.prefix) or self.tags:
             return False
         end_us = self.end_us(marker.modified_us, day_us)
@@ -160,15 +167,16 @@ class Rule(msgspec.Struct, frozen=True, omit_defaults=True):
 def over(
     rules: Sequence[Rule], key: str, versions: Sequence[ObjectRecord], now_us: int, day_us: int
 ) -> list[ObjectRecord]:
-    """Versions that rules end, of all of an object, newest first; and its marker, if that would be all that is left.
+    """Return the expired versions among an object's `versions` (newest first).
 
-    Locks end by the same clock, which does not leap.
+    The delete marker is included if nothing else would remain and a rule removes it. Object locks
+    are evaluated with the same clock, which does not jump.
     """
     ended = [
-        one
-        for number, one in enumerate(versions)
+        version
+        for number, version in enumerate(versions)
         if number
-        and not object_lock.is_locked(one.attributes, now_us)
+        and not object_lock.is_locked(version.attributes, now_us)
         and any(rule.ends_version(key, versions, number, now_us, day_us) for rule in rules)
     ]
     if versions and versions[0].is_marker and len(ended) == len(versions) - 1:
@@ -185,20 +193,25 @@ def moved(
     now_us: int,
     day_us: int,
 ) -> list[tuple[ObjectRecord, str]]:
-    """Older versions that rules give another storage class, each with that, of all of an object, newest first."""
-    found = []
-    for number, one in enumerate(versions):
-        if not number or one.is_marker:
+    """Return (version, new storage class) for each noncurrent version due to move.
+
+    `versions` lists all versions of the object, newest first.
+    """
+    moves = []
+    for number, version in enumerate(versions):
+        if not number or version.is_marker:
             continue
-        wanted = [
+        due_classes = [
             rule.classes_of_version(versions, number, now_us, day_us)
             for rule in rules
-            if rule.noncurrent_transitions and rule.fits(key, one)
+            if rule.noncurrent_transitions and rule.fits(key, version)
         ]
-        name = storage_class.onward(storage_class.class_of(one.attributes), set().union(*wanted))
+        name = storage_class.onward(
+            storage_class.class_of(version.attributes), set().union(*due_classes)
+        )
         if name:
-            found.append((one, name))
-    return found
+            moves.append((version, name))
+    return moves
 
 
 def _after(start_us: int, days: int, day_us: int) -> int:
@@ -209,7 +222,10 @@ def _after(start_us: int, days: int, day_us: int) -> int:
 def expiration_of(
     bucket: Mapping[str, str], key: str, record: ObjectRecord
 ) -> list[tuple[str, str]]:
-    """The header that says when the newest version of an object expires, and by which rule. Raises Corrupt."""
+    """Return the x-amz-expiration header for an object's current version, if any.
+
+    Raise Corrupt if the rules are unreadable.
+    """
     if ATTRIBUTE not in bucket:
         return []
     ends = [
@@ -227,7 +243,10 @@ def expiration_of(
 
 
 def abortion_of(bucket: Mapping[str, str], key: str, now_us: int) -> list[tuple[str, str]]:
-    """The headers that say when an upload that begins now is given up. Raises Corrupt."""
+    """Return the abort date and rule headers for an upload that starts now.
+
+    Raise Corrupt if the rules are unreadable.
+    """
     if ATTRIBUTE not in bucket:
         return []
     ends = [
@@ -245,7 +264,10 @@ def abortion_of(bucket: Mapping[str, str], key: str, now_us: int) -> list[tuple[
 
 
 def minimum_of_header(value: str | None) -> str | None:
-    """The attribute that keeps a bucket's smallest size for transitions, None for the default. Raises InvalidArgument."""
+    """Return the attribute for the minimum transition size, or None for the default.
+
+    Raise InvalidArgument for an unknown value.
+    """
     if value in {None, MINIMUM}:
         return None
     if value != "varies_by_storage_class":
@@ -253,11 +275,11 @@ def minimum_of_header(value: str | None) -> str | None:
     return value
 
 
-# -- as it is kept -------------------------------------------------------------------------------
+# -- Storage format -------------------------------------------------------------------------------
 
 
 def kept(rules: Sequence[Rule]) -> str:
-    """Rules as one attribute of the bucket. Raises InvalidRequest when they are too long."""
+    """Encode rules as a bucket attribute. Raise InvalidRequest if they are too long."""
     text = msgspec.json.encode(rules).decode()
     if len(text) > KEPT_CHARS_MAX:
         raise S3Error("InvalidRequest", f"The rules take more than {KEPT_CHARS_MAX} characters.")
@@ -265,7 +287,7 @@ def kept(rules: Sequence[Rule]) -> str:
 
 
 def rules_of(attributes: Mapping[str, str]) -> tuple[Rule, ...]:
-    """The rules of a bucket, none if it has no configuration. Raises Corrupt."""
+    """Return a bucket's rules, if any. Raise Corrupt if they are unreadable."""
     text = attributes.get(ATTRIBUTE)
     return _parsed(text) if text else ()
 
@@ -278,7 +300,7 @@ def _parsed(text: str) -> tuple[Rule, ...]:
         raise Corrupt("BadRules", f"lifecycle rules cannot be read: {error}") from None
 
 
-# -- as it is sent -------------------------------------------------------------------------------
+# -- Wire format ----------------------------------------------------------------------------------
 
 
 class _Filter(NamedTuple):
@@ -290,13 +312,18 @@ class _Filter(NamedTuple):
 
 
 def of_document(node: Node, new_ids: Iterable[str]) -> tuple[Rule, ...]:
-    """Rules of a `<LifecycleConfiguration>`; `new_ids` are for those without. Raises S3Error as Amazon documents."""
-    found = node.all("Rule")
-    if not found or len(found) != len(node.children):
+    """Parse a `<LifecycleConfiguration>`, raising S3Error as Amazon documents.
+
+    `new_ids` supplies IDs for rules that have none.
+    """
+    rule_nodes = node.all("Rule")
+    if not rule_nodes or len(rule_nodes) != len(node.children):
         raise S3Error("MalformedXML")
-    if len(found) > RULES_MAX:
+    if len(rule_nodes) > RULES_MAX:
         raise S3Error("InvalidRequest", f"There cannot be more than {RULES_MAX} rules.")
-    rules = tuple(_rule(one, new_id) for one, new_id in zip(found, new_ids, strict=False))
+    rules = tuple(
+        _rule(rule_node, new_id) for rule_node, new_id in zip(rule_nodes, new_ids, strict=False)
+    )
     if len({rule.id for rule in rules}) < len(rules):
         text = "Rule ID must be unique. Found same ID for more than one rule"
         raise S3Error("InvalidArgument", text)
@@ -305,7 +332,8 @@ def of_document(node: Node, new_ids: Iterable[str]) -> tuple[Rule, ...]:
 
 def _rule(node: Node, new_id: str) -> Rule:
     if any(child.name not in CHILDREN for child in node.children):
-        raise S3Error("MalformedXML")  # a condition out of its place would narrow nothing
+        # A misplaced condition would silently not restrict the rule.
+        raise S3Error("MalformedXML")
     status = node.value("Status")
     if status not in {"Enabled", "Disabled"}:
         raise S3Error("MalformedXML")
@@ -336,23 +364,27 @@ def _rule(node: Node, new_id: str) -> Rule:
 
 
 def _prefix(node: Node) -> str | None:
-    """The text of a prefix; one that holds elements instead would be about every object."""
-    found = node.one("Prefix")
-    if found is not None and found.children:
+    """Return the text of a prefix.
+
+    Reject child elements, because the resulting empty prefix would match every object.
+    """
+    prefix_node = node.one("Prefix")
+    if prefix_node is not None and prefix_node.children:
         raise S3Error("MalformedXML")
-    return None if found is None else found.text
+    return None if prefix_node is None else prefix_node.text
 
 
 def _filter(node: Node) -> _Filter:
-    """The one condition of a filter, or those within `<And>`."""
-    if len(node.children) > 1 or node.text.strip():  # a bare text would be about every object
+    """Parse a filter's single condition, or the conditions within `<And>`."""
+    # A filter with bare text would match every object.
+    if len(node.children) > 1 or node.text.strip():
         raise S3Error("MalformedXML")
     both = node.one("And")
     if both is not None and len(both.children) < 2:
         raise S3Error("MalformedXML")
     source = node if both is None else both
-    known = {"Prefix", "Tag", "ObjectSizeGreaterThan", "ObjectSizeLessThan"}
-    if any(child.name not in known for child in source.children):
+    allowed_elements = {"Prefix", "Tag", "ObjectSizeGreaterThan", "ObjectSizeLessThan"}
+    if any(child.name not in allowed_elements for child in source.children):
         raise S3Error("MalformedXML")
     tags = []
     for tag in source.all("Tag"):
@@ -370,7 +402,7 @@ def _filter(node: Node) -> _Filter:
 
 
 def _days(node: Node, name: str, action: str, least: int = 1) -> int:
-    """A number of days, 0 where it is not given."""
+    """Parse a number of days, or return 0 if it is absent."""
     text = node.value(name)
     if text is None:
         return 0
@@ -385,7 +417,7 @@ def _days(node: Node, name: str, action: str, least: int = 1) -> int:
 def _with_expiration(rule: Rule, node: Node | None) -> Rule:
     if node is None:
         return rule
-    if len(node.children) != 1:  # days, a date, or delete markers
+    if len(node.children) != 1:  # Exactly one of days, a date or the delete marker flag.
         raise S3Error("MalformedXML")
     marker = node.value("ExpiredObjectDeleteMarker")
     if marker is not None:
@@ -403,15 +435,16 @@ def _with_expiration(rule: Rule, node: Node | None) -> Rule:
 
 def _date_us(text: str) -> int:
     try:
-        found = dt.datetime.fromisoformat(text)
+        parsed = dt.datetime.fromisoformat(text)
     except ValueError:
         raise S3Error("MalformedXML") from None
-    if "-" not in text:  # ISO 8601 has shorter forms, S3 has not
+    if "-" not in text:  # ISO 8601 allows compact forms, but S3 does not.
         raise S3Error("MalformedXML")
-    seconds = (found if found.tzinfo else found.replace(tzinfo=dt.UTC)).timestamp()
+    seconds = (parsed if parsed.tzinfo else parsed.replace(tzinfo=dt.UTC)).timestamp()
     if seconds % 86_400 or seconds <= 0:
         raise S3Error("InvalidArgument", "'Date' must be at midnight GMT")
-    if seconds >= YEAR_10000_S:  # by its zone; no document could show it
+    # A time zone offset can cause this, and the date could not be rendered.
+    if seconds >= YEAR_10000_S:
         raise S3Error("MalformedXML")
     return int(seconds) * SECOND_US
 
@@ -429,20 +462,23 @@ def _with_noncurrent(rule: Rule, parent: Node) -> Rule:
 
 
 def _with_transitions(rule: Rule, node: Node) -> Rule:
-    """The rule with what moves objects. Raises InvalidStorageClass for a class that nothing stands for."""
-    current = tuple(_transition(one) for one in node.all(TRANSITION))
-    older = tuple(_noncurrent_transition(one) for one in node.all(NONCURRENT_TRANSITION))
-    for name, found, end in (
+    """Return the rule with its transitions added.
+
+    Raise InvalidStorageClass for an unsupported class.
+    """
+    current = tuple(_transition(child) for child in node.all(TRANSITION))
+    older = tuple(_noncurrent_transition(child) for child in node.all(NONCURRENT_TRANSITION))
+    for name, transitions, end in (
         (TRANSITION, current, rule.days),
         (NONCURRENT_TRANSITION, older, rule.noncurrent_days),
     ):
-        if len({one.storage_class for one in found}) < len(found):
+        if len({transition.storage_class for transition in transitions}) < len(transitions):
             text = f"'StorageClass' must be different for '{name}' actions in same 'Rule'"
             raise S3Error("InvalidRequest", text)
-        if end and any(one.days >= end for one in found):
+        if end and any(transition.days >= end for transition in transitions):
             text = f"Days in the Expiration action must be greater than those in the {name} action"
             raise S3Error("InvalidArgument", text)
-    is_dated = {bool(one.date_us) for one in current}
+    is_dated = {bool(transition.date_us) for transition in current}
     if rule.days or rule.date_us:
         is_dated.add(bool(rule.date_us))
     if len(is_dated) > 1:
@@ -503,7 +539,7 @@ def _abort(rule: Node, chosen: _Filter) -> int:
 
 
 def render(rules: Iterable[Rule]) -> bytes:
-    """The document again."""
+    """Render rules as a `<LifecycleConfiguration>` document."""
     return document("LifecycleConfiguration", *(_rendered(rule) for rule in rules))
 
 
@@ -530,23 +566,23 @@ def _rendered(rule: Rule) -> str:
             element("NewerNoncurrentVersions", rule.noncurrent_kept) if rule.noncurrent_kept else ""
         )
         parts.append(f"<NoncurrentVersionExpiration>{days}{newer}</NoncurrentVersionExpiration>")
-    parts += [_rendered_transition(one) for one in rule.transitions]
-    for one in rule.noncurrent_transitions:
-        newer = element("NewerNoncurrentVersions", one.kept) if one.kept else ""
-        told = element("NoncurrentDays", one.days) + newer
-        told += element("StorageClass", one.storage_class)
-        parts.append(f"<{NONCURRENT_TRANSITION}>{told}</{NONCURRENT_TRANSITION}>")
+    parts += [_rendered_transition(transition) for transition in rule.transitions]
+    for transition in rule.noncurrent_transitions:
+        newer = element("NewerNoncurrentVersions", transition.kept) if transition.kept else ""
+        fields = element("NoncurrentDays", transition.days) + newer
+        fields += element("StorageClass", transition.storage_class)
+        parts.append(f"<{NONCURRENT_TRANSITION}>{fields}</{NONCURRENT_TRANSITION}>")
     if rule.abort_days:
         days = element("DaysAfterInitiation", rule.abort_days)
         parts.append(f"<AbortIncompleteMultipartUpload>{days}</AbortIncompleteMultipartUpload>")
     return f"<Rule>{''.join(parts)}</Rule>"
 
 
-def _rendered_transition(one: Transition) -> str:
-    when = element("Days", one.days)
-    if one.date_us:
-        when = element("Date", iso_time(one.date_us // SECOND_US))
-    return f"<{TRANSITION}>{when}{element('StorageClass', one.storage_class)}</{TRANSITION}>"
+def _rendered_transition(transition: Transition) -> str:
+    when = element("Days", transition.days)
+    if transition.date_us:
+        when = element("Date", iso_time(transition.date_us // SECOND_US))
+    return f"<{TRANSITION}>{when}{element('StorageClass', transition.storage_class)}</{TRANSITION}>"
 
 
 def _conditions(rule: Rule) -> list[str]:

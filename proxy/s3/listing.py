@@ -1,4 +1,4 @@
-"""ListObjects and ListObjectsV2: pages of a bucket's keys."""
+"""ListObjects and ListObjectsV2, which return pages of a bucket's keys."""
 
 from __future__ import annotations
 
@@ -18,27 +18,27 @@ KEYS_MAX = 1000
 
 
 class Form(NamedTuple):
-    """How names are written: plain, or URL-encoded on the client's wish."""
+    """The encoding of names in a listing: plain, or URL-encoded on request."""
 
     encoding: str
     name: Callable[[str], str]
 
     def element(self, tag: str, name: str) -> str:
-        """An element holding a name."""
+        """Return an element that contains an encoded name."""
         return f"<{tag}>{self.name(name)}</{tag}>"
 
     def optional(self, tag: str, name: str | None) -> str:
-        """The element, or nothing for an empty name."""
+        """Return the element, or "" if the name is empty."""
         return self.element(tag, name) if name else ""
 
     @property
     def encoding_element(self) -> str:
-        """`<EncodingType>` when the client asked for one."""
+        """The `<EncodingType>` element, if the client requested an encoding."""
         return element("EncodingType", self.encoding) if self.encoding else ""
 
 
 def form_of(query: Mapping[str, str]) -> Form:
-    """The form a client asked for. Raises InvalidArgument."""
+    """Return the requested name encoding, or raise InvalidArgument."""
     encoding = query.get("encoding-type", "")
     if encoding not in {"", "url"}:
         raise invalid_argument(
@@ -48,7 +48,7 @@ def form_of(query: Mapping[str, str]) -> Form:
 
 
 def limit_of(query: Mapping[str, str], name: str) -> int:
-    """A page size, at most 1000, 0 included. Raises InvalidArgument."""
+    """Parse a page size from 0, capped at 1000. Raise InvalidArgument if invalid."""
     text = query.get(name)
     if not text:
         return KEYS_MAX
@@ -72,20 +72,20 @@ async def _page(call: Call, marker: str, limit: int) -> ObjectPage:
 
 def _owner(call: Call) -> str:
     name = call.identity.user if call.identity.account == call.account else ""
-    who = element("ID", canonical_id(call.account)) + element("DisplayName", name)
-    return f"<Owner>{who}</Owner>"
+    owner_xml = element("ID", canonical_id(call.account)) + element("DisplayName", name)
+    return f"<Owner>{owner_xml}</Owner>"
 
 
 def _contents(
     page: ObjectPage, form: Form, row: Callable[[str, Summary], str], *variant: str
 ) -> str:
-    """Keys, then common prefixes, both in order; made once for each variant of an unchanged page."""
+    """Render keys and then common prefixes, cached per variant of an unchanged page."""
     memo = {} if page.memo is None else page.memo
     key = ("s3", form.encoding, *variant)
-    known: str | None = memo.get(key)
-    if known is None:
-        known = memo[key] = _rendered(page, form, row)
-    return known
+    cached: str | None = memo.get(key)
+    if cached is None:
+        cached = memo[key] = _rendered(page, form, row)
+    return cached
 
 
 def _rendered(page: ObjectPage, form: Form, row: Callable[[str, Summary], str]) -> str:
@@ -110,7 +110,7 @@ def _boolean(value: object) -> str:
 
 
 async def list_objects(call: Call) -> Response:
-    """ListObjects (version 1): NextMarker only with a delimiter, as documented."""
+    """Handle ListObjects (version 1). As in S3, NextMarker requires a delimiter."""
     query = call.query
     form = form_of(query)
     limit = limit_of(query, "max-keys")
@@ -143,7 +143,7 @@ async def list_objects(call: Call) -> Response:
 
 
 async def list_objects_v2(call: Call) -> Response:
-    """ListObjectsV2."""
+    """Handle ListObjectsV2."""
     query = call.query
     form = form_of(query)
     limit = limit_of(query, "max-keys")

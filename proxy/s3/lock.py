@@ -1,6 +1,8 @@
-"""Object lock's documents and headers, between clients and the attributes of `store.object_lock`. Pure.
+"""Conversion of Object Lock documents and headers to `store.object_lock` attributes. Pure.
 
-Reference: Amazon S3 API, PutObjectLockConfiguration, PutObjectRetention, PutObjectLegalHold. Holds that depend on events are not built.
+Event-based holds are not implemented.
+
+Reference: Amazon S3 API, PutObjectLockConfiguration, PutObjectRetention, PutObjectLegalHold.
 """
 
 from __future__ import annotations
@@ -23,18 +25,22 @@ HEADERS = frozenset({name.encode() for name in (MODE_HEADER, UNTIL_HEADER, HOLD_
 HOLDS = frozenset({"ON", "OFF"})
 DAYS_MAX = 36_500
 YEARS_MAX = 100
-YEAR_MAX = 9998  # of an end: rounded up, it still has to be a date
+# Latest year of a retention end, which must still be a valid date when rounded up.
+YEAR_MAX = 9998
 SECOND_US = 1_000_000
 _DATE = re.compile(r"[0-9]{4}-[0-9]{2}-[0-9]{2}T[0-9]{2}:[0-9]{2}.*")
 _NUMBER = re.compile(r"-?[0-9]{1,18}")
 PAST = "The retain until date must be in the future!"
 
 
-# -- the bucket ----------------------------------------------------------------------------------
+# -- Bucket configuration -------------------------------------------------------------------------
 
 
 def of_configuration(node: Node) -> BucketLock:
-    """An `<ObjectLockConfiguration>`. Raises MalformedXML, InvalidArgument."""
+    """Parse an `<ObjectLockConfiguration>`.
+
+    Raise MalformedXML or InvalidArgument if it is invalid.
+    """
     node.only("ObjectLockEnabled", "Rule")
     if node.value("ObjectLockEnabled") != "Enabled":
         raise S3Error("MalformedXML")
@@ -42,13 +48,17 @@ def of_configuration(node: Node) -> BucketLock:
     if rule is None:
         return BucketLock()
     rule.only("DefaultRetention")
-    given = rule.one("DefaultRetention")
-    if given is None:
+    retention_node = rule.one("DefaultRetention")
+    if retention_node is None:
         raise S3Error("MalformedXML")
-    if given.one("DefaultEventHold") is not None:
+    if retention_node.one("DefaultEventHold") is not None:
         raise not_implemented("DefaultEventHold")
-    given.only("Mode", "Days", "Years")
-    mode, days, years = given.value("Mode"), given.value("Days"), given.value("Years")
+    retention_node.only("Mode", "Days", "Years")
+    mode, days, years = (
+        retention_node.value("Mode"),
+        retention_node.value("Days"),
+        retention_node.value("Years"),
+    )
     if mode not in object_lock.MODES or (days is None) == (years is None):
         raise S3Error("MalformedXML")
     if days is not None:
@@ -68,21 +78,33 @@ def _period(name: str, text: str, most: int) -> int:
     return int(text)
 
 
-def render_configuration(kept: BucketLock) -> bytes:
-    """The document again."""
+def render_configuration(bucket_lock: BucketLock) -> bytes:
+    """Render an `<ObjectLockConfiguration>` document."""
     rule = ""
-    if kept.mode:
-        period = element("Days", kept.days) if kept.days else element("Years", kept.years)
-        given = f"<DefaultRetention>{element('Mode', kept.mode)}{period}</DefaultRetention>"
-        rule = f"<Rule>{given}</Rule>"
+    if bucket_lock.mode:
+        period = (
+            element("Days", bucket_lock.days)
+            if bucket_lock.days
+            else element("Years", bucket_lock.years)
+        )
+        retention_xml = (
+            f"<DefaultRetention>{element('Mode', bucket_lock.mode)}{period}</DefaultRetention>"
+        )
+        rule = f"<Rule>{retention_xml}</Rule>"
     return document("ObjectLockConfiguration", element("ObjectLockEnabled", "Enabled"), rule)
 
 
-# -- a version -----------------------------------------------------------------------------------
+# -- Version locks --------------------------------------------------------------------------------
 
 
 def of_retention(node: Node, now_us: int) -> dict[str, str]:
-    """Lock attributes of a `<Retention>`; none of an empty one, which ends it. Raises MalformedXML, InvalidArgument."""
+    """Parse a `<Retention>` into lock attributes.
+
+    An empty document yields no attributes, which ends the retention.
+
+    Raises:
+        S3Error: MalformedXML or InvalidArgument.
+    """
     for name in ("EventHold", "EventHoldDuration"):
         if node.one(name) is not None:
             raise not_implemented(name)
@@ -99,7 +121,7 @@ def of_retention(node: Node, now_us: int) -> dict[str, str]:
 
 
 def render_retention(attributes: Mapping[str, str]) -> bytes:
-    """The `<Retention>` of a version. Raises NoSuchObjectLockConfiguration."""
+    """Render a version's `<Retention>`, or raise NoSuchObjectLockConfiguration."""
     if object_lock.MODE not in attributes:
         raise S3Error("NoSuchObjectLockConfiguration")
     until = element("RetainUntilDate", shown_time(attributes[object_lock.UNTIL]))
@@ -107,7 +129,7 @@ def render_retention(attributes: Mapping[str, str]) -> bytes:
 
 
 def of_hold(node: Node) -> str:
-    """ON or OFF of a `<LegalHold>`. Raises MalformedXML."""
+    """Return the status of a `<LegalHold>` (ON or OFF), or raise MalformedXML."""
     node.only("Status")
     status = node.value("Status")
     if status not in HOLDS:
@@ -116,14 +138,17 @@ def of_hold(node: Node) -> str:
 
 
 def render_hold(attributes: Mapping[str, str]) -> bytes:
-    """The `<LegalHold>` of a version. Raises NoSuchObjectLockConfiguration where there never was one."""
+    """Render a version's `<LegalHold>`.
+
+    Raise NoSuchObjectLockConfiguration if none was ever set.
+    """
     if object_lock.HOLD not in attributes:
         raise S3Error("NoSuchObjectLockConfiguration")
     return document("LegalHold", element("Status", attributes[object_lock.HOLD]))
 
 
 def of_headers(headers: Mapping[bytes, bytes], now_us: int) -> dict[str, str]:
-    """Lock attributes that a request gives its new version. Raises InvalidArgument."""
+    """Parse the lock headers for a new version. Raise InvalidArgument if invalid."""
     if HEADERS.isdisjoint(headers):
         return {}
     mode, until, hold = (
@@ -155,34 +180,34 @@ def of_headers(headers: Mapping[bytes, bytes], now_us: int) -> dict[str, str]:
 
 
 def told(attributes: Mapping[str, str], now_us: int) -> dict[str, tuple[str, ...]]:
-    """What conditions of policies may ask of the lock attributes that a request brings."""
-    found: dict[str, tuple[str, ...]] = {}
+    """Return the policy condition values for a request's lock attributes."""
+    values: dict[str, tuple[str, ...]] = {}
     if object_lock.HOLD in attributes:
-        found["s3:object-lock-legal-hold"] = (attributes[object_lock.HOLD],)
+        values["s3:object-lock-legal-hold"] = (attributes[object_lock.HOLD],)
     if object_lock.MODE in attributes:
         until = attributes[object_lock.UNTIL]
         days = -(-(int(until) - now_us) // object_lock.DAY_US)
-        found["s3:object-lock-mode"] = (attributes[object_lock.MODE],)
-        found["s3:object-lock-retain-until-date"] = (shown_time(until),)
-        found["s3:object-lock-remaining-retention-days"] = (str(days),)
-    return found
+        values["s3:object-lock-mode"] = (attributes[object_lock.MODE],)
+        values["s3:object-lock-retain-until-date"] = (shown_time(until),)
+        values["s3:object-lock-remaining-retention-days"] = (str(days),)
+    return values
 
 
 def shown_time(until_us: str) -> str:
-    """The end of a retention as documents and headers have it, to the millisecond."""
+    """Format a retention end for documents and headers, to the millisecond."""
     seconds, rest_us = divmod(int(until_us), SECOND_US)
     return iso_time(seconds).replace(".000Z", f".{rest_us // 1000:03d}Z")
 
 
 def _time_us(text: str) -> int | None:
-    """Microseconds since 1970 of a date and time, of UTC where it names no other zone; None for anything else."""
+    """Parse a timestamp (UTC by default) into µs since 1970, or None if invalid."""
     try:
-        found = datetime.fromisoformat(text) if _DATE.fullmatch(text) else None
-        if found is None:
+        parsed = datetime.fromisoformat(text) if _DATE.fullmatch(text) else None
+        if parsed is None:
             return None
-        found = (found if found.tzinfo else found.replace(tzinfo=UTC)).astimezone(UTC)
+        parsed = (parsed if parsed.tzinfo else parsed.replace(tzinfo=UTC)).astimezone(UTC)
     except (ValueError, OverflowError):
         return None
-    if found.year > YEAR_MAX:
+    if parsed.year > YEAR_MAX:
         return None
-    return int(found.timestamp()) * SECOND_US + found.microsecond
+    return int(parsed.timestamp()) * SECOND_US + parsed.microsecond

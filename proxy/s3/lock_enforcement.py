@@ -1,4 +1,4 @@
-"""Object lock where objects are written and read: what a request asks for its new version, and what readers are told."""
+"""Object Lock handling for writes of new versions and for read responses."""
 
 from __future__ import annotations
 
@@ -18,9 +18,13 @@ NEEDS_SUM = (
 
 
 async def asked(call: Call, *, needs_sum: bool = False) -> dict[str, str]:
-    """Lock attributes that a request names for its new version; the store adds the bucket's.
+    """Return the lock attributes that a request sets on its new version.
 
-    `needs_sum`: with a lock of its own its body has to bring a checksum; a signed SHA-256 is one. Raises InvalidArgument, InvalidRequest, AccessDenied.
+    The store adds the bucket's default. With `needs_sum`, a request that sets a lock must include a
+    body checksum; a signed SHA-256 counts.
+
+    Raises:
+        S3Error: InvalidArgument, InvalidRequest or AccessDenied.
     """
     bucket = rules.bucket_lock(call.settings)
     attributes = lock.of_headers(call.headers, call.env.wall_us())
@@ -37,14 +41,14 @@ async def asked(call: Call, *, needs_sum: bool = False) -> dict[str, str]:
 
 
 def _has_sum(call: Call) -> bool:
-    """What arrives is compared with what was sent."""
+    """Return True if the request body is covered by a checksum or signature."""
     if call.verified.signed.payload_hash not in {UNSIGNED_PAYLOAD, chunked.UNSIGNED_TRAILER}:
         return True
     return b"content-md5" in call.headers or checksum.wanted(call.headers) is not None
 
 
 async def headers_of(call: Call, record: ObjectRecord) -> list[tuple[str, str]]:
-    """What protects a version, for who may know."""
+    """Return a version's retention and legal hold headers that the caller may read."""
     attributes, version_id = record.attributes, version_of(call.query)
     headers = []
     if rules.MODE in attributes and await may(call, "s3:GetObjectRetention", version_id):

@@ -1,7 +1,8 @@
-"""What S3 keeps with an object, between request headers, attributes and response headers.
+"""Conversion of S3 object metadata between headers and stored attributes.
 
-User metadata is `meta:<name>`, standard headers `header:<name>` (both shared with the other dialect),
-tags and checksums are `s3:`. Headers whose function is not built are refused, never ignored.
+User metadata is stored as `meta:<name>` and standard headers as `header:<name>`, both shared with
+Swift. Tags and checksums use the `s3:` prefix. Headers for unimplemented features are rejected,
+never ignored.
 """
 
 from __future__ import annotations
@@ -24,7 +25,8 @@ UNSUPPORTED_HEADERS = frozenset(
         b"x-amz-write-offset-bytes",
     }
 )
-REDIRECT = "s3:website-redirect"  # where the website of the bucket leads from this object
+# The target to which the bucket's website redirects this object.
+REDIRECT = "s3:website-redirect"
 REDIRECT_HEADER = "x-amz-website-redirect-location"
 REDIRECT_BYTES_MAX = 2048
 _META = b"x-amz-meta-"
@@ -46,22 +48,25 @@ _SHOWN = {
 
 
 def check_supported(headers: Mapping[bytes, bytes]) -> None:
-    """Raise NotImplemented when a header asks for a function that does not exist here."""
+    """Raise NotImplemented if a header requests an unsupported feature."""
     if not UNSUPPORTED_HEADERS.isdisjoint(headers):
         name = next(name for name in headers if name in UNSUPPORTED_HEADERS)
         raise not_implemented(name.decode())
 
 
 def content_type(headers: Mapping[bytes, bytes]) -> str:
-    """Content-Type of a new object."""
+    """Return the Content-Type for a new object."""
     value = headers.get(b"content-type")
     return header_text(value) if value else DEFAULT_TYPE
 
 
 def attributes(headers: Mapping[bytes, bytes], *, tags: bool = True) -> dict[str, str]:
-    """What a new object keeps of its request. `tags`: take x-amz-tagging too.
+    """Return a new object's attributes from its request headers.
 
-    Raises MetadataTooLarge, InvalidStorageClass, InvalidTag, InvalidRedirectLocation.
+    With `tags`, x-amz-tagging is included.
+
+    Raises:
+        S3Error: MetadataTooLarge, InvalidStorageClass, InvalidTag or InvalidRedirectLocation.
     """
     result = storage_class.asked(headers)
     meta_bytes = 0
@@ -83,9 +88,9 @@ def attributes(headers: Mapping[bytes, bytes], *, tags: bool = True) -> dict[str
     if redirect is not None:
         result[REDIRECT] = _redirect(redirect)
     if tags and b"x-amz-tagging" in headers:
-        kept = tagging.of_header(header_text(headers[b"x-amz-tagging"]))
-        if kept:
-            result[tagging.ATTRIBUTE] = kept
+        encoded_tags = tagging.of_header(header_text(headers[b"x-amz-tagging"]))
+        if encoded_tags:
+            result[tagging.ATTRIBUTE] = encoded_tags
     return result
 
 
@@ -97,27 +102,32 @@ def _redirect(value: bytes) -> str:
 
 
 def _check_name(name: str) -> None:
-    """Names in signed queries and forms are any text, and have to leave as headers. Raises InvalidArgument."""
+    """Raise InvalidArgument unless `name` is a valid header name.
+
+    Names from signed queries and forms can be arbitrary strings.
+    """
     if not is_header_name(name):
         raise invalid_argument(name, "", "Header name cannot be represented.")
 
 
 def _strip_transfer(result: dict[str, str]) -> None:
-    """`aws-chunked` is how the body travelled, not how it is encoded."""
-    given = result.pop("header:content-encoding")
-    encodings = [part.strip() for part in given.split(",")]
-    kept = [part for part in encodings if part and part.lower() != "aws-chunked"]
-    if kept:
-        result["header:content-encoding"] = given if kept == encodings else ",".join(kept)
+    """Remove `aws-chunked` from Content-Encoding, as it only describes the transfer."""
+    original = result.pop("header:content-encoding")
+    encodings = [part.strip() for part in original.split(",")]
+    remaining = [part for part in encodings if part and part.lower() != "aws-chunked"]
+    if remaining:
+        result["header:content-encoding"] = (
+            original if remaining == encodings else ",".join(remaining)
+        )
 
 
 def is_described(key: str) -> bool:
-    """True for attributes that MetadataDirective governs."""
+    """Return True for an attribute that MetadataDirective governs."""
     return key.startswith(("meta:", "header:"))
 
 
 def response_headers(record: ObjectRecord) -> list[tuple[str, str]]:
-    """The headers of a GET or HEAD that come from the record's attributes."""
+    """Return the GET and HEAD response headers derived from a record's attributes."""
     result = [("Content-Type", record.content_type)]
     for key, value in record.attributes.items():
         if key.startswith("meta:"):
@@ -130,7 +140,7 @@ def response_headers(record: ObjectRecord) -> list[tuple[str, str]]:
 
 
 def redraft(record: ObjectRecord, attributes: dict[str, str]) -> Draft:
-    """The record as it is, with other attributes."""
+    """Return a draft of the same record with different attributes."""
     return Draft(
         record.content_type,
         attributes,

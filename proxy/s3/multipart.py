@@ -1,6 +1,6 @@
-"""Multipart uploads: create, upload and copy parts, list, abort.
+"""Multipart uploads: create, upload and copy parts, list and abort.
 
-Completion has its own file, `complete.py`; the records and their states are in `upload.py`.
+Completion is in `complete.py`, and the records and their states are in `upload.py`.
 """
 
 from __future__ import annotations
@@ -36,31 +36,32 @@ from store.record import (
 )
 
 CONCURRENT_MAX = 16
-DISCARDED_MAX = 32  # part records in one call: others wait that long for the replicas
-RANK_MAX = 9999  # so often may one part be sent
+# Part records per call. Other requests wait for the replicas during a call.
+DISCARDED_MAX = 32
+RANK_MAX = 9999  # Limit on how often one part may be uploaded.
 
 
 async def nothing() -> AsyncIterator[bytes]:
-    """An empty body."""
+    """Return an empty body stream."""
     pieces: tuple[bytes, ...] = ()
     for piece in pieces:
         yield piece
 
 
 async def create_upload(call: Call) -> Response:
-    """CreateMultipartUpload."""
+    """Handle CreateMultipartUpload."""
     attributes = metadata.attributes(call.headers)
     attributes |= access.of_new_object(call, call.headers) | await lock_enforcement.asked(call)
     attributes |= upload.origin_attributes(call.identity.principal, call.headers)
-    asked = call.header(b"x-amz-checksum-algorithm")
+    algorithm_name = call.header(b"x-amz-checksum-algorithm")
     kind = call.header(b"x-amz-checksum-type")
-    answer = abortion_of(call.settings, call.key, call.env.wall_us())
-    if asked is not None:
-        algorithm = checksum.named(asked)
+    response_headers = abortion_of(call.settings, call.key, call.env.wall_us())
+    if algorithm_name is not None:
+        algorithm = checksum.named(algorithm_name)
         kind = checksum.multipart_type(algorithm, kind)
         attributes[upload.ALGORITHM] = algorithm.name
         attributes[upload.TYPE] = kind
-        answer += [
+        response_headers += [
             ("x-amz-checksum-algorithm", algorithm.name),
             ("x-amz-checksum-type", kind),
         ]
@@ -72,8 +73,8 @@ async def create_upload(call: Call) -> Response:
     upload_id = call.env.random_bytes(upload.ID_DIGITS // 2).hex()
     draft = Draft(metadata.content_type(call.headers), attributes)
     where = call.name_of(upload.upload_name(call.key, upload_id), UPLOADS)
-    made = await call.store.put_object(where, nothing(), lambda _: draft)
-    answer += encryption.shown(call.store, made.record)
+    upload_object = await call.store.put_object(where, nothing(), lambda _: draft)
+    response_headers += encryption.shown(call.store, upload_object.record)
     return xml_response(
         document(
             "InitiateMultipartUploadResult",
@@ -81,73 +82,79 @@ async def create_upload(call: Call) -> Response:
             echo("Key", call.key),
             element("UploadId", upload_id),
         ),
-        answer,
+        response_headers,
     )
 
 
 async def find_upload(call: Call, *, states: Collection[str] = (upload.OPEN,)) -> StoredObject:
-    """The upload that the query names, in one of `states`. Raises NoSuchUpload."""
+    """Return the query's upload, or raise NoSuchUpload unless it is in `states`."""
     upload_id = call.query.get("uploadId", "")
     if not upload.is_id(upload_id):
         raise no_such_upload(upload_id)
     try:
-        found = await call.store.get_object(
+        upload_object = await call.store.get_object(
             call.name_of(upload.upload_name(call.key, upload_id), UPLOADS)
         )
     except NotFound as error:
         if error.code != "NoSuchObject":
             raise
         raise no_such_upload(upload_id) from None
-    if upload.state_of(found.record) not in states:
+    if upload.state_of(upload_object.record) not in states:
         raise no_such_upload(upload_id)
-    return found
+    return upload_object
 
 
 def no_such_upload(upload_id: str) -> S3Error:
-    """NoSuchUpload that names the id."""
+    """Return a NoSuchUpload error that names the upload ID."""
     return S3Error("NoSuchUpload", fields=(("UploadId", upload_id),))
 
 
-# -- parts ---------------------------------------------------------------------------------------
+# -- Parts ----------------------------------------------------------------------------------------
 
 
 async def upload_part(call: Call) -> Response:
-    """UploadPart."""
+    """Handle UploadPart."""
     number = part_number(call.query.get("partNumber"))
     require_length(call.body, call.headers)
-    found = await find_upload(call)
-    await encryption.enter_upload(call, found, number)
-    expected = upload.algorithm_of(found.record.attributes)
+    upload_object = await find_upload(call)
+    await encryption.enter_upload(call, upload_object, number)
+    expected = upload.algorithm_of(upload_object.record.attributes)
     payload = Payload(call.body, call.headers, call.verified, algorithm=expected)
-    given = payload.algorithm
-    if expected is not None and given is not expected:
+    actual = payload.algorithm
+    if expected is not None and actual is not expected:
         raise S3Error(
             "InvalidRequest",
             "Checksum Type mismatch occurred, expected checksum Type: "
-            f"{expected.name.lower()}, actual checksum Type: {given.name.lower() if given else 'null'}",
+            f"{expected.name.lower()}, actual checksum Type: {actual.name.lower() if actual else 'null'}",
         )
 
     def finish(digest: BodyDigest) -> Draft:
         payload.check_md5(digest.md5)
-        value = "" if given is None else payload.checksum
-        return Draft(upload.part_type(given, value), {}, part_of=found.where)
+        value = "" if actual is None else payload.checksum
+        return Draft(upload.part_type(actual, value), {}, part_of=upload_object.where)
 
     payload.keep_within(await call.room(payload.size, part=True))
     where = await _new_part(call, number)
-    policy = storage_class.policy_of(found.record.attributes, call.classes)
+    policy = storage_class.policy_of(upload_object.record.attributes, call.classes)
     part = await call.store.put_object(where, payload.stream(), finish, policy=policy)
     await _confirm_part(call, part)
-    answer = [("ETag", f'"{part.record.etag}"'), *encryption.shown(call.store, found.record)]
-    if given is not None:
-        answer.append((given.header, payload.checksum))
-    return Response(200, answer)
+    response_headers = [
+        ("ETag", f'"{part.record.etag}"'),
+        *encryption.shown(call.store, upload_object.record),
+    ]
+    if actual is not None:
+        response_headers.append((actual.header, payload.checksum))
+    return Response(200, response_headers)
 
 
 async def _new_part(call: Call, number: int) -> ObjectName:
-    """The name of a record that supersedes all of its number that are there. Raises InvalidRequest."""
+    """Return a record name that supersedes all existing parts with this number.
+
+    Raise InvalidRequest if the part was uploaded too often.
+    """
     upload_id = call.query["uploadId"]
-    known = await _rows(call, upload.part_prefix(upload_id, number))
-    rank = max((upload.rank_of(row.name) for row in known), default=-1) + 1
+    existing_rows = await _rows(call, upload.part_prefix(upload_id, number))
+    rank = max((upload.rank_of(row.name) for row in existing_rows), default=-1) + 1
     if rank > RANK_MAX:
         raise S3Error("InvalidRequest", "This part was sent too often; begin the upload anew.")
     nonce = call.env.random_bytes(5).hex()
@@ -155,15 +162,16 @@ async def _new_part(call: Call, number: int) -> ObjectName:
 
 
 async def _confirm_part(call: Call, part: StoredObject) -> None:
-    """A part that landed after its upload ended is taken away again. Raises NoSuchUpload.
+    """Delete a part that arrived after its upload ended, and raise NoSuchUpload.
 
-    Unless the completion has chosen it: then somebody knows it, who was answered what had been sent again.
+    A part that the completion has chosen is preserved. The client can have its etag from a retried
+    request.
     """
     upload_id = call.query["uploadId"]
     try:
-        found = await find_upload(call, states=(upload.OPEN, upload.COMPLETING))
-        chosen = upload.chosen_names(found.record, upload_id)
-        if upload.state_of(found.record) != upload.OPEN and part.where.name not in chosen:
+        upload_object = await find_upload(call, states=(upload.OPEN, upload.COMPLETING))
+        chosen = upload.chosen_names(upload_object.record, upload_id)
+        if upload.state_of(upload_object.record) != upload.OPEN and part.where.name not in chosen:
             raise no_such_upload(upload_id)
     except (S3Error, NotFound):
         await delete_part(call, part.where.name)
@@ -171,10 +179,13 @@ async def _confirm_part(call: Call, part: StoredObject) -> None:
 
 
 async def upload_part_copy(call: Call) -> Response:
-    """UploadPartCopy: names the source's bytes; reads them only to compute a checksum."""
+    """Handle UploadPartCopy.
+
+    It references the source's bytes where possible, and reads them to compute a checksum.
+    """
     number = part_number(call.query.get("partNumber"))
-    found = await find_upload(call)
-    await encryption.enter_upload(call, found, number)
+    upload_object = await find_upload(call)
+    await encryption.enter_upload(call, upload_object, number)
     header = call.header(b"x-amz-copy-source-range")
 
     copied: list[tuple[str, str]] = []
@@ -184,11 +195,11 @@ async def upload_part_copy(call: Call) -> Response:
         span = Span(0, source.size) if header is None else copy_span(header, source.size)
         if span.length > PUT_BYTES_MAX:
             raise too_large(span.length, PUT_BYTES_MAX)
-        return await _store_copy(call, source, span, found, number=number)
+        return await _store_copy(call, source, span, upload_object, number=number)
 
     part = await with_source(call, work)
     await _confirm_part(call, part)
-    algorithm = upload.algorithm_of(found.record.attributes)
+    algorithm = upload.algorithm_of(upload_object.record.attributes)
     value = part.record.content_type.partition(":")[2]
     return xml_response(
         document(
@@ -197,7 +208,7 @@ async def upload_part_copy(call: Call) -> Response:
             element("ETag", f'"{part.record.etag}"'),
             "" if algorithm is None else element(algorithm.tag, value),
         ),
-        [*copied, *encryption.shown(call.store, found.record)],
+        [*copied, *encryption.shown(call.store, upload_object.record)],
     )
 
 
@@ -226,16 +237,20 @@ async def _store_copy(
 
 
 def _part_etag(source: Source, span: Span) -> str:
-    """Entity tag of a part that was named, not read: the source's when it is all of a plain object."""
+    """Return the entity tag of a part copied by reference.
+
+    A whole plain object keeps the source's tag.
+    """
     etag = source.etag
-    if span.length == source.size and upload.is_id(etag):  # 32 hex digits, an MD5
+    # An MD5 also has 32 hexadecimal digits.
+    if span.length == source.size and upload.is_id(etag):
         return etag
-    told = source.found.version + f":{span.start}:{span.length}:{etag}".encode()
-    return hashlib.md5(told, usedforsecurity=False).hexdigest()
+    fingerprint = source.found.version + f":{span.start}:{span.length}:{etag}".encode()
+    return hashlib.md5(fingerprint, usedforsecurity=False).hexdigest()
 
 
 async def part_rows(call: Call, upload_id: str) -> list[ObjectRow]:
-    """All part records of an upload, superseded ones too, in order of number."""
+    """Return all part records of an upload by number, including superseded ones."""
     return await _rows(call, f"{upload_id}/")
 
 
@@ -256,49 +271,60 @@ async def _rows(call: Call, prefix: str) -> list[ObjectRow]:
 
 
 async def delete_part(call: Call, name: str) -> None:
-    """Delete a part record if it is there, and its blobs if nothing else names them."""
+    """Delete a part record if it exists, and its blobs if nothing else uses them."""
     with contextlib.suppress(NotFound):
         await call.store.delete_object(call.name_of(name, PARTS))
 
 
 async def _discard_parts(call: Call, names: Sequence[str]) -> None:
-    """Delete part records whose blobs the object has, in one round."""
+    """Delete, in one round, part records whose blobs now belong to the object."""
     try:
         await call.store.discard_objects(call.account, call.bucket, names, space=PARTS)
-    except UnknownOutcome:  # another completion is at it
+    except UnknownOutcome:  # Another completion is running concurrently.
         for name in names:
             await delete_part(call, name)
 
 
 async def clear(
-    call: Call, found: StoredObject, rows: Sequence[ObjectRow], taken: Collection[str] = ()
+    call: Call,
+    upload_object: StoredObject,
+    rows: Sequence[ObjectRow],
+    used_parts: Collection[str] = (),
 ) -> bool:
-    """Delete the part records and then the upload record; False when that was no longer as found, or gone.
+    """Delete an upload's part records and then the upload record.
 
-    `taken`: names of those that became the object.
+    The last argument names the parts that became the object. Return False if the upload record has
+    changed or is already gone.
     """
 
     async def work(row: ObjectRow) -> None:
         await delete_part(call, row.name)
 
     def same(record: ObjectRecord | None) -> None:
-        request = found.record.attributes.get(upload.REQUEST)
+        request = upload_object.record.attributes.get(upload.REQUEST)
         if record is None or record.attributes.get(upload.REQUEST) != request:
             raise no_such_upload(call.query["uploadId"])
 
-    quick = [row.name for row in rows if row.name in taken]
+    quick = [row.name for row in rows if row.name in used_parts]
     for start in range(0, len(quick), DISCARDED_MAX):
         await _discard_parts(call, quick[start : start + DISCARDED_MAX])
-    await each([row for row in rows if row.name not in taken], work, at_once=CONCURRENT_MAX)
+    await each([row for row in rows if row.name not in used_parts], work, at_once=CONCURRENT_MAX)
     try:
-        await call.store.delete_object(found.where, check=same)
+        await call.store.delete_object(upload_object.where, check=same)
     except (S3Error, NotFound):
         return False
     return True
 
 
 async def cancelled(call: Call, request: str) -> bool:
-    """See that a completion makes no object from now on; False: nobody knows whether it had. Raises NoSuchUpload: it had."""
+    """Prevent a completion request from creating an object from now on.
+
+    Returns:
+        False if it is unknown whether the request already created one.
+
+    Raises:
+        S3Error: The request has already created the object (NoSuchUpload).
+    """
     try:
         if await call.store.cancel_request(call.where, bytes.fromhex(request)):
             return True
@@ -310,17 +336,22 @@ async def cancelled(call: Call, request: str) -> bool:
 
 
 async def abort_upload(call: Call) -> Response:
-    """AbortMultipartUpload. An object that a completion has made stays, one that it has not will not appear."""
-    found = await find_upload(call, states=(upload.OPEN, upload.COMPLETING, upload.ABORTING))
+    """Handle AbortMultipartUpload.
+
+    An object that a completion has already created remains, and no new one can appear.
+    """
+    upload_object = await find_upload(
+        call, states=(upload.OPEN, upload.COMPLETING, upload.ABORTING)
+    )
     try:
-        found = await call.store.update_object(found.where, upload.aborting)
+        upload_object = await call.store.update_object(upload_object.where, upload.aborting)
     except NotFound as error:
         if error.code != "NoSuchObject":
             raise
         raise no_such_upload(call.query["uploadId"]) from None
-    request = found.record.attributes.get(upload.REQUEST)
+    request = upload_object.record.attributes.get(upload.REQUEST)
     if request is not None:
-        with contextlib.suppress(S3Error):  # its object stays
+        with contextlib.suppress(S3Error):  # The completion's object remains.
             await cancelled(call, request)
-    await clear(call, found, await part_rows(call, call.query["uploadId"]))
+    await clear(call, upload_object, await part_rows(call, call.query["uploadId"]))
     return Response(204)

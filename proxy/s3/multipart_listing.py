@@ -34,16 +34,16 @@ def _people(call: Call, attributes: Mapping[str, str]) -> str:
 
 
 async def list_parts(call: Call) -> Response:
-    """ListParts."""
+    """Handle ListParts."""
     query = call.query
     limit = limit_of(query, "max-parts")
     marker = _marker(query.get("part-number-marker"))
-    found = await find_upload(call, states=(upload.OPEN, upload.COMPLETING))
+    upload_object = await find_upload(call, states=(upload.OPEN, upload.COMPLETING))
     rows = await part_rows(call, query["uploadId"])
     parts = [same[-1] for number, same in upload.current(rows).items() if number > marker]
-    shown = parts[:limit]
-    truncated = len(parts) > len(shown) and limit > 0
-    attributes = found.record.attributes
+    page = parts[:limit]
+    truncated = len(parts) > len(page) and limit > 0
+    attributes = upload_object.record.attributes
     algorithm = upload.algorithm_of(attributes)
     tag = "" if algorithm is None else algorithm.tag
     described = ""
@@ -59,11 +59,11 @@ async def list_parts(call: Call) -> Response:
             _people(call, attributes),
             element("StorageClass", class_of(attributes)),
             element("PartNumberMarker", marker),
-            element("NextPartNumberMarker", shown[-1].number if shown else marker),
+            element("NextPartNumberMarker", page[-1].number if page else marker),
             element("MaxParts", limit),
             element("IsTruncated", "true" if truncated else "false"),
             described,
-            *[_part(part, tag) for part in shown],
+            *[_part(part, tag) for part in page],
         )
     )
 
@@ -93,7 +93,7 @@ def _part(part: Part, tag: str) -> str:
 
 
 class Row(NamedTuple):
-    """An upload, or a common prefix (then `upload_id` is empty)."""
+    """An upload, or a common prefix if `upload_id` is empty."""
 
     key: str
     upload_id: str
@@ -102,10 +102,10 @@ class Row(NamedTuple):
 
 
 async def list_uploads(call: Call) -> Response:
-    """ListMultipartUploads.
+    """Handle ListMultipartUploads.
 
-    Names are rolled up here, not in the store: an upload's record is named by key and id, and a
-    delimiter may occur in the id.
+    Common prefixes are computed here instead of in the store. An upload's record is named by key
+    and ID, and the delimiter may occur in the ID.
     """
     query = call.query
     form = form_of(query)
@@ -165,7 +165,7 @@ def _upload(call: Call, row: Row, form: Form, attributes: Mapping[str, str]) -> 
 
 
 async def _rows(call: Call, key_marker: str, id_marker: str) -> AsyncIterator[Row]:
-    """Uploads and common prefixes after the markers, in order of key, then of id."""
+    """Yield uploads and common prefixes after the markers, ordered by key and ID."""
     prefix = call.query.get("prefix", "")
     delimiter = call.query.get("delimiter", "")
     last_prefix = ""
@@ -188,7 +188,7 @@ async def _rows(call: Call, key_marker: str, id_marker: str) -> AsyncIterator[Ro
 async def _stored(
     call: Call, prefix: str, key_marker: str, id_marker: str
 ) -> AsyncIterator[ObjectRow]:
-    """Upload records after the markers. DEL sorts after every upload id."""
+    """Yield the upload records after the markers. DEL sorts after every upload ID."""
     marker = upload.upload_name(key_marker, id_marker or "\x7f") if key_marker else ""
     while True:
         page = await call.store.list_objects(

@@ -1,4 +1,4 @@
-"""GET, HEAD, PUT and DELETE of one object, and its ACL and tags."""
+"""S3 operations on one object: GET, HEAD, PUT, DELETE and tagging."""
 
 from __future__ import annotations
 
@@ -49,12 +49,12 @@ _OVERRIDES = {
 
 
 async def get_object(call: Call) -> Response:
-    """GetObject."""
+    """Handle GetObject."""
     return await _read(call, with_body=True)
 
 
 async def head_object(call: Call) -> Response:
-    """HeadObject."""
+    """Handle HeadObject."""
     return await _read(call, with_body=False)
 
 
@@ -92,7 +92,8 @@ async def _read(call: Call, *, with_body: bool) -> Response:
     if not with_body or not length:
         return Response(status, headers, length=length)
     inline = source.found.inline
-    if source.large is None and len(inline) == source.size:  # else it is elsewhere, or locked
+    # Otherwise the body is stored in blobs or could not be decrypted.
+    if source.large is None and len(inline) == source.size:
         body = inline if length == len(inline) else inline[start : start + length]
         return Response(status, headers, body)
     return Response(status, headers, await primed(source.read(start, length)), length=length)
@@ -107,7 +108,10 @@ async def _may_see_tags(call: Call) -> bool:
 def _selection(
     call: Call, source: Source, headers: list[tuple[str, str]]
 ) -> tuple[Span | None, PartMark | None]:
-    """The bytes asked for, by range or by part; and the part. Raises InvalidRange and others."""
+    """Return the span selected by Range or partNumber, and the part, if any.
+
+    Raise InvalidRange or another S3Error for an invalid selection.
+    """
     number = call.query.get("partNumber")
     header = call.headers.get(b"range")
     if number is not None:
@@ -122,7 +126,7 @@ def _selection(
 
 
 def _range_applies(call: Call, source: Source) -> bool:
-    """False when If-Range names another version (RFC 9110 section 13.1.5)."""
+    """Return False if If-Range names another version (RFC 9110 section 13.1.5)."""
     condition = call.headers.get(b"if-range")
     if condition is None:
         return True
@@ -140,10 +144,12 @@ def _part(
             raise _no_part(number, 1)
         return Span(0, source.size), None
     headers.append(("x-amz-mp-parts-count", str(len(parts))))
-    if number > len(parts):  # they are counted anew: an upload may have been completed without some
+    # Parts are renumbered consecutively, because an upload may have been completed without some of
+    # them.
+    if number > len(parts):
         raise _no_part(number, len(parts))
     part = parts[number - 1]
-    return Span(sum(one.size for one in parts[: number - 1]), part.size), part
+    return Span(sum(earlier_part.size for earlier_part in parts[: number - 1]), part.size), part
 
 
 def _no_part(number: int, count: int) -> S3Error:
@@ -152,7 +158,7 @@ def _no_part(number: int, count: int) -> S3Error:
 
 
 def part_number(text: str | None) -> int:
-    """A part number, 1 to 10,000. Raises InvalidArgument."""
+    """Parse a part number from 1 to 10,000, or raise InvalidArgument."""
     if text is not None and text.isascii() and text.isdigit() and len(text) < 10:
         number = int(text)
         if 1 <= number <= PART_NUMBER_MAX:
@@ -165,7 +171,10 @@ def part_number(text: str | None) -> int:
 
 
 def _override(call: Call, headers: list[tuple[str, str]]) -> None:
-    """response-* parameters replace headers for who signs: a link without a signature is anybody's. Raises InvalidRequest."""
+    """Apply the response-* header overrides.
+
+    Raise InvalidRequest for an anonymous request, because any client can craft an unsigned URL.
+    """
     for name, header in _OVERRIDES.items():
         value = call.query.get(name)
         if value is not None:
@@ -182,11 +191,11 @@ def _override(call: Call, headers: list[tuple[str, str]]) -> None:
 def _show_checksum(
     headers: list[tuple[str, str]], record: ObjectRecord, *, part: PartMark | None, whole: bool
 ) -> None:
-    """The checksum of what is sent: the object's, or the part's; that of other ranges is unknown."""
-    known = checksum.stored(record.attributes)
-    if known is None:
+    """Add the checksum headers for a whole object or part. Other ranges have none."""
+    stored_checksum = checksum.stored(record.attributes)
+    if stored_checksum is None:
         return
-    algorithm, value, kind = known
+    algorithm, value, kind = stored_checksum
     if part is not None:
         value = part.checksum
     elif not whole:
@@ -196,7 +205,7 @@ def _show_checksum(
 
 
 async def put_object(call: Call) -> Response:
-    """PutObject."""
+    """Handle PutObject."""
     headers = call.headers
     require_length(call.body, headers)
     attributes = metadata.attributes(headers) | access.of_new_object(call, headers)
@@ -212,29 +221,29 @@ async def put_object(call: Call) -> Response:
         return Draft(kind, attributes)
 
     payload.keep_within(await call.room(payload.size))
-    found = await call.store.put_object(
+    written = await call.store.put_object(
         call.where,
         payload.stream(),
         finish,
         check=at_commit(call.answers, None if condition is None else condition.check),
         policy=storage_class.policy_of(attributes, call.classes),
     )
-    answer = [
-        ("ETag", f'"{found.record.etag}"'),
-        *new_version_headers(found.record),
-        *encryption.shown(call.store, found.record),
-        *expiration_of(call.settings, call.key, found.record),
+    response_headers = [
+        ("ETag", f'"{written.record.etag}"'),
+        *new_version_headers(written.record),
+        *encryption.shown(call.store, written.record),
+        *expiration_of(call.settings, call.key, written.record),
     ]
     if payload.algorithm is not None:
-        answer += [
+        response_headers += [
             (payload.algorithm.header, payload.checksum),
             ("x-amz-checksum-type", checksum.FULL_OBJECT),
         ]
-    return Response(200, answer)
+    return Response(200, response_headers)
 
 
 async def delete_object(call: Call) -> Response:
-    """DeleteObject: deleting what is not there succeeds, unless a condition was given."""
+    """Handle DeleteObject. Deleting a missing key succeeds, unless a condition is set."""
     condition = delete_condition(call.headers)
     version_id = version_of(call.query)
     bypass = version_id is not None and await may_bypass(call, version_id)
@@ -249,7 +258,10 @@ async def delete_object(call: Call) -> Response:
 
 
 class DeleteResult(NamedTuple):
-    """What a deletion has removed or made: a version (None where none are kept), or a marker."""
+    """The version that a deletion removed, or the delete marker that it created.
+
+    `version_id` is None in an unversioned bucket.
+    """
 
     version_id: bytes | None = None
     is_marker: bool = False
@@ -258,7 +270,10 @@ class DeleteResult(NamedTuple):
 async def delete_one(
     call: Call, key: str, version_id: bytes | None, check: Check | None, *, bypass: bool = False
 ) -> DeleteResult:
-    """Delete an object of the bucket, or remove a version; what is not there counts as done. Raises S3Error, RingstackError."""
+    """Delete an object or one version of it, treating a missing one as success.
+
+    Raise S3Error or RingstackError on failure.
+    """
     where = call.name_of(key)
     try:
         if version_id is None:
@@ -282,61 +297,72 @@ def wants_bypass(call: Call) -> bool:
 
 
 async def may_bypass(call: Call, version_id: bytes | None) -> bool:
-    """Whether governance retention gives way: the client asks for it, and may. Raises AccessDenied."""
+    """Return True if the request bypasses governance retention.
+
+    Raise AccessDenied if the caller requests the bypass without permission.
+    """
     if not wants_bypass(call):
         return False
     await require_addressed(call, "s3:BypassGovernanceRetention", version_id)
     return True
 
 
-# -- tags ----------------------------------------------------------------------------------------
+# -- Tags -----------------------------------------------------------------------------------------
 
 
 async def get_object_tagging(call: Call) -> Response:
-    """GetObjectTagging: an object without tags has an empty set."""
-    found = await find(call, call.snapshot(version_of(call.query)))
-    kept = found.record.attributes.get(tagging.ATTRIBUTE, "")
-    return xml_response(tagging.render(kept), headers_of(call, found.record))
+    """Handle GetObjectTagging. An object without tags returns an empty set."""
+    stored_object = await find(call, call.snapshot(version_of(call.query)))
+    encoded_tags = stored_object.record.attributes.get(tagging.ATTRIBUTE, "")
+    return xml_response(tagging.render(encoded_tags), headers_of(call, stored_object.record))
 
 
 async def put_object_tagging(call: Call) -> Response:
-    """PutObjectTagging."""
+    """Handle PutObjectTagging."""
 
     async def read() -> str:
         return tagging.of_document(await call.document("Tagging"), tagging.OBJECT_TAGS_MAX)
 
-    kept = await authorize_with_body(call, "PutObjectTagging", read(), request_tag_conditions)
-    return Response(200, await _set_tags(call, kept))
+    encoded_tags = await authorize_with_body(
+        call, "PutObjectTagging", read(), request_tag_conditions
+    )
+    return Response(200, await _set_tags(call, encoded_tags))
 
 
 async def delete_object_tagging(call: Call) -> Response:
-    """DeleteObjectTagging."""
+    """Handle DeleteObjectTagging."""
     return Response(204, await _set_tags(call, ""))
 
 
-async def _set_tags(call: Call, kept: str) -> list[tuple[str, str]]:
-    """Last-Modified stays: whoever syncs by it would fetch every object that a scanner has tagged."""
+async def _set_tags(call: Call, encoded_tags: str) -> list[tuple[str, str]]:
+    """Replace an object's tags without changing Last-Modified.
+
+    Otherwise, sync clients would download every object that a scanner has tagged.
+    """
 
     def change(record: ObjectRecord) -> Draft:
         reauthorize(call, record)
         attributes = dict(record.attributes)
         attributes.pop(tagging.ATTRIBUTE, None)
-        if kept:
-            attributes[tagging.ATTRIBUTE] = kept
+        if encoded_tags:
+            attributes[tagging.ATTRIBUTE] = encoded_tags
         return metadata.redraft(record, attributes)
 
     version_id = version_of(call.query)
     await find(call, call.snapshot(version_id))
-    found = await call.store.update_object(call.where, change, touch=False, version_id=version_id)
-    return headers_of(call, found.record)
+    updated = await call.store.update_object(call.where, change, touch=False, version_id=version_id)
+    return headers_of(call, updated.record)
 
 
 def render_checksum(attributes: Mapping[str, str], *, counted: bool = True) -> str:
-    """Elements of a stored checksum, for the documents that show one; `counted`: with the number of parts that it was made of."""
-    known = checksum.stored(attributes)
-    if known is None:
+    """Render the XML elements of a stored checksum.
+
+    With `counted`, a composite value keeps its part count suffix.
+    """
+    stored_checksum = checksum.stored(attributes)
+    if stored_checksum is None:
         return ""
-    algorithm, value, kind = known
+    algorithm, value, kind = stored_checksum
     if not counted:
         value = value.partition("-")[0]
     return xml.element(algorithm.tag, value) + xml.element("ChecksumType", kind)

@@ -1,4 +1,4 @@
-"""The operations of object lock: a bucket's default retention, and the retention and legal hold of one version."""
+"""Object Lock operations: default retention, version retention and legal hold."""
 
 from __future__ import annotations
 
@@ -17,67 +17,73 @@ from store.versions import ATTRIBUTE, ENABLED
 
 
 async def get_object_lock_configuration(call: Call) -> Response:
-    """GetObjectLockConfiguration."""
+    """Handle GetObjectLockConfiguration."""
     record = await call.store.get_container(call.account, call.bucket)
-    kept = rules.bucket_lock(record.attributes)
-    if kept is None:
+    bucket_lock = rules.bucket_lock(record.attributes)
+    if bucket_lock is None:
         about = (("BucketName", call.bucket),)
         raise S3Error("ObjectLockConfigurationNotFoundError", fields=about)
-    return xml_response(lock.render_configuration(kept))
+    return xml_response(lock.render_configuration(bucket_lock))
 
 
 async def put_object_lock_configuration(call: Call) -> Response:
-    """PutObjectLockConfiguration: for new versions. A bucket that keeps versions begins to lock thereby, for ever."""
-    wanted = lock.of_configuration(await call.document("ObjectLockConfiguration"))
+    """Handle PutObjectLockConfiguration, which applies to new versions.
+
+    On a versioned bucket, it enables Object Lock permanently.
+    """
+    bucket_lock = lock.of_configuration(await call.document("ObjectLockConfiguration"))
     record = await call.store.get_container(call.account, call.bucket)
     if record.attributes.get(ATTRIBUTE) != ENABLED:
         raise S3Error(
             "InvalidBucketState",
             "Versioning must be 'Enabled' on the bucket to apply a Object Lock configuration",
         )
-    change = {rules.BUCKET: rules.bucket_attribute(wanted)}
+    change = {rules.BUCKET: rules.bucket_attribute(bucket_lock)}
     await call.store.update_container(call.account, call.bucket, change)
     return Response(200)
 
 
 async def get_object_retention(call: Call) -> Response:
-    """GetObjectRetention."""
+    """Handle GetObjectRetention."""
     _check_bucket(call)
-    found = await find(call, call.snapshot(version_of(call.query)))
-    return xml_response(lock.render_retention(found.record.attributes))
+    stored_object = await find(call, call.snapshot(version_of(call.query)))
+    return xml_response(lock.render_retention(stored_object.record.attributes))
 
 
 async def put_object_retention(call: Call) -> Response:
-    """PutObjectRetention."""
+    """Handle PutObjectRetention."""
     now_us = call.env.wall_us()
 
     async def read() -> dict[str, str]:
         return lock.of_retention(await call.document("Retention"), now_us)
 
-    wanted = await authorize_with_body(
-        call, "PutObjectRetention", read(), lambda said: lock.told(said, now_us)
+    retention = await authorize_with_body(
+        call,
+        "PutObjectRetention",
+        read(),
+        lambda lock_attributes: lock.told(lock_attributes, now_us),
     )
     bypass = await may_bypass(call, version_of(call.query))
-    return await _change(call, (rules.MODE, rules.UNTIL), wanted, bypass=bypass)
+    return await _change(call, (rules.MODE, rules.UNTIL), retention, bypass=bypass)
 
 
 async def get_object_legal_hold(call: Call) -> Response:
-    """GetObjectLegalHold."""
+    """Handle GetObjectLegalHold."""
     _check_bucket(call)
-    found = await find(call, call.snapshot(version_of(call.query)))
-    return xml_response(lock.render_hold(found.record.attributes))
+    stored_object = await find(call, call.snapshot(version_of(call.query)))
+    return xml_response(lock.render_hold(stored_object.record.attributes))
 
 
 async def put_object_legal_hold(call: Call) -> Response:
-    """PutObjectLegalHold."""
+    """Handle PutObjectLegalHold."""
 
     async def read() -> dict[str, str]:
         return {rules.HOLD: lock.of_hold(await call.document("LegalHold"))}
 
-    wanted = await authorize_with_body(
-        call, "PutObjectLegalHold", read(), lambda said: lock.told(said, 0)
+    legal_hold = await authorize_with_body(
+        call, "PutObjectLegalHold", read(), lambda lock_attributes: lock.told(lock_attributes, 0)
     )
-    return await _change(call, (rules.HOLD,), wanted)
+    return await _change(call, (rules.HOLD,), legal_hold)
 
 
 def _check_bucket(call: Call) -> None:
@@ -88,7 +94,7 @@ def _check_bucket(call: Call) -> None:
 async def _change(
     call: Call, keys: tuple[str, ...], wanted: dict[str, str], *, bypass: bool = False
 ) -> Response:
-    """Replace lock attributes of a version; the store decides whether they may change."""
+    """Replace a version's lock attributes. The store checks that the change is allowed."""
     _check_bucket(call)
 
     def change(record: ObjectRecord) -> Draft:

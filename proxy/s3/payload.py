@@ -1,8 +1,8 @@
-"""The body of a verified request: decoded, bounded and checked while it streams.
+"""Streaming decoding, size limits and verification of request bodies.
 
-Nothing counts as received until the stream has ended without raising: the payload's SHA-256, the
-chunk and trailer signatures, the additional checksum and the announced length are all decided at the
-last byte, and a store that is fed this stream commits nothing when it raises.
+A body counts as received only when its stream ends without raising. The payload's SHA-256, chunk
+and trailer signatures, additional checksum and declared length are all verified by the last byte. A
+store that consumes the stream commits nothing if it raises.
 """
 
 from __future__ import annotations
@@ -20,18 +20,20 @@ from proxy.s3.checksum import Algorithm, Hasher
 from proxy.s3.errors import S3Error
 from proxy.s3.sigv4 import UNSIGNED_PAYLOAD, Verified
 
-PUT_BYTES_MAX = 5 * limits.GIB  # one PUT or one part, S3's own limit
+PUT_BYTES_MAX = 5 * limits.GIB  # S3's limit for one PUT or one part.
 _HEX_DIGITS = frozenset("0123456789abcdefABCDEF")
 
 assert PUT_BYTES_MAX <= limits.PUT_BYTES_MAX
 
 
 class Payload:
-    """One body. `size` is its decoded length in bytes, or None when the client does not tell.
+    """One request body.
 
-    Raises S3Error for headers that contradict each other. `algorithm` is computed even when the
-    client sent no value (a part of an upload that has one). Without `announced`, checksum headers are
-    not about this body.
+    `size` is its decoded length in bytes, or None if unknown.
+
+    The constructor raises S3Error for contradictory headers. The `algorithm` checksum is computed
+    even if the client sent no value, as for a part of a checksummed upload. If `announced` is
+    False, the checksum headers do not describe this body.
     """
 
     __slots__ = (
@@ -98,12 +100,12 @@ class Payload:
         self._decoder = chunked.Decoder(mode, self.size, chain=chain, announced=announced)
 
     def keep_within(self, left: int | None) -> None:
-        """Bound the stream by what a quota leaves, for bodies that do not tell their length."""
+        """Limit the stream to the remaining quota, for bodies of unknown length."""
         if left is not None:
             self._size_max = min(self._size_max, left)
 
     async def stream(self) -> AsyncIterator[bytes]:
-        """The decoded bytes in order. Raises S3Error and BodyTruncated."""
+        """Yield the decoded bytes in order. Raise S3Error or BodyTruncated on failure."""
         read = self._body.read
         decoder = self._decoder
         sha256 = None if self._sha256 is None else hashlib.sha256()
@@ -127,7 +129,7 @@ class Payload:
             self._check_checksum()
 
     async def read_document(self) -> bytes:
-        """The whole of a small document, with its Content-MD5 checked."""
+        """Read a whole small document and check its Content-MD5."""
         data = b"".join([piece async for piece in self.stream()])
         if self.content_md5 is not None:
             self.check_md5(hashlib.md5(data, usedforsecurity=False).hexdigest())
@@ -135,14 +137,14 @@ class Payload:
 
     @property
     def checksum(self) -> str:
-        """Base64 checksum of all bytes, after the stream has ended, when there is an `algorithm`."""
+        """The base64 checksum of the body. It requires an `algorithm` and a finished stream."""
         if not self._value:
             assert self._hasher is not None
             self._value = checksum.encode(self._hasher.digest())
         return self._value
 
     def check_md5(self, md5: str) -> None:
-        """Compare the body's hex MD5 with Content-MD5. Raises BadDigest."""
+        """Raise BadDigest unless the body's hexadecimal MD5 matches any Content-MD5."""
         if self.content_md5 is not None and self.content_md5 != md5:
             raise S3Error(
                 "BadDigest",
@@ -172,13 +174,13 @@ class Payload:
 
 
 def require_length(body: Body, headers: Mapping[bytes, bytes]) -> None:
-    """A body must be announced. Raises MissingContentLength (411)."""
+    """Raise MissingContentLength (411) if the request does not declare a body."""
     if body.length == 0 and b"content-length" not in headers:
         raise S3Error("MissingContentLength")
 
 
 def hex_of_md5(value: bytes) -> str:
-    """Hex of a Content-MD5 header. Raises InvalidDigest."""
+    """Convert a Content-MD5 header to hexadecimal, or raise InvalidDigest."""
     try:
         digest = base64.b64decode(value, validate=True)
     except (binascii.Error, ValueError):
@@ -189,7 +191,7 @@ def hex_of_md5(value: bytes) -> str:
 
 
 def too_large(size: int, size_max: int) -> S3Error:
-    """EntityTooLarge with both sizes."""
+    """Return an EntityTooLarge error with the actual and maximum sizes."""
     return S3Error(
         "EntityTooLarge",
         fields=(("ProposedSize", str(size)), ("MaxSizeAllowed", str(size_max))),

@@ -1,8 +1,8 @@
-"""PostObject: a browser's form upload.
+"""PostObject, the browser form upload.
 
-The form's fields are read first, within bounds; the policy's signature is verified before its contents
-are looked at, every condition before the file's first byte is stored, and the length range while it
-streams.
+The form's fields are read first, within limits. The policy's signature is verified before the
+policy is parsed. Every condition is checked before the file's first byte is stored, and the length
+range is checked while the file streams.
 """
 
 from __future__ import annotations
@@ -42,12 +42,15 @@ from proxy.s3.xml import document, echo, element, parse, url_encoded
 from store.record import BodyDigest, Draft, StoredObject
 
 _HEADERS = ("cache-control", "content-disposition", "content-encoding", "expires")
-# fields of S3's that count under the names of headers
+# Form fields that are treated like the headers of the same name.
 _AS_HEADERS = encryption.HEADERS | {b"x-amz-storage-class", metadata.REDIRECT_HEADER.encode()}
 
 
 class Upload(NamedTuple):
-    """A form upload under way: where to, with whose secrets. `call_of`: the same as a request of somebody for a key."""
+    """The context of a form upload: destination, body and key lookup.
+
+    `call_of` builds the equivalent `Call` for an identity and an object key.
+    """
 
     call_of: Callable[[Identity, str], Awaitable[Call]]
     env: Env
@@ -59,17 +62,23 @@ class Upload(NamedTuple):
 
 
 def is_form(headers: Mapping[bytes, bytes]) -> bool:
-    """The request is a form."""
+    """Return True if the request body is multipart/form-data."""
     return headers.get(b"content-type", b"").lower().startswith(b"multipart/form-data")
 
 
 async def refuse_signed(call: Call) -> Response:
-    """A POST to a bucket whose headers are signed is no form upload: a form signs itself."""
+    """Reject a POST to a bucket with signed headers.
+
+    A form upload carries its signature in the form instead.
+    """
     raise S3Error("MethodNotAllowed", fields=(("Method", call.method), ("ResourceType", "BUCKET")))
 
 
 async def post_object(upload: Upload, content_type: str) -> Response:
-    """PostObject. Raises S3Error; nothing is stored before the policy has been decided."""
+    """Handle PostObject, raising S3Error on failure.
+
+    Nothing is stored before the policy has been checked.
+    """
     form = Form(boundary_of(content_type))
     first = await _read_fields(upload.body, form)
     fields = form.fields
@@ -79,22 +88,22 @@ async def post_object(upload: Upload, content_type: str) -> Response:
         rules.check({**fields, "key": key, "bucket": upload.bucket}, upload.env.wall_us() / 1e6)
     draft = _draft(form)
     call = await upload.call_of(identity, key)
-    headers = {name.encode("utf-8", "replace"): one.encode() for name, one in fields.items()}
+    headers = {name.encode("utf-8", "replace"): value.encode() for name, value in fields.items()}
     _tell(call, headers, draft)
     await require_addressed(call, "s3:PutObject")
     if "tagging" in fields:
         await require_addressed(call, "s3:PutObjectTagging")
     call.store = encryption.store_of(call.store, "PostObject", headers)
-    given = {acl.CANNED_HEADER: fields["acl"].encode()} if "acl" in fields else {}
-    draft.attributes.update(access.of_new_object(call, given))
-    found = await _store(
+    acl_headers = {acl.CANNED_HEADER: fields["acl"].encode()} if "acl" in fields else {}
+    draft.attributes.update(access.of_new_object(call, acl_headers))
+    written = await _store(
         call, form, first, length=None if rules is None else rules.length, draft=draft
     )
-    return _answer(call, fields, key, found)
+    return _answer(call, fields, key, written)
 
 
 def _tell(call: Call, headers: Mapping[bytes, bytes], draft: Draft) -> None:
-    """Have conditions of policies see in the fields, given as `headers`, what they see in the headers of a PUT."""
+    """Expose the form fields to policy conditions as if they were PUT headers."""
     of_s3 = {name: headers[name] for name in _AS_HEADERS if name in headers}
     if b"acl" in headers:
         of_s3[acl.CANNED_HEADER] = headers[b"acl"]
@@ -106,11 +115,14 @@ def _tell(call: Call, headers: Mapping[bytes, bytes], draft: Draft) -> None:
         age = UNKNOWN if stamp is None else str(call.env.wall_us() // 1000 - stamp * 1000)
         version = "AWS" if b"awsaccesskeyid" in headers else "AWS4-HMAC-SHA256"
         signature = {"authtype": "POST", "signatureage": age, "signatureversion": version}
-        call.told = {**call.told, **{f"s3:{name}": (one,) for name, one in signature.items()}}
+        call.told = {**call.told, **{f"s3:{name}": (value,) for name, value in signature.items()}}
 
 
 async def _proven(upload: Upload, fields: Mapping[str, str]) -> tuple[Policy | None, Identity]:
-    """What the signer allows, and who it is; without any sign of one, all and nobody. Raises AccessDenied."""
+    """Verify a form's signature, and return its policy and signer.
+
+    An unsigned form yields no policy and the anonymous caller. Raise AccessDenied on failure.
+    """
     access = post_policy.access_key_of(fields)
     if not access and "policy" not in fields:
         return None, NOBODY
@@ -123,7 +135,7 @@ async def _proven(upload: Upload, fields: Mapping[str, str]) -> tuple[Policy | N
 
 
 async def _read_fields(body: Body, form: Form) -> list[bytes]:
-    """Read up to the file; return what of the file has come already."""
+    """Read up to the file, and return the file data that has already arrived."""
     while chunk := await body.read():
         pieces = form.feed(chunk)
         if form.in_file:
@@ -133,7 +145,10 @@ async def _read_fields(body: Body, form: Form) -> list[bytes]:
 
 
 def _key(form: Form) -> str:
-    """The object key, with `${filename}` replaced. Raises InvalidArgument, KeyTooLongError."""
+    """Return the object key with `${filename}` substituted.
+
+    Raise InvalidArgument or KeyTooLongError if it is invalid.
+    """
     template = form.fields.get("key")
     if template is None:
         raise S3Error(
@@ -149,7 +164,7 @@ def _key(form: Form) -> str:
 
 
 def _draft(form: Form) -> Draft:
-    """What the object is to be, from the fields. Raises what the same headers of a PUT would."""
+    """Return the object draft for a form, raising the same errors as a PUT would."""
     fields = form.fields
     for name, value in fields.items():
         if _kept(name):
@@ -159,16 +174,16 @@ def _draft(form: Form) -> Draft:
     headers = {name.encode(): value.encode() for name, value in fields.items() if _kept(name)}
     attributes = metadata.attributes(headers, tags=False)
     if "tagging" in fields:
-        kept = tagging.of_document(
+        encoded_tags = tagging.of_document(
             parse(fields["tagging"].encode(), "Tagging"), tagging.OBJECT_TAGS_MAX
         )
-        if kept:
-            attributes[tagging.ATTRIBUTE] = kept
+        if encoded_tags:
+            attributes[tagging.ATTRIBUTE] = encoded_tags
     return Draft(metadata.content_type(headers), attributes)
 
 
 def _kept(name: str) -> bool:
-    """Fields that stand for headers of a PUT."""
+    """Return True if a form field corresponds to a PUT header."""
     return (
         name in _HEADERS
         or name in {"content-type", storage_class.HEADER, metadata.REDIRECT_HEADER}
@@ -211,7 +226,7 @@ def _check_checksum(announced: tuple[Algorithm, str], hasher: Hasher) -> None:
 
 
 def _check_length(limit: LengthRange | None, size: int) -> None:
-    """The policy's content-length-range. Raises EntityTooSmall, EntityTooLarge."""
+    """Raise EntityTooSmall or EntityTooLarge outside the content-length-range."""
     if limit is None:
         return
     if size > limit.high:
@@ -231,7 +246,7 @@ async def _file(
     size_max: int,
     hasher: Hasher | None,
 ) -> AsyncIterator[bytes]:
-    """The file's bytes, never more than allowed."""
+    """Yield the file's bytes, and raise EntityTooLarge beyond `size_max`."""
     total = 0
     pieces = first
     while True:
@@ -249,20 +264,20 @@ async def _file(
     form.finish()
 
 
-def _answer(call: Call, fields: Mapping[str, str], key: str, found: StoredObject) -> Response:
-    """What success_action_redirect and success_action_status ask for."""
-    etag = f'"{found.record.etag}"'
+def _answer(call: Call, fields: Mapping[str, str], key: str, written: StoredObject) -> Response:
+    """Build the response for success_action_redirect or success_action_status."""
+    etag = f'"{written.record.etag}"'
     location = f"{call.site}/{url_encoded(f'{call.bucket}/{key}')}"
     redirect = fields.get("success_action_redirect") or fields.get("redirect")
     if redirect and _is_url(redirect):
         mark = "&" if urlsplit(redirect).query else "?"
-        told = urlencode({"bucket": call.bucket, "key": key, "etag": etag})
-        return Response(303, [("ETag", etag), ("Location", redirect + mark + told)])
-    headers = [("ETag", etag), ("Location", location), *headers_of(call, found.record)]
-    headers += encryption.shown(call.store, found.record)
-    known = checksum.stored(found.record.attributes)
-    if known is not None:
-        algorithm, value, kind = known
+        query_string = urlencode({"bucket": call.bucket, "key": key, "etag": etag})
+        return Response(303, [("ETag", etag), ("Location", redirect + mark + query_string)])
+    headers = [("ETag", etag), ("Location", location), *headers_of(call, written.record)]
+    headers += encryption.shown(call.store, written.record)
+    stored_checksum = checksum.stored(written.record.attributes)
+    if stored_checksum is not None:
+        algorithm, value, kind = stored_checksum
         headers += [(algorithm.header, value), ("x-amz-checksum-type", kind)]
     status = fields.get("success_action_status")
     if status == "201":
@@ -278,7 +293,7 @@ def _answer(call: Call, fields: Mapping[str, str], key: str, found: StoredObject
 
 
 def _is_url(text: str) -> bool:
-    """An absolute http(s) URL that can stand in a header."""
+    """Return True for an absolute HTTP(S) URL that is safe to put in a header."""
     if not text.isprintable() or not text.isascii() or " " in text:
         return False
     try:

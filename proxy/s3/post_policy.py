@@ -1,9 +1,10 @@
-"""The policy document of a browser's form upload: its signature, its expiry, every condition. Pure.
+"""The policy document of a form upload: signature, expiry and conditions. Pure.
 
-Each field of the form must satisfy a condition and each condition must hold; a field that no
-condition mentions is refused. Signature version 4, and for forms only also version 2, whose string to
-sign is just the policy.
-Reference: Amazon S3 API, "Creating a POST Policy", "POST Object", "Browser-Based Uploads Using POST".
+Every condition must hold, and a form field that no condition mentions is rejected. Signature
+versions 4 and 2 are supported. In version 2, the string to sign is just the policy.
+
+Reference: Amazon S3 API, "Creating a POST Policy", "POST Object", "Browser-Based Uploads Using
+POST".
 """
 
 from __future__ import annotations
@@ -27,26 +28,26 @@ _UNCONDITIONED = frozenset({"policy", "signature", "awsaccesskeyid", "x-amz-sign
 
 
 class LengthRange(NamedTuple):
-    """Size limits of the file, bytes, both inclusive."""
+    """Inclusive size limits of the file, in bytes."""
 
     low: int
     high: int
 
 
 class Condition(NamedTuple):
-    """`operator` is `eq` or `starts-with`; `name` is a lower-case field name."""
+    """A condition on the lower-case field `name`. `operator` is `eq` or `starts-with`."""
 
     operator: str
     name: str
     value: str
 
-    def holds(self, given: str) -> bool:
-        """Decide on a field's value."""
+    def holds(self, actual: str) -> bool:
+        """Return True if a field's value satisfies the condition."""
         if self.operator == "eq":
-            return given == self.value
+            return actual == self.value
         if self.name == "content-type":
-            return all(part.strip().startswith(self.value) for part in given.split(","))
-        return given.startswith(self.value)
+            return all(part.strip().startswith(self.value) for part in actual.split(","))
+        return actual.startswith(self.value)
 
 
 class Policy(NamedTuple):
@@ -62,17 +63,19 @@ class Policy(NamedTuple):
             raise S3Error("AccessDenied", "Invalid according to Policy: Policy expired.")
         for condition in self.conditions:
             if not condition.holds(fields.get(condition.name, "")):
-                shown = [condition.operator, "$" + condition.name, condition.value]
+                failed_condition = [condition.operator, "$" + condition.name, condition.value]
                 raise S3Error(
                     "AccessDenied",
                     "Invalid according to Policy: Policy Condition failed: "
-                    + msgspec.json.encode(shown).decode(),
+                    + msgspec.json.encode(failed_condition).decode(),
                 )
-        named = {condition.name for condition in self.conditions}
+        covered_fields = {condition.name for condition in self.conditions}
         extra = [
             name
             for name in fields
-            if name not in named and name not in _UNCONDITIONED and not name.startswith("x-ignore-")
+            if name not in covered_fields
+            and name not in _UNCONDITIONED
+            and not name.startswith("x-ignore-")
         ]
         if extra:
             raise S3Error(
@@ -82,7 +85,7 @@ class Policy(NamedTuple):
 
 
 def access_key_of(fields: Mapping[str, str]) -> str:
-    """Whose signature a form claims to bear, before anything is checked; "" when it does not say."""
+    """Return the unverified access key that a form names, or "" if there is none."""
     credential = fields.get("x-amz-credential")
     if credential is not None:
         return credential.rsplit("/", 4)[0]
@@ -90,7 +93,7 @@ def access_key_of(fields: Mapping[str, str]) -> str:
 
 
 def verify(fields: Mapping[str, str], *, secret: str | None, region: str) -> str:
-    """The base64 policy, after its signature was found good. Raises S3Error (403)."""
+    """Verify a form's signature and return its base64 policy, or raise S3Error (403)."""
     policy = fields.get("policy")
     if policy is None:
         raise S3Error("AccessDenied")
@@ -118,27 +121,27 @@ def _verify_v4(fields: Mapping[str, str], policy: str, *, secret: str | None, re
             "InvalidArgument",
             f"The Credential is mal-formed; expecting <key>/YYYYMMDD/{region}/s3/aws4_request.",
         )
-    access_key, date, named = parts[:3]
+    access_key, date, signed_region = parts[:3]
     if sigv4.parse_time(fields["x-amz-date"]) is None or fields["x-amz-date"][:8] != date:
         raise S3Error("InvalidArgument", "X-Amz-Date is not valid or not that of the Credential.")
-    # without the cache: the date of a form is any date at all
-    key = sigv4.signing_key.__wrapped__(secret or "unknown", date, named, "s3")
+    # Bypass the cache, because a form can carry any date.
+    key = sigv4.signing_key.__wrapped__(secret or "unknown", date, signed_region, "s3")
     expected = hmac.digest(key, policy.encode(), "sha256").hex()
     _compare(expected, fields["x-amz-signature"], access_key, known=secret is not None)
 
 
 def _verify_v2(fields: Mapping[str, str], policy: str, *, secret: str | None) -> None:
     access_key = fields.get("awsaccesskeyid", "")
-    given = fields.get("signature", "")
-    if not access_key or not given:
+    signature = fields.get("signature", "")
+    if not access_key or not signature:
         raise S3Error("InvalidArgument", "Bucket POST must contain a signature and its key.")
     digest = hmac.digest((secret or "unknown").encode(), policy.encode(), "sha1")
     expected = base64.b64encode(digest).decode()
-    _compare(expected, given, access_key, known=secret is not None)
+    _compare(expected, signature, access_key, known=secret is not None)
 
 
-def _compare(expected: str, given: str, access_key: str, *, known: bool) -> None:
-    good = hmac.compare_digest(expected.encode(), given.strip().encode())
+def _compare(expected: str, signature: str, access_key: str, *, known: bool) -> None:
+    good = hmac.compare_digest(expected.encode(), signature.strip().encode())
     if not known:
         raise S3Error("InvalidAccessKeyId", fields=(("AWSAccessKeyId", access_key),))
     if not good:
@@ -146,7 +149,7 @@ def _compare(expected: str, given: str, access_key: str, *, known: bool) -> None
 
 
 def parse(policy: str) -> Policy:
-    """Decode a base64 policy document. Raises InvalidPolicyDocument."""
+    """Decode a base64 policy document, or raise InvalidPolicyDocument."""
     try:
         body = base64.b64decode(policy.encode(), validate=False)
         document = msgspec.json.decode(body)
@@ -195,7 +198,7 @@ def _condition(item: Any) -> Condition:
     return Condition(operator.lower(), name[1:].lower(), value)
 
 
-def _length(item: list[Any], known: LengthRange | None) -> LengthRange:
+def _length(item: list[Any], previous: LengthRange | None) -> LengthRange:
     if len(item) != 3:
         raise _invalid("Invalid content-length-range.")
     bounds = []
@@ -206,8 +209,8 @@ def _length(item: list[Any], known: LengthRange | None) -> LengthRange:
             raise _invalid("Invalid content-length-range.")
         bounds.append(bound)
     low, high = bounds
-    if known is not None:  # both must hold
-        low, high = max(low, known.low), min(high, known.high)
+    if previous is not None:  # Both ranges must hold.
+        low, high = max(low, previous.low), min(high, previous.high)
     return LengthRange(low, high)
 
 

@@ -1,7 +1,7 @@
-"""Byte ranges of GET, HEAD and part copies. Pure.
+"""Byte ranges for GET, HEAD and part copies. Pure.
 
-Only one range is served: several, or anything that is not a byte range, mean the whole object
-(RFC 9110 section 14.2 lets a server ignore them, and S3 does).
+Only a single range is served. Multiple ranges or other units return the whole object, as RFC 9110
+section 14.2 allows and S3 does.
 """
 
 from __future__ import annotations
@@ -18,12 +18,15 @@ class Span(NamedTuple):
     length: int
 
     def content_range(self, size: int) -> str:
-        """The Content-Range of an object of `size` bytes."""
+        """Return the Content-Range value for an object of `size` bytes."""
         return f"bytes {self.start}-{self.start + self.length - 1}/{size}"
 
 
 def span_of(header: str, size: int) -> Span | None:
-    """The bytes a Range header asks of an object, or None for the whole. Raises InvalidRange (416)."""
+    """Return the span that a Range header selects, or None for the whole object.
+
+    Raise InvalidRange (416) if it is unsatisfiable.
+    """
     unit, equals, spec = header.partition("=")
     if not equals or unit.strip().lower() != "bytes":
         return None
@@ -51,9 +54,9 @@ def _suffix(last: str, size: int, header: str) -> Span | None:
 
 
 def copy_span(header: str, size: int) -> Span:
-    """The bytes of x-amz-copy-source-range, `bytes=first-last`, both given and inside the source.
+    """Parse x-amz-copy-source-range, which has the form `bytes=first-last`.
 
-    Raises InvalidArgument, InvalidRange.
+    Both offsets are required and must lie inside the source. Otherwise, raise InvalidArgument.
     """
     unit, equals, spec = header.partition("=")
     first, dash, last = spec.partition("-")
@@ -75,12 +78,15 @@ def copy_span(header: str, size: int) -> Span:
 
 
 def unsatisfiable(header: str, size: int) -> S3Error:
-    """InvalidRange with its documented fields."""
+    """Return an InvalidRange error with its documented fields."""
     return S3Error(
         "InvalidRange", fields=(("RangeRequested", header), ("ActualObjectSize", str(size)))
     )
 
 
 def _number(text: str) -> bool:
-    """Some clients write "to the end" as the last byte of 2^64."""
+    """Return True for a decimal number, even a huge one.
+
+    Some clients request the end of an object as the last byte of 2^64.
+    """
     return text.isascii() and text.isdigit() and len(text) < 40

@@ -1,9 +1,11 @@
-"""Which bucket, key and operation a request means. Pure.
+"""Resolution of a request's bucket, key and operation. Pure.
 
-Path style and virtual-host style; names are percent-decoded once and are opaque from then on. The
-table `OPERATIONS` lists every operation of the S3 API with what selects it; what is not built
-answers 501, and so does a query flag that no operation knows (a configuration document must never be
-stored as an object because its subresource is unknown here).
+Both path style and virtual-hosted style are supported. Names are percent-decoded once and are
+opaque afterwards.
+
+`OPERATIONS` lists every S3 operation with its selector. Unimplemented operations and unknown query
+flags return 501. Otherwise, a configuration document for an unknown subresource could be stored as
+an object.
 """
 
 from __future__ import annotations
@@ -24,25 +26,26 @@ _BAD_PERCENT = re.compile(r"%(?![0-9A-Fa-f]{2})")
 
 
 class Target(NamedTuple):
-    """The bucket and key of a request; empty when the request names none."""
+    """The bucket and key of a request, each empty if absent."""
 
     bucket: str
     key: str
 
     @property
     def level(self) -> str:
-        """What is addressed."""
+        """The addressed level: service, bucket or object."""
         if self.key:
             return OBJECT
         return BUCKET if self.bucket else SERVICE
 
 
 class Operation(NamedTuple):
-    """What selects an operation, and whether it is built."""
+    """The method, level and selector of an operation, and whether it is implemented."""
 
     method: str
     level: str
-    selector: str  # a query name, `:` and a header name for copies, or empty
+    # A query parameter name, plus `:` and a header name for copies. May be empty.
+    selector: str
     built: bool = True
 
 
@@ -130,7 +133,8 @@ def _table() -> dict[str, Operation]:
     return table
 
 
-# configurations that are never set here: reading answers the documented "no such", deleting 204
+# Configurations that can never be set. A read returns the documented "not found" error, and a
+# delete returns 204.
 CONFIGURATIONS = {
     "BucketReplication": "replication",
 }
@@ -186,7 +190,7 @@ _SELECTORS = frozenset(
     for operation in OPERATIONS.values()
     if operation.selector.partition(":")[0]
 )
-# parameters of an operation already selected
+# Query parameters that do not select an operation.
 _PARAMETERS = frozenset(
     {
         "continuation-token", "delimiter", "encoding-type", "fetch-owner", "key-marker", "marker",
@@ -200,10 +204,12 @@ _PARAMETERS = frozenset(
 
 
 def target_of(path: str, host: str, domains: Sequence[str]) -> Target:
-    """Bucket and key of a raw path under a Host header (without its port).
+    """Return the bucket and key for a raw path and a host without its port.
 
-    `domains` are the names under which buckets are host labels; any other host means path style.
-    Raises InvalidURI for a malformed or undecodable path, KeyTooLongError.
+    `domains` lists the domains for virtual-hosted style, and any other host means path style.
+
+    Raises:
+        S3Error: InvalidURI for a malformed or undecodable path, or KeyTooLongError.
     """
     bucket = bucket_of_host(host, domains)
     rest = path[1:]
@@ -219,12 +225,12 @@ def target_of(path: str, host: str, domains: Sequence[str]) -> Target:
 
 
 def is_selector(name: str) -> bool:
-    """The query name selects an operation of its own."""
+    """Return True if a query parameter name selects an operation."""
     return name in _SELECTORS
 
 
 def check_key(key: str) -> None:
-    """Raise KeyTooLongError beyond 1024 bytes of UTF-8."""
+    """Raise KeyTooLongError if a key exceeds 1024 bytes of UTF-8."""
     size = len(key.encode())
     if size > limits.OBJECT_NAME_BYTES_MAX:
         raise S3Error(
@@ -237,7 +243,7 @@ def check_key(key: str) -> None:
 
 
 def bucket_of_host(host: str, domains: Sequence[str]) -> str:
-    """The bucket in front of one of `domains` (the longest that fits), or empty."""
+    """Return the bucket in front of the longest matching domain, or "" if none."""
     best = ""
     length = 0
     for domain in domains:
@@ -250,7 +256,7 @@ def bucket_of_host(host: str, domains: Sequence[str]) -> str:
 
 
 def decoded(text: str) -> str:
-    """Percent-decode a part of a path. Raises InvalidURI for bad escapes, bad UTF-8 and NUL."""
+    """Percent-decode part of a path. Raise InvalidURI for a bad escape, invalid UTF-8 or NUL."""
     if "%" not in text:
         return text
     if _BAD_PERCENT.search(text):
@@ -265,17 +271,24 @@ def decoded(text: str) -> str:
 
 
 def source_path(header: str) -> tuple[str, str | None]:
-    """What an x-amz-copy-source header names, `bucket/key`, and the version id behind it; an empty path when it is not UTF-8."""
+    """Split an x-amz-copy-source header into `bucket/key` and the version ID.
+
+    The path is empty if it is not valid UTF-8.
+    """
     path, mark, version = header.partition("?versionId=")
     try:
-        text = unquote_to_bytes(path.replace("+", " ")).decode()  # as in a query, unlike a path
+        # Here "+" means a space, as in a query and unlike a path.
+        text = unquote_to_bytes(path.replace("+", " ")).decode()
     except (UnicodeError, ValueError):
         text = ""
     return text.removeprefix("/"), version if mark else None
 
 
 def query_pairs(query: str) -> list[tuple[str, str]]:
-    """Decoded name and value pairs of a raw query, in order. Bytes that are not UTF-8 are escaped."""
+    """Decode a raw query into ordered (name, value) pairs.
+
+    Invalid UTF-8 bytes become surrogate escapes.
+    """
     if not query:
         return []
     pairs = []
@@ -295,7 +308,10 @@ def _query_text(text: str) -> str:
 
 
 def parameters(pairs: Sequence[tuple[str, str]]) -> dict[str, str]:
-    """The query as a dictionary; the first of repeated names wins. Raises InvalidURI."""
+    """Return the query as a dictionary, keeping the first of repeated names.
+
+    Raise InvalidURI for a value with invalid UTF-8 or NUL.
+    """
     result: dict[str, str] = {}
     for name, value in pairs:
         if not is_text(value) or "\0" in value:
@@ -305,14 +321,18 @@ def parameters(pairs: Sequence[tuple[str, str]]) -> dict[str, str]:
 
 
 def is_text(value: str) -> bool:
-    """What was decoded is no stand-in for bytes that are not UTF-8."""
+    """Return True if a decoded string has no surrogate escapes for invalid UTF-8."""
     return value.isascii() or not any("\ud800" <= character <= "\udfff" for character in value)
 
 
 def operation_of(
     method: str, level: str, query: Mapping[str, str], headers: Mapping[bytes, bytes]
 ) -> str:
-    """Name of the operation. Raises NotImplemented, MethodNotAllowed, InvalidArgument."""
+    """Return the name of a request's operation.
+
+    Raises:
+        S3Error: NotImplemented, MethodNotAllowed or InvalidArgument.
+    """
     selector = _selector(query, method) if query else ""
     if method == "PUT" and level == OBJECT and b"x-amz-copy-source" in headers:
         if selector not in {"", "uploadId"}:
@@ -331,24 +351,24 @@ def operation_of(
 
 
 def _selector(query: Mapping[str, str], method: str) -> str:
-    """The one query name that selects an operation."""
-    found = []
+    """Return the single query parameter that selects an operation, or ""."""
+    selectors = []
     for name, value in query.items():
         if name in _SELECTORS:
-            found.append(name)
+            selectors.append(name)
         elif not value and name not in _PARAMETERS and not name.lower().startswith("x-amz-"):
             raise not_implemented(name)
-    if "list-type" in found and (method != "GET" or query["list-type"] != "2"):
-        if method == "GET" and len(found) == 1:
+    if "list-type" in selectors and (method != "GET" or query["list-type"] != "2"):
+        if method == "GET" and len(selectors) == 1:
             raise S3Error("InvalidArgument", "Invalid List Type specified in the request.")
-        found.remove("list-type")
-    if len(found) > 1:
-        found = [name for name in found if name != "select-type"]
-    if len(found) > 1:
+        selectors.remove("list-type")
+    if len(selectors) > 1:
+        selectors = [name for name in selectors if name != "select-type"]
+    if len(selectors) > 1:
         raise S3Error(
             "InvalidArgument",
-            "Conflicting query string parameters: " + ", ".join(sorted(found)),
+            "Conflicting query string parameters: " + ", ".join(sorted(selectors)),
         )
-    if not found and "partNumber" in query and method == "PUT":
+    if not selectors and "partNumber" in query and method == "PUT":
         raise S3Error("InvalidArgument", "This operation does not accept a partNumber alone.")
-    return found[0] if found else ""
+    return selectors[0] if selectors else ""

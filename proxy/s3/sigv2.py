@@ -1,10 +1,12 @@
-"""AWS Signature Version 2, the verifier's side, for the clients that still use it. Pure.
+"""Verification of AWS Signature Version 2, for clients that still use it. Pure.
 
-Amazon's own command line signs presigned URLs this way for custom endpoints unless told otherwise. The
-signature covers the method, the path, every x-amz-* header and the subresources listed here, but no
-other parameter; so a request signed this way may select an operation only by a parameter that is
-covered. Chunk signatures do not exist in this version.
-Reference: Amazon S3 User Guide, "Signing and Authenticating REST Requests (AWS Signature Version 2)".
+By default, the AWS CLI presigns URLs for custom endpoints this way. The signature covers the
+method, the path, all x-amz-* headers and the subresources listed here, but no other parameter. A
+request may therefore select an operation only through a covered parameter. This version has no
+chunk signatures.
+
+Reference: Amazon S3 User Guide, "Signing and Authenticating REST Requests (AWS Signature Version
+2)".
 """
 
 from __future__ import annotations
@@ -47,7 +49,7 @@ _HARMLESS = frozenset(
 
 
 def is_used(message: Message) -> bool:
-    """The request is signed in this version."""
+    """Return True if the request is signed with Signature Version 2."""
     authorization = message.headers.get(b"authorization")
     if authorization:
         return authorization.startswith(_PREFIX)
@@ -55,7 +57,7 @@ def is_used(message: Message) -> bool:
 
 
 def access_key_of(message: Message) -> str:
-    """Whose signature a request claims to bear, before anything is checked; "" when it does not say."""
+    """Return the unverified access key that a request names, or "" if there is none."""
     authorization = message.headers.get(b"authorization")
     if authorization:
         return authorization[len(_PREFIX) :].decode("latin-1").partition(":")[0].strip()
@@ -63,9 +65,10 @@ def access_key_of(message: Message) -> str:
 
 
 def verify(message: Message, *, bucket: str, secret: str | None, now_s: int) -> Verified:
-    """Decide. `bucket` is that of the Host header, empty in path style. Raises S3Error.
+    """Verify a request's signature, raising S3Error if it is invalid.
 
-    `secret` is that of the access key, None when the key is not known.
+    `bucket` comes from the Host header, and is empty in path style. `secret` is the access key's
+    secret, or None if the key is unknown.
     """
     authorization = message.headers.get(b"authorization")
     if authorization:
@@ -86,7 +89,7 @@ def verify(message: Message, *, bucket: str, secret: str | None, now_s: int) -> 
     key = (secret or "unknown").encode()
     good = _matches(key, to_sign, signature)
     if not good and not bucket and "/" not in message.path[1:]:
-        # of a bucket alone, many clients sign the path with a slash that they do not send
+        # For a bucket-only path, many clients sign a trailing slash that they do not send.
         slashed = message._replace(path=message.path + "/")
         good = _matches(key, string_to_sign(slashed, date, bucket), signature)
     if secret is None:
@@ -99,7 +102,7 @@ def verify(message: Message, *, bucket: str, secret: str | None, now_s: int) -> 
 
 
 def _matches(key: bytes, to_sign: bytes, signature: str) -> bool:
-    """Compare in constant time."""
+    """Compare a signature with the expected one in constant time."""
     expected = base64.b64encode(hmac.digest(key, to_sign, "sha1"))
     return hmac.compare_digest(expected, signature.encode("utf-8", "replace"))
 
@@ -116,7 +119,10 @@ def _of_header(authorization: bytes) -> tuple[str, str]:
 
 
 def _of_query(message: Message, now_s: int) -> tuple[str, str, bytes, int]:
-    """Key, signature, and Expires as text and number. Raises AccessDenied."""
+    """Return the key, the signature, and Expires as bytes and as a number.
+
+    Raise AccessDenied if they are missing, invalid or expired.
+    """
     fields = dict(reversed(message.pairs))
     access_key, signature = fields.get("AWSAccessKeyId"), fields.get("Signature")
     expires = fields.get("Expires", "")
@@ -139,7 +145,10 @@ def _of_query(message: Message, now_s: int) -> tuple[str, str, bytes, int]:
 
 
 def _date(headers: Mapping[bytes, bytes]) -> tuple[bytes, int]:
-    """The Date line of the string to sign (empty with x-amz-date), and the time itself."""
+    """Return the Date line of the string to sign, and the request time.
+
+    The line is empty if x-amz-date is present.
+    """
     stamp = headers.get(b"x-amz-date")
     text = (stamp or headers.get(b"date", b"")).decode("latin-1")
     seconds = parse_time(text)
@@ -153,12 +162,13 @@ def _date(headers: Mapping[bytes, bytes]) -> tuple[bytes, int]:
 
 
 def string_to_sign(message: Message, date: bytes, bucket: str) -> bytes:
-    """What the key signs; `date` is the Date header or the Expires parameter."""
+    """Return the string to sign. `date` is the Date header or the Expires parameter."""
     headers = message.headers
     lines = [message.method.encode(), headers.get(b"content-md5", b"").strip()]
     lines += [headers.get(b"content-type", b"").strip(), date.strip()]
     amz = {name: value for name, value in headers.items() if name.startswith(b"x-amz-")}
-    if SECURITY_TOKEN not in amz and message.token:  # a presigned URL has it among its parameters
+    # A presigned URL carries the token as a query parameter.
+    if SECURITY_TOKEN not in amz and message.token:
         amz[SECURITY_TOKEN] = message.token.encode("latin-1", "replace")
     lines += [name + b":" + amz[name].strip() for name in sorted(amz)]
     resource = message.path.encode("latin-1", "replace")
@@ -173,7 +183,7 @@ def string_to_sign(message: Message, date: bytes, bucket: str) -> bytes:
 
 
 def _check_coverage(message: Message) -> None:
-    """Nothing that was not signed may decide what the request does."""
+    """Reject unsigned parameters that would determine the operation."""
     for name, value in message.pairs:
         if (is_selector(name) or not value) and name not in _COVERED | _HARMLESS:
             raise S3Error(
@@ -186,8 +196,8 @@ def _check_coverage(message: Message) -> None:
 
 
 def _payload(headers: Mapping[bytes, bytes]) -> str:
-    given = headers.get(b"x-amz-content-sha256")
-    mode = UNSIGNED_PAYLOAD if given is None else given.decode("latin-1")
+    header_value = headers.get(b"x-amz-content-sha256")
+    mode = UNSIGNED_PAYLOAD if header_value is None else header_value.decode("latin-1")
     if mode in {chunked.SIGNED, chunked.SIGNED_TRAILER}:
         raise S3Error("InvalidRequest", "Signed chunks require AWS Signature Version 4.")
     return mode

@@ -1,10 +1,12 @@
-"""AWS Signature Version 4, the verifier's side. Pure.
+"""Verification of AWS Signature Version 4. Pure.
 
-`parse` finds and checks the form of a request's authorisation (header or query), `verify` decides on
-it. Nothing here looks at the payload: which bytes follow and how they are signed is named by the
-payload hash, which is part of what is signed, so a wrong secret fails before any body is read, in
-every payload mode. The comparison takes constant time, and an unknown key goes the same way as a known
-one until the very end.
+`parse` extracts a request's authorisation from the header or query and checks its syntax, and
+`verify` checks the signature. Neither reads the payload. The signed payload hash identifies the
+body and its signing mode, so a wrong secret always fails before any body is read.
+
+The comparison takes constant time, and an unknown key follows the same path as a known one until
+the final step.
+
 Reference: Amazon S3 API, "Authenticating Requests (AWS Signature Version 4)".
 """
 
@@ -33,7 +35,8 @@ CACHED_BYTES_MAX = 1024
 
 _UNRESERVED = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789-._~"
 _PATH_SAFE = _UNRESERVED + b"/"
-_NOT_MOVED = frozenset(  # what a query holds for itself, and what says how a body came
+# Signature parameters and body transfer settings, which are never promoted to headers.
+_NOT_MOVED = frozenset(
     {
         b"x-amz-algorithm",
         b"x-amz-checksum-crc32",
@@ -62,7 +65,7 @@ Pairs = Sequence[tuple[str, str]]
 
 
 class Scope(NamedTuple):
-    """Who signed and for what: the credential scope and the names of the signed headers."""
+    """The credential scope of a signature and the names of its signed headers."""
 
     access_key: str
     date: str
@@ -70,16 +73,19 @@ class Scope(NamedTuple):
     service: str
     signed_headers: tuple[bytes, ...]
     signed_set: frozenset[bytes]
-    joined: bytes  # the signed header names as sent, `;` between them
+    joined: bytes  # The signed header names as sent, separated by `;`.
 
     @property
     def text(self) -> str:
-        """The scope as it enters the string to sign."""
+        """The scope as it appears in the string to sign."""
         return f"{self.date}/{self.region}/{self.service}/aws4_request"
 
 
 class Signed(NamedTuple):
-    """A parsed authorisation. `timestamp` is ISO 8601 basic, `expires_s` only for presigned queries."""
+    """A parsed authorisation.
+
+    `timestamp` is in ISO 8601 basic format, and `expires_s` is set only for presigned URLs.
+    """
 
     scope: Scope
     timestamp: str
@@ -89,19 +95,22 @@ class Signed(NamedTuple):
 
     @property
     def presigned(self) -> bool:
-        """The signature came in the query."""
+        """Whether the signature was in the query string."""
         return self.expires_s is not None
 
 
 class Verified(NamedTuple):
-    """A request whose signature holds; `key` continues the chain for signed chunks."""
+    """A verified signature. `key` is the signing key, needed for chunk signatures."""
 
     signed: Signed
     key: bytes
 
 
 def unsigned(headers: Mapping[bytes, bytes]) -> Verified:
-    """What stands for the signature of a request that has none. Raises AccessDenied for a body in signed chunks."""
+    """Return a placeholder signature for an unsigned request.
+
+    Raise AccessDenied if the body uses signed chunks.
+    """
     payload = _text(headers.get(b"x-amz-content-sha256", UNSIGNED_PAYLOAD.encode()))
     if payload.startswith("STREAMING-AWS4"):
         raise S3Error("AccessDenied")
@@ -110,7 +119,7 @@ def unsigned(headers: Mapping[bytes, bytes]) -> Verified:
 
 
 class Message(NamedTuple):
-    """What of a request is signed. `path` and `pairs` as received: raw path, decoded query pairs."""
+    """The signed parts of a request: method, raw path, decoded query and headers."""
 
     method: str
     path: str
@@ -119,7 +128,7 @@ class Message(NamedTuple):
 
     @property
     def token(self) -> str:
-        """The session token that came with a temporary key, "" without one."""
+        """The session token of a temporary key, or "" if there is none."""
         token = self.headers.get(SECURITY_TOKEN)
         if token is not None:
             return _text(token)
@@ -129,13 +138,13 @@ class Message(NamedTuple):
         return ""
 
 
-# -- parsing -------------------------------------------------------------------------------------
+# -- Parsing --------------------------------------------------------------------------------------
 
 
 def parse(message: Message) -> Signed | None:
-    """The authorisation of a request, or None when it carries none.
+    """Parse a request's authorisation, or return None if it has none.
 
-    Raises S3Error with the codes of the reference for a malformed one.
+    A malformed one raises S3Error with the code that the reference specifies.
     """
     authorization = message.headers.get(b"authorization")
     in_query = bool(message.pairs) and any(
@@ -159,10 +168,10 @@ def parse(message: Message) -> Signed | None:
 def _parse_header(authorization: bytes, headers: Mapping[bytes, bytes]) -> Signed:
     if not authorization.startswith(_PREFIX):
         raise _unsupported(authorization)
-    prefix, found, tail = authorization.rpartition(b"Signature=")
-    if not found or b"," in tail:  # not in the usual order
+    prefix, separator, tail = authorization.rpartition(b"Signature=")
+    if not separator or b"," in tail:  # The components are not in the usual order.
         prefix, tail = _reordered(authorization)
-    # only what clients really send is remembered, so that the cache stays small
+    # Cache only headers of realistic size, so that the cache stays small.
     read = _scope_of_header if len(prefix) <= CACHED_BYTES_MAX else _scope_of_header.__wrapped__
     scope = read(prefix)
     signature = _signature(tail, _malformed)
@@ -175,7 +184,7 @@ def _parse_header(authorization: bytes, headers: Mapping[bytes, bytes]) -> Signe
 
 
 def _reordered(authorization: bytes) -> tuple[bytes, bytes]:
-    """Bring `Signature` to the end."""
+    """Split an Authorization header as if `Signature` were its last component."""
     parts = [part.strip() for part in authorization[len(_PREFIX) :].split(b",")]
     tails = [part[10:] for part in parts if part.startswith(b"Signature=")]
     if len(tails) != 1:
@@ -186,7 +195,10 @@ def _reordered(authorization: bytes) -> tuple[bytes, bytes]:
 
 @lru_cache(maxsize=CACHE_ENTRIES_MAX)
 def _scope_of_header(prefix: bytes) -> Scope:
-    """The scope of an Authorization header without its signature; the same for many requests."""
+    """Parse the scope from an Authorization header without its signature.
+
+    The result is cached, because many requests share it.
+    """
     fields: dict[str, str] = {}
     for part in _text(prefix[len(_PREFIX) :]).split(","):
         name, equals, value = part.strip().partition("=")
@@ -250,13 +262,13 @@ def _parse_query(message: Message) -> Signed:
     timestamp = fields["X-Amz-Date"]
     if parse_time(timestamp) is None:
         raise _bad_query("X-Amz-Date must be in the ISO8601 Long Format \"yyyyMMdd'T'HHmmss'Z'\"")
-    given = message.headers.get(b"x-amz-content-sha256")
+    header_hash = message.headers.get(b"x-amz-content-sha256")
     payload_hash = fields.get("X-Amz-Content-Sha256") or UNSIGNED_PAYLOAD
     return Signed(
         scope,
         timestamp,
         _signature(fields["X-Amz-Signature"].encode("latin-1", "replace"), _bad_query),
-        payload_hash if given is None else _text(given),
+        payload_hash if header_hash is None else _text(header_hash),
         _expires(fields["X-Amz-Expires"]),
     )
 
@@ -288,7 +300,7 @@ def _text(value: bytes) -> str:
 
 
 def parse_time(text: str) -> int | None:
-    """Seconds since 1970 of `YYYYMMDDTHHMMSSZ`, or None."""
+    """Parse `YYYYMMDDTHHMMSSZ` into seconds since 1970, or return None if invalid."""
     return _parse_time(text) if len(text) == 16 and text.isascii() else None
 
 
@@ -313,7 +325,7 @@ def _seconds(fields: Sequence[int]) -> int | None:
 
 
 def parse_http_date(text: str) -> int | None:
-    """Seconds since 1970 of an HTTP date, or None."""
+    """Parse an HTTP date into seconds since 1970, or return None if invalid."""
     try:
         parsed = parsedate_tz(text)
     except (ValueError, IndexError, TypeError):
@@ -326,21 +338,25 @@ def parse_http_date(text: str) -> int | None:
 
 @lru_cache(maxsize=CACHE_ENTRIES_MAX)
 def basic_time(seconds: int) -> str:
-    """`YYYYMMDDTHHMMSSZ`."""
+    """Format a time as `YYYYMMDDTHHMMSSZ`."""
     return iso_time(seconds).replace("-", "").replace(":", "").replace(".000", "")
 
 
 @lru_cache(maxsize=CACHE_ENTRIES_MAX)
 def iso_time(seconds: int) -> str:
-    """`YYYY-MM-DDTHH:MM:SS.000Z`, the form of every time in S3's documents."""
+    """Format a time as `YYYY-MM-DDTHH:MM:SS.000Z`, as in all S3 documents."""
     return datetime.fromtimestamp(seconds, UTC).strftime("%Y-%m-%dT%H:%M:%S.000Z")
 
 
 def with_query(headers: Mapping[bytes, bytes], pairs: Pairs) -> Mapping[bytes, bytes]:
-    """The headers of a presigned request, and those that its signed query holds in their place.
+    """Merge the x-amz-* parameters of a presigned query into the request headers.
 
-    SDKs that sign a link move x-amz-* headers there, and S3 takes them from there; a header that is given as well counts.
-    Checksums of bodies do not: the SDKs compute them when they sign, of no body. Raises InvalidArgument.
+    SDKs move x-amz-* headers into the query when presigning, and S3 reads them from there. A real
+    header of the same name takes precedence. Body checksums are ignored, because SDKs compute them
+    over an empty body when signing.
+
+    Raises:
+        S3Error: A value cannot be used as a header (InvalidArgument).
     """
     moved = {}
     for name, value in pairs:
@@ -352,11 +368,11 @@ def with_query(headers: Mapping[bytes, bytes], pairs: Pairs) -> Mapping[bytes, b
     return {**headers, **moved} if moved else headers
 
 
-# -- the signature -------------------------------------------------------------------------------
+# -- Signature ------------------------------------------------------------------------------------
 
 
 def canonical_path(path: str) -> bytes:
-    """The path, decoded once and encoded again the one canonical way; never normalised."""
+    """Return the path decoded once and canonically re-encoded, but not normalised."""
     raw = path.encode("latin-1", "replace")
     if not raw.translate(None, _PATH_SAFE):
         return raw
@@ -364,7 +380,7 @@ def canonical_path(path: str) -> bytes:
 
 
 def canonical_query(pairs: Pairs) -> bytes:
-    """Sorted, encoded pairs without the signature itself."""
+    """Return the sorted, encoded query pairs without the signature."""
     if not pairs:
         return b""
     encoded = sorted(
@@ -381,7 +397,7 @@ def _encoded(text: str) -> bytes:
 
 
 def canonical_request(message: Message, signed: Signed, path: bytes | None = None) -> bytes:
-    """The canonical request (bytes, because header values are); `path` overrides the canonical one."""
+    """Return the canonical request as bytes. `path` overrides the canonical path."""
     if path is None:
         path = canonical_path(message.path)
     lines = [message.method.encode(), path, canonical_query(message.pairs)]
@@ -397,7 +413,7 @@ def canonical_request(message: Message, signed: Signed, path: bytes | None = Non
 
 @lru_cache(maxsize=CACHE_ENTRIES_MAX)
 def signing_key(secret: str, date: str, region: str, service: str) -> bytes:
-    """The derived key of one day, region and service."""
+    """Derive the signing key for one day, region and service."""
     key = b"AWS4" + secret.encode()
     for part in (date, region, service, "aws4_request"):
         key = hmac.digest(key, part.encode("utf-8", "replace"), "sha256")
@@ -405,7 +421,7 @@ def signing_key(secret: str, date: str, region: str, service: str) -> bytes:
 
 
 def string_to_sign(canonical: bytes, signed: Signed) -> bytes:
-    """What the key signs."""
+    """Return the string to sign for a canonical request."""
     digest = hashlib.sha256(canonical).hexdigest()
     return f"{ALGORITHM}\n{signed.timestamp}\n{signed.scope.text}\n{digest}".encode(
         "utf-8", "replace"
@@ -415,9 +431,9 @@ def string_to_sign(canonical: bytes, signed: Signed) -> bytes:
 def verify(
     message: Message, signed: Signed, *, secret: str | None, region: str, now_s: int
 ) -> Verified:
-    """Decide: scope, time and signature. Raises S3Error; returns only for a good signature.
+    """Verify a request's scope, time and signature, raising S3Error on failure.
 
-    `secret` is that of the scope's access key, None when the key is not known.
+    `secret` is the secret of the scope's access key, or None if the key is unknown.
     """
     scope = signed.scope
     _check_scope(signed, region)
@@ -428,7 +444,7 @@ def verify(
     to_sign = string_to_sign(canonical, signed)
     good = _matches(key, to_sign, signed)
     if not good:
-        # many clients sign the path just as they send it; it binds the same bytes
+        # Many clients sign the path exactly as they send it, which covers the same bytes.
         raw = message.path.encode("latin-1", "replace")
         good = _matches(
             key, string_to_sign(canonical_request(message, signed, raw), signed), signed
@@ -441,14 +457,17 @@ def verify(
 
 
 def _matches(key: bytes, to_sign: bytes, signed: Signed) -> bool:
-    """Compare in constant time."""
+    """Compare a signature with the expected one in constant time."""
     expected = hmac.digest(key, to_sign, "sha256").hex()
     return hmac.compare_digest(expected.encode(), signed.signature.encode("latin-1", "replace"))
 
 
-def fits(named: str, region: str) -> bool:
-    """Whether a signature's region is this one. Programs made for stores without regions name none."""
-    return named in {region, "", "auto"}
+def fits(signed_region: str, region: str) -> bool:
+    """Return True if a signature's region is acceptable for this region.
+
+    Clients for region-less stores send an empty region or "auto".
+    """
+    return signed_region in {region, "", "auto"}
 
 
 def _check_scope(signed: Signed, region: str) -> None:
@@ -468,7 +487,7 @@ def _check_scope(signed: Signed, region: str) -> None:
 
 
 def _check_signed_headers(headers: Mapping[bytes, bytes], scope: Scope) -> None:
-    """`host` and every x-amz-* header of the request must be signed."""
+    """Raise AccessDenied unless `host` and every x-amz-* header are signed."""
     signed = scope.signed_set
     missing = [name for name in headers if name.startswith(b"x-amz-") and name not in signed]
     if b"host" not in signed:
@@ -509,7 +528,7 @@ def _check_time(signed: Signed, now_s: int) -> None:
         )
 
 
-# -- refusals ------------------------------------------------------------------------------------
+# -- Errors ---------------------------------------------------------------------------------------
 
 
 def _malformed(message: str, *fields: tuple[str, str]) -> S3Error:
@@ -537,7 +556,10 @@ def _unsupported(authorization: bytes) -> S3Error:
 
 
 def _mismatch(signed: Signed, canonical: bytes, to_sign: bytes) -> S3Error:
-    """What we computed from, so that a client can find its mistake; never the expected signature."""
+    """Return a SignatureDoesNotMatch error with the inputs, to help debug a client.
+
+    It never includes the expected signature.
+    """
     return S3Error(
         "SignatureDoesNotMatch",
         fields=(

@@ -1,7 +1,7 @@
-"""What a reader or a copy reads: a plain object, or one of the other dialect's large objects.
+"""The source of a read or copy: a plain object or a Swift large object.
 
-A plain object is read from the store as it is; a large one, a manifest in the store, is read as the
-bytes it stands for. Links and segments are followed where the caller may read them.
+A plain object is read directly from the store. A large object is stored as a manifest and is read
+as its segments' bytes. Links and segments are followed only if the caller may read them.
 """
 
 from __future__ import annotations
@@ -23,72 +23,88 @@ from store.record import ObjectRecord, StoredObject
 
 
 class Source:
-    """An object as it reads. `size` in bytes."""
+    """A readable object, with links and manifests resolved. `size` is in bytes."""
 
     __slots__ = ("etag", "found", "large", "record", "size", "store")
 
     def __init__(
-        self, store: Store, found: StoredObject, whole: large_objects.LargeObject | None
+        self,
+        store: Store,
+        stored_object: StoredObject,
+        large_object: large_objects.LargeObject | None,
     ) -> None:
         self.store = store
-        self.found = found
-        # a link shows what its target is
-        self.record: ObjectRecord = found.record if whole is None else whole.found.record
-        self.large = whole
-        self.size = found.record.size if whole is None else whole.size
-        self.etag = found.record.etag if whole is None else whole.etag
+        self.found = stored_object
+        # A link shows its target's record.
+        self.record: ObjectRecord = (
+            stored_object.record if large_object is None else large_object.found.record
+        )
+        self.large = large_object
+        self.size = stored_object.record.size if large_object is None else large_object.size
+        self.etag = stored_object.record.etag if large_object is None else large_object.etag
 
     def read(self, start: int, length: int) -> AsyncIterator[bytes]:
-        """Bytes [start, start+length)."""
+        """Stream bytes [start, start+length)."""
         if self.large is not None:
             return self.large.read(start, length)
         return self.store.read(self.found, start, length)
 
 
 async def open_source(call: Call, snapshot: Snapshot) -> Source:
-    """Open the object or version of an authorized snapshot. Raises NotFound, S3Error."""
-    found = await find(call, snapshot)
-    if ELSEWHERE.isdisjoint(found.record.attributes):
-        await encryption.check_source(call, found)
-        return Source(call.store, found, None)
+    """Open the object or version of an authorized snapshot.
+
+    Raise NotFound or S3Error if it cannot be read.
+    """
+    stored_object = await find(call, snapshot)
+    if ELSEWHERE.isdisjoint(stored_object.record.attributes):
+        await encryption.check_source(call, stored_object)
+        return Source(call.store, stored_object, None)
 
     async def permit(target: Snapshot) -> None:
         where = target.where
         attributes = await call.store.container_attributes(where.account, where.container)
-        place = BucketLocation(where.account, attributes)
+        location = BucketLocation(where.account, attributes)
         action = "s3:GetObject" if where.name else "s3:ListBucket"
         if target.version_id is not None:
             action = "s3:GetObjectVersion"
-        await require(call, action, place, target)
+        await require(call, action, location, target)
 
     try:
-        whole = await large_objects.open_large(call.store, found, permit=permit)
+        large_object = await large_objects.open_large(call.store, stored_object, permit=permit)
     except NotFound:
         raise S3Error("NoSuchKey") from None
     except Conflict as error:
         raise S3Error("OperationAborted", error.message) from None
-    await encryption.check_source(call, found if whole is None else whole.found)
-    return Source(call.store, found, whole)
+    await encryption.check_source(
+        call, stored_object if large_object is None else large_object.found
+    )
+    return Source(call.store, stored_object, large_object)
 
 
 async def find(call: Call, snapshot: Snapshot) -> StoredObject:
-    """The record of an object or version. Raises NotFound, and MethodNotAllowed for a version that is a marker."""
-    found = await snapshot.read()
-    if found.record.is_marker:
+    """Read an object or version.
+
+    Raise NotFound if it is missing, or MethodNotAllowed if the version is a delete marker.
+    """
+    stored_object = await snapshot.read()
+    if stored_object.record.is_marker:
         raise S3Error(
             "MethodNotAllowed",
             fields=(("Method", call.method), ("ResourceType", "DeleteMarker")),
             headers=[
-                *marker_headers(found.record),
-                ("Last-Modified", http_date(found.record.modified_us)),
+                *marker_headers(stored_object.record),
+                ("Last-Modified", http_date(stored_object.record.modified_us)),
                 ("Allow", "DELETE"),
             ],
         )
-    return found
+    return stored_object
 
 
 class Primed:
-    """A stream whose first piece has been read, so that its failure is still an error document."""
+    """A stream whose first piece is read early, before the response starts.
+
+    A failure of that read can still become an error document.
+    """
 
     def __init__(self, stream: AsyncIterator[bytes], first: bytes) -> None:
         self._stream = stream
@@ -105,7 +121,7 @@ class Primed:
         return await anext(self._stream)
 
     async def aclose(self) -> None:
-        """Close the stream below."""
+        """Close the underlying stream."""
         close = getattr(self._stream, "aclose", None)
         if close is not None:
             await close()

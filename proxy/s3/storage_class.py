@@ -1,7 +1,8 @@
-"""Storage classes: which ones stand for a storage policy of this cloud, and which an object has. Pure.
+"""S3 storage classes and their mapping to storage policies. Pure.
 
-An operator maps classes to policies (`storage_classes` in the cloud's configuration), and objects of such a class lie in its policy. Those
-of `STANDARD`, and of every class that has no policy of its own, lie in that of their bucket. All say the class that they were given: programs compare it.
+An operator maps classes to policies with `storage_classes` in the configuration. Objects of
+`STANDARD` or an unmapped class use their bucket's policy. Every object reports the class that it
+was given, because clients compare it.
 """
 
 from __future__ import annotations
@@ -16,7 +17,8 @@ from store.record import STORAGE_CLASS
 
 HEADER = "x-amz-storage-class"
 STANDARD = "STANDARD"
-# classes that may be read at any time; the others are archives, whose objects have to be restored first
+# Classes that are readable at any time. The others are archive classes, whose objects must be
+# restored first.
 IMMEDIATE = (
     STANDARD,
     "REDUCED_REDUNDANCY",
@@ -26,7 +28,8 @@ IMMEDIATE = (
     "GLACIER_IR",
 )
 
-# where objects may move by themselves, as Amazon documents it: only to what is meant for fewer reads
+# Allowed lifecycle transitions. As Amazon documents, objects move only to classes for less frequent
+# access.
 _ONWARD = ("STANDARD_IA", "INTELLIGENT_TIERING", "ONEZONE_IA", "GLACIER_IR")
 ONWARD = {
     STANDARD: _ONWARD,
@@ -35,19 +38,23 @@ ONWARD = {
     "INTELLIGENT_TIERING": _ONWARD[2:],
 }
 
-Policies = Mapping[str, str]  # names of storage policies, by class
+Policies = Mapping[str, str]  # Storage policy names by class.
 
 
 def checked(configured: Policies, policies: Sequence[Policy]) -> Policies:
-    """The configured classes. Raises Refused("BadStorageClass") for one that cannot be mapped, or to no policy of the ring."""
-    known = {name.lower() for policy in policies for name in (policy.name, *policy.aliases)}
+    """Validate and return the configured mapping of classes to policies.
+
+    Raises:
+        Refused: A class cannot be mapped, or its policy is not in the ring (BadStorageClass).
+    """
+    policy_names = {name.lower() for policy in policies for name in (policy.name, *policy.aliases)}
     for name, policy in configured.items():
         if name == STANDARD:
             text = "STANDARD has no storage policy of its own: it is that of the bucket"
         elif name not in IMMEDIATE:
             text = f"{name!r} is no storage class that can be mapped: {', '.join(IMMEDIATE[1:])}"
-        elif policy.lower() not in known:
-            names = ", ".join(one.name for one in policies)
+        elif policy.lower() not in policy_names:
+            names = ", ".join(candidate.name for candidate in policies)
             text = f"{name} is mapped to {policy!r}, but the storage policies are {names}"
         else:
             continue
@@ -56,12 +63,15 @@ def checked(configured: Policies, policies: Sequence[Policy]) -> Policies:
 
 
 def invalid(name: str) -> S3Error:
-    """There is no such class here."""
+    """Return the error for an unsupported storage class."""
     return S3Error("InvalidStorageClass", fields=(("StorageClassRequested", name),))
 
 
 def asked(headers: Mapping[bytes, bytes]) -> dict[str, str]:
-    """What a new object keeps of its class: nothing of the usual one. Raises InvalidStorageClass."""
+    """Return a new object's storage class attribute, which STANDARD omits.
+
+    Raise InvalidStorageClass for an unsupported class.
+    """
     value = headers.get(HEADER.encode())
     if value is None:
         return {}
@@ -72,23 +82,26 @@ def asked(headers: Mapping[bytes, bytes]) -> dict[str, str]:
 
 
 def class_of(attributes: Mapping[str, str]) -> str:
-    """The class of an object, as documents name it."""
+    """Return the name of an object's storage class."""
     return attributes.get(STORAGE_CLASS, STANDARD)
 
 
-def onward(now: str, wanted: Iterable[str]) -> str:
-    """Of the classes that an object of one is to have, the one for the fewest reads; "" when it stays where it is."""
-    return max(set(wanted).intersection(ONWARD.get(now, ())), key=_ONWARD.index, default="")
+def onward(now: str, due_classes: Iterable[str]) -> str:
+    """Return the coldest due class that `now` may transition to, or "" if none."""
+    return max(set(due_classes).intersection(ONWARD.get(now, ())), key=_ONWARD.index, default="")
 
 
 def policy_of(attributes: Mapping[str, str], classes: Policies) -> str:
-    """The storage policy of an object with these attributes, "" for that of its bucket."""
+    """Return an object's storage policy, or "" for its bucket's policy."""
     return classes.get(class_of(attributes), "")
 
 
 def policy_of_copy(
     source: Mapping[str, str], copy: Mapping[str, str], classes: Policies
 ) -> str | None:
-    """The same for the copy of an object; None where no class has a say, so that it may name the same bytes."""
-    wanted = policy_of(copy, classes)
-    return wanted if wanted or policy_of(source, classes) else None
+    """Return the storage policy for a copy.
+
+    Return None if neither class has a policy, so that the copy may share the source's blobs.
+    """
+    policy = policy_of(copy, classes)
+    return policy if policy or policy_of(source, classes) else None

@@ -1,7 +1,7 @@
-"""Tag sets of objects and buckets: their rules, and the forms they travel and rest in. Pure.
+"""Tag sets of objects and buckets: validation, wire format and storage format. Pure.
 
-A tag set is kept in one attribute in the form of the `x-amz-tagging` header (URL-encoded pairs, in
-order). Limits: Amazon S3 User Guide, "Categorizing your objects using tags".
+A tag set is stored in one attribute in `x-amz-tagging` format, as ordered URL-encoded pairs. The
+limits follow the Amazon S3 User Guide, "Categorizing your objects using tags".
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ Tags = Sequence[tuple[str, str]]
 
 
 def checked(tags: Tags, count_max: int) -> Tags:
-    """The tags themselves. Raises InvalidTag."""
+    """Validate and return the tags, or raise InvalidTag."""
     if len(tags) > count_max:
         raise S3Error("InvalidTag", f"There cannot be more than {count_max} tags.")
     keys = set()
@@ -47,7 +47,11 @@ def _allowed(text: str) -> bool:
 
 
 def of_header(value: str) -> str:
-    """What to keep for an `x-amz-tagging` header. Raises InvalidArgument, InvalidTag."""
+    """Convert an `x-amz-tagging` header to its attribute value.
+
+    Raises:
+        S3Error: InvalidArgument or InvalidTag.
+    """
     tags = []
     for part in value.split("&"):
         if part:
@@ -68,7 +72,11 @@ def of_header(value: str) -> str:
 
 
 def of_document(node: Node, count_max: int) -> str:
-    """What to keep for a `<Tagging>` document. Raises MalformedXML, InvalidTag, BadRequest."""
+    """Convert a `<Tagging>` document to its attribute value.
+
+    Raises:
+        S3Error: MalformedXML, InvalidTag or BadRequest.
+    """
     tag_set = node.only("TagSet").one("TagSet")
     if tag_set is None:
         raise S3Error("MalformedXML")
@@ -79,7 +87,10 @@ def of_document(node: Node, count_max: int) -> str:
 
 
 def pairs_of(node: Node) -> Tags:
-    """Names and values of the `<Tag>` elements in another. Raises MalformedXML."""
+    """Return the (key, value) pairs of a node's `<Tag>` children.
+
+    Raise MalformedXML if one is invalid.
+    """
     tags = []
     for tag in node.children:
         key, value = tag.only("Key", "Value").value("Key"), tag.value("Value")
@@ -90,24 +101,25 @@ def pairs_of(node: Node) -> Tags:
 
 
 def encoded(tags: Tags) -> str:
-    """Tags as one attribute value."""
+    """Encode tags as an attribute value."""
     return "&".join(f"{quote(key, safe='')}={quote(value, safe='')}" for key, value in tags)
 
 
-def decoded(kept: str) -> Tags:
-    """Tags of an attribute value."""
-    pairs = (part.partition("=") for part in kept.split("&") if part)
+def decoded(encoded_tags: str) -> Tags:
+    """Decode tags from an attribute value."""
+    pairs = (part.partition("=") for part in encoded_tags.split("&") if part)
     return [(unquote_plus(key), unquote_plus(value)) for key, _, value in pairs]
 
 
-def count(kept: str) -> int:
-    """Number of tags in an attribute value."""
-    return kept.count("&") + 1 if kept else 0
+def count(encoded_tags: str) -> int:
+    """Return the number of tags in an attribute value."""
+    return encoded_tags.count("&") + 1 if encoded_tags else 0
 
 
-def render(kept: str) -> bytes:
-    """The `<Tagging>` document of an attribute value."""
+def render(encoded_tags: str) -> bytes:
+    """Render an attribute value as a `<Tagging>` document."""
     tags = "".join(
-        f"<Tag>{element('Key', key)}{element('Value', value)}</Tag>" for key, value in decoded(kept)
+        f"<Tag>{element('Key', key)}{element('Value', value)}</Tag>"
+        for key, value in decoded(encoded_tags)
     )
     return document("Tagging", f"<TagSet>{tags}</TagSet>")

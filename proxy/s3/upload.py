@@ -1,15 +1,17 @@
-"""The records of a multipart upload: what is kept where, and in which state. Pure.
+"""The records and states of a multipart upload. Pure.
 
-Space `uploads`, name `<key>NUL<upload id>`: the draft of the final object in its attributes, plus the
-state. Space `parts`, name `<upload id>/<number, 5 digits>/<rank, 4 digits>.<nonce>`: one record for every upload of a
-part. A part sent again gets a record of its own, ranked above all that were there when it began: so it supersedes
-whatever had been answered by then, whatever clocks say. Those that were sent at the same time have one rank; any of
-them may be completed, and which one is meant is told by the ETag.
+The upload record is in the `uploads` space, named `<key>NUL<upload id>`. Its attributes hold the
+draft of the final object and the state.
 
-    open -> completing -> (gone)      open -> aborting -> (gone)
+Every upload of a part has its own record in the `parts` space, named `<upload id>/<number, 5
+digits>/<rank, 4 digits>.<nonce>`. A re-sent part ranks above all records that existed when it
+started. It therefore supersedes every part acknowledged by then, regardless of clocks. Concurrent
+uploads of a part share a rank, and the ETag selects one at completion.
 
-`completing` carries the chosen part records and the id of the one request that makes the object of them, whoever
-carries it out. Who deletes a part record need not know of that: the record itself says whether others name its blobs.
+The state goes from `open` to either `completing` or `aborting`, and then the record is deleted.
+`completing` stores the chosen parts and the ID of the single request that composes the object, at
+any proxy. Deleting a part record is safe in any state, because the record shows whether its blobs
+are shared.
 """
 
 from __future__ import annotations
@@ -29,14 +31,17 @@ from store.record import Draft, ObjectRecord, ObjectRow
 OPEN, COMPLETING, ABORTING = "open", "completing", "aborting"
 STATE = "s3:upload-state"
 CHOSEN = "s3:upload-parts"
-REQUEST = "s3:upload-request"  # hex; of the composition
-REPEATED = "s3:upload-repeated"  # an earlier request may have taken effect, nobody knows any more
+REQUEST = "s3:upload-request"  # The request ID of the composition, in hexadecimal.
+# An earlier request may have taken effect, but its outcome is no longer known.
+REPEATED = "s3:upload-repeated"
 ALGORITHM = "s3:upload-algorithm"
 TYPE = "s3:upload-checksum-type"
-UPLOAD_ID = "s3:upload-id"  # on the final object, so that a repeated completion is recognised
+# On the final object, so that a repeated completion is recognised.
+UPLOAD_ID = "s3:upload-id"
 INITIATOR_NAME = "s3:upload-initiator-name"
-INITIATOR_ARN = "s3:upload-initiator-arn"  # only for users and roles of IAM
-HEADERS = "s3:upload-headers"  # URL-encoded; also on the final object, for a retried completion
+INITIATOR_ARN = "s3:upload-initiator-arn"  # Only for IAM users and roles.
+# URL-encoded. Also on the final object, for a retried completion.
+HEADERS = "s3:upload-headers"
 # Headers of CreateMultipartUpload that are condition keys. Parts cannot repeat them.
 INHERITED_HEADERS = (
     "x-amz-acl", "x-amz-grant-full-control", "x-amz-grant-read", "x-amz-grant-read-acp",
@@ -63,60 +68,63 @@ _HEX = frozenset("0123456789abcdef")
 
 
 class Part(NamedTuple):
-    """One uploaded part as the listing of its records shows it."""
+    """One uploaded part, as shown in the listing of part records."""
 
     number: int
     record_name: str
     size: int
     etag: str
     modified_us: int
-    checksum: str  # base64 in the upload's algorithm, or empty
+    checksum: str  # Base64 in the upload's algorithm, or empty.
 
     @property
     def rank(self) -> int:
-        """Higher than that of every part of this number that was there when it began to come."""
+        """The rank, which exceeds that of all same-numbered parts that preceded this one."""
         return rank_of(self.record_name)
 
     @property
     def token(self) -> str:
-        """Number and nonce, as the choice of parts is kept."""
+        """The record name without the upload ID, as stored in the list of chosen parts."""
         return self.record_name.partition("/")[2]
 
 
 def is_id(upload_id: str) -> bool:
-    """The form of our upload ids."""
+    """Return True if a string has the format of an upload ID."""
     return len(upload_id) == ID_DIGITS and _HEX.issuperset(upload_id)
 
 
 def upload_name(key: str, upload_id: str) -> str:
-    """Name of an upload record."""
+    """Return the name of an upload record."""
     return f"{key}\0{upload_id}"
 
 
 def part_prefix(upload_id: str, number: int) -> str:
-    """What the names of all records of a part number begin with."""
+    """Return the name prefix of all records for a part number."""
     return f"{upload_id}/{number:05d}/"
 
 
 def part_name(upload_id: str, number: int, rank: int, nonce: str) -> str:
-    """Name of a part record."""
+    """Return the name of a part record."""
     return f"{part_prefix(upload_id, number)}{rank:04d}.{nonce}"
 
 
 def rank_of(record_name: str) -> int:
-    """The rank in a part record's name; those of before there were ranks are below all others."""
+    """Return the rank in a part record's name, or -1 for records that predate ranks."""
     rank, dot, _ = record_name.rpartition("/")[2].partition(".")
     return int(rank) if dot else -1
 
 
 def split_name(name: str) -> tuple[str, str]:
-    """Key and upload id of an upload record's name."""
+    """Split an upload record's name into key and upload ID."""
     key, _, upload_id = name.rpartition("\0")
     return key, upload_id
 
 
 def part_of(row: ObjectRow) -> Part:
-    """A row of the part listing. The checksum travels in the content type, which listings show."""
+    """Convert a listing row to a `Part`.
+
+    The checksum is stored in the content type, because listings include that.
+    """
     assert row.summary is not None
     number = int(row.name.split("/")[1])
     summary = row.summary
@@ -125,21 +133,21 @@ def part_of(row: ObjectRow) -> Part:
 
 
 def current(rows: Sequence[ObjectRow]) -> dict[int, list[Part]]:
-    """By part number, in order: the records of the highest rank, the youngest last."""
+    """Return the highest-ranked records for each part number, newest last."""
     result: dict[int, list[Part]] = {}
     for part in map(part_of, rows):
-        known = result.setdefault(part.number, [])
-        if known and known[0].rank < part.rank:
-            known.clear()
-        if not known or known[0].rank == part.rank:
-            known.append(part)
-    for known in result.values():
-        known.sort(key=lambda part: part.modified_us)
+        candidates = result.setdefault(part.number, [])
+        if candidates and candidates[0].rank < part.rank:
+            candidates.clear()
+        if not candidates or candidates[0].rank == part.rank:
+            candidates.append(part)
+    for candidates in result.values():
+        candidates.sort(key=lambda part: part.modified_us)
     return result
 
 
 def current_or(chosen: Sequence[ObjectRow], rows: Sequence[ObjectRow]) -> dict[int, list[Part]]:
-    """The same, but what a completion has chosen comes first."""
+    """Return the same as `current`, with a completion's chosen parts placed first."""
     result = current(rows)
     for part in map(part_of, chosen):
         result[part.number].insert(0, part)
@@ -147,18 +155,18 @@ def current_or(chosen: Sequence[ObjectRow], rows: Sequence[ObjectRow]) -> dict[i
 
 
 def part_type(algorithm: Algorithm | None, value: str) -> str:
-    """Content type of a part record."""
+    """Return the content type that stores a part's checksum."""
     return "" if algorithm is None else f"{algorithm.name}:{value}"
 
 
 def algorithm_of(attributes: Mapping[str, str]) -> Algorithm | None:
-    """The checksum algorithm of an upload."""
+    """Return an upload's checksum algorithm, if any."""
     name = attributes.get(ALGORITHM)
     return None if name is None else checksum.ALGORITHMS[name]
 
 
 def origin_attributes(principal: Principal, headers: Mapping[bytes, bytes]) -> dict[str, str]:
-    """Return the attributes that record the initiator and the condition headers of a new upload."""
+    """Return the attributes that record a new upload's initiator and condition headers."""
     attributes = {}
     if principal.account:
         attributes = {INITIATOR_ATTRIBUTE: principal.account, INITIATOR_NAME: principal.user}
@@ -175,41 +183,45 @@ def origin_attributes(principal: Principal, headers: Mapping[bytes, bytes]) -> d
 
 
 def initial_headers(attributes: Mapping[str, str]) -> dict[str, str]:
-    """Return the `INHERITED_HEADERS` that the upload was created with, by lower-case name."""
+    """Return the `INHERITED_HEADERS` of the create request, by lower-case name."""
     return dict(parse_qsl(attributes.get(HEADERS, ""), keep_blank_values=True))
 
 
 def state_of(record: ObjectRecord) -> str:
-    """The state of an upload."""
+    """Return the state of an upload."""
     return record.attributes.get(STATE, OPEN)
 
 
 def final_attributes(record: ObjectRecord, upload_id: str) -> dict[str, str]:
-    """Attributes of the final object, without its checksum."""
-    kept = {key: value for key, value in record.attributes.items() if key not in _OWN}
-    return {**kept, UPLOAD_ID: upload_id}
+    """Return the final object's attributes, without its checksum."""
+    object_attributes = {key: value for key, value in record.attributes.items() if key not in _OWN}
+    return {**object_attributes, UPLOAD_ID: upload_id}
 
 
 class Completion(NamedTuple):
-    """What an upload record says from then on. `repeated`: see REPEATED."""
+    """The completion data stored in an upload record. For `repeated`, see REPEATED."""
 
-    chosen: str  # tokens of the parts
+    chosen: str  # Comma-separated tokens of the parts.
     request: str
     repeated: bool = False
 
 
-def completing(record: ObjectRecord, wanted: Completion, instead_of: str = "") -> Draft:
-    """Enter `completing`, or stay in it under the request that is there.
+def completing(record: ObjectRecord, completion: Completion, instead_of: str = "") -> Draft:
+    """Return the draft that enters `completing`, or keeps the existing completion.
 
-    `instead_of`: one that is given up. Raises NoSuchUpload, OperationAborted.
+    `instead_of` is the ID of a cancelled request that may be replaced.
+
+    Raises:
+        S3Error: NoSuchUpload if the upload is aborting, or OperationAborted if other parts were
+            chosen.
     """
-    known = record.attributes.get(REQUEST, "")
+    existing_request = record.attributes.get(REQUEST, "")
     if state_of(record) == ABORTING:
         raise S3Error("NoSuchUpload")
-    if known in {"", instead_of}:
-        change = {STATE: COMPLETING, CHOSEN: wanted.chosen, REQUEST: wanted.request}
-        return _draft(record, change | ({REPEATED: "true"} if wanted.repeated else {}))
-    if record.attributes.get(CHOSEN) != wanted.chosen:
+    if existing_request in {"", instead_of}:
+        change = {STATE: COMPLETING, CHOSEN: completion.chosen, REQUEST: completion.request}
+        return _draft(record, change | ({REPEATED: "true"} if completion.repeated else {}))
+    if record.attributes.get(CHOSEN) != completion.chosen:
         raise S3Error(
             "OperationAborted", "The upload is being completed with another list of parts."
         )
@@ -217,7 +229,10 @@ def completing(record: ObjectRecord, wanted: Completion, instead_of: str = "") -
 
 
 def aborting(record: ObjectRecord) -> Draft:
-    """Enter `aborting`, unless a completion has begun: its choice stays on record."""
+    """Return the draft that enters `aborting`.
+
+    A completion in progress keeps its state and chosen parts.
+    """
     if state_of(record) == COMPLETING:
         return _draft(record, {})
     return _draft(record, {STATE: ABORTING})
@@ -228,6 +243,6 @@ def _draft(record: ObjectRecord, change: Mapping[str, str]) -> Draft:
 
 
 def chosen_names(record: ObjectRecord, upload_id: str) -> frozenset[str]:
-    """Part records whose blobs the final object may name."""
+    """Return the names of the part records whose blobs the final object may use."""
     chosen = record.attributes.get(CHOSEN, "")
     return frozenset(f"{upload_id}/{token}" for token in chosen.split(",") if token)

@@ -1,4 +1,4 @@
-"""Versions of objects as S3 shows them: their ids, the state of a bucket's versioning, and the listing of versions."""
+"""S3 versioning: version IDs, bucket versioning state and version listings."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ _SHOWN = {state: text for text, state in _STATES.items()}
 
 
 def version_named(text: str) -> bytes:
-    """The version that a client names. Raises InvalidArgument."""
+    """Parse a client's version ID, or raise InvalidArgument."""
     if text == "null":
         return NULL
     if len(text) == 2 * ID_BYTES and text.isascii() and text.isalnum() and text == text.lower():
@@ -33,37 +33,40 @@ def version_named(text: str) -> bytes:
 
 
 def version_of(query: Mapping[str, str]) -> bytes | None:
-    """The version that a request is about, None for the newest. Raises InvalidArgument."""
+    """Return a request's version ID, or None for the current version.
+
+    Raise InvalidArgument if it is malformed.
+    """
     text = query.get("versionId")
     return None if text is None else version_named(text)
 
 
 def shown(version_id: bytes) -> str:
-    """A version id as clients know it."""
+    """Format a version ID for clients."""
     return version_id.hex() if version_id else "null"
 
 
 def headers_of(
     call: Call, record: ObjectRecord, name: str = "x-amz-version-id"
 ) -> list[tuple[str, str]]:
-    """The header that names a version, where versions are or were kept."""
+    """Return the version ID header, if versioning is or was enabled."""
     if record.versions is None and ATTRIBUTE not in call.settings:
         return []
     return [(name, shown(record.version_id))]
 
 
 def new_version_headers(record: ObjectRecord) -> list[tuple[str, str]]:
-    """Return the version header of an upload response; S3 omits it for the null version."""
+    """Return an upload response's version header, which S3 omits for the null version."""
     return [("x-amz-version-id", shown(record.version_id))] if record.version_id else []
 
 
 def marker_headers(marker: ObjectRecord) -> Headers:
-    """What tells a client that it met a deletion."""
+    """Return the headers that report a delete marker."""
     return [("x-amz-delete-marker", "true"), ("x-amz-version-id", shown(marker.version_id))]
 
 
 async def get_bucket_versioning(call: Call) -> Response:
-    """GetBucketVersioning: nothing is said of a bucket that never had any."""
+    """Handle GetBucketVersioning. A bucket that was never versioned has no status."""
     record = await call.store.get_container(call.account, call.bucket)
     state = _SHOWN.get(record.attributes.get(ATTRIBUTE, ""))
     status = "" if state is None else element("Status", state)
@@ -71,7 +74,7 @@ async def get_bucket_versioning(call: Call) -> Response:
 
 
 async def put_bucket_versioning(call: Call) -> Response:
-    """PutBucketVersioning."""
+    """Handle PutBucketVersioning."""
     record = await call.store.get_container(call.account, call.bucket)
     node = await call.document("VersioningConfiguration")
     if node.only("Status", "MfaDelete").value("MfaDelete") == "Enabled":
@@ -99,7 +102,7 @@ async def put_bucket_versioning(call: Call) -> Response:
 
 
 async def list_object_versions(call: Call) -> Response:
-    """ListObjectVersions: versions and delete markers in one order, then common prefixes."""
+    """Handle ListObjectVersions: list versions and delete markers, then prefixes."""
     query = call.query
     form = form_of(query)
     limit = limit_of(query, "max-keys")
@@ -111,7 +114,7 @@ async def list_object_versions(call: Call) -> Response:
             version_marker,
             "A version-id marker cannot be specified without a key marker.",
         )
-    wanted = ListQuery(
+    list_query = ListQuery(
         prefix=query.get("prefix", ""),
         delimiter=query.get("delimiter", ""),
         marker=key_marker,
@@ -120,7 +123,7 @@ async def list_object_versions(call: Call) -> Response:
     page = VersionPage([], truncated=False)
     if limit:
         after = version_named(version_marker) if version_marker else None
-        page = await call.store.list_versions(call.account, call.bucket, wanted, after=after)
+        page = await call.store.list_versions(call.account, call.bucket, list_query, after=after)
     following = ""
     if page.truncated and page.rows:
         last = page.rows[-1]
@@ -132,7 +135,7 @@ async def list_object_versions(call: Call) -> Response:
         document(
             "ListVersionsResult",
             element("Name", call.bucket),
-            form.element("Prefix", wanted.prefix),
+            form.element("Prefix", list_query.prefix),
             form.element("KeyMarker", key_marker),
             element("VersionIdMarker", version_marker),
             following,
@@ -161,6 +164,6 @@ def _version(call: Call, row: VersionRow, summary: VersionSummary, form: Form) -
     )
     if summary.marker:
         return f"<DeleteMarker>{fields}</DeleteMarker>"
-    told = f"<ETag>&quot;{escape(summary.etag)}&quot;</ETag>" + element("Size", summary.size)
-    told += element("StorageClass", summary.storage_class or STANDARD)
-    return f"<Version>{fields}{told}</Version>"
+    details = f"<ETag>&quot;{escape(summary.etag)}&quot;</ETag>" + element("Size", summary.size)
+    details += element("StorageClass", summary.storage_class or STANDARD)
+    return f"<Version>{fields}{details}</Version>"

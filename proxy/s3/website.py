@@ -1,7 +1,8 @@
-"""A bucket as a website: its configuration, where a request is redirected to, and the pages of errors. Pure.
+"""Static website configuration, redirects and error pages. Pure.
 
-Reference: Amazon S3 User Guide, "Hosting a static website using Amazon S3". Whatever of a request or a configuration enters a page or a
-Location is escaped here.
+All request and configuration data that enters a page or a Location header is escaped here.
+
+Reference: Amazon S3 User Guide, "Hosting a static website using Amazon S3".
 """
 
 from __future__ import annotations
@@ -21,16 +22,22 @@ from proxy.s3.xml import Node, document, element
 
 ATTRIBUTE = "s3:website"
 RULES_MAX = 50
-KEPT_BYTES_MAX = 32 * 1024  # the record of a bucket, with all its configurations, has 64 KiB
+# A bucket's record, with all its configurations, is limited to 64 KiB.
+KEPT_BYTES_MAX = 32 * 1024
 REDIRECTS = frozenset({301, 302, 303, 304, 305, 307, 308})
 MOVED = 301
 PATH_SAFE = "/-._~!$&'()*+,;=:@"
-URL_SAFE = PATH_SAFE + "?#%"  # a replacement may bring a query, or be encoded already
+URL_SAFE = PATH_SAFE + "?#%"  # A replacement may include a query or already be encoded.
 _HOST = re.compile(r"[0-9A-Za-z._~:\[\]/%-]+")
 
 
 class Redirect(msgspec.Struct, frozen=True, omit_defaults=True):
-    """Where to: what is empty (0, None) stays as the request has it. `key` replaces the key, `prefix` what the rule's condition names."""
+    """A redirect target.
+
+    Unset fields ("", 0 or None) keep the request's value.
+
+    `key` replaces the whole key, and `prefix` replaces the prefix in the rule's condition.
+    """
 
     host: str = ""
     protocol: str = ""
@@ -40,7 +47,7 @@ class Redirect(msgspec.Struct, frozen=True, omit_defaults=True):
 
 
 class Rule(msgspec.Struct, frozen=True, omit_defaults=True):
-    """A redirect for keys that begin with `prefix`, and for the error `status` alone where that is not 0."""
+    """A redirect for keys with `prefix`. A nonzero `status` limits it to that error."""
 
     redirect: Redirect
     prefix: str | None = None
@@ -48,7 +55,11 @@ class Rule(msgspec.Struct, frozen=True, omit_defaults=True):
 
 
 class Website(msgspec.Struct, frozen=True, omit_defaults=True):
-    """The configuration. `index`: what is added to the names of folders; `error`: key of the page for errors, or empty."""
+    """A website configuration.
+
+    `index` is the suffix appended to folder names, and `error` is the key of the error document, or
+    empty.
+    """
 
     index: str = ""
     error: str = ""
@@ -56,7 +67,10 @@ class Website(msgspec.Struct, frozen=True, omit_defaults=True):
     rules: tuple[Rule, ...] = ()
 
     def rule_for(self, key: str, status: int = 0) -> Rule | None:
-        """The first rule that fits a request: before its object is looked for, or (`status`) after that failed."""
+        """Return the first matching rule, or None.
+
+        `status` is 0 before the object lookup, or the error status after a failed one.
+        """
         for rule in self.rules:
             if rule.status == status and key.startswith(rule.prefix or ""):
                 return rule
@@ -64,7 +78,10 @@ class Website(msgspec.Struct, frozen=True, omit_defaults=True):
 
 
 def location(redirect: Redirect, site: str, key: str, query: str, prefix: str = "") -> str:
-    """The URL that a request is redirected to. `site`: SCHEME://HOST[:PORT] of the request; `prefix`: of the rule."""
+    """Return the URL to which a request is redirected.
+
+    `site` is the request's SCHEME://HOST[:PORT], and `prefix` is the rule's prefix.
+    """
     scheme, _, host = site.partition("://")
     if redirect.key is not None:
         path = quote(redirect.key, safe=URL_SAFE)
@@ -77,18 +94,21 @@ def location(redirect: Redirect, site: str, key: str, query: str, prefix: str = 
 
 
 def host_suffixes(domains: Sequence[str], region: str) -> tuple[str, ...]:
-    """What the hosts of websites end in; a bucket's name stands before it."""
+    """Return the suffixes that follow the bucket name in website hosts."""
     forms = (f".s3-website.{region}.", f".s3-website-{region}.", ".s3-website.")
     return tuple(form + domain for domain in domains for form in forms)
 
 
 def error_page(error: S3Error, ids: Sequence[tuple[str, str]], second: S3Error | None) -> bytes:
-    """The page of an error. `ids`: of the request; `second`: why the website's own page could not be had."""
+    """Render an HTML error page.
+
+    `ids` identifies the request, and `second` is the error from fetching the custom error document.
+    """
     title = f"{error.status} {HTTPStatus(error.status).phrase}"
     parts = [f"<h1>{title}</h1>", _facts(error, ids)]
     if second is not None:
-        told = "An Error Occurred While Attempting to Retrieve a Custom Error Document"
-        parts += [f"<h3>{told}</h3>", _facts(second, ())]
+        heading = "An Error Occurred While Attempting to Retrieve a Custom Error Document"
+        parts += [f"<h3>{heading}</h3>", _facts(second, ())]
     body = "\n".join(parts)
     page = f"<html>\n<head><title>{title}</title></head>\n<body>\n{body}\n<hr/>\n</body>\n</html>\n"
     return page.encode("utf-8", "replace")
@@ -100,11 +120,11 @@ def _facts(error: S3Error, ids: Sequence[tuple[str, str]]) -> str:
     return f"<ul>\n{rows}\n</ul>"
 
 
-# -- as it is kept -------------------------------------------------------------------------------
+# -- Storage format -------------------------------------------------------------------------------
 
 
 def kept(website: Website) -> str:
-    """A configuration as one attribute of the bucket. Raises InvalidRequest when it is too long."""
+    """Encode a configuration as a bucket attribute. Raise InvalidRequest if too long."""
     text = msgspec.json.encode(website)
     if len(text) > KEPT_BYTES_MAX:
         raise S3Error("InvalidRequest", f"The website takes more than {KEPT_BYTES_MAX} bytes.")
@@ -112,7 +132,7 @@ def kept(website: Website) -> str:
 
 
 def website_of(attributes: Mapping[str, str]) -> Website | None:
-    """The configuration of a bucket, if it has one. Raises Corrupt."""
+    """Return a bucket's website configuration, if any. Raise Corrupt if unreadable."""
     text = attributes.get(ATTRIBUTE)
     return _decoded(text) if text else None
 
@@ -125,11 +145,11 @@ def _decoded(text: str) -> Website:
         raise Corrupt("BadWebsite", f"the website cannot be read: {error}") from None
 
 
-# -- as it is sent -------------------------------------------------------------------------------
+# -- Wire format ----------------------------------------------------------------------------------
 
 
 def of_document(node: Node) -> Website:
-    """The configuration of a `<WebsiteConfiguration>`. Raises S3Error as Amazon does."""
+    """Parse a `<WebsiteConfiguration>`, raising the same S3Error codes as Amazon."""
     _check_children(node, "IndexDocument", "ErrorDocument", "RedirectAllRequestsTo", "RoutingRules")
     everything = node.one("RedirectAllRequestsTo")
     if everything is not None:
@@ -147,12 +167,12 @@ def of_document(node: Node) -> Website:
 
 
 def _index(node: Node) -> str:
-    found = node.one("IndexDocument")
-    if found is None:
+    index_node = node.one("IndexDocument")
+    if index_node is None:
         text = "A value for IndexDocument Suffix must be provided if RedirectAllRequestsTo is empty"
         raise invalid_argument("IndexDocument", "null", text)
-    _check_children(found, "Suffix")
-    suffix = found.value("Suffix")
+    _check_children(index_node, "Suffix")
+    suffix = index_node.value("Suffix")
     if suffix is None:
         raise S3Error("MalformedXML")
     if not suffix or "/" in suffix:
@@ -172,19 +192,19 @@ def _error_key(node: Node) -> str:
 
 
 def _rules(node: Node) -> tuple[Rule, ...]:
-    found = node.one("RoutingRules")
-    if found is None:
+    rules_node = node.one("RoutingRules")
+    if rules_node is None:
         return ()
-    _check_children(found, "RoutingRule")
-    if not found.children:
+    _check_children(rules_node, "RoutingRule")
+    if not rules_node.children:
         raise S3Error("MalformedXML")
-    if len(found.children) > RULES_MAX:
+    if len(rules_node.children) > RULES_MAX:
         text = (
-            f"{len(found.children)} routing rules provided, the number of routing rules in a "
+            f"{len(rules_node.children)} routing rules provided, the number of routing rules in a "
             f"website configuration is limited to {RULES_MAX}."
         )
         raise S3Error("InvalidRequest", text)
-    return tuple(_rule(one) for one in found.children)
+    return tuple(_rule(child) for child in rules_node.children)
 
 
 def _rule(node: Node) -> Rule:
@@ -238,17 +258,17 @@ def _redirect(node: Node) -> Redirect:
 
 
 def _check_children(node: Node, *names: str) -> None:
-    """Only these, and no text where elements stand: what is not understood would be ignored. Raises MalformedXML."""
+    """Raise MalformedXML for text or unknown children, instead of ignoring them."""
     if node.text.strip() or any(child.name not in names for child in node.children):
         raise S3Error("MalformedXML")
 
 
 def render(website: Website) -> bytes:
-    """The document again."""
+    """Render a `<WebsiteConfiguration>` document."""
     if website.everything is not None:
-        told = _rendered(website.everything)
+        redirect_xml = _rendered(website.everything)
         return document(
-            "WebsiteConfiguration", f"<RedirectAllRequestsTo>{told}</RedirectAllRequestsTo>"
+            "WebsiteConfiguration", f"<RedirectAllRequestsTo>{redirect_xml}</RedirectAllRequestsTo>"
         )
     parts = [f"<IndexDocument>{element('Suffix', website.index)}</IndexDocument>"]
     if website.error:

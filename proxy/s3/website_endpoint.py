@@ -1,7 +1,8 @@
-"""Websites: buckets on hosts of their own, `BUCKET.s3-website.DOMAIN`, for anybody who may read them; and the operations on their configuration.
+"""The website endpoint `BUCKET.s3-website.DOMAIN`, and its configuration API.
 
-Only GET and HEAD, no signatures, errors as pages. What may be read is what an anonymous GetObject would get. Each bucket has its
-own origin here, so that the scripts of its pages reach nothing of other buckets and may even be kept by browsers (service workers).
+The endpoint serves only unsigned GET and HEAD requests, and returns errors as HTML pages. Access is
+that of an anonymous GetObject. Each bucket has its own origin, so its scripts cannot reach other
+buckets, and service workers are allowed.
 """
 
 from __future__ import annotations
@@ -30,7 +31,7 @@ from proxy.traffic import PLACE
 log = logging.getLogger("ringstack.s3")
 
 HTML = ("Content-Type", "text/html; charset=utf-8")
-MARK = b".s3-website"  # in every Host of a website
+MARK = b".s3-website"  # Substring of every website Host header.
 READS = frozenset({"GET", "HEAD"})
 CONDITIONS = (
     b"range", b"if-range", b"if-match", b"if-none-match", b"if-modified-since", b"if-unmodified-since",
@@ -40,7 +41,7 @@ CallOf = Callable[[Request, Target, Identity, Verified], Call]
 
 
 class Site(NamedTuple):
-    """The bucket that a request reaches."""
+    """The bucket and website configuration that a request addresses."""
 
     name: str
     place: BucketLocation
@@ -48,7 +49,7 @@ class Site(NamedTuple):
 
 
 class WebsiteEndpoint:
-    """Answers requests whose host is that of a website."""
+    """Handler for requests to website hosts."""
 
     def __init__(
         self,
@@ -64,14 +65,14 @@ class WebsiteEndpoint:
         self._suffixes = website.host_suffixes(domains, region)
 
     def bucket_of(self, host: str) -> str:
-        """The bucket whose website a host (lower case, without port) is, or ""."""
+        """Return the bucket of a website host (lower case, without port), or ""."""
         suffix = next((suffix for suffix in self._suffixes if host.endswith(suffix)), "")
         return host.removesuffix(suffix) if suffix else ""
 
     async def answer(
         self, request: Request, bucket: str, ids: Sequence[tuple[str, str]]
     ) -> Response:
-        """The page, a redirect or a page about an error, in which `ids` name the request."""
+        """Return a page, redirect or error page. `ids` identifies the request in errors."""
         target = Target(bucket, request.path[1:])
         try:
             if request.method == "OPTIONS":
@@ -112,17 +113,17 @@ class WebsiteEndpoint:
         return await self._error_document(request, site, error, ids)
 
     async def _site(self, bucket: str) -> Site:
-        """Raises NoSuchBucket, NoSuchWebsiteConfiguration."""
-        place = await self._directory.find(bucket)
-        if place is None:
+        """Look up a website, or raise NoSuchBucket or NoSuchWebsiteConfiguration."""
+        location = await self._directory.find(bucket)
+        if location is None:
             raise S3Error("NoSuchBucket", fields=(("BucketName", bucket),))
-        configured = website.website_of(place.attributes)
+        configured = website.website_of(location.attributes)
         if configured is None:
             raise S3Error("NoSuchWebsiteConfiguration", fields=(("BucketName", bucket),))
-        return Site(place.name, place, configured)
+        return Site(location.name, location, configured)
 
     async def _page(self, request: Request, site: Site, key: str) -> Response:
-        """The object, or the index of the folder, that a path names. Raises S3Error and errors of the store."""
+        """Serve the object or folder index at a path. Raise S3Error or a store error on failure."""
         index = site.website.index
         is_folder = not key or key.endswith("/")
         name = key + index if is_folder else key
@@ -134,7 +135,8 @@ class WebsiteEndpoint:
         except NotFound:
             if not is_folder and await self._exists(request, site, f"{key}/{index}"):
                 path = quote(key, safe=website.PATH_SAFE)
-                if path.startswith("/"):  # after another slash it would be a host
+                # After another slash, the path would be read as a host.
+                if path.startswith("/"):
                     path = "%2F" + path[1:]
                 return Response(302, [("Location", f"/{path}/")])
             raise S3Error("NoSuchKey", fields=(("Key", name),)) from None
@@ -142,7 +144,10 @@ class WebsiteEndpoint:
     async def _object(
         self, request: Request, site: Site, key: str, headers: Mapping[bytes, bytes]
     ) -> Response:
-        """As an anonymous GetObject answers, or the redirect that the object stands for. Raises AccessDenied, NotFound."""
+        """Serve an object like an anonymous GetObject, or return its stored redirect.
+
+        Raise AccessDenied or NotFound on failure.
+        """
         call = await self._allowed(request, site, key)
         call.headers = {**call.headers, **headers}
         read = object_.head_object if request.method == "HEAD" else object_.get_object
@@ -155,7 +160,7 @@ class WebsiteEndpoint:
         return Response(website.MOVED, [("Location", to)])
 
     async def _allowed(self, request: Request, site: Site, key: str) -> Call:
-        """What an anonymous GetObject of a key is to handlers. Raises AccessDenied."""
+        """Return the `Call` for an anonymous GetObject, or raise AccessDenied."""
         call = self._call_of(request, Target(site.name, key), NOBODY, unsigned({}))
         call.place = site.place
         await require_addressed(call, "s3:GetObject")
@@ -172,7 +177,7 @@ class WebsiteEndpoint:
     async def _error_document(
         self, request: Request, site: Site, error: S3Error, ids: Sequence[tuple[str, str]]
     ) -> Response:
-        """The website's own page about an error, with the error's status."""
+        """Serve the website's custom error document with the error's status."""
         key = site.website.error
         try:
             response = await self._object(request, site, key, {})
@@ -193,10 +198,10 @@ def _redirected(request: Request, redirect: Redirect, key: str, prefix: str = ""
 
 
 def _codes(error: S3Error) -> list[tuple[str, str]]:
-    told = [("x-amz-error-code", error.code)]
+    headers = [("x-amz-error-code", error.code)]
     if error.message.isprintable():
-        told.append(("x-amz-error-message", error.message))
-    return told
+        headers.append(("x-amz-error-message", error.message))
+    return headers
 
 
 def _refuse(
@@ -209,11 +214,11 @@ def _refuse(
     return Response(error.status, headers, body)
 
 
-# -- operations ----------------------------------------------------------------------------------
+# -- Operations -----------------------------------------------------------------------------------
 
 
 async def get_bucket_website(call: Call) -> Response:
-    """GetBucketWebsite."""
+    """Handle GetBucketWebsite."""
     record = await call.store.get_container(call.account, call.bucket)
     configured = website.website_of(record.attributes)
     if configured is None:
@@ -222,7 +227,7 @@ async def get_bucket_website(call: Call) -> Response:
 
 
 async def put_bucket_website(call: Call) -> Response:
-    """PutBucketWebsite."""
+    """Handle PutBucketWebsite."""
     await call.store.get_container(call.account, call.bucket)
     configured = website.of_document(await call.document("WebsiteConfiguration"))
     change = {website.ATTRIBUTE: website.kept(configured)}
@@ -231,6 +236,6 @@ async def put_bucket_website(call: Call) -> Response:
 
 
 async def delete_bucket_website(call: Call) -> Response:
-    """DeleteBucketWebsite."""
+    """Handle DeleteBucketWebsite."""
     await call.store.update_container(call.account, call.bucket, {website.ATTRIBUTE: None})
     return Response(204)

@@ -1,9 +1,8 @@
-"""XML as S3 speaks it: a tiny escaping writer and a hardened reader. Pure.
+"""A minimal XML writer and a hardened XML reader for S3. Pure.
 
-The reader accepts no document type, no entities, no processing of inclusions, no network and no
-document beyond the caller's limit; whatever it refuses is MalformedXML. The writer escapes characters
-that XML 1.0 cannot carry as numeric references, as Amazon does; clients that meet such keys ask for
-`encoding-type=url`.
+The reader rejects document types, entities, inclusions, network access and documents over the
+caller's limit, always with MalformedXML. Like Amazon, the writer escapes characters that XML 1.0
+forbids as numeric references. Clients with such keys use `encoding-type=url`.
 """
 
 from __future__ import annotations
@@ -33,7 +32,7 @@ _ESCAPES = {code: f"&#x{code:x};" for code in range(32)} | {
 }
 
 
-# a document must always parse, also when it quotes what could not be parsed
+# A document must always parse, even if it quotes unparsable input.
 _HARMLESS = (
     _ESCAPES
     | dict.fromkeys([code for code in range(32) if code not in {9, 10, 13}], "\ufffd")
@@ -41,32 +40,32 @@ _HARMLESS = (
 )
 
 
-# a table is slow even when nothing is in it, and a listing asks for two thousand texts a page
+# Translation is slow even if nothing matches, and a listing escapes two thousand strings per page.
 _needs_escape = re.compile(f"[{''.join(re.escape(chr(code)) for code in _ESCAPES)}]").search
 
 
 def escape(text: str) -> str:
-    """Text as character data."""
+    """Escape a string as character data."""
     return text if _needs_escape(text) is None else text.translate(_ESCAPES)
 
 
 def element(name: str, text: str | float) -> str:
-    """`<name>text</name>` with the text escaped."""
+    """Return `<name>text</name>` with the text escaped."""
     return f"<{name}>{escape(str(text))}</{name}>"
 
 
 def echo(name: str, text: str) -> str:
-    """An element that repeats what the client said: no character in it keeps a parser from the rest of the document."""
+    """Return an element that echoes client input, with unparsable characters replaced."""
     return f"<{name}>{text.translate(_HARMLESS)}</{name}>"
 
 
 def optional(name: str, text: str) -> str:
-    """The element, or nothing for an empty text."""
+    """Return the element, or "" if the text is empty."""
     return element(name, text) if text else ""
 
 
 def document(root: str, *children: str) -> bytes:
-    """A whole document; `children` are already markup."""
+    """Return a complete document. `children` must already be markup."""
     return f'{DECLARATION}<{root} xmlns="{NAMESPACE}">{"".join(children)}</{root}>'.encode()
 
 
@@ -79,23 +78,26 @@ def error_document(
     *,
     wrapped: bool = False,
 ) -> bytes:
-    """`<Error>` with its documented fields (no namespace, as the reference shows it); S3 Control has it within another element."""
+    """Render an `<Error>` document, without a namespace as in the reference.
+
+    With `wrapped`, it is enclosed in `<ErrorResponse>` for S3 Control.
+    """
     pairs = (("Code", code), ("Message", message), *fields)
     pairs += (("RequestId", request_id), ("HostId", host_id))
-    told = "".join(echo(name, value) for name, value in pairs)
-    error = f"<Error>{told}</Error>"
+    elements = "".join(echo(name, value) for name, value in pairs)
+    error = f"<Error>{elements}</Error>"
     if wrapped:
         error = f"<ErrorResponse>{error}</ErrorResponse>"
     return f"{DECLARATION}{error}".encode("utf-8", "replace")
 
 
 def url_encoded(text: str) -> str:
-    """A name under `encoding-type=url`."""
+    """Encode a name for `encoding-type=url`."""
     return quote(text, safe="/-._~")
 
 
 class Node:
-    """One element, by local name; namespaces are ignored as S3 does."""
+    """An XML element, identified by its local name. As in S3, namespaces are ignored."""
 
     __slots__ = ("children", "name", "text")
 
@@ -105,33 +107,39 @@ class Node:
         self.children = children
 
     def all(self, name: str) -> list[Node]:
-        """Children of that name, in order."""
+        """Return the children with a name, in order."""
         return [child for child in self.children if child.name == name]
 
     def one(self, name: str) -> Node | None:
-        """The only child of that name, or None. Raises MalformedXML when it repeats."""
-        found = self.all(name)
-        if len(found) > 1:
+        """Return the only child with a name, or None. Raise MalformedXML if it repeats."""
+        matches = self.all(name)
+        if len(matches) > 1:
             raise S3Error("MalformedXML")
-        return found[0] if found else None
+        return matches[0] if matches else None
 
     def value(self, name: str) -> str | None:
-        """Text of the only child of that name, or None. Raises MalformedXML when it holds elements."""
-        found = self.one(name)
-        if found is None:
+        """Return the text of the only child with a name, or None.
+
+        Raise MalformedXML if that child contains elements.
+        """
+        element_node = self.one(name)
+        if element_node is None:
             return None
-        if found.children:
+        if element_node.children:
             raise S3Error("MalformedXML")
-        return found.text
+        return element_node.text
 
     def only(self, *names: str) -> Node:
-        """Itself. Raises MalformedXML when it has a child of another name: what is not understood is not passed over."""
+        """Return this node, or raise MalformedXML if it has a child with another name."""
         if any(child.name not in names for child in self.children):
             raise S3Error("MalformedXML")
         return self
 
     def number(self, name: str) -> int | None:
-        """Non-negative decimal of the only child of that name, or None. Raises MalformedXML."""
+        """Return the named child's value as a non-negative integer, or None if absent.
+
+        Raise MalformedXML if it is invalid.
+        """
         text = self.value(name)
         if text is None:
             return None
@@ -142,9 +150,10 @@ class Node:
 
 
 def parse(body: bytes, root: str, *, elements_max: int = ELEMENTS_MAX) -> Node:
-    """Parse a document whose root element is `root`. Raises MalformedXML on anything else.
+    """Parse a document with the root element `root`, or raise MalformedXML.
 
-    An element takes longer to read than a character, and some documents are read before anybody knows who sent them.
+    The element count is limited, because elements are costly to parse and some documents are parsed
+    before authentication.
     """
     if body.count(b"<") > 2 * elements_max:
         raise S3Error("MalformedXML")
@@ -164,7 +173,8 @@ def parse(body: bytes, root: str, *, elements_max: int = ELEMENTS_MAX) -> Node:
     info = tree.getroottree().docinfo
     if info.doctype or info.internalDTD is not None or info.externalDTD is not None:
         raise S3Error("MalformedXML")
-    if tree.xpath("count(//*)") > elements_max:  # in whatever encoding
+    # Unlike the byte count above, this works in any encoding.
+    if tree.xpath("count(//*)") > elements_max:
         raise S3Error("MalformedXML")
     node = _node(tree, DEPTH_MAX)
     if node.name != root:
@@ -174,7 +184,7 @@ def parse(body: bytes, root: str, *, elements_max: int = ELEMENTS_MAX) -> Node:
 
 def _node(source: Any, depth: int) -> Node:
     tag = source.tag
-    if depth == 0 or not isinstance(tag, str):  # an entity reference has no name
+    if depth == 0 or not isinstance(tag, str):  # An entity reference has no string tag.
         raise S3Error("MalformedXML")
     name = tag.rpartition("}")[2]
     children = [_node(child, depth - 1) for child in source]
@@ -184,6 +194,6 @@ def _node(source: Any, depth: int) -> Node:
 
 
 def _has_text(source: Any) -> bool:
-    """There is text between the elements, where no document of S3 has any."""
+    """Return True if there is text between elements, which no S3 document has."""
     texts = (source.text, *(child.tail for child in source))
     return any(text and not text.isspace() for text in texts)

@@ -1,1 +1,1 @@
-"""The Swift dialect."""
+"""The Swift API."""

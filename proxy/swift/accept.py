@@ -1,7 +1,7 @@
-"""Choosing the form of an answer from `format=` and `Accept` (RFC 9110 section 12.5.1). Pure.
+"""Content negotiation from `format=` and `Accept` (RFC 9110 section 12.5.1). Pure.
 
-`format=` wins over `Accept`, and an unknown `format=` means plain text, as the API has always done.
-Among what a client accepts, higher quality wins, then exact types over wildcards.
+`format=` takes precedence over `Accept`, and an unknown `format=` means plain text, as it always
+has in Swift. Among accepted types, higher quality wins, and then exact types win over wildcards.
 """
 
 from __future__ import annotations
@@ -37,7 +37,7 @@ def _quality(parameters: list[str]) -> float:
 
 
 def _ranges(header: str) -> list[tuple[float, bool, str, str]]:
-    """Media ranges, best first; raises ValueError on bad syntax."""
+    """Parse media ranges, best first. Raise ValueError for invalid syntax."""
     ranges: list[tuple[float, bool, str, str]] = []
     for item in header.split(","):
         media, *parameters = item.split(";")
@@ -51,9 +51,10 @@ def _ranges(header: str) -> list[tuple[float, bool, str, str]]:
 
 
 def best(header: str | None, types: tuple[str, ...] = TYPES) -> str | None:
-    """The first of `types` that the client likes best, None when it accepts none.
+    """Return the client's preferred type among `types`, or None if it accepts none.
 
-    Raises ValueError on a malformed header.
+    Raises:
+        ValueError: The header is malformed.
     """
     if not header or header == "*/*":
         return types[0]
@@ -70,12 +71,16 @@ def best(header: str | None, types: tuple[str, ...] = TYPES) -> str | None:
 def listing_type(
     params: Mapping[str, str], header: str | None, types: tuple[str, ...] = TYPES
 ) -> str:
-    """Which of `types` a listing has; SwiftError 400 on a malformed header, 406 when nothing fits."""
-    wanted = params.get("format")
+    """Return the content type of a listing, chosen from `types`.
+
+    Raises:
+        SwiftError: 400 for a malformed header, or 406 if no type is acceptable.
+    """
+    requested_format = params.get("format")
     try:
-        if wanted:
-            known = OF_FORMAT.get(wanted.lower(), PLAIN)
-            chosen = known if known in types else None
+        if requested_format:
+            media_type = OF_FORMAT.get(requested_format.lower(), PLAIN)
+            chosen = media_type if media_type in types else None
         else:
             chosen = best(header, types)
     except ValueError:
@@ -86,7 +91,7 @@ def listing_type(
 
 
 def report_type(header: str | None) -> str:
-    """Content type of a bulk or manifest report: plain text unless the client can be pleased."""
+    """Return the content type of a bulk or manifest report, by default plain text."""
     try:
         return best(header) or PLAIN
     except ValueError:

@@ -1,6 +1,6 @@
-"""Accounts: listing of containers, totals, metadata.
+"""Swift account operations: container listing, totals and metadata.
 
-An account exists as soon as someone may enter it. Making and deleting accounts is the business of an
+An account exists as soon as a caller may access it. Creating and deleting accounts is left to the
 operator (405), as in a Swift cluster without account management.
 """
 
@@ -19,7 +19,7 @@ from store.record import AccountInfo
 
 
 async def get(call: Call) -> Response:
-    """GET and HEAD: totals as headers, containers as the body."""
+    """Handle GET and HEAD, with totals in the headers and containers in the body."""
     content_type = accept.listing_type(call.params, call.header(b"accept"))
     query = list_query(call.params)
     info = await call.store.get_account(call.account)
@@ -37,7 +37,7 @@ async def get(call: Call) -> Response:
 
 
 def account_headers(call: Call, info: AccountInfo) -> list[tuple[str, str]]:
-    """Totals and metadata."""
+    """Return the headers for an account's totals and metadata."""
     record = info.record
     headers = [
         ("X-Account-Container-Count", str(info.container_count)),
@@ -59,7 +59,7 @@ def account_headers(call: Call, info: AccountInfo) -> list[tuple[str, str]]:
 
 
 async def policy_headers(call: Call, info: AccountInfo) -> list[tuple[str, str]]:
-    """Totals per storage policy; left out for accounts with very many containers."""
+    """Return the headers for per-policy totals, unless there are too many containers."""
     if not info.container_count or info.container_count > POLICY_SCAN_MAX:
         return []
     headers: list[tuple[str, str]] = []
@@ -71,7 +71,10 @@ async def policy_headers(call: Call, info: AccountInfo) -> list[tuple[str, str]]
 
 
 async def post(call: Call) -> Response:
-    """POST merges metadata; only an administrator sets quotas, only an owner anything."""
+    """Handle POST by merging metadata.
+
+    It requires ownership, and setting quotas requires an administrator.
+    """
     if not call.owner:
         raise denied(call)
     change = metadata.merge_change("account", call.headers)
@@ -90,17 +93,17 @@ async def post(call: Call) -> Response:
 
 
 async def delete(call: Call) -> Response:
-    """Deleting an account is an operator's business."""
+    """Reject DELETE, because accounts cannot be deleted through the API."""
     raise not_allowed(call)
 
 
 async def put(call: Call) -> Response:
-    """Making an account is an operator's business."""
+    """Reject PUT, because accounts cannot be created through the API."""
     raise not_allowed(call)
 
 
 def not_allowed(call: Call) -> SwiftError:
-    """403 for all but administrators, 405 for them."""
+    """Return a 405 error for administrators, and an access error for all others."""
     if not call.owner:
         return denied(call)
     if call.identity is None or not call.identity.admin:

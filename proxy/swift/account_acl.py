@@ -1,7 +1,8 @@
-"""Account ACLs: `X-Account-Access-Control`, a JSON object of three lists of names. Pure.
+"""Swift account ACLs: `X-Account-Access-Control`, a JSON object of three lists. Pure.
 
-`admin` may do everything in the account, `read-write` everything below it, `read-only` may read
-(OpenStack docs, "Access Control Lists", account ACLs). Only owners and administrators see it.
+`admin` grants full access to the account, `read-write` full access to its contents, and `read-only`
+read access (OpenStack docs, "Access Control Lists", account ACLs). Only owners and administrators
+can see the header.
 """
 
 from __future__ import annotations
@@ -19,7 +20,7 @@ LEVELS = ("admin", "read-write", "read-only")
 
 
 class Grant(NamedTuple):
-    """What an account ACL gives a caller."""
+    """The access that an account ACL grants to a caller."""
 
     admin: bool
     write: bool
@@ -30,7 +31,10 @@ NOTHING = Grant(admin=False, write=False, read=False)
 
 
 def clean(text: str) -> str:
-    """Canonical JSON of a header, empty when it grants nothing; raises SwiftError 400."""
+    """Return a header as canonical JSON, or "" if it grants nothing.
+
+    Raise SwiftError 400 if it is invalid.
+    """
     if not text:
         return ""
     try:
@@ -51,17 +55,17 @@ def clean(text: str) -> str:
     return msgspec.json.encode(granted).decode() if granted else ""
 
 
-def refused(why: str, text: str) -> SwiftError:
-    """400 that shows the input."""
-    return SwiftError(400, f"X-Account-Access-Control invalid: {why}\n\nInput: {text}\n")
+def refused(reason: str, text: str) -> SwiftError:
+    """Return a 400 error that quotes the invalid input."""
+    return SwiftError(400, f"X-Account-Access-Control invalid: {reason}\n\nInput: {text}\n")
 
 
 def lists_of(stored: str) -> dict[str, list[str]]:
-    """A stored ACL: whom it names, by level."""
+    """Decode a stored ACL into lists of names by access level."""
     return msgspec.json.decode(stored, type=dict[str, list[str]])
 
 
 def grant_of(lists: Mapping[str, list[str]], groups: Collection[str]) -> Grant:
-    """What an ACL gives a caller whom it can name as any of `groups`."""
+    """Return the access that an ACL grants to a caller identified by `groups`."""
     admin, write, read = (any(name in groups for name in lists.get(level, ())) for level in LEVELS)
     return Grant(admin, admin or write, admin or write or read)

@@ -1,8 +1,8 @@
-"""The Swift dialect's door: every request enters here and every answer leaves here.
+"""The entry point of the Swift API.
 
-It names the transaction, parses the path, finds out who asks and whether they may, picks the handler,
-and turns every error of ours into Swift's form. Nothing a client sends in internal headers
-(`X-Backend-*` and their kin) is ever read, so there is nothing to strip.
+It assigns the transaction ID, parses the path, authenticates and authorises the caller, dispatches
+to a handler and converts errors to Swift responses. Internal headers such as `X-Backend-*` are
+never read, so they need not be stripped from client requests.
 """
 
 from __future__ import annotations
@@ -42,7 +42,7 @@ log = logging.getLogger("ringstack.swift")
 
 Handler = Callable[[Call], Awaitable[Response]]
 
-# A page of some container must not find in the browser's cache what another page's token was answered
+# A page in one container must not find the response to another page's token in the browser cache.
 VARY = ("Vary", "X-Auth-Token")
 
 ACCOUNT: dict[str, Handler] = {
@@ -75,14 +75,17 @@ async def _plain(handler: Handler, call: Call) -> Response:
 
 
 def is_bulk(call: Call) -> bool:
-    """A request that names its objects in the body: each is authorised by itself."""
+    """Return True for a bulk request, whose objects are authorised individually."""
     return (call.method in {"POST", "DELETE"} and "bulk-delete" in call.params) or (
         call.method == "PUT" and "extract-archive" in call.params
     )
 
 
 class SwiftFront:
-    """Answers the paths /v1/..., /auth/..., /info and /healthcheck, which asks whether this process `is_useful`."""
+    """Handler for /v1/..., /auth/..., /info and /healthcheck.
+
+    The health check reports the result of `is_useful`.
+    """
 
     def __init__(
         self,
@@ -98,7 +101,7 @@ class SwiftFront:
         self._info = msgspec.json.encode(info.capabilities(store.policies))
 
     async def handle(self, request: Request) -> Response:
-        """Answer a request; never raises but for a client or connection that went away."""
+        """Handle a request. This raises only if the client has disconnected."""
         transaction = request.context.get("id") or self._transaction()
         try:
             response = await self._route(request)
@@ -142,7 +145,8 @@ class SwiftFront:
             if call.method == "GET":
                 response.headers.append(VARY)
             return response
-        container = call.container  # of the path, wherever the handler may lead
+        # Remember the path's container, because the handler may change `call.container`.
+        container = call.container
         try:
             response = await self._perform(call, table)
         except (Refused, Unavailable) as error:
@@ -152,7 +156,7 @@ class SwiftFront:
         return response
 
     async def _perform(self, call: Call, table: dict[str, Handler]) -> Response:
-        """Find out who asks, whether they may, and do it."""
+        """Authenticate and authorise the caller, then run the handler."""
         handler = table.get(call.method)
         is_temporary = call.params and tempurl.is_temporary(call.params)
         if not is_temporary and formpost.is_form(call):
@@ -163,7 +167,8 @@ class SwiftFront:
         await self._authority.identify(call)
         if call.params and is_bulk(call):
             if call.identity is None or call.identity.account != call.account:
-                del call.request.context[PLACE]  # its status does not tell what was refused
+                # The status of a bulk request does not show which items were denied.
+                del call.request.context[PLACE]
             return await bulk.handle(call)
         if handler is None:
             await authorise(call)

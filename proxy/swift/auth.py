@@ -1,10 +1,11 @@
-"""Who may do what: log-in at /auth/v1.0, tokens, and the rights of owners, ACLs and policies.
+"""Swift authentication and authorisation: login, tokens, owners, ACLs and policies.
 
-A caller is known only by a verified token. The owner of an account may do everything in it, an
-administrator everything in any account named `AUTH_...`, as far as no policy of a container denies it;
-others need the container's ACL or policy (`proxy.authorization`, which S3 asks as well). A request
-without a token that is refused gets 401, one with a token 403. Log-in answers an unknown user and a
-wrong key alike, in the same time.
+Only a verified token identifies a caller. An account's owner has full access to it, and an
+administrator to any `AUTH_...` account, unless a container policy denies the request. Other callers
+need the container's ACL or policy (`proxy.authorization`, shared with S3).
+
+A denied request gets 401 without a token and 403 with one. Login at /auth/v1.0 gives the same
+response, in the same time, for an unknown user and a wrong key.
 """
 
 from __future__ import annotations
@@ -50,24 +51,24 @@ LOGIN_PATHS = ("/auth/v1.0", "/auth/v1")
 
 
 def unauthorized(account: str) -> SwiftError:
-    """401 with the challenge that names the account."""
+    """Return a 401 error whose challenge names the account."""
     realm = quoted(account) or "unknown"
     return SwiftError(401, headers=[("Www-Authenticate", f'Swift realm="{realm}"')])
 
 
 class SwiftAuth:
-    """Logs in, verifies tokens and decides."""
+    """Handler for logins and token verification."""
 
     def __init__(self, site: SwiftContext, gate: Authenticator) -> None:
         self._site = site
         self._gate = gate
 
-    # -- log-in --------------------------------------------------------------------------------
+    # -- Login ------------------------------------------------------------------------------------
 
     async def login(self, request: Request) -> Response:
-        """`GET /auth/v1.0` (Swift TempAuth): headers with the token and the storage URL.
+        """Handle `GET /auth/v1.0` (Swift TempAuth), returning a token and storage URL.
 
-        The user is `project:user`, or a user with a default project, of the default domain.
+        The user is `project:user`, or a user with a default project, in the default domain.
         """
         if request.method != "GET":
             return status_page(405, [("Allow", "GET")])
@@ -89,10 +90,10 @@ class SwiftAuth:
             ],
         )
 
-    # -- identity ------------------------------------------------------------------------------
+    # -- Identity ---------------------------------------------------------------------------------
 
     async def identify(self, call: Call) -> None:
-        """Set the caller of a request from its token; a token that does not hold is 401."""
+        """Set a request's caller from its token. An invalid token raises 401."""
         headers = call.headers
         raw = headers.get(b"x-auth-token") or headers.get(b"x-storage-token") or bearer_of(headers)
         if raw is None:
@@ -107,20 +108,20 @@ class SwiftAuth:
 
 
 def bearer_of(headers: Mapping[bytes, bytes]) -> bytes | None:
-    """An access token in `Authorization: Bearer` (RFC 6750), or None."""
+    """Return the token in `Authorization: Bearer` (RFC 6750), or None."""
     kind, _, token = headers.get(b"authorization", b"").partition(b" ")
     return token.strip() if kind.lower() == b"bearer" else None
 
 
 def owns(identity: Identity, account: str) -> bool:
-    """The caller may do everything in the account."""
+    """Return True if the caller has full access to the account."""
     return (identity.operator and identity.account == account) or (
         identity.admin and account.startswith(ACCOUNT_PREFIX) and account != ACCOUNT_PREFIX
     )
 
 
 def reads(identity: Identity | None, account: str) -> bool:
-    """The caller may read everything in the account, whatever its ACLs say."""
+    """Return True if the caller may read the whole account, regardless of ACLs."""
     if identity is None:
         return False
     return (identity.reader and identity.account == account) or (
@@ -129,21 +130,25 @@ def reads(identity: Identity | None, account: str) -> bool:
 
 
 def denied(call: Call) -> SwiftError:
-    """403 for a known caller, 401 for an unknown one."""
+    """Return a 403 error for an authenticated caller, otherwise 401."""
     return SwiftError(403) if call.identity is not None else unauthorized(call.account)
 
 
 def require_owner(call: Call, method: str, container: str) -> None:
-    """Containers that an archive needs are made by the account's owner only."""
+    """Require account ownership to create a container for an extracted archive."""
     if not call.owner:
         raise denied(call)
     require_covered(call, ObjectName(call.account, container, ""), method)
 
 
 def require_covered(call: Call, where: ObjectName, method: str) -> None:
-    """Refuse what the access rules of the caller's token do not name, however the request leads there.
+    """Reject access outside the access rules of the caller's token.
 
-    A rule's path may be written plainly or percent-encoded. Raises SwiftError 401 or 403.
+    This also applies to objects that a request reaches indirectly. A rule's path may be plain or
+    percent-encoded.
+
+    Raises:
+        SwiftError: 401 or 403.
     """
     if call.identity is None or call.identity.covers is None:
         return
@@ -154,9 +159,9 @@ def require_covered(call: Call, where: ObjectName, method: str) -> None:
 
 
 async def authorise(call: Call) -> None:
-    """Let the request of a Call pass, or raise SwiftError 401 or 403."""
+    """Authorise a request, or raise SwiftError 401 or 403."""
     if call.method == "COPY":
-        return  # it has two ends, authorised each in copy.py
+        return  # copy.py authorises the source and destination separately.
     makes_container = call.method == "PUT" and not call.name
     if call.owner and not makes_container and await _is_unbound(call):
         return
@@ -182,18 +187,19 @@ async def authorise(call: Call) -> None:
 
 
 async def _is_unbound(call: Call) -> bool:
-    """Whether nothing keeps the account's owner from anything there: the usual case, made short."""
+    """Return True if no rule restricts the account's owner here (the fast path)."""
     if not call.container:
         return True
     try:
         call.settings = await call.store.container_attributes(call.account, call.container)
     except Refused:
-        return True  # it is missing, or cannot be: the handler says so
+        # The container is missing or its name is invalid, which the handler reports.
+        return True
     return not is_restricted(call.settings)
 
 
 async def account_grant(call: Call, account: str) -> account_acl.Grant:
-    """What the ACL of an account gives the caller."""
+    """Return the access that an account's ACL grants to the caller."""
     if call.identity is None or not account.startswith(ACCOUNT_PREFIX):
         return account_acl.NOTHING
     if account not in call.grants:
@@ -208,9 +214,11 @@ async def account_grant(call: Call, account: str) -> account_acl.Grant:
 async def authorise_in(call: Call, target: Snapshot, method: str) -> None:
     """Authorize `method` on an object that any part of the request names.
 
-    A target without an object name stands for the container's listing. A read must then use the
-    same snapshot, and a write `at_commit`. Raises SwiftError 401 or 403, also for a missing
-    container that the caller may not know about.
+    A target without an object name means the container's listing. A read must then use the same
+    snapshot, and a write must use `at_commit`.
+
+    Raises:
+        SwiftError: 401 or 403, also for a missing container that the caller may not learn about.
     """
     require_covered(call, target.where, method)
     if call.scope is not None:
@@ -219,7 +227,10 @@ async def authorise_in(call: Call, target: Snapshot, method: str) -> None:
 
 
 async def authorise_signed(call: Call, target: Snapshot, method: str) -> None:
-    """Let pass who has a signature for this, as far as the container's rules let the account that signs. Raises SwiftError."""
+    """Check the container's rules for a request, or raise SwiftError.
+
+    A request with a signature is checked as the signing account.
+    """
     if method in READS:
         await _require(call, action_of(target, method), target)
         return
@@ -229,12 +240,15 @@ async def authorise_signed(call: Call, target: Snapshot, method: str) -> None:
 
 
 async def authorise_expiry(call: Call, target: Snapshot) -> None:
-    """Require s3:DeleteObject, because an expiry is a scheduled deletion. Raises SwiftError."""
+    """Require s3:DeleteObject, because an expiry is a scheduled deletion.
+
+    Raise SwiftError if it is denied.
+    """
     await _require_until_commit(call, "s3:DeleteObject", target)
 
 
 def action_of(target: Snapshot, method: str) -> str:
-    """What a request for an object, or for the listing of a container, is to the container's rules."""
+    """Return the S3 action for a request on an object or container listing."""
     if not target.where.name:
         return LIST
     of_version = "" if target.version_id is None else "Version"
@@ -244,15 +258,15 @@ def action_of(target: Snapshot, method: str) -> str:
 
 
 def at_commit(call: Call, where: ObjectName, check: Check | None = None) -> Check | None:
-    """Return the condition of a write: its permissions hold for the record, and so does `check`."""
+    """Return a write condition that re-checks permissions and then runs `check`."""
     answers = call.answers.get(where)
     return with_reauthorization(answers, check, lambda: denied(call)) if answers else check
 
 
 async def may_copy_tags(call: Call, source: Snapshot, encoded_tags: str) -> bool:
-    """Return True if the caller may read the source's S3 tags and set them on the addressed object.
+    """Return True if the caller may copy the source's S3 tags to the addressed object.
 
-    Tags can grant access, so the policy sees them as it sees the tags of an S3 upload.
+    Tags can grant access, so the policy evaluates them like the tags of an S3 upload.
     """
     read = "s3:GetObjectTagging" if source.version_id is None else "s3:GetObjectVersionTagging"
     conditions = request_tag_conditions(encoded_tags)
@@ -275,29 +289,32 @@ async def may_expire(call: Call) -> bool:
 
 
 async def authorise_end(call: Call, container: str) -> None:
-    """Let the caller delete a container that a bulk deletion names. Raises SwiftError 401 or 403."""
+    """Authorise a container deletion in a bulk request, or raise SwiftError 401/403."""
     where = ObjectName(call.account, container, "")
     require_covered(call, where, "DELETE")
     await _require(call, "s3:DeleteBucket", Snapshot(call.store, where))
 
 
 async def _authorise_change(call: Call) -> None:
-    """Container PUT, POST and DELETE: by who may write in the account, and by whom a policy lets change all that is asked for."""
+    """Authorise a container PUT, POST or DELETE.
+
+    The caller needs write access to the account, or a policy that allows every requested change.
+    """
     container = call.snapshot()
     if call.method == "DELETE":
         await _require(call, "s3:DeleteBucket", container)
         return
-    wanted = settings.actions_of(call.headers)
+    required_actions = settings.actions_of(call.headers)
     if not await _may_in_account(call, call.account, write=True):
-        if not wanted or settings.OPENING in wanted:
+        if not required_actions or settings.OPENING in required_actions:
             raise denied(call)
         call.shares = True
-    for action in wanted:
+    for action in required_actions:
         await _require(call, action, container)
 
 
 async def _may_in_account(call: Call, account: str, *, write: bool) -> bool:
-    """Whether the caller may read or write everywhere in an account where nothing else is said."""
+    """Return True if the caller has account-wide read or write access by default."""
     identity = call.identity
     if call.scope is not None or (call.owner and account == call.account):
         return True
@@ -313,23 +330,28 @@ async def _require_until_commit(
     call: Call, action: str, target: Snapshot, conditions: Context | None = None
 ) -> None:
     answers = await _require(call, action, target, conditions)
-    if pending := [answer for answer in answers if answer.depends_on_object]:
+    if pending := [result for result in answers if result.depends_on_object]:
         call.answers.setdefault(target.where, []).extend(pending)
 
 
 async def _require(
     call: Call, action: str, target: Snapshot, conditions: Context | None = None
 ) -> list[AuthorizationResult]:
-    """Authorize an action on an object or a container, and return the answers that allow it.
+    """Authorize an action on an object or container, and return the allowing results.
 
-    `conditions` adds values for policy condition keys. Raises SwiftError 401 or 403.
+    `conditions` adds values for policy condition keys.
+
+    Raises:
+        SwiftError: 401 or 403.
     """
     account, container = target.where.account, target.where.container
     is_write = not actions.reads(action)
     may = await _may_in_account(call, account, write=is_write)
     try:
         attributes = await call.store.container_attributes(account, container)
-    except Refused:  # it is missing, or cannot be: told to who may know
+    # The container is missing or its name is invalid. Only callers with account access may learn
+    # that.
+    except Refused:
         if may:
             return []
         raise denied(call) from None
@@ -337,38 +359,42 @@ async def _require(
         call.settings = attributes
     if may and not is_restricted(attributes):
         return []
-    place = BucketLocation(account, attributes)
+    location = BucketLocation(account, attributes)
 
-    async def asked(identity: Identity) -> AuthorizationResult:
-        asker = AccessRequester(
+    async def authorize_as(identity: Identity) -> AuthorizationResult:
+        requester = AccessRequester(
             identity,
             call.header(b"referer") or "",
             lambda: {**_context(call, action, target), **(conditions or {})},
             call.site.accounts,
         )
-        return await authorize(call.store, asker, action, place, target)
+        return await authorize(call.store, requester, action, location, target)
 
-    member = Identity("", account, operator=is_write)  # whom the account lets act for it
-    answer = await asked(member if call.scope is not None else _known(call, account))
-    if answer.allowed:
-        return [answer]
-    if may and not answer.verdict.final:
-        as_member = await asked(member)
+    # A generic member, which represents callers with access delegated by the account.
+    member = Identity("", account, operator=is_write)
+    result = await authorize_as(member if call.scope is not None else _known(call, account))
+    if result.allowed:
+        return [result]
+    if may and not result.verdict.final:
+        as_member = await authorize_as(member)
         if as_member.allowed:
-            return [answer._replace(by_fallback=True), as_member]
+            return [result._replace(by_fallback=True), as_member]
     raise denied(call)
 
 
 def _known(call: Call, account: str) -> Identity:
-    """The caller; administrators own accounts of projects only."""
+    """Return the caller's identity, with admin rights only for project accounts."""
     identity = call.identity or NOBODY
     return identity if account.startswith(ACCOUNT_PREFIX) else identity._replace(admin=False)
 
 
 def _context(call: Call, action: str, target: Snapshot) -> Mapping[str, Sequence[str]]:
-    """What conditions of a policy may ask of the request. No header of S3's means anything here, so none counts; what is said in Swift's way does."""
+    """Return the policy condition values for a request.
+
+    S3 headers are ignored here, and their Swift equivalents are used instead.
+    """
     where, version_id = target.where, target.version_id
-    found = context_of(
+    values = context_of(
         call.now_us,
         call.request.peer,
         is_secure=call.request.site.startswith("https:"),
@@ -377,26 +403,27 @@ def _context(call: Call, action: str, target: Snapshot) -> Mapping[str, Sequence
         user_agent=call.header(b"user-agent"),
     )
     if not call.name:
-        found |= _listing_told(call.params)
-    elif not where.name:  # for a large object: which listing, only that says
-        found |= LISTING_UNKNOWN
+        values |= _listing_told(call.params)
+    # A large object's manifest, not the request, determines the listing parameters.
+    elif not where.name:
+        values |= LISTING_UNKNOWN
     if version_id is not None:
-        found["s3:versionid"] = (shown(version_id),)
+        values["s3:versionid"] = (shown(version_id),)
     if action == "s3:PutObject":
-        found |= write_context(_write_conditions(call, where, "PUT"), creates_object=True)
+        values |= write_context(_write_conditions(call, where, "PUT"), creates_object=True)
     elif action.startswith("s3:DeleteObject"):
-        found |= write_context(_write_conditions(call, where, "DELETE"), creates_object=None)
+        values |= write_context(_write_conditions(call, where, "DELETE"), creates_object=None)
     source = _copied(call)
     if source:
-        found["s3:x-amz-copy-source"] = (source, "/" + source)  # policies are written either way
+        values["s3:x-amz-copy-source"] = (source, "/" + source)  # Policies use either form.
     if call.scope is not None:
-        found["s3:authtype"] = ("POST" if call.method == "POST" else "REST-QUERY-STRING",)
-        found["s3:signatureage"] = (UNKNOWN,)
-    return found
+        values["s3:authtype"] = ("POST" if call.method == "POST" else "REST-QUERY-STRING",)
+        values["s3:signatureage"] = (UNKNOWN,)
+    return values
 
 
 def _write_conditions(call: Call, where: ObjectName, method: str) -> Mapping[bytes, bytes]:
-    """Return the request headers if their If-Match and If-None-Match guard this write."""
+    """Return the request headers if their conditions guard this write, else nothing."""
     is_bulk = "extract-archive" in call.params or "bulk-delete" in call.params
     with_segments = method == "DELETE" and call.params.get("multipart-manifest") == "delete"
     guarded = call.method == method and where == call.where and not (is_bulk or with_segments)
@@ -404,18 +431,18 @@ def _write_conditions(call: Call, where: ObjectName, method: str) -> Mapping[byt
 
 
 def _listing_told(params: Mapping[str, str]) -> dict[str, tuple[str, ...]]:
-    """What conditions may ask of a listing. `path` counts alone, whatever else is said."""
+    """Return the condition values for a listing. `path` overrides prefix and delimiter."""
     names = {"prefix": "s3:prefix", "delimiter": "s3:delimiter", "limit": "s3:max-keys"}
-    found: dict[str, tuple[str, ...]] = {
+    values: dict[str, tuple[str, ...]] = {
         name: (params[key],) for key, name in names.items() if key in params
     }
     if "path" in params:
-        found |= {"s3:prefix": (prefix_of(params["path"]),), "s3:delimiter": (SLASH,)}
-    return found
+        values |= {"s3:prefix": (prefix_of(params["path"]),), "s3:delimiter": (SLASH,)}
+    return values
 
 
 def _copied(call: Call) -> str:
-    """The source of a copy, as `container/name`; "" for all else."""
+    """Return a copy's source as `container/name`, or "" for other requests."""
     if call.method == "COPY":
         return f"{call.container}/{call.name}"
     header = call.header(b"x-copy-from")
@@ -425,14 +452,14 @@ def _copied(call: Call) -> str:
 def _authorise_in_scope(
     call: Call, scope: tuple[str, str], where: ObjectName, *, write: bool
 ) -> None:
-    """What a temporary URL opens beside its own object: to read, the parts of what it reads, and no more."""
+    """Limit a temporary URL's access beyond its own object to reads in its scope."""
     reading = call.method in READS and not write
     if not reading or where.account != scope[0] or scope[1] not in {"", where.container}:
         raise denied(call)
 
 
 def reader(call: Call) -> Permit:
-    """The caller's rights, for reading the segments and targets that an object names."""
+    """Return a callback that authorises reads of an object's segments and targets."""
 
     async def permit(target: Snapshot) -> None:
         await authorise_in(call, target, "GET")

@@ -1,7 +1,7 @@
-"""Bulk deletes: many names in one request, or a manifest with all its segments.
+"""Bulk deletion of a list of names, or of a manifest with all its segments.
 
-The answer is 200 with a report of what happened (Swift API, "Bulk operations"). Every name is decoded
-first and authorised then, one by one; a name that fails does not stop the others.
+The response is 200 with a report of the results (Swift API, "Bulk operations"). Each name is
+decoded and then authorised individually. A failure does not stop the other deletions.
 """
 
 from __future__ import annotations
@@ -32,17 +32,17 @@ LINE_BYTES_MAX = 3 * (limits.CONTAINER_NAME_BYTES_MAX + limits.OBJECT_NAME_BYTES
 
 
 async def handle(call: Call) -> Response:
-    """`bulk-delete` or `extract-archive`, whatever the path below the account."""
+    """Handle `bulk-delete` or `extract-archive` at any path in the account."""
     if call.identity is None:
         raise denied(call)
     return await (extract_archive.extract(call) if call.method == "PUT" else delete_many(call))
 
 
-# -- deletes -----------------------------------------------------------------------------------
+# -- Deletes --------------------------------------------------------------------------------------
 
 
 async def delete_many(call: Call) -> Response:
-    """`POST ?bulk-delete` with one percent-encoded `/container[/object]` per line."""
+    """Handle `?bulk-delete`, with one percent-encoded `/container[/object]` per line."""
     return await reported(call.header(b"accept"), 200, "delete", _delete_many(call))
 
 
@@ -58,7 +58,10 @@ async def _delete_many(call: Call) -> Report:
 
 
 async def read_names(call: Call) -> list[str]:
-    """Decoded lines of the body; undecodable bytes stay as surrogates and fail later."""
+    """Return the decoded lines of the body.
+
+    Undecodable bytes become surrogates, which are rejected later.
+    """
     if not call.has_length:
         raise SwiftError(411)
     names: list[str] = []
@@ -84,7 +87,7 @@ async def read_names(call: Call) -> list[str]:
 
 
 async def delete_names(call: Call, names: Sequence[str], tally: BulkResult) -> None:
-    """Delete objects or containers, some at a time."""
+    """Delete objects or containers in concurrent batches."""
     for start in range(0, len(names), CONCURRENCY):
         if tally.full:
             return
@@ -114,7 +117,10 @@ async def _delete_one(call: Call, path: str, tally: BulkResult) -> None:
 
 
 async def delete_large(call: Call) -> Response:
-    """`DELETE ?multipart-manifest=delete`: a static manifest and all its segments, of the newest version alone."""
+    """Handle `DELETE ?multipart-manifest=delete` for an SLO and all its segments.
+
+    Only the current version can be deleted this way.
+    """
     if PARAMETER in call.params:
         raise SwiftError(501, "Older versions are not deleted together with their segments.")
     return await reported(call.header(b"accept"), 200, "delete", _delete_large(call))
@@ -122,20 +128,22 @@ async def delete_large(call: Call) -> Response:
 
 async def _delete_large(call: Call) -> Report:
     tally = BulkResult(BULK_FAILURES_MAX)
-    own = f"/{call.container}/{call.name}"
+    manifest_path = f"/{call.container}/{call.name}"
     try:
-        found = await call.snapshot().read()
+        manifest_object = await call.snapshot().read()
     except NotFound:
         tally.missing += 1
         return tally.deletes()
-    if SLO not in found.record.attributes and not found.record.parts:
+    if SLO not in manifest_object.record.attributes and not manifest_object.record.parts:
         fields, _ = tally.deletes()
         fields["Response Status"] = status_line(400)
         fields["Response Body"] = ""
-        return fields, [(quoted(own), "Not an SLO manifest")]
-    if SLO in found.record.attributes:  # The report names segments, which reveals the manifest.
+        return fields, [(quoted(manifest_path), "Not an SLO manifest")]
+    if (
+        SLO in manifest_object.record.attributes
+    ):  # The report names segments, which reveals the manifest.
         await authorise_in(call, call.snapshot(), "GET")
-    names = await slo.all_segments(call, found)
+    names = await slo.all_segments(call, manifest_object)
     await delete_names(call, names[:-1], tally)
     await delete_names(call, names[-1:], tally)
     return tally.deletes()

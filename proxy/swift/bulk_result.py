@@ -1,4 +1,4 @@
-"""What a bulk request has done so far: counts, failures by name, and when to stop. Pure."""
+"""The running result of a bulk request: counts, failures and the failure limit. Pure."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from proxy.swift.report import Report
 
 
 class BulkResult:
-    """What a bulk request has done so far."""
+    """The progress of a bulk request."""
 
     def __init__(self, failures_max: int) -> None:
         self.deleted = 0
@@ -21,7 +21,7 @@ class BulkResult:
         self._failures_max = failures_max
 
     def fail(self, name: str, error: RingstackError) -> None:
-        """Note a failure."""
+        """Record a failure for a name."""
         status = status_of(error)
         if status >= 500:
             self.worst = 502
@@ -29,11 +29,11 @@ class BulkResult:
 
     @property
     def full(self) -> bool:
-        """So much has failed that going on makes no sense."""
+        """Whether the failure limit has been reached."""
         return len(self.errors) >= self._failures_max
 
     def deletes(self) -> Report:
-        """Report of deletes."""
+        """Return the report for a bulk deletion."""
         fields: dict[str, Any] = {
             "Number Deleted": self.deleted,
             "Number Not Found": self.missing,

@@ -1,7 +1,7 @@
-"""One request on its way through the dialect: who asks, for what, and what serves it.
+"""The request context of the Swift API.
 
-`SwiftContext` is what all requests of a process share; `Call` is one request after its path and query were
-parsed. Handlers take a `Call` and return a `Response`; nothing else is passed around.
+`SwiftContext` is shared by all requests of a process, and `Call` is one request with its path and
+query parsed. Handlers take only a `Call` and return a `Response`.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ from store.record import ObjectName
 
 
 class SwiftContext:
-    """What every request shares: the store, the outside world, names of policies."""
+    """State shared by all requests: store, environment, account lookups and quotas."""
 
     def __init__(self, store: Store, env: Env, accounts: Accounts) -> None:
         self.store = store
@@ -33,7 +33,7 @@ class SwiftContext:
         self.quotas = Quotas(store)
 
     def policy_name(self, policy_id: int) -> str:
-        """Name of a storage policy; its number when the ring no longer has it."""
+        """Return a storage policy's name, or its number if it is no longer in the ring."""
         for policy in self.store.policies:
             if policy.id == policy_id:
                 return policy.name
@@ -41,14 +41,14 @@ class SwiftContext:
 
 
 class SignedPrefix(NamedTuple):
-    """The prefix of a temporary URL, and the query string that passes its signature on."""
+    """The prefix of a temporary URL, and the query string that carries its signature."""
 
     prefix: str
     query: str
 
 
 class Call:
-    """A parsed request. `owner` is set once the caller proved to own the account."""
+    """A parsed request. `owner` is set once the caller is verified to own the account."""
 
     __slots__ = (
         "_snapshot",
@@ -86,33 +86,34 @@ class Call:
         self.params = params
         self.identity: Identity | None = None
         self.owner = False
-        # What a temporary URL opens instead of a token: an account, and one container of it or all
+        # The scope of a temporary URL: an account and one container, or "" for all containers.
         self.scope: tuple[str, str] | None = None
         self.signed_prefix: SignedPrefix | None = None
-        # A policy of the container lets others than its account's people change who may use it
+        # A container policy lets this caller from another account change the container's access
+        # settings.
         self.shares = False
-        # Attributes of the container in the path, at most a second old, once it was asked who may use it
+        # Attributes of the path's container, at most one second old. Authorisation sets them.
         self.settings: Mapping[str, str] = EMPTY
-        self.grants: dict[str, Grant] = {}  # what ACLs of accounts give the caller
-        # Permissions to check again when a change of the object commits
+        self.grants: dict[str, Grant] = {}  # Cached account ACL grants for the caller.
+        # Permissions to check again when a change of the object commits.
         self.answers: dict[ObjectName, list[AuthorizationResult]] = {}
         self._snapshot: Snapshot | None = None
         self.now_us = site.env.wall_us()
 
     @property
     def where(self) -> ObjectName:
-        """The object that the path names."""
+        """The name of the object in the path."""
         return ObjectName(self.account, self.container, self.name)
 
     def snapshot(self, version_id: bytes | None = None) -> Snapshot:
-        """Return the addressed object or version; authorization and the handler share this read."""
-        known, where = self._snapshot, self.where
-        if known is None or known.version_id != version_id or known.where != where:
-            known = self._snapshot = Snapshot(self.store, where, version_id)
-        return known
+        """Return the addressed object or version, read once for authorization and handler."""
+        cached, where = self._snapshot, self.where
+        if cached is None or cached.version_id != version_id or cached.where != where:
+            cached = self._snapshot = Snapshot(self.store, where, version_id)
+        return cached
 
     def header(self, name: bytes) -> str | None:
-        """A header as text; bytes that are no UTF-8 are read as Latin-1. None when absent."""
+        """Return a header as a string, or None. Invalid UTF-8 is decoded as Latin-1."""
         value = self.headers.get(name)
         if value is None:
             return None
@@ -122,10 +123,10 @@ class Call:
             return value.decode("latin-1")
 
     def flag(self, name: bytes) -> bool:
-        """Truth of a header."""
+        """Return a header's boolean value."""
         return is_true(self.header(name))
 
     @property
     def has_length(self) -> bool:
-        """The request says how long its body is, or that it is chunked."""
+        """Whether the request has a Content-Length or a chunked body."""
         return b"content-length" in self.headers or b"transfer-encoding" in self.headers

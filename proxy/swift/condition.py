@@ -1,7 +1,8 @@
-"""Conditional requests: If-Match, If-None-Match, If-Modified-Since, If-Unmodified-Since. Pure.
+"""Conditional requests: If-Match, If-None-Match and If-(Un)Modified-Since. Pure.
 
-All conditions of a request must hold, as Swift has always read them (RFC 9110 section 13.2.2 lets a date
-be ignored beside a tag of its kind). Tags compare without quotes, as Swift's answers carry both forms.
+As in Swift, all conditions of a request must hold, although RFC 9110 section 13.2.2 allows ignoring
+a date next to an entity tag condition. Tags are compared without quotes, because Swift responses
+use both forms.
 """
 
 from __future__ import annotations
@@ -17,7 +18,7 @@ CONDITIONS = (b"if-match", b"if-none-match", b"if-modified-since", b"if-unmodifi
 
 
 def plain_etag(etag: str) -> str:
-    """An entity tag without weakness mark and quotes."""
+    """Return an entity tag without its weak prefix and quotes."""
     etag = etag.strip().removeprefix("W/")
     if len(etag) > 1 and etag[0] == '"' == etag[-1]:
         return etag[1:-1]
@@ -25,13 +26,13 @@ def plain_etag(etag: str) -> str:
 
 
 def tags_of(value: bytes) -> frozenset[str]:
-    """Entity tags of a condition header."""
+    """Return the entity tags in a condition header."""
     items = value.decode("latin-1").split(",")
     return frozenset(plain_etag(item) for item in items if item.strip())
 
 
 def matches(value: bytes, etags: tuple[str, ...]) -> bool:
-    """The condition header names one of the tags, or `*`."""
+    """Return True if a condition header contains `*` or one of `etags`."""
     tags = tags_of(value)
     return "*" in tags or any(etag in tags for etag in etags)
 
@@ -44,9 +45,9 @@ def _date(headers: Mapping[bytes, bytes], name: bytes) -> int | None:
 def read_status(
     headers: Mapping[bytes, bytes], etags: tuple[str, ...], modified_us: int
 ) -> int | None:
-    """304 or 412 when the conditions of a GET or HEAD do not hold, else None.
+    """Return 304 or 412 if the conditions of a GET or HEAD fail, otherwise None.
 
-    `etags`: every tag under which the object may be known (a large object has two).
+    `etags` lists every tag of the object. A large object has two.
     """
     value = headers.get(b"if-none-match")
     if value is not None and matches(value, etags):
@@ -62,7 +63,7 @@ def read_status(
 
 
 def has_conditions(headers: Mapping[bytes, bytes]) -> bool:
-    """Cheap test before the rest."""
+    """Return True if any condition header is present (a cheap pre-check)."""
     return (
         b"if-none-match" in headers
         or b"if-match" in headers
@@ -72,7 +73,7 @@ def has_conditions(headers: Mapping[bytes, bytes]) -> bool:
 
 
 def range_applies(headers: Mapping[bytes, bytes], etags: tuple[str, ...], modified_us: int) -> bool:
-    """Whether If-Range lets Range count (RFC 9110 section 13.1.5)."""
+    """Return True if If-Range allows the Range header (RFC 9110 section 13.1.5)."""
     value = headers.get(b"if-range")
     if value is None:
         return True
@@ -84,14 +85,17 @@ def range_applies(headers: Mapping[bytes, bytes], etags: tuple[str, ...], modifi
 
 
 def refuse_put_tags(headers: Mapping[bytes, bytes]) -> None:
-    """On PUT, If-None-Match knows only `*` (Swift API): anything else is 400."""
+    """Raise 400 if a PUT's If-None-Match is not `*`, as the Swift API requires."""
     value = headers.get(b"if-none-match")
     if value is not None and "*" not in tags_of(value):
         raise SwiftError(400, "If-None-Match only supports *")
 
 
 def write_check(headers: Mapping[bytes, bytes]) -> Check | None:
-    """The condition of a PUT or DELETE, decided by the store on the confirmed record."""
+    """Return the condition of a PUT or DELETE, or None if it has none.
+
+    The store evaluates it on the confirmed record.
+    """
     none_match = headers.get(b"if-none-match")
     match = headers.get(b"if-match")
     if none_match is None and match is None:
@@ -108,6 +112,6 @@ def write_check(headers: Mapping[bytes, bytes]) -> Check | None:
 
 
 def record_etags(record: ObjectRecord) -> tuple[str, ...]:
-    """Every tag under which a record is known: a large object has its own and its manifest's."""
+    """Return every entity tag of a record. A large object also has its manifest's."""
     etag = record.etag
     return (etag,) if len(etag) == 32 else (etag[:32], etag[33:], etag)

@@ -1,7 +1,7 @@
-"""Containers: creation, listing of objects, metadata, ACLs, deletion.
+"""Swift container operations: create, list, metadata, ACLs and delete.
 
-Features that change what a container means and are not built (synchronisation) are refused with 501
-rather than stored and ignored.
+Unimplemented features that would change a container's behaviour (synchronisation) are rejected with
+501, instead of being stored and ignored.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ from proxy.swift.query import list_query
 from proxy.swift.timestamp import http_date, x_timestamp
 from store.record import ContainerInfo, ListQuery, ObjectPage
 
-# What opens a container to others (Swift: `swift_owner_headers`)
+# Headers that grant others access to a container (Swift's `swift_owner_headers`).
 OWNERS = re.compile(rb"x-(remove-)?container-(read|write|meta-temp-url-key(-2)?)$")
 REFUSED_HEADERS = {
     b"x-container-sync-to": "Container synchronisation is not implemented.",
@@ -32,7 +32,7 @@ REFUSED_HEADERS = {
 
 
 async def get(call: Call) -> Response:
-    """GET and HEAD: statistics as headers, objects as the body."""
+    """Handle GET and HEAD, with statistics in the headers and objects in the body."""
     of_versions = versioning.LISTING in call.params
     types = (accept.JSON,) if of_versions else accept.TYPES
     content_type = accept.listing_type(call.params, call.header(b"accept"), types)
@@ -51,22 +51,25 @@ async def get(call: Call) -> Response:
 
 
 async def _body(call: Call, query: ListQuery, content_type: str) -> bytes:
-    """The listing in one form; made once for as long as the page stays the same."""
+    """Render the listing in one format, cached while the page is unchanged."""
     page = await _page(call, query)
     memo = {} if page.memo is None else page.memo
-    known: bytes | None = memo.get(("swift", content_type))
-    if known is not None:
-        return known
+    cached: bytes | None = memo.get(("swift", content_type))
+    if cached is not None:
+        return cached
     entries = listing.object_entries(page.rows)
     if content_type == accept.JSON and await link_listing.describe(call, entries):
-        memo = {}  # what links lead to changes without them
+        memo = {}  # Do not cache, because link targets can change independently of the page.
     body = listing.render("container", call.container, entries, content_type)
     memo["swift", content_type] = body
     return body
 
 
 async def _versions(call: Call, query: ListQuery) -> bytes:
-    """All versions in the order of names, newest first; `version_marker` goes on within those of `marker`."""
+    """List all versions by name, newest first.
+
+    `version_marker` continues within the versions of `marker`.
+    """
     if "path" in call.params:
         raise SwiftError(400, "path cannot be used with versions")
     text = call.params.get("version_marker")
@@ -82,7 +85,10 @@ async def _versions(call: Call, query: ListQuery) -> bytes:
 
 
 def nothing(headers: list[tuple[str, str]]) -> Response:
-    """204 of a HEAD or an empty text listing; Swift announces the length that RFC 9110 leaves out."""
+    """Return a 204 for a HEAD or an empty text listing.
+
+    Like Swift, it includes the Content-Length that RFC 9110 omits.
+    """
     return Response(204, [*headers, ("Content-Length", "0")])
 
 
@@ -94,7 +100,10 @@ async def _page(call: Call, query: ListQuery) -> ObjectPage:
 
 
 def container_headers(call: Call, info: ContainerInfo) -> list[tuple[str, str]]:
-    """Statistics, policy and metadata; ACLs and secrets only for the owner."""
+    """Return the statistics, policy and metadata headers.
+
+    Only the owner receives ACLs and secrets.
+    """
     record = info.record
     headers = [
         ("X-Container-Object-Count", str(info.object_count)),
@@ -117,9 +126,10 @@ def container_headers(call: Call, info: ContainerInfo) -> list[tuple[str, str]]:
 
 
 def headers_of(call: Call) -> Mapping[bytes, bytes]:
-    """The headers that count: who may write in an account is not thereby its owner, who alone lets others in.
+    """Return the request headers, without owner-only ones unless they are permitted.
 
-    As in Swift, the request does the rest of what it asks for.
+    Write access to an account does not allow granting access to others. As in Swift, the rest of
+    the request is still applied.
     """
     if call.owner or call.shares:
         return call.headers
@@ -127,7 +137,10 @@ def headers_of(call: Call) -> Mapping[bytes, bytes]:
 
 
 def change_of(headers: Mapping[bytes, bytes]) -> dict[str, str | None]:
-    """Attribute change of a container PUT or POST; SwiftError 400 or 501."""
+    """Return the attribute change for a container PUT or POST.
+
+    Raise SwiftError 400 or 501 for invalid or unsupported headers.
+    """
     for name, message in REFUSED_HEADERS.items():
         if headers.get(name):
             raise SwiftError(501, message)
@@ -148,7 +161,7 @@ def change_of(headers: Mapping[bytes, bytes]) -> dict[str, str | None]:
 
 
 async def put(call: Call) -> Response:
-    """PUT creates (201) or updates (202); with `If-None-Match: *` it only creates."""
+    """Handle PUT: create (201) or update (202). `If-None-Match: *` allows only creation."""
     check_container(call.container)
     change = change_of(headers_of(call))
     if change:
@@ -184,7 +197,7 @@ async def put(call: Call) -> Response:
 
 
 async def post(call: Call) -> Response:
-    """POST merges metadata."""
+    """Handle POST by merging metadata."""
     change = change_of(headers_of(call))
     await _check_merged(call, change)
     await call.store.update_container(call.account, call.container, change)
@@ -193,7 +206,10 @@ async def post(call: Call) -> Response:
 
 
 async def _check_merged(call: Call, change: dict[str, str | None]) -> None:
-    """Refuse more metadata than a container may have, and a public list that it must not have. Raises NotFound."""
+    """Reject a change that exceeds metadata limits or sets a blocked public ACL.
+
+    Raise NotFound if the container is missing.
+    """
     attributes = (await call.store.get_container(call.account, call.container)).attributes
     metadata.check_merged(attributes, change)
     versioning.check(change, attributes)
@@ -204,6 +220,6 @@ async def _check_merged(call: Call, change: dict[str, str | None]) -> None:
 
 
 async def delete(call: Call) -> Response:
-    """DELETE of an empty container."""
+    """Handle DELETE of an empty container."""
     await call.store.delete_container(call.account, call.container)
     return Response(204, [HTML])

@@ -1,9 +1,8 @@
-"""Copies: `COPY` with Destination, and `PUT` with X-Copy-From.
+"""Swift copies: `COPY` with Destination, and `PUT` with X-Copy-From.
 
-A plain object is copied by naming its bytes again, without moving them. A large object is copied as the
-bytes it stands for, or with `multipart-manifest=get` as the manifest. Reading the source and writing the
-destination are authorised separately; metadata of the request wins over that of the source, and
-`X-Fresh-Metadata` forgets the source's.
+A plain object is copied by reference, without moving data. A large object is copied as its content,
+or as its manifest with `multipart-manifest=get`. The source and destination are authorised
+separately. Request metadata overrides the source's, and `X-Fresh-Metadata` discards the source's.
 """
 
 from __future__ import annotations
@@ -28,32 +27,32 @@ from store.decision import unchanged
 from store.record import BodyDigest, Draft, ObjectName, StoredObject
 
 TRIES_MAX = 5
-TAGS, CHECKSUM = "s3:tags", "s3:checksum-"  # of the other dialect
+TAGS, CHECKSUM = "s3:tags", "s3:checksum-"  # S3 attributes.
 
 
 async def copy(call: Call) -> Response:
-    """COPY of the object in the path to Destination[-Account]."""
+    """Handle COPY of the path's object to Destination[-Account]."""
     destination = call.header(b"destination")
     if not destination:
         raise SwiftError(412, "Destination header required", html=True)
-    given = call.header(b"destination-account")
-    account = check_account_header(given) if given is not None else call.account
+    account_header = call.header(b"destination-account")
+    account = check_account_header(account_header) if account_header is not None else call.account
     container, name = split_pair(destination, "Destination")
     source = call.where
-    found = await _source(call, source)
+    source_object = await _source(call, source)
     await authorise_in(call, Snapshot(call.store, ObjectName(account, container, name)), "PUT")
     call.account, call.container, call.name = account, container, name
     call.owner = call.identity is not None and owns(call.identity, account)
-    return await _copy(call, source, found)
+    return await _copy(call, source, source_object)
 
 
 async def put_copy(call: Call) -> Response:
-    """PUT of the object in the path from X-Copy-From[-Account]."""
+    """Handle PUT of the path's object from X-Copy-From[-Account]."""
     length = call.request.body.length
     if length is None or length:
         raise SwiftError(400, "Copy requests require a zero byte body")
-    given = call.header(b"x-copy-from-account")
-    account = check_account_header(given) if given is not None else call.account
+    account_header = call.header(b"x-copy-from-account")
+    account = check_account_header(account_header) if account_header is not None else call.account
     container, name = split_pair(call.header(b"x-copy-from") or "", "X-Copy-From")
     condition.refuse_put_tags(call.headers)
     source = ObjectName(account, container, name)
@@ -61,52 +60,56 @@ async def put_copy(call: Call) -> Response:
 
 
 async def _source(call: Call, where: ObjectName) -> StoredObject:
-    """The source, or the version of it that `version-id` names, if the caller may read it; it is looked at before the destination is."""
+    """Authorise and read the source, or the version that `version-id` names.
+
+    The source is checked before the destination.
+    """
     snapshot = Snapshot(call.store, where, version_of(call.params))
     await authorise_in(call, snapshot, "GET")
     return await find(call, snapshot)
 
 
-async def _copy(call: Call, where: ObjectName, found: StoredObject) -> Response:
-    """Copy what was found at a name, or what replaced it meanwhile."""
+async def _copy(call: Call, where: ObjectName, source_object: StoredObject) -> Response:
+    """Copy the source object, retrying with its replacement if it changes meanwhile."""
     for _ in range(TRIES_MAX):
         try:
-            return await _copy_found(call, where, found)
+            return await _copy_found(call, where, source_object)
         except PreconditionFailed as error:
             if error.code != "SourceChanged":
                 raise
-            found = await _source(call, where)
+            source_object = await _source(call, where)
     raise SwiftError(409, "The source keeps changing while it is copied.")
 
 
-async def _copy_found(call: Call, where: ObjectName, found: StoredObject) -> Response:
+async def _copy_found(call: Call, where: ObjectName, source_object: StoredObject) -> Response:
     check_object(call.name)
-    if LINK in found.record.attributes and call.params.get("symlink") != "get":
-        found = await symlink.resolve(call, found)
+    if LINK in source_object.record.attributes and call.params.get("symlink") != "get":
+        source_object = await symlink.resolve(call, source_object)
     manifest_only = call.params.get("multipart-manifest") == "get"
-    plan = _plan(call, found, keep_dlo=manifest_only)
+    plan = _plan(call, source_object, keep_dlo=manifest_only)
     if TAGS in plan.attributes:
-        version_id = version_of(call.params) if found.where == where else None
-        source = Snapshot(call.store, found.where, version_id, found)
+        version_id = version_of(call.params) if source_object.where == where else None
+        source = Snapshot(call.store, source_object.where, version_id, source_object)
         if not await may_copy_tags(call, source, plan.attributes[TAGS]):
             del plan.attributes[TAGS]
     if plan.expires_s and not await may_expire(call):
-        plan = plan._replace(expires_s=0)  # Inherited; an explicit expiry was already rejected.
-    if manifest_only and SLO in found.record.attributes:
-        response = await _copy_manifest(call, found, plan)
+        # This expiry was inherited from the source. An explicit one was already rejected.
+        plan = plan._replace(expires_s=0)
+    if manifest_only and SLO in source_object.record.attributes:
+        response = await _copy_manifest(call, source_object, plan)
     else:
-        response = await _copy_body(call, found, plan, manifest_only=manifest_only)
+        response = await _copy_body(call, source_object, plan, manifest_only=manifest_only)
     if response.status < 300:
-        response.headers += _copied(where, found, plan)
+        response.headers += _copied(where, source_object, plan)
     return response
 
 
-def _plan(call: Call, found: StoredObject, *, keep_dlo: bool) -> Draft:
-    """What the copy shall be, but for its etag and size."""
-    record = found.record
-    asked = metadata.object_attributes(call.headers)
+def _plan(call: Call, source_object: StoredObject, *, keep_dlo: bool) -> Draft:
+    """Return the draft of the copy, without its etag and size."""
+    record = source_object.record
+    requested = metadata.object_attributes(call.headers)
     if b"x-object-manifest" in call.headers:
-        asked[DLO] = draft.manifest_mark(call.headers[b"x-object-manifest"])
+        requested[DLO] = draft.manifest_mark(call.headers[b"x-object-manifest"])
     attributes: dict[str, str] = {}
     expires_s = draft.expiry_of(call.headers, call.now_us)
     if not call.flag(b"x-fresh-metadata"):
@@ -115,7 +118,7 @@ def _plan(call: Call, found: StoredObject, *, keep_dlo: bool) -> Draft:
             for key, value in record.attributes.items()
             if key.startswith(("meta:", "header:", TAGS))
         }
-        if not record.expired(call.now_us):  # as an older version may have
+        if not record.expired(call.now_us):  # An older version may already have expired.
             expires_s = expires_s or record.expires_s
     if LINK in record.attributes:
         links = {k: v for k, v in record.attributes.items() if k.startswith(LINK)}
@@ -125,7 +128,7 @@ def _plan(call: Call, found: StoredObject, *, keep_dlo: bool) -> Draft:
             attributes[LINK_ACCOUNT] = check_account_header(account)
     if keep_dlo and DLO in record.attributes:
         attributes[DLO] = record.attributes[DLO]
-    attributes.update(asked)
+    attributes.update(requested)
     metadata.check_totals((k[5:], v) for k, v in attributes.items() if k.startswith("meta:"))
     content_type = record.content_type
     if call.headers.get(b"content-type") or call.flag(b"x-detect-content-type"):
@@ -133,52 +136,52 @@ def _plan(call: Call, found: StoredObject, *, keep_dlo: bool) -> Draft:
     return Draft(content_type, attributes, expires_s)
 
 
-def _copied(where: ObjectName, found: StoredObject, plan: Draft) -> list[tuple[str, str]]:
+def _copied(where: ObjectName, source_object: StoredObject, plan: Draft) -> list[tuple[str, str]]:
     headers = [
         ("X-Copied-From-Account", quoted(where.account)),
         ("X-Copied-From", quoted(f"{where.container}/{where.name}")),
-        ("X-Copied-From-Last-Modified", http_date(found.record.modified_us)),
+        ("X-Copied-From-Last-Modified", http_date(source_object.record.modified_us)),
     ]
     return headers + metadata.meta_headers("object", plan.attributes)
 
 
-async def _copy_manifest(call: Call, found: StoredObject, plan: Draft) -> Response:
-    """Put the same manifest again, with all its segments looked at anew."""
-    segments = await LargeObject(call.store, found, permit=None, depth=0).segments()
-    wanted = manifest.parse(manifest.raw(segments), (call.container, call.name))
-    return await slo.store(call, wanted, plan, "")
+async def _copy_manifest(call: Call, source_object: StoredObject, plan: Draft) -> Response:
+    """Store the same manifest again, revalidating all its segments."""
+    segments = await LargeObject(call.store, source_object, permit=None, depth=0).segments()
+    requested_segments = manifest.parse(manifest.raw(segments), (call.container, call.name))
+    return await slo.store(call, requested_segments, plan, "")
 
 
 async def _copy_body(
-    call: Call, found: StoredObject, plan: Draft, *, manifest_only: bool
+    call: Call, source_object: StoredObject, plan: Draft, *, manifest_only: bool
 ) -> Response:
-    record = found.record
+    record = source_object.record
     large = None
     if not manifest_only and LINK not in record.attributes:
-        large = await open_large(call.store, found, permit=reader(call))
+        large = await open_large(call.store, source_object, permit=reader(call))
     size = record.body_size if large is None else large.size
     etags = (large.digest,) if large is not None else (record.etag,)
     if call.method == "COPY":
         status = condition.read_status(call.headers, etags, record.modified_us)
         if status is not None:
             return Response(status, [HTML])
-    span = await _span(call, found, large, size)
+    span = await _span(call, source_object, large, size)
     length = size if span is None else span[1]
     await check_quota(call, call.account, call.container, length)
     check = condition.write_check(call.headers) if call.method == "PUT" else None
     check = at_commit(call, call.where, check)
     if large is None and span is None:
-        sums = {key: one for key, one in record.attributes.items() if key.startswith(CHECKSUM)}
+        sums = {key: value for key, value in record.attributes.items() if key.startswith(CHECKSUM)}
         draft_ = plan._replace(parts=record.parts, size=record.size, etag=record.etag)
         draft_.attributes.update(sums)
-        stored = await call.store.copy_object(found, call.where, draft_, check=check)
+        stored = await call.store.copy_object(source_object, call.where, draft_, check=check)
     else:
         if length > limits.PUT_BYTES_MAX:
             raise SwiftError(413)
-        if found.where == call.where and record.versions is None:
+        if source_object.where == call.where and record.versions is None:
             check = unchanged(record, check)
         start = 0 if span is None else span[0]
-        body = _read(call, found, large, start, length)
+        body = _read(call, source_object, large, start, length)
         if large is not None:
             await large.prepare(start)
 
@@ -194,20 +197,24 @@ async def _copy_body(
 
 
 def _read(
-    call: Call, found: StoredObject, large: LargeObject | None, start: int, length: int
+    call: Call, source_object: StoredObject, large: LargeObject | None, start: int, length: int
 ) -> AsyncIterator[bytes]:
     if large is not None:
         return large.read(start, length)
-    return call.store.read(found, start, length)
+    return call.store.read(source_object, start, length)
 
 
 async def _span(
-    call: Call, found: StoredObject, large: LargeObject | None, size: int
+    call: Call, source_object: StoredObject, large: LargeObject | None, size: int
 ) -> ranges.Span | None:
-    """Part of the source that Range or part-number choose; None for all of it."""
-    if "part-number" in call.params and (large is not None or found.record.parts):
+    """Return the span that Range or part-number selects, or None for the whole source."""
+    if "part-number" in call.params and (large is not None or source_object.record.parts):
         number = large_object_get.part_number(call)
-        spans = large_object_get.spans_of(found.record) if large is None else await large.parts()
+        spans = (
+            large_object_get.spans_of(source_object.record)
+            if large is None
+            else await large.parts()
+        )
         if number is None or number > len(spans):
             raise SwiftError(416, headers=[("Content-Range", f"bytes */{size}")])
         return spans[number - 1]

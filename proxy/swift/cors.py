@@ -1,7 +1,7 @@
-"""Cross-origin requests (Fetch standard, CORS): preflights, and headers on the real answers.
+"""Swift CORS handling (Fetch standard): preflights and response headers.
 
-A container allows origins in `X-Container-Meta-Access-Control-Allow-Origin` (a list separated by spaces,
-or `*`). Strict: to an origin that is not allowed nothing is said.
+A container lists allowed origins in `X-Container-Meta-Access-Control-Allow-Origin`, separated by
+spaces, or `*`. The mode is strict, so other origins receive no CORS headers.
 """
 
 from __future__ import annotations
@@ -32,7 +32,7 @@ EXPOSED = (
 
 
 def allowed_origin(attributes: Mapping[str, str], origin: str) -> str | None:
-    """Value of Access-Control-Allow-Origin, None when the origin is not allowed."""
+    """Return the Access-Control-Allow-Origin value, or None if the origin is denied."""
     allowed = attributes.get(ALLOW_ORIGIN, "").split()
     if "*" in allowed:
         return "*"
@@ -47,7 +47,7 @@ async def _attributes(call: Call) -> Mapping[str, str]:
 
 
 async def options(call: Call, methods: Iterable[str]) -> Response:
-    """OPTIONS: what may be done here, and to a preflight whether a page may do it."""
+    """Handle OPTIONS by listing the allowed methods, and evaluate any preflight."""
     allow = ", ".join([*methods, "OPTIONS"])
     headers = [HTML, ("Allow", allow)]
     origin = call.header(b"origin")
@@ -55,17 +55,17 @@ async def options(call: Call, methods: Iterable[str]) -> Response:
         return Response(200, headers)
     attributes = await _attributes(call)
     allowed = allowed_origin(attributes, origin)
-    wanted = call.header(b"access-control-request-method")
-    if allowed is None or wanted not in allow.split(", "):
+    requested_method = call.header(b"access-control-request-method")
+    if allowed is None or requested_method not in allow.split(", "):
         return Response(401, [*headers, *unauthorized(call.account).headers])
     headers.append(("Access-Control-Allow-Origin", allowed))
     headers.append(("Access-Control-Allow-Methods", allow))
     vary = [] if allowed == "*" else ["Origin"]
     if attributes.get(MAX_AGE):
         headers.append(("Access-Control-Max-Age", attributes[MAX_AGE]))
-    asked = call.header(b"access-control-request-headers")
-    if asked:
-        headers.append(("Access-Control-Allow-Headers", asked))
+    requested_headers = call.header(b"access-control-request-headers")
+    if requested_headers:
+        headers.append(("Access-Control-Allow-Headers", requested_headers))
         vary.append("Access-Control-Request-Headers")
     if vary:
         headers.append(("Vary", ", ".join(vary)))
@@ -73,7 +73,7 @@ async def options(call: Call, methods: Iterable[str]) -> Response:
 
 
 async def decorate(call: Call, container: str, response: Response) -> None:
-    """Add what a page of an allowed origin needs to read the answer."""
+    """Add the CORS headers to a response for an allowed origin."""
     origin = call.header(b"origin")
     if origin is None or not container:
         return

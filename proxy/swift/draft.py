@@ -1,4 +1,4 @@
-"""What headers of PUT and POST ask an object to be: type, metadata, expiry, manifest marks. Pure."""
+"""Object drafts from PUT and POST headers: type, metadata, expiry and manifests. Pure."""
 
 from __future__ import annotations
 
@@ -17,11 +17,11 @@ DLO = "swift:dlo"
 SLO = "swift:slo"
 SYMLINK = "swift:symlink"
 EXPIRES_S_MAX = 9_999_999_999
-_types = mimetypes.MimeTypes()  # the built-in table, the same on every machine
+_types = mimetypes.MimeTypes()  # The built-in table, which is the same on every machine.
 
 
 def content_type_of(headers: Mapping[bytes, bytes], name: str) -> str:
-    """Content type of a new object: as given, else guessed from its name."""
+    """Return a new object's content type from its header, or guessed from its name."""
     value = headers.get(b"content-type")
     if value and not (
         b"x-detect-content-type" in headers
@@ -41,10 +41,13 @@ def _integer(value: bytes, message: str) -> int:
 
 
 def expiry_of(headers: Mapping[bytes, bytes], now_us: int) -> int:
-    """Second of expiry that X-Delete-After or X-Delete-At ask for, 0 for never.
+    """Return the expiry in seconds from X-Delete-After or X-Delete-At, or 0 if none.
 
-    X-Delete-After wins; both must be whole numbers and lie in the future (SwiftError 400). Times beyond
-    ten digits mean the last of those.
+    X-Delete-After takes precedence. Times with more than ten digits are capped at the largest
+    ten-digit value.
+
+    Raises:
+        SwiftError: 400 if the value is not an integer or not in the future.
     """
     after = headers.get(b"x-delete-after")
     now_s = now_us / 1_000_000
@@ -63,7 +66,7 @@ def expiry_of(headers: Mapping[bytes, bytes], now_us: int) -> int:
 
 
 def manifest_mark(value: bytes) -> str:
-    """X-Object-Manifest as given, once it is known to be `container/prefix`; SwiftError 400."""
+    """Return X-Object-Manifest unchanged, or raise 400 unless it is `container/prefix`."""
     text = text_of(value)
     container, slash, prefix = names.decode(text).removeprefix("/").partition("/")
     if not (container and slash and prefix) or "?" in text or "&" in text or prefix[0] == "/":
@@ -72,7 +75,7 @@ def manifest_mark(value: bytes) -> str:
 
 
 def draft_of(headers: Mapping[bytes, bytes], name: str, now_us: int) -> Draft:
-    """Draft of a plain object from the headers of its PUT."""
+    """Return the draft of a plain object from its PUT headers."""
     attributes = object_attributes(headers)
     if b"x-object-manifest" in headers:
         attributes[DLO] = manifest_mark(headers[b"x-object-manifest"])

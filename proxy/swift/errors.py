@@ -1,8 +1,8 @@
-"""Swift's form of an error: a status, a short HTML page or one line of text, and few headers.
+"""Swift error responses: a status with a short HTML page or one line of text.
 
-`SwiftError` is raised anywhere in the dialect, including in the store's `check` callbacks, and turned
-into a response at the front. Errors of the store keep their own types and are translated by
-`response_of` only. Plain status pages are built once.
+`SwiftError` may be raised anywhere in the Swift API, including the store's `check` callbacks, and
+the entry point turns it into a response. Store errors keep their own types until `response_of`
+translates them. Plain status pages are built once.
 """
 
 from __future__ import annotations
@@ -54,7 +54,10 @@ STATUS_OF_CODE = {
 
 
 class SwiftError(Refused):
-    """Ends a request with `status`; `text` is the body, or empty for the status's standard page."""
+    """An error that ends a request with `status`.
+
+    `text` is the body, or empty for the standard page of the status.
+    """
 
     def __init__(
         self, status: int, text: str = "", *, headers: Headers = (), html: bool = False
@@ -67,7 +70,7 @@ class SwiftError(Refused):
 
     @property
     def response(self) -> Response:
-        """The answer to send."""
+        """The HTTP response for this error."""
         if not self.text:
             return status_page(self.status, self.headers)
         kind = HTML if self.html else TEXT
@@ -75,29 +78,29 @@ class SwiftError(Refused):
 
 
 def title(status: int) -> str:
-    """Name of a status as Swift prints it."""
+    """Return the reason phrase that Swift uses for a status."""
     return TITLES.get(status) or REASONS.get(status, "Status")
 
 
 def status_line(status: int) -> str:
-    """`404 Not Found`, as bulk answers quote it."""
+    """Return a status line such as `404 Not Found`, as used in bulk reports."""
     return f"{status} {title(status)}"
 
 
 def explanation(status: int) -> str:
-    """Title and explanation of a status as two lines, for the body of a report."""
+    """Return a status's title and explanation as two lines, for a report body."""
     return f"{title(status)}\n{EXPLANATIONS.get(status, '')}"
 
 
 def status_page(status: int, headers: Headers = ()) -> Response:
-    """The standard page of a status."""
+    """Return the standard HTML response for a status."""
     body = f"<html><h1>{title(status)}</h1><p>{EXPLANATIONS.get(status, '')}</p></html>"
     has_type = any(name == "Content-Type" for name, _ in headers)
     return Response(status, [*headers] if has_type else [HTML, *headers], body.encode())
 
 
 def status_of(error: RingstackError) -> int:
-    """HTTP status that tells a Swift client what an error means."""
+    """Return the HTTP status that represents an error to a Swift client."""
     if isinstance(error, SwiftError):
         return error.status
     if isinstance(error, NotFound):
@@ -114,7 +117,7 @@ def status_of(error: RingstackError) -> int:
 
 
 def response_of(error: RingstackError) -> Response:
-    """Translate any error of ours into Swift's form."""
+    """Translate any RingstackError into a Swift response."""
     if isinstance(error, SwiftError):
         return error.response
     status = status_of(error)

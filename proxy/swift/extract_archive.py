@@ -1,8 +1,10 @@
-"""Unpacking an archive into objects: `PUT ?extract-archive=tar|tar.gz|tar.bz2`.
+"""Archive extraction: `PUT ?extract-archive=tar|tar.gz|tar.bz2`.
 
-The path of the request, then the name in the archive, give container and object; below an account the
-first directory names the container, which is made when it is missing. Names are decoded first and
-authorised then, entry by entry, and dots in them lead nowhere. Extended attributes become metadata.
+The request path followed by the entry's name gives the container and object. For a request to an
+account, the first directory names the container, which is created if missing.
+
+Each entry's name is decoded and then authorised, and dot segments are not resolved. Extended
+attributes become metadata.
 """
 
 from __future__ import annotations
@@ -26,7 +28,7 @@ from store.record import BodyDigest, Draft, ObjectName
 
 
 async def extract(call: Call) -> Response:
-    """Every regular file of the archive becomes an object; the answer is a report."""
+    """Store every regular file of the archive as an object, and return a report."""
     form = call.params["extract-archive"].strip(".").lower()
     if form not in tar_reader.INFLATERS:
         raise SwiftError(400, "Unsupported archive format", html=True)
@@ -50,7 +52,7 @@ async def _extract(call: Call, form: str) -> Report:
 
 
 class Unpacker:
-    """One archive on its way into the store."""
+    """Extractor of one archive into the store."""
 
     def __init__(self, call: Call, form: str) -> None:
         self._call = call
@@ -59,17 +61,21 @@ class Unpacker:
         attributes = metadata.object_attributes(call.headers)
         self._plan = Draft("", attributes, draft.expiry_of(call.headers, call.now_us))
         self._tally = BulkResult(ARCHIVE_FAILURES_MAX)
-        self._made: dict[str, bool] = {}  # containers seen, and whether they are new
+        # Maps each container seen to whether it was newly created.
+        self._made: dict[str, bool] = {}
         self._created = 0
 
     async def run(self) -> None:
-        """Store entry after entry; raises Refused("BadArchive"), BodyTruncated."""
+        """Store the entries in order.
+
+        Raise Refused("BadArchive") or BodyTruncated if the archive is invalid or incomplete.
+        """
         while not self._tally.full and (entry := await self._tar.next()) is not None:
             path = entry.name.removeprefix("./").lstrip("/")
             if self._base:
                 path = f"{self._base}/{path}"
             if "/" not in path:
-                continue  # a file outside of any container
+                continue  # Skip a file that is outside any container.
             try:
                 await self._store(entry, path)
             except RingstackError as error:
@@ -78,7 +84,7 @@ class Unpacker:
                 self._tally.fail(path, error)
 
     def report(self) -> Report:
-        """What was done."""
+        """Return the report of the extraction so far."""
         fields: dict[str, Any] = {
             "Number Files Created": self._created,
             "Response Body": "",
@@ -114,7 +120,7 @@ class Unpacker:
         self._created += 1
 
     def _draft(self, entry: tar_reader.Entry, name: str) -> Draft:
-        """Type and metadata: the file's own extended attributes win over the request's headers."""
+        """Return an entry's draft. Its extended attributes override the request headers."""
         attributes = dict(self._plan.attributes)
         content_type = draft.content_type_of(self._call.headers, name)
         for key, value in entry.attributes.items():
@@ -130,18 +136,18 @@ class Unpacker:
         return Draft(content_type, attributes, self._plan.expires_s)
 
     async def _make_container(self, container: str) -> None:
-        """Create a container that the archive needs, once."""
-        call, made = self._call, self._made
-        if container in made:
+        """Create a container for the archive if it is missing, checking each only once."""
+        call, seen_containers = self._call, self._made
+        if container in seen_containers:
             return
         try:
             await call.store.get_container(call.account, container)
-            made[container] = False
+            seen_containers[container] = False
         except NotFound:
             require_owner(call, "PUT", container)
-            if sum(made.values()) >= ARCHIVE_CONTAINERS_MAX:
+            if sum(seen_containers.values()) >= ARCHIVE_CONTAINERS_MAX:
                 raise SwiftError(
                     400, f"More than {ARCHIVE_CONTAINERS_MAX} containers to create from tar."
                 ) from None
             await call.store.create_container(call.account, container, policy=None, change={})
-            made[container] = True
+            seen_containers[container] = True

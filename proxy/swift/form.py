@@ -1,7 +1,7 @@
-"""Reading a multipart/form-data body as it arrives (RFC 7578), part by part.
+"""Streaming reader for multipart/form-data bodies (RFC 7578).
 
-Only what is needed to find the next boundary is held in memory. A body that breaks the framing, ends
-early or has an oversized part head raises Refused("BadForm").
+It buffers only enough data to find the next boundary. Broken framing, a truncated body or an
+oversized part head raises Refused("BadForm").
 """
 
 from __future__ import annotations
@@ -17,22 +17,22 @@ BOUNDARY_CHARS_MAX = 200
 
 
 class Part(NamedTuple):
-    """Head of a part: names are lower-case. `filename` is None for a plain field."""
+    """The head of a part, with lower-case names. `filename` is None for a plain field."""
 
     name: str
     filename: str | None
     headers: dict[str, str]
 
 
-def broken(why: str) -> Refused:
-    """The form cannot be read on."""
-    return Refused("BadForm", why)
+def broken(reason: str) -> Refused:
+    """Return the error for a malformed form."""
+    return Refused("BadForm", reason)
 
 
 def parameters(value: str) -> tuple[str, dict[str, str]]:
-    """Main value and parameters of `form-data; name="a"; filename="b"`."""
+    """Split a header like `form-data; name="a"` into its value and parameters."""
     main, _, rest = value.partition(";")
-    found: dict[str, str] = {}
+    params: dict[str, str] = {}
     while rest:
         name, equals, rest = rest.partition("=")
         rest = rest.lstrip()
@@ -43,12 +43,12 @@ def parameters(value: str) -> tuple[str, dict[str, str]]:
             _, _, rest = rest.partition(";")
         else:
             text, _, rest = rest.partition(";")
-        found[name.strip().lower()] = text.strip() if not text.startswith(" ") else text
-    return main.strip().lower(), found
+        params[name.strip().lower()] = text.strip() if not text.startswith(" ") else text
+    return main.strip().lower(), params
 
 
 def _quoted(text: str) -> tuple[str, str]:
-    """Content of a quoted string, and what follows. Browsers write `%22` for a quote inside."""
+    """Return a quoted string's content and the rest. Browsers escape quotes as `%22`."""
     chars: list[str] = []
     index = 1
     while index < len(text) and text[index] != '"':
@@ -60,24 +60,24 @@ def _quoted(text: str) -> tuple[str, str]:
 
 
 def boundary_of(content_type: str) -> str | None:
-    """Boundary of a multipart/form-data Content-Type, None for any other type."""
-    main, found = parameters(content_type[:TYPE_CHARS_MAX])
-    boundary = found.get("boundary", "")
+    """Return a multipart/form-data Content-Type's boundary, or None for other types."""
+    main, params = parameters(content_type[:TYPE_CHARS_MAX])
+    boundary = params.get("boundary", "")
     usable = 0 < len(boundary) <= BOUNDARY_CHARS_MAX and boundary.isascii()
     return boundary if main == "multipart/form-data" and usable else None
 
 
 class Form:
-    """The parts of a form, one after another; the body of each is read, or skipped, before the next."""
+    """Sequential reader of a form's parts. Each body is read or skipped before the next part."""
 
     def __init__(self, chunks: AsyncIterator[bytes], boundary: str) -> None:
         self._chunks = chunks
         self._mark = b"\r\n--" + boundary.encode()
         self._buffer = b"\r\n"
-        self._in_body = True  # of the preamble, which is skipped like a part
+        self._in_body = True  # The preamble is skipped like the body of a part.
 
     async def next(self) -> Part | None:
-        """Head of the next part, None after the last."""
+        """Return the head of the next part, or None after the last."""
         async for _ in self.body():
             pass
         while len(self._buffer) < 2:
@@ -95,11 +95,11 @@ class Form:
         if self._buffer.startswith(self._mark[2:]):
             self._buffer = (
                 b"\r\n" + self._buffer
-            )  # a body of no bytes, written without its line break
+            )  # An empty body may be written without its line break.
         return _part(head)
 
     async def body(self) -> AsyncIterator[bytes]:
-        """Bytes of the current part that were not read yet."""
+        """Yield the unread bytes of the current part."""
         keep = len(self._mark) - 1
         while self._in_body:
             at = self._buffer.find(self._mark)
@@ -127,5 +127,5 @@ def _part(head: bytes) -> Part:
         name, colon, value = line.partition(":")
         if colon:
             headers[name.strip().lower()] = value.strip()
-    _, found = parameters(headers.get("content-disposition", ""))
-    return Part(found.get("name", "").lower(), found.get("filename"), headers)
+    _, params = parameters(headers.get("content-disposition", ""))
+    return Part(params.get("name", "").lower(), params.get("filename"), headers)

@@ -1,9 +1,11 @@
-"""Uploads by an HTML form with a signature instead of a token (Swift API, "FormPost").
+"""HTML form uploads authorised by a signature (Swift API, "FormPost").
 
-The form carries `redirect`, `max_file_size`, `max_file_count`, `expires` and `signature`, an HMAC over them
-and the path under a temporary-URL key; then files, each stored under the path plus its name. Fields
-after the first file are not looked at. Every file is signed for anew, sizes are enforced while a file
-arrives, and what is over the limit is not stored.
+The form carries `redirect`, `max_file_size`, `max_file_count`, `expires` and `signature`. The
+signature is an HMAC of those fields and the path, under a temporary URL key. Files follow, and each
+is stored under the path plus its name.
+
+Fields after the first file are ignored. The signature is checked again for every file. Sizes are
+enforced while a file streams, and an oversized file is not stored.
 """
 
 from __future__ import annotations
@@ -32,7 +34,10 @@ FIELDS_MAX = 64
 
 
 def is_form(call: Call) -> bool:
-    """A browser's form below a container. It is judged by its signature, whatever token comes with it."""
+    """Return True for a form POST to a container.
+
+    Only its signature authorises it, and any token is ignored.
+    """
     return (
         call.method == "POST"
         and bool(call.container)
@@ -41,7 +46,7 @@ def is_form(call: Call) -> bool:
 
 
 async def serve(call: Call) -> Response:
-    """Answer a form; raises SwiftError 400, 401 in plain words."""
+    """Handle a form upload. Raise SwiftError 400 or 401 with a plain text message."""
     boundary = boundary_of(call.header(b"content-type") or "")
     if boundary is None:
         raise SwiftError(400, "FormPost: invalid starting boundary")
@@ -66,7 +71,7 @@ async def serve(call: Call) -> Response:
 
 
 async def _store_files(call: Call, boundary: str, fields: dict[str, str]) -> tuple[int, str]:
-    """Status and message of the whole form; `fields` is filled on the way."""
+    """Store the form's files, filling `fields`, and return the status and message."""
     form = Form(call.request.body.__aiter__(), boundary)
     count = 0
     status, message = 400, "no files to process"
@@ -76,7 +81,7 @@ async def _store_files(call: Call, boundary: str, fields: dict[str, str]) -> tup
             continue
         count += 1
         await _check_signature(call, fields)
-        # not before: also a form that is refused is answered with a redirect
+        # Set this only after the signature check, because a rejected form also gets a redirect.
         call.request.context[PLACE] = call.account, call.container
         if count > _number(fields, "max_file_count"):
             return 400, "max file count exceeded"
@@ -108,7 +113,7 @@ def _number(fields: Mapping[str, str], name: str) -> int:
 
 
 async def _check_signature(call: Call, fields: Mapping[str, str]) -> None:
-    """Raises SwiftError 401 unless the form is signed and in force."""
+    """Raise SwiftError 401 unless the form is validly signed and unexpired."""
     if _number(fields, "expires") < call.now_us / 1_000_000:
         raise SwiftError(401, "FormPost: Form Expired")
     try:
@@ -160,7 +165,7 @@ async def _store(call: Call, form: Form, part: Part, fields: Mapping[str, str]) 
 
 
 def _headers(part: Part, fields: Mapping[str, str]) -> dict[bytes, bytes]:
-    """Headers that a PUT of the file would carry."""
+    """Return the headers that an equivalent PUT of the file would carry."""
     headers: dict[bytes, bytes] = {}
     for name in ("content-type", "content-encoding"):
         value = fields.get(name) or part.headers.get(name)

@@ -1,6 +1,6 @@
-"""`/info`: what this server can do and how much of it (Swift's discoverability). Pure.
+"""The `/info` document of capabilities and limits (Swift's discoverability). Pure.
 
-The list is truthful: a feature stands here only when it is built, each limit is the one enforced.
+It lists only implemented features, and each limit is the one enforced.
 """
 
 from __future__ import annotations
@@ -13,7 +13,8 @@ from proxy.large_objects import DYNAMIC_SEGMENTS_MAX, LINKS_MAX
 from proxy.swift import metadata, tempurl
 from ring.policy import Policy
 
-SWIFT_VERSION = "2.35.0"  # whose API this is: clients look up by it what they can ask for
+# The Swift release whose API is implemented. Clients use it to detect features.
+SWIFT_VERSION = "2.35.0"
 BULK_DELETES_MAX = 10_000
 BULK_FAILURES_MAX = 1_000
 ARCHIVE_CONTAINERS_MAX = 10_000
@@ -23,7 +24,7 @@ MANIFEST_BYTES_MAX = 8 * limits.MIB
 
 
 def policy_entry(policy: Policy, *, default: bool) -> dict[str, Any]:
-    """How /info shows a storage policy."""
+    """Return the /info entry for a storage policy."""
     entry: dict[str, Any] = {
         "name": policy.name,
         "aliases": ", ".join((policy.name, *policy.aliases)),
@@ -34,7 +35,7 @@ def policy_entry(policy: Policy, *, default: bool) -> dict[str, Any]:
 
 
 def capabilities(policies: Sequence[Policy]) -> dict[str, Any]:
-    """The document of /info."""
+    """Return the /info document."""
     return {
         "swift": {
             "version": SWIFT_VERSION,

@@ -1,8 +1,8 @@
-"""GET and HEAD of large objects: static, dynamic, and the multipart objects of the other dialect.
+"""GET and HEAD for static and dynamic large objects and S3 multipart objects.
 
-They differ from plain objects in where the bytes come from, in a quoted etag that is not the MD5 of the
-bytes, and in `multipart-manifest=get` and `part-number`. A segment that is missing or changed is 409 before
-the first byte.
+Unlike plain objects, they have a different data source and a quoted etag that is not the MD5 of the
+data. They also support `multipart-manifest=get` and `part-number`. A missing or changed segment
+returns 409 before the first byte.
 """
 
 from __future__ import annotations
@@ -28,31 +28,31 @@ MANIFEST_TYPE = "application/json; charset=utf-8"
 Headers = list[tuple[str, str]]
 
 
-def is_assembled(found: StoredObject) -> bool:
-    """The record is no plain object."""
-    record = found.record
+def is_assembled(stored_object: StoredObject) -> bool:
+    """Return True for a static, dynamic or multipart object."""
+    record = stored_object.record
     return SLO in record.attributes or DLO in record.attributes or bool(record.parts)
 
 
-async def get(call: Call, found: StoredObject, headers: Headers) -> Response:
-    """GET or HEAD. `headers` are those of the record, the first of them its etag."""
-    record = found.record
+async def get(call: Call, stored_object: StoredObject, headers: Headers) -> Response:
+    """Handle GET or HEAD. `headers` are the record's headers, with the etag first."""
+    record = stored_object.record
     if SLO in record.attributes:
-        return await _static(call, found, headers)
+        return await _static(call, stored_object, headers)
     if record.parts:
-        return await _multipart(call, found, headers)
+        return await _multipart(call, stored_object, headers)
     if call.params.get("multipart-manifest") == "get":
-        return deliver(call, stored_source(call, found, record.content_type), headers)
-    large = await open_large(call.store, found, permit=reader(call))
+        return deliver(call, stored_source(call, stored_object, record.content_type), headers)
+    large = await open_large(call.store, stored_object, permit=reader(call))
     assert large is not None
     headers[0] = ("Etag", f'"{large.digest}"')
     return await _whole(call, large, headers, (large.digest,), one_range=True)
 
 
-def stored_source(call: Call, found: StoredObject, content_type: str) -> Source:
-    """The manifest itself."""
-    record = found.record
-    read = functools.partial(call.store.read, found)
+def stored_source(call: Call, stored_object: StoredObject, content_type: str) -> Source:
+    """Return a source for the stored manifest instead of the content."""
+    record = stored_object.record
+    read = functools.partial(call.store.read, stored_object)
     return Source(
         record.body_size, (listed_etag(record.etag),), record.modified_us, content_type, read
     )
@@ -66,7 +66,10 @@ async def _whole(
     *,
     one_range: bool = False,
 ) -> Response:
-    """Deliver the concatenated bytes. `one_range`: several ranges are answered with the whole."""
+    """Deliver the concatenated segments.
+
+    With `one_range`, a multi-range request gets the whole object.
+    """
     start = 0
     if call.method == "GET":
         specs = ranges.parse(call.header(b"range") or "")
@@ -82,19 +85,19 @@ async def _whole(
     return response
 
 
-# -- static ------------------------------------------------------------------------------------
+# -- Static large objects -------------------------------------------------------------------------
 
 
-async def _static(call: Call, found: StoredObject, headers: Headers) -> Response:
-    record = found.record
+async def _static(call: Call, stored_object: StoredObject, headers: Headers) -> Response:
+    record = stored_object.record
     headers.append(("X-Static-Large-Object", "True"))
-    large = LargeObject(call.store, found, permit=reader(call), depth=0)
+    large = LargeObject(call.store, stored_object, permit=reader(call), depth=0)
     if call.params.get("multipart-manifest") == "get":
         headers[0] = ("Etag", listed_etag(record.etag))
         if call.params.get("format") == "raw":
             body = manifest.raw(await large.segments())
-            return _document(call, found, headers, body, content_type=record.content_type)
-        return deliver(call, stored_source(call, found, MANIFEST_TYPE), headers)
+            return _document(call, stored_object, headers, body, content_type=record.content_type)
+        return deliver(call, stored_source(call, stored_object, MANIFEST_TYPE), headers)
     headers[0] = ("Etag", f'"{large.digest}"')
     headers.append(("X-Manifest-Etag", listed_etag(record.etag)))
     number = part_number(call)
@@ -104,7 +107,7 @@ async def _static(call: Call, found: StoredObject, headers: Headers) -> Response
 
 
 def _document(
-    call: Call, found: StoredObject, headers: Headers, body: bytes, *, content_type: str
+    call: Call, stored_object: StoredObject, headers: Headers, body: bytes, *, content_type: str
 ) -> Response:
     etag = hashlib.md5(body, usedforsecurity=False).hexdigest()
     headers[0] = ("Etag", etag)
@@ -112,12 +115,15 @@ def _document(
     async def read(start: int, length: int) -> AsyncIterator[bytes]:
         yield body[start : start + length]
 
-    source = Source(len(body), (etag,), found.record.modified_us, content_type, read, body)
+    source = Source(len(body), (etag,), stored_object.record.modified_us, content_type, read, body)
     return deliver(call, source, headers)
 
 
 def part_number(call: Call) -> int | None:
-    """`part-number` of the query; SwiftError 400 when it is odd or stands beside a Range."""
+    """Return the query's `part-number`, or None if absent.
+
+    Raise SwiftError 400 if it is invalid or combined with a Range.
+    """
     text = call.params.get("part-number")
     if text is None:
         return None
@@ -131,7 +137,7 @@ def part_number(call: Call) -> int | None:
 
 
 async def _span(call: Call, large: LargeObject, headers: Headers, number: int) -> Response:
-    """One segment, as 206."""
+    """Return one segment as a 206 response."""
     spans = await large.parts()
     headers.append(("X-Parts-Count", str(len(spans))))
     if number > len(spans):
@@ -151,17 +157,17 @@ async def _span(call: Call, large: LargeObject, headers: Headers, number: int) -
     return Response(206, headers, large.read(*span), length=span[1])
 
 
-# -- multipart objects -------------------------------------------------------------------------
+# -- Multipart objects ----------------------------------------------------------------------------
 
 
 def spans_of(record: ObjectRecord) -> list[tuple[int, int]]:
-    """Start and length of every part of a multipart object."""
+    """Return the start and length of every part of a multipart object."""
     sizes = [part.size for part in record.parts]
     return list(zip(itertools.accumulate(sizes, initial=0), sizes, strict=False))
 
 
 class _Parts(LargeObject):
-    """A multipart object: one body, whose parts are known by number."""
+    """An S3 multipart object: a single body with numbered parts."""
 
     async def prepare(self, start: int = 0) -> None:
         del start
@@ -173,14 +179,14 @@ class _Parts(LargeObject):
         return self._store.read(self.found, start, length)
 
 
-async def _multipart(call: Call, found: StoredObject, headers: Headers) -> Response:
-    record = found.record
+async def _multipart(call: Call, stored_object: StoredObject, headers: Headers) -> Response:
+    record = stored_object.record
     headers.append(("X-Static-Large-Object", "True"))
     if call.params.get("multipart-manifest") == "get":
-        where = quoted(found.where.name)
+        where = quoted(stored_object.where.name)
         items = [
             Segment(
-                name=f"/{quoted(found.where.container)}/{where}?part-number={part.number}",
+                name=f"/{quoted(stored_object.where.container)}/{where}?part-number={part.number}",
                 size=part.size,
                 etag=part.etag,
                 content_type=record.content_type,
@@ -188,10 +194,10 @@ async def _multipart(call: Call, found: StoredObject, headers: Headers) -> Respo
             for part in record.parts
         ]
         return _document(
-            call, found, headers, msgspec.json.encode(items), content_type=MANIFEST_TYPE
+            call, stored_object, headers, msgspec.json.encode(items), content_type=MANIFEST_TYPE
         )
     headers[0] = ("Etag", f'"{record.etag}"')
-    large = _Parts(call.store, found, permit=None, depth=0)
+    large = _Parts(call.store, stored_object, permit=None, depth=0)
     number = part_number(call)
     if number is not None:
         return await _span(call, large, headers, number)

@@ -1,6 +1,7 @@
-"""What a JSON listing says of symbolic links: `symlink_path`, and of static ones etag and size.
+"""Symbolic link fields of JSON listings: `symlink_path`, and static etag and size.
 
-A listing row does not carry it, so the record of each link is read; links are rare in a listing.
+Listing rows lack this data, so each link's record is read. That is acceptable because links are
+rare in a listing.
 """
 
 from __future__ import annotations
@@ -19,7 +20,7 @@ CONCURRENCY = 16
 
 
 async def describe(call: Call, entries: Sequence[Entry]) -> bool:
-    """Fill in the rows of links; whether there were any."""
+    """Fill in the link entries of a listing, and return True if there were any."""
     links = [entry for entry in entries if type(entry) is LinkEntry]
     for start in range(0, len(links), CONCURRENCY):
         group = links[start : start + CONCURRENCY]
@@ -29,10 +30,12 @@ async def describe(call: Call, entries: Sequence[Entry]) -> bool:
 
 async def _describe(call: Call, entry: LinkEntry) -> None:
     try:
-        found = await call.store.get_object(ObjectName(call.account, call.container, entry.name))
+        link_object = await call.store.get_object(
+            ObjectName(call.account, call.container, entry.name)
+        )
     except NotFound:
         return
-    attributes = found.record.attributes
+    attributes = link_object.record.attributes
     target = attributes.get(LINK)
     if target is None:
         return

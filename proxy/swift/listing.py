@@ -1,9 +1,10 @@
-"""Account and container listings as text, JSON or XML. Pure.
+"""Rendering of account and container listings as text, JSON or XML. Pure.
 
-A JSON listing is one list of structs encoded in C; the work per row in Python is two look-ups and one
-format, because a page of 10,000 rows is an ordinary request. Times are formatted once per second
-that occurs. An etag longer than an MD5 belongs to a large object: `<etag>-<manifest md5>`
-(static large objects) or `<etag>-<parts>` (multipart), shown as `hash` and `slo_etag`.
+Pages of 10,000 rows are common, so a JSON listing is one list of structs encoded in C. The Python
+work per row is two lookups and one format. Each distinct second is formatted only once.
+
+An etag longer than an MD5 belongs to a large object: `<etag>-<manifest md5>` (static) or
+`<etag>-<parts>` (multipart). It is shown as `hash` and `slo_etag`.
 """
 
 from __future__ import annotations
@@ -39,7 +40,7 @@ class LargeEntry(ObjectEntry, gc=False):
 
 
 class LinkEntry(ObjectEntry, gc=False, omit_defaults=True):
-    """A JSON row of a symbolic link; what it leads to is filled in from its record."""
+    """A JSON row of a symbolic link. The target fields are filled in from its record."""
 
     slo_etag: str = ""
     symlink_path: str = ""
@@ -68,25 +69,25 @@ _encoder = msgspec.json.Encoder()
 
 
 def split_etag(etag: str) -> tuple[str, str]:
-    """`hash` and `slo_etag` (unquoted, empty for others) of a record's etag."""
+    """Split an etag into `hash` and an unquoted `slo_etag` (empty for plain objects)."""
     if len(etag) == 2 * MD5_CHARS + 1:
         return etag[MD5_CHARS + 1 :], etag[:MD5_CHARS]
     return etag, etag if "-" in etag else ""
 
 
 def object_entries(rows: Sequence[ObjectRow]) -> list[Entry]:
-    """JSON rows of a container listing, in order."""
+    """Return the JSON rows of a container listing, in order."""
     entries: list[Entry] = []
     append = entries.append
-    known, stamp = -1, ""
+    cached_second, stamp = -1, ""
     for name, summary in rows:
         if summary is None:
             append(SubdirEntry(name))
             continue
         time_us = summary.modified_us
         second = time_us // 1_000_000
-        if second != known:
-            known, stamp = second, iso_second(second)
+        if second != cached_second:
+            cached_second, stamp = second, iso_second(second)
         etag = summary.etag
         if len(etag) == MD5_CHARS:
             append(
@@ -117,7 +118,7 @@ def _large_entry(name: str, summary: Summary) -> ObjectEntry:
 def container_entries(
     rows: Sequence[ContainerRow], policy_name: Callable[[int], str]
 ) -> list[Entry]:
-    """JSON rows of an account listing, in order."""
+    """Return the JSON rows of an account listing, in order."""
     return [
         SubdirEntry(name)
         if info is None
@@ -133,7 +134,7 @@ def container_entries(
 
 
 def xml_text(text: str) -> str:
-    """Text safe in an XML 1.0 element; characters that XML cannot carry become U+FFFD."""
+    """Escape text for an XML 1.0 element, replacing forbidden characters with U+FFFD."""
     if not text.isprintable():
         text = "".join(c if _in_xml(c) else "\ufffd" for c in text)
     return escape(text)
@@ -163,7 +164,7 @@ def _xml_row(entry: Entry) -> str:
 
 
 def render(kind: str, base: str, entries: Sequence[Entry], content_type: str) -> bytes:
-    """Body of a listing. `kind` is "account" or "container", `base` its name."""
+    """Render a listing body. `kind` is "account" or "container", and `base` its name."""
     if content_type == JSON:
         return _encoder.encode(entries)
     if content_type == PLAIN:

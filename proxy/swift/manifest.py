@@ -1,7 +1,7 @@
-"""Static manifests as clients send and see them (`multipart-manifest=put` and `get&format=raw`). Pure.
+"""The client format of SLO manifests (`multipart-manifest=put`, `get&format=raw`). Pure.
 
-Input is a JSON list; an item is {"path", "etag"?, "size_bytes"?, "range"?} or {"data": base64}. Every item
-that is wrong is named in one 400 answer, `Index N: why`.
+The input is a JSON list. An item is {"path", "etag"?, "size_bytes"?, "range"?} or {"data": base64}.
+All invalid items are reported in one 400 response, as `Index N: reason`.
 """
 
 from __future__ import annotations
@@ -24,7 +24,10 @@ DATA_KEYS = frozenset({"data"})
 
 
 class ManifestItem(NamedTuple):
-    """A checked item: `path` as container and object, or `data`; `span` as asked for, or None."""
+    """A validated manifest item: a `path` split into container and name, or `data`.
+
+    `span` is the requested range, or None.
+    """
 
     path: str
     container: str
@@ -36,36 +39,40 @@ class ManifestItem(NamedTuple):
 
 
 class BadItemError(ValueError):
-    """What is wrong with one item, for the client."""
+    """Error for one invalid item, with a message for the client."""
 
 
-def parse(body: bytes, own: tuple[str, str]) -> list[ManifestItem]:
-    """Items of a manifest PUT to container and object `own`; raises SwiftError 400 or 413."""
+def parse(body: bytes, manifest_location: tuple[str, str]) -> list[ManifestItem]:
+    """Parse the manifest being stored at the given (container, object).
+
+    Raises:
+        SwiftError: 400 for an invalid manifest, or 413 for too many segments.
+    """
     try:
         items = msgspec.json.decode(body)
     except (msgspec.DecodeError, UnicodeDecodeError, RecursionError):
         raise SwiftError(400, "Manifest must be valid JSON.\n") from None
     if not isinstance(items, list):
         raise SwiftError(400, "Manifest must be a list.\n")
-    wanted: list[ManifestItem] = []
+    parsed_items: list[ManifestItem] = []
     problems: list[str] = []
     for index, item in enumerate(items):
         try:
-            wanted.append(_item(item, own, last=index == len(items) - 1))
+            parsed_items.append(_item(item, manifest_location, last=index == len(items) - 1))
         except BadItemError as error:
             problems.append(f"Index {index}: {error}\n")
-    if items and not problems and not any(item.path for item in wanted):
+    if items and not problems and not any(item.path for item in parsed_items):
         problems.append("Inline data segments require at least one object-backed segment.\n")
     if problems:
         raise SwiftError(400, "".join(problems))
-    if sum(1 for item in wanted if item.path) > MANIFEST_SEGMENTS_MAX:
+    if sum(1 for item in parsed_items if item.path) > MANIFEST_SEGMENTS_MAX:
         raise SwiftError(
             413, f"Number of object-backed segments must be <= {MANIFEST_SEGMENTS_MAX}"
         )
-    return wanted
+    return parsed_items
 
 
-def _item(item: Any, own: tuple[str, str], *, last: bool) -> ManifestItem:
+def _item(item: Any, manifest_location: tuple[str, str], *, last: bool) -> ManifestItem:
     if not isinstance(item, dict):
         raise BadItemError("not a JSON object")
     if "data" in item:
@@ -94,7 +101,7 @@ def _item(item: Any, own: tuple[str, str], *, last: bool) -> ManifestItem:
     if "\0" in path:
         raise BadItemError("path contains NULL")
     size = _size(item.get("size_bytes"), last=last)
-    if (container, name) == own:
+    if (container, name) == manifest_location:
         raise BadItemError("manifest must not include itself as a segment")
     span = _span(item.get("range"), size)
     tag = plain_etag(etag) if etag is not None else None
@@ -137,7 +144,7 @@ def _span(value: Any, size: int | None) -> ranges.Spec | None:
 
 
 def raw(segments: Sequence[Segment]) -> bytes:
-    """The manifest in the form in which a client would PUT it."""
+    """Encode a manifest in the format that a client would PUT."""
     items: list[dict[str, Any]] = []
     for segment in segments:
         if segment.data:

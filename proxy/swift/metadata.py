@@ -1,8 +1,8 @@
-"""Metadata headers: limits, what is kept as attributes, and how attributes become headers. Pure.
+"""Swift metadata headers: limits, and conversion to and from attributes. Pure.
 
-Object metadata is replaced as a whole (object PUT and POST); account and container metadata is
-merged, where an empty value or `X-Remove-...` removes an item. Limits are Swift's: names of 128
-bytes, values of 256, 90 items, 4096 bytes together.
+Object PUT and POST replace all of an object's metadata. Account and container metadata is merged,
+and an empty value or `X-Remove-...` removes an item. The limits are Swift's: 128 bytes per name,
+256 per value, 90 items and 4096 bytes in total.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ META_COUNT_MAX = 90
 META_TOTAL_BYTES_MAX = 4096
 HEADER_VALUE_BYTES_MAX = 8192
 
-# Kept with an object as attributes "header:<name>" and sent back as they came.
+# Stored as object attributes "header:<name>" and returned unchanged.
 KEPT_HEADERS: dict[bytes, str] = {
     b"content-disposition": "header:content-disposition",
     b"content-encoding": "header:content-encoding",
@@ -40,7 +40,7 @@ Attributes = dict[str, str]
 
 
 def text_of(value: bytes) -> str:
-    """Header value as text; SwiftError 400 unless it is UTF-8 without control characters."""
+    """Decode a header value. Raise SwiftError 400 unless it is UTF-8 without control characters."""
     try:
         text = value.decode()
     except UnicodeDecodeError:
@@ -51,13 +51,16 @@ def text_of(value: bytes) -> str:
 
 
 def check_token(name: str) -> None:
-    """A name that did not come as a header must still be able to leave as one (RFC 9110 token)."""
+    """Raise 400 unless a metadata name is a valid header name (RFC 9110 token).
+
+    This matters for names that did not arrive as headers.
+    """
     if name and not is_header_name(name):
         raise SwiftError(400, "Metadata name is no header name")
 
 
 def check_item(kind: str, name: str, value: bytes) -> None:
-    """Limits of one item."""
+    """Raise SwiftError 400 if one metadata item violates the limits."""
     if not name:
         raise SwiftError(400, "Metadata name cannot be empty")
     if len(name) > META_NAME_BYTES_MAX:
@@ -69,7 +72,7 @@ def check_item(kind: str, name: str, value: bytes) -> None:
 
 
 def check_totals(items: Iterable[tuple[str, str]]) -> None:
-    """Limits of all items together; names come without their prefix."""
+    """Raise 400 if the items exceed the total limits. Names must have no prefix."""
     count = total = 0
     for name, value in items:
         count += 1
@@ -81,7 +84,7 @@ def check_totals(items: Iterable[tuple[str, str]]) -> None:
 
 
 def object_attributes(headers: Mapping[bytes, bytes]) -> Attributes:
-    """Attributes that the headers of an object PUT, POST or COPY ask for."""
+    """Return the attributes set by the headers of an object PUT, POST or COPY."""
     attributes: Attributes = {}
     count = total = 0
     for name, value in headers.items():
@@ -103,7 +106,10 @@ def object_attributes(headers: Mapping[bytes, bytes]) -> Attributes:
 
 
 def merge_change(kind: str, headers: Mapping[bytes, bytes]) -> dict[str, str | None]:
-    """Change of account or container metadata that headers ask for; None removes an item."""
+    """Return the account or container metadata change in the headers.
+
+    A value of None removes an item.
+    """
     prefix = PREFIX_OF_KIND[kind]
     removal = prefix.replace(b"x-", b"x-remove-", 1)
     change: dict[str, str | None] = {}
@@ -123,9 +129,9 @@ def merge_change(kind: str, headers: Mapping[bytes, bytes]) -> dict[str, str | N
     return change
 
 
-def check_merged(known: Mapping[str, str], change: Mapping[str, str | None]) -> None:
-    """Refuse a change after which the metadata of an account or container is over its limits."""
-    after = {key: value for key, value in known.items() if key.startswith("meta:")}
+def check_merged(current: Mapping[str, str], change: Mapping[str, str | None]) -> None:
+    """Reject a change that would take account or container metadata over its limits."""
+    after = {key: value for key, value in current.items() if key.startswith("meta:")}
     for key, value in change.items():
         if not key.startswith("meta:"):
             continue
@@ -138,7 +144,7 @@ def check_merged(known: Mapping[str, str], change: Mapping[str, str | None]) -> 
 
 @functools.lru_cache(maxsize=4096)
 def header_name(kind: str, key: str) -> str:
-    """`X-Object-Meta-Some-Name` of an attribute key `meta:some-name`."""
+    """Convert a key such as `meta:some-name` to `X-Object-Meta-Some-Name`."""
     return f"X-{kind.title()}-Meta-{key[5:].title()}"
 
 
@@ -148,7 +154,7 @@ def _kept_name(key: str) -> str:
 
 
 def object_headers(attributes: Mapping[str, str]) -> list[tuple[str, str]]:
-    """Response headers of an object's user metadata and kept headers."""
+    """Return the response headers for an object's user metadata and stored headers."""
     headers: list[tuple[str, str]] = []
     for key, value in attributes.items():
         if key.startswith("meta:"):
@@ -159,7 +165,7 @@ def object_headers(attributes: Mapping[str, str]) -> list[tuple[str, str]]:
 
 
 def meta_headers(kind: str, attributes: Mapping[str, str]) -> list[tuple[str, str]]:
-    """Response headers of account or container metadata."""
+    """Return the response headers for account or container metadata."""
     return [
         (header_name(kind, key), value)
         for key, value in attributes.items()

@@ -1,7 +1,7 @@
-"""Splitting a Swift path into account, container and object, and the limits of names. Pure.
+"""Parsing of Swift paths into account, container and object, and name limits. Pure.
 
-The path is percent-decoded as a whole and then split, as the API has always done, so `%2F` separates
-like `/`. Names are opaque UTF-8: `..`, `//` and trailing slashes of objects mean nothing special.
+As in Swift, the whole path is percent-decoded before it is split, so `%2F` separates like `/`.
+Names are opaque UTF-8: `..`, `//` and trailing slashes in object names have no special meaning.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ VERSIONS = ("v1", "v1.0")
 
 
 class Target(NamedTuple):
-    """What a path names; `container` and `name` are empty when the path ends before them."""
+    """The resource that a path names. `container` and `name` are empty if absent."""
 
     account: str
     container: str
@@ -25,7 +25,7 @@ class Target(NamedTuple):
 
 
 def decode(text: str) -> str:
-    """Percent-decode to UTF-8 text; raises SwiftError 412 on bad UTF-8 or NUL."""
+    """Percent-decode a string. Raise SwiftError 412 for invalid UTF-8 or NUL."""
     if "%" not in text:
         if "\0" in text:
             raise SwiftError(412, BAD_NAME)
@@ -40,7 +40,7 @@ def decode(text: str) -> str:
 
 
 def parse_path(path: str) -> Target:
-    """Target of `/v1/account[/container[/object]]`; raises SwiftError 404 or 412."""
+    """Parse `/v1/account[/container[/object]]`, or raise SwiftError 404 or 412."""
     parts = decode(path).split("/", 4)
     if len(parts) < 2 or parts[1] not in VERSIONS:
         raise SwiftError(404)
@@ -55,17 +55,17 @@ def parse_path(path: str) -> Target:
 
 
 def quoted(name: str) -> str:
-    """Percent-encoded form of a path or name for a header or a body; `/` stays, as do bad bytes."""
+    """Percent-encode a path or name, preserving `/` and any undecodable bytes."""
     return quote(name, errors="surrogateescape")
 
 
 def is_name(text: str) -> bool:
-    """Text decoded with `surrogateescape` is UTF-8 without NUL."""
+    """Return True if text decoded with `surrogateescape` was UTF-8 without NUL."""
     return "\0" not in text and not any("\ud800" <= char <= "\udfff" for char in text)
 
 
 def check_container(container: str) -> None:
-    """Refuse a container name that cannot be created (Swift: at most 256 bytes, no slash)."""
+    """Reject a container name longer than Swift's limit of 256 bytes."""
     size = len(container.encode())
     if size > limits.CONTAINER_NAME_BYTES_MAX:
         raise SwiftError(
@@ -76,7 +76,7 @@ def check_container(container: str) -> None:
 
 
 def check_object(name: str) -> None:
-    """Refuse an object name that cannot be created (Swift: at most 1024 bytes)."""
+    """Reject an object name longer than Swift's limit of 1024 bytes."""
     if len(name) * 4 <= limits.OBJECT_NAME_BYTES_MAX:
         return
     size = len(name.encode())
@@ -87,9 +87,9 @@ def check_object(name: str) -> None:
 
 
 def split_pair(value: str, header: str) -> tuple[str, str]:
-    """Container and object of a header such as `Destination`; raises SwiftError 412.
+    """Split a header such as `Destination` into container and object.
 
-    The value is percent-encoded `[/]container/object`.
+    The value must be percent-encoded `[/]container/object`. Otherwise, raise SwiftError 412.
     """
     container, slash, name = decode(value.removeprefix("/")).partition("/")
     if not (container and slash and name):
@@ -100,7 +100,10 @@ def split_pair(value: str, header: str) -> tuple[str, str]:
 
 
 def check_account_header(value: str) -> str:
-    """Account named by `Destination-Account` or `X-Copy-From-Account`; raises SwiftError 412."""
+    """Return the account in `Destination-Account` or `X-Copy-From-Account`.
+
+    Raise SwiftError 412 if it is invalid.
+    """
     account = decode(value)
     if not account:
         raise SwiftError(412, "Account name cannot be empty", html=True)

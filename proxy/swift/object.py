@@ -1,8 +1,8 @@
-"""Objects: PUT, GET, HEAD, POST and DELETE of one name.
+"""Swift object operations: PUT, GET, HEAD, POST and DELETE.
 
-PUT streams the body to the store and learns its MD5 there; GET streams verified bytes back. POST replaces
-the user metadata and keeps what is not in it (content type, static manifest). Copies, large objects and
-symbolic links have files of their own.
+PUT streams the body to the store, which computes its MD5, and GET streams verified bytes back. POST
+replaces the user metadata and preserves the rest (content type, static manifest). Copies, large
+objects and symbolic links have their own modules.
 """
 
 from __future__ import annotations
@@ -43,11 +43,11 @@ MANIFEST_IS_FIXED = (
     "changes the content of a stored version. Repeat the current value, or PUT a new version."
 )
 
-# -- headers -----------------------------------------------------------------------------------
+# -- Headers --------------------------------------------------------------------------------------
 
 
 def plain_headers(record: ObjectRecord, etag: str) -> list[tuple[str, str]]:
-    """Headers of GET and HEAD, without Content-Type and Content-Length."""
+    """Return the GET and HEAD headers, without Content-Type and Content-Length."""
     modified_us = record.modified_us
     headers = [
         ("Etag", etag),
@@ -65,59 +65,65 @@ def plain_headers(record: ObjectRecord, etag: str) -> list[tuple[str, str]]:
     return headers
 
 
-def created(found: StoredObject, etag: str) -> Response:
-    """201 of a PUT."""
-    modified = http_date(found.record.modified_us)
+def created(written: StoredObject, etag: str) -> Response:
+    """Return the 201 response for a PUT."""
+    modified = http_date(written.record.modified_us)
     headers = [HTML, ("Etag", etag), ("Last-Modified", modified)]
-    return Response(201, headers + versioning.headers_of(found.record))
+    return Response(201, headers + versioning.headers_of(written.record))
 
 
 # -- GET and HEAD ------------------------------------------------------------------------------
 
 
 async def get(call: Call) -> Response:
-    """GET and HEAD."""
+    """Handle GET and HEAD."""
     if call.params:
-        found = await version.find(call, call.snapshot(versioning.version_of(call.params)))
+        stored_object = await version.find(call, call.snapshot(versioning.version_of(call.params)))
     else:
-        found = await call.snapshot().read()
-    record = found.record
+        stored_object = await call.snapshot().read()
+    record = stored_object.record
     attributes = record.attributes
     of_version = versioning.headers_of(record, call.settings)
     if record.parts or (attributes and any(key.startswith("swift:") for key in attributes)):
-        return await _get_special(call, found, of_version)
+        return await _get_special(call, stored_object, of_version)
     headers = plain_headers(record, record.etag) + of_version
-    return deliver(call, plain_source(call, found), headers)
+    return deliver(call, plain_source(call, stored_object), headers)
 
 
-async def _get_special(call: Call, found: StoredObject, extra: list[tuple[str, str]]) -> Response:
-    """Symbolic links, large objects, and what the other dialect made of parts. `extra`: headers that all of them have."""
-    if LINK in found.record.attributes:
+async def _get_special(
+    call: Call, stored_object: StoredObject, extra: list[tuple[str, str]]
+) -> Response:
+    """Serve a symbolic link, large object or S3 multipart object.
+
+    `extra` holds the headers common to all of them.
+    """
+    if LINK in stored_object.record.attributes:
         if call.params.get("symlink") == "get":
-            extra += symlink.link_headers(found.record.attributes)
+            extra += symlink.link_headers(stored_object.record.attributes)
         else:
-            found = await symlink.resolve(call, found)
-            extra.append(("Content-Location", symlink.location_of(found.where)))
-    record = found.record
+            stored_object = await symlink.resolve(call, stored_object)
+            extra.append(("Content-Location", symlink.location_of(stored_object.where)))
+    record = stored_object.record
     headers = plain_headers(record, listed_etag(record.etag)) + extra
-    if large_object_get.is_assembled(found):
-        return await large_object_get.get(call, found, headers)
-    return deliver(call, plain_source(call, found), headers)
+    if large_object_get.is_assembled(stored_object):
+        return await large_object_get.get(call, stored_object, headers)
+    return deliver(call, plain_source(call, stored_object), headers)
 
 
-def plain_source(call: Call, found: StoredObject) -> Source:
-    """The stored body itself."""
-    record = found.record
+def plain_source(call: Call, stored_object: StoredObject) -> Source:
+    """Return a source for an object's stored body."""
+    record = stored_object.record
     size = record.body_size
-    is_at_hand = len(found.inline) == size <= WHOLE_BYTES_MAX  # not without a key that it needs
-    whole = found.inline if is_at_hand and not record.manifest else None
+    # This is False if a required decryption key is missing.
+    is_at_hand = len(stored_object.inline) == size <= WHOLE_BYTES_MAX
+    inline_body = stored_object.inline if is_at_hand and not record.manifest else None
     return Source(
         size,
         (listed_etag(record.etag),),
         record.modified_us,
         record.content_type,
-        functools.partial(call.store.read, found),
-        whole,
+        functools.partial(call.store.read, stored_object),
+        inline_body,
     )
 
 
@@ -125,7 +131,7 @@ def plain_source(call: Call, found: StoredObject) -> Source:
 
 
 async def put(call: Call) -> Response:
-    """PUT: of a body, a copy, a manifest or a link."""
+    """Handle PUT of a body, copy, manifest or link."""
     headers = call.headers
     if b"x-copy-from" in headers:
         return await copy.put_copy(call)
@@ -141,31 +147,31 @@ async def put(call: Call) -> Response:
     if length is not None and length > limits.PUT_BYTES_MAX:
         raise SwiftError(413, "Your request is too large.")
     check_object(call.name)
-    wanted = draft.draft_of(headers, call.name, call.now_us)
+    object_draft = draft.draft_of(headers, call.name, call.now_us)
     etag = headers.get(b"etag")
     expected = condition.plain_etag(etag.decode("latin-1")).lower() if etag else ""
 
     def finish(digest: BodyDigest) -> Draft:
         if expected and digest.md5 != expected:
             raise SwiftError(422)
-        return wanted
+        return object_draft
 
     left = await check_quota(call, call.account, call.container, length)
     if length is not None:
         body = call.request.body.__aiter__()
     else:
         body = limited(call, limits.PUT_BYTES_MAX if left is None else left)
-    found = await call.store.put_object(
+    written = await call.store.put_object(
         call.where,
         body,
         finish,
         check=at_commit(call, call.where, condition.write_check(headers)),
     )
-    return created(found, found.record.etag)
+    return created(written, written.record.etag)
 
 
 async def limited(call: Call, left: int) -> AsyncIterator[bytes]:
-    """A chunked body, refused when it grows past `left` bytes."""
+    """Yield a chunked body, and raise 413 if it exceeds `left` bytes."""
     body = call.request.body
     while chunk := await body.read():
         left -= len(chunk)
@@ -178,7 +184,7 @@ async def limited(call: Call, left: int) -> AsyncIterator[bytes]:
 
 
 async def post(call: Call) -> Response:
-    """POST replaces the metadata and answers 202."""
+    """Handle POST by replacing the metadata, and return 202."""
     headers = call.headers
     if call.params.get(versioning.PARAMETER):
         raise SwiftError(400, "POST to a specific version is not allowed")
@@ -201,32 +207,33 @@ async def post(call: Call) -> Response:
         is_rejected_below = LOCKING in call.settings and draft.DLO in attributes
         if is_version and changes_content and not is_rejected_below:
             raise SwiftError(409, MANIFEST_IS_FIXED)
-        kept = {key: value for key, value in record.attributes.items() if keeps(key)}
+        preserved = {key: value for key, value in record.attributes.items() if keeps(key)}
         return Draft(
             content_type or record.content_type,
-            {**attributes, **kept},
+            {**attributes, **preserved},
             expires_s,
             etag=record.etag,
             size=record.size,
             parts=record.parts,
         )
 
-    found = await call.store.update_object(call.where, change, unless_locked=True)
-    if LINK in found.record.attributes:
-        raise symlink.redirect(call, found.record.attributes)
+    updated = await call.store.update_object(call.where, change, unless_locked=True)
+    if LINK in updated.record.attributes:
+        raise symlink.redirect(call, updated.record.attributes)
     return Response(202, [HTML], b"<html><h1>Accepted</h1></html>")
 
 
 def keeps(key: str) -> bool:
-    """Attributes that a POST cannot touch: what makes a static manifest, what locks the object, and the other dialect's.
+    """Return True for an attribute that a POST must preserve.
 
-    So neither its owner nor its access control list, tags and retention change.
+    These are the static manifest, object lock and S3 attributes. A POST therefore never changes the
+    owner, ACL, tags or retention.
     """
     return key.startswith(("s3:", "lock:")) or (key.startswith("swift:") and key != draft.DLO)
 
 
 async def delete(call: Call) -> Response:
-    """DELETE; deleting a name that is not there is 404."""
+    """Handle DELETE. A missing object returns 404."""
     if call.params.get("multipart-manifest") == "delete":
         return await bulk.delete_large(call)
     check = at_commit(call, call.where, delete_check(call.headers))
@@ -242,7 +249,10 @@ async def delete(call: Call) -> Response:
 
 
 def delete_check(headers: Mapping[bytes, bytes]) -> Check | None:
-    """The condition of a DELETE; with X-If-Delete-At the object must expire at that very second."""
+    """Return the condition of a DELETE.
+
+    With X-If-Delete-At, the object must expire at exactly that second.
+    """
     check = condition.write_check(headers)
     value = headers.get(b"x-if-delete-at")
     if value is None:

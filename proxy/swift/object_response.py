@@ -1,7 +1,7 @@
-"""Turning an object's bytes into a response: conditions, ranges, multipart/byteranges.
+"""Object responses: conditions, ranges and multipart/byteranges.
 
-The bytes come from a `Source`, so that plain objects, large objects and manifests share one path.
-A small object is answered from memory without a generator.
+The bytes come from a `Source`, so plain objects, large objects and manifests share one code path. A
+small object is served from memory without a generator.
 """
 
 from __future__ import annotations
@@ -14,14 +14,15 @@ from proxy.swift import condition, ranges
 from proxy.swift.call import Call
 from proxy.swift.errors import HTML, SwiftError
 
-WHOLE_BYTES_MAX = 64 * 1024  # bodies in memory up to this are sent with the head in one write
+# In-memory bodies up to this size are sent with the head in one write.
+WHOLE_BYTES_MAX = 64 * 1024
 
 
 class Source(NamedTuple):
-    """What a GET delivers: `whole` is the body when it is at hand, else `read(start, length)`."""
+    """The content of a GET: `whole` if in memory, otherwise `read(start, length)`."""
 
     size: int
-    etags: tuple[str, ...]  # the tag to show first, then others by which it is known
+    etags: tuple[str, ...]  # The primary tag, followed by any alternative tags.
     modified_us: int
     content_type: str
     read: Callable[[int, int], AsyncIterator[bytes]]
@@ -29,7 +30,10 @@ class Source(NamedTuple):
 
 
 def deliver(call: Call, source: Source, headers: list[tuple[str, str]]) -> Response:
-    """Answer GET or HEAD. `headers` holds everything but Content-Type and Content-Length."""
+    """Build a GET or HEAD response.
+
+    `headers` must hold all headers except Content-Type and Content-Length.
+    """
     if condition.has_conditions(call.headers):
         status = condition.read_status(call.headers, source.etags, source.modified_us)
         if status is not None:
@@ -60,8 +64,8 @@ def _ranged(
     size = source.size
     spans = ranges.satisfiable(specs, size)
     if not spans:
-        kept = [(n, v) for n, v in headers if n in {"Etag", "Last-Modified", "X-Timestamp"}]
-        extra = [*kept, ("Accept-Ranges", "bytes"), ("Content-Range", f"bytes */{size}")]
+        validators = [(n, v) for n, v in headers if n in {"Etag", "Last-Modified", "X-Timestamp"}]
+        extra = [*validators, ("Accept-Ranges", "bytes"), ("Content-Range", f"bytes */{size}")]
         raise SwiftError(416, headers=extra)
     if size == 0:
         headers.append(("Content-Type", source.content_type))

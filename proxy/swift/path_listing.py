@@ -1,7 +1,7 @@
-"""Listings with `path=`: the names directly under a pseudo-directory (Swift API, deprecated but kept).
+"""Listings of a pseudo-directory with `path=` (deprecated in the Swift API).
 
-Unlike `delimiter`, `path` shows no common prefixes, only objects, among them those that stand for a
-directory itself (a name that ends right after the next slash).
+Unlike `delimiter`, `path` lists only objects and no common prefixes. That includes directory
+markers, whose names end right after the next slash.
 """
 
 from __future__ import annotations
@@ -13,19 +13,19 @@ from store.record import ListQuery, ObjectName, ObjectRow, Summary
 
 
 async def list_path(call: Call, path: str, query: ListQuery) -> list[ObjectRow]:
-    """Rows of a `path=` listing, at most `query.limit`."""
+    """Return at most `query.limit` rows of a `path=` listing."""
     prefix = prefix_of(path)
-    asked = query._replace(prefix=prefix, delimiter=SLASH)
+    page_query = query._replace(prefix=prefix, delimiter=SLASH)
     rows: list[ObjectRow] = []
     while len(rows) < query.limit:
-        page = await call.store.list_objects(call.account, call.container, asked)
+        page = await call.store.list_objects(call.account, call.container, page_query)
         for row in page.rows:
-            shown = row if row.summary is not None else await _directory(call, row.name)
-            if shown is not None and shown.name != prefix and len(rows) < query.limit:
-                rows.append(shown)
+            entry = row if row.summary is not None else await _directory(call, row.name)
+            if entry is not None and entry.name != prefix and len(rows) < query.limit:
+                rows.append(entry)
         if not page.truncated or not page.rows:
             break
-        asked = asked._replace(marker=page.rows[-1].name)
+        page_query = page_query._replace(marker=page.rows[-1].name)
     return rows
 
 

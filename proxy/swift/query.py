@@ -1,4 +1,4 @@
-"""Query strings of the Swift API: parameters, truth values and listing queries. Pure."""
+"""Swift query strings: parameters, boolean values and listing queries. Pure."""
 
 from __future__ import annotations
 
@@ -22,7 +22,10 @@ def _decode(text: str) -> str:
 
 
 def parse_query(query: str) -> Mapping[str, str]:
-    """Parameters by name, the last of a repeated one; raises SwiftError 400 on bad UTF-8."""
+    """Parse a query into a mapping, keeping the last of repeated names.
+
+    Raise SwiftError 400 for a value with invalid UTF-8.
+    """
     if not query:
         return EMPTY
     params: dict[str, str] = {}
@@ -42,12 +45,15 @@ def parse_query(query: str) -> Mapping[str, str]:
 
 
 def is_true(value: str | None) -> bool:
-    """Swift's idea of a true value: true, 1, yes, on, t, y in any case."""
+    """Return True for Swift's true values: true, 1, yes, on, t or y, in any case."""
     return value is not None and value.lower() in TRUE
 
 
 def listing_limit(params: Mapping[str, str]) -> int:
-    """`limit` of a listing; SwiftError 412 beyond the maximum, the maximum when absent or odd."""
+    """Return a listing's `limit`, or the maximum if it is absent or invalid.
+
+    Raise SwiftError 412 if it exceeds the maximum.
+    """
     text = params.get("limit", "")
     if not (text.isascii() and text.isdigit()):
         return limits.LISTING_LIMIT_MAX
@@ -57,12 +63,12 @@ def listing_limit(params: Mapping[str, str]) -> int:
 
 
 def prefix_of(path: str) -> str:
-    """What the names begin with that `path=` lists."""
+    """Return the name prefix for a `path=` listing."""
     return path.rstrip(SLASH) + SLASH if path else ""
 
 
 def list_query(params: Mapping[str, str]) -> ListQuery:
-    """The listing that GET on an account or container asks for."""
+    """Return the listing query for a GET of an account or container."""
     if not params:
         return ListQuery(limit=limits.LISTING_LIMIT_MAX)
     return ListQuery(

@@ -1,7 +1,8 @@
-"""Quotas of containers and accounts, as Swift's headers set and tell them; `proxy.quota` applies them.
+"""The Swift headers for container and account quotas, which `proxy.quota` enforces.
 
-Containers: X-Container-Meta-Quota-Bytes and -Count. Accounts, set by administrators only:
-X-Account-Quota-Bytes and -Count, each also `-Policy-<name>`, and the older X-Account-Meta-Quota-Bytes.
+Containers use X-Container-Meta-Quota-Bytes and -Count. Accounts use X-Account-Quota-Bytes and
+-Count, each optionally with `-Policy-<name>`, and the older X-Account-Meta-Quota-Bytes. Only
+administrators set account quotas.
 """
 
 from __future__ import annotations
@@ -14,9 +15,13 @@ from proxy.swift.errors import SwiftError
 
 
 async def check_quota(call: Call, account: str, container: str, size: int | None) -> int | None:
-    """Bytes that may still be stored, None when no quota limits them.
+    """Return the bytes that may still be stored, or None if no quota limits them.
 
-    `size` of the new object in bytes, None when unknown. Raises SwiftError 413, NotFound.
+    `size` is the new object's size in bytes, or None if unknown.
+
+    Raises:
+        SwiftError: 413 if a quota is exceeded.
+        NotFound: The container is missing.
     """
     try:
         return await call.site.quotas.room(account, container, size, now_us=call.now_us)
@@ -24,11 +29,11 @@ async def check_quota(call: Call, account: str, container: str, size: int | None
         raise SwiftError(413, error.message, html=True) from None
 
 
-# -- setting -----------------------------------------------------------------------------------
+# -- Setting quotas -------------------------------------------------------------------------------
 
 
 def account_change(call: Call) -> dict[str, str | None]:
-    """Quotas that the headers of an account POST set or remove; SwiftError 400 or 403."""
+    """Return the quota change in an account POST, or raise SwiftError 400 or 403."""
     change: dict[str, str | None] = {}
     for name, value in call.headers.items():
         for prefix, removal in ((b"x-account-quota-", False), (b"x-remove-account-quota-", True)):
@@ -44,17 +49,17 @@ def account_change(call: Call) -> dict[str, str | None]:
 
 
 def require_setter(call: Call) -> None:
-    """Quotas of an account are set by an administrator, and never by its own users."""
+    """Raise 403 unless the caller is an administrator from another account."""
     identity = call.identity
     if identity is None or not identity.admin or identity.account == call.account:
         raise SwiftError(403)
 
 
 def _is_key(site: SwiftContext, key: str) -> bool:
-    base, found, policy = key.partition(POLICY)
+    base, separator, policy = key.partition(POLICY)
     if base not in {BYTES, COUNT}:
         return False
-    if not found:
+    if not separator:
         return True
     names = {name.lower() for p in site.store.policies for name in (p.name, *p.aliases)}
     if policy not in names:
@@ -63,7 +68,7 @@ def _is_key(site: SwiftContext, key: str) -> bool:
 
 
 def number(value: bytes, message: str = "Invalid bytes quota.") -> str:
-    """A quota as text: empty for none, else a whole number; SwiftError 400."""
+    """Return a quota as digits, or "" for none. Raise SwiftError 400 if invalid."""
     text = value.decode("latin-1").strip()
     if text and not (text.isascii() and text.isdigit() and len(text) < 20):
         raise SwiftError(400, message, html=True)
@@ -71,7 +76,7 @@ def number(value: bytes, message: str = "Invalid bytes quota.") -> str:
 
 
 def account_headers(attributes: Mapping[str, str]) -> list[tuple[str, str]]:
-    """Quotas of an account as headers."""
+    """Return an account's quotas as headers."""
     return [
         ("X-Account-" + key.removeprefix("swift:").title(), value)
         for key, value in attributes.items()

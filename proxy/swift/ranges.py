@@ -1,7 +1,7 @@
-"""Byte ranges: the Range header, what of it an object can satisfy, and multipart framing. Pure.
+"""Range header parsing, range satisfiability and multipart framing. Pure.
 
-A malformed header is ignored (RFC 9110 section 14.2). Against abuse (section 17.15) a request with more
-than 50 ranges, more than 2 overlaps, or 8 and more ranges out of order cannot be satisfied.
+A malformed header is ignored (RFC 9110 section 14.2). To prevent abuse (section 17.15), a request
+is unsatisfiable with more than 50 ranges, more than 2 overlaps, or 8 or more unordered ranges.
 """
 
 from __future__ import annotations
@@ -13,7 +13,7 @@ RANGES_MAX = 50
 OVERLAPS_MAX = 2
 UNORDERED_MAX = 8
 
-Span = tuple[int, int]  # start, length
+Span = tuple[int, int]  # Start and length.
 Spec = tuple[int | None, int | None]
 
 
@@ -26,7 +26,7 @@ def _number(text: str) -> int | None:
 
 
 def parse(value: str) -> list[Spec] | None:
-    """First and last byte of every range as written, None when the header is no byte range."""
+    """Return each range's first and last byte as written, or None if malformed."""
     unit, equals, rest = value.replace(" ", "").partition("=")
     if not equals or unit.lower() != "bytes":
         return None
@@ -46,7 +46,7 @@ def parse(value: str) -> list[Spec] | None:
 
 
 def satisfiable(specs: Sequence[Spec], size: int) -> list[Span]:
-    """Spans of an object of `size` bytes; empty when no range can be satisfied (416)."""
+    """Return the spans within an object of `size` bytes. An empty list means 416."""
     spans: list[Span] = []
     for first, last in specs:
         if first is None:
@@ -78,13 +78,13 @@ def _abusive(spans: Sequence[Span]) -> bool:
 
 
 def content_range(span: Span, size: int) -> str:
-    """Value of Content-Range."""
+    """Return the Content-Range value for a span."""
     start, length = span
     return f"bytes {start}-{start + length - 1}/{size}"
 
 
 def part_head(boundary: str, content_type: str, span: Span, size: int) -> bytes:
-    """What precedes a part of multipart/byteranges."""
+    """Return the boundary and headers that precede a multipart/byteranges part."""
     return (
         f"--{boundary}\r\nContent-Type: {content_type}\r\n"
         f"Content-Range: {content_range(span, size)}\r\n\r\n"
@@ -92,6 +92,6 @@ def part_head(boundary: str, content_type: str, span: Span, size: int) -> bytes:
 
 
 def multipart_length(boundary: str, content_type: str, spans: Sequence[Span], size: int) -> int:
-    """Bytes of a whole multipart/byteranges body."""
+    """Return the total size in bytes of a multipart/byteranges body."""
     heads = sum(len(part_head(boundary, content_type, span, size)) for span in spans)
     return heads + sum(length + 2 for _, length in spans) + len(boundary) + 4

@@ -1,7 +1,7 @@
-"""Reports of bulk operations and manifests as text, JSON or XML, and their heartbeat.
+"""Text, JSON and XML reports for bulk operations and manifests, with heartbeats.
 
-A report is a mapping plus a list of (name, status) errors. The answer to a long operation starts at
-once with status 200 (or 202) and white space every few seconds; what happened is in the body.
+A report is a mapping plus a list of (name, status) errors. A long operation responds early with
+status 200 or 202 and sends whitespace every few seconds. The actual result is in the body.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ Report = tuple[dict[str, Any], Errors]
 
 
 def render(content_type: str, root: str, fields: dict[str, Any], errors: Errors) -> bytes:
-    """Body of a report. `root` names the XML element: delete, extract or upload."""
+    """Render a report. `root` names the XML element: delete, extract or upload."""
     if content_type == JSON:
         return msgspec.json.encode({**fields, "Errors": [list(error) for error in errors]})
     if content_type == PLAIN:
@@ -47,7 +47,7 @@ def render(content_type: str, root: str, fields: dict[str, Any], errors: Errors)
 
 
 async def settled(work: Coroutine[Any, Any, Report]) -> Report:
-    """Run work whose response has begun: a refusal becomes part of the report."""
+    """Run `work` and convert any error to a report, since the response has started."""
     try:
         return await work
     except SwiftError as error:
@@ -68,10 +68,11 @@ async def reported(
     *,
     at_once: bool = False,
 ) -> Response:
-    """Answer with the report of `work`: whole when it is done soon, else after white space.
+    """Return a response with the report of `work`, after heartbeats if it is slow.
 
-    Until the first heartbeat nothing is sent, so that a client that waits for `100 Continue` can still send
-    its body. The answer always comes in chunks, as clients know it. `at_once`: it begins immediately.
+    Nothing is sent before the first heartbeat, so a client that waits for `100 Continue` can still
+    send its body. The response is always chunked, as clients expect. With `at_once`, it starts
+    immediately.
     """
     kind = report_type(accept)
     head = [("Content-Type", kind)]

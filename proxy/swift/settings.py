@@ -1,11 +1,12 @@
-"""What the headers of a container PUT or POST change, as the rules of a container call it. Pure."""
+"""Mapping of container PUT and POST headers to S3 policy actions. Pure."""
 
 from __future__ import annotations
 
 import re
 from collections.abc import Iterable
 
-OPENING = "s3:PutBucketPolicy"  # for the account's own people alone, as in S3
+# As in S3, only users of the container's account may perform this action.
+OPENING = "s3:PutBucketPolicy"
 _ACTIONS = (
     (re.compile(rb"x-(remove-)?container-(read|write)"), "s3:PutBucketAcl"),
     (re.compile(rb"x-(remove-)?container-meta-temp-url-key(-2)?"), OPENING),
@@ -18,18 +19,18 @@ _ACTIONS = (
     ),
 )
 
-# name another container of the account, which then takes what is replaced here, and gives it back
+# These name another container of the account, which receives replaced objects and restores them.
 _ARCHIVES = frozenset({b"x-versions-location", b"x-history-location"})
 
 
 def actions_of(headers: Iterable[bytes]) -> frozenset[str]:
-    """The actions that a change of a container's settings takes, by the names of its headers in lower case."""
-    found = set()
+    """Return the actions required to change settings with these lower-case headers."""
+    required = set()
     for name in headers:
         for pattern, action in _ACTIONS:
             if pattern.fullmatch(name):
-                found.add(action)
+                required.add(action)
                 break
         if name in _ARCHIVES:
-            found.add(OPENING)
-    return frozenset(found)
+            required.add(OPENING)
+    return frozenset(required)

@@ -1,7 +1,7 @@
-"""Static large objects: storing a manifest, and deleting one together with its segments.
+"""Static large objects: storing a manifest, and deleting one with its segments.
 
-A manifest is stored as the body of its object; the record carries the total size and an etag of both
-kinds, so that HEAD and listings need not read it. Every segment is looked at when the manifest is put
+A manifest is stored as its object's body. The record holds the total size and both etags, so HEAD
+and listings need not read the manifest. Every segment is checked when the manifest is stored
 (concurrently, each object once) and again when it is read.
 """
 
@@ -43,11 +43,12 @@ from proxy.swift.versioning import headers_of
 from store.record import BodyDigest, Draft, ObjectName, StoredObject
 
 CONCURRENCY = 16
-SIZE_MAX = (1 << 63) - 1  # what clients can count to: manifests of manifests would have more
+# The largest size that clients can represent. Nested manifests could exceed it.
+SIZE_MAX = (1 << 63) - 1
 
 
 async def put(call: Call) -> Response:
-    """`PUT ?multipart-manifest=put`."""
+    """Handle `PUT ?multipart-manifest=put`."""
     if b"x-copy-from" in call.headers:
         raise SwiftError(405, "Multipart Manifest PUTs cannot be COPY requests", html=True)
     if not call.has_length:
@@ -57,46 +58,46 @@ async def put(call: Call) -> Response:
     if length is not None and length > MANIFEST_BYTES_MAX:
         raise SwiftError(413, f"Manifest File > {MANIFEST_BYTES_MAX} bytes")
     body = await call.request.body.read_all(MANIFEST_BYTES_MAX)
-    wanted = manifest.parse(body, (call.container, call.name))
+    items = manifest.parse(body, (call.container, call.name))
     etag = call.headers.get(b"etag")
     expected = condition.plain_etag(etag.decode("latin-1")) if etag else ""
     attributes = metadata.object_attributes(call.headers)
     expires_s = draft.expiry_of(call.headers, call.now_us)
     content_type = draft.content_type_of(call.headers, call.name)
     plan = Draft(content_type, attributes, expires_s)
-    return await store(call, wanted, plan, expected)
+    return await store(call, items, plan, expected)
 
 
 async def store(
-    call: Call, wanted: Sequence[manifest.ManifestItem], plan: Draft, expected: str
+    call: Call, items: Sequence[manifest.ManifestItem], plan: Draft, expected: str
 ) -> Response:
-    """Check all segments and store the manifest; the answer follows `heartbeat=on`."""
+    """Validate all segments and store the manifest, honouring `heartbeat=on`."""
     kind = report_type(call.header(b"accept"))
     if is_true(call.params.get("heartbeat")):
-        work = _reported(call, wanted, plan, expected)
+        work = _reported(call, items, plan, expected)
         return await reported(call.header(b"accept"), 202, "upload", work, at_once=True)
-    segments, problems = await look_up(call, wanted)
+    segments, problems = await look_up(call, items)
     if problems:
         return Response(400, [("Content-Type", kind)], render(kind, "upload", {}, problems))
-    found, slo_etag = await _commit(call, segments, plan, expected)
-    modified = http_date(found.record.modified_us)
+    written, slo_etag = await _commit(call, segments, plan, expected)
+    modified = http_date(written.record.modified_us)
     headers = [HTML, ("Etag", f'"{slo_etag}"'), ("Last-Modified", modified)]
-    return Response(201, headers + headers_of(found.record))
+    return Response(201, headers + headers_of(written.record))
 
 
 async def _reported(
-    call: Call, wanted: Sequence[manifest.ManifestItem], plan: Draft, expected: str
+    call: Call, items: Sequence[manifest.ManifestItem], plan: Draft, expected: str
 ) -> Report:
-    segments, problems = await look_up(call, wanted)
+    segments, problems = await look_up(call, items)
     if problems:
         fields = {"Response Status": status_line(400), "Response Body": explanation(400)}
         return fields, problems
-    found, slo_etag = await _commit(call, segments, plan, expected)
+    written, slo_etag = await _commit(call, segments, plan, expected)
     return {
         "Response Status": status_line(201),
         "Response Body": "",
         "Etag": f'"{slo_etag}"',
-        "Last Modified": http_date(found.record.modified_us),
+        "Last Modified": http_date(written.record.modified_us),
     }, []
 
 
@@ -128,17 +129,17 @@ async def _once(body: bytes) -> AsyncIterator[bytes]:
     yield body
 
 
-# -- looking at segments -----------------------------------------------------------------------
+# -- Segment validation ---------------------------------------------------------------------------
 
 
 async def look_up(
-    call: Call, wanted: Sequence[manifest.ManifestItem]
+    call: Call, items: Sequence[manifest.ManifestItem]
 ) -> tuple[list[Segment], list[tuple[str, str]]]:
-    """Stored form of every segment, and what is wrong with them."""
-    paths = list({(item.container, item.name): None for item in wanted if item.path})
+    """Return the stored form of every segment, and a list of (path, problem) pairs."""
+    paths = list({(item.container, item.name): None for item in items if item.path})
     gate = asyncio.Semaphore(CONCURRENCY)
 
-    async def look(path: tuple[str, str]) -> StoredObject | RingstackError:
+    async def read_segment(path: tuple[str, str]) -> StoredObject | RingstackError:
         where = ObjectName(call.account, *path)
         async with gate:
             try:
@@ -146,32 +147,32 @@ async def look_up(
             except RingstackError as error:
                 return error
 
-    looked = dict(zip(paths, await asyncio.gather(*map(look, paths)), strict=True))
+    looked = dict(zip(paths, await asyncio.gather(*map(read_segment, paths)), strict=True))
     segments: list[Segment] = []
     problems: list[tuple[str, str]] = []
-    for index, item in enumerate(wanted):
+    for index, item in enumerate(items):
         if not item.path:
             segments.append(Segment(data=base64.b64encode(item.data).decode()))
             continue
-        found = looked[item.container, item.name]
-        if isinstance(found, RingstackError):
-            problems.append((quoted(item.path), status_line(status_of(found))))
+        segment_object = looked[item.container, item.name]
+        if isinstance(segment_object, RingstackError):
+            problems.append((quoted(item.path), status_line(status_of(segment_object))))
             continue
-        segment, wrong = await _judge(call, item, found, last=index == len(wanted) - 1)
+        segment, wrong = await _judge(call, item, segment_object, last=index == len(items) - 1)
         segments.append(segment)
         problems += [(quoted(item.path), reason) for reason in wrong]
     return segments, problems
 
 
 async def _judge(
-    call: Call, item: manifest.ManifestItem, found: StoredObject, *, last: bool
+    call: Call, item: manifest.ManifestItem, segment_object: StoredObject, *, last: bool
 ) -> tuple[Segment, list[str]]:
-    """One segment against what the client said of it."""
-    record = found.record
+    """Check one segment against its manifest item, and return it with any problems."""
+    record = segment_object.record
     size, etag = record.size, record.etag
     if record.attributes:
         try:
-            inner = await open_large(call.store, found, permit=reader(call))
+            inner = await open_large(call.store, segment_object, permit=reader(call))
         except RingstackError as error:
             return Segment(), [status_line(status_of(error))]
         if inner is not None:
@@ -204,20 +205,22 @@ async def _judge(
     return segment, wrong
 
 
-# -- deleting ----------------------------------------------------------------------------------
+# -- Deletion -------------------------------------------------------------------------------------
 
 
-async def all_segments(call: Call, found: StoredObject) -> list[str]:
-    """Paths `/container/object` of all segments below a manifest, its own last."""
+async def all_segments(call: Call, manifest_object: StoredObject) -> list[str]:
+    """Return the `/container/object` paths of all segments, then the manifest's."""
     paths: dict[str, None] = {}
-    await _collect(call, found, paths, 0)
+    await _collect(call, manifest_object, paths, 0)
     return list(paths)
 
 
-async def _collect(call: Call, found: StoredObject, paths: dict[str, None], depth: int) -> None:
-    own = f"/{found.where.container}/{found.where.name}"
-    if SLO in found.record.attributes and depth < CONCURRENCY:
-        large = LargeObject(call.store, found, permit=None, depth=0)
+async def _collect(
+    call: Call, manifest_object: StoredObject, paths: dict[str, None], depth: int
+) -> None:
+    manifest_path = f"/{manifest_object.where.container}/{manifest_object.where.name}"
+    if SLO in manifest_object.record.attributes and depth < CONCURRENCY:
+        large = LargeObject(call.store, manifest_object, permit=None, depth=0)
         for segment in await large.segments():
             if not segment.name or segment.name in paths:
                 continue
@@ -232,5 +235,5 @@ async def _collect(call: Call, found: StoredObject, paths: dict[str, None], dept
                 await _collect(call, inner, paths, depth + 1)
             else:
                 paths[segment.name] = None
-    paths.pop(own, None)
-    paths[own] = None
+    paths.pop(manifest_path, None)
+    paths[manifest_path] = None

@@ -1,11 +1,14 @@
-"""Containers as websites, for whoever comes without a token (or asks with `X-Web-Mode: true`): indexes, listings and pages for errors.
+"""Swift static websites: indexes, listings and error pages for containers.
 
-An object is answered as ever; only where there is none, or one that marks a directory, does the container's metadata count. Every page is
-read with the caller's own rights: an index needs `.r:*` or a like grant, a listing `.rlistings` as well.
+This applies to requests without a token or with `X-Web-Mode: true`. Objects are served as usual,
+and the container's web metadata applies only to missing objects and directory markers. Every page
+is read with the caller's own permissions. An index needs `.r:*` or a similar grant, and a listing
+also needs `.rlistings`.
 
-All containers share one origin. Browsers hold nothing there that would open more than anybody may read: no cookies, and answers to
-requests with a token are kept apart (`Vary`). But what one page stores in the browser, pages of other containers can read. A site that has
-secrets belongs on a host of its own: the S3 dialect gives each bucket one.
+All containers share one origin. Browsers hold no credentials for it: there are no cookies, and
+authenticated responses are cached separately (`Vary`). However, pages of other containers can read
+data that a page stores in the browser. A site with secrets needs its own host, which the S3 website
+endpoint provides for each bucket.
 """
 
 from __future__ import annotations
@@ -32,14 +35,17 @@ Plain = Callable[[Call], Awaitable[Response]]
 
 
 def is_asked(call: Call) -> bool:
-    """Somebody reads as a browser does."""
+    """Return True for a container or object read that is anonymous or in web mode."""
     if call.method not in READS or not call.container:
         return False
     return call.identity is None or call.flag(b"x-web-mode")
 
 
 async def serve(call: Call, plain: Plain) -> Response:
-    """Answer a read; `plain` is how it is answered where the container is no website. Raises SwiftError and errors of the store."""
+    """Serve a read in web mode, using `plain` if the container is not a website.
+
+    Raise SwiftError or a store error on failure.
+    """
     if not call.name:
         return await _container(call, plain)
     missing: Refused = SwiftError(404)
@@ -93,40 +99,43 @@ async def _web_of(call: Call) -> Web:
 
 
 def _asked(call: Call, target: Target, params: Mapping[str, str]) -> Call:
-    """What a page consists of, as if it had been asked for by itself."""
-    asked = Call(call.site, call.request, target, params)
-    asked.identity, asked.owner = call.identity, call.owner
-    asked.scope = call.scope
-    return asked
+    """Return a `Call` for a resource that a page needs, with the same caller."""
+    subrequest = Call(call.site, call.request, target, params)
+    subrequest.identity, subrequest.owner = call.identity, call.owner
+    subrequest.scope = call.scope
+    return subrequest
 
 
 async def _page(call: Call, name: str, *, whole: bool = False) -> Response | None:
-    """An object of the container, None when it is missing. `whole`: whatever conditions and ranges the request has."""
+    """Serve an object of the container, or return None if it is missing.
+
+    With `whole`, the request's conditions and ranges are ignored.
+    """
     if call.signed_prefix is not None and not name.startswith(call.signed_prefix.prefix):
         return None
-    asked = _asked(call, Target(call.account, call.container, name), EMPTY)
+    subrequest = _asked(call, Target(call.account, call.container, name), EMPTY)
     if whole:
-        asked.headers = {}
-    await authorise_in(asked, asked.snapshot(), "GET")
+        subrequest.headers = {}
+    await authorise_in(subrequest, subrequest.snapshot(), "GET")
     try:
-        return await objects.get(asked)
+        return await objects.get(subrequest)
     except NotFound:
         return None
 
 
 async def _listing(call: Call, web: Web, prefix: str) -> Response:
-    """The page of a folder, the way to it for who left out its slash, or the page of the error that there is none."""
+    """Return a folder's listing, a redirect that adds its slash, or an error page."""
     is_named = call.name == prefix
     try:
         if not web.listings:
             raise SwiftError(404)
-        shown = Target(call.account, call.container, "")
-        asked = _asked(call, shown, {"prefix": prefix, "delimiter": "/"})
-        await authorise_in(asked, asked.snapshot(), "GET")
+        listing_target = Target(call.account, call.container, "")
+        subrequest = _asked(call, listing_target, {"prefix": prefix, "delimiter": "/"})
+        await authorise_in(subrequest, subrequest.snapshot(), "GET")
         limit = limits.LISTING_LIMIT_MAX if is_named else 1
         query = ListQuery(prefix=prefix, delimiter="/", limit=limit)
-        found = await call.store.list_objects(call.account, call.container, query)
-        if prefix and not found.rows:
+        page = await call.store.list_objects(call.account, call.container, query)
+        if prefix and not page.rows:
             raise SwiftError(404)
     except SwiftError as error:
         return await _failed(call, web, error)
@@ -134,7 +143,7 @@ async def _listing(call: Call, web: Web, prefix: str) -> Response:
         return _with_slash(call)
     path = f"/v1/{call.account}/{call.container}"
     root, link_query = call.signed_prefix or ("", "")
-    body = web_listing.render(web, path, prefix, found.rows, root=root, query=link_query)
+    body = web_listing.render(web, path, prefix, page.rows, root=root, query=link_query)
     headers = [HTML, web_listing.POLICY]
     if call.method == "HEAD":
         return Response(200, headers, length=len(body))
@@ -142,7 +151,7 @@ async def _listing(call: Call, web: Web, prefix: str) -> Response:
 
 
 async def _failed(call: Call, web: Web, error: Refused) -> Response:
-    """The website's own page about an error, if there is one that the caller may read; else raises the error."""
+    """Serve the site's error page if the caller may read one, or raise the error."""
     status = status_of(error)
     if not web.error_suffix or status not in WITH_PAGES:
         raise error
@@ -159,7 +168,7 @@ async def _failed(call: Call, web: Web, error: Refused) -> Response:
 
 
 def _with_slash(call: Call) -> Response:
-    """Relative links of a page need it."""
+    """Redirect to the path with a trailing slash, which relative links need."""
     return Response(301, [HTML, ("Location", call.request.path + "/")])
 
 

@@ -1,8 +1,8 @@
-"""Symbolic links: an object that stands for another one (Swift API, "Symlinks").
+"""Swift symlinks: objects that point to another object (Swift API, "Symlinks").
 
-A link is an empty object with `swift:symlink` attributes. A static link is pinned to the etag its target
-had; a dynamic one follows the name. Reading follows up to two links unless `?symlink=get` asks for
-the link itself; writing, deleting and POST concern the link only.
+A symlink is an empty object with `swift:symlink` attributes. A static symlink is pinned to its
+target's ETag; a dynamic symlink follows the name. Reads follow up to two symlinks, unless
+`?symlink=get` selects the symlink itself. PUT, DELETE and POST affect only the symlink.
 """
 
 from __future__ import annotations
@@ -43,7 +43,7 @@ CONTENT_TYPE = "application/symlink"
 
 
 class Target(NamedTuple):
-    """What a new link points to; `etag` pins it."""
+    """Target of a new symlink. A non-empty `etag` makes the symlink static."""
 
     account: str
     where: ObjectName
@@ -51,14 +51,18 @@ class Target(NamedTuple):
 
 
 def target_of(call: Call) -> Target:
-    """Target that the headers of a PUT name; raises SwiftError 400 or 412."""
+    """Parse the symlink target from the headers of a PUT request.
+
+    Raises:
+        SwiftError: 412 for a malformed target, or 400 for a self-reference or an invalid ETag.
+    """
     container, slash, name = decode(call.header(TARGET) or "").partition("/")
     if not (container and slash and name):
         raise SwiftError(
             412, "X-Symlink-Target header must be of the form <container name>/<object name>"
         )
-    given = call.header(ACCOUNT)
-    account = check_account_header(given) if given is not None else ""
+    account_header = call.header(ACCOUNT)
+    account = check_account_header(account_header) if account_header is not None else ""
     where = ObjectName(account or call.account, container, name)
     if where == call.where:
         raise SwiftError(400, "Symlink cannot target itself")
@@ -69,7 +73,7 @@ def target_of(call: Call) -> Target:
 
 
 async def put(call: Call) -> Response:
-    """PUT with X-Symlink-Target and no body."""
+    """Create a symlink from a PUT request with X-Symlink-Target and an empty body."""
     check_object(call.name)
     if call.request.body.length != 0 and await call.request.body.read():
         raise SwiftError(400, "Symlink requests require a zero byte body")
@@ -81,17 +85,17 @@ async def put(call: Call) -> Response:
     if target.account:
         attributes[LINK_ACCOUNT] = target.account
     if target.etag:
-        found = await _pin(call, target)
+        target_object = await _pin(call, target)
         attributes[LINK_ETAG] = target.etag
-        size = found.record.attributes.get(LINK_BYTES) or str(found.record.size)
+        size = target_object.record.attributes.get(LINK_BYTES) or str(target_object.record.size)
         attributes[LINK_BYTES] = size
-        slo_etag = found.record.attributes.get(LINK_SLO)
-        if SLO in found.record.attributes:
-            slo_etag = found.record.etag[:MD5_CHARS]
+        slo_etag = target_object.record.attributes.get(LINK_SLO)
+        if SLO in target_object.record.attributes:
+            slo_etag = target_object.record.etag[:MD5_CHARS]
         if slo_etag:
             attributes[LINK_SLO] = slo_etag
         if b"content-type" not in call.headers:
-            content_type = found.record.content_type
+            content_type = target_object.record.content_type
 
     def finish(digest: BodyDigest) -> Draft:
         return Draft(content_type, attributes, plan.expires_s, etag=digest.md5 + LINK_SUFFIX)
@@ -110,29 +114,29 @@ async def _nothing() -> AsyncIterator[bytes]:
 
 
 async def _pin(call: Call, target: Target) -> StoredObject:
-    """The target of a static link, which must exist and have the etag it is pinned to."""
+    """Return a static symlink's target, which must exist and match the pinned ETag."""
     where = target.where
     location = [("Content-Location", location_of(where))]
     try:
-        found = await read_permitted(call.store, where, reader(call))
+        target_object = await read_permitted(call.store, where, reader(call))
     except NotFound:
         raise SwiftError(409, "X-Symlink-Target does not exist", headers=location) from None
     try:
-        check_pin(target.etag, found)
-        if LINK_ETAG in found.record.attributes:
-            await follow(call.store, found, permit=reader(call))
+        check_pin(target.etag, target_object)
+        if LINK_ETAG in target_object.record.attributes:
+            await follow(call.store, target_object, permit=reader(call))
     except Conflict as error:
         raise SwiftError(409, error.message, headers=location) from None
-    return found
+    return target_object
 
 
 def location_of(where: ObjectName) -> str:
-    """Path of an object, for Content-Location and Location."""
+    """Return an object's URL path for the Content-Location and Location headers."""
     return f"/v1/{quoted(where.account)}/{quoted(where.container)}/{quoted(where.name)}"
 
 
 def link_headers(attributes: Mapping[str, str]) -> list[tuple[str, str]]:
-    """What `?symlink=get` shows of a link."""
+    """Return the response headers that describe a symlink for `?symlink=get`."""
     if LINK not in attributes:
         return []
     headers = [("X-Symlink-Target", quoted(attributes[LINK]))]
@@ -144,27 +148,34 @@ def link_headers(attributes: Mapping[str, str]) -> list[tuple[str, str]]:
     return headers
 
 
-async def resolve(call: Call, found: StoredObject) -> StoredObject:
-    """The object at the end of a link; raises SwiftError 404 or 409 that names where it led."""
+async def resolve(call: Call, link: StoredObject) -> StoredObject:
+    """Follow a symlink and return the final object.
+
+    Raises:
+        SwiftError: 404 or 409, with the symlink's target in Content-Location.
+    """
     try:
-        return await follow(call.store, found, permit=reader(call))
+        return await follow(call.store, link, permit=reader(call))
     except Conflict as error:
-        raise SwiftError(409, error.message, headers=_first(found)) from None
+        raise SwiftError(409, error.message, headers=_first(link)) from None
     except NotFound:
-        raise SwiftError(404, headers=_first(found)) from None
+        raise SwiftError(404, headers=_first(link)) from None
     except SwiftError as error:
-        raise SwiftError(error.status, headers=[*error.headers, *_first(found)]) from None
+        raise SwiftError(error.status, headers=[*error.headers, *_first(link)]) from None
 
 
-def _first(found: StoredObject) -> list[tuple[str, str]]:
-    attributes = found.record.attributes
+def _first(link: StoredObject) -> list[tuple[str, str]]:
+    attributes = link.record.attributes
     container, _, name = attributes[LINK].partition("/")
-    account = attributes.get(LINK_ACCOUNT) or found.where.account
+    account = attributes.get(LINK_ACCOUNT) or link.where.account
     return [("Content-Location", location_of(ObjectName(account, container, name)))]
 
 
 def redirect(call: Call, attributes: Mapping[str, str]) -> SwiftError:
-    """307 of a POST: it was applied to the link, the client should ask the target itself."""
+    """Return the 307 response for a POST that was applied to a symlink.
+
+    It directs the client to the target.
+    """
     container, _, name = attributes[LINK].partition("/")
     account = attributes.get(LINK_ACCOUNT) or call.account
     headers = [("Location", location_of(ObjectName(account, container, name)))]

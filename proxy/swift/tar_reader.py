@@ -1,8 +1,13 @@
-"""Reading a tar archive (plain, gzip, bzip2) as it arrives, without holding more than a block of it.
+"""Streaming reader for tar archives (plain, gzip or bzip2).
 
-Formats: POSIX ustar and pax, GNU long names. Only regular files have a body to read; everything else is
-skipped, but sparse files are refused. A truncated or broken archive raises Refused("BadArchive"). Extended attributes
-`user.mime_type` and `user.meta.*` of pax headers are offered, as GNU tar and libarchive write them.
+It buffers at most one block.
+
+It supports POSIX ustar, pax and GNU long names. Only regular files are returned. Sparse files are
+rejected, and all other entries are skipped. A truncated or corrupt archive raises
+Refused("BadArchive").
+
+The extended attributes `user.mime_type` and `user.meta.*` are read from pax headers, as written by
+GNU tar and libarchive.
 """
 
 from __future__ import annotations
@@ -17,23 +22,26 @@ from core.cooperative_yield import give_way
 from core.errors import Refused
 
 BLOCK = 512
-OUT_BYTES_MAX = 256 * 1024  # inflated at once
-HEADER_BYTES_MAX = 1 << 20  # of a pax header or a long name
+OUT_BYTES_MAX = 256 * 1024  # Maximum output of one decompression call.
+HEADER_BYTES_MAX = 1 << 20  # Maximum size of a pax header or a long name.
 FILES = frozenset({tarfile.REGTYPE, tarfile.AREGTYPE, tarfile.CONTTYPE})
 XATTR_PREFIXES = ("SCHILY.xattr.user.", "LIBARCHIVE.xattr.user.")
 
 
 class Entry(NamedTuple):
-    """A regular file of the archive; `attributes` are its extended attributes below `user.`."""
+    """Regular file in an archive.
+
+    `attributes` holds its extended attributes in the `user.` namespace.
+    """
 
     name: str
     size: int
     attributes: dict[str, str]
 
 
-def broken(why: str) -> Refused:
-    """The archive cannot be read on."""
-    return Refused("BadArchive", f"Invalid Tar File: {why}")
+def broken(reason: str) -> Refused:
+    """Return the error for an archive that cannot be read any further."""
+    return Refused("BadArchive", f"Invalid Tar File: {reason}")
 
 
 class _Inflater(Protocol):
@@ -91,9 +99,13 @@ INFLATERS = {"tar": None, "tar.gz": _Gzip, "tar.bz2": _Bzip2}
 
 
 async def inflated(body: AsyncIterator[bytes], form: str) -> AsyncIterator[bytes]:
-    """The archive's bytes; `form` is tar, tar.gz or tar.bz2. Raises Refused("BadArchive").
+    """Yield the decompressed bytes of an archive.
 
-    Programs that compress on several processors write one compressed stream after another.
+    `form` is tar, tar.gz or tar.bz2. Concatenated streams are supported, because parallel
+    compressors write them.
+
+    Raises:
+        Refused: "BadArchive" if the compressed data is corrupt or truncated.
     """
     maker = INFLATERS[form]
     if maker is None:
@@ -106,11 +118,12 @@ async def inflated(body: AsyncIterator[bytes], form: str) -> AsyncIterator[bytes
         try:
             while True:
                 if inflater.eof:
-                    data = (inflater.rest + data).lstrip(b"\0")  # gzip's may be padded
+                    # A gzip stream may be padded with zeros.
+                    data = (inflater.rest + data).lstrip(b"\0")
                     if not data:
                         break
                     inflater = maker()
-                await give_way()  # a few bytes may be gigabytes
+                await give_way()  # A few input bytes can expand to gigabytes.
                 yield inflater.pull(data)
                 data = b""
                 if inflater.hungry and not inflater.eof:
@@ -122,16 +135,19 @@ async def inflated(body: AsyncIterator[bytes], form: str) -> AsyncIterator[bytes
 
 
 class Archive:
-    """Entries one after another; the body of each is read, or skipped, before the next."""
+    """Sequential reader of tar entries.
+
+    Each entry's body is read or skipped before the next entry.
+    """
 
     def __init__(self, chunks: AsyncIterator[bytes]) -> None:
         self._chunks = chunks
         self._buffer = b""
-        self._left = 0  # of the current entry's body
+        self._left = 0  # Unread bytes of the current entry's body.
         self._padding = 0
 
     async def next(self) -> Entry | None:
-        """The next regular file, None at the end."""
+        """Return the next regular file, or None at the end of the archive."""
         long_name = ""
         pax: dict[str, str] = {}
         while True:
@@ -161,7 +177,7 @@ class Archive:
                     long_name, pax = "", {}
 
     async def body(self) -> AsyncIterator[bytes]:
-        """Bytes of the current entry that were not read yet."""
+        """Yield the unread bytes of the current entry."""
         while self._left:
             chunk = await self._some(self._left)
             self._left -= len(chunk)
@@ -187,7 +203,7 @@ class Archive:
         return data
 
     async def _some(self, size_max: int) -> bytes:
-        """1 to `size_max` bytes; broken at the end."""
+        """Read 1 to `size_max` bytes, or raise Refused at the end of the input."""
         while not self._buffer:
             chunk = await anext(self._chunks, None)
             if chunk is None:
@@ -197,7 +213,10 @@ class Archive:
         return chunk
 
     async def _exactly(self, size: int, *, at_end: bool = False) -> bytes:
-        """`size` bytes; with `at_end`, zeros where the archive ends cleanly."""
+        """Read exactly `size` bytes.
+
+        With `at_end`, return zeros if the archive ends cleanly here.
+        """
         parts: list[bytes] = []
         left = size
         while left:
@@ -225,7 +244,7 @@ def _size(text: str | None, default: int) -> int:
 
 
 def _pax_records(data: bytes) -> dict[str, str]:
-    """Records `<length> <key>=<value>` and a newline of a pax header (POSIX.1-2001)."""
+    """Parse the `<length> <key>=<value>` lines of a pax header (POSIX.1-2001)."""
     records: dict[str, str] = {}
     position = 0
     while position < len(data):
@@ -243,7 +262,10 @@ def _pax_records(data: bytes) -> dict[str, str]:
 
 
 def _is_sparse(pax: dict[str, str]) -> bool:
-    """The body begins with a map of the file's holes, and the name is not the file's (GNU tar, "PAX Format")."""
+    """Return True if the pax header describes a sparse file.
+
+    Its body starts with a map of the holes, and its name is a placeholder (GNU tar, "PAX Format").
+    """
     return any(key.startswith("GNU.sparse.") for key in pax)
 
 

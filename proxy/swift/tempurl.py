@@ -1,10 +1,16 @@
-"""Temporary URLs: a signature in the query string that stands for a token (Swift API, "TempURL"). Pure.
+"""Temporary URLs, where a query-string signature replaces the auth token. Pure.
 
-The signed text has the lines `ip=<range>` (if given), method, expiry, and the path
-`/v1/<account>/<container>/<object>`, or `prefix:` and the path up to the prefix. The key is kept in the
-metadata of the account (which opens the whole account to the manifests and links that a GET follows) or of
-the container (which opens that container only); a URL that is not for reading opens its own object alone. SHA-1, SHA-256 and SHA-512 are accepted, as hex or as
-`<algorithm>:<base64>`. A signature for GET, PUT or POST also allows HEAD.
+See Swift API, "TempURL".
+
+The signed text has these lines: `ip=<range>` (optional), the method, the expiry and the path. The
+path is `/v1/<account>/<container>/<object>`, or `prefix:` followed by the path up to the prefix.
+
+The key is stored in account or container metadata. With an account key, a GET can follow manifests
+and symlinks within the whole account. A container key limits this to the container. A URL that is
+not for reading grants access only to its own object.
+
+SHA-1, SHA-256 and SHA-512 are accepted, as hex or as `<algorithm>:<base64>`. A signature for GET,
+PUT or POST also allows HEAD.
 """
 
 from __future__ import annotations
@@ -32,7 +38,7 @@ INVALID = "401 Unauthorized: Temp URL invalid\n"
 
 
 class Ticket(NamedTuple):
-    """What the query string claims."""
+    """Unverified temporary URL parameters from the query string."""
 
     algorithm: str
     digest: bytes
@@ -44,12 +50,12 @@ class Ticket(NamedTuple):
 
 
 def is_temporary(params: Mapping[str, str]) -> bool:
-    """The request carries (part of) a temporary URL."""
+    """Return True if the query has a temporary URL signature or expiry."""
     return "temp_url_sig" in params or "temp_url_expires" in params
 
 
 def read_ticket(params: Mapping[str, str]) -> Ticket:
-    """Parse the query string; raises ValueError."""
+    """Parse the temporary URL parameters, or raise ValueError if they are malformed."""
     algorithm, digest = read_digest(params.get("temp_url_sig", ""))
     return Ticket(
         algorithm,
@@ -63,7 +69,11 @@ def read_ticket(params: Mapping[str, str]) -> Ticket:
 
 
 def read_digest(text: str) -> tuple[str, bytes]:
-    """Algorithm and bytes of a signature, hex or `algorithm:base64`; raises ValueError."""
+    """Parse a hex or `algorithm:base64` signature into its algorithm and digest.
+
+    Raises:
+        ValueError: The signature is malformed.
+    """
     algorithm, colon, value = text.partition(":")
     try:
         if not colon:
@@ -89,7 +99,7 @@ def _expiry(text: str) -> int:
 
 
 def _texts(ticket: Ticket, method: str, target: Target) -> Iterator[bytes]:
-    """Texts of which one must have been signed."""
+    """Yield the candidate texts that a valid signature may cover."""
     base = f"/v1/{target.account}/{target.container}/"
     path = base + target.name if ticket.prefix is None else f"prefix:{base}{ticket.prefix}"
     methods = ("HEAD", "GET", "POST", "PUT") if method == "HEAD" else (method,)
@@ -101,7 +111,10 @@ def _texts(ticket: Ticket, method: str, target: Target) -> Iterator[bytes]:
 
 
 def in_force(ticket: Ticket, target: Target, *, now_s: float, peer: str) -> bool:
-    """Everything but the signature: expiry, prefix and the client's address."""
+    """Return True if the expiry, prefix and client address allow the request.
+
+    The signature is not checked here.
+    """
     is_web_root = bool(target.container) and not target.name and ticket.prefix == ""
     if ticket.expires_s <= now_s or not (target.name.strip("/") or is_web_root):
         return False
@@ -118,18 +131,18 @@ def in_force(ticket: Ticket, target: Target, *, now_s: float, peer: str) -> bool
 def signed_by(
     ticket: Ticket, method: str, target: Target, keys: Mapping[str, list[str]]
 ) -> str | None:
-    """Scope (a key of `keys`) whose key made the signature, or None.
+    """Return the scope in `keys` whose key produced the signature, or None.
 
-    Every candidate is computed and compared in full, whichever matches.
+    Every candidate is computed and compared in full, even after a match.
     """
-    found: str | None = None
+    matched_scope: str | None = None
     for scope, secrets in keys.items():
         for secret in secrets:
             for text in _texts(ticket, method, target):
                 actual = hmac.digest(secret.encode(), text, ticket.algorithm)
                 if hmac.compare_digest(actual, ticket.digest):
-                    found = found or scope
-    return found
+                    matched_scope = matched_scope or scope
+    return matched_scope
 
 
 def link_query(params: Mapping[str, str]) -> str:
@@ -139,12 +152,12 @@ def link_query(params: Mapping[str, str]) -> str:
 
 
 def keys_of(attributes: Mapping[str, str]) -> list[str]:
-    """Signing keys in the metadata of an account or container."""
+    """Return the signing keys from account or container metadata."""
     return [attributes[key] for key in KEYS if attributes.get(key)]
 
 
 def disposition(kind: str, filename: str) -> str:
-    """Content-Disposition with a name, in both of RFC 6266's forms."""
+    """Build a Content-Disposition value with the filename in both RFC 6266 forms."""
     plain = filename.replace("\\", "\\\\").replace('"', "%22")
     plain = quote(plain, safe=" !#$&'()*+,-./:;<=>?@[\\]^_`{|}~%\\")
     return f"{kind}; filename=\"{plain}\"; filename*=UTF-8''{quote(filename, safe=' /')}"
@@ -153,8 +166,11 @@ def disposition(kind: str, filename: str) -> str:
 def shown(
     headers: list[tuple[str, str]], ticket: Ticket, name: str, expires: str
 ) -> list[tuple[str, str]]:
-    """Headers of a successful GET or HEAD: metadata hidden unless public, a name to save under."""
-    kept: list[tuple[str, str]] = []
+    """Return the response headers for a successful GET or HEAD.
+
+    Non-public metadata is removed, and Content-Disposition and Expires are set.
+    """
+    visible_headers: list[tuple[str, str]] = []
     existing = ""
     for header, value in headers:
         lower = header.lower()
@@ -163,7 +179,7 @@ def shown(
         elif lower != "expires" and (
             not lower.startswith("x-object-meta-") or lower.startswith(PUBLIC)
         ):
-            kept.append((header, value))
+            visible_headers.append((header, value))
     if ticket.inline:
         value = disposition("inline", ticket.filename) if ticket.filename else "inline"
     elif ticket.filename:
@@ -171,4 +187,4 @@ def shown(
     else:
         value = existing or disposition("attachment", name.rstrip("/").rpartition("/")[2])
     value = value.replace("\r", "%0D").replace("\n", "%0A")
-    return [*kept, ("Content-Disposition", value), ("Expires", expires)]
+    return [*visible_headers, ("Content-Disposition", value), ("Expires", expires)]

@@ -1,4 +1,7 @@
-"""Serving a request that carries a temporary URL: look up the keys, verify, run, tidy the answer."""
+"""Handler for temporary URL requests.
+
+It loads the keys, verifies the signature, runs the request and filters the response headers.
+"""
 
 from __future__ import annotations
 
@@ -18,14 +21,18 @@ Handler = Callable[[Call], Awaitable[Response]]
 
 
 def invalid(call: Call) -> SwiftError:
-    """401 that does not say what was wrong."""
+    """Return a 401 error that does not reveal which check failed."""
     refused = unauthorized(call.account)
     text = "" if call.method == "HEAD" else tempurl.INVALID
     return SwiftError(401, text, headers=refused.headers, html=True)
 
 
 async def serve(call: Call, handler: Handler | None) -> Response:
-    """Answer a request with `temp_url_sig`; raises SwiftError 401, or 400 for pointers in uploads."""
+    """Serve a request that has `temp_url_sig`.
+
+    Raises:
+        SwiftError: 401 for an invalid URL, or 400 for a manifest or symlink upload or a version ID.
+    """
     try:
         ticket = tempurl.read_ticket(call.params)
     except ValueError:
@@ -46,7 +53,7 @@ async def serve(call: Call, handler: Handler | None) -> Response:
             if header in call.headers:
                 name = header.decode().title()
                 raise SwiftError(400, f"The header {name!r} is not allowed in this tempurl")
-    if PARAMETER in call.params:  # what was signed does not name it
+    if PARAMETER in call.params:  # The signature does not cover the version ID.
         raise SwiftError(400, f"The parameter {PARAMETER!r} is not allowed in a tempurl")
     call.identity, call.owner = None, False
     call.scope = (call.account, "" if scope == "account" else call.container)
@@ -75,7 +82,7 @@ async def serve(call: Call, handler: Handler | None) -> Response:
 
 
 async def keys_by_scope(call: Call) -> dict[str, list[str]]:
-    """Signing keys of the account and of the container; a container that is not there has none."""
+    """Return the signing keys of the account and the container. A missing container has no keys."""
     attributes = await call.store.account_attributes(call.account)
     keys = {"account": tempurl.keys_of(attributes), "container": []}
     try:

@@ -1,7 +1,7 @@
-"""How Swift writes times: `X-Timestamp`, HTTP dates and the ISO form of listings. Pure.
+"""Swift time formats: `X-Timestamp`, HTTP dates and ISO dates in listings. Pure.
 
-All inputs are microseconds since 1970 UTC. `Last-Modified` is rounded *up* to the second, as Swift
-does, so that an object never looks older than it is to `If-Modified-Since`.
+All inputs are microseconds since 1970 UTC. As in Swift, `Last-Modified` is rounded *up* to the
+second, so that `If-Modified-Since` never treats an object as older than it is.
 """
 
 from __future__ import annotations
@@ -11,16 +11,16 @@ from datetime import UTC, datetime
 from email.utils import formatdate, parsedate_to_datetime
 
 SECOND_US = 1_000_000
-LAST_S = 253_402_300_799  # of the year 9999: the dates of HTTP have four digits for it
+LAST_S = 253_402_300_799  # Last second of the year 9999. HTTP dates have four-digit years.
 
 
 def ceil_s(time_us: int) -> int:
-    """Seconds, rounded up."""
+    """Convert microseconds to seconds, rounding up."""
     return -(-time_us // SECOND_US)
 
 
 def x_timestamp(time_us: int) -> str:
-    """`1389453423.35964`: seconds with five decimals."""
+    """Format a time as seconds with five decimals, such as `1389453423.35964`."""
     second, rest = divmod(time_us, SECOND_US)
     return f"{second:010d}.{rest // 10:05d}"
 
@@ -31,24 +31,30 @@ def _http_date(second: int) -> str:
 
 
 def http_date(time_us: int) -> str:
-    """`Last-Modified` form: RFC 9110 date of the time rounded up; the last one there is for times beyond it."""
+    """Format a time as an RFC 9110 date for `Last-Modified`.
+
+    The time is rounded up to the second and capped at the end of the year 9999.
+    """
     return _http_date(min(-(-time_us // SECOND_US), LAST_S))
 
 
 @functools.lru_cache(maxsize=4096)
 def iso_second(second: int) -> str:
-    """`2014-01-15T16:41:49.`, ready for six digits."""
+    """Return an ISO time without its six microsecond digits: `2014-01-15T16:41:49.`."""
     return datetime.fromtimestamp(second, UTC).strftime("%Y-%m-%dT%H:%M:%S.")
 
 
 def iso(time_us: int) -> str:
-    """`2014-01-15T16:41:49.390270`, as listings show it."""
+    """Format a time for listings, such as `2014-01-15T16:41:49.390270`."""
     second, rest = divmod(time_us, SECOND_US)
     return f"{iso_second(second)}{rest:06d}"
 
 
 def parse_http_date(text: str) -> int | None:
-    """Seconds since 1970 of an HTTP date in any of RFC 9110's three forms, or None."""
+    """Parse an HTTP date into seconds since 1970, or return None if it is invalid.
+
+    All three RFC 9110 forms are accepted.
+    """
     try:
         parsed = parsedate_to_datetime(text)
     except (ValueError, TypeError, IndexError, OverflowError):

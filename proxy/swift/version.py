@@ -1,6 +1,7 @@
-"""Requests for one version of an object (`?version-id=`): reading it, making it the current one again, removing it for ever.
+"""Requests that read, restore or permanently delete one object version.
 
-They need a container that keeps or has kept versions (400), except for the version `null`, which is all that others have.
+The `?version-id=` parameter selects the version. If the container was never versioned, only the
+version `null` exists, and any other ID returns 400.
 """
 
 from __future__ import annotations
@@ -30,15 +31,19 @@ async def find(call: Call, snapshot: Snapshot) -> StoredObject:
     """Read an authorized snapshot. Raises NotFound, or SwiftError 404 for a delete marker."""
     if snapshot.version_id is not None:
         await _require_versions(call, snapshot.where, snapshot.version_id)
-    found = await snapshot.read()
-    if found.record.is_marker:
-        headers = [("Content-Type", DELETED_TYPE), *versioning.headers_of(found.record)]
+    stored = await snapshot.read()
+    if stored.record.is_marker:
+        headers = [("Content-Type", DELETED_TYPE), *versioning.headers_of(stored.record)]
         raise SwiftError(404, headers=headers)
-    return found
+    return stored
 
 
 async def _require_versions(call: Call, where: ObjectName, version_id: bytes) -> bool:
-    """Whether the container has versions; SwiftError 400 where it never had the one that is asked for."""
+    """Return True if the container is or was versioned.
+
+    Raises:
+        SwiftError: 400 if the container was never versioned and `version_id` is not `null`.
+    """
     attributes = await call.store.container_attributes(where.account, where.container)
     if ATTRIBUTE in attributes:
         return True
@@ -49,7 +54,10 @@ async def _require_versions(call: Call, where: ObjectName, version_id: bytes) ->
 
 
 async def restore(call: Call) -> Response:
-    """PUT without a body: the version is copied above all others, whole, under an id of its own."""
+    """Restore a version by copying it in full to a new current version.
+
+    The request is a PUT without a body. The copy gets a new version ID.
+    """
     if not call.has_length:
         raise SwiftError(411)
     if call.request.body.length != 0 and await call.request.body.read():
@@ -57,23 +65,24 @@ async def restore(call: Call) -> Response:
     where = call.where
     source = Snapshot(call.store, where, version_of(call.params))
     await authorise_in(call, source, "GET")
-    found = await find(call, source)
-    await check_quota(call, call.account, call.container, found.record.body_size)
-    plan = draft_of(found.record)._replace(expires_s=0)  # its time was that of the name
+    source_version = await find(call, source)
+    await check_quota(call, call.account, call.container, source_version.record.body_size)
+    # The expiry applied to the object name, not to this version.
+    plan = draft_of(source_version.record)._replace(expires_s=0)
     # As with S3's CopyObject, the new version does not inherit the old version's grants.
     for attribute in (acl.ATTRIBUTE, ownership.OWNER_ATTRIBUTE):
         plan.attributes.pop(attribute, None)
     if TAGS in plan.attributes and not await may_copy_tags(call, source, plan.attributes[TAGS]):
         del plan.attributes[TAGS]
     check = at_commit(call, where, condition.write_check(call.headers))
-    stored = await call.store.copy_object(found, where, plan, check=check)
+    stored = await call.store.copy_object(source_version, where, plan, check=check)
     etag, modified = condition.record_etags(stored.record)[0], http_date(stored.record.modified_us)
     headers = [HTML, ("Etag", etag), ("Last-Modified", modified)]
     return Response(201, headers + versioning.headers_of(stored.record))
 
 
 async def delete(call: Call, check: Check | None) -> Response:
-    """DELETE: the version is gone for ever, and the one before it is current if it was the newest."""
+    """Permanently delete a version. If it was the newest, the previous version becomes current."""
     where, version_id = call.where, version_of(call.params)
     assert version_id is not None
     has_versions = await _require_versions(call, where, version_id)
@@ -88,12 +97,18 @@ async def delete(call: Call, check: Check | None) -> Response:
         current = shown((await call.store.get_object(where)).record.version_id)
     except NotFound:
         current = versioning.SHOWN_NULL
-    told = [("X-Object-Version-Id", shown(version_id)), ("X-Object-Current-Version-Id", current)]
-    return Response(204, [HTML, *told])
+    version_headers = [
+        ("X-Object-Version-Id", shown(version_id)),
+        ("X-Object-Current-Version-Id", current),
+    ]
+    return Response(204, [HTML, *version_headers])
 
 
 def existing(container: Mapping[str, str], check: Check | None) -> Check | None:
-    """The condition of a deletion that leaves a marker: there is something to delete."""
+    """Extend `check` so that a delete in a versioned container requires an object.
+
+    Otherwise the delete would leave a marker for an object that does not exist.
+    """
     if ATTRIBUTE not in container:
         return check
 

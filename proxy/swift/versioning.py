@@ -1,7 +1,8 @@
-"""Versions of objects as Swift shows them: their ids, the headers that switch them on and tell of them, and their listing. Pure.
+"""Swift object versioning: version IDs, headers and listings. Pure.
 
-They are the versions that S3 shows, under the same ids. Reference: OpenStack Swift, "Object Versioning". The two older modes, which copy
-what is replaced into another container, exclude this one and each other.
+Swift and S3 expose the same versions under the same IDs. The two legacy modes copy replaced objects
+into another container. A container can use only one of the three modes. Reference: OpenStack Swift,
+"Object Versioning".
 """
 
 from __future__ import annotations
@@ -30,7 +31,7 @@ REMOVALS = (b"x-remove-versions-location", b"x-remove-history-location")
 
 
 def version_named(text: str, message: str = "Invalid version parameter") -> bytes:
-    """The version that a client names; SwiftError 400."""
+    """Parse a client-supplied version ID, or raise SwiftError 400."""
     if text == SHOWN_NULL:
         return NULL
     if len(text) == 2 * ID_BYTES and text.isascii() and text.isalnum() and text == text.lower():
@@ -42,27 +43,34 @@ def version_named(text: str, message: str = "Invalid version parameter") -> byte
 
 
 def version_of(params: Mapping[str, str]) -> bytes | None:
-    """The version that a request is about, None for the newest; SwiftError 400."""
+    """Return the requested version ID, or None for the newest version.
+
+    Raises:
+        SwiftError: 400 if the ID is malformed.
+    """
     text = params.get(PARAMETER)
     return version_named(text) if text else None
 
 
 def shown(version_id: bytes) -> str:
-    """A version id as clients know it."""
+    """Format a version ID for clients."""
     return version_id.hex() if version_id else SHOWN_NULL
 
 
 def headers_of(
     record: ObjectRecord, container: Mapping[str, str] | None = None
 ) -> list[tuple[str, str]]:
-    """The header that names a version, where versions are or were kept: by the record, or by the container's attributes."""
+    """Return the X-Object-Version-Id header if versioning is or was enabled.
+
+    Either the record or the container's attributes can indicate versioning.
+    """
     if record.versions is None and (container is None or ATTRIBUTE not in container):
         return []
     return [("X-Object-Version-Id", shown(record.version_id))]
 
 
 def container_headers(attributes: Mapping[str, str]) -> list[tuple[str, str]]:
-    """What a container says of how it keeps versions."""
+    """Return the headers that report a container's versioning mode."""
     state = attributes.get(ATTRIBUTE)
     if state is not None:
         return [("X-Versions-Enabled", "True" if state == ENABLED else "False")]
@@ -73,20 +81,24 @@ def container_headers(attributes: Mapping[str, str]) -> list[tuple[str, str]]:
     return [(name, quote(archive.container))]
 
 
-# -- switching -----------------------------------------------------------------------------------
+# -- Enabling and disabling versioning ------------------------------------------------------------
 
 
 def change_of(headers: Mapping[bytes, bytes]) -> dict[str, str | None]:
-    """Attribute change that the headers of a container PUT or POST ask for; SwiftError 400 or 412."""
+    """Return the versioning attribute changes from container PUT or POST headers.
+
+    Raises:
+        SwiftError: 400 or 412 if the headers conflict or are invalid.
+    """
     change: dict[str, str | None] = {}
-    given = {mode: headers[name] for name, mode in LOCATIONS.items() if headers.get(name)}
-    if len(given) > 1:
+    locations = {mode: headers[name] for name, mode in LOCATIONS.items() if headers.get(name)}
+    if len(locations) > 1:
         raise SwiftError(
             400, "Only one of x-versions-location or x-history-location may be specified"
         )
-    for mode, value in given.items():
+    for mode, value in locations.items():
         change[ARCHIVE] = Archive(mode, _location(value)).encoded()
-    if not given and any(name in headers for name in (*LOCATIONS, *REMOVALS)):
+    if not locations and any(name in headers for name in (*LOCATIONS, *REMOVALS)):
         change[ARCHIVE] = None
     if ENABLED_HEADER in headers:
         is_enabled = is_true(headers[ENABLED_HEADER].decode("latin-1"))
@@ -95,7 +107,7 @@ def change_of(headers: Mapping[bytes, bytes]) -> dict[str, str | None]:
 
 
 def _location(value: bytes) -> str:
-    """The container that a header names, percent-encoded; SwiftError 412."""
+    """Decode a percent-encoded container name, or raise SwiftError 412."""
     try:
         container = decode(value.decode())
     except UnicodeDecodeError:
@@ -107,9 +119,12 @@ def _location(value: bytes) -> str:
 
 
 def check(change: dict[str, str | None], attributes: Mapping[str, str]) -> None:
-    """See that a change fits what a container with these attributes does already; SwiftError 400 or 409.
+    """Validate a versioning change against the container's current attributes.
 
-    Where there never were versions nothing is suspended, and `change` loses what asks for it.
+    If the container was never versioned, a request to suspend versioning is removed from `change`.
+
+    Raises:
+        SwiftError: 400 if versioning modes conflict, or 409 if object lock prevents suspension.
     """
     if change.get(ATTRIBUTE) == SUSPENDED:
         if ATTRIBUTE not in attributes:
@@ -128,19 +143,19 @@ def check(change: dict[str, str | None], attributes: Mapping[str, str]) -> None:
         )
 
 
-# -- listing -------------------------------------------------------------------------------------
+# -- Listing --------------------------------------------------------------------------------------
 
 
 def render(rows: Sequence[VersionRow]) -> bytes:
-    """The JSON listing of versions."""
+    """Render a listing of versions as JSON."""
     entries = object_entries([ObjectRow(row.name, _summary(row.summary)) for row in rows])
-    told = []
+    documents = []
     for row, entry in zip(rows, entries, strict=True):
         fields = msgspec.to_builtins(entry)
         if row.summary is not None:
             fields |= {"version_id": shown(row.summary.version_id), "is_latest": row.is_latest}
-        told.append(fields)
-    return msgspec.json.encode(told)
+        documents.append(fields)
+    return msgspec.json.encode(documents)
 
 
 def _summary(version: VersionSummary | None) -> Summary | None:

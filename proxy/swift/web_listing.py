@@ -1,6 +1,7 @@
-"""A container's listing as a page, and the metadata that make a container a website. Pure.
+"""HTML container listings and static website metadata. Pure.
 
-Names are tenants' text: they are escaped, and the page forbids itself every script besides. Reference: OpenStack Swift, "Static web".
+Names are tenant input, so they are escaped. The page's Content-Security-Policy also forbids all
+scripts. Reference: OpenStack Swift, "Static web".
 """
 
 from __future__ import annotations
@@ -33,7 +34,10 @@ UNITS = " KMGTPE"
 
 
 class Web(NamedTuple):
-    """What the metadata `web-*` of a container say; empty where they say nothing. An error's page is called `<status><error_suffix>`."""
+    """Static website settings from a container's `web-*` metadata.
+
+    Unset values are empty. Error pages are named `<status><error_suffix>`.
+    """
 
     index_name: str
     error_suffix: str
@@ -44,23 +48,23 @@ class Web(NamedTuple):
 
     @property
     def is_website(self) -> bool:
-        """It has pages for paths that are no objects."""
+        """True if the container serves pages for paths that are not objects."""
         return bool(self.index_name or self.error_suffix or self.listings)
 
 
 def web_of(attributes: Mapping[str, str]) -> Web:
-    """The website that a container is."""
+    """Read the static website settings from container attributes."""
 
-    def said(name: str) -> str:
+    def get_setting(name: str) -> str:
         return attributes.get(f"meta:web-{name}", "").strip()
 
     return Web(
-        said("index"),
-        said("error"),
-        is_true(said("listings")),
-        said("listings-label"),
-        said("listings-css"),
-        said("directory-type") or DIRECTORY,
+        get_setting("index"),
+        get_setting("error"),
+        is_true(get_setting("listings")),
+        get_setting("listings-label"),
+        get_setting("listings-css"),
+        get_setting("directory-type") or DIRECTORY,
     )
 
 
@@ -83,7 +87,7 @@ def render(
         label = name[len(prefix) :]
         if summary is None:
             folders.append(_row('class="item subdir"', _link(label, query), label))
-        elif label:  # not what marks this very folder
+        elif label:  # Skip the directory marker of the listed folder.
             date = iso_second(summary.modified_us // 1_000_000).rstrip(".").replace("T", " ")
             objects.append(
                 _row(_kind(summary), _link(label, query), label, _size(summary.size), date)
@@ -119,13 +123,13 @@ def _css(css: str, prefix: str) -> str:
 
 
 def _kind(summary: Summary) -> str:
-    """Classes by which a style sheet can tell types apart."""
+    """Return the CSS class attribute for an object's content type."""
     kinds = " ".join(f"type-{part}" for part in summary.content_type.lower().split("/"))
     return f'class="item {escape(kinds)}"'
 
 
 def _size(count: int) -> str:
-    """`999`, `12K`, `3M`."""
+    """Format a byte count, such as `999`, `12K` or `3M`."""
     power = 0
     while count >= 1024 and power < len(UNITS) - 1:
         count, power = (count + 512) // 1024, power + 1

@@ -1,9 +1,12 @@
-"""Crash everything at every moment of a recorded workload on volumes, recover, compare with the model.
+"""Crash test that recovers a volume workload at every point and checks a model.
 
-`check(seed, ...)` records a workload (`sim.block.workload`) on objects in memory in virtual time. Then, for each point and
-for subsets of the changes in flight, a new library recovers from what is stored: every volume must be a state that its
-history allows, every snapshot must read what it always did, and life must go on: a write, a collection of garbage,
-another attachment. Rules can be left out (`broken`) to see that it is noticed.
+`check(seed, ...)` records a workload (`sim.block.workload`) on in-memory objects in virtual time.
+For each crash point and for subsets of the in-flight changes, a new volume library instance
+recovers from the stored objects.
+
+Every volume must be in a state that its history allows, and every snapshot must be unchanged. A
+write, garbage collection and another attachment must then succeed. `broken` disables safety rules,
+to verify that the test detects their absence.
 """
 
 from __future__ import annotations
@@ -55,7 +58,11 @@ T = TypeVar("T")
 
 
 class Report(msgspec.Struct):
-    """What was tried. `points`: moments; `crashes`: recoveries, one for each subset that was tried there."""
+    """Crash test results.
+
+    `points` counts the recorded crash points. `crashes` counts recoveries, one for each subset of
+    in-flight changes that was tried.
+    """
 
     seed: int
     points: int = 0
@@ -66,12 +73,12 @@ class Report(msgspec.Struct):
 
 
 class Trial(NamedTuple):
-    """A crash to be tried."""
+    """One crash scenario to recover from."""
 
     number: int
     world: World
     expected: Expected
-    long: bool  # also collect garbage and attach again
+    long: bool  # Also collect garbage and attach again.
 
 
 def check(
@@ -83,13 +90,17 @@ def check(
     enough: int = WRONG_MAX,
     progress: Callable[[int, int], None] | None = None,
 ) -> Report:
-    """Record, then crash at all points (or as many as asked for, spread evenly), until `enough` is found wrong."""
+    """Record a workload and test recovery at its crash points.
+
+    `points` limits the test to about that many evenly spaced points. The test stops after `enough`
+    violations.
+    """
     tuning = SMALL._replace(broken=broken)
     work, recorded = record(seed, steps, tuning)
     report = Report(seed, points=len(recorded), steps=work.counts, wrong=list(work.wrong))
-    every = max(1, len(recorded) // points) if points else 1
+    stride = max(1, len(recorded) // points) if points else 1
     chance = random.Random(seed)
-    chosen = range(0, len(recorded), every)
+    chosen = range(0, len(recorded), stride)
     for done, number in enumerate(chosen):
         if len(report.wrong) >= enough:
             break
@@ -97,7 +108,7 @@ def check(
         for world in recorded[number].crashes(chance):
             report.crashes += 1
             trial = Trial(number, world, recorded[number].expected, chance.random() < 0.2)
-            report.wrong += [f"point {number}: {one}" for one in recover(seed, trial)]
+            report.wrong += [f"point {number}: {violation}" for violation in recover(seed, trial)]
         if progress is not None:
             progress(done + 1, len(chosen))
     return report
@@ -106,7 +117,7 @@ def check(
 def record(
     seed: int, steps: int, tuning: Tuning, kinds: Sequence[tuple[str, int]] = STEPS
 ) -> tuple[Workload, list[Point]]:
-    """Run the workload once."""
+    """Run the workload once and return it with its recorded crash points."""
     work = Workload(seed, kinds)
     objects = CrashObjects({}, random.Random(seed + 1), work.expected)
 
@@ -120,7 +131,7 @@ def record(
 
 
 def recover(seed: int, trial: Trial) -> list[str]:
-    """What is wrong after a crash."""
+    """Recover from one crash and return the violations found."""
 
     async def run(env: SimEnv) -> list[str]:
         objects = CrashObjects(trial.world, random.Random(seed))
@@ -131,37 +142,37 @@ def recover(seed: int, trial: Trial) -> list[str]:
 
 
 async def judge(volumes: StoreVolumes, trial: Trial) -> list[str]:
-    """Every volume, every snapshot, and again after work went on."""
+    """Check every volume and snapshot, then check the volumes after further writes."""
     wrong = []
     for name, allowed in trial.expected.volumes.items():
         wrong += await _judge_volume(volumes, name, allowed, long=trial.long)
     for key, allowed in trial.expected.snapshots.items():
-        found = await _attempt(_read_snapshot(volumes, *key))
-        wrong += _said(f"snapshot {key}", allowed, found)
+        content = await _attempt(_read_snapshot(volumes, *key))
+        wrong += _said(f"snapshot {key}", allowed, content)
     return wrong
 
 
 async def _judge_volume(
     volumes: StoreVolumes, name: str, allowed: Allowed, *, long: bool
 ) -> list[str]:
-    found = await _attempt(_read_volume(volumes, name))
-    wrong = _said(f"volume {name}", allowed, found)
-    if wrong or found is None or isinstance(found, str):
+    content = await _attempt(_read_volume(volumes, name))
+    wrong = _said(f"volume {name}", allowed, content)
+    if wrong or content is None or isinstance(content, str):
         return wrong
     after = await _attempt(_go_on(volumes, name, long=long))
     if isinstance(after, str) or after is None:
         return [f"volume {name} cannot go on: {after}"]
-    found[0] = 7
-    return [] if np.array_equal(found, after) else [f"volume {name} changed when life went on"]
+    content[0] = 7
+    return [] if np.array_equal(content, after) else [f"volume {name} changed when life went on"]
 
 
-def _said(what: str, allowed: Allowed, found: Content | str | None) -> list[str]:
-    wrong = found if isinstance(found, str) else allowed.verdict(found)
-    return [f"{what} {wrong}"] if wrong else []
+def _said(subject: str, allowed: Allowed, content: Content | str | None) -> list[str]:
+    wrong = content if isinstance(content, str) else allowed.verdict(content)
+    return [f"{subject} {wrong}"] if wrong else []
 
 
 async def _attempt(work: Coroutine[Any, Any, Content]) -> Content | str | None:
-    """What was read, None when it is not there, or what is wrong."""
+    """Await a read and return its content, None if missing, or an error message."""
     try:
         return await work
     except NotFound as error:
@@ -186,7 +197,7 @@ async def _read_volume(volumes: StoreVolumes, name: str) -> Content:
 
 
 async def _go_on(volumes: StoreVolumes, name: str, *, long: bool) -> Content:
-    """Write a block, perhaps collect garbage, attach again and read."""
+    """Write a block, optionally collect garbage, then attach again and read."""
     disk = await volumes.attach(name, "recovery")
     await disk.write(0, block_data(7, 1), durable=True)
     if long:
@@ -204,7 +215,10 @@ async def _read_snapshot(volumes: StoreVolumes, name: str, snapshot: str) -> Con
 
 
 def in_virtual_time(work: Callable[[SimEnv], Coroutine[Any, Any, T]], seed: int) -> T:
-    """The result of a coroutine on a loop of its own; what is left then is cancelled."""
+    """Run a coroutine on a new virtual-time loop and return its result.
+
+    Remaining tasks are cancelled.
+    """
     loop = SimLoop()
     try:
         result = loop.run_until_complete(work(SimEnv(loop, random.Random(seed))))
@@ -218,4 +232,4 @@ def in_virtual_time(work: Callable[[SimEnv], Coroutine[Any, Any, T]], seed: int)
 
 
 async def _turn() -> None:
-    """Let cancelled tasks end."""
+    """Run one loop iteration so that cancelled tasks can finish."""

@@ -1,8 +1,9 @@
-"""Objects of volumes in memory, with every moment at which everything may stop.
+"""In-memory object store for volumes that records every possible crash point.
 
-Every change is begun, takes effect, and is answered, at three different moments of virtual time; now and then its
-outcome stays unknown. `points` remembers the world at each of them together with what was in flight, so that
-a crash can be tried afterwards at any point, with any subset of what was in flight having landed.
+Each change starts, takes effect and is acknowledged at three different virtual times. Occasionally
+its outcome stays unknown. `points` records the stored state and the in-flight changes at each of
+these times. A crash can later be simulated at any point, with any subset of the in-flight changes
+applied.
 """
 
 from __future__ import annotations
@@ -18,14 +19,14 @@ from core.env import Buffer
 from core.errors import Conflict, NotFound, PreconditionFailed, UnknownOutcome
 from volume.objects import Piece
 
-UNKNOWN = 0.02  # of the changes
+UNKNOWN = 0.02  # Fraction of changes with an unknown outcome.
 DELAY_S = 0.002
-LATE_S = 0.2  # after which what somebody gave up may still take effect
+LATE_S = 0.2  # Maximum delay after which an abandoned change can still take effect.
 SUBSETS_MAX = 8
 
 
 class Stored(NamedTuple):
-    """An object."""
+    """Stored object with its mark and ETag."""
 
     body: bytes
     mark: str
@@ -36,7 +37,7 @@ World = dict[str, dict[str, Stored]]
 
 
 class Change(NamedTuple):
-    """A change that was asked for. `kind`: make, drop, add, swap, remove."""
+    """Requested change to the store. `kind` is make, drop, add, swap or remove."""
 
     kind: str
     volume: str
@@ -46,7 +47,7 @@ class Change(NamedTuple):
     tag: str = ""
 
     def apply(self, world: World) -> None:
-        """Take effect. Raises what the store would."""
+        """Apply the change to `world`, raising the same errors as the real store."""
         room = world.get(self.volume)
         if self.kind == "make":
             world.setdefault(self.volume, {})
@@ -61,36 +62,39 @@ class Change(NamedTuple):
         self._apply_in(world, room)
 
     def _apply_in(self, world: World, room: dict[str, Stored]) -> None:
-        there = room.get(self.name)
+        existing = room.get(self.name)
         if self.kind == "remove":
-            if there is None:
+            if existing is None:
                 raise NotFound("NoSuchObject", f"there is no {self.name}")
             world[self.volume] = {k: v for k, v in room.items() if k != self.name}
             return
-        if self.kind == "add" and there is not None:
+        if self.kind == "add" and existing is not None:
             raise PreconditionFailed("Exists", f"{self.name} exists")
-        if self.kind == "swap" and (there is None or there.tag != self.tag):
+        if self.kind == "swap" and (existing is None or existing.tag != self.tag):
             raise PreconditionFailed("Changed", f"{self.name} has changed")
         tag = hashlib.md5(self.body, usedforsecurity=False).hexdigest()
         world[self.volume] = {**room, self.name: Stored(self.body, self.mark, tag)}
 
 
 class Point(NamedTuple):
-    """A moment: what was stored, what was in flight, and what the model expects."""
+    """Crash point: the stored state, the in-flight changes and the expected contents."""
 
     world: World
     flying: tuple[Change, ...]
     expected: Any
 
     def crashes(self, chance: random.Random) -> list[World]:
-        """What may be stored after a crash here: any of what was in flight has landed, in any order."""
+        """Return possible stored states after a crash at this point.
+
+        Each state has a subset of the in-flight changes applied in random order.
+        """
         number = len(self.flying)
         picks = list(itertools.product((False, True), repeat=number)) if number < 6 else []
         if not picks or len(picks) > SUBSETS_MAX:
-            some = [
+            samples = [
                 tuple(chance.random() < 0.5 for _ in range(number)) for _ in range(SUBSETS_MAX - 2)
             ]
-            picks = [(False,) * number, (True,) * number, *some]
+            picks = [(False,) * number, (True,) * number, *samples]
         return [self._landed(pick, chance) for pick in picks]
 
     def _landed(self, pick: tuple[bool, ...], chance: random.Random) -> World:
@@ -106,7 +110,7 @@ class Point(NamedTuple):
 
 
 class NearObject:
-    """One in memory, for as long as it is there."""
+    """Direct read handle for an in-memory object, valid until the object is deleted."""
 
     def __init__(self, objects: CrashObjects, piece: Piece) -> None:
         self._objects = objects
@@ -114,11 +118,9 @@ class NearObject:
 
     @property
     def lost(self) -> bool:
-        """See the protocol."""
         return self._piece.name not in self._objects.world.get(self._piece.volume, {})
 
     def fill(self, start: int, target: bytearray | memoryview) -> bool:
-        """See the protocol."""
         stored = self._objects.world.get(self._piece.volume, {}).get(self._piece.name)
         if stored is not None:
             target[:] = stored.body[start : start + len(target)]
@@ -126,7 +128,10 @@ class NearObject:
 
 
 class CrashObjects:
-    """Implements `volume.objects.Objects`. `expected` is asked at every point; without it none is kept."""
+    """In-memory implementation of `volume.objects.Objects`.
+
+    `expected` is called at every crash point. Without it, no points are recorded.
+    """
 
     def __init__(
         self,
@@ -142,7 +147,7 @@ class CrashObjects:
         self._count = itertools.count()
 
     def point(self) -> None:
-        """Everything may stop here."""
+        """Record a crash point."""
         if self._expected is not None:
             flying = tuple(self._flying.values())
             self.points.append(Point(dict(self.world), flying, self._expected()))
@@ -179,7 +184,7 @@ class CrashObjects:
             raise UnknownOutcome("UnknownOutcome", "nobody knows whether it took effect")
 
     def _land_late(self, number: int, change: Change) -> None:
-        """Nobody waits for it any more; it takes effect later, or never."""
+        """Apply an abandoned change after a random delay, or never."""
         if number not in self._flying:
             return
         if change.kind == "drop" or self._chance.random() < 0.3:
@@ -201,10 +206,9 @@ class CrashObjects:
             raise NotFound("NoSuchContainer", f"there is no volume {volume}")
         return room
 
-    # -- the protocol --------------------------------------------------------------------------
+    # -- Objects protocol -------------------------------------------------------------------------
 
     async def make(self, volume: str, policy: str | None) -> str:
-        """See the protocol."""
         while True:
             try:
                 await self._do(Change("make", volume))
@@ -213,15 +217,13 @@ class CrashObjects:
                 continue
 
     async def volumes(self, after: str, limit: int) -> list[str]:
-        """See the protocol."""
         return sorted(name for name in self.world if name > after)[:limit]
 
     async def drop(self, volume: str) -> None:
-        """See the protocol."""
         await self._certain(Change("drop", volume))
 
     async def _certain(self, change: Change) -> None:
-        """What may be repeated is repeated; what is not there is fine."""
+        """Retry an idempotent change until its outcome is known, ignoring NotFound."""
         while True:
             try:
                 await self._do(change)
@@ -239,15 +241,12 @@ class CrashObjects:
         mark: str,
         stored: Callable[[], None] | None = None,
     ) -> None:
-        """See the protocol."""
         await self._do(Change("add", volume, name, body, mark), stored)
 
     async def swap(self, volume: str, name: str, body: bytes, tag: str) -> None:
-        """See the protocol."""
         await self._do(Change("swap", volume, name, body, "state", tag))
 
     async def find(self, volume: str, name: str) -> Piece:
-        """See the protocol."""
         await self._wait()
         stored = self._room(volume).get(name)
         if stored is None:
@@ -257,7 +256,6 @@ class CrashObjects:
         return Piece(volume, name, len(body), stored.mark, stored.tag, inline)
 
     async def read(self, piece: Piece, start: int, length: int) -> bytes | memoryview:
-        """See the protocol."""
         await self._wait()
         stored = self._room(piece.volume).get(piece.name)
         if stored is None:
@@ -265,33 +263,30 @@ class CrashObjects:
         return memoryview(stored.body)[start : start + length]
 
     def near(self, piece: Piece) -> NearObject | None:
-        """See the protocol. Every third is not near."""
+        """Return a direct read handle, or None for about a third of the objects."""
         return (
             None if len(piece.tag) and int(piece.tag[0], 16) % 3 == 0 else NearObject(self, piece)
         )
 
-    async def read_some(self, wanted: Sequence[tuple[Piece, int, int]]) -> list[Buffer | None]:
-        """See the protocol. Some of it cannot be had this way."""
-        found: list[Buffer | None] = []
-        for number, (piece, start, length) in enumerate(wanted):
+    async def read_some(self, ranges: Sequence[tuple[Piece, int, int]]) -> list[Buffer | None]:
+        """Read several ranges. Missing objects and every fifth range give None."""
+        results: list[Buffer | None] = []
+        for number, (piece, start, length) in enumerate(ranges):
             try:
                 data = None if number % 5 == 4 else await self.read(piece, start, length)
             except NotFound:
                 data = None
-            found.append(None if data is None else bytes(data))
-        return found
+            results.append(None if data is None else bytes(data))
+        return results
 
     async def remove(self, volume: str, name: str) -> None:
-        """See the protocol."""
         await self._certain(Change("remove", volume, name))
 
     async def discard(self, volume: str, names: Sequence[str]) -> None:
-        """See the protocol."""
         for name in names:
             await self.remove(volume, name)
 
     async def names(self, volume: str, prefix: str, after: str, limit: int) -> list[str]:
-        """See the protocol."""
         await self._wait()
         room = sorted(name for name in self._room(volume) if name.startswith(prefix))
         return [name for name in room if name > after][:limit]

@@ -1,8 +1,9 @@
-"""What the content of volumes may be: every state that a crash is allowed to leave.
+"""Reference model of the volume contents that a crash may leave.
 
-A volume's content is an array with one number for each block: which write put it there (0: zeros). Its history is the
-list of contents after each write; a crash may leave any of them from the last completed flush on. A snapshot is
-settled by the first reading of it, and has to stay that.
+A volume's content is an array with one number per block, which identifies the write that stored it
+(0 means zeros). The history lists the content after each write. A crash may leave any entry from
+the last completed flush onwards. A snapshot's content is fixed by its first read and must never
+change.
 """
 
 from __future__ import annotations
@@ -20,34 +21,37 @@ MUST, MAY, NOT = "must", "may", "not"
 
 
 class Allowed(NamedTuple):
-    """Of a volume or a snapshot at a point: whether it is there, and contents it may have."""
+    """Allowed states of a volume or snapshot at one point: existence and contents."""
 
     exists: str
     history: list[Content]
     low: int
     high: int
 
-    def verdict(self, found: Content | None) -> str | None:
-        """What is wrong, or None."""
-        if found is None:
+    def verdict(self, actual: Content | None) -> str | None:
+        """Return a description of the violation, or None if the content is allowed."""
+        if actual is None:
             return "is gone" if self.exists == MUST else None
         if self.exists == NOT:
             return "is there"
         for content in self.history[self.low : self.high + 1]:
-            if np.array_equal(content, found):
+            if np.array_equal(content, actual):
                 return None
         return f"is none of the {self.high + 1 - self.low} contents it may have"
 
 
 class Expected(NamedTuple):
-    """Of everything, at a point. Snapshots by (volume, snapshot)."""
+    """Allowed states of all volumes and snapshots at one point.
+
+    Snapshots are keyed by (volume, snapshot).
+    """
 
     volumes: dict[str, Allowed]
     snapshots: dict[tuple[str, str], Allowed]
 
 
 class VolumeModel:
-    """One volume as the workload knows it."""
+    """Expected write history of one volume."""
 
     def __init__(self, content: Content) -> None:
         self.history = [content]
@@ -56,7 +60,7 @@ class VolumeModel:
 
     @property
     def content(self) -> Content:
-        """After everything that was written."""
+        """Content after all issued writes."""
         return self.history[-1]
 
     @property
@@ -65,34 +69,37 @@ class VolumeModel:
         return len(self.history) - 1
 
     def allowed(self) -> Allowed:
-        """What a crash may leave now."""
+        """Return the states that a crash may leave now."""
         return Allowed(self.exists, self.history, self.flushed, self.issued)
 
     def written(self, block: int, count: int, number: int) -> None:
-        """A write (or with 0 a zero) is about to be issued."""
+        """Record a write that is about to be issued. A `number` of 0 zeroes the blocks."""
         content = self.content.copy()
         content[block : block + count] = number
         self.history.append(content)
 
     def replaced(self, content: Content) -> None:
-        """A change of everything is about to be made."""
+        """Record that the whole content is about to be replaced."""
         self.history.append(content)
 
-    def settle(self, found: Content) -> str | None:
-        """A new attachment has read this; what was written after it is lost. Says what is wrong."""
-        wrong = self.allowed().verdict(found)
-        self.history = [found]
+    def settle(self, actual: Content) -> str | None:
+        """Reset the history to the content that a new attachment read.
+
+        Later writes count as lost. Return a violation message, or None.
+        """
+        wrong = self.allowed().verdict(actual)
+        self.history = [actual]
         self.flushed = 0
         return wrong
 
 
 def block_data(number: int, count: int) -> bytes:
-    """Blocks that say which write they are of."""
+    """Return `count` blocks filled with a write's number."""
     return number.to_bytes(8, "little") * (WORDS * count)
 
 
 def content_of(data: bytes) -> Content | None:
-    """The content that bytes show; None when a block is of several writes."""
+    """Decode bytes into per-block write numbers, or None if a block mixes writes."""
     words = np.frombuffer(data, "<u8").reshape(-1, WORDS)
     if not bool((words == words[:, :1]).all()):
         return None

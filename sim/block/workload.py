@@ -1,4 +1,7 @@
-"""A random workload on volumes, recorded for `sim.block.crash`: writes, flushes, snapshots, clones, take-overs, all of it."""
+"""Random volume workload for `sim.block.crash`.
+
+It includes writes, flushes, snapshots, clones and takeovers.
+"""
 
 from __future__ import annotations
 
@@ -41,7 +44,7 @@ STEPS = (
     ("collect", 1),
     ("pause", 3),
 )
-# the same with more of what makes volumes need each other, and not any more
+# Step weights that favour creating and removing dependencies between volumes.
 FAMILIES = (
     ("write", 12),
     ("zero", 4),
@@ -59,7 +62,11 @@ FAMILIES = (
 
 
 class Workload:
-    """One client with all volumes; `wrong` collects what it saw itself. `kinds`: steps by weight."""
+    """Single client that operates on all volumes.
+
+    `wrong` collects the violations that it observes directly. `kinds` lists the steps with their
+    weights.
+    """
 
     def __init__(self, seed: int, kinds: Sequence[tuple[str, int]] = STEPS) -> None:
         self._kinds = kinds
@@ -74,10 +81,10 @@ class Workload:
         self.counts: dict[str, int] = {}
         self.flush_log: list[
             tuple[int, str, Content]
-        ] = []  # (number, volume, content) when complete
+        ] = []  # (write number, volume, content) of each completed flush.
 
     def expected(self) -> Expected:
-        """What a crash now may leave."""
+        """Return the states that a crash may leave now."""
         return Expected(
             {name: model.allowed() for name, model in self._models.items()},
             dict(self._snapshots),
@@ -88,7 +95,7 @@ class Workload:
         return self.volumes
 
     async def _again(self, call: Callable[[], Awaitable[object]]) -> None:
-        """Every verb may be repeated when nobody knows what became of it."""
+        """Retry an operation until its outcome is known. All volume operations are idempotent."""
         while True:
             try:
                 await call()
@@ -104,7 +111,7 @@ class Workload:
                 await asyncio.sleep(0.01)
 
     async def run(self, steps: int) -> None:
-        """Do it all; errors that are part of the game are none."""
+        """Run `steps` random steps, tolerating the expected injected errors."""
         for name in ("a", "b"):
             await self._create(name)
         names = [name for name, weight in self._kinds for _ in range(weight)]
@@ -122,7 +129,7 @@ class Workload:
         self._models[name].exists = MUST
         self._disks[name] = await self._attach(name, "workload")
 
-    # -- plain work ----------------------------------------------------------------------------
+    # -- Reads and writes -------------------------------------------------------------------------
 
     def _run(self) -> tuple[int, int]:
         block = self._chance.randrange(BLOCKS)
@@ -154,20 +161,20 @@ class Workload:
         self._flushed(name, issued)
 
     async def _pause(self, name: str) -> None:
-        """Long enough for what is gathered to go by itself, and for upkeep."""
+        """Sleep long enough for buffered writes to flush and for background upkeep to run."""
         del name
         await asyncio.sleep(self._chance.choice([0.01, 0.05, 0.5]))
 
     async def _compare(self, name: str) -> None:
-        found = await self._content(self._disks[name])
-        if found is None or not np.array_equal(found, self._models[name].content):
+        content = await self._content(self._disks[name])
+        if content is None or not np.array_equal(content, self._models[name].content):
             self.wrong.append(f"volume {name} does not read what was written")
 
     @staticmethod
     async def _content(disk: Disk) -> Content | None:
         return content_of(bytes(await disk.read(0, disk.size)))
 
-    # -- snapshots and clones ------------------------------------------------------------------
+    # -- Snapshots and clones ---------------------------------------------------------------------
 
     async def _snapshot(self, name: str) -> None:
         model = self._models[name]
@@ -180,8 +187,10 @@ class Workload:
         self._snapshots[key] = Allowed(MUST, model.history, at, at)
 
     def _of(self, name: str) -> list[tuple[str, str]]:
-        """Snapshots that are surely there."""
-        return [k for k, one in self._snapshots.items() if k[0] == name and one.exists == MUST]
+        """Return the volume's snapshots that definitely exist."""
+        return [
+            k for k, allowed in self._snapshots.items() if k[0] == name and allowed.exists == MUST
+        ]
 
     async def _drop(self, name: str) -> None:
         keys = self._of(name)
@@ -208,7 +217,7 @@ class Workload:
         await self._compare(clone)
 
     async def _group(self, name: str) -> None:
-        """Two volumes at one instant, while they are written one after the other."""
+        """Take a group snapshot of two volumes while writing to them in turn."""
         others = [other for other in sorted(self._disks) if other != name]
         if not others:
             return
@@ -235,17 +244,17 @@ class Workload:
         self._judge_cut(pair, contents, self.flush_log[began:])
 
     async def _settle(self, key: tuple[str, str], model: VolumeModel) -> Content:
-        """A snapshot is what it is first seen to be."""
+        """Read a snapshot for the first time and fix that as its expected content."""
         view = await self._volumes().view(key[0], snapshot_id=key[1])
-        found = await self._content(view)
+        content = await self._content(view)
         await view.close()
         allowed = self._snapshots[key]._replace(high=model.issued)
-        wrong = "is torn" if found is None else allowed.verdict(found)
-        if wrong or found is None:
+        wrong = "is torn" if content is None else allowed.verdict(content)
+        if wrong or content is None:
             self.wrong.append(f"snapshot {key} {wrong}")
-            found = model.content
-        self._snapshots[key] = Allowed(MUST, [found], 0, 0)
-        return found
+            content = model.content
+        self._snapshots[key] = Allowed(MUST, [content], 0, 0)
+        return content
 
     def _judge_cut(
         self,
@@ -253,18 +262,24 @@ class Workload:
         contents: list[Content],
         flushes: list[tuple[int, str, Content]],
     ) -> None:
-        """No member may have a write that was issued after another's flush that is not in the cut."""
+        """Check that a group snapshot is a consistent cut.
+
+        No member may contain a write issued after another member's flush that the cut omits.
+        """
         newest = max(int(content.max()) for content in contents)
         for number, name, content in flushes:
             if name in pair and number < newest:
-                mine = contents[pair.index(name)]
-                if int(mine.max()) < int(content.max()):
+                member_content = contents[pair.index(name)]
+                if int(member_content.max()) < int(content.max()):
                     self.wrong.append(f"the cut of {pair} has write {newest} without {number}")
 
-    # -- attachments ---------------------------------------------------------------------------
+    # -- Attachments ------------------------------------------------------------------------------
 
     async def _take_over(self, name: str) -> None:
-        """Another attachment, while the old one still writes; what it had not flushed may be lost."""
+        """Attach a volume again while the old attachment is still writing.
+
+        Unflushed writes of the old attachment may be lost.
+        """
         old, model = self._disks[name], self._models[name]
         rival = asyncio.get_running_loop().create_task(self._rival(name))
         disk = await self._attach(name, "another")
@@ -275,13 +290,13 @@ class Workload:
 
     async def _adopt(self, name: str, disk: LogDisk, model: VolumeModel) -> None:
         self._disks[name] = disk
-        found = await self._content(disk)
-        wrong = "is torn" if found is None else model.settle(found)
+        content = await self._content(disk)
+        wrong = "is torn" if content is None else model.settle(content)
         if wrong:
             self.wrong.append(f"after a take-over, volume {name} {wrong}")
 
     async def _rival(self, name: str) -> None:
-        """Go on with the old attachment while it is taken over."""
+        """Keep writing through the old attachment during a takeover."""
         try:
             for _ in range(self._chance.randrange(6)):
                 await self._write(name)
@@ -292,7 +307,7 @@ class Workload:
 
     @staticmethod
     async def _lingers(disk: LogDisk) -> bool:
-        """Write with an attachment that was taken over; True when a flush is answered."""
+        """Write through a superseded attachment and return True if a flush succeeds."""
         try:
             data = block_data(1 << 40, 1)
             await disk.write(0, data)
@@ -308,9 +323,9 @@ class Workload:
             return
         key = self._chance.choice(keys)
         await self._disks.pop(name).close()
-        model, kept = self._models[name], self._snapshots[key]
+        model, snapshot = self._models[name], self._snapshots[key]
         model.flushed = model.issued
-        model.replaced(kept.history[kept.low])
+        model.replaced(snapshot.history[snapshot.low])
         await self._again(lambda: self._volumes().revert(*key))
         model.flushed = model.issued
         self._disks[name] = await self._attach(name, "workload")
@@ -346,7 +361,7 @@ class Workload:
 
 
 async def perform(work: Workload, steps: int) -> None:
-    """Run it; what it raises is a finding."""
+    """Run the workload and record any RingstackError as a violation."""
     try:
         await work.run(steps)
     except RingstackError as error:

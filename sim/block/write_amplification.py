@@ -1,7 +1,8 @@
-"""How much the collector writes: the library itself, on objects that forget what is in them.
+"""Write amplification measurement for the volume garbage collector.
 
-`amplification` overwrites a full volume uniformly at random and counts the blocks that went into the log for each that
-was written. Checkpoints are counted in bytes beside it.
+It runs the real volume library on objects that discard their data. `amplification` overwrites a
+full volume uniformly at random and counts the blocks logged per block written. Checkpoints are
+counted separately in bytes.
 """
 
 from __future__ import annotations
@@ -25,9 +26,13 @@ TAIL_BYTES = 64 * 1024
 
 
 class Figures(NamedTuple):
-    """Of the overwriting alone: blocks written by the client, blocks in log entries, bytes of checkpoints.
+    """Measurements of the overwrite phase.
 
-    `fullness`: live blocks of all that the log held, averaged over the second half.
+    Attributes:
+        written: Blocks written by the client.
+        logged: Blocks stored in log entries.
+        checkpoint_bytes: Bytes of checkpoints.
+        fullness: Fraction of the log's blocks that are live, averaged over the second half.
     """
 
     written: int
@@ -37,12 +42,12 @@ class Figures(NamedTuple):
 
     @property
     def amplification(self) -> float:
-        """Blocks logged for each that was written."""
+        """Blocks logged per block written."""
         return self.logged / self.written
 
 
 class HollowObjects(CrashObjects):
-    """Keeps the footers of entries and forgets their data: it reads as zeros."""
+    """Object store that retains only log entry footers. Entry data reads as zeros."""
 
     def __init__(self) -> None:
         super().__init__({}, random.Random(1))
@@ -59,7 +64,6 @@ class HollowObjects(CrashObjects):
         mark: str,
         stored: Callable[[], None] | None = None,
     ) -> None:
-        """See the protocol."""
         if not name.startswith("log/"):
             self.checkpoint_bytes += len(body) if name.startswith("map/") else 0
             await super().add(volume, name, body, mark, stored)
@@ -69,14 +73,12 @@ class HollowObjects(CrashObjects):
         await super().add(volume, name, body[-footer_bytes(body) :], mark, stored)
 
     async def find(self, volume: str, name: str) -> Piece:
-        """See the protocol."""
         piece = await super().find(volume, name)
         if name not in self._sizes:
             return piece
         return piece._replace(size=self._sizes[name], inline=None)
 
     async def read(self, piece: Piece, start: int, length: int) -> bytes | memoryview:
-        """See the protocol."""
         if piece.name not in self._sizes:
             return await super().read(piece, start, length)
         footer = self.world[piece.volume][piece.name].body
@@ -90,7 +92,10 @@ class HollowObjects(CrashObjects):
 def amplification(
     blocks: int, turns: float, *, seed: int = 1, tuning: Tuning = STANDARD
 ) -> Figures:
-    """Fill a volume of so many blocks, then overwrite `turns` times as many at random; count the last half."""
+    """Fill a volume, overwrite it at random and measure the second half of the writes.
+
+    The volume has `blocks` blocks and receives `turns` times that many overwrites.
+    """
 
     async def run(env: SimEnv) -> Figures:
         objects = HollowObjects()

@@ -1,8 +1,8 @@
-"""A whole cluster of several nodes on one machine, for fault tests: real daemons, real partitions.
+"""Multi-node cluster on one machine for fault tests with real daemons.
 
-Every node is a network namespace with its own data directory, supervisor and addresses (`sim.chaos.node`).
-The first nodes are set up without daemons, as `up` and `node join` would; those that come later join over
-the network with the product's own command.
+Each node is a network namespace with its own data directory, supervisor and addresses
+(`sim.chaos.node`), so network partitions are real. The initial nodes are set up offline, as `up`
+and `node join` would do. Later nodes join over the network with the real command.
 """
 
 from __future__ import annotations
@@ -42,26 +42,26 @@ LINK_S = 5.0
 
 
 class Health(msgspec.Struct, frozen=True):
-    """How far the cluster is from being fully replicated."""
+    """Counts of the problems that keep a cluster from being fully replicated."""
 
-    silent: int  # devices that do not answer
-    lacking: int  # (partition, device) pairs that may lack pieces
-    misplaced: int  # (partition, device) pairs that hold what belongs elsewhere
-    differing: int  # (partition, device) pairs whose registers differ from a peer's
+    silent: int  # Unresponsive devices.
+    lacking: int  # (partition, device) pairs that may be missing pieces.
+    misplaced: int  # (partition, device) pairs that hold misplaced data.
+    differing: int  # (partition, device) pairs with registers that differ from a peer's.
 
     @property
     def whole(self) -> bool:
-        """Everything is where it belongs, in full."""
+        """True if all data is fully replicated and correctly placed."""
         return not self.lacking and self.orphans_only
 
     @property
     def orphans_only(self) -> bool:
-        """What is lacking, if anything, may be stripes that nobody finished."""
+        """True if the only problem is missing pieces, which may be unfinished stripes."""
         return not (self.silent or self.misplaced or self.differing)
 
 
 class LiveCluster:
-    """Nodes by number; node 0 is the keeper."""
+    """Cluster of numbered nodes. Node 0 is the primary node."""
 
     def __init__(self, root: Path, *, nodes: int, zones: int, devices: int = 2) -> None:
         if nodes < 3:
@@ -74,10 +74,10 @@ class LiveCluster:
         self.first_count = nodes
         self._gone: list[LiveNode] = []
 
-    # -- setting up ----------------------------------------------------------------------------
+    # -- Setup ------------------------------------------------------------------------------------
 
     def start(self) -> None:
-        """Make and start every node. Raises Refused where namespaces cannot be made."""
+        """Create and start every node. Raises Refused if namespaces are unavailable."""
         self.network.start()
         try:
             for _ in range(self.first_count):
@@ -95,19 +95,19 @@ class LiveCluster:
         return node
 
     def start_nodes(self, nodes: list[LiveNode]) -> None:
-        """Start several at the same time."""
+        """Start several nodes concurrently."""
         for node in nodes:
             node.begin_start()
         for node in nodes:
             node.finish_start()
 
     def stop(self) -> None:
-        """End everything; the data stays."""
+        """Stop all nodes, leaving their data in place."""
         self.network.stop()
         self.nodes.clear()
 
     def _install(self) -> None:
-        """Data directories of all first nodes, with one ring over all their devices."""
+        """Create the initial nodes' data directories and one ring over all their devices."""
         first = self.nodes[0]
         install(
             first.installation,
@@ -122,7 +122,8 @@ class LiveCluster:
             objectd_count=1,
             without=(compute_prerequisites.COMPUTE,),
         )
-        keyring.create(first.installation.keys, RealEnv())  # as its first start would
+        # The node's first start would normally create the keyring.
+        keyring.create(first.installation.keys, RealEnv())
         for node in self.nodes[1:]:
             self._admit(node)
         store = RingStore(first.installation.ring)
@@ -137,7 +138,7 @@ class LiveCluster:
             RingStore(node.installation.ring).write(epoch)
 
     def _admit(self, node: LiveNode) -> None:
-        """What `node join` does, without a network."""
+        """Perform the steps of `node join` offline."""
         first = self.nodes[0].installation
         now_us = RealEnv().wall_us()
         installation = node.installation
@@ -162,7 +163,7 @@ class LiveCluster:
         store_welcome(installation, config, pem, welcome)
 
     def _draft(self, staged: Draft) -> Draft:
-        """Three replicas, and erasure coding as wide as zones and nodes allow."""
+        """Return a draft with three replicas and the erasure policies that fit the nodes."""
         policies = [
             Policy(0, "replicated-3", "replicated", replicas=3, is_default=True),
             Policy(1, "erasure-2-1", "erasure", data=2, parity=1, codec=CODEC),
@@ -173,7 +174,7 @@ class LiveCluster:
         return dataclasses.replace(staged, settings=settings, policies=tuple(policies))
 
     def join_node(self) -> LiveNode:
-        """One more machine joins, with the product's own command."""
+        """Add a node with the real `node join` command."""
         node = self._add_node()
         ticket = self.nodes[0].json("node", "token")
         node.command(
@@ -189,15 +190,15 @@ class LiveCluster:
         return node
 
     def retire(self, node: LiveNode) -> None:
-        """A node that was put out: it is stopped and not started again."""
+        """Stop an expelled node permanently."""
         self.nodes.remove(node)
         self._gone.append(node)
         node.kill()
 
-    # -- faults --------------------------------------------------------------------------------
+    # -- Faults -----------------------------------------------------------------------------------
 
     def heal(self) -> None:
-        """End every fault: network, clocks, disks, pauses; start what is down."""
+        """Clear all network, clock, disk and pause faults, and restart stopped nodes."""
         self.network.heal()
         for node in self.nodes:
             self.network.plug(node.number)
@@ -207,7 +208,10 @@ class LiveCluster:
 
     @contextlib.contextmanager
     def any_partition(self, rng: random.Random) -> Iterator[None]:
-        """A partition of the nodes into two sides, both ways or one, for as long as this lasts."""
+        """Split the nodes into two random sides while the context is active.
+
+        Traffic is blocked in one or both directions.
+        """
         sides = rng.sample(range(len(self.nodes)), len(self.nodes))
         cut = rng.randint(1, len(sides) - 1)
         if rng.random() < 0.5:
@@ -220,14 +224,17 @@ class LiveCluster:
             self.network.heal()
 
     def zone(self, number: int) -> list[LiveNode]:
-        """The nodes of a zone, numbered from 1."""
+        """Return the nodes of a zone. Zones are numbered from 1."""
         return [node for node in self.nodes if node.zone == number]
 
-    # -- looking -------------------------------------------------------------------------------
+    # -- Inspection -------------------------------------------------------------------------------
 
     @contextlib.contextmanager
     def links(self) -> Iterator[Cluster]:
-        """Links to every device of the newest ring, as the keeper. Call within an event loop."""
+        """Connect to every device of the newest ring as the primary node.
+
+        This needs a running event loop.
+        """
         first = self.nodes[0].installation
         epoch = RingStore(first.ring).current()
         assert epoch is not None
@@ -251,14 +258,14 @@ class LiveCluster:
             return Health(len(devices) - len(tables), len(fills), len(gives), differing)
 
     async def repair_now(self) -> None:
-        """Have every node begin a pass of repair."""
+        """Start a repair pass on every node."""
         first = self.nodes[0].installation
         await repair_now(first, primary.roster_of(first))
 
     async def wait_serving(self, timeout_s: float = 60.0) -> None:
-        """Until every device answers. Raises Unavailable."""
+        """Wait until every device responds. Raises Unavailable on timeout."""
         deadline = time.monotonic() + timeout_s
-        while (found := await self.health()).silent:
+        while (health := await self.health()).silent:
             if time.monotonic() > deadline:
-                raise Unavailable("NotServing", f"{found.silent} devices do not answer")
+                raise Unavailable("NotServing", f"{health.silent} devices do not answer")
             await asyncio.sleep(0.2)

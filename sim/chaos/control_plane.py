@@ -1,7 +1,8 @@
-"""Users of all services of a cloud of real processes, which are killed and paused meanwhile.
+"""Control plane workload for a real cloud while its processes are killed and paused.
 
-The users are those of the simulated control plane (`sim.plane.users`), and so are the rules. They ask over HTTP; the judge reads the
-services' tables. What hosts and the ring have is compared by `ringstack check cloud`.
+The users (`sim.plane.users`) and the invariants are those of the simulated control plane. Users
+send HTTP requests, and the checker reads the services' database tables. `ringstack check cloud`
+covers the state on hosts and in the ring.
 """
 
 from __future__ import annotations
@@ -39,28 +40,26 @@ READ = {
 }
 PROJECTS = ("demo", "other")
 LOOK_S = 1.0
-REST_S = 300.0  # then it is stuck
+REST_S = 300.0  # Operations that take longer than this count as stuck.
 STEPS_AT_ONCE = 10
 
 
 class EventLog:
-    """What happened, for whoever follows it."""
+    """Event log that reports timestamped lines to a callback."""
 
     def __init__(self, say: Callable[[str], None]) -> None:
         self.wrong: list[str] = []
         self._say = say
 
-    def note(self, *what: object) -> None:
-        """See `sim.plane.users.Notes`."""
-        self.remember(" ".join(map(str, what)))
+    def note(self, *parts: object) -> None:
+        self.remember(" ".join(map(str, parts)))
 
     def remember(self, line: str) -> None:
-        """See `sim.plane.users.Notes`."""
         self._say(f"{time.strftime('%H:%M:%S')} {line}")
 
 
 class LivePlace:
-    """The cloud as its users know it: `doors` are addresses of its API processes."""
+    """Running cloud as seen by the test users. `doors` lists its API endpoints."""
 
     def __init__(self, installation: Installation, doors: Sequence[str], world: EventLog) -> None:
         self._installation, self._doors = installation, doors
@@ -68,15 +67,13 @@ class LivePlace:
         self._env = RealEnv()
 
     def door(self, rng: random.Random) -> str:
-        """See `sim.plane.users.CloudUnderTest`."""
         return rng.choice(self._doors)
 
-    def token(self, who: str) -> str:
-        """See `sim.plane.users.CloudUnderTest`."""
-        return token_for(who, self._installation, self._env)
+    def token(self, project: str) -> str:
+        return token_for(project, self._installation, self._env)
 
     async def left(self) -> list[str]:
-        """Objects of backups, and files of half an image."""
+        """Return the leftover backup objects and partial image files."""
         config, keyring = self._installation.config(), Keyring(self._installation.keys)
         keyring.load()
         client = Client(f"http://{host_of(config)}:{config.object_port}{ACCOUNT}")
@@ -85,50 +82,54 @@ class LivePlace:
         self.world.note("GET", ACCOUNT, reply.status, reply.json())
         if reply.status not in {200, 404}:
             return [f"objects of backups cannot be listed: {reply.status}"]
-        every = reply.json() if reply.status == 200 else ()
+        containers = reply.json() if reply.status == 200 else ()
         files = (self._installation.data / "scratch").rglob("*")
         return [
-            *(f"{one['count']} objects in {one['name']}" for one in every if one["count"]),
+            *(
+                f"{container['count']} objects in {container['name']}"
+                for container in containers
+                if container["count"]
+            ),
             *(f"file {path}" for path in files if path.is_file()),
         ]
 
     async def write_disks(self, rng: random.Random) -> AsyncIterator[tuple[str, bytes]]:
-        """Hosts without machines have no guests that write."""
+        """Yield nothing, because these hosts run no guests that could write."""
         del rng
         nobody: tuple[tuple[str, bytes], ...] = ()
-        for one in nobody:
-            yield one
+        for disk_write in nobody:
+            yield disk_write
 
 
 class LiveJudge:
-    """Reads the tables of the running cloud, and asks of them what the simulator asks."""
+    """Checker that runs the simulator's invariant queries on the live database."""
 
     def __init__(self, database: Database, ledger: Ledger) -> None:
         self._database, self._ledger = database, ledger
         self._gone: set[str] = set()
 
     def told_gone(self, name: str) -> None:
-        """See `sim.plane.users.Observer`."""
         self._gone.add(name)
 
     async def glance(self) -> list[str]:
-        """See `sim.plane.users.Observer`."""
         return await self.check(rules.ALWAYS)
 
-    async def check(self, named: Mapping[str, str]) -> list[str]:
-        """What is wrong by these rules, each as `rule: what`."""
+    async def check(self, queries: Mapping[str, str]) -> list[str]:
+        """Run the invariant queries and return each violation as `rule: detail`."""
         with closing(await self._look()) as db:
             return [
-                f"{name}: {what}" for name, query in named.items() for (what,) in db.execute(query)
+                f"{name}: {detail}"
+                for name, query in queries.items()
+                for (detail,) in db.execute(query)
             ]
 
     async def rows(self, query: str) -> list[Values]:
-        """What a query finds."""
+        """Return the rows of a query on the current state."""
         with closing(await self._look()) as db:
             return db.execute(query).fetchall()
 
     async def _look(self) -> sqlite3.Connection:
-        """What is there now, and what users were told before."""
+        """Copy the current tables and the results reported to users into SQLite."""
         ledger = self._ledger
         facts: dict[str, list[Values]] = {
             "gone": [(name,) for name in self._gone],
@@ -141,29 +142,29 @@ class LiveJudge:
         async with self._database.read() as db:
             for table, columns in READ.items():
                 facts[table] = await rows_of(db, table, columns)
-        found = opened(facts, READ, SEEN, rules.VIEWS)
-        found.execute(f"INSERT INTO seen.there {THERE}")
-        return found
+        state_db = opened(facts, READ, SEEN, rules.VIEWS)
+        state_db.execute(f"INSERT INTO seen.there {THERE}")
+        return state_db
 
 
 class LiveStage:
-    """Users of one running cloud, from furnishing it to nothing being left."""
+    """Workload driver for one running cloud, from initial setup to final cleanup."""
 
-    def __init__(self, place: LivePlace, database: Database, seed: int) -> None:
-        self.place, self.ledger = place, Ledger()
+    def __init__(self, cloud: LivePlace, database: Database, seed: int) -> None:
+        self.place, self.ledger = cloud, Ledger()
         self.judge = LiveJudge(database, self.ledger)
         self._random = random.Random(seed)
 
     def _caller(self, kind: type[Caller], project: str) -> Caller:
-        own = random.Random(self._random.getrandbits(64))
-        return kind(self.place, self.ledger, self.judge, project, own)
+        caller_random = random.Random(self._random.getrandbits(64))
+        return kind(self.place, self.ledger, self.judge, project, caller_random)
 
     async def furnish(self) -> None:
-        """What users begin with."""
+        """Create the resources that users start with."""
         await furnish(self._caller(Caller, "admin"), PROJECTS)
 
     async def work(self, users: int, seconds: float) -> None:
-        """Let so many do something at random until the time is over."""
+        """Run `users` concurrent random workloads for `seconds`."""
         until = time.monotonic() + seconds
 
         async def days(user: Caller) -> None:
@@ -171,11 +172,15 @@ class LiveStage:
             while time.monotonic() < until:
                 await user.work(STEPS_AT_ONCE)
 
-        every = [self._caller(User, PROJECTS[at % len(PROJECTS)]) for at in range(users)]
-        await asyncio.gather(*map(days, every))
+        callers = [self._caller(User, PROJECTS[at % len(PROJECTS)]) for at in range(users)]
+        await asyncio.gather(*map(days, callers))
 
     async def rest(self) -> tuple[float, list[str]]:
-        """Seconds until nothing was on its way any more, and what still is when that never came."""
+        """Wait for all operations to finish.
+
+        Returns:
+            The seconds waited and the operations that are still stuck.
+        """
         began = time.monotonic()
         while True:
             stuck = await self.judge.check(AT_REST)
@@ -186,24 +191,27 @@ class LiveStage:
             await asyncio.sleep(LOOK_S)
 
     async def clear(self) -> list[str]:
-        """An administrator deletes everything, twice: what was held at first is free then. What is left."""
+        """Delete all resources as an administrator and return the leftovers.
+
+        It takes two passes, because resources in use during the first pass are free in the second.
+        """
         admin = self._caller(Caller, "admin")
         for _ in range(2):
             for kind in ORDER:
-                found = await self.judge.rows(rules.TO_DELETE[kind])
-                for (name,) in found:
+                resource_rows = await self.judge.rows(rules.TO_DELETE[kind])
+                for (name,) in resource_rows:
                     await admin.remove(kind, str(name))
-                if found:
+                if resource_rows:
                     await self.rest()
         return await self.judge.check(NOTHING_LEFT) + await self.place.left()
 
 
-def _rules(named: Mapping[str, str], names: Iterable[str]) -> dict[str, str]:
-    return {name: named[name] for name in names}
+def _rules(queries: Mapping[str, str], names: Iterable[str]) -> dict[str, str]:
+    return {name: queries[name] for name in names}
 
 
 AT_REST = {name: query for name, query in rules.STUCK.items() if "seen." not in query}
-AT_REST["work"] += " WHERE kind != 'image.hash'"  # nobody waits for it
+AT_REST["work"] += " WHERE kind != 'image.hash'"  # No request waits for image hashing.
 KEPT = _rules(
     rules.RESTING, ("lost", "forgotten", "volume made for a server that does not know it")
 )

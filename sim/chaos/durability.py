@@ -1,9 +1,12 @@
-"""`ringstack check durable`: one trouble after the other, under constant load, and what came of each.
+"""Durability test (`ringstack check durable`): injects faults in turn under load.
 
-After each trouble everything is healed; then it is measured how long until every partition is fully
-replicated again, objects are read back and compared with what was acknowledged, and the history of the
-contending clients is judged, and `ringstack fsck` looks at everything. A trouble passes when nothing acknowledged was lost, no wrong byte was seen,
-nothing deleted came back, no operation took longer than the error window, and the cluster became whole.
+After each fault, the test heals the cluster and measures the time until every partition is fully
+replicated. It compares objects with the acknowledged writes, checks the history of the contending
+clients, and runs `ringstack fsck`.
+
+A fault passes if no acknowledged write was lost, no wrong data was read and no deleted object
+reappeared. In addition, no operation may exceed the error window, and the cluster must return to
+full replication.
 """
 
 from __future__ import annotations
@@ -30,13 +33,13 @@ from sim.history import History
 POLL_S = 2.0
 QUIET_S = 0.5
 FSCK_S = 600.0
-STEADY = 3  # looks at the cluster in which nothing has changed
-AFTER_S = 5.0  # of load after healing, which belongs to the trouble's error window
+STEADY = 3  # Consecutive health polls without a change.
+AFTER_S = 5.0  # Load time after healing that still counts towards the fault's error window.
 Say = Callable[[str], None]
 
 
 class Options(msgspec.Struct, frozen=True):
-    """How a test is done. Times in seconds."""
+    """Test options. Times are in seconds."""
 
     objects: int
     seed: int
@@ -50,7 +53,7 @@ class Options(msgspec.Struct, frozen=True):
 
 
 class Result(msgspec.Struct):
-    """What one trouble did."""
+    """Measurements and failures for one injected fault."""
 
     trouble: str
     operations: int = 0
@@ -66,36 +69,40 @@ class Result(msgspec.Struct):
 
     @property
     def good(self) -> bool:
-        """Every promise held."""
+        """True if no guarantee was violated."""
         return not self.failures
 
 
 class Check:
-    """A run over one cluster."""
+    """One durability test run on a cluster."""
 
-    def __init__(self, cluster: LiveCluster, wanted: Options, say: Say) -> None:
+    def __init__(self, cluster: LiveCluster, options: Options, say: Say) -> None:
         self.cluster = cluster
-        self.wanted = wanted
+        self.wanted = options
         self.say = say
         self.results: list[Result] = []
-        self._rng = random.Random(wanted.seed)
+        self._rng = random.Random(options.seed)
         self._load: Load | None = None
         self._phase = 0
 
     async def run(self, troubles: Sequence[FaultInjector]) -> list[Result]:
-        """Fill the cluster, then every trouble in turn. Raises Unavailable when it cannot begin."""
+        """Fill the cluster, then inject each fault in turn.
+
+        Raises:
+            Unavailable: The cluster is not ready for the test.
+        """
         await self.cluster.wait_serving()
         endpoints = [node.endpoints() for node in self.cluster.nodes]
         await make_buckets(endpoints[0], coded=self._coded_policy())
-        wanted = self.wanted
+        options = self.wanted
         self._load = Load(
             endpoints,
-            writers=wanted.writers,
-            names=wanted.objects,
-            rate=wanted.rate,
-            seed=wanted.seed,
+            writers=options.writers,
+            names=options.objects,
+            rate=options.rate,
+            seed=options.seed,
         )
-        self.say(f"writing {wanted.objects} objects")
+        self.say(f"writing {options.objects} objects")
         await self._load.fill()
         running = asyncio.create_task(self._load.run())
         try:
@@ -151,8 +158,8 @@ class Check:
         self.say(line_of(result))
 
     def _contend(self) -> tuple[History, list[asyncio.Task[None]]]:
-        """Clients that fight for the same names, fresh ones for each trouble."""
-        history, seen = History(), dict[str, str | None]()
+        """Start clients that contend for the same object names, new for each fault."""
+        history, last_etags = History(), dict[str, str | None]()
         self._phase += 1
         tasks = []
         for number in range(self.wanted.contenders):
@@ -161,7 +168,7 @@ class Check:
                 history,
                 node.endpoints(),
                 number,
-                seen,
+                last_etags,
                 keys=20,
                 seed=self.wanted.seed,
                 prefix=f"{self._phase}-",
@@ -171,10 +178,11 @@ class Check:
         return history, tasks
 
     async def _wait_whole(self, load: Load, since: float) -> float | None:
-        """Seconds until every partition was fully replicated; None when it took too long.
+        """Return the seconds until full replication, or None on timeout.
 
-        A writer that died may leave pieces of a stripe that nobody can complete and no record names. What is
-        lacking and does not change any more is that, if fsck finds every piece that is named.
+        A killed writer can leave pieces of a stripe that no record references and that cannot be
+        completed. Missing pieces count as such orphans if their number stays constant and fsck
+        finds every referenced piece.
         """
         loop = asyncio.get_running_loop()
         last, steady, steady_s = None, 0, 0.0
@@ -229,7 +237,7 @@ class Check:
             result.failures.append("not fully replicated in time")
 
     async def _audit_all(self) -> None:
-        """At the end every object is read."""
+        """Read and verify every object at the end of the run."""
         load = self._load
         assert load is not None
         result = Result("all objects at the end")
@@ -242,7 +250,7 @@ class Check:
 
 
 def fsck(cluster: LiveCluster, *, deep: bool = False) -> list[str]:
-    """What `ringstack fsck` finds, if anything; `deep` reads every byte."""
+    """Run `ringstack fsck` and return its findings. `deep` reads every byte."""
     arguments = ("fsck", "--deep") if deep else ("fsck",)
     try:
         cluster.nodes[0].command(*arguments, timeout_s=FSCK_S)
@@ -252,7 +260,7 @@ def fsck(cluster: LiveCluster, *, deep: bool = False) -> list[str]:
 
 
 async def stop(tasks: Sequence[asyncio.Task[None]]) -> None:
-    """Cancel tasks and wait for their end; an error of theirs is raised."""
+    """Cancel tasks, wait for them to finish and re-raise the first error."""
     for task in tasks:
         task.cancel()
     for result in await asyncio.gather(*tasks, return_exceptions=True):
@@ -261,7 +269,7 @@ async def stop(tasks: Sequence[asyncio.Task[None]]) -> None:
 
 
 def describe(health: Health) -> str:
-    """What is missing, in words."""
+    """Format the cluster's health counts as text."""
     return (
         f"{health.silent} devices silent, {health.lacking} lacking, {health.misplaced} misplaced, "
         f"{health.differing} with other registers"
@@ -269,12 +277,12 @@ def describe(health: Health) -> str:
 
 
 def line_of(result: Result) -> str:
-    """One row of the table."""
-    whole = "-" if result.whole_after_s is None else f"{result.whole_after_s:.0f}"
+    """Format a result as a row of the report table."""
+    recovery_time = "-" if result.whole_after_s is None else f"{result.whole_after_s:.0f}"
     text = (
         f"{result.trouble:<26} {result.operations:>6} {result.attempts_failed:>6} "
         f"{result.longest_read_s:>6.1f} {result.longest_write_s:>6.1f} {result.p50_ms:>7.0f} "
-        f"{result.p99_ms:>7.0f} {whole:>6} {result.audited:>6}  {result.history:<9} "
+        f"{result.p99_ms:>7.0f} {recovery_time:>6} {result.audited:>6}  {result.history:<9} "
         f"{'ok' if result.good else 'FAILED'}"
     )
     return "\n".join([text, *(f"    {failure}" for failure in result.failures)])
@@ -289,7 +297,7 @@ HEADER = (
 
 
 async def make_buckets(endpoints: Endpoints, *, coded: str) -> None:
-    """The buckets of the load, one of them erasure-coded, and that of the contenders."""
+    """Create the contenders' bucket and the load's replicated and erasure buckets."""
     async with S3Client(
         endpoints.s3_url, endpoints.access_key, endpoints.secret_key, endpoints.region
     ) as client:
@@ -299,16 +307,20 @@ async def make_buckets(endpoints: Endpoints, *, coded: str) -> None:
 
 
 def make_coded(endpoints: Endpoints, container: str, policy: str) -> None:
-    """A container of another policy, which only Swift can ask for. Raises Unavailable."""
-    place = urlsplit(endpoints.swift_auth)
-    connection = http.client.HTTPConnection(place.netloc, timeout=30)
+    """Create a container with a storage policy, which only the Swift API supports.
+
+    Raises:
+        Unavailable: Authentication or container creation failed.
+    """
+    auth_url = urlsplit(endpoints.swift_auth)
+    connection = http.client.HTTPConnection(auth_url.netloc, timeout=30)
     login = {"X-Auth-User": endpoints.user, "X-Auth-Key": endpoints.key}
-    connection.request("GET", place.path, headers=login)
-    answer = connection.getresponse()
-    answer.read()
-    token, storage = answer.headers["X-Auth-Token"], answer.headers["X-Storage-Url"]
+    connection.request("GET", auth_url.path, headers=login)
+    response = connection.getresponse()
+    response.read()
+    token, storage = response.headers["X-Auth-Token"], response.headers["X-Storage-Url"]
     if not token:
-        raise Unavailable("NoLogin", f"log-in answered {answer.status}")
+        raise Unavailable("NoLogin", f"log-in answered {response.status}")
     connection.request(
         "PUT",
         f"{urlsplit(storage).path}/{container}",
@@ -320,7 +332,7 @@ def make_coded(endpoints: Endpoints, container: str, policy: str) -> None:
 
 
 def to_json(results: Sequence[Result]) -> str:
-    """All rows as JSON, with the verdict."""
+    """Format all results and the overall outcome as JSON."""
     good = all(result.good for result in results)
     rows: list[Any] = [msgspec.to_builtins(result) for result in results]
     return json.dumps({"verdict": "valid" if good else "INVALID", "troubles": rows}, indent=2)

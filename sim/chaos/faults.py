@@ -1,7 +1,7 @@
-"""What can happen to a cluster: each kind of trouble, done to real processes, networks and disks.
+"""Faults that can be injected into real processes, networks and disks.
 
-Faults are budgeted, as in the simulator: what is done at one time stays within one zone (clocks apart), so
-that a majority of every replica set stands and nothing that was acknowledged may be lost.
+As in the simulator, concurrent faults stay within one zone, except for clock skew. A majority of
+every replica set therefore stays available, and no acknowledged write may be lost.
 """
 
 from __future__ import annotations
@@ -17,16 +17,17 @@ from sim.chaos.node import LiveNode
 
 CLOCK_SKEW_S = 300.0
 SLOW_S = 0.25
-FLIPS = 8  # in each segment that rots
+FLIPS = 8  # Bit flips per corrupted segment.
 SEGMENT_SHARE = 0.01
 APPLY_S = 900.0
 
 
 class FaultInjector(NamedTuple):
-    """One thing that happens. `bounded`: a majority stands, so errors must end within seconds.
+    """One injectable fault.
 
-    `begin` may take a while; it runs beside the load. Afterwards everything is healed, and `after` is done,
-    which raises RingstackError when the trouble has left something behind.
+    `begin` runs concurrently with the load and may take a while. `bounded` means that a majority
+    stays available, so errors must stop within seconds. `after` runs once the cluster is healed and
+    raises RingstackError if damage remains.
     """
 
     kind: str
@@ -37,23 +38,23 @@ class FaultInjector(NamedTuple):
 
 
 def one_node(cluster: LiveCluster, rng: random.Random) -> LiveNode:
-    """Any node but the keeper, which makes lists and rings."""
+    """Pick a random node other than the primary, which manages membership and rings."""
     return rng.choice(cluster.nodes[1:])
 
 
 def kill(cluster: LiveCluster, rng: random.Random) -> None:
-    """Kill -9 of every process of a node."""
+    """Send SIGKILL to every process of one node."""
     one_node(cluster, rng).kill()
 
 
 def lose_zone(cluster: LiveCluster, rng: random.Random) -> None:
-    """A zone loses its power: no farewell, not even from the kernels."""
+    """Simulate a power failure in one zone, without even a TCP reset from its nodes."""
     for node in cluster.zone(rng.randint(1, cluster.zones)):
         node.crash()
 
 
 def pause(cluster: LiveCluster, rng: random.Random) -> None:
-    """A node hangs: its kernel answers, its processes do not."""
+    """Freeze a node's processes while its kernel keeps responding."""
     one_node(cluster, rng).pause()
 
 
@@ -64,43 +65,43 @@ def _sides(cluster: LiveCluster, rng: random.Random) -> tuple[list[int], list[in
 
 
 def split(cluster: LiveCluster, rng: random.Random) -> None:
-    """A zone and the others do not hear each other; clients hear both."""
+    """Partition one zone from the others in both directions. Clients reach both sides."""
     cluster.network.split(*_sides(cluster, rng))
 
 
 def half_split(cluster: LiveCluster, rng: random.Random) -> None:
-    """A zone hears the others, which do not hear it."""
+    """Drop packets from one zone to the others, but not in the opposite direction."""
     inside, outside = _sides(cluster, rng)
     cluster.network.block((a, b) for a in inside for b in outside)
 
 
 def skew_clocks(cluster: LiveCluster, rng: random.Random) -> None:
-    """One node's clock is five minutes ahead, another's five behind."""
+    """Set one node's clock five minutes ahead and another's five minutes behind."""
     ahead, behind = rng.sample(cluster.nodes, 2)
     ahead.set_clock(CLOCK_SKEW_S)
     behind.set_clock(-CLOCK_SKEW_S)
 
 
 def fill_disk(cluster: LiveCluster, rng: random.Random) -> None:
-    """A device takes nothing more."""
+    """Make one device report that it is full."""
     node = one_node(cluster, rng)
     node.set_disk(rng.choice(node.devices()), FaultyDisk(full=True))
 
 
 def slow_disk(cluster: LiveCluster, rng: random.Random) -> None:
-    """Everything on a device takes a quarter of a second longer."""
+    """Delay every operation on one device by a quarter of a second."""
     node = one_node(cluster, rng)
     node.set_disk(rng.choice(node.devices()), FaultyDisk(delay_s=SLOW_S))
 
 
 def break_disk(cluster: LiveCluster, rng: random.Random) -> None:
-    """A device answers everything with an input/output error."""
+    """Make every operation on one device fail with an I/O error."""
     node = one_node(cluster, rng)
     node.set_disk(rng.choice(node.devices()), FaultyDisk(broken=True))
 
 
 def rot(cluster: LiveCluster, rng: random.Random) -> None:
-    """Bits flip in one of a hundred segments (at least one), all within one zone."""
+    """Flip bits in 1% of the segments (at least one), all within one zone."""
     total = sum(len(node.segments()) for node in cluster.nodes)
     nodes = cluster.zone(rng.randint(1, cluster.zones))
     segments = [path for node in nodes for path in node.segments() if path.stat().st_size]
@@ -122,12 +123,12 @@ def flip_bits(path: Path, rng: random.Random, count: int) -> None:
 
 
 def scrub(cluster: LiveCluster) -> None:
-    """Have every record of every device read and what is bad replaced; nothing bad may remain."""
+    """Scrub all devices and repair corrupt records. No corruption may remain."""
     cluster.nodes[0].json("scrub", "--rate", "200")
 
 
 def wipe(cluster: LiveCluster, rng: random.Random) -> None:
-    """A device loses everything; its operator puts an empty one in its place."""
+    """Erase a device and replace it with an empty one, as an operator would."""
     node = one_node(cluster, rng)
     device = rng.choice(node.devices())
     node.wipe(device)
@@ -136,12 +137,12 @@ def wipe(cluster: LiveCluster, rng: random.Random) -> None:
 
 
 def apply(cluster: LiveCluster) -> None:
-    """Bring the staged ring into force and wait until all has moved."""
+    """Apply the staged ring and wait until all data has moved."""
     cluster.nodes[0].command("ring", "apply", timeout_s=APPLY_S)
 
 
 def join_three(cluster: LiveCluster, rng: random.Random) -> None:
-    """Three machines join, and take their share."""
+    """Join three nodes and rebalance onto them."""
     del rng
     for _ in range(3):
         cluster.join_node()
@@ -149,29 +150,29 @@ def join_three(cluster: LiveCluster, rng: random.Random) -> None:
 
 
 def leave_one(cluster: LiveCluster, rng: random.Random) -> None:
-    """A node is emptied and put out."""
+    """Drain a node and remove it from the cluster."""
     node = rng.choice(cluster.nodes[cluster.first_count :] or cluster.nodes[1:])
-    keeper = cluster.nodes[0]
+    primary_node = cluster.nodes[0]
     for device in node.devices():
-        keeper.command("ring", "remove", str(device.id))
+        primary_node.command("ring", "remove", str(device.id))
     apply(cluster)
-    keeper.command("node", "remove", node.name)
+    primary_node.command("node", "remove", node.name)
     cluster.retire(node)
 
 
 def change_weights(cluster: LiveCluster, rng: random.Random) -> None:
-    """A device shall hold half as much, another one half as much again."""
+    """Halve one device's weight and raise another's by 50%."""
     less, more = rng.sample(range(len(cluster.nodes)), 2)
-    keeper = cluster.nodes[0]
+    primary_node = cluster.nodes[0]
     for number, weight in ((less, 50), (more, 150)):
-        keeper.command(
+        primary_node.command(
             "ring", "set-weight", str(cluster.nodes[number].devices()[0].id), str(weight)
         )
     apply(cluster)
 
 
 def lose_everything(cluster: LiveCluster, rng: random.Random) -> None:
-    """Kill -9 of every process of every node, at once."""
+    """Send SIGKILL to every process of every node at the same time."""
     del rng
     for node in cluster.nodes:
         node.kill()

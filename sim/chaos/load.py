@@ -1,8 +1,8 @@
-"""The constant load of a fault test: writers that know what they wrote, and notice whatever is not so.
+"""Constant load for fault tests, with writers that verify their own objects.
 
-Requests go through any node, as through a balancer that turns away from a node which does not answer: a
-failed attempt is made again elsewhere, and the time until one succeeds is the operation's error window.
-Between two requests a writer waits, so that the load is the same in quiet and in trouble.
+Requests go to any node, as through a load balancer that avoids unresponsive nodes. A failed attempt
+is retried on another node, and the time until success is the operation's error window. Writers wait
+between requests, so the load is the same with and without faults.
 """
 
 from __future__ import annotations
@@ -18,10 +18,11 @@ from sim.chaos.workload import Endpoints
 from sim.ledger import ABSENT, Entry
 
 ATTEMPT_S = 2.0
-ATTEMPT_BYTES_S = 2_000_000  # larger bodies get more time
-AVOID_S = 4.0  # a door that failed is tried last for so long: longer than another one takes to fail
+ATTEMPT_BYTES_S = 2_000_000  # Larger bodies extend the timeout at this rate.
+# How long a failed endpoint is avoided. This exceeds the time that another endpoint takes to fail.
+AVOID_S = 4.0
 GIVE_UP_S = 60.0
-OPEN_S = 30.0  # after the end of trouble no unanswered write takes effect any more
+OPEN_S = 30.0  # Unacknowledged writes cannot take effect later than this after a fault ends.
 BUCKETS = ("durable", "coded")
 
 Send = Callable[[S3Client], Awaitable[Answer]]
@@ -29,7 +30,7 @@ Send = Callable[[S3Client], Awaitable[Answer]]
 
 @dataclass(slots=True)
 class PhaseStats:
-    """What happened in one phase. Times in seconds."""
+    """Statistics for one test phase. Times are in seconds."""
 
     operations: int = 0
     attempts_failed: int = 0
@@ -40,39 +41,41 @@ class PhaseStats:
     bytes_written: int = 0
 
     def quantile_ms(self, share: float) -> float:
-        """A quantile of the time that operations took, retries included."""
+        """Return a quantile of operation latency in milliseconds, including retries."""
         ordered = sorted(self.durations_s)
         return 1000 * ordered[min(len(ordered) - 1, int(share * len(ordered)))] if ordered else 0
 
 
 class Doors:
-    """The object ports of all nodes; one that failed is avoided for a while."""
+    """Object endpoints of all nodes. A failed endpoint is avoided for a while."""
 
     def __init__(self, endpoints: Sequence[Endpoints]) -> None:
         self._clients: list[S3Client] = []
         self._bad_until: list[float] = []
-        for one in endpoints:
-            self.add(one)
+        for endpoint in endpoints:
+            self.add(endpoint)
 
-    def add(self, one: Endpoints) -> None:
-        """One more node."""
-        client = S3Client(one.s3_url, one.access_key, one.secret_key, one.region, resend=False)
+    def add(self, endpoint: Endpoints) -> None:
+        """Add a node's endpoint."""
+        client = S3Client(
+            endpoint.s3_url, endpoint.access_key, endpoint.secret_key, endpoint.region, resend=False
+        )
         self._clients.append(client)
         self._bad_until.append(0.0)
 
     def choose(self, rng: random.Random, now: float) -> int:
-        """A door that has not failed lately, or the one that failed longest ago."""
+        """Pick an endpoint without a recent failure, or the one that failed longest ago."""
         good = [n for n, until in enumerate(self._bad_until) if until <= now]
         if good:
             return rng.choice(good)
         return min(range(len(self._clients)), key=lambda number: self._bad_until[number])
 
     def client(self, number: int) -> S3Client:
-        """The client of a door."""
+        """Return the client for an endpoint."""
         return self._clients[number]
 
     def failed(self, number: int, now: float) -> None:
-        """Do not choose it for a while."""
+        """Avoid an endpoint for `AVOID_S` seconds."""
         self._bad_until[number] = now + AVOID_S
 
     def close(self) -> None:
@@ -82,7 +85,7 @@ class Doors:
 
 
 class Load:
-    """All writers, what they hold to be true, and what they have seen that is not."""
+    """Set of writers, with their expected object states and the violations they saw."""
 
     def __init__(
         self, endpoints: Sequence[Endpoints], *, writers: int, names: int, rate: float, seed: int
@@ -103,44 +106,44 @@ class Load:
         ]
 
     async def fill(self) -> None:
-        """Write every object once, as fast as it goes."""
+        """Write every object once, without rate limiting."""
         await asyncio.gather(*(writer.fill() for writer in self.writers))
 
     def go(self) -> None:
-        """Let the writers work."""
+        """Start or resume the writers."""
         self._running.set()
 
     async def pause(self) -> None:
-        """Have no request under way."""
+        """Pause the writers and wait for requests in flight to finish."""
         self._running.clear()
         await self._idle.wait()
 
     def new_tally(self) -> PhaseStats:
-        """Begin a new phase; returns the last one's."""
+        """Start a new phase and return the previous phase's statistics."""
         last, self.tally = self.tally, PhaseStats()
         return last
 
     async def turn(self) -> None:
-        """Wait until requests may be made."""
+        """Wait until the load is not paused."""
         await self._running.wait()
 
     def begin(self) -> None:
-        """A request is under way."""
+        """Record the start of a request."""
         self._busy += 1
         self._idle.clear()
 
     def end(self) -> None:
-        """It has ended."""
+        """Record the end of a request."""
         self._busy -= 1
         if not self._busy:
             self._idle.set()
 
     def trouble_begins(self) -> None:
-        """From now on nobody knows how long an unanswered write may be under way."""
+        """Record a fault's start. Unacknowledged writes may now stay pending indefinitely."""
         self._in_trouble = True
 
     def trouble_ends(self) -> None:
-        """Whatever is under way ends, one way or the other, within a known time."""
+        """Record a fault's end, which sets a deadline for all pending writes."""
         self._in_trouble = False
         until = self.open_until(asyncio.get_running_loop().time())
         for writer in self.writers:
@@ -148,17 +151,17 @@ class Load:
                 entry.trouble_ends(until)
 
     def open_until(self, now: float) -> float:
-        """When a write that is not answered now can take effect no more."""
+        """Return the time after which a write that is unacknowledged now cannot apply."""
         return float("inf") if self._in_trouble else now + OPEN_S
 
     async def run(self) -> None:
-        """All writers, until cancelled."""
+        """Run all writers until cancelled."""
         async with asyncio.TaskGroup() as group:
             for writer in self.writers:
                 group.create_task(writer.run())
 
     async def audit(self, count: int | None = None) -> int:
-        """Read objects (all without a count) and compare; returns how many."""
+        """Read and verify `count` objects, or all of them, and return the number read."""
         shares = [None if count is None else -(-count // len(self.writers))] * len(self.writers)
         done = await asyncio.gather(
             *(writer.audit(share) for writer, share in zip(self.writers, shares, strict=True))
@@ -167,7 +170,7 @@ class Load:
 
 
 class Writer:
-    """One writer and its names, in a prefix of its own in each bucket."""
+    """Writer that owns the object names under its own prefix in each bucket."""
 
     def __init__(
         self, load: Load, number: int, names: int, rate: float, rng: random.Random
@@ -182,12 +185,12 @@ class Writer:
         self._keys = list(self.entries)
 
     async def fill(self) -> None:
-        """Every object once."""
+        """Write every object once."""
         for key in self._keys:
             await self._put(key)
 
     async def run(self) -> None:
-        """One operation after the other, at the wanted rate."""
+        """Run operations sequentially at the configured rate."""
         loop = asyncio.get_running_loop()
         while True:
             await asyncio.sleep(self._rng.expovariate(self._rate))
@@ -217,20 +220,20 @@ class Writer:
                 tally.longest_read_s = max(tally.longest_read_s, took_s)
 
     async def audit(self, count: int | None) -> int:
-        """Read some names (all without a count), whatever their state."""
+        """Verify `count` random names, or all names, including deleted ones."""
         keys = self._keys if count is None else self._rng.sample(self._keys, count)
         for key in keys:
             await self._get(key)
         return len(keys)
 
-    # -- operations ----------------------------------------------------------------------------
+    # -- Operations -------------------------------------------------------------------------------
 
     async def _until_answered(
         self, send: Send, size: int, unanswered: Callable[[float], None] | None
     ) -> Answer | None:
-        """Attempts through one door after the other; None when given up.
+        """Try endpoints in turn until one responds, or return None after `GIVE_UP_S`.
 
-        `unanswered` is told of each attempt whose outcome is open.
+        `unanswered` is called for each attempt with an unknown outcome.
         """
         load, loop = self._load, asyncio.get_running_loop()
         deadline = loop.time() + GIVE_UP_S
@@ -239,10 +242,10 @@ class Writer:
             began = loop.time()
             try:
                 async with asyncio.timeout(ATTEMPT_S + size / ATTEMPT_BYTES_S):
-                    answer = await send(load.doors.client(number))
-                if answer.status < 500:
+                    response = await send(load.doors.client(number))
+                if response.status < 500:
                     load.tally.bytes_written += size
-                    return answer
+                    return response
             except (Failed, OSError, TimeoutError):
                 pass
             if unanswered is not None:
@@ -259,25 +262,25 @@ class Writer:
         entry = self.entries[key]
         version = entry.next_version()
         body = ledger.content(name, version)
-        answer = await self._until_answered(
+        response = await self._until_answered(
             lambda client: client.put(bucket, name, body),
             len(body),
             lambda until: entry.unanswered(version, until),
         )
-        if answer is not None:
-            self._expect(answer, (200,), f"PUT {bucket}/{name}")
+        if response is not None:
+            self._expect(response, (200,), f"PUT {bucket}/{name}")
             entry.acknowledged(version, asyncio.get_running_loop().time())
 
     async def _delete(self, key: tuple[str, str]) -> None:
         bucket, name = key
         entry = self.entries[key]
-        answer = await self._until_answered(
+        response = await self._until_answered(
             lambda client: client.delete(bucket, name),
             0,
             lambda until: entry.unanswered(ABSENT, until),
         )
-        if answer is not None:
-            self._expect(answer, (204,), f"DELETE {bucket}/{name}")
+        if response is not None:
+            self._expect(response, (204,), f"DELETE {bucket}/{name}")
             entry.acknowledged(ABSENT, asyncio.get_running_loop().time())
 
     async def _get(self, key: tuple[str, str]) -> None:
@@ -285,43 +288,45 @@ class Writer:
         entry = self.entries[key]
         began = asyncio.get_running_loop().time()
         possible = entry.possible()
-        answer = await self._until_answered(lambda client: client.get(bucket, name), 0, None)
-        if answer is None:
+        response = await self._until_answered(lambda client: client.get(bucket, name), 0, None)
+        if response is None:
             return
-        self._expect(answer, (200, 404), f"GET {bucket}/{name}")
-        version = ABSENT if answer.status == 404 else ledger.version_of(name, answer.body)
+        self._expect(response, (200, 404), f"GET {bucket}/{name}")
+        version = ABSENT if response.status == 404 else ledger.version_of(name, response.body)
         if version is None:
-            self._load.wrong.append(f"{bucket}/{name}: wrong bytes ({len(answer.body)})")
+            self._load.wrong.append(f"{bucket}/{name}: wrong bytes ({len(response.body)})")
         elif version not in possible:
-            what = "is not there" if version == ABSENT else f"is version {version}"
+            problem = "is not there" if version == ABSENT else f"is version {version}"
             if version != ABSENT and possible == {ABSENT}:
-                what += ", which was deleted"
-            self._load.wrong.append(f"{bucket}/{name}: {what}; possible are {sorted(possible)}")
+                problem += ", which was deleted"
+            self._load.wrong.append(f"{bucket}/{name}: {problem}; possible are {sorted(possible)}")
         else:
             entry.saw(version, began)
 
     async def _list(self, key: tuple[str, str]) -> None:
-        """A page of own names: those certainly there are listed, those certainly not are not."""
+        """Check that a listing page includes all existing objects and no deleted ones."""
         bucket, name = key
         states = {
-            own: entry.possible() for (place, own), entry in self.entries.items() if place == bucket
+            object_name: entry.possible()
+            for (entry_bucket, object_name), entry in self.entries.items()
+            if entry_bucket == bucket
         }
-        answer = await self._until_answered(
+        response = await self._until_answered(
             lambda client: client.page(bucket, prefix=self._prefix, after=name, limit=100), 0, None
         )
-        if answer is None:
+        if response is None:
             return
-        self._expect(answer, (200,), f"listing of {bucket}/{self._prefix}")
-        listed = [line.name for line in self._load.doors.client(0).names_in(answer)]
+        self._expect(response, (200,), f"listing of {bucket}/{self._prefix}")
+        listed = [line.name for line in self._load.doors.client(0).names_in(response)]
         last = listed[-1] if len(listed) == 100 else "\U0010ffff"
-        for own, possible in states.items():
-            if not name < own <= last:
+        for object_name, possible in states.items():
+            if not name < object_name <= last:
                 continue
-            if possible == {ABSENT} and own in listed:
-                self._load.wrong.append(f"{bucket}/{own} is listed, but was deleted")
-            elif ABSENT not in possible and own not in listed:
-                self._load.wrong.append(f"{bucket}/{own} is not listed, but is there")
+            if possible == {ABSENT} and object_name in listed:
+                self._load.wrong.append(f"{bucket}/{object_name} is listed, but was deleted")
+            elif ABSENT not in possible and object_name not in listed:
+                self._load.wrong.append(f"{bucket}/{object_name} is not listed, but is there")
 
-    def _expect(self, answer: Answer, statuses: tuple[int, ...], what: str) -> None:
-        if answer.status not in statuses:
-            self._load.wrong.append(f"{what}: unexpected status {answer.status}")
+    def _expect(self, response: Answer, statuses: tuple[int, ...], description: str) -> None:
+        if response.status not in statuses:
+            self._load.wrong.append(f"{description}: unexpected status {response.status}")

@@ -1,6 +1,6 @@
-"""Faults against real processes: kill -9 and SIGSTOP of daemons, and partitions, from a seed.
+"""Seeded faults against real daemons: SIGKILL, SIGSTOP and network partitions.
 
-The supervisor is left alone: it is the part that brings a killed daemon back, as it would in production.
+The supervisor is never targeted, because it restarts killed daemons as it would in production.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ Partition = Callable[[random.Random], AbstractContextManager[None]]
 
 
 class LiveNemesis:
-    """Does one of the wanted things to a random daemon, again and again."""
+    """Nemesis that repeatedly injects one of the selected faults at random."""
 
     def __init__(
         self,
@@ -46,7 +46,7 @@ class LiveNemesis:
         self.done: dict[str, int] = dict.fromkeys(kinds, 0)
 
     async def run(self) -> None:
-        """Until cancelled; whatever is paused then goes on."""
+        """Inject faults until cancelled. A paused daemon is resumed on cancellation."""
         if not self._kinds:
             return
         while True:

@@ -1,9 +1,11 @@
-"""Machines that are not there: network namespaces joined by a bridge, for fault tests of real processes.
+"""Simulated machines for fault tests: network namespaces joined by a bridge.
 
-Each node has a namespace with one interface and one address; a hub has the bridge, and an address for the
-clients. A partition makes packets from one address to another vanish without a word, in one direction or
-both, as a broken switch would. Needs root and iproute2. Whatever happens, nothing is left behind: the
-namespaces carry the id of the process that made them, and the next run removes those of dead ones.
+Each node has a namespace with one interface and one address. A hub namespace holds the bridge and
+the clients' address. A partition silently drops packets between two addresses in one or both
+directions, like a broken switch. This needs root and iproute2.
+
+Namespace names include the creator's process ID, so the next run can remove the namespaces of dead
+processes.
 """
 
 from __future__ import annotations
@@ -19,16 +21,17 @@ from pathlib import Path
 from core.errors import Refused
 
 PREFIX = "ringstack"
-SUBNET = "198.18.7"  # kept for benchmarks of networks (RFC 2544): in nobody's way
+# Reserved for network benchmarks (RFC 2544), so it conflicts with nothing.
+SUBNET = "198.18.7"
 HUB_ADDRESS = f"{SUBNET}.254"
-NOWHERE = "02:00:00:00:00:fe"  # a hardware address that nobody has
+NOWHERE = "02:00:00:00:00:fe"  # Unused MAC address.
 NAMESPACES = Path("/run/netns")
 CLONE_NEWNET = 0x40000000
 GONE_S = 5.0
 
 
 class Network:
-    """A bridge, and a namespace for each node, made by `start` and removed by `stop`."""
+    """Bridge with one namespace per node. `start` creates it and `stop` removes it."""
 
     def __init__(self) -> None:
         self._prefix = f"{PREFIX}-{os.getpid()}"
@@ -37,7 +40,7 @@ class Network:
         self._blocked: set[tuple[int, int]] = set()
 
     def start(self) -> None:
-        """Make the hub. Raises Refused where namespaces cannot be made."""
+        """Create the hub namespace. Raises Refused if namespaces are unavailable."""
         remove_leftovers()
         if os.geteuid() != 0:
             raise Refused("NoNamespaces", "several nodes on one machine need root (namespaces)")
@@ -55,7 +58,7 @@ class Network:
             ) from None
 
     def add_node(self) -> int:
-        """A namespace for one more node; returns its number, from 0."""
+        """Create a namespace for a new node and return the node's number, from 0."""
         number = len(self._nodes)
         name = f"{self._prefix}-n{number}"
         self._nodes.append(name)
@@ -68,26 +71,27 @@ class Network:
         return number
 
     def address(self, number: int) -> str:
-        """A node's address."""
+        """Return a node's IP address."""
         return f"{SUBNET}.{number + 1}"
 
     def namespace(self, number: int) -> str:
-        """The name of a node's."""
+        """Return the name of a node's namespace."""
         return self._nodes[number]
 
     def command(self, number: int, *arguments: str) -> list[str]:
-        """The command line that runs a program on a node.
+        """Return the command line that runs a program on a node.
 
-        Not `ip netns exec`, which hides from others the namespaces that the program makes.
+        It avoids `ip netns exec`, which would hide namespaces created by the program from other
+        processes.
         """
         return ["nsenter", f"--net={NAMESPACES / self._nodes[number]}", *arguments]
 
     def pids(self, number: int) -> list[int]:
-        """Every process of a node."""
+        """Return the IDs of all processes on a node."""
         return _pids(self._nodes[number])
 
     def enter_hub(self) -> None:
-        """Take this thread, and those it starts, to where the clients are."""
+        """Move this thread, and threads that it starts, into the clients' namespace."""
         fd = os.open(NAMESPACES / self.hub, os.O_RDONLY)
         try:
             if ctypes.CDLL(None, use_errno=True).setns(fd, CLONE_NEWNET):
@@ -95,10 +99,13 @@ class Network:
         finally:
             os.close(fd)
 
-    # -- faults --------------------------------------------------------------------------------
+    # -- Faults -----------------------------------------------------------------------------------
 
     def block(self, pairs: Iterable[tuple[int, int]]) -> None:
-        """Packets from the first node of each pair to the second vanish; -1 is the clients' place."""
+        """Drop packets from the first node of each pair to the second.
+
+        Node -1 stands for the clients.
+        """
         fresh = set(pairs) - self._blocked
         self._blocked |= fresh
         for source in {source for source, _ in fresh}:
@@ -110,14 +117,14 @@ class Network:
             ]
             self._batch(source, lines)
 
-    def split(self, one: Iterable[int], other: Iterable[int]) -> None:
-        """A partition both ways."""
-        left, right = list(one), list(other)
+    def split(self, side: Iterable[int], other: Iterable[int]) -> None:
+        """Partition two groups of nodes in both directions."""
+        left, right = list(side), list(other)
         self.block((a, b) for a in left for b in right)
         self.block((b, a) for a in left for b in right)
 
     def heal(self) -> None:
-        """Let everything through again."""
+        """Remove all partitions."""
         for source in {source for source, _ in self._blocked}:
             lines = [
                 f"neigh del {self._place(target)} dev {self._device(source)}"
@@ -128,11 +135,11 @@ class Network:
         self._blocked.clear()
 
     def unplug(self, number: int) -> None:
-        """Pull a node's cable."""
+        """Take a node's network link down."""
         ip(f"-n {self.hub} link set v{number} down")
 
     def plug(self, number: int) -> None:
-        """Put it back."""
+        """Bring a node's network link back up."""
         ip(f"-n {self.hub} link set v{number} up")
 
     def _place(self, number: int) -> str:
@@ -153,14 +160,14 @@ class Network:
         )
 
     def stop(self) -> None:
-        """Remove every namespace, and first whatever still runs in it."""
+        """Kill the processes in every namespace and remove the namespaces."""
         for name in [*self._nodes, self.hub]:
             _remove(name)
         self._nodes.clear()
 
 
 def remove_leftovers() -> None:
-    """Remove the namespaces of runs whose process has gone."""
+    """Remove the namespaces of runs whose process has exited."""
     if not NAMESPACES.is_dir():
         return
     for path in NAMESPACES.glob(f"{PREFIX}-*-*"):
@@ -170,7 +177,7 @@ def remove_leftovers() -> None:
 
 
 def ip(arguments: str) -> str:
-    """Run `ip`. Raises Refused with what it says."""
+    """Run `ip` and return its output. Raises Refused with its error message on failure."""
     done = subprocess.run(["ip", *arguments.split()], capture_output=True, text=True, check=False)
     if done.returncode:
         raise Refused("NetworkFailed", f"ip {arguments}: {done.stderr.strip()}")
@@ -196,7 +203,7 @@ def _remove(name: str) -> None:
 
 
 def kill(pid: int, number: int) -> None:
-    """Send a signal to a process that may have gone."""
+    """Send a signal to a process, ignoring one that has already exited."""
     try:
         os.kill(pid, number)
     except ProcessLookupError:

@@ -1,4 +1,4 @@
-"""One node of a cluster for fault tests: real daemons in a network namespace, started by the product's own command."""
+"""Fault test node: real daemons in a network namespace, started by `ringstack up`."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ COMMAND_S = 120.0
 
 
 class LiveNode:
-    """A node's directory, its processes, and what is wrong with them."""
+    """One node's data directory, processes and injected faults."""
 
     def __init__(self, network: Network, number: int, zone: int, data: Path) -> None:
         self.network = network
@@ -44,18 +44,18 @@ class LiveNode:
 
     @property
     def cluster_listen(self) -> str:
-        """Where other nodes reach it."""
+        """Address and port at which other nodes reach this node."""
         return f"{self.address}:{CLUSTER_PORT}"
 
-    # -- processes -----------------------------------------------------------------------------
+    # -- Processes --------------------------------------------------------------------------------
 
     def begin_start(self) -> None:
-        """Start everything; `finish_start` waits."""
+        """Start the node without waiting. Call `finish_start` to wait."""
         self._write_faults()
         self._starting = self._popen("up", "--detach")
 
     def finish_start(self) -> None:
-        """Raises Unavailable when it did not come up."""
+        """Wait for the node to start. Raises Unavailable if it fails."""
         starting, self._starting = self._starting, None
         if starting is None:
             return
@@ -64,16 +64,16 @@ class LiveNode:
             raise Unavailable("StartFailed", f"{self.name} did not start: {output.strip()}")
 
     def start(self) -> None:
-        """Start everything and wait until it serves."""
+        """Start the node and wait until it serves requests."""
         self.begin_start()
         self.finish_start()
 
     def stop(self) -> None:
-        """Stop everything cleanly."""
+        """Stop the node cleanly."""
         self.command("down")
 
     def kill(self) -> None:
-        """Kill -9 of every process, as close together as can be."""
+        """Send SIGKILL to all of the node's processes in quick succession."""
         deadline = time.monotonic() + 10
         while pids := self.pids():
             for pid in pids:
@@ -83,39 +83,39 @@ class LiveNode:
             time.sleep(0.01)
 
     def crash(self) -> None:
-        """Lose the power: no process says good-bye, and neither does the kernel."""
+        """Simulate a power failure: disconnect the network, then kill all processes."""
         self.network.unplug(self.number)
         self.kill()
 
     def pids(self) -> list[int]:
-        """Every process of the node."""
+        """Return the IDs of all of the node's processes."""
         return self.network.pids(self.number)
 
     @property
     def up(self) -> bool:
-        """Something runs."""
+        """True if any process is running on the node."""
         return bool(self.pids())
 
     def pause(self) -> None:
-        """SIGSTOP of every process."""
+        """Send SIGSTOP to all of the node's processes."""
         for pid in self.pids():
             kill(pid, signal.SIGSTOP)
 
     def resume(self) -> None:
-        """Let them go on."""
+        """Send SIGCONT to all of the node's processes."""
         for pid in self.pids():
             kill(pid, signal.SIGCONT)
 
     def daemons(self) -> dict[str, int]:
-        """Process ids by name."""
+        """Return the daemons' process IDs by name."""
         rows = json.loads(self.command("status", "--json"))["processes"]
         return {str(row["name"]): int(row["pid"]) for row in rows}
 
     def kill_daemon(self, name: str) -> None:
-        """Kill -9 of one daemon; the supervisor starts it again."""
+        """Send SIGKILL to one daemon. The supervisor restarts it."""
         kill(self.daemons()[name], signal.SIGKILL)
 
-    # -- commands ------------------------------------------------------------------------------
+    # -- Commands ---------------------------------------------------------------------------------
 
     def _popen(self, *arguments: str) -> subprocess.Popen[str]:
         command = [sys.executable, "-m", "cli.main", *arguments]
@@ -130,7 +130,11 @@ class LiveNode:
         )
 
     def command(self, *arguments: str, timeout_s: float = COMMAND_S) -> str:
-        """Run `ringstack ...` on this node; its output. Raises Unavailable when it fails."""
+        """Run `ringstack ...` on this node and return its output.
+
+        Raises:
+            Unavailable: The command failed or timed out.
+        """
         process = self._popen(*arguments)
         try:
             output, _ = process.communicate(timeout=timeout_s)
@@ -140,16 +144,18 @@ class LiveNode:
             output += "took too long"
             process.returncode = 1
         if process.returncode:
-            what = " ".join(arguments[:3])
-            raise Unavailable("CommandFailed", f"{self.name}: ringstack {what}: {output.strip()}")
+            subcommand = " ".join(arguments[:3])
+            raise Unavailable(
+                "CommandFailed", f"{self.name}: ringstack {subcommand}: {output.strip()}"
+            )
         return output
 
     def json(self, *arguments: str) -> Any:
-        """The same, for commands with `--json`."""
+        """Run a command with `--json` and return the parsed output."""
         return json.loads(self.command(*arguments, "--json"))
 
     def kill_command(self, *arguments: str, after_s: float = 1.5) -> None:
-        """Start a command and kill it after a moment."""
+        """Start a command and kill it after `after_s` seconds."""
         process = self._popen(*arguments)
         try:
             process.communicate(timeout=after_s)
@@ -158,7 +164,7 @@ class LiveNode:
             process.communicate()
 
     def metric(self, daemon: str, name: str) -> float:
-        """One figure of a daemon's metrics; 0.0 when it is not there."""
+        """Return the value of a daemon's metric, or 0.0 if it is missing."""
         rows = self.json("status")["processes"]
         port = next(row["ports"].get("metrics", 0) for row in rows if row["name"] == daemon)
         fetch = (
@@ -179,10 +185,10 @@ class LiveNode:
                 return float(value)
         return 0.0
 
-    # -- what clients need ---------------------------------------------------------------------
+    # -- Client access ----------------------------------------------------------------------------
 
     def endpoints(self) -> Endpoints:
-        """Where its object port is, and the root credentials."""
+        """Return the node's object endpoints and root credentials."""
         config, secrets = self.installation.config(), self.installation.secrets()
         url = f"http://{self.address}:{config.object_port}"
         return Endpoints(
@@ -195,26 +201,26 @@ class LiveNode:
             secrets.key,
         )
 
-    # -- faults --------------------------------------------------------------------------------
+    # -- Faults -----------------------------------------------------------------------------------
 
     def devices(self) -> tuple[Device, ...]:
-        """Its devices in the newest ring it has."""
+        """Return the node's devices in its newest ring epoch."""
         epoch = RingStore(self.installation.ring).current()
         return () if epoch is None else devices_of(epoch.devices, self.name)
 
     def set_clock(self, skew_s: float) -> None:
-        """Have all daemons see a wrong wall clock."""
+        """Skew the wall clock of all daemons by `skew_s` seconds."""
         self._wanted = FaultConfig(skew_s, self._wanted.disks)
         self._write_faults()
 
     def set_disk(self, device: Device, fault: FaultyDisk) -> None:
-        """Have a device be slow, full or broken."""
+        """Make a device slow, full or broken."""
         disks = {**self._wanted.disks, f"{device.path}/": fault, device.path: fault}
         self._wanted = FaultConfig(self._wanted.clock_skew_s, disks)
         self._write_faults()
 
     def cure(self) -> None:
-        """No faults any more."""
+        """Clear all clock and disk faults."""
         self._wanted = FaultConfig()
         self._write_faults()
 
@@ -226,7 +232,7 @@ class LiveNode:
         temporary.replace(self._faults)
 
     def wipe(self, device: Device) -> None:
-        """Empty a device's directory under the feet of its daemon, which is killed first."""
+        """Kill a device's daemon and empty the device's directory."""
         from ring.local import objectd_name
 
         self.kill_daemon(objectd_name(device.address))
@@ -234,11 +240,11 @@ class LiveNode:
         Path(device.path).mkdir()
 
     def segments(self) -> list[Path]:
-        """Log segments of all its devices."""
-        return [path for one in self.devices() for path in Path(one.path).glob("log/*.seg")]
+        """Return the log segment files of all of the node's devices."""
+        return [path for device in self.devices() for path in Path(device.path).glob("log/*.seg")]
 
     def last_words(self) -> str:
-        """The last line of each log."""
+        """Return the last line of each log file."""
         lines = []
         for path in sorted(self.installation.logs.glob("*.log")):
             text = path.read_text(errors="replace").strip().splitlines()

@@ -1,9 +1,11 @@
-"""`ringstack check rebalance`: does data move as planned, as fast as said, and without clients noticing?
+"""Rebalance test (`ringstack check rebalance`): data movement and client impact.
 
-Two changes of the ring under load. First nodes join, while clients only read, so that what moves can be
-compared with the plan to the byte: bytes moved, the time that was foretold after the first tenth, and how much
-slower clients became. Then a node is emptied, while clients read and write: the operator's command is
-killed, the keeper's noded is killed, everything is paused and goes on; nothing may move twice.
+The test makes two ring changes under load. First, nodes join while clients only read, so the moved
+bytes can be compared exactly with the plan. It also checks the ETA given after the first 10% and
+the increase in client latency.
+
+Then a node is drained while clients read and write. The test kills the operator's command and the
+primary node's noded, and pauses and resumes the rebalance. No data may move twice.
 """
 
 from __future__ import annotations
@@ -26,38 +28,43 @@ from sim.chaos.node import LiveNode
 
 POLL_S = 0.5
 PAUSED_S = 4.0
-PAUSED_MAX = 0.01  # of the plan: what clients delete and write meanwhile changes what is left
-MOVED_MAX = 1.02  # of the plan
-ETA_MAX = 0.2  # of the whole time
-P99_MAX = 3.0  # of the quiet one
-P99_FLOOR_MS = 50.0  # below this nobody waits
+# Fraction of the plan. Client writes and deletes change the remaining bytes even while paused.
+PAUSED_MAX = 0.01
+MOVED_MAX = 1.02  # Multiple of the planned bytes.
+ETA_MAX = 0.2  # Fraction of the total duration.
+P99_MAX = 3.0  # Multiple of the baseline p99 latency.
+P99_FLOOR_MS = 50.0  # A p99 latency below this is always acceptable.
 Say = Callable[[str], None]
 
 
 class Figures(msgspec.Struct):
-    """What one change of the ring was like. Bytes are those of pieces; records are not planned."""
+    """Measurements of one ring change.
+
+    Byte counts cover blob pieces only, because the plan excludes records.
+    """
 
     change: str
     planned_bytes: int = 0
     moved_bytes: int = 0
-    written_bytes: int = 0  # by clients meanwhile, all replicas
+    written_bytes: int = 0  # Written by clients during the change, counting all replicas.
     seconds: float = 0.0
-    eta_error: float | None = None  # share of the whole time
+    eta_error: float | None = None  # Fraction of the total duration.
     operations: int = 0
     attempts_failed: int = 0
     p99_quiet_ms: float = 0.0
     p99_ms: float = 0.0
-    paused_bytes: int | None = None  # by which what is left became less while it was paused
+    # Decrease in the remaining bytes while the rebalance was paused.
+    paused_bytes: int | None = None
     failures: list[str] = []
 
     @property
     def good(self) -> bool:
-        """Every promise held."""
+        """True if no guarantee was violated."""
         return not self.failures
 
     @property
     def moved_share(self) -> float:
-        """Bytes moved beside the plan, without what clients wrote meanwhile."""
+        """Ratio of moved to planned bytes, excluding concurrent client writes."""
         return max(0, self.moved_bytes - self.written_bytes) / max(1, self.planned_bytes)
 
 
@@ -65,32 +72,37 @@ Disturb = Callable[[Figures, RebalanceMonitor], Awaitable[None]]
 
 
 class Rebalance:
-    """A run over one cluster."""
+    """One rebalance test run on a cluster."""
 
-    def __init__(self, cluster: LiveCluster, wanted: Options, say: Say) -> None:
+    def __init__(self, cluster: LiveCluster, options: Options, say: Say) -> None:
         self.cluster = cluster
-        self.wanted = wanted
+        self.wanted = options
         self.say = say
         self.results: list[Figures] = []
-        self._rng = random.Random(wanted.seed)
-        self._moved_before: dict[str, int] = {}  # of noded processes that have ended
+        self._rng = random.Random(options.seed)
+        # Bytes copied by noded processes that have exited.
+        self._moved_before: dict[str, int] = {}
         self._load: Load | None = None
 
     async def run(self, joiners: int) -> list[Figures]:
-        """Fill the cluster, then both changes. Raises Unavailable when it cannot begin."""
+        """Fill the cluster, then run both ring changes.
+
+        Raises:
+            Unavailable: The cluster is not ready for the test.
+        """
         await self.cluster.wait_serving()
         endpoints = [node.endpoints() for node in self.cluster.nodes]
         coded = "erasure-4-2" if self.cluster.first_count >= 6 else "erasure-2-1"
         await make_buckets(endpoints[0], coded=coded)
-        wanted = self.wanted
+        options = self.wanted
         load = self._load = Load(
             endpoints,
-            writers=wanted.writers,
-            names=wanted.objects,
-            rate=wanted.rate,
-            seed=wanted.seed,
+            writers=options.writers,
+            names=options.objects,
+            rate=options.rate,
+            seed=options.seed,
         )
-        self.say(f"writing {wanted.objects} objects")
+        self.say(f"writing {options.objects} objects")
         await load.fill()
         running = asyncio.create_task(load.run())
         try:
@@ -111,7 +123,7 @@ class Rebalance:
         return self.results
 
     async def _whole(self) -> None:
-        """Until repair has nothing to do, so that it does not count as movement."""
+        """Wait until repair is finished, so that its traffic does not count as movement."""
         load = self._load
         assert load is not None
         loop = asyncio.get_running_loop()
@@ -127,7 +139,7 @@ class Rebalance:
                 raise Unavailable("NotWhole", "the cluster did not become whole")
 
     async def _quiet(self, load: Load) -> PhaseStats:
-        """The load alone, for comparison."""
+        """Measure the load without a rebalance, as a baseline."""
         load.new_tally()
         load.go()
         await asyncio.sleep(self.wanted.hold_s)
@@ -155,9 +167,9 @@ class Rebalance:
         quiet: PhaseStats,
         disturb: Disturb | None,
     ) -> None:
-        """Apply what is staged and watch it arrive."""
-        keeper = self.cluster.nodes[0]
-        plan = await asyncio.to_thread(keeper.json, "ring", "plan")
+        """Apply the staged ring change and measure it until it completes."""
+        primary_node = self.cluster.nodes[0]
+        plan = await asyncio.to_thread(primary_node.json, "ring", "plan")
         figures.planned_bytes = int(plan["bytes"] or 0)
         before = await self._moved()
         load.new_tally()
@@ -179,7 +191,7 @@ class Rebalance:
         self.say(line_of(figures))
 
     async def _watch(self, figures: Figures, disturb: Disturb | None) -> float | None:
-        """Until everything has moved; returns when that was foretold to be, after the first tenth."""
+        """Wait until all data has moved and return the finish time predicted at 10%."""
         loop = asyncio.get_running_loop()
         deadline = loop.time() + self.wanted.whole_s * 3
         foretold: float | None = None
@@ -205,16 +217,17 @@ class Rebalance:
         return foretold
 
     async def _disturb(self, figures: Figures, watch: RebalanceMonitor) -> None:
-        """Kill the command that watches, and the daemon that leads; pause; go on."""
-        keeper = self.cluster.nodes[0]
-        await asyncio.to_thread(keeper.kill_command, "ring", "follow")
+        """Kill `ring follow`, pause, kill the primary node's noded, then resume."""
+        primary_node = self.cluster.nodes[0]
+        await asyncio.to_thread(primary_node.kill_command, "ring", "follow")
         await asyncio.to_thread(self._ring, "pause")
-        await asyncio.sleep(3.0)  # until every node has heard of it and finished its last copies
+        # Let every node receive the pause and finish its current copies.
+        await asyncio.sleep(3.0)
         before = await watch.stand()
-        self._moved_before[keeper.name] = await asyncio.to_thread(repair_bytes, keeper) + (
-            self._moved_before.get(keeper.name, 0)
-        )
-        await asyncio.to_thread(keeper.kill_daemon, "noded")
+        self._moved_before[primary_node.name] = await asyncio.to_thread(
+            repair_bytes, primary_node
+        ) + (self._moved_before.get(primary_node.name, 0))
+        await asyncio.to_thread(primary_node.kill_daemon, "noded")
         await asyncio.sleep(PAUSED_S)
         after = await watch.stand()
         if before is not None and after is not None:
@@ -222,7 +235,7 @@ class Rebalance:
         await asyncio.to_thread(self._ring, "resume")
 
     async def _moved(self) -> int:
-        """Bytes that all nodes have copied since they started."""
+        """Return the bytes that all nodes have copied since they started."""
         counts = await asyncio.gather(
             *(asyncio.to_thread(repair_bytes, node) for node in self.cluster.nodes)
         )
@@ -260,12 +273,12 @@ class Rebalance:
 
 
 def repair_bytes(node: LiveNode) -> int:
-    """What a node's daemon has copied since it started."""
+    """Return the bytes that a node's daemon has copied since it started."""
     return int(node.metric("noded", "repair_bytes"))
 
 
 def line_of(figures: Figures) -> str:
-    """One row of the table."""
+    """Format the measurements as a row of the report table."""
     eta = "-" if figures.eta_error is None else f"{figures.eta_error:.0%}"
     text = (
         f"{figures.change:<26} {figures.planned_bytes / 1e6:>8.1f} {figures.moved_bytes / 1e6:>8.1f} "
@@ -285,7 +298,7 @@ HEADER = (
 
 
 def to_json(results: Sequence[Figures]) -> str:
-    """All rows as JSON, with the verdict."""
+    """Format all results and the overall outcome as JSON."""
     good = all(result.good for result in results)
     rows: list[Any] = [
         {**msgspec.to_builtins(result), "moved_share": round(result.moved_share, 4)}

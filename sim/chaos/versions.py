@@ -1,7 +1,8 @@
-"""Clients of a running cloud whose bucket keeps versions, locks some of them and has a lifecycle rule; they note what they see of all versions.
+"""Live workload for a bucket with versioning, object lock and a lifecycle rule.
 
-`sim.versions` judges it. As in `sim.chaos.workload`, nothing is sent again behind the history's back, and a write without an answer, or with
-one of 5xx, may take effect at any later time.
+Clients record a history of the versions that they observe, and `sim.versions` checks it. As in
+`sim.chaos.workload`, there are no retries outside the history. A write with no response or a 5xx
+response may take effect at any later time.
 """
 
 from __future__ import annotations
@@ -32,14 +33,18 @@ RULE = f"""<LifecycleConfiguration><Rule><ID>old</ID><Status>Enabled</Status><Fi
 
 
 class Row(NamedTuple):
-    """A listed version: its ETag (or MARKER) and its id."""
+    """Listed version: its ETag (or MARKER) and its version ID."""
 
     etag: str
     version_id: str
 
 
 class LiveKeeper:
-    """One client with a connection to each API. `wrong` collects what must never be seen; `ids` are versions by name and ETag, which all clients know."""
+    """Versioning test client with an S3 and a Swift connection.
+
+    `wrong` collects violations. `ids` maps (name, ETag) to a version ID and is shared by all
+    clients.
+    """
 
     def __init__(
         self,
@@ -59,7 +64,7 @@ class LiveKeeper:
         self.wrong: list[str] = []
 
     async def run(self, until: float) -> None:
-        """Perform operations until the loop's clock shows `until`."""
+        """Perform operations until the event loop's time reaches `until`."""
         swift = SwiftClient(
             self._endpoints.swift_auth, self._endpoints.user, self._endpoints.key, resend=False
         )
@@ -79,11 +84,11 @@ class LiveKeeper:
         operation = self._history.call(self._name, kind, key, loop.time())
         try:
             async with asyncio.timeout(TIMEOUT_S):
-                answer = await self._send(s3, swift, operation)
+                response = await self._send(s3, swift, operation)
         except (Failed, OSError, TimeoutError):
             await asyncio.sleep(0.02)
             return
-        self._note(operation, answer, loop.time())
+        self._note(operation, response, loop.time())
 
     async def _send(self, s3: S3Client, swift: SwiftClient, operation: Operation) -> Answer:
         kind, key = operation.kind, operation.key
@@ -114,20 +119,22 @@ class LiveKeeper:
         size = self._random.choice(SIZES)
         return (tag * (size // len(tag) + 1))[:size]
 
-    def _note(self, operation: Operation, answer: Answer, now: float) -> None:
-        """Turn an answer into an outcome of the history."""
-        kind, status = operation.kind, answer.status
+    def _note(self, operation: Operation, response: Answer, now: float) -> None:
+        """Record a response as the operation's outcome in the history."""
+        kind, status = operation.kind, response.status
         if status >= 500:
             return
         if kind == h.GET and status == 200:
-            operation.value = hashlib.md5(answer.body, usedforsecurity=False).hexdigest()
-            if answer.fields.get("etag", "").strip('"') != operation.value:
+            operation.value = hashlib.md5(response.body, usedforsecurity=False).hexdigest()
+            if response.fields.get("etag", "").strip('"') != operation.value:
                 self.wrong.append(f"{operation.key}: the body is not the one its ETag names")
         elif kind == LIST and status == 200:
-            rows = listed(answer)
+            rows = listed(response)
             operation.value = ",".join(row.etag for row in rows)
-            shown = {(operation.key, row.etag): row.version_id for row in rows}
-            self._ids |= {key: one for key, one in shown.items() if key[1] != MARKER}
+            version_ids = {(operation.key, row.etag): row.version_id for row in rows}
+            self._ids |= {
+                key: version_id for key, version_id in version_ids.items() if key[1] != MARKER
+            }
         elif kind == TAKE and status == 403:
             operation.finish(now, h.REFUSED)
             return
@@ -140,7 +147,7 @@ KEY_NAMES = tuple(f"name-{number:02}" for number in range(KEYS))
 
 
 def s3_of(endpoints: Endpoints) -> S3Client:
-    """A client that sends nothing twice."""
+    """Return an S3 client that never retries a request."""
     return S3Client(
         endpoints.s3_url,
         endpoints.access_key,
@@ -151,13 +158,13 @@ def s3_of(endpoints: Endpoints) -> S3Client:
 
 
 def checked(body: bytes) -> dict[str, str]:
-    """The checksum that some requests must have."""
+    """Return the Content-MD5 header that some requests require."""
     digest = hashlib.md5(body, usedforsecurity=False).digest()
     return {"content-md5": base64.b64encode(digest).decode()}
 
 
 def locked(body: bytes) -> dict[str, str]:
-    """Headers of a version that outlives the test."""
+    """Return the headers that lock a version until after the test."""
     until = datetime.now(UTC) + timedelta(days=1)
     return checked(body) | {
         "x-amz-object-lock-mode": "COMPLIANCE",
@@ -165,9 +172,9 @@ def locked(body: bytes) -> dict[str, str]:
     }
 
 
-def listed(answer: Answer) -> list[Row]:
-    """The versions of a listing, newest first."""
-    root = etree.fromstring(answer.body, etree.XMLParser(resolve_entities=False))
+def listed(response: Answer) -> list[Row]:
+    """Parse the versions in a listing response, newest first."""
+    root = etree.fromstring(response.body, etree.XMLParser(resolve_entities=False))
     rows = []
     for entry in root:
         name = etree.QName(entry).localname
@@ -179,7 +186,11 @@ def listed(answer: Answer) -> list[Row]:
 
 
 async def make_bucket(endpoints: Endpoints, history: History) -> None:
-    """One that locks objects, so it keeps versions, with the rule. Raises Failed."""
+    """Create the bucket with object lock, versioning and the lifecycle rule.
+
+    Raises:
+        Failed: A request failed.
+    """
     loop = asyncio.get_running_loop()
     begun = [history.call("start", ENABLE, key, loop.time()) for key in KEY_NAMES]
     async with s3_of(endpoints) as s3:
@@ -193,7 +204,7 @@ async def make_bucket(endpoints: Endpoints, history: History) -> None:
 
 
 async def look_at_the_end(endpoints: Endpoints, history: History) -> list[str]:
-    """When all is healed every name is listed once more, and each version read; returns what was wrong."""
+    """List and read all versions after healing, and return the violations."""
     loop = asyncio.get_running_loop()
     wrong = []
     async with s3_of(endpoints) as s3:
@@ -204,7 +215,8 @@ async def look_at_the_end(endpoints: Endpoints, history: History) -> list[str]:
             operation.value = ",".join(row.etag for row in rows)
             operation.finish(loop.time(), h.OK)
             read = {row: await _sure(s3, key, {"versionId": row.version_id}) for row in rows}
-            left = listed(await _sure(s3, key, listing))  # the rule may have ended some meanwhile
+            # The lifecycle rule may have expired versions in the meantime.
+            left = listed(await _sure(s3, key, listing))
             for row in left:
                 etag = hashlib.md5(read[row].body, usedforsecurity=False).hexdigest()
                 if row.etag not in {MARKER, etag}:
@@ -213,15 +225,15 @@ async def look_at_the_end(endpoints: Endpoints, history: History) -> list[str]:
 
 
 async def _sure(s3: S3Client, key: str, query: dict[str, str]) -> Answer:
-    """Ask until there is an answer. Raises Failed when there is none for a minute."""
+    """Retry a GET until it gets a response. Raises Failed after a minute without one."""
     loop = asyncio.get_running_loop()
     until = loop.time() + FINAL_S
     name = "" if "versions" in query else key
     while True:
         try:
-            answer = await s3.ask("GET", CONTAINER, name, query=query)
-            if answer.status < 500 or loop.time() > until:
-                return answer
+            response = await s3.ask("GET", CONTAINER, name, query=query)
+            if response.status < 500 or loop.time() > until:
+                return response
         except (Failed, OSError):
             if loop.time() > until:
                 raise

@@ -1,7 +1,7 @@
-"""Clients of a running cloud that note a history: S3 and Swift, plain and conditional, on shared names.
+"""Live S3 and Swift clients that record a history of operations on shared names.
 
-Every attempt is one operation of the history: nothing is sent again behind its back. An answer of 5xx and
-a connection that breaks leave a write's outcome open.
+Operations are plain or conditional. Every attempt is one operation in the history, with no hidden
+retries. A 5xx response or a broken connection leaves a write's outcome unknown.
 """
 
 from __future__ import annotations
@@ -29,7 +29,7 @@ TIMEOUT_S = 25.0
 
 
 class Endpoints(NamedTuple):
-    """Where and as whom."""
+    """S3 and Swift endpoint URLs with their credentials."""
 
     s3_url: str
     access_key: str
@@ -41,10 +41,12 @@ class Endpoints(NamedTuple):
 
 
 class LiveClient:
-    """One client with a connection to each API. `wrong` collects what must never be seen.
+    """Test client with an S3 and a Swift connection.
 
-    What one client has seen of a name the others use in their conditions too, so that many conditions
-    hold and many only just do not.
+    `wrong` collects violations.
+
+    Clients share the last ETag observed for each name and use it in their conditions. Many
+    conditions therefore hold, and many others fail only narrowly.
     """
 
     def __init__(  # noqa: PLR0913
@@ -52,7 +54,7 @@ class LiveClient:
         history: History,
         endpoints: Endpoints,
         number: int,
-        seen: dict[str, str | None],
+        last_etags: dict[str, str | None],
         *,
         keys: int,
         seed: int,
@@ -64,13 +66,13 @@ class LiveClient:
         self._name = f"c{number}"
         self._keys = [f"{prefix}name-{key}" for key in range(keys)]
         self._random = random.Random(f"{seed}/{prefix}{number}")
-        self._seen = seen
+        self._seen = last_etags
         self._pause_s = pause_s
         self._count = 0
         self.wrong: list[str] = []
 
     async def run(self, until: float) -> None:
-        """Perform operations until the loop's clock shows `until`."""
+        """Perform operations until the event loop's time reaches `until`."""
         e = self._endpoints
         s3 = S3Client(e.s3_url, e.access_key, e.secret_key, e.region, resend=False)
         swift = SwiftClient(e.swift_auth, e.user, e.key, resend=False)
@@ -91,11 +93,11 @@ class LiveClient:
         operation.expected = self._seen.get(key) or "0" * 32
         try:
             async with asyncio.timeout(TIMEOUT_S):
-                answer = await self._send(s3, swift, operation)
+                response = await self._send(s3, swift, operation)
         except (Failed, OSError, TimeoutError):
             await asyncio.sleep(0.02)
             return
-        self._note(operation, answer, loop.time())
+        self._note(operation, response, loop.time())
 
     async def _send(self, s3: S3Client, swift: SwiftClient, operation: Operation) -> Answer:
         kind, key = operation.kind, operation.key
@@ -122,30 +124,30 @@ class LiveClient:
         size = self._random.choice(SIZES)
         return (tag * (size // len(tag) + 1))[:size]
 
-    def _note(self, operation: Operation, answer: Answer, now: float) -> None:
-        """Turn an answer into an outcome of the history."""
+    def _note(self, operation: Operation, response: Answer, now: float) -> None:
+        """Record a response as the operation's outcome in the history."""
         kind, key = operation.kind, operation.key
         if kind == h.GET:
-            if answer.status == 200:
-                operation.value = hashlib.md5(answer.body, usedforsecurity=False).hexdigest()
-                if answer.fields.get("etag", "").strip('"') != operation.value:
+            if response.status == 200:
+                operation.value = hashlib.md5(response.body, usedforsecurity=False).hexdigest()
+                if response.fields.get("etag", "").strip('"') != operation.value:
                     self.wrong.append(f"{key}: the body is not the one its ETag names")
-            elif answer.status != 404:
+            elif response.status != 404:
                 return
             self._seen[key] = operation.value
             operation.finish(now, h.OK)
-        elif answer.status in {200, 201, 204}:
+        elif response.status in {200, 201, 204}:
             self._seen[key] = operation.value
             operation.finish(now, h.OK)
-        elif answer.status in {404, 412}:
+        elif response.status in {404, 412}:
             self._seen.pop(key, None)
             operation.finish(now, h.REFUSED)
-        elif answer.status < 500:
-            self.wrong.append(f"{kind} of {key}: unexpected status {answer.status}")
+        elif response.status < 500:
+            self.wrong.append(f"{kind} of {key}: unexpected status {response.status}")
 
 
 async def log_in(swift: SwiftClient) -> None:
-    """Log in, however long the cloud takes to answer."""
+    """Authenticate to Swift, retrying until it succeeds."""
     while True:
         try:
             await swift.log_in()

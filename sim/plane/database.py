@@ -1,4 +1,7 @@
-"""SQLite for simulated processes: no thread, waits in virtual time, and a process may die around each of its commits."""
+"""SQLite for simulated processes, without threads and with virtual-time waits.
+
+A process can be killed before or after any commit.
+"""
 
 from __future__ import annotations
 
@@ -18,7 +21,10 @@ Commit = Callable[[Callable[[], Any]], Awaitable[Any]]
 
 
 class _AtOnce:
-    """The queue of aiosqlite's thread, without the thread: SQLAlchemy puts calls there itself (`isolation_level`)."""
+    """Synchronous replacement for aiosqlite's worker queue.
+
+    SQLAlchemy enqueues calls there directly (`isolation_level`).
+    """
 
     def put_nowait(self, item: tuple[asyncio.Future[Any] | None, Callable[[], Any]]) -> None:
         future, function = item
@@ -28,7 +34,7 @@ class _AtOnce:
 
 
 class Connection(sqlite.Connection):
-    """One connection of a process; `commit` is given each commit to do."""
+    """Database connection of one process. Each commit runs through `commit`."""
 
     def __init__(self, path: str, commit: Commit, random: Callable[[], float]) -> None:
         super().__init__(lambda: sqlite3.connect(path), CHUNK_ROWS)
@@ -45,13 +51,12 @@ class Connection(sqlite.Connection):
         return self
 
     def stop(self) -> None:
-        """Let go of the file; what was not committed is undone."""
+        """Close the database file, rolling back uncommitted changes."""
         if self._connection is not None:
             self._connection.close()
             self._connection = None
 
     async def close(self) -> None:
-        """See aiosqlite."""
         self.stop()
 
     async def _execute(self, fn: Callable[..., Any], *args: Any, **kwargs: Any) -> Any:
@@ -62,7 +67,7 @@ class Connection(sqlite.Connection):
         return fn(*args, **kwargs)
 
     async def _begin(self, begin: Callable[[], Any]) -> Any:
-        """Wait for others that write, as long as the product lets SQLite wait."""
+        """Begin a write transaction, waiting up to the production busy timeout."""
         if self._patient:
             self._conn.execute("PRAGMA busy_timeout=0")
             self._patient = False
@@ -78,7 +83,7 @@ class Connection(sqlite.Connection):
 
 
 def path_of(url: str) -> str:
-    """The file that SQLAlchemy's address of a database names."""
+    """Return the file path in a SQLAlchemy database URL."""
     path = sa.make_url(url).database
     assert path
     return path

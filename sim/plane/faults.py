@@ -1,4 +1,7 @@
-"""Which faults a history of the control plane has, and how often: half of the kinds in each seed. Pure."""
+"""Fault kinds and rates for a control plane run. Pure.
+
+Each seed enables about half.
+"""
 
 from __future__ import annotations
 
@@ -9,9 +12,12 @@ from sim import faults as network
 
 
 class Faults(NamedTuple):
-    """Rates are probabilities of one call, times are seconds; all zero is a calm world.
+    """Fault settings.
 
-    `refuse`: storage or a host does not answer. `silent`: it does the work and does not say so. `late`: it takes up to 40 s.
+    Rates are per-call probabilities and times are seconds.
+
+    All zeros means no faults. With `refuse`, storage or a host does not respond. With `silent`, it
+    does the work but the response is lost. With `late`, the call takes up to 40 s.
     """
 
     network: network.Faults = network.Faults(fragment_rate=0.0)
@@ -24,31 +30,31 @@ class Faults(NamedTuple):
 
 
 def swarm(rng: random.Random) -> Faults:
-    """The faults of a seed."""
+    """Draw the fault settings for a seed."""
 
-    def some(chance: float, low: float, high: float) -> float:
+    def draw_or_zero(chance: float, low: float, high: float) -> float:
         drawn = low + (high - low) * rng.random()
         return drawn if rng.random() < chance else 0.0
 
     lines = network.Faults(
         fragment_rate=0.0,
-        spike_rate=some(0.5, 0.0005, 0.01),
+        spike_rate=draw_or_zero(0.5, 0.0005, 0.01),
         spike_s=25.0,
-        reset_rate=some(0.5, 0.0005, 0.01),
+        reset_rate=draw_or_zero(0.5, 0.0005, 0.01),
     )
     return Faults(
         lines,
-        refuse=some(0.5, 0.001, 0.03),
-        silent=some(0.5, 0.001, 0.03),
-        late=some(0.5, 0.005, 0.05),
-        kill_every_s=some(0.6, 2, 20),
-        freeze_every_s=some(0.4, 5, 40),
-        clock_every_s=some(0.4, 5, 40),
+        refuse=draw_or_zero(0.5, 0.001, 0.03),
+        silent=draw_or_zero(0.5, 0.001, 0.03),
+        late=draw_or_zero(0.5, 0.005, 0.05),
+        kill_every_s=draw_or_zero(0.6, 2, 20),
+        freeze_every_s=draw_or_zero(0.4, 5, 40),
+        clock_every_s=draw_or_zero(0.4, 5, 40),
     )
 
 
 def told(faults: Faults) -> str:
-    """Those that a history has, for people."""
+    """Format the enabled faults as readable text."""
     both = {**faults._asdict(), **faults.network._asdict()}
     had = (f"{name} {value:.3g}" for name, value in both.items() if name != "network" and value)
     return ", ".join(had)

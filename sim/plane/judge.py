@@ -1,4 +1,7 @@
-"""Compares what the services' tables, the hosts, storage and the users say of one cloud; it never asks the APIs."""
+"""Invariant checker that compares service tables, hosts, storage and user records.
+
+It never calls the APIs.
+"""
 
 from __future__ import annotations
 
@@ -17,8 +20,8 @@ from volume.contract import Fenced
 
 SEEN = {
     **facts.SEEN,
-    "mark": "id, mark",  # what is written where guests write
-    "fenced": "id",  # attachments that cannot write
+    "mark": "id, mark",  # Contents of the block that guests write.
+    "fenced": "id",  # Attachments that cannot write.
     "object": "id",
     "file": "path",
     "made": "kind, id, may_go",
@@ -33,7 +36,7 @@ THERE = """
 
 
 class InvariantChecker:
-    """Of one history."""
+    """Invariant checker for one simulation run."""
 
     def __init__(self, site: SimCloud, ledger: Ledger) -> None:
         self._site, self._ledger = site, ledger
@@ -44,46 +47,50 @@ class InvariantChecker:
         compare.add_views(self._db, rules.VIEWS)
 
     def close(self) -> None:
-        """Let go of the database."""
+        """Close the database connection."""
         self._db.close()
 
     def rows(self, query: str, *values: str) -> list[tuple[Any, ...]]:
-        """What a query finds."""
+        """Return the rows of a query."""
         return self._db.execute(query, values).fetchall()
 
-    def check(self, named: Mapping[str, str]) -> list[str]:
-        """What is wrong by these rules, each as `rule: what`."""
-        return [f"{name}: {what}" for name, query in named.items() for (what,) in self.rows(query)]
+    def check(self, queries: Mapping[str, str]) -> list[str]:
+        """Run the invariant queries and return each violation as `rule: detail`."""
+        return [
+            f"{name}: {detail}" for name, query in queries.items() for (detail,) in self.rows(query)
+        ]
 
     async def glance(self) -> list[str]:
-        """See `sim.plane.users.Observer`."""
         return self.check(rules.ALWAYS)
 
     def compare(self) -> list[str]:
-        """What services, hosts and storage say differently."""
-        return [f"{one.code}: {one.text}" for one in compare.differences(self._db, RULES)]
+        """Return the inconsistencies between services, hosts and storage."""
+        return [
+            f"{difference.code}: {difference.text}"
+            for difference in compare.differences(self._db, RULES)
+        ]
 
     def left(self) -> list[str]:
-        """What is there although everything was deleted."""
+        """Return the leftovers that remain after everything was deleted."""
         tables = {f"left in {table}": f"SELECT id FROM {table}" for table in rules.EMPTY_TABLES}  # noqa: S608
         return self.check({**tables, **rules.EMPTY})
 
     def digest(self, trace: xxhash.xxh3_128) -> str:
-        """Of the history and all that it has left in the database."""
+        """Return a digest of the run's trace and the final database contents."""
         for line in sorted(self._db.iterdump()):
             trace.update(line.encode())
         return trace.hexdigest()
 
     def told_gone(self, name: str) -> None:
-        """The removal of something has been acknowledged."""
+        """Record that the deletion of a resource was acknowledged."""
         self._db.execute("INSERT INTO seen.gone VALUES (?)", (name,))
         self._db.commit()
 
     async def look(self) -> None:
-        """Take down what hosts, storage and users know."""
-        for table, found in (await self._seen()).items():
+        """Copy the state of hosts, storage and users into the `seen` tables."""
+        for table, table_rows in (await self._seen()).items():
             self._db.execute(f"DELETE FROM seen.{table}")  # noqa: S608 - our own names
-            compare.fill(self._db, f"seen.{table}", found)
+            compare.fill(self._db, f"seen.{table}", table_rows)
         self._db.execute("DELETE FROM seen.there")
         self._db.execute(f"INSERT INTO seen.there {THERE}")
         self._db.commit()
@@ -101,26 +108,30 @@ class InvariantChecker:
         return {
             "now": [(site.envs[site.nodes[0]].wall_us(),)],
             "host": [(host,) for host in site.hosts],
-            "machine": [(server_id, host, one.power) for host, server_id, one in machines],
+            "machine": [(server_id, host, machine.power) for host, server_id, machine in machines],
             "plugged": [
                 (server_id, host, name)
-                for host, server_id, one in machines
-                for name in (*one.disks, *one.interfaces)
+                for host, server_id, machine in machines
+                for name in (*machine.disks, *machine.interfaces)
             ],
             "fenced": [
                 (name,)
-                for _, _, one in machines
-                for name in one.disks
+                for _, _, machine in machines
+                for name in machine.disks
                 if not await self._writable(name)
             ],
-            "data": [(name, one.service, one.image.size) for name, one in volumes.items()],
+            "data": [(name, volume.service, volume.image.size) for name, volume in volumes.items()],
             "mark": [
-                (name, one.image.blocks.get(MARK_BLOCK, b"")[:8]) for name, one in volumes.items()
+                (name, volume.image.blocks.get(MARK_BLOCK, b"")[:8])
+                for name, volume in volumes.items()
             ],
-            "pin": [(name, pin) for name, one in volumes.items() for pin in one.pins],
+            "pin": [(name, pin) for name, volume in volumes.items() for pin in volume.pins],
             "backup": [(name,) for name, prefix in backups if f"{prefix}/manifest" in chunks],
             "node": [("",), ("node1",)],
-            "export": [(one.name, one.volume_id, "node1", False, one.clients) for one in exports],
+            "export": [
+                (export.name, export.volume_id, "node1", False, export.clients)
+                for export in exports
+            ],
             "object": [("/".join(name),) for name in site.chunks.objects],
             "file": [(str(path),) for path in (site.data / "scratch").rglob("*") if path.is_file()],
             "made": [

@@ -1,34 +1,40 @@
-"""What users were promised, and what they have asked to go."""
+"""Record of the resources that users created and the deletions they requested."""
 
 from __future__ import annotations
 
 from collections import Counter
 
 KINDS = ("server", "volume", "snapshot", "image", "port", "backup", "floatingip")
-MARK_BLOCK = 7  # the block of a volume that guests write
+MARK_BLOCK = 7  # The volume block that guests write to.
 
 
 class Ledger:
-    """Of all users of one history."""
+    """Shared record of all users in one simulation run."""
 
     def __init__(self) -> None:
-        self.made: dict[str, dict[str, str]] = {kind: {} for kind in KINDS}  # id: its project
-        self.leaving: Counter[str] = Counter()  # requests to remove it that were not refused
-        self.gone: set[str] = set()  # its removal was acknowledged
+        # Kind -> resource ID -> project.
+        self.made: dict[str, dict[str, str]] = {kind: {} for kind in KINDS}
+        # Delete requests per resource that were not rejected.
+        self.leaving: Counter[str] = Counter()
+        self.gone: set[str] = set()  # Resources whose deletion was acknowledged.
         self.offered: set[str] = (
             set()
-        )  # images that the service may take back when they come to nothing
-        self.dies_with: dict[str, set[str]] = {}  # volume: servers that may take it along
-        self.written: dict[str, bytes] = {}  # volume: what a guest wrote last
-        self.answers: Counter[int] = Counter()  # by status; 0 is none
+        )  # Images that the service may delete if their creation fails.
+        # Volume -> servers whose deletion may also delete it.
+        self.dies_with: dict[str, set[str]] = {}
+        self.written: dict[str, bytes] = {}  # Volume -> the last data that a guest wrote.
+        # Response counts by status. 0 means no response.
+        self.answers: Counter[int] = Counter()
 
     def may_go(self, name: str) -> bool:
-        """Somebody has asked for its removal, or for that of what takes it along."""
+        """Return True if a resource may be deleted, directly or along with its server."""
         takers = self.dies_with.get(name, ())
-        return name in self.offered or any(self.leaving[one] for one in (name, *takers))
+        return name in self.offered or any(
+            self.leaving[resource_id] for resource_id in (name, *takers)
+        )
 
     def own(self, kind: str, project: str) -> list[str]:
-        """Things of a project that nobody has asked to remove, the oldest first."""
+        """Return a project's resources without a delete request, oldest first."""
         return [
             name
             for name, owner in self.made[kind].items()

@@ -1,7 +1,8 @@
-"""Virtual time for processes that end as with `kill -9`, and stand still as with SIGSTOP.
+"""Virtual-time event loop with SIGKILL and SIGSTOP for simulated processes.
 
-A process is a name in the context variable `NODE`. What it has scheduled runs only while it lives, so that a kill runs no
-`finally` and no `except`; a frozen process finds everything that has become due when it goes on.
+A process is a name in the context variable `NODE`. Its callbacks run only while it is alive, so a
+kill runs no `finally` or `except` blocks. When a frozen process resumes, it runs all callbacks that
+became due.
 """
 
 from __future__ import annotations
@@ -20,27 +21,27 @@ Arguments = TypeVarTuple("Arguments")
 
 
 def _run(handle: Any) -> None:
-    """Run a callback if its process lives, and keep it while that is frozen."""
+    """Run a callback if its process is alive, or defer it while the process is frozen."""
     loop: ProcessLoop = handle._loop
     process = handle._context.get(NODE, "harness")
     if process in loop.dead:
         return
-    held = loop.frozen.get(process)
-    if held is None:
+    deferred = loop.frozen.get(process)
+    if deferred is None:
         asyncio.Handle._run(handle)
     else:
-        held.append(handle)
+        deferred.append(handle)
 
 
 class _Soon(asyncio.Handle):
-    """A callback of a process."""
+    """Callback handle that belongs to a process."""
 
     __slots__ = ()
     _run = _run
 
 
 class _Later(asyncio.TimerHandle):
-    """A timer of a process."""
+    """Timer handle that belongs to a process."""
 
     __slots__ = ()
     _run = _run
@@ -49,7 +50,7 @@ class _Later(asyncio.TimerHandle):
 class ProcessLoop(SimLoop):
     """An event loop whose processes can be killed and frozen."""
 
-    _ready: deque[asyncio.Handle]  # both are asyncio's own
+    _ready: deque[asyncio.Handle]  # Both attributes are inherited from asyncio.
     _scheduled: list[asyncio.TimerHandle]
 
     def __init__(self) -> None:
@@ -64,7 +65,7 @@ class ProcessLoop(SimLoop):
         *args: *Arguments,
         context: contextvars.Context | None = None,
     ) -> asyncio.Handle:
-        """As asyncio's, but for the kind of handle."""
+        """Schedule a callback as asyncio does, but with a process-aware handle."""
         handle = _Soon(callback, args, self, context)
         self._ready.append(handle)
         return handle
@@ -76,7 +77,7 @@ class ProcessLoop(SimLoop):
         *args: *Arguments,
         context: contextvars.Context | None = None,
     ) -> asyncio.TimerHandle:
-        """As asyncio's, but for the kind of handle."""
+        """Schedule a timer as asyncio does, but with a process-aware handle."""
         timer = _Later(when, callback, args, self, context)
         heapq.heappush(self._scheduled, timer)
         timer._scheduled = True  # type: ignore[attr-defined]
@@ -86,21 +87,21 @@ class ProcessLoop(SimLoop):
         self._owners[agen] = NODE.get()
 
     def _asyncgen_finalizer_hook(self, agen: Any) -> None:
-        """A generator that nobody needs is closed by its process, if that lives."""
+        """Close an unreferenced generator in its owning process, if that is alive."""
         owner = self._owners.pop(agen, "harness")
         self.run_as(owner, lambda: self.call_soon(lambda: self.create_task(agen.aclose())))
 
     def kill(self, process: str) -> None:
-        """SIGKILL."""
+        """Kill a process, like SIGKILL."""
         self.frozen.pop(process, None)
         self.dead.add(process)
 
     def freeze(self, process: str) -> None:
-        """SIGSTOP."""
+        """Suspend a process, like SIGSTOP."""
         self.frozen.setdefault(process, [])
 
     def thaw(self, process: str) -> None:
-        """SIGCONT."""
+        """Resume a process, like SIGCONT."""
         self._ready.extend(
             handle for handle in self.frozen.pop(process, []) if not handle.cancelled()
         )

@@ -1,4 +1,4 @@
-"""What happens to the processes of a simulated cloud: kills at their commits, SIGSTOP, clocks that are set."""
+"""Process faults for the simulated cloud: kills at commits, SIGSTOP, clock steps."""
 
 from __future__ import annotations
 
@@ -10,13 +10,13 @@ from sim.plane.faults import Faults
 from sim.plane.site import SimCloud
 from sim.plane.world import Death
 
-COMMITS_AHEAD = 25  # a kill strikes at one of the next so many commits
+COMMITS_AHEAD = 25  # A kill happens at one of this many upcoming commits.
 FREEZES_S = (2, 12, 25, 70)
 CLOCK_STEPS_S = (-30, -5, 5, 22, 40, 90)
 
 
 class Nemesis:
-    """Draws who is struck and when; the supervisor begins again whoever has died."""
+    """Random fault injector, with a supervisor that restarts dead processes."""
 
     def __init__(self, site: SimCloud, rng: random.Random) -> None:
         self._site, self._world, self._rng = site, site.world, rng
@@ -24,7 +24,7 @@ class Nemesis:
         self.kills = 0
 
     def start(self) -> None:
-        """Begin."""
+        """Start the supervisor and the enabled faults."""
         faults = self._world.faults
         kinds = (
             (faults.kill_every_s, self._kill),
@@ -35,7 +35,7 @@ class Nemesis:
         self._tasks += [asyncio.ensure_future(self._repeat(*kind)) for kind in kinds if kind[0]]
 
     async def stop(self) -> None:
-        """Heal: nothing fails any more, and everybody is there."""
+        """Stop all faults, resume frozen processes and restart dead ones."""
         for task in self._tasks:
             task.cancel()
         await asyncio.gather(*self._tasks, return_exceptions=True)
@@ -52,7 +52,7 @@ class Nemesis:
             strike()
 
     def _kill(self) -> None:
-        """An API process at a commit that is to come, a host's agent now."""
+        """Kill an API process at an upcoming commit, or a host agent immediately."""
         site, world = self._site, self._world
         machine = self._rng.choice(site.nodes * 3 + site.hosts)
         process = site.running[machine]

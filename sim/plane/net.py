@@ -1,50 +1,53 @@
-"""The simulated network between processes: what arrives waits while its receiver is frozen, and a close sends what was written."""
+"""Simulated network between processes.
+
+Incoming data waits while the receiver is frozen, and closing a connection first delivers the
+written data.
+"""
 
 from __future__ import annotations
 
 from sim.net import Net, SimTransport
 
-KERNEL = "kernel"  # whose work goes on whatever becomes of a process
+# Pseudo-process whose callbacks run even if a real process is killed or frozen.
+KERNEL = "kernel"
 
 
 class ProcessNet(Net):
     """Links between processes."""
 
     def stream(self, node: str, peer_node: str) -> SimTransport:
-        """One end of a new connection."""
+        """Create one end of a new connection."""
         return Stream(self, node, peer_node)
 
     def cut_node(self, node: str) -> None:
-        """A process has died: its listeners go and all its connections break."""
+        """Remove a dead process's listeners and break all of its connections."""
         self.loop.run_as(KERNEL, lambda: super(ProcessNet, self).cut_node(node))
 
 
 class Stream(SimTransport):
-    """One end of a connection, as a kernel has it."""
+    """One end of a connection, with kernel-like buffering and close behaviour."""
 
     _ending = False
 
     def close(self) -> None:
-        """See asyncio: what was written arrives first."""
+        """Close the connection after the written data has been delivered."""
         if self._queue and not self._closed:
             self._ending = True
         else:
             self.abort()
 
     def is_closing(self) -> bool:
-        """See asyncio."""
         return self._closed or self._ending
 
     def can_write_eof(self) -> bool:
-        """Both directions end together."""
+        """Return False, because half-closed connections are not supported."""
         return False
 
     def abort(self) -> None:
-        """See asyncio."""
         self._net.loop.run_as(KERNEL, super().abort)
 
     def pump(self) -> None:
-        """Schedule the next piece."""
+        """Schedule the next delivery in the kernel's context."""
         self._net.loop.run_as(KERNEL, super().pump)
 
     def _end(self) -> None:

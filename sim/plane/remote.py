@@ -1,4 +1,7 @@
-"""What the control plane finds outside its processes, in memory: exports of volumes, backups, hosts that answer badly."""
+"""In-memory fakes of the control plane's dependencies.
+
+They include volume exports, backup storage and unreliable hosts.
+"""
 
 from __future__ import annotations
 
@@ -19,25 +22,26 @@ from volume.memory import MemoryVolumes
 
 
 class Unreliable:
-    """Something that answers late, not at all, or does its work and does not say so.
+    """Proxy that makes calls slow, fails them or loses their responses.
 
-    A `daemon` does what it was asked for also when whoever asked is dead or has stopped waiting. Volumes are none: their library runs in the
-    process that asks, and what that had begun on the ring is refused there once somebody else has gone on.
+    A `daemon` completes a call even if the caller has died or stopped waiting. Volumes are not a
+    daemon, because their library runs in the calling process. The ring rejects that library's
+    unfinished writes once another process has taken over.
     """
 
     def __init__(
         self, world: World, inner: Any, name: str, *, told: frozenset[str], daemon: bool = True
     ) -> None:
         self._world, self._inner, self._name, self._daemon = world, inner, name, daemon
-        self._told = told  # what is part of the history
+        self._told = told  # Method names whose calls are recorded in the trace.
 
     def __getattr__(self, verb: str) -> Any:
-        found = getattr(self._inner, verb)
-        if not inspect.iscoroutinefunction(found):
-            return found
+        attribute = getattr(self._inner, verb)
+        if not inspect.iscoroutinefunction(attribute):
+            return attribute
 
-        @wraps(found)
-        async def asked(*args: Any, **options: Any) -> Any:
+        @wraps(attribute)
+        async def unreliable_call(*args: Any, **options: Any) -> Any:
             world = self._world
             rng, faults = world.rng, world.faults
             chance = rng.random()
@@ -46,9 +50,9 @@ class Unreliable:
 
             async def work() -> Any:
                 await world.pause(f"{self._name} {verb}")
-                result = await found(*args, **options)
+                result = await attribute(*args, **options)
                 if verb in self._told:
-                    world.note(self._name, verb, *(str(one)[:80] for one in args))
+                    world.note(self._name, verb, *(str(argument)[:80] for argument in args))
                 return result
 
             if self._daemon:
@@ -61,29 +65,32 @@ class Unreliable:
                 raise Unavailable("NoAnswer", f"{self._name} has not answered")
             return result
 
-        return asked
+        return unreliable_call
 
 
 @dataclass
 class Export:
-    """A volume that is served: its one writer, and for whom."""
+    """Exported volume: its single writer and the attachments that use it."""
 
     disk: Disk
     attachments: set[str] = field(default_factory=set)
 
 
 class Exports:
-    """`blockd.contract.Exports` of all nodes: daemons that go on when the API dies. `clients`: how many guests use an attachment."""
+    """Fake `blockd.contract.Exports` for all nodes, which survives API crashes.
+
+    `clients` returns the number of guests that use an attachment.
+    """
 
     def __init__(self, volumes: MemoryVolumes, clients: Callable[[str], int]) -> None:
         self._volumes = volumes
         self._clients = clients
-        self.open_ones: dict[str, Export] = {}  # by volume
+        self.open_ones: dict[str, Export] = {}  # Keyed by volume ID.
 
     async def open(
         self, volume_id: str, attachment_id: str, *, read_only: bool, limits: Limits, after: str
     ) -> ExportInfo:
-        """Serve a volume to one more; the first one fences whoever wrote before."""
+        """Export a volume for one more attachment. The first export fences earlier writers."""
         del read_only, limits
         if volume_id not in self.open_ones:
             self.open_ones[volume_id] = Export(await self._volumes.attach(volume_id, "node", after))
@@ -91,44 +98,44 @@ class Exports:
         return ExportInfo(attachment_id, "127.0.0.1", 10809, True, "/run/block.sock", "node1")
 
     async def relay(self, attachment_id: str, info: ExportInfo) -> ExportInfo:
-        """Every socket is near."""
+        """Return `info` unchanged, because every socket is local."""
         del attachment_id
         return info
 
     async def close(self, attachment_id: str) -> None:
-        """Serve it no more."""
+        """Remove an attachment, and its export if no other attachment remains."""
         for volume_id, export in list(self.open_ones.items()):
             export.attachments.discard(attachment_id)
             if not export.attachments:
                 del self.open_ones[volume_id]
 
     def disk_of(self, attachment_id: str) -> Disk | None:
-        """What a guest writes to."""
+        """Return the disk that an attachment's guest writes to, or None."""
         for export in self.open_ones.values():
             if attachment_id in export.attachments:
                 return export.disk
         return None
 
     async def hold(self, volume_ids: Sequence[str]) -> None:
-        """Guests write at one moment each."""
+        """Do nothing, because simulated guest writes are instantaneous."""
 
     async def release(self, volume_ids: Sequence[str]) -> None:
-        """See `hold`."""
+        """Do nothing, because `hold` does nothing."""
 
     async def flush(self, volume_id: str) -> None:
-        """What was written is durable."""
+        """Do nothing, because simulated writes are already durable."""
 
     async def snapshot_together(self, pairs: Sequence[tuple[str, str]]) -> None:
-        """One cut through several volumes."""
+        """Take a consistent snapshot of several volumes."""
         for volume_id, snapshot_id in pairs:
             await self._volumes.snapshot(volume_id, snapshot_id)
 
     async def resize(self, volume_id: str, size: int) -> None:
-        """Grow it."""
+        """Grow a volume."""
         await self._volumes.resize(volume_id, size)
 
     async def rows(self) -> list[ExportRow]:
-        """What is served."""
+        """Return one row per exported attachment."""
         return [
             ExportRow(name, volume_id, False, 0, self._clients(name), "")
             for volume_id, export in self.open_ones.items()
@@ -137,72 +144,63 @@ class Exports:
 
 
 class Nodes:
-    """`blockd.contract.Nodes`: one daemon is near to everybody."""
+    """Fake `blockd.contract.Nodes` with one block daemon that serves every host."""
 
     def __init__(self, exports: Any) -> None:
         self._exports = exports
 
     def near(self, host: str) -> str:
-        """See the port."""
         del host
         return "node1"
 
     def names(self) -> list[str]:
-        """See the port."""
         return ["node1"]
 
     def exports(self, node: str) -> Any:
-        """See the port."""
         del node
         return self._exports
 
 
 class Chunks:
-    """`blockd.contract.Chunks` over a dictionary."""
+    """Fake `blockd.contract.Chunks` backed by a dictionary."""
 
     def __init__(self) -> None:
         self.objects: dict[tuple[str, str], bytes] = {}
 
     async def put(self, container: str, name: str, data: bytes) -> None:
-        """See the port."""
         self.objects[container, name] = bytes(data)
 
     async def get(self, container: str, name: str) -> bytes:
-        """See the port."""
         try:
             return self.objects[container, name]
         except KeyError:
             raise NotFound("NoSuchObject", name) from None
 
     async def names(self, container: str, prefix: str) -> list[str]:
-        """See the port."""
-        held = (name for place, name in self.objects if place == container)
-        return sorted(name for name in held if name.startswith(prefix))
+        object_names = (
+            name for object_container, name in self.objects if object_container == container
+        )
+        return sorted(name for name in object_names if name.startswith(prefix))
 
     async def delete(self, container: str, name: str) -> None:
-        """See the port."""
         self.objects.pop((container, name), None)
 
 
 class Agents:
-    """`computed.remote.Daemons`: nobody asks them here."""
+    """Fake `computed.remote.Daemons`, which the simulation never needs to call."""
 
     async def log(self, host: str, server_id: str) -> bytes:
-        """See the port."""
         raise Unavailable("NoAgent", f"{host} tells nothing of {server_id}")
 
     async def diagnostics(self, host: str, server_id: str) -> dict[str, Any]:
-        """See the port."""
         raise Unavailable("NoAgent", f"{host} tells nothing of {server_id}")
 
     def console(
         self, host: str, server_id: str, kind: str
     ) -> AbstractAsyncContextManager[ConsoleLine]:
-        """See the port."""
         raise Unavailable("NoAgent", f"{host} shows no {kind} of {server_id}")
 
     async def set_password(self, host: str, server_id: str, user: str, password: str) -> None:
-        """See the port."""
         del user, password
         raise Unavailable("NoAgent", f"{host} tells nothing of {server_id}")
 

@@ -1,8 +1,13 @@
-"""What must not be, as queries: each row that one returns is something wrong, in words. Pure.
+"""Simulator invariants as SQL queries. Pure.
 
-What services, hosts and storage must say alike at rest is in `apid.check.rules`; here is what only the simulator and its users know.
-Beside the tables of the services there are those of `seen` (`sim.plane.judge`): what hosts, storage and users know themselves.
-`ALWAYS` holds at every moment, `STUCK` and `RESTING` once nothing is on its way, `EMPTY` when everything was deleted.
+Each returned row describes a violation.
+
+`apid.check.rules` checks that services, hosts and storage agree at rest. This module adds checks on
+data that only the simulator and its users have. The queries use the service tables and the `seen`
+tables (`sim.plane.judge`), which hold the state of hosts, storage and users.
+
+`ALWAYS` applies at every moment. `STUCK` and `RESTING` apply once no operation is in progress.
+`EMPTY` applies after everything was deleted.
 """
 
 from __future__ import annotations
@@ -13,7 +18,7 @@ from apid.check import rules
 
 VIEWS: Mapping[str, str] = {
     **rules.VIEWS,
-    # what is promised for later is not on its way
+    # Jobs scheduled for later do not count as in progress.
     "work": """
         SELECT * FROM job WHERE kind NOT IN ('volume.tidy', 'volume.unstick', 'attachment.expire')""",
 }
@@ -106,7 +111,7 @@ RESTING: Mapping[str, str] = {
         WHERE s.vm_state = 'active' AND p.device_id IN (SELECT id FROM seen.fenced)""",
 }
 
-# tables in which nothing is left when everything was deleted
+# Tables that must be empty after everything was deleted.
 EMPTY_TABLES = (
     *("block_volume", "block_snapshot", "block_backup", "block_attachment", "block_work"),
     *("compute_work", "compute_allocation", "compute_consumer", "network_floatingip"),
@@ -125,8 +130,9 @@ EMPTY: Mapping[str, str] = {
     "file left": "SELECT path FROM seen.file",
 }
 
-OFFERS = "SELECT id FROM block_transfer WHERE NOT accepted"  # of volumes, which cannot be deleted meanwhile
-# what is still to be deleted, by kind; what was there before the users came stays
+# Pending transfers, which block the deletion of their volumes.
+OFFERS = "SELECT id FROM block_transfer WHERE NOT accepted"
+# Remaining resources to delete, by kind. Resources from the initial setup stay.
 TO_DELETE: Mapping[str, str] = {
     "server": "SELECT id FROM server",
     "floatingip": "SELECT id FROM network_floatingip",

@@ -1,7 +1,8 @@
-"""Runs histories of the control plane, each in a fork of a process that has a cloud at rest.
+"""Runner for control plane simulations, each in a fork of an initialized cloud.
 
-So a history pays neither for imports nor for an installation, and may leave everything behind: what belongs to dead processes
-must never be collected, because that would run their `finally`.
+Forking saves the cost of imports and installation for each run. It also lets a run exit without
+cleanup. Objects of dead processes must never be garbage collected, because that would run their
+`finally` blocks.
 """
 
 from __future__ import annotations
@@ -39,7 +40,7 @@ Script = Callable[[Stage], Awaitable[None]]
 
 
 class Outcome(msgspec.Struct):
-    """How a history ended. `wrong` is empty when every promise held."""
+    """Result of one simulation run. `wrong` is empty if no invariant was violated."""
 
     name: str
     wrong: list[str] = []
@@ -53,7 +54,10 @@ class Outcome(msgspec.Struct):
 
 
 class Scenario(msgspec.Struct, frozen=True):
-    """What is to be run: a seed, or a story by its name; `broken` are rules that are left out."""
+    """Simulation to run: a random seed or a named story.
+
+    `broken` names the rules that mutants disable.
+    """
 
     seed: int
     story: str = ""
@@ -63,19 +67,18 @@ class Scenario(msgspec.Struct, frozen=True):
 
     @property
     def name(self) -> str:
-        """How it is told from others."""
+        """Story name, or the seed as a string."""
         return self.story or str(self.seed)
 
 
 class LogCapture(logging.Handler):
-    """What the product logs, as part of the history; its errors are wrong."""
+    """Log handler that records product logs and treats logged exceptions as failures."""
 
     def __init__(self, world: World) -> None:
         super().__init__(logging.INFO)
         self._world = world
 
     def emit(self, record: logging.LogRecord) -> None:
-        """See logging."""
         text = record.getMessage()
         self._world.remember(f"{self._world.loop.now:.6f} {NODE.get()} {record.levelname} {text}")
         if record.exc_info and record.exc_info[1] is not None:
@@ -91,10 +94,13 @@ async def _begin(stage: Stage) -> None:
 
 
 class Runner:
-    """A cloud at rest, all of whose processes have been stopped. `close` removes its files."""
+    """Initialized cloud with all processes stopped, from which runs are forked.
+
+    `close` removes its files.
+    """
 
     def __init__(self, nodes: int = 1) -> None:
-        for left in MEMORY.glob(f"{NAME}-*"):  # by one that was killed
+        for left in MEMORY.glob(f"{NAME}-*"):  # Remove directories left by killed runners.
             if not Path("/proc", left.name.removeprefix(f"{NAME}-").partition("-")[0]).exists():
                 shutil.rmtree(left, ignore_errors=True)
         self._data = MEMORY / f"{NAME}-{os.getpid()}-{nodes}"
@@ -112,11 +118,11 @@ class Runner:
         gc.freeze()
 
     def close(self) -> None:
-        """Remove what it has on disk."""
+        """Remove the runner's data directory."""
         shutil.rmtree(self._data, ignore_errors=True)
 
     def outcomes(self, plays: Iterable[Scenario], at_once: int = 1) -> Iterator[Outcome]:
-        """How histories end, in their order; so many run side by side."""
+        """Yield each scenario's outcome in order, running `at_once` concurrently."""
         running: deque[tuple[int, int]] = deque()
         for play in plays:
             running.append(self._begin(play))
@@ -126,7 +132,7 @@ class Runner:
             yield _end(*running.popleft())
 
     def _begin(self, play: Scenario) -> tuple[int, int]:
-        """A history in a process of its own: its id, and where it tells the outcome."""
+        """Fork a child to run a scenario and return its PID and result pipe."""
         reader, writer = os.pipe()
         child = os.fork()
         if child:
@@ -135,7 +141,7 @@ class Runner:
         try:
             self._tell(play, writer)
         finally:
-            os._exit(0)  # whatever happens: the child must not go on as its parent
+            os._exit(0)  # The child must never continue into the parent's code.
 
     def _tell(self, play: Scenario, writer: int) -> None:
         gc.disable()
@@ -153,15 +159,15 @@ class Runner:
 
 def _end(child: int, reader: int) -> Outcome:
     with os.fdopen(reader, "rb") as pipe:
-        found = pipe.read()
+        output = pipe.read()
     _, status = os.waitpid(child, 0)
-    if not found:
+    if not output:
         return Outcome("", [f"the simulator broke: its process ended with {status}"])
-    return msgspec.json.decode(found, type=Outcome)
+    return msgspec.json.decode(output, type=Outcome)
 
 
 def perform(site: SimCloud, play: Scenario) -> Outcome:
-    """A history from its beginning to its verdict."""
+    """Run a scenario and return its outcome."""
     world, rng = site.world, random.Random(play.seed)
     faults = Faults() if play.calm or play.story else swarm(rng)
     world.become(Faults())
@@ -189,7 +195,7 @@ def perform(site: SimCloud, play: Scenario) -> Outcome:
 
 
 async def live(stage: Stage, faults: Faults) -> None:
-    """What happens in a seed: users work while things go wrong."""
+    """Run random users concurrently while the nemesis injects faults."""
     stage.site.world.become(faults)
     stage.nemesis.start()
     loop = stage.site.world.loop
@@ -198,7 +204,10 @@ async def live(stage: Stage, faults: Faults) -> None:
 
 
 def main() -> None:
-    """For tests: plays come in and outcomes go out, each a line of JSON. The argument is the number of API processes."""
+    """Read scenarios from stdin and write outcomes to stdout as JSON lines.
+
+    Tests use this entry point. The command-line argument is the number of API processes.
+    """
     theatre = Runner(int(sys.argv[1]))
     try:
         for line in sys.stdin:

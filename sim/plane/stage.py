@@ -1,4 +1,4 @@
-"""Where a history of the control plane takes place: from a cloud at rest to the judge's verdict, and to nothing being left."""
+"""Lifecycle of a control plane simulation: start, run, check and clean up."""
 
 from __future__ import annotations
 
@@ -14,16 +14,17 @@ from sim.plane.site import SimCloud
 from sim.plane.users import OCTETS, Caller, InitialState, User
 
 LOOK_S = 3.0
-LATE_S = 60.0  # so late a host may hear of something
-REST_S = 650.0  # longer than the deadline of most work
-CALM_LOOKS, STILL_LOOKS = 2, 12  # in a row: all is well; nothing moves any more
-LATER_US = 25 * 3600 * 1_000_000  # everything that is promised for later is due then
+LATE_S = 60.0  # Maximum delay before a host receives a change.
+REST_S = 650.0  # Longer than the deadline of most jobs.
+# Consecutive idle polls needed when nothing is stuck, and when something is.
+CALM_LOOKS, STILL_LOOKS = 2, 12
+LATER_US = 25 * 3600 * 1_000_000  # All deferred jobs are due after this time.
 ROOM = {"volume": ("volumes", "snapshots", "backups"), "compute": ("instances", "cores")}
 ORDER = ("server", "floatingip", "port", "backup", "snapshot", "volume", "image")
 
 
 class Stage:
-    """One history's site, ledger and judge."""
+    """Cloud, ledger and invariant checker of one simulation run."""
 
     def __init__(self, site: SimCloud, rng: random.Random) -> None:
         self.site, self.rng = site, rng
@@ -32,50 +33,58 @@ class Stage:
         self.nemesis = Nemesis(site, random.Random(rng.getrandbits(64)))
 
     def caller(self, project: str) -> Caller:
-        """Somebody of a project."""
+        """Return an API client for a project."""
         return Caller(self.site, self.ledger, self.judge, project, self.fork())
 
     def user(self, project: str) -> User:
-        """Somebody who works at random."""
+        """Return a user that performs random operations in a project."""
         return User(self.site, self.ledger, self.judge, project, self.fork())
 
     def fork(self) -> random.Random:
-        """Chance of one's own, so that nobody's choices depend on how often others have drawn."""
+        """Return an independent random generator, so that users' draws do not interact."""
         return random.Random(self.rng.getrandbits(64))
 
     async def start(self) -> None:
-        """Begin the process of every machine, one after the other."""
+        """Start each machine's process in turn."""
         for machine in (*self.site.nodes, *self.site.hosts):
             self.site.start(machine)
             await self.site.ready[machine].wait()
-        await asyncio.sleep(1)  # hosts report
+        await asyncio.sleep(1)  # Let the hosts report.
 
     async def play(self, script: Callable[[Stage], Awaitable[None]]) -> list[str]:
-        """Let something happen, then heal, rest, judge; remove everything and judge again. What was wrong."""
+        """Run a script, heal the cloud, wait until it is idle and return the violations.
+
+        If there are none, delete all resources and return the leftovers instead.
+        """
         await self.start()
         await script(self)
         await self.nemesis.stop()
-        wrong = [f"stuck: {what}" for what in await self.rest()]
+        wrong = [f"stuck: {detail}" for detail in await self.rest()]
         wrong += self.judge.check(rules.RESTING) + await self._differences()
         hosts = self.site.hypervisors.values()
-        wrong += [f"no machine can be so: {what}" for host in hosts for what in host.refused]
+        wrong += [f"no machine can be so: {detail}" for host in hosts for detail in host.refused]
         if not (wrong or self.site.world.wrong):
             await self.clear()
             wrong = self.judge.left()
         return self.site.world.wrong + wrong
 
     async def _differences(self) -> list[str]:
-        """What services, hosts and storage say differently, and still do a while later: as `check cloud` tells it."""
-        found = self.judge.compare()
-        if found:
+        """Return persistent inconsistencies between services, hosts and storage.
+
+        As in `check cloud`, a difference counts only if it is still present later.
+        """
+        differences = self.judge.compare()
+        if differences:
             await asyncio.sleep(LATE_S)
             await self.judge.look()
-            lasting = self.judge.compare()
-            found = [what for what in found if what in lasting]
-        return found
+            later_differences = self.judge.compare()
+            differences = [
+                difference for difference in differences if difference in later_differences
+            ]
+        return differences
 
     async def rest(self, limit_s: float = REST_S) -> list[str]:
-        """Wait until nothing is on its way; what still is when nothing moves any more."""
+        """Wait until the cloud is idle and return the operations that are stuck."""
         loop, judge = self.site.world.loop, self.judge
         until, looks = loop.now + limit_s, 0
         while True:
@@ -87,34 +96,37 @@ class Stage:
                 return stuck
 
     async def clear(self) -> None:
-        """An administrator deletes everything, twice: what was held at first is free then."""
+        """Delete all resources as an administrator.
+
+        It takes two passes, because resources in use during the first pass are free in the second.
+        """
         admin = self.caller("admin")
         for (name,) in self.judge.rows(rules.OFFERS):
             await admin.ask("volume", "DELETE", f"/volume-transfers/{name}")
         for _ in range(2):
             for kind in ORDER:
-                found = self.judge.rows(rules.TO_DELETE[kind])
-                for (name,) in found:
+                resource_rows = self.judge.rows(rules.TO_DELETE[kind])
+                for (name,) in resource_rows:
                     await admin.remove(kind, name)
-                if found:
+                if resource_rows:
                     await self.rest()
         self.later()
         await asyncio.sleep(LOOK_S)
         await self.rest()
 
     def later(self) -> None:
-        """It is the next day: what was promised for later is due."""
+        """Advance all clocks by a day, so that deferred jobs become due."""
         for env in self.site.envs.values():
             env.skew_us += LATER_US
 
 
 async def furnish(admin: Caller, projects: Iterable[str]) -> None:
-    """What every history begins with: flavors, an image, a network with a way out, room for everybody."""
+    """Create the initial flavors, image, networks, router and quotas for a run."""
 
     async def make(service: str, path: str, kind: str, **body: object) -> str:
-        status, found = await admin.ask(service, "POST", path, {kind: body} if kind else body)
-        assert 200 <= status < 300, found
-        return str((found[kind] if kind else found)["id"])
+        status, response = await admin.ask(service, "POST", path, {kind: body} if kind else body)
+        assert 200 <= status < 300, response
+        return str((response[kind] if kind else response)["id"])
 
     for name in ("a", "b"):
         flavor = {"name": name, "id": name, "ram": 64, "vcpus": 1 + (name == "b"), "disk": 1}
@@ -125,8 +137,8 @@ async def furnish(admin: Caller, projects: Iterable[str]) -> None:
     network = await make("network", "/networks", "network", name="n", shared=True)
     outside = await make("network", "/networks", "network", name="o", **{"router:external": True})
     subnets = [
-        await make("network", "/subnets", "subnet", network_id=one, cidr=cidr, ip_version=4)
-        for one, cidr in ((network, "10.9.0.0/24"), (outside, "198.51.100.0/24"))
+        await make("network", "/subnets", "subnet", network_id=network_id, cidr=cidr, ip_version=4)
+        for network_id, cidr in ((network, "10.9.0.0/24"), (outside, "198.51.100.0/24"))
     ]
     way = {"external_gateway_info": {"network_id": outside}}
     router = await make("network", "/routers", "router", name="r", **way)

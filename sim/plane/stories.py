@@ -1,7 +1,7 @@
-"""Written-down histories: a few requests, and where a process dies, a clock is set or an answer is late.
+"""Scripted scenarios (stories) with specific kills, clock steps and delays.
 
-Each was wrong once. What a seed has found is kept as a story, because the next change of the product or of the simulator gives the
-seed another history.
+Each story reproduces a past bug. A bug found by a seed is saved as a story, because any change to
+the product or the simulator changes that seed's history.
 """
 
 from __future__ import annotations
@@ -15,36 +15,35 @@ from sim.plane.stage import Stage
 from sim.plane.users import User
 from sim.plane.world import Death
 
-COMMITS = range(
-    1, 13, 2
-)  # of a request and what follows from it, at each of which a process dies once
+# Commit numbers, counted from a request's start, at each of which the process is killed once.
+COMMITS = range(1, 13, 2)
 
 
 class ScriptedUser(User):
-    """A user who does what the story says."""
+    """User whose actions are dictated by a story."""
 
     def __init__(self, stage: Stage) -> None:
         super().__init__(stage.site, stage.ledger, stage.judge, "demo", stage.fork())
         self.stage = stage
 
     async def rest(self) -> None:
-        """Until nothing is on its way."""
+        """Wait until no operation is in progress."""
         await self.stage.rest()
 
     async def boot(self, **more: Any) -> str:
-        """A server, asked for."""
+        """Request a new server and return its ID without waiting."""
         networks = [{"uuid": self.given.network}]
         body = {"name": "s", "flavorRef": "a", "imageRef": self.given.image, "networks": networks}
         return str(await self.make("server", {**body, **more}))
 
     async def new_volume(self) -> str:
-        """A volume, ready."""
+        """Create a volume, wait until it is ready and return its ID."""
         name = await self.make("volume", {"size": 1})
         await self.rest()
         return str(name)
 
     async def fasten(self, server: str, volume: str, *, dies: bool = False) -> int:
-        """Ask for a volume to be attached; the answer's status."""
+        """Request a volume attachment and return the HTTP status."""
         if dies:
             self.ledger.dies_with[volume] = {server}
         body = {"volumeId": volume, "delete_on_termination": dies}
@@ -53,7 +52,7 @@ class ScriptedUser(User):
         return status
 
     async def furnished(self) -> tuple[str, str]:
-        """A server that runs, and a volume that it has."""
+        """Create a running server with an attached volume and return both IDs."""
         volume, server = await self.new_volume(), await self.boot()
         await self.rest()
         await self.fasten(server, volume)
@@ -61,18 +60,18 @@ class ScriptedUser(User):
         return server, volume
 
     async def order(self, server: str, action: str, **values: Any) -> None:
-        """Have something done with a server, which must be accepted."""
-        status, found = await self.act_on("compute", f"/servers/{server}", action, **values)
+        """Request a server action and report a violation if it is rejected."""
+        status, response = await self.act_on("compute", f"/servers/{server}", action, **values)
         if status >= 400:
-            self.say(f"{action} is refused: {found}")
+            self.say(f"{action} is refused: {response}")
 
     async def end(self, server: str) -> None:
-        """Delete a server, which must be accepted."""
+        """Delete a server and report a violation if the request is rejected."""
         if await self.remove("server", server) >= 400:
             self.say("a server cannot be deleted")
 
     async def silence(self, seconds: float = 80.0) -> None:
-        """Hosts stand still for a while."""
+        """Freeze all host agents for `seconds`, then wait until the cloud is idle."""
         site = self.stage.site
         loop, running = site.world.loop, [site.running[host] for host in site.hosts]
         for process in running:
@@ -83,12 +82,12 @@ class ScriptedUser(User):
         await self.rest()
 
     def one(self, query: str, *values: str) -> Any:
-        """The first column of the first row."""
+        """Return the first column of a query's first row."""
         return self.stage.judge.rows(query, *values)[0][0]
 
 
 async def snapshots_outlive_a_server(stage: Stage) -> None:
-    """A volume that is to go with its server does not take along its owner's snapshots."""
+    """Check that delete-on-termination does not delete a volume's snapshots."""
     user = ScriptedUser(stage)
     volume, server = await user.new_volume(), await user.boot()
     await user.rest()
@@ -100,7 +99,10 @@ async def snapshots_outlive_a_server(stage: Stage) -> None:
 
 
 async def a_failed_build_deletes_only_its_own(stage: Stage) -> None:
-    """Two servers are asked for with one volume; whoever does not get it does not delete it when the other lets go."""
+    """Request two servers with the same volume.
+
+    The server that fails to get the volume must not delete it when the other server releases it.
+    """
     user = ScriptedUser(stage)
     volume = await user.new_volume()
     root = {"boot_index": 0, "uuid": user.given.image, "source_type": "image"}
@@ -113,14 +115,14 @@ async def a_failed_build_deletes_only_its_own(stage: Stage) -> None:
         ]
         return await user.boot(block_device_mapping_v2=disks)
 
-    keeper = await boot(dies=False)
+    first_server = await boot(dies=False)
     await boot(dies=True)
     await asyncio.sleep(10)
-    await user.remove("server", keeper)
+    await user.remove("server", first_server)
 
 
 async def a_failed_attach_deletes_nothing(stage: Stage) -> None:
-    """The host is silent for longer than an attachment may take: the volume is given back, not deleted."""
+    """Time out an attachment on a frozen host. The volume must be released, not deleted."""
     user, site = ScriptedUser(stage), stage.site
     volume, server = await user.new_volume(), await user.boot()
     await user.rest()
@@ -131,7 +133,7 @@ async def a_failed_attach_deletes_nothing(stage: Stage) -> None:
 
 
 async def a_failed_image_leaves_the_volume(stage: Stage) -> None:
-    """A volume that cannot be given an image keeps what it held, also when all that was promised for later is due."""
+    """Check that a failed reimage preserves the volume, even after deferred jobs run."""
     user, world = ScriptedUser(stage), stage.site.world
     volume, server = await user.new_volume(), await user.boot()
     await user.rest()
@@ -142,7 +144,7 @@ async def a_failed_image_leaves_the_volume(stage: Stage) -> None:
     await user.rest()
     world.become(Faults(refuse=1.0))
     await user.act_on("volume", f"/volumes/{volume}", "os-reimage", image_id=user.given.image)
-    stage.later()  # than it may take
+    stage.later()  # Advance past the reimage deadline.
     await asyncio.sleep(60)
     world.become(Faults())
     await user.rest()
@@ -152,21 +154,21 @@ async def a_failed_image_leaves_the_volume(stage: Stage) -> None:
 
 
 async def an_image_comes_before_a_guest(stage: Stage) -> None:
-    """A volume that is being given an image is nobody's to attach."""
+    """Check that a volume cannot be attached while it is being reimaged."""
     user = ScriptedUser(stage)
     volume, server = await user.new_volume(), await user.boot()
     await user.rest()
     stage.site.world.slow["volumes clone"] = 8.0
     await user.act_on("volume", f"/volumes/{volume}", "os-reimage", image_id=user.given.image)
     await asyncio.sleep(1)
-    wanted = {"volume_uuid": volume, "instance_uuid": server}
-    status, _ = await user.ask("volume", "POST", "/attachments", {"attachment": wanted})
+    attachment = {"volume_uuid": volume, "instance_uuid": server}
+    status, _ = await user.ask("volume", "POST", "/attachments", {"attachment": attachment})
     if status < 400:
         user.say("a volume was attached while it was given an image")
 
 
 async def one_port_one_server(stage: Stage) -> None:
-    """A port that two servers are asked for with belongs to one of them."""
+    """Check that a port requested by two servers ends up on only one."""
     user = ScriptedUser(stage)
     port = await user.make("port", {"network_id": user.given.network})
     for _ in range(2):
@@ -175,7 +177,10 @@ async def one_port_one_server(stage: Stage) -> None:
 
 
 async def a_deleted_port_leaves_its_server(stage: Stage) -> None:
-    """A port is deleted under its server, whose address then belongs to another; the server can still be unshelved."""
+    """Delete a server's port and check that the server can still be unshelved.
+
+    The port's address may be reassigned in the meantime.
+    """
     user = ScriptedUser(stage)
     server = await user.boot()
     await user.rest()
@@ -194,39 +199,48 @@ async def a_deleted_port_leaves_its_server(stage: Stage) -> None:
 
 
 async def volumes_attached_at_once(stage: Stage) -> None:
-    """Volumes that are attached at the same moment have device names of their own."""
+    """Check that concurrently attached volumes get distinct device names."""
     user = ScriptedUser(stage)
     server, volumes = await user.boot(), [await user.new_volume() for _ in range(3)]
-    await asyncio.gather(*(user.fasten(server, one) for one in volumes))
+    await asyncio.gather(*(user.fasten(server, volume) for volume in volumes))
     await user.rest()
     await user.look()
 
 
 async def deleted_while_built(stage: Stage) -> None:
-    """Servers are deleted, twice, while they are built: from the first answer on they are going."""
+    """Delete servers twice while they build.
+
+    Each must stay in deletion from the first acknowledgement on.
+    """
     user = ScriptedUser(stage)
     servers = [await user.boot() for _ in range(6)]
     for _ in range(2):
-        await asyncio.gather(*(user.remove("server", one) for one in servers))
+        await asyncio.gather(*(user.remove("server", server) for server in servers))
         await asyncio.sleep(0.05)
         await user.look()
 
 
 async def deleted_while_its_image_is_made(stage: Stage) -> None:
-    """A server goes while an image of it is being made: the image is finished or goes too, and no disk stays behind."""
+    """Delete a server while an image of it is being created.
+
+    The image must complete or be deleted, and no disk may be left behind.
+    """
     user = ScriptedUser(stage)
     server = await user.boot()
     await user.rest()
     stage.site.world.slow["volumes snapshot"] = 5.0
-    path, wanted = f"/servers/{server}", {"name": "of-server"}
-    _, found = await user.act_on("compute", path, "createImage", **wanted)
-    user.offer(found["image_id"])
+    path, image_options = f"/servers/{server}", {"name": "of-server"}
+    _, response = await user.act_on("compute", path, "createImage", **image_options)
+    user.offer(response["image_id"])
     await asyncio.sleep(1)
     await user.end(server)
 
 
 async def deleted_while_its_volumes_are_an_image(stage: Stage) -> None:
-    """The same for a server on volumes, whose snapshots are its user's."""
+    """Delete a volume-backed server while an image of it is being created.
+
+    The snapshots belong to the user.
+    """
     user = ScriptedUser(stage)
     volume = await user.make("volume", {"size": 1, "imageRef": user.given.image})
     await user.rest()
@@ -235,25 +249,25 @@ async def deleted_while_its_volumes_are_an_image(stage: Stage) -> None:
     server = await user.boot(imageRef="", block_device_mapping_v2=disks)
     await user.rest()
     stage.site.world.slow["volumes snapshot"] = 5.0
-    path, wanted = f"/servers/{server}", {"name": "of-server"}
-    _, found = await user.act_on("compute", path, "createImage", **wanted)
-    user.offer(found["image_id"])
+    path, image_options = f"/servers/{server}", {"name": "of-server"}
+    _, response = await user.act_on("compute", path, "createImage", **image_options)
+    user.offer(response["image_id"])
     await asyncio.sleep(1)
     await user.end(server)
 
 
 async def an_image_deleted_while_it_is_made(stage: Stage) -> None:
-    """Storage is late: an image's bytes come when it has been deleted, and they go as well."""
+    """Delete an image before slow storage writes its data. The data must be deleted too."""
     user, site = ScriptedUser(stage), stage.site
     server = await user.boot()
     await user.rest()
     before = len(site.volumes._volumes)
     site.world.slow["volumes clone"] = 1.5
     path = f"/servers/{server}"
-    _, found = await user.act_on("compute", path, "createImage", name="of-server")
-    user.offer(found["image_id"])
+    _, response = await user.act_on("compute", path, "createImage", name="of-server")
+    user.offer(response["image_id"])
     await asyncio.sleep(0.7)
-    await user.remove("image", found["image_id"])
+    await user.remove("image", response["image_id"])
     for _ in range(10_000):
         if len(site.volumes._volumes) > before:
             break
@@ -262,7 +276,7 @@ async def an_image_deleted_while_it_is_made(stage: Stage) -> None:
 
 
 async def deleted_while_its_disk_is_made(stage: Stage) -> None:
-    """Storage is slow, and a server is deleted before its disk is there: what is still being made goes as well."""
+    """Delete a server before slow storage creates its disk. The disk must be deleted too."""
     user = ScriptedUser(stage)
     stage.site.world.slow["volumes clone"] = 8.0
     server = await user.boot()
@@ -271,7 +285,10 @@ async def deleted_while_its_disk_is_made(stage: Stage) -> None:
 
 
 async def a_clock_jumps_while_a_server_is_built(stage: Stage) -> None:
-    """Storage is late, the clock jumps, somebody else takes over and ends it; then the first attempt goes on."""
+    """Step the clock during a slow build, so that another worker takes over the job.
+
+    The first attempt then resumes after the job has finished.
+    """
     user, site = ScriptedUser(stage), stage.site
     site.world.slow["exports open"] = 15.0
     await user.boot()
@@ -281,7 +298,10 @@ async def a_clock_jumps_while_a_server_is_built(stage: Stage) -> None:
 
 
 async def _silent_start(stage: Stage, action: str, **values: Any) -> None:
-    """Hosts fall silent just when a machine is to start, and are back when that has been given up: it starts, with its disks."""
+    """Freeze the hosts just before a guest starts, until the operation times out.
+
+    The guest must still start with its disks.
+    """
     user = ScriptedUser(stage)
     server, _ = await user.furnished()
     query = "SELECT order_number FROM server WHERE id = ?"
@@ -295,17 +315,17 @@ async def _silent_start(stage: Stage, action: str, **values: Any) -> None:
 
 
 async def silent_while_rebuilt(stage: Stage) -> None:
-    """The new disk is attached, the old one goes."""
+    """Freeze hosts during a rebuild. The new disk must be attached and the old deleted."""
     await _silent_start(stage, "rebuild", imageRef=User.given.image)
 
 
 async def silent_while_resized(stage: Stage) -> None:
-    """Also the user's volumes are attached."""
+    """Freeze hosts during a resize. The user's volumes must also stay attached."""
     await _silent_start(stage, "resize", flavorRef="b")
 
 
 async def silent_while_shelved(stage: Stage) -> None:
-    """The image that was to be made does not stay."""
+    """Freeze hosts during a shelve. The unfinished image must not remain."""
     user = ScriptedUser(stage)
     server, _ = await user.furnished()
     await user.order(server, "shelve")
@@ -313,7 +333,7 @@ async def silent_while_shelved(stage: Stage) -> None:
 
 
 async def silent_while_detached(stage: Stage) -> None:
-    """The volume is free, and the machine has it no more."""
+    """Freeze hosts during a detach. The volume must end up available and unplugged."""
     user = ScriptedUser(stage)
     server, volume = await user.furnished()
     await user.ask("compute", "DELETE", f"/servers/{server}/os-volume_attachments/{volume}")
@@ -323,7 +343,7 @@ async def silent_while_detached(stage: Stage) -> None:
 
 
 async def attached_and_shelved_at_once(stage: Stage) -> None:
-    """What is being attached comes along."""
+    """Shelve a server during a volume attachment. The attachment must survive."""
     user = ScriptedUser(stage)
     server, _ = await user.furnished()
     volume = await user.new_volume()
@@ -336,7 +356,7 @@ async def attached_and_shelved_at_once(stage: Stage) -> None:
 
 
 async def extended_under_its_guest(stage: Stage) -> None:
-    """The machine hears of it."""
+    """Extend an attached volume and check that the guest gets the new size."""
     user = ScriptedUser(stage)
     _, volume = await user.furnished()
     await user.act_on("volume", f"/volumes/{volume}", "os-extend", new_size=4)
@@ -346,7 +366,7 @@ async def extended_under_its_guest(stage: Stage) -> None:
 
 
 async def backups_beside_each_other(stage: Stage) -> None:
-    """A backup of a snapshot ends while an increment is being made of the same volume."""
+    """Finish a snapshot backup during an incremental backup of the same volume."""
     user = ScriptedUser(stage)
     volume = await user.new_volume()
     pin = await user.make("snapshot", {"volume_id": volume})
@@ -365,7 +385,7 @@ async def backups_beside_each_other(stage: Stage) -> None:
 
 
 async def quotas_of_what_grows(stage: Stage) -> None:
-    """What was promised to one request is not there for the next."""
+    """Check that quota reserved by one extend or resize is unavailable to the next."""
     user, admin = ScriptedUser(stage), stage.caller("admin")
     volumes, servers = [await user.new_volume() for _ in range(2)], [await user.boot()]
     servers.append(await user.boot())
@@ -384,7 +404,7 @@ async def quotas_of_what_grows(stage: Stage) -> None:
 
 
 async def _at_each_commit(stage: Stage, act: Callable[[ScriptedUser], Awaitable[object]]) -> None:
-    """Do something again and again, while the API dies at one commit after the other, before it or after."""
+    """Repeat an action, killing the API process before or after successive commits."""
     user, site, world = ScriptedUser(stage), stage.site, stage.site.world
     stage.nemesis.start()
     for commit in COMMITS:
@@ -398,12 +418,12 @@ async def _at_each_commit(stage: Stage, act: Callable[[ScriptedUser], Awaitable[
 
 
 async def dies_while_servers_are_built(stage: Stage) -> None:
-    """Each server is built once, or not at all."""
+    """Kill the API during builds. Each server must be built once or not at all."""
     await _at_each_commit(stage, lambda user: user.boot())
 
 
 async def dies_while_servers_are_deleted(stage: Stage) -> None:
-    """Whatever belonged to the server goes with it."""
+    """Kill the API during deletes. Each server's resources must be deleted with it."""
 
     async def remove(user: ScriptedUser) -> None:
         server = await user.boot()
@@ -414,14 +434,17 @@ async def dies_while_servers_are_deleted(stage: Stage) -> None:
 
 
 async def dies_while_images_are_made(stage: Stage) -> None:
-    """An image of a volume becomes active or goes; none waits for ever."""
+    """Kill the API during volume uploads. Each image must become active or be deleted."""
     volume = await ScriptedUser(stage).new_volume()
     stage.ledger.made["volume"][volume] = "demo"
     await _at_each_commit(stage, lambda user: user.image_of_volume())
 
 
 async def dies_while_volumes_are_attached(stage: Stage) -> None:
-    """A volume is attached once, on both sides, or not at all."""
+    """Kill the API during attachments.
+
+    Each volume must be attached exactly once in both services, or not at all.
+    """
     user = ScriptedUser(stage)
     server, volumes = await user.boot(), [await user.new_volume() for _ in COMMITS]
 

@@ -1,4 +1,7 @@
-"""Users of the simulated cloud: a few who share few things, so that they get in each other's way, and what they do."""
+"""Simulated users and their operations.
+
+A few users share a few resources, so that their operations conflict often.
+"""
 
 from __future__ import annotations
 
@@ -28,51 +31,52 @@ PATHS = {
     "port": ("network", "/ports"),
     "floatingip": ("network", "/floatingips"),
 }
-ENOUGH = {"server": 3, "volume": 4, "port": 3, "floatingip": 2}  # of others 3, for one project
+# Per-project resource limits. Other kinds default to 3.
+ENOUGH = {"server": 3, "volume": 4, "port": 3, "floatingip": 2}
 PAUSES_S = (0.0, 0.0, 0.05, 0.5, 2.0, 6.0)
 
 
 class Notes(Protocol):
-    """Where it is written down what happens, and what is `wrong`."""
+    """Event log of a run. `wrong` collects violations."""
 
     wrong: list[str]
 
-    def note(self, *what: object) -> None:
-        """Something that happened."""
+    def note(self, *parts: object) -> None:
+        """Record an event."""
 
     def remember(self, line: str) -> None:
-        """More about it, for whoever reads all."""
+        """Add a detail line to the full log."""
 
 
 class CloudUnderTest(Protocol):
-    """A cloud as its users know it: a simulated one, or one of real processes."""
+    """Cloud as seen by the test users, either simulated or with real processes."""
 
     @property
     def world(self) -> Notes:
-        """Its history."""
+        """Event log of the run."""
 
     def door(self, rng: random.Random) -> str:
-        """Address of the APIs, of one of them if there are several."""
+        """Return the base URL of one of the API endpoints."""
 
-    def token(self, who: str) -> str:
-        """A token of a member of this project."""
+    def token(self, project: str) -> str:
+        """Return a token for a member of a project."""
 
     def write_disks(self, rng: random.Random) -> AsyncIterator[tuple[str, bytes]]:
-        """Have every guest write something to each of its disks: volumes, and what was written."""
+        """Make every guest write to each of its disks, and yield (volume ID, data)."""
 
 
 class Observer(Protocol):
-    """Who looks whether what was answered is so."""
+    """Checker that compares API responses with the cloud's actual state."""
 
     async def glance(self) -> list[str]:
-        """What is wrong by the rules that hold at every moment."""
+        """Return the violations of the invariants that must always hold."""
 
     def told_gone(self, name: str) -> None:
-        """The removal of something has been acknowledged."""
+        """Record that the deletion of a resource was acknowledged."""
 
 
 class InitialState(NamedTuple):
-    """What was there before the users came."""
+    """IDs of the image and networks that exist before the users start."""
 
     image: str = ""
     network: str = ""
@@ -80,7 +84,7 @@ class InitialState(NamedTuple):
 
 
 class Caller:
-    """Sends requests for a project, and looks at once whether what was answered is so."""
+    """API client for one project, which checks invariants right after changes."""
 
     def __init__(
         self,
@@ -101,56 +105,56 @@ class Caller:
         body: Any = None,
         headers: dict[str, str] | None = None,
     ) -> tuple[int, Any]:
-        """Status and JSON of an answer; 0 and None when there was none."""
+        """Send a request and return its status and JSON, or (0, None) without a response."""
         site = self.site
-        door = site.door(self.rng)
+        endpoint = site.door(self.rng)
         sent = {"X-Auth-Token": site.token(self.project), **(headers or {})}
         if service in VERSION:
             sent["OpenStack-API-Version"] = VERSION[service]
         try:
-            client = Client(door + PREFIXES[service])
+            client = Client(endpoint + PREFIXES[service])
             reply = await client.call(method, path, body, headers=sent)
-            status, found = reply.status, reply.json()
+            status, response_body = reply.status, reply.json()
         except Unavailable:
-            status, found = 0, None
+            status, response_body = 0, None
         self.ledger.answers[status] += 1
         site.world.note(method, service + path, status)
         if status >= 400:
-            site.world.remember(f"  {found}")
+            site.world.remember(f"  {response_body}")
         if status == 500:
             self.say(f"answer 500: to {method} {service}{path}")
-        return status, found
+        return status, response_body
 
-    def by(self, who: str) -> dict[str, str]:
-        """Headers of a request that somebody of another project sends."""
-        return {"X-Auth-Token": self.site.token(who)}
+    def by(self, project: str) -> dict[str, str]:
+        """Return the headers that authenticate a request as another project."""
+        return {"X-Auth-Token": self.site.token(project)}
 
-    def say(self, what: str) -> None:
-        """Something is wrong; once is enough."""
+    def say(self, message: str) -> None:
+        """Record a violation, ignoring duplicates."""
         wrong = self.site.world.wrong
-        if what not in wrong:
-            self.site.world.note("WRONG", what)
-            wrong.append(what)
+        if message not in wrong:
+            self.site.world.note("WRONG", message)
+            wrong.append(message)
 
     async def look(self) -> None:
-        """What must hold at every moment."""
-        for what in await self.judge.glance():
-            self.say(what)
+        """Check the invariants that must always hold and record any violations."""
+        for violation in await self.judge.glance():
+            self.say(violation)
 
     async def make(self, kind: str, body: dict[str, Any]) -> str | None:
-        """Create something; its id, if it was answered."""
+        """Create a resource and return its ID, or None if the request did not succeed."""
         service, path = PATHS[kind]
         sent = body if service == "image" else {kind: body}
-        status, found = await self.ask(service, "POST", path, sent)
+        status, response = await self.ask(service, "POST", path, sent)
         if not 200 <= status < 300:
             return None
-        name = str((found if service == "image" else found[kind])["id"])
+        name = str((response if service == "image" else response[kind])["id"])
         self.ledger.made[kind][name] = self.project
         await self.look()
         return name
 
     async def remove(self, kind: str, name: str) -> int:
-        """Ask for the removal of something; the answer's status."""
+        """Request the deletion of a resource and return the HTTP status."""
         service, path = PATHS[kind]
         self.ledger.leaving[name] += 1
         status, _ = await self.ask(service, "DELETE", f"{path}/{name}")
@@ -164,12 +168,12 @@ class Caller:
 
 
 class User(Caller):
-    """One who does something at random, again and again."""
+    """User that repeatedly performs random operations."""
 
     given = InitialState()
 
     async def work(self, steps: int) -> None:
-        """A day's work; now and then several things at once, as tools do."""
+        """Perform `steps` random operations, sometimes several concurrently as tools do."""
         acts, weights = zip(*ACTS, strict=True)
         for _ in range(steps):
             act = self.rng.choices(acts, weights)[0]
@@ -179,61 +183,61 @@ class User(Caller):
             await asyncio.sleep(self.rng.choice(PAUSES_S) * self.rng.random())
 
     def any(self, kind: str) -> str | None:
-        """One of the project's things."""
-        own = self.ledger.own(kind, self.project)
-        return self.rng.choice(own) if own else None
+        """Return a random resource ID of this kind in the project, or None."""
+        resource_ids = self.ledger.own(kind, self.project)
+        return self.rng.choice(resource_ids) if resource_ids else None
 
     async def one_more(self, kind: str, body: dict[str, Any]) -> str | None:
-        """Create something, or remove one when there are enough."""
-        own = self.ledger.own(kind, self.project)
-        if len(own) < ENOUGH.get(kind, 3):
+        """Create a resource, or delete one if the project has reached its limit."""
+        resource_ids = self.ledger.own(kind, self.project)
+        if len(resource_ids) < ENOUGH.get(kind, 3):
             return await self.make(kind, body)
-        await self.remove(kind, self.rng.choice(own))
+        await self.remove(kind, self.rng.choice(resource_ids))
         return None
 
     async def act_on(self, service: str, path: str, action: str, **values: Any) -> tuple[int, Any]:
-        """One of the actions that have no path of their own."""
+        """POST an action to a resource's `/action` endpoint."""
         return await self.ask(service, "POST", f"{path}/action", {action: values or None})
 
-    # -- volumes -------------------------------------------------------------------------------
+    # -- Volumes ----------------------------------------------------------------------------------
 
     async def volume(self) -> None:
-        """Empty, of an image, of a snapshot or of another volume."""
+        """Create a volume: empty, or from an image, a snapshot or another volume."""
         body: dict[str, Any] = {"size": 1}
-        what = self.rng.random()
-        if what < 0.2:
+        draw = self.rng.random()
+        if draw < 0.2:
             body["imageRef"] = self.given.image
-        elif what < 0.4 and (pin := self.any("snapshot")):
+        elif draw < 0.4 and (pin := self.any("snapshot")):
             body["snapshot_id"] = pin
-        elif what < 0.5 and (source := self.any("volume")):
+        elif draw < 0.5 and (source := self.any("volume")):
             body["source_volid"] = source
         await self.one_more("volume", body)
 
     async def snapshot(self) -> None:
-        """Of a volume in use or not."""
+        """Snapshot a volume, even if it is in use."""
         if volume := self.any("volume"):
             await self.one_more("snapshot", {"volume_id": volume, "force": True})
 
     async def backup(self) -> None:
-        """Made, or restored into a new volume."""
+        """Create a backup, or restore one into a new volume."""
         if (backup := self.any("backup")) and self.rng.random() < 0.4:
             path = f"/backups/{backup}/restore"
-            status, found = await self.ask("volume", "POST", path, {"restore": {}})
+            status, response = await self.ask("volume", "POST", path, {"restore": {}})
             if status == 202:
-                self.ledger.made["volume"][found["restore"]["volume_id"]] = self.project
+                self.ledger.made["volume"][response["restore"]["volume_id"]] = self.project
         elif volume := self.any("volume"):
             await self.one_more("backup", {"volume_id": volume, "force": True})
 
     async def hand_over(self) -> None:
-        """Offer a volume to the other project, which takes it."""
+        """Transfer a volume to the other project."""
         if volume := self.any("volume"):
             offer = {"transfer": {"volume_id": volume}}
-            status, found = await self.ask("volume", "POST", "/volume-transfers", offer)
+            status, response = await self.ask("volume", "POST", "/volume-transfers", offer)
             if status != 202:
                 return
-            path = f"/volume-transfers/{found['transfer']['id']}"
+            path = f"/volume-transfers/{response['transfer']['id']}"
             taker = "other" if self.project == "demo" else "demo"
-            with_key = {"accept": {"auth_key": found["transfer"]["auth_key"]}}
+            with_key = {"accept": {"auth_key": response["transfer"]["auth_key"]}}
             status, _ = await self.ask("volume", "POST", f"{path}/accept", with_key, self.by(taker))
             if status == 202:
                 self.ledger.made["volume"][volume] = taker
@@ -247,7 +251,7 @@ class User(Caller):
             await self.act_on("volume", f"/volumes/{volume}", "os-extend", new_size=size)
 
     async def begin_again(self) -> None:
-        """Revert a volume, or give it an image: what was written is given up."""
+        """Revert or reimage a volume, which discards the data written to it."""
         volume, pin = self.any("volume"), self.any("snapshot")
         if not volume:
             return
@@ -262,33 +266,37 @@ class User(Caller):
             self.ledger.written.setdefault(volume, before)
 
     async def image_of_volume(self) -> None:
-        """An image of a volume's bytes."""
+        """Upload a volume as an image."""
         if volume := self.any("volume"):
-            wanted = {"image_name": "of-volume", "disk_format": "raw", "container_format": "bare"}
+            image_options = {
+                "image_name": "of-volume",
+                "disk_format": "raw",
+                "container_format": "bare",
+            }
             path, action = f"/volumes/{volume}", "os-volume_upload_image"
-            status, found = await self.act_on("volume", path, action, **wanted)
+            status, response = await self.act_on("volume", path, action, **image_options)
             if status == 202:
-                self.offer(found[action]["image_id"])
+                self.offer(response[action]["image_id"])
 
     def offer(self, image: str) -> None:
-        """An image was promised, which the service takes back when it comes to nothing."""
+        """Record an accepted image, which the service may delete if its creation fails."""
         self.ledger.made["image"][image] = self.project
         self.ledger.offered.add(image)
 
     async def image(self) -> None:
-        """Uploaded."""
+        """Create an image and upload its data."""
         body = {"name": "uploaded", "disk_format": "raw", "container_format": "bare"}
         if name := await self.one_more("image", body):
             await self.ask("image", "PUT", f"/images/{name}/file", b"x" * 9000, OCTETS)
 
-    # -- addresses -----------------------------------------------------------------------------
+    # -- Ports and floating IPs -------------------------------------------------------------------
 
     async def port(self) -> None:
-        """For a server to come."""
+        """Create a port for a future server."""
         await self.one_more("port", {"network_id": self.given.network})
 
     async def floating(self) -> None:
-        """An address of the outside: taken, given to a port, or taken from it."""
+        """Allocate, associate or disassociate a floating IP."""
         address, port = self.any("floatingip"), self.any("port")
         if address and self.rng.random() < 0.6:
             body = {"floatingip": {"port_id": port if self.rng.random() < 0.7 else None}}
@@ -296,10 +304,10 @@ class User(Caller):
         else:
             await self.one_more("floatingip", {"floating_network_id": self.given.outside})
 
-    # -- servers -------------------------------------------------------------------------------
+    # -- Servers ----------------------------------------------------------------------------------
 
     async def server(self) -> None:
-        """With an image or a volume, on a network or a port."""
+        """Create a server from an image or a volume, on a network or a port."""
         body: dict[str, Any] = {"name": "s", "flavorRef": "a"}
         port = self.any("port") if self.rng.random() < 0.5 else None
         body["networks"] = [{"port": port} if port else {"uuid": self.given.network}]
@@ -315,12 +323,15 @@ class User(Caller):
             self._dies_with(volume, name)
 
     def _dies_with(self, volume: str, server: str | None) -> None:
-        """A server without a name may be there and go at any time."""
+        """Record that deleting a server may delete a volume.
+
+        A server with an unknown ID may exist and may be deleted at any time.
+        """
         self.ledger.dies_with.setdefault(volume, set()).add(server or "?")
         self.ledger.leaving["?"] = 1
 
     async def attach(self) -> None:
-        """A volume to a server."""
+        """Attach a random volume to a random server."""
         server, volume, dies = self.any("server"), self.any("volume"), self.rng.random() < 0.4
         if server and volume:
             body = {"volumeId": volume, "delete_on_termination": dies}
@@ -330,11 +341,11 @@ class User(Caller):
                 self._dies_with(volume, server)
 
     async def detach(self) -> None:
-        """Whatever a server has."""
+        """Detach a random volume from a server."""
         await self._take_off("os-volume_attachments", "volumeAttachments", "volumeId")
 
     async def plug(self) -> None:
-        """An interface, on a port or on a network."""
+        """Attach an interface to a server, by port or by network."""
         if server := self.any("server"):
             port = self.any("port") if self.rng.random() < 0.6 else None
             body = {"port_id": port} if port else {"net_id": self.given.network}
@@ -342,26 +353,26 @@ class User(Caller):
             await self.ask("compute", "POST", path, {"interfaceAttachment": body})
 
     async def unplug(self) -> None:
-        """Whatever a server has."""
+        """Detach a random interface from a server."""
         await self._take_off("os-interface", "interfaceAttachments", "port_id")
 
-    async def _take_off(self, path: str, several: str, key: str) -> None:
+    async def _take_off(self, path: str, collection: str, key: str) -> None:
         if server := self.any("server"):
             path = f"/servers/{server}/{path}"
-            status, found = await self.ask("compute", "GET", path)
-            if status == 200 and found[several]:
-                name = self.rng.choice(found[several])[key]
+            status, response = await self.ask("compute", "GET", path)
+            if status == 200 and response[collection]:
+                name = self.rng.choice(response[collection])[key]
                 await self.ask("compute", "DELETE", f"{path}/{name}")
 
     async def act(self) -> None:
-        """Something that a server's state allows, usually."""
+        """Request a server action, usually one that the server's state allows."""
         server = self.any("server")
         if not server:
             return
-        status, found = await self.ask("compute", "GET", f"/servers/{server}")
+        status, response = await self.ask("compute", "GET", f"/servers/{server}")
         if status != 200:
             return
-        state = found["server"]["OS-EXT-STS:vm_state"]
+        state = response["server"]["OS-EXT-STS:vm_state"]
         if self.rng.random() < 0.1:
             state = self.rng.choice(list(ACTIONS))
         action = self.rng.choice(ACTIONS.get(state, ("reboot",)))
@@ -373,7 +384,7 @@ class User(Caller):
         await self.act_on("compute", f"/servers/{server}", action, **values.get(action, {}))
 
     async def move(self) -> None:
-        """An administrator moves a server to another host, as it runs or not."""
+        """Live-migrate or cold-migrate a server as an administrator."""
         if server := self.any("server"):
             live = {"os-migrateLive": {"host": None, "block_migration": "auto"}}
             action = live if self.rng.random() < 0.5 else {"migrate": None}
@@ -381,20 +392,20 @@ class User(Caller):
             await self.ask("compute", "POST", path, action, self.by("admin"))
 
     async def image_of_server(self) -> None:
-        """Its root disk as an image, or snapshots of its volumes."""
+        """Create an image of a server's root disk, or snapshots of its volumes."""
         if server := self.any("server"):
-            path, wanted = f"/servers/{server}", {"name": "of-server"}
-            status, found = await self.act_on("compute", path, "createImage", **wanted)
-            if status == 202 and found:
-                self.offer(found["image_id"])
+            path, image_options = f"/servers/{server}", {"name": "of-server"}
+            status, response = await self.act_on("compute", path, "createImage", **image_options)
+            if status == 202 and response:
+                self.offer(response["image_id"])
 
     async def write(self) -> None:
-        """Every guest writes to each of its disks."""
+        """Make every guest write to each of its disks, and record the data."""
         async for volume, mark in self.site.write_disks(self.rng):
             self.ledger.written[volume] = mark
 
     async def drop(self) -> None:
-        """Remove something of whatever kind."""
+        """Delete a random resource of a random kind."""
         kind = self.rng.choice(list(PATHS))
         if name := self.any(kind):
             await self.remove(kind, name)

@@ -1,4 +1,4 @@
-"""What processes of a simulated control plane live in: time, network, disk, and what can happen to each of them."""
+"""Environment of simulated control plane processes: time, network, disk and faults."""
 
 from __future__ import annotations
 
@@ -18,46 +18,53 @@ from sim.plane.net import ProcessNet
 
 
 class Death(NamedTuple):
-    """A process dies at its commit of this number, after that or, if it is not `kept`, before."""
+    """Scheduled kill at a process's commit with this number.
+
+    The process dies after the commit if `kept` is true, and before it otherwise.
+    """
 
     commit: int
     kept: bool
 
 
 class World:
-    """One history's."""
+    """Shared environment of one simulation run."""
 
     def __init__(self, loop: ProcessLoop, rng: random.Random, faults: Faults) -> None:
         self.loop, self.rng = loop, rng
         self.net = ProcessNet(loop, rng, faults.network)
         self.faults = faults
-        self.commits: Counter[str] = Counter()  # by process
-        self.deaths: dict[str, Death] = {}  # that are to come, by process
+        self.commits: Counter[str] = Counter()  # Commit counts by process.
+        self.deaths: dict[str, Death] = {}  # Scheduled kills by process.
         self.slow: dict[
             str, float
-        ] = {}  # seconds that the next call with this text in its name takes
+        ] = {}  # Extra seconds for the next call whose name contains the key.
         self.trace = xxhash.xxh3_128()
         self.log: list[str] | None = None
-        self.wrong: list[str] = []  # what must not happen even in passing
+        # Violations of invariants that must hold even transiently.
+        self.wrong: list[str] = []
         self._connections: dict[str, list[Connection]] = {}
 
     def become(self, faults: Faults) -> None:
-        """From now on these faults."""
+        """Switch to new fault settings."""
         self.faults, self.net.faults = faults, faults.network
 
-    def note(self, *what: object) -> None:
-        """Add to the history, by which two runs of a seed are compared."""
-        line = f"{self.loop.now:.6f} {NODE.get()} " + " ".join(map(str, what))
+    def note(self, *parts: object) -> None:
+        """Add an event to the trace, which is used to compare two runs of a seed."""
+        line = f"{self.loop.now:.6f} {NODE.get()} " + " ".join(map(str, parts))
         self.trace.update(line.encode())
         self.remember(line)
 
     def remember(self, line: str) -> None:
-        """For whoever reads the history."""
+        """Add a line to the readable log, if logging is enabled."""
         if self.log is not None:
             self.log.append(line)
 
     async def connect(self, url: str) -> Connection:
-        """`core.sql.database.Connect` of the process that runs."""
+        """Open a database connection for the current process.
+
+        This implements `core.sql.database.Connect`.
+        """
         process = NODE.get()
         opened = await Connection(
             path_of(url), lambda commit: self._commit(process, commit), self.rng.random
@@ -66,11 +73,11 @@ class World:
         return opened
 
     async def _commit(self, process: str, commit: Callable[[], Any]) -> Any:
-        """Take a moment for the disk, and die here if that is to be."""
+        """Commit after a simulated disk delay, killing the process if that is scheduled."""
         try:
             await asyncio.sleep(0.0002 + 0.003 * self.rng.random())
         except asyncio.CancelledError:
-            commit()  # it was on its way
+            commit()  # The commit was already in flight.
             raise
         self.commits[process] += 1
         death = self.deaths.get(process)
@@ -79,17 +86,17 @@ class World:
         if death.kept:
             commit()
         self.kill(process)
-        return await self.loop.create_future()  # nobody goes on here
+        return await self.loop.create_future()  # The killed process never resumes.
 
-    async def pause(self, what: str) -> None:
-        """What is outside takes a moment, sometimes half a minute, or as long as a story says."""
-        for text in [text for text in self.slow if text in what]:
+    async def pause(self, call_name: str) -> None:
+        """Delay an external call: briefly, occasionally up to 40 s, or as a story sets."""
+        for text in [text for text in self.slow if text in call_name]:
             await asyncio.sleep(self.slow.pop(text))
         late = self.rng.random() < self.faults.late / 2
         await asyncio.sleep(40 * self.rng.random() if late else 0.01 * self.rng.random())
 
     def kill(self, process: str) -> None:
-        """SIGKILL: nothing of it runs any more, its transactions are undone, its connections end."""
+        """Kill a process like SIGKILL, rolling back transactions and closing connections."""
         if process in self.loop.dead:
             return
         self.note("killed", process)

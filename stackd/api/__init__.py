@@ -1,1 +1,1 @@
-"""The Orchestration API: one class for each resource."""
+"""Orchestration API, with one class per REST resource."""

@@ -1,4 +1,4 @@
-"""`/v1/{project_id}/software_configs`: texts for guests."""
+"""Software configs for guests (`/v1/{project_id}/software_configs`)."""
 
 from __future__ import annotations
 
@@ -40,8 +40,8 @@ class Configs:
         self._database = service.database
 
     def routes(self) -> list[Route]:
-        """What is served."""
-        one = TOP + "/{config_id}"
+        """Return the software config routes."""
+        item_path = TOP + "/{config_id}"
         return [
             Route("GET", TOP, "software_configs:index", self.index),
             Route(
@@ -53,8 +53,8 @@ class Configs:
                 GIVEN,
                 body_bytes_max=software_configs.CONFIG_BYTES_MAX,
             ),
-            Route("GET", one, "software_configs:show", self.show),
-            Route("DELETE", one, "software_configs:delete", self.delete, 204),
+            Route("GET", item_path, "software_configs:show", self.show),
+            Route("DELETE", item_path, "software_configs:delete", self.delete, 204),
         ]
 
     async def _one(self, db: Connection, call: ApiRequest) -> Row:
@@ -66,16 +66,20 @@ class Configs:
         return row
 
     async def index(self, call: ApiRequest) -> dict[str, Any]:
-        """All of the project."""
+        """List the project's software configs."""
         own(call)
         columns = [TABLE.c[name] for name in ("id", "name", "group", "created_us")]
         statement = sa.select(*columns).where(TABLE.c.project_id == call.identity.project_id)
         async with self._database.read() as db:
-            held = await rows.fetch_all(db, statement.order_by(TABLE.c.created_us, TABLE.c.id))
-        return {"software_configs": [software_configs.shown(row, brief=True) for row in held]}
+            config_rows = await rows.fetch_all(
+                db, statement.order_by(TABLE.c.created_us, TABLE.c.id)
+            )
+        return {
+            "software_configs": [software_configs.shown(row, brief=True) for row in config_rows]
+        }
 
     async def create(self, call: ApiRequest) -> dict[str, Any]:
-        """Keep one."""
+        """Create a software config."""
         own(call)
         row = software_configs.new_row(
             self._service, call.identity.project_id, call.body.get("name") or ""
@@ -90,13 +94,13 @@ class Configs:
         return {"software_config": software_configs.shown(row)}
 
     async def show(self, call: ApiRequest) -> dict[str, Any]:
-        """One, with its text."""
+        """Return a software config, including its content."""
         async with self._database.read() as db:
             row = await self._one(db, call)
         return {"software_config": hidden_parameters.config(call, software_configs.shown(row))}
 
     async def delete(self, call: ApiRequest) -> None:
-        """Forget it."""
+        """Delete a software config."""
         async with self._database.write() as db:
             row = await self._one(db, call)
             await rows.delete(db, TABLE, TABLE.c.id == row["id"])

@@ -1,4 +1,8 @@
-"""`console_urls` of servers in outputs. An address opens a console for minutes, to whoever has it: so none is kept, and each is made for who asks."""
+"""Server `console_urls` for stack outputs.
+
+A console URL grants access to any holder for a few minutes. URLs are therefore never stored, and
+are generated for each caller.
+"""
 
 from __future__ import annotations
 
@@ -18,30 +22,33 @@ PROTOCOLS = {"novnc": "vnc", "serial": "serial"}
 
 
 async def with_consoles(
-    service: Service, call: ApiRequest, design: ResolvedTemplate, held: list[Row]
+    service: Service, call: ApiRequest, design: ResolvedTemplate, resource_rows: list[Row]
 ) -> list[Row]:
-    """The same resources; servers whose consoles an output asks for tell them."""
-    values = [one.value for one in design.template.outputs.values()]
-    asked = {name for name, attribute in attributes_in(values) if attribute == CONSOLES}
-    found = []
-    for row in held:
-        kind, told = (
+    """Return the resources, adding console URLs to servers whose outputs use them."""
+    values = [output.value for output in design.template.outputs.values()]
+    requested = {name for name, attribute in attributes_in(values) if attribute == CONSOLES}
+    results = []
+    for row in resource_rows:
+        kind, console_attributes = (
             KINDS.get(row["properties"].get("kind") if row["kind"] == OUTSIDE else row["kind"]),
             dict[str, Any](),
         )
-        if row["name"] in asked and row["physical_id"] and isinstance(kind, Server):
-            told[CONSOLES] = {name: await _url(service, call, row, name) for name in PROTOCOLS}
-        found.append({**row, "attributes": {**row["attributes"], **told}})
-    return found
+        if row["name"] in requested and row["physical_id"] and isinstance(kind, Server):
+            console_attributes[CONSOLES] = {
+                name: await _url(service, call, row, name) for name in PROTOCOLS
+            }
+        results.append({**row, "attributes": {**row["attributes"], **console_attributes}})
+    return results
 
 
 async def _url(service: Service, call: ApiRequest, row: Row, name: str) -> str:
-    """Or why there is none, as Heat tells it."""
-    if call.identity.access_limited:  # only the door that it came through has looked at them
+    """Return a console URL, or an error message in Heat's format."""
+    # Only the endpoint that received the request has checked the access rules.
+    if call.identity.access_limited:
         return "Cannot get console url: credentials with access rules ask the Compute API"
     path = f"{BASE}/servers/{quote(row['physical_id'], safe='')}/remote-consoles"
     body = {"remote_console": {"protocol": PROTOCOLS[name], "type": name}}
-    status, answer = await service.apps.ask(call, "POST", path, body, version="compute 2.6")
+    status, response = await service.apps.ask(call, "POST", path, body, version="compute 2.6")
     if status >= 300:
-        return f"Cannot get console url: {message_in(answer)}"
-    return str(answer["remote_console"]["url"])
+        return f"Cannot get console url: {message_in(response)}"
+    return str(response["remote_console"]["url"])

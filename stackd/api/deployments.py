@@ -1,4 +1,8 @@
-"""`/v1/{project_id}/software_deployments`: configurations given to servers. An agent in the server reads its own and says what came of them."""
+"""Software deployments (`/v1/{project_id}/software_deployments`).
+
+A deployment assigns a software config to a server. An agent in the guest reads its deployments and
+reports their results.
+"""
 
 from __future__ import annotations
 
@@ -21,8 +25,8 @@ from stackd.service import Service
 
 TABLE = software_deployments.TABLE
 TOP = "/v1/{project_id}/software_deployments"
-DEPLOYMENTS_MAX = 1000  # of a project
-OF_SERVER_MAX = 100  # which reads them all at once
+DEPLOYMENTS_MAX = 1000  # Per project.
+OF_SERVER_MAX = 100  # Per server, because its agent reads them all in one request.
 STATUSES = frozenset({"IN_PROGRESS", "COMPLETE", "FAILED"})
 GIVEN = ObjectSchema(
     {
@@ -46,8 +50,8 @@ class Deployments:
         self._database = service.database
 
     def routes(self) -> list[Route]:
-        """What is served."""
-        one = TOP + "/{deployment_id}"
+        """Return the software deployment routes."""
+        item_path = TOP + "/{deployment_id}"
         return [
             Route("GET", TOP, "software_deployments:index", self.index),
             Route("POST", TOP, "software_deployments:create", self.create, 200, GIVEN),
@@ -57,9 +61,9 @@ class Deployments:
                 "software_deployments:metadata",
                 self.metadata,
             ),
-            Route("GET", one, "software_deployments:show", self.show),
-            Route("PUT", one, "software_deployments:update", self.update, 200, GIVEN),
-            Route("DELETE", one, "software_deployments:delete", self.delete, 204),
+            Route("GET", item_path, "software_deployments:show", self.show),
+            Route("PUT", item_path, "software_deployments:update", self.update, 200, GIVEN),
+            Route("DELETE", item_path, "software_deployments:delete", self.delete, 204),
         ]
 
     async def _one(self, db: Connection, call: ApiRequest) -> Row:
@@ -71,18 +75,24 @@ class Deployments:
         return row
 
     async def _checked(self, db: Connection, call: ApiRequest) -> Row:
-        """What a body says, if its configuration is there. Raises Fault 400, 404."""
-        given = {
-            name: one for name, one in call.body.items() if name in CHANGED and one is not None
+        """Return the validated fields of the request body.
+
+        Raises:
+            StackFault: 400 for an invalid status, or 404 if the software config does not exist.
+        """
+        fields = {
+            name: value
+            for name, value in call.body.items()
+            if name in CHANGED and value is not None
         }
-        if given.get("status") and given["status"] not in STATUSES:
-            raise StackFault(400, "ValueError", f"Invalid status {given['status'][:40]}")
-        if "config_id" in given:
-            found = await rows.by_id(db, software_configs.TABLE, given["config_id"])
-            if found is None or found["project_id"] != call.identity.project_id:
-                name = given["config_id"][:80]
+        if fields.get("status") and fields["status"] not in STATUSES:
+            raise StackFault(400, "ValueError", f"Invalid status {fields['status'][:40]}")
+        if "config_id" in fields:
+            config_row = await rows.by_id(db, software_configs.TABLE, fields["config_id"])
+            if config_row is None or config_row["project_id"] != call.identity.project_id:
+                name = fields["config_id"][:80]
                 raise StackFault(404, "NotFound", f"Software config with id {name} not found")
-        return given
+        return fields
 
     async def _of(self, db: Connection, call: ApiRequest, server_id: str | None) -> list[Row]:
         conditions = [TABLE.c.project_id == call.identity.project_id]
@@ -92,34 +102,34 @@ class Deployments:
         return await rows.fetch_all(db, statement.order_by(TABLE.c.created_us, TABLE.c.id))
 
     async def index(self, call: ApiRequest) -> dict[str, Any]:
-        """All of the project, or of a server."""
+        """List the deployments of the project or of one server."""
         own(call)
         async with self._database.read() as db:
-            held = await self._of(db, call, call.query.get("server_id"))
+            deployment_rows = await self._of(db, call, call.query.get("server_id"))
         return {
             "software_deployments": [
-                hidden_parameters.deployment(call, _shown(row)) for row in held
+                hidden_parameters.deployment(call, _shown(row)) for row in deployment_rows
             ]
         }
 
     async def metadata(self, call: ApiRequest) -> dict[str, Any]:
-        """The configurations of a server with their values, as its agent reads them."""
+        """Return a server's software configs with their input values, for its agent."""
         own(call)
         async with self._database.read() as db:
-            held = await self._of(db, call, call.variables["server_id"])
-            told = await software_deployments.told_of(db, held)
-        return {"metadata": [hidden_parameters.config(call, one) for one in told]}
+            deployment_rows = await self._of(db, call, call.variables["server_id"])
+            configs = await software_deployments.told_of(db, deployment_rows)
+        return {"metadata": [hidden_parameters.config(call, config) for config in configs]}
 
     async def create(self, call: ApiRequest) -> dict[str, Any]:
-        """Give a server a configuration."""
+        """Create a deployment of a software config on a server."""
         own(call)
         for name in ("config_id", "server_id"):
             if name not in call.body:
                 raise StackFault(400, "ValueError", f"{name} is missing")
         async with self._database.write() as db:
-            given = await self._checked(db, call)
-            given["server_id"] = call.body["server_id"]
-            row = software_deployments.new_row(self._service, call.identity.project_id, **given)
+            fields = await self._checked(db, call)
+            fields["server_id"] = call.body["server_id"]
+            row = software_deployments.new_row(self._service, call.identity.project_id, **fields)
             same = {"project_id": row["project_id"]}
             await software_configs.check_room(db, TABLE, DEPLOYMENTS_MAX, **same)
             same["server_id"] = row["server_id"]
@@ -128,13 +138,13 @@ class Deployments:
         return {"software_deployment": _shown(row)}
 
     async def show(self, call: ApiRequest) -> dict[str, Any]:
-        """One."""
+        """Return one deployment."""
         async with self._database.read() as db:
             row = await self._one(db, call)
         return {"software_deployment": hidden_parameters.deployment(call, _shown(row))}
 
     async def update(self, call: ApiRequest) -> dict[str, Any]:
-        """Another configuration, or what came of this one."""
+        """Change a deployment's config or record its result."""
         async with self._database.write() as db:
             row = await self._one(db, call)
             changes = await self._checked(db, call) | {"updated_us": self._service.now_us()}
@@ -142,7 +152,7 @@ class Deployments:
         return {"software_deployment": _shown({**row, **changes})}
 
     async def delete(self, call: ApiRequest) -> None:
-        """Take it from the server's list."""
+        """Delete a deployment."""
         async with self._database.write() as db:
             row = await self._one(db, call)
             await rows.delete(db, TABLE, TABLE.c.id == row["id"])

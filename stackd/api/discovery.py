@@ -1,4 +1,4 @@
-"""`/` and `/v1`: which versions there are, and where."""
+"""API version discovery at `/` and `/v1`."""
 
 from __future__ import annotations
 
@@ -9,16 +9,16 @@ from core.api.route import PUBLIC, Route
 
 
 class Discovery:
-    """What is served."""
+    """Version discovery endpoints."""
 
     def routes(self) -> list[Route]:
-        """The entry points."""
+        """Return the discovery routes."""
         return [
             Route("GET", "/", PUBLIC, self.choices, 300),
             Route("GET", "/v1", PUBLIC, self.choices, 300),
         ]
 
     async def choices(self, call: ApiRequest) -> dict[str, Any]:
-        """The one version."""
+        """Return the version document, which lists only v1.0."""
         links = [{"rel": "self", "href": call.url("v1", "")}]
         return {"versions": [{"id": "v1.0", "status": "CURRENT", "links": links}]}

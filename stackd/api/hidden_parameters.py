@@ -1,7 +1,8 @@
-"""Who is not to read the values of a stack's hidden parameters, and what he gets instead.
+"""Masking of hidden parameter values for callers that may not read them.
 
-Functions cut a value up, encode it and make numbers of it, so no search finds it again: whatever may be made of one is withheld whole.
-Outputs are what a template's author tells everybody.
+Template functions can split, encode or convert a value, so searching cannot find every derived
+value. Any field that may derive from a hidden parameter is therefore withheld entirely. Outputs are
+not masked, because the template's author publishes them on purpose.
 """
 
 from __future__ import annotations
@@ -27,117 +28,157 @@ DEFAULTS = {"default", "Default"}
 
 
 def only_reads(call: ApiRequest) -> bool:
-    """Whether the caller may export no stack, which tells all of it."""
+    """Return True if the caller may not export stacks, which reveals all values."""
     return not call.may("stacks:export", {"project_id": call.identity.project_id})
 
 
 async def withholds(db: Connection, call: ApiRequest, row: Row) -> bool:
-    """Whether a stack, or one around or within it, has or had hidden parameters that are not the caller's to read."""
+    """Return True if hidden parameters must be withheld from the caller.
+
+    Current and past hidden parameters count, including those of parent and nested stacks.
+    """
     if not only_reads(call) and not is_closed(row["wanted"], call.identity, row["project_id"]):
         return False
     return await stacks.hides(db, row["root_id"])
 
 
 def withheld(values: Mapping[str, Any]) -> dict[str, Any]:
-    """Their names alone. Pure."""
+    """Return the same keys with every value masked."""
     return dict.fromkeys(values, HIDDEN)
 
 
 async def template(db: Connection, call: ApiRequest, row: Row) -> dict[str, Any]:
-    """A stack's template for the caller. That of a stack within may be made of values from around it."""
-    found: dict[str, Any] = row["wanted"]["template"]
+    """Return a stack's template, masked for the caller.
+
+    A nested stack's template may contain values from its parent.
+    """
+    raw_template: dict[str, Any] = row["wanted"]["template"]
     if await is_made_of_hidden(db, call, row):
-        return withheld(found)
-    return without_defaults(found) if only_reads(call) else found
+        return withheld(raw_template)
+    return without_defaults(raw_template) if only_reads(call) else raw_template
 
 
 async def is_made_of_hidden(db: Connection, call: ApiRequest, row: Row) -> bool:
-    """Whether the template and all parameters of a stack are withheld: another stack has given them, which may have let go of it since."""
+    """Return True if a stack's whole template and all parameters must be withheld.
+
+    This applies if another stack supplied them, even if that stack no longer owns it.
+    """
     is_given = row["owner_id"] is not None or bool(row["wanted"].get("facade"))
     return is_given and await withholds(db, call, row)
 
 
 def without_defaults(raw: Mapping[str, Any]) -> dict[str, Any]:
-    """A template without the values that its hidden parameters have unless they are given others. Pure."""
-    found = dict(raw)
+    """Return a template with the defaults of its hidden parameters masked."""
+    result = dict(raw)
     hidden = {
-        name: {key: HIDDEN if key in DEFAULTS else one for key, one in schema.items()}
+        name: {key: HIDDEN if key in DEFAULTS else value for key, value in schema.items()}
         for name, schema in hidden_in(raw).items()
     }
     if hidden:
         part = "parameters" if raw.get("parameters") else "Parameters"
-        found[part] = raw[part] | hidden
-    return found
+        result[part] = raw[part] | hidden
+    return result
 
 
 def files_without_defaults(files: Mapping[str, str]) -> dict[str, str]:
-    """The same of the templates among files; those that had none stay as they were written. Pure; long for some."""
-    found = dict(files)
+    """Mask hidden parameter defaults in the templates among `files`.
+
+    Templates without such defaults are unchanged. This can be slow for large inputs.
+    """
+    result = dict(files)
     for name, raw in _templates(files):
-        if (told := without_defaults(raw)) != raw:
-            found[name] = json.dumps(told, default=str)
-    return found
+        if (masked_template := without_defaults(raw)) != raw:
+            result[name] = json.dumps(masked_template, default=str)
+    return result
 
 
 def _templates(files: Mapping[str, str]) -> Iterator[tuple[str, dict[str, Any]]]:
     for name in filter(is_template, files):
-        with contextlib.suppress(TemplateFault):  # it is a guest's file
+        with contextlib.suppress(TemplateFault):  # The file is guest data, not a template.
             yield name, loaded(files[name])
 
 
-def hidden_within(wanted: Row) -> dict[str, Any]:
-    """Those of a stack's `parameter_defaults` that templates among its files hide. Pure; long for some."""
-    defaults = wanted["environment"].get("parameter_defaults") or {}
-    several = _templates(wanted["files"] if defaults else {})
+def hidden_within(definition: Row) -> dict[str, Any]:
+    """Return the `parameter_defaults` that nested templates declare as hidden.
+
+    This can be slow for large inputs.
+    """
+    defaults = definition["environment"].get("parameter_defaults") or {}
+    nested_templates = _templates(definition["files"] if defaults else {})
     return {
-        name: defaults[name] for _, raw in several for name in hidden_in(raw) if name in defaults
+        name: defaults[name]
+        for _, raw in nested_templates
+        for name in hidden_in(raw)
+        if name in defaults
     }
 
 
-def lent(wanted: Row) -> Row:
-    """An administrator's stack as it is stored, without the values that it or a template within hides. Pure; long for some."""
-    return without_hidden(wanted, hidden_within(wanted))
+def lent(definition: Row) -> Row:
+    """Return an administrator's stack definition without hidden values.
+
+    This includes values hidden by nested templates. It can be slow for large inputs.
+    """
+    return without_hidden(definition, hidden_within(definition))
 
 
-def handed_over(told: Row) -> Row:
-    """An export or a snapshot of an administrator's stack, for a member. Pure; long for some."""
-    secrets, within = secrets_of(stacks.load_definition(told)), hidden_within(told)
-    if not secrets and not within and not hidden_in(told["template"]):
-        return told
-    resources = _kept(told["resources"], masking.Texts(secrets))
-    return {**without_hidden(told, within), "resources": resources}
+def handed_over(exported: Row) -> Row:
+    """Mask an export or snapshot of an administrator's stack for a member.
+
+    This can be slow for large inputs.
+    """
+    secrets, within = secrets_of(stacks.load_definition(exported)), hidden_within(exported)
+    if not secrets and not within and not hidden_in(exported["template"]):
+        return exported
+    resources = _kept(exported["resources"], masking.Texts(secrets))
+    return {**without_hidden(exported, within), "resources": resources}
 
 
 def _kept(resources: Row, secrets: masking.Texts) -> Row:
     return {
         name: {
-            **one,
-            "metadata": withheld(one["metadata"]),
+            **resource,
+            "metadata": withheld(resource["metadata"]),
             "resource_data": {
-                key: HIDDEN if key == "text" else masking.masked(part, secrets)  # see MultipartMime
-                for key, part in one["resource_data"].items()
+                # See MultipartMime.
+                key: HIDDEN if key == "text" else masking.masked(part, secrets)
+                for key, part in resource["resource_data"].items()
             },
-            **({"resources": _kept(one["resources"], secrets)} if "resources" in one else {}),
+            **(
+                {"resources": _kept(resource["resources"], secrets)}
+                if "resources" in resource
+                else {}
+            ),
         }
-        for name, one in resources.items()
+        for name, resource in resources.items()
     }
 
 
-def config(call: ApiRequest, shown: Row) -> Row:
-    """A software configuration for the caller. Nothing says what it was made of: it is copied into others, and may outlive its stack."""
+def config(call: ApiRequest, document: Row) -> Row:
+    """Return a software config, masked if the caller has read-only access.
+
+    Its origin is not tracked, because it can be copied into other configs and outlive its stack.
+    """
     if not only_reads(call):
-        return shown
+        return document
     inputs = [
-        one | withheld({key: one[key] for key in one.keys() & {"value", "default"}})
-        for one in shown["inputs"]
+        config_input
+        | withheld({key: config_input[key] for key in config_input.keys() & {"value", "default"}})
+        for config_input in document["inputs"]
     ]
-    options = withheld(shown.get("options") or {})
-    return {**shown, "config": HIDDEN, "inputs": inputs, "options": options}
+    options = withheld(document.get("options") or {})
+    return {**document, "config": HIDDEN, "inputs": inputs, "options": options}
 
 
-def deployment(call: ApiRequest, shown: Row) -> Row:
-    """The same of a deployment, whose agent may repeat what it was given."""
+def deployment(call: ApiRequest, document: Row) -> Row:
+    """Return a deployment, masked if the caller has read-only access.
+
+    Outputs and failure reasons are masked too, because the agent may echo its inputs.
+    """
     if not only_reads(call):
-        return shown
-    values = {name: withheld(shown[name]) for name in ("input_values", "output_values")}
-    return shown | values | ({"status_reason": HIDDEN} if shown["status"] == stacks.FAILED else {})
+        return document
+    values = {name: withheld(document[name]) for name in ("input_values", "output_values")}
+    return (
+        document
+        | values
+        | ({"status_reason": HIDDEN} if document["status"] == stacks.FAILED else {})
+    )

@@ -1,4 +1,4 @@
-"""Whose stack a request is about. Who may not see one is told that it is not there."""
+"""Stack lookup and project checks. Stacks hidden from the caller return 404."""
 
 from __future__ import annotations
 
@@ -13,14 +13,20 @@ from stackd.db import stacks
 
 
 def own(call: ApiRequest) -> None:
-    """The project in the path is the caller's. Raises Fault 403."""
+    """Raise Fault 403 unless the path names the caller's project and policy allows it."""
     if call.variables.get("project_id") != call.identity.project_id:
         raise forbidden()
     call.allow(of={"project_id": call.identity.project_id})
 
 
 async def found(db: Connection, call: ApiRequest) -> Row:
-    """The stack that the path names; an administrator finds those of other projects, too. Raises Fault 403, 404."""
+    """Return the stack named in the path.
+
+    Administrators can also find other projects' stacks.
+
+    Raises:
+        Fault: 403 if access is denied, or 404 if the stack is not found.
+    """
     project_id = call.variables["project_id"]
     sees_all = call.may("stacks:global_index")
     if not sees_all:
@@ -28,18 +34,18 @@ async def found(db: Connection, call: ApiRequest) -> Row:
     call.allow(of={"project_id": project_id})
     name, stack_id = call.variables["stack_name"], call.variables.get("stack_id")
     table = stacks.TABLE
-    mine = table.c.project_id == project_id
+    in_project = table.c.project_id == project_id
     if stack_id is None:
-        by_id = (table.c.id == name) & (sa.true() if sees_all else mine)
-        by_name = mine & (table.c.name == name) & (table.c.deleted_us == 0)
-        if call.request.method != "GET":  # one that has gone is still looked at by its id
+        by_id = (table.c.id == name) & (sa.true() if sees_all else in_project)
+        by_name = in_project & (table.c.name == name) & (table.c.deleted_us == 0)
+        if call.request.method != "GET":  # A deleted stack can still be read by its ID.
             by_id &= table.c.deleted_us == 0
         statement = sa.select(table).where(by_name | by_id)
-        # an id counts first: anybody in a project may call a stack by that of another
+        # An ID match wins, because any project member can name a stack after another stack's ID.
         order = table.c.id != name, table.c.owner_id.is_not(None)
         row = await rows.fetch_one(db, statement.order_by(*order))
     else:
-        visible = sa.true() if sees_all else mine
+        visible = sa.true() if sees_all else in_project
         row = await rows.fetch_one(db, sa.select(table).where(visible, table.c.id == stack_id))
         row = None if row is not None and name not in {row["name"], row["id"]} else row
     if row is None:
@@ -55,7 +61,10 @@ async def found(db: Connection, call: ApiRequest) -> Row:
 
 
 def stack_owner(call: ApiRequest) -> Row:
-    """Who asks, as a stack says whose it is; `is_narrow`: with a credential that must not borrow a member's rights."""
+    """Return the caller's identity as stored for a stack's owner.
+
+    `is_narrow` marks a restricted credential that must not borrow member rights.
+    """
     identity = call.identity
     is_narrow = bool(identity.access_limited or identity.trust_id)
     return {"project_id": identity.project_id, "user_id": identity.user_id, "is_narrow": is_narrow}

@@ -1,4 +1,4 @@
-"""`…/stacks/NAME/ID/resources`, `/events` and `/actions`: what is in a stack, and what has happened to it."""
+"""Stack resource, event and action endpoints under `…/stacks/NAME/ID`."""
 
 from __future__ import annotations
 
@@ -32,8 +32,8 @@ from stackd.service import Service
 
 ROUNDS = {"suspend": stacks.SUSPEND, "resume": stacks.RESUME, "check": stacks.CHECK}
 ACTIONS = (*ROUNDS, "cancel_update", "cancel_without_rollback")
-EVENTS_LISTED_MAX = 5000  # in one answer; a marker leads to more
-OF_RESOURCES = {  # filters of a list, with their columns
+EVENTS_LISTED_MAX = 5000  # Per response. Clients use a marker to fetch more.
+OF_RESOURCES = {  # List filter name -> column name.
     **{name: name for name in ("name", "type", "status", "action", "id")},
     "physical_resource_id": "physical_id",
 }
@@ -44,73 +44,77 @@ OF_EVENTS = {
 
 
 class Resources:
-    """Operations on what is in stacks."""
+    """Operations on a stack's resources, events and actions."""
 
     def __init__(self, service: Service) -> None:
         self._service = service
         self._database = service.database
 
     def routes(self) -> list[Route]:
-        """What is served."""
-        one = f"{ONE}/resources/{{resource_name}}"
+        """Return the resource, signal, event and action routes."""
+        item_path = f"{ONE}/resources/{{resource_name}}"
         return [
             Route("GET", f"{ONE}/resources", "resource:index", plainly(self.index)),
-            Route("GET", one, "resource:show", self.show),
-            Route("GET", f"{one}/metadata", "resource:metadata", self.metadata),
-            Route("PATCH", one, "resource:mark_unhealthy", self.mark, 200, any_object),
-            Route("POST", f"{one}/signal", "resource:signal", self.signal, 200),
+            Route("GET", item_path, "resource:show", self.show),
+            Route("GET", f"{item_path}/metadata", "resource:metadata", self.metadata),
+            Route("PATCH", item_path, "resource:mark_unhealthy", self.mark, 200, any_object),
+            Route("POST", f"{item_path}/signal", "resource:signal", self.signal, 200),
             *(
                 Route(method, "/signal/{resource_id}/{secret}", PUBLIC, self.hear, 200)
                 for method in ("POST", "PUT")
             ),
             Route("GET", "/signal/{resource_id}/{secret}", PUBLIC, self.read, 200),
             Route("GET", f"{ONE}/events", "events:index", self.events),
-            Route("GET", f"{one}/events", "events:index", self.events),
-            Route("GET", f"{one}/events/{{event_id}}", "events:show", self.event),
+            Route("GET", f"{item_path}/events", "events:index", self.events),
+            Route("GET", f"{item_path}/events/{{event_id}}", "events:show", self.event),
             Route("POST", f"{ONE}/actions", "actions:action", self.act, 200, any_object),
         ]
 
     async def index(self, call: ApiRequest) -> dict[str, Any]:
-        """All of them; with `nested_depth` those of stacks within, too."""
+        """List a stack's resources, including nested stacks up to `nested_depth`."""
         depth = _number(call, "nested_depth", 0, stacks.DEPTH_MAX)
         async with self._database.read() as db:
             row = await found(db, call)
-            held = await self._within(db, row, depth)
+            owned_resources = await self._within(db, row, depth)
             parents = await _parent_resources(db, row)
             if call.query.flag("with_detail") and await hidden_parameters.withholds(db, call, row):
-                held = [(owner, _without_values(one)) for owner, one in held]
-        known = {*OF_RESOURCES, "nested_depth", "with_detail"}
-        if others := sorted({name for name, _ in call.query.fields} - known):
+                owned_resources = [
+                    (owner, _without_values(resource)) for owner, resource in owned_resources
+                ]
+        valid_filters = {*OF_RESOURCES, "nested_depth", "with_detail"}
+        if others := sorted({name for name, _ in call.query.fields} - valid_filters):
             raise bad_request(f"Invalid filter parameters {others!r:.200}")
-        wanted = _filters(call, OF_RESOURCES)
+        filters = _filters(call, OF_RESOURCES)
         detail = call.query.flag("with_detail")
         users = defaultdict[tuple[str, str], set[str]](set)
-        for owner, one in held:
-            for need in one["needs"]:
-                users[owner["id"], need].add(one["name"])
+        for owner, resource in owned_resources:
+            for need in resource["needs"]:
+                users[owner["id"], need].add(resource["name"])
         return {
             "resources": [
-                view.resource(call, owner, one, detail=detail)
-                | {"required_by": sorted(users[owner["id"], one["name"]])}
+                view.resource(call, owner, resource, detail=detail)
+                | {"required_by": sorted(users[owner["id"], resource["name"]])}
                 | parents.get(owner["id"], {})
-                for owner, one in held
-                if all(one[column] in values for column, values in wanted.items())
+                for owner, resource in owned_resources
+                if all(resource[column] in values for column, values in filters.items())
             ]
         }
 
     async def _within(self, db: Connection, row: Row, depth: int) -> list[tuple[Row, Row]]:
-        held = [(row, one) for one in _visible(await stacks.resources_of(db, row["id"]))]
+        owned_resources = [
+            (row, resource) for resource in _visible(await stacks.resources_of(db, row["id"]))
+        ]
         if depth:
             inner = await rows.filter_in(
                 db, stacks.TABLE, "owner_id", [row["id"]], "created_us", "id"
             )
-            for one in inner:
-                if not one["deleted_us"]:
-                    held += await self._within(db, one, depth - 1)
-        return held
+            for nested_stack in inner:
+                if not nested_stack["deleted_us"]:
+                    owned_resources += await self._within(db, nested_stack, depth - 1)
+        return owned_resources
 
     async def _one(self, db: Connection, call: ApiRequest) -> tuple[Row, Row]:
-        """A stack and its resource. Raises Fault 404."""
+        """Return the stack and resource named in the path. Raises Fault 404."""
         owner, name = await found(db, call), call.variables["resource_name"]
         for row in await stacks.named(db, owner["id"], name):
             return owner, row
@@ -120,33 +124,43 @@ class Resources:
         raise StackFault(404, "ResourceNotFound", text)
 
     async def show(self, call: ApiRequest) -> dict[str, Any]:
-        """One, with its attributes."""
+        """Return one resource with its attributes."""
         async with self._database.read() as db:
             owner, row = await self._one(db, call)
-            held = await stacks.resources_of(db, owner["id"])
+            resource_rows = await stacks.resources_of(db, owner["id"])
             parents = await _parent_resources(db, owner)
             if await hidden_parameters.withholds(db, call, owner):
                 row = _without_values(row)
-        shown = view.resource(call, owner, row, detail=True) | parents.get(owner["id"], {})
-        shown["required_by"] = sorted(one["name"] for one in held if row["name"] in one["needs"])
-        return {"resource": shown}
+        document = view.resource(call, owner, row, detail=True) | parents.get(owner["id"], {})
+        document["required_by"] = sorted(
+            other["name"] for other in resource_rows if row["name"] in other["needs"]
+        )
+        return {"resource": document}
 
     async def metadata(self, call: ApiRequest) -> dict[str, Any]:
-        """What its template says of it; of a server with Heat's agents what they are told, too."""
+        """Return a resource's metadata.
+
+        For a server with Heat agents, this includes its software deployments.
+        """
         async with self._database.read() as db:
             owner, row = await self._one(db, call)
-            told = row["metadata"]
+            resource_metadata = row["metadata"]
             if row["properties"].get("user_data_format") == AGENT:
                 task = ResourceContext(self._service, owner, row, row["properties"])
-                told = await kind_of(row["kind"], row["name"]).read(db, task)
-                told["deployments"] = [
-                    hidden_parameters.config(call, one) for one in told["deployments"]
+                resource_metadata = await kind_of(row["kind"], row["name"]).read(db, task)
+                resource_metadata["deployments"] = [
+                    hidden_parameters.config(call, config)
+                    for config in resource_metadata["deployments"]
                 ]
             is_withheld = await hidden_parameters.withholds(db, call, owner)
-        return {"metadata": hidden_parameters.withheld(told) if is_withheld else told}
+        return {
+            "metadata": hidden_parameters.withheld(resource_metadata)
+            if is_withheld
+            else resource_metadata
+        }
 
     async def mark(self, call: ApiRequest) -> None:
-        """It is not well: the next update makes another in its place."""
+        """Mark a resource as unhealthy, so that the next update replaces it, or unmark it."""
         if not isinstance(call.body.get("mark_unhealthy"), bool):
             raise bad_request("Missing mandatory (mark_unhealthy) key from mark unhealthy request")
         async with self._database.write() as db:
@@ -159,7 +173,7 @@ class Resources:
                 raise StackFault(403, "Forbidden", text)
             is_bad = call.body["mark_unhealthy"]
             if not is_bad and (row["action"], row["status"]) != (stacks.CHECK, stacks.FAILED):
-                return  # there is nothing to take back
+                return  # The resource is not marked as unhealthy.
             status = stacks.FAILED if is_bad else stacks.COMPLETE
             reason = str(call.body.get("resource_status_reason") or "marked by its user")[:255]
             columns: Row = {"action": stacks.CHECK, "status": status, "reason": reason}
@@ -168,14 +182,16 @@ class Resources:
             await stacks.note(db, self._service, owner, {**row, **columns})
 
     async def signal(self, call: ApiRequest) -> None:
-        """Somebody with a token says something to a resource."""
+        """Send a signal to a resource, or clear its hook, for an authenticated caller."""
         payload = _signal_data(call)
         if "unset_hook" in payload:
             async with self._database.together() as db:
                 owner, row = await self._one(db, call)
                 paused = await _paused_retired(db, owner["id"], row["name"])
                 hook = str(payload["unset_hook"])
-                for target in [one for one in paused if one["data"]["hook"][0] == hook] or [row]:
+                for target in [
+                    retired for retired in paused if retired["data"]["hook"][0] == hook
+                ] or [row]:
                     await self._clear(db, owner, target, hook)
             return
         async with self._database.read() as db:
@@ -183,31 +199,35 @@ class Resources:
         await self._tell(row, payload)
 
     async def _clear(self, db: Connection, owner: Row, row: Row, hook: str) -> None:
-        """What has waited for this goes on. Raises Fault 400."""
-        asked = row["data"].get("hook")
-        if not asked or asked[0] != hook:
+        """Clear a hook so that the paused action continues. Raises Fault 400 if it is not set."""
+        pending_hook = row["data"].get("hook")
+        if not pending_hook or pending_hook[0] != hook:
             text = f'The "{hook[:40]}" hook is not defined on {row["name"]}'
             raise StackFault(400, "InvalidBreakPointHook", text)
-        data = {name: one for name, one in row["data"].items() if name != "hook"}
-        await rows.update(db, stacks.RESOURCES, row["id"], {"data": {**data, "cleared": asked}})
-        told = {**row, "reason": f"Hook {hook} is cleared"}
-        await stacks.note(db, self._service, owner, told)
+        data = {name: value for name, value in row["data"].items() if name != "hook"}
+        await rows.update(
+            db, stacks.RESOURCES, row["id"], {"data": {**data, "cleared": pending_hook}}
+        )
+        event_row = {**row, "reason": f"Hook {hook} is cleared"}
+        await stacks.note(db, self._service, owner, event_row)
         await stacks.wake_worker(db, self._service, owner["root_id"])
 
     async def _known(self, call: ApiRequest) -> Row:
-        """The resource whose secret a stranger knows. Raises Fault 404."""
-        async with self._database.read() as db:  # strangers may ask, and keep no writer waiting
+        """Return the resource whose ID and secret are in the signal URL. Raises Fault 404."""
+        # The caller is unauthenticated, so this must not block writers.
+        async with self._database.read() as db:
             row = await rows.by_id(db, stacks.RESOURCES, call.variables["resource_id"])
             home = sa.select(stacks.TABLE.c.project_id)
             home = home.where(stacks.TABLE.c.id == (row["stack_id"] if row else ""))
-            ASKER.set(str((await db.execute(home)).scalar()))  # guests wait for their own project
+            # Queue the guest's request under its own project.
+            ASKER.set(str((await db.execute(home)).scalar()))
         if row is None or not wait_conditions.knows(row, call.variables["secret"]):
             text = f"The Resource ({call.variables['resource_id'][:80]}) could not be found."
             raise StackFault(404, "EntityNotFound", text)
         return row
 
     async def read(self, call: ApiRequest) -> dict[str, Any]:
-        """What a guest is to do, for who knows the secret of the address."""
+        """Return a guest's instructions, authorized by the secret in the URL."""
         row = await self._known(call)
         async with self._database.read() as db:
             owner = await stacks.get(db, row["stack_id"])
@@ -215,24 +235,33 @@ class Resources:
             return await kind_of(row["kind"], row["name"]).read(db, task)
 
     async def hear(self, call: ApiRequest) -> None:
-        """Somebody who knows the secret of its address says something to a resource."""
+        """Send a signal to a resource, authorized by the secret in the URL."""
         payload = _signal_data(call)
         await self._tell(await self._known(call), payload)
 
-    async def _tell(self, known: Row, payload: Row) -> None:
-        """Hidden values are looked for in its words before any writer waits: that may take seconds. Raises Fault 400, 404."""
+    async def _tell(self, resource: Row, payload: Row) -> None:
+        """Deliver a signal, masking hidden values in its event text.
+
+        Masking can take seconds, so it happens before the write transaction.
+
+        Raises:
+            Fault: 400 for an invalid signal, or 404 if the resource was deleted.
+        """
         async with self._database.read() as db:
-            owner = await stacks.get(db, known["stack_id"])
-        _, said = kind_of(known["kind"], known["name"]).heard(known["data"], payload)
-        told = await self._service.offload(stacks.without_hidden, owner, said)
+            owner = await stacks.get(db, resource["stack_id"])
+        _, reason = kind_of(resource["kind"], resource["name"]).heard(resource["data"], payload)
+        masked_reason = await self._service.offload(stacks.without_hidden, owner, reason)
         async with self._database.together() as db:
-            row = await rows.by_id(db, stacks.RESOURCES, known["id"])
+            row = await rows.by_id(db, stacks.RESOURCES, resource["id"])
             if row is None:
-                raise StackFault(404, "EntityNotFound", f"{known['name']} has just gone.")
-            await self._heard(db, row, payload, "" if told == said else told)
+                raise StackFault(404, "EntityNotFound", f"{resource['name']} has just gone.")
+            await self._heard(db, row, payload, "" if masked_reason == reason else masked_reason)
 
     async def _heard(self, db: Connection, row: Row, payload: Row, instead: str) -> None:
-        """A resource takes a signal, and its stack goes on; its event may have other words `instead`. Raises Fault 400."""
+        """Apply a signal to a resource, record an event and wake the stack's worker.
+
+        A non-empty `instead` replaces the event's reason. Raises Fault 400 for an invalid signal.
+        """
         owner = await stacks.get(db, row["stack_id"])
         kind = kind_of(row["kind"], row["name"])
         data, reason = kind.heard(row["data"], payload)
@@ -240,46 +269,61 @@ class Resources:
         await kind.follow(
             db, ResourceContext(self._service, owner, {**row, "data": data}, row["properties"])
         )
-        told = {**row, "action": "SIGNAL", "status": stacks.COMPLETE, "reason": instead or reason}
-        await stacks.note(db, self._service, owner, told)
+        event_row = {
+            **row,
+            "action": "SIGNAL",
+            "status": stacks.COMPLETE,
+            "reason": instead or reason,
+        }
+        await stacks.note(db, self._service, owner, event_row)
         await stacks.wake_worker(db, self._service, owner["root_id"])
 
     async def events(self, call: ApiRequest) -> dict[str, Any]:
-        """What has happened, the earliest first; with `nested_depth` in the stacks within, too, also in those that have gone."""
-        depth, held = _number(call, "nested_depth", 0, stacks.DEPTH_MAX), stacks.EVENTS.c
+        """List a stack's events, oldest first by default.
+
+        With `nested_depth`, events of nested stacks are included, even of deleted ones.
+        """
+        depth, event_columns = _number(call, "nested_depth", 0, stacks.DEPTH_MAX), stacks.EVENTS.c
         limit = _number(call, "limit", EVENTS_LISTED_MAX, EVENTS_LISTED_MAX)
         order, descending = _order(call, is_nested=bool(depth))
         conditions: list[sa.ColumnElement[bool]] = [
-            held[name].in_(values) for name, values in _filters(call, OF_EVENTS).items()
+            event_columns[name].in_(values) for name, values in _filters(call, OF_EVENTS).items()
         ]
         if "resource_name" in call.variables:
-            conditions.append(held.resource_name == call.variables["resource_name"])
+            conditions.append(event_columns.resource_name == call.variables["resource_name"])
         async with self._database.read() as db:
             root = await found(db, call)
             tree = stacks.tree(root["id"], depth)
-            mine = held.stack_id.in_(tree)
+            in_tree = event_columns.stack_id.in_(tree)
             if marker := call.query.get("marker"):
-                last = await rows.fetch_one(db, sa.select(*order).where(mine, held.id == marker))
+                last = await rows.fetch_one(
+                    db, sa.select(*order).where(in_tree, event_columns.id == marker)
+                )
                 if last is not None:
-                    place, at = sa.tuple_(*order), tuple(last.values())
-                    conditions.append(place < at if descending else place > at)
-                elif descending:  # it has been forgotten, as the oldest are
+                    sort_key, at = sa.tuple_(*order), tuple(last.values())
+                    conditions.append(sort_key < at if descending else sort_key > at)
+                elif descending:  # The marker event was purged, and so were all older events.
                     return {"events": []}
-            statement = sa.select(stacks.EVENTS).where(mine, *conditions).limit(limit)
-            ordered = statement.order_by(*(one.desc() if descending else one for one in order))
-            several = await rows.fetch_all(db, ordered)
+            statement = sa.select(stacks.EVENTS).where(in_tree, *conditions).limit(limit)
+            ordered = statement.order_by(
+                *(column.desc() if descending else column for column in order)
+            )
+            event_rows = await rows.fetch_all(db, ordered)
             names = sa.select(*stacks.TABLE.c["id", "name", "project_id"])
             owners = await rows.fetch_all(db, names.where(stacks.TABLE.c.id.in_(tree)))
-        by_id = {one["id"]: one for one in owners}
-        for row in several:  # Heat's client finds the path to a stack within by its name here
+        by_id = {owner["id"]: owner for owner in owners}
+        # Heat's client builds the path of a nested stack from the name in this field.
+        for row in event_rows:
             begins = (row["action"], row["status"]) == (stacks.CREATE, stacks.IN_PROGRESS)
             if begins and row["physical_id"] != row["stack_id"] and row["physical_id"] in by_id:
                 row["physical_id"] = by_id[row["physical_id"]]["name"]
         more = [{"href": view.url(call, root), "rel": "root_stack"}] if depth else []
-        return {"events": [view.event(call, by_id[row["stack_id"]], row, *more) for row in several]}
+        return {
+            "events": [view.event(call, by_id[row["stack_id"]], row, *more) for row in event_rows]
+        }
 
     async def event(self, call: ApiRequest) -> dict[str, Any]:
-        """One of them."""
+        """Return one event."""
         async with self._database.read() as db:
             owner = await found(db, call)
             row = await rows.by_id(db, stacks.EVENTS, call.variables["event_id"])
@@ -294,7 +338,7 @@ class Resources:
         }
 
     async def act(self, call: ApiRequest) -> ApiResponse:
-        """Stop what is being done, with or without going back; check, suspend or resume all resources."""
+        """Run a stack action: check, suspend, resume, or cancel with or without rollback."""
         if len(call.body) != 1:
             raise bad_request("Action specified must be exactly one of " + ", ".join(ACTIONS))
         action = next(iter(call.body))
@@ -316,7 +360,7 @@ class Resources:
         return ApiResponse(None)
 
     async def _stop(self, db: Connection, row: Row, columns: Row) -> None:
-        """What ends with an action that is cancelled, after which the stack has these columns."""
+        """Stop the work of a cancelled action. `columns` holds the stack's new values."""
         if row["action"] == stacks.SNAPSHOT:
             await snapshots.end(db, self._service, row, stacks.FAILED, columns["reason"])
             return
@@ -324,19 +368,30 @@ class Resources:
             await rollback.undo(db, row["id"])
         else:
             await self._stop_removals(db, row["id"])
-        await stacks.break_off(db, self._service, row["id"])  # or those within would go on with it
+        # Otherwise, nested stacks would continue the action.
+        await stacks.break_off(db, self._service, row["id"])
 
     async def _stop_removals(self, db: Connection, stack_id: str) -> None:
-        """Stacks within, and guests, are asked anew by the next removal. What another service is removing goes all the same."""
+        """Stop waiting for nested stack and guest deletions, so the next delete retries.
+
+        Deletions already started in other services continue regardless.
+        """
         ended = {"status": stacks.FAILED, "reason": stacks.BROKEN_OFF}
-        held, table = stacks.RESOURCES.c, stacks.TABLE.c
-        going = held.action == stacks.DELETE, held.status == stacks.IN_PROGRESS
-        every = stacks.RESOURCES.select().where(held.stack_id.in_(stacks.tree(stack_id)), *going)
-        for one in await rows.fetch_all(db, every):
-            its = table.id == one["physical_id"], table.owner_id == one["stack_id"]
+        resource_columns, table = stacks.RESOURCES.c, stacks.TABLE.c
+        going = (
+            resource_columns.action == stacks.DELETE,
+            resource_columns.status == stacks.IN_PROGRESS,
+        )
+        deleting = stacks.RESOURCES.select().where(
+            resource_columns.stack_id.in_(stacks.tree(stack_id)), *going
+        )
+        for resource in await rows.fetch_all(db, deleting):
+            its = table.id == resource["physical_id"], table.owner_id == resource["stack_id"]
             inner = await rows.fetch_one(db, stacks.TABLE.select().where(*its))
-            if kind_of(one["kind"], one["name"]).only_waits and not (inner and inner["deleted_us"]):
-                await rows.update(db, stacks.RESOURCES, one["id"], ended)
+            if kind_of(resource["kind"], resource["name"]).only_waits and not (
+                inner and inner["deleted_us"]
+            ):
+                await rows.update(db, stacks.RESOURCES, resource["id"], ended)
             if inner is not None and inner["status"] == stacks.IN_PROGRESS:
                 await stacks.change(
                     db, self._service, inner, **ended, revision=inner["revision"] + 1
@@ -344,7 +399,13 @@ class Resources:
                 await stacks.break_off(db, self._service, inner["id"])
 
     def _round(self, row: Row, action: str) -> Row:
-        """What begins with something that is done with each resource; nothing when it has been. Raises Fault 409."""
+        """Return the column changes that start a suspend, resume or check.
+
+        The result is empty if the suspend or resume is already complete.
+
+        Raises:
+            Fault: 409 if another action is in progress.
+        """
         check_not_in_progress(row)
         if row["action"] == action != stacks.CHECK and row["status"] == stacks.COMPLETE:
             return {}
@@ -401,15 +462,18 @@ def _without_values(row: Row) -> Row:
 
 
 def _number(call: ApiRequest, name: str, usual: int, most: int) -> int:
-    """One that a list asks for. Raises Fault 400."""
-    given = call.query.get(name) or str(usual)
-    if not given.isascii() or not given.isdigit() or len(given) > 20:
-        raise bad_request(f"Only integer is allowed for {name}, not {given[:20]}.")
-    return min(int(given), most)
+    """Parse an integer query parameter, capped at `most`. Raises Fault 400."""
+    raw_value = call.query.get(name) or str(usual)
+    if not raw_value.isascii() or not raw_value.isdigit() or len(raw_value) > 20:
+        raise bad_request(f"Only integer is allowed for {name}, not {raw_value[:20]}.")
+    return min(int(raw_value), most)
 
 
 def _order(call: ApiRequest, *, is_nested: bool) -> tuple[list[sa.Column[Any]], bool]:
-    """Columns that give each event its place, and whether backwards. By other keys than these Heat's client sorts itself. Raises Fault 400."""
+    """Return the event sort columns and whether the order is descending.
+
+    Heat's client sorts by any other keys itself. Raises Fault 400 for an invalid direction.
+    """
     direction = call.query.get("sort_dir") or "asc"
     if direction not in {"asc", "desc"}:
         raise bad_request(f"Unknown sort direction {direction[:20]}, must be asc or desc.")
@@ -421,16 +485,20 @@ def _order(call: ApiRequest, *, is_nested: bool) -> tuple[list[sa.Column[Any]], 
 
 
 def _filters(call: ApiRequest, columns: Mapping[str, str]) -> dict[str, list[str]]:
-    """The values that a list asks for, by their columns: of several for one, any will do."""
-    found = defaultdict[str, list[str]](list)
+    """Return the filter values by column. Several values for one column are ORed."""
+    values_by_column = defaultdict[str, list[str]](list)
     for name, value in call.query.fields:
         if name in columns:
-            found[columns[name]].append(value)
-    return found
+            values_by_column[columns[name]].append(value)
+    return values_by_column
 
 
 def _cancelled(row: Row, *, goes_back: bool) -> Row:
-    """What becomes of a stack whose action is broken off. Raises Fault 400."""
+    """Return the column changes for a cancelled stack action.
+
+    Raises:
+        Fault: 400 if no action is in progress or rollback is no longer possible.
+    """
     if row["status"] != stacks.IN_PROGRESS:
         raise bad_request("Cancelling update when stack is not in progress is not allowed")
     text = f"Stack {row['action']} cancelled by user"

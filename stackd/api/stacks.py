@@ -1,6 +1,7 @@
-"""`/v1/{project_id}/stacks`: stacks made, shown, changed and removed.
+"""Stack endpoints (`/v1/{project_id}/stacks`): create, show, update and delete.
 
-A path with a stack's name alone leads to the one with its id too, by 302, as clients of Heat expect.
+A path with only a stack name redirects with 302 to the path with name and ID, as Heat clients
+expect.
 """
 
 from __future__ import annotations
@@ -53,7 +54,7 @@ from stackd.validation.preview_nested import check_update_supported, levels
 T = TypeVar("T")
 TOP = "/v1/{project_id}/stacks"
 ONE = TOP + "/{stack_name}/{stack_id}"
-BODY_BYTES_MAX = 4 << 20  # a template with all its files
+BODY_BYTES_MAX = 4 << 20  # A template with all of its files.
 NAME = re.compile(r"[a-zA-Z][a-zA-Z0-9_.-]{0,254}")
 TIMEOUT_MIN_MAX = 1440
 GIVEN = ObjectSchema(
@@ -81,7 +82,7 @@ SORTED = {
 }
 
 
-BY_NAME = {  # operations that a path without the id leads to
+BY_NAME = {  # Subpaths and methods that redirect from a path without the stack ID.
     "": "GET PUT PATCH DELETE POST",
     "/preview": "PUT PATCH",
     "/resources": "GET",
@@ -96,16 +97,16 @@ BY_NAME = {  # operations that a path without the id leads to
 
 
 class _Change(NamedTuple):
-    """What a request makes of a stack: what is kept of it, and what others will find."""
+    """Result of an update request: the definition to store and the stack's exports."""
 
     wanted: Row
     exported: dict[str, Any]
 
 
 def plainly(handler: Any) -> Any:
-    """A template of a form that nobody expects is its user's fault, not ours."""
+    """Wrap a handler so that malformed template values return 400 instead of 500."""
 
-    async def answer(call: ApiRequest) -> Any:
+    async def wrapper(call: ApiRequest) -> Any:
         try:
             return await handler(call)
         except MALFORMED_VALUE_ERRORS as error:
@@ -113,11 +114,11 @@ def plainly(handler: Any) -> Any:
             text_ = f"something in it is not of the form that it must have ({type(error).__name__})"
             raise StackFault(400, "StackValidationFailed", text_) from error
 
-    return answer
+    return wrapper
 
 
 def _rule_of(method: str) -> str:
-    """Who may not change anything needs not be led to where it is changed."""
+    """Return the policy rule for a redirect. Write methods require update permission."""
     return "stacks:lookup" if method == "GET" else "stacks:update"
 
 
@@ -129,7 +130,7 @@ class Stacks:
         self._database = service.database
 
     def routes(self) -> list[Route]:
-        """What is served."""
+        """Return the stack routes."""
 
         def route(method: str, path: str, rule: str, handler: Any, success: int = 200) -> Route:
             body = GIVEN if method in {"POST", "PUT", "PATCH"} else None
@@ -170,7 +171,7 @@ class Stacks:
         ]
 
     async def lead(self, call: ApiRequest) -> ApiResponse:
-        """To the path with the id."""
+        """Redirect to the same path with the stack ID added."""
         async with self._database.read() as db:
             row = await found(db, call)
         parts = {name: quote(value, safe="") for name, value in call.variables.items()}
@@ -180,27 +181,27 @@ class Stacks:
         return ApiResponse(None, 302, (("Location", where),))
 
     async def index(self, call: ApiRequest) -> dict[str, Any]:
-        """The project's stacks, newest first; with `global_tenant` those of all projects."""
+        """List the project's stacks, newest first, or all projects' with `global_tenant`."""
         own(call)
         table, query = stacks.TABLE, call.query
         if query.flag("global_tenant"):
             call.allow("stacks:global_index")
         async with self._database.read() as db:
-            found = sa.select(table.c.id, table.c.tags).where(*_conditions(call))
-            every = await rows.fetch_all(db, found.order_by(*_order(call)))
-            names = [row["id"] for row in every if _has_tags(call, row)]
+            statement = sa.select(table.c.id, table.c.tags).where(*_conditions(call))
+            candidates = await rows.fetch_all(db, statement.order_by(*_order(call)))
+            names = [row["id"] for row in candidates if _has_tags(call, row)]
             page = _page(call, names)
-            wanted = view.BRIEF.where(table.c.id.in_(page))
-            shown = {row["id"]: row for row in await rows.fetch_all(db, wanted)}
-        answer: dict[str, Any] = {
-            "stacks": [view.render_summary(call, shown[name]) for name in page]
+            page_statement = view.BRIEF.where(table.c.id.in_(page))
+            rows_by_id = {row["id"]: row for row in await rows.fetch_all(db, page_statement)}
+        response: dict[str, Any] = {
+            "stacks": [view.render_summary(call, rows_by_id[name]) for name in page]
         }
-        return answer | ({"count": len(names)} if query.flag("with_count") else {})
+        return response | ({"count": len(names)} if query.flag("with_count") else {})
 
     async def create(self, call: ApiRequest) -> ApiResponse:
-        """Accept a new stack."""
+        """Validate and store a new stack, then start creating or adopting it."""
         try:
-            body, held = await self._offload(abandon_adopt.received, call.body)
+            body, adopted_resources = await self._offload(abandon_adopt.received, call.body)
         except TemplateFault as error:
             raise invalid(error) from None
         row, _ = await self._asked(call, body)
@@ -208,45 +209,53 @@ class Stacks:
             row |= {"action": stacks.ADOPT, "reason": "Stack ADOPT started"}
         async with self._database.write() as db:
             await stacks.insert(db, self._service, row)
-            await abandon_adopt.adopt(db, self._service, row, held)
+            await abandon_adopt.adopt(db, self._service, row, adopted_resources)
         self._service.wake()
         body = {"stack": {"id": row["id"], "links": view.links(call, row)}}
         return ApiResponse(body, headers=(("Location", view.url(call, row)),))
 
-    async def _offload(self, work: Callable[..., T], *given: Any) -> T:
-        return await self._service.offload(work, *given)
+    async def _offload(self, work: Callable[..., T], *arguments: Any) -> T:
+        return await self._service.offload(work, *arguments)
 
     async def _wanted(
         self, call: ApiRequest, body: Row, former: StackDefinition | None = None
     ) -> StackDefinition:
-        """What a request asks for, with what it may import. Raises TemplateFault."""
-        wanted, is_fetched = await sources.asked_for(self._service, stack_owner(call), body, former)
-        wanted = await exports.known_to(self._service, call.identity.project_id, wanted)
+        """Build the stack definition from a request, including the available imports.
+
+        Raises:
+            TemplateFault: The template, environment or files are invalid.
+        """
+        definition, is_fetched = await sources.asked_for(
+            self._service, stack_owner(call), body, former
+        )
+        definition = await exports.known_to(self._service, call.identity.project_id, definition)
         parts = [] if former is None else [former.admins]
         parts += [()] if is_fetched else []
-        if "admins" in body:  # CloudFormation's door says who gave what it passes on
+        # The CloudFormation API passes on the administrators that supplied the input.
+        if "admins" in body:
             parts.append(body["admins"])
         admins = givers(call.identity, call.variables["project_id"], *parts)
         hiders = givers(call.identity, call.variables["project_id"])
-        hiders = hiders or tuple(body.get("hiders") or ())  # who gave a change set its values
+        # The author of a change set supplied its values.
+        hiders = hiders or tuple(body.get("hiders") or ())
         if former is not None:
             hiders = hiders or former.hiders
-            wanted = msgspec.structs.replace(wanted, secrets=former.secrets)
-        return msgspec.structs.replace(wanted, admins=admins, hiders=hiders)
+            definition = msgspec.structs.replace(definition, secrets=former.secrets)
+        return msgspec.structs.replace(definition, admins=admins, hiders=hiders)
 
     async def _noted(
-        self, call: ApiRequest, wanted: StackDefinition, design: ResolvedTemplate
+        self, call: ApiRequest, definition: StackDefinition, design: ResolvedTemplate
     ) -> Row:
-        """What is written down of a request; who gave what it imports had a part in it."""
-        found: Row = await self._offload(noted, wanted, design)
-        if found["admins"] and found["imports"]:
+        """Return the definition to store. Authors of imported values count as contributors."""
+        stored: Row = await self._offload(noted, definition, design)
+        if stored["admins"] and stored["imports"]:
             project_id = call.variables["project_id"]
-            parts = await exports.givers_of(self._service, project_id, list(found["imports"]))
-            found["admins"] = givers(call.identity, project_id, found["admins"], *parts)
-        return found
+            parts = await exports.givers_of(self._service, project_id, list(stored["imports"]))
+            stored["admins"] = givers(call.identity, project_id, stored["admins"], *parts)
+        return stored
 
     async def _asked(self, call: ApiRequest, body: Row) -> tuple[Row, ResolvedTemplate]:
-        """The row of a new stack, and its design. Raises Fault 400."""
+        """Return a validated new stack row and its resolved template. Raises Fault 400."""
         own(call)
         check_rights(call)
         identity = call.identity
@@ -265,119 +274,126 @@ class Stacks:
             tags=_tags(body.get("tags")),
         )
         try:
-            wanted = await self._wanted(call, body)
-            row["wanted"] = msgspec.to_builtins(wanted)
+            definition = await self._wanted(call, body)
+            row["wanted"] = msgspec.to_builtins(definition)
             design = await self._offload(checked, self._service, row)
             await custom_constraints.check(
                 ResourceContext(self._service, row, {"data": {}}, {}), design
             )
-            row["wanted"] = await self._noted(call, wanted, design)
+            row["wanted"] = await self._noted(call, definition, design)
         except TemplateFault as error:
             raise invalid(error) from None
         return row, design
 
     async def preview(self, call: ApiRequest) -> dict[str, Any]:
-        """What would be made."""
+        """Return the stack and resources that a create request would produce."""
         row, design = await self._asked(call, call.body)
         try:
-            found = await self._offload(outline, self._service, row, design)
+            resource_previews = await self._offload(outline, self._service, row, design)
         except TemplateFault as error:
             raise invalid(error) from None
-        shown = await self._offload(view.full, call, {**row, "id": NOBODY}, design, NOTHING)
+        document = await self._offload(view.full, call, {**row, "id": NOBODY}, design, NOTHING)
         secrets = await self._offload(secrets_of, stacks.load_definition(row["wanted"]))
-        found = await self._offload(view.masked, {"wanted": {"secrets": secrets}}, found)
-        return {"stack": {**shown, "resources": found}}
+        resource_previews = await self._offload(
+            view.masked, {"wanted": {"secrets": secrets}}, resource_previews
+        )
+        return {"stack": {**document, "resources": resource_previews}}
 
     async def show(self, call: ApiRequest) -> dict[str, Any]:
-        """A stack with what it tells."""
+        """Return a stack with its parameters and outputs."""
         row, is_withheld = await self._given(call)
         design = await self._offload(view.designed, row)
-        told = NOTHING
+        stack_outputs = NOTHING
         if design is not None and not row["deleted_us"]:
-            told = await self._outputs(call, row, design)
-        shown = await self._offload(view.full, call, row, design, told)
+            stack_outputs = await self._outputs(call, row, design)
+        document = await self._offload(view.full, call, row, design, stack_outputs)
         if is_withheld and design is not None:
-            shown["parameters"] |= hidden_parameters.withheld(design.parameters)
-        return {"stack": shown}
+            document["parameters"] |= hidden_parameters.withheld(design.parameters)
+        return {"stack": document}
 
-    async def _changed(self, call: ApiRequest, row: Row, held: list[Row]) -> _Change:
-        """What a request makes of a stack. Raises Fault 400."""
+    async def _changed(self, call: ApiRequest, row: Row, resource_rows: list[Row]) -> _Change:
+        """Validate an update request and return the resulting change. Raises Fault 400."""
         stacks.check_outermost(row)
         body = call.body
-        kept = row["wanted"]
-        if SOURCES & body.keys() and is_closed(kept, call.identity, row["project_id"]):
-            # a member's template could tell him what it is given
-            kept = await self._offload(
-                view.masked, row, await self._offload(hidden_parameters.lent, kept)
+        stored = row["wanted"]
+        if SOURCES & body.keys() and is_closed(stored, call.identity, row["project_id"]):
+            # A member's template could output the hidden values.
+            stored = await self._offload(
+                view.masked, row, await self._offload(hidden_parameters.lent, stored)
             )
-        former = stacks.load_definition(kept)
+        former = stacks.load_definition(stored)
         patch = call.request.method == "PATCH" or body.get("existing")
         if not patch and not (body.get("template") or body.get("template_url")):
             raise bad_request("No template specified")
         try:
-            asked = await self._wanted(call, body, former if patch else None)
+            requested = await self._wanted(call, body, former if patch else None)
             is_same = all(
-                getattr(asked, one) == getattr(former, one) for one in abandon_adopt.PARTS
+                getattr(requested, part) == getattr(former, part) for part in abandon_adopt.PARTS
             )
-            # a restoration that has failed is finished by who asks for nothing else
+            # An update that changes nothing else resumes a failed restore.
             left = row["wanted"] if patch and is_same else restore.stopped(row["wanted"])
-            asked = msgspec.structs.replace(asked, restoring=restore.of(left))
-            wanted = {**row, "wanted": msgspec.to_builtins(asked)}
-            design = await self._offload(checked, self._service, wanted)
+            requested = msgspec.structs.replace(requested, restoring=restore.of(left))
+            updated_row = {**row, "wanted": msgspec.to_builtins(requested)}
+            design = await self._offload(checked, self._service, updated_row)
             if (before := await self._offload(view.designed, row)) is not None:
                 check_immutable(design.template, before.parameters, design.parameters)
             task = ResourceContext(
                 self._service,
-                {**wanted, **stack_owner(call), "project_id": row["project_id"]},
+                {**updated_row, **stack_owner(call), "project_id": row["project_id"]},
                 {"data": {}},
                 {},
             )
             await custom_constraints.check(task, design, before.parameters if before else None)
             design.afresh(design.evaluate)
-            await self._offload(preview.changes, design, held)  # for what it refuses
+            # Called only to raise on unsupported changes.
+            await self._offload(preview.changes, design, resource_rows)
             exported = await self._offload(design.exported)
-            return _Change(await self._noted(call, asked, design), exported)
+            return _Change(await self._noted(call, requested, design), exported)
         except TemplateFault as error:
             raise await self._offload(_refusal, call, row, error) from None
 
     async def preview_update(self, call: ApiRequest) -> dict[str, Any]:
-        """What an update would do to each resource; with `show_nested` to those of stacks within, too."""
-        if call.body.get("converge"):  # other services are asked, as by the update
+        """Return the effect of an update on each resource.
+
+        With `show_nested`, resources of nested stacks are included.
+        """
+        # With `converge`, other services are queried, as in a real update.
+        if call.body.get("converge"):
             check_rights(call)
         async with self._database.read() as db:
             row = await found(db, call)
-            held = await stacks.resources_of(db, row["id"])
-            keeper = await _keeper(self._service, db, call, row)
+            resource_rows = await stacks.resources_of(db, row["id"])
+            owner_columns = await _keeper(self._service, db, call, row)
             is_withheld = await hidden_parameters.withholds(db, call, row)
         if row["deleted_us"]:
             raise stacks.absent(row["id"])
-        change = await self._changed(call, row, held)
+        change = await self._changed(call, row, resource_rows)
         try:
-            asked = {**row, **keeper, "action": stacks.UPDATE, "wanted": change.wanted}
-            own_, *within = await levels(self._service, asked, ResourceBudget())
+            updated_row = {**row, **owner_columns, "action": stacks.UPDATE, "wanted": change.wanted}
+            top_level, *within = await levels(self._service, updated_row, ResourceBudget())
         except Refused as error:
             raise await self._offload(_refusal, call, row, error) from None
-        told = await self._offload(view.changes, *own_)
+        resource_changes = await self._offload(view.changes, *top_level)
         for inner, changes in within if call.query.flag("show_nested") else ():
-            place = {"stack_name": inner["name"], "parent_resource": inner["parent_resource"]}
-            for what, several in (await self._offload(view.changes, inner, changes)).items():
-                told[what] += [one | place for one in several]
-        for one in itertools.chain(*told.values()) if is_withheld else ():
-            if "properties" in one:
-                one["properties"] = hidden_parameters.withheld(one["properties"])
-        return {"resource_changes": told}
+            location = {"stack_name": inner["name"], "parent_resource": inner["parent_resource"]}
+            for change_type, entries in (await self._offload(view.changes, inner, changes)).items():
+                resource_changes[change_type] += [entry | location for entry in entries]
+        for entry in itertools.chain(*resource_changes.values()) if is_withheld else ():
+            if "properties" in entry:
+                entry["properties"] = hidden_parameters.withheld(entry["properties"])
+        return {"resource_changes": resource_changes}
 
     async def update(self, call: ApiRequest) -> ApiResponse:
-        """Accept a change; what was wanted until now is kept, to go back to."""
+        """Start a stack update, storing the previous definition for rollback."""
         check_rights(call)
         async with self._database.read() as db:
             row = await found(db, call)
             _check_change(row)
-            held = await stacks.resources_of(db, row["id"])
-            keeper = await _keeper(self._service, db, call, row)
-        change = await self._changed(call, row, held)
+            resource_rows = await stacks.resources_of(db, row["id"])
+            owner_columns = await _keeper(self._service, db, call, row)
+        change = await self._changed(call, row, resource_rows)
         try:
-            updated = {**row, **keeper, "action": stacks.UPDATE, "wanted": change.wanted}
+            updated = {**row, **owner_columns, "action": stacks.UPDATE, "wanted": change.wanted}
             await check_update_supported(self._service, updated)
         except TemplateFault as error:
             raise await self._offload(_refusal, call, row, error) from None
@@ -390,7 +406,8 @@ class Stacks:
                 raise StackFault(409, "ActionInProgress", f"Stack {row['name']} was just changed.")
             await exports.check_free(db, row, change.exported)
             now_us, body = self._service.now_us(), call.body
-            is_new = row["action"] == stacks.INIT  # it was only looked at until now
+            # Until now, the stack existed only for review.
+            is_new = row["action"] == stacks.INIT
             action = stacks.CREATE if is_new else stacks.UPDATE
             columns: Row = {
                 "wanted": change.wanted,
@@ -418,7 +435,7 @@ class Stacks:
         return ApiResponse(None)
 
     async def delete(self, call: ApiRequest) -> None:
-        """Begin to remove it with all in it, whatever is being done with it."""
+        """Start deleting a stack and its resources, superseding any action in progress."""
         check_rights(call)
         async with self._database.write() as db:
             row = await found(db, call)
@@ -435,7 +452,8 @@ class Stacks:
             columns |= {"begun_us": self._service.now_us(), "revision": row["revision"] + 1}
             removers = givers(call.identity, row["project_id"])
             columns["wanted"] = {**row["wanted"], "removers": removers}
-            if row["action"] == stacks.SNAPSHOT:  # what has begun is known by it
+            # The snapshot row tracks the images and backups already started.
+            if row["action"] == stacks.SNAPSHOT:
                 await snapshots.end(db, self._service, row, stacks.FAILED, "its stack is deleted")
             await change_owner(self._service, db, call, row)
             await stacks.enqueue(
@@ -443,17 +461,17 @@ class Stacks:
             )
 
     async def export(self, call: ApiRequest) -> Row:
-        """All that another cloud, or another stack, needs to take it up."""
+        """Return the data that another cloud or stack needs to adopt this stack."""
         async with self._database.read() as db:
             row = await found(db, call)
-            told = await abandon_adopt.told(db, row)
+            exported = await abandon_adopt.told(db, row)
             is_withheld = await hidden_parameters.is_made_of_hidden(db, call, row)
-        told = await self._offload(_open, call, row, told)
+        exported = await self._offload(_open, call, row, exported)
         parts = ("template", "environment") if is_withheld else ()
-        return told | {part: hidden_parameters.withheld(told[part]) for part in parts}
+        return exported | {part: hidden_parameters.withheld(exported[part]) for part in parts}
 
     async def abandon(self, call: ApiRequest) -> Row:
-        """The same, and the stack is no more; what it stood for stays."""
+        """Export the stack and delete it, leaving its physical resources in place."""
         check_rights(call)
         async with self._database.write() as db:
             row = await found(db, call)
@@ -462,23 +480,27 @@ class Stacks:
                 text_ = f"{row['name']} is within a stack: abandon that"
                 raise StackFault(409, "ActionInProgress", text_)
             await exports.check_free(db, row)
-            told = await abandon_adopt.told(db, row)
+            exported = await abandon_adopt.told(db, row)
             await abandon_adopt.give_up(db, self._service, row)
-        return await self._offload(_open, call, row, told)
+        return await self._offload(_open, call, row, exported)
 
     async def template(self, call: ApiRequest) -> Any:
-        """Its template."""
+        """Return the stack's template."""
         async with self._database.read() as db:
             row = await found(db, call)
-            told = await hidden_parameters.template(db, call, row)
-        return await self._offload(view.masked, row, told)
+            raw_template = await hidden_parameters.template(db, call, row)
+        return await self._offload(view.masked, row, raw_template)
 
     async def environment(self, call: ApiRequest) -> dict[str, Any]:
-        """Its environment. Who only reads gets no default for stacks within, which may hide it."""
+        """Return the stack's environment with hidden values masked.
+
+        Read-only callers get no defaults for nested stacks, because those stacks may declare them
+        hidden.
+        """
         row, is_withheld = await self._given(call)
-        told = dict(row["wanted"]["environment"])
+        document = dict(row["wanted"]["environment"])
         design = await self._offload(view.designed, row)
-        hidden = {*told["parameters"], *told["parameter_defaults"]}
+        hidden = {*document["parameters"], *document["parameter_defaults"]}
         if design is not None and not is_withheld:
             others = (
                 hidden - design.parameters.keys() if hidden_parameters.only_reads(call) else set()
@@ -490,20 +512,20 @@ class Stacks:
                 }
             hidden = view.hidden_in(design).union(others)
         for part in ("parameters", "parameter_defaults"):
-            told[part] = {
-                name: HIDDEN if name in hidden else one for name, one in told[part].items()
+            document[part] = {
+                name: HIDDEN if name in hidden else value for name, value in document[part].items()
             }
-        return {"event_sinks": [], **await self._offload(view.masked, row, told)}
+        return {"event_sinks": [], **await self._offload(view.masked, row, document)}
 
     async def files(self, call: ApiRequest) -> dict[str, str]:
-        """Its files."""
+        """Return the stack's files."""
         files = dict((await self._row(call))["wanted"]["files"])
         if hidden_parameters.only_reads(call):
             return await self._offload(hidden_parameters.files_without_defaults, files)
         return files
 
     async def _given(self, call: ApiRequest) -> tuple[Row, bool]:
-        """A stack, and whether what it was given is withheld."""
+        """Return the stack and whether its inputs must be withheld from the caller."""
         async with self._database.read() as db:
             row = await found(db, call)
             return row, await hidden_parameters.is_made_of_hidden(db, call, row)
@@ -523,65 +545,74 @@ class Stacks:
         if not design.template.outputs:
             return NOTHING
         async with self._database.read() as db:
-            held = await stacks.resources_of(db, row["id"])
-        held = await with_consoles(self._service, call, design, held)
-        told = await self._offload(stacks.outputs_of, design, held)
+            resource_rows = await stacks.resources_of(db, row["id"])
+        resource_rows = await with_consoles(self._service, call, design, resource_rows)
+        stack_outputs = await self._offload(stacks.outputs_of, design, resource_rows)
         if hidden_parameters.only_reads(call) or is_closed(
             row["wanted"], call.identity, row["project_id"]
         ):
-            # the author of a template within does not know what is hidden around it
-            values = await self._offload(view.masked, row, list(told.values.values()))
-            return told._replace(values=dict(zip(told.values, values, strict=True)))
-        return told
+            # A nested template's author cannot know which values the parent stack hides.
+            values = await self._offload(view.masked, row, list(stack_outputs.values.values()))
+            return stack_outputs._replace(
+                values=dict(zip(stack_outputs.values, values, strict=True))
+            )
+        return stack_outputs
 
     async def outputs(self, call: ApiRequest) -> dict[str, Any]:
-        """Names of what it tells."""
+        """List the names and descriptions of the stack's outputs."""
         design, _ = await self._told(call)
-        several = design.template.outputs.values()
+        declared = design.template.outputs.values()
         return {
-            "outputs": [{"output_key": one.name, "description": view.about(one)} for one in several]
+            "outputs": [
+                {"output_key": output.name, "description": view.about(output)}
+                for output in declared
+            ]
         }
 
     async def output(self, call: ApiRequest) -> dict[str, Any]:
-        """One thing that it tells."""
-        design, told = await self._told(call)
+        """Return one output of the stack."""
+        design, stack_outputs = await self._told(call)
         name = call.variables["output_key"]
-        if name not in told.values:
+        if name not in stack_outputs.values:
             raise StackFault(404, "NotFound", f"Specified output key {name[:255]} not found.")
-        return {"output": view.output(design, name, told)}
+        return {"output": view.output(design, name, stack_outputs)}
 
 
-def noted(wanted: StackDefinition, design: ResolvedTemplate) -> Row:
-    """What is written down of a request: of all that it might import, what it does."""
+def noted(definition: StackDefinition, design: ResolvedTemplate) -> Row:
+    """Return the definition to store, with only the imports that the template uses."""
     for name in design.template.outputs:
         design.output(name)
-    imports = {name: wanted.imports[name] for name in sorted(design.imported_names)}
-    found: Row = msgspec.to_builtins(msgspec.structs.replace(wanted, imports=imports))
-    return found
+    imports = {name: definition.imports[name] for name in sorted(design.imported_names)}
+    stored: Row = msgspec.to_builtins(msgspec.structs.replace(definition, imports=imports))
+    return stored
 
 
-def _open(call: ApiRequest, row: Row, told: Row) -> Row:
-    """What a stack's whole tells to who asks."""
+def _open(call: ApiRequest, row: Row, exported: Row) -> Row:
+    """Return a stack export, masked if the stack hides values from the caller."""
     is_whole = not is_closed(row["wanted"], call.identity, row["project_id"])
-    return told if is_whole else view.masked(row, hidden_parameters.handed_over(told))
+    return exported if is_whole else view.masked(row, hidden_parameters.handed_over(exported))
 
 
 def checked(service: Service, row: Row) -> ResolvedTemplate:
-    """What a stack is to be, if all of its resources can be. Raises TemplateFault."""
+    """Resolve a stack's template and validate all resources. Raises TemplateFault."""
     design = stacks.design_of(row)
     check_all(service, row, design)
     return design
 
 
 def _refusal(call: ApiRequest, row: Row, error: Refused) -> StackFault:
-    """400 for a change of a stack, without what that hides from who asks."""
+    """Return a 400 error for a stack update, with hidden values masked for the caller."""
     is_hidden = is_closed(row["wanted"], call.identity, row["project_id"])
     secrets = secrets_of(stacks.load_definition(row["wanted"])) if is_hidden else ()
     return StackFault(400, error.code, without_secrets(error.message, secrets))
 
 
 def _check_change(row: Row) -> bool:
-    """Whether a stack is just being changed: who asks last counts. Raises Fault 400, 409 when it cannot be changed now."""
+    """Return True if a create or update is in progress, which a new update supersedes.
+
+    Raises:
+        Fault: 400 if the stack is suspended, or 409 if another action is in progress.
+    """
     is_changed = row["status"] == stacks.IN_PROGRESS and row["action"] in CHANGES
     if not is_changed:
         check_not_in_progress(row)
@@ -592,7 +623,10 @@ def _check_change(row: Row) -> bool:
 
 
 def check_rights(call: ApiRequest) -> None:
-    """A stack goes on with a member's rights, which a narrower credential must not lend it. Raises Fault 403."""
+    """Raise Fault 403 for a trust or a credential with access rules.
+
+    A stack continues with full member rights, which a restricted credential must not grant.
+    """
     identity = call.identity
     if identity.access_limited or identity.trust_id:
         text_ = (
@@ -602,13 +636,19 @@ def check_rights(call: ApiRequest) -> None:
 
 
 async def change_owner(service: Service, db: Connection, call: ApiRequest, row: Row) -> None:
-    """Who changes a stack last is who it acts for from then on, in all of it; an administrator from elsewhere only when nobody else is left."""
-    if keeper := await _keeper(service, db, call, row):
-        await rows.update_where(db, stacks.TABLE, keeper, stacks.TABLE.c.root_id == row["root_id"])
+    """Make the caller the owner of the stack and all of its nested stacks.
+
+    An administrator from another project takes over only if the current owner has no role left in
+    the project.
+    """
+    if owner_columns := await _keeper(service, db, call, row):
+        await rows.update_where(
+            db, stacks.TABLE, owner_columns, stacks.TABLE.c.root_id == row["root_id"]
+        )
 
 
 async def _keeper(service: Service, db: Connection, call: ApiRequest, row: Row) -> Row:
-    """The columns that this changes."""
+    """Return the owner columns to set, or an empty dict if the owner stays."""
     project_id = row["project_id"]
     is_from_here = call.identity.project_id == project_id
     if not is_from_here and await service.roles_of(db, project_id, row["user_id"]):
@@ -617,7 +657,7 @@ async def _keeper(service: Service, db: Connection, call: ApiRequest, row: Row) 
 
 
 def check_not_in_progress(row: Row) -> None:
-    """Nothing else is being done with it. Raises Fault 409."""
+    """Raise Fault 409 if an action is in progress, or 404 if the stack is deleted."""
     if row["deleted_us"]:
         raise stacks.absent(row["id"])
     if row["status"] == stacks.IN_PROGRESS:
@@ -625,13 +665,13 @@ def check_not_in_progress(row: Row) -> None:
         raise StackFault(409, "ActionInProgress", text_)
 
 
-def _tags(given: Any) -> list[str]:
-    several = given.split(",") if isinstance(given, str) else given or []
-    if not isinstance(several, list) or any(
-        not isinstance(one, str) or len(one) > 80 or "," in one for one in several
+def _tags(value: Any) -> list[str]:
+    tags = value.split(",") if isinstance(value, str) else value or []
+    if not isinstance(tags, list) or any(
+        not isinstance(tag, str) or len(tag) > 80 or "," in tag for tag in tags
     ):
         raise bad_request("Invalid tags: each is a text of at most 80 characters without a comma.")
-    return [one for one in several if one]
+    return [tag for tag in tags if tag]
 
 
 EXACT = {
@@ -645,20 +685,22 @@ EXACT |= {"tenant": "project_id", "username": "user_name"}
 
 
 def _conditions(call: ApiRequest) -> list[sa.ColumnElement[bool]]:
-    """What is asked of the stacks in a list, without their tags."""
+    """Return the SQL conditions for a stack list request, excluding tag filters."""
     table, query = stacks.TABLE, call.query
-    found = [] if query.flag("global_tenant") else [table.c.project_id == call.identity.project_id]
+    conditions = (
+        [] if query.flag("global_tenant") else [table.c.project_id == call.identity.project_id]
+    )
     if not query.flag("show_deleted"):
-        found.append(table.c.deleted_us == 0)
+        conditions.append(table.c.deleted_us == 0)
     if not query.flag("show_nested") and "owner_id" not in query:
-        found.append(table.c.owner_id.is_(None))
+        conditions.append(table.c.owner_id.is_(None))
     for field, column in EXACT.items():
-        if wanted := [value for name, value in query.fields if name == field]:
-            found.append(table.c[column].in_(wanted))
-    if wanted := [value for name, value in query.fields if name in {"status", "stack_status"}]:
-        whole = table.c.action + "_" + table.c.status
-        found.append(table.c.status.in_(wanted) | whole.in_(wanted))
-    return found
+        if values := [value for name, value in query.fields if name == field]:
+            conditions.append(table.c[column].in_(values))
+    if values := [value for name, value in query.fields if name in {"status", "stack_status"}]:
+        full_status = table.c.action + "_" + table.c.status
+        conditions.append(table.c.status.in_(values) | full_status.in_(values))
+    return conditions
 
 
 def _order(call: ApiRequest) -> tuple[sa.ColumnElement[Any], ...]:
@@ -668,22 +710,22 @@ def _order(call: ApiRequest) -> tuple[sa.ColumnElement[Any], ...]:
 
 
 def _has_tags(call: ApiRequest, row: Row) -> bool:
-    """Whether a stack has the tags that a list asks for."""
-    held, query = set(row["tags"]), call.query
+    """Return True if a stack matches the request's tag filters."""
+    stack_tags, query = set(row["tags"]), call.query
 
-    def asked(name: str) -> set[str]:
+    def filter_tags(name: str) -> set[str]:
         return set((query.get(name) or "").split(",")) - {""}
 
     return (
-        asked("tags") <= held
-        and (not asked("tags_any") or bool(asked("tags_any") & held))
-        and (not asked("not_tags") or not asked("not_tags") <= held)
-        and not asked("not_tags_any") & held
+        filter_tags("tags") <= stack_tags
+        and (not filter_tags("tags_any") or bool(filter_tags("tags_any") & stack_tags))
+        and (not filter_tags("not_tags") or not filter_tags("not_tags") <= stack_tags)
+        and not filter_tags("not_tags_any") & stack_tags
     )
 
 
 def _page(call: ApiRequest, names: list[str]) -> list[str]:
-    """One page of ids. Raises Fault 400."""
+    """Return one page of stack IDs. Raises Fault 400 for an invalid marker or limit."""
     marker, limit = call.query.get("marker"), call.query.get("limit")
     if marker:
         if marker not in names:

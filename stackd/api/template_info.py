@@ -1,4 +1,4 @@
-"""What templates may say: types of resources, versions of the language with their functions, and whether a template is right."""
+"""Endpoints for resource types, template versions, functions and validation."""
 
 from __future__ import annotations
 
@@ -42,10 +42,11 @@ from stackd.template.yaql_client import Expressions
 from stackd.validation import nested as check_within
 from stackd.validation.outline import NOBODY, ResourceBudget, within
 
-SUPPORTED = "SUPPORTED"  # as all types are
+SUPPORTED = "SUPPORTED"  # Support status of every resource type.
 AMAZONS = {f"{key}.{version}": version for key, version in AMAZON_VERSIONS.items()}
 KINDS_OF_VALUES = {"text": "string", "any": "string"}
-# what Heat's validation finds nothing wrong with; a preview refuses it, as whatever would make it does
+# Errors that validation reports only as warnings, because Heat's validation accepts them. Preview
+# and create reject them.
 WARNED = frozenset({"NotSupported", "ResourcePropertyConflict"})
 PARAMETER_TYPES = {
     "string": "String",
@@ -57,13 +58,13 @@ PARAMETER_TYPES = {
 
 
 class Language:
-    """Operations that change nothing."""
+    """Read-only operations on the template language."""
 
     def __init__(self, service: Service) -> None:
         self._service = service
 
     def routes(self) -> list[Route]:
-        """What is served."""
+        """Return the template information routes."""
         top = "/v1/{project_id}"
         return [
             Route(
@@ -99,34 +100,45 @@ class Language:
         ]
 
     async def validate(self, call: ApiRequest) -> dict[str, Any]:
-        """A template's parameters, or what is wrong in it. Of values only those that are given are looked up."""
+        """Validate a template and return its parameters.
+
+        Custom constraints are checked only for values that the request supplies.
+        """
         own(call)
         borne = _borne(call)
         try:
-            wanted, _ = await sources.asked_for(self._service, stack_owner(call), call.body)
-            found, design = await self._service.offload(self._validate, call, wanted, borne)
+            definition, _ = await sources.asked_for(self._service, stack_owner(call), call.body)
+            result, design = await self._service.offload(self._validate, call, definition, borne)
             admins = givers(call.identity, call.identity.project_id)
             stack = {**stack_owner(call), "action": stacks.INIT, "wanted": {"admins": admins}}
-            given = {*wanted.environment.parameters, *wanted.environment.parameter_defaults}
-            usual = {name: one for name, one in design.parameters.items() if name not in given}
+            supplied = {
+                *definition.environment.parameters,
+                *definition.environment.parameter_defaults,
+            }
+            usual = {
+                name: value for name, value in design.parameters.items() if name not in supplied
+            }
             await custom_constraints.check(
                 ResourceContext(self._service, stack, {"data": {}}, {}), design, usual
             )
         except TemplateFault as error:
             raise invalid(error) from None
-        return found
+        return result
 
     def _validate(
-        self, call: ApiRequest, wanted: StackDefinition, borne: Collection[str]
+        self, call: ApiRequest, definition: StackDefinition, borne: Collection[str]
     ) -> tuple[dict[str, Any], ResolvedTemplate]:
         try:
-            wanted = msgspec.structs.replace(wanted, region=self._service.region)
-            template = parsed(wanted.template)
-            given = {**wanted.environment.parameter_defaults, **wanted.environment.parameters}
+            definition = msgspec.structs.replace(definition, region=self._service.region)
+            template = parsed(definition.template)
+            supplied = {
+                **definition.environment.parameter_defaults,
+                **definition.environment.parameters,
+            }
             unknown = [
                 name
-                for name, one in template.parameters.items()
-                if is_missing(one, given.get(name, one.get("default")))
+                for name, schema in template.parameters.items()
+                if is_missing(schema, supplied.get(name, schema.get("default")))
             ]
             facts_row = {
                 "name": "validated",
@@ -134,36 +146,38 @@ class Language:
                 "project_id": call.identity.project_id,
             }
             facts = stacks.facts_of(facts_row)
-            design = ResolvedTemplate(wanted, facts, evaluate=Expressions(), unknown=unknown)
-            stack = {**facts_row, "wanted": msgspec.to_builtins(wanted)}
+            design = ResolvedTemplate(definition, facts, evaluate=Expressions(), unknown=unknown)
+            stack = {**facts_row, "wanted": msgspec.to_builtins(definition)}
             warnings = check_within.validate(self._service, stack, design, borne)
         except TemplateFault as error:
             raise invalid(error) from None
-        asked = wanted.environment
+        environment = definition.environment
         registry = {
-            name: one for name, one in asked.resource_registry.items() if name != "resources"
+            name: target
+            for name, target in environment.resource_registry.items()
+            if name != "resources"
         }
-        for one in template.resources.values():
-            if one.type in wanted.files:
-                registry.setdefault(one.type, one.type)
-        registry["resources"] = asked.resource_registry.get("resources") or {}
-        found = _described(template, asked.parameters)
+        for resource in template.resources.values():
+            if resource.type in definition.files:
+                registry.setdefault(resource.type, resource.type)
+        registry["resources"] = environment.resource_registry.get("resources") or {}
+        result = _described(template, environment.parameters)
         if warnings:
-            found["Warnings"] = list(warnings.values())
+            result["Warnings"] = list(warnings.values())
         if call.query.flag("show_nested"):
             try:
                 nested = self._nested(stack, design, ResourceBudget(), stacks.DEPTH_MAX, borne)
             except TemplateFault as error:
                 raise invalid(error) from None
             if nested:
-                found["NestedParameters"] = nested
-        found["Environment"] = {
-            "parameters": dict(asked.parameters),
-            "parameter_defaults": dict(asked.parameter_defaults),
+                result["NestedParameters"] = nested
+        result["Environment"] = {
+            "parameters": dict(environment.parameters),
+            "parameter_defaults": dict(environment.parameter_defaults),
             "resource_registry": registry,
             "event_sinks": [],
         }
-        return found, design
+        return result, design
 
     def _nested(
         self,
@@ -173,10 +187,10 @@ class Language:
         depth: int,
         borne: Collection[str],
     ) -> dict[str, Any]:
-        """The same of each template within. Raises TemplateFault."""
+        """Describe the parameters of each nested template. Raises TemplateFault."""
         room.take(design)
-        found = {}
-        for name, one in design.resources.items():
+        result = {}
+        for name, resource in design.resources.items():
             try:
                 inner = within(self._service, stack, design, name) if depth else None
             except TemplateFault as error:
@@ -186,30 +200,30 @@ class Language:
             if inner is None:
                 continue
             row, its = inner
-            told = _described(its.template, row["wanted"]["environment"]["parameters"])
+            description = _described(its.template, row["wanted"]["environment"]["parameters"])
             if nested := self._nested(row, its, room, depth - 1, borne):
-                told["NestedParameters"] = nested
-            found[name] = {**told, "Type": one.type}
-        return found
+                description["NestedParameters"] = nested
+            result[name] = {**description, "Type": resource.type}
+        return result
 
     async def types(self, call: ApiRequest) -> dict[str, Any]:
-        """Names of all types."""
+        """List the resource type names."""
         own(call)
-        wanted = call.query.get("name") or ""
-        if len(wanted) > NAME_CHARS:
+        pattern = call.query.get("name") or ""
+        if len(pattern) > NAME_CHARS:
             raise bad_request(f"The name is longer than {NAME_CHARS} characters.")
         try:
-            names = await self._service.offload(_types_like, wanted)
+            names = await self._service.offload(_types_like, pattern)
         except TemplateFault as error:
             raise invalid(error) from None
         if call.query.get("support_status") not in {None, SUPPORTED}:
             names = []
         if call.query.flag("with_description"):
-            told = [
+            entries = [
                 {"resource_type": name, "description": (KINDS[name].__doc__ or "").split("\n")[0]}
                 for name in names
             ]
-            return {"resource_types": told}
+            return {"resource_types": entries}
         return {"resource_types": names}
 
     def _known(self, call: ApiRequest) -> ResourceType:
@@ -221,12 +235,14 @@ class Language:
         return KINDS[name]
 
     async def schema(self, call: ApiRequest) -> dict[str, Any]:
-        """Properties and attributes of a type."""
+        """Return the properties and attributes of a resource type."""
         kind = self._known(call)
         return {
             "resource_type": call.variables["type_name"],
             "properties": _properties(kind.words or kind.properties),
-            "attributes": {name: {"description": told} for name, told in kind.attributes.items()},
+            "attributes": {
+                name: {"description": description} for name, description in kind.attributes.items()
+            },
             "support_status": {
                 "status": SUPPORTED,
                 "message": None,
@@ -237,7 +253,7 @@ class Language:
         }
 
     async def example(self, call: ApiRequest) -> dict[str, Any]:
-        """A template with one resource of a type, whose properties are parameters."""
+        """Generate a template with one resource whose properties are parameters."""
         kind, name = self._known(call), call.variables["type_name"]
         own_name = name.rpartition(":")[2]
         kinds = {
@@ -248,18 +264,19 @@ class Language:
             "any": "string",
         }
         parameters: dict[str, dict[str, Any]] = {}
-        for key, one in (kind.words or kind.properties).items():
-            if one is NOT_BUILT:
+        for key, schema in (kind.words or kind.properties).items():
+            if schema is NOT_BUILT:
                 continue
             parameters[key] = {
-                "type": kinds.get(one.kind, one.kind),
-                "description": one.description,
+                "type": kinds.get(schema.kind, schema.kind),
+                "description": schema.description,
             }
-            if one.default is not None or not one.required:
-                parameters[key]["default"] = one.default
-            if one.allowed:
-                parameters[key]["constraints"] = [{"allowed_values": list(one.allowed)}]
-        if call.query.get("template_type") != "hot":  # Heat's default is Amazon's language
+            if schema.default is not None or not schema.required:
+                parameters[key]["default"] = schema.default
+            if schema.allowed:
+                parameters[key]["constraints"] = [{"allowed_values": list(schema.allowed)}]
+        # Heat defaults to the CloudFormation format.
+        if call.query.get("template_type") != "hot":
             return _in_amazon_words(name, own_name, parameters, kind)
         return {
             "heat_template_version": "2016-10-14",
@@ -272,48 +289,52 @@ class Language:
                 }
             },
             "outputs": {
-                key: {"description": told, "value": {"get_attr": [own_name, key]}}
-                for key, told in kind.attributes.items()
+                key: {"description": description, "value": {"get_attr": [own_name, key]}}
+                for key, description in kind.attributes.items()
             },
         }
 
     async def versions(self, call: ApiRequest) -> dict[str, Any]:
-        """Versions of the language."""
+        """List the supported template versions."""
         own(call)
-        names: dict[str, list[str]] = {one: [] for one in VERSIONS}
+        names: dict[str, list[str]] = {hot_version: [] for hot_version in VERSIONS}
         for alias, version in ALIASES.items():
             names[version].append(alias)
-        told = [
+        entries = [
             {
-                "version": f"heat_template_version.{one}",
+                "version": f"heat_template_version.{hot_version}",
                 "type": "hot",
-                "aliases": [f"heat_template_version.{alias}" for alias in names[one]],
+                "aliases": [f"heat_template_version.{alias}" for alias in names[hot_version]],
             }
-            for one in VERSIONS
+            for hot_version in VERSIONS
         ]
-        told += [{"version": one, "type": "cfn", "aliases": []} for one in AMAZONS]
-        return {"template_versions": told}
+        entries += [
+            {"version": cfn_version, "type": "cfn", "aliases": []} for cfn_version in AMAZONS
+        ]
+        return {"template_versions": entries}
 
     async def functions(self, call: ApiRequest) -> dict[str, Any]:
-        """Functions of a version."""
+        """List the functions of a template version."""
         own(call)
-        told = call.variables["version"].removeprefix("heat_template_version.")
-        version = AMAZONS.get(told) or ALIASES.get(told, told)
-        if version not in VERSIONS and told not in AMAZONS:
-            raise StackFault(404, "NotFound", f"Template with version {told[:80]} not found")
+        requested = call.variables["version"].removeprefix("heat_template_version.")
+        version = AMAZONS.get(requested) or ALIASES.get(requested, requested)
+        if version not in VERSIONS and requested not in AMAZONS:
+            raise StackFault(404, "NotFound", f"Template with version {requested[:80]} not found")
         dialect = dialect_of(version)
-        found = dialect.functions
-        if call.query.flag("with_condition_func") and (told in AMAZONS or version >= "2016-10-14"):
-            found = {**dialect.conditions, **found}
+        available = dialect.functions
+        if call.query.flag("with_condition_func") and (
+            requested in AMAZONS or version >= "2016-10-14"
+        ):
+            available = {**dialect.conditions, **available}
         return {
             "template_functions": [
-                {"functions": name, "description": _about(one)}
-                for name, one in sorted(found.items())
+                {"functions": name, "description": _about(function)}
+                for name, function in sorted(available.items())
             ]
         }
 
     async def services(self, call: ApiRequest) -> dict[str, Any]:
-        """Who works on stacks: the API processes themselves."""
+        """List the orchestration engines. The API process itself is the engine."""
         own(call)
         now = time_text(self._service.now_us())
         engine: dict[str, Any] = {
@@ -331,117 +352,129 @@ class Language:
         return {"services": [engine]}
 
     async def build(self, call: ApiRequest) -> dict[str, Any]:
-        """Which release this is."""
+        """Return the API and engine release numbers."""
         own(call)
         return {"api": {"revision": "0.1.0"}, "engine": {"revision": "0.1.0"}}
 
 
 def _borne(call: ApiRequest) -> frozenset[str]:
-    """Kinds of faults that a validation only tells of. Raises Fault 400."""
+    """Return the error codes that validation reports only as warnings.
+
+    Raises:
+        Fault: 400 for an unknown code in `ignore_errors`.
+    """
     codes = set((call.query.get("ignore_errors") or "").split(",")) - {""}
     if others := sorted(codes - {unsupported.ERROR_CODE}):
         raise bad_request(f"Invalid codes in ignore_errors : {others!r:.200}")
     return WARNED | {unsupported.UNAVAILABLE} if codes else WARNED
 
 
-def _types_like(wanted: str) -> list[str]:
-    """Those that have a pattern in their names. Raises TemplateFault."""
-    return sorted(name for name in KINDS if fits(f"(?i).*(?:{wanted}).*", name, "name"))
+def _types_like(pattern: str) -> list[str]:
+    """Return the resource type names that contain a pattern. Raises TemplateFault."""
+    return sorted(name for name in KINDS if fits(f"(?i).*(?:{pattern}).*", name, "name"))
 
 
 def _about(function: Function) -> str:
-    """What a function does, in a line."""
+    """Return the first line of a template function's docstring."""
     return (function.__doc__ or "").split("\n")[0]
 
 
-def _described(template: Template, given: Mapping[str, Any]) -> dict[str, Any]:
-    """A template's parameters, as Heat tells them; `given` are values that they have already."""
-    found: dict[str, Any] = {"Description": template.description or "No description"}
+def _described(template: Template, supplied: Mapping[str, Any]) -> dict[str, Any]:
+    """Describe a template's parameters in Heat's format, with any supplied values."""
+    result: dict[str, Any] = {"Description": template.description or "No description"}
     if template.parameter_groups:
-        found["ParameterGroups"] = template.parameter_groups
-    found["Parameters"] = {}
+        result["ParameterGroups"] = template.parameter_groups
+    result["Parameters"] = {}
     for name, schema in template.parameters.items():
-        told = {
+        entry = {
             "Type": PARAMETER_TYPES[schema["type"]],
             "Label": schema.get("label") or name,
             "Description": schema.get("description") or "",
             "NoEcho": "true" if schema.get("hidden") else "false",
         }
         if schema.get("default") is not None:
-            told["Default"] = schema["default"]
-        if given.get(name) is not None:
-            told["Value"] = given[name]
+            entry["Default"] = schema["default"]
+        if supplied.get(name) is not None:
+            entry["Value"] = supplied[name]
         if schema.get("tags"):
-            told["Tags"] = schema["tags"]
-        several = schema.get("constraints") or ()
-        for constraint in several:
-            told |= _constraint(constraint)
-        if about := [str(one["description"]) for one in several if one.get("description")]:
-            told["ConstraintDescription"] = " ".join(about)
-        found["Parameters"][name] = told
-    return found
+            entry["Tags"] = schema["tags"]
+        constraints = schema.get("constraints") or ()
+        for constraint in constraints:
+            entry |= _constraint(constraint)
+        if about := [str(item["description"]) for item in constraints if item.get("description")]:
+            entry["ConstraintDescription"] = " ".join(about)
+        result["Parameters"][name] = entry
+    return result
 
 
-def _constraint(one: Mapping[str, Any]) -> dict[str, Any]:
-    """A constraint of a parameter by the names that it has in an answer."""
-    found = {}
+def _constraint(constraint: Mapping[str, Any]) -> dict[str, Any]:
+    """Convert a parameter constraint to its response field names."""
+    fields = {}
     names = {"allowed_values": "AllowedValues", "allowed_pattern": "AllowedPattern"}
     names |= {"description": "ConstraintDescription", "custom_constraint": "CustomConstraint"}
-    for name, ours in names.items():
-        if name in one:
-            found[ours] = one[name]
+    for name, field_name in names.items():
+        if name in constraint:
+            fields[field_name] = constraint[name]
     for kind, suffix in (("range", "Value"), ("length", "Length")):
-        for end, number in zip(("Min", "Max"), ends(one.get(kind, {}), kind), strict=True):
+        for end, number in zip(("Min", "Max"), ends(constraint.get(kind, {}), kind), strict=True):
             if number is not None:
-                found[f"{end}{suffix}"] = number
-    return found | {str(part).title(): value for part, value in (one.get("modulo") or {}).items()}
+                fields[f"{end}{suffix}"] = number
+    return fields | {
+        str(part).title(): value for part, value in (constraint.get("modulo") or {}).items()
+    }
 
 
 def _in_amazon_words(
     name: str, own_name: str, parameters: Mapping[str, Any], kind: ResourceType
 ) -> dict[str, Any]:
-    """The example of a type in CloudFormation's language."""
+    """Return the example template of a resource type in CloudFormation format."""
     parts = {"type": "Type", "description": "Description", "default": "Default"}
-    given = {}
-    for key, one in parameters.items():
-        given[key] = {ours: one[part] for part, ours in parts.items() if part in one}
-        given[key]["Type"] = PARAMETER_TYPES[one["type"]]
-        for constraint in one.get("constraints", ()):
-            given[key] |= _constraint(constraint)
-    told = {
+    cfn_parameters = {}
+    for key, parameter in parameters.items():
+        cfn_parameters[key] = {
+            cfn_name: parameter[part] for part, cfn_name in parts.items() if part in parameter
+        }
+        cfn_parameters[key]["Type"] = PARAMETER_TYPES[parameter["type"]]
+        for constraint in parameter.get("constraints", ()):
+            cfn_parameters[key] |= _constraint(constraint)
+    outputs = {
         key: {"Description": about, "Value": {"Fn::GetAtt": [own_name, key]}}
         for key, about in kind.attributes.items()
     }
-    own = {"Type": name, "Properties": {key: {"Ref": key} for key in parameters}}
+    resource = {"Type": name, "Properties": {key: {"Ref": key} for key in parameters}}
     return {
         "HeatTemplateFormatVersion": "2012-12-12",
         "Description": f"Initial template of {own_name}",
-        "Parameters": given,
-        "Resources": {own_name: own},
-        "Outputs": told,
+        "Parameters": cfn_parameters,
+        "Resources": {own_name: resource},
+        "Outputs": outputs,
     }
 
 
-def _properties(known: Mapping[str, Property]) -> dict[str, Any]:
-    return {name: _property(one) for name, one in known.items() if one is not NOT_BUILT}
+def _properties(schemas: Mapping[str, Property]) -> dict[str, Any]:
+    return {name: _property(schema) for name, schema in schemas.items() if schema is not NOT_BUILT}
 
 
-def _property(one: Property) -> dict[str, Any]:
-    found: dict[str, Any] = {
-        "type": KINDS_OF_VALUES.get(one.kind, one.kind),
-        "description": one.description,
-        "required": one.required,
-        "update_allowed": one.change == IN_PLACE,
-        "immutable": one.change == UNSUPPORTED,
+def _property(schema: Property) -> dict[str, Any]:
+    document: dict[str, Any] = {
+        "type": KINDS_OF_VALUES.get(schema.kind, schema.kind),
+        "description": schema.description,
+        "required": schema.required,
+        "update_allowed": schema.change == IN_PLACE,
+        "immutable": schema.change == UNSUPPORTED,
     }
-    if one.default is not None:
-        found["default"] = one.default
-    if one.allowed:
-        found["constraints"] = [{"allowed_values": list(one.allowed)}]
-    ends = {name: end for name, end in (("min", one.least), ("max", one.most)) if end is not None}
+    if schema.default is not None:
+        document["default"] = schema.default
+    if schema.allowed:
+        document["constraints"] = [{"allowed_values": list(schema.allowed)}]
+    ends = {
+        name: end for name, end in (("min", schema.least), ("max", schema.most)) if end is not None
+    }
     if ends:
-        found["constraints"] = [{"range": ends}]
-    if one.parts:
-        parts = _properties(one.parts)
-        found["schema"] = {"*": {"type": "map", "schema": parts}} if one.kind == "list" else parts
-    return found
+        document["constraints"] = [{"range": ends}]
+    if schema.parts:
+        parts = _properties(schema.parts)
+        document["schema"] = (
+            {"*": {"type": "map", "schema": parts}} if schema.kind == "list" else parts
+        )
+    return document

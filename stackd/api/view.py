@@ -1,4 +1,4 @@
-"""Stacks, resources and events as their users see them."""
+"""API representations of stacks, resources and events."""
 
 from __future__ import annotations
 
@@ -31,66 +31,70 @@ SIGNAL = r"rsw1\.[\w=-]+"
 
 
 async def render_outputs(service: Service, call: ApiRequest, value: Any) -> Any:
-    """What stacks tell; who may not signal gets no address at which anybody may, and no key that writes to buckets."""
+    """Mask signal URLs and bucket access keys if the caller may not send signals."""
     project_id, resources = call.identity.project_id, stacks.RESOURCES
     if call.may("resource:signal", {"project_id": project_id}):
         return value
-    own = sa.select(stacks.TABLE.c.id).where(stacks.TABLE.c.project_id == project_id)
-    of_keys = resources.c.kind == ACCESS_KEY, resources.c.stack_id.in_(own)
+    project_stacks = sa.select(stacks.TABLE.c.id).where(stacks.TABLE.c.project_id == project_id)
+    of_keys = resources.c.kind == ACCESS_KEY, resources.c.stack_id.in_(project_stacks)
     async with service.database.read() as db:
-        held = await rows.fetch_all(db, sa.select(resources.c.data).where(*of_keys))
-    keys = (re.escape(one["data"]["key"]) for one in held if one["data"].get("key"))
+        key_rows = await rows.fetch_all(db, sa.select(resources.c.data).where(*of_keys))
+    keys = (re.escape(key_row["data"]["key"]) for key_row in key_rows if key_row["data"].get("key"))
     return await service.offload(masking.masked, value, re.compile("|".join((SIGNAL, *keys))))
 
 
 def for_readers(service: Service, handler: Handler) -> Handler:
-    """An operation that shows something: the same, wherever a template has put such an address or key."""
+    """Wrap a handler to mask signal URLs and access keys anywhere in its response."""
 
-    async def answer(call: ApiRequest) -> Any:
-        found = await handler(call)
-        is_whole = isinstance(found, ApiResponse)  # the way to somewhere else
-        return found if is_whole else await render_outputs(service, call, found)
+    async def wrapper(call: ApiRequest) -> Any:
+        result = await handler(call)
+        is_whole = isinstance(result, ApiResponse)  # A redirect, which has no body to mask.
+        return result if is_whole else await render_outputs(service, call, result)
 
-    return answer
+    return wrapper
 
 
 def url(call: ApiRequest, row: Row, *more: str) -> str:
-    """Where a stack is, or something of it."""
+    """Return the URL of a stack or of a path below it."""
     parts = ("v1", row["project_id"], "stacks", quote(row["name"], safe=""), row["id"], *more)
     return call.url(*parts)
 
 
 def links(call: ApiRequest, row: Row, *more: str) -> list[dict[str, str]]:
-    """As Heat gives them."""
+    """Return the `links` list of a stack in Heat's format."""
     return [{"href": url(call, row, *more), "rel": "self"}]
 
 
 def masked(row: Row, value: Any) -> Any:
-    """A part of a stack without what the stack around it hides. Pure; long for some templates."""
+    """Mask the values that a parent stack hides. This can be slow for large templates."""
     secrets = row["wanted"].get("secrets")
     return masking.masked(value, masking.Texts(secrets)) if secrets else value
 
 
-def changes(row: Row, found: Changes) -> Changes:
-    """The same of a preview, whose own words stay whatever is hidden. Pure."""
-    values = masked(row, [[list(one.values()) for one in several] for several in found.values()])
+def changes(row: Row, preview: Changes) -> Changes:
+    """Mask hidden values in an update preview, leaving its keys unchanged."""
+    values = masked(
+        row, [[list(entry.values()) for entry in entries] for entries in preview.values()]
+    )
     return {
-        what: [dict(zip(*pair, strict=True)) for pair in zip(several, told, strict=True)]
-        for (what, several), told in zip(found.items(), values, strict=True)
+        change_type: [
+            dict(zip(*pair, strict=True)) for pair in zip(entries, masked_values, strict=True)
+        ]
+        for (change_type, entries), masked_values in zip(preview.items(), values, strict=True)
     }
 
 
-BRIEF = sa.select(  # all of a stack but its templates, which may be megabytes
-    *(one for one in stacks.TABLE.c if one.name not in {"wanted", "former"})
+BRIEF = sa.select(  # All stack columns except the definitions, which can be megabytes.
+    *(column for column in stacks.TABLE.c if column.name not in {"wanted", "former"})
 )
 
 
 def render_summary(call: ApiRequest, row: Row) -> dict[str, Any]:
-    """A stack in a list; who sees all projects sees whose it is."""
-    whose = {"project": row["project_id"]} if call.may("stacks:global_index") else {}
+    """Return a stack's list entry. Callers that see all projects also get its project."""
+    project_field = {"project": row["project_id"]} if call.may("stacks:global_index") else {}
     return {
         "id": row["id"],
-        **whose,
+        **project_field,
         "links": links(call, row),
         "stack_name": row["name"],
         "description": row["brief"]["description"],
@@ -106,45 +110,46 @@ def render_summary(call: ApiRequest, row: Row) -> dict[str, Any]:
     }
 
 
-def about(one: Output) -> str:
-    """What an output is, in its template's words or Heat's own. Pure."""
-    return one.description or "No description given"
+def about(declared: Output) -> str:
+    """Return an output's description, or Heat's default text."""
+    return declared.description or "No description given"
 
 
 def output(design: ResolvedTemplate, name: str, outputs: stacks.Outputs) -> dict[str, Any]:
-    """One thing that a stack tells, or why it does not."""
-    found = {
+    """Return one stack output with its value and any evaluation error."""
+    document = {
         "output_key": name,
         "description": about(design.template.outputs[name]),
         "output_value": outputs.values.get(name),
     }
-    why = outputs.failures.get(name)
-    return found if why is None else {**found, "output_error": why}
+    error = outputs.failures.get(name)
+    return document if error is None else {**document, "output_error": error}
 
 
 def full(
     call: ApiRequest, row: Row, design: ResolvedTemplate | None, outputs: stacks.Outputs
 ) -> dict[str, Any]:
-    """A stack with its parameters and outputs."""
+    """Return a stack's details, including its parameters and outputs."""
     parameters = dict(stacks.facts_of(row))
-    told = []
+    output_documents = []
     if design is not None:
         hidden = hidden_in(design)
         values = {
-            name: HIDDEN if name in hidden else one for name, one in design.parameters.items()
+            name: HIDDEN if name in hidden else value for name, value in design.parameters.items()
         }
-        texts = {name: text_of(one) for name, one in values.items()}
+        texts = {name: text_of(value) for name, value in values.items()}
         for name, text in texts.items():
             is_json = design.template.parameters[name]["type"] == "json" and name not in hidden
-            if is_json and masked(row, text) == text:  # a secret is known by its plain text
+            # Secrets are matched in the plain text form, before JSON encoding.
+            if is_json and masked(row, text) == text:
                 texts[name] = json.dumps(values[name])
         parameters |= masked(row, texts)
-        told = [output(design, name, outputs) for name in design.template.outputs]
+        output_documents = [output(design, name, outputs) for name in design.template.outputs]
     description = "" if design is None else design.template.description
     return {
         **render_summary(call, {**row, "brief": {"description": description}}),
         "parameters": parameters,
-        "outputs": told,
+        "outputs": output_documents,
         "template_description": description or "No description",
         "capabilities": [],
         "notification_topics": [],
@@ -154,20 +159,20 @@ def full(
 
 
 def hidden_in(design: ResolvedTemplate) -> set[str]:
-    """Parameters whose values are not to be shown."""
-    return {name for name, one in design.template.parameters.items() if one.get("hidden")}
+    """Return the names of the hidden parameters."""
+    return {name for name, schema in design.template.parameters.items() if schema.get("hidden")}
 
 
 def text_of(value: Any) -> str:
-    """A parameter's value as text."""
-    if isinstance(value, list) and all(isinstance(one, str) for one in value):
+    """Format a parameter value as a string."""
+    if isinstance(value, list) and all(isinstance(item, str) for item in value):
         return ",".join(value)
     return value if isinstance(value, str) else str(value)
 
 
 def resource(call: ApiRequest, owner: Row, row: Row, *, detail: bool = False) -> dict[str, Any]:
-    """A resource of a stack."""
-    found = {
+    """Return the API representation of a stack resource."""
+    document = {
         "resource_name": row["name"],
         "logical_resource_id": row["name"],
         "physical_resource_id": row["physical_id"] or "",
@@ -188,14 +193,14 @@ def resource(call: ApiRequest, owner: Row, row: Row, *, detail: bool = False) ->
             "name": physical_resource_name(owner["name"], row),
             "id": row["physical_id"],
         }
-        found["links"].append({"href": url(call, inner), "rel": "nested"})
+        document["links"].append({"href": url(call, inner), "rel": "nested"})
     if detail:
-        found |= {"attributes": row["attributes"], "description": ""}
-    return found
+        document |= {"attributes": row["attributes"], "description": ""}
+    return document
 
 
 def event(call: ApiRequest, owner: Row, row: Row, *more: dict[str, str]) -> dict[str, Any]:
-    """Something that has happened; `more` are links."""
+    """Return the API representation of an event. `more` holds additional links."""
     name = quote(row["resource_name"], safe="")
     return {
         "id": row["id"],
@@ -215,7 +220,7 @@ def event(call: ApiRequest, owner: Row, row: Row, *more: dict[str, str]) -> dict
 
 
 def designed(row: Row) -> ResolvedTemplate | None:
-    """What a stack is to be; None when its template was never right."""
+    """Return a stack's resolved template, or None if the template is invalid."""
     try:
         return stacks.design_of(row)
     except TemplateFault:

@@ -1,1 +1,1 @@
-"""CloudFormation: its templates, and its query API over the same stacks."""
+"""CloudFormation template format and query API, backed by the same stacks as Heat."""

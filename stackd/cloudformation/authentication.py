@@ -1,4 +1,4 @@
-"""Who comes in to the query API: signers with an access key of their own, or anybody with a token."""
+"""Authentication for the CloudFormation API, by access key signature or by token."""
 
 from __future__ import annotations
 
@@ -15,11 +15,15 @@ from core.errors import Refused
 from core.http.server import Request
 from stackd.cloudformation.api import FORM_BYTES_MAX
 
-SignerOf = Callable[[str], Awaitable[tuple[str, Identity] | None]]  # of an access key
+# Looks up the secret and identity for an access key.
+SignerOf = Callable[[str], Awaitable[tuple[str, Identity] | None]]
 
 
 def signed_door(env: Env, by_token: Authenticate, signer_of: SignerOf) -> Authenticate:
-    """Read a request's parameters and see who it is from. Nothing is read of one whose access key is unknown."""
+    """Return an authenticator that reads a request's parameters and identifies its sender.
+
+    The body is not read if the access key is unknown.
+    """
 
     async def authenticate(request: Request) -> Identity | None:
         authorization = request.header("authorization") or ""
@@ -29,11 +33,11 @@ def signed_door(env: Env, by_token: Authenticate, signer_of: SignerOf) -> Authen
                 await _read(request)
             return identity
         access = authorization.partition("Credential=")[2].partition("/")[0]
-        found = await signer_of(access) if access else None
-        if found is None:
+        signer = await signer_of(access) if access else None
+        if signer is None:
             text = "The security token included in the request is invalid."
             raise QueryFault("InvalidClientTokenId", text, 403)
-        secret, identity = found
+        secret, identity = signer
         body_hash = await _read(request)
         fields = (part.strip().partition("=") for part in authorization.split(","))
         signature = next((value for name, _, value in fields if name == "Signature"), "")
@@ -45,8 +49,8 @@ def signed_door(env: Env, by_token: Authenticate, signer_of: SignerOf) -> Authen
             request.path,
             request.context[FORM],
             {
-                name.decode("latin-1"): one.decode("latin-1")
-                for name, one in request.headers.items()
+                name.decode("latin-1"): value.decode("latin-1")
+                for name, value in request.headers.items()
             },
             body_hash,
         )
@@ -60,7 +64,7 @@ def signed_door(env: Env, by_token: Authenticate, signer_of: SignerOf) -> Authen
 
 
 async def _read(request: Request) -> str:
-    """Keep the parameters; the SHA-256 of the body."""
+    """Store the request's parameters in its context and return the body's SHA-256."""
     raw = await request.body.read_all(FORM_BYTES_MAX)
     request.context[FORM] = form_of(request, raw)
     return hashlib.sha256(raw).hexdigest()

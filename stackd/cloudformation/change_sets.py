@@ -1,4 +1,4 @@
-"""Rows of change sets: an update that is kept until it is wanted, with what it would do."""
+"""Change set rows, each a stored update request with its preview."""
 
 from __future__ import annotations
 
@@ -19,12 +19,15 @@ TABLE = change_set.change_set
 AVAILABLE, UNAVAILABLE = "AVAILABLE", "UNAVAILABLE"
 COMPLETE, FAILED = "CREATE_COMPLETE", "FAILED"
 NOTHING = "The submitted information didn't contain changes. Submit different information to create a change set."
-SETS_MAX = 100  # of a stack
+SETS_MAX = 100  # Per stack.
 
 
 async def of_stack(db: Connection, stack_id: str) -> list[Row]:
-    """All of a stack, oldest first, without what they ask for: that may be megabytes each."""
-    columns = [one for one in TABLE.c if one.name not in {"request", "changes"}]
+    """Return a stack's change sets, oldest first.
+
+    The request and the changes are omitted, because they can be megabytes.
+    """
+    columns = [column for column in TABLE.c if column.name not in {"request", "changes"}]
     statement = sa.select(*columns).where(TABLE.c.stack_id == stack_id)
     return await rows.fetch_all(db, statement.order_by(TABLE.c.created_us, TABLE.c.id))
 
@@ -38,17 +41,21 @@ async def insert(
     changes: Any,
     **about: Any,
 ) -> Row:
-    """Write one down. Raises QueryFault for a name that is taken, and for too many.
+    """Insert a change set, replacing a failed one of the same name.
 
-    One that failed gives its name away: `aws cloudformation deploy` calls all of one second alike, and here two of them fit into it.
+    `aws cloudformation deploy` names change sets by the second, and this service can handle two
+    within one second.
+
+    Raises:
+        QueryFault: The name is taken, or the stack has too many change sets.
     """
     failed = (TABLE.c.stack_id == stack["id"], TABLE.c.name == name, TABLE.c.status == FAILED)
     await rows.delete(db, TABLE, *failed)
-    held = await of_stack(db, stack["id"])
-    if any(one["name"] == name for one in held):
+    existing = await of_stack(db, stack["id"])
+    if any(other["name"] == name for other in existing):
         text = f"ChangeSet {name} cannot be created due to a mismatch with existing attribute Name"
         raise QueryFault("AlreadyExistsException", text)
-    if len(held) >= SETS_MAX:
+    if len(existing) >= SETS_MAX:
         raise QueryFault("LimitExceededException", f"a stack has {SETS_MAX} change sets at most")
     size_bytes = quota.size_of([request, changes])
     await quota.check(db, stack["project_id"], size_bytes)
@@ -72,17 +79,17 @@ async def insert(
 
 
 async def get(db: Connection, name: str, stack_id: str | None) -> Row:
-    """One by its ARN, or by its name in a stack. Raises QueryFault."""
+    """Return a change set by ARN, or by name within a stack. Raises QueryFault if not found."""
     if name.startswith("arn:"):
         row = await rows.by_id(db, TABLE, id_in(name))
     else:
-        found = await rows.filter_by(db, TABLE, stack_id=stack_id or "", name=name)
-        row = found[0] if found else None
+        matches = await rows.filter_by(db, TABLE, stack_id=stack_id or "", name=name)
+        row = matches[0] if matches else None
     if row is None or (stack_id is not None and row["stack_id"] != stack_id):
         raise QueryFault("ChangeSetNotFound", f"ChangeSet [{name[:500]}] does not exist", 404)
     return row
 
 
 async def forget(db: Connection, stack_id: str) -> None:
-    """Those of a stack that has changed, or gone."""
+    """Delete all change sets of a stack that was changed or deleted."""
     await rows.delete(db, TABLE, TABLE.c.stack_id == stack_id)

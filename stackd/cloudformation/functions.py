@@ -1,4 +1,4 @@
-"""The functions of CloudFormation's templates, with those that Heat has added to them. Pure.
+"""CloudFormation intrinsic functions, including Heat's extensions. Pure.
 
 Reference: AWS CloudFormation User Guide, "Intrinsic function reference".
 """
@@ -29,7 +29,8 @@ from stackd.template.hot import measure
 
 VARIABLE = re.compile(r"\$\{(!?)([^{}]*)\}")
 NO_VALUE = "AWS::NoValue"
-ZONES = ("nova",) * 3  # templates take the second and third one, too, of a cloud that has one
+# The cloud has one zone, but templates also select the second and third.
+ZONES = ("nova",) * 3
 CIDRS_MAX = 256
 FACADE = {
     "Metadata": "metadata",
@@ -38,236 +39,249 @@ FACADE = {
 }
 
 
-def text_of(value: Any, place: str) -> str:
-    """A value as it stands in text. Raises TemplateFault."""
+def text_of(value: Any, location: str) -> str:
+    """Convert a value to a string, with booleans in lower case. Raises TemplateFault."""
     if isinstance(value, bool):
         return str(value).lower()
-    return as_text(value, place)
+    return as_text(value, location)
 
 
-def ref(resolver: Resolver, raw: Any, place: str) -> Any:
-    """A parameter's value, or what stands for a resource."""
-    del place
+def ref(resolver: Resolver, raw: Any, location: str) -> Any:
+    """Return a parameter's value or a resource's reference ID."""
+    del location
     name, scope = str(raw), resolver.scope
     if name == NO_VALUE:
         return NOTHING
     return scope.parameter(name) if scope.has_parameter(name) else scope.reference(name)
 
 
-def get_att(resolver: Resolver, raw: Any, place: str) -> Any:
-    """What a resource tells: `Name.Attribute`, or both in a list."""
+def get_att(resolver: Resolver, raw: Any, location: str) -> Any:
+    """Return a resource attribute, given as `Name.Attribute` or as a list."""
     path = raw.split(".") if isinstance(raw, str) else raw
     if not isinstance(path, list) or len(path) < 2:
-        raise TemplateFault("it needs a resource and one of its attributes", place)
-    rest = [resolver.value(one, place) for one in path[1:]]
+        raise TemplateFault("it needs a resource and one of its attributes", location)
+    rest = [resolver.value(part, location) for part in path[1:]]
     return UNKNOWN if UNKNOWN in rest else resolver.scope.attribute(str(path[0]), _whole(rest))
 
 
 def _whole(path: Sequence[Any]) -> list[Any]:
-    """`Outputs.Name` is one attribute."""
+    """Join a path with dots, because `Outputs.Name` is a single attribute."""
     return [".".join(map(str, path))]
 
 
-def join(resolver: Resolver, raw: Any, place: str) -> Any:
-    """Values of a list in one text, with something between."""
+def join(resolver: Resolver, raw: Any, location: str) -> Any:
+    """Join the values of a list with a delimiter."""
     if not isinstance(raw, list) or len(raw) != 2:
-        raise TemplateFault("it needs a delimiter and a list of values", place)
-    delimiter, items = resolver.text(raw[0], place), resolver.items(raw[1], place)
+        raise TemplateFault("it needs a delimiter and a list of values", location)
+    delimiter, items = resolver.text(raw[0], location), resolver.items(raw[1], location)
     if has_unknown([delimiter, items]):
         return UNKNOWN
-    pieces = [text_of(one, place) for one in items]
-    resolver.count(sum(map(len, pieces)) + len(pieces) * len(delimiter), place)
+    pieces = [text_of(item, location) for item in items]
+    resolver.count(sum(map(len, pieces)) + len(pieces) * len(delimiter), location)
     return delimiter.join(pieces)
 
 
-def substitute(resolver: Resolver, raw: Any, place: str) -> Any:
-    """Text in which `${Name}` and `${Name.Attribute}` are what they name; `${!Name}` stays `${Name}`."""
-    own: Any = {}
+def substitute(resolver: Resolver, raw: Any, location: str) -> Any:
+    """Substitute `${Name}` and `${Name.Attribute}` in a string.
+
+    `${!Name}` gives the literal `${Name}`.
+    """
+    variables: Any = {}
     if isinstance(raw, list) and len(raw) == 2:
-        raw, own = raw[0], resolver.value(raw[1], place)
-    if not isinstance(raw, str) or not isinstance(own, dict):
-        raise TemplateFault("it needs a text, or a text and a map of names", place)
+        raw, variables = raw[0], resolver.value(raw[1], location)
+    if not isinstance(raw, str) or not isinstance(variables, dict):
+        raise TemplateFault("it needs a text, or a text and a map of names", location)
     pieces, at = [], 0
-    for found in VARIABLE.finditer(raw):
-        pieces.append(raw[at : found.start()])
-        at, name = found.end(), found[2].strip()
-        if found[1]:
-            pieces.append(f"${{{found[2]}}}")
+    for match in VARIABLE.finditer(raw):
+        pieces.append(raw[at : match.start()])
+        at, name = match.end(), match[2].strip()
+        if match[1]:
+            pieces.append(f"${{{match[2]}}}")
             continue
-        if name in own:
-            value = own[name]
+        if name in variables:
+            value = variables[name]
         else:
-            value = (get_att if "." in name else ref)(resolver, name, place)
+            value = (get_att if "." in name else ref)(resolver, name, location)
         if has_unknown(value):
             return UNKNOWN
-        pieces.append("" if value is NOTHING else text_of(value, place))
-        resolver.count(len(pieces[-1]), place)
+        pieces.append("" if value is NOTHING else text_of(value, location))
+        resolver.count(len(pieces[-1]), location)
     return "".join([*pieces, raw[at:]])
 
 
-def select(resolver: Resolver, raw: Any, place: str, *, is_heats: bool = False) -> Any:
-    """One of a list by its number; in Heat also one of a map by its name, and of both as JSON.
+def select(resolver: Resolver, raw: Any, location: str, *, is_heats: bool = False) -> Any:
+    """Select a list item by index, or a map value by key.
 
-    What is not there is an empty text, as in Heat; but for a list in Amazon's language, which refuses that.
+    The collection may be given as JSON.
+
+    A missing item gives an empty string, as in Heat. In AWS templates, a list index out of range
+    raises TemplateFault instead.
     """
     if not isinstance(raw, list) or len(raw) != 2:
-        raise TemplateFault("it needs a number and a list", place)
-    which, several = resolver.value(raw[0], place), resolver.value(raw[1], place)
-    if UNKNOWN in (which, several):
+        raise TemplateFault("it needs a number and a list", location)
+    which, collection = resolver.value(raw[0], location), resolver.value(raw[1], location)
+    if UNKNOWN in (which, collection):
         return UNKNOWN
     try:
-        if several and isinstance(several, str):
-            several = msgspec.json.decode(several)  # as the database reads it: no NaN
-            measure(several, "JSON")
-        if several in (None, ""):
+        if collection and isinstance(collection, str):
+            # Decode as the database does, which rejects NaN.
+            collection = msgspec.json.decode(collection)
+            measure(collection, "JSON")
+        if collection in (None, ""):
             return ""
-        if isinstance(several, dict):
-            return several.get(str(which), "")
-        if isinstance(several, list):
-            if (-len(several) if is_heats else 0) <= int(which) < len(several):
-                return several[int(which)]
+        if isinstance(collection, dict):
+            return collection.get(str(which), "")
+        if isinstance(collection, list):
+            if (-len(collection) if is_heats else 0) <= int(which) < len(collection):
+                return collection[int(which)]
             if is_heats:
                 return ""
     except (TypeError, ValueError, msgspec.DecodeError):
         pass
-    raise TemplateFault(f"there is no value at {which!r:.40}", place)
+    raise TemplateFault(f"there is no value at {which!r:.40}", location)
 
 
-def heats_select(resolver: Resolver, raw: Any, place: str) -> Any:
-    """One of a list by its number, or of a map by its name; an empty text when it is not there."""
-    return select(resolver, raw, place, is_heats=True)
+def heats_select(resolver: Resolver, raw: Any, location: str) -> Any:
+    """Select a list item or a map value, or an empty string if it is missing."""
+    return select(resolver, raw, location, is_heats=True)
 
 
-def split(resolver: Resolver, raw: Any, place: str) -> Any:
-    """The parts of a text."""
+def split(resolver: Resolver, raw: Any, location: str) -> Any:
+    """Split a string at a delimiter."""
     if not isinstance(raw, list) or len(raw) != 2:
-        raise TemplateFault("it needs a delimiter and a text", place)
-    delimiter, text = resolver.text(raw[0], place), resolver.text(raw[1], place)
+        raise TemplateFault("it needs a delimiter and a text", location)
+    delimiter, text = resolver.text(raw[0], location), resolver.text(raw[1], location)
     if UNKNOWN in (delimiter, text):
         return UNKNOWN
     if not delimiter:
-        raise TemplateFault("the delimiter is empty", place)
+        raise TemplateFault("the delimiter is empty", location)
     return str(text).split(delimiter)
 
 
-def encode(resolver: Resolver, raw: Any, place: str) -> Any:
-    """Text in base64."""
-    text = resolver.text(raw, place)
+def encode(resolver: Resolver, raw: Any, location: str) -> Any:
+    """Encode a string as Base64."""
+    text = resolver.text(raw, location)
     return text if text is UNKNOWN else base64.b64encode(text.encode()).decode()
 
 
-def find_in_map(resolver: Resolver, raw: Any, place: str) -> Any:
-    """A value of the template's own tables."""
+def find_in_map(resolver: Resolver, raw: Any, location: str) -> Any:
+    """Look up a value in the template's mappings."""
     if not isinstance(raw, list) or len(raw) != 3:
-        raise TemplateFault("it needs the name of a mapping and two keys", place)
-    name, *keys = (resolver.value(one, place) for one in raw)
+        raise TemplateFault("it needs the name of a mapping and two keys", location)
+    name, *keys = (resolver.value(argument, location) for argument in raw)
     if UNKNOWN in (name, *keys):
         return UNKNOWN
-    found = resolver.scope.mapping(str(name))
+    entry = resolver.scope.mapping(str(name))
     for key in keys:
-        if not isinstance(found, dict) or str(key) not in found:
-            told = "::".join(map(str, (name, *keys)))
-            raise TemplateFault(f"Unable to get mapping for {told[:200]}", place)
-        found = found[str(key)]
-    return found
+        if not isinstance(entry, dict) or str(key) not in entry:
+            key_path = "::".join(map(str, (name, *keys)))
+            raise TemplateFault(f"Unable to get mapping for {key_path[:200]}", location)
+        entry = entry[str(key)]
+    return entry
 
 
-def zones(resolver: Resolver, raw: Any, place: str) -> Any:
-    """Availability zones of a region; there is one region."""
-    resolver.value(raw, place)
+def zones(resolver: Resolver, raw: Any, location: str) -> Any:
+    """Return the availability zones of the cloud's only region."""
+    resolver.value(raw, location)
     return list(ZONES)
 
 
-def cidr(resolver: Resolver, raw: Any, place: str) -> Any:
-    """As many networks of a range as asked for, each with so many bits for its hosts."""
+def cidr(resolver: Resolver, raw: Any, location: str) -> Any:
+    """Split an address range into a number of subnets with the given host bits."""
     if not isinstance(raw, list) or len(raw) not in {2, 3}:
-        raise TemplateFault("it needs a range, a count, and the bits of each", place)
-    block, count, *bits = (resolver.value(one, place) for one in raw)
+        raise TemplateFault("it needs a range, a count, and the bits of each", location)
+    block, count, *bits = (resolver.value(argument, location) for argument in raw)
     if UNKNOWN in (block, count, *bits):
         return UNKNOWN
     try:
-        whole = ipaddress.ip_network(str(block))
-        wanted, own = int(count), int(bits[0]) if bits else 8
-        if not 1 <= wanted <= CIDRS_MAX:
+        network = ipaddress.ip_network(str(block))
+        subnet_count, host_bits = int(count), int(bits[0]) if bits else 8
+        if not 1 <= subnet_count <= CIDRS_MAX:
             raise ValueError(f"the count must be 1 to {CIDRS_MAX}")
-        several = whole.subnets(new_prefix=whole.max_prefixlen - own)
-        found = [str(one) for one in itertools.islice(several, wanted)]
-        if len(found) < wanted:
-            raise ValueError(f"{whole} has not so many")
+        candidates = network.subnets(new_prefix=network.max_prefixlen - host_bits)
+        subnets = [str(subnet) for subnet in itertools.islice(candidates, subnet_count)]
+        if len(subnets) < subnet_count:
+            raise ValueError(f"{network} has not so many")
     except ValueError as error:
-        raise TemplateFault(str(error), place) from None
-    return found
+        raise TemplateFault(str(error), location) from None
+    return subnets
 
 
-def choose(resolver: Resolver, raw: Any, place: str) -> Any:
-    """One of two values by the name of a condition."""
+def choose(resolver: Resolver, raw: Any, location: str) -> Any:
+    """Choose one of two values by a named condition."""
     if not isinstance(raw, list) or len(raw) != 3:
-        raise TemplateFault("it needs a condition and two values", place)
-    return resolver.value(raw[1 if resolver.holds(raw[0], place) else 2], place)
+        raise TemplateFault("it needs a condition and two values", location)
+    return resolver.value(raw[1 if resolver.holds(raw[0], location) else 2], location)
 
 
-def replace(resolver: Resolver, raw: Any, place: str) -> Any:
-    """Heat's own: a text with some names replaced."""
+def replace(resolver: Resolver, raw: Any, location: str) -> Any:
+    """Replace names in a string with their values (Heat extension)."""
     if not isinstance(raw, list) or len(raw) != 2:
-        raise TemplateFault("it needs a map of names and a text", place)
-    names, text = resolver.value(raw[0], place), resolver.text(raw[1], place)
+        raise TemplateFault("it needs a map of names and a text", location)
+    names, text = resolver.value(raw[0], location), resolver.text(raw[1], location)
     if has_unknown([names, text]):
         return UNKNOWN
-    values = {str(name): text_of(one, place) for name, one in names.items()}
-    resolver.count(len(values) * len(text), place)
-    resolver.count(sum(text.count(name) * len(one) for name, one in values.items() if name), place)
+    values = {str(name): text_of(value, location) for name, value in names.items()}
+    resolver.count(len(values) * len(text), location)
+    resolver.count(
+        sum(text.count(name) * len(value) for name, value in values.items() if name), location
+    )
     return replaced(text, values)
 
 
-def members(resolver: Resolver, raw: Any, place: str) -> Any:
-    """Heat's own: a map of `.member.0.Name=a` and `.member.0.Value=b`."""
+def members(resolver: Resolver, raw: Any, location: str) -> Any:
+    """Convert `.member.0.Name=a` and `.member.0.Value=b` to a map (Heat extension)."""
     if not isinstance(raw, list) or len(raw) != 3:
-        raise TemplateFault("it needs the names of key and value, and a list", place)
-    key, value, items = (resolver.value(one, place) for one in raw)
+        raise TemplateFault("it needs the names of key and value, and a list", location)
+    key, value, items = (resolver.value(argument, location) for argument in raw)
     if UNKNOWN in (key, value, items):
         return UNKNOWN
-    found: dict[str, dict[str, str]] = {}
-    for one in items:
-        name, _, told = str(one).partition("=")
+    entries: dict[str, dict[str, str]] = {}
+    for item in items:
+        name, _, item_value = str(item).partition("=")
         _, _, rest = name.partition(".member.")
         number, _, part = rest.partition(".")
-        found.setdefault(number, {})[part] = told
-    return {one[str(key)]: one.get(str(value), "") for one in found.values() if str(key) in one}
+        entries.setdefault(number, {})[part] = item_value
+    return {
+        entry[str(key)]: entry.get(str(value), "")
+        for entry in entries.values()
+        if str(key) in entry
+    }
 
 
-def facade(resolver: Resolver, raw: Any, place: str) -> Any:
-    """Heat's own: of the resource that this stack is in its parent."""
+def facade(resolver: Resolver, raw: Any, location: str) -> Any:
+    """Return data of this stack's resource in the parent stack (Heat extension)."""
     if not isinstance(raw, str) or raw not in FACADE:
-        raise TemplateFault(f"it is one of {', '.join(FACADE)}", place)
+        raise TemplateFault(f"it is one of {', '.join(FACADE)}", location)
     return resolver.scope.facade(FACADE[raw])
 
 
-def import_value(resolver: Resolver, raw: Any, place: str) -> Any:
-    """What another stack of the project exports."""
-    name = resolver.text(raw, place)
+def import_value(resolver: Resolver, raw: Any, location: str) -> Any:
+    """Return a value that another stack of the project exports."""
+    name = resolver.text(raw, location)
     return name if name is UNKNOWN else resolver.scope.imported(name)
 
 
-def equals(resolver: Resolver, raw: Any, place: str) -> Any:
-    """Whether two values are the same text."""
+def equals(resolver: Resolver, raw: Any, location: str) -> Any:
+    """Return True if two values are equal, or equal as strings."""
     if not isinstance(raw, list) or len(raw) != 2:
-        raise TemplateFault("it needs two values", place)
-    one, other = (resolver.value(value, place) for value in raw)
-    if has_unknown([one, other]):
+        raise TemplateFault("it needs two values", location)
+    first, other = (resolver.value(value, location) for value in raw)
+    if has_unknown([first, other]):
         return UNKNOWN
-    return one == other or text_of(one, place) == text_of(other, place)
+    return first == other or text_of(first, location) == text_of(other, location)
 
 
-def _conditions(raw: Any, place: str, most: int = 10) -> list[Any]:
+def _conditions(raw: Any, location: str, most: int = 10) -> list[Any]:
     if not isinstance(raw, list) or not 1 <= len(raw) <= most:
-        raise TemplateFault(f"it needs a list of 1 to {most} conditions", place)
+        raise TemplateFault(f"it needs a list of 1 to {most} conditions", location)
     return raw
 
 
 def _not_built(name: str) -> Function:
-    def refuse(resolver: Resolver, raw: Any, place: str) -> Any:
+    def refuse(resolver: Resolver, raw: Any, location: str) -> Any:
         del resolver, raw
-        raise TemplateFault(f"the function {name} is not built", place, kind="NotSupported")
+        raise TemplateFault(f"the function {name} is not built", location, kind="NotSupported")
 
     return refuse
 
@@ -294,25 +308,25 @@ FUNCTIONS: Mapping[str, Function] = {
     },
 }
 CONDITIONS: Mapping[str, Function] = {
-    "Condition": lambda resolver, raw, place: resolver.holds(raw, place),
+    "Condition": lambda resolver, raw, location: resolver.holds(raw, location),
     "Fn::Equals": equals,
-    "Fn::Not": lambda resolver, raw, place: (
-        not resolver.holds(_conditions(raw, place, 1)[0], place)
+    "Fn::Not": lambda resolver, raw, location: (
+        not resolver.holds(_conditions(raw, location, 1)[0], location)
     ),
-    "Fn::And": lambda resolver, raw, place: all(
-        resolver.holds(one, place) for one in _conditions(raw, place)
+    "Fn::And": lambda resolver, raw, location: all(
+        resolver.holds(condition, location) for condition in _conditions(raw, location)
     ),
-    "Fn::Or": lambda resolver, raw, place: any(
-        resolver.holds(one, place) for one in _conditions(raw, place)
+    "Fn::Or": lambda resolver, raw, location: any(
+        resolver.holds(condition, location) for condition in _conditions(raw, location)
     ),
 }
 
 
 def names_in(raw: Any) -> Iterator[str]:
-    """Resources and parameters that a value names."""
+    """Yield the resource and parameter names that a value references."""
     if isinstance(raw, list):
-        for one in raw:
-            yield from names_in(one)
+        for item in raw:
+            yield from names_in(item)
     if not isinstance(raw, dict):
         return
     if len(raw) == 1:
@@ -324,20 +338,20 @@ def names_in(raw: Any) -> Iterator[str]:
             if isinstance(first, str):
                 yield first
         if name == "Fn::Sub":
-            text, own = (argument, {}) if isinstance(argument, str) else (None, {})
+            text, variables = (argument, {}) if isinstance(argument, str) else (None, {})
             if isinstance(argument, list) and len(argument) == 2:
-                text, own = argument
-            found = VARIABLE.finditer(text) if isinstance(text, str) else ()
-            for one in found:
-                variable = one[2].strip()
-                if not one[1] and not (isinstance(own, dict) and variable in own):
+                text, variables = argument
+            matches = VARIABLE.finditer(text) if isinstance(text, str) else ()
+            for item in matches:
+                variable = item[2].strip()
+                if not item[1] and not (isinstance(variables, dict) and variable in variables):
                     yield variable.split(".")[0]
-    for one in raw.values():
-        yield from names_in(one)
+    for item in raw.values():
+        yield from names_in(item)
 
 
 def is_missing(name: str) -> bool:
-    """Whether a name is that of a function, and there is none."""
+    """Return True if a name looks like a function but is not a known one."""
     return str(name).startswith("Fn::") and name not in FUNCTIONS
 
 

@@ -1,4 +1,4 @@
-"""Names that Amazon's programs expect: of stacks, and of what every template knows. Pure."""
+"""CloudFormation ARNs and pseudo parameters. Pure."""
 
 from __future__ import annotations
 
@@ -9,22 +9,22 @@ ARN = "arn:aws:cloudformation"
 
 
 def stack_arn(name: str, stack_id: str, project_id: str, region: str) -> str:
-    """The one name that a stack keeps when it has gone."""
+    """Return a stack's ARN, which stays valid after the stack is deleted."""
     return f"{ARN}:{region}:{project_id}:stack/{name}/{stack_id}"
 
 
 def change_set_arn(name: str, set_id: str, project_id: str, region: str) -> str:
-    """The name of a change set."""
+    """Return a change set's ARN."""
     return f"{ARN}:{region}:{project_id}:changeSet/{name}/{set_id}"
 
 
 def id_in(name: str) -> str:
-    """The id at the end of an ARN, or the name itself."""
+    """Return the ID at the end of an ARN, or `name` itself if it is not an ARN."""
     return name.rpartition("/")[2] if name.startswith("arn:") else name
 
 
 def facts_of(facts: Mapping[str, Any], region: str) -> dict[str, Any]:
-    """Pseudo parameters. Of a region there is the cloud's own, an account is a project."""
+    """Return the `AWS::` pseudo parameters. The account ID is the project ID."""
     name, stack_id = str(facts["OS::stack_name"]), str(facts.get("OS::stack_id", ""))
     project_id = str(facts.get("OS::project_id", ""))
     return {

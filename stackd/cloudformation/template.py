@@ -1,6 +1,7 @@
-"""Templates in CloudFormation's language, as the same checked parts that Heat's own have. Pure.
+"""Parser for CloudFormation templates, producing the same structures as for HOT. Pure.
 
-Reference: AWS CloudFormation User Guide, "Template anatomy". What is not built is refused by name.
+Unsupported features are rejected by name. Reference: AWS CloudFormation User Guide, "Template
+anatomy".
 """
 
 from __future__ import annotations
@@ -47,12 +48,12 @@ PARAMETER_PARTS = frozenset(
 
 
 def is_amazon(raw: Mapping[str, Any]) -> bool:
-    """Whether a loaded text is in this language."""
+    """Return True if a loaded template is in CloudFormation format."""
     return not raw.keys().isdisjoint({AMAZON, HEAT, "Resources"})
 
 
 def parsed(raw: Mapping[str, Any]) -> Template:
-    """A template of a loaded text. Raises TemplateFault."""
+    """Parse a loaded CloudFormation template. Raises TemplateFault if it is invalid."""
     version = _version(raw)
     for name in raw:
         if name in NOT_BUILT and raw[name]:
@@ -63,19 +64,20 @@ def parsed(raw: Mapping[str, Any]) -> Template:
     definitions = section(raw.get("Resources"), "Resources")
     if version == VERSIONS[AMAZON] and not definitions:
         raise TemplateFault("At least one Resources member must be defined.")
-    resources = {name: _definition(name, one, version) for name, one in definitions.items()}
+    resources = {name: _definition(name, value, version) for name, value in definitions.items()}
     check_needs(resources)
     return Template(
         version,
         str(raw.get("Description") or ""),
         {
-            name: _parameter(one, f"Parameters.{name}")
-            for name, one in section(raw.get("Parameters"), "Parameters").items()
+            name: _parameter(value, f"Parameters.{name}")
+            for name, value in section(raw.get("Parameters"), "Parameters").items()
         },
         conditions=section(raw.get("Conditions"), "Conditions"),
         resources=resources,
         outputs={
-            name: _output(name, one) for name, one in section(raw.get("Outputs"), "Outputs").items()
+            name: _output(name, value)
+            for name, value in section(raw.get("Outputs"), "Outputs").items()
         },
         mappings=section(raw.get("Mappings"), "Mappings"),
     )
@@ -91,121 +93,134 @@ def _version(raw: Mapping[str, Any]) -> str:
     return VERSIONS[AMAZON]
 
 
-def _parameter(value: Any, place: str) -> dict[str, Any]:
-    """A parameter's schema in the words of Heat's own language. Raises TemplateFault."""
-    raw = section(value, place)
+def _parameter(value: Any, location: str) -> dict[str, Any]:
+    """Convert a parameter declaration to a HOT schema. Raises TemplateFault."""
+    raw = section(value, location)
     for part in raw:
         if part not in PARAMETER_PARTS:
             text = f'"{part}" is not a part of a parameter{nearest(str(part), PARAMETER_PARTS)}'
-            raise TemplateFault(text, place, kind="InvalidSchemaError")
-    found: dict[str, Any] = {"type": _type(str(raw.get("Type")), place)}
+            raise TemplateFault(text, location, kind="InvalidSchemaError")
+    schema: dict[str, Any] = {"type": _type(str(raw.get("Type")), location)}
     names = {"Default": "default", "Description": "description", "Label": "label"}
-    found |= {names[part]: one for part, one in raw.items() if part in names}
+    schema |= {names[part]: part_value for part, part_value in raw.items() if part in names}
     if str(raw.get("NoEcho", "")).lower() == "true":
-        found["hidden"] = True
-    if constraints := _constraints(raw, place):
-        found["constraints"] = constraints
-    return found
+        schema["hidden"] = True
+    if constraints := _constraints(raw, location):
+        schema["constraints"] = constraints
+    return schema
 
 
-def _type(name: str, place: str) -> str:
+def _type(name: str, location: str) -> str:
     if name.startswith("AWS::SSM::"):
-        raise TemplateFault(f"parameters of type {name} are not built", place, kind="NotSupported")
-    if name.startswith("AWS::"):  # the id of something that is there
+        raise TemplateFault(
+            f"parameters of type {name} are not built", location, kind="NotSupported"
+        )
+    if name.startswith("AWS::"):  # The ID of an existing resource.
         return "string"
     if name.startswith("List<") and name.endswith(">"):
         return "comma_delimited_list"
     if name not in TYPES:
-        raise TemplateFault(f'"{name}" is none of the types {", ".join(TYPES)}', place)
+        raise TemplateFault(f'"{name}" is none of the types {", ".join(TYPES)}', location)
     return TYPES[name]
 
 
-def _constraints(raw: Mapping[str, Any], place: str) -> list[dict[str, Any]]:
-    found: list[dict[str, Any]] = []
+def _constraints(raw: Mapping[str, Any], location: str) -> list[dict[str, Any]]:
+    constraints: list[dict[str, Any]] = []
     if "AllowedValues" in raw:
-        found.append({"allowed_values": raw["AllowedValues"]})
+        constraints.append({"allowed_values": raw["AllowedValues"]})
     if "AllowedPattern" in raw:
-        found.append({"allowed_pattern": raw["AllowedPattern"]})
-    for kind, one in (("length", "Length"), ("range", "Value")):
-        ends = {"min": raw.get(f"Min{one}"), "max": raw.get(f"Max{one}")}
-        span = {name: _number(end, place) for name, end in ends.items() if end is not None}
+        constraints.append({"allowed_pattern": raw["AllowedPattern"]})
+    for kind, suffix in (("length", "Length"), ("range", "Value")):
+        ends = {"min": raw.get(f"Min{suffix}"), "max": raw.get(f"Max{suffix}")}
+        span = {name: _number(end, location) for name, end in ends.items() if end is not None}
         if span:
-            found.append({kind: span})
-    told = raw.get("ConstraintDescription")
-    return [{**one, "description": told} if told else one for one in found]
+            constraints.append({kind: span})
+    description = raw.get("ConstraintDescription")
+    return [
+        {**constraint, "description": description} if description else constraint
+        for constraint in constraints
+    ]
 
 
-def _number(value: Any, place: str) -> float:
+def _number(value: Any, location: str) -> float:
     try:
-        return int(str(value))  # of a text, so that no fraction is cut off
+        # Convert through a string, so that a fraction is not truncated.
+        return int(str(value))
     except (TypeError, ValueError):
         pass
     try:
         return float(value)
     except (TypeError, ValueError):
-        raise TemplateFault(f"{value!r:.40} is not a number", place) from None
+        raise TemplateFault(f"{value!r:.40} is not a number", location) from None
 
 
 def _definition(name: str, value: Any, version: str) -> Definition:
-    place = f"Resources.{name}"
-    raw = section(value, place)
-    is_ours = str(raw.get("Type")).startswith("OS::")  # which Heat's rule is for
+    location = f"Resources.{name}"
+    raw = section(value, location)
+    # Heat's naming rule applies to `OS::` types.
+    is_ours = str(raw.get("Type")).startswith("OS::")
     if version == VERSIONS[AMAZON] and not is_ours and NAME.fullmatch(name) is None:
-        raise TemplateFault(f"Resource name {name[:80]} is non alphanumeric.", place)
+        raise TemplateFault(f"Resource name {name[:80]} is non alphanumeric.", location)
     if "/" in name or not name:
-        raise TemplateFault("a resource's name may not be empty or hold a slash", place)
+        raise TemplateFault("a resource's name may not be empty or hold a slash", location)
     if not isinstance(raw.get("Type"), str) or not raw["Type"]:
-        raise TemplateFault("it has no Type", place)
+        raise TemplateFault("it has no Type", location)
     for part in raw:
         if part in PARTS_NOT_BUILT and raw[part]:
-            raise TemplateFault(f"{part} is not built", place, kind="NotSupported")
+            raise TemplateFault(f"{part} is not built", location, kind="NotSupported")
         if part not in PARTS | PARTS_NOT_BUILT:
             text = f'"{part}" is not a part of a resource{nearest(str(part), PARTS)}'
-            raise TemplateFault(text, place, kind="InvalidTemplateSection")
+            raise TemplateFault(text, location, kind="InvalidTemplateSection")
     needs = raw.get("DependsOn") or []
     needs = [needs] if isinstance(needs, str) else needs
-    if not isinstance(needs, list) or not all(isinstance(one, str) for one in needs):
-        raise TemplateFault("it must be a name or a list of names", f"{place}.DependsOn")
+    if not isinstance(needs, list) or not all(isinstance(need, str) for need in needs):
+        raise TemplateFault("it must be a name or a list of names", f"{location}.DependsOn")
     return Definition(
         name,
         raw["Type"],
-        section(raw.get("Properties"), f"{place}.Properties"),
-        section(raw.get("Metadata"), f"{place}.Metadata"),
+        section(raw.get("Properties"), f"{location}.Properties"),
+        section(raw.get("Metadata"), f"{location}.Metadata"),
         tuple(needs),
-        _policy(raw, place),
+        _policy(raw, location),
         raw.get("Condition"),
-        section(raw.get("UpdatePolicy"), f"{place}.UpdatePolicy"),
+        section(raw.get("UpdatePolicy"), f"{location}.UpdatePolicy"),
     )
 
 
-def _policy(raw: Mapping[str, Any], place: str) -> str:
-    """What is to be done with a resource that goes, or is replaced: the same in both cases. Raises TemplateFault."""
-    own = str(raw.get("DeletionPolicy") or "Delete")
-    other = str(raw.get("UpdateReplacePolicy") or own)
-    for one in (own, other):
-        if one not in POLICIES.values():
-            known = one == "RetainExceptOnCreate"
+def _policy(raw: Mapping[str, Any], location: str) -> str:
+    """Return the resource's policy, which must be equal for deletion and replacement.
+
+    Raises:
+        TemplateFault: A policy is unsupported, or the two policies differ.
+    """
+    deletion_policy = str(raw.get("DeletionPolicy") or "Delete")
+    other = str(raw.get("UpdateReplacePolicy") or deletion_policy)
+    for policy in (deletion_policy, other):
+        if policy not in POLICIES.values():
+            is_aws_policy = policy == "RetainExceptOnCreate"
             text = (
-                f"{one} is not built"
-                if known
-                else f'"{one[:40]}" is none of Delete, Retain, Snapshot'
+                f"{policy} is not built"
+                if is_aws_policy
+                else f'"{policy[:40]}" is none of Delete, Retain, Snapshot'
             )
-            raise TemplateFault(text, place, kind="NotSupported" if known else "ValidationError")
-    if other != own:
+            raise TemplateFault(
+                text, location, kind="NotSupported" if is_aws_policy else "ValidationError"
+            )
+    if other != deletion_policy:
         text = "an UpdateReplacePolicy other than the DeletionPolicy is not built"
-        raise TemplateFault(text, place, kind="NotSupported")
-    return own
+        raise TemplateFault(text, location, kind="NotSupported")
+    return deletion_policy
 
 
 def _output(name: str, value: Any) -> Output:
-    place = f"Outputs.{name}"
-    raw = section(value, place)
+    location = f"Outputs.{name}"
+    raw = section(value, location)
     if "Value" not in raw:
-        raise TemplateFault("it has no Value", place)
+        raise TemplateFault("it has no Value", location)
     for part in raw:
         if part not in {"Condition", "Description", "Export", "Value"}:
             text = f'"{part}" is not a part of an output'
-            raise TemplateFault(text, place, kind="InvalidTemplateSection")
-    export = section(raw.get("Export"), f"{place}.Export").get("Name")
-    told = str(raw.get("Description") or "")
-    return Output(name, raw["Value"], told, raw.get("Condition"), export)
+            raise TemplateFault(text, location, kind="InvalidTemplateSection")
+    export = section(raw.get("Export"), f"{location}.Export").get("Name")
+    description = str(raw.get("Description") or "")
+    return Output(name, raw["Value"], description, raw.get("Condition"), export)

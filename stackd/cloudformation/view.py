@@ -1,4 +1,4 @@
-"""Stacks, their resources and events as Amazon's programs see them."""
+"""CloudFormation API representations of stacks, resources and events."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from stackd.template.hot import Template
 
 OWN_TYPE = "AWS::CloudFormation::Stack"
 HIDDEN = "****"
-NAMES = {  # of parameters' types in Heat's own language
+NAMES = {  # HOT parameter type -> CloudFormation type.
     "boolean": "String",
     "comma_delimited_list": "CommaDelimitedList",
     "json": "String",
@@ -28,13 +28,14 @@ NAMES = {  # of parameters' types in Heat's own language
 
 
 _FORMER = sa.func.substr(sa.cast(stacks.TABLE.c.former, sa.Text), 1, 1) == "{"
-BRIEF = view.BRIEF.add_columns(  # `former`: whether there is one, where `status_of` asks
+# Here `former` is only a flag for a previous definition, set when `status_of` needs it.
+BRIEF = view.BRIEF.add_columns(
     sa.case((stacks.TABLE.c.action == stacks.ROLLBACK, _FORMER), else_=None).label("former")
 )
 
 
 def status_of(row: Row) -> str:
-    """Amazon's word for what a stack does and how that stands."""
+    """Return the CloudFormation status name for a stack's action and status."""
     action, status = row["action"], row["status"]
     if action == stacks.INIT:
         return "REVIEW_IN_PROGRESS"
@@ -46,18 +47,18 @@ def status_of(row: Row) -> str:
 
 
 def arn_of(row: Row, region: str) -> str:
-    """A stack's ARN."""
+    """Return a stack's ARN."""
     return stack_arn(row["name"], row["id"], row["project_id"], region)
 
 
 def tags_of(row: Row) -> list[dict[str, str]]:
-    """Tags that were given as key and value."""
-    pairs = (one.partition("=") for one in row["tags"])
+    """Convert a stack's `key=value` tags to Key and Value pairs."""
+    pairs = (tag.partition("=") for tag in row["tags"])
     return [{"Key": name, "Value": value} for name, _, value in pairs]
 
 
 def summary(row: Row, region: str) -> dict[str, Any]:
-    """A stack in `ListStacks`."""
+    """Return a stack's entry for `ListStacks`."""
     return {
         "StackId": arn_of(row, region),
         "StackName": row["name"],
@@ -75,13 +76,13 @@ def stack(
     row: Row,
     region: str,
     design: ResolvedTemplate | None,
-    told: Mapping[str, Any],
+    output_values: Mapping[str, Any],
     exported: Mapping[str, str],
 ) -> dict[str, Any]:
-    """A stack in `DescribeStacks`; `exported` has the names under which others find its outputs."""
-    found = summary(row, region)
-    found["Description"] = found.pop("TemplateDescription")
-    found |= {
+    """Return a stack's entry for `DescribeStacks`. `exported` maps output names to export names."""
+    document = summary(row, region)
+    document["Description"] = document.pop("TemplateDescription")
+    document |= {
         "DisableRollback": row["disable_rollback"],
         "EnableTerminationProtection": False,
         "NotificationARNs": [],
@@ -91,33 +92,33 @@ def stack(
         "Tags": tags_of(row),
     }
     if design is None:
-        return found
+        return document
     outputs = [
         {
             "OutputKey": name,
-            "OutputValue": view.text_of(told[name]),
-            "Description": one.description or None,
+            "OutputValue": view.text_of(output_values[name]),
+            "Description": output.description or None,
             "ExportName": exported.get(name),
         }
-        for name, one in design.template.outputs.items()
-        if told.get(name) is not None
+        for name, output in design.template.outputs.items()
+        if output_values.get(name) is not None
     ]
-    return found | {"Parameters": view.masked(row, parameters(design)), "Outputs": outputs}
+    return document | {"Parameters": view.masked(row, parameters(design)), "Outputs": outputs}
 
 
 def parameters(design: ResolvedTemplate) -> list[dict[str, str]]:
-    """The values of a stack's parameters."""
+    """Return a stack's parameter values, with hidden ones masked."""
     hidden = view.hidden_in(design)
     return [
-        {"ParameterKey": name, "ParameterValue": HIDDEN if name in hidden else view.text_of(one)}
-        for name, one in design.parameters.items()
+        {"ParameterKey": name, "ParameterValue": HIDDEN if name in hidden else view.text_of(value)}
+        for name, value in design.parameters.items()
     ]
 
 
 def resource(owner: Row, row: Row, region: str, *, detail: bool = False) -> dict[str, Any]:
-    """A resource."""
+    """Return the CloudFormation representation of a stack resource."""
     time = "LastUpdatedTimestamp" if detail else "Timestamp"
-    found = {
+    document = {
         "StackName": owner["name"],
         "StackId": arn_of(owner, region),
         "LogicalResourceId": row["name"],
@@ -128,11 +129,13 @@ def resource(owner: Row, row: Row, region: str, *, detail: bool = False) -> dict
         "ResourceStatusReason": row["reason"],
         "DriftInformation": {"StackResourceDriftStatus": "NOT_CHECKED"},
     }
-    return found | ({"Metadata": msgspec.json.encode(row["metadata"]).decode()} if detail else {})
+    return document | (
+        {"Metadata": msgspec.json.encode(row["metadata"]).decode()} if detail else {}
+    )
 
 
 def event(owner: Row, row: Row, region: str) -> dict[str, Any]:
-    """Something that has happened."""
+    """Return the CloudFormation representation of a stack event."""
     is_own = row["physical_id"] == owner["id"]
     return {
         "EventId": row["id"],
@@ -150,47 +153,49 @@ def event(owner: Row, row: Row, region: str) -> dict[str, Any]:
 
 
 def declared(raw: Mapping[str, Any], template: Template) -> list[dict[str, Any]]:
-    """The parameters that a template has, with their own types."""
-    own = raw.get("Parameters") or {}
-    found = []
-    for name, one in template.parameters.items():
-        default = one.get("default")
+    """Return a template's parameter declarations with their original types."""
+    raw_parameters = raw.get("Parameters") or {}
+    declarations = []
+    for name, schema in template.parameters.items():
+        default = schema.get("default")
         allowed = [
             str(value)
-            for constraint in one.get("constraints") or ()
+            for constraint in schema.get("constraints") or ()
             for value in constraint.get("allowed_values") or ()
         ]
-        found.append(
+        declarations.append(
             {
                 "ParameterKey": name,
                 "DefaultValue": None if default is None else view.text_of(default),
-                "ParameterType": own.get(name, {}).get("Type") or NAMES[one["type"]],
-                "NoEcho": bool(one.get("hidden")),
-                "Description": one.get("description"),
+                "ParameterType": raw_parameters.get(name, {}).get("Type") or NAMES[schema["type"]],
+                "NoEcho": bool(schema.get("hidden")),
+                "Description": schema.get("description"),
                 "ParameterConstraints": {"AllowedValues": allowed} if allowed else None,
             }
         )
-    return found
+    return declarations
 
 
-def changes(told: Mapping[str, Iterable[Mapping[str, Any]]]) -> list[dict[str, Any]]:
-    """What a preview (`preview.changes`) says, in Amazon's form."""
+def changes(preview: Mapping[str, Iterable[Mapping[str, Any]]]) -> list[dict[str, Any]]:
+    """Convert a `preview.changes` result to CloudFormation's change list."""
     actions = {"added": "Add", "updated": "Modify", "replaced": "Modify", "deleted": "Remove"}
-    found = []
+    entries = []
     for how, action in actions.items():
-        for one in told[how]:
+        for resource_change in preview[how]:
             change: dict[str, Any] = {
                 "Action": action,
-                "LogicalResourceId": one["resource_name"],
-                "PhysicalResourceId": one.get("physical_resource_id"),
-                "ResourceType": one["resource_type"],
+                "LogicalResourceId": resource_change["resource_name"],
+                "PhysicalResourceId": resource_change.get("physical_resource_id"),
+                "ResourceType": resource_change["resource_type"],
             }
             if action == "Modify":
                 change["Replacement"] = "True" if how == "replaced" else "False"
                 change["Scope"] = ["Properties"]
-                change["Details"] = _details(one.get("because") or (), how == "replaced")
-            found.append({"Type": "Resource", "ResourceChange": change})
-    return found
+                change["Details"] = _details(
+                    resource_change.get("because") or (), how == "replaced"
+                )
+            entries.append({"Type": "Resource", "ResourceChange": change})
+    return entries
 
 
 def _details(names: Collection[str], replaced: bool) -> list[dict[str, Any]]:  # noqa: FBT001
@@ -206,7 +211,7 @@ def _details(names: Collection[str], replaced: bool) -> list[dict[str, Any]]:  #
 
 
 def change_set(owner: Row, row: Row, region: str) -> dict[str, Any]:
-    """A change set in a list."""
+    """Return the summary of a change set."""
     return {
         "ChangeSetId": change_set_arn(row["name"], row["id"], owner["project_id"], region),
         "ChangeSetName": row["name"],

@@ -1,6 +1,7 @@
-"""What stacks of a project tell each other by name (`Fn::ImportValue`).
+"""Values that a project's stacks export to each other (`Fn::ImportValue`).
 
-A value is what it was when its stack was last done. Who imports one keeps what he was given; as long as he does, it can neither go nor change.
+An export holds the value from its stack's last completed operation. An importing stack stores the
+value that it received. An export cannot be deleted or changed while it is imported.
 """
 
 from __future__ import annotations
@@ -26,7 +27,7 @@ IMPORT = b'"Fn::ImportValue"'
 
 
 async def of_project(db: Connection, project_id: str) -> list[Row]:
-    """All of them, in order of name."""
+    """Return a project's exports, ordered by name."""
     statement = sa.select(TABLE).where(TABLE.c.project_id == project_id).order_by(TABLE.c.name)
     return await rows.fetch_all(db, statement)
 
@@ -34,48 +35,53 @@ async def of_project(db: Connection, project_id: str) -> list[Row]:
 async def importers(
     db: Connection, project_id: str, names: Collection[str]
 ) -> dict[str, list[str]]:
-    """Names of the stacks that use each of these."""
+    """Return the names of the stacks that import each of these exports."""
     alive = (STACKS.c.project_id == project_id, STACKS.c.deleted_us == 0)
-    found: dict[str, list[str]] = {name: [] for name in names}
+    importers_by_export: dict[str, list[str]] = {name: [] for name in names}
     if not names:
-        return found
+        return importers_by_export
     statement = sa.select(STACKS.c.name, STACKS.c.brief).where(*alive).order_by(STACKS.c.name)
     for row in await rows.fetch_all(db, statement):
-        for name in found.keys() & set(row["brief"]["imports"]):
-            found[name].append(row["name"])
-    return found
+        for name in importers_by_export.keys() & set(row["brief"]["imports"]):
+            importers_by_export[name].append(row["name"])
+    return importers_by_export
 
 
-async def check_free(db: Connection, stack: Row, kept: Mapping[str, Any] | None = None) -> None:
-    """Raise Fault 400 when somebody uses what a stack exports and will not export any more; `kept` is what stays."""
-    held = await rows.filter_by(db, TABLE, stack_id=stack["id"])
-    names = {one["name"] for one in held} - (kept or {}).keys()
+async def check_free(
+    db: Connection, stack: Row, remaining: Mapping[str, Any] | None = None
+) -> None:
+    """Raise Fault 400 if an export that the stack would drop is still imported.
+
+    Exports named in the last argument are not dropped.
+    """
+    export_rows = await rows.filter_by(db, TABLE, stack_id=stack["id"])
+    names = {export_row["name"] for export_row in export_rows} - (remaining or {}).keys()
     for name, users in (await importers(db, stack["project_id"], names)).items():
         if users:
             text = f"Export {name} cannot be deleted as it is in use by {', '.join(users)[:500]}"
             raise StackFault(400, "ValidationError", text)
 
 
-async def publish(db: Connection, service: Service, stack: Row, told: Mapping[str, Any]) -> str:
-    """Write down what a stack exports now; why that cannot be, or "" when it could."""
-    for name in told:
-        taken = await rows.filter_by(db, TABLE, project_id=stack["project_id"], name=name)
-        if any(one["stack_id"] != stack["id"] for one in taken):
+async def publish(db: Connection, service: Service, stack: Row, values: Mapping[str, Any]) -> str:
+    """Replace a stack's exports. Return an error message, or "" on success."""
+    for name in values:
+        existing = await rows.filter_by(db, TABLE, project_id=stack["project_id"], name=name)
+        if any(export_row["stack_id"] != stack["id"] for export_row in existing):
             return f"Export with name {name} is already exported by another stack"
     await remove(db, stack["id"])
-    for name, value in told.items():
+    for name, value in values.items():
         row = {"id": service.new_id(), "project_id": stack["project_id"], "name": name}
         await rows.insert(db, TABLE, {**row, "value": value, "stack_id": stack["id"]})
     return ""
 
 
 async def remove(db: Connection, stack_id: str) -> None:
-    """A stack exports nothing any more."""
+    """Delete all exports of a stack."""
     await rows.delete(db, TABLE, TABLE.c.stack_id == stack_id)
 
 
 async def givers_of(service: Service, project_id: str, names: Collection[str]) -> list[Admins]:
-    """Administrators who gave the stacks that export these, for each stack."""
+    """Return the contributing administrators of each stack that exports these names."""
     statement = (
         sa.select(STACKS.c.wanted)
         .join(TABLE, TABLE.c.stack_id == STACKS.c.id)
@@ -87,10 +93,15 @@ async def givers_of(service: Service, project_id: str, names: Collection[str]) -
         ]
 
 
-async def known_to(service: Service, project_id: str, wanted: StackDefinition) -> StackDefinition:
-    """What a stack of a project is to be, with what it may import, and where it is."""
+async def known_to(
+    service: Service, project_id: str, definition: StackDefinition
+) -> StackDefinition:
+    """Return the definition with the region and the exports available for import."""
     imports = {}
-    if IMPORT in msgspec.json.encode(wanted.template):
+    if IMPORT in msgspec.json.encode(definition.template):
         async with service.database.read() as db:
-            imports = {one["name"]: one["value"] for one in await of_project(db, project_id)}
-    return msgspec.structs.replace(wanted, imports=imports, region=service.region)
+            imports = {
+                export_row["name"]: export_row["value"]
+                for export_row in await of_project(db, project_id)
+            }
+    return msgspec.structs.replace(definition, imports=imports, region=service.region)

@@ -1,6 +1,7 @@
-"""Rows of snapshots: begun with their stack's action, ended with it, and what becomes of their restorations.
+"""Stack snapshot rows, which begin and end with the stack's SNAPSHOT action.
 
-What is made of a resource, an image or a backup, is noted with the resource (`HELD`) and belongs to the one snapshot that was being taken.
+An image or backup created for a resource is recorded in that resource's data (`HELD`). It belongs
+only to the snapshot that was in progress.
 """
 
 from __future__ import annotations
@@ -23,26 +24,27 @@ from stackd.service import Service
 from stackd.tables import snapshot
 
 TABLE = snapshot.snapshot
-GIVEN = ("admins", "hiders", "secrets")  # of what a stack was to be: who gave it, and what it hides
-SNAPSHOTS_MAX = 32  # of a stack
+# Definition fields that record the contributors and the hidden values.
+GIVEN = ("admins", "hiders", "secrets")
+SNAPSHOTS_MAX = 32  # Per stack.
 
 
 async def of_stack(db: Connection, stack_id: str) -> list[Row]:
-    """Those of a stack, oldest first, without what is in them: that may be megabytes each."""
-    columns = [one for one in TABLE.c if one.name != "data"]
+    """Return a stack's snapshots, oldest first, without their possibly large data."""
+    columns = [column for column in TABLE.c if column.name != "data"]
     statement = sa.select(*columns).where(TABLE.c.stack_id == stack_id)
     return await rows.fetch_all(db, statement.order_by(TABLE.c.created_us, TABLE.c.id))
 
 
 async def all_in(db: Connection, stack_id: str) -> list[Row]:
-    """Of the resources of a stack and of all within it: what a snapshot asks about."""
-    held = stacks.RESOURCES.c
-    statement = sa.select(*held["id", "name", "kind", "data", "properties"])
-    return await rows.fetch_all(db, statement.where(held.stack_id.in_(stacks.tree(stack_id))))
+    """Return the snapshot-related columns of all resources, including nested ones."""
+    columns = stacks.RESOURCES.c
+    statement = sa.select(*columns["id", "name", "kind", "data", "properties"])
+    return await rows.fetch_all(db, statement.where(columns.stack_id.in_(stacks.tree(stack_id))))
 
 
 async def begin(db: Connection, service: Service, stack: Row, name: str) -> Row:
-    """A new one; its stack's action fills it. Raises Fault 403 for too many."""
+    """Insert a snapshot for the stack's action to fill. Raises Fault 403 at the limit."""
     if await rows.count(db, TABLE, TABLE.c.stack_id == stack["id"]) >= SNAPSHOTS_MAX:
         text = f"You have reached the maximum snapshots per stack, {SNAPSHOTS_MAX}."
         raise StackFault(403, "RequestLimitExceeded", text)
@@ -58,47 +60,53 @@ async def begin(db: Connection, service: Service, stack: Row, name: str) -> Row:
         "created_us": service.now_us(),
     }
     await rows.insert(db, TABLE, row)
-    for one in await all_in(db, stack["id"]):
-        if HELD in one["data"]:  # that of the snapshot before, which is not this one's to remove
-            data = {key: value for key, value in one["data"].items() if key != HELD}
-            await rows.update(db, stacks.RESOURCES, one["id"], {"data": data})
+    for resource in await all_in(db, stack["id"]):
+        # This belongs to the previous snapshot, so the new one must not delete it.
+        if HELD in resource["data"]:
+            data = {key: value for key, value in resource["data"].items() if key != HELD}
+            await rows.update(db, stacks.RESOURCES, resource["id"], {"data": data})
     return row
 
 
 async def end(db: Connection, service: Service, stack: Row, status: str, reason: str) -> None:
-    """What there is now is in the snapshot of the outermost stack; those within make nothing more, which nobody would remove."""
+    """Finish the root stack's snapshot with the current state of its resources.
+
+    On failure, nested stacks are stopped, so that they create no orphaned images or backups.
+    """
     if status == stacks.FAILED:
         await stacks.break_off(db, service, stack["id"])
     if stack["owner_id"] is not None:
         return
     data = await abandon_adopt.told(db, await stacks.get(db, stack["id"]))
     data |= {name: stack["wanted"].get(name, ()) for name in GIVEN}
-    mine = (TABLE.c.stack_id == stack["id"], TABLE.c.status == stacks.IN_PROGRESS)
-    found = {"status": status, "reason": reason, "data": data, "size_bytes": quota.size_of(data)}
-    await rows.update_where(db, TABLE, found, *mine)
+    conditions = (TABLE.c.stack_id == stack["id"], TABLE.c.status == stacks.IN_PROGRESS)
+    changes = {"status": status, "reason": reason, "data": data, "size_bytes": quota.size_of(data)}
+    await rows.update_where(db, TABLE, changes, *conditions)
 
 
 async def remove(db: Connection, service: Service, stack: Row, row: Row) -> None:
-    """Forget one, with its images and backups. Raises Refused, Unavailable."""
-    for name, held in _held(row["data"].get("resources") or {}):
+    """Delete a snapshot with its images and backups. Raises Refused or Unavailable."""
+    for name, artifact in _held(row["data"].get("resources") or {}):
         task = ResourceContext(service, stack, {"name": name, "data": {}}, {})
         with contextlib.suppress(NotFound):
-            await task.ask("DELETE", f"{held['path']}/{held['id']}")
+            await task.ask("DELETE", f"{artifact['path']}/{artifact['id']}")
     await rows.delete(db, TABLE, TABLE.c.id == row["id"])
 
 
 async def end_restoration(db: Connection, stack_id: str) -> None:
-    """Nothing in a stack, or within it, is made of a snapshot from now on."""
+    """Stop a stack and its nested stacks from restoring resources from a snapshot."""
     table = stacks.TABLE
-    every = sa.select(*table.c["id", "wanted"]).where(table.c.id.in_(stacks.tree(stack_id)))
-    for one in await rows.fetch_all(db, every):
-        if restore.of(one["wanted"]):
-            await rows.update(db, table, one["id"], {"wanted": {**one["wanted"], "restoring": {}}})
+    statement = sa.select(*table.c["id", "wanted"]).where(table.c.id.in_(stacks.tree(stack_id)))
+    for stack_row in await rows.fetch_all(db, statement):
+        if restore.of(stack_row["wanted"]):
+            await rows.update(
+                db, table, stack_row["id"], {"wanted": {**stack_row["wanted"], "restoring": {}}}
+            )
 
 
 def _held(resources: Row) -> Iterator[tuple[str, Row]]:
-    """All that was made of these and of those within them, with the name of whose it is."""
-    for name, one in resources.items():
-        if held := one["resource_data"].get(HELD):
-            yield name, held
-        yield from _held(one.get("resources") or {})
+    """Yield (resource name, image or backup) for these and all nested resources."""
+    for name, resource in resources.items():
+        if artifact := resource["resource_data"].get(HELD):
+            yield name, artifact
+        yield from _held(resource.get("resources") or {})

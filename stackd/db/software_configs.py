@@ -1,4 +1,4 @@
-"""Rows of software configurations: a text, or (`structured`) an object that is kept as one."""
+"""Software config rows. A `structured` config is an object stored as JSON text."""
 
 from __future__ import annotations
 
@@ -15,12 +15,13 @@ from stackd.service import Service
 from stackd.tables import config
 
 TABLE = config.config
-CONFIGS_MAX = 1000  # of a project
-CONFIG_BYTES_MAX = 512 << 10  # as a template: those of Magnum have more than half of it
+CONFIGS_MAX = 1000  # Per project.
+# Same as the template limit. Magnum's configs use more than half of it.
+CONFIG_BYTES_MAX = 512 << 10
 
 
 def new_row(service: Service, project_id: str, name: str) -> Row:
-    """One without a text."""
+    """Return a new software config row with empty content."""
     return {
         "id": service.new_id(),
         "project_id": project_id,
@@ -36,7 +37,7 @@ def new_row(service: Service, project_id: str, name: str) -> Row:
 
 
 async def insert(db: Connection, row: Row) -> None:
-    """Keep one. Raises Fault 403 for one too many, or one that is too long."""
+    """Insert a software config. Raises Fault 403 if it is too long or over the limit."""
     if len(row["config"]) > CONFIG_BYTES_MAX:
         text = f"The configuration is longer than {CONFIG_BYTES_MAX} characters."
         raise StackFault(403, "RequestLimitExceeded", text)
@@ -45,7 +46,7 @@ async def insert(db: Connection, row: Row) -> None:
 
 
 async def check_room(db: Connection, table: sa.Table, most: int, **same: str) -> None:
-    """Raise Fault 403 when there are so many rows with these values."""
+    """Raise Fault 403 if `most` rows with these column values already exist."""
     conditions = [table.c[name] == value for name, value in same.items()]
     if await rows.count(db, table, *conditions) >= most:
         text = f"There are {most} {table.name.partition('_')[2]}s already: delete some."
@@ -53,17 +54,17 @@ async def check_room(db: Connection, table: sa.Table, most: int, **same: str) ->
 
 
 def time_text(time_us: int | None) -> str | None:
-    """`2026-12-21T15:04:05Z`. Pure."""
+    """Format microseconds since 1970 as `2026-12-21T15:04:05Z`, or None if unset."""
     if not time_us:
         return None
     return dt.datetime.fromtimestamp(time_us // 1_000_000, dt.UTC).strftime("%Y-%m-%dT%H:%M:%SZ")
 
 
 def shown(row: Row, *, brief: bool = False) -> Row:
-    """As its users see it. Pure."""
-    found = {name: row[name] for name in ("id", "name", "group")}
-    found["creation_time"] = time_text(row["created_us"])
+    """Return the API representation of a software config."""
+    document = {name: row[name] for name in ("id", "name", "group")}
+    document["creation_time"] = time_text(row["created_us"])
     if brief:
-        return found
-    found |= {name: row[name] for name in ("config", "inputs", "outputs", "options")}
-    return found | ({"config": msgspec.json.decode(row["config"])} if row["structured"] else {})
+        return document
+    document |= {name: row[name] for name in ("config", "inputs", "outputs", "options")}
+    return document | ({"config": msgspec.json.decode(row["config"])} if row["structured"] else {})

@@ -1,4 +1,4 @@
-"""Rows of software deployments: configurations given to servers, and what agents in those say came of them."""
+"""Software deployment rows: configs assigned to servers, and their agents' results."""
 
 from __future__ import annotations
 
@@ -15,12 +15,12 @@ from stackd.service import Service
 from stackd.tables import deployment
 
 TABLE = deployment.deployment
-COMPONENT = "component"  # the group of configurations of which the agent chooses one
+COMPONENT = "component"  # Config group from which the agent selects one config.
 STDOUT, STDERR, STATUS_CODE = "deploy_stdout", "deploy_stderr", "deploy_status_code"
 
 
 def new_row(service: Service, project_id: str, **columns: Any) -> Row:
-    """One of which nothing is known yet."""
+    """Return a new deployment row in the INIT state."""
     return {
         "id": service.new_id(),
         "project_id": project_id,
@@ -35,59 +35,72 @@ def new_row(service: Service, project_id: str, **columns: Any) -> Row:
     }
 
 
-async def told_of(db: Connection, held: Iterable[Row]) -> list[Row]:
-    """Configurations of some deployments with their values, as a server's agent reads them."""
-    held = list(held)
-    names = {row["config_id"] for row in held}
-    known = {
-        one["id"]: one for one in await rows.filter_in(db, software_configs.TABLE, "id", names)
+async def told_of(db: Connection, deployment_rows: Iterable[Row]) -> list[Row]:
+    """Return the deployments' configs with input values, in the agent's format."""
+    deployment_rows = list(deployment_rows)
+    names = {row["config_id"] for row in deployment_rows}
+    configs_by_id = {
+        config_row["id"]: config_row
+        for config_row in await rows.filter_in(db, software_configs.TABLE, "id", names)
     }
     return [
         {
             **(
-                software_configs.shown(known[row["config_id"]]) if row["config_id"] in known else {}
+                software_configs.shown(configs_by_id[row["config_id"]])
+                if row["config_id"] in configs_by_id
+                else {}
             ),
             "id": row["config_id"],
             "deployment_id": row["id"],
             "inputs": with_values(
-                (known.get(row["config_id"]) or {}).get("inputs") or (), row["input_values"]
+                (configs_by_id.get(row["config_id"]) or {}).get("inputs") or (), row["input_values"]
             ),
         }
-        for row in held
+        for row in deployment_rows
     ]
 
 
 def with_values(inputs: Iterable[Row], values: Mapping[str, Any]) -> list[Row]:
-    """Inputs of a configuration with their values; a value without an input gets one. Pure."""
-    found = [
-        {**one, "value": values.get(one.get("name", ""), one.get("value", one.get("default")))}
-        for one in inputs
+    """Return a config's inputs with values. Undeclared values become extra inputs."""
+    declared = [
+        {
+            **config_input,
+            "value": values.get(
+                config_input.get("name", ""), config_input.get("value", config_input.get("default"))
+            ),
+        }
+        for config_input in inputs
     ]
-    known = {one.get("name") for one in found}
-    more = {name: one for name, one in values.items() if name not in known}
-    return found + [{"name": name, "type": "String", "value": one} for name, one in more.items()]
+    declared_names = {config_input.get("name") for config_input in declared}
+    more = {name: value for name, value in values.items() if name not in declared_names}
+    return declared + [
+        {"name": name, "type": "String", "value": value} for name, value in more.items()
+    ]
 
 
 def actions_of(source: Row) -> set[str]:
-    """What a component has configurations for; nothing of any other configuration. Pure."""
+    """Return the actions that a component config handles, or none for other configs."""
     if source["group"] != COMPONENT or not source["structured"]:
         return set()
-    several = software_configs.shown(source)["config"]["configs"]
-    return {action for one in several for action in one["actions"]}
+    configs = software_configs.shown(source)["config"]["configs"]
+    return {action for config in configs for action in config["actions"]}
 
 
-def outcome(outputs: Iterable[Row], told: Mapping[str, Any]) -> Row:
-    """Columns of a deployment after its agent has told what came of it; `outputs` are those of its configuration. Pure."""
-    values, wrong = {name: told.get(name) for name in (STDOUT, STDERR, STATUS_CODE)}, {}
-    if str(told.get(STATUS_CODE) or 0) != "0":
-        text = f"Deployment exited with non-zero status code: {told[STATUS_CODE]}"
+def outcome(outputs: Iterable[Row], signal: Mapping[str, Any]) -> Row:
+    """Return a deployment's column changes for its agent's result signal.
+
+    `outputs` lists the outputs that its config declares.
+    """
+    values, wrong = {name: signal.get(name) for name in (STDOUT, STDERR, STATUS_CODE)}, {}
+    if str(signal.get(STATUS_CODE) or 0) != "0":
+        text = f"Deployment exited with non-zero status code: {signal[STATUS_CODE]}"
         wrong[STATUS_CODE] = text
-    for one in outputs:
-        name = str(one.get("name"))
-        if name in told:
-            values[name] = told[name]
-            if one.get("error_output") and told[name]:
-                wrong[name] = str(told[name])
+    for output in outputs:
+        name = str(output.get("name"))
+        if name in signal:
+            values[name] = signal[name]
+            if output.get("error_output") and signal[name]:
+                wrong[name] = str(signal[name])
     reason = ", ".join(f"{name} : {text}" for name, text in wrong.items())
     status = "FAILED" if wrong else "COMPLETE"
     return {
@@ -98,14 +111,14 @@ def outcome(outputs: Iterable[Row], told: Mapping[str, Any]) -> Row:
 
 
 def filled(value: Any, key: str, values: Mapping[str, Any]) -> Any:
-    """A structured configuration with its values where it has `{key: NAME}`. Pure."""
+    """Replace each `{key: NAME}` in a structured config with the named value."""
     if isinstance(value, dict):
         if value.keys() == {key} and isinstance(value[key], str):
             return values.get(value[key])
-        return {name: filled(one, key, values) for name, one in value.items()}
-    return [filled(one, key, values) for one in value] if isinstance(value, list) else value
+        return {name: filled(item, key, values) for name, item in value.items()}
+    return [filled(item, key, values) for item in value] if isinstance(value, list) else value
 
 
 def text_of(config: Any) -> str:
-    """A structured configuration as it is kept."""
+    """Serialize a structured config for storage."""
     return msgspec.json.encode(config).decode()

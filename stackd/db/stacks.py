@@ -1,4 +1,4 @@
-"""Rows of stacks: made, found, changed; each change of `action` or `status` is an event."""
+"""Stack, resource and event rows. Each action or status change records an event."""
 
 from __future__ import annotations
 
@@ -32,12 +32,16 @@ IN_PROGRESS, COMPLETE, FAILED = "IN_PROGRESS", "COMPLETE", "FAILED"
 CREATE, UPDATE, DELETE, ROLLBACK = "CREATE", "UPDATE", "DELETE", "ROLLBACK"
 CHECK, SUSPEND, RESUME = "CHECK", "SUSPEND", "RESUME"
 SNAPSHOT, RESTORE = "SNAPSHOT", "RESTORE"
-ROUNDS = (CHECK, SUSPEND, RESUME, SNAPSHOT)  # they change no resource
-BROKEN_OFF = "it was broken off"  # a reason that says nothing of how well a resource is
-ADOPT = "ADOPT"  # it takes up what there is
-INIT = "INIT"  # a stack that has a change set and nothing else; a resource that was not found yet
-PAST = "past"  # in a resource's data: it had been replaced before the last change began
-UNTOUCHED = "untouched"  # there, too: it was well when its removal was refused
+# Actions that neither create, update nor delete resources.
+ROUNDS = (CHECK, SUSPEND, RESUME, SNAPSHOT)
+# Failure reason for an interrupted action. It does not imply that the resource is unhealthy.
+BROKEN_OFF = "it was broken off"
+ADOPT = "ADOPT"  # Takes over existing resources.
+# A stack that has only a change set, or a resource that has not been found yet.
+INIT = "INIT"
+PAST = "past"  # Resource data key: the resource was replaced before the last update began.
+# Resource data key: the resource was healthy when its deletion was rejected.
+UNTOUCHED = "untouched"
 # More keys in a resource's data.
 GONE_BEFORE = "gone_before"  # A group's removed member names when the update began.
 FORMER_NEEDS = "former_needs"  # Dependencies that only a nested stack's retired resources have.
@@ -48,15 +52,15 @@ REJECTED = "rejected"  # [revision, reason] of an update that was rejected befor
 ROLLBACK_POINT_US = "rollback_point_us"
 FOR_EVER_S = 10 * 365 * 86_400
 DEPTH_MAX = 5
-STACKS_MAX = 512  # of a project, nested ones left out
-EVENTS_MAX = 1000  # of a stack
+STACKS_MAX = 512  # Per project, excluding nested stacks.
+EVENTS_MAX = 1000  # Per stack.
 LAST_EVENT = sa.select(sa.func.max(EVENTS.c.number)).where(
     EVENTS.c.stack_id == sa.bindparam("stack")
 )
 
 
 def new_row(service: Service, name: str, project_id: str, user_id: str, **columns: Any) -> Row:
-    """A stack that is about to be made; `columns` say what is not as usual."""
+    """Return a row for a new stack. `columns` overrides the defaults."""
     now_us, stack_id = service.now_us(), service.new_id()
     return {
         "id": stack_id,
@@ -83,29 +87,42 @@ def new_row(service: Service, name: str, project_id: str, user_id: str, **column
     }
 
 
-def summary(wanted: Row, *, hid: bool = False) -> Row:
-    """What lists tell of a stack without its templates, which may be megabytes. What it `hid` once may still be in its resources. Pure."""
-    template = wanted.get("template") or {}
-    told = template.get("description") or template.get("Description") or ""
-    imports = sorted(wanted.get("imports") or {})
-    found = {"description": str(told), "imports": imports, "bytes": quota.size_of(wanted)}
-    return {**found, "hides": hid or bool(wanted.get("secrets") or hidden_in(template))}
+def summary(definition: Row, *, hid: bool = False) -> Row:
+    """Return the summary that listings use instead of the possibly large definition.
+
+    `hid` means that the stack had hidden parameters before, whose values may remain in its
+    resources.
+    """
+    template = definition.get("template") or {}
+    description = template.get("description") or template.get("Description") or ""
+    imports = sorted(definition.get("imports") or {})
+    brief = {
+        "description": str(description),
+        "imports": imports,
+        "bytes": quota.size_of(definition),
+    }
+    return {**brief, "hides": hid or bool(definition.get("secrets") or hidden_in(template))}
 
 
 async def hides(db: Connection, root_id: str) -> bool:
-    """Whether an outermost stack, or one within it, has or had hidden parameters."""
-    every = await rows.fetch_all(db, sa.select(TABLE.c.brief).where(TABLE.c.root_id == root_id))
-    return any(one["brief"].get("hides", True) for one in every)
+    """Return True if a root stack or any nested stack has or had hidden parameters."""
+    stack_rows = await rows.fetch_all(
+        db, sa.select(TABLE.c.brief).where(TABLE.c.root_id == root_id)
+    )
+    return any(stack_row["brief"].get("hides", True) for stack_row in stack_rows)
 
 
 def without_hidden(row: Row, reason: str) -> str:
-    """Words of a service or a guest, which all read who see the stack. Pure."""
+    """Mask hidden values in a message from a service or guest.
+
+    Every reader of the stack can see these messages.
+    """
     secrets = secrets_of(load_definition(row["wanted"]))
     return str(masking.masked(reason, masking.Texts(secrets))) if secrets else reason
 
 
 async def get(db: Connection, stack_id: str) -> Row:
-    """One that is there. Raises Fault 404."""
+    """Return a stack by ID. Raises Fault 404 if it does not exist."""
     row = await rows.by_id(db, TABLE, stack_id)
     if row is None:
         raise absent(stack_id)
@@ -113,12 +130,15 @@ async def get(db: Connection, stack_id: str) -> Row:
 
 
 def absent(name: str) -> StackFault:
-    """404 as Heat words it."""
+    """Return Heat's 404 error for a missing stack."""
     return StackFault(404, "EntityNotFound", f"The Stack ({name[:255]}) could not be found.")
 
 
 def tree(stack_id: str, depth: int = DEPTH_MAX) -> sa.CompoundSelect[Any]:
-    """Ids of a stack and of those within it, so many levels deep; also of those that have gone."""
+    """Return a query for the IDs of a stack and its nested stacks, down to `depth`.
+
+    Deleted stacks are included.
+    """
     levels = [sa.select(TABLE.c.id).where(TABLE.c.id == stack_id).correlate(None)]
     for _ in range(depth):
         levels.append(sa.select(TABLE.c.id).where(TABLE.c.owner_id.in_(levels[-1])).correlate(None))
@@ -126,20 +146,24 @@ def tree(stack_id: str, depth: int = DEPTH_MAX) -> sa.CompoundSelect[Any]:
 
 
 async def resources_of(db: Connection, *stack_ids: str) -> list[Row]:
-    """Their resources, oldest first."""
+    """Return the resources of these stacks, oldest first."""
     return await rows.filter_in(db, RESOURCES, "stack_id", stack_ids, "created_us", "id")
 
 
 async def named(db: Connection, stack_id: str, *names: str) -> list[Row]:
-    """Those of its resources that have these names now, oldest first."""
-    held = RESOURCES.c
-    found = RESOURCES.select().where(held.stack_id == stack_id, held.name.in_(names))
-    several = await rows.fetch_all(db, found.where(~held.replaced))
-    return sorted(several, key=lambda row: (row["created_us"], row["id"]))
+    """Return a stack's current resources with these names, oldest first."""
+    columns = RESOURCES.c
+    statement = RESOURCES.select().where(columns.stack_id == stack_id, columns.name.in_(names))
+    matches = await rows.fetch_all(db, statement.where(~columns.replaced))
+    return sorted(matches, key=lambda row: (row["created_us"], row["id"]))
 
 
 async def insert(db: Connection, service: Service, row: Row) -> None:
-    """Write a new stack and the job that makes it. Raises Fault 409 for a name that is taken, 403 for too many."""
+    """Insert a new stack and, for a root stack in progress, its job.
+
+    Raises:
+        Fault: 409 if the name is taken, or 403 if a limit is reached.
+    """
     alive = (TABLE.c.project_id == row["project_id"], TABLE.c.deleted_us == 0)
     if row["owner_id"] is None:
         if await rows.count(db, TABLE, *alive, TABLE.c.name == row["name"]):
@@ -157,13 +181,16 @@ async def insert(db: Connection, service: Service, row: Row) -> None:
 
 
 def check_outermost(row: Row) -> None:
-    """Only such a stack has a job, and only of it is a change asked. Raises Fault 409."""
+    """Raise Fault 409 for a nested stack. Only root stacks have jobs and accept changes."""
     if row["owner_id"] is not None:
         raise StackFault(409, "ActionInProgress", f"{row['name']} is within a stack: change that")
 
 
 async def enqueue(db: Connection, service: Service, row: Row, *, anew: bool = False) -> None:
-    """Somebody works on a stack from now on, or still; `anew`: who did is just ending."""
+    """Ensure that a stack has a job and wake its worker.
+
+    With `anew`, add a job even if one exists, because that job is about to end.
+    """
     check_outermost(row)
     if anew or not await JOBS.has(db, row["root_id"], "stack.advance"):
         requester = Requester(row["project_id"], row["user_id"])
@@ -180,7 +207,7 @@ async def enqueue(db: Connection, service: Service, row: Row, *, anew: bool = Fa
 
 
 async def wake_worker(db: Connection, service: Service, root_id: str) -> None:
-    """Something has happened to a stack that may be waited for: whoever is to look at it later does so now."""
+    """Make a stack's waiting job due immediately, because the stack has changed."""
     table = JOBS.table
     waits = (table.c.subject_id == root_id, table.c.owner.is_(None))
     await rows.update_where(db, table, {"lease_us": service.now_us()}, *waits)
@@ -188,10 +215,11 @@ async def wake_worker(db: Connection, service: Service, root_id: str) -> None:
 
 
 async def change(db: Connection, service: Service, row: Row, **columns: Any) -> Row:
-    """Change a stack; what it does and how that stands is an event."""
+    """Update a stack's columns, recording an event for a new action or status."""
     if "wanted" in columns:
         columns["brief"] = summary(columns["wanted"], hid=row["brief"].get("hides", True))
-    if "former" in columns and row["status"] != IN_PROGRESS:  # else it goes back as far as before
+    # A superseding update retains the earlier rollback point.
+    if "former" in columns and row["status"] != IN_PROGRESS:
         await set_rollback_point(db, row["id"])
         if columns["former"] is not None:
             columns["former"] = {**columns["former"], ROLLBACK_POINT_US: service.now_us()}
@@ -208,8 +236,10 @@ async def set_rollback_point(db: Connection, stack_id: str) -> None:
         del group["data"][GONE_BEFORE]
         await rows.update(db, RESOURCES, group["id"], {"data": group["data"]})
     left = RESOURCES.select().where(RESOURCES.c.stack_id.in_(tree(stack_id)), RESOURCES.c.replaced)
-    for one in await rows.fetch_all(db, left):
-        await rows.update(db, RESOURCES, one["id"], {"data": {**one["data"], PAST: True}})
+    for resource_row in await rows.fetch_all(db, left):
+        await rows.update(
+            db, RESOURCES, resource_row["id"], {"data": {**resource_row["data"], PAST: True}}
+        )
 
 
 async def groups_with_removals(db: Connection, stack_id: str) -> list[Row]:
@@ -222,7 +252,10 @@ async def groups_with_removals(db: Connection, stack_id: str) -> list[Row]:
 
 
 async def break_off(db: Connection, service: Service, owner_id: str) -> None:
-    """What is still being done in a stack that has failed, and in those within it, waits until somebody asks for more."""
+    """Interrupt the work in progress in a failed stack and its nested stacks.
+
+    The work resumes only with the next requested action.
+    """
     at_it = RESOURCES.c.stack_id == owner_id, RESOURCES.c.status == IN_PROGRESS
     waiting = sa.select(RESOURCES.c.id).where(*at_it)
     table = deployment.deployment
@@ -230,11 +263,11 @@ async def break_off(db: Connection, service: Service, owner_id: str) -> None:
     await rows.update_where(
         db, table, columns, table.c.id.in_(waiting), table.c.status == IN_PROGRESS
     )
-    asked = RESOURCES.c.action.in_(
+    in_stack_action = RESOURCES.c.action.in_(
         ROUNDS
-    )  # nobody sees after them, and the next action is to ask them
+    )  # Nothing polls these resources any more, and the next action must query them again.
     ended = {"status": FAILED, "reason": BROKEN_OFF}
-    await rows.update_where(db, RESOURCES, ended, *at_it, asked)
+    await rows.update_where(db, RESOURCES, ended, *at_it, in_stack_action)
     for inner in await rows.filter_in(db, TABLE, "owner_id", [owner_id], "created_us"):
         if inner["status"] == IN_PROGRESS and inner["action"] != DELETE:
             text = f"Stack {inner['action']} cancelled: the stack around it has failed"
@@ -243,10 +276,10 @@ async def break_off(db: Connection, service: Service, owner_id: str) -> None:
             await break_off(db, service, inner["id"])
 
 
-async def note(db: Connection, service: Service, owner: Row, one: Row | None) -> None:
-    """An event of a stack, or of one of its resources."""
+async def note(db: Connection, service: Service, owner: Row, resource_row: Row | None) -> None:
+    """Record an event for a stack, or for one of its resources."""
     number = int((await db.execute(LAST_EVENT, {"stack": owner["id"]})).scalar() or 0) + 1
-    about = one or owner
+    about = resource_row or owner
     await rows.insert(
         db,
         EVENTS,
@@ -255,8 +288,8 @@ async def note(db: Connection, service: Service, owner: Row, one: Row | None) ->
             "stack_id": owner["id"],
             "number": number,
             "resource_name": about["name"],
-            "resource_type": "OS::Heat::Stack" if one is None else one["type"],
-            "physical_id": owner["id"] if one is None else one["physical_id"],
+            "resource_type": "OS::Heat::Stack" if resource_row is None else resource_row["type"],
+            "physical_id": owner["id"] if resource_row is None else resource_row["physical_id"],
             "action": about["action"],
             "status": about["status"],
             "reason": about["reason"],
@@ -270,12 +303,12 @@ async def note(db: Connection, service: Service, owner: Row, one: Row | None) ->
 
 
 def with_files(row: Row, files: Mapping[str, str]) -> Row:
-    """A stack within has the files of the outermost one, where they are kept once for all."""
+    """Return a nested stack's row with the root stack's files, which are stored once."""
     return {**row, "wanted": {**row["wanted"], "files": files}}
 
 
 def facts_of(row: Row) -> Facts:
-    """The parameters that every template has."""
+    """Return the `OS::` pseudo parameters of a stack."""
     return {
         "OS::stack_name": row["name"],
         "OS::stack_id": row["id"],
@@ -284,29 +317,29 @@ def facts_of(row: Row) -> Facts:
 
 
 def load_definition(raw: Mapping[str, Any]) -> StackDefinition:
-    """As it was stored."""
+    """Convert a stored definition to a StackDefinition."""
     return msgspec.convert(raw, StackDefinition)
 
 
 def design_of(row: Row) -> ResolvedTemplate:
-    """What a stack is to be. Raises TemplateFault."""
+    """Return a stack's resolved template. Raises TemplateFault if it is invalid."""
     return ResolvedTemplate(load_definition(row["wanted"]), facts_of(row), evaluate=Expressions())
 
 
 class Outputs(NamedTuple):
-    """What a stack tells, by name, and why something of it is None."""
+    """Output values by name, and the errors of outputs that failed to evaluate."""
 
     values: dict[str, Any]
     failures: dict[str, str]
 
 
-def outputs(row: Row, held: Iterable[Row]) -> Outputs:
-    """What a stack with these resources tells, as far as it is known. Long for some templates."""
-    return outputs_of(design_of(row), held)
+def outputs(row: Row, resource_rows: Iterable[Row]) -> Outputs:
+    """Evaluate a stack's outputs from its resources. This can be slow."""
+    return outputs_of(design_of(row), resource_rows)
 
 
-def outputs_of(design: ResolvedTemplate, held: Iterable[Row]) -> Outputs:
-    """The same for who has its design."""
-    design.know(held)
+def outputs_of(design: ResolvedTemplate, resource_rows: Iterable[Row]) -> Outputs:
+    """Evaluate the outputs of an already resolved template."""
+    design.know(resource_rows)
     values = {name: design.output(name) for name in design.template.outputs}
     return Outputs(values, design.failures)

@@ -1,9 +1,11 @@
-"""Makes stacks what they are to be, one look after the other.
+"""Reconcile passes that converge stacks to their definitions.
 
-A look reads where everything is, sees after what has begun, and begins what can begin. Whatever it begins is written in one transaction with
-the thing that it stands for, so there is nothing to search for after a crash: the next look goes on from the rows.
+A pass reads the current state, polls the operations in progress and starts those that are ready.
+Each operation is recorded in the same transaction as its physical resource. After a crash, the next
+pass therefore continues from the rows, with no orphans to search for.
 
-Reading a stack costs as much as the stack is large, so a look goes on, wave after wave, while what it has begun is done at once.
+Reading a stack costs time proportional to its size, so a pass continues with further batches while
+its operations complete immediately.
 """
 
 from __future__ import annotations
@@ -71,7 +73,7 @@ from stackd.template.yaql_client import Expressions
 
 log = logging.getLogger("ringstack.stacks")
 
-ROWS_MAX = 2 * RESOURCES_MAX  # what is replaced is there until all that is new is
+ROWS_MAX = 2 * RESOURCES_MAX  # Replaced resources remain until all new ones exist.
 CLEAN_UP = "CLEAN_UP"  # In-memory action of a nested stack that has retired resources to delete.
 TOO_MANY = f"Maximum resources per stack exceeded ({RESOURCES_MAX})."
 
@@ -80,7 +82,12 @@ LOOKS: Mapping[str, type[ReconcilePass]] = dict.fromkeys(ROUNDS, StackActionPass
 
 
 async def reconcile_stack_tree(service: Service, root_id: str) -> bool | None:
-    """Look once at a stack and all within it: whether anything was done; None when nothing is left to do."""
+    """Run one reconcile pass over a root stack and its nested stacks.
+
+    Returns:
+        True if the pass made progress, False if it is waiting, or None if the root stack has no
+        operation in progress.
+    """
     table = stacks.TABLE
     at_it = (table.c.root_id == root_id, table.c.status == IN_PROGRESS, table.c.deleted_us == 0)
     async with service.database.read() as db:
@@ -91,33 +98,33 @@ async def reconcile_stack_tree(service: Service, root_id: str) -> bool | None:
     if root is None:
         return None
     done = False
-    for one in reversed(busy):  # the innermost first
-        row = stacks.with_files(one, root["wanted"]["files"])
+    for stack_row in reversed(busy):  # Innermost stacks first.
+        row = stacks.with_files(stack_row, root["wanted"]["files"])
         done |= await LOOKS.get(row["action"], ConvergePass)(service, row).at_all()
     return done
 
 
 class ConvergePass(ReconcilePass):
-    """Towards what a stack is to be: made, updated, taken back or removed."""
+    """Reconcile pass that creates, updates, rolls back or deletes a stack."""
 
     def __init__(self, service: Service, stack: Row) -> None:
         super().__init__(service, stack)
         self._retired = defaultdict[str, list[Row]](list)  # By resource name, oldest first.
 
-    async def act(self, held: list[Row]) -> None:
-        """See after what has begun, then begin what can begin."""
-        for row in held:
+    async def act(self, resource_rows: list[Row]) -> None:
+        """Poll the resources in progress, then start the operations that are ready."""
+        for row in resource_rows:
             if row["status"] == IN_PROGRESS and not await self._follow(row):
                 return
-        held = [row for row in held if row["action"] != "GONE"]
+        resource_rows = [row for row in resource_rows if row["action"] != "GONE"]
         if self._stack["action"] == DELETE or self._goes_back_to_nothing():
-            if await self._remove(held):
+            if await self._remove(resource_rows):
                 await self._end_removal()
         else:
-            await self._converge(held)
+            await self._converge(resource_rows)
 
     async def _follow(self, row: Row) -> bool:
-        """See after a resource; whether the look goes on, which it does not when a removal has failed."""
+        """Poll a resource. Return False if its deletion failed, which ends the pass."""
         await self._see_after(row)
         if row["action"] == DELETE and row["status"] == IN_PROGRESS and self._is_late():
             await self._settle(row, status=FAILED, reason="its removal does not end")
@@ -129,18 +136,18 @@ class ConvergePass(ReconcilePass):
     def _goes_back_to_nothing(self) -> bool:
         return bool(self._stack["action"] == ROLLBACK and self._stack["former"] is None)
 
-    # -- towards what is wanted ----------------------------------------------------------------
+    # -- Create and update ------------------------------------------------------------------------
 
-    async def _converge(self, held: list[Row]) -> None:
+    async def _converge(self, resource_rows: list[Row]) -> None:
         design = await self.offload(stacks.design_of, self._stack)
         revision = self._stack["revision"]
-        current = {row["name"]: row for row in held if not row["replaced"]}
-        for row in held:
+        current = {row["name"]: row for row in resource_rows if not row["replaced"]}
+        for row in resource_rows:
             if row["replaced"]:
                 self._retired[row["name"]].append(row)
         failed = _failures(current.values(), revision)
         if failed or self._is_late():
-            if self._is_late() or not any(_is_in_progress(row, 0) for row in held):
+            if self._is_late() or not any(_is_in_progress(row, 0) for row in resource_rows):
                 await self._fail(failed)
             return
         settled = {name for name, row in current.items() if _is_converged(row, revision)}
@@ -153,12 +160,12 @@ class ConvergePass(ReconcilePass):
         dropped = [row for name, row in current.items() if name not in design.resources]
         if self._stack["owner_id"] is not None:
             # A parent can still fail and roll back, so only the root stack deletes data.
-            if not await self._remove(_unused_associations(dropped, held)):
+            if not await self._remove(_unused_associations(dropped, resource_rows)):
                 return
             if dropped := [row for row in dropped if row["action"] != "GONE"]:
                 async with self.writing() as db:
                     await retirement.retire(db, dropped)
-        elif not await self._clean_up(held, {row["name"] for row in dropped}):
+        elif not await self._clean_up(resource_rows, {row["name"] for row in dropped}):
             return
         await self._tell_again(design, current)
         await self._complete(design)
@@ -166,8 +173,10 @@ class ConvergePass(ReconcilePass):
     async def _clean_up(self, resources: list[Row], dropped: set[str]) -> bool:
         """Delete retired and `dropped` resources, including those of nested stacks.
 
-        A nested stack takes part in the dependency order as a single resource. Returns True once
-        nothing is left to delete.
+        A nested stack takes part in the dependency order as a single resource.
+
+        Returns:
+            True once nothing is left to delete.
         """
         async with self._service.database.read() as db:
             pending = await retirement.stacks_to_clean_up(db, self._stack["id"])
@@ -213,18 +222,24 @@ class ConvergePass(ReconcilePass):
         return retirement.survives_rollback(self._stack, row)
 
     async def _check_size(self, design: ResolvedTemplate) -> None:
-        """Raise TemplateFault when it would be too much with all around and within it; what has been replaced is about to go."""
-        held = RESOURCES.c
-        old = self._in_tree(), held.replaced, held.physical_id.is_not(None)
-        stays = ~held.replaced, held.stack_id.not_in(sa.select(held.physical_id).where(*old))
-        others = self._in_tree(), held.stack_id != self._stack["id"]
+        """Raise TemplateFault if the stack tree would have too many resources.
+
+        Replaced resources do not count, because they are about to be deleted.
+        """
+        columns = RESOURCES.c
+        old = self._in_tree(), columns.replaced, columns.physical_id.is_not(None)
+        stays = (
+            ~columns.replaced,
+            columns.stack_id.not_in(sa.select(columns.physical_id).where(*old)),
+        )
+        others = self._in_tree(), columns.stack_id != self._stack["id"]
         async with self._service.database.read() as db:
             count = await rows.count(db, RESOURCES, *others, *stays)
         if count + len(design.resources) > RESOURCES_MAX:
             raise TemplateFault(TOO_MANY, kind="RequestLimitExceeded")
 
     def _in_tree(self) -> sa.ColumnElement[bool]:
-        """Resources of the outermost stack and all within it."""
+        """Return a condition that matches the resources of the whole stack tree."""
         table = stacks.TABLE
         tree = sa.select(table.c.id).where(table.c.root_id == self._stack["root_id"])
         return RESOURCES.c.stack_id.in_(tree)
@@ -232,7 +247,11 @@ class ConvergePass(ReconcilePass):
     async def _in_waves(
         self, design: ResolvedTemplate, current: dict[str, Row], settled: set[str]
     ) -> None:
-        """Begin all whose turn it is, then all who have only waited for those of them that are there at once; until one fails."""
+        """Start ready resources in batches, in dependency order.
+
+        The next batch starts if its dependencies completed immediately. A failure or the end of the
+        time slice stops the pass.
+        """
         revision = self._stack["revision"]
         places = {name: at for at, name in enumerate(design.resources) if name not in settled}
         order = graphlib.TopologicalSorter({name: design.needs[name] - settled for name in places})
@@ -242,7 +261,7 @@ class ConvergePass(ReconcilePass):
             for name in sorted(order.get_ready(), key=places.__getitem__)
             if not _is_in_progress(current.get(name), revision)
             and not _waits(current.get(name), revision)
-            and not self._pauses(current.get(name), (current[one] for one in design.needs[name]))
+            and not self._pauses(current.get(name), (current[need] for need in design.needs[name]))
         ]:
             for name in wave:
                 await self._begin(design, design.resources[name], current.get(name))
@@ -260,17 +279,20 @@ class ConvergePass(ReconcilePass):
             design.afresh(Expressions())
 
     def _pauses(self, row: Row | None, before: Iterable[Row]) -> bool:
-        """Whether a member of a group waits after those before it. A group that only grows does not, nor one in which nothing has changed."""
+        """Return True if a group member must pause after its predecessors.
+
+        There is no pause if the group only grows or nothing has changed.
+        """
         pause_s = self._stack["wanted"].get("pause_s")
         if not pause_s or (row is None and self._stack["action"] != CREATE):
             return False
         since_us = max(self._stack["begun_us"], self._service.now_us() - pause_s * 1e6 + 1)
-        return any(one["updated_us"] >= since_us for one in before)
+        return any(predecessor["updated_us"] >= since_us for predecessor in before)
 
     async def _begin(
         self, design: ResolvedTemplate, definition: Definition, row: Row | None
     ) -> None:
-        """Make a resource, or change the one that there is; what refuses it is the resource's failure."""
+        """Start creating or updating a resource. A rejected request fails the resource."""
         name = definition.name
         target = design.environment.type_of(name, definition.type)
         fresh = self._fresh(definition, target, design.needs[name])
@@ -279,8 +301,8 @@ class ConvergePass(ReconcilePass):
             if row is not None:
                 check_external(target, row)
             fresh["kind"] = target
-            place = f"resources.{name}.metadata"
-            fresh["metadata"] = await self.offload(design.value, definition.metadata, place)
+            location = f"resources.{name}.metadata"
+            fresh["metadata"] = await self.offload(design.value, definition.metadata, location)
             fresh["properties"] = properties
             if row is not None and row["action"] == INIT and row["physical_id"]:
                 await self._adopt(kind, row, fresh)
@@ -298,7 +320,7 @@ class ConvergePass(ReconcilePass):
             log.info("%s of %s waits: %s", name, self._stack["name"], error.message)
         except (
             MALFORMED_VALUE_ERRORS
-        ) as error:  # lists and maps in properties are as their users write them
+        ) as error:  # Lists and maps inside properties are unvalidated user input.
             reraise_programming_error(error)
             log.warning("%s of %s: %r", name, self._stack["name"], error)
             await self._refused(fresh, row, f"its properties are not of the form that {target} has")
@@ -322,7 +344,8 @@ class ConvergePass(ReconcilePass):
         if self._stack["action"] == ROLLBACK:
             compared = kind.rollback_properties(row["properties"], properties)
         is_same, changes = plan_update(row, target, compared, unchanged | live, restored)
-        if await self._is_held("pre-update", fresh, row):  # changed or not
+        # The hook applies even if nothing changes.
+        if await self._is_held("pre-update", fresh, row):
             return
         if action := design.restricted(name, changes, is_same=is_same):
             reason = f"ResourceActionRestricted: {action} is restricted for resource."
@@ -396,26 +419,26 @@ class ConvergePass(ReconcilePass):
         return hook in environment.said_of(name, "hooks")
 
     async def _is_held(self, hook: str, fresh: Row, row: Row | None) -> bool:
-        """Whether a resource waits until its user clears a hook: by a signal that says `unset_hook`."""
-        asked, data = [hook, self._stack["revision"]], {} if row is None else row["data"]
-        if not self._has_hook(fresh["name"], hook) or data.get("cleared") == asked:
+        """Return True if a resource is paused at a hook, until an `unset_hook` signal."""
+        hook_marker, data = [hook, self._stack["revision"]], {} if row is None else row["data"]
+        if not self._has_hook(fresh["name"], hook) or data.get("cleared") == hook_marker:
             return False
-        if data.get("hook") != asked:
+        if data.get("hook") != hook_marker:
             text = _paused(hook)
             async with self.writing() as db:
                 if row is None:
                     row = {**fresh, "action": INIT, "status": COMPLETE, "revision": 0}
-                    row |= {"reason": text, "data": {"hook": asked}, "properties": {}}
+                    row |= {"reason": text, "data": {"hook": hook_marker}, "properties": {}}
                     await rows.insert(db, RESOURCES, row)
                 else:
-                    held = {**(await self.current(db, row))["data"], "hook": asked}
-                    await rows.update(db, RESOURCES, row["id"], {"data": held})
+                    new_data = {**(await self.current(db, row))["data"], "hook": hook_marker}
+                    await rows.update(db, RESOURCES, row["id"], {"data": new_data})
                 await stacks.note(db, self._service, self._stack, {**row, "reason": text})
             self._done = True
         return True
 
     async def _has_gone(self, row: Row) -> bool:
-        """Whether somebody has removed a resource by hand: then another takes its place."""
+        """Return True if a resource was deleted out of band, and mark it for replacement."""
         if not exists(row) and not _is_half_changed(row):
             return False
         try:
@@ -450,7 +473,7 @@ class ConvergePass(ReconcilePass):
         }
 
     async def _gives_room(self, row: Row) -> bool:
-        """Return True once `row` holds nothing that a resource in its place needs.
+        """Return True once `row` has released everything that its replacement needs.
 
         A server that detaches its ports reattaches them after a rollback. Any other resource is
         marked as failed, so that a rollback creates it again.
@@ -479,10 +502,10 @@ class ConvergePass(ReconcilePass):
         return False
 
     async def _create(
-        self, kind: ResourceType, fresh: Row, before: Row | None, asked: Mapping[str, Any]
+        self, kind: ResourceType, fresh: Row, before: Row | None, properties: Mapping[str, Any]
     ) -> None:
-        """Another service's thing, its row, and the leave of the one before, in one transaction."""
-        task = ResourceContext(self._service, self._stack, fresh, asked)
+        """Create a physical resource, insert its row and retire the old one atomically."""
+        task = ResourceContext(self._service, self._stack, fresh, properties)
         await kind.prepare(task)
         async with self.writing() as db:
             if await rows.count(db, RESOURCES, self._in_tree()) >= ROWS_MAX:
@@ -499,12 +522,12 @@ class ConvergePass(ReconcilePass):
         self._done = True
 
     async def _adopt(self, kind: ResourceType, row: Row, fresh: Row) -> None:
-        """Take up what another stack had left."""
+        """Adopt a physical resource that another stack abandoned."""
         if row["physical_id"] == abandon_adopt.NESTED_STACK and not isinstance(kind, Nested):
             raise Refused("NotFound", abandon_adopt.NO_RESOURCE_ID)
         row = {**row, "kind": fresh["kind"], "type": fresh["type"]}
-        own = ("id", "physical_id", "data", "created_us")
-        columns = {name: one for name, one in fresh.items() if name not in own}
+        preserved = ("id", "physical_id", "data", "created_us")
+        columns = {name: value for name, value in fresh.items() if name not in preserved}
         more = await kind.fetch(
             ResourceContext(self._service, self._stack, row, fresh["properties"])
         )
@@ -520,11 +543,16 @@ class ConvergePass(ReconcilePass):
     async def _update(
         self, kind: ResourceType, row: Row, fresh: Row, changes: Mapping[str, str], owed: Row
     ) -> None:
-        """Change it in place, and overwrite it if a restoration has `owed` that; nothing may be all. What a change has failed of is asked again."""
-        kept = {"revision", "deletion_policy", "metadata", "needs", "kind", "type"}
+        """Update a resource in place, which may change only its row.
+
+        A non-empty `owed` overwrites its contents from a snapshot. A previously failed update is
+        retried.
+        """
+        copied_columns = {"revision", "deletion_policy", "metadata", "needs", "kind", "type"}
         if kind.for_admins and not admins_of(self._stack):
-            kept -= {"deletion_policy"}  # who could not remove it does not say when it goes
-        columns = {name: fresh[name] for name in (*kept, "properties")}
+            # A user without permission to delete the resource may not change its deletion policy.
+            copied_columns -= {"deletion_policy"}
+        columns = {name: fresh[name] for name in (*copied_columns, "properties")}
         properties = restore.made_of(owed, fresh["properties"])
         is_due = bool(changes) or row["status"] == FAILED or NEEDS_UPDATE in row["data"]
         renamed, more = (
@@ -558,7 +586,7 @@ class ConvergePass(ReconcilePass):
         self._done = True
 
     async def _refused(self, fresh: Row, row: Row | None, reason: str) -> None:
-        """It has failed, whatever there was before."""
+        """Record a resource as failed, whether or not it existed before."""
         failed = {"status": FAILED, "reason": reason, "revision": self._stack["revision"]}
         async with self.writing() as db:
             if row is None:
@@ -572,10 +600,10 @@ class ConvergePass(ReconcilePass):
             await stacks.note(db, self._service, self._stack, fresh)
         self._done = True
 
-    # -- what has begun ------------------------------------------------------------------------
+    # -- Operations in progress -------------------------------------------------------------------
 
     async def _see_after(self, row: Row) -> None:
-        """Whether a resource is there, or gone, by now."""
+        """Poll a resource and record whether it is now ready, deleted or failed."""
         kind = kind_of(row["kind"], row["name"])
         task = self._task(row)
         try:
@@ -585,16 +613,16 @@ class ConvergePass(ReconcilePass):
                 return
             if not await kind.is_ready(task):
                 return
-            told = await kind.tell(task)
+            attributes = await kind.tell(task)
             reference, hook = (
-                kind.reference({**row, "attributes": told}),
+                kind.reference({**row, "attributes": attributes}),
                 f"post-{row['action'].lower()}",
             )
             data = {} if reference is None else {"reference": reference}
             if is_held := self._has_hook(row["name"], hook):
                 data |= {"hook": [hook, self._stack["revision"]], "cleared": None}
             async with self.writing() as db:
-                await self._record(db, row, status=COMPLETE, attributes=told, more=data)
+                await self._record(db, row, status=COMPLETE, attributes=attributes, more=data)
                 if is_held:
                     await stacks.note(
                         db, self._service, self._stack, {**row, "reason": _paused(hook)}
@@ -608,20 +636,24 @@ class ConvergePass(ReconcilePass):
             log.warning("%s of %s: %r", row["name"], self._stack["name"], error)
             await self._settle(row, status=FAILED, reason="its properties are of no known form")
 
-    # -- removal -------------------------------------------------------------------------------
+    # -- Deletion ---------------------------------------------------------------------------------
 
     async def _remove(self, leaving: list[Row]) -> bool:
-        """Begin with those that nothing else needs which is still there, and so on while they go at once; whether all have gone."""
+        """Delete resources in reverse dependency order.
+
+        Return True once all are gone. Further batches start while deletions complete immediately.
+        """
         needs = {row["id"]: _needs(row) for row in leaving}
         users = Counter(name for names in needs.values() for name in names)
-        asked = {row["id"] for row in leaving if _is_going(row)}
+        started = {row["id"] for row in leaving if _is_going(row)}
         while leaving:
-            # none is free in a circle of two revisions: their services say what goes first
+            # Dependencies from two revisions can form a cycle. Then try all, and let their services
+            # enforce the order.
             free = [row for row in leaving if not users[row["name"]]] or leaving
-            wave = [row for row in free if row["id"] not in asked]
+            wave = [row for row in free if row["id"] not in started]
             if not wave or self._is_tired():
                 return False
-            asked.update(row["id"] for row in wave)
+            started.update(row["id"] for row in wave)
             for row in wave:
                 if not await self._let_go(row):
                     return False
@@ -634,32 +666,34 @@ class ConvergePass(ReconcilePass):
         return True
 
     async def _let_go(self, row: Row) -> bool:
-        """Begin to remove a resource, if that can be by now; whether the look goes on."""
+        """Start deleting a resource if possible. Return False if the pass must stop."""
         if row["action"] == CLEAN_UP:
             return await self._clean_up_nested(row)
-        why = ""  # it stays for now
+        reason = ""  # Why the resource cannot be deleted yet.
         try:
             if row["physical_id"] is None or row["deletion_policy"] == "Retain":
                 await self._forget(row, stays=row["physical_id"] is not None)
             elif await self._is_held("pre-delete", row, row):
-                why = "the hook pre-delete was not cleared in time"
+                reason = "the hook pre-delete was not cleared in time"
             else:
                 await self._begin_removal(kind_of(row["kind"], row["name"]), row)
         except NotFound:
             await self._forget(row)
-        except (Conflict, Unavailable) as error:  # something still needs it, perhaps not for long
-            why = error.message
-            log.info("%s of %s stays for now: %s", row["name"], self._stack["name"], why)
+        # The resource is still in use, possibly only briefly.
+        except (Conflict, Unavailable) as error:
+            reason = error.message
+            log.info("%s of %s stays for now: %s", row["name"], self._stack["name"], reason)
         except Refused as error:
-            if not isinstance(error, NeedsAdmin):  # else it is as well as it was
+            # After NeedsAdmin, the resource's health is unchanged.
+            if not isinstance(error, NeedsAdmin):
                 failed = {"action": DELETE, "status": FAILED, "reason": error.message}
                 await self._settle(row, **failed, more={UNTOUCHED: not is_broken(row)})
-            why = await self.offload(stacks.without_hidden, self._stack, error.message)
-            await self._conclude(FAILED, failure(DELETE, row, why))
+            reason = await self.offload(stacks.without_hidden, self._stack, error.message)
+            await self._conclude(FAILED, failure(DELETE, row, reason))
             return False
-        if why and self._is_late():
-            why = await self.offload(stacks.without_hidden, self._stack, why)
-            await self._conclude(FAILED, failure(DELETE, row, why))
+        if reason and self._is_late():
+            reason = await self.offload(stacks.without_hidden, self._stack, reason)
+            await self._conclude(FAILED, failure(DELETE, row, reason))
             return False
         return True
 
@@ -679,8 +713,14 @@ class ConvergePass(ReconcilePass):
         self._done = True
 
     async def _copy(self, kind: ResourceType, row: Row) -> None:
-        """An image or a backup that stays when it has gone. Raises Conflict until that is there, NotFound when the resource is not."""
-        if row["action"] == CREATE and row["status"] != COMPLETE:  # nothing was ever in it
+        """Take the image or backup that the Snapshot deletion policy retains.
+
+        Raises:
+            Conflict: The copy is not finished yet.
+            NotFound: The resource does not exist.
+        """
+        # The resource never held any data.
+        if row["action"] == CREATE and row["status"] != COMPLETE:
             return
         if row["data"].get("copied") != self._stack["revision"]:
             async with self.writing() as db:
@@ -697,7 +737,7 @@ class ConvergePass(ReconcilePass):
             raise Conflict("Busy", "its snapshot is still being made")
 
     async def _forget(self, row: Row, *, stays: bool = False) -> None:
-        """It has gone, or is nothing of this stack any more."""
+        """Delete the row of a resource that is gone or, with `stays`, is retained."""
         gone = {**row, "action": DELETE, "status": COMPLETE, "reason": "state changed"}
         async with self.writing() as db:
             if stays:
@@ -709,18 +749,18 @@ class ConvergePass(ReconcilePass):
         row["action"] = "GONE"
         self._done = True
 
-    # -- the stack itself ----------------------------------------------------------------------
+    # -- Stack status -----------------------------------------------------------------------------
 
     async def give_up(self, reason: str) -> None:
-        """See the base: there may be something to go back to."""
+        """Fail the operation, rolling back if that is enabled."""
         await self._fail([], reason)
 
     async def _fail(self, failed: list[Row], reason: str = "") -> None:
-        """Go back to what was before, if that is wanted; the reason is that of what failed first."""
+        """Fail the stack with the first failure's reason, and roll back if enabled."""
         async with self.writing() as db:
             await stacks.break_off(db, self._service, self._stack["id"])
         action = self._stack["action"]
-        why = (
+        failure_reason = (
             failure(action, failed[0], failed[0]["reason"])
             if failed
             else reason or f"{action.title()} timed out"
@@ -728,24 +768,27 @@ class ConvergePass(ReconcilePass):
         goes_back = action in {CREATE, UPDATE} and not self._stack["disable_rollback"]
         goes_back = goes_back and not retirement.is_committed(self._stack)
         if not goes_back or self._stack["owner_id"] is not None:
-            await self._conclude(FAILED, why)
+            await self._conclude(FAILED, failure_reason)
             return
         back = {} if self._stack["former"] is None else {"wanted": self._stack["former"]}
         back |= {"revision": self._stack["revision"] + 1, "begun_us": self._service.now_us()}
         async with self.writing() as db:
             await rollback.undo(db, self._stack["id"])
-            await self._conclude(IN_PROGRESS, why, action=ROLLBACK, **back)
+            await self._conclude(IN_PROGRESS, failure_reason, action=ROLLBACK, **back)
 
     async def _tell_again(self, design: ResolvedTemplate, current: Mapping[str, Row]) -> None:
-        """What outputs ask for is as it is now that all is there: a server had no outer address yet when it was ready."""
+        """Re-read the attributes that outputs use, now that all resources exist.
+
+        For example, a server had no floating IP yet when it became ready.
+        """
         for name in sorted(design.told & current.keys()):
             row = current[name]
             try:
-                told = await kind_of(row["kind"], name).tell(self._task(row))
-                if told != row["attributes"]:
-                    row["attributes"] = told
+                attributes = await kind_of(row["kind"], name).tell(self._task(row))
+                if attributes != row["attributes"]:
+                    row["attributes"] = attributes
                     async with self.writing() as db:
-                        await rows.update(db, RESOURCES, row["id"], {"attributes": told})
+                        await rows.update(db, RESOURCES, row["id"], {"attributes": attributes})
             except (NotFound, Refused, Unavailable):
                 continue  # The outputs keep the attributes that were read earlier.
             except MALFORMED_VALUE_ERRORS as error:
@@ -753,17 +796,17 @@ class ConvergePass(ReconcilePass):
         design.know(current[name] for name in design.resources)
 
     async def _complete(self, design: ResolvedTemplate) -> None:
-        """All is there: what it exports can be had from now on."""
+        """Publish the stack's exports and mark its operation as complete."""
         action = self._stack["action"]
         try:
-            known = (await self.offload(design.exported)).items()
-            told = {name: None if one is UNKNOWN else one for name, one in known}
+            exported = (await self.offload(design.exported)).items()
+            export_values = {name: None if value is UNKNOWN else value for name, value in exported}
             async with self.writing() as db:
-                taken = await exports.publish(db, self._service, self._stack, told)
+                export_error = await exports.publish(db, self._service, self._stack, export_values)
         except TemplateFault as error:
-            taken = error.message
-        if taken:
-            await self._conclude(FAILED, taken)
+            export_error = error.message
+        if export_error:
+            await self._conclude(FAILED, export_error)
         else:
             text = f"Stack {action} completed successfully"
             async with self.writing() as db:
@@ -772,7 +815,7 @@ class ConvergePass(ReconcilePass):
                 await self._conclude(COMPLETE, text)
 
     async def _end_removal(self) -> None:
-        """Nothing is left in it."""
+        """Finish the deletion or rollback of a stack that has no resources left."""
         async with self.writing() as db:
             await exports.remove(db, self._stack["id"])
             await change_sets.forget(db, self._stack["id"])
@@ -780,22 +823,26 @@ class ConvergePass(ReconcilePass):
         if self._stack["action"] == DELETE:
             if not await self._remove_snapshots():
                 return
-            kept = remembered(self._stack["wanted"])
-            gone = {"deleted_us": self._service.now_us(), "wanted": kept, "former": None}
+            remaining_definition = remembered(self._stack["wanted"])
+            gone = {
+                "deleted_us": self._service.now_us(),
+                "wanted": remaining_definition,
+                "former": None,
+            }
         text = f"Stack {self._stack['action']} completed successfully"
         await self._conclude(COMPLETE, text, **gone)
 
     async def _remove_snapshots(self) -> bool:
-        """They go with their stack; whether they have."""
+        """Delete the stack's snapshots and return True once they are all gone."""
         try:
             async with self._service.database.read() as db:
-                several = await snapshots.of_stack(db, self._stack["id"])
-            for one in several:
+                snapshot_rows = await snapshots.of_stack(db, self._stack["id"])
+            for snapshot in snapshot_rows:
                 async with self.writing() as db:
-                    row = await rows.by_id(db, snapshots.TABLE, one["id"])
+                    row = await rows.by_id(db, snapshots.TABLE, snapshot["id"])
                     if row is not None:
                         await snapshots.remove(db, self._service, self._stack, row)
-        except (Refused, Unavailable) as error:  # one is still being made, perhaps
+        except (Refused, Unavailable) as error:  # A snapshot may still be in progress.
             if self._is_late():
                 await self._conclude(FAILED, f"A snapshot stays: {error.message}")
             return False
@@ -881,16 +928,21 @@ def _paused(hook: str) -> str:
 
 
 def _waits(row: Row | None, revision: int) -> bool:
-    """Whether a resource is still held by a hook before or after it is made or changed: nothing of it needs to be worked out again."""
+    """Return True if a create or update hook still pauses a resource.
+
+    Such a resource does not need to be evaluated again.
+    """
     data = {} if row is None else row["data"]
-    asked = data.get("hook") or ["", 0]
+    hook_marker = data.get("hook") or ["", 0]
     return (
-        not asked[0].endswith("-delete") and asked[1] == revision and data.get("cleared") != asked
+        not hook_marker[0].endswith("-delete")
+        and hook_marker[1] == revision
+        and data.get("cleared") != hook_marker
     )
 
 
 def _is_converged(row: Row, revision: int) -> bool:
-    """Whether a resource is what it is to be, so that those who need it may begin."""
+    """Return True if a resource matches `revision`, so that its dependents can start."""
     return row["status"] == COMPLETE and row["revision"] == revision and not _waits(row, revision)
 
 
@@ -903,7 +955,10 @@ def _is_going(row: Row) -> bool:
 
 
 def _is_in_progress(row: Row | None, revision: int) -> bool:
-    """Whether something is being done with a resource that must end first. Who only waits can be told at once to wait for something else."""
+    """Return True if a resource has an operation that must finish first.
+
+    A resource that only waits can be redirected immediately by a new revision.
+    """
     if row is None or row["status"] != IN_PROGRESS:
         return False
     if row["action"] == DELETE:

@@ -1,6 +1,7 @@
-"""One look at one stack: what all of them do, whatever is being done with the stack.
+"""Base class for reconcile passes over one stack.
 
-Everything that a look writes, it writes while the stack still is to be what the look began with; see `ReconcilePass.writing`.
+A pass writes only while the stack's revision, action and status are those that it started with. See
+`ReconcilePass.writing`.
 """
 
 from __future__ import annotations
@@ -27,7 +28,7 @@ log = logging.getLogger("ringstack.stacks")
 
 TIMEOUT_MIN = 60
 TIME_SLICE_US = (
-    1_000_000  # after which a look begins no further wave: what it has read is old by then
+    1_000_000  # After this time, a pass starts no further batch, because its data is stale.
 )
 OWNER_HAS_NO_ROLE = "Who keeps this stack has no role in its project any more: a member who updates or deletes it takes it over."
 ASKED = ("revision", "action", "status")
@@ -35,11 +36,11 @@ STATE = sa.select(*stacks.TABLE.c[ASKED]).where(stacks.TABLE.c.id == sa.bindpara
 
 
 class Superseded(Exception):
-    """Something else is asked of the stack by now, or of a resource: the next look sees what."""
+    """Signal that a stack or resource changed during a pass. The next pass handles it."""
 
 
 class ReconcilePass:
-    """The base of all looks; `act` is what each of them does."""
+    """Base class of all reconcile passes. Subclasses implement `act`."""
 
     def __init__(self, service: Service, stack: Row) -> None:
         self._service, self._stack = service, stack
@@ -47,18 +48,19 @@ class ReconcilePass:
         self._until_us = service.now_us() + TIME_SLICE_US
 
     async def at_all(self) -> bool:
-        """Whether anything was done."""
+        """Run the pass and return True if it made progress."""
         owner = self._stack["project_id"], self._stack["user_id"]
         async with self._service.database.read() as db:
-            held = await stacks.resources_of(db, self._stack["id"])
+            resource_rows = await stacks.resources_of(db, self._stack["id"])
             roles = await self._service.roles_of(db, *owner)
         try:
             if not roles:
                 await self._conclude(FAILED, OWNER_HAS_NO_ROLE)
                 return self._done
             try:
-                await self.act(held)
-            except TemplateFault as error:  # an older version took it, perhaps
+                await self.act(resource_rows)
+            # An older release may have accepted this template.
+            except TemplateFault as error:
                 secrets = self._stack["wanted"].get("secrets") or ()
                 await self.give_up(without_secrets(error.message, secrets))
             except MALFORMED_VALUE_ERRORS as error:
@@ -70,16 +72,20 @@ class ReconcilePass:
         return self._done
 
     async def give_up(self, reason: str) -> None:
-        """No later look would come further."""
+        """Fail the stack, because no later pass could make progress."""
         await self._conclude(FAILED, reason)
 
-    async def act(self, held: list[Row]) -> None:
-        """Do what can be done now with these resources. Raises Superseded."""
+    async def act(self, resource_rows: list[Row]) -> None:
+        """Perform all work that is possible now on these resources. Raises Superseded."""
         raise NotImplementedError
 
     @contextlib.asynccontextmanager
     async def writing(self) -> AsyncIterator[Connection]:
-        """A transaction, also with other services, in which the stack is to be what it was to be when the look began. Raises Superseded."""
+        """Open a transaction that other services can join.
+
+        Raises:
+            Superseded: The stack's revision, action or status has changed since the pass began.
+        """
         async with self._service.database.together() as db:
             now = await rows.fetch_one(db, STATE, {"stack_id": self._stack["id"]})
             if now != {name: self._stack[name] for name in ASKED}:
@@ -87,21 +93,25 @@ class ReconcilePass:
             yield db
 
     async def current(self, db: Connection, row: Row) -> Row:
-        """A resource with what it has been told since it was read. Raises Superseded when somebody has changed what is done with it."""
+        """Re-read a resource's row, including signals received since it was loaded.
+
+        Raises:
+            Superseded: The resource's revision, action or status has changed.
+        """
         now = await rows.by_id(db, RESOURCES, row["id"])
         if now is None or any(now[name] != row[name] for name in ASKED):
             raise Superseded
         return now
 
-    async def offload(self, work: Callable[..., T], *given: Any) -> T:
-        """Whatever works with templates: it may take seconds, and others are answered meanwhile."""
-        return await self._service.offload(work, *given)
+    async def offload(self, work: Callable[..., T], *arguments: Any) -> T:
+        """Run template processing off the event loop, because it can take seconds."""
+        return await self._service.offload(work, *arguments)
 
     def _task(self, row: Row) -> ResourceContext:
         return ResourceContext(self._service, self._stack, row, row["properties"])
 
     def _is_tired(self) -> bool:
-        """Whether the next wave is left to the next look."""
+        """Return True if this pass has made progress and used its time slice."""
         return self._done and self._service.now_us() > self._until_us
 
     def _is_late(self) -> bool:
@@ -109,7 +119,7 @@ class ReconcilePass:
         return bool(self._service.now_us() > self._stack["begun_us"] + minutes * 60_000_000)
 
     async def _settle(self, row: Row, **columns: Any) -> None:
-        """What has come of something that had begun."""
+        """Record the result of a resource operation, masking hidden values in the reason."""
         if "reason" in columns:
             columns["reason"] = await self.offload(
                 stacks.without_hidden, self._stack, columns["reason"]
@@ -120,7 +130,7 @@ class ReconcilePass:
     async def _record(
         self, db: Connection, row: Row, *, more: Row | None = None, **columns: Any
     ) -> None:
-        """The same while `writing`; `more` is added to its data."""
+        """Record a result in an open transaction. `more` is merged into the resource data."""
         if more:
             columns["data"] = {**(await self.current(db, row))["data"], **more}
         columns["updated_us"] = self._service.now_us()
@@ -130,7 +140,7 @@ class ReconcilePass:
         self._done = True
 
     async def _conclude(self, status: str, reason: str, **columns: Any) -> None:
-        """The stack rests."""
+        """Set the stack's status and reason at the end of an operation."""
         async with self.writing() as db:
             await stacks.change(
                 db, self._service, self._stack, status=status, reason=reason, **columns
@@ -139,5 +149,5 @@ class ReconcilePass:
 
 
 def failure(action: str, row: Row, reason: str) -> str:
-    """The path to what failed, and why."""
+    """Return a failure reason that names the failed resource."""
     return f"Resource {action} failed: resources.{row['name']}: {reason}"

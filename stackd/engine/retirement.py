@@ -54,9 +54,10 @@ async def health_problem(task: ResourceContext) -> str:
 async def find_reusable(
     retired: Iterable[ResourceContext], requested: Row, restored: Row, *, exact: bool = False
 ) -> Row | None:
-    """Return the healthy retired resource that best matches a definition, if there is one.
+    """Return the healthy retired resource that best matches a definition, or None.
 
-    An exact match is preferred to one that needs an in-place update, and a newer to an older one.
+    An exact match is preferred to a match that needs an in-place update, and newer resources to
+    older ones.
 
     Args:
         retired: Tasks for the retired resources with the requested name, oldest first.
@@ -119,7 +120,7 @@ async def forget_former_needs(db: Connection, row_id: str) -> None:
 
 
 def survives_rollback(root: Row, resource: Row) -> bool:
-    """Return True if `root` is rolling back an update that began after `resource` was created.
+    """Return True if `root` is rolling back an update that is newer than `resource`.
 
     After a failed or cancelled update, the rollback target is a definition that never completed.
     The resources that this definition drops or replaces stay until an update succeeds.
@@ -138,9 +139,9 @@ def is_committed(stack: Row) -> bool:
 async def commit_update(db: Connection, stack: Row) -> None:
     """Make the update of a root stack final, and update `stack` accordingly.
 
-    A rollback after the first deletion would return empty resources. CloudFormation likewise
-    cannot cancel an update in UPDATE_COMPLETE_CLEANUP_IN_PROGRESS. Does nothing for nested stacks
-    and for other actions.
+    A rollback after the first deletion would return empty resources. CloudFormation likewise cannot
+    cancel an update in UPDATE_COMPLETE_CLEANUP_IN_PROGRESS. Nested stacks and other actions are
+    unaffected.
     """
     if stack["owner_id"] is not None or stack["action"] != stacks.UPDATE or is_committed(stack):
         return

@@ -16,22 +16,25 @@ from stackd.resources.registry import is_broken
 async def restore_replaced(
     db: Connection, stack_id: str, goes: Callable[[Row, list[Row]], bool]
 ) -> None:
-    """Each resource that `goes`, asked with those that have had its name, gives way to the one before it; also in stacks within."""
+    """Put back the predecessor of each resource for which `goes` returns True.
+
+    `goes` receives the resource and the replaced ones of the same name. Nested stacks are included.
+    """
     table, others = stacks.RESOURCES, defaultdict[tuple[str, str], list[Row]](list)
-    every = table.select().where(table.c.stack_id.in_(stacks.tree(stack_id)))
-    held = await rows.fetch_all(db, every.order_by(table.c.created_us, table.c.id))
-    for old in held:
+    statement = table.select().where(table.c.stack_id.in_(stacks.tree(stack_id)))
+    resource_rows = await rows.fetch_all(db, statement.order_by(table.c.created_us, table.c.id))
+    for old in resource_rows:
         if old["replaced"]:
             others[old["stack_id"], old["name"]].append(old)
     changed_stacks = set()
-    for new in held:
+    for new in resource_rows:
         older = others[new["stack_id"], new["name"]]
         if not new["replaced"] and goes(new, older) and (before := _before(older)):
-            data = {key: one for key, one in before["data"].items() if key != PAST}
+            data = {key: value for key, value in before["data"].items() if key != PAST}
             await rows.update(db, table, new["id"], {"replaced": True})
             await rows.update(db, table, before["id"], {"replaced": False, "data": data})
             changed_stacks.add(new["stack_id"])
-    await _require_update(db, held, changed_stacks)
+    await _require_update(db, resource_rows, changed_stacks)
 
 
 async def _require_update(db: Connection, resources: list[Row], stack_ids: set[str]) -> None:
@@ -46,15 +49,18 @@ async def _require_update(db: Connection, resources: list[Row], stack_ids: set[s
 
 
 def _before(older: list[Row]) -> Row | None:
-    """The one that the last change began with; if that is not well, the latest of earlier times that is. Pure."""
+    """Return the resource that the last update began with, if it is healthy.
+
+    Otherwise, return the newest healthy earlier one, or None.
+    """
     first = [row for row in older if PAST not in row["data"]][:1]
-    several = first + [row for row in reversed(older) if PAST in row["data"]]
-    well = (row for row in several if row["action"] != stacks.DELETE and not is_broken(row))
+    candidates = first + [row for row in reversed(older) if PAST in row["data"]]
+    well = (row for row in candidates if row["action"] != stacks.DELETE and not is_broken(row))
     return next(well, None)
 
 
 async def undo(db: Connection, stack_id: str) -> None:
-    """The same for all that the change of a stack has replaced, which is about to be rolled back."""
+    """Revert the replacements and group removals of an update before its rollback."""
     await restore_replaced(
         db, stack_id, lambda _, older: any(PAST not in row["data"] for row in older)
     )

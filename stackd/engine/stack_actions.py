@@ -1,4 +1,4 @@
-"""Actions that go once round all resources of a stack and change none of them: check, suspend, resume, snapshot."""
+"""Stack actions that visit every resource once: check, suspend, resume, snapshot."""
 
 from __future__ import annotations
 
@@ -31,23 +31,23 @@ log = logging.getLogger("ringstack.stacks")
 
 
 class StackActionPass(ReconcilePass):
-    """Each resource after those that it needs; who is suspended goes before them."""
+    """Pass that acts on resources in dependency order, or in reverse for suspend."""
 
-    async def act(self, held: list[Row]) -> None:
-        """See after those that have begun, then begin with those whose turn it is, and so on while they are done at once."""
+    async def act(self, resource_rows: list[Row]) -> None:
+        """Poll started resources, then start ready ones in batches while they complete."""
         action, revision = self._stack["action"], self._stack["revision"]
-        held = [row for row in held if not row["replaced"]]
-        there = [row for row in held if exists(row) or row["revision"] == revision]
-        for row in there:
+        resource_rows = [row for row in resource_rows if not row["replaced"]]
+        existing = [row for row in resource_rows if exists(row) or row["revision"] == revision]
+        for row in existing:
             if row["revision"] == revision and row["status"] == IN_PROGRESS:
                 await self._see_after(row)
         waiting = {
             row["name"]
-            for row in there
+            for row in existing
             if row["revision"] != revision or row["status"] == IN_PROGRESS
         }
-        first = _first(there, backwards=action == SUSPEND)
-        left = [row for row in there if row["revision"] != revision]
+        first = _first(existing, backwards=action == SUSPEND)
+        left = [row for row in existing if row["revision"] != revision]
         while wave := [row for row in left if waiting.isdisjoint(first[row["name"]])]:
             left = [row for row in left if not waiting.isdisjoint(first[row["name"]])]
             for row in wave:
@@ -61,8 +61,11 @@ class StackActionPass(ReconcilePass):
                 break
         if waiting and not self._is_late():
             return
-        # who was not asked is not well, in no snapshot, and may still run or sleep
-        failed = [row for row in held if row["status"] != COMPLETE or row["action"] == INIT]
+        # A resource that was skipped is unhealthy, is missing from the snapshot, and may still be
+        # running or suspended.
+        failed = [
+            row for row in resource_rows if row["status"] != COMPLETE or row["action"] == INIT
+        ]
         if action not in {CHECK, SNAPSHOT}:
             failed = [row for row in failed if row["physical_id"] is not None]
         status, reason = COMPLETE, f"Stack {action} completed successfully"
@@ -71,12 +74,12 @@ class StackActionPass(ReconcilePass):
                 FAILED,
                 failure(action, failed[0], failed[0]["reason"] or "not found yet"),
             )
-        elif waiting:  # they were never asked
+        elif waiting:  # These resources were never reached.
             status, reason = FAILED, f"{action.title()} timed out"
         await self._conclude(status, reason)
 
     async def _conclude(self, status: str, reason: str, **columns: Any) -> None:
-        """A snapshot ends with its stack's action, however that does."""
+        """End the stack action and its snapshot, on both success and failure."""
         async with self.writing() as db:
             if self._stack["action"] == SNAPSHOT:
                 await snapshots.end(db, self._service, self._stack, status, reason)
@@ -99,7 +102,8 @@ class StackActionPass(ReconcilePass):
         except Unavailable as error:
             log.info("%s of %s waits: %s", row["name"], self._stack["name"], error.message)
         except Refused as error:
-            is_known = not isinstance(error, NeedsAdmin)  # else another would take its place
+            # Marking it as failed for lack of rights would cause a replacement.
+            is_known = not isinstance(error, NeedsAdmin)
             columns |= {"status": FAILED if is_known else COMPLETE, "reason": error.message}
             await self._settle(row, **columns)
 
@@ -118,18 +122,24 @@ class StackActionPass(ReconcilePass):
             await self._settle(row, status=FAILED, reason="its properties are of no known form")
 
 
-def _first(there: list[Row], *, backwards: bool) -> dict[str, set[str]]:
-    """Who comes before each. Pure."""
-    found = defaultdict[str, set[str]](set)
-    for row in there:
+def _first(resource_rows: list[Row], *, backwards: bool) -> dict[str, set[str]]:
+    """Return the names of the resources that must precede each resource."""
+    predecessors = defaultdict[str, set[str]](set)
+    for row in resource_rows:
         for need in row["needs"]:
             later, earlier = (need, row["name"]) if backwards else (row["name"], need)
-            found[later].add(earlier)
-    return found
+            predecessors[later].add(earlier)
+    return predecessors
 
 
 async def drift(design: ResolvedTemplate, task: ResourceContext, target: str) -> dict[str, Any]:
-    """A resource's properties as they are by now, if its stack is to converge: who previews and who does it ask here. Raises NotFound when it has gone."""
+    """Return a resource's live properties if the update uses `converge`.
+
+    Both the preview and the update call this.
+
+    Raises:
+        NotFound: The resource no longer exists.
+    """
     row = task.row
     is_asked = design.converges and exists(row) and not is_broken(row)
     is_asked = is_asked and is_same_type(row["kind"], target)
@@ -137,6 +147,9 @@ async def drift(design: ResolvedTemplate, task: ResourceContext, target: str) ->
 
 
 def exists(row: Row) -> bool:
-    """Whether it can be asked anything: it has been made or found, and no change of it has failed or goes on. Pure."""
+    """Return True if a resource was created or adopted and can be queried.
+
+    A resource with a failed or unfinished change does not count.
+    """
     is_whole = row["status"] == COMPLETE or (row["status"] == FAILED and row["action"] in ROUNDS)
     return is_whole and row["physical_id"] is not None and row["action"] != INIT

@@ -1,4 +1,4 @@
-"""What Alembic runs."""
+"""Alembic environment script for stackd."""
 
 from __future__ import annotations
 

@@ -1,1 +1,1 @@
-"""Types of resources, one module for each service that has them."""
+"""Resource types, with one module per backing service."""

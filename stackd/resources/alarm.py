@@ -1,4 +1,4 @@
-"""`OS::Aodh::*`: alarms, whose actions are mostly the addresses of the same stack's scaling policies."""
+"""`OS::Aodh::*` alarm types. Their actions are usually scaling policy URLs."""
 
 from __future__ import annotations
 
@@ -37,7 +37,7 @@ NEEDED = Property(required=True, change=IN_PLACE)
 
 
 class Alarm(ApiKind):
-    """What stands in `rule` is said in the alarm's rule."""
+    """Base class for Aodh alarms. The properties in `rule` form the alarm's rule."""
 
     path = "/alarming/v2/alarms"
     singular = "alarm"
@@ -45,35 +45,36 @@ class Alarm(ApiKind):
     rule: ClassVar[Mapping[str, Property]]
     attributes: ClassVar = told("state", "state_reason", "show")
 
-    def ruled(self, given: Mapping[str, Any]) -> Any:
-        """The rule for these properties."""
-        return {name: given[name] for name in self.rule if given.get(name) is not None}
+    def ruled(self, values: Mapping[str, Any]) -> Any:
+        """Build the alarm's rule from its properties."""
+        return {name: values[name] for name in self.rule if values.get(name) is not None}
 
     async def body(self, task: ResourceContext, properties: Mapping[str, Any]) -> dict[str, Any]:
-        """All of the alarm."""
-        found = {name: properties[name] for name in COMMON if properties.get(name) is not None}
+        """Build the complete request body for the alarm."""
+        common = {name: properties[name] for name in COMMON if properties.get(name) is not None}
         rule = self.ruled(properties)
-        return {**found, "name": task.own_name(), "type": self.kind, f"{self.kind}_rule": rule}
+        return {**common, "name": task.own_name(), "type": self.kind, f"{self.kind}_rule": rule}
 
     async def create(self, task: ResourceContext) -> str:
-        """Post it."""
-        made = await self.ask(task, "POST", self.path, await self.body(task, task.properties))
-        return str(made["alarm_id"])
+        alarm = await self.ask(task, "POST", self.path, await self.body(task, task.properties))
+        return str(alarm["alarm_id"])
 
     async def seen(self, task: ResourceContext) -> dict[str, Any]:
-        """As its service shows it. Raises NotFound."""
-        found: dict[str, Any] = await self.ask(task, "GET", f"{self.path}/{task.id}")
-        return found
+        """Fetch the alarm from Aodh. Raises NotFound."""
+        alarm: dict[str, Any] = await self.ask(task, "GET", f"{self.path}/{task.id}")
+        return alarm
 
     async def live(self, task: ResourceContext) -> dict[str, Any]:
-        """What its template has set."""
-        seen = await self.seen(task)
-        now = {**seen[f"{self.kind}_rule"], **seen}
-        given = task.properties
-        return {name: now[name] for name in self.properties if given.get(name) is not None}
+        """Return the current values of the properties that the template sets."""
+        alarm = await self.seen(task)
+        now = {**alarm[f"{self.kind}_rule"], **alarm}
+        template_values = task.properties
+        return {
+            name: now[name] for name in self.properties if template_values.get(name) is not None
+        }
 
     async def update(self, task: ResourceContext, changed: Mapping[str, Any]) -> None:
-        """Put it anew, in the state in which it is."""
+        """Replace the alarm's definition, preserving its state."""
         del changed
         await self._put(task, await self.body(task, task.properties))
 
@@ -82,7 +83,7 @@ class Alarm(ApiKind):
         await self.ask(task, "PUT", f"{self.path}/{task.id}", {**body, "state": state})
 
     async def act(self, task: ResourceContext, action: str) -> None:
-        """A suspended stack has alarms that rest."""
+        """Disable the alarm on suspend and restore its `enabled` setting on resume."""
         await super().act(task, action)
         if action in {SUSPEND, RESUME}:
             body = await self.body(task, task.properties)
@@ -91,36 +92,41 @@ class Alarm(ApiKind):
 
 
 class Composite(Alarm):
-    """OS::Aodh::CompositeAlarm, whose rule is `{"operator": "and" or "or", "rules": […]}`."""
+    """OS::Aodh::CompositeAlarm: an alarm that combines several rules.
+
+    Its rule is `{"operator": "and" or "or", "rules": […]}`.
+    """
 
     kind = "composite"
     rule: ClassVar = {"composite_rule": Property("map", required=True, change=IN_PLACE)}
     properties: ClassVar = {**rule, **COMMON}
 
-    def checked(self, given: Mapping[str, Any], place: str) -> dict[str, Any]:
-        """With both parts."""
-        found = super().checked(given, place)
-        rule = found["composite_rule"]
+    def checked(self, values: Mapping[str, Any], location: str) -> dict[str, Any]:
+        """Validate the properties, requiring both `operator` and `rules`."""
+        validated = super().checked(values, location)
+        rule = validated["composite_rule"]
         if isinstance(rule, dict) and rule.keys() != {"operator", "rules"}:
-            raise TemplateFault("it takes an operator and rules", f"{place}.composite_rule")
-        return found
+            raise TemplateFault("it takes an operator and rules", f"{location}.composite_rule")
+        return validated
 
-    def ruled(self, given: Mapping[str, Any]) -> Any:
-        """As Aodh has it."""
-        rule = given["composite_rule"]
+    def ruled(self, values: Mapping[str, Any]) -> Any:
+        """Convert the composite rule to Aodh's format."""
+        rule = values["composite_rule"]
         return {str(rule["operator"]): rule["rules"]}
 
     async def live(self, task: ResourceContext) -> dict[str, Any]:
-        """The rule in the template's form."""
-        seen = await self.seen(task)
-        operator, rules = next(iter(seen["composite_rule"].items()))
-        now = {**seen, "composite_rule": {"operator": operator, "rules": rules}}
-        given = task.properties
-        return {name: now[name] for name in self.properties if given.get(name) is not None}
+        """Return the current property values, with the rule in the template's format."""
+        alarm = await self.seen(task)
+        operator, rules = next(iter(alarm["composite_rule"].items()))
+        now = {**alarm, "composite_rule": {"operator": operator, "rules": rules}}
+        template_values = task.properties
+        return {
+            name: now[name] for name in self.properties if template_values.get(name) is not None
+        }
 
 
 class EventAlarm(Alarm):
-    """OS::Aodh::EventAlarm."""
+    """OS::Aodh::EventAlarm: an alarm triggered by matching events."""
 
     kind = "event"
     rule: ClassVar = {
@@ -131,7 +137,7 @@ class EventAlarm(Alarm):
 
 
 class PrometheusAlarm(Alarm):
-    """OS::Aodh::PrometheusAlarm."""
+    """OS::Aodh::PrometheusAlarm: a threshold alarm on a Prometheus query."""
 
     kind = "prometheus"
     rule: ClassVar = {"query": NEEDED, **COMPARED}
@@ -139,7 +145,7 @@ class PrometheusAlarm(Alarm):
 
 
 class ResourceAlarm(Alarm):
-    """OS::Aodh::GnocchiResourcesAlarm."""
+    """OS::Aodh::GnocchiResourcesAlarm: a threshold alarm on one resource's metric."""
 
     kind = "gnocchi_resources_threshold"
     rule: ClassVar = {"metric": NEEDED, "resource_id": NEEDED, "resource_type": NEEDED, **MEASURED}
@@ -147,7 +153,7 @@ class ResourceAlarm(Alarm):
 
 
 class MetricsAlarm(Alarm):
-    """OS::Aodh::GnocchiAggregationByMetricsAlarm."""
+    """OS::Aodh::GnocchiAggregationByMetricsAlarm: an alarm on aggregated metrics."""
 
     kind = "gnocchi_aggregation_by_metrics_threshold"
     rule: ClassVar = {"metrics": Property("list", required=True, change=IN_PLACE), **MEASURED}
@@ -155,7 +161,7 @@ class MetricsAlarm(Alarm):
 
 
 class ResourcesAlarm(Alarm):
-    """OS::Aodh::GnocchiAggregationByResourcesAlarm."""
+    """OS::Aodh::GnocchiAggregationByResourcesAlarm: an alarm across resources."""
 
     kind = "gnocchi_aggregation_by_resources_threshold"
     rule: ClassVar = {"metric": NEEDED, "query": NEEDED, "resource_type": NEEDED, **MEASURED}
@@ -169,7 +175,7 @@ KINDS: dict[str, ResourceType] = {
     "OS::Aodh::GnocchiAggregationByResourcesAlarm": ResourcesAlarm(),
     "OS::Aodh::GnocchiResourcesAlarm": ResourceAlarm(),
     "OS::Aodh::PrometheusAlarm": PrometheusAlarm(),
-    "OS::Ceilometer::GnocchiAggregationByMetricsAlarm": MetricsAlarm(),  # their older names
+    "OS::Ceilometer::GnocchiAggregationByMetricsAlarm": MetricsAlarm(),  # Legacy type names.
     "OS::Ceilometer::GnocchiAggregationByResourcesAlarm": ResourcesAlarm(),
     "OS::Ceilometer::GnocchiResourcesAlarm": ResourceAlarm(),
 }

@@ -1,7 +1,7 @@
-"""What Amazon's types of resources have in common: most are one of our own types by other names.
+"""Shared code for AWS resource types, most of which wrap a native type.
 
-Reference: AWS CloudFormation User Guide, "AWS resource and property types reference". A property that is not named here is refused, and so is a
-part of one.
+Properties and sub-properties that are not declared are rejected. Reference: AWS CloudFormation User
+Guide, "AWS resource and property types reference".
 """
 
 from __future__ import annotations
@@ -21,128 +21,127 @@ from stackd.template.hot import nearest
 TAGS = Property("list", default=[], change=IN_PLACE)
 
 
-def tags_of(given: Mapping[str, Any]) -> dict[str, str]:
-    """Tags as a map."""
-    held = given.get("Tags")
-    found = {}
-    for one in held if isinstance(held, list) else ():
-        if isinstance(one, dict):
-            parts(one, ("Key", "Value", "PropagateAtLaunch"), "Tags")
-            found[str(one.get("Key"))] = one.get("Value", "")
-    return found
+def tags_of(values: Mapping[str, Any]) -> dict[str, str]:
+    """Return the `Tags` property as a dict."""
+    raw_tags = values.get("Tags")
+    tags = {}
+    for tag in raw_tags if isinstance(raw_tags, list) else ():
+        if isinstance(tag, dict):
+            parts(tag, ("Key", "Value", "PropagateAtLaunch"), "Tags")
+            tags[str(tag.get("Key"))] = tag.get("Value", "")
+    return tags
 
 
-def named(given: Mapping[str, Any]) -> dict[str, Any]:
-    """The name that a tag gives, and all tags as texts."""
-    tags = tags_of(given)
-    found: dict[str, Any] = {"tags": [f"{name}={value}" for name, value in tags.items()]}
-    return found | ({"name": tags["Name"]} if tags.get("Name") else {})
+def named(values: Mapping[str, Any]) -> dict[str, Any]:
+    """Return the native `tags` as `key=value` strings, and `name` from the Name tag."""
+    tags = tags_of(values)
+    fields: dict[str, Any] = {"tags": [f"{name}={value}" for name, value in tags.items()]}
+    return fields | ({"name": tags["Name"]} if tags.get("Name") else {})
 
 
-def parts(one: Any, known: Iterable[str], place: str) -> Mapping[str, Any]:
-    """A map that has nothing but these keys. Raises TemplateFault."""
-    if one is UNKNOWN:
+def parts(value: Any, allowed_keys: Iterable[str], location: str) -> Mapping[str, Any]:
+    """Return a map after checking that it has only allowed keys. Raises TemplateFault."""
+    if value is UNKNOWN:
         return {}
-    if not isinstance(one, dict):
-        raise TemplateFault("it must be a map", place)
-    for name in one:
-        if name not in known:
-            text = f"{name} is not built{nearest(str(name), tuple(known))}"
-            raise TemplateFault(text, place, kind="NotSupported")
-    return one
+    if not isinstance(value, dict):
+        raise TemplateFault("it must be a map", location)
+    for name in value:
+        if name not in allowed_keys:
+            text = f"{name} is not built{nearest(str(name), tuple(allowed_keys))}"
+            raise TemplateFault(text, location, kind="NotSupported")
+    return value
 
 
 async def made(task: ResourceContext, physical_id: str, kind: str) -> Row:
-    """The resource of a stack of this project that something stands for. Raises NotFound."""
+    """Return the project's stack resource with this physical ID and type.
+
+    Raises:
+        NotFound: No such resource exists.
+    """
     async with task.service.database.read() as db:
         for row in await rows.filter_in(
             db, stacks.RESOURCES, "physical_id", [physical_id], "created_us"
         ):
             home = await rows.by_id(db, stacks.TABLE, row["stack_id"])
-            mine = home is not None and home["project_id"] == task.stack["project_id"]
-            if row["kind"] == kind and mine:
+            is_in_project = home is not None and home["project_id"] == task.stack["project_id"]
+            if row["kind"] == kind and is_in_project:
                 return row
     raise NotFound("NotFound", f"there is no {kind} {physical_id[:80]}")
 
 
 class Translated(ResourceType):
-    """One of our own types (`native`) with Amazon's properties."""
+    """Base class for AWS types that map their properties to a `native` type."""
 
     native: ClassVar[ResourceType]
 
-    def translated(self, given: Mapping[str, Any]) -> dict[str, Any]:
-        """The native type's properties for these. Pure. Raises TemplateFault."""
+    def translated(self, values: Mapping[str, Any]) -> dict[str, Any]:
+        """Convert AWS properties to the native type's properties. Raises TemplateFault."""
         raise NotImplementedError
 
-    def _native(self, given: Mapping[str, Any]) -> dict[str, Any]:
-        return self.native.checked(self.translated(given), "Properties")
+    def _native(self, values: Mapping[str, Any]) -> dict[str, Any]:
+        return self.native.checked(self.translated(values), "Properties")
 
-    def checked(self, given: Mapping[str, Any], place: str) -> dict[str, Any]:
-        """As far as they are known, right for the native type as well."""
-        found = super().checked(given, place)
-        if not has_unknown(found):
-            self._native(found)
-        return found
+    def checked(self, values: Mapping[str, Any], location: str) -> dict[str, Any]:
+        """Validate the properties and, once all are known, their native translation."""
+        validated = super().checked(values, location)
+        if not has_unknown(validated):
+            self._native(validated)
+        return validated
 
     def can_be_copied(self, properties: Mapping[str, Any]) -> bool:
-        """See `Kind`."""
         return self.native.can_be_copied(properties)
 
     def inside(self, task: ResourceContext) -> ResourceContext:
-        """The native type's view of a resource; what it keeps is kept."""
-        found = ResourceContext(task.service, task.stack, task.row, self._native(task.properties))
-        found.data = task.data
-        return found
+        """Return a context with the native properties, sharing the same resource data."""
+        native_task = ResourceContext(
+            task.service, task.stack, task.row, self._native(task.properties)
+        )
+        native_task.data = task.data
+        return native_task
 
     async def create(self, task: ResourceContext) -> str:
-        """See `Kind`."""
         return await self.native.create(self.inside(task))
 
     async def adopt(self, task: ResourceContext) -> str:
-        """See `Kind`."""
         return await self.native.adopt(self.inside(task))
 
     async def live(self, task: ResourceContext) -> dict[str, Any]:
-        """Whether it is there: the native type's properties have other names."""
+        """Verify that the resource exists.
+
+        No live properties are returned, because the native ones have different names.
+        """
         await self.native.live(self.inside(task))
         return {}
 
     async def is_ready(self, task: ResourceContext) -> bool:
-        """See `Kind`."""
         return await self.native.is_ready(self.inside(task))
 
     async def update(self, task: ResourceContext, changed: Mapping[str, Any]) -> None:
-        """See `Kind`."""
         del changed
         after = self.inside(task)
         how = self.native.change(self._native(task.row["properties"]), after.properties)
         await self.native.update(after, {name: after.properties.get(name) for name in how})
 
     async def gives_room(self, task: ResourceContext) -> bool:
-        """See `Kind`."""
         return await self.native.gives_room(self.inside(task))
 
     async def remove(self, task: ResourceContext) -> None:
-        """See `Kind`."""
         await self.native.remove(self.inside(task))
 
     async def is_gone(self, task: ResourceContext) -> bool:
-        """See `Kind`."""
         return await self.native.is_gone(self.inside(task))
 
     async def act(self, task: ResourceContext, action: str) -> None:
-        """See `Kind`."""
         await self.native.act(self.inside(task), action)
 
     async def has_acted(self, task: ResourceContext, action: str) -> bool:
-        """See `Kind`."""
         return await self.native.has_acted(self.inside(task), action)
 
     async def tell(self, task: ResourceContext) -> dict[str, Any]:
-        """Amazon's attributes, of what the native type tells."""
+        """Return the AWS attributes, derived from the native type's attributes."""
         return self.told(task, await self.native.tell(self.inside(task)))
 
-    def told(self, task: ResourceContext, seen: Mapping[str, Any]) -> dict[str, Any]:
-        """The attributes by Amazon's names. Pure."""
-        del task, seen
+    def told(self, task: ResourceContext, native_attributes: Mapping[str, Any]) -> dict[str, Any]:
+        """Map native attributes to their AWS names."""
+        del task, native_attributes
         return {}

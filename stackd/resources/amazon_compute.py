@@ -1,4 +1,4 @@
-"""`AWS::EC2::*` of machines: instances, volumes, key pairs."""
+"""`AWS::EC2::*` compute types: instances, volumes and key pairs."""
 
 from __future__ import annotations
 
@@ -31,33 +31,46 @@ from stackd.template.functions import has_unknown
 ROOTS = frozenset({"/dev/sda1", "/dev/xvda", "/dev/vda", "/dev/sda", "xvda", "vda", "sda1"})
 MEMORY_MIB = {"nano": 512, "micro": 1024, "small": 2048, "medium": 4096, "large": 8192}
 XLARGE_MIB = 16384
-OUR_OWN = frozenset({"gp2", "gp3", "io1", "io2", "sc1", "st1", "standard"})  # all are our default
+# AWS volume types that map to the default volume type.
+OUR_OWN = frozenset({"gp2", "gp3", "io1", "io2", "sc1", "st1", "standard"})
 INTERFACE = (
     *("AssociatePublicIpAddress", "DeleteOnTermination", "Description", "DeviceIndex", "GroupSet"),
     *("NetworkInterfaceId", "PrivateIpAddress", "SubnetId"),
 )
 
 
-def fitting(flavors: Sequence[Mapping[str, Any]], wanted: str) -> str:
-    """The id of the flavor with a name, or of the smallest that has the memory of Amazon's type of that name. Pure. Raises Refused."""
-    for one in flavors:
-        if wanted in {one["id"], one["name"]}:
-            return str(one["id"])
-    _, dot, size = wanted.partition(".")
+def fitting(flavors: Sequence[Mapping[str, Any]], instance_type: str) -> str:
+    """Return the ID of the flavor for an instance type.
+
+    A flavor with that name or ID wins. Otherwise, the smallest flavor with at least the AWS type's
+    memory is used.
+
+    Raises:
+        Refused: No flavor matches.
+    """
+    for flavor in flavors:
+        if instance_type in {flavor["id"], flavor["name"]}:
+            return str(flavor["id"])
+    _, dot, size = instance_type.partition(".")
     times = size.removesuffix("xlarge")
     memory_mib = MEMORY_MIB.get(size, 0) if dot else 0
     if dot and size.endswith("xlarge") and (not times or (times.isascii() and times.isdigit())):
         memory_mib = XLARGE_MIB * int(times[:4] or 1)
-    enough = [one for one in flavors if memory_mib and one["ram"] >= memory_mib]
+    enough = [flavor for flavor in flavors if memory_mib and flavor["ram"] >= memory_mib]
     if not enough:
-        raise Refused("NoFlavor", f"there is no flavor {wanted[:80]}, nor one that is like it")
+        raise Refused(
+            "NoFlavor", f"there is no flavor {instance_type[:80]}, nor one that is like it"
+        )
     return str(
-        min(enough, key=lambda one: (one["ram"], one["vcpus"], one["disk"], one["id"]))["id"]
+        min(
+            enough,
+            key=lambda flavor: (flavor["ram"], flavor["vcpus"], flavor["disk"], flavor["id"]),
+        )["id"]
     )
 
 
 class Instance(ResourceType):
-    """AWS::EC2::Instance. What it needs of networks goes with it."""
+    """AWS::EC2::Instance: a server, with ports and floating IPs that it owns."""
 
     properties: ClassVar = {
         "ImageId": Property(required=True, change=REPLACE, refers="image"),
@@ -88,25 +101,29 @@ class Instance(ResourceType):
     reapplied: ClassVar[tuple[str, ...]] = ("NetworkInterfaces",)
     _server = Server()
 
-    def checked(self, given: Mapping[str, Any], place: str) -> dict[str, Any]:
-        """Nothing in its disks and networks that would be left out."""
-        found = super().checked(given, place)
-        if isinstance(several := found["NetworkInterfaces"], list):  # Heat has their ids alone
-            found["NetworkInterfaces"] = [
-                {"NetworkInterfaceId": one} if isinstance(one, str) else one for one in several
+    def checked(self, values: Mapping[str, Any], location: str) -> dict[str, Any]:
+        """Validate the properties, rejecting unsupported disk and network settings."""
+        validated = super().checked(values, location)
+        # Heat templates list only interface IDs.
+        if isinstance(interfaces := validated["NetworkInterfaces"], list):
+            validated["NetworkInterfaces"] = [
+                {"NetworkInterfaceId": interface} if isinstance(interface, str) else interface
+                for interface in interfaces
             ]
-        for name, known in (
+        for name, allowed_keys in (
             ("NetworkInterfaces", INTERFACE),
             ("BlockDeviceMappings", ("DeviceName", "Ebs")),
             ("Volumes", ("Device", "VolumeId")),
             ("NovaSchedulerHints", ("Key", "Value")),
         ):
-            for one in found[name] if isinstance(found[name], list) else ():
-                parts(one, known, f"{place}.{name}")
-        if found["NetworkInterfaces"] and (found["SubnetId"] or found["SecurityGroupIds"]):
+            for entry in validated[name] if isinstance(validated[name], list) else ():
+                parts(entry, allowed_keys, f"{location}.{name}")
+        if validated["NetworkInterfaces"] and (
+            validated["SubnetId"] or validated["SecurityGroupIds"]
+        ):
             text = "SubnetId and SecurityGroupIds are those of its NetworkInterfaces, if it has any"
-            raise TemplateFault(text, place)
-        return found
+            raise TemplateFault(text, location)
+        return validated
 
     def change(self, before: Mapping[str, Any], after: Mapping[str, Any]) -> dict[str, str]:
         """Return the update behaviours, including those that depend on the changed part."""
@@ -132,59 +149,63 @@ class Instance(ResourceType):
         return {}
 
     async def create(self, task: ResourceContext) -> str:
-        """With its ports, and an outer address where it is to have one."""
-        given = task.properties
+        """Create the server with its ports and, if requested, a floating IP."""
+        values = task.properties
         flavors = (await task.ask("GET", f"{BASE}/flavors/detail"))["flavors"]
-        image = await volume.image(task, given["ImageId"])
+        image = await volume.image(task, values["ImageId"])
         server: dict[str, Any] = {
-            "name": tags_of(given).get("Name") or task.own_name(),
-            "flavorRef": fitting(flavors, given["InstanceType"]),
+            "name": tags_of(values).get("Name") or task.own_name(),
+            "flavorRef": fitting(flavors, values["InstanceType"]),
             "imageRef": image,
-            "metadata": {name: str(one) for name, one in tags_of(given).items()},
+            "metadata": {name: str(value) for name, value in tags_of(values).items()},
         }
-        server |= {"key_name": given["KeyName"]} if given["KeyName"] else {}
-        if text := _user_data(given["UserData"] or "", task.row["metadata"]):
+        server |= {"key_name": values["KeyName"]} if values["KeyName"] else {}
+        if text := _user_data(values["UserData"] or "", task.row["metadata"]):
             server["user_data"] = text
-        if given["AvailabilityZone"]:
-            server["availability_zone"] = given["AvailabilityZone"]
+        if values["AvailabilityZone"]:
+            server["availability_zone"] = values["AvailabilityZone"]
         task.data |= {"ports": [], "addresses": []}
-        if interfaces := _interfaces(given):
-            server["networks"] = [await self._interface(task, one) for one in interfaces]
+        if interfaces := _interfaces(values):
+            server["networks"] = [
+                await self._interface(task, interface) for interface in interfaces
+            ]
         else:
             if network := await default_network(task):
                 server["networks"] = [{"uuid": network}]
-            if groups := given["SecurityGroupIds"] or given["SecurityGroups"]:
-                server["security_groups"] = [{"name": one} for one in groups]
-        if disks := _disks(given, image):
+            if groups := values["SecurityGroupIds"] or values["SecurityGroups"]:
+                server["security_groups"] = [{"name": group_name} for group_name in groups]
+        if disks := _disks(values, image):
             server["block_device_mapping_v2"] = disks
         request = {"server": server}
-        if hints := given["NovaSchedulerHints"]:
-            request["os:scheduler_hints"] = {one["Key"]: one["Value"] for one in hints}
+        if hints := values["NovaSchedulerHints"]:
+            request["os:scheduler_hints"] = {hint["Key"]: hint["Value"] for hint in hints}
         return await launch(task, request)
 
-    async def _interface(self, task: ResourceContext, one: Mapping[str, Any]) -> dict[str, Any]:
-        """A port that there is, or one that lives as long as the instance."""
-        if one.get("NetworkInterfaceId"):
-            return {"port": one["NetworkInterfaceId"]}
-        subnet = str(one["SubnetId"])
+    async def _interface(
+        self, task: ResourceContext, interface: Mapping[str, Any]
+    ) -> dict[str, Any]:
+        """Return an existing port, or create one that is deleted with the instance."""
+        if interface.get("NetworkInterfaceId"):
+            return {"port": interface["NetworkInterfaceId"]}
+        subnet = str(interface["SubnetId"])
         address = {"subnet_id": subnet}
-        if one.get("PrivateIpAddress"):
-            address["ip_address"] = one["PrivateIpAddress"]
+        if interface.get("PrivateIpAddress"):
+            address["ip_address"] = interface["PrivateIpAddress"]
         port: dict[str, Any] = {"network_id": await network_of(task, subnet)}
         port |= {"fixed_ips": [address], "name": task.own_name()}
-        if one.get("GroupSet"):
-            port["security_groups"] = [await group(task, name) for name in one["GroupSet"]]
-        made_ = (await task.ask("POST", f"{NETWORKS}/ports", {"port": port}))["port"]["id"]
-        task.data["ports"].append(made_)
-        public = one.get("AssociatePublicIpAddress")
+        if interface.get("GroupSet"):
+            port["security_groups"] = [await group(task, name) for name in interface["GroupSet"]]
+        port_id = (await task.ask("POST", f"{NETWORKS}/ports", {"port": port}))["port"]["id"]
+        task.data["ports"].append(port_id)
+        public = interface.get("AssociatePublicIpAddress")
         if public is None:
             with contextlib.suppress(NotFound):
                 public = (await made(task, subnet, SUBNET))["properties"]["MapPublicIpOnLaunch"]
         if public in {True, "true"}:
-            body = {"floating_network_id": await outer_network(task), "port_id": made_}
-            found = await task.ask("POST", f"{NETWORKS}/floatingips", {"floatingip": body})
-            task.data["addresses"].append(found["floatingip"]["id"])
-        return {"port": made_}
+            body = {"floating_network_id": await outer_network(task), "port_id": port_id}
+            response = await task.ask("POST", f"{NETWORKS}/floatingips", {"floatingip": body})
+            task.data["addresses"].append(response["floatingip"]["id"])
+        return {"port": port_id}
 
     async def is_ready(self, task: ResourceContext) -> bool:
         """Return True once the server is running with the requested interfaces and volumes."""
@@ -210,7 +231,7 @@ class Instance(ResourceType):
         if "Volumes" in changed:
             instance_updates.plan_volumes(task)
         if "Tags" in changed:
-            tags = {name: str(one) for name, one in tags_of(task.properties).items()}
+            tags = {name: str(value) for name, value in tags_of(task.properties).items()}
             await task.ask("PUT", f"{path}/metadata", {"metadata": tags})
             if tags.get("Name"):
                 await task.ask("PUT", path, {"server": {"name": tags["Name"]}})
@@ -231,12 +252,12 @@ class Instance(ResourceType):
         reusable = [nic for nic in attached if nic["port_id"] in owned]
         ports = []
         for interface in requested:
-            place = NetworkSpec(
+            spec = NetworkSpec(
                 interface.get("NetworkInterfaceId") or "",
                 subnet=interface.get("SubnetId") or "",
                 address=interface.get("PrivateIpAddress") or "",
             )
-            match = None if place.port else next(filter(place.holds, reusable), None)
+            match = None if spec.port else next(filter(spec.holds, reusable), None)
             if match is None:
                 ports.append((await self._interface(task, interface))["port"])
                 continue
@@ -250,24 +271,29 @@ class Instance(ResourceType):
         task.data["interfaces"] = ports + unmanaged
 
     async def gives_room(self, task: ResourceContext) -> bool:
-        """Interfaces of its template are in one instance at a time, and so is an address that it names."""
-        given = task.properties
-        several = _interfaces(given)
-        named_ = {one.get("NetworkInterfaceId") for one in several} - {None}
-        if any(one.get("PrivateIpAddress") for one in several):
-            named_ |= set(task.data["ports"])
+        """Release the ports and fixed IPs named in the template, for a replacement."""
+        values = task.properties
+        interfaces = _interfaces(values)
+        exclusive_ports = {interface.get("NetworkInterfaceId") for interface in interfaces} - {None}
+        if any(interface.get("PrivateIpAddress") for interface in interfaces):
+            exclusive_ports |= set(task.data["ports"])
         path = f"{BASE}/servers/{task.id}/os-interface"
-        ports = [one["port_id"] for one in (await task.ask("GET", path))["interfaceAttachments"]]
-        held = [one for one in ports if one in named_]
-        if held:
-            with contextlib.suppress(Conflict):  # it is busy
-                await task.ask("DELETE", f"{path}/{held[0]}")
+        ports = [
+            attachment["port_id"]
+            for attachment in (await task.ask("GET", path))["interfaceAttachments"]
+        ]
+        attached = [port_id for port_id in ports if port_id in exclusive_ports]
+        if attached:
+            with contextlib.suppress(Conflict):  # The server is busy.
+                await task.ask("DELETE", f"{path}/{attached[0]}")
             return False
-        await self._let_go(task, [one for one in task.data["ports"] if one in named_])
+        await self._let_go(
+            task, [port_id for port_id in task.data["ports"] if port_id in exclusive_ports]
+        )
         return True
 
     async def remove(self, task: ResourceContext) -> None:
-        """The server first."""
+        """Delete the server. `is_gone` deletes its ports and floating IPs afterwards."""
         try:
             await task.ask("DELETE", f"{BASE}/servers/{task.id}")
         except NotFound:
@@ -275,26 +301,35 @@ class Instance(ResourceType):
                 raise
 
     async def is_gone(self, task: ResourceContext) -> bool:
-        """With its addresses and ports."""
+        """Return True once the server is gone, then delete its floating IPs and ports."""
         if not await self._server.is_gone(task):
             return False
-        for one in task.data["addresses"]:
+        for floating_ip_id in task.data["addresses"]:
             with contextlib.suppress(NotFound):
-                await task.ask("DELETE", f"{NETWORKS}/floatingips/{one}")
+                await task.ask("DELETE", f"{NETWORKS}/floatingips/{floating_ip_id}")
         await self._let_go(task, task.data["ports"])
         return True
 
     async def _let_go(self, task: ResourceContext, ports: Sequence[str]) -> None:
-        for one in ports:
+        for port_id in ports:
             with contextlib.suppress(NotFound):
-                await task.ask("DELETE", f"{NETWORKS}/ports/{one}")
+                await task.ask("DELETE", f"{NETWORKS}/ports/{port_id}")
 
     async def tell(self, task: ResourceContext) -> dict[str, Any]:
-        """Its first address inside, and the first outside; without one, where it can be reached is the first inside."""
-        seen = (await task.ask("GET", f"{BASE}/servers/{task.id}"))["server"]
-        every = [one for some in seen["addresses"].values() for one in some]
+        """Return the instance's attributes, with its first fixed and floating IPs.
+
+        Without a floating IP, the public address is the fixed IP.
+        """
+        server = (await task.ask("GET", f"{BASE}/servers/{task.id}"))["server"]
+        addresses = [
+            address
+            for network_addresses in server["addresses"].values()
+            for address in network_addresses
+        ]
         first = {
-            kind: next((one["addr"] for one in every if one["OS-EXT-IPS:type"] == kind), "")
+            kind: next(
+                (address["addr"] for address in addresses if address["OS-EXT-IPS:type"] == kind), ""
+            )
             for kind in ("fixed", "floating")
         }
         public = first["floating"] or first["fixed"]
@@ -304,29 +339,40 @@ class Instance(ResourceType):
             "PublicIp": public,
             "PrivateDnsName": first["fixed"],
             "PublicDnsName": public,
-            "AvailabilityZone": seen.get("OS-EXT-AZ:availability_zone") or "",
+            "AvailabilityZone": server.get("OS-EXT-AZ:availability_zone") or "",
         }
 
 
-def _user_data(given: str, metadata: Mapping[str, Any]) -> str:
-    """What a guest is given, in base64: Heat's own language has it as plain text. With metadata, `cfn-init` finds that. Pure."""
+def _user_data(user_data: str, metadata: Mapping[str, Any]) -> str:
+    """Return the guest's user data in Base64.
+
+    HOT templates may supply plain text. Any metadata is embedded for `cfn-init`.
+    """
     try:
-        text = base64.b64decode(given, validate=True)
+        text = base64.b64decode(user_data, validate=True)
     except ValueError:
-        text = given.encode()
+        text = user_data.encode()
     if metadata:
         text = guest_text.with_metadata(text.decode(errors="replace"), metadata).encode()
     return base64.b64encode(text).decode()
 
 
-def _interfaces(given: Mapping[str, Any]) -> list[Mapping[str, Any]]:
-    """Its interfaces in order, whichever way the template says them. Pure."""
-    if given["NetworkInterfaces"]:
-        return sorted(given["NetworkInterfaces"], key=lambda one: int(one.get("DeviceIndex") or 0))
-    if not given["SubnetId"]:
+def _interfaces(values: Mapping[str, Any]) -> list[Mapping[str, Any]]:
+    """Return the instance's interfaces in order, from NetworkInterfaces or SubnetId."""
+    if values["NetworkInterfaces"]:
+        return sorted(
+            values["NetworkInterfaces"],
+            key=lambda interface: int(interface.get("DeviceIndex") or 0),
+        )
+    if not values["SubnetId"]:
         return []
-    own = {"SubnetId": given["SubnetId"], "PrivateIpAddress": given["PrivateIpAddress"]}
-    return [{**own, "GroupSet": given["SecurityGroupIds"] or given["SecurityGroups"]}]
+    subnet_interface = {
+        "SubnetId": values["SubnetId"],
+        "PrivateIpAddress": values["PrivateIpAddress"],
+    }
+    return [
+        {**subnet_interface, "GroupSet": values["SecurityGroupIds"] or values["SecurityGroups"]}
+    ]
 
 
 async def _default_interfaces(task: ResourceContext) -> list[Mapping[str, Any]]:
@@ -339,38 +385,51 @@ async def _default_interfaces(task: ResourceContext) -> list[Mapping[str, Any]]:
     return [{"SubnetId": network["subnets"][0], "GroupSet": groups}]
 
 
-def _disks(given: Mapping[str, Any], image: str) -> list[dict[str, Any]]:
-    """Block devices for the Compute API; none when it has the image's own disk alone. Pure. Raises TemplateFault."""
-    known = ("DeleteOnTermination", "Encrypted", "Iops", "SnapshotId", "VolumeSize", "VolumeType")
+def _disks(values: Mapping[str, Any], image: str) -> list[dict[str, Any]]:
+    """Return the block device mappings for the Compute API.
+
+    The list is empty if the instance has only the image's local root disk. Raises TemplateFault for
+    unsupported settings.
+    """
+    allowed_keys = (
+        "DeleteOnTermination",
+        "Encrypted",
+        "Iops",
+        "SnapshotId",
+        "VolumeSize",
+        "VolumeType",
+    )
     root: dict[str, Any] = {"source_type": "image", "destination_type": "local", "uuid": image}
     root |= {"boot_index": 0, "delete_on_termination": True}
     others = []
-    for one in given["BlockDeviceMappings"] or ():
-        disk = parts(one.get("Ebs") or {}, known, "BlockDeviceMappings")
+    for entry in values["BlockDeviceMappings"] or ():
+        disk = parts(entry.get("Ebs") or {}, allowed_keys, "BlockDeviceMappings")
         keep = str(disk.get("DeleteOnTermination", True)).lower() == "false"
-        found: dict[str, Any] = {"destination_type": "volume", "delete_on_termination": not keep}
+        mapping: dict[str, Any] = {"destination_type": "volume", "delete_on_termination": not keep}
         if disk.get("VolumeSize"):
-            found["volume_size"] = int(disk["VolumeSize"])
+            mapping["volume_size"] = int(disk["VolumeSize"])
         if disk.get("VolumeType") and disk["VolumeType"] not in OUR_OWN:
-            found["volume_type"] = disk["VolumeType"]
-        if one.get("DeviceName") in ROOTS:
+            mapping["volume_type"] = disk["VolumeType"]
+        if entry.get("DeviceName") in ROOTS:
             if disk:
-                root = {"source_type": "image", "uuid": image, "boot_index": 0, **found}
+                root = {"source_type": "image", "uuid": image, "boot_index": 0, **mapping}
             continue
         snapshot = disk.get("SnapshotId")
         source = (
             {"source_type": "snapshot", "uuid": snapshot} if snapshot else {"source_type": "blank"}
         )
-        others.append({**source, **found, "boot_index": -1, "device_name": one.get("DeviceName")})
-    for one in given["Volumes"] or ():
-        found = {"source_type": "volume", "destination_type": "volume", "uuid": one["VolumeId"]}
-        found |= {"boot_index": -1, "delete_on_termination": False}
-        others.append({**found, "device_name": one.get("Device")})
+        others.append(
+            {**source, **mapping, "boot_index": -1, "device_name": entry.get("DeviceName")}
+        )
+    for entry in values["Volumes"] or ():
+        mapping = {"source_type": "volume", "destination_type": "volume", "uuid": entry["VolumeId"]}
+        mapping |= {"boot_index": -1, "delete_on_termination": False}
+        others.append({**mapping, "device_name": entry.get("Device")})
     return [root, *others] if others or root["destination_type"] == "volume" else []
 
 
 class Volume(Translated):
-    """AWS::EC2::Volume."""
+    """AWS::EC2::Volume: a block storage volume."""
 
     native = volume.Volume()
     properties: ClassVar = {
@@ -382,28 +441,32 @@ class Volume(Translated):
     }
     attributes: ClassVar = {"VolumeId": ""}
 
-    def translated(self, given: Mapping[str, Any]) -> dict[str, Any]:
-        """See `Translated`."""
+    def translated(self, values: Mapping[str, Any]) -> dict[str, Any]:
         names = {
             "Size": "size",
             "SnapshotId": "snapshot_id",
             "AvailabilityZone": "availability_zone",
         }
-        found = {ours: given[name] for name, ours in names.items() if given[name] is not None}
-        found["metadata"] = {name: str(one) for name, one in tags_of(given).items()}
-        if given["VolumeType"] and given["VolumeType"] not in OUR_OWN:
-            found["volume_type"] = given["VolumeType"]
-        name = named(given).get("name")
-        return found | ({"name": name} if name else {})
+        native_properties = {
+            native_name: values[name]
+            for name, native_name in names.items()
+            if values[name] is not None
+        }
+        native_properties["metadata"] = {
+            name: str(value) for name, value in tags_of(values).items()
+        }
+        if values["VolumeType"] and values["VolumeType"] not in OUR_OWN:
+            native_properties["volume_type"] = values["VolumeType"]
+        name = named(values).get("name")
+        return native_properties | ({"name": name} if name else {})
 
-    def told(self, task: ResourceContext, seen: Mapping[str, Any]) -> dict[str, Any]:
-        """See `Translated`."""
-        del seen
+    def told(self, task: ResourceContext, native_attributes: Mapping[str, Any]) -> dict[str, Any]:
+        del native_attributes
         return {"VolumeId": task.id}
 
 
 class VolumeAttachment(Translated):
-    """AWS::EC2::VolumeAttachment."""
+    """AWS::EC2::VolumeAttachment: the attachment of a volume to an instance."""
 
     native = volume.VolumeAttachment()
     is_association = True
@@ -413,14 +476,13 @@ class VolumeAttachment(Translated):
         "Device": Property(change=REPLACE),
     }
 
-    def translated(self, given: Mapping[str, Any]) -> dict[str, Any]:
-        """See `Translated`."""
-        found = {"instance_uuid": given["InstanceId"], "volume_id": given["VolumeId"]}
-        return found | ({"mountpoint": given["Device"]} if given["Device"] else {})
+    def translated(self, values: Mapping[str, Any]) -> dict[str, Any]:
+        native_properties = {"instance_uuid": values["InstanceId"], "volume_id": values["VolumeId"]}
+        return native_properties | ({"mountpoint": values["Device"]} if values["Device"] else {})
 
 
 class Key(Translated):
-    """AWS::EC2::KeyPair, of a public key that its user has."""
+    """AWS::EC2::KeyPair: a key pair imported from a public key."""
 
     native = KeyPair()
     properties: ClassVar = {
@@ -429,13 +491,11 @@ class Key(Translated):
     }
     attributes: ClassVar = {"KeyPairId": ""}
 
-    def translated(self, given: Mapping[str, Any]) -> dict[str, Any]:
-        """See `Translated`."""
-        return {"name": given["KeyName"], "public_key": given["PublicKeyMaterial"]}
+    def translated(self, values: Mapping[str, Any]) -> dict[str, Any]:
+        return {"name": values["KeyName"], "public_key": values["PublicKeyMaterial"]}
 
-    def told(self, task: ResourceContext, seen: Mapping[str, Any]) -> dict[str, Any]:
-        """See `Translated`."""
-        del seen
+    def told(self, task: ResourceContext, native_attributes: Mapping[str, Any]) -> dict[str, Any]:
+        del native_attributes
         return {"KeyPairId": task.id}
 
 

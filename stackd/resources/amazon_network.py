@@ -1,7 +1,10 @@
-"""`AWS::EC2::*` of networks: a VPC is a network with a router of its own.
+"""`AWS::EC2::*` network types.
 
-All subnets of a VPC reach each other, and the outer network once a gateway is attached, whatever route tables say: these hold
-further routes alone. docs/guides/cloudformation.md says so to users.
+A VPC is a network with its own router.
+
+All subnets of a VPC can reach each other, and the external network once a gateway is attached,
+regardless of route tables. Route tables only hold additional routes. docs/guides/cloudformation.md
+explains this to users.
 """
 
 from __future__ import annotations
@@ -38,7 +41,7 @@ NETWORK_TYPES = (VPC, "OS::Neutron::Net", "OS::Neutron::ProviderNet")
 
 
 class Vpc(ResourceType):
-    """AWS::EC2::VPC."""
+    """AWS::EC2::VPC: a network with its own router."""
 
     properties: ClassVar = {
         "CidrBlock": Property(required=True, change=REPLACE),
@@ -54,33 +57,37 @@ class Vpc(ResourceType):
     }
 
     async def create(self, task: ResourceContext) -> str:
-        """A network, and the router that its subnets will share."""
+        """Create the network and the router that its subnets will share."""
         about = {"name": task.own_name(), **named(task.properties)}
-        tags, found = about.pop("tags"), {}
-        for one in ("network", "router"):
-            done = await task.ask("POST", f"{BASE}/{one}s", {one: about})
-            found[one] = str(done[one]["id"])
+        tags, created_ids = about.pop("tags"), {}
+        for resource_type in ("network", "router"):
+            done = await task.ask("POST", f"{BASE}/{resource_type}s", {resource_type: about})
+            created_ids[resource_type] = str(done[resource_type]["id"])
             if tags:
-                await task.ask("PUT", f"{BASE}/{one}s/{found[one]}/tags", {"tags": tags})
-        task.data["router"] = found["router"]
-        return found["network"]
+                await task.ask(
+                    "PUT",
+                    f"{BASE}/{resource_type}s/{created_ids[resource_type]}/tags",
+                    {"tags": tags},
+                )
+        task.data["router"] = created_ids["router"]
+        return created_ids["network"]
 
     async def update(self, task: ResourceContext, changed: Mapping[str, Any]) -> None:
-        """Its tags."""
+        """Update the network's tags."""
         if "Tags" in changed:
             tags = {"tags": named(task.properties)["tags"]}
             await task.ask("PUT", f"{BASE}/networks/{task.id}/tags", tags)
 
     async def remove(self, task: ResourceContext) -> None:
-        """Both, when nothing is in them."""
+        """Delete the router and the network, which must be empty."""
         with contextlib.suppress(NotFound):
             await task.ask("DELETE", f"{BASE}/routers/{task.data['router']}")
         await task.ask("DELETE", f"{BASE}/networks/{task.id}")
 
     async def tell(self, task: ResourceContext) -> dict[str, Any]:
-        """Its range, and the group that servers have unless they name others."""
-        found = await task.ask("GET", f"{BASE}/security-groups?name=default")
-        default = [one["id"] for one in found["security_groups"]]
+        """Return the VPC's ID, CIDR block and default security group."""
+        response = await task.ask("GET", f"{BASE}/security-groups?name=default")
+        default = [group["id"] for group in response["security_groups"]]
         return {
             "VpcId": task.id,
             "CidrBlock": task.properties["CidrBlock"],
@@ -89,12 +96,12 @@ class Vpc(ResourceType):
 
 
 async def router_of(task: ResourceContext, vpc: str) -> str:
-    """The router of a VPC. Raises NotFound."""
+    """Return the ID of a VPC's router. Raises NotFound."""
     return str((await made(task, vpc, VPC))["data"]["router"])
 
 
 class Subnet(ResourceType):
-    """AWS::EC2::Subnet."""
+    """AWS::EC2::Subnet: a subnet connected to its VPC's router."""
 
     properties: ClassVar = {
         "VpcId": Property(required=True, change=REPLACE),
@@ -106,12 +113,12 @@ class Subnet(ResourceType):
     attributes: ClassVar = {"SubnetId": "", "VpcId": "", "CidrBlock": "", "AvailabilityZone": ""}
 
     async def create(self, task: ResourceContext) -> str:
-        """In the VPC's network, with a leg of its router."""
-        given = task.properties
-        about = {"name": task.own_name(), **named(given)}
+        """Create the subnet in the VPC's network and add a router interface."""
+        values = task.properties
+        about = {"name": task.own_name(), **named(values)}
         tags = about.pop("tags")
-        router = await router_of(task, given["VpcId"])
-        about |= {"network_id": given["VpcId"], "cidr": given["CidrBlock"], "ip_version": 4}
+        router = await router_of(task, values["VpcId"])
+        about |= {"network_id": values["VpcId"], "cidr": values["CidrBlock"], "ip_version": 4}
         subnet = str((await task.ask("POST", f"{BASE}/subnets", {"subnet": about}))["subnet"]["id"])
         if tags:
             await task.ask("PUT", f"{BASE}/subnets/{subnet}/tags", {"tags": tags})
@@ -121,46 +128,45 @@ class Subnet(ResourceType):
         return subnet
 
     async def update(self, task: ResourceContext, changed: Mapping[str, Any]) -> None:
-        """Its tags."""
+        """Update the subnet's tags."""
         if "Tags" in changed:
             tags = {"tags": named(task.properties)["tags"]}
             await task.ask("PUT", f"{BASE}/subnets/{task.id}/tags", tags)
 
     async def remove(self, task: ResourceContext) -> None:
-        """With its leg."""
+        """Remove the router interface and delete the subnet."""
         path = f"{BASE}/routers/{task.data['router']}/remove_router_interface"
         with contextlib.suppress(NotFound):
             await task.ask("PUT", path, {"subnet_id": task.id})
         await task.ask("DELETE", f"{BASE}/subnets/{task.id}")
 
     async def tell(self, task: ResourceContext) -> dict[str, Any]:
-        """As it was asked for."""
-        given = task.properties
-        told = {name: given[name] for name in ("VpcId", "CidrBlock")}
+        """Return the attributes, taken from the subnet's properties."""
+        values = task.properties
+        copied = {name: values[name] for name in ("VpcId", "CidrBlock")}
         return {
-            **told,
+            **copied,
             "SubnetId": task.id,
-            "AvailabilityZone": given["AvailabilityZone"] or "nova",
+            "AvailabilityZone": values["AvailabilityZone"] or "nova",
         }
 
 
 class InternetGateway(ResourceType):
-    """AWS::EC2::InternetGateway: a name for the way to the outer network."""
+    """AWS::EC2::InternetGateway: a placeholder for the external network."""
 
     properties: ClassVar = {"Tags": TAGS}
     attributes: ClassVar = {"InternetGatewayId": ""}
 
     async def create(self, task: ResourceContext) -> str:
-        """Its own id."""
+        """Return the row's ID, because there is no physical resource."""
         return str(task.row["id"])
 
     async def tell(self, task: ResourceContext) -> dict[str, Any]:
-        """Its own id."""
         return {"InternetGatewayId": task.id}
 
 
 class VpcGatewayAttachment(ResourceType):
-    """AWS::EC2::VPCGatewayAttachment: the VPC's router gets a gateway to the outer network."""
+    """AWS::EC2::VPCGatewayAttachment: an external gateway on the VPC's router."""
 
     properties: ClassVar = {
         "VpcId": Property(required=True, change=REPLACE),
@@ -168,10 +174,10 @@ class VpcGatewayAttachment(ResourceType):
     }
 
     async def create(self, task: ResourceContext) -> str:
-        """Give it one."""
-        given = task.properties
-        await made(task, given["InternetGatewayId"], GATEWAY)
-        router = await router_of(task, given["VpcId"])
+        """Set the external gateway of the VPC's router."""
+        values = task.properties
+        await made(task, values["InternetGatewayId"], GATEWAY)
+        router = await router_of(task, values["VpcId"])
         gateway = {"external_gateway_info": {"network_id": await outer_network(task)}}
         await task.ask("PUT", f"{BASE}/routers/{router}", {"router": gateway})
         task.data["router"] = router
@@ -183,58 +189,74 @@ class VpcGatewayAttachment(ResourceType):
         await made(task, task.properties["InternetGatewayId"], GATEWAY)
 
     async def remove(self, task: ResourceContext) -> None:
-        """Take it away, when no floating address needs it."""
+        """Clear the router's external gateway, which no floating IP may still use."""
         body: dict[str, Any] = {"router": {"external_gateway_info": {}}}
         await task.ask("PUT", f"{BASE}/routers/{task.data['router']}", body)
 
 
 async def outer_network(task: ResourceContext) -> str:
-    """The network that leads out. Raises Refused."""
-    found = (await task.ask("GET", f"{BASE}/networks?router:external=true"))["networks"]
-    if not found:
+    """Return the ID of the external network. Raises Refused if there is none."""
+    networks = (await task.ask("GET", f"{BASE}/networks?router:external=true"))["networks"]
+    if not networks:
         raise Refused("NoOuterNetwork", "the cloud has no external network")
-    return str(found[0]["id"])
+    return str(networks[0]["id"])
 
 
 async def default_network(task: ResourceContext) -> str | None:
-    """What stands for Amazon's default VPC: the one network for the project's servers that no stack has made, if any. Raises Refused if there are several."""
-    found: dict[str, Row] = {}
-    for whose in (f"project_id={task.stack['project_id']}", "shared=true"):
-        asked = f"{BASE}/networks?{whose}&router:external=false&admin_state_up=true"
-        found |= {one["id"]: one for one in (await task.ask("GET", asked))["networks"]}
-    held, home = stacks.RESOURCES.c, stacks.TABLE.c
-    mine = sa.select(home.id).where(home.project_id == task.stack["project_id"])
-    statement = sa.select(held.physical_id).where(
-        held.stack_id.in_(mine), held.kind.in_(NETWORK_TYPES)
+    """Return the ID of the network that acts as the default VPC, or None.
+
+    This is the project's own or shared internal network that no stack created.
+
+    Raises:
+        Refused: Several networks qualify.
+    """
+    networks: dict[str, Row] = {}
+    for owner_filter in (f"project_id={task.stack['project_id']}", "shared=true"):
+        path = f"{BASE}/networks?{owner_filter}&router:external=false&admin_state_up=true"
+        networks |= {
+            candidate["id"]: candidate for candidate in (await task.ask("GET", path))["networks"]
+        }
+    columns, home = stacks.RESOURCES.c, stacks.TABLE.c
+    project_stacks = sa.select(home.id).where(home.project_id == task.stack["project_id"])
+    statement = sa.select(columns.physical_id).where(
+        columns.stack_id.in_(project_stacks), columns.kind.in_(NETWORK_TYPES)
     )
     async with task.service.database.read() as db:
         of_stacks = {row["physical_id"] for row in await rows.fetch_all(db, statement)}
-    others = [name for name, one in found.items() if one["subnets"] and name not in of_stacks]
+    others = [
+        name
+        for name, candidate in networks.items()
+        if candidate["subnets"] and name not in of_stacks
+    ]
     if len(others) > 1:
-        names = ", ".join(sorted(found[one]["name"] or one for one in others))
+        names = ", ".join(
+            sorted(networks[network_id]["name"] or network_id for network_id in others)
+        )
         text = f"no subnet is named, and several networks could stand for the default VPC: {names}"
         raise Refused("NoDefaultVpc", text)
     return others[0] if others else None
 
 
 class RouteTable(ResourceType):
-    """AWS::EC2::RouteTable: a name for routes of the VPC's router."""
+    """AWS::EC2::RouteTable: a placeholder for routes on the VPC's router."""
 
     properties: ClassVar = {"VpcId": Property(required=True, change=REPLACE), "Tags": TAGS}
     attributes: ClassVar = {"RouteTableId": ""}
 
     async def create(self, task: ResourceContext) -> str:
-        """Its own id."""
+        """Record the VPC's router and return the row's ID."""
         task.data["router"] = await router_of(task, task.properties["VpcId"])
         return str(task.row["id"])
 
     async def tell(self, task: ResourceContext) -> dict[str, Any]:
-        """Its own id."""
         return {"RouteTableId": task.id}
 
 
 class SubnetRouteTableAssociation(ResourceType):
-    """AWS::EC2::SubnetRouteTableAssociation: both are of one VPC, whose router has them already."""
+    """AWS::EC2::SubnetRouteTableAssociation: a check that both share one VPC.
+
+    The VPC's router already connects them.
+    """
 
     properties: ClassVar = {
         "SubnetId": Property(required=True, change=IN_PLACE),
@@ -242,22 +264,22 @@ class SubnetRouteTableAssociation(ResourceType):
     }
 
     async def create(self, task: ResourceContext) -> str:
-        """See that they belong together."""
-        given = task.properties
-        subnet = await made(task, given["SubnetId"], SUBNET)
-        table = await made(task, given["RouteTableId"], TABLE)
+        """Check that the subnet and the route table belong to the same VPC."""
+        values = task.properties
+        subnet = await made(task, values["SubnetId"], SUBNET)
+        table = await made(task, values["RouteTableId"], TABLE)
         if subnet["data"]["router"] != table["data"]["router"]:
             raise Refused("OtherVpc", "the route table and the subnet are of different VPCs")
         return str(task.row["id"])
 
     async def update(self, task: ResourceContext, changed: Mapping[str, Any]) -> None:
-        """The same."""
+        """Repeat the check of `create` for the new properties."""
         del changed
         await self.create(task)
 
 
 class Route(ResourceType):
-    """AWS::EC2::Route."""
+    """AWS::EC2::Route: a route on the VPC's router."""
 
     properties: ClassVar = {
         "RouteTableId": Property(required=True, change=REPLACE),
@@ -267,27 +289,27 @@ class Route(ResourceType):
         "NetworkInterfaceId": Property(change=IN_PLACE),
     }
 
-    def checked(self, given: Mapping[str, Any], place: str) -> dict[str, Any]:
-        """It leads to one thing."""
-        found = super().checked(given, place)
+    def checked(self, values: Mapping[str, Any], location: str) -> dict[str, Any]:
+        """Validate the properties, requiring exactly one route target."""
+        validated = super().checked(values, location)
         ways = ("GatewayId", "InstanceId", "NetworkInterfaceId")
-        if sum(found[name] is not None for name in ways) != 1:
-            raise TemplateFault(f"it needs one of {', '.join(ways)}", place)
-        return found
+        if sum(validated[name] is not None for name in ways) != 1:
+            raise TemplateFault(f"it needs one of {', '.join(ways)}", location)
+        return validated
 
     async def create(self, task: ResourceContext) -> str:
-        """The way out is the gateway's own; others are routes of the router."""
-        given = task.properties
-        router = (await made(task, given["RouteTableId"], TABLE))["data"]["router"]
-        if given["GatewayId"]:
-            await made(task, given["GatewayId"], GATEWAY)
-            if given["DestinationCidrBlock"] not in {"0.0.0.0/0", "::/0"}:
+        """Add an extra route to the router. A route to the internet gateway needs none."""
+        values = task.properties
+        router = (await made(task, values["RouteTableId"], TABLE))["data"]["router"]
+        if values["GatewayId"]:
+            await made(task, values["GatewayId"], GATEWAY)
+            if values["DestinationCidrBlock"] not in {"0.0.0.0/0", "::/0"}:
                 text = "a gateway leads everywhere: its DestinationCidrBlock is 0.0.0.0/0"
                 raise Refused("NotSupported", text)
             return str(task.row["id"])
-        port = await port_of(task, given["InstanceId"], given["NetworkInterfaceId"])
+        port = await port_of(task, values["InstanceId"], values["NetworkInterfaceId"])
         hop = port["fixed_ips"][0]["ip_address"]
-        route = {"destination": given["DestinationCidrBlock"], "nexthop": hop}
+        route = {"destination": values["DestinationCidrBlock"], "nexthop": hop}
         body = {"router": {"routes": [route]}}
         await task.ask("PUT", f"{BASE}/routers/{router}/add_extraroutes", body)
         task.data |= {"router": router, "route": route}
@@ -301,7 +323,7 @@ class Route(ResourceType):
         await self.create(task)
 
     async def remove(self, task: ResourceContext) -> None:
-        """Take it away."""
+        """Remove the extra route from the router, if one was added."""
         if "route" in task.data:
             body = {"router": {"routes": [task.data["route"]]}}
             path = f"{BASE}/routers/{task.data['router']}/remove_extraroutes"
@@ -309,16 +331,16 @@ class Route(ResourceType):
 
 
 async def port_of(task: ResourceContext, server: str | None, port: str | None) -> Row:
-    """A port by its id, or the first one of a server. Raises NotFound."""
+    """Return a port by ID, or else the server's first port. Raises NotFound."""
     if port:
-        found: Row = (await task.ask("GET", f"{BASE}/ports/{quote(port, safe='')}"))["port"]
-        return found
-    several = (await task.ask("GET", f"{BASE}/ports?device_id={quote(str(server), safe='')}"))[
+        port_body: Row = (await task.ask("GET", f"{BASE}/ports/{quote(port, safe='')}"))["port"]
+        return port_body
+    server_ports = (await task.ask("GET", f"{BASE}/ports?device_id={quote(str(server), safe='')}"))[
         "ports"
     ]
-    if not several:
+    if not server_ports:
         raise NotFound("NotFound", f"the instance {str(server)[:80]} has no port")
-    return dict(several[0])
+    return dict(server_ports[0])
 
 
 RULE = ("IpProtocol", "FromPort", "ToPort", "CidrIp", "CidrIpv6", "Description")
@@ -328,30 +350,31 @@ OTHERS = {
 }
 
 
-def rule_of(one: Mapping[str, Any], direction: str) -> dict[str, Any]:
-    """A rule of a security group by our own names. Pure."""
-    found: dict[str, Any] = {"direction": direction}
-    protocol = str(one.get("IpProtocol", "-1"))
+def rule_of(aws_rule: Mapping[str, Any], direction: str) -> dict[str, Any]:
+    """Convert an EC2 security group rule to native properties."""
+    rule: dict[str, Any] = {"direction": direction}
+    protocol = str(aws_rule.get("IpProtocol", "-1"))
     if protocol != "-1":
         # In EC2, 0 is one protocol. In Neutron, it would allow all of them.
         is_zero = set(protocol) == {"0"} or protocol.lower() == "ip"
-        found["protocol"] = "hopopt" if is_zero else protocol
-        for name, ours in (("FromPort", "port_range_min"), ("ToPort", "port_range_max")):
-            if one.get(name) is not None and str(one[name]) != "-1":
-                found[ours] = one[name]
-    found["ethertype"] = "IPv6" if one.get("CidrIpv6") else "IPv4"
-    if prefix := one.get("CidrIpv6") or one.get("CidrIp"):
-        found["remote_ip_prefix"] = prefix
-    if one.get("Description"):
-        found["description"] = one["Description"]
-    names = (*OTHERS[direction], *OTHERS["ingress"])  # Heat has the latter for both ways
-    if other := next((one[name] for name in names if one.get(name)), None):
-        found["remote_group"] = other
-    return found
+        rule["protocol"] = "hopopt" if is_zero else protocol
+        for name, native_name in (("FromPort", "port_range_min"), ("ToPort", "port_range_max")):
+            if aws_rule.get(name) is not None and str(aws_rule[name]) != "-1":
+                rule[native_name] = aws_rule[name]
+    rule["ethertype"] = "IPv6" if aws_rule.get("CidrIpv6") else "IPv4"
+    if prefix := aws_rule.get("CidrIpv6") or aws_rule.get("CidrIp"):
+        rule["remote_ip_prefix"] = prefix
+    if aws_rule.get("Description"):
+        rule["description"] = aws_rule["Description"]
+    # Heat uses the ingress names for both directions.
+    names = (*OTHERS[direction], *OTHERS["ingress"])
+    if other := next((aws_rule[name] for name in names if aws_rule.get(name)), None):
+        rule["remote_group"] = other
+    return rule
 
 
 class SecurityGroup(Translated):
-    """AWS::EC2::SecurityGroup."""
+    """AWS::EC2::SecurityGroup: a security group with its rules."""
 
     native = network.SecurityGroup()
     properties: ClassVar = {
@@ -364,32 +387,31 @@ class SecurityGroup(Translated):
     }
     attributes: ClassVar = {"GroupId": "", "Id": "", "VpcId": ""}
 
-    def translated(self, given: Mapping[str, Any]) -> dict[str, Any]:
-        """See `Translated`."""
+    def translated(self, values: Mapping[str, Any]) -> dict[str, Any]:
         rules = []
         for direction, name in (
             ("ingress", "SecurityGroupIngress"),
             ("egress", "SecurityGroupEgress"),
         ):
-            for one in given[name] or ():
+            for aws_rule in values[name] or ():
                 rule = rule_of(
-                    parts(one, (*RULE, *OTHERS["ingress"], *OTHERS[direction]), name), direction
+                    parts(aws_rule, (*RULE, *OTHERS["ingress"], *OTHERS[direction]), name),
+                    direction,
                 )
                 if other := rule.pop("remote_group", None):
                     rule |= {"remote_mode": "remote_group_id", "remote_group_id": other}
                 rules.append(rule)
-        called = given["GroupName"] or named(given).get("name")
-        found = {"description": given["GroupDescription"], "rules": rules}
-        return found | ({"name": called} if called else {})
+        called = values["GroupName"] or named(values).get("name")
+        native_properties = {"description": values["GroupDescription"], "rules": rules}
+        return native_properties | ({"name": called} if called else {})
 
-    def told(self, task: ResourceContext, seen: Mapping[str, Any]) -> dict[str, Any]:
-        """See `Translated`."""
-        del seen
+    def told(self, task: ResourceContext, native_attributes: Mapping[str, Any]) -> dict[str, Any]:
+        del native_attributes
         return {"GroupId": task.id, "Id": task.id, "VpcId": task.properties["VpcId"] or ""}
 
 
 class SecurityGroupIngress(Translated):
-    """AWS::EC2::SecurityGroupIngress."""
+    """AWS::EC2::SecurityGroupIngress: an inbound security group rule."""
 
     native = network.SecurityGroupRule()
     direction: ClassVar = "ingress"
@@ -400,16 +422,15 @@ class SecurityGroupIngress(Translated):
         "Description": Property(change=UNSUPPORTED),
     }
 
-    def translated(self, given: Mapping[str, Any]) -> dict[str, Any]:
-        """See `Translated`."""
-        group = given.get("GroupId") or given.get("GroupName")
+    def translated(self, values: Mapping[str, Any]) -> dict[str, Any]:
+        group = values.get("GroupId") or values.get("GroupName")
         if not group:
             raise TemplateFault("it needs a GroupId")
-        return {"protocol": "", **rule_of(given, self.direction), "security_group": group}
+        return {"protocol": "", **rule_of(values, self.direction), "security_group": group}
 
 
 class SecurityGroupEgress(SecurityGroupIngress):
-    """AWS::EC2::SecurityGroupEgress."""
+    """AWS::EC2::SecurityGroupEgress: an outbound security group rule."""
 
     direction: ClassVar = "egress"
     properties: ClassVar = {
@@ -420,13 +441,13 @@ class SecurityGroupEgress(SecurityGroupIngress):
 
 
 async def network_of(task: ResourceContext, subnet: str) -> str:
-    """The network of a subnet by its id. Raises NotFound."""
-    found = await task.ask("GET", f"{BASE}/subnets/{quote(subnet, safe='')}")
-    return str(found["subnet"]["network_id"])
+    """Return the ID of a subnet's network. Raises NotFound."""
+    response = await task.ask("GET", f"{BASE}/subnets/{quote(subnet, safe='')}")
+    return str(response["subnet"]["network_id"])
 
 
 class NetworkInterface(Translated):
-    """AWS::EC2::NetworkInterface."""
+    """AWS::EC2::NetworkInterface: a port in a subnet."""
 
     native = network.Port()
     properties: ClassVar = {
@@ -438,33 +459,32 @@ class NetworkInterface(Translated):
     }
     attributes: ClassVar = {"Id": "", "PrimaryPrivateIpAddress": "", "PrivateIpAddress": "the same"}
 
-    def translated(self, given: Mapping[str, Any]) -> dict[str, Any]:
-        """See `Translated`. Its network is that of the subnet, which `create` looks up."""
-        address = {"subnet": given["SubnetId"]}
-        if given["PrivateIpAddress"]:
-            address["ip_address"] = given["PrivateIpAddress"]
-        found: dict[str, Any] = {"network": "", "fixed_ips": [address], **named(given)}
-        if given["GroupSet"] is not None:
-            found["security_groups"] = given["GroupSet"]
-        if given["Description"]:
-            found["value_specs"] = {"description": given["Description"]}
-        return found
+    def translated(self, values: Mapping[str, Any]) -> dict[str, Any]:
+        """Return the port's properties. `create` fills in the network from the subnet."""
+        address = {"subnet": values["SubnetId"]}
+        if values["PrivateIpAddress"]:
+            address["ip_address"] = values["PrivateIpAddress"]
+        native_properties: dict[str, Any] = {"network": "", "fixed_ips": [address], **named(values)}
+        if values["GroupSet"] is not None:
+            native_properties["security_groups"] = values["GroupSet"]
+        if values["Description"]:
+            native_properties["value_specs"] = {"description": values["Description"]}
+        return native_properties
 
     async def create(self, task: ResourceContext) -> str:
-        """In the subnet's network."""
+        """Create the port in the subnet's network."""
         inside = self.inside(task)
         network = await network_of(task, task.properties["SubnetId"])
         inside.properties = {**inside.properties, "network": network}
         return await self.native.create(inside)
 
-    def told(self, task: ResourceContext, seen: Mapping[str, Any]) -> dict[str, Any]:
-        """See `Translated`."""
-        address = seen["fixed_ips"][0]["ip_address"]
+    def told(self, task: ResourceContext, native_attributes: Mapping[str, Any]) -> dict[str, Any]:
+        address = native_attributes["fixed_ips"][0]["ip_address"]
         return {"Id": task.id, "PrimaryPrivateIpAddress": address, "PrivateIpAddress": address}
 
 
 class Eip(ResourceType):
-    """AWS::EC2::EIP: its reference is the address."""
+    """AWS::EC2::EIP: a floating IP, whose reference is its address."""
 
     properties: ClassVar = {
         "Domain": Property(allowed=("vpc", "standard"), change=IN_PLACE),
@@ -474,15 +494,17 @@ class Eip(ResourceType):
     attributes: ClassVar = {"AllocationId": "", "PublicIp": ""}
 
     async def create(self, task: ResourceContext) -> str:
-        """An address of the outer network, which may lead to an instance at once."""
+        """Allocate a floating IP, associating it with an instance if one is given."""
         body = {"floating_network_id": await outer_network(task)}
         if server := task.properties["InstanceId"]:
             body["port_id"] = (await port_of(task, server, None))["id"]
-        asked = {"floatingip": body}
-        return str((await task.ask("POST", f"{BASE}/floatingips", asked))["floatingip"]["id"])
+        request_body = {"floatingip": body}
+        return str(
+            (await task.ask("POST", f"{BASE}/floatingips", request_body))["floatingip"]["id"]
+        )
 
     async def update(self, task: ResourceContext, changed: Mapping[str, Any]) -> None:
-        """Where it leads, and its tags."""
+        """Update the floating IP's association and tags."""
         if "InstanceId" in changed:
             server = changed["InstanceId"]
             port = (await port_of(task, server, None))["id"] if server else None
@@ -493,21 +515,21 @@ class Eip(ResourceType):
             await task.ask("PUT", f"{BASE}/floatingips/{task.id}/tags", tags)
 
     async def remove(self, task: ResourceContext) -> None:
-        """Give it back."""
+        """Release the floating IP."""
         await task.ask("DELETE", f"{BASE}/floatingips/{task.id}")
 
     async def tell(self, task: ResourceContext) -> dict[str, Any]:
-        """Id and address."""
-        seen = await task.ask("GET", f"{BASE}/floatingips/{task.id}")
-        return {"AllocationId": task.id, "PublicIp": seen["floatingip"]["floating_ip_address"]}
+        """Return the floating IP's ID and address."""
+        response = await task.ask("GET", f"{BASE}/floatingips/{task.id}")
+        return {"AllocationId": task.id, "PublicIp": response["floatingip"]["floating_ip_address"]}
 
     def reference(self, row: Row) -> Any:
-        """The address."""
+        """Return the IP address."""
         return row["attributes"].get("PublicIp")
 
 
 class EipAssociation(ResourceType):
-    """AWS::EC2::EIPAssociation."""
+    """AWS::EC2::EIPAssociation: the association of a floating IP with a port."""
 
     is_association = True
     properties: ClassVar = {
@@ -518,22 +540,22 @@ class EipAssociation(ResourceType):
     }
 
     async def create(self, task: ResourceContext) -> str:
-        """Point the address at the instance."""
-        given = task.properties
-        address = given["AllocationId"] or await self._found(task)
-        port = await port_of(task, given["InstanceId"], given["NetworkInterfaceId"])
+        """Associate the floating IP with the instance or interface."""
+        values = task.properties
+        address = values["AllocationId"] or await self._found(task)
+        port = await port_of(task, values["InstanceId"], values["NetworkInterfaceId"])
         body = {"floatingip": {"port_id": port["id"]}}
         await task.ask("PUT", f"{BASE}/floatingips/{quote(address, safe='')}", body)
         task.data |= {"address": address, "port": port["id"]}
         return str(task.row["id"])
 
     async def _found(self, task: ResourceContext) -> str:
-        wanted = task.properties["EIP"]
-        path = f"{BASE}/floatingips?floating_ip_address={quote(str(wanted), safe='')}"
-        found = (await task.ask("GET", path))["floatingips"] if wanted else []
-        if not found:
-            raise NotFound("NotFound", f"there is no address {str(wanted)[:80]}")
-        return str(found[0]["id"])
+        address = task.properties["EIP"]
+        path = f"{BASE}/floatingips?floating_ip_address={quote(str(address), safe='')}"
+        matches = (await task.ask("GET", path))["floatingips"] if address else []
+        if not matches:
+            raise NotFound("NotFound", f"there is no address {str(address)[:80]}")
+        return str(matches[0]["id"])
 
     async def update(self, task: ResourceContext, changed: Mapping[str, Any]) -> None:
         """Associate the requested address and port, and disassociate a previous address."""
@@ -543,7 +565,7 @@ class EipAssociation(ResourceType):
         await self.create(task)
 
     async def remove(self, task: ResourceContext) -> None:
-        """Point it nowhere, if it still leads there."""
+        """Disassociate the floating IP if it still points to this port."""
         path = f"{BASE}/floatingips/{task.data['address']}"
         if (await task.ask("GET", path))["floatingip"]["port_id"] == task.data["port"]:
             await task.ask("PUT", path, {"floatingip": {"port_id": None}})

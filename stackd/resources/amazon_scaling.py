@@ -1,4 +1,4 @@
-"""`AWS::AutoScaling::*`: a scaling group of instances that are all made by one launch configuration."""
+"""`AWS::AutoScaling::*` types: groups of instances from a launch configuration."""
 
 from __future__ import annotations
 
@@ -44,7 +44,7 @@ OF_LAUNCH = (
 
 
 class LaunchConfiguration(ResourceType):
-    """AWS::AutoScaling::LaunchConfiguration."""
+    """AWS::AutoScaling::LaunchConfiguration: settings for a group's instances."""
 
     properties: ClassVar = {
         **replacing({name: Instance.properties[name] for name in OF_LAUNCH}),
@@ -54,12 +54,12 @@ class LaunchConfiguration(ResourceType):
     }
 
     async def create(self, task: ResourceContext) -> str:
-        """Its own id: what it says is looked up when an instance begins."""
+        """Return the row's ID. The properties are read when an instance is created."""
         return str(task.row["id"])
 
 
 class Member(Instance):
-    """An instance of a group: in one of the group's subnets, by its number."""
+    """Instance of a scaling group. Its index selects one of the group's subnets."""
 
     properties: ClassVar = {
         "LaunchConfigurationName": Property(required=True, change=IN_PLACE),
@@ -71,12 +71,12 @@ class Member(Instance):
     }
     reapplied = ()
 
-    def checked(self, given: Mapping[str, Any], place: str) -> dict[str, Any]:
-        """As the group gives them."""
-        return ResourceType.checked(self, given, place)
+    def checked(self, values: Mapping[str, Any], location: str) -> dict[str, Any]:
+        """Validate only the properties that the group supplies."""
+        return ResourceType.checked(self, values, location)
 
     def change(self, before: Mapping[str, Any], after: Mapping[str, Any]) -> dict[str, str]:
-        """Return the update behaviours.
+        """Return the update behaviour of each changed property.
 
         As in CloudFormation and Heat, a new launch configuration or subnet list replaces running
         instances only if the group has a rolling update policy.
@@ -91,35 +91,37 @@ class Member(Instance):
         return () if after.get("RollingUpdate") else LAUNCH_ONLY
 
     async def create(self, task: ResourceContext) -> str:
-        """As its launch configuration says."""
-        given = task.properties
-        configuration = await made(task, given["LaunchConfigurationName"], LAUNCH)
+        """Create the instance from its launch configuration."""
+        values = task.properties
+        configuration = await made(task, values["LaunchConfigurationName"], LAUNCH)
         task.row = {**task.row, "metadata": configuration["metadata"]}
         launch = configuration["properties"]
-        whole: dict[str, Any] = {name: launch[name] for name in OF_LAUNCH}
-        whole["Tags"] = [{name: one[name] for name in ("Key", "Value")} for one in given["Tags"]]
-        if subnets := given["SubnetIds"]:
+        instance_properties: dict[str, Any] = {name: launch[name] for name in OF_LAUNCH}
+        instance_properties["Tags"] = [
+            {name: tag[name] for name in ("Key", "Value")} for tag in values["Tags"]
+        ]
+        if subnets := values["SubnetIds"]:
             interface = {"SubnetId": subnets[int(task.row["name"]) % len(subnets)]}
-            for name, ours in (
+            for name, interface_key in (
                 ("AssociatePublicIpAddress", "AssociatePublicIpAddress"),
                 ("SecurityGroups", "GroupSet"),
             ):
                 if launch[name] is not None:
-                    interface[ours] = launch[name]
-            whole["NetworkInterfaces"] = [interface]
+                    interface[interface_key] = launch[name]
+            instance_properties["NetworkInterfaces"] = [interface]
         else:
-            whole["SecurityGroups"] = launch["SecurityGroups"]
-        task.properties = Instance().checked(whole, "Properties")
+            instance_properties["SecurityGroups"] = launch["SecurityGroups"]
+        task.properties = Instance().checked(instance_properties, "Properties")
         return await super().create(task)
 
     async def gives_room(self, task: ResourceContext) -> bool:
-        """It holds nothing that its template names."""
+        """Return True, because a member holds no ports or addresses from its template."""
         del task
         return True
 
 
 class Instances(AutoScalingGroup):
-    """A group of them."""
+    """Base class for scaling groups of EC2 instances."""
 
     attributes: ClassVar = {"InstanceList": "their addresses, with commas between"}
 
@@ -162,10 +164,10 @@ class Instances(AutoScalingGroup):
         await super().plan(task)
 
     async def tell(self, task: ResourceContext) -> dict[str, Any]:
-        """With their addresses."""
-        found = await super().tell(task)
-        addresses = [one.get("PublicIp", "") for one in found[MEMBERS].values()]
-        return {**found, "InstanceList": ",".join(addresses)}
+        """Return the group's attributes, including its instances' addresses."""
+        group_attributes = await super().tell(task)
+        addresses = [member.get("PublicIp", "") for member in group_attributes[MEMBERS].values()]
+        return {**group_attributes, "InstanceList": ",".join(addresses)}
 
 
 def _mapped_member_type(task: ResourceContext) -> str | None:
@@ -186,7 +188,7 @@ def _with_tags_of(definition: Mapping[str, Any], member: Mapping[str, Any]) -> d
 
 
 class Group(Instances):
-    """AWS::AutoScaling::AutoScalingGroup."""
+    """AWS::AutoScaling::AutoScalingGroup: a scaling group of instances."""
 
     words: ClassVar = {
         "MinSize": Property("integer", required=True, change=IN_PLACE),
@@ -201,32 +203,40 @@ class Group(Instances):
     }
     attributes: ClassVar = {**AutoScalingGroup.attributes, **Instances.attributes}
 
-    def checked(self, given: Mapping[str, Any], place: str) -> dict[str, Any]:
-        """As a scaling group of our own. Heat's tags do not say whether instances get them: they do."""
-        found = self.taken(self.words, given, place)
-        tags = found["Tags"]
+    def checked(self, values: Mapping[str, Any], location: str) -> dict[str, Any]:
+        """Validate the properties and convert them to a native scaling group's.
+
+        Tags without PropagateAtLaunch, as in Heat templates, are propagated to instances.
+        """
+        validated = self.taken(self.words, values, location)
+        tags = validated["Tags"]
         if not has_unknown(tags):
-            every = [
-                parts(one, ("Key", "Value", "PropagateAtLaunch"), f"{place}.Tags") for one in tags
+            validated_tags = [
+                parts(tag, ("Key", "Value", "PropagateAtLaunch"), f"{location}.Tags")
+                for tag in tags
             ]
-            tags = [one for one in every if str(one.get("PropagateAtLaunch")).lower() != "false"]
+            tags = [
+                tag
+                for tag in validated_tags
+                if str(tag.get("PropagateAtLaunch")).lower() != "false"
+            ]
         member = {
-            "LaunchConfigurationName": found["LaunchConfigurationName"],
-            "SubnetIds": found["VPCZoneIdentifier"],
+            "LaunchConfigurationName": validated["LaunchConfigurationName"],
+            "SubnetIds": validated["VPCZoneIdentifier"],
             "Tags": tags,
         }
         native = {
-            "min_size": found["MinSize"],
-            "max_size": found["MaxSize"],
-            "desired_capacity": found["DesiredCapacity"],
-            "cooldown": found["Cooldown"],
+            "min_size": validated["MinSize"],
+            "max_size": validated["MaxSize"],
+            "desired_capacity": validated["DesiredCapacity"],
+            "cooldown": validated["Cooldown"],
             "resource": {"type": MEMBER, "properties": member},
         }
-        return super().checked(native, place)
+        return super().checked(native, location)
 
 
 class InstanceGroup(Instances):
-    """OS::Heat::InstanceGroup: as many instances as its template says."""
+    """OS::Heat::InstanceGroup: a group with a fixed number of instances."""
 
     words: ClassVar = {
         "AvailabilityZones": Property("list", required=True, change=IN_PLACE),
@@ -236,17 +246,17 @@ class InstanceGroup(Instances):
         **not_built("LoadBalancerNames"),
     }
 
-    def checked(self, given: Mapping[str, Any], place: str) -> dict[str, Any]:
-        """As a scaling group of our own that never scales."""
-        found = self.taken(self.words, given, place)
-        member = {"LaunchConfigurationName": found["LaunchConfigurationName"]}
-        native = dict.fromkeys(("min_size", "max_size", "desired_capacity"), found["Size"])
-        native["resource"] = {"type": MEMBER, "properties": {**member, "Tags": found["Tags"]}}
-        return super().checked(native, place)
+    def checked(self, values: Mapping[str, Any], location: str) -> dict[str, Any]:
+        """Validate the properties and convert them to a fixed-size scaling group's."""
+        validated = self.taken(self.words, values, location)
+        member = {"LaunchConfigurationName": validated["LaunchConfigurationName"]}
+        native = dict.fromkeys(("min_size", "max_size", "desired_capacity"), validated["Size"])
+        native["resource"] = {"type": MEMBER, "properties": {**member, "Tags": validated["Tags"]}}
+        return super().checked(native, location)
 
 
 class Policy(ScalingPolicy):
-    """AWS::AutoScaling::ScalingPolicy."""
+    """AWS::AutoScaling::ScalingPolicy: a policy that resizes a scaling group."""
 
     words: ClassVar = {
         "AutoScalingGroupName": Property(required=True, change=REPLACE),
@@ -258,20 +268,23 @@ class Policy(ScalingPolicy):
     }
     attributes: ClassVar = {"AlarmUrl": "where to ask for it"}
 
-    def checked(self, given: Mapping[str, Any], place: str) -> dict[str, Any]:
-        """As a policy of our own."""
-        found = self.taken(self.words, given, place)
+    def checked(self, values: Mapping[str, Any], location: str) -> dict[str, Any]:
+        """Validate the properties and convert them to a native scaling policy's."""
+        validated = self.taken(self.words, values, location)
         native = {
-            "auto_scaling_group_id": found["AutoScalingGroupName"],
-            "adjustment_type": ADJUSTMENTS.get(found["AdjustmentType"], found["AdjustmentType"]),
-            "scaling_adjustment": found["ScalingAdjustment"],
-            "min_adjustment_step": found["MinAdjustmentMagnitude"] or found["MinAdjustmentStep"],
-            "cooldown": found["Cooldown"],
+            "auto_scaling_group_id": validated["AutoScalingGroupName"],
+            "adjustment_type": ADJUSTMENTS.get(
+                validated["AdjustmentType"], validated["AdjustmentType"]
+            ),
+            "scaling_adjustment": validated["ScalingAdjustment"],
+            "min_adjustment_step": validated["MinAdjustmentMagnitude"]
+            or validated["MinAdjustmentStep"],
+            "cooldown": validated["Cooldown"],
         }
-        return super().checked(native, place)
+        return super().checked(native, location)
 
     async def tell(self, task: ResourceContext) -> dict[str, Any]:
-        """Where it hears."""
+        """Return the policy's signal URL as `AlarmUrl`."""
         return {"AlarmUrl": self.url(task)}
 
 

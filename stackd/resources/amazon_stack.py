@@ -1,4 +1,8 @@
-"""`AWS::CloudFormation::Stack`: a stack whose template is an object of its project, where `aws cloudformation package` puts it, at a public address, or a file beside the outer one."""
+"""`AWS::CloudFormation::Stack`: a nested stack with a template at a URL.
+
+The template is an object in the project (as uploaded by `aws cloudformation package`), a public
+URL, or one of the parent stack's files.
+"""
 
 from __future__ import annotations
 
@@ -16,7 +20,7 @@ from stackd.template.hot import loaded
 
 
 class AmazonStack(Nested):
-    """Its outputs are told as `Outputs.NAME`."""
+    """AWS::CloudFormation::Stack: a nested stack with `Outputs.NAME` attributes."""
 
     properties: ClassVar = {
         "TemplateURL": Property(required=True, change=IN_PLACE),
@@ -25,7 +29,7 @@ class AmazonStack(Nested):
     }
 
     async def fetch(self, task: ResourceContext) -> dict[str, Any]:
-        """The template's text."""
+        """Return the template text, from the stack's files or from its URL."""
         url = str(task.properties["TemplateURL"])
         text = stacks.load_definition(task.stack["wanted"]).files.get(url)
         if text is None:
@@ -33,29 +37,32 @@ class AmazonStack(Nested):
         return {"template": text}
 
     async def prepare(self, task: ResourceContext) -> None:
-        """The same."""
+        """Fetch the template into `task.data`."""
         task.data |= await self.fetch(task)
 
     def timeout_min(self, task: ResourceContext) -> int | None:
-        """As long as it says itself."""
+        """Return `TimeoutInMinutes`, or the inherited timeout if it is unset."""
         return task.properties["TimeoutInMinutes"] or super().timeout_min(task)
 
     def wanted(self, task: ResourceContext) -> StackDefinition:
-        """What was fetched; its stack keeps it from now on."""
+        """Build the nested stack's definition, moving the template out of `task.data`."""
         if "template" not in task.data:
             raise TemplateFault("its template is read when it is made")
         template = loaded(task.data.pop("template"))
-        found = self._inside(task, template, task.properties["Parameters"])
+        definition = self._inside(task, template, task.properties["Parameters"])
         if task.properties["TemplateURL"] in stacks.load_definition(task.stack["wanted"]).files:
-            return found
-        return msgspec.structs.replace(found, admins=())  # any member may write that object
+            return definition
+        # Any project member could have written that object.
+        return msgspec.structs.replace(definition, admins=())
 
     async def tell(self, task: ResourceContext) -> dict[str, Any]:
-        """By Amazon's names."""
-        found = await super().tell(task)
-        told = {f"Outputs.{name}": one for name, one in found["outputs"].items()}
-        failures = {f"Outputs.{name}": one for name, one in found.get(FAILURES, {}).items()}
-        return told | ({FAILURES: failures} if failures else {})
+        """Return the nested stack's outputs as `Outputs.NAME` attributes."""
+        nested_attributes = await super().tell(task)
+        outputs = {f"Outputs.{name}": value for name, value in nested_attributes["outputs"].items()}
+        failures = {
+            f"Outputs.{name}": error for name, error in nested_attributes.get(FAILURES, {}).items()
+        }
+        return outputs | ({FAILURES: failures} if failures else {})
 
 
 KINDS: dict[str, ResourceType] = {"AWS::CloudFormation::Stack": AmazonStack()}

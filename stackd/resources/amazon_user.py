@@ -1,6 +1,6 @@
-"""`AWS::IAM::*`: users of a project's buckets, and their keys. Administrators alone have them in stacks.
+"""`AWS::IAM::*` types: S3 users and their access keys, for administrators only.
 
-They get no policies here: who reads a stack reads its keys.
+Policies are not supported here, because every reader of a stack can read its keys.
 """
 
 from __future__ import annotations
@@ -22,30 +22,32 @@ from stackd.resources.base import (
 NAME_CHARS_MAX = 64
 
 
-async def _ask(task: ResourceContext, action: str, **given: str) -> Mapping[str, Any]:
-    """One action of IAM. Raises NeedsAdmin, NotFound, Refused."""
+async def _ask(task: ResourceContext, action: str, **parameters: str) -> Mapping[str, Any]:
+    """Call an IAM action. Raises NeedsAdmin, NotFound or Refused."""
     await task.check_admins()
-    return await task.service.iam(task.stack["project_id"], task.stack["user_id"], action, given)
+    return await task.service.iam(
+        task.stack["project_id"], task.stack["user_id"], action, parameters
+    )
 
 
 class IamKind(ResourceType):
-    """What IAM has."""
+    """Base class for IAM resource types."""
 
     for_admins = True
 
     async def adopt(self, task: ResourceContext) -> str:
-        """If it is there."""
+        """Adopt the resource after verifying that it exists."""
         await self.live(task)
         return task.id
 
     async def act(self, task: ResourceContext, action: str) -> None:
-        """It is well if it is there."""
+        """Verify on a check action that the resource exists."""
         if action == CHECK:
             await self.live(task)
 
 
 class User(IamKind):
-    """AWS::IAM::User: its name stands for it."""
+    """AWS::IAM::User: an IAM user, whose physical ID is its name."""
 
     properties: ClassVar = {
         "UserName": Property(change=REPLACE),
@@ -55,32 +57,30 @@ class User(IamKind):
     attributes: ClassVar = {"Arn": "The name that policies use."}
 
     async def create(self, task: ResourceContext) -> str:
-        """Who may do nothing yet."""
-        own = task.own_name().encode("ascii", "ignore").decode().replace(" ", "")
-        name = task.properties["UserName"] or own[-NAME_CHARS_MAX:]
+        """Create a user without any permissions."""
+        generated_name = task.own_name().encode("ascii", "ignore").decode().replace(" ", "")
+        name = task.properties["UserName"] or generated_name[-NAME_CHARS_MAX:]
         await _ask(task, "CreateUser", UserName=name, Path=task.properties["Path"])
         return str(name)
 
     async def live(self, task: ResourceContext) -> dict[str, Any]:
-        """See the base."""
         return {"Path": (await _ask(task, "GetUser", UserName=task.id))["User"]["Path"]}
 
     async def update(self, task: ResourceContext, changed: Mapping[str, Any]) -> None:
-        """Its path."""
+        """Update the user's path."""
         del changed
         await _ask(task, "UpdateUser", UserName=task.id, NewPath=task.properties["Path"])
 
     async def remove(self, task: ResourceContext) -> None:
-        """One that somebody has given keys or policies of his own stays."""
+        """Delete the user. This fails if keys or policies were added outside the stack."""
         await _ask(task, "DeleteUser", UserName=task.id)
 
     async def tell(self, task: ResourceContext) -> dict[str, Any]:
-        """See the base."""
         return {"Arn": (await _ask(task, "GetUser", UserName=task.id))["User"]["Arn"]}
 
 
 class AccessKey(IamKind):
-    """AWS::IAM::AccessKey: another `Serial` is another key."""
+    """AWS::IAM::AccessKey: an access key, which is replaced when `Serial` changes."""
 
     properties: ClassVar = {
         "UserName": Property(required=True, change=REPLACE),
@@ -90,38 +90,35 @@ class AccessKey(IamKind):
     attributes: ClassVar = {"SecretAccessKey": "", "UserName": ""}
 
     async def create(self, task: ResourceContext) -> str:
-        """Its secret is told this once."""
+        """Create the key and store its secret, which IAM returns only once."""
         user = task.properties["UserName"]
-        made = (await _ask(task, "CreateAccessKey", UserName=user))["AccessKey"]
-        task.data["key"] = made["SecretAccessKey"]
-        await self._set(task, made["AccessKeyId"])
-        return str(made["AccessKeyId"])
+        access_key = (await _ask(task, "CreateAccessKey", UserName=user))["AccessKey"]
+        task.data["key"] = access_key["SecretAccessKey"]
+        await self._set(task, access_key["AccessKeyId"])
+        return str(access_key["AccessKeyId"])
 
     async def _set(self, task: ResourceContext, key: str) -> None:
-        given = {name: task.properties[name] for name in ("UserName", "Status")}
-        await _ask(task, "UpdateAccessKey", AccessKeyId=key, **given)
+        parameters = {name: task.properties[name] for name in ("UserName", "Status")}
+        await _ask(task, "UpdateAccessKey", AccessKeyId=key, **parameters)
 
     async def live(self, task: ResourceContext) -> dict[str, Any]:
-        """See the base."""
-        several = await _ask(task, "ListAccessKeys", UserName=task.properties["UserName"])
-        for one in several["AccessKeyMetadata"]:
-            if one["AccessKeyId"] == task.id:
-                return {"Status": one["Status"]}
+        response = await _ask(task, "ListAccessKeys", UserName=task.properties["UserName"])
+        for key_metadata in response["AccessKeyMetadata"]:
+            if key_metadata["AccessKeyId"] == task.id:
+                return {"Status": key_metadata["Status"]}
         raise NotFound("NotFound", f"there is no key {task.id}")
 
     async def update(self, task: ResourceContext, changed: Mapping[str, Any]) -> None:
-        """It rests, or does not."""
+        """Activate or deactivate the key."""
         del changed
         await self._set(task, task.id)
 
     async def remove(self, task: ResourceContext) -> None:
-        """See the base."""
         await _ask(
             task, "DeleteAccessKey", UserName=task.properties["UserName"], AccessKeyId=task.id
         )
 
     async def tell(self, task: ResourceContext) -> dict[str, Any]:
-        """See the base."""
         return {"SecretAccessKey": task.data.get("key"), "UserName": task.properties["UserName"]}
 
 

@@ -1,7 +1,8 @@
-"""One type of resource: its properties as data, and what to ask of whom to make, look after, change and remove it.
+"""Base class for resource types, with property schemas and the resource context.
 
-Each verb may be repeated after anything. `create` and `update` are asked inside the transaction that keeps what came of them, so they ask only
-what the database answers; whatever takes time is looked after by `is_ready`.
+Every lifecycle method must be safe to repeat after any failure. `create` and `update` run inside
+the transaction that stores their result, so they may only make requests that the database can
+serve. `is_ready` polls any slower work.
 """
 
 from __future__ import annotations
@@ -27,17 +28,23 @@ from stackd.template.hot import nearest
 # Update behaviours. UNSUPPORTED rejects the update: upstream either forbids the change, or applies
 # it in place in a way that is not implemented here.
 IN_PLACE, REPLACE, UNSUPPORTED = "in place", "replace", "unsupported"
-REQUESTS_MAX = 1000  # of one task: each item of a list may be one, while all other writers wait
+# Per task. Each list item may need a request, and all other writers wait meanwhile.
+REQUESTS_MAX = 1000
 
 
 class NeedsAdmin(Refused):
-    """An administrator may, and the stack is not all his. That says nothing of how the resource is."""
+    """Error for an operation that needs administrator rights that the stack lacks.
+
+    It does not imply that the resource is unhealthy.
+    """
 
 
 class Property(msgspec.Struct, frozen=True):
-    """What a property may be, and what its change does to the resource. `kind` is text, number, integer, boolean, list or map.
+    """Schema and update behaviour of one property.
 
-    Of a list `allowed` and `parts` say what its items may be; `least` and `most` bound a number. `unbuilt` are values that Heat allows, too.
+    `kind` is text, number, integer, boolean, list or map. For a list, `allowed` and `parts` apply
+    to its items. `least` and `most` bound a number. `unbuilt` lists values that Heat allows but
+    that are not implemented here.
 
     `change` is the update behaviour. Every top-level property must declare one; parts have none.
     `refers` is the type of object that the value identifies by name or ID (see `references`).
@@ -64,7 +71,7 @@ ANY_TEXT, NEEDED_TEXT = Property(), Property(required=True)
 
 
 def texts(*names: str) -> dict[str, Property]:
-    """Parts that are texts, and may be missing."""
+    """Return schemas for optional string parts with these names."""
     return dict.fromkeys(names, ANY_TEXT)
 
 
@@ -81,7 +88,7 @@ def is_empty(value: Any) -> bool:
 
 
 def not_built(*names: str) -> dict[str, Property]:
-    """Properties that are refused by their names, unless they say nothing."""
+    """Return schemas for unsupported properties, which are rejected unless empty."""
     return dict.fromkeys(names, NOT_BUILT)
 
 
@@ -89,29 +96,33 @@ ID = re.compile(r"default|[0-9a-f]{32}|[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}
 
 
 def physical_resource_name(stack_name: str, row: Row) -> str:
-    """What a resource is called whose user has not said it; so are all stacks within others. Pure."""
+    """Return the generated name for an unnamed resource or a nested stack."""
     return f"{stack_name}-{row['name']}-{row['id'][:12].replace('-', '')}"[:255]
 
 
 class ResourceContext:
-    """One resource of a stack, as its type sees it. `properties` have no functions any more."""
+    """One stack resource, as passed to its type's methods.
+
+    All template functions in `properties` are already resolved.
+    """
 
     def __init__(
         self, service: Service, stack: Row, row: Row, properties: Mapping[str, Any]
     ) -> None:
         self.service, self.stack, self.row = service, stack, row
         self.properties = properties
-        self.data: dict[str, Any] = dict(row["data"])  # the type's own, kept with the row
+        # Type-specific state, stored in the resource's row.
+        self.data: dict[str, Any] = dict(row["data"])
         self._requests = 0
         self._found: dict[tuple[str, str, bool], str] = {}
 
     @property
     def id(self) -> str:
-        """What the resource stands for."""
+        """Physical ID of the resource."""
         return str(self.row["physical_id"])
 
     def own_name(self) -> str:
-        """A name for what its user gave none."""
+        """Return the generated name to use if the template gives none."""
         return physical_resource_name(self.stack["name"], self.row)
 
     async def ask(
@@ -123,9 +134,13 @@ class ResourceContext:
         version: str = "",
         as_admin: bool = False,
     ) -> Any:
-        """One request with a member's rights; what those do not allow is asked again with an administrator's, if it is his stack.
+        """Call another service with member rights and return the response body.
 
-        `as_admin`: with his alone. Raises NeedsAdmin, and NotFound, Conflict, Refused, Unavailable with the other service's own words.
+        A 403 is retried with administrator rights if the stack has them. With `as_admin`, only
+        administrator rights are used.
+
+        It raises NeedsAdmin if those rights are missing. It raises NotFound, Conflict, Refused or
+        Unavailable with the other service's error message.
         """
         self._requests += 1
         if self._requests > REQUESTS_MAX:
@@ -135,22 +150,25 @@ class ResourceContext:
             await self.check_admins()
         owner = self.stack["project_id"], self.stack["user_id"]
         context = self.service.context(*owner, is_admin=as_admin)
-        status, answer = await self.service.apps.ask(context, method, target, body, version=version)
+        status, response = await self.service.apps.ask(
+            context, method, target, body, version=version
+        )
         if status < 300:
-            return answer
+            return response
         if status == 403 and not as_admin and await self._is_admins():
             return await self.ask(method, target, body, version=version, as_admin=True)
-        message = f"{message_in(answer)} (HTTP {status})"
+        message = f"{message_in(response)} (HTTP {status})"
         if status == 404:
             raise NotFound("NotFound", message)
         if status == 409:
             raise Conflict("Conflict", message)
-        if status >= 500 and status != 501:  # what is not built will not be there later
+        # 501 (not implemented) is permanent, so it is not retried.
+        if status >= 500 and status != 501:
             raise Unavailable("Neighbour", message)
         raise Refused("Refused", message)
 
     async def check_admins(self) -> None:
-        """Raise NeedsAdmin unless it acts for administrators."""
+        """Raise NeedsAdmin unless the stack may use administrator rights."""
         if not await self._is_admins():
             text = (
                 "only an administrator of this project can have it, in a stack of which all is his"
@@ -158,23 +176,28 @@ class ResourceContext:
             raise NeedsAdmin("Forbidden", text)
 
     async def _is_admins(self) -> bool:
-        """Administrators of its project have asked for what the stack does, and all of them still are."""
+        """Return True if administrators requested this operation and still hold the role."""
         admins = admin_rights.admins_of(self.stack)
         if not admins or self.data.get(admin_rights.LENT):
             return False
         async with self.service.database.read() as db:
             for user_id in {*admins, self.stack["user_id"]}:
-                held = await self.service.roles_of(db, self.stack["project_id"], user_id)
-                if "admin" not in held:
+                roles = await self.service.roles_of(db, self.stack["project_id"], user_id)
+                if "admin" not in roles:
                     return False
         return True
 
     async def find(self, path: str, key: str, name: Any, *, as_admin: bool = False) -> str:
-        """The id of something by id or name: the one that there is. Raises NotFound, Conflict."""
-        asked = path, str(name), as_admin
-        if asked not in self._found:
-            self._found[asked] = await self._find(path, key, name, as_admin=as_admin)
-        return self._found[asked]
+        """Resolve a name or ID to the ID of exactly one object.
+
+        Raises:
+            NotFound: No object matches.
+            Conflict: Several objects have that name.
+        """
+        cache_key = path, str(name), as_admin
+        if cache_key not in self._found:
+            self._found[cache_key] = await self._find(path, key, name, as_admin=as_admin)
+        return self._found[cache_key]
 
     async def _find(self, path: str, key: str, name: Any, *, as_admin: bool) -> str:
         if ID.fullmatch(str(name)):
@@ -182,10 +205,10 @@ class ResourceContext:
                 await self.ask("GET", f"{path.partition('?')[0]}/{name}", as_admin=as_admin)
                 return str(name)
         sign = "&" if "?" in path else "?"
-        asked = f"{path}{sign}name={quote(str(name), safe='')}"
-        found = (await self.ask("GET", asked, as_admin=as_admin))[key]
-        fitting = [one["id"] for one in found if one["id"] == name] or [
-            one["id"] for one in found if one.get("name") == name
+        query_path = f"{path}{sign}name={quote(str(name), safe='')}"
+        candidates = (await self.ask("GET", query_path, as_admin=as_admin))[key]
+        fitting = [candidate["id"] for candidate in candidates if candidate["id"] == name] or [
+            candidate["id"] for candidate in candidates if candidate.get("name") == name
         ]
         if not fitting:
             raise NotFound("NotFound", f"there is no {key[:-1]} {name}")
@@ -194,48 +217,56 @@ class ResourceContext:
         return str(fitting[0])
 
 
-def message_in(answer: Any) -> str:
-    """The sentence in a refusal, whatever the service's form of it."""
-    while isinstance(answer, dict) and answer:
-        if isinstance(answer.get("message"), str):
-            return str(answer["message"])
-        answer = next(iter(answer.values()))
-    return str(answer or "no reason was given")
+def message_in(body: Any) -> str:
+    """Extract the message from any service's error response body."""
+    while isinstance(body, dict) and body:
+        if isinstance(body.get("message"), str):
+            return str(body["message"])
+        body = next(iter(body.values()))
+    return str(body or "no reason was given")
 
 
 class ResourceType:
-    """The base of all types: something that needs nobody."""
+    """Base class of all resource types. By default, it needs no other service."""
 
     properties: ClassVar[Mapping[str, Property]] = {}
-    words: ClassVar[Mapping[str, Property] | None] = None  # as templates have them, if otherwise
-    attributes: ClassVar[Mapping[str, str]] = {}  # what it tells, with what that is
-    any_attribute: ClassVar[bool] = False  # what it tells depends on what it is given
-    any_property: ClassVar[bool] = False  # it takes whatever it is given
-    for_admins: ClassVar[bool] = False  # only administrators make and remove it
+    # Properties as templates write them, if they differ from `properties`.
+    words: ClassVar[Mapping[str, Property] | None] = None
+    attributes: ClassVar[Mapping[str, str]] = {}  # Attribute name -> description.
+    # The available attributes depend on the properties.
+    any_attribute: ClassVar[bool] = False
+    any_property: ClassVar[bool] = False  # Any property is accepted.
+    # Only administrators may create and delete the resource.
+    for_admins: ClassVar[bool] = False
     only_waits: ClassVar[bool] = (
-        False  # while it is not ready: nothing is broken off when it is changed
+        False  # While not ready, the resource only waits, so an update interrupts no work.
     )
     is_association: ClassVar[bool] = False  # It only connects other resources and holds no data.
     # Properties to apply again if the resource returns to service after `gives_room` detached
     # something from it. If empty, such a resource cannot return and is created again.
     reapplied: ClassVar[tuple[str, ...]] = ()
 
-    def checked(self, given: Mapping[str, Any], place: str) -> dict[str, Any]:
-        """Properties in their own types, with defaults. Raises TemplateFault."""
-        return self.taken(self.properties, given, place)
+    def checked(self, values: Mapping[str, Any], location: str) -> dict[str, Any]:
+        """Validate and coerce the properties and add defaults. Raises TemplateFault."""
+        return self.taken(self.properties, values, location)
 
     def taken(
-        self, known: Mapping[str, Property], given: Mapping[str, Any], place: str
+        self, schemas: Mapping[str, Property], values: Mapping[str, Any], location: str
     ) -> dict[str, Any]:
-        """The same for any table of properties."""
+        """Validate properties against the given schemas. Raises TemplateFault."""
         if self.any_property:
-            return dict(given)
-        usual = {name: one.default for name, one in known.items() if one is not NOT_BUILT}
-        found = _parts(known, given, place)
-        return usual | {name: one for name, one in found.items() if one is not None}
+            return dict(values)
+        usual = {
+            name: schema.default for name, schema in schemas.items() if schema is not NOT_BUILT
+        }
+        coerced = _parts(schemas, values, location)
+        return usual | {name: value for name, value in coerced.items() if value is not None}
 
     def change(self, before: Mapping[str, Any], after: Mapping[str, Any]) -> dict[str, str]:
-        """What each property that is other than it was does: in place, or the resource is replaced. Pure: a preview and an update ask the same."""
+        """Return the update behaviour of each changed property.
+
+        This is a pure function, so that a preview and an update agree.
+        """
         names = sorted(before.keys() | after.keys())
         return {
             name: self._update_behaviour(name)
@@ -251,7 +282,7 @@ class ResourceType:
         return dict(restored)
 
     def ignored(self, after: Mapping[str, Any]) -> Collection[str]:
-        """Return the properties whose changes are stored but not applied in an update to `after`."""
+        """Return the properties whose changes an update to `after` stores but ignores."""
         del after
         return ()
 
@@ -260,137 +291,184 @@ class ResourceType:
             return IN_PLACE
         return self.properties[name].change or UNSUPPORTED
 
-    def foretold(self, told: Row, after: Mapping[str, Any], changed: Collection[str]) -> Row:
-        """Its attributes when these properties have been changed in place; UNKNOWN those that will be others. Pure."""
+    def foretold(
+        self, current_attributes: Row, after: Mapping[str, Any], changed: Collection[str]
+    ) -> Row:
+        """Predict the attributes after an in-place update of the `changed` properties.
+
+        Attributes that will change are UNKNOWN.
+        """
         del after
-        return told | dict.fromkeys(told.keys() & changed, UNKNOWN)
+        return current_attributes | dict.fromkeys(current_attributes.keys() & changed, UNKNOWN)
 
     def can_be_copied(self, properties: Mapping[str, Any]) -> bool:
-        """Whether the action SNAPSHOT keeps all that it holds: then it may have that deletion policy."""
+        """Return True if SNAPSHOT saves all data, allowing the Snapshot deletion policy."""
         del properties
         return False
 
     async def prepare(self, task: ResourceContext) -> None:
-        """What takes time before it is made, outside any transaction: into `task.data`."""
+        """Do slow work before `create`, outside any transaction, into `task.data`."""
 
     async def fetch(self, task: ResourceContext) -> dict[str, Any]:
-        """The same for a change, and where it is taken up: more for `task.data`."""
+        """Do slow work before an update or adoption, and return entries for `task.data`."""
         del task
         return {}
 
     async def create(self, task: ResourceContext) -> str:
-        """Begin to make it; its physical id."""
+        """Start creating the resource and return its physical ID."""
         return task.own_name()
 
     async def adopt(self, task: ResourceContext) -> str:
-        """Take up what another stack had left, with the type's own data; its physical id. Raises NotFound."""
+        """Adopt an abandoned resource with its data and return its physical ID.
+
+        Raises:
+            NotFound: The resource does not exist.
+        """
         return task.id
 
     async def is_ready(self, task: ResourceContext) -> bool:
-        """Whether it is there. Raises Refused when it will never be."""
+        """Return True once the resource is ready. Raises Refused if it never will be."""
         del task
         return True
 
     async def live(self, task: ResourceContext) -> dict[str, Any]:
-        """Properties as they are by now, where that can be told. Raises NotFound when it has gone."""
+        """Return the resource's current properties, as far as they can be read.
+
+        Raises:
+            NotFound: The resource no longer exists.
+        """
         del task
         return {}
 
     async def update(self, task: ResourceContext, changed: Mapping[str, Any]) -> None:
-        """Begin to change it in place."""
+        """Start updating the resource in place."""
 
     async def gives_room(self, task: ResourceContext) -> bool:
-        """Whether it holds nothing that another in its place needs; if it does, it begins to let go."""
+        """Return True if the resource holds nothing that its replacement needs.
+
+        Otherwise, start releasing those things and return False.
+        """
         del task
         return True
 
     async def release(self, task: ResourceContext) -> None:
-        """It stays, and its stack is about to forget it. Raises NotFound."""
+        """Prepare a retained resource for removal from its stack. Raises NotFound if it is gone."""
 
     async def remove(self, task: ResourceContext) -> None:
-        """Begin to remove it. Raises NotFound when it has gone, Conflict while something needs it."""
+        """Start deleting the resource.
+
+        Raises:
+            NotFound: The resource is already gone.
+            Conflict: The resource is still in use.
+        """
 
     async def is_gone(self, task: ResourceContext) -> bool:
-        """Whether nothing is left of it."""
+        """Return True once the deletion is complete."""
         del task
         return True
 
     async def act(self, task: ResourceContext, action: str) -> None:
-        """Begin to check, suspend or resume it. Raises Refused when it is not well, or cannot be."""
+        """Start checking, suspending or resuming the resource.
+
+        Raises:
+            Refused: The resource is unhealthy, or the action is impossible.
+        """
 
     async def has_acted(self, task: ResourceContext, action: str) -> bool:
-        """Whether that has been done. Raises Refused when it has failed."""
+        """Return True once the action is complete. Raises Refused if it failed."""
         del task, action
         return True
 
     def heard(self, data: Row, payload: Mapping[str, Any]) -> tuple[Row, str]:
-        """The type's data after a signal, and what is said of it. Raises Refused: most types hear none."""
+        """Return the resource's data after a signal, and the reason for its event.
+
+        Raises:
+            Refused: The type does not support signals, which is the default.
+        """
         del data, payload
         raise Refused("NoSignal", "The resource does not support signals.")
 
     async def read(self, db: Connection, task: ResourceContext) -> dict[str, Any]:
-        """What a guest reads at the resource's address. Raises NotFound: most types have nothing for it."""
+        """Return the document that a guest reads from the resource's URL.
+
+        Raises:
+            NotFound: The type has no such document, which is the default.
+        """
         del db, task
         raise NotFound("NotFound", "there is nothing to read")
 
     async def follow(self, db: Connection, task: ResourceContext) -> None:
-        """Do what a signal asks for, in the transaction that takes it."""
+        """Act on a signal, in the transaction that records it."""
 
     async def tell(self, task: ResourceContext) -> dict[str, Any]:
-        """Its attributes."""
+        """Return the resource's attributes."""
         del task
         return {}
 
     def reference(self, row: Row) -> Any:
-        """What `get_resource` gives."""
+        """Return the value of `get_resource` for this resource."""
         return row["physical_id"]
 
 
-def _is_same(one: Property | None, kept: Any, now: Any) -> bool:
-    """What was kept is read as it would be today: an earlier schema may have left its parts as they were written."""
-    if one is not None and one.change != IN_PLACE and is_empty(kept) and is_empty(now):
+def _is_same(schema: Property | None, stored: Any, now: Any) -> bool:
+    """Return True if a stored value equals the new one under the current schema.
+
+    An earlier schema may have stored the value's parts without coercion.
+    """
+    if schema is not None and schema.change != IN_PLACE and is_empty(stored) and is_empty(now):
         return True
-    if kept != now and kept is not None and one is not None and one.parts:
-        with contextlib.suppress(TemplateFault):  # then it is another
-            kept = coerce_property(one, kept, "")
-    return bool(kept == now)
+    if stored != now and stored is not None and schema is not None and schema.parts:
+        # A value that no longer validates counts as different.
+        with contextlib.suppress(TemplateFault):
+            stored = coerce_property(schema, stored, "")
+    return bool(stored == now)
 
 
-def coerce_property(one: Property, value: Any, place: str) -> Any:
-    """A value in a property's type. Raises TemplateFault."""
-    if value is UNKNOWN or (one.kind == "text" and has_unknown(value)):
+def coerce_property(schema: Property, value: Any, location: str) -> Any:
+    """Convert and validate a value against a property schema. Raises TemplateFault."""
+    if value is UNKNOWN or (schema.kind == "text" and has_unknown(value)):
         return UNKNOWN
-    found = _converted(one.kind, value)
-    if found is None:
-        raise TemplateFault(f"Value '{value!s:.80}' is not {WORDS[one.kind]}", place)
-    if one.kind == "list" and (one.allowed or one.parts):
-        item = Property("map" if one.parts else "text", allowed=one.allowed, parts=one.parts)
-        return [coerce_property(item, part, f"{place}[{at}]") for at, part in enumerate(found)]
-    if found in one.unbuilt:
-        raise TemplateFault(f"{found} is not built", place, kind="NotSupported")
-    if one.allowed and found not in one.allowed:
-        raise TemplateFault(f'"{found}" is not an allowed value {list(one.allowed)}', place)
-    if (one.least is not None and found < one.least) or (one.most is not None and found > one.most):
-        raise TemplateFault(f"{found} is out of range (min: {one.least}, max: {one.most})", place)
-    return _parts(one.parts, found, place) if one.parts else found
+    coerced = _converted(schema.kind, value)
+    if coerced is None:
+        raise TemplateFault(f"Value '{value!s:.80}' is not {WORDS[schema.kind]}", location)
+    if schema.kind == "list" and (schema.allowed or schema.parts):
+        item = Property(
+            "map" if schema.parts else "text", allowed=schema.allowed, parts=schema.parts
+        )
+        return [coerce_property(item, part, f"{location}[{at}]") for at, part in enumerate(coerced)]
+    if coerced in schema.unbuilt:
+        raise TemplateFault(f"{coerced} is not built", location, kind="NotSupported")
+    if schema.allowed and coerced not in schema.allowed:
+        raise TemplateFault(f'"{coerced}" is not an allowed value {list(schema.allowed)}', location)
+    if (schema.least is not None and coerced < schema.least) or (
+        schema.most is not None and coerced > schema.most
+    ):
+        raise TemplateFault(
+            f"{coerced} is out of range (min: {schema.least}, max: {schema.most})", location
+        )
+    return _parts(schema.parts, coerced, location) if schema.parts else coerced
 
 
-def _parts(known: Mapping[str, Property], given: Mapping[str, Any], place: str) -> dict[str, Any]:
-    """What is given of some properties, each in its own type. Raises TemplateFault."""
-    found = {}
-    for name, value in given.items():
-        if name not in known:
-            raise TemplateFault(f"Unknown Property {name}{nearest(str(name), known)}", place)
-        if known[name] is not NOT_BUILT:
-            found[name] = (
-                None if value is None else coerce_property(known[name], value, f"{place}.{name}")
+def _parts(
+    schemas: Mapping[str, Property], values: Mapping[str, Any], location: str
+) -> dict[str, Any]:
+    """Convert and validate each supplied property. Raises TemplateFault."""
+    coerced = {}
+    for name, value in values.items():
+        if name not in schemas:
+            raise TemplateFault(f"Unknown Property {name}{nearest(str(name), schemas)}", location)
+        if schemas[name] is not NOT_BUILT:
+            coerced[name] = (
+                None
+                if value is None
+                else coerce_property(schemas[name], value, f"{location}.{name}")
             )
         elif value:
-            raise TemplateFault(f"{name} is not built", place, kind="NotSupported")
-    for name, one in known.items():
-        if one.required and found.get(name) is None:
-            raise TemplateFault(f"Property {name} not assigned", place)
-    return found
+            raise TemplateFault(f"{name} is not built", location, kind="NotSupported")
+    for name, schema in schemas.items():
+        if schema.required and coerced.get(name) is None:
+            raise TemplateFault(f"Property {name} not assigned", location)
+    return coerced
 
 
 WORDS = {
@@ -413,13 +491,13 @@ def _converted(kind: str, value: Any) -> Any:
             if isinstance(value, (int, float)) and not isinstance(value, bool):
                 return int(value) if kind == "integer" else value
             try:
-                found = int(str(value)) if kind == "integer" else float(str(value))
-                return found if math.isfinite(found) else None
+                number = int(str(value)) if kind == "integer" else float(str(value))
+                return number if math.isfinite(number) else None
             except ValueError:
                 return None
         case "boolean":
-            told = str(value).lower()
-            return told in {"true", "1", "yes", "on"} if told in BOOLEANS else None
+            lowered = str(value).lower()
+            return lowered in {"true", "1", "yes", "on"} if lowered in BOOLEANS else None
         case "list":
             return value if isinstance(value, list) else None
         case "any":

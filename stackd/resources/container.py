@@ -1,6 +1,7 @@
-"""`OS::Swift::Container` and `AWS::S3::Bucket`: a place for objects.
+"""`OS::Swift::Container` and `AWS::S3::Bucket` resource types.
 
-A container that was there before is nobody's to change or to remove: the one that a resource has made is marked in its metadata.
+A stack never changes or deletes a container that already existed. A container that a resource
+creates is marked in its metadata.
 """
 
 from __future__ import annotations
@@ -29,15 +30,16 @@ from stackd.template.functions import UNKNOWN
 META = "X-Container-Meta-"
 MARK = f"{META}Stack-Resource"
 ACLS = ("X-Container-Read", "X-Container-Write")
-TOKEN = re.compile(r"[A-Za-z0-9][A-Za-z0-9-]{0,99}")  # a key of metadata
+TOKEN = re.compile(r"[A-Za-z0-9][A-Za-z0-9-]{0,99}")  # Valid metadata key.
 LINE = re.compile(r"[^\x00-\x1f\x7f]*")
-SHOWN = re.compile(r"x-container-(?!meta-temp-url-key|sync-key).*")  # readers see attributes
+# Excludes secrets, because read-only users can see attributes.
+SHOWN = re.compile(r"x-container-(?!meta-temp-url-key|sync-key).*")
 BUCKET = re.compile(r"[a-z0-9][a-z0-9.-]{1,61}[a-z0-9]")
-OBJECTS_MAX = 1000  # removed in one look
+OBJECTS_MAX = 1000  # Objects deleted per reconcile pass.
 
 
 class Container(ResourceType):
-    """OS::Swift::Container."""
+    """OS::Swift::Container: an object store container."""
 
     properties: ClassVar = {
         "name": Property(change=REPLACE),
@@ -56,90 +58,101 @@ class Container(ResourceType):
         "HeadContainer": "Its headers then.",
     }
 
-    def checked(self, given: Mapping[str, Any], place: str) -> dict[str, Any]:
-        """With a name and with headers that can be sent."""
-        found = super().checked(given, place)
-        name = found["name"]
+    def checked(self, values: Mapping[str, Any], location: str) -> dict[str, Any]:
+        """Validate the properties, including the name and the header values."""
+        validated = super().checked(values, location)
+        name = validated["name"]
         if name not in {None, UNKNOWN} and (not name or "/" in name or len(name.encode()) > 256):
-            raise TemplateFault("a container has a name of 1 to 256 bytes without /", place)
-        meta = found["X-Container-Meta"]
+            raise TemplateFault("a container has a name of 1 to 256 bytes without /", location)
+        meta = validated["X-Container-Meta"]
         for key, value in meta.items() if isinstance(meta, dict) else ():
             if not TOKEN.fullmatch(key) or f"{META}{key}".lower() == MARK.lower():
-                raise TemplateFault(f"{key[:80]!r} is no key of metadata", place)
-            _check_line(value, f"{place}.X-Container-Meta.{key}")
+                raise TemplateFault(f"{key[:80]!r} is no key of metadata", location)
+            _check_line(value, f"{location}.X-Container-Meta.{key}")
         for header in ACLS:
-            _check_line(found[header], f"{place}.{header}")
-        return found
+            _check_line(validated[header], f"{location}.{header}")
+        return validated
 
     async def create(self, task: ResourceContext) -> str:
-        """Its name; it is made when it is looked after."""
+        """Return the container's name. `is_ready` creates the container."""
         task.data["mark"] = task.row["id"]
         return str(task.properties["name"] or _own_name(task))
 
     async def update(self, task: ResourceContext, changed: Mapping[str, Any]) -> None:
-        """Metadata that its template does not have any more goes."""
+        """Record the metadata keys that the template dropped, for `is_ready` to remove."""
         del changed
         before = task.row["properties"].get("X-Container-Meta") or {}
         task.data["dropped"] = sorted(before.keys() - task.properties["X-Container-Meta"].keys())
 
     async def is_ready(self, task: ResourceContext) -> bool:
-        """Make it, or bring it up to date. Raises Refused when it is somebody else's."""
-        seen, given = await _ask(task, "HEAD"), task.properties
-        headers = {f"X-Remove-Container-Meta-{one}": "x" for one in task.data.get("dropped", ())}
-        headers |= {f"{META}{name}": _line(one) for name, one in given["X-Container-Meta"].items()}
-        headers |= {name: _line(given[name] or "") for name in ACLS}
+        """Create or update the container.
+
+        Raises:
+            Refused: A container with this name exists and does not belong to this resource.
+        """
+        head, values = await _ask(task, "HEAD"), task.properties
+        headers = {f"X-Remove-Container-Meta-{key}": "x" for key in task.data.get("dropped", ())}
+        headers |= {
+            f"{META}{name}": _line(value) for name, value in values["X-Container-Meta"].items()
+        }
+        headers |= {name: _line(values[name] or "") for name in ACLS}
         headers[MARK] = task.data["mark"]
-        if seen.status != 404 and _is_ours(task, seen):
+        if head.status != 404 and _is_ours(task, head):
             return (await _ask(task, "POST", headers=headers)).status < 300
-        if seen.status == 404 and task.row["action"] == ADOPT:
+        if head.status == 404 and task.row["action"] == ADOPT:
             raise NotFound("NotFound", f"Cannot adopt container {task.id}: it does not exist.")
-        if seen.status == 404:
-            headers["If-None-Match"] = "*"  # somebody may be faster: then it is theirs
+        if head.status == 404:
+            # If another client creates it first, the container belongs to that client.
+            headers["If-None-Match"] = "*"
             if (await _ask(task, "PUT", headers=headers)).status == 201:
                 return True
         raise Refused("Exists", f"there is a container {task.id} already")
 
     async def has_acted(self, task: ResourceContext, action: str) -> bool:
-        """It is well if it is there. Raises Refused."""
+        """Return True. On a check action, raise Refused if the container is missing."""
         if action == CHECK and (await _ask(task, "HEAD")).status == 404:
             raise Refused("Gone", f"there is no container {task.id}")
         return True
 
     async def live(self, task: ResourceContext) -> dict[str, Any]:
-        """Raises NotFound when it has gone."""
+        """Raise NotFound if the container no longer exists."""
         if (await _ask(task, "HEAD")).status == 404:
             raise NotFound("NotFound", f"there is no container {task.id}")
         return {}
 
     async def is_gone(self, task: ResourceContext) -> bool:
-        """Remove it, with what it holds only if its template says so. Raises Refused."""
-        seen = await _ask(task, "HEAD")
-        if seen.status == 404 or not _is_ours(task, seen):
+        """Delete the container, purging its objects first if `PurgeOnDelete` is set.
+
+        Raises:
+            Refused: The container is not empty and `PurgeOnDelete` is not set.
+        """
+        head = await _ask(task, "HEAD")
+        if head.status == 404 or not _is_ours(task, head):
             return True
         if (await _ask(task, "DELETE")).status != 409:
             return True
         if not task.properties["PurgeOnDelete"]:
             raise Refused("NotEmpty", f"container {task.id} holds objects")
-        held = (await _ask(task, "GET", f"?format=json&limit={OBJECTS_MAX}")).json() or []
-        lines = [f"/{path_of(task.id)}/{quote(one['name'], safe='')}" for one in held]
+        listing = (await _ask(task, "GET", f"?format=json&limit={OBJECTS_MAX}")).json() or []
+        lines = [f"/{path_of(task.id)}/{quote(entry['name'], safe='')}" for entry in listing]
         plain = {"Content-Type": "text/plain", "Accept": "application/json"}
         store = task.service.containers
         await store.ask(task.stack, "POST", "?bulk-delete", "\n".join(lines).encode(), plain)
         return False
 
     async def tell(self, task: ResourceContext) -> dict[str, Any]:
-        """Where clients find it."""
+        """Return the container's URLs, usage and headers."""
         url = task.service.containers.url
         root = f"{url}/v1/{account_of(task.stack)}/{path_of(task.id)}"
         head = (await _ask(task, "HEAD")).headers
-        own = {name: one for name, one in head.items() if SHOWN.fullmatch(name)}
+        visible_headers = {name: value for name, value in head.items() if SHOWN.fullmatch(name)}
         return {
             "DomainName": urlsplit(url).hostname,
             "RootURL": root,
             "WebsiteURL": root,
-            "ObjectCount": own.get("x-container-object-count"),
-            "BytesUsed": own.get("x-container-bytes-used"),
-            "HeadContainer": own,
+            "ObjectCount": visible_headers.get("x-container-object-count"),
+            "BytesUsed": visible_headers.get("x-container-bytes-used"),
+            "HeadContainer": visible_headers,
         }
 
 
@@ -149,32 +162,37 @@ async def _ask(task: ResourceContext, method: str, query: str = "", **more: Any)
 
 
 def _own_name(task: ResourceContext) -> str:
-    """A name that S3 takes as well: at most 63 characters of a to z, 0 to 9 and hyphens."""
+    """Generate a name that is also valid in S3: up to 63 of a-z, 0-9 and hyphens."""
     name = (
         f"{task.stack['name'][:24]}-{task.row['name'][:24]}-{task.row['id'].replace('-', '')[:12]}"
     )
     return re.sub(r"[^a-z0-9]+", "-", name.lower()).strip("-")
 
 
-def _is_ours(task: ResourceContext, seen: Reply) -> bool:
-    """By its name, which nobody else has, or by its mark, which an adopted one has brought along."""
+def _is_ours(task: ResourceContext, head: Reply) -> bool:
+    """Return True if the container belongs to this resource.
+
+    It must have either the unique generated name or the resource's mark, which an adoption
+    preserves.
+    """
     mark = task.data.get("mark")
     return task.id == _own_name(task) or (
-        mark is not None and seen.headers.get(MARK.lower()) == mark
+        mark is not None and head.headers.get(MARK.lower()) == mark
     )
 
 
-def _check_line(value: Any, place: str) -> None:
+def _check_line(value: Any, location: str) -> None:
     if value is not UNKNOWN and not LINE.fullmatch(str(value)):
-        raise TemplateFault("it must be one line of text", place)
+        raise TemplateFault("it must be one line of text", location)
 
 
 def _line(value: Any) -> str:
-    """A text as a header has it: UTF-8."""
+    """Encode a value as UTF-8 for use in an HTTP header."""
     return str(value).encode().decode("latin-1")
 
 
-# What may be said of a bucket because it is so anyway: by the property, with the part of it.
+# Bucket settings that are accepted because they match the default behaviour: property -> part ->
+# value.
 SO_ANYWAY: Mapping[str, Mapping[str, Any]] = {
     "PublicAccessBlockConfiguration": dict.fromkeys(
         ("BlockPublicAcls", "BlockPublicPolicy", "IgnorePublicAcls", "RestrictPublicBuckets"), True
@@ -184,7 +202,7 @@ SO_ANYWAY: Mapping[str, Mapping[str, Any]] = {
 
 
 class Bucket(Translated):
-    """AWS::S3::Bucket: one that only its project reads."""
+    """AWS::S3::Bucket: a private bucket that only its project can read."""
 
     native = Container()
     properties: ClassVar = {
@@ -197,22 +215,21 @@ class Bucket(Translated):
         "DomainName": "The host of the bucket.",
     }
 
-    def translated(self, given: Mapping[str, Any]) -> dict[str, Any]:
-        """Its name; the rest is so anyway."""
-        for name, known in SO_ANYWAY.items():
-            for part, value in parts(given.get(name) or {}, known, name).items():
-                if str(value).lower() != str(known[part]).lower():
+    def translated(self, values: Mapping[str, Any]) -> dict[str, Any]:
+        """Return the container name, after checking that other settings match the defaults."""
+        for name, defaults in SO_ANYWAY.items():
+            for part, value in parts(values.get(name) or {}, defaults, name).items():
+                if str(value).lower() != str(defaults[part]).lower():
                     text = f"{part} {value} is not built"
                     raise TemplateFault(text, name, kind="NotSupported")
-        bucket = given.get("BucketName")
+        bucket = values.get("BucketName")
         if isinstance(bucket, str) and not BUCKET.fullmatch(bucket):
             text = "a bucket has a name of 3 to 63 lower-case letters, digits, dots and hyphens"
             raise TemplateFault(text, "BucketName")
         return {"name": bucket}
 
-    def told(self, task: ResourceContext, seen: Mapping[str, Any]) -> dict[str, Any]:
-        """See the base."""
-        return {"Arn": f"arn:aws:s3:::{task.id}", "DomainName": seen["DomainName"]}
+    def told(self, task: ResourceContext, native_attributes: Mapping[str, Any]) -> dict[str, Any]:
+        return {"Arn": f"arn:aws:s3:::{task.id}", "DomainName": native_attributes["DomainName"]}
 
 
 KINDS: Mapping[str, ResourceType] = {

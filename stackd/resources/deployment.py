@@ -1,7 +1,8 @@
-"""Software deployments: a configuration that an agent in a server carries out, and what it says of it.
+"""Software deployment types: configs that a guest agent applies and reports on.
 
-The agent (`os-collect-config` with Heat's hooks) asks for its work at the server's own address, and answers at the deployment's; both are at the
-metadata address and have a secret, so that no guest needs credentials. See `stackd.resources.wait_conditions`.
+The agent (`os-collect-config` with Heat's hooks) polls the server's URL for work and reports to the
+deployment's URL. Both URLs are on the metadata address and contain a secret, so guests need no
+credentials. See `stackd.resources.wait_conditions`.
 """
 
 from __future__ import annotations
@@ -23,12 +24,13 @@ from stackd.template.functions import UNKNOWN
 
 ACTIONS = (stacks.CREATE, stacks.UPDATE, stacks.DELETE, stacks.SUSPEND, stacks.RESUME)
 NO_SIGNAL = "NO_SIGNAL"
-TRANSPORTS = ("CFN_SIGNAL", "TEMP_URL_SIGNAL", "HEAT_SIGNAL", NO_SIGNAL)  # all but the last: ours
+# All except the last use this service's signal URL.
+TRANSPORTS = ("CFN_SIGNAL", "TEMP_URL_SIGNAL", "HEAT_SIGNAL", NO_SIGNAL)
 SERVERS = "/compute/v2.1/servers"
 
 
 class Deployment(Handle):
-    """OS::Heat::SoftwareDeployment."""
+    """OS::Heat::SoftwareDeployment: a software config applied to one server."""
 
     only_waits = any_attribute = True
     properties: ClassVar = {
@@ -50,52 +52,56 @@ class Deployment(Handle):
     }
 
     async def create(self, task: ResourceContext) -> str:
-        """For the agent's next look."""
+        """Create the deployment for the agent's next poll."""
         name = await super().create(task)
         await self._deploy(task, stacks.CREATE)
         return name
 
     async def update(self, task: ResourceContext, changed: Mapping[str, Any]) -> None:
-        """Once more."""
+        """Deploy the config again for the UPDATE action."""
         del changed
         await self._deploy(task, stacks.UPDATE)
 
     async def act(self, task: ResourceContext, action: str) -> None:
-        """Once more, if it is wanted then."""
+        """Deploy the config for this action, if the deployment handles it."""
         await self._deploy(task, action)
 
     async def has_acted(self, task: ResourceContext, action: str) -> bool:
-        """When the agent says so."""
+        """Return True once the agent has reported completion."""
         del action
         return await self.is_ready(task)
 
     async def _deploy(self, task: ResourceContext, action: str) -> None:
-        """Give the server a configuration of its own, with all values in it. Raises NotFound."""
-        given, table = task.properties, software_deployments.TABLE
+        """Create a per-server copy of the config with all input values and deploy it.
+
+        Raises:
+            NotFound: The source config does not exist.
+        """
+        values, table = task.properties, software_deployments.TABLE
         async with task.service.database.write() as db:
             source = await self._source(db, task)
-            if action not in (software_deployments.actions_of(source) or given["actions"]):
+            if action not in (software_deployments.actions_of(source) or values["actions"]):
                 return
             config = software_configs.new_row(task.service, task.stack["project_id"], "")
             config |= {name: source[name] for name in ("group", "outputs", "options", "structured")}
-            config["name"] = given["name"] or source["name"] or task.own_name()
+            config["name"] = values["name"] or source["name"] or task.own_name()
             config["inputs"] = software_deployments.with_values(
-                source["inputs"], given["input_values"]
+                source["inputs"], values["input_values"]
             ) + self._own_inputs(task, action)
-            config["config"] = self.text(source, config["inputs"], given)
+            config["config"] = self.text(source, config["inputs"], values)
             await rows.insert(db, software_configs.TABLE, config)
-            waits = given["signal_transport"] != NO_SIGNAL
+            waits = values["signal_transport"] != NO_SIGNAL
             columns = {
                 "config_id": config["id"],
                 "action": action,
                 "status": "IN_PROGRESS" if waits else "COMPLETE",
                 "status_reason": "Deploy data available",
-                "input_values": given["input_values"],
+                "input_values": values["input_values"],
                 "updated_us": task.service.now_us(),
             }
             before = await rows.by_id(db, table, task.row["id"])
             if before is None:
-                columns |= {"id": task.row["id"], "server_id": given["server"]}
+                columns |= {"id": task.row["id"], "server_id": values["server"]}
                 row = software_deployments.new_row(
                     task.service, task.stack["project_id"], **columns
                 )
@@ -107,32 +113,32 @@ class Deployment(Handle):
                 )
 
     async def _source(self, db: Connection, task: ResourceContext) -> Row:
-        """The configuration that it names; without one, an empty one."""
+        """Return the referenced software config, or an empty one if none is set."""
         name = task.properties["config"]
         if not name:
             return software_configs.new_row(task.service, task.stack["project_id"], "")
-        found = await rows.by_id(db, software_configs.TABLE, name)
-        if found is None or found["project_id"] != task.stack["project_id"]:
+        config_row = await rows.by_id(db, software_configs.TABLE, name)
+        if config_row is None or config_row["project_id"] != task.stack["project_id"]:
             raise NotFound("NotFound", f"Software config with id {name[:80]} not found")
-        return found
+        return config_row
 
     def _own_inputs(self, task: ResourceContext, action: str) -> list[Row]:
-        """What the agent's hooks want to know, and where they answer."""
-        stack, given = task.stack, task.properties
+        """Return the `deploy_*` inputs for the agent's hooks, including the signal URL."""
+        stack, properties = task.stack, task.properties
         values = {
-            "deploy_server_id": given["server"],
+            "deploy_server_id": properties["server"],
             "deploy_action": action,
             "deploy_stack_id": f"{stack['name']}/{stack['id']}",
             "deploy_resource_name": task.row["name"],
-            "deploy_signal_transport": given["signal_transport"],
+            "deploy_signal_transport": properties["signal_transport"],
         }
-        if given["signal_transport"] != NO_SIGNAL:
+        if properties["signal_transport"] != NO_SIGNAL:
             values |= {"deploy_signal_id": self.url(task), "deploy_signal_verb": "POST"}
-        return [{"name": name, "type": "String", "value": one} for name, one in values.items()]
+        return [{"name": name, "type": "String", "value": value} for name, value in values.items()]
 
-    def text(self, source: Row, inputs: list[Row], given: Mapping[str, Any]) -> str:
-        """What is deployed. Pure."""
-        del inputs, given
+    def text(self, source: Row, inputs: list[Row], values: Mapping[str, Any]) -> str:
+        """Return the config text to deploy."""
+        del inputs, values
         return str(source["config"])
 
     async def _row(self, task: ResourceContext) -> Row | None:
@@ -140,54 +146,62 @@ class Deployment(Handle):
             return await rows.by_id(db, software_deployments.TABLE, task.row["id"])
 
     async def is_ready(self, task: ResourceContext) -> bool:
-        """When the agent has answered. Raises Refused with its words when that was a failure."""
+        """Return True once the agent has reported success.
+
+        Raises:
+            Refused: The agent reported a failure, whose reason is in the message.
+        """
         row = await self._row(task)
         if row is None or (row["action"] in stacks.ROUNDS and row["action"] != task.row["action"]):
-            return True  # what came of an earlier suspension is no answer to this
+            # The result of an earlier action, such as a suspend, does not apply to this one.
+            return True
         if row["status"] == "FAILED":
             raise Refused("Failed", f"Deployment to server failed: {row['status_reason']}")
         return bool(row["status"] == "COMPLETE")
 
     def heard(self, data: Row, payload: Mapping[str, Any]) -> tuple[Row, str]:
-        """The agent's answer."""
+        """Store the agent's result signal in the resource's data."""
         code = str(payload.get(software_deployments.STATUS_CODE) or 0)
         words = "succeeded" if code == "0" else f"failed ({code})"
         return {**data, "told": dict(payload)}, f"Signal: deployment {words}"
 
     async def follow(self, db: Connection, task: ResourceContext) -> None:
-        """Keep what came of it; an answer that nobody waits for changes nothing."""
-        told = task.data.pop("told")
+        """Record the agent's result. A signal is ignored unless a deployment is pending."""
+        signal = task.data.pop("told")
         await rows.update(db, stacks.RESOURCES, task.row["id"], {"data": task.data})
         row = await rows.by_id(db, software_deployments.TABLE, task.row["id"])
         if row is None or row["status"] != "IN_PROGRESS":
             return
         config = await rows.by_id(db, software_configs.TABLE, row["config_id"])
-        columns = software_deployments.outcome((config or {}).get("outputs") or (), told)
+        columns = software_deployments.outcome((config or {}).get("outputs") or (), signal)
         columns["updated_us"] = task.service.now_us()
         await rows.update(db, software_deployments.TABLE, row["id"], columns)
 
-    def foretold(self, told: Row, after: Mapping[str, Any], changed: Collection[str]) -> Row:
-        """The agent answers once more."""
+    def foretold(
+        self, current_attributes: Row, after: Mapping[str, Any], changed: Collection[str]
+    ) -> Row:
+        """Mark all attributes as unknown if the update runs the deployment again."""
         del changed
         if after["actions"] is not UNKNOWN and stacks.UPDATE not in after["actions"]:
-            return told
-        return dict.fromkeys(told, UNKNOWN) | {LATER: True}
+            return current_attributes
+        return dict.fromkeys(current_attributes, UNKNOWN) | {LATER: True}
 
     async def tell(self, task: ResourceContext) -> dict[str, Any]:
-        """What the agent has said, by the names of outputs; null for those that it has left out."""
+        """Return the agent's output values by name, with None for omitted outputs."""
         async with task.service.database.read() as db:
             row = await rows.by_id(db, software_deployments.TABLE, task.row["id"])
             config = await rows.by_id(db, software_configs.TABLE, row["config_id"]) if row else None
-        outputs = [str(one.get("name")) for one in (config or {}).get("outputs") or ()]
+        outputs = [str(output.get("name")) for output in (config or {}).get("outputs") or ()]
         return dict.fromkeys((*self.attributes, *outputs)) | (row["output_values"] if row else {})
 
     async def remove(self, task: ResourceContext) -> None:
-        """Have the server undo it, if that is wanted."""
-        with contextlib.suppress(NotFound):  # nobody knows any more what was deployed
+        """Deploy the config for the DELETE action, if the deployment handles it."""
+        # The source config is gone, so there is nothing to deploy.
+        with contextlib.suppress(NotFound):
             await self._deploy(task, stacks.DELETE)
 
     async def is_gone(self, task: ResourceContext) -> bool:
-        """When that has been done, or the server has gone; then it is taken from the server's list."""
+        """Delete the deployment once the agent has finished or the server is gone."""
         row = await self._row(task)
         if row is None:
             return True
@@ -212,7 +226,7 @@ class Deployment(Handle):
 
 
 class StructuredDeployment(Deployment):
-    """OS::Heat::StructuredDeployment: the values stand in the configuration itself."""
+    """OS::Heat::StructuredDeployment: a deployment with inputs filled into the config."""
 
     properties: ClassVar = {
         **Deployment.properties,
@@ -222,29 +236,37 @@ class StructuredDeployment(Deployment):
         ),
     }
 
-    def text(self, source: Row, inputs: list[Row], given: Mapping[str, Any]) -> str:
-        """With its values. Raises Refused for an input without one, if it is strict."""
-        values = {str(one["name"]): one["value"] for one in inputs}
-        missing = [name for name, one in values.items() if one is None]
-        if missing and given["input_values_validate"] == "STRICT":
+    def text(self, source: Row, inputs: list[Row], properties: Mapping[str, Any]) -> str:
+        """Return the config with its input values filled in.
+
+        Raises:
+            Refused: An input has no value and validation is STRICT.
+        """
+        values = {str(config_input["name"]): config_input["value"] for config_input in inputs}
+        missing = [name for name, value in values.items() if value is None]
+        if missing and properties["input_values_validate"] == "STRICT":
             raise Refused("Refused", f"the input {missing[0]} has no value")
         config = software_configs.shown(source)["config"] if source["structured"] else {}
         return software_deployments.text_of(
-            software_deployments.filled(config, given["input_key"], values)
+            software_deployments.filled(config, properties["input_key"], values)
         )
 
     async def _source(self, db: Connection, task: ResourceContext) -> Row:
-        """An object, also when it names none."""
-        found = await super()._source(db, task)
-        return found if task.properties["config"] else {**found, "structured": True, "config": "{}"}
+        """Return the referenced config, or an empty structured config if none is set."""
+        config_row = await super()._source(db, task)
+        return (
+            config_row
+            if task.properties["config"]
+            else {**config_row, "structured": True, "config": "{}"}
+        )
 
 
 class DeploymentGroup(ResourceGroup):
-    """OS::Heat::SoftwareDeploymentGroup: a configuration for several servers, by names of their own."""
+    """OS::Heat::SoftwareDeploymentGroup: one config deployed to several named servers."""
 
     member: ClassVar[str] = "OS::Heat::SoftwareDeployment"
     properties: ClassVar = {
-        **{name: one for name, one in Deployment.properties.items() if name != "server"},
+        **{name: schema for name, schema in Deployment.properties.items() if name != "server"},
         "servers": Property("map", required=True, change=IN_PLACE),
     }
     attributes: ClassVar = {
@@ -254,32 +276,38 @@ class DeploymentGroup(ResourceGroup):
     }
 
     def resources(self, task: ResourceContext) -> dict[str, Any]:
-        """A deployment for each server."""
-        given = {name: task.properties[name] for name in self.properties if name != "servers"}
+        """Return one deployment definition per server."""
+        values = {name: task.properties[name] for name in self.properties if name != "servers"}
         return {
-            name: {"type": self.member, "properties": {**given, "server": server}}
+            name: {"type": self.member, "properties": {**values, "server": server}}
             for name, server in task.properties["servers"].items()
         }
 
     def examples(self, task: ResourceContext) -> dict[str, Any]:
-        """None: its own properties are theirs."""
+        """Return no examples, because members use the group's own properties."""
         del task
         return {}
 
     async def tell(self, task: ResourceContext) -> dict[str, Any]:
-        """Of each output the values of all, by name."""
-        held = await self.held(task)
-        names = {name for row in held for name in row["attributes"]}
-        found = {name: {row["name"]: row["attributes"].get(name) for row in held} for name in names}
-        return {**found, **{name: found.get(name[:-1], {}) for name in self.attributes}}
+        """Return each output as a map from member name to value."""
+        members = await self.held(task)
+        names = {name for row in members for name in row["attributes"]}
+        by_output = {
+            name: {row["name"]: row["attributes"].get(name) for row in members} for name in names
+        }
+        return {**by_output, **{name: by_output.get(name[:-1], {}) for name in self.attributes}}
 
 
 class StructuredDeploymentGroup(DeploymentGroup):
-    """OS::Heat::StructuredDeploymentGroup."""
+    """OS::Heat::StructuredDeploymentGroup: a structured config for several servers."""
 
     member = "OS::Heat::StructuredDeployment"
     properties: ClassVar = {
-        **{name: one for name, one in StructuredDeployment.properties.items() if name != "server"},
+        **{
+            name: schema
+            for name, schema in StructuredDeployment.properties.items()
+            if name != "server"
+        },
         "servers": Property("map", required=True, change=IN_PLACE),
     }
 
@@ -288,7 +316,7 @@ KINDS: dict[str, ResourceType] = {
     "OS::Heat::SoftwareDeployment": Deployment(),
     "OS::Heat::StructuredDeployment": StructuredDeployment(),
     "OS::Heat::SoftwareDeploymentGroup": DeploymentGroup(),
-    "OS::Heat::SoftwareDeployments": DeploymentGroup(),  # its older name
+    "OS::Heat::SoftwareDeployments": DeploymentGroup(),  # Legacy type name.
     "OS::Heat::StructuredDeploymentGroup": StructuredDeploymentGroup(),
     "OS::Heat::StructuredDeployments": StructuredDeploymentGroup(),
 }

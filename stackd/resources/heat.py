@@ -1,4 +1,7 @@
-"""`OS::Heat::*` types that need no other service: random strings, values, texts for guests, and a resource for tests."""
+"""`OS::Heat::*` types that need no other service.
+
+They cover random strings, values, software configs, delays and a test resource.
+"""
 
 from __future__ import annotations
 
@@ -53,13 +56,13 @@ PART = {
 
 
 class Nothing(ResourceType):
-    """OS::Heat::None: it takes any property, tells nothing, and stands where something else was to be."""
+    """OS::Heat::None: a placeholder that accepts any property and has no attributes."""
 
     any_property = any_attribute = True
 
 
 class RandomString(ResourceType):
-    """OS::Heat::RandomString."""
+    """OS::Heat::RandomString: a generated random string."""
 
     properties: ClassVar = {
         "length": Property("integer", default=32, least=1, most=LENGTH_MAX, change=REPLACE),
@@ -75,28 +78,36 @@ class RandomString(ResourceType):
     attributes: ClassVar = {"value": "the text"}
 
     async def create(self, task: ResourceContext) -> str:
-        """As many characters as it asks for, of each class at least so many."""
-        given = task.properties
-        size = given["length"]
-        asked = [
-            (CLASSES[one.get("class", "lettersdigits")], int(one.get("min", 1)))
-            for one in given["character_classes"] or ()
+        """Generate a string of `length` with the minimum count from each character class."""
+        values = task.properties
+        size = values["length"]
+        requirements = [
+            (
+                CLASSES[character_class.get("class", "lettersdigits")],
+                int(character_class.get("min", 1)),
+            )
+            for character_class in values["character_classes"] or ()
         ]
-        asked += [
-            (one["sequence"], int(one.get("min", 1))) for one in given["character_sequences"] or ()
+        requirements += [
+            (sequence["sequence"], int(sequence.get("min", 1)))
+            for sequence in values["character_sequences"] or ()
         ]
-        asked = asked or [(CLASSES[given["sequence"] or "lettersdigits"], 1)]
-        if sum(least for _, least in asked) > size:
+        requirements = requirements or [(CLASSES[values["sequence"] or "lettersdigits"], 1)]
+        if sum(least for _, least in requirements) > size:
             raise Refused("Refused", "length must not be smaller than all that is asked for")
         random = task.service.env
         chosen = [
-            one
-            for letters, least in asked
+            character
+            for letters, least in requirements
             for _ in range(least)
-            for one in self._any(random, letters)
+            for character in self._any(random, letters)
         ]
-        every = "".join(letters for letters, _ in asked)
-        chosen += [one for _ in range(size - len(chosen)) for one in self._any(random, every)]
+        alphabet = "".join(letters for letters, _ in requirements)
+        chosen += [
+            character
+            for _ in range(size - len(chosen))
+            for character in self._any(random, alphabet)
+        ]
         order = sorted(range(size), key=lambda _: random.random_bytes(8))
         task.data["value"] = "".join(chosen[at] for at in order)
         return task.own_name()
@@ -105,16 +116,16 @@ class RandomString(ResourceType):
         return letters[int.from_bytes(env.random_bytes(8), "big") % len(letters)]
 
     async def tell(self, task: ResourceContext) -> dict[str, Any]:
-        """The text."""
+        """Return the generated string as `value`."""
         return {"value": task.data["value"]}
 
     def reference(self, row: Row) -> Any:
-        """The text, too."""
+        """Return the generated string."""
         return row["data"]["value"]
 
 
 class Value(ResourceType):
-    """OS::Heat::Value."""
+    """OS::Heat::Value: a value exposed as an attribute."""
 
     properties: ClassVar = {
         "value": Property("any", required=True, change=IN_PLACE),
@@ -122,25 +133,26 @@ class Value(ResourceType):
     }
     attributes: ClassVar = {"value": "what it was given"}
 
-    def checked(self, given: Mapping[str, Any], place: str) -> dict[str, Any]:
-        """A value of any type, or in the one that it names."""
-        found = super().checked(given, place)
-        if found["type"] and not has_unknown(found):
-            found["value"] = converted(found, found["value"], f"{place}.value")
-        return found
+    def checked(self, values: Mapping[str, Any], location: str) -> dict[str, Any]:
+        """Validate the properties and convert `value` to `type`, if that is set."""
+        validated = super().checked(values, location)
+        if validated["type"] and not has_unknown(validated):
+            validated["value"] = converted(validated, validated["value"], f"{location}.value")
+        return validated
 
-    def foretold(self, told: Row, after: Mapping[str, Any], changed: Collection[str]) -> Row:
-        """See the base."""
-        del told, changed
+    def foretold(
+        self, current_attributes: Row, after: Mapping[str, Any], changed: Collection[str]
+    ) -> Row:
+        del current_attributes, changed
         return {"value": after["value"]}
 
     async def tell(self, task: ResourceContext) -> dict[str, Any]:
-        """What it was given."""
+        """Return the `value` property."""
         return {"value": task.properties["value"]}
 
 
 class SoftwareConfig(ResourceType):
-    """OS::Heat::SoftwareConfig: a text that never changes."""
+    """OS::Heat::SoftwareConfig: an immutable configuration text for guests."""
 
     properties: ClassVar = {
         "group": Property(default="Heat::Ungrouped", change=REPLACE),
@@ -151,42 +163,46 @@ class SoftwareConfig(ResourceType):
     }
     attributes: ClassVar = {"config": "the text"}
     structured: ClassVar[bool] = False
-    group: ClassVar[str] = "Heat::Ungrouped"  # if its template names none
+    group: ClassVar[str] = "Heat::Ungrouped"  # Default for templates that set no group.
 
-    def text(self, given: Mapping[str, Any]) -> str:
-        """What guests get."""
-        return str(given["config"])
+    def text(self, values: Mapping[str, Any]) -> str:
+        """Return the config text that guests receive."""
+        return str(values["config"])
 
     async def create(self, task: ResourceContext) -> str:
-        """Write it down."""
-        given = task.properties
-        parts = {name: given.get(name) for name in ("inputs", "outputs", "options")}
-        made = software_configs.new_row(task.service, task.stack["project_id"], task.own_name())
-        made |= {name: one for name, one in parts.items() if one is not None}
-        made |= {"config": self.text(given), "group": given.get("group") or self.group}
-        made["structured"] = self.structured
+        """Insert the software config row."""
+        values = task.properties
+        parts = {name: values.get(name) for name in ("inputs", "outputs", "options")}
+        config_row = software_configs.new_row(
+            task.service, task.stack["project_id"], task.own_name()
+        )
+        config_row |= {name: value for name, value in parts.items() if value is not None}
+        config_row |= {"config": self.text(values), "group": values.get("group") or self.group}
+        config_row["structured"] = self.structured
         async with task.service.database.write() as db:
-            await software_configs.insert(db, made)
-        return str(made["id"])
+            await software_configs.insert(db, config_row)
+        return str(config_row["id"])
 
     async def adopt(self, task: ResourceContext) -> str:
-        """Write it down once more: the other one may be in use."""
+        """Insert a new copy of the config, because the original may be in use."""
         return await self.create(task)
 
     async def remove(self, task: ResourceContext) -> None:
-        """Forget it."""
+        """Delete the software config row."""
         async with task.service.database.write() as db:
-            table, mine = software_configs.TABLE, task.stack["project_id"]
-            if not await rows.delete(db, table, table.c.id == task.id, table.c.project_id == mine):
+            table, project_id = software_configs.TABLE, task.stack["project_id"]
+            if not await rows.delete(
+                db, table, table.c.id == task.id, table.c.project_id == project_id
+            ):
                 raise NotFound("NotFound", "it has gone")
 
     async def tell(self, task: ResourceContext) -> dict[str, Any]:
-        """The text."""
+        """Return the config text."""
         return {"config": self.text(task.properties)}
 
 
 class StructuredConfig(SoftwareConfig):
-    """OS::Heat::StructuredConfig: the same with an object or a list instead of a text."""
+    """OS::Heat::StructuredConfig: a software config that is a map or a list."""
 
     structured = True
     properties: ClassVar = {
@@ -194,17 +210,20 @@ class StructuredConfig(SoftwareConfig):
         "config": Property("any", default={}, change=REPLACE),
     }
 
-    def text(self, given: Mapping[str, Any]) -> str:
-        """As it is kept."""
-        return software_deployments.text_of(given["config"])
+    def text(self, values: Mapping[str, Any]) -> str:
+        """Return the config serialized as JSON."""
+        return software_deployments.text_of(values["config"])
 
     async def tell(self, task: ResourceContext) -> dict[str, Any]:
-        """The object."""
+        """Return the structured config."""
         return {"config": task.properties["config"]}
 
 
 class SoftwareComponent(SoftwareConfig):
-    """OS::Heat::SoftwareComponent: a configuration for each thing that is done with a stack. The agent's hook chooses."""
+    """OS::Heat::SoftwareComponent: one config per stack action.
+
+    The agent's hook selects the config to run.
+    """
 
     structured, group = True, software_deployments.COMPONENT
     properties: ClassVar = {
@@ -215,29 +234,31 @@ class SoftwareComponent(SoftwareConfig):
     }
     attributes: ClassVar = {"configs": "all of them", "config": "the same in an object"}
 
-    def checked(self, given: Mapping[str, Any], place: str) -> dict[str, Any]:
-        """One for each action at most, with its tool."""
-        found = super().checked(given, place)
-        if has_unknown(found["configs"]):
-            return found
+    def checked(self, values: Mapping[str, Any], location: str) -> dict[str, Any]:
+        """Validate that each config has a tool and each action has at most one config."""
+        validated = super().checked(values, location)
+        if has_unknown(validated["configs"]):
+            return validated
         usual = {"actions": ["CREATE", "UPDATE"], "config": ""}
-        several = [usual | section(one, f"{place}.configs") for one in found["configs"]]
-        actions = [action for one in several for action in one["actions"]]
+        configs = [
+            usual | section(config, f"{location}.configs") for config in validated["configs"]
+        ]
+        actions = [action for config in configs for action in config["actions"]]
         if not actions or len(actions) > len(set(actions)):
-            raise TemplateFault("each action has one configuration", f"{place}.configs")
-        for one in several:
-            if one.keys() != {"actions", "config", "tool"}:
-                raise TemplateFault("each has actions, config and tool", f"{place}.configs")
-        return {**found, "configs": several}
+            raise TemplateFault("each action has one configuration", f"{location}.configs")
+        for config in configs:
+            if config.keys() != {"actions", "config", "tool"}:
+                raise TemplateFault("each has actions, config and tool", f"{location}.configs")
+        return {**validated, "configs": configs}
 
-    def text(self, given: Mapping[str, Any]) -> str:
-        """As it is kept."""
-        return software_deployments.text_of({"configs": given["configs"]})
+    def text(self, values: Mapping[str, Any]) -> str:
+        """Return the configs serialized as JSON."""
+        return software_deployments.text_of({"configs": values["configs"]})
 
     async def tell(self, task: ResourceContext) -> dict[str, Any]:
-        """All of them."""
-        told = {"configs": task.properties["configs"]}
-        return {**told, "config": told}
+        """Return all of the component's configs."""
+        document = {"configs": task.properties["configs"]}
+        return {**document, "config": document}
 
 
 class CloudConfig(SoftwareConfig):
@@ -245,13 +266,13 @@ class CloudConfig(SoftwareConfig):
 
     properties: ClassVar = {"cloud_config": Property("map", default={}, change=REPLACE)}
 
-    def text(self, given: Mapping[str, Any]) -> str:
-        """As cloud-init knows them."""
-        return user_data.as_cloud_config(given["cloud_config"])
+    def text(self, values: Mapping[str, Any]) -> str:
+        """Return the settings in cloud-config format."""
+        return user_data.as_cloud_config(values["cloud_config"])
 
 
 class MultipartMime(SoftwareConfig):
-    """OS::Heat::MultipartMime: several texts for cloud-init in one."""
+    """OS::Heat::MultipartMime: several cloud-init parts in one MIME message."""
 
     properties: ClassVar = {
         "parts": Property("list", default=[], parts=PART, change=REPLACE),
@@ -259,18 +280,20 @@ class MultipartMime(SoftwareConfig):
     }
 
     async def create(self, task: ResourceContext) -> str:
-        """With the texts of the configurations that it names."""
+        """Assemble the MIME message, resolving parts that reference software configs."""
         parts = []
         for part in task.properties["parts"]:
             config = str(part.get("config") or "")
             async with task.service.database.read() as db:
-                found = (
+                config_row = (
                     await rows.by_id(db, software_configs.TABLE, config)
                     if len(config) == 36
                     else None
                 )
-            is_mine = found is not None and found["project_id"] == task.stack["project_id"]
-            text = found["config"] if found is not None and is_mine else config
+            is_mine = (
+                config_row is not None and config_row["project_id"] == task.stack["project_id"]
+            )
+            text = config_row["config"] if config_row is not None and is_mine else config
             kind, name = str(part.get("subtype") or ""), str(part.get("filename") or "")
             parts.append(user_data.Part(text, kind, name))
         task.data["text"] = user_data.joined(parts, task.row["id"].replace("-", ""))
@@ -278,56 +301,56 @@ class MultipartMime(SoftwareConfig):
         return await super().create(task)
 
     async def tell(self, task: ResourceContext) -> dict[str, Any]:
-        """The whole."""
+        """Return the assembled MIME message."""
         return {"config": task.data["text"]}
 
 
 class Waiting(ResourceType):
-    """What takes its time for what is done with it."""
+    """Base class for types whose actions only wait for a set time."""
 
     only_waits = True
 
     def wait_s(self, task: ResourceContext, action: str) -> float:
-        """How long: `action` is in capitals."""
+        """Return the wait in seconds for an upper-case `action`."""
         raise NotImplementedError
 
     def _until_us(self, task: ResourceContext, action: str) -> int:
         return task.service.now_us() + int(min(self.wait_s(task, action), WAIT_S_MAX) * 1e6)
 
     async def create(self, task: ResourceContext) -> str:
-        """It is there after a while."""
+        """Start the wait for CREATE."""
         task.data["until_us"] = self._until_us(task, "CREATE")
         return task.own_name()
 
     async def is_ready(self, task: ResourceContext) -> bool:
-        """After a while."""
+        """Return True once the wait is over."""
         return bool(task.service.now_us() >= task.data["until_us"])
 
     async def update(self, task: ResourceContext, changed: Mapping[str, Any]) -> None:
-        """The same."""
+        """Start the wait for UPDATE."""
         del changed
         task.data["until_us"] = self._until_us(task, "UPDATE")
 
     async def act(self, task: ResourceContext, action: str) -> None:
-        """The same."""
+        """Start the wait for a stack action."""
         task.data["until_us"] = self._until_us(task, action)
 
     async def has_acted(self, task: ResourceContext, action: str) -> bool:
-        """After a while."""
+        """Return True once the wait is over."""
         del action
         return bool(task.service.now_us() >= task.data["until_us"])
 
     async def remove(self, task: ResourceContext) -> None:
-        """The same."""
+        """Start the wait for DELETE."""
         task.data.setdefault("gone_us", self._until_us(task, "DELETE"))
 
     async def is_gone(self, task: ResourceContext) -> bool:
-        """After a while."""
+        """Return True once the wait for DELETE is over."""
         return bool(task.service.now_us() >= task.data["gone_us"])
 
 
 class Delay(Waiting):
-    """OS::Heat::Delay: what depends on it waits, each of many for another while."""
+    """OS::Heat::Delay: a pause with random jitter for dependent resources."""
 
     properties: ClassVar = {
         "min_wait": Property("number", default=0, change=IN_PLACE, least=0, description="seconds"),
@@ -342,16 +365,18 @@ class Delay(Waiting):
     }
 
     def wait_s(self, task: ResourceContext, action: str) -> float:
-        """By chance, between two bounds."""
-        given = task.properties
-        if action not in given["actions"]:
+        """Return `min_wait` plus random jitter, or 0 for actions without a delay."""
+        values = task.properties
+        if action not in values["actions"]:
             return 0
         chance = int.from_bytes(task.service.env.random_bytes(4), "big") / 2**32
-        return float(given["min_wait"] + given["max_jitter"] * given["jitter_multiplier"] * chance)
+        return float(
+            values["min_wait"] + values["max_jitter"] * values["jitter_multiplier"] * chance
+        )
 
 
 class TestResource(Waiting):
-    """OS::Heat::TestResource: does what tests want of a resource."""
+    """OS::Heat::TestResource: a resource with configurable behaviour for tests."""
 
     any_attribute = True
     properties: ClassVar = {
@@ -370,35 +395,36 @@ class TestResource(Waiting):
     attributes: ClassVar = {"output": "its value"}
 
     def change(self, before: Mapping[str, Any], after: Mapping[str, Any]) -> dict[str, str]:
-        """It is replaced when it says so."""
-        found = super().change(before, after)
-        if found and (after.get("update_replace") or "update_replace_value" in found):
-            return dict.fromkeys(found, REPLACE)
-        return found
+        """Return the update behaviours, replacing the resource if its properties say so."""
+        changes = super().change(before, after)
+        if changes and (after.get("update_replace") or "update_replace_value" in changes):
+            return dict.fromkeys(changes, REPLACE)
+        return changes
 
     def wait_s(self, task: ResourceContext, action: str) -> float:
-        """As long as it was told to."""
-        given = task.properties
-        return float(given["action_wait_secs"].get(action.lower(), given["wait_secs"]) or 0)
+        """Return the configured wait for an action."""
+        values = task.properties
+        return float(values["action_wait_secs"].get(action.lower(), values["wait_secs"]) or 0)
 
     async def is_ready(self, task: ResourceContext) -> bool:
-        """Or fails, if it was told to."""
+        """Return True after the wait, or raise Refused if `fail` is set."""
         if not await super().is_ready(task):
             return False
         if task.properties["fail"]:
             raise Refused("ValueError", f"Test Resource failed {task.row['name']}")
         return True
 
-    def foretold(self, told: Row, after: Mapping[str, Any], changed: Collection[str]) -> Row:
-        """See the base."""
+    def foretold(
+        self, current_attributes: Row, after: Mapping[str, Any], changed: Collection[str]
+    ) -> Row:
         del changed
         more = after["attributes"]
         if more is UNKNOWN:
-            return dict.fromkeys(told, UNKNOWN)
+            return dict.fromkeys(current_attributes, UNKNOWN)
         return {"output": after["value"], **more}
 
     async def tell(self, task: ResourceContext) -> dict[str, Any]:
-        """Its value, and whatever it was told to tell."""
+        """Return the value as `output`, plus the configured attributes."""
         return {"output": task.properties["value"], **task.properties["attributes"]}
 
 

@@ -1,4 +1,7 @@
-"""`OS::Keystone::*`: domains, projects, users, groups and roles, who has which role where, and the catalog. Administrators alone have them in stacks."""
+"""`OS::Keystone::*` resource types, for administrators only.
+
+They cover domains, projects, users, groups, roles, role assignments and the catalog.
+"""
 
 from __future__ import annotations
 
@@ -23,7 +26,7 @@ ROLES = Property("list", default=[], change=IN_PLACE, description="role, with pr
 
 
 class IdentityKind(ApiKind):
-    """What the Identity API has."""
+    """Base class for Identity API resource types."""
 
     for_admins, method = True, "PATCH"
     names: ClassVar = {
@@ -35,37 +38,37 @@ class IdentityKind(ApiKind):
     told_as: ClassVar = {"enabled_flag": "enabled"}
 
     async def named(self, task: ResourceContext, noun: str, name: Any) -> str:
-        """The id of a domain, project, user, group or role by id or name. Raises NotFound."""
+        """Resolve a Keystone object's name or ID to its ID. Raises NotFound."""
         return await task.find(f"{BASE}/{noun}s", f"{noun}s", name, as_admin=True)
 
     async def body(self, task: ResourceContext, properties: Mapping[str, Any]) -> dict[str, Any]:
-        """Its domain and its projects by name as well."""
-        found = await super().body(task, properties)
+        """Build the request body, resolving domain and project names to IDs."""
+        fields = await super().body(task, properties)
         for name, noun in (
             ("domain_id", "domain"),
             ("parent_id", "project"),
             ("default_project_id", "project"),
         ):
-            if name in found:
-                found[name] = await self.named(task, noun, found[name])
-        return found
+            if name in fields:
+                fields[name] = await self.named(task, noun, fields[name])
+        return fields
 
 
 class Domain(IdentityKind):
-    """OS::Keystone::Domain."""
+    """OS::Keystone::Domain: an identity domain."""
 
     path, singular = f"{BASE}/domains", "domain"
     properties: ClassVar = {"name": TEXT, "description": DESCRIPTION, "enabled": ENABLED}
     attributes: ClassVar = told("name", "description", "enabled_flag")
 
     async def remove(self, task: ResourceContext) -> None:
-        """One that is enabled cannot be deleted."""
+        """Disable and then delete the domain, because an enabled one cannot be deleted."""
         await self.ask(task, "PATCH", f"{self.path}/{task.id}", {"domain": {"enabled": False}})
         await super().remove(task)
 
 
 class Project(IdentityKind):
-    """OS::Keystone::Project."""
+    """OS::Keystone::Project: a project."""
 
     path, singular = PROJECTS, "project"
     properties: ClassVar = {
@@ -82,7 +85,7 @@ class Project(IdentityKind):
 
 
 class Role(IdentityKind):
-    """OS::Keystone::Role; one without a domain is everybody's."""
+    """OS::Keystone::Role: a role, which is global if it has no domain."""
 
     path, singular = f"{BASE}/roles", "role"
     properties: ClassVar = {"name": TEXT, "domain": Property(change=REPLACE, refers="domain")}
@@ -90,7 +93,7 @@ class Role(IdentityKind):
 
 
 class Region(IdentityKind):
-    """OS::Keystone::Region: its id is its name."""
+    """OS::Keystone::Region: a region, whose ID is its name."""
 
     path, singular = f"{BASE}/regions", "region"
     names: ClassVar = {"parent_region": "parent_region_id"}
@@ -103,7 +106,7 @@ class Region(IdentityKind):
 
 
 class CatalogService(IdentityKind):
-    """OS::Keystone::Service: what the catalog has endpoints of."""
+    """OS::Keystone::Service: a service in the catalog."""
 
     path, singular = f"{BASE}/services", "service"
     properties: ClassVar = {
@@ -115,7 +118,7 @@ class CatalogService(IdentityKind):
 
 
 class Endpoint(IdentityKind):
-    """OS::Keystone::Endpoint."""
+    """OS::Keystone::Endpoint: a service endpoint in the catalog."""
 
     path, singular = f"{BASE}/endpoints", "endpoint"
     names: ClassVar = {"service": "service_id", "region": "region_id"}
@@ -131,66 +134,71 @@ class Endpoint(IdentityKind):
     }
 
     async def body(self, task: ResourceContext, properties: Mapping[str, Any]) -> dict[str, Any]:
-        """Its service by name as well."""
-        found = await super().body(task, properties)
-        if "service_id" in found:
-            found["service_id"] = await self.named(task, "service", found["service_id"])
-        return found
+        """Build the request body, resolving the service name to an ID."""
+        fields = await super().body(task, properties)
+        if "service_id" in fields:
+            fields["service_id"] = await self.named(task, "service", fields["service_id"])
+        return fields
 
 
 class Holder(IdentityKind):
-    """Who can have roles."""
+    """Base class for types that can have role assignments."""
 
-    def checked(self, given: Mapping[str, Any], place: str) -> dict[str, Any]:
-        """Each role is for one project or one domain."""
-        found = super().checked(given, place)
-        for one in found["roles"] if isinstance(found["roles"], list) else ():
-            if one is UNKNOWN:
+    def checked(self, values: Mapping[str, Any], location: str) -> dict[str, Any]:
+        """Validate that each role assignment names exactly one project or domain."""
+        validated = super().checked(values, location)
+        for assignment in validated["roles"] if isinstance(validated["roles"], list) else ():
+            if assignment is UNKNOWN:
                 continue
-            parts = {name for name, value in one.items() if value is not None}
+            parts = {name for name, value in assignment.items() if value is not None}
             if parts not in ({"role", "project"}, {"role", "domain"}):
                 text = "each has a role, and either a project or a domain"
-                raise TemplateFault(text, f"{place}.roles")
-        return found
+                raise TemplateFault(text, f"{location}.roles")
+        return validated
 
     async def links(
-        self, task: ResourceContext, holder_id: str, given: Mapping[str, Any]
+        self, task: ResourceContext, holder_id: str, values: Mapping[str, Any]
     ) -> set[str]:
-        """Paths that are there as long as what the properties say of roles and groups holds. Raises NotFound."""
-        found = set()
-        for one in given.get("roles") or ():
-            noun = "project" if one.get("project") else "domain"
-            target = await self.named(task, noun, one[noun])
-            role = await self.named(task, "role", one["role"])
-            found.add(f"{noun}s/{target}/{self.singular}s/{holder_id}/roles/{role}")
-        for name in given.get("groups") or ():
-            found.add(f"groups/{await self.named(task, 'group', name)}/users/{holder_id}")
-        return found
+        """Return the API paths of the requested role assignments and group memberships.
 
-    async def link(self, task: ResourceContext, holder_id: str, wanted: Mapping[str, Any]) -> None:
-        """Give it these, and take what it was given before."""
-        before, after = set(task.data.get("links", ())), await self.links(task, holder_id, wanted)
+        Raises:
+            NotFound: A referenced object does not exist.
+        """
+        paths = set()
+        for assignment in values.get("roles") or ():
+            noun = "project" if assignment.get("project") else "domain"
+            target = await self.named(task, noun, assignment[noun])
+            role = await self.named(task, "role", assignment["role"])
+            paths.add(f"{noun}s/{target}/{self.singular}s/{holder_id}/roles/{role}")
+        for name in values.get("groups") or ():
+            paths.add(f"groups/{await self.named(task, 'group', name)}/users/{holder_id}")
+        return paths
+
+    async def link(self, task: ResourceContext, holder_id: str, values: Mapping[str, Any]) -> None:
+        """Add the requested assignments and memberships, and remove earlier ones."""
+        before, after = set(task.data.get("links", ())), await self.links(task, holder_id, values)
         for path in sorted(after - before):
             await self.ask(task, "PUT", f"{BASE}/{path}")
         for path in sorted(before - after):
-            with contextlib.suppress(NotFound):  # with its project, perhaps
+            # The assignment may have been deleted with its project.
+            with contextlib.suppress(NotFound):
                 await self.ask(task, "DELETE", f"{BASE}/{path}")
         task.data["links"] = sorted(after)
 
     async def create(self, task: ResourceContext) -> str:
-        """With its roles and groups."""
-        made = await super().create(task)
-        await self.link(task, made, task.properties)
-        return made
+        """Create the object with its roles and group memberships."""
+        holder_id = await super().create(task)
+        await self.link(task, holder_id, task.properties)
+        return holder_id
 
     async def update(self, task: ResourceContext, changed: Mapping[str, Any]) -> None:
-        """The same."""
+        """Update the object with its roles and group memberships."""
         await super().update(task, changed)
         await self.link(task, task.id, task.properties)
 
 
 class Group(Holder):
-    """OS::Keystone::Group."""
+    """OS::Keystone::Group: a group of users."""
 
     path, singular = f"{BASE}/groups", "group"
     properties: ClassVar = {
@@ -203,7 +211,7 @@ class Group(Holder):
 
 
 class User(Holder):
-    """OS::Keystone::User."""
+    """OS::Keystone::User: a user."""
 
     path, singular = f"{BASE}/users", "user"
     properties: ClassVar = {
@@ -223,7 +231,7 @@ class User(Holder):
 
 
 class UserRoles(Holder):
-    """OS::Keystone::UserRoleAssignment: roles of a user who is there."""
+    """OS::Keystone::UserRoleAssignment: role assignments for an existing user."""
 
     path, singular = f"{BASE}/users", "user"
     properties: ClassVar = {
@@ -232,28 +240,28 @@ class UserRoles(Holder):
     }
 
     async def create(self, task: ResourceContext) -> str:
-        """Give them."""
+        """Assign the roles."""
         holder_id = await self.named(task, self.singular, task.properties[self.singular])
         await self.link(task, holder_id, task.properties)
         return holder_id
 
     async def update(self, task: ResourceContext, changed: Mapping[str, Any]) -> None:
-        """Give and take."""
+        """Add and remove role assignments to match the properties."""
         del changed
         await self.link(task, task.id, task.properties)
 
     async def remove(self, task: ResourceContext) -> None:
-        """Take them all; who had them stays."""
+        """Remove all role assignments, leaving the user or group in place."""
         await self.link(task, task.id, {})
 
     async def is_gone(self, task: ResourceContext) -> bool:
-        """They are taken at once."""
+        """Return True, because assignments are removed immediately."""
         del task
         return True
 
 
 class GroupRoles(UserRoles):
-    """OS::Keystone::GroupRoleAssignment: the same for a group."""
+    """OS::Keystone::GroupRoleAssignment: role assignments for an existing group."""
 
     path, singular = f"{BASE}/groups", "group"
     properties: ClassVar = {

@@ -1,7 +1,7 @@
-"""Property changes that an update stores but does not apply, such as ignored user data.
+"""Property changes that an update stores but does not apply, such as user data.
 
 The resource still has the earlier value. A rollback or an update that requests this value again
-must not replace or rebuild the resource, whatever its update policy is.
+must not replace or rebuild the resource, regardless of its update policy.
 """
 
 from __future__ import annotations

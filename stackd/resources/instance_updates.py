@@ -61,7 +61,7 @@ def plan_volumes(task: ResourceContext) -> None:
 
 
 async def sync_volumes(task: ResourceContext) -> bool:
-    """Start the next step of the volume plan. Return True if the plan is complete.
+    """Start the next step of the volume plan, and return True if it is complete.
 
     Raises:
         Refused: A volume does not exist or cannot be attached.

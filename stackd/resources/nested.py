@@ -1,6 +1,7 @@
-"""Stacks within stacks: `OS::Heat::Stack`, templates by their files' names, and groups of like resources.
+"""Nested stack types: `OS::Heat::Stack`, template files and resource groups.
 
-A nested stack is a stack with an owner. It is worked on by the job of the outermost one, so there is one who cancels, and one tree of reasons.
+A nested stack is a stack with an owner. The root stack's job processes it, so cancellation has one
+source and failure reasons form one tree.
 """
 
 from __future__ import annotations
@@ -43,14 +44,20 @@ from stackd.template.languages import parsed
 from stackd.template.yaql_client import Expressions
 
 GROUP_MAX = 1000
-SOURCES = "OS::sources"  # a property of ours: by what files and environment are known
-FACADE = "OS::facade"  # another: what the stack within may ask of the resource that it is
-ASKED = "OS::asked"  # another: resources within of which those around it need to be told
-POLICY = "OS::update_policy"  # another: how many members of a group are made or changed at a time
+SOURCES = "OS::sources"  # Internal property that identifies the files and environment.
+# Internal property with the data for `resource_facade` in the nested stack.
+FACADE = "OS::facade"
+# Internal property with the nested resources whose attributes the parent uses.
+ASKED = "OS::asked"
+# Internal property with the batch policy for creating and updating group members.
+POLICY = "OS::update_policy"
 MEMBER = {"type": NEEDED_TEXT, "properties": Property("map"), "metadata": Property("map")}
-SIZES = ("count", "index_var", "min_size", "max_size", "desired_capacity")  # what `members` asks
-EMPTY = {"number": 0, "boolean": False, "json": "{}"}  # values of parameters, where that is not ""
-RESTORED = "OS::restored"  # why it is changed when a restoration has not come to it yet
+# Properties that `members` reads.
+SIZES = ("count", "index_var", "min_size", "max_size", "desired_capacity")
+# Empty values of parameter types, where they differ from "".
+EMPTY = {"number": 0, "boolean": False, "json": "{}"}
+# Reported as changed if a restore has not reached the resource yet.
+RESTORED = "OS::restored"
 TEMPLATE_PATH = "OS::template"  # Reported as changed if the type resolves to another file.
 ROLLING, BATCH = "rolling_update", "batch_create"
 BATCHES = Property(
@@ -71,21 +78,24 @@ DURATION = re.compile(r"PT(?:(\d{1,9})H)?(?:(\d{1,9})M)?(?:(\d{1,9})S)?")
 
 
 class Nested(ResourceType):
-    """What is made of a template of its own."""
+    """Base class for resources that are implemented as a nested stack."""
 
     only_waits = any_attribute = True
 
     def wanted(self, task: ResourceContext) -> StackDefinition:
-        """What the inner stack is to be. Raises TemplateFault."""
+        """Return the nested stack's definition. Raises TemplateFault."""
         raise NotImplementedError
 
     def sample(self, task: ResourceContext) -> StackDefinition | None:
-        """So much of that as is judged beforehand, of properties that may be UNKNOWN; None for nothing. Raises Refused."""
+        """Return the part of the definition that can be validated in advance, or None.
+
+        Properties may be UNKNOWN. Raises Refused if they are invalid.
+        """
         del task
         return None
 
     async def prepare(self, task: ResourceContext) -> None:
-        """Raise TemplateFault for what cannot be a stack."""
+        """Validate the nested template and its constraints. Raises TemplateFault."""
         await custom_constraints.check(task, await task.service.offload(self._check, task))
 
     def _check(self, task: ResourceContext) -> ResolvedTemplate:
@@ -93,7 +103,7 @@ class Nested(ResourceType):
         return ResolvedTemplate(self.wanted(task), stacks.facts_of(facts), evaluate=Expressions())
 
     async def create(self, task: ResourceContext) -> str:
-        """Begin the inner stack, in the transaction of the outer one."""
+        """Insert the nested stack in the parent's transaction and return its ID."""
         owner = task.stack
         await self._check_depth(task)
         inner = stacks.new_row(
@@ -111,22 +121,22 @@ class Nested(ResourceType):
         return str(inner["id"])
 
     async def adopt(self, task: ResourceContext) -> str:
-        """A new stack that takes up all that was in the other one."""
+        """Create a new nested stack that adopts the abandoned one's resources."""
         within = task.data.pop("within", {})
-        made = await self.create(task)
+        stack_id = await self.create(task)
         async with task.service.database.write() as db:
-            inner = await stacks.get(db, made)
-            await rows.update(db, stacks.TABLE, made, {"action": stacks.ADOPT})
+            inner = await stacks.get(db, stack_id)
+            await rows.update(db, stacks.TABLE, stack_id, {"action": stacks.ADOPT})
             await abandon_adopt.adopt(db, task.service, inner, within)
-        return made
+        return stack_id
 
     def timeout_min(self, task: ResourceContext) -> int | None:
-        """How long what is done with it may take: as long as with all around it."""
-        found: int | None = task.stack["timeout_min"]
-        return found
+        """Return the nested stack's timeout, which by default is the parent's."""
+        minutes: int | None = task.stack["timeout_min"]
+        return minutes
 
     async def _change(self, task: ResourceContext, inner: Row, action: str, **columns: Any) -> None:
-        """Begin to do something with its stack."""
+        """Start an action on the nested stack."""
         columns |= {"action": action, "status": stacks.IN_PROGRESS}
         columns |= {"revision": inner["revision"] + 1, "begun_us": task.service.now_us()}
         columns |= {"reason": f"Stack {action} started", "timeout_min": self.timeout_min(task)}
@@ -134,11 +144,11 @@ class Nested(ResourceType):
             await stacks.change(db, task.service, inner, **columns)
 
     async def act(self, task: ResourceContext, action: str) -> None:
-        """The same with all in it."""
+        """Start the same action on the nested stack."""
         await self._change(task, await self.inner(task), action)
 
     async def has_acted(self, task: ResourceContext, action: str) -> bool:
-        """When it has been done with all in it."""
+        """Return True once the nested stack has completed the action."""
         del action
         return await self.is_ready(task)
 
@@ -151,7 +161,7 @@ class Nested(ResourceType):
             raise Refused("RequestLimitExceeded", f"Recursion depth exceeds {stacks.DEPTH_MAX}.")
 
     async def inner(self, task: ResourceContext) -> Row:
-        """Its stack. Raises NotFound."""
+        """Return the nested stack's row. Raises NotFound if it was deleted."""
         async with task.service.database.read() as db:
             row = await rows.by_id(db, stacks.TABLE, task.id)
         if row is None or row["deleted_us"]:
@@ -159,58 +169,62 @@ class Nested(ResourceType):
         return stacks.with_files(row, task.stack["wanted"]["files"])
 
     async def is_ready(self, task: ResourceContext) -> bool:
-        """When all in it is; a failure's reason begins where it was."""
+        """Return True once the nested stack is complete, or raise Refused with its failure."""
         inner = await self.inner(task)
         if inner["status"] == stacks.FAILED:
             raise Refused("Failed", inner["reason"])
         return bool(inner["status"] == stacks.COMPLETE)
 
     async def live(self, task: ResourceContext) -> dict[str, Any]:
-        """All in it is looked at, too."""
+        """Report the sources as changed, so that nested resources are checked for drift."""
         await self.inner(task)
         return {SOURCES: None}
 
     async def plan(self, task: ResourceContext) -> None:
-        """What a change decides before `wanted` is asked, into `task.data`. It only reads: a preview asks it, too."""
+        """Store update decisions in `task.data` before the definition is built.
+
+        It must only read from the database, because previews also call it.
+        """
 
     async def update(self, task: ResourceContext, changed: Mapping[str, Any]) -> None:
-        """It becomes what its template says now."""
+        """Start updating the nested stack to its new definition."""
         del changed
         await self.plan(task)
-        wanted = msgspec.to_builtins(self.wanted(task))
+        definition = msgspec.to_builtins(self.wanted(task))
         inner = await self.inner(task)
-        grown_bytes = quota.size_of(wanted) - inner["brief"].get("bytes", 0)
+        grown_bytes = quota.size_of(definition) - inner["brief"].get("bytes", 0)
         async with task.service.database.read() as db:
             await quota.check_within(db, inner["project_id"], grown_bytes)
-        await self._change(task, inner, stacks.UPDATE, wanted=wanted)
+        await self._change(task, inner, stacks.UPDATE, wanted=definition)
 
     async def remove(self, task: ResourceContext) -> None:
-        """All in it goes, then it."""
+        """Start deleting the nested stack and its resources."""
         inner = await self.inner(task)
         if inner["action"] != stacks.DELETE or inner["status"] == stacks.FAILED:
             removers = admin_rights.admins_of(task.stack)
-            wanted = {**inner["wanted"], "files": {}, "removers": removers}
-            await self._change(task, inner, stacks.DELETE, wanted=wanted)
+            definition = {**inner["wanted"], "files": {}, "removers": removers}
+            await self._change(task, inner, stacks.DELETE, wanted=definition)
 
     async def release(self, task: ResourceContext) -> None:
-        """A stack of its own from now on, which its users change and delete."""
+        """Turn the nested stack into a root stack that users can update and delete."""
         inner = await self.inner(task)
-        own: Row = {"owner_id": None, "root_id": inner["id"], "wanted": inner["wanted"]}
+        root_columns: Row = {"owner_id": None, "root_id": inner["id"], "wanted": inner["wanted"]}
         async with task.service.database.write() as db:
-            hides = await stacks.hides(db, inner["root_id"])  # it may be made of that
+            # The stack may contain values derived from its former parent's hidden parameters.
+            hides = await stacks.hides(db, inner["root_id"])
             inner["brief"] = {**inner["brief"], "hides": hides}
             within = [inner["id"]]
             while within:
                 below = await rows.filter_in(db, stacks.TABLE, "owner_id", within)
-                within = [one["id"] for one in below]
+                within = [nested_stack["id"] for nested_stack in below]
                 belongs = stacks.TABLE.c.id.in_(within)
                 await rows.update_where(db, stacks.TABLE, {"root_id": inner["id"]}, belongs)
-            alone = await stacks.change(db, task.service, inner, **own)
+            alone = await stacks.change(db, task.service, inner, **root_columns)
             if alone["status"] == stacks.IN_PROGRESS:
                 await stacks.enqueue(db, task.service, alone)
 
     async def is_gone(self, task: ResourceContext) -> bool:
-        """Its stack has been deleted."""
+        """Return True once the nested stack is deleted. Raises Refused if that failed."""
         try:
             inner = await self.inner(task)
         except NotFound:
@@ -219,30 +233,36 @@ class Nested(ResourceType):
             raise Refused("Failed", inner["reason"])
         return False
 
-    def foretold(self, told: Row, after: Mapping[str, Any], changed: Collection[str]) -> Row:
-        """Nothing, for who does not look into it."""
+    def foretold(
+        self, current_attributes: Row, after: Mapping[str, Any], changed: Collection[str]
+    ) -> Row:
+        """Mark all attributes as unknown, for previews that skip the nested stack."""
         del after, changed
-        return dict.fromkeys(told.keys() - {FAILURES, MEMBERS}, UNKNOWN) | {LATER: True}
+        return dict.fromkeys(current_attributes.keys() - {FAILURES, MEMBERS}, UNKNOWN) | {
+            LATER: True
+        }
 
     def foreseen(self, task: ResourceContext, design: ResolvedTemplate) -> Row:
-        """What `tell` will say, of the design within as a preview has left it. Pure."""
+        """Predict the attributes from the nested template as resolved by a preview."""
         values = {name: design.foreseen(name) for name in design.template.outputs}
-        told = {"stack_name": task.own_name(), "OS::stack_id": task.id, **values}
-        told["outputs"] = values
-        return told | {MEMBERS: _members(design)} if _asked(task) else told
+        predicted = {"stack_name": task.own_name(), "OS::stack_id": task.id, **values}
+        predicted["outputs"] = values
+        return predicted | {MEMBERS: _members(design)} if _asked(task) else predicted
 
     async def tell(self, task: ResourceContext) -> dict[str, Any]:
-        """Its outputs, also each by its own name."""
+        """Return the nested stack's outputs, both under `outputs` and by name."""
         inner = await self.inner(task)
         async with task.service.database.read() as db:
-            held = await stacks.resources_of(db, inner["id"])
-        outputs = await task.service.offload(stacks.outputs, inner, held)
-        told = {**outputs.values, "outputs": outputs.values}
-        told = {"stack_name": inner["name"], "OS::stack_id": inner["id"], **told}
-        if asked := _asked(task):
-            current = (row for row in held if not row["replaced"])
-            told[MEMBERS] = {row["name"]: _told(row) for row in current if row["name"] in asked}
-        return {**told, FAILURES: outputs.failures} if outputs.failures else told
+            resource_rows = await stacks.resources_of(db, inner["id"])
+        outputs = await task.service.offload(stacks.outputs, inner, resource_rows)
+        attributes = {**outputs.values, "outputs": outputs.values}
+        attributes = {"stack_name": inner["name"], "OS::stack_id": inner["id"], **attributes}
+        if referenced := _asked(task):
+            current = (row for row in resource_rows if not row["replaced"])
+            attributes[MEMBERS] = {
+                row["name"]: _told(row) for row in current if row["name"] in referenced
+            }
+        return {**attributes, FAILURES: outputs.failures} if outputs.failures else attributes
 
     def _inside(
         self, task: ResourceContext, template: dict[str, Any], parameters: dict[str, Any]
@@ -265,7 +285,7 @@ class Nested(ResourceType):
 
 
 class Stack(Nested):
-    """OS::Heat::Stack."""
+    """OS::Heat::Stack: a nested stack with an inline template."""
 
     properties: ClassVar = {
         "template": Property(required=True, change=IN_PLACE),
@@ -278,87 +298,94 @@ class Stack(Nested):
     attributes: ClassVar = {"stack_name": "", "outputs": "all of them"}
 
     def check(self, properties: Mapping[str, Any], region: str) -> None:
-        """It is made here, of a template that can be. Raises TemplateFault, in Heat's own words."""
+        """Validate the template and require the local region.
+
+        Raises:
+            TemplateFault: Validation failed. The messages match Heat's.
+        """
         context = properties["context"]
         for name in context if isinstance(context, dict) else ():
             if name != "region_name":
                 raise TemplateFault(f"{name} is not built", "context", kind="NotSupported")
-        asked = context.get("region_name") if isinstance(context, dict) else None
-        if asked not in {None, UNKNOWN, region}:
+        requested_region = context.get("region_name") if isinstance(context, dict) else None
+        if requested_region not in {None, UNKNOWN, region}:
             text = (
-                f'Cannot establish connection to Heat endpoint at region "{asked}" due to '
-                f'"public endpoint for orchestration service in {asked} region not found"'
+                f'Cannot establish connection to Heat endpoint at region "{requested_region}" due to '
+                f'"public endpoint for orchestration service in {requested_region} region not found"'
             )
             raise TemplateFault(text, kind="NotSupported")
         try:
             if properties["template"] is not UNKNOWN:
                 parsed(loaded(properties["template"]))
         except TemplateFault as error:
-            why = error.message.partition(GUESS)[0]
+            reason = error.message.partition(GUESS)[0]
             text = (
                 f'Failed validating stack template using Heat endpoint at region "{region}" due to '
-                f'"ERROR: {why}"'
+                f'"ERROR: {reason}"'
             )
             raise TemplateFault(text) from None
 
     def timeout_min(self, task: ResourceContext) -> int | None:
-        """As long as it says itself."""
+        """Return the `timeout` property, or the inherited timeout if it is unset."""
         return task.properties["timeout"] or super().timeout_min(task)
 
     def wanted(self, task: ResourceContext) -> StackDefinition:
-        """Its own template."""
-        given = task.properties
-        return self._inside(task, loaded(given["template"]), given["parameters"])
+        """Build the nested stack's definition from `template` and `parameters`."""
+        values = task.properties
+        return self._inside(task, loaded(values["template"]), values["parameters"])
 
     def sample(self, task: ResourceContext) -> StackDefinition | None:
-        """All, once the names of its parameters are known."""
-        given = task.properties
-        return None if UNKNOWN in (given["template"], given["parameters"]) else self.wanted(task)
+        """Return the full definition once the template and parameter names are known."""
+        values = task.properties
+        return None if UNKNOWN in (values["template"], values["parameters"]) else self.wanted(task)
 
 
 class File(Nested):
-    """A template by the name of its file: its parameters are the properties."""
+    """Nested stack from a template file, with its properties as parameters."""
 
     any_property = True
     attributes: ClassVar = {"outputs": "all of them", "OS::stack_id": "the stack's own id"}
 
     def text(self, task: ResourceContext) -> str:
-        """The file's. Raises TemplateFault."""
+        """Return the template file's text. Raises TemplateFault if it is missing."""
         files, name = task.stack["wanted"]["files"], task.row["kind"]
         if name not in files:
             raise TemplateFault(f'the template "{name}" is not among the files')
         return str(files[name])
 
     def sample(self, task: ResourceContext) -> StackDefinition | None:
-        """All, once the names of its properties are known: without them it has none at all."""
+        """Return the full definition, or None while the property names are unknown."""
         return self.wanted(task) if task.properties else None
 
     def given(self, task: ResourceContext) -> dict[str, Any]:
-        """Values of its parameters, but for nulls."""
+        """Return the parameter values, excluding nulls and internal properties."""
         return {
-            key: one
-            for key, one in task.properties.items()
-            if one is not None and key not in {SOURCES, FACADE, ASKED}
+            key: value
+            for key, value in task.properties.items()
+            if value is not None and key not in {SOURCES, FACADE, ASKED}
         }
 
     def wanted(self, task: ResourceContext) -> StackDefinition:
-        """The file's template. As in Heat, null is a parameter's default, or else its empty value."""
-        template, given = loaded(self.text(task)), self.given(task)
-        if nulls := [key for key, one in task.properties.items() if one is None]:
+        """Build the nested stack's definition from the template file.
+
+        As in Heat, null means the parameter's default, or else its type's empty value.
+        """
+        template, values = loaded(self.text(task)), self.given(task)
+        if nulls := [key for key, value in task.properties.items() if value is None]:
             declared = parsed(template).parameters
             defaults = stacks.load_definition(task.stack["wanted"]).environment.parameter_defaults
             for key in nulls:
                 if key in declared and defaults.get(key, declared[key].get("default")) is None:
-                    given[key] = EMPTY.get(str(declared[key].get("type")), "")
-        return self._inside(task, template, given)
+                    values[key] = EMPTY.get(str(declared[key].get("type")), "")
+        return self._inside(task, template, values)
 
     def reference(self, row: Row) -> Any:
-        """What its output OS::stack_id says, or the stack's own id."""
+        """Return the `OS::stack_id` output, or else the nested stack's ID."""
         return row["attributes"].get("OS::stack_id") or row["physical_id"]
 
 
 class ResourceGroup(Nested):
-    """OS::Heat::ResourceGroup: as many of one kind as `count` says, named by their numbers."""
+    """OS::Heat::ResourceGroup: `count` resources of one definition, named by index."""
 
     properties: ClassVar = {
         "count": Property("integer", default=1, least=0, change=IN_PLACE),
@@ -379,14 +406,18 @@ class ResourceGroup(Nested):
     }
 
     def members(self, task: ResourceContext) -> tuple[int, Mapping[str, Any], str, set[str]]:
-        """How many, of what, where their numbers go, and which are to have gone. Raises Refused."""
-        given = task.properties
-        if not 0 <= given["count"] <= GROUP_MAX:
+        """Return the member count, definition, index placeholder and removed names.
+
+        Raises:
+            Refused: The count is out of range.
+        """
+        values = task.properties
+        if not 0 <= values["count"] <= GROUP_MAX:
             raise Refused("Refused", f"count must be 0 to {GROUP_MAX}")
-        return given["count"], given["resource_def"], given["index_var"], _removed(task)
+        return values["count"], values["resource_def"], values["index_var"], _removed(task)
 
     def resources(self, task: ResourceContext) -> dict[str, Any]:
-        """All in it, by name."""
+        """Return the member definitions by name."""
         count, definition, mark, gone = self.members(task)
         if count * weight(definition) > RESULT_CHARS_MAX:
             raise Refused("Refused", f"{count} of them are too much for one template")
@@ -395,11 +426,14 @@ class ResourceGroup(Nested):
         return {name: _numbered(definition, mark, name) for name in names}
 
     def policy(self, task: ResourceContext) -> Mapping[str, Any]:
-        """What its template says of how it is changed."""
+        """Return the group's update policy."""
         return task.properties.get(POLICY) or {}
 
     def wanted(self, task: ResourceContext) -> StackDefinition:
-        """A template with so many resources. Where few may be worked on at a time, each one waits for an earlier one."""
+        """Build the nested stack's definition with all members.
+
+        Under a batch policy, each member depends on the member one batch earlier.
+        """
         resources = self.resources(task)
         policy = self.policy(task).get(BATCH if task.row["physical_id"] is None else ROLLING)
         if policy is not None:
@@ -414,110 +448,132 @@ class ResourceGroup(Nested):
         return self._inside(task, {"heat_template_version": version, "resources": resources}, {})
 
     def examples(self, task: ResourceContext) -> dict[str, Any]:
-        """Members that stand for all: the first, if there is sure to be one. Raises Refused."""
-        given = task.properties
-        if any(given.get(name) is UNKNOWN for name in SIZES):
+        """Return a representative member for validation, if one is certain to exist.
+
+        Raises Refused for an invalid count.
+        """
+        values = task.properties
+        if any(values.get(name) is UNKNOWN for name in SIZES):
             return {}
         count, definition, mark, _ = self.members(task)
         return {"0": _numbered(definition, mark, "0")} if count else {}
 
     def sample(self, task: ResourceContext) -> StackDefinition | None:
-        """Its examples, as far as their types are known."""
-        known = {
-            name: one
-            for name, one in self.examples(task).items()
-            if one is not UNKNOWN
-            and not has_unknown([one[part] for part in one.keys() - {"properties", "metadata"}])
+        """Return a definition with the example members whose types are known."""
+        resolved_examples = {
+            name: example
+            for name, example in self.examples(task).items()
+            if example is not UNKNOWN
+            and not has_unknown(
+                [example[part] for part in example.keys() - {"properties", "metadata"}]
+            )
         }
-        return self._of(task, known) if known else None
+        return self._of(task, resolved_examples) if resolved_examples else None
 
     async def prepare(self, task: ResourceContext) -> None:
-        """It may be one that a snapshot brings back."""
+        """Load the membership from a snapshot being restored, then validate the group."""
         task.data |= _restored(task).get("members", {})
         await super().prepare(task)
 
     async def plan(self, task: ResourceContext) -> None:
-        """Those that are to go for good are told by their names, or by what stands for them."""
+        """Apply `removal_policies`, which list members by name or by reference ID."""
         if _recall(task):
             return
         if policies := task.properties.get("removal_policies"):
-            asked = {str(one) for policy in policies for one in policy.get("resource_list") or ()}
-            before, held = _removed(task), await self.held(task)
-            gone = {row["name"] for row in held if asked & {row["name"], str(_reference(row))}}
-            kept = task.properties["removal_policies_mode"] == "append"
+            to_remove = {
+                str(member) for policy in policies for member in policy.get("resource_list") or ()
+            }
+            before, member_rows = _removed(task), await self.held(task)
+            gone = {
+                row["name"]
+                for row in member_rows
+                if to_remove & {row["name"], str(_reference(row))}
+            }
+            is_append = task.properties["removal_policies_mode"] == "append"
             task.data.setdefault(stacks.GONE_BEFORE, sorted(before))
-            task.data["gone"] = sorted(gone | (before if kept else before & asked))
+            task.data["gone"] = sorted(gone | (before if is_append else before & to_remove))
 
     async def held(self, task: ResourceContext) -> list[Row]:
-        """Rows of all in it."""
+        """Return the rows of the group's current members."""
         async with task.service.database.read() as db:
-            every = await stacks.resources_of(db, task.id)
-        return [row for row in every if not row["replaced"]]
+            resource_rows = await stacks.resources_of(db, task.id)
+        return [row for row in resource_rows if not row["replaced"]]
 
     def foreseen(self, task: ResourceContext, design: ResolvedTemplate) -> Row:
-        """See the base; what kinds of groups tell besides is not known when a member changes."""
+        """Predict the group's attributes.
+
+        Attributes added by subclasses are unknown if any member changes.
+        """
         members, before = _members(design), task.row["attributes"]
         refs = {name: design.reference(name) for name in design.resources}
-        told = {"refs": list(refs.values()), "refs_map": refs, MEMBERS: members}
+        predicted = {"refs": list(refs.values()), "refs_map": refs, MEMBERS: members}
         more = before if members == before.get(MEMBERS) else dict.fromkeys(before, UNKNOWN)
-        return {**more, **told, "removed_rsrc_list": sorted(_removed(task), key=int)}
+        return {**more, **predicted, "removed_rsrc_list": sorted(_removed(task), key=int)}
 
     async def tell(self, task: ResourceContext) -> dict[str, Any]:
-        """What stands for each, in their order, and what each tells."""
-        held = sorted(await self.held(task), key=lambda row: int(row["name"]))
-        refs = {row["name"]: _reference(row) for row in held}
-        members = {row["name"]: _told(row) for row in held}
-        told = {"refs": list(refs.values()), "refs_map": refs, MEMBERS: members}
-        return {**told, "removed_rsrc_list": sorted(_removed(task), key=int)}
+        """Return the members' references in order, and their attributes."""
+        member_rows = sorted(await self.held(task), key=lambda row: int(row["name"]))
+        refs = {row["name"]: _reference(row) for row in member_rows}
+        members = {row["name"]: _told(row) for row in member_rows}
+        attributes = {"refs": list(refs.values()), "refs_map": refs, MEMBERS: members}
+        return {**attributes, "removed_rsrc_list": sorted(_removed(task), key=int)}
 
 
 def _restored(task: ResourceContext) -> Row:
-    """What a restoration that has not ended says of a stack within."""
+    """Return the part of an unfinished restore that applies to this nested stack."""
     return restore.part(restore.of(task.stack["wanted"]), task.row["name"], task.row["type"])
 
 
 def _recall(task: ResourceContext) -> bool:
-    """Whether a group is restored now, and has the members of the snapshot. When that has failed and is given up, it has those from before."""
-    said, before = _restored(task), task.data.pop("unrestored", None)
+    """Apply a snapshot's membership and return True if the group is being restored.
+
+    If a failed restore is abandoned, the earlier membership is put back.
+    """
+    restored, before = _restored(task), task.data.pop("unrestored", None)
     members = {name: task.data.pop(name) for name in MEMBERSHIP if name in task.data}
     if before is not None and task.row["status"] == stacks.FAILED:
         members = before
-    is_now = restore.is_owed(said, task.row)
-    task.data |= {**said["members"], "unrestored": members} if is_now else members
+    is_now = restore.is_owed(restored, task.row)
+    task.data |= {**restored["members"], "unrestored": members} if is_now else members
     return is_now
 
 
 def _reference(row: Row) -> Any:
-    """How others name a resource."""
+    """Return a resource's reference ID."""
     return row["data"].get("reference", row["physical_id"])
 
 
 def _told(row: Row) -> dict[str, Any]:
-    """What a resource within tells whoever is around it."""
+    """Return a nested resource's attributes and reference for its parent."""
     return {**row["attributes"], REFERENCE: _reference(row)}
 
 
 def _members(design: ResolvedTemplate) -> dict[str, Any]:
-    """The same for all that a design knows of."""
-    known = design.known.items()
-    told = {name: {**one.attributes, REFERENCE: one.reference} for name, one in known}
-    return {name: told.get(name, UNKNOWN) for name in design.resources}
+    """Return the attributes and references of a resolved template's resources."""
+    resolved = design.known.items()
+    by_name = {
+        name: {**member.attributes, REFERENCE: member.reference} for name, member in resolved
+    }
+    return {name: by_name.get(name, UNKNOWN) for name in design.resources}
 
 
 def _asked(task: ResourceContext) -> set[str]:
-    """Names of resources within that the template around them asks for, as `resource.NAME`."""
-    every = attributes_in(task.stack["wanted"]["template"])
-    mine = [attribute for name, attribute in every if name == task.row["name"]]
-    return {one.split(".")[1] for one in mine if one.startswith("resource.")}
+    """Return the nested resources that the parent references as `resource.NAME`."""
+    references = attributes_in(task.stack["wanted"]["template"])
+    own_attributes = [attribute for name, attribute in references if name == task.row["name"]]
+    return {path.split(".")[1] for path in own_attributes if path.startswith("resource.")}
 
 
 def _removed(task: ResourceContext) -> set[str]:
-    """Names of a group that are not used any more."""
+    """Return the names of the members that were permanently removed from a group."""
     return set(task.data.get("gone", ()))
 
 
 class ResourceChain(ResourceGroup):
-    """OS::Heat::ResourceChain: one resource of each type in a list, with the same properties, at once or one after the other."""
+    """OS::Heat::ResourceChain: one resource per listed type, with shared properties.
+
+    They are created concurrently or in sequence.
+    """
 
     properties: ClassVar = {
         "resources": Property("list", required=True, change=IN_PLACE),
@@ -526,57 +582,64 @@ class ResourceChain(ResourceGroup):
     }
 
     def resources(self, task: ResourceContext) -> dict[str, Any]:
-        """All in it, by number."""
-        given, found = task.properties, dict[str, Any]()
-        for number, kind in enumerate(given["resources"]):
-            found[str(number)] = {"type": kind, "properties": given["resource_properties"]}
-            if number and not given["concurrent"]:
-                found[str(number)]["depends_on"] = str(number - 1)
-        return found
+        """Return the chain's resource definitions by index."""
+        values, definitions = task.properties, dict[str, Any]()
+        for number, kind in enumerate(values["resources"]):
+            definitions[str(number)] = {"type": kind, "properties": values["resource_properties"]}
+            if number and not values["concurrent"]:
+                definitions[str(number)]["depends_on"] = str(number - 1)
+        return definitions
 
     def examples(self, task: ResourceContext) -> dict[str, Any]:
-        """Each type once."""
-        given = task.properties
-        several = () if given["resources"] is UNKNOWN else given["resources"]
-        first = {str(kind): (number, kind) for number, kind in reversed(list(enumerate(several)))}
-        if len(first) * weight(given["resource_properties"]) > RESULT_CHARS_MAX:
+        """Return one example member for each distinct type."""
+        values = task.properties
+        type_names = () if values["resources"] is UNKNOWN else values["resources"]
+        first = {
+            str(kind): (number, kind) for number, kind in reversed(list(enumerate(type_names)))
+        }
+        if len(first) * weight(values["resource_properties"]) > RESULT_CHARS_MAX:
             return {}
         return {
-            str(number): {"type": kind, "properties": given["resource_properties"]}
+            str(number): {"type": kind, "properties": values["resource_properties"]}
             for number, kind in sorted(first.values())
         }
 
 
-def checked_policy(given: Any, place: str) -> dict[str, Any]:
-    """An update policy of a group, in Heat's own words, as far as it is known. Raises TemplateFault."""
-    if given is UNKNOWN:
+def checked_policy(raw_policy: Any, location: str) -> dict[str, Any]:
+    """Validate a group's update policy and convert it to Heat's names.
+
+    Unknown values are preserved. Raises TemplateFault if the policy is invalid.
+    """
+    if raw_policy is UNKNOWN:
         return dict.fromkeys((BATCH, ROLLING), UNKNOWN)
-    found = {}
-    for name, one in section(given, place).items():
-        said = one or {}
+    policy = {}
+    for name, entry in section(raw_policy, location).items():
+        settings = entry or {}
         if name in {"RollingUpdate", "AutoScalingRollingUpdate"}:
-            if said is not UNKNOWN:
-                told = section(said, f"{place}.{name}")
-                said = {AMAZONS.get(part, part): _seconds(value) for part, value in told.items()}
+            if settings is not UNKNOWN:
+                aws_settings = section(settings, f"{location}.{name}")
+                settings = {
+                    AMAZONS.get(part, part): _seconds(value) for part, value in aws_settings.items()
+                }
         elif name not in {ROLLING, BATCH}:
-            raise TemplateFault(f"{name} is not built", place, kind="NotSupported")
-        found[BATCH if name == BATCH else ROLLING] = coerce_property(
-            BATCHES, said, f"{place}.{name}"
+            raise TemplateFault(f"{name} is not built", location, kind="NotSupported")
+        policy[BATCH if name == BATCH else ROLLING] = coerce_property(
+            BATCHES, settings, f"{location}.{name}"
         )
-    return found
+    return policy
 
 
 def _seconds(value: Any) -> Any:
-    """Those of a duration as ISO 8601 has it; anything else stays what it is."""
-    found = DURATION.fullmatch(value) if isinstance(value, str) else None
-    if found is None:
+    """Convert an ISO 8601 duration to seconds, and return other values unchanged."""
+    match = DURATION.fullmatch(value) if isinstance(value, str) else None
+    if match is None:
         return value
-    hours, minutes, seconds = (int(one or 0) for one in found.groups())
+    hours, minutes, seconds = (int(part or 0) for part in match.groups())
     return (hours * 60 + minutes) * 60 + seconds
 
 
 def batch_size(policy: Mapping[str, int], count: int) -> int:
-    """How many of so many may be worked on at a time. Pure."""
+    """Return how many of `count` members may be changed concurrently."""
     free = count - (policy.get("min_in_service") or 0)
     return max(1, min(policy.get("max_batch_size") or 1, free))
 
@@ -585,17 +648,17 @@ def _numbered(value: Any, mark: str, number: str) -> Any:
     if isinstance(value, str):
         return value.replace(mark, number)
     if isinstance(value, list):
-        return [_numbered(one, mark, number) for one in value]
+        return [_numbered(item, mark, number) for item in value]
     if isinstance(value, dict):
         return {
-            _numbered(name, mark, number): _numbered(one, mark, number)
-            for name, one in value.items()
+            _numbered(name, mark, number): _numbered(item, mark, number)
+            for name, item in value.items()
         }
     return value
 
 
 def outputs_in(text: str) -> set[str]:
-    """Names of what a template's text tells. Raises TemplateFault."""
+    """Return the output names in a template's text. Raises TemplateFault."""
     return set(section(loaded(text).get("outputs"), "outputs"))
 
 

@@ -1,4 +1,7 @@
-"""`OS::Neutron::*`: networks, subnets, ports, security groups. `router` has the ways between networks."""
+"""`OS::Neutron::*` types for networks, subnets, ports and security groups.
+
+See `router` for routing types.
+"""
 
 from __future__ import annotations
 
@@ -37,7 +40,7 @@ RULE = {
     "port_range_min": PORT_NUMBER,
     "port_range_max": PORT_NUMBER,
 }
-OF_PORT = {  # what a server's own ports have as well
+OF_PORT = {  # Properties shared with the ports that a server creates.
     "value_specs": MAP,
     "no_fixed_ips": FLAG,
     "allowed_address_pairs": Property(
@@ -52,52 +55,55 @@ OF_PORT = {  # what a server's own ports have as well
 
 
 class NetworkKind(ApiKind):
-    """What the Networking API has."""
+    """Base class for Networking API resource types."""
 
     left_out: ClassVar = frozenset({"value_specs", "tags"})
-    empty: ClassVar[Mapping[str, Any]] = {  # what a change to nothing sends
+    empty: ClassVar[Mapping[str, Any]] = {  # Values to send when a property is removed.
         **dict.fromkeys(("port_id", "fixed_ip_address", "gateway_ip")),
         **dict.fromkeys(("name", "description", "dns_name", "dns_domain"), ""),
         **dict.fromkeys(("allocation_pools", "allowed_address_pairs", "host_routes"), ()),
         "external_gateway_info": {},
     }
 
-    needed: ClassVar[tuple[tuple[str, ...], ...]] = ()  # of each of these it has one property
+    # Groups of alternative property names. Each group requires exactly one.
+    needed: ClassVar[tuple[tuple[str, ...], ...]] = ()
 
-    def checked(self, given: Mapping[str, Any], place: str) -> dict[str, Any]:
-        """What has several names is said by one of them."""
-        found = super().checked(given, place)
+    def checked(self, values: Mapping[str, Any], location: str) -> dict[str, Any]:
+        """Validate that exactly one of each group of alternative properties is set."""
+        validated = super().checked(values, location)
         for names in self.needed:
-            said = [name for name in names if found[name] is not None]
-            if not said:
-                raise TemplateFault(f"Property {' or '.join(names)} not assigned", place)
-            if len([name for name in said if found[name]]) > 1:
-                raise TemplateFault(f"Cannot define {' and '.join(said)} at the same time", place)
-        return found
+            present = [name for name in names if validated[name] is not None]
+            if not present:
+                raise TemplateFault(f"Property {' or '.join(names)} not assigned", location)
+            if len([name for name in present if validated[name]]) > 1:
+                raise TemplateFault(
+                    f"Cannot define {' and '.join(present)} at the same time", location
+                )
+        return validated
 
     async def ask(self, task: ResourceContext, method: str, target: str, body: Any = None) -> Any:
-        """What it has made for another project is an administrator's."""
+        """Call Neutron, with administrator rights if another project owns the resource."""
         return await task.ask(method, target, body, as_admin=self.for_admins or _is_lent(task))
 
     async def body(self, task: ResourceContext, properties: Mapping[str, Any]) -> dict[str, Any]:
-        """With whatever else its user wants to say to that API."""
+        """Build the request body, merging in `value_specs`."""
         return await super().body(task, properties) | dict(properties.get("value_specs") or {})
 
     async def create(self, task: ResourceContext) -> str:
-        """With tags, which have a path of their own."""
-        made = await super().create(task)
+        """Create the resource, then set its tags with a separate request."""
+        resource_id = await super().create(task)
         if task.properties.get("tags"):
             await self.ask(
-                task, "PUT", f"{self.path}/{made}/tags", {"tags": task.properties["tags"]}
+                task, "PUT", f"{self.path}/{resource_id}/tags", {"tags": task.properties["tags"]}
             )
-        return made
+        return resource_id
 
     async def update(self, task: ResourceContext, changed: Mapping[str, Any]) -> None:
-        """What its template does not say any more goes back to nothing."""
+        """Update the resource, clearing the properties that the template dropped."""
         cleared = {
             name: self.empty[name]
-            for name, one in changed.items()
-            if one is None and name in self.empty
+            for name, value in changed.items()
+            if value is None and name in self.empty
         }
         body = await self.body(task, changed) | cleared
         if body:
@@ -108,19 +114,19 @@ class NetworkKind(ApiKind):
             )
 
     async def network(self, task: ResourceContext, name: Any) -> str:
-        """The id of a network by id or name."""
+        """Resolve a network's name or ID to its ID."""
         return await task.find(f"{BASE}/networks", "networks", name)
 
     async def subnet(self, task: ResourceContext, name: Any) -> str:
-        """The id of a subnet by id or name."""
+        """Resolve a subnet's name or ID to its ID."""
         return await task.find(f"{BASE}/subnets", "subnets", name)
 
-    async def address(self, task: ResourceContext, one: Mapping[str, Any]) -> dict[str, Any]:
-        """A fixed address, with its subnet by id."""
-        wanted = {"ip_address": one["ip_address"]} if one.get("ip_address") else {}
-        if subnet := one.get("subnet") or one.get("subnet_id"):
-            wanted["subnet_id"] = await self.subnet(task, subnet)
-        return wanted
+    async def address(self, task: ResourceContext, entry: Mapping[str, Any]) -> dict[str, Any]:
+        """Return a `fixed_ips` entry with its subnet resolved to an ID."""
+        fixed_ip = {"ip_address": entry["ip_address"]} if entry.get("ip_address") else {}
+        if subnet := entry.get("subnet") or entry.get("subnet_id"):
+            fixed_ip["subnet_id"] = await self.subnet(task, subnet)
+        return fixed_ip
 
 
 def _is_lent(task: ResourceContext) -> bool:
@@ -128,19 +134,24 @@ def _is_lent(task: ResourceContext) -> bool:
 
 
 class SharedKind(NetworkKind):
-    """What all projects may see. That, and a place outside, is for administrators to say."""
+    """Base class for network types that can be shared with all projects.
+
+    Sharing and provider or external attributes require administrator rights.
+    """
 
     async def ask(self, task: ResourceContext, method: str, target: str, body: Any = None) -> Any:
-        """See the base."""
-        given = (body or {}).get(self.singular, {})
-        known = {"shared", "is_default"} & given.keys()
-        as_admin = self.for_admins or _is_lent(task) or any(":" in name for name in given)
-        as_admin = as_admin or bool(known if method == self.method else any(map(given.get, known)))
+        """Call Neutron, with administrator rights for sharing and provider attributes."""
+        values = (body or {}).get(self.singular, {})
+        admin_fields = {"shared", "is_default"} & values.keys()
+        as_admin = self.for_admins or _is_lent(task) or any(":" in name for name in values)
+        as_admin = as_admin or bool(
+            admin_fields if method == self.method else any(map(values.get, admin_fields))
+        )
         return await task.ask(method, target, body, as_admin=as_admin)
 
 
 class Net(SharedKind):
-    """OS::Neutron::Net."""
+    """OS::Neutron::Net: a network."""
 
     path, singular = f"{BASE}/networks", "network"
     attributes: ClassVar = told(
@@ -166,7 +177,7 @@ class Net(SharedKind):
 
 
 class ProviderNet(Net):
-    """OS::Neutron::ProviderNet: one that administrators place on a physical network."""
+    """OS::Neutron::ProviderNet: an administrator's network on a physical network."""
 
     for_admins = True
     names: ClassVar = {
@@ -191,7 +202,7 @@ class ProviderNet(Net):
 
 
 class Subnet(NetworkKind):
-    """OS::Neutron::Subnet."""
+    """OS::Neutron::Subnet: a subnet of a network."""
 
     path, singular = f"{BASE}/subnets", "subnet"
     needed = (("network", "network_id"),)
@@ -229,27 +240,30 @@ class Subnet(NetworkKind):
         **not_built("segment"),
     }
 
-    def checked(self, given: Mapping[str, Any], place: str) -> dict[str, Any]:
-        """A gateway of null is none at all; one that is not there is the first address."""
-        if "gateway_ip" in given and given["gateway_ip"] is None:
-            given = {**given, "gateway_ip": ""}
-        return super().checked(given, place)
+    def checked(self, values: Mapping[str, Any], location: str) -> dict[str, Any]:
+        """Validate the properties, treating a null `gateway_ip` as no gateway.
+
+        An omitted gateway defaults to the first address.
+        """
+        if "gateway_ip" in values and values["gateway_ip"] is None:
+            values = {**values, "gateway_ip": ""}
+        return super().checked(values, location)
 
     async def body(self, task: ResourceContext, properties: Mapping[str, Any]) -> dict[str, Any]:
-        """Its network by name as well; `gateway_ip: null` or "" is none at all."""
-        found = await super().body(task, properties)
-        network = found.pop("network", None) or found.pop("network_id", None)
+        """Build the request body, resolving names. A null or "" gateway means none."""
+        fields = await super().body(task, properties)
+        network = fields.pop("network", None) or fields.pop("network_id", None)
         if network:
-            found["network_id"] = await self.network(task, network)
-        if pool := found.pop("subnetpool", None):
-            found["subnetpool_id"] = await task.find(f"{BASE}/subnetpools", "subnetpools", pool)
-        if found.get("gateway_ip") in {"", "~"}:
-            found["gateway_ip"] = None
-        return found
+            fields["network_id"] = await self.network(task, network)
+        if pool := fields.pop("subnetpool", None):
+            fields["subnetpool_id"] = await task.find(f"{BASE}/subnetpools", "subnetpools", pool)
+        if fields.get("gateway_ip") in {"", "~"}:
+            fields["gateway_ip"] = None
+        return fields
 
 
 class SubnetPool(SharedKind):
-    """OS::Neutron::SubnetPool: where subnets get their addresses from."""
+    """OS::Neutron::SubnetPool: a pool from which subnets get their addresses."""
 
     path, singular = f"{BASE}/subnetpools", "subnetpool"
     attributes: ClassVar = told(
@@ -272,7 +286,7 @@ class SubnetPool(SharedKind):
 
 
 class Port(NetworkKind):
-    """OS::Neutron::Port."""
+    """OS::Neutron::Port: a port on a network."""
 
     path, singular = f"{BASE}/ports", "port"
     left_out: ClassVar = frozenset({*MORE, "no_fixed_ips", "replacement_policy"})
@@ -311,33 +325,38 @@ class Port(NetworkKind):
     }
 
     def change(self, before: Mapping[str, Any], after: Mapping[str, Any]) -> dict[str, str]:
-        """With each update another one, if its template says so."""
+        """Return the update behaviours, forcing replacement under REPLACE_ALWAYS."""
         is_new = after["replacement_policy"] == ALWAYS
         return super().change(before, after) | ({"replacement_policy": REPLACE} if is_new else {})
 
     async def body(self, task: ResourceContext, properties: Mapping[str, Any]) -> dict[str, Any]:
-        """Networks, subnets and groups by name as well."""
-        found = await super().body(task, properties)
-        if network := found.pop("network", None) or found.pop("network_id", None):
-            found["network_id"] = await self.network(task, network)
+        """Build the request body, resolving network, subnet and group names to IDs."""
+        fields = await super().body(task, properties)
+        if network := fields.pop("network", None) or fields.pop("network_id", None):
+            fields["network_id"] = await self.network(task, network)
         if properties.get("no_fixed_ips"):
-            found["fixed_ips"] = []
-        if "fixed_ips" in found:
-            found["fixed_ips"] = [await self.address(task, one) for one in found["fixed_ips"]]
-        if "security_groups" in found:
-            found["security_groups"] = [await group(task, one) for one in found["security_groups"]]
-        return found
+            fields["fixed_ips"] = []
+        if "fixed_ips" in fields:
+            fields["fixed_ips"] = [await self.address(task, entry) for entry in fields["fixed_ips"]]
+        if "security_groups" in fields:
+            fields["security_groups"] = [
+                await group(task, group_name) for group_name in fields["security_groups"]
+            ]
+        return fields
 
     async def tell(self, task: ResourceContext) -> dict[str, Any]:
-        """With all that is known of its network and subnets."""
-        found = await super().tell(task)
-        names = [one["subnet_id"] for one in found["fixed_ips"]]
+        """Return the port's attributes, including its network and subnet details."""
+        port = await super().tell(task)
+        names = [fixed_ip["subnet_id"] for fixed_ip in port["fixed_ips"]]
         subnets = [await task.ask("GET", f"{BASE}/subnets/{name}") for name in names]
-        network = (await task.ask("GET", f"{BASE}/networks/{found['network_id']}"))["network"]
-        return {**found, "network": network, "subnets": [one["subnet"] for one in subnets]}
+        network = (await task.ask("GET", f"{BASE}/networks/{port['network_id']}"))["network"]
+        return {**port, "network": network, "subnets": [response["subnet"] for response in subnets]}
 
     async def update(self, task: ResourceContext, changed: Mapping[str, Any]) -> None:
-        """A port's server may own it by now: what it has is left alone. Without groups of its template it has the project's default one."""
+        """Update the port, except for `device_id`, which a server may now own.
+
+        If the template drops its security groups, the port gets the project's default group.
+        """
         if "security_groups" in changed and changed["security_groups"] is None:
             changed = {**changed, "security_groups": ["default"]}
         if (
@@ -346,20 +365,20 @@ class Port(NetworkKind):
             and task.row["properties"].get("no_fixed_ips")
         ):
             network = (await self.tell(task))["network"]
-            usual = [{"subnet": one} for one in network["subnets"][:1]]
+            usual = [{"subnet": subnet_id} for subnet_id in network["subnets"][:1]]
             changed = {**changed, "fixed_ips": task.properties["fixed_ips"] or usual}
         await super().update(
-            task, {name: one for name, one in changed.items() if name != "device_id"}
+            task, {name: value for name, value in changed.items() if name != "device_id"}
         )
 
 
 async def group(task: ResourceContext, name: Any) -> str:
-    """The id of a security group by id or name."""
+    """Resolve a security group's name or ID to its ID."""
     return await task.find(f"{BASE}/security-groups", "security_groups", name)
 
 
 class SecurityGroup(NetworkKind):
-    """OS::Neutron::SecurityGroup, with its rules."""
+    """OS::Neutron::SecurityGroup: a security group with its rules."""
 
     path, singular = f"{BASE}/security-groups", "security_group"
     left_out: ClassVar = frozenset({"rules", "value_specs", "tags"})
@@ -380,44 +399,49 @@ class SecurityGroup(NetworkKind):
     }
 
     async def create(self, task: ResourceContext) -> str:
-        """The group, then its rules in place of those that every group begins with, where they say otherwise."""
-        made = await super().create(task)
-        await self._put_rules(task, made, task.properties["rules"])
-        return made
+        """Create the group and replace its default rules with those in the template."""
+        group_id = await super().create(task)
+        await self._put_rules(task, group_id, task.properties["rules"])
+        return group_id
 
     async def update(self, task: ResourceContext, changed: Mapping[str, Any]) -> None:
-        """New rules take the place of old ones."""
+        """Update the group, replacing its rules if they changed."""
         await super().update(task, changed)
         if "rules" in changed:
             rules = list(changed["rules"] or ())
-            if all(one.get("direction") != "egress" for one in rules):
-                rules += [{"direction": "egress", "ethertype": one} for one in ("IPv4", "IPv6")]
+            if all(rule.get("direction") != "egress" for rule in rules):
+                rules += [
+                    {"direction": "egress", "ethertype": ethertype}
+                    for ethertype in ("IPv4", "IPv6")
+                ]
             await self._put_rules(task, task.id, rules)
 
     async def _put_rules(
         self, task: ResourceContext, name: str, rules: list[dict[str, Any]]
     ) -> None:
-        """All that lets traffic in is what the template says; of what lets it out, only if that says anything."""
+        """Replace all ingress rules, and the egress rules only if `rules` has any."""
         path = f"{BASE}/security-group-rules"
-        held = (await task.ask("GET", f"{path}?security_group_id={name}"))["security_group_rules"]
-        directions = {"ingress"} | {one.get("direction", "ingress") for one in rules}
-        for rule in held:
+        existing = (await task.ask("GET", f"{path}?security_group_id={name}"))[
+            "security_group_rules"
+        ]
+        directions = {"ingress"} | {entry.get("direction", "ingress") for entry in rules}
+        for rule in existing:
             if rule["direction"] in directions:
                 await task.ask("DELETE", f"{path}/{rule['id']}")
-        said: list[dict[str, Any]] = []
-        for one in rules:
-            body = {key: value for key, value in one.items() if value not in (None, "")}
+        created: list[dict[str, Any]] = []
+        for entry in rules:
+            body = {key: value for key, value in entry.items() if value not in (None, "")}
             mode, other = body.pop("remote_mode", None), body.get("remote_group_id")
             if mode == "remote_group_id":
                 body["remote_group_id"] = name if other is None else await group(task, other)
             body = {"direction": "ingress", "ethertype": "IPv4", **body, "security_group_id": name}
-            if body not in said:  # a group has each rule once
+            if body not in created:  # A group cannot have duplicate rules.
                 await task.ask("POST", path, {"security_group_rule": body})
-            said.append(body)
+            created.append(body)
 
 
 class SecurityGroupRule(NetworkKind):
-    """OS::Neutron::SecurityGroupRule."""
+    """OS::Neutron::SecurityGroupRule: one rule of a security group."""
 
     path, singular = f"{BASE}/security-group-rules", "security_group_rule"
     properties: ClassVar = {
@@ -428,13 +452,13 @@ class SecurityGroupRule(NetworkKind):
     }
 
     async def body(self, task: ResourceContext, properties: Mapping[str, Any]) -> dict[str, Any]:
-        """Groups by name as well."""
-        found = await super().body(task, properties)
-        found["protocol"] = found.get("protocol") or None
-        found["security_group_id"] = await group(task, found.pop("security_group"))
-        if other := found.pop("remote_group", None):
-            found["remote_group_id"] = await group(task, other)
-        return found
+        """Build the request body, resolving security group names to IDs."""
+        fields = await super().body(task, properties)
+        fields["protocol"] = fields.get("protocol") or None
+        fields["security_group_id"] = await group(task, fields.pop("security_group"))
+        if other := fields.pop("remote_group", None):
+            fields["remote_group_id"] = await group(task, other)
+        return fields
 
 
 KINDS = {

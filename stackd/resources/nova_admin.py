@@ -1,4 +1,4 @@
-"""`OS::Nova::*` that administrators make: flavors, and groups of hosts."""
+"""`OS::Nova::*` types for administrators: flavors and host aggregates."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from stackd.resources.server import BASE
 
 
 class Flavor(ApiKind):
-    """OS::Nova::Flavor."""
+    """OS::Nova::Flavor: a server flavor."""
 
     path, singular, for_admins = f"{BASE}/flavors", "flavor", True
     names: ClassVar = {
@@ -40,39 +40,43 @@ class Flavor(ApiKind):
     }
 
     async def create(self, task: ResourceContext) -> str:
-        """With what it asks of hosts, for all projects or for some; one that is not public is the stack's own project's."""
-        made = await super().create(task)
-        given = task.properties
-        await self.specify(task, f"{self.path}/{made}/os-extra_specs", given["extra_specs"])
-        await self._give(task, made)
-        return made
+        """Create the flavor with its extra specs and project access.
 
-    async def _projects(self, task: ResourceContext, given: Mapping[str, Any]) -> set[str]:
-        names = given["tenants"] or ([] if given["is_public"] else [task.stack["project_id"]])
-        return {await task.find(PROJECTS, "projects", one, as_admin=True) for one in names}
+        A private flavor without `tenants` is granted to the stack's project.
+        """
+        flavor_id = await super().create(task)
+        values = task.properties
+        await self.specify(task, f"{self.path}/{flavor_id}/os-extra_specs", values["extra_specs"])
+        await self._give(task, flavor_id)
+        return flavor_id
+
+    async def _projects(self, task: ResourceContext, values: Mapping[str, Any]) -> set[str]:
+        names = values["tenants"] or ([] if values["is_public"] else [task.stack["project_id"]])
+        return {await task.find(PROJECTS, "projects", project, as_admin=True) for project in names}
 
     async def _give(self, task: ResourceContext, flavor_id: str) -> None:
-        """These projects have it, and of those that it was given to before no other."""
+        """Grant access to the requested projects and revoke earlier grants."""
         now = await self._projects(task, task.properties)
         before = set(task.data.get("projects", ()))
-        for verb, several in (("add", now - before), ("remove", before - now)):
-            for project in sorted(several):
+        for verb, project_ids in (("add", now - before), ("remove", before - now)):
+            for project in sorted(project_ids):
                 body = {f"{verb}TenantAccess": {"tenant": project}}
                 await self.ask(task, "POST", f"{self.path}/{flavor_id}/action", body)
         task.data["projects"] = sorted(now)
 
     async def update(self, task: ResourceContext, changed: Mapping[str, Any]) -> None:
-        """What it asks of hosts can change, and who has it."""
+        """Update the flavor's extra specs and project access."""
         path = f"{self.path}/{task.id}/os-extra_specs"
         await self.specify(task, path, task.properties["extra_specs"])
         if "tenants" in changed:
-            if "projects" not in task.data:  # an earlier version has made it
+            # An earlier release created the flavor without recording its projects.
+            if "projects" not in task.data:
                 task.data["projects"] = await self._projects(task, task.row["properties"])
             await self._give(task, task.id)
 
 
 class HostAggregate(ApiKind):
-    """OS::Nova::HostAggregate."""
+    """OS::Nova::HostAggregate: a group of hosts with metadata."""
 
     path, singular, for_admins = f"{BASE}/os-aggregates", "aggregate", True
     left_out: ClassVar = frozenset({"hosts", "metadata"})
@@ -83,35 +87,35 @@ class HostAggregate(ApiKind):
         "metadata": Property("map", default={}, change=IN_PLACE),
     }
 
-    async def _become(self, task: ResourceContext, name: str, wanted: Mapping[str, Any]) -> None:
-        """It has these hosts and this metadata, and nothing that it was given before."""
+    async def _become(self, task: ResourceContext, name: str, values: Mapping[str, Any]) -> None:
+        """Set the aggregate's hosts and metadata, removing those set earlier."""
 
         async def act(**action: Any) -> None:
             await self.ask(task, "POST", f"{self.path}/{name}/action", action)
 
-        before, after = task.data.get("hosts", []), list(wanted["hosts"] or ())
-        for one in (host for host in before if host not in after):
-            await act(remove_host={"host": one})
-        for one in (host for host in after if host not in before):
-            await act(add_host={"host": one})
-        texts = {key: str(one) for key, one in (wanted["metadata"] or {}).items()}
+        before, after = task.data.get("hosts", []), list(values["hosts"] or ())
+        for host_name in (host for host in before if host not in after):
+            await act(remove_host={"host": host_name})
+        for host_name in (host for host in after if host not in before):
+            await act(add_host={"host": host_name})
+        texts = {key: str(value) for key, value in (values["metadata"] or {}).items()}
         if metadata := dict.fromkeys(task.data.get("metadata", ())) | texts:
             await act(set_metadata={"metadata": metadata})
         task.data |= {"hosts": after, "metadata": list(texts)}
 
     async def create(self, task: ResourceContext) -> str:
-        """With its hosts."""
-        made = await super().create(task)
-        await self._become(task, made, task.properties)
-        return made
+        """Create the aggregate with its hosts and metadata."""
+        aggregate_id = await super().create(task)
+        await self._become(task, aggregate_id, task.properties)
+        return aggregate_id
 
     async def update(self, task: ResourceContext, changed: Mapping[str, Any]) -> None:
-        """The same."""
+        """Update the aggregate with its hosts and metadata."""
         await super().update(task, changed)
         await self._become(task, task.id, task.properties)
 
     async def remove(self, task: ResourceContext) -> None:
-        """While hosts are in it, it stays."""
+        """Remove the hosts and delete the aggregate, which must be empty."""
         await self._become(task, task.id, {"hosts": (), "metadata": {}})
         await super().remove(task)
 

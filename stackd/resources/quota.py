@@ -1,4 +1,4 @@
-"""`OS::*::Quota`: how much of a service a project may have. Administrators alone have that in stacks."""
+"""`OS::*::Quota` types, which set a project's quotas. They need an administrator."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from stackd.resources.rest_resource import ApiKind
 
 
 def limits(*names: str) -> dict[str, Property]:
-    """A project, and what it may have."""
+    """Return the property schemas for a project and the named limits."""
     limit = Property("integer", change=IN_PLACE, least=-1, description="-1: as much as there is")
     return {
         "project": Property(required=True, change=REPLACE, refers="project"),
@@ -23,45 +23,49 @@ def limits(*names: str) -> dict[str, Property]:
 
 
 class Quota(ApiKind):
-    """Limits of one project; for what its template does not say it has the same as everybody. It goes, and all are the same."""
+    """Base class for one project's quotas.
+
+    Limits that the template omits use the defaults. Deleting the resource resets all limits to the
+    defaults.
+    """
 
     for_admins = True
 
-    def checked(self, given: Mapping[str, Any], place: str) -> dict[str, Any]:
-        """At least one limit."""
-        found = super().checked(given, place)
-        if all(one is None for name, one in found.items() if name != "project"):
-            raise TemplateFault("it needs a limit", place)
-        return found
+    def checked(self, values: Mapping[str, Any], location: str) -> dict[str, Any]:
+        """Validate the properties, requiring at least one limit."""
+        validated = super().checked(values, location)
+        if all(value is None for name, value in validated.items() if name != "project"):
+            raise TemplateFault("it needs a limit", location)
+        return validated
 
     async def _limit(self, task: ResourceContext, name: str) -> None:
-        """Forget what was, and set these."""
+        """Reset the project's quotas, then set the requested limits."""
         path = f"{self.path}/{name}"
-        with contextlib.suppress(NotFound):  # it had none of its own
+        with contextlib.suppress(NotFound):  # The project had no custom quotas.
             await self.ask(task, "DELETE", path)
-        given = {key: one for key, one in task.properties.items() if one is not None}
-        del given["project"]
-        await self.ask(task, "PUT", path, {self.singular: given})
+        values = {key: value for key, value in task.properties.items() if value is not None}
+        del values["project"]
+        await self.ask(task, "PUT", path, {self.singular: values})
 
     async def create(self, task: ResourceContext) -> str:
-        """They are known by their project."""
+        """Set the quotas and return the project's ID as the physical ID."""
         name = await task.find(PROJECTS, "projects", task.properties["project"], as_admin=True)
         await self._limit(task, name)
         return name
 
     async def update(self, task: ResourceContext, changed: Mapping[str, Any]) -> None:
-        """The same."""
+        """Reset the quotas and set the new limits."""
         del changed
         await self._limit(task, task.id)
 
     async def is_gone(self, task: ResourceContext) -> bool:
-        """At once."""
+        """Return True, because quotas are reset immediately."""
         del task
         return True
 
 
 class ServerQuota(Quota):
-    """OS::Nova::Quota."""
+    """OS::Nova::Quota: a project's compute quotas."""
 
     path, singular = "/compute/v2.1/os-quota-sets", "quota_set"
     properties: ClassVar = limits(
@@ -74,7 +78,7 @@ class ServerQuota(Quota):
 
 
 class VolumeQuota(Quota):
-    """OS::Cinder::Quota."""
+    """OS::Cinder::Quota: a project's block storage quotas."""
 
     path, singular = "/volume/v3/os-quota-sets", "quota_set"
     properties: ClassVar = limits(
@@ -83,7 +87,7 @@ class VolumeQuota(Quota):
 
 
 class NetworkQuota(Quota):
-    """OS::Neutron::Quota."""
+    """OS::Neutron::Quota: a project's network quotas."""
 
     path, singular = "/network/v2.0/quotas", "quota"
     properties: ClassVar = limits(

@@ -1,4 +1,4 @@
-"""Comparison of properties by the objects that they refer to, instead of by their spelling.
+"""Comparison of properties by the objects they refer to, not by their spelling.
 
 Changing an image from its name to its ID, or `network_id` to `network`, changes nothing. Heat
 achieves the same with its translation rules.
@@ -104,7 +104,7 @@ async def record(task: ResourceContext, kind: ResourceType) -> None:
 async def unchanged(
     task: ResourceContext, target: str, requested: Mapping[str, Any]
 ) -> dict[str, Any]:
-    """Return the `requested` properties that are only spelled differently from the stored ones.
+    """Return the `requested` properties that differ from the stored only in spelling.
 
     Args:
         task: The existing resource with its stored properties.

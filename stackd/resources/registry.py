@@ -1,4 +1,4 @@
-"""All types of resources."""
+"""Registry of all resource types, with property validation and update planning."""
 
 from __future__ import annotations
 
@@ -71,7 +71,7 @@ KINDS: Mapping[str, ResourceType] = {
 
 
 class External(ResourceType):
-    """What another type's resource stands for although nobody here has made it: it is looked at, and nothing else."""
+    """Externally managed resource (`external_id`), which the stack only reads."""
 
     properties: ClassVar = {"id": Property(required=True, change=REPLACE)}
 
@@ -79,23 +79,23 @@ class External(ResourceType):
         return KINDS[task.properties["kind"]]
 
     async def create(self, task: ResourceContext) -> str:
-        """It must be there."""
+        """Verify that the external resource exists and return its ID."""
         name = str(task.properties["id"])
-        found = ResourceContext(
+        external_task = ResourceContext(
             task.service, task.stack, {**task.row, "physical_id": name}, task.properties
         )
-        await self._other(task).live(found)
+        await self._other(task).live(external_task)
         return name
 
     async def act(self, task: ResourceContext, action: str) -> None:
-        """It is still there, when that is asked."""
+        """Verify on a check action that the resource still exists."""
         if action == CHECK:
             await self.create(task)
 
     async def tell(self, task: ResourceContext) -> dict[str, Any]:
-        """What its own type tells."""
+        """Return the attributes as the underlying resource type reports them."""
         kind = self._other(task)
-        usual = {name: one.default for name, one in kind.properties.items()}
+        usual = {name: schema.default for name, schema in kind.properties.items()}
         return await kind.tell(ResourceContext(task.service, task.stack, task.row, usual))
 
 
@@ -103,117 +103,139 @@ OUTSIDE, EXTERNAL = "OS::external", External()
 
 
 def check_external(target: str, row: Row) -> None:
-    """What a stack has made stays its own: given away, it would be removed as what was replaced. Raises TemplateFault."""
+    """Raise TemplateFault if a managed resource would become external.
+
+    The change would count as a replacement and delete the original resource.
+    """
     if target == OUTSIDE and row["physical_id"] and row["kind"] != OUTSIDE:
         text = f"Update to property external_id of {row['name']} is not supported"
         raise TemplateFault(text, kind="NotSupported")
 
 
 def properties_of(design: ResolvedTemplate, name: str) -> tuple[str, ResourceType, dict[str, Any]]:
-    """What a resource really is, and its properties as far as they are known: who previews and who does it ask here. Raises TemplateFault."""
-    definition, place = design.resources[name], f"resources.{name}"
+    """Return a resource's resolved type name, type and currently known properties.
+
+    Both previews and updates call this.
+
+    Raises:
+        TemplateFault: The resource's definition is invalid.
+    """
+    definition, location = design.resources[name], f"resources.{name}"
     target = design.environment.type_of(name, definition.type)
-    kind = kind_of(target, place)
+    kind = kind_of(target, location)
     if definition.external_id is not None:
-        if not isinstance(kind, (ApiKind, heat.TestResource)):  # whose owner its service knows
+        # Only these types have a service that verifies ownership.
+        if not isinstance(kind, (ApiKind, heat.TestResource)):
             text = f"external_id is not built for {target}"
-            raise TemplateFault(text, place, kind="NotSupported")
+            raise TemplateFault(text, location, kind="NotSupported")
         return (
             OUTSIDE,
             EXTERNAL,
-            {"id": design.value(definition.external_id, place), "kind": target},
+            {"id": design.value(definition.external_id, location), "kind": target},
         )
-    given = _given(design, name)
-    if given is None:
+    values = _given(design, name)
+    if values is None:
         return target, kind, dict.fromkeys(kind.properties, UNKNOWN)
-    found = kind.checked(given, f"{place}.properties")
-    if definition.deletion_policy == "Snapshot" and not kind.can_be_copied(found):
+    validated = kind.checked(values, f"{location}.properties")
+    if definition.deletion_policy == "Snapshot" and not kind.can_be_copied(validated):
         text = '"Snapshot" deletion policy not supported: it is for volumes, and servers with an image that take no volume along'
-        raise TemplateFault(text, f"{place}.deletion_policy")
+        raise TemplateFault(text, f"{location}.deletion_policy")
     if isinstance(kind, nested.Stack):
-        kind.check(found, design.region)
-    if isinstance(kind, nested.Nested):  # it changes with what it is made of, too
-        found[nested.SOURCES] = design.sources
-        if asked := design.asked_within.get(name):
-            found[nested.ASKED] = sorted(asked)
+        kind.check(validated, design.region)
+    if isinstance(kind, nested.Nested):  # A nested stack also changes when its sources do.
+        validated[nested.SOURCES] = design.sources
+        if referenced := design.asked_within.get(name):
+            validated[nested.ASKED] = sorted(referenced)
         if definition.metadata or definition.deletion_policy != "Delete":
-            metadata = design.value(definition.metadata, f"{place}.metadata")
-            found[nested.FACADE] = {
+            metadata = design.value(definition.metadata, f"{location}.metadata")
+            validated[nested.FACADE] = {
                 "metadata": metadata,
                 "deletion_policy": definition.deletion_policy,
             }
     if definition.update_policy:
         if not isinstance(kind, nested.ResourceGroup):
             text = f"update_policy is not built for {target}"
-            raise TemplateFault(text, place, kind="NotSupported")
-        policy = design.value(definition.update_policy, f"{place}.update_policy")
-        found[nested.POLICY] = nested.checked_policy(policy, f"{place}.update_policy")
-    return target, kind, found
+            raise TemplateFault(text, location, kind="NotSupported")
+        policy = design.value(definition.update_policy, f"{location}.update_policy")
+        validated[nested.POLICY] = nested.checked_policy(policy, f"{location}.update_policy")
+    return target, kind, validated
 
 
 def _given(design: ResolvedTemplate, name: str) -> dict[str, Any] | None:
-    """A resource's properties without functions; None when not even their names are known. Raises TemplateFault, for a parameter that is none in Heat's own words."""
-    found, place = {}, f"resources.{name}.properties"
-    given = design.resources[name].properties
-    if design.is_function(given):
-        whole = design.value(given, place)
-        return None if whole is UNKNOWN else section(whole, place)
-    for key, raw in given.items():
+    """Resolve a resource's properties, or return None if their names are unknown.
+
+    Raises:
+        TemplateFault: A function failed. For a missing parameter, the message matches Heat's.
+    """
+    resolved, location = {}, f"resources.{name}.properties"
+    raw_properties = design.resources[name].properties
+    if design.is_function(raw_properties):
+        all_properties = design.value(raw_properties, location)
+        return None if all_properties is UNKNOWN else section(all_properties, location)
+    for key, raw in raw_properties.items():
         try:
-            found[key] = design.value(raw, f"{place}.{key}")
+            resolved[key] = design.value(raw, f"{location}.{key}")
         except TemplateFault as error:
             if error.code != "UserParameterMissing":
                 raise
-            text = f"Property error: : {place}.{key}: : {error.message}"
+            text = f"Property error: : {location}.{key}: : {error.message}"
             raise TemplateFault(text, kind=error.code) from None
-    return {key: one for key, one in found.items() if one is not NOTHING}
+    return {key: value for key, value in resolved.items() if value is not NOTHING}
 
 
 def check(
     design: ResolvedTemplate, borne: Collection[str] = (), *, is_within: bool = False
 ) -> dict[str, str]:
-    """Raise TemplateFault for what is wrong in any resource's properties, and for attributes that nobody tells.
+    """Raise TemplateFault for invalid resource properties or unknown attributes.
 
-    Faults of the kinds that are `borne` are told instead, by the names of their resources, which are judged no further. Outputs of a stack
-    within may ask a template for what it does not tell: that is often one of several for a type, and Heat makes the stack.
+    Errors whose code is in `borne` are returned by resource name instead, and those resources are
+    not checked further.
+
+    A nested stack's outputs may reference attributes that a template resource lacks. That template
+    is often one of several for a type, and Heat creates such stacks.
     """
-    found = {}
+    warnings = {}
     for name in design.resources:
         try:
             properties_of(design, name)
         except TemplateFault as error:
             if error.code not in borne:
                 raise
-            found[name] = error.message
-    outputs_in = cache(nested.outputs_in)  # each file is read once
-    for place, name, attribute in _asked(design):
-        is_output = place.startswith("outputs.")
+            warnings[name] = error.message
+    outputs_in = cache(nested.outputs_in)  # Parse each file only once.
+    for location, name, attribute in _asked(design):
+        is_output = location.startswith("outputs.")
         if attribute == CONSOLES and not is_output:
-            raise TemplateFault(f"{CONSOLES} hold for minutes: outputs alone have them", place)
-        if name not in design.resources or name in found:
+            raise TemplateFault(f"{CONSOLES} hold for minutes: outputs alone have them", location)
+        if name not in design.resources or name in warnings:
             continue
         target = design.environment.type_of(name, design.resources[name].type)
         if not (is_within and is_output and is_template(target)):
-            _check_attribute(design, name, target, attribute, place, outputs_in)
+            _check_attribute(design, name, target, attribute, location, outputs_in)
     design.check_outputs()
-    return found
+    return warnings
 
 
 def _asked(design: ResolvedTemplate) -> Iterator[tuple[str, str, str]]:
-    """Places with the resources and attributes that they ask for; not what conditions leave out, nor what `OS::Heat::None` is given."""
+    """Yield (location, resource name, attribute) for each attribute reference.
+
+    References excluded by conditions and properties of `OS::Heat::None` are skipped.
+    """
     places: dict[str, Any] = {
-        f"resources.{name}": one.properties
-        for name, one in design.resources.items()
-        if not isinstance(KINDS.get(design.environment.type_of(name, one.type)), heat.Nothing)
+        f"resources.{name}": resource.properties
+        for name, resource in design.resources.items()
+        if not isinstance(KINDS.get(design.environment.type_of(name, resource.type)), heat.Nothing)
     }
-    for name, one in design.template.outputs.items():
-        is_always = one.condition is None
-        places[f"outputs.{name}"] = one.value if is_always else {"if": [one.condition, one.value]}
-    for place, value in places.items():
+    for name, output in design.template.outputs.items():
+        is_always = output.condition is None
+        places[f"outputs.{name}"] = (
+            output.value if is_always else {"if": [output.condition, output.value]}
+        )
+    for location, value in places.items():
         if any(attributes_in(value)):
             has_if = design.is_function({"if": None})
-            holds = partial(design.holds, place=place) if has_if else None
-            yield from ((place, *one) for one in attributes_in(value, holds))
+            holds = partial(design.holds, place=location) if has_if else None
+            yield from ((location, *reference) for reference in attributes_in(value, holds))
 
 
 def _check_attribute(
@@ -221,28 +243,27 @@ def _check_attribute(
     name: str,
     target: str,
     attribute: str,
-    place: str,
+    location: str,
     outputs_in: Callable[[str], set[str]],
 ) -> None:
     kind = kind_of(target, f"resources.{name}")
-    told = {*kind.attributes, "show"}
+    available = {*kind.attributes, "show"}
     if isinstance(kind, nested.File):
-        told |= outputs_in(design.file(target))
+        available |= outputs_in(design.file(target))
     elif kind.any_attribute:
         return
-    if attribute not in told and not attribute.startswith("resource."):
-        text = (
-            f"The Referenced Attribute ({name} {attribute}) is incorrect.{nearest(attribute, told)}"
-        )
-        raise TemplateFault(text, place, kind="InvalidTemplateAttribute")
+    if attribute not in available and not attribute.startswith("resource."):
+        text = f"The Referenced Attribute ({name} {attribute}) is incorrect.{nearest(attribute, available)}"
+        raise TemplateFault(text, location, kind="InvalidTemplateAttribute")
 
 
 def plan_update(
-    row: Row, target: str, after: Mapping[str, Any], live: Mapping[str, Any], said: Row
+    row: Row, target: str, after: Mapping[str, Any], live: Mapping[str, Any], restored: Row
 ) -> tuple[bool, dict[str, str]]:
-    """Whether a resource stays the same one, and which properties change: who previews and who does it ask here. Pure.
+    """Return whether a resource can be updated in place, and its property changes.
 
-    `live` is what has been found other than it was made, `said` what a restoration says of it.
+    Both previews and updates call this. `live` holds the properties that have drifted. The last
+    argument is the resource's entry in a snapshot that is being restored.
     """
     if row["physical_id"] is None or not is_same_type(row["kind"], target):
         return False, {}
@@ -251,11 +272,15 @@ def plan_update(
     changes = kind.change({**row["properties"], **in_effect, **live}, after)
     if row["kind"] != target and isinstance(kind, nested.File):
         changes[nested.TEMPLATE_PATH] = IN_PLACE
-    if is_owed(said, row) and HELD in said:  # as if it were given another source
-        changes = kind.change(after, {**after, said[HELD]["property"]: said[HELD]["id"]}) | changes
+    # Treat the restore as a change of the resource's source.
+    if is_owed(restored, row) and HELD in restored:
+        changes = (
+            kind.change(after, {**after, restored[HELD]["property"]: restored[HELD]["id"]})
+            | changes
+        )
         # Restoring a snapshot is an explicit request to discard the current contents.
         changes |= {name: REPLACE for name in changes if changes[name] == UNSUPPORTED}
-    elif is_owed(said, row):
+    elif is_owed(restored, row):
         changes[nested.RESTORED] = IN_PLACE
     return not is_broken(row) and REPLACE not in changes.values(), changes
 
@@ -292,10 +317,11 @@ def check_supported(
 
 
 def is_broken(row: Row) -> bool:
-    """Whether another resource is to take a resource's place whatever its properties are: it was never made, or somebody said that it is not well.
+    """Return True if a resource must be replaced regardless of its properties.
 
-    One that a change has failed of is there, with all that it holds; so is one that cannot be suspended or removed, or whose check was broken off.
-    In a stack within, each resource is judged by itself. Pure.
+    This applies if it was never created or was found or marked unhealthy. A resource still has its
+    data after a failed update or suspend, a rejected deletion or an interrupted check. In a nested
+    stack, each resource is assessed individually.
     """
     if row["status"] != "FAILED" or row["action"] in {"UPDATE", "SUSPEND", "RESUME", "SNAPSHOT"}:
         return False
@@ -306,14 +332,14 @@ def is_broken(row: Row) -> bool:
     return not (is_stack or is_unjudged) or bool(row["data"].get("marked"))
 
 
-def kind_of(name: str, place: str) -> ResourceType:
-    """A type by its name, which may be that of a template. Raises TemplateFault."""
+def kind_of(name: str, location: str) -> ResourceType:
+    """Return a resource type by name, which may be a template's. Raises TemplateFault."""
     if name in KINDS:
         return KINDS[name]
     if name == OUTSIDE:
         return EXTERNAL
     if is_template(name):
         return nested.FILE
-    unsupported.check(name, place)
+    unsupported.check(name, location)
     text = f"The Resource Type ({name}) could not be found.{nearest(name, KINDS)}"
-    raise TemplateFault(text, place, kind="ResourceTypeNotFound")
+    raise TemplateFault(text, location, kind="ResourceTypeNotFound")

@@ -1,4 +1,4 @@
-"""Types that are one thing of another API: where it is, and which attribute of its body each property is."""
+"""Base class for resource types that map to one REST resource of another service."""
 
 from __future__ import annotations
 
@@ -13,42 +13,51 @@ from stackd.resources.base import IN_PLACE, ResourceContext, ResourceType
 
 
 def told(*names: str) -> dict[str, str]:
-    """Attributes that are called as their service calls them."""
+    """Declare attributes that have the same names as in the backing service."""
     return dict.fromkeys(names, "as its service shows it")
 
 
 class ApiKind(ResourceType):
-    """`path` is where they are made, `singular` the key of a body, `names` those of properties whose attribute is called otherwise.
+    """Resource type backed by a REST collection.
 
-    `busy` and `failed` are statuses of things that take time.
+    Attributes:
+        path: URL path of the collection.
+        singular: Key that wraps request and response bodies.
+        names: API field names of the properties that are named differently.
+        busy: Statuses that mean an operation is in progress.
+        failed: Statuses that mean an operation has failed.
     """
 
     path: ClassVar[str]
     singular: ClassVar[str]
     names: ClassVar[Mapping[str, str]] = {}
-    left_out: ClassVar[frozenset[str]] = frozenset()  # properties that are no attributes
+    # Properties that are not sent as body fields.
+    left_out: ClassVar[frozenset[str]] = frozenset()
     busy: ClassVar[frozenset[str]] = frozenset()
     failed: ClassVar[frozenset[str]] = frozenset()
-    held: ClassVar[frozenset[str]] = frozenset()  # statuses in which it cannot be removed yet
-    method: ClassVar[str] = "PUT"  # of a change
-    version: ClassVar[str] = ""  # of its API, from which all that it is made of is heeded
-    told_as: ClassVar[Mapping[str, str]] = {}  # attributes that Heat calls otherwise
+    # Statuses in which the resource cannot be deleted yet.
+    held: ClassVar[frozenset[str]] = frozenset()
+    method: ClassVar[str] = "PUT"  # HTTP method for updates.
+    # Lowest API microversion that supports all of the properties.
+    version: ClassVar[str] = ""
+    # Heat attribute name -> API field name, where they differ.
+    told_as: ClassVar[Mapping[str, str]] = {}
 
     async def ask(self, task: ResourceContext, method: str, target: str, body: Any = None) -> Any:
-        """One request of its service, with the rights that it needs. See `Task.ask`."""
+        """Call the backing service with the required rights and microversion."""
         return await task.ask(method, target, body, version=self.version, as_admin=self.for_admins)
 
     async def specify(self, task: ResourceContext, path: str, specs: Mapping[str, Any]) -> None:
-        """Make these the extra specs that are kept at a path, as texts, and no others."""
-        held = (await self.ask(task, "GET", path))["extra_specs"]
-        for name in held.keys() - specs.keys():
+        """Replace the extra specs at `path` with `specs`, converted to strings."""
+        existing = (await self.ask(task, "GET", path))["extra_specs"]
+        for name in existing.keys() - specs.keys():
             await self.ask(task, "DELETE", f"{path}/{quote(name, safe='')}")
         if specs:
-            body = {"extra_specs": {name: str(one) for name, one in specs.items()}}
+            body = {"extra_specs": {name: str(value) for name, value in specs.items()}}
             await self.ask(task, "POST", path, body)
 
     async def body(self, task: ResourceContext, properties: Mapping[str, Any]) -> dict[str, Any]:
-        """The attributes for these properties."""
+        """Convert properties to request body fields."""
         del task
         return {
             self.names.get(name, name): value
@@ -57,62 +66,62 @@ class ApiKind(ResourceType):
         }
 
     async def create(self, task: ResourceContext) -> str:
-        """Post it."""
+        """Create the resource with a POST and return its ID."""
         body = await self.body(task, task.properties)
         if "name" in self.properties:
             body.setdefault("name", task.own_name())
-        made = await self.ask(task, "POST", self.path, {self.singular: body})
-        return str(made[self.singular]["id"])
+        response = await self.ask(task, "POST", self.path, {self.singular: body})
+        return str(response[self.singular]["id"])
 
     async def adopt(self, task: ResourceContext) -> str:
-        """If its service shows it to this stack's project."""
+        """Adopt the resource if the stack's project can see it and it is healthy."""
         await self.check(task)
         return task.id
 
     async def seen(self, task: ResourceContext) -> dict[str, Any]:
-        """As its service shows it. Raises NotFound."""
-        found: dict[str, Any] = (await self.ask(task, "GET", f"{self.path}/{task.id}"))[
+        """Fetch the resource from its service. Raises NotFound."""
+        document: dict[str, Any] = (await self.ask(task, "GET", f"{self.path}/{task.id}"))[
             self.singular
         ]
-        return found
+        return document
 
     async def is_ready(self, task: ResourceContext) -> bool:
-        """Not while its status says that something is being done with it."""
+        """Return True once the status is not busy. Raises Refused for a failed status."""
         if not self.busy:
             return True
-        seen = await self.seen(task)
-        if seen["status"] in self.failed:
-            raise Refused("Failed", self.why(seen))
-        return seen["status"] not in self.busy
+        current = await self.seen(task)
+        if current["status"] in self.failed:
+            raise Refused("Failed", self.why(current))
+        return current["status"] not in self.busy
 
-    def why(self, seen: Mapping[str, Any]) -> str:
-        """The service's own sentence on a failure."""
-        fault = seen.get("fault") or {}
-        return str(fault.get("message") or f"it is in status {seen['status']}")
+    def why(self, current: Mapping[str, Any]) -> str:
+        """Return the service's failure message, or else describe the status."""
+        fault = current.get("fault") or {}
+        return str(fault.get("message") or f"it is in status {current['status']}")
 
     async def live(self, task: ResourceContext) -> dict[str, Any]:
-        """Texts, numbers and flags that its template has set and that can be set again."""
-        seen, found = await self.seen(task), dict[str, Any]()
-        for name, one in self.properties.items():
-            now = seen.get(self.names.get(name, name))
-            is_plain = one.change == IN_PLACE and isinstance(now, (str, int, bool))
+        """Return current values of the scalar, updatable properties that the template sets."""
+        current, live_values = await self.seen(task), dict[str, Any]()
+        for name, schema in self.properties.items():
+            now = current.get(self.names.get(name, name))
+            is_plain = schema.change == IN_PLACE and isinstance(now, (str, int, bool))
             if is_plain and task.properties.get(name) is not None:
-                found[name] = now
-        return found
+                live_values[name] = now
+        return live_values
 
     async def update(self, task: ResourceContext, changed: Mapping[str, Any]) -> None:
-        """Put what has changed."""
+        """Send the changed properties to the service."""
         if body := await self.body(task, changed):
             await self.ask(task, self.method, f"{self.path}/{task.id}", {self.singular: body})
 
     async def remove(self, task: ResourceContext) -> None:
-        """Delete it. Raises Conflict while something is being done with it that must end first."""
+        """Delete the resource. Raises Conflict while another operation is in progress."""
         if self.held and (status := (await self.seen(task))["status"]) in self.held:
             raise Conflict("Busy", f"it is in status {status}")
         await self.ask(task, "DELETE", f"{self.path}/{task.id}")
 
     async def is_gone(self, task: ResourceContext) -> bool:
-        """Its service does not find it any more."""
+        """Return True once the service no longer finds the resource."""
         try:
             await self.seen(task)
         except NotFound:
@@ -120,25 +129,27 @@ class ApiKind(ResourceType):
         return False
 
     async def act(self, task: ResourceContext, action: str) -> None:
-        """It is well if its service shows it, and no failure of it."""
+        """Verify on a check action that the resource exists and has not failed."""
         if action == CHECK:
             await self.check(task)
 
     async def check(self, task: ResourceContext) -> None:
-        """Raise Refused when it has gone or failed."""
-        seen = await self.seen(task)
-        if self.failed and seen["status"] in self.failed:
-            raise Refused("Failed", self.why(seen))
+        """Raise Refused if the resource is missing or has failed."""
+        current = await self.seen(task)
+        if self.failed and current["status"] in self.failed:
+            raise Refused("Failed", self.why(current))
 
-    def foretold(self, told: Row, after: Mapping[str, Any], changed: Collection[str]) -> Row:
-        """By all their names."""
+    def foretold(
+        self, current_attributes: Row, after: Mapping[str, Any], changed: Collection[str]
+    ) -> Row:
+        """Mark changed attributes as unknown under both their API and Heat names."""
         names = {self.names.get(name, name) for name in changed}
         names |= {name for name, other in self.told_as.items() if other in names}
-        shown = super().foretold(told.get("show", {}), after, names)
-        return {**super().foretold(told, after, names), "show": shown}
+        predicted_show = super().foretold(current_attributes.get("show", {}), after, names)
+        return {**super().foretold(current_attributes, after, names), "show": predicted_show}
 
     async def tell(self, task: ResourceContext) -> dict[str, Any]:
-        """What its service shows; `show` is all of it."""
-        seen = await self.seen(task)
-        renamed = {name: seen.get(other) for name, other in self.told_as.items()}
-        return {**seen, **renamed, "show": seen}
+        """Return the service's fields as attributes, with all of them under `show`."""
+        current = await self.seen(task)
+        renamed = {name: current.get(other) for name, other in self.told_as.items()}
+        return {**current, **renamed, "show": current}

@@ -1,4 +1,4 @@
-"""`OS::Neutron::*`: routers, their legs and routes, and floating addresses."""
+"""`OS::Neutron::*` resource types for routers, routes and floating IPs."""
 
 from __future__ import annotations
 
@@ -56,21 +56,23 @@ class Router(NetworkKind):
     }
 
     async def body(self, task: ResourceContext, properties: Mapping[str, Any]) -> dict[str, Any]:
-        """Its outer network and subnets by name as well."""
-        found = await super().body(task, properties)
-        gateway = dict(found.get("external_gateway_info") or {})
+        """Build the request body, resolving gateway network and subnet names to IDs."""
+        body = await super().body(task, properties)
+        gateway = dict(body.get("external_gateway_info") or {})
         if network := gateway.pop("network", None) or gateway.pop("network_id", None):
             gateway["network_id"] = await self.network(task, network)
             if addresses := gateway.get("external_fixed_ips"):
-                gateway["external_fixed_ips"] = [await self.address(task, one) for one in addresses]
-            found["external_gateway_info"] = {
-                name: one for name, one in gateway.items() if one not in (None, [])
+                gateway["external_fixed_ips"] = [
+                    await self.address(task, fixed_ip) for fixed_ip in addresses
+                ]
+            body["external_gateway_info"] = {
+                name: value for name, value in gateway.items() if value not in (None, [])
             }
-        return found
+        return body
 
 
 class RouterInterface(NetworkKind):
-    """OS::Neutron::RouterInterface: no thing of its own, but a change of a router."""
+    """OS::Neutron::RouterInterface: a change to a router, not a separate object."""
 
     path, singular = f"{BASE}/routers", "router"
     needed = (("router", "router_id"), ("subnet", "subnet_id", "port", "port_id"))
@@ -84,53 +86,57 @@ class RouterInterface(NetworkKind):
     }
 
     async def create(self, task: ResourceContext) -> str:
-        """Give the router a leg."""
-        given = task.properties
+        """Add the interface to the router and return a composite physical ID."""
+        properties = task.properties
         router = await task.find(
-            f"{BASE}/routers", "routers", given["router"] or given["router_id"]
+            f"{BASE}/routers", "routers", properties["router"] or properties["router_id"]
         )
-        if port := given["port"] or given["port_id"]:
+        if port := properties["port"] or properties["port_id"]:
             leg = {"port_id": await task.find(f"{BASE}/ports", "ports", port)}
         else:
-            leg = {"subnet_id": await self.subnet(task, given["subnet"] or given["subnet_id"])}
+            leg = {
+                "subnet_id": await self.subnet(
+                    task, properties["subnet"] or properties["subnet_id"]
+                )
+            }
         await task.ask("PUT", f"{BASE}/routers/{router}/add_router_interface", leg)
         task.data |= {"router": router, "leg": leg}
         return f"{router}:{next(iter(leg))}={next(iter(leg.values()))}"
 
     async def remove(self, task: ResourceContext) -> None:
-        """Take it away."""
+        """Remove the interface from the router."""
         if "router" in task.data:
             path = f"{BASE}/routers/{task.data['router']}/remove_router_interface"
             await task.ask("PUT", path, task.data["leg"])
 
     async def check(self, task: ResourceContext) -> None:
-        """The router has the leg."""
+        """Raise NotFound if the router lacks the interface."""
         (name, value), router = next(iter(task.data["leg"].items())), task.data["router"]
         legs = (await task.ask("GET", f"{BASE}/ports?device_id={router}"))["ports"]
-        held = {one["id"] for one in legs} | {
-            address["subnet_id"] for one in legs for address in one["fixed_ips"]
+        attached_ids = {port["id"] for port in legs} | {
+            address["subnet_id"] for port in legs for address in port["fixed_ips"]
         }
-        if value not in held:
+        if value not in attached_ids:
             raise NotFound("NotFound", f"the router has no leg with {name} {value}")
 
     async def live(self, task: ResourceContext) -> dict[str, Any]:
-        """Whether it is there."""
+        """Return no properties, or raise NotFound if the interface is missing."""
         await self.check(task)
         return {}
 
     async def is_gone(self, task: ResourceContext) -> bool:
-        """As soon as it was taken away."""
+        """Return True, because removal is synchronous."""
         del task
         return True
 
     async def tell(self, task: ResourceContext) -> dict[str, Any]:
-        """Nothing."""
+        """Return no attributes."""
         del task
         return {}
 
 
 class ExtraRouteSet(NetworkKind):
-    """OS::Neutron::ExtraRouteSet: some routes of a router, beside those that others gave it."""
+    """OS::Neutron::ExtraRouteSet: routes added to a router's existing routes."""
 
     path, singular = f"{BASE}/routers", "router"
     properties: ClassVar = {
@@ -144,58 +150,58 @@ class ExtraRouteSet(NetworkKind):
             await task.ask("PUT", path, {"router": {"routes": routes}})
 
     async def create(self, task: ResourceContext) -> str:
-        """Give them to the router."""
+        """Add the routes to the router and return the router ID."""
         router = await task.find(self.path, "routers", task.properties["router"])
         task.data |= {"router": router, "routes": task.properties["routes"]}
         await self._tell(task, "add", task.properties["routes"])
         return router
 
     async def update(self, task: ResourceContext, changed: Mapping[str, Any]) -> None:
-        """Take those that its template does not have any more, and give the new ones."""
+        """Remove the routes that the template dropped and add the new ones."""
         del changed
         before, after = task.data["routes"], task.properties["routes"]
-        await self._tell(task, "remove", [one for one in before if one not in after])
-        await self._tell(task, "add", [one for one in after if one not in before])
+        await self._tell(task, "remove", [route for route in before if route not in after])
+        await self._tell(task, "add", [route for route in after if route not in before])
         task.data["routes"] = after
 
     async def check(self, task: ResourceContext) -> None:
-        """The router has them."""
+        """Raise NotFound if the router lacks any of the routes."""
         now = (await self.seen(task))["routes"]
-        for one in task.data["routes"]:
-            if one not in now:
-                raise NotFound("NotFound", f"the router has no route to {one['destination']}")
+        for route in task.data["routes"]:
+            if route not in now:
+                raise NotFound("NotFound", f"the router has no route to {route['destination']}")
 
     async def live(self, task: ResourceContext) -> dict[str, Any]:
-        """Whether they are there."""
+        """Return no properties, or raise NotFound if a route is missing."""
         await self.check(task)
         return {}
 
     async def remove(self, task: ResourceContext) -> None:
-        """Take them."""
+        """Remove the routes from the router."""
         await self._tell(task, "remove", task.data["routes"])
 
     async def is_gone(self, task: ResourceContext) -> bool:
-        """As soon as they were taken."""
+        """Return True, because removal is synchronous."""
         del task
         return True
 
 
 class ExtraRoute(ExtraRouteSet):
-    """OS::Neutron::ExtraRoute: a set of one."""
+    """OS::Neutron::ExtraRoute: a route set that contains a single route."""
 
     words: ClassVar = {
         "router_id": Property(required=True, change=REPLACE, refers="router"),
         **dict.fromkeys(ROUTE, Property(required=True, change=IN_PLACE)),
     }
 
-    def checked(self, given: Mapping[str, Any], place: str) -> dict[str, Any]:
-        """As a set."""
-        route = self.taken(self.words, given, place)
+    def checked(self, properties: Mapping[str, Any], path: str) -> dict[str, Any]:
+        """Validate the properties and convert them to those of a route set."""
+        route = self.taken(self.words, properties, path)
         return {"router": route.pop("router_id"), "routes": [route]}
 
 
 class RouterGateway(NetworkKind):
-    """OS::Neutron::RouterGateway: a router's way out while this is there."""
+    """OS::Neutron::RouterGateway: the external gateway of a router."""
 
     path, singular = f"{BASE}/routers", "router"
     needed = (("network", "network_id"),)
@@ -206,42 +212,44 @@ class RouterGateway(NetworkKind):
     }
 
     async def create(self, task: ResourceContext) -> str:
-        """Give the router its gateway."""
-        given = task.properties
-        router = await task.find(f"{BASE}/routers", "routers", given["router_id"])
-        outer = await self.network(task, given["network"] or given["network_id"])
+        """Set the router's external gateway."""
+        properties = task.properties
+        router = await task.find(f"{BASE}/routers", "routers", properties["router_id"])
+        outer = await self.network(task, properties["network"] or properties["network_id"])
         body = {"router": {"external_gateway_info": {"network_id": outer}}}
         await task.ask("PUT", f"{self.path}/{router}", body)
         task.data |= {"router": router, "network": outer}
         return f"{router}:{outer}"
 
     async def _has(self, task: ResourceContext) -> bool:
-        seen = (await task.ask("GET", f"{self.path}/{task.data['router']}"))["router"]
-        return bool((seen["external_gateway_info"] or {}).get("network_id") == task.data["network"])
+        router = (await task.ask("GET", f"{self.path}/{task.data['router']}"))["router"]
+        return bool(
+            (router["external_gateway_info"] or {}).get("network_id") == task.data["network"]
+        )
 
     async def remove(self, task: ResourceContext) -> None:
-        """Take it away, if it is still the one."""
+        """Clear the gateway if it still uses this resource's network."""
         if await self._has(task):
             body: dict[str, Any] = {"router": {"external_gateway_info": {}}}
             await task.ask("PUT", f"{self.path}/{task.data['router']}", body)
 
     async def check(self, task: ResourceContext) -> None:
-        """The router has this gateway."""
+        """Raise NotFound if the router has a different gateway or none."""
         if not await self._has(task):
             raise NotFound("NotFound", "the router has another gateway, or none")
 
     async def live(self, task: ResourceContext) -> dict[str, Any]:
-        """Whether it is there."""
+        """Return no properties, or raise NotFound if the gateway is missing."""
         await self.check(task)
         return {}
 
     async def is_gone(self, task: ResourceContext) -> bool:
-        """As soon as it was taken away."""
+        """Return True, because removal is synchronous."""
         del task
         return True
 
     async def tell(self, task: ResourceContext) -> dict[str, Any]:
-        """Nothing."""
+        """Return no attributes."""
         del task
         return {}
 
@@ -274,17 +282,17 @@ class FloatingIP(NetworkKind):
     }
 
     async def body(self, task: ResourceContext, properties: Mapping[str, Any]) -> dict[str, Any]:
-        """Its network by name as well."""
-        found = await super().body(task, properties)
-        if network := found.pop("floating_network", None) or found.pop("floating_network_id", None):
-            found["floating_network_id"] = await self.network(task, network)
-        if subnet := found.pop("floating_subnet", None):
-            found["subnet_id"] = await self.subnet(task, subnet)
-        return found
+        """Build the request body, resolving network and subnet names to IDs."""
+        body = await super().body(task, properties)
+        if network := body.pop("floating_network", None) or body.pop("floating_network_id", None):
+            body["floating_network_id"] = await self.network(task, network)
+        if subnet := body.pop("floating_subnet", None):
+            body["subnet_id"] = await self.subnet(task, subnet)
+        return body
 
 
 class FloatingIPAssociation(NetworkKind):
-    """OS::Neutron::FloatingIPAssociation: a floating address leads to a port while this is there."""
+    """OS::Neutron::FloatingIPAssociation: maps a floating IP to a port."""
 
     path, singular = f"{BASE}/floatingips", "floatingip"
     is_association = True
@@ -295,44 +303,44 @@ class FloatingIPAssociation(NetworkKind):
     }
 
     async def update(self, task: ResourceContext, changed: Mapping[str, Any]) -> None:
-        """Point it elsewhere."""
+        """Associate the floating IP with the new port or fixed IP."""
         del changed
         await self.create(task)
 
     async def create(self, task: ResourceContext) -> str:
-        """Point the address at the port."""
+        """Associate the floating IP with the port."""
         where = {name: task.properties[name] for name in ("port_id", "fixed_ip_address")}
-        body = {"floatingip": {name: one for name, one in where.items() if one}}
+        body = {"floatingip": {name: value for name, value in where.items() if value}}
         await task.ask("PUT", f"{self.path}/{task.properties['floatingip_id']}", body)
         return str(task.properties["floatingip_id"])
 
     def port(self, task: ResourceContext) -> Any:
-        """Where it leads."""
+        """Return the ID of the target port."""
         return task.properties["port_id"]
 
     async def remove(self, task: ResourceContext) -> None:
-        """Point it nowhere, if it still leads there."""
-        seen = await self.seen(task)
-        if seen["port_id"] == self.port(task):
+        """Disassociate the floating IP if it still maps to the target port."""
+        floating_ip = await self.seen(task)
+        if floating_ip["port_id"] == self.port(task):
             await task.ask("PUT", f"{self.path}/{task.id}", {"floatingip": {"port_id": None}})
 
     async def check(self, task: ResourceContext) -> None:
-        """The address leads there."""
+        """Raise NotFound if the floating IP no longer maps to the target port."""
         if (await self.seen(task))["port_id"] != self.port(task):
             raise NotFound("NotFound", "the address leads elsewhere")
 
     async def live(self, task: ResourceContext) -> dict[str, Any]:
-        """Where it leads."""
+        """Return the port that the floating IP currently maps to."""
         return {"port_id": (await self.seen(task))["port_id"]}
 
     async def is_gone(self, task: ResourceContext) -> bool:
-        """As soon as it was pointed elsewhere."""
+        """Return True, because disassociation is synchronous."""
         del task
         return True
 
 
 class PortForward(NetworkKind):
-    """OS::Neutron::FloatingIPPortForward: one port of a floating address leads to one of a server."""
+    """OS::Neutron::FloatingIPPortForward: forwards one TCP or UDP port to a server."""
 
     path, singular = f"{BASE}/floatingips", "port_forwarding"
     is_association = True
@@ -349,42 +357,40 @@ class PortForward(NetworkKind):
         return f"{self.path}/{task.data['address']}/port_forwardings"
 
     async def body(self, task: ResourceContext, properties: Mapping[str, Any]) -> dict[str, Any]:
-        """All of it; without a number inside, that is the one outside."""
+        """Build the full request body. The internal port number defaults to the external one."""
         port = await task.find(f"{BASE}/ports", "ports", properties["internal_port"])
         same = ("internal_ip_address", "external_port", "protocol")
         number = properties["internal_port_number"] or properties["external_port"]
-        found = {name: properties[name] for name in same}
-        return {self.singular: {**found, "internal_port_id": port, "internal_port": number}}
+        fields = {name: properties[name] for name in same}
+        return {self.singular: {**fields, "internal_port_id": port, "internal_port": number}}
 
     async def create(self, task: ResourceContext) -> str:
-        """Below its address."""
+        """Create the port forwarding under its floating IP."""
         task.data["address"] = quote(task.properties["floating_ip"], safe="")
-        made = await task.ask("POST", self._top(task), await self.body(task, task.properties))
-        return str(made[self.singular]["id"])
+        response = await task.ask("POST", self._top(task), await self.body(task, task.properties))
+        return str(response[self.singular]["id"])
 
     async def seen(self, task: ResourceContext) -> dict[str, Any]:
-        """See the base."""
         return dict((await task.ask("GET", f"{self._top(task)}/{task.id}"))[self.singular])
 
     async def live(self, task: ResourceContext) -> dict[str, Any]:
-        """Whether it is there."""
+        """Return no properties, or raise NotFound if the port forwarding is missing."""
         await self.seen(task)
         return {}
 
     async def update(self, task: ResourceContext, changed: Mapping[str, Any]) -> None:
-        """Put it anew."""
+        """Send all properties again, regardless of which ones changed."""
         del changed
         await task.ask(
             "PUT", f"{self._top(task)}/{task.id}", await self.body(task, task.properties)
         )
 
     async def remove(self, task: ResourceContext) -> None:
-        """Delete it."""
         await task.ask("DELETE", f"{self._top(task)}/{task.id}")
 
 
 class ServerFloatingIP(FloatingIP):
-    """OS::Nova::FloatingIP: as older templates call one."""
+    """OS::Nova::FloatingIP: the floating IP type used by older templates."""
 
     needed = ()
     properties: ClassVar = {"pool": Property(change=REPLACE, refers="network")}
@@ -392,13 +398,16 @@ class ServerFloatingIP(FloatingIP):
     attributes: ClassVar = {"ip": "the address", "pool": "its network"}
 
     async def body(self, task: ResourceContext, properties: Mapping[str, Any]) -> dict[str, Any]:
-        """A pool is an outer network; without one, the cloud's first."""
+        """Build the request body.
+
+        `pool` names an external network and defaults to the first one in the cloud.
+        """
         pool = properties["pool"] or await outer_network(task)
         return {"floating_network_id": await self.network(task, pool)}
 
 
 class ServerFloatingIPAssociation(FloatingIPAssociation):
-    """OS::Nova::FloatingIPAssociation: to the first port of a server."""
+    """OS::Nova::FloatingIPAssociation: maps a floating IP to a server's first port."""
 
     properties: ClassVar = {
         "floating_ip": Property(required=True, change=REPLACE),
@@ -406,19 +415,21 @@ class ServerFloatingIPAssociation(FloatingIPAssociation):
     }
 
     async def create(self, task: ResourceContext) -> str:
-        """Point the address there."""
-        given = task.properties
-        ports = (await task.ask("GET", f"{BASE}/ports?device_id={given['server_id']}"))["ports"]
+        """Associate the floating IP with the server's oldest port."""
+        properties = task.properties
+        ports = (await task.ask("GET", f"{BASE}/ports?device_id={properties['server_id']}"))[
+            "ports"
+        ]
         if not ports:
-            raise NotFound("NotFound", f"the server {given['server_id']} has no port")
-        port = min(ports, key=lambda one: (one["created_at"], one["id"]))["id"]
-        found = await task.find(self.path, "floatingips", given["floating_ip"])
-        await task.ask("PUT", f"{self.path}/{found}", {"floatingip": {"port_id": port}})
+            raise NotFound("NotFound", f"the server {properties['server_id']} has no port")
+        port = min(ports, key=lambda candidate: (candidate["created_at"], candidate["id"]))["id"]
+        floating_ip_id = await task.find(self.path, "floatingips", properties["floating_ip"])
+        await task.ask("PUT", f"{self.path}/{floating_ip_id}", {"floatingip": {"port_id": port}})
         task.data["port"] = port
-        return found
+        return floating_ip_id
 
     def port(self, task: ResourceContext) -> Any:
-        """Where it leads."""
+        """Return the ID of the port chosen at creation."""
         return task.data.get("port")
 
 

@@ -1,6 +1,7 @@
-"""Groups that grow and shrink: a policy changes the size of its group each time that its address is asked to.
+"""Auto-scaling groups and scaling policies.
 
-The size that a policy has set stays when the template changes, within the group's bounds.
+A policy resizes its group each time its signal URL is called. A size set by a policy survives
+template changes, within the group's bounds.
 """
 
 from __future__ import annotations
@@ -47,34 +48,34 @@ class AutoScalingGroup(ResourceGroup):
         "refs_map": "the same by name",
     }
 
-    def checked(self, given: Mapping[str, Any], place: str) -> dict[str, Any]:
-        """Bounds that fit together."""
-        found = super().checked(given, place)
-        least, most = found["min_size"], found["max_size"]
-        if UNKNOWN in (least, most, found["desired_capacity"]):
-            return found
+    def checked(self, properties: Mapping[str, Any], path: str) -> dict[str, Any]:
+        """Validate the properties, including the consistency of the size bounds."""
+        validated = super().checked(properties, path)
+        least, most = validated["min_size"], validated["max_size"]
+        if UNKNOWN in (least, most, validated["desired_capacity"]):
+            return validated
         if not 0 <= least <= most <= GROUP_MAX:
             raise TemplateFault(
-                f"MinSize can not be greater than MaxSize, nor that than {GROUP_MAX}", place
+                f"MinSize can not be greater than MaxSize, nor that than {GROUP_MAX}", path
             )
-        wanted = found["desired_capacity"]
-        if wanted is not None and not least <= wanted <= most:
-            raise TemplateFault("DesiredCapacity must be between MinSize and MaxSize", place)
-        return found
+        desired_capacity = validated["desired_capacity"]
+        if desired_capacity is not None and not least <= desired_capacity <= most:
+            raise TemplateFault("DesiredCapacity must be between MinSize and MaxSize", path)
+        return validated
 
     def size(self, task: ResourceContext) -> int:
-        """How many there are to be."""
-        given = task.properties
-        wanted = task.data.get("size", given["desired_capacity"])
-        return int(max(given["min_size"], min(given["max_size"], wanted or 0)))
+        """Return the target number of members, clamped to the group's bounds."""
+        properties = task.properties
+        desired_size = task.data.get("size", properties["desired_capacity"])
+        return int(max(properties["min_size"], min(properties["max_size"], desired_size or 0)))
 
     def policy(self, task: ResourceContext) -> Mapping[str, Any]:
-        """Its property counts."""
-        given = task.properties.get("rolling_updates")
-        return super().policy(task) if given is None else {ROLLING: given}
+        """Return the update policy, giving priority to the `rolling_updates` property."""
+        rolling_updates = task.properties.get("rolling_updates")
+        return super().policy(task) if rolling_updates is None else {ROLLING: rolling_updates}
 
     def members(self, task: ResourceContext) -> tuple[int, Mapping[str, Any], str, set[str]]:
-        """As a group of like resources; the oldest stay longest."""
+        """Describe the members as a ResourceGroup does. The oldest members are removed last."""
         definition = task.data.get(MEMBER_DEFINITION) or task.properties["resource"]
         return self.size(task), definition, "%index%", set()
 
@@ -85,7 +86,7 @@ class AutoScalingGroup(ResourceGroup):
         return {name: pinned.get(name, definition) for name, definition in members.items()}
 
     async def plan(self, task: ResourceContext) -> None:
-        """A size that could not be reached is given up."""
+        """Plan the members, reverting to the previous size if the last resize failed."""
         before = task.data.pop("before", None)
         if task.row["status"] == stacks.FAILED and before is not None:
             task.data["size"] = before
@@ -95,9 +96,9 @@ class AutoScalingGroup(ResourceGroup):
         await super().plan(task)
 
     async def tell(self, task: ResourceContext) -> dict[str, Any]:
-        """With its size."""
-        found = await super().tell(task)
-        return {**found, "current_size": len(found["refs"])}
+        """Return the group's attributes, including `current_size`."""
+        attributes = await super().tell(task)
+        return {**attributes, "current_size": len(attributes["refs"])}
 
 
 class ScalingPolicy(Handle):
@@ -115,29 +116,29 @@ class ScalingPolicy(Handle):
     attributes: ClassVar = {"alarm_url": "where to ask for it", "signal_url": "the same"}
 
     async def tell(self, task: ResourceContext) -> dict[str, Any]:
-        """Where it hears."""
+        """Return the signal URL as both `alarm_url` and `signal_url`."""
         return dict.fromkeys(("alarm_url", "signal_url"), self.url(task))
 
     def heard(self, data: Row, payload: Mapping[str, Any]) -> tuple[Row, str]:
-        """Whatever it is told, unless an alarm says that all is well."""
+        """Accept any signal, except one that reports a state other than `alarm`."""
         state = str(payload.get("current") or payload.get("state") or "alarm").lower()
         if state != "alarm":
             raise Refused("NoAction", f"there is nothing to do for an alarm in state {state[:40]}")
         return data, "alarm state changed"
 
     async def follow(self, db: Connection, task: ResourceContext) -> None:
-        """Change the group's size, unless it has just been changed."""
+        """Resize the group, unless it is in its cooldown period."""
         row, owner = await _group(db, task)
-        service, given = task.service, task.properties
+        service, properties = task.service, task.properties
         since_s = (service.now_us() - row["data"].get("scaled_us", 0)) / 1e6
-        if since_s < max(given["cooldown"] or 0, row["properties"]["cooldown"] or 0):
+        if since_s < max(properties["cooldown"] or 0, row["properties"]["cooldown"] or 0):
             return
         group = ResourceContext(service, owner, row, row["properties"])
         reached = group.data.pop("before", None)
         if row["status"] == stacks.FAILED and reached is not None:
             group.data["size"] = reached
         before = GROUP.size(group)
-        group.data["size"] = after = adjusted(before, given)
+        group.data["size"] = after = adjusted(before, properties)
         after = group.data["size"] = GROUP.size(group)
         if after == before:
             return
@@ -147,40 +148,50 @@ class ScalingPolicy(Handle):
         columns = {"action": stacks.UPDATE, "status": stacks.IN_PROGRESS, "data": group.data}
         await rows.update(db, stacks.RESOURCES, row["id"], columns)
         await stacks.note(db, service, owner, {**row, **columns, "reason": f"{before} -> {after}"})
-        while True:  # all around it are being changed, too
+        while True:  # Mark every enclosing stack as updating too.
             changes: Row = {"action": stacks.UPDATE, "status": stacks.IN_PROGRESS}
             changes |= {"reason": f"{row['name']} is scaled", "begun_us": service.now_us()}
-            changes["former"] = owner["wanted"]  # a failure goes back to this, not to an older one
+            # On failure, roll back to this definition, not an older one.
+            changes["former"] = owner["wanted"]
             await stacks.change(db, service, owner, **changes)
             if owner["owner_id"] is None:
                 break
             inside, owner = owner["id"], await stacks.get(db, owner["owner_id"])
             _check_rest(owner)
-            held = await stacks.resources_of(db, owner["id"])
-            for one in held:
-                if one["physical_id"] == inside:
+            resource_rows = await stacks.resources_of(db, owner["id"])
+            for resource_row in resource_rows:
+                if resource_row["physical_id"] == inside:
                     again = {"action": stacks.UPDATE, "status": stacks.IN_PROGRESS}
-                    await rows.update(db, stacks.RESOURCES, one["id"], again)
+                    await rows.update(db, stacks.RESOURCES, resource_row["id"], again)
         await stacks.enqueue(db, service, owner)
 
 
 async def _group(db: Connection, task: ResourceContext) -> tuple[Row, Row]:
-    """The resource that a policy scales, and its stack, which rests. Raises NotFound, Refused."""
+    """Return the rows of the group that a policy scales and of its idle stack.
+
+    Raises:
+        NotFound: The project has no such group.
+        Refused: The stack's state does not allow scaling.
+    """
     name = task.properties["auto_scaling_group_id"]
-    found = [
+    matches = [
         row
         for row in await rows.filter_in(db, stacks.RESOURCES, "physical_id", [name], "created_us")
         if row["kind"] in {"OS::Heat::AutoScalingGroup", AMAZON_GROUP} and not row["replaced"]
     ]
-    owner = await stacks.get(db, found[0]["stack_id"]) if found else None
+    owner = await stacks.get(db, matches[0]["stack_id"]) if matches else None
     if owner is None or owner["project_id"] != task.stack["project_id"]:
         raise NotFound("NotFound", f"there is no group {name[:80]}")
     _check_rest(owner)
-    return found[0], owner
+    return matches[0], owner
 
 
 def _check_rest(owner: Row) -> None:
-    """Raise Refused for a stack that is being changed, is on its way out, suspended or half restored: an alarm brings nothing back."""
+    """Raise Refused if the stack's state does not allow scaling.
+
+    This covers stacks that are being changed, deleted, suspended or partly restored, so that an
+    alarm cannot revive them.
+    """
     if owner["status"] == stacks.IN_PROGRESS:
         raise Refused("ActionInProgress", f"{owner['name']} is just being changed")
     is_half_restored = restore.of(owner["wanted"]).get("mark")
@@ -201,16 +212,16 @@ def _has_unfinished_update(stack: Row) -> bool:
     return any(stack["former"][part] != stack["wanted"][part] for part in abandon_adopt.PARTS)
 
 
-def adjusted(size: int, given: Mapping[str, Any]) -> int:
-    """The size of a group after a policy. Pure."""
-    step = given["scaling_adjustment"]
-    if given["adjustment_type"] == EXACT:
+def adjusted(size: int, policy: Mapping[str, Any]) -> int:
+    """Return the size of a group after applying a scaling policy. Pure."""
+    step = policy["scaling_adjustment"]
+    if policy["adjustment_type"] == EXACT:
         return int(step)
-    if given["adjustment_type"] == CHANGE:
+    if policy["adjustment_type"] == CHANGE:
         return size + int(step)
     delta = size * step / 100
     rounded = math.copysign(math.floor(abs(delta)) if abs(delta) >= 1 else 1, step)
-    least = given["min_adjustment_step"]
+    least = policy["min_adjustment_step"]
     if least and abs(rounded) < least:
         rounded = math.copysign(least, step)
     return size + int(rounded)

@@ -1,4 +1,4 @@
-"""`OS::Nova::*`: servers, key pairs, groups of servers."""
+"""`OS::Nova::*` resource types for servers, key pairs and server groups."""
 
 from __future__ import annotations
 
@@ -43,11 +43,14 @@ BASE = "/compute/v2.1"
 CFNTOOLS, RAW, AGENT = "HEAT_CFNTOOLS", "RAW", "SOFTWARE_CONFIG"
 REBUILD, RESIZE, REPLACED, IGNORED = "REBUILD", "RESIZE", "REPLACE", "IGNORE"
 TAGGED, TYPED, RULED = "compute 2.26", "compute 2.2", "compute 2.64"
-NEWER = "compute 2.67"  # has tags of interfaces, shared volumes and types of them, new user data; and no files
+# Supports interface tags, multiattach volumes, volume types and new user data on rebuild, but not
+# personality files.
+NEWER = "compute 2.67"
 KEEPING = "REBUILD_PRESERVE_EPHEMERAL"
-CERTIFICATE = "x509"  # of a key pair, with which Windows encrypts its password
-TRANSPORTS = ("POLL_SERVER_CFN", "POLL_SERVER_HEAT", "POLL_TEMP_URL")  # all are ours
-ACTED = {SUSPEND: "SUSPENDED", RESUME: "ACTIVE"}  # a server's status after an action
+CERTIFICATE = "x509"  # Key pair type with which Windows encrypts its password.
+# All map to Ringstack's own transport.
+TRANSPORTS = ("POLL_SERVER_CFN", "POLL_SERVER_HEAT", "POLL_TEMP_URL")
+ACTED = {SUSPEND: "SUSPENDED", RESUME: "ACTIVE"}  # Server status after each action.
 
 
 INTERFACE = {
@@ -74,7 +77,7 @@ DISK = {
 
 
 class NetworkSpec(NamedTuple):
-    """Where an interface is to be, by ids; what is empty does not matter."""
+    """The requested location of an interface, as IDs. Empty fields match anything."""
 
     port: str = ""
     network: str = ""
@@ -82,22 +85,33 @@ class NetworkSpec(NamedTuple):
     address: str = ""
 
     def holds(self, interface: Row) -> bool:
-        """Whether an interface is there. Pure."""
+        """Return True if `interface` matches this specification. Pure."""
         if self.port:
             return bool(interface["port_id"] == self.port)
         addresses = interface["fixed_ips"]
         return (
             self.network in {"", interface["net_id"]}
-            and (not self.subnet or any(one["subnet_id"] == self.subnet for one in addresses))
-            and (not self.address or any(one["ip_address"] == self.address for one in addresses))
+            and (
+                not self.subnet
+                or any(fixed_ip["subnet_id"] == self.subnet for fixed_ip in addresses)
+            )
+            and (
+                not self.address
+                or any(fixed_ip["ip_address"] == self.address for fixed_ip in addresses)
+            )
         )
 
 
-async def place_of(task: ResourceContext, one: Mapping[str, Any]) -> NetworkSpec:
-    """One of a server's `networks`, which may name things by their names. Raises NotFound, Refused."""
-    if one.get("port"):
-        return NetworkSpec(await task.find(f"{NETWORKS}/ports", "ports", one["port"]))
-    name, subnet = one.get("network") or one.get("uuid"), one.get("subnet")
+async def place_of(task: ResourceContext, entry: Mapping[str, Any]) -> NetworkSpec:
+    """Resolve the names in one entry of a server's `networks` to IDs.
+
+    Raises:
+        NotFound: The port, network or subnet does not exist.
+        Refused: The entry names no port, network or subnet.
+    """
+    if entry.get("port"):
+        return NetworkSpec(await task.find(f"{NETWORKS}/ports", "ports", entry["port"]))
+    name, subnet = entry.get("network") or entry.get("uuid"), entry.get("subnet")
     if not name and not subnet:
         raise Refused("NoNetwork", "an interface needs a port, a network or a subnet")
     if subnet:
@@ -105,9 +119,9 @@ async def place_of(task: ResourceContext, one: Mapping[str, Any]) -> NetworkSpec
     if name:
         network = await task.find(f"{NETWORKS}/networks", "networks", name)
     else:
-        found = await task.ask("GET", f"{NETWORKS}/subnets/{subnet}")
-        network = str(found["subnet"]["network_id"])
-    return NetworkSpec("", network, subnet or "", str(one.get("fixed_ip") or ""))
+        response = await task.ask("GET", f"{NETWORKS}/subnets/{subnet}")
+        network = str(response["subnet"]["network_id"])
+    return NetworkSpec("", network, subnet or "", str(entry.get("fixed_ip") or ""))
 
 
 class Server(ApiKind):
@@ -165,34 +179,44 @@ class Server(ApiKind):
         "tags": "",
     }
 
-    def checked(self, given: Mapping[str, Any], place: str) -> dict[str, Any]:
-        """Nothing that would be left out: a port has its own groups, and networks are named or not."""
-        found = super().checked(given, place)
-        several = found["networks"] if isinstance(found["networks"], list) else []
-        said = [one for one in several if one is not UNKNOWN]
-        if _allocated(said) and sum(bool(part) for one in said for part in one.values()) > 1:
-            raise TemplateFault("allocate_network says all of its networks", f"{place}.networks")
-        has_groups = found["security_groups"] and found["security_groups"] is not UNKNOWN
-        if has_groups and any(map(_is_port, said)):
+    def checked(self, properties: Mapping[str, Any], path: str) -> dict[str, Any]:
+        """Validate the properties, rejecting combinations that would be ignored.
+
+        A port has its own security groups, and `allocate_network` excludes all other network
+        settings.
+        """
+        validated = super().checked(properties, path)
+        networks = validated["networks"] if isinstance(validated["networks"], list) else []
+        known_networks = [entry for entry in networks if entry is not UNKNOWN]
+        if (
+            _allocated(known_networks)
+            and sum(bool(part) for entry in known_networks for part in entry.values()) > 1
+        ):
+            raise TemplateFault("allocate_network says all of its networks", f"{path}.networks")
+        has_groups = validated["security_groups"] and validated["security_groups"] is not UNKNOWN
+        if has_groups and any(map(_is_port, known_networks)):
             text = "Cannot define the following properties at the same time: security_groups, networks/port"
-            raise TemplateFault(text, place, kind="ResourcePropertyConflict")
-        return found
+            raise TemplateFault(text, path, kind="ResourcePropertyConflict")
+        return validated
 
     def change(self, before: Mapping[str, Any], after: Mapping[str, Any]) -> dict[str, str]:
-        """Another image or size is given to it in place, unless its template says otherwise."""
-        found = super().change(before, after)
+        """Return the update behaviour of each changed property.
+
+        The image and flavor change in place unless their update policy is REPLACE.
+        """
+        changes = super().change(before, after)
         if not before.get("image") and not after.get("image"):
-            found.pop("image", None)
+            changes.pop("image", None)
         can_rebuild = before.get("image") and after.get("image")
-        for name in found.keys() & {"image", "flavor", "user_data"}:
+        for name in changes.keys() & {"image", "flavor", "user_data"}:
             policy = after[f"{name}_update_policy"]
             if policy == REPLACED:
-                found[name] = REPLACE
+                changes[name] = REPLACE
             elif policy in {REBUILD, KEEPING} and not can_rebuild:
-                found[name] = UNSUPPORTED
-        if "networks" in found and _is_fixed(before["networks"], after["networks"]):
-            found["networks"] = UNSUPPORTED
-        return found
+                changes[name] = UNSUPPORTED
+        if "networks" in changes and _is_fixed(before["networks"], after["networks"]):
+            changes["networks"] = UNSUPPORTED
+        return changes
 
     def rollback_properties(
         self, current: Mapping[str, Any], restored: Mapping[str, Any]
@@ -207,211 +231,244 @@ class Server(ApiKind):
         return ("user_data",) if after["user_data_update_policy"] == IGNORED else ()
 
     def can_be_copied(self, properties: Mapping[str, Any]) -> bool:
-        """By an image, unless it boots from a volume or takes one along."""
+        """Return True if an image can capture the server.
+
+        It cannot if the server boots from a volume or has a volume that is deleted with it.
+        """
         lists = properties["block_device_mapping"], properties["block_device_mapping_v2"]
         return bool(properties["image"]) and not any(
-            one.get("delete_on_termination") is True
-            and not any(map(one.get, ("swap_size", "ephemeral_size", "ephemeral_format")))
-            for some in lists
-            if isinstance(some, list)
-            for one in some
-            if one is not UNKNOWN
+            mapping.get("delete_on_termination") is True
+            and not any(map(mapping.get, ("swap_size", "ephemeral_size", "ephemeral_format")))
+            for mappings in lists
+            if isinstance(mappings, list)
+            for mapping in mappings
+            if mapping is not UNKNOWN
         )
 
     async def create(self, task: ResourceContext) -> str:
-        """Ask for it, with everything by id."""
-        given = task.properties
+        """Resolve all references to IDs and request the server."""
+        properties = task.properties
         task.data["ports"] = []
-        several = given["networks"] or ()
+        networks = properties["networks"] or ()
         body: dict[str, Any] = {
-            "name": given["name"] or task.own_name(),
-            "flavorRef": await flavor(task, given["flavor"]),
-            "networks": _allocated(several)
-            or [await self._interface(task, one) for one in several],
-            "metadata": _as_texts(given["metadata"]),
+            "name": properties["name"] or task.own_name(),
+            "flavorRef": await flavor(task, properties["flavor"]),
+            "networks": _allocated(networks)
+            or [await self._interface(task, entry) for entry in networks],
+            "metadata": _as_texts(properties["metadata"]),
         }
-        if given["image"]:
-            body["imageRef"] = await image(task, given["image"])
+        if properties["image"]:
+            body["imageRef"] = await image(task, properties["image"])
         for name in ("key_name", "availability_zone", "config_drive"):
-            if given[name] not in {None, ""}:  # which templates have as a default
-                body[name] = given[name]
-        for name, theirs in (("admin_pass", "adminPass"), ("diskConfig", "OS-DCF:diskConfig")):
-            if given[name]:
-                body[theirs] = given[name]
-        if given["security_groups"]:
-            body["security_groups"] = [{"name": one} for one in given["security_groups"]]
+            # Templates often use an empty string as the default.
+            if properties[name] not in {None, ""}:
+                body[name] = properties[name]
+        for name, api_name in (("admin_pass", "adminPass"), ("diskConfig", "OS-DCF:diskConfig")):
+            if properties[name]:
+                body[api_name] = properties[name]
+        if properties["security_groups"]:
+            body["security_groups"] = [
+                {"name": group_name} for group_name in properties["security_groups"]
+            ]
         if disks := await self._disks(task):
             body["block_device_mapping_v2"] = disks
-        if given["user_data_format"] == AGENT:
+        if properties["user_data_format"] == AGENT:
             task.data["secret"] = wait_conditions.secret(task)
         if text := await self._for_guest(task):
             body["user_data"] = text
-        if files := given["personality"]:
+        if files := properties["personality"]:
             body["personality"] = [
-                {"path": path, "contents": _encoded(one)} for path, one in _as_texts(files).items()
+                {"path": path, "contents": _encoded(contents)}
+                for path, contents in _as_texts(files).items()
             ]
         request: dict[str, Any] = {"server": body}
-        if given["scheduler_hints"]:
-            request["os:scheduler_hints"] = given["scheduler_hints"]
-        made = await launch(task, request)
-        if given["tags"]:
-            await self._tag(task, made, given["tags"])
-        return made
+        if properties["scheduler_hints"]:
+            request["os:scheduler_hints"] = properties["scheduler_hints"]
+        server_id = await launch(task, request)
+        if properties["tags"]:
+            await self._tag(task, server_id, properties["tags"])
+        return server_id
 
     async def _for_guest(self, task: ResourceContext) -> str:
-        """Its user data in its format, in base64."""
-        given = task.properties
-        text = await self._user_data(task, given["user_data"]) if given["user_data"] else ""
-        if given["user_data_format"] == CFNTOOLS:
+        """Return the user data in its configured format, encoded as base64."""
+        properties = task.properties
+        text = (
+            await self._user_data(task, properties["user_data"]) if properties["user_data"] else ""
+        )
+        if properties["user_data_format"] == CFNTOOLS:
             text = user_data.as_script(text, task.row["metadata"])
-        elif given["user_data_format"] == AGENT:
+        elif properties["user_data_format"] == AGENT:
             text = user_data.with_agent(text, wait_conditions.url(task))
         return _encoded(text)
 
     async def _tag(self, task: ResourceContext, name: str, tags: Sequence[str]) -> None:
         await task.ask("PUT", f"{self.path}/{name}/tags", {"tags": tags}, version=TAGGED)
 
-    async def _interface(self, task: ResourceContext, one: Mapping[str, Any]) -> dict[str, Any]:
-        """An interface for the Compute API. Where it is to be more than on a network it has a port that lives as long as the server."""
-        place, tag = await place_of(task, one), {"tag": one["tag"]} if one.get("tag") else {}
-        if place.port or place.subnet or one.get("floating_ip") or one.get("port_extra_properties"):
-            return {"port": await self._port(task, place, one), **tag}
-        return {"uuid": place.network, **tag} | (
-            {"fixed_ip": place.address} if place.address else {}
-        )
+    async def _interface(self, task: ResourceContext, entry: Mapping[str, Any]) -> dict[str, Any]:
+        """Build one `networks` entry for the Compute API.
 
-    async def _port(self, task: ResourceContext, place: NetworkSpec, one: Mapping[str, Any]) -> str:
-        """The port of an interface, which has the outer address that is named beside it."""
-        port = place.port or await self._own_port(task, place, one)
-        if one.get("floating_ip"):
-            path, body = f"{NETWORKS}/floatingips/{one['floating_ip']}", {"port_id": port}
+        If the entry specifies more than a network and address, it uses a port. A port created here
+        is deleted with the server.
+        """
+        spec, tag = await place_of(task, entry), {"tag": entry["tag"]} if entry.get("tag") else {}
+        if (
+            spec.port
+            or spec.subnet
+            or entry.get("floating_ip")
+            or entry.get("port_extra_properties")
+        ):
+            return {"port": await self._port(task, spec, entry), **tag}
+        return {"uuid": spec.network, **tag} | ({"fixed_ip": spec.address} if spec.address else {})
+
+    async def _port(
+        self, task: ResourceContext, spec: NetworkSpec, entry: Mapping[str, Any]
+    ) -> str:
+        """Return the interface's port ID, associating the entry's floating IP, if any."""
+        port = spec.port or await self._own_port(task, spec, entry)
+        if entry.get("floating_ip"):
+            path, body = f"{NETWORKS}/floatingips/{entry['floating_ip']}", {"port_id": port}
             await task.ask("PUT", path, {"floatingip": body})
         return port
 
     async def _own_port(
-        self, task: ResourceContext, place: NetworkSpec, one: Mapping[str, Any]
+        self, task: ResourceContext, spec: NetworkSpec, entry: Mapping[str, Any]
     ) -> str:
-        """Make a port there, in the server's security groups."""
-        address = {"subnet_id": place.subnet, "ip_address": place.address}
-        port = await Port().body(task, one.get("port_extra_properties") or {})
-        port |= {"network_id": place.network, "name": task.own_name()}
-        if address := {name: one for name, one in address.items() if one}:
+        """Create a port that matches `spec`, in the server's security groups."""
+        address = {"subnet_id": spec.subnet, "ip_address": spec.address}
+        port = await Port().body(task, entry.get("port_extra_properties") or {})
+        port |= {"network_id": spec.network, "name": task.own_name()}
+        if address := {name: value for name, value in address.items() if value}:
             port["fixed_ips"] = [address]
         if groups := task.properties["security_groups"]:
-            port["security_groups"] = [await group(task, one) for one in groups]
-        made = str((await task.ask("POST", f"{NETWORKS}/ports", {"port": port}))["port"]["id"])
-        task.data["ports"] = [*task.data.get("ports", []), made]
-        return made
+            port["security_groups"] = [await group(task, group_name) for group_name in groups]
+        port_id = str((await task.ask("POST", f"{NETWORKS}/ports", {"port": port}))["port"]["id"])
+        task.data["ports"] = [*task.data.get("ports", []), port_id]
+        return port_id
 
     async def _interfaces(self, task: ResourceContext) -> list[Row]:
-        """Those that it has."""
+        """Return the server's current interface attachments."""
         path = f"{self.path}/{task.id}/os-interface"
-        found: list[Row] = (await task.ask("GET", path))["interfaceAttachments"]
-        return found
+        attachments: list[Row] = (await task.ask("GET", path))["interfaceAttachments"]
+        return attachments
 
     async def _plan_interfaces(
-        self, task: ResourceContext, wanted: Sequence[Mapping[str, Any]]
+        self, task: ResourceContext, networks: Sequence[Mapping[str, Any]]
     ) -> None:
-        """Which ports it is to have: whatever fits stays."""
-        held, planned = await self._interfaces(task), []
-        places = [await place_of(task, one) for one in wanted]
-        for place in places:
-            fitting = next((one for one in held if place.holds(one)), None)
+        """Record the ports the server should have, keeping any that already match."""
+        unmatched, planned = await self._interfaces(task), []
+        places = [await place_of(task, entry) for entry in networks]
+        for spec in places:
+            fitting = next((interface for interface in unmatched if spec.holds(interface)), None)
             if fitting is not None:
-                held.remove(fitting)
+                unmatched.remove(fitting)
             planned.append(None if fitting is None else fitting["port_id"])
         task.data["interfaces"] = [
-            await self._port(task, place._replace(port=port or place.port), one)
-            for port, place, one in zip(planned, places, wanted, strict=True)
+            await self._port(task, spec._replace(port=port or spec.port), entry)
+            for port, spec, entry in zip(planned, places, networks, strict=True)
         ]
 
     async def _has_interfaces(self, task: ResourceContext) -> bool:
-        """Whether it has the ports that it is to have; if not, one step is done towards that."""
-        wanted = task.data.get("interfaces")
-        if wanted is None:
+        """Return True if the server has exactly the planned ports.
+
+        Otherwise, detach or attach one port and return False.
+        """
+        planned_ports = task.data.get("interfaces")
+        if planned_ports is None:
             return True
-        held = [one["port_id"] for one in await self._interfaces(task)]
+        attached_ports = [interface["port_id"] for interface in await self._interfaces(task)]
         path = f"{self.path}/{task.id}/os-interface"
-        with contextlib.suppress(Conflict):  # it is busy
-            if leaving := [one for one in held if one not in wanted]:
+        with contextlib.suppress(Conflict):  # The server is busy.
+            if leaving := [port_id for port_id in attached_ports if port_id not in planned_ports]:
                 await task.ask("DELETE", f"{path}/{leaving[0]}")
                 return False
-            if missing := [one for one in wanted if one not in held]:
+            if missing := [port_id for port_id in planned_ports if port_id not in attached_ports]:
                 body = {"interfaceAttachment": {"port_id": missing[0]}}
                 await task.ask("POST", path, body)
                 return False
-            await self._drop_ports(task, wanted)
+            await self._drop_ports(task, planned_ports)
             return True
         return False
 
-    async def _drop_ports(self, task: ResourceContext, wanted: Sequence[str] = ()) -> None:
-        """Ports of its own go when it does not have them any more."""
-        for one in task.data.get("ports", ()):
-            if one not in wanted:
+    async def _drop_ports(self, task: ResourceContext, keep: Sequence[str] = ()) -> None:
+        """Delete the ports created for this server, except those in `keep`."""
+        for port_id in task.data.get("ports", ()):
+            if port_id not in keep:
                 with contextlib.suppress(NotFound):
-                    await task.ask("DELETE", f"{NETWORKS}/ports/{one}")
+                    await task.ask("DELETE", f"{NETWORKS}/ports/{port_id}")
 
     async def is_gone(self, task: ResourceContext) -> bool:
-        """With its own ports."""
+        """Return True once the server is deleted, and then delete its implicit ports."""
         if not await super().is_gone(task):
             return False
         await self._drop_ports(task)
         return True
 
     async def _disks(self, task: ResourceContext) -> list[dict[str, Any]]:
-        """Block devices in the newer form, whichever the template has."""
-        found: list[dict[str, Any]] = []
-        for one in task.properties["block_device_mapping"] or ():
-            source = "snapshot" if one.get("snapshot_id") else "volume"
-            found.append(
+        """Return the block device mappings of both template formats in the v2 format."""
+        disks: list[dict[str, Any]] = []
+        for mapping in task.properties["block_device_mapping"] or ():
+            source = "snapshot" if mapping.get("snapshot_id") else "volume"
+            disks.append(
                 {
-                    "device_name": one.get("device_name"),
+                    "device_name": mapping.get("device_name"),
                     "source_type": source,
                     "destination_type": "volume",
-                    "uuid": one.get("snapshot_id") or one.get("volume_id"),
-                    "boot_index": 0 if one.get("device_name") in {"vda", "/dev/vda"} else -1,
-                    "volume_size": one.get("volume_size"),
-                    "delete_on_termination": one.get("delete_on_termination", False),
+                    "uuid": mapping.get("snapshot_id") or mapping.get("volume_id"),
+                    "boot_index": 0 if mapping.get("device_name") in {"vda", "/dev/vda"} else -1,
+                    "volume_size": mapping.get("volume_size"),
+                    "delete_on_termination": mapping.get("delete_on_termination", False),
                 }
             )
-        for one in task.properties["block_device_mapping_v2"] or ():
+        for mapping in task.properties["block_device_mapping_v2"] or ():
             sources = ("volume_id", "snapshot_id", "image", "image_id")
-            source = next((name for name in sources if one.get(name)), "blank")
-            uuid = one.get(source)
+            source = next((name for name in sources if mapping.get(name)), "blank")
+            uuid = mapping.get(source)
             if source.startswith("image"):
                 uuid, source = await image(task, uuid), "image"
             disk = {"source_type": source.removesuffix("_id"), "uuid": uuid}
             disk |= {"destination_type": "volume", "delete_on_termination": False}
             disk["boot_index"] = -1 if source == "blank" else 0
-            size, form = one.get("ephemeral_size"), one.get("ephemeral_format")
-            if one.get("swap_size"):
-                size, form = one["swap_size"], "swap"
-            if source == "blank" and (size or form):  # of what its flavor has
+            size, form = mapping.get("ephemeral_size"), mapping.get("ephemeral_format")
+            if mapping.get("swap_size"):
+                size, form = mapping["swap_size"], "swap"
+            # A local disk, taken from the flavor's allowance.
+            if source == "blank" and (size or form):
                 disk |= {"destination_type": "local", "delete_on_termination": True}
                 disk |= {"volume_size": size, "guest_format": form}
             same = ("device_name", "device_type", "disk_bus", "boot_index", "volume_size")
             same_too = ("volume_type", "delete_on_termination")
-            found.append(
-                disk | {name: one[name] for name in (*same, *same_too) if one.get(name) is not None}
+            disks.append(
+                disk
+                | {
+                    name: mapping[name]
+                    for name in (*same, *same_too)
+                    if mapping.get(name) is not None
+                }
             )
-        return [{name: one for name, one in disk.items() if one is not None} for disk in found]
+        return [
+            {name: value for name, value in disk.items() if value is not None} for disk in disks
+        ]
 
-    async def _user_data(self, task: ResourceContext, given: str) -> str:
-        """The text itself, or that of the software configuration whose id it is."""
+    async def _user_data(self, task: ResourceContext, value: str) -> str:
+        """Return the software config with ID `value`, or else `value` itself."""
         path = (
-            f"/orchestration/v1/{task.stack['project_id']}/software_configs/{quote(given, safe='')}"
+            f"/orchestration/v1/{task.stack['project_id']}/software_configs/{quote(value, safe='')}"
         )
-        if len(given) != 36 or " " in given:
-            return given
+        if len(value) != 36 or " " in value:
+            return value
         try:
             return str((await task.ask("GET", path))["software_config"]["config"])
         except NotFound:
-            return given
+            return value
 
     async def gives_room(self, task: ResourceContext) -> bool:
-        """Ports of its template are in one server at a time; one that has failed lets go of nothing until it is removed."""
-        named = {one.get("port") for one in task.properties["networks"] or ()} - {None}
-        if not named:
+        """Detach the template's ports for a replacement, and return True when done.
+
+        A port belongs to one server at a time. A failed server releases its ports only when it is
+        deleted.
+        """
+        template_ports = {entry.get("port") for entry in task.properties["networks"] or ()} - {None}
+        if not template_ports:
             return True
         if (await self.seen(task))["status"] in self.failed:
             policy = task.row["deletion_policy"]
@@ -422,26 +479,36 @@ class Server(ApiKind):
                 await self.remove(task)
             return False
         path = f"{self.path}/{task.id}/os-interface"
-        ports = [one["port_id"] for one in (await task.ask("GET", path))["interfaceAttachments"]]
-        held = [one for one in ports if one in named]
-        if held:
-            with contextlib.suppress(Conflict):  # it is busy
-                await task.ask("DELETE", f"{path}/{held[0]}")
-        return not held
+        ports = [
+            interface["port_id"]
+            for interface in (await task.ask("GET", path))["interfaceAttachments"]
+        ]
+        attached_ports = [port_id for port_id in ports if port_id in template_ports]
+        if attached_ports:
+            with contextlib.suppress(Conflict):  # The server is busy.
+                await task.ask("DELETE", f"{path}/{attached_ports[0]}")
+        return not attached_ports
 
     async def is_ready(self, task: ResourceContext) -> bool:
-        """With its new size, if it was given one: after its new image, because a server does one thing at a time."""
-        seen = await self.seen(task)
-        if seen["status"] == "VERIFY_RESIZE":
+        """Advance pending changes and return True once all of them are complete.
+
+        A resize follows a rebuild, because a server performs one operation at a time.
+        """
+        server = await self.seen(task)
+        if server["status"] == "VERIFY_RESIZE":
             await task.ask("POST", f"{self.path}/{task.id}/action", {"confirmResize": None})
             return False
-        wanted = task.data.get("flavor", seen["flavor"]["id"])
-        if seen["status"] not in {*self.busy, *self.failed} and seen["flavor"]["id"] != wanted:
-            await self._resize(task, wanted)
+        flavor_id = task.data.get("flavor", server["flavor"]["id"])
+        if (
+            server["status"] not in {*self.busy, *self.failed}
+            and server["flavor"]["id"] != flavor_id
+        ):
+            await self._resize(task, flavor_id)
             return False
         if not (await super().is_ready(task) and await self._has_interfaces(task)):
             return False
-        if task.data.get("password"):  # a host is asked, so not before everything else is done
+        # A password change calls the host, so it runs after everything else.
+        if task.data.get("password"):
             body = {"changePassword": {"adminPass": task.properties["admin_pass"]}}
             await task.ask("POST", f"{self.path}/{task.id}/action", body)
         return True
@@ -451,161 +518,195 @@ class Server(ApiKind):
         await task.ask("POST", f"{self.path}/{task.id}/action", body)
 
     async def update(self, task: ResourceContext, changed: Mapping[str, Any]) -> None:
-        """Its name, metadata, interfaces, image and size."""
+        """Update the name, metadata, tags, interfaces, image and flavor."""
         if changed.get("name"):
             await super().update(task, {"name": changed["name"]})
-        if "metadata" in changed:  # not while anything else is done with it
+        # Metadata cannot change while another operation is running.
+        if "metadata" in changed:
             body = {"metadata": _as_texts(changed["metadata"])}
             await task.ask("PUT", f"{self.path}/{task.id}/metadata", body)
         if "tags" in changed:
             await self._tag(task, task.id, changed["tags"] or [])
         if "networks" in changed:
-            several = changed["networks"] or ()
-            await self._plan_interfaces(task, () if _allocated(several) else several)
+            networks = changed["networks"] or ()
+            await self._plan_interfaces(task, () if _allocated(networks) else networks)
         task.data.pop("flavor", None)
         task.data["password"] = bool(changed.get("admin_pass"))
-        given, anew = task.properties, dict[str, Any]()
-        if "user_data" in changed and given["user_data_update_policy"] == REBUILD:
-            anew["user_data"] = await self._for_guest(task) or None
-        if anew or "image" in changed:
-            anew["imageRef"] = await image(task, given["image"])
-            if given["image_update_policy"] == KEEPING:
-                anew["preserve_ephemeral"] = True
-            path, version = f"{self.path}/{task.id}/action", NEWER if "user_data" in anew else ""
-            await task.ask("POST", path, {"rebuild": anew}, version=version)
+        properties, rebuild = task.properties, dict[str, Any]()
+        if "user_data" in changed and properties["user_data_update_policy"] == REBUILD:
+            rebuild["user_data"] = await self._for_guest(task) or None
+        if rebuild or "image" in changed:
+            rebuild["imageRef"] = await image(task, properties["image"])
+            if properties["image_update_policy"] == KEEPING:
+                rebuild["preserve_ephemeral"] = True
+            path, version = f"{self.path}/{task.id}/action", NEWER if "user_data" in rebuild else ""
+            await task.ask("POST", path, {"rebuild": rebuild}, version=version)
         if "flavor" in changed:
             size = await flavor(task, changed["flavor"])
-            if anew:
+            if rebuild:
                 task.data["flavor"] = size
             else:
                 await self._resize(task, size)
 
     async def read(self, db: Connection, task: ResourceContext) -> dict[str, Any]:
-        """What its agent is to do: see `stackd.resources.deployment`."""
+        """Return the metadata and deployments for the guest agent.
+
+        See `stackd.resources.deployment`.
+        """
         table = software_deployments.TABLE
-        mine = (table.c.server_id == task.id, table.c.project_id == task.stack["project_id"])
-        held = await rows.fetch_all(db, sa.select(table).where(*mine).order_by(table.c.created_us))
-        return {**task.row["metadata"], "deployments": await software_deployments.told_of(db, held)}
+        conditions = (table.c.server_id == task.id, table.c.project_id == task.stack["project_id"])
+        deployment_rows = await rows.fetch_all(
+            db, sa.select(table).where(*conditions).order_by(table.c.created_us)
+        )
+        return {
+            **task.row["metadata"],
+            "deployments": await software_deployments.told_of(db, deployment_rows),
+        }
 
     async def act(self, task: ResourceContext, action: str) -> None:
-        """It is suspended and resumed if it is not already. Raises Unavailable while it is at something, perhaps of an action that was cancelled."""
+        """Start a check, snapshot, suspend or resume, unless it is unnecessary.
+
+        Raises:
+            Unavailable: The server has a task in progress, possibly from a cancelled action.
+        """
         if action == CHECK:
             await self.check(task)
             return
-        seen = await self.seen(task)
-        if doing := seen["OS-EXT-STS:task_state"]:
+        server = await self.seen(task)
+        if doing := server["OS-EXT-STS:task_state"]:
             raise Unavailable("Busy", f"it is in task state {doing}")
         if action == SNAPSHOT:
             await self._snapshot(task)
-        elif seen["status"] != ACTED[action]:
+        elif server["status"] != ACTED[action]:
             await task.ask("POST", f"{self.path}/{task.id}/action", {action.lower(): None})
 
     async def _snapshot(self, task: ResourceContext) -> None:
-        """Make an image of it; what it boots from is in its volumes otherwise."""
+        """Create an image of the server, unless it boots from a volume."""
         task.data.pop("snapshot", None)
         if task.properties["image"]:
             name = f"{task.own_name()}-{task.stack['revision']}"
             await task.ask("POST", f"{self.path}/{task.id}/action", {"createImage": {"name": name}})
-            held = {"path": IMAGES, "id": await image(task, name), "property": "image"}
-            task.data["snapshot"] = {**held, "instead_of": {"image": task.properties["image"]}}
+            snapshot = {"path": IMAGES, "id": await image(task, name), "property": "image"}
+            task.data["snapshot"] = {**snapshot, "instead_of": {"image": task.properties["image"]}}
 
     async def has_acted(self, task: ResourceContext, action: str) -> bool:
-        """Its status says so, or that of its image."""
+        """Return True if the server or its snapshot image has the expected status."""
         if action == SNAPSHOT:
-            held = task.data.get("snapshot")
-            if held is None:
+            snapshot = task.data.get("snapshot")
+            if snapshot is None:
                 return True
-            status = (await task.ask("GET", f"{IMAGES}/{held['id']}"))["status"]
+            status = (await task.ask("GET", f"{IMAGES}/{snapshot['id']}"))["status"]
             if status in {"killed", "deleted"}:
                 raise Refused("Failed", f"its image is in status {status}")
             return bool(status == "active")
-        seen = await self.seen(task)
-        if seen["status"] in self.failed:
-            raise Refused("Failed", self.why(seen))
-        return action == CHECK or seen["status"] == ACTED[action]
+        server = await self.seen(task)
+        if server["status"] in self.failed:
+            raise Refused("Failed", self.why(server))
+        return action == CHECK or server["status"] == ACTED[action]
 
-    def foretold(self, told: Row, after: Mapping[str, Any], changed: Collection[str]) -> Row:
-        """Other networks give other addresses."""
+    def foretold(self, attributes: Row, after: Mapping[str, Any], changed: Collection[str]) -> Row:
+        """Predict the attributes after an update. New networks change the addresses."""
         more = ("addresses", "first_address") if "networks" in changed else ()
-        return super().foretold(told, after, {*changed, *more})
+        return super().foretold(attributes, after, {*changed, *more})
 
     async def tell(self, task: ResourceContext) -> dict[str, Any]:
-        """With its addresses in the forms that templates use."""
-        seen = await self.seen(task)
-        held = {one["mac_addr"]: one for one in await self._interfaces(task)}
+        """Return the attributes, with addresses in the formats that templates use."""
+        server = await self.seen(task)
+        interfaces_by_mac = {
+            interface["mac_addr"]: interface for interface in await self._interfaces(task)
+        }
         addresses, names = {}, dict[str, str]()
-        for network, some in seen["addresses"].items():
-            interfaces = [held.get(one.get("OS-EXT-IPS-MAC:mac_addr"), {}) for one in some]
-            ports = [one.get("port_id") for one in interfaces]
-            addresses[network] = [
-                {**one, "port": port} for one, port in zip(some, ports, strict=True)
+        for network, entries in server["addresses"].items():
+            interfaces = [
+                interfaces_by_mac.get(entry.get("OS-EXT-IPS-MAC:mac_addr"), {}) for entry in entries
             ]
-            names |= {one["net_id"]: network for one in interfaces if one}
-        plain = {network: [one["addr"] for one in some] for network, some in addresses.items()}
-        first = next((one for some in plain.values() for one in some), "")
-        for every in (addresses, plain):
-            every.update({network: every[name] for network, name in names.items()})
+            ports = [interface.get("port_id") for interface in interfaces]
+            addresses[network] = [
+                {**entry, "port": port} for entry, port in zip(entries, ports, strict=True)
+            ]
+            names |= {interface["net_id"]: network for interface in interfaces if interface}
+        plain = {
+            network: [entry["addr"] for entry in entries] for network, entries in addresses.items()
+        }
+        first = next((address for entries in plain.values() for address in entries), "")
+        for by_network in (addresses, plain):
+            by_network.update({network: by_network[name] for network, name in names.items()})
         return {
             "addresses": addresses,
             "networks": plain,
             "first_address": first,
-            "accessIPv4": seen.get("accessIPv4", ""),
-            "accessIPv6": seen.get("accessIPv6", ""),
-            "instance_name": seen.get("OS-EXT-SRV-ATTR:instance_name", ""),
-            "name": seen["name"],
+            "accessIPv4": server.get("accessIPv4", ""),
+            "accessIPv6": server.get("accessIPv6", ""),
+            "instance_name": server.get("OS-EXT-SRV-ATTR:instance_name", ""),
+            "name": server["name"],
             "tags": task.properties.get("tags") or [],
-            "show": seen,
+            "show": server,
         }
 
 
 async def launch(task: ResourceContext, request: Mapping[str, Any]) -> str:
-    """Ask for a server, in a version that has all that is said of it; its id."""
+    """Create a server with a microversion that supports the request; return its ID."""
     body = dict(request["server"])
     networks, disks = body.pop("networks", []), body.get("block_device_mapping_v2", ())
-    volumes = [one["uuid"] for one in disks if one["source_type"] == "volume" and "uuid" in one]
+    volumes = [disk["uuid"] for disk in disks if disk["source_type"] == "volume" and "uuid" in disk]
     is_newer = (
-        any([await is_shared(task, one) for one in volumes])
+        any([await is_shared(task, volume_id) for volume_id in volumes])
         or isinstance(networks, str)
-        or any("tag" in one for one in networks)
-        or any("volume_type" in one for one in disks)
+        or any("tag" in network for network in networks)
+        or any("volume_type" in disk for disk in disks)
     )
     if networks or is_newer:
         body["networks"] = networks or "auto"
-    asked, version = {**request, "server": body}, NEWER if is_newer else ""
-    return str((await task.ask("POST", Server.path, asked, version=version))["server"]["id"])
+    final_request, version = {**request, "server": body}, NEWER if is_newer else ""
+    return str(
+        (await task.ask("POST", Server.path, final_request, version=version))["server"]["id"]
+    )
 
 
 def makes_volumes(properties: Mapping[str, Any]) -> bool:
-    """Whether a server has volumes that are made for it, and are no resources of their own. Pure."""
+    """Return True if the server creates volumes that are not stack resources. Pure."""
     lists = properties.get("block_device_mapping"), properties.get("block_device_mapping_v2")
     others = ("volume_id", "swap_size", "ephemeral_size", "ephemeral_format")
-    return any(not any(map(one.get, others)) for some in lists for one in some or ())
+    return any(
+        not any(map(mapping.get, others)) for mappings in lists for mapping in mappings or ()
+    )
 
 
-def _is_port(one: Mapping[str, Any]) -> bool:
-    """Whether an interface is sure to be a port: one that is known later may be none, if it says where to be otherwise."""
-    may_be_none = one.get("port") is UNKNOWN and any(map(one.get, ("network", "uuid", "subnet")))
-    return bool(one.get("port")) and not may_be_none
+def _is_port(entry: Mapping[str, Any]) -> bool:
+    """Return True if a `networks` entry is certain to use a port.
+
+    An unresolved port may turn out to be empty if the entry also names a network or subnet.
+    """
+    may_be_none = entry.get("port") is UNKNOWN and any(
+        map(entry.get, ("network", "uuid", "subnet"))
+    )
+    return bool(entry.get("port")) and not may_be_none
 
 
-def _allocated(several: Sequence[Mapping[str, Any]]) -> Any:
-    """The word that stands for all of a server's networks, if any does."""
-    return next((one["allocate_network"] for one in several if one.get("allocate_network")), "")
+def _allocated(networks: Sequence[Mapping[str, Any]]) -> Any:
+    """Return the `allocate_network` value, or an empty string if none is set."""
+    return next(
+        (entry["allocate_network"] for entry in networks if entry.get("allocate_network")), ""
+    )
 
 
 def _is_fixed(*networks: Any) -> bool:
-    """Whether interfaces are of those that a server is only given when it is made."""
-    every = [
-        one for some in networks if isinstance(some, list) for one in some if isinstance(one, dict)
+    """Return True if an interface uses a setting that applies only at creation."""
+    entries = [
+        entry
+        for network_list in networks
+        if isinstance(network_list, list)
+        for entry in network_list
+        if isinstance(entry, dict)
     ]
-    return any(one.get("allocate_network") == "auto" or one.get("tag") for one in every)
+    return any(entry.get("allocate_network") == "auto" or entry.get("tag") for entry in entries)
 
 
-def _as_texts(given: Mapping[str, Any] | None) -> dict[str, str]:
-    """A map in which what is no text is JSON."""
+def _as_texts(mapping: Mapping[str, Any] | None) -> dict[str, str]:
+    """Return a copy of `mapping` with non-string values encoded as JSON."""
     return {
-        str(name): one if isinstance(one, str) else json.dumps(one)
-        for name, one in (given or {}).items()
+        str(name): value if isinstance(value, str) else json.dumps(value)
+        for name, value in (mapping or {}).items()
     }
 
 
@@ -614,7 +715,7 @@ def _encoded(text: str) -> str:
 
 
 async def flavor(task: ResourceContext, name: Any) -> str:
-    """The id of a flavor by id or name."""
+    """Return the ID of the flavor with the given ID or name."""
     return await task.find(f"{BASE}/flavors", "flavors", name)
 
 
@@ -632,7 +733,7 @@ class KeyPair(ApiKind):
     attributes: ClassVar = {"public_key": "", "private_key": "if it was made and is kept"}
 
     async def prepare(self, task: ResourceContext) -> None:
-        """A new pair, if it was given no key."""
+        """Generate a key pair if the template provides no public key."""
         if not task.properties["public_key"]:
             make, now_s = keypairs.generate, task.service.now_us() // 1_000_000
             if task.properties["type"] == CERTIFICATE:
@@ -642,32 +743,42 @@ class KeyPair(ApiKind):
             task.data |= {"public_key": pair.public, "private_key": pair.private}
 
     async def create(self, task: ResourceContext) -> str:
-        """Its name is its id."""
-        given = task.properties
-        public = task.data.pop("public_key", given["public_key"])
-        if not given["save_private_key"]:
+        """Create the key pair and return its name, which serves as its ID."""
+        properties = task.properties
+        public = task.data.pop("public_key", properties["public_key"])
+        if not properties["save_private_key"]:
             task.data.pop("private_key", None)
-        body = {"name": given["name"], "public_key": public, "type": given["type"] or "ssh"}
+        body = {
+            "name": properties["name"],
+            "public_key": public,
+            "type": properties["type"] or "ssh",
+        }
         reply = await task.ask("POST", self.path, {self.singular: body}, version=TYPED)
-        made = reply[self.singular]
+        key_pair = reply[self.singular]
         task.data["user_id"] = task.stack["user_id"]
-        return str(made["name"])
+        return str(key_pair["name"])
 
     async def adopt(self, task: ResourceContext) -> str:
-        """It is who takes it up that has it, whatever is said of it."""
+        """Adopt the key pair as the adopting user's, ignoring any supplied owner."""
         task.data["user_id"] = task.stack["user_id"]
         return await super().adopt(task)
 
     async def remove(self, task: ResourceContext) -> None:
-        """Only that of who made it: another keeper of the stack may have one of the same name."""
+        """Delete the key pair only if the current stack owner created it.
+
+        A different owner may have an unrelated key pair with the same name.
+        """
         if task.data.get("user_id", task.stack["user_id"]) != task.stack["user_id"]:
             raise NotFound("NotFound", "it is another user's")
         await super().remove(task)
 
     async def tell(self, task: ResourceContext) -> dict[str, Any]:
-        """Both halves, as far as they are known."""
-        seen = await self.seen(task)
-        return {"public_key": seen["public_key"], "private_key": task.data.get("private_key", "")}
+        """Return the public key and, if it was saved, the private key."""
+        key_pair = await self.seen(task)
+        return {
+            "public_key": key_pair["public_key"],
+            "private_key": task.data.get("private_key", ""),
+        }
 
 
 class ServerGroup(ApiKind):
@@ -688,14 +799,14 @@ class ServerGroup(ApiKind):
     }
 
     async def create(self, task: ResourceContext) -> str:
-        """It has one policy, which may have rules."""
-        given = task.properties
-        if len(given["policies"]) != 1:
+        """Create the group with exactly one policy and optional rules."""
+        properties = task.properties
+        if len(properties["policies"]) != 1:
             raise Refused("Refused", "a group has one policy")
-        body = {"name": given["name"] or task.own_name(), "policy": given["policies"][0]}
-        body |= {"rules": given["rules"]} if given["rules"] else {}
-        made = await task.ask("POST", self.path, {self.singular: body}, version=RULED)
-        return str(made[self.singular]["id"])
+        body = {"name": properties["name"] or task.own_name(), "policy": properties["policies"][0]}
+        body |= {"rules": properties["rules"]} if properties["rules"] else {}
+        response = await task.ask("POST", self.path, {self.singular: body}, version=RULED)
+        return str(response[self.singular]["id"])
 
 
 KINDS = {

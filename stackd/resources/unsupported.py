@@ -1,11 +1,15 @@
-"""Types that Heat has and we have not. Nothing is made of them; a validation judges them as Heat's does in a cloud with our services. Pure."""
+"""Heat resource types that Ringstack does not implement. Pure.
+
+They cannot be created. Validation treats them as Heat does in a cloud that has the same services as
+Ringstack.
+"""
 
 from __future__ import annotations
 
 from stackd.fault import TemplateFault
 
 UNAVAILABLE, ERROR_CODE = "ResourceTypeUnavailable", "99001"
-_NEEDING = {  # by the service that Heat asks for, or for an extension of it, before anything else
+_NEEDING = {  # Keyed by the service, or service extension, whose presence Heat checks first.
     "Barbican": "CertificateContainer GenericContainer Order RSAContainer Secret",
     "Blazar": "Host Lease",
     "Designate": "RecordSet Zone",
@@ -23,7 +27,8 @@ _NEEDING = {  # by the service that Heat asks for, or for an extension of it, be
     "Zaqar": "MistralTrigger Queue SignedQueueURL Subscription",
     "Zun": "Container",
 }
-_OTHERS = {  # of which Heat makes something without another service; of most, being retired, nothing
+# Types that need no other service in Heat. Most are retired and create nothing there.
+_OTHERS = {
     "AWS::CloudWatch": "Alarm",
     "AWS::ElasticLoadBalancing": "LoadBalancer",
     "AWS::RDS": "DBInstance",
@@ -51,10 +56,10 @@ SERVICES = {
 OTHERS = frozenset(f"{first}::{noun}" for first, nouns in _OTHERS.items() for noun in nouns.split())
 
 
-def check(name: str, place: str) -> None:
-    """Raise TemplateFault for one of them."""
+def check(name: str, path: str) -> None:
+    """Raise TemplateFault if `name` is an unimplemented Heat resource type."""
     if name in SERVICES:
         text = f"HEAT-E{ERROR_CODE} Service {SERVICES[name]} is not available for resource type {name}, reason: it is not built"
-        raise TemplateFault(text, place, kind=UNAVAILABLE)
+        raise TemplateFault(text, path, kind=UNAVAILABLE)
     if name in OTHERS:
-        raise TemplateFault(f"The Resource Type ({name}) is not built.", place, kind="NotSupported")
+        raise TemplateFault(f"The Resource Type ({name}) is not built.", path, kind="NotSupported")

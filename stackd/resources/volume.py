@@ -1,4 +1,4 @@
-"""`OS::Cinder::*`: volumes, and their attachments to servers."""
+"""`OS::Cinder::*` resource types for volumes, attachments and volume types."""
 
 from __future__ import annotations
 
@@ -23,7 +23,8 @@ from stackd.resources.rest_resource import ApiKind, told
 
 BASE = "/volume/v3"
 GROWS_IN_USE = "volume 3.42"
-SHARES = "compute 2.60"  # earlier ones give no server a volume that another has
+# Earlier microversions cannot attach a volume that is already attached.
+SHARES = "compute 2.60"
 BACKUPS, IMAGES = f"{BASE}/backups", "/image/v2/images"
 SERVERS = "/compute/v2.1/servers"
 
@@ -32,7 +33,8 @@ class Volume(ApiKind):
     """OS::Cinder::Volume."""
 
     path, singular = f"{BASE}/volumes", "volume"
-    version = "volume 3.47"  # earlier ones pass over `backup_id`, and make an empty volume
+    # Earlier microversions ignore `backup_id` and create an empty volume.
+    version = "volume 3.47"
     busy = frozenset({"creating", "downloading", "extending", "restoring-backup"})
     failed = frozenset({"error", "error_extending", "error_restoring"})
     held = busy | {"attaching", "detaching", "reserved", "uploading", "backing-up", "retyping"}
@@ -80,18 +82,18 @@ class Volume(ApiKind):
     }
 
     def can_be_copied(self, properties: Mapping[str, Any]) -> bool:
-        """By a backup."""
+        """Return True, because a backup can capture any volume."""
         del properties
         return True
 
     async def body(self, task: ResourceContext, properties: Mapping[str, Any]) -> dict[str, Any]:
-        """Its image by name as well."""
-        found = await super().body(task, properties)
-        if "metadata" in found:
-            found["metadata"] = {name: str(one) for name, one in found["metadata"].items()}
-        if "imageRef" in found:
-            found["imageRef"] = await image(task, found["imageRef"])
-        return found
+        """Build the request body, resolving an image name to its ID."""
+        body = await super().body(task, properties)
+        if "metadata" in body:
+            body["metadata"] = {name: str(value) for name, value in body["metadata"].items()}
+        if "imageRef" in body:
+            body["imageRef"] = await image(task, body["imageRef"])
+        return body
 
     def change(self, before: Mapping[str, Any], after: Mapping[str, Any]) -> dict[str, str]:
         """Return the update behaviours. Removing `backup_id` leaves the volume as it is."""
@@ -105,7 +107,7 @@ class Volume(ApiKind):
         return () if after.get("backup_id") else ("backup_id",)
 
     async def remove(self, task: ResourceContext) -> None:
-        """Start the deletion, unless one is already in progress.
+        """Start deleting the volume, unless a deletion is already in progress.
 
         Raises:
             Conflict: The volume is busy, or its servers or snapshots are still being deleted.
@@ -122,7 +124,7 @@ class Volume(ApiKind):
         await super().remove(task)
 
     async def is_ready(self, task: ResourceContext) -> bool:
-        """A new one can be made read-only once it is there."""
+        """Return True once the volume is ready, applying `read_only` to a new volume."""
         if not await super().is_ready(task):
             return False
         if task.row["action"] == CREATE and task.properties["read_only"] is not None:
@@ -134,40 +136,49 @@ class Volume(ApiKind):
         await task.ask("POST", f"{self.path}/{task.id}/action", body)
 
     async def _retype(self, task: ResourceContext, name: str) -> None:
-        """Its data stays; a type that it has by another name is no other one."""
+        """Retype the volume without migrating data, unless `name` is its current type."""
         kind = await task.find(f"{BASE}/types", "volume_types", name)
-        wanted = (await task.ask("GET", f"{BASE}/types/{kind}"))["volume_type"]["name"]
-        if wanted != (await self.seen(task))["volume_type"]:
-            body = {"os-retype": {"new_type": wanted, "migration_policy": "never"}}
+        type_name = (await task.ask("GET", f"{BASE}/types/{kind}"))["volume_type"]["name"]
+        if type_name != (await self.seen(task))["volume_type"]:
+            body = {"os-retype": {"new_type": type_name, "migration_policy": "never"}}
             await task.ask("POST", f"{self.path}/{task.id}/action", body)
 
     async def act(self, task: ResourceContext, action: str) -> None:
-        """A backup of it, attached or not. Raises Unavailable while another is being made."""
+        """Start an action.
+
+        A snapshot creates a backup, even of an attached volume.
+
+        Raises:
+            Unavailable: Another backup is in progress.
+        """
         if action != SNAPSHOT:
             await super().act(task, action)
             return
-        seen = await self.seen(task)
-        if seen["status"] == "backing-up":
+        volume = await self.seen(task)
+        if volume["status"] == "backing-up":
             raise Unavailable("Busy", "it is in status backing-up")
         body = {"volume_id": task.id, "name": task.own_name(), "force": True}
-        made = (await task.ask("POST", BACKUPS, {"backup": body}))["backup"]["id"]
-        held = {"path": BACKUPS, "id": made, "property": "backup_id"}
+        backup_id = (await task.ask("POST", BACKUPS, {"backup": body}))["backup"]["id"]
+        snapshot = {"path": BACKUPS, "id": backup_id, "property": "backup_id"}
         sources = ("image", "imageRef", "snapshot_id", "backup_id")
-        held["instead_of"] = {name: task.properties[name] for name in sources}
-        task.data["snapshot"] = {**held, "size": seen["size"]}
+        snapshot["instead_of"] = {name: task.properties[name] for name in sources}
+        task.data["snapshot"] = {**snapshot, "size": volume["size"]}
 
     async def has_acted(self, task: ResourceContext, action: str) -> bool:
-        """When the backup is there."""
+        """Return True once the action is complete.
+
+        A snapshot is complete when its backup is available.
+        """
         if action != SNAPSHOT:
             return await super().has_acted(task, action)
         path = f"{BACKUPS}/{task.data['snapshot']['id']}"
-        seen = (await task.ask("GET", path))["backup"]
-        if seen["status"] == "error":
-            raise Refused("Failed", str(seen.get("fail_reason") or "its backup has failed"))
-        return bool(seen["status"] == "available")
+        backup = (await task.ask("GET", path))["backup"]
+        if backup["status"] == "error":
+            raise Refused("Failed", str(backup.get("fail_reason") or "its backup has failed"))
+        return bool(backup["status"] == "available")
 
     async def update(self, task: ResourceContext, changed: Mapping[str, Any]) -> None:
-        """Its size, its type and whether it can be written have actions of their own."""
+        """Update the volume. Size, type and the read-only flag each use a separate API action."""
         if changed.get("size"):
             body = {"os-extend": {"new_size": changed["size"]}}
             await task.ask("POST", f"{self.path}/{task.id}/action", body, version=GROWS_IN_USE)
@@ -175,8 +186,10 @@ class Volume(ApiKind):
             await self._retype(task, changed["volume_type"] or "__DEFAULT__")
         if "read_only" in changed:
             await self._protect(task)
-        own = {"size", "volume_type", "read_only"}
-        await super().update(task, {name: one for name, one in changed.items() if name not in own})
+        action_properties = {"size", "volume_type", "read_only"}
+        await super().update(
+            task, {name: value for name, value in changed.items() if name not in action_properties}
+        )
 
 
 class VolumeAttachment(ApiKind):
@@ -194,37 +207,46 @@ class VolumeAttachment(ApiKind):
         return f"{SERVERS}/{task.properties['instance_uuid']}/os-volume_attachments"
 
     async def create(self, task: ResourceContext) -> str:
-        """Ask the server's own service."""
+        """Attach the volume through the Compute API."""
         body = {"volumeId": task.properties["volume_id"]}
         if task.properties["mountpoint"]:
             body["device"] = task.properties["mountpoint"]
-        await is_shared(task, body["volumeId"])  # raises while it is another server's turn
-        made = await task.ask("POST", self._path(task), {"volumeAttachment": body}, version=SHARES)
-        return str(made["volumeAttachment"]["id"])
+        # Raises Unavailable while another server is attaching or detaching.
+        await is_shared(task, body["volumeId"])
+        response = await task.ask(
+            "POST", self._path(task), {"volumeAttachment": body}, version=SHARES
+        )
+        return str(response["volumeAttachment"]["id"])
 
     async def is_ready(self, task: ResourceContext) -> bool:
-        """The volume is in use, by this server."""
-        seen = await task.ask("GET", f"{self.path}/{task.properties['volume_id']}")
-        servers = {one["server_id"] for one in seen["volume"]["attachments"]}
-        return seen["volume"]["status"] == "in-use" and task.properties["instance_uuid"] in servers
+        """Return True if the volume is in use by this server."""
+        response = await task.ask("GET", f"{self.path}/{task.properties['volume_id']}")
+        servers = {attachment["server_id"] for attachment in response["volume"]["attachments"]}
+        return (
+            response["volume"]["status"] == "in-use" and task.properties["instance_uuid"] in servers
+        )
 
     async def gives_room(self, task: ResourceContext) -> bool:
-        """A volume is in one server at a time."""
-        seen = await task.ask("GET", f"{self.path}/{task.properties['volume_id']}")
-        if seen["volume"]["status"] == "in-use":
-            with contextlib.suppress(Conflict):  # the server is busy
+        """Detach the volume for a replacement, and return True when done.
+
+        A volume is attached to one server at a time.
+        """
+        response = await task.ask("GET", f"{self.path}/{task.properties['volume_id']}")
+        if response["volume"]["status"] == "in-use":
+            with contextlib.suppress(Conflict):  # The server is busy.
                 await self.remove(task)
-        return seen["volume"]["status"] not in {"in-use", "detaching"}
+        return response["volume"]["status"] not in {"in-use", "detaching"}
 
     async def remove(self, task: ResourceContext) -> None:
-        """Detach it, unless the one in its place stands for the same."""
+        """Detach the volume, unless the replacement represents the same attachment."""
         if task.row["replaced"]:
             async with task.service.database.read() as db:
                 now = await named(db, task.stack["id"], task.row["name"])
             server = task.properties["instance_uuid"]
             if any(
-                one["physical_id"] == task.id and server in one["properties"].values()
-                for one in now
+                resource_row["physical_id"] == task.id
+                and server in resource_row["properties"].values()
+                for resource_row in now
             ):
                 raise NotFound("NotFound", "it has been attached anew")
         volume = await task.ask("GET", f"{self.path}/{task.properties['volume_id']}")
@@ -234,7 +256,7 @@ class VolumeAttachment(ApiKind):
         await task.ask("DELETE", path, version=SHARES)
 
     async def is_gone(self, task: ResourceContext) -> bool:
-        """The server does not have it any more."""
+        """Return True if the server no longer has the attachment."""
         try:
             await task.ask("GET", f"{self._path(task)}/{task.properties['volume_id']}")
         except NotFound:
@@ -242,16 +264,16 @@ class VolumeAttachment(ApiKind):
         return False
 
     async def check(self, task: ResourceContext) -> None:
-        """The server has it."""
+        """Raise NotFound if the server lacks the attachment."""
         await task.ask("GET", f"{self._path(task)}/{task.properties['volume_id']}")
 
     async def live(self, task: ResourceContext) -> dict[str, Any]:
-        """Whether it is there."""
+        """Return no properties, or raise NotFound if the attachment is missing."""
         await self.check(task)
         return {}
 
     async def tell(self, task: ResourceContext) -> dict[str, Any]:
-        """Nothing."""
+        """Return no attributes."""
         del task
         return {}
 
@@ -270,38 +292,44 @@ class VolumeType(ApiKind):
         "projects": Property("list", default=[], change=IN_PLACE),
     }
 
-    def checked(self, given: Mapping[str, Any], place: str) -> dict[str, Any]:
-        """A type is for all projects, or for some."""
-        found = super().checked(given, place)
-        if found["projects"] and found["is_public"] is True:
+    def checked(self, properties: Mapping[str, Any], path: str) -> dict[str, Any]:
+        """Validate the properties. A public type cannot list `projects`."""
+        validated = super().checked(properties, path)
+        if validated["projects"] and validated["is_public"] is True:
             text = 'Can not specify property "projects" if the volume type is public.'
-            raise TemplateFault(text, place)
-        return found
+            raise TemplateFault(text, path)
+        return validated
 
     async def create(self, task: ResourceContext) -> str:
-        """With the projects that have it."""
-        made = await super().create(task)
-        await self._give(task, made)
-        return made
+        """Create the volume type and grant access to its projects."""
+        type_id = await super().create(task)
+        await self._give(task, type_id)
+        return type_id
 
     async def _give(self, task: ResourceContext, type_id: str) -> None:
-        """The projects of its template have it, and of those that had it before no other."""
+        """Grant access to the listed projects and revoke it from those dropped."""
         names = task.properties["projects"] or ()
-        now = {await task.find(PROJECTS, "projects", one, as_admin=True) for one in names}
+        now = {
+            await task.find(PROJECTS, "projects", project_name, as_admin=True)
+            for project_name in names
+        }
         before = set(task.data.get("projects", ()))
-        for verb, several in (("add", now - before), ("remove", before - now)):
-            for project in sorted(several):
+        for verb, project_ids in (("add", now - before), ("remove", before - now)):
+            for project in sorted(project_ids):
                 body = {f"{verb}ProjectAccess": {"project": project}}
                 await self.ask(task, "POST", f"{self.path}/{type_id}/action", body)
         task.data["projects"] = sorted(now)
 
     async def update(self, task: ResourceContext, changed: Mapping[str, Any]) -> None:
-        """What it asks of backends has a path of its own."""
-        told = {name: one for name, one in changed.items() if name in {"name", "description"}}
+        """Update the type, its project access and its extra specs.
+
+        Extra specs use a separate API path.
+        """
+        fields = {name: value for name, value in changed.items() if name in {"name", "description"}}
         if "is_public" in changed:
-            told["is_public"] = changed["is_public"]
-        if told:
-            await self.ask(task, "PUT", f"{self.path}/{task.id}", {self.singular: told})
+            fields["is_public"] = changed["is_public"]
+        if fields:
+            await self.ask(task, "PUT", f"{self.path}/{task.id}", {self.singular: fields})
         if "metadata" in changed:
             path = f"{self.path}/{task.id}/extra_specs"
             await self.specify(task, path, changed["metadata"] or {})
@@ -309,7 +337,7 @@ class VolumeType(ApiKind):
 
 
 class EncryptedVolumeType(ApiKind):
-    """OS::Cinder::EncryptedVolumeType: how volumes of a type are encrypted."""
+    """OS::Cinder::EncryptedVolumeType: the encryption settings of a volume type."""
 
     path, singular, for_admins = f"{BASE}/types", "encryption", True
     properties: ClassVar = {
@@ -324,7 +352,7 @@ class EncryptedVolumeType(ApiKind):
     left_out: ClassVar = frozenset({"volume_type"})
 
     async def create(self, task: ResourceContext) -> str:
-        """It is known by its type."""
+        """Create the encryption settings and return the volume type ID as their ID."""
         name = task.properties["volume_type"]
         type_id = await task.find(self.path, "volume_types", name, as_admin=True)
         body = {"encryption": await self.body(task, task.properties)}
@@ -332,22 +360,24 @@ class EncryptedVolumeType(ApiKind):
         return type_id
 
     async def seen(self, task: ResourceContext) -> dict[str, Any]:
-        """Raises NotFound for a type that is not encrypted."""
-        found: dict[str, Any] = await self.ask(task, "GET", f"{self.path}/{task.id}/encryption")
-        if not found:
+        """Return the encryption settings, or raise NotFound if the type has none."""
+        encryption: dict[str, Any] = await self.ask(
+            task, "GET", f"{self.path}/{task.id}/encryption"
+        )
+        if not encryption:
             raise NotFound("NotFound", f"volume type {task.id} is not encrypted")
-        return found
+        return encryption
 
     async def _own_path(self, task: ResourceContext) -> str:
         return f"{self.path}/{task.id}/encryption/{(await self.seen(task))['encryption_id']}"
 
     async def update(self, task: ResourceContext, changed: Mapping[str, Any]) -> None:
-        """While no volume has the type."""
+        """Update the encryption settings, which requires that no volume uses the type."""
         body = {"encryption": await self.body(task, changed)}
         await self.ask(task, "PUT", await self._own_path(task), body)
 
     async def remove(self, task: ResourceContext) -> None:
-        """New volumes of the type are not encrypted."""
+        """Delete the encryption settings, so that new volumes are not encrypted."""
         await self.ask(task, "DELETE", await self._own_path(task))
 
 
@@ -362,15 +392,20 @@ async def _is_server_deleting(task: ResourceContext, server_id: str | None) -> b
 
 
 async def is_shared(task: ResourceContext, volume_id: str) -> bool:
-    """Whether several servers may have a volume. They get it one after the other: raises Unavailable while it is another's turn."""
-    seen = (await task.ask("GET", f"{Volume.path}/{quote(volume_id, safe='')}"))["volume"]
-    if seen["multiattach"] and seen["status"] in {"reserved", "attaching", "detaching"}:
-        raise Unavailable("Busy", f"volume {volume_id} is in status {seen['status']}")
-    return bool(seen["multiattach"])
+    """Return True if the volume is multiattach.
+
+    Raises:
+        Unavailable: Another attach or detach is in progress. Servers must attach a multiattach
+            volume one at a time.
+    """
+    volume = (await task.ask("GET", f"{Volume.path}/{quote(volume_id, safe='')}"))["volume"]
+    if volume["multiattach"] and volume["status"] in {"reserved", "attaching", "detaching"}:
+        raise Unavailable("Busy", f"volume {volume_id} is in status {volume['status']}")
+    return bool(volume["multiattach"])
 
 
 async def image(task: ResourceContext, name: Any) -> str:
-    """The id of an image by id or name."""
+    """Return the ID of the image with the given ID or name."""
     return await task.find(f"{IMAGES}?limit=1000", "images", name)
 
 

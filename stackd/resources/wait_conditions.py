@@ -1,7 +1,8 @@
-"""Wait conditions: a stack goes on when its guests have said that they are done.
+"""Wait conditions, which pause a stack until its guests signal completion.
 
-A handle has an address with a secret in it, at which anybody who knows it says so. It is at the metadata address, which guests always have; hosts
-pass it on (`networkd.agent.metadata`).
+A handle has a URL that contains a secret, and any client that knows the URL can signal. The URL
+uses the metadata address, which guests can always reach. Hosts forward the request
+(`networkd.agent.metadata`).
 """
 
 from __future__ import annotations
@@ -20,7 +21,7 @@ from stackd.db import stacks
 from stackd.resources.base import IN_PLACE, REPLACE, Property, ResourceContext, ResourceType
 
 AT = "http://169.254.169.254/signal"
-PREFIX = "rsw1."  # by which logs know what they must not hold (core/observability/redaction.py)
+PREFIX = "rsw1."  # Lets log redaction recognise the secret (core/observability/redaction.py).
 SECRET_BYTES = 24
 SUCCESS, FAILURE = "SUCCESS", "FAILURE"
 TRANSPORTS = (
@@ -29,19 +30,19 @@ TRANSPORTS = (
     "TEMP_URL_SIGNAL",
     "HEAT_SIGNAL",
     "NO_SIGNAL",
-)  # all are ours
+)  # All map to Ringstack's own transport.
 SIGNALS_MAX = 1000
 DATA_CHARS_MAX = 64 * 1024
 
 
 def secret(task: ResourceContext) -> str:
-    """A new one, for the address of a resource."""
-    made = base64.urlsafe_b64encode(task.service.env.random_bytes(SECRET_BYTES))
-    return PREFIX + made.decode()
+    """Generate a secret for a resource's signal URL."""
+    encoded = base64.urlsafe_b64encode(task.service.env.random_bytes(SECRET_BYTES))
+    return PREFIX + encoded.decode()
 
 
 def url(task: ResourceContext) -> str:
-    """The address of a resource that has a secret."""
+    """Return the signal URL of a resource that has a secret."""
     return f"{AT}/{task.row['id']}/{task.data['secret']}"
 
 
@@ -61,76 +62,90 @@ class Handle(ResourceType):
     }
 
     async def create(self, task: ResourceContext) -> str:
-        """With a secret."""
+        """Create the handle with a new secret."""
         task.data |= {"secret": secret(task), "signals": {}}
         return str(task.row["id"])
 
     async def adopt(self, task: ResourceContext) -> str:
-        """A new one: addresses are a resource's own."""
+        """Create a new handle, because a signal URL is tied to one resource."""
         return await self.create(task)
 
     def url(self, task: ResourceContext) -> str:
-        """Where it hears."""
+        """Return the signal URL."""
         return url(task)
 
     async def tell(self, task: ResourceContext) -> dict[str, Any]:
-        """The address, and how to use it."""
+        """Return the signal URL and a curl command that calls it."""
         headers = "-H 'Content-Type: application/json' -H 'Accept: application/json'"
         url = self.url(task)
-        told = {"endpoint": url, "token": "", "curl_cli": f"curl -i -X POST {headers} {url}"}
-        return {**told, "signal": {"alarm_url": url}}
+        attributes = {"endpoint": url, "token": "", "curl_cli": f"curl -i -X POST {headers} {url}"}
+        return {**attributes, "signal": {"alarm_url": url}}
 
     def heard(self, data: Row, payload: Mapping[str, Any]) -> tuple[Row, str]:
-        """The type's data after a signal, and what is said of it. Raises Refused."""
+        """Return the resource data with the signal recorded, and the event message.
+
+        Raises:
+            Refused: The status is invalid, the signal is too large, or there are too many signals.
+        """
         status = str(payload.get("status") or payload.get("Status") or SUCCESS).upper()
         if status not in {SUCCESS, FAILURE}:
             raise Refused(
                 "BadSignal", f'the status is "{status[:40]}", neither SUCCESS nor FAILURE'
             )
-        held: Row = data.get("signals") or {}
-        name = str(payload.get("id") or payload.get("UniqueId") or len(held) + 1)[:255]
-        told = payload.get("data", payload.get("Data"))
+        stored_signals: Row = data.get("signals") or {}
+        name = str(payload.get("id") or payload.get("UniqueId") or len(stored_signals) + 1)[:255]
+        signal_data = payload.get("data", payload.get("Data"))
         reason = str(payload.get("reason") or payload.get("Reason") or f"Signal {name} received")[
             :1000
         ]
-        size = len(msgspec.json.encode(told)) + len(msgspec.json.encode(held)) // 16
-        if size > DATA_CHARS_MAX or (name not in held and len(held) >= SIGNALS_MAX):
+        size = (
+            len(msgspec.json.encode(signal_data)) + len(msgspec.json.encode(stored_signals)) // 16
+        )
+        if size > DATA_CHARS_MAX or (
+            name not in stored_signals and len(stored_signals) >= SIGNALS_MAX
+        ):
             raise Refused("BadSignal", "the signal is too large, or there are too many")
-        signals = {**held, name: {"status": status, "reason": reason, "data": told}}
+        signals = {
+            **stored_signals,
+            name: {"status": status, "reason": reason, "data": signal_data},
+        }
         return {**data, "signals": signals}, f"Signal: status:{status} reason:{reason}"
 
 
 class CfnHandle(Handle):
-    """AWS::CloudFormation::WaitConditionHandle: its reference is the address."""
+    """AWS::CloudFormation::WaitConditionHandle: its reference is the signal URL."""
 
     properties: ClassVar = {}
 
     def reference(self, row: Row) -> Any:
-        """Where it hears."""
+        """Return the signal URL."""
         return row["attributes"].get("endpoint")
 
 
 class UpdateHandle(CfnHandle):
-    """OS::Heat::UpdateWaitConditionHandle: with each update of its stack another one, so that all guests say once more that they are done."""
+    """OS::Heat::UpdateWaitConditionHandle: a handle replaced on every stack update.
+
+    All guests must therefore signal again.
+    """
 
     def change(self, before: Mapping[str, Any], after: Mapping[str, Any]) -> dict[str, str]:
-        """Always."""
+        """Always require a replacement."""
         del before, after
         return {"signals": REPLACE}
 
 
 class SwiftHandle(Handle):
-    """OS::Heat::SwiftSignalHandle: the same address, which is told by PUT."""
+    """OS::Heat::SwiftSignalHandle: a handle whose URL is signalled with PUT."""
 
     properties: ClassVar = {}
 
     async def tell(self, task: ResourceContext) -> dict[str, Any]:
-        """The address, and how to use it."""
+        """Return the signal URL and a curl command that calls it."""
         where = self.url(task)
         return {"endpoint": where, "token": "", "curl_cli": f"curl -i -X PUT '{where}'"}
 
     def reference(self, row: Row) -> Any:
-        """The address, too."""
+        """Return the signal URL."""
         return row["attributes"].get("endpoint")
 
 
@@ -157,10 +172,14 @@ class Condition(ResourceType):
         return dict(row["data"].get("signals") or {})
 
     async def is_ready(self, task: ResourceContext) -> bool:
-        """When enough have said that they are done. Raises Refused when one has failed, or it took too long."""
+        """Return True once `count` success signals have arrived.
+
+        Raises:
+            Refused: A signal reported failure, or the timeout expired.
+        """
         signals = await self._signals(task)
         _, timeout, count = (task.properties[name] for name in self.names)
-        failed = [one["reason"] for one in signals.values() if one["status"] == FAILURE]
+        failed = [signal["reason"] for signal in signals.values() if signal["status"] == FAILURE]
         if failed:
             raise Refused("WaitConditionFailure", f"WaitConditionFailure: {';'.join(failed)}")
         if len(signals) >= count:
@@ -171,14 +190,14 @@ class Condition(ResourceType):
         return False
 
     async def tell(self, task: ResourceContext) -> dict[str, Any]:
-        """What was said."""
-        told = {name: one["data"] for name, one in (await self._signals(task)).items()}
-        text = msgspec.json.encode(told).decode()
+        """Return the data of all signals as JSON, keyed by signal ID."""
+        data_by_id = {name: signal["data"] for name, signal in (await self._signals(task)).items()}
+        text = msgspec.json.encode(data_by_id).decode()
         return {"data": text, "Data": text}
 
 
 class SwiftSignal(Condition):
-    """OS::Heat::SwiftSignal: a wait condition by another name."""
+    """OS::Heat::SwiftSignal: an alias of the wait condition."""
 
 
 class CfnCondition(Condition):
@@ -194,9 +213,9 @@ class CfnCondition(Condition):
 
 
 def knows(row: Row, secret: str) -> bool:
-    """Whether somebody has the secret of a handle. Pure."""
-    held = str(row["data"].get("secret") or "")
-    return bool(held) and hmac.compare_digest(held.encode(), secret.encode())
+    """Return True if `secret` matches the handle's secret. Pure."""
+    expected = str(row["data"].get("secret") or "")
+    return bool(expected) and hmac.compare_digest(expected.encode(), secret.encode())
 
 
 KINDS: dict[str, ResourceType] = {

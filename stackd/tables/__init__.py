@@ -1,4 +1,7 @@
-"""SQL tables of orchestration. A table is declared where its noun is; importing this package knows all."""
+"""SQL tables of the orchestration service.
+
+Each table has its own module. Importing this package registers all of them.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,8 @@
-"""Changes that were looked at before they are made. `request` is the body of the update that makes them, `revision` that of the stack that they are for."""
+"""Table of change sets: stack updates that are reviewed before execution.
+
+`request` is the body of the update. `revision` is the stack revision that the change set applies
+to.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Software configurations: texts for guests, which never change."""
+"""Table of software configs: immutable configuration texts for guests."""
 
 from __future__ import annotations
 

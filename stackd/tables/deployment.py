@@ -1,4 +1,4 @@
-"""Software deployments: a configuration for a server, and what came of it there."""
+"""Table of software deployments: a config applied to a server, and its result."""
 
 from __future__ import annotations
 

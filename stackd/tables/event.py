@@ -1,4 +1,4 @@
-"""What has happened to stacks and their resources."""
+"""Table of stack and resource events."""
 
 from __future__ import annotations
 
@@ -27,5 +27,5 @@ event = sa.Table(
     text_column("status"),
     sa.Column("reason", sa.Text, nullable=False),
     time_column("created_us"),
-    sa.Index(None, "stack_id", "number"),  # each event asks for the last one
+    sa.Index(None, "stack_id", "number"),  # Each new event looks up the latest number.
 )

@@ -1,4 +1,7 @@
-"""Outputs that a project's other stacks find by name. One stack has a name at a time."""
+"""Table of outputs exported by name to a project's other stacks.
+
+A name belongs to one stack at a time.
+"""
 
 from __future__ import annotations
 

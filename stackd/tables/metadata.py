@@ -1,4 +1,4 @@
-"""The collection that all tables of orchestration are in."""
+"""SQLAlchemy metadata that holds all orchestration tables."""
 
 from __future__ import annotations
 

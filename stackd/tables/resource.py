@@ -1,8 +1,13 @@
-"""Resources of stacks: what each stands for in another service (`physical_id`), and the properties that it was made with.
+"""Table of stack resources.
 
-`revision` is that of its stack for which it was last looked at; `replaced`: another one has taken its name, and it goes when nothing needs it.
-A nested stack also sets `replaced` on the resources that it dropped (see `stackd.engine.retirement`).
-`needs` are names of resources that must be there before it and go after it. `data` is its type's own.
+- `physical_id` identifies the object in another service, and `properties` are those it was created
+  with.
+- `revision` is the stack revision for which the resource was last reconciled.
+- `replaced` means that another resource has taken its name. It is deleted once nothing depends on
+  it. A nested stack also sets `replaced` on resources that it dropped (see
+  `stackd.engine.retirement`).
+- `needs` names the resources that must be created before it and deleted after it.
+- `data` is private to the resource type.
 """
 
 from __future__ import annotations

@@ -1,4 +1,8 @@
-"""Snapshots of stacks: what each told when it was taken (`stackd.abandon_adopt`), with images and backups of what it stood for."""
+"""Table of stack snapshots.
+
+Each row holds the stack's data at snapshot time (`stackd.abandon_adopt`), with references to the
+images and backups of its resources.
+"""
 
 from __future__ import annotations
 

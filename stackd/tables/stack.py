@@ -1,8 +1,11 @@
-"""Stacks. `action` and `status` are Heat's; `revision` grows with each change of what is wanted.
+"""Table of stacks.
 
-`wanted` is the template with its environment and files (`stackd.template.definition`), `former` what it was before the last update, to go back to.
-`brief` is what is asked of many stacks at once: the description of `wanted`, the names that it imports, and whether it has ever had hidden parameters.
-A nested stack has `owner_id`, the stack that it is a resource of, and is worked on by the job of its `root_id`.
+- `action` and `status` have Heat's values. `revision` increases with each change of the definition.
+- `wanted` is the template with its environment and files (`stackd.template.definition`). `former`
+  is the definition before the last update, kept for rollback.
+- `brief` holds fields that are read for many stacks together: the description, the imported names,
+  and whether the stack ever had hidden parameters.
+- A nested stack has its parent stack in `owner_id`, and the job of its `root_id` processes it.
 """
 
 from __future__ import annotations

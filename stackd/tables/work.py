@@ -1,4 +1,4 @@
-"""Orchestration's work that outlives its request."""
+"""Table of orchestration jobs, which outlive their requests."""
 
 from __future__ import annotations
 

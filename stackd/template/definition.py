@@ -1,4 +1,7 @@
-"""What a stack is to be: a template with its environment and files, as it is stored, and as it is worked with. Pure."""
+"""Stack definitions: a template with its environment and files. Pure.
+
+This module has both the stored form and the resolved form.
+"""
 
 from __future__ import annotations
 
@@ -32,78 +35,96 @@ from stackd.template.structure import structure_of
 
 EXPORT_CHARS_MAX = 255
 FAILURES = (
-    "OS::output_errors"  # an attribute of stacks within: why some of their outputs are not told
+    # Nested stack attribute: the errors of outputs that failed to resolve.
+    "OS::output_errors"
 )
-MEMBERS = "OS::members"  # another: what each resource within tells, by name
-REFERENCE = "OS::reference"  # among that: how others name it
-LATER = "OS::later"  # in a preview: it may tell by other names, too, when it has been changed
-CONSOLES = "console_urls"  # of a server: see `stackd.api.consoles`
-QUOTED_CHARS = 8  # by which a value is known
-OF_PARTS = {  # types of parameters of whose values a template passes on parts
+MEMBERS = "OS::members"  # Nested stack attribute: each member's attributes, by name.
+REFERENCE = "OS::reference"  # Key in a member's attributes: its reference.
+# In a preview, marks a resource that may gain attributes after the update.
+LATER = "OS::later"
+CONSOLES = "console_urls"  # Server attribute. See `stackd.api.consoles`.
+QUOTED_CHARS = 8  # Length of the prefix by which a hidden value is recognised.
+OF_PARTS = {  # Parameter types whose values a template can pass on in parts.
     "json": "json",
     **dict.fromkeys(("comma_delimited_list", "CommaDelimitedList"), "comma_delimited_list"),
 }
-Facts = Mapping[str, Any]  # of a stack, by the names of parameters that every template has
+Facts = Mapping[str, Any]  # A stack's pseudo parameters, by name.
 
 
 class ResourceData(msgspec.Struct, frozen=True):
-    """A resource that is there: how others name it, and what it tells."""
+    """The reference and attributes of an existing resource."""
 
     reference: Any
     attributes: dict[str, Any] = {}
 
 
 class StackDefinition(msgspec.Struct, frozen=True):
-    """As it came, with one environment made of all."""
+    """A stack's template and files as submitted, with the environments merged."""
 
     template: dict[str, Any]
     environment: Environment = Environment()
     files: dict[str, str] = {}
-    imports: dict[str, Any] = {}  # what other stacks exported when it was asked for
+    imports: dict[str, Any] = {}  # Other stacks' exports at the time of the request.
     region: str = ""
-    converge: bool = False  # also what somebody has changed by hand becomes what the template says
-    admins: Admins = ()  # administrators who gave it, if nobody else had a part in it
-    removers: Admins = ()  # one who has it deleted
-    hiders: Admins = ()  # one whose hidden values it may hold
-    secrets: tuple[str, ...] = ()  # values of hidden parameters around it, which are in it by then
+    converge: bool = False  # Also revert changes made outside the stack.
+    # Administrators that supplied the definition, if no other user contributed.
+    admins: Admins = ()
+    removers: Admins = ()  # The administrator that requested the deletion.
+    hiders: Admins = ()  # An administrator whose hidden values the definition may contain.
+    # Hidden parameter values of enclosing stacks, already substituted here.
+    secrets: tuple[str, ...] = ()
     pause_s: float = (
-        0  # of a group: after a member was made or changed, before those that wait for it
+        # For groups: delay between creating or updating a member and starting its dependents.
+        0
     )
-    facade: dict[str, Any] = {}  # of the resource that it is in the stack around it
-    restoring: dict[str, Any] = {}  # until it is complete: see `stackd.restore`
+    # Facade of the parent stack's resource that this stack implements.
+    facade: dict[str, Any] = {}
+    # Restore order, kept until the stack is complete. See `stackd.restore`.
+    restoring: dict[str, Any] = {}
 
 
 def received(body: Mapping[str, Any], former: StackDefinition | None = None) -> StackDefinition:
-    """What a request asks for; with a `former`, only what it names is other than it was. Raises TemplateFault."""
+    """Build a stack definition from a request body.
+
+    With `former`, anything that the request omits keeps its previous value.
+
+    Raises:
+        TemplateFault: The template or environment is missing or invalid.
+    """
     files = {str(name): str(text) for name, text in (body.get("files") or {}).items()}
-    given = body.get("template")
-    if body.get("template_url") and not given:
-        given = files.pop(str(body["template_url"]), None)  # see `stackd.sources`
-    if not given and former is None:
+    new_template = body.get("template")
+    if body.get("template_url") and not new_template:
+        new_template = files.pop(str(body["template_url"]), None)  # Fetched by `stackd.sources`.
+    if not new_template and former is None:
         raise TemplateFault("No template specified", kind="HTTPBadRequest")
-    if isinstance(given, str):
-        given = loaded(given)
-    elif given:
-        measure(given, "template")
-    template = given or (former and former.template)
+    if isinstance(new_template, str):
+        new_template = loaded(new_template)
+    elif new_template:
+        measure(new_template, "template")
+    template = new_template or (former and former.template)
     files = {**(former.files if former else {}), **files}
     names = body.get("environment_files") or ()
     types = functools.cache(lambda: _types(template or {}, files, names))
     environment = merged(body.get("environment"), names, files, lambda name: types().get(name))
-    files = {name: text for name, text in files.items() if name not in names}  # it may have secrets
-    own = {**environment.parameters, **(body.get("parameters") or {})}
+    # Drop environment files, which may contain secrets.
+    files = {name: text for name, text in files.items() if name not in names}
+    values = {**environment.parameters, **(body.get("parameters") or {})}
     if former is not None:
         cleared = set(body.get("clear_parameters") or ())
-        kept = former.environment
-        if given:  # As in Heat, stored values of parameters that the template dropped are unset.
-            cleared |= kept.parameters.keys() - parsed(given).parameters.keys()
-        own = {name: one for name, one in kept.parameters.items() if name not in cleared} | own
+        previous = former.environment
+        if (
+            new_template
+        ):  # As in Heat, stored values of parameters that the template dropped are unset.
+            cleared |= previous.parameters.keys() - parsed(new_template).parameters.keys()
+        values = {
+            name: value for name, value in previous.parameters.items() if name not in cleared
+        } | values
         environment = msgspec.structs.replace(
             environment,
-            parameter_defaults=kept.parameter_defaults | environment.parameter_defaults,
-            resource_registry=kept.resource_registry | environment.resource_registry,
+            parameter_defaults=previous.parameter_defaults | environment.parameter_defaults,
+            resource_registry=previous.resource_registry | environment.resource_registry,
         )
-    environment = msgspec.structs.replace(environment, parameters=own)
+    environment = msgspec.structs.replace(environment, parameters=values)
     converge = bool(body.get("converge"))
     return StackDefinition(dict(template or {}), environment, files, converge=converge)
 
@@ -111,46 +132,58 @@ def received(body: Mapping[str, Any], former: StackDefinition | None = None) -> 
 def _types(
     template: Mapping[str, Any], files: Mapping[str, str], others: Collection[str]
 ) -> dict[str, str]:
-    """Of the parameters of a template, and of those among its files. Raises TemplateFault."""
-    found: dict[str, dict[str, Any]] = {}
+    """Return the parameter types of a template and of the templates in its files.
+
+    Raises:
+        TemplateFault: The main template is invalid.
+    """
+    schemas: dict[str, dict[str, Any]] = {}
     for name, text in files.items():
         if is_template(name) and name not in others:
             with contextlib.suppress(
                 TemplateFault
-            ):  # it is a guest's file, or is refused where it is used
-                found |= parsed(loaded(text)).parameters
+            ):  # The file is meant for a guest, or the error is reported where it is used.
+                schemas |= parsed(loaded(text)).parameters
     return {
-        name: str(one.get("type")) for name, one in (found | parsed(template).parameters).items()
+        name: str(schema.get("type"))
+        for name, schema in (schemas | parsed(template).parameters).items()
     }
 
 
-def environment_of(wanted: StackDefinition) -> tuple[dict[str, Any], dict[str, Any]]:
-    """What of an environment holds in stacks within as well."""
-    return wanted.environment.resource_registry, wanted.environment.parameter_defaults
+def environment_of(definition: StackDefinition) -> tuple[dict[str, Any], dict[str, Any]]:
+    """Return the registry and parameter defaults, which nested stacks inherit."""
+    return definition.environment.resource_registry, definition.environment.parameter_defaults
 
 
-def secrets_of(wanted: StackDefinition) -> tuple[str, ...]:
-    """What is not to be shown of a stack within: texts that are long enough to be known again."""
-    given = {**wanted.environment.parameter_defaults, **wanted.environment.parameters}
-    found = set(wanted.secrets)
-    for name, schema in hidden_in(wanted.template).items():
-        value = given.get(name, schema.get("default", schema.get("Default", "")))
-        found.add(str(value))
+def secrets_of(definition: StackDefinition) -> tuple[str, ...]:
+    """Return the hidden values that a nested stack must not reveal.
+
+    Strings too short to be recognised are omitted.
+    """
+    values = {**definition.environment.parameter_defaults, **definition.environment.parameters}
+    secrets = set(definition.secrets)
+    for name, schema in hidden_in(definition.template).items():
+        value = values.get(name, schema.get("default", schema.get("Default", "")))
+        secrets.add(str(value))
         if kind := OF_PARTS.get(str(schema.get("type", schema.get("Type")))):
-            with contextlib.suppress(TemplateFault):  # it is refused where it is used
-                found.update(_texts(parameters.converted({"type": kind}, value, name)))
-    return tuple(sorted(one for one in found if len(one) >= QUOTED_CHARS // 2))
+            # The error is reported where the value is used.
+            with contextlib.suppress(TemplateFault):
+                secrets.update(_texts(parameters.converted({"type": kind}, value, name)))
+    return tuple(sorted(secret for secret in secrets if len(secret) >= QUOTED_CHARS // 2))
 
 
 def without_secrets(reason: str, secrets: Iterable[str]) -> str:
-    """Words on a refusal, unless they quote one of these, or its beginning."""
-    if any(one[:QUOTED_CHARS] in reason for one in secrets):
+    """Return `reason`, or a generic message if it quotes the start of a secret."""
+    if any(secret[:QUOTED_CHARS] in reason for secret in secrets):
         return "it was refused, with words that hold a hidden parameter"
     return reason
 
 
 def hidden_in(template: Mapping[str, Any]) -> dict[str, Any]:
-    """Parameters whose values a template hides, as it declares them; it may be one that nobody has checked."""
+    """Return the schemas of a template's hidden parameters, by name.
+
+    The template does not need to have been validated.
+    """
     declared = template.get("parameters") or template.get("Parameters") or {}
     return {
         name: schema
@@ -160,116 +193,135 @@ def hidden_in(template: Mapping[str, Any]) -> dict[str, Any]:
     }
 
 
-def without_hidden(wanted: Mapping[str, Any], more: Iterable[str] = ()) -> dict[str, Any]:
-    """A stack as it is stored, without the values that its template hides, nor those of `more` names."""
-    hidden, environment = {*hidden_in(wanted["template"]), *more}, dict(wanted["environment"])
+def without_hidden(definition: Mapping[str, Any], more: Iterable[str] = ()) -> dict[str, Any]:
+    """Return a stored definition without the values of hidden parameters.
+
+    Parameters named in `more` are removed too.
+    """
+    hidden, environment = (
+        {*hidden_in(definition["template"]), *more},
+        dict(definition["environment"]),
+    )
     for part in ("parameters", "parameter_defaults"):
-        held = environment.get(part) or {}
-        environment[part] = {name: one for name, one in held.items() if name not in hidden}
-    return {**wanted, "environment": environment}
+        values = environment.get(part) or {}
+        environment[part] = {name: value for name, value in values.items() if name not in hidden}
+    return {**definition, "environment": environment}
 
 
 def _texts(value: Any) -> Iterator[str]:
-    """A value as text, and each text in it."""
+    """Yield `value` as a string, followed by every string nested in it."""
     yield str(value)
     waiting = [value]
     while waiting:
-        one = waiting.pop()
-        if isinstance(one, str):
-            yield one
-        elif isinstance(one, dict | list):
-            waiting += one.values() if isinstance(one, dict) else one
+        item = waiting.pop()
+        if isinstance(item, str):
+            yield item
+        elif isinstance(item, dict | list):
+            waiting += item.values() if isinstance(item, dict) else item
 
 
-def _without_expressions(expression: str, data: Any, place: str) -> Any:
+def _without_expressions(expression: str, data: Any, path: str) -> Any:
     del expression, data
-    raise TemplateFault("no expressions are worked out here", place)
+    raise TemplateFault("no expressions are worked out here", path)
 
 
 class ResolvedTemplate:
-    """A checked template with the values of its parameters: the scope in which its functions work. Raises TemplateFault.
+    """A validated template with parameter values: the scope of its functions.
 
-    `facts` has OS::stack_name and its kin; `unknown` are parameters whose values nobody knows yet.
+    `facts` holds the pseudo parameters, such as OS::stack_name. `unknown` names the parameters
+    whose values are not known yet. The constructor raises TemplateFault for an invalid template.
     """
 
     def __init__(
         self,
-        wanted: StackDefinition,
+        definition: StackDefinition,
         facts: Facts,
         *,
         evaluate: Evaluate = _without_expressions,
         unknown: Collection[str] = (),
     ) -> None:
         self.evaluate = evaluate
-        self._structure = structure_of(wanted.template, wanted.environment, facts)
+        self._structure = structure_of(definition.template, definition.environment, facts)
         self.template = self._structure.template
         self.version = self.template.version
-        self.environment, self.converges = wanted.environment, wanted.converge
-        self._secrets = wanted.secrets
-        self.region, self.restoring = wanted.region, wanted.restoring
+        self.environment, self.converges = definition.environment, definition.converge
+        self._secrets = definition.secrets
+        self.region, self.restoring = definition.region, definition.restoring
         self.known: dict[str, ResourceData] = {}
-        self._files, self._facade = wanted.files, wanted.facade
-        given, defaults = wanted.environment.parameters, wanted.environment.parameter_defaults
+        self._files, self._facade = definition.files, definition.facade
+        values, defaults = (
+            definition.environment.parameters,
+            definition.environment.parameter_defaults,
+        )
         parameters.checked(self.template, defaults)
-        self.parameters = parameters.values(self.template, given, defaults, unknown)
-        self._facts = facts_in(self.version, facts, wanted.region)
-        self._imports, self.imported_names = wanted.imports, set[str]()
+        self.parameters = parameters.values(self.template, values, defaults, unknown)
+        self._facts = facts_in(self.version, facts, definition.region)
+        self._imports, self.imported_names = definition.imports, set[str]()
         dialect = dialect_of(self.version)
-        self._resolver = Resolver(self, dialect)  # one for all: what it counts is the template's
-        sources = (wanted.files, environment_of(wanted))
+        # A single resolver, so that its limits apply to the whole template.
+        self._resolver = Resolver(self, dialect)
+        sources = (definition.files, environment_of(definition))
         self.sources = hashlib.sha256(msgspec.json.encode(sources, order="sorted")).hexdigest()
         self._holding: dict[str, bool | None] = {}
-        self.failures: dict[str, str] = {}  # why outputs are told as None, by name
+        # Errors of the outputs that resolved to None, by name.
+        self.failures: dict[str, str] = {}
         self.resources = {
-            name: one
-            for name, one in self.template.resources.items()
-            if one.condition is None or self.holds(one.condition, f"resources.{name}.condition")
+            name: resource
+            for name, resource in self.template.resources.items()
+            if resource.condition is None
+            or self.holds(resource.condition, f"resources.{name}.condition")
         }
-        self.resources = {name: self._with_policy(one) for name, one in self.resources.items()}
+        self.resources = {
+            name: self._with_policy(resource) for name, resource in self.resources.items()
+        }
         needs = self._structure.needs
         self.needs = {name: needs[name] & self.resources.keys() for name in self.resources}
 
-    def _with_policy(self, one: Definition) -> Definition:
-        """Its deletion policy may be a function of parameters."""
-        if isinstance(one.deletion_policy, str):
-            return one
-        place = f"resources.{one.name}.deletion_policy"
-        if any(self._structure.resources_in(one.deletion_policy)):
-            raise TemplateFault("it cannot be asked of a resource", place)
-        told = self.value(one.deletion_policy, place)
-        policy = policy_of(None if told is UNKNOWN else told, place)
-        return msgspec.structs.replace(one, deletion_policy=policy)
+    def _with_policy(self, resource: Definition) -> Definition:
+        """Resolve the deletion policy, which may be a function of parameters."""
+        if isinstance(resource.deletion_policy, str):
+            return resource
+        path = f"resources.{resource.name}.deletion_policy"
+        if any(self._structure.resources_in(resource.deletion_policy)):
+            raise TemplateFault("it cannot be asked of a resource", path)
+        resolved = self.value(resource.deletion_policy, path)
+        policy = policy_of(None if resolved is UNKNOWN else resolved, path)
+        return msgspec.structs.replace(resource, deletion_policy=policy)
 
     @property
     def told(self) -> set[str]:
-        """Resources that outputs tell of."""
+        """Names of the resources that outputs refer to."""
         outputs = self.template.outputs.values()
-        return {name for one in outputs for name in self._structure.resources_in(one.value)}
+        return {name for output in outputs for name in self._structure.resources_in(output.value)}
 
     @functools.cached_property
     def asked_within(self) -> dict[str, set[str]]:
-        """By the names of stacks within: those of their resources that others here ask for, as `resource.NAME`."""
-        found: dict[str, set[str]] = {}
-        values = [[one.properties, one.metadata] for one in self.resources.values()]
+        """Members that resources refer to as `resource.NAME`, by nested stack name."""
+        members: dict[str, set[str]] = {}
+        values = [[resource.properties, resource.metadata] for resource in self.resources.values()]
         for name, attribute in attributes_in(values):
             if attribute.startswith("resource."):
-                found.setdefault(name, set()).add(attribute.split(".")[1])
-        return found
+                members.setdefault(name, set()).add(attribute.split(".")[1])
+        return members
 
     def check_outputs(self) -> None:
-        """Raise TemplateFault for one that asks for an attribute of a resource that is not in the template."""
-        for name, one in self.template.outputs.items():
-            place = f"outputs.{name}"
-            if all(asked in self.template.resources for asked, _ in attributes_in(one.value)):
+        """Raise TemplateFault if an output reads an attribute of an undefined resource."""
+        for name, output in self.template.outputs.items():
+            path = f"outputs.{name}"
+            if all(
+                resource_name in self.template.resources
+                for resource_name, _ in attributes_in(output.value)
+            ):
                 continue
-            if one.condition is None or self.holds(one.condition, f"{place}.condition"):
+            if output.condition is None or self.holds(output.condition, f"{path}.condition"):
                 try:
-                    self.value(one.value, place)  # it may stand in a branch that is not taken
+                    # The reference may be in a branch that is not taken.
+                    self.value(output.value, path)
                 except TemplateFault as error:
-                    raise TemplateFault(error.message, place, kind=error.code) from None
+                    raise TemplateFault(error.message, path, kind=error.code) from None
 
     def know(self, resources: Iterable[Row]) -> None:
-        """These are there."""
+        """Record the references and attributes of complete, unreplaced resources."""
         for row in resources:
             if row["status"] == "COMPLETE" and not row["replaced"]:
                 self.known[row["name"]] = ResourceData(
@@ -278,55 +330,57 @@ class ResolvedTemplate:
 
     @property
     def made_chars(self) -> int:
-        """How much its functions have made."""
+        """Number of characters that the template's functions have generated."""
         return self._resolver.chars
 
     def afresh(self, evaluate: Evaluate) -> None:
-        """What its functions have made so far, and the time that its expressions took, do not count against what comes now."""
+        """Reset the budgets for generated characters and expression time."""
         self.evaluate = evaluate
         self._resolver = Resolver(self, dialect_of(self.version))
 
-    def value(self, raw: Any, place: str) -> Any:
-        """A value without functions; UNKNOWN what depends on resources that are not there yet. Raises TemplateFault."""
-        return self._resolver.value(raw, place)
+    def value(self, raw: Any, path: str) -> Any:
+        """Resolve all functions in `raw`.
+
+        Values that depend on resources that do not exist yet become UNKNOWN.
+
+        Raises:
+            TemplateFault: A function call is invalid.
+        """
+        return self._resolver.value(raw, path)
 
     def restricted(self, name: str, changes: Collection[str], *, is_same: bool) -> str:
-        """What is to be done with a resource that there is, if its environment forbids that."""
+        """Return the action a resource needs if the environment restricts it, else ""."""
         action = ("update" if changes else "") if is_same else "replace"
         return action if action in self.environment.said_of(name, "restricted_actions") else ""
 
     def restored(self, name: str) -> Row:
-        """What a restoration that has not ended says of a resource."""
+        """Return a resource's part of the unfinished restore order."""
         return restore.part(self.restoring, name, self.resources[name].type)
 
     def is_function(self, raw: Mapping[str, Any]) -> bool:
-        """Whether an object calls one."""
+        """Return True if `raw` is a call of an intrinsic function."""
         return len(raw) == 1 and next(iter(raw)) in dialect_of(self.version).functions
 
     def holds(self, raw: Any, place: str) -> bool:
-        """Whether a condition does."""
+        """Evaluate a condition."""
         return self._resolver.holds(raw, place)
 
     def has_parameter(self, name: str) -> bool:
-        """See `functions.Scope`."""
         return name in self._structure.parameter_names
 
     def mapping(self, name: str) -> Any:
-        """See `functions.Scope`."""
         if name not in self.template.mappings:
             text = f'there is no mapping "{name[:80]}"{nearest(name, self.template.mappings)}'
             raise TemplateFault(text)
         return self.template.mappings[name]
 
     def imported(self, name: str) -> Any:
-        """See `functions.Scope`."""
         if name not in self._imports:
             raise TemplateFault(f"No export named {name[:255]} found.")
         self.imported_names.add(name)
         return self._imports[name]
 
     def parameter(self, name: str) -> Any:
-        """See `functions.Scope`."""
         if name in self._facts:
             return self._facts[name]
         if name not in self.parameters:
@@ -336,17 +390,21 @@ class ResolvedTemplate:
 
     @functools.cached_property
     def _hidden(self) -> dict[str, str]:
-        """Names of hidden parameters, by what they are known by."""
+        """Names of hidden parameters, keyed by the prefixes of their values."""
         return {
-            one[:QUOTED_CHARS]: name
+            text[:QUOTED_CHARS]: name
             for name, schema in self.template.parameters.items()
             if schema.get("hidden")
-            for one in _texts(self.parameters[name])
-            if len(one) >= QUOTED_CHARS // 2
+            for text in _texts(self.parameters[name])
+            if len(text) >= QUOTED_CHARS // 2
         }
 
     def without_hidden(self, reason: str) -> str:
-        """A service's words on a refusal, which everybody reads who sees the stack: they often quote what was refused, or its beginning."""
+        """Return `reason`, or a generic message if it quotes a hidden value.
+
+        Every reader of the stack sees the reason, and service errors often quote the rejected value
+        or its prefix.
+        """
         sizes = range(QUOTED_CHARS // 2, QUOTED_CHARS + 1)
         for at, size in itertools.product(range(len(reason) if self._hidden else 0), sizes):
             if name := self._hidden.get(reason[at : at + size]):
@@ -354,44 +412,50 @@ class ResolvedTemplate:
         return without_secrets(reason, self._secrets)
 
     def reference(self, name: str) -> Any:
-        """See `functions.Scope`."""
         self._check(name)
-        if name not in self.resources:  # its condition does not hold
+        if name not in self.resources:  # The resource's condition is false.
             return None
-        found = self.known.get(name)
-        return UNKNOWN if found is None else found.reference
+        resource = self.known.get(name)
+        return UNKNOWN if resource is None else resource.reference
 
     def attribute(self, name: str, path: Sequence[Any]) -> Any:
-        """See `functions.Scope`."""
         self._check(name)
-        found = self.known.get(name)
-        if found is None:
+        resource = self.known.get(name)
+        if resource is None:
             return UNKNOWN if name in self.resources else None
-        if LATER in found.attributes and not (path and path[0] in found.attributes):
+        if LATER in resource.attributes and not (path and path[0] in resource.attributes):
             return UNKNOWN
-        failures = found.attributes.get(FAILURES, {})
+        failures = resource.attributes.get(FAILURES, {})
         if path and path[0] in failures:
             raise TemplateFault(f"Error in {name} output {path[0]}: {failures[path[0]]}")
-        if path and path[0] == CONSOLES and CONSOLES not in found.attributes:
+        if path and path[0] == CONSOLES and CONSOLES not in resource.attributes:
             raise TemplateFault(
                 f"{CONSOLES} are told by outputs of a server's own stack alone, to who asks for these"
             )
-        if path and MEMBERS in found.attributes:
-            return self._of_members(found.attributes, *path)
-        return part_of(found.attributes, path, self._resolver.count) if path else found.attributes
+        if path and MEMBERS in resource.attributes:
+            return self._of_members(resource.attributes, *path)
+        return (
+            part_of(resource.attributes, path, self._resolver.count)
+            if path
+            else resource.attributes
+        )
 
-    def _of_members(self, told: Mapping[str, Any], first: Any, *path: Any) -> Any:
-        """What a stack within tells itself, or one resource in it; of a group also the same part of each: a list, or an object by their names."""
-        members, count = told[MEMBERS], self._resolver.count
+    def _of_members(self, attributes: Mapping[str, Any], first: Any, *path: Any) -> Any:
+        """Resolve an attribute of a nested stack or of one of its members.
+
+        For a group, also resolve one attribute across all members, as a list or a map by member
+        name.
+        """
+        members, count = attributes[MEMBERS], self._resolver.count
         if str(first).startswith("resource."):
             _, name, *rest = str(first).split(".", 2)
             return part_of(members, [name, *(rest + list(path) or [REFERENCE])], count)
-        if first in told or "refs_map" not in told:  # which groups have
-            return part_of(told, [first, *path], count)
+        if first in attributes or "refs_map" not in attributes:  # Only groups have `refs_map`.
+            return part_of(attributes, [first, *path], count)
         if first in {"attributes", "outputs"}:
-            return {name: part_of(one, path, count) for name, one in members.items()}
+            return {name: part_of(member, path, count) for name, member in members.items()}
         path = path if first == "outputs_list" else (first, *path)
-        return [part_of(one, path, count) for one in members.values()]
+        return [part_of(member, path, count) for member in members.values()]
 
     def _check(self, name: str) -> None:
         if name not in self.template.resources:
@@ -399,7 +463,6 @@ class ResolvedTemplate:
             raise TemplateFault(text, kind="InvalidTemplateReference")
 
     def file(self, name: str) -> str:
-        """See `functions.Scope`."""
         if name not in self._files:
             raise TemplateFault(
                 f'No content found in the "files" section for get_file path: {name}'
@@ -407,7 +470,6 @@ class ResolvedTemplate:
         return self._files[name]
 
     def condition(self, name: str) -> bool:
-        """See `functions.Scope`."""
         if name not in self.template.conditions:
             raise TemplateFault(
                 f'Invalid condition "{name}"{nearest(name, self.template.conditions)}'
@@ -415,50 +477,58 @@ class ResolvedTemplate:
         if name not in self._holding:
             self._holding[name] = None
             self._holding[name] = self.holds(self.template.conditions[name], f"conditions.{name}")
-        found = self._holding[name]
-        if found is None:
+        result = self._holding[name]
+        if result is None:
             raise TemplateFault(f'the condition "{name}" asks for itself', "conditions")
-        return found
+        return result
 
     def facade(self, name: str) -> Any:
-        """See `functions.Scope`."""
         return self._facade.get(name)
 
     def exported(self) -> dict[str, Any]:
-        """What other stacks will find, by name; UNKNOWN what is not known yet. Raises TemplateFault."""
-        found = {}
-        for name, one in self.template.outputs.items():
-            if one.export is None or (
-                one.condition is not None
-                and not self.holds(one.condition, f"outputs.{name}.condition")
+        """Return the exported values by name, with UNKNOWN for unresolved ones.
+
+        Raises:
+            TemplateFault: An export name is unresolved, too long or duplicated.
+        """
+        exports = {}
+        for name, output in self.template.outputs.items():
+            if output.export is None or (
+                output.condition is not None
+                and not self.holds(output.condition, f"outputs.{name}.condition")
             ):
                 continue
-            export = self.value(one.export, f"outputs.{name}.export")
+            export = self.value(output.export, f"outputs.{name}.export")
             if not isinstance(export, str) or not 0 < len(export) <= EXPORT_CHARS_MAX:
                 raise TemplateFault("the name of an export must be known, and short", name)
-            if export in found:
+            if export in exports:
                 raise TemplateFault(f"Duplicate Export names : {export}", name)
-            found[export] = self.value(one.value, f"outputs.{name}")
-        return found
+            exports[export] = self.value(output.value, f"outputs.{name}")
+        return exports
 
     def output(self, name: str) -> Any:
-        """What the stack tells under this name; None when its condition does not hold, and when it cannot be told: see `failures`."""
-        found = self.foreseen(name)
-        return None if has_unknown(found) else found
+        """Return an output's value, or None if it is unavailable.
+
+        It is unavailable if its condition is false or it cannot be resolved (see `failures`).
+        """
+        value = self.foreseen(name)
+        return None if has_unknown(value) else value
 
     def foreseen(self, name: str) -> Any:
-        """The same with UNKNOWN where something is not known yet."""
-        one = self.template.outputs[name]
-        if one.condition is not None and not self.holds(one.condition, f"outputs.{name}.condition"):
+        """Return an output's value, with UNKNOWN for parts that are not known yet."""
+        output = self.template.outputs[name]
+        if output.condition is not None and not self.holds(
+            output.condition, f"outputs.{name}.condition"
+        ):
             return None
         try:
-            found = self.value(one.value, f"outputs.{name}")
+            value = self.value(output.value, f"outputs.{name}")
         except TemplateFault as error:
             self.failures[name] = self.without_hidden(error.message)
             return None
         except MALFORMED_VALUE_ERRORS as error:
             reraise_programming_error(error)
-            why = f"it is not of the form that it must have ({error!r})"
-            self.failures[name] = self.without_hidden(why)[:255]
+            reason = f"it is not of the form that it must have ({error!r})"
+            self.failures[name] = self.without_hidden(reason)[:255]
             return None
-        return None if found is NOTHING else found
+        return None if value is NOTHING else value

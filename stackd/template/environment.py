@@ -1,7 +1,7 @@
-"""Environments: values for parameters, and what stands for a type. Pure.
+"""Heat environments: parameter values and resource type mappings. Pure.
 
-`resource_registry` maps names of types, which may end in `*`, to other types or to templates; below `resources` it does so for one
-resource.
+`resource_registry` maps type names, which may end in `*`, to other types or to templates. Entries
+under `resources` apply to individual resources.
 """
 
 from __future__ import annotations
@@ -20,18 +20,20 @@ SECTIONS = frozenset(
     {"parameters", "parameter_defaults", "resource_registry", "event_sinks"}
     | {"encrypted_param_names", "parameter_merge_strategies"}
 )
-REGISTRY_MAX = 1000  # entries, and as many for single resources
-STEPS_MAX = 10  # from a type to what stands for it
+REGISTRY_MAX = 1000  # Maximum entries, with the same limit again for per-resource entries.
+STEPS_MAX = 10  # Maximum length of a chain of type mappings.
 HOOKS = ("pre-create", "pre-update", "pre-delete", "post-create", "post-update", "post-delete")
-SAID = {"hooks": HOOKS, "restricted_actions": ("update", "replace")}  # of a resource
+# Per-resource settings and their allowed values.
+SAID = {"hooks": HOOKS, "restricted_actions": ("update", "replace")}
 STRATEGIES = "parameter_merge_strategies"
 OVERWRITE, MERGE, DEEP = "overwrite", "merge", "deep_merge"
 TEMPLATES = (".yaml", ".yml", ".template", ".json")
-OLDER = {"OS::Quantum*": "OS::Neutron*"}  # Heat's own registry, below every other one
+# Heat's built-in registry, which has the lowest priority.
+OLDER = {"OS::Quantum*": "OS::Neutron*"}
 
 
 class Environment(msgspec.Struct, frozen=True):
-    """All that came with a template but its files."""
+    """The merged environment of a stack, without its files."""
 
     parameters: dict[str, Any] = {}
     parameter_defaults: dict[str, Any] = {}
@@ -39,61 +41,77 @@ class Environment(msgspec.Struct, frozen=True):
     encrypted_param_names: list[str] = []
 
     def type_of(self, name: str, kind: str) -> str:
-        """The type, or the name of the template, that stands for a type in a resource. Raises TemplateFault for a circle."""
-        own = section(self.resource_registry.get("resources"), "resource_registry.resources")
-        registries = [one for pattern, one in own.items() if fnmatch.fnmatchcase(name, pattern)]
+        """Return the type or template name that `kind` maps to for resource `name`.
+
+        Raises:
+            TemplateFault: The mapping is circular or its chain is too long.
+        """
+        by_resource = section(
+            self.resource_registry.get("resources"), "resource_registry.resources"
+        )
+        registries = [
+            entry for pattern, entry in by_resource.items() if fnmatch.fnmatchcase(name, pattern)
+        ]
         registries += [self.resource_registry, OLDER]
-        seen = [kind]
-        while (found := _mapped(registries, seen[-1])) is not None:
-            if found in seen:
+        chain = [kind]
+        while (target := _mapped(registries, chain[-1])) is not None:
+            if target in chain:
                 raise TemplateFault(f'"{kind}" stands for itself', "resource_registry")
-            if len(seen) > STEPS_MAX:
+            if len(chain) > STEPS_MAX:
                 raise TemplateFault(f'"{kind}" stands for too much', "resource_registry")
-            seen.append(found)
-        return seen[-1]
+            chain.append(target)
+        return chain[-1]
 
     def said_of(self, name: str, key: str) -> set[str]:
-        """A resource's `hooks`, at which its stack waits until somebody says that it may go on, or its `restricted_actions`."""
-        own = section(self.resource_registry.get("resources"), "resource_registry.resources")
+        """Return a resource's `hooks` or `restricted_actions`.
+
+        A stack pauses at a hook until a user clears it.
+        """
+        by_resource = section(
+            self.resource_registry.get("resources"), "resource_registry.resources"
+        )
         return {
             hook
-            for pattern, one in own.items()
-            if fnmatch.fnmatchcase(name, pattern) and isinstance(one, dict)
-            for hook in _listed(one, key)
+            for pattern, entry in by_resource.items()
+            if fnmatch.fnmatchcase(name, pattern) and isinstance(entry, dict)
+            for hook in _listed(entry, key)
         }
 
     def within(self, name: str, target: str) -> dict[str, Any]:
-        """The registry of the stack that a resource is: what is said below its name is said of its resources.
+        """Return the registry for the nested stack of resource `name`.
 
-        In a template that stands for a type, that is the type itself again.
+        Entries under the resource's name apply to the nested stack's resources. Inside a template
+        that implements a type, that type is no longer mapped to the template.
         """
-        own = section(self.resource_registry.get("resources"), "resource_registry.resources")
+        by_resource = section(
+            self.resource_registry.get("resources"), "resource_registry.resources"
+        )
         inner: dict[str, Any] = {}
-        for pattern, one in own.items():
-            if fnmatch.fnmatchcase(name, pattern) and isinstance(one, dict):
-                inner |= {key: value for key, value in one.items() if isinstance(value, dict)}
-        kept = self.resource_registry
+        for pattern, entry in by_resource.items():
+            if fnmatch.fnmatchcase(name, pattern) and isinstance(entry, dict):
+                inner |= {key: value for key, value in entry.items() if isinstance(value, dict)}
+        registry = self.resource_registry
         if is_template(target):
-            kept = {key: one for key, one in kept.items() if one != target}
-        return {**kept, "resources": inner}
+            registry = {key: mapped for key, mapped in registry.items() if mapped != target}
+        return {**registry, "resources": inner}
 
 
-def _listed(one: Mapping[str, Any], key: str) -> list[str]:
-    found = one.get(key) or []
-    return [found] if isinstance(found, str) else list(found)
+def _listed(entry: Mapping[str, Any], key: str) -> list[str]:
+    value = entry.get(key) or []
+    return [value] if isinstance(value, str) else list(value)
 
 
-def _check_resources(own: Mapping[str, Any]) -> None:
-    """Raise TemplateFault for what is said of resources, and of those within them, and is nothing."""
-    for name, one in own.items():
-        if not isinstance(one, dict):
+def _check_resources(by_resource: Mapping[str, Any]) -> None:
+    """Raise TemplateFault for an unknown hook or restricted action, at any depth."""
+    for name, entry in by_resource.items():
+        if not isinstance(entry, dict):
             continue
-        for key, known in SAID.items():
-            for word in _listed(one, key):
-                if word not in known:
-                    text = f'"{word}" is none of the {key}: {", ".join(known)}'
+        for key, allowed in SAID.items():
+            for word in _listed(entry, key):
+                if word not in allowed:
+                    text = f'"{word}" is none of the {key}: {", ".join(allowed)}'
                     raise TemplateFault(text, f"environment.{name}", kind="InvalidEnvironment")
-        _check_resources(one)
+        _check_resources(entry)
 
 
 def _mapped(registries: Sequence[Mapping[str, Any]], kind: str) -> str | None:
@@ -105,40 +123,47 @@ def _mapped(registries: Sequence[Mapping[str, Any]], kind: str) -> str | None:
                 return target
             if pattern.endswith("*") and kind.startswith(pattern[:-1]):
                 rest = kind[len(pattern) - 1 :]
-                found = target[:-1] + rest if target.endswith("*") else target
-                if found != kind:
-                    return found
+                mapped = target[:-1] + rest if target.endswith("*") else target
+                if mapped != kind:
+                    return mapped
     return None
 
 
 def is_template(kind: str) -> bool:
-    """Whether a type is the name of a template's file."""
+    """Return True if a resource type is the name of a template file."""
     return kind.endswith(TEMPLATES)
 
 
 class _Merger:
-    """Values of parameters in several files, each by its strategy. `type_of` tells the type of a parameter, if any template has it."""
+    """Merger of parameter values from several files, using their merge strategies.
+
+    `type_of` returns a parameter's type, or None if no template declares it.
+    """
 
     def __init__(self, type_of: Callable[[str], str | None]) -> None:
         self._type_of = type_of
         self._chosen: dict[str, str] = {}
 
     def merge(
-        self, held: dict[str, Any], new: Mapping[str, Any], strategies: Mapping[str, Any]
+        self, values: dict[str, Any], new: Mapping[str, Any], strategies: Mapping[str, Any]
     ) -> None:
-        """Take in the values of one file. Raises TemplateFault."""
+        """Merge the values of one file into `values`.
+
+        Raises:
+            TemplateFault: A merge strategy is invalid or conflicts with an earlier one.
+        """
         for name, value in new.items():
             how = strategies.get(name, self._chosen.get(name, strategies.get("default", OVERWRITE)))
             if self._chosen.setdefault(name, how) != how:
                 text = f"Conflicting merge strategy '{how}' for parameter '{name}'."
                 raise TemplateFault(text, kind="ConflictingMergeStrategyForParam")
-            if how == OVERWRITE or held.get(name) is None:
-                held[name] = value
+            if how == OVERWRITE or values.get(name) is None:
+                values[name] = value
             elif value is not None:
-                held[name] = self._both(name, held[name], value, is_deep=how == DEEP)
+                values[name] = self._both(name, values[name], value, is_deep=how == DEEP)
 
     def is_merged(self, name: str) -> bool:
-        """Whether a value is made of several."""
+        """Return True if the parameter's strategy combines values."""
         return self._chosen.get(name, OVERWRITE) != OVERWRITE
 
     def _both(self, name: str, old: Any, new: Any, *, is_deep: bool) -> Any:
@@ -148,53 +173,63 @@ class _Merger:
         if kind == "boolean":
             text = f"Invalid merge strategy 'merge' for parameter '{name}'."
             raise TemplateFault(text, kind="InvalidMergeStrategyForParam")
-        old, new = (converted({"type": kind}, one, f"environment.{name}") for one in (old, new))
+        old, new = (converted({"type": kind}, value, f"environment.{name}") for value in (old, new))
         if kind == "number":
-            return converted({"type": kind}, str(old + new), f"environment.{name}")  # not endless
+            # Converting again rejects an infinite sum.
+            return converted({"type": kind}, str(old + new), f"environment.{name}")
         if isinstance(old, dict) and isinstance(new, dict) and not is_deep:
-            return old | {key: one for key, one in new.items() if one is not None}
+            return old | {key: value for key, value in new.items() if value is not None}
         return _joined(old, new)
 
 
 def _joined(old: Any, new: Any) -> Any:
-    """Texts and lists one after the other, and so within objects; of anything else the later one."""
+    """Concatenate strings and lists, recursing into maps. Otherwise return `new`."""
     if isinstance(old, dict) and isinstance(new, dict):
         return old | {
-            key: _joined(old.get(key), one) for key, one in new.items() if one is not None
+            key: _joined(old.get(key), value) for key, value in new.items() if value is not None
         }
     return old + new if type(new) in {str, list} and type(old) is type(new) else new
 
 
 def _strategies(environment: Mapping[str, Any]) -> dict[str, Any]:
-    found = section(environment.get(STRATEGIES), f"environment.{STRATEGIES}")
-    for name, how in found.items():
+    strategies = section(environment.get(STRATEGIES), f"environment.{STRATEGIES}")
+    for name, how in strategies.items():
         if how not in (OVERWRITE, MERGE, DEEP):
             text = f"it is none of {OVERWRITE}, {MERGE}, {DEEP}"
             raise TemplateFault(text, f"environment.{STRATEGIES}.{name}", "InvalidEnvironment")
-    return found
+    return strategies
 
 
 def merged(
-    given: Any, names: Sequence[str], files: Mapping[str, str], type_of: Callable[[str], str | None]
+    inline: Any,
+    names: Sequence[str],
+    files: Mapping[str, str],
+    type_of: Callable[[str], str | None],
 ) -> Environment:
-    """One environment of those in files, in their order, and the one in the request. Raises TemplateFault.
+    """Merge the environment files in order, then the request's inline environment.
 
-    That one counts most, but for values that strategies have merged: clients send it beside the files, as they would have merged these.
+    The inline environment wins, except for values combined by a merge strategy. Clients send it
+    with the files, as their own merge of those files.
+
+    Raises:
+        TemplateFault: An environment is missing or invalid.
     """
-    every = []
+    environments = []
     for name in reversed(
         dict.fromkeys(reversed(names))
-    ):  # what comes again counts where it is last
+    ):  # A repeated file applies at its last position.
         if name not in files:
             raise TemplateFault(f'the environment "{name}" is not among the files')
-        every.append(loaded(files[name], f'environment "{name}"', may_be_empty=True))
-    is_text = isinstance(given, str)
-    every.append(loaded(given, "environment", may_be_empty=True) if is_text else given or {})
-    found: dict[str, Any] = {}
+        environments.append(loaded(files[name], f'environment "{name}"', may_be_empty=True))
+    is_text = isinstance(inline, str)
+    environments.append(
+        loaded(inline, "environment", may_be_empty=True) if is_text else inline or {}
+    )
+    sections: dict[str, Any] = {}
     merger = _Merger(type_of)
-    for number, one in enumerate(every, 1):
-        strategies = _strategies(section(one, "environment"))
-        for name, value in one.items():
+    for number, environment in enumerate(environments, 1):
+        strategies = _strategies(section(environment, "environment"))
+        for name, value in environment.items():
             if name not in SECTIONS:
                 text = f'environment has wrong section "{name}"{nearest(name, SECTIONS)}'
                 raise TemplateFault(text, kind="InvalidEnvironment")
@@ -203,22 +238,22 @@ def merged(
             if name == "event_sinks":
                 raise TemplateFault(f"{name} are not built", "environment")
             if name == "encrypted_param_names":
-                found[name] = [*found.get(name, []), *value]
+                sections[name] = [*sections.get(name, []), *value]
             elif name in {"parameters", "parameter_defaults"}:
-                held, new = found.setdefault(name, {}), section(value, f"environment.{name}")
-                if number < len(every):
-                    merger.merge(held, new, strategies)
+                values, new = sections.setdefault(name, {}), section(value, f"environment.{name}")
+                if number < len(environments):
+                    merger.merge(values, new, strategies)
                 else:
-                    held |= {
-                        key: own
-                        for key, own in new.items()
-                        if key not in held or not merger.is_merged(key)
+                    values |= {
+                        key: inline_value
+                        for key, inline_value in new.items()
+                        if key not in values or not merger.is_merged(key)
                     }
             else:
-                found[name] = found.get(name, {}) | section(value, f"environment.{name}")
-    registry = found.get("resource_registry", {})
-    own = section(registry.get("resources"), "resource_registry.resources")
-    if max(len(registry), len(own)) > REGISTRY_MAX:
+                sections[name] = sections.get(name, {}) | section(value, f"environment.{name}")
+    registry = sections.get("resource_registry", {})
+    by_resource = section(registry.get("resources"), "resource_registry.resources")
+    if max(len(registry), len(by_resource)) > REGISTRY_MAX:
         raise TemplateFault(f"it has more than {REGISTRY_MAX} entries", "resource_registry")
-    _check_resources(own)
-    return Environment(**found)
+    _check_resources(by_resource)
+    return Environment(**sections)

@@ -1,7 +1,7 @@
-"""The functions of templates: each language version has its own table of them. Pure.
+"""Intrinsic template functions, with one function table per template version. Pure.
 
-A function is an object with one key, its name. What a resource will only tell when it is there is UNKNOWN until then, and so is
-everything that is made of it.
+A function call is a map whose only key is the function name. Values from a resource that does not
+exist yet are UNKNOWN, and so is everything derived from them.
 """
 
 from __future__ import annotations
@@ -18,17 +18,17 @@ import msgspec
 from stackd.fault import Placeholder, TemplateFault
 from stackd.template.hot import nearest
 
-RESULT_CHARS_MAX = 4 << 20  # of all that one value becomes
-STEP_CHARS = 400  # what the answer of a function counts besides
-SCANNED_CHARS = 16  # that cost as much to look through as one to make
-SPLIT_CHARS = 7  # that cost as much as looking for a name beside another one
-DECODED_CHARS = 4  # of JSON in a text that cost as much to read as one to make
+RESULT_CHARS_MAX = 4 << 20  # Budget for the total size that resolution may generate.
+STEP_CHARS = 400  # Fixed cost added for each function result.
+SCANNED_CHARS = 16  # Scanning this many characters costs as much as generating one.
+SPLIT_CHARS = 7  # Cost, in characters, of searching one split piece for another name.
+DECODED_CHARS = 4  # Decoding this many JSON characters costs as much as generating one.
 DIGESTS: tuple[str, ...] = ("md5", "sha1", "sha224", "sha256", "sha384", "sha512")
 DIGESTS += ("sha3_224", "sha3_256", "sha3_384", "sha3_512", "blake2b", "blake2s")
 
 
 class Unknown(Placeholder):
-    """What will be known when a resource is there."""
+    """Placeholder for a value that is known only once a resource exists."""
 
     def __repr__(self) -> str:
         return "<known later>"
@@ -38,7 +38,7 @@ UNKNOWN = Unknown()
 
 
 def has_unknown(value: Any) -> bool:
-    """Whether a value, or anything in it, is known later."""
+    """Return True if `value` is or contains UNKNOWN."""
     if isinstance(value, dict):
         return any(map(has_unknown, value.values()))
     return any(map(has_unknown, value)) if isinstance(value, list) else value is UNKNOWN
@@ -46,49 +46,56 @@ def has_unknown(value: Any) -> bool:
 
 Evaluate = Callable[
     [str, Any, str], Any
-]  # an expression, its data, its place: see `stackd.template.yaql_client`
+]  # Takes an expression, its data and its template path. See `stackd.template.yaql_client`.
 
 
 class Scope(Protocol):
-    """What functions ask about."""
+    """The lookups that intrinsic functions need from a template."""
 
     version: str
     evaluate: Evaluate
 
     def parameter(self, name: str) -> Any:
-        """A parameter's value. Raises TemplateFault."""
+        """Return a parameter's value, or raise TemplateFault if it has none."""
         ...
 
     def reference(self, name: str) -> Any:
-        """How others name a resource; UNKNOWN before it is there. Raises TemplateFault."""
+        """Return a resource's reference, or UNKNOWN if it does not exist yet.
+
+        Raises:
+            TemplateFault: The template has no such resource.
+        """
         ...
 
     def attribute(self, name: str, path: Sequence[Any]) -> Any:
-        """An attribute of a resource, or a part of it; without a path all of them."""
+        """Return the resource attribute at `path`, or all attributes if `path` is empty."""
         ...
 
     def file(self, name: str) -> str:
-        """The text of a file that came with the template. Raises TemplateFault."""
+        """Return the text of a file sent with the template, or raise TemplateFault."""
         ...
 
     def condition(self, name: str) -> bool:
-        """Whether a named condition holds. Raises TemplateFault."""
+        """Evaluate a named condition, or raise TemplateFault if it is invalid."""
         ...
 
     def facade(self, name: str) -> Any:
-        """`metadata`, `deletion_policy` or `update_policy` of the resource that this stack is in its parent."""
+        """Return a setting of the parent resource that this stack implements.
+
+        `name` is `metadata`, `deletion_policy` or `update_policy`.
+        """
         ...
 
     def has_parameter(self, name: str) -> bool:
-        """Whether a name is that of a parameter, and of no resource."""
+        """Return True if `name` belongs to a parameter and not to a resource."""
         ...
 
     def mapping(self, name: str) -> Any:
-        """A table of the template. Raises TemplateFault."""
+        """Return one of the template's mappings, or raise TemplateFault."""
         ...
 
     def imported(self, name: str) -> Any:
-        """What another stack exports under a name. Raises TemplateFault."""
+        """Return the value that another stack exports as `name`, or raise TemplateFault."""
         ...
 
 
@@ -96,7 +103,14 @@ Function = Callable[["Resolver", Any, str], Any]
 
 
 class TemplateVersion(NamedTuple):
-    """What a version of a language has: functions, those of conditions, whether a name must be one and is none, and which names a value has in it."""
+    """The functions and syntax rules of one template version.
+
+    Attributes:
+        functions: Intrinsic functions by name.
+        conditions: Condition functions by name.
+        is_missing: Returns True for a function name that this version lacks and must reject.
+        names_in: Yields the names that a value refers to.
+    """
 
     functions: Mapping[str, Function]
     conditions: Mapping[str, Function]
@@ -105,91 +119,103 @@ class TemplateVersion(NamedTuple):
 
 
 class Resolver:
-    """Works out values in one scope."""
+    """Evaluator of intrinsic functions in one scope."""
 
     def __init__(self, scope: Scope, dialect: TemplateVersion) -> None:
         self.scope = scope
         self._dialect = dialect
         self.chars = 0
 
-    def value(self, raw: Any, place: str) -> Any:
-        """A value without functions. Raises TemplateFault."""
+    def value(self, raw: Any, location: str) -> Any:
+        """Return `raw` with all functions resolved, or raise TemplateFault."""
         if isinstance(raw, dict):
-            function = self.function(raw, place)
+            function = self.function(raw, location)
             if function is not None:
                 name, argument = next(iter(raw.items()))
-                return self.bounded(function(self, argument, f"{place}.{name}"), place)
-            made = {name: self.value(one, f"{place}.{name}") for name, one in raw.items()}
-            return {name: one for name, one in made.items() if one is not NOTHING}
+                return self.bounded(function(self, argument, f"{location}.{name}"), location)
+            resolved_map = {
+                name: self.value(item, f"{location}.{name}") for name, item in raw.items()
+            }
+            return {name: item for name, item in resolved_map.items() if item is not NOTHING}
         if isinstance(raw, list):
-            found = [self.value(one, f"{place}[{at}]") for at, one in enumerate(raw)]
-            return [one for one in found if one is not NOTHING]
+            resolved_list = [self.value(item, f"{location}[{at}]") for at, item in enumerate(raw)]
+            return [item for item in resolved_list if item is not NOTHING]
         return raw
 
-    def function(self, raw: Mapping[str, Any], place: str) -> Function | None:
-        """What an object calls, if it does. Raises TemplateFault for functions that were removed."""
+    def function(self, raw: Mapping[str, Any], location: str) -> Function | None:
+        """Return the function that `raw` calls, or None if it is plain data.
+
+        Raises:
+            TemplateFault: The function was removed in this template version.
+        """
         if len(raw) != 1:
             return None
         name = next(iter(raw))
         if self._dialect.is_missing(name):
             text = f'the function "{name}" is not in version {self.scope.version}'
-            raise TemplateFault(text, place)
+            raise TemplateFault(text, location)
         return self._dialect.functions.get(
             name
-        )  # what later versions call a function is data in earlier ones
+        )  # A function of a later version is plain data in earlier versions.
 
-    def bounded(self, found: Any, place: str) -> Any:
-        """Refuse what grows without end: functions may make much of little. Raises TemplateFault."""
-        self.count(STEP_CHARS + weight(found), place)
-        return found
+    def bounded(self, result: Any, location: str) -> Any:
+        """Charge `result` to the size budget and return it.
 
-    def count(self, chars: int, place: str) -> None:
-        """So much is about to be made. Raises TemplateFault."""
+        Functions can turn a small input into a huge output.
+
+        Raises:
+            TemplateFault: The budget is exceeded.
+        """
+        self.count(STEP_CHARS + weight(result), location)
+        return result
+
+    def count(self, chars: int, location: str) -> None:
+        """Charge `chars` to the size budget, and raise TemplateFault if it is exceeded."""
         self.chars += chars
         if self.chars > RESULT_CHARS_MAX:
-            raise TemplateFault("its functions make too much of it", place)
+            raise TemplateFault("its functions make too much of it", location)
 
-    def text(self, raw: Any, place: str) -> Any:
-        """A value that must be text."""
-        found = self.value(raw, place)
-        return UNKNOWN if has_unknown(found) else as_text(found, place)
+    def text(self, raw: Any, location: str) -> Any:
+        """Resolve a value and convert it to a string."""
+        resolved = self.value(raw, location)
+        return UNKNOWN if has_unknown(resolved) else as_text(resolved, location)
 
-    def items(self, raw: Any, place: str) -> Any:
-        """A value that must be a list; null is an empty one."""
-        found = self.value(raw, place)
-        if found is None or found is NOTHING:
+    def items(self, raw: Any, location: str) -> Any:
+        """Resolve a value that must be a list. Null counts as an empty list."""
+        resolved = self.value(raw, location)
+        if resolved is None or resolved is NOTHING:
             return []
-        if found is not UNKNOWN and not isinstance(found, list):
-            raise TemplateFault("it must be a list", place)
-        return found
+        if resolved is not UNKNOWN and not isinstance(resolved, list):
+            raise TemplateFault("it must be a list", location)
+        return resolved
 
     def holds(self, raw: Any, place: str) -> bool:
-        """A condition: its name, a boolean, or a function of conditions."""
+        """Evaluate a condition: a condition name, a boolean or a condition function."""
         if isinstance(raw, bool):
             return raw
         if isinstance(raw, str):
             return self.scope.condition(raw)
         if isinstance(raw, dict) and len(raw) == 1:
             name, argument = next(iter(raw.items()))
-            known = self._dialect.conditions
-            if name in known:
-                return bool(known[name](self, argument, f"{place}.{name}"))
+            condition_functions = self._dialect.conditions
+            if name in condition_functions:
+                return bool(condition_functions[name](self, argument, f"{place}.{name}"))
             if name == "get_param":
                 return bool(self.value(raw, place))
-            text = f'"{name}" cannot be asked in a condition{nearest(name, known)}'
+            text = f'"{name}" cannot be asked in a condition{nearest(name, condition_functions)}'
             raise TemplateFault(text, place)
         raise TemplateFault("it is no condition", place)
 
 
 class Nothing(Placeholder):
-    """What `if` leaves out of the list or object around it."""
+    """Placeholder for a value that `if` omits from the enclosing list or map."""
 
 
 NOTHING = Nothing()
 
 
-def as_text(value: Any, place: str) -> str:
-    """A value as it stands in text. Raises TemplateFault."""
+def as_text(value: Any, location: str) -> str:
+    """Convert a value to a string, or raise TemplateFault if that is impossible."""
     if value is None:
         return ""
     if isinstance(value, str):
@@ -198,37 +224,45 @@ def as_text(value: Any, place: str) -> str:
         return str(value)
     if isinstance(value, (dict, list)):
         return json.dumps(value, sort_keys=True)
-    raise TemplateFault("it cannot be text", place)
+    raise TemplateFault("it cannot be text", location)
 
 
-def arguments(value: Any, place: str, *names: str, optional: Sequence[str] = ()) -> list[Any]:
-    """The named arguments of a function, unresolved. Raises TemplateFault."""
+def arguments(value: Any, location: str, *names: str, optional: Sequence[str] = ()) -> list[Any]:
+    """Return a function's named arguments in order, without resolving them.
+
+    Raises:
+        TemplateFault: An argument is missing or unknown.
+    """
     if not isinstance(value, dict):
-        raise TemplateFault(f"it needs {', '.join(names)}", place)
+        raise TemplateFault(f"it needs {', '.join(names)}", location)
     for name in value:
         if name not in names and name not in optional:
-            raise TemplateFault(f'"{name}" is none of {", ".join((*names, *optional))}', place)
+            raise TemplateFault(f'"{name}" is none of {", ".join((*names, *optional))}', location)
     missing = [name for name in names if name not in value]
     if missing:
-        raise TemplateFault(f'"{missing[0]}" is missing', place)
+        raise TemplateFault(f'"{missing[0]}" is missing', location)
     return [value.get(name) for name in (*names, *optional)]
 
 
 def weight(value: Any) -> int:
-    """Roughly how many characters a value is as JSON: what is in it counts as often as it is there."""
-    waiting, found = [value], 0
-    while waiting and found <= RESULT_CHARS_MAX:
-        one = waiting.pop()
-        found += 1 + (len(one) if isinstance(one, str) else 0)
-        if isinstance(one, dict):
-            waiting += (*one, *one.values())
-        elif isinstance(one, list):
-            waiting += one
-    return found
+    """Estimate the JSON size of `value`, counting shared parts at each occurrence."""
+    waiting, size = [value], 0
+    while waiting and size <= RESULT_CHARS_MAX:
+        item = waiting.pop()
+        size += 1 + (len(item) if isinstance(item, str) else 0)
+        if isinstance(item, dict):
+            waiting += (*item, *item.values())
+        elif isinstance(item, list):
+            waiting += item
+    return size
 
 
 def part_of(value: Any, path: Sequence[Any], count: Callable[[int, str], None]) -> Any:
-    """Something inside a value by keys and positions; None when it is not there. `count`: see `Resolver.count`."""
+    """Return the part of `value` at a path of keys and indexes, or None.
+
+    Strings on the path are decoded as JSON, and the cost is charged to `count` (see
+    `Resolver.count`).
+    """
     for step in path:
         if value is UNKNOWN:
             return UNKNOWN
@@ -245,253 +279,270 @@ def part_of(value: Any, path: Sequence[Any], count: Callable[[int, str], None]) 
     return value
 
 
-def _path(resolver: Resolver, raw: Any, place: str) -> list[Any]:
+def _path(resolver: Resolver, raw: Any, location: str) -> list[Any]:
     path = raw if isinstance(raw, list) else [raw]
     if not path:
-        raise TemplateFault("it needs a name", place)
-    return [resolver.value(one, place) for one in path]
+        raise TemplateFault("it needs a name", location)
+    return [resolver.value(step, location) for step in path]
 
 
-def get_param(resolver: Resolver, raw: Any, place: str) -> Any:
-    """A parameter, or a part of it."""
-    name, *path = _path(resolver, raw, place)
+def get_param(resolver: Resolver, raw: Any, location: str) -> Any:
+    """Evaluate `get_param`: return a parameter or a part of it."""
+    name, *path = _path(resolver, raw, location)
     if UNKNOWN in (name, *path):
         return UNKNOWN
     return part_of(resolver.scope.parameter(str(name)), path, resolver.count)
 
 
-def get_resource(resolver: Resolver, raw: Any, place: str) -> Any:
-    """What stands for a resource in its service."""
-    name = resolver.value(raw, place)
+def get_resource(resolver: Resolver, raw: Any, location: str) -> Any:
+    """Evaluate `get_resource`: return the resource's reference, usually its ID."""
+    name = resolver.value(raw, location)
     return name if name is UNKNOWN else resolver.scope.reference(str(name))
 
 
-def get_attr(resolver: Resolver, raw: Any, place: str) -> Any:
-    """What a resource tells, or a part of it."""
-    name, *path = _path(resolver, raw, place)
+def get_attr(resolver: Resolver, raw: Any, location: str) -> Any:
+    """Evaluate `get_attr`: return a resource attribute or a part of it."""
+    name, *path = _path(resolver, raw, location)
     if UNKNOWN in (name, *path):
         return UNKNOWN
     return resolver.scope.attribute(str(name), path)
 
 
-def get_file(resolver: Resolver, raw: Any, place: str) -> Any:
-    """A function for including a file inline."""
-    return resolver.scope.file(str(resolver.value(raw, place)))
+def get_file(resolver: Resolver, raw: Any, location: str) -> Any:
+    """Evaluate `get_file`: return the contents of a file."""
+    return resolver.scope.file(str(resolver.value(raw, location)))
 
 
-def list_join(resolver: Resolver, raw: Any, place: str) -> Any:
-    """Text of lists with something between."""
+def list_join(resolver: Resolver, raw: Any, location: str) -> Any:
+    """Evaluate `list_join`: join one or more lists with a delimiter."""
     if not isinstance(raw, list) or len(raw) < 2:
-        raise TemplateFault("it needs a delimiter and a list", place)
-    lists = [resolver.items(one, place) for one in raw[1:]]
-    delimiter = resolver.text(raw[0], place)
-    found = [UNKNOWN] if UNKNOWN in lists else list(itertools.chain(*lists))
-    if delimiter is UNKNOWN or has_unknown(found):
+        raise TemplateFault("it needs a delimiter and a list", location)
+    lists = [resolver.items(argument, location) for argument in raw[1:]]
+    delimiter = resolver.text(raw[0], location)
+    items = [UNKNOWN] if UNKNOWN in lists else list(itertools.chain(*lists))
+    if delimiter is UNKNOWN or has_unknown(items):
         return UNKNOWN
-    pieces = [as_text(one, place) for one in found]
-    resolver.count(sum(map(len, pieces)) + len(pieces) * len(str(delimiter)), place)
+    pieces = [as_text(item, location) for item in items]
+    resolver.count(sum(map(len, pieces)) + len(pieces) * len(str(delimiter)), location)
     return str(delimiter).join(pieces)
 
 
-def str_split(resolver: Resolver, raw: Any, place: str) -> Any:
-    """The parts of a text, or one of them."""
+def str_split(resolver: Resolver, raw: Any, location: str) -> Any:
+    """Evaluate `str_split`: return all parts of a string, or the one at an index."""
     if not isinstance(raw, list) or len(raw) not in {2, 3}:
-        raise TemplateFault("it needs a delimiter and a text", place)
-    delimiter, text = resolver.text(raw[0], place), resolver.value(raw[1], place)
-    which = resolver.value(raw[2:], place)
+        raise TemplateFault("it needs a delimiter and a text", location)
+    delimiter, text = resolver.text(raw[0], location), resolver.value(raw[1], location)
+    which = resolver.value(raw[2:], location)
     if has_unknown([delimiter, text, which]):
         return UNKNOWN
     if text is None:
         return None
     if not delimiter:
-        raise TemplateFault("the delimiter is empty", place)
-    found = as_text(text, place).split(delimiter)
+        raise TemplateFault("the delimiter is empty", location)
+    parts = as_text(text, location).split(delimiter)
     if len(raw) == 2:
-        return found
+        return parts
     at = int(which[0])
-    if not -len(found) <= at < len(found):
-        raise TemplateFault(f"there is no part {at}", place)
-    return found[at]
+    if not -len(parts) <= at < len(parts):
+        raise TemplateFault(f"there is no part {at}", location)
+    return parts[at]
 
 
 def _str_replace(strictness: int) -> Function:
-    """How much is wrong: 1, a name that the text does not have; 2, also an empty value."""
+    """Build a `str_replace` variant.
 
-    def replace(resolver: Resolver, raw: Any, place: str) -> Any:
-        template, params = arguments(raw, place, "template", "params")
-        text, found = resolver.text(template, place), resolver.value(params, place)
-        if text is UNKNOWN or found is UNKNOWN:
+    Strictness 1 rejects a parameter that is absent from the string. Strictness 2 also rejects empty
+    values.
+    """
+
+    def replace(resolver: Resolver, raw: Any, location: str) -> Any:
+        template, params = arguments(raw, location, "template", "params")
+        text, replacements = resolver.text(template, location), resolver.value(params, location)
+        if text is UNKNOWN or replacements is UNKNOWN:
             return UNKNOWN
-        if not isinstance(found, dict):
-            raise TemplateFault('"params" must be an object', place)
-        if has_unknown(found):
+        if not isinstance(replacements, dict):
+            raise TemplateFault('"params" must be an object', location)
+        if has_unknown(replacements):
             return UNKNOWN
-        for name, value in found.items():
+        for name, value in replacements.items():
             if (strictness and str(name) not in text) or (
                 strictness > 1 and value in (None, "", [], {})
             ):
-                raise TemplateFault(f'"{name}" is not in the text, or has no value', place)
-        values = {str(name): as_text(value, place) for name, value in found.items()}
-        resolver.count(len(values) * len(text) // SCANNED_CHARS, place)
+                raise TemplateFault(f'"{name}" is not in the text, or has no value', location)
+        values = {str(name): as_text(value, location) for name, value in replacements.items()}
+        resolver.count(len(values) * len(text) // SCANNED_CHARS, location)
         places = {name: text.count(name) for name in values if name}
-        resolver.count(sum(places.values()) * len(values) * SPLIT_CHARS, place)
-        resolver.count(sum(count * len(values[name]) for name, count in places.items()), place)
+        resolver.count(sum(places.values()) * len(values) * SPLIT_CHARS, location)
+        resolver.count(sum(count * len(values[name]) for name, count in places.items()), location)
         return replaced(text, values)
 
     return replace
 
 
 def replaced(text: str, values: Mapping[str, str]) -> str:
-    """Text with all names replaced at once, the longest first, so that no value is looked through for names."""
-    pieces = [text]  # every other one is a value by now
+    """Replace all keys of `values` in `text`, longest key first.
+
+    Substituted values are never searched for further keys.
+    """
+    pieces = [text]  # Pieces at odd indexes are substituted values.
     for name in sorted((name for name in values if name), key=lambda name: (-len(name), name)):
         if name not in text:
             continue
-        found: list[str] = []
+        new_pieces: list[str] = []
         for at, piece in enumerate(pieces):
             if at % 2:
-                found.append(piece)
+                new_pieces.append(piece)
                 continue
             first, *others = piece.split(name)
-            found.append(first)
-            for one in others:
-                found += (values[name], one)
-        pieces = found
+            new_pieces.append(first)
+            for remainder in others:
+                new_pieces += (values[name], remainder)
+        pieces = new_pieces
     return "".join(pieces)
 
 
-def repeat(resolver: Resolver, raw: Any, place: str) -> Any:
-    """A value made anew for each item of some lists, or each combination of them."""
+def repeat(resolver: Resolver, raw: Any, location: str) -> Any:
+    """Evaluate `repeat`: expand a template for each item or combination of items."""
     each, template, permutations = arguments(
-        raw, place, "for_each", "template", optional=("permutations",)
+        raw, location, "for_each", "template", optional=("permutations",)
     )
-    found = resolver.value(each, place)
-    if has_unknown(found):
+    for_each = resolver.value(each, location)
+    if has_unknown(for_each):
         return UNKNOWN
-    if not isinstance(found, dict) or any(
-        not isinstance(one, list | dict | None) for one in found.values()
+    if not isinstance(for_each, dict) or any(
+        not isinstance(items, list | dict | None) for items in for_each.values()
     ):
-        raise TemplateFault('"for_each" must be an object of lists', place)
-    lists = [list(one or ()) for one in found.values()]
+        raise TemplateFault('"for_each" must be an object of lists', location)
+    lists = [list(items or ()) for items in for_each.values()]
     if permutations not in (None, True) and len(set(map(len, lists))) > 1:
-        raise TemplateFault("without permutations all lists must be of one length", place)
-    several = (
+        raise TemplateFault("without permutations all lists must be of one length", location)
+    combinations = (
         itertools.product(*lists) if permutations in (None, True) else zip(*lists, strict=True)
     )
-    made = []
-    for values in several:
-        one = _substituted(
-            resolver, template, dict(zip(map(str, found), values, strict=True)), place
+    results = []
+    for values in combinations:
+        expanded = _substituted(
+            resolver, template, dict(zip(map(str, for_each), values, strict=True)), location
         )
-        made.append(resolver.bounded(resolver.value(one, place), place))
-    return [one for one in made if one is not NOTHING]
+        results.append(resolver.bounded(resolver.value(expanded, location), location))
+    return [result for result in results if result is not NOTHING]
 
 
-def _substituted(resolver: Resolver, template: Any, values: Mapping[str, Any], place: str) -> Any:
+def _substituted(
+    resolver: Resolver, template: Any, values: Mapping[str, Any], location: str
+) -> Any:
     if isinstance(template, str):
         if template in values:
             return values[template]
-        texts = {name: as_text(one, place) for name, one in values.items() if name}
+        texts = {name: as_text(value, location) for name, value in values.items() if name}
         more = sum(template.count(name) * len(text) for name, text in texts.items())
-        resolver.count(len(template) + more, place)
+        resolver.count(len(template) + more, location)
         return replaced(template, texts)
     if isinstance(template, list):
-        return [_substituted(resolver, one, values, place) for one in template]
+        return [_substituted(resolver, item, values, location) for item in template]
     if isinstance(template, dict):
         return {
-            _substituted(resolver, name, values, place): _substituted(resolver, one, values, place)
-            for name, one in template.items()
+            _substituted(resolver, name, values, location): _substituted(
+                resolver, item, values, location
+            )
+            for name, item in template.items()
         }
     return template
 
 
-def digest(resolver: Resolver, raw: Any, place: str) -> Any:
-    """A hash of a text, in hex."""
+def digest(resolver: Resolver, raw: Any, location: str) -> Any:
+    """Evaluate `digest`: return the hexadecimal hash of a string."""
     if not isinstance(raw, list) or len(raw) != 2:
-        raise TemplateFault("it needs an algorithm and a text", place)
-    algorithm, text = resolver.text(raw[0], place), resolver.text(raw[1], place)
+        raise TemplateFault("it needs an algorithm and a text", location)
+    algorithm, text = resolver.text(raw[0], location), resolver.text(raw[1], location)
     if UNKNOWN in (algorithm, text):
         return UNKNOWN
     if algorithm.lower() not in DIGESTS:
-        raise TemplateFault(f'"{algorithm}" is none of {", ".join(DIGESTS)}', place)
-    data = text.encode("latin-1" if max(text, default="") <= "\xff" else "utf-8")  # as Heat does
+        raise TemplateFault(f'"{algorithm}" is none of {", ".join(DIGESTS)}', location)
+    # The encoding matches Heat's.
+    data = text.encode("latin-1" if max(text, default="") <= "\xff" else "utf-8")
     return hashlib.new(algorithm.lower(), data, usedforsecurity=False).hexdigest()
 
 
-def map_merge(resolver: Resolver, raw: Any, place: str) -> Any:
-    """Objects in one; the later ones count."""
-    found: dict[str, Any] = {}
-    several = resolver.items(raw, place)
-    for one in [several] if several is UNKNOWN else several:
-        if one is UNKNOWN:
+def map_merge(resolver: Resolver, raw: Any, location: str) -> Any:
+    """Evaluate `map_merge`: merge maps, with later ones taking precedence."""
+    merged: dict[str, Any] = {}
+    maps = resolver.items(raw, location)
+    for mapping in [maps] if maps is UNKNOWN else maps:
+        if mapping is UNKNOWN:
             return UNKNOWN
-        if one is not None and not isinstance(one, dict):
-            raise TemplateFault("it merges objects alone", place)
-        found |= one or {}
-    return found
+        if mapping is not None and not isinstance(mapping, dict):
+            raise TemplateFault("it merges objects alone", location)
+        merged |= mapping or {}
+    return merged
 
 
-def map_replace(resolver: Resolver, raw: Any, place: str) -> Any:
-    """An object with other keys and values."""
+def map_replace(resolver: Resolver, raw: Any, location: str) -> Any:
+    """Evaluate `map_replace`: replace keys and values in a map."""
     if not isinstance(raw, list) or len(raw) != 2:
-        raise TemplateFault("it needs an object and what to replace in it", place)
-    found, changes = resolver.value(raw[0], place), resolver.value(raw[1], place)
-    if found is UNKNOWN or has_unknown(changes):
+        raise TemplateFault("it needs an object and what to replace in it", location)
+    mapping, changes = resolver.value(raw[0], location), resolver.value(raw[1], location)
+    if mapping is UNKNOWN or has_unknown(changes):
         return UNKNOWN
     keys, values = (
-        one or {} for one in arguments(changes or {}, place, optional=("keys", "values"))
+        argument or {}
+        for argument in arguments(changes or {}, location, optional=("keys", "values"))
     )
-    names = {name: name if keys.get(name) is None else keys[name] for name in found or {}}
+    names = {name: name if keys.get(name) is None else keys[name] for name in mapping or {}}
     if len(set(names.values())) < len(names):
-        raise TemplateFault("two keys would be the same", place)
+        raise TemplateFault("two keys would be the same", location)
 
     def new(value: Any) -> Any:
         return values.get(value, value) if isinstance(value, (str, int, float, bool)) else value
 
-    return {names[name]: new(value) for name, value in (found or {}).items()}
+    return {names[name]: new(value) for name, value in (mapping or {}).items()}
 
 
-def choose(resolver: Resolver, raw: Any, place: str) -> Any:
-    """`if`: a value by a condition."""
+def choose(resolver: Resolver, raw: Any, location: str) -> Any:
+    """Evaluate `if`: select a value by a condition."""
     if not isinstance(raw, list) or len(raw) not in {2, 3}:
-        raise TemplateFault("it needs a condition, a value, and another if it does not hold", place)
-    if resolver.holds(raw[0], place):
-        return resolver.value(raw[1], place)
-    return resolver.value(raw[2], place) if len(raw) == 3 else NOTHING
+        raise TemplateFault(
+            "it needs a condition, a value, and another if it does not hold", location
+        )
+    if resolver.holds(raw[0], location):
+        return resolver.value(raw[1], location)
+    return resolver.value(raw[2], location) if len(raw) == 3 else NOTHING
 
 
-def without(resolver: Resolver, raw: Any, place: str) -> Any:
-    """`filter`: a list without some values."""
+def without(resolver: Resolver, raw: Any, location: str) -> Any:
+    """Evaluate `filter`: return a list without the given values."""
     if not isinstance(raw, list) or len(raw) != 2:
-        raise TemplateFault("it needs values and a list", place)
-    values, items = resolver.items(raw[0], place), resolver.value(raw[1], place)
+        raise TemplateFault("it needs values and a list", location)
+    values, items = resolver.items(raw[0], location), resolver.value(raw[1], location)
     if has_unknown([values, items]):
         return UNKNOWN
     if items is None:
         return None
     if not isinstance(items, list):
-        raise TemplateFault("it must be a list", place)
-    resolver.count(len(values) * len(items), place)
-    return [one for one in items if one not in values]
+        raise TemplateFault("it must be a list", location)
+    resolver.count(len(values) * len(items), location)
+    return [item for item in items if item not in values]
 
 
-def make_url(resolver: Resolver, raw: Any, place: str) -> Any:
-    """A URL of its parts, each written as URLs want it."""
+def make_url(resolver: Resolver, raw: Any, location: str) -> Any:
+    """Evaluate `make_url`: build a URL, percent-encoding each component."""
     names = ("scheme", "username", "password", "host", "port", "path", "query", "fragment")
-    found = [resolver.value(one, place) for one in arguments(raw, place, optional=names)]
-    if has_unknown(found):
+    components = [
+        resolver.value(argument, location) for argument in arguments(raw, location, optional=names)
+    ]
+    if has_unknown(components):
         return UNKNOWN
-    scheme, user, password, host, port, path, query, fragment = found
+    scheme, user, password, host, port, path, query, fragment = components
     if port not in (None, "") and not (str(port).isdecimal() and 0 < int(port) < 1 << 16):
-        raise TemplateFault("its port is none", place)
+        raise TemplateFault("its port is none", location)
     if ":" in str(scheme):
-        raise TemplateFault("its scheme has a colon", place)
+        raise TemplateFault("its scheme has a colon", location)
     url = f"{scheme}:" if scheme else ""
     if host:
-        who = quote(str(user), safe="") if user else ""
-        who += f":{quote(str(password), safe='')}" if password else ""
+        userinfo = quote(str(user), safe="") if user else ""
+        userinfo += f":{quote(str(password), safe='')}" if password else ""
         name = f"[{host}]" if ":" in str(host) and not str(host).startswith("[") else str(host)
-        url += f"//{who}{'@' if who else ''}{quote(name, safe='[]:')}" + (
+        url += f"//{userinfo}{'@' if userinfo else ''}{quote(name, safe='[]:')}" + (
             f":{port}" if port else ""
         )
     elif scheme in uses_netloc and scheme:
@@ -503,74 +554,74 @@ def make_url(resolver: Resolver, raw: Any, place: str) -> Any:
 
 
 def _concat(*, unique: bool) -> Function:
-    def concat(resolver: Resolver, raw: Any, place: str) -> Any:
-        lists = resolver.items(raw, place)
+    def concat(resolver: Resolver, raw: Any, location: str) -> Any:
+        lists = resolver.items(raw, location)
         if lists is UNKNOWN or UNKNOWN in lists or (unique and has_unknown(lists)):
             return UNKNOWN
-        if any(not isinstance(one, list | None) for one in lists):
-            raise TemplateFault("it needs lists", place)
-        found = list(itertools.chain(*filter(None, lists)))
-        resolver.count(len(found) ** 2 if unique else 0, place)
-        return [one for at, one in enumerate(found) if not unique or one not in found[:at]]
+        if any(not isinstance(argument, list | None) for argument in lists):
+            raise TemplateFault("it needs lists", location)
+        items = list(itertools.chain(*filter(None, lists)))
+        resolver.count(len(items) ** 2 if unique else 0, location)
+        return [item for at, item in enumerate(items) if not unique or item not in items[:at]]
 
     return concat
 
 
-def contains(resolver: Resolver, raw: Any, place: str) -> Any:
-    """Whether a list or a text has something."""
+def contains(resolver: Resolver, raw: Any, location: str) -> Any:
+    """Evaluate `contains`: return True if a list or string contains the value."""
     if not isinstance(raw, list) or len(raw) != 2:
-        raise TemplateFault("it needs a value and where to look for it", place)
-    value, sequence = resolver.value(raw[0], place), resolver.value(raw[1], place)
+        raise TemplateFault("it needs a value and where to look for it", location)
+    value, sequence = resolver.value(raw[0], location), resolver.value(raw[1], location)
     return UNKNOWN if has_unknown([value, sequence]) else value in (sequence or [])
 
 
-def yaql(resolver: Resolver, raw: Any, place: str) -> Any:
-    """What an expression makes of data."""
-    expression, given = arguments(raw, place, "expression", optional=("data",))
-    text = resolver.value(expression, place)
-    data = resolver.value(given, place) if "data" in raw else {}
+def yaql(resolver: Resolver, raw: Any, location: str) -> Any:
+    """Evaluate `yaql`: apply an expression to its data."""
+    expression, raw_data = arguments(raw, location, "expression", optional=("data",))
+    text = resolver.value(expression, location)
+    data = resolver.value(raw_data, location) if "data" in raw else {}
     if text is UNKNOWN:
         return UNKNOWN
     if not isinstance(text, str):
-        raise TemplateFault('"expression" must be a text', place)
-    resolver.count(len(text) + weight(data), place)
-    return resolver.scope.evaluate(text, UNKNOWN if has_unknown(data) else data, place)
+        raise TemplateFault('"expression" must be a text', location)
+    resolver.count(len(text) + weight(data), location)
+    return resolver.scope.evaluate(text, UNKNOWN if has_unknown(data) else data, location)
 
 
-def facade(resolver: Resolver, raw: Any, place: str) -> Any:
-    """Of the resource that this stack is in its parent."""
+def facade(resolver: Resolver, raw: Any, location: str) -> Any:
+    """Evaluate `resource_facade`: return a setting of the stack's parent resource."""
     names = ("metadata", "deletion_policy", "update_policy")
     if raw not in names:
-        raise TemplateFault(f"it is one of {', '.join(names)}", place)
+        raise TemplateFault(f"it is one of {', '.join(names)}", location)
     return resolver.scope.facade(raw)
 
 
-def equals(resolver: Resolver, raw: Any, place: str) -> Any:
-    """Whether two values are the same."""
+def equals(resolver: Resolver, raw: Any, location: str) -> Any:
+    """Evaluate `equals`: return True if two values are equal."""
     if not isinstance(raw, list) or len(raw) != 2:
-        raise TemplateFault("it needs two values", place)
-    return resolver.value(raw[0], place) == resolver.value(raw[1], place)
+        raise TemplateFault("it needs two values", location)
+    return resolver.value(raw[0], location) == resolver.value(raw[1], location)
 
 
 def _all_or_any(combine: Callable[[Iterator[bool]], bool]) -> Function:
-    def several(resolver: Resolver, raw: Any, place: str) -> Any:
+    def evaluate_conditions(resolver: Resolver, raw: Any, location: str) -> Any:
         if not isinstance(raw, list) or len(raw) < 2:
-            raise TemplateFault("it needs two conditions or more", place)
-        return combine(resolver.holds(one, place) for one in raw)
+            raise TemplateFault("it needs two conditions or more", location)
+        return combine(resolver.holds(condition, location) for condition in raw)
 
-    return several
+    return evaluate_conditions
 
 
 CONDITIONS: Mapping[str, Function] = {
     "equals": equals,
-    "not": lambda resolver, raw, place: not resolver.holds(raw, place),
+    "not": lambda resolver, raw, location: not resolver.holds(raw, location),
     "and": _all_or_any(all),
     "or": _all_or_any(any),
 }
 
 
 def conditions_of(version: str) -> dict[str, Function]:
-    """What conditions of a language version may ask."""
+    """Return the condition functions of a template version."""
     later = {"contains": contains, "yaql": yaql}
     return {**CONDITIONS, **(later if version >= "2017-09-01" else {})}
 
@@ -601,34 +652,43 @@ SINCE: Mapping[str, Mapping[str, Function]] = {
 
 
 def functions_of(version: str) -> dict[str, Function]:
-    """What a language version has."""
+    """Return the intrinsic functions of a template version."""
     return {
-        name: one for since, some in SINCE.items() if since <= version for name, one in some.items()
+        name: function
+        for since, added in SINCE.items()
+        if since <= version
+        for name, function in added.items()
     }
 
 
 def attributes_in(
     raw: Any, holds: Callable[[Any], bool] | None = None
 ) -> Iterator[tuple[str, str]]:
-    """Resources with the attributes that a value asks them for, where both are written out; with `holds` only in branches that are taken."""
+    """Yield the (resource, attribute) pairs of literal `get_attr` calls in `raw`.
+
+    If `holds` is given, it evaluates conditions, and only the selected `if` branches are searched.
+    """
     if isinstance(raw, dict):
         if holds and len(raw) == 1 and isinstance(choice := raw.get("if"), list) and choice:
             yield from attributes_in(choice[1:2] if holds(choice[0]) else choice[2:], holds)
             return
-        asked = raw.get("get_attr") if len(raw) == 1 else None
-        if isinstance(asked, list) and len(asked) > 1:
-            name, attribute, *_ = asked
+        argument = raw.get("get_attr") if len(raw) == 1 else None
+        if isinstance(argument, list) and len(argument) > 1:
+            name, attribute, *_ = argument
             if isinstance(name, str) and isinstance(attribute, str):
                 yield name, attribute
-        for one in raw.values():
-            yield from attributes_in(one, holds)
+        for item in raw.values():
+            yield from attributes_in(item, holds)
     elif isinstance(raw, list):
-        for one in raw:
-            yield from attributes_in(one, holds)
+        for item in raw:
+            yield from attributes_in(item, holds)
 
 
 def names_in(raw: Any) -> Iterator[str]:
-    """Resources that a value names by `get_resource` or `get_attr`; by `Ref`, which the first version has, also parameters."""
+    """Yield the names used in `get_resource`, `get_attr` and `Ref` calls.
+
+    `Ref`, which exists in the first HOT version, can also name parameters.
+    """
     if isinstance(raw, dict):
         if len(raw) == 1:
             name, argument = next(iter(raw.items()))
@@ -638,8 +698,8 @@ def names_in(raw: Any) -> Iterator[str]:
                 first = argument if isinstance(argument, str) else argument[0]
                 if isinstance(first, str):
                     yield first
-        for one in raw.values():
-            yield from names_in(one)
+        for item in raw.values():
+            yield from names_in(item)
     elif isinstance(raw, list):
-        for one in raw:
-            yield from names_in(one)
+        for item in raw:
+            yield from names_in(item)

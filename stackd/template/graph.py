@@ -1,4 +1,7 @@
-"""What needs what in a stack: from names in properties, from `depends_on`, and from what networks are like. Pure."""
+"""Dependency graph of a stack's resources. Pure.
+
+Dependencies come from references in properties, from `depends_on` and from network topology.
+"""
 
 from __future__ import annotations
 
@@ -15,90 +18,95 @@ from stackd.template.hot import Definition, nearest
 def needs_of(
     resources: Mapping[str, Definition], names_in: Callable[[Any], Iterator[str]]
 ) -> dict[str, set[str]]:
-    """Which of these resources each one needs first, by the names in its values.
+    """Return the explicit dependencies of each resource.
 
-    Raises TemplateFault for names that are none, and for circles, which it names.
+    Raises:
+        TemplateFault: A reference is undefined, or there is a cycle, which the message lists.
     """
-    found: dict[str, set[str]] = {}
-    for name, one in resources.items():
-        named = set(names_in([one.properties, one.metadata]))
-        for other in sorted(one for one in named if one not in resources):
+    dependencies: dict[str, set[str]] = {}
+    for name, resource in resources.items():
+        referenced = set(names_in([resource.properties, resource.metadata]))
+        for other in sorted(reference for reference in referenced if reference not in resources):
             text = f'the specified reference "{other}" (in {name}) is incorrect{nearest(other, resources)}'
             raise TemplateFault(text, f"resources.{name}", kind="InvalidTemplateReference")
-        found[name] = named | (set(one.depends_on) & resources.keys())
+        dependencies[name] = referenced | (set(resource.depends_on) & resources.keys())
     try:
-        graphlib.TopologicalSorter(found).prepare()
+        graphlib.TopologicalSorter(dependencies).prepare()
     except graphlib.CycleError as error:
         circle = " -> ".join(reversed(error.args[1]))
         raise TemplateFault(
             f"Circular Dependency Found: {circle}", kind="CircularDependencyException"
         ) from None
-    return found
+    return dependencies
 
 
-ON_NETWORKS = {"Port", "FloatingIP", "Router", "RouterGateway"}  # which have an address there
-OUTWARD = {"RouterInterface", "RouterGateway", "Router"}  # that make ways between networks
+# Types that have an address on a network.
+ON_NETWORKS = {"Port", "FloatingIP", "Router", "RouterGateway"}
+OUTWARD = {"RouterInterface", "RouterGateway", "Router"}  # Types that connect networks.
 ALONG = {
     "FloatingIP",
     "FloatingIPAssociation",
     "FloatingIPPortForward",
     "ExtraRoute",
     "ExtraRouteSet",
-}  # which lead over such ways
+}  # Types that rely on those connections.
 
 
 def implied(
     resources: Mapping[str, Definition], kinds: Mapping[str, str], needs: Mapping[str, set[str]]
 ) -> dict[str, set[str]]:
-    """The same needs with those that templates leave unsaid, as Heat adds them; what would make a circle is left out.
+    """Return `needs` plus the implicit dependencies that Heat adds.
 
-    An address on a network needs that network's subnets, and one that is reached from outside needs the routers on the way. `kinds`: what each
-    resource's type stands for.
+    An address on a network depends on that network's subnets. An externally reachable address
+    depends on the routers. Dependencies that would create a cycle are omitted. `kinds` maps each
+    resource to its resolved type.
     """
-    found = {name: set(several) for name, several in needs.items()}
-    bits = {name: 1 << number for number, name in enumerate(found)}
-    below = dict.fromkeys(found, 0)  # all that each one needs, also by way of others, as bits
-    for name in graphlib.TopologicalSorter(found).static_order():
-        for other in found[name]:
+    dependencies = {name: set(direct) for name, direct in needs.items()}
+    bits = {name: 1 << number for number, name in enumerate(dependencies)}
+    below = dict.fromkeys(
+        dependencies, 0
+    )  # Transitive dependencies of each resource, as a bit set.
+    for name in graphlib.TopologicalSorter(dependencies).static_order():
+        for other in dependencies[name]:
             below[name] |= bits[other] | below[other]
-    subnets: dict[bytes, set[str]] = {}  # by networks
-    for name, one in resources.items():
+    subnets: dict[bytes, set[str]] = {}  # Subnet resources by network.
+    for name, resource in resources.items():
         if kinds[name] == "OS::Neutron::Subnet":
-            for network in _networks(one.properties):
+            for network in _networks(resource.properties):
                 subnets.setdefault(network, set()).add(name)
     outward = {name for name in resources if kinds[name].removeprefix("OS::Neutron::") in OUTWARD}
-    for name, one in resources.items():
+    for name, resource in resources.items():
         service, _, noun = kinds[name].removeprefix("OS::").partition("::")
-        wanted = set[str]()
+        implicit = set[str]()
         if noun in ON_NETWORKS or kinds[name] == "OS::Nova::Server":
-            wanted = wanted.union(
-                *(subnets.get(network, ()) for network in _networks(one.properties))
+            implicit = implicit.union(
+                *(subnets.get(network, ()) for network in _networks(resource.properties))
             )
         if noun in ALONG and service in {"Neutron", "Nova"}:
-            wanted |= outward
-        own, more = bits[name], 0
-        for other in wanted - found[name] - {name}:
-            if not below[other] & own:
-                found[name].add(other)
+            implicit |= outward
+        own_bit, more = bits[name], 0
+        for other in implicit - dependencies[name] - {name}:
+            if not below[other] & own_bit:
+                dependencies[name].add(other)
                 more |= bits[other] | below[other]
         if more:
             below = {
-                one: held | more if held & own or one == name else held
-                for one, held in below.items()
+                dependent: mask | more if mask & own_bit or dependent == name else mask
+                for dependent, mask in below.items()
             }
-    return found
+    return dependencies
 
 
 def _networks(properties: Mapping[str, Any]) -> list[bytes]:
-    """Networks as properties name them, functions and all."""
-    several = properties.get("networks")
+    """Return the unresolved network references in `properties`, encoded as JSON."""
+    networks = properties.get("networks")
     places = [properties, properties.get("external_gateway_info")]
-    places += several if isinstance(several, list) else []
+    places += networks if isinstance(networks, list) else []
     keys = ("network", "network_id", "uuid", "floating_network", "floating_network_id")
     return [
-        msgspec.json.encode(place[key], order="deterministic")
-        for place in places
-        if isinstance(place, dict)
+        msgspec.json.encode(container[key], order="deterministic")
+        for container in places
+        if isinstance(container, dict)
         for key in keys
-        if place.get(key) is not None
+        if container.get(key) is not None
     ]

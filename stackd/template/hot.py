@@ -1,6 +1,7 @@
-"""Templates: from text to checked parts, for the Heat Orchestration Template language (`cloudformation.template` has the other one). Pure.
+"""Parser and validator for Heat Orchestration Templates (HOT). Pure.
 
-Dates stay text, as in Heat; an alias may not make more of a template than it is. Errors name the place in the template.
+`cloudformation.template` handles CloudFormation templates. As in Heat, dates stay strings. YAML
+aliases may not expand a template beyond the size limits. Errors include the path in the template.
 """
 
 from __future__ import annotations
@@ -18,10 +19,10 @@ from stackd.fault import TemplateFault
 
 TEXT_BYTES_MAX = 512 * 1024
 NODES_MAX = 50_000
-RESOURCES_MAX = 1000  # of one template
+RESOURCES_MAX = 1000  # Per template.
 DEPTH_MAX = 60
 INTEGER_CHARS_MAX = 1000
-BEFORE_NODES = (",", "\n", "[", "{", ": ")  # at least one of them is before nearly every value
+BEFORE_NODES = (",", "\n", "[", "{", ": ")  # Nearly every value is preceded by one of these.
 COMPARED_CHARS_MAX, COMPARED_MAX = 80, 500
 ALIASES = {
     "newton": "2016-10-14",
@@ -48,31 +49,35 @@ POLICIES = {"delete": "Delete", "retain": "Retain", "snapshot": "Snapshot"}
 
 
 class Definition(msgspec.Struct, frozen=True):
-    """A resource as its template has it. `condition`: whether it is there at all; `external_id`: what there is already, and stays somebody else's."""
+    """A resource definition from a template.
+
+    `condition` decides whether the resource exists. `external_id` names an existing object that the
+    stack does not manage.
+    """
 
     name: str
     type: str
     properties: dict[str, Any] = {}
     metadata: dict[str, Any] = {}
     depends_on: tuple[str, ...] = ()
-    deletion_policy: Any = "Delete"  # or a function, until a design has worked it out
+    deletion_policy: Any = "Delete"  # May be a function until ResolvedTemplate resolves it.
     condition: Any = None
     update_policy: dict[str, Any] = {}
     external_id: Any = None
 
 
 class Output(msgspec.Struct, frozen=True):
-    """A value that a stack tells."""
+    """An output definition from a template."""
 
     name: str
     value: Any
     description: str = ""
     condition: Any = None
-    export: Any = None  # the name under which other stacks of the project find it
+    export: Any = None  # Name under which the project's other stacks can import it.
 
 
 class Template(msgspec.Struct, frozen=True):
-    """A checked template; values may still hold functions."""
+    """A validated template whose values may still contain functions."""
 
     version: str
     description: str = ""
@@ -85,11 +90,11 @@ class Template(msgspec.Struct, frozen=True):
 
 
 class _Loader(yaml.CSafeLoader):  # type: ignore[misc]
-    """Without dates."""
+    """YAML loader that leaves dates as strings."""
 
 
 class _TagLoader(_Loader):
-    """With CloudFormation's short forms: `!Ref Name` is {"Ref": "Name"}."""
+    """YAML loader for CloudFormation short forms: `!Ref Name` is {"Ref": "Name"}."""
 
 
 def _function(loader: _TagLoader, tag: str, node: yaml.Node) -> dict[str, Any]:
@@ -103,7 +108,7 @@ def _function(loader: _TagLoader, tag: str, node: yaml.Node) -> dict[str, Any]:
 
 
 def _integer(loader: _Loader, node: yaml.ScalarNode) -> int:
-    """Those in base 60 take the square of their length."""
+    """Parse an integer of limited length, as base 60 parsing takes quadratic time."""
     if len(node.value) > INTEGER_CHARS_MAX:
         raise ValueError(f"a number has more than {INTEGER_CHARS_MAX} digits")
     return int(loader.construct_yaml_int(node))
@@ -113,45 +118,55 @@ _Loader.add_constructor("tag:yaml.org,2002:int", _integer)
 _TagLoader.add_multi_constructor("!", _function)
 
 _Loader.yaml_implicit_resolvers = {
-    first: [(tag, found) for tag, found in several if tag != "tag:yaml.org,2002:timestamp"]
-    for first, several in yaml.CSafeLoader.yaml_implicit_resolvers.items()
+    first: [(tag, pattern) for tag, pattern in resolvers if tag != "tag:yaml.org,2002:timestamp"]
+    for first, resolvers in yaml.CSafeLoader.yaml_implicit_resolvers.items()
 }
 
 
-@functools.lru_cache(4)  # many resources may be made of one template
-def loaded(text: str, what: str = "template", *, may_be_empty: bool = False) -> dict[str, Any]:
-    """The object that a text of YAML or JSON stands for, which nobody changes. Raises TemplateFault."""
+@functools.lru_cache(4)  # Many resources may share one template.
+def loaded(text: str, label: str = "template", *, may_be_empty: bool = False) -> dict[str, Any]:
+    """Parse YAML or JSON text into a dict.
+
+    The result is cached, so callers must not modify it.
+
+    Raises:
+        TemplateFault: The text is invalid, too large, too deep or not a map.
+    """
     if len(text.encode()) > TEXT_BYTES_MAX:
         raise TemplateFault(
-            f"the {what} is larger than {TEXT_BYTES_MAX} bytes", kind="RequestLimitExceeded"
+            f"the {label} is larger than {TEXT_BYTES_MAX} bytes", kind="RequestLimitExceeded"
         )
-    if sum(map(text.count, BEFORE_NODES)) > 2 * NODES_MAX:  # reading them takes longest
-        raise TemplateFault(f"the {what} is too large or too deep")
+    # Estimate the node count first, because parsing nodes is the slowest step.
+    if sum(map(text.count, BEFORE_NODES)) > 2 * NODES_MAX:
+        raise TemplateFault(f"the {label} is too large or too deep")
     try:
-        _measure_text(text, what)
+        _measure_text(text, label)
         loader = _Loader if VERSION in text else _TagLoader
-        found = yaml.load(text, loader)  # noqa: S506 - both are safe ones
+        document = yaml.load(text, loader)  # noqa: S506 - both are safe ones
     except (yaml.YAMLError, ValueError, RecursionError) as error:
-        told = " ".join(str(error).split())
-        raise TemplateFault(f"the {what} is neither YAML nor JSON: {told[:300]}") from None
-    if found is None and may_be_empty:
+        detail = " ".join(str(error).split())
+        raise TemplateFault(f"the {label} is neither YAML nor JSON: {detail[:300]}") from None
+    if document is None and may_be_empty:
         return {}
-    if not isinstance(found, dict):
-        raise TemplateFault(f"the {what} is not an object")
-    measure(found, what)
-    return found
+    if not isinstance(document, dict):
+        raise TemplateFault(f"the {label} is not an object")
+    measure(document, label)
+    return document
 
 
-def _measure_text(text: str, what: str) -> None:
-    """The same as `measure` before anything is built: libyaml's builder ends the process on deep texts, and `<<` copies what aliases name."""
+def _measure_text(text: str, label: str) -> None:
+    """Apply the limits of `measure` to parser events, before building any value.
+
+    The libyaml builder crashes the process on deep nesting, and `<<` copies aliased content.
+    """
     count, begun = 0, list[tuple[str | None, int]]()
-    sizes: dict[str | None, int] = {}  # by anchors
+    sizes: dict[str | None, int] = {}  # Node count by anchor.
     for event in yaml.parse(text, _Loader):
         if isinstance(event, yaml.AliasEvent):
             count += sizes.get(event.anchor, 1)
         elif isinstance(event, yaml.CollectionStartEvent):
             begun.append((event.anchor, count))
-            sizes[event.anchor] = NODES_MAX  # what is within itself has no end
+            sizes[event.anchor] = NODES_MAX  # A collection that contains itself is infinite.
             count += 1
         elif isinstance(event, yaml.CollectionEndEvent):
             anchor, before = begun.pop()
@@ -159,58 +174,71 @@ def _measure_text(text: str, what: str) -> None:
         elif isinstance(event, yaml.ScalarEvent):
             count += 1
         if count > NODES_MAX or len(begun) > DEPTH_MAX + 1:
-            raise TemplateFault(f"the {what} is too large or too deep")
+            raise TemplateFault(f"the {label} is too large or too deep")
 
 
-def measure(value: Any, what: str) -> None:
-    """Raise TemplateFault for what has more values, or is deeper, than anybody writes."""
+def measure(value: Any, label: str) -> None:
+    """Raise TemplateFault if `value` is too large or deep, or is not finite."""
     waiting, count, chars = [(value, 0)], 0, 0
     while waiting:
-        one, depth = waiting.pop()
+        node, depth = waiting.pop()
         count += 1
-        chars += len(one) if isinstance(one, str) else 0
+        chars += len(node) if isinstance(node, str) else 0
         if count > NODES_MAX or depth > DEPTH_MAX or chars > 4 * TEXT_BYTES_MAX:
-            raise TemplateFault(f"the {what} is too large or too deep")
-        if isinstance(one, float) and not math.isfinite(one):
-            raise TemplateFault(f"the {what} has a number without end")  # which no JSON can keep
-        if isinstance(one, dict):
-            waiting += [(item, depth + 1) for item in (*one, *one.values())]
-        elif isinstance(one, list | tuple | set):  # YAML has `!!pairs` and `!!set`
-            waiting += [(item, depth + 1) for item in one]
+            raise TemplateFault(f"the {label} is too large or too deep")
+        if isinstance(node, float) and not math.isfinite(node):
+            # JSON cannot store infinity or NaN.
+            raise TemplateFault(f"the {label} has a number without end")
+        if isinstance(node, dict):
+            waiting += [(item, depth + 1) for item in (*node, *node.values())]
+        # YAML's `!!pairs` and `!!set` produce tuples and sets.
+        elif isinstance(node, list | tuple | set):
+            waiting += [(item, depth + 1) for item in node]
 
 
 GUESS = " (did you mean "
 
 
-def nearest(name: str, known: Collection[str]) -> str:
-    """Words to end an error with: what was probably meant. Long names are not compared: it takes the square of their length."""
+def nearest(name: str, known_names: Collection[str]) -> str:
+    """Return a "did you mean" suffix for an error message, or an empty string.
+
+    Long names are skipped, because comparing them takes quadratic time.
+    """
     if len(name) > COMPARED_CHARS_MAX:
         return ""
-    several = [one for one in known if len(one) <= COMPARED_CHARS_MAX][:COMPARED_MAX]
-    found = difflib.get_close_matches(name, several, 1)
-    return f"{GUESS}{found[0]}?)" if found else ""
+    candidates = [candidate for candidate in known_names if len(candidate) <= COMPARED_CHARS_MAX][
+        :COMPARED_MAX
+    ]
+    matches = difflib.get_close_matches(name, candidates, 1)
+    return f"{GUESS}{matches[0]}?)" if matches else ""
 
 
-def section(value: Any, place: str) -> dict[str, Any]:
-    """An object that may be missing. Raises TemplateFault."""
+def section(value: Any, path: str) -> dict[str, Any]:
+    """Return an optional map, using an empty one for None.
+
+    Raises:
+        TemplateFault: The value is not a map with string keys.
+    """
     if value is None:
         return {}
     if not isinstance(value, dict) or not all(isinstance(name, str) for name in value):
-        raise TemplateFault("it must be an object", place)
+        raise TemplateFault("it must be an object", path)
     return value
 
 
 def parsed(raw: Mapping[str, Any]) -> Template:
-    """A template of a loaded text. Raises TemplateFault."""
-    told = str(raw.get(VERSION, ""))
-    version = ALIASES.get(told, told)
+    """Validate a loaded HOT document and return its Template.
+
+    Raises:
+        TemplateFault: The template is invalid.
+    """
+    declared = str(raw.get(VERSION, ""))
+    version = ALIASES.get(declared, declared)
     if version not in VERSIONS:
         if VERSION not in raw:
             raise TemplateFault(f"the key {VERSION} is missing", kind="InvalidTemplateVersion")
-        known = ", ".join((*VERSIONS, *ALIASES))
-        text = (
-            f'The template version is invalid: "{told}" is none of {known}{nearest(told, VERSIONS)}'
-        )
+        supported = ", ".join((*VERSIONS, *ALIASES))
+        text = f'The template version is invalid: "{declared}" is none of {supported}{nearest(declared, VERSIONS)}'
         raise TemplateFault(text, VERSION, kind="InvalidTemplateVersion")
     for name in raw:
         if name not in SECTIONS or (name == "conditions" and version < CONDITIONS_SINCE):
@@ -221,8 +249,8 @@ def parsed(raw: Mapping[str, Any]) -> Template:
         text = f"Maximum resources per stack exceeded ({RESOURCES_MAX})."
         raise TemplateFault(text, kind="RequestLimitExceeded")
     resources = {
-        name: _definition(name, one, version)
-        for name, one in section(raw.get("resources"), "resources").items()
+        name: _definition(name, resource, version)
+        for name, resource in section(raw.get("resources"), "resources").items()
     }
     check_needs(resources)
     parameters = _parameters(section(raw.get("parameters"), "parameters"))
@@ -234,93 +262,99 @@ def parsed(raw: Mapping[str, Any]) -> Template:
         conditions,
         resources,
         {
-            name: _output(name, one, version)
-            for name, one in section(raw.get("outputs"), "outputs").items()
+            name: _output(name, output, version)
+            for name, output in section(raw.get("outputs"), "outputs").items()
         },
     )
 
 
 def _parameters(raw: Mapping[str, Any]) -> dict[str, dict[str, Any]]:
-    return {name: section(one, f"parameters.{name}") for name, one in raw.items()}
+    return {name: section(schema, f"parameters.{name}") for name, schema in raw.items()}
 
 
 def _groups(raw: Any, parameters: Collection[str]) -> list[dict[str, Any]]:
-    """Groups of parameters, of which none is in two. Raises TemplateFault."""
-    place, left = "parameter_groups", set(parameters)
+    """Validate `parameter_groups`.
+
+    A parameter may belong to only one group.
+
+    Raises:
+        TemplateFault: A group is malformed or names an unknown or repeated parameter.
+    """
+    path, left = "parameter_groups", set(parameters)
     if not isinstance(raw, list):
-        raise TemplateFault("it must be a list", place)
+        raise TemplateFault("it must be a list", path)
     for group in raw:
-        names = section(group, place).get("parameters")
-        if not isinstance(names, list) or not all(isinstance(one, str) for one in names):
-            raise TemplateFault("each group needs a list of the names of its parameters", place)
+        names = section(group, path).get("parameters")
+        if not isinstance(names, list) or not all(isinstance(item, str) for item in names):
+            raise TemplateFault("each group needs a list of the names of its parameters", path)
         for name in names:
             if name not in parameters:
                 text = f'there is no parameter "{name}"{nearest(name, parameters)}'
-                raise TemplateFault(text, place)
+                raise TemplateFault(text, path)
             if name not in left:
-                raise TemplateFault(f'the parameter "{name}" may be in one group only', place)
+                raise TemplateFault(f'the parameter "{name}" may be in one group only', path)
             left.remove(name)
     return raw
 
 
 def _definition(name: str, value: Any, version: str) -> Definition:
-    place = f"resources.{name}"
-    raw = section(value, place)
+    path = f"resources.{name}"
+    raw = section(value, path)
     if "/" in name or not name:
-        raise TemplateFault("a resource's name may not be empty or hold a slash", place)
+        raise TemplateFault("a resource's name may not be empty or hold a slash", path)
     if not isinstance(raw.get("type"), str) or not raw["type"]:
-        raise TemplateFault("it has no type", place)
+        raise TemplateFault("it has no type", path)
     for part in raw:
         if part not in PARTS or (part == "condition" and version < CONDITIONS_SINCE):
             text = f'"{part}" is not a part of a resource{nearest(part, PARTS)}'
-            raise TemplateFault(text, place, kind="InvalidTemplateSection")
+            raise TemplateFault(text, path, kind="InvalidTemplateSection")
     needs = raw.get("depends_on") or []
     needs = [needs] if isinstance(needs, str) else needs
-    if not isinstance(needs, list) or not all(isinstance(one, str) for one in needs):
-        raise TemplateFault("it must be a name or a list of names", f"{place}.depends_on")
+    if not isinstance(needs, list) or not all(isinstance(item, str) for item in needs):
+        raise TemplateFault("it must be a name or a list of names", f"{path}.depends_on")
     policy = raw.get("deletion_policy")
     return Definition(
         name,
         raw["type"],
-        section(raw.get("properties"), f"{place}.properties"),
-        section(raw.get("metadata"), f"{place}.metadata"),
+        section(raw.get("properties"), f"{path}.properties"),
+        section(raw.get("metadata"), f"{path}.metadata"),
         tuple(needs),
-        policy if isinstance(policy, dict) else policy_of(policy, f"{place}.deletion_policy"),
+        policy if isinstance(policy, dict) else policy_of(policy, f"{path}.deletion_policy"),
         raw.get("condition"),
-        section(raw.get("update_policy"), f"{place}.update_policy"),
+        section(raw.get("update_policy"), f"{path}.update_policy"),
         raw.get("external_id"),
     )
 
 
-def policy_of(given: Any, place: str) -> str:
-    """A deletion policy by its one name. Raises TemplateFault."""
-    name = str(given or "Delete")
+def policy_of(value: Any, path: str) -> str:
+    """Return the canonical name of a deletion policy, or raise TemplateFault."""
+    name = str(value or "Delete")
     if name.lower() not in POLICIES:
-        raise TemplateFault(f'"{name[:80]}" is none of Delete, Retain, Snapshot', place)
+        raise TemplateFault(f'"{name[:80]}" is none of Delete, Retain, Snapshot', path)
     return POLICIES[name.lower()]
 
 
 def _output(name: str, value: Any, version: str) -> Output:
-    place = f"outputs.{name}"
-    raw = section(value, place)
+    path = f"outputs.{name}"
+    raw = section(value, path)
     if "value" not in raw:
-        raise TemplateFault("it has no value", place)
+        raise TemplateFault("it has no value", path)
     for part in raw:
         if part not in {"value", "description"} and (
             part != "condition" or version < CONDITIONS_SINCE
         ):
             raise TemplateFault(
-                f'"{part}" is not a part of an output', place, kind="InvalidTemplateSection"
+                f'"{part}" is not a part of an output', path, kind="InvalidTemplateSection"
             )
     return Output(name, raw["value"], str(raw.get("description") or ""), raw.get("condition"))
 
 
 def check_needs(resources: Mapping[str, Definition]) -> None:
-    """Raise TemplateFault when a resource depends on one that the template does not have."""
-    for one in resources.values():
-        for need in one.depends_on:
+    """Raise TemplateFault if `depends_on` names a resource that is not defined."""
+    for resource in resources.values():
+        for need in resource.depends_on:
             if need not in resources:
                 text = f'there is no resource "{need}"{nearest(need, resources)}'
                 raise TemplateFault(
-                    text, f"resources.{one.name}.depends_on", kind="InvalidTemplateReference"
+                    text, f"resources.{resource.name}.depends_on", kind="InvalidTemplateReference"
                 )

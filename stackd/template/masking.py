@@ -1,4 +1,8 @@
-"""Secrets taken out of what a stack tells: as they are, and as templates encode them for guests (`Fn::Base64`, parts of MIME). Pure."""
+"""Masking of secrets in the data that a stack returns. Pure.
+
+Secrets are found both as plain text and as templates encode them for guests (`Fn::Base64`, MIME
+parts).
+"""
 
 from __future__ import annotations
 
@@ -9,40 +13,46 @@ from collections.abc import Iterable
 from typing import Any
 
 HIDDEN = "******"
-# in one line, or in several as in MIME
+# Matches base64 on one line, or on several lines as in MIME.
 ENCODED = re.compile(r"[A-Za-z0-9+/_-]{16,}(?:\s{1,2}[A-Za-z0-9+/_-]+)*={0,2}")
-DEPTH_MAX = 3  # what is encoded again and again is too long to be of use
+DEPTH_MAX = 3  # A value encoded more often than this is too long to be useful.
 
 
 class Texts:
-    """Secrets that a user chose, looked for one after the other: a pattern of them all may take hours, in which no other thread runs."""
+    """Matcher that searches for user-chosen secrets one at a time.
+
+    A single regular expression for all of them could take hours and block every other thread.
+    """
 
     def __init__(self, texts: Iterable[str]) -> None:
         self._texts = sorted(filter(None, texts), key=len, reverse=True)
 
     def search(self, text: str) -> bool:
-        """Whether one is in a text."""
-        return any(one in text for one in self._texts)
+        """Return True if `text` contains any secret."""
+        return any(secret in text for secret in self._texts)
 
     def sub(self, instead: str, text: str) -> str:
-        """A text with something in the place of each, the longest first."""
-        for one in self._texts:
-            text = text.replace(one, instead)
+        """Replace each secret in `text` with `instead`, longest secret first."""
+        for secret in self._texts:
+            text = text.replace(secret, instead)
         return text
 
 
 def masked(value: Any, secret: re.Pattern[str] | Texts) -> Any:
-    """A value of JSON with HIDDEN in the place of each match, and of all that is encoded and has one in it."""
+    """Return a JSON value with each secret replaced by HIDDEN.
+
+    Base64 runs that contain a secret are replaced entirely.
+    """
     if isinstance(value, str):
         text = secret.sub(HIDDEN, value)
-        return ENCODED.sub(lambda found: HIDDEN if _holds(found[0], secret) else found[0], text)
+        return ENCODED.sub(lambda match: HIDDEN if _holds(match[0], secret) else match[0], text)
     if isinstance(value, dict):
         return {masked(name, secret): masked(part, secret) for name, part in value.items()}
     return [masked(part, secret) for part in value] if isinstance(value, list | tuple) else value
 
 
 def _holds(text: str, secret: re.Pattern[str] | Texts, depth: int = 1) -> bool:
-    """Whether base64 has a match in it, wherever in the text it begins."""
+    """Return True if base64 `text` contains a secret at any alignment."""
     compact = "".join(text.split()).rstrip("=").replace("+", "-").replace("/", "_")
     for begin in range(4):
         length = (len(compact) - begin) // 4 * 4
@@ -53,7 +63,7 @@ def _holds(text: str, secret: re.Pattern[str] | Texts, depth: int = 1) -> bool:
         if secret.search(decoded):
             return True
         if depth < DEPTH_MAX and any(
-            _holds(found[0], secret, depth + 1) for found in ENCODED.finditer(decoded)
+            _holds(match[0], secret, depth + 1) for match in ENCODED.finditer(decoded)
         ):
             return True
     return False

@@ -1,4 +1,4 @@
-"""Parameters of a template: their types, defaults and constraints, and the values that a stack was given. Pure."""
+"""Validation of template parameters: types, defaults, constraints and values. Pure."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ TYPES = ("string", "number", "comma_delimited_list", "json", "boolean")
 PARTS = frozenset(
     {"type", "default", "description", "label", "hidden", "constraints", "immutable", "tags"}
 )
-CONSTRAINTS = {  # with the types that may have them
+CONSTRAINTS = {  # Each constraint with the parameter types that allow it.
     "allowed_values": ("string", "number", "comma_delimited_list", "boolean"),
     "allowed_pattern": ("string",),
     "range": ("number",),
@@ -32,96 +32,108 @@ TRUE, FALSE = ("t", "true", "on", "y", "yes", "1"), ("f", "false", "off", "n", "
 
 
 def checked(template: Template, defaults: Collection[str] = ()) -> None:
-    """Raise TemplateFault for a parameter that is not declared as it must be."""
+    """Raise TemplateFault if a parameter declaration is invalid."""
     for name, schema in template.parameters.items():
-        place = f"parameters.{name}"
+        path = f"parameters.{name}"
         kind = schema.get("type")
         if kind not in TYPES:
-            raise TemplateFault(f'"{kind}" is none of the types {", ".join(TYPES)}', place)
+            raise TemplateFault(f'"{kind}" is none of the types {", ".join(TYPES)}', path)
         for part in schema:
             if part not in PARTS:
                 text = f'"{part}" is not a part of a parameter{nearest(part, PARTS)}'
-                raise TemplateFault(text, place, kind="InvalidSchemaError")
+                raise TemplateFault(text, path, kind="InvalidSchemaError")
         for part in ("constraints", "tags"):
             if not isinstance(schema.get(part) or [], list):
-                raise TemplateFault(f"{part} must be a list", place, kind="InvalidSchemaError")
+                raise TemplateFault(f"{part} must be a list", path, kind="InvalidSchemaError")
         for constraint in schema.get("constraints") or ():
-            if not section(constraint, place).keys() - {"description"}:
-                raise TemplateFault("No constraint expressed", place, kind="InvalidSchemaError")
-            for part, given in constraint.items():
-                if why := _against(template, kind, part, given, place):
-                    raise TemplateFault(why, place, kind="InvalidSchemaError")
-        # one of the environment takes its place
+            if not section(constraint, path).keys() - {"description"}:
+                raise TemplateFault("No constraint expressed", path, kind="InvalidSchemaError")
+            for part, argument in constraint.items():
+                if reason := _against(template, kind, part, argument, path):
+                    raise TemplateFault(reason, path, kind="InvalidSchemaError")
+        # A default from the environment overrides the template's default.
         if name not in defaults and not is_missing(schema, schema.get("default")):
-            converted(schema, schema["default"], f"{place}.default")
+            converted(schema, schema["default"], f"{path}.default")
 
 
-def _against(template: Template, kind: str, part: str, given: Any, place: str) -> str:
-    """What is wrong in a part of a constraint, whatever the value is; empty when nothing is. Raises TemplateFault."""
+def _against(template: Template, kind: str, part: str, argument: Any, path: str) -> str:
+    """Return why a constraint declaration is invalid, or an empty string.
+
+    Raises:
+        TemplateFault: The argument is not a map or has a non-numeric bound.
+    """
     if part not in CONSTRAINTS:
         return f'"{part}" is no constraint{nearest(part, CONSTRAINTS)}'
-    is_of_items = (kind, part) == ("comma_delimited_list", "allowed_pattern")  # Amazon has that
+    # CloudFormation allows this.
+    is_of_items = (kind, part) == ("comma_delimited_list", "allowed_pattern")
     if kind not in CONSTRAINTS[part] and not (is_of_items and template.version == VERSIONS[AMAZON]):
         return f"{part} is no constraint of a {kind}"
     match part:
-        case "allowed_values" if not isinstance(given, list):
+        case "allowed_values" if not isinstance(argument, list):
             return "allowed_values must be a list"
-        case "allowed_pattern" if not isinstance(given, str):
+        case "allowed_pattern" if not isinstance(argument, str):
             return "allowed_pattern must be a text"
         case "range" | "length":
-            found = [one for one in ends(section(given, place), place) if one is not None]
-            if not found or section(given, place).keys() - {"min", "max"}:
+            bounds = [bound for bound in ends(section(argument, path), path) if bound is not None]
+            if not bounds or section(argument, path).keys() - {"min", "max"}:
                 return f"a {part} has a min, a max or both, and nothing else"
-            if part == "length" and any(one % 1 for one in found):
+            if part == "length" and any(bound % 1 for bound in bounds):
                 return "a length is a whole number"
         case "modulo":
-            if section(given, place).keys() != {"step", "offset"} or any(
-                one % 1 for one in _steps(given, place)
+            if section(argument, path).keys() != {"step", "offset"} or any(
+                number % 1 for number in _steps(argument, path)
             ):
                 return "a modulo has a step and an offset, both whole numbers, and nothing else"
-            step, offset = _steps(given, place)
+            step, offset = _steps(argument, path)
             if not step or offset % step != offset:
                 return "the offset must be from 0 to before the step"
     return ""
 
 
 def is_missing(schema: Mapping[str, Any], value: Any) -> bool:
-    """Whether a parameter with this value has none; some templates give a number the default "" to say so."""
+    """Return True if `value` counts as not provided.
+
+    Some templates give a number parameter the default "" to mean that it has no value.
+    """
     return value is None or (schema.get("type"), value, schema.get("default")) == ("number", "", "")
 
 
 def values(
     template: Template,
-    given: Mapping[str, Any],
+    provided: Mapping[str, Any],
     defaults: Mapping[str, Any],
     unknown: Collection[str] = (),
 ) -> dict[str, Any]:
-    """The value of each parameter, in its own type. Raises TemplateFault for unknown, missing and wrong ones.
+    """Return each parameter's value, converted to its type.
 
-    `defaults` are those of an environment (`parameter_defaults`): names that the template does not have are nothing to it.
+    `defaults` are the environment's `parameter_defaults`. Defaults for undeclared parameters are
+    ignored.
+
+    Raises:
+        TemplateFault: A parameter is undeclared, missing or invalid.
     """
-    others = sorted(given.keys() - template.parameters.keys())
+    others = sorted(provided.keys() - template.parameters.keys())
     if others:
         text = f"The Parameter ({others[0]}) was not defined in template.{nearest(others[0], template.parameters)}"
         raise TemplateFault(text, kind="UnknownUserParameter")
-    found: dict[str, Any] = {}
+    result: dict[str, Any] = {}
     for name, schema in template.parameters.items():
         if name in unknown:
-            found[name] = UNKNOWN
+            result[name] = UNKNOWN
             continue
-        value = given.get(name, defaults.get(name, schema.get("default")))
+        value = provided.get(name, defaults.get(name, schema.get("default")))
         if is_missing(schema, value):
             raise TemplateFault(
                 f"The Parameter ({name}) was not provided.", kind="UserParameterMissing"
             )
-        found[name] = converted(schema, value, f"Parameter '{name}' is invalid")
-    return found
+        result[name] = converted(schema, value, f"Parameter '{name}' is invalid")
+    return result
 
 
 def check_immutable(
     template: Template, before: Mapping[str, Any], after: Mapping[str, Any]
 ) -> None:
-    """Raise TemplateFault when a parameter that may not change has another value than before."""
+    """Raise TemplateFault if the value of an immutable parameter has changed."""
     changed = [
         name
         for name, schema in template.parameters.items()
@@ -134,15 +146,19 @@ def check_immutable(
         raise TemplateFault(text, kind="ImmutableParameterModified")
 
 
-def converted(schema: Mapping[str, Any], value: Any, place: str) -> Any:
-    """A value in the type of its parameter, if it keeps all constraints. Raises TemplateFault."""
-    found = _typed(str(schema["type"]), value, place)
+def converted(schema: Mapping[str, Any], value: Any, path: str) -> Any:
+    """Convert a value to its parameter's type and check all constraints.
+
+    Raises:
+        TemplateFault: The value has the wrong type or violates a constraint.
+    """
+    typed_value = _typed(str(schema["type"]), value, path)
     for constraint in schema.get("constraints") or ():
-        _constrain(str(schema["type"]), section(constraint, place), found, place)
-    return found
+        _constrain(str(schema["type"]), section(constraint, path), typed_value, path)
+    return typed_value
 
 
-def _typed(kind: str, value: Any, place: str) -> Any:
+def _typed(kind: str, value: Any, path: str) -> Any:
     match kind:
         case "string":
             if isinstance(value, (dict, list)):
@@ -160,60 +176,63 @@ def _typed(kind: str, value: Any, place: str) -> Any:
                     else float(str(value))
                 )
             except ValueError:
-                raise TemplateFault(f'"{value}" is not a number', place) from None
+                raise TemplateFault(f'"{value}" is not a number', path) from None
         case "boolean":
-            told = str(value).strip().lower()
-            if told not in (*TRUE, *FALSE):
-                raise TemplateFault(f'"{value}" is not a boolean', place)
-            return told in TRUE
+            text = str(value).strip().lower()
+            if text not in (*TRUE, *FALSE):
+                raise TemplateFault(f'"{value}" is not a boolean', path)
+            return text in TRUE
         case "comma_delimited_list":
             if isinstance(value, list):
-                return [one if isinstance(one, str) else str(one) for one in value]
-            return [one.strip() for one in str(value).split(",")] if str(value) else []
-    if isinstance(value, str) and value:  # an empty one stays as it is
+                return [item if isinstance(item, str) else str(item) for item in value]
+            return [item.strip() for item in str(value).split(",")] if str(value) else []
+    if isinstance(value, str) and value:  # An empty string is left unchanged.
         try:
             return msgspec.json.decode(value)
         except msgspec.MsgspecError:
-            raise TemplateFault("the value must be valid JSON", place) from None
+            raise TemplateFault("the value must be valid JSON", path) from None
     return value
 
 
-def ends(span: Mapping[str, Any], place: str) -> list[Any]:
-    """The least and the most, as numbers; None for one that is not said."""
+def ends(span: Mapping[str, Any], path: str) -> list[Any]:
+    """Return `min` and `max` as numbers, with None for an omitted bound."""
     both = span.get("min"), span.get("max")
-    return [one if one is None else _typed("number", one, place) for one in both]
+    return [bound if bound is None else _typed("number", bound, path) for bound in both]
 
 
-def _steps(modulo: Mapping[str, Any], place: str) -> list[Any]:
-    return [_typed("number", modulo[part], place) for part in ("step", "offset")]
+def _steps(modulo: Mapping[str, Any], path: str) -> list[Any]:
+    return [_typed("number", modulo[part], path) for part in ("step", "offset")]
 
 
-def _constrain(kind: str, constraint: Mapping[str, Any], value: Any, place: str) -> None:
-    """Raise TemplateFault when a value does not keep one constraint; a `custom_constraint` is for `stackd.custom_constraints`."""
-    told = constraint.get("description")
-    several = value if isinstance(value, list) else [value]
+def _constrain(kind: str, constraint: Mapping[str, Any], value: Any, path: str) -> None:
+    """Raise TemplateFault if `value` violates the constraint.
 
-    def refuse(why: str) -> TemplateFault:
-        return TemplateFault(str(told or why), place)
+    `stackd.custom_constraints` checks `custom_constraint` separately.
+    """
+    description = constraint.get("description")
+    items = value if isinstance(value, list) else [value]
+
+    def refuse(reason: str) -> TemplateFault:
+        return TemplateFault(str(description or reason), path)
 
     if (allowed := constraint.get("allowed_values")) is not None:
-        own = "string" if kind == "comma_delimited_list" else kind
-        words = {str(_typed(own, one, place)) for one in allowed}
-        for one in several:
-            if str(one) not in words and one not in allowed:
-                raise refuse(f'"{one}" is not an allowed value {allowed}')
+        item_type = "string" if kind == "comma_delimited_list" else kind
+        words = {str(_typed(item_type, allowed_value, path)) for allowed_value in allowed}
+        for item in items:
+            if str(item) not in words and item not in allowed:
+                raise refuse(f'"{item}" is not an allowed value {allowed}')
     pattern = constraint.get("allowed_pattern")
-    if pattern is not None and not all(fits(pattern, one, place) for one in several):
+    if pattern is not None and not all(fits(pattern, item, path) for item in items):
         raise refuse(f'"{value}" does not match pattern "{pattern}"')
     if (span := constraint.get("range")) is not None:
-        low, high = ends(span, place)
+        low, high = ends(span, path)
         if (low is not None and value < low) or (high is not None and value > high):
             raise refuse(f"{value} is out of range (min: {low}, max: {high})")
     if (span := constraint.get("length")) is not None:
-        low, high = ends(span, place)
+        low, high = ends(span, path)
         if len(value) < (low or 0) or (high is not None and len(value) > high):
             raise refuse(f"length ({len(value)}) is out of range (min: {low}, max: {high})")
     if modulo := constraint.get("modulo"):
-        step, offset = _steps(modulo, place)
+        step, offset = _steps(modulo, path)
         if value % step != offset:
             raise refuse(f"{value} is not a multiple of {step} with an offset of {offset}")

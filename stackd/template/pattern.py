@@ -1,7 +1,7 @@
-"""Patterns that a parameter's text is to fit: followed in linear time, whoever wrote them. Pure.
+"""Linear-time matching of parameter values against untrusted patterns. Pure.
 
-RE2, which does so, has no looking ahead. Where a pattern does that at its beginning, as those for passwords do, each thing that it looks for is a
-pattern of its own.
+RE2 guarantees linear time but has no lookahead. Leading lookaheads, which are common in password
+patterns, are each matched as a separate pattern.
 """
 
 from __future__ import annotations
@@ -15,56 +15,62 @@ from stackd.fault import TemplateFault
 
 COMPILED_BYTES_MAX = 1 << 20
 AHEAD = ("?=", "?!")
-AHEAD_CHARS_MAX = 500  # of a pattern that looks ahead: it is read several times
-PIECE = re.compile(r"\\.|\[\^?\]?(?:\\.|[^]\\])*\]|.", re.DOTALL)  # an escape, a class, a character
+# Length limit for a pattern with lookahead, which is scanned several times.
+AHEAD_CHARS_MAX = 500
+# An escape, a character class or one character.
+PIECE = re.compile(r"\\.|\[\^?\]?(?:\\.|[^]\\])*\]|.", re.DOTALL)
 ESCAPE = re.compile(r"\\(?:u([0-9a-fA-F]{4})|.)", re.DOTALL)
-DEPTH_MAX = 5  # of brackets around what is looked for
+DEPTH_MAX = 5  # Maximum nesting of groups around a lookahead.
 REPEATS = ("*", "+", "?", "{")
 
 
-def fits(pattern: str, text: str, place: str) -> bool:
-    """Whether a whole text is as a pattern says. Raises TemplateFault for what cannot be followed."""
-    if not any(f"({one}" in pattern for one in AHEAD) or len(pattern) > AHEAD_CHARS_MAX:
-        return _compiled(pattern, place).fullmatch(text) is not None
-    for one in _alternatives(_without_idle(pattern)):
-        holds, rest = _looked(one, text, place)
-        if _compiled(rest, place).fullmatch(text) is not None and holds:
+def fits(pattern: str, text: str, path: str) -> bool:
+    """Return True if all of `text` matches `pattern`.
+
+    Raises:
+        TemplateFault: The pattern is invalid or unsupported.
+    """
+    if not any(f"({prefix}" in pattern for prefix in AHEAD) or len(pattern) > AHEAD_CHARS_MAX:
+        return _compiled(pattern, path).fullmatch(text) is not None
+    for alternative in _alternatives(_without_idle(pattern)):
+        holds, rest = _looked(alternative, text, path)
+        if _compiled(rest, path).fullmatch(text) is not None and holds:
             return True
     return False
 
 
-def _escaped(found: re.Match[str]) -> str:
-    """One of Python's escapes as RE2 has it."""
-    return f"\\x{{{found[1]}}}" if found[1] else found[0].replace("Z", "z")
+def _escaped(match: re.Match[str]) -> str:
+    """Translate a Python escape sequence to RE2 syntax."""
+    return f"\\x{{{match[1]}}}" if match[1] else match[0].replace("Z", "z")
 
 
-def _compiled(pattern: str, place: str) -> Any:
+def _compiled(pattern: str, path: str) -> Any:
     options = re2.Options()
     options.log_errors, options.max_mem = False, COMPILED_BYTES_MAX
     try:
         return re2.compile(ESCAPE.sub(_escaped, pattern), options)
     except re2.error as error:
-        told = error.args[0].decode() if isinstance(error.args[0], bytes) else str(error)
-        text = f"the pattern {pattern[:80]} cannot be followed: {told[:100]}"
-        raise TemplateFault(text, place) from None
+        detail = error.args[0].decode() if isinstance(error.args[0], bytes) else str(error)
+        text = f"the pattern {pattern[:80]} cannot be followed: {detail[:100]}"
+        raise TemplateFault(text, path) from None
 
 
-def _looked(pattern: str, text: str, place: str, depth: int = 0) -> tuple[bool, str]:
-    """Whether all that a pattern looks ahead for at its beginning is there, and the rest of the pattern."""
+def _looked(pattern: str, text: str, path: str, depth: int = 0) -> tuple[bool, str]:
+    """Return whether all leading lookaheads match, and the rest of the pattern."""
     holds = True
     while (pattern := pattern.removeprefix("^")).startswith("("):
         inner, rest = _group(pattern)
         if rest.startswith(REPEATS) or depth == DEPTH_MAX:
             break
         if inner.startswith(AHEAD):
-            is_there = _compiled(inner[2:], place).match(text) is not None
+            is_there = _compiled(inner[2:], path).match(text) is not None
             holds &= is_there == inner.startswith("?=")
-        elif any(f"({one}" in inner for one in AHEAD):
+        elif any(f"({prefix}" in inner for prefix in AHEAD):
             choices = _alternatives(inner.removeprefix("?:"))
-            several = [_looked(one, text, place, depth + 1) for one in choices]
-            if any(left for _, left in several):  # it reads some of the text as well
+            results = [_looked(choice, text, path, depth + 1) for choice in choices]
+            if any(left for _, left in results):  # The group also consumes text.
                 break
-            holds &= any(held for held, _ in several)
+            holds &= any(matched for matched, _ in results)
         else:
             break
         pattern = rest
@@ -72,29 +78,29 @@ def _looked(pattern: str, text: str, place: str, depth: int = 0) -> tuple[bool, 
 
 
 def _group(pattern: str) -> tuple[str, str]:
-    """What is in the brackets that a pattern begins with, and what follows them."""
+    """Split a pattern into the contents of its leading group and the remainder."""
     depth = 0
-    for one in PIECE.finditer(pattern):
-        depth += {"(": 1, ")": -1}.get(one[0], 0)
+    for token in PIECE.finditer(pattern):
+        depth += {"(": 1, ")": -1}.get(token[0], 0)
         if not depth:
-            return pattern[1 : one.start()], pattern[one.end() :]
+            return pattern[1 : token.start()], pattern[token.end() :]
     return pattern[1:], ""
 
 
 def _alternatives(pattern: str) -> list[str]:
-    """What a pattern lets one choose from."""
-    found, depth = [""], 0
-    for one in PIECE.finditer(pattern):
-        depth += {"(": 1, ")": -1}.get(one[0], 0)
-        if one[0] == "|" and not depth:
-            found.append("")
+    """Split a pattern into its top-level alternatives."""
+    alternatives, depth = [""], 0
+    for token in PIECE.finditer(pattern):
+        depth += {"(": 1, ")": -1}.get(token[0], 0)
+        if token[0] == "|" and not depth:
+            alternatives.append("")
         else:
-            found[-1] += one[0]
-    return found
+            alternatives[-1] += token[0]
+    return alternatives
 
 
 def _without_idle(pattern: str) -> str:
-    """Without looking ahead for what may be there no times at all: that says nothing."""
+    """Remove lookaheads that may match zero times, because they have no effect."""
     at = 0
     while (at := pattern.find("(?=", at)) >= 0:
         _, rest = _group(pattern[at:])

@@ -1,7 +1,8 @@
-"""The parts of a template and what needs what: all that is so whatever its parameters are. Pure.
+"""The parameter-independent structure of a template: sections and dependencies. Pure.
 
-A stack is looked at, and asked for, every second while it is made. Working this out for 1,000 resources keeps the interpreter from everybody
-else for 15 ms, so it is kept for the last few large templates, by all that it comes from: nothing of it can be out of date.
+A stack is reconciled and queried every second during creation. Computing the structure for 1,000
+resources holds the GIL for 15 ms, so the last few large templates are cached. The cache key covers
+all inputs, so entries cannot become stale.
 """
 
 from __future__ import annotations
@@ -16,34 +17,43 @@ from stackd.template.environment import Environment
 from stackd.template.hot import Template
 from stackd.template.languages import dialect_of, facts_in, parsed
 
-LARGE_RESOURCES = (
-    100  # smaller ones cost little, and the members of a group would push out all others
-)
+LARGE_RESOURCES = 100  # Smaller templates are cheap, and group members would evict everything else.
 KEPT_MAX = 4
 
 
 class Structure:
-    """Of one template; nobody changes it. `facts` are the names of parameters that it has undeclared. Raises TemplateFault."""
+    """The parsed template and its dependency graph, which callers must not modify.
+
+    `facts` names the pseudo parameters. The constructor raises TemplateFault for an invalid
+    template.
+    """
 
     def __init__(
         self, raw: Mapping[str, Any], environment: Environment, facts: Collection[str]
     ) -> None:
         self.template: Template = parsed(raw)
-        every, version = self.template.resources, self.template.version
-        known = facts_in(version, dict.fromkeys(facts, ""), "").keys() | self.template.parameters
-        self.parameter_names = frozenset(known - every.keys())
-        kinds = {name: environment.type_of(name, one.type) for name, one in every.items()}
-        self.needs = graph.implied(every, kinds, graph.needs_of(every, self.resources_in))
+        resources, version = self.template.resources, self.template.version
+        all_parameters = (
+            facts_in(version, dict.fromkeys(facts, ""), "").keys() | self.template.parameters
+        )
+        self.parameter_names = frozenset(all_parameters - resources.keys())
+        kinds = {
+            name: environment.type_of(name, resource.type) for name, resource in resources.items()
+        }
+        self.needs = graph.implied(resources, kinds, graph.needs_of(resources, self.resources_in))
 
     def resources_in(self, raw: Any) -> Iterator[str]:
-        """Those that a value names."""
-        named = dialect_of(self.template.version).names_in(raw)
-        return (name for name in named if name not in self.parameter_names)
+        """Yield the names of the resources that `raw` refers to."""
+        referenced = dialect_of(self.template.version).names_in(raw)
+        return (name for name in referenced if name not in self.parameter_names)
 
 
 @dataclass(frozen=True)
 class _Source:
-    """What a structure comes from, known by its text: `==` would take 1 for true and see no order, JSON would take 1 for "1" as a key."""
+    """Cache key that compares the inputs of a structure by their `repr`.
+
+    `==` would equate 1 with True and ignore order, and JSON would equate the keys 1 and "1".
+    """
 
     text: str
     parts: tuple[Mapping[str, Any], Environment, Collection[str]] = field(compare=False)
@@ -52,7 +62,7 @@ class _Source:
 def structure_of(
     raw: Mapping[str, Any], environment: Environment, facts: Collection[str]
 ) -> Structure:
-    """See `Structure`."""
+    """Return the Structure of a template, from the cache if the template is large."""
     resources = raw.get("resources", raw.get("Resources"))
     if not isinstance(resources, dict) or len(resources) < LARGE_RESOURCES:
         return Structure(raw, environment, facts)

@@ -1,4 +1,4 @@
-"""What guests are given at their first start, in the forms that cloud-init knows. Pure."""
+"""Builders of first-boot user data in the formats that cloud-init accepts. Pure."""
 
 from __future__ import annotations
 
@@ -13,11 +13,12 @@ import yaml
 
 SEVERAL = ("Content-Type:", "MIME-Version:")
 BOUNDARY = "=" * 15 + "ringstack"
-CFN_INIT_DATA = "/var/lib/heat-cfntools/cfn-init-data"  # where cfn-init looks first
+# The first location that cfn-init checks.
+CFN_INIT_DATA = "/var/lib/heat-cfntools/cfn-init-data"
 
 
 class Part(NamedTuple):
-    """One text among several. `subtype` is found out when it is empty."""
+    """One part of a multipart message. An empty `subtype` is detected from the text."""
 
     text: str
     subtype: str = ""
@@ -25,38 +26,39 @@ class Part(NamedTuple):
 
 
 def joined(parts: Iterable[Part], boundary: str = BOUNDARY) -> str:
-    """Several texts in one; those that are several themselves are taken apart."""
+    """Combine parts into one MIME message, flattening nested multipart messages."""
     message = MIMEMultipart(boundary=boundary)
     for part in parts:
         if part.text.startswith(SEVERAL):
-            for one in message_from_string(part.text).walk():
-                if not one.is_multipart():
-                    message.attach(one)
+            for mime_part in message_from_string(part.text).walk():
+                if not mime_part.is_multipart():
+                    message.attach(mime_part)
             continue
         charset = "us-ascii" if part.text.isascii() else "utf-8"
-        one = MIMEText(part.text, part.subtype or subtype(part.text), charset)
+        mime_part = MIMEText(part.text, part.subtype or subtype(part.text), charset)
         if part.filename:
-            one.add_header("Content-Disposition", "attachment", filename=part.filename)
-        message.attach(one)
+            mime_part.add_header("Content-Disposition", "attachment", filename=part.filename)
+        message.attach(mime_part)
     return message.as_string()
 
 
 def subtype(text: str) -> str:
-    """What cloud-init is to do with a text, by its first line."""
+    """Return the cloud-init MIME subtype indicated by the first line of `text`."""
     if text.startswith("#cloud-config"):
         return "cloud-config"
     return "x-shellscript" if text.startswith("#!") else "plain"
 
 
 def as_cloud_config(settings: Mapping[str, Any]) -> str:
-    """Settings for cloud-init."""
+    """Format settings as a `#cloud-config` document."""
     return f"#cloud-config\n{yaml.safe_dump(dict(settings))}"
 
 
 def as_script(text: str, metadata: Mapping[str, Any]) -> str:
-    """The format HEAT_CFNTOOLS: a text is run whatever its first line is, and `cfn-init` finds the resource's metadata.
+    """Build user data in the HEAT_CFNTOOLS format.
 
-    What cloud-init knows by its first line stays what it is.
+    Text whose first line cloud-init recognises is unchanged, and any other text runs as a shell
+    script. The resource's metadata is stored where `cfn-init` finds it.
     """
     is_known = text.startswith(("#", *SEVERAL))
     if text and not is_known:
@@ -67,13 +69,16 @@ def as_script(text: str, metadata: Mapping[str, Any]) -> str:
 
 
 def with_agent(text: str, address: str) -> str:
-    """The format SOFTWARE_CONFIG: the agent in the guest (`os-collect-config`) learns where it is told what to do."""
+    """Build user data in the SOFTWARE_CONFIG format.
+
+    It configures the guest agent (`os-collect-config`) to poll `address` for deployments.
+    """
     request = {"request": {"metadata_url": address}, "collectors": ["ec2", "request", "local"]}
     return with_metadata(text, {"os-collect-config": request})
 
 
 def with_metadata(text: str, metadata: Mapping[str, Any]) -> str:
-    """A text, and metadata in the file where Heat's tools look for it."""
+    """Combine `text` with a cloud-config that writes metadata for Heat's tools."""
     file = {"path": CFN_INIT_DATA, "permissions": "0600", "content": json.dumps(dict(metadata))}
     parts = [Part(as_cloud_config({"write_files": [file]}))]
     return joined([*parts, Part(text)] if text else parts)

@@ -1,7 +1,8 @@
-"""The function `yaql`: worked out in another process, which is started when a template needs it and ends when none has for a while.
+"""Client for the subprocess that evaluates `yaql` expressions.
 
-In this one nothing could stop an expression: Heat's limits count items and bytes, not time, and a thread cannot be taken out of a regular
-expression or of the power of a number. See `stackd.template.yaql_process`.
+The subprocess starts on demand and exits when idle. An expression could not be stopped in this
+process. Heat's limits count items and bytes but not time, and a thread cannot be interrupted inside
+a regular expression or an exponentiation. See `stackd.template.yaql_process`.
 """
 
 from __future__ import annotations
@@ -19,22 +20,29 @@ from core.errors import Unavailable
 from stackd.fault import TemplateFault
 from stackd.template.functions import UNKNOWN
 
-TEMPLATE_S = 3.0  # of a processor, for all expressions of one template
+TEMPLATE_S = 3.0  # CPU seconds for all expressions of one template.
 PROGRAM = (sys.executable, "-sP", str(Path(__file__).with_name("yaql_process.py")))
-ENVIRONMENT = {"PYTHONHASHSEED": "0"}  # sets have the same order in each process
+ENVIRONMENT = {"PYTHONHASHSEED": "0"}  # Gives sets the same order in every process.
 
 
 class _Process:
-    """Answers one question at a time."""
+    """Handle to the yaql subprocess, which serves one request at a time."""
 
     def __init__(self) -> None:
         self._lock = threading.Lock()
         self._running: subprocess.Popen[bytes] | None = None
 
     def ask(self, line: bytes) -> tuple[bytes, float]:
-        """The answer, which is cut or empty when its process was ended, and the seconds that it took. Raises Unavailable."""
+        """Send a request line and return the response and the CPU seconds used.
+
+        The response is truncated or empty if the evaluation was killed.
+
+        Raises:
+            Unavailable: The subprocess does not respond.
+        """
         with self._lock:
-            for _ in range(2):  # it may have ended for want of work
+            # Retry once, because the subprocess may have exited while idle.
+            for _ in range(2):
                 with contextlib.suppress(OSError, ValueError):
                     return self._asked(line)
                 self.close()
@@ -46,15 +54,15 @@ class _Process:
             self._running = subprocess.Popen(  # noqa: S603 - our own
                 PROGRAM, stdin=pipe, stdout=pipe, env=ENVIRONMENT, cwd="/"
             )
-        asking, told = self._running.stdin, self._running.stdout
-        assert asking is not None
-        assert told is not None
-        asking.write(line)
-        asking.flush()
-        return told.readline(), float(told.readline())
+        stdin, stdout = self._running.stdin, self._running.stdout
+        assert stdin is not None
+        assert stdout is not None
+        stdin.write(line)
+        stdin.flush()
+        return stdout.readline(), float(stdout.readline())
 
     def close(self) -> None:
-        """End it, if it runs."""
+        """Kill the subprocess if it is running."""
         running, self._running = self._running, None
         if running is not None:
             with contextlib.suppress(BrokenPipeError), running:
@@ -66,7 +74,10 @@ atexit.register(PROCESS.close)
 
 
 class Expressions:
-    """Those of one template, and the time that is left for them. It blocks: not for the event loop."""
+    """Evaluator for one template's expressions, with a shared CPU time budget.
+
+    Calls block, so they must not run on the event loop.
+    """
 
     def __init__(self, left_s: float = TEMPLATE_S) -> None:
         self._left_s = left_s
@@ -74,22 +85,27 @@ class Expressions:
 
     @property
     def is_spent(self) -> bool:
-        """Whether their time is over."""
+        """Whether the time budget is exhausted."""
         return self._left_s <= 0
 
     def __call__(self, expression: str, data: Any, place: str) -> Any:
-        """The value of one; of UNKNOWN data it is only read. Raises TemplateFault, Unavailable."""
-        asked = {"expression": expression} | ({} if data is UNKNOWN else {"data": data})
-        key = json.dumps(asked)
+        """Evaluate an expression, or only parse it if `data` is UNKNOWN.
+
+        Raises:
+            TemplateFault: The expression is invalid or the time budget is exhausted.
+            Unavailable: The subprocess does not respond.
+        """
+        request = {"expression": expression} | ({} if data is UNKNOWN else {"data": data})
+        key = json.dumps(request)
         if key not in self._answers and self._left_s > 0:
-            line = json.dumps({**asked, "left_s": max(self._left_s, 0.001)})
+            line = json.dumps({**request, "left_s": max(self._left_s, 0.001)})
             self._answers[key], used_s = PROCESS.ask(f"{line}\n".encode())
             self._left_s -= used_s
         try:
-            answer = json.loads(self._answers.get(key, b""))
+            response = json.loads(self._answers.get(key, b""))
         except ValueError:
             self._left_s = 0
             raise TemplateFault("the template's expressions take too long", place) from None
-        if "error" in answer:
-            raise TemplateFault(f"Bad expression: {answer['error']}", place)
-        return UNKNOWN if data is UNKNOWN else answer["value"]
+        if "error" in response:
+            raise TemplateFault(f"Bad expression: {response['error']}", place)
+        return UNKNOWN if data is UNKNOWN else response["value"]

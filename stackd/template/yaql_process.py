@@ -1,6 +1,8 @@
-"""The program that works out `yaql` expressions for `stackd.template.yaql_client`: a line of JSON in, a line out. It imports nothing of ours.
+"""Subprocess that evaluates `yaql` expressions for `stackd.template.yaql_client`.
 
-Each expression gets a process of its own, which can open nothing, start nothing, and is ended by the kernel when its time is over.
+Requests and responses are JSON lines. The program imports no Ringstack modules. Each expression
+runs in a forked child that cannot open files or start processes. The kernel kills the child when
+its time is up.
 """
 
 from __future__ import annotations
@@ -16,26 +18,34 @@ from typing import Any
 
 import yaql
 
-LIMITS = {"yaql.limitIterators": 200, "yaql.memoryQuota": 10_000}  # Heat's
+# The same limits as in Heat.
+LIMITS = {"yaql.limitIterators": 200, "yaql.memoryQuota": 10_000}
 MEMORY_BYTES = 256 << 20
 ANSWER_CHARS_MAX = 1 << 20
-IDLE_S = 30  # then it ends
+IDLE_S = 30  # The process exits after this idle time.
 NOBODY = 65_534
-LOADING = r"[datetime('2000', '%Y'), '\n\N{BULLET}']"  # needs what could not be opened later
+# Loads the modules that the sandbox could not open later.
+LOADING = r"[datetime('2000', '%Y'), '\n\N{BULLET}']"
 
 
 def answer(engine: Any, context: Any) -> str:
-    """To the next question: `value`, or `error`. Without `data` the expression is only read."""
-    asked = json.loads(sys.stdin.buffer.readline())
-    signal.setitimer(signal.ITIMER_PROF, asked["left_s"])
+    """Read one request and return JSON with either `value` or `error`.
+
+    Without `data`, the expression is only parsed.
+    """
+    request = json.loads(sys.stdin.buffer.readline())
+    signal.setitimer(signal.ITIMER_PROF, request["left_s"])
     try:
-        statement = engine(asked["expression"])
-        value = statement.evaluate({"data": asked["data"]}, context) if "data" in asked else None
+        statement = engine(request["expression"])
+        value = (
+            statement.evaluate({"data": request["data"]}, context) if "data" in request else None
+        )
         text = json.dumps({"value": value}, allow_nan=False, default=_plain)
-        json.dumps(value, ensure_ascii=False, default=_plain).encode()  # no halves of characters
+        # Reject lone surrogates.
+        json.dumps(value, ensure_ascii=False, default=_plain).encode()
     except Exception as error:
-        why = str(error)[:200].encode(errors="replace").decode()
-        return json.dumps({"error": why or type(error).__name__})
+        reason = str(error)[:200].encode(errors="replace").decode()
+        return json.dumps({"error": reason or type(error).__name__})
     return text if len(text) <= ANSWER_CHARS_MAX else json.dumps({"error": "its value is too long"})
 
 
@@ -54,7 +64,10 @@ def _cage() -> None:
 
 
 def main() -> None:
-    """After each answer, or in its place, comes a line with the seconds of the processor that it took."""
+    """Serve requests until idle, forking a sandboxed child for each.
+
+    A line with the CPU seconds used follows each response, even a missing one.
+    """
     engine, context = yaql.YaqlFactory().create(LIMITS), yaql.create_context()
     engine(LOADING).evaluate({}, context)
     waiting = select.poll()

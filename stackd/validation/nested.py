@@ -1,7 +1,7 @@
-"""What is wrong in the stacks within one, found before anything is made. Nothing is asked of anybody.
+"""Validation of nested stacks before creation, without calling any service.
 
-Of like members the first stands for all, as in Heat. What depends on values that are known later is judged when it is made, and so is
-whatever is left when a request has looked into enough.
+As in Heat, the first of several identical members represents all of them. Anything that depends on
+unknown values, or exceeds the request's validation budget, is validated at creation instead.
 """
 
 from __future__ import annotations
@@ -28,53 +28,59 @@ from stackd.template.languages import parsed
 from stackd.template.yaql_client import Expressions
 from stackd.validation.outline import NOBODY
 
-STACKS_MAX = 200  # that one request looks into
-CHARS_MAX = 1 << 20  # of their templates, and of what their functions make
-READ_CHARS_MAX = 64 << 20  # of their files and environments, which each reads anew
-EXPRESSIONS_S = 1.0  # for those of all of them
+STACKS_MAX = 200  # Nested stacks inspected per request.
+CHARS_MAX = 1 << 20  # Total size of their templates and function results.
+# Total size of the files and environments, which each nested stack reads again.
+READ_CHARS_MAX = 64 << 20
+EXPRESSIONS_S = 1.0  # Time budget for the expressions of all nested stacks.
 CONDITIONS = ("conditions", "Conditions", "condition")
 IFS = ("if", "Fn::If")
 
 
 def check_all(service: Service, stack: Row, design: ResolvedTemplate) -> None:
-    """The same as `kinds.table.check`, with all that is within. Raises TemplateFault."""
+    """Run `kinds.table.check` on a stack and all of its nested stacks.
+
+    Raises:
+        TemplateFault: A template is invalid.
+    """
     _Judge(service, stack).check(stack, design, 0)
 
 
 def validate(
     service: Service, stack: Row, design: ResolvedTemplate, borne: Collection[str]
 ) -> dict[str, str]:
-    """The same as far as Heat's validation looks: the files that it names are templates, with parameters of the names that they are given.
+    """Validate nested stacks only to the depth that Heat's validation does.
 
-    Returns and raises as `kinds.table.check` does.
+    Each referenced file must be a template that declares the parameters passed to it. The result
+    and errors are those of `kinds.table.check`.
     """
-    found = check(design, borne)
+    ignored_errors = check(design, borne)
     template_in = functools.cache(lambda text: parsed(loaded(text)))
-    for place, kind, task in _within(service, stack, design, but=found):
+    for path, kind, task in _within(service, stack, design, but=ignored_errors):
         if isinstance(kind, File):
             try:
                 template = template_in(kind.text(task))
                 parameters.values(template, kind.given(task), {}, unknown=template.parameters)
             except TemplateFault as error:
-                raise _at(place, error) from None
-    return found
+                raise _at(path, error) from None
+    return ignored_errors
 
 
 def _within(
     service: Service, stack: Row, design: ResolvedTemplate, but: Collection[str] = ()
 ) -> Iterator[tuple[str, Nested, ResourceContext]]:
-    """Resources that are stacks, with their places."""
+    """Yield the template path, type and context of each nested stack resource."""
     design.afresh(design.evaluate)
-    for name, one in design.resources.items():
-        target = design.environment.type_of(name, one.type)
+    for name, resource in design.resources.items():
+        target = design.environment.type_of(name, resource.type)
         if name in but or not isinstance(kind_of(target, name), Nested):
             continue
         _, kind, properties = properties_of(design, name)
         assert isinstance(kind, Nested), "external_id is refused for it"
-        row: Row = {"id": NOBODY, "name": name, "type": one.type, "kind": target}
+        row: Row = {"id": NOBODY, "name": name, "type": resource.type, "kind": target}
         row |= {"physical_id": None, "data": {}}
-        place = f"resources.{name}<{target if isinstance(kind, File) else 'nested_stack'}>"
-        yield place, kind, ResourceContext(service, stack, row, properties)
+        path = f"resources.{name}<{target if isinstance(kind, File) else 'nested_stack'}>"
+        yield path, kind, ResourceContext(service, stack, row, properties)
 
 
 class _Judge:
@@ -86,15 +92,16 @@ class _Judge:
         self._evaluate = Expressions(EXPRESSIONS_S)
 
     def check(self, stack: Row, design: ResolvedTemplate, depth: int) -> None:
-        """Raise TemplateFault for the first that is found."""
+        """Validate a stack recursively, raising TemplateFault for the first error."""
         check(design, is_within=bool(depth))
         self._chars_left -= design.made_chars if depth else 0
-        for place, kind, task in _within(self._service, stack, design):
+        for path, kind, task in _within(self._service, stack, design):
             try:
                 self._look_into(kind, task, depth + 1)
             except Refused as error:
-                if not self._evaluate.is_spent:  # each has its own time when it is made
-                    raise _at(place, error) from None
+                # At creation, each nested stack gets its own time budget.
+                if not self._evaluate.is_spent:
+                    raise _at(path, error) from None
 
     def _look_into(self, kind: Nested, task: ResourceContext, depth: int) -> None:
         if depth > stacks.DEPTH_MAX:
@@ -105,60 +112,65 @@ class _Judge:
         left = min(self._stacks_left, self._resources_left, self._chars_left)
         if left <= 0 or self._evaluate.is_spent:
             return
-        wanted = kind.sample(task)
-        if wanted is None:
+        definition = kind.sample(task)
+        if definition is None:
             return
         self._stacks_left -= 1
-        self._chars_left -= weight(wanted.template)
-        wanted = msgspec.structs.replace(wanted, template=_asking_later(wanted.template))
-        given = wanted.environment.parameters
-        later = {name for name, one in given.items() if has_unknown(one)}
-        if not {*later, LATER}.isdisjoint(_asked_by_conditions(wanted.template)):
-            parsed(wanted.template)
-            return  # nobody knows yet what is in it
-        environment = msgspec.structs.replace(
-            wanted.environment, parameters=given | dict.fromkeys(later, "")
+        self._chars_left -= weight(definition.template)
+        definition = msgspec.structs.replace(
+            definition, template=_asking_later(definition.template)
         )
-        wanted = msgspec.structs.replace(wanted, files=self._files, environment=environment)
-        inner = {**task.stack, "name": task.own_name(), "wanted": _as_kept(wanted)}
+        values = definition.environment.parameters
+        later = {name for name, value in values.items() if has_unknown(value)}
+        if not {*later, LATER}.isdisjoint(_asked_by_conditions(definition.template)):
+            parsed(definition.template)
+            return  # Its resources depend on values that are not known yet.
+        environment = msgspec.structs.replace(
+            definition.environment, parameters=values | dict.fromkeys(later, "")
+        )
+        definition = msgspec.structs.replace(definition, files=self._files, environment=environment)
+        inner = {**task.stack, "name": task.own_name(), "wanted": _as_kept(definition)}
         facts = {**stacks.facts_of(inner), LATER: UNKNOWN}
-        design = ResolvedTemplate(wanted, facts, evaluate=self._evaluate, unknown=later)
+        design = ResolvedTemplate(definition, facts, evaluate=self._evaluate, unknown=later)
         self._resources_left -= len(design.template.resources)
         self.check(inner, design, depth)
 
 
 def _asking_later(value: Any) -> Any:
-    """A template with a function in the place of each value that is known later."""
+    """Return the template with each UNKNOWN replaced by a `get_param` call."""
     if isinstance(value, dict):
-        return {name: _asking_later(one) for name, one in value.items()}
+        return {name: _asking_later(item) for name, item in value.items()}
     if isinstance(value, list):
-        return [_asking_later(one) for one in value]
+        return [_asking_later(item) for item in value]
     return {"get_param": LATER} if value is UNKNOWN else value
 
 
-def _as_kept(wanted: StackDefinition) -> Row:
-    """With what is known later in it, which no JSON has."""
-    environment = msgspec.structs.asdict(wanted.environment)
-    return {**msgspec.structs.asdict(wanted), "environment": environment}
+def _as_kept(definition: StackDefinition) -> Row:
+    """Convert a definition to its stored form, keeping UNKNOWN, which JSON lacks."""
+    environment = msgspec.structs.asdict(definition.environment)
+    return {**msgspec.structs.asdict(definition), "environment": environment}
 
 
-def _at(place: str, error: Refused) -> TemplateFault:
-    """A path goes on where there is one, as in Heat."""
+def _at(path: str, error: Refused) -> TemplateFault:
+    """Prefix an error with `path`, joining it to an existing path as Heat does."""
     between = "." if error.message.startswith(("resources.", "outputs.")) else ": "
-    return TemplateFault(f"{place}{between}{error.message}", kind=error.code)
+    return TemplateFault(f"{path}{between}{error.message}", kind=error.code)
 
 
 def _asked_by_conditions(raw: Any, *, is_within: bool = False) -> Iterator[str]:
-    """All texts in the conditions of a template, named ones and others: among them the parameters that they ask."""
+    """Yield all strings in a template's named and inline conditions.
+
+    They include the names of the parameters that the conditions use.
+    """
     if isinstance(raw, str) and is_within:
         yield raw
     elif isinstance(raw, list):
-        for one in raw:
-            yield from _asked_by_conditions(one, is_within=is_within)
+        for item in raw:
+            yield from _asked_by_conditions(item, is_within=is_within)
     elif isinstance(raw, dict):
-        for key, one in raw.items():
-            if key in IFS and isinstance(one, list):
-                yield from _asked_by_conditions(one[:1], is_within=True)
-                yield from _asked_by_conditions(one[1:], is_within=is_within)
+        for key, item in raw.items():
+            if key in IFS and isinstance(item, list):
+                yield from _asked_by_conditions(item[:1], is_within=True)
+                yield from _asked_by_conditions(item[1:], is_within=is_within)
             else:
-                yield from _asked_by_conditions(one, is_within=is_within or key in CONDITIONS)
+                yield from _asked_by_conditions(item, is_within=is_within or key in CONDITIONS)

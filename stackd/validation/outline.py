@@ -1,4 +1,7 @@
-"""What a template would make, with the stacks within it: for previews and validations. Nothing is asked of anybody."""
+"""Outline of the resources a template would create, including nested stacks.
+
+Previews and validation use it. It calls no other service.
+"""
 
 from __future__ import annotations
 
@@ -20,16 +23,18 @@ from stackd.template.hot import RESOURCES_MAX
 from stackd.template.languages import parsed
 from stackd.validation.preview import shown
 
-NOBODY = "None"  # the id of a stack that is not there
+NOBODY = "None"  # Placeholder ID of a stack that does not exist.
 CHARS_MAX = (
     4 * RESULT_CHARS_MAX
-)  # of the properties of a stack with all within it, as one request works them out
+)  # Limit on the resolved properties of a stack and its nested stacks in one request.
 
 
 class ResourceBudget:
-    """How many resources a stack may still have with all within it, as when it is made: a few templates that name each other make any number.
+    """Remaining resource allowance of a stack and its nested stacks.
 
-    One request works all of them out and holds them, so together they are only so large, too.
+    The limit is the same as at creation, and is needed because a few templates that include each
+    other can produce any number of resources. One request resolves and holds all of them, so their
+    total size is limited too.
     """
 
     def __init__(self) -> None:
@@ -37,14 +42,14 @@ class ResourceBudget:
         self._taken: list[ResolvedTemplate] = []
 
     def take(self, design: ResolvedTemplate) -> None:
-        """One more stack is looked into. Raises TemplateFault."""
+        """Charge one stack to the budget, and raise TemplateFault if it is exceeded."""
         self._left -= len(design.resources)
         if self._left < 0:
             text = f"Maximum resources per stack exceeded ({RESOURCES_MAX})."
             raise TemplateFault(text, kind="RequestLimitExceeded")
         self._taken.append(design)
-        self._written += weight([one.properties for one in design.resources.values()])
-        if self._written + sum(one.made_chars for one in self._taken) > CHARS_MAX:
+        self._written += weight([resource.properties for resource in design.resources.values()])
+        if self._written + sum(template.made_chars for template in self._taken) > CHARS_MAX:
             text = "The stacks within it are too much for one answer."
             raise TemplateFault(text, kind="RequestLimitExceeded")
 
@@ -52,28 +57,32 @@ class ResourceBudget:
 def within(
     service: Service, stack: Row, design: ResolvedTemplate, name: str
 ) -> tuple[Row, ResolvedTemplate] | None:
-    """The stack that a resource would be, and its design; None for other resources, and for what is only known later."""
+    """Return the row and resolved template of the nested stack of resource `name`.
+
+    Return None if the resource is not a nested stack or its template cannot be resolved yet.
+    """
     target, kind, properties = properties_of(design, name)
     if not isinstance(kind, Nested):
         return None
     row: Row = {"id": NOBODY, "name": name, "type": design.resources[name].type, "kind": target}
     row |= {"physical_id": None, "data": {}}
     try:
-        wanted = kind.wanted(ResourceContext(service, stack, row, shown(properties)))
+        definition = kind.wanted(ResourceContext(service, stack, row, shown(properties)))
         files = stacks.load_definition(stack["wanted"]).files
-        environment = wanted.environment
-        known = parsed(wanted.template).parameters  # others are refused when it is made
-        given = {key: one for key, one in environment.parameters.items() if key in known}
-        later = [key for key, one in given.items() if one == shown(UNKNOWN)]
-        environment = msgspec.structs.replace(environment, parameters=given)
-        wanted = msgspec.structs.replace(wanted, files=files, environment=environment)
+        environment = definition.environment
+        # Undeclared parameters are rejected at creation.
+        declared = parsed(definition.template).parameters
+        values = {key: value for key, value in environment.parameters.items() if key in declared}
+        later = [key for key, value in values.items() if value == shown(UNKNOWN)]
+        environment = msgspec.structs.replace(environment, parameters=values)
+        definition = msgspec.structs.replace(definition, files=files, environment=environment)
         inner = {
             **{key: stack[key] for key in ("project_id", "id")},
             "name": f"{stack['name']}-{name}",
-            "wanted": msgspec.to_builtins(wanted),
+            "wanted": msgspec.to_builtins(definition),
         }
         return inner, ResolvedTemplate(
-            wanted, stacks.facts_of(inner), evaluate=design.evaluate, unknown=later
+            definition, stacks.facts_of(inner), evaluate=design.evaluate, unknown=later
         )
     except TemplateFault:
         return None
@@ -83,7 +92,13 @@ def within(
 
 
 def outline(service: Service, stack: Row, design: ResolvedTemplate) -> list[Any]:
-    """All resources as Heat's preview has them: instead of one that is a stack there is the list of what is in that. Raises TemplateFault."""
+    """List all resources in the format of Heat's preview.
+
+    A nested stack is represented by the list of its own resources.
+
+    Raises:
+        TemplateFault: The template is invalid or too large.
+    """
     return _outline(service, stack, design, "", ResourceBudget(), stacks.DEPTH_MAX)
 
 
@@ -100,15 +115,15 @@ def _outline(
     for name, needs in design.needs.items():
         for need in needs:
             users[need].append(name)
-    found: list[Any] = []
+    entries: list[Any] = []
     for name, definition in design.resources.items():
         inner = within(service, stack, design, name) if depth else None
         if inner is not None:
-            found.append(_outline(service, *inner, name, room, depth - 1))
+            entries.append(_outline(service, *inner, name, room, depth - 1))
             continue
         _, kind, properties = properties_of(design, name)
-        place = {"stack_name": stack["name"], "stack_id": NOBODY, "tenant": stack["project_id"]}
-        found.append(
+        identity = {"stack_name": stack["name"], "stack_id": NOBODY, "tenant": stack["project_id"]}
+        entries.append(
             {
                 "resource_name": name,
                 "resource_type": definition.type,
@@ -118,8 +133,8 @@ def _outline(
                 **dict.fromkeys(("creation_time", "updated_time")),
                 "description": "",
                 "stack_name": stack["name"],
-                "stack_identity": {**place, "path": ""},
-                "resource_identity": {**place, "path": f"/resources/{name}"},
+                "stack_identity": {**identity, "path": ""},
+                "resource_identity": {**identity, "path": f"/resources/{name}"},
                 "required_by": sorted(users[name]),
                 "properties": shown(properties),
                 "attributes": dict.fromkeys(kind.attributes),
@@ -127,4 +142,4 @@ def _outline(
                 **({"parent_resource": parent} if parent else {}),
             }
         )
-    return found
+    return entries

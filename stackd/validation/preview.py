@@ -1,4 +1,4 @@
-"""What a template would do: the same questions as when it is done, with nothing asked of anybody."""
+"""Preview of a stack update, using the engine's logic but calling no service."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from stackd.resources.registry import (
 from stackd.template.definition import LATER, ResolvedTemplate
 from stackd.template.functions import UNKNOWN
 
-Changes = dict[str, list[dict[str, Any]]]  # resources, by what becomes of them
+Changes = dict[str, list[dict[str, Any]]]  # Resources grouped by the kind of change.
 UNCHANGED, UPDATED, REPLACED, ADDED, DELETED = (
     "unchanged",
     "updated",
@@ -30,71 +30,82 @@ UNCHANGED, UPDATED, REPLACED, ADDED, DELETED = (
 
 
 def shown(value: Any) -> Any:
-    """A value as JSON has it; what is not known yet says so."""
+    """Return `value` as JSON data, with UNKNOWN replaced by "<known later>"."""
     if value is UNKNOWN:
         return "<known later>"
     if isinstance(value, dict):
-        return {name: shown(one) for name, one in value.items()}
-    return [shown(one) for one in value] if isinstance(value, list) else value
+        return {name: shown(item) for name, item in value.items()}
+    return [shown(item) for item in value] if isinstance(value, list) else value
 
 
-def changes(design: ResolvedTemplate, held: Iterable[Row]) -> Changes:
-    """What an update does to each resource, and why, without a look into stacks within. Raises TemplateFault."""
-    found: Changes = {}
-    for _ in steps(design, held, found, None):
+def changes(design: ResolvedTemplate, resource_rows: Iterable[Row]) -> Changes:
+    """Return how and why an update changes each resource, ignoring nested stacks.
+
+    Raises:
+        TemplateFault: The template is invalid.
+    """
+    result: Changes = {}
+    for _ in steps(design, resource_rows, result, None):
         pass
-    return found
+    return result
 
 
 def foresee(design: ResolvedTemplate, row: Row, attributes: Row) -> None:
-    """A resource stays, and will tell this; a template's output may be how others name it."""
+    """Record the predicted attributes of a resource that the update keeps.
+
+    The reference of a nested stack may come from one of its outputs.
+    """
     kind, after = kind_of(row["kind"], row["name"]), {**row, "attributes": attributes}
     data = {"reference": kind.reference(after)} if isinstance(kind, Nested) else row["data"]
     design.know([{**after, "status": COMPLETE, "data": data}])
 
 
 def steps(
-    design: ResolvedTemplate, held: Iterable[Row], found: Changes, live: Mapping[str, Row] | None
+    design: ResolvedTemplate,
+    resource_rows: Iterable[Row],
+    result: Changes,
+    live: Mapping[str, Row] | None,
 ) -> Iterator[tuple[Row, Nested, dict[str, Any]]]:
-    """The same into `found`. It stops at each stack within that is changed in place, of which who looks into it may `foresee` more.
+    """Fill `result` as `changes` does, yielding each nested stack updated in place.
 
-    `live` is what has been found other than it was made, by the ids of resources.
-    If `live` is None, references were not resolved, so unsupported updates are not detected.
+    The caller may inspect that stack and call `foresee` before resuming. `live` holds the drifted
+    properties by resource ID. If `live` is None, references were not resolved, so unsupported
+    updates are not detected.
     """
-    current = {row["name"]: row for row in held if not row["replaced"]}
-    found |= {name: [] for name in (UNCHANGED, UPDATED, REPLACED, ADDED, DELETED)}
+    current = {row["name"]: row for row in resource_rows if not row["replaced"]}
+    result |= {name: [] for name in (UNCHANGED, UPDATED, REPLACED, ADDED, DELETED)}
     for name in graphlib.TopologicalSorter(design.needs).static_order():
         target, kind, after = properties_of(design, name)
-        row, told = (
+        row, entry = (
             current.get(name),
             {"resource_name": name, "resource_type": design.resources[name].type},
         )
         if row is None or row["action"] == INIT:
-            found[ADDED].append({**told, "properties": shown(after)})
+            result[ADDED].append({**entry, "properties": shown(after)})
             continue
         check_external(target, row)
-        told |= {"physical_resource_id": row["physical_id"], "resource_id": row["id"]}
+        entry |= {"physical_resource_id": row["physical_id"], "resource_id": row["id"]}
         observed = (live or {}).get(row["id"], {})
         is_same, other = plan_update(row, target, after, observed, design.restored(name))
         if is_same and live is not None:
             check_supported(name, design.resources[name].type, other, after)
         if row["physical_id"] and (action := design.restricted(name, other, is_same=is_same)):
-            told["restricted"] = action  # the update fails there
+            entry["restricted"] = action  # The update would fail at this resource.
         if not is_same:
-            found[REPLACED].append({**told, "properties": shown(after), "because": sorted(other)})
+            result[REPLACED].append({**entry, "properties": shown(after), "because": sorted(other)})
             continue
         row = {**row, "kind": target, "type": design.resources[name].type}
         is_due = bool(other) or row["status"] == FAILED or NEEDS_UPDATE in row["data"]
         attributes = row["attributes"] or ({} if row["status"] == COMPLETE else {LATER: True})
         foresee(design, row, kind.foretold(attributes, after, other) if is_due else attributes)
-        found[UPDATED if is_due else UNCHANGED].append(
-            {**told, "properties": shown(after), "because": sorted(other)}
+        result[UPDATED if is_due else UNCHANGED].append(
+            {**entry, "properties": shown(after), "because": sorted(other)}
         )
         if is_due and isinstance(kind, Nested):
             yield row, kind, after
     for name in current.keys() - design.resources.keys():
         row = current[name]
-        found[DELETED].append(
+        result[DELETED].append(
             {
                 "resource_name": name,
                 "resource_type": row["type"],

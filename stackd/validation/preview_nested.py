@@ -1,4 +1,4 @@
-"""What an update would do in the stacks within, too."""
+"""Preview of a stack update that includes nested stacks."""
 
 from __future__ import annotations
 
@@ -24,48 +24,62 @@ from stackd.validation.outline import ResourceBudget
 
 log = logging.getLogger("ringstack.stacks")
 
-Level = tuple[Row, preview.Changes]  # a stack, and what becomes of its resources
+Level = tuple[Row, preview.Changes]  # A stack and the changes to its resources.
 
 
 async def levels(service: Service, stack: Row, room: ResourceBudget) -> list[Level]:
-    """Of a stack that is to be what its row says, and of all within it that are changed in place. Raises Refused, Unavailable.
+    """Preview the update in `stack` and in all nested stacks updated in place.
 
-    One whose properties are known later, or whose template is still to be fetched, is not looked into.
+    A nested stack is skipped if its properties are unknown or its template has not been fetched.
+
+    Raises:
+        Refused: The update is invalid.
+        Unavailable: A service is unavailable.
     """
-    found: list[Level] = []
-    await _look_into(service, stack, room, Expressions(), found)
-    return found
+    result: list[Level] = []
+    await _look_into(service, stack, room, Expressions(), result)
+    return result
 
 
 async def _look_into(
-    service: Service, stack: Row, room: ResourceBudget, evaluate: Evaluate, found: list[Level]
+    service: Service, stack: Row, room: ResourceBudget, evaluate: Evaluate, result: list[Level]
 ) -> ResolvedTemplate:
-    """Its design, which knows what will be there. Expressions of all levels share their time."""
+    """Append a stack's changes and return its template with predicted attributes.
+
+    Expressions at all levels share one time budget.
+    """
     async with service.database.read() as db:
-        held = await stacks.resources_of(db, stack["id"])
-    asked = await service.offload(stacks.load_definition, stack["wanted"])
+        resource_rows = await stacks.resources_of(db, stack["id"])
+    definition = await service.offload(stacks.load_definition, stack["wanted"])
     design = await service.offload(
-        lambda: ResolvedTemplate(asked, stacks.facts_of(stack), evaluate=evaluate)
+        lambda: ResolvedTemplate(definition, stacks.facts_of(stack), evaluate=evaluate)
     )
     await service.offload(room.take, design)
-    secrets = await service.offload(secrets_of, asked)
+    secrets = await service.offload(secrets_of, definition)
     changes: preview.Changes = {}
-    found.append(({**stack, "wanted": {"secrets": secrets}}, changes))
-    live = await _live(service, stack, design, held) if design.converges else {}
-    for row_id, unchanged in (await _unchanged_references(service, stack, design, held)).items():
+    result.append(({**stack, "wanted": {"secrets": secrets}}, changes))
+    live = await _live(service, stack, design, resource_rows) if design.converges else {}
+    for row_id, unchanged in (
+        await _unchanged_references(service, stack, design, resource_rows)
+    ).items():
         live[row_id] = unchanged | live.get(row_id, {})
-    steps = preview.steps(design, held, changes, live)
+    steps = preview.steps(design, resource_rows, changes, live)
     while step := await service.offload(next, steps, None):
         row, kind, properties = step
         if isinstance(kind, AmazonStack) or has_unknown(properties):
             continue
         task = ResourceContext(service, stack, row, properties)
         await kind.plan(task)
-        wanted = msgspec.to_builtins(await service.offload(kind.wanted, task))
-        inner = {**await kind.inner(task), "wanted": wanted, "parent_resource": row["name"]}
-        inner |= {name: stack[name] for name in ("user_id", "action")}  # whose rights it has
+        nested_definition = msgspec.to_builtins(await service.offload(kind.wanted, task))
+        inner = {
+            **await kind.inner(task),
+            "wanted": nested_definition,
+            "parent_resource": row["name"],
+        }
+        # These determine the nested stack's rights.
+        inner |= {name: stack[name] for name in ("user_id", "action")}
         inner = stacks.with_files(inner, stack["wanted"]["files"])
-        within = await _look_into(service, inner, room, evaluate, found)
+        within = await _look_into(service, inner, room, evaluate, result)
         preview.foresee(design, row, await service.offload(kind.foreseen, task, within))
     return design
 
@@ -89,7 +103,7 @@ async def _unchanged_references(
 
 
 async def check_update_supported(service: Service, stack: Row) -> None:
-    """Raise UnsupportedUpdate if the update in `stack` changes a property that cannot change.
+    """Raise UnsupportedUpdate if the update changes an immutable property.
 
     The check covers the same nested stacks as a preview. The engine repeats it for each resource.
     """
@@ -110,20 +124,27 @@ async def check_update_supported(service: Service, stack: Row) -> None:
 
 
 async def _live(
-    service: Service, stack: Row, design: ResolvedTemplate, held: list[Row]
+    service: Service, stack: Row, design: ResolvedTemplate, resource_rows: list[Row]
 ) -> dict[str, Row]:
-    """What its resources are by now, by their ids; one that has gone is marked in `held` as the update will mark it. Raises Refused, Unavailable."""
-    found = {}
-    for row in held:
+    """Return the drifted properties by resource ID.
+
+    A missing resource is marked in `resource_rows` as the update would mark it.
+
+    Raises:
+        Refused: A service rejected the lookup.
+        Unavailable: A service is unavailable.
+    """
+    drift_by_id = {}
+    for row in resource_rows:
         name = row["name"]
         if row["replaced"] or name not in design.resources:
             continue
         target = design.environment.type_of(name, design.resources[name].type)
         try:
             task = ResourceContext(service, stack, row, row["properties"])
-            found[row["id"]] = await drift(design, task, target)
+            drift_by_id[row["id"]] = await drift(design, task, target)
         except NotFound:
             row |= {"action": stacks.CHECK, "status": stacks.FAILED}
         except Refused as error:
             raise Refused(error.code, f"resources.{name}: {error.message}") from None
-    return found
+    return drift_by_id

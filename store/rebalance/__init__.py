@@ -1,1 +1,1 @@
-"""Taking a running cluster from one ring to the next: joiners catch up, then the new replica sets stand alone."""
+"""Online ring changes. Joining replicas first catch up, and the new replica sets then take over."""

@@ -1,10 +1,14 @@
-"""Joiners of a joint epoch learn the ranges that move to them, before the new replica sets stand alone.
+"""Catch-up of joining replicas in a joint epoch, before the new sets take over.
 
-What was decided by the old set alone must be known to a majority of the new one. A majority of the old set
-is asked, of devices that obey the joint epoch already: none of them takes part in a decision of the old
-set any more, and any such decision is held by at least one of them. One that is in doubt may have forgotten it, and does not count. A record that a majority of the old
-set holds is told to the joiner as a fact; any other is settled by a round of its own, which both
-sets have to confirm. Names decided while joint are known to both sets and need nothing.
+Every decision of the old set alone must become known to a majority of the new set.
+
+Catch-up queries a majority of the old set, using only devices that already obey the joint epoch.
+These devices no longer take part in old-set decisions, and at least one of them holds each such
+decision. A device in doubt may have lost a decision and does not count.
+
+A record held by a majority of the old set is copied to the joiner as chosen. Any other record is
+settled by a separate round, which both sets must confirm. Names decided during the joint epoch are
+already known to both sets.
 """
 
 from __future__ import annotations
@@ -33,7 +37,7 @@ Rows = dict[str, wire.Row[object]]
 
 
 class NotYet(Unavailable):
-    """Too few of a partition's old replicas obey the joint epoch and answer."""
+    """Error raised when too few old replicas obey the joint epoch and respond."""
 
     def __init__(self, partition: int) -> None:
         super().__init__(
@@ -42,21 +46,27 @@ class NotYet(Unavailable):
 
 
 class Member(NamedTuple):
-    """One that has to learn a partition, `joiner`, and those who hold it, with what is a majority of them."""
+    """A moving partition with its joining device and its old replicas."""
 
     number: int
     joiner: Target
     old: tuple[Target, ...]
 
     def majority(self, count: int) -> bool:
-        """So many of them are one. Where nobody is left of the old ones, nothing can be learned."""
+        """Return True if `count` is a majority of the old replicas.
+
+        If no old replica is left, there is nothing to learn, and the result is True.
+        """
         return count * 2 > len(self.old) or not self.old
 
 
 class CatchUp:
-    """Brings the joiners of one joint epoch up to date. `copied` counts records, `seen` ranges."""
+    """Catch-up of the joiners of one joint epoch.
 
-    _counted = True  # only those who take part in decisions are asked
+    `copied` counts records and `seen` counts ranges.
+    """
+
+    _counted = True  # Query only devices that take part in decisions.
 
     def __init__(
         self, cluster: Cluster, registers: Registers, pace: Throttle, *, broken: frozenset[str]
@@ -72,9 +82,9 @@ class CatchUp:
         self.waiting: set[int] = moving_partitions(cluster.epoch)
 
     async def run(self) -> bool:
-        """Go through every partition that has not caught up yet; True when all have.
+        """Catch up every waiting partition, and return True when none remain.
 
-        What could not be done now is left for the next call.
+        Partitions that cannot be completed now are left for the next call.
         """
         if "no-catch-up" in self._broken:
             self.waiting.clear()
@@ -88,11 +98,13 @@ class CatchUp:
     def _partition(self, number: int) -> Member:
         new, *rest = self._epoch.index_sets(number)
         old = rest[0] if rest else ()
-        (joiner,) = {one.id for one in new} - {one.id for one in old}
-        return Member(number, self._targets[joiner], tuple(self._targets[one.id] for one in old))
+        (joiner,) = {device.id for device in new} - {device.id for device in old}
+        return Member(
+            number, self._targets[joiner], tuple(self._targets[device.id] for device in old)
+        )
 
     async def _join(self, partitions: Iterable[Member]) -> None:
-        """One joiner, partition by partition."""
+        """Catch up one joiner, one partition at a time."""
         for partition in partitions:
             try:
                 await self._catch_up(partition)
@@ -102,24 +114,24 @@ class CatchUp:
 
     async def _catch_up(self, partition: Member) -> None:
         joiner, number = partition.joiner, partition.number
-        asked = await asyncio.gather(
-            *(self._ranges(one, number, counted=self._counted) for one in partition.old)
+        replies = await asyncio.gather(
+            *(self._ranges(replica, number, counted=self._counted) for replica in partition.old)
         )
-        held = {
+        old_ranges = {
             target.device: ranges
-            for target, ranges in zip(partition.old, asked, strict=True)
+            for target, ranges in zip(partition.old, replies, strict=True)
             if ranges is not None
         }
-        own = await self._ranges(joiner, number)
-        if own is None or not partition.majority(len(held)):
+        joiner_ranges = await self._ranges(joiner, number)
+        if joiner_ranges is None or not partition.majority(len(old_ranges)):
             raise NotYet(number)
-        fenced = tuple(one for one in partition.old if one.device in held)
-        names = sorted({range_id for ranges in held.values() for range_id in ranges})
+        fenced = tuple(replica for replica in partition.old if replica.device in old_ranges)
+        names = sorted({range_id for ranges in old_ranges.values() for range_id in ranges})
         self.seen += len(names)
         for start in range(0, len(names), RANGES_AT_ONCE):
             await asyncio.gather(
                 *(
-                    self._range(partition, fenced, range_id, held, own)
+                    self._range(partition, fenced, range_id, old_ranges, joiner_ranges)
                     for range_id in names[start : start + RANGES_AT_ONCE]
                 )
             )
@@ -129,34 +141,34 @@ class CatchUp:
         partition: Member,
         fenced: tuple[Target, ...],
         range_id: bytes,
-        held: Mapping[int, Mapping[bytes, wire.RangeRow]],
-        own: Mapping[bytes, wire.RangeRow],
+        old_ranges: Mapping[int, Mapping[bytes, wire.RangeRow]],
+        joiner_ranges: Mapping[bytes, wire.RangeRow],
     ) -> None:
-        """Teach the joiner one range: its fence, then every name on which it lags."""
-        rows = [held[one.device].get(range_id) for one in fenced]
+        """Copy one range to the joiner: its fence, then every name on which it lags."""
+        rows = [old_ranges[replica.device].get(range_id) for replica in fenced]
         stage = max(row.stage for row in rows if row is not None)
-        mine = own.get(range_id)
-        if mine is None or mine.stage < stage:
+        joiner_row = joiner_ranges.get(range_id)
+        if joiner_row is None or joiner_row.stage < stage:
             await self._ask(
                 partition.joiner,
                 wire.FENCE,
                 wire.encode(wire.Fence(range_id, stage, wire.ANY_CONFIG)),
             )
         floor = max(row.floor for row in rows if row is not None)
-        known = newest_known(row.floor for row in rows if row is not None)
-        for one, row in zip((*fenced, partition.joiner), (*rows, mine), strict=True):
+        common_floor = newest_known(row.floor for row in rows if row is not None)
+        for target, row in zip((*fenced, partition.joiner), (*rows, joiner_row), strict=True):
             if floor > (ZERO if row is None else row.floor):
-                had = b"" if one is partition.joiner else known
+                had = b"" if target is partition.joiner else common_floor
                 call = wire.Floor(range_id, wire.ANY_CONFIG, floor, had)
-                await self._ask(one, wire.FLOOR, wire.encode(call))
-        alike = [row for row in rows if row and mine and row.digest == mine.digest]
+                await self._ask(target, wire.FLOOR, wire.encode(call))
+        alike = [row for row in rows if row and joiner_row and row.digest == joiner_row.digest]
         if partition.majority(len(alike)):
             return
         marker = b""
         while True:
             config = self._epoch.since[partition.number] if self._counted else wire.ANY_CONFIG
             pages = await asyncio.gather(
-                *(self._page(one, range_id, marker, config) for one in fenced),
+                *(self._page(replica, range_id, marker, config) for replica in fenced),
                 self._page(partition.joiner, range_id, marker),
             )
             ends = [page.rows[-1].name.encode() for page in pages if page.truncated]
@@ -180,14 +192,21 @@ class CatchUp:
         *,
         tables: list[Rows],
     ) -> None:
-        """Teach the joiner names of one range; all had this floor before they listed what they hold."""
-        *old, own = tables
+        """Copy a page of names to the joiner.
+
+        All replicas had the range floor `floor` before they listed their rows.
+        """
+        *old, joiner_rows = tables
         work = []
         for name in sorted({name for table in old for name in table}):
             rows = [table.get(name) for table in old]
             top = max(row.ballot for row in rows if row is not None)
-            mine = own.get(name)
-            if mine is not None and mine.ballot >= top and not mine.flags & wire.DAMAGED:
+            joiner_row = joiner_rows.get(name)
+            if (
+                joiner_row is not None
+                and joiner_row.ballot >= top
+                and not joiner_row.flags & wire.DAMAGED
+            ):
                 continue
             accepted = [
                 (target, not row.flags & wire.DAMAGED)
@@ -195,14 +214,14 @@ class CatchUp:
                 if row is not None and row.ballot == top
             ]
             fact = self._is_fact(partition, [target for target, _ in accepted])
-            sources = [target for target, whole in accepted if whole and fact]
+            sources = [target for target, is_intact in accepted if is_intact and fact]
             register = where._replace(name=name.encode())
             work.append(self._teach(partition, register, top, sources, floor=floor))
         for start in range(0, len(work), NAMES_AT_ONCE):
             await asyncio.gather(*work[start : start + NAMES_AT_ONCE])
 
     def _is_fact(self, partition: Member, holders: list[Target]) -> bool:
-        """What these have accepted was decided, or may be taken for it."""
+        """Return True if a value accepted by `holders` may be treated as chosen."""
         return partition.majority(len(holders))
 
     async def _teach(
@@ -214,7 +233,7 @@ class CatchUp:
         *,
         floor: bytes,
     ) -> None:
-        """Tell the joiner a record that was decided, if it can be read at one of its `sources`; settle any other."""
+        """Copy a chosen record from `sources` to the joiner, or settle it by a round."""
         self.copied += 1
         if not sources:
             await self._registers.renew(register)
@@ -223,47 +242,52 @@ class CatchUp:
             register.range_id, register.name, wire.ANY_STAGE, wire.WANT_ALL, wire.ANY_CONFIG
         )
         frame = await self._ask(sources[0], wire.READ, wire.encode(read))
-        held = wire.decode_held(frame.head)
-        if held.ballot != ballot or wire.digest_of(frame.body) != held.digest:
-            await self._registers.renew(register)  # it has just changed, or cannot be read there
+        state = wire.decode_held(frame.head)
+        if state.ballot != ballot or wire.digest_of(frame.body) != state.digest:
+            # The record has just changed, or is unreadable at that source.
+            await self._registers.renew(register)
             return
         await self._pace.spend(len(frame.body), registers=True)
         accept = wire.Accept(
             register.range_id,
             register.name,
             ballot,
-            held.flags,
-            held.size,
-            held.expires_s,
-            held.digest,
-            held.summary_bytes,
-            held.meta_bytes,
+            state.flags,
+            state.size,
+            state.expires_s,
+            state.digest,
+            state.summary_bytes,
+            state.meta_bytes,
             chosen=True,
             floor=floor,
-            basis=held.generation,
+            basis=state.generation,
         )
         joiner = partition.joiner
         head, body = wire.encode(accept), bytes(frame.body)
-        answer = await reach(joiner.link, wire.ACCEPT, joiner.device, head, body)
-        if answer.status == wire.OK:
+        reply = await reach(joiner.link, wire.ACCEPT, joiner.device, head, body)
+        if reply.status == wire.OK:
             return
-        if answer.status != wire.REFUSED or await self._held(joiner, register) < ballot:
+        if reply.status != wire.REFUSED or await self._held(joiner, register) < ballot:
             await share_generation(joiner, sources[0])
-            raise NotYet(partition.number)  # a floor or a generation rose meanwhile: later
+            # A floor or a generation rose meanwhile, so retry later.
+            raise NotYet(partition.number)
 
     async def _held(self, target: Target, register: Register) -> bytes:
-        """The ballot at which a device holds a name: of something newer, decided while joint."""
+        """Return a device's ballot for a name, which a joint decision may have raised."""
         range_id, name, _ = register
         read = wire.Read(range_id, name, wire.ANY_STAGE, wire.WANT_BALLOT, wire.ANY_CONFIG)
         return wire.decode_held((await self._ask(target, wire.READ, wire.encode(read))).head).ballot
 
-    # -- calls ---------------------------------------------------------------------------------
+    # -- Calls ------------------------------------------------------------------------------------
 
     async def _ranges(
         self, target: Target, partition: int, *, counted: bool = False
     ) -> dict[bytes, wire.RangeRow] | None:
-        """The ranges of a partition that a device holds; None unless it obeys the joint epoch, and if `counted` is not in doubt."""
-        found: dict[bytes, wire.RangeRow] = {}
+        """Return the ranges of a partition that a device holds.
+
+        Return None if the device does not obey the joint epoch or, with `counted`, is in doubt.
+        """
+        rows_by_range: dict[bytes, wire.RangeRow] = {}
         after = b""
         while True:
             head = wire.encode(wire.RangesCall(after, RANGES_PAGE, partition, counted))
@@ -272,9 +296,9 @@ class CatchUp:
             except Unavailable:
                 return None
             page = wire.decode_ranges(frame.body)
-            found.update((row.range_id, row) for row in page)
+            rows_by_range.update((row.range_id, row) for row in page)
             if len(page) < RANGES_PAGE:
-                return found
+                return rows_by_range
             after = page[-1].range_id
 
     async def _page(
@@ -297,7 +321,11 @@ class CatchUp:
         return page
 
     async def _ask(self, target: Target, operation: int, head: bytes) -> Frame:
-        """One call, answered by a device that obeys the joint epoch or a later one. Raises Unavailable."""
+        """Call a device that must obey the joint epoch or a later one.
+
+        Raises:
+            Unavailable: The call failed, or the device has an older ring.
+        """
         frame = await reach(target.link, operation, target.device, head)
         if frame.status != wire.OK:
             raise Unavailable("NoAnswer", f"device {target.device} answers {frame.status}")
@@ -307,6 +335,6 @@ class CatchUp:
 
 
 def moving_partitions(epoch: Epoch) -> set[int]:
-    """Partitions whose index replicas move in a joint epoch."""
+    """Return the partitions whose index replicas move in a joint epoch."""
     rows = epoch.sources.get(epoch.index_replicas)
     return set() if rows is None or not epoch.joint else set(rows.partitions.tolist())

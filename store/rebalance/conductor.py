@@ -1,10 +1,14 @@
-"""Leads a cluster from one ring to the next, an epoch at a time, on the node that keeps the ring.
+"""Coordinator of ring changes, which publishes one epoch at a time.
 
-Every decision follows from the newest epoch and from what the devices say they hold, so the conductor may
-die at any point and go on from there, and two of them would do the same. It publishes
-- the stable epoch after a joint one, once every joiner has caught up;
-- the next joint epoch on the way to the goal, once nothing is left where the last change took it from.
-A device is left out of the ring when it says that it is empty, or has said nothing for a while: one that just starts again may have a last copy.
+It runs on the primary node. Every decision follows from the newest epoch and the devices' reported
+contents. The conductor can therefore crash and resume at any point, and two conductors would act
+identically. It publishes:
+
+- The stable epoch after a joint one, once every joiner has caught up.
+- The next joint epoch towards the goal, once the previous change has emptied its sources.
+
+A device is removed from the ring when it reports being empty or has been silent for a while. The
+wait matters because a restarting device may hold a last copy.
 """
 
 from __future__ import annotations
@@ -31,51 +35,55 @@ from store.repair.throttle import Throttle
 
 log = logging.getLogger("ringstack.rebalance")
 
-GONE_S = 30.0  # of silence; a conductor that starts again counts anew
+# Silence after which a device counts as gone. A restarted conductor counts from zero.
+GONE_S = 30.0
 
 
 class RingRepository(Protocol):
-    """Where the ring is kept: durable epochs, and the goal that the operator has applied."""
+    """Durable storage of ring epochs and of the goal that the operator applied."""
 
     def newest(self) -> Epoch:
-        """The newest epoch that was published."""
+        """Return the newest published epoch."""
         ...
 
     def publish(self, epoch: Epoch) -> None:
-        """Keep an epoch durably; after that it is in force. Raises OSError, Conflict."""
+        """Store an epoch durably, which puts it in force. May raise OSError or Conflict."""
         ...
 
     def keep(self, epoch: Epoch) -> None:
-        """Keep one that is in force, and that the keeper's disk has lost. Raises OSError, Conflict."""
+        """Store an epoch that is in force but missing from the primary node's disk.
+
+        May raise OSError or Conflict.
+        """
         ...
 
     @property
     def active(self) -> bool:
-        """There is a goal, and it has not been reached."""
+        """Whether there is a goal that has not been reached."""
         ...
 
     @property
     def paused(self) -> bool:
-        """The operator wants nothing to move now."""
+        """Whether the operator has paused data movement."""
         ...
 
     @property
     def turning_back(self) -> bool:
-        """The goal is where the change began: what has not moved yet need not."""
+        """Whether the goal is the original ring, so that pending moves can be skipped."""
         ...
 
     @property
     def wanted(self) -> set[int] | None:
-        """Ids of the devices that the goal gives data to; None without a goal."""
+        """IDs of the devices that hold data in the goal, or None without a goal."""
         ...
 
     def next_epoch(self) -> Awaitable[Epoch | None]:
-        """The next (joint) epoch on the way to the goal, or None when the goal is reached."""
+        """Return the next joint epoch towards the goal, or None if it is reached."""
         ...
 
 
 class Progress(NamedTuple):
-    """What the conductor has just seen. `waiting`: partitions whose joiners have not caught up."""
+    """The conductor's latest view. `waiting` counts partitions not yet caught up."""
 
     epoch: int
     joint: bool
@@ -92,20 +100,20 @@ Changed = Callable[[Progress], None]
 
 
 class Conductor:
-    """One step at a time; `step` is called again and again."""
+    """Driver of a ring change, advanced by repeated calls to `step`."""
 
     def __init__(
         self,
         cluster: Cluster,
         registers: Registers,
-        keeper: RingRepository,
+        repository: RingRepository,
         pace: Throttle,
         *,
         broken: frozenset[str] = frozenset(),
     ) -> None:
         self._cluster = cluster
         self._registers = registers
-        self._keeper = keeper
+        self._keeper = repository
         self._pace = pace
         self._broken = broken
         self._catching: CatchUp | None = None
@@ -113,7 +121,11 @@ class Conductor:
         self._silent_since_s: dict[int, float] = {}
 
     async def step(self) -> Progress:
-        """Do what can be done now. Raises RingstackError when the ring cannot be kept or read."""
+        """Advance the ring change as far as currently possible.
+
+        Raises:
+            RingstackError: The ring cannot be stored or read.
+        """
         newest = self._keeper.newest()
         if newest.number > self._cluster.epoch.number:
             self._cluster.install(newest)
@@ -142,14 +154,22 @@ class Conductor:
 
     def _note_silence(self, epoch: Epoch, tables: Mapping[int, Table]) -> None:
         now_s, since = asyncio.get_running_loop().time(), self._silent_since_s
-        silent = (one.id for one in epoch.devices if one.id not in tables)
+        silent = (device.id for device in epoch.devices if device.id not in tables)
         self._silent_since_s = {device: since.get(device, now_s) for device in silent}
 
     def _may_hold_more(self, epoch: Epoch, following: Epoch, tables: Mapping[int, Table]) -> bool:
-        """A device that the next ring leaves out still holds something, as a stand-in perhaps; or it may soon say so."""
-        left_out = {one.id for one in epoch.devices} - {one.id for one in following.devices}
+        """Return True if a device that the next ring removes may still hold data.
+
+        The data may be handoff copies, and a briefly silent device may yet report some.
+        """
+        left_out = {device.id for device in epoch.devices} - {
+            device.id for device in following.devices
+        }
         now_s = asyncio.get_running_loop().time()
-        if any(now_s - self._silent_since_s[one] < GONE_S for one in left_out - tables.keys()):
+        if any(
+            now_s - self._silent_since_s[device_id] < GONE_S
+            for device_id in left_out - tables.keys()
+        ):
             return True
         return any(
             tables[device].pieces or any(row.registers for row in tables[device].ranges.values())
@@ -157,11 +177,12 @@ class Conductor:
         )
 
     def _heard_of_newer(self, epoch: Epoch) -> bool:
-        """A device obeys a newer ring, which is on its way to us: nothing may be decided by this one.
+        """Return True if a device has a newer ring, so this one must decide nothing.
 
-        So it is when the keeper's disk was put back from an older copy.
+        This happens after the primary node's disk is restored from an older copy. The newer ring
+        arrives shortly.
         """
-        return any(one.link.peer_epoch > epoch.number for one in self._cluster.targets)
+        return any(target.link.peer_epoch > epoch.number for target in self._cluster.targets)
 
     async def _join(self, epoch: Epoch, tables: dict[int, Table]) -> Progress:
         if self._catching is None or self._catching_for != epoch.number:
@@ -183,17 +204,21 @@ class Conductor:
         return self._progress(epoch, waiting, movement(epoch, tables), tables)
 
     def _hopeless(self, epoch: Epoch, tables: dict[int, Table]) -> bool:
-        """A device is to join that the operator does not want any more, and it does not answer, or all turns back."""
+        """Return True if the joint epoch should be reverted.
+
+        That applies when the goal no longer includes a joiner, and either that joiner is silent or
+        the change is being rolled back.
+        """
         assert self._catching is not None
-        wanted, back = self._keeper.wanted, self._keeper.turning_back
-        if wanted is None:
+        goal_devices, back = self._keeper.wanted, self._keeper.turning_back
+        if goal_devices is None:
             return False
         width = epoch.index_replicas
         for partition in moving_partitions(epoch) if back else self._catching.waiting:
             source = epoch.source(partition, width)
             assert source is not None
             joiner = epoch.primaries(partition, width)[source.replica].id
-            if joiner not in wanted and (back or joiner not in tables):
+            if joiner not in goal_devices and (back or joiner not in tables):
                 return True
         return False
 
@@ -204,7 +229,11 @@ class Conductor:
         return Progress(epoch.number, epoch.joint, waiting, left, silent)
 
     def _publish(self, epoch: Epoch) -> None:
-        """Put the successor of the ring in force in its place. Raises Unavailable when that has another one already."""
+        """Publish and install the successor of the ring in force.
+
+        Raises:
+            Unavailable: Another successor is already in force.
+        """
         if epoch.number != self._cluster.epoch.number + 1:
             raise Unavailable("OtherRing", f"epoch {epoch.number} was decided on an older ring")
         self._keeper.publish(epoch)
@@ -213,7 +242,7 @@ class Conductor:
         log.info("published %s epoch %d", kind, epoch.number)
 
     async def _tell_everybody(self, epoch: Epoch) -> None:
-        """Let every node know, also those that nobody calls."""
+        """Send the ring to every node that lacks it, including idle nodes."""
         behind = {
             target.link.address: target.link
             for target in self._cluster.targets
@@ -224,15 +253,15 @@ class Conductor:
             return
         data = encode_epoch(epoch)
 
-        async def tell(link: Link) -> None:
+        async def send_ring(link: Link) -> None:
             with contextlib.suppress(Unavailable):
                 await reach(link, wire.TELL_RING, 0, b"", data)
 
-        await asyncio.gather(*(tell(link) for link in behind.values()))
+        await asyncio.gather(*(send_ring(link) for link in behind.values()))
 
 
 async def conduct(conductor: Conductor, every_s: float, changed: Changed) -> None:
-    """Step for ever; between changes there is little to do but look."""
+    """Call `step` every `every_s` seconds forever, reporting progress to `changed`."""
     while True:
         try:
             changed(await conductor.step())

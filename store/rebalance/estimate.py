@@ -1,34 +1,37 @@
-"""How long a change of the ring will still take, from how it has gone so far. Pure.
+"""Estimate of the remaining time of a ring change, based on progress so far. Pure.
 
-Each of its epochs has two parts: index ranges catch up and everybody learns of the ring (which takes time
-for each replica that moves, whatever its bytes), then pieces move. So bytes are divided by the rate at
-which they moved while they moved, and the replicas of epochs to come are given the time that the first part
-took for each one before.
+Each epoch has two phases. In the first, index ranges catch up and the ring propagates, which takes
+time per moving replica regardless of its size. In the second, pieces move.
+
+Remaining bytes are divided by the rate observed during second phases. Each replica of a future
+epoch adds the average first-phase time per replica.
 """
 
 from __future__ import annotations
 
 
 class Estimate:
-    """Fed with what is left, again and again; times in seconds on any one clock."""
+    """Estimator fed with repeated samples. Times are seconds on any single clock."""
 
     def __init__(self) -> None:
         self._last_s: float | None = None
-        self._epoch = 0  # the last stable one, or the one that a joint one leads to
-        self._left_bytes = 0  # when pieces could last move
-        self._moving = False  # pieces of this epoch have begun to move
+        self._epoch = 0  # The last stable epoch, or the one that a joint epoch leads to.
+        self._left_bytes = 0  # Bytes remaining when pieces could last move.
+        self._moving = False  # Whether this epoch's pieces have started to move.
         self._moving_s = 0.0
         self._moved_bytes = 0
-        self._first_s = 0.0  # time of all first parts, and the replicas they were for
+        # Total time of all first phases, and the number of replicas they covered.
+        self._first_s = 0.0
         self._first_parts = 0
         self._this_first_s = 0.0
         self._this_parts = 0
 
     def saw(self, now_s: float, *, epoch: int, joint: bool, left_bytes: int, parts: int) -> None:
-        """What is left at this moment: bytes of this epoch and all later ones, replicas of this one.
+        """Record a sample of the remaining work.
 
-        What a joint epoch leaves is not looked at: nothing moves in it, and devices that are new may
-        not answer yet.
+        `left_bytes` covers this epoch and all later ones, and `parts` counts this epoch's replicas.
+        Amounts sampled in a joint epoch are ignored, because nothing moves then and new devices may
+        not respond yet.
         """
         passed_s = 0.0 if self._last_s is None else now_s - self._last_s
         self._last_s = now_s
@@ -61,11 +64,14 @@ class Estimate:
 
     @property
     def rate_bytes_s(self) -> float:
-        """How fast bytes have moved while they moved."""
+        """Transfer rate in bytes per second, counting only time spent moving pieces."""
         return self._moved_bytes / self._moving_s if self._moving_s > 0 else 0.0
 
     def left_s(self, later_parts: int) -> float | None:
-        """Time until the end; None while nothing has moved. `later_parts`: replicas of epochs to come."""
+        """Return the estimated seconds remaining, or None if nothing has moved yet.
+
+        `later_parts` is the number of replicas that move in future epochs.
+        """
         if not self.rate_bytes_s:
             return None
         each_s = self._first_s / max(1, self._first_parts)

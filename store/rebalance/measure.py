@@ -1,8 +1,8 @@
-"""How far a change of the ring has come, measured from what every device says it holds. Pure.
+"""Progress of a ring change, measured from the contents that devices report. Pure.
 
-Nothing is reported or remembered by whoever does the work: pieces and ranges that are where they do not
-belong have still to move, and primaries that differ have still to be made equal. So a figure is as true
-after a crash as before it.
+The processes that move data report and remember nothing. Misplaced pieces and ranges must still
+move, and primaries that differ must still be synchronised. The figures therefore stay correct after
+a crash.
 """
 
 from __future__ import annotations
@@ -16,26 +16,26 @@ from ring.policy import Policy
 from store.layout import WHOLE, Layout, layout_with, layouts_of
 from store.repair.plan import FULL_SHARE, Table
 
-Copies = frozenset[tuple[int, int]]  # partition, and the id of a device
+Copies = frozenset[tuple[int, int]]  # Pairs of partition and device ID.
 
-SLACK_PIECES = 8  # what a writer that died has left behind, and nobody can complete
+SLACK_PIECES = 8  # Tolerance for leftovers of crashed writers, which can never be completed.
 
 
 class Lagging(NamedTuple):
-    """A device that should hold more of a partition than it does. `policy` None: index ranges."""
+    """A device that lacks data of a partition. `policy` is None for index ranges."""
 
     policy: int | None
     partition: int
     device: int
-    missing: int  # pieces, or ranges; at least
+    missing: int  # Lower bound on the missing pieces or ranges.
     missing_bytes: int
 
 
 class State(NamedTuple):
-    """What is not as the ring says.
+    """The differences between the devices' contents and the ring.
 
-    `silent`: devices that did not answer. `stray_*`: what lies on devices where it does not belong.
-    `lagging`: partitions of which a primary holds less than another one.
+    `silent` lists devices that did not respond. The `stray_*` fields count misplaced data.
+    `lagging` lists partitions in which one primary holds less than another.
     """
 
     silent: tuple[int, ...]
@@ -46,17 +46,17 @@ class State(NamedTuple):
 
     @property
     def missing_bytes(self) -> int:
-        """Bytes that primaries lack."""
-        return sum(one.missing_bytes for one in self.lagging)
+        """Total bytes that primary devices lack."""
+        return sum(entry.missing_bytes for entry in self.lagging)
 
     @property
     def settled(self) -> bool:
-        """Everything that answers is where it belongs, and nobody lacks anything."""
+        """Whether the responding devices have no misplaced or missing data."""
         return not (self.stray_pieces or self.stray_registers or self.lagging)
 
 
 class Movement(NamedTuple):
-    """What of the last change has still to move: (partition, policy) pairs, pieces, bytes and registers."""
+    """The data that the last change must still move. `parts` counts (partition, policy) pairs."""
 
     parts: int
     pieces: int
@@ -65,33 +65,42 @@ class Movement(NamedTuple):
 
     @property
     def done(self) -> bool:
-        """Nothing is left where it was, and whoever took over has it."""
+        """Whether all data has left its old devices and reached the new ones."""
         return not (self.parts or self.pieces or self.registers)
 
 
 def movement(
-    epoch: Epoch, tables: Mapping[int, Table], wanted: Collection[int] | None = None
+    epoch: Epoch, tables: Mapping[int, Table], goal_devices: Collection[int] | None = None
 ) -> Movement:
-    """What lies on the devices that partitions have left, or where those are silent, what is missing.
+    """Measure the data that the last ring change must still move.
 
-    A piece is given up only when it is held everywhere where it belongs, so what is left is what has to move.
-    While one of the places is silent nothing is given up; then it counts what the new place holds.
-    A device that has taken over counts as full with FULL_SHARE of the pieces: clients write meanwhile.
-    `wanted` are those that are to have data: what is on its way to another one, which is silent, goes elsewhere by the next change.
+    A piece is released only once all of its primaries hold it, so the data left on the old device
+    is the data to move. While one of the devices is silent nothing is released, and the new
+    device's shortfall is counted instead. Because clients keep writing, a new device counts as
+    complete with FULL_SHARE of the pieces.
+
+    `goal_devices` are the devices that should hold data. Moves to any other device are ignored if
+    it is silent, because the next change redirects them.
     """
     parts = pieces = size = registers = 0
-    given_up = {one.id for one in epoch.devices if wanted is not None and one.id not in wanted}
+    given_up = {
+        device.id
+        for device in epoch.devices
+        if goal_devices is not None and device.id not in goal_devices
+    }
     given_up -= tables.keys()
     for policy in epoch.policies:
         rows = epoch.sources.get(policy.width)
         for partition in () if rows is None else rows.partitions:
             if given_up and _new_home(epoch, policy, partition) in given_up:
                 continue
-            found = [_left(epoch, policy, partition, one, tables) for one in layouts_of(policy)]
-            left = [one for one in found if one is not None]
+            by_layout = [
+                _left(epoch, policy, partition, layout, tables) for layout in layouts_of(policy)
+            ]
+            left = [amount for amount in by_layout if amount is not None]
             parts += bool(left)
-            pieces += sum(one[0] for one in left)
-            size += sum(one[1] for one in left)
+            pieces += sum(amount[0] for amount in left)
+            size += sum(amount[1] for amount in left)
     rows = epoch.sources.get(epoch.index_replicas)
     for partition in () if rows is None else rows.partitions:
         source = epoch.source(partition, epoch.index_replicas)
@@ -111,20 +120,22 @@ def _new_home(epoch: Epoch, policy: Policy, partition: int) -> int:
 
 
 def arriving(epoch: Epoch, tables: Mapping[int, Table]) -> Copies:
-    """Copies that the last change gave to other devices, which do not hold them yet."""
-    found = set()
+    """Return the copies that the last change assigned but that have not arrived."""
+    copies = set()
     for policy in epoch.policies:
         rows = epoch.sources.get(policy.width)
         for partition in () if rows is None else rows.partitions:
-            if any(_left(epoch, policy, partition, one, tables) for one in layouts_of(policy)):
-                found.add((partition, _new_home(epoch, policy, partition)))
-    return frozenset(found)
+            if any(
+                _left(epoch, policy, partition, layout, tables) for layout in layouts_of(policy)
+            ):
+                copies.add((partition, _new_home(epoch, policy, partition)))
+    return frozenset(copies)
 
 
 def _left(
     epoch: Epoch, policy: Policy, partition: int, layout: Layout, tables: Mapping[int, Table]
 ) -> tuple[int, int] | None:
-    """Pieces and bytes of one layout of a moved partition that have not arrived; None when all have."""
+    """Return the pieces and bytes of one layout that have not arrived, or None."""
     source = epoch.source(partition, policy.width)
     assert source is not None
     if source.replica >= len(layout.pieces):
@@ -137,33 +148,33 @@ def _left(
     if row is not None and not source.stays and all(device in tables for device in homes):
         return row.pieces, row.size_bytes
     if row is None and old is not None:
-        return None  # it has given everything up
+        return None  # The old device has released everything.
     if source.stays and home not in tables:
-        return None  # a copy more, which repair will make once it is back
+        return None  # This is an extra copy, which repair creates once the device is back.
     fullest = max(
         (
             (other.pieces, other.size_bytes)
             for table in tables.values()
-            for place, other in table.pieces.items()
-            if _group(place) == _group(key)
+            for other_key, other in table.pieces.items()
+            if _group(other_key) == _group(key)
         ),
         default=(0, 0),
     )
     new = tables[home].pieces.get(key) if home in tables else None
-    held = (0, 0) if new is None else (new.pieces, new.size_bytes)
-    if held[0] >= min(fullest[0] * FULL_SHARE, fullest[0] - SLACK_PIECES):
+    arrived = (0, 0) if new is None else (new.pieces, new.size_bytes)
+    if arrived[0] >= min(fullest[0] * FULL_SHARE, fullest[0] - SLACK_PIECES):
         return None
-    return fullest[0] - held[0], max(0, fullest[1] - held[1])
+    return fullest[0] - arrived[0], max(0, fullest[1] - arrived[1])
 
 
 def _group(key: tuple[int, int, int]) -> tuple[int, int, bool]:
-    """Policy, partition, and whether the stripes are kept whole: what can be compared with each other."""
+    """Return the key of comparable pieces: policy, partition and full-copy flag."""
     policy, partition, piece = key
     return policy, partition, piece == WHOLE
 
 
 def measure(epoch: Epoch, tables: Mapping[int, Table]) -> State:
-    """Judge the tables of the devices that answered by the ring."""
+    """Compare the tables of the responding devices with the ring."""
     silent = tuple(sorted({device.id for device in epoch.devices} - tables.keys()))
     stray_pieces, stray_bytes, lagging = _pieces(epoch, tables)
     stray_registers, lagging_ranges = _ranges(epoch, tables)
@@ -181,7 +192,7 @@ def _pieces(epoch: Epoch, tables: Mapping[int, Table]) -> tuple[int, int, list[L
             layout = layout_with(policy, piece)
             touched.add((policy_id, partition, layouts_of(policy).index(layout)))
             homes = zip(epoch.primaries(partition, policy.width), layout.pieces, strict=False)
-            if not any((one.id, number) == (device, piece) for one, number in homes):
+            if not any((primary.id, number) == (device, piece) for primary, number in homes):
                 stray_pieces += row.pieces
                 stray_bytes += row.size_bytes
     lagging: list[Lagging] = []
@@ -189,7 +200,7 @@ def _pieces(epoch: Epoch, tables: Mapping[int, Table]) -> tuple[int, int, list[L
         policy = policies[policy_id]
         layout = layouts_of(policy)[number]
         homes = zip(epoch.primaries(partition, policy.width), layout.pieces, strict=False)
-        pieces = {one.id: piece for one, piece in homes if one.id in tables}
+        pieces = {primary.id: piece for primary, piece in homes if primary.id in tables}
         lagging += _lagging(policy_id, partition, pieces, tables)
     return stray_pieces, stray_bytes, lagging
 
@@ -197,14 +208,14 @@ def _pieces(epoch: Epoch, tables: Mapping[int, Table]) -> tuple[int, int, list[L
 def _lagging(
     policy: int, partition: int, homes: Mapping[int, int], tables: Mapping[int, Table]
 ) -> list[Lagging]:
-    """Primaries whose digest is not that of the fullest one."""
+    """Return the primaries whose digest differs from that of the fullest device."""
     rows = {
         device: tables[device].pieces.get((policy, partition, fragment))
         for device, fragment in homes.items()
     }
-    held = [row for row in rows.values() if row is not None]
+    present_rows = [row for row in rows.values() if row is not None]
     groups = {_group((policy, partition, piece)) for piece in homes.values()}
-    if len({row.digest for row in held}) <= 1 and len(held) == len(rows):
+    if len({row.digest for row in present_rows}) <= 1 and len(present_rows) == len(rows):
         return []
     everywhere = [
         row
@@ -213,13 +224,13 @@ def _lagging(
         if _group(key) in groups
     ]
     fullest = max(everywhere, key=lambda row: (row.pieces, row.size_bytes))
-    found = []
+    lagging = []
     for device, row in rows.items():
         if row is None or row.digest != fullest.digest:
             missing = fullest.pieces - (0 if row is None else row.pieces)
             size = fullest.size_bytes - (0 if row is None else row.size_bytes)
-            found.append(Lagging(policy, partition, device, max(1, missing), max(0, size)))
-    return found
+            lagging.append(Lagging(policy, partition, device, max(1, missing), max(0, size)))
+    return lagging
 
 
 def _ranges(epoch: Epoch, tables: Mapping[int, Table]) -> tuple[int, list[Lagging]]:
@@ -227,14 +238,14 @@ def _ranges(epoch: Epoch, tables: Mapping[int, Table]) -> tuple[int, list[Laggin
     by_partition: dict[int, dict[int, tuple[int, bytes]]] = defaultdict(dict)
     for device, table in tables.items():
         for partition, row in table.ranges.items():
-            members = {one.id for one_set in epoch.index_sets(partition) for one in one_set}
+            members = {member.id for one_set in epoch.index_sets(partition) for member in one_set}
             if device not in members:
                 stray += row.registers
             by_partition[partition][device] = (row.registers, row.digest)
     lagging = []
-    for partition, held in sorted(by_partition.items()):
-        new = [one.id for one in epoch.index_sets(partition)[0] if one.id in tables]
-        contents = {device: held.get(device, (0, bytes(16))) for device in new}
+    for partition, by_device in sorted(by_partition.items()):
+        new = [member.id for member in epoch.index_sets(partition)[0] if member.id in tables]
+        contents = {device: by_device.get(device, (0, bytes(16))) for device in new}
         if len({digest for _, digest in contents.values()}) <= 1:
             continue
         fullest = max(contents.values())

@@ -1,7 +1,7 @@
-"""The repair loop: the tables of all devices are compared again and again, and what differs is put right.
+"""The repair loop, which compares all devices' tables and repairs differences.
 
-An agent works for the devices of its own node. Damage that a device reports is healed within a second, whether
-a reader or the scrub has met it; the rest waits for the next pass.
+An agent works for the devices of its own node. Damage that a device reports, whether a reader or
+the scrub found it, is repaired within a second. Everything else waits for the next pass.
 """
 
 from __future__ import annotations
@@ -29,19 +29,19 @@ from store.repair.throttle import Throttle
 log = logging.getLogger("ringstack.repair")
 
 EVERY_S = 20.0
-BUSY_EVERY_S = 1.0  # after a pass that found work
+BUSY_EVERY_S = 1.0  # Interval after a pass that found work.
 HEAL_EVERY_S = 0.5
-HEAL_MAX = 100  # of each kind, from one device at a time
+HEAL_MAX = 100  # Damaged items of each kind fetched from one device at a time.
 WATCH_EVERY_S = 0.5
 FEEL_EVERY_S = 0.05
-PARTITIONS_AT_ONCE = 8  # of index ranges, of one device
+PARTITIONS_AT_ONCE = 8  # Index partitions repaired concurrently on one device.
 
 
 class PassResult(NamedTuple):
-    """What one pass put right. `complete`: every device answered.
+    """The counts of one repair pass.
 
-    `put_off`: pieces that could not be restored, because a device did not answer or too few others exist (as of
-    a stripe whose writer died).
+    `complete` means that every device responded. `put_off` counts pieces that could not be restored
+    because a device did not respond or too few other pieces exist, as after a writer crash.
     """
 
     registers: int
@@ -52,7 +52,7 @@ class PassResult(NamedTuple):
 
 
 class Healed(NamedTuple):
-    """Damaged records that were replaced, and those that could not be."""
+    """Counts of the damaged records that were and were not replaced."""
 
     replaced: int
     put_off: int
@@ -67,37 +67,38 @@ async def one_pass(
     moving: bool = True,
     compared: Compared | None = None,
 ) -> PassResult:
-    """Compare the tables of all devices once, and put right what the `local` ones (all without it) lack.
+    """Compare all devices' tables once, and repair the `local` devices (default all).
 
-    Without `moving`, partitions that the last change of the ring moves are left where they are. With `compared`, which
-    passes hand on, large ranges that are being written are not looked through each time.
+    If `moving` is false, partitions affected by the last ring change stay in place. `compared`,
+    carried from pass to pass, avoids rescanning large ranges that are being written.
     """
     placement = cluster.placement
     epoch, peers = placement.epoch, placement.targets
     tables = await fetch_all(peers.values())
     if cluster.placement is not placement:
-        return PassResult(0, 0, 0, complete=False)  # the tables are of two rings
+        # The tables belong to two different rings.
+        return PassResult(0, 0, 0, complete=False)
     pieces = BlobRepair(cluster, store.blobs, pace)
     complete = len(tables) == len(peers)
-    mine = [one for one in peers.values() if local is None or one.device in local]
-    mine = [one for one in mine if one.device in tables]
-    doubtful = [relearn(cluster, store.registers, pace, device) for device in mine]
+    local_targets = [target for target in peers.values() if local is None or target.device in local]
+    local_targets = [target for target in local_targets if target.device in tables]
+    doubtful = [relearn(cluster, store.registers, pace, device) for device in local_targets]
     complete &= all(await asyncio.gather(*doubtful))
     registers = RegisterRepair(cluster, store.registers, pace, compared)
-    for device in mine:
+    for device in local_targets:
         work = list(range_work(epoch, tables, device.device).items())
         for start in range(0, len(work), PARTITIONS_AT_ONCE):
             pulling = [
-                _pull(registers, device, [peers[one] for one in differing], partition)
+                _pull(registers, device, [peers[peer_id] for peer_id in differing], partition)
                 for partition, differing in work[start : start + PARTITIONS_AT_ONCE]
             ]
             complete &= all(await asyncio.gather(*pulling))
-    await _forget_strays(epoch, tables, mine)
-    fills, gives = piece_work(epoch, tables, [one.device for one in mine])
+    await _forget_strays(epoch, tables, local_targets)
+    fills, gives = piece_work(epoch, tables, [target.device for target in local_targets])
     if not moving:
         moved = moving_pieces(epoch)
-        fills = [one for one in fills if (one.policy, one.partition) not in moved]
-        gives = [one for one in gives if (one.policy, one.partition) not in moved]
+        fills = [fill for fill in fills if (fill.policy, fill.partition) not in moved]
+        gives = [handoff for handoff in gives if (handoff.policy, handoff.partition) not in moved]
     await pieces.fill(fills)
     complete &= await pieces.give(gives)
     return PassResult(
@@ -105,11 +106,13 @@ async def one_pass(
     )
 
 
-async def _forget_strays(epoch: Epoch, tables: Mapping[int, Table], mine: Sequence[Target]) -> None:
-    """Let devices forget ranges that have left them; each makes sure for itself that they have."""
-    for device in mine:
+async def _forget_strays(
+    epoch: Epoch, tables: Mapping[int, Table], local_targets: Sequence[Target]
+) -> None:
+    """Request that devices drop ranges that moved away. Each device verifies this."""
+    for device in local_targets:
         for partition, row in tables[device.device].ranges.items():
-            members = {one.id for members in epoch.index_sets(partition) for one in members}
+            members = {member.id for members in epoch.index_sets(partition) for member in members}
             if not row.registers or device.device in members:
                 continue
             head = wire.encode(wire.ForgetRanges(partition, epoch.number))
@@ -123,7 +126,7 @@ async def _forget_strays(epoch: Epoch, tables: Mapping[int, Table], mine: Sequen
 async def _pull(
     repair: RegisterRepair, device: Target, peers: Sequence[Target], partition: int
 ) -> bool:
-    """Bring a device up to what peers hold of a partition; False when one of them stopped answering."""
+    """Update a device's partition from its peers; return False if one fails."""
     complete = True
     for peer in peers:
         try:
@@ -137,7 +140,7 @@ async def _pull(
 async def heal(
     cluster: Cluster, store: ClusterStore, pace: Throttle, local: AbstractSet[int] | None = None
 ) -> Healed:
-    """Replace what the local devices have found bad."""
+    """Replace the pieces and registers that local devices have reported as damaged."""
     registers = RegisterRepair(cluster, store.registers, pace)
     pieces = BlobRepair(cluster, store.blobs, pace)
     head = wire.encode(wire.DamagesCall(HEAL_MAX))
@@ -156,9 +159,9 @@ async def heal(
 
 
 class Agent:
-    """The repair of one node's devices, for the life of a process. `pace` may be throttled meanwhile.
+    """The long-running repair agent for one node's devices.
 
-    Any number may run: the work is idempotent.
+    `pace` may be changed while it runs. Repair is idempotent, so any number of agents may run.
     """
 
     def __init__(self, cluster: Cluster, store: ClusterStore, node: str) -> None:
@@ -166,13 +169,13 @@ class Agent:
         self._store = store
         self._node = node
         self.pace = Throttle()
-        self.moving = True  # False: a rebalance is paused
+        self.moving = True  # False while a rebalance is paused.
         self.last = PassResult(0, 0, 0, complete=False)
         self._compared: Compared = {}
         self._wanted = asyncio.Event()
 
     def hurry(self) -> None:
-        """Begin the next pass now."""
+        """Start the next pass immediately."""
         self._wanted.set()
 
     def _local(self) -> set[int]:
@@ -180,7 +183,7 @@ class Agent:
         return {device.id for device in devices if device.node == self._node}
 
     async def run(self) -> None:
-        """Passes over everything, and damage at once."""
+        """Run periodic repair passes, and repair reported damage immediately."""
         async with asyncio.TaskGroup() as group:
             group.create_task(self.watch())
             group.create_task(self._feel())
@@ -208,7 +211,7 @@ class Agent:
                 )
 
     async def _rest(self) -> None:
-        """Wait for the next pass: not long when the last one found work, or the ring has changed."""
+        """Wait for the next pass, briefly if the last found work or the ring changed."""
         busy = self.last.registers or self.last.blobs or self.last.handoffs
         rest_s = (BUSY_EVERY_S if busy else EVERY_S) * (0.75 + 0.5 * self._cluster.env.random())
         with contextlib.suppress(TimeoutError):
@@ -223,11 +226,12 @@ class Agent:
             healed = await heal(self._cluster, self._store, self.pace, self._local())
             if healed.replaced:
                 log.info("replaced %d damaged records", healed.replaced)
-            stuck = healed.put_off and not healed.replaced  # copies are away: they may come back
+            # Other copies are unreachable but may return.
+            stuck = healed.put_off and not healed.replaced
             every_s = min(2 * every_s, EVERY_S) if stuck else HEAL_EVERY_S
 
     async def _feel(self) -> None:
-        """Learn how scarce processors are."""
+        """Measure CPU contention from event loop delay, and report it to the throttle."""
         loop = asyncio.get_running_loop()
         while True:
             wanted_s = loop.time() + FEEL_EVERY_S
@@ -236,7 +240,7 @@ class Agent:
             self.pace.felt(now_s - wanted_s, now_s)
 
     async def watch(self) -> None:
-        """Learn how busy the devices are with clients."""
+        """Poll the local devices' client load and report it to the throttle."""
         loop = asyncio.get_running_loop()
         while True:
             await asyncio.sleep(WATCH_EVERY_S)
@@ -245,7 +249,8 @@ class Agent:
                 if target.device not in local:
                     continue
                 if not target.link.up:
-                    self._compared.clear()  # what it misses is looked for as soon as it is back
+                    # Compare all ranges again as soon as the device is back.
+                    self._compared.clear()
                     continue
                 try:
                     body = await ask(target.link, wire.STATUS, target.device, b"")

@@ -1,9 +1,10 @@
-"""Pieces of blobs that are missing where they belong, and stand-ins that can go.
+"""Repair of missing blob pieces and removal of handoff copies.
 
-`Fill`: the device's pieces of a partition are compared with what others hold of it. A piece that somebody has
-is copied as it is, from the nearest; a fragment that nobody has is made from k others, and with it all
-other missing fragments of its stripe, from the same reads. `Give`: a device that holds pieces of a partition
-it is no home of gives each up once it is held, good, where it belongs.
+`Fill` compares a device's pieces of a partition with those of other devices. A piece that exists
+elsewhere is copied from the nearest holder. A fragment that exists nowhere is rebuilt from k
+others, and the same reads rebuild all other missing fragments of its stripe.
+
+`Give` drops each piece from a non-primary device once its primaries hold a valid copy.
 """
 
 from __future__ import annotations
@@ -28,13 +29,13 @@ from store.repair.throttle import Throttle
 log = logging.getLogger("ringstack.repair")
 
 BLOBS_PAGE = 1000
-WORKERS = 8  # pieces under way at a time
+WORKERS = 8  # Pieces restored concurrently.
 NOT_YET = (Corrupt, Unavailable, Full, TimeoutError)
 
 
 @dataclass(slots=True)
 class _Missing:
-    """A piece that a device lacks, and who holds which pieces of its stripe."""
+    """A piece that a device lacks, with the holders of each piece of its stripe."""
 
     fill: Fill
     blob: bytes
@@ -47,7 +48,10 @@ class _Missing:
 
 
 class BlobRepair:
-    """Performs the work of `store.repair.plan`, by the ring that was in force when this was made. Counts what it has put right."""
+    """Executor of the work planned by `store.repair.plan`, with progress counters.
+
+    It uses the ring that was in force when it was created.
+    """
 
     def __init__(self, cluster: Cluster, blobs: Blobs, pace: Throttle) -> None:
         self._cluster = cluster
@@ -58,12 +62,12 @@ class BlobRepair:
         self._targets = self._placement.targets
         self.restored = 0
         self.taken_home = 0
-        self.put_off = 0  # pieces that could not be restored yet
+        self.put_off = 0  # Pieces that could not be restored yet.
 
-    # -- filling -------------------------------------------------------------------------------
+    # -- Filling ----------------------------------------------------------------------------------
 
     async def fill(self, fills: Sequence[Fill]) -> None:
-        """Restore what the devices lack, in this order, several pieces at a time."""
+        """Restore missing pieces in the given order, several at a time."""
         later: list[_Missing] = []
         await self._each(self._to_fill(fills, later))
         await self._each(self._still_missing(later))
@@ -71,7 +75,7 @@ class BlobRepair:
     async def _to_fill(
         self, fills: Sequence[Fill], later: list[_Missing]
     ) -> AsyncIterator[_Missing]:
-        """Pieces to restore; into `later` go those that the agent of another device restores, too."""
+        """Yield pieces to restore, deferring to `later` those another agent rebuilds."""
         for fill in fills:
             try:
                 missing = await self._missing(fill)
@@ -79,31 +83,31 @@ class BlobRepair:
                 log.info("partition %d is put off: %s", fill.partition, error.message)
                 self.put_off += 1
                 continue
-            for one in missing:
-                if fill.piece not in one.holders and min(self._to_make(one)) != fill.piece:
-                    later.append(one)
+            for piece in missing:
+                if fill.piece not in piece.holders and min(self._to_make(piece)) != fill.piece:
+                    later.append(piece)
                 else:
-                    yield one
+                    yield piece
 
     async def _still_missing(self, later: Sequence[_Missing]) -> AsyncIterator[_Missing]:
-        for one in later:
-            target = self._targets[one.fill.device]
+        for piece in later:
+            target = self._targets[piece.fill.device]
             try:
-                [held] = await self._have(target, [(one.blob, one.fill.piece)])
+                [is_present] = await self._have(target, [(piece.blob, piece.fill.piece)])
             except Unavailable:
                 self.put_off += 1
                 continue
-            if not held:
-                yield one
+            if not is_present:
+                yield piece
 
     async def _each(self, pieces: AsyncIterator[_Missing]) -> None:
-        """Restore what comes, a bounded number at a time."""
+        """Restore the given pieces with bounded concurrency."""
         tasks: set[asyncio.Task[None]] = set()
         try:
-            async for one in pieces:
+            async for piece in pieces:
                 if len(tasks) >= WORKERS:
                     tasks = await _some_ended(tasks)
-                tasks.add(asyncio.get_running_loop().create_task(self._restore(one)))
+                tasks.add(asyncio.get_running_loop().create_task(self._restore(piece)))
             while tasks:
                 tasks = await _some_ended(tasks)
         finally:
@@ -111,20 +115,26 @@ class BlobRepair:
                 task.cancel()
 
     async def _missing(self, fill: Fill) -> list[_Missing]:
-        """What the device lacks of a partition, fewest holders first. Raises Unavailable."""
+        """Return a device's missing pieces in a partition, fewest holders first.
+
+        Raises:
+            Unavailable: A device does not respond.
+        """
         home = self._targets[fill.device]
-        own = {(row.blob, row.fragment) async for row in self._walk(home, fill)}
-        found: dict[bytes, _Missing] = {}
+        present = {(row.blob, row.fragment) async for row in self._walk(home, fill)}
+        missing_by_blob: dict[bytes, _Missing] = {}
         for source in (self._targets[device] for device in fill.sources):
             async for row in self._walk(source, fill):
-                if (row.blob, fill.piece) in own:
+                if (row.blob, fill.piece) in present:
                     continue
-                one = found.setdefault(row.blob, _Missing(fill, row.blob, row.total))
-                one.holders.setdefault(row.fragment, []).append(source)
-        return sorted(found.values(), key=lambda one: sum(map(len, one.holders.values())))
+                piece = missing_by_blob.setdefault(row.blob, _Missing(fill, row.blob, row.total))
+                piece.holders.setdefault(row.fragment, []).append(source)
+        return sorted(
+            missing_by_blob.values(), key=lambda entry: sum(map(len, entry.holders.values()))
+        )
 
     async def _walk(self, target: Target, where: Fill | Give) -> AsyncIterator[wire.BlobRow]:
-        """Pieces that a device holds of a partition of a policy."""
+        """Yield the pieces that a device holds for one policy and partition."""
         after = b""
         while True:
             call = wire.BlobsCall(after, BLOBS_PAGE, where.partition, where.policy)
@@ -137,46 +147,46 @@ class BlobRepair:
                 return
             after = page[-1].blob + bytes((page[-1].fragment,))
 
-    async def _restore(self, one: _Missing) -> None:
-        home = self._targets[one.fill.device]
-        holders = one.holders.get(one.fill.piece)
+    async def _restore(self, missing: _Missing) -> None:
+        home = self._targets[missing.fill.device]
+        holders = missing.holders.get(missing.fill.piece)
         try:
             if holders:
                 sources = self._near.order(home, holders)
-                policy = self._placement.policies[one.fill.policy]
-                parts = layout_with(policy, one.fill.piece).enough
-                await self._pace.spend(-(-one.total // parts))
-                await self._blobs.copy_piece(one.extent, one.fill.piece, sources, home)
+                policy = self._placement.policies[missing.fill.policy]
+                parts = layout_with(policy, missing.fill.piece).enough
+                await self._pace.spend(-(-missing.total // parts))
+                await self._blobs.copy_piece(missing.extent, missing.fill.piece, sources, home)
                 self.restored += 1
             else:
-                await self._pace.spend(one.total)
-                made = await self._blobs.rebuild(one.extent, self._to_make(one))
-                self.restored += made
+                await self._pace.spend(missing.total)
+                rebuilt_count = await self._blobs.rebuild(missing.extent, self._to_make(missing))
+                self.restored += rebuilt_count
         except NOT_YET as error:
             log.info("a piece could not be restored yet: %s", error)
             self.put_off += 1
 
-    def _to_make(self, one: _Missing) -> dict[int, Target]:
-        """Fragments of a stripe that are missing on their homes, as far as is known, by number."""
-        fill = one.fill
+    def _to_make(self, missing: _Missing) -> dict[int, Target]:
+        """Return the primaries known to lack a fragment of the stripe, by number."""
+        fill = missing.fill
         policy = self._placement.policies[fill.policy]
         looked_at = set(fill.sources)
-        wanted: dict[int, Target] = {}
-        for piece, target in self._homes(policy, one.blob, fill.piece):
-            looked = target.device in looked_at and target not in one.holders.get(piece, ())
+        targets_by_piece: dict[int, Target] = {}
+        for piece, target in self._homes(policy, missing.blob, fill.piece):
+            looked = target.device in looked_at and target not in missing.holders.get(piece, ())
             if target.device == fill.device or piece in fill.lacking or looked:
-                wanted[piece] = target
-        return wanted
+                targets_by_piece[piece] = target
+        return targets_by_piece
 
     def _homes(self, policy: Policy, blob: bytes, piece: int) -> list[tuple[int, Target]]:
-        """Pieces of the layout to which a piece belongs, and where each is at home."""
+        """Return (piece number, primary device) pairs for the layout of `piece`."""
         pieces = layout_with(policy, piece).pieces
         return list(zip(pieces, self._placement.blob_targets(blob, policy), strict=False))
 
-    # -- damage --------------------------------------------------------------------------------
+    # -- Damage -----------------------------------------------------------------------------------
 
     async def heal(self, target: Target, lost: Sequence[wire.LostPiece]) -> None:
-        """Replace pieces that were found bad on a device, from wherever they can be had."""
+        """Replace a device's damaged pieces from any device that can supply them."""
         for piece in lost:
             policy = self._placement.policies.get(piece.policy)
             if policy is None:
@@ -185,11 +195,17 @@ class BlobRepair:
             try:
                 await self._pace.spend(piece.total)
                 if not layout_with(policy, piece.fragment).coded:
-                    others = [one for one in self._targets.values() if one.device != target.device]
+                    others = [
+                        candidate
+                        for candidate in self._targets.values()
+                        if candidate.device != target.device
+                    ]
                     homes = self._placement.blob_targets(piece.blob, policy)
                     sources = self._near.order(target, homes)
-                    sources += [one for one in others if one not in homes]
-                    sources = [one for one in sources if one.device != target.device]
+                    sources += [candidate for candidate in others if candidate not in homes]
+                    sources = [
+                        candidate for candidate in sources if candidate.device != target.device
+                    ]
                     await self._blobs.copy_piece(extent, piece.fragment, sources, target)
                 else:
                     await self._blobs.rebuild(extent, {piece.fragment: target})
@@ -198,12 +214,12 @@ class BlobRepair:
                 log.info("a bad piece could not be replaced yet: %s", error)
                 self.put_off += 1
 
-    # -- giving up -----------------------------------------------------------------------------
+    # -- Removing handoffs ------------------------------------------------------------------------
 
     async def give(self, gives: Iterable[Give]) -> bool:
-        """Drop what local devices hold of partitions they are no home of.
+        """Drop pieces that local devices hold for partitions they are not primary for.
 
-        False when a device that had to be asked did not answer; what it is asked for then stays where it is.
+        Return False if a required device did not respond. The affected pieces then stay in place.
         """
         complete = True
         for give in gives:
@@ -232,9 +248,11 @@ class BlobRepair:
         for piece, target in self._homes(policy, blobs[0], give.piece):
             if piece != give.piece:
                 continue
-            wanted = [(blob, piece) for blob in blobs]
-            held = await self._have(target, wanted, epoch=epoch)
-            safe -= {blob for blob, there in zip(blobs, held, strict=True) if not there}
+            pieces = [(blob, piece) for blob in blobs]
+            presence = await self._have(target, pieces, epoch=epoch)
+            safe -= {
+                blob for blob, is_present in zip(blobs, presence, strict=True) if not is_present
+            }
         if safe and self._cluster.placement is self._placement:
             call = wire.DropPieces([(blob, give.piece) for blob in sorted(safe)])
             await ask(source.link, wire.DROP_PIECES, source.device, wire.encode(call))
@@ -244,7 +262,11 @@ class BlobRepair:
     async def _have(
         target: Target, pieces: Sequence[tuple[bytes, int]], *, epoch: int | None = None
     ) -> list[bool]:
-        """Which pieces a device holds, good. Raises Unavailable, also when it follows another ring."""
+        """Return, for each piece, whether the device holds a valid copy.
+
+        Raises:
+            Unavailable: The device does not respond or is not at `epoch`.
+        """
         call = wire.encode(wire.HaveCall(list(pieces)))
         frame = await answer(target.link, wire.HAVE, target.device, call)
         if epoch not in {None, frame.epoch}:
@@ -253,7 +275,7 @@ class BlobRepair:
 
 
 async def _some_ended(tasks: set[asyncio.Task[None]]) -> set[asyncio.Task[None]]:
-    """Wait for one of them at least; those that are left. Raises what one of them raised."""
+    """Wait for at least one task and return the pending ones, re-raising errors."""
     ended, left = await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
     for task in ended:
         task.result()

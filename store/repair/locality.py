@@ -1,4 +1,4 @@
-"""Which copy to read: the nearest in the ring's failure domains."""
+"""Selection of the nearest replica by the ring's failure domains."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from store.cluster import Cluster, Target
 
 
 class Nearness:
-    """Orders devices by how far they are from one of them."""
+    """Ordering of devices by their distance from a given device."""
 
     def __init__(self, cluster: Cluster) -> None:
         self._domains = {
@@ -16,13 +16,15 @@ class Nearness:
         }
 
     def order(self, home: Target, others: Iterable[Target]) -> list[Target]:
-        """Connected ones first, then by distance, then by a turn that spreads load."""
-        return sorted(others, key=lambda one: (not one.bulk.up, self._far(home, one), one.device))
+        """Sort devices: connected first, then by distance from `home`, then by ID."""
+        return sorted(
+            others, key=lambda target: (not target.bulk.up, self._far(home, target), target.device)
+        )
 
     def _far(self, home: Target, other: Target) -> int:
-        mine, theirs = self._domains.get(home.device), self._domains.get(other.device)
-        if mine is None or theirs is None or mine[0] != theirs[0]:
+        home_domain, other_domain = self._domains.get(home.device), self._domains.get(other.device)
+        if home_domain is None or other_domain is None or home_domain[0] != other_domain[0]:
             return 3
-        if mine[1] != theirs[1]:
+        if home_domain[1] != other_domain[1]:
             return 2
-        return int(mine[2] != theirs[2])
+        return int(home_domain[2] != other_domain[2])

@@ -1,7 +1,8 @@
-"""Calls of background work: patient, and clear about who did not answer.
+"""Device calls for background work, with long timeouts and explicit failures.
 
-A device that hangs keeps its connections, and work on many partitions would wait for it at each of them. So who has let us wait in
-vain is asked again only now and then, and not for long, until it answers.
+A hung device keeps its connections, so work on many partitions would wait for it at each one. After
+a timeout, the device is therefore retried only occasionally and with a short timeout, until it
+responds.
 """
 
 from __future__ import annotations
@@ -18,11 +19,15 @@ from objectd import wire
 from store.cluster import Target
 
 TIMEOUT_S = 10.0
-AGAIN_S = 1.0  # for a device that has not answered before
+AGAIN_S = 1.0  # Timeout for a device that timed out before.
 
 
 async def reach(link: Link, operation: int, device: int, head: bytes, body: Buffer = b"") -> Frame:
-    """The answer, whatever it is. Raises Unavailable when none comes in time."""
+    """Call a device and return its response, regardless of the status.
+
+    Raises:
+        Unavailable: The device does not respond in time.
+    """
     loop = asyncio.get_running_loop()
     until_s = link.silent_until_s.get(device)
     if until_s is None or until_s <= loop.time():
@@ -35,12 +40,12 @@ async def reach(link: Link, operation: int, device: int, head: bytes, body: Buff
 
 
 async def ask(link: Link, operation: int, device: int, head: bytes) -> bytes | memoryview:
-    """The body of the answer. Raises Unavailable when there is none or it is not OK."""
+    """Call a device and return the response body. Raise Unavailable on failure."""
     return (await answer(link, operation, device, head)).body
 
 
 async def answer(link: Link, operation: int, device: int, head: bytes) -> Frame:
-    """The whole answer. Raises Unavailable when there is none or it is not OK."""
+    """Call a device and return the response frame. Raise Unavailable on failure."""
     frame = await reach(link, operation, device, head)
     if frame.status not in {wire.OK, wire.STALE}:
         raise Unavailable("NoAnswer", f"device {device} answers {frame.status}")
@@ -48,15 +53,18 @@ async def answer(link: Link, operation: int, device: int, head: bytes) -> Frame:
 
 
 def newest_known(floors: Iterable[bytes]) -> bytes:
-    """The newest of a range's floors that every replica has had; empty when none of these is one."""
+    """Return the newest range floor that every replica has had, or b"" if none."""
     return max(filter(is_had_by_all, floors), default=b"")
 
 
 async def share_generation(device: Target, source: Target) -> None:
-    """Let a source begin the sweep that a device is in already, which refuses what was read before that.
+    """Start on `source` the sweep generation that `device` is already in.
 
-    A sweep that was cut off while it began goes on only once every device is there; copies must not wait for that.
-    Raises Unavailable.
+    Otherwise `device` rejects data read in an earlier generation. A sweep interrupted at its start
+    resumes only when all devices are up, and copying must not wait for that.
+
+    Raises:
+        Unavailable: One of the devices does not respond.
     """
     state = wire.decode_generation(await _head(device, wire.GENERATION, b""))
     if state.number:

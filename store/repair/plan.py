@@ -1,8 +1,10 @@
-"""Which partitions need work, and in which order: decided from tables alone. Pure.
+"""Repair planning: which partitions need work and in which order. Pure.
 
-Primaries whose rows agree hold pieces of the same blobs, so only partitions whose rows differ, or of which
-some device holds pieces that do not belong there, are walked. What has the fewest good copies comes first:
-a copy is counted once for each replica, or for each fragment number, that is held in full.
+The plan uses only the devices' tables. Primaries with equal rows hold pieces of the same blobs. A
+partition is therefore scanned only if its rows differ or a device holds misplaced pieces of it.
+
+Partitions with the fewest good copies come first. Each fully held replica or fragment number counts
+as one copy.
 """
 
 from __future__ import annotations
@@ -16,31 +18,36 @@ from ring.epoch import Epoch
 from ring.policy import Policy
 from store.layout import WHOLE, layout_for
 
-Place = tuple[int, int]  # device and number of the piece
-FULL_SHARE = 0.99  # a row with this share of the largest one's pieces counts as a copy
+Place = tuple[int, int]  # Device ID and piece number.
+# A row counts as a copy if it has this fraction of the largest row's pieces.
+FULL_SHARE = 0.99
 
 
 class Table(NamedTuple):
-    """One device's tallies: of pieces, and of index ranges by partition."""
+    """One device's summary of its pieces and of its index ranges by partition."""
 
     pieces: dict[tuple[int, int, int], wire.PiecesRow]
     ranges: dict[int, wire.RangesOfRow]
 
 
 class Fill(NamedTuple):
-    """A device may lack pieces of a partition that `sources` hold; `spare`: copies beyond those needed."""
+    """A task to copy a partition's pieces from `sources` to a device lacking them.
+
+    `spare` is the number of copies beyond the minimum needed to read.
+    """
 
     policy: int
     partition: int
     device: int
     piece: int
-    sources: tuple[int, ...]  # devices whose pieces have to be looked through
-    lacking: tuple[int, ...]  # numbers whose homes agree with this device, and so lack the same
+    sources: tuple[int, ...]  # Devices whose pieces must be scanned.
+    # Fragment numbers whose primaries match this device, and so lack the same blobs.
+    lacking: tuple[int, ...]
     spare: int
 
 
 class Give(NamedTuple):
-    """A device holds pieces of a partition that belong elsewhere."""
+    """A task to remove a partition's misplaced pieces from a device."""
 
     policy: int
     partition: int
@@ -49,7 +56,7 @@ class Give(NamedTuple):
 
 
 def moving_pieces(epoch: Epoch) -> set[tuple[int, int]]:
-    """The (policy, partition) pairs of which the last change of the ring moves a replica or fragment."""
+    """Return the (policy, partition) pairs in which the last ring change moves data."""
     return {
         (policy.id, partition)
         for policy in epoch.policies
@@ -59,26 +66,26 @@ def moving_pieces(epoch: Epoch) -> set[tuple[int, int]]:
 
 
 def piece_work(
-    epoch: Epoch, tables: Mapping[int, Table], mine: Iterable[int]
+    epoch: Epoch, tables: Mapping[int, Table], local_devices: Iterable[int]
 ) -> tuple[list[Fill], list[Give]]:
-    """What is to be done for the devices `mine`, most urgent first."""
+    """Return the fill and removal tasks for `local_devices`, most urgent first."""
     policies = {policy.id: policy for policy in epoch.policies}
-    local = set(mine)
-    held: dict[tuple[int, int, bool], dict[Place, wire.PiecesRow]] = defaultdict(dict)
+    local = set(local_devices)
+    rows_by_partition: dict[tuple[int, int, bool], dict[Place, wire.PiecesRow]] = defaultdict(dict)
     for device, table in tables.items():
         for (policy_id, partition, piece), row in table.pieces.items():
-            held[policy_id, partition, piece == WHOLE][device, piece] = row
+            rows_by_partition[policy_id, partition, piece == WHOLE][device, piece] = row
     fills: list[Fill] = []
     gives: list[Give] = []
-    for (policy_id, partition, whole), rows in held.items():
+    for (policy_id, partition, is_full_copy), rows in rows_by_partition.items():
         policy = policies.get(policy_id)
         if policy is None:
             continue
-        one = _Partition(epoch, policy, partition, whole=whole, rows=rows, tables=tables)
-        fills += one.fills(local)
+        view = _Partition(epoch, policy, partition, whole=is_full_copy, rows=rows, tables=tables)
+        fills += view.fills(local)
         gives += [
             Give(policy_id, partition, device, piece)
-            for device, piece in sorted(one.misplaced)
+            for device, piece in sorted(view.misplaced)
             if device in local
         ]
     fills.sort(key=lambda fill: (fill.spare, fill.policy, fill.partition, fill.device))
@@ -86,7 +93,7 @@ def piece_work(
 
 
 class _Partition:
-    """One partition of one policy, as the tables show it: its coded stripes, or those kept whole."""
+    """The tables' view of one policy's partition, for fragments or for full copies."""
 
     def __init__(
         self,
@@ -106,28 +113,28 @@ class _Partition:
         homes = [
             (device.id, piece) for device, piece in zip(devices, self._layout.pieces, strict=False)
         ]
-        self._homes = [place for place in homes if place[0] in tables]
-        self.misplaced = [place for place in rows if place not in homes]
+        self._homes = [slot for slot in homes if slot[0] in tables]
+        self.misplaced = [slot for slot in rows if slot not in homes]
 
     def fills(self, local: set[int]) -> list[Fill]:
-        """What the local devices may lack here."""
+        """Return fill tasks for the local devices that may lack pieces here."""
         strays = {device for device, _ in self.misplaced}
-        found = []
+        tasks = []
         for home in self._homes:
             device, piece = home
             if device not in local:
                 continue
-            own = self._content(home)
-            differing = {place[0] for place in self._homes if self._content(place) != own}
+            content = self._content(home)
+            differing = {slot[0] for slot in self._homes if self._content(slot) != content}
             sources = strays | differing
             if not sources:
                 continue
             lacking = tuple(
-                place[1]
-                for place in self._homes
-                if self._layout.coded and self._content(place) == own
+                slot[1]
+                for slot in self._homes
+                if self._layout.coded and self._content(slot) == content
             )
-            found.append(
+            tasks.append(
                 Fill(
                     self._policy.id,
                     self._partition,
@@ -138,37 +145,37 @@ class _Partition:
                     self._spare(),
                 )
             )
-        return found
+        return tasks
 
-    def _content(self, place: Place) -> tuple[int, bytes]:
-        row = self._rows.get(place)
+    def _content(self, slot: Place) -> tuple[int, bytes]:
+        row = self._rows.get(slot)
         return (0, bytes(16)) if row is None else (row.pieces, row.digest)
 
     def _spare(self) -> int:
         most = max(row.pieces for row in self._rows.values())
-        full = {place for place, row in self._rows.items() if row.pieces >= most * FULL_SHARE}
+        full = {slot for slot, row in self._rows.items() if row.pieces >= most * FULL_SHARE}
         copies = {piece if self._layout.coded else device for device, piece in full}
         return len(copies) - self._layout.enough
 
 
 def range_work(epoch: Epoch, tables: Mapping[int, Table], device: int) -> dict[int, list[int]]:
-    """Partitions of index ranges in which a device differs from peers, and from which of them."""
+    """Return the peers that differ from `device`, keyed by index partition."""
     nothing = wire.RangesOfRow(0, 0, 0, bytes(16))
-    mine = tables[device].ranges
-    found: dict[int, list[int]] = {}
-    seen = {partition for table in tables.values() for partition in table.ranges}
-    for partition in sorted(seen):
-        replicas = {one.id for members in epoch.index_sets(partition) for one in members}
+    local_rows = tables[device].ranges
+    peers_by_partition: dict[int, list[int]] = {}
+    partitions = {partition for table in tables.values() for partition in table.ranges}
+    for partition in sorted(partitions):
+        replicas = {member.id for members in epoch.index_sets(partition) for member in members}
         if device not in replicas:
             continue
-        own = mine.get(partition, nothing)
+        local_row = local_rows.get(partition, nothing)
         peers = [
             peer
             for peer in sorted(replicas)
             if peer != device
             and peer in tables
-            and tables[peer].ranges.get(partition, nothing).digest != own.digest
+            and tables[peer].ranges.get(partition, nothing).digest != local_row.digest
         ]
         if peers:
-            found[partition] = peers
-    return found
+            peers_by_partition[partition] = peers
+    return peers_by_partition

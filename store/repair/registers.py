@@ -1,12 +1,14 @@
-"""Registers of a device that missed writes, brought up to date from its peers.
+"""Repair of a device's registers from its peers after missed writes.
 
-Two replicas of a range that agree on its digest hold the same. Where they differ, their rows (names and
-ballots, tombstones included) are compared, and what the peer holds at a higher ballot is sent to the device
-as a fact, once a majority is known to hold it: a chosen record may be learned whatever was promised, because
-every later round sees it anyway. What no majority holds is settled by a round of its own, like any read.
+Two replicas with the same range digest hold the same data. Otherwise their rows (names and ballots,
+including tombstones) are compared.
 
-Replicas of a range that is being written never hold the same at one moment. Comparing the names of a large one again and
-again would cost its writers half of their speed, so that may take one part in two hundred of the time.
+A record with a higher ballot on the peer is sent to the device as chosen, once a majority is known
+to hold it. A chosen record may be learned despite any promise, because every later round sees it
+anyway. A record without a majority is settled by its own round, like any read.
+
+Replicas of a range that is being written always differ. Comparing a large one by name continuously
+would halve its write speed, so comparison may use only 0.5% of the time.
 """
 
 from __future__ import annotations
@@ -23,22 +25,26 @@ from store.repair.peers import ask, newest_known, reach, share_generation
 from store.repair.throttle import Throttle
 
 RANGES_PAGE = 1000
-ROWS_PAGE = 250  # the device answers nobody else meanwhile
-ROW_BYTES = 160  # what a row counts for: a hundred as much as one small copy
-AT_ONCE = 32  # registers of one range copied at a time
+ROWS_PAGE = 250  # The device serves no other request while it lists a page.
+ROW_BYTES = 160  # Throttle cost of a row. A hundred rows cost as much as one small copy.
+AT_ONCE = 32  # Registers of one range copied concurrently.
 RANGES_AT_ONCE = 8
-RESTS = 200  # times as long as a comparison by name took
+RESTS = 200  # Pause after a comparison by name, as a multiple of its duration.
 REST_S_MAX = 600.0
-LOOK_AGAIN_S = 0.2  # to see whether it is being written
+LOOK_AGAIN_S = 0.2  # Delay used to detect whether a range is being written.
 
 PAGE = wire.page_decoder(object)
 
-# when a range may be compared by name again while it is written, by device, peer and range
+# Time when a range that is being written may next be compared by name, keyed by device, peer and
+# range.
 Compared = dict[tuple[int, int, bytes], float]
 
 
 class RegisterRepair:
-    """Repairs registers of one device from one peer at a time. `compared` is kept from pass to pass."""
+    """Repair of one device's registers from one peer at a time.
+
+    `compared` is carried from pass to pass.
+    """
 
     def __init__(
         self,
@@ -57,9 +63,10 @@ class RegisterRepair:
         self.copied = 0
 
     async def from_peer(self, device: Target, peer: Target, partition: int) -> None:
-        """Bring every range of a partition that both should hold up to what the peer has.
+        """Update every range of a partition on `device` from `peer`.
 
-        Raises Unavailable when one of them stops answering.
+        Raises:
+            Unavailable: One of the devices stops responding.
         """
         after = b""
         while True:
@@ -71,57 +78,60 @@ class RegisterRepair:
             after = page[-1].range_id
 
     async def relearn(self, device: Target, lost: wire.LostRegister) -> None:
-        """Replace a register that was found bad on a device. Raises Unavailable."""
+        """Replace a register that is damaged on `device`. May raise Unavailable."""
         best: tuple[bytes, Target] | None = None
         register = Register(lost.range_id, lost.name, wire.ANY_STAGE)
         for peer in self._cluster.index_replicas(lost.range_id).targets:
             if peer.device == device.device:
                 continue
             try:
-                held = wire.decode_held((await self._read(peer, register, wire.WANT_BALLOT)).head)
+                state = wire.decode_held((await self._read(peer, register, wire.WANT_BALLOT)).head)
             except Unavailable:
-                continue  # the others may be enough
-            if best is None or held.ballot > best[0]:
-                best = held.ballot, peer
+                continue  # The other peers may be enough.
+            if best is None or state.ballot > best[0]:
+                best = state.ballot, peer
         if best is not None:
             stats = wire.encode(wire.StatsCall([lost.range_id], [wire.ANY_CONFIG]))
             body = await ask(best[1].link, wire.STATS, best[1].device, stats)
             register = register._replace(stage=wire.decode_stats(body)[0].stage)
             if best[0] == ZERO:
-                # nobody else has any: it was never chosen, or is a tombstone that all have forgotten
+                # No other replica has a record. It was never chosen, or was a tombstone that all
+                # have reclaimed.
                 self.copied += 1
                 await self._registers.renew(register)
                 return
             await self._copy(device, best[1], register, damaged=True)
 
-    async def _compare(self, device: Target, peer: Target, theirs: list[wire.RangeRow]) -> None:
-        if not theirs:
+    async def _compare(self, device: Target, peer: Target, peer_rows: list[wire.RangeRow]) -> None:
+        if not peer_rows:
             return
         head = wire.encode(
-            wire.StatsCall([row.range_id for row in theirs], [wire.ANY_CONFIG] * len(theirs))
+            wire.StatsCall([row.range_id for row in peer_rows], [wire.ANY_CONFIG] * len(peer_rows))
         )
-        own = wire.decode_stats(await ask(device.link, wire.STATS, device.device, head))
+        local_rows = wire.decode_stats(await ask(device.link, wire.STATS, device.device, head))
         differing = []
-        for mine, row in zip(own, theirs, strict=True):
-            if row.stage > mine.stage:
+        for local_row, row in zip(local_rows, peer_rows, strict=True):
+            if row.stage > local_row.stage:
                 fence = wire.encode(wire.Fence(row.range_id, row.stage, wire.ANY_CONFIG))
                 await ask(device.link, wire.FENCE, device.device, fence)
-            if row.floor > mine.floor:
+            if row.floor > local_row.floor:
                 moves = len(self._cluster.index_replicas(row.range_id).majority.sets) > 1
-                known = b"" if moves else newest_known([row.floor])
-                floor = wire.encode(wire.Floor(row.range_id, wire.ANY_CONFIG, row.floor, known))
+                common_floor = b"" if moves else newest_known([row.floor])
+                floor = wire.encode(
+                    wire.Floor(row.range_id, wire.ANY_CONFIG, row.floor, common_floor)
+                )
                 await ask(device.link, wire.FLOOR, device.device, floor)
-            if row.digest != mine.digest:
+            if row.digest != local_row.digest:
                 differing.append(row)
         differing = await self._due(device, peer, differing)
         for start in range(0, len(differing), RANGES_AT_ONCE):
-            some = differing[start : start + RANGES_AT_ONCE]
-            await asyncio.gather(*(self._pull_range(device, peer, row) for row in some))
+            batch = differing[start : start + RANGES_AT_ONCE]
+            await asyncio.gather(*(self._pull_range(device, peer, row) for row in batch))
 
     async def _due(
         self, device: Target, peer: Target, differing: list[wire.RangeRow]
     ) -> list[wire.RangeRow]:
-        """Without those that were compared by name not long ago and are being written."""
+        """Filter out ranges that were compared recently and are still being written."""
         recent = [
             row for row in differing if (device.device, peer.device, row.range_id) in self._compared
         ]
@@ -141,17 +151,20 @@ class RegisterRepair:
         loop = asyncio.get_running_loop()
         began_s = loop.time()
         while True:
-            theirs = await self._page(peer, range_id, marker)
-            last = theirs.rows[-1].name.encode() if theirs.rows else b""
+            peer_page = await self._page(peer, range_id, marker)
+            last = peer_page.rows[-1].name.encode() if peer_page.rows else b""
             lagging: list[Register] = []
-            if (await self._page(device, range_id, marker, alone=True)).digest != theirs.digest:
-                beyond = last + b"\0" if theirs.truncated else b""
-                own = await self._page(device, range_id, marker, beyond)
-                held = {row.name: row.ballot for row in own.rows if not row.flags & wire.DAMAGED}
+            if (await self._page(device, range_id, marker, alone=True)).digest != peer_page.digest:
+                beyond = last + b"\0" if peer_page.truncated else b""
+                local_page = await self._page(device, range_id, marker, beyond)
+                local_ballots = {
+                    row.name: row.ballot for row in local_page.rows if not row.flags & wire.DAMAGED
+                }
                 lagging = [
                     Register(range_id, row.name.encode(), their.stage)
-                    for row in theirs.rows
-                    if row.ballot > held.get(row.name, ZERO) and not row.flags & wire.DAMAGED
+                    for row in peer_page.rows
+                    if row.ballot > local_ballots.get(row.name, ZERO)
+                    and not row.flags & wire.DAMAGED
                 ]
             for start in range(0, len(lagging), AT_ONCE):
                 copying = [
@@ -159,7 +172,7 @@ class RegisterRepair:
                     for register in lagging[start : start + AT_ONCE]
                 ]
                 await asyncio.gather(*copying)
-            if not theirs.truncated:
+            if not peer_page.truncated:
                 break
             marker = last
         rest_s = min(REST_S_MAX, RESTS * (loop.time() - began_s))
@@ -174,7 +187,10 @@ class RegisterRepair:
         *,
         alone: bool = False,
     ) -> wire.Page[object]:
-        """Names after a marker, up to another or a page of them; `alone`: their digest alone."""
+        """List names after `marker`, up to `end_marker` or one page.
+
+        With `alone`, fetch only their digest.
+        """
         call = wire.ListCall(
             range_id,
             wire.ANY_STAGE,
@@ -196,58 +212,64 @@ class RegisterRepair:
     async def _copy(
         self, device: Target, peer: Target, register: Register, *, damaged: bool = False
     ) -> None:
-        """Tell the device what the peer holds, if it is chosen; otherwise settle it by a round.
+        """Copy the peer's record to the device if it is chosen, or else run a round.
 
-        `damaged`: the device has accepted something that it cannot read any more, perhaps this.
+        `damaged` means that the device accepted a record, possibly this one, that it can no longer
+        read.
         """
         range_id, name, _ = register
         frame = await self._read(peer, register, wire.WANT_ALL)
-        held = wire.decode_held(frame.head)
-        if held.ballot == ZERO or wire.digest_of(frame.body) != held.digest:
+        state = wire.decode_held(frame.head)
+        if state.ballot == ZERO or wire.digest_of(frame.body) != state.digest:
             return
         self.copied += 1
         await self._pace.spend(len(frame.body), registers=True)
-        floor = await self._chosen(register, held, None if damaged else device, peer)
+        floor = await self._chosen(register, state, None if damaged else device, peer)
         if floor is None:
             await self._registers.renew(register)
             return
         accept = wire.Accept(
             range_id,
             name,
-            held.ballot,
-            held.flags,
-            held.size,
-            held.expires_s,
-            held.digest,
-            held.summary_bytes,
-            held.meta_bytes,
+            state.ballot,
+            state.flags,
+            state.size,
+            state.expires_s,
+            state.digest,
+            state.summary_bytes,
+            state.meta_bytes,
             chosen=True,
             floor=floor,
-            basis=held.generation,
+            basis=state.generation,
         )
         head, body = wire.encode(accept), bytes(frame.body)
-        told = await reach(device.link, wire.ACCEPT, device.device, head, body)
-        if told.status == wire.REFUSED:  # until the next pass, if it is not for something newer
+        reply = await reach(device.link, wire.ACCEPT, device.device, head, body)
+        # Unless the device has something newer, the next pass retries the copy.
+        if reply.status == wire.REFUSED:
             await share_generation(device, peer)
 
     async def _chosen(
-        self, register: Register, held: wire.ReplicaState, lagging: Target | None, peer: Target
+        self, register: Register, state: wire.ReplicaState, lagging: Target | None, peer: Target
     ) -> bytes | None:
-        """The range's floor where a majority of its replicas have accepted just this record, None if they have not. Raises Unavailable."""
+        """Return the range floor if a majority accepted this exact record, else None.
+
+        Raises:
+            Unavailable: A silent replica prevents a decision.
+        """
         targets, majority, _ = self._cluster.index_replicas(register.range_id)
-        holders, floor, silent = [], held.floor, False
+        holders, floor, silent = [], state.floor, False
         for position, other in enumerate(targets):
             if lagging is not None and other.device == lagging.device:
                 continue
             if other.device != peer.device:
                 try:
-                    theirs = await self._accepted(other, register)
+                    other_state = await self._accepted(other, register)
                 except Unavailable:
                     silent = True
                     continue
-                if theirs.ballot != held.ballot:
+                if other_state.ballot != state.ballot:
                     continue
-                floor = min(floor, theirs.floor)
+                floor = min(floor, other_state.floor)
             holders.append(position)
         if majority.of(holders):
             return floor
@@ -256,7 +278,11 @@ class RegisterRepair:
         return None
 
     async def _accepted(self, target: Target, register: Register) -> wire.ReplicaState:
-        """What a replica has accepted last, be it unreadable by now. Raises Unavailable."""
+        """Return a replica's last accepted state, even if its record is now corrupt.
+
+        Raises:
+            Unavailable: The replica does not respond.
+        """
         frame = await _ask_for(target, register, wire.WANT_BALLOT)
         if frame.status != wire.OK and not (frame.status == wire.CORRUPT and frame.head):
             raise _silent()

@@ -1,8 +1,12 @@
-"""A device that may have forgotten registers learns all of them again, and then takes part in decisions.
+"""Resynchronisation of a device in doubt, which may have lost registers.
 
-Something of its log was lost, or it has come back from an older copy. Whatever was decided with its voice is held by one of the others at
-least, so all that can be known is known once each of them has been asked. What the device alone holds was never decided, or has been
-forgotten by everybody since, and goes, unless one of the others is in doubt as well. Until then it takes new records, which others have decided on, and no part in any decision.
+A device is in doubt if part of its log was lost or it was restored from an older copy. At least one
+other replica holds every decision that used its vote, so querying all of them recovers everything
+recoverable.
+
+A record that only this device holds was never chosen or has been reclaimed elsewhere. It is
+deleted, unless another replica is also in doubt. Until the resynchronisation ends, the device
+stores records chosen by others but takes no part in decisions.
 """
 
 from __future__ import annotations
@@ -25,9 +29,10 @@ log = logging.getLogger("ringstack.repair")
 
 
 async def relearn(cluster: Cluster, registers: Registers, pace: Throttle, device: Target) -> bool:
-    """Bring a device that is in doubt up to date; False when that must be tried again.
+    """Resynchronise a device in doubt, and return False if this must be retried.
 
-    It begins when whoever still counts on an answer of the device from before has given up, or all that he needs is on the others.
+    The work waits MUTATION_DEADLINE_S. By then, any proposer that relied on an earlier response
+    from the device has given up or has its data on the other replicas.
     """
     try:
         doubt = (await _doubts(device)).get(device.device, 0)
@@ -53,24 +58,28 @@ async def relearn(cluster: Cluster, registers: Registers, pace: Throttle, device
 
 
 async def _doubts(target: Target) -> dict[int, int]:
-    """Up to which clock each device of a process is in doubt, 0 for those that are not. Raises Unavailable."""
-    told = wire.decode_status(await ask(target.link, wire.STATUS, target.device, b""))
-    return {one.device: one.doubt for one in told}
+    """Return the doubt clock of each device of one process, with 0 for no doubt.
+
+    Raises:
+        Unavailable: The process does not respond.
+    """
+    statuses = wire.decode_status(await ask(target.link, wire.STATUS, target.device, b""))
+    return {status.device: status.doubt for status in statuses}
 
 
 async def doubts_of(targets: Iterable[Target]) -> dict[int, int]:
-    """Up to which clock each device is in doubt, 0 for those that are not; without those that do not answer."""
-    asked = await asyncio.gather(*map(_doubts, targets), return_exceptions=True)
+    """Return the clock up to which each responding device is in doubt, or 0."""
+    results = await asyncio.gather(*map(_doubts, targets), return_exceptions=True)
     doubts: dict[int, int] = {}
-    for found in asked:
-        doubts |= found if isinstance(found, dict) else {}
+    for result in results:
+        doubts |= result if isinstance(result, dict) else {}
     return doubts
 
 
 class Relearning(CatchUp):
-    """Like the catching up of one that joins, from all others with whom it decides.
+    """Catch-up of a device in doubt from all replicas that it decides with.
 
-    `doubts` are those of all devices that answer, as `doubts_of` tells them.
+    `doubts` is the result of `doubts_of` for all responding devices.
     """
 
     _counted = False
@@ -95,42 +104,51 @@ class Relearning(CatchUp):
 
     def _is_member(self, partition: int) -> bool:
         sets = self._epoch.index_sets(partition)
-        return any(one.id == self._device.device for members in sets for one in members)
+        return any(member.id == self._device.device for members in sets for member in members)
 
     def _deciding(self, partition: int) -> set[int]:
-        """While a range moves, a majority of its old replicas knows of every decision, and joiners need not."""
+        """Return the replica set that knows every decision of a partition.
+
+        While a range moves, that is the old set, because joiners may lag.
+        """
         for members in reversed(self._epoch.index_sets(partition)):
-            ids = {one.id for one in members}
+            ids = {member.id for member in members}
             if ids - {self._device.device}:
                 return ids
         return set()
 
     def _partition(self, number: int) -> Member:
         others = sorted(self._deciding(number) - {self._device.device})
-        return Member(number, self._device, tuple(self._targets[one] for one in others))
+        return Member(number, self._device, tuple(self._targets[device_id] for device_id in others))
 
     def _is_fact(self, partition: Member, holders: list[Target]) -> bool:
-        """See `CatchUp`. While too few are left to decide anything, the newest that is held anywhere is all that can be known."""
+        """Return True if a value accepted by `holders` may be treated as chosen.
+
+        If too few intact replicas remain to decide, the newest value held anywhere is the best
+        available.
+        """
         members = self._deciding(partition.number)
-        whole = [one for one in members if not self._told.get(one, 0)]
-        undecided = 2 * len(whole) <= len(members)
+        intact = [device_id for device_id in members if not self._told.get(device_id, 0)]
+        undecided = 2 * len(intact) <= len(members)
         return 2 * len(holders) > len(members) or (undecided and bool(holders))
 
     async def _catch_up(self, partition: Member) -> None:
-        """See `CatchUp`; ranges that nobody else knows are forgotten with all their names."""
+        """Catch up a partition, then delete the ranges that no other replica has."""
         await super()._catch_up(partition)
-        own = await self._ranges(self._device, partition.number)
-        others = {one: await self._ranges(one, partition.number) for one in partition.old}
-        asked = [one for one, ranges in others.items() if ranges is not None]
-        if own is None or not partition.majority(len(asked)):
+        local_ranges = await self._ranges(self._device, partition.number)
+        others = {
+            replica: await self._ranges(replica, partition.number) for replica in partition.old
+        }
+        responders = [replica for replica, ranges in others.items() if ranges is not None]
+        if local_ranges is None or not partition.majority(len(responders)):
             raise NotYet(partition.number)
-        for range_id in own:
+        for range_id in local_ranges:
             if any(range_id in ranges for ranges in others.values() if ranges is not None):
                 continue
             page = await self._page(self._device, range_id, b"")
-            await self._forget(partition, asked, range_id, page.rows)
+            await self._forget(partition, responders, range_id, page.rows)
             if page.truncated:
-                raise NotYet(partition.number)  # the rest next time
+                raise NotYet(partition.number)  # The next attempt handles the rest.
 
     async def _names(
         self,
@@ -141,34 +159,44 @@ class Relearning(CatchUp):
         *,
         tables: list[Rows],
     ) -> None:
-        """See `CatchUp`; then the device forgets what nobody else holds."""
+        """Copy a page of names, then delete those that no other replica holds."""
         await super()._names(partition, fenced, where, floor, tables=tables)
-        *others, own = tables
-        known = {name for table in others for name in table}
-        strays = [row for name, row in own.items() if name not in known]
+        *others, local_rows = tables
+        peer_names = {name for table in others for name in table}
+        strays = [row for name, row in local_rows.items() if name not in peer_names]
         await self._forget(partition, fenced, where.range_id, strays)
 
     async def _forget(
         self,
         partition: Member,
-        asked: Sequence[Target],
+        responders: Sequence[Target],
         range_id: bytes,
         rows: Iterable[wire.Row[object]],
     ) -> None:
-        """What came before the doubt and is held by none of those who were asked, unless they may have forgotten it."""
+        """Delete rows that predate the doubt and that none of `responders` holds.
+
+        Nothing is deleted if the responders may have lost the rows themselves.
+        """
         strays = [
             (row.name.encode(), row.ballot) for row in rows if clock_of(row.ballot) <= self._doubt
         ]
-        if strays and await self._are_whole(partition, asked):
+        if strays and await self._are_whole(partition, responders):
             head = wire.encode(wire.Relearned(self._doubt, range_id, strays))
             await self._ask(self._device, wire.RELEARNED, head)
 
-    async def _are_whole(self, partition: Member, asked: Sequence[Target]) -> bool:
-        """Enough of them were not in doubt before they told what they hold, nor are now. Raises Unavailable when one did not say."""
-        whole = 0
-        for one in asked:
-            before, now = self._told.get(one.device), (await _doubts(one)).get(one.device)
+    async def _are_whole(self, partition: Member, responders: Sequence[Target]) -> bool:
+        """Return True if a majority was free of doubt before and after listing rows.
+
+        Raises:
+            Unavailable: A replica did not report its state.
+        """
+        intact_count = 0
+        for replica in responders:
+            before, now = (
+                self._told.get(replica.device),
+                (await _doubts(replica)).get(replica.device),
+            )
             if before is None or now is None:
                 raise NotYet(partition.number)
-            whole += not (before or now)
-        return partition.majority(whole)
+            intact_count += not (before or now)
+        return partition.majority(intact_count)

@@ -1,4 +1,4 @@
-"""What every device says it holds of each partition: the tables that repair compares."""
+"""Fetching of the per-partition summaries (tables) that repair compares."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ R = TypeVar("R", bound=_Keyed)
 
 
 async def fetch(target: Target) -> Table:
-    """The table of one device. Raises Unavailable when it does not answer."""
+    """Fetch one device's table, or raise Unavailable if it does not respond."""
     pieces = await _rows(target, wire.PARTITIONS, wire.decode_pieces)
     ranges = await _rows(target, wire.RANGE_PARTITIONS, wire.decode_ranges_of)
     return Table(
@@ -34,26 +34,26 @@ async def fetch(target: Target) -> Table:
 
 
 async def fetch_all(targets: Iterable[Target]) -> dict[int, Table]:
-    """Tables by device, of those that answer."""
+    """Fetch the tables of all responding devices, keyed by device ID."""
 
-    async def one(target: Target) -> tuple[int, Table | None]:
+    async def try_fetch(target: Target) -> tuple[int, Table | None]:
         try:
             return target.device, await fetch(target)
         except Unavailable:
             return target.device, None
 
-    work: list[Awaitable[tuple[int, Table | None]]] = [one(target) for target in targets]
-    found = await asyncio.gather(*work)
-    return {device: table for device, table in found if table is not None}
+    work: list[Awaitable[tuple[int, Table | None]]] = [try_fetch(target) for target in targets]
+    results = await asyncio.gather(*work)
+    return {device: table for device, table in results if table is not None}
 
 
 async def _rows(
     target: Target, operation: int, decode: Callable[[bytes | memoryview], list[R]]
 ) -> list[R]:
-    found: list[R] = []
+    rows: list[R] = []
     while True:
-        head = wire.encode(wire.PartitionsCall(found[-1].key if found else b"", PAGE_ROWS))
+        head = wire.encode(wire.PartitionsCall(rows[-1].key if rows else b"", PAGE_ROWS))
         page = decode(await ask(target.link, operation, target.device, head))
-        found += page
+        rows += page
         if len(page) < PAGE_ROWS:
-            return found
+            return rows

@@ -1,1 +1,1 @@
-"""Garbage: tombstones that nobody needs any more, blobs that nothing names."""
+"""Garbage collection of obsolete tombstones and unreferenced blobs."""

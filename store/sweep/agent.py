@@ -19,16 +19,18 @@ from store.sweep.tombstones import Tombstones
 log = logging.getLogger("ringstack.sweep")
 
 TOMBSTONES_EVERY_S = 600.0
-LOOK_EVERY_S = 600.0  # whether a sweep is due, or one that was put off can go on
-SWEEP_EVERY_US = 24 * 3600 * 1_000_000  # an upload that takes longer may be refused at its end
+# Interval for checking whether a sweep is due or a postponed one can resume.
+LOOK_EVERY_S = 600.0
+# An upload that takes longer may be rejected at its commit.
+SWEEP_EVERY_US = 24 * 3600 * 1_000_000
 URGENT_REST_FACTOR = 3  # Urgent passes spend at most a quarter of the time scanning records.
 RATE_BYTES_S = 8 * 1024 * 1024
 
 
 async def run_for_ever(cluster: Cluster, node: str) -> None:
-    """For the life of the process, while this node has the first device of the ring.
+    """Run both collectors forever, while this node has the ring's first device.
 
-    One runner is enough; two at a time only put each other off.
+    One runner is enough. Two concurrent runners only postpone each other.
     """
     await asyncio.gather(_tombstones(cluster, node), _orphans(cluster, node))
 
@@ -69,11 +71,11 @@ async def _orphans(cluster: Cluster, node: str) -> None:
 
 
 async def _collect_urgently(sweep: Orphans, room: Capacity) -> None:
-    """Run one pass while a device is nearly full, then rest in proportion to its work.
+    """Run one pass while a device is nearly full, then rest in proportion.
 
-    Only a pass can free the blobs that a copy has shared, or that a killed proxy had queued for
-    deletion. Running uploads and downloads use blobs that no record references. Proxies touch
-    those blobs while space is low, so the pass first waits for every proxy to do so.
+    Only a pass can free blobs that a copy has shared, or that a killed proxy had queued for
+    deletion. Running uploads and downloads use blobs that no record references. Proxies touch those
+    blobs while space is low, so the pass first waits for every proxy to do so.
     """
     loop = asyncio.get_running_loop()
     scan_start_s: float | None = None

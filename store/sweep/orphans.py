@@ -1,15 +1,20 @@
-"""Blobs that nothing names: marked and swept, in passes that can be put off at any point.
+"""Mark-and-sweep collection of unreferenced blobs, in interruptible passes.
 
-A pass raises the *generation* of every device, then walks every record that any device held when its own rose
-(replaced ones and those that only a minority holds included), and drops the pieces of blobs that none of them names
-and that were neither written nor touched in this generation or the one before. What is written or named meanwhile is
-safe by those stamps: an acceptor refuses a record whose blobs are older than that, or that was built on
-something read before its generation rose. No clock is part of this; clocks only say when the next pass is due.
-A device that does not answer, a record that cannot be read, or another ring: nothing is dropped. The pass goes
-on later, unless what it needs is lost for good (a replaced record went bad): then the next one begins anew.
+A pass raises the sweep *generation* of every device. It then scans every record that a device held
+when its generation rose, including replaced records and those on only a minority. It drops blobs
+that no record references and that were neither written nor touched in this generation or the
+previous one.
 
-Memory is bounded by SLICE_BLOBS: the blobs are looked at in slices of so many (in the order of the ring's
-partitions), with one walk of the records for each.
+Stamps protect concurrent writes. An acceptor rejects a record whose blobs are older than that, or
+that was built on a read from before its generation rose. Safety does not depend on clocks, which
+only schedule passes.
+
+Nothing is dropped if a device does not respond, a record is unreadable or the ring changes. The
+pass resumes later. If data that it needs is permanently lost (a replaced record is corrupt), a new
+pass starts instead.
+
+SLICE_BLOBS bounds memory. Blobs are examined in slices of that size, in partition order, with one
+scan of the records per slice.
 """
 
 from __future__ import annotations
@@ -32,17 +37,17 @@ from store.repair.throttle import Throttle
 
 log = logging.getLogger("ringstack.sweep")
 
-SLICE_BLOBS = 400_000  # some 80 MB
+SLICE_BLOBS = 400_000  # About 80 MB.
 BLOBS_PAGE = 5_000
-DROP_IDS = 5_000  # in one call
-NAMED_AT_ONCE = 10_000  # blobs of one record, between which others have their turn
-META_BYTES = 256  # what one record costs against the pace
+DROP_IDS = 5_000  # Per call.
+NAMED_AT_ONCE = 10_000  # Blobs of one record processed before yielding to the event loop.
+META_BYTES = 256  # Throttle cost of one record.
 
-Place = tuple[int, bytes]  # partition, blob id
+Place = tuple[int, bytes]  # Partition and blob ID.
 
 
 class Swept(NamedTuple):
-    """What a pass did. `problem`: why it was put off, or empty."""
+    """Result of a sweep pass. `problem` is why it was postponed, or empty."""
 
     generation: int
     looked_at: int
@@ -51,13 +56,16 @@ class Swept(NamedTuple):
 
 
 class _Seen(msgspec.Struct, gc=False):
-    """A blob that may be dropped: the devices that list it."""
+    """A blob that may be dropped, with the devices that list it."""
 
     devices: list[int]
 
 
 class Orphans:
-    """A conductor. `broken` leaves rules out, to prove that the simulator notices."""
+    """Coordinator of the orphan sweep.
+
+    `broken` disables rules, to prove that the simulator detects the violation.
+    """
 
     def __init__(
         self,
@@ -75,15 +83,19 @@ class Orphans:
         self._epoch = 0
         self._generation = 0
         self._targets: dict[int, Target] = {}
-        self._begun_s = -math.inf  # when a pass began here last
+        self._begun_s = -math.inf  # When this process last began a pass.
         self.looked_at = 0
         self.dropped = 0
 
     async def due(self, every_us: int) -> bool:
-        """A pass was begun and not finished, or none was in that time, by the devices' clocks and by ours.
+        """Return True if a pass is unfinished or none has begun within `every_us`.
 
-        A device whose clock is hours ahead must not have one pass follow the other: uploads may not take longer than two.
-        Raises Unavailable when a device is away.
+        The interval must have elapsed by both the devices' clocks and the local one. A device whose
+        clock is hours ahead must not trigger back-to-back passes, because an upload may not outlast
+        two passes.
+
+        Raises:
+            Unavailable: A device does not respond.
         """
         states = (await self._states()).values()
         since_us = self._cluster.env.wall_us() - max(state.begun_us for state in states)
@@ -106,7 +118,8 @@ class Orphans:
             try:
                 if may_sweep is None or await may_sweep():
                     await self._sweep()
-            except Corrupt:  # nothing will bring it back: the next pass is another one
+            # The record is permanently lost, so end this pass and let the next start fresh.
+            except Corrupt:
                 await self._end()
                 raise
             await self._end()
@@ -115,7 +128,7 @@ class Orphans:
             log.info("the sweep is put off: %s", problem)
         return Swept(self._generation, self.looked_at, self.dropped, problem)
 
-    # -- beginning and ending --------------------------------------------------------------------
+    # -- Beginning and ending a pass --------------------------------------------------------------
 
     async def _states(self) -> dict[int, wire.GenerationState]:
         self._epoch = self._cluster.epoch.number
@@ -147,7 +160,7 @@ class Orphans:
     async def _ask(
         self, target: Target, operation: int, call: msgspec.Struct | None = None
     ) -> Frame:
-        """An answer that is OK, from a device that obeys our ring. Raises Unavailable."""
+        """Call a device, raising Unavailable unless it replies OK from the same ring."""
         head = b"" if call is None else wire.encode(call)
         frame = await peers.reach(target.link, operation, target.device, head)
         if frame.status == wire.CORRUPT and isinstance(call, wire.NamingCall) and call.replaced:
@@ -158,7 +171,7 @@ class Orphans:
             raise Unavailable("OtherRing", "the ring changed")
         return frame
 
-    # -- slices ----------------------------------------------------------------------------------
+    # -- Slices -----------------------------------------------------------------------------------
 
     async def _sweep(self) -> None:
         after = b""
@@ -173,33 +186,33 @@ class Orphans:
                 return
 
     async def _slice(self, after: bytes) -> tuple[dict[bytes, _Seen], bytes]:
-        """Blobs in order behind `after` that are old enough everywhere, and where the next slice begins."""
+        """Return the next blobs that are old on every device, and the following cursor."""
         limit = max(1, self._slice_blobs // max(1, len(self._targets)))
-        seen: dict[bytes, _Seen] = {}
+        candidates: dict[bytes, _Seen] = {}
         young: set[bytes] = set()
         ends: list[Place] = []
         for target in self._targets.values():
-            end = await self._list(target, after, limit, seen, young)
+            end = await self._list(target, after, limit, candidates, young)
             if end is not None:
                 ends.append(end)
         for blob in young:
-            seen.pop(blob, None)
+            candidates.pop(blob, None)
         if not ends:
-            return seen, b""
+            return candidates, b""
         end = min(ends)
-        return {blob: one for blob, one in seen.items() if self._place(blob) <= end}, end[
-            1
-        ] + b"\xff"
+        return {
+            blob: candidate for blob, candidate in candidates.items() if self._place(blob) <= end
+        }, end[1] + b"\xff"
 
     async def _list(
         self,
         target: Target,
         after: bytes,
         limit: int,
-        seen: dict[bytes, _Seen],
+        candidates: dict[bytes, _Seen],
         young: set[bytes],
     ) -> Place | None:
-        """Add what a device lists; where it stopped, or None at its end."""
+        """Add a device's blobs; return where the listing stopped, or None at its end."""
         count = 0
         while True:
             frame = await self._ask(target, wire.BLOBS, wire.BlobsCall(after, BLOBS_PAGE, bad=True))
@@ -208,9 +221,9 @@ class Orphans:
                 if row.stamp >= self._generation - 1 and not self._careless:
                     young.add(row.blob)
                 else:
-                    one = seen.setdefault(row.blob, _Seen([]))
-                    if target.device not in one.devices:
-                        one.devices.append(target.device)
+                    candidate = candidates.setdefault(row.blob, _Seen([]))
+                    if target.device not in candidate.devices:
+                        candidate.devices.append(target.device)
             count += len(page)
             if len(page) < BLOBS_PAGE:
                 return None
@@ -222,10 +235,14 @@ class Orphans:
     def _place(self, blob: bytes) -> Place:
         return self._cluster.epoch.partition(blob), blob
 
-    # -- marking ---------------------------------------------------------------------------------
+    # -- Marking ----------------------------------------------------------------------------------
 
     async def _spare_named(self, old: dict[bytes, _Seen]) -> None:
-        """Take out every blob that some record names. Raises Corrupt when one cannot be understood."""
+        """Remove from `old` every blob that a record references.
+
+        Raises:
+            Corrupt: A record cannot be decoded.
+        """
         for target in self._targets.values():
             for replaced in self._tables:
                 async for page in self._naming(target, replaced=replaced):
@@ -246,35 +263,38 @@ class Orphans:
             if not after:
                 return
 
-    # -- dropping --------------------------------------------------------------------------------
+    # -- Dropping ---------------------------------------------------------------------------------
 
     async def _drop(self, orphans: dict[bytes, _Seen]) -> None:
-        """Each device drops them if they are as old there as they were when it was asked."""
+        """Drop the orphans from each device, unless they were touched since the listing."""
         await self._states_again()
-        wanted: dict[int, list[bytes]] = {}
-        for blob, one in orphans.items():
-            for device in one.devices:
-                wanted.setdefault(device, []).append(blob)
+        by_device: dict[int, list[bytes]] = {}
+        for blob, candidate in orphans.items():
+            for device in candidate.devices:
+                by_device.setdefault(device, []).append(blob)
         below = 0 if self._careless else self._generation - 1
         if not below and not self._careless:
             return
-        for device, blobs in wanted.items():
+        for device, blobs in by_device.items():
             for start in range(0, len(blobs), DROP_IDS):
                 call = wire.DropBlobs(blobs[start : start + DROP_IDS], below)
                 await self._ask(self._targets[device], wire.DROP_BLOBS, call)
         self.dropped += len(orphans)
 
     async def _states_again(self) -> None:
-        """Every device still obeys the ring that the pass began with."""
+        """Check that every device still has the ring that the pass began with."""
         for target in self._targets.values():
             await self._ask(target, wire.GENERATION)
 
 
 def _unfinished(states: Collection[wire.GenerationState]) -> int | None:
-    """The pass that was begun and can still be finished: all that have heard of it know what they held."""
+    """Return the generation of a pass that can be resumed, or None.
+
+    Every device in that generation must still know which records it held.
+    """
     number = max(state.number for state in states)
-    whole = all(state.whole for state in states if state.number == number)
-    return number if number and whole else None
+    is_intact = all(state.whole for state in states if state.number == number)
+    return number if number and is_intact else None
 
 
 async def _spare(old: dict[bytes, _Seen], meta: bytes) -> None:

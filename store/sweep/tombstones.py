@@ -1,10 +1,16 @@
-"""Tombstones whose time is over: forgotten by every replica, or by none that matters.
+"""Reclamation of expired tombstones.
 
-A range is taken in four steps, each of which all of its replicas must answer: learn which tombstones there
-are; raise the range's *floor* to the highest of them (nothing at or below it is promised or accepted from
-then on); ask who holds just these; tell all to forget those that everybody holds. Whatever was on its way
-when the floor rose is refused, and nobody has anything older, so nothing can rise again; clocks
-decide only which tombstones are worth the trouble. Any number of coordinators may be at it, and die at it.
+Each range takes four steps, and all of its replicas must respond to each:
+
+- List the tombstones.
+- Raise the range's tombstone *floor* to the highest of them. Nothing at or below it is promised or
+  accepted afterwards.
+- Query which replicas hold exactly these tombstones.
+- Delete on all replicas the tombstones that all of them hold.
+
+Requests in flight when the floor rose are rejected, and no replica holds anything older, so deleted
+data cannot reappear. Clocks only decide which tombstones are worth reclaiming. Any number of
+coordinators may run concurrently or crash.
 """
 
 from __future__ import annotations
@@ -27,23 +33,27 @@ from store.repair.throttle import Throttle
 log = logging.getLogger("ringstack.sweep")
 
 RANGES_PAGE = 500
-NAMES_AT_ONCE = 500  # a call's head must fit a frame
-OLDER_THAN_US = 10 * LINEAGE_WINDOW_US  # no proposer asks for its own earlier effect for so long
+NAMES_AT_ONCE = 500  # A call's header must fit in one frame.
+# No proposer checks for its own earlier write after this long.
+OLDER_THAN_US = 10 * LINEAGE_WINDOW_US
 EVERYTHING = b"\xff" * 16
-NAME_BYTES = 64  # what one name counts for against the pace
+NAME_BYTES = 64  # Throttle cost of one name.
 
 Name = tuple[bytes, bytes]
 
 
 class Reclaimed(NamedTuple):
-    """What one pass did. `complete`: every replica of every range answered."""
+    """Result of one pass. `complete` means that all replicas of all ranges responded."""
 
     names: int
     complete: bool
 
 
 class Tombstones:
-    """A coordinator. `broken` leaves rules out, to prove that the simulator notices."""
+    """Coordinator of tombstone reclamation.
+
+    `broken` disables rules, to prove that the simulator detects the violation.
+    """
 
     def __init__(
         self,
@@ -60,7 +70,7 @@ class Tombstones:
         self._names = 0
 
     async def one_pass(self) -> Reclaimed:
-        """Look at every range once, through its first replica."""
+        """Process every range once, finding it through its first replica."""
         self._names = 0
         complete = True
         for device in self._cluster.targets:
@@ -76,8 +86,8 @@ class Tombstones:
         while True:
             head = wire.encode(wire.RangesCall(after, RANGES_PAGE))
             page = wire.decode_ranges(await ask(device.link, wire.RANGES, device.device, head))
-            mine = [row.range_id for row in page if self._first(row.range_id) == device.device]
-            for range_id in await self._with_tombstones(device, mine):
+            range_ids = [row.range_id for row in page if self._first(row.range_id) == device.device]
+            for range_id in await self._with_tombstones(device, range_ids):
                 try:
                     await self._range(range_id)
                 except RingstackError as error:
@@ -104,14 +114,14 @@ class Tombstones:
         return wire.decode_stats(await ask(device.link, wire.STATS, device.device, head))
 
     async def _range(self, range_id: bytes) -> None:
-        """Reclaim what can be reclaimed of one range. Raises Unavailable when a replica is away."""
+        """Reclaim one range's old tombstones. Raise Unavailable if a replica is down."""
         targets, majority, config = self._cluster.index_replicas(range_id)
         if len(majority.sets) > 1:
             raise Unavailable("Moving", "the range is moving to other replicas")
         call = wire.StatsCall([range_id], [config])
-        told = await self._ask_all(targets, wire.STATS, call, wire.decode_stats)
-        floors = [row.floor for rows in told.values() for row in rows]
-        floor, known = min(floors), newest_known(floors)
+        stats_by_device = await self._ask_all(targets, wire.STATS, call, wire.decode_stats)
+        floors = [row.floor for rows in stats_by_device.values() for row in rows]
+        floor, common_floor = min(floors), newest_known(floors)
         after = b""
         while True:
             head = wire.encode(wire.TombstonesCall(range_id, config, after, EVERYTHING))
@@ -120,7 +130,9 @@ class Tombstones:
             if names:
                 highest = max(ballot for _, ballot in names)
                 if highest > floor:
-                    await self._raise_floor(targets, wire.Floor(range_id, config, highest, known))
+                    await self._raise_floor(
+                        targets, wire.Floor(range_id, config, highest, common_floor)
+                    )
                     floor = highest
                 had = b"" if "tombstone-early" in self._broken else had_by_all(highest)
                 await self._forget(targets, wire.RowsCall(range_id, config, names, had))
@@ -129,10 +141,10 @@ class Tombstones:
             after = page.after
 
     def _worth_it(self, names: Sequence[Name]) -> list[Name]:
-        """Those that no proposer can be asking for.
+        """Return the tombstones that are too old for any proposer to look up.
 
-        A ballot that is ahead of the wall clock was made by somebody who had seen such ones, so its age is told by the time that
-        goes on from these; here that begins with the first pass that meets one.
+        A ballot ahead of the wall clock came from a proposer that had seen such ballots. Its age is
+        measured by the hybrid clock, starting at the first pass that encounters it.
         """
         clock, wall_us = self._cluster.clock, self._cluster.env.wall_us()
         clock.observe(max((clock_of(ballot) for _, ballot in names), default=0))
@@ -150,11 +162,11 @@ class Tombstones:
         for start in range(0, len(call.rows), NAMES_AT_ONCE):
             names = call.rows[start : start + NAMES_AT_ONCE]
             part = msgspec.structs.replace(call, rows=names)
-            held = await self._ask_all(targets, wire.HOLDS, part, wire.decode_have)
+            presence_by_device = await self._ask_all(targets, wire.HOLDS, part, wire.decode_have)
             everywhere = [
                 name
                 for position, name in enumerate(names)
-                if self._all(answer[position] for answer in held.values())
+                if self._all(presence[position] for presence in presence_by_device.values())
             ]
             await self._pace.spend(NAME_BYTES * len(names))
             if everywhere:
@@ -163,10 +175,11 @@ class Tombstones:
                 self._names += max(done.values())
 
     def _all(self, answers: Iterable[bool]) -> bool:
-        """Everybody holds it."""
-        if "tombstone-early" in self._broken:  # a majority of those who answered
-            told = list(answers)
-            return sum(told) * 2 > len(told)
+        """Return True if every replica holds the tombstone."""
+        # Mutant: a majority of the responses is enough.
+        if "tombstone-early" in self._broken:
+            votes = list(answers)
+            return sum(votes) * 2 > len(votes)
         return all(answers)
 
     async def _ask_all(
@@ -176,26 +189,34 @@ class Tombstones:
         call: msgspec.Struct,
         decode: Callable[[bytes | memoryview], Any],
     ) -> dict[int, Any]:
-        """The answers of all replicas, by device. Raises Unavailable when one does not answer."""
+        """Call all replicas and return their decoded responses by device.
+
+        Raises:
+            Unavailable: A replica does not respond.
+        """
         head = wire.encode(call)
         answers = await asyncio.gather(
-            *(call_in_place(one, operation, head) for one in targets), return_exceptions=True
+            *(call_in_place(target, operation, head) for target in targets), return_exceptions=True
         )
-        failures = [one for one in answers if isinstance(one, BaseException)]
+        failures = [result for result in answers if isinstance(result, BaseException)]
         allowed = 0
         if "tombstone-early" in self._broken:
             allowed = (len(targets) - 1) // 2
         if len(failures) > allowed:
             raise failures[0]
         return {
-            one.device: decode(answer)
-            for one, answer in zip(targets, answers, strict=True)
-            if not isinstance(answer, BaseException)
+            target.device: decode(body)
+            for target, body in zip(targets, answers, strict=True)
+            if not isinstance(body, BaseException)
         }
 
 
 async def call_in_place(target: Target, operation: int, head: bytes) -> bytes | memoryview:
-    """The body of an answer. Raises Unavailable when there is none, or the range has moved."""
+    """Call a replica and return the response body.
+
+    Raises:
+        Unavailable: The replica does not respond, or the range has moved.
+    """
     frame = await reach(target.link, operation, target.device, head)
     if frame.status != wire.OK:
         raise Unavailable("NoAnswer", f"device {target.device} answers {frame.status}")

@@ -1,8 +1,14 @@
-"""A whole cloud with a victim, whose things are all there, and everybody who should not touch them.
+"""Fixture cloud with a victim's resources and callers that must not touch them.
 
-The victim is a member of a project in a domain of its own. The callers stand for all ways to come near it: a member of another
-project, a manager of another domain, a reader of the victim's own project, a credential of the victim for one request only, a
-trustee with the role `reader`, the victim's own token after its end, and nobody.
+The victim is a member of a project in a separate domain. The callers cover every way to get close:
+
+- A member of another project.
+- A manager of another domain.
+- A reader in the victim's project.
+- The victim's application credential, restricted to one request.
+- A trustee with the role `reader`.
+- The victim's expired token.
+- An anonymous client.
 """
 
 from __future__ import annotations
@@ -35,7 +41,7 @@ WAIT_S = 60.0
 
 
 class Reply(NamedTuple):
-    """A status and what came with it."""
+    """An HTTP response: status, headers and body."""
 
     status: int
     headers: http.client.HTTPMessage
@@ -43,13 +49,13 @@ class Reply(NamedTuple):
 
 
 def connection(url: str) -> http.client.HTTPConnection:
-    """To the host of a URL; it is made anew whenever the other side has closed it."""
-    place = urlsplit(url)
-    return http.client.HTTPConnection(str(place.hostname), place.port, timeout=WAIT_S)
+    """Return a connection to the URL's host, which reconnects after being closed."""
+    url_parts = urlsplit(url)
+    return http.client.HTTPConnection(str(url_parts.hostname), url_parts.port, timeout=WAIT_S)
 
 
 class Cloud:
-    """The API of a running cloud, and the victim's things by kind, made when they are first asked for."""
+    """API client for a running cloud, with the victim's lazily created resources."""
 
     def __init__(self, running: RunningCloud) -> None:
         self._running = running
@@ -73,7 +79,7 @@ class Cloud:
             reply = self.call(self.victim, "PUT", "object", f"/v1/AUTH_{self.project}/{path}")
             assert reply.status == 201, reply
 
-    # -- calls -----------------------------------------------------------------------------------
+    # -- Requests ---------------------------------------------------------------------------------
 
     def call(
         self,
@@ -84,7 +90,11 @@ class Cloud:
         body: Any = None,
         version: str = "latest",
     ) -> Reply:
-        """One request; `body` is JSON, raw when it is a text, and headers for the object store. `version` is a microversion."""
+        """Send one request with microversion `version`.
+
+        `body` is sent as JSON, or raw if it is a string. For the object store, it holds the request
+        headers.
+        """
         if service == "object":
             return self._exchange(
                 self._objects, method, path, None, {**(body or {}), "X-Auth-Token": token}
@@ -112,26 +122,26 @@ class Cloud:
         headers: dict[str, str],
     ) -> Reply:
         link.request(method, path, data, headers)
-        answer = link.getresponse()
-        text = answer.read()
+        response = link.getresponse()
+        text = response.read()
         try:
-            return Reply(answer.status, answer.headers, json.loads(text))
+            return Reply(response.status, response.headers, json.loads(text))
         except ValueError:
-            return Reply(answer.status, answer.headers, text)
+            return Reply(response.status, response.headers, text)
 
     def get(self, token: str, service: str, path: str) -> Any:
-        """What is there."""
+        """GET a path, assert status 200 and return the body."""
         reply = self.call(token, "GET", service, path)
         assert reply.status == 200, (path, reply.body)
         return reply.body
 
     def _make(self, token: str, service: str, path: str, body: Any, *, key: str = "") -> Any:
-        """Make something; what stands under `key` of the answer, or under the body's own."""
+        """POST a resource; return the response under `key`, or under the body's key."""
         reply = self.call(token, "POST", service, path, body)
         assert reply.status in {200, 201, 202}, (path, reply.status, reply.body)
         return reply.body[key or next(iter(body))]
 
-    # -- people ----------------------------------------------------------------------------------
+    # -- Users and tokens -------------------------------------------------------------------------
 
     def _login(self, name: str, password: str, domain: str, scope: Any) -> str:
         user = {"name": name, "domain": {"id": domain}, "password": password}
@@ -144,19 +154,19 @@ class Cloud:
         return str(reply.headers["X-Subject-Token"])
 
     def _domain(self, name: str) -> str:
-        made = self._make(self.admin, "identity", "/v3/domains", {"domain": {"name": name}})
-        return str(made["id"])
+        domain = self._make(self.admin, "identity", "/v3/domains", {"domain": {"name": name}})
+        return str(domain["id"])
 
     def _project(self, name: str, domain: str) -> str:
         body = {"project": {"name": name, "domain_id": domain}}
         return str(self._make(self.admin, "identity", "/v3/projects", body)["id"])
 
     def _user(self, name: str, domain: str, project: str, role: str) -> tuple[str, str]:
-        """A user with a role in a project: its id, and a token there."""
+        """Create a user with a role in a project; return its ID and a scoped token."""
         body = {"user": {"name": name, "domain_id": domain, "password": PASSWORD}}
-        made = str(self._make(self.admin, "identity", "/v3/users", body)["id"])
-        self._grant(f"/v3/projects/{project}/users/{made}", role)
-        return made, self._login(name, PASSWORD, domain, {"project": {"id": project}})
+        user_id = str(self._make(self.admin, "identity", "/v3/users", body)["id"])
+        self._grant(f"/v3/projects/{project}/users/{user_id}", role)
+        return user_id, self._login(name, PASSWORD, domain, {"project": {"id": project}})
 
     def _grant(self, path: str, role: str) -> None:
         path = f"{path}/roles/{self._roles[role]}"
@@ -184,10 +194,10 @@ class Cloud:
         rule = {"service": "compute", "method": "GET", "path": "/v2.1/servers"}
         body = {"application_credential": {"name": "one request", "access_rules": [rule]}}
         path = f"/v3/users/{self.user}/application_credentials"
-        made = self._make(self.victim, "identity", path, body)
-        self._things["application_credential"] = str(made["id"])
-        self._things["access_rule"] = str(made["access_rules"][0]["id"])
-        proof = {"id": made["id"], "secret": made["secret"]}
+        credential = self._make(self.victim, "identity", path, body)
+        self._things["application_credential"] = str(credential["id"])
+        self._things["access_rule"] = str(credential["access_rules"][0]["id"])
+        proof = {"id": credential["id"], "secret": credential["secret"]}
         methods = ["application_credential"]
         return self._token({"identity": {"methods": methods, "application_credential": proof}})
 
@@ -199,14 +209,16 @@ class Cloud:
             "impersonation": True,
             "roles": [{"name": "reader"}],
         }
-        made = self._make(self.victim, "identity", "/v3/OS-TRUST/trusts", {"trust": trust})
-        self._things["trust"] = str(made["id"])
+        created_trust = self._make(self.victim, "identity", "/v3/OS-TRUST/trusts", {"trust": trust})
+        self._things["trust"] = str(created_trust["id"])
         self._things["other_user"] = other
         identity = {"methods": ["token"], "token": {"id": other_token}}
-        return self._token({"identity": identity, "scope": {"OS-TRUST:trust": {"id": made["id"]}}})
+        return self._token(
+            {"identity": identity, "scope": {"OS-TRUST:trust": {"id": created_trust["id"]}}}
+        )
 
     def _expired(self) -> str:
-        """The victim's own token as it is after its time."""
+        """Return a copy of the victim's token that has already expired."""
         env = RealEnv()
         keyring = Keyring(Installation(self._running.data).keys)
         keyring.load()
@@ -215,57 +227,57 @@ class Cloud:
         ended = msgspec.structs.replace(identity, expires_us=env.wall_us() - 1_000_000)
         return seal(keyring.primary, env.random_bytes(12), ended)
 
-    # -- things ----------------------------------------------------------------------------------
+    # -- Resources --------------------------------------------------------------------------------
 
     def thing(self, kind: str) -> str:
-        """Id of the victim's thing of a kind, made when it is first asked for."""
+        """Return the ID of the victim's resource of this kind, creating it on first use."""
         if kind not in self._things:
-            thing = THINGS[kind]
-            token = self.admin if thing.by_admin else self.victim
-            body = self.filled(thing.body)
-            reply = self.call(token, thing.method, thing.service, self.filled(thing.path), body)
+            spec = THINGS[kind]
+            token = self.admin if spec.by_admin else self.victim
+            body = self.filled(spec.body)
+            reply = self.call(token, spec.method, spec.service, self.filled(spec.path), body)
             assert reply.status in {200, 201, 202}, (kind, reply.status, reply.body)
-            found = reply.body
-            if thing.name not in found:
-                found = next(iter(found.values()))
-            if isinstance(found, list):
-                found = found[0]
-            self._things[kind] = str(found[thing.name])
-            if thing.bytes:
-                path = self.filled(thing.bytes)
-                assert self.call(token, "PUT", thing.service, path, "bytes").status == 204
-            if thing.ready:
-                self._wait(thing.service, self.filled(thing.ready))
+            created = reply.body
+            if spec.name not in created:
+                created = next(iter(created.values()))
+            if isinstance(created, list):
+                created = created[0]
+            self._things[kind] = str(created[spec.name])
+            if spec.bytes:
+                path = self.filled(spec.bytes)
+                assert self.call(token, "PUT", spec.service, path, "bytes").status == 204
+            if spec.ready:
+                self._wait(spec.service, self.filled(spec.ready))
         return self._things[kind]
 
     def _wait(self, service: str, path: str) -> None:
         end = time.monotonic() + WAIT_S
         while time.monotonic() < end:
-            found = self.get(self.admin, service, path)
-            one = next(iter(found.values()))
-            status = (one.get("status") or one["stack_status"]).lower()
+            response = self.get(self.admin, service, path)
+            resource = next(iter(response.values()))
+            status = (resource.get("status") or resource["stack_status"]).lower()
             if status in {"active", "available", "complete", "create_complete"}:
                 return
-            assert not status.startswith("error"), found
-            assert not status.endswith("failed"), found
+            assert not status.startswith("error"), response
+            assert not status.endswith("failed"), response
             time.sleep(0.05)
         raise AssertionError(f"{path} is not ready")
 
     def filled(self, value: Any) -> Any:
-        """The same with ids in place of `<kind>`."""
+        """Return `value` with each `<kind>` placeholder replaced by a resource ID."""
         if isinstance(value, str):
-            return PLACE.sub(lambda found: self.thing(found[1]), value)
+            return PLACE.sub(lambda match: self.thing(match[1]), value)
         if isinstance(value, dict):
-            return {self.filled(key): self.filled(one) for key, one in value.items()}
-        return [self.filled(one) for one in value] if isinstance(value, list) else value
+            return {self.filled(key): self.filled(item) for key, item in value.items()}
+        return [self.filled(item) for item in value] if isinstance(value, list) else value
 
     def state(self) -> dict[str, Any]:
-        """All that the victim has and uses."""
-        found: dict[str, Any] = {}
-        for kind, thing in THINGS.items():
-            token = self.admin if thing.by_admin else self.victim
-            reply = self.call(token, "GET", thing.service, self.filled(f"{thing.path}/<{kind}>"))
-            found[kind] = (reply.status, reply.body)
+        """Return the current state of all the victim's resources."""
+        responses: dict[str, Any] = {}
+        for kind, spec in THINGS.items():
+            token = self.admin if spec.by_admin else self.victim
+            reply = self.call(token, "GET", spec.service, self.filled(f"{spec.path}/<{kind}>"))
+            responses[kind] = (reply.status, reply.body)
         listing = f"/v1/AUTH_{self.project}/c?format=json"
-        found["objects"] = self.call(self.victim, "GET", "object", listing)[::2]
-        return found
+        responses["objects"] = self.call(self.victim, "GET", "object", listing)[::2]
+        return responses

@@ -1,4 +1,7 @@
-"""What the victim has: for each kind of thing the request that makes it. `<kind>` stands for the id of another one."""
+"""The victim's resources for access tests, as the requests that create them.
+
+`<kind>` is a placeholder for the ID of another resource.
+"""
 
 from __future__ import annotations
 
@@ -9,8 +12,10 @@ PLACE = re.compile(r"<([a-z_0-9]+)>")
 
 
 class Thing(NamedTuple):
-    """A request; `name` is the attribute that other requests name the thing by, `ready` a path that tells its status,
-    `bytes` one that takes its bytes.
+    """A request that creates a resource.
+
+    `name` is the attribute that other requests use to refer to it. `ready` is the path that reports
+    its status, and `bytes` is the path for uploading its data.
     """
 
     service: str
@@ -33,7 +38,7 @@ TEMPLATE = {
 }
 
 THINGS = {
-    # what the cloud has for everybody
+    # Resources shared by the whole cloud.
     "role": Thing("identity", "/v3/roles", {"role": {"name": "harmless"}}, by_admin=True),
     "other_role": Thing("identity", "/v3/roles", {"role": {"name": "harmless too"}}, by_admin=True),
     "region": Thing("identity", "/v3/regions", {"region": {"id": "far"}}, by_admin=True),
@@ -102,7 +107,7 @@ THINGS = {
         by_admin=True,
         name="namespace",
     ),
-    # the victim's own
+    # Resources that the victim owns.
     "group": Thing(
         "identity",
         "/v3/groups",

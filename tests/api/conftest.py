@@ -1,4 +1,4 @@
-"""One running cloud and one real tree of files for all tests of this folder."""
+"""A running cloud and trees of real files, shared by the tests in this directory."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from tests.support.running_cloud import RunningCloud, make_tree
 
 @pytest.fixture(scope="session")
 def cloud(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RunningCloud]:
-    """A cloud that is up for the whole session."""
+    """A cloud that runs for the whole session."""
     running = RunningCloud(tmp_path_factory.mktemp("cloud") / "data")
     running.up()
     yield running
@@ -21,7 +21,10 @@ def cloud(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RunningCloud]:
 
 @pytest.fixture(scope="session")
 def tree(tmp_path_factory: pytest.TempPathFactory) -> Path:
-    """1,100 real files, 50 MB: two pages of a listing, and time enough to kill daemons meanwhile."""
+    """A tree of 1,100 real files (50 MB).
+
+    That fills two listing pages, and takes long enough to kill daemons during a transfer.
+    """
     root = tmp_path_factory.mktemp("tree")
     make_tree(root, files_min=1100, bytes_min=50_000_000)
     return root
@@ -29,7 +32,7 @@ def tree(tmp_path_factory: pytest.TempPathFactory) -> Path:
 
 @pytest.fixture(scope="session")
 def small_tree(tmp_path_factory: pytest.TempPathFactory) -> Path:
-    """1,000 real files, 30 MB."""
+    """A tree of 1,000 real files (30 MB)."""
     root = tmp_path_factory.mktemp("small-tree")
     make_tree(root, files_min=1000, bytes_min=30_000_000)
     return root

@@ -1,4 +1,7 @@
-"""The functional tests of python-heatclient, run where it is installed. The template that one of them fetches from the Internet is the package's own copy."""
+"""Runner for python-heatclient's functional tests, in the client's environment.
+
+One test fetches a template from the Internet, so the package's copy is served locally instead.
+"""
 
 import functools
 import http.server

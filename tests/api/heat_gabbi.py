@@ -1,4 +1,7 @@
-"""Runs the gabbi tests of heat-tempest-plugin, in the environment that has it. PROJECT, URL, OS_TOKEN and PREFIX say where."""
+"""Runner for heat-tempest-plugin's gabbi tests, in the plugin's environment.
+
+The variables PROJECT, URL, OS_TOKEN and PREFIX select the target.
+"""
 
 from __future__ import annotations
 
@@ -13,22 +16,22 @@ from gabbi import driver, fixture
 
 
 class AuthenticationFixture(fixture.GabbiFixture):  # type: ignore[misc]
-    """The token is there already."""
+    """A no-op fixture, because the token is already in the environment."""
 
     def start_fixture(self) -> None:
-        """Nothing."""
+        """Do nothing."""
 
     def stop_fixture(self) -> None:
-        """Nothing."""
+        """Do nothing."""
 
 
 def load_tests(loader: Any, tests: Any, pattern: Any) -> Any:
-    """All of them."""
+    """Load all gabbi tests of the plugin."""
     del tests, pattern
-    found = importlib.util.find_spec("heat_tempest_plugin")
-    assert found is not None
-    assert found.origin is not None
-    directory = Path(found.origin).parent / "tests" / "api" / "gabbits"
+    spec = importlib.util.find_spec("heat_tempest_plugin")
+    assert spec is not None
+    assert spec.origin is not None
+    directory = Path(spec.origin).parent / "tests" / "api" / "gabbits"
     fixtures = types.ModuleType("fixtures")
     fixtures.AuthenticationFixture = AuthenticationFixture  # type: ignore[attr-defined]
     url = os.environ["URL"]

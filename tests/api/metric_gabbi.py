@@ -1,4 +1,7 @@
-"""Runs gabbi tests of the Metric API, in the environment that has them: those of DIRECTORY below its packages, against URL."""
+"""Runner for the Metric API's gabbi tests, in the environment that has them.
+
+DIRECTORY is the test directory under site-packages, and URL is the target.
+"""
 
 from __future__ import annotations
 
@@ -15,27 +18,27 @@ from gabbi import driver, fixture
 
 
 class ConfigFixture(fixture.GabbiFixture):  # type: ignore[misc]
-    """The service is there already."""
+    """A no-op fixture, because the service is already running."""
 
     def start_fixture(self) -> None:
-        """Nothing."""
+        """Do nothing."""
 
     def stop_fixture(self) -> None:
-        """Nothing."""
+        """Do nothing."""
 
 
 class AssertNAN(yaml.YAMLObject):
-    """What Gnocchi's tests write for a value that is no number."""
+    """The YAML tag that Gnocchi's tests use to expect NaN."""
 
     def __eq__(self, other: object) -> bool:
-        """Whether it is none."""
+        """Return True if `other` is NaN."""
         return isinstance(other, float) and math.isnan(other)
 
     __hash__ = None  # type: ignore[assignment]
 
 
 def load_tests(loader: Any, tests: Any, pattern: Any) -> Any:
-    """All of them."""
+    """Load all gabbi tests in DIRECTORY."""
     del tests, pattern
     directory = Path(sysconfig.get_path("purelib")) / os.environ["DIRECTORY"]
     yaml.add_constructor("!AssertNAN", lambda *_: AssertNAN())

@@ -1,4 +1,4 @@
-"""Ansible's openstack.cloud modules make a small environment with a real guest, and remove it again."""
+"""Tests of Ansible's openstack.cloud modules with a real guest."""
 
 from __future__ import annotations
 
@@ -33,21 +33,27 @@ def cloud(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RunningCloud]:
     running.end()
 
 
-def test_a_playbook_makes_and_removes_an_environment(cloud: RunningCloud) -> None:
-    """The playbook of docs/guides/clients.md as it stands; nothing of it is left."""
+def test_playbook_creates_and_removes_environment(cloud: RunningCloud) -> None:
+    """The playbook from docs/guides/clients.md runs unmodified and leaves no resources."""
     commands = tool_install.environment(VENV, *PACKAGES)
     directory = cloud.data.parent
     shutil.copy(ROOT / "docs" / "examples" / "environment.yml", directory)
     (directory / "clouds.yaml").write_text(cloud.command("env", "--format", "clouds.yaml"))
 
-    def told(*words: str) -> list[object]:
-        found: list[object] = json.loads(cloud.run("openstack", *words, "-f", "json").stdout)
-        return found
+    def openstack_json(*words: str) -> list[object]:
+        items: list[object] = json.loads(cloud.run("openstack", *words, "-f", "json").stdout)
+        return items
 
-    until(lambda: told("hypervisor", "list"), "the host")
-    before = [told(kind, "list") for kind in ("server", "volume", "network", "router", "project")]
+    until(lambda: openstack_json("hypervisor", "list"), "the host")
+    before = [
+        openstack_json(kind, "list")
+        for kind in ("server", "volume", "network", "router", "project")
+    ]
     playbook = (commands / "ansible-playbook", "-i", "localhost,", "-c", "local", "environment.yml")
     done = cloud.run(*playbook, check=False)
     assert done.returncode == 0, done.stdout[-6000:] + done.stderr[-2000:]
-    after = [told(kind, "list") for kind in ("server", "volume", "network", "router", "project")]
+    after = [
+        openstack_json(kind, "list")
+        for kind in ("server", "volume", "network", "router", "project")
+    ]
     assert after == before

@@ -1,4 +1,4 @@
-"""Aodh's live suite and its own client against the Alarming API."""
+"""Aodh's live test suite and client, run against the Alarming API."""
 
 from __future__ import annotations
 
@@ -24,26 +24,25 @@ PACKAGES = (
     "aodhclient==3.12.0",
 )
 SUITE = "telemetry_tempest_plugin.aodh"
-SKIPPED_BY_ITSELF = 3  # for bugs of Aodh, on every cloud
+SKIPPED_BY_ITSELF = 3  # The suite skips these on every cloud because of Aodh bugs.
 
 
 @pytest.fixture
 def served(tmp_path: Path) -> Iterator[ServedSite]:
-    """The API on a port of its own."""
+    """The API, served on a dedicated port."""
     (tmp_path / "site").mkdir()
-    made = ServedSite(MeterSite(tmp_path / "site"), alarming="/alarming")
-    yield made
-    made.close()
+    site = ServedSite(MeterSite(tmp_path / "site"), alarming="/alarming")
+    yield site
+    site.close()
 
 
 @pytest.fixture(scope="module")
 def tools() -> Path:
-    """Where the suite and the client are."""
+    """The directory with the suite's and the client's executables."""
     return tool_install.environment(VENV, *PACKAGES)
 
 
-def test_aodhs_live_suite(served: ServedSite, tools: Path, tmp_path: Path) -> None:
-    """All that the suite runs."""
+def test_aodh_live_suite_passes(served: ServedSite, tools: Path, tmp_path: Path) -> None:
     workspace = tmp_path / "workspace"
     available = {"aodh": True, "gnocchi": True, "ceilometer": False, "sg_core": False}
     text = tempest_run.configuration(served, workspace, service_available=available)
@@ -54,8 +53,8 @@ def test_aodhs_live_suite(served: ServedSite, tools: Path, tmp_path: Path) -> No
     assert counts == {"ok": 43, "SKIPPED": SKIPPED_BY_ITSELF}, output[-20_000:]
 
 
-def test_aodhs_own_client(served: ServedSite, tools: Path, tmp_path: Path) -> None:
-    """Its functional tests: the `aodh` command with every type of alarm."""
+def test_aodhclient_functional_tests_pass(served: ServedSite, tools: Path, tmp_path: Path) -> None:
+    """The client's tests run the `aodh` command with every alarm type."""
     config, auth = tmp_path / "clouds.yaml", dict[str, str]()
     for name in ("auth_url", "username", "password", "project_name"):
         auth[name] = served.env[f"OS_{name.upper()}"]
@@ -77,8 +76,8 @@ def test_aodhs_own_client(served: ServedSite, tools: Path, tmp_path: Path) -> No
     assert done.returncode == 0, done.stderr[-20_000:]
 
 
-def test_an_alarm_over_real_metrics(served: ServedSite, tools: Path) -> None:
-    """The scenario of Aodh and Gnocchi in OpenStack's own suite."""
+def test_threshold_alarm_scenario_with_real_metrics(served: ServedSite, tools: Path) -> None:
+    """Runs the Aodh and Gnocchi scenario from OpenStack's telemetry suite."""
     token = served.site.token("admin")
     env = {
         "PATH": os.environ["PATH"],

@@ -1,4 +1,4 @@
-"""Backups in another cloud: one cloud's volumes, another cloud's S3, and the record that leads back."""
+"""Tests of volume backups to another cloud's S3 API, and of restoring them."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ pytestmark = pytest.mark.long
 
 @pytest.fixture(scope="module")
 def away(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RunningCloud]:
-    """The cloud that keeps backups."""
+    """The cloud that stores the backups."""
     running = RunningCloud(tmp_path_factory.mktemp("away") / "data")
     running.up()
     yield running
@@ -46,20 +46,20 @@ def home(tmp_path_factory: pytest.TempPathFactory, away: RunningCloud) -> Iterat
     running.end()
 
 
-def within(seconds: float, what: Callable[[], bool]) -> bool:
-    """Ask again until it is true."""
+def within(seconds: float, condition: Callable[[], bool]) -> bool:
+    """Poll until `condition` is true, or return False after `seconds`."""
     deadline, pause = time.monotonic() + seconds, threading.Event()
-    while not what():
+    while not condition():
         if time.monotonic() > deadline:
             return False
         pause.wait(0.3)
     return True
 
 
-def test_backups_go_to_another_cloud_and_come_back(
+def test_backup_to_remote_s3_target_and_restore(
     home: RunningCloud, away: RunningCloud, tmp_path: Path
 ) -> None:
-    """Chunks and manifest are objects of the other cloud's bucket; a restored volume holds the same bytes."""
+    """Chunks and manifest go to the remote bucket, and a restore has the same bytes."""
 
     def run(*words: str | Path) -> str:
         return home.run("openstack", "--os-volume-api-version", "3.70", *words).stdout.strip()

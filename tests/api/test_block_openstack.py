@@ -1,4 +1,7 @@
-"""Block storage as its clients use it, against real processes: a day's work, nothing copied, and a kill at any moment."""
+"""Block storage tests with real clients and processes.
+
+They cover common workflows, copy-free cloning, and crashes of the API process.
+"""
 
 from __future__ import annotations
 
@@ -39,7 +42,7 @@ def blocks(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RunningCloud]:
 
 
 def connection_of(cloud: RunningCloud) -> Connection:
-    """The administrator's connection."""
+    """Return an SDK connection as the administrator."""
     env = cloud.env
     return openstack.connect(
         auth_url=env["OS_AUTH_URL"],
@@ -58,37 +61,37 @@ def connection_of(cloud: RunningCloud) -> Connection:
 
 @pytest.fixture
 def sdk(blocks: RunningCloud) -> Iterator[Connection]:
-    """openstacksdk."""
+    """An openstacksdk connection."""
     connection = connection_of(blocks)
     yield connection
     connection.close()
 
 
-def within(seconds: float, what: Callable[[], Any]) -> Any:
-    """Ask again until the answer is true."""
+def within(seconds: float, condition: Callable[[], Any]) -> Any:
+    """Poll until `condition` returns a true value or time runs out, and return it."""
     deadline = time.monotonic() + seconds
     pause = threading.Event()
     while True:
-        found = what()
-        if found or time.monotonic() > deadline:
-            return found
+        result = condition()
+        if result or time.monotonic() > deadline:
+            return result
         pause.wait(0.2)
 
 
 def settled(sdk: Connection, kind: str, name: str) -> str:
-    """The status of something once it is no longer on its way."""
+    """Wait until a resource leaves its transitional status, and return the status."""
 
-    def look() -> str | None:
-        found = getattr(sdk.block_storage, f"get_{kind}")(name)
-        return found.status if found.status in SETTLED else None
+    def poll() -> str | None:
+        resource = getattr(sdk.block_storage, f"get_{kind}")(name)
+        return resource.status if resource.status in SETTLED else None
 
-    status = within(SETTLE_S, look)
+    status = within(SETTLE_S, poll)
     assert status, f"{kind} {name} is on its way for ever"
     return str(status)
 
 
 def stored_bytes(cloud: RunningCloud) -> int:
-    """What the devices' files take."""
+    """Return the disk space that the devices' files use."""
     return sum(
         path.stat().st_blocks * 512
         for path in (cloud.data / "devices").rglob("*")
@@ -97,22 +100,22 @@ def stored_bytes(cloud: RunningCloud) -> int:
 
 
 def part(sdk: Connection, image: str, start: int, length: int) -> bytes:
-    """Some of an image's data: all of a volume's would be a GiB in memory."""
-    wanted = {"Range": f"bytes={start}-{start + length - 1}"}
-    reply = sdk.image.get(f"/images/{image}/file", headers=wanted)
+    """Download a byte range of an image, as a whole volume would need a GiB of memory."""
+    range_header = {"Range": f"bytes={start}-{start + length - 1}"}
+    reply = sdk.image.get(f"/images/{image}/file", headers=range_header)
     assert reply.status_code == 206
     return bytes(reply.content)
 
 
-def test_the_command_line_does_a_days_work(blocks: RunningCloud) -> None:
-    """`openstack volume …`: made, changed, grown, snapshotted, cloned, handed over, removed."""
+def test_openstack_cli_volume_workflow(blocks: RunningCloud) -> None:
+    """`openstack volume` creates, updates, extends, snapshots, clones and deletes."""
 
     def run(*words: str) -> str:
         return blocks.run("openstack", "--os-volume-api-version", "3.70", *words).stdout.strip()
 
     def status(name: str) -> bool:
-        shown = run("volume", "show", name, "-f", "value", "-c", "status")
-        return shown == "available"
+        current = run("volume", "show", name, "-f", "value", "-c", "status")
+        return current == "available"
 
     run("volume", "create", "--size", "1", "first")
     assert within(SETTLE_S, lambda: status("first"))
@@ -130,42 +133,44 @@ def test_the_command_line_does_a_days_work(blocks: RunningCloud) -> None:
 
 
 @pytest.mark.long
-def test_a_day_with_cinderclient(blocks: RunningCloud) -> None:
-    """The same with python-cinderclient, and what only it reaches: types, quality of service, groups, transfers."""
+def test_cinderclient_workflow(blocks: RunningCloud) -> None:
+    """The cinder client also covers volume types, QoS, groups and transfers."""
     program = tool_install.environment(CINDER, CLIENT) / "cinder"
 
     def run(*words: str) -> str:
         api = ("--os-volume-api-version", "3.70")
         return blocks.run(str(program), *api, *words).stdout
 
-    def made(*words: str) -> str:
-        said = run(*words)  # what a table says of one thing, or a row that begins with its id
-        found = re.search(r"\| id +\| (\S{36}) ", said) or re.search(r"\| (\S{36}) ", said)
-        assert found, said
-        return found[1]
+    def create(*words: str) -> str:
+        output = run(*words)  # Either a property table, or a row that starts with the ID.
+        match = re.search(r"\| id +\| (\S{36}) ", output) or re.search(r"\| (\S{36}) ", output)
+        assert match, output
+        return match[1]
 
     def ends(command: str, name: str, status: str = "available") -> None:
         assert within(SETTLE_S, lambda: f" {status} " in run(command, name)), run(command, name)
 
-    kind = made("type-create", "fast", "--description", "limited")
+    kind = create("type-create", "fast", "--description", "limited")
     run("type-key", kind, "set", "ringstack:retention_s=60")
     assert "ringstack:retention_s" in run("extra-specs-list")
-    limits = made("qos-create", "slow", "consumer=front-end", "total_iops_sec=500")
+    limits = create("qos-create", "slow", "consumer=front-end", "total_iops_sec=500")
     run("qos-associate", limits, kind)
     assert "fast" in run("qos-get-association", limits)
-    volume = made("create", "--name", "cc", "--volume-type", "fast", "--metadata", "a=b", "--", "1")
+    volume = create(
+        "create", "--name", "cc", "--volume-type", "fast", "--metadata", "a=b", "--", "1"
+    )
     ends("show", volume)
     run("extend", volume, "2")
     ends("show", volume)
     run("metadata", volume, "set", "c=d")
     assert "| c " in run("metadata-show", volume)
-    pin = made("snapshot-create", volume, "--name", "moment")
+    pin = create("snapshot-create", volume, "--name", "moment")
     ends("snapshot-show", pin)
-    clone = made("create", "--snapshot-id", pin, "--name", "clone", "2")
+    clone = create("create", "--snapshot-id", pin, "--name", "clone", "2")
     ends("show", clone)
     run("revert-to-snapshot", pin)
     ends("show", volume)
-    backup = made("backup-create", volume, "--name", "kept")
+    backup = create("backup-create", volume, "--name", "kept")
     ends("backup-show", backup)
     run("backup-restore", backup, "--volume", clone)
     ends("show", clone)
@@ -174,11 +179,11 @@ def test_a_day_with_cinderclient(blocks: RunningCloud) -> None:
         line.split()[1]: line.split()[3] for line in offer.splitlines() if line.count("|") == 3
     }
     run("transfer-accept", values["id"], values["auth_key"])
-    group = made("group-create", "default_cgsnapshot_type", "fast", "--name", "pair")
+    group = create("group-create", "default_cgsnapshot_type", "fast", "--name", "pair")
     ends("group-show", group)
     run("group-update", group, "--add-volumes", volume)
     ends("group-show", group)
-    cut = made("group-snapshot-create", group, "--name", "cut")
+    cut = create("group-snapshot-create", group, "--name", "cut")
     ends("group-snapshot-show", cut)
     run("group-snapshot-delete", cut)
     assert within(SETTLE_S, lambda: cut not in run("group-snapshot-list"))
@@ -195,10 +200,13 @@ def test_a_day_with_cinderclient(blocks: RunningCloud) -> None:
 
 
 @pytest.mark.long
-def test_nothing_is_copied_between_images_and_volumes(
+def test_image_and_volume_conversions_copy_no_data(
     blocks: RunningCloud, sdk: Connection, tmp_path: Path
 ) -> None:
-    """Image → volume → snapshot → volume → image: the object store hardly grows; every byte is the same."""
+    """A chain of image, volume, snapshot, volume and image preserves every byte.
+
+    The object store barely grows.
+    """
     path = tmp_path / "image.raw"
     data = os.urandom(IMAGE_BYTES)
     path.write_bytes(data)
@@ -213,22 +221,21 @@ def test_nothing_is_copied_between_images_and_volumes(
     assert settled(sdk, "snapshot", pin.id) == "available"
     clone = sdk.block_storage.create_volume(size=1, snapshot_id=pin.id)
     assert settled(sdk, "volume", clone.id) == "available"
-    made = sdk.block_storage.upload_volume_to_image(
+    image_id = sdk.block_storage.upload_volume_to_image(
         clone.id, "again", disk_format="raw", container_format="bare"
     )["image_id"]
-    assert within(SETTLE_S, lambda: sdk.image.get_image(made).status == "active")
+    assert within(SETTLE_S, lambda: sdk.image.get_image(image_id).status == "active")
     assert stored_bytes(blocks) - before < IMAGE_BYTES // 8
-    assert part(sdk, made, 0, IMAGE_BYTES) == data
+    assert part(sdk, image_id, 0, IMAGE_BYTES) == data
     zeros = bytes(IMAGE_BYTES)
     for start in range(IMAGE_BYTES, 1 << 30, IMAGE_BYTES):
         length = min(IMAGE_BYTES, (1 << 30) - start)
-        assert part(sdk, made, start, length) == zeros[:length]
+        assert part(sdk, image_id, start, length) == zeros[:length]
 
 
-def test_a_backup_restores_what_it_holds(
+def test_restored_backup_matches_source_image(
     blocks: RunningCloud, sdk: Connection, tmp_path: Path
 ) -> None:
-    """Through the object store: what is restored is the image that the volume began as."""
     path = tmp_path / "small.raw"
     path.write_bytes(os.urandom(5 * MIB))
     image = sdk.create_image(
@@ -238,47 +245,55 @@ def test_a_backup_restores_what_it_holds(
     assert settled(sdk, "volume", volume.id) == "available"
     backup = sdk.block_storage.create_backup(volume_id=volume.id, name="kept")
     assert settled(sdk, "backup", backup.id) == "available"
-    assert sdk.block_storage.get_backup(backup.id).object_count == 3  # two chunks and the manifest
+    # Two chunks and the manifest.
+    assert sdk.block_storage.get_backup(backup.id).object_count == 3
     sdk.block_storage.restore_backup(backup.id, name="back")
-    found = within(SETTLE_S, lambda: sdk.block_storage.find_volume("back"))
-    assert settled(sdk, "volume", found.id) == "available"
-    made = sdk.block_storage.upload_volume_to_image(
-        found.id, "restored", disk_format="raw", container_format="bare"
+    restored = within(SETTLE_S, lambda: sdk.block_storage.find_volume("back"))
+    assert settled(sdk, "volume", restored.id) == "available"
+    image_id = sdk.block_storage.upload_volume_to_image(
+        restored.id, "restored", disk_format="raw", container_format="bare"
     )["image_id"]
-    assert within(SETTLE_S, lambda: sdk.image.get_image(made).status == "active")
-    assert part(sdk, made, 0, 5 * MIB) == path.read_bytes()
+    assert within(SETTLE_S, lambda: sdk.image.get_image(image_id).status == "active")
+    assert part(sdk, image_id, 0, 5 * MIB) == path.read_bytes()
 
 
-def work_for_a_while(sdk: Connection, seed: int, stop: threading.Event, made: list[str]) -> None:
-    """Create, snapshot, grow and remove at random until told to stop; what is refused is refused."""
+def work_for_a_while(
+    sdk: Connection, seed: int, stop: threading.Event, volume_ids: list[str]
+) -> None:
+    """Randomly create, snapshot, extend and delete volumes until `stop`, ignoring errors."""
     rng = random.Random(seed)
     while not stop.is_set():
         try:
             choice = rng.randrange(5)
-            if choice < 2 or not made:
-                made.append(sdk.block_storage.create_volume(size=1, name=f"w{seed}").id)
+            if choice < 2 or not volume_ids:
+                volume_ids.append(sdk.block_storage.create_volume(size=1, name=f"w{seed}").id)
             elif choice == 2:
-                sdk.block_storage.create_snapshot(volume_id=rng.choice(made))
+                sdk.block_storage.create_snapshot(volume_id=rng.choice(volume_ids))
             elif choice == 3:
-                sdk.block_storage.extend_volume(rng.choice(made), 2)
+                sdk.block_storage.extend_volume(rng.choice(volume_ids), 2)
             else:
-                sdk.block_storage.delete_volume(made.pop(rng.randrange(len(made))), cascade=True)
+                sdk.block_storage.delete_volume(
+                    volume_ids.pop(rng.randrange(len(volume_ids))), cascade=True
+                )
         except (SDKException, HttpException, ClientException):
             stop.wait(0.05)
 
 
 @pytest.mark.long
-def test_nothing_stays_on_its_way_when_the_service_is_killed(blocks: RunningCloud) -> None:
-    """kill -9 of the API process, five times under work: everything ends available, in error or gone."""
+def test_no_volume_stays_transitional_after_api_crashes(blocks: RunningCloud) -> None:
+    """The API process gets SIGKILL five times under load.
+
+    Every volume and snapshot must end up available, in error or deleted.
+    """
     admin = connection_of(blocks)
     admin.block_storage.update_quota_set(
         admin.current_project_id, volumes=1000, snapshots=1000, gigabytes=10_000
     )
-    stop, made = threading.Event(), [list[str]() for _ in range(3)]
-    connections = [connection_of(blocks) for _ in made]
+    stop, volume_ids = threading.Event(), [list[str]() for _ in range(3)]
+    connections = [connection_of(blocks) for _ in volume_ids]
     workers = [
         threading.Thread(target=work_for_a_while, args=(connection, seed, stop, names))
-        for seed, (connection, names) in enumerate(zip(connections, made, strict=True))
+        for seed, (connection, names) in enumerate(zip(connections, volume_ids, strict=True))
     ]
     for worker in workers:
         worker.start()

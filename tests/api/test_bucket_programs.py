@@ -1,4 +1,4 @@
-"""Programs that people manage buckets with find versions, locks, lifecycle, access and encryption as they know them."""
+"""Tests of S3 tools with versioning, locks, lifecycle, access and encryption."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ from tests.system.swift import Swift
 PROGRAMS = Path(__file__).parent / "programs"
 HOME = Path(tempfile.gettempdir()) / "ringstack-bucket-programs"
 MC = "github.com/minio/mc@v0.0.0-20250313080218-cf909e1063a9"
-GO_RELEASE = "go1.21.13"  # the last that these two start with
+GO_RELEASE = "go1.21.13"  # The last Go release that these two programs run with.
 TERRAFORM = "github.com/hashicorp/terraform@v0.11.15"
 TERRAFORM_PROVIDER = "github.com/terraform-providers/terraform-provider-aws@v1.60.0"
 
@@ -29,13 +29,16 @@ pytestmark = [pytest.mark.slow, pytest.mark.long]
 
 
 def needs(*commands: str) -> pytest.MarkDecorator:
-    """What Debian has not, or only too old."""
+    """Skip a test unless these commands exist.
+
+    Debian lacks them or ships versions that are too old.
+    """
     missing = [command for command in commands if shutil.which(command) is None]
     return pytest.mark.skipif(bool(missing), reason=f"not on this machine: {', '.join(missing)}")
 
 
 class Client:
-    """MinIO's client with this cloud as `ring`."""
+    """MinIO's client, with this cloud configured as the alias `ring`."""
 
     def __init__(self, cloud: RunningCloud) -> None:
         self._program = tool_install.go(HOME, MC)
@@ -48,7 +51,7 @@ class Client:
         return self._cloud.run(self._program, "--no-color", *arguments).stdout
 
     def refused(self, *arguments: str | Path) -> str:
-        """Why a command fails."""
+        """Run a command that must fail, and return its output."""
         done = self._cloud.run(self._program, "--no-color", *arguments, check=False)
         assert done.returncode != 0, done.stdout
         return done.stdout + done.stderr
@@ -56,7 +59,7 @@ class Client:
 
 @needs("go")
 def test_mc_manages_a_bucket(cloud: RunningCloud, small_tree: Path, tmp_path: Path) -> None:
-    """`version`, `retention`, `legalhold`, `ilm`, `anonymous`, `encrypt`, `tag`, `mirror`, `undo`."""
+    """Covers version, retention, legalhold, ilm, anonymous, encrypt, tag, mirror, undo."""
     mc = Client(cloud)
     mc("mb", "--with-lock", "ring/mc-locked")
     assert "versioning is enabled" in mc("version", "info", "ring/mc-locked")
@@ -92,8 +95,8 @@ def test_mc_manages_a_bucket(cloud: RunningCloud, small_tree: Path, tmp_path: Pa
     assert "shop" in mc("tag", "list", "ring/managed")
     mc("anonymous", "set", "download", "ring/managed/public")
     mc("cp", path, "ring/managed/public/one")
-    with urllib.request.urlopen(f"{cloud.env['AWS_ENDPOINT_URL']}/managed/public/one") as answer:
-        assert answer.read() == b"second"
+    with urllib.request.urlopen(f"{cloud.env['AWS_ENDPOINT_URL']}/managed/public/one") as response:
+        assert response.read() == b"second"
     mc("mirror", small_tree, "ring/managed/tree")
     mc("mirror", "ring/managed/tree", tmp_path / "back")
     assert differences(small_tree, tmp_path / "back") == []
@@ -104,14 +107,14 @@ def test_mc_manages_a_bucket(cloud: RunningCloud, small_tree: Path, tmp_path: Pa
 
 
 @needs("go")
-def test_the_sdk_for_go_knows_its_bucket(cloud: RunningCloud) -> None:
-    """Versions, locks, lifecycle, encryption, transfers and signed URLs."""
+def test_go_sdk_bucket_features(cloud: RunningCloud) -> None:
+    """Covers versions, locks, lifecycle, encryption, transfers and signed URLs."""
     cloud.run("go", "run", "-C", PROGRAMS / "go", ".", "go-sdk")
 
 
 @needs("node", "npm")
-def test_the_sdk_for_javascript_knows_its_bucket(cloud: RunningCloud) -> None:
-    """The same, with streams of unknown length, CORS and forms."""
+def test_javascript_sdk_bucket_features(cloud: RunningCloud) -> None:
+    """Covers the Go test's features, plus streams of unknown length, CORS and forms."""
     directory = HOME / "javascript"
     shutil.copytree(PROGRAMS / "javascript", directory, dirs_exist_ok=True)
     with tool_install.alone():
@@ -121,18 +124,19 @@ def test_the_sdk_for_javascript_knows_its_bucket(cloud: RunningCloud) -> None:
 
 
 @needs("java", "javac")
-def test_the_client_of_java_stores_what_it_sends(cloud: RunningCloud) -> None:
-    """It offers HTTP/2 with every body: of known length or not, asking first or not."""
+def test_java_client_uploads_while_offering_http2(cloud: RunningCloud) -> None:
+    """Java offers an HTTP/2 upgrade with every body.
+
+    The test covers known and unknown lengths, with and without `Expect: 100-continue`.
+    """
     with Swift(cloud) as swift:
         assert swift.put("java") == 201
         cloud.run("java", PROGRAMS / "java" / "Store.java", f"{swift.url}/java", swift.token)
 
 
 @needs("curl")
-def test_curl_stores_what_it_sends_when_it_offers_http2(
-    cloud: RunningCloud, tmp_path: Path
-) -> None:
-    """With a length and in chunks."""
+def test_curl_uploads_while_offering_http2(cloud: RunningCloud, tmp_path: Path) -> None:
+    """Covers both Content-Length and chunked bodies."""
     env = cloud.env
     keys = f"{env['AWS_ACCESS_KEY_ID']}:{env['AWS_SECRET_ACCESS_KEY']}"
     curl = ("curl", "--http2", "--fail-with-body", "--no-progress-meter", "--user", keys)
@@ -151,34 +155,35 @@ def test_curl_stores_what_it_sends_when_it_offers_http2(
 
 
 @needs("go")
-def test_terraform_finds_a_bucket_as_it_left_it(cloud: RunningCloud, tmp_path: Path) -> None:
-    """A second plan is empty, a changed one changes, and nothing is left behind."""
+def test_terraform_bucket_has_no_drift(cloud: RunningCloud, tmp_path: Path) -> None:
+    """A second plan is empty, a changed variable applies, and destroy leaves nothing."""
     program, provider = (
-        tool_install.go(HOME, one, GO_RELEASE) for one in (TERRAFORM, TERRAFORM_PROVIDER)
+        tool_install.go(HOME, module, GO_RELEASE) for module in (TERRAFORM, TERRAFORM_PROVIDER)
     )
     shutil.copy(PROGRAMS / "bucket.tf", tmp_path)
     cloud.env["TF_VAR_endpoint"] = cloud.env["AWS_ENDPOINT_URL"]
 
     def terraform(action: str, days: int, *options: str) -> subprocess.CompletedProcess[str]:
-        given = ("-no-color", "-input=false", f"-var=days={days}", *options)
-        return cloud.run(program, action, *given, cwd=tmp_path, check=False)
+        flags = ("-no-color", "-input=false", f"-var=days={days}", *options)
+        return cloud.run(program, action, *flags, cwd=tmp_path, check=False)
 
     cloud.run(program, "init", "-input=false", f"-plugin-dir={provider.parent}", cwd=tmp_path)
     for days in (30, 60):
         done = terraform("apply", days, "-auto-approve")
         assert done.returncode == 0, done.stdout + done.stderr
         done = terraform("plan", days, "-detailed-exitcode")
-        assert done.returncode == 0, done.stdout + done.stderr  # 2: there is something to change
+        # Exit code 2 means that changes are pending.
+        assert done.returncode == 0, done.stdout + done.stderr
         url = f"{cloud.env['AWS_ENDPOINT_URL']}/terraformed/public/index.html"
-        with urllib.request.urlopen(url) as answer:
-            assert answer.read() == f"a page for {days} days".encode()
+        with urllib.request.urlopen(url) as response:
+            assert response.read() == f"a page for {days} days".encode()
     done = terraform("destroy", 60, "-auto-approve")
     assert done.returncode == 0, done.stdout + done.stderr
     assert "terraformed" not in cloud.run("aws", "s3", "ls").stdout
 
 
-def test_boto3_moves_files_in_parts(cloud: RunningCloud, tmp_path: Path) -> None:
-    """Up, from object to object and down, by several threads, with a key of the client's own and without."""
+def test_boto3_multipart_transfers(cloud: RunningCloud, tmp_path: Path) -> None:
+    """Covers multithreaded upload, copy and download, with and without SSE-C."""
     env = cloud.env
     s3 = boto3.client(
         "s3",
@@ -193,23 +198,23 @@ def test_boto3_moves_files_in_parts(cloud: RunningCloud, tmp_path: Path) -> None
     parts = TransferConfig(multipart_threshold=6 << 20, multipart_chunksize=6 << 20)
     own_key = {"SSECustomerAlgorithm": "AES256", "SSECustomerKey": "0123456789abcdef" * 2}
     copied = {f"CopySource{name}": value for name, value in own_key.items()}
-    for given, of_copy in (({}, {}), (own_key, own_key | copied)):
+    for sse_args, of_copy in (({}, {}), (own_key, own_key | copied)):
         moved: list[int] = []
-        told = {"Metadata": {"colour": "green"}, **given}
-        s3.upload_file(str(source), "transfers", "up", told, moved.append, parts)
+        extra_args = {"Metadata": {"colour": "green"}, **sse_args}
+        s3.upload_file(str(source), "transfers", "up", extra_args, moved.append, parts)
         assert sum(moved) == source.stat().st_size
-        named = {"Bucket": "transfers", "Key": "up"}
-        s3.copy(named, "transfers", "copy", of_copy, Config=parts)
-        head = s3.head_object(Bucket="transfers", Key="copy", **given)
+        copy_source = {"Bucket": "transfers", "Key": "up"}
+        s3.copy(copy_source, "transfers", "copy", of_copy, Config=parts)
+        head = s3.head_object(Bucket="transfers", Key="copy", **sse_args)
         assert head["ETag"].endswith('-4"')
         with (tmp_path / "back").open("wb") as back:
-            s3.download_fileobj("transfers", "copy", back, given, Config=parts)
+            s3.download_fileobj("transfers", "copy", back, sse_args, Config=parts)
         assert (tmp_path / "back").read_bytes() == source.read_bytes()
     s3.close()
 
 
-def test_rclone_keeps_metadata(cloud: RunningCloud, tmp_path: Path) -> None:
-    """Times, modes and people's own, both ways."""
+def test_rclone_preserves_metadata(cloud: RunningCloud, tmp_path: Path) -> None:
+    """Times, modes and user metadata survive both upload and download."""
     env = cloud.env
     cloud.env |= {
         "RCLONE_CONFIG_RING_TYPE": "s3",
@@ -231,34 +236,34 @@ def test_rclone_keeps_metadata(cloud: RunningCloud, tmp_path: Path) -> None:
         source,
         "ring:rclone-metadata",
     )
-    named = ("--bucket", "rclone-metadata", "--key", "one")
-    head = json.loads(cloud.run("aws", "s3api", "head-object", *named).stdout)
+    object_args = ("--bucket", "rclone-metadata", "--key", "one")
+    head = json.loads(cloud.run("aws", "s3api", "head-object", *object_args).stdout)
     assert head["Metadata"]["colour"] == "green"
     cloud.run("rclone", "copy", "--metadata", "ring:rclone-metadata", back)
-    found = (back / "one").stat()
-    assert (found.st_mode & 0o777, found.st_mtime) == (0o640, 1_234_567_890.5)
+    stat_result = (back / "one").stat()
+    assert (stat_result.st_mode & 0o777, stat_result.st_mtime) == (0o640, 1_234_567_890.5)
 
 
-def test_s3fs_shows_a_bucket_as_files(cloud: RunningCloud, tmp_path: Path) -> None:
-    """A tree is copied, renamed, changed in place and removed."""
+def test_s3fs_mounts_bucket_as_file_system(cloud: RunningCloud, tmp_path: Path) -> None:
+    """A tree is copied, renamed and modified in place through the mount."""
     if not Path("/dev/fuse").exists():
         pytest.skip("no /dev/fuse on this machine")
     tool_install.debian(lambda: set() if shutil.which("s3fs") else {"s3fs"})
     cloud.run("aws", "s3", "mb", "s3://mounted")
-    place = tmp_path / "place"
-    place.mkdir()
+    mount_point = tmp_path / "place"
+    mount_point.mkdir()
     url = f"url={cloud.env['AWS_ENDPOINT_URL']}"
-    cloud.run("s3fs", "mounted", place, "-o", url, "-o", "use_path_request_style")
+    cloud.run("s3fs", "mounted", mount_point, "-o", url, "-o", "use_path_request_style")
     try:
-        shutil.copytree(PROGRAMS, place / "tree")
-        (place / "tree").rename(place / "renamed")
-        with (place / "renamed" / "bucket.tf").open("r+b") as file:
+        shutil.copytree(PROGRAMS, mount_point / "tree")
+        (mount_point / "tree").rename(mount_point / "renamed")
+        with (mount_point / "renamed" / "bucket.tf").open("r+b") as file:
             file.seek(2)
             file.write(b"CHANGED")
-        os.truncate(place / "renamed" / "javascript" / "bucket.mjs", 100)
-        (place / "large").write_bytes(bytes(range(256)) * 100_000)
+        os.truncate(mount_point / "renamed" / "javascript" / "bucket.mjs", 100)
+        (mount_point / "large").write_bytes(bytes(range(256)) * 100_000)
     finally:
-        cloud.run("umount", place)
+        cloud.run("umount", mount_point)
     back = tmp_path / "back"
     cloud.run("aws", "s3", "sync", "s3://mounted", back, "--only-show-errors")
     assert (back / "large").read_bytes() == bytes(range(256)) * 100_000
@@ -270,8 +275,8 @@ def test_s3fs_shows_a_bucket_as_files(cloud: RunningCloud, tmp_path: Path) -> No
     assert (back / "renamed" / "javascript" / "bucket.mjs").stat().st_size == 100
 
 
-def test_a_thief_of_keys_cannot_destroy_locked_backups(cloud: RunningCloud, tmp_path: Path) -> None:
-    """restic in a bucket that locks: what was deleted is there as it was."""
+def test_stolen_keys_cannot_destroy_locked_backups(cloud: RunningCloud, tmp_path: Path) -> None:
+    """A restic repository in an object-locked bucket is recoverable after deletion."""
     tool_install.debian(lambda: set() if shutil.which("restic") else {"restic"})
     bucket = ("--bucket", "backups")
     cloud.run("aws", "s3api", "create-bucket", *bucket, "--object-lock-enabled-for-bucket")
@@ -297,21 +302,22 @@ def test_a_thief_of_keys_cannot_destroy_locked_backups(cloud: RunningCloud, tmp_
     assert cloud.run(*repository, "snapshots", check=False).returncode != 0
     listed = json.loads(cloud.run("aws", "s3api", "list-object-versions", *bucket).stdout)
     for version in listed["Versions"]:
-        named = ("--key", version["Key"], "--version-id", version["VersionId"])
+        version_args = ("--key", version["Key"], "--version-id", version["VersionId"])
         done = cloud.run(
             "aws",
             "s3api",
             "delete-object",
             *bucket,
-            *named,
+            *version_args,
             "--bypass-governance-retention",
             check=False,
         )
         assert "AccessDenied" in done.stderr
     for marker in listed["DeleteMarkers"]:
-        named = ("--key", marker["Key"], "--version-id", marker["VersionId"])
-        cloud.run("aws", "s3api", "delete-object", *bucket, *named)
-    cloud.run(*repository, "unlock", "--remove-all")  # its own locks are back as well
+        version_args = ("--key", marker["Key"], "--version-id", marker["VersionId"])
+        cloud.run("aws", "s3api", "delete-object", *bucket, *version_args)
+    # Restic's deleted lock files were restored too.
+    cloud.run(*repository, "unlock", "--remove-all")
     cloud.run(*repository, "check", "--read-data")
     cloud.run(*repository, "restore", "latest", "--target", tmp_path / "back")
     assert differences(source, tmp_path / "back" / source.relative_to("/")) == []

@@ -1,4 +1,4 @@
-"""People's own tools store a real tree, list it, read it back, unchanged, also while daemons are killed."""
+"""Tests that standard clients round-trip a real tree, even while daemons are killed."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ def rclone_config(cloud: RunningCloud, where: Path) -> Path:
 
 @pytest.fixture(scope="module")
 def synced(cloud: RunningCloud, tree: Path) -> RunningCloud:
-    """The tree in the bucket `synced`, stored by `aws s3 sync` while daemons were killed."""
+    """A cloud where `aws s3 sync` stored the tree in `synced` amid daemon kills."""
     cloud.run("aws", "s3", "mb", "s3://synced")
     with Killer(cloud, seed=1) as killer:
         cloud.run("aws", "s3", "sync", tree, "s3://synced", "--only-show-errors")
@@ -43,14 +43,14 @@ def synced(cloud: RunningCloud, tree: Path) -> RunningCloud:
 def test_awscli_syncs_a_tree_both_ways_while_daemons_are_killed(
     synced: RunningCloud, tree: Path, tmp_path: Path
 ) -> None:
-    """Every acknowledged object reads back right; the client saw retries at most."""
+    """Every acknowledged object reads back intact; the client at most had to retry."""
     back = tmp_path / "back"
     synced.run("aws", "s3", "sync", "s3://synced", back, "--only-show-errors")
     assert differences(tree, back) == []
 
 
-def test_everything_survives_a_kill_of_the_whole_cloud(synced: RunningCloud, tree: Path) -> None:
-    """After kill -9 of all processes and a restart, the tree reads back through Swift byte for byte."""
+def test_data_survives_kill_of_all_processes(synced: RunningCloud, tree: Path) -> None:
+    """After SIGKILL of all processes and a restart, Swift returns the tree intact."""
     cloud = synced
     cloud.kill_everything()
     cloud.up()
@@ -61,7 +61,7 @@ def test_everything_survives_a_kill_of_the_whole_cloud(synced: RunningCloud, tre
     assert f"{file_count(tree)} matching files" in done.stderr
 
 
-def test_an_index_that_was_deleted_is_rebuilt_from_the_log(synced: RunningCloud) -> None:
+def test_deleted_index_is_rebuilt_from_log(synced: RunningCloud) -> None:
     """Without the LMDB directories, a restart gives the same listing."""
     cloud = synced
     listing = ("aws", "s3api", "list-objects-v2", "--bucket", "synced", "--output", "json")
@@ -74,7 +74,7 @@ def test_an_index_that_was_deleted_is_rebuilt_from_the_log(synced: RunningCloud)
 
 
 def test_rclone_copies_through_both_apis(cloud: RunningCloud, small_tree: Path) -> None:
-    """A tree written through Swift is the same tree through S3, checked by downloading."""
+    """A tree written through Swift downloads identically through S3."""
     config = rclone_config(cloud, cloud.data.parent)
     rclone = ("rclone", "--config", config, "--transfers", "8", "--checkers", "16")
     cloud.run(*rclone, "copy", small_tree, "swift:rcloned")
@@ -85,7 +85,7 @@ def test_rclone_copies_through_both_apis(cloud: RunningCloud, small_tree: Path) 
 
 
 def test_awscli_uses_multipart_for_large_files(cloud: RunningCloud, tmp_path: Path) -> None:
-    """A 40 MB file goes up in parts and comes down whole."""
+    """A 40 MB file is uploaded in parts and downloads intact."""
     source = tmp_path / "large.bin"
     source.write_bytes(bytes(range(256)) * 160_000)
     cloud.run("aws", "s3", "mb", "s3://parts")
@@ -99,7 +99,10 @@ def test_awscli_uses_multipart_for_large_files(cloud: RunningCloud, tmp_path: Pa
 
 
 def test_s3cmd_stores_and_returns_a_tree(cloud: RunningCloud, tree: Path, tmp_path: Path) -> None:
-    """s3cmd, with its own signer and checks, on the part of the tree that Python's library makes."""
+    """s3cmd has a separate signer and checks.
+
+    The test uses the part of the tree that comes from Python's library.
+    """
     env = cloud.env
     host = env["AWS_ENDPOINT_URL"].removeprefix("http://")
     config = tmp_path / "s3cfg"
@@ -121,7 +124,7 @@ def test_s3cmd_stores_and_returns_a_tree(cloud: RunningCloud, tree: Path, tmp_pa
 
 
 def test_the_swift_client_uploads_in_segments(cloud: RunningCloud, tmp_path: Path) -> None:
-    """A segmented upload is a static large object that S3 reads as one."""
+    """A segmented upload is a static large object, which S3 reads as one object."""
     source = tmp_path / "big.bin"
     source.write_bytes(bytes(range(251)) * 120_000)
     cloud.run("swift", "upload", "-S", "8000000", "segmented", "big.bin", cwd=tmp_path)
@@ -135,7 +138,7 @@ def test_the_swift_client_uploads_in_segments(cloud: RunningCloud, tmp_path: Pat
 def test_the_swift_client_uploads_a_tree(
     cloud: RunningCloud, small_tree: Path, tmp_path: Path
 ) -> None:
-    """swift upload and download of a directory."""
+    """A directory round-trips through `swift upload` and `swift download`."""
     part = next(path for path in sorted(small_tree.iterdir()) if path.is_dir())
     cloud.run("swift", "--quiet", "upload", "treed", part.name, cwd=small_tree)
     cloud.run("swift", "--quiet", "download", "treed", "-D", tmp_path / "back")
@@ -143,17 +146,17 @@ def test_the_swift_client_uploads_a_tree(
 
 
 def restic() -> str:
-    """Path of restic, installed from Debian when it is missing."""
+    """Return the path of restic, installing it from Debian if it is missing."""
     tool_install.debian(lambda: set() if shutil.which("restic") else {"restic"})
-    found = shutil.which("restic")
-    assert found is not None
-    return found
+    path = shutil.which("restic")
+    assert path is not None
+    return path
 
 
 def test_restic_backs_up_and_checks_every_byte(
     cloud: RunningCloud, tree: Path, tmp_path: Path
 ) -> None:
-    """restic init, backup, check --read-data and restore, while daemons are killed."""
+    """Runs init, backup, `check --read-data` and restore, killing daemons during backup."""
     program = restic()
     cloud.env["RESTIC_PASSWORD"] = "a test's password"
     cloud.env["RESTIC_REPOSITORY"] = f"s3:{cloud.env['AWS_ENDPOINT_URL']}/restic"

@@ -1,4 +1,4 @@
-"""A day's work with servers by OpenStack's own command and SDK, on a cloud whose hosts' machines exist only in memory."""
+"""Server workflows through the OpenStack CLI and SDK, on in-memory hosts."""
 
 from __future__ import annotations
 
@@ -58,7 +58,7 @@ print(json.dumps({"size": saved.size, "status": [second.status, again.status], "
 
 @pytest.fixture(scope="module")
 def cloud(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RunningCloud]:
-    """A cloud with two such hosts, an image, a network and a flavor."""
+    """A cloud with two in-memory hosts, an image, a network and two flavors."""
     running = RunningCloud(tmp_path_factory.mktemp("compute") / "data")
     running.up("--without", "compute")
     with memory_hosts(running, 2):
@@ -82,8 +82,8 @@ def shown(cloud: RunningCloud, *arguments: str) -> Any:
 
 @pytest.mark.slow
 @pytest.mark.long
-def test_the_openstack_command_does_a_days_work_with_servers(cloud: RunningCloud) -> None:
-    """Create, look, stop, resize, snapshot, attach, console, group, host and placement commands, delete."""
+def test_openstack_cli_server_workflow(cloud: RunningCloud) -> None:
+    """Covers create, show, power, resize, snapshot, attach, console, groups and hosts."""
     run = cloud.run
     key = run("openstack", "keypair", "create", "mine").stdout
     assert "PRIVATE KEY" in key
@@ -131,15 +131,15 @@ def wait(cloud: RunningCloud, name: str, status: str) -> None:
 
 @pytest.mark.slow
 def test_openstacksdk_boots_attaches_and_removes(cloud: RunningCloud) -> None:
-    """The SDK waits for what it asked for, so nothing may stay half done."""
+    """The SDK waits for each operation, so none may remain unfinished."""
     done = cloud.run(sys.executable, "-c", SDK)
-    found = json.loads(done.stdout.splitlines()[-1])
-    assert (found["status"], found["held"]) == ("ACTIVE", 1)
+    result = json.loads(done.stdout.splitlines()[-1])
+    assert (result["status"], result["held"]) == ("ACTIVE", 1)
 
 
 @pytest.mark.slow
-def test_a_server_on_a_volume_is_saved_copied_and_rebuilt(cloud: RunningCloud) -> None:
-    """Its image has no bytes and names a snapshot, of which the second server's volume is made."""
+def test_volume_backed_server_snapshot_clone_and_rebuild(cloud: RunningCloud) -> None:
+    """The image has no data and refers to a snapshot, which the second server boots from."""
     done = cloud.run(sys.executable, "-c", ON_VOLUMES)
-    found = json.loads(done.stdout.splitlines()[-1])
-    assert found == {"size": 0, "status": ["ACTIVE", "ACTIVE"], "held": [1, 1]}
+    result = json.loads(done.stdout.splitlines()[-1])
+    assert result == {"size": 0, "status": ["ACTIVE", "ACTIVE"], "held": [1, 1]}

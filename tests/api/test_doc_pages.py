@@ -1,4 +1,4 @@
-"""Pages whose commands are run, from the first to the last, in a cloud that no other test uses."""
+"""Tests that run the commands of documentation pages in a dedicated cloud."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ pytestmark = pytest.mark.slow
 
 @pytest.fixture(scope="module")
 def fresh(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RunningCloud]:
-    """A cloud for readers of the pages: they make identity providers, domains and keys of their own."""
+    """A dedicated cloud, because the pages create providers, domains and keys."""
     running = RunningCloud(tmp_path_factory.mktemp("pages") / "data")
     running.up()
     yield running
@@ -34,7 +34,8 @@ def fresh(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RunningCloud]:
         pytest.param("guides/networks.md", 6, marks=pytest.mark.long),
     ],
 )
-def test_a_page_is_true(page: str, blocks: int, fresh: RunningCloud, tmp_path: Path) -> None:
-    """Every command of it succeeds."""
+def test_documented_commands_succeed(
+    page: str, blocks: int, fresh: RunningCloud, tmp_path: Path
+) -> None:
     nbd_tools.install("qemu-img")
     run_page(page, fresh, tmp_path, more_blocks_than=blocks)

@@ -1,4 +1,4 @@
-"""People's tools reach a cloud through the servers that stand in front of it, each set up as docs/operations/https.md says."""
+"""Tests of clients through reverse proxies configured as in docs/operations/https.md."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ ODD = ("a b+c%20d.txt", "größe/é.txt", "q?&=#.txt", "dots/...txt")
 
 
 class Front:
-    """A cloud with public addresses on this machine, and the files that a server in front of it needs."""
+    """A local cloud with public URLs, and the files that a reverse proxy needs."""
 
     def __init__(self, directory: Path) -> None:
         self.directory = directory
@@ -51,8 +51,10 @@ class Front:
         self.inside = config.object_port, config.api_port
 
     def configuration(self, server: str) -> list[str]:
-        """The blocks of the page for a server, for this machine's files and ports."""
-        found = re.findall(rf"^```{server}\n(.*?)^```$", PAGE.read_text(), re.DOTALL | re.MULTILINE)
+        """Return the page's configuration blocks for a proxy, with local paths and ports."""
+        blocks = re.findall(
+            rf"^```{server}\n(.*?)^```$", PAGE.read_text(), re.DOTALL | re.MULTILINE
+        )
         changes = {
             "cloud.example.org": "127.0.0.1",
             "/etc/ssl": str(self.directory),
@@ -62,10 +64,10 @@ class Front:
             "5443 ": f"{self.ports[1]} ",
         }
         pattern = re.compile("|".join(map(re.escape, sorted(changes, key=len, reverse=True))))
-        return [pattern.sub(lambda one: changes[one[0]], block) for block in found]
+        return [pattern.sub(lambda match: changes[match[0]], block) for block in blocks]
 
     def command(self, server: str) -> list[str | Path]:
-        """What starts a server in the foreground with its configuration."""
+        """Write a proxy's configuration and return the command to run it in the foreground."""
         path = self.directory / f"{server}.conf"
         blocks = self.configuration(server)
         if server == "nginx":
@@ -87,7 +89,7 @@ class Front:
 
     @contextlib.contextmanager
     def behind(self, server: str) -> Iterator[RunningCloud]:
-        """The cloud, while a server stands in front of it."""
+        """Run a reverse proxy in front of the cloud for the duration of the context."""
         log = self.directory / f"{server}.log"
         with log.open("wb") as sink:
             environment = {**os.environ, "HOME": str(self.directory)}
@@ -104,21 +106,21 @@ class Front:
 
 
 def listens(port: int) -> bool:
-    """Somebody takes connections."""
+    """Return True if the port accepts connections."""
     with socket.socket() as probe:
         return probe.connect_ex(("127.0.0.1", port)) == 0
 
 
 @pytest.fixture(scope="module")
 def front(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Front]:
-    made = Front(tmp_path_factory.mktemp("front"))
-    yield made
-    made.cloud.end()
+    setup = Front(tmp_path_factory.mktemp("front"))
+    yield setup
+    setup.cloud.end()
 
 
 @pytest.fixture(scope="module")
 def odd_tree(tmp_path_factory: pytest.TempPathFactory) -> Path:
-    """Small files, one that goes in parts, and names that servers in front like to change."""
+    """Small files, one multipart-sized file, and names that proxies tend to rewrite."""
     root = tmp_path_factory.mktemp("odd")
     make_tree(root, files_min=50, bytes_min=1_000_000)
     for name in ODD:
@@ -129,8 +131,13 @@ def odd_tree(tmp_path_factory: pytest.TempPathFactory) -> Path:
 
 
 @pytest.mark.parametrize("server", ["nginx", "caddy", "haproxy"])
-def test_tools_work_through(server: str, front: Front, odd_tree: Path, tmp_path: Path) -> None:
-    """Objects by both APIs, a signed link, OpenStack's commands; and no answer tells an address of the inside."""
+def test_clients_work_through_reverse_proxy(
+    server: str, front: Front, odd_tree: Path, tmp_path: Path
+) -> None:
+    """Covers both object APIs, a presigned URL and the OpenStack CLI.
+
+    No response may reveal an internal address.
+    """
     tool_install.debian(lambda: set() if shutil.which(server) else {server})
     bucket = f"through-{server}"
     with front.behind(server) as cloud:
@@ -148,16 +155,16 @@ def test_tools_work_through(server: str, front: Front, odd_tree: Path, tmp_path:
         cloud.run("openstack", "network", "create", f"{server}-2")
         token = cloud.run("openstack", "token", "issue", "-f", "value", "-c", "id").stdout.strip()
         apis = cloud.env["OS_AUTH_URL"].removesuffix("/identity/v3")
-        told = cloud.run("openstack", "catalog", "list", "-f", "json").stdout
+        output = cloud.run("openstack", "catalog", "list", "-f", "json").stdout
         for path in ("/", "/identity/v3", "/network/v2.0/networks?limit=1", "/image", "/volume/"):
-            told += cloud.run(*curl, "-H", f"X-Auth-Token: {token}", apis + path).stdout
-        assert f"{apis}/network/v2.0/networks?" in told
-        assert [port for port in front.inside if f":{port}" in told] == []
+            output += cloud.run(*curl, "-H", f"X-Auth-Token: {token}", apis + path).stdout
+        assert f"{apis}/network/v2.0/networks?" in output
+        assert [port for port in front.inside if f":{port}" in output] == []
         asyncio.run(reaches_consoles(apis, front.certificate))
 
 
 async def reaches_consoles(apis: str, certificate: Path) -> None:
-    """A WebSocket gets as far as the cloud, which knows the token not."""
+    """Check that a WebSocket reaches the cloud, which rejects its invalid token."""
     trust = ssl.create_default_context(cafile=certificate)
     url = f"wss{apis.removeprefix('https')}/screen/vnc?token=bad"
     async with connect(url, ssl=trust, origin=Origin(apis)) as client:

@@ -1,4 +1,7 @@
-"""The functional tests of heat-tempest-plugin, with real guests. What it says is in docs/reference/conformance-orchestration.md."""
+"""The functional tests of heat-tempest-plugin, with real guests.
+
+The results are in docs/reference/conformance-orchestration.md.
+"""
 
 from __future__ import annotations
 
@@ -17,15 +20,16 @@ from tests.support.running_cloud import RunningCloud
 __all__ = ["tools"]
 pytestmark = [pytest.mark.slow, pytest.mark.long]
 SUITE = "heat_tempest_plugin.tests.functional"
-FROM_OUTSIDE = "test_deployments_metadata"  # asks at the metadata address, which guests alone reach
-OTHERWISE = {  # as the page says
+# Uses the metadata address, which only guests can reach.
+FROM_OUTSIDE = "test_deployments_metadata"
+OTHERWISE = {  # Known failures, as documented.
     f"{SUITE}.test_external_ref.ExternalReferencesTest.test_update_with_external_ref"
 }
 
 
 @pytest.fixture
 def cloud(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RunningCloud]:
-    """One that runs guests; everybody has its inner network."""
+    """A cloud that runs guests, with its private network shared by all projects."""
     running = RunningCloud(tmp_path_factory.mktemp("heat") / "data")
     running.up(guests=True)
     running.run("openstack", "network", "set", "--share", "private")
@@ -33,8 +37,8 @@ def cloud(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RunningCloud]:
     running.end()
 
 
-def test_heats_functional_tests(cloud: RunningCloud, tools: Path, tmp_path: Path) -> None:
-    """All that need no service that is missing here."""
+def test_heat_functional_suite_passes(cloud: RunningCloud, tools: Path, tmp_path: Path) -> None:
+    """Runs all tests that need only the services available here."""
     workspace, env = tmp_path / "workspace", cloud.env
     names = ("private", "private-subnet", "public", "private")
     fields = ("fixed_network_name", "fixed_subnet_name", "floating_network_name", "network_for_ssh")
@@ -43,12 +47,12 @@ def test_heats_functional_tests(cloud: RunningCloud, tools: Path, tmp_path: Path
     heat |= dict.fromkeys(("image_ref", "minimal_image_ref"), "guest")
     secrets = json.loads((cloud.data / "secrets.json").read_text())
     heat |= {"username": "demo", "password": secrets["demo_key"], "project_name": "demo"}
-    for name, told in (
+    for name, variable in (
         ("username", "USERNAME"),
         ("password", "PASSWORD"),
         ("project_name", "PROJECT_NAME"),
     ):
-        heat[f"admin_{name}"] = env[f"OS_{told}"]
+        heat[f"admin_{name}"] = env[f"OS_{variable}"]
     heat |= dict.fromkeys(("user_domain_name", "project_domain_name"), "Default")
     heat |= {"auth_url": env["OS_AUTH_URL"], "region": env["OS_REGION_NAME"]}
     heat |= {"build_interval": 1, "build_timeout": 600, "convergence_engine_enabled": True}

@@ -1,4 +1,4 @@
-"""IAM, STS and the object store together, as Amazon's own command line uses them with one address."""
+"""Tests of IAM, STS and the object store through the AWS CLI with one endpoint."""
 
 from __future__ import annotations
 
@@ -13,11 +13,11 @@ import pytest
 from tests.support.running_cloud import RunningCloud
 
 DENIED = "AccessDenied"
-WITHIN_S = 5.0  # a few commands
+WITHIN_S = 5.0  # Enough time for a few commands.
 
 
 def aws(cloud: RunningCloud, *arguments: str, key: Any = None) -> Any:
-    """What a command answers, or the text of its error."""
+    """Run an `aws` command and return its output, or its error text if it fails."""
     chosen = () if key is None else ("env", *key)
     done = cloud.run(*chosen, "aws", *arguments, check=False)
     if done.returncode:
@@ -25,14 +25,16 @@ def aws(cloud: RunningCloud, *arguments: str, key: Any = None) -> Any:
     return json.loads(done.stdout) if done.stdout.startswith(("{", "[")) else done.stdout
 
 
-def variables(made: Any) -> tuple[str, ...]:
-    """The environment of who has a key."""
+def variables(credentials: Any) -> tuple[str, ...]:
+    """Return the environment assignments for a key."""
     names = {
         "AccessKeyId": "AWS_ACCESS_KEY_ID",
         "SecretAccessKey": "AWS_SECRET_ACCESS_KEY",
         "SessionToken": "AWS_SESSION_TOKEN",
     }
-    return tuple(f"{name}={made[given]}" for given, name in names.items() if given in made)
+    return tuple(
+        f"{name}={credentials[field]}" for field, name in names.items() if field in credentials
+    )
 
 
 def policy(**statement: Any) -> str:
@@ -43,7 +45,7 @@ def policy(**statement: Any) -> str:
 
 @pytest.fixture(scope="module")
 def reports(cloud: RunningCloud, tmp_path_factory: pytest.TempPathFactory) -> Path:
-    """A bucket with `public/one` and `secret/two`, and a file."""
+    """Create a bucket with `public/one` and `secret/two`, and return a local file."""
     path = tmp_path_factory.mktemp("iam") / "one"
     path.write_text("hello")
     aws(cloud, "s3", "mb", "s3://reports")
@@ -54,7 +56,7 @@ def reports(cloud: RunningCloud, tmp_path_factory: pytest.TempPathFactory) -> Pa
 
 @pytest.fixture(scope="module")
 def reader(cloud: RunningCloud, reports: Path) -> Any:
-    """The key of a user who may list and read one prefix of one bucket."""
+    """The key of a user that may list and read one prefix of one bucket."""
     aws(cloud, "iam", "create-user", "--user-name", "reader")
     aws(
         *(cloud, "iam", "put-user-policy", "--user-name", "reader", "--policy-name", "one"),
@@ -68,18 +70,16 @@ def reader(cloud: RunningCloud, reports: Path) -> Any:
         Resource="arn:aws:s3:::reports",
         Condition={"StringLike": {"s3:prefix": "public/*"}},
     )
-    made = aws(
+    created = aws(
         cloud, "iam", "create-policy", "--policy-name", "listing", "--policy-document", listing
     )
-    arn = made["Policy"]["Arn"]
+    arn = created["Policy"]["Arn"]
     aws(cloud, "iam", "attach-user-policy", "--user-name", "reader", "--policy-arn", arn)
     return variables(aws(cloud, "iam", "create-access-key", "--user-name", "reader")["AccessKey"])
 
 
-def test_a_user_reads_one_prefix_of_one_bucket(
-    cloud: RunningCloud, reader: Any, reports: Path
-) -> None:
-    """And nothing else, in S3 or IAM."""
+def test_user_can_read_only_one_prefix(cloud: RunningCloud, reader: Any, reports: Path) -> None:
+    """All other S3 and IAM requests are denied."""
     assert "one" in aws(cloud, "s3", "ls", "s3://reports/public/", key=reader)
     assert aws(cloud, "s3", "cp", "s3://reports/public/one", "-", key=reader) == "hello"
     for refused in (
@@ -96,20 +96,20 @@ def test_a_user_reads_one_prefix_of_one_bucket(
     assert aws(cloud, "sts", "get-caller-identity", key=reader)["Arn"].endswith(":user/reader")
 
 
-def test_temporary_keys_do_what_their_parent_may(cloud: RunningCloud, reader: Any) -> None:
-    """In headers and in a presigned URL."""
+def test_temporary_keys_inherit_parent_permissions(cloud: RunningCloud, reader: Any) -> None:
+    """The session token works in headers and in a presigned URL."""
     session = aws(cloud, "sts", "get-session-token", key=reader)["Credentials"]
     key = variables(session)
     assert aws(cloud, "s3", "cp", "s3://reports/public/one", "-", key=key) == "hello"
     assert "403" in aws(cloud, "s3", "cp", "s3://reports/secret/two", "-", key=key)
     url = aws(cloud, "s3", "presign", "s3://reports/public/one", key=key).strip()
     assert cloud.run("curl", "-sf", url).stdout == "hello"
-    without = tuple(one for one in key if "TOKEN" not in one)
+    without = tuple(assignment for assignment in key if "TOKEN" not in assignment)
     assert "403" in aws(cloud, "s3", "cp", "s3://reports/public/one", "-", key=without)
 
 
-def test_a_role_lends_its_rights(cloud: RunningCloud, reader: Any) -> None:
-    """To whom its policy trusts, instead of their own."""
+def test_assumed_role_grants_its_permissions(cloud: RunningCloud, reader: Any) -> None:
+    """A trusted user gets the role's permissions in place of the user's."""
     me = aws(cloud, "sts", "get-caller-identity", key=reader)["Arn"]
     trust = {"Effect": "Allow", "Principal": {"AWS": me}, "Action": "sts:AssumeRole"}
     document = json.dumps({"Version": "2012-10-17", "Statement": [trust]})
@@ -121,15 +121,15 @@ def test_a_role_lends_its_rights(cloud: RunningCloud, reader: Any) -> None:
         *(cloud, "iam", "attach-role-policy", "--role-name", "auditor"),
         *("--policy-arn", "arn:aws:iam::aws:policy/AmazonS3ReadOnlyAccess"),
     )
-    ask = ("sts", "assume-role", "--role-arn", role, "--role-session-name", "audit")
-    key = variables(aws(cloud, *ask, key=reader)["Credentials"])
+    assume_role = ("sts", "assume-role", "--role-arn", role, "--role-session-name", "audit")
+    key = variables(aws(cloud, *assume_role, key=reader)["Credentials"])
     assert aws(cloud, "s3", "cp", "s3://reports/secret/two", "-", key=key) == "hello"
     assert DENIED in aws(cloud, "s3", "rm", "s3://reports/secret/two", key=key)
 
 
 @pytest.fixture(scope="module")
 def partner(cloud: RunningCloud) -> Any:
-    """The key of who manages another project."""
+    """The key of another project's manager."""
 
     def openstack(*arguments: str) -> Any:
         return json.loads(cloud.run("openstack", *arguments, "-f", "json").stdout)
@@ -137,17 +137,17 @@ def partner(cloud: RunningCloud) -> Any:
     project = openstack("project", "create", "partner")["id"]
     user = openstack("user", "create", "partner", "--password", "open-sesame")["id"]
     cloud.run("openstack", "role", "add", "--project", project, "--user", user, "manager")
-    made = openstack("ec2", "credentials", "create", "--project", project, "--user", user)
-    return variables({"AccessKeyId": made["access"], "SecretAccessKey": made["secret"]})
+    credential = openstack("ec2", "credentials", "create", "--project", project, "--user", user)
+    return variables({"AccessKeyId": credential["access"], "SecretAccessKey": credential["secret"]})
 
 
-def test_another_account_needs_both_policies(
+def test_cross_account_access_needs_both_policies(
     cloud: RunningCloud, reports: Path, partner: Any
 ) -> None:
-    """That of the bucket, which names its user, and the user's own."""
+    """Both the bucket policy and the user's policy must allow the request."""
     aws(cloud, "iam", "create-user", "--user-name", "guest", key=partner)
-    made = aws(cloud, "iam", "create-access-key", "--user-name", "guest", key=partner)
-    guest = variables(made["AccessKey"])
+    created = aws(cloud, "iam", "create-access-key", "--user-name", "guest", key=partner)
+    guest = variables(created["AccessKey"])
     me = aws(cloud, "sts", "get-caller-identity", key=guest)["Arn"]
     opened = policy(
         Principal={"AWS": me}, Action="s3:GetObject", Resource="arn:aws:s3:::reports/public/*"
@@ -163,14 +163,14 @@ def test_another_account_needs_both_policies(
 
 
 def until(holds: Callable[[], bool]) -> None:
-    """Try again until it is so; what a command takes is part of the time."""
+    """Retry until the condition holds. The time limit includes the commands' run time."""
     end_s = time.monotonic() + WITHIN_S
     while not holds():
         assert time.monotonic() < end_s
 
 
-def test_a_withdrawn_permission_ends_at_once(cloud: RunningCloud, reader: Any) -> None:
-    """As fast as a key that is deleted."""
+def test_revoked_permission_takes_effect_promptly(cloud: RunningCloud, reader: Any) -> None:
+    """A permission is revoked as quickly as a deleted key."""
     path = ("s3", "cp", "s3://reports/public/one", "-")
     assert aws(cloud, *path, key=reader) == "hello"
     aws(cloud, "iam", "delete-user-policy", "--user-name", "reader", "--policy-name", "one")

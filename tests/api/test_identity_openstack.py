@@ -1,4 +1,7 @@
-"""A day's work with python-openstackclient, and every way of logging in with keystoneauth and openstacksdk."""
+"""Identity tests with python-openstackclient, keystoneauth and openstacksdk.
+
+They cover common workflows and every login method.
+"""
 
 from __future__ import annotations
 
@@ -25,7 +28,7 @@ from keystoneauth1.session import Session
 from tests.support.running_cloud import RunningCloud
 
 PASSWORD = "Some-Password-1"
-# One process for all commands, because starting the client takes longer than what it does.
+# All commands share one process, because starting the client takes longer than running a command.
 DRIVER = """
 import contextlib, io, json, sys
 from openstackclient import shell
@@ -41,7 +44,7 @@ for line in sys.stdin:
 
 
 class Client:
-    """`openstack …`, as the administrator unless told otherwise."""
+    """The `openstack` command, run as the administrator by default."""
 
     def __init__(self, env: dict[str, str]) -> None:
         self._process = subprocess.Popen(
@@ -53,7 +56,10 @@ class Client:
         )
 
     def run(self, command: str, *more: str) -> tuple[int, str, str]:
-        """Exit code, output and errors of a command; `more` are arguments with spaces in them."""
+        """Run a command and return its exit code, stdout and stderr.
+
+        `more` holds arguments that contain spaces.
+        """
         assert self._process.stdin is not None
         assert self._process.stdout is not None
         self._process.stdin.write(json.dumps([*command.split(), *more]) + "\n")
@@ -62,24 +68,24 @@ class Client:
         return code, out, err
 
     def do(self, command: str, *more: str) -> None:
-        """A command that must succeed."""
+        """Run a command that must succeed."""
         code, out, err = self.run(command, *more)
         assert code == 0, (command, out, err)
 
     def ask(self, command: str, *more: str) -> Any:
-        """A command that must succeed and shows something."""
+        """Run a command that must succeed, and return its JSON output."""
         code, out, err = self.run(command, *more, "-f", "json")
         assert code == 0, (command, out, err)
         return json.loads(out)
 
     def refused(self, command: str, *more: str) -> str:
-        """A command that must fail; returns what it says."""
+        """Run a command that must fail, and return its output."""
         code, out, err = self.run(command, *more)
         assert code != 0, (command, out)
         return out + err
 
     def close(self) -> None:
-        """End the process."""
+        """Stop the client process."""
         assert self._process.stdin is not None
         self._process.stdin.close()
         self._process.wait(timeout=30)
@@ -87,19 +93,19 @@ class Client:
 
 @pytest.fixture(scope="module")
 def client(cloud: RunningCloud) -> Iterator[Client]:
-    """The administrator at work."""
-    made = Client(cloud.env)
-    yield made
-    made.close()
+    """A client logged in as the administrator."""
+    admin_client = Client(cloud.env)
+    yield admin_client
+    admin_client.close()
 
 
 def names(rows: list[dict[str, Any]], column: str = "Name") -> set[str]:
-    """One column of a list."""
+    """Return the values of one column of a listing."""
     return {row[column] for row in rows}
 
 
 def test_domains_projects_and_tags(client: Client) -> None:
-    """Made, nested, tagged, changed, refused while in use, removed."""
+    """Covers creating, nesting, tagging, updating and deleting, and rejections in use."""
     domain = client.ask("domain create day --description", "a day's domain")
     assert client.ask("domain show day")["id"] == domain["id"]
     client.do("project create --domain day top --tag red --tag blue")
@@ -120,7 +126,7 @@ def test_domains_projects_and_tags(client: Client) -> None:
 
 
 def test_users_groups_and_roles(client: Client) -> None:
-    """Grants to users and groups on projects, domains and the system, inherited and implied ones."""
+    """Covers project, domain and system grants, including inherited and implied ones."""
     domain = client.ask("domain create staff")
     client.do("project create --domain staff work")
     client.do(f"user create --domain staff --password {PASSWORD} --email a@b.c ann")
@@ -133,15 +139,15 @@ def test_users_groups_and_roles(client: Client) -> None:
     client.do("implied role create cook --implied-role taste")
     grant = "--project work --project-domain staff --group crew --group-domain staff cook"
     client.do(f"role add {grant}")
-    every = client.ask(
+    effective = client.ask(
         "role assignment list --names --effective --user ann --user-domain staff --project work"
         " --project-domain staff"
     )
-    assert names(every, "Role") == {"cook", "taste"}
+    assert names(effective, "Role") == {"cook", "taste"}
     client.do("role add --domain staff --user ann --user-domain staff --inherited reader")
     client.do("role add --system all --user ann --user-domain staff reader")
-    shown = client.ask("role assignment list --names --user ann --user-domain staff")
-    assert {(row["Domain"], row["System"], row["Inherited"]) for row in shown} == {
+    assignments = client.ask("role assignment list --names --user ann --user-domain staff")
+    assert {(row["Domain"], row["System"], row["Inherited"]) for row in assignments} == {
         ("staff", "", True),
         ("", "all", False),
     }
@@ -158,8 +164,8 @@ def test_users_groups_and_roles(client: Client) -> None:
     client.do("domain delete staff")
 
 
-def test_the_catalog_and_limits(client: Client) -> None:
-    """Regions, services, endpoints, registered limits and limits."""
+def test_catalog_and_limits(client: Client) -> None:
+    """Covers regions, services, endpoints, registered limits and limits."""
     assert {"identity", "object-store"} <= names(client.ask("catalog list"), "Type")
     client.do("region create north --description", "up there")
     client.do("region create north-1 --parent-region north")
@@ -170,15 +176,15 @@ def test_the_catalog_and_limits(client: Client) -> None:
     assert [row["URL"] for row in listed] == ["http://127.0.0.1/%(project_id)s"]
     assert "endpoints" in client.refused("region delete north")
     client.do("registered limit create --service snacks --region north-1 --default-limit 10 cakes")
-    made = client.ask(
+    limit = client.ask(
         "limit create --service snacks --region north-1 --project demo --resource-limit 5 cakes"
     )
-    assert made["resource_limit"] == 5
-    client.do(f"limit set {made['id']} --resource-limit 7")
-    assert client.ask(f"limit show {made['id']}")["resource_limit"] == 7
+    assert limit["resource_limit"] == 5
+    client.do(f"limit set {limit['id']} --resource-limit 7")
+    assert client.ask(f"limit show {limit['id']}")["resource_limit"] == 7
     registered = client.ask("registered limit list --resource-name cakes")
     assert "403" in client.refused(f"registered limit delete {registered[0]['ID']}")
-    client.do(f"limit delete {made['id']}")
+    client.do(f"limit delete {limit['id']}")
     client.do(f"registered limit delete {registered[0]['ID']}")
     client.do("service delete snacks")
     client.do("region delete north-1")
@@ -186,7 +192,7 @@ def test_the_catalog_and_limits(client: Client) -> None:
 
 
 def test_tokens_and_credentials(client: Client, cloud: RunningCloud) -> None:
-    """Issued, used, revoked; application, EC2 and other credentials; trusts."""
+    """Covers token issue and revocation, all credential types, and trusts."""
     issued = client.ask("token issue")
     token, project = issued["id"], issued["project_id"]
     assert len(token) <= 400
@@ -194,14 +200,14 @@ def test_tokens_and_credentials(client: Client, cloud: RunningCloud) -> None:
     assert client.ask(f"ec2 credentials show {ec2['access']}")["secret"] == ec2["secret"]
     assert ec2["access"] in names(client.ask("ec2 credentials list"), "Access")
     client.do(f"ec2 credentials delete {ec2['access']}")
-    kept = client.ask(f"credential create --type cert --project {project} admin secret-words")
-    assert client.ask(f"credential show {kept['id']}")["blob"] == "secret-words"
-    client.do(f"credential delete {kept['id']}")
+    credential = client.ask(f"credential create --type cert --project {project} admin secret-words")
+    assert client.ask(f"credential show {credential['id']}")["blob"] == "secret-words"
+    client.do(f"credential delete {credential['id']}")
     rule = '[{"service": "object-store", "method": "GET", "path": "/v1/**"}]'
-    made = client.ask("application credential create robot --role member --access-rules", rule)
-    assert made["Project ID"] == project
-    shown = client.ask("application credential show robot")
-    assert "Secret" not in shown
+    created = client.ask("application credential create robot --role member --access-rules", rule)
+    assert created["Project ID"] == project
+    details = client.ask("application credential show robot")
+    assert "Secret" not in details
     rules = client.ask("access rule list")
     assert {row["Path"] for row in rules} == {"/v1/**"}
     assert "403" in client.refused(f"access rule delete {rules[0]['ID']}")
@@ -214,8 +220,8 @@ def test_tokens_and_credentials(client: Client, cloud: RunningCloud) -> None:
     assert "404" in client.refused(f"token revoke {token}")
 
 
-def test_mistakes_are_told_as_keystone_tells_them(client: Client) -> None:
-    """Names that do not exist, are too long or taken, and passwords that are wrong."""
+def test_errors_match_keystone(client: Client) -> None:
+    """Covers unknown, overlong and duplicate names, and wrong passwords."""
     assert "No Domain" in client.refused("domain show nowhere")
     assert "400" in client.refused(f"project create {'x' * 65}")
     assert "409" in client.refused("user create admin")
@@ -225,7 +231,7 @@ def test_mistakes_are_told_as_keystone_tells_them(client: Client) -> None:
 
 
 class Login:
-    """The parameters that every keystoneauth plugin here shares, and a session over each."""
+    """The login parameters that all keystoneauth plugins in these tests share."""
 
     def __init__(self, cloud: RunningCloud) -> None:
         env = cloud.env
@@ -241,25 +247,25 @@ class Login:
         }
 
     def by_password(self, **scope: Any) -> Session:
-        """The administrator with a password."""
+        """Return an administrator session that uses a password."""
         plugin = v3.Password(self.url, password=self.password, **self.user, **scope)
         return Session(auth=plugin)
 
 
 @pytest.fixture(scope="module")
 def login(cloud: RunningCloud) -> Login:
-    """Of the administrator."""
+    """The administrator's login parameters."""
     return Login(cloud)
 
 
 def users_seen(session: Session) -> int:
-    """How many users a session may list."""
+    """Return the number of users that a session can list."""
     endpoint = {"service_type": "identity", "interface": "public", "version": (3, 0)}
     return len(session.get("/users", endpoint_filter=endpoint).json()["users"])
 
 
-def test_keystoneauth_logs_in_with_a_password_to_every_scope(login: Login) -> None:
-    """Project, domain, system, and none at all."""
+def test_keystoneauth_password_login_for_every_scope(login: Login) -> None:
+    """Covers project, domain, system and unscoped tokens."""
     for scope in (login.project, {"domain_id": "default"}, {"system_scope": "all"}):
         assert users_seen(login.by_password(**scope)) >= 2
     unscoped = login.by_password(unscoped=True)
@@ -269,8 +275,8 @@ def test_keystoneauth_logs_in_with_a_password_to_every_scope(login: Login) -> No
         login.by_password(project_name="none", project_domain_id="default").get_token()
 
 
-def test_keystoneauth_goes_on_with_a_token(login: Login) -> None:
-    """Rescoped from unscoped to a project, the end staying the same."""
+def test_keystoneauth_rescopes_token(login: Login) -> None:
+    """Rescoping an unscoped token to a project preserves its expiry."""
     first = login.by_password(unscoped=True)
     access = first.auth.get_access(first)
     second = Session(auth=v3.Token(login.url, access.auth_token, **login.project))
@@ -279,27 +285,29 @@ def test_keystoneauth_goes_on_with_a_token(login: Login) -> None:
 
 
 def test_keystoneauth_logs_in_with_an_application_credential(login: Login) -> None:
-    """By id, and by name with its user."""
+    """The credential works by ID, and by name together with its user."""
     session = login.by_password(**login.project)
     user_id = session.get_user_id()
     path = f"{login.url}/users/{user_id}/application_credentials"
     body = {"application_credential": {"name": "from-keystoneauth"}}
-    made = session.post(path, json=body).json()["application_credential"]
-    secret = {"application_credential_secret": made["secret"]}
-    for given in (
-        {"application_credential_id": made["id"]},
-        {"application_credential_name": made["name"], **login.user},
+    credential = session.post(path, json=body).json()["application_credential"]
+    secret = {"application_credential_secret": credential["secret"]}
+    for reference in (
+        {"application_credential_id": credential["id"]},
+        {"application_credential_name": credential["name"], **login.user},
     ):
-        plugin = v3.ApplicationCredential(login.url, **secret, **given)
+        plugin = v3.ApplicationCredential(login.url, **secret, **reference)
         assert users_seen(Session(auth=plugin)) >= 2
-    session.delete(f"{path}/{made['id']}")
-    plugin = v3.ApplicationCredential(login.url, application_credential_id=made["id"], **secret)
+    session.delete(f"{path}/{credential['id']}")
+    plugin = v3.ApplicationCredential(
+        login.url, application_credential_id=credential["id"], **secret
+    )
     with pytest.raises(exceptions.Unauthorized):
         Session(auth=plugin).get_token()
 
 
-def test_keystoneauth_acts_by_a_trust(login: Login, cloud: RunningCloud) -> None:
-    """The trustee with the trustor's role in the trustor's project."""
+def test_keystoneauth_logs_in_with_trust(login: Login, cloud: RunningCloud) -> None:
+    """The trustee gets the delegated role in the trustor's project."""
     session = login.by_password(**login.project)
     demo = session.get(f"{login.url}/users?name=demo").json()["users"][0]
     trust = {
@@ -309,15 +317,15 @@ def test_keystoneauth_acts_by_a_trust(login: Login, cloud: RunningCloud) -> None
         "impersonation": False,
         "roles": [{"name": "reader"}],
     }
-    made = session.post(f"{login.url}/OS-TRUST/trusts", json={"trust": trust}).json()["trust"]
+    created = session.post(f"{login.url}/OS-TRUST/trusts", json={"trust": trust}).json()["trust"]
     clouds = yaml.safe_load(cloud.command("env", "--format", "clouds.yaml"))["clouds"]
-    given = clouds["ringstack-demo"]["auth"]
+    demo_auth = clouds["ringstack-demo"]["auth"]
     plugin = v3.Password(
         login.url,
         username="demo",
         user_domain_id="default",
-        password=given["password"],
-        trust_id=made["id"],
+        password=demo_auth["password"],
+        trust_id=created["id"],
     )
     trusted = Session(auth=plugin)
     access = trusted.auth.get_access(trusted)
@@ -327,7 +335,7 @@ def test_keystoneauth_acts_by_a_trust(login: Login, cloud: RunningCloud) -> None
 
 
 def passcode(seed: bytes, at: float) -> str:
-    """RFC 6238 with its defaults: SHA-1, thirty seconds, six digits."""
+    """Return an RFC 6238 passcode with the defaults: SHA-1, 30 seconds, six digits."""
     digest = hmac.new(seed, struct.pack(">Q", int(at) // 30), hashlib.sha1).digest()
     offset = digest[-1] & 15
     number = struct.unpack(">I", digest[offset : offset + 4])[0] & 0x7FFFFFFF
@@ -335,24 +343,24 @@ def passcode(seed: bytes, at: float) -> str:
 
 
 def test_keystoneauth_logs_in_with_two_factors(login: Login) -> None:
-    """A user whose rules ask for password and passcode gets in with both only."""
+    """If the rules require a password and a passcode, the password alone fails."""
     session = login.by_password(**login.project)
     user = {"name": "careful", "password": PASSWORD}
-    made = session.post(f"{login.url}/users", json={"user": user}).json()["user"]
+    created = session.post(f"{login.url}/users", json={"user": user}).json()["user"]
     seed = os.urandom(20)
     credential = {
         "type": "totp",
         "blob": b32encode(seed).decode(),
-        "user_id": made["id"],
+        "user_id": created["id"],
     }
     session.post(f"{login.url}/credentials", json={"credential": credential})
     rules = {
         "multi_factor_auth_enabled": True,
         "multi_factor_auth_rules": [["password", "totp"]],
     }
-    session.patch(f"{login.url}/users/{made['id']}", json={"user": {"options": rules}})
-    who = {"username": "careful", "user_domain_id": "default"}
-    alone = v3.Password(login.url, password=PASSWORD, unscoped=True, **who)
+    session.patch(f"{login.url}/users/{created['id']}", json={"user": {"options": rules}})
+    user_ref = {"username": "careful", "user_domain_id": "default"}
+    alone = v3.Password(login.url, password=PASSWORD, unscoped=True, **user_ref)
     with pytest.raises(exceptions.auth.MissingAuthMethods):
         Session(auth=alone).get_token()
     both = v3.MultiFactor(
@@ -361,16 +369,16 @@ def test_keystoneauth_logs_in_with_two_factors(login: Login) -> None:
         password=PASSWORD,
         passcode=passcode(seed, time.time()),
         unscoped=True,
-        **who,
+        **user_ref,
     )
     both_session = Session(auth=both)
-    assert both_session.get_user_id() == made["id"]
+    assert both_session.get_user_id() == created["id"]
 
 
 @pytest.mark.filterwarnings("ignore::DeprecationWarning")
 @pytest.mark.filterwarnings("ignore::PendingDeprecationWarning")
-def test_openstacksdk_works_with_the_clouds_file(cloud: RunningCloud, tmp_path: Path) -> None:
-    """As the administrator, on the system and as the demo user."""
+def test_openstacksdk_works_with_clouds_yaml(cloud: RunningCloud, tmp_path: Path) -> None:
+    """Covers the administrator, system-scoped and demo user entries."""
     path = tmp_path / "clouds.yaml"
     path.write_text(cloud.command("env", "--format", "clouds.yaml"))
 
@@ -384,8 +392,8 @@ def test_openstacksdk_works_with_the_clouds_file(cloud: RunningCloud, tmp_path: 
     user = admin.identity.create_user(name="sdk", password=PASSWORD)
     role = admin.identity.find_role("member")
     admin.identity.assign_project_role_to_user(project, user, role)
-    found = list(admin.identity.role_assignments(user_id=user.id))
-    assert [one.role["id"] for one in found] == [role.id]
+    assignments = list(admin.identity.role_assignments(user_id=user.id))
+    assert [assignment.role["id"] for assignment in assignments] == [role.id]
     assert "Default" in {domain.name for domain in connect("ringstack-system").identity.domains()}
     demo = connect("ringstack-demo")
     assert demo.current_project.name == "demo"

@@ -1,4 +1,7 @@
-"""The object store under the identity service: projects are accounts, roles and ACLs decide, EC2 keys sign."""
+"""Tests of object store authorization through the identity service.
+
+Projects are accounts, roles and ACLs control access, and EC2 keys sign requests.
+"""
 
 from __future__ import annotations
 
@@ -18,7 +21,7 @@ REVOKED_WITHIN_S = 1.0
 
 
 class Person:
-    """Somebody logged in to a project: their token, and requests to both services."""
+    """A logged-in user, with helpers for identity and object store requests."""
 
     def __init__(self, cloud: RunningCloud, user: str, password: str, scope: Any) -> None:
         self.identity = cloud.env["OS_AUTH_URL"]
@@ -35,7 +38,7 @@ class Person:
         self.account = f"AUTH_{self.project_id}"
 
     def api(self, method: str, path: str, body: Any = None) -> Any:
-        """A call to the identity service that must succeed."""
+        """Send an identity request that must succeed, and return its body."""
         reply = requests.request(
             method,
             self.identity + path,
@@ -49,7 +52,7 @@ class Person:
     def swift(
         self, method: str, path: str, *, account: str = "", headers: Any = None, data: Any = None
     ) -> requests.Response:
-        """A request to an account of the object store."""
+        """Send a Swift request, by default to the user's account."""
         return requests.request(
             method,
             f"{self.store}/v1/{account or self.account}{path}",
@@ -61,10 +64,10 @@ class Person:
 
 def login_body(user: str, password: str, scope: Any) -> Any:
     domain = {"id": "default"}
-    named = {"name": user, "domain": domain, "password": password}
+    user_ref = {"name": user, "domain": domain, "password": password}
     return {
         "auth": {
-            "identity": {"methods": ["password"], "password": {"user": named}},
+            "identity": {"methods": ["password"], "password": {"user": user_ref}},
             "scope": scope,
         }
     }
@@ -81,7 +84,7 @@ def admin(cloud: RunningCloud) -> Person:
 
 
 class Maker:
-    """Makes users with roles on projects of their own."""
+    """A factory for test projects and users with roles on them."""
 
     def __init__(self, cloud: RunningCloud, admin: Person) -> None:
         self._cloud = cloud
@@ -131,12 +134,14 @@ def new_key(person: Person) -> Any:
     return person.api("POST", path, {"tenant_id": person.project_id})["credential"]
 
 
-def test_a_member_works_in_their_own_account_and_in_no_other(maker: Maker) -> None:
-    """201 in one's own, 403 in others'."""
-    mine, theirs = maker.person(maker.project(), "member"), maker.person(maker.project(), "member")
-    assert mine.swift("PUT", "/c").status_code == 201
-    assert mine.swift("PUT", "/c/o", data=b"x").status_code == 201
-    assert mine.swift("GET", "/c/o").content == b"x"
+def test_member_can_access_only_own_account(maker: Maker) -> None:
+    owner, outsider = (
+        maker.person(maker.project(), "member"),
+        maker.person(maker.project(), "member"),
+    )
+    assert owner.swift("PUT", "/c").status_code == 201
+    assert owner.swift("PUT", "/c/o", data=b"x").status_code == 201
+    assert owner.swift("GET", "/c/o").content == b"x"
     for method, path in (
         ("GET", ""),
         ("GET", "/c"),
@@ -144,12 +149,11 @@ def test_a_member_works_in_their_own_account_and_in_no_other(maker: Maker) -> No
         ("PUT", "/c/p"),
         ("PUT", "/d"),
     ):
-        reply = theirs.swift(method, path, account=mine.account)
+        reply = outsider.swift(method, path, account=owner.account)
         assert reply.status_code == 403, (method, path)
 
 
-def test_a_reader_reads_and_writes_nothing(maker: Maker) -> None:
-    """In both dialects."""
+def test_reader_can_read_but_not_write(maker: Maker) -> None:
     project = maker.project()
     member, reader = maker.person(project, "member"), maker.person(project, "reader")
     assert member.swift("PUT", "/reading").status_code == 201
@@ -165,8 +169,8 @@ def test_a_reader_reads_and_writes_nothing(maker: Maker) -> None:
         assert reader.swift(method, path).status_code == 403, (method, path)
 
 
-def test_somebody_without_an_operator_role_has_nothing(maker: Maker) -> None:
-    """A role that means nothing to the object store opens nothing."""
+def test_user_without_operator_role_is_denied(maker: Maker) -> None:
+    """A role that the object store does not recognise grants no access."""
     person = maker.person(maker.project(), "service")
     for method in ("GET", "PUT", "POST"):
         assert person.swift(method, "").status_code == 403
@@ -174,13 +178,16 @@ def test_somebody_without_an_operator_role_has_nothing(maker: Maker) -> None:
 
 
 def test_container_acls_name_users_projects_and_roles(maker: Maker) -> None:
-    """`project:user`, wildcards, roles in the container's own project; referrers and `.rlistings` for everybody."""
+    """Covers `project:user`, wildcards, role names, referrers and `.rlistings`.
+
+    Role names apply only in the container's project.
+    """
     owner = maker.person(maker.project(), "member")
     guest = maker.person(maker.project(), "member")
     assert owner.swift("PUT", "/acl").status_code == 201
     assert owner.swift("PUT", "/acl/o", data=b"x").status_code == 201
 
-    def seen(acl: str, *, write: bool = False) -> int:
+    def guest_status(acl: str, *, write: bool = False) -> int:
         header = "X-Container-Write" if write else "X-Container-Read"
         assert owner.swift("POST", "/acl", headers={header: acl}).status_code == 204
         method, path = ("PUT", "/acl/by-guest") if write else ("GET", "/acl/o")
@@ -188,11 +195,11 @@ def test_container_acls_name_users_projects_and_roles(maker: Maker) -> None:
 
     project, user = guest.project_id, guest.user_id
     for acl in (f"{project}:{user}", f"{project}:*", f"*:{user}", "*:*"):
-        assert seen(acl) == 200, acl
-        assert seen(acl, write=True) == 201, acl
+        assert guest_status(acl) == 200, acl
+        assert guest_status(acl, write=True) == 201, acl
     for acl in ("", f"{owner.project_id}:*", f"{project}:nobody", "member", user, project, "*"):
-        assert seen(acl) == 403, acl
-        assert seen(acl, write=True) == 403, acl
+        assert guest_status(acl) == 403, acl
+        assert guest_status(acl, write=True) == 403, acl
     url = f"{owner.store}/v1/{owner.account}/acl"
     assert requests.get(f"{url}/o", timeout=30).status_code == 401
     assert owner.swift("POST", "/acl", headers={"X-Container-Read": ".r:*"}).status_code == 204
@@ -203,10 +210,10 @@ def test_container_acls_name_users_projects_and_roles(maker: Maker) -> None:
     assert requests.get(url, timeout=30).status_code == 200
 
 
-def test_a_reseller_admin_and_the_system_reach_every_account(
+def test_reseller_admin_and_system_reader_reach_all_accounts(
     cloud: RunningCloud, maker: Maker, admin: Person
 ) -> None:
-    """ResellerAdmin owns all accounts; who reads the system reads them."""
+    """ResellerAdmin can write to all accounts, and a system reader can read them."""
     owner = maker.person(maker.project(), "member")
     assert owner.swift("PUT", "/c").status_code == 201
     reseller = maker.person(maker.project(), "ResellerAdmin")
@@ -220,7 +227,7 @@ def test_a_reseller_admin_and_the_system_reach_every_account(
 
 
 def test_ec2_credentials_are_s3_keys(maker: Maker) -> None:
-    """The bucket is the project's container, whatever dialect made it; a deleted key signs no more."""
+    """An S3 bucket is also the project's Swift container, and a deleted key stops working."""
     person = maker.person(maker.project(), "member")
     key = new_key(person)
     s3 = s3_of(person, key)
@@ -231,8 +238,8 @@ def test_ec2_credentials_are_s3_keys(maker: Maker) -> None:
     assert refused_within(s3.list_buckets, "InvalidAccessKeyId") <= REVOKED_WITHIN_S
 
 
-def test_a_readers_key_only_reads(maker: Maker) -> None:
-    """S3 keeps to the same roles. (A reader cannot make keys, so the key is older than the loss of the role.)"""
+def test_reader_s3_key_is_read_only(maker: Maker) -> None:
+    """A reader cannot create keys, so the key is created before the role is reduced."""
     project = maker.project()
     person = maker.person(project, "member")
     s3 = s3_of(person, new_key(person))
@@ -247,23 +254,23 @@ def test_a_readers_key_only_reads(maker: Maker) -> None:
 
 
 def refused_within(action: Any, code: str) -> float:
-    """Seconds until an S3 call is refused with a code."""
+    """Return the seconds until an S3 call is rejected with the error `code`."""
     began = time.monotonic()
     while time.monotonic() - began < 10:
         try:
             action()
         except ClientError as error:
-            told = error.response["Error"]["Code"]
+            actual_code = error.response["Error"]["Code"]
         else:
             continue
-        assert told == code
+        assert actual_code == code
         return time.monotonic() - began
     raise AssertionError(f"never refused with {code}")
 
 
 @pytest.mark.parametrize("how", ["token", "role", "user", "project"])
-def test_what_is_revoked_is_refused_within_a_second(maker: Maker, admin: Person, how: str) -> None:
-    """By every service process: a token, a role, a user, a project."""
+def test_revocation_takes_effect_within_one_second(maker: Maker, admin: Person, how: str) -> None:
+    """Covers revoking a token or a role, and disabling a user or a project."""
     project = maker.project()
     person = maker.person(project, "member")
     assert person.swift("GET", "").status_code == 204
@@ -283,8 +290,8 @@ def test_what_is_revoked_is_refused_within_a_second(maker: Maker, admin: Person,
     assert time.monotonic() - began <= REVOKED_WITHIN_S
 
 
-def test_a_restricted_application_credential_does_what_its_rules_say(maker: Maker) -> None:
-    """GET of one container, and nothing else, in the object store too."""
+def test_object_store_enforces_access_rules(maker: Maker) -> None:
+    """The application credential may only GET the objects of one container."""
     person = maker.person(maker.project(), "member")
     for container in ("open", "closed"):
         assert person.swift("PUT", f"/{container}").status_code == 201
@@ -295,8 +302,8 @@ def test_a_restricted_application_credential_does_what_its_rules_say(maker: Make
         "path": f"/v1/{person.account}/open/**",
     }
     body = {"application_credential": {"name": "narrow", "access_rules": [rule]}}
-    made = person.api("POST", f"/users/{person.user_id}/application_credentials", body)
-    credential = made["application_credential"]
+    created = person.api("POST", f"/users/{person.user_id}/application_credentials", body)
+    credential = created["application_credential"]
     auth = {
         "identity": {
             "methods": ["application_credential"],
@@ -313,8 +320,8 @@ def test_a_restricted_application_credential_does_what_its_rules_say(maker: Make
     assert requests.get(url, headers=narrow, timeout=30).status_code == 401
 
 
-def test_the_old_swift_log_in_is_the_same_user(cloud: RunningCloud, maker: Maker) -> None:
-    """/auth/v1.0 takes `project:user` of the default domain and gives a token of the one kind there is."""
+def test_swift_v1_auth_issues_identity_token(cloud: RunningCloud, maker: Maker) -> None:
+    """/auth/v1.0 accepts `project:user` in the default domain and returns a normal token."""
     person = maker.person(maker.project(), "member")
     name = person.body["project"]["name"]
     headers = {"X-Auth-User": f"{name}:{person.user}", "X-Auth-Key": person.password}
@@ -322,13 +329,13 @@ def test_the_old_swift_log_in_is_the_same_user(cloud: RunningCloud, maker: Maker
     assert reply.status_code == 200
     assert reply.headers["X-Storage-Url"].endswith(person.account)
     subject = {"X-Auth-Token": person.token, "X-Subject-Token": reply.headers["X-Auth-Token"]}
-    shown = requests.get(f"{person.identity}/auth/tokens", headers=subject, timeout=30)
-    assert shown.json()["token"]["project"]["id"] == person.project_id
+    validation = requests.get(f"{person.identity}/auth/tokens", headers=subject, timeout=30)
+    assert validation.json()["token"]["project"]["id"] == person.project_id
     wrong = {**headers, "X-Auth-Key": "wrong"}
     assert requests.get(cloud.env["ST_AUTH"], headers=wrong, timeout=30).status_code == 401
 
 
-def test_the_openstack_commands_store_objects(cloud: RunningCloud) -> None:
+def test_openstack_cli_reaches_object_store(cloud: RunningCloud) -> None:
     """python-openstackclient finds the object store in the catalog."""
     cloud.run("openstack", "container", "create", "from-openstack")
     listed = json.loads(cloud.run("openstack", "container", "list", "-f", "json").stdout)

@@ -1,6 +1,6 @@
-"""A day's work on images with the clients that people use: openstacksdk and python-glanceclient.
+"""Image workflows with openstacksdk and python-glanceclient.
 
-`openstack image …` is in docs/guides/images.md, which is run by another test.
+The `openstack image` commands are in docs/guides/images.md, which another test runs.
 """
 
 from __future__ import annotations
@@ -26,12 +26,12 @@ WAIT_S = 60.0
 
 
 def until(what: Callable[[], Any]) -> Any:
-    """The first answer that is something."""
+    """Poll until the callable returns a true value, and return that value."""
     end = time.monotonic() + WAIT_S
     while time.monotonic() < end:
-        found = what()
-        if found:
-            return found
+        result = what()
+        if result:
+            return result
         time.sleep(0.2)
     raise AssertionError("it took too long")
 
@@ -50,8 +50,8 @@ def connection(cloud: RunningCloud) -> Connection:
 
 @pytest.mark.slow
 @pytest.mark.filterwarnings("ignore")
-def test_a_day_with_openstacksdk(cloud: RunningCloud, tmp_path: Path) -> None:
-    """Upload, find, change, share, tag, download, import, and a volume in between that copies nothing."""
+def test_openstacksdk_image_workflow(cloud: RunningCloud, tmp_path: Path) -> None:
+    """Covers upload, find, update, share, tag, download, import and volume round trip."""
     sdk = connection(cloud)
     data = disk_images.content()
     path = tmp_path / "disk.raw"
@@ -62,7 +62,7 @@ def test_a_day_with_openstacksdk(cloud: RunningCloud, tmp_path: Path) -> None:
     assert sdk.image.find_image("sdk").id == image.id
     sdk.image.update_image(image, name="renamed", min_disk=1)
     sdk.image.add_tag(image, "lab")
-    assert [one.name for one in sdk.image.images(tag="lab")] == ["renamed"]
+    assert [listed.name for listed in sdk.image.images(tag="lab")] == ["renamed"]
     member = sdk.image.add_member(image, member_id="d" * 32)
     assert member.status == "pending"
     sdk.image.remove_member(member, image=image)
@@ -77,46 +77,50 @@ def test_a_day_with_openstacksdk(cloud: RunningCloud, tmp_path: Path) -> None:
     until(lambda: sdk.image.get_image(staged.id).status == "active")
     volume = sdk.create_volume(1, image=image.id, wait=True, bootable=True)
     assert volume.status == "available"
-    made = sdk.block_storage.upload_volume_to_image(volume, "from-volume")
-    found = until(
-        lambda: [one for one in sdk.image.images(name="from-volume") if one.status == "active"]
+    upload = sdk.block_storage.upload_volume_to_image(volume, "from-volume")
+    active_images = until(
+        lambda: [
+            listed for listed in sdk.image.images(name="from-volume") if listed.status == "active"
+        ]
     )
-    assert found[0].size == 1 << 30
-    assert made["image_id"] == found[0].id
+    assert active_images[0].size == 1 << 30
+    assert upload["image_id"] == active_images[0].id
     first = sdk.image.get(
-        f"/images/{found[0].id}/file", headers={"Range": f"bytes=0-{len(data) - 1}"}
+        f"/images/{active_images[0].id}/file", headers={"Range": f"bytes=0-{len(data) - 1}"}
     )
     assert (first.status_code, first.content) == (206, data)
-    for one in (image.id, staged.id, found[0].id):
-        sdk.image.delete_image(one)
+    for image_id in (image.id, staged.id, active_images[0].id):
+        sdk.image.delete_image(image_id)
     sdk.delete_volume(volume.id, wait=True)
-    assert not {image.id, staged.id, found[0].id} & {one.id for one in sdk.image.images()}
+    assert not {image.id, staged.id, active_images[0].id} & {
+        listed.id for listed in sdk.image.images()
+    }
     sdk.close()
 
 
 @pytest.fixture(scope="module")
 def glance() -> Path:
-    """The command of python-glanceclient, in a virtual environment of its own."""
+    """The `glance` command, installed in a dedicated virtual environment."""
     return tool_install.environment(GLANCE, CLIENT) / "glance"
 
 
 @pytest.mark.slow
 @pytest.mark.long
-def test_a_day_with_glanceclient(cloud: RunningCloud, glance: Path, tmp_path: Path) -> None:
-    """It builds its models of the schemas that it is served, so they must be true."""
+def test_glanceclient_image_workflow(cloud: RunningCloud, glance: Path, tmp_path: Path) -> None:
+    """The client builds its models from the served schemas, so they must be accurate."""
     data = os.urandom(3 << 20)
     path = tmp_path / "disk.raw"
     path.write_bytes(data)
 
     def run(*words: str | Path, fails: bool = False) -> str:
-        # with an input that is no terminal it would upload that
+        # Close stdin, or the client would upload it when it is not a terminal.
         done = cloud.run("sh", "-c", 'exec "$0" "$@" <&-', glance, *words, check=not fails)
         assert (done.returncode != 0) is fails, done.stdout
         return done.stdout + done.stderr
 
     formats = ("--disk-format", "raw", "--container-format", "bare")
-    made = run("image-create", "--name", "gl", *formats, "--file", path, "--property", "a=b")
-    image = next(line.split()[3] for line in made.splitlines() if line.startswith("| id "))
+    output = run("image-create", "--name", "gl", *formats, "--file", path, "--property", "a=b")
+    image = next(line.split()[3] for line in output.splitlines() if line.startswith("| id "))
     assert "active" in run("image-show", image)
     run("image-download", image, "--file", tmp_path / "back")
     assert (tmp_path / "back").read_bytes() == data

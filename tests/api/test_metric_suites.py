@@ -1,4 +1,4 @@
-"""OpenStack's live tests of the Metric API, and Gnocchi's own, against the API over points in memory."""
+"""OpenStack's live Metric API tests and Gnocchi's tests, on in-memory points."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from tests.support.telemetry_harness import MeterSite
 
 pytestmark = [pytest.mark.slow, pytest.mark.long]
 VENV = Path(__file__).parents[2] / ".venv" / "metric"
-# newer versions of jsonpath-ng count the parts of an object in another way
+# Newer versions of jsonpath-ng count an object's members differently.
 PACKAGES = (
     "gabbi==4.2.3",
     "jsonpath-ng==1.7.0",
@@ -30,7 +30,7 @@ FAILED = re.compile(r"^(?:FAIL|ERROR): test_request \(metric\.(.+)\.test_request
 GNOCCHI = "gnocchi/tests/functional/gabbits"
 NOT_BUILT = {"cors", "healthcheck", "http-proxy-to-wsgi", "influxdb", "prometheus"}
 OTHERWISE = {
-    # they want texts as they are from a page in HTML; the live tests want them escaped
+    # These expect unescaped text in HTML pages, but the live tests expect it escaped.
     "aggregation_get_measure_aggregates_non_existing_granularity",
     "archive-rule_delete_missing_archive_policy_rule_utf8",
     "archive_create_identical_granularities_policy",
@@ -48,19 +48,19 @@ OTHERWISE = {
     "resource_post_generic_with_invalid_metric_name",
     "transformedids_fail_to_post_too_long_non_uuid_resource_id",
     "transformedids_post_new_resource_with_invalid_uuid",
-    # NaN and Infinity are no JSON: here they are null
+    # NaN and Infinity are not valid JSON, so Ringstack returns null.
     "aggregates-with-metric-ids_no_overlap_null",
     "aggregates-with-resources_aggregate_and_return_infinity_from_divide_by_zero",
-    # they want pages of seven
+    # These expect a page size of seven.
     "pagination_default_limit",
     "pagination_default_limit_with_history_and_multiple_sort_key",
     "pagination_default_metric_limit",
     "pagination_limit_with_history_and_links_page_3_with_no_limit",
-    # without Keystone, Gnocchi shows everybody's metrics to everybody
+    # Without Keystone, Gnocchi shows all metrics to every user.
     "metric-list_list_metrics",
-    # no InfluxDB among the links
+    # The links do not include InfluxDB.
     "resource_root_of_v1",
-    # 404 for an address that is none, not 405
+    # An unknown URL returns 404, not 405.
     "aggregation_get_measure_aggregates_with_no_resource_name",
     "search_typo_of_search_in_resource",
 }
@@ -68,32 +68,32 @@ OTHERWISE = {
 
 @pytest.fixture(scope="module")
 def tools() -> Path:
-    """Where gabbi and the tests are."""
+    """The executable directory of the environment with gabbi and the tests."""
     return tool_install.environment(VENV, *PACKAGES)
 
 
-def test_openstacks_live_tests(tools: Path, tmp_path: Path) -> None:
-    """All of them, by an administrator with a token."""
+def test_openstack_live_suite_passes(tools: Path, tmp_path: Path) -> None:
+    """All tests run with an administrator's token."""
     site = MeterSite(tmp_path)
-    told = {
+    variables = {
         "GNOCCHI_SERVICE_URL": "{url}",
         "GNOCCHI_SERVICE_TOKEN": site.token("admin"),
         "GNOCCHI_AUTHORIZATION": "not used",
     }
     tests = "telemetry_tempest_plugin/scenario/gnocchi_gabbits"
     server = ApiServer(site.apps["/metric"].handle)
-    output = site.run(gabbi(server, tools / "python", tests, **told))
+    output = site.run(gabbi(server, tools / "python", tests, **variables))
     site.close()
     assert FAILED.findall(output) == []
     assert "Ran 97 tests" in output
 
 
 def of_file(python: Path, file: Path, directory: Path) -> str:
-    """What the tests of one file say of a service that has nothing yet."""
+    """Run one file of gabbi tests against an empty service, and return the output."""
     tests = directory / "tests"
     tests.mkdir(parents=True)
     shutil.copy(file, tests)
-    (directory / "metric.yaml").write_text('"create resource": ""')  # as in Gnocchi
+    (directory / "metric.yaml").write_text('"create resource": ""')  # As in Gnocchi.
     site = GnocchiSite(directory)
     site.run(empty(site))
     output: str = site.run(gabbi(ApiServer(site.app.handle), python, tests))
@@ -102,15 +102,15 @@ def of_file(python: Path, file: Path, directory: Path) -> str:
 
 
 async def empty(site: GnocchiSite) -> None:
-    """Remove what a new cloud has."""
+    """Delete the default archive policies, rules and resource types."""
     async with site.database.write() as db:
         for table in (tables.archive_policy_rule, tables.archive_policy):
             await rows.delete(db, table, table.c.name != "")
         await rows.delete(db, tables.resource_type, tables.resource_type.c.name != "generic")
 
 
-def test_gnocchis_own_tests(tools: Path, tmp_path: Path) -> None:
-    """All but those of doors that are not here; where they go otherwise, it is said why."""
+def test_gnocchi_functional_suite_has_only_known_failures(tools: Path, tmp_path: Path) -> None:
+    """Tests of unimplemented endpoints are skipped. `OTHERWISE` explains each failure."""
     (packages,) = (tools.parent / "lib").glob("python*/site-packages")
     failed, count = set(), 0
     for file in sorted((packages / GNOCCHI).glob("*.yaml")):

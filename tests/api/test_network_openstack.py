@@ -1,4 +1,7 @@
-"""Networking as openstacksdk uses it, against real processes: a project's day, a race, and a service that is killed."""
+"""Networking tests with openstacksdk and real processes.
+
+They cover a typical workflow, concurrent requests and an API crash.
+"""
 
 from __future__ import annotations
 
@@ -24,7 +27,7 @@ SETTLE_S = 30.0
 
 @pytest.fixture(scope="module")
 def cloud(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RunningCloud]:
-    """A cloud for this module, with a host that does what it is told."""
+    """A cloud for this module, with a host that reports the desired state as applied."""
     running = RunningCloud(tmp_path_factory.mktemp("networks") / "data")
     running.up()
     with ReportingHost(running.data, running.env["OS_AUTH_URL"]):
@@ -34,7 +37,7 @@ def cloud(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RunningCloud]:
 
 @pytest.fixture
 def sdk(cloud: RunningCloud) -> Iterator[Connection]:
-    """openstacksdk, as the administrator."""
+    """An openstacksdk connection as the administrator."""
     env = cloud.env
     connection = openstack.connect(
         auth_url=env["OS_AUTH_URL"],
@@ -51,16 +54,16 @@ def sdk(cloud: RunningCloud) -> Iterator[Connection]:
     connection.close()
 
 
-def until(look: Any, wanted: Any) -> None:
-    """Wait until something is so."""
+def until(probe: Any, expected: Any) -> None:
+    """Poll until `probe` returns `expected`."""
     deadline = time.monotonic() + SETTLE_S
-    while look() != wanted:
-        assert time.monotonic() < deadline, look()
+    while probe() != expected:
+        assert time.monotonic() < deadline, probe()
         time.sleep(0.1)
 
 
-def test_a_project_spends_its_day(sdk: Connection) -> None:
-    """Networks, a router with a way out, a guest's port that comes up, an address to reach it, and all of it gone."""
+def test_network_router_and_floating_ip_workflow(sdk: Connection) -> None:
+    """Networks, a router with a gateway, a port and a floating IP are created and deleted."""
     net = sdk.network
     outside = net.create_network(
         name="outside",
@@ -94,11 +97,11 @@ def test_a_project_spends_its_day(sdk: Connection) -> None:
     net.delete_router(router)
     net.delete_network(inner)
     net.delete_network(outside)
-    assert [one.name for one in net.networks(name="inner")] == []
+    assert [network.name for network in net.networks(name="inner")] == []
 
 
-def test_many_at_once_share_no_address(sdk: Connection, cloud: RunningCloud) -> None:
-    """Ports made by several clients while the service is killed: no address twice, and none lost."""
+def test_concurrent_ports_get_unique_addresses(sdk: Connection, cloud: RunningCloud) -> None:
+    """Clients create ports while the API is killed. No address is duplicated or lost."""
     net = sdk.network
     home = net.create_network(name="race")
     net.create_subnet(network_id=home.id, cidr="10.7.0.0/26", ip_version=4)
@@ -118,8 +121,8 @@ def test_many_at_once_share_no_address(sdk: Connection, cloud: RunningCloud) -> 
         pytest.fail("the service does not come back")
 
     with ThreadPoolExecutor(4) as pool:
-        made = [one for one in pool.map(make, range(30)) if one is not None]
-    held = [port.fixed_ips[0]["ip_address"] for port in net.ports(network_id=home.id)]
-    assert len(set(held)) == len(held)
-    assert set(made) <= set(held)
-    assert len(made) == 30
+        returned = [address for address in pool.map(make, range(30)) if address is not None]
+    allocated = [port.fixed_ips[0]["ip_address"] for port in net.ports(network_id=home.id)]
+    assert len(set(allocated)) == len(allocated)
+    assert set(returned) <= set(allocated)
+    assert len(returned) == 30

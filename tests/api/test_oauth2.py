@@ -1,4 +1,4 @@
-"""OAuth 2.0 client credentials by keystoneauth: the bearer token opens every service."""
+"""Tests of OAuth 2.0 client credentials and bearer tokens with keystoneauth."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ import pytest
 
 from tests.support.running_cloud import BIN, RunningCloud
 
-# A log-in by keystoneauth, then a request with the headers that it gives.
+# Logs in with keystoneauth, then sends a request with the resulting headers.
 BEARER = """
 import json, sys
 from keystoneauth1 import loading, session
@@ -25,19 +25,19 @@ print(json.dumps(answer.status_code))
 
 
 @pytest.mark.slow
-def test_an_oauth_client_is_an_application_credential(cloud: RunningCloud) -> None:
-    """Its id and secret give an access token for the identity service and for the object store."""
+def test_application_credential_works_as_oauth_client(cloud: RunningCloud) -> None:
+    """The access token works for the identity service and the object store."""
     command = ("openstack", "application", "credential", "create", "oauth", "--secret", "s")
-    made: dict[str, Any] = json.loads(cloud.run(*command, "-f", "json").stdout)
-    made = {name.lower().replace(" ", "_"): value for name, value in made.items()}
+    credential: dict[str, Any] = json.loads(cloud.run(*command, "-f", "json").stdout)
+    credential = {name.lower().replace(" ", "_"): value for name, value in credential.items()}
     url = cloud.env["OS_AUTH_URL"]
     client = {
         "auth_url": url,
         "oauth2_endpoint": f"{url}/OS-OAUTH2/token",
-        "oauth2_client_id": made["id"],
+        "oauth2_client_id": credential["id"],
         "oauth2_client_secret": "s",
     }
-    store = f"{cloud.env['AWS_ENDPOINT_URL']}/v1/AUTH_{made['project_id']}"
+    store = f"{cloud.env['AWS_ENDPOINT_URL']}/v1/AUTH_{credential['project_id']}"
     for address in (f"{url}/auth/catalog", store):
         done = subprocess.run(
             [sys.executable, "-W", "ignore", "-c", BEARER, json.dumps([client, address])],

@@ -1,4 +1,4 @@
-"""Log-in through a real OpenID provider: keystoneauth gets the token there and brings it here."""
+"""Tests of federated login with keystoneauth and a real OpenID provider."""
 
 from __future__ import annotations
 
@@ -45,7 +45,7 @@ def provider(tmp_path_factory: pytest.TempPathFactory) -> Iterator[OpenIdProvide
 
 
 class Admin:
-    """Calls of the cloud's admin."""
+    """A client for identity requests as the cloud's administrator."""
 
     def __init__(self, cloud: RunningCloud) -> None:
         self.url = cloud.env["OS_AUTH_URL"]
@@ -68,7 +68,10 @@ class Admin:
 
 @pytest.fixture(scope="session")
 def federated(cloud: RunningCloud, provider: OpenIdProvider) -> str:
-    """The cloud trusts the provider; its group `staff` is member of the project `demo`. Returns that id."""
+    """Configure the cloud to trust the provider, and return the `demo` project ID.
+
+    The mapped group `staff` is a member of that project.
+    """
     (cloud.data / "federation.yaml").write_text(
         "providers:\n"
         "  corp:\n"
@@ -97,7 +100,7 @@ def present(cloud: RunningCloud, token: str) -> requests.Response:
 def test_keystoneauth_logs_in_through_the_provider(
     cloud: RunningCloud, provider: OpenIdProvider, federated: str
 ) -> None:
-    """A token for the project that the group gives; it opens the project's account."""
+    """The mapped group gives a project token, which can access the project's account."""
     arguments = {
         "auth_url": cloud.env["OS_AUTH_URL"],
         "identity_provider": "corp",
@@ -119,17 +122,17 @@ def test_keystoneauth_logs_in_through_the_provider(
         env={"PATH": str(BIN)},
     )
     assert done.returncode == 0, done.stderr[-1500:]
-    found = json.loads(done.stdout)
-    assert found["project"] == federated
+    result = json.loads(done.stdout)
+    assert result["project"] == federated
     url = f"{cloud.env['AWS_ENDPOINT_URL']}/v1/AUTH_{federated}"
-    headers = {"X-Auth-Token": found["token"]}
+    headers = {"X-Auth-Token": result["token"]}
     assert requests.get(url, headers=headers, timeout=30).status_code in {200, 204}
 
 
-def test_the_same_person_is_the_same_user_again(
+def test_repeated_login_maps_to_same_user(
     cloud: RunningCloud, provider: OpenIdProvider, federated: str
 ) -> None:
-    """Unscoped, with the groups that were mapped."""
+    """The token is unscoped and carries the mapped groups."""
     del federated
     token = provider.tokens()["access_token"]
     bodies = [present(cloud, token).json()["token"] for _ in range(2)]
@@ -142,19 +145,19 @@ def test_the_same_person_is_the_same_user_again(
     assert "project" not in bodies[0]
 
 
-def test_a_token_for_another_site_is_refused(
+def test_token_for_another_audience_is_rejected(
     cloud: RunningCloud, provider: OpenIdProvider, federated: str
 ) -> None:
-    """The same person, the same provider, another audience: whoever runs that site must not become alice here."""
+    """The operator of another site must not be able to impersonate its users here."""
     del federated
     token = provider.tokens("another-site")["access_token"]
     assert present(cloud, token).status_code == 401
 
 
-def test_what_is_no_token_of_the_provider_is_refused(
+def test_invalid_provider_tokens_are_rejected(
     cloud: RunningCloud, provider: OpenIdProvider, federated: str
 ) -> None:
-    """Changed, unsigned, or nothing."""
+    """Covers tampered, unsigned and malformed tokens."""
     del federated
     head, payload, signature = provider.tokens()["access_token"].split(".")
     none = "eyJhbGciOiJub25lIiwidHlwIjoiSldUIn0"
@@ -170,10 +173,10 @@ def test_what_is_no_token_of_the_provider_is_refused(
         assert present(cloud, bad).status_code == 401, bad[:40]
 
 
-def test_a_disabled_provider_ends_its_tokens(
+def test_disabling_provider_revokes_its_tokens(
     cloud: RunningCloud, provider: OpenIdProvider, federated: str
 ) -> None:
-    """Those that are out, and new log-ins. (The last test: it stays disabled.)"""
+    """New logins fail too. This test must run last, as the provider stays disabled."""
     del federated
     reply = present(cloud, provider.tokens()["access_token"])
     token = {"X-Auth-Token": reply.headers["X-Subject-Token"]}
@@ -188,7 +191,6 @@ def test_a_disabled_provider_ends_its_tokens(
     assert present(cloud, provider.tokens()["access_token"]).status_code == 404
 
 
-def test_files_are_private(cloud: RunningCloud) -> None:
-    """Keys are the owner's alone."""
+def test_key_files_are_private(cloud: RunningCloud) -> None:
     for path in Path(cloud.data / "keys").rglob("*"):
         assert path.stat().st_mode & 0o077 == 0, path

@@ -1,4 +1,4 @@
-"""Heat's own clients and its plugin's API tests against a cloud."""
+"""Tests of a cloud with Heat's clients and heat-tempest-plugin's API tests."""
 
 from __future__ import annotations
 
@@ -38,16 +38,16 @@ def cloud(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RunningCloud]:
 
 @pytest.fixture(scope="module")
 def tools() -> Path:
-    """Where Heat's client and tests are."""
+    """The executable directory of the environment with Heat's client and tests."""
     return tool_install.environment(VENV, *PACKAGES, "python-openstackclient")
 
 
-def test_heats_own_api_tests(cloud: RunningCloud, tools: Path) -> None:
-    """The gabbi tests of heat-tempest-plugin, all of them."""
+def test_heat_api_suite_passes(cloud: RunningCloud, tools: Path) -> None:
+    """Runs all gabbi tests of heat-tempest-plugin."""
     env = cloud.env | {"PREFIX": "gabbi"}
     for name, field in (("OS_TOKEN", "id"), ("PROJECT", "project_id")):
-        told = cloud.run(tools / "openstack", "token", "issue", "-f", "value", "-c", field)
-        env[name] = told.stdout.strip()
+        result = cloud.run(tools / "openstack", "token", "issue", "-f", "value", "-c", field)
+        env[name] = result.stdout.strip()
     apis = env["OS_AUTH_URL"].removesuffix("/identity/v3")
     env["URL"] = f"{apis}/orchestration/v1/{env['PROJECT']}"
     script = Path(__file__).with_name("heat_gabbi.py")
@@ -63,8 +63,8 @@ def test_heats_own_api_tests(cloud: RunningCloud, tools: Path) -> None:
     assert "Ran 47 tests" in done.stderr
 
 
-def test_the_aws_command_deploys_stacks(cloud: RunningCloud, tools: Path) -> None:
-    """Twice, of which the second finds no changes."""
+def test_aws_cli_deploys_stacks(cloud: RunningCloud, tools: Path) -> None:
+    """A second deployment of the same template finds no changes."""
     openstack = partial(cloud.run, tools / "openstack")
     openstack("network", "create", "--external", "outer")
     openstack("subnet", "create", "--network", "outer", "--subnet-range", "203.0.113.0/24", "a")
@@ -75,17 +75,17 @@ def test_the_aws_command_deploys_stacks(cloud: RunningCloud, tools: Path) -> Non
     assert "No changes to deploy" in again.stdout
     other = cloud.run(*deploy, "--parameter-overrides", "Range=10.41.0.0/16")
     assert "Successfully" in other.stdout
-    asked = ("--query", "Stacks[0].StackStatus", "--output", "text")
-    shown = cloud.run("aws", "cloudformation", "describe-stacks", "--stack-name", "web", *asked)
-    assert shown.stdout.strip() == "UPDATE_COMPLETE"
+    query_args = ("--query", "Stacks[0].StackStatus", "--output", "text")
+    described = cloud.run(
+        "aws", "cloudformation", "describe-stacks", "--stack-name", "web", *query_args
+    )
+    assert described.stdout.strip() == "UPDATE_COMPLETE"
     cloud.run("aws", "cloudformation", "delete-stack", "--stack-name", "web")
     cloud.run("aws", "cloudformation", "wait", "stack-delete-complete", "--stack-name", "web")
 
 
-def test_the_openstack_command_manages_stacks(
-    cloud: RunningCloud, tools: Path, tmp_path: Path
-) -> None:
-    """Made, previewed, changed, looked at, removed."""
+def test_openstack_cli_manages_stacks(cloud: RunningCloud, tools: Path, tmp_path: Path) -> None:
+    """Covers create, resource list, dry run, update and delete."""
     template = tmp_path / "template.yaml"
     template.write_text(TEMPLATE)
 
@@ -115,89 +115,92 @@ outputs:
 HOOK = "resource_registry: {resources: {text: {hooks: pre-create}}}"
 
 
-def test_every_command_of_heats_client(cloud: RunningCloud, tools: Path, tmp_path: Path) -> None:
-    """All 49 of them, as somebody would use them."""
+def test_all_heatclient_commands(cloud: RunningCloud, tools: Path, tmp_path: Path) -> None:
+    """Runs all 49 commands in a realistic sequence."""
     template, hook, text = (tmp_path / name for name in ("all.yaml", "hook.yaml", "text.sh"))
     template.write_text(EVERYTHING)
     hook.write_text(HOOK)
     text.write_text("echo hello")
     used = set()
 
-    def ask(command: str, *words: str | Path, value: str = "") -> str:
+    def run_command(command: str, *words: str | Path, value: str = "") -> str:
         used.add(command)
-        wanted = ("-f", "value", "-c", value) if value else ()
-        return cloud.run(tools / "openstack", *command.split(), *wanted, *words).stdout.strip()
+        format_args = ("-f", "value", "-c", value) if value else ()
+        return cloud.run(tools / "openstack", *command.split(), *format_args, *words).stdout.strip()
 
-    def until(wanted: str, command: str, *words: str | Path, value: str = "") -> None:
+    def until(expected: str, command: str, *words: str | Path, value: str = "") -> None:
         looks = 0
-        while wanted not in (told := ask(command, *words, value=value)):
+        while expected not in (output := run_command(command, *words, value=value)):
             looks += 1
-            assert looks < 60, told
+            assert looks < 60, output
 
-    assert ask("orchestration build info")
-    assert "OS::Heat::Value" in ask("orchestration resource type list")
-    assert "properties" in ask("orchestration resource type show", "OS::Heat::Value")
-    assert " up " in ask("orchestration service list")
+    assert run_command("orchestration build info")
+    assert "OS::Heat::Value" in run_command("orchestration resource type list")
+    assert "properties" in run_command("orchestration resource type show", "OS::Heat::Value")
+    assert " up " in run_command("orchestration service list")
     newest = "heat_template_version.2018-08-31"
-    assert newest in ask("orchestration template version list")
-    assert "get_param" in ask("orchestration template function list", newest)
-    assert "word" in ask("orchestration template validate", "-t", template)
+    assert newest in run_command("orchestration template version list")
+    assert "get_param" in run_command("orchestration template function list", newest)
+    assert "word" in run_command("orchestration template validate", "-t", template)
 
-    ask("stack create", "-t", template, "-e", hook, "all")
+    run_command("stack create", "-t", template, "-e", hook, "all")
     until("text", "stack hook poll", "all")
-    ask("stack hook clear", "all", "text")
+    run_command("stack hook clear", "all", "text")
     until("CREATE_COMPLETE", "stack show", "all", value="stack_status")
-    assert "all" in ask("stack list")
-    assert "hooks" in ask("stack environment show", "all")
-    ask("stack file list", "all")
-    assert "OS::Cinder::Volume" in ask("stack template show", "all")
-    disk = ask("stack output show", "all", "disk", value="output_value")
-    assert "disk" in ask("stack output list", "all")
-    assert disk in ask("stack resource list", "all")
-    assert disk in ask("stack resource show", "all", "disk")
-    ask("stack resource metadata", "all", "handle")
-    ask("stack resource signal", "all", "handle", "--data", '{"status": "SUCCESS", "id": "1"}')
-    events = ask("stack event list", "all", "--format", "json")
-    event = next(one for one in json.loads(events) if one["resource_name"] == "disk")
-    assert disk in ask("stack event show", "all", "disk", event["id"])
-    ask("stack resource mark unhealthy", "all", "text", "it looks odd")
-    assert ask("stack failures list", "all") != disk
+    assert "all" in run_command("stack list")
+    assert "hooks" in run_command("stack environment show", "all")
+    run_command("stack file list", "all")
+    assert "OS::Cinder::Volume" in run_command("stack template show", "all")
+    disk = run_command("stack output show", "all", "disk", value="output_value")
+    assert "disk" in run_command("stack output list", "all")
+    assert disk in run_command("stack resource list", "all")
+    assert disk in run_command("stack resource show", "all", "disk")
+    run_command("stack resource metadata", "all", "handle")
+    run_command(
+        "stack resource signal", "all", "handle", "--data", '{"status": "SUCCESS", "id": "1"}'
+    )
+    events = run_command("stack event list", "all", "--format", "json")
+    event = next(entry for entry in json.loads(events) if entry["resource_name"] == "disk")
+    assert disk in run_command("stack event show", "all", "disk", event["id"])
+    run_command("stack resource mark unhealthy", "all", "text", "it looks odd")
+    assert run_command("stack failures list", "all") != disk
 
-    ask("stack update", "--wait", "-t", template, "--parameter", "word=second", "all")
-    ask("stack check", "--wait", "all")
-    ask("stack suspend", "--wait", "all")
-    ask("stack resume", "--wait", "all")
-    snapshot = ask("stack snapshot create", "--name", "kept", "all", value="ID")
+    run_command("stack update", "--wait", "-t", template, "--parameter", "word=second", "all")
+    run_command("stack check", "--wait", "all")
+    run_command("stack suspend", "--wait", "all")
+    run_command("stack resume", "--wait", "all")
+    snapshot = run_command("stack snapshot create", "--name", "kept", "all", value="ID")
     until("COMPLETE", "stack snapshot show", "all", snapshot, value="status")
-    assert "kept" in ask("stack snapshot list", "all")
-    ask("stack snapshot restore", "all", snapshot)
+    assert "kept" in run_command("stack snapshot list", "all")
+    run_command("stack snapshot restore", "all", snapshot)
     until("RESTORE_COMPLETE", "stack show", "all", value="stack_status")
-    ask("stack snapshot delete", "-y", "all", snapshot)
-    disk = ask("stack output show", "all", "disk", value="output_value")  # made from a backup
+    run_command("stack snapshot delete", "-y", "all", snapshot)
+    # Recreated from a backup.
+    disk = run_command("stack output show", "all", "disk", value="output_value")
     exported = tmp_path / "exported.json"
-    ask("stack export", "--output-file", exported, "all")
+    run_command("stack export", "--output-file", exported, "all")
     assert disk in exported.read_text()
-    kept = tmp_path / "kept.json"
-    ask("stack abandon", "--output-file", kept, "all")
-    ask("stack adopt", "--adopt-file", kept, "--wait", "again")
-    assert ask("stack output show", "again", "disk", value="output_value") == disk
-    ask("stack update", "-t", template, "-e", hook, "--parameter", "word=third", "again")
+    abandoned = tmp_path / "kept.json"
+    run_command("stack abandon", "--output-file", abandoned, "all")
+    run_command("stack adopt", "--adopt-file", abandoned, "--wait", "again")
+    assert run_command("stack output show", "again", "disk", value="output_value") == disk
+    run_command("stack update", "-t", template, "-e", hook, "--parameter", "word=third", "again")
     cloud.run(tools / "openstack", "stack", "cancel", "again", check=False)
     used.add("stack cancel")
-    ask("stack delete", "--yes", "--wait", "again")
+    run_command("stack delete", "--yes", "--wait", "again")
 
-    asked = ("--config-file", text, "greeting", "--format", "json")
-    config = json.loads(ask("software config create", *asked))["id"]
-    assert "greeting" in ask("software config list")
-    assert "hello" in ask("software config show", config)
+    arguments = ("--config-file", text, "greeting", "--format", "json")
+    config = json.loads(run_command("software config create", *arguments))["id"]
+    assert "greeting" in run_command("software config list")
+    assert "hello" in run_command("software config show", config)
     server = "11111111-2222-3333-4444-555555555555"
-    asked = ("--config", config, "--server", server, "--signal-transport", "NO_SIGNAL")
-    told = ask("software deployment create", *asked, "one", "--format", "json")
-    made = json.loads(told)["id"]
-    assert made in ask("software deployment list")
-    assert server in ask("software deployment show", made)
-    ask("software deployment output show", "--all", made)
-    assert "hello" in ask("software deployment metadata show", server)
-    ask("software deployment delete", made)
-    ask("software config delete", config)
+    arguments = ("--config", config, "--server", server, "--signal-transport", "NO_SIGNAL")
+    output = run_command("software deployment create", *arguments, "one", "--format", "json")
+    deployment_id = json.loads(output)["id"]
+    assert deployment_id in run_command("software deployment list")
+    assert server in run_command("software deployment show", deployment_id)
+    run_command("software deployment output show", "--all", deployment_id)
+    assert "hello" in run_command("software deployment metadata show", server)
+    run_command("software deployment delete", deployment_id)
+    run_command("software config delete", config)
     assert len(used) == 49, sorted(used)

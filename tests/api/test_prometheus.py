@@ -1,4 +1,4 @@
-"""PromQL beside Debian's own Prometheus: the same series are sent to both, and both are asked the same."""
+"""Differential PromQL tests against Debian's Prometheus, with identical data."""
 
 from __future__ import annotations
 
@@ -33,8 +33,11 @@ HEADERS = {
 
 
 def data() -> list[tuple[dict[str, str], list[tuple[int, float]]]]:
-    """Counters that restart, gauges with holes, a histogram; scraped every 15 seconds, not quite."""
-    chance, found = random.Random(1), []
+    """Return counters with resets, gauges with gaps, and a histogram.
+
+    Samples are about 15 seconds apart, with jitter.
+    """
+    chance, all_series = random.Random(1), []
 
     def series(
         name: str, labels: dict[str, str], values: Iterator[float], *, holes: float = 0
@@ -44,7 +47,7 @@ def data() -> list[tuple[dict[str, str], list[tuple[int, float]]]]:
             for number, value in zip(range(240), values, strict=False)
             if chance.random() >= holes
         ]
-        found.append(({"__name__": name, **labels}, samples))
+        all_series.append(({"__name__": name, **labels}, samples))
 
     def counter(step: float) -> Iterator[float]:
         value = 0.0
@@ -70,7 +73,7 @@ def data() -> list[tuple[dict[str, str], list[tuple[int, float]]]]:
             series("latency_seconds_bucket", {"job": job, "le": bound}, buckets)
     series("job_info", {"job": "api", "team": "red"}, iter([1.0] * 240))
     series("job_info", {"job": "web", "team": "blue"}, iter([1.0] * 240))
-    return found
+    return all_series
 
 
 QUERIES = """
@@ -188,7 +191,7 @@ memory_bytes[5m]
 
 
 class Judge:
-    """Prometheus with a store of its own."""
+    """A reference Prometheus server with temporary storage."""
 
     def __init__(self, directory: Path) -> None:
         with socket.socket() as free:
@@ -207,13 +210,13 @@ class Judge:
     def ask(self, path: str, body: bytes | None = None, headers: Any = None) -> tuple[int, bytes]:
         request = urllib.request.Request(f"http://{self.address}{path}", body, headers or {})
         try:
-            with urllib.request.urlopen(request, timeout=30) as answer:
-                return answer.status, answer.read()
+            with urllib.request.urlopen(request, timeout=30) as response:
+                return response.status, response.read()
         except urllib.error.HTTPError as error:
             return error.code, error.read()
 
     def wait(self) -> None:
-        """Until it is ready."""
+        """Wait until the server is ready."""
         deadline = time.monotonic() + 60
         while True:
             try:
@@ -233,17 +236,17 @@ class Judge:
 @pytest.fixture(scope="module")
 def judge(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Judge]:
     tool_install.debian(lambda: set() if which("prometheus") else {"prometheus"})
-    made = Judge(tmp_path_factory.mktemp("prometheus"))
-    made.wait()
-    assert made.ask("/api/v1/write", encoded(data()), HEADERS)[0] == 204
-    yield made
-    made.end()
+    server = Judge(tmp_path_factory.mktemp("prometheus"))
+    server.wait()
+    assert server.ask("/api/v1/write", encoded(data()), HEADERS)[0] == 204
+    yield server
+    server.end()
 
 
 @pytest.fixture(scope="module")
 def site(tmp_path_factory: pytest.TempPathFactory) -> Iterator[MeterSite]:
-    made = MeterSite(tmp_path_factory.mktemp("meters"))
-    sent = made.call(
+    meter_site = MeterSite(tmp_path_factory.mktemp("meters"))
+    sent = meter_site.call(
         "POST",
         "/api/v1/write",
         raw=encoded(data()),
@@ -251,42 +254,44 @@ def site(tmp_path_factory: pytest.TempPathFactory) -> Iterator[MeterSite]:
         content_type="application/x-protobuf",
     )
     assert sent.status == 204, sent
-    yield made
-    made.close()
+    yield meter_site
+    meter_site.close()
 
 
-def alike(ours: Any, theirs: Any) -> bool:
-    """The same, but for the last digits of numbers."""
-    if isinstance(theirs, dict):
-        return ours.keys() == theirs.keys() and all(alike(ours[key], theirs[key]) for key in theirs)
-    if isinstance(theirs, list):
-        return len(ours) == len(theirs) and all(map(alike, ours, theirs))
-    if ours == theirs:
+def alike(actual: Any, expected: Any) -> bool:
+    """Return True if two results are equal within floating-point tolerance."""
+    if isinstance(expected, dict):
+        return actual.keys() == expected.keys() and all(
+            alike(actual[key], expected[key]) for key in expected
+        )
+    if isinstance(expected, list):
+        return len(actual) == len(expected) and all(map(alike, actual, expected))
+    if actual == expected:
         return True
     try:
-        return math.isclose(float(ours), float(theirs), rel_tol=1e-9, abs_tol=1e-9)
+        return math.isclose(float(actual), float(expected), rel_tol=1e-9, abs_tol=1e-9)
     except ValueError:
         return False
 
 
 def in_order(data: Any, query: str) -> Any:
-    """Series have no order, unless a query gives them one."""
+    """Sort the series of a result, unless the query defines their order."""
     if isinstance(data["result"], list) and data["resultType"] != "scalar" and "sort" not in query:
-        data["result"].sort(key=lambda one: sorted(one["metric"].items()))
+        data["result"].sort(key=lambda series: sorted(series["metric"].items()))
     return data
 
 
 @pytest.mark.parametrize("query", QUERIES)
-def test_a_query_is_answered_as_by_prometheus(judge: Judge, site: MeterSite, query: str) -> None:
+def test_query_result_matches_prometheus(judge: Judge, site: MeterSite, query: str) -> None:
     moment = {"query": query, "time": START_S + 2000.5}
     steps = {"query": query, "start": START_S - 100, "end": END_S + 400, "step": "47"}
-    for path, given in (("/api/v1/query", moment), ("/api/v1/query_range", steps)):
-        target = f"{path}?{urlencode(given)}"
+    for path, parameters in (("/api/v1/query", moment), ("/api/v1/query_range", steps)):
+        target = f"{path}?{urlencode(parameters)}"
         status, raw = judge.ask(target)
-        theirs, reply = json.loads(raw), site.call("GET", target, prefix="/prometheus")
-        assert reply.status == status, (theirs, reply)
+        expected, reply = json.loads(raw), site.call("GET", target, prefix="/prometheus")
+        assert reply.status == status, (expected, reply)
         if status != 200:
-            assert reply.body["errorType"] == theirs["errorType"]
+            assert reply.body["errorType"] == expected["errorType"]
             continue
-        ours = in_order(reply.body["data"], query)
-        assert alike(ours, in_order(theirs["data"], query)), (ours, theirs["data"])
+        actual = in_order(reply.body["data"], query)
+        assert alike(actual, in_order(expected["data"], query)), (actual, expected["data"])

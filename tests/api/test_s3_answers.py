@@ -1,4 +1,4 @@
-"""Answers of S3 beside Amazon's: the tests of a public library that simulates it, those which its authors run against Amazon as well."""
+"""Comparison of S3 responses with Amazon's, using moto's AWS-verified tests."""
 
 from __future__ import annotations
 
@@ -17,9 +17,12 @@ pytestmark = [pytest.mark.slow, pytest.mark.long]
 VERSION = "5.2.7"
 PACKAGES = (f"moto[server]=={VERSION}", "pytest==9.0.2", "pandas==2.3.3", "freezegun==1.5.5")
 HOME = Path(tempfile.gettempdir()) / "ringstack-moto"
-MISSING = "select or logging or lambda"  # what docs/reference/conformance-s3.md says is not built
+# Features that docs/reference/conformance-s3.md lists as not implemented.
+MISSING = "select or logging or lambda"
 TEST_COUNT_MIN = 60
-OTHERWISE = {  # a cloud has one region, whose name may be given; listings do not tell checksums; the last asks Amazon itself
+# Known failures: a cloud has one configurable region, listings omit checksums, and the last test
+# contacts Amazon.
+OTHERWISE = {
     "test_create_bucket_with_wrong_location_constraint[us-east-1]",
     "test_create_bucket_in_regions_from_us_east_1[us-east-2]",
     "test_create_bucket_in_regions_from_us_east_1[eu-central-1]",
@@ -31,18 +34,18 @@ OTHERWISE = {  # a cloud has one region, whose name may be given; listings do no
 
 
 def suite(tools: Path) -> Path:
-    """The library's sources, which have its tests."""
-    found = HOME / f"moto-{VERSION}"
-    if not found.exists():
+    """Download moto's sources, which contain its tests, and return their directory."""
+    source_dir = HOME / f"moto-{VERSION}"
+    if not source_dir.exists():
         with tool_install.alone():
             sources = ("--no-deps", "--no-binary", "moto", f"moto=={VERSION}")
             tool_install.run(tools / "pip", "download", "--quiet", *sources, "--dest", HOME)
             tool_install.run("tar", "-xzf", HOME / f"moto-{VERSION}.tar.gz", "-C", HOME)
-    return found
+    return source_dir
 
 
-def test_answers_are_those_of_amazon(cloud: RunningCloud) -> None:
-    """Codes, messages and fields, but where a cloud of one's own differs on purpose."""
+def test_responses_match_amazon(cloud: RunningCloud) -> None:
+    """Codes, messages and fields match, except for the deliberate differences."""
     tools = tool_install.environment(HOME / "tools", *PACKAGES)
     command = [
         *(tools / "python", "-m", "pytest", "-q", "--color=no", "-rf", "--tb=line"),

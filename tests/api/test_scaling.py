@@ -1,4 +1,4 @@
-"""OpenStack's own scenarios of a group that grows and shrinks with the load of its servers, with real guests."""
+"""OpenStack's autoscaling scenarios, run with real guests."""
 
 from __future__ import annotations
 
@@ -15,15 +15,15 @@ from tests.support.running_cloud import RunningCloud
 __all__ = ["tools"]
 pytestmark = [pytest.mark.slow, pytest.mark.long]
 SCENARIOS = r"telemetry_tempest_plugin\.scenario\..*\.test_autoscaling"
-INTERVAL_S = 15  # as in OpenStack's own gate: guests are busy for two minutes alone
+INTERVAL_S = 15  # As in OpenStack's CI; guests are busy for only two minutes.
 GRANULARITY_S = 60
-BUSY_SHARE = 0.1  # of a processor
+BUSY_SHARE = 0.1  # Fraction of one CPU.
 SERVICES = ("heat", "aodh", "gnocchi", "ceilometer", "sg_core")
 
 
 @pytest.fixture
 def cloud(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RunningCloud]:
-    """One that runs guests, and measures them often."""
+    """A cloud that runs guests and meters them frequently."""
     running = RunningCloud(tmp_path_factory.mktemp("scaling") / "data")
     policy = running.data / "policy"
     policy.mkdir(parents=True)
@@ -33,10 +33,13 @@ def cloud(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RunningCloud]:
     running.end()
 
 
-def test_groups_grow_and_shrink_with_what_their_guests_do(
+def test_autoscaling_groups_follow_guest_load(
     cloud: RunningCloud, tools: Path, tmp_path: Path
 ) -> None:
-    """Each guest is busy for its first minutes: an alarm makes one into two, another two into one. One group's alarms ask Gnocchi, the other's Prometheus."""
+    """Each guest is busy at first, so alarms scale a group to two and back to one.
+
+    One group's alarms query Gnocchi, and the other's query Prometheus.
+    """
     workspace = tmp_path / "workspace"
     flavor = cloud.run("openstack", "flavor", "show", "tiny", "-f", "value", "-c", "id")
     text = tempest_run.configuration(

@@ -1,7 +1,8 @@
-"""Tempest, OpenStack's own conformance suite: `tempest.api.identity` in full.
+"""The complete `tempest.api.identity` conformance suite.
 
-It has its own cloud, because its tests of password rules need a service with these rules. What does not pass is listed here with its reason, as in
-docs/reference/conformance-identity.md; a test that passes although it is listed fails the run too.
+It uses a dedicated cloud, because its password tests need specific password rules. Known failures
+are listed here with their reasons, as in docs/reference/conformance-identity.md. The run also fails if a
+listed test passes.
 """
 
 from __future__ import annotations
@@ -26,7 +27,7 @@ SETTINGS = {
     "unique_last_password_count": 2,
 }
 OAUTH = "tempest.api.identity.admin.v3.test_oauth_consumers.OAUTHConsumersV3Test"
-# OS-OAUTH1 is an optional extension that is not there.
+# The optional OS-OAUTH1 extension is not implemented.
 NOT_PASSED = {
     f"{OAUTH}.test_create_and_show_consumer",
     f"{OAUTH}.test_delete_consumer",
@@ -48,10 +49,8 @@ def strict_cloud(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RunningCl
 
 
 @pytest.mark.slow
-def test_tempest_finds_the_identity_api_as_documented(
-    strict_cloud: RunningCloud, tmp_path: Path
-) -> None:
-    """All of tempest.api.identity passes but what is listed; nothing is skipped."""
+def test_tempest_identity_suite(strict_cloud: RunningCloud, tmp_path: Path) -> None:
+    """All tests pass except the listed ones, and none is skipped."""
     workspace = tmp_path / "workspace"
     configuration = tempest_run.configuration(
         strict_cloud,

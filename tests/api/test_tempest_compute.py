@@ -1,7 +1,7 @@
-"""Tempest's `tempest.api.compute` against a cloud of real processes with two hosts whose machines exist only in memory.
+"""Tempest's `tempest.api.compute`, with real processes and two in-memory hosts.
 
-A part of it, which takes a minute and a half; TEMPEST_COMPUTE in the environment is another regular expression. What the whole
-says is in docs/reference/conformance-compute.md.
+By default, a subset runs in a minute and a half. Set TEMPEST_COMPUTE to a regular expression to
+select other tests. The full results are in docs/reference/conformance-compute.md.
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ PART = (
     r"|volumes\.test_attach_volume\.AttachVolumeTestJSON)"
 )
 TEST_COUNT_MIN = 110
-FAILING = {  # docs/reference/conformance-compute.md says why
+FAILING = {  # See docs/reference/conformance-compute.md for the reasons.
     "admin.test_assisted_volume_snapshots.VolumesAssistedSnapshotsTest.test_volume_assisted_snapshot_create_delete",
     "servers.test_server_actions.ServerActionsV293TestJSON.test_rebuild_volume_backed_server",
 }
@@ -36,14 +36,14 @@ FAILING = {  # docs/reference/conformance-compute.md says why
 
 @contextlib.contextmanager
 def memory_hosts(cloud: RunningCloud, count: int) -> Iterator[None]:
-    """Hosts beside a cloud, whose machines exist only in memory."""
+    """Run `count` fake compute hosts that keep their guests only in memory."""
     command = [sys.executable, "-m", "computed.fakehost", "--data", str(cloud.data)]
     running = subprocess.Popen([*command, "--count", str(count)], stdout=subprocess.DEVNULL)
     try:
         pause = threading.Event()
         for _ in range(100):
-            shown = cloud.run("openstack", "hypervisor", "list", "-f", "value").stdout
-            if len(shown.splitlines()) == count:
+            listing = cloud.run("openstack", "hypervisor", "list", "-f", "value").stdout
+            if len(listing.splitlines()) == count:
                 break
             pause.wait(0.2)
         yield
@@ -54,7 +54,7 @@ def memory_hosts(cloud: RunningCloud, count: int) -> Iterator[None]:
 
 @pytest.fixture(scope="module")
 def compute_cloud(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RunningCloud]:
-    """A cloud for this alone: its tests change default quotas."""
+    """A dedicated cloud, because the tests change the default quotas."""
     running = RunningCloud(tmp_path_factory.mktemp("tempest-compute") / "data")
     running.up("--without", "compute")
     with memory_hosts(running, 2):
@@ -63,12 +63,12 @@ def compute_cloud(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RunningC
 
 
 def made(cloud: RunningCloud, *arguments: str | Path) -> str:
-    """Id of what a command makes."""
+    """Run an `openstack` create command and return the new resource's ID."""
     return cloud.run("openstack", *arguments, "-f", "value", "-c", "id").stdout.strip()
 
 
 def image(cloud: RunningCloud, name: str) -> str:
-    """A public raw image."""
+    """Create a public raw image and return its ID."""
     path = cloud.data.parent / f"{name}.raw"
     path.write_bytes(os.urandom(1 << 20))
     how = ("--disk-format", "raw", "--container-format", "bare", "--public", "--file")
@@ -76,7 +76,7 @@ def image(cloud: RunningCloud, name: str) -> str:
 
 
 def outside(cloud: RunningCloud) -> str:
-    """A network that floating IPs come from, and a pool that networks of projects' own are made of."""
+    """Create an external network and a default subnet pool, and return the network ID."""
     how = ("--external", "--default", "--provider-network-type", "flat")
     name = made(cloud, "network", "create", *how, "--provider-physical-network", "public", "out")
     where = ("--network", name, "--subnet-range", "172.24.6.0/24", "--no-dhcp")
@@ -94,7 +94,7 @@ def outside(cloud: RunningCloud) -> str:
 
 
 def configuration(cloud: RunningCloud, workspace: Path) -> str:
-    """tempest.conf: dynamic credentials with networks, no log-in to guests."""
+    """Return a tempest.conf with dynamic credentials and networks, and no guest login."""
     flavors = [
         made(cloud, "flavor", "create", "--ram", ram, "--disk", "1", f"m{ram}")
         for ram in ("128", "192")
@@ -133,10 +133,8 @@ def configuration(cloud: RunningCloud, workspace: Path) -> str:
 
 
 @pytest.mark.slow
-def test_tempest_finds_the_compute_api_as_documented(
-    compute_cloud: RunningCloud, tmp_path: Path
-) -> None:
-    """Everything of the part passes but what the page lists."""
+def test_tempest_compute_suite(compute_cloud: RunningCloud, tmp_path: Path) -> None:
+    """All selected tests pass, except the documented failures."""
     workspace = tmp_path / "workspace"
     regex = os.environ.get("TEMPEST_COMPUTE", PART)
     results, output = tempest_run.run(

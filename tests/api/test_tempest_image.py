@@ -1,8 +1,9 @@
-"""Tempest's `tempest.api.image` in full against a cloud of real processes.
+"""The complete `tempest.api.image` suite, against real processes.
 
-It runs twice, because one part of it (lists of images of many formats) uploads noise under every format it is told of, which a
-service that looks at bytes refuses: that part gets the formats whose bytes may be anything. What is skipped, and why, is in
-docs/reference/conformance-image.md; a test that fails, or is skipped and not listed, fails here.
+The suite runs twice. Its listing tests upload random bytes under every configured format, which
+format inspection rejects. Those tests therefore get only the formats that allow arbitrary content.
+
+docs/reference/conformance-image.md explains the skipped tests. Any failure or unlisted skip fails the run.
 """
 
 from __future__ import annotations
@@ -33,7 +34,7 @@ SKIPPED = {
     "setUpClass (admin.test_images.MultiStoresImagesTest",
     "setUpClass (test_images.HashCalculationRemoteDeletionTest",
     "setUpClass (test_images.ImageLocationsTest",
-    "setUpClass (test_images.ListUserImagesTest",  # see the second run
+    "setUpClass (test_images.ListUserImagesTest",  # Covered by the second run.
     "setUpClass (test_images.MultiStoresImportImagesTest",
     "setUpClass (test_images.MultistoreLocationImportTest",
     "setUpClass (test_images.StoreWeightTest",
@@ -53,7 +54,7 @@ SKIPPED = {
 
 @pytest.fixture(scope="module")
 def web() -> Iterator[WebServer]:
-    """Images to import."""
+    """A web server with images to import."""
     server = WebServer()
     server.files["/tiny.raw"] = os.urandom(1 << 20)
     server.files["/tiny.qcow2"] = disk_images.qcow2()
@@ -63,7 +64,7 @@ def web() -> Iterator[WebServer]:
 
 @pytest.fixture(scope="module")
 def image_cloud(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RunningCloud]:
-    """A cloud that may fetch from the loopback."""
+    """A cloud that may download images from loopback addresses."""
     data = tmp_path_factory.mktemp("tempest-image") / "data"
     (data / "policy").mkdir(parents=True)
     settings = {"download_allow": ["127.0.0.0/8"]}
@@ -77,7 +78,7 @@ def image_cloud(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RunningClo
 def configuration(
     cloud: RunningCloud, web: WebServer, workspace: Path, formats: str, *, enforced: bool
 ) -> str:
-    """tempest.conf: images alone."""
+    """Return a tempest.conf for the image service only."""
     return tempest_run.configuration(
         cloud,
         workspace,
@@ -108,10 +109,8 @@ def configuration(
 
 @pytest.mark.slow
 @pytest.mark.long
-def test_tempest_finds_the_image_api_as_documented(
-    image_cloud: RunningCloud, web: WebServer, tmp_path: Path
-) -> None:
-    """All of tempest.api.image passes; only what needs other services, or stores that are not there, is skipped."""
+def test_tempest_image_suite(image_cloud: RunningCloud, web: WebServer, tmp_path: Path) -> None:
+    """All tests pass. Only those that need other services or stores are skipped."""
     workspace = tmp_path / "workspace"
     formats = "qcow2,raw,ami,ari,aki,vhd,vmdk,vdi,iso,vhdx"
     text = configuration(image_cloud, web, workspace, formats, enforced=True)
@@ -129,10 +128,10 @@ def test_tempest_finds_the_image_api_as_documented(
 
 @pytest.mark.slow
 @pytest.mark.long
-def test_tempest_finds_images_in_lists(
+def test_tempest_image_listing_suite(
     image_cloud: RunningCloud, web: WebServer, tmp_path: Path
 ) -> None:
-    """The part that uploads noise, with the formats that noise can be."""
+    """These tests upload random bytes, so they use only formats that allow any content."""
     workspace = tmp_path / "workspace"
     text = configuration(image_cloud, web, workspace, "raw,ami,ari,aki", enforced=False)
     results, output = tempest_run.run(workspace, text, LISTS, concurrency=1, timeout_s=300)

@@ -1,6 +1,7 @@
-"""Tempest's `tempest.api.network` against a cloud of real processes, and a host that reports what it is told as done.
+"""Tempest's `tempest.api.network`, with real processes and a simulated host.
 
-What is skipped, and why, is in docs/reference/conformance-network.md; a test that fails, or is skipped and not listed, fails here.
+The host reports its desired state as applied. docs/reference/conformance-network.md explains the skipped
+tests. Any failure or unlisted skip fails the run.
 """
 
 from __future__ import annotations
@@ -37,7 +38,7 @@ SKIPPED = {
 
 @pytest.fixture(scope="module")
 def network_cloud(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RunningCloud]:
-    """A cloud for this alone."""
+    """A dedicated cloud for this module."""
     running = RunningCloud(tmp_path_factory.mktemp("tempest-network") / "data")
     running.up()
     with ReportingHost(running.data, running.env["OS_AUTH_URL"]):
@@ -46,8 +47,8 @@ def network_cloud(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RunningC
 
 
 def outside(cloud: RunningCloud) -> str:
-    """The id of a new external network with addresses."""
-    made = cloud.run(
+    """Create an external network with a subnet, and return the network ID."""
+    created = cloud.run(
         *("openstack", "network", "create", "--external", "--provider-network-type", "flat"),
         *("--provider-physical-network", "street", "street", "-f", "value", "-c", "id"),
     )
@@ -55,11 +56,11 @@ def outside(cloud: RunningCloud) -> str:
         *("openstack", "subnet", "create", "--network", "street", "--no-dhcp"),
         *("--subnet-range", "203.0.113.0/24", "street"),
     )
-    return made.stdout.strip()
+    return created.stdout.strip()
 
 
 def configuration(cloud: RunningCloud, workspace: Path) -> str:
-    """tempest.conf: dynamic credentials, no compute service, the extensions that the service names."""
+    """Return a tempest.conf with dynamic credentials, no compute and all extensions."""
     env = cloud.env
     aliases = cloud.run(
         "openstack", "extension", "list", "--network", "-f", "value", "-c", "Alias"
@@ -112,10 +113,8 @@ run_validation = false
 
 
 @pytest.mark.slow
-def test_tempest_finds_the_networking_api_as_documented(
-    network_cloud: RunningCloud, tmp_path: Path
-) -> None:
-    """All of tempest.api.network passes; only what is not built, or needs other services, is skipped."""
+def test_tempest_network_suite(network_cloud: RunningCloud, tmp_path: Path) -> None:
+    """All tests pass, except skipped ones for missing features or other services."""
     workspace = tmp_path / "workspace"
     results, output = tempest_run.run(
         workspace,

@@ -1,4 +1,7 @@
-"""Tempest's `tempest.api.object_storage` against a cloud of real processes; what fails, and why, is in docs/reference/conformance-swift.md."""
+"""Tempest's `tempest.api.object_storage`, against real processes.
+
+See docs/reference/conformance-swift.md for the known failures.
+"""
 
 from __future__ import annotations
 
@@ -15,7 +18,7 @@ from tests.support.running_cloud import RunningCloud
 pytestmark = [pytest.mark.slow, pytest.mark.long]
 TEST_COUNT_MIN = 120
 API = "tempest.api.object_storage."
-FAILING = {  # features that /info does not list either
+FAILING = {  # Features that /info does not advertise.
     "test_container_sync_middleware.ContainerSyncMiddlewareTest.test_container_synchronization",
     "test_crossdomain.CrossdomainTest.test_get_crossdomain_policy",
 }
@@ -23,17 +26,15 @@ FAILING = {  # features that /info does not list either
 
 @pytest.fixture
 def cloud(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RunningCloud]:
-    """A cloud for this alone."""
+    """A dedicated cloud for this test."""
     running = RunningCloud(tmp_path_factory.mktemp("tempest-object") / "data")
     running.up()
     yield running
     running.end()
 
 
-def test_tempest_finds_the_object_storage_api_as_documented(
-    cloud: RunningCloud, tmp_path: Path
-) -> None:
-    """Everything passes but what the page lists."""
+def test_tempest_object_storage_suite(cloud: RunningCloud, tmp_path: Path) -> None:
+    """All tests pass, except the documented failures."""
     workspace = tmp_path / "workspace"
     results, output = tempest_run.run(
         workspace,

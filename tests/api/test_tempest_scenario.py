@@ -1,7 +1,7 @@
-"""Tempest's `tempest.scenario`, which logs in to real guests, against a cloud of two machines.
+"""Tempest's `tempest.scenario`, with real guests on a two-node cloud.
 
-It takes half an hour. TEMPEST_SCENARIO in the environment is a regular expression for a part of it. What it says is in
-docs/reference/conformance-compute.md.
+The run takes half an hour. Set TEMPEST_SCENARIO to a regular expression to select a subset. The
+results are in docs/reference/conformance-compute.md.
 """
 
 from __future__ import annotations
@@ -25,18 +25,21 @@ TIMEOUT_S = 3600
 @pytest.fixture
 def machines(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Machines]:
     """Two machines that run guests."""
-    made = Machines(tmp_path_factory.mktemp("two"))
+    cluster = Machines(tmp_path_factory.mktemp("two"))
     services = "/compute/v2.1/os-services?binary=nova-compute"
     until(
-        lambda: [one["state"] for one in made.api("GET", services)["services"]] == ["up", "up"],
+        lambda: (
+            [service["state"] for service in cluster.api("GET", services)["services"]]
+            == ["up", "up"]
+        ),
         "two hosts",
     )
-    yield made
-    made.end()
+    yield cluster
+    cluster.end()
 
 
 def configuration(machines: Machines, workspace: Path) -> str:
-    """tempest.conf: everything that is built, logging in by floating addresses."""
+    """Return a tempest.conf with all implemented features and SSH via floating IPs."""
     image = machines.id_of("/image/v2/images", "guest")
     flavors = "/compute/v2.1/flavors"
     return tempest_run.configuration(
@@ -78,8 +81,8 @@ def configuration(machines: Machines, workspace: Path) -> str:
     )
 
 
-def test_tempest_uses_servers_as_documented(machines: Machines, tmp_path: Path) -> None:
-    """Everything that applies passes."""
+def test_tempest_scenario_suite(machines: Machines, tmp_path: Path) -> None:
+    """All applicable scenarios pass."""
     workspace = tmp_path / "workspace"
     regex = os.environ.get("TEMPEST_SCENARIO", r"^tempest\.scenario")
     results, output = tempest_run.run(

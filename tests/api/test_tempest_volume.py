@@ -1,6 +1,7 @@
-"""Tempest's `tempest.api.volume` against a cloud of real processes: all that needs no compute service.
+"""The `tempest.api.volume` tests that need no compute service.
 
-What is skipped, and why, is in docs/reference/conformance-block.md; a test that fails, or is skipped and not listed, fails here.
+They run against real processes. docs/reference/conformance-block.md explains the skipped tests. Any failure
+or unlisted skip fails the run.
 """
 
 from __future__ import annotations
@@ -19,7 +20,7 @@ from tests.support.running_cloud import RunningCloud
 pytestmark = pytest.mark.long
 TEST_COUNT_MIN = 180
 API = "tempest.api.volume."
-# classes and tests that skip themselves: they want servers or networks, or several backends
+# These skip themselves because they need servers, networks or several backends.
 SKIPPED = {
     "setUpClass (admin.test_encrypted_volumes_extend.EncryptedVolumesExtendAttachedTest",
     "setUpClass (admin.test_multi_backend.VolumeMultiBackendTest",
@@ -37,7 +38,7 @@ SKIPPED = {
 
 @pytest.fixture(scope="module")
 def block_cloud(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RunningCloud]:
-    """A cloud for this alone: its tests change default quotas."""
+    """A dedicated cloud, because the tests change the default quotas."""
     running = RunningCloud(tmp_path_factory.mktemp("tempest-volume") / "data")
     running.up()
     yield running
@@ -45,18 +46,18 @@ def block_cloud(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RunningClo
 
 
 def image(cloud: RunningCloud, name: str) -> str:
-    """The id of a new public raw image."""
+    """Create a public raw image and return its ID."""
     path = cloud.data.parent / f"{name}.raw"
     path.write_bytes(os.urandom(1 << 20))
-    made = cloud.run(
+    created = cloud.run(
         *("openstack", "image", "create", "--disk-format", "raw", "--container-format", "bare"),
         *("--public", "--file", path, name, "-f", "value", "-c", "id"),
     )
-    return made.stdout.strip()
+    return created.stdout.strip()
 
 
 def configuration(cloud: RunningCloud, workspace: Path) -> str:
-    """tempest.conf: no compute service, no networks."""
+    """Return a tempest.conf without the compute and network services."""
     return tempest_run.configuration(
         cloud,
         workspace,
@@ -90,10 +91,8 @@ def configuration(cloud: RunningCloud, workspace: Path) -> str:
 
 
 @pytest.mark.slow
-def test_tempest_finds_the_block_storage_api_as_documented(
-    block_cloud: RunningCloud, tmp_path: Path
-) -> None:
-    """All of tempest.api.volume passes; only what needs other services is skipped."""
+def test_tempest_volume_suite(block_cloud: RunningCloud, tmp_path: Path) -> None:
+    """All tests pass. Only those that need other services are skipped."""
     workspace = tmp_path / "workspace"
     results, output = tempest_run.run(
         workspace,

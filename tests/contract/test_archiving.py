@@ -1,4 +1,4 @@
-"""Archives of containers: on the cluster and on its model, in plain and encrypted."""
+"""Tests of container archiving on the cluster and its model, plain and encrypted."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ from store.record import Draft, ListQuery, ObjectName, ObjectRecord
 from tests.contract.test_store import A, C, OnStore, on_store, put, read, refused, where
 
 __all__ = ["on_store"]
-# encryption comes above the archives here, as it does in a proxy
+# Encryption is layered above archiving here, as in a proxy.
 pytestmark = pytest.mark.parametrize("on_store", ["cluster", "model"], indirect=True)
 K = where("key")
 SIZES = (3, INLINE_BYTES_MAX + 1)
@@ -30,7 +30,7 @@ SIZES = (3, INLINE_BYTES_MAX + 1)
 
 @pytest.fixture(params=["plain", "encrypted"])
 def on_retaining(request: pytest.FixtureRequest, on_store: OnStore) -> OnStore:
-    """Runs a coroutine with the store as dialects have it; container `C` has the archive `old`."""
+    """Run a coroutine with the store as the APIs use it. Container `C` archives to `old`."""
 
     async def prepared(below: Store, work) -> None:
         env = RealEnv()
@@ -59,8 +59,8 @@ async def archived(store: Store) -> list[tuple[bytes, str]]:
 
 
 @pytest.mark.parametrize("size", SIZES)
-def test_a_stack_of_versions_goes_up_and_down(on_retaining: OnStore, size: int) -> None:
-    """By every way of writing; metadata come back as well."""
+def test_stack_mode_archives_and_restores_versions(on_retaining: OnStore, size: int) -> None:
+    """Covers every write operation, and checks that metadata is restored too."""
 
     async def work(store: Store) -> None:
         await put(store, K, b"1" * size, attributes={"meta:n": "1"})
@@ -85,8 +85,8 @@ def test_a_stack_of_versions_goes_up_and_down(on_retaining: OnStore, size: int) 
 
 
 @pytest.mark.parametrize("size", SIZES)
-def test_a_history_keeps_all_there_was(on_retaining: OnStore, size: int) -> None:
-    """And the end of it."""
+def test_history_mode_keeps_all_versions(on_retaining: OnStore, size: int) -> None:
+    """The deletion is archived too, as a marker."""
 
     async def work(store: Store) -> None:
         await store.update_container(A, C, {ARCHIVE: "history/old"})
@@ -97,8 +97,8 @@ def test_a_history_keeps_all_there_was(on_retaining: OnStore, size: int) -> None
     on_retaining(work)
 
 
-def test_writers_at_once_lose_no_version(on_retaining: OnStore) -> None:
-    """Who comes between another's preparation and its commit has that one try again."""
+def test_concurrent_writers_lose_no_version(on_retaining: OnStore) -> None:
+    """A write between another's preparation and commit makes that one retry."""
 
     async def work(store: Store) -> None:
         async def write(number: int) -> bytes | None:
@@ -109,16 +109,15 @@ def test_writers_at_once_lose_no_version(on_retaining: OnStore) -> None:
                 return None
             return body
 
-        written = [one for one in await asyncio.gather(*map(write, range(12))) if one]
+        written = [result for result in await asyncio.gather(*map(write, range(12))) if result]
         assert written
-        kept = [body for body, _ in await archived(store)]
-        assert sorted([*set(kept), await read(store, K)]) == sorted(written)
+        archived_bodies = [body for body, _ in await archived(store)]
+        assert sorted([*set(archived_bodies), await read(store, K)]) == sorted(written)
 
     on_retaining(work)
 
 
-def test_nothing_is_replaced_without_its_archive(on_retaining: OnStore) -> None:
-    """412, whichever the way."""
+def test_overwrite_fails_if_archive_container_is_missing(on_retaining: OnStore) -> None:
 
     async def work(store: Store) -> None:
         await store.update_container(A, C, {ARCHIVE: "stack/none"})
@@ -129,10 +128,10 @@ def test_nothing_is_replaced_without_its_archive(on_retaining: OnStore) -> None:
     on_retaining(work)
 
 
-def test_what_only_its_customer_can_read_is_neither_archived_nor_replaced(
+def test_sse_c_object_is_neither_archived_nor_replaced(
     on_store: OnStore,
 ) -> None:
-    """It would be lost: a copy needs the key."""
+    """Archiving needs the customer's key, so the version would otherwise be lost."""
 
     async def work(below: Store) -> None:
         env = RealEnv()
@@ -152,8 +151,8 @@ def test_what_only_its_customer_can_read_is_neither_archived_nor_replaced(
     on_store(work)
 
 
-def test_two_deletions_at_once_are_two_steps_back(on_store: OnStore) -> None:
-    """Though the copy that the first has brought back is not removed yet."""
+def test_two_concurrent_deletes_restore_two_versions_back(on_store: OnStore) -> None:
+    """This holds even if the first delete has not yet removed its archive copy."""
 
     async def work(below: Store) -> None:
         class Slow:
@@ -176,8 +175,8 @@ def test_two_deletions_at_once_are_two_steps_back(on_store: OnStore) -> None:
     on_store(work)
 
 
-def test_a_history_tells_of_no_deletion_that_a_write_has_forestalled(on_store: OnStore) -> None:
-    """It is tried again, and noted once."""
+def test_history_records_no_marker_for_preempted_delete(on_store: OnStore) -> None:
+    """The delete is retried after the concurrent write, and recorded only once."""
 
     async def work(below: Store) -> None:
         class Overtaken:

@@ -1,4 +1,4 @@
-"""The real disk and the simulated one keep the same promises."""
+"""Contract tests for the real disk and the simulated disk."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ def on_simulated_disk(capacity_bytes: int = 1 << 30) -> Callable[[Work], Any]:
 
 @pytest.fixture(params=["real", "simulated"])
 def on_disk(request: pytest.FixtureRequest, tmp_path: Path) -> Callable[[Work], Any]:
-    """Runs a coroutine with a fresh, empty disk; later runs see the same disk."""
+    """Run a coroutine with an initially empty disk. Later runs share that disk."""
     return on_real_disk(tmp_path) if request.param == "real" else on_simulated_disk()
 
 
@@ -43,8 +43,8 @@ async def whole(file: File) -> bytes:
     return await file.read(0, file.size + 10)
 
 
-def test_appends_come_back_in_order(on_disk) -> None:
-    """Several buffers in one append, several appends; any kind of buffer; empty ones too."""
+def test_appends_are_read_back_in_order(on_disk) -> None:
+    """Covers several appends, several buffers, all buffer types and empty buffers."""
 
     async def work(disk: Disk) -> None:
         file = disk.open_append("log/1")
@@ -60,8 +60,8 @@ def test_appends_come_back_in_order(on_disk) -> None:
     on_disk(prepared(work))
 
 
-def test_an_append_at_once_is_made_in_full_or_not_at_all(on_disk) -> None:
-    """Whether it suits the disk or not, between appends that are waited for."""
+def test_append_now_is_all_or_nothing(on_disk) -> None:
+    """The disk may accept or decline each one, interleaved with synced appends."""
 
     async def work(disk: Disk) -> None:
         file = disk.open_append("log/1")
@@ -91,8 +91,8 @@ def prepared(work: Work) -> Work:
     return with_directory
 
 
-def test_more_buffers_than_one_call_takes_are_all_written(on_disk) -> None:
-    """The kernel takes 1,024 buffers at a time."""
+def test_append_of_more_than_iov_max_buffers(on_disk) -> None:
+    """The kernel accepts 1,024 buffers per call."""
 
     async def work(disk: Disk) -> bytes:
         file = disk.open_append("log/1")
@@ -104,8 +104,8 @@ def test_more_buffers_than_one_call_takes_are_all_written(on_disk) -> None:
     assert on_disk(prepared(work)) == b"".join(b"%04d" % n for n in range(3000))
 
 
-def test_holes_are_zeros_that_take_no_space(on_disk) -> None:
-    """What lies around them stays, and so does the length."""
+def test_punched_holes_read_as_zeros(on_disk) -> None:
+    """The surrounding data and the file length are unchanged."""
 
     async def work(disk: Disk) -> None:
         file = disk.open_append("log/1")
@@ -120,8 +120,8 @@ def test_holes_are_zeros_that_take_no_space(on_disk) -> None:
     on_disk(prepared(work))
 
 
-def test_reads_stop_at_the_end(on_disk) -> None:
-    """Shorter only at the end of the file; empty beyond it."""
+def test_reads_stop_at_end_of_file(on_disk) -> None:
+    """A read is short only at the end of the file, and empty beyond it."""
 
     async def work(disk: Disk) -> None:
         file = disk.open_append("log/1")
@@ -138,8 +138,7 @@ def test_reads_stop_at_the_end(on_disk) -> None:
     on_disk(prepared(work))
 
 
-def test_a_file_is_found_again_with_its_size(on_disk) -> None:
-    """Opening an existing file appends behind what it has."""
+def test_reopened_file_appends_after_existing_data(on_disk) -> None:
 
     async def write(disk: Disk) -> None:
         file = disk.open_append("log/1")
@@ -158,8 +157,8 @@ def test_a_file_is_found_again_with_its_size(on_disk) -> None:
     assert on_disk(go_on) == b"firstsecond"
 
 
-def test_a_truncated_file_goes_on_at_its_new_end(on_disk) -> None:
-    """Recovery cuts a torn tail and appends there."""
+def test_truncated_file_appends_at_new_end(on_disk) -> None:
+    """Recovery truncates a torn tail and appends there."""
 
     async def work(disk: Disk) -> bytes:
         file = disk.open_append("log/1")
@@ -174,8 +173,8 @@ def test_a_truncated_file_goes_on_at_its_new_end(on_disk) -> None:
     assert on_disk(prepared(work)) == b"good new"
 
 
-def test_directories_list_their_own_entries_in_order(on_disk) -> None:
-    """Sorted; a missing directory is empty; what lies deeper is not listed."""
+def test_directory_listing_is_sorted_and_not_recursive(on_disk) -> None:
+    """A missing directory lists as empty."""
 
     async def work(disk: Disk) -> None:
         assert disk.list_directory("missing") == []
@@ -191,7 +190,7 @@ def test_directories_list_their_own_entries_in_order(on_disk) -> None:
 
 
 def test_removed_files_are_gone(on_disk) -> None:
-    """Removing twice is fine; a new file of the name is empty."""
+    """Removal is idempotent, and a new file with the same name is empty."""
 
     async def work(disk: Disk) -> None:
         file = disk.open_append("log/1")
@@ -207,8 +206,8 @@ def test_removed_files_are_gone(on_disk) -> None:
     on_disk(prepared(work))
 
 
-def test_small_files_are_replaced_whole(on_disk) -> None:
-    """Missing is None; a replacement is complete; nothing else appears beside it."""
+def test_small_files_are_replaced_atomically(on_disk) -> None:
+    """A missing file reads as None, and a replacement leaves no temporary file."""
 
     async def work(disk: Disk) -> None:
         assert disk.read_file("log/identity") is None
@@ -221,8 +220,8 @@ def test_small_files_are_replaced_whole(on_disk) -> None:
 
 
 @pytest.mark.parametrize("kind", ["real", "simulated"])
-def test_a_full_disk_refuses_and_keeps_what_it_has(kind: str, tmp_path: Path) -> None:
-    """ENOSPC; after a truncate to the old end nothing of the refused write is left."""
+def test_full_disk_rejects_append_and_keeps_data(kind: str, tmp_path: Path) -> None:
+    """The append raises ENOSPC, and truncating to the old end removes its remains."""
 
     async def work(disk: Disk) -> None:
         disk.make_directory("log")
@@ -245,19 +244,19 @@ def test_a_full_disk_refuses_and_keeps_what_it_has(kind: str, tmp_path: Path) ->
         on_real_disk(path)(work)
 
 
-def test_a_replacement_without_room_leaves_the_old_file(tmp_path: Path) -> None:
-    """The real disk: no temporary file stays behind."""
+def test_replace_on_full_disk_keeps_old_file(tmp_path: Path) -> None:
+    """On the real disk, no temporary file remains."""
     with small_disk(tmp_path / "disk", 4) as path:
         write_durably(path / "state", b"old")
         fill(path)
         with pytest.raises(OSError, match="space"):
             write_durably(path / "state", bytes(100_000))
         assert (path / "state").read_bytes() == b"old"
-        assert sorted(one.name for one in path.iterdir()) == ["filler", "state"]
+        assert sorted(entry.name for entry in path.iterdir()) == ["filler", "state"]
 
 
-def test_a_file_closed_during_reads_gives_its_descriptor_back_after_them(tmp_path: Path) -> None:
-    """A descriptor's number may be used again at once; a late read must not meet another file."""
+def test_close_releases_descriptor_after_pending_reads(tmp_path: Path) -> None:
+    """A descriptor number is reused immediately, so a late read could hit another file."""
 
     async def work() -> None:
         disk = RealDisk(tmp_path)
@@ -276,12 +275,12 @@ def test_a_file_closed_during_reads_gives_its_descriptor_back_after_them(tmp_pat
     asyncio.run(work())
 
 
-def test_zeros_lie_ahead_of_small_pieces_only(tmp_path: Path) -> None:
-    """They are no part of the file, are written once for many pieces, and go when it is cut or closed."""
+def test_zero_preallocation_only_for_small_appends(tmp_path: Path) -> None:
+    """The zeros are invisible, serve many appends, and go away on truncate or close."""
 
     async def work() -> None:
         path, file = tmp_path / "1", RealDisk(tmp_path).open_append("1")
-        for _ in range(3):  # as a stream does: large pieces, and small ones between them
+        for _ in range(3):  # As in a stream: large appends with small ones in between.
             await file.append_synced([b"l" * 100_000])
             await file.append_synced([b"s" * 100])
         assert path.stat().st_size == file.size == 300_300
@@ -304,8 +303,8 @@ def test_zeros_lie_ahead_of_small_pieces_only(tmp_path: Path) -> None:
     asyncio.run(work())
 
 
-def test_an_append_that_makes_no_sense_is_answered_too(tmp_path: Path) -> None:
-    """The thread that writes must outlive any mistake: everybody after it waits for it."""
+def test_invalid_append_raises_and_writer_survives(tmp_path: Path) -> None:
+    """The writer thread must survive any error, because all later appends depend on it."""
 
     async def work() -> None:
         file = RealDisk(tmp_path).open_append("1")
@@ -318,8 +317,8 @@ def test_an_append_that_makes_no_sense_is_answered_too(tmp_path: Path) -> None:
     asyncio.run(work())
 
 
-def test_a_power_loss_keeps_what_was_synced() -> None:
-    """The simulated disk tears what was not, within what a real one may do."""
+def test_power_loss_keeps_synced_data() -> None:
+    """The simulated disk tears unsynced data only in ways that a real disk can."""
     for seed in range(200):
         platter = DiskState(random.Random(seed), quiet())
 
@@ -341,20 +340,20 @@ def test_a_power_loss_keeps_what_was_synced() -> None:
 
 
 def in_memory(path: Path) -> bool:
-    """Whether the kernel has the first page of a file in memory; to read it would bring it there."""
+    """Return True if a file's first page is in the page cache, without reading it."""
     libc = ctypes.CDLL(None)
     libc.mmap.restype = ctypes.c_void_p
-    told = ctypes.create_string_buffer(1)
+    residency = ctypes.create_string_buffer(1)
     with path.open("rb") as file:
         size, fd = ctypes.c_size_t(mmap.PAGESIZE), file.fileno()
         where = libc.mmap(None, size, mmap.PROT_READ, mmap.MAP_SHARED, fd, ctypes.c_long(0))
-        assert libc.mincore(ctypes.c_void_p(where), size, told) == 0
+        assert libc.mincore(ctypes.c_void_p(where), size, residency) == 0
         libc.munmap(ctypes.c_void_p(where), size)
-    return bool(told.raw[0] & 1)
+    return bool(residency.raw[0] & 1)
 
 
-def test_what_is_settled_is_read_from_the_disk_from_its_first_byte_on(tmp_path: Path) -> None:
-    """The page in which it begins is forgotten as well: a small record may lie in that one alone."""
+def test_settle_evicts_page_containing_start_offset(tmp_path: Path) -> None:
+    """A small record may lie entirely within that first page."""
 
     async def work() -> None:
         file = RealDisk(tmp_path).open_append("log")
@@ -368,8 +367,8 @@ def test_what_is_settled_is_read_from_the_disk_from_its_first_byte_on(tmp_path: 
     asyncio.run(work())
 
 
-def test_a_removed_file_has_no_name(on_disk: Callable[[Work], Any]) -> None:
-    """Though whoever has it open can go on."""
+def test_removed_file_has_no_name(on_disk: Callable[[Work], Any]) -> None:
+    """An open handle to the file remains usable."""
 
     async def work(disk: Disk) -> tuple[bool, bool]:
         file = disk.open_append("a")
@@ -381,8 +380,8 @@ def test_a_removed_file_has_no_name(on_disk: Callable[[Work], Any]) -> None:
     assert on_disk(work) == (True, False)
 
 
-def test_a_directory_that_has_gone_has_no_room(tmp_path: Path) -> None:
-    """Nor is it an error to ask."""
+def test_missing_directory_reports_no_free_space(tmp_path: Path) -> None:
+    """Querying the free space does not raise."""
     (tmp_path / "disk").mkdir()
     disk = RealDisk(tmp_path / "disk")
     file = disk.open_append("a")
@@ -391,8 +390,8 @@ def test_a_directory_that_has_gone_has_no_room(tmp_path: Path) -> None:
     file.close()
 
 
-def test_threads_may_replace_one_file_at_the_same_time(tmp_path: Path) -> None:
-    """Each version is whole, and nothing is left behind."""
+def test_threads_can_replace_one_file_concurrently(tmp_path: Path) -> None:
+    """The result is one complete version, and no temporary file remains."""
     path = tmp_path / "state.json"
     versions = [bytes((number,)) * 5000 for number in range(100)]
     with ThreadPoolExecutor(4) as threads:

@@ -1,4 +1,7 @@
-"""What every hypervisor keeps: the fake in memory, and libvirt with real machines (without a guest in them)."""
+"""Contract tests for the fake hypervisor and for libvirt.
+
+The libvirt tests use real VMs without a guest operating system.
+"""
 
 from __future__ import annotations
 
@@ -42,7 +45,8 @@ from tests.support import nbd_tools, tool_install
 CAPACITY = Capacity(2, 2048, 10, "QEMU", 0, "host-1")
 SERVER = "0b6a8f1e-0000-4000-8000-00000000f001"
 PORT = "33333333-1111-4111-8111-111111111111"
-LIBVIRTD = "l ä"  # its directory: people call them so
+# The libvirtd directory, with a space and a non-ASCII letter as users' paths have.
+LIBVIRTD = "l ä"
 TAP = "tap33333333-11"
 Body = Callable[[Hypervisor, Path], Awaitable[None]]
 
@@ -55,7 +59,7 @@ async def in_memory(root: Path) -> AsyncIterator[Hypervisor]:
 
 @asynccontextmanager
 async def by_libvirt(root: Path) -> AsyncIterator[Hypervisor]:
-    """A libvirtd of this test's own, in a namespace with one tap."""
+    """Run a private libvirtd in a network namespace with one tap device."""
     with tool_install.alone():
         compute_prerequisites.install()
     nbd_tools.install("qemu-img")
@@ -86,7 +90,7 @@ async def by_libvirt(root: Path) -> AsyncIterator[Hypervisor]:
     ]
 )
 def on_hypervisor(request: pytest.FixtureRequest, tmp_path: Path) -> Callable[[Body], None]:
-    """Runs a test with a hypervisor and a directory."""
+    """Run a test body with a hypervisor and a directory."""
 
     def run(work: Body) -> None:
         async def body() -> None:
@@ -99,7 +103,7 @@ def on_hypervisor(request: pytest.FixtureRequest, tmp_path: Path) -> Callable[[B
 
 
 class Exports:
-    """Disks of 1 MiB, served by QEMU's own NBD server."""
+    """Disks of 1 MiB, served by qemu-nbd."""
 
     def __init__(self, root: Path, names: str) -> None:
         self.root = root
@@ -114,7 +118,7 @@ class Exports:
         return str(self.root / f"{name}.sock")
 
     async def ready(self) -> None:
-        sockets = [Path(self.socket(one.stem)) for one in self.root.glob("?.raw")]
+        sockets = [Path(self.socket(image_path.stem)) for image_path in self.root.glob("?.raw")]
         while not all(path.exists() for path in sockets):
             await asyncio.sleep(0.01)
 
@@ -133,8 +137,8 @@ async def seen(hypervisor: Hypervisor) -> Observed:
 
 
 @pytest.mark.slow
-def test_a_machine_begins_with_uefi_and_older_hardware(tmp_path: Path) -> None:
-    """Its firmware says so on the serial line; disks of all buses and any card are plugged in."""
+def test_guest_boots_with_uefi_and_legacy_hardware(tmp_path: Path) -> None:
+    """The firmware prints to the serial console, with SATA, SCSI, IDE and e1000 devices."""
 
     async def work() -> None:
         async with asyncio.timeout(120), by_libvirt(tmp_path) as hypervisor:
@@ -161,8 +165,8 @@ def test_a_machine_begins_with_uefi_and_older_hardware(tmp_path: Path) -> None:
     asyncio.run(work())
 
 
-def test_the_life_of_a_machine(on_hypervisor: Callable[[Body], None]) -> None:
-    """Every verb does what it says, and nothing more when it is repeated."""
+def test_guest_lifecycle(on_hypervisor: Callable[[Body], None]) -> None:
+    """Every operation has its stated effect and is idempotent."""
 
     async def work(hypervisor: Hypervisor, root: Path) -> None:
         exports = Exports(root, "ab")
@@ -174,20 +178,24 @@ def test_the_life_of_a_machine(on_hypervisor: Callable[[Body], None]) -> None:
         assert await hypervisor.observe() == {}
         for _ in range(2):
             await hypervisor.define(domain)
-        one = await seen(hypervisor)
-        assert (one.power, one.disks, one.interfaces) == (CRASHED, (first.attachment_id,), (PORT,))
+        observed = await seen(hypervisor)
+        assert (observed.power, observed.disks, observed.interfaces) == (
+            CRASHED,
+            (first.attachment_id,),
+            (PORT,),
+        )
         for _ in range(2):
             await hypervisor.attach_disk(SERVER, second)
         assert len((await seen(hypervisor)).disks) == 2
         for _ in range(2):
             await hypervisor.start(SERVER)
-        one = await seen(hypervisor)
-        assert one.power == RUNNING
+        observed = await seen(hypervisor)
+        assert observed.power == RUNNING
         screen = await hypervisor.console(SERVER, SCREEN)
         assert await asyncio.to_thread(screen.recv, 100) == b"RFB 003.008\n"
         (await hypervisor.console(SERVER, SERIAL)).close()
         screen.close()
-        assert one.started_us > 0
+        assert observed.started_us > 0
         for verb, power in (
             (hypervisor.pause, PAUSED),
             (hypervisor.resume, RUNNING),
@@ -202,9 +210,9 @@ def test_the_life_of_a_machine(on_hypervisor: Callable[[Body], None]) -> None:
         for _ in range(2):
             await hypervisor.detach_disk(SERVER, second.attachment_id)
             await hypervisor.detach_interface(SERVER, PORT)
-        one = await seen(hypervisor)
-        assert (one.disks, one.interfaces) == ((first.attachment_id,), ())
-        for _ in range(2):  # its root disk is replaced, as when a server is rebuilt
+        observed = await seen(hypervisor)
+        assert (observed.disks, observed.interfaces) == ((first.attachment_id,), ())
+        for _ in range(2):  # Replace the root disk, as a server rebuild does.
             await hypervisor.detach_disk(SERVER, first.attachment_id)
             assert (await seen(hypervisor)).disks == ()
             await hypervisor.attach_disk(SERVER, first)
@@ -224,8 +232,8 @@ def test_the_life_of_a_machine(on_hypervisor: Callable[[Body], None]) -> None:
     on_hypervisor(work)
 
 
-def test_what_is_not_there_is_not_found(on_hypervisor: Callable[[Body], None]) -> None:
-    """Every verb but destroy, for a server that the host never had."""
+def test_unknown_guest_raises_not_found(on_hypervisor: Callable[[Body], None]) -> None:
+    """This applies to every operation except destroy."""
 
     async def work(hypervisor: Hypervisor, root: Path) -> None:
         disk = Disk("v", "a", "vdb", "x", str(root / "x"))
@@ -255,15 +263,15 @@ def test_what_is_not_there_is_not_found(on_hypervisor: Callable[[Body], None]) -
     on_hypervisor(work)
 
 
-def test_a_machine_is_refused_that_cannot_be(on_hypervisor: Callable[[Body], None]) -> None:
-    """Two devices of one name or one turn to boot, whether defined or plugged in; the machine stays as it was."""
+def test_conflicting_devices_are_rejected(on_hypervisor: Callable[[Body], None]) -> None:
+    """A duplicate device name or boot index is rejected and leaves the guest unchanged."""
 
     async def work(hypervisor: Hypervisor, root: Path) -> None:
         exports = Exports(root, "ab")
         await exports.ready()
         first, second = exports.disk("a", "vda", 0), exports.disk("b", "vdb")
-        named, booted = exports.disk("b", "vda"), exports.disk("b", "vdb", 0)
-        for wrong in (named, booted):
+        same_device, booted = exports.disk("b", "vda"), exports.disk("b", "vdb", 0)
+        for wrong in (same_device, booted):
             with pytest.raises(Refused):
                 await hypervisor.define(Domain(SERVER, "instance-1", 64, 1, (first, wrong)))
         assert await hypervisor.observe() == {}
@@ -272,10 +280,10 @@ def test_a_machine_is_refused_that_cannot_be(on_hypervisor: Callable[[Body], Non
             if running:
                 await hypervisor.start(SERVER)
             with pytest.raises(Refused):
-                await hypervisor.attach_disk(SERVER, named)
+                await hypervisor.attach_disk(SERVER, same_device)
             assert (await seen(hypervisor)).disks == (first.attachment_id,)
         await hypervisor.stop(SERVER)
-        # one that is booted from in place of another, as a rescued server's is
+        # This disk takes over as the boot disk, as in a rescue.
         await hypervisor.attach_disk(SERVER, booted)
         await hypervisor.start(SERVER)
         assert set((await seen(hypervisor)).disks) == {first.attachment_id, second.attachment_id}
@@ -284,10 +292,10 @@ def test_a_machine_is_refused_that_cannot_be(on_hypervisor: Callable[[Body], Non
     on_hypervisor(work)
 
 
-def test_a_suspended_machine_finds_its_disk_where_it_is_now(
+def test_resume_uses_new_disk_socket_path(
     on_hypervisor: Callable[[Body], None],
 ) -> None:
-    """Its cloud's directory was moved meanwhile, say."""
+    """For example, the cloud's directory was moved while the guest was suspended."""
 
     async def work(hypervisor: Hypervisor, root: Path) -> None:
         exports = Exports(root, "a")
@@ -304,10 +312,10 @@ def test_a_suspended_machine_finds_its_disk_where_it_is_now(
     on_hypervisor(work)
 
 
-def test_a_machine_whose_processors_stand_still_keeps_its_devices(
+def test_paused_guest_keeps_its_devices(
     on_hypervisor: Callable[[Body], None],
 ) -> None:
-    """Only a guest lets go of a device; and what is off hears no button."""
+    """Only a running guest releases a device, and a stopped one ignores power requests."""
 
     async def work(hypervisor: Hypervisor, root: Path) -> None:
         exports = Exports(root, "ab")
@@ -332,8 +340,8 @@ def test_a_machine_whose_processors_stand_still_keeps_its_devices(
 
 
 @pytest.mark.slow
-def test_passwords_need_an_agent_in_the_guest(on_hypervisor: Callable[[Body], None]) -> None:
-    """A machine may have the agent's channel; without one that answers the caller hears so, soon."""
+def test_set_password_needs_guest_agent(on_hypervisor: Callable[[Body], None]) -> None:
+    """If no agent responds, the call fails promptly, even if the channel exists."""
 
     async def work(hypervisor: Hypervisor, _: Path) -> None:
         with pytest.raises(NotFound):
@@ -356,7 +364,7 @@ def test_passwords_need_an_agent_in_the_guest(on_hypervisor: Callable[[Body], No
 @pytest.mark.parametrize(
     ("machine", "bus"), [("pc", "ide"), ("pc", "usb"), ("q35", "sata"), ("q35", "scsi")]
 )
-def test_a_machine_starts_with_a_config_drive_on_each_bus(
+def test_guest_starts_with_config_drive_on_each_bus(
     on_hypervisor: Callable[[Body], None], machine: str, bus: str
 ) -> None:
     async def work(hypervisor: Hypervisor, _: Path) -> None:
@@ -370,8 +378,8 @@ def test_a_machine_starts_with_a_config_drive_on_each_bus(
     on_hypervisor(work)
 
 
-def test_a_machine_that_cannot_start_says_why(tmp_path: Path) -> None:
-    """A disk that nobody serves, a tap that is not there: a reason, and a machine that starts once it is."""
+def test_failed_start_reports_reason(tmp_path: Path) -> None:
+    """A missing tap device gives an error message. The guest starts once that is fixed."""
 
     async def work() -> None:
         async with asyncio.timeout(120), by_libvirt(tmp_path) as hypervisor:

@@ -1,4 +1,4 @@
-"""Both indexes are the same ordered map with commits."""
+"""Contract tests for the LMDB and in-memory indexes: an ordered map with commits."""
 
 from __future__ import annotations
 
@@ -19,20 +19,20 @@ from objectd.index.lmdb import CLEAN, LEFT, STARTS, LmdbIndex
 from objectd.index.memory import MemoryIndex
 from tests.support.small_disk import fill, small_disk
 
-BRANCH = 1  # a page of an LMDB file that points to others
+BRANCH = 1  # The flag of an LMDB branch page.
 
 
 class Maker(Protocol):
-    """An index, and what happens to it."""
+    """A factory that opens an index and simulates failures."""
 
     def open(self) -> Index: ...
 
     def crash(self, index: Index) -> Index:
-        """The process dies; the next one opens what is there."""
+        """Simulate a process crash and reopen the index."""
         ...
 
     def power_loss(self, index: Index) -> Index:
-        """The machine dies."""
+        """Simulate a power loss and reopen the index."""
         ...
 
     def close(self, index: Index) -> None: ...
@@ -85,23 +85,23 @@ def maker(request: pytest.FixtureRequest, tmp_path: Path) -> Maker:
 
 @pytest.fixture
 def index(maker: Maker):
-    made = maker.open()
-    yield made
-    made.close(clean=False)
+    opened_index = maker.open()
+    yield opened_index
+    opened_index.close(clean=False)
 
 
 KEYS = [b"a", b"a\0", b"aa", b"ab", b"b", b"\xff", b"\xff\xff", b"x" * 511]
 
 
-def test_an_absent_key_has_no_value(index: Index) -> None:
-    """And deleting it is fine."""
+def test_absent_key_has_no_value(index: Index) -> None:
+    """Deleting an absent key is not an error."""
     index.delete(b"nothing")
     assert index.get(b"nothing") is None
     assert list(index.scan(b"", b"\xff" * 512)) == []
 
 
-def test_a_write_is_seen_at_once(index: Index) -> None:
-    """By reads and by scans, before any commit; the last write wins; values may be empty."""
+def test_write_is_visible_immediately(index: Index) -> None:
+    """Reads and scans see it before a commit. The last write wins, and values may be empty."""
     index.put(b"k", b"1")
     index.put(b"k", b"")
     assert index.get(b"k") == b""
@@ -110,8 +110,8 @@ def test_a_write_is_seen_at_once(index: Index) -> None:
     assert index.get(b"k") is None
 
 
-def test_scans_go_in_byte_order_both_ways(index: Index) -> None:
-    """Start is inclusive, end exclusive, whichever way the scan goes."""
+def test_scans_use_byte_order_in_both_directions(index: Index) -> None:
+    """The start is inclusive and the end is exclusive, in either direction."""
     for key in reversed(KEYS):
         index.put(key, key[::-1])
     everything = sorted(KEYS)
@@ -121,8 +121,8 @@ def test_scans_go_in_byte_order_both_ways(index: Index) -> None:
         assert list(index.scan(start, end, reverse=True)) == expected[::-1]
 
 
-def test_long_keys_and_large_values_are_kept_whole(index: Index) -> None:
-    """Keys up to 511 bytes, values beyond a page."""
+def test_long_keys_and_large_values_are_stored_intact(index: Index) -> None:
+    """Keys may have up to 511 bytes, and values may exceed a page."""
     names = [rows.register_key(bytes(16), b"n" * size) for size in (439, 440, 441, 1088)]
     for name in names:
         index.put(name, name * 60)
@@ -132,14 +132,14 @@ def test_long_keys_and_large_values_are_kept_whole(index: Index) -> None:
 
 
 @pytest.mark.parametrize("key", [b"", b"k" * 512])
-def test_a_key_out_of_bounds_is_refused(index: Index, key: bytes) -> None:
-    """Nothing is cut silently."""
+def test_empty_or_overlong_key_is_rejected(index: Index, key: bytes) -> None:
+    """Keys are never silently truncated."""
     with pytest.raises(Exception, match=r".+"):
         index.put(key, b"")
 
 
-def test_a_crash_keeps_exactly_what_was_committed(maker: Maker) -> None:
-    """A commit is all or nothing; puts and deletes after it are gone."""
+def test_crash_keeps_exactly_the_committed_state(maker: Maker) -> None:
+    """A commit is atomic, and later puts and deletes are lost."""
     index = maker.open()
     index.put(b"kept", b"1")
     index.put(b"deleted later", b"1")
@@ -152,15 +152,15 @@ def test_a_crash_keeps_exactly_what_was_committed(maker: Maker) -> None:
     maker.close(index)
 
 
-def test_closing_is_not_committing(maker: Maker) -> None:
-    """What the caller did not commit may be half of something."""
+def test_close_does_not_commit(maker: Maker) -> None:
+    """Uncommitted changes may be half of an update."""
     index = maker.open()
     index.put(b"half", b"1")
     assert maker.crash(index).get(b"half") is None
 
 
 def test_an_unsynced_index_is_not_trusted_after_a_power_loss(maker: Maker) -> None:
-    """It comes back empty, and is built again from the log."""
+    """The index reopens empty and is rebuilt from the log."""
     index = maker.open()
     index.put(b"k", b"1")
     index.commit()
@@ -181,22 +181,22 @@ steps = st.lists(
 
 @settings(max_examples=40, suppress_health_check=[HealthCheck.function_scoped_fixture])
 @given(steps)
-def test_any_history_leaves_what_a_dictionary_would(maker: Maker, history) -> None:
-    """Puts, deletes, commits and crashes in any order."""
+def test_index_matches_dict_model(maker: Maker, history) -> None:
+    """Covers puts, deletes, commits and crashes in any order."""
     index = maker.open()
     for key in KEYS:
         index.delete(key)
     index.commit()
     now: dict[bytes, bytes] = {}
     committed: dict[bytes, bytes] = {}
-    for what, key, value in history:
-        if what == "put":
+    for operation, key, value in history:
+        if operation == "put":
             index.put(key, value)
             now[key] = value
-        elif what == "delete":
+        elif operation == "delete":
             index.delete(key)
             now.pop(key, None)
-        elif what == "commit":
+        elif operation == "commit":
             index.commit()
             committed = dict(now)
         else:
@@ -209,7 +209,7 @@ def test_any_history_leaves_what_a_dictionary_would(maker: Maker, history) -> No
 
 
 def write_until_full(index: Index) -> dict[bytes, bytes]:
-    """Commit larger and larger states until one does not fit; returns the last that did."""
+    """Commit growing states until the disk is full, and return the last committed one."""
     committed: dict[bytes, bytes] = {}
     for number in range(1000):
         now = dict(committed)
@@ -227,14 +227,14 @@ def write_until_full(index: Index) -> dict[bytes, bytes]:
 
 
 def check_after_full(index: Index, committed: dict[bytes, bytes]) -> None:
-    """As last committed, still usable, and reads see none of what was refused."""
+    """Check that the index holds exactly the committed state and is still usable."""
     assert list(index.scan(b"", b"\xff")) == sorted(committed.items())
     index.put(b"small", b"1")
     assert index.get(b"small") == b"1"
 
 
-def test_a_commit_without_room_takes_everything_back(tmp_path: Path) -> None:
-    """On a real full disk and in memory alike: the index is as last committed, and goes on."""
+def test_commit_on_full_disk_rolls_back(tmp_path: Path) -> None:
+    """Both indexes return to their last commit and remain usable."""
     memory = MemoryIndex()
     check_after_full(memory, write_until_full(memory))
     with small_disk(tmp_path / "disk", 6) as disk:
@@ -247,8 +247,8 @@ def test_a_commit_without_room_takes_everything_back(tmp_path: Path) -> None:
         reopened.close(clean=False)
 
 
-def test_an_index_of_another_format_is_built_again(tmp_path: Path) -> None:
-    """However cleanly it was closed: its rows would be misread."""
+def test_index_of_other_format_is_rebuilt(tmp_path: Path) -> None:
+    """Its rows would be misread, even after a clean close."""
     index = LmdbIndex(tmp_path / "index")
     index.put(b"k", b"1")
     index.commit()
@@ -262,7 +262,7 @@ def test_an_index_of_another_format_is_built_again(tmp_path: Path) -> None:
 
 
 def test_an_index_opens_on_a_full_disk(tmp_path: Path) -> None:
-    """There is no room for its mark, so it is used now and not trusted later."""
+    """The marker cannot be written, so the index is used now but not trusted later."""
     with small_disk(tmp_path / "disk", 6) as disk:
         index = LmdbIndex(disk / "index")
         index.put(b"k", b"1")
@@ -278,8 +278,8 @@ def test_an_index_opens_on_a_full_disk(tmp_path: Path) -> None:
         index.close(clean=False)
 
 
-def test_a_distrusted_index_is_built_again(maker: Maker) -> None:
-    """What was committed is not believed by the next process, even after a clean stop."""
+def test_distrusted_index_is_rebuilt(maker: Maker) -> None:
+    """The next process discards the committed data, even after a clean stop."""
     index = maker.open()
     index.put(b"k", b"v")
     index.commit()
@@ -294,8 +294,8 @@ def test_a_distrusted_index_is_built_again(maker: Maker) -> None:
     maker.close(index)
 
 
-def test_an_index_of_which_processes_die_is_built_again(tmp_path: Path) -> None:
-    """One that is cut short, say: reading behind its end is a signal and no error."""
+def test_index_that_crashes_processes_is_rebuilt(tmp_path: Path) -> None:
+    """For example, reading past the end of a truncated file raises a signal, not an error."""
     path = tmp_path / "index"
 
     def opened() -> tuple[bytes | None, bool]:
@@ -314,10 +314,8 @@ def test_an_index_of_which_processes_die_is_built_again(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("reverse", [True, False])
-def test_a_flipped_bit_that_puts_one_page_in_the_place_of_another_is_found(
-    tmp_path: Path, reverse: bool
-) -> None:
-    """Each row is whole, but some are met twice and others never."""
+def test_corrupt_page_pointer_is_detected(tmp_path: Path, reverse: bool) -> None:
+    """Each row is intact, but a scan would return some rows twice and skip others."""
     index = LmdbIndex(tmp_path / "index")
     for number in range(3000):
         index.put(b"%05d" % number, bytes(100))
@@ -327,7 +325,8 @@ def test_a_flipped_bit_that_puts_one_page_in_the_place_of_another_is_found(
     data = bytearray(file.read_bytes())
     for page in range(0, len(data), 4096):
         flags, lower = struct.unpack_from("<HH", data, page + 10)
-        if flags == BRANCH and lower > 16 + 8:  # page numbers of its nodes are their first bytes
+        # A node's first bytes are its child's page number.
+        if flags == BRANCH and lower > 16 + 8:
             second, third = struct.unpack_from("<HH", data, page + 16 + 2)
             data[page + second : page + second + 2] = data[page + third : page + third + 2]
     file.write_bytes(data)
@@ -338,7 +337,7 @@ def test_a_flipped_bit_that_puts_one_page_in_the_place_of_another_is_found(
 
 
 def test_a_copy_of_an_open_index_is_not_trusted(tmp_path: Path) -> None:
-    """Pages changed while it was copied: it is built again, and the original is not."""
+    """Pages may change during a copy, so the copy is rebuilt but the original is not."""
     index = LmdbIndex(tmp_path / "index")
     index.put(b"k", b"1")
     index.commit()
@@ -346,16 +345,16 @@ def test_a_copy_of_an_open_index_is_not_trusted(tmp_path: Path) -> None:
     index.close(clean=False)
     copied, original = LmdbIndex(tmp_path / "copy"), LmdbIndex(tmp_path / "index")
     assert (copied.get(b"k"), original.get(b"k")) == (None, b"1")
-    for one in (copied, original):
-        one.close(clean=False)
+    for opened_index in (copied, original):
+        opened_index.close(clean=False)
 
 
 @pytest.mark.parametrize("clean", [True, False])
 @pytest.mark.parametrize("names", [("data.mdb",), ("data.mdb", CLEAN, LEFT)])
-def test_a_copy_that_is_put_back_over_an_index_is_not_trusted(
+def test_copy_restored_over_index_is_not_trusted(
     tmp_path: Path, names: tuple[str, ...], clean: bool
 ) -> None:
-    """It was made while the index was written; kernel, directory and file are the same as before."""
+    """The copy was taken during writes. Boot, directory and file are otherwise the same."""
     path = tmp_path / "index"
     index = LmdbIndex(path)
     index.put(b"k", b"1")
@@ -366,7 +365,8 @@ def test_a_copy_that_is_put_back_over_an_index_is_not_trusted(
     index.commit()
     index.close(clean=clean)
     last_ns = (path / "data.mdb").stat().st_ctime_ns
-    while (path / "data.mdb").stat().st_ctime_ns in {changed_ns, last_ns}:  # it moves in steps
+    # The ctime clock advances in coarse steps.
+    while (path / "data.mdb").stat().st_ctime_ns in {changed_ns, last_ns}:
         for name, data in copy.items():
             (path / name).write_bytes(data)
     index = LmdbIndex(path)

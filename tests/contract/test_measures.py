@@ -1,4 +1,4 @@
-"""Measures behind the daemon's socket are those in the caller's own process."""
+"""Contract tests for the local and daemon-backed `Measures` implementations."""
 
 from __future__ import annotations
 
@@ -34,8 +34,8 @@ Work = Callable[[Measures], Coroutine[Any, Any, None]]
 
 
 async def times(points: Points, request: Any) -> Any:
-    found = await points.read(request["metrics"])
-    return {metric: series.timestamps.tolist() for metric, series in found.items()}
+    series_by_metric = await points.read(request["metrics"])
+    return {metric: series.timestamps.tolist() for metric, series in series_by_metric.items()}
 
 
 async def fail(_: Points, request: Any) -> Any:
@@ -57,8 +57,8 @@ def on_measures(request: pytest.FixtureRequest, tmp_path: Path) -> Callable[[Wor
     async def on_daemon(work: Work) -> None:
         env = FakeClockEnv()
         store = MemoryStore(env.wall_us, POLICIES)
-        own = OwnMeasures(RingPoints(env, store), RingBatches(env, store))
-        calls = Calls(env, KEY, lambda: own)
+        backend = OwnMeasures(RingPoints(env, store), RingBatches(env, store))
+        calls = Calls(env, KEY, lambda: backend)
         await calls.frames.listen(f"unix:{tmp_path}/meterd.sock")
         measures = DaemonMeasures(env, f"unix:{tmp_path}/meterd.sock", KEY)
         await work(measures)
@@ -72,7 +72,7 @@ def on_measures(request: pytest.FixtureRequest, tmp_path: Path) -> Callable[[Wor
     return run
 
 
-def test_what_is_written_is_calculated_with(on_measures: Any) -> None:
+def test_calculation_sees_written_points(on_measures: Any) -> None:
     async def work(measures: Measures) -> None:
         await measures.write({A: Incoming([2, 1], [0.5, 1], 60), B: Incoming([3], [1.0], 60)})
         assert await measures.metric_ids() == [A, B]
@@ -83,7 +83,7 @@ def test_what_is_written_is_calculated_with(on_measures: Any) -> None:
     on_measures(work)
 
 
-def test_errors_arrive_as_what_they_are(on_measures: Any) -> None:
+def test_errors_keep_their_type_and_code(on_measures: Any) -> None:
     async def work(measures: Measures) -> None:
         for request, family in (("none", NotFound), ("busy", Conflict)):
             with pytest.raises(family, match="a message") as caught:
@@ -95,7 +95,7 @@ def test_errors_arrive_as_what_they_are(on_measures: Any) -> None:
     on_measures(work)
 
 
-def test_an_answer_is_as_long_as_it_is(on_measures: Any) -> None:
+def test_reply_may_exceed_frame_size(on_measures: Any) -> None:
     async def work(measures: Measures) -> None:
         length = 2 * FRAME_BYTES_MAX + 5
         assert len(await measures.calculate("long", length)) == length
@@ -103,26 +103,24 @@ def test_an_answer_is_as_long_as_it_is(on_measures: Any) -> None:
     on_measures(work)
 
 
-def test_a_large_batch_is_whole(on_measures: Any) -> None:
+def test_large_batch_is_written_completely(on_measures: Any) -> None:
     async def work(measures: Measures) -> None:
         count = 250_000
         await measures.write({A: Incoming(list(range(count)), [0.0] * count, 10**6)})
-        found = await measures.calculate("times", {"metrics": [A]})
-        assert found == {A: list(range(count))}
+        result = await measures.calculate("times", {"metrics": [A]})
+        assert result == {A: list(range(count))}
 
     on_measures(work)
 
 
-def test_a_request_that_is_too_long_is_refused_before_it_is_sent() -> None:
+def test_oversized_request_is_rejected_before_sending() -> None:
     with pytest.raises(Refused):
         wire.encode(b"x" * FRAME_BYTES_MAX)
     with pytest.raises(Refused):
         list(wire.bodies({A: Incoming([1 << 70], [1.0], 1)}))
 
 
-def test_a_daemon_that_is_not_there_is_unavailable(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_missing_daemon_raises_unavailable(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("meterd.daemon_measures.CONNECT_S", 0.01)
 
     async def work() -> None:
@@ -134,7 +132,7 @@ def test_a_daemon_that_is_not_there_is_unavailable(
     asyncio.run(work())
 
 
-def test_malformed_calls_are_refused(tmp_path: Path) -> None:
+def test_malformed_calls_are_rejected(tmp_path: Path) -> None:
     async def work() -> None:
         env, address = FakeClockEnv(), f"unix:{tmp_path}/meterd.sock"
         calls = Calls(env, KEY, lambda: LocalMeasures(MemoryPoints()))
@@ -150,10 +148,10 @@ def test_malformed_calls_are_refused(tmp_path: Path) -> None:
     asyncio.run(work())
 
 
-def test_what_is_given_up_stops_and_holds_up_nobody(
+def test_cancelled_calculations_stop_and_release_slots(
     on_measures: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """More of them than there are places, each in a thread that would work for ever."""
+    """The test starts more endless threaded calculations than there are slots."""
 
     async def work(measures: Measures) -> None:
         loop, begun, ended = asyncio.get_running_loop(), asyncio.Semaphore(0), asyncio.Semaphore(0)
@@ -166,7 +164,7 @@ def test_what_is_given_up_stops_and_holds_up_nobody(
             finally:
                 loop.call_soon_threadsafe(ended.release)
 
-        async def ask(who: str, name: str) -> Any:
+        async def calculate_as(who: str, name: str) -> Any:
             ASKER.set(who)
             return await measures.calculate(name, 1)
 
@@ -174,12 +172,14 @@ def test_what_is_given_up_stops_and_holds_up_nobody(
         monkeypatch.setitem(CALCULATIONS, "short", lambda *_: in_thread(lambda _: "done"))
         async with asyncio.timeout(30):
             for _ in range(CALCULATED_AT_ONCE):
-                asking = [asyncio.create_task(ask("greedy", "endless")) for _ in range(OWN_MAX)]
-                for _ in asking:
+                tasks = [
+                    asyncio.create_task(calculate_as("greedy", "endless")) for _ in range(OWN_MAX)
+                ]
+                for _ in tasks:
                     await begun.acquire()
-                assert await asyncio.create_task(ask("modest", "short")) == "done"
-                for one in asking:
-                    one.cancel()
+                assert await asyncio.create_task(calculate_as("modest", "short")) == "done"
+                for task in tasks:
+                    task.cancel()
                     await ended.acquire()
 
     on_measures(work)

@@ -1,4 +1,4 @@
-"""Thousands of requests that nearly make sense, to each service of the cloud: refused or answered, never 500."""
+"""Fuzz tests that send almost valid requests to each service and expect no 500."""
 
 from __future__ import annotations
 
@@ -62,13 +62,17 @@ def network(directory: Path) -> tuple[Any, Call, list[Any]]:
 def compute(directory: Path) -> tuple[Any, Call, list[Any]]:
     site = ComputeHarness(directory)
     right = [("POST", "/v2.1/servers", {"server": SERVER})]
-    return site, lambda *asked: site.call(*asked, who="admin", prefix="/compute"), right
+    return site, lambda *arguments: site.call(*arguments, who="admin", prefix="/compute"), right
 
 
 def identity(directory: Path) -> tuple[Any, Call, list[Any]]:
     site = IdentityHarness(directory)
     token = site.token("system")
-    return site, lambda *asked: site.call(*asked, token=token), [("POST", "/v3/users", USER)]
+    return (
+        site,
+        lambda *arguments: site.call(*arguments, token=token),
+        [("POST", "/v3/users", USER)],
+    )
 
 
 def image(directory: Path) -> tuple[Any, Call, list[Any]]:
@@ -86,15 +90,15 @@ def image(directory: Path) -> tuple[Any, Call, list[Any]]:
 
 
 @pytest.mark.parametrize("make", [network, compute, identity, image])
-def test_no_request_makes_a_service_fail(
+def test_fuzzed_requests_cause_no_server_error(
     make: Callable[[Path], tuple[Any, Call, list[Any]]], tmp_path: Path
 ) -> None:
-    """By an administrator, who gets furthest."""
+    """Requests run as an administrator, to reach the most code."""
     site, call, right = make(tmp_path)
     noise = ApiFuzzer(5, site.app.table.routes, right)
     for _ in range(REQUESTS):
-        asked = noise.request()
-        reply = call(*asked)
-        assert reply.status < 500 or reply.status == 501, asked
+        request_args = noise.request()
+        reply = call(*request_args)
+        assert reply.status < 500 or reply.status == 501, request_args
         noise.learn(reply.body)
     site.close()

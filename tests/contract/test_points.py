@@ -1,4 +1,4 @@
-"""Points on the ring behave as those in memory: one suite for both, at every stage of their life."""
+"""Contract tests for points in memory and on the ring, at each storage stage."""
 
 from __future__ import annotations
 
@@ -26,12 +26,12 @@ Work = Callable[[Points, Between], Coroutine[Any, Any, Any]]
 
 
 async def nothing() -> None:
-    """What is written stays where it is."""
+    """Do nothing, so that written points stay in their current stage."""
 
 
 @pytest.fixture(params=["memory", "log", "blocks", "merged", "reopened", "cluster"])
 def on_points(request: pytest.FixtureRequest, tmp_path: Path) -> Callable[[Work], Any]:
-    """Runs a coroutine with points, and with what happens to them meanwhile."""
+    """Run a coroutine with a points store and a callback that performs its upkeep."""
 
     async def on_ring(work: Work, store: Any) -> Any:
         points = RingPoints(FakeClockEnv(), store)
@@ -61,18 +61,18 @@ def on_points(request: pytest.FixtureRequest, tmp_path: Path) -> Callable[[Work]
 
 
 def some(timestamps: list[int], values: list[float] | None = None, keep_s: int = DAY_S) -> Incoming:
-    return Incoming(timestamps, values or [float(one) for one in timestamps], keep_s)
+    return Incoming(timestamps, values or [float(timestamp) for timestamp in timestamps], keep_s)
 
 
 async def read(points: Points, *metrics: str, **limits: int) -> dict[str, list[tuple[int, float]]]:
-    found = await points.read(metrics, **limits)
+    series_by_metric = await points.read(metrics, **limits)
     return {
-        one: list(zip(series.timestamps.tolist(), series.values.tolist(), strict=True))
-        for one, series in found.items()
+        metric: list(zip(series.timestamps.tolist(), series.values.tolist(), strict=True))
+        for metric, series in series_by_metric.items()
     }
 
 
-def test_points_come_back_in_order_whenever_they_arrived(on_points: Any) -> None:
+def test_points_are_read_in_time_order(on_points: Any) -> None:
     async def work(points: Points, between: Between) -> None:
         await points.write({A: some([3, 1]), B: some([7])})
         await between()
@@ -83,7 +83,7 @@ def test_points_come_back_in_order_whenever_they_arrived(on_points: Any) -> None
     on_points(work)
 
 
-def test_the_later_write_of_an_instant_wins(on_points: Any) -> None:
+def test_later_write_of_same_timestamp_wins(on_points: Any) -> None:
     async def work(points: Points, between: Between) -> None:
         await points.write({A: some([1, 2, 2], [1, 2, 3])})
         await between()
@@ -95,7 +95,7 @@ def test_the_later_write_of_an_instant_wins(on_points: Any) -> None:
     on_points(work)
 
 
-def test_a_range_has_its_start_and_not_its_end(on_points: Any) -> None:
+def test_range_includes_start_and_excludes_end(on_points: Any) -> None:
     async def work(points: Points, between: Between) -> None:
         await points.write({A: some([1, 2, 3, 4])})
         await between()
@@ -105,7 +105,7 @@ def test_a_range_has_its_start_and_not_its_end(on_points: Any) -> None:
     on_points(work)
 
 
-def test_what_is_forgotten_does_not_come_back_and_may_begin_anew(on_points: Any) -> None:
+def test_deleted_metric_stays_deleted_and_can_be_rewritten(on_points: Any) -> None:
     async def work(points: Points, between: Between) -> None:
         await points.write({A: some([1]), B: some([1])})
         await between()
@@ -120,7 +120,7 @@ def test_what_is_forgotten_does_not_come_back_and_may_begin_anew(on_points: Any)
     on_points(work)
 
 
-def test_the_newest_point_is_the_last_in_time(on_points: Any) -> None:
+def test_newest_point_has_latest_timestamp(on_points: Any) -> None:
     async def work(points: Points, between: Between) -> None:
         await points.write({A: some([5]), B: some([1])})
         await between()
@@ -134,9 +134,9 @@ def test_the_newest_point_is_the_last_in_time(on_points: Any) -> None:
 def test_metrics_are_listed_in_pages(on_points: Any) -> None:
     async def work(points: Points, between: Between) -> None:
         names = [f"{number:08x}-0000-4000-8000-000000000000" for number in range(9)]
-        await points.write({one: some([1]) for one in names[::2]})
+        await points.write({metric: some([1]) for metric in names[::2]})
         await between()
-        await points.write({one: some([1]) for one in names[1::2]})
+        await points.write({metric: some([1]) for metric in names[1::2]})
         await points.forget([names[3]])
         left = [*names[:3], *names[4:]]
         assert await points.metric_ids(limit=2) == left[:2]
@@ -146,7 +146,7 @@ def test_metrics_are_listed_in_pages(on_points: Any) -> None:
     on_points(work)
 
 
-def test_any_number_is_a_value(on_points: Any) -> None:
+def test_special_float_values_are_preserved(on_points: Any) -> None:
     async def work(points: Points, between: Between) -> None:
         values = [math.inf, -math.inf, -0.0, 5e-324, math.nan]
         await points.write({A: some([1, 2, 3, 4, 5], values)})
@@ -157,20 +157,20 @@ def test_any_number_is_a_value(on_points: Any) -> None:
     on_points(work)
 
 
-def test_a_long_series_is_whole(on_points: Any) -> None:
+def test_long_series_is_read_completely(on_points: Any) -> None:
     async def work(points: Points, between: Between) -> None:
         times = list(range(0, 40_000_000, 1000))
         await points.write({A: some(times), B: some(times[:1])})
         await between()
         await points.write({A: some([1, 39_999_999])})
         await between()
-        found = (await points.read([A], start_ns=500))[A]
-        assert found.timestamps.tolist() == [*sorted({*times[1:], 39_999_999})]
+        series = (await points.read([A], start_ns=500))[A]
+        assert series.timestamps.tolist() == [*sorted({*times[1:], 39_999_999})]
 
     on_points(work)
 
 
-def test_writers_at_the_same_time_all_succeed(on_points: Any) -> None:
+def test_concurrent_writers_all_succeed(on_points: Any) -> None:
     async def work(points: Points, between: Between) -> None:
         await asyncio.gather(*(points.write({A: some([number])}) for number in range(20)))
         await between()
@@ -179,7 +179,7 @@ def test_writers_at_the_same_time_all_succeed(on_points: Any) -> None:
     on_points(work)
 
 
-def test_what_is_no_point_is_refused() -> None:
+def test_invalid_points_are_rejected() -> None:
     points = RingPoints(FakeClockEnv(), MemoryStore(FakeClockEnv().wall_us, POLICIES))
     for metric, incoming in [
         ("../manifest", some([1])),

@@ -1,4 +1,4 @@
-"""The cluster and its model are the same store: one suite for every verb of the port."""
+"""Contract tests for every `Store` operation, on the cluster and on its model."""
 
 from __future__ import annotations
 
@@ -36,12 +36,13 @@ from tests.support.local_cluster import POLICIES, LocalCluster
 Work = Callable[[Store], Awaitable[Any]]
 OnStore = Callable[[Work], Any]
 A, C = "AUTH_test", "photos"
-LONG = "shared/prefix/" + "x" * 430  # beyond where the index cuts names
+# Longer than the length at which the index truncates names.
+LONG = "shared/prefix/" + "x" * 430
 
 
 @pytest.fixture(params=["cluster", "model", "encrypted"])
 def on_store(request: pytest.FixtureRequest, tmp_path: Path) -> OnStore:
-    """Runs a coroutine with a store that has one container, `C`, of the default policy."""
+    """Run a coroutine with a store that has one container, `C`, with the default policy."""
 
     async def on_cluster(work: Work) -> Any:
         async with LocalCluster(tmp_path) as local:
@@ -82,9 +83,9 @@ async def put(store: Store, target: ObjectName, data: bytes = b"", **options: An
 
 
 async def body_of(
-    store: Store, found: StoredObject, start: int = 0, length: int | None = None
+    store: Store, stored: StoredObject, start: int = 0, length: int | None = None
 ) -> bytes:
-    return b"".join([bytes(piece) async for piece in store.read(found, start, length)])
+    return b"".join([bytes(piece) async for piece in store.read(stored, start, length)])
 
 
 async def read(store: Store, target: ObjectName) -> bytes:
@@ -105,8 +106,8 @@ def refuse(record: ObjectRecord | None) -> None:
 # -- accounts and containers -----------------------------------------------------------------------
 
 
-def test_an_account_nobody_wrote_to_is_empty(on_store: OnStore) -> None:
-    """It exists implicitly."""
+def test_unused_account_is_empty(on_store: OnStore) -> None:
+    """Accounts exist implicitly."""
 
     async def work(store: Store) -> None:
         info = await store.get_account("AUTH_new")
@@ -118,7 +119,7 @@ def test_an_account_nobody_wrote_to_is_empty(on_store: OnStore) -> None:
 
 
 def test_attributes_are_merged(on_store: OnStore) -> None:
-    """Given keys change, None removes, others stay; in accounts and containers alike."""
+    """Given keys change, None removes a key, and others stay, in accounts and containers."""
 
     async def work(store: Store) -> None:
         await store.update_account(A, {"meta:a": "1", "meta:b": "2"})
@@ -133,14 +134,18 @@ def test_attributes_are_merged(on_store: OnStore) -> None:
     on_store(work)
 
 
-def test_a_container_is_created_once(on_store: OnStore) -> None:
-    """The second time it is only changed, and keeps its identity, policy and date of birth."""
+def test_container_is_created_once(on_store: OnStore) -> None:
+    """A second create only updates it, and keeps its identity, policy and creation time."""
 
     async def work(store: Store) -> None:
-        named = POLICIES[1].name
-        assert await store.create_container(A, "new", policy=named.upper(), change={"meta:a": "1"})
+        policy_name = POLICIES[1].name
+        assert await store.create_container(
+            A, "new", policy=policy_name.upper(), change={"meta:a": "1"}
+        )
         before = await store.get_container(A, "new")
-        assert not await store.create_container(A, "new", policy=named, change={"meta:b": "2"})
+        assert not await store.create_container(
+            A, "new", policy=policy_name, change={"meta:b": "2"}
+        )
         assert not await store.create_container(A, "new", policy=None, change={})
         after = await store.get_container(A, "new")
         assert after.attributes == {"meta:a": "1", "meta:b": "2"}
@@ -156,8 +161,8 @@ def test_a_container_is_created_once(on_store: OnStore) -> None:
     on_store(work)
 
 
-def test_policies_are_known_by_name(on_store: OnStore) -> None:
-    """The default comes first; unknown and different ones are refused."""
+def test_policies_are_selected_by_name(on_store: OnStore) -> None:
+    """The default is listed first. Unknown or mismatching policies are rejected."""
 
     async def work(store: Store) -> None:
         assert store.policies[0].is_default
@@ -171,12 +176,12 @@ def test_policies_are_known_by_name(on_store: OnStore) -> None:
     on_store(work)
 
 
-def test_a_missing_container_has_nothing(on_store: OnStore) -> None:
-    """Every verb says NoSuchContainer, before anything else about the object."""
+def test_missing_container_raises_no_such_container(on_store: OnStore) -> None:
+    """Every operation raises this error before any error about the object."""
 
     async def work(store: Store) -> None:
         gone = where("o", "gone")
-        found = await put(store, where("o"), b"x")
+        stored = await put(store, where("o"), b"x")
         calls: list[Awaitable[Any]] = [
             store.get_container(A, "gone"),
             store.update_container(A, "gone", {}),
@@ -187,8 +192,8 @@ def test_a_missing_container_has_nothing(on_store: OnStore) -> None:
             put(store, gone, b"x", check=refuse),
             store.update_object(gone, lambda _: Draft("a/b", {})),
             store.delete_object(gone),
-            store.copy_object(found, gone, Draft("a/b", {})),
-            store.compose_object(gone, [(found, 0, 1)], Draft("a/b", {}, etag="e")),
+            store.copy_object(stored, gone, Draft("a/b", {})),
+            store.compose_object(gone, [(stored, 0, 1)], Draft("a/b", {}, etag="e")),
         ]
         for call in calls:
             await refused(call, NotFound, "NoSuchContainer")
@@ -196,8 +201,8 @@ def test_a_missing_container_has_nothing(on_store: OnStore) -> None:
     on_store(work)
 
 
-def test_only_an_empty_container_is_deleted(on_store: OnStore) -> None:
-    """And what is created under its name later is new."""
+def test_only_empty_container_can_be_deleted(on_store: OnStore) -> None:
+    """A container later created with the same name is a new incarnation."""
 
     async def work(store: Store) -> None:
         await put(store, where("o"))
@@ -218,10 +223,10 @@ def test_only_an_empty_container_is_deleted(on_store: OnStore) -> None:
 
 
 def test_statistics_follow_every_change(on_store: OnStore) -> None:
-    """Counts and bytes of objects only, at once; overwriting and deleting count too."""
+    """Counts and bytes cover only objects, and reflect overwrites and deletes immediately."""
 
     async def work(store: Store) -> None:
-        async def seen() -> tuple[int, int]:
+        async def usage() -> tuple[int, int]:
             info, account = await store.count_container(A, C), await store.get_account(A)
             assert account[3:] == (info.object_count, info.bytes_used)
             [row] = (await store.list_containers(A, ListQuery())).rows
@@ -229,10 +234,10 @@ def test_statistics_follow_every_change(on_store: OnStore) -> None:
             assert row.info[2:] == info[2:]
             return info.object_count, info.bytes_used
 
-        assert await seen() == (0, 0)
+        assert await usage() == (0, 0)
         await put(store, where("a"), b"12345")
         await put(store, where("b"), bytes(20_000))
-        assert await seen() == (2, 20_005)
+        assert await usage() == (2, 20_005)
         await put(store, where("a"), b"1")
         await put(store, where("u", space=UPLOADS), b"does not count")
         assert await store.part_bytes(A) == {}
@@ -240,13 +245,13 @@ def test_statistics_follow_every_change(on_store: OnStore) -> None:
         assert await store.part_bytes(A) == await store.part_bytes(A, C) == {C: 17}
         await store.delete_object(where("u/1", space=PARTS))
         assert await store.part_bytes(A) == {}
-        assert await seen() == (2, 20_001)
+        assert await usage() == (2, 20_001)
         await store.copy_object(await store.get_object(where("b")), where("c"), Draft("a/b", {}))
-        assert await seen() == (3, 40_001)
+        assert await usage() == (3, 40_001)
         await store.update_object(where("b"), lambda _: Draft("a/b", {"meta:x": "1"}))
-        assert await seen() == (3, 40_001)
+        assert await usage() == (3, 40_001)
         await store.delete_object(where("b"))
-        assert await seen() == (2, 20_001)
+        assert await usage() == (2, 20_001)
         assert (await store.get_account(A)).container_count == 1
 
     on_store(work)
@@ -256,8 +261,8 @@ def test_statistics_follow_every_change(on_store: OnStore) -> None:
 
 
 @pytest.mark.parametrize("policy", [policy.name for policy in POLICIES])
-def test_bodies_come_back_whatever_their_size(on_store: OnStore, policy: str) -> None:
-    """Inline, one stripe, several; whole and in part; under every policy."""
+def test_bodies_of_any_size_round_trip(on_store: OnStore, policy: str) -> None:
+    """Covers inline, single-stripe and multi-stripe bodies, and ranges, in each policy."""
     sizes = (0, 1, INLINE_BYTES_MAX, INLINE_BYTES_MAX + 1, 100_000, STRIPE_BYTES + 70_001)
 
     async def work(store: Store) -> None:
@@ -265,24 +270,24 @@ def test_bodies_come_back_whatever_their_size(on_store: OnStore, policy: str) ->
         for size in sizes:
             data = random.Random(size).randbytes(size)
             target = where(f"of {size}", policy)
-            made = await put(store, target, data, content_type="a/b", attributes={"meta:k": "v"})
-            found = await store.get_object(target)
-            assert found.record == made.record
-            assert found.version == made.version
-            record = found.record
+            written = await put(store, target, data, content_type="a/b", attributes={"meta:k": "v"})
+            stored = await store.get_object(target)
+            assert stored.record == written.record
+            assert stored.version == written.version
+            record = stored.record
             assert (record.size, record.body_size) == (size, size)
             assert record.etag == hashlib.md5(data).hexdigest()
             assert (record.content_type, record.attributes) == ("a/b", {"meta:k": "v"})
-            assert await body_of(store, found) == data
+            assert await body_of(store, stored) == data
             for start, length in ((0, 1), (size // 2, 10), (size // 3, size), (size, None)):
                 expected = data[start:] if length is None else data[start : start + length]
-                assert await body_of(store, found, start, length) == expected
+                assert await body_of(store, stored, start, length) == expected
 
     on_store(work)
 
 
-def test_a_body_whose_md5_nobody_wants(on_store: OnStore) -> None:
-    """It costs time; then the tag is given."""
+def test_put_can_skip_md5(on_store: OnStore) -> None:
+    """MD5 costs time, so a caller can supply the ETag instead."""
 
     async def work(store: Store) -> None:
         for size in (5, 50_000, STRIPE_BYTES + 1):
@@ -292,34 +297,37 @@ def test_a_body_whose_md5_nobody_wants(on_store: OnStore) -> None:
                 digests.append(digest)
                 return Draft("a/b", {}, etag="tag")
 
-            found = await store.put_object(where("o"), pieces(bytes(size)), finish, hashed=False)
-            assert ([one.size for one in digests], found.record.etag) == ([size], "tag")
-            assert await body_of(store, found) == bytes(size)
+            stored = await store.put_object(where("o"), pieces(bytes(size)), finish, hashed=False)
+            assert ([body_digest.size for body_digest in digests], stored.record.etag) == (
+                [size],
+                "tag",
+            )
+            assert await body_of(store, stored) == bytes(size)
 
     on_store(work)
 
 
-def test_the_digest_is_told_before_the_record_is_made(on_store: OnStore) -> None:
-    """`finish` sees size and MD5 of what came, and may refuse: then nothing is stored."""
+def test_finish_receives_digest_before_commit(on_store: OnStore) -> None:
+    """`finish` sees the body's size and MD5. If it raises, nothing is stored."""
 
     async def work(store: Store) -> None:
-        seen: list[BodyDigest] = []
+        digests: list[BodyDigest] = []
 
         def finish(digest: BodyDigest) -> Draft:
-            seen.append(digest)
+            digests.append(digest)
             raise Refused("BadDigest", "not what was announced")
 
         for size in (5, 50_000):
             data = bytes(size)
             await refused(store.put_object(where("o"), pieces(data), finish), Refused, "BadDigest")
-            assert seen[-1] == BodyDigest(size, hashlib.md5(data).hexdigest())
+            assert digests[-1] == BodyDigest(size, hashlib.md5(data).hexdigest())
             await refused(store.get_object(where("o")), NotFound, "NoSuchObject")
 
     on_store(work)
 
 
-def test_a_body_that_breaks_off_stores_nothing(on_store: OnStore) -> None:
-    """The old object stays, whole."""
+def test_interrupted_body_stores_nothing(on_store: OnStore) -> None:
+    """The old object stays intact."""
 
     async def broken() -> AsyncIterator[bytes]:
         yield bytes(5_000_000)
@@ -333,8 +341,8 @@ def test_a_body_that_breaks_off_stores_nothing(on_store: OnStore) -> None:
     on_store(work)
 
 
-def test_a_body_in_memory_is_stored_at_once(on_store: OnStore) -> None:
-    """Whole, under the given ETag; a check that refuses leaves what was there, a missing ETag everything."""
+def test_put_bytes_stores_in_memory_body(on_store: OnStore) -> None:
+    """The given ETag is used. A failed check or a missing ETag changes nothing."""
 
     def absent(current: ObjectRecord | None) -> None:
         if current is not None:
@@ -343,10 +351,10 @@ def test_a_body_in_memory_is_stored_at_once(on_store: OnStore) -> None:
     async def work(store: Store) -> None:
         for size in (0, 5, 8192, 8193, 50_000, 5_000_000):
             data = random.Random(size).randbytes(size)
-            found = await store.put_bytes(
+            stored = await store.put_bytes(
                 where(f"o{size}"), data, Draft("a/b", {}, etag="tag"), check=absent
             )
-            assert (found.record.etag, found.record.size) == ("tag", size)
+            assert (stored.record.etag, stored.record.size) == ("tag", size)
             assert await read(store, where(f"o{size}")) == data
             again = store.put_bytes(
                 where(f"o{size}"), b"x", Draft("a/b", {}, etag="t"), check=absent
@@ -359,18 +367,18 @@ def test_a_body_in_memory_is_stored_at_once(on_store: OnStore) -> None:
 
 
 def test_a_draft_may_set_size_etag_and_parts(on_store: OnStore) -> None:
-    """Large-object manifests: what GET delivers is not what is stored."""
+    """For a large-object manifest, the content that GET returns differs from the stored body."""
 
     async def work(store: Store) -> None:
         marks = (PartMark(1, 5, "e1"), PartMark(2, 6, "e2", "crc"))
         await put(store, where("m"), b"manifest", size=1000, etag="abc-2", parts=marks)
-        found = await store.get_object(where("m"))
-        assert (found.record.size, found.record.body_size) == (1000, 8)
-        assert (found.record.etag, found.record.parts) == ("abc-2", marks)
-        assert await body_of(store, found) == b"manifest"
+        stored = await store.get_object(where("m"))
+        assert (stored.record.size, stored.record.body_size) == (1000, 8)
+        assert (stored.record.etag, stored.record.parts) == ("abc-2", marks)
+        assert await body_of(store, stored) == b"manifest"
         assert (await store.count_container(A, C)).bytes_used == 1000
         await store.update_object(where("m"), lambda _: Draft("a/b", {}))
-        await store.copy_object(found, where("copy"), Draft("a/b", {}))
+        await store.copy_object(stored, where("copy"), Draft("a/b", {}))
         for name in ("m", "copy"):
             record = (await store.get_object(where(name))).record
             assert (record.size, record.body_size, record.etag) == (1000, 8, "abc-2"), name
@@ -379,13 +387,13 @@ def test_a_draft_may_set_size_etag_and_parts(on_store: OnStore) -> None:
     on_store(work)
 
 
-def test_the_last_write_wins_and_time_moves_on(on_store: OnStore) -> None:
-    """Versions and modification times of one object are never equal."""
+def test_last_write_wins_and_timestamps_increase(on_store: OnStore) -> None:
+    """Writes to one object never share a version or a modification time."""
 
     async def work(store: Store) -> None:
-        seen = [await put(store, where("o"), b"%d" % n) for n in range(5)]
-        assert len({found.version for found in seen}) == 5
-        times = [found.record.modified_us for found in seen]
+        writes = [await put(store, where("o"), b"%d" % n) for n in range(5)]
+        assert len({stored.version for stored in writes}) == 5
+        times = [stored.record.modified_us for stored in writes]
         assert times == sorted(set(times))
         assert await read(store, where("o")) == b"4"
 
@@ -393,11 +401,11 @@ def test_the_last_write_wins_and_time_moves_on(on_store: OnStore) -> None:
 
 
 @pytest.mark.parametrize("size", [10, 50_000])
-def test_checks_decide_on_the_current_record(on_store: OnStore, size: int) -> None:
-    """Asked early and at the commit; a refusal stores nothing and reads no body."""
+def test_checks_see_the_current_record(on_store: OnStore, size: int) -> None:
+    """Checks run early and at commit. A rejection stores nothing and reads no body."""
 
     async def work(store: Store) -> None:
-        seen: list[ObjectRecord | None] = []
+        checked: list[ObjectRecord | None] = []
         took: list[bytes] = []
 
         async def counted() -> AsyncIterator[bytes]:
@@ -405,11 +413,11 @@ def test_checks_decide_on_the_current_record(on_store: OnStore, size: int) -> No
             yield bytes(size)
 
         def note(record: ObjectRecord | None) -> None:
-            seen.append(record)
+            checked.append(record)
 
-        made = await put(store, where("o"), bytes(size), check=note)
-        assert seen
-        assert set(seen) == {None}
+        written = await put(store, where("o"), bytes(size), check=note)
+        assert checked
+        assert set(checked) == {None}
         body = counted()
         work_on = store.put_object(where("o"), body, lambda _: Draft("", {}), check=refuse)
         await refused(work_on, PreconditionFailed, "No")
@@ -417,24 +425,24 @@ def test_checks_decide_on_the_current_record(on_store: OnStore, size: int) -> No
         await body.aclose()
         await refused(store.delete_object(where("o"), check=refuse), PreconditionFailed)
         await refused(
-            store.copy_object(made, where("o"), Draft("", {}), check=refuse), PreconditionFailed
+            store.copy_object(written, where("o"), Draft("", {}), check=refuse), PreconditionFailed
         )
-        plan = [(made, 0, size)]
+        plan = [(written, 0, size)]
         call = store.compose_object(where("o"), plan, Draft("", {}, etag="e"), check=refuse)
         await refused(call, PreconditionFailed)
         now = await store.get_object(where("o"))
-        assert now.record.modified_us == made.record.modified_us
-        seen.clear()
+        assert now.record.modified_us == written.record.modified_us
+        checked.clear()
         await store.delete_object(where("o"), check=note)
-        assert seen[-1] is not None
-        assert seen[-1].etag == made.record.etag
+        assert checked[-1] is not None
+        assert checked[-1].etag == written.record.etag
         await refused(store.delete_object(where("o"), check=refuse), PreconditionFailed)
 
     on_store(work)
 
 
 def test_a_deleted_object_is_gone(on_store: OnStore) -> None:
-    """Deleting again finds nothing."""
+    """A second delete raises NoSuchObject."""
 
     async def work(store: Store) -> None:
         await put(store, where("o"), b"x", attributes={"meta:a": "1"})
@@ -454,27 +462,27 @@ def test_a_deleted_object_is_gone(on_store: OnStore) -> None:
 
 @pytest.mark.parametrize("size", [10, 50_000])
 def test_metadata_changes_keep_the_body(on_store: OnStore, size: int) -> None:
-    """Everything the draft names is replaced; a refusal in the change changes nothing."""
+    """The draft replaces all its fields, and an exception in `change` leaves the object as is."""
 
     async def work(store: Store) -> None:
         data = random.Random(1).randbytes(size)
-        made = await put(store, where("o"), data, attributes={"meta:a": "1"})
+        written = await put(store, where("o"), data, attributes={"meta:a": "1"})
 
         def change(record: ObjectRecord) -> Draft:
-            assert record.etag == made.record.etag
+            assert record.etag == written.record.etag
             return Draft("b/c", {"meta:b": "2"}, expires_s=4_000_000_000)
 
         changed = await store.update_object(where("o"), change)
-        found = await store.get_object(where("o"))
-        assert found.record == changed.record
-        assert found.record.attributes == {"meta:b": "2"}
-        assert (found.record.content_type, found.record.expires_s) == ("b/c", 4_000_000_000)
-        assert found.record.etag == made.record.etag
-        assert found.record.modified_us > made.record.modified_us
-        assert await body_of(store, found) == data
+        stored = await store.get_object(where("o"))
+        assert stored.record == changed.record
+        assert stored.record.attributes == {"meta:b": "2"}
+        assert (stored.record.content_type, stored.record.expires_s) == ("b/c", 4_000_000_000)
+        assert stored.record.etag == written.record.etag
+        assert stored.record.modified_us > written.record.modified_us
+        assert await body_of(store, stored) == data
         tagged = await store.update_object(where("o"), change, touch=False)
-        assert tagged.record == found.record
-        assert (await store.get_object(where("o"))).record == found.record
+        assert tagged.record == stored.record
+        assert (await store.get_object(where("o"))).record == stored.record
 
         def refuse_change(record: ObjectRecord) -> Draft:
             raise Conflict("No", "no")
@@ -485,15 +493,15 @@ def test_metadata_changes_keep_the_body(on_store: OnStore, size: int) -> None:
     on_store(work)
 
 
-def test_a_copy_onto_itself_loses_no_change_of_metadata(on_store: OnStore) -> None:
-    """A tag that comes between the look and the copy was overwritten with what had been seen."""
+def test_self_copy_does_not_lose_concurrent_metadata_change(on_store: OnStore) -> None:
+    """Regression test: a tag set between the read and the copy was overwritten."""
 
     async def work(store: Store) -> None:
         await put(store, where("o"), b"x", attributes={"meta:a": "1"})
-        found = await store.get_object(where("o"))
+        stale = await store.get_object(where("o"))
         tagged = {"meta:a": "1", "s3:tags": "seen=yes"}
         await store.update_object(where("o"), lambda _: Draft("text/plain", tagged), touch=False)
-        again = store.copy_object(found, where("o"), Draft("text/plain", {"meta:b": "2"}))
+        again = store.copy_object(stale, where("o"), Draft("text/plain", {"meta:b": "2"}))
         await refused(again, PreconditionFailed, "SourceChanged")
         now = await store.get_object(where("o"))
         assert now.record.attributes == tagged
@@ -508,7 +516,7 @@ def test_a_copy_onto_itself_loses_no_change_of_metadata(on_store: OnStore) -> No
 
 @pytest.mark.parametrize("size", [10, 50_000])
 def test_an_expired_object_reads_as_absent(on_store: OnStore, size: int) -> None:
-    """From the second named on: for reads, checks, changes and deletes; a new PUT brings it back."""
+    """This applies to reads, checks, updates and deletes. A new PUT recreates the object."""
     past = RealEnv().wall_us() // 1_000_000 - 5
 
     async def work(store: Store) -> None:
@@ -519,10 +527,11 @@ def test_an_expired_object_reads_as_absent(on_store: OnStore, size: int) -> None
             store.delete_object(where("o")),
         ):
             await refused(call, NotFound, "NoSuchObject")
-        assert (await store.list_objects(A, C, ListQuery())).rows == []  # it was deleted
-        seen: list[ObjectRecord | None] = []
-        await put(store, where("o"), b"new", check=seen.append)
-        assert set(seen) == {None}
+        # The delete removed it.
+        assert (await store.list_objects(A, C, ListQuery())).rows == []
+        checked: list[ObjectRecord | None] = []
+        await put(store, where("o"), b"new", check=checked.append)
+        assert set(checked) == {None}
         assert await read(store, where("o")) == b"new"
         await put(store, where("later"), bytes(size), expires_s=past + 4000)
         assert (await store.get_object(where("later"))).record.expires_s == past + 4000
@@ -530,8 +539,8 @@ def test_an_expired_object_reads_as_absent(on_store: OnStore, size: int) -> None
     on_store(work)
 
 
-def test_spaces_do_not_see_each_other(on_store: OnStore) -> None:
-    """Multipart state has its own names beside the objects."""
+def test_namespaces_are_isolated(on_store: OnStore) -> None:
+    """Multipart state uses namespaces separate from the objects."""
 
     async def work(store: Store) -> None:
         for space in ("objects", UPLOADS, PARTS):
@@ -549,8 +558,7 @@ def test_spaces_do_not_see_each_other(on_store: OnStore) -> None:
 @pytest.mark.parametrize(
     "name", ["a", "/", "//", ".", "../..", "a b%2F", "ü", "日本", "\U0001f600", "x" * 1024, LONG]
 )
-def test_any_name_is_just_a_name(on_store: OnStore, name: str) -> None:
-    """Nothing in it is interpreted."""
+def test_object_names_are_opaque(on_store: OnStore, name: str) -> None:
 
     async def work(store: Store) -> None:
         await put(store, where(name), name.encode())
@@ -561,8 +569,8 @@ def test_any_name_is_just_a_name(on_store: OnStore, name: str) -> None:
     on_store(work)
 
 
-def test_names_that_nothing_may_have_are_refused(on_store: OnStore) -> None:
-    """Empty, too long, or no UTF-8."""
+def test_invalid_names_are_rejected(on_store: OnStore) -> None:
+    """Covers empty, overlong and non-UTF-8 names."""
 
     async def work(store: Store) -> None:
         for name, code in (("", "BadName"), ("x" * 1100, "NameTooLong"), ("\ud800", "BadName")):
@@ -580,8 +588,8 @@ def test_names_that_nothing_may_have_are_refused(on_store: OnStore) -> None:
 
 
 @pytest.mark.parametrize("size", [10, 50_000])
-def test_a_copy_lives_on_its_own(on_store: OnStore, size: int) -> None:
-    """Whatever happens to source or copy, the other keeps its bytes."""
+def test_copy_is_independent_of_source(on_store: OnStore, size: int) -> None:
+    """Overwriting the source or deleting another copy does not affect a copy's data."""
 
     async def work(store: Store) -> None:
         data = random.Random(2).randbytes(size)
@@ -601,12 +609,12 @@ def test_a_copy_lives_on_its_own(on_store: OnStore, size: int) -> None:
 
 @pytest.mark.parametrize("size", [10, 50_000])
 def test_an_object_copied_onto_itself_keeps_its_bytes(on_store: OnStore, size: int) -> None:
-    """How S3 changes metadata."""
+    """S3 changes metadata this way."""
 
     async def work(store: Store) -> None:
         data = random.Random(2).randbytes(size)
-        found = await put(store, where("a"), data)
-        await store.copy_object(found, where("a"), Draft("x/y", {"meta:n": "1"}))
+        stored = await put(store, where("a"), data)
+        await store.copy_object(stored, where("a"), Draft("x/y", {"meta:n": "1"}))
         again = await store.get_object(where("a"))
         assert again.record.attributes == {"meta:n": "1"}
         assert await body_of(store, again) == data
@@ -615,80 +623,84 @@ def test_an_object_copied_onto_itself_keeps_its_bytes(on_store: OnStore, size: i
 
 
 def test_composed_objects_join_ranges(on_store: OnStore) -> None:
-    """Of inline and large objects, in order, repeated, across containers; with an ETag of their own."""
+    """Ranges of inline and large objects may repeat and cross containers."""
 
     async def work(store: Store) -> None:
         await store.create_container(A, "other", policy=None, change={})
         small, large = b"0123456789", random.Random(3).randbytes(STRIPE_BYTES + 50_000)
-        one = await put(store, where("small"), small)
+        small_object = await put(store, where("small"), small)
         two = await put(store, where("large", "other"), large)
         plan = [
-            (one, 2, 3),
+            (small_object, 2, 3),
             (two, STRIPE_BYTES - 5, 10),
-            (one, 0, 10),
+            (small_object, 0, 10),
             (two, 0, 20_000),
-            (one, 5, 0),
+            (small_object, 5, 0),
         ]
         expected = small[2:5] + large[STRIPE_BYTES - 5 : STRIPE_BYTES + 5] + small + large[:20_000]
         parts = (PartMark(1, 3, "x"),)
-        made = await store.compose_object(
+        composed = await store.compose_object(
             where("made"), plan, Draft("a/b", {"meta:m": "1"}, etag="etag-5", parts=parts)
         )
-        assert (made.record.size, made.record.etag) == (len(expected), "etag-5")
-        assert made.record.parts == parts
+        assert (composed.record.size, composed.record.etag) == (len(expected), "etag-5")
+        assert composed.record.parts == parts
         assert await read(store, where("made")) == expected
         await store.delete_object(where("large", "other"))
         await store.delete_object(where("small"))
-        found = await store.get_object(where("made"))
-        assert await body_of(store, found) == expected
-        assert await body_of(store, found, 5, 20) == expected[5:25]
-        tiny = await store.compose_object(where("tiny"), [(found, 1, 5)], Draft("", {}, etag="t"))
+        stored = await store.get_object(where("made"))
+        assert await body_of(store, stored) == expected
+        assert await body_of(store, stored, 5, 20) == expected[5:25]
+        tiny = await store.compose_object(where("tiny"), [(stored, 1, 5)], Draft("", {}, etag="t"))
         assert await body_of(store, tiny) == expected[1:6]
 
     on_store(work)
 
 
 def test_a_composed_object_needs_an_etag(on_store: OnStore) -> None:
-    """Nobody has read its bytes, so nobody can compute one."""
+    """The store does not read the bytes, so it cannot compute an ETag."""
 
     async def work(store: Store) -> None:
-        found = await put(store, where("o"), b"x")
-        call = store.compose_object(where("n"), [(found, 0, 1)], Draft("", {}))
+        stored = await put(store, where("o"), b"x")
+        call = store.compose_object(where("n"), [(stored, 0, 1)], Draft("", {}))
         await refused(call, Refused, "EtagRequired")
 
     on_store(work)
 
 
-def test_parts_are_adopted_by_what_they_complete(on_store: OnStore) -> None:
-    """Completion: parts go, and the object has their bytes, before and after it has them to itself."""
+def test_completed_object_adopts_its_parts(on_store: OnStore) -> None:
+    """The data survives deletion of the parts, both before and after `own_blobs`."""
 
     async def work(store: Store) -> None:
         bodies = [random.Random(n).randbytes(60_000) for n in range(3)]
-        made = [
+        part_objects = [
             await put(store, where(f"up/{n}", space=PARTS), body) for n, body in enumerate(bodies)
         ]
-        plan = [(found, 0, found.record.size) for found in made]
-        whole = await store.compose_object(
+        plan = [(part, 0, part.record.size) for part in part_objects]
+        composed = await store.compose_object(
             where("whole"), plan, Draft("", {}, etag="e-3"), adopt=True
         )
-        for found in made:
-            await store.delete_object(found.where)
+        for part in part_objects:
+            await store.delete_object(part.where)
         assert await read(store, where("whole")) == b"".join(bodies)
-        await store.own_blobs(whole)
+        await store.own_blobs(composed)
         assert await read(store, where("whole")) == b"".join(bodies)
         await store.delete_object(where("whole"))
-        await store.own_blobs(whole)
+        await store.own_blobs(composed)
 
     on_store(work)
 
 
-@pytest.mark.parametrize("on_store", ["cluster", "model"], indirect=True)  # joins parts alone
+# The encrypted store composes only parts.
+@pytest.mark.parametrize("on_store", ["cluster", "model"], indirect=True)
 def test_a_request_takes_effect_once(on_store: OnStore) -> None:
-    """Whoever tries it again is told, also when its object has gone since; one that was cancelled never does."""
+    """A retry gets AlreadyDone, even after the object is deleted.
+
+    A cancelled request never takes effect.
+    """
 
     async def work(store: Store) -> None:
         part = await put(store, where("part"), random.Random(1).randbytes(60_000))
-        for size in (5, 60_000):  # inline, and in blobs
+        for size in (5, 60_000):  # An inline body, then one in blobs.
             request = await store.new_request(where("o"))
 
             async def compose(request: bytes = request, size: int = size) -> None:
@@ -721,7 +733,7 @@ NAMES = [
 
 
 def queries() -> list[ListQuery]:
-    """Every kind of query that the names can tell apart."""
+    """Return queries for every listing variant that `NAMES` can distinguish."""
     prefixes = ["", "a", "a/", "b/", "c/", "é", LONG[:100], LONG, LONG + "/", "nothing", "w" * 440]
     delimiters = ["", "/", "//", "b", "é"]
     marks = ["", "a/", "a/b", "b", LONG, LONG + "/a", "nowhere", "\U0010ffff"]
@@ -736,8 +748,8 @@ def queries() -> list[ListQuery]:
     return result
 
 
-def test_objects_are_listed_as_a_sorted_list_would_be(on_store: OnStore) -> None:
-    """Prefix, delimiter, markers, direction and limit, in the byte order of UTF-8."""
+def test_listing_matches_sorted_list_model(on_store: OnStore) -> None:
+    """Covers prefix, delimiter, markers, direction and limit, in UTF-8 byte order."""
 
     async def work(store: Store) -> None:
         for name in NAMES:
@@ -758,30 +770,32 @@ def test_objects_are_listed_as_a_sorted_list_would_be(on_store: OnStore) -> None
     on_store(work)
 
 
-def test_pages_together_are_the_whole_list(on_store: OnStore) -> None:
-    """Following the last name as a marker misses nothing and repeats nothing, both ways."""
+def test_pages_concatenate_to_full_listing(on_store: OnStore) -> None:
+    """Using the last name as the marker skips and repeats nothing, in either direction."""
 
     async def work(store: Store) -> None:
         for name in NAMES:
             await put(store, where(name))
         for delimiter, reverse in itertools.product(("", "/"), (False, True)):
-            whole = await store.list_objects(A, C, ListQuery(delimiter=delimiter, reverse=reverse))
-            seen: list[str] = []
+            full_listing = await store.list_objects(
+                A, C, ListQuery(delimiter=delimiter, reverse=reverse)
+            )
+            listed: list[str] = []
             marker = ""
             while True:
                 query = ListQuery("", delimiter, marker, limit=3, reverse=reverse)
                 page = await store.list_objects(A, C, query)
-                seen += [row.name for row in page.rows]
+                listed += [row.name for row in page.rows]
                 if not page.truncated:
                     break
                 marker = page.rows[-1].name
-            assert seen == [row.name for row in whole.rows]
+            assert listed == [row.name for row in full_listing.rows]
 
     on_store(work)
 
 
 def test_containers_are_listed_like_objects(on_store: OnStore) -> None:
-    """With their statistics; common prefixes have none."""
+    """Container rows have statistics, and common prefixes have none."""
 
     async def work(store: Store) -> None:
         names = ["b", "c", "logs-1", "logs-2", "é", C]
@@ -814,7 +828,7 @@ def test_containers_are_listed_like_objects(on_store: OnStore) -> None:
 
 
 def test_a_container_may_have_long_attributes(on_store: OnStore) -> None:
-    """Policies and rules together are more than a listing could show of it."""
+    """Policies and rules together can be larger than a listing row can hold."""
 
     async def work(store: Store) -> None:
         rules = {f"s3:rules{number}": "x" * 60_000 for number in range(4)}
@@ -827,27 +841,30 @@ def test_a_container_may_have_long_attributes(on_store: OnStore) -> None:
     on_store(work)
 
 
-# -- storage policies of single objects --------------------------------------------------------------
+# -- per-object storage policies ------------------------------------------------------------------
 
 
-def lies_in(found: StoredObject, policy: int) -> bool:
-    """The model and what is encrypted have no blobs to look at, or too few bytes for any."""
-    return all(extent.policy == policy for extent in found.record.manifest)
+def lies_in(stored: StoredObject, policy: int) -> bool:
+    """Return True if all of an object's blobs use the policy.
+
+    This is trivially true for the model and for inline objects, which have no blobs.
+    """
+    return all(extent.policy == policy for extent in stored.record.manifest)
 
 
-def test_an_object_is_written_to_the_policy_that_is_asked_for(on_store: OnStore) -> None:
+def test_object_is_written_to_requested_policy(on_store: OnStore) -> None:
     async def work(store: Store) -> None:
         draft = Draft("text/plain", {STORAGE_CLASS: "STANDARD_IA"})
         for size in (0, 10, 100_000):
             data = random.Random(size).randbytes(size)
-            made = await store.put_object(
+            written = await store.put_object(
                 where("a"), pieces(data), lambda _: draft, policy="erasure-2-1"
             )
-            assert lies_in(made, 1)
+            assert lies_in(written, 1)
             assert await read(store, where("a")) == data
         page = await store.list_objects(A, C, ListQuery())
         assert [row.summary.storage_class for row in page.rows if row.summary] == ["STANDARD_IA"]
-        copy = await store.copy_object(made, where("b"), Draft("text/plain", {}), policy="")
+        copy = await store.copy_object(written, where("b"), Draft("text/plain", {}), policy="")
         assert lies_in(copy, 0)
         assert await read(store, where("b")) == data
         work = put_with(store, policy="none")
@@ -860,9 +877,7 @@ def test_an_object_is_written_to_the_policy_that_is_asked_for(on_store: OnStore)
 
 
 @pytest.mark.parametrize("size", [0, 10, 100_000, STRIPE_BYTES + 1])
-def test_an_object_moves_to_another_policy_and_stays_what_it_was(
-    on_store: OnStore, size: int
-) -> None:
+def test_moving_to_another_policy_preserves_object(on_store: OnStore, size: int) -> None:
     async def work(store: Store) -> None:
         data = random.Random(size).randbytes(size)
         old = await put(store, where("a"), data, attributes={"meta:a": "1", "lock:hold": "ON"})
@@ -879,7 +894,7 @@ def test_an_object_moves_to_another_policy_and_stays_what_it_was(
     on_store(work)
 
 
-def test_an_object_that_is_refused_or_gone_does_not_move(on_store: OnStore) -> None:
+def test_rejected_move_leaves_object_in_place(on_store: OnStore) -> None:
     async def work(store: Store) -> None:
         await put(store, where("a"), bytes(100_000))
         move = store.move_object

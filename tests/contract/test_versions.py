@@ -1,4 +1,4 @@
-"""Versions in the cluster and in its model: one suite."""
+"""Contract tests for object versioning, on the cluster and on its model."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ async def enable(store: Store, state: str = "enabled") -> None:
 
 
 async def told(store: Store, **options: Any) -> list[tuple[str, bytes, bool, int]]:
-    """Name, version id, whether it is a marker and its size, of all versions."""
+    """Return (name, version ID, is marker, size) for each listed version."""
     after = options.pop("after", None)
     page = await store.list_versions(A, C, ListQuery(**options), after=after)
     return [
@@ -47,8 +47,8 @@ async def told(store: Store, **options: Any) -> list[tuple[str, bytes, bool, int
 
 
 @pytest.mark.parametrize("size", SIZES)
-def test_each_put_keeps_the_version_before(on_store: OnStore, size: int) -> None:
-    """With its bytes and metadata, under an id of its own; what was there before is the null version."""
+def test_each_put_keeps_previous_version(on_store: OnStore, size: int) -> None:
+    """Each version has its data, metadata and ID. An earlier object becomes the null version."""
 
     async def work(store: Store) -> None:
         await put(store, K, b"0" * size, attributes={"meta:n": "0"})
@@ -59,9 +59,9 @@ def test_each_put_keeps_the_version_before(on_store: OnStore, size: int) -> None
         assert [row[1] for row in await told(store)] == ids
         assert await read(store, K) == b"2" * size
         for number, version_id in zip("10", ids[1:], strict=True):
-            found = await store.get_object(K, version_id=version_id)
-            assert await body_of(store, found) == number.encode() * size
-            assert found.record.attributes == {"meta:n": number}
+            version = await store.get_object(K, version_id=version_id)
+            assert await body_of(store, version) == number.encode() * size
+            assert version.record.attributes == {"meta:n": number}
         info = await store.count_container(A, C)
         assert (info.object_count, info.bytes_used) == (1, 3 * size)
 
@@ -69,8 +69,8 @@ def test_each_put_keeps_the_version_before(on_store: OnStore, size: int) -> None
 
 
 @pytest.mark.parametrize("size", SIZES)
-def test_a_deletion_is_a_marker_and_its_removal_undeletes(on_store: OnStore, size: int) -> None:
-    """The object is neither found nor listed meanwhile, and its container is not empty."""
+def test_delete_adds_marker_and_removing_it_undeletes(on_store: OnStore, size: int) -> None:
+    """Meanwhile the object is neither found nor listed, but its container is not empty."""
 
     async def work(store: Store) -> None:
         await enable(store)
@@ -91,8 +91,8 @@ def test_a_deletion_is_a_marker_and_its_removal_undeletes(on_store: OnStore, siz
     on_store(work)
 
 
-def test_the_end_of_the_newest_version_brings_back_the_one_before(on_store: OnStore) -> None:
-    """And the end of the last leaves nothing, so the container can go."""
+def test_deleting_newest_version_restores_previous(on_store: OnStore) -> None:
+    """Deleting the last version leaves nothing, so the container can be deleted."""
 
     async def work(store: Store) -> None:
         await enable(store)
@@ -110,30 +110,30 @@ def test_the_end_of_the_newest_version_brings_back_the_one_before(on_store: OnSt
     on_store(work)
 
 
-def test_while_suspended_there_is_one_null_version(on_store: OnStore) -> None:
-    """It replaces the null version wherever that is, and no other."""
+def test_suspended_versioning_keeps_one_null_version(on_store: OnStore) -> None:
+    """A write replaces the null version at any position, and no other version."""
 
     async def work(store: Store) -> None:
         await put(store, K, b"old")
         await enable(store)
-        kept = await put(store, K, b"kept")
+        versioned = await put(store, K, b"kept")
         await enable(store, "suspended")
         await put(store, K, b"new")
         await put(store, K, b"newer")
-        assert [row[1] for row in await told(store)] == [b"", kept.record.version_id]
+        assert [row[1] for row in await told(store)] == [b"", versioned.record.version_id]
         await store.delete_object(K)
         assert await told(store) == [
             ("key", b"", True, 0),
-            ("key", kept.record.version_id, False, 4),
+            ("key", versioned.record.version_id, False, 4),
         ]
-        found = await store.get_object(K, version_id=kept.record.version_id)
-        assert await body_of(store, found) == b"kept"
+        version = await store.get_object(K, version_id=versioned.record.version_id)
+        assert await body_of(store, version) == b"kept"
 
     on_store(work)
 
 
-def test_a_copy_of_an_old_version_onto_the_name_restores_it(on_store: OnStore) -> None:
-    """Both go on having the bytes, whichever ends first."""
+def test_copying_old_version_onto_its_name_restores_it(on_store: OnStore) -> None:
+    """The copy and its source each keep the data when the other is deleted."""
 
     async def work(store: Store) -> None:
         await enable(store)
@@ -153,8 +153,8 @@ def test_a_copy_of_an_old_version_onto_the_name_restores_it(on_store: OnStore) -
     on_store(work)
 
 
-def test_metadata_of_an_old_version_change_alone(on_store: OnStore) -> None:
-    """The newest one keeps its own, and its bytes."""
+def test_old_version_metadata_changes_independently(on_store: OnStore) -> None:
+    """The newest version keeps its metadata and data."""
 
     async def work(store: Store) -> None:
         await enable(store)
@@ -175,21 +175,21 @@ def test_metadata_of_an_old_version_change_alone(on_store: OnStore) -> None:
     on_store(work)
 
 
-def test_a_locked_version_stays_whoever_asks(on_store: OnStore) -> None:
-    """A marker may hide it; governance can be bypassed, compliance not."""
+def test_locked_version_cannot_be_deleted(on_store: OnStore) -> None:
+    """A marker may hide it. Governance mode can be bypassed, but compliance mode cannot."""
 
     async def work(store: Store) -> None:
         await enable(store)
         until_us = 4_000_000_000 * 1_000_000
         modes = {mode: retention(mode, until_us) for mode in (GOVERNANCE, COMPLIANCE)}
-        found = {mode: await put(store, K, b"1", attributes=lock) for mode, lock in modes.items()}
+        by_mode = {mode: await put(store, K, b"1", attributes=lock) for mode, lock in modes.items()}
         await store.delete_object(K)
-        for one in found.values():
-            version_id = one.record.version_id
+        for stored in by_mode.values():
+            version_id = stored.record.version_id
             await refused(store.delete_version(K, version_id), Refused, "ObjectLocked")
-        strict = found[COMPLIANCE].record.version_id
+        strict = by_mode[COMPLIANCE].record.version_id
         await refused(store.delete_version(K, strict, bypass_lock=True), Refused, "ObjectLocked")
-        await store.delete_version(K, found[GOVERNANCE].record.version_id, bypass_lock=True)
+        await store.delete_version(K, by_mode[GOVERNANCE].record.version_id, bypass_lock=True)
 
         def unlocked(record: ObjectRecord) -> Draft:
             return Draft(record.content_type, {}, etag=record.etag)
@@ -199,8 +199,8 @@ def test_a_locked_version_stays_whoever_asks(on_store: OnStore) -> None:
     on_store(work)
 
 
-def test_new_versions_are_retained_as_their_bucket_says(on_store: OnStore) -> None:
-    """However they come, unless they bring a retention of their own; a marker needs none."""
+def test_new_versions_get_bucket_default_retention(on_store: OnStore) -> None:
+    """This applies to puts and copies without an explicit retention, but not to markers."""
 
     async def work(store: Store) -> None:
         rule = bucket_attribute(BucketLock(GOVERNANCE, days=1))
@@ -210,16 +210,19 @@ def test_new_versions_are_retained_as_their_bucket_says(on_store: OnStore) -> No
         assert first.record.attributes[MODE] == GOVERNANCE
         copy = await store.copy_object(first, where("copy"), Draft("", {}))
         assert copy.record.attributes[MODE] == GOVERNANCE
-        own = retention(COMPLIANCE, 4_000_000_000_000_000)
-        assert (await put(store, K, b"2", attributes=own)).record.attributes == own
+        explicit = retention(COMPLIANCE, 4_000_000_000_000_000)
+        assert (await put(store, K, b"2", attributes=explicit)).record.attributes == explicit
         assert await store.delete_object(K) is not None
         await refused(store.delete_version(K, first.record.version_id), Refused, "ObjectLocked")
 
     on_store(work)
 
 
-def test_what_reads_as_other_objects_do_is_never_locked(on_store: OnStore) -> None:
-    """Neither does it come into a bucket that locks, nor is what was there before retained: it could change all the same."""
+def test_manifests_and_symlinks_cannot_be_locked(on_store: OnStore) -> None:
+    """Their content lives in other objects and could change despite a lock.
+
+    A locking bucket rejects new ones, and existing ones cannot get a retention or hold.
+    """
 
     async def work(store: Store) -> None:
         lock = retention(COMPLIANCE, 4_000_000_000_000_000)
@@ -249,8 +252,8 @@ def test_what_reads_as_other_objects_do_is_never_locked(on_store: OnStore) -> No
     on_store(work)
 
 
-def test_pages_of_versions_end_anywhere(on_store: OnStore) -> None:
-    """Also between two versions of a name, deleted ones and common prefixes among them."""
+def test_version_pages_can_end_at_any_version(on_store: OnStore) -> None:
+    """A page may end between versions of one name, with markers and common prefixes present."""
 
     async def work(store: Store) -> None:
         await enable(store)
@@ -259,9 +262,9 @@ def test_pages_of_versions_end_anywhere(on_store: OnStore) -> None:
         for _ in range(20):
             target = where(rng.choice(names))
             await (store.delete_object(target) if rng.random() < 0.3 else put(store, target, b"x"))
-        whole = await told(store)
-        assert len(whole) == 20
-        assert [row[0] for row in whole] == sorted(row[0] for row in whole)
+        all_versions = await told(store)
+        assert len(all_versions) == 20
+        assert [row[0] for row in all_versions] == sorted(row[0] for row in all_versions)
         for limit in (1, 3, 7):
             rows: list[Any] = []
             marker, after = "", None
@@ -273,15 +276,18 @@ def test_pages_of_versions_end_anywhere(on_store: OnStore) -> None:
                 if not page.truncated:
                     break
                 marker, after = rows[-1]
-            assert rows == [row[:2] for row in whole]
+            assert rows == [row[:2] for row in all_versions]
         page = await store.list_versions(A, C, ListQuery(delimiter="/"))
         assert [row.name for row in page.rows if row.summary is None] == ["b/"]
 
     on_store(work)
 
 
-def test_who_deletes_page_by_page_leaves_nothing(on_store: OnStore) -> None:
-    """boto3's `object_versions.delete()` and Terraform's `force_destroy`: the version that ended a page is gone when the next is asked for."""
+def test_deleting_page_by_page_removes_all_versions(on_store: OnStore) -> None:
+    """The marker's version is already deleted when the next page is requested.
+
+    This happens with boto3's `object_versions.delete()` and Terraform's `force_destroy`.
+    """
 
     async def work(store: Store) -> None:
         await enable(store)
@@ -300,24 +306,26 @@ def test_who_deletes_page_by_page_leaves_nothing(on_store: OnStore) -> None:
     on_store(work)
 
 
-def test_writers_at_once_lose_no_version(on_store: OnStore) -> None:
-    """Each is one change of one record."""
+def test_concurrent_writers_lose_no_version(on_store: OnStore) -> None:
+    """Each write is a single change to a single record."""
 
     async def work(store: Store) -> None:
         await enable(store)
-        made: list[StoredObject] = await asyncio.gather(
+        writes: list[StoredObject] = await asyncio.gather(
             *(put(store, K, b"%d" % n) for n in range(12))
         )
-        assert {row[1] for row in await told(store)} == {one.record.version_id for one in made}
-        for number, one in enumerate(made):
-            found = await store.get_object(K, version_id=one.record.version_id)
-            assert await body_of(store, found) == b"%d" % number
+        assert {row[1] for row in await told(store)} == {
+            stored.record.version_id for stored in writes
+        }
+        for number, stored in enumerate(writes):
+            version = await store.get_object(K, version_id=stored.record.version_id)
+            assert await body_of(store, version) == b"%d" % number
 
     on_store(work)
 
 
-def test_a_version_with_a_long_record_comes_back_whole(on_store: OnStore) -> None:
-    """As old version, as copy and as the newest again, with what was changed of it meanwhile."""
+def test_version_with_long_record_stays_intact(on_store: OnStore) -> None:
+    """Covers it as an old version, as a copy source and as the newest again, after an update."""
 
     async def work(store: Store) -> None:
         await enable(store)
@@ -333,10 +341,10 @@ def test_a_version_with_a_long_record_comes_back_whole(on_store: OnStore) -> Non
 
         old = first.record.version_id
         await store.update_object(K, change, touch=False, version_id=old)
-        found = await store.get_object(K, version_id=old)
-        assert found.record.attributes == {**long, "meta:short": "b"}
-        assert await body_of(store, found) == body
-        await store.copy_object(found, where("copy"), Draft("text/plain", {}))
+        version = await store.get_object(K, version_id=old)
+        assert version.record.attributes == {**long, "meta:short": "b"}
+        assert await body_of(store, version) == body
+        await store.copy_object(version, where("copy"), Draft("text/plain", {}))
         await store.delete_version(K, second.record.version_id)
         newest = await store.get_object(K)
         assert newest.record.attributes == {**long, "meta:short": "b"}
@@ -348,8 +356,8 @@ def test_a_version_with_a_long_record_comes_back_whole(on_store: OnStore) -> Non
     on_store(work)
 
 
-def test_pruning_brings_nothing_back(on_store: OnStore) -> None:
-    """A version that is locked stays, and so does the marker above it."""
+def test_pruning_does_not_resurrect_deleted_object(on_store: OnStore) -> None:
+    """A locked version stays, and so does the delete marker above it."""
 
     async def work(store: Store) -> None:
         await enable(store)
@@ -359,7 +367,7 @@ def test_pruning_brings_nothing_back(on_store: OnStore) -> None:
         marker = await store.delete_object(K)
         assert marker is not None
         gone = await store.prune_versions(K, lambda versions: versions)
-        assert [one.version_id for one in gone] == [free]
+        assert [record.version_id for record in gone] == [free]
         assert [row[1] for row in await told(store)] == [marker.version_id, old]
         await refused(store.get_object(K), NotFound, "NoSuchObject")
         assert not await store.prune_versions(K, lambda versions: versions)
@@ -367,17 +375,17 @@ def test_pruning_brings_nothing_back(on_store: OnStore) -> None:
     on_store(work)
 
 
-def test_a_version_can_be_restored_by_several_at_once(on_store: OnStore) -> None:
-    """None of them is told that it has changed: it has not."""
+def test_version_can_be_restored_repeatedly(on_store: OnStore) -> None:
+    """The source version is unchanged, so no copy may fail with SourceChanged."""
 
     async def work(store: Store) -> None:
         await enable(store)
         body = b"1" * (INLINE_BYTES_MAX + 1)
         old = await put(store, K, body)
         await put(store, K, b"2")
-        found = await store.get_object(K, version_id=old.record.version_id)
+        version = await store.get_object(K, version_id=old.record.version_id)
         for _ in range(2):
-            await store.copy_object(found, K, Draft("text/plain", {}))
+            await store.copy_object(version, K, Draft("text/plain", {}))
             assert await read(store, K) == body
 
     on_store(work)
@@ -404,7 +412,7 @@ def test_a_version_marker_stays_valid_after_its_version_is_deleted(
     on_store(work)
 
 
-def test_a_version_marker_lists_nothing_outside_the_query(on_store: OnStore) -> None:
+def test_version_marker_lists_nothing_outside_the_query(on_store: OnStore) -> None:
     """A policy may limit a caller to one prefix, so the marker's key has to match it."""
 
     async def work(store: Store) -> None:
@@ -433,8 +441,8 @@ def test_deleting_several_versions_reports_each_result(on_store: OnStore, size: 
             ids[3], "ObjectLocked", "Rejected", ids[2], "NoSuchVersion",
         ]  # fmt: skip
         assert [row[1] for row in await told(store)] == [ids[1], ids[0]]
-        found = await store.get_object(K)
-        assert b"".join([bytes(piece) async for piece in store.read(found)]) == b"\1" * size
+        stored = await store.get_object(K)
+        assert b"".join([bytes(piece) async for piece in store.read(stored)]) == b"\1" * size
 
     on_store(work)
 

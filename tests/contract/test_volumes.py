@@ -1,4 +1,4 @@
-"""The library on the store and its model are the same volumes: one suite for every verb of the port."""
+"""Contract tests for every `Volumes` operation, on the library and on its model."""
 
 from __future__ import annotations
 
@@ -47,7 +47,10 @@ SMALL = Tuning(
 
 
 def made(kind: str) -> Volumes:
-    """Volumes of a kind on a store in memory; `small` ones do everything every few blocks."""
+    """Return an in-memory `Volumes` of the given kind.
+
+    The `small` kind triggers all background work every few blocks.
+    """
     env = RealEnv()
     if kind == "model":
         return MemoryVolumes(env.wall_us)
@@ -57,7 +60,7 @@ def made(kind: str) -> Volumes:
 
 @pytest.fixture(params=["model", "library", "small", "cluster"])
 def on_volumes(request: pytest.FixtureRequest, tmp_path: Path) -> OnVolumes:
-    """Runs a coroutine with volumes."""
+    """Run a coroutine with each `Volumes` implementation."""
 
     async def run(work: Work) -> Any:
         if request.param != "cluster":
@@ -77,7 +80,7 @@ async def whole(disk: Disk) -> bytes:
 
 
 def merged(extents: list[Extent]) -> list[tuple[int, int, bool]]:
-    """Extents with neighbours of a kind joined, so that two ways to cut a run are the same."""
+    """Merge adjacent extents of the same type, so that results compare equal."""
     runs: list[tuple[int, int, bool]] = []
     for offset, length, data in extents:
         if runs and runs[-1][2] == data and runs[-1][0] + runs[-1][1] == offset:
@@ -87,8 +90,8 @@ def merged(extents: list[Extent]) -> list[tuple[int, int, bool]]:
     return runs
 
 
-def test_what_was_written_is_read(on_volumes: OnVolumes) -> None:
-    """Whole blocks, parts of blocks, across blocks, before and after a flush, and zeros elsewhere."""
+def test_reads_return_written_data(on_volumes: OnVolumes) -> None:
+    """Covers whole, partial and multi-block writes, before and after a flush."""
 
     async def work(volumes: Volumes) -> None:
         await volumes.create("v", 2 * MIB)
@@ -118,8 +121,8 @@ def test_what_was_written_is_read(on_volumes: OnVolumes) -> None:
     on_volumes(work)
 
 
-def test_zeroed_runs_read_as_zeros_and_are_holes(on_volumes: OnVolumes) -> None:
-    """Whole blocks become holes, edges are written."""
+def test_zeroed_ranges_read_as_zeros_and_are_holes(on_volumes: OnVolumes) -> None:
+    """Whole blocks become holes, and partial blocks at the edges are written."""
 
     async def work(volumes: Volumes) -> None:
         await volumes.create("v", 64 * B)
@@ -151,7 +154,7 @@ def test_zeroed_runs_read_as_zeros_and_are_holes(on_volumes: OnVolumes) -> None:
 
 
 def not_told(_durable: bool) -> None:
-    """Nobody waits to be told of a write that is taken: these flush seldom."""
+    """Fail if called. These tests rarely flush, so no acknowledgement is deferred."""
     raise AssertionError
 
 
@@ -160,34 +163,34 @@ async def synced(disk: Disk) -> None:
     await disk.flush()
 
 
-def test_a_little_may_be_taken_at_once(on_volumes: OnVolumes) -> None:
-    """Then it is written as if it had been waited for; else nothing has happened."""
+def test_small_writes_can_be_accepted_synchronously(on_volumes: OnVolumes) -> None:
+    """An accepted write acts like an awaited one, and a declined one has no effect."""
 
     async def work(volumes: Volumes) -> None:
         await volumes.create("v", MIB)
         disk = await volumes.attach("v", "me")
-        model, taken = bytearray(MIB), 0
+        model, accepted = bytearray(MIB), 0
         for number in range(300):
             offset, data = number * 13 % 200 * B, fill(number, (1 + number % 3) * B)
             if disk.take(offset, data, not_told):
-                taken += 1
+                accepted += 1
                 model[offset : offset + len(data)] = data
             if number % 50 == 7:
                 await disk.flush()
-        assert taken > 100
+        assert accepted > 100
         assert await whole(disk) == model
         with pytest.raises(Refused):
             disk.take(MIB - B, bytes(2 * B), not_told)
         await volumes.attach("v", "another")
-        for _ in range(2):  # the second time it is known at once
+        for _ in range(2):  # The second attempt fails immediately.
             with pytest.raises(Fenced):
                 await synced(disk)
 
     on_volumes(work)
 
 
-def test_where_nothing_was_written_is_known_without_a_flush(on_volumes: OnVolumes) -> None:
-    """As soon as something is written it is no hole, and again once its zeros are in the log."""
+def test_holes_are_reported_without_a_flush(on_volumes: OnVolumes) -> None:
+    """A write ends a hole immediately. A zeroed range is a hole again once it is logged."""
 
     async def work(volumes: Volumes) -> None:
         await volumes.create("v", 64 * B)
@@ -208,8 +211,8 @@ def test_where_nothing_was_written_is_known_without_a_flush(on_volumes: OnVolume
     on_volumes(work)
 
 
-def test_a_new_volume_is_one_hole(on_volumes: OnVolumes) -> None:
-    """Of any size up to the largest, made at once."""
+def test_new_volume_is_one_hole(on_volumes: OnVolumes) -> None:
+    """Even a volume of the maximum size is created immediately."""
 
     async def work(volumes: Volumes) -> None:
         info = await volumes.create("huge", SIZE_MAX)
@@ -229,8 +232,8 @@ def test_a_new_volume_is_one_hole(on_volumes: OnVolumes) -> None:
     on_volumes(work)
 
 
-def test_bad_ids_and_sizes_are_refused(on_volumes: OnVolumes) -> None:
-    """Nothing a caller hands in becomes a path."""
+def test_invalid_ids_and_sizes_are_rejected(on_volumes: OnVolumes) -> None:
+    """No caller input can become a path."""
 
     async def work(volumes: Volumes) -> None:
         for bad in ["", "../x", "a/b", "a" * 65, "é", "a\n", "."]:
@@ -258,7 +261,7 @@ def test_bad_ids_and_sizes_are_refused(on_volumes: OnVolumes) -> None:
 
 
 def test_creating_is_idempotent(on_volumes: OnVolumes) -> None:
-    """The same again is no error; another size under the same id is."""
+    """Repeating the call succeeds, but a different size for the same ID is a conflict."""
 
     async def work(volumes: Volumes) -> None:
         await volumes.create("v", B)
@@ -274,8 +277,8 @@ def test_creating_is_idempotent(on_volumes: OnVolumes) -> None:
     on_volumes(work)
 
 
-def test_what_is_not_there_is_not_found(on_volumes: OnVolumes) -> None:
-    """For every verb, with the code that says what is missing."""
+def test_missing_volume_or_snapshot_raises_not_found(on_volumes: OnVolumes) -> None:
+    """Every operation reports the error code of the missing item."""
 
     async def work(volumes: Volumes) -> None:
         calls = [
@@ -309,7 +312,7 @@ def test_what_is_not_there_is_not_found(on_volumes: OnVolumes) -> None:
 
 
 def test_a_volume_grows_and_never_shrinks(on_volumes: OnVolumes) -> None:
-    """Attached or not; what is new reads as zeros."""
+    """This holds whether or not it is attached. The new space reads as zeros."""
 
     async def work(volumes: Volumes) -> None:
         await volumes.create("v", B + 100)
@@ -335,7 +338,7 @@ def test_a_volume_grows_and_never_shrinks(on_volumes: OnVolumes) -> None:
 
 
 def test_a_later_attachment_fences_the_earlier(on_volumes: OnVolumes) -> None:
-    """Neither writes nor flushes of the earlier one take effect any more."""
+    """The earlier attachment's writes and flushes no longer take effect."""
 
     async def work(volumes: Volumes) -> None:
         await volumes.create("v", 4 * B)
@@ -360,8 +363,8 @@ def test_a_later_attachment_fences_the_earlier(on_volumes: OnVolumes) -> None:
     on_volumes(work)
 
 
-def test_who_knew_an_earlier_writer_changes_nothing(on_volumes: OnVolumes) -> None:
-    """Attaching, reverting and deleting `after` a writer that another has followed are refused; the other one goes on writing."""
+def test_operations_with_stale_writer_are_rejected(on_volumes: OnVolumes) -> None:
+    """Attach, revert and delete fail if `after` is outdated. The current writer continues."""
 
     async def work(volumes: Volumes) -> None:
         await volumes.create("v", 4 * B)
@@ -390,8 +393,8 @@ def test_who_knew_an_earlier_writer_changes_nothing(on_volumes: OnVolumes) -> No
     on_volumes(work)
 
 
-def test_a_snapshot_stays_what_it_was(on_volumes: OnVolumes) -> None:
-    """While the volume changes, is trimmed and grows; and it is read only."""
+def test_snapshot_is_immutable(on_volumes: OnVolumes) -> None:
+    """It is read-only, and unaffected when the volume is written, trimmed or grown."""
 
     async def work(volumes: Volumes) -> None:
         await volumes.create("v", 8 * B)
@@ -420,7 +423,7 @@ def test_a_snapshot_stays_what_it_was(on_volumes: OnVolumes) -> None:
         expected = b"a" * 2 * B + b"b" * B + b"a" * B + bytes(2 * B) + b"a" * 2 * B + bytes(8 * B)
         assert await whole(view) == expected
         await view.close()
-        names = [one.id for one in (await volumes.describe("v")).snapshots]
+        names = [snapshot.id for snapshot in (await volumes.describe("v")).snapshots]
         assert names == ["s1", "s2"]
         with pytest.raises(Conflict) as conflict:
             await volumes.delete("v")
@@ -432,8 +435,8 @@ def test_a_snapshot_stays_what_it_was(on_volumes: OnVolumes) -> None:
     on_volumes(work)
 
 
-def test_clones_live_on_their_own(on_volumes: OnVolumes) -> None:
-    """Clones of clones, each written, the sources changed and gone."""
+def test_clones_are_independent_of_their_sources(on_volumes: OnVolumes) -> None:
+    """Clones of clones keep their data after their sources are deleted."""
 
     async def work(volumes: Volumes) -> None:
         await volumes.create("v", 4 * B)
@@ -477,7 +480,7 @@ def test_clones_live_on_their_own(on_volumes: OnVolumes) -> None:
 
 
 def test_a_flattened_clone_has_no_parent(on_volumes: OnVolumes) -> None:
-    """It reads as before, also after the parent has gone."""
+    """Its data is unchanged, even after the parent is deleted."""
 
     async def work(volumes: Volumes) -> None:
         await volumes.create("v", 64 * B)
@@ -504,8 +507,8 @@ def test_a_flattened_clone_has_no_parent(on_volumes: OnVolumes) -> None:
     on_volumes(work)
 
 
-def test_a_flattened_clone_that_goes_back_needs_its_parent_again(on_volumes: OnVolumes) -> None:
-    """What it is then lies in the parent's objects: they stay until it is flattened once more, or gone."""
+def test_reverted_flattened_clone_depends_on_parent_again(on_volumes: OnVolumes) -> None:
+    """The reverted state is in the parent's objects, which must stay until the next flatten."""
 
     async def work(volumes: Volumes) -> None:
         data = fill(3, 64 * B)
@@ -535,8 +538,8 @@ def test_a_flattened_clone_that_goes_back_needs_its_parent_again(on_volumes: OnV
     on_volumes(work)
 
 
-def test_a_volume_goes_back_to_a_snapshot(on_volumes: OnVolumes) -> None:
-    """Later snapshots stay, and so does what is written afterwards."""
+def test_volume_reverts_to_snapshot(on_volumes: OnVolumes) -> None:
+    """Later snapshots survive the revert, and new writes work afterwards."""
 
     async def work(volumes: Volumes) -> None:
         await volumes.create("v", 4 * B)
@@ -565,8 +568,8 @@ def test_a_volume_goes_back_to_a_snapshot(on_volumes: OnVolumes) -> None:
     on_volumes(work)
 
 
-def test_what_differs_between_snapshots_is_listed(on_volumes: OnVolumes) -> None:
-    """Written and zeroed runs, in order; from the beginning when no earlier one is named."""
+def test_changes_between_snapshots_are_listed(on_volumes: OnVolumes) -> None:
+    """Written and zeroed extents are listed in order, by default since the beginning."""
 
     async def work(volumes: Volumes) -> None:
         await volumes.create("v", 32 * B)
@@ -580,14 +583,14 @@ def test_what_differs_between_snapshots_is_listed(on_volumes: OnVolumes) -> None
         await disk.flush()
         await volumes.snapshot("v", "s2")
         await disk.write(0, b"later" + bytes(B - 5))
-        found = [one async for one in volumes.changes("v", "s1", "s2")]
-        assert merged(found) == [
+        extents = [extent async for extent in volumes.changes("v", "s1", "s2")]
+        assert merged(extents) == [
             (2 * B, B, True),
             (4 * B, 2 * B, False),
             (20 * B, B, True),
         ]
-        found = [one async for one in volumes.changes("v", None, "s1")]
-        assert merged(found) == [(0, 8 * B, True)]
+        extents = [extent async for extent in volumes.changes("v", None, "s1")]
+        assert merged(extents) == [(0, 8 * B, True)]
         await disk.flush()
         changed = merged(await disk.changed(first.position, 0, 32 * B))
         assert changed == [
@@ -606,7 +609,7 @@ def test_what_differs_between_snapshots_is_listed(on_volumes: OnVolumes) -> None
 
 
 def test_a_deleted_volume_is_gone(on_volumes: OnVolumes) -> None:
-    """And an attachment of it can write no more; its id may be used again."""
+    """Its attachment is fenced, and its ID can be reused."""
 
     async def work(volumes: Volumes) -> None:
         await volumes.create("v", 4 * B)
@@ -626,8 +629,8 @@ def test_a_deleted_volume_is_gone(on_volumes: OnVolumes) -> None:
     on_volumes(work)
 
 
-def test_a_view_of_the_end_is_read_only(on_volumes: OnVolumes) -> None:
-    """It shows what was flushed before it was opened."""
+def test_view_of_current_state_is_read_only(on_volumes: OnVolumes) -> None:
+    """The view shows the data flushed before it was opened."""
 
     async def work(volumes: Volumes) -> None:
         await volumes.create("v", 4 * B)
@@ -647,10 +650,10 @@ def test_a_view_of_the_end_is_read_only(on_volumes: OnVolumes) -> None:
 
 @pytest.mark.parametrize("encrypted", [False, True])
 @pytest.mark.parametrize("seed", range(4))
-def test_random_work_reads_like_a_bytearray(
+def test_random_operations_match_bytearray_model(
     on_volumes: OnVolumes, seed: int, encrypted: bool
 ) -> None:
-    """Writes, zeros, flushes, snapshots and attachments in any order."""
+    """Covers writes, zeroing, flushes, snapshots and reattachments in random order."""
 
     async def work(volumes: Volumes) -> None:
         chance = random.Random(seed)
@@ -658,7 +661,7 @@ def test_random_work_reads_like_a_bytearray(
         await volumes.create("v", size, encrypted=encrypted)
         model = bytearray(size)
         disk = await volumes.attach("v", "test")
-        kept: dict[str, bytes] = {}
+        snapshots: dict[str, bytes] = {}
         for step in range(120):
             offset = chance.randrange(size)
             length = min(size - offset, chance.choice([1, 512, B, 5 * B, 70 * B]))
@@ -678,13 +681,13 @@ def test_random_work_reads_like_a_bytearray(
                 case "pin":
                     await disk.flush()
                     await volumes.snapshot("v", f"s{step}")
-                    kept[f"s{step}"] = bytes(model)
+                    snapshots[f"s{step}"] = bytes(model)
                 case _:
                     await disk.close()
                     disk = await volumes.attach("v", "test")
             assert await disk.read(offset, length) == model[offset : offset + length]
         assert await whole(disk) == model
-        for name, content in kept.items():
+        for name, content in snapshots.items():
             view = await volumes.view("v", snapshot_id=name)
             assert await whole(view) == content
             await view.close()
@@ -693,70 +696,70 @@ def test_random_work_reads_like_a_bytearray(
     on_volumes(work)
 
 
-def test_what_one_service_has_made_is_not_there_for_another(on_volumes: OnVolumes) -> None:
-    """Whatever name it uses: no verb finds it, none makes another of that name; snapshots alone are lent, when asked for by `of`."""
+def test_services_cannot_access_each_others_volumes(on_volumes: OnVolumes) -> None:
+    """Another service can neither find nor reuse the ID. It can only use snapshots, via `of`."""
 
     async def work(volumes: Volumes) -> None:
-        ours, theirs = volumes.for_service("ours"), volumes.for_service("theirs")
-        await ours.create("v", MIB)
-        disk = await ours.attach("v", "guest")
+        owner, other = volumes.for_service("ours"), volumes.for_service("theirs")
+        await owner.create("v", MIB)
+        disk = await owner.attach("v", "guest")
         await disk.write(0, fill(1, B))
         await disk.close()
-        await ours.snapshot("v", "s")
+        await owner.snapshot("v", "s")
         for verb in (
-            theirs.describe("v"),
-            theirs.delete("v"),
-            theirs.resize("v", 2 * MIB),
-            theirs.snapshot("v", "t"),
-            theirs.drop_snapshot("v", "s"),
-            theirs.revert("v", "s"),
-            theirs.flatten("v"),
-            theirs.attach("v", "thief"),
-            theirs.view("v"),
-            theirs.view("v", snapshot_id="s"),
-            theirs.view("v", of="ours"),
-            theirs.clone("c", "v", "s"),
+            other.describe("v"),
+            other.delete("v"),
+            other.resize("v", 2 * MIB),
+            other.snapshot("v", "t"),
+            other.drop_snapshot("v", "s"),
+            other.revert("v", "s"),
+            other.flatten("v"),
+            other.attach("v", "thief"),
+            other.view("v"),
+            other.view("v", snapshot_id="s"),
+            other.view("v", of="ours"),
+            other.clone("c", "v", "s"),
         ):
             with pytest.raises(NotFound):
                 await verb
-        for verb in (theirs.create("v", MIB), theirs.clone("v", "v", "s", of="ours")):
+        for verb in (other.create("v", MIB), other.clone("v", "v", "s", of="ours")):
             with pytest.raises(Conflict):
                 await verb
-        assert (await theirs.describe("v", of="ours")).size == MIB
-        view = await theirs.view("v", snapshot_id="s", of="ours")
+        assert (await other.describe("v", of="ours")).size == MIB
+        view = await other.view("v", snapshot_id="s", of="ours")
         assert await view.read(0, B) == fill(1, B)
         await view.close()
-        await theirs.clone("c", "v", "s", of="ours")
+        await other.clone("c", "v", "s", of="ours")
         with pytest.raises(NotFound):
-            await ours.describe("c")
+            await owner.describe("c")
         assert (await volumes.describe("c")).parent == "v"
-        assert await (await theirs.view("c")).read(0, B) == fill(1, B)
-        assert [one.id for one in await theirs.everything()] == ["c"]
-        every = [(one.id, one.service) for one in await volumes.everything()]
-        assert every == [("c", "theirs"), ("v", "ours")]
+        assert await (await other.view("c")).read(0, B) == fill(1, B)
+        assert [volume.id for volume in await other.everything()] == ["c"]
+        all_volumes = [(volume.id, volume.service) for volume in await volumes.everything()]
+        assert all_volumes == [("c", "theirs"), ("v", "ours")]
 
     on_volumes(work)
 
 
-def test_a_volume_from_before_belongs_to_the_first_service_that_attaches_it(
+def test_legacy_volume_belongs_to_first_service_that_attaches(
     on_volumes: OnVolumes,
 ) -> None:
-    """Older volumes do not say who made them."""
+    """Older volumes do not record the service that created them."""
 
     async def work(volumes: Volumes) -> None:
-        ours, theirs = volumes.for_service("ours"), volumes.for_service("theirs")
+        owner, other = volumes.for_service("ours"), volumes.for_service("theirs")
         await volumes.create("old", MIB)
-        assert (await theirs.describe("old")).size == MIB
-        await (await ours.attach("old", "guest")).close()
+        assert (await other.describe("old")).size == MIB
+        await (await owner.attach("old", "guest")).close()
         with pytest.raises(NotFound):
-            await theirs.describe("old")
-        await ours.delete("old")
+            await other.describe("old")
+        await owner.delete("old")
 
     on_volumes(work)
 
 
-def test_a_snapshot_of_a_time_in_the_past(on_volumes: OnVolumes) -> None:
-    """Keeps what the volume was then, whatever is written and collected after it, and is as good as any to begin from."""
+def test_snapshot_of_past_time(on_volumes: OnVolumes) -> None:
+    """It keeps the earlier state despite later writes and collection, and can be cloned."""
 
     async def work(volumes: Volumes) -> None:
         env = RealEnv()
@@ -778,7 +781,8 @@ def test_a_snapshot_of_a_time_in_the_past(on_volumes: OnVolumes) -> None:
         assert await whole(copy) == fill(3, B) + fill(1, 4 * B)[B:] + bytes(4 * B)
         with pytest.raises(Refused, match="retention"):
             await volumes.snapshot("v", "before", time_us=then_us - 3601_000_000)
-        with pytest.raises(Refused, match="retention"):  # a clone has no past of its own
+        # A clone has no history from before its creation.
+        with pytest.raises(Refused, match="retention"):
             await volumes.snapshot("copy", "before", time_us=then_us)
         await copy.close()
         await disk.close()

@@ -1,4 +1,4 @@
-"""Debian's Chromium, driven by Playwright, and what no page may make it do."""
+"""Debian's Chromium, driven by Playwright, and detection of page misbehaviour."""
 
 from __future__ import annotations
 
@@ -20,45 +20,52 @@ VIOLATIONS = """addEventListener("securitypolicyviolation", (event) =>
 
 @contextlib.contextmanager
 def started() -> Iterator[Any]:
-    """A browser without a window; what is missing for it is installed."""
+    """Start a headless browser, installing any missing dependencies."""
     tool_install.debian(lambda: set() if shutil.which("chromium") else {"chromium"})
     commands = tool_install.environment(Path("/var/tmp/ringstack-tests-browser"), *PACKAGES)
     for directory in commands.parent.glob("lib/python*/site-packages"):
         site.addsitedir(str(directory))
     with importlib.import_module("playwright.sync_api").sync_playwright() as playwright:
-        found = playwright.chromium.launch(
+        chromium = playwright.chromium.launch(
             executable_path=shutil.which("chromium"), args=["--no-sandbox"]
         )
-        yield found
-        found.close()
+        yield chromium
+        chromium.close()
 
 
 def site_of(cloud: RunningCloud) -> str:
-    """The console's origin."""
+    """Return the console's origin."""
     return cloud.env["OS_AUTH_URL"].removesuffix("/identity/v3")
 
 
 def watch(context: Any, cloud: RunningCloud) -> list[str]:
-    """A list that gets each dialog, failing script, violation of the policy, and request to another origin than the cloud's two."""
-    found: list[str] = []
-    own = f"{site_of(cloud)}/", f"{cloud.env['AWS_ENDPOINT_URL']}/", "data:"
+    """Return a list that collects page problems as they occur.
 
-    def dialog(shown: Any) -> None:
-        found.append(f"dialog: {shown.message}")
-        shown.dismiss()
+    These are dialogs, script errors, CSP violations and requests outside the cloud's two origins.
+    """
+    problems: list[str] = []
+    allowed_origins = f"{site_of(cloud)}/", f"{cloud.env['AWS_ENDPOINT_URL']}/", "data:"
+
+    def dialog(popup: Any) -> None:
+        problems.append(f"dialog: {popup.message}")
+        popup.dismiss()
 
     context.add_init_script(VIOLATIONS)
     context.on("dialog", dialog)
-    context.on("weberror", lambda told: found.append(f"script: {told.error}"))
+    context.on("weberror", lambda event: problems.append(f"script: {event.error}"))
     context.on(
-        "console", lambda told: found.extend([told.text] * ("Content Security" in told.text))
+        "console",
+        lambda message: problems.extend([message.text] * ("Content Security" in message.text)),
     )
-    context.on("request", lambda sent: found.extend([sent.url] * (not sent.url.startswith(own))))
-    return found
+    context.on(
+        "request",
+        lambda sent: problems.extend([sent.url] * (not sent.url.startswith(allowed_origins))),
+    )
+    return problems
 
 
 def logged_in(context: Any, cloud: RunningCloud) -> Any:
-    """A new tab, in which the cloud's owner has logged in."""
+    """Open a new tab and log in as the cloud's administrator."""
     page = context.new_page()
     page.goto(f"{site_of(cloud)}/console")
     page.get_by_label("Name").fill("admin")

@@ -1,4 +1,4 @@
-"""One cloud for all pages, and a browser."""
+"""Fixtures for console tests: clouds, logged-in visitors and a browser."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ def cloud(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RunningCloud]:
 
 @pytest.fixture
 def admin(cloud: RunningCloud) -> Visitor:
-    """The cloud's owner, logged in."""
+    """The cloud's administrator, logged in."""
     visitor = Visitor(cloud)
     assert visitor.log_in("admin", cloud.env["OS_PASSWORD"]).path == "/console/overview"
     return visitor
@@ -33,7 +33,7 @@ def admin(cloud: RunningCloud) -> Visitor:
 
 @pytest.fixture
 def own_site(tmp_path: Path) -> Iterator[ConsoleSite]:
-    """A control plane in this process, for one test to change as it likes."""
+    """An in-process control plane that a single test may modify freely."""
     opened = ConsoleSite(tmp_path, objects=True)
     yield opened
     opened.close()
@@ -41,7 +41,7 @@ def own_site(tmp_path: Path) -> Iterator[ConsoleSite]:
 
 @pytest.fixture(scope="module")
 def guests(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RunningCloud]:
-    """A cloud with an image, flavors and networks, as `ringstack up` makes it."""
+    """A cloud with the image, flavors and networks that `ringstack up` creates."""
     running = RunningCloud(tmp_path_factory.mktemp("guests") / "data")
     running.up(guests=True)
     yield running
@@ -50,14 +50,17 @@ def guests(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RunningCloud]:
 
 @pytest.fixture(scope="module")
 def chromium() -> Iterator[Any]:
-    """A browser without a window."""
-    with browser.started() as found:
-        yield found
+    """A headless browser."""
+    with browser.started() as instance:
+        yield instance
 
 
 @pytest.fixture
 def page(chromium: Any, cloud: RunningCloud) -> Iterator[Any]:
-    """A page of the owner, logged in; what `browser.watch` finds fails the test."""
+    """A page logged in as the administrator.
+
+    Any problem that `browser.watch` records fails the test.
+    """
     with chromium.new_context(accept_downloads=True) as context:
         complaints = browser.watch(context, cloud)
         yield browser.logged_in(context, cloud)

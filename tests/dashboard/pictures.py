@@ -1,4 +1,4 @@
-"""`make pictures`: those of docs/guides/console.md anew, of a cloud that is made for them and removed again."""
+"""`make pictures`: regenerates the docs/guides/console.md screenshots on a temporary cloud."""
 
 from __future__ import annotations
 
@@ -22,7 +22,10 @@ FILES = {
 
 
 class Picture(NamedTuple):
-    """`page` is below the console; `{web}` in it is the id of that server."""
+    """A screenshot to take.
+
+    `page` is relative to the console, and `{web}` in it stands for that server's ID.
+    """
 
     page: str
     scheme: str = "light"
@@ -40,39 +43,39 @@ WANTED = {
 
 
 def fill(cloud: RunningCloud) -> dict[str, str]:
-    """What a small team might have; the ids of its servers."""
-    things, chance = Things(cloud), random.Random(1)
+    """Create the resources of a small team, and return the server IDs by name."""
+    resources, chance = Things(cloud), random.Random(1)
     for bucket, names in FILES.items():
-        things.s3.create_bucket(Bucket=bucket)
+        resources.s3.create_bucket(Bucket=bucket)
         for name in names:
             size = chance.randrange(2_000, 9_000) * (1 if bucket == "website" else 700)
-            things.s3.put_object(Bucket=bucket, Key=name, Body=chance.randbytes(size))
-    post, private = things.post, things.id_of("network", "private")
-    [router] = things.all("router")
+            resources.s3.put_object(Bucket=bucket, Key=name, Body=chance.randbytes(size))
+    post, private = resources.post, resources.id_of("network", "private")
+    [router] = resources.all("router")
     post("/console/networks", name="backend", range="10.20.0.0/24", way=router["id"])
-    backend, outside = things.id_of("network", "backend"), things.id_of("network", "public")
-    kind = {"image": things.id_of("image", "guest"), "flavor": things.id_of("flavor", "tiny")}
+    backend, outside = resources.id_of("network", "backend"), resources.id_of("network", "public")
+    kind = {"image": resources.id_of("image", "guest"), "flavor": resources.id_of("flavor", "tiny")}
     post("/console/servers", name="database", network=backend, **kind)
     post("/console/servers", name="web", network=private, outside=outside, key="*", **kind)
-    things.settle("server")
-    servers = {name: things.id_of("server", name) for name in ("web", "database")}
+    resources.settle("server")
+    servers = {name: resources.id_of("server", name) for name in ("web", "database")}
     for name, server in (("uploads", "web"), ("tables", "database")):
-        volume = things.make("volume", "volume", name=name, size=20)
+        volume = resources.make("volume", "volume", name=name, size=20)
         post(f"/console/volume/{volume}/attach", server=servers[server])
-    things.settle("volume", "server")
-    wait(lambda: "login:" in things.visitor.get(f"/console/server/{servers['web']}").main)
+    resources.settle("volume", "server")
+    wait(lambda: "login:" in resources.visitor.get(f"/console/server/{servers['web']}").main)
     return servers
 
 
 def take(cloud: RunningCloud, servers: dict[str, str]) -> None:
-    """Each with few colours: a third of the bytes."""
+    """Take the screenshots, and reduce their colours to a third of the file size."""
     PICTURES.mkdir(exist_ok=True)
     with browser.started() as chromium:
         page = browser.logged_in(chromium.new_context(locale="en-GB", timezone_id="UTC"), cloud)
-        for name, one in WANTED.items():
-            page.set_viewport_size({"width": one.width, "height": one.height})
-            page.emulate_media(color_scheme=one.scheme, reduced_motion="reduce")
-            page.goto(f"{browser.site_of(cloud)}/console/{one.page.format_map(servers)}")
+        for name, picture in WANTED.items():
+            page.set_viewport_size({"width": picture.width, "height": picture.height})
+            page.emulate_media(color_scheme=picture.scheme, reduced_motion="reduce")
+            page.goto(f"{browser.site_of(cloud)}/console/{picture.page.format_map(servers)}")
             path = PICTURES / f"console-{name}.png"
             page.screenshot(path=path)
             tool_install.run(

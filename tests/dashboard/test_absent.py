@@ -1,4 +1,4 @@
-"""What a cloud does not have is not offered, and what fails can be looked up."""
+"""Tests that the console hides absent services and shows request IDs on failure."""
 
 from __future__ import annotations
 
@@ -21,24 +21,27 @@ OF_IDENTITY = (
 
 
 def ids_of(site: ConsoleSite, admin: Person, *kinds: str) -> list[str]:
-    found = site.ask(admin, "GET", "/identity/v3/services").body["services"]
-    return [one["id"] for one in found if one["type"] in kinds]
+    services = site.ask(admin, "GET", "/identity/v3/services").body["services"]
+    return [service["id"] for service in services if service["type"] in kinds]
 
 
 def disable(site: ConsoleSite, admin: Person, *kinds: str) -> None:
-    for one in ids_of(site, admin, *kinds):
-        wanted = {"service": {"enabled": False}}
-        assert site.ask(admin, "PATCH", f"/identity/v3/services/{one}", wanted).status == 200
+    for service_id in ids_of(site, admin, *kinds):
+        body = {"service": {"enabled": False}}
+        assert site.ask(admin, "PATCH", f"/identity/v3/services/{service_id}", body).status == 200
 
 
-def test_each_page_says_what_it_needs() -> None:
+def test_each_page_declares_its_required_services() -> None:
     free = {path for _, path in PAGES if not lacking(path, frozenset(NEEDS))}
     assert {path for path in free if not path[1:].startswith(OF_IDENTITY)} == set()
     assert lacking("/bucket/measurements", frozenset(NEEDS)) == ["object-store"]
 
 
 def test_the_menu_follows_the_catalog(own_site: ConsoleSite) -> None:
-    """A service is disabled, another deleted, a third loses its endpoints; one that has two types stays while one does."""
+    """Covers a disabled service, a deleted one and one without endpoints.
+
+    A service with two types stays in the menu while either type remains.
+    """
     site, admin = own_site, Person(own_site)
     before = admin.get("/console/people").values(MENU)
     calls = list(site.calls)
@@ -46,20 +49,20 @@ def test_the_menu_follows_the_catalog(own_site: ConsoleSite) -> None:
     [alarming], [image] = ids_of(site, admin, "alarming"), ids_of(site, admin, "image")
     site.ask(admin, "DELETE", f"/identity/v3/services/{alarming}")
     endpoints = site.ask(admin, "GET", f"/identity/v3/endpoints?service_id={image}")
-    for one in endpoints.body["endpoints"]:
-        site.ask(admin, "DELETE", f"/identity/v3/endpoints/{one['id']}")
+    for endpoint in endpoints.body["endpoints"]:
+        site.ask(admin, "DELETE", f"/identity/v3/endpoints/{endpoint['id']}")
     page = admin.get("/console/people")
     assert site.calls == calls
     assert set(before) - set(page.values(MENU)) == {"Stacks", "Alarms", "Images"}
     assert page.values("//div[@id='keys']//dd/text()")[2:] == page.values(MENU)
-    for seen in (admin.get("/console/stacks"), admin.post("/console/stacks", name="s")):
-        assert (seen.status, seen.values("//*[@role='alert']")) == (404, [])
-        assert "not offered here The page needs orchestration" in seen.main
-        assert all("/identity/" in one for one in site.calls)
+    for response in (admin.get("/console/stacks"), admin.post("/console/stacks", name="s")):
+        assert (response.status, response.values("//*[@role='alert']")) == (404, [])
+        assert "not offered here The page needs orchestration" in response.main
+        assert all("/identity/" in call for call in site.calls)
 
 
-def test_an_absent_service_is_not_down(own_site: ConsoleSite) -> None:
-    """Nobody serves the operators' API here. With identity alone, nothing leads to what is not there."""
+def test_absent_service_is_not_reported_as_down(own_site: ConsoleSite) -> None:
+    """The operator API is not served here. With only identity, no link leads to a missing page."""
     site, admin = own_site, Person(own_site)
     assert "Not all is shown" in admin.get("/console/overview").main
     disable(site, admin, *NEEDS, "volumev3")
@@ -69,42 +72,42 @@ def test_an_absent_service_is_not_down(own_site: ConsoleSite) -> None:
     assert page.values("//nav//h2/text()") == ["Storage", "Project"]
     for link in set(page.values("//a[starts-with(@href, '/')]/@href")):
         assert admin.get(link).status == 200
-        assert all("/identity/" in one for one in site.calls)
+        assert all("/identity/" in call for call in site.calls)
 
 
-def test_no_form_where_no_host_takes_a_server(own_site: ConsoleSite) -> None:
+def test_server_form_is_hidden_without_compute_hosts(own_site: ConsoleSite) -> None:
     member, admin = Person(own_site, "demo", "demo"), Person(own_site)
     places = "/console/servers", "/console/servers/new"
-    for place in places:
-        page = member.get(place)
+    for path in places:
+        page = member.get(path)
         assert "No machine of this cloud takes servers. Who runs it" in page.main
         assert page.values("//main//form | //main//a[contains(@href, '/new')]") == []
-        assert "--without compute" in admin.get(place).main
+        assert "--without compute" in admin.get(path).main
     own_site.add_host()
-    for place in places:
-        assert "No machine" not in member.get(place).main
+    for path in places:
+        assert "No machine" not in member.get(path).main
         assert len(own_site.calls) <= 6
 
 
-def test_a_failure_names_its_requests(own_site: ConsoleSite) -> None:
-    """The page's own, and that of the service that refused, whichever dialect it speaks."""
+def test_error_page_shows_request_ids(own_site: ConsoleSite) -> None:
+    """It shows the page's request ID and that of the failed service call, for any API."""
     member = Person(own_site, "demo", "demo")
-    for place, count in (
+    for path, count in (
         ("none", 0),
         ("server/no", 1),
         ("bucket/no", 1),
         ("bucket/no/lifecycle", 1),
     ):
-        page = member.get(f"/console/{place}")
-        own, *others = page.values("//div[@class='fail']//code/text()")
-        assert re.fullmatch(r"req-[0-9a-f-]{36}", own)
-        assert len(set(others) - {own}) == count, place
+        page = member.get(f"/console/{path}")
+        page_request_id, *others = page.values("//div[@class='fail']//code/text()")
+        assert re.fullmatch(r"req-[0-9a-f-]{36}", page_request_id)
+        assert len(set(others) - {page_request_id}) == count, path
         assert page.values("//a[contains(@href, '/request')]") == []
 
 
 @pytest.mark.slow
-def test_a_failure_leads_administrators_to_its_traces(admin: Visitor) -> None:
-    for place in ("/console/server/none", "/console/bucket/none"):
-        own, part = admin.get(place).values("//a[contains(@href, '/request')]/@href")
-        until(partial(admin.get, own), f"GET {place} took")
+def test_error_page_links_administrators_to_traces(admin: Visitor) -> None:
+    for path in ("/console/server/none", "/console/bucket/none"):
+        page_trace, part = admin.get(path).values("//a[contains(@href, '/request')]/@href")
+        until(partial(admin.get, page_trace), f"GET {path} took")
         until(partial(admin.get, part), "answered 404")

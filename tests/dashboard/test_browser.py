@@ -1,4 +1,4 @@
-"""The console in a real browser: Debian's Chromium, driven by Playwright; axe looks for what keeps people out."""
+"""Console tests in Debian's Chromium, with accessibility checks by axe."""
 
 from __future__ import annotations
 
@@ -31,15 +31,15 @@ VIEWS = [(320, "light"), (320, "dark"), (1024, "dark"), (1600, "light")]
 
 
 def make_bucket(page: Any, name: str) -> None:
-    """By the form."""
+    """Create a bucket through the form."""
     page.get_by_role("link", name="Buckets").first.click()
     page.get_by_label("Name of a new bucket").fill(name)
     page.get_by_role("button", name="Make a bucket").click()
     page.wait_for_url(f"**/bucket/{name}")
 
 
-def test_files_go_up_and_come_back(page: Any, cloud: RunningCloud, tmp_path: Path) -> None:
-    """Small ones, one in parts while a proxy is killed, and one whose name is markup."""
+def test_files_upload_and_download(page: Any, cloud: RunningCloud, tmp_path: Path) -> None:
+    """Covers a multipart upload during a proxy kill, and a small file with an HTML name."""
     make_bucket(page, "from-browser")
     large = tmp_path / "large.bin"
     large.write_bytes(os.urandom(40 << 20))
@@ -57,10 +57,8 @@ def test_files_go_up_and_come_back(page: Any, cloud: RunningCloud, tmp_path: Pat
     assert hashlib.sha256(back).digest() == hashlib.sha256(large.read_bytes()).digest()
 
 
-def test_files_go_into_a_bucket_that_locks_them(
-    page: Any, cloud: RunningCloud, tmp_path: Path
-) -> None:
-    """The page offers the setting, so its uploads have to keep working."""
+def test_upload_to_bucket_with_object_lock(page: Any, cloud: RunningCloud, tmp_path: Path) -> None:
+    """The console offers this setting, so its uploads must keep working with it."""
     lock = {"Mode": "GOVERNANCE", "Days": 1}
     rule = json.dumps({"ObjectLockEnabled": "Enabled", "Rule": {"DefaultRetention": lock}})
     about = "--bucket", "locking"
@@ -73,8 +71,8 @@ def test_files_go_into_a_bucket_that_locks_them(
     page.get_by_role("link", name="small", exact=True).wait_for(timeout=60_000)
 
 
-def test_an_image_goes_up(page: Any, tmp_path: Path) -> None:
-    """Its format is read from its bytes; one that the cloud refuses leaves nothing."""
+def test_image_upload(page: Any, tmp_path: Path) -> None:
+    """The format is detected from the content, and a rejected upload leaves no image."""
     (tmp_path / "broken").write_bytes(b"QFI\xfb" + bytes(5000))
     (tmp_path / "disk").write_bytes(os.urandom(5 << 20))
     page.goto(page.url.replace("overview", "images/new"))
@@ -88,8 +86,8 @@ def test_an_image_goes_up(page: Any, tmp_path: Path) -> None:
     assert page.get_by_role("link", name="broken").count() == 0
 
 
-def test_a_folder_is_dropped(page: Any, tmp_path: Path) -> None:
-    """With all below it, more files than are signed at once; and the page that shows them says how many came."""
+def test_folder_upload_by_drag_and_drop(page: Any, tmp_path: Path) -> None:
+    """The nested folder has more files than one signing batch. The page shows the count."""
     make_bucket(page, "dropped")
     for number in range(150):
         file = tmp_path / "photos" / f"day-{number % 3}" / f"{number}.txt"
@@ -106,8 +104,8 @@ def test_a_folder_is_dropped(page: Any, tmp_path: Path) -> None:
     assert page.locator("tbody tr").count() == 50
 
 
-def test_a_folder_goes_on_after_a_reload(page: Any, cloud: RunningCloud, tmp_path: Path) -> None:
-    """What was stored is not sent again, unless somebody has removed or replaced it since."""
+def test_folder_upload_resumes_after_reload(page: Any, cloud: RunningCloud, tmp_path: Path) -> None:
+    """Stored files are not sent again, unless they have since been deleted or replaced."""
     make_bucket(page, "resumed")
     files = [tmp_path / name for name in ("kept", "removed", "replaced", "refused")]
     for file in files:
@@ -123,7 +121,9 @@ def test_a_folder_goes_on_after_a_reload(page: Any, cloud: RunningCloud, tmp_pat
     cloud.run("aws", "s3", "cp", str(files[0]), "s3://resumed/replaced")
     page.reload()
     sent: list[str] = []
-    page.on("request", lambda one: sent.append(one.url) if one.method == "PUT" else None)
+    page.on(
+        "request", lambda request: sent.append(request.url) if request.method == "PUT" else None
+    )
     page.locator("input[type=file][multiple]").set_input_files(files)
     page.get_by_role("link", name="refused", exact=True).wait_for()
     assert sorted(url.partition("?")[0].rpartition("/")[2] for url in sent) == [
@@ -134,31 +134,33 @@ def test_a_folder_goes_on_after_a_reload(page: Any, cloud: RunningCloud, tmp_pat
     assert page.evaluate("sessionStorage.length") == 0
 
 
-def test_a_large_folder_is_deleted_step_by_step(page: Any, cloud: RunningCloud) -> None:
-    """The page goes on by itself."""
+def test_large_folder_is_deleted_in_batches(page: Any, cloud: RunningCloud) -> None:
+    """The page continues automatically after each batch."""
     make_bucket(page, "stepwise")
     fill(cloud, "stepwise", [f"all/{number}" for number in range(1100)])
     page.reload()
     page.get_by_label("Select all/", exact=True).check()
     page.get_by_role("button", name="Delete…").click()
-    with page.expect_request(lambda one: "done=1000" in (one.post_data or ""), timeout=60_000):
+    with page.expect_request(
+        lambda request: "done=1000" in (request.post_data or ""), timeout=60_000
+    ):
         page.get_by_role("button", name="Delete", exact=True).click()
     page.get_by_text("Nothing here yet").wait_for()
 
 
 def tab_to(page: Any, name: str) -> None:
-    """Press the key until what has this name has the focus."""
-    named = """(name) => { const one = document.activeElement;
+    """Press Tab until the element with this name has the focus."""
+    has_name = """(name) => { const one = document.activeElement;
         return [one.ariaLabel, one.textContent, one.labels?.[0]?.firstChild.textContent].some((text) => text?.trim() === name); }"""
     for _ in range(100):
         page.keyboard.press("Tab")
-        if page.evaluate(named, name):
+        if page.evaluate(has_name, name):
             return
     raise AssertionError(f"{name} cannot be reached")
 
 
-def test_the_main_flows_with_the_keyboard_alone(page: Any, tmp_path: Path) -> None:
-    """Store a file, share it, make a key for a tool, let a colleague in, look for what is full."""
+def test_main_flows_work_with_keyboard_only(page: Any, tmp_path: Path) -> None:
+    """Covers uploading, sharing, creating a key, adding a user and checking limits."""
     (tmp_path / "notes.txt").write_text("hello")
     page.on("filechooser", lambda chooser: chooser.set_files(tmp_path / "notes.txt"))
     page.keyboard.type("gb")
@@ -189,8 +191,7 @@ def test_the_main_flows_with_the_keyboard_alone(page: Any, tmp_path: Path) -> No
     page.get_by_role("heading", name="There is room in everything").wait_for()
 
 
-def test_a_selection_is_deleted_with_the_keyboard_alone(page: Any, tmp_path: Path) -> None:
-    """Tick, ask, confirm."""
+def test_selection_can_be_deleted_with_keyboard_only(page: Any, tmp_path: Path) -> None:
     make_bucket(page, "keyboard")
     files = [tmp_path / name for name in ("a", "b")]
     for file in files:
@@ -212,17 +213,15 @@ def test_a_selection_is_deleted_with_the_keyboard_alone(page: Any, tmp_path: Pat
     page.wait_for_url("**/console/keys")
 
 
-def test_a_change_of_the_ring_is_seen_as_it_happens(
-    page: Any, cloud: RunningCloud, tmp_path: Path
-) -> None:
-    """A disk is added by the form, and the page follows by itself until all copies are where they belong."""
+def test_ring_page_shows_live_progress(page: Any, cloud: RunningCloud, tmp_path: Path) -> None:
+    """After a disk is added, the page updates without a reload until all copies are placed."""
     make_bucket(page, "moving")
     files = [tmp_path / str(number) for number in range(20)]
     for file in files:
         file.write_bytes(os.urandom(200_000))
     page.locator("input[type=file][multiple]").set_input_files(files)
     page.get_by_role("link", name="19", exact=True).wait_for(timeout=60_000)
-    disk = cloud.data.with_name("added-disk")  # it stays for as long as the cloud does
+    disk = cloud.data.with_name("added-disk")  # It must exist for as long as the cloud does.
     disk.mkdir()
     page.keyboard.press("g")
     page.keyboard.press("r")
@@ -237,16 +236,16 @@ def test_a_change_of_the_ring_is_seen_as_it_happens(
     assert page.evaluate("window.loaded") == "once"
 
 
-def test_everybody_can_read_every_page(page: Any, tmp_path: Path) -> None:
-    """In light and dark, on a telephone and on a wide screen: nothing overflows, and axe finds nothing."""
+def test_every_page_is_accessible_and_responsive(page: Any, tmp_path: Path) -> None:
+    """In both colour schemes and at several widths, nothing overflows and axe passes."""
     axe = importlib.import_module("axe_playwright_python.sync_playwright").Axe()
     make_bucket(page, "looks")
     (tmp_path / ("long-" * 20 + "name.txt")).write_text("x")
     page.locator("input[type=file][multiple]").set_input_files(list(tmp_path.iterdir()))
     page.locator("tbody a.name").first.wait_for(timeout=60_000)
-    own = page.url
-    shown = page.locator("tbody a.name").first.get_attribute("href")
-    top = own.partition("/console")[0]
+    bucket_url = page.url
+    object_href = page.locator("tbody a.name").first.get_attribute("href")
+    top = bucket_url.partition("/console")[0]
     page.goto(f"{top}/console/networks")
     page.get_by_label("Name", exact=True).fill("looks")
     page.get_by_role("button", name="Make a network").click()
@@ -256,31 +255,31 @@ def test_everybody_can_read_every_page(page: Any, tmp_path: Path) -> None:
     assert page.get_by_text("None selected").first.is_visible()
     page.locator("tbody [type=checkbox]").first.check()
     assert page.get_by_text("1 selected").is_visible()
-    things = [page.locator("tbody a.name").first.get_attribute("href")]
+    resource_hrefs = [page.locator("tbody a.name").first.get_attribute("href")]
     page.goto(f"{top}/console/networks/map")
-    things += [one.get_attribute("href") for one in page.locator("tbody a.name").all()]
-    bucket = own.removeprefix(top)
-    things += (f"{bucket}/{name}" for name in OF_BUCKET)
-    places = (bucket, shown, *things, *(f"/console/{name}" for name in PLACES))
-    for place in places:
-        page.goto(top + place)
+    resource_hrefs += [link.get_attribute("href") for link in page.locator("tbody a.name").all()]
+    bucket = bucket_url.removeprefix(top)
+    resource_hrefs += (f"{bucket}/{name}" for name in OF_BUCKET)
+    places = (bucket, object_href, *resource_hrefs, *(f"/console/{name}" for name in PLACES))
+    for path in places:
+        page.goto(top + path)
         for width, scheme in VIEWS:
             page.set_viewport_size({"width": width, "height": 900})
             page.emulate_media(color_scheme=scheme)
             wide = page.evaluate("document.documentElement.scrollWidth - innerWidth")
-            found = axe.run(page).response["violations"]
+            violations = axe.run(page).response["violations"]
             pictures = os.environ.get("RINGSTACK_PICTURES")
             if pictures:
-                name = place.strip("/").replace("/", "-").partition("?")[0]
+                name = path.strip("/").replace("/", "-").partition("?")[0]
                 page.screenshot(path=f"{pictures}/{name}-{width}-{scheme}.png")
-            assert (place, width, scheme, wide, [one["id"] for one in found]) == (
-                *(place, width, scheme, 0),
+            assert (path, width, scheme, wide, [violation["id"] for violation in violations]) == (
+                *(path, width, scheme, 0),
                 [],
             )
 
 
-def test_the_way_back_repeats_nothing(page: Any) -> None:
-    """Not the form that was sent; and after the log-out it shows nothing."""
+def test_back_button_does_not_resubmit_form(page: Any) -> None:
+    """After logout, the back button also reveals no page content."""
     page.goto(page.url.replace("overview", "security-groups"))
     page.get_by_label("Name of a new group").fill("once")
     page.get_by_role("button", name="Make a group").click()
@@ -295,8 +294,8 @@ def test_the_way_back_repeats_nothing(page: Any) -> None:
     assert page.get_by_role("heading", level=1).text_content() == "Log in to Ringstack"
 
 
-def test_a_form_does_nothing_in_another_project_than_its_own(page: Any) -> None:
-    """Two tabs share a log-in, and one of them changes the project."""
+def test_form_is_rejected_after_project_switch(page: Any) -> None:
+    """Two tabs share a login, and one of them switches the project."""
     page.goto(page.url.replace("overview", "security-groups"))
     other = page.context.new_page()
     other.goto(page.url)
@@ -310,13 +309,16 @@ def test_a_form_does_nothing_in_another_project_than_its_own(page: Any) -> None:
 
 
 @pytest.mark.parametrize("end", ["stored", "cancelled"])
-def test_a_large_file_that_has_begun_needs_no_log_in(
+def test_started_multipart_upload_needs_no_login(
     page: Any, cloud: RunningCloud, tmp_path: Path, end: str
 ) -> None:
-    """Nobody may be there after an hour: more parts than go at once, one of them tried twice, and the end."""
+    """The session may expire during an unattended upload.
+
+    The test uses more parts than are sent concurrently, retries one, and then completes or cancels.
+    """
     make_bucket(page, f"alone-{end}")
     (tmp_path / "large").write_bytes(bytes(81 << 20))
-    held: list[Any] = []
+    paused_routes: list[Any] = []
 
     def cut(route: Any) -> None:
         page.context.clear_cookies()
@@ -324,7 +326,7 @@ def test_a_large_file_that_has_begun_needs_no_log_in(
 
     page.route("**/*partNumber=1&*", cut, times=1)
     if end == "cancelled":
-        page.route("**/*partNumber=6&*", lambda route: held.append(route))  # noqa: PLW0108
+        page.route("**/*partNumber=6&*", lambda route: paused_routes.append(route))  # noqa: PLW0108
     with page.expect_request("**/*partNumber=6&*") as last:
         page.locator("input[type=file][multiple]").set_input_files(tmp_path / "large")
     assert "X-Amz-Expires=86400" in last.value.url
@@ -338,8 +340,8 @@ def test_a_large_file_that_has_begun_needs_no_log_in(
     assert "UploadId" not in left
 
 
-def test_what_was_signed_ahead_and_is_refused_is_signed_again(page: Any, tmp_path: Path) -> None:
-    """It has run out while the computer slept."""
+def test_rejected_presigned_url_is_signed_again(page: Any, tmp_path: Path) -> None:
+    """For example, the URL expired while the computer was asleep."""
     make_bucket(page, "slept")
     (tmp_path / "late").write_text("x")
     headers = {"Access-Control-Allow-Origin": "*"}
@@ -348,30 +350,33 @@ def test_what_was_signed_ahead_and_is_refused_is_signed_again(page: Any, tmp_pat
     page.get_by_role("link", name="late", exact=True).wait_for()
 
 
-def test_an_upload_goes_on_while_other_pages_are_looked_at(page: Any, tmp_path: Path) -> None:
-    """They open in another tab, and in this one again afterwards; nobody is asked whether he wants to leave (the fixture watches)."""
+def test_upload_continues_while_browsing_other_pages(page: Any, tmp_path: Path) -> None:
+    """Links open in a new tab during an upload. The fixture checks that no leave prompt appears."""
     make_bucket(page, "meanwhile")
     (tmp_path / "slow").write_text("x")
-    held: list[Any] = []
-    page.route("**/sign?*", lambda route: held.append(route), times=1)  # noqa: PLW0108
+    paused_routes: list[Any] = []
+    page.route("**/sign?*", lambda route: paused_routes.append(route), times=1)  # noqa: PLW0108
     with page.expect_request("**/sign?*"):
         page.locator("input[type=file][multiple]").set_input_files(tmp_path / "slow")
     with page.context.expect_page() as other:
         page.get_by_role("link", name="Servers").click()
     other.value.wait_for_url("**/console/servers")
-    held[0].continue_()
+    paused_routes[0].continue_()
     page.get_by_role("link", name="slow", exact=True).click()
     page.wait_for_url("**/object?*")
 
 
-def test_an_upload_outlives_its_token(page: Any, cloud: RunningCloud, tmp_path: Path) -> None:
-    """It ends between the beginning and the parts: the page says so, and goes on after a log-in in another tab."""
+def test_upload_survives_token_revocation(page: Any, cloud: RunningCloud, tmp_path: Path) -> None:
+    """The token is revoked before the parts are sent.
+
+    The page reports that and resumes after a login in another tab.
+    """
     make_bucket(page, "outlived")
     (tmp_path / "large").write_bytes(os.urandom(20 << 20))
-    [cookie], asked = page.context.cookies(), itertools.count()
+    [cookie], sign_counter = page.context.cookies(), itertools.count()
 
     def sign(route: Any) -> None:
-        if next(asked) == 1:
+        if next(sign_counter) == 1:
             cloud.run("openstack", "token", "revoke", cookie["value"])
         route.continue_()
 

@@ -1,4 +1,4 @@
-"""Pages of what a bucket keeps, who may use it, and what it does by itself: over both dialects of the object store, in this process."""
+"""In-process tests of the bucket settings pages, with both object APIs."""
 
 from __future__ import annotations
 
@@ -55,7 +55,7 @@ FIELDS = (
         "after",
     ),
 )
-OWN_CALLS_MAX = 6  # beside the log-in and the projects at the foot, which every page asks for
+OWN_CALLS_MAX = 6  # Excluding the login and project list calls that every page makes.
 HOSTILE = "a b/'; touch x; '<img src=x onerror=alert(1)>{{7*7}}é\n.txt"
 
 
@@ -72,7 +72,7 @@ def admin(site: ConsoleSite) -> Person:
 
 
 class Made:
-    """A new bucket, and what its project's own programs do in it."""
+    """A new bucket, with helpers for direct object requests."""
 
     def __init__(self, site: ConsoleSite, admin: Person, name: str) -> None:
         self.name, self.place = name, f"/console/bucket/{name}"
@@ -83,7 +83,7 @@ class Made:
         )
 
     def ask(self, method: str, name: str, body: bytes = b"", token: str | None = None) -> int:
-        """One request to an object through Swift; `token` is "" for who does not log in."""
+        """Send a Swift object request and return its status. A `token` of "" is anonymous."""
         assert self._site.objects is not None
         path = f"/v1/AUTH_{self._account[0]}/{self.name}/{quote(name)}"
         headers = {"X-Auth-Token": self._admin.token if token is None else token}
@@ -91,41 +91,41 @@ class Made:
         return self._site.run(self._site.objects.call(method, path, body, headers=sent)).status
 
     def read_by_anybody(self, name: str) -> int:
-        """Through S3, without a signature."""
+        """Send an unsigned S3 GET and return its status."""
         assert self._site.objects is not None
         path = f"/{self.name}/{quote(name)}"
         return self._site.run(self._site.objects.call("GET", path, headers={})).status
 
 
 def versions_of(page: Seen) -> list[str]:
-    """Ids of what can be looked at, newest first."""
+    """Return the version IDs that the page links to, newest first."""
     return [
-        one.rpartition("id=")[2]
-        for one in page.values("//td/a[contains(@href, '/version?')]/@href")
+        href.rpartition("id=")[2]
+        for href in page.values("//td/a[contains(@href, '/version?')]/@href")
     ]
 
 
-def test_pages_ask_few_times(site: ConsoleSite, admin: Person) -> None:
-    """And a new bucket has something to say on each."""
+def test_bucket_pages_make_few_api_calls(site: ConsoleSite, admin: Person) -> None:
+    """Every page must also render for a new bucket."""
     bucket = Made(site, admin, "fresh")
     bucket.ask("PUT", "a", b"1")
     assert site.objects is not None
     for view in (*VIEWS, "object?name=a"):
         assert admin.get(f"{bucket.place}/{view}").status == 200
         frame = {"GET /identity/v3/auth/tokens", "GET /identity/v3/auth/projects"}
-        own = [one for one in site.calls if one not in frame]
-        assert len(own) + len(site.objects.calls) <= OWN_CALLS_MAX, view
+        page_calls = [call for call in site.calls if call not in frame]
+        assert len(page_calls) + len(site.objects.calls) <= OWN_CALLS_MAX, view
 
 
-def test_a_name_means_one_bucket_to_everybody(site: ConsoleSite, admin: Person) -> None:
-    """Who comes second is told beside the form."""
+def test_bucket_names_are_global(site: ConsoleSite, admin: Person) -> None:
+    """The second project sees the error next to the form."""
     Made(site, admin, "one-of-us")
     refused = Person(site, "demo", "demo").post("/console/buckets", name="one-of-us")
     assert "name is not available" in refused.values("//p[@role='alert']/text()")[0]
 
 
-def test_old_versions_come_back(site: ConsoleSite, admin: Person) -> None:
-    """Of an overwritten object and of a deleted one, whatever its name; a version alone is removed when asked twice."""
+def test_old_versions_can_be_restored(site: ConsoleSite, admin: Person) -> None:
+    """Covers overwritten and deleted objects with hostile names. Removal needs confirmation."""
     bucket = Made(site, admin, "keeps")
     assert "Old versions are kept" in admin.post(f"{bucket.place}/versions/keep").main
     for body in (b"first", b"second!"):
@@ -144,15 +144,19 @@ def test_old_versions_come_back(site: ConsoleSite, admin: Person) -> None:
     [mark] = listed.values("//input[@name='mark']/@value")
     assert "None here." in admin.post(f"{bucket.place}/versions/undelete", mark=[mark]).main
     assert "Size 5 bytes" in admin.get(where).main
-    asked = admin.post(f"{bucket.place}/version/remove", **about)
+    confirmation = admin.post(f"{bucket.place}/version/remove", **about)
     assert oldest in versions_of(admin.get(where))
-    fields = dict(zip(asked.values("//input/@name"), asked.values("//input/@value"), strict=True))
+    fields = dict(
+        zip(
+            confirmation.values("//input/@name"), confirmation.values("//input/@value"), strict=True
+        )
+    )
     assert oldest not in versions_of(admin.post(f"{bucket.place}/version/remove", **fields))
     assert "no more are kept" in admin.post(f"{bucket.place}/versions/suspend").main
 
 
-def test_deleted_objects_come_a_hundred_at_a_time(site: ConsoleSite, admin: Person) -> None:
-    """Those that are there are passed over, and deleting says that it can be undone."""
+def test_deleted_objects_are_listed_in_pages_of_100(site: ConsoleSite, admin: Person) -> None:
+    """Existing objects are skipped, and the delete prompt mentions that it can be undone."""
     bucket = Made(site, admin, "many-deleted")
     assert "for good?" in admin.post(f"{bucket.place}/delete", object=["000"]).main
     admin.post(f"{bucket.place}/versions/keep")
@@ -170,8 +174,8 @@ def test_deleted_objects_come_a_hundred_at_a_time(site: ConsoleSite, admin: Pers
     assert left.values("//tbody//a/@title") == ["101", "102"]
 
 
-def test_a_bucket_with_versions_is_emptied(site: ConsoleSite, admin: Person) -> None:
-    """All that is left of deleted objects is removed, when asked twice; those whose names begin alike stay."""
+def test_versioned_bucket_can_be_purged(site: ConsoleSite, admin: Person) -> None:
+    """After confirmation, a deleted object's versions go. Objects with similar names stay."""
     bucket = Made(site, admin, "emptied")
     admin.post(f"{bucket.place}/versions/keep")
     for name in ("a", "a", "a b"):
@@ -187,7 +191,7 @@ def test_a_bucket_with_versions_is_emptied(site: ConsoleSite, admin: Person) -> 
     assert "is not deleted any more" in again.main
 
 
-def test_the_last_version_leads_to_its_folder(site: ConsoleSite, admin: Person) -> None:
+def test_removing_last_version_redirects_to_its_folder(site: ConsoleSite, admin: Person) -> None:
     bucket = Made(site, admin, "single")
     admin.post(f"{bucket.place}/versions/keep")
     bucket.ask("PUT", "x/y", b"")
@@ -196,15 +200,15 @@ def test_the_last_version_leads_to_its_folder(site: ConsoleSite, admin: Person) 
     assert (left.path, left.status) == (bucket.place, 200)
 
 
-def test_a_version_is_retained_and_held(site: ConsoleSite, admin: Person) -> None:
-    """Governance ends on purpose, compliance is asked for twice and ends for nobody."""
+def test_version_retention_and_legal_hold(site: ConsoleSite, admin: Person) -> None:
+    """Governance can be bypassed explicitly. Compliance needs confirmation and is final."""
     bucket = Made(site, admin, "locks")
     assert "keep old versions first" in admin.get(f"{bucket.place}/protection").main
     admin.post(f"{bucket.place}/versions/keep")
-    asked = admin.post(
+    confirmation = admin.post(
         f"{bucket.place}/protection/lock", mode="GOVERNANCE", period="30", unit="Days"
     )
-    assert "for ever" in asked.main
+    assert "for ever" in confirmation.main
     lock = {"mode": "GOVERNANCE", "period": "30", "unit": "Days", "sure": "yes"}
     assert "retained for 30 days" in admin.post(f"{bucket.place}/protection/lock", **lock).main
     assert "cannot be suspended" in admin.get(f"{bucket.place}/versions").main
@@ -212,28 +216,28 @@ def test_a_version_is_retained_and_held(site: ConsoleSite, admin: Person) -> Non
     page = admin.get(f"{bucket.place}/object?name=a")
     [only] = versions_of(page)
     assert "(governance)" in page.main
-    about, place = {"name": "a", "id": only}, f"{bucket.place}/version"
-    assert "Retained until" in admin.get(f"{place}?{urlencode(about)}").main
-    assert admin.post(f"{place}/remove", **about, sure="yes").status == 400
-    assert "Not retained" in admin.post(f"{place}/retain", **about, bypass="yes").main
-    held = admin.post(f"{place}/hold", **about, on="yes")
-    assert "cannot be removed while it is on hold" in held.main
-    assert "No legal hold" in admin.post(f"{place}/hold", **about).main
+    about, version_path = {"name": "a", "id": only}, f"{bucket.place}/version"
+    assert "Retained until" in admin.get(f"{version_path}?{urlencode(about)}").main
+    assert admin.post(f"{version_path}/remove", **about, sure="yes").status == 400
+    assert "Not retained" in admin.post(f"{version_path}/retain", **about, bypass="yes").main
+    on_hold = admin.post(f"{version_path}/hold", **about, on="yes")
+    assert "cannot be removed while it is on hold" in on_hold.main
+    assert "No legal hold" in admin.post(f"{version_path}/hold", **about).main
     firm = {**about, "mode": "COMPLIANCE", "until": "2999-01-01"}
-    assert "not even an administrator" in admin.post(f"{place}/retain", **firm).main
-    assert "Not retained" in admin.get(f"{place}?{urlencode(about)}").main
-    firm = admin.post(f"{place}/retain", **firm, sure="yes")
+    assert "not even an administrator" in admin.post(f"{version_path}/retain", **firm).main
+    assert "Not retained" in admin.get(f"{version_path}?{urlencode(about)}").main
+    firm = admin.post(f"{version_path}/retain", **firm, sure="yes")
     assert firm.values("//button[contains(., 'Remove') or contains(., 'End it')]") == []
-    assert admin.post(f"{place}/retain", **about, bypass="yes").status == 400
+    assert admin.post(f"{version_path}/retain", **about, bypass="yes").status == 400
 
 
-def test_a_bucket_is_opened_and_closed(site: ConsoleSite, admin: Person) -> None:
-    """It is said how much that is; blocking closes it, whatever the policy says."""
+def test_bucket_can_be_made_public_and_private(site: ConsoleSite, admin: Person) -> None:
+    """The prompt shows the object count. Blocking public access overrides the policy."""
     bucket = Made(site, admin, "opened")
     for name in ("public/a", "public/b", "secret"):
         bucket.ask("PUT", name, b"")
-    asked = admin.post(f"{bucket.place}/access/open", below="public/")
-    assert "That is 2 objects now" in asked.main
+    confirmation = admin.post(f"{bucket.place}/access/open", below="public/")
+    assert "That is 2 objects now" in confirmation.main
     assert bucket.read_by_anybody("public/a") == 403
     opened = admin.post(f"{bucket.place}/access/open", below="public/", sure="yes")
     assert "Everybody may read what begins with “public/”." in opened.main
@@ -251,10 +255,8 @@ def test_a_bucket_is_opened_and_closed(site: ConsoleSite, admin: Person) -> None
     assert bucket.read_by_anybody("public/a") == 403
 
 
-def test_blocking_closes_what_the_list_of_the_container_opens(
-    site: ConsoleSite, admin: Person
-) -> None:
-    """Who is named there stays."""
+def test_blocking_public_access_overrides_container_acl(site: ConsoleSite, admin: Person) -> None:
+    """Projects named in the ACL keep their access."""
     bucket = Made(site, admin, "listed")
     bucket.ask("PUT", "a", b"")
     assert site.objects is not None
@@ -268,8 +270,8 @@ def test_blocking_closes_what_the_list_of_the_container_opens(
     assert "the people of project other" in blocked
 
 
-def test_a_policy_is_written_and_its_faults_are_shown(site: ConsoleSite, admin: Person) -> None:
-    """Templates add to what is there, and save nothing; what the API refuses stays in the editor, with the line."""
+def test_policy_editor_saves_and_shows_errors(site: ConsoleSite, admin: Person) -> None:
+    """Templates extend the draft without saving. A rejected policy stays, with the error line."""
     bucket = Made(site, admin, "policies")
     drafted = admin.get(f"{bucket.place}/access?template=inbox&project=demo&below=in/")
     [text] = drafted.values("//textarea/text()")
@@ -288,33 +290,33 @@ def test_a_policy_is_written_and_its_faults_are_shown(site: ConsoleSite, admin: 
     assert "Only the people of admin" in admin.post(f"{bucket.place}/access/policy").main
 
 
-def test_rules_are_added_and_taken_away(site: ConsoleSite, admin: Person) -> None:
-    """Those of other programs stay as they are."""
+def test_lifecycle_rules_can_be_added_and_removed(site: ConsoleSite, admin: Person) -> None:
+    """Rules created by other clients are unchanged."""
     bucket = Made(site, admin, "rules")
-    place = f"{bucket.place}/lifecycle"
-    one = admin.post(
-        f"{place}/add", below="logs/", days="30", old_days="7", newest="3", uploads="1", sure="yes"
+    path = f"{bucket.place}/lifecycle"
+    first_page = admin.post(
+        f"{path}/add", below="logs/", days="30", old_days="7", newest="3", uploads="1", sure="yes"
     )
     assert (
         "old versions go after 7 days, but for the newest 3; unfinished uploads go after 1 day"
-        in one.main
+        in first_page.main
     )
     bucket.ask("PUT", "logs/a", b"")
-    asked = admin.post(f"{place}/add", below="logs/", days="1")
-    assert "deleted after 1 day? That is about 1 object now" in asked.main
-    two = admin.post(f"{place}/add", old_days="5")
+    confirmation = admin.post(f"{path}/add", below="logs/", days="1")
+    assert "deleted after 1 day? That is about 1 object now" in confirmation.main
+    two = admin.post(f"{path}/add", old_days="5")
     assert "marks of deletions go when nothing is left" in two.main
-    for wrong, told in {"x": "whole number", "0": "whole number", "": "Say what goes"}.items():
-        refused = admin.post(f"{place}/add", below="kept", days=wrong)
-        assert told in refused.values("//p[@role='alert']/text()")[0]
+    for wrong, message in {"x": "whole number", "0": "whole number", "": "Say what goes"}.items():
+        refused = admin.post(f"{path}/add", below="kept", days=wrong)
+        assert message in refused.values("//p[@role='alert']/text()")[0]
         assert refused.values("//input[@name='below']/@value") == ["kept"]
     first, second = two.values("//input[@name='rule']/@value")
-    assert "begins with" not in admin.post(f"{place}/remove", rule=[first]).values("//tbody")[0]
-    assert "None: everything stays" in admin.post(f"{place}/remove", rule=[second]).main
+    assert "begins with" not in admin.post(f"{path}/remove", rule=[first]).values("//tbody")[0]
+    assert "None: everything stays" in admin.post(f"{path}/remove", rule=[second]).main
 
 
-def test_rules_that_move_objects_are_said_in_words() -> None:
-    """Other programs make them; the class is the one that clients see."""
+def test_transition_rules_are_described_in_words() -> None:
+    """Other clients create these rules. The text uses the storage class that clients see."""
     kind = element("StorageClass", "GLACIER_IR")
     old = (element("NoncurrentDays", "9"), element("NewerNoncurrentVersions", "2"), kind)
     rule = element(
@@ -331,47 +333,50 @@ def test_rules_that_move_objects_are_said_in_words() -> None:
 
 
 def test_new_objects_are_encrypted(site: ConsoleSite, admin: Person) -> None:
-    place = f"{Made(site, admin, 'sealed').place}/protection"
-    assert "New objects are encrypted" in admin.post(f"{place}/encryption", method="AES256").main
-    refused = admin.post(f"{place}/encryption", method="nonsense")
+    path = f"{Made(site, admin, 'sealed').place}/protection"
+    assert "New objects are encrypted" in admin.post(f"{path}/encryption", method="AES256").main
+    refused = admin.post(f"{path}/encryption", method="nonsense")
     assert (refused.status, len(refused.values("//p[@role='alert']"))) == (400, 1)
     for method in ("", "AES256"):
-        refused = admin.post(f"{place}/encryption", method=method, key="named-key")
+        refused = admin.post(f"{path}/encryption", method=method, key="named-key")
         assert (refused.status, "applies only to SSE-KMS" in refused.main) == (400, True)
-    assert "not encrypted" in admin.post(f"{place}/encryption", method="").main
+    assert "not encrypted" in admin.post(f"{path}/encryption", method="").main
 
 
 def test_bucket_forms_reject_fields_that_would_have_no_effect(
     site: ConsoleSite, admin: Person
 ) -> None:
-    place = Made(site, admin, "strict").place
+    path = Made(site, admin, "strict").place
     for mode, period in (("", "30"), ("GOVERNANCE", "")):
-        refused = admin.post(f"{place}/protection/lock", mode=mode, period=period, sure="yes")
+        refused = admin.post(f"{path}/protection/lock", mode=mode, period=period, sure="yes")
         assert (refused.status, "both a mode and a period" in refused.main) == (400, True)
-    refused = admin.get(f"{place}/access?template=public&project=demo")
+    refused = admin.get(f"{path}/access?template=public&project=demo")
     assert (refused.status, "makes the bucket public" in refused.main) == (400, True)
     assert "Principal" not in "".join(refused.values("//textarea/text()"))
 
 
-def test_a_website_and_the_pages_of_others(site: ConsoleSite, admin: Person) -> None:
+def test_website_and_cors_settings(site: ConsoleSite, admin: Person) -> None:
     bucket = Made(site, admin, "pages").place
-    place = f"{bucket}/website"
-    served = admin.post(f"{place}/serve", index="index.html", error="error.html")
+    path = f"{bucket}/website"
+    served = admin.post(f"{path}/serve", index="index.html", error="error.html")
     assert "so visitors see an error" in served.main
     admin.post(f"{bucket}/access/open", sure="yes")
-    assert "so visitors see an error" not in admin.get(place).main
+    assert "so visitors see an error" not in admin.get(path).main
     assert "http://pages.s3-website.cloud.test:8080/" in served.values("//a/@href")
-    refused = admin.post(f"{place}/serve", index="a/b")
+    refused = admin.post(f"{path}/serve", index="a/b")
     assert "not well formed" in refused.values("//p[@role='alert']/text()")[0]
-    allowed = admin.post(f"{place}/allow", origin="https://app.example.org/", changes="yes")
+    allowed = admin.post(f"{path}/allow", origin="https://app.example.org/", changes="yes")
     [rule] = allowed.values("//input[@name='rule']/@value")
     assert rule == "https://app.example.org may GET, HEAD, PUT, POST, DELETE"
-    assert "only signed links" in admin.post(f"{place}/forbid", rule=[rule]).main
-    assert "Not a website" in admin.post(f"{place}/end").main
+    assert "only signed links" in admin.post(f"{path}/forbid", rule=[rule]).main
+    assert "Not a website" in admin.post(f"{path}/end").main
 
 
-def test_a_reader_is_offered_nothing_that_is_refused(site: ConsoleSite, admin: Person) -> None:
-    """Who may not make a key is told who can; with one every page is there, and no form on it changes anything."""
+def test_reader_is_offered_no_forbidden_action(site: ConsoleSite, admin: Person) -> None:
+    """A reader without a key is referred to an administrator.
+
+    With a key, every page renders without forms that modify anything.
+    """
     bucket = Made(site, admin, "read-only")
     admin.post(f"{bucket.place}/versions/keep")
     for name in ("a", "b"):
@@ -389,10 +394,10 @@ def test_a_reader_is_offered_nothing_that_is_refused(site: ConsoleSite, admin: P
     assert "An administrator can make one for you" in keys.main
     assert keys.values("//form[@action='/console/keys']") == []
     headers = {"x-auth-token": reader.token, "x-subject-token": reader.token}
-    told = site.run(
+    validation = site.run(
         PageRequest(site.site, Request("GET", "/", "", {}), {}).ask("GET", TOKENS, headers=headers)
     )
-    user = told.body["token"]["user"]["id"]
+    user = validation.body["token"]["user"]["id"]
     path = f"/identity/v3/users/{user}/credentials/OS-EC2"
     assert site.ask(admin, "POST", path, {"tenant_id": "a" * 32}).status == 201
     views = (*(f"/{view}" for view in VIEWS), "", about, f"/version?name=a&id={only}")
@@ -402,23 +407,29 @@ def test_a_reader_is_offered_nothing_that_is_refused(site: ConsoleSite, admin: P
         assert (view, page.status, page.values(changes)) == (view, 200, [])
 
 
-def test_no_form_fails_whatever_it_is_sent(site: ConsoleSite, admin: Person) -> None:
-    """The object store refuses what cannot be meant, and the page says so."""
+def test_bucket_forms_never_return_server_error(site: ConsoleSite, admin: Person) -> None:
+    """The object store rejects invalid input, and the page reports the error."""
     bucket = Made(site, admin, "sent-odd-things")
     admin.post(f"{bucket.place}/versions/keep")
     bucket.ask("PUT", ODD, b"")
     fields = dict.fromkeys(FIELDS, ODD) | {"name": sent(ODD), "sure": "yes"}
     failed = []
     for view, actions in ACTIONS.items():
-        found = [admin.get(f"{bucket.place}/{view}?{urlencode(fields | {'template': 'readers'})}")]
-        found += [
+        responses = [
+            admin.get(f"{bucket.place}/{view}?{urlencode(fields | {'template': 'readers'})}")
+        ]
+        responses += [
             admin.post(f"{bucket.place}/{view}/{action}", **fields) for action in actions.split()
         ]
-        failed += [(view, one.status, one.main) for one in found if one.status >= 500]
+        failed += [
+            (view, response.status, response.main)
+            for response in responses
+            if response.status >= 500
+        ]
     assert failed == []
 
 
-def test_an_object_whose_text_cannot_be_read_has_its_page(site: ConsoleSite, admin: Person) -> None:
+def test_object_page_renders_if_preview_fails(site: ConsoleSite, admin: Person) -> None:
     bucket = Made(site, admin, "unread")
     bucket.ask("PUT", "a.txt", b"words")
     assert site.objects is not None

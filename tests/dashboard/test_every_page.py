@@ -1,4 +1,4 @@
-"""What holds for all pages alike, over the whole control plane in this process."""
+"""Properties that all console pages share, tested on an in-process control plane."""
 
 from __future__ import annotations
 
@@ -22,7 +22,8 @@ from tests.support.console_harness import ConsoleSite, Person
 API_CALLS_MAX = 6
 PAGE_BYTES_MAX = 25_000
 FIRST_BYTES_MAX, FIRST_REQUESTS_MAX = 150_000, 8
-OPERATED = ("/overview", "/ring", "/nodes", "/request", "/why")  # pages of administrators
+# Pages for administrators only.
+OPERATED = ("/overview", "/ring", "/nodes", "/request", "/why")
 ODD = "²'\"<>&\0%"
 FIELDS = (
     *("name", "kind", "size", "second", "begin", "port", "url", "format", "life", "project"),
@@ -38,41 +39,41 @@ def site(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ConsoleSite]:
     opened.close()
 
 
-def test_a_page_asks_few_times(site: ConsoleSite) -> None:
-    """Whoever has nothing yet sees it all the same."""
-    site.add_host()  # or the form for a server would not be there
+def test_pages_make_few_api_calls(site: ConsoleSite) -> None:
+    """Every page must also render for a user without any resources."""
+    site.add_host()  # Without a host, the server form is hidden.
     member, admin = Person(site, "demo", "demo"), Person(site)
-    asked = {}
+    call_counts = {}
     for method, path in PAGES:
         if method == "GET" and "{" not in path:
             for person in (admin,) if path.startswith(OPERATED) else (admin, member):
                 assert person.get(f"/console{path}").status == 200
-                asked[path] = max(asked.get(path, 0), len(site.calls))
+                call_counts[path] = max(call_counts.get(path, 0), len(site.calls))
     # The overview also queries each service for failures, all at the same time.
-    asked["/overview"] -= len(failures.QUERIES)
-    assert {path for path, count in asked.items() if count > API_CALLS_MAX} == set()
+    call_counts["/overview"] -= len(failures.QUERIES)
+    assert {path for path, count in call_counts.items() if count > API_CALLS_MAX} == set()
 
 
-def test_pages_are_light(site: ConsoleSite) -> None:
-    """The first visit: a page with all that it names. Each later one is a page alone."""
-    admin, asked = Person(site), set[str]()
+def test_pages_are_small(site: ConsoleSite) -> None:
+    """A first visit loads a page with all its assets. Later visits load only the page."""
+    admin, assets = Person(site), set[str]()
     sizes = {}
     for method, path in PAGES:
         if method == "GET" and "{" not in path:
             page = admin.get(f"/console{path}")
             sizes[path] = site.sent_bytes
-            asked.update(page.values("//script/@src | //link[@rel='stylesheet']/@href"))
+            assets.update(page.values("//script/@src | //link[@rel='stylesheet']/@href"))
     assert max(sizes.values()) <= PAGE_BYTES_MAX, sizes
-    assert len(asked) + 1 <= FIRST_REQUESTS_MAX
-    whole = max(sizes.values())
-    for one in asked:
-        admin.get(one)
-        whole += site.sent_bytes
-    assert whole <= FIRST_BYTES_MAX
+    assert len(assets) + 1 <= FIRST_REQUESTS_MAX
+    total_bytes = max(sizes.values())
+    for asset in assets:
+        admin.get(asset)
+        total_bytes += site.sent_bytes
+    assert total_bytes <= FIRST_BYTES_MAX
 
 
-def test_a_long_list_is_light() -> None:
-    """A hundred rows with names of usual length, as a browser gets them; nothing of another site's asking is packed."""
+def test_long_listing_is_small_when_compressed() -> None:
+    """The listing has 100 rows with typical names. Cross-site requests are not compressed."""
     rows = [
         Row(
             f"holiday/2026/IMG_{n * 7919 % 9973:04}.jpeg",
@@ -84,7 +85,7 @@ def test_a_long_list_is_light() -> None:
     ]
     session = Session("t" * 200, "u", "demo", "p", "demo", "default", ("member",))
     request = Request("GET", "/console/bucket/b", "", {b"accept-encoding": b"gzip, br"})
-    shown = {
+    variables = {
         "bucket": "b",
         "keeps": False,
         "prefix_in": "holiday/2026/",
@@ -101,7 +102,7 @@ def test_a_long_list_is_light() -> None:
         projects=[],
         rows=rows,
         place="/console/bucket/b",
-        **shown,
+        **variables,
     )
     plain = page.body
     request.scheme = "https"
@@ -115,17 +116,17 @@ def test_a_long_list_is_light() -> None:
     assert len(page.body) <= PAGE_BYTES_MAX
 
 
-def test_no_page_fails_whatever_it_is_sent(site: ConsoleSite) -> None:
-    """What cannot be meant is refused, by the page or by the service that it asks."""
+def test_no_page_returns_server_error_for_odd_input(site: ConsoleSite) -> None:
+    """The page or the service that it calls must reject invalid input."""
     admin = Person(site)
     fields = dict.fromkeys(FIELDS, ODD)
     failed = []
     for method, pattern in PAGES:
         path = "/console" + re.sub(r"\{\w+\}", quote(ODD, safe=""), pattern)
         if method == "GET":
-            found = admin.get(f"{path}?{urlencode(fields)}")
+            response = admin.get(f"{path}?{urlencode(fields)}")
         else:
-            found = admin.post(path, **fields) if method == "POST" else admin.put(path, b"x")
-        if found.status >= 500:
-            failed.append((method, pattern, found.text))
+            response = admin.post(path, **fields) if method == "POST" else admin.put(path, b"x")
+        if response.status >= 500:
+            failed.append((method, pattern, response.text))
     assert failed == []

@@ -1,6 +1,10 @@
-"""Each form beside its command: one twin gets the form in a browser, the other what the page shows, in a terminal, and the APIs tell the same of both.
+"""Tests that each console form and its displayed command have the same effect.
 
-The flows are one story, in their order. Everything of a twin bears its name; `{volume}` is the id of the twin's volume.
+One twin uses the form in a browser, and the other runs the displayed command in a terminal. The
+APIs must then report the same state for both.
+
+The flows depend on each other and run in order. Each twin's resources have its name, and `{volume}`
+stands for the ID of the twin's volume.
 """
 
 from __future__ import annotations
@@ -35,29 +39,34 @@ TEMPLATE = """heat_template_version: 2018-08-31
 parameters: {size: {type: number}}
 resources: {disk: {type: OS::Cinder::Volume, properties: {size: {get_param: size}}}}
 """
-# what no two things share: ids, times of the day, addresses, numbers that the cloud counts up
+# Values that differ between any two resources: IDs, times of day, addresses and counters.
 OWN = re.compile(
     r"[0-9a-f]{8}(-?[0-9a-f]{4}){3}-?[0-9a-f]{12}|(?<=\d{4}-\d\d-\d\d)[T ][\d:.+]+Z?|(\w\w:){5}\w\w"
     r'|\b(10|172)([.-]\d+){3}|instance-\w+|\br-\w{8}|(segmentation_id|revision_number)": \d+'
 )
-NOTED = "owner_specified.openstack."  # on each image, by the client and for itself
+# Prefix of the properties that the client adds to each image.
+NOTED = "owner_specified.openstack."
 
 
 class Flow(NamedTuple):
-    """On `page`, after `first` (boxes to tick, buttons to press): `fields` and `button`, or the command of `tab` with `words` for its capitals."""
+    """One action, which can be done through a form or a command.
+
+    Both open `page` and click the controls in `first`. The form then fills `fields` and presses
+    `button`. The command is that of `tab`, with `words` replacing its upper-case placeholders.
+    """
 
     page: str
     button: str
     tab: str
-    compared: str  # kinds of things
-    fields: str = ""  # NAME=VALUE, as a shell reads words
+    compared: str  # The resource types to compare.
+    fields: str = ""  # NAME=VALUE pairs, with shell quoting.
     words: str = ""
     first: tuple[str, ...] = ()
-    sure: str = ""  # the button of the question that follows
+    sure: str = ""  # The button of the confirmation that follows.
 
 
 def deleting(page: str, compared: str, name: str = "{name}") -> Flow:
-    """Tick, ask, and then the button or the command of the question."""
+    """Return a flow that selects a resource and then confirms its deletion."""
     return Flow(page, "Delete", "delete", compared, first=(f"Select {name}", "Delete…"))
 
 
@@ -142,7 +151,7 @@ FLOWS = {
 
 @pytest.fixture(scope="module")
 def cloud(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RunningCloud]:
-    """With guests, and it fetches images from this machine."""
+    """A cloud that runs guests and may download images from this machine."""
     running = RunningCloud(tmp_path_factory.mktemp("flows") / "data")
     (running.data / "policy").mkdir(parents=True)
     (running.data / "policy/image-settings.json").write_text('{"download_allow": ["127.0.0.0/8"]}')
@@ -153,96 +162,97 @@ def cloud(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RunningCloud]:
 
 
 class Twin(dict[str, str]):
-    """The words in braces, and what the APIs tell of the things of one name."""
+    """One side of the comparison: its placeholder values and its resources' state."""
 
-    def __init__(self, things: Things, home: Path, name: str, **words: str) -> None:
+    def __init__(self, resources: Things, home: Path, name: str, **words: str) -> None:
         super().__init__(words, name=name, mount=str(home / "mount"))
-        self.things, self.home, self.name = things, home, name
-        self.said = ""  # by the page or the command
-        self.known: set[str] = set()  # keys and addresses bear no name: a twin's came in its turn
+        self.things, self.home, self.name = resources, home, name
+        self.said = ""  # The output of the last page or command.
+        # IDs of the keys and addresses created in this twin's turns, which have no names.
+        self.known: set[str] = set()
         (home / "mount").mkdir(parents=True)
 
     def __missing__(self, kind: str) -> str:
         if kind in {"key", "address"}:
-            [found] = self.rows(kind)
-            return str(found.get("access") or found["floating_ip_address"])
+            [resource] = self.rows(kind)
+            return str(resource.get("access") or resource["floating_ip_address"])
         return str(WORDS[kind](self)) if kind in WORDS else self.things.id_of(kind, self.name)
 
     def rows(self, kind: str) -> Any:
-        """All that is told of its things of a kind."""
-        found = self.things.all(kind) if kind in LISTS else []
+        """Return the API representations of this twin's resources of one type."""
+        all_rows = self.things.all(kind) if kind in LISTS else []
         if kind in {"key", "address"}:
-            return [one for one in found if (one["id"] or one["access"]) in self.known]
+            return [row for row in all_rows if (row["id"] or row["access"]) in self.known]
         if kind == "port":
-            own = [one["id"] for one in self.rows("network")]
-            return [one["device_owner"] for one in found if one["network_id"] in own]
+            network_ids = [network["id"] for network in self.rows("network")]
+            return [port["device_owner"] for port in all_rows if port["network_id"] in network_ids]
         if kind in LISTS:
-            return [one for one in found if self.name in str(one["name"] or one)]
+            return [row for row in all_rows if self.name in str(row["name"] or row)]
         return OTHERS[kind](self)
 
     def state(self, kinds: str) -> list[str]:
-        """The same without what no two things share, in lines."""
-        told = json.dumps([self.rows(kind) for kind in kinds.split()], indent=0, default=str)
-        told = re.sub(r'("(access|secret|self)": )".*"', r"\1", told.replace(self.name, "TWIN"))
-        lines = OWN.sub("…", told).replace(",\n", "\n").splitlines()
-        return sorted(one for one in lines if NOTED not in one)
+        """Return the twin's resources as sorted lines, without unique values."""
+        dump = json.dumps([self.rows(kind) for kind in kinds.split()], indent=0, default=str)
+        dump = re.sub(r'("(access|secret|self)": )".*"', r"\1", dump.replace(self.name, "TWIN"))
+        lines = OWN.sub("…", dump).replace(",\n", "\n").splitlines()
+        return sorted(line for line in lines if NOTED not in line)
 
 
 def bucket_of(twin: Twin) -> Any:
     s3 = twin.things.s3
-    if twin.name not in [one["Name"] for one in s3.list_buckets()["Buckets"]]:
+    if twin.name not in [bucket["Name"] for bucket in s3.list_buckets()["Buckets"]]:
         return None
     listed = s3.list_objects_v2(Bucket=twin.name).get("Contents", [])
-    return [[one["Key"], s3.get_object(Bucket=twin.name, Key=one["Key"])["Body"].read()] for one in listed]  # fmt: skip
+    return [[entry["Key"], s3.get_object(Bucket=twin.name, Key=entry["Key"])["Body"].read()] for entry in listed]  # fmt: skip
 
 
 def link_of(twin: Twin) -> Any:
-    found = re.search(r"http://\S+Signature\S+", twin.said)
-    if found is None:
+    match = re.search(r"http://\S+Signature\S+", twin.said)
+    if match is None:
         return None
-    with urlopen(found[0], timeout=60) as answer:  # by anybody
-        told = dict(parse_qsl(urlsplit(found[0]).query))
-        left_s = int(told.get("X-Amz-Expires") or int(told["Expires"]) - time.time())
-        return answer.read(), f"{left_s / 3600:.0f} h"
+    with urlopen(match[0], timeout=60) as response:  # Without authentication.
+        query = dict(parse_qsl(urlsplit(match[0]).query))
+        left_s = int(query.get("X-Amz-Expires") or int(query["Expires"]) - time.time())
+        return response.read(), f"{left_s / 3600:.0f} h"
 
 
 def limits_of(twin: Twin) -> Any:
     page = twin.things.visitor.get(f"/console/project/{twin['project']}/limits")
     paths = "/compute/v2.1/os-quota-sets", "/volume/v3/{own}/os-quota-sets", "/network/v2.0/quotas"
-    found = [twin.things.ask("GET", f"{path}/{twin['project']}") for path in paths]
-    return found, page.values("//input[@name='Objects.bytes']/@value")
+    quotas = [twin.things.ask("GET", f"{path}/{twin['project']}") for path in paths]
+    return quotas, page.values("//input[@name='Objects.bytes']/@value")
 
 
 def disks_of(twin: Twin) -> Any:
-    wanted = twin.things.ask("GET", "/operate/v1/ring/plan")["wanted"]
-    return [one for one in wanted if one["path"] == twin["mount"]]
+    devices = twin.things.ask("GET", "/operate/v1/ring/plan")["wanted"]
+    return [device for device in devices if device["path"] == twin["mount"]]
 
 
 WORDS: dict[str, Callable[[Twin], Any]] = {
     "device": lambda twin: disks_of(twin)[0]["name"],
     "gateway": lambda twin: twin.rows("subnet")[0]["gateway_ip"],
     "rule": lambda twin: next(
-        one["id"] for one in twin.rows("guard")[0]["security_group_rules"] if one["protocol"]
+        rule["id"] for rule in twin.rows("guard")[0]["security_group_rules"] if rule["protocol"]
     ),
 }
 OTHERS: dict[str, Callable[[Twin], Any]] = {
     "bucket": bucket_of,
     "link": link_of,
     "limits": limits_of,
-    "ring": lambda twin: [[one["node"], one["weight"]] for one in disks_of(twin)],
+    "ring": lambda twin: [[device["node"], device["weight"]] for device in disks_of(twin)],
     "got": lambda twin: [path.read_text() for path in twin.home.glob("it's here")],
     "members": lambda twin: twin.things.ask("GET", f"/identity/v3/groups/{twin['group']}/users"),
     "shares": lambda twin: twin.things.ask("GET", f"/image/v2/images/{twin['image']}/members"),
     "parameters": lambda twin: [
-        twin.things.ask("GET", f"{LISTS['stack']}/{twin.name}/{one['id']}")["stack"]["parameters"]
-        for one in twin.rows("stack")
+        twin.things.ask("GET", f"{LISTS['stack']}/{twin.name}/{stack['id']}")["stack"]["parameters"]
+        for stack in twin.rows("stack")
     ],
 }
 
 
 @pytest.fixture(scope="module")
 def twins(cloud: RunningCloud) -> Iterator[tuple[Twin, Twin]]:
-    home, things, web = cloud.data.parent, Things(cloud), WebServer()
+    home, resources, web = cloud.data.parent, Things(cloud), WebServer()
     (home / "files").mkdir()
     (home / "files" / "it's here").write_text("hello")
     (home / "hot.yaml").write_text(TEMPLATE)
@@ -250,26 +260,29 @@ def twins(cloud: RunningCloud) -> Iterator[tuple[Twin, Twin]]:
     web.files["/disk.raw"] = os.urandom(1 << 20)
     (home / "disk").write_bytes(web.files["/disk.raw"])
     words = {"files": f"{home}/files", "hot": f"{home}/hot.yaml", "disk": f"{home}/disk"}
-    words |= {"guest": things.id_of("image", "guest"), "tiny": things.id_of("flavor", "tiny")}
-    words |= {"demo": things.id_of("project", "demo"), "way": things.id_of("router", "router")}
+    words |= {"guest": resources.id_of("image", "guest"), "tiny": resources.id_of("flavor", "tiny")}
+    words |= {
+        "demo": resources.id_of("project", "demo"),
+        "way": resources.id_of("router", "router"),
+    }
     words |= {"url": f"{web.url}/disk.raw", "template": TEMPLATE}
-    first, second = (Twin(things, home / name, name, **words) for name in (BY_FORM, BY_COMMAND))
+    first, second = (Twin(resources, home / name, name, **words) for name in (BY_FORM, BY_COMMAND))
     yield first, second
     web.close()
 
 
 def pairs(text: str, twin: Twin) -> dict[str, str]:
-    return dict(one.split("=", 1) for one in shlex.split(text.format_map(twin)))
+    return dict(pair.split("=", 1) for pair in shlex.split(text.format_map(twin)))
 
 
 def control(page: Any, name: str, twin: Twin) -> Any:
-    """What has this name; of several, that in the twin's row."""
+    """Locate the control with this name. If there are several, use the twin's row."""
     main, name = page.locator("main"), name.format_map(twin)
-    found = main.get_by_label(name, exact=True).or_(
+    matches = main.get_by_label(name, exact=True).or_(
         main.locator("button:enabled, a.button, summary").filter(has_text=re.compile(f"^{name}$"))
     )
-    if found.count() < 2:
-        return found
+    if matches.count() < 2:
+        return matches
     row = main.locator(f"tr:has-text('{twin.name}'), tr:has([title*='{twin.name}'])")
     return row.get_by_role("button", name=name, exact=True)
 
@@ -290,49 +303,52 @@ def by_form(page: Any, flow: Flow, twin: Twin) -> None:
         download.value.save_as(twin.home / download.value.suggested_filename)
         return
     for name in filter(None, (flow.button, flow.sure)):
-        with page.expect_navigation() as answer:
+        with page.expect_navigation() as navigation:
             control(page, name, twin).click()
-        assert answer.value.ok, page.locator("main").inner_text()
+        assert navigation.value.ok, page.locator("main").inner_text()
     twin.said = page.content().replace("&amp;", "&").replace("<", " <")
 
 
 def by_command(page: Any, flow: Flow, twin: Twin, cloud: RunningCloud) -> None:
     tab = page.locator(".cmd label").get_by_text(flow.tab, exact=True)
     tab.click()
-    shown = tab.locator("xpath=../..").locator("pre:visible").inner_text()
+    command = tab.locator("xpath=../..").locator("pre:visible").inner_text()
     for word, value in ({"NAME": twin.name} | pairs(flow.words, twin)).items():
-        shown = re.sub(rf"\b{word}\b", shlex.quote(value), shown)
-    twin.said = in_terminal(shown, cloud, twin.home)
+        command = re.sub(rf"\b{word}\b", shlex.quote(value), command)
+    twin.said = in_terminal(command, cloud, twin.home)
 
 
 def in_terminal(lines: str, cloud: RunningCloud, home: Path) -> str:
-    """What a shell says to lines that must succeed; who asks for a password gets one."""
+    """Run shell lines in a terminal, answering password prompts, and return the output.
+
+    The lines must succeed.
+    """
     clients = preloaded.commands()
     if re.search(r" (stack|alarm|--password-prompt) ", lines):
         clients = tool_install.environment(
             Path("/var/tmp/ringstack-tests-console-clients"), *PLUGINS
         )
     env = {"PATH": f"{clients}:{BIN}:{os.environ['PATH']}", "HOME": str(home), **cloud.env}
-    (ours, its), said = pty.openpty(), b""
+    (master, its), output = pty.openpty(), b""
     files: dict[str, Any] = dict.fromkeys(("stdin", "stdout", "stderr"), its)
     words = ["timeout", "300", "bash", "-ec", lines]
     with subprocess.Popen(words, env=env, cwd=home, start_new_session=True, **files) as shell:
         os.close(its)
-        with contextlib.suppress(OSError):  # how a terminal ends
-            while more := os.read(ours, 65536):
-                said += more
-                if said.rstrip().endswith(b"Password:") and more.strip():
-                    os.write(ours, f"{PASSWORD}\n".encode())
-    os.close(ours)
-    assert shell.returncode == 0, f"{lines}\n{said.decode()}"
-    return said.decode()
+        with contextlib.suppress(OSError):  # Reading a closed terminal raises OSError.
+            while more := os.read(master, 65536):
+                output += more
+                if output.rstrip().endswith(b"Password:") and more.strip():
+                    os.write(master, f"{PASSWORD}\n".encode())
+    os.close(master)
+    assert shell.returncode == 0, f"{lines}\n{output.decode()}"
+    return output.decode()
 
 
 def turn(page: Any, flow: Flow, twin: Twin, cloud: RunningCloud) -> list[str]:
-    """Do it one way or the other: what has become of the twin, which is not what it was."""
+    """Run a flow for one twin, wait for its state to change, and return the state."""
 
     def nameless() -> set[str]:
-        return {one["id"] or one["access"] for kind in ("key", "address") for one in twin.things.all(kind)}  # fmt: skip
+        return {resource["id"] or resource["access"] for kind in ("key", "address") for resource in twin.things.all(kind)}  # fmt: skip
 
     def is_done() -> bool:
         twin.known |= nameless() - others
@@ -354,7 +370,7 @@ def turn(page: Any, flow: Flow, twin: Twin, cloud: RunningCloud) -> list[str]:
 
 
 @pytest.mark.parametrize("name", FLOWS)
-def test_the_command_does_what_the_form_does(
+def test_command_has_same_effect_as_form(
     name: str, page: Any, twins: tuple[Twin, Twin], cloud: RunningCloud
 ) -> None:
     formed, commanded = (turn(page, FLOWS[name], twin, cloud) for twin in twins)

@@ -1,4 +1,4 @@
-"""A server from the form to its end, on a machine that runs guests."""
+"""Console tests of a server's whole lifecycle, with real guests."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from tests.dashboard.visitor import Visitor
 from tests.support.running_cloud import RunningCloud
 
 pytestmark = [pytest.mark.slow, pytest.mark.long]
-WRITTEN = {  # by a guest, and the lines that it makes
+WRITTEN = {  # Guest output, and the terminal lines that it produces.
     "abc\rx\r\n\ty\b\bz": ["xbc", "       zy"],
     "abcd\x1b[2D\x1b[K": ["ab"],
     "abcd\b\b\x1b[1K": ["   d"],
@@ -36,16 +36,19 @@ LINES = """async (several) => {
 
 
 def type_into(page: Any) -> None:
-    """Lines are edited, called back, broken off and pasted; markup stays text, and the keyboard finds out again."""
-    keys, shown = page.keyboard, page.get_by_role("log")
+    """Test line editing, history, interrupt, completion and paste in the terminal.
 
-    def run(line: str, answer: str) -> None:
+    Markup must stay text, and keyboard focus must be able to leave.
+    """
+    keys, terminal = page.keyboard, page.get_by_role("log")
+
+    def run(line: str, expected: str) -> None:
         keys.type(line)
         keys.press("Enter")
-        shown.filter(has_text=answer).wait_for()
+        terminal.filter(has_text=expected).wait_for()
 
     page.get_by_text("Connected", exact=True).wait_for()
-    shown.filter(has_text="login:").wait_for()
+    terminal.filter(has_text="login:").wait_for()
     keys.type("echo $((6 * 8x))")
     for key in ("ArrowLeft", "ArrowLeft", "Backspace", "Backspace"):
         keys.press(key)
@@ -60,9 +63,9 @@ def type_into(page: Any) -> None:
     page.evaluate("text => navigator.clipboard.writeText(text)", paste)
     keys.press("Control+v")
     run("", "<img src=x onerror=alert(1)> é!")
-    assert shown.locator("img").count() == 0
+    assert terminal.locator("img").count() == 0
     for way in (["Shift+Tab"], ["Escape", "Tab"]):
-        shown.click()
+        terminal.click()
         assert page.evaluate("document.activeElement.tagName") == "TEXTAREA"
         for key in way:
             keys.press(key)
@@ -70,7 +73,7 @@ def type_into(page: Any) -> None:
 
 
 def look_at(page: Any) -> None:
-    """In both themes and at three widths nothing overflows, and axe finds nothing."""
+    """Check for overflow and axe violations in both themes and at three widths."""
     axe = importlib.import_module("axe_playwright_python.sync_playwright").Axe()
     for width, scheme in VIEWS:
         page.set_viewport_size({"width": width, "height": 900})
@@ -78,16 +81,16 @@ def look_at(page: Any) -> None:
         if pictures := os.environ.get("RINGSTACK_PICTURES"):
             page.screenshot(path=f"{pictures}/serial-{width}-{scheme}.png")
         assert page.evaluate("document.documentElement.scrollWidth - innerWidth") == 0
-        assert [one["id"] for one in axe.run(page).response["violations"]] == []
+        assert [violation["id"] for violation in axe.run(page).response["violations"]] == []
 
 
-def use_serial_line(chromium: Any, cloud: RunningCloud, visitor: Visitor, place: str) -> None:
-    """Until the server is stopped."""
+def use_serial_line(chromium: Any, cloud: RunningCloud, visitor: Visitor, server_path: str) -> None:
+    """Exercise the serial console, and then stop the server."""
     with chromium.new_context(permissions=["clipboard-read", "clipboard-write"]) as context:
         complaints = browser.watch(context, cloud)
         page = browser.logged_in(context, cloud)
         page.set_default_timeout(120_000)
-        page.goto(browser.site_of(cloud) + place)
+        page.goto(browser.site_of(cloud) + server_path)
         page.get_by_role("link", name="Serial console").click()
         type_into(page)
         look_at(page)
@@ -96,18 +99,18 @@ def use_serial_line(chromium: Any, cloud: RunningCloud, visitor: Visitor, place:
         page.reload()
         page.get_by_text("Connected", exact=True).wait_for()
         page.keyboard.type("\nseq 2500; echo $((1 + 2))rd\n")
-        shown = page.get_by_role("log").filter(has_text="2500 3rd")
-        assert shown.text_content().count("\n") == 2000
-        visitor.post(f"{place}/stop")
+        terminal = page.get_by_role("log").filter(has_text="2500 3rd")
+        assert terminal.text_content().count("\n") == 2000
+        visitor.post(f"{server_path}/stop")
         page.get_by_text("The line has ended").wait_for()
-        until(lambda: visitor.get(place), "Stopped")
+        until(lambda: visitor.get(server_path), "Stopped")
         page.get_by_role("link", name="Connect again").click()
         page.get_by_text("This one: stopped").wait_for()
     assert complaints == []
 
 
-def test_a_server_by_the_console_alone(guests: RunningCloud, chromium: Any) -> None:
-    """It starts, is reached from outside, has a screen, a serial console and a disk more, stops, starts and goes."""
+def test_server_lifecycle_through_console(guests: RunningCloud, chromium: Any) -> None:
+    """Covers create, floating IP, screen, serial console, volumes, power and delete."""
     visitor = Visitor(guests)
     visitor.log_in("admin", guests.env["OS_PASSWORD"])
     form = visitor.get("/console/servers/new")
@@ -117,23 +120,23 @@ def test_a_server_by_the_console_alone(guests: RunningCloud, chromium: Any) -> N
     }
     fields["flavor"] = form.values("//option[starts-with(text(), 'tiny')]/@value")[0]
     fields["outside"] = form.values("//select[@name='outside']/option/@value")[1]
-    place = visitor.post("/console/servers", name="web", **fields).path
-    running = until(lambda: visitor.get(place), "Running")
+    server_path = visitor.post("/console/servers", name="web", **fields).path
+    running = until(lambda: visitor.get(server_path), "Running")
     assert "172.24." in running.main
     assert "Reachable from outside" not in running.main
-    assert "console.js" in visitor.get(f"{place}/screen").text
-    image = visitor.post(f"{place}/image", name="web as it is").path
+    assert "console.js" in visitor.get(f"{server_path}/screen").text
+    image = visitor.post(f"{server_path}/image", name="web as it is").path
     assert "Start a server" in until(lambda: visitor.get(image), "Ready").main
     visitor.post("/console/volumes", name="data", size="1")
     page = until(lambda: visitor.get("/console/volumes"), "data available")
     [data] = page.values("//tr[contains(., 'data')]//input[@name='volume']/@value")
-    server = place.rpartition("/")[2]
+    server = server_path.rpartition("/")[2]
     visitor.post(f"/console/volume/{data}/attach", server=server)
     until(lambda: visitor.get("/console/volumes"), "data in-use")
     visitor.post(f"/console/volume/{data}/detach", server=server)
     until(lambda: visitor.get("/console/volumes"), "data available")
-    use_serial_line(chromium, guests, visitor, place)
-    visitor.post(f"{place}/start")
-    until(lambda: visitor.get(place), "Running")
+    use_serial_line(chromium, guests, visitor, server_path)
+    visitor.post(f"{server_path}/start")
+    until(lambda: visitor.get(server_path), "Running")
     visitor.post("/console/servers/delete", server=[server], sure="yes")
     until(lambda: visitor.get("/console/servers"), "No servers")

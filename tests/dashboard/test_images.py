@@ -1,4 +1,4 @@
-"""Pages of images, over the whole control plane in this process."""
+"""Tests of the image pages, on an in-process control plane."""
 
 from __future__ import annotations
 
@@ -26,42 +26,42 @@ def admin(site: ConsoleSite) -> Person:
 
 
 def uploaded(person: Person, name: str, data: bytes = bytes(512)) -> str:
-    """The page of an image with these bytes."""
-    place = person.post("/console/images", name=name, format="raw").path
-    assert person.put(f"{place}/file", data).status == 204
-    return place
+    """Create an image with this data, and return the path of its page."""
+    image_path = person.post("/console/images", name=name, format="raw").path
+    assert person.put(f"{image_path}/file", data).status == 204
+    return image_path
 
 
-def test_an_image_from_an_address(site: ConsoleSite, admin: Person) -> None:
-    """It is fetched, named as its file, and a server can begin from it."""
+def test_image_import_from_url(site: ConsoleSite, admin: Person) -> None:
+    """The image is named after its file, and its page offers to start a server."""
     web = WebServer()
     web.files["/debian%2012.raw"] = bytes(4096)
-    place = admin.post("/console/images", url=f"{web.url}/debian%2012.raw").path
-    page = admin.until(place, "Ready")
+    image_path = admin.post("/console/images", url=f"{web.url}/debian%2012.raw").path
+    page = admin.until(image_path, "Ready")
     web.close()
     assert len(site.calls) <= API_CALLS_MAX
     assert page.values("//h1/text()") == ["debian 12"]
     [start] = page.values("//a[text()='Start a server']/@href")
-    assert start == f"/console/servers/new?image={place.rpartition('/')[2]}"
+    assert start == f"/console/servers/new?image={image_path.rpartition('/')[2]}"
     assert "debian 12 Ready 4.10 KB" in admin.get("/console/images").main
     assert len(site.calls) <= API_CALLS_MAX
 
 
-def test_an_address_that_gives_nothing(admin: Person) -> None:
-    """What is refused at once is said beside the form, what fails later on the image's page."""
+def test_failed_url_import_shows_error(admin: Person) -> None:
+    """Immediate errors appear next to the form, and later ones on the image's page."""
     refused = admin.post("/console/images", url="http://example.org/disk", name="unknown")
     assert "choose it" in refused.values("//p[@role='alert']/text()")[0]
     refused = admin.post("/console/images", url="file:///etc/passwd", format="raw", name="secret")
     assert refused.values("//input[@name='url']/@value") == ["file:///etc/passwd"]
     assert "secret" not in admin.get("/console/images").main
-    place = admin.post("/console/images", url="http://does-not.invalid/a.raw").path
-    assert "cannot be found" in admin.until(place, "Its bytes could not be had").main
+    image_path = admin.post("/console/images", url="http://does-not.invalid/a.raw").path
+    assert "cannot be found" in admin.until(image_path, "Its bytes could not be had").main
 
 
-def test_an_image_from_a_file(site: ConsoleSite, admin: Person) -> None:
-    """Bytes go on as they come; what they are not is said in the service's words."""
-    place = uploaded(admin, "own")
-    assert "Ready" in admin.get(place).main
+def test_image_upload_from_file(site: ConsoleSite, admin: Person) -> None:
+    """The upload is streamed, and a format mismatch shows the service's error message."""
+    image_path = uploaded(admin, "own")
+    assert "Ready" in admin.get(image_path).main
     queued = admin.post("/console/images", name="wrong", format="qcow2").path
     assert "have not come yet" in admin.get(queued).main
     refused = admin.put(f"{queued}/file", bytes(512))
@@ -69,35 +69,38 @@ def test_an_image_from_a_file(site: ConsoleSite, admin: Person) -> None:
     assert "qcow2" in refused.text
 
 
-def test_an_image_is_shared(site: ConsoleSite, admin: Person) -> None:
-    """Offered to a project by name, taken there, and taken back here."""
-    place = uploaded(admin, "shared")
-    unknown = admin.post(f"{place}/share", project="nowhere")
+def test_image_sharing(site: ConsoleSite, admin: Person) -> None:
+    """An image is offered to a project by name, accepted there, and then unshared."""
+    image_path = uploaded(admin, "shared")
+    unknown = admin.post(f"{image_path}/share", project="nowhere")
     assert "No project named nowhere" in unknown.values("//p[@role='alert']/text()")[0]
-    assert "demo not answered" in admin.post(f"{place}/share", project="demo").main
+    assert "demo not answered" in admin.post(f"{image_path}/share", project="demo").main
     demo = Person(site, "demo", "demo")
     assert "Offered to demo" in demo.get("/console/images").main
-    assert "Offered to demo" in demo.get(place).main
-    demo.post(f"{place}/accept")
+    assert "Offered to demo" in demo.get(image_path).main
+    demo.post(f"{image_path}/accept")
     assert "shared with you" in demo.get("/console/images").main
-    assert demo.get(place).values("//button[text()='Delete…']") == []
-    [member] = admin.get(place).values("//input[@name='member']/@value")
-    admin.post(f"{place}/unshare", member=[member])
-    assert demo.get(place).status == 404
-    admin.post(f"{place}/open", visibility="public")
+    assert demo.get(image_path).values("//button[text()='Delete…']") == []
+    [member] = admin.get(image_path).values("//input[@name='member']/@value")
+    admin.post(f"{image_path}/unshare", member=[member])
+    assert demo.get(image_path).status == 404
+    admin.post(f"{image_path}/open", visibility="public")
     assert "all projects" in demo.get("/console/images").main
 
 
-def test_what_began_from_an_image_is_named(site: ConsoleSite, admin: Person) -> None:
-    """On its page and before it goes."""
-    place = uploaded(admin, "base")
-    image = place.rpartition("/")[2]
-    wanted = {"name": "grown", "size": 1, "imageRef": image}
-    reply = site.ask(admin, "POST", f"/volume/v3/{'a' * 32}/volumes", {"volume": wanted})
+def test_resources_created_from_image_are_listed(site: ConsoleSite, admin: Person) -> None:
+    """They appear on the image's page and in the delete confirmation."""
+    image_path = uploaded(admin, "base")
+    image = image_path.rpartition("/")[2]
+    attributes = {"name": "grown", "size": 1, "imageRef": image}
+    reply = site.ask(admin, "POST", f"/volume/v3/{'a' * 32}/volumes", {"volume": attributes})
     assert reply.status == 202
-    assert "grown volume" in admin.until(place, "grown").main
-    asked = admin.post("/console/images/delete", image=[image])
-    assert "Delete this image for good? base volume grown began from it, and stays" in asked.main
+    assert "grown volume" in admin.until(image_path, "grown").main
+    confirmation = admin.post("/console/images/delete", image=[image])
+    assert (
+        "Delete this image for good? base volume grown began from it, and stays"
+        in confirmation.main
+    )
     assert "base" not in admin.post("/console/images/delete", image=[image], sure="yes").main
 
 
@@ -112,11 +115,11 @@ def test_what_began_from_an_image_is_named(site: ConsoleSite, admin: Person) -> 
         ("", ("", "")),
     ],
 )
-def test_what_an_address_tells(url: str, found: tuple[str, str]) -> None:
+def test_name_and_format_are_derived_from_url(url: str, found: tuple[str, str]) -> None:
     assert described(url) == found
 
 
-def test_a_failed_import_is_told_from_one_that_waits() -> None:
+def test_failed_import_is_distinguished_from_pending() -> None:
     image = {"status": "queued", "os_glance_failed_import": "", "os_glance_import_task": "t"}
     assert state_of(image).passing
     assert state_of({"status": "queued", "os_glance_failed_import": "ring"}).word == "Failed"

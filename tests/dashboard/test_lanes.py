@@ -1,4 +1,4 @@
-"""The drawing of networks."""
+"""Tests of the network topology drawing."""
 
 from __future__ import annotations
 
@@ -21,21 +21,21 @@ def port(owner: str, device: str, network_id: str, address: str) -> dict[str, An
     }
 
 
-def test_answers_become_things() -> None:
-    """A router has its addresses on both sides; other ports are nobody's."""
+def test_api_responses_become_topology_nodes() -> None:
+    """A router has addresses on both sides, and other ports such as DHCP are ignored."""
     gateway = {"network_id": "world", "external_fixed_ips": [{"ip_address": "192.0.2.1"}]}
     ports = [
         port("network:router_interface", "r", "own", "10.0.0.1"),
         port("network:dhcp", "dhcp", "own", "10.0.0.2"),
         port("compute:nova", "s", "own", "10.0.0.3"),
     ]
-    found = topology_nodes(
+    nodes = topology_nodes(
         [network("own"), network("world", outside=True)],
         [{"id": "r", "name": "way", "external_gateway_info": gateway}],
         ports,
         [{"id": "s", "name": "web"}, {"id": "t", "name": "alone"}],
     )
-    assert [(one.kind, one.name, dict(one.places)) for one in found] == [
+    assert [(node.kind, node.name, dict(node.places)) for node in nodes] == [
         ("network", "own", {"own": []}),
         ("outside", "world", {"world": []}),
         ("router", "way", {"own": ["10.0.0.1"], "world": ["192.0.2.1"]}),
@@ -45,10 +45,10 @@ def test_answers_become_things() -> None:
 
 
 def lane(kind: str, name: str, *places: str) -> TopologyNode:
-    return TopologyNode(kind, name, name, {place: [] for place in places or (name,)})
+    return TopologyNode(kind, name, name, {network_id: [] for network_id in places or (name,)})
 
 
-def test_lanes_begin_at_their_network_and_end_with_the_last_on_it() -> None:
+def test_lane_runs_from_its_network_to_its_last_member() -> None:
     rows = drawn(
         [
             lane("network", "b"),
@@ -65,21 +65,21 @@ def test_lanes_begin_at_their_network_and_end_with_the_last_on_it() -> None:
         ((0,), (0, 1), (1,)),
         ((0, 1), (1,), (0, 1)),
         ((1,), (1,), (1,)),
-        ((1,), (0, 1), (0,)),  # the lane of the world is free again
+        ((1,), (0, 1), (0,)),  # The external network's lane is reused.
         ((0, 1), (), (0, 1)),
     ]
     assert rows[2].paths == ["M10 0V18", "M30 0V18", "M30 18V36", "M10 18H30"]
     assert width(rows) == 40
 
 
-def test_who_is_on_no_network_that_is_seen_comes_last() -> None:
-    """A network of somebody else has no row, and so no lane."""
-    found = [
+def test_node_without_visible_network_comes_last() -> None:
+    """Another project's network has no row, and therefore no lane."""
+    nodes = [
         lane("network", "b"),
         lane("server", "hidden", "theirs"),
         TopologyNode("server", "x", "x", {}),
         lane("network", "a"),
     ]
-    assert [one.name for one in ordered(found)] == ["a", "b", "hidden", "x"]
-    assert [row.dots for row in drawn(found)] == [(0,), (0,), (), ()]
+    assert [node.name for node in ordered(nodes)] == ["a", "b", "hidden", "x"]
+    assert [row.dots for row in drawn(nodes)] == [(0,), (0,), (), ()]
     assert width([]) == 20

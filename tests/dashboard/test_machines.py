@@ -1,4 +1,4 @@
-"""Pages of servers, volumes and networks, in a cloud that can keep disks and networks but has no host for guests."""
+"""Tests of the server, volume and network pages, in a cloud without real guests."""
 
 from __future__ import annotations
 
@@ -17,18 +17,18 @@ PATIENCE_S = 120.0
 PUBLIC_KEY = "ssh-ed25519 " + b64encode(b"\0\0\0\x0bssh-ed25519\0\0\0 " + bytes(range(32))).decode()
 
 
-def until(look: Callable[[], Seen], words: str) -> Seen:
-    """The page once it says so."""
+def until(fetch: Callable[[], Seen], words: str) -> Seen:
+    """Fetch a page repeatedly until it contains `words`, and return it."""
     deadline = time.monotonic() + PATIENCE_S
-    while words not in (found := look()).main:
-        assert time.monotonic() < deadline, found.main
+    while words not in (page := fetch()).main:
+        assert time.monotonic() < deadline, page.main
         time.sleep(0.1)
-    return found
+    return page
 
 
 @pytest.mark.slow
-def test_a_volume_and_its_snapshot(admin: Visitor) -> None:
-    """Made, seen, taken again from its snapshot, deleted; what is refused is said."""
+def test_volume_and_snapshot_lifecycle(admin: Visitor) -> None:
+    """Covers create, list, restore from snapshot and delete, and the display of errors."""
     assert "No volumes" in admin.get("/console/volumes").main
     refused = admin.post("/console/volumes", name="none", size="0")
     assert refused.status == 400
@@ -41,8 +41,8 @@ def test_a_volume_and_its_snapshot(admin: Visitor) -> None:
     [snapshot] = page.values("//input[@name='snapshot']/@value")
     admin.post("/console/volumes", snapshot=snapshot)
     until(lambda: admin.get("/console/volumes"), "before available 1 GB")
-    asked = admin.post("/console/volumes/delete", kind="snapshot", snapshot=[snapshot])
-    assert "Delete this snapshot for good? before" in asked.main
+    confirmation = admin.post("/console/volumes/delete", kind="snapshot", snapshot=[snapshot])
+    assert "Delete this snapshot for good? before" in confirmation.main
     admin.post("/console/volumes/delete", kind="snapshot", snapshot=[snapshot], sure="yes")
     chosen = admin.get("/console/volumes").values("//input[@name='volume']/@value")
     assert len(chosen) == 2
@@ -54,16 +54,16 @@ def test_a_volume_and_its_snapshot(admin: Visitor) -> None:
     until(delete, "No volumes")
 
 
-def test_a_server_that_finds_no_host(own_site: ConsoleSite) -> None:
-    """Its form asks for what is missing; its page says what went wrong, in the service's words."""
+def test_server_without_valid_host_shows_error(own_site: ConsoleSite) -> None:
+    """The form reports missing prerequisites, and the page shows the service's error."""
     own_site.add_host()
     admin = Person(own_site)
     assert "is missing" in admin.get("/console/servers/new").main
     admin.post("/console/networks", name="own", range="10.0.7.0/24", way="")
     page = admin.get("/console/networks")
     assert "own 10.0.7.0/24 admin" in page.main
-    taken = admin.post("/console/networks", name="broken", range="nonsense", way="")
-    assert taken.status == 400
+    rejected = admin.post("/console/networks", name="broken", range="nonsense", way="")
+    assert rejected.status == 400
     assert "broken" not in admin.get("/console/networks").main
     flavor = {"name": "small", "ram": 64, "vcpus": 1, "disk": 1}
     own_site.ask(admin, "POST", "/compute/v2.1/flavors", {"flavor": flavor})
@@ -78,17 +78,17 @@ def test_a_server_that_finds_no_host(own_site: ConsoleSite) -> None:
     refused = admin.post("/console/servers", name="web", public_key="no key", **fields)
     assert (refused.status, refused.values("//input[@name='name']/@value")) == (400, ["web"])
     no_size = {**fields, "flavor": "none", "public_key": PUBLIC_KEY}
-    for _ in range(2):  # the key of the first try stands in nobody's way
+    for _ in range(2):  # The key from the first attempt must not cause a conflict.
         again = admin.post("/console/servers", name="web", **no_size)
         assert "already exists" not in again.values("//p[@role='alert']/text()")[0]
-    made = admin.post("/console/servers", name="web", **fields)
-    assert made.path.startswith("/console/server/")
-    shown = admin.until(made.path, "It could not be started")
-    assert "No valid host" in shown.main
-    serial = admin.get(f"{made.path}/serial")
+    created = admin.post("/console/servers", name="web", **fields)
+    assert created.path.startswith("/console/server/")
+    failed_page = admin.until(created.path, "It could not be started")
+    assert "No valid host" in failed_page.main
+    serial = admin.get(f"{created.path}/serial")
     assert "Only a server that runs has one. This one: failed." in serial.main
     assert serial.values("//@data-line") == []
-    server = made.path.rpartition("/")[2]
+    server = created.path.rpartition("/")[2]
     assert "Delete this server" in admin.post("/console/servers/delete", server=[server]).main
     admin.post("/console/servers/delete", server=[server], sure="yes")
     admin.until("/console/servers", "No servers")
@@ -97,20 +97,20 @@ def test_a_server_that_finds_no_host(own_site: ConsoleSite) -> None:
     assert "own" not in admin.get("/console/networks").main
 
 
-def test_a_range_that_nobody_has() -> None:
+def test_free_range_avoids_used_cidrs() -> None:
     assert free_range([]) == "10.0.0.0/24"
     assert free_range(["10.0.0.0/23", "192.168.0.0/16", "fd00::/64"]) == "10.0.2.0/24"
     assert free_range(["10.0.0.0/8"]) == ""
 
 
-def test_what_a_server_does_counts_more_than_what_it_was() -> None:
+def test_task_state_takes_precedence_over_status() -> None:
     assert state_of({"status": "ACTIVE", "OS-EXT-STS:task_state": "powering-off"}).passing
     assert state_of({"status": "SHUTOFF"}).word == "Stopped"
     assert state_of({"status": "VERIFY_RESIZE"}).word == "Verify resize"
 
 
-def test_a_server_has_its_disks_by_name() -> None:
-    """Of all volumes those that it has, and by id what the list did not reach."""
+def test_server_disks_are_listed_by_name() -> None:
+    """Only its own volumes appear. A volume missing from the list is shown by ID."""
     volumes = [
         {
             "id": "a",
@@ -132,12 +132,12 @@ def test_a_server_has_its_disks_by_name() -> None:
     assert disks_of(server, volumes)[1] == ("c", "new", "", "attaching")
 
 
-def test_last_words_without_what_only_a_terminal_understands() -> None:
+def test_console_log_strips_terminal_control_codes() -> None:
     words = "\x1b[1;31mbad\x1b[0m\r\n\x1b]0;title\x07/ # \x1b[6n\tend\x1b(B\x1b"
     assert CONTROLS.sub("", words) == "bad\n/ # \tend"
 
 
-def test_addresses_for_the_outside_come_first() -> None:
+def test_floating_ips_are_listed_first() -> None:
     ports = [
         {"addr": "10.0.0.2", "OS-EXT-IPS:type": "fixed"},
         {"addr": "192.0.2.7", "OS-EXT-IPS:type": "floating"},

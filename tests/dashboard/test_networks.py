@@ -1,4 +1,7 @@
-"""Pages of networks, routers, floating addresses, security groups and backups, over the whole control plane in this process."""
+"""Tests of the network, router, floating IP, security group and backup pages.
+
+They run on an in-process control plane.
+"""
 
 from __future__ import annotations
 
@@ -20,7 +23,7 @@ PROJECT = "a" * 32
 
 
 class Cloud:
-    """A project with a server on a network of its own, joined to the world outside."""
+    """A project with a server on a private network that has an external gateway."""
 
     def __init__(self, site: ConsoleSite) -> None:
         self.site, self.admin = site, Person(site)
@@ -28,23 +31,24 @@ class Cloud:
         self.make("subnet", network_id=world, ip_version=4, cidr="192.0.2.0/24", enable_dhcp=False)
         way = f"new:{world}"
         self.admin.post("/console/networks", name="own", range="10.0.7.0/24", way=way)
-        place = "/console/networks/map"
-        [own] = self.admin.get(place).values("//tr[@class='network']//a/@href")
-        self.own = own.rpartition("/")[2]
+        map_path = "/console/networks/map"
+        [network_href] = self.admin.get(map_path).values("//tr[@class='network']//a/@href")
+        self.own = network_href.rpartition("/")[2]
         image = {"name": "i", "disk_format": "raw", "container_format": "bare"}
-        made = site.ask(self.admin, "POST", "/image/v2/images", image).body["id"]
-        self.admin.put(f"/console/image/{made}/file", bytes(512))
+        image_id = site.ask(self.admin, "POST", "/image/v2/images", image).body["id"]
+        self.admin.put(f"/console/image/{image_id}/file", bytes(512))
         flavor = {"flavor": {"name": "tiny", "ram": 64, "vcpus": 1, "disk": 1}}
         size = site.ask(self.admin, "POST", "/compute/v2.1/flavors", flavor).body["flavor"]["id"]
-        wanted = {"name": "web", "image": made, "flavor": size, "network": self.own}
-        self.server = self.admin.post("/console/servers", **wanted).path.rpartition("/")[2]
-        self.admin.until(f"/console/server/{self.server}", "could not be started")  # on no host
+        fields = {"name": "web", "image": image_id, "flavor": size, "network": self.own}
+        self.server = self.admin.post("/console/servers", **fields).path.rpartition("/")[2]
+        # There is no host.
+        self.admin.until(f"/console/server/{self.server}", "could not be started")
         device = {"device_id": self.server, "device_owner": "compute:nova"}
         self.port = self.make("port", network_id=self.own, **device)
 
-    def make(self, kind: str, **wanted: Any) -> str:
-        """Something that no page makes, or not so."""
-        reply = self.site.ask(self.admin, "POST", f"/network/v2.0/{kind}s", {kind: wanted})
+    def make(self, kind: str, **attributes: Any) -> str:
+        """Create a network resource directly through the API, and return its ID."""
+        reply = self.site.ask(self.admin, "POST", f"/network/v2.0/{kind}s", {kind: attributes})
         assert reply.status == 201, reply
         return str(reply.body[kind]["id"])
 
@@ -56,8 +60,8 @@ def cloud(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cloud]:
     site.close()
 
 
-def test_the_drawing_leads_to_all_that_it_shows(cloud: Cloud) -> None:
-    """From the world by a router and a network to the server."""
+def test_topology_links_to_everything_it_shows(cloud: Cloud) -> None:
+    """The drawing has an external network, a router, a private network and a server."""
     page = cloud.admin.get("/console/networks/map")
     assert len(cloud.site.calls) <= API_CALLS_MAX
     assert page.values("//tbody/tr/@class") == ["outside", "network", "router", "server"]
@@ -67,8 +71,8 @@ def test_the_drawing_leads_to_all_that_it_shows(cloud: Cloud) -> None:
         assert len(cloud.site.calls) <= API_CALLS_MAX
 
 
-def test_names_run_nowhere(cloud: Cloud) -> None:
-    """Whatever they look like; `check_page` reads each of these pages."""
+def test_markup_in_names_is_escaped(cloud: Cloud) -> None:
+    """`check_page` inspects each of these pages."""
     name = '"><img src=x onerror=alert(1)>{{7*7}}'
     admin = cloud.admin
     cloud.make("network", name=name)
@@ -76,8 +80,8 @@ def test_names_run_nowhere(cloud: Cloud) -> None:
     admin.post("/console/security-groups", name=name)
     admin.post("/console/people", name=name, role="member")
     admin.post("/console/projects", name=name)
-    for place in ("networks", "networks/map", "images", "security-groups", "people", "projects"):
-        page = admin.get(f"/console/{place}")
+    for section in ("networks", "networks/map", "images", "security-groups", "people", "projects"):
+        page = admin.get(f"/console/{section}")
         [link, *_] = page.values(f"//a[@title='{name}']/@href") or page.values(
             "//a[contains(., '7*7')]/@href"
         )
@@ -89,8 +93,7 @@ def test_names_run_nowhere(cloud: Cloud) -> None:
     )
 
 
-def test_a_router_joins_ranges(cloud: Cloud) -> None:
-    """Another one, and lets it go."""
+def test_router_interface_can_be_added_and_removed(cloud: Cloud) -> None:
     cloud.admin.post("/console/networks", name="more", range="10.0.8.0/24", way="")
     links = cloud.admin.get("/console/networks/map").values("//tr[@class='router']//a/@href")
     page = cloud.admin.get(links[0])
@@ -104,8 +107,11 @@ def test_a_router_joins_ranges(cloud: Cloud) -> None:
     assert refused.values("//p[@role='alert']")
 
 
-def test_an_address_leads_to_a_server(cloud: Cloud) -> None:
-    """Got, led there, detached, given back. Compute says which port is a server's, and knows none of who has no host."""
+def test_floating_ip_lifecycle(cloud: Cloud) -> None:
+    """Covers allocate, attach, detach and release.
+
+    Compute reports a server's ports, and has none for a server without a host.
+    """
     form = cloud.admin.get("/console/addresses")
     assert len(cloud.site.calls) <= API_CALLS_MAX
     [network] = form.values("//select[@name='network']/option/@value")
@@ -118,26 +124,26 @@ def test_an_address_leads_to_a_server(cloud: Cloud) -> None:
     assert cloud.site.ask(cloud.admin, "PUT", path, led).status == 200
     assert cloud.admin.get("/console/addresses").values("//tbody//a/text()") == ["web"]
     assert cloud.admin.post(f"/console/address/{address}").values("//tbody//a/text()") == []
-    asked = cloud.admin.post("/console/addresses/delete", address=[address])
-    assert "Delete this address for good? 192.0.2." in asked.main
+    confirmation = cloud.admin.post("/console/addresses/delete", address=[address])
+    assert "Delete this address for good? 192.0.2." in confirmation.main
     left = cloud.admin.post("/console/addresses/delete", address=[address], sure="yes")
     assert "No addresses" in left.main
 
 
-def test_a_security_group_lets_in_what_it_says(cloud: Cloud) -> None:
-    """Rules by words and by ports; what the service refuses is said beside the form."""
-    place = cloud.admin.post("/console/security-groups", name="front").path
+def test_security_group_rules_can_be_managed(cloud: Cloud) -> None:
+    """Rules are added by name or port range, and service errors appear next to the form."""
+    group_path = cloud.admin.post("/console/security-groups", name="front").path
     rule = {"kind": "SSH", "port": "", "protocol": "tcp", "source": "range", "range": "10.0.0.0/8"}
-    assert "in SSH 10.0.0.0/8" in cloud.admin.post(f"{place}/allow", **rule).main
+    assert "in SSH 10.0.0.0/8" in cloud.admin.post(f"{group_path}/allow", **rule).main
     ports = {**rule, "kind": "other", "port": "8000 - 8080", "source": "group", "range": ""}
-    page = cloud.admin.post(f"{place}/allow", **ports)
+    page = cloud.admin.post(f"{group_path}/allow", **ports)
     assert "in TCP 8000 to 8080 servers in front" in page.main
     assert len(cloud.site.calls) <= API_CALLS_MAX
-    refused = cloud.admin.post(f"{place}/allow", **{**rule, "range": "nonsense"})
+    refused = cloud.admin.post(f"{group_path}/allow", **{**rule, "range": "nonsense"})
     assert refused.values("//p[@role='alert']")
     assert refused.values("//input[@name='range']/@value") == ["nonsense"]
     [ssh] = page.values("//tr[contains(., 'SSH')]//input/@value")
-    assert "in SSH" not in cloud.admin.post(f"{place}/forbid", rule=[ssh]).main
+    assert "in SSH" not in cloud.admin.post(f"{group_path}/forbid", rule=[ssh]).main
     listed = cloud.admin.get("/console/security-groups")
     assert "front TCP 8000 to 8080 from servers in front" in listed.main
     [group] = listed.values("//tr[contains(., 'front')]//input/@value")
@@ -145,8 +151,7 @@ def test_a_security_group_lets_in_what_it_says(cloud: Cloud) -> None:
     assert "front" not in left.main
 
 
-def test_a_backup_becomes_a_volume(cloud: Cloud) -> None:
-    """Which has the name of both."""
+def test_backup_is_restored_to_new_volume(cloud: Cloud) -> None:
     assert "There is no volume to copy yet" in cloud.admin.get("/console/backups").main
     cloud.admin.post("/console/volumes", name="data", size="1")
     page = cloud.admin.until("/console/volumes", "data available")
@@ -162,58 +167,60 @@ def test_a_backup_becomes_a_volume(cloud: Cloud) -> None:
     cloud.admin.until("/console/backups", "No backups")
 
 
-def test_rules_in_words() -> None:
-    """As people call them where they have a word."""
+def test_rules_are_described_in_words() -> None:
+    """Well-known services use their common names."""
 
     def rule(protocol: str | None, first: int | None = None, last: int | None = None) -> Any:
         return {"protocol": protocol, "port_range_min": first, "port_range_max": last}
 
-    given = [("tcp", 22, 22), ("tcp", 22, 23), ("udp", 53, 53), ("udp",), ("icmp",), (None,)]
+    cases = [("tcp", 22, 22), ("tcp", 22, 23), ("udp", 53, 53), ("udp",), ("icmp",), (None,)]
     words = ["SSH", "TCP 22 to 23", "UDP 53", "All UDP", "Ping", "Everything"]
-    assert [describe_rule(rule(*one)) for one in given] == words
+    assert [describe_rule(rule(*case)) for case in cases] == words
     other = {"remote_group_id": "g", "remote_ip_prefix": None, "ethertype": "IPv4"}
     assert whence(other, {}) == "servers in another group"
     assert whence({**other, "remote_group_id": None}, {}) == "anywhere (IPv4)"
 
 
 @pytest.mark.parametrize("port", ["", "x", "-80", "1-2-3", "²"])
-def test_ports_that_are_none(port: str) -> None:
+def test_invalid_port_is_rejected(port: str) -> None:
     form = {"kind": "other", "port": port, "protocol": "tcp", "source": "", "range": ""}
     with pytest.raises(Refused):
         rule_from_form(form, "g")
 
 
 @pytest.mark.parametrize("kind", ["network", "security-group"])
-def test_long_lists_come_by_the_hundred(tmp_path: Path, kind: str) -> None:
-    """By name, and each one once."""
+def test_long_lists_are_paginated_by_100(tmp_path: Path, kind: str) -> None:
+    """Rows are sorted by name, and each appears once."""
     with contextlib.closing(ConsoleSite(tmp_path)) as site:
         admin, name = Person(site), kind.replace("-", "_")
         limits = {name: -1, "security_group_rule": -1}
         site.ask(admin, "PUT", f"/network/v2.0/quotas/{PROJECT}", {"quota": limits})
         names = [f"z{number:03}" for number in range(105)]
-        wanted = {f"{name}s": [{"name": one} for one in names]}
-        assert site.ask(admin, "POST", f"/network/v2.0/{kind}s", wanted).status == 201
+        body = {f"{name}s": [{"name": item_name} for item_name in names]}
+        assert site.ask(admin, "POST", f"/network/v2.0/{kind}s", body).status == 201
         first = admin.get(f"/console/{kind}s")
         [link] = first.values("//a[starts-with(., 'Next ')]/@href")
         last = admin.get(link)
-        shown = [page.values("//tbody//a[@class='name']/text()") for page in (first, last)]
-        assert len(shown[0]) == 100
-        assert [one for some in shown for one in some if one != "default"] == names
+        page_names = [page.values("//tbody//a[@class='name']/text()") for page in (first, last)]
+        assert len(page_names[0]) == 100
+        assert [
+            item_name for one_page in page_names for item_name in one_page if item_name != "default"
+        ] == names
         assert "Next " not in last.main
 
 
-def test_what_a_page_does_not_show_is_not_read(cloud: Cloud) -> None:
-    """Administrators may see everybody's images and networks, of which there may be many."""
+def test_pages_do_not_query_data_they_do_not_show(cloud: Cloud) -> None:
+    """Administrators can see all projects' images and networks, which may be many."""
     statements: list[str] = []
 
-    def note(*told: Any) -> None:
-        statements.append(" ".join(told[2].split()))
+    def note(*arguments: Any) -> None:
+        statements.append(" ".join(arguments[2].split()))
 
     def conditions(path: str, table: str) -> list[str]:
         statements.clear()
         assert cloud.admin.get(path).status == 200
-        found = (one.partition(f" FROM {table} ") for one in statements)
-        return [rest for columns, _, rest in found if rest and f"{table}.created_us" in columns]
+        parts = (statement.partition(f" FROM {table} ") for statement in statements)
+        return [rest for columns, _, rest in parts if rest and f"{table}.created_us" in columns]
 
     sa.event.listen(sa.Engine, "before_cursor_execute", note)
     try:
@@ -222,7 +229,10 @@ def test_what_a_page_does_not_show_is_not_read(cloud: Cloud) -> None:
     finally:
         sa.event.remove(sa.Engine, "before_cursor_execute", note)
     assert images
-    assert all(re.search(r"image\.(owner =|visibility =|id IN)", one) for one in images), images
-    assert any("network.external IN" in one for one in networks), networks
-    assert not any("server.flavor" in one for one in statements)  # names alone are shown
-    assert not any(one.endswith("/ports") for one in cloud.site.calls)
+    assert all(
+        re.search(r"image\.(owner =|visibility =|id IN)", condition) for condition in images
+    ), images
+    assert any("network.external IN" in condition for condition in networks), networks
+    # The page shows only server names.
+    assert not any("server.flavor" in statement for statement in statements)
+    assert not any(call.endswith("/ports") for call in cloud.site.calls)

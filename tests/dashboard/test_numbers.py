@@ -1,4 +1,4 @@
-"""What a visitor writes where a number belongs may have any length."""
+"""Tests of numeric form fields with input of any length."""
 
 from __future__ import annotations
 
@@ -11,8 +11,8 @@ from dashboard.pages.storage import lifecycle
 LONG = "9" * 5000
 
 
-def test_an_endless_number_is_no_number() -> None:
-    """Python itself refuses to read it: that would be a page about a fault of ours."""
+def test_extremely_long_number_is_rejected() -> None:
+    """Python's `int` raises for such input, which would cause an internal error page."""
     form = {"below": "", "days": LONG, "old_days": LONG, "newest": "", "uploads": LONG}
     assert lifecycle.example_of(form) == {"Status": "Enabled", "Filter": {"Prefix": ""}}
     with pytest.raises(Refused, match="number"):

@@ -1,4 +1,4 @@
-"""The first page, and those for who looks after the cloud."""
+"""Tests of the overview page and the operator pages."""
 
 from __future__ import annotations
 
@@ -26,8 +26,8 @@ PLACES: dict[str, Any] = {
 
 
 @slow
-def test_the_first_page(admin: Visitor, cloud: RunningCloud) -> None:
-    """An administrator sees the cloud as well, everybody else what is theirs."""
+def test_overview_page_depends_on_role(admin: Visitor, cloud: RunningCloud) -> None:
+    """An administrator also sees the cloud's state, and other users only their project."""
     page = admin.get("/console")
     assert page.path == "/console/overview"
     assert "1 node and" in page.main
@@ -44,16 +44,16 @@ def test_the_first_page(admin: Visitor, cloud: RunningCloud) -> None:
 
 
 @slow
-def test_the_slowest_requests_lead_to_where_their_time_went(admin: Visitor) -> None:
-    """So does an id that somebody was told."""
+def test_slowest_requests_link_to_traces(admin: Visitor) -> None:
+    """A trace can also be looked up by request ID."""
     page = admin.get("/console/nodes")
     link = page.values("//a[contains(@href, '/console/request?')]/@href")[0]
     assert " took " in admin.get(link).values("//h1/text()")[0]
     assert admin.get("/console/request?id=never").status == 404
 
 
-def test_a_waterfall() -> None:
-    """In percent of the whole; what was not answered lasts to its end, and disks have their names."""
+def test_waterfall_bars() -> None:
+    """Bars are in percent. An unanswered call extends to the end, and disks are named."""
     call = {"what": "read", "where": "objectd-1", "device": None, "after_us": 100, "took_us": 300}
     calls = [call, {**call, "device": 2, "after_us": 800, "took_us": None}]
     bars = waterfall({"took_us": 1000, "calls": calls}, {2: "d2"})
@@ -62,8 +62,8 @@ def test_a_waterfall() -> None:
 
 
 @slow
-def test_the_ring_is_changed_by_its_pages(admin: Visitor, tmp_path: Path) -> None:
-    """Staged with a plan, and forgotten; what is refused is said beside the form."""
+def test_ring_change_can_be_staged_and_discarded(admin: Visitor, tmp_path: Path) -> None:
+    """Staging shows a plan, and errors appear next to the form."""
     assert "have their 3 copies" in admin.get("/console/ring").main
     disk = tmp_path / "disk"
     missing = admin.post(
@@ -87,7 +87,7 @@ def test_the_ring_is_changed_by_its_pages(admin: Visitor, tmp_path: Path) -> Non
 
 @slow
 def test_why_and_nodes(admin: Visitor) -> None:
-    """Where an object lies, or would; which machines there are, and what took long."""
+    """The pages show an object's actual or expected placement, and the cloud's nodes."""
     admin.post("/console/buckets", name="where")
     page = admin.get("/console/why?object=where/some%20'name'")
     assert "There is no where/some 'name'" in page.main
@@ -101,22 +101,22 @@ def test_why_and_nodes(admin: Visitor) -> None:
     assert "noded" in page.values("//tbody//td[1]/text()")
 
 
-def test_a_drawing_has_every_slice_once() -> None:
-    """Settled parts by device, and over them what moves now, moves next, and is missing."""
+def test_ring_chart_draws_every_slice_once() -> None:
+    """Settled slices are drawn by device, with moving, next and missing ones on top."""
     drawn = ring_chart.ring(PLACES)
-    outer = [one for one in drawn.strokes if one.radius == drawn.strokes[0].radius]
-    assert [(one.kind, one.device, one.dashes) for one in outer] == [
+    outer = [stroke for stroke in drawn.strokes if stroke.radius == drawn.strokes[0].radius]
+    assert [(stroke.kind, stroke.device, stroke.dashes) for stroke in outer] == [
         ("s1", 0, "3 5"),
         ("now", None, "0 3 1 4"),
     ]
-    assert [one.kind for one in drawn.strokes[2:]] == ["s2", "s3", "wait", "s4", "lost"]
+    assert [stroke.kind for stroke in drawn.strokes[2:]] == ["s2", "s3", "wait", "s4", "lost"]
     assert drawn.spokes.count("M") == 3
     small = ring_chart.ring(PLACES, small=True)
-    assert [one.device for one in small.strokes] == [None] * len(small.strokes)
+    assert [stroke.device for stroke in small.strokes] == [None] * len(small.strokes)
 
 
-def test_circles_are_named_after_what_they_are() -> None:
-    """A zone each if there are as many as copies, else nodes, else disks."""
+def test_circles_are_named_by_failure_domain() -> None:
+    """Circles are zones if there are as many zones as copies, or else nodes or disks."""
     devices = {
         n: {"zone": zone, "node": f"n{n // 2}", "name": f"d{n}"}
         for n, zone in enumerate((1, 1, 2, 3))
@@ -130,19 +130,19 @@ def test_circles_are_named_after_what_they_are() -> None:
     assert ring_chart.circle_names([[0, 1], [1, 2]], devices) == []
 
 
-def test_what_is_full_is_said() -> None:
-    """Nobody needs to decide about what is not used, or far from its limit."""
+def test_full_limits_are_reported() -> None:
+    """Limits that are unused or far from full need no attention."""
     limits = [Limit("Servers", 10, 10), Limit("Memory", 900, 1024, "MiB"), Limit("Volumes", 0, 0)]
-    told = full([*limits, Limit("Disk space", 1, 100, "GB")])
-    assert [(one.sign, one.title) for one in told] == [
+    warnings = full([*limits, Limit("Disk space", 1, 100, "GB")])
+    assert [(warning.sign, warning.title) for warning in warnings] == [
         ("bad", "Servers: none left"),
         ("warn", "Memory: nearly all taken"),
     ]
-    assert summary(None, len(told), "demo") == "2 items need attention"
+    assert summary(None, len(warnings), "demo") == "2 items need attention"
 
 
-def test_who_is_away_is_named_once() -> None:
-    """A disk by itself, a node with all its disks."""
+def test_unavailable_disk_or_node_is_reported_once() -> None:
+    """A single disk is reported alone, and a node once for all its disks."""
     devices = [
         {"name": f"{node}-{n}", "node": node, "state": "good", "missing": 0, "disk_bytes": 0}
         for node in ("elm", "oak")
@@ -158,15 +158,15 @@ def test_who_is_away_is_named_once() -> None:
     assert headline(ring) == "7 of 1,024 partitions lack a copy: oak-1 is away"
     findings = [{"name": "node oak", "good": False, "text": "does not answer", "note": False}]
     cloud = {"ring": ring, "health": {"findings": findings}}
-    assert [one.title for one in todos_of(cloud)] == ["Disk oak-1 does not answer", "node oak"]
+    assert [item.title for item in todos_of(cloud)] == ["Disk oak-1 does not answer", "node oak"]
     devices[2] |= {"state": "silent", "missing": 5}
-    assert [one.title for one in todos_of(cloud)] == ["Node oak is away"]
+    assert [item.title for item in todos_of(cloud)] == ["Node oak is away"]
 
 
-def test_space_is_drawn_up_to_where_it_ends() -> None:
-    """The line of what was, and from now on a guess."""
+def test_space_chart_extends_to_projected_full_time() -> None:
+    """The chart has a line for the history and a projection from the present."""
     day = 86_400
-    history = [(one * day * 10**6, 20 + one * 10, 80 - one * 10) for one in range(5)]
+    history = [(index * day * 10**6, 20 + index * 10, 80 - index * 10) for index in range(5)]
     chart = ring_chart.space(history, 4 * day)
     assert chart is not None
     assert chart.line.startswith("0.0 80.0L")

@@ -1,4 +1,7 @@
-"""What Firefox, WebKit and text browsers do, and people at other addresses than the usual one; as far as Chromium can be made to do it."""
+"""Console tests for other browsers' behaviour and for unusual site addresses.
+
+Firefox, WebKit and text browsers are imitated as far as Chromium allows.
+"""
 
 from __future__ import annotations
 
@@ -32,8 +35,8 @@ def log_in(page: Any, cloud: RunningCloud, site: str) -> None:
     page.wait_for_url("**/console/overview")
 
 
-def test_each_address_has_a_cookie_of_its_own(admin: Visitor) -> None:
-    """Two clouds through tunnels do not log each other out, and one that has given up HTTPS can be entered."""
+def test_each_origin_has_a_separate_cookie(admin: Visitor) -> None:
+    """Tunnelled clouds must not log each other out, and login must work after dropping HTTPS."""
     sites = "http://host", "https://host", "http://host:5000", "https://host:5000", "http://host:51"
     assert len({cookie_at(site) for site in sites}) == len(sites)
     assert cookie_at("http://[::1]") == cookie_at("http://host")
@@ -41,39 +44,44 @@ def test_each_address_has_a_cookie_of_its_own(admin: Visitor) -> None:
     assert admin.get("/console/keys", Cookie=both).path == "/console/keys"
 
 
-def test_a_text_browser_tells_no_origin(admin: Visitor, cloud: RunningCloud) -> None:
-    """The page that it names counts instead, if that is the console's and no origin is told."""
-    own, form = f"{admin.site}/console/buckets", urlencode({"name": "by-lynx"}).encode()
-    for told in (
+def test_referer_is_checked_when_origin_is_missing(admin: Visitor, cloud: RunningCloud) -> None:
+    """Text browsers send no Origin, so a Referer that is a console page is accepted."""
+    console_page, form = f"{admin.site}/console/buckets", urlencode({"name": "by-lynx"}).encode()
+    for headers in (
         {},
         {"Referer": f"{cloud.env['AWS_ENDPOINT_URL']}/console/buckets"},
         {"Referer": f"{admin.site}0/console/buckets"},
         {"Referer": f"{admin.site}/screen/vnc.html"},
-        {"Referer": own, "Origin": "null"},
+        {"Referer": console_page, "Origin": "null"},
     ):
-        assert admin.send("/console/buckets", form, told).status == 400
-    assert admin.send("/console/buckets", form, {"Referer": own}).path == "/console/bucket/by-lynx"
+        assert admin.send("/console/buckets", form, headers).status == 400
+    assert (
+        admin.send("/console/buckets", form, {"Referer": console_page}).path
+        == "/console/bucket/by-lynx"
+    )
 
 
-def test_who_logs_in_again_comes_back_to_his_form(cloud: RunningCloud) -> None:
-    """Unless its page was the answer to another; and who wanted to log out is not asked to log in first."""
+def test_login_returns_to_the_form_page(cloud: RunningCloud) -> None:
+    """A page that was itself a form response is not returned to. Logout needs no login."""
     late = Visitor(cloud)
     for before, following in (("stacks/new", "stacks/new"), ("credentials", "overview")):
-        told = {"Origin": late.site, "Referer": f"{late.site}/console/{before}"}
-        page = late.send("/console/stacks", b"name=app", told)
+        headers = {"Origin": late.site, "Referer": f"{late.site}/console/{before}"}
+        page = late.send("/console/stacks", b"name=app", headers)
         assert page.values("//input[@name='next']/@value") == [f"/console/{following}"]
     assert late.post("/console/logout").status == 200
 
 
-def test_password_managers_are_told_whose_password_it_is(admin: Visitor) -> None:
+def test_password_forms_include_username_for_managers(admin: Visitor) -> None:
     admin.post("/console/people", name="managed", role="member")
-    [place] = admin.get("/console/users").values("//a[normalize-space()='managed']/@href")
-    told = "//form[.//*[@type='password']]/input[@autocomplete='username'][not(@type)]/@value"
-    assert admin.get(place).values(told) == ["managed"]
-    assert admin.get("/console/account").values(told) == ["admin"]
+    [user_path] = admin.get("/console/users").values("//a[normalize-space()='managed']/@href")
+    username_xpath = (
+        "//form[.//*[@type='password']]/input[@autocomplete='username'][not(@type)]/@value"
+    )
+    assert admin.get(user_path).values(username_xpath) == ["managed"]
+    assert admin.get("/console/account").values(username_xpath) == ["admin"]
 
 
-def test_a_policy_names_the_object_store_as_well_as_it_can() -> None:
+def test_csp_source_matches_object_store_closely() -> None:
     assert source_of("https://cloud.example.org") == "https://cloud.example.org"
     assert source_of("http://192.0.2.1:8080") == "http://192.0.2.1:8080"
     assert source_of("http://my_cloud:8080") == "http://*:8080"
@@ -81,7 +89,7 @@ def test_a_policy_names_the_object_store_as_well_as_it_can() -> None:
 
 
 @pytest.mark.long
-def test_uploads_at_an_address_of_ipv6(chromium: Any, cloud: RunningCloud, tmp_path: Path) -> None:
+def test_upload_works_at_ipv6_address(chromium: Any, cloud: RunningCloud, tmp_path: Path) -> None:
     (tmp_path / "six").write_text("x")
     with chromium.new_context() as context:
         page = context.new_page()
@@ -93,7 +101,7 @@ def test_uploads_at_an_address_of_ipv6(chromium: Any, cloud: RunningCloud, tmp_p
 
 @pytest.mark.long
 @pytest.mark.parametrize("absent", ["return null", "throw new DOMException('', 'SecurityError')"])
-def test_a_browser_that_keeps_nothing_uploads(page: Any, tmp_path: Path, absent: str) -> None:
+def test_upload_works_without_web_storage(page: Any, tmp_path: Path, absent: str) -> None:
     for kind in ("localStorage", "sessionStorage"):
         page.add_init_script(f"Object.defineProperty(window, '{kind}', {{get() {{ {absent} }}}})")
     make_bucket(page, f"forgetful-{absent[:5]}")
@@ -104,10 +112,10 @@ def test_a_browser_that_keeps_nothing_uploads(page: Any, tmp_path: Path, absent:
 
 
 @pytest.mark.long
-def test_an_object_store_out_of_reach_is_named(
+def test_unreachable_object_store_is_reported(
     page: Any, cloud: RunningCloud, tmp_path: Path
 ) -> None:
-    """Firefox wants an own certificate accepted for each port. A file that has gone is not taken for that."""
+    """Firefox needs a self-signed certificate accepted per port. A deleted file differs."""
     objects = cloud.env["AWS_ENDPOINT_URL"]
     make_bucket(page, "unreached")
     for name in ("gone", "late"):
@@ -146,8 +154,8 @@ def test_a_cancelled_upload_leaves_no_parts(page: Any, cloud: RunningCloud, tmp_
 
 
 @pytest.mark.long
-def test_a_download_disturbs_no_upload(page: Any, tmp_path: Path) -> None:
-    """Nor is anybody asked whether he wants to leave (the fixture watches)."""
+def test_download_does_not_interrupt_upload(page: Any, tmp_path: Path) -> None:
+    """The fixture also checks that no leave-page prompt appears."""
     make_bucket(page, "both-ways")
     for name in ("first", "second"):
         (tmp_path / name).write_text(name)
@@ -166,8 +174,8 @@ def test_a_download_disturbs_no_upload(page: Any, tmp_path: Path) -> None:
 
 
 @pytest.mark.long
-def test_what_failed_stays_in_sight(page: Any, tmp_path: Path) -> None:
-    """However many are stored after it; and a folder without files is answered, too."""
+def test_failed_upload_stays_visible(page: Any, tmp_path: Path) -> None:
+    """It stays despite many later uploads. An empty folder also gets a message."""
     make_bucket(page, "in-sight")
     page.locator(FILES).dispatch_event("change")
     page.get_by_text("There are no files in it.").wait_for()
@@ -182,8 +190,8 @@ def test_what_failed_stays_in_sight(page: Any, tmp_path: Path) -> None:
 
 
 @pytest.mark.long
-def test_what_cannot_be_read_keeps_no_folder_back(page: Any, tmp_path: Path) -> None:
-    """A name in Latin-1, as old archives have them."""
+def test_unreadable_file_does_not_block_folder_upload(page: Any, tmp_path: Path) -> None:
+    """The file has a Latin-1 name, as in old archives."""
     make_bucket(page, "half-read")
     for name in (b"good", b"gr\xfcn"):
         (tmp_path / os.fsdecode(name)).write_text("x")
@@ -196,8 +204,8 @@ def test_what_cannot_be_read_keeps_no_folder_back(page: Any, tmp_path: Path) -> 
 
 
 @pytest.mark.long
-def test_text_says_that_it_is_utf8(page: Any, cloud: RunningCloud, tmp_path: Path) -> None:
-    """If it is, also where a letter lies across the end of what is looked at."""
+def test_utf8_text_upload_gets_charset(page: Any, cloud: RunningCloud, tmp_path: Path) -> None:
+    """This also holds if a character straddles the end of the inspected prefix."""
     make_bucket(page, "texts")
     texts = {"new.txt": ("中" * 30_000).encode(), "old.txt": "Grüße".encode("latin-1")}
     for name, text in texts.items():
@@ -210,8 +218,8 @@ def test_text_says_that_it_is_utf8(page: Any, cloud: RunningCloud, tmp_path: Pat
 
 
 @pytest.mark.long
-def test_a_page_that_was_kept_is_for_its_own_log_in(page: Any) -> None:
-    """WebKit has it ready for the way back, with the secret of a new key in it."""
+def test_cached_page_is_shown_only_to_same_login(page: Any) -> None:
+    """WebKit keeps pages for the back button, and a page may contain a new key's secret."""
     turn = "(kind) => dispatchEvent(new PageTransitionEvent(kind, {persisted: true}))"
     page.evaluate(turn, "pagehide")
     assert not page.locator("main").is_visible()
@@ -224,7 +232,7 @@ def test_a_page_that_was_kept_is_for_its_own_log_in(page: Any) -> None:
 
 
 @pytest.mark.long
-def test_a_form_outlives_its_log_in(page: Any, cloud: RunningCloud) -> None:
+def test_form_can_be_resubmitted_after_new_login(page: Any, cloud: RunningCloud) -> None:
     page.goto(page.url.replace("overview", "security-groups"))
     page.get_by_label("Name of a new group").fill("outlived")
     page.context.clear_cookies()
@@ -236,23 +244,23 @@ def test_a_form_outlives_its_log_in(page: Any, cloud: RunningCloud) -> None:
 
 
 @pytest.mark.long
-def test_keys_go_through_the_projects_before_one_is_entered(page: Any) -> None:
+def test_arrow_keys_do_not_switch_project_until_enter(page: Any) -> None:
     projects = page.get_by_label("Project", exact=True)
-    own = projects.input_value()
+    initial = projects.input_value()
     page.evaluate("addEventListener('submit', () => { window.sent = true; })")
     projects.press("ArrowDown")
     assert not page.evaluate("window.sent")
     projects.blur()
-    assert projects.input_value() == own
+    assert projects.input_value() == initial
     projects.press("ArrowDown")
     chosen = projects.input_value()
     with page.expect_navigation():
         projects.press("Enter")
-    assert projects.input_value() == chosen != own
+    assert projects.input_value() == chosen != initial
 
 
 @pytest.mark.long
-def test_a_page_does_not_come_anew_over_what_is_filled_in(page: Any, admin: Visitor) -> None:
+def test_auto_refresh_pauses_while_form_has_input(page: Any, admin: Visitor) -> None:
     admin.post("/console/stacks", name="endless", template=ENDLESS)
     page.clock.install()
     page.goto(page.url.replace("overview", "stacks"))

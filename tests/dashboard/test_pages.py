@@ -1,4 +1,4 @@
-"""The console's pages as the server makes them: what a person can do, and what nobody can do to them."""
+"""Tests of the console's server-rendered pages: features and security."""
 
 from __future__ import annotations
 
@@ -22,15 +22,15 @@ HOSTILE = "a b/'; touch x; '<img src=x onerror=alert(1)>{{7*7}}é.txt"
 
 
 def put(visitor: Visitor, bucket: str, name: str, body: bytes) -> None:
-    """Upload as the page's script does, which CORS rules of the bucket do not hinder."""
+    """Upload an object as the page's script does, regardless of bucket CORS rules."""
     [url] = json.loads(visitor.sign(bucket, {"method": "PUT", "name": name}).text)
     assert dict(parse_qsl(urlsplit(url).query))[FOR_ORIGIN] == visitor.site
-    with urlopen(Request(url, body, method="PUT"), timeout=60) as answer:
-        assert answer.status == 200
+    with urlopen(Request(url, body, method="PUT"), timeout=60) as response:
+        assert response.status == 200
 
 
-def test_a_bucket_from_its_beginning_to_its_end(admin: Visitor) -> None:
-    """Make it, upload, look, download, share, delete; names are shown as they are and run nowhere."""
+def test_bucket_lifecycle(admin: Visitor) -> None:
+    """Covers create, upload, view, download, share and delete, with a hostile name."""
     refused = admin.post("/console/buckets", name="No_Good")
     assert refused.status == 400
     assert "small letters" in refused.main
@@ -42,25 +42,26 @@ def test_a_bucket_from_its_beginning_to_its_end(admin: Visitor) -> None:
     page = admin.get(f"{bucket}?prefix=a%20b%2F")
     assert page.values("//tbody//a/@title") == [HOSTILE.removeprefix("a b/")]
     [link] = page.values("//tbody//a[@class='name']/@href")
-    shown = admin.get(link)
-    assert shown.values("//h1/text()") == [HOSTILE.removeprefix("a b/")]
-    assert shown.values("//img") == []
-    [command] = shown.values("//pre[@class='c2']/text()")
+    object_page = admin.get(link)
+    assert object_page.values("//h1/text()") == [HOSTILE.removeprefix("a b/")]
+    assert object_page.values("//img") == []
+    [command] = object_page.values("//pre[@class='c2']/text()")
     assert command == "swift download pictures " + "'" + HOSTILE.replace("'", "'\"'\"'") + "'"
     assert admin.get(f"{bucket}/download?name={quote(HOSTILE)}").text == "hello"
     shared = admin.post(f"{bucket}/share", name=HOSTILE, life="a day")
-    with urlopen(shared.values("//pre/text()")[0], timeout=60) as answer:  # by anybody
-        assert answer.read() == b"hello"
+    # Without authentication.
+    with urlopen(shared.values("//pre/text()")[0], timeout=60) as response:
+        assert response.read() == b"hello"
     full = admin.post(f"{bucket}/end")
     assert (full.status, "still holds objects" in full.main) == (400, True)
-    asked = admin.post(f"{bucket}/delete", folder=["a b/"])
-    assert "a b/" in asked.main
+    confirmation = admin.post(f"{bucket}/delete", folder=["a b/"])
+    assert "a b/" in confirmation.main
     assert admin.get(bucket).values("//tbody//a[@class='name']/text()") == ["a b/"]
     assert "Nothing here yet" in admin.post(f"{bucket}/delete", folder=["a b/"], sure="yes").main
     assert admin.post(f"{bucket}/end").path == "/console/buckets"
 
 
-def test_an_object_is_shown_and_runs_nowhere(admin: Visitor) -> None:
+def test_object_preview_never_executes_content(admin: Visitor) -> None:
     admin.post("/console/buckets", name="shown")
     markup = "<script>alert('ü')</script>"
 
@@ -79,37 +80,38 @@ def test_an_object_is_shown_and_runs_nowhere(admin: Visitor) -> None:
     assert long.values("//pre[@class='beginning']/text()") == ["x" * BEGINNING_BYTES]
     assert "download it for the rest" in long.main
     [film] = page_of("video/mp4", "film").values("//video/@src")
-    with urlopen(film, timeout=60) as answer:
-        assert answer.read() == b"film"
+    with urlopen(film, timeout=60) as response:
+        assert response.read() == b"film"
     [picture] = page_of("image/png;a=b, text/html", markup).values("//a[img]/@href")
-    with urlopen(picture, timeout=60) as answer:  # of several types browsers take the last
-        assert answer.headers["Content-Type"] == "image/png"
+    # Given several types, browsers use the last.
+    with urlopen(picture, timeout=60) as response:
+        assert response.headers["Content-Type"] == "image/png"
     assert (
         page_of("application/zip", markup).values("//*[@class='beginning' or @class='picture']")
         == []
     )
 
 
-def test_many_objects_are_deleted_with_a_count(admin: Visitor, cloud: RunningCloud) -> None:
-    """A step at a time, each with what is left; a folder whose name only begins alike stays."""
+def test_bulk_delete_runs_in_steps_with_progress(admin: Visitor, cloud: RunningCloud) -> None:
+    """Each step carries the remaining work. A folder with a similar name is kept."""
     admin.post("/console/buckets", name="crowded")
     names = [f"b/{number:04}" for number in range(DELETED_AT_ONCE)]
     fill(cloud, "crowded", [*names, "a/1", "bb/1", "c/1", "loose"])
-    place = "/console/bucket/crowded/delete"
-    step = admin.post(place, folder=["a/", "b/", "c/"], object=["loose"], sure="yes")
+    delete_path = "/console/bucket/crowded/delete"
+    step = admin.post(delete_path, folder=["a/", "b/", "c/"], object=["loose"], sure="yes")
     assert step.values("//h1/text()") == ["1,000 objects deleted so far"]
     fields: dict[str, Any] = {
         name: step.values(f"//form[@data-goes-on]//input[@name='{name}']/@value")
         for name in ("folder", "object", "after", "done", "sure")
     }
     assert [len(fields["folder"]), fields["object"]] == [2, []]
-    assert admin.post(place, **fields).values("//tbody//a[@class='name']/text()") == ["bb/"]
+    assert admin.post(delete_path, **fields).values("//tbody//a[@class='name']/text()") == ["bb/"]
 
 
-def test_a_hundred_rows_at_a_time(admin: Visitor) -> None:
+def test_objects_are_listed_in_pages_of_100(admin: Visitor) -> None:
     admin.post("/console/buckets", name="many")
-    wanted = [{"method": "PUT", "name": f"{number:03}"} for number in range(100)]
-    urls = json.loads(admin.sign("many", *wanted).text)
+    uploads = [{"method": "PUT", "name": f"{number:03}"} for number in range(100)]
+    urls = json.loads(admin.sign("many", *uploads).text)
     for url in [*urls, *json.loads(admin.sign("many", {"method": "PUT", "name": "100"}).text)]:
         urlopen(Request(url, b"", method="PUT"), timeout=60).close()
     first = admin.get("/console/bucket/many")
@@ -135,8 +137,8 @@ ODD = (
 )
 
 
-def test_names_of_every_kind(admin: Visitor) -> None:
-    """Each has a page, is deleted alone by what its page sends, and the mark of a folder takes nothing with it."""
+def test_unusual_object_names(admin: Visitor) -> None:
+    """Each has a page and is deleted individually. Deleting a folder marker keeps its contents."""
     bucket = "/console/bucket/odd-names"
     admin.post("/console/buckets", name="odd-names")
     [*urls] = json.loads(admin.sign("odd-names", *({"method": "PUT", "name": n} for n in ODD)).text)
@@ -147,7 +149,7 @@ def test_names_of_every_kind(admin: Visitor) -> None:
         assert page.status == 200
         assert len(page.values("//a[text()='Download']")) == (name not in {"./b", "c/.."})
         [value] = page.values("//input[@name='object']/@value")
-        assert not set(value) & {"\r", "\n"}  # which browsers change
+        assert not set(value) & {"\r", "\n"}  # Browsers normalise these characters.
         left = admin.post(f"{bucket}/delete", object=[value], sure="yes")
         assert left.status == 200
         assert admin.get(f"{bucket}/object?{urlencode({'name': name})}").status == 404
@@ -156,18 +158,18 @@ def test_names_of_every_kind(admin: Visitor) -> None:
         assert admin.get(f"/console/bucket{nothing}").status == 404
 
 
-def test_keys(admin: Visitor) -> None:
-    """The secret is shown once; a key that was deleted is gone."""
-    made = admin.post("/console/keys")
-    [shell] = made.values("//*[@role='status']//pre[@class='c1']/text()")
+def test_key_creation_and_deletion(admin: Visitor) -> None:
+    """The secret is shown only once, and deletion needs confirmation."""
+    created = admin.post("/console/keys")
+    [shell] = created.values("//*[@role='status']//pre[@class='c1']/text()")
     access = shell.partition("AWS_ACCESS_KEY_ID=")[2].split()[0]
     secret = shell.partition("AWS_SECRET_ACCESS_KEY=")[2].split()[0]
     page = admin.get("/console/keys")
     assert access in page.text
     assert secret not in page.text
-    asked = admin.post("/console/keys/delete", key=[access])
-    assert "Programs that use it are refused at once" in asked.main
-    assert "no other key" not in asked.main
+    confirmation = admin.post("/console/keys/delete", key=[access])
+    assert "Programs that use it are refused at once" in confirmation.main
+    assert "no other key" not in confirmation.main
     assert (
         "no other key"
         in admin.post("/console/keys/delete", key=page.values("//input[@name='key']/@value")).main
@@ -175,23 +177,23 @@ def test_keys(admin: Visitor) -> None:
     assert access not in admin.post("/console/keys/delete", key=[access], sure="yes").text
 
 
-def test_projects_are_changed_at_the_foot(admin: Visitor, cloud: RunningCloud) -> None:
-    """And what is seen is the other project's; the token for the former one has ended."""
+def test_project_switcher_changes_scope(admin: Visitor, cloud: RunningCloud) -> None:
+    """The pages then show the other project, and the previous token is revoked."""
     former = admin.cookie()
     admin.post("/console/buckets", name="of-admin")
     chosen = admin.get("/console/buckets").values("//option[text()='demo']/@value")
     assert "of-admin" not in admin.post("/console/project", project=chosen[0]).main
     assert admin.post("/console/project", project="nonsense").status == 200
-    stranger = Visitor(cloud)
+    outsider = Visitor(cloud)
     for token, path in ((former, "login"), (admin.cookie(), "keys")):
-        found = stranger.get("/console/keys", Cookie=f"{admin.cookie_name}={token}")
-        assert found.path == f"/console/{path}"
+        page = outsider.get("/console/keys", Cookie=f"{admin.cookie_name}={token}")
+        assert page.path == f"/console/{path}"
 
 
-def test_who_is_not_logged_in_sees_nothing(cloud: RunningCloud) -> None:
-    """He is led to the log-in page, and from there to where he wanted to go, if that is a page of ours."""
-    stranger = Visitor(cloud)
-    page = stranger.get("/console/keys")
+def test_anonymous_visitor_is_redirected_to_login(cloud: RunningCloud) -> None:
+    """After login the visitor returns to the requested page, if it is a console page."""
+    anonymous = Visitor(cloud)
+    page = anonymous.get("/console/keys")
     assert (page.path, page.values("//input[@name='next']/@value")) == (
         "/console/login",
         ["/console/keys"],
@@ -202,29 +204,29 @@ def test_who_is_not_logged_in_sees_nothing(cloud: RunningCloud) -> None:
         "/console//evil.example",
         "/console/\\e",
     ):
-        found = stranger.get(f"/console/login?next={quote(trap, safe='')}")
-        assert found.values("//input[@name='next']/@value") == ["/console/overview"]
-    wrong = stranger.log_in("admin", "wrong")
+        login_page = anonymous.get(f"/console/login?next={quote(trap, safe='')}")
+        assert login_page.values("//input[@name='next']/@value") == ["/console/overview"]
+    wrong = anonymous.log_in("admin", "wrong")
     assert "Name or password is wrong." in wrong.text
     assert (wrong.status, wrong.values("//input[@name='name']/@value")) == (401, ["admin"])
     password = cloud.env["OS_PASSWORD"]
     fields = {"name": "admin", "password": password, "next": "/console/keys"}
-    assert stranger.post("/console/login", **fields).path == "/console/keys"
-    assert stranger.post("/console/logout").path == "/console/login"
-    assert stranger.get("/console/keys").path == "/console/login"
+    assert anonymous.post("/console/login", **fields).path == "/console/keys"
+    assert anonymous.post("/console/logout").path == "/console/login"
+    assert anonymous.get("/console/keys").path == "/console/login"
 
 
-def test_pages_of_others_change_nothing(admin: Visitor, cloud: RunningCloud) -> None:
-    """Another port of the same host is another site, whatever cookies it sends or sets."""
+def test_cross_origin_requests_change_nothing(admin: Visitor, cloud: RunningCloud) -> None:
+    """Another port on the same host is another origin, regardless of its cookies."""
     objects = cloud.env["AWS_ENDPOINT_URL"]
     for origin in (objects, "https://evil.example", "null"):
         assert admin.post("/console/buckets", origin=origin, name="forged").status == 400
     assert "forged" not in admin.get("/console/buckets").text
     with urlopen(
         f"{admin.site}/console/login", timeout=60
-    ) as answer:  # as a script or a picture, or in a window of theirs
-        assert answer.headers["Cross-Origin-Resource-Policy"] == "same-origin"
-        assert answer.headers["Cross-Origin-Opener-Policy"] == "same-origin"
+    ) as response:  # Other sites may not load it as a script or image, or share its window.
+        assert response.headers["Cross-Origin-Resource-Policy"] == "same-origin"
+        assert response.headers["Cross-Origin-Opener-Policy"] == "same-origin"
     token = f"{admin.cookie_name}=a; {admin.cookie_name}=b"
     assert Visitor(cloud).get("/console/keys", Cookie=token).path == "/console/login"
     page = "/console/bucket/pictures"
@@ -234,16 +236,16 @@ def test_pages_of_others_change_nothing(admin: Visitor, cloud: RunningCloud) -> 
     assert admin.get(page).path == page
 
 
-def test_what_a_browser_may_do_with_a_page(admin: Visitor) -> None:
-    """No foreign script, no frame, nothing kept by caches but files that never change."""
-    with urlopen(f"{admin.site}/console/login", timeout=60) as answer:
-        policy = answer.headers["Content-Security-Policy"]
+def test_security_and_cache_headers(admin: Visitor) -> None:
+    """Foreign scripts and framing are forbidden, and only immutable assets are cached."""
+    with urlopen(f"{admin.site}/console/login", timeout=60) as response:
+        policy = response.headers["Content-Security-Policy"]
         assert "default-src 'none'; script-src 'self'" in policy
         assert "frame-ancestors 'none'" in policy
-        assert answer.headers["Cache-Control"] == "no-store"
+        assert response.headers["Cache-Control"] == "no-store"
     [style] = admin.get("/console/login").values("//link[@rel='stylesheet']/@href")
-    with urlopen(admin.site + style, timeout=60) as answer:
-        assert "immutable" in answer.headers["Cache-Control"]
+    with urlopen(admin.site + style, timeout=60) as response:
+        assert "immutable" in response.headers["Cache-Control"]
     assert admin.get(f"{style}/../../../../main.py").status == 404
 
 
@@ -254,7 +256,8 @@ def test_what_a_browser_may_do_with_a_page(admin: Visitor) -> None:
         {"method": "GET", "name": "a"},
         {"method": "PUT", "name": ""},
         {"method": "PUT", "name": "a", "query": {"acl": ""}},
-        {"method": "GET", "name": "a", "query": {"partNumber": "1"}},  # all of it
+        # This would return the whole object.
+        {"method": "GET", "name": "a", "query": {"partNumber": "1"}},
         {"method": "DELETE", "name": "a", "query": {"partNumber": "1"}},
     ],
 )
@@ -262,7 +265,7 @@ def test_only_uploads_are_signed(admin: Visitor, wanted: dict[str, object]) -> N
     assert admin.sign("pictures", wanted).status == 400
 
 
-def test_pages_that_are_not_there(admin: Visitor) -> None:
+def test_unknown_pages_return_404(admin: Visitor) -> None:
     for path in (
         "/console/nothing",
         "/console/bucket/missing",
@@ -271,86 +274,96 @@ def test_pages_that_are_not_there(admin: Visitor) -> None:
         assert admin.get(path).status == 404
 
 
-def test_a_link_logs_in_once(cloud: RunningCloud) -> None:
-    """Following it asks first; the second who does so gets no further than the log-in page."""
+def test_login_link_works_once(cloud: RunningCloud) -> None:
+    """The link needs confirmation, and a second use is rejected."""
     link = cloud.command("console").strip()
     first, second = Visitor(cloud), Visitor(cloud)
-    asked = first.get(link.removeprefix(first.site))
+    confirmation = first.get(link.removeprefix(first.site))
     assert first.get("/console/keys").path == "/console/login"
-    [ticket] = asked.values("//input[@name='ticket']/@value")
+    [ticket] = confirmation.values("//input[@name='ticket']/@value")
     assert first.post("/console/enter", ticket=ticket).path == "/console/overview"
     assert second.post("/console/enter", ticket=ticket).status == 401
     assert second.post("/console/ticket").path == "/console/ticket"
 
 
-def test_the_commands_of_a_bucket_do_what_they_say(admin: Visitor, cloud: RunningCloud) -> None:
-    """Each as it stands on its page, in a shell; and the page then says so."""
-    name, place = "by-command", "/console/bucket/by-command"
+def test_displayed_bucket_commands_work(admin: Visitor, cloud: RunningCloud) -> None:
+    """Each command runs unmodified in a shell, and its page then shows the effect."""
+    name, bucket_path = "by-command", "/console/bucket/by-command"
     admin.post("/console/buckets", name=name)
 
     def work(page: str, *chosen: int) -> str:
-        commands = [one for one in admin.get(page).values("//pre/text()") if one.startswith("aws ")]
+        commands = [
+            snippet
+            for snippet in admin.get(page).values("//pre/text()")
+            if snippet.startswith("aws ")
+        ]
         for at in chosen or range(len(commands)):
             cloud.run("bash", "-c", f"set -e\n{commands[at]}")
         return admin.get(page).main
 
-    assert "Old versions are kept" in work(f"{place}/versions", 0, 1)
+    assert "Old versions are kept" in work(f"{bucket_path}/versions", 0, 1)
     for body in (b"1", b"2", b"3"):
         put(admin, name, "it's", body)
-    versions = admin.get(f"{place}/object?name=it's").values("//td/a[contains(., 'UTC')]/@href")
-    assert "retained for 30 days" in work(f"{place}/protection")
-    assert "On legal hold" in work(versions[2], 0, 1, 3, 4)  # all but the removal
+    versions = admin.get(f"{bucket_path}/object?name=it's").values(
+        "//td/a[contains(., 'UTC')]/@href"
+    )
+    assert "retained for 30 days" in work(f"{bucket_path}/protection")
+    assert "On legal hold" in work(versions[2], 0, 1, 3, 4)  # All except the removal.
     work(versions[1], 2)
-    listed = admin.get(f"{place}/object?name=it's").values("//td/a[contains(., 'UTC')]/@href")
-    assert len(listed) == 3  # one restored, one removed
-    assert "Everybody may read what begins with “public/”" in work(f"{place}/access", 0)
-    assert "Only the people of admin may use it" in work(f"{place}/access", 1, 2)
-    assert "objects go after 30 days" in work(f"{place}/lifecycle")
-    assert "https://app.example.org GET, HEAD" in work(f"{place}/website")
+    listed = admin.get(f"{bucket_path}/object?name=it's").values("//td/a[contains(., 'UTC')]/@href")
+    assert len(listed) == 3  # One version was restored and one removed.
+    assert "Everybody may read what begins with “public/”" in work(f"{bucket_path}/access", 0)
+    assert "Only the people of admin may use it" in work(f"{bucket_path}/access", 1, 2)
+    assert "objects go after 30 days" in work(f"{bucket_path}/lifecycle")
+    assert "https://app.example.org GET, HEAD" in work(f"{bucket_path}/website")
     cloud.run("aws", "s3", "rm", f"s3://{name}/it's")
-    assert "None here" in work(f"{place}/versions")
+    assert "None here" in work(f"{bucket_path}/versions")
 
 
 @pytest.mark.parametrize("name", ["file://secret", "-a?versionId=null"])
-def test_commands_take_a_name_for_nothing_else(
+def test_commands_treat_object_names_literally(
     admin: Visitor, cloud: RunningCloud, tmp_path: Path, name: str
 ) -> None:
-    """`aws` reads `--key file://…` from the disk of who runs it, and would tell all who list the bucket."""
+    """`aws` reads `--key file://…` from local disk, and would leak it into the listing."""
     bucket = f"literal-{len(name)}"
-    place = f"/console/bucket/{bucket}"
+    bucket_path = f"/console/bucket/{bucket}"
     (tmp_path / "secret").write_text("told")
 
     def run(page: str, deed: str) -> str:
-        [command] = [one for one in admin.get(page).values("//pre/text()") if deed in one]
+        [command] = [
+            snippet for snippet in admin.get(page).values("//pre/text()") if deed in snippet
+        ]
         return cloud.run("bash", "-c", command, cwd=tmp_path).stdout
 
     admin.post("/console/buckets", name=bucket)
-    run(f"{place}/versions", "put-bucket-versioning")
+    run(f"{bucket_path}/versions", "put-bucket-versioning")
     for body in (b"1", b"2"):
         put(admin, bucket, name, body)
-    own = f"{place}/object?{urlencode({'name': name})}"
-    run(admin.get(own).values("//td/a[contains(., 'UTC')]/@href")[-1], "copy-object")
-    assert [one["Key"] for one in json.loads(run(own, "list-object"))["Versions"]] == [name] * 3
-    admin.post(f"{place}/delete", object=[sent(name)], sure="yes")
-    run(f"{place}/versions", "delete-object")
-    assert "None here" in admin.get(f"{place}/versions").main
-    admin.post(f"{place}/website/serve", index="index.html", error=name)
-    run(f"{place}/website", "index.html")
-    assert admin.get(f"{place}/website").values("//input[@name='error']/@value") == [name]
+    object_page = f"{bucket_path}/object?{urlencode({'name': name})}"
+    run(admin.get(object_page).values("//td/a[contains(., 'UTC')]/@href")[-1], "copy-object")
+    assert [
+        version["Key"] for version in json.loads(run(object_page, "list-object"))["Versions"]
+    ] == [name] * 3
+    admin.post(f"{bucket_path}/delete", object=[sent(name)], sure="yes")
+    run(f"{bucket_path}/versions", "delete-object")
+    assert "None here" in admin.get(f"{bucket_path}/versions").main
+    admin.post(f"{bucket_path}/website/serve", index="index.html", error=name)
+    run(f"{bucket_path}/website", "index.html")
+    assert admin.get(f"{bucket_path}/website").values("//input[@name='error']/@value") == [name]
 
 
-def test_commands_stay_in_the_domain_of_their_page(admin: Visitor, cloud: RunningCloud) -> None:
-    """As the form does: who manages another domain chooses the names there."""
+def test_commands_use_the_domain_of_their_page(admin: Visitor, cloud: RunningCloud) -> None:
+    """As with the form, because another domain's manager can create the same names."""
     cloud.run("openstack", "domain", "create", "abroad")
     for domain in ("abroad", "default"):
         cloud.run("openstack", "group", "create", "--domain", domain, "staff")
-    [command] = [one for one in admin.get("/console/people").values("//pre/text()") if "--group" in one]  # fmt: skip
+    [command] = [snippet for snippet in admin.get("/console/people").values("//pre/text()") if "--group" in snippet]  # fmt: skip
     cloud.run("bash", "-c", command.replace("NAME", "staff"))
     assert "staff member" in admin.get("/console/people").main
 
 
-def test_the_command_that_sets_a_mapping(admin: Visitor, cloud: RunningCloud) -> None:
-    """It ends well, as that of the client does not."""
+def test_displayed_set_mapping_command_works(admin: Visitor, cloud: RunningCloud) -> None:
+    """The displayed command must succeed, unlike the client's equivalent command."""
     admin.post("/console/providers", name="firm", issuer="https://firm.test", claim="email")
     admin.post("/console/mappings", name="later")
     command = admin.get("/console/provider/firm").values("//pre[@class='c3']/text()")[0]

@@ -1,4 +1,4 @@
-"""The page of a volume: its past, over the whole control plane in this process."""
+"""Tests of the volume page and its history, on an in-process control plane."""
 
 from __future__ import annotations
 
@@ -25,12 +25,12 @@ def site(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ConsoleSite]:
     opened.close()
 
 
-def made(site: ConsoleSite, admin: Person, **wanted: Any) -> str:
-    """Id of a volume that is there."""
+def made(site: ConsoleSite, admin: Person, **attributes: Any) -> str:
+    """Create a volume, wait until it is available, and return its ID."""
     path = f"/volume/v3/{'a' * 32}/volumes"
-    reply = site.ask(admin, "POST", path, {"volume": {"size": 1, **wanted}})
+    reply = site.ask(admin, "POST", path, {"volume": {"size": 1, **attributes}})
     assert reply.status == 202, reply
-    admin.until("/console/volumes", f"{wanted['name']} available")
+    admin.until("/console/volumes", f"{attributes['name']} available")
     return str(reply.body["volume"]["id"])
 
 
@@ -45,8 +45,8 @@ async def first_letter(site: ConsoleSite, volume: str) -> bytes:
     return bytes(await disk.read(0, 1))
 
 
-def test_a_volume_as_it_was(site: ConsoleSite) -> None:
-    """Chosen on the line of its past, made without a copy; and that one says of when it is."""
+def test_volume_can_be_restored_from_past_time(site: ConsoleSite) -> None:
+    """The time is chosen on a timeline, no data is copied, and the new page shows that time."""
     admin = Person(site)
     kind = {"name": "day-back", "extra_specs": {"ringstack:retention_s": "86400"}}
     site.ask(admin, "POST", f"/volume/v3/{'a' * 32}/types", {"volume_type": kind})
@@ -70,27 +70,27 @@ def test_a_volume_as_it_was(site: ConsoleSite) -> None:
         assert refused.values("//p[@role='alert']")
 
 
-def test_a_volume_grows_and_is_remembered(site: ConsoleSite) -> None:
-    """By its own page; one whose type keeps no past says how to have one."""
+def test_volume_extend_snapshot_and_revert(site: ConsoleSite) -> None:
+    """The page also explains that the volume's type retains no history."""
     admin = Person(site)
     volume = made(site, admin, name="plain")
-    place = f"/console/volume/{volume}"
-    assert "keep snapshots alone" in admin.get(place).main
-    assert admin.post(f"{place}/grow", size="1").status == 400
-    admin.post(f"{place}/grow", size="3")
+    volume_path = f"/console/volume/{volume}"
+    assert "keep snapshots alone" in admin.get(volume_path).main
+    assert admin.post(f"{volume_path}/grow", size="1").status == 400
+    admin.post(f"{volume_path}/grow", size="3")
     admin.until("/console/volumes", "plain available 3 GB")
     site.run(write(site, volume, b"a"))
-    admin.post(f"{place}/snapshot", name="monday")
-    page = admin.until(place, "Go back to “monday”")
+    admin.post(f"{volume_path}/snapshot", name="monday")
+    page = admin.until(volume_path, "Go back to “monday”")
     site.run(write(site, volume, b"b"))
     [snapshot] = page.values("//input[@name='snapshot']/@value")
-    admin.post(f"{place}/revert", snapshot=snapshot)
-    admin.until(place, "plain available")
+    admin.post(f"{volume_path}/revert", snapshot=snapshot)
+    admin.until(volume_path, "plain available")
     assert site.run(first_letter(site, volume)) == b"a"
 
 
-def test_how_far_back_a_volume_goes() -> None:
-    """As far as its type says, but not to before it was made."""
+def test_history_window_of_volume() -> None:
+    """The window is the type's retention, but never starts before the volume's creation."""
     types = [{"name": "hour", "extra_specs": {"ringstack:retention_s": "3600"}}, {"name": "none"}]
     volume = {"volume_type": "hour", "created_at": "2026-01-31T12:00:00.500000"}
     noon_us = 1769860800 * 1_000_000
@@ -101,13 +101,13 @@ def test_how_far_back_a_volume_goes() -> None:
     assert past_of({**volume, "volume_type": "none"}, types, noon_us + 7200_000_000) is None
 
 
-def test_the_page_looks_again_while_something_is_under_way(site: ConsoleSite) -> None:
-    """A snapshot that is being taken; and a detachment, of which no API tells, for a while."""
+def test_page_refreshes_during_pending_operations(site: ConsoleSite) -> None:
+    """It refreshes during a snapshot, and briefly after a detach, which no API reports."""
     admin, again = Person(site), "//meta[@http-equiv='refresh']/@content"
     volume = made(site, admin, name="busy")
-    place, path = f"/console/volume/{volume}", f"/volume/v3/{'a' * 32}"
+    volume_path, path = f"/console/volume/{volume}", f"/volume/v3/{'a' * 32}"
     site.ask(admin, "POST", f"{path}/snapshots", {"snapshot": {"volume_id": volume}})
-    assert not admin.until(place, "Restore").values(again)
+    assert not admin.until(volume_path, "Restore").values(again)
 
     async def put(table: Any, status: str, chosen: Any) -> None:
         async with site.database.write() as db:
@@ -115,9 +115,9 @@ def test_the_page_looks_again_while_something_is_under_way(site: ConsoleSite) ->
 
     for status in ("creating", "available"):
         site.run(put(snapshots.TABLE, status, snapshots.TABLE.c.volume_id == volume))
-        assert bool(admin.get(place).values(again)) == (status == "creating")
+        assert bool(admin.get(volume_path).values(again)) == (status == "creating")
     site.run(put(volumes.TABLE, "in-use", volumes.TABLE.c.id == volume))
-    after = f"{place}?{detaching(PageRequest(site.site, Request('GET', '/', '', {}), {}), volume)}"
+    after = f"{volume_path}?{detaching(PageRequest(site.site, Request('GET', '/', '', {}), {}), volume)}"
     page = admin.get(after)
     assert ("busy detaching" in page.main, page.values(again)) == (True, ["3"])
     site.env.advance(DETACH_S + 1)

@@ -1,4 +1,7 @@
-"""Pages of people, groups, projects, limits and keys for programs, over the whole control plane in this process."""
+"""Tests of the user, group, project, limit and application credential pages.
+
+They run on an in-process control plane.
+"""
 
 from __future__ import annotations
 
@@ -33,34 +36,34 @@ def admin(site: ConsoleSite) -> Person:
 
 
 def told(page: Seen) -> dict[str, str]:
-    """What a new person is to be given."""
+    """Return the login details that a page shows for a new user."""
     [text] = page.values("//section[@role='status']//pre/text()")
     return dict(line.split(": ", 1) for line in text.splitlines()[1:])
 
 
-def let_in(admin: Person, name: str, role: str = "member", place: str = "/console/people") -> str:
-    """A colleague by the form; their password."""
-    return told(admin.post(place, name=name, role=role))["Password"]
+def let_in(admin: Person, name: str, role: str = "member", path: str = "/console/people") -> str:
+    """Add a user through the form and return the generated password."""
+    return told(admin.post(path, name=name, role=role))["Password"]
 
 
-def test_a_colleague_in_one_form(site: ConsoleSite, admin: Person) -> None:
-    """A password is made and shown once, and with it they are in; whoever is known already keeps theirs."""
-    made = admin.post("/console/people", name="ada", role="member")
-    password = told(made)["Password"]
+def test_user_is_added_with_one_form(site: ConsoleSite, admin: Person) -> None:
+    """A generated password is shown once and works. An existing user keeps theirs."""
+    created = admin.post("/console/people", name="ada", role="member")
+    password = told(created)["Password"]
     assert password not in admin.get("/console/people").text
     ada = Person(site, "ada", password)
     assert "Your role in admin: member" in ada.get("/console/people").main
     again = admin.post("/console/people", name="ada", role="reader")
     assert again.values("//section[@role='status']") == []
-    assert again.main.count("ada") == 2  # a row for each role
+    assert again.main.count("ada") == 2  # One row per role.
     refused = admin.post("/console/people", name="ada", role="reader", password="other-secret")
     assert "has an account already" in refused.values("//p[@role='alert']/text()")[0]
     set_by_admin = admin.post("/console/people", name="grace", role="reader", password="of-my-own")
     assert told(set_by_admin)["Password"] == "of-my-own"
 
 
-def test_nobody_stays_who_could_not_be_let_in(admin: Person) -> None:
-    """A role that is not there is said, and no account without one is left behind."""
+def test_failed_grant_leaves_no_user_behind(admin: Person) -> None:
+    """An unknown role is reported, and the new account is removed again."""
     refused = admin.post("/console/people", name="nobody", role="nonsense")
     assert (refused.status, refused.values("//input[@name='name']/@value")) == (400, ["nobody"])
     assert "nobody" not in admin.get("/console/users").main
@@ -68,8 +71,8 @@ def test_nobody_stays_who_could_not_be_let_in(admin: Person) -> None:
     assert "There is no group named no-crew." in unknown.main
 
 
-def test_roles_are_taken_away(admin: Person) -> None:
-    """One at a time, and never by a path that leads elsewhere."""
+def test_roles_can_be_revoked(admin: Person) -> None:
+    """A malformed grant path is rejected."""
     let_in(admin, "leaver")
     page = admin.get("/console/people")
     [grant] = page.values("//tr[contains(., 'leaver')]//input[@name='grant']/@value")
@@ -78,50 +81,50 @@ def test_roles_are_taken_away(admin: Person) -> None:
     assert admin.post("/console/people/take", grant=["users/x"]).status == 400
     assert (
         page.values("//tr[contains(., 'ResellerAdmin')]//input") == []
-    )  # nobody locks themselves out
+    )  # Users cannot lock themselves out.
 
 
-def test_locked_out_and_let_in_again(site: ConsoleSite, admin: Person) -> None:
-    """By the page of a person, which makes new passwords, too."""
+def test_user_can_be_disabled_and_enabled(site: ConsoleSite, admin: Person) -> None:
+    """The user's page also resets the password."""
     old = let_in(admin, "margaret")
-    place = admin.get("/console/users").values("//a[text()='margaret']/@href")[0]
-    assert "Locked out" in admin.post(f"{place}/lock").main
+    user_path = admin.get("/console/users").values("//a[text()='margaret']/@href")[0]
+    assert "Locked out" in admin.post(f"{user_path}/lock").main
     assert "Log in" in Person(site, "margaret", old).get("/console/keys").text
-    assert "Can log in" in admin.post(f"{place}/unlock").main
-    new = told(admin.post(f"{place}/password"))["Password"]
+    assert "Can log in" in admin.post(f"{user_path}/unlock").main
+    new = told(admin.post(f"{user_path}/password"))["Password"]
     assert "margaret" in Person(site, "margaret", new).get("/console/account").main
-    user = place.rpartition("/")[2]
+    user = user_path.rpartition("/")[2]
     assert "Delete this user" in admin.post("/console/users/delete", kind="user", user=[user]).main
     admin.post("/console/users/delete", kind="user", user=[user], sure="yes")
     assert "margaret" not in admin.get("/console/users").main
 
 
-def test_a_group_opens_a_project_to_all_in_it(site: ConsoleSite, admin: Person) -> None:
-    """Made, filled, given a role on another project, and emptied."""
+def test_group_role_gives_members_project_access(site: ConsoleSite, admin: Person) -> None:
+    """The group is created, filled, granted a role on another project, and emptied."""
     password = let_in(admin, "valentina")
-    place = admin.post("/console/groups", name="crew").path
-    assert "There is no user named who." in admin.post(f"{place}/add", name="who").main
-    assert "1 person in this group" in admin.post(f"{place}/add", name="valentina").main
+    group_path = admin.post("/console/groups", name="crew").path
+    assert "There is no user named who." in admin.post(f"{group_path}/add", name="who").main
+    assert "1 person in this group" in admin.post(f"{group_path}/add", name="valentina").main
     project = admin.post("/console/projects", name="vostok").path
     assert "crew member" in admin.post(project, name="crew", role="member", kind="group").main
     assert "vostok" in Person(site, "valentina", password).get("/console/projects").main
-    [member] = admin.get(place).values("//input[@name='user']/@value")
-    assert "Nobody in this group" in admin.post(f"{place}/remove", user=[member]).main
+    [member] = admin.get(group_path).values("//input[@name='user']/@value")
+    assert "Nobody in this group" in admin.post(f"{group_path}/remove", user=[member]).main
 
 
-def test_ones_own_password(site: ConsoleSite, admin: Person) -> None:
-    """The browser that changes it stays logged in, all others do not."""
+def test_user_can_change_own_password(site: ConsoleSite, admin: Person) -> None:
+    """The browser that changes it stays logged in, and all other sessions end."""
     old = let_in(admin, "yuri")
-    here, there = Person(site, "yuri", old), Person(site, "yuri", old)
+    here, elsewhere = Person(site, "yuri", old), Person(site, "yuri", old)
     fields = {"old": old, "password": "a new secret", "again": "a new secret"}
     assert "same way twice" in here.post("/console/account", **{**fields, "again": "x"}).main
     assert "not your present" in here.post("/console/account", **{**fields, "old": "x"}).main
     assert "new password holds" in here.post("/console/account", **fields).main
-    assert there.get("/console/account").path == "/console/login"
+    assert elsewhere.get("/console/account").path == "/console/login"
 
 
-def test_a_password_that_has_run_out(site: ConsoleSite, admin: Person) -> None:
-    """Is changed where it is asked for, and leads on."""
+def test_expired_password_is_changed_at_login(site: ConsoleSite, admin: Person) -> None:
+    """The user then continues to the requested page."""
     password = let_in(admin, "alexei")
     site.env.advance(91 * 86_400)
     person = Person(site, "alexei", "wrong")
@@ -131,13 +134,13 @@ def test_a_password_that_has_run_out(site: ConsoleSite, admin: Person) -> None:
     fields = {"name": "alexei", "expired": expired, "next": "/console/account"}
     wrong = person.post("/console/login", **fields, password="wrong", new="a new secret")
     assert wrong.values("//input[@name='expired']/@value") == [expired]
-    found = person.post("/console/login", **fields, password=password, new="a new secret")
+    landing = person.post("/console/login", **fields, password=password, new="a new secret")
     site.env.ahead_us = 0
-    assert found.path == "/console/account"
+    assert landing.path == "/console/account"
 
 
-def test_a_domain_manager_looks_after_people(site: ConsoleSite, admin: Person) -> None:
-    """With the rights on the domain, not those in the project; administrators are out of reach."""
+def test_domain_manager_can_manage_users(site: ConsoleSite, admin: Person) -> None:
+    """The domain role applies, not the project role. The admin role cannot be granted."""
     password = let_in(admin, "boss")
     site.run(_manage_domain(site, "boss"))
     boss = Person(site, "boss", password)
@@ -151,8 +154,7 @@ def test_a_domain_manager_looks_after_people(site: ConsoleSite, admin: Person) -
     assert "rasputin" not in boss.get("/console/users").main
 
 
-def test_a_domain_manager_who_is_in_no_project(site: ConsoleSite, admin: Person) -> None:
-    """Looks after people all the same."""
+def test_domain_manager_needs_no_project(site: ConsoleSite, admin: Person) -> None:
     password = let_in(admin, "steward")
     page = admin.get("/console/people")
     grants = page.values("//tr[contains(., 'steward')]//input[@name='grant']/@value")
@@ -161,8 +163,8 @@ def test_a_domain_manager_who_is_in_no_project(site: ConsoleSite, admin: Person)
     steward = Person(site, "steward", password)
     assert "You are in no project yet" in steward.get("/console/people").main
     assert "people have an account" in steward.get("/console/users").main
-    place = steward.post("/console/projects", name="gemini").path
-    assert told(steward.post(place, name="neil", role="member"))["Name"] == "neil"
+    project_path = steward.post("/console/projects", name="gemini").path
+    assert told(steward.post(project_path, name="neil", role="member"))["Name"] == "neil"
 
 
 async def _manage_domain(site: ConsoleSite, name: str) -> None:
@@ -174,8 +176,8 @@ async def _manage_domain(site: ConsoleSite, name: str) -> None:
         await grants.grant(db, ("user", user["id"]), ("domain", "default"), role["id"])
 
 
-def test_members_see_what_they_may(site: ConsoleSite, admin: Person) -> None:
-    """Themselves, their projects and limits; nobody else, and no fields for what is refused."""
+def test_members_see_only_their_own_data(site: ConsoleSite, admin: Person) -> None:
+    """They see their projects and limits, but no other users and no forbidden forms."""
     member = Person(site, "plain", let_in(admin, "plain"))
     assert "Administrators see here who else is" in member.get("/console/people").main
     assert "Only who looks after people" in member.get("/console/users").main
@@ -185,19 +187,19 @@ def test_members_see_what_they_may(site: ConsoleSite, admin: Person) -> None:
     limits = member.get("/console/limits")
     assert "Processors 0 of 20" in limits.main
     assert limits.values("//main//input[@inputmode]") == []
-    own = "/console/project/" + "a" * 32 + "/limits"
-    assert member.post(own, **{"Servers.cores": "99"}).status == 400
+    limits_path = "/console/project/" + "a" * 32 + "/limits"
+    assert member.post(limits_path, **{"Servers.cores": "99"}).status == 400
     assert "Processors 0 of 20" in member.get("/console/limits").main
 
 
-def test_limits_are_changed(site: ConsoleSite, admin: Person) -> None:
-    """Those that differ, in people's units, of every service; of another project also those on objects."""
-    place = admin.post("/console/projects", name="mercury").path + "/limits"
-    account = f"AUTH_{place.split('/')[-2]}"
+def test_limits_can_be_changed(site: ConsoleSite, admin: Person) -> None:
+    """Changed limits of all services are saved in display units, including object quotas."""
+    limits_path = admin.post("/console/projects", name="mercury").path + "/limits"
+    account = f"AUTH_{limits_path.split('/')[-2]}"
     site.run(site.store.model.create_container(account, "c", policy=None, change={}))
     draft = Draft("", {}, etag="e")
     site.run(site.store.model.put_bytes(ObjectName(account, "c", "o"), bytes(2000), draft))
-    page = admin.get(place)
+    page = admin.get(limits_path)
     assert len(site.calls) <= API_CALLS_MAX
     names = page.values("//input[@inputmode]/@name")
     fields = dict(zip(names, page.values("//input[@inputmode]/@value"), strict=True))
@@ -208,24 +210,24 @@ def test_limits_are_changed(site: ConsoleSite, admin: Person) -> None:
         "Networks.router": "3",
         "Objects.bytes": "3",
     }
-    page = admin.post(place, **{**fields, **changed})
+    page = admin.post(limits_path, **{**fields, **changed})
     assert dict(zip(names, page.values("//input[@inputmode]/@value"), strict=True)) == {
         **fields,
         **changed,
     }
     assert "Used up" not in page.main
-    used_up = admin.post(place, **{**fields, **changed, "Objects.bytes": "0.000001"})
+    used_up = admin.post(limits_path, **{**fields, **changed, "Objects.bytes": "0.000001"})
     assert "Used up: size of objects" in used_up.main
     for nonsense in ("many", "-3", "1e999", "nan"):
-        refused = admin.post(place, **{**fields, **changed, "Servers.cores": nonsense})
+        refused = admin.post(limits_path, **{**fields, **changed, "Servers.cores": nonsense})
         assert "a number, or nothing" in refused.values("//p[@role='alert']/text()")[0]
 
 
-def test_an_application_credential_ready_for_use(site: ConsoleSite, admin: Person) -> None:
-    """Narrower than its maker, shown once as a file for `openstack`, and ended."""
+def test_application_credential_is_shown_as_clouds_yaml(site: ConsoleSite, admin: Person) -> None:
+    """It has fewer roles than its creator, its secret is shown once, and it can be deleted."""
     assert admin.post("/console/credentials", name="none", life="ever").status == 400
-    made = admin.post("/console/credentials", name="backup", role=["reader"], life="a week")
-    [text] = made.values("//section[@role='status']//pre[@class='c1']/text()")
+    created = admin.post("/console/credentials", name="backup", role=["reader"], life="a week")
+    [text] = created.values("//section[@role='status']//pre[@class='c1']/text()")
     auth = yaml.safe_load(text)["clouds"]["ring"]["auth"]
     assert auth["auth_url"] == "http://cloud.test:5000/identity/v3"
     page = admin.get("/console/keys")
@@ -237,42 +239,50 @@ def test_an_application_credential_ready_for_use(site: ConsoleSite, admin: Perso
     assert "backup" not in admin.post("/console/credentials/delete", credential=chosen).main
 
 
-def test_the_heading_tells_what_is_used_up() -> None:
+def test_heading_reports_exhausted_limits() -> None:
     cores = RESOURCES["Servers"][1]
     assert heading([Limit(cores, 3, 20), Limit(cores, 5, -1)]) == "There is room in everything"
     assert heading([Limit(cores, 16, 20)]) == "Nearly used up: processors"
     assert heading([Limit(cores, 20, 20), Limit(cores, 16, 20)]) == "Used up: processors"
-    assert heading([Limit(cores, 0, 0)]) == "There is room in everything"  # none were wanted
+    # A limit of zero is intentional.
+    assert heading([Limit(cores, 0, 0)]) == "There is room in everything"
 
 
-def test_roles_that_people_need_come_first() -> None:
+def test_common_roles_are_listed_first() -> None:
     names = ("service", "admin", "creator", "reader", "member")
-    assert list(roles_of([{"name": one} for one in names])) == [
+    assert list(roles_of([{"name": role_name} for role_name in names])) == [
         *("member", "reader", "admin"),
         *("creator", "service"),
     ]
 
 
-def test_a_role_for_the_whole_cloud_has_no_place() -> None:
+def test_system_role_has_empty_scope() -> None:
     links = {"assignment": "http://cloud.test/identity/v3/system/users/u/roles/r"}
     role = {"id": "r", "name": "admin"}
-    found = {"scope": {"system": {"all": True}}, "user": {"id": "u"}, "role": role, "links": links}
-    [grant] = grants_of([found])
+    assignment = {
+        "scope": {"system": {"all": True}},
+        "user": {"id": "u"},
+        "role": role,
+        "links": links,
+    }
+    [grant] = grants_of([assignment])
     assert (grant.place, grant.path) == ("", "system/users/u/roles/r")
 
 
-def test_people_of_another_site_are_let_in(admin: Person) -> None:
-    """A provider, its protocol and its mapping by one form, all or none; each is changed by its own page."""
+def test_identity_provider_can_be_managed(admin: Person) -> None:
+    """One form creates a provider, protocol and mapping, all or none. Each has an edit page."""
     fields = {"name": "corp", "issuer": "https://login.test", "claim": "email", "groups": "a, b"}
     page = admin.post("/console/providers", **fields)
     assert (page.path, "Its people can log in" in page.main) == ("/console/provider/corp", True)
     assert page.values("//select[@name='mapping']/option[@selected]/text()") == ["corp"]
-    taken = admin.post("/console/providers", **{**fields, "name": "other"})
-    assert "belongs to another identity provider" in taken.values("//p[@role='alert']/text()")[0]
-    assert taken.values("//a[@class='name']/text()") == [
+    duplicate = admin.post("/console/providers", **{**fields, "name": "other"})
+    assert (
+        "belongs to another identity provider" in duplicate.values("//p[@role='alert']/text()")[0]
+    )
+    assert duplicate.values("//a[@class='name']/text()") == [
         "corp",
         "corp",
-    ]  # no mapping is left behind
+    ]  # No mapping is left behind.
     rules = admin.get("/console/mapping/corp").values("//textarea/text()")[0]
     assert json.loads(rules)[1]["remote"] == [{"type": "groups", "whitelist": ["a", "b"]}]
     broken = admin.post("/console/mapping/corp", rules="[{")
@@ -280,24 +290,27 @@ def test_people_of_another_site_are_let_in(admin: Person) -> None:
     assert admin.post("/console/mapping/corp", rules='[{"local": []}]').status == 400
     assert admin.post("/console/mapping/corp", rules=rules).path == "/console/mapping/corp"
     assert admin.post("/console/mappings", name="second").path == "/console/mapping/second"
-    place = "/console/provider/corp"
-    changed = admin.post(f"{place}/change", protocol="openid", mapping="second")
+    provider_path = "/console/provider/corp"
+    changed = admin.post(f"{provider_path}/change", protocol="openid", mapping="second")
     assert changed.values("//select[@name='mapping']/option[@selected]/text()") == ["second"]
-    assert "nobody can log in" in admin.post(f"{place}/remove", protocol="openid").main
-    assert "Closed" in admin.post(f"{place}/close").main
+    assert "nobody can log in" in admin.post(f"{provider_path}/remove", protocol="openid").main
+    assert "Closed" in admin.post(f"{provider_path}/close").main
     admin.post("/console/providers/delete", kind="mapping", mapping=["corp", "second"], sure="yes")
     gone = admin.post("/console/providers/delete", kind="provider", provider=["corp"], sure="yes")
     assert gone.values("//a[@class='name']") == []
 
 
-def test_who_runs_no_cloud_sees_no_providers(site: ConsoleSite, admin: Person) -> None:
+def test_members_cannot_see_providers(site: ConsoleSite, admin: Person) -> None:
     member = Person(site, "visitor", let_in(admin, "visitor"))
     assert "Only who runs this cloud" in member.get("/console/providers").main
     assert member.post("/console/mappings", name="own").status == 400
 
 
-def test_a_page_does_nothing_for_another_log_in(site: ConsoleSite, admin: Person) -> None:
-    """Without any script; and uploads, which say the same, do not go on in the name of who comes next."""
+def test_stale_page_is_rejected_after_another_login(site: ConsoleSite, admin: Person) -> None:
+    """This needs no script.
+
+    Uploads send the same mark, so they cannot continue as the next user.
+    """
     password, tabs = let_in(admin, "next"), Person(site)
     page = tabs.get("/console/keys")
     [mark] = set(page.values("//input[@name='shown_in']/@value | //body/@data-mark"))
@@ -308,13 +321,16 @@ def test_a_page_does_nothing_for_another_log_in(site: ConsoleSite, admin: Person
     assert tabs.post(f"/console/bucket/any/sign?shown_in={mark}").status == 409
 
 
-def test_commands_for_an_administrator_name_people_by_id(site: ConsoleSite, admin: Person) -> None:
-    """Names are anybody's choice, and another domain may have the same."""
+def test_commands_for_administrators_use_user_ids(site: ConsoleSite, admin: Person) -> None:
+    """Names are user-controlled, and another domain may have the same name."""
     name = "x; touch owned"
     password = let_in(admin, name, "reader")
-    shown = Person(site, name, password).get("/console/keys").values("//code/text()")
+    snippets = Person(site, name, password).get("/console/keys").values("//code/text()")
     grants = f"//tr[contains(., '{name}')]//input[@name='grant']/@value"
     admin.post("/console/people/take", grant=admin.get("/console/people").values(grants))
-    shown += Person(site, name, password).get("/console/keys").values("//code/text()")
-    commands = [one for one in shown if "--user" in one]
-    assert [bool(re.search("--user [0-9a-f]{32} ", one)) for one in commands] == [True, True]
+    snippets += Person(site, name, password).get("/console/keys").values("//code/text()")
+    commands = [snippet for snippet in snippets if "--user" in snippet]
+    assert [bool(re.search("--user [0-9a-f]{32} ", command)) for command in commands] == [
+        True,
+        True,
+    ]

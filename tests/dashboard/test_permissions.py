@@ -1,4 +1,4 @@
-"""Who may do what, in words, against the rules that decide it."""
+"""Tests that the permission summaries agree with the access rules they describe."""
 
 from __future__ import annotations
 
@@ -29,14 +29,18 @@ PLACE = "arn:aws:s3:::pictures"
 NARROW = {"Condition": {"StringEquals": {"aws:UserAgent": "me"}}}
 
 
-def said(*given: dict[str, Any], **rules: Any) -> list[str]:
-    """The sentences of a policy."""
-    lines = lines_of(Rules(policy_of(*given), **rules), "pictures", {PROJECT: "demo"})
-    return [f"{one.who} {one.sentence}" for one in lines]
+def said(*policy_statements: dict[str, Any], **rules: Any) -> list[str]:
+    """Return the summary sentences for a policy."""
+    lines = lines_of(Rules(policy_of(*policy_statements), **rules), "pictures", {PROJECT: "demo"})
+    return [f"{line.who} {line.sentence}" for line in lines]
 
 
-def policy_of(*given: dict[str, Any]) -> str:
-    return json.dumps({"Version": "2012-10-17", "Statement": given}) if given else ""
+def policy_of(*policy_statements: dict[str, Any]) -> str:
+    return (
+        json.dumps({"Version": "2012-10-17", "Statement": policy_statements})
+        if policy_statements
+        else ""
+    )
 
 
 @pytest.mark.parametrize(
@@ -60,12 +64,12 @@ def policy_of(*given: dict[str, Any]) -> str:
         ({"Principal": {"AWS": ["*", PROJECT]}}, "Everybody may read anything here"),
     ],
 )  # fmt: skip
-def test_a_statement_in_words(change: dict[str, Any], sentence: str) -> None:
+def test_statement_is_described_in_words(change: dict[str, Any], sentence: str) -> None:
     assert said(PUBLIC | change) == [sentence]
 
 
-def test_lists_in_words() -> None:
-    """Of S3 and of Swift, and those who are let in without a name first."""
+def test_acls_are_described_in_words() -> None:
+    """Covers S3 and Swift ACLs, with anonymous access listed first."""
     grants = [("c" * 64, "WRITE"), ("AllUsers", "READ")]
     assert said(grants=grants, read=".r:*,.rlistings,x:*") == [
         "Everybody may list names here, by its access control list",
@@ -74,7 +78,7 @@ def test_lists_in_words() -> None:
         "the people of project x may read, list names here, by the list of the container",
     ]
     blocked = lines_of(Rules(read=".r:*,*:*,x:*", block=SWITCHES), "pictures", {})
-    assert [one.who for one in blocked if not one.held_back] == ["the people of project x"]
+    assert [line.who for line in blocked if not line.held_back] == ["the people of project x"]
 
 
 @pytest.mark.parametrize("blocked", [False, True])
@@ -89,8 +93,8 @@ def test_lists_in_words() -> None:
         [{**PUBLIC, "Action": "s3:G*t*"}],
     ],
 )
-def test_what_is_open_is_said_to_be(given: list[dict[str, Any]], blocked: bool) -> None:
-    """Asked as somebody without a name, of the code that decides."""
+def test_public_summary_matches_actual_access(given: list[dict[str, Any]], blocked: bool) -> None:
+    """The reference is the real authorization decision for an anonymous request."""
     attributes = {"s3:policy": policy_of(*given)} if given else {}
     if blocked:
         attributes[ATTRIBUTE] = ALL.encoded()
@@ -98,12 +102,12 @@ def test_what_is_open_is_said_to_be(given: list[dict[str, Any]], blocked: bool) 
     rules = Rules(policy_of(*given), block=SWITCHES if blocked else frozenset())
     lines = lines_of(rules, "pictures", {})
     is_open = decide(question, attributes, {}).allowed
-    assert any(one.is_public for one in lines) == is_open
+    assert any(line.is_public for line in lines) == is_open
     assert summary(lines, "own").startswith("Everybody") == is_open
 
 
-def test_statements_come_and_go() -> None:
-    """One at a time; the same one is there once, and without any there is no policy."""
+def test_statements_can_be_added_and_removed() -> None:
+    """Duplicates are ignored, and removing the last statement removes the policy."""
     odd = public_read("pictures", "what?*")
     assert odd["Resource"] == f"{PLACE}/what${{?}}${{*}}*"
     both = with_statement(with_statement(with_statement("", PUBLIC), odd), odd)
@@ -113,7 +117,7 @@ def test_statements_come_and_go() -> None:
     assert without_statement(left, mark_of(odd)) == ""
 
 
-def test_where_a_fault_is() -> None:
+def test_error_location_in_policy_text() -> None:
     assert line_of('{\n"a":\n"b"}', "Invalid thing: b") == " (line 3)"
     assert line_of('{\n"a" 1}', "No JSON") == " (line 2: Expecting ':' delimiter)"
     assert line_of("{}", "Missing") == ""

@@ -1,4 +1,4 @@
-"""Stacks by the console: made from a template, looked at before a change, changed, removed."""
+"""Console tests for creating, previewing, updating and deleting stacks."""
 
 from __future__ import annotations
 
@@ -27,8 +27,8 @@ def site(tmp_path: Path) -> Iterator[ConsoleSite]:
     opened.close()
 
 
-def test_a_stack_by_the_console_alone(site: ConsoleSite) -> None:
-    """Mistakes are said where they were made; what a change would do is shown before it is done."""
+def test_stack_lifecycle_through_console(site: ConsoleSite) -> None:
+    """Errors appear on the form, and a change is previewed before it is applied."""
     person = Person(site, "demo", "demo")
     assert "heat_template_version" in person.get("/console/stacks/new").text
     wrong = person.post("/console/stacks", name="app", template=f"{TEMPLATE} - [")
@@ -38,48 +38,48 @@ def test_a_stack_by_the_console_alone(site: ConsoleSite) -> None:
         "/console/stacks", name="app", template=TEMPLATE.replace("OS::Heat::Test", "OS::Heat::Tset")
     )
     assert "did you mean OS::Heat::TestResource" in refused.text
-    made = person.post(
+    created = person.post(
         "/console/stacks", name="app", template=TEMPLATE, parameters="word: <b>two</b>"
     )
-    place = urlsplit(made.url).path
-    shown = person.until(place, "two")
-    assert "&lt;b&gt;two&lt;/b&gt;" in shown.text
-    assert "<title>told</title>" in shown.text
-    seen = person.post(f"{place}/preview", parameters="word: three")
-    assert "What this would do" in seen.text
-    assert seen.text.index(">told<") < seen.text.index(">kept<")
-    person.post(f"{place}/update", parameters="word: three")
-    person.until(place, "three")
-    name = place.rpartition("/")[2]
+    stack_path = urlsplit(created.url).path
+    stack_page = person.until(stack_path, "two")
+    assert "&lt;b&gt;two&lt;/b&gt;" in stack_page.text
+    assert "<title>told</title>" in stack_page.text
+    preview = person.post(f"{stack_path}/preview", parameters="word: three")
+    assert "What this would do" in preview.text
+    assert preview.text.index(">told<") < preview.text.index(">kept<")
+    person.post(f"{stack_path}/update", parameters="word: three")
+    person.until(stack_path, "three")
+    name = stack_path.rpartition("/")[2]
     assert "app" in person.post("/console/stacks/delete", stack=name).text
     person.post("/console/stacks/delete", stack=name, sure="yes")
     person.until("/console/stacks", "No stacks in demo yet")
 
 
-def test_nothing_that_was_typed_is_lost(site: ConsoleSite) -> None:
-    """A value may hold either sign; a line without one is said, and so is why an output is not told."""
+def test_parameter_input_is_never_dropped(site: ConsoleSite) -> None:
+    """A value may contain either separator. Malformed lines and output errors are reported."""
     person = Person(site, "demo", "demo")
     template = f"{TEMPLATE}  other: {{value: {{get_param: wrod}}}}\n"
     wrong = person.post("/console/stacks", name="app", template=template, parameters="\nword two")
     assert "Line 2 of the parameters" in wrong.main
-    made = person.post("/console/stacks", name="app", template=template, parameters="word=a://b")
-    assert "did you mean word" in person.until(urlsplit(made.url).path, "a://b").text
+    created = person.post("/console/stacks", name="app", template=template, parameters="word=a://b")
+    assert "did you mean word" in person.until(urlsplit(created.url).path, "a://b").text
 
 
-def test_stacks_within_are_reached_and_only_what_can_be_changed_has_a_form(
+def test_nested_stacks_are_linked_and_read_only(
     site: ConsoleSite,
 ) -> None:
-    """A group leads to its members and back; neither they nor a deleted stack take a change."""
+    """A group links to its nested stack and back. Nested and deleted stacks have no update form."""
     person = Person(site, "demo", "demo")
     group = "{type: OS::Heat::ResourceGroup, properties: {resource_def: {type: OS::Heat::None}}}"
     template = TEMPLATE.replace("resources:", f"resources:\n  group: {group}")
-    place = urlsplit(person.post("/console/stacks", name="app", template=template).url).path
-    outer = person.until(place, "app create complete")
+    stack_path = urlsplit(person.post("/console/stacks", name="app", template=template).url).path
+    outer = person.until(stack_path, "app create complete")
     assert "Change it" in outer.main
     [link] = outer.values("//td/a/@href")
     inner = person.get(link)
     assert "OS::Heat::None" in inner.main
-    assert place in inner.values("//p[@class='crumbs']/a/@href")
+    assert stack_path in inner.values("//p[@class='crumbs']/a/@href")
     assert "Change it" not in inner.main
-    person.post("/console/stacks/delete", stack=place.rpartition("/")[2], sure="yes")
-    assert "Change it" not in person.until(place, "It is deleted").main
+    person.post("/console/stacks/delete", stack=stack_path.rpartition("/")[2], sure="yes")
+    assert "Change it" not in person.until(stack_path, "It is deleted").main

@@ -1,4 +1,4 @@
-"""What a cloud holds, as its APIs tell its owner: to make things, to find them by name, and to compare them."""
+"""Helpers that create, find and compare cloud resources through the APIs."""
 
 from __future__ import annotations
 
@@ -44,14 +44,17 @@ PASSING = re.compile(
 
 
 def wait(is_so: Callable[[], Any]) -> None:
-    """Until it is so, or for so long that whoever looks next may say what is."""
+    """Poll until `is_so` returns true or `WAIT_S` seconds pass.
+
+    A timeout raises no error, so the caller's next assertion reports the actual state.
+    """
     end = time.monotonic() + WAIT_S
     while not is_so() and time.monotonic() < end:
         time.sleep(0.2)
 
 
 class Things:
-    """Kinds are the keys of `LISTS`."""
+    """API client for the admin's resources. Each `kind` is a key of `LISTS`."""
 
     def __init__(self, cloud: RunningCloud) -> None:
         self.visitor, env = Visitor(cloud), cloud.env
@@ -68,42 +71,48 @@ class Things:
         )
 
     def ask(self, method: str, path: str, body: Any = b"") -> Any:
-        """One request; `{own}` in its path is the project, `{me}` the user."""
+        """Send one API request and return the decoded response.
+
+        In `path`, `{own}` expands to the project ID and `{me}` to the user ID.
+        """
         return ask(self.visitor, method, path.format(own=self.own, me=self.me), body)
 
     def post(self, path: str, **fields: str) -> None:
-        """Send a form of the console that must be taken."""
-        answer = self.visitor.post(path, "", **fields)
-        assert answer.status == 200, answer.main
+        """Submit a console form and assert that it succeeds."""
+        response = self.visitor.post(path, "", **fields)
+        assert response.status == 200, response.main
 
     def all(self, kind: str) -> list[dict[str, Any]]:
-        """Everything of a kind."""
-        found = self.ask("GET", LISTS[kind])
-        if isinstance(found, dict):
-            [found, *_] = (one for one in found.values() if isinstance(one, list))
-        return [{"id": one.get("alarm_id"), "name": one.get("stack_name"), **one} for one in found]
+        """Return all resources of a kind."""
+        listing = self.ask("GET", LISTS[kind])
+        if isinstance(listing, dict):
+            [listing, *_] = (value for value in listing.values() if isinstance(value, list))
+        return [
+            {"id": resource.get("alarm_id"), "name": resource.get("stack_name"), **resource}
+            for resource in listing
+        ]
 
     def id_of(self, kind: str, name: str) -> str:
-        """Of the one that has this name."""
-        [found] = (one["id"] for one in self.all(kind) if one["name"] == name)
-        return str(found)
+        """Return the ID of the only resource of a kind with the given name."""
+        [resource_id] = (resource["id"] for resource in self.all(kind) if resource["name"] == name)
+        return str(resource_id)
 
-    def make(self, kind: str, wrapper: str, **wanted: Any) -> str:
-        """Its id, once nothing of its kind is on its way."""
+    def make(self, kind: str, wrapper: str, **attributes: Any) -> str:
+        """Create a resource, wait for its kind to settle, and return its ID."""
         path = LISTS[kind].removesuffix("/detail")
-        made = self.ask("POST", path, {wrapper: wanted} if wrapper else wanted)
-        if kind != "image":  # which waits for its bytes
+        created = self.ask("POST", path, {wrapper: attributes} if wrapper else attributes)
+        if kind != "image":  # An image stays queued until its data is uploaded.
             self.settle(kind)
-        made = made.get(wrapper or kind, made)
-        return str(made.get("id") or made["alarm_id"])
+        created = created.get(wrapper or kind, created)
+        return str(created.get("id") or created["alarm_id"])
 
     def settle(self, *kinds: str) -> None:
-        """Until nothing of these kinds is on its way."""
+        """Wait until no resource of these kinds is in a transitional state."""
         wait(lambda: not PASSING.search(json.dumps([self.all(kind) for kind in kinds])))
 
 
 def fill(cloud: RunningCloud, bucket: str, names: list[str]) -> None:
-    """Empty objects of these names."""
+    """Create empty objects with the given names in a bucket."""
     s3 = Things(cloud).s3
     with ThreadPoolExecutor(8) as pool:
         list(pool.map(lambda name: s3.put_object(Bucket=bucket, Key=name), names))

@@ -1,4 +1,4 @@
-"""Somebody at the console without a browser: cookies, forms as pages have them, and what is read on the answer."""
+"""Browserless console client that keeps cookies, submits forms and parses pages."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from tests.support.running_cloud import RunningCloud
 
 
 class Seen(NamedTuple):
-    """A page after all redirects."""
+    """The final response after all redirects."""
 
     status: int
     url: str
@@ -24,22 +24,22 @@ class Seen(NamedTuple):
 
     @property
     def path(self) -> str:
-        """Where the visitor has come to."""
+        """The path of the final URL."""
         return urlsplit(self.url).path
 
     @property
     def main(self) -> str:
-        """What the page says, in one line."""
-        found = html.fromstring(self.text).xpath("//main")
-        return " ".join(" ".join(found[0].itertext()).split())
+        """The text of the page's `main` element, on one line."""
+        elements = html.fromstring(self.text).xpath("//main")
+        return " ".join(" ".join(elements[0].itertext()).split())
 
     def values(self, path: str) -> list[str]:
-        """What an XPath finds."""
-        return [str(one) for one in html.fromstring(self.text).xpath(path)]
+        """Return the matches of an XPath expression as strings."""
+        return [str(match) for match in html.fromstring(self.text).xpath(path)]
 
 
 class Visitor:
-    """`site` is the console's own origin."""
+    """A console session with its own cookie jar. `site` is the console's origin."""
 
     def __init__(self, cloud: RunningCloud) -> None:
         self.site = cloud.env["OS_AUTH_URL"].removesuffix("/identity/v3")
@@ -48,43 +48,43 @@ class Visitor:
         self._opener = build_opener(HTTPCookieProcessor(self._cookies))
 
     def cookie(self) -> str | None:
-        """What the console keeps here."""
-        return next(one.value for one in self._cookies if one.name == self.cookie_name)
+        """Return the value of the console's session cookie."""
+        return next(cookie.value for cookie in self._cookies if cookie.name == self.cookie_name)
 
     def plant(self, name: str, value: str, path: str) -> None:
-        """A page on another port of the host sets a cookie."""
+        """Set a cookie as a page on another port of the same host could."""
         host = urlsplit(self.site).hostname or ""
         self._cookies.set_cookie(
             Cookie(0, name, value, None, False, host, False, False, path, True, False, None, False, None, None, {})
         )  # fmt: skip
 
     def get(self, path: str, **headers: str) -> Seen:
-        """Follow a link."""
+        """Send a GET request and follow redirects."""
         return self._send(Request(self.site + path, headers=headers))
 
     def post(self, path: str, origin: str = "", **fields: str | list[str]) -> Seen:
-        """Send a form."""
+        """Submit a form, by default from the console's origin."""
         data = urlencode(fields, doseq=True).encode()
         return self.send(path, data, {"Origin": origin or self.site})
 
     def send(self, path: str, data: bytes, headers: dict[str, str]) -> Seen:
-        """The same, with these headers alone."""
+        """Send a POST request with only the given headers."""
         return self._send(Request(self.site + path, data, headers))
 
-    def sign(self, bucket: str, *wanted: dict[str, Any]) -> Seen:
-        """Ask for the URLs of uploads, as a page's script does."""
+    def sign(self, bucket: str, *uploads: dict[str, Any]) -> Seen:
+        """Request signed upload URLs, as the page's script does."""
         headers = {"Origin": self.site, "Content-Type": "application/json"}
         url = f"{self.site}/console/bucket/{bucket}/sign"
-        return self._send(Request(url, json.dumps(wanted).encode(), headers))
+        return self._send(Request(url, json.dumps(uploads).encode(), headers))
 
     def log_in(self, name: str, password: str) -> Seen:
-        """By the form."""
+        """Log in through the login form."""
         return self.post("/console/login", name=name, password=password)
 
     def _send(self, request: Request) -> Seen:
         try:
-            with self._opener.open(request, timeout=60) as answer:
-                return Seen(answer.status, answer.url, answer.read().decode())
+            with self._opener.open(request, timeout=60) as response:
+                return Seen(response.status, response.url, response.read().decode())
         except HTTPError as error:
             with error:
                 return Seen(error.code, error.url, error.read().decode())

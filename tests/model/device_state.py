@@ -1,4 +1,4 @@
-"""What a device must hold, as two dictionaries, and how to compare a device with it."""
+"""Reference model of a device's contents, and checks of a device against it."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from objectd.log import record as records
 
 
 class Kept(NamedTuple):
-    """A register: ballot, flags, size, expiry, and the three parts of its body."""
+    """A register's ballot, flags, size, expiry and three body parts."""
 
     ballot: bytes
     flags: int
@@ -42,12 +42,12 @@ class Kept(NamedTuple):
         )
 
 
-RegisterKey = tuple[bytes, bytes]  # range id, name
-BlobKey = tuple[bytes, int]  # blob id, fragment
+RegisterKey = tuple[bytes, bytes]  # (range ID, name)
+BlobKey = tuple[bytes, int]  # (blob ID, fragment)
 
 
 class State:
-    """Registers, blobs, stages and the promise ceiling."""
+    """The expected registers, blobs, range stages and promise ceiling of a device."""
 
     def __init__(self) -> None:
         self.registers: dict[RegisterKey, Kept] = {}
@@ -63,14 +63,14 @@ class State:
         twin.floors = dict(self.floors)
         return twin
 
-    def accept(self, key: RegisterKey, kept: Kept) -> None:
-        held = self.registers.get(key)
-        if held is None or kept.ballot > held.ballot:
-            self.registers[key] = kept
+    def accept(self, key: RegisterKey, register: Kept) -> None:
+        current = self.registers.get(key)
+        if current is None or register.ballot > current.ballot:
+            self.registers[key] = register
 
     def forget(self, key: RegisterKey, ballot: bytes) -> None:
-        held = self.registers.get(key)
-        if held is not None and held.ballot <= ballot:
+        current = self.registers.get(key)
+        if current is not None and current.ballot <= ballot:
             del self.registers[key]
 
     def raise_floor(self, range_id: bytes, floor: bytes) -> None:
@@ -92,7 +92,7 @@ class State:
 
 
 def state_of(device: Device) -> State:
-    """Everything a device holds, read through its index from its log, every byte verified."""
+    """Read a device's full state from its log via its index, verifying every byte."""
     state = State()
     for key, value in device.index.scan(rows.REGISTER_TABLE, b"S"):
         row = rows.unpack_register(value)
@@ -105,7 +105,7 @@ def state_of(device: Device) -> State:
         body = raw[row.place.length - row.whole_bytes :]
         assert wire.digest_of(body) == row.digest
         front = row.summary_bytes + row.meta_bytes
-        kept = Kept(
+        register = Kept(
             row.ballot,
             row.flags,
             row.size,
@@ -114,9 +114,9 @@ def state_of(device: Device) -> State:
             body[row.summary_bytes : front],
             body[front:],
         )
-        assert row.summary == kept.summary
-        assert row.meta in {b"", kept.meta}
-        state.registers[key[1:17], name] = kept
+        assert row.summary == register.summary
+        assert row.meta in {b"", register.meta}
+        state.registers[key[1:17], name] = register
     for key, value in device.index.scan(rows.BLOB_TABLE, b"C"):
         blob = rows.unpack_blob(value)
         raw = device.log.read_record(blob.place)
@@ -137,42 +137,54 @@ def state_of(device: Device) -> State:
 
 
 def check_derived(device: Device, state: State) -> None:
-    """Statistics, expiries, digests, counts and segment accounts all follow from the records."""
+    """Assert that the device's derived data matches its records.
+
+    This covers statistics, expiries, digests, counts and live bytes per segment.
+    """
     assert device.register_count == len(state.registers)
     assert device.blob_count == len(state.blobs)
     ranges = {range_id for range_id, _ in state.registers}
     for range_id in ranges:
-        mine = {name: kept for (owner, name), kept in state.registers.items() if owner == range_id}
-        live = [kept for kept in mine.values() if kept.flags & wire.LIVE]
+        in_range = {
+            name: register
+            for (owner, name), register in state.registers.items()
+            if owner == range_id
+        }
+        live = [register for register in in_range.values() if register.flags & wire.LIVE]
         stats = device.stats(range_id)
         assert stats.live_count == len(live)
-        held = wire.LIVE | wire.HIDDEN
-        assert stats.size_bytes == sum(kept.size for kept in mine.values() if kept.flags & held)
-        digests = [rows.register_digest(name, kept.ballot) for name, kept in mine.items()]
+        counted_flags = wire.LIVE | wire.HIDDEN
+        assert stats.size_bytes == sum(
+            register.size for register in in_range.values() if register.flags & counted_flags
+        )
+        digests = [
+            rows.register_digest(name, register.ballot) for name, register in in_range.items()
+        ]
         assert stats.digest == rows.fold(bytes(16), *digests)
-        assert stats.held == len(mine)
-        ballots = [kept.ballot for kept in mine.values()]
-        assert stats.top >= max([*ballots, stats.floor])  # what was forgotten counts too
+        assert stats.held == len(in_range)
+        ballots = [register.ballot for register in in_range.values()]
+        # The top ballot also covers purged registers.
+        assert stats.top >= max([*ballots, stats.floor])
     expiries = {key for key, _ in device.index.scan(rows.EXPIRY_TABLE, b"F")}
     assert expiries == {
-        rows.expiry_key(kept.expires_s, *key)
-        for key, kept in state.registers.items()
-        if kept.expires_s and kept.flags & wire.LIVE
+        rows.expiry_key(register.expires_s, *key)
+        for key, register in state.registers.items()
+        if register.expires_s and register.flags & wire.LIVE
     }
     check_tallies(device)
-    living: dict[int, int] = defaultdict(int)
+    live_bytes: dict[int, int] = defaultdict(int)
     for _, value in device.index.scan(rows.REGISTER_TABLE, b"S"):
-        place = rows.unpack_register(value).place
-        living[place.segment] += place.length
+        position = rows.unpack_register(value).place
+        live_bytes[position.segment] += position.length
     for _, value in device.index.scan(rows.BLOB_TABLE, b"C"):
-        place = rows.unpack_blob(value).place
-        living[place.segment] += place.length
+        position = rows.unpack_blob(value).place
+        live_bytes[position.segment] += position.length
     for number in device.log.segments:
-        assert device.segment_live(number) == living[number], f"segment {number}"
+        assert device.segment_live(number) == live_bytes[number], f"segment {number}"
 
 
 def check_tallies(device: Device) -> None:
-    """What the index says of each partition follows from the rows it counts."""
+    """Assert that each partition's tally in the index matches the rows it counts."""
     pieces: dict[bytes, rows.PartitionDigest] = defaultdict(rows.PartitionDigest)
     for key, value in device.index.scan(rows.BLOB_TABLE, b"C"):
         row, partition = rows.unpack_blob(value), int.from_bytes(key[1:5], "big")
@@ -190,6 +202,6 @@ def check_tallies(device: Device) -> None:
         folded = rows.fold(digest, rows.range_digest(range_id, stats))
         ranges[where] = rows.PartitionDigest(count + (not stats.empty), size + stats.held, folded)
     for table, counted in ((rows.PIECE_TALLY_TABLE, pieces), (rows.RANGE_TALLY_TABLE, ranges)):
-        found = device.index.scan(table, rows.after_table(table))
-        told = {key: rows.unpack_tally(value) for key, value in found}
-        assert told == {key: tally for key, tally in counted.items() if tally.members}
+        entries = device.index.scan(table, rows.after_table(table))
+        stored_tallies = {key: rows.unpack_tally(value) for key, value in entries}
+        assert stored_tallies == {key: tally for key, tally in counted.items() if tally.members}

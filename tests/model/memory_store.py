@@ -1,6 +1,7 @@
-"""The executable specification of `store.contract.Store`: one dictionary, no faults.
+"""In-memory, fault-free executable specification of `store.contract.Store`.
 
-It is the reference model of the contract suite, and the store under the dialects' unit tests.
+It is the reference model for the contract suite and the backing store for the S3 and Swift API unit
+tests.
 """
 
 from __future__ import annotations
@@ -58,7 +59,10 @@ def merged(attributes: dict[str, str], change: AttributeChange) -> dict[str, str
 
 
 def select(names: Sequence[str], query: ListQuery) -> tuple[list[tuple[str, bool]], bool]:
-    """Names and common prefixes (True) of a page, and whether more follow."""
+    """Return the rows of a listing page and whether more rows follow.
+
+    Each row is a pair of a name and a flag that is True for a common prefix.
+    """
     rows: list[tuple[str, bool]] = []
     if query.limit <= 0:
         return rows, False
@@ -92,7 +96,10 @@ def select(names: Sequence[str], query: ListQuery) -> tuple[list[tuple[str, bool
 
 
 class MemoryStore:
-    """A store in memory. `clock` gives microseconds; `policies` as the ring would."""
+    """An in-memory store.
+
+    `clock` returns microseconds, and `policies` replaces the ring's storage policies.
+    """
 
     def __init__(self, clock: Callable[[], int], policies: Sequence[Policy]) -> None:
         self._clock = clock
@@ -102,9 +109,9 @@ class MemoryStore:
         self._objects: dict[ObjectName, Entry] = {}
         self._older: dict[
             ObjectName, list[Entry]
-        ] = {}  # newest first; only where versions are kept
+        ] = {}  # Newest first. Only versioned objects have older entries.
         self._count = itertools.count(1)
-        self._done: set[bytes] = set()  # requests that took effect, or never will
+        self._done: set[bytes] = set()  # IDs of requests that took effect or were cancelled.
 
     @property
     def policies(self) -> Sequence[Policy]:
@@ -141,15 +148,15 @@ class MemoryStore:
 
     async def part_bytes(self, account: str, container: str = "") -> dict[str, int]:
         check_names(account)
-        found: Counter[str] = Counter()
+        sizes: Counter[str] = Counter()
         for where, entry in self._objects.items():
             if (
                 where.account == account
                 and where.space == PARTS
                 and container in {"", where.container}
             ):
-                found[where.container] += entry.record.size
-        return dict(found)
+                sizes[where.container] += entry.record.size
+        return dict(sizes)
 
     def _info(self, account: str, container: str) -> ContainerInfo:
         check_names(account, container)
@@ -176,27 +183,30 @@ class MemoryStore:
         only_new: bool = False,
     ) -> bool:
         check_names(account, container)
-        wanted = self._check_policy(policy or "")
+        chosen_policy = self._check_policy(policy or "")
         old = self._containers.get((account, container))
         now = self._clock()
         if old is None:
             self._containers[account, container] = ContainerRecord(
-                now, now, wanted.id, merged({}, change), b"%016d" % next(self._count)
+                now, now, chosen_policy.id, merged({}, change), b"%016d" % next(self._count)
             )
             return True
         if only_new:
             raise Conflict("ContainerExists", "the container exists")
-        if policy is not None and old.policy != wanted.id:
+        if policy is not None and old.policy != chosen_policy.id:
             raise Conflict("PolicyMismatch", "the container exists with another storage policy")
         await self.update_container(account, container, change)
         return False
 
     def _check_policy(self, name: str) -> Policy:
-        """The model keeps bodies nowhere in particular; only what it is asked for must exist."""
-        found = [one for one in self._policies if name.lower() in {"", one.name.lower()}]
-        if not found:
+        """Return the named policy, or raise Refused if it does not exist.
+
+        The model does not place data by policy, so it only checks the name.
+        """
+        matches = [policy for policy in self._policies if name.lower() in {"", policy.name.lower()}]
+        if not matches:
             raise Refused("NoSuchPolicy", f"there is no storage policy {name!r}")
-        return found[0]
+        return matches[0]
 
     async def get_container(self, account: str, container: str) -> ContainerRecord:
         return self._info(account, container).record
@@ -249,12 +259,14 @@ class MemoryStore:
         self, account: str, container: str, query: ListQuery, *, after: bytes | None = None
     ) -> VersionPage:
         self._info(account, container)
-        mine = [w for w in self._objects if w[:2] == (account, container) and w.space == OBJECTS]
+        object_names = [
+            w for w in self._objects if w[:2] == (account, container) and w.space == OBJECTS
+        ]
         unbounded = query._replace(limit=sys.maxsize)
         rows: list[VersionRow] = []
         if after is not None and version_order.lists_marker_key(query):
             rows = self._rows(ObjectName(account, container, query.marker), query, after)
-        for name, is_prefix in select([w.name for w in mine], unbounded)[0]:
+        for name, is_prefix in select([w.name for w in object_names], unbounded)[0]:
             if is_prefix:
                 rows.append(VersionRow(name, None))
             else:
@@ -274,12 +286,12 @@ class MemoryStore:
         ]
 
     def _all(self, where: ObjectName) -> list[Entry]:
-        """All versions, newest first."""
+        """Return all versions of an object, newest first."""
         entry = self._objects.get(where)
         return [] if entry is None else [entry, *self._older.get(where, [])]
 
     def _keep(self, where: ObjectName, entries: list[Entry]) -> None:
-        """These are all versions now."""
+        """Replace all versions of an object with `entries`."""
         self._objects.pop(where, None)
         self._older.pop(where, None)
         if entries:
@@ -320,29 +332,35 @@ class MemoryStore:
     def _put(self, where: ObjectName, record: ObjectRecord, body: bytes) -> StoredObject:
         version = b"%016d" % next(self._count)
         state = self._versioning(where)
-        kept: list[Entry] = []
+        retained: list[Entry] = []
         if state:
-            kept = self._all(where)
-            if kept and is_gone(kept[0].record, state) and self._is_over(kept[0].record):
-                del kept[0]
-            if kept and record.modified_us <= kept[0].record.modified_us:
-                record = msgspec.structs.replace(record, modified_us=kept[0].record.modified_us + 1)
+            retained = self._all(where)
+            if (
+                retained
+                and is_gone(retained[0].record, state)
+                and self._is_over(retained[0].record)
+            ):
+                del retained[0]
+            if retained and record.modified_us <= retained[0].record.modified_us:
+                record = msgspec.structs.replace(
+                    record, modified_us=retained[0].record.modified_us + 1
+                )
             nonce = version[-version_order.NONCE_BYTES :]
             version_id = (
                 version_order.new_id(record.modified_us, nonce) if state == "enabled" else b""
             )
             if not version_id:
-                for entry in kept:
+                for entry in retained:
                     if not entry.record.version_id:
                         check_removal(entry.record.attributes, self._clock(), bypass=False)
-                kept = [entry for entry in kept if entry.record.version_id]
+                retained = [entry for entry in retained if entry.record.version_id]
             versions = Versions(version_id, record.is_marker)
             attributes = record.attributes
             if not record.is_marker:
                 container = self._containers[where.account, where.container].attributes
                 attributes = with_default(attributes, container, self._clock())
             record = msgspec.structs.replace(record, versions=versions, attributes=attributes)
-        self._keep(where, [Entry(record, body, version), *kept])
+        self._keep(where, [Entry(record, body, version), *retained])
         return StoredObject(where, record, body, version)
 
     async def get_object(
@@ -352,20 +370,22 @@ class MemoryStore:
         return StoredObject(where, entry.record, entry.body, entry.version)
 
     async def read(
-        self, found: StoredObject, start: int = 0, length: int | None = None
+        self, stored_object: StoredObject, start: int = 0, length: int | None = None
     ) -> AsyncIterator[bytes]:
-        end = len(found.inline) if length is None else start + length
+        end = len(stored_object.inline) if length is None else start + length
         for offset in range(start, end, 65536):
             await asyncio.sleep(0)
-            yield found.inline[offset : min(end, offset + 65536)]
+            yield stored_object.inline[offset : min(end, offset + 65536)]
 
-    def near(self, found: StoredObject) -> None:
-        del found
+    def near(self, stored_object: StoredObject) -> None:
+        del stored_object
 
     async def read_stretches(
-        self, wanted: Sequence[tuple[StoredObject, int, int]]
+        self, spans: Sequence[tuple[StoredObject, int, int]]
     ) -> list[Buffer | None]:
-        return [found.inline[start : start + length] for found, start, length in wanted]
+        return [
+            stored_object.inline[start : start + length] for stored_object, start, length in spans
+        ]
 
     def _check(self, where: ObjectName, check: Check | None) -> None:
         current = self._current(where)
@@ -430,9 +450,9 @@ class MemoryStore:
         policy: str | None = None,
     ) -> StoredObject:
         self._check_policy(policy or "")
-        known = [entry.record for entry in self._all(where)]
+        existing_records = [entry.record for entry in self._all(where)]
         if source.where == where and source.record not in (
-            known if self._versioning(where) else known[:1]
+            existing_records if self._versioning(where) else existing_records[:1]
         ):
             raise PreconditionFailed("SourceChanged", "the source changed while it was copied")
         self._check(where, check)
@@ -458,7 +478,9 @@ class MemoryStore:
         self._check(where, check)
         if request_id in self._done:
             raise Conflict("AlreadyDone", "this request took effect before")
-        data = b"".join(found.inline[start : start + length] for found, start, length in pieces)
+        data = b"".join(
+            stored_object.inline[start : start + length] for stored_object, start, length in pieces
+        )
         if request_id:
             self._done.add(request_id)
         return self._put(where, self._record(draft, data, ""), data)
@@ -469,12 +491,12 @@ class MemoryStore:
 
     async def cancel_request(self, where: ObjectName, request_id: bytes) -> bool:
         del where
-        known = request_id in self._done
+        was_done = request_id in self._done
         self._done.add(request_id)
-        return not known
+        return not was_done
 
-    async def own_blobs(self, found: StoredObject) -> None:
-        del found
+    async def own_blobs(self, stored_object: StoredObject) -> None:
+        del stored_object
 
     async def update_object(
         self,
@@ -501,7 +523,7 @@ class MemoryStore:
         if not touch:
             record = msgspec.structs.replace(record, modified_us=old.modified_us)
         new = Entry(record, entry.body, b"%016d" % next(self._count))
-        self._keep(where, [new if one is entry else one for one in self._all(where)])
+        self._keep(where, [new if existing is entry else existing for existing in self._all(where)])
         return StoredObject(where, record, entry.body, new.version)
 
     async def move_object(
@@ -520,7 +542,7 @@ class MemoryStore:
         attributes = merged(entry.record.attributes, change)
         record = msgspec.structs.replace(entry.record, attributes=attributes)
         new = Entry(record, entry.body, b"%016d" % next(self._count))
-        self._keep(where, [new if one is entry else one for one in self._all(where)])
+        self._keep(where, [new if existing is entry else existing for existing in self._all(where)])
 
     async def discard_objects(
         self, account: str, container: str, objects: Sequence[str], *, space: str = OBJECTS
@@ -539,7 +561,7 @@ class MemoryStore:
         try:
             self._require(where)
         finally:
-            self._objects.pop(where, None)  # what has expired goes too
+            self._objects.pop(where, None)  # Remove the object even if it has expired.
         return None
 
     async def delete_version(
@@ -586,7 +608,7 @@ class MemoryStore:
         gone = [
             entry
             for entry in entries
-            if any(entry.record is one for one in chosen)
+            if any(entry.record is record for record in chosen)
             and not is_locked(entry.record.attributes, self._clock())
         ]
         if gone and gone[0] is entries[0] and len(gone) < len(entries):

@@ -1,4 +1,4 @@
-"""Rings for tests, and a naive judge of them: slow, obvious, and independent of the builder."""
+"""Test rings and slow, simple ring checkers that are independent of the builder."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ def device(
 
 
 def devices(zones: int, nodes: int, per_node: int, *, first_id: int = 0) -> tuple[Device, ...]:
-    """Equal devices: `zones` zones of `nodes` nodes of `per_node` devices."""
+    """Return equal devices: `zones` zones of `nodes` nodes of `per_node` devices."""
     places = itertools.product(range(zones), range(nodes), range(per_node))
     return tuple(
         device(first_id + number, zone=zone, node=zone * 100 + node)
@@ -46,45 +46,49 @@ def policies(*widths: int) -> tuple[Policy, ...]:
 
 
 def draft(
-    wanted: Iterable[Device],
+    ring_devices: Iterable[Device],
     *,
     part_power: int = 6,
     widths: tuple[int, ...] = (3,),
     seed: int = 7,
     overload: float | None = None,
 ) -> Draft:
-    """The first width is also that of the index."""
+    """Return a ring draft. The first width is also the index's replica count."""
     settings = Settings(part_power, seed, index_replicas=widths[0], overload=overload)
-    return Draft(settings, policies(*widths), tuple(wanted))
+    return Draft(settings, policies(*widths), tuple(ring_devices))
 
 
 def rows(epoch: Epoch, width: int) -> list[tuple[int, ...]]:
-    """Device ids of each partition, in replica order."""
-    ids = [one.id for one in epoch.devices]
+    """Return the device IDs of each partition, in replica order."""
+    ids = [ring_device.id for ring_device in epoch.devices]
     table = [ids[position] for position in epoch.tables[width]]
     return [tuple(table[first : first + width]) for first in range(0, len(table), width)]
 
 
 def held(epoch: Epoch, width: int) -> Counter[int]:
-    """Partitions on each device, by id."""
+    """Return the number of partitions on each device, keyed by device ID."""
     return Counter(device_id for row in rows(epoch, width) for device_id in row)
 
 
-def domains(one: Device) -> tuple[tuple[int | str, ...], ...]:
-    """Region, zone, node, device: each level's full name."""
-    name = (one.region, one.zone, one.node, one.id)
+def domains(ring_device: Device) -> tuple[tuple[int | str, ...], ...]:
+    """Return the full names of a device's region, zone, node and device domains."""
+    name = (ring_device.region, ring_device.zone, ring_device.node, ring_device.id)
     return tuple(name[: level + 1] for level in range(4))
 
 
 def is_farthest(row: Sequence[int], all_devices: Sequence[Device]) -> bool:
-    """No replica could change to a sibling domain that holds two fewer and has a free device."""
-    by_id = {one.id: one for one in all_devices if one.weight > 0}
+    """Return whether a partition's replicas are spread as widely as possible.
+
+    That holds if no replica could move to a sibling domain that has at least two fewer replicas and
+    a free device.
+    """
+    by_id = {ring_device.id: ring_device for ring_device in all_devices if ring_device.weight > 0}
     usable = list(by_id.values())
     if len(set(row)) < len(row) or not set(row) <= by_id.keys():
         return False
     for level in range(4):
         count = Counter(domains(by_id[device_id])[level] for device_id in row)
-        capacity = Counter(domains(one)[level] for one in usable)
+        capacity = Counter(domains(ring_device)[level] for ring_device in usable)
         for crowded, roomy in itertools.permutations(capacity, 2):
             siblings = crowded[:-1] == roomy[:-1]
             if siblings and count[crowded] >= count[roomy] + 2 and count[roomy] < capacity[roomy]:
@@ -93,7 +97,10 @@ def is_farthest(row: Sequence[int], all_devices: Sequence[Device]) -> bool:
 
 
 def shares_by_weight(weights: Sequence[float], width: int) -> list[Fraction]:
-    """Replicas per partition by weight, none above 1: give by weight, cut at 1, give the rest again."""
+    """Return each device's replicas per partition by weight, capped at 1.
+
+    The excess above the cap is redistributed by weight among the other devices.
+    """
     shares = [Fraction(0)] * len(weights)
     full: set[int] = set()
     while True:
@@ -113,11 +120,12 @@ def shares_by_weight(weights: Sequence[float], width: int) -> list[Fraction]:
 def fewest_moves(
     before: Sequence[tuple[int, ...]], all_devices: Sequence[Device], totals: Counter[int]
 ) -> int:
-    """The least number of moved replicas that reaches the totals with every partition farthest apart.
+    """Return the fewest replica moves that reach `totals` with maximum dispersion.
 
-    Tries every legal set of devices for every partition; for a handful of each only.
+    The search tries every legal device set for every partition, so it suits only a handful of
+    devices and partitions.
     """
-    usable = sorted(one.id for one in all_devices if one.weight > 0)
+    usable = sorted(ring_device.id for ring_device in all_devices if ring_device.weight > 0)
     width = len(before[0])
     legal = [
         choice

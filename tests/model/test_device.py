@@ -1,7 +1,8 @@
-"""A device keeps what it acknowledged, through crashes, torn tails, lost indexes, compaction and full disks.
+"""Model test that a device never loses an acknowledged write.
 
-Crash property: after any prefix of operations and a crash, everything acknowledged is there, everything
-else is there entirely or not at all, and a recovery of a recovery changes nothing.
+The faults are crashes, torn log tails, lost indexes, compaction and full disks. After any sequence
+of operations and a crash, every acknowledged write is present. Every other write is either complete
+or absent. A second recovery changes nothing.
 """
 
 from __future__ import annotations
@@ -35,9 +36,12 @@ CAPACITY = FULL_RESERVE_BYTES + (1 << 20)
 
 
 def register_of(range_number: int, name_number: int, version: int) -> tuple[str, Any, Kept]:
-    """A write of a register: a ballot stands for one value only, so everything follows from it."""
+    """Return a register write derived deterministically from the arguments.
+
+    A ballot must always identify the same value.
+    """
     chance = random.Random(f"{range_number} {name_number} {version}")
-    kept = Kept(
+    register = Kept(
         make_ballot(0, version * 1000, version % 3),
         chance.choice((0, wire.LIVE, wire.LIVE)),
         chance.randrange(1000),
@@ -46,11 +50,11 @@ def register_of(range_number: int, name_number: int, version: int) -> tuple[str,
         chance.randbytes(chance.choice((1, 60, 3000))),
         chance.randbytes(chance.randrange(60)),
     )
-    return "register", (RANGES[range_number], NAMES[name_number]), kept
+    return "register", (RANGES[range_number], NAMES[name_number]), register
 
 
 def blob_of(number: int, fragment: int) -> tuple[str, Any, bytes]:
-    """A write of a blob: written once, so its bytes follow from its id."""
+    """Return a blob write whose bytes depend only on its ID, as blobs are immutable."""
     size = (0, 1, 5000, 70_000)[(number + fragment) % 4]
     return "blob", (BLOBS[number], fragment), bytes((number,)) * size
 
@@ -78,7 +82,7 @@ writes = st.one_of(registers, registers, blobs, drops, fences, ceilings, floors,
 
 
 class DeviceHistory(RuleBasedStateMachine):
-    """One device, its platter and its index, driven through any history."""
+    """State machine that runs arbitrary operations on one device, disk and index."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -109,10 +113,10 @@ class DeviceHistory(RuleBasedStateMachine):
         self.loop.close()
         asyncio.set_event_loop(None)
 
-    # -- what is done to it --------------------------------------------------------------------
+    # -- Operations -------------------------------------------------------------------------------
 
     def begin(self, write: tuple[str, Any, Any], answers: list[tuple[Any, OSError | None]]) -> None:
-        """Queue one write; its answer is appended to `answers` once it comes."""
+        """Queue one write, and append its result to `answers` when it completes."""
         kind, key, value = write
 
         def done(error: OSError | None) -> None:
@@ -153,8 +157,8 @@ class DeviceHistory(RuleBasedStateMachine):
             state.blobs[key] = value
         elif kind == "drop":
             for blob in key:
-                for held in [one for one in state.blobs if one[0] == blob]:
-                    del state.blobs[held]
+                for blob_key in [candidate for candidate in state.blobs if candidate[0] == blob]:
+                    del state.blobs[blob_key]
         elif kind == "floor":
             state.raise_floor(key, value)
         elif kind == "forget":
@@ -165,15 +169,18 @@ class DeviceHistory(RuleBasedStateMachine):
             state.ceiling_us = max(state.ceiling_us, value)
 
     def allowed(self, group: list[tuple[str, Any, Any]]) -> list[tuple[str, Any, Any]]:
-        """Without what no acceptor would let in: an accept not above what was forgotten."""
-        found = []
+        """Return the writes that an acceptor would allow.
+
+        An accept is dropped unless its ballot is above the ballot at which the register was purged.
+        """
+        permitted = []
         for write in group:
             kind, key, value = write
             if kind == "forget":
                 self.forgotten[key] = max(value, self.forgotten.get(key, b""))
             if kind != "register" or value.ballot > self.forgotten.get(key, b""):
-                found.append(write)
-        return found
+                permitted.append(write)
+        return permitted
 
     def finish(self, answers: list[tuple[Any, OSError | None]], count: int) -> None:
         self.run(self.device.log.idle())
@@ -184,7 +191,7 @@ class DeviceHistory(RuleBasedStateMachine):
 
     @rule(group=st.lists(writes, min_size=1, max_size=6))
     def write(self, group: list[tuple[str, Any, Any]]) -> None:
-        """A group of writes that share their sync."""
+        """Write a group of records that share one sync."""
         group = self.allowed(group)
         answers: list[tuple[Any, OSError | None]] = []
         self.start(group, answers)
@@ -196,7 +203,7 @@ class DeviceHistory(RuleBasedStateMachine):
 
     @rule()
     def hint(self) -> None:
-        """Of everything that is sealed, whatever it is worth."""
+        """Write a hint file for every sealed segment, even if it brings no benefit."""
         for number in self.device.log.segments[:-1]:
             writer = HintWriter(self.device.log, number)
             while writer.step():
@@ -205,7 +212,7 @@ class DeviceHistory(RuleBasedStateMachine):
 
     @rule()
     def index_is_full(self) -> None:
-        """A commit fails although there seemed to be room."""
+        """Fail an index commit although space appeared to be available."""
         self.index.full = True
         self.device.commit_index()
         self.index.full = False
@@ -216,7 +223,7 @@ class DeviceHistory(RuleBasedStateMachine):
 
     @rule(data=st.data())
     def compact(self, data: st.DataObject) -> None:
-        """Any sealed segment, whatever is alive in it."""
+        """Compact any sealed segment, regardless of how much live data it holds."""
         sealed = [n for n in self.device.log.segments if n != self.device.log.active]
         if sealed:
             segment = data.draw(st.sampled_from(sealed))
@@ -225,7 +232,10 @@ class DeviceHistory(RuleBasedStateMachine):
 
     @rule(size=st.integers(0, 1 << 17))
     def fill_up(self, size: int) -> None:
-        """Another program takes the space; a write is refused whole, or fits."""
+        """Write while another program fills the disk.
+
+        Each write either succeeds or is rejected entirely.
+        """
         self.platter.capacity_bytes = self.platter.used_bytes() + size
         group = [("blob", (b"%016d" % 99, 0), bytes(1 << 16)), ("fence", RANGES[0], 1)]
         answers: list[tuple[Any, OSError | None]] = []
@@ -233,24 +243,30 @@ class DeviceHistory(RuleBasedStateMachine):
         self.finish(answers, len(group))
         self.platter.capacity_bytes = CAPACITY
 
-    # -- how it dies ---------------------------------------------------------------------------
+    # -- Crashes ----------------------------------------------------------------------------------
 
     def reopen(self, *, in_flight: list[tuple[str, Any, Any]], order_kept: bool) -> None:
-        """Open again; whatever was acknowledged is there, and a second recovery changes nothing."""
+        """Reopen the device and check that every acknowledged write is present.
+
+        Also check that a second recovery changes nothing.
+        """
         self.open()
-        found = state_of(self.device)
-        check_derived(self.device, found)
-        assert any(found == one for one in possible(self.state, in_flight, order_kept=order_kept))
-        self.state = found
+        recovered = state_of(self.device)
+        check_derived(self.device, recovered)
+        assert any(
+            recovered == candidate
+            for candidate in possible(self.state, in_flight, order_kept=order_kept)
+        )
+        self.state = recovered
         self.disk.dead = True
         self.index = self.index.crash()
         self.open()
-        assert state_of(self.device) == found
+        assert state_of(self.device) == recovered
         assert self.device.recovered_records == 0
 
     @rule()
     def crash(self) -> None:
-        """kill -9: what the kernel has stays."""
+        """Simulate `kill -9`, which preserves data already passed to the kernel."""
         self.disk.dead = True
         self.index = self.index.crash()
         self.reopen(in_flight=[], order_kept=True)
@@ -264,7 +280,10 @@ class DeviceHistory(RuleBasedStateMachine):
 
     @rule(group=st.lists(writes, min_size=1, max_size=4), power=st.booleans())
     def crash_while_writing(self, group: list[tuple[str, Any, Any]], *, power: bool) -> None:
-        """Whole or not at all; the tail may be torn anywhere."""
+        """Crash during a group of writes, tearing the log tail at any point.
+
+        Each write must be either complete or absent.
+        """
         group = self.allowed(group)
         answers: list[tuple[Any, OSError | None]] = []
         self.start(group, answers)
@@ -283,7 +302,7 @@ class DeviceHistory(RuleBasedStateMachine):
 
     @rule(data=st.data(), steps=st.integers(1, 12))
     def crash_while_compacting(self, data: st.DataObject, steps: int) -> None:
-        """At any step of it."""
+        """Crash at an arbitrary step of a compaction."""
         sealed = [n for n in self.device.log.segments if n != self.device.log.active]
         if not sealed:
             return
@@ -298,29 +317,30 @@ class DeviceHistory(RuleBasedStateMachine):
         self.run(asyncio.gather(task, return_exceptions=True))
         self.reopen(in_flight=[], order_kept=True)
 
-    # -- what always holds ---------------------------------------------------------------------
+    # -- Invariants -------------------------------------------------------------------------------
 
     @invariant()
     def everything_acknowledged_is_there(self) -> None:
         if not hasattr(self, "device"):
             return
-        found = state_of(self.device)
-        assert found == self.state
-        check_derived(self.device, found)
+        actual = state_of(self.device)
+        assert actual == self.state
+        check_derived(self.device, actual)
 
 
 def possible(
     state: State, in_flight: list[tuple[str, Any, Any]], *, order_kept: bool
 ) -> list[State]:
-    """States after a crash: each write of the last group is there or not.
+    """Return the states that a crash may leave, given the writes in flight.
 
-    The process alone dying cuts a group at one place; a power loss may also lose sectors in the middle.
+    Each write of the last group is either present or absent. A process crash truncates the group at
+    one point. A power loss may also lose sectors in the middle.
     """
     result = [state.copy()]
     for write in in_flight:
         applied = []
-        for one in result[-1:] if order_kept else result:
-            twin = one.copy()
+        for base_state in result[-1:] if order_kept else result:
+            twin = base_state.copy()
             DeviceHistory.apply(twin, write)
             applied.append(twin)
         result += applied

@@ -1,4 +1,4 @@
-"""Pages of one replica, and pages merged from replicas that differ, are those of a sorted list."""
+"""Tests that single-replica and merged listing pages match a sorted name list."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ STEMS = ("", "a", "a/", "b", "é", "/", "x" * 438, "x" * 440, "x" * 441, "long/"
 
 @st.composite
 def names(draw: st.DrawFn) -> str:
-    """Short names that collide, and long ones that share what the index cuts off."""
+    """Generate short names that collide and long names that share an index key prefix."""
     stem = draw(st.integers(0, len(STEMS) - 1))
     return STEMS[stem] + draw(st.text("ab/é\U0010ffff", min_size=not STEMS[stem], max_size=5))
 
@@ -67,7 +67,7 @@ def call_of(query: ListQuery, **options: bool) -> wire.ListCall:
 
 
 def put(index: MemoryIndex, name: str, version: int, *, live: bool, damaged: bool = False) -> None:
-    """A register row as a device would make it."""
+    """Insert a register row into the index as a device would."""
     raw = name.encode()
     flags = (wire.LIVE if live else 0) | (rows.DAMAGED if damaged else 0)
     summary = msgspec.msgpack.encode(f"{name} {version}") if live and not damaged else b""
@@ -89,7 +89,7 @@ def put(index: MemoryIndex, name: str, version: int, *, live: bool, damaged: boo
 
 
 def neighbours(index: MemoryIndex) -> None:
-    """Rows of other ranges and tables around the range."""
+    """Insert rows of other ranges and tables on both sides of the test range."""
     for owner in (b"q" * 16, OTHER):
         index.put(rows.register_key(owner, b"a"), b"not ours")
     index.put(b"E" + RANGE, b"")
@@ -99,7 +99,10 @@ def neighbours(index: MemoryIndex) -> None:
 @settings(max_examples=300)
 @given(st.dictionaries(names(), st.booleans(), max_size=25), queries())
 def test_a_page_is_a_slice_of_the_sorted_names(held: dict[str, bool], query: ListQuery) -> None:
-    """Live names and their common prefixes; tombstones neither show nor make a prefix."""
+    """A page lists live names and their common prefixes.
+
+    Tombstones are not listed and produce no prefix.
+    """
     index = MemoryIndex()
     neighbours(index)
     for name, live in held.items():
@@ -121,8 +124,8 @@ def test_a_page_is_a_slice_of_the_sorted_names(held: dict[str, bool], query: Lis
 
 @settings(max_examples=100)
 @given(st.dictionaries(names(), st.booleans(), max_size=25), queries())
-def test_tombstones_are_shown_to_those_who_merge(held: dict[str, bool], query: ListQuery) -> None:
-    """With `dead`, every name that is held, without a summary where it is not live."""
+def test_listing_for_a_merge_includes_tombstones(held: dict[str, bool], query: ListQuery) -> None:
+    """With `dead` set, the page lists every stored name, and tombstones have no summary."""
     index = MemoryIndex()
     for name, live in held.items():
         put(index, name, 1, live=live)
@@ -137,33 +140,33 @@ def test_tombstones_are_shown_to_those_who_merge(held: dict[str, bool], query: L
 
 @settings(max_examples=100)
 @given(st.lists(names(), unique=True, max_size=25), queries(), st.integers(0, 2000))
-def test_a_page_that_would_grow_too_large_ends_early(
+def test_page_is_truncated_at_the_byte_limit(
     held: list[str], query: ListQuery, bytes_max: int
 ) -> None:
-    """Following its last row misses nothing; a page is never empty while names remain."""
+    """Resuming from the last row skips no name, and a page is never empty while names remain."""
     index = MemoryIndex()
     for name in held:
         put(index, name, 1, live=True)
     expected, truncated = select(held, query)
-    seen: list[str] = []
+    listed_names: list[str] = []
     page = None
-    while page is None or (page.truncated and len(seen) < len(expected)):
-        marker = seen[-1] if seen else query.marker
-        limit = query.limit - len(seen)
+    while page is None or (page.truncated and len(listed_names) < len(expected)):
+        marker = listed_names[-1] if listed_names else query.marker
+        limit = query.limit - len(listed_names)
         rest = query._replace(marker=marker, limit=limit)
         page = decode(list_page(index, call_of(rest), bytes_max=bytes_max))
         assert page.rows or not expected
-        seen += [row.name for row in page.rows]
-    assert seen == [name for name, _ in expected]
+        listed_names += [row.name for row in page.rows]
+    assert listed_names == [name for name, _ in expected]
     assert page.truncated == truncated
 
 
 @settings(max_examples=150)
 @given(st.dictionaries(names(), st.booleans(), max_size=25), queries(), st.integers(1, 4))
-def test_a_page_made_in_steps_is_the_same_page(
+def test_incrementally_built_page_equals_the_single_pass_page(
     held: dict[str, bool], query: ListQuery, skips_max: int
 ) -> None:
-    """However often it pauses at tombstones, also at the empty name of an account's own register."""
+    """The pager may pause at any tombstone, including the empty name of an account's register."""
     index = MemoryIndex()
     put(index, "", 1, live=False)
     for name, live in held.items():
@@ -176,8 +179,8 @@ def test_a_page_made_in_steps_is_the_same_page(
     assert page == list_page(index, call_of(query))
 
 
-def test_a_damaged_row_never_agrees_with_another_replica() -> None:
-    """Its summary is lost, so its page must not be taken for confirmed."""
+def test_damaged_row_changes_the_page_digest() -> None:
+    """A damaged row has no summary, so its page must not count as confirmed."""
     good, bad = MemoryIndex(), MemoryIndex()
     for index, damaged in ((good, False), (bad, True)):
         put(index, "a", 1, live=True, damaged=damaged)
@@ -188,8 +191,8 @@ def test_a_damaged_row_never_agrees_with_another_replica() -> None:
     assert pages[1].rows[0].flags == wire.LIVE | wire.DAMAGED
 
 
-def test_two_replicas_that_have_lost_a_name_do_not_agree_on_it() -> None:
-    """Together they are a majority, and would have it that there is no such object."""
+def test_two_replicas_with_the_same_damaged_row_have_different_digests() -> None:
+    """Otherwise the two replicas would form a majority that reports the object as missing."""
     index = MemoryIndex()
     put(index, "a", 1, live=True, damaged=True)
     pages = [decode(list_page(index, call_of(ListQuery()), device=number)) for number in (1, 2)]
@@ -197,13 +200,16 @@ def test_two_replicas_that_have_lost_a_name_do_not_agree_on_it() -> None:
 
 
 class FakeReplicas:
-    """Three replicas, of which some answer; a settling read takes the newest of those that do."""
+    """Three fake replicas, of which one may be unresponsive.
 
-    def __init__(self, held: Sequence[dict[str, tuple[int, bool]]], silent: int | None) -> None:
-        self._held = held
+    `settle` returns the newest version among the replicas that respond.
+    """
+
+    def __init__(self, contents: Sequence[dict[str, tuple[int, bool]]], silent: int | None) -> None:
+        self._held = contents
         self._silent = silent
         self._indexes = []
-        for versions in held:
+        for versions in contents:
             index = MemoryIndex()
             neighbours(index)
             for name, (version, live) in versions.items():
@@ -220,9 +226,9 @@ class FakeReplicas:
 
     @property
     def truth(self) -> dict[str, int]:
-        """Live names with their newest versions, as far as those that answer know."""
-        known = {name for number in self._up for name in self._held[number]}
-        newest = {name: self.newest(name) for name in known}
+        """The live names and their newest versions on the replicas that respond."""
+        all_names = {name for number in self._up for name in self._held[number]}
+        newest = {name: self.newest(name) for name in all_names}
         return {name: version for name, (version, live) in newest.items() if live}
 
     async def pages_to_merge(
@@ -240,22 +246,25 @@ class FakeReplicas:
 
 @st.composite
 def replicas(draw: st.DrawFn) -> FakeReplicas:
-    """Each version of each name reached a random set of replicas; each keeps the newest it has."""
-    held: list[dict[str, tuple[int, bool]]] = [{}, {}, {}]
+    """Generate replicas where each version of a name reached a random subset.
+
+    Each replica keeps the newest version that it received.
+    """
+    contents: list[dict[str, tuple[int, bool]]] = [{}, {}, {}]
     for name in draw(st.lists(names(), unique=True, max_size=20)):
         for version in range(1, draw(st.integers(1, 3)) + 1):
             live = draw(st.booleans())
             for number in draw(st.sets(st.integers(0, 2), min_size=1)):
-                held[number][name] = (version, live)
-    return FakeReplicas(held, draw(st.sampled_from((None, None, 0, 1, 2))))
+                contents[number][name] = (version, live)
+    return FakeReplicas(contents, draw(st.sampled_from((None, None, 0, 1, 2))))
 
 
 @settings(max_examples=300)
 @given(replicas(), queries(), st.sampled_from((1, 2, 3, 7, 1000)))
-def test_a_merged_page_is_that_of_the_newest_rows(
+def test_merged_page_contains_the_newest_rows(
     world: FakeReplicas, query: ListQuery, rows_at_once: int
 ) -> None:
-    """Whatever replicas miss, whoever is silent, in chunks of any size."""
+    """The result is the same for any missed writes, failed replica or chunk size."""
 
     async def work(_: World) -> Any:
         return await _Merge(world, call_of(query), str, rows_at_once=rows_at_once).run()
@@ -270,8 +279,8 @@ def test_a_merged_page_is_that_of_the_newest_rows(
             assert row.summary == f"{row.name} {truth[row.name]}"
 
 
-def test_rows_on_a_majority_need_no_settling() -> None:
-    """What two of three hold alike is settled already."""
+def test_rows_on_a_majority_need_no_quorum_read() -> None:
+    """A row that is identical on two of three replicas is already decided."""
     same = {"a": (1, True), "b": (2, True)}
     world = FakeReplicas([same, same, {**same, "c": (1, True)}], None)
 
@@ -283,7 +292,10 @@ def test_rows_on_a_majority_need_no_settling() -> None:
 
 
 def test_a_lost_summary_is_taken_from_another_replica() -> None:
-    """A damaged row of the same ballot never hides a good one, and two damaged ones are settled."""
+    """A damaged row never hides an intact row with the same ballot.
+
+    Two damaged rows are resolved by a quorum read.
+    """
     world = FakeReplicas([{"a": (1, True)}] * 3, None)
     for damaged_count in (1, 2):
         for number in range(damaged_count):
@@ -295,8 +307,8 @@ def test_a_lost_summary_is_taken_from_another_replica() -> None:
         assert run(work).rows == [ListedRow("a", "a 1")]
 
 
-def test_cost_follows_the_rows_shown_not_the_names_skipped() -> None:
-    """A million names under one prefix are one seek."""
+def test_listing_cost_depends_on_rows_returned_not_names_skipped() -> None:
+    """Skipping all the names under one common prefix takes a single seek."""
     index = MemoryIndex()
     chance = random.Random(1)
     for number in range(5000):

@@ -1,4 +1,7 @@
-"""Logs that end anywhere and logs with a bad byte: recovery tells a torn tail from damage, and never guesses."""
+"""Log recovery after truncation and corruption.
+
+Recovery must distinguish a torn tail from damage, and must never guess.
+"""
 
 from __future__ import annotations
 
@@ -27,14 +30,14 @@ SEGMENT = "log/00000001.seg"
 
 
 def register(number: int, version: int = 1) -> tuple[bytes, Kept]:
-    kept = Kept(
+    record = Kept(
         make_ballot(0, version * 1000, 1), wire.LIVE, 7, 0, b"sum", b"m" * 40, b"inline%d" % version
     )
-    return b"name %d" % number, kept
+    return b"name %d" % number, record
 
 
 class Built:
-    """A device's files after some groups of writes, and what must be in them."""
+    """A device's files after several write groups, with the expected state of each."""
 
     def __init__(
         self,
@@ -66,9 +69,9 @@ class Built:
         answers: list[OSError | None] = []
         for kind, value in group:
             if kind == "register":
-                name, kept = value
-                device.write_register(kept.accept(RANGE, name), kept.body, answers.append)
-                state.accept((RANGE, name), kept)
+                name, record = value
+                device.write_register(record.accept(RANGE, name), record.body, answers.append)
+                state.accept((RANGE, name), record)
             else:
                 head = wire.PutBlob(value[0], 0, RANGE, len(value[1]), block_sums(value[1]))
                 device.write_blob(head, value[1], answers.append)
@@ -78,7 +81,10 @@ class Built:
         self.states.append(state)
 
     def recover(self, data: bytes, segment: str = SEGMENT, unreadable: range = range(0)) -> Device:
-        """A device on these bytes, its index lost. Recovering it twice must change nothing."""
+        """Open a device on the given segment bytes, without an index.
+
+        Also check that a second recovery changes nothing.
+        """
         platter = DiskState(random.Random(1), quiet())
         platter.unreadable[segment] = unreadable
         platter.files = {path: bytearray(content) for path, content in self.platter.files.items()}
@@ -101,10 +107,10 @@ LAST = [
 ]
 
 
-def test_a_log_cut_anywhere_in_its_last_group_keeps_all_before_it() -> None:
-    """Every length: each record of the last group is whole or absent, in the order of writing.
+def test_truncation_in_last_group_preserves_earlier_groups() -> None:
+    """At every length, each record of the last group is complete or absent, in order.
 
-    Every other time zeros follow, as they do where small groups are written over them.
+    Zeros follow every second cut, as they do where small groups overwrite preallocated zeros.
     """
     built = Built([("register", register(0)), ("register", register(1))], LAST)
     data = bytes(built.platter.files[SEGMENT])
@@ -116,18 +122,18 @@ def test_a_log_cut_anywhere_in_its_last_group_keeps_all_before_it() -> None:
         else:
             state.blobs[value[0], 0] = value[1]
         allowed.append(state)
-    seen = set()
+    reached_states = set()
     for length in range(built.starts[1], len(data) + 1):
         device = built.recover(data[:length] + bytes(500 * (length % 2)))
         state = state_of(device)
         check_derived(device, state)
         assert state in allowed, f"cut at {length}"
-        seen.add(allowed.index(state))
-    assert seen == {0, 1, 2, 3}
+        reached_states.add(allowed.index(state))
+    assert reached_states == {0, 1, 2, 3}
 
 
-def test_zeros_written_ahead_are_in_no_sealed_segment() -> None:
-    """They lie behind the last segment only, where recovery cuts them off."""
+def test_sealed_segments_contain_no_preallocated_zeros() -> None:
+    """Preallocated zeros follow only the last segment, and recovery truncates them."""
     built = Built([("register", register(0))], LAST, roll_after=0, ahead_bytes=500)
     segments = sorted(name for name in built.platter.files if name.endswith(".seg"))
     first, second = (bytes(built.platter.files[name]) for name in segments)
@@ -138,8 +144,8 @@ def test_zeros_written_ahead_are_in_no_sealed_segment() -> None:
     assert device.log.position == (2, len(second) - 500)
 
 
-def test_a_log_with_holes_in_its_last_group_keeps_all_before_it() -> None:
-    """A sector in the middle never made it: what it touched is absent, nothing before it is lost."""
+def test_hole_in_last_group_preserves_earlier_groups() -> None:
+    """An unwritten sector in the last group loses only records of that group."""
     built = Built([("register", register(0)), ("register", register(1))], LAST)
     data = bytes(built.platter.files[SEGMENT])
     for start in range(built.starts[1], len(data), 7):
@@ -148,22 +154,22 @@ def test_a_log_with_holes_in_its_last_group_keeps_all_before_it() -> None:
         state = state_of(device)
         check_derived(device, state)
         before, after = built.states[1], built.states[2]
-        for key, kept in state.registers.items():
-            assert kept in {before.registers.get(key), after.registers[key]}
+        for key, record in state.registers.items():
+            assert record in {before.registers.get(key), after.registers[key]}
         assert before.registers.keys() <= state.registers.keys()
         assert state.blobs in ({}, after.blobs)
 
 
 def body_ranges(data: bytes) -> list[tuple[int, int]]:
-    """Where the bodies of a segment's registers and blobs are."""
-    found = []
+    """Return the byte ranges of the register and blob bodies in a segment."""
+    ranges = []
     offset = 0
     while offset < len(data):
         header = records.decode_header(data[offset:])
         if header.body_bytes:
-            found.append((offset + header.total - header.body_bytes, offset + header.total))
+            ranges.append((offset + header.total - header.body_bytes, offset + header.total))
         offset += header.total
-    return found
+    return ranges
 
 
 FIRST = [
@@ -174,12 +180,16 @@ FIRST = [
 
 
 @pytest.mark.parametrize("sealed", [True, False])
-def test_a_bad_byte_in_a_synced_body_costs_its_own_record_only(sealed: bool) -> None:
-    """A register is known to be damaged (its ballot stays), a blob does not verify; all else is there."""
+def test_bad_byte_in_synced_body_affects_only_its_record(sealed: bool) -> None:
+    """A hit register is marked as damaged and keeps its ballot.
+
+    A hit blob fails verification. All other records are intact.
+    """
     built = Built(FIRST, LAST, [("register", register(9))], roll_after=0 if sealed else -1)
     data = bytes(built.platter.files[SEGMENT])
     end = built.starts[1] or len(data)
-    costs = (1, 1, 0)  # the third record was written again later, so it no longer matters
+    # The third record was overwritten later, so damage to it has no effect.
+    costs = (1, 1, 0)
     for (start, stop), cost in zip(body_ranges(data[:end]), costs, strict=True):
         for at in (start, (start + stop) // 2, stop - 1):
             device = built.recover(data[:at] + bytes((data[at] ^ 0x10,)) + data[at + 1 :])
@@ -190,17 +200,20 @@ def test_a_bad_byte_in_a_synced_body_costs_its_own_record_only(sealed: bool) -> 
                 assert row.ballot == built.states[-1].registers[RANGE, b"name %d" % number].ballot
                 damaged += row.damaged
             for (blob, fragment), content in built.states[-1].blobs.items():
-                held = device.blob(blob, fragment)
-                assert held is not None
-                body = device.log.read_record(held.place)[-held.body_bytes :]
+                blob_row = device.blob(blob, fragment)
+                assert blob_row is not None
+                body = device.log.read_record(blob_row.place)[-blob_row.body_bytes :]
                 bad += body != content
             assert damaged + bad == cost
             assert device.stats(RANGE).live_count == 4
 
 
 @pytest.mark.parametrize("sealed", [True, pytest.param(False, marks=pytest.mark.long)])
-def test_a_flipped_bit_anywhere_costs_no_more_than_its_record(sealed: bool) -> None:
-    """Every register is there, whole or known to be damaged: in a sealed segment, and in the last group of the one that was written."""
+def test_flipped_bit_affects_at_most_one_record(sealed: bool) -> None:
+    """Every register survives, either intact or marked as damaged.
+
+    This holds in a sealed segment and in the last group of the active segment.
+    """
     built = Built(FIRST, LAST, roll_after=0 if sealed else -1)
     data = bytes(built.platter.files[SEGMENT])
     final = built.states[-1]
@@ -208,20 +221,20 @@ def test_a_flipped_bit_anywhere_costs_no_more_than_its_record(sealed: bool) -> N
         spoiled = data[:at] + bytes((data[at] ^ 0x01,)) + data[at + 1 :]
         device = built.recover(spoiled)
         assert not device.state.doubt
-        for (_, name), kept in final.registers.items():
+        for (_, name), record in final.registers.items():
             row = device.register(RANGE, name)
             assert row is not None, f"a register was forgotten, byte {at}"
-            assert row.ballot == kept.ballot
-            assert row.damaged or row.summary + row.meta == kept.summary + kept.meta
+            assert row.ballot == record.ballot
+            assert row.damaged or row.summary + row.meta == record.summary + record.meta
         for (blob, fragment), content in final.blobs.items():
-            held = device.blob(blob, fragment)
-            if held is not None and not 0 <= at - held.place.offset < held.place.length:
-                assert device.log.read_record(held.place)[-held.body_bytes :] == content
+            blob_row = device.blob(blob, fragment)
+            if blob_row is not None and not 0 <= at - blob_row.place.offset < blob_row.place.length:
+                assert device.log.read_record(blob_row.place)[-blob_row.body_bytes :] == content
 
 
 @pytest.mark.parametrize(("hole_bytes", "filler"), [(40, b"?"), (40, b"\0"), (400, b"\0")])
-def test_a_hole_in_what_was_synced_costs_what_it_hit(hole_bytes: int, filler: bytes) -> None:
-    """All other records are there, and a device that may have forgotten a register takes part in no decision."""
+def test_hole_in_synced_data_loses_only_nearby_records(hole_bytes: int, filler: bytes) -> None:
+    """A device that may have lost a register enters doubt and joins no quorum."""
     groups = [[("register", register(2 * n)), ("register", register(2 * n + 1))] for n in range(6)]
     built = Built(*groups, [("register", register(99))])
     data = bytes(built.platter.files[SEGMENT])
@@ -238,10 +251,8 @@ def test_a_hole_in_what_was_synced_costs_what_it_hit(hole_bytes: int, filler: by
 
 
 @pytest.mark.parametrize(("hole_bytes", "filler"), [(60, b"?"), (160, b"\0"), (512, b"\0")])
-def test_a_hole_in_the_last_group_of_a_sealed_segment_costs_the_rest_of_it_at_most(
-    hole_bytes: int, filler: bytes
-) -> None:
-    """Nothing follows by which the rest could be told apart; the device opens all the same."""
+def test_hole_in_sealed_segment_loses_at_most_its_tail(hole_bytes: int, filler: bytes) -> None:
+    """No later group allows recovery to resynchronize, but the device still opens."""
     groups = [[("register", register(2 * n)), ("register", register(2 * n + 1))] for n in range(3)]
     built = Built(*groups, [("register", register(99))], roll_after=2)
     data = bytes(built.platter.files[SEGMENT])
@@ -254,8 +265,8 @@ def test_a_hole_in_the_last_group_of_a_sealed_segment_costs_the_rest_of_it_at_mo
 
 
 @pytest.mark.parametrize("sealed", [True, False])
-def test_a_sector_that_cannot_be_read_is_damage_like_any_other(sealed: bool) -> None:
-    """The device opens without what was there, learns it again, and takes writes."""
+def test_unreadable_sector_is_treated_as_damage(sealed: bool) -> None:
+    """The device opens without the lost records, enters doubt and accepts writes."""
     groups = [[("register", register(2 * n)), ("register", register(2 * n + 1))] for n in range(30)]
     built = Built(*groups, [("register", register(99))], roll_after=29 if sealed else -1)
     data = bytes(built.platter.files[SEGMENT])
@@ -267,16 +278,16 @@ def test_a_sector_that_cannot_be_read_is_damage_like_any_other(sealed: bool) -> 
 
         async def write(_: World, device: Device = device) -> None:
             answers: list[OSError | None] = []
-            name, kept = register(100)
-            device.write_register(kept.accept(RANGE, name), kept.body, answers.append)
+            name, record = register(100)
+            device.write_register(record.accept(RANGE, name), record.body, answers.append)
             await device.log.idle()
             assert answers == [None]
 
         run(write)
 
 
-def test_a_disk_that_reads_nothing_is_not_opened() -> None:
-    """Many bad places are no damage of the log: what is on such a disk is not given up."""
+def test_completely_unreadable_disk_is_not_opened() -> None:
+    """Widespread read errors indicate a disk fault, so the data is not discarded."""
     built = Built([("blob", (b"e" * 16, bytes(500_000)))], [("register", register(0))])
     data = bytes(built.platter.files[SEGMENT])
     with pytest.raises(OSError, match="cannot be read"):
@@ -284,8 +295,8 @@ def test_a_disk_that_reads_nothing_is_not_opened() -> None:
 
 
 @pytest.mark.parametrize("closed", [True, False])
-def test_a_hole_in_the_last_group_is_damage_once_a_mark_follows(closed: bool) -> None:
-    """Without one nobody can tell whether it was ever synced, and so acknowledged."""
+def test_hole_in_last_group_is_damage_if_a_mark_follows(closed: bool) -> None:
+    """Without a mark, recovery cannot know that the group was synced and acknowledged."""
     built = Built([("register", register(0))], [("register", register(1))], closed=closed)
     data = bytes(built.platter.files[SEGMENT])
     at = data.index(b"name 1")
@@ -295,10 +306,13 @@ def test_a_hole_in_the_last_group_is_damage_once_a_mark_follows(closed: bool) ->
 
 
 @pytest.mark.parametrize("body_bytes", [9_000, 60_000])
-def test_a_flipped_bit_in_a_large_body_costs_no_other_record_of_the_last_group(
+def test_flipped_bit_in_large_body_spares_rest_of_last_group(
     body_bytes: int,
 ) -> None:
-    """Too many bits to try them all; but what a torn write leaves out is zeros, and there are none."""
+    """The body is too large to try every bit flip.
+
+    A torn write would leave zeros, so a body without them counts as damaged and not torn.
+    """
     meta = random.Random(1).randbytes(body_bytes)
     large = Kept(make_ballot(0, 1000, 1), wire.LIVE, 7, 0, b"sum", meta, b"inline")
     group = [("register", register(1)), ("register", (b"large", large)), ("register", register(2))]
@@ -314,8 +328,8 @@ def test_a_flipped_bit_in_a_large_body_costs_no_other_record_of_the_last_group(
     assert device.register_count == 2, "it may never have been acknowledged"
 
 
-def test_damage_of_a_long_list_of_dropped_blobs_costs_nothing_else() -> None:
-    """What is wrong in it names no blob; no register can have been there, so the device need not learn again."""
+def test_damaged_drop_list_does_not_cause_doubt() -> None:
+    """A corrupt entry matches no blob, and the record cannot have held a register."""
     built = Built([("register", register(0))])
     blobs = [random.Random(n).randbytes(16) for n in range(3000)]
 
@@ -337,8 +351,11 @@ def test_damage_of_a_long_list_of_dropped_blobs_costs_nothing_else() -> None:
 
 
 @pytest.mark.parametrize("torn_bytes", [60, 100, 300, 900])
-def test_a_hole_is_damage_once_the_next_group_was_begun(torn_bytes: int) -> None:
-    """Its first sectors never made it, others did: so the group before was synced, and only what was hit of it is lost."""
+def test_hole_is_damage_once_next_group_was_started(torn_bytes: int) -> None:
+    """Any written sector of the next group proves that the previous group was synced.
+
+    Only the records that the hole hit are lost.
+    """
     groups = [[("register", register(n)) for n in range(5 * k, 5 * k + 5)] for k in range(3)]
     built = Built(*groups)
     data = bytearray(built.platter.files[SEGMENT])
@@ -351,8 +368,8 @@ def test_a_hole_is_damage_once_the_next_group_was_begun(torn_bytes: int) -> None
     assert device.state.doubt
 
 
-def test_a_hole_in_the_last_group_of_a_device_that_was_opened_again_is_damage() -> None:
-    """The process before had no time for a mark, so the next one writes it."""
+def test_hole_in_last_group_is_damage_after_reopen() -> None:
+    """The previous process did not write a closing mark, so the next process does."""
     built = Built([("register", register(0))], [("register", register(1))])
 
     async def work(world: World) -> None:
@@ -368,8 +385,8 @@ def test_a_hole_in_the_last_group_of_a_device_that_was_opened_again_is_damage() 
     assert device.state.doubt
 
 
-def test_marks_are_found_by_a_device_that_has_lost_its_key() -> None:
-    """Those before a hole tell the key of those behind it."""
+def test_marks_are_found_after_device_loses_its_key() -> None:
+    """The marks before a hole reveal the key of the marks after it."""
     built = Built(*([("register", register(n))] for n in range(50)))
     del built.platter.files["state.json"]
     save_state(SimDisk(built.platter), DeviceState(b"another key" + bytes(5)))
@@ -379,15 +396,15 @@ def test_marks_are_found_by_a_device_that_has_lost_its_key() -> None:
     assert device.state.doubt
 
 
-def test_a_device_killed_while_it_recovers_is_in_doubt_all_the_same() -> None:
-    """The index may say that all of the log is in it only once the doubt is on the device."""
+def test_device_killed_during_recovery_stays_in_doubt() -> None:
+    """The index may claim to cover the whole log only after the doubt is persisted."""
     built = Built(*([("register", register(n))] for n in range(4)))
     platter = built.platter
     at = platter.files[SEGMENT].index(b"name 1")
     platter.files[SEGMENT][at - 30 : at + 30] = b"?" * 60
 
     class Killed(SimDisk):
-        """Of a process that dies where it would write down its doubt."""
+        """Disk of a process that dies just before it persists its doubt."""
 
         def write_file(self, path: str, data: bytes) -> None:
             if b'"doubt":0' not in data:
@@ -405,16 +422,16 @@ def test_a_device_killed_while_it_recovers_is_in_doubt_all_the_same() -> None:
     run(work)
 
 
-def test_what_is_missed_when_the_index_is_brought_up_to_date_again_casts_doubt_too() -> None:
-    """A commit failed, so the log is read again, and a record in it has gone bad meanwhile."""
+def test_record_lost_during_index_replay_causes_doubt() -> None:
+    """A failed index commit replays the log, in which a record has become corrupt."""
     built = Built([("register", register(0))])
 
     async def work(world: World) -> None:
         index = MemoryIndex()
         device = Device(world.env(), SimDisk(built.platter), index, IDENTITY)
         for number in range(1, 4):
-            name, kept = register(number)
-            device.write_register(kept.accept(RANGE, name), kept.body, lambda _: None)
+            name, record = register(number)
+            device.write_register(record.accept(RANGE, name), record.body, lambda _: None)
             await device.log.idle()
         data = built.platter.files[SEGMENT]
         at = data.index(b"name 1")
@@ -428,14 +445,14 @@ def test_what_is_missed_when_the_index_is_brought_up_to_date_again_casts_doubt_t
     run(work)
 
 
-def test_a_damaged_register_is_healed_by_the_next_accept() -> None:
-    """A repeated accept of the same ballot, or a newer one, makes it whole again."""
+def test_next_accept_repairs_damaged_register() -> None:
+    """An accept with the same or a newer ballot restores the register."""
     built = Built(FIRST, LAST, roll_after=0)
     data = bytearray(built.platter.files[SEGMENT])
     start, _ = body_ranges(bytes(data))[0]
     data[start] ^= 1
     device = built.recover(bytes(data))
-    name, kept = register(0)
+    name, record = register(0)
     row = device.register(RANGE, name)
     assert row is not None
     assert row.damaged
@@ -443,7 +460,7 @@ def test_a_damaged_register_is_healed_by_the_next_accept() -> None:
 
     async def heal(_: World) -> None:
         answers: list[OSError | None] = []
-        device.write_register(kept.accept(RANGE, name), kept.body, answers.append)
+        device.write_register(record.accept(RANGE, name), record.body, answers.append)
         await device.log.idle()
         assert answers == [None]
 
@@ -452,16 +469,16 @@ def test_a_damaged_register_is_healed_by_the_next_accept() -> None:
     check_derived(device, built.states[-1])
 
 
-def test_a_forged_record_inside_a_body_is_never_found() -> None:
-    """A client's object may be a copy of a log; damage around it must not bring its records to life."""
-    name, kept = register(666)
+def test_forged_record_inside_body_is_never_recovered() -> None:
+    """An object may contain a copy of a log, whose records must not be recovered."""
+    name, record = register(666)
     head = records.encode_head(
         records.RegisterHead(
-            kept.ballot, wire.LIVE, 7, 0, wire.digest_of(kept.body), 3, len(kept.meta)
+            record.ballot, wire.LIVE, 7, 0, wire.digest_of(record.body), 3, len(record.meta)
         )
     )
-    forged = records.encode_prefix(records.REGISTER, RANGE + name, head, len(kept.body), 0)
-    body = (forged + kept.body) * 5
+    forged = records.encode_prefix(records.REGISTER, RANGE + name, head, len(record.body), 0)
+    body = (forged + record.body) * 5
     built = Built([("blob", (b"e" * 16, body))], [("register", register(0))])
     data = bytes(built.platter.files[SEGMENT])
     for at in range(48, data.index(forged) + 20):
@@ -473,8 +490,8 @@ def test_a_forged_record_inside_a_body_is_never_found() -> None:
 
 
 @pytest.mark.parametrize("listed", [True, False])
-def test_a_log_shorter_than_its_index_has_lost_something(listed: bool) -> None:
-    """Nothing may be built on that index; the device opens without it, and learns again."""
+def test_log_shorter_than_index_causes_doubt(listed: bool) -> None:
+    """The index is rejected, and the device reopens without it and in doubt."""
     platter = Built(FIRST, LAST).platter
 
     async def work(world: World) -> None:
@@ -491,17 +508,17 @@ def test_a_log_shorter_than_its_index_has_lost_something(listed: bool) -> None:
     run(work)
 
 
-def test_the_index_of_another_log_is_made_again() -> None:
-    """It ends where a record of this one does, so that nothing else would tell."""
-    ours, theirs = Built([("register", register(1))]), Built([("register", register(2))])
+def test_index_of_another_log_is_rebuilt() -> None:
+    """The foreign index ends on a record boundary, so its length does not reveal it."""
+    local, foreign = Built([("register", register(1))]), Built([("register", register(2))])
 
     async def work(world: World) -> None:
-        save_state(SimDisk(theirs.platter), DeviceState(b"t" * 16))
+        save_state(SimDisk(foreign.platter), DeviceState(b"t" * 16))
         index = MemoryIndex()
-        Device(world.env(), SimDisk(theirs.platter), index, IDENTITY)
+        Device(world.env(), SimDisk(foreign.platter), index, IDENTITY)
         with pytest.raises(Corrupt, match="another log"):
-            Device(world.env(), SimDisk(ours.platter), index, IDENTITY)
-        device = Device(world.env(), SimDisk(ours.platter), index.crash(), IDENTITY)
+            Device(world.env(), SimDisk(local.platter), index, IDENTITY)
+        device = Device(world.env(), SimDisk(local.platter), index.crash(), IDENTITY)
         assert device.register(RANGE, b"name 1") is not None
         assert device.register(RANGE, b"name 2") is None
 
@@ -510,21 +527,24 @@ def test_the_index_of_another_log_is_made_again() -> None:
 
 @pytest.mark.parametrize("kind", sorted(records.KINDS))
 @pytest.mark.parametrize("more", [False, True])
-def test_no_record_is_lost_for_being_taken_for_another_kind(kind: int, more: bool) -> None:
-    """A blob, or a list of them, may be passed over in silence; a promise and a register may not, even when `more` is wrong."""
+def test_corrupt_kind_byte_never_silently_loses_a_record(kind: int, more: bool) -> None:
+    """Recovery may silently skip a blob or drop list, but not a promise or register.
+
+    This holds even if a second header byte is corrupt (`more`).
+    """
     platter = DiskState(random.Random(1), quiet())
 
     async def work(world: World) -> None:
         device = Device(world.env(), SimDisk(platter), MemoryIndex(), IDENTITY)
-        kept = register(1)[1]
+        record = register(1)[1]
         device.write_ceiling(10**17, lambda _: None)
-        device.write_register(kept.accept(RANGE, b"n"), kept.body, lambda _: None)
+        device.write_register(record.accept(RANGE, b"n"), record.body, lambda _: None)
         await device.log.idle()
         device.log.close_group()
         await device.log.idle()
-        whole = dict(platter.files)
+        original_files = dict(platter.files)
         for met in list(device.log.scan(1)):
-            platter.files = {path: bytearray(data) for path, data in whole.items()}
+            platter.files = {path: bytearray(data) for path, data in original_files.items()}
             platter.files[SEGMENT][met.place.offset + len(records.MAGIC)] = kind
             platter.files[SEGMENT][met.place.offset + 16] ^= 0xFF * more
             again = Device(world.env(), SimDisk(platter), MemoryIndex(), IDENTITY)
@@ -534,8 +554,11 @@ def test_no_record_is_lost_for_being_taken_for_another_kind(kind: int, more: boo
     run(work)
 
 
-def test_a_misdirected_row_is_noticed_by_the_key() -> None:
-    """A row that points at another blob's record must not serve its bytes (see the server's tests)."""
+def test_misdirected_index_row_is_detected_by_key() -> None:
+    """A row that points at another blob's record must not serve those bytes.
+
+    The object server's tests cover the same case.
+    """
     built = Built([("blob", (b"a" * 16, b"one")), ("blob", (b"b" * 16, b"two"))])
     device = built.recover(bytes(built.platter.files[SEGMENT]))
     other = device.index.get(device.blob_key(b"b" * 16, 0))

@@ -1,1 +1,1 @@
-"""Data directories that earlier releases have written, and how they were made: every later release opens them."""
+"""Data directories from earlier releases, which every later release must open."""

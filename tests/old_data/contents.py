@@ -1,6 +1,6 @@
-"""What is in a data directory that later releases must open, and the few requests that write it and read it back.
+"""Expected contents of an old data directory, and clients to write and read them.
 
-Nothing of the product is imported: `make.py` runs on the release whose data is to be kept.
+This module imports nothing from the product, because `make.py` runs on the older release.
 """
 
 from __future__ import annotations
@@ -28,18 +28,18 @@ PARTS = 2
 
 
 def body(name: str, size: int) -> bytes:
-    """Text that compresses well and is another for each name."""
+    """Return compressible test data that differs for each name."""
     line = hashlib.sha256(name.encode()).hexdigest().encode() + b"\n"
     return (line * (size // len(line) + 1))[:size]
 
 
 def disk() -> bytes:
-    """The contents of the image and of the volume made of it."""
+    """Return the contents of the image and of the volume created from it."""
     return body(IMAGE, 3 << 20)
 
 
 class Api:
-    """The control plane's APIs as one user sees them."""
+    """Client for the control plane APIs, authenticated as one user."""
 
     def __init__(self, url: str, identity: dict[str, Any], project: str = "") -> None:
         self._base = url.removesuffix("/identity/v3")
@@ -50,27 +50,33 @@ class Api:
         self._token = headers["X-Subject-Token"]
 
     def call(self, method: str, path: str, body: Any = None) -> Any:
-        """The body of a success: decoded, or bytes."""
+        """Send a request and return the response body, decoded if it is JSON."""
         service = path.split("/")[1]
         headers = {"X-Auth-Token": self._token}
         if service in VERSIONS:
             headers["OpenStack-API-Version"] = f"{service} {VERSIONS[service]}"
-        _, told, data = self._send(method, path, body, headers)
-        return json.loads(data) if data and "json" in told.get("Content-Type", "") else data
+        _, response_headers, data = self._send(method, path, body, headers)
+        return (
+            json.loads(data)
+            if data and "json" in response_headers.get("Content-Type", "")
+            else data
+        )
 
-    def until(self, path: str, kind: str, wanted: str) -> Any:
-        """Wait for a status."""
+    def until(self, path: str, kind: str, status: str) -> Any:
+        """Poll a resource until it has the given status, and return it."""
         while True:
-            found = self.call("GET", path)
-            row = found.get(kind, found)
-            if row["status"] == wanted:
+            response = self.call("GET", path)
+            row = response.get(kind, response)
+            if row["status"] == status:
                 return row
             assert "error" not in row["status"], row
             time.sleep(0.2)
 
     def named(self, path: str, kind: str, name: str) -> str:
-        """Id of something by its name."""
-        return next(one["id"] for one in self.call("GET", path)[kind] if one["name"] == name)
+        """Return the ID of the resource with this name."""
+        return next(
+            resource["id"] for resource in self.call("GET", path)[kind] if resource["name"] == name
+        )
 
     def _send(self, method: str, path: str, body: Any, headers: dict[str, str]) -> Any:
         raw = isinstance(body, bytes)
@@ -79,26 +85,26 @@ class Api:
         sent = {"Content-Type": kind, **headers}
         request = urllib.request.Request(self._base + path, data, sent, method=method)
         try:
-            with urllib.request.urlopen(request) as answer:
-                return answer.status, answer.headers, answer.read()
+            with urllib.request.urlopen(request) as response:
+                return response.status, response.headers, response.read()
         except HTTPError as error:
             raise AssertionError(f"{method} {path}: {error.code} {error.read()!r}") from None
 
 
 def password(name: str, text: str) -> dict[str, Any]:
-    """Identity of a log-in by password."""
+    """Return the `identity` object for password authentication."""
     user = {"name": name, "domain": {"id": "default"}, "password": text}
     return {"methods": ["password"], "password": {"user": user}}
 
 
 def administrator(env: dict[str, str]) -> Api:
-    """By the credentials that `ringstack env` tells."""
+    """Return an administrator client, using the credentials from `ringstack env`."""
     identity = password(env["OS_USERNAME"], env["OS_PASSWORD"])
     return Api(env["OS_AUTH_URL"], identity, env["OS_PROJECT_NAME"])
 
 
 def s3(env: dict[str, str]) -> Any:
-    """A client that signs with the keys of the cloud."""
+    """Return an S3 client that uses the cloud's root keys."""
     return boto3.client(
         "s3",
         endpoint_url=env["AWS_ENDPOINT_URL"],
@@ -110,7 +116,7 @@ def s3(env: dict[str, str]) -> Any:
 
 
 def objects() -> Iterator[tuple[str, str, bytes]]:
-    """Bucket, name and contents of every object but the one made of parts."""
+    """Yield the bucket, name and contents of every object except the multipart one."""
     for bucket, sizes in BODIES.items():
         for name, size in sizes.items():
             yield bucket, name, body(name, size)

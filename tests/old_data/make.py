@@ -1,6 +1,9 @@
-"""Makes a data directory for later releases: `python -m tests.old_data.make tests/old_data/NAME.tar.xz`, on the release that it is of.
+"""Generator of data directory fixtures for upgrade tests.
 
-Run it on a change that alters what is on disk, before that change. What can be derived from the rest is left out.
+Run `python -m tests.old_data.make tests/old_data/NAME.tar.xz` on the release whose data is to be
+kept, before any change to the on-disk format.
+
+Files that can be rebuilt from the others are omitted.
 """
 
 from __future__ import annotations
@@ -19,7 +22,7 @@ DERIVED = ("index", "logs", "run", "lock", "*.hint")
 
 
 def fill(env: dict[str, str]) -> None:
-    """One of everything that a release keeps."""
+    """Create one example of every kind of stored data."""
     store = was.s3(env)
     store.create_bucket(Bucket="replicated")
     admin = was.administrator(env)
@@ -45,7 +48,7 @@ def fill(env: dict[str, str]) -> None:
 
 
 def fill_control_plane(admin: was.Api) -> None:
-    """A user, an image, a volume of it with a snapshot, a network."""
+    """Create a user, an image, a volume with a snapshot, and a network."""
     user = {"name": was.USER, "password": was.PASSWORD}
     user_id = admin.call("POST", "/identity/v3/users", {"user": user})["user"]["id"]
     project = admin.named("/identity/v3/projects", "projects", was.PROJECT)
@@ -54,25 +57,25 @@ def fill_control_plane(admin: was.Api) -> None:
     form = {"name": was.IMAGE, "disk_format": "raw", "container_format": "bare"}
     image = admin.call("POST", "/image/v2/images", form)["id"]
     admin.call("PUT", f"/image/v2/images/{image}/file", was.disk())
-    wanted = {"name": was.VOLUME, "size": 1, "imageRef": image}
-    volume = admin.call("POST", "/volume/v3/volumes", {"volume": wanted})["volume"]["id"]
+    request = {"name": was.VOLUME, "size": 1, "imageRef": image}
+    volume = admin.call("POST", "/volume/v3/volumes", {"volume": request})["volume"]["id"]
     admin.until(f"/volume/v3/volumes/{volume}", "volume", "available")
-    wanted = {"name": was.SNAPSHOT, "volume_id": volume}
-    snapshot = admin.call("POST", "/volume/v3/snapshots", {"snapshot": wanted})["snapshot"]["id"]
+    request = {"name": was.SNAPSHOT, "volume_id": volume}
+    snapshot = admin.call("POST", "/volume/v3/snapshots", {"snapshot": request})["snapshot"]["id"]
     admin.until(f"/volume/v3/snapshots/{snapshot}", "snapshot", "available")
     admin.call("POST", "/network/v2.0/networks", {"network": {"name": "net"}})
 
 
 def account_of(env: dict[str, str]) -> str:
-    """The account of the cloud's administrator, as Swift's log-in tells it."""
+    """Return the administrator's account name, from Swift's v1 authentication."""
     headers = {"X-Auth-User": env["ST_USER"], "X-Auth-Key": env["ST_KEY"]}
-    asked = urllib.request.Request(env["ST_AUTH"], headers=headers)
-    with urllib.request.urlopen(asked) as answer:
-        return str(answer.headers["X-Storage-Url"]).rpartition("/")[2]
+    request = urllib.request.Request(env["ST_AUTH"], headers=headers)
+    with urllib.request.urlopen(request) as response:
+        return str(response.headers["X-Storage-Url"]).rpartition("/")[2]
 
 
 def main() -> None:
-    """Start a cloud, fill it, stop it, pack it."""
+    """Start a cloud, fill it, stop it and archive its data directory."""
     target = Path(sys.argv[1]).absolute()
     with tempfile.TemporaryDirectory() as directory:
         data = str(Path(directory) / "data")

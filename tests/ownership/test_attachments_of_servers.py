@@ -1,4 +1,7 @@
-"""What a server uses is changed and let go by Compute alone (CVE-2023-2088): Block Storage asks it, in the same transaction."""
+"""Only Compute may change or delete a server's attachment (CVE-2023-2088).
+
+Block Storage consults Compute in the same transaction.
+"""
 
 from __future__ import annotations
 
@@ -17,25 +20,25 @@ CONNECTOR = {"host": "compute1", "mountpoint": "/dev/vdb"}
 
 
 class Attaching:
-    """A server has been asked to take a volume."""
+    """A server with a volume attachment in progress."""
 
     def __init__(self, site: ComputeHarness) -> None:
         self.site, self.server, self.volume = site, site.boot()["id"], site.volumes.add().id
-        wanted = {"volumeAttachment": {"volumeId": self.volume}}
+        body = {"volumeAttachment": {"volumeId": self.volume}}
         path = f"/servers/{self.server}/os-volume_attachments"
-        assert site.call("POST", path, wanted).status == 200
-        held = site.volumes.attachments.items()
-        (self.id,) = (name for name, (volume, *_) in held if volume == self.volume)
+        assert site.call("POST", path, body).status == 200
+        all_attachments = site.volumes.attachments.items()
+        (self.id,) = (name for name, (volume, *_) in all_attachments if volume == self.volume)
         self.action, self.path = f"/volumes/{self.volume}/action", f"/attachments/{self.id}"
 
     def ask(self, method: str, path: str, body: Any = None, who: str = "demo") -> int:
-        """The status of a request to Block Storage."""
+        """Send a request to Block Storage and return its HTTP status."""
         block = {"prefix": "/volume/v3", "version": "volume 3.70"}
         return self.site.call(method, path, body, who=who, **block).status  # type: ignore[arg-type]
 
     @property
     def status(self) -> str:
-        """Of the volume."""
+        """The status of the volume."""
         return self.site.volumes.held[self.volume].status
 
 
@@ -45,8 +48,8 @@ def one(tmp_path: Path) -> Iterator[Attaching]:
         yield Attaching(site)
 
 
-def test_no_action_takes_a_volume_from_its_server(one: Attaching) -> None:
-    """Not the old ones, not by force, and not by an administrator."""
+def test_volume_actions_cannot_detach_from_server(one: Attaching) -> None:
+    """Legacy and forced detach actions are rejected, even for an administrator."""
     one.site.settle()
     for body in (
         {"os-detach": {}},
@@ -79,8 +82,8 @@ def test_force_does_not_delete_the_volume_of_a_server(one: Attaching, who: str) 
     assert one.status == "in-use"
 
 
-def test_nobody_else_changes_an_attachment_that_is_on_its_way(one: Attaching) -> None:
-    """He does not complete it, say whose it is, or have its way opened for himself."""
+def test_client_cannot_change_pending_server_attachment(one: Attaching) -> None:
+    """A client cannot complete the attachment, reassign it or open its export."""
     before = one.site.volumes.rows(attachments.TABLE)
     for request in (
         ("POST", one.action, {"os-attach": {"host_name": "mine", "mountpoint": "/dev/x"}}),
@@ -92,8 +95,8 @@ def test_nobody_else_changes_an_attachment_that_is_on_its_way(one: Attaching) ->
     assert one.site.volumes.rows(attachments.TABLE) == before
 
 
-def test_a_server_keeps_its_attachment_whatever_that_says_of_itself(one: Attaching) -> None:
-    """Compute knows what it uses; `instance_uuid` is anybody's word."""
+def test_server_attachment_is_protected_without_instance_id(one: Attaching) -> None:
+    """Compute's records decide, because clients can set `instance_uuid` freely."""
     one.site.volumes.do(
         lambda db: rows.update(db, attachments.TABLE, one.id, {"instance_id": None})
     )

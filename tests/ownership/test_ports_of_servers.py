@@ -1,4 +1,7 @@
-"""Who has a port and its address: servers and networks share a transaction, so both say the same."""
+"""Ownership of ports and addresses, which Compute and Networking keep consistent.
+
+The two services share a transaction.
+"""
 
 from __future__ import annotations
 
@@ -19,19 +22,19 @@ NETWORKING = "/network/v2.0"
 
 @pytest.fixture
 def site(tmp_path: Path) -> Iterator[ComputeHarness]:
-    """Compute on real networks, with hosts in memory."""
-    made = ComputeHarness(tmp_path)
-    yield made
-    made.close()
+    """Yield a compute harness with the real network service and in-memory hosts."""
+    harness = ComputeHarness(tmp_path)
+    yield harness
+    harness.close()
 
 
 def addresses(server: dict[str, Any]) -> list[str]:
-    """Of all its interfaces."""
-    return [one["addr"] for held in server["addresses"].values() for one in held]
+    """Return the addresses of all interfaces of a server."""
+    return [entry["addr"] for entries in server["addresses"].values() for entry in entries]
 
 
-def test_a_port_deleted_under_a_server_takes_the_interface_along(site: ComputeHarness) -> None:
-    """The next server may have the address, and the first one can still be shelved and come back."""
+def test_deleting_port_removes_server_interface(site: ComputeHarness) -> None:
+    """Another server can reuse the address, and the first can still be unshelved."""
     first = site.boot()
     (address,) = addresses(first)
     (port_id,) = site.networks.ports
@@ -45,31 +48,34 @@ def test_a_port_deleted_under_a_server_takes_the_interface_along(site: ComputeHa
     assert site.status(first["id"]) == "ACTIVE"
 
 
-def test_a_port_is_one_server_s(site: ComputeHarness) -> None:
-    """The second one that asks for it is refused at once, and its end does not take the port from the first."""
+def test_port_belongs_to_only_one_server(site: ComputeHarness) -> None:
+    """A second server is rejected immediately, and the first keeps the port."""
     port = site.networks.add()
-    wanted = [{"port": port.id}]
-    first = site.begin(networks=wanted)
+    networks = [{"port": port.id}]
+    first = site.begin(networks=networks)
     server = {"name": "two", "flavorRef": "1", "imageRef": site.show(first)["image"]["id"]}
-    refused = site.call("POST", "/servers", {"server": {**server, "networks": wanted}})
+    refused = site.call("POST", "/servers", {"server": {**server, "networks": networks}})
     assert refused.status == 409, refused
     site.settle()
     assert site.status(first) == "ACTIVE"
     assert site.networks.ports[port.id].device_id == first
 
 
-def test_the_address_of_a_machine_that_may_still_run_is_given_to_nobody(
+def test_address_is_not_reused_while_guest_may_still_run(
     site: ComputeHarness,
 ) -> None:
-    """Its server is deleted while the host is cut off; once the host has heard of it, the address is free."""
+    """The server is deleted while its host is unreachable.
+
+    The address becomes free once the host reports the new state.
+    """
     first = site.boot()
     host, networks = first["OS-EXT-SRV-ATTR:host"], site.networks
 
     async def report(db: Connection) -> None:
-        """The host does what it should by now, and says so."""
-        found = await look(db, networks.service, host)
-        networks.service.told.remember(found.state, found.number)
-        await record(db, networks.service, host, HostReport(found.state.version))
+        """Fetch the host's desired state and report it as applied."""
+        snapshot = await look(db, networks.service, host)
+        networks.service.told.remember(snapshot.state, snapshot.number)
+        await record(db, networks.service, host, HostReport(snapshot.state.version))
 
     networks.do(report)
     site.apis[host].down = True
@@ -87,10 +93,13 @@ def test_the_address_of_a_machine_that_may_still_run_is_given_to_nobody(
 
 
 @pytest.mark.parametrize("cut_off", [True, False])
-def test_the_address_of_a_users_port_outlives_it_while_the_machine_may_run(
+def test_user_port_address_stays_reserved_while_guest_may_run(
     site: ComputeHarness, *, cut_off: bool
 ) -> None:
-    """The server is deleted, then its port, as Terraform and Heat do. A host that has said that the machine is gone is not waited for."""
+    """The server is deleted and then its port, as Terraform and Heat do.
+
+    The address is free immediately if the host has reported that the guest is gone.
+    """
     networks, port = site.networks, site.networks.add()
     first = site.boot(networks=[{"port": port.id}])
     host = first["OS-EXT-SRV-ATTR:host"]

@@ -1,4 +1,4 @@
-"""The acceptor never goes back on a promise, across restarts too."""
+"""The acceptor never breaks a promise, even across restarts."""
 
 from __future__ import annotations
 
@@ -19,10 +19,10 @@ ballots = st.builds(
 
 
 class AcceptorRules(RuleBasedStateMachine):
-    """What the device does around its acceptor, in any order, with restarts between any two steps.
+    """State machine that drives an acceptor as a device does, with random restarts.
 
-    `promised` is the highest ballot ever granted to each key by any run of the process: the truth that
-    must be kept although the acceptor forgets it at each restart.
+    `promised` holds the highest ballot ever granted for each key. These promises must hold although
+    the acceptor loses them at each restart.
     """
 
     def __init__(self) -> None:
@@ -44,7 +44,7 @@ class AcceptorRules(RuleBasedStateMachine):
             return
         assert ballot > self.promised[key], "promised below an earlier promise"
         assert ballot > self.held[key]
-        self.stage = stage_of(ballot)  # fenced durably before it is promised
+        self.stage = stage_of(ballot)  # The stage is fenced durably before the promise.
         needed_us = self.acceptor.needs_ceiling(ballot)
         if needed_us is not None:
             assert needed_us >= clock_of(ballot)
@@ -56,22 +56,24 @@ class AcceptorRules(RuleBasedStateMachine):
 
     @rule(ballot=ballots)
     def prepare_series(self, ballot: bytes) -> None:
-        """All keys are of one range, whose id is what follows their first byte: nothing."""
+        """Prepare a whole range. All keys belong to the range with the empty ID."""
         if self.writing or stage_of(ballot) < self.stage:
             return
-        held = max(self.held.values())
-        blocking = self.acceptor.series_refusal(b"", ballot, b"" if held == ZERO else held)
+        highest_held = max(self.held.values())
+        blocking = self.acceptor.series_refusal(
+            b"", ballot, b"" if highest_held == ZERO else highest_held
+        )
         if blocking is not None:
             assert blocking >= ballot, "a refusal names what stands in the way"
             return
-        assert held == ZERO
+        assert highest_held == ZERO
         self.stage = stage_of(ballot)
         needed_us = self.acceptor.needs_ceiling(ballot)
         if needed_us is not None:
             self.synced_us = max(self.synced_us, needed_us)
             self.acceptor.ceiling_synced(needed_us)
         self.acceptor.promise(b"", ballot)
-        self.promised = {key: max(known, ballot) for key, known in self.promised.items()}
+        self.promised = {key: max(previous, ballot) for key, previous in self.promised.items()}
 
     @rule(key=keys, ballot=ballots)
     def accept(self, key: bytes, ballot: bytes) -> None:
@@ -97,7 +99,7 @@ class AcceptorRules(RuleBasedStateMachine):
 
     @rule(data=st.data())
     def restart(self, data: st.DataObject) -> None:
-        """What was being written is there or not; promises are gone; ceilings are on disk."""
+        """Restart: in-flight writes may be lost, promises are lost, and ceilings persist."""
         for key, ballot in sorted(self.writing.items()):
             if data.draw(st.booleans()):
                 self.held[key] = ballot
@@ -106,7 +108,7 @@ class AcceptorRules(RuleBasedStateMachine):
 
     @rule(key=keys)
     def a_fresh_ballot_gets_through(self, key: bytes) -> None:
-        """Above everything that a refusal names there is always a way."""
+        """Check that a ballot above the reported blockers is eventually granted."""
         if key in self.writing:
             return
         ballot = make_ballot(2, 1, 9)
@@ -129,8 +131,8 @@ AcceptorRules.TestCase.settings = settings(max_examples=100, stateful_step_count
 TestAcceptor = AcceptorRules.TestCase
 
 
-def test_many_promises_cost_bounded_memory_and_are_kept() -> None:
-    """Old promises are folded into the floor: forgotten one by one, kept all together."""
+def test_many_promises_are_kept_in_bounded_memory() -> None:
+    """Old promises are merged into the promise floor, which still enforces them."""
     count = acceptors.PROMISES_MAX * 2
     acceptor = Acceptor(0)
     acceptor.ceiling_synced(10**9)
@@ -145,8 +147,8 @@ def test_many_promises_cost_bounded_memory_and_are_kept() -> None:
         assert acceptor.accept_refusal(b"%d" % number, lower, ZERO) is not None
 
 
-def test_a_ceiling_is_asked_for_before_it_is_needed() -> None:
-    """While the clock moves on, no promise waits for the disk."""
+def test_ceiling_is_requested_ahead_of_need() -> None:
+    """As the clock advances, no promise has to wait for a disk write."""
     acceptor = Acceptor(0)
     synced = 0
     clock = 10**15

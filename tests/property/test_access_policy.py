@@ -1,4 +1,4 @@
-"""Access decisions under any policy, list, object and request."""
+"""Property tests of access decisions for any policy, ACL, object and request."""
 
 from __future__ import annotations
 
@@ -81,7 +81,7 @@ OBJECTS = st.one_of(
     ),
 )
 QUESTIONS = st.builds(
-    lambda who, action, context: AccessRequest(who, action, "AUTH_own", "b", "k" if ACTIONS[action] == "object" else "", context),
+    lambda principal, action, context: AccessRequest(principal, action, "AUTH_own", "b", "k" if ACTIONS[action] == "object" else "", context),
     st.sampled_from(PEOPLE),
     st.sampled_from(sorted(ACTIONS)),
     st.dictionaries(st.sampled_from(sorted(KEYS)), st.lists(VALUES, max_size=2), max_size=3),
@@ -89,7 +89,7 @@ QUESTIONS = st.builds(
 
 
 def reads(text):
-    """Whether a text is a policy; the only error is MalformedPolicy."""
+    """Return True if the text parses as a policy. Only MalformedPolicy may be raised."""
     try:
         policy.parse(text, "b")
         code = ""
@@ -100,15 +100,15 @@ def reads(text):
 
 
 def readable(statements):
-    """The attribute of a policy, or None when it is refused."""
+    """Return the policy text for these statements, or None if it is rejected."""
     text = json.dumps({"Version": "2012-10-17", "Statement": statements})
     return text if reads(text) else None
 
 
 @given(QUESTIONS, st.lists(STATEMENTS, min_size=1, max_size=2), STATEMENTS, BUCKETS, OBJECTS)
 @settings(max_examples=500, deadline=None)
-def test_a_denial_never_opens_anything(question, statements, another, bucket, object_):
-    """Nor does anything in a request, a policy or a record raise."""
+def test_adding_deny_statement_never_grants_access(question, statements, another, bucket, object_):
+    """This also checks that no request, policy or record causes an exception."""
     before = readable(statements)
     after = readable([*statements, another | {"Effect": "Deny"}])
     if before is None or after is None:
@@ -119,8 +119,8 @@ def test_a_denial_never_opens_anything(question, statements, another, bucket, ob
 
 @given(QUESTIONS, st.lists(STATEMENTS, max_size=2), BUCKETS, OBJECTS)
 @settings(max_examples=500, deadline=None)
-def test_an_object_that_need_not_be_read_changes_nothing(question, statements, bucket, object_):
-    """Whatever is in its record. (Others' objects are only where others could write.)"""
+def test_decision_ignores_object_unless_needs_object(question, statements, bucket, object_):
+    """Objects have a foreign owner only in buckets that allowed foreign writes."""
     text = readable(statements) if statements else None
     bucket = bucket if text is None else bucket | {"s3:policy": text}
     if object_ is not None and "s3:foreign-writes" not in bucket:
@@ -131,8 +131,8 @@ def test_an_object_that_need_not_be_read_changes_nothing(question, statements, b
 
 @given(QUESTIONS, BUCKETS, OBJECTS)
 @settings(max_examples=500, deadline=None)
-def test_nobody_may_do_more_than_those_who_signed(question, bucket, object_):
-    """Without a policy, whose conditions may be about who asks."""
+def test_anonymous_never_has_more_access_than_authenticated(question, bucket, object_):
+    """No policy is used, because policy conditions may depend on the principal."""
     if decide(question._replace(principal=ANONYMOUS), bucket, object_).allowed:
         assert decide(question, bucket, object_).allowed
 
@@ -159,22 +159,21 @@ FIELDS = [
 
 @given(st.one_of(st.text(max_size=50), JSON.map(json.dumps)))
 @settings(max_examples=500, deadline=None)
-def test_any_text_is_a_policy_or_malformed(text):
-    """MalformedPolicy is the only error."""
+def test_any_text_parses_or_raises_malformed_policy(text):
     reads(text)
 
 
 @given(STATEMENTS, st.sampled_from(FIELDS), JSON)
 @settings(max_examples=500, deadline=None)
-def test_any_value_of_a_field_is_read_or_malformed(statement, field, value):
-    """Each field of a good statement in turn."""
+def test_any_field_value_parses_or_raises_malformed_policy(statement, field, value):
+    """Each field of a valid statement is replaced with arbitrary JSON."""
     readable([statement | {field: value}])
 
 
 @given(SMALL, st.text("ab", max_size=8))
 @settings(max_examples=2000, deadline=None)
-def test_patterns_match_as_regular_expressions_do(pattern, text):
-    """The two wildcards by their definition."""
+def test_wildcard_patterns_match_like_regular_expressions(pattern, text):
+    """The reference translates `*` to `.*` and `?` to `.`."""
     expression = "".join({"*": ".*", "?": "."}.get(character, character) for character in pattern)
     assert matches(wildcards(pattern), text) == bool(re.fullmatch(expression, text))
     if matches(wildcards(pattern), text):

@@ -1,4 +1,4 @@
-"""Access rules against regular expressions, which say the same and take too long."""
+"""Access rule matching, compared with equivalent but slower regular expressions."""
 
 from __future__ import annotations
 
@@ -13,19 +13,19 @@ PIECES = st.sampled_from(["a", "b", "/", "*", "**", "{x}", "ab/", "."])
 
 
 @given(st.lists(PIECES, max_size=7), st.text("ab/.", max_size=9))
-def test_a_rule_covers_what_its_expression_matches(pieces: list[str], path: str) -> None:
-    """Literals as they are, `*` and names at least one character of one segment, `**` anything."""
+def test_rule_matches_same_paths_as_regular_expression(pieces: list[str], path: str) -> None:
+    """`*` and `{name}` match one or more characters of a segment, and `**` anything."""
     rule = "/" + "".join(pieces)
     expression = "".join(
         ".*" if part.startswith("**") else "[^/]+" if number % 2 else re.escape(part)
         for number, part in enumerate(WILD.split(rule))
     )
-    wanted = re.fullmatch(expression, f"/{path}") is not None
-    assert pattern_of(rule).fits(f"/{path}") == wanted
+    expected = re.fullmatch(expression, f"/{path}") is not None
+    assert pattern_of(rule).fits(f"/{path}") == expected
 
 
-def test_a_service_has_several_names() -> None:
-    """Rules are written with those that stand in catalogs."""
+def test_rule_matches_service_type_aliases() -> None:
+    """Users write rules with the service types that appear in catalogs."""
     for name in ("volumev3", "block-storage"):
         rules = [AccessRule(name, "GET", "/v3/**")]
         assert permits(rules, "block-storage", "GET", "/v3/volumes")

@@ -1,4 +1,4 @@
-"""The API kit on arbitrary input: routes, queries, shapes and bodies refuse or answer, and nothing else."""
+"""Fuzz tests of API routing, queries, schemas and bodies. Each must succeed or raise a Fault."""
 
 from __future__ import annotations
 
@@ -46,8 +46,8 @@ SEGMENT = st.one_of(
 @given(
     method=st.sampled_from(["GET", "HEAD", "PUT", "POST", "X"]), parts=st.lists(SEGMENT, max_size=7)
 )
-def test_a_path_finds_its_route_or_a_fault(method, parts):
-    """404, 405 or 400; variables never hold NUL."""
+def test_any_path_matches_route_or_raises_fault(method, parts):
+    """The only faults are 400, 404 and 405, and path variables never contain NUL."""
     try:
         match = TABLE.find(method, "/" + "/".join(parts))
     except Fault as fault:
@@ -61,8 +61,8 @@ def test_a_path_finds_its_route_or_a_fault(method, parts):
         assert not any("\0" in value for value in match.variables.values())
 
 
-def test_fixed_segments_win_and_slashes_at_the_end_do_not_matter():
-    """`/users/me` is not a user called me; an encoded slash is part of a name."""
+def test_fixed_segments_win_and_trailing_slash_is_ignored():
+    """`/users/me` is not a user named "me", and an encoded slash is part of a name."""
     assert TABLE.find("GET", "/v3/users/me").route.path == "/v3/users/me"
     assert TABLE.find("GET", "/v3/users/").route.path == "/v3/users"
     assert TABLE.find("GET", "").route.path == "/"
@@ -70,8 +70,8 @@ def test_fixed_segments_win_and_slashes_at_the_end_do_not_matter():
 
 
 @given(raw=st.text(st.characters(codec="ascii", exclude_categories=["Cc"]), max_size=60))
-def test_any_query_is_read_or_400(raw):
-    """And paging never fails on it."""
+def test_any_query_parses_or_returns_400(raw):
+    """Pagination must not fail on any query either."""
     rows = [{"id": f"{number:03}", "name": f"n{number}"} for number in range(5)]
     try:
         query = Query(raw)
@@ -85,19 +85,19 @@ def test_any_query_is_read_or_400(raw):
 
 
 @given(limit=st.integers(1, 7), count=st.integers(0, 20))
-def test_pages_join_up_to_the_whole(limit, count):
-    """Each row once, in order, whatever the limit."""
+def test_pages_concatenate_to_full_list(limit, count):
+    """Each row appears once and in order, for any limit."""
     rows = [{"id": f"{number:03}"} for number in range(count)]
-    seen: list[str] = []
+    listed_ids: list[str] = []
     marker = ""
     while True:
         raw = f"limit={limit}" + (f"&marker={marker}" if marker else "")
         page = page_of(rows, Query(raw), limit_max=100)
-        seen += [row["id"] for row in page.rows]
+        listed_ids += [row["id"] for row in page.rows]
         if not page.truncated:
             break
         marker = page.rows[-1]["id"]
-    assert seen == [row["id"] for row in rows]
+    assert listed_ids == [row["id"] for row in rows]
 
 
 THING = ObjectSchema(
@@ -116,8 +116,8 @@ THING = ObjectSchema(
 
 
 @given(value=JSON)
-def test_any_json_fits_a_shape_or_is_400(value):
-    """Nothing else is ever raised, and the message is short."""
+def test_any_json_matches_schema_or_returns_400(value):
+    """No other exception is raised, and the error message is short."""
     try:
         THING(value, "thing")
     except Fault as fault:
@@ -132,8 +132,7 @@ def assert_refusal(fault: Fault) -> None:
 
 
 @given(raw=st.one_of(st.binary(max_size=100), JSON.map(str).map(str.encode)))
-def test_any_body_is_an_object_or_400(raw):
-    """Whatever the bytes."""
+def test_any_body_decodes_to_object_or_returns_400(raw):
     try:
         body = decode_body(Request("POST", "/", "", {}), raw)
     except Fault as fault:
@@ -143,8 +142,7 @@ def test_any_body_is_an_object_or_400(raw):
 
 
 @given(value=JSON)
-def test_any_scope_is_understood_or_400(value):
-    """Of a log-in's `scope`."""
+def test_any_login_scope_parses_or_returns_400(value):
     try:
         scope = scope_of(value)
     except Fault as fault:

@@ -1,4 +1,4 @@
-"""Effective assignments hold whatever the world looks like."""
+"""Property tests of effective role assignments on arbitrary graphs."""
 
 from __future__ import annotations
 
@@ -47,28 +47,33 @@ WORLDS = st.builds(
 
 
 @given(GRANTS, WORLDS)
-def test_effective_assignments_are_of_persons_in_places_and_never_twice(
+def test_effective_assignments_are_unique_and_per_user(
     grants: list[Assignment], world: AssignmentGraph
 ) -> None:
-    """Cycles of implied roles end, domain roles are left out, and nothing comes from nowhere."""
-    found = effective(grants, world)
-    assert len(found) == len(set(found))
-    for one in found:
-        assert one.actor == "user"
-        assert not one.inherited
-        assert one.role_id not in world.domain_roles
-        origin = (one.via_group or one.actor_id, (one.via_target or (one.target, one.target_id)))
+    """Implied role cycles terminate, and domain roles are omitted.
+
+    Every effective assignment traces back to a grant.
+    """
+    assignments = effective(grants, world)
+    assert len(assignments) == len(set(assignments))
+    for assignment in assignments:
+        assert assignment.actor == "user"
+        assert not assignment.inherited
+        assert assignment.role_id not in world.domain_roles
+        origin = (
+            assignment.via_group or assignment.actor_id,
+            (assignment.via_target or (assignment.target, assignment.target_id)),
+        )
         assert any(
             (grant.actor_id, (grant.target, grant.target_id)) == origin
-            and grant.role_id == (one.via_role or one.role_id)
-            and grant.inherited == (one.via_target is not None)
+            and grant.role_id == (assignment.via_role or assignment.role_id)
+            and grant.inherited == (assignment.via_target is not None)
             for grant in grants
         )
 
 
 @given(GRANTS, WORLDS)
-def test_more_grants_never_take_effect_away(
+def test_adding_grant_never_removes_effective_assignment(
     grants: list[Assignment], world: AssignmentGraph
 ) -> None:
-    """Each grant adds on its own."""
     assert set(effective(grants[1:], world)) <= set(effective(grants, world))

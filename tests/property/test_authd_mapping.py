@@ -1,4 +1,4 @@
-"""Mapping rules on arbitrary rules and claims: refused or followed, never anything else."""
+"""Property tests of federation mapping with arbitrary rules and claims."""
 
 from __future__ import annotations
 
@@ -47,8 +47,11 @@ CLAIMS = st.dictionaries(st.sampled_from(["sub", "groups", "email", "x"]), JSON,
 
 
 @given(rules=st.one_of(JSON, RULES), claims=CLAIMS)
-def test_rules_are_refused_or_followed(rules, claims):
-    """400 for rules that make no sense, 401 when they name nobody; every name is text that was given."""
+def test_mapping_rules_are_rejected_or_applied(rules, claims):
+    """Invalid rules give 400, and rules that match no user give 401.
+
+    Every mapped name comes from the input.
+    """
     try:
         check_rules(rules)
         mapped = map_claims(rules, claims_of(claims))
@@ -66,8 +69,8 @@ def test_rules_are_refused_or_followed(rules, claims):
 
 
 @given(groups=st.lists(TEXT.filter(bool), max_size=5, unique=True), keep=st.lists(TEXT, max_size=5))
-def test_a_whitelist_lets_through_what_is_in_it_and_nothing_else(groups, keep):
-    """In the order of the claim; a blacklist is its complement."""
+def test_whitelist_passes_only_listed_groups(groups, keep):
+    """The claim's order is preserved, and a blacklist gives the complement."""
     for kind in ("whitelist", "blacklist"):
         rules = [
             {
@@ -77,12 +80,12 @@ def test_a_whitelist_lets_through_what_is_in_it_and_nothing_else(groups, keep):
         ]
         check_rules(rules)
         claims = claims_of({"sub": "me", "groups": [*groups, ""]})
-        wanted = [one for one in groups if (one in keep) == (kind == "whitelist")]
-        assert map_claims(rules, claims).group_ids == tuple(wanted)
+        expected = [group for group in groups if (group in keep) == (kind == "whitelist")]
+        assert map_claims(rules, claims).group_ids == tuple(expected)
 
 
-def test_the_first_rule_that_fits_names_the_user_and_all_that_fit_give_groups():
-    """As the Identity API's examples have it."""
+def test_first_match_names_user_and_all_matches_add_groups():
+    """This follows the examples in the Identity API documentation."""
     rules = [
         {
             "local": [{"user": {"name": "{0}"}}, {"group": {"id": "staff"}}],

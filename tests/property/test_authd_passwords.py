@@ -1,4 +1,4 @@
-"""Password rules hold for all times, counts and options."""
+"""Property tests of password rules for all times, counts and options."""
 
 from __future__ import annotations
 
@@ -38,10 +38,13 @@ USERS = st.fixed_dictionaries(
 
 
 @given(SETTINGS, USERS, TIMES)
-def test_a_lock_ends_and_is_reached_by_counting(
+def test_lockout_follows_failures_and_expires(
     settings: Settings, user: dict[str, Any], now_us: int
 ) -> None:
-    """Enough failures in a row lock; no lock outlasts its duration; an excepted user is never locked."""
+    """Enough consecutive failures lock a user for no longer than the set duration.
+
+    An exempt user is never locked.
+    """
     state = dict(user)
     for _ in range(settings.lockout_failure_attempts):
         if password_rules.locked(settings, state, now_us):
@@ -49,8 +52,8 @@ def test_a_lock_ends_and_is_reached_by_counting(
         count = password_rules.failures_after(settings, state, now_us)
         state = {**state, "failed_count": count, "failed_us": now_us}
     excepted = bool(user["options"].get("ignore_lockout_failure_attempts"))
-    lasting = settings.lockout_failure_attempts > 0 and settings.lockout_duration_s > 0
-    if lasting and not excepted:
+    lockout_enabled = settings.lockout_failure_attempts > 0 and settings.lockout_duration_s > 0
+    if lockout_enabled and not excepted:
         assert password_rules.locked(settings, state, now_us)
     end_us = state["failed_us"] + settings.lockout_duration_s * password_rules.SECOND_US
     assert not password_rules.locked(settings, state, max(end_us, now_us))
@@ -59,24 +62,27 @@ def test_a_lock_ends_and_is_reached_by_counting(
 
 
 @given(SETTINGS, USERS, TIMES, st.booleans())
-def test_a_password_that_was_just_set_expires_when_it_should(
+def test_new_password_expires_only_if_change_is_required(
     settings: Settings, user: dict[str, Any], now_us: int, self_service: bool
 ) -> None:
-    """At once only when the user is to choose their own; never for those excepted."""
+    """A new password expires immediately only if the user must choose their own.
+
+    It never does for exempt users.
+    """
     until_us = password_rules.expires_us(
         settings, user["options"], now_us, self_service=self_service
     )
     now_expired = password_rules.expired(user["options"], until_us, now_us)
     ignored = bool(user["options"].get("ignore_password_expiry"))
-    wanted = settings.change_password_upon_first_use and not self_service and not ignored
-    assert now_expired == wanted
+    expected = settings.change_password_upon_first_use and not self_service and not ignored
+    assert now_expired == expected
 
 
 @given(SETTINGS, TIMES, TIMES, st.booleans())
-def test_the_minimum_age_binds_only_what_users_chose(
+def test_minimum_age_applies_only_to_self_service_passwords(
     settings: Settings, created_us: int, age_us: int, self_service: bool
 ) -> None:
-    """And only for as many days as are set."""
+    """The restriction lasts only for the configured number of days."""
     current = {"self_service": self_service, "created_us": created_us}
     too_young = age_us < settings.minimum_password_age_days * password_rules.DAY_US
     if self_service and too_young:

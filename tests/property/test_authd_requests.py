@@ -1,4 +1,4 @@
-"""Whatever a client sends, the identity service answers it: nothing is an internal error, nothing hangs."""
+"""Fuzz test: no request makes the identity service fail internally or hang."""
 
 from __future__ import annotations
 
@@ -43,24 +43,24 @@ SEGMENTS = st.one_of(
 
 @pytest.fixture(scope="module")
 def site(tmp_path_factory: pytest.TempPathFactory) -> Iterator[IdentityHarness]:
-    """One for all examples: what one of them breaks, the next should survive."""
-    made = IdentityHarness(tmp_path_factory.mktemp("fuzz"))
-    yield made
-    made.close()
+    """Yield one harness for all examples, so that each runs on the previous state."""
+    harness = IdentityHarness(tmp_path_factory.mktemp("fuzz"))
+    yield harness
+    harness.close()
 
 
 def like(shape: Any) -> st.SearchStrategy[Any]:
-    """Bodies that have a shape's attributes with fitting or absurd values."""
+    """Return a strategy for bodies with a schema's attributes and arbitrary values."""
     if not isinstance(shape, ObjectSchema):
         return VALUES
     attributes = {name: like(check) for name, check in shape.attributes.items()}
     needed = {name: attributes.pop(name) for name in shape.required if name in attributes}
-    whole = st.fixed_dictionaries(needed, optional=attributes)
-    return st.one_of(whole, whole, VALUES)
+    objects = st.fixed_dictionaries(needed, optional=attributes)
+    return st.one_of(objects, objects, VALUES)
 
 
 def path_of(data: st.DataObject, route: Route) -> str:
-    """A route's path with something in place of its variables."""
+    """Return a route's path with random values for its variables."""
     return "/".join(
         quote(data.draw(SEGMENTS), safe="") if part.startswith("{") else part
         for part in route.path.split("/")
@@ -69,16 +69,16 @@ def path_of(data: st.DataObject, route: Route) -> str:
 
 @settings(max_examples=400, deadline=None, suppress_health_check=[HealthCheck.too_slow])
 @given(st.data())
-def test_no_request_is_an_internal_error(site: IdentityHarness, data: st.DataObject) -> None:
-    """Any body, path and query, by an administrator: answered with less than 500, in OpenStack's form."""
-    # that of OAuth 2.0 answers in a form of its own (RFC 6749)
+def test_no_request_causes_internal_error(site: IdentityHarness, data: st.DataObject) -> None:
+    """Any administrator request gets a status below 500 and OpenStack's error format."""
+    # OAuth 2.0 routes use their own error format (RFC 6749).
     routes = [route for route in site.app.table.routes if "OS-OAUTH2" not in route.path]
     route = data.draw(st.sampled_from(routes))
     path = path_of(data, route)
     query = urlencode(data.draw(st.dictionaries(NAMES, st.text(max_size=40), max_size=3)))
     body = json.dumps(data.draw(like(route.body))).encode() if route.body else None
     reply = site.call(route.method, f"{path}?{query}", raw=body, token=site.token("system"))
-    if reply.status == 401:  # the example revoked its own token
+    if reply.status == 401:  # The example revoked its own token.
         site._tokens.clear()
     assert reply.status < 500, (route.method, path, query, body, reply.raw)
     if reply.status >= 400:

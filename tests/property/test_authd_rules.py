@@ -1,4 +1,4 @@
-"""Small decisions of the identity service hold for all inputs: trusts passed on, limits, tags, access by delegation."""
+"""Property tests of identity rules: redelegation, limits, tags and delegation."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ GIVEN = st.fixed_dictionaries(
 
 
 @given(GIVEN, st.integers(0, 5), TIMES, TIMES, ROLES, ROLES, st.booleans())
-def test_a_trust_passed_on_is_never_more_than_the_one_above(
+def test_redelegated_trust_never_exceeds_its_parent(
     given_: dict[str, Any],
     depth: int,
     parent_us: int | None,
@@ -39,7 +39,7 @@ def test_a_trust_passed_on_is_never_more_than_the_one_above(
     roles: frozenset[str],
     impersonation: bool,
 ) -> None:
-    """Not deeper, not longer, no more roles, no impersonation that was not lent, not another project."""
+    """Depth, expiry, roles, impersonation and project are all bound by the parent."""
     parent = {"id": "t", "project_id": "p1", "impersonation": impersonation}
     try:
         below = redelegation.depth_below(depth, given_)
@@ -55,10 +55,10 @@ def test_a_trust_passed_on_is_never_more_than_the_one_above(
 
 
 @given(st.integers(-1, 50), st.integers(-1, 50), st.lists(st.integers(-1, 50), max_size=4))
-def test_strict_limits_agree_from_above_and_from_below(
+def test_strict_limit_checks_agree_for_project_and_domain(
     limit: int, bound: int, others: list[int]
 ) -> None:
-    """What is refused for a project under a domain is refused for the domain over the project."""
+    """A limit pair is rejected by the project check exactly if the domain check does."""
 
     def refused(check: Any, *arguments: Any) -> bool:
         try:
@@ -78,14 +78,14 @@ NAMES = st.lists(st.sampled_from("abcd"), max_size=4, unique=True)
 
 
 @given(NAMES, NAMES)
-def test_tag_filters_are_each_others_opposites(held: list[str], wanted: list[str]) -> None:
-    """`not-tags` is the complement of `tags`, and all of them means any of them."""
+def test_negated_tag_filters_are_complements(held: list[str], wanted: list[str]) -> None:
+    """`not-tags` is the complement of `tags`, and matching all implies matching any."""
     assume(wanted)
     text = ",".join(wanted)
-    every, some = tags.fits(held, {"tags": text}), tags.fits(held, {"tags-any": text})
-    assert tags.fits(held, {"not-tags": text}) != every
-    assert tags.fits(held, {"not-tags-any": text}) != some
-    assert some or not every
+    matches_all, matches_any = tags.fits(held, {"tags": text}), tags.fits(held, {"tags-any": text})
+    assert tags.fits(held, {"not-tags": text}) != matches_all
+    assert tags.fits(held, {"not-tags-any": text}) != matches_any
+    assert matches_any or not matches_all
 
 
 @given(
@@ -93,10 +93,10 @@ def test_tag_filters_are_each_others_opposites(held: list[str], wanted: list[str
     st.sampled_from(("", "t")),
     st.sampled_from(("", "a")),
 )
-def test_who_acts_by_delegation_makes_nothing_lasting(
+def test_delegated_identity_cannot_create_credentials(
     methods: list[str], trust_id: str, credential_id: str
 ) -> None:
-    """Whoever did not prove to be the user themselves is refused the user's secrets."""
+    """A caller that did not authenticate directly cannot access the user's secrets."""
     identity = Identity(
         user_id="u",
         methods=tuple(methods),

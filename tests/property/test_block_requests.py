@@ -1,4 +1,4 @@
-"""The Block Storage API on arbitrary input: parsers refuse or answer, and the whole service never says 500."""
+"""Fuzz tests of the Block Storage API's parsers and routes, which never give 500."""
 
 from __future__ import annotations
 
@@ -66,8 +66,7 @@ PART = st.dictionaries(FIELD, JSON, max_size=4)
 
 
 @given(JSON)
-def test_checks_refuse_or_pass(value):
-    """With Fault 400 and nothing else."""
+def test_validators_pass_or_raise_400(value):
     for check in (metadata, specs, lambda v, w: number(v, w, 1, 16384)):
         status = 0
         try:
@@ -78,8 +77,7 @@ def test_checks_refuse_or_pass(value):
 
 
 @given(st.one_of(st.text(max_size=200), st.binary(max_size=80).map(lambda b: b.hex())))
-def test_records_times_and_locations_refuse_or_parse(text):
-    """Whatever they hold."""
+def test_records_times_and_locations_parse_or_reject(text):
     try:
         decoded(text)
     except Fault as fault:
@@ -87,10 +85,10 @@ def test_records_times_and_locations_refuse_or_parse(text):
     else:
         refused = 400
     assert refused == 400
-    found = times.parsed(text)
-    assert found is None or isinstance(found, int)
-    place = locations.parsed(text)
-    assert place is None or (place.volume_id and place.snapshot_id)
+    time_us = times.parsed(text)
+    assert time_us is None or isinstance(time_us, int)
+    location = locations.parsed(text)
+    assert location is None or (location.volume_id and location.snapshot_id)
 
 
 CHUNKS = st.dictionaries(
@@ -103,18 +101,17 @@ CHUNKS = st.dictionaries(
 
 
 @given(CHUNKS)
-def test_a_manifest_comes_back_as_it_was(chunks):
-    """And with its digest."""
-    made = Manifest("b", "v", 10 * CHUNK_BYTES, chunks)
-    data = manifest.encode(made)
-    assert manifest.decode(data, manifest.digest_of(data)) == made
+def test_manifest_round_trips_with_digest(chunks):
+    original = Manifest("b", "v", 10 * CHUNK_BYTES, chunks)
+    data = manifest.encode(original)
+    assert manifest.decode(data, manifest.digest_of(data)) == original
 
 
 @given(st.binary(max_size=300), st.integers(0, 10_000), st.integers(0, 7))
-def test_a_manifest_that_is_not_whole_is_refused(noise, place, bit):
-    """Noise, and one flipped bit of a real one."""
-    made = Manifest("b", "v", CHUNK_BYTES, {0: Chunk("n", "d", 5)})
-    data = bytearray(manifest.encode(made))
+def test_corrupt_manifest_is_rejected(noise, place, bit):
+    """The inputs are random bytes and a valid manifest with one flipped bit."""
+    original = Manifest("b", "v", CHUNK_BYTES, {0: Chunk("n", "d", 5)})
+    data = bytearray(manifest.encode(original))
     digest = manifest.digest_of(bytes(data))
     data[place % len(data)] ^= 1 << bit
     with pytest.raises(Corrupt):
@@ -130,16 +127,16 @@ def test_a_manifest_that_is_not_whole_is_refused(noise, place, bit):
 @pytest.fixture(scope="module")
 def site() -> Iterator[BlockStorageHarness]:
     with tempfile.TemporaryDirectory() as directory:
-        made = BlockStorageHarness(Path(directory))
-        made.settles = False
-        yield made
-        made.close()
+        harness = BlockStorageHarness(Path(directory))
+        harness.settles = False
+        yield harness
+        harness.close()
 
 
 @settings(max_examples=150, deadline=None)
 @given(data=st.data())
-def test_no_request_makes_the_service_fail(site, data):
-    """Every route, with arbitrary bodies, names and queries: an answer below 500, or 501."""
+def test_no_request_causes_internal_error(site, data):
+    """Every route returns a status below 500, or 501, for arbitrary input."""
     routes = [route for route in site.app.table.routes if "{project_id}" not in route.path]
     route = data.draw(st.sampled_from(routes))
     path = route.path.removeprefix("/v3")

@@ -1,4 +1,4 @@
-"""Windows and slices of a manifest name exactly the bytes that were asked for."""
+"""Range reads and slices of a manifest cover exactly the requested bytes."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ POLICY = Policy(0, "p", "replicated", replicas=3)
 
 
 class MemoryBlobs:
-    """Blobs in a dictionary: what `Blobs` promises, without a ring."""
+    """In-memory implementation of the `Blobs` contract."""
 
     def __init__(self) -> None:
         self.stored: dict[bytes, bytes] = {}
@@ -50,10 +50,10 @@ class MemoryBlobs:
 
 @st.composite
 def manifests(draw: st.DrawFn) -> tuple[MemoryBlobs, tuple[Extent, ...], bytes]:
-    """Blobs, a manifest of parts of them, and the bytes it stands for."""
+    """Generate blobs, a manifest over parts of them, and the expected contents."""
     blobs = MemoryBlobs()
     extents: list[Extent] = []
-    whole = b""
+    contents = b""
     for number in range(draw(st.integers(0, 6))):
         data = random.Random(draw(st.integers(0, 99))).randbytes(draw(st.integers(1, 200)))
         blob = b"%016d" % number
@@ -61,38 +61,38 @@ def manifests(draw: st.DrawFn) -> tuple[MemoryBlobs, tuple[Extent, ...], bytes]:
         start = draw(st.integers(0, len(data) - 1))
         length = draw(st.integers(1, len(data) - start))
         extents.append(Extent(blob, 0, len(data), start, length))
-        whole += data[start : start + length]
-    return blobs, tuple(extents), whole
+        contents += data[start : start + length]
+    return blobs, tuple(extents), contents
 
 
 @st.composite
 def ranges(draw: st.DrawFn) -> tuple[MemoryBlobs, tuple[Extent, ...], bytes, int, int]:
-    blobs, manifest, whole = draw(manifests())
-    start = draw(st.integers(0, len(whole)))
-    return blobs, manifest, whole, start, draw(st.integers(0, len(whole) - start))
+    blobs, manifest, contents = draw(manifests())
+    start = draw(st.integers(0, len(contents)))
+    return blobs, manifest, contents, start, draw(st.integers(0, len(contents) - start))
 
 
 @given(ranges())
-def test_a_range_is_read_as_bytes_would_be_sliced(case) -> None:
-    """Across extents, from their middles, empty and whole."""
-    blobs, manifest, whole, start, length = case
+def test_range_read_equals_byte_slice(case) -> None:
+    """Ranges may span extents, start inside one, be empty or cover everything."""
+    blobs, manifest, contents, start, length = case
 
     async def work(_: World) -> bytes:
         return b"".join([bytes(p) async for p in read_extents(blobs, manifest, start, length)])
 
-    assert run(work) == whole[start : start + length]
+    assert run(work) == contents[start : start + length]
 
 
 @given(ranges())
-def test_a_slice_of_a_manifest_names_the_same_bytes(case) -> None:
-    """Composing copies no data: the extents alone must be right."""
-    blobs, manifest, whole, start, length = case
+def test_manifest_slice_references_same_bytes(case) -> None:
+    """Composing an object copies no data, so the extents alone must be correct."""
+    blobs, manifest, contents, start, length = case
     sliced = slice_extents(manifest, start, length)
     assert sum(extent.length for extent in sliced) == length
-    named = b"".join(
+    referenced = b"".join(
         blobs.stored[e.blob][e.start : e.start + e.length] for e in sliced if e.length > 0
     )
-    assert named == whole[start : start + length]
+    assert referenced == contents[start : start + length]
     assert all(extent.length > 0 for extent in sliced)
 
 
@@ -112,8 +112,8 @@ sizes = st.one_of(
 
 @settings(max_examples=40)
 @given(sizes, st.integers(4096, 2**20), st.integers(0, 2**32))
-def test_a_body_is_stored_as_it_came(size: int, piece: int, seed: int) -> None:
-    """Inline up to the limit, in whole stripes above it; size and MD5 are the body's own."""
+def test_body_is_stored_unchanged(size: int, piece: int, seed: int) -> None:
+    """A body is inline up to the limit and striped above it, with its size and MD5."""
     data = random.Random(seed).randbytes(size)
     blobs = MemoryBlobs()
 
@@ -128,15 +128,15 @@ def test_a_body_is_stored_as_it_came(size: int, piece: int, seed: int) -> None:
     assert stored.size == size
     assert stored.md5 == hashlib.md5(data).hexdigest()
     assert bool(stored.manifest) == (size > INLINE_BYTES_MAX)
-    named = [blob for extent in stored.manifest for blob in extent.blobs()]
-    assert stored.inline + b"".join(blobs.stored[blob.blob] for blob in named) == data
-    assert all(blob.length == STRIPE_BYTES for blob in named[:-1])
+    stripes = [blob for extent in stored.manifest for blob in extent.blobs()]
+    assert stored.inline + b"".join(blobs.stored[blob.blob] for blob in stripes) == data
+    assert all(blob.length == STRIPE_BYTES for blob in stripes[:-1])
     assert len(stored.manifest) <= 1
 
 
 @given(st.integers(1, 50 * STRIPE_BYTES), st.data())
-def test_an_extent_is_in_the_blobs_that_it_says(size: int, data: st.DataObject) -> None:
-    """Of many stripes, cut anywhere: each byte is in the blob and at the place where it was stored."""
+def test_extent_maps_each_byte_to_its_stripe(size: int, data: st.DataObject) -> None:
+    """Any range of a multi-stripe extent resolves to the right blobs and offsets."""
     start = data.draw(st.integers(0, size - 1))
     length = data.draw(st.integers(1, size - start))
     skip = data.draw(st.integers(0, length - 1))
@@ -153,8 +153,8 @@ def test_an_extent_is_in_the_blobs_that_it_says(size: int, data: st.DataObject) 
 
 
 @given(st.integers(0, 3))
-def test_a_write_that_fails_gives_its_stripes_back(fail_at: int) -> None:
-    """Whatever fails, nothing that was stored stays behind."""
+def test_failed_write_drops_its_stripes(fail_at: int) -> None:
+    """No stored stripe is left behind, regardless of which write fails."""
     blobs = MemoryBlobs()
     blobs.fail_at = fail_at
 

@@ -1,4 +1,7 @@
-"""Lineage: a retry can tell whether its earlier attempt took effect, or that it cannot."""
+"""Lineage lets a retry determine whether its earlier attempt took effect.
+
+The result is explicitly unknown if the lineage no longer covers the attempt.
+"""
 
 from __future__ import annotations
 
@@ -18,7 +21,7 @@ RECORD = msgspec.msgpack.encode({"a": 1})
 
 
 def history(moves: list[tuple[int, int]]) -> tuple[list[bytes], list[Envelope]]:
-    """Request ids with growing clocks, and the envelope after each."""
+    """Return request IDs with increasing clocks, and the envelope after each one."""
     clock = 10**15
     ids: list[bytes] = []
     envelopes = [EMPTY]
@@ -30,8 +33,8 @@ def history(moves: list[tuple[int, int]]) -> tuple[list[bytes], list[Envelope]]:
 
 
 @given(steps)
-def test_an_envelope_never_denies_what_happened(moves: list[tuple[int, int]]) -> None:
-    """True for what it was built on while it remembers, None once it has forgotten, never False."""
+def test_envelope_never_denies_an_applied_request(moves: list[tuple[int, int]]) -> None:
+    """`knows` returns True while the lineage has the request and None after that."""
     ids, envelopes = history(moves)
     for position, envelope in enumerate(envelopes):
         assert knows(envelope, ids[position]) is True
@@ -40,36 +43,39 @@ def test_an_envelope_never_denies_what_happened(moves: list[tuple[int, int]]) ->
 
 
 @given(steps, st.integers(0, 119), st.integers(0, 3))
-def test_what_never_happened_is_denied_or_unknown(
+def test_unapplied_request_is_denied_or_unknown(
     moves: list[tuple[int, int]], at: int, proposer: int
 ) -> None:
-    """An id that was never accepted is not remembered; above the floor that is certain."""
+    """For an ID that was never accepted, the result is certain above the lineage floor."""
     ids, envelopes = history(moves)
     chosen = ids[at % len(ids)]
     never = make_ballot(0, clock_of(chosen), 100 + proposer)
-    answer = knows(envelopes[-1], never)
-    assert answer is not True
-    assert (answer is None) == (never <= envelopes[-1].floor)
+    result = knows(envelopes[-1], never)
+    assert result is not True
+    assert (result is None) == (never <= envelopes[-1].floor)
 
 
 @given(steps)
 def test_lineage_is_bounded_and_recent(moves: list[tuple[int, int]]) -> None:
-    """At most LINEAGE_MAX ids, within the window, in order, all above the floor; the floor only rises."""
+    """The lineage is sorted, within the time window and above the lineage floor.
+
+    It has at most LINEAGE_MAX IDs, and the floor never decreases.
+    """
     _, envelopes = history(moves)
     floor = ZERO
     for envelope in envelopes:
         lineage = list(envelope.lineage)
         assert len(lineage) <= LINEAGE_MAX
         assert lineage == sorted(lineage)
-        assert all(one > envelope.floor for one in lineage)
+        assert all(request_id > envelope.floor for request_id in lineage)
         assert clock_of(lineage[-1]) - clock_of(lineage[0]) <= LINEAGE_WINDOW_US
         assert envelope.floor >= floor
         floor = envelope.floor
 
 
 @given(st.integers(1, 8), st.integers(1, 40))
-def test_ids_leave_smallest_first(keep: int, count: int) -> None:
-    """The floor is the largest id that left."""
+def test_lineage_evicts_smallest_ids_first(keep: int, count: int) -> None:
+    """The lineage floor is the largest evicted ID."""
     ids = [make_ballot(0, 10**15 + n, 0) for n in range(count)]
     envelope = EMPTY
     for request in ids:
@@ -78,16 +84,15 @@ def test_ids_leave_smallest_first(keep: int, count: int) -> None:
     assert envelope.floor == (ids[-keep - 1] if count > keep else ZERO)
 
 
-def test_a_repeated_request_changes_nothing() -> None:
-    """A retry of the same request is one member of the lineage."""
+def test_repeated_request_leaves_envelope_unchanged() -> None:
+    """A retried request appears only once in the lineage."""
     request = make_ballot(0, 10**15, 1)
     once = descend(EMPTY, request, RECORD)
     assert descend(once, request, RECORD) == once
 
 
 @given(steps)
-def test_envelopes_are_read_back(moves: list[tuple[int, int]]) -> None:
-    """Round trip, the record untouched."""
+def test_envelope_round_trips(moves: list[tuple[int, int]]) -> None:
     envelope = history(moves)[1][-1]
     back = unseal(seal(envelope))
     assert (back.floor, back.lineage, bytes(back.record)) == (
@@ -98,8 +103,7 @@ def test_envelopes_are_read_back(moves: list[tuple[int, int]]) -> None:
 
 
 @given(st.binary(min_size=1, max_size=80))
-def test_garbage_is_refused(data: bytes) -> None:
-    """Only a decode error comes out of bytes that are no envelope."""
+def test_garbage_raises_only_decode_error(data: bytes) -> None:
     try:
         unseal(data)
     except msgspec.DecodeError:
@@ -107,7 +111,7 @@ def test_garbage_is_refused(data: bytes) -> None:
 
 
 def test_an_absent_register_has_an_empty_envelope() -> None:
-    """Nothing held: no lineage, nil record."""
+    """An empty envelope has no lineage and a nil record."""
     assert unseal(b"") is EMPTY
     assert bytes(EMPTY.record) == NIL
     with pytest.raises(msgspec.DecodeError):

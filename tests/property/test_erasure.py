@@ -1,4 +1,4 @@
-"""Any k of k+m fragments give the stripe back, with every codec."""
+"""With every codec, any k of the k+m fragments reconstruct the stripe."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ shapes = st.sampled_from([(1, 1), (2, 1), (4, 2), (8, 3), (10, 4)])
 def test_any_k_fragments_are_enough(
     codec: str, shape: tuple[int, int], size: int, seed: int, data: st.DataObject
 ) -> None:
-    """Whichever fragments are left, in whatever order they came."""
+    """Neither the choice nor the order of the remaining fragments matters."""
     k, m = shape
     coder = codec_of(Policy(0, "p", "erasure", data=k, parity=m, codec=codec))
     stripe = random.Random(seed).randbytes(size)
@@ -34,14 +34,14 @@ def test_any_k_fragments_are_enough(
 
 @pytest.mark.parametrize("codec", CODECS)
 def test_a_lost_fragment_is_rebuilt_byte_for_byte(codec: str) -> None:
-    """Encoding is deterministic, so a fragment made again equals the one that was lost."""
+    """Encoding is deterministic, so a rebuilt fragment equals the lost one."""
     coder = codec_of(Policy(0, "p", "erasure", data=4, parity=2, codec=codec))
     stripe = random.Random(5).randbytes(100_001)
     assert coder.encode(stripe) == coder.encode(bytes(stripe))
 
 
-def test_an_unknown_codec_is_refused() -> None:
-    """A policy names its codec for ever, so a name nobody knows is an error, not a default."""
+def test_unknown_codec_is_rejected() -> None:
+    """A policy's codec is permanent, so an unknown name must not fall back to a default."""
     with pytest.raises(Refused) as caught:
         codec_of(Policy(0, "p", "erasure", data=2, parity=1, codec="rot13"))
     assert caught.value.code == "UnknownCodec"
@@ -53,13 +53,13 @@ def test_an_unknown_codec_is_refused() -> None:
 def test_missing_fragments_are_restored_byte_for_byte(
     codec: str, k: int, m: int, data: st.DataObject
 ) -> None:
-    """Any m at most, from any k others: what repair puts back is what the writer had put there."""
+    """Repair rebuilds up to m fragments from any k others, identical to the originals."""
     coder = codec_of(Policy(0, "p", "erasure", data=k, parity=m, codec=codec))
     stripe = data.draw(st.binary(min_size=1, max_size=5000))
     fragments = coder.encode(stripe)
     missing = data.draw(st.lists(st.integers(0, k + m - 1), min_size=1, max_size=m, unique=True))
     others = {n: fragments[n] for n in range(k + m) if n not in missing}
-    kept = data.draw(st.permutations(sorted(others)))[:k]
-    chosen = {number: others[number] for number in kept}
-    made = coder.restore(chosen, len(stripe), missing)
-    assert made == {number: fragments[number] for number in missing}
+    source_numbers = data.draw(st.permutations(sorted(others)))[:k]
+    chosen = {number: others[number] for number in source_numbers}
+    restored = coder.restore(chosen, len(stripe), missing)
+    assert restored == {number: fragments[number] for number in missing}

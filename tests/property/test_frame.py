@@ -1,4 +1,4 @@
-"""Frames and the handshake survive whatever comes over a socket."""
+"""Fuzz tests of frame parsing and the link handshake."""
 
 from __future__ import annotations
 
@@ -24,8 +24,8 @@ frames = st.builds(Frame, word, byte, byte, word, word, st.binary(max_size=300),
 
 
 @given(frames)
-def test_a_header_says_what_was_put_in(frame: Frame) -> None:
-    """Round trip of every field, at any offset of a buffer."""
+def test_frame_header_round_trips(frame: Frame) -> None:
+    """Every field survives, at any offset in the buffer."""
     data = framing.encode_header(frame)
     assert len(data) == framing.HEADER_BYTES
     for offset in (0, 5):
@@ -42,8 +42,8 @@ def test_a_header_says_what_was_put_in(frame: Frame) -> None:
 
 
 @given(st.binary(min_size=framing.HEADER_BYTES, max_size=framing.HEADER_BYTES))
-def test_any_header_is_within_its_limits_or_refused(data: bytes) -> None:
-    """Nobody can make us reserve more than a frame may have."""
+def test_any_header_is_within_limits_or_rejected(data: bytes) -> None:
+    """A peer cannot make the receiver allocate more than the frame limit."""
     try:
         head = framing.decode_header(data)
     except Corrupt:
@@ -56,20 +56,19 @@ nonces = st.binary(min_size=framing.NONCE_BYTES, max_size=framing.NONCE_BYTES)
 
 
 @given(nonces, nonces)
-def test_both_ends_prove_the_key(server_nonce: bytes, client_nonce: bytes) -> None:
-    """The handshake as it should be."""
+def test_handshake_authenticates_both_ends(server_nonce: bytes, client_nonce: bytes) -> None:
     hello = framing.hello(server_nonce)
     assert len(hello) == framing.HELLO_BYTES
     assert framing.read_hello(hello) == server_nonce
     proof = framing.client_proof(KEY, server_nonce, client_nonce)
     assert len(proof) == framing.PROOF_BYTES
-    answer = framing.check_client_proof(KEY, server_nonce, proof)
-    assert answer is not None
-    assert framing.check_server_proof(KEY, server_nonce, client_nonce, answer)
+    server_proof = framing.check_client_proof(KEY, server_nonce, proof)
+    assert server_proof is not None
+    assert framing.check_server_proof(KEY, server_nonce, client_nonce, server_proof)
 
 
 @given(nonces, nonces, st.integers(0, framing.PROOF_BYTES * 8 - 1))
-def test_one_flipped_bit_spoils_a_proof(s_nonce: bytes, c_nonce: bytes, bit: int) -> None:
+def test_flipped_bit_invalidates_proof(s_nonce: bytes, c_nonce: bytes, bit: int) -> None:
     """The proof covers the role and both nonces."""
     proof = bytearray(framing.client_proof(KEY, s_nonce, c_nonce))
     proof[bit // 8] ^= 1 << bit % 8
@@ -77,31 +76,30 @@ def test_one_flipped_bit_spoils_a_proof(s_nonce: bytes, c_nonce: bytes, bit: int
 
 
 @given(nonces, nonces, nonces)
-def test_a_proof_is_good_for_one_connection_and_one_role(
+def test_proof_is_valid_for_one_connection_and_role(
     server_nonce: bytes, other_nonce: bytes, client_nonce: bytes
 ) -> None:
-    """A replayed proof and one sent back as the other role's are worthless."""
+    """Replayed proofs and proofs reflected as the other role are rejected."""
     proof = framing.client_proof(KEY, server_nonce, client_nonce)
     if other_nonce != server_nonce:
         assert framing.check_client_proof(KEY, other_nonce, proof) is None
-    answer = framing.check_client_proof(KEY, server_nonce, proof)
-    assert answer is not None
-    assert framing.check_client_proof(KEY, server_nonce, client_nonce + answer) is None
+    server_proof = framing.check_client_proof(KEY, server_nonce, proof)
+    assert server_proof is not None
+    assert framing.check_client_proof(KEY, server_nonce, client_nonce + server_proof) is None
     client_mac = proof[framing.NONCE_BYTES :]
     assert not framing.check_server_proof(KEY, server_nonce, client_nonce, client_mac)
     assert framing.check_client_proof(b"another key", server_nonce, proof) is None
 
 
 @given(st.binary(max_size=100))
-def test_a_stranger_greeting_is_refused(data: bytes) -> None:
-    """Only our own magic is a greeting."""
+def test_greeting_with_wrong_magic_is_rejected(data: bytes) -> None:
     if data[: len(framing.MAGIC)] != framing.MAGIC:
         with pytest.raises(Corrupt):
             framing.read_hello(data)
 
 
 class Attacker(asyncio.Protocol):
-    """Sends given bytes, before or after a proper handshake."""
+    """Client that sends the given bytes, with or without a valid handshake first."""
 
     def __init__(self, data: bytes, *, proven: bool) -> None:
         self._data = data
@@ -126,7 +124,10 @@ class Attacker(asyncio.Protocol):
 
 
 def attack(data: bytes, *, proven: bool) -> tuple[list[Frame], bool]:
-    """Frames that were dispatched, and whether the attacker was cut off. The server must stay alive."""
+    """Return the dispatched frames and whether the attacker was disconnected.
+
+    Also check that the server still serves a legitimate client.
+    """
     calls: list[Frame] = []
 
     def handle(connection: ServerConnection, call: Frame) -> None:
@@ -139,11 +140,11 @@ def attack(data: bytes, *, proven: bool) -> tuple[list[Frame], bool]:
         attacker = Attacker(data, proven=proven)
         await world.loop.create_connection(lambda: attacker, "o0", 7000)
         await asyncio.sleep(60)
-        seen = len(calls)
+        attacker_calls = len(calls)
         honest = Link(world.env(), ADDRESS, KEY)
         assert await honest.wait_up(5)
         assert (await honest.ask(1, 0, b"alive")).status == 0
-        del calls[seen:]
+        del calls[attacker_calls:]
         return attacker.lost
 
     lost = run(work)
@@ -152,8 +153,8 @@ def attack(data: bytes, *, proven: bool) -> tuple[list[Frame], bool]:
 
 @settings(max_examples=60)
 @given(st.binary(max_size=400))
-def test_garbage_instead_of_a_proof_gets_nothing(data: bytes) -> None:
-    """Without the key nothing is dispatched, and the connection ends."""
+def test_garbage_instead_of_proof_dispatches_nothing(data: bytes) -> None:
+    """Without the key, no frame is dispatched and the connection is closed."""
     calls, lost = attack(data, proven=False)
     assert calls == []
     assert lost
@@ -161,11 +162,13 @@ def test_garbage_instead_of_a_proof_gets_nothing(data: bytes) -> None:
 
 @settings(max_examples=60)
 @given(st.lists(frames, max_size=4), st.binary(max_size=60), st.integers(0, 200))
-def test_frames_before_garbage_are_whole_or_absent(
+def test_frames_before_garbage_are_complete_or_absent(
     sent: list[Frame], garbage: bytes, cut: int
 ) -> None:
-    """What is dispatched is a prefix of what was sent; a torn frame is never seen."""
-    stream = b"".join(framing.encode_header(one) + one.head + bytes(one.body) for one in sent)
+    """The dispatched frames are a prefix of the sent ones, and none is truncated."""
+    stream = b"".join(
+        framing.encode_header(frame) + frame.head + bytes(frame.body) for frame in sent
+    )
     calls, _ = attack(stream[: max(0, len(stream) - cut)], proven=True)
     assert calls == sent[: len(calls)]
     calls, _ = attack(stream + garbage, proven=True)
@@ -174,7 +177,7 @@ def test_frames_before_garbage_are_whole_or_absent(
 
 @pytest.mark.parametrize("field", ["head", "body"])
 def test_an_oversized_frame_ends_the_connection(field: str) -> None:
-    """A frame that announces more than its limit is refused before anything is reserved."""
+    """A frame that announces more than the limit is rejected before any allocation."""
     sizes = [0, 0]
     sizes[field == "body"] = limits.FRAME_BYTES_MAX + 1
     header = framing.HEADER.pack(*sizes, 1, 0, 0, 1, 0)

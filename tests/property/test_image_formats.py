@@ -1,4 +1,4 @@
-"""Parsers of disk images and of the Image API's requests never fall over, whatever they are given."""
+"""Fuzz tests of the disk image parsers and the Image API's request parsers."""
 
 from __future__ import annotations
 
@@ -41,7 +41,7 @@ SEEDS = [
 
 
 def outcome(work: Callable[[], object], *statuses: int) -> object:
-    """What it returns, or None when it is refused with one of these statuses."""
+    """Return the result of `work`, or None if it raises a Fault with an allowed status."""
     try:
         return work()
     except Fault as fault:
@@ -51,7 +51,7 @@ def outcome(work: Callable[[], object], *statuses: int) -> object:
 
 
 def bounded(data: bytes) -> Finding:
-    """Run the parsers as the screening does, and hold them to their bounds."""
+    """Run format detection as image screening does, and assert its read limits."""
     parser = detect(len(data))
     try:
         need = next(parser)
@@ -70,14 +70,14 @@ def bounded(data: bytes) -> Finding:
     st.lists(st.tuples(st.integers(0, 300_000), st.binary(min_size=1, max_size=16)), max_size=8),
     st.integers(0, 300_000),
 )
-def test_mangled_images_are_found_to_be_something(
+def test_mangled_image_yields_bounded_finding(
     seed: bytes, edits: list[tuple[int, bytes]], cut: int
 ) -> None:
-    """Any bytes, cut anywhere: a finding with a believable size, in a bounded number of looks."""
+    """Edited or truncated images give a plausible size in a bounded number of reads."""
     data = bytearray(seed)
     for offset, piece in edits:
-        place = offset % max(1, len(data))
-        data[place : place + len(piece)] = piece
+        position = offset % max(1, len(data))
+        data[position : position + len(piece)] = piece
     for version in (bytes(data), bytes(data[:cut])):
         finding = bounded(version)
         size = finding.virtual_size
@@ -87,8 +87,8 @@ def test_mangled_images_are_found_to_be_something(
 
 
 @given(st.binary(max_size=2000))
-def test_noise_is_never_a_format_that_a_tool_would_follow(data: bytes) -> None:
-    """What passes as raw begins with the magic of no format."""
+def test_data_accepted_as_raw_has_no_format_magic(data: bytes) -> None:
+    """Otherwise a tool could interpret a raw image as another format."""
     if refusal("raw", "bare", bounded(data)) is None:
         assert not data.startswith(
             (b"QFI\xfb", b"KDMV", b"COWD", b"vhdxfile", b"conectix", b"QED\0")
@@ -96,8 +96,8 @@ def test_noise_is_never_a_format_that_a_tool_would_follow(data: bytes) -> None:
 
 
 @given(st.lists(st.sampled_from([b"\0", b"x"]), max_size=40), st.integers(0, 4096))
-def test_runs_of_data_leave_out_zeros_alone(blocks: list[bytes], tail: int) -> None:
-    """Together with zeros for the rest they make the piece again."""
+def test_data_runs_omit_only_zero_blocks(blocks: list[bytes], tail: int) -> None:
+    """The runs, with zeros in between, reproduce the original data."""
     piece = b"".join(block * 4096 for block in blocks) + b"y" * tail
     rebuilt = bytearray(len(piece))
     last = -1
@@ -122,8 +122,8 @@ NAMES = st.sampled_from(
 
 
 @given(st.sampled_from([*KINDS, "application/json", ""]), JSON)
-def test_patches_of_any_kind_are_read_or_refused(kind: str, body: object) -> None:
-    """A list of changes, or a refusal of 400 to 415."""
+def test_any_patch_parses_or_is_rejected(kind: str, body: object) -> None:
+    """The result is a list of changes, or a 400, 403 or 415 error."""
     changes = outcome(lambda: parse(kind, body), 400, 403, 415)
     assert changes is None or isinstance(changes, list)
 
@@ -140,8 +140,8 @@ def test_patches_of_any_kind_are_read_or_refused(kind: str, body: object) -> Non
         max_size=3,
     )
 )
-def test_operations_of_any_kind_are_read_or_refused(body: list[dict[str, object]]) -> None:
-    """The same, nearer to the mark."""
+def test_any_patch_operation_parses_or_is_rejected(body: list[dict[str, object]]) -> None:
+    """These inputs are closer to valid JSON Patch operations."""
     changes = outcome(lambda: parse(KINDS[1], body), 400, 403)
     assert changes is None or all(change.name for change in changes)
 
@@ -153,8 +153,8 @@ def test_operations_of_any_kind_are_read_or_refused(body: list[dict[str, object]
         max_size=3,
     )
 )
-def test_a_pointer_names_what_was_escaped(parts: list[str]) -> None:
-    """`~0` and `~1` stand for the two characters that pointers use."""
+def test_json_pointer_unescapes_its_parts(parts: list[str]) -> None:
+    """`~0` and `~1` encode `~` and `/`."""
     parts = [part.strip() for part in parts]
     if not all(parts):
         return
@@ -163,8 +163,8 @@ def test_a_pointer_names_what_was_escaped(parts: list[str]) -> None:
 
 
 @given(st.dictionaries(NAMES | st.text(max_size=300), JSON, max_size=5))
-def test_new_images_are_described_or_refused(body: dict[str, object]) -> None:
-    """Every attribute is one of the API's, or a string property."""
+def test_any_new_image_body_parses_or_is_rejected(body: dict[str, object]) -> None:
+    """Every attribute is either a standard attribute or a string property."""
     described = outcome(lambda: split(dict(body)), 400, 403)
     if described is not None:
         base, properties = described
@@ -173,22 +173,20 @@ def test_new_images_are_described_or_refused(body: dict[str, object]) -> None:
 
 
 @given(st.text(max_size=200))
-def test_queries_of_any_kind_are_read_or_refused(raw: str) -> None:
-    """Nothing but 400."""
+def test_any_image_query_parses_or_returns_400(raw: str) -> None:
     for query in (raw, f"sort={raw}", f"created_at={raw}", f"name=in:{raw}", f"limit={raw}"):
-        wanted = outcome(lambda query=query: listing.wanted(Query(query)), 400)
-        assert wanted is None or 0 <= wanted.limit <= listing.LIMIT_MAX
+        parsed_query = outcome(lambda query=query: listing.wanted(Query(query)), 400)
+        assert parsed_query is None or 0 <= parsed_query.limit <= listing.LIMIT_MAX
 
 
 @given(JSON)
-def test_namespaces_of_any_kind_are_read_or_refused(body: object) -> None:
-    """Nothing but 400."""
+def test_any_namespace_validates_or_returns_400(body: object) -> None:
     outcome(lambda: CHECK_NAMESPACE(body, ""), 400)
 
 
 @given(st.text(max_size=100), st.sampled_from(["", "http://", "https://", "http://[", "ftp://"]))
-def test_urls_of_any_kind_are_read_or_refused(text: str, begin: str) -> None:
-    """A place that a request can be made of without another line in it, or a refusal."""
+def test_any_url_parses_safely_or_is_rejected(text: str, begin: str) -> None:
+    """An accepted URL cannot inject extra lines into an HTTP request."""
     try:
         where = place(begin + text)
         check_literal(where, (), ())
@@ -199,14 +197,13 @@ def test_urls_of_any_kind_are_read_or_refused(text: str, begin: str) -> None:
 
 
 @given(st.ip_addresses())
-def test_an_address_that_is_let_in_is_public_all_the_way(
+def test_allowed_address_and_embedded_addresses_are_public(
     address: ipaddress.IPv4Address | ipaddress.IPv6Address,
 ) -> None:
-    """Neither it nor any address inside it is private."""
     try:
         check(address, 80, (), ())
     except Refused:
         return
-    for one in {address, *embedded(address)}:
-        assert one.is_global
-        assert not one.is_private
+    for candidate in {address, *embedded(address)}:
+        assert candidate.is_global
+        assert not candidate.is_private

@@ -1,4 +1,4 @@
-"""Whatever a client sends in its handshake, it is answered or cut off, and told nothing that it may not know."""
+"""Fuzz tests of the NBD handshake, which replies or disconnects without leaks."""
 
 from __future__ import annotations
 
@@ -56,41 +56,40 @@ conversations = st.builds(
 
 
 def run(data: bytes, cuts: list[int], *, tls: bool) -> tuple[bytes | None, Negotiation]:
-    """Feed a conversation in pieces; None when the client was cut off."""
-    one = negotiation(tls=tls)
-    answer = b""
+    """Feed a conversation in pieces. The reply is None if the client was disconnected."""
+    handshake = negotiation(tls=tls)
+    reply = b""
     edges = sorted({min(cut, len(data)) for cut in cuts} | {0, len(data)})
     try:
         for start, end in itertools.pairwise(edges):
-            if one.agreed is None and not one.closed and not one.start_tls:
-                answer += one.feed(data[start:end])
+            if handshake.agreed is None and not handshake.closed and not handshake.start_tls:
+                reply += handshake.feed(data[start:end])
     except Broken:
-        return None, one
-    return answer, one
+        return None, handshake
+    return reply, handshake
 
 
 @given(conversations, st.lists(st.integers(0, 400), max_size=6))
-def test_any_handshake_ends_in_an_answer_or_a_closed_door(data: bytes, cuts: list[int]) -> None:
-    """However it is cut into pieces, the outcome is the same."""
-    answer, one = run(data, cuts, tls=False)
+def test_any_handshake_gets_reply_or_disconnect(data: bytes, cuts: list[int]) -> None:
+    """The outcome does not depend on how the input is split into pieces."""
+    reply, handshake = run(data, cuts, tls=False)
     again, other = run(data, [], tls=False)
-    assert answer == again
-    assert (one.agreed, one.closed) == (other.agreed, other.closed)
+    assert reply == again
+    assert (handshake.agreed, handshake.closed) == (other.agreed, other.closed)
 
 
 @given(conversations)
-def test_before_tls_nothing_is_told(data: bytes) -> None:
-    """Neither the name of an export nor whether there is one; and nobody gets to transmission."""
-    answer, one = run(data, [], tls=True)
-    assert one.agreed is None
+def test_nothing_is_revealed_before_tls(data: bytes) -> None:
+    """No export's name or existence is revealed, and transmission never starts."""
+    reply, handshake = run(data, [], tls=True)
+    assert handshake.agreed is None
     for word in (b"secret-export", b"words", b"monday", b"base:"):
-        assert word not in (answer or b"")
+        assert word not in (reply or b"")
 
 
 @given(st.binary(max_size=64), st.booleans())
 @example(bytes(32), True)
-def test_request_headers_are_decoded_or_refused(data: bytes, extended: bool) -> None:
-    """Never anything else."""
+def test_request_header_decodes_or_raises_corrupt(data: bytes, extended: bool) -> None:
     size = (wire.EXTENDED_REQUEST if extended else wire.REQUEST).size
     with contextlib.suppress(Corrupt):
         request = wire.decode_request(data.ljust(size, b"\0"), extended=extended)

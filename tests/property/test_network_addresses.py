@@ -1,4 +1,4 @@
-"""Addresses, rules, lists and states for whatever input: no address twice, no crash, equal rows give equal states."""
+"""Property tests of address allocation, rules, listing and host state."""
 
 from __future__ import annotations
 
@@ -55,14 +55,14 @@ ANYTHING = st.recursive(
 
 
 def space(net: Any, name: str = "s", **more: Any) -> Space:
-    """A subnet with its default pools."""
+    """Return a subnet with its default allocation pools."""
     pools = default_pools(net, default_gateway(net))
-    ranges = tuple((number(one["start"]), number(one["end"])) for one in pools)
+    ranges = tuple((number(pool["start"]), number(pool["end"])) for pool in pools)
     return Space(name, net, ranges, **more)
 
 
 def tried(action: Callable[[], Any]) -> tuple[bool, Any]:
-    """True and what came of it, or False and the status of the refusal."""
+    """Return (True, result), or (False, HTTP status) if the action raises a Fault."""
     try:
         return True, action()
     except Fault as fault:
@@ -71,11 +71,11 @@ def tried(action: Callable[[], Any]) -> tuple[bool, Any]:
 
 @given(NETS)
 def test_default_pools_are_all_hosts_but_the_gateway(net: Any) -> None:
-    """And pass the check that given ones must pass."""
+    """The default pools also pass the validation for user-supplied pools."""
     gateway = default_gateway(net)
     pools = default_pools(net, gateway)
     assert check_pools(net, pools, gateway) == pools
-    count = sum(number(one["end"]) - number(one["start"]) + 1 for one in pools)
+    count = sum(number(pool["end"]) - number(pool["start"]) + 1 for pool in pools)
     left_out = 0 if net.num_addresses <= 2 else (3 if net.version == 4 else 2)
     assert count == net.num_addresses - left_out
     if gateway is not None:
@@ -87,68 +87,71 @@ def test_default_pools_are_all_hosts_but_the_gateway(net: Any) -> None:
     st.lists(st.sampled_from(["any", "first", "explicit"]), max_size=60),
     st.randoms(use_true_random=False),
 )
-def test_no_address_is_given_twice(
+def test_no_address_is_allocated_twice(
     nets: list[Any], wishes: list[str], chance: random.Random
 ) -> None:
-    """Whatever is asked for in whatever order; and every one is a host's address of its subnet."""
-    nets = [net for at, net in enumerate(nets) if not any(net.overlaps(one) for one in nets[:at])]
+    """For any sequence of requests, each address is a host address of its subnet."""
+    nets = [
+        net
+        for at, net in enumerate(nets)
+        if not any(net.overlaps(earlier) for earlier in nets[:at])
+    ]
     spaces = [space(net, f"s{at}") for at, net in enumerate(nets)]
-    taken: dict[str, set[int]] = {one.id: set() for one in spaces}
-    for wish in wishes:
+    allocated: dict[str, set[int]] = {subnet.id: set() for subnet in spaces}
+    for request_kind in wishes:
         requested: Any = None
-        if wish == "first":
+        if request_kind == "first":
             requested = [{"subnet_id": spaces[0].id}]
-        if wish == "explicit":
+        if request_kind == "explicit":
             net = chance.choice(nets)
             requested = [{"ip_address": str(net[chance.randrange(net.num_addresses)])}]
         try:
-            chosen = allocate(spaces, taken, requested, AddressRequest("n", MAC))
+            chosen = allocate(spaces, allocated, requested, AddressRequest("n", MAC))
         except Fault:
             continue
-        for one in chosen:
-            value = number(one.address)
-            home = next(item for item in spaces if item.id == one.subnet_id)
-            assert value not in taken[one.subnet_id]
+        for allocation in chosen:
+            value = number(allocation.address)
+            home = next(item for item in spaces if item.id == allocation.subnet_id)
+            assert value not in allocated[allocation.subnet_id]
             assert is_host(home.net, value)
-            taken[one.subnet_id].add(value)
+            allocated[allocation.subnet_id].add(value)
 
 
 @given(NETS_V4.filter(lambda net: 24 <= net.prefixlen <= 30))
-def test_all_addresses_of_the_pools_can_be_had(net: Any) -> None:
-    """One after the other, until none is left."""
-    spaces, taken = [space(net)], {"s": set[int]()}
+def test_every_pool_address_can_be_allocated(net: Any) -> None:
+    """Allocation succeeds until the pool is empty, and then fails with 409."""
+    spaces, allocated = [space(net)], {"s": set[int]()}
     for _ in range(net.num_addresses - 3):
-        (one,) = allocate(spaces, taken, None, AddressRequest("n", MAC))
-        taken["s"].add(number(one.address))
+        (allocation,) = allocate(spaces, allocated, None, AddressRequest("n", MAC))
+        allocated["s"].add(number(allocation.address))
     with pytest.raises(Fault) as refused:
-        allocate(spaces, taken, None, AddressRequest("n", MAC))
+        allocate(spaces, allocated, None, AddressRequest("n", MAC))
     assert refused.value.status == 409
 
 
 @given(st.binary(min_size=6, max_size=6), st.integers(0, 2**64 - 1))
-def test_own_addresses_hold_prefix_and_mac(octets: bytes, prefix: int) -> None:
-    """Two MACs never make one address."""
+def test_eui64_address_contains_prefix_and_mac(octets: bytes, prefix: int) -> None:
+    """Two different MAC addresses therefore never give the same IP address."""
     mac = octets.hex(":")
     net = ipaddress.IPv6Network((prefix << 64, 64))
-    found = eui64(net, mac)
-    assert found >> 64 == prefix
-    tail = (found & 2**64 - 1).to_bytes(8, "big")
+    address_value = eui64(net, mac)
+    assert address_value >> 64 == prefix
+    tail = (address_value & 2**64 - 1).to_bytes(8, "big")
     assert bytes([tail[0] ^ 2]) + tail[1:3] + tail[5:] == octets
 
 
 @given(st.lists(NETS_V4, min_size=1, max_size=6), st.integers(8, 32))
-def test_what_is_cut_lies_inside_and_shares_nothing(nets: list[Any], length: int) -> None:
-    """Until nothing is left."""
+def test_allocated_prefixes_are_inside_pool_and_disjoint(nets: list[Any], length: int) -> None:
     prefixes = compacted(map(str, nets))
-    taken: list[str] = []
+    allocated: list[str] = []
     for _ in range(8):
-        found = cut(prefixes, taken, length)
-        if found is None:
+        prefix = cut(prefixes, allocated, length)
+        if prefix is None:
             break
-        assert outside([found], prefixes) is None
-        mine = ipaddress.ip_network(found)
-        assert not any(mine.overlaps(ipaddress.ip_network(one)) for one in taken)  # type: ignore[arg-type]
-        taken.append(found)
+        assert outside([prefix], prefixes) is None
+        new_net = ipaddress.ip_network(prefix)
+        assert not any(new_net.overlaps(ipaddress.ip_network(other)) for other in allocated)  # type: ignore[arg-type]
+        allocated.append(prefix)
 
 
 SMALL = st.builds(
@@ -159,21 +162,21 @@ SMALL = st.builds(
 
 
 @given(st.lists(SMALL, min_size=1, max_size=6), st.lists(SMALL, max_size=6))
-def test_prefixes_without_others_hold_the_rest(nets: list[str], gone: list[str]) -> None:
-    """Address by address; and what was taken out lies outside, what was not does not."""
+def test_removing_prefixes_leaves_exactly_the_rest(nets: list[str], gone: list[str]) -> None:
+    """The result is compared address by address. Removed addresses are outside it."""
 
-    def hosts(some: list[str]) -> set[int]:
-        found = map(ipaddress.ip_network, some)
-        return {int(net[0]) + n for net in found for n in range(net.num_addresses)}
+    def hosts(cidrs: list[str]) -> set[int]:
+        networks = map(ipaddress.ip_network, cidrs)
+        return {int(net[0]) + n for net in networks for n in range(net.num_addresses)}
 
     prefixes = compacted(nets)
     rest = without(prefixes, [*gone, "2001:db8::/32"])
     assert hosts(rest) == hosts(prefixes) - hosts(gone)
     assert rest == compacted(rest)
     assert outside(rest, prefixes) is None
-    taken = hosts(gone) & hosts(prefixes)
-    single = [f"{ipaddress.IPv4Address(value)}/32" for value in sorted(taken)[:3]]
-    assert all(outside([one], rest) == one for one in single)
+    removed = hosts(gone) & hosts(prefixes)
+    single = [f"{ipaddress.IPv4Address(value)}/32" for value in sorted(removed)[:3]]
+    assert all(outside([cidr], rest) == cidr for cidr in single)
 
 
 CONVERTERS = [
@@ -202,25 +205,25 @@ CONVERTERS = [
 
 @given(ANYTHING)
 @settings(max_examples=200)
-def test_converters_take_or_refuse(value: Any) -> None:
-    """Nothing else happens; and what is taken is its own normal form."""
+def test_converters_accept_or_return_400(value: Any) -> None:
+    """An accepted value is in normal form, so converting it again changes nothing."""
     for convert in CONVERTERS:
-        taken, found = tried(lambda one=convert: one(value, "x"))
-        assert taken or found == 400
-        if not taken:
+        accepted, result = tried(lambda converter=convert: converter(value, "x"))
+        assert accepted or result == 400
+        if not accepted:
             continue
-        assert convert(found, "x") == found
+        assert convert(result, "x") == result
 
 
 @given(st.text(max_size=40))
-def test_plain_texts_are_one_line(value: str) -> None:
-    """What passes cannot begin another line, whoever reads it."""
+def test_plain_text_is_a_single_line(value: str) -> None:
+    """Accepted text contains no character that any reader treats as a line break."""
     try:
-        found = converters.plain()(value, "x")
+        converted = converters.plain()(value, "x")
     except Fault:
         return
-    assert len(found.splitlines()) <= 1
-    assert all(character.isprintable() or ord(character) > 0x9F for character in found)
+    assert len(converted.splitlines()) <= 1
+    assert all(character.isprintable() or ord(character) > 0x9F for character in converted)
 
 
 NUMBERS = st.none() | st.integers(0, 65_535)
@@ -240,14 +243,17 @@ RULES = st.fixed_dictionaries(
 
 
 @given(RULES)
-def test_rules_that_pass_make_sense(rule: dict[str, Any]) -> None:
-    """At most one remote, of its version; ports only where there are ports, and in order."""
-    taken, found = tried(lambda: security.check(rule))
-    if not taken:
-        assert found == 400
+def test_accepted_security_rules_are_consistent(rule: dict[str, Any]) -> None:
+    """A rule has at most one remote, of its own IP version.
+
+    Port ranges need a protocol and are in order.
+    """
+    accepted, result = tried(lambda: security.check(rule))
+    if not accepted:
+        assert result == 400
         return
-    remotes = [rule[f"remote_{one}"] for one in ("ip_prefix", "group_id", "address_group_id")]
-    assert sum(one is not None for one in remotes) <= 1
+    remotes = [rule[f"remote_{suffix}"] for suffix in ("ip_prefix", "group_id", "address_group_id")]
+    assert sum(remote is not None for remote in remotes) <= 1
     if remotes[0] is not None:
         version = ipaddress.ip_network(remotes[0]).version
         assert rule["ethertype"] == f"IPv{version}"
@@ -273,38 +279,40 @@ VIEWS = st.lists(
 
 
 @given(VIEWS, st.integers(1, 5), st.sampled_from(["", "name", "size"]), st.booleans())
-def test_pages_are_the_sorted_list(views: list[Any], limit: int, key: str, back: bool) -> None:
-    """Put together they hold everything once, in order, forwards or backwards."""
+def test_pages_concatenate_to_sorted_list(
+    views: list[Any], limit: int, key: str, back: bool
+) -> None:
+    """The pages contain every item once and in order, forwards or backwards."""
     fields = [("limit", str(limit))]
     if key:
         fields += [("sort_key", key), ("sort_dir", "desc")]
     if back:
         fields.append(("page_reverse", "True"))
-    whole = listing.page(
+    full_page = listing.page(
         views, listing.asked(fields[1:][: 2 if key else 0], views[0] if views else ["name", "size"])
     )
-    found: list[Any] = []
+    collected: list[Any] = []
     marker: list[tuple[str, str]] = []
     for _ in range(len(views) + 1):
-        wanted = listing.asked([*fields, *marker], ["id", "name", "size"])
-        part = listing.page(views, wanted).views
+        query = listing.asked([*fields, *marker], ["id", "name", "size"])
+        part = listing.page(views, query).views
         if not part:
             break
-        found = part + found if back else found + part
+        collected = part + collected if back else collected + part
         marker = [("marker", part[0]["id"] if back else part[-1]["id"])]
-    assert found == whole.views
+    assert collected == full_page.views
 
 
 @given(st.lists(st.tuples(st.text(max_size=8), st.text(max_size=8)), max_size=5))
-def test_queries_are_taken_or_refused(fields: list[tuple[str, str]]) -> None:
-    """400 and nothing else."""
+def test_any_list_query_is_accepted_or_rejected(fields: list[tuple[str, str]]) -> None:
+    """The only errors are 400 and 404."""
     view = {"id": "a", "name": "b", "tags": ["c"], "fixed_ips": []}
-    taken, found = tried(lambda: listing.page([view], listing.asked(fields, view)))
-    assert taken or found in {400, 404}
+    accepted, result = tried(lambda: listing.page([view], listing.asked(fields, view)))
+    assert accepted or result in {400, 404}
 
 
 def some_rows(shuffled: random.Random) -> Rows:
-    """A small cloud, its rows in any order."""
+    """Return the rows of a small cloud in a random order."""
 
     def mixed(items: dict[str, Any]) -> dict[str, Any]:
         names = list(items)
@@ -360,6 +368,6 @@ def some_rows(shuffled: random.Random) -> Rows:
 
 @given(st.randoms(use_true_random=False))
 def test_the_order_of_rows_does_not_matter(chance: random.Random) -> None:
-    """One state, one version."""
+    """The same rows give the same host state and version in any order."""
     first: HostState = compose("h", some_rows(random.Random(0)))
     assert compose("h", some_rows(chance)) == first

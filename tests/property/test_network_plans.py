@@ -1,4 +1,4 @@
-"""What the Networking API takes, hosts can make: there is one set of rules."""
+"""Hosts can realize every configuration that the Networking API accepts."""
 
 from __future__ import annotations
 
@@ -59,17 +59,17 @@ THINGS: dict[str, dict[str, st.SearchStrategy[Any]]] = {
 
 
 class Site(NamedTuple):
-    """A service with a guest's port on a host, behind a router with a way out."""
+    """A service with a bound guest port, behind a router with an external gateway."""
 
     api: NetworkHarness
-    always: dict[str, Item]  # what a new thing of a kind must say
+    always: dict[str, Item]  # Required attributes for each resource type.
     router: str
     forwardings: str
 
 
 @pytest.fixture(scope="module")
 def site() -> Iterator[Site]:
-    """One for all requests."""
+    """Yield one harness for all examples."""
     with tempfile.TemporaryDirectory() as directory:
         api = NetworkHarness(Path(directory))
         api.host("node1")
@@ -91,19 +91,19 @@ def site() -> Iterator[Site]:
 
 
 def faults(site: Site) -> dict[str, str]:
-    """What the host of the guest could not make."""
+    """Return the faults in the plan for the guest's host."""
     return plan(site.api.state("node1"), GROUND).faults
 
 
 @settings(max_examples=80, deadline=None)
 @given(data=st.data())
-def test_what_is_taken_can_be_made(site: Site, data: st.DataObject) -> None:
-    """Ports with names and options, subnets, rules, forwarded ports; what is refused is refused with a reason, when it is asked for."""
+def test_accepted_resources_can_be_realized_on_host(site: Site, data: st.DataObject) -> None:
+    """Invalid ports, subnets, rules and port forwardings are rejected at request time."""
     kind = data.draw(st.sampled_from(sorted(THINGS)))
-    given_ = data.draw(st.fixed_dictionaries({}, optional=THINGS[kind]))
+    attributes = data.draw(st.fixed_dictionaries({}, optional=THINGS[kind]))
     paths = {"port": "/ports", "subnet": "/subnets", "port_forwarding": site.forwardings}
     path = paths.get(kind, "/security-group-rules")
-    reply = site.api.admin("POST", path, {kind: {**site.always[kind], **given_}})
+    reply = site.api.admin("POST", path, {kind: {**site.always[kind], **attributes}})
     if reply.status == 201:
         assert faults(site) == {}
         assert site.api.admin("DELETE", f"{path}/{reply.body[kind]['id']}").status == 204
@@ -113,12 +113,11 @@ def test_what_is_taken_can_be_made(site: Site, data: st.DataObject) -> None:
 
 @settings(max_examples=25, deadline=None)
 @given(hops=st.lists(st.tuples(st.sampled_from(ADDRESSES), st.sampled_from(ADDRESSES)), max_size=3))
-def test_routes_that_are_taken_are_there(site: Site, hops: list[tuple[str, str]]) -> None:
-    """Every next hop that the API shows is in the router's plan."""
-    routes = [{"destination": one, "nexthop": hop} for one, hop in hops]
+def test_accepted_routes_appear_in_router_plan(site: Site, hops: list[tuple[str, str]]) -> None:
+    routes = [{"destination": destination, "nexthop": hop} for destination, hop in hops]
     reply = site.api.admin("PUT", f"/routers/{site.router}", {"router": {"routes": routes}})
     if reply.status == 200:
-        found = plan(site.api.state("node1"), GROUND)
-        ways = {way.via for way in found.spaces[found.routers[site.router]].paths}
-        assert found.faults == {}
+        host_plan = plan(site.api.state("node1"), GROUND)
+        ways = {way.via for way in host_plan.spaces[host_plan.routers[site.router]].paths}
+        assert host_plan.faults == {}
         assert {hop for _, hop in hops} <= ways

@@ -1,4 +1,4 @@
-"""The Networking API on requests that nearly make sense: it refuses or answers, and never fails."""
+"""Fuzz test: nearly valid requests never make the Networking API fail."""
 
 from __future__ import annotations
 
@@ -93,7 +93,7 @@ ACTIONS = st.sampled_from(
 
 @pytest.fixture(scope="module")
 def cloud() -> Iterator[tuple[NetworkHarness, dict[str, str]]]:
-    """A service with one of everything."""
+    """Yield a service with one resource of each type, and their IDs."""
     with tempfile.TemporaryDirectory() as directory:
         site = NetworkHarness(Path(directory))
         site.host("node1")
@@ -112,22 +112,22 @@ def cloud() -> Iterator[tuple[NetworkHarness, dict[str, str]]]:
 
 
 def named(value: Any, names: dict[str, str]) -> Any:
-    """Placeholders become ids."""
+    """Replace placeholder names in a value with resource IDs."""
     if isinstance(value, str):
         return names.get(value, value)
     if isinstance(value, list):
-        return [named(one, names) for one in value]
+        return [named(item, names) for item in value]
     if isinstance(value, dict):
-        return {key: named(one, names) for key, one in value.items()}
+        return {key: named(item, names) for key, item in value.items()}
     return value
 
 
 @given(data=st.data())
 @settings(max_examples=200, deadline=None)
-def test_no_request_makes_the_service_fail(
+def test_no_request_causes_internal_error(
     cloud: tuple[NetworkHarness, dict[str, str]], data: st.DataObject
 ) -> None:
-    """Bodies of known attributes with any values, made, changed, listed by and acted on."""
+    """Known attributes get arbitrary values in create, update, list and action calls."""
     site, names = cloud
     kind = data.draw(st.sampled_from(sorted(KINDS)))
     attributes = [
@@ -137,12 +137,12 @@ def test_no_request_makes_the_service_fail(
         for name in getattr(route.handler.__self__, "attributes", {})
     ]
     attribute = st.sampled_from(sorted({*attributes, "nothing"}))
-    given_ = data.draw(st.dictionaries(attribute, VALUES, max_size=4))
+    values = data.draw(st.dictionaries(attribute, VALUES, max_size=4))
     required = {"network_id": "NET", "floating_network_id": "OUTSIDE", "security_group_id": "GROUP"}
     for name, value in required.items():
         if name in attributes:
-            given_.setdefault(name, value)
-    body = {kind: named(given_, names)}
+            values.setdefault(name, value)
+    body = {kind: named(values, names)}
     method = data.draw(st.sampled_from(["POST", "PUT", "GET", "PUT-action"]))
     path = f"/{KINDS[kind]}"
     target = data.draw(st.sampled_from([*names.values(), "x"]))
@@ -155,10 +155,10 @@ def test_no_request_makes_the_service_fail(
     if method == "GET":
         fields = [
             f"{name}={value}"
-            for name, value in given_.items()
+            for name, value in values.items()
             if isinstance(value, str) and value.isalnum() and value.isascii()
         ]
         path = f"{path}?{'&'.join(fields)}"
-    who = data.draw(st.sampled_from(["demo", "admin", "other"]))
-    reply = site.call(method, path, body, who=who)
+    caller = data.draw(st.sampled_from(["demo", "admin", "other"]))
+    reply = site.call(method, path, body, who=caller)
     assert reply.status < 500, (method, path, body, reply)

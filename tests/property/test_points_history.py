@@ -1,4 +1,7 @@
-"""Points on the ring are those of the model after any history of writes, forgets, seals, merges and new processes."""
+"""Points on the ring match the model after any history of operations.
+
+Histories include writes, deletions, seals, merges and process restarts.
+"""
 
 from __future__ import annotations
 
@@ -18,7 +21,9 @@ from tests.support.local_cluster import POLICIES
 METRICS = [f"{number}0000000-0000-4000-8000-000000000000" for number in range(4)]
 METRIC = st.sampled_from(METRICS)
 INCOMING = st.lists(st.tuples(st.integers(0, 30), st.integers(0, 9)), max_size=6).map(
-    lambda pairs: Incoming([one for one, _ in pairs], [float(one) for _, one in pairs], 1000)
+    lambda pairs: Incoming(
+        [timestamp for timestamp, _ in pairs], [float(value) for _, value in pairs], 1000
+    )
 )
 STEP = st.one_of(
     st.tuples(st.just("write"), st.dictionaries(METRIC, INCOMING, max_size=3)),
@@ -28,8 +33,11 @@ STEP = st.one_of(
 
 
 async def all_of(points: Points) -> dict[str, Any]:
-    found = await points.read(METRICS)
-    return {one: (found[one].timestamps.tolist(), found[one].values.tolist()) for one in found}
+    series = await points.read(METRICS)
+    return {
+        metric_id: (series[metric_id].timestamps.tolist(), series[metric_id].values.tolist())
+        for metric_id in series
+    }
 
 
 @settings(max_examples=150, deadline=None)
@@ -39,16 +47,16 @@ def test_two_processes_and_the_model_agree(history: list[tuple[int, tuple[str, A
         env, model = FakeClockEnv(), MemoryPoints()
         store = MemoryStore(env.wall_us, POLICIES)
         processes = [RingPoints(env, store), RingPoints(env, store)]
-        for who, (step, given_) in history:
-            points = processes[who]
+        for process_index, (step, argument) in history:
+            points = processes[process_index]
             match step:
                 case "write" | "forget":
-                    await getattr(points, step)(given_)
-                    await getattr(model, step)(given_)
+                    await getattr(points, step)(argument)
+                    await getattr(model, step)(argument)
                 case "wait":
                     env.advance(7200)
                 case "restart":
-                    processes[who] = RingPoints(env, store)
+                    processes[process_index] = RingPoints(env, store)
                 case _:
                     await getattr(points.upkeep, step)()
         for points in (*processes, RingPoints(env, store)):

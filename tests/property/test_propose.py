@@ -1,4 +1,4 @@
-"""Judging a round: what a majority holds, and never more than that."""
+"""Evaluation of a CASPaxos round, which yields only a value backed by a majority."""
 
 from __future__ import annotations
 
@@ -20,12 +20,12 @@ SUMMARY, META, INLINE = b"sum", b"meta meta", b"inline"
 def held_frame(ballot: bytes, want: int, *, spoiled: bool) -> Frame:
     if ballot == ZERO:
         return Frame(0, 0, wire.OK, 0, 0, wire.encode(wire.ReplicaState()), b"")
-    whole = SUMMARY + META + INLINE + ballot[-8:]
+    full_body = SUMMARY + META + INLINE + ballot[-8:]
     inline_bytes = len(INLINE) + 8
     head = wire.ReplicaState(
-        ballot, wire.LIVE, 1, 0, wire.digest_of(whole), len(SUMMARY), len(META), inline_bytes
+        ballot, wire.LIVE, 1, 0, wire.digest_of(full_body), len(SUMMARY), len(META), inline_bytes
     )
-    body = {wire.WANT_BALLOT: b"", wire.WANT_META: SUMMARY + META, wire.WANT_ALL: whole}[want]
+    body = {wire.WANT_BALLOT: b"", wire.WANT_META: SUMMARY + META, wire.WANT_ALL: full_body}[want]
     if spoiled and body:
         body = body[:-1] + bytes((body[-1] ^ 1,))
     return Frame(0, 0, wire.OK, 0, 0, wire.encode(head), body)
@@ -38,7 +38,7 @@ def refusal_frame(status: int, ballot: bytes) -> Frame:
 
 @st.composite
 def rounds(draw: st.DrawFn) -> tuple[int, dict[int, Frame], dict[int, int], dict[int, bytes]]:
-    """(replica count, answers, wants, ballots of those who said yes)."""
+    """Generate (replica count, replies, requested parts, ballots of positive replies)."""
     count = draw(st.sampled_from(COUNTS))
     replies, wants, yes = {}, {}, {}
     for position in range(count):
@@ -60,8 +60,11 @@ def rounds(draw: st.DrawFn) -> tuple[int, dict[int, Frame], dict[int, int], dict
 
 
 @given(rounds())
-def test_a_majority_is_needed_and_the_highest_ballot_counts(round_) -> None:
-    """Seen exactly when a majority said yes; confirmed exactly when a majority hold that ballot."""
+def test_round_needs_majority_and_takes_highest_ballot(round_) -> None:
+    """A value needs a majority of positive replies.
+
+    It is confirmed only if a majority holds its ballot.
+    """
     count, replies, wants, yes = round_
     judged = propose.judge_held(replies, plain(count), wants)
     if len(yes) * 2 <= count:
@@ -77,8 +80,8 @@ def test_a_majority_is_needed_and_the_highest_ballot_counts(round_) -> None:
 
 
 @given(rounds())
-def test_a_complete_body_is_the_right_one(round_) -> None:
-    """Bytes are taken only from a replica that holds the chosen ballot, and whole bodies are verified."""
+def test_complete_body_belongs_to_chosen_ballot(round_) -> None:
+    """Bytes come only from a replica with the chosen ballot, and full bodies are verified."""
     count, replies, wants, _ = round_
     judged = propose.judge_held(replies, plain(count), wants)
     if not isinstance(judged, QuorumValue) or not judged.complete or judged.held.ballot == ZERO:
@@ -90,22 +93,22 @@ def test_a_complete_body_is_the_right_one(round_) -> None:
 
 
 @given(rounds())
-def test_a_no_is_never_counted_as_a_yes(round_) -> None:
-    """`blocked` names the highest ballot in the way, who was lost, and who was full."""
+def test_rejection_is_never_counted_as_grant(round_) -> None:
+    """`blocked` reports the highest blocking ballot and the lost and full replicas."""
     count, replies, _, yes = round_
-    why = propose.blocked(replies, count)
+    blockers = propose.blocked(replies, count)
     refused = [f for f in replies.values() if f.status == wire.REFUSED]
     expected = max((wire.decode_refusal(f.head).ballot for f in refused), default=ZERO)
-    assert why.above == expected
-    assert why.full == any(frame.status == wire.FULL for frame in replies.values())
+    assert blockers.above == expected
+    assert blockers.full == any(frame.status == wire.FULL for frame in replies.values())
     full = sum(frame.status == wire.FULL for frame in replies.values())
-    assert why.lost == count - len(yes) - len(refused) - full
+    assert blockers.lost == count - len(yes) - len(refused) - full
     assert plain(count).granted(replies) == (len(yes) * 2 > count)
 
 
 @given(rounds(), st.integers(1, 9), st.integers(0, 4))
-def test_one_fence_outranks_every_yes(round_, stage: int, position: int) -> None:
-    """A replica that has seen a later stage stops the round, whatever the others say."""
+def test_one_fence_overrides_all_grants(round_, stage: int, position: int) -> None:
+    """A replica at a later stage stops the round, regardless of the other replies."""
     count, replies, wants, _ = round_
     replies[position % count] = refusal_frame(wire.STALE, make_ballot(stage, 0, 0))
     assert propose.judge_held(replies, plain(count), wants) == Fenced(stage)

@@ -1,4 +1,7 @@
-"""A blob write is done only when enough distinct pieces are durable, and gives up only for good."""
+"""A blob write completes only when enough distinct pieces are durable.
+
+It is abandoned only when success has become impossible.
+"""
 
 from __future__ import annotations
 
@@ -12,16 +15,16 @@ from store.quorum import BlobWrite, Send
 
 @st.composite
 def shapes(draw: st.DrawFn) -> tuple[int, int, int]:
-    """(width, needed, hand-offs)."""
+    """Generate (width, required pieces, handoff count)."""
     width = draw(st.integers(1, 6))
     return width, draw(st.integers(1, width)), draw(st.integers(0, 4))
 
 
 @given(shapes(), st.data())
-def test_a_write_is_judged_right_in_every_order_of_events(
+def test_write_state_is_correct_for_any_event_order(
     shape: tuple[int, int, int], data: st.DataObject
 ) -> None:
-    """Whatever stores, fails or is slow: `done` needs distinct durable pieces, `hopeless` is final."""
+    """`done` requires enough distinct durable pieces, and `hopeless` is final."""
     width, needed, spare = shape
     primaries = tuple(f"p{n}" for n in range(width))
     write = BlobWrite(primaries, iter([f"h{n}" for n in range(spare)]), needed)
@@ -40,7 +43,7 @@ def test_a_write_is_judged_right_in_every_order_of_events(
         elif event == "slow":
             at_work.append(send)
             following = write.slow(send.piece)
-            if following is None:  # nothing new: let it end
+            if following is None:  # No handoff is left, so fail the slow send.
                 at_work.remove(send)
                 write.failed(send.piece)
         else:
@@ -54,7 +57,7 @@ def test_a_write_is_judged_right_in_every_order_of_events(
         assert write.done == (len(durable) >= needed)
         assert not (write.done and write.hopeless)
         assert write.full == was_full
-        possible = set(durable) | {one.piece for one in at_work}
+        possible = set(durable) | {pending.piece for pending in at_work}
         assert write.hopeless == (len(possible) < needed)
         assert write.hopeless or not was_hopeless, "hopeless is final"
         was_hopeless = write.hopeless
@@ -63,13 +66,13 @@ def test_a_write_is_judged_right_in_every_order_of_events(
 
 @given(st.integers(1, 32))
 def test_replicas_need_a_strict_majority(replicas: int) -> None:
-    """G1: any two such sets of replicas meet."""
+    """Guarantee G1: any two write quorums of replicas intersect."""
     policy = Policy(0, "p", "replicated", replicas=replicas)
     assert replicas / 2 < layout_for(policy, whole=False).needed <= replicas
 
 
 @given(st.integers(1, 20), st.integers(1, 12))
-def test_fragments_survive_one_loss_right_after_the_answer(k: int, m: int) -> None:
-    """G1: k+1 fragments, or k when there is only one parity fragment."""
+def test_fragments_survive_one_loss_after_acknowledgement(k: int, m: int) -> None:
+    """Guarantee G1: a write needs k+1 fragments, or k with only one parity fragment."""
     policy = Policy(0, "p", "erasure", data=k, parity=m, codec="zfec")
     assert layout_for(policy, whole=False).needed == k + (m > 1)

@@ -1,4 +1,4 @@
-"""Revocations: the list decides as a plain reading of the events would, in whatever order they came."""
+"""The revocation list matches a naive evaluation of its events, in any order."""
 
 from __future__ import annotations
 
@@ -37,32 +37,32 @@ IDENTITY = st.builds(
 
 
 @given(events=st.lists(EVENT, max_size=20), identity=IDENTITY, order=st.randoms())
-def test_a_token_is_revoked_when_some_event_says_so(events, identity, order):
-    """Any order, any repetition; the newest number is remembered."""
+def test_token_is_revoked_if_any_event_matches(events, identity, order):
+    """Order and repetition do not matter, and the highest event number is tracked."""
     shuffled = [*events, *events]
     order.shuffle(shuffled)
-    known = RevocationList()
+    revocations = RevocationList()
     for event in shuffled:
-        known.add(event)
+        revocations.add(event)
     marks = set(marks_of(identity))
-    wanted = any(
+    expected = any(
         (event.kind, event.key) in marks and identity.issued_us <= event.until_us
         for event in events
     )
-    assert known.revoked(identity) is wanted
-    assert known.last == max((event.number for event in events), default=0)
+    assert revocations.revoked(identity) is expected
+    assert revocations.last == max((event.number for event in events), default=0)
 
 
 @given(events=st.lists(EVENT, max_size=20), identity=IDENTITY, before=st.integers(0, 11))
-def test_forgetting_old_events_forgets_no_younger_token(events, identity, before):
-    """What concerns only tokens from before that time goes, and nothing else."""
-    known, all_of_them = RevocationList(), RevocationList()
+def test_purging_old_events_does_not_affect_newer_tokens(events, identity, before):
+    """Only events that affect no token issued after the cutoff are removed."""
+    purged, all_of_them = RevocationList(), RevocationList()
     for event in events:
-        known.add(event)
+        purged.add(event)
         all_of_them.add(event)
-    known.forget_before(before)
+    purged.forget_before(before)
     if identity.issued_us >= before:
-        assert known.revoked(identity) == all_of_them.revoked(identity)
+        assert purged.revoked(identity) == all_of_them.revoked(identity)
 
 
 SEGMENT = st.text("ab*{}/.+x", max_size=6)
@@ -70,8 +70,8 @@ RULE = st.builds(AccessRule, st.just("object-store"), st.sampled_from(["GET", "P
 
 
 @given(rules=st.lists(RULE, max_size=4), path=SEGMENT)
-def test_access_rules_never_fail_and_match_themselves(rules, path):
-    """Patterns are text but for `*`, `**` and `{name}`; a path without those covers itself alone."""
+def test_access_rules_never_raise_and_match_literally(rules, path):
+    """Patterns are literal except for `*`, `**` and `{name}`."""
     permits(rules, "object-store", "GET", path)
     plain = AccessRule("object-store", "GET", "/v1/AUTH_x/c.d+e")
     assert permits([plain], "object-store", "GET", "/v1/AUTH_x/c.d+e")
@@ -81,11 +81,11 @@ def test_access_rules_never_fail_and_match_themselves(rules, path):
 
 
 def test_wildcards_of_access_rules():
-    """One segment, or any number."""
-    one = [AccessRule("s", "GET", "/v1/{account}/c/*")]
-    assert permits(one, "s", "GET", "/v1/AUTH_x/c/o")
-    assert not permits(one, "s", "GET", "/v1/AUTH_x/c/o/p")
-    assert not permits(one, "s", "GET", "/v1/a/b/c/o")
-    every = [AccessRule("s", "GET", "/v1/AUTH_x/**")]
-    assert permits(every, "s", "GET", "/v1/AUTH_x/c/o/p")
-    assert not permits(every, "s", "GET", "/v2/AUTH_x/c")
+    """`*` and `{name}` match one segment, and `**` matches any number."""
+    single_segment = [AccessRule("s", "GET", "/v1/{account}/c/*")]
+    assert permits(single_segment, "s", "GET", "/v1/AUTH_x/c/o")
+    assert not permits(single_segment, "s", "GET", "/v1/AUTH_x/c/o/p")
+    assert not permits(single_segment, "s", "GET", "/v1/a/b/c/o")
+    any_depth = [AccessRule("s", "GET", "/v1/AUTH_x/**")]
+    assert permits(any_depth, "s", "GET", "/v1/AUTH_x/c/o/p")
+    assert not permits(any_depth, "s", "GET", "/v2/AUTH_x/c")

@@ -1,4 +1,4 @@
-"""The ring's promises on random topologies, weights and changes, judged by a naive reference."""
+"""Ring invariants on random topologies and changes, checked by a naive reference."""
 
 from __future__ import annotations
 
@@ -30,11 +30,11 @@ def device_lists(draw: st.DrawFn, width: int) -> tuple[Device, ...]:
     places = st.tuples(st.integers(1, 2), st.integers(1, 3), st.integers(1, 4), WEIGHTS)
     drawn = draw(st.lists(places, min_size=width, max_size=14))
     usable = sum(weight > 0 for *_, weight in drawn)
-    made = []
+    devices = []
     for number, (region, zone, node, weight) in enumerate(drawn):
         raised = weight or (1.0 if usable < width else 0.0)
-        made.append(rings.device(number, region=region, zone=zone, node=node, weight=raised))
-    return tuple(made)
+        devices.append(rings.device(number, region=region, zone=zone, node=node, weight=raised))
+    return tuple(devices)
 
 
 @st.composite
@@ -51,37 +51,40 @@ def drafts(draw: st.DrawFn, overloads: tuple[float | None, ...] = (None,)) -> Dr
 
 @st.composite
 def changed(draw: st.DrawFn, before: Draft) -> Draft:
-    """A few devices leave, join or get another weight, and enough remain."""
-    kept = [
-        dataclasses.replace(one, weight=draw(st.one_of(st.just(one.weight), WEIGHTS)))
-        for one in before.devices
+    """Generate a draft in which devices are removed, added or reweighted.
+
+    Enough usable devices always remain.
+    """
+    devices = [
+        dataclasses.replace(device, weight=draw(st.one_of(st.just(device.weight), WEIGHTS)))
+        for device in before.devices
         if draw(st.integers(0, 5))
     ]
     joining = draw(st.integers(0, 4))
     for number in range(100, 100 + joining):
         zone, node = draw(st.integers(1, 3)), draw(st.integers(1, 5))
-        kept.append(rings.device(number, zone=zone, node=node, weight=1.0))
-    missing = max(before.widths) - sum(one.weight > 0 for one in kept)
-    kept.extend(rings.device(number, weight=1.0) for number in range(200, 200 + missing))
-    return dataclasses.replace(before, devices=tuple(kept))
+        devices.append(rings.device(number, zone=zone, node=node, weight=1.0))
+    missing = max(before.widths) - sum(device.weight > 0 for device in devices)
+    devices.extend(rings.device(number, weight=1.0) for number in range(200, 200 + missing))
+    return dataclasses.replace(before, devices=tuple(devices))
 
 
 def assert_settled(draft: Draft, epoch: Epoch) -> None:
-    """Distinct devices, shares met to within one partition."""
-    weights = [one.weight for one in epoch.devices]
+    """Assert distinct replica devices and shares that are met within one partition."""
+    weights = [device.weight for device in epoch.devices]
     for width in draft.widths:
         assert all(len(set(row)) == width for row in rings.rows(epoch, width))
         counts = rings.held(epoch, width)
         shares = device_shares(
             grow(epoch.devices), weights, width, overload=draft.settings.overload
         )
-        for one, share in zip(epoch.devices, shares, strict=True):
-            assert abs(counts[one.id] - share * epoch.part_count) < 1
+        for device, share in zip(epoch.devices, shares, strict=True):
+            assert abs(counts[device.id] - share * epoch.part_count) < 1
 
 
 @given(drafts())
-def test_a_first_ring_is_exact_and_as_far_apart_as_possible(draft: Draft) -> None:
-    """Balance within one partition of every share and no partition crowded, both always."""
+def test_first_ring_is_balanced_and_maximally_dispersed(draft: Draft) -> None:
+    """Every device is within one partition of its share, with optimal dispersion."""
     epoch = build(draft, None).epoch
     assert_settled(draft, epoch)
     for width in draft.widths:
@@ -90,28 +93,28 @@ def test_a_first_ring_is_exact_and_as_far_apart_as_possible(draft: Draft) -> Non
 
 
 @given(drafts(overloads=(0.0,)))
-def test_without_overload_shares_follow_weight_alone(draft: Draft) -> None:
-    """Overload 0 puts weights before distance, and still no device holds a partition twice."""
+def test_zero_overload_distributes_by_weight_only(draft: Draft) -> None:
+    """Weight takes priority over dispersion, but no device holds a partition twice."""
     epoch = build(draft, None).epoch
     for width in draft.widths:
-        wanted = rings.shares_by_weight([one.weight for one in epoch.devices], width)
+        shares = rings.shares_by_weight([device.weight for device in epoch.devices], width)
         counts = rings.held(epoch, width)
-        for one, share in zip(epoch.devices, wanted, strict=True):
-            assert abs(counts[one.id] - share * epoch.part_count) < 1
+        for device, share in zip(epoch.devices, shares, strict=True):
+            assert abs(counts[device.id] - share * epoch.part_count) < 1
         assert all(len(set(row)) == width for row in rings.rows(epoch, width))
 
 
 @pytest.mark.long
 @given(st.data(), drafts(overloads=(None, None, 0.0, 0.1)))
 def test_a_change_reaches_its_goal_one_replica_at_a_time(data: st.DataObject, draft: Draft) -> None:
-    """At most one replica of a partition moves per epoch; the last epoch is settled and stays so."""
+    """At most one replica of a partition moves per epoch, and the last epoch is stable."""
     epoch = build(draft, None).epoch
-    wanted = data.draw(changed(draft))
-    for change in build_all(wanted, epoch):
+    goal = data.draw(changed(draft))
+    for change in build_all(goal, epoch):
         per_partition = Counter((move.width, move.partition) for move in change.moves)
         assert set(per_partition.values()) <= {1}
         assert list(change.moves) == list(moves_between(epoch, change.epoch))
-        for width in wanted.widths:
+        for width in goal.widths:
             assert all(len(set(row)) == width for row in rings.rows(change.epoch, width))
         assert (change.joint is None) == (not change.moves)
         if change.joint is not None:
@@ -120,19 +123,19 @@ def test_a_change_reaches_its_goal_one_replica_at_a_time(data: st.DataObject, dr
         epoch = change.epoch
         pending = change.pending
         assert change.moves or not pending
-    assert epoch.devices == wanted.devices
-    assert_settled(wanted, epoch)
-    assert build_all(wanted, epoch) == []
+    assert epoch.devices == goal.devices
+    assert_settled(goal, epoch)
+    assert build_all(goal, epoch) == []
 
 
 @settings(max_examples=40)
 @given(st.data(), drafts())
-def test_a_change_never_crowds_a_partition_on_the_way(data: st.DataObject, draft: Draft) -> None:
-    """A partition that is as far apart as the new devices allow stays so in every epoch."""
+def test_intermediate_epochs_never_reduce_dispersion(data: st.DataObject, draft: Draft) -> None:
+    """A partition with optimal dispersion on the new devices keeps it in every epoch."""
     epoch = build(draft, None).epoch
-    wanted = data.draw(changed(draft))
-    for change in build_all(wanted, epoch):
-        for width in wanted.widths:
+    goal = data.draw(changed(draft))
+    for change in build_all(goal, epoch):
+        for width in goal.widths:
             before = rings.rows(epoch, width)
             for number, row in enumerate(rings.rows(change.epoch, width)):
                 if rings.is_farthest(before[number], change.epoch.devices):
@@ -141,43 +144,44 @@ def test_a_change_never_crowds_a_partition_on_the_way(data: st.DataObject, draft
 
 
 @given(st.data(), drafts())
-def test_only_what_a_removed_device_held_moves_unless_distance_asks(
+def test_removal_moves_mainly_the_removed_devices_partitions(
     data: st.DataObject, draft: Draft
 ) -> None:
-    """On one node (no distance to keep) a removal moves exactly the removed device's partitions."""
-    flat = tuple(dataclasses.replace(one, region=1, zone=1, node="one") for one in draft.devices)
-    flat = tuple(dataclasses.replace(one, weight=1.0) for one in flat)
+    """All devices are on one node, so dispersion causes no additional moves."""
+    flat = tuple(
+        dataclasses.replace(device, region=1, zone=1, node="one") for device in draft.devices
+    )
+    flat = tuple(dataclasses.replace(device, weight=1.0) for device in flat)
     flat += (rings.device(50, weight=1.0),)
-    flat = tuple(dataclasses.replace(one, region=1, zone=1, node="one") for one in flat)
+    flat = tuple(dataclasses.replace(device, region=1, zone=1, node="one") for device in flat)
     draft = dataclasses.replace(draft, devices=flat)
     epoch = build(draft, None).epoch
     gone = data.draw(st.sampled_from(flat))
-    wanted = draft.without_device(gone.id)
-    changes = build_all(wanted, epoch)
+    goal = draft.without_device(gone.id)
+    changes = build_all(goal, epoch)
     moves = [move for change in changes for move in change.moves]
-    lost = sum(rings.held(epoch, width)[gone.id] for width in wanted.widths)
+    lost = sum(rings.held(epoch, width)[gone.id] for width in goal.widths)
     assert sum(move.source == gone.id for move in moves) == lost
     others = len(moves) - lost
-    assert others <= 0.1 * lost + 3  # a few when no device may take what is left directly
+    # A few extra moves occur when no device can take the remaining partitions directly.
+    assert others <= 0.1 * lost + 3
 
 
 @settings(max_examples=60)
 @given(st.data(), st.integers(2, 3))
-def test_small_changes_move_as_little_as_an_exhaustive_search_finds(
-    data: st.DataObject, width: int
-) -> None:
-    """Against every possible assignment of a tiny ring: the fewest moves, or very few more."""
+def test_small_changes_move_close_to_the_minimum(data: st.DataObject, width: int) -> None:
+    """An exhaustive search over a tiny ring gives the minimum number of moves."""
     places = st.tuples(st.integers(1, 2), st.integers(1, 2))
     start = data.draw(st.lists(places, min_size=width, max_size=4))
     extra = data.draw(st.lists(places, min_size=1, max_size=2))
-    every = [
+    all_devices = [
         rings.device(number, zone=zone, node=10 * zone + node, weight=1.0)
         for number, (zone, node) in enumerate((*start, *extra))
     ]
-    draft = rings.draft(every[: len(start)], part_power=2, widths=(width,))
+    draft = rings.draft(all_devices[: len(start)], part_power=2, widths=(width,))
     epoch = build(draft, None).epoch
-    wanted = dataclasses.replace(draft, devices=tuple(every))
-    changes = build_all(wanted, epoch)
+    goal = dataclasses.replace(draft, devices=tuple(all_devices))
+    changes = build_all(goal, epoch)
     last = changes[-1].epoch
     moved = sum(len(change.moves) for change in changes)
     least = rings.fewest_moves(rings.rows(epoch, width), last.devices, rings.held(last, width))
@@ -186,16 +190,16 @@ def test_small_changes_move_as_little_as_an_exhaustive_search_finds(
 
 @settings(max_examples=30)
 @given(st.data(), drafts(overloads=(None, 0.1)))
-def test_equal_input_gives_equal_bytes(data: st.DataObject, draft: Draft) -> None:
-    """Building twice, from the same objects or from their files, gives the same bytes."""
+def test_ring_build_is_deterministic(data: st.DataObject, draft: Draft) -> None:
+    """Building from the same objects or from their files gives identical bytes."""
     first = build(draft, None).epoch
     bytes_first = encode_epoch(first)
     assert bytes_first == encode_epoch(build(draft, None).epoch)
-    wanted = data.draw(changed(draft))
+    goal = data.draw(changed(draft))
     again = decode_epoch(bytes_first, "ring")
-    reread = decode_draft(encode_draft(wanted), "draft")
-    assert reread == wanted
-    assert _bytes_of(build(wanted, first)) == _bytes_of(build(reread, again))
+    reread = decode_draft(encode_draft(goal), "draft")
+    assert reread == goal
+    assert _bytes_of(build(goal, first)) == _bytes_of(build(reread, again))
 
 
 def _bytes_of(change: Change) -> bytes:
@@ -203,8 +207,8 @@ def _bytes_of(change: Change) -> bytes:
 
 
 @given(drafts(overloads=(None, 0.25)))
-def test_a_ring_file_gives_back_the_epoch(draft: Draft) -> None:
-    """Everything survives the file: settings, devices, policies, tables, lookups."""
+def test_ring_file_round_trips(draft: Draft) -> None:
+    """Settings, devices, policies, tables and lookups are all preserved."""
     epoch = build(draft, None).epoch
     read = decode_epoch(encode_epoch(epoch), "ring")
     assert (read.number, read.settings) == (epoch.number, epoch.settings)
@@ -219,8 +223,8 @@ SAMPLE = encode_epoch(build(rings.draft(rings.devices(2, 2, 2), widths=(3, 2)), 
 
 
 @given(st.integers(0, len(SAMPLE) - 1), st.integers(1, 255))
-def test_a_flipped_byte_is_refused(position: int, flip: int) -> None:
-    """Any changed byte anywhere makes the file Corrupt, and the error names the file."""
+def test_flipped_byte_in_ring_file_is_rejected(position: int, flip: int) -> None:
+    """The Corrupt error names the file."""
     damaged = bytearray(SAMPLE)
     damaged[position] ^= flip
     with pytest.raises(Corrupt, match="ring-000001"):
@@ -228,8 +232,7 @@ def test_a_flipped_byte_is_refused(position: int, flip: int) -> None:
 
 
 @given(st.integers(0, len(SAMPLE) - 1), st.binary(max_size=3))
-def test_a_cut_or_longer_file_is_refused(length: int, tail: bytes) -> None:
-    """A file cut anywhere, or cut and continued otherwise, is Corrupt."""
+def test_truncated_or_extended_ring_file_is_rejected(length: int, tail: bytes) -> None:
     assume(SAMPLE[:length] + tail != SAMPLE)
     with pytest.raises(Corrupt):
         decode_epoch(SAMPLE[:length] + tail, "ring")
@@ -238,8 +241,8 @@ def test_a_cut_or_longer_file_is_refused(length: int, tail: bytes) -> None:
 
 
 @given(st.integers(0, len(SAMPLE) - 17), st.binary(min_size=1, max_size=8))
-def test_a_forged_file_is_refused_or_whole(position: int, patch: bytes) -> None:
-    """With a matching checksum, broken fields are still Corrupt or a ring that can be walked."""
+def test_forged_ring_file_is_rejected_or_usable(position: int, patch: bytes) -> None:
+    """With a valid checksum, corrupt fields give Corrupt or a ring with working lookups."""
     body = bytearray(SAMPLE[:-16])
     body[position : position + len(patch)] = patch[: len(body) - position]
     forged = bytes(body) + xxhash.xxh3_128_digest(bytes(body))
@@ -253,8 +256,8 @@ def test_a_forged_file_is_refused_or_whole(position: int, patch: bytes) -> None:
 
 
 @given(st.binary(max_size=300))
-def test_noise_is_no_ring_and_no_draft(data: bytes) -> None:
-    """Arbitrary bytes never pass and never raise anything but Corrupt."""
+def test_noise_is_rejected_as_ring_or_draft(data: bytes) -> None:
+    """Arbitrary bytes always raise Corrupt and no other error."""
     with pytest.raises(Corrupt):
         decode_epoch(data, "ring")
     with pytest.raises(Corrupt):
@@ -262,25 +265,32 @@ def test_noise_is_no_ring_and_no_draft(data: bytes) -> None:
 
 
 @given(drafts(), st.data())
-def test_handoffs_are_every_other_usable_device_farthest_first(
+def test_handoffs_list_all_other_usable_devices_farthest_first(
     draft: Draft, data: st.DataObject
 ) -> None:
-    """Never a primary, never weight 0, all others once; new regions, then zones, then nodes first."""
+    """Handoffs exclude primaries and zero-weight devices.
+
+    Unused regions come first, then unused zones, then unused nodes.
+    """
     epoch = build(draft, None).epoch
     width = data.draw(st.sampled_from(draft.widths))
     partition = data.draw(st.integers(0, epoch.part_count - 1))
     primaries = epoch.primaries(partition, width)
     order = list(epoch.handoffs(partition, width))
     assert order == list(epoch.handoffs(partition, width))
-    usable = {one.id for one in epoch.devices if one.weight > 0}
-    assert sorted(one.id for one in order) == sorted(usable - {one.id for one in primaries})
-    used = [{rings.domains(one)[level] for one in primaries} for level in range(3)]
-    for place, one in enumerate(order):
+    usable = {device.id for device in epoch.devices if device.weight > 0}
+    assert sorted(device.id for device in order) == sorted(
+        usable - {device.id for device in primaries}
+    )
+    used = [{rings.domains(primary)[level] for primary in primaries} for level in range(3)]
+    for position, handoff in enumerate(order):
         for level in range(3):
-            fresh = rings.domains(one)[level] not in used[level]
-            could = any(rings.domains(other)[level] not in used[level] for other in order[place:])
+            fresh = rings.domains(handoff)[level] not in used[level]
+            could = any(
+                rings.domains(other)[level] not in used[level] for other in order[position:]
+            )
             assert fresh or not could
             if fresh:
                 break
         for level in range(3):
-            used[level].add(rings.domains(one)[level])
+            used[level].add(rings.domains(handoff)[level])

@@ -1,4 +1,4 @@
-"""Keys and values of the index: round trips, order, and room for every name."""
+"""Index keys and values: round trips, ordering and key length limits."""
 
 from __future__ import annotations
 
@@ -43,8 +43,8 @@ def register_rows(draw: st.DrawFn) -> RegisterRow:
 
 
 @given(register_rows())
-def test_a_register_row_is_read_back(row: RegisterRow) -> None:
-    """Round trip, and each peek sees what unpacking would."""
+def test_register_row_round_trips(row: RegisterRow) -> None:
+    """Each peek function also returns the same value as a full unpack."""
     value = rows.pack_register(row)
     assert rows.unpack_register(value) == row
     assert rows.peek_ballot(value) == row.ballot
@@ -61,20 +61,19 @@ tallies = st.builds(PartitionDigest, u64, u64, sixteen)
 
 
 @given(blobs, statistics, tallies)
-def test_blob_and_statistics_rows_and_tallies_are_read_back(
+def test_blob_stats_and_tally_rows_round_trip(
     blob: BlobRow, stats: StatsRow, tally: PartitionDigest
 ) -> None:
-    """Round trip."""
     assert rows.unpack_tally(rows.pack_tally(tally)) == tally
     assert rows.unpack_blob(rows.pack_blob(blob)) == blob
     assert rows.unpack_stats(rows.pack_stats(stats)) == stats
 
 
 @given(names, names, sixteen, u64)
-def test_every_name_has_a_key_of_its_own_that_fits(
+def test_every_name_has_unique_key_within_lmdb_limit(
     one: bytes, other: bytes, range_id: bytes, at_s: int
 ) -> None:
-    """LMDB keys end at 511 bytes; names that share a long prefix stay apart."""
+    """LMDB keys are limited to 511 bytes, but names with a long shared prefix differ."""
     for name in (one, other):
         assert len(rows.register_key(range_id, name)) <= 511
         assert len(rows.expiry_key(at_s, range_id, name)) <= 511
@@ -83,16 +82,16 @@ def test_every_name_has_a_key_of_its_own_that_fits(
 
 
 @given(names, names)
-def test_keys_order_as_their_names_do_up_to_the_cut(one: bytes, other: bytes) -> None:
-    """Names that differ before the cut keep their order; the rest is put in order by full names."""
+def test_keys_sort_like_names_up_to_truncation(one: bytes, other: bytes) -> None:
+    """Names that differ only after the truncation point are sorted by full name later."""
     cut = rows.NAME_CUT_BYTES
     if one[:cut] != other[:cut]:
         assert (rows.name_key(one) < rows.name_key(other)) == (one < other)
 
 
 @given(st.lists(sixteen, max_size=6), st.randoms())
-def test_folding_forgets_order_and_undoes_itself(digests: list[bytes], chance: object) -> None:
-    """A range's digest depends on the set of its members alone."""
+def test_digest_fold_is_commutative_and_self_inverse(digests: list[bytes], chance: object) -> None:
+    """A range's digest depends only on the set of its members."""
     shuffled = list(digests)
     chance.shuffle(shuffled)  # type: ignore[attr-defined]
     folded = rows.fold(bytes(16), *digests)

@@ -1,4 +1,4 @@
-"""Whatever bytes a client sends, S3's parsers refuse them in S3's form or accept them: nothing else."""
+"""Fuzz tests of the S3 parsers, which accept input or raise an S3 error."""
 
 from __future__ import annotations
 
@@ -30,14 +30,14 @@ from proxy.s3.sigv4 import Message
 LINE = st.text(st.characters(max_codepoint=255), max_size=200)
 TARGET = st.text(
     st.characters(min_codepoint=0x21, max_codepoint=0x7E), max_size=200
-)  # what the engine lets in
+)  # The characters that the HTTP engine accepts in a request target.
 HEADER_BYTES = st.binary(max_size=200)
 NOW_S = 1_700_000_000
 SECRET = "secret"
 
 
 def refuses_or_returns(function, *arguments):
-    """Call; any error must be an S3Error of the 4xx or 501 kind."""
+    """Call a function and return its result, or None for a 4xx or 501 S3Error."""
     refusal = None
     try:
         return function(*arguments)
@@ -69,8 +69,8 @@ STAMPS = st.one_of(st.just(b"20231114T221320Z"), HEADER_BYTES)
     b"",
     "",
 )
-def test_no_authorization_header_verifies_or_crashes(authorization, stamp, payload, query):
-    """The header parser and the verifier over hostile headers: 4xx, and never accepted."""
+def test_hostile_authorization_header_is_rejected(authorization, stamp, payload, query):
+    """The header parser and verifier never accept it and never crash."""
     headers = {
         b"host": b"h",
         b"authorization": authorization,
@@ -105,8 +105,8 @@ NAMES = (
     more=st.lists(st.tuples(LINE, LINE), max_size=3),
 )
 @settings(max_examples=400, deadline=None)
-def test_no_presigned_query_verifies_or_crashes(values, more):
-    """The same for queries, repeated and unknown names included."""
+def test_hostile_presigned_query_is_rejected(values, more):
+    """The queries include repeated and unknown parameter names."""
     message = Message("GET", "/", [*values.items(), *more], {b"host": b"h"})
     assert not _accepted(message)
 
@@ -130,8 +130,8 @@ def _accepted(message: Message) -> bool:
 
 @given(path=LINE)
 @settings(max_examples=300, deadline=None)
-def test_canonical_paths_decode_to_what_the_path_decodes_to(path):
-    """The canonical form changes the encoding, never the name; and it is a fixed point."""
+def test_canonical_path_preserves_decoded_name(path):
+    """Canonicalization changes only the encoding, and is idempotent."""
     from urllib.parse import unquote_to_bytes
 
     canonical = sigv4.canonical_path("/" + path)
@@ -141,17 +141,17 @@ def test_canonical_paths_decode_to_what_the_path_decodes_to(path):
 
 @given(path=st.one_of(TARGET, st.text("/%.aA0fF2eE+", max_size=40)), host=LINE, query=TARGET)
 @settings(max_examples=400, deadline=None)
-def test_targets_and_operations_are_found_or_refused(path, host, query):
-    """Paths, hosts and queries of any characters a request line can carry."""
+def test_any_target_and_operation_resolves_or_is_rejected(path, host, query):
+    """Paths, hosts and queries use any characters allowed in a request line."""
     target = refuses_or_returns(route.target_of, "/" + path, host, ("localhost", "s3.localhost"))
     if target is not None:
         assert "\0" not in target.bucket + target.key
         assert len(target.key.encode()) <= 1024
     pairs = route.query_pairs(query)
-    known = refuses_or_returns(route.parameters, pairs)
-    if known is not None:
+    parameters = refuses_or_returns(route.parameters, pairs)
+    if parameters is not None:
         for method in ("GET", "PUT", "POST", "DELETE", "HEAD", "PATCH"):
-            name = refuses_or_returns(route.operation_of, method, route.OBJECT, known, {})
+            name = refuses_or_returns(route.operation_of, method, route.OBJECT, parameters, {})
             assert name is None or route.OPERATIONS[name].built
 
 
@@ -179,8 +179,11 @@ def decoder_of(mode: str, length: int) -> Decoder:
 
 @given(mode=MODES, pieces=CHUNKY, length=st.integers(0, 40))
 @settings(max_examples=600, deadline=None)
-def test_a_hostile_chunked_body_is_refused_or_is_just_as_long_as_announced(mode, pieces, length):
-    """No loop, no crash, no more bytes than announced; signed modes never accept unsigned data."""
+def test_hostile_chunked_body_is_rejected_or_has_declared_length(mode, pieces, length):
+    """The decoder never yields more than the declared length.
+
+    Signed modes never accept unsigned data.
+    """
     decoder = decoder_of(mode, length)
     out = bytearray()
 
@@ -200,8 +203,7 @@ def test_a_hostile_chunked_body_is_refused_or_is_just_as_long_as_announced(mode,
 
 @given(body=st.binary(max_size=300), sizes=st.lists(st.integers(1, 40), min_size=1, max_size=20))
 @settings(max_examples=200, deadline=None)
-def test_chunked_bodies_do_not_depend_on_how_they_are_cut(body, sizes):
-    """One encoding, any network pieces: the same bytes out."""
+def test_chunked_decoding_is_independent_of_packet_boundaries(body, sizes):
     encoded = b""
     at = 0
     for size in sizes:
@@ -238,7 +240,7 @@ XML_TEXT = st.lists(
 
 
 def grants_of(node):
-    """The list of a document, with every error in S3's form."""
+    """Parse the ACL of a document, converting errors to S3 errors."""
     try:
         return acl.of_document(node, "AUTH_own")
     except Refused as error:
@@ -251,8 +253,8 @@ def grants_of(node):
     )
 )
 @settings(max_examples=500, deadline=None)
-def test_documents_parse_or_are_malformed(body):
-    """MalformedXML is the only refusal; what parses has no entity and no document type."""
+def test_any_xml_document_parses_or_is_malformed(body):
+    """MalformedXML is the only error. An accepted document has no entity or DOCTYPE."""
     for root in ("Delete", "Tagging", "AccessControlPolicy", "a"):
         node = refuses_or_returns(xml.parse, body, root)
         if node is not None:
@@ -263,15 +265,15 @@ def test_documents_parse_or_are_malformed(body):
 
 @given(text=st.text(st.characters(exclude_categories=["Cs"]), max_size=50))
 @settings(max_examples=300, deadline=None)
-def test_written_text_is_read_back(text):
-    """Every text XML can carry survives; every error document parses."""
+def test_xml_text_round_trips(text):
+    """Any valid XML text survives, and an error document parses for any text."""
     legal = all(
         ord(c) in {9, 10, 13} or (ord(c) >= 32 and ord(c) not in {0xFFFE, 0xFFFF}) for c in text
     )
     if legal:
         assert xml.parse(xml.document("A", xml.element("B", text)), "A").value("B") == text
-    told = xml.error_document("Code", text, (("Field", text),), "id", "host")
-    assert xml.parse(told, "Error").value("Code") == "Code"
+    error_body = xml.error_document("Code", text, (("Field", text),), "id", "host")
+    assert xml.parse(error_body, "Error").value("Code") == "Code"
 
 
 RANGES = st.one_of(
@@ -286,7 +288,7 @@ RANGES = st.one_of(
 @given(header=RANGES, size=st.integers(0, 12))
 @settings(max_examples=500, deadline=None)
 def test_ranges_lie_inside_the_object(header, size):
-    """Whatever is asked, what is served exists; copies ask exactly or not at all."""
+    """A served range always exists in the object. A copy range must be exact."""
     span = refuses_or_returns(range_.span_of, header, size)
     if span is not None:
         assert 0 <= span.start < size
@@ -299,8 +301,8 @@ def test_ranges_lie_inside_the_object(header, size):
 
 @given(header=st.one_of(LINE, st.text("/%.abAB02fF?=versionId", max_size=40)))
 @settings(max_examples=400, deadline=None)
-def test_copy_sources_name_a_bucket_and_a_key_or_are_refused(header):
-    """Never an empty half, never NUL, never too long."""
+def test_copy_source_has_bucket_and_key_or_is_rejected(header):
+    """Neither part is empty, contains NUL or is too long."""
     source = refuses_or_returns(copy_source, header)
     if source is not None:
         bucket, key, _ = source
@@ -313,14 +315,13 @@ def test_copy_sources_name_a_bucket_and_a_key_or_are_refused(header):
 @given(name=st.text(st.characters(exclude_categories=["Cs"], exclude_characters="\0"), max_size=40))
 @settings(max_examples=200, deadline=None)
 def test_tokens_round_trip(name):
-    """A continuation token gives back the name it was made of."""
+    """A continuation token decodes to the name that it encodes."""
     assert decode_token(encode_token(name)) == name
 
 
 @given(token=LINE)
 @settings(max_examples=200, deadline=None)
-def test_foreign_tokens_are_refused(token):
-    """Or decode to some name; never a crash."""
+def test_any_continuation_token_decodes_or_is_rejected(token):
     refuses_or_returns(decode_token, token)
 
 
@@ -330,19 +331,18 @@ TAG_TEXT = st.text("abcü0 +-=._:/@", min_size=1, max_size=20)
 @given(tags=st.dictionaries(TAG_TEXT, st.one_of(TAG_TEXT, st.just("")), max_size=10))
 @settings(max_examples=200, deadline=None)
 def test_tags_round_trip(tags):
-    """Kept form, header and document give the same set."""
+    """The stored form, the header and the XML document give the same tags."""
     pairs = list(tags.items())
-    kept = tagging.encoded(pairs)
-    assert tagging.decoded(kept) == pairs
-    assert tagging.count(kept) == len(pairs)
-    assert tagging.of_header(kept) == kept
-    assert tagging.of_document(xml.parse(tagging.render(kept), "Tagging"), 10) == kept
+    stored = tagging.encoded(pairs)
+    assert tagging.decoded(stored) == pairs
+    assert tagging.count(stored) == len(pairs)
+    assert tagging.of_header(stored) == stored
+    assert tagging.of_document(xml.parse(tagging.render(stored), "Tagging"), 10) == stored
 
 
 @given(value=LINE)
 @settings(max_examples=300, deadline=None)
-def test_tag_headers_are_read_or_refused(value):
-    """x-amz-tagging of any characters."""
+def test_any_tagging_header_parses_or_is_rejected(value):
     refuses_or_returns(tagging.of_header, value)
 
 
@@ -352,12 +352,12 @@ def test_tag_headers_are_read_or_refused(value):
 )
 @settings(max_examples=300, deadline=None)
 def test_conditions_never_crash(fields, etag):
-    """Dates that are none are ignored, tags are compared as text."""
+    """Invalid dates are ignored, and ETags are compared as strings."""
     names = (b"if-match", b"if-none-match", b"if-modified-since", b"if-unmodified-since")
     headers = {name: value for name, value in zip(names, fields, strict=True) if value is not None}
-    found = refuses_or_returns(condition.read_condition, headers)
-    if found is not None:
-        refuses_or_returns(found.decide, etag, 1_000_000)
+    parsed = refuses_or_returns(condition.read_condition, headers)
+    if parsed is not None:
+        refuses_or_returns(parsed.decide, etag, 1_000_000)
     size_names = (b"x-amz-if-match-size", b"x-amz-if-match-last-modified-time")
     more = {
         name: value for name, value in zip(size_names, fields, strict=False) if value is not None
@@ -377,11 +377,11 @@ def test_conditions_never_crash(fields, etag):
     )
 )  # fmt: skip
 @settings(max_examples=300, deadline=None)
-def test_checksum_headers_are_read_or_refused(headers):
-    """And an accepted value is a digest of its algorithm."""
-    wanted = refuses_or_returns(checksum.wanted, headers)
-    if wanted is not None and wanted.value is not None:
-        assert checksum.check_value(wanted.algorithm, wanted.value)
+def test_any_checksum_header_parses_or_is_rejected(headers):
+    """An accepted value is a valid digest for its algorithm."""
+    requested = refuses_or_returns(checksum.wanted, headers)
+    if requested is not None and requested.value is not None:
+        assert checksum.check_value(requested.algorithm, requested.value)
 
 
 FORM_PIECES = st.lists(
@@ -401,8 +401,7 @@ FORM_PIECES = st.lists(
 
 @given(pieces=FORM_PIECES)
 @settings(max_examples=500, deadline=None)
-def test_forms_parse_or_are_refused(pieces):
-    """Multipart bodies of any bytes, in any pieces."""
+def test_any_multipart_form_parses_or_is_rejected(pieces):
     parser = form.Form(b"B")
 
     def run():
@@ -430,22 +429,22 @@ JSON = st.recursive(
 
 @given(document=JSON, raw=st.text(max_size=40))
 @settings(max_examples=400, deadline=None)
-def test_policies_parse_or_are_refused(document, raw):
-    """Any JSON, and what is no JSON or no base64."""
+def test_any_post_policy_parses_or_is_rejected(document, raw):
+    """The inputs include arbitrary JSON, invalid JSON and invalid base64."""
     import base64
     import json
 
     refuses_or_returns(post_policy.parse, raw)
-    told = refuses_or_returns(
+    parsed = refuses_or_returns(
         post_policy.parse, base64.b64encode(json.dumps(document).encode()).decode()
     )
-    if told is not None:
-        refuses_or_returns(told.check, {"key": "k"}, NOW_S)
+    if parsed is not None:
+        refuses_or_returns(parsed.check, {"key": "k"}, NOW_S)
     fields = {"policy": raw, "x-amz-signature": raw, "x-amz-credential": raw, "x-amz-date": raw}
     digest = hashlib.sha256(raw.encode()).hexdigest()
 
-    def verify(given):
-        return post_policy.verify(given, secret=SECRET, region="us-east-1")
+    def verify(form_fields):
+        return post_policy.verify(form_fields, secret=SECRET, region="us-east-1")
 
     assert refuses_or_returns(verify, fields) is None
     for name in ("signature", "awsaccesskeyid"):

@@ -1,4 +1,4 @@
-"""Signed requests of any shape get an answer of the 2xx to 4xx kind, or 501: never 5xx, never silence."""
+"""Fuzz test: any signed S3 request gets a 2xx to 4xx response, or 501."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from tests.unit.proxy_s3.site import CREDENTIALS, POLICIES
 
 
 class FixedEnv:
-    """A clock that stands still and chance that counts."""
+    """Environment with a fixed clock and a counter in place of random bytes."""
 
     def __init__(self):
         self.count = 0
@@ -105,10 +105,10 @@ def loop():
 @settings(
     max_examples=600, deadline=None, suppress_health_check=[HealthCheck.function_scoped_fixture]
 )
-def test_any_signed_request_gets_an_answer_that_is_not_5xx(
+def test_no_signed_request_causes_internal_error(
     loop, method, bucket, key, query, headers, body, mode
 ):
-    """Every operation with every mix of parameters, headers and bodies."""
+    """Every operation is tried with arbitrary parameters, headers and bodies."""
     from datetime import UTC, datetime
 
     env = FixedEnv()
@@ -119,8 +119,8 @@ def test_any_signed_request_gets_an_answer_that_is_not_5xx(
 
     async def send(wire) -> object:
         path, _, raw = wire.target.partition("?")
-        given = {name.encode(): value.encode() for name, value in wire.headers.items()}
-        request = Request(wire.method, path, raw, given)
+        raw_headers = {name.encode(): value.encode() for name, value in wire.headers.items()}
+        request = Request(wire.method, path, raw, raw_headers)
         request.body = Body(None, len(wire.body))
         if wire.body:
             request.body.feed(wire.body)

@@ -1,4 +1,4 @@
-"""Ballots: their order is stage, then clock, then proposer; a clock never goes back."""
+"""Ordering of ballots and monotonicity of the hybrid clock."""
 
 from __future__ import annotations
 
@@ -26,10 +26,10 @@ def make(config: int, stage: int, clock_us: int, proposer: int) -> bytes:
 
 
 @given(parts, parts)
-def test_ballots_order_as_their_parts(
+def test_ballots_sort_like_their_parts(
     one: tuple[int, int, int, int], two: tuple[int, int, int, int]
 ) -> None:
-    """Comparing bytes compares (config, stage, clock, proposer)."""
+    """Byte order equals the order of (config, stage, clock, proposer)."""
     assert (make(*one) < make(*two)) == (one < two)
     ballot = make(*one)
     assert len(ballot) == BALLOT_BYTES
@@ -38,8 +38,8 @@ def test_ballots_order_as_their_parts(
 
 
 @given(st.lists(st.tuples(st.booleans(), st.integers(0, 2**50)), min_size=1))
-def test_a_clock_only_goes_up_whatever_the_wall_says(steps: list[tuple[bool, int]]) -> None:
-    """Above every earlier value, above everything observed, and at least the wall clock."""
+def test_clock_is_monotonic_for_any_wall_time(steps: list[tuple[bool, int]]) -> None:
+    """Each tick exceeds all earlier and observed values, and is at least the wall time."""
     wall = [0]
     clock = HybridClock(lambda: wall[0], 5)
     highest = 0

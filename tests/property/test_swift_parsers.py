@@ -1,4 +1,4 @@
-"""Swift's pure parsers against oracles and against anything a client may send."""
+"""Property tests of the Swift parsers, with oracles and arbitrary client input."""
 
 # ruff: noqa: PT017 - either outcome is right; the refusal's status is what is checked
 
@@ -37,7 +37,7 @@ from store.record import ContainerInfo, ContainerRecord, ContainerRow, ObjectRow
 ASCII = st.text(st.characters(max_codepoint=127), max_size=60)
 TEXT = st.text(st.characters(exclude_categories=["Cs"]), max_size=40)
 
-# -- ranges ------------------------------------------------------------------------------------
+# -- Ranges ---------------------------------------------------------------------------------------
 
 SPEC = st.tuples(st.integers(0, 60) | st.none(), st.integers(0, 60) | st.none())
 
@@ -48,7 +48,7 @@ def written(spec):
 
 
 def chosen(spec, size):
-    """Oracle: the bytes of range(size) that a range names, or None when it is unsatisfiable."""
+    """Return the offsets that a range selects, or None if it is unsatisfiable."""
     first, last = spec
     if first is None:
         picked = list(range(size))[-last:] if last else []
@@ -58,7 +58,7 @@ def chosen(spec, size):
 
 
 @given(st.lists(SPEC, min_size=1, max_size=5), st.integers(0, 50))
-def test_ranges_choose_the_bytes_that_they_name(specs, size):
+def test_ranges_select_same_bytes_as_oracle(specs, size):
     header = "bytes=" + ",".join(map(written, specs))
     parsed = ranges.parse(header)
     malformed = any(
@@ -69,11 +69,11 @@ def test_ranges_choose_the_bytes_that_they_name(specs, size):
     if parsed is None:
         return
     spans = ranges.satisfiable(parsed, size)
-    wanted = [picked for spec in specs if (picked := chosen(spec, size)) is not None]
-    if spans or not wanted:
-        assert [list(range(s, s + n)) for s, n in spans] == wanted
+    expected = [picked for spec in specs if (picked := chosen(spec, size)) is not None]
+    if spans or not expected:
+        assert [list(range(s, s + n)) for s, n in spans] == expected
     else:
-        assert len(wanted) > 2  # refused as abuse
+        assert len(expected) > 2  # The request was rejected as abusive.
 
 
 @given(ASCII)
@@ -94,17 +94,17 @@ def test_egregious_ranges_are_not_served():
 
 
 @given(st.lists(st.tuples(st.integers(0, 10**12), st.integers(1, 10**6)), min_size=1, max_size=5))
-def test_the_length_of_a_multipart_body_is_known_before_it_is_made(spans):
+def test_multipart_length_matches_generated_body(spans):
     size = 2 * 10**12
     body = sum(len(ranges.part_head("b", "t/x", span, size)) + span[1] + 2 for span in spans)
     assert ranges.multipart_length("b", "t/x", spans, size) == body + len("--b--")
 
 
-# -- paths and queries -------------------------------------------------------------------------
+# -- Paths and queries ----------------------------------------------------------------------------
 
 
 @given(TEXT, TEXT, TEXT)
-def test_names_survive_a_path(account, container, name):
+def test_names_round_trip_through_path(account, container, name):
     path = "/".join(["/v1", *(quoted(part) for part in (account, container, name))])
     try:
         target = parse_path(path)
@@ -115,7 +115,7 @@ def test_names_survive_a_path(account, container, name):
 
 
 @given(ASCII)
-def test_any_path_gives_a_target_or_a_refusal(text):
+def test_any_path_parses_or_is_rejected(text):
     for path in (text, f"/v1/{text}", f"/v1/a/{text}", f"/v1/a/c/{text}"):
         try:
             target = parse_path(path)
@@ -128,20 +128,20 @@ def test_any_path_gives_a_target_or_a_refusal(text):
 
 
 @given(ASCII)
-def test_any_query_gives_a_listing_or_a_refusal(text):
+def test_any_listing_query_parses_or_is_rejected(text):
     for query in (text, f"limit={text}", f"marker={text}&reverse={text}", f"format={text}"):
         try:
             params = parse_query(query)
-            asked = list_query(params)
+            parsed = list_query(params)
             accept.listing_type(params, text)
         except SwiftError as error:
             assert error.status in {400, 406, 412}
         else:
-            assert 0 <= asked.limit <= 10_000
+            assert 0 <= parsed.limit <= 10_000
 
 
 @given(st.text(max_size=30), st.text(max_size=30))
-def test_pairs_in_headers_are_split_or_refused(left, right):
+def test_container_and_object_header_splits_or_is_rejected(left, right):
     try:
         value = f"{quoted(left)}/{quoted(right)}"
         container, name = split_pair(value, "Destination")
@@ -150,7 +150,7 @@ def test_pairs_in_headers_are_split_or_refused(left, right):
     assert f"{container}/{name}" == f"{left}/{right}".removeprefix("/")
 
 
-# -- metadata, ACLs, expiry --------------------------------------------------------------------
+# -- Metadata, ACLs and expiry --------------------------------------------------------------------
 
 HEADERS = st.dictionaries(
     st.sampled_from(
@@ -174,7 +174,7 @@ HEADERS = st.dictionaries(
 
 
 @given(HEADERS)
-def test_any_headers_make_a_draft_or_a_refusal(headers):
+def test_any_metadata_headers_parse_or_are_rejected(headers):
     for make in (
         lambda: draft.draft_of(headers, "name", 10**15),
         lambda: metadata.merge_change("account", headers),
@@ -187,7 +187,7 @@ def test_any_headers_make_a_draft_or_a_refusal(headers):
 
 
 @given(TEXT)
-def test_cleaning_an_acl_is_stable(text):
+def test_acl_cleaning_is_idempotent(text):
     try:
         cleaned = acl.clean(text, write=False)
     except ValueError:
@@ -197,7 +197,7 @@ def test_cleaning_an_acl_is_stable(text):
 
 
 @given(st.integers(0, 4 * 10**15))
-def test_times_are_written_and_read(time_us):
+def test_timestamps_round_trip(time_us):
     second = parse_http_date(http_date(time_us))
     assert second is not None
     assert 0 <= second * 1_000_000 - time_us < 1_000_000
@@ -206,11 +206,11 @@ def test_times_are_written_and_read(time_us):
 
 
 @given(ASCII)
-def test_any_date_is_read_or_ignored(text):
+def test_any_date_is_parsed_or_ignored(text):
     assert parse_http_date(text) is None or isinstance(parse_http_date(text), int)
 
 
-# -- listings ----------------------------------------------------------------------------------
+# -- Listings -------------------------------------------------------------------------------------
 
 SUMMARY = st.builds(
     Summary,
@@ -223,15 +223,15 @@ ROWS = st.lists(st.builds(ObjectRow, TEXT, SUMMARY | st.none()), max_size=8)
 
 
 @given(ROWS, TEXT)
-def test_a_listing_reads_back_in_every_form(rows, base):
+def test_container_listing_round_trips_in_every_format(rows, base):
     entries = listing.object_entries(rows)
     decoded = json.loads(listing.render("container", base, entries, accept.JSON))
     assert [row.get("name", row.get("subdir")) for row in decoded] == [row.name for row in rows]
-    for row, shown in zip(rows, decoded, strict=True):
+    for row, entry in zip(rows, decoded, strict=True):
         if row.summary is not None:
-            assert shown["bytes"] == row.summary.size
-            assert shown["last_modified"] == iso(row.summary.modified_us)
-            assert ("slo_etag" in shown) == (row.summary.etag[32:] not in {"", "-link"})
+            assert entry["bytes"] == row.summary.size
+            assert entry["last_modified"] == iso(row.summary.modified_us)
+            assert ("slo_etag" in entry) == (row.summary.etag[32:] not in {"", "-link"})
     root = ET.fromstring(listing.render("container", base, entries, accept.XML))
     assert len(root) == len(rows)
     plain = listing.render("container", base, entries, accept.PLAIN)
@@ -239,7 +239,7 @@ def test_a_listing_reads_back_in_every_form(rows, base):
 
 
 @given(st.lists(TEXT, max_size=5), st.integers(0, 2**40))
-def test_an_account_listing_reads_back(names, count):
+def test_account_listing_round_trips(names, count):
     info = [ContainerInfo(n, ContainerRecord(1, 1, 0, {}, b""), count, count) for n in names]
     rows = [ContainerRow(n, i) for n, i in zip(names, info, strict=True)]
     entries = listing.container_entries(rows, lambda _: "gold")
@@ -248,7 +248,7 @@ def test_an_account_listing_reads_back(names, count):
     ET.fromstring(listing.render("account", "a", entries, accept.XML))
 
 
-# -- manifests ---------------------------------------------------------------------------------
+# -- Manifests ------------------------------------------------------------------------------------
 
 VALUE = (
     st.none()
@@ -262,25 +262,25 @@ ITEM = st.dictionaries(
 
 
 @given(st.lists(ITEM | VALUE, max_size=5))
-def test_any_manifest_is_taken_or_refused(items):
+def test_any_manifest_parses_or_is_rejected(items):
     try:
-        wanted = manifest.parse(json.dumps(items).encode(), ("c", "o"))
+        segments = manifest.parse(json.dumps(items).encode(), ("c", "o"))
     except SwiftError as error:
         assert error.status in {400, 413}
     else:
-        assert len(wanted) == len(items)
-        assert all(bool(item.path) != bool(item.data) for item in wanted)
+        assert len(segments) == len(items)
+        assert all(bool(item.path) != bool(item.data) for item in segments)
 
 
 @given(st.binary(max_size=60))
-def test_any_bytes_are_a_manifest_or_a_refusal(body):
+def test_any_bytes_parse_as_manifest_or_are_rejected(body):
     try:
         manifest.parse(body, ("c", "o"))
     except SwiftError as error:
         assert error.status == 400
 
 
-def test_a_manifest_nested_beyond_reason_is_refused():
+def test_deeply_nested_manifest_is_rejected():
     with pytest.raises(SwiftError):
         manifest.parse(b"[" * 100_000, ("c", "o"))
 
@@ -298,14 +298,14 @@ def test_a_manifest_nested_beyond_reason_is_refused():
         max_size=5,
     )
 )
-def test_a_stored_manifest_reads_back_and_can_be_put_again(segments):
+def test_stored_manifest_round_trips_and_can_be_uploaded_again(segments):
     assert decode_manifest(encode_manifest(segments)) == segments
     if any(segment.name for segment in segments):
         again = manifest.parse(manifest.raw(segments), ("c", "o"))
         assert len(again) == len(segments)
 
 
-# -- temporary URLs ----------------------------------------------------------------------------
+# -- Temporary URLs -------------------------------------------------------------------------------
 
 
 @given(
@@ -316,7 +316,7 @@ def test_a_stored_manifest_reads_back_and_can_be_put_again(segments):
         ASCII | st.sampled_from(["a" * 40, "sha256:", "2030-01-01", "99999999999", "é"]),
     )
 )
-def test_any_temporary_url_is_read_or_refused(params):
+def test_any_temporary_url_parses_or_is_rejected(params):
     try:
         ticket = tempurl.read_ticket(params)
     except ValueError:
@@ -333,7 +333,7 @@ def test_a_disposition_is_one_printable_line(name):
     assert value.isprintable()
 
 
-# -- archives ----------------------------------------------------------------------------------
+# -- Archives -------------------------------------------------------------------------------------
 
 
 async def pieces(data, size):
@@ -343,10 +343,10 @@ async def pieces(data, size):
 
 async def unpack(data, size, form="tar"):
     tar = tar_reader.Archive(tar_reader.inflated(pieces(data, size), form))
-    found = []
+    files = []
     while (entry := await tar.next()) is not None:
-        found.append((entry.name, b"".join([chunk async for chunk in tar.body()])))
-    return found
+        files.append((entry.name, b"".join([chunk async for chunk in tar.body()])))
+    return files
 
 
 FILE_NAME = st.text(st.characters(min_codepoint=33, max_codepoint=0x2FF), min_size=1, max_size=200)
@@ -357,7 +357,7 @@ FILE_NAME = st.text(st.characters(min_codepoint=33, max_codepoint=0x2FF), min_si
     st.integers(1, 3000),
     st.sampled_from([tarfile.PAX_FORMAT, tarfile.GNU_FORMAT]),
 )
-def test_an_archive_reads_as_the_standard_library_wrote_it(files, size, form):
+def test_archive_written_by_tarfile_is_read_correctly(files, size, form):
     files = [(name.strip("/") or "x", data) for name, data in files]
     buffer = io.BytesIO()
     with tarfile.open(fileobj=buffer, mode="w", format=form) as tar:
@@ -369,22 +369,22 @@ def test_an_archive_reads_as_the_standard_library_wrote_it(files, size, form):
 
 
 @given(st.binary(max_size=3000), st.sampled_from(["tar", "tar.gz", "tar.bz2"]))
-def test_any_bytes_are_an_archive_or_a_refusal(data, form):
+def test_any_bytes_parse_as_archive_or_are_rejected(data, form):
     try:
         asyncio.run(unpack(data, 700, form))
     except Refused as error:
         assert error.code == "BadArchive"
 
 
-# -- forms -------------------------------------------------------------------------------------
+# -- Forms ----------------------------------------------------------------------------------------
 
 
 async def read_form(data, size, boundary="b"):
     parsed = form.Form(pieces(data, size), boundary)
-    found = []
+    fields = []
     while (part := await parsed.next()) is not None:
-        found.append((part.name, b"".join([chunk async for chunk in parsed.body()])))
-    return found
+        fields.append((part.name, b"".join([chunk async for chunk in parsed.body()])))
+    return fields
 
 
 FIELD = st.tuples(
@@ -393,7 +393,7 @@ FIELD = st.tuples(
 
 
 @given(st.lists(FIELD, max_size=4), st.integers(1, 50))
-def test_a_form_reads_as_it_was_written(fields, size):
+def test_form_round_trips(fields, size):
     body = b"".join(
         b'--b\r\nContent-Disposition: form-data; name="%s"\r\n\r\n%s\r\n' % (name.encode(), data)
         for name, data in fields
@@ -405,7 +405,7 @@ def test_a_form_reads_as_it_was_written(fields, size):
     st.binary(max_size=300)
     | st.lists(st.sampled_from([b"--b", b"\r\n", b"--", b"x", b"\r\n--b"])).map(b"".join)
 )
-def test_any_bytes_are_a_form_or_a_refusal(data):
+def test_any_bytes_parse_as_form_or_are_rejected(data):
     try:
         asyncio.run(read_form(data, 7))
     except Refused as error:
@@ -413,7 +413,7 @@ def test_any_bytes_are_a_form_or_a_refusal(data):
 
 
 @given(TEXT)
-def test_any_disposition_is_read(text):
+def test_any_content_disposition_parses_without_error(text):
     form.parameters(text)
     form.parameters(f'form-data; name="{text}"; filename={text}')
     form.boundary_of(text)

@@ -1,4 +1,7 @@
-"""Any request at all: the Swift front answers below 500 (501 for what is not built) and lives on."""
+"""Fuzz test: the Swift API answers any request with a status below 500, or 501.
+
+It also keeps working afterwards.
+"""
 
 from __future__ import annotations
 
@@ -29,7 +32,7 @@ async def body_of(data: bytes):
 
 
 async def furnish(store: MemoryStore) -> None:
-    """A little of everything in one container."""
+    """Create a container with plain objects, dynamic large objects and symlinks."""
     await store.create_container("AUTH_a", "c", policy=None, change={})
     for name, data, attributes in (
         ("plain", b"hello", {"meta:a": "1"}),
@@ -46,9 +49,9 @@ async def furnish(store: MemoryStore) -> None:
 
 def front() -> SwiftFront:
     store = MemoryStore(ENV.wall_us, POLICIES)
-    made = SwiftFront(store, ENV, StaticGate(ENV, CREDENTIALS))
+    swift_front = SwiftFront(store, ENV, StaticGate(ENV, CREDENTIALS))
     asyncio.run(furnish(store))
-    return made
+    return swift_front
 
 
 def request_of(method, path, query, headers, body) -> Request:
@@ -62,7 +65,7 @@ def request_of(method, path, query, headers, body) -> Request:
 
 
 async def spend(response: Response) -> bytes:
-    """Read the whole answer, as the engine would."""
+    """Read a complete response body, as the HTTP engine would."""
     if isinstance(response.body, bytes):
         return response.body
     try:
@@ -202,23 +205,25 @@ CALL = st.tuples(METHODS, PATH, QUERY, st.lists(HEADER, max_size=4), BODY, st.bo
 
 @settings(max_examples=400)
 @given(st.lists(CALL, min_size=1, max_size=6))
-def test_any_sequence_of_requests_is_answered_below_500(calls):
+def test_no_request_sequence_causes_internal_error(calls):
     asyncio.run(play(calls))
 
 
 async def play(calls) -> None:
     store = MemoryStore(ENV.wall_us, POLICIES)
-    made = SwiftFront(store, ENV, StaticGate(ENV, CREDENTIALS))
+    swift_front = SwiftFront(store, ENV, StaticGate(ENV, CREDENTIALS))
     await furnish(store)
     for method, path, query, headers, body, signed in calls:
         given_headers = {b"host": b"h", **dict(headers)}
         if signed:
             given_headers[b"x-auth-token"] = TOKEN
-        response = await made.handle(request_of(method, path, query, given_headers, body))
+        response = await swift_front.handle(request_of(method, path, query, given_headers, body))
         assert response.status < 500 or response.status == 501, (method, path, query, headers)
         for name, value in response.headers:
             assert "\n" not in name + value
             assert "\r" not in name + value
         await spend(response)
-    response = await made.handle(request_of("GET", "/v1/AUTH_a", "", {b"x-auth-token": TOKEN}, b""))
+    response = await swift_front.handle(
+        request_of("GET", "/v1/AUTH_a", "", {b"x-auth-token": TOKEN}, b"")
+    )
     assert response.status in {200, 204}

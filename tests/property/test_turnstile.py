@@ -1,4 +1,4 @@
-"""One at a time per key, in order, whoever gives up meanwhile; and nothing is left over."""
+"""`KeyedLock` is exclusive and FIFO per key, and leaks nothing on cancellation."""
 
 from __future__ import annotations
 
@@ -12,11 +12,11 @@ from tests.support.virtual_time import World, run
 
 visitors = st.lists(
     st.tuples(
-        st.sampled_from("ab"),  # key
-        st.integers(0, 30),  # arrives at (ms)
-        st.integers(0, 20),  # holds the turn for
-        st.one_of(st.none(), st.integers(0, 40)),  # is cancelled at
-        st.sampled_from((5, 1000)),  # patience
+        st.sampled_from("ab"),  # Key.
+        st.integers(0, 30),  # Arrival time in ms.
+        st.integers(0, 20),  # Hold time in ms.
+        st.one_of(st.none(), st.integers(0, 40)),  # Cancellation time in ms.
+        st.sampled_from((5, 1000)),  # Timeout in ms.
     ),
     min_size=1,
     max_size=10,
@@ -24,8 +24,7 @@ visitors = st.lists(
 
 
 @given(visitors)
-def test_turns_exclude_each_other_and_come_in_order(plan) -> None:
-    """Two never hold one key; of those who get a turn, first come is first served."""
+def test_lock_is_exclusive_and_granted_in_arrival_order(plan) -> None:
     inside: dict[str, int] = {"a": 0, "b": 0}
     served: dict[str, list[int]] = {"a": [], "b": []}
     arrived: dict[str, list[int]] = {"a": [], "b": []}
@@ -62,8 +61,8 @@ def test_turns_exclude_each_other_and_come_in_order(plan) -> None:
         assert served[key] == order
 
 
-def test_a_turn_that_does_not_come_in_time_is_refused() -> None:
-    """The one who waits gives up; the one who holds goes on."""
+def test_waiting_for_lock_times_out() -> None:
+    """The waiter gets TimeoutError, and the holder continues."""
 
     async def work(_: World) -> str:
         gate = KeyedLock()

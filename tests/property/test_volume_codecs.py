@@ -1,4 +1,4 @@
-"""What volumes keep in objects: it reads back as it was, and nothing else ever passes for it."""
+"""Stored volume structures round-trip, and any other data is rejected."""
 
 from __future__ import annotations
 
@@ -50,28 +50,27 @@ def entries(draw: Any) -> Entry:
 
 
 @given(entries(), st.binary(max_size=100))
-def test_a_footer_reads_back(entry: Entry, data: bytes) -> None:
-    """Whatever is in front of it."""
-    found = decode_footer(data + encode_footer(entry))
-    assert found == entry._replace(runs=list(entry.runs))
+def test_footer_round_trips(entry: Entry, data: bytes) -> None:
+    """The data that precedes the footer does not matter."""
+    decoded = decode_footer(data + encode_footer(entry))
+    assert decoded == entry._replace(runs=list(entry.runs))
 
 
 @given(entries(), st.data())
-def test_a_damaged_footer_is_refused(entry: Entry, data: st.DataObject) -> None:
-    """One flipped bit anywhere, or any cut."""
+def test_damaged_footer_is_rejected(entry: Entry, data: st.DataObject) -> None:
+    """The damage is one flipped bit or a truncation, at any position."""
     raw = bytearray(encode_footer(entry))
     at = data.draw(st.integers(0, len(raw) * 8 - 1))
     raw[at // 8] ^= 1 << at % 8
     with pytest.raises(Corrupt):
         decode_footer(raw)
-    whole = encode_footer(entry)
+    intact = encode_footer(entry)
     with pytest.raises(Corrupt):
-        decode_footer(whole[: data.draw(st.integers(0, len(whole) - 1))])
+        decode_footer(intact[: data.draw(st.integers(0, len(intact) - 1))])
 
 
 @given(st.binary(max_size=300))
-def test_noise_is_refused_everywhere(noise: bytes) -> None:
-    """With Corrupt, by every parser."""
+def test_every_parser_rejects_noise_as_corrupt(noise: bytes) -> None:
     for parse in [
         decode_footer,
         decode_root,
@@ -85,10 +84,9 @@ def test_noise_is_refused_everywhere(noise: bytes) -> None:
 
 
 @given(st.lists(entries(), max_size=5))
-def test_a_delta_reads_back(found: list[Entry]) -> None:
-    """In order."""
-    raw = encode_delta([encode_footer(one) for one in found])
-    assert [one._replace(runs=list(one.runs)) for one in found] == list(decode_delta(raw))
+def test_delta_round_trips_in_order(found: list[Entry]) -> None:
+    raw = encode_delta([encode_footer(entry) for entry in found])
+    assert [entry._replace(runs=list(entry.runs)) for entry in found] == list(decode_delta(raw))
     with pytest.raises(Corrupt):
         list(decode_delta(raw[:-1]))
 
@@ -98,10 +96,10 @@ places = st.builds(LeafAddress, parts, st.integers(0, 1 << 40), st.integers(0, 1
 
 
 @given(st.dictionaries(st.integers(0, 1 << 18), places, max_size=10), st.binary(max_size=50))
-def test_a_root_reads_back(found: dict[int, LeafAddress], front: bytes) -> None:
-    """With the place of every leaf."""
-    named, rows = pack_places(found)
-    root = Root(7, 8, 9, 64, named, rows, b"ledger")
+def test_root_round_trips(found: dict[int, LeafAddress], front: bytes) -> None:
+    """The address of every leaf is preserved."""
+    leaf_parts, rows = pack_places(found)
+    root = Root(7, 8, 9, 64, leaf_parts, rows, b"ledger")
     again = decode_root(front + encode_root(root))
     assert again == root
     assert again.places() == found
@@ -131,10 +129,9 @@ pins = st.builds(
     st.lists(checkpoints, min_size=1, max_size=3).map(tuple),
     st.none() | st.builds(Origin, st.text(max_size=3), st.text(max_size=3), numbers),
 )
-def test_a_state_reads_back(
+def test_state_round_trips(
     some_pins: tuple[Pin, ...], some: tuple[Checkpoint, ...], origin: Origin | None
 ) -> None:
-    """All of it."""
     rows = (Row(1, "p", "0" * 16), Row(5, "v", "1" * 16))
     state = State("v", 1, 2, 3, "gold", rows, some, pins=some_pins, origin=origin)
     assert decode_state(encode_state(state)) == state
@@ -143,8 +140,8 @@ def test_a_state_reads_back(
 @pytest.mark.parametrize(
     "rows", [(), (Row(1, "other", "b"),), (Row(3, "v", "b"), Row(2, "v", "c")), (Row(0, "v", "b"),)]
 )
-def test_a_state_that_contradicts_itself_is_refused(rows: tuple[Row, ...]) -> None:
-    """Branches out of order, or none of its own."""
+def test_inconsistent_state_is_rejected(rows: tuple[Row, ...]) -> None:
+    """The branches are out of order, or none belongs to the volume."""
     state = State("v", 1, 2, 3, "gold", rows, (Checkpoint(0, 0),))
     with pytest.raises(Corrupt):
         decode_state(encode_state(state))

@@ -1,4 +1,4 @@
-"""The map, the batch and the ledger against plain dictionaries and bytearrays."""
+"""The extent map, write batches and ledger, compared with simple reference models."""
 
 from __future__ import annotations
 
@@ -21,12 +21,12 @@ from volume.space_accounting import Ledger, RetainedPosition
 
 LEAF = 16
 BLOCKS = 70
-FAR = 1 << 23  # further apart than a narrow leaf can tell
+FAR = 1 << 23  # Too far apart for a narrow leaf to encode.
 
 
 @st.composite
 def runs(draw: Any) -> tuple[int, int, int]:
-    """(block, blocks, place) with a bias to aligned runs."""
+    """Generate (block, length, address), biased towards aligned runs."""
     unit = draw(st.sampled_from([1, 1, 2, 4, 8, 16]))
     block = draw(st.integers(0, (BLOCKS - unit) // unit)) * unit
     length = draw(st.integers(1, max(1, (BLOCKS - block) // unit))) * unit
@@ -36,27 +36,30 @@ def runs(draw: Any) -> tuple[int, int, int]:
 
 
 def expected(work: list[tuple[int, int, int]]) -> list[int]:
-    """Places by a plain list; zeros where there is no leaf leave no trace."""
+    """Return the expected block addresses. Zero writes to absent leaves are ignored."""
     model, leaves = [NEVER] * BLOCKS, set[int]()
-    for block, length, place in work:
+    for block, length, address in work:
         for number in range(length):
-            data = holds_data(place)
+            data = holds_data(address)
             if not data and (block + number) // LEAF not in leaves:
                 continue
-            model[block + number] = place + number if data else place
-        if holds_data(place):
+            model[block + number] = address + number if data else address
+        if holds_data(address):
             leaves |= {at // LEAF for at in range(block, block + length)}
     return model
 
 
 @given(st.lists(runs(), max_size=12), st.booleans())
-def test_the_map_is_a_list_of_places(work: list[tuple[int, int, int]], compact: bool) -> None:
-    """By block, by run, after compaction and through the disk form; and it says what it displaced."""
+def test_extent_map_matches_list_model(work: list[tuple[int, int, int]], compact: bool) -> None:
+    """Lookups by block and by run match, also after compaction and serialization.
+
+    `assign` reports the displaced blocks.
+    """
     extents, model = ExtentMap(LEAF), [NEVER] * BLOCKS
-    for number, (block, length, place) in enumerate(work):
+    for number, (block, length, address) in enumerate(work):
         before = model
         model = expected(work[: number + 1])
-        displaced = extents.assign(block, length, place)
+        displaced = extents.assign(block, length, address)
         lost: dict[int, int] = {}
         for old in before[block : block + length]:
             if holds_data(old):
@@ -73,17 +76,17 @@ def test_the_map_is_a_list_of_places(work: list[tuple[int, int, int]], compact: 
     ]
     assert spread == model
     counts: dict[int, int] = {}
-    for place in model:
-        if holds_data(place):
-            counts[place >> 10] = counts.get(place >> 10, 0) + 1
+    for address in model:
+        if holds_data(address):
+            counts[address >> 10] = counts.get(address >> 10, 0) + 1
     assert extents.live() == counts
     for leaf in extents.leaves.values():
         again = Leaf.decode(LEAF, leaf.encode())
         assert again.places(0, LEAF).tolist() == leaf.places(0, LEAF).tolist()
 
 
-def test_runs_of_neighbours_are_joined() -> None:
-    """Across leaves too, and spans without leaves at once."""
+def test_adjacent_runs_are_merged() -> None:
+    """Runs merge across leaves, and a span without leaves is a single run."""
     extents = ExtentMap(LEAF)
     for block in range(0, 64, 4):
         extents.assign(block, 4, place_of(3, block))
@@ -93,8 +96,8 @@ def test_runs_of_neighbours_are_joined() -> None:
     ]
 
 
-def test_a_regular_leaf_takes_a_number_for_many_blocks() -> None:
-    """64 KiB extents take four bytes each; splitting and joining come back to that."""
+def test_regular_leaf_stores_one_number_per_extent() -> None:
+    """A 64 KiB extent takes four bytes, also after it is split and merged again."""
     leaf = Leaf.suited(1024, 0, 16, place_of(5, 0))
     for number in range(64):
         leaf.assign(number * 16, 16, place_of(5 + number, 16 * (number % 60)))
@@ -121,7 +124,7 @@ def batch_work(draw: Any) -> list[tuple[str, int, int, int]]:
 
 @given(batch_work())
 def test_batches_over_a_map_read_like_a_bytearray(work: list[tuple[str, int, int, int]]) -> None:
-    """Sealed when there is no room, applied in order, overlaid before they are."""
+    """Full batches are sealed. They read correctly both as overlays and once applied."""
     model = bytearray(50 * BLOCK_BYTES)
     batches, stored = [Batch(40)], bytearray(50 * BLOCK_BYTES)
     for kind, block, length, fill in work:
@@ -157,11 +160,11 @@ def test_batches_over_a_map_read_like_a_bytearray(work: list[tuple[str, int, int
     assert stored == model
 
 
-def test_a_batch_keeps_no_buffer_of_which_it_took_little() -> None:
-    """A sparse image would otherwise stay in memory whole."""
+def test_batch_does_not_retain_mostly_unused_buffer() -> None:
+    """Otherwise a sparse image would stay in memory completely."""
 
     class Buffer(bytearray):
-        """One that can be watched."""
+        """A bytearray that supports weak references."""
 
     buffer, batch = Buffer(64 * ZERO_STRETCH * BLOCK_BYTES), Batch()
     watched = weakref.ref(buffer)
@@ -175,10 +178,13 @@ def test_a_batch_keeps_no_buffer_of_which_it_took_little() -> None:
     st.lists(st.lists(st.tuples(st.integers(0, 40), st.integers(1, 5)), max_size=3), max_size=25),
     st.data(),
 )
-def test_the_ledger_counts_what_the_map_names(
+def test_ledger_counts_match_map_references(
     work: list[list[tuple[int, int]]], data: st.DataObject
 ) -> None:
-    """After writes and moves, also through the disk form; the dead are those that it does not name."""
+    """The counts hold after writes, moves and serialization.
+
+    Dead objects are those that the map does not reference.
+    """
     progress = Progress(ExtentMap(LEAF), Ledger(1), 0, 0)
     for number, pieces in enumerate(work, 1):
         offset, written = 0, []
@@ -191,10 +197,15 @@ def test_the_ledger_counts_what_the_map_names(
         progress.apply(entry)
         ledger, live = progress.ledger, progress.map.live()
         assert ledger.live_blocks == sum(live.values())
-        assert ledger.deaths.keys() == {one for one in range(1, number + 1) if one not in live}
-        sizes = {one: sum(length for _, length in work[one - 1]) for one in range(1, number + 1)}
+        assert ledger.deaths.keys() == {
+            sequence for sequence in range(1, number + 1) if sequence not in live
+        }
+        sizes = {
+            sequence: sum(length for _, length in work[sequence - 1])
+            for sequence in range(1, number + 1)
+        }
         assert ledger.blocks == sum(sizes.values())
-        assert ledger.garbage(0) == sum(sizes[one] - live[one] for one in live)
+        assert ledger.garbage(0) == sum(sizes[sequence] - live[sequence] for sequence in live)
         again = Ledger.decode(ledger.encode(), live)
         assert (again.deaths, again.blocks, again.live_blocks, again.dead_blocks) == (
             ledger.deaths,
@@ -202,7 +213,7 @@ def test_the_ledger_counts_what_the_map_names(
             ledger.live_blocks,
             ledger.dead_blocks,
         )
-        assert ledger.dead_blocks == sum(sizes[one] for one in ledger.deaths)
+        assert ledger.dead_blocks == sum(sizes[sequence] for sequence in ledger.deaths)
 
 
 @given(
@@ -210,27 +221,27 @@ def test_the_ledger_counts_what_the_map_names(
     st.lists(st.tuples(st.integers(0, 40), st.integers(0, 10)), max_size=4),
     st.integers(0, 50),
 )
-def test_what_a_kept_position_reads_never_goes(
+def test_objects_needed_by_retained_position_are_not_removable(
     lives: dict[int, int], pins: list[tuple[int, int]], limit: int
 ) -> None:
-    """Neither its data, nor what its recovery replays after its checkpoint."""
+    """This covers its data and the entries that recovery replays after its checkpoint."""
     ledger = Ledger(1)
     for number in sorted(lives):
         ledger.born(number, 1, moved=False)
         ledger.gained(number, 1)
         ledger.lost({number: 1}, number + lives[number])
-    held = [RetainedPosition(position, max(0, position - behind)) for position, behind in pins]
-    for number in ledger.removable(held, limit):
+    retained = [RetainedPosition(position, max(0, position - behind)) for position, behind in pins]
+    for number in ledger.removable(retained, limit):
         death = number + lives[number]
         assert death <= limit
-        for position, checkpoint in held:
+        for position, checkpoint in retained:
             assert not number <= position < death
             assert not checkpoint < number <= position
 
 
 @given(st.lists(st.integers(1, 9), min_size=1, max_size=8), st.integers(1, 100))
 def test_a_branch_table_finds_the_row_of_an_entry(gaps: list[int], sequence: int) -> None:
-    """By bisection as by looking at all of them."""
+    """Bisection gives the same result as a linear search."""
     first, rows = 1, []
     for number, gap in enumerate(gaps):
         rows.append(Row(first, "v", f"{number:016x}"))
@@ -246,8 +257,7 @@ def test_a_branch_table_finds_the_row_of_an_entry(gaps: list[int], sequence: int
     assert forked.row(sequence + 5) == fork
 
 
-def test_places_are_what_they_say() -> None:
-    """Object, offset, hole."""
+def test_block_address_encodes_object_offset_and_hole() -> None:
     assert np.uint64(place_of(5, 3)) == 5 * 1024 + 3
     assert holds_data(place_of(5, 3))
     assert not holds_data(place_of(5, HOLE))
@@ -255,12 +265,15 @@ def test_places_are_what_they_say() -> None:
 
 
 @given(st.integers(0, 40), st.lists(st.booleans(), min_size=1, max_size=80))
-def test_stretches_of_zeros_are_cut_out_and_nothing_else(block: int, kinds: list[bool]) -> None:
-    """All blocks, in order, once; what is said to be zero is, and is long and aligned."""
+def test_only_zero_stretches_are_cut_out(block: int, kinds: list[bool]) -> None:
+    """The pieces cover every block once and in order.
+
+    Zero pieces are aligned, long enough and really zero.
+    """
     data = b"".join((b"\0" if zero else b"\1") * BLOCK_BYTES for zero in kinds)
-    found = cut_zeros(block, memoryview(data))
+    stretches = cut_zeros(block, memoryview(data))
     at = block
-    for low, count, zero in found:
+    for low, count, zero in stretches:
         assert low == at
         at += count
         if zero:
@@ -270,4 +283,4 @@ def test_stretches_of_zeros_are_cut_out_and_nothing_else(block: int, kinds: list
     assert at == block + len(kinds)
     for low in range(-(-block // ZERO_STRETCH) * ZERO_STRETCH, at - ZERO_STRETCH + 1, ZERO_STRETCH):
         if all(kinds[low - block : low - block + ZERO_STRETCH]):
-            assert any(zero and first <= low < first + count for first, count, zero in found)
+            assert any(zero and first <= low < first + count for first, count, zero in stretches)

@@ -1,7 +1,12 @@
-"""Every changing operation of every API, asked by everybody who should not, about a victim's real things.
+"""Access matrix: unauthorized callers try every mutating operation of every API.
 
-`tests/access/SERVICE.yaml` has a row for each: method, path, the newest microversion if it has an end, and body, with `<kind>` for the
-victim's thing of that kind. Nobody may do any of it but whom `tests/access/allowed.yaml` names. A new route without a row fails.
+The requests target a victim's real resources.
+
+`tests/access/SERVICE.yaml` has one row per operation, with method, path, last microversion (if it
+has one) and body. `<kind>` stands for the victim's resource of that type.
+
+Only the callers listed in `tests/access/allowed.yaml` may succeed. A new route without a row fails
+the test.
 """
 
 from __future__ import annotations
@@ -43,8 +48,9 @@ SITES = {
     "volume": BlockStorageHarness,
 }
 READING = {"GET", "HEAD"}
-TWIN = re.compile(r"(/v[0-9.]+)/\{\w+\}")  # perhaps the same operation with the project in its path
-# Some services answer 400 where the body, not the path, names what is not the caller's
+# Matches a route that may duplicate another one with the project in its path.
+TWIN = re.compile(r"(/v[0-9.]+)/\{\w+\}")
+# Some services return 400 if the body, and not the path, names another project's resource.
 FOREIGN = re.compile(
     "other than the authenticated project|could not be found|unable to access requested image"
     "|token has no project|without a project|images: status 403|with invalid auth key"
@@ -53,7 +59,7 @@ NO_ROUTE = "The resource could not be found."
 
 
 class Row(NamedTuple):
-    """One operation; `version` is a microversion."""
+    """One API operation. `version` is a microversion."""
 
     service: str
     method: str
@@ -63,17 +69,17 @@ class Row(NamedTuple):
 
     @property
     def action(self) -> str:
-        """The action that the body names, where one path has several."""
+        """The action named in the body, for paths that serve several actions."""
         return next(iter(self.body)) if self.path.endswith("/action") else ""
 
     @property
     def name(self) -> str:
-        """As `allowed.yaml` names it."""
+        """The operation's key in `allowed.yaml`."""
         return f"{self.service} {self.method} {self.path} {self.action}".strip()
 
 
 def rows() -> Iterator[Row]:
-    """All rows of all files."""
+    """Yield the rows of all service files."""
     for service in SERVICES:
         for entry in yaml.safe_load((ROWS / f"{service}.yaml").read_text()):
             ((operation, body),) = entry.items()
@@ -82,13 +88,13 @@ def rows() -> Iterator[Row]:
 
 
 def actions_of(route: Route) -> list[str]:
-    """What the bodies of a route name; one empty name where it does one thing alone."""
+    """Return the action names of a route, or one empty name for a plain route."""
     inner = getattr(getattr(route.handler, "__wrapped__", None), "__self__", None)
     return list(inner.actions) if isinstance(inner, Actions) else [""]
 
 
 def changing(table: RouteTable) -> set[tuple[str, str, str]]:
-    """Method, path and action of all that changes something."""
+    """Return the method, path and action of every mutating operation."""
     paths = {route.path for route in table.routes}
     return {
         (route.method, route.path, name)
@@ -98,8 +104,8 @@ def changing(table: RouteTable) -> set[tuple[str, str, str]]:
     }
 
 
-def test_every_changing_operation_has_a_row(tmp_path: Path) -> None:
-    """Compared with the routing tables, actions one by one; no row is about what is not there."""
+def test_every_mutating_operation_has_a_row(tmp_path: Path) -> None:
+    """The rows must match the routing tables exactly, including individual actions."""
     tables = {}
     for service, site_of in SITES.items():
         (tmp_path / service).mkdir()
@@ -128,19 +134,24 @@ def test_every_changing_operation_has_a_row(tmp_path: Path) -> None:
         assert listed[service] == changing(table)
     levels = enumerate((swift_app.ACCOUNT, swift_app.CONTAINER, swift_app.OBJECT), 1)
     swift = {(method, depth) for depth, table in levels for method in table}
-    assert listed["object"] == {one for one in swift if one[0] not in READING}
+    assert listed["object"] == {operation for operation in swift if operation[0] not in READING}
 
 
 def is_refused(reply: Reply) -> bool:
-    """Whoever asked has been turned away, and not for a request that nobody could have made."""
+    """Return True if a request was denied for authorization and not for being invalid."""
     text = str(reply.body)
     if reply.status == 404:
         return NO_ROUTE not in text
     return reply.status in {401, 403} or (reply.status == 400 and bool(FOREIGN.search(text)))
 
 
-def test_nobody_changes_what_is_not_his(tmp_path_factory: pytest.TempPathFactory) -> None:
-    """Each row by each caller, against the table of what is allowed; afterwards all of the victim's things are as they were."""
+def test_no_caller_can_change_another_projects_resources(
+    tmp_path_factory: pytest.TempPathFactory,
+) -> None:
+    """Every caller tries every row, and only those in `allowed.yaml` may succeed.
+
+    The victim's resources must be unchanged afterwards.
+    """
     allowed = yaml.safe_load((ROWS / "allowed.yaml").read_text())
     running = RunningCloud(tmp_path_factory.mktemp("access") / "data")
     running.up("--without", "compute")
@@ -155,7 +166,8 @@ def test_nobody_changes_what_is_not_his(tmp_path_factory: pytest.TempPathFactory
                     reply = cloud.call(token, row.method, row.service, path, body, row.version)
                     if not is_refused(reply):
                         opened[row.name].append(caller)
-                        print(row.name, caller, reply.status, reply.body)  # for whom it fails
+                        # Diagnostic output, shown if the test fails.
+                        print(row.name, caller, reply.status, reply.body)
             assert opened == {name: callers.split(", ") for name, callers in allowed.items()}
             assert cloud.state() == before
     finally:

@@ -1,4 +1,4 @@
-"""Who comes to Prometheus's API with a name and a secret has the rights of the two, and no more."""
+"""Basic authentication for the Prometheus API grants only the credential's rights."""
 
 from __future__ import annotations
 
@@ -22,28 +22,28 @@ from tests.support.identity_harness import IdentityHarness
 
 @pytest.fixture
 def site(tmp_path: Path) -> Iterator[IdentityHarness]:
-    made = IdentityHarness(tmp_path)
-    yield made
-    made.close()
+    harness = IdentityHarness(tmp_path)
+    yield harness
+    harness.close()
 
 
 def come(site: IdentityHarness, name: str, secret: str) -> Identity | int | None:
-    """Who somebody is taken for, or the status that refuses them."""
+    """Authenticate with Basic credentials, and return the identity or error status."""
     by_token = partial(authenticator, site.authority)("metric-storage", "/prometheus")
-    given = base64.b64encode(f"{name}:{secret}".encode())
-    headers = {b"authorization": b"Basic " + given}
+    encoded = base64.b64encode(f"{name}:{secret}".encode())
+    headers = {b"authorization": b"Basic " + encoded}
     request = Request("GET", "/prometheus/api/v1/query", "", headers)
     try:
-        found: Identity | None = site.run(
+        identity: Identity | None = site.run(
             apid.basic_auth.basic_authenticator(site.authority, by_token)(request)
         )
     except Fault as fault:
         return fault.status
-    return found
+    return identity
 
 
 def credential(site: IdentityHarness, **more: Any) -> dict[str, Any]:
-    """An application credential of the demo user."""
+    """Create an application credential for the demo user."""
     user = site.demo("GET", "/v3/auth/tokens", headers={"X-Subject-Token": site.token("demo")})
     path = f"/v3/users/{user.body['token']['user']['id']}"
     body = {"application_credential": {"name": "one", "secret": "s3cret", **more}}
@@ -52,20 +52,20 @@ def credential(site: IdentityHarness, **more: Any) -> dict[str, Any]:
     return {**reply.body["application_credential"], "path": path}
 
 
-def test_an_application_credential_comes_as_its_user(site: IdentityHarness) -> None:
-    made = credential(site, roles=[{"name": "reader"}])
-    found = come(site, made["id"], "s3cret")
-    assert isinstance(found, Identity)
-    assert found.roles == ("reader",)
-    assert come(site, made["id"], "other") == 401
+def test_application_credential_authenticates_as_its_user(site: IdentityHarness) -> None:
+    created = credential(site, roles=[{"name": "reader"}])
+    identity = come(site, created["id"], "s3cret")
+    assert isinstance(identity, Identity)
+    assert identity.roles == ("reader",)
+    assert come(site, created["id"], "other") == 401
     assert come(site, "nobody", "s3cret") == 401
     assert come(site, "demo", "") == 401
 
 
-def test_an_access_key_that_access_rules_bind_opens_nothing(
+def test_access_key_with_access_rules_is_rejected(
     site: IdentityHarness, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """As with S3: the rules are about requests with a token, and nobody would look at them here."""
+    """As in S3, access rules apply only to token requests and would not be enforced here."""
     identity = Identity(user_id="u", project_id="p", roles=("member",))
 
     async def signer(*_: object) -> tuple[str, Identity]:
@@ -78,10 +78,10 @@ def test_an_access_key_that_access_rules_bind_opens_nothing(
     assert come(site, "key", "s3cret") == 401
 
 
-def test_a_log_in_that_has_to_wait_loses_nothing(
+def test_rate_limited_login_is_reported_as_unavailable(
     site: IdentityHarness, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """A Prometheus sends again after a 503, and drops its samples after 401 and 429."""
+    """Prometheus retries after a 503, but drops its samples after a 401 or 429."""
 
     async def busy(*_: object) -> None:
         raise Fault(429, "Too many log-ins at once.")

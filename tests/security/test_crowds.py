@@ -1,4 +1,4 @@
-"""Strangers who connect, and what they leave to others: room for connections, and no change half done."""
+"""Connection floods must not lock out other clients or leave changes half done."""
 
 from __future__ import annotations
 
@@ -28,29 +28,28 @@ MOST = 40
 
 @dataclass(eq=False)
 class Seat:
-    """A connection of which only the origin and the patience matter."""
+    """A fake connection that has only an origin and a deadline."""
 
     origin: str
     waits_until: float = math.inf
 
     def due(self) -> float:
-        """As a connection tells it."""
         return self.waits_until
 
     def abort(self) -> None:
-        """Nothing is connected."""
+        """Do nothing, because there is no real connection."""
 
 
 def arrive(table: Admission[Seat], seat: Seat, now: float = 0.0) -> bool:
-    """Whether a connection stays; who is refused is closed."""
+    """Try to admit a connection and return True on success. Discard it otherwise."""
     stays = table.admit(seat, now)
     if not stays:
         table.discard(seat)
     return stays
 
 
-def test_a_crowd_at_work_leaves_room_for_others() -> None:
-    """An address whose requests are all being answered cannot take every connection; nor can six of them."""
+def test_busy_addresses_leave_capacity_for_others() -> None:
+    """Neither one address nor six can take all connections with active requests."""
     table = Admission[Seat](1000)
     assert sum(arrive(table, Seat("crowd")) for _ in range(2000)) == 500
     for n in range(5):
@@ -59,8 +58,8 @@ def test_a_crowd_at_work_leaves_room_for_others() -> None:
     assert arrive(table, Seat("customer"), PAUSE_S / 2)
 
 
-def test_who_waits_for_its_client_makes_way() -> None:
-    """Of the address that holds most, those go that are due first; customers keep theirs."""
+def test_idle_connections_of_largest_origin_are_evicted() -> None:
+    """Those with the earliest deadline are evicted first. Other clients keep theirs."""
     table = Admission[Seat](1000)
     customers = [Seat(f"customer {n}", 1.0) for n in range(50)]
     crowd = [Seat("crowd", 100.0 + n) for n in range(475)]
@@ -73,8 +72,8 @@ def test_who_waits_for_its_client_makes_way() -> None:
     assert crowd[-1] in set(table)
 
 
-def test_one_connection_from_each_of_many_networks_closes_no_door() -> None:
-    """A stranger with a whole IPv6 prefix counts by its networks, and still makes way."""
+def test_flood_from_many_ipv6_networks_does_not_block_clients() -> None:
+    """An attacker with a large prefix counts once per /64, and is still evicted."""
     table = Admission[Seat](1000)
     for n in range(5000):
         assert arrive(table, Seat(origin_of(f"2001:db8:0:{n:x}::1"), 1.0 + n))
@@ -85,7 +84,7 @@ def test_one_connection_from_each_of_many_networks_closes_no_door() -> None:
 
 @contextlib.asynccontextmanager
 async def serving(handler: Handler) -> AsyncIterator[tuple[Listener, int]]:
-    """A small server, and its port."""
+    """Yield a server with a small connection limit, and its port."""
     server = new_server(handler, MOST)
     port = await server.listen("127.0.0.1", 0)
     try:
@@ -95,7 +94,7 @@ async def serving(handler: Handler) -> AsyncIterator[tuple[Listener, int]]:
 
 
 def run(work: Callable[[], Awaitable[None]]) -> None:
-    """Run in the loop of production."""
+    """Run a test on uvloop, the event loop used in production."""
     with asyncio.Runner(loop_factory=uvloop.new_event_loop) as runner:
         runner.run(asyncio.wait_for(work(), 20))
 
@@ -103,41 +102,44 @@ def run(work: Callable[[], Awaitable[None]]) -> None:
 async def ask(
     port: int, message: bytes, source: str
 ) -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:
-    """Connect from an address and send something."""
+    """Connect from the given source address and send a message."""
     reader, writer = await asyncio.open_connection("127.0.0.1", port, local_addr=(source, 0))
     writer.write(message)
     return reader, writer
 
 
 async def until(true: Callable[[], bool]) -> None:
-    """Let the loop go on until something is so."""
+    """Wait until a condition is true."""
     while not true():
         await asyncio.sleep(0.001)
 
 
 async def reads(request: Request) -> Response:
-    """Take the body and answer."""
+    """Read the request body and echo it."""
     return Response(200, [], await request.body.read_all(limits.MIB))
 
 
 @pytest.mark.parametrize("source", ["127.0.0.2", "127.0.0.3"])
-def test_trickling_bodies_do_not_keep_visitors_out(source: str) -> None:
-    """All connections are taken by log-ins that never end: a visitor is served, from the same address too."""
+def test_slow_request_bodies_do_not_lock_out_clients(source: str) -> None:
+    """Unfinished requests fill all connections.
+
+    A new client is still served, even from the same address.
+    """
 
     async def work() -> None:
         async with serving(reads) as (server, port):
-            held = [await ask(port, TRICKLE, "127.0.0.2") for _ in range(2 * MOST)]
+            slow_clients = [await ask(port, TRICKLE, "127.0.0.2") for _ in range(2 * MOST)]
             await until(lambda: len(server.connections) <= MOST)
             reader, writer = await ask(port, VISIT, source)
             assert (await reader.readline()).startswith(b"HTTP/1.1 200")
-            for _, one in [*held, (reader, writer)]:
-                one.close()
+            for _, stream in [*slow_clients, (reader, writer)]:
+                stream.close()
 
     run(work)
 
 
-def test_requests_at_work_do_not_keep_others_out() -> None:
-    """An address has all its share at work: it is refused more, another one is served."""
+def test_active_requests_do_not_lock_out_other_addresses() -> None:
+    """An address that uses its full share gets 503, while another address is served."""
 
     async def work() -> None:
         gate = asyncio.Event()
@@ -148,57 +150,61 @@ def test_requests_at_work_do_not_keep_others_out() -> None:
             return Response(200)
 
         async with serving(handler) as (server, port):
-            held = [await ask(port, VISIT, "127.0.0.2") for _ in range(MOST // 2)]
-            await until(lambda: sum(one.busy for one in server.connections) == len(held))
+            busy_clients = [await ask(port, VISIT, "127.0.0.2") for _ in range(MOST // 2)]
+            await until(
+                lambda: (
+                    sum(connection.busy for connection in server.connections) == len(busy_clients)
+                )
+            )
             late, late_writer = await ask(port, VISIT, "127.0.0.2")
             assert (await late.readline()).startswith(b"HTTP/1.1 503")
             reader, writer = await ask(port, VISIT, "127.0.0.3")
             assert (await reader.readline()).startswith(b"HTTP/1.1 200")
             gate.set()
-            for one, _ in held:
-                assert (await one.readline()).startswith(b"HTTP/1.1 200")
-            for _, one in [*held, (late, late_writer), (reader, writer)]:
-                one.close()
+            for stream, _ in busy_clients:
+                assert (await stream.readline()).startswith(b"HTTP/1.1 200")
+            for _, stream in [*busy_clients, (late, late_writer), (reader, writer)]:
+                stream.close()
 
     run(work)
 
 
-def test_a_body_must_come_at_a_least_rate() -> None:
-    """One byte now and then does not keep a connection; a slow line of 1 KB/s does, for hours."""
+def test_request_body_must_arrive_at_minimum_rate() -> None:
+    """An occasional byte does not keep a connection open, but a steady 1 KB/s does."""
 
     async def work() -> None:
-        seen: list[str] = []
+        errors: list[str] = []
 
         async def handler(request: Request) -> Response:
             try:
                 return await reads(request)
             except BodyTruncated as error:
-                seen.append(error.message)
+                errors.append(error.message)
                 raise
 
         async with serving(handler) as (server, port):
             loop = asyncio.get_running_loop()
             reader, writer = await ask(port, TRICKLE, "127.0.0.2")
-            await until(lambda: any(one.busy for one in server.connections))
-            (one,) = server.connections
-            await until(lambda: one.due() < math.inf)  # The handler now waits for the body.
+            await until(lambda: any(candidate.busy for candidate in server.connections))
+            (connection,) = server.connections
+            await until(lambda: connection.due() < math.inf)  # The handler now waits for the body.
             began = loop.time()
-            one.sweep(began + limits.BODY_GRACE_S - 1)
-            assert one.due() < began + limits.BODY_GRACE_S + 1
-            writer.write(b"x" * 100_000)  # as if it had come in the meantime, at 1 KB/s
-            await until(lambda: began + 199 + limits.BODY_GRACE_S < one.due() < math.inf)
-            one.sweep(began + 100 + limits.BODY_GRACE_S)
-            assert seen == []
-            one.sweep(began + 210 + limits.BODY_GRACE_S)
+            connection.sweep(began + limits.BODY_GRACE_S - 1)
+            assert connection.due() < began + limits.BODY_GRACE_S + 1
+            writer.write(b"x" * 100_000)  # Equivalent to 100 seconds at 1 KB/s.
+            await until(lambda: began + 199 + limits.BODY_GRACE_S < connection.due() < math.inf)
+            connection.sweep(began + 100 + limits.BODY_GRACE_S)
+            assert errors == []
+            connection.sweep(began + 210 + limits.BODY_GRACE_S)
             assert await reader.read() == b""
-            assert seen == ["the client sends the body too slowly"]
+            assert errors == ["the client sends the body too slowly"]
             writer.close()
 
     run(work)
 
 
-def test_an_answer_that_nobody_takes_does_not_keep_a_connection() -> None:
-    """A client that asks for much, reads nothing and stays is cut off, also after the last byte was written."""
+def test_client_that_never_reads_is_disconnected() -> None:
+    """This also applies after the last byte of the response has been written."""
 
     async def work() -> None:
         async def handler(request: Request) -> Response:
@@ -208,18 +214,21 @@ def test_an_answer_that_nobody_takes_does_not_keep_a_connection() -> None:
             for more in (b"", b"Connection: close\r\n"):
                 _, writer = await ask(port, VISIT[:-2] + more + b"\r\n", "127.0.0.2")
                 await until(
-                    lambda: any(one.due() < math.inf and one.busy for one in server.connections)
+                    lambda: any(
+                        candidate.due() < math.inf and candidate.busy
+                        for candidate in server.connections
+                    )
                 )
-                (one,) = server.connections
-                one.sweep(asyncio.get_running_loop().time() + limits.BODY_TIMEOUT_S + 1)
+                (connection,) = server.connections
+                connection.sweep(asyncio.get_running_loop().time() + limits.BODY_TIMEOUT_S + 1)
                 await until(lambda: not len(server.connections))
                 writer.close()
 
     run(work)
 
 
-def test_a_reader_may_pause_for_hours() -> None:
-    """A player that was stopped gets the rest of what it asked for."""
+def test_reader_may_pause_for_hours() -> None:
+    """A paused media player still receives the rest of its response."""
 
     async def work() -> None:
         async def handler(request: Request) -> Response:
@@ -228,10 +237,13 @@ def test_a_reader_may_pause_for_hours() -> None:
         async with serving(handler) as (server, port):
             reader, writer = await ask(port, VISIT[:-2] + b"Connection: close\r\n\r\n", "127.0.0.2")
             await until(
-                lambda: any(one.due() < math.inf and one.busy for one in server.connections)
+                lambda: any(
+                    candidate.due() < math.inf and candidate.busy
+                    for candidate in server.connections
+                )
             )
-            (one,) = server.connections
-            one.sweep(asyncio.get_running_loop().time() + 4 * 3600)
+            (connection,) = server.connections
+            connection.sweep(asyncio.get_running_loop().time() + 4 * 3600)
             assert len(await reader.read()) > 32 * limits.MIB
             writer.close()
 
@@ -239,7 +251,7 @@ def test_a_reader_may_pause_for_hours() -> None:
 
 
 async def vanish(port: int, method: str) -> None:
-    """Ask something and reset the connection, as a killed client does."""
+    """Send a request and reset the connection, like a killed client."""
     _, writer = await ask(
         port,
         f"{method} / HTTP/1.1\r\nHost: h\r\nContent-Length: 2\r\n\r\n{{}}".encode(),
@@ -253,11 +265,14 @@ async def vanish(port: int, method: str) -> None:
 
 @pytest.mark.parametrize("streams", [False, True])
 @pytest.mark.parametrize(("method", "finished"), [("POST", True), ("DELETE", True), ("GET", False)])
-def test_a_change_is_finished_though_its_client_has_gone(
+def test_mutating_request_finishes_after_client_disconnects(
     method: str, finished: bool, streams: bool
 ) -> None:
-    """What has arrived whole is done whole, in the answer's body too; only reading ends with the client. Until then it counts
-    as a connection, and a server that stops waits for it."""
+    """A fully received mutating request runs to completion, even in a streamed body.
+
+    Only read requests are cancelled. Until it finishes, the request counts as a connection, and a
+    stopping server waits for it.
+    """
 
     async def work() -> None:
         gate, ended = asyncio.Event(), asyncio.Event()
@@ -285,7 +300,7 @@ def test_a_change_is_finished_though_its_client_has_gone(
             await vanish(port, method)
             if finished:
                 await asyncio.sleep(0.02)
-                assert [one.busy for one in server.connections] == [True]
+                assert [connection.busy for connection in server.connections] == [True]
                 stopping = asyncio.create_task(server.stop())
                 await asyncio.sleep(0.02)
                 assert not stopping.done()
@@ -299,7 +314,7 @@ def test_a_change_is_finished_though_its_client_has_gone(
 
 
 async def pipeline_and_vanish(port: int, count: int) -> None:
-    """Ask several things at once and reset the connection while they are answered."""
+    """Send pipelined requests and reset the connection while they are being served."""
     _, writer = await ask(port, VISIT * count, "127.0.0.2")
     link = writer.get_extra_info("socket")
     link.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
@@ -308,8 +323,8 @@ async def pipeline_and_vanish(port: int, count: int) -> None:
 
 
 @pytest.mark.parametrize("count", [2, limits.PIPELINED_REQUESTS_MAX + 1])
-def test_no_place_is_kept_for_who_has_gone(count: int) -> None:
-    """A request whose client goes before anybody has looked at it leaves no connection that counts for ever."""
+def test_pipelining_client_that_resets_leaks_no_slot(count: int) -> None:
+    """The client disconnects before its requests have started."""
 
     async def work() -> None:
         async def handler(request: Request) -> Response:
@@ -324,28 +339,28 @@ def test_no_place_is_kept_for_who_has_gone(count: int) -> None:
     run(work)
 
 
-def test_strangers_who_dawdle_keep_no_host_from_its_disk(tmp_path: Path) -> None:
-    """Half a thousand connections that never finish their NBD handshake: the next one is greeted, and stays."""
+def test_stalled_nbd_handshakes_do_not_lock_out_hosts(tmp_path: Path) -> None:
+    """About 500 connections never finish the handshake, but a new client is greeted."""
 
     async def work() -> None:
         server = NbdServer(tmp_path)
         port = await server.listen("127.0.0.1", 0, tls_of(None))
-        held = [await ask(port, b"", "127.0.0.2") for _ in range(2 * WAITING_MAX)]
+        connections = [await ask(port, b"", "127.0.0.2") for _ in range(2 * WAITING_MAX)]
         for source in ("127.0.0.3", "127.0.0.2"):
             reader, writer = await ask(port, b"", source)
             assert await reader.readexactly(8) == b"NBDMAGIC"
-            held.append((reader, writer))
+            connections.append((reader, writer))
         assert len(server.waiting) <= WAITING_MAX
-        for _, one in held:
-            one.close()
+        for _, stream in connections:
+            stream.close()
         await server.close()
 
     run(work)
 
 
 @pytest.mark.parametrize("method", ["GET", "POST"])
-def test_whoever_resets_a_connection_leaves_its_place(method: str) -> None:
-    """Wherever a request is when its client goes, one that has not begun included: nothing counts for ever."""
+def test_connection_reset_at_any_point_frees_its_slot(method: str) -> None:
+    """This includes requests that have not started yet."""
 
     async def work() -> None:
         async def handler(request: Request) -> Response:

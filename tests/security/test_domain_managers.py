@@ -1,4 +1,4 @@
-"""A domain's manager changes nobody who can do more than a domain's manager."""
+"""A domain manager cannot change users with more privileges than a manager has."""
 
 from __future__ import annotations
 
@@ -13,12 +13,12 @@ PASSWORD = "a-password"
 
 
 class Domain:
-    """The default domain with a manager, and a project of theirs."""
+    """The default domain with a manager and one project."""
 
     def __init__(self, site: IdentityHarness) -> None:
         self.site = site
         self.roles = {
-            one["name"]: one["id"] for one in site.admin("GET", "/v3/roles").body["roles"]
+            role["name"]: role["id"] for role in site.admin("GET", "/v3/roles").body["roles"]
         }
         self.manager = self.user("manager")
         self.grant(f"domains/default/users/{self.manager}", "manager")
@@ -36,19 +36,19 @@ class Domain:
         assert self.site.admin("PUT", f"/v3/{where}/roles/{self.roles[role]}").status == 204
 
     def __call__(self, method: str, path: str, body: Any = None) -> int:
-        """What the manager is answered."""
+        """Send a request as the manager and return its status."""
         return self.site.call(method, f"/v3/{path}", body, token=self.token).status
 
     def changes(self, user: str) -> set[int]:
-        """Answers to every change of a user, removal last."""
-        given = (
+        """Try every change to a user, with deletion last, and return the set of statuses."""
+        updates = (
             {"password": "taken-over"},
             {"options": {}},
             {"name": f"x{user}"},
             {"enabled": False},
         )
-        found = {self("PATCH", f"users/{user}", {"user": one}) for one in given}
-        return found | {self("DELETE", f"users/{user}")}
+        statuses = {self("PATCH", f"users/{user}", {"user": update}) for update in updates}
+        return statuses | {self("DELETE", f"users/{user}")}
 
 
 @pytest.fixture(scope="module")
@@ -58,8 +58,12 @@ def domain(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Domain]:
     site.close()
 
 
-def test_administrators_are_out_of_reach(domain: Domain) -> None:
-    """However they came to it: on a project, a domain or the system, inherited, by a group, by a trust, or the first one."""
+def test_manager_cannot_change_administrators(domain: Domain) -> None:
+    """The role may be on a project, a domain or the system.
+
+    It may also be inherited, come from a group or a trust, or belong to the bootstrap
+    administrator.
+    """
     site = domain.site
     first = site.login("admin", ADMIN_PASSWORD).body["token"]["user"]["id"]
     group = domain.group("admins")
@@ -92,11 +96,11 @@ def test_administrators_are_out_of_reach(domain: Domain) -> None:
         assert domain.changes(boss) == {403}
 
 
-def test_groups_with_more_than_a_manager_may_grant_are_closed(domain: Domain) -> None:
-    """Nobody joins, leaves, renames or deletes them; and nobody powerful is moved about in other groups."""
-    group, own = domain.group("operators"), domain.group("own")
+def test_manager_cannot_change_privileged_groups(domain: Domain) -> None:
+    """The manager also cannot change a privileged user's membership in other groups."""
+    group, ordinary_group = domain.group("operators"), domain.group("own")
     domain.grant(f"projects/{ADMIN_PROJECT}/groups/{group}", "admin")
-    domain.grant(f"projects/{domain.project}/groups/{own}", "member")
+    domain.grant(f"projects/{domain.project}/groups/{ordinary_group}", "member")
     user, boss = domain.user("usual"), domain.user("unusual")
     domain.grant(f"system/users/{boss}", "reader")
     assert domain("PUT", f"groups/{group}/users/{domain.manager}") == 403
@@ -104,21 +108,21 @@ def test_groups_with_more_than_a_manager_may_grant_are_closed(domain: Domain) ->
     assert domain("PATCH", f"groups/{group}", {"group": {"name": "mine"}}) == 403
     assert domain("DELETE", f"groups/{group}") == 403
     for method in ("PUT", "DELETE"):
-        assert domain(method, f"groups/{own}/users/{boss}") == 403
-        assert domain(method, f"groups/{own}/users/{user}") == 204
-    assert domain("PATCH", f"groups/{own}", {"group": {"name": "mine"}}) == 200
-    assert domain("DELETE", f"groups/{own}") == 204
+        assert domain(method, f"groups/{ordinary_group}/users/{boss}") == 403
+        assert domain(method, f"groups/{ordinary_group}/users/{user}") == 204
+    assert domain("PATCH", f"groups/{ordinary_group}", {"group": {"name": "mine"}}) == 200
+    assert domain("DELETE", f"groups/{ordinary_group}") == 204
 
 
-def test_the_project_of_administrators_stays_open(domain: Domain) -> None:
-    """It lives in the manager's domain, too."""
+def test_manager_cannot_disable_or_delete_admin_project(domain: Domain) -> None:
+    """The admin project is in the manager's domain too."""
     closed = {"project": {"enabled": False}}
     assert domain("PATCH", f"projects/{ADMIN_PROJECT}", closed) == 403
     assert domain("DELETE", f"projects/{ADMIN_PROJECT}") == 403
 
 
-def test_a_role_in_another_domain_is_not_this_managers(domain: Domain) -> None:
-    """A new password would open what the other domain gave to somebody else."""
+def test_manager_cannot_change_user_with_roles_in_other_domain(domain: Domain) -> None:
+    """Resetting the password would expose access that the other domain granted."""
     elsewhere = domain.site.make("domain", name="elsewhere")["id"]
     project = domain.site.make("project", name="theirs", domain_id=elsewhere)["id"]
     guest = domain.user("guest")
@@ -126,10 +130,10 @@ def test_a_role_in_another_domain_is_not_this_managers(domain: Domain) -> None:
     assert domain.changes(guest) == {403}
 
 
-def test_a_manager_manages(domain: Domain) -> None:
-    """Users, their roles, groups and projects of the domain, colleagues and themselves included."""
-    made = {"user": {"name": "new", "password": PASSWORD, "domain_id": "default"}}
-    reply = domain.site.call("POST", "/v3/users", made, token=domain.token)
+def test_manager_can_manage_ordinary_users_and_projects(domain: Domain) -> None:
+    """This includes role grants, other managers and the manager's own user."""
+    body = {"user": {"name": "new", "password": PASSWORD, "domain_id": "default"}}
+    reply = domain.site.call("POST", "/v3/users", body, token=domain.token)
     user = reply.body["user"]["id"]
     for role in ("member", "manager", "reader"):
         path = f"projects/{domain.project}/users/{user}/roles/{domain.roles[role]}"

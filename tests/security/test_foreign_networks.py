@@ -1,4 +1,7 @@
-"""What a project may do on a network that is shared with it, or external: be there, and nothing that its owner decides."""
+"""Limits on a project's use of a shared or external network.
+
+The project may attach to the network, but may not make the owner's decisions.
+"""
 
 from __future__ import annotations
 
@@ -13,37 +16,38 @@ from tests.support.network_harness import Item, NetworkHarness, Reply
 
 @pytest.fixture
 def site(tmp_path: Path) -> Iterator[NetworkHarness]:
-    """A service with empty tables."""
-    made = NetworkHarness(tmp_path)
-    yield made
-    made.close()
+    """Yield a network harness with empty tables."""
+    harness = NetworkHarness(tmp_path)
+    yield harness
+    harness.close()
 
 
 def campus(site: NetworkHarness, cidr: str = "10.77.0.0/24", **more: Any) -> tuple[Item, Item]:
-    """A network of `demo` that all may use, with its subnet."""
+    """Create a shared network owned by `demo`, and return it with its subnet."""
     net, subnet = site.network(cidr, **more)
     assert site.update("network", net["id"], who="admin", shared=True).status == 200
     return net, subnet
 
 
-def leg_by_port(site: NetworkHarness, router: Item, net: Item, who: str) -> Reply:
-    """Make a port there a leg of a router."""
-    port = site.make("port", who=who, network_id=net["id"])
+def leg_by_port(site: NetworkHarness, router: Item, net: Item, caller: str) -> Reply:
+    """Create a port on a network and add it to a router as an interface."""
+    port = site.make("port", who=caller, network_id=net["id"])
     path = f"/routers/{router['id']}/add_router_interface"
-    return site.call("PUT", path, {"port_id": port["id"]}, who=who)
+    return site.call("PUT", path, {"port_id": port["id"]}, who=caller)
 
 
-def test_a_router_has_legs_in_networks_of_its_owner_only(site: NetworkHarness) -> None:
-    """Bug 1757482 of Neutron: neither by a subnet, whose gateway's address it would have, nor by a port of one's own there.
+def test_router_interface_requires_owning_the_network(site: NetworkHarness) -> None:
+    """Neutron bug 1757482: a tenant cannot add an interface by subnet or by port.
 
-    The network's owner may, and an administrator for anybody.
+    Adding it by subnet would take the gateway address. The network's owner and administrators may
+    add one.
     """
     net, subnet = campus(site)
     outside = site.outside()
     outer = site.list("subnet", f"network_id={outside['id']}", who="admin")[0]
     router = site.make("router", who="other")
-    for one in (subnet, outer):
-        reply = site.leg(router, one, who="other")
+    for foreign_subnet in (subnet, outer):
+        reply = site.leg(router, foreign_subnet, who="other")
         assert reply.status == 400, reply
         assert "not owned by project making the request" in str(reply.body)
     assert leg_by_port(site, router, net, "other").status == 400
@@ -52,12 +56,15 @@ def test_a_router_has_legs_in_networks_of_its_owner_only(site: NetworkHarness) -
     assert site.leg(router, subnet, who="admin").status == 200
 
 
-def test_a_guest_of_a_network_is_not_its_gateway(site: NetworkHarness) -> None:
-    """The gateway's address, a MAC of one's choice, other sources, no port security, a name of a service: all are the owner's to give."""
+def test_tenant_on_shared_network_cannot_impersonate_gateway(site: NetworkHarness) -> None:
+    """Only the owner may set the gateway address, MAC, address pairs or service owner.
+
+    The same applies to disabling port security.
+    """
     net, subnet = campus(site)
     port = site.make("port", who="other", network_id=net["id"])
     gateway = subnet["gateway_ip"]
-    for wish in (
+    for attributes in (
         {"fixed_ips": [{"ip_address": gateway}]},
         {"fixed_ips": [{"subnet_id": subnet["id"], "ip_address": gateway}]},
         {"mac_address": "fa:16:3e:00:00:01"},
@@ -66,17 +73,17 @@ def test_a_guest_of_a_network_is_not_its_gateway(site: NetworkHarness) -> None:
         {"port_security_enabled": False},
         {"device_owner": "network:mine"},
     ):
-        body = {"port": {"network_id": net["id"], **wish}}
-        assert site.call("POST", "/ports", body, who="other").status == 403, wish
-        assert site.update("port", port["id"], who="other", **wish).status == 403, wish
+        body = {"port": {"network_id": net["id"], **attributes}}
+        assert site.call("POST", "/ports", body, who="other").status == 403, attributes
+        assert site.update("port", port["id"], who="other", **attributes).status == 403, attributes
     assert (
         site.make("port", who="other", network_id=net["id"])["fixed_ips"][0]["ip_address"]
         != gateway
     )
 
 
-def test_a_name_keeps_its_age_until_it_changes(site: NetworkHarness) -> None:
-    """An old port that takes a neighbour's name has it since then, not since it was made."""
+def test_dns_name_age_counts_from_last_rename(site: NetworkHarness) -> None:
+    """An old port that takes a neighbour's name does not get priority from its age."""
     site.host("node1")
     net, _ = campus(site)
     bound = {"binding:host_id": "node1", "device_owner": "compute:nova", "network_id": net["id"]}
@@ -91,9 +98,9 @@ def test_a_name_keeps_its_age_until_it_changes(site: NetworkHarness) -> None:
     assert 0 < since[first] < since[old]
 
 
-def test_no_floating_address_is_the_gateways(site: NetworkHarness) -> None:
-    """Managers of projects choose theirs; this one would answer for the way out of every other tenant."""
+def test_floating_ip_cannot_use_gateway_address(site: NetworkHarness) -> None:
+    """Project managers may choose an address, and this one would capture all egress."""
     outside = site.outside()
     subnet = site.list("subnet", f"network_id={outside['id']}", who="admin")[0]
-    wish = {"floating_network_id": outside["id"], "floating_ip_address": subnet["gateway_ip"]}
-    assert site.call("POST", "/floatingips", {"floatingip": wish}, who="admin").status == 409
+    attributes = {"floating_network_id": outside["id"], "floating_ip_address": subnet["gateway_ip"]}
+    assert site.call("POST", "/floatingips", {"floatingip": attributes}, who="admin").status == 409

@@ -1,7 +1,10 @@
-"""Guests that say they are somebody else, on two hosts with the real agent: by address, by tunnel, by port, by name and by patience.
+"""Spoofing and denial-of-service attacks by guests, on two hosts with real agents.
 
-A thief has a network of its own, with a port without port security, and a router. Its legs reach into a network that several
-projects share, as the network's owner may have allowed, and its routes lead a neighbour's addresses to the thief's guest.
+The attacks use forged addresses, tunnels, ports and names, and slow requests.
+
+The attacker has its own network, a port without port security, and a router. With the owner's
+permission, the router has interfaces on a shared network. Its routes send a neighbour's addresses
+to the attacker's guest.
 """
 
 from __future__ import annotations
@@ -36,7 +39,7 @@ pytestmark = pytest.mark.slow
 
 
 def uuid(kind: int, number: int) -> str:
-    """An id that begins differently for each thing."""
+    """Return a UUID whose prefix differs for each resource."""
     return f"{kind:02x}{number:02x}{kind:02x}{number:02x}-0000-4000-8000-0000000000{number:02x}"
 
 
@@ -56,13 +59,13 @@ SIX = {
 }
 WORLD, TUNNELS = "203.0.113.1", {"one": "172.31.0.1", "two": "172.31.0.2"}
 CAMPUS_NUMBER, VXLAN_PORT = 1002, 4789
-RESET = 4  # of the flags of TCP
+RESET = 4  # The RST bit of the TCP flags.
 FORGED_MAC = "02:00:00:00:00:66"
 METADATA = "http://169.254.169.254/openstack/latest/user_data"
 
 
 def guest_port(port: str, **more: object) -> Port:
-    """A guest's port with an address of each version."""
+    """Return a guest's port with one IPv4 and one IPv6 address."""
     subnets = (CAMPUS4, CAMPUS6) if PLACES[port] == CAMPUS else (OWN4, OWN6)
     addresses = (Address(subnets[0], FOUR[port]), Address(subnets[1], SIX[port]))
     fields = {"owner": "compute:nova", "host": "one", "groups": (OPEN,), **more}
@@ -70,7 +73,7 @@ def guest_port(port: str, **more: object) -> Port:
 
 
 def service_port(network: str, host: str) -> Port:
-    """The port of a host's DHCP."""
+    """Return a host's DHCP port on a network."""
     number, campus = 2 + (host == "two"), network == CAMPUS
     address = Address(CAMPUS4 if campus else OWN4, f"10.0.{int(campus)}.{number}")
     mac = f"fa:16:3e:ff:0{int(campus)}:0{number}"
@@ -82,7 +85,8 @@ PORTS = (
     guest_port(VICTIM, project_id="victim", hostname="db", named_us=1),
     guest_port(BASE, groups=(STRICT,), project_id="victim"),
     guest_port(NEIGHBOUR, project_id="thief", hostname="DB", named_us=2),
-    # of the network's owner: without port security, and with a pair that is the victim's address
+    # Ports of the network's owner: one without port security, and one with the victim's address as
+    # an allowed pair.
     guest_port(KEEPER, guarded=False, project_id="campus"),
     guest_port(FAR, host="two", pairs=(AllowedPair("", FOUR[VICTIM]),), project_id="campus"),
     *(service_port(network, host) for network in (OWN, CAMPUS) for host in TUNNELS),
@@ -123,10 +127,10 @@ GROUPS = (Group(OPEN, rules=ANY), Group(STRICT, rules=(*ANY[:2], *LOGS)))
 
 
 def network(name: str, host: str) -> Network:
-    """A network of guests, as a host is told of it."""
+    """Return a guest network as it appears in a host's desired state."""
     campus = name == CAMPUS
     letter, pair = ("b", (CAMPUS4, CAMPUS6)) if campus else ("a", (OWN4, OWN6))
-    own = tuple(port for port in PORTS if port.network_id == name)
+    network_ports = tuple(port for port in PORTS if port.network_id == name)
     modes = {"ipv6_ra_mode": "slaac", "ipv6_address_mode": "slaac"}
     return Network(
         name,
@@ -137,14 +141,18 @@ def network(name: str, host: str) -> Network:
             Subnet(pair[0], f"10.0.{int(campus)}.0/24", 4, f"10.0.{int(campus)}.1"),
             Subnet(pair[1], f"2001:db8:{letter}::/64", 6, f"2001:db8:{letter}::1", **modes),
         ),
-        ports=own,
+        ports=network_ports,
         peers=tuple(address for other, address in TUNNELS.items() if other != host),
-        dhcp_port=next(one.id for one in own if one.owner == "network:dhcp" and one.host == host),
+        dhcp_port=next(
+            candidate.id
+            for candidate in network_ports
+            if candidate.owner == "network:dhcp" and candidate.host == host
+        ),
     )
 
 
 def state(host: str) -> HostState:
-    """What a host is told."""
+    """Return the desired state of a host."""
     networks = [network(OWN, host), network(CAMPUS, host)]
     if host == "one":
         outer = Subnet(uuid(0xE, 2), "203.0.113.0/24", 4, WORLD, dhcp=False)
@@ -152,13 +160,13 @@ def state(host: str) -> HostState:
     return HostState("1", host, tuple(networks), (ROUTER,) if host == "one" else (), GROUPS)
 
 
-# how an operator lets guests out: the machine forwards, in its own name
+# The NAT rules with which an operator gives guests egress through the machine.
 WAY_OUT = """add table ip nat; add chain ip nat out { type nat hook postrouting priority 100; }
 add rule ip nat out ip saddr 203.0.113.0/24 masquerade"""
 
 
 class Site:
-    """Both hosts and all guests, with their addresses."""
+    """Both hosts and all guests, with their addresses configured."""
 
     def __init__(self, lab: Lab) -> None:
         self.hosts = {name: lab.host(name, address) for name, address in TUNNELS.items()}
@@ -184,7 +192,7 @@ class Site:
         thief = self.guests[THIEF]
         thief("ip", "route", "replace", "169.254.169.254", "via", "10.0.0.1")
         thief("ip", "-6", "route", "add", "2001:db8:b::/64", "via", "2001:db8:a::1")
-        for port in (THIEF, KEEPER, FAR):  # who all write the victim's address
+        for port in (THIEF, KEEPER, FAR):  # These guests all spoof the victim's address.
             self.guests[port]("sysctl", "-qw", "net.ipv4.conf.all.arp_ignore=1")
             self.guests[port]("ip", "addr", "add", f"{FOUR[VICTIM]}/32", "dev", "lo")
         thief("ip", "addr", "add", f"{SIX[VICTIM]}/128", "dev", "lo")
@@ -194,27 +202,27 @@ class Site:
 
 @pytest.fixture(scope="module")
 def site(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Site]:
-    """All of it, made once."""
+    """Yield one lab for all tests."""
     with laboratory(tmp_path_factory.mktemp("lab")) as lab:
         yield Site(lab)
 
 
 def opened(guest: Guest, family: int, address: str, port: int) -> socket.socket:
-    """A UDP socket in a guest."""
-    made = within(guest.name, lambda: socket.socket(family, socket.SOCK_DGRAM))
-    made.bind((address, port))
-    made.settimeout(1)
-    return made
+    """Open a bound UDP socket in a guest."""
+    udp_socket = within(guest.name, lambda: socket.socket(family, socket.SOCK_DGRAM))
+    udp_socket.bind((address, port))
+    udp_socket.settimeout(1)
+    return udp_socket
 
 
 def ears(guest: Guest) -> socket.socket:
-    """All frames that come to a guest."""
-    made = within(
+    """Open a raw socket that receives all frames that reach a guest."""
+    raw_socket = within(
         guest.name, lambda: socket.socket(socket.AF_PACKET, socket.SOCK_RAW, socket.ntohs(3))
     )
-    made.bind(("eth0", 0))
-    made.settimeout(1)
-    return made
+    raw_socket.bind(("eth0", 0))
+    raw_socket.settimeout(1)
+    return raw_socket
 
 
 def octets(mac: str) -> bytes:
@@ -222,7 +230,7 @@ def octets(mac: str) -> bytes:
 
 
 def hears(listener: socket.socket, sender: bytes) -> bool:
-    """A frame of some sender comes within a second."""
+    """Return True if a frame from the MAC address `sender` arrives within a second."""
     deadline = time.monotonic() + 1
     with suppress(TimeoutError):
         while time.monotonic() < deadline:
@@ -232,15 +240,15 @@ def hears(listener: socket.socket, sender: bytes) -> bool:
 
 
 def tunnelled(target: str) -> bytes:
-    """An ARP question in a VXLAN packet for the shared network."""
-    asked = socket.inet_aton("10.0.1.66"), bytes(6), socket.inet_aton(target)
-    question = struct.pack("!HHBBH", 1, 0x0800, 6, 4, 1) + octets(FORGED_MAC) + b"".join(asked)
+    """Return an ARP request for the shared network, wrapped in a VXLAN header."""
+    addresses = socket.inet_aton("10.0.1.66"), bytes(6), socket.inet_aton(target)
+    question = struct.pack("!HHBBH", 1, 0x0800, 6, 4, 1) + octets(FORGED_MAC) + b"".join(addresses)
     frame = b"\xff" * 6 + octets(FORGED_MAC) + b"\x08\x06" + question
     return struct.pack("!II", 0x08000000, CAMPUS_NUMBER << 8) + frame
 
 
-def test_loose_ends_of_one_guest_leave_room_for_others(site: Site) -> None:
-    """Fragments of all guests are put together in one place, where first parts wait for the rest."""
+def test_fragment_flood_does_not_block_other_guests(site: Site) -> None:
+    """All guests share one reassembly queue, in which first fragments wait for the rest."""
     thief, victim = site.guests[THIEF], site.guests[VICTIM]
     for port in (VICTIM, NEIGHBOUR):
         site.guests[port]("ip", "link", "set", "eth0", "mtu", "1400")
@@ -258,12 +266,15 @@ def test_loose_ends_of_one_guest_leave_room_for_others(site: Site) -> None:
         assert victim.pings(FOUR[NEIGHBOUR], "-s", "4000")
 
 
-def test_a_guest_with_countless_macs_fills_no_host(site: Site) -> None:
-    """Each is learned by the bridges and tunnels of every host of the network, for minutes. Its own goes on."""
+def test_mac_flood_does_not_fill_host_tables(site: Site) -> None:
+    """Every host's bridges and tunnels keep a learned MAC for minutes.
+
+    The guest's real MAC keeps working.
+    """
     thief, spaces = site.guests[THIEF], [host.space for host in site.hosts.values()]
 
     def learned() -> int:
-        return max(len(run(*tool(one, "bridge", "fdb", "show")).splitlines()) for one in spaces)
+        return max(len(run(*tool(space, "bridge", "fdb", "show")).splitlines()) for space in spaces)
 
     before = learned()
     raw = within(thief.name, lambda: socket.socket(socket.AF_PACKET, socket.SOCK_RAW))
@@ -274,15 +285,17 @@ def test_a_guest_with_countless_macs_fills_no_host(site: Site) -> None:
                 b"\2" + bytes(5) + b"\2\x11" + struct.pack("!I", number) + b"\x88\xb5" + bytes(46)
             )
             if not number % 100:
-                time.sleep(0.005)  # a cable of the lab holds so many
+                time.sleep(0.005)  # Pause, because the lab's links have a limited queue.
     assert before + 500 < learned() < before + 2500
     assert thief.pings("10.0.0.1")
 
 
 @pytest.mark.parametrize("address", [WORLD, *TUNNELS.values()])
-def test_a_guest_sends_into_no_tunnel(site: Site, address: str) -> None:
-    """Not at the external network's gateway, which is the machine itself; not at the address of a node's tunnels; and not at another node's
-    in this node's name, as it forwards and translates. What another node sends does arrive."""
+def test_guest_cannot_inject_into_vxlan_tunnel(site: Site, address: str) -> None:
+    """Injection fails at the external gateway, the local node and, via NAT, other nodes.
+
+    Tunnel packets from a real node still arrive.
+    """
     port = FAR if address == TUNNELS["two"] else VICTIM
     out = opened(site.guests[THIEF], socket.AF_INET, FOUR[THIEF], 0)
     with out, ears(site.guests[port]) as listener:
@@ -297,18 +310,20 @@ def test_a_guest_sends_into_no_tunnel(site: Site, address: str) -> None:
         assert hears(listener, octets(FORGED_MAC))
 
 
-def test_guests_do_not_speak_with_the_daemons_of_nodes(site: Site) -> None:
-    """At no address of the machine that they reach; what an operator runs there for guests is reached."""
+def test_guests_cannot_reach_node_daemons(site: Site) -> None:
+    """Daemon ports are blocked on all host addresses, but other services are reachable."""
     machine, thief = site.hosts["one"].machine, site.guests[THIEF]
     for port, open_ in ((NODE_PORT, False), (NODE_PORT + 1, False), (80, True)):
         with within(machine, lambda port=port: socket.create_server(("", port))):  # type: ignore[misc]
-            assert [thief.reaches(one, port) for one in (WORLD, TUNNELS["one"])] == [open_] * 2
+            assert [thief.reaches(address, port) for address in (WORLD, TUNNELS["one"])] == [
+                open_
+            ] * 2
 
 
-def test_metadata_is_told_to_nobody_else(site: Site) -> None:
-    """Not through a router by a neighbour's address, nor on the network itself by a port without port security or with an allowed pair.
+def test_spoofed_address_does_not_reveal_metadata(site: Site) -> None:
+    """Spoofing fails through a router, without port security and with an allowed pair.
 
-    Each still gets its own, by the router as well as by DHCP's port.
+    Each guest still gets its own metadata, through the router or the DHCP port.
     """
     for port in (THIEF, KEEPER, FAR, VICTIM):
         guest = site.guests[port]
@@ -323,8 +338,8 @@ def test_metadata_is_told_to_nobody_else(site: Site) -> None:
 
 
 @pytest.mark.parametrize("family", [socket.AF_INET, socket.AF_INET6])
-def test_a_router_carries_no_forged_neighbour(site: Site, family: int) -> None:
-    """A security group that lets one neighbour in is not deceived by its address from elsewhere, though a route leads that address there."""
+def test_router_drops_spoofed_neighbour_address(site: Site, family: int) -> None:
+    """A security group that allows one neighbour is not bypassed by a crafted route."""
     book = FOUR if family == socket.AF_INET else SIX
     with opened(site.guests[BASE], family, book[BASE], 514) as inbox:
         for port, arrives in ((VICTIM, True), (THIEF, False)):
@@ -339,18 +354,21 @@ def test_a_router_carries_no_forged_neighbour(site: Site, family: int) -> None:
                     inbox.recv(99)
 
 
-def test_a_strangers_router_is_nobodys_gateway(site: Site) -> None:
-    """It has a leg on the shared network, but not the gateway's address: it advertises at home alone."""
+def test_foreign_router_does_not_advertise_on_shared_network(site: Site) -> None:
+    """The router lacks the gateway address there, so it advertises only on its own network."""
     until(lambda: "via fe80::" in site.guests[THIEF]("ip", "-6", "route", "show", "default"), 20)
     assert "via" not in site.guests[VICTIM]("ip", "-6", "route", "show", "default")
 
 
 def in_fragments(port: int) -> tuple[bytes, bytes]:
-    """A datagram of the neighbour to the victim, in two frames: an extension header alone, then UDP and its port.
+    """Return a UDP datagram to the victim as two fragments, the first hiding the port.
 
-    The kernel puts fragments together before they are judged, and drops a first one that hides what it carries (RFC 8200 section 4.5).
+    The first fragment holds only an extension header. The kernel reassembles fragments before
+    filtering, and drops a first fragment without its transport header (RFC 8200 section 4.5).
     """
-    source, target = (socket.inet_pton(socket.AF_INET6, SIX[one]) for one in (NEIGHBOUR, VICTIM))
+    source, target = (
+        socket.inet_pton(socket.AF_INET6, SIX[port_id]) for port_id in (NEIGHBOUR, VICTIM)
+    )
     datagram = struct.pack("!HHHH", 547, port, 16, 0) + b"an offer"
     total = sum(struct.unpack("!24H", source + target + datagram)) + len(datagram) + 17
     total = (total & 0xFFFF) + (total >> 16)
@@ -365,8 +383,8 @@ def in_fragments(port: int) -> tuple[bytes, bytes]:
     return frame(padded, 0, 1), frame(datagram, 8, 0)
 
 
-def test_nobody_answers_the_dhcp_of_a_neighbour(site: Site) -> None:
-    """From whatever port: neither a guest on the same network, nor one behind a router with a server's port."""
+def test_guests_cannot_send_dhcp_replies_to_neighbours(site: Site) -> None:
+    """This holds for any source port, on the same network and from behind a router."""
     tries = (
         (NEIGHBOUR, socket.AF_INET, 6767, 68),
         (NEIGHBOUR, socket.AF_INET6, 5470, 546),
@@ -389,16 +407,16 @@ def test_nobody_answers_the_dhcp_of_a_neighbour(site: Site) -> None:
             client.recv(99)
 
 
-def test_a_neighbours_name_is_not_taken(site: Site) -> None:
-    """Both servers are called so; the one that had the name first is found by it."""
-    found = site.guests[BASE]("busybox", "nslookup", "db.openstacklocal", "10.0.1.2", check=False)
-    assert FOUR[VICTIM] in found
-    assert FOUR[NEIGHBOUR] not in found
+def test_dns_name_of_neighbour_cannot_be_taken_over(site: Site) -> None:
+    """Two servers have the same name, and it resolves to the one that had it first."""
+    lookup = site.guests[BASE]("busybox", "nslookup", "db.openstacklocal", "10.0.1.2", check=False)
+    assert FOUR[VICTIM] in lookup
+    assert FOUR[NEIGHBOUR] not in lookup
 
 
-def test_slow_questions_hold_nobodys_place(site: Site) -> None:
-    """Guests who never finish asking have their own places taken, and no others; after a while they are sent away."""
-    held = []
+def test_slow_metadata_requests_do_not_block_other_guests(site: Site) -> None:
+    """Unfinished requests use only their own guest's slots, and time out eventually."""
+    connections = []
     for port in (KEEPER, NEIGHBOUR, BASE):
         for _ in range(4):
             link = within(
@@ -407,7 +425,7 @@ def test_slow_questions_hold_nobodys_place(site: Site) -> None:
             link.sendall(
                 b"POST /openstack/latest/password HTTP/1.1\r\nHost: m\r\nContent-Length: 9\r\n\r\nx"
             )
-            held.append(link)
+            connections.append(link)
     asks = ("curl", "-s", "-m", "3", "-o", "/dev/null", "-w", "%{http_code}", METADATA)
     assert site.guests[KEEPER](*asks) == "503"
     threads = []
@@ -418,14 +436,14 @@ def test_slow_questions_hold_nobodys_place(site: Site) -> None:
     for thread in threads:
         thread.join()
     assert codes == ["200"] * 4
-    for link in held:
+    for link in connections:
         link.settimeout(15)
         assert b" 408 " in link.recv(200)
         link.close()
 
 
-def test_a_stray_segment_resets_nothing(site: Site) -> None:
-    """A segment outside the window that the router knows of is dropped; answered by the router itself, it would end the guest's connection."""
+def test_out_of_window_segment_does_not_reset_connection(site: Site) -> None:
+    """The router must drop the segment, because its own RST would end the connection."""
     machine, thief = site.hosts["one"].machine, site.guests[THIEF]
     with within(machine, lambda: socket.create_server((WORLD, 8000))) as listener:
         client = within(
@@ -445,8 +463,8 @@ def test_a_stray_segment_resets_nothing(site: Site) -> None:
         raw.sendto(head[:16] + struct.pack("!H", ~total & 0xFFFF) + head[18:], (address, 0))
         raw.settimeout(0.5)
         with suppress(TimeoutError):
-            while answer := raw.recv(2000):
-                assert not answer[33] & RESET
+            while packet := raw.recv(2000):
+                assert not packet[33] & RESET
         client.sendall(b"?")
         server.settimeout(2)
         assert server.recv(1) == b"?"

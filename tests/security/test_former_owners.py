@@ -1,4 +1,4 @@
-"""What somebody has given away is not theirs any more, whatever they had made of it or begun with it before."""
+"""A former owner keeps no access to a transferred volume through earlier actions."""
 
 from __future__ import annotations
 
@@ -23,22 +23,22 @@ def site(tmp_path: Path) -> Iterator[BlockStorageHarness]:
 
 
 def grouped(site: BlockStorageHarness) -> tuple[str, str]:
-    """A volume that has left its group, and the group snapshot that it is in."""
+    """Return a volume that has left its group, and a group snapshot that includes it."""
     volume = site.make("volume", size=1)
     kinds = [site.call("GET", "/types").body["volume_types"][0]["id"]]
     group = {"group_type": "default_cgsnapshot_type", "volume_types": kinds}
     group_id = site.call("POST", "/groups", {"group": group}).body["group"]["id"]
     path, name = f"/groups/{group_id}", volume["id"]
     assert site.call("PUT", path, {"group": {"add_volumes": name}}).status == 202
-    made = site.call("POST", "/group_snapshots", {"group_snapshot": {"group_id": group_id}})
+    response = site.call("POST", "/group_snapshots", {"group_snapshot": {"group_id": group_id}})
     assert site.call("PUT", path, {"group": {"remove_volumes": name}}).status == 202
-    return name, made.body["group_snapshot"]["id"]
+    return name, response.body["group_snapshot"]["id"]
 
 
-def test_a_volume_is_not_given_away_with_part_of_a_group_snapshot(
+def test_volume_in_group_snapshot_cannot_be_transferred(
     site: BlockStorageHarness,
 ) -> None:
-    """Whoever has the group snapshot could remove it from the new owner, who could not remove it himself."""
+    """The old owner could delete the snapshot, while the new owner could not."""
     volume, pin = grouped(site)
     offer = {"transfer": {"volume_id": volume}}
     refused = site.call("POST", OFFERS, offer)
@@ -49,18 +49,18 @@ def test_a_volume_is_not_given_away_with_part_of_a_group_snapshot(
     assert site.call("POST", OFFERS, offer).status == 202
 
 
-def test_a_way_to_a_volume_that_is_being_opened_keeps_it_from_being_given_away(
+def test_volume_cannot_be_transferred_while_export_opens(
     site: BlockStorageHarness,
 ) -> None:
-    """Otherwise its former owner would go on reading and writing what is another's."""
+    """Otherwise the former owner could keep reading and writing the volume."""
     volume = site.make("volume", size=1)["id"]
     offered: list[int] = []
 
     class Slow(MemoryExports):
-        async def open(self, *given: Any, **more: Any) -> ExportInfo:
+        async def open(self, *arguments: Any, **more: Any) -> ExportInfo:
             reply = await site.acall("POST", OFFERS, {"transfer": {"volume_id": volume}})
             offered.append(reply.status)
-            return await super().open(*given, **more)
+            return await super().open(*arguments, **more)
 
     site.nodes.all["node1"] = Slow(site.volumes)
     site.settles = False
@@ -69,10 +69,10 @@ def test_a_way_to_a_volume_that_is_being_opened_keeps_it_from_being_given_away(
     assert offered == [400]
 
 
-def test_the_past_of_a_volume_is_not_given_away_with_it(site: BlockStorageHarness) -> None:
-    """What was removed before it was offered stays removed, whoever has it now and may look back."""
-    wanted = {"name": "looked back", "extra_specs": {"ringstack:retention_s": "3600"}}
-    site.call("POST", "/types", {"volume_type": wanted}, who="admin")
+def test_volume_history_is_not_transferred(site: BlockStorageHarness) -> None:
+    """The new owner cannot use time travel to read data erased before the transfer."""
+    type_body = {"name": "looked back", "extra_specs": {"ringstack:retention_s": "3600"}}
+    site.call("POST", "/types", {"volume_type": type_body}, who="admin")
     volume = site.make("volume", size=1, volume_type="looked back")["id"]
     site.write(volume, 0, b"secret" * 1000)
     then = instant(site.env.wall_us())
@@ -83,8 +83,8 @@ def test_the_past_of_a_volume_is_not_given_away_with_it(site: BlockStorageHarnes
     assert site.call("POST", f"{OFFERS}/{offer['id']}/accept", accept, who="other").status == 202
 
     def look_back(at: str) -> int:
-        given = {"source_volid": volume, "metadata": {"ringstack:at": at}}
-        return site.call("POST", "/volumes", {"volume": given}, who="other").status
+        body = {"source_volid": volume, "metadata": {"ringstack:at": at}}
+        return site.call("POST", "/volumes", {"volume": body}, who="other").status
 
     assert look_back(then) == 400
     site.env.advance(60)

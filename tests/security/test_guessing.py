@@ -1,4 +1,4 @@
-"""Secrets cannot be guessed for long, and who guesses stands in nobody's way."""
+"""Limits on guessing secrets, which must not lock out legitimate users."""
 
 from __future__ import annotations
 
@@ -28,13 +28,13 @@ WAIT_S = WAIT_US / 1e6
 
 @pytest.fixture
 def site(tmp_path: Path) -> Iterator[IdentityHarness]:
-    made = IdentityHarness(tmp_path)
-    yield made
-    made.close()
+    harness = IdentityHarness(tmp_path)
+    yield harness
+    harness.close()
 
 
 class Careful:
-    """A user with a one-time password, and the ways to log in with it."""
+    """A user with a TOTP credential, and helpers for logging in with it."""
 
     def __init__(self, site: IdentityHarness, name: str = "careful", options: Any = RULES) -> None:
         self.site, self.name = site, {"name": name, "domain": {"id": "default"}}
@@ -47,7 +47,7 @@ class Careful:
         return passcode(SECRET, self.site.env.wall_us() // 1_000_000 // STEP_S)
 
     def wrong(self) -> str:
-        """A code that is not right for many minutes."""
+        """Return a passcode that stays invalid for many minutes."""
         now = self.site.env.wall_us() // 1_000_000 // STEP_S
         right = {passcode(SECRET, now + number) for number in range(-2, 40)}
         return next(text for text in map(str, range(100_000, 1_000_000)) if text not in right)
@@ -63,8 +63,8 @@ class Careful:
         return self.site.call("POST", "/v3/auth/tokens", body, headers=headers)
 
 
-def test_a_passcode_alone_is_nobody(site: IdentityHarness) -> None:
-    """With rules for two factors or with none, unless a rule says that it is enough; then it may not be guessed either."""
+def test_passcode_alone_does_not_authenticate(site: IdentityHarness) -> None:
+    """A passcode alone works only if a rule allows it, and attempts are still limited."""
     for name, options in (("two", RULES), ("none", {})):
         user = Careful(site, name, options)
         reply = user.enter(user.code())
@@ -80,8 +80,8 @@ def test_a_passcode_alone_is_nobody(site: IdentityHarness) -> None:
 
 
 @pytest.mark.parametrize("way", ["receipt", "together"])
-def test_a_second_factor_has_few_tries(site: IdentityHarness, way: str) -> None:
-    """With one receipt, with new ones or with the password each time: after five wrong codes the right one has to wait."""
+def test_second_factor_attempts_are_limited(site: IdentityHarness, way: str) -> None:
+    """After five wrong codes, even the right one must wait, with or without receipts."""
     user = Careful(site)
 
     def enter(code: str) -> int:
@@ -100,13 +100,13 @@ def test_a_second_factor_has_few_tries(site: IdentityHarness, way: str) -> None:
     site.env.advance(WAIT_S)
     assert enter(user.wrong()) == 401
     site.env.advance(WAIT_S + STEP_S)
-    assert enter(user.code()) == 401  # each further wrong one doubles the wait
+    assert enter(user.code()) == 401  # Each further wrong code doubles the wait.
     site.env.advance(WAIT_S)
     assert enter(user.code()) == 201
 
 
-def test_who_lacks_the_password_closes_nothing(site: IdentityHarness) -> None:
-    """Codes of a stranger are not looked at, so they do not count."""
+def test_attacker_without_password_cannot_lock_second_factor(site: IdentityHarness) -> None:
+    """Passcodes sent without the password are not checked and do not count."""
     user, other = Careful(site), site.login("demo", "demo-secret").headers["x-subject-token"]
     for _ in range(3 * TRIES):
         assert user.enter(user.wrong()).status == 401
@@ -119,8 +119,8 @@ def test_who_lacks_the_password_closes_nothing(site: IdentityHarness) -> None:
     assert user.enter(user.code(), "password").status == 201
 
 
-def test_a_code_counts_once_after_a_restart_too(site: IdentityHarness, tmp_path: Path) -> None:
-    """And its owner may show it again in vain without being taken for somebody who guesses."""
+def test_passcode_cannot_be_replayed_after_restart(site: IdentityHarness, tmp_path: Path) -> None:
+    """A replayed code is rejected, but does not count as a guess."""
     user = Careful(site)
     code = user.code()
     assert user.enter(code, "password").status == 201
@@ -133,8 +133,8 @@ def test_a_code_counts_once_after_a_restart_too(site: IdentityHarness, tmp_path:
     again.close()
 
 
-def test_no_other_door_leaves_out_the_second_factor(site: IdentityHarness) -> None:
-    """Neither Swift's own log-in, nor OAuth 2.0, nor a receipt that forgets what it was given for."""
+def test_no_login_method_bypasses_second_factor(site: IdentityHarness) -> None:
+    """This covers Swift v1 authentication, application credentials and OAuth 2.0."""
     from authd.token.lookups import Lookups
     from core.auth.identity_wire import LoginCall
 
@@ -154,22 +154,25 @@ def test_no_other_door_leaves_out_the_second_factor(site: IdentityHarness) -> No
     token = site.call("POST", "/v3/auth/tokens", {"auth": auth}, headers=headers)
     path = f"/v3/users/{user.id}/application_credentials"
     body = {"application_credential": {"name": "robot", "roles": [{"name": "reader"}]}}
-    made = site.call("POST", path, body, token=token.headers["x-subject-token"])
-    credential = made.body["application_credential"]
-    given = {name: credential[name] for name in ("id", "secret")}
-    identity = {"methods": ["application_credential"], "application_credential": given}
+    response = site.call("POST", path, body, token=token.headers["x-subject-token"])
+    credential = response.body["application_credential"]
+    client_secrets = {name: credential[name] for name in ("id", "secret")}
+    identity = {"methods": ["application_credential"], "application_credential": client_secrets}
     reply = site.call("POST", "/v3/auth/tokens", {"auth": {"identity": identity}})
     assert reply.status == 401
     assert "openstack-auth-receipt" not in reply.headers
     form = (
-        f"grant_type=client_credentials&client_id={given['id']}&client_secret={given['secret']}"
+        f"grant_type=client_credentials&client_id={client_secrets['id']}&client_secret={client_secrets['secret']}"
     ).encode()
     kind = {"Content-Type": "application/x-www-form-urlencoded"}
     assert site.call("POST", "/v3/OS-OAUTH2/token", raw=form, headers=kind).status == 401
 
 
-def test_strangers_lock_nobody_out_where_they_are_known(tmp_path: Path) -> None:
-    """The account is locked to all others, the right password included; at the known address only its own wrong ones count."""
+def test_lockout_does_not_affect_known_addresses(tmp_path: Path) -> None:
+    """The account is locked for other addresses, even with the right password.
+
+    At a known address, only failures from that address count.
+    """
     (tmp_path / "policy").mkdir()
     chosen = {"lockout_failure_attempts": 3, "lockout_duration_s": 60}
     (tmp_path / "policy" / settings.FILE).write_bytes(msgspec.json.encode(chosen))
@@ -187,7 +190,8 @@ def test_strangers_lock_nobody_out_where_they_are_known(tmp_path: Path) -> None:
     assert enter("elsewhere", "right") == 401
     assert enter("home", "wrong") == 401
     assert enter("home", "right") == 201
-    assert enter("away", "right") == 401  # that did not open it to others
+    # The successful login did not unlock other addresses.
+    assert enter("away", "right") == 401
     for _ in range(3):
         assert enter("home", "wrong") == 401
     assert enter("home", "right") == 401
@@ -196,11 +200,14 @@ def test_strangers_lock_nobody_out_where_they_are_known(tmp_path: Path) -> None:
     site.close()
 
 
-# -- who waits for whom ------------------------------------------------------------------------------
+# -- Fair queueing of logins ----------------------------------------------------------------------
 
 
 class Crowd:
-    """Askers before one place, which the test frees each time; `served` has their names in the order of their turns."""
+    """Clients that queue for one slot, which the test releases step by step.
+
+    `served` lists their names in the order of service.
+    """
 
     def __init__(self) -> None:
         self.turns = FairQueue(1)
@@ -208,9 +215,9 @@ class Crowd:
         self.done = asyncio.Semaphore(0)
         self.tasks: list[asyncio.Task[None]] = []
 
-    async def _visit(self, asker: LoginSource, familiar: bool) -> None:
-        async with self.turns.turn(asker, familiar=familiar):
-            self.served.append(asker.name)
+    async def _visit(self, login_source: LoginSource, familiar: bool) -> None:
+        async with self.turns.turn(login_source, familiar=familiar):
+            self.served.append(login_source.name)
             await self.done.acquire()
 
     async def come(self, source: str, name: str, *, familiar: bool = False) -> None:
@@ -224,8 +231,8 @@ class Crowd:
                 await asyncio.sleep(0)
 
 
-def test_who_has_an_ipv6_network_is_one_asker() -> None:
-    """The first half of an address counts; IPv4 clients of a socket for both are told apart."""
+def test_ipv6_network_counts_as_one_source() -> None:
+    """Only the /64 prefix counts. IPv4-mapped clients are distinguished individually."""
     for address, source in (
         ("192.0.2.1", "192.0.2.1"),
         ("::ffff:192.0.2.1", "192.0.2.1"),
@@ -237,7 +244,7 @@ def test_who_has_an_ipv6_network_is_one_asker() -> None:
 
 
 def test_a_flood_delays_others_by_one_turn() -> None:
-    """Of one address, or about one name at the same address."""
+    """The flood comes from one address, or targets one name from a shared address."""
 
     async def play() -> None:
         crowd = Crowd()
@@ -253,8 +260,11 @@ def test_a_flood_delays_others_by_one_turn() -> None:
     asyncio.run(play())
 
 
-def test_too_many_of_one_address_are_refused_but_not_whom_it_knows() -> None:
-    """However many names they try: 429 at once. Somebody who logged in from there before is served all the same."""
+def test_flooding_address_is_rejected_except_for_known_users() -> None:
+    """The flood gets 429 immediately, regardless of the names.
+
+    A user that has logged in from that address before is still served.
+    """
 
     async def play() -> None:
         crowd = Crowd()
@@ -274,8 +284,8 @@ def test_too_many_of_one_address_are_refused_but_not_whom_it_knows() -> None:
 
 
 @pytest.mark.parametrize("steps", range(6))
-def test_who_goes_away_keeps_no_place(steps: int) -> None:
-    """A client that hangs up while it waits, as its turn comes, or later."""
+def test_cancelled_waiter_releases_its_slot(steps: int) -> None:
+    """The client disconnects while waiting, when its turn comes, or later."""
 
     async def play() -> None:
         crowd = Crowd()
@@ -293,17 +303,17 @@ def test_who_goes_away_keeps_no_place(steps: int) -> None:
     asyncio.run(play())
 
 
-def test_a_program_that_logs_in_many_times_at_once_is_no_flood() -> None:
-    """Two hundred processes with one user's password are all served, by few verifications; guesses stay one each."""
+def test_concurrent_identical_logins_share_one_verification() -> None:
+    """Two hundred logins with one password all succeed. Each guess is verified separately."""
 
     async def play() -> None:
-        env, asker = RealEnv(WORKERS), LoginSource("home", "ada")
+        env, login_source = RealEnv(WORKERS), LoginSource("home", "ada")
         hasher = Hasher(env, KnownAddresses())
         stored = await hasher.hash_now("right")
-        crowd = [hasher.verify("right", stored, asker) for _ in range(200)]
+        crowd = [hasher.verify("right", stored, login_source) for _ in range(200)]
         assert all(await asyncio.gather(*crowd))
         assert hasher.verified == 1
-        guesses = [hasher.verify(f"guess {n}", stored, asker) for n in range(3)]
+        guesses = [hasher.verify(f"guess {n}", stored, login_source) for n in range(3)]
         assert not any(await asyncio.gather(*guesses))
         assert hasher.verified == 4
 

@@ -1,4 +1,4 @@
-"""What a guest can write for ever has an end on its host's disk."""
+"""Output that a guest can generate without limit is bounded on the host's disk."""
 
 from __future__ import annotations
 
@@ -18,12 +18,12 @@ from networkd.agent.dnsmasq import LOG_BYTES_MAX as DNSMASQ_LOG_BYTES_MAX
 from networkd.agent.dnsmasq import Dnsmasqs
 from tests.contract.test_hypervisor import LIBVIRTD, SERVER, Exports, by_libvirt
 
-# 16-bit code that sends a segment of memory to the first serial port, again and again
+# 16-bit code that writes a memory segment to the first serial port in an endless loop.
 NOISE = bytes.fromhex("fa31c08ed8baf803fcbe007cb90040f36eebf6").ljust(510, b"A") + b"\x55\xaa"
 
 
-def test_a_log_goes_on_where_it_was_begun_anew(tmp_path: Path) -> None:
-    """The console's last lines are those of both files, in order."""
+def test_console_log_spans_rotated_files(tmp_path: Path) -> None:
+    """The last bytes come from both files, in order."""
     path = str(tmp_path / "log")
     assert last_bytes([*old_logs(path), path], 10) == b""
     Path(path).write_bytes(b"789")
@@ -33,26 +33,28 @@ def test_a_log_goes_on_where_it_was_begun_anew(tmp_path: Path) -> None:
     assert last_bytes([*old_logs(path), path], 5) == b"56789"
 
 
-def test_what_guests_make_dnsmasq_write_is_bounded(tmp_path: Path) -> None:
-    """Long logs are begun anew, short ones stay."""
+def test_dnsmasq_logs_are_bounded(tmp_path: Path) -> None:
+    """Long logs are truncated, and short ones are kept."""
     for name, size in (("long", DNSMASQ_LOG_BYTES_MAX + 1), ("short", 10)):
         (tmp_path / "space" / name).mkdir(parents=True)
         (tmp_path / "space" / name / "log").write_bytes(b"x" * size)
     Dnsmasqs(RealEnv(1), "space", tmp_path).bound_logs()
-    sizes = {one.parent.name: one.stat().st_size for one in tmp_path.glob("space/*/log")}
+    sizes = {
+        log_path.parent.name: log_path.stat().st_size for log_path in tmp_path.glob("space/*/log")
+    }
     assert sizes == {"long": 0, "short": 10}
 
 
 def host_uuid(directory: Path) -> str:
-    """That of the libvirtd in a directory."""
-    found = re.search('host_uuid = "(.+)"', (directory / "etc" / "libvirtd.conf").read_text())
-    assert found
-    return found[1]
+    """Return the host UUID of the libvirtd in a directory."""
+    uuid_match = re.search('host_uuid = "(.+)"', (directory / "etc" / "libvirtd.conf").read_text())
+    assert uuid_match
+    return uuid_match[1]
 
 
 @pytest.mark.slow
-def test_a_libvirtd_of_an_older_version_is_replaced(tmp_path: Path) -> None:
-    """It outlives the cloud that was killed, and knows nothing of a virtlogd."""
+def test_libvirtd_of_older_version_is_replaced(tmp_path: Path) -> None:
+    """The old libvirtd outlived a killed cloud and is not configured for virtlogd."""
 
     async def body() -> None:
         directory = tmp_path / LIBVIRTD
@@ -75,8 +77,8 @@ def test_a_libvirtd_of_an_older_version_is_replaced(tmp_path: Path) -> None:
 
 @pytest.mark.long
 @pytest.mark.slow
-def test_a_guest_that_writes_for_ever_fills_no_disk(tmp_path: Path) -> None:
-    """Its log is begun anew, the console still has its last MiB, and a virtlogd that was killed comes back."""
+def test_guest_that_writes_forever_does_not_fill_disk(tmp_path: Path) -> None:
+    """The log is rotated, the console keeps its last MiB, and a killed virtlogd restarts."""
 
     async def body() -> None:
         exports = Exports(tmp_path, "a")
@@ -98,7 +100,10 @@ def test_a_guest_that_writes_for_ever_fills_no_disk(tmp_path: Path) -> None:
             while old.stat().st_ino == first:
                 await asyncio.sleep(0.1)
             written = list(log.parent.glob(f"{SERVER}.log*"))
-            assert sum(one.stat().st_size for one in written) <= (1 + LOGS_OLD) * LOG_BYTES_MAX
+            assert (
+                sum(log_file.stat().st_size for log_file in written)
+                <= (1 + LOGS_OLD) * LOG_BYTES_MAX
+            )
             await hypervisor.destroy(SERVER)
             assert not list(log.parent.glob(f"{SERVER}.log*"))
             daemon = Libvirtd(tmp_path / LIBVIRTD, "")
@@ -116,8 +121,8 @@ def test_a_guest_that_writes_for_ever_fills_no_disk(tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
-def test_a_libvirtd_of_an_older_version_is_started_anew(tmp_path: Path) -> None:
-    """It outlives the agent, also in an upgrade: it was told to write guests' logs itself, and knows of no virtlogd."""
+def test_libvirtd_without_virtlogd_is_restarted(tmp_path: Path) -> None:
+    """A libvirtd outlives an upgrade. The old one wrote guest logs without virtlogd."""
 
     async def body() -> None:
         async with by_libvirt(tmp_path):

@@ -1,4 +1,4 @@
-"""A change that spans two services, and is refused by one of them, leaves nothing behind in the other."""
+"""A change across two services leaves nothing in one if the other rejects it."""
 
 from __future__ import annotations
 
@@ -12,14 +12,14 @@ from tests.support.compute_harness import NETWORK, ComputeHarness
 
 @pytest.fixture(scope="module")
 def site(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ComputeHarness]:
-    """A compute service with hosts, and a server that is unfit for what is asked."""
-    made = ComputeHarness(tmp_path_factory.mktemp("halves"))
-    yield made
-    made.close()
+    """Yield a compute harness with hosts."""
+    harness = ComputeHarness(tmp_path_factory.mktemp("halves"))
+    yield harness
+    harness.close()
 
 
 def everything(site: ComputeHarness) -> Any:
-    """What the services below have."""
+    """Return the state of the network, volume and image services."""
     networks, volumes = site.networks, site.volumes
     return networks.ports, volumes.held, volumes.attachments, volumes.snapshots, site.images.held
 
@@ -35,13 +35,17 @@ def everything(site: ComputeHarness) -> Any:
         ("action", {"shelve": None}),
     ],
 )
-def test_nothing_is_made_for_nothing(site: ComputeHarness, path: str, body: dict[str, Any]) -> None:
-    """The row of the action cannot be written: no volume is reserved, no port made or taken, no image queued."""
+def test_failed_action_leaves_no_resources_behind(
+    site: ComputeHarness, path: str, body: dict[str, Any]
+) -> None:
+    """The action's row cannot be written, so no volume, port or image may change."""
     server = site.boot()["id"]
-    named = {"VOLUME": site.volumes.add(name="mine").id, "PORT": site.networks.add().id}
+    resource_ids = {"VOLUME": site.volumes.add(name="mine").id, "PORT": site.networks.add().id}
     body = {
-        key: {name: named.get(value, value) for name, value in given.items()} if given else given
-        for key, given in body.items()
+        key: {name: resource_ids.get(value, value) for name, value in fields.items()}
+        if fields
+        else fields
+        for key, fields in body.items()
     }
     before = everything(site)
     site.refuse_jobs()

@@ -1,7 +1,7 @@
-"""Request smuggling and abuse: every ambiguous framing is refused and the connection closed.
+"""Request smuggling tests: ambiguous framing is rejected and the connection closed.
 
-The table is also run through h11, a strict and independent parser: what h11 refuses we refuse, and
-where we accept, both see the same requests and bodies.
+The same cases run through h11, a strict and independent parser. The server must reject every input
+that h11 rejects, and must see the same requests and bodies for accepted input.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ from tests.support.http_servers import each_server, is_engine, new_server  # noq
 
 
 class Recorder:
-    """A handler that notes the requests it sees."""
+    """A handler that records the requests it receives."""
 
     def __init__(self) -> None:
         self.seen: list[tuple[str, str, bytes | None]] = []
@@ -35,7 +35,7 @@ class Recorder:
 
 
 def exchange(data: bytes, *, pieces: int = 1):
-    """Send bytes, half-close, and return (statuses, requests seen)."""
+    """Send bytes, half-close, and return the response statuses and handled requests."""
 
     async def work():
         recorder = Recorder()
@@ -49,22 +49,22 @@ def exchange(data: bytes, *, pieces: int = 1):
                 if pieces > 1:
                     await asyncio.sleep(0)
             writer.write_eof()
-            answer = await asyncio.wait_for(reader.read(), 5)
+            response = await asyncio.wait_for(reader.read(), 5)
         except OSError:
-            answer = b""
+            response = b""
         finally:
             writer.close()
             await server.stop(0.02)
         statuses = [
-            int(line.split()[1]) for line in answer.split(b"\r\n") if line[:7] == b"HTTP/1."
+            int(line.split()[1]) for line in response.split(b"\r\n") if line[:7] == b"HTTP/1."
         ]
         return statuses, recorder.seen
 
     return asyncio.run(work())
 
 
-def lines(*given: str | bytes, body: bytes = b"") -> bytes:
-    raw = [line.encode() if isinstance(line, str) else line for line in given]
+def lines(*header_lines: str | bytes, body: bytes = b"") -> bytes:
+    raw = [line.encode() if isinstance(line, str) else line for line in header_lines]
     return b"\r\n".join([*raw, b"", b""]) + body
 
 
@@ -153,40 +153,40 @@ BAD_CHUNKS = {
 
 
 @pytest.mark.parametrize("name", REFUSED)
-def test_ambiguous_heads_are_refused(name):
-    """400 or 501, nothing handled, and above all nothing smuggled."""
-    statuses, seen = exchange(REFUSED[name])
-    assert seen == []
+def test_ambiguous_request_heads_are_rejected(name):
+    """At most one error response is sent, and no request reaches the handler."""
+    statuses, handled = exchange(REFUSED[name])
+    assert handled == []
     assert statuses == [] or statuses[0] in {400, 405, 501, 505}
     assert len(statuses) <= 1
 
 
 @pytest.mark.parametrize("name", BAD_CHUNKS)
-def test_bad_chunks_break_the_body(name):
-    """The handler never takes a body with broken framing for whole, and nothing follows it."""
-    statuses, seen = exchange(CHUNKED + BAD_CHUNKS[name] + SMUGGLED)
-    assert [body for _, _, body in seen] in ([], [None])
+def test_bad_chunk_framing_truncates_body(name):
+    """The handler never sees the body as complete, and no later request is handled."""
+    statuses, handled = exchange(CHUNKED + BAD_CHUNKS[name] + SMUGGLED)
+    assert [body for _, _, body in handled] in ([], [None])
     assert all(status == 400 for status in statuses)
 
 
-def test_a_body_cut_at_any_offset_is_never_whole():
-    whole = CHUNKED + b"5\r\nhello\r\n3;x=y\r\nabc\r\n0\r\n\r\n"
-    for cut in range(len(CHUNKED), len(whole)):
-        _, seen = exchange(whole[:cut])
-        assert all(body is None for _, _, body in seen), cut
-    assert exchange(whole)[1] == [("PUT", "/", b"helloabc")]
+def test_truncated_body_is_never_reported_complete():
+    message = CHUNKED + b"5\r\nhello\r\n3;x=y\r\nabc\r\n0\r\n\r\n"
+    for cut in range(len(CHUNKED), len(message)):
+        _, handled = exchange(message[:cut])
+        assert all(body is None for _, _, body in handled), cut
+    assert exchange(message)[1] == [("PUT", "/", b"helloabc")]
     sized = lines("PUT / HTTP/1.1", "Host: h", "Content-Length: 5", body=b"hello")
     for cut in range(len(sized) - 5, len(sized)):
         assert all(body is None for _, _, body in exchange(sized[:cut])[1]), cut
 
 
 def test_trailers_never_become_headers():
-    seen = []
+    received_headers = []
 
     async def handler(request: Request) -> Response:
         await request.body.read_all(100)
         await asyncio.sleep(0)
-        seen.append(dict(request.headers))
+        received_headers.append(dict(request.headers))
         return Response(200)
 
     async def work():
@@ -200,8 +200,8 @@ def test_trailers_never_become_headers():
         await server.stop(0.02)
 
     asyncio.run(work())
-    assert all(b"x-auth-token" not in headers for headers in seen)
-    assert all(headers[b"host"] == b"h" for headers in seen)
+    assert all(b"x-auth-token" not in headers for headers in received_headers)
+    assert all(headers[b"host"] == b"h" for headers in received_headers)
 
 
 @pytest.mark.parametrize(
@@ -218,10 +218,10 @@ def test_trailers_never_become_headers():
         (lines("GET / HTTP/1.1", "Host: h", *(f"X-{i}: " + "a" * 4000 for i in range(100))), 431),
     ],
 )
-def test_oversized_heads_are_refused_with_their_status(message, status):
-    statuses, seen = exchange(message)
+def test_oversized_heads_are_rejected_with_specific_status(message, status):
+    statuses, handled = exchange(message)
     assert statuses == [status] or (statuses == [400] and not is_engine())
-    assert seen == []
+    assert handled == []
 
 
 @pytest.mark.parametrize(
@@ -233,8 +233,8 @@ def test_oversized_heads_are_refused_with_their_status(message, status):
         CHUNKED + b"1\r\na\r\n0\r\nX: ",
     ],
 )
-def test_an_endless_line_is_cut_off_while_it_arrives(start):
-    """Heads, chunk extensions and trailers that never end are refused long before they fill memory."""
+def test_endless_line_is_rejected_while_it_arrives(start):
+    """Endless heads, chunk extensions and trailers must not fill memory."""
 
     async def work():
         server = new_server(Recorder())
@@ -247,24 +247,24 @@ def test_an_endless_line_is_cut_off_while_it_arrives(start):
                 writer.write(b"a" * (1 << 16))
                 await asyncio.wait_for(writer.drain(), 2)
                 sent += 1 << 16
-            answer = await asyncio.wait_for(reader.read(), 2)
+            response = await asyncio.wait_for(reader.read(), 2)
         except (ConnectionError, TimeoutError):
-            answer = b""
-        held = [c for c in server.connections if not c._closing]
+            response = b""
+        open_connections = [c for c in server.connections if not c._closing]
         writer.close()
         await server.stop(0.02)
-        assert not held
-        assert b" 200 " not in answer
+        assert not open_connections
+        assert b" 200 " not in response
 
     asyncio.run(work())
 
 
 def h11_view(data: bytes):
-    """What h11 makes of the same bytes: requests seen, and whether it refused in the end."""
+    """Return the requests that h11 parses from the bytes, and whether it rejects them."""
     connection = h11.Connection(h11.SERVER)
     connection.receive_data(data)
     connection.receive_data(b"")
-    seen = []
+    parsed = []
     try:
         while True:
             event = connection.next_event()
@@ -273,24 +273,24 @@ def h11_view(data: bytes):
             elif isinstance(event, h11.Data):
                 current[2] += bytes(event.data)
             elif isinstance(event, h11.EndOfMessage):
-                seen.append(tuple(current))
+                parsed.append(tuple(current))
                 if connection.their_state is not h11.DONE:
-                    return seen, False
+                    return parsed, False
                 connection.send(h11.Response(status_code=200, headers=[("Content-Length", "0")]))
                 connection.send(h11.EndOfMessage())
                 connection.start_next_cycle()
             else:
-                return seen, False
+                return parsed, False
     except h11.ProtocolError:
-        return seen, True
+        return parsed, True
 
 
 @pytest.mark.parametrize("name", [*REFUSED, *(f"chunk: {name}" for name in BAD_CHUNKS)])
-def test_what_we_accept_h11_reads_the_same_way(name):
+def test_accepted_requests_match_h11(name):
     data = REFUSED.get(name) or CHUNKED + BAD_CHUNKS[name.removeprefix("chunk: ")] + SMUGGLED
-    ours = [s for s in exchange(data)[1] if s[2] is not None]
-    theirs, _ = h11_view(data)
-    assert ours == theirs[: len(ours)]
+    handled = [s for s in exchange(data)[1] if s[2] is not None]
+    h11_requests, _ = h11_view(data)
+    assert handled == h11_requests[: len(handled)]
 
 
 PIECES = st.sampled_from(
@@ -324,9 +324,9 @@ PIECES = st.sampled_from(
 
 @settings(max_examples=150, deadline=None, suppress_health_check=[HealthCheck.too_slow])
 @given(st.lists(PIECES, max_size=14), st.integers(1, 4))
-def test_any_mix_of_fragments_is_read_as_h11_reads_it_or_refused(pieces, count):
-    """No request is seen by us that a strict parser would not see at the same place."""
+def test_any_fragment_mix_matches_h11_or_is_rejected(pieces, count):
+    """The server never sees a request that a strict parser does not see."""
     data = b"GET / HTTP/1.1\r\nHost: h\r\n" + b"".join(pieces)
-    ours = [s for s in exchange(data, pieces=count)[1] if s[2] is not None]
-    theirs, _ = h11_view(data)
-    assert ours == theirs[: len(ours)]
+    handled = [s for s in exchange(data, pieces=count)[1] if s[2] is not None]
+    h11_requests, _ = h11_view(data)
+    assert handled == h11_requests[: len(handled)]

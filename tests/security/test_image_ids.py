@@ -1,4 +1,7 @@
-"""Ids of images are chosen by clients and read in logs: they are no names of anybody's bytes, and are given once."""
+"""Client-chosen image IDs never address stored data and are never reused.
+
+IDs are not secret, because they appear in logs.
+"""
 
 from __future__ import annotations
 
@@ -42,7 +45,7 @@ def blocks(tmp_path: Path) -> Iterator[BlockStorageHarness]:
 
 
 def write(site: ImageHarness, volume_id: str) -> None:
-    """A guest writes to its volume."""
+    """Write test data to a volume as its guest would."""
 
     async def work() -> None:
         disk = await site.volumes.attach(volume_id, "guest")
@@ -56,13 +59,13 @@ def read(site: ImageHarness, volume_id: str) -> bytes:
     async def work() -> bytes:
         return bytes(await (await site.volumes.view(volume_id)).read(0, len(DATA)))
 
-    found: bytes = site.run(work())
-    return found
+    data: bytes = site.run(work())
+    return data
 
 
 @pytest.mark.parametrize("how", ["upload", "stage", "delete", "location"])
-def test_an_image_with_the_id_of_a_volume_leaves_it_alone(site: ImageHarness, how: str) -> None:
-    """Whoever knows the id of a volume can neither replace nor remove what is in it."""
+def test_image_with_volume_id_does_not_affect_the_volume(site: ImageHarness, how: str) -> None:
+    """Knowing a volume's ID must not allow replacing or deleting its data."""
     site.run(site.volumes.create(VICTIM, MIB))
     write(site, VICTIM)
     site.image(id=VICTIM)
@@ -83,10 +86,10 @@ def test_an_image_with_the_id_of_a_volume_leaves_it_alone(site: ImageHarness, ho
     assert read(site, VICTIM) == DATA
 
 
-def test_what_is_staged_under_the_id_of_a_volume_is_not_what_its_guest_writes(
+def test_staged_image_with_volume_id_does_not_read_the_volume(
     site: ImageHarness,
 ) -> None:
-    """Zeros staged before the guest writes are zeros when they are imported."""
+    """Zeros staged before the guest writes are still zeros when they are imported."""
     site.run(site.volumes.create(VICTIM, MIB))
     site.image(id=VICTIM)
     assert site.stage(VICTIM, bytes(MIB)).status == 204
@@ -97,35 +100,35 @@ def test_what_is_staged_under_the_id_of_a_volume_is_not_what_its_guest_writes(
     assert site.call("GET", f"/v2/images/{VICTIM}/file").raw == bytes(MIB)
 
 
-def test_the_id_of_a_deleted_image_is_never_given_again(site: ImageHarness) -> None:
-    """Templates name images by id: they must not boot a stranger's bytes (OSSN-0075)."""
+def test_id_of_deleted_image_is_never_reused(site: ImageHarness) -> None:
+    """Templates name images by ID and must not boot another tenant's data (OSSN-0075)."""
     image = site.image(DATA)["id"]
     assert site.call("DELETE", f"/v2/images/{image}").status == 204
     for _ in ("while its bytes go", "when they have gone"):
         for spelled in (image, image.upper()):
-            taken = site.call("POST", "/v2/images", {"id": spelled}, who="member@other")
-            assert taken.status == 409, taken
+            response = site.call("POST", "/v2/images", {"id": spelled}, who="member@other")
+            assert response.status == 409, response
         site.settle()
         site.env.advance(365 * 86400)
 
 
-def test_a_name_that_reads_like_an_id_is_none(site: ImageHarness) -> None:
-    """Who makes a volume or a server of an image that was deleted gets none, whatever others have called theirs."""
+def test_lookup_by_id_ignores_images_named_like_the_id(site: ImageHarness) -> None:
+    """A deleted image's ID must not resolve to an image that uses it as a name."""
     image = site.image(DATA)["id"]
     assert site.call("DELETE", f"/v2/images/{image}").status == 204
     for spelled in (image, image.upper()):
         site.image(DATA, name=spelled, visibility="public", who="admin")
 
-        async def look(wanted: str = spelled) -> None:
+        async def look_up_image(reference: str = spelled) -> None:
             async with site.database.read() as db:
-                await ImageAPI(site.library).image(db, site.context("member"), wanted)
+                await ImageAPI(site.library).image(db, site.context("member"), reference)
 
         with pytest.raises(NotFound):
-            site.run(look())
+            site.run(look_up_image())
 
 
-def test_an_attempt_never_writes_into_the_bytes_of_the_one_before(site: ImageHarness) -> None:
-    """A refused upload, a dead one and the next have a volume each; only the last one's is left."""
+def test_each_upload_attempt_uses_a_new_volume(site: ImageHarness) -> None:
+    """After a rejected and an abandoned upload, only the last attempt's volume remains."""
     image = site.image()["id"]
     assert site.upload(image, b"QFI\xfb" + bytes(MIB)).status == 415
     assert site.volume_of(image) == ""
@@ -139,8 +142,8 @@ def test_an_attempt_never_writes_into_the_bytes_of_the_one_before(site: ImageHar
     assert set(site.volumes._volumes) == {site.volume_of(image)}  # type: ignore[attr-defined]
 
 
-def test_images_of_before_keep_their_volumes_and_queued_ones_claim_none(tmp_path: Path) -> None:
-    """An older cloud named volumes by images' ids; a queued image may have been given the id of any volume."""
+def test_migration_keeps_image_volumes_except_for_queued_images(tmp_path: Path) -> None:
+    """Older releases named volumes by image ID, and a queued image may have any ID."""
     database = Database(f"sqlite+aiosqlite:///{tmp_path}/cloud.db")
 
     def older(connection: sa.Connection) -> None:
@@ -157,41 +160,41 @@ def test_images_of_before_keep_their_volumes_and_queued_ones_claim_none(tmp_path
             await db.run_sync(older)
         await migrate_fully(database, SCHEMA)
         async with database.read() as db:
-            found = await rows.fetch_all(db, sa.select(images.TABLE))
+            image_rows = await rows.fetch_all(db, sa.select(images.TABLE))
         await database.close()
-        return {row["id"]: row["volume_id"] for row in found}
+        return {row["id"]: row["volume_id"] for row in image_rows}
 
     assert asyncio.run(work()) == {"active": "active", "uploading": "uploading", "queued": ""}
 
 
-def test_no_text_of_a_tenant_becomes_an_attribute_of_an_image_that_a_service_makes() -> None:
-    """All attributes that the Image API knows are kept out, whichever service asks."""
-    known = {*attributes.GIVEN, *attributes.READ_ONLY, *attributes.RESERVED}
-    assert known <= ATTRIBUTES
+def test_tenant_metadata_cannot_set_image_attributes() -> None:
+    """Every attribute of the Image API is filtered out, for any calling service."""
+    attribute_names = {*attributes.GIVEN, *attributes.READ_ONLY, *attributes.RESERVED}
+    assert attribute_names <= ATTRIBUTES
     assert attributes.RESERVED_PREFIX == RESERVED_PREFIX
-    texts = {**dict.fromkeys(known, VICTIM), "os_glance_x": "1", "os_distro": "debian"}
+    texts = {**dict.fromkeys(attribute_names, VICTIM), "os_glance_x": "1", "os_distro": "debian"}
     assert new_image(texts, {"name": "copy"}) == {"os_distro": "debian", "name": "copy"}
 
 
-def test_metadata_of_a_volume_cannot_choose_the_id_of_its_image(
+def test_volume_metadata_cannot_choose_image_id(
     blocks: BlockStorageHarness,
 ) -> None:
-    """`os-set_image_metadata` with an `id`, then an image of the volume."""
+    """The attacker sets `id` with `os-set_image_metadata` and uploads the volume."""
     volume = blocks.make("volume", size=1)["id"]
     path = f"/volumes/{volume}/action"
     planted = {"id": VICTIM, "owner": "e" * 32, "os_distro": "debian"}
     assert blocks.call("POST", path, {"os-set_image_metadata": {"metadata": planted}}).status == 200
-    asked = {"os-volume_upload_image": {"image_name": "copy"}}
-    made = blocks.call("POST", path, asked)
-    assert made.status == 202
-    row = blocks.images.row(made.body["os-volume_upload_image"]["image_id"])
+    body = {"os-volume_upload_image": {"image_name": "copy"}}
+    response = blocks.call("POST", path, body)
+    assert response.status == 202
+    row = blocks.images.row(response.body["os-volume_upload_image"]["image_id"])
     assert row is not None
     assert (row["properties"]["os_distro"], row["owner"]) == ("debian", OWNERS["demo"])
     assert row["id"] != VICTIM
 
 
-def test_the_operators_policy_says_who_administers_images(site: ImageHarness) -> None:
-    """With another `context_is_admin`, the role `admin` of a project opens nothing, and the new one everything."""
+def test_policy_override_defines_image_administrators(site: ImageHarness) -> None:
+    """With a custom `context_is_admin`, the new role has full access and `admin` none."""
     (site.directory / "image.yaml").write_text('context_is_admin: "role:cloud_admin"\n')
     image = site.image(DATA, visibility="private")["id"]
     path = f"/v2/images/{image}"
@@ -201,12 +204,13 @@ def test_the_operators_policy_says_who_administers_images(site: ImageHarness) ->
     assert site.patch(image, give, who="admin@demo").status == 403
     site.run(site.volumes.create("disk", MIB))
     site.run(site.volumes.snapshot("disk", "snap"))
-    own = site.image()["id"]
+    second_image = site.image()["id"]
     where = {"url": "ringstack://disk/snap"}
-    found = site.call("POST", f"/v2/images/{own}/locations", where, who="admin@demo")
-    assert found.status == 403
+    response = site.call("POST", f"/v2/images/{second_image}/locations", where, who="admin@demo")
+    assert response.status == 403
     assert site.call("GET", path, who="cloud_admin@admin").status == 200
     assert len(site.call("GET", "/v2/images", who="cloud_admin@admin").body["images"]) == 2
-    for what in ("", "/file", "/locations"):  # services go on working for everybody
-        assert site.call("GET", path + what, who="service").status == 200
+    # Services keep their access to all projects' images.
+    for suffix in ("", "/file", "/locations"):
+        assert site.call("GET", path + suffix, who="service").status == 200
     assert site.patch(image, give, who="cloud_admin@admin").status == 200

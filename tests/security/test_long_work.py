@@ -1,6 +1,6 @@
-"""Requests that take long, and whether others are answered meanwhile: all APIs share one thread and one writer.
+"""Expensive requests must not block others, as all APIs share a thread and writer.
 
-Time is counted in rounds of the event loop and in statements, which are the same on every machine.
+Cost is measured in event loop iterations and SQL statements, which are the same on every machine.
 """
 
 from __future__ import annotations
@@ -39,38 +39,34 @@ LONG = "a" * 250
 
 @pytest.fixture
 def compute(tmp_path: Path) -> Iterator[ComputeHarness]:
-    """A compute service."""
-    made = ComputeHarness(tmp_path)
-    yield made
-    made.close()
+    harness = ComputeHarness(tmp_path)
+    yield harness
+    harness.close()
 
 
 @pytest.fixture
 def network(tmp_path: Path) -> Iterator[NetworkHarness]:
-    """A Networking service."""
-    made = NetworkHarness(tmp_path)
-    yield made
-    made.close()
+    harness = NetworkHarness(tmp_path)
+    yield harness
+    harness.close()
 
 
 @pytest.fixture
 def identity(tmp_path: Path) -> Iterator[IdentityHarness]:
-    """An identity service."""
-    made = IdentityHarness(tmp_path)
-    yield made
-    made.close()
+    harness = IdentityHarness(tmp_path)
+    yield harness
+    harness.close()
 
 
 @pytest.fixture
 def images(tmp_path: Path) -> Iterator[ImageHarness]:
-    """An image service."""
-    made = ImageHarness(tmp_path)
-    yield made
-    made.close()
+    harness = ImageHarness(tmp_path)
+    yield harness
+    harness.close()
 
 
 def turns_of_others(site: ComputeHarness | NetworkHarness, path: str) -> int:
-    """How often somebody else has a turn while a list is made."""
+    """Count the event loop turns that another task gets during a list request."""
     count = 0
 
     async def wait_for_turns() -> None:
@@ -79,7 +75,7 @@ def turns_of_others(site: ComputeHarness | NetworkHarness, path: str) -> int:
             await asyncio.sleep(0)
             count += 1
 
-    assert site.call("GET", path).status == 200  # connections to the database are there from now on
+    assert site.call("GET", path).status == 200  # Warm up the database connections.
     other = site.loop.create_task(wait_for_turns())
     reply = site.call("GET", path)
     other.cancel()
@@ -88,7 +84,7 @@ def turns_of_others(site: ComputeHarness | NetworkHarness, path: str) -> int:
 
 
 def statements_of(site: ComputeHarness | NetworkHarness, method: str, path: str, body: Any) -> int:
-    """How many statements a request needs."""
+    """Count the SQL statements that a request executes."""
     count = 0
 
     def add(*_: object) -> None:
@@ -104,33 +100,33 @@ def statements_of(site: ComputeHarness | NetworkHarness, method: str, path: str,
 
 
 def copies(site: ComputeHarness, row: Row, count: int, **columns: Any) -> list[str]:
-    """More servers like one; their ids."""
-    made = [
+    """Insert copies of a server row and return their IDs."""
+    new_rows = [
         {**row, **columns, "id": site.service.new_id(), "number": row["number"] + 1 + n}
         for n in range(count)
     ]
 
     async def work() -> None:
         async with site.database.write() as db:
-            await rows.insert_all(db, servers.TABLE, made)
+            await rows.insert_all(db, servers.TABLE, new_rows)
 
     site.run(work())
-    return [one["id"] for one in made]
+    return [new_row["id"] for new_row in new_rows]
 
 
 def row_of(site: ComputeHarness) -> Row:
-    """A server's row."""
+    """Return the first server row."""
 
     async def work() -> Row:
         async with site.database.read() as db:
             return (await rows.fetch_all(db, sa.select(servers.TABLE)))[0]
 
-    found: Row = site.run(work())
-    return found
+    server_row: Row = site.run(work())
+    return server_row
 
 
-def test_no_pattern_is_slow() -> None:
-    """The worst of patterns on the longest of names: 500 of them in less time than two took once."""
+def test_worst_case_name_pattern_is_fast() -> None:
+    """500 worst-case matches now take less time than two used to take."""
     pattern = Pattern(WORST)
     began = time.process_time()
     assert not any(pattern.found_in(LONG) for _ in range(500))
@@ -140,8 +136,8 @@ def test_no_pattern_is_slow() -> None:
     Pattern(r"\d" * 60 + "[a-f]" * 20)
 
 
-def test_a_search_through_many_servers_gives_way(compute: ComputeHarness) -> None:
-    """By names and by addresses, and in full: others have their turn every few servers."""
+def test_search_through_many_servers_yields_to_other_tasks(compute: ComputeHarness) -> None:
+    """Filtered and detailed listings both yield after every few servers."""
     compute.boot(name="one")
     row = row_of(compute)
     deleted = {"name": LONG, "deleted_us": row["created_us"], "vm_state": "deleted"}
@@ -151,33 +147,36 @@ def test_a_search_through_many_servers_gives_way(compute: ComputeHarness) -> Non
     assert turns_of_others(compute, f"/servers/detail?{since}") >= 600 // 50
 
 
-def test_strangers_addresses_are_not_searched(compute: ComputeHarness) -> None:
-    """`?ip=` looks at the caller's servers alone, however many others there are."""
-    mine = compute.boot(name="one")["id"]
+def test_ip_filter_does_not_scan_other_projects(compute: ComputeHarness) -> None:
+    """`?ip=` reads only the caller's servers, regardless of how many others exist."""
+    own_server_id = compute.boot(name="one")["id"]
     row = row_of(compute)
     others = copies(compute, row, 2000, project_id=PROJECTS["other"])
 
     async def plug() -> None:
         async with compute.database.write() as db:
             (nic,) = await rows.fetch_all(db, sa.select(servers.NICS))
-            made = [{**nic, "id": compute.service.new_id(), "server_id": one} for one in others]
-            await rows.insert_all(db, servers.NICS, made)
+            nic_rows = [
+                {**nic, "id": compute.service.new_id(), "server_id": server_id}
+                for server_id in others
+            ]
+            await rows.insert_all(db, servers.NICS, nic_rows)
 
     compute.run(plug())
     assert turns_of_others(compute, "/servers?ip=10.0") < 2000 // 50
-    (found,) = compute.call("GET", "/servers?ip=10.0").body["servers"]
-    assert found["id"] == mine
+    (server,) = compute.call("GET", "/servers?ip=10.0").body["servers"]
+    assert server["id"] == own_server_id
     everybody = compute.admin("GET", "/servers?all_tenants=1&ip=10.0&limit=1000")
     assert len(everybody.body["servers"]) == 1000
 
 
-def test_limits_are_told_without_reading_deleted_servers(compute: ComputeHarness) -> None:
-    """Thousands of them are remembered, and every page of the console asks for the limits."""
-    asked: list[tuple[str, Any]] = []
+def test_limits_do_not_read_deleted_servers(compute: ComputeHarness) -> None:
+    """Thousands of deleted rows are kept, and every console page requests the limits."""
+    queries: list[tuple[str, Any]] = []
 
     def note(_: object, __: object, statement: str, parameters: Any, *___: object) -> None:
         if "FROM compute_server " in statement:
-            asked.append((statement, parameters))
+            queries.append((statement, parameters))
 
     engine = compute.database.engine.sync_engine
     sa.event.listen(engine, "before_cursor_execute", note)
@@ -187,17 +186,17 @@ def test_limits_are_told_without_reading_deleted_servers(compute: ComputeHarness
     async def plans() -> list[str]:
         async with compute.database.read() as db:
             return [
-                str((await db.exec_driver_sql(f"EXPLAIN QUERY PLAN {one}", given)).all())
-                for one, given in asked
+                str((await db.exec_driver_sql(f"EXPLAIN QUERY PLAN {sql}", bound_values)).all())
+                for sql, bound_values in queries
             ]
 
-    found = compute.run(plans())
-    assert found
-    assert all("project_id=? AND deleted_us=?" in plan for plan in found), found
+    query_plans = compute.run(plans())
+    assert query_plans
+    assert all("project_id=? AND deleted_us=?" in plan for plan in query_plans), query_plans
 
 
-def test_deleted_servers_do_not_heap_up(compute: ComputeHarness) -> None:
-    """Of each project only the last few thousand are remembered, and none for longer than a month."""
+def test_deleted_server_rows_are_purged(compute: ComputeHarness) -> None:
+    """Each project keeps only its last few thousand, and none for more than a month."""
     compute.boot(name="one")
     row = row_of(compute)
     now_us = compute.service.now_us()
@@ -206,59 +205,65 @@ def test_deleted_servers_do_not_heap_up(compute: ComputeHarness) -> None:
         columns = {"project_id": PROJECTS[project], "deleted_us": deleted_us}
         copies(compute, {**row, "number": 100 + number}, 1, **columns)
 
-    async def tidy(kept: int) -> int:
+    async def tidy(max_kept: int) -> int:
         async with compute.database.write() as db:
-            await purge.forget(db, now_us, kept)
+            await purge.forget(db, now_us, max_kept)
             return await rows.count(db, servers.TABLE)
 
     assert compute.run(tidy(purge.KEPT_MAX)) == 1 + 2 * 3
     assert compute.run(tidy(2)) == 1 + 2 * 2
 
 
-def test_a_bulk_of_ports_needs_no_more_statements_than_one(network: NetworkHarness) -> None:
-    """Everybody who changes anything waits for the transaction, so it reads and writes once for all of them."""
+def test_bulk_port_create_needs_no_extra_statements(network: NetworkHarness) -> None:
+    """All writers wait for the transaction, so it must batch its reads and writes."""
     net, _ = network.network("10.0.0.0/16")
     network.make("port", network_id=net["id"])
-    one = statements_of(network, "POST", "/ports", {"ports": [{"network_id": net["id"]}]})
+    baseline = statements_of(network, "POST", "/ports", {"ports": [{"network_id": net["id"]}]})
     many = {"ports": [{"network_id": net["id"], "name": f"p{n}"} for n in range(300)]}
-    assert statements_of(network, "POST", "/ports", many) <= one
-    found = network.list("port")
-    addresses = {port["fixed_ips"][0]["ip_address"] for port in found}
-    assert len(addresses) == len({port["mac_address"] for port in found}) == len(found) == 302
+    assert statements_of(network, "POST", "/ports", many) <= baseline
+    port_list = network.list("port")
+    addresses = {port["fixed_ips"][0]["ip_address"] for port in port_list}
+    assert (
+        len(addresses) == len({port["mac_address"] for port in port_list}) == len(port_list) == 302
+    )
 
 
-def test_other_bulks_need_few_statements(network: NetworkHarness) -> None:
-    """The same for rules, networks and subnets; and for a subnet whose addresses all ports of its network make themselves."""
+def test_other_bulk_creates_need_few_statements(network: NetworkHarness) -> None:
+    """This covers rules, networks, subnets, and a SLAAC subnet that updates all ports."""
     net, _ = network.network("10.0.0.0/16")
     group = network.make("security_group", name="g")
     rule = {"security_group_id": group["id"], "direction": "ingress", "protocol": "tcp"}
     rules = [{**rule, "port_range_min": n, "port_range_max": n} for n in range(1, 90)]
-    one = statements_of(network, "POST", "/security-group-rules", {"security_group_rule": rule})
-    every = {"security_group_rules": rules}
-    assert statements_of(network, "POST", "/security-group-rules", every) <= one
-    one = statements_of(network, "POST", "/networks", {"network": {}})
-    assert statements_of(network, "POST", "/networks", {"networks": [{}] * 90}) <= one
+    baseline = statements_of(
+        network, "POST", "/security-group-rules", {"security_group_rule": rule}
+    )
+    bulk_body = {"security_group_rules": rules}
+    assert statements_of(network, "POST", "/security-group-rules", bulk_body) <= baseline
+    baseline = statements_of(network, "POST", "/networks", {"network": {}})
+    assert statements_of(network, "POST", "/networks", {"networks": [{}] * 90}) <= baseline
     parts = [
         {"network_id": net["id"], "ip_version": 4, "cidr": f"10.{n}.0.0/24"} for n in range(1, 90)
     ]
-    one = statements_of(network, "POST", "/subnets", {"subnet": parts.pop()})
-    assert statements_of(network, "POST", "/subnets", {"subnets": parts}) <= one + 3 * len(parts)
-    own = {"ip_version": 6, "ipv6_address_mode": "slaac", "ipv6_ra_mode": "slaac"}
-    subnet = {"subnet": {"network_id": net["id"], "cidr": "2001:db8::/64", **own}}
+    baseline = statements_of(network, "POST", "/subnets", {"subnet": parts.pop()})
+    assert statements_of(network, "POST", "/subnets", {"subnets": parts}) <= baseline + 3 * len(
+        parts
+    )
+    slaac = {"ip_version": 6, "ipv6_address_mode": "slaac", "ipv6_ra_mode": "slaac"}
+    subnet = {"subnet": {"network_id": net["id"], "cidr": "2001:db8::/64", **slaac}}
     network.call("POST", "/ports", {"ports": [{"network_id": net["id"]}] * 300})
-    assert statements_of(network, "POST", "/subnets", subnet) <= one + 3
+    assert statements_of(network, "POST", "/subnets", subnet) <= baseline + 3
     assert all(len(port["fixed_ips"]) == 2 for port in network.list("port"))
 
 
-def test_a_bulk_is_made_whole_or_not_at_all(network: NetworkHarness) -> None:
-    """One bad item, one address or MAC that is named twice, one port over the quota: nothing is made."""
+def test_bulk_create_is_atomic(network: NetworkHarness) -> None:
+    """A bad item, a duplicate address or MAC, or an exceeded limit creates nothing."""
     net, _ = network.network("10.0.0.0/24")
     good = {"network_id": net["id"]}
-    taken = {**good, "fixed_ips": [{"ip_address": "10.0.0.9"}]}
+    fixed_address = {**good, "fixed_ips": [{"ip_address": "10.0.0.9"}]}
     same = {**good, "mac_address": "fa:16:3e:00:00:01"}
     for bad, status in (
         ([good, {**good, "device_owner": "network:dhcp"}], 409),
-        ([taken, good, taken], 409),
+        ([fixed_address, good, fixed_address], 409),
         ([same, good, same], 409),
         ([good, {**good, "security_groups": ["99999999-0000-4000-8000-000000000001"]}], 404),
         ([good, {"network_id": "99999999-0000-4000-8000-000000000001"}], 404),
@@ -267,15 +272,15 @@ def test_a_bulk_is_made_whole_or_not_at_all(network: NetworkHarness) -> None:
     ):
         assert network.call("POST", "/ports", {"ports": bad}).status == status
         assert network.list("port") == []
-    # what is chosen goes round what a later one names
+    # An automatically chosen address may collide with one that a later item requests.
     reply = network.call(
         "POST", "/ports", {"ports": [good, {**good, "fixed_ips": [{"ip_address": "10.0.0.2"}]}]}
     )
     assert reply.status in {201, 409}
 
 
-def test_a_long_list_of_networking_gives_way(network: NetworkHarness) -> None:
-    """Things without a quota too."""
+def test_long_network_listing_yields_to_other_tasks(network: NetworkHarness) -> None:
+    """This includes resources that have no quota."""
     network.make("subnetpool", name="p", prefixes=["10.0.0.0/8"])
 
     async def fill() -> None:
@@ -283,8 +288,8 @@ def test_a_long_list_of_networking_gives_way(network: NetworkHarness) -> None:
 
         async with network.database.write() as db:
             (row,) = await rows.fetch_all(db, sa.select(tables.subnetpool))
-            made = [{**row, "id": network.service.new_id()} for _ in range(2000)]
-            await rows.insert_all(db, tables.subnetpool, made)
+            new_rows = [{**row, "id": network.service.new_id()} for _ in range(2000)]
+            await rows.insert_all(db, tables.subnetpool, new_rows)
 
     network.run(fill())
     assert turns_of_others(network, "/subnetpools?name=p") >= 2000 // 200
@@ -292,8 +297,8 @@ def test_a_long_list_of_networking_gives_way(network: NetworkHarness) -> None:
     assert len(network.list("subnetpool", repeated)) == 2001
 
 
-def test_long_bodies_cost_little(network: NetworkHarness) -> None:
-    """A thousand prefixes, changed all at once, are not compared each with each; and there cannot be more of them."""
+def test_large_prefix_lists_are_cheap_and_bounded(network: NetworkHarness) -> None:
+    """Updating 1,000 prefixes is not quadratic, and more prefixes are rejected."""
     prefixes = [f"10.{n // 250}.{n % 250}.0/25" for n in range(1000)]
     pool = network.make("subnetpool", name="p", prefixes=prefixes, default_prefixlen=26)
     group = network.make("address_group", name="g", addresses=prefixes)
@@ -303,7 +308,7 @@ def test_long_bodies_cost_little(network: NetworkHarness) -> None:
     path = f"/subnetpools/{pool['id']}"
     assert (
         network.call("PUT", f"{path}/remove_prefixes", gone).status == 400
-    )  # into too many pieces
+    )  # The removal would split the pool into too many prefixes.
     assert time.process_time() - began < 2.0
     more = {"prefixes": ["192.168.0.0/24"]}
     assert network.call("PUT", f"{path}/add_prefixes", more).status == 400
@@ -312,12 +317,12 @@ def test_long_bodies_cost_little(network: NetworkHarness) -> None:
     assert network.call("PUT", path, added).status == 400
 
 
-def test_strangers_credentials_are_not_read(identity: IdentityHarness) -> None:
-    """A list opens what its caller may see, and nobody has more than so many."""
+def test_other_users_credentials_are_not_decrypted(identity: IdentityHarness) -> None:
+    """A listing decrypts only visible credentials, and each user's count is limited."""
     user_id = identity.demo(
         "GET", "/v3/auth/tokens", headers={"x-subject-token": identity.token("demo")}
     ).body["token"]["user"]["id"]
-    stranger = identity.make("user", name="stranger", password="p" * 8)["id"]
+    other_user_id = identity.make("user", name="stranger", password="p" * 8)["id"]
     body = {"credential": {"type": "cert", "blob": "mine", "user_id": user_id}}
     assert identity.demo("POST", "/v3/credentials", body).status == 201
 
@@ -325,56 +330,61 @@ def test_strangers_credentials_are_not_read(identity: IdentityHarness) -> None:
         async with identity.database.write() as db:
             (row,) = await rows.filter_by(db, credentials.TABLE, user_id=user_id, type="cert")
             sealed = {**row, "user_id": owner, "sealed": b"nobody can open this"}
-            made = [{**sealed, "id": f"{owner[:8]}{n}"} for n in range(count)]
-            await rows.insert_all(db, credentials.TABLE, made)
+            new_rows = [{**sealed, "id": f"{owner[:8]}{n}"} for n in range(count)]
+            await rows.insert_all(db, credentials.TABLE, new_rows)
 
-    identity.run(fill(stranger, credentials.OF_USER_MAX))
+    identity.run(fill(other_user_id, credentials.OF_USER_MAX))
     listed = identity.demo("GET", "/v3/credentials?type=cert").body["credentials"]
-    assert [one["blob"] for one in listed] == ["mine"]
-    body["credential"]["user_id"] = stranger
+    assert [entry["blob"] for entry in listed] == ["mine"]
+    body["credential"]["user_id"] = other_user_id
     reply = identity.admin("POST", "/v3/credentials", body)
     assert reply.status == 403
     assert "maximum" in reply.body["error"]["message"]
 
 
 def user_of(identity: IdentityHarness, token: str) -> str:
-    """Whose a token is."""
-    shown = identity.call("GET", "/v3/auth/tokens", token=token, headers={"X-Subject-Token": token})
-    found: str = shown.body["token"]["user"]["id"]
-    return found
+    """Return the ID of a token's user."""
+    response = identity.call(
+        "GET", "/v3/auth/tokens", token=token, headers={"X-Subject-Token": token}
+    )
+    user_id: str = response.body["token"]["user"]["id"]
+    return user_id
 
 
-def test_who_ends_very_many_things_ends_all_of_his(identity: IdentityHarness) -> None:
-    """Every daemon remembers each token, key and trust that was ended, for a day, and making and ending one costs next to nothing."""
+def test_too_many_revocations_revoke_all_tokens_of_user(identity: IdentityHarness) -> None:
+    """Every daemon keeps each revocation for a day, and creating one is almost free."""
     token = identity.token("demo")
     user_id = user_of(identity, token)
     scope = {"project": {"name": "demo", "domain": {"id": "default"}}}
-    one, other = (
+    first, other = (
         identity.login("demo", DEMO_PASSWORD, scope).headers["x-subject-token"] for _ in range(2)
     )
 
     async def fill() -> None:
         async with identity.database.write() as db:
             ended = {"kind": AUDIT, "until_us": 1, "whole": f"{USER}/{user_id}"}
-            made = [{**ended, "key": f"token {n}"} for n in range(revocations.PARTS_MAX - 1)]
-            await rows.insert_all(db, revocation, made)
+            new_rows = [{**ended, "key": f"token {n}"} for n in range(revocations.PARTS_MAX - 1)]
+            await rows.insert_all(db, revocation, new_rows)
 
     def end(subject: str) -> int:
         headers = {"X-Subject-Token": subject}
         return identity.call("DELETE", "/v3/auth/tokens", token=token, headers=headers).status
 
-    assert end(one) == 204
+    assert end(first) == 204
     assert identity.call("GET", "/v3/auth/projects", token=other).status == 200
     identity.run(fill())
-    known = len(identity.authority.revoked)
+    count_before = len(identity.authority.revoked)
     assert end(other) == 204
     assert identity.call("GET", "/v3/auth/projects", token=token).status == 401
     assert identity.admin("GET", "/v3/auth/projects").status == 200
-    assert len(identity.authority.revoked) <= known + 1
+    assert len(identity.authority.revoked) <= count_before + 1
 
 
-def test_nobody_is_given_trusts_without_end(identity: IdentityHarness) -> None:
-    """They end in one transaction when a trustee goes, who was not asked; those that are over make room."""
+def test_number_of_trusts_per_user_is_limited(identity: IdentityHarness) -> None:
+    """Deleting a trustee deletes all its trusts in one transaction.
+
+    Trustees do not consent to trusts, so the number is limited. Expired trusts do not count.
+    """
     token = identity.token("demo")
     user_id = user_of(identity, token)
     victim = identity.make("user", name="victim", password="p" * 8)["id"]
@@ -386,11 +396,11 @@ def test_nobody_is_given_trusts_without_end(identity: IdentityHarness) -> None:
     async def fill(expires_us: int | None) -> None:
         async with identity.database.write() as db:
             (row,) = await rows.filter_by(db, trusts.TABLE, trustor_user_id=user_id)
-            made = [
+            new_rows = [
                 {**row, "id": f"{expires_us}{n}", "expires_us": expires_us}
                 for n in range(trusts.OF_USER_MAX)
             ]
-            await rows.insert_all(db, trusts.TABLE, made)
+            await rows.insert_all(db, trusts.TABLE, new_rows)
 
     assert lend() == 201
     identity.run(fill(1))
@@ -406,22 +416,27 @@ def test_nobody_is_given_trusts_without_end(identity: IdentityHarness) -> None:
     assert lend() == 403
 
 
-def test_many_access_rules_need_no_more_statements_than_few(identity: IdentityHarness) -> None:
-    """A credential with a thousand rules held up everybody's writes; rules stay, so a user has only so many."""
+def test_many_access_rules_need_no_extra_statements(identity: IdentityHarness) -> None:
+    """A credential with 1,000 rules used to block all writers.
+
+    Rules persist, so their number per user is limited.
+    """
     token = identity.token("demo")
-    shown = identity.call("GET", "/v3/auth/tokens", token=token, headers={"X-Subject-Token": token})
-    path = f"/v3/users/{shown.body['token']['user']['id']}/application_credentials"
+    response = identity.call(
+        "GET", "/v3/auth/tokens", token=token, headers={"X-Subject-Token": token}
+    )
+    path = f"/v3/users/{response.body['token']['user']['id']}/application_credentials"
 
     def statements(count: int, status: int = 201) -> int:
         rules = [{"path": f"/{count}/{n}", "method": "GET", "service": "x"} for n in range(count)]
-        given = {"name": f"with {count}", "access_rules": rules}
-        found: list[object] = []
+        attributes = {"name": f"with {count}", "access_rules": rules}
+        executed: list[object] = []
         engine = identity.database.engine.sync_engine
-        sa.event.listen(engine, "before_cursor_execute", lambda *_: found.append(_))
-        reply = identity.call("POST", path, {"application_credential": given}, token=token)
+        sa.event.listen(engine, "before_cursor_execute", lambda *_: executed.append(_))
+        reply = identity.call("POST", path, {"application_credential": attributes}, token=token)
         assert reply.status == status, reply
         assert status != 201 or len(reply.body["application_credential"]["access_rules"]) == count
-        return len(found)
+        return len(executed)
 
     few = statements(2)
     assert statements(900) == few
@@ -430,12 +445,12 @@ def test_many_access_rules_need_no_more_statements_than_few(identity: IdentityHa
     statements(905, 403)
 
 
-def test_images_are_listed_a_few_at_a_time(images: ImageHarness) -> None:
-    """With long properties: an image has so many characters of them, and others have their turn between the images read."""
-    made = images.image(p="x" * 65_000)
+def test_images_are_listed_in_small_batches(images: ImageHarness) -> None:
+    """Property size is limited per image, and a listing yields between reads."""
+    created = images.image(p="x" * 65_000)
     for name in ("q", "r"):
         change = {"op": "add", "path": f"/{name}", "value": "x" * 65_000}
-        status = images.patch(made["id"], change).status
+        status = images.patch(created["id"], change).status
     assert status == 413
 
     async def fill() -> None:
@@ -446,18 +461,18 @@ def test_images_are_listed_a_few_at_a_time(images: ImageHarness) -> None:
                 await rows.insert_all(db, TABLE, copies[start : start + 50])
 
     images.run(fill())
-    found: list[str] = []
+    listed_ids: list[str] = []
     path = "/v2/images?limit=200&sort=name,id:asc"
     while path:
         body = images.call("GET", path).body
-        found += [one["id"] for one in body["images"]]
+        listed_ids += [image["id"] for image in body["images"]]
         path = body.get("next", "")
-    assert found == sorted(found)
-    assert len(found) == 501
+    assert listed_ids == sorted(listed_ids)
+    assert len(listed_ids) == 501
 
 
-def test_a_project_has_only_so_many_images(images: ImageHarness) -> None:
-    """Nobody needs to have set a limit: each may be a hundred kilobytes of the database that all services share."""
+def test_number_of_images_per_project_is_limited(images: ImageHarness) -> None:
+    """The limit applies by default, because each image can use 100 kB of the database."""
     images.image()
 
     async def fill() -> None:
@@ -473,16 +488,16 @@ def test_a_project_has_only_so_many_images(images: ImageHarness) -> None:
     assert images.call("POST", "/v2/images", {"name": "more"}).status == 413
 
 
-def test_writers_go_round_among_projects() -> None:
-    """Many changes of one project wait for each other; another one's comes after one of these, also when some are given up."""
+def test_write_lock_is_shared_fairly_between_projects() -> None:
+    """Another project waits for one write of a flood, even with cancellations."""
 
     async def work() -> list[str]:
         lock, order = FairLock(), list[str]()
 
-        async def change(asker: str) -> None:
-            ASKER.set(asker)
+        async def change(project: str) -> None:
+            ASKER.set(project)
             async with lock:
-                order.append(asker)
+                order.append(project)
                 await asyncio.sleep(0)
 
         async with asyncio.timeout(10), asyncio.TaskGroup() as group:

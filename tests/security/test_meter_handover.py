@@ -1,4 +1,4 @@
-"""A thing that becomes another project's: each sees the time in which it was his, and no other."""
+"""After a resource changes project, each project sees only its own period."""
 
 from __future__ import annotations
 
@@ -21,12 +21,12 @@ SUM = "(aggregate max (metric volume.size mean))"
 
 @pytest.fixture
 def site(tmp_path: Path) -> Iterator[MeterSite]:
-    with contextlib.closing(MeterSite(tmp_path)) as made:
-        yield made
+    with contextlib.closing(MeterSite(tmp_path)) as harness:
+        yield harness
 
 
-def volumes(site: MeterSite, who: str, path: str, body: Any, method: str = "POST") -> Any:
-    reply = site.call(method, path, body, who=who, prefix=f"/volume/v3/{PROJECTS[who]}")
+def volumes(site: MeterSite, caller: str, path: str, body: Any, method: str = "POST") -> Any:
+    reply = site.call(method, path, body, who=caller, prefix=f"/volume/v3/{PROJECTS[caller]}")
     assert reply.status < 300, reply
     site.settle()
     return reply.body
@@ -37,33 +37,35 @@ def look(site: MeterSite) -> None:
     site.run(Pollsters(site.meterd).look())
 
 
-def seen(site: MeterSite, who: str) -> dict[str, set[Any]]:
-    """Sizes and names of volumes, by every door."""
+def seen(site: MeterSite, caller: str) -> dict[str, set[Any]]:
+    """Return the volume sizes and names that a caller sees through each API."""
     query = "/api/v1/query?query=ceilometer_volume_size[1d]"
-    series = site.call("GET", query, prefix="/prometheus", who=who).body["data"]["result"]
-    found = {"promql": {float(value) for one in series for _, value in one["values"]}}
+    series = site.call("GET", query, prefix="/prometheus", who=caller).body["data"]["result"]
+    results = {"promql": {float(value) for item in series for _, value in item["values"]}}
     body = {"resource_type": "volume", "search": {}, "operations": SUM}
-    for door, more in (("now", ""), ("history", "&use_history=true")):
+    for api_name, more in (("now", ""), ("history", "&use_history=true")):
         path = f"/v1/aggregates?granularity=60&groupby=type{more}"
-        groups = site.metric("POST", path, body, who=who).body
-        rows = [row for one in groups for row in one["measures"]["measures"]["aggregated"]]
-        found[door] = {value for _, _, value in rows}
-    every = site.metric("GET", "/v1/resource/volume?history=true", who=who).body
-    found["measures"] = {
+        groups = site.metric("POST", path, body, who=caller).body
+        rows = [row for group in groups for row in group["measures"]["measures"]["aggregated"]]
+        results[api_name] = {value for _, _, value in rows}
+    resources = site.metric("GET", "/v1/resource/volume?history=true", who=caller).body
+    results["measures"] = {
         value
-        for one in every
-        for value in site.measures(f"volume/{one['id']}/metric/volume.size", who)
+        for resource in resources
+        for value in site.measures(f"volume/{resource['id']}/metric/volume.size", caller)
     }
-    paths = [f"/v1/resource/volume/{one['id']}/history" for one in every]
-    found["names"] = {
-        one["display_name"] for path in paths for one in site.metric("GET", path, who=who).body
+    paths = [f"/v1/resource/volume/{resource['id']}/history" for resource in resources]
+    results["names"] = {
+        revision["display_name"]
+        for path in paths
+        for revision in site.metric("GET", path, who=caller).body
     }
-    return found
+    return results
 
 
-def test_a_transferred_volume_leaves_its_past_with_who_had_it(site: MeterSite) -> None:
-    made = volumes(site, "demo", "/volumes", {"volume": {"size": 1, "name": "secret"}})
-    name = made["volume"]["id"]
+def test_transferred_volume_history_stays_with_former_owner(site: MeterSite) -> None:
+    created = volumes(site, "demo", "/volumes", {"volume": {"size": 1, "name": "secret"}})
+    name = created["volume"]["id"]
     look(site)
     volumes(site, "demo", f"/volumes/{name}", {"volume": {"name": "sold"}}, "PUT")
     offer = volumes(site, "demo", "/os-volume-transfer", {"transfer": {"volume_id": name}})
@@ -73,40 +75,40 @@ def test_a_transferred_volume_leaves_its_past_with_who_had_it(site: MeterSite) -
     look(site)
     look(site)
     doors = ("promql", "now", "history", "measures")
-    assert seen(site, "demo") == {**{door: {1} for door in doors}, "names": {"secret"}}
-    assert seen(site, "other") == {**{door: {2} for door in doors}, "names": {"sold"}}
+    assert seen(site, "demo") == {**{api_name: {1} for api_name in doors}, "names": {"secret"}}
+    assert seen(site, "other") == {**{api_name: {2} for api_name in doors}, "names": {"sold"}}
     (past,) = site.metric("GET", "/v1/resource/volume").body
     assert past["original_resource_id"] == name
     assert past["ended_at"] is not None
     assert site.metric("GET", f"/v1/resource/volume/{name}").status == 403
 
 
-def test_the_cloud_alone_says_whose_its_things_are(site: MeterSite) -> None:
+def test_owner_of_cloud_resource_cannot_be_changed_via_metric_api(site: MeterSite) -> None:
     name = volumes(site, "demo", "/volumes", {"volume": {"size": 1}})["volume"]["id"]
     look(site)
-    theirs = {"project_id": PROJECTS["other"]}
-    assert site.metric("PATCH", f"/v1/resource/volume/{name}", theirs, who="admin").status == 409
+    update = {"project_id": PROJECTS["other"]}
+    assert site.metric("PATCH", f"/v1/resource/volume/{name}", update, who="admin").status == 409
 
 
-def test_who_had_a_resource_sees_no_measures_of_it_and_who_has_it_no_history_of_others(
+def test_reassigned_resource_hides_new_measures_and_old_history(
     site: MeterSite,
 ) -> None:
-    """Of one that an administrator has made, and gives to another project."""
+    """An administrator creates a resource and then assigns it to another project."""
     metrics = {"volume.size": {"archive_policy_name": "high"}}
     new = {"id": "lent", "project_id": PROJECTS["demo"], "metrics": metrics}
-    made = site.metric("POST", "/v1/resource/volume", new, who="admin").body
-    path = f"/v1/resource/volume/{made['id']}"
+    created = site.metric("POST", "/v1/resource/volume", new, who="admin").body
+    path = f"/v1/resource/volume/{created['id']}"
     site.env.advance(1)
     assert site.metric("PATCH", path, {"project_id": PROJECTS["other"]}, who="admin").status == 200
     measures = [{"timestamp": site.meterd.now_us() / 1e6, "value": 7}]
     site.metric("POST", f"{path}/metric/volume.size/measures", measures, who="admin")
     body = {"resource_type": "volume", "search": {}, "operations": SUM}
     assert site.metric("POST", "/v1/aggregates?groupby=id&use_history=true", body).status == 404
-    for who, count in (("other", 1), ("admin", 2)):
-        assert len(site.metric("GET", f"{path}/history", who=who).body) == count
+    for caller, count in (("other", 1), ("admin", 2)):
+        assert len(site.metric("GET", f"{path}/history", who=caller).body) == count
 
 
-def test_an_image_with_the_id_of_anothers_volume_takes_nothing_from_it(site: MeterSite) -> None:
+def test_image_with_id_of_foreign_volume_does_not_hijack_metrics(site: MeterSite) -> None:
     name = volumes(site, "demo", "/volumes", {"volume": {"size": 1}})["volume"]["id"]
     look(site)
     formats = {"name": "", "container_format": "bare", "disk_format": "raw"}
@@ -118,7 +120,7 @@ def test_an_image_with_the_id_of_anothers_volume_takes_nothing_from_it(site: Met
 
 
 def give_image(site: MeterSite, name: str) -> None:
-    """Another project has an image with this id."""
+    """Create an image with this ID in another project."""
     image = {"id": name, "disk_format": "raw", "container_format": "bare"}
     call = partial(site.call, who="other", prefix="/image/v2")
     assert call("POST", "/images", image).status == 201
@@ -128,17 +130,17 @@ def give_image(site: MeterSite, name: str) -> None:
     assert sent.status == 204
 
 
-def test_nor_from_a_resource_that_another_has_made(site: MeterSite) -> None:
-    """It stays with its metrics."""
-    given = {"id": "shop", "metrics": {"orders": {"archive_policy_name": "high"}}}
-    made = site.metric("POST", "/v1/resource/generic", given).body
-    give_image(site, made["id"])
+def test_image_with_id_of_custom_resource_does_not_hijack_it(site: MeterSite) -> None:
+    """The resource keeps its metrics."""
+    body = {"id": "shop", "metrics": {"orders": {"archive_policy_name": "high"}}}
+    created = site.metric("POST", "/v1/resource/generic", body).body
+    give_image(site, created["id"])
     look(site)
-    assert site.metric("GET", f"/v1/resource/generic/{made['id']}").body == made
+    assert site.metric("GET", f"/v1/resource/generic/{created['id']}").body == created
 
 
-def test_nor_from_a_volume_that_has_gone(site: MeterSite) -> None:
-    """It has ended, and its past stays with who had it."""
+def test_image_with_id_of_deleted_volume_does_not_hijack_it(site: MeterSite) -> None:
+    """The volume's resource has ended, and its history stays with its owner."""
     name = volumes(site, "demo", "/volumes", {"volume": {"size": 1}})["volume"]["id"]
     look(site)
     give_image(site, name)

@@ -1,4 +1,4 @@
-"""Filters that are made to hurt: each is refused, or costs its own project's time alone."""
+"""Expensive search filters are rejected, or delay only their own project."""
 
 from __future__ import annotations
 
@@ -18,12 +18,12 @@ from tests.support.telemetry_harness import MeterSite
 
 @pytest.fixture(scope="module")
 def site(tmp_path_factory: pytest.TempPathFactory) -> Iterator[MeterSite]:
-    with contextlib.closing(MeterSite(tmp_path_factory.mktemp("searches"))) as made:
-        yield made
+    with contextlib.closing(MeterSite(tmp_path_factory.mktemp("searches"))) as harness:
+        yield harness
 
 
 def doors(site: MeterSite, tree: Any) -> list[int]:
-    """What each door that searches for resources answers."""
+    """Return the status that each resource search endpoint gives for a filter."""
     body = {"resource_type": "volume", "search": tree, "operations": "(metric a mean)"}
     return [
         site.metric("POST", "/v1/search/resource/volume", tree).status,
@@ -40,23 +40,23 @@ def nested(levels: int, leaf: Any) -> Any:
     return tree
 
 
-def test_a_search_has_few_patterns(site: MeterSite) -> None:
+def test_number_of_like_patterns_is_limited(site: MeterSite) -> None:
     like = {"like": {"display_name": "%a%"}}
     assert doors(site, {"or": [like] * 20}) == [200, 200, 200, 404]
     assert doors(site, {"or": [like] * 21}) == [400] * 4
 
 
-def test_a_search_is_as_deep_as_databases_take(site: MeterSite) -> None:
+def test_search_depth_is_limited(site: MeterSite) -> None:
     same = {"!=": {"display_name": "a"}}
     assert doors(site, nested(19, same)) == [200, 200, 200, 404]
     assert doors(site, nested(21, same)) == [400] * 4
 
 
-def test_a_project_waits_for_its_own_searches_alone(site: MeterSite) -> None:
+def test_project_waits_only_for_its_own_searches(site: MeterSite) -> None:
     searches = Searches()
 
-    async def search(who: str) -> None:
-        ASKER.set(who)
+    async def search(project: str) -> None:
+        ASKER.set(project)
         async with searches.read(site.database):
             pass
 
@@ -72,13 +72,11 @@ def test_a_project_waits_for_its_own_searches_alone(site: MeterSite) -> None:
 
 
 @pytest.mark.parametrize(("levels", "status"), [(20, 200), (21, 400), (48, 400)])
-def test_a_filter_of_alarms_is_as_deep_as_databases_take(
-    site: MeterSite, levels: int, status: int
-) -> None:
+def test_alarm_filter_depth_is_limited(site: MeterSite, levels: int, status: int) -> None:
     body = {"filter": json.dumps(nested(levels, {"=": {"severity": "low"}}))}
     assert site.alarming("POST", "/v2/query/alarms", body).status == status
 
 
-def test_a_list_of_alarms_has_few_conditions(site: MeterSite) -> None:
+def test_number_of_alarm_list_conditions_is_limited(site: MeterSite) -> None:
     query = "&".join(["q.field=name&q.value=a"] * 101)
     assert site.alarming("GET", f"/v2/alarms?{query}").status == 400

@@ -1,4 +1,8 @@
-"""Every changing operation of the Metric API, asked by a reader of the project and by members of another. A new route without a row fails."""
+"""Access matrix for the mutating operations of the Metric API.
+
+A project reader and a member of another project try each one. A new route without a row fails the
+test.
+"""
 
 from __future__ import annotations
 
@@ -22,7 +26,7 @@ READS = frozenset(
         *("/v1/aggregation/metric", "/v1/aggregation/resource/{type}/metric/{name}"),
     }
 )
-CREATES = {  # in the caller's own project, where members may
+CREATES = {  # Operations that members may perform in their own project.
     ("POST", "/v1/metric"): LOW,
     ("POST", "/v1/resource/{type}"): {"id": "new"},
 }
@@ -52,22 +56,24 @@ ROWS: dict[tuple[str, str], Any] = {
 
 @pytest.fixture(scope="module")
 def site(tmp_path_factory: pytest.TempPathFactory) -> Iterator[MeterSite]:
-    with contextlib.closing(MeterSite(tmp_path_factory.mktemp("metric"))) as found:
-        yield found
+    with contextlib.closing(MeterSite(tmp_path_factory.mktemp("metric"))) as harness:
+        yield harness
 
 
-def test_every_changing_operation_has_a_row(site: MeterSite) -> None:
+def test_every_mutating_operation_has_a_row(site: MeterSite) -> None:
     changing = {
-        (one.method, one.path)
-        for one in routes_of(site.meterd)
-        if one.method != "GET" and one.path not in READS and one.path != "/v1/resource/{type}"
+        (route.method, route.path)
+        for route in routes_of(site.meterd)
+        if route.method != "GET" and route.path not in READS and route.path != "/v1/resource/{type}"
     }
-    assert changing == {one for one in ROWS | CREATES if one[1] != "/v1/resource/{type}"}
+    assert changing == {
+        operation for operation in ROWS | CREATES if operation[1] != "/v1/resource/{type}"
+    }
 
 
-def test_nobody_changes_what_is_not_his(site: MeterSite) -> None:
-    made = site.metric("POST", "/v1/resource/generic", {"id": "thing", "metrics": {"load": LOW}})
-    names = {"{metric_id}": made.body["metrics"]["load"], "{id}": made.body["id"]}
+def test_readers_and_other_projects_cannot_change_resources(site: MeterSite) -> None:
+    created = site.metric("POST", "/v1/resource/generic", {"id": "thing", "metrics": {"load": LOW}})
+    names = {"{metric_id}": created.body["metrics"]["load"], "{id}": created.body["id"]}
     names |= {"{type}": "generic", "{name}": "load", "{host}": "host1"}
 
     def filled(value: Any) -> Any:
@@ -75,19 +81,21 @@ def test_nobody_changes_what_is_not_his(site: MeterSite) -> None:
             return {names.get(name, name): item for name, item in value.items()}
         return value
 
-    def asked(who: str, method: str, path: str) -> int:
+    def status_for(caller: str, method: str, path: str) -> int:
         body = filled(ROWS[method, path])
         for name, value in names.items():
             path = path.replace(name, value)
-        return site.metric(method, path, body, who=who).status
+        return site.metric(method, path, body, who=caller).status
 
-    assert [(who, *row) for row in ROWS for who in BOTH if asked(who, *row) != 403] == []
+    assert [
+        (caller, *row) for row in ROWS for caller in BOTH if status_for(caller, *row) != 403
+    ] == []
     query = {"=": {"project_id": PROJECTS["demo"]}}
     assert site.metric("DELETE", "/v1/resource/generic", query, who=OTHER).body == {"deleted": 0}
     assert site.metric("DELETE", "/v1/resource/generic", query, who=READER).status == 403
 
 
-def test_a_reader_makes_nothing(site: MeterSite) -> None:
+def test_reader_cannot_create_resources(site: MeterSite) -> None:
     for (method, path), body in CREATES.items():
         where = path.replace("{type}", "generic")
         assert site.metric(method, where, body, who=READER).status == 403

@@ -1,4 +1,4 @@
-"""Rights that open one thing of an account open nothing else of it: temporary URLs, access rules, ACLs."""
+"""Temporary URLs, access rules and ACLs grant nothing beyond their own scope."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ SECRET = b"the secret list"
 
 
 def person(user: str, project: str, domain: str = "default", *roles: str) -> Verified:
-    """A user of a project, both of one domain; their ids are their names with the domain's."""
+    """Return a user and project in one domain, with IDs prefixed by the domain."""
     return Verified(
         user_id=f"{domain}-{user}",
         user_name=user,
@@ -38,7 +38,7 @@ def person(user: str, project: str, domain: str = "default", *roles: str) -> Ver
 
 
 class Cloud:
-    """The Swift dialect over a store in memory; a caller is named by a token of that name."""
+    """The Swift API over an in-memory store. Each caller's token is its name."""
 
     def __init__(self) -> None:
         env = RealEnv()
@@ -47,11 +47,11 @@ class Cloud:
         self.front = SwiftFront(MemoryStore(env.wall_us, (policy,)), env, self.gate)
 
     def let_in(self, token: str, verified: Verified, *rules: tuple[str, str]) -> None:
-        """Know a caller; `rules` (method, path) limit their token."""
+        """Register a caller. `rules` are (method, path) access rules for its token."""
         caller = caller_of(verified)
         if rules:
-            known = [AccessRule("object-store", *rule) for rule in rules]
-            caller = caller._replace(covers=partial(permits, known, "object-store"))
+            access_rules = [AccessRule("object-store", *rule) for rule in rules]
+            caller = caller._replace(covers=partial(permits, access_rules, "object-store"))
         self.gate.callers[token] = caller
         if verified.project_domain_id != "default":
             self.gate.domains[caller.account] = verified.project_domain_id
@@ -83,31 +83,31 @@ class Cloud:
 
 @pytest.fixture
 def cloud() -> Cloud:
-    """The owner has a private object and an inbox."""
-    made = Cloud()
-    made.let_in("owner", person("ada", "team"))
+    """Return a cloud whose owner has a private object and an inbox container."""
+    swift = Cloud()
+    swift.let_in("owner", person("ada", "team"))
     for container in ("private", "inbox"):
-        assert made("owner", "PUT", f"/v1/AUTH_default-team/{container}")[0] == 201
-    assert made("owner", "PUT", "/v1/AUTH_default-team/private/list", SECRET)[0] == 201
-    return made
+        assert swift("owner", "PUT", f"/v1/AUTH_default-team/{container}")[0] == 201
+    assert swift("owner", "PUT", "/v1/AUTH_default-team/private/list", SECRET)[0] == 201
+    return swift
 
 
 TEAM = "/v1/AUTH_default-team"
 
 
 def signed(method: str, path: str, key: str = "k1") -> str:
-    """A temporary URL."""
+    """Return a signed temporary URL."""
     text = f"{method}\n{FAR}\n{path}".encode()
     signature = hmac.new(key.encode(), text, hashlib.sha256).hexdigest()
     return f"{path}?temp_url_sig={signature}&temp_url_expires={FAR}"
 
 
 @pytest.mark.parametrize("scope", ["account", "container"])
-def test_an_upload_url_reads_nothing(cloud: Cloud, scope: str) -> None:
-    """Not by any header, query or method that names another object, whichever key signed; even in its own container."""
+def test_upload_url_cannot_read_other_objects(cloud: Cloud, scope: str) -> None:
+    """No header, query or method reaches another object, even in the same container."""
     where = TEAM if scope == "account" else f"{TEAM}/inbox"
-    named = {f"x_{scope}_meta_temp_url_key": "k1"}
-    assert cloud("owner", "POST", where, **named)[0] == 204
+    key_header = {f"x_{scope}_meta_temp_url_key": "k1"}
+    assert cloud("owner", "POST", where, **key_header)[0] == 204
     assert cloud("owner", "PUT", f"{TEAM}/inbox/other", SECRET)[0] == 201
     for source in ("private/list", "inbox/other"):
         for headers in (
@@ -127,8 +127,8 @@ def test_an_upload_url_reads_nothing(cloud: Cloud, scope: str) -> None:
     assert cloud("", "GET", signed("GET", f"{TEAM}/inbox/upload")) == (200, b"mine")
 
 
-def test_access_rules_hold_for_every_object_a_request_names(cloud: Cloud) -> None:
-    """A token for the inbox reads, replaces and deletes nothing else: by a copy, a manifest, a link or many names at once."""
+def test_access_rules_apply_to_every_referenced_object(cloud: Cloud) -> None:
+    """An inbox token cannot escape through a copy, manifest, symlink or bulk delete."""
     inbox = f"{TEAM}/inbox/**"
     rules = [(method, inbox) for method in ("GET", "PUT", "POST", "DELETE")]
     cloud.let_in("limited", person("ada", "team"), *rules, ("POST", TEAM), ("PUT", TEAM))
@@ -149,8 +149,8 @@ def test_access_rules_hold_for_every_object_a_request_names(cloud: Cloud) -> Non
     assert cloud("limited", "GET", f"{TEAM}/inbox/c") == (200, b"mine")
 
 
-def test_an_encoded_slash_is_a_slash_to_access_rules_too(cloud: Cloud) -> None:
-    """`*` stands for one segment of the path as it is served; names may be written plainly or encoded."""
+def test_access_rules_treat_encoded_slash_as_separator(cloud: Cloud) -> None:
+    """`*` matches one segment of the decoded path. Rules may be plain or encoded."""
     cloud.let_in("lister", person("ada", "team"), ("GET", f"{TEAM}/*"))
     assert cloud("lister", "GET", f"{TEAM}/private")[0] == 200
     assert cloud("lister", "GET", f"{TEAM}/private%2Flist")[0] == 401
@@ -160,8 +160,8 @@ def test_an_encoded_slash_is_a_slash_to_access_rules_too(cloud: Cloud) -> None:
         assert cloud(f"reader{number}", "GET", f"{TEAM}/inbox/a%20b") == (200, b"x")
 
 
-def test_names_in_acls_stay_in_the_default_domain(cloud: Cloud) -> None:
-    """`team:ada` of another domain's owner lets in neither Default's `team:ada` nor their own: only ids do."""
+def test_names_in_acls_apply_only_in_default_domain(cloud: Cloud) -> None:
+    """For an account in another domain, `team:ada` matches no user, and only IDs do."""
     cloud.let_in("stranger", person("ada", "team"))
     cloud.let_in("boss", person("bob", "lab", "east"))
     cloud.let_in("colleague", person("ada", "team", "east"))
@@ -181,8 +181,8 @@ def test_names_in_acls_stay_in_the_default_domain(cloud: Cloud) -> None:
     assert cloud("friend", "GET", f"{TEAM}/private/list") == (200, SECRET)
 
 
-def test_acls_without_names_hold_while_the_identity_service_is_away(cloud: Cloud) -> None:
-    """Only a grant by name depends on whose domain an account is in."""
+def test_acls_without_names_work_while_identity_is_down(cloud: Cloud) -> None:
+    """Only a grant by name needs to look up the account's domain."""
     cloud.let_in("friend", person("eve", "friends"))
     private = f"{TEAM}/private"
     cloud.gate.cut_off = True
@@ -202,8 +202,8 @@ def test_acls_without_names_hold_while_the_identity_service_is_away(cloud: Cloud
         assert cloud("friend", "GET", f"{private}/list")[0] == status
 
 
-def test_only_an_owner_lets_others_in(cloud: Cloud) -> None:
-    """Who may write in an account sets neither a container's ACLs nor the key of its temporary URLs, nor takes them away."""
+def test_only_owner_can_change_acls_and_temp_url_keys(cloud: Cloud) -> None:
+    """Write access to an account allows neither setting nor removing them."""
     cloud.let_in("writer", person("eve", "friends"))
     acl = '{"read-write": ["default-friends:default-eve"]}'
     assert cloud("owner", "POST", TEAM, x_account_access_control=acl)[0] == 204

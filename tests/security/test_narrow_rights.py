@@ -1,4 +1,4 @@
-"""What narrows a log-in holds everywhere, and nothing wider can be made of it."""
+"""Credential restrictions apply everywhere and cannot be widened."""
 
 from __future__ import annotations
 
@@ -22,9 +22,9 @@ SERVERS = {"service": "compute", "method": "GET", "path": "/v2.1/servers"}
 
 @pytest.fixture(scope="module")
 def site(tmp_path_factory: pytest.TempPathFactory) -> Iterator[IdentityHarness]:
-    made = IdentityHarness(tmp_path_factory.mktemp("identity"))
-    yield made
-    made.close()
+    harness = IdentityHarness(tmp_path_factory.mktemp("identity"))
+    yield harness
+    harness.close()
 
 
 def admin_id(site: IdentityHarness) -> str:
@@ -32,44 +32,44 @@ def admin_id(site: IdentityHarness) -> str:
 
 
 def credential(site: IdentityHarness, token: str, name: str, **attributes: Any) -> Reply:
-    """Ask for an application credential of the administrator."""
+    """Request an application credential for the administrator."""
     path = f"/v3/users/{admin_id(site)}/application_credentials"
     body = {"application_credential": {"name": name, **attributes}}
     return site.call("POST", path, body, token=token)
 
 
-def enter(site: IdentityHarness, made: Reply) -> str:
-    """The token of a new application credential."""
-    assert made.status == 201, made
-    given = {name: made.body["application_credential"][name] for name in ("id", "secret")}
-    identity = {"methods": ["application_credential"], "application_credential": given}
+def enter(site: IdentityHarness, response: Reply) -> str:
+    """Log in with a newly created application credential and return the token."""
+    assert response.status == 201, response
+    login = {name: response.body["application_credential"][name] for name in ("id", "secret")}
+    identity = {"methods": ["application_credential"], "application_credential": login}
     reply = site.call("POST", "/v3/auth/tokens", {"auth": {"identity": identity}})
     assert reply.status == 201, reply
     return reply.headers["x-subject-token"]
 
 
-def test_access_rules_hold_for_the_identity_service(site: IdentityHarness) -> None:
-    """An administrator's credential for one GET of Compute is nobody here, by either header and when it is passed on."""
+def test_access_rules_apply_to_identity_service(site: IdentityHarness) -> None:
+    """A Compute-only credential is rejected in either header, also after rescoping."""
     token = enter(site, credential(site, site.token("admin"), "watch", access_rules=[SERVERS]))
     identity = {"methods": ["token"], "token": {"id": token}}
     again = site.call("POST", "/v3/auth/tokens", {"auth": {"identity": identity}})
     assert again.status == 201
-    own = f"/v3/users/{admin_id(site)}"
+    user_path = f"/v3/users/{admin_id(site)}"
     for limited in (token, again.headers["x-subject-token"]):
         for method, path, body in (
             ("POST", "/v3/users", {"user": {"name": "back-door", "password": "x" * 12}}),
             ("GET", "/v3/users", None),
             ("GET", "/v3/auth/projects", None),
-            ("PATCH", own, {"user": {"password": "taken-over"}}),
-            ("DELETE", f"{own}/tokens", None),
+            ("PATCH", user_path, {"user": {"password": "taken-over"}}),
+            ("DELETE", f"{user_path}/tokens", None),
         ):
             assert site.call(method, path, body, token=limited).status == 401, path
             bearer = {"Authorization": f"Bearer {limited}"}
             assert site.call(method, path, body, headers=bearer).status == 401, path
 
 
-def test_a_token_can_always_be_looked_at(site: IdentityHarness) -> None:
-    """With its rules for something else too: programs learn their project so. Nothing else is done to it."""
+def test_restricted_token_can_always_validate_itself(site: IdentityHarness) -> None:
+    """Programs need this to find their project. The token cannot revoke itself."""
     token = enter(site, credential(site, site.token("admin"), "self", access_rules=[SERVERS]))
 
     def call(method: str) -> Reply:
@@ -80,15 +80,18 @@ def test_a_token_can_always_be_looked_at(site: IdentityHarness) -> None:
     assert call("DELETE").status == 401
 
 
-def test_an_empty_header_is_no_token(site: IdentityHarness) -> None:
-    """Scripts send `X-Auth-Token: $TOKEN` with no such variable: what else they bring counts, and alone it is nobody."""
+def test_empty_token_header_is_ignored(site: IdentityHarness) -> None:
+    """Scripts send `X-Auth-Token: $TOKEN` with an unset variable.
+
+    Other credentials in the request still count.
+    """
     bearer = {"X-Auth-Token": "", "Authorization": f"Bearer {site.token('admin')}"}
     assert site.call("GET", "/v3/projects", headers=bearer).status == 200
     assert site.call("GET", "/v3/projects", headers={"X-Auth-Token": ""}).status == 401
 
 
-def test_a_rule_for_the_identity_service_opens_just_that(site: IdentityHarness) -> None:
-    """Service type `identity`, paths as they are below the service's prefix."""
+def test_identity_access_rule_allows_only_its_path(site: IdentityHarness) -> None:
+    """The service type is `identity`, and paths are relative to the service's prefix."""
     rule = {"service": "identity", "method": "GET", "path": "/v3/projects/{project_id}"}
     token = enter(site, credential(site, site.token("admin"), "look", access_rules=[rule]))
     assert site.call("GET", f"/v3/projects/{ADMIN_PROJECT}", token=token).status == 200
@@ -96,10 +99,10 @@ def test_a_rule_for_the_identity_service_opens_just_that(site: IdentityHarness) 
     assert site.call("DELETE", f"/v3/projects/{ADMIN_PROJECT}", token=token).status == 401
 
 
-def test_a_verifier_that_knows_no_rules_refuses_what_is_bound_by_them(
+def test_verifier_rejects_restricted_tokens_by_default(
     site: IdentityHarness,
 ) -> None:
-    """So a service that forgets to ask is closed to such a token, not open."""
+    """A service that does not enforce access rules therefore fails closed."""
     token = enter(site, credential(site, site.token("admin"), "bound", access_rules=[SERVERS]))
     verifier = Authenticator(site.env, site.keyring, RevocationList())
     assert verifier.verify(token, limited=True).access_limited
@@ -107,8 +110,11 @@ def test_a_verifier_that_knows_no_rules_refuses_what_is_bound_by_them(
         verifier.verify(token)
 
 
-def test_a_credential_makes_none_that_may_do_more(site: IdentityHarness) -> None:
-    """Other rules, no rules or a later end: 403. Its own rules may be passed on, and its end is passed on by itself."""
+def test_credential_cannot_create_a_wider_credential(site: IdentityHarness) -> None:
+    """Other rules, no rules or a later expiry give 403.
+
+    The child may have the parent's rules, and inherits its expiry by default.
+    """
     path = f"/v3/users/{admin_id(site)}/application_credentials"
     make = {"service": "identity", "method": "POST", "path": path}
     maker = credential(
@@ -134,28 +140,28 @@ def test_a_credential_makes_none_that_may_do_more(site: IdentityHarness) -> None
     assert child.body["application_credential"]["expires_at"].startswith("2999-01-01T00:00:00")
 
 
-def test_who_reads_the_system_signs_for_nobody(site: IdentityHarness) -> None:
-    """An auditor sees which credentials there are, and neither keys nor seeds; owners and administrators see them."""
+def test_system_reader_cannot_see_credential_secrets(site: IdentityHarness) -> None:
+    """An auditor can list credentials, but only owners and administrators see secrets."""
     auditor = site.make("user", name="auditor", password="pw")["id"]
     reader = site.admin("GET", "/v3/roles?name=reader").body["roles"][0]["id"]
     assert site.admin("PUT", f"/v3/system/users/{auditor}/roles/{reader}").status == 204
     token = site.login("auditor", "pw", {"system": {"all": True}}).headers["x-subject-token"]
     seed = {"user_id": admin_id(site), "type": "totp", "blob": "GEZDGNBVGY3TQOJQ"}
-    made = site.admin("POST", "/v3/credentials", {"credential": seed}).body["credential"]
-    assert made["blob"] == seed["blob"]
-    one = f"/v3/credentials/{made['id']}"
-    assert site.call("GET", one, token=token).body["credential"]["blob"] == ""
-    found = site.call("GET", "/v3/credentials", token=token).body["credentials"]
-    assert made["id"] in {row["id"] for row in found}
-    assert {row["blob"] for row in found} == {""}
+    created = site.admin("POST", "/v3/credentials", {"credential": seed}).body["credential"]
+    assert created["blob"] == seed["blob"]
+    credential_path = f"/v3/credentials/{created['id']}"
+    assert site.call("GET", credential_path, token=token).body["credential"]["blob"] == ""
+    listed = site.call("GET", "/v3/credentials", token=token).body["credentials"]
+    assert created["id"] in {row["id"] for row in listed}
+    assert {row["blob"] for row in listed} == {""}
     keys = f"/v3/users/{admin_id(site)}/credentials/OS-EC2"
-    seen = site.call("GET", keys, token=token).body["credentials"]
-    assert {row["secret"] for row in seen} == {None}
+    ec2_keys = site.call("GET", keys, token=token).body["credentials"]
+    assert {row["secret"] for row in ec2_keys} == {None}
     assert {row["secret"] for row in site.admin("GET", keys).body["credentials"]} == {"root-secret"}
 
 
-def test_who_acts_for_a_user_ends_no_sessions_of_theirs(site: IdentityHarness) -> None:
-    """A member's application credential cannot revoke all tokens of the member, who can."""
+def test_application_credential_cannot_revoke_users_tokens(site: IdentityHarness) -> None:
+    """The user can still revoke them with a normal token."""
     user_id = site.login("demo", "demo-secret").body["token"]["user"]["id"]
     path = f"/v3/users/{user_id}"
     body = {"application_credential": {"name": "robot"}}
@@ -164,28 +170,28 @@ def test_who_acts_for_a_user_ends_no_sessions_of_theirs(site: IdentityHarness) -
     assert site.demo("DELETE", f"{path}/tokens").status == 204
 
 
-def test_nobody_chooses_the_id_of_an_access_rule(site: IdentityHarness) -> None:
-    """One that another user has was an error of the service; ids are given."""
+def test_client_cannot_choose_access_rule_id(site: IdentityHarness) -> None:
+    """Reusing an existing ID used to cause an internal error. The service assigns IDs."""
     path = f"/v3/users/{admin_id(site)}/access_rules"
     credential(site, site.token("admin"), "first", access_rules=[SERVERS])
-    taken = site.admin("GET", path).body["access_rules"][0]["id"]
-    rule = {**SERVERS, "path": "/v2.1/flavors", "id": taken}
-    made = credential(site, site.token("admin"), "second", access_rules=[rule])
-    assert made.status == 201
-    assert made.body["application_credential"]["access_rules"][0]["id"] != taken
+    existing_id = site.admin("GET", path).body["access_rules"][0]["id"]
+    rule = {**SERVERS, "path": "/v2.1/flavors", "id": existing_id}
+    response = credential(site, site.token("admin"), "second", access_rules=[rule])
+    assert response.status == 201
+    assert response.body["application_credential"]["access_rules"][0]["id"] != existing_id
 
 
-def test_access_rules_hold_for_who_comes_with_a_name_and_a_secret(
+def test_access_rules_apply_to_basic_authentication(
     site: IdentityHarness, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Whether that is a credential itself (RFC 7617) or an access key of one: neither opens more than its token does."""
+    """Neither a credential (RFC 7617) nor its access key grants more than its token."""
     rule = {"service": "metric-storage", "method": "GET", "path": "/api/v1/query"}
     fit = credential(site, site.token("admin"), "queries", access_rules=[rule])
     narrow = credential(site, site.token("admin"), "no queries", access_rules=[SERVERS])
     verifier = Authenticator(site.env, site.keyring, RevocationList())
     signers = {
-        name: ("key", verifier.verify(enter(site, made), limited=True))
-        for name, made in (("FIT", fit), ("NARROW", narrow))
+        name: ("key", verifier.verify(enter(site, response), limited=True))
+        for name, response in (("FIT", fit), ("NARROW", narrow))
     }
 
     async def signer_of(authority: object, access: str) -> Any:
@@ -199,15 +205,15 @@ def test_access_rules_hold_for_who_comes_with_a_name_and_a_secret(
         request = Request("GET", f"/prometheus{path}", "", {b"authorization": b"Basic " + coded})
         by_token = authenticator(site.authority, "metric-storage", "/prometheus")
         try:
-            found = site.run(basic_auth.basic_authenticator(site.authority, by_token)(request))
+            identity = site.run(basic_auth.basic_authenticator(site.authority, by_token)(request))
         except Fault as fault:
             return fault.status
-        return 200 if found is not None else 401
+        return 200 if identity is not None else 401
 
-    for made, access, expected in ((fit, "FIT", 200), (narrow, "NARROW", 401)):
-        own = made.body["application_credential"]
-        assert status(own["id"], own["secret"]) == expected
-        assert status(own["id"], "wrong") == 401
+    for response, access, expected in ((fit, "FIT", 200), (narrow, "NARROW", 401)):
+        created = response.body["application_credential"]
+        assert status(created["id"], created["secret"]) == expected
+        assert status(created["id"], "wrong") == 401
         assert status(access, "key") == expected
         assert status(access, "wrong") == 401
         assert status(access, "key", "/api/v1/series") == 401

@@ -1,4 +1,7 @@
-"""Attacks on the links between nodes: strangers, removed nodes, other clouds, guests who want more."""
+"""Attacks on node links by unknown clients, removed nodes and other clouds.
+
+The tests also cover joining nodes that exceed their permissions.
+"""
 
 from __future__ import annotations
 
@@ -41,7 +44,10 @@ def free_port() -> int:
 
 
 class Pair:
-    """A keeper and a node that has joined; `serve` gives an echo server with the keeper's identity."""
+    """A primary node and a joined node.
+
+    `serve` runs an echo server with the primary node's identity.
+    """
 
     def __init__(self, root: Path) -> None:
         self.root = root
@@ -85,15 +91,15 @@ def run(request: pytest.FixtureRequest) -> Callable[[Awaitable[None]], None]:
     return uvloop.run if request.param == "uvloop" else asyncio.run
 
 
-def test_nodes_of_one_cluster_talk_over_tls_1_3(pair: Pair, run) -> None:
-    """Frames of every size, both ways, and each side knows the other's name."""
+def test_nodes_of_one_cluster_communicate_over_tls_1_3(pair: Pair, run) -> None:
+    """Frames of all sizes pass both ways, and the server knows the peer's name."""
 
     async def work() -> None:
         async with pair.serve() as server, pair.link(pair.beta) as link:
             assert await link.wait_up(5)
             for size in (0, 1, 100_000, 5_000_000):
-                answer = await link.ask(7, 3, b"head", bytes(size))
-                assert (answer.status, answer.head, bytes(answer.body)) == (0, b"head", bytes(size))
+                reply = await link.ask(7, 3, b"head", bytes(size))
+                assert (reply.status, reply.head, bytes(reply.body)) == (0, b"head", bytes(size))
             (connection,) = server.connections
             assert connection.peer == "beta"
             assert connection.transport is not None
@@ -102,8 +108,8 @@ def test_nodes_of_one_cluster_talk_over_tls_1_3(pair: Pair, run) -> None:
     run(work())
 
 
-def test_a_node_of_another_cloud_is_refused(pair: Pair, run) -> None:
-    """Its certificate is of another authority, even with the right cluster key."""
+def test_node_of_another_cloud_is_rejected(pair: Pair, run) -> None:
+    """Its certificate is from another CA, so the right cluster key does not help."""
     other = make_keeper(pair.root / "other")
 
     async def work() -> None:
@@ -114,8 +120,8 @@ def test_a_node_of_another_cloud_is_refused(pair: Pair, run) -> None:
     run(work())
 
 
-def test_a_node_with_the_wrong_cluster_key_is_refused(pair: Pair, run) -> None:
-    """TLS does not replace the proof inside."""
+def test_node_with_wrong_cluster_key_is_rejected(pair: Pair, run) -> None:
+    """TLS does not replace the cluster key proof inside it."""
 
     async def work() -> None:
         async with pair.serve(), pair.link(pair.beta, b"w" * 32) as link:
@@ -124,8 +130,8 @@ def test_a_node_with_the_wrong_cluster_key_is_refused(pair: Pair, run) -> None:
     run(work())
 
 
-def test_a_removed_node_is_cut_off_and_stays_out(pair: Pair, run) -> None:
-    """Its open link too, as soon as the list is here."""
+def test_removed_node_is_disconnected_and_cannot_reconnect(pair: Pair, run) -> None:
+    """Its open link is closed as soon as the new membership list is present."""
 
     async def work() -> None:
         async with pair.serve() as server, pair.link(pair.beta) as link:
@@ -138,8 +144,8 @@ def test_a_removed_node_is_cut_off_and_stays_out(pair: Pair, run) -> None:
     run(work())
 
 
-def test_a_node_does_not_call_what_was_removed(pair: Pair, run) -> None:
-    """The client's side looks at the list too."""
+def test_node_does_not_connect_to_removed_node(pair: Pair, run) -> None:
+    """The client side also checks the membership list."""
     gamma = add_node(pair.alpha, pair.root / "gamma", "gamma", "h:9")
     primary.remove(pair.alpha, "beta", lost=True)
     (gamma.identity / "roster.json").write_bytes((pair.alpha.identity / "roster.json").read_bytes())
@@ -157,16 +163,16 @@ def test_a_node_does_not_call_what_was_removed(pair: Pair, run) -> None:
 
 
 def context(pair: Pair, *, certificate: bool) -> ssl.SSLContext:
-    made = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-    made.check_hostname = False
-    made.load_verify_locations(pair.alpha.identity / AUTHORITY)
+    tls_context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    tls_context.check_hostname = False
+    tls_context.load_verify_locations(pair.alpha.identity / AUTHORITY)
     if certificate:
-        made.load_cert_chain(pair.beta.identity / CERTIFICATE, pair.beta.identity / KEY)
-    return made
+        tls_context.load_cert_chain(pair.beta.identity / CERTIFICATE, pair.beta.identity / KEY)
+    return tls_context
 
 
 async def first_bytes(pair: Pair, tls: ssl.SSLContext | None) -> bytes:
-    """What a server says to a new connection; b"" when it hangs up."""
+    """Return the first bytes that the server sends, or empty bytes if it disconnects."""
     try:
         reader, writer = await asyncio.open_connection("127.0.0.1", pair.port, ssl=tls)
     except (ssl.SSLError, ConnectionError):
@@ -180,8 +186,8 @@ async def first_bytes(pair: Pair, tls: ssl.SSLContext | None) -> bytes:
         writer.close()
 
 
-def test_older_tls_no_tls_and_no_certificate_get_nothing(pair: Pair) -> None:
-    """Not even the first byte of the handshake inside."""
+def test_old_tls_plain_tcp_and_missing_certificate_are_rejected(pair: Pair) -> None:
+    """The server does not send even the first byte of the inner handshake."""
     old = context(pair, certificate=True)
     old.maximum_version = ssl.TLSVersion.TLSv1_2
 
@@ -206,8 +212,8 @@ async def noded(installation: Installation) -> AsyncIterator[NodeServer]:
         await asyncio.sleep(0.01)
 
 
-def test_a_guest_may_ask_for_the_authority_and_join_and_nothing_else(pair: Pair) -> None:
-    """Rings, lists and tokens are for nodes."""
+def test_joining_node_may_only_fetch_ca_and_join(pair: Pair) -> None:
+    """Rings, membership lists and tokens are available only to cluster nodes."""
 
     async def work() -> None:
         open_context = context(pair, certificate=False)
@@ -228,8 +234,8 @@ def test_a_guest_may_ask_for_the_authority_and_join_and_nothing_else(pair: Pair)
     asyncio.run(work())
 
 
-def test_a_guest_cannot_send_much(pair: Pair) -> None:
-    """A frame that announces megabytes is not waited for."""
+def test_joining_node_cannot_send_large_frames(pair: Pair) -> None:
+    """The server does not wait for a frame that announces a megabyte."""
 
     async def work() -> None:
         async with noded(pair.alpha):
@@ -244,28 +250,31 @@ def test_a_guest_cannot_send_much(pair: Pair) -> None:
     asyncio.run(work())
 
 
-def test_questions_of_strangers_keep_no_machine_from_joining(pair: Pair) -> None:
-    """Anybody may ask for the authority's certificate, as often as they like."""
+def test_request_flood_does_not_block_joining(pair: Pair) -> None:
+    """Any client may request the CA certificate, any number of times."""
 
     async def work() -> None:
         tls = context(pair, certificate=False)
-        asked = framing.encode_header(Frame(1, wire.AUTHORITY, 0, 0, 0, b"", b""))
+        ca_request = framing.encode_header(Frame(1, wire.AUTHORITY, 0, 0, 0, b"", b""))
         token = primary.make_token(pair.alpha, NOW_US)
-        wanted = wire.encode(_with_secret(application(pair.beta, "gamma", token), b"x" * 24))
+        join_request = wire.encode(_with_secret(application(pair.beta, "gamma", token), b"x" * 24))
         async with noded(pair.alpha):
             _, writer = await asyncio.open_connection("127.0.0.1", pair.port, ssl=tls)
-            writer.write(asked * 1000)
-            reply = await join_client._call(f"127.0.0.1:{pair.port}", wire.JOIN, wanted, tls)
+            writer.write(ca_request * 1000)
+            reply = await join_client._call(f"127.0.0.1:{pair.port}", wire.JOIN, join_request, tls)
             assert reply.status == wire.REFUSED
             writer.transport.abort()
 
     asyncio.run(work())
 
 
-def test_a_machine_that_joins_is_not_cut_off_by_a_slow_keeper(
+def test_joining_node_is_not_subject_to_link_handshake_timeout(
     pair: Pair, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Its token would be used up and its name taken, without a certificate. Who has one must prove the key sooner."""
+    """A timeout would consume its token and name without issuing a certificate.
+
+    Only nodes with a certificate get the short timeout.
+    """
     monkeypatch.setattr("core.rpc.link.HANDSHAKE_TIMEOUT_S", 0.1)
 
     async def work() -> None:
@@ -280,8 +289,8 @@ def test_a_machine_that_joins_is_not_cut_off_by_a_slow_keeper(
     asyncio.run(work())
 
 
-def test_a_machine_joins_through_any_node_and_only_with_a_token(pair: Pair) -> None:
-    """The keeper answers, whichever node was asked; a wrong secret and a wrong cloud are refused."""
+def test_node_can_join_through_any_node_with_valid_token(pair: Pair) -> None:
+    """The primary node answers every request. A wrong secret or cloud is rejected."""
 
     async def work() -> None:
         machine = Installation(pair.root / "gamma")
@@ -293,25 +302,25 @@ def test_a_machine_joins_through_any_node_and_only_with_a_token(pair: Pair) -> N
             pem = await join_client.fetch_authority(beta_address, fingerprint)
             with pytest.raises(Refused, match="not the one of the token"):
                 await join_client.fetch_authority(beta_address, bytes(32))
-            wanted = application(machine, "gamma", text, "h:9")
+            join_request = application(machine, "gamma", text, "h:9")
             with pytest.raises(Conflict, match="unknown"):
-                await join_client.join(beta_address, pem, _with_secret(wanted, b"guess"))
-            welcome = await join_client.join(beta_address, pem, wanted)
+                await join_client.join(beta_address, pem, _with_secret(join_request, b"guess"))
+            welcome = await join_client.join(beta_address, pem, join_request)
             assert b"BEGIN CERTIFICATE" in welcome.certificate
             with pytest.raises(Conflict, match="used"):
-                await join_client.join(beta_address, pem, wanted)
+                await join_client.join(beta_address, pem, join_request)
 
     asyncio.run(work())
 
 
-def _with_secret(wanted: wire.JoinRequest, secret: bytes) -> wire.JoinRequest:
+def _with_secret(join_request: wire.JoinRequest, secret: bytes) -> wire.JoinRequest:
     import msgspec
 
-    return msgspec.structs.replace(wanted, secret=secret)
+    return msgspec.structs.replace(join_request, secret=secret)
 
 
-def test_lists_and_rings_reach_every_node_that_asks(pair: Pair) -> None:
-    """Once each; a forged list is not taken."""
+def test_gossip_delivers_membership_list_and_ring(pair: Pair) -> None:
+    """The new ring is announced exactly once."""
     store = RingStore(pair.alpha.ring)
     gamma = add_node(pair.alpha, pair.root / "gamma", "gamma", f"127.0.0.1:{free_port()}")
 
@@ -319,9 +328,9 @@ def test_lists_and_rings_reach_every_node_that_asks(pair: Pair) -> None:
         from ring.build import build_all
 
         trust = Trust(pair.beta.identity)
-        seen: list[Epoch] = []
+        announced: list[Epoch] = []
         async with noded(pair.alpha):
-            spread = Gossip(RealEnv(), pair.beta, trust, seen.append)
+            spread = Gossip(RealEnv(), pair.beta, trust, announced.append)
             assert trust.roster().member("gamma") is None
             changes = build_all(store.draft(), store.current())
             for change in changes:
@@ -334,7 +343,7 @@ def test_lists_and_rings_reach_every_node_that_asks(pair: Pair) -> None:
             newest = RingStore(pair.beta.ring).current()
             assert newest is not None
             assert newest.number == changes[-1].epoch.number
-            assert [epoch.number for epoch in seen] == [newest.number]
+            assert [epoch.number for epoch in announced] == [newest.number]
             assert trust.roster() == primary.roster_of(pair.alpha)
             spread.close()
             await asyncio.sleep(0.01)
@@ -343,8 +352,8 @@ def test_lists_and_rings_reach_every_node_that_asks(pair: Pair) -> None:
     assert primary.roster_of(gamma).version == primary.roster_of(pair.alpha).version
 
 
-def test_a_node_whose_disk_refuses_what_others_tell_asks_again(pair: Pair) -> None:
-    """A full one, say: its daemon, which repairs as well, does not end over it."""
+def test_gossip_retries_after_disk_error(pair: Pair) -> None:
+    """A full disk must not stop the node daemon, which also runs repair."""
     store = RingStore(pair.alpha.ring)
     current = store.current()
     assert current is not None
@@ -368,14 +377,14 @@ def test_a_node_whose_disk_refuses_what_others_tell_asks_again(pair: Pair) -> No
     asyncio.run(work())
 
 
-def test_who_has_the_keepers_address_is_not_the_keeper(pair: Pair, tmp_path: Path) -> None:
-    """A node that was put out while another was away gives it no keys by sitting there."""
+def test_node_at_primary_address_cannot_impersonate_primary(pair: Pair, tmp_path: Path) -> None:
+    """A removed node at that address cannot give keys to a node with a stale list."""
     gamma = add_node(pair.alpha, tmp_path / "gamma", "gamma", f"127.0.0.1:{free_port()}")
     env = RealEnv()
     for directory in (pair.alpha.keys, pair.alpha.object_keys):
         keyring.create(directory, env)
-    for one in (pair.beta, gamma):
-        SharedKeys(one).take(SharedKeys(pair.alpha).read(), is_keeper=False)
+    for node in (pair.beta, gamma):
+        SharedKeys(node).take(SharedKeys(pair.alpha).read(), is_keeper=False)
     (pair.beta.identity / ROSTER).write_bytes((gamma.identity / ROSTER).read_bytes())
     primary.remove(pair.alpha, "beta", lost=True)
     keyring.rotate(pair.beta.keys, env, 1)
@@ -394,8 +403,11 @@ def test_who_has_the_keepers_address_is_not_the_keeper(pair: Pair, tmp_path: Pat
     assert keyring.read(gamma.keys) == before
 
 
-def test_a_node_whose_list_was_put_back_is_told_the_newer_one(pair: Pair) -> None:
-    """It refuses the others' links; but anybody may tell it a list, and only the keeper's signature counts."""
+def test_node_with_restored_membership_list_gets_newer_one(pair: Pair) -> None:
+    """The node rejects its peers' links, but accepts a list from any client.
+
+    Only the primary node's signature makes the list valid.
+    """
     path = pair.alpha.identity / ROSTER
     newest = path.read_bytes()
     signed = decode_signed(newest)
@@ -427,24 +439,24 @@ def test_a_node_whose_list_was_put_back_is_told_the_newer_one(pair: Pair) -> Non
     asyncio.run(work())
 
 
-def test_a_machine_may_join_while_the_node_is_still_starting(pair: Pair) -> None:
-    """It asks again for a while; without patience it fails at once."""
+def test_join_waits_for_starting_node(pair: Pair) -> None:
+    """With `wait_s` the client retries, and without it the client fails immediately."""
 
     async def work() -> None:
         address, fingerprint = f"127.0.0.1:{pair.port}", certificate_authority.fingerprint(pem)
         with pytest.raises(Unavailable):
             await join_client.fetch_authority(address, fingerprint)
-        asked = asyncio.create_task(join_client.fetch_authority(address, fingerprint, wait_s=20))
+        fetch = asyncio.create_task(join_client.fetch_authority(address, fingerprint, wait_s=20))
         await asyncio.sleep(0.05)
         async with noded(pair.alpha):
-            assert await asked == pem
+            assert await fetch == pem
 
     pem = primary.authority_pem(pair.alpha.identity)
     asyncio.run(work())
 
 
-def test_a_node_asks_the_keeper_for_a_token(pair: Pair) -> None:
-    """Over its own link; the keeper makes it."""
+def test_node_can_request_join_token_from_primary(pair: Pair) -> None:
+    """The node uses its own link, and the primary node creates the token."""
 
     async def work() -> None:
         async with noded(pair.alpha):
@@ -463,52 +475,57 @@ def test_a_node_asks_the_keeper_for_a_token(pair: Pair) -> None:
     asyncio.run(work())
 
 
-def test_of_many_machines_with_one_token_one_gets_in(pair: Pair) -> None:
-    """They come at the same time; each of the others is told that the token is used."""
+def test_only_one_concurrent_join_with_same_token_succeeds(pair: Pair) -> None:
+    """The other machines get a BadToken error."""
     machines = [Installation(pair.root / f"m{number}") for number in range(4)]
 
     async def work() -> None:
         async with noded(pair.alpha):
             text = primary.make_token(pair.alpha, RealEnv().wall_us())
             pem = primary.authority_pem(pair.alpha.identity)
-            asked = [
+            join_requests = [
                 application(machine, f"m{number}", text, f"h:{number + 1}")
                 for number, machine in enumerate(machines)
             ]
             address = f"127.0.0.1:{pair.port}"
             answers = await asyncio.gather(
-                *(join_client.join(address, pem, one) for one in asked), return_exceptions=True
+                *(join_client.join(address, pem, join_request) for join_request in join_requests),
+                return_exceptions=True,
             )
-        assert sum(isinstance(one, wire.JoinResponse) for one in answers) == 1
-        assert [str(one.code) for one in answers if isinstance(one, Conflict)] == ["BadToken"] * 3
+        assert sum(isinstance(result, wire.JoinResponse) for result in answers) == 1
+        assert [str(result.code) for result in answers if isinstance(result, Conflict)] == [
+            "BadToken"
+        ] * 3
 
     asyncio.run(work())
     assert len(primary.roster_of(pair.alpha).members) == 3
 
 
-def test_a_token_is_used_up_by_one_thread(pair: Pair) -> None:
-    """The look at it and its end are one step, whoever else has the ring's lock meanwhile."""
+def test_token_is_consumed_by_exactly_one_thread(pair: Pair) -> None:
+    """Checking and consuming the token is atomic, despite contention for the ring lock."""
     for trial in range(5):
         text = primary.make_token(pair.alpha, NOW_US)
         names = [f"t{trial}-{number}" for number in range(4)]
-        asked = [
+        join_requests = [
             application(Installation(pair.root / name), name, text, f"{name}:1") for name in names
         ]
-        together, admitted = threading.Barrier(len(asked)), []
+        together, admitted = threading.Barrier(len(join_requests)), []
 
-        def join(one: wire.JoinRequest, together=together, admitted=admitted) -> None:
+        def join(join_request: wire.JoinRequest, together=together, admitted=admitted) -> None:
             together.wait()
             while True:
                 try:
-                    primary.admit(pair.alpha, one, NOW_US)
-                except Conflict:  # another has the lock
+                    primary.admit(pair.alpha, join_request, NOW_US)
+                except Conflict:  # Another thread holds the lock.
                     continue
                 except Refused:
                     return
-                admitted.append(one.member.name)
+                admitted.append(join_request.member.name)
                 return
 
-        threads = [threading.Thread(target=join, args=(one,)) for one in asked]
+        threads = [
+            threading.Thread(target=join, args=(join_request,)) for join_request in join_requests
+        ]
         for thread in threads:
             thread.start()
         for thread in threads:

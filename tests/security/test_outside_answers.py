@@ -1,4 +1,8 @@
-"""What a server outside can do to who asks it: nothing that is cut looks whole, nothing lasts for ever, and every failure is ours."""
+"""Robustness of outgoing HTTP requests against hostile servers.
+
+A truncated body never looks complete, no request hangs forever, and every failure becomes a
+Ringstack error.
+"""
 
 from __future__ import annotations
 
@@ -36,22 +40,22 @@ async def turns(count: int = 20) -> None:
 async def saying(
     pieces: Iterable[bytes], *, reset: bool = False, tls: ssl.SSLContext | None = None
 ) -> AsyncIterator[str]:
-    """Host and port of a server that says this, and ends."""
+    """Yield the host and port of a server that sends `pieces` and then closes."""
 
-    async def answer(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+    async def respond(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         with contextlib.closing(writer):
             await reader.readuntil(b"\r\n\r\n")
             for piece in itertools.takewhile(lambda _: not writer.is_closing(), pieces):
                 writer.write(piece)
                 await turns()
             if reset:
-                own = writer.get_extra_info("socket")
-                own.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
-            if tls:  # as servers do that don't wait for the client's last word
+                raw_socket = writer.get_extra_info("socket")
+                raw_socket.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
+            if tls:  # Imitate servers that do not wait for the client's TLS close_notify.
                 writer.transport.abort()
 
     async with (
-        await asyncio.start_server(answer, "127.0.0.1", 0, ssl=tls) as server,
+        await asyncio.start_server(respond, "127.0.0.1", 0, ssl=tls) as server,
         asyncio.timeout(5),
     ):
         yield f"127.0.0.1:{server.sockets[0].getsockname()[1]}"
@@ -70,7 +74,7 @@ def impatient(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 @pytest.mark.parametrize("late", [False, True])
-def test_a_close_ends_a_body_without_a_length_and_a_reset_does_not(late: bool) -> None:
+def test_close_ends_body_without_length_but_reset_is_an_error(late: bool) -> None:
     assert uvloop.run(fetched([OK + b"\r\nabc", b"d"], late=late)) == b"abcd"
     with pytest.raises(Unavailable, match="too early"):
         uvloop.run(fetched([OK + b"\r\nabc", b"d"], reset=True, late=late))
@@ -81,13 +85,13 @@ def test_a_close_ends_a_body_without_a_length_and_a_reset_does_not(late: bool) -
     [b"Content-Length: %d" % (2**64 - 1), b"Content-Length: %05000d" % 3, b"Transfer-Encoding: x"],
     ids=["largest", "zeros", "encoding"],
 )
-def test_an_end_that_cannot_be_told_is_refused(line: bytes) -> None:
+def test_response_with_unusable_framing_is_rejected(line: bytes) -> None:
     with pytest.raises(Unavailable):
         uvloop.run(fetched([OK + line + b"\r\n\r\nabc"]))
 
 
 @pytest.mark.parametrize("late", [False, True])
-def test_a_bad_chunk_ends_a_download(late: bool) -> None:
+def test_bad_chunk_fails_the_download(late: bool) -> None:
     with pytest.raises(Unavailable):
         uvloop.run(fetched([CHUNKED, b"zz\r\n"], late=late))
 
@@ -98,36 +102,38 @@ def test_a_bad_chunk_ends_a_download(late: bool) -> None:
     [(CHUNKED + b"1;", b"a"), (b"", b"HTTP/1.1 102 Processing\r\n\r\n")],
     ids=["extension", "heads"],
 )
-def test_who_talks_and_says_nothing_is_left(first: bytes, again: bytes) -> None:
+def test_server_that_sends_no_payload_times_out(first: bytes, again: bytes) -> None:
     with pytest.raises(Unavailable):
         uvloop.run(fetched(itertools.chain([first], itertools.repeat(again))))
 
 
 @pytest.mark.parametrize("chunked", [False, True])
-def test_a_slow_reader_gets_all_that_came_before_tls_ended(tmp_path: Path, chunked: bool) -> None:
+def test_slow_reader_gets_all_data_sent_before_tls_closed(tmp_path: Path, chunked: bool) -> None:
     certificate, key = make(tmp_path, "127.0.0.1")
-    ours, theirs = (
+    client_context, server_context = (
         ssl.create_default_context(cafile=certificate),
         ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER),
     )
-    theirs.load_cert_chain(certificate, key)
-    pieces = [OK + b"\r\n", *[bytes(50_000)] * 13]  # a little more than aiohttp holds
+    server_context.load_cert_chain(certificate, key)
+    pieces = [OK + b"\r\n", *[bytes(50_000)] * 13]  # Slightly more than aiohttp buffers.
     if chunked:
         head = OK + b"Transfer-Encoding: chunked\r\n\r\n"
         pieces = [head, *[(b"1388\r\n" + bytes(5000) + b"\r\n") * 10] * 13, b"0\r\n\r\n"]
 
     async def work() -> int:
         async with (
-            saying(pieces, tls=theirs) as host,
-            external_client._asked("GET", f"https://{host}/", {}, None, ssl=ours) as answer,
+            saying(pieces, tls=server_context) as host,
+            external_client._asked(
+                "GET", f"https://{host}/", {}, None, ssl=client_context
+            ) as response,
         ):
             await turns(1000)
-            return sum([len(chunk) async for chunk in external_client.chunks_of(answer)])
+            return sum([len(chunk) async for chunk in external_client.chunks_of(response)])
 
     assert uvloop.run(work()) == 650_000
 
 
-def test_a_url_with_a_control_character_is_refused() -> None:
+def test_url_with_control_character_is_rejected() -> None:
     async def work() -> None:
         async with saying([OK + b"\r\n"]) as host, FETCHER.open(f"http://{host}/\x7f"):
             pass
@@ -136,14 +142,14 @@ def test_a_url_with_a_control_character_is_refused() -> None:
         uvloop.run(work())
 
 
-def test_the_host_is_told_as_it_was_written_and_signed() -> None:
-    """aiohttp would write the port anew, and leave out 80 and 443."""
+def test_host_header_is_sent_exactly_as_signed() -> None:
+    """By default, aiohttp normalizes the port and omits 80 and 443."""
 
-    async def tell(request: Request) -> Response:
+    async def echo_host(request: Request) -> Response:
         return Response(200, [], request.headers[b"host"])
 
     async def work() -> None:
-        server = HttpServer(tell)
+        server = HttpServer(echo_host)
         host = f"127.0.0.1:0{await server.listen('127.0.0.1', 0)}"
         reply = await ExternalClient(f"http://{host}").call("GET", "/", headers={})
         await server.stop(0)
@@ -152,7 +158,7 @@ def test_the_host_is_told_as_it_was_written_and_signed() -> None:
     uvloop.run(work())
 
 
-def test_a_proxy_may_be_named_without_a_scheme(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_proxy_may_be_configured_without_a_scheme(monkeypatch: pytest.MonkeyPatch) -> None:
     async def work() -> bytes:
         async with saying([OK + b"Content-Length: 2\r\n\r\nok"]) as host:
             monkeypatch.setenv("http_proxy", host)

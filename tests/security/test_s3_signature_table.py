@@ -1,8 +1,10 @@
-"""No handler is reached without a good signature: every place, every payload mode, every handler.
+"""No S3 handler runs without a valid signature, for any location or payload mode.
 
-In exploit form: CVE-2025-31489, CVE-2026-40344 and GHSA-hv4r-mvr4-25vw (an unsigned trailer skipped the
-signature, in headers, then in the query), SeaweedFS #2180 (streaming uploads skipped it), and forged
-"unsigned" requests of every other kind. The store counts what reaches it: nothing may.
+The store records its calls, and none may reach it.
+
+The tests reproduce CVE-2025-31489, CVE-2026-40344 and GHSA-hv4r-mvr4-25vw, where an unsigned
+trailer skipped the header or query signature. They also reproduce SeaweedFS #2180, where streaming
+uploads skipped it, and other forged "unsigned" requests.
 """
 
 from __future__ import annotations
@@ -25,7 +27,7 @@ QUERIES = {
 
 
 class Untouched:
-    """A store that must not be called: it remembers every verb."""
+    """A store wrapper that records every call, so that tests can assert there are none."""
 
     def __init__(self, store):
         self.store = store
@@ -47,7 +49,7 @@ def site():
 
 
 def request_of(name):
-    """Method, path, query and headers that select an operation."""
+    """Return the method, path, query and headers that select an operation."""
     operation = OPERATIONS[name]
     path = {"service": "/", BUCKET: "/bucket", OBJECT: "/bucket/key"}[operation.level]
     selector, _, header = operation.selector.partition(":")
@@ -57,38 +59,38 @@ def request_of(name):
 
 
 @pytest.mark.parametrize("mode", MODES)
-def test_nobody_changes_anything(site, mode):
-    """Who signs nothing makes no bucket and finds none; all that the store is asked is whose bucket it is."""
+def test_anonymous_requests_change_nothing(site, mode):
+    """The only permitted store call is the lookup of the bucket's owner."""
     site.store.calls.clear()
     signer = Signer(site.host, secret="not the secret")
     for name in OPERATIONS:
         method, path, query, headers = request_of(name)
         wire = signer.sign(method, path, query, headers, b"<X/>", mode=mode, place=NONE)
-        answer = site.send(wire)
-        assert answer.status in {403, 404, 405, 501}, (name, answer.status)
+        response = site.send(wire)
+        assert response.status in {403, 404, 405, 501}, (name, response.status)
     assert set(site.store.calls) <= {"get_object"}
     site.store.calls.clear()
 
 
 @pytest.mark.parametrize("place", [HEADER, QUERY])
 @pytest.mark.parametrize("mode", MODES)
-def test_a_wrong_secret_is_403_at_every_handler(site, place, mode):
-    """{header, query} x {every payload mode} x {every operation}; the store is never called."""
+def test_wrong_secret_is_403_at_every_handler(site, place, mode):
+    """Every signature location, payload mode and operation is tried."""
     signer = Signer(site.host, secret="not the secret")
     for name in OPERATIONS:
         method, path, query, headers = request_of(name)
         wire = signer.sign(method, path, query, headers, b"<X/>", mode=mode, place=place)
-        answer = site.send(wire)
-        assert answer.status == 403, (name, answer.status)
+        response = site.send(wire)
+        assert response.status == 403, (name, response.status)
         if method != "HEAD":
-            assert answer.code == "SignatureDoesNotMatch", (name, answer.code)
+            assert response.code == "SignatureDoesNotMatch", (name, response.code)
     assert site.store.calls == []
 
 
 @pytest.mark.parametrize("place", [HEADER, QUERY])
 @pytest.mark.parametrize("mode", MODES)
-def test_an_unknown_key_is_403_at_every_handler(site, place, mode):
-    """The right secret under another key is worth nothing."""
+def test_unknown_key_is_403_at_every_handler(site, place, mode):
+    """The right secret is rejected with another access key."""
     signer = Signer(site.host, access_key="AKIDOTHER00000000000")
     for name in OPERATIONS:
         method, path, query, headers = request_of(name)
@@ -98,8 +100,8 @@ def test_an_unknown_key_is_403_at_every_handler(site, place, mode):
 
 
 @pytest.mark.parametrize("place", [HEADER, QUERY])
-def test_each_part_of_the_request_is_under_the_signature(site, place):
-    """Method, path, query, host, headers, payload hash: changing one is 403."""
+def test_signature_covers_every_part_of_the_request(site, place):
+    """Changing the method, path, query, host, a header or the payload hash gives 403."""
     wire = site.signer.sign(
         "PUT", "/bucket/key", [("a", "b")], {"x-amz-meta-a": "b"}, b"body", place=place
     )
@@ -120,13 +122,12 @@ def test_each_part_of_the_request_is_under_the_signature(site, place):
         ),
     ]
     for change in changes:
-        answer = site.send(change)
-        assert (answer.status, change) == (403, change)
+        response = site.send(change)
+        assert (response.status, change) == (403, change)
     assert site.store.calls == []
 
 
-def test_a_signature_cannot_be_lifted_out_of_another_mode(site):
-    """A presigned signature in a header, and a header's signature in a query, are worth nothing."""
+def test_presigned_signature_is_not_valid_in_a_header(site):
     query = site.signer.sign("GET", "/bucket/key", place=QUERY)
     fields = dict(pair.split("=", 1) for pair in query.target.partition("?")[2].split("&"))
     from urllib.parse import unquote
@@ -145,11 +146,11 @@ def test_a_signature_cannot_be_lifted_out_of_another_mode(site):
 @pytest.mark.parametrize(
     "signature", ["", "0" * 64, "x", "0" * 63, "é" * 32, "0" * 100_000, "' or 1=1", "%00"]
 )
-def test_forged_signatures_are_refused_whatever_their_form(site, signature):
-    """SeaweedFS #8878: nothing that is not the MAC of the request passes."""
-    for place in (HEADER, QUERY):
-        wire = site.signer.sign("GET", "/bucket/key", place=place)
-        if place == HEADER:
+def test_forged_signatures_of_any_form_are_rejected(site, signature):
+    """Only the request's correct MAC is accepted (SeaweedFS #8878)."""
+    for location in (HEADER, QUERY):
+        wire = site.signer.sign("GET", "/bucket/key", place=location)
+        if location == HEADER:
             head = wire.headers["authorization"].partition("Signature=")[0]
             wire = wire._replace(
                 headers={**wire.headers, "authorization": f"{head}Signature={signature}"[:60_000]}
@@ -163,8 +164,8 @@ def test_forged_signatures_are_refused_whatever_their_form(site, signature):
     assert site.store.calls == []
 
 
-def test_an_expired_url_is_refused(site):
-    """Also one second late; and one that would hold longer than a week."""
+def test_expired_presigned_url_is_rejected(site):
+    """One second past expiry is too late, and validity over a week is rejected too."""
     from datetime import UTC, datetime, timedelta
 
     signer = Signer(site.host)
@@ -176,25 +177,25 @@ def test_an_expired_url_is_refused(site):
 
 
 @pytest.mark.parametrize("minutes", [-16, 16])
-def test_a_request_from_another_time_is_refused(site, minutes):
-    """A recorded request is no use after a quarter of an hour."""
+def test_request_with_skewed_time_is_rejected(site, minutes):
+    """A recorded request cannot be replayed after 15 minutes."""
     from datetime import UTC, datetime, timedelta
 
     signer = Signer(site.host)
     signer.now = datetime.now(UTC) + timedelta(minutes=minutes)
-    answer = site.send(signer.sign("GET", "/bucket/key"))
-    assert (answer.status, answer.code) == (403, "RequestTimeTooSkewed")
+    response = site.send(signer.sign("GET", "/bucket/key"))
+    assert (response.status, response.code) == (403, "RequestTimeTooSkewed")
     assert site.store.calls == []
 
 
-def test_a_key_for_another_region_or_service_is_refused(site):
-    """The scope binds the derived key."""
+def test_signature_for_another_region_or_service_is_rejected(site):
+    """The credential scope binds the derived key."""
     for region, service in (("eu-west-1", "s3"), ("us-east-1", "ec2")):
         signer = Signer(site.host, region=region)
         signer.service = service
-        for place in (HEADER, QUERY):
-            answer = site.send(signer.sign("GET", "/bucket/key", place=place))
-            assert answer.status == 400
+        for location in (HEADER, QUERY):
+            response = site.send(signer.sign("GET", "/bucket/key", place=location))
+            assert response.status == 400
     assert site.store.calls == []
 
 
@@ -209,27 +210,27 @@ def test_a_key_for_another_region_or_service_is_refused(site):
         "AWS4-HMAC-SHA256",
     ],
 )
-def test_other_authorisations_are_refused(site, authorization):
-    """Signature version 2, version 4A and strangers."""
+def test_other_authorization_schemes_are_rejected(site, authorization):
+    """The cases are a forged SigV2 header, SigV4A and unknown schemes."""
     wire = site.signer.sign("GET", "/bucket/key", place=NONE)
     wire = wire._replace(headers={**wire.headers, "authorization": authorization})
     assert site.send(wire).status in {400, 403}
     assert site.store.calls == []
 
 
-def test_no_answer_tells_the_secret_or_the_right_signature(site):
-    """Error documents quote what was signed, never what would have been right."""
+def test_error_reveals_neither_secret_nor_correct_signature(site):
+    """Error documents quote the signed input, but never the expected signature."""
     good = site.signer.sign("GET", "/bucket/key")
     right = good.headers["authorization"].partition("Signature=")[2]
     bad = good.headers["authorization"].replace(right, "0" * 64)
-    answer = site.send(good._replace(headers={**good.headers, "authorization": bad}))
-    assert answer.status == 403
-    assert right.encode() not in answer.body
-    assert site.signer.secret.encode() not in answer.body
+    response = site.send(good._replace(headers={**good.headers, "authorization": bad}))
+    assert response.status == 403
+    assert right.encode() not in response.body
+    assert site.signer.secret.encode() not in response.body
 
 
-def test_version_two_is_no_way_around(site):
-    """The older signature at every handler: a wrong secret or key is 403, in header and query."""
+def test_signature_v2_does_not_bypass_authentication(site):
+    """A wrong secret or key gives 403 at every handler, in the header or the query."""
     from botocore.auth import HmacV1Auth, HmacV1QueryAuth
     from botocore.awsrequest import AWSRequest
     from botocore.credentials import Credentials
@@ -245,7 +246,11 @@ def test_version_two_is_no_way_around(site):
                 request = AWSRequest(method=method, url=url, headers=headers)
                 kind(Credentials(key, secret)).add_auth(request)
                 target = request.url.removeprefix(f"http://{site.host}")
-                given = {"host": site.host, "content-length": "0", **dict(request.headers.items())}
-                answer = site.send(Wire(method, target, given, b""))
-                assert answer.status == 403, (name, kind, answer.status)
+                request_headers = {
+                    "host": site.host,
+                    "content-length": "0",
+                    **dict(request.headers.items()),
+                }
+                response = site.send(Wire(method, target, request_headers, b""))
+                assert response.status == 403, (name, kind, response.status)
     assert site.store.calls == []

@@ -1,4 +1,4 @@
-"""Nothing that opens anything is in a log, whatever a client asks and whatever fails."""
+"""No secret appears in a log, regardless of the request or the failure."""
 
 from __future__ import annotations
 
@@ -45,8 +45,8 @@ def logged(message: str) -> str:
 
 
 @pytest.mark.parametrize("name", PARAMETERS)
-def test_named_secrets_are_taken_out(name: str) -> None:
-    """Of queries, of paths with an encoded query, of JSON and of Python values; what stands beside them stays."""
+def test_named_secrets_are_redacted(name: str) -> None:
+    """This covers queries, encoded queries, JSON and Python reprs. Adjacent values stay."""
     for text in (
         f"GET /x?a=1&{name}={SECRET}&b=2",
         f"/x%3F{name}%3D{SECRET} b=2",
@@ -59,18 +59,18 @@ def test_named_secrets_are_taken_out(name: str) -> None:
 
 
 @pytest.mark.parametrize("prefix", ["rs1.", "rsr1.", "rsj1.", "rsc1."])
-def test_tokens_of_ours_are_known_anywhere(prefix: str) -> None:
-    """Log-ins, receipts, invitations of machines, consoles."""
+def test_ringstack_tokens_are_redacted_anywhere(prefix: str) -> None:
+    """The prefixes are those of login tokens, receipts, join tokens and console tokens."""
     assert redacted(f"no route for /a/{prefix}{SECRET}/b") == f"no route for /a/{prefix}***/b"
 
 
-def test_headers_and_log_ins_of_addresses_are_taken_out() -> None:
+def test_auth_headers_and_url_credentials_are_redacted() -> None:
     for text in (
         f"Authorization: Basic {SECRET}",
         f"X-Auth-Key: {SECRET}",
         f"Cookie: token={SECRET}; x={SECRET}",
         f"postgresql+asyncpg://cloud:{SECRET}@db.test/cloud",
-        *(  # as a request of ours has them
+        *(  # Headers as bytes, as in a `Request`.
             repr({name: f"Basic {SECRET}".encode()})
             for name in (b"authorization", b"x-auth-token", b"x-auth-key", b"cookie")
         ),
@@ -79,8 +79,7 @@ def test_headers_and_log_ins_of_addresses_are_taken_out() -> None:
         assert SECRET not in redacted(text), text
 
 
-def test_plain_words_stay() -> None:
-    """A log is there to be read."""
+def test_ordinary_text_is_not_redacted() -> None:
     for text in (
         "the token keys could not be read again: no such file",
         "/v1/AUTH_1/tokens/january/dt=2026-12-20/part-1.parquet",
@@ -89,7 +88,7 @@ def test_plain_words_stay() -> None:
         assert redacted(text) == text
 
 
-def test_access_lines_hold_no_secret_path(capfdbinary: pytest.CaptureFixture[bytes]) -> None:
+def test_access_log_redacts_secrets_in_paths(capfdbinary: pytest.CaptureFixture[bytes]) -> None:
     async def work(_: World) -> None:
         log = AccessLog()
         for path in PATHS:
@@ -97,13 +96,13 @@ def test_access_lines_hold_no_secret_path(capfdbinary: pytest.CaptureFixture[byt
         log.flush()
 
     run(work)
-    said = capfdbinary.readouterr().err
-    assert len(said.splitlines()) == len(PATHS)
-    assert SECRET.encode() not in said
+    output = capfdbinary.readouterr().err
+    assert len(output.splitlines()) == len(PATHS)
+    assert SECRET.encode() not in output
 
 
-def test_no_line_is_slow() -> None:
-    """What strangers write into paths costs time in proportion to its length."""
+def test_redaction_is_fast_on_hostile_input() -> None:
+    """Redaction time must be linear in the length of a client-supplied path."""
     pieces = ("a", "://", "://:", "token", "token'", "token='\\", "rs1.", "cookie:", "secret    ")
     for piece in pieces:
         began = time.process_time()
@@ -111,22 +110,22 @@ def test_no_line_is_slow() -> None:
         assert time.process_time() - began < 2, piece
 
 
-def test_a_console_s_token_is_known_to_logs(tmp_path: Path) -> None:
-    """It begins as such; Nova's own operation, which has it in the path, is logged without it."""
+def test_console_token_is_redacted_in_logs(tmp_path: Path) -> None:
+    """The token has a known prefix, so it is also redacted in Nova's lookup path."""
     site = ComputeHarness(tmp_path)
     name = site.boot()["id"]
     body = {"remote_console": {"protocol": "vnc", "type": "novnc"}}
     url = site.call("POST", f"/servers/{name}/remote-consoles", body).body["remote_console"]["url"]
     token = url.rsplit("%3D", 1)[1]
-    shown = site.call("GET", f"/os-console-auth-tokens/{token}", who="admin")
-    assert shown.body["console"]["instance_uuid"] == name
+    response = site.call("GET", f"/os-console-auth-tokens/{token}", who="admin")
+    assert response.body["console"]["instance_uuid"] == name
     assert token not in redacted(url)
     assert token not in redacted(f"/anything/{token}")
     site.close()
 
 
-def test_a_failed_statement_does_not_tell_its_values(tmp_path: Path) -> None:
-    """Passwords, keys and users' data are among them."""
+def test_sql_errors_do_not_include_parameter_values(tmp_path: Path) -> None:
+    """The values can include passwords, keys and user data."""
 
     async def body() -> None:
         database = Database(f"sqlite+aiosqlite:///{tmp_path}/x.db")
@@ -139,8 +138,7 @@ def test_a_failed_statement_does_not_tell_its_values(tmp_path: Path) -> None:
     asyncio.run(body())
 
 
-def test_no_request_of_ours_has_a_line_too_many() -> None:
-    """A line break of any kind in a path or a header goes nowhere."""
+def test_client_rejects_line_breaks_in_path_and_headers() -> None:
 
     async def body() -> None:
         client = Client("http://127.0.0.1:9")

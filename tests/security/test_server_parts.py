@@ -1,4 +1,7 @@
-"""What a server is made of: a caller sees more than their project owns, and things of others may carry its id."""
+"""Ownership checks for the ports, volumes and images of a server.
+
+A caller can see more than its project owns, and other projects' resources can carry a server's ID.
+"""
 
 from __future__ import annotations
 
@@ -15,63 +18,65 @@ VICTIM = "11111111-2222-4333-8444-555555555555"
 
 @pytest.fixture
 def site(tmp_path: Path) -> Iterator[ComputeHarness]:
-    made = ComputeHarness(tmp_path)
-    yield made
-    made.close()
+    harness = ComputeHarness(tmp_path)
+    yield harness
+    harness.close()
 
 
-def test_a_server_takes_only_ports_of_its_project(site: ComputeHarness) -> None:
-    """The owner of a shared network sees the ports of its members, an administrator those of all."""
+def test_server_accepts_only_ports_of_its_project(site: ComputeHarness) -> None:
+    """Administrators and the owners of shared networks can see other projects' ports."""
     port = site.networks.add(project_id=OTHER).id
     body = {"name": "one", "flavorRef": "1", "imageRef": IMAGE, "networks": [{"port": port}]}
-    for who in ("demo", "admin"):
-        refused = site.call("POST", "/servers", {"server": body}, who=who)
+    for caller in ("demo", "admin"):
+        refused = site.call("POST", "/servers", {"server": body}, who=caller)
         assert refused.status == 400, refused
         assert "not usable" in str(refused.body) or "could not be found" in str(refused.body)
     server = site.boot()["id"]
-    for who in ("demo", "admin"):
+    for caller in ("demo", "admin"):
         attach = {"interfaceAttachment": {"port_id": port}}
-        refused = site.call("POST", f"/servers/{server}/os-interface", attach, who=who)
+        refused = site.call("POST", f"/servers/{server}/os-interface", attach, who=caller)
         assert refused.status in {400, 404}, refused
     assert site.networks.ports[port].device_id == ""
-    own = site.networks.add(project_id=OWN).id
-    assert site.boot(networks=[{"port": own}])["status"] == "ACTIVE"
+    own_port = site.networks.add(project_id=OWN).id
+    assert site.boot(networks=[{"port": own_port}])["status"] == "ACTIVE"
 
 
-def test_a_strangers_port_with_a_servers_id_is_neither_taken_nor_removed(
+def test_foreign_port_with_server_id_is_not_used_or_deleted(
     site: ComputeHarness,
 ) -> None:
-    """Anybody may write any `device_id` on a port of theirs."""
+    """Any user can set any `device_id` on their own port."""
     server = site.begin()
     planted = {"device_id": server, "device_owner": "compute:nova", "project_id": OTHER}
     port = site.networks.add(**planted).id
     site.settle()
-    shown = site.call("GET", f"/servers/{server}/os-interface").body["interfaceAttachments"]
-    assert [one["port_id"] for one in shown] != [port]
+    interfaces = site.call("GET", f"/servers/{server}/os-interface").body["interfaceAttachments"]
+    assert [interface["port_id"] for interface in interfaces] != [port]
     site.call("DELETE", f"/servers/{server}")
     site.settle()
     assert list(site.networks.ports) == [port]
 
 
-def test_a_strangers_port_with_a_servers_id_gets_no_group_of_the_server(
+def test_foreign_port_with_server_id_does_not_join_its_groups(
     site: ComputeHarness,
 ) -> None:
-    """Anybody may write any id as the device of his port. In the group he would be let in wherever its members are."""
+    """Otherwise a forged `device_id` would grant the access of the group's members."""
     name, prefix = site.boot()["id"], "/network/v2.0"
-    (own,) = site.networks.ports
+    (server_port,) = site.networks.ports
     foreign = site.networks.add(PROJECTS["other"], device_id=name, device_owner="compute:nova")
     body = {"security_group": {"name": "web"}}
-    made = site.call("POST", "/security-groups", body, prefix=prefix).body["security_group"]["id"]
+    group_id = site.call("POST", "/security-groups", body, prefix=prefix).body["security_group"][
+        "id"
+    ]
     assert site.act(name, "addSecurityGroup", {"name": "web"}).status == 202
-    held = site.networks.ports
-    assert made in held[own].group_ids
-    assert held[foreign.id].group_ids == foreign.group_ids
+    ports_by_id = site.networks.ports
+    assert group_id in ports_by_id[server_port].group_ids
+    assert ports_by_id[foreign.id].group_ids == foreign.group_ids
 
 
-def test_ports_of_servers_are_made_with_no_more_rights_than_their_users_have(
+def test_server_ports_are_created_with_the_users_rights(
     site: ComputeHarness,
 ) -> None:
-    """An address of choice in somebody else's shared network, the gateway's say, is refused through Compute too."""
+    """Compute also rejects a fixed address, such as the gateway's, on a foreign network."""
     chosen = [{"uuid": NETWORK, "fixed_ip": "10.0.0.1"}]
     refused = site.boot(networks=chosen)
     assert refused["status"] == "ERROR"
@@ -80,8 +85,8 @@ def test_ports_of_servers_are_made_with_no_more_rights_than_their_users_have(
     assert by_admin["addresses"]["private"][0]["addr"] == "10.0.0.77"
 
 
-def test_rotation_removes_backups_and_nothing_that_looks_like_one(site: ComputeHarness) -> None:
-    """Properties of images travel with volumes and are anybody's to write; which images are backups is the service's to know."""
+def test_backup_rotation_ignores_images_with_forged_properties(site: ComputeHarness) -> None:
+    """Users can write image properties, so the service must track its own backups."""
     server = site.boot()["id"]
     looks = {"instance_uuid": server, "image_type": "backup", "backup_type": "daily"}
     for number, owner in enumerate((OTHER, OWN)):
@@ -96,33 +101,36 @@ def test_rotation_removes_backups_and_nothing_that_looks_like_one(site: ComputeH
         site.env.advance(60)
         return str(reply.body["image_id"])
 
-    first, weekly, given = back_up(), back_up("weekly"), back_up()
-    assert set(site.images.held) == before | {weekly, given}
+    first, weekly, reassigned = back_up(), back_up("weekly"), back_up()
+    assert set(site.images.held) == before | {weekly, reassigned}
     assert first not in site.images.held
-    site.images.change(given, owner=OTHER)  # by an administrator
+    site.images.change(reassigned, owner=OTHER)  # As an administrator would.
     last = back_up()
-    assert set(site.images.held) == before | {weekly, given, last}
+    assert set(site.images.held) == before | {weekly, reassigned, last}
 
 
-def test_metadata_of_a_server_cannot_choose_the_id_of_its_image(site: ComputeHarness) -> None:
-    """`createImage` and `createBackup` with an `id`, an `owner` or a `visibility` among the metadata."""
+def test_server_metadata_cannot_choose_image_id(site: ComputeHarness) -> None:
+    """`createImage` and `createBackup` ignore `id`, `owner` and `visibility` metadata."""
     server = site.boot()["id"]
     planted = {"id": VICTIM, "owner": OTHER, "visibility": "public", "note": "kept"}
     more = {"backup_type": "daily", "rotation": 1}
     for action, body in (("createImage", {}), ("createBackup", more)):
-        asked = {"name": "copy", "metadata": planted, **body}
-        assert site.act(server, action, asked).status == 202
-        made = [one for one in site.images.held.values() if one.name == "copy"][-1]
-        assert (made.properties["note"], made.owner) == ("kept", OWN)
-        assert made.id != VICTIM
-        shown = site.call("GET", f"/images/{made.id}", prefix="/image/v2").body
-        assert shown["visibility"] == "private"
+        arguments = {"name": "copy", "metadata": planted, **body}
+        assert site.act(server, action, arguments).status == 202
+        created = [image for image in site.images.held.values() if image.name == "copy"][-1]
+        assert (created.properties["note"], created.owner) == ("kept", OWN)
+        assert created.id != VICTIM
+        image_body = site.call("GET", f"/images/{created.id}", prefix="/image/v2").body
+        assert image_body["visibility"] == "private"
 
 
-def test_a_volume_that_changes_hands_before_it_is_attached_is_left_alone(
+def test_volume_transferred_before_attach_is_not_touched(
     site: ComputeHarness,
 ) -> None:
-    """What counts is whose it is when it is reserved, and what a server never had does not go with it."""
+    """Ownership is checked at reservation.
+
+    A volume that a server never had is not deleted with it.
+    """
     volume = site.volumes.add().id
     data = {"uuid": volume, "source_type": "volume", "destination_type": "volume"}
     data["delete_on_termination"] = True
@@ -130,10 +138,14 @@ def test_a_volume_that_changes_hands_before_it_is_attached_is_left_alone(
     site.volumes.change(volume, project_id=OTHER)
     body = {"name": "one", "flavorRef": "1", "imageRef": IMAGE, "networks": "none"}
     body["block_device_mapping_v2"] = [root, data]
-    for who in ("demo", "admin"):
-        assert site.call("POST", "/servers", {"server": body}, who=who).status in {202, 400}
+    for caller in ("demo", "admin"):
+        assert site.call("POST", "/servers", {"server": body}, who=caller).status in {202, 400}
         site.settle()
-        assert not [one for one in site.volumes.attachments.values() if one[0] == volume]
+        assert not [
+            attachment
+            for attachment in site.volumes.attachments.values()
+            if attachment[0] == volume
+        ]
     assert volume in site.volumes.held
     running = site.boot()["id"]
     body = {"volumeAttachment": {"volumeId": volume}}

@@ -1,4 +1,4 @@
-"""Requests between daemons of one cloud: who asks is proved by the link, and no token is ever on a wire."""
+"""Requests between daemons, which the link authenticates without sending tokens."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ SERVER = "44444444-0000-4000-8000-000000000001"
 
 
 class Heard:
-    """The API process of a keeper: remembers who asked what."""
+    """A fake API process of the primary node that records its callers."""
 
     def __init__(self) -> None:
         self.askers: list[str] = []
@@ -56,12 +56,12 @@ class Heard:
         server.close()
 
 
-def test_a_node_is_who_its_certificate_says(tmp_path: Path) -> None:
-    """Whatever it writes into a request; the keeper's own daemons are trusted as the machine that they are on."""
-    pair, heard, env = Pair(tmp_path), Heard(), RealEnv()
+def test_node_identity_comes_from_its_certificate(tmp_path: Path) -> None:
+    """A node name in the request is ignored. The primary's local daemons are trusted."""
+    pair, api, env = Pair(tmp_path), Heard(), RealEnv()
 
     async def body() -> None:
-        async with heard.listen(pair.alpha), noded(pair.alpha):
+        async with api.listen(pair.alpha), noded(pair.alpha):
             near, far = ServiceLink.to_api(env, pair.alpha), ServiceLink.to_api(env, pair.beta)
             for link in (near, far):
                 reply = await link.call("POST", "/compute/host/x?a=1", b"z" * 2_000_000)
@@ -75,24 +75,24 @@ def test_a_node_is_who_its_certificate_says(tmp_path: Path) -> None:
             await asyncio.sleep(0)
 
     asyncio.run(body())
-    assert heard.askers == ["", "beta", "beta"]
-    assert not any(heard.headers)
+    assert api.askers == ["", "beta", "beta"]
+    assert not any(api.headers)
 
 
-def test_no_answer_is_too_long(tmp_path: Path) -> None:
-    """What a host should have grows with what tenants say of their ports and servers; none of them ends what its agent is told.
+def test_responses_larger_than_a_frame_are_delivered(tmp_path: Path) -> None:
+    """Tenants control the size of a host's desired state, so it must have no limit.
 
-    The rest of an answer is for whoever has asked.
+    Only the original caller can fetch the rest of a response.
     """
     pair, env = Pair(tmp_path), RealEnv()
     long = bytes(range(256)) * ((2 * limits.FRAME_BYTES_MAX + 1000) // 256)
 
-    async def answer(request: Request) -> Response:
+    async def respond(request: Request) -> Response:
         del request
         return Response(200, [("X-Kind", "state")], long)
 
     async def body() -> None:
-        calls = ServiceCalls(answer)
+        calls = ServiceCalls(respond)
         server = FrameServer(env, pair.alpha.secrets().cluster_key, calls.handle)
         pair.alpha.run.mkdir(exist_ok=True)
         await server.listen(pair.alpha.api_socket)
@@ -104,9 +104,9 @@ def test_no_answer_is_too_long(tmp_path: Path) -> None:
                 assert reply.body == long
             first = await near._link.ask(wire.CALL, 0, wire.encode(wire.CallHead("GET", "/")))
             rest = msgspec.msgpack.decode(first.head, type=wire.ReplyHead).rest
-            asked = wire.encode(wire.CallHead("", "", rest=rest))
-            assert (await far._link.ask(wire.CALL, 0, asked)).status == wire.FAILED
-            assert (await near._link.ask(wire.CALL, 0, asked)).status == wire.OK
+            rest_request = wire.encode(wire.CallHead("", "", rest=rest))
+            assert (await far._link.ask(wire.CALL, 0, rest_request)).status == wire.FAILED
+            assert (await near._link.ask(wire.CALL, 0, rest_request)).status == wire.OK
             near.close()
             far.close()
             await asyncio.sleep(0)
@@ -115,26 +115,27 @@ def test_no_answer_is_too_long(tmp_path: Path) -> None:
     asyncio.run(body())
 
 
-def test_a_host_speaks_for_itself_alone(tmp_path: Path) -> None:
-    """What it should have, and what it has."""
+def test_host_can_access_only_its_own_state(tmp_path: Path) -> None:
+    """This applies to both its desired state and its reports."""
     site = ComputeHarness(tmp_path)
     name = site.boot()["id"]
     host = site.show(name)["OS-EXT-SRV-ATTR:host"]
-    other = next(one for one in site.fakes if one != host)
+    other = next(candidate for candidate in site.fakes if candidate != host)
 
-    def ask(node: str, method: str, path: str, raw: bytes = b"") -> int:
+    def status_for(node: str, method: str, path: str, raw: bytes = b"") -> int:
         request = request_of(wire.CallHead(method, f"/compute{path}", (), "", node), raw)
         return reply_of(site.run(site.app.handle(request))).status
 
-    assert ask(host, "GET", f"/host/{host}") == 200
-    assert ask(other, "GET", f"/host/{host}") == 403
-    assert ask(other, "POST", f"/host/{host}", b"{}") == 403
-    assert ask(host, "GET", "/v2.1/servers/detail?all_tenants=1") == 403  # it is no administrator
+    assert status_for(host, "GET", f"/host/{host}") == 200
+    assert status_for(other, "GET", f"/host/{host}") == 403
+    assert status_for(other, "POST", f"/host/{host}", b"{}") == 403
+    # A host is not an administrator.
+    assert status_for(host, "GET", "/v2.1/servers/detail?all_tenants=1") == 403
     site.close()
 
 
-def test_questions_to_hosts_go_over_links(tmp_path: Path) -> None:
-    """To the keeper's own agent and to that of a node: logs, counters, screens, passwords; refusals come back as such."""
+def test_agent_requests_go_over_links(tmp_path: Path) -> None:
+    """Local and remote agents both serve every request type, and errors propagate."""
     pair, env = Pair(tmp_path), RealEnv()
     fake = FakeHypervisor(env, Capacity(4, 4096, 100, "QEMU", 7, "any"))
 
@@ -172,8 +173,8 @@ def test_questions_to_hosts_go_over_links(tmp_path: Path) -> None:
     asyncio.run(body())
 
 
-def test_an_agent_answers_no_other_calls(tmp_path: Path) -> None:
-    """Its socket is for questions to hosts; a path that names no question is not found."""
+def test_agent_rejects_other_calls(tmp_path: Path) -> None:
+    """Its socket serves only host requests, and an unknown path gives 404."""
     pair, env = Pair(tmp_path), RealEnv()
     fake = FakeHypervisor(env, Capacity(4, 4096, 100, "QEMU", 7, "any"))
 
@@ -192,8 +193,8 @@ def test_an_agent_answers_no_other_calls(tmp_path: Path) -> None:
     asyncio.run(body())
 
 
-def test_a_service_s_token_makes_no_administrator(tmp_path: Path) -> None:
-    """At the Identity API it reads what services need, limits, and changes nothing."""
+def test_service_token_has_no_admin_rights(tmp_path: Path) -> None:
+    """At the Identity API, it can read services and limits but change nothing."""
     site = IdentityHarness(tmp_path)
     token = ServiceIdentity(site.env, site.authority.keyring).token()
     admin = site.admin("GET", "/v3/roles?name=admin").body["roles"][0]["id"]

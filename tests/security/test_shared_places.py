@@ -1,6 +1,7 @@
-"""What everybody shares (the thread that answers, the threads that compute, the places of workers) and what one tenant leaves of it.
+"""One tenant cannot monopolize the event loop, compute threads or worker slots.
 
-Time is counted in rounds of the event loop; of work that is pure, in seconds of which old code took hours.
+Time is measured in event loop iterations. Pure functions are measured in seconds, on inputs for
+which older code took hours.
 """
 
 from __future__ import annotations
@@ -35,14 +36,14 @@ HOUR_US = 3_600_000_000
 
 @pytest.fixture
 def images(tmp_path: Path) -> Iterator[ImageHarness]:
-    """An image service that may fetch from the loopback."""
-    made = ImageHarness(tmp_path, settings={"download_allow": ["127.0.0.0/8"]})
-    yield made
-    made.close()
+    """Yield an image service that may download from the loopback network."""
+    harness = ImageHarness(tmp_path, settings={"download_allow": ["127.0.0.0/8"]})
+    yield harness
+    harness.close()
 
 
-def test_no_access_rule_is_slow() -> None:
-    """A tenant writes the rules of a credential and the path that is held against them."""
+def test_access_rule_matching_is_fast_on_hostile_input() -> None:
+    """A tenant controls both the rules and the path that is matched against them."""
     began = time.process_time()
     rules = [AccessRule("compute", "GET", f"/{n}" * (n > 2) + "**a" * 60 + "**b") for n in range(9)]
     assert not permits(rules, "compute", "GET", "/" + "a" * 16_000)
@@ -63,22 +64,22 @@ def test_no_access_rule_is_slow() -> None:
         ("/***", ["/a", "/a/b"], ["/", "/a/"]),
     ],
 )
-def test_what_an_access_rule_covers(rule: str, fitting: list[str], others: list[str]) -> None:
-    """`{name}` and `*` stand for a part of one segment, `**` for anything or nothing."""
+def test_access_rule_wildcard_matching(rule: str, fitting: list[str], others: list[str]) -> None:
+    """`{name}` and `*` match part of one segment, and `**` matches anything or nothing."""
     assert [path for path in fitting + others if pattern_of(rule).fits(path)] == fitting
 
 
 @pytest.mark.parametrize("line", [b"a=" + b" " * 100_000 + b'"x"y', b"a\n" * 500_000])
-def test_no_descriptor_of_an_image_is_slow(line: bytes) -> None:
-    """What a tenant uploads is looked at by the thread that answers everybody."""
+def test_image_descriptor_parsing_is_fast_on_hostile_input(line: bytes) -> None:
+    """Uploads are inspected on the event loop that serves all requests."""
     began = time.process_time()
     assert descriptor_problems(line)
     assert time.process_time() - began < 1
 
 
 @pytest.mark.parametrize("text", ['"' + ";" * 60_000, ";" * 60_000, '"' + '\\";' * 20_000])
-def test_no_form_of_a_stranger_is_slow(text: str) -> None:
-    """Forms are read before anybody knows who sends them: their type, the heads of their fields, and many fields."""
+def test_form_parsing_is_fast_on_hostile_input(text: str) -> None:
+    """Forms are parsed before authentication, including their type and field headers."""
     began = time.process_time()
     with pytest.raises(S3Error):
         boundary_of("multipart/form-data; boundary=x; " + text)
@@ -89,8 +90,8 @@ def test_no_form_of_a_stranger_is_slow(text: str) -> None:
     assert time.process_time() - began < 1
 
 
-def test_a_small_archive_of_much_gives_way() -> None:
-    """A hundred bytes that are megabytes: others have their turn in between, also when each comes alone."""
+def test_decompression_bomb_yields_to_other_tasks() -> None:
+    """About 100 bytes expand to megabytes, arriving at once or byte by byte."""
     info = tarfile.TarInfo("x")
     info.size = 8 << 20
     packed = bz2.compress(info.tobuf() + bytes(info.size))
@@ -109,9 +110,9 @@ def test_a_small_archive_of_much_gives_way() -> None:
                 count += 1
 
         other = asyncio.create_task(others())
-        found = Archive(inflated(pieces(), "tar.bz2"))
-        assert await found.next() is not None
-        assert sum([len(chunk) async for chunk in found.body()]) == info.size
+        tar = Archive(inflated(pieces(), "tar.bz2"))
+        assert await tar.next() is not None
+        assert sum([len(chunk) async for chunk in tar.body()]) == info.size
         other.cancel()
         return count
 
@@ -119,39 +120,39 @@ def test_a_small_archive_of_much_gives_way() -> None:
         assert asyncio.run(work(size)) >= 30
 
 
-def test_long_work_goes_round_among_projects() -> None:
-    """Fifty searches of one project delay another's by one slice for each of its own."""
+def test_long_work_is_shared_fairly_between_projects() -> None:
+    """Fifty searches of one project delay another project by one slice per slice."""
     slices = Counter[str]()
 
-    async def search(who: str, count: int) -> None:
-        ASKER.set(who)
+    async def search(project: str, count: int) -> None:
+        ASKER.set(project)
         async for _ in in_turns(range(count), 1):
-            slices[who] += 1
+            slices[project] += 1
 
     async def work() -> None:
         crowd = [asyncio.create_task(search("crowd", 10_000)) for _ in range(50)]
         await asyncio.sleep(0)
         slices.clear()
         await asyncio.create_task(search("customer", 10))
-        for one in crowd:
-            one.cancel()
+        for task in crowd:
+            task.cancel()
 
     asyncio.run(work())
     assert slices["customer"] == 10
     assert slices["crowd"] < 50
 
 
-def test_threads_that_compute_go_round_among_those_who_ask() -> None:
-    """Key pairs and credentials that one project asks for by the hundred do not keep a stranger's log-in waiting."""
+def test_compute_threads_are_shared_fairly_between_projects() -> None:
+    """Hundreds of key pair requests from one project do not delay another's login."""
     done: list[str] = []
 
     async def work() -> None:
         env, gate = RealEnv(2), threading.Event()
 
-        async def compute(who: str) -> None:
-            ASKER.set(who)
+        async def compute(project: str) -> None:
+            ASKER.set(project)
             await env.offload(gate.wait)
-            await env.offload(lambda: done.append(who))
+            await env.offload(lambda: done.append(project))
 
         crowd = [asyncio.create_task(compute("crowd")) for _ in range(100)]
         await asyncio.sleep(0)
@@ -165,8 +166,8 @@ def test_threads_that_compute_go_round_among_those_who_ask() -> None:
     asyncio.run(work())
 
 
-def test_work_of_one_project_leaves_places_to_others(tmp_path: Path) -> None:
-    """Whose guests never let go of a disk keeps half of the places, however often it asks; alone it has no less than that."""
+def test_one_projects_jobs_leave_worker_slots_for_others(tmp_path: Path) -> None:
+    """A project with endless stuck jobs holds at most half of the slots."""
     metadata = sa.MetaData()
     queue = JobQueue(job_table("work", metadata))
     database = opened(tmp_path)
@@ -178,43 +179,43 @@ def test_work_of_one_project_leaves_places_to_others(tmp_path: Path) -> None:
                 requester = Requester(project, "user")
                 await queue.add(db, Job(f"{n:03}", "kind", "thing", requester, now_us=n))
             claimed = [await queue.claim(db, "me", HOUR_US, 16)]
-            held = {row["id"]: row["project_id"] for row in claimed[0]}
-            claimed.append(await queue.claim(db, "me", HOUR_US, 16, held))
+            running = {row["id"]: row["project_id"] for row in claimed[0]}
+            claimed.append(await queue.claim(db, "me", HOUR_US, 16, running))
         await database.close()
-        return [[row["project_id"] for row in some] for some in claimed]
+        return [[row["project_id"] for row in claimed_rows] for claimed_rows in claimed]
 
     first, second = asyncio.run(work())
     assert sorted(first) == ["crowd"] * 7 + ["customer"] * 3
     assert second == []
 
 
-def test_an_import_that_dawdles_keeps_nobodys_images_waiting(images: ImageHarness) -> None:
-    """A tenant's own web server sends nothing more, for as many images as one likes: another tenant's image arrives."""
+def test_stalled_imports_do_not_block_other_tenants(images: ImageHarness) -> None:
+    """One tenant's web server stalls many imports, but another tenant's import completes."""
 
-    async def answer(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+    async def respond(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         dawdles = b"dawdle" in await reader.readline()
         writer.write(b"HTTP/1.1 200 OK\r\nContent-Length: 5\r\n\r\nima" + b"ge" * (not dawdles))
 
-    async def fetch(who: str, path: str) -> str:
+    async def fetch(caller: str, path: str) -> str:
         kind = {"disk_format": "raw", "container_format": "bare"}
-        made = str((await images.acall("POST", "/v2/images", kind, who=who)).body["id"])
-        asked = {"method": {"name": "web-download", "uri": f"http://127.0.0.1:{port}/{path}"}}
-        reply = await images.acall("POST", f"/v2/images/{made}/import", asked, who=who)
+        image_id = str((await images.acall("POST", "/v2/images", kind, who=caller)).body["id"])
+        body = {"method": {"name": "web-download", "uri": f"http://127.0.0.1:{port}/{path}"}}
+        reply = await images.acall("POST", f"/v2/images/{image_id}/import", body, who=caller)
         assert reply.status == 202, reply
-        return made
+        return image_id
 
     async def work() -> None:
         nonlocal port
-        server = await asyncio.start_server(answer, "127.0.0.1", 0)
+        server = await asyncio.start_server(respond, "127.0.0.1", 0)
         port = server.sockets[0].getsockname()[1]
         for _ in range(SIDE_BY_SIDE):
             await fetch("member", "dawdle")
-        mine = await fetch("member@other", "good")
+        other_image_id = await fetch("member@other", "good")
         running = asyncio.create_task(images.runner.run_for_ever())
         async with asyncio.timeout(20):
             while True:
-                shown = await images.acall("GET", f"/v2/images/{mine}", who="admin")
-                if shown.body["status"] == "active":
+                response = await images.acall("GET", f"/v2/images/{other_image_id}", who="admin")
+                if response.body["status"] == "active":
                     break
                 await asyncio.sleep(0.01)
         running.cancel()

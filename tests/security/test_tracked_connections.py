@@ -1,6 +1,6 @@
-"""What a host's kernel remembers of guests' connections gives nobody a right, and no project takes it from the others.
+"""Connection tracking grants no stale access, and no project can exhaust it.
 
-The real Networking API and the real agent; guests are namespaces behind its taps.
+The tests use the real Networking API and agent, with network namespaces as guests.
 """
 
 from __future__ import annotations
@@ -31,13 +31,13 @@ pytestmark = pytest.mark.slow
 
 NODE = "node1"
 VISITORS = 2000
-SMALL_TABLE = 16_384  # connections
-SHARE = 2048  # of a project
+SMALL_TABLE = 16_384  # Size of the table in connections.
+SHARE = 2048  # One project's share of the table.
 WORDS = itertools.count()
 
 
 class Cloud:
-    """One host: what the API says is made by the agent, what the agent says is told to the API."""
+    """One host whose agent applies the API's desired state and reports back."""
 
     def __init__(self, directory: Path, lab: Any) -> None:
         (directory / "site").mkdir()
@@ -51,18 +51,18 @@ class Cloud:
         self._groups: dict[str, str] = {}
 
     def sync(self) -> None:
-        """Have the agent do what the API says."""
+        """Apply the desired state on the host and send its report to the API."""
         report = self.host.want(self.site.state(NODE), 30.0)
         self.site.call("POST", f"//host/{NODE}", msgspec.to_builtins(report), who="cloud:service")
         assert report.faults == {}
 
     def port(self, network: dict[str, Any], **more: object) -> dict[str, Any]:
-        """A port of a guest of this host."""
-        given = {"binding:host_id": NODE, "device_owner": "compute:nova", **more}
-        return self.site.make("port", who="admin", network_id=network["id"], **given)
+        """Create a guest port that is bound to this host."""
+        attributes = {"binding:host_id": NODE, "device_owner": "compute:nova", **more}
+        return self.site.make("port", who="admin", network_id=network["id"], **attributes)
 
     def let_go(self, port: dict[str, Any]) -> None:
-        """Remove a port as Compute does once the machine is gone: its address is free at once."""
+        """Delete a port as Compute does after its guest is gone, freeing the address."""
 
         async def remove() -> None:
             async with self.site.service.database.write() as db:
@@ -71,67 +71,78 @@ class Cloud:
         self.site.run(remove())
 
     def guests(self, ports: list[dict[str, Any]], name: str) -> list[Guest]:
-        """Their guests, with their addresses."""
+        """Create a guest for each port and configure its address."""
         self.sync()
-        made = []
+        created = []
         for number, port in enumerate(ports):
             guest = self.lab.guest(self.host, f"{name}{number}", port["id"], port["mac_address"])
             guest.plug()
             address = port["fixed_ips"][0]["ip_address"]
             guest("ip", "addr", "add", f"{address}/24", "dev", "eth0")
-            made.append(guest)
-        return made
+            created.append(guest)
+        return created
 
     def group(self, name: str, *directions: str) -> str:
-        """The security group of that name; when it is new it lets UDP pass in these directions."""
+        """Return the named security group, creating it to allow UDP in `directions`."""
         if name not in self._groups:
-            made = self.site.make("security_group", who="admin", name=name)["id"]
-            self._groups[name] = made
-            found = self.site.list("security_group_rule", f"security_group_id={made}", who="admin")
-            for one in found:
-                self.site.call("DELETE", f"/security-group-rules/{one['id']}", who="admin")
+            group_id = self.site.make("security_group", who="admin", name=name)["id"]
+            self._groups[name] = group_id
+            default_rules = self.site.list(
+                "security_group_rule", f"security_group_id={group_id}", who="admin"
+            )
+            for default_rule in default_rules:
+                self.site.call("DELETE", f"/security-group-rules/{default_rule['id']}", who="admin")
             for direction in directions:
-                self.rule(made, direction)
+                self.rule(group_id, direction)
         return self._groups[name]
 
     def rule(self, group: str, direction: str, **more: object) -> str:
-        """Another rule."""
-        given = {"ethertype": "IPv4", "protocol": "udp", **more}
-        made = self.site.make(
+        """Add a rule to a security group and return its ID."""
+        attributes = {"ethertype": "IPv4", "protocol": "udp", **more}
+        created = self.site.make(
             "security_group_rule",
             who="admin",
             security_group_id=group,
             direction=direction,
-            **given,
+            **attributes,
         )
-        return str(made["id"])
+        return str(created["id"])
 
     def inside(self, *command: str) -> str:
-        """A command in the host's namespace."""
+        """Run a command in the host's namespace."""
         return run(*tool(self.host.space, *command))
 
     def shrink(self, tracked_max: int = SMALL_TABLE) -> None:
-        """The agent ends, and leaves shares of a small table, without the limit on new connections in a second, which would make tests take long."""
+        """Stop the agent and install the per-project shares of a small table.
+
+        The rate limit on new connections is removed, because it would slow the tests.
+        """
         self.host.stop()
-        wanted = plan(self.site.state(NODE), HostConfig(self.host.space, tracked_max=tracked_max))
-        (table,) = (one for one in wanted.spaces[self.host.space].tables if one.name == NAME)
+        host_plan = plan(
+            self.site.state(NODE), HostConfig(self.host.space, tracked_max=tracked_max)
+        )
+        (table,) = (
+            candidate
+            for candidate in host_plan.spaces[self.host.space].tables
+            if candidate.name == NAME
+        )
         slow = re.sub("limit rate over .* drop\n", "", table.text)
         text = transaction(Rules("", (msgspec.structs.replace(table, text=slow),)))
         subprocess.run(tool(self.host.space, "nft", "-f", "-"), input=text.encode(), check=True)
 
     def tracked(self) -> int:
-        """How many connections the guests of the host have."""
+        """Return the number of tracked connections on the host."""
         return int(self.inside("cat", "/proc/sys/net/netfilter/nf_conntrack_count"))
 
 
 @pytest.fixture(scope="module")
 def cloud(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cloud]:
-    """A host without guests."""
+    """Yield a host without guests."""
     directory = tmp_path_factory.mktemp("cloud")
     with laboratory(directory) as lab:
-        made = Cloud(directory, lab)
-        yield made
-        made.site.close()
+        host_cloud = Cloud(directory, lab)
+        yield host_cloud
+        host_cloud.site.close()
 
 
 def address_of(port: dict[str, Any]) -> str:
@@ -139,19 +150,19 @@ def address_of(port: dict[str, Any]) -> str:
 
 
 def mouth(guest: Guest, port: int) -> socket.socket:
-    """A socket of a guest."""
-    made = within(guest.name, lambda: socket.socket(socket.AF_INET, socket.SOCK_DGRAM))
-    made.bind(("0.0.0.0", port))
-    made.settimeout(0.3)
-    return made
+    """Open a bound UDP socket in a guest."""
+    udp_socket = within(guest.name, lambda: socket.socket(socket.AF_INET, socket.SOCK_DGRAM))
+    udp_socket.bind(("0.0.0.0", port))
+    udp_socket.settimeout(0.3)
+    return udp_socket
 
 
 def passes(sender: socket.socket, address: str, receiver: socket.socket) -> bool:
-    """One datagram, unlike all others."""
-    said = str(next(WORDS)).encode()
-    sender.sendto(said, (address, receiver.getsockname()[1]))
+    """Send a unique datagram and return True if it arrives."""
+    payload = str(next(WORDS)).encode()
+    sender.sendto(payload, (address, receiver.getsockname()[1]))
     try:
-        while receiver.recv(100) != said:
+        while receiver.recv(100) != payload:
             pass
     except TimeoutError:
         return False
@@ -159,42 +170,46 @@ def passes(sender: socket.socket, address: str, receiver: socket.socket) -> bool
 
 
 def speak(sender: socket.socket, address: str, receiver: socket.socket) -> None:
-    """A datagram passes; the first may be lost while neighbours find each other."""
+    """Retry until a datagram arrives. The first may be lost during address resolution."""
     until(lambda: passes(sender, address, receiver))
 
 
 @pytest.mark.parametrize("taken", ["group", "rule", "member"])
-def test_what_a_right_made_possible_ends_with_it(cloud: Cloud, taken: str) -> None:
-    """A port moves to an empty group, a rule goes, the far port leaves the group that a rule names: nothing of what was begun
-    passes any more, neither orders to the guest nor its answers; when the right is there again, it does."""
+def test_revoking_access_ends_existing_connections(cloud: Cloud, taken: str) -> None:
+    """A port moves to an empty group, a rule is deleted, or the peer leaves its group.
+
+    Established flows then stop in both directions, and work again once access is restored.
+    """
     site = cloud.site
     net, _ = site.network(
         {"group": "10.1.0.0/24", "rule": "10.2.0.0/24", "member": "10.3.0.0/24"}[taken]
     )
     friends, used = cloud.group("friends", "ingress", "egress"), cloud.group(f"used {taken}")
     empty, free = cloud.group("empty"), cloud.group("free", "ingress", "egress")
-    rules = [cloud.rule(used, one, remote_group_id=friends) for one in ("ingress", "egress")]
-    ports = [cloud.port(net, security_groups=[one]) for one in (used, friends)]
+    rules = [
+        cloud.rule(used, direction, remote_group_id=friends) for direction in ("ingress", "egress")
+    ]
+    ports = [cloud.port(net, security_groups=[group_id]) for group_id in (used, friends)]
     suspect, outside = cloud.guests(ports, f"s{taken}")
-    here, there = map(address_of, ports)
-    asking, hearing = mouth(suspect, 5000), mouth(outside, 6000)
+    here, peer_address = map(address_of, ports)
+    client, hearing = mouth(suspect, 5000), mouth(outside, 6000)
     serving, customer = mouth(suspect, 5001), mouth(outside, 6001)
     for _ in range(2):
-        speak(asking, there, hearing)
-        speak(hearing, here, asking)
+        speak(client, peer_address, hearing)
+        speak(hearing, here, client)
         speak(customer, here, serving)
-        speak(serving, there, customer)
+        speak(serving, peer_address, customer)
         if taken == "group":
             site.update("port", ports[0]["id"], who="admin", security_groups=[empty])
         elif taken == "rule":
-            for one in rules:
-                site.call("DELETE", f"/security-group-rules/{one}", who="admin")
+            for rule_id in rules:
+                site.call("DELETE", f"/security-group-rules/{rule_id}", who="admin")
         else:
             site.update("port", ports[1]["id"], who="admin", security_groups=[free])
         cloud.sync()
-        assert not passes(hearing, here, asking)
-        assert not passes(serving, there, customer)
-        assert not passes(asking, there, hearing)
+        assert not passes(hearing, here, client)
+        assert not passes(serving, peer_address, customer)
+        assert not passes(client, peer_address, hearing)
         assert not passes(customer, here, serving)
         if taken != "group":
             return
@@ -202,18 +217,20 @@ def test_what_a_right_made_possible_ends_with_it(cloud: Cloud, taken: str) -> No
         cloud.sync()
 
 
-def test_a_new_guest_hears_nothing_of_who_had_its_address(cloud: Cloud) -> None:
-    """The far side goes on answering; the new guest may send as its predecessor might, but has asked nothing. What the old port had
-    is forgotten, also when the agent was away while it went."""
+def test_new_guest_does_not_inherit_connections_of_its_address(cloud: Cloud) -> None:
+    """The peer keeps replying to the previous guest's flow.
+
+    The old port's connections are flushed, even if the agent was down when the port was deleted.
+    """
     site = cloud.site
     net, _ = site.network("10.0.0.0/24")
     used, open_ = cloud.group("sends", "egress"), cloud.group("free", "ingress", "egress")
-    ports = [cloud.port(net, security_groups=[one]) for one in (used, open_)]
+    ports = [cloud.port(net, security_groups=[group_id]) for group_id in (used, open_)]
     old, outside = cloud.guests(ports, "old")
     address = address_of(ports[0])
-    asking, answering = mouth(old, 5000), mouth(outside, 6000)
-    speak(asking, address_of(ports[1]), answering)
-    speak(answering, address, asking)
+    client, answering = mouth(old, 5000), mouth(outside, 6000)
+    speak(client, address_of(ports[1]), answering)
+    speak(answering, address, client)
     old.unplug()
     cloud.host.stop(signal.SIGKILL)
     cloud.let_go(ports[0])
@@ -225,14 +242,13 @@ def test_a_new_guest_hears_nothing_of_who_had_its_address(cloud: Cloud) -> None:
     (new,) = cloud.guests([port], "new")
     hearing = mouth(new, 5000)
     assert not any(passes(answering, address, hearing) for _ in range(3))
-    there = address_of(
-        ports[1]
-    )  # what it asks may still meet its predecessor's connection as that one ends
-    until(lambda: passes(hearing, there, answering) and passes(answering, address, hearing))
+    # The new guest's packets may still hit the old connection entry while it is being removed.
+    peer_address = address_of(ports[1])
+    until(lambda: passes(hearing, peer_address, answering) and passes(answering, address, hearing))
 
 
-def test_nothing_comes_from_outside_that_the_predecessor_asked_for(cloud: Cloud) -> None:
-    """The router has translated its question; the answers go to an address that another guest has now, whose groups let all in."""
+def test_nat_replies_for_previous_guest_do_not_reach_new_guest(cloud: Cloud) -> None:
+    """The new guest has the same address, and its security groups allow all traffic."""
     site = cloud.site
     net, subnet = site.network("10.0.0.0/24")
     site.router(subnet, outside=site.outside("172.24.5.0/24", "second"))
@@ -243,11 +259,11 @@ def test_nothing_comes_from_outside_that_the_predecessor_asked_for(cloud: Cloud)
     answering = within(cloud.host.machine, lambda: socket.socket(socket.AF_INET, socket.SOCK_DGRAM))
     answering.bind(("172.24.5.1", 6000))
     answering.settimeout(1)
-    asking = mouth(old, 5000)
-    asking.sendto(b"x", ("172.24.5.1", 6000))
+    client = mouth(old, 5000)
+    client.sendto(b"x", ("172.24.5.1", 6000))
     _, back = answering.recvfrom(100)
     answering.sendto(b"x", back)
-    assert asking.recv(100)
+    assert client.recv(100)
     old.unplug()
     cloud.let_go(port)
     fixed, mac = [{"ip_address": address_of(port)}], port["mac_address"]
@@ -261,42 +277,48 @@ def test_nothing_comes_from_outside_that_the_predecessor_asked_for(cloud: Cloud)
 
 
 def flood(guest: Guest, address: str, count: int) -> None:
-    """Datagrams to so many ports."""
+    """Send datagrams to `count` different ports."""
 
     def send() -> None:
-        with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as one:
+        with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as sender:
             for number in range(count):
-                one.sendto(b"x", (address, 1 + number))
+                sender.sendto(b"x", (address, 1 + number))
                 if not number % 100:
-                    time.sleep(0.01)  # a cable of the lab holds so many
+                    time.sleep(0.01)  # Pause, because the lab's links have a limited queue.
 
     within(guest.name, send)
 
 
-def test_a_project_has_its_share_of_the_connections_and_no_more(cloud: Cloud) -> None:
-    """In a small table: one project's guests, with port security and without, may fill an eighth; another's begin connections all
-    the while, though an administrator has made all of their ports. Once the guests have gone their connections have too."""
+def test_project_is_limited_to_its_share_of_connections(cloud: Cloud) -> None:
+    """One project can fill an eighth of the table, with or without port security.
+
+    Another project can still connect, although an administrator created all ports. Deleting the
+    guests removes their connections.
+    """
     site = cloud.site
     group = cloud.group("free", "ingress", "egress")
     both = []
-    for who in ("demo", "other"):
-        net, _ = site.network("10.0.0.0/24", who=who)
-        given = {"security_groups": [group]}
+    for project in ("demo", "other"):
+        net, _ = site.network("10.0.0.0/24", who=project)
+        attributes = {"security_groups": [group]}
         free = {"port_security_enabled": False}
         both.append(
-            [cloud.port(net, **given), cloud.port(net, **(free if who == "demo" else given))]
+            [
+                cloud.port(net, **attributes),
+                cloud.port(net, **(free if project == "demo" else attributes)),
+            ]
         )
     greedy = cloud.guests(both[0], "greedy")
     modest, neighbour = cloud.guests(both[1], "modest")
     cloud.shrink()
-    before, held = cloud.tracked(), []
+    before, counts = cloud.tracked(), []
     for number in range(3):
         flood(greedy[number % 2], address_of(both[0][1 - number % 2]), 2 * SHARE)
-        held.append(cloud.tracked() - before)
-        asking, hearing = mouth(modest, 5000 + number), mouth(neighbour, 6000 + number)
-        speak(asking, address_of(both[1][1]), hearing)
+        counts.append(cloud.tracked() - before)
+        client, hearing = mouth(modest, 5000 + number), mouth(neighbour, 6000 + number)
+        speak(client, address_of(both[1][1]), hearing)
     cloud.host.start()
-    assert SHARE // 2 < max(held) <= SHARE + 10, held
+    assert SHARE // 2 < max(counts) <= SHARE + 10, counts
     cloud.sync()
     for guest, port in zip(greedy, both[0], strict=True):
         guest.unplug()
@@ -305,16 +327,18 @@ def test_a_project_has_its_share_of_the_connections_and_no_more(cloud: Cloud) ->
     until(lambda: cloud.tracked() <= before + 10)
 
 
-def test_a_project_has_its_share_of_the_way_outside_too(cloud: Cloud) -> None:
-    """All routers of a host meet on the external network, which is nobody's of them: two projects' guests fill their own shares
-    there, and a third one's begins connections all the while."""
+def test_project_is_limited_to_its_share_on_external_network(cloud: Cloud) -> None:
+    """All routers of a host share the external network, which no tenant owns.
+
+    Two projects fill their shares there, and a third can still connect.
+    """
     site = cloud.site
     world = "172.24.6.1"
     public, group = site.outside("172.24.6.0/24", "third"), cloud.group("free", "ingress", "egress")
     ports = []
-    for who in ("demo", "cloud", "other"):
-        net, subnet = site.network("10.0.0.0/24", who=who)
-        site.router(subnet, outside=public, who=who)
+    for project in ("demo", "cloud", "other"):
+        net, subnet = site.network("10.0.0.0/24", who=project)
+        site.router(subnet, outside=public, who=project)
         ports.append(cloud.port(net, security_groups=[group]))
     *greedy, modest = cloud.guests(ports, "out")
     for guest in (*greedy, modest):
@@ -331,8 +355,8 @@ def test_a_project_has_its_share_of_the_way_outside_too(cloud: Cloud) -> None:
     assert sum(passed) > 12
 
 
-def test_visitors_of_a_floating_address_are_forgotten_while_others_are_served(cloud: Cloud) -> None:
-    """Thousands of them, in one go: another project's port is wired meanwhile."""
+def test_flushing_floating_ip_connections_does_not_block_agent(cloud: Cloud) -> None:
+    """Thousands of entries are flushed while another project's port is being wired."""
     site = cloud.site
     public = site.outside()
     net, subnet = site.network("10.0.0.0/24")
@@ -347,9 +371,9 @@ def test_visitors_of_a_floating_address_are_forgotten_while_others_are_served(cl
 
     def visit() -> None:
         for number in range(VISITORS):
-            with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as one:
-                one.bind((f"198.18.{number >> 8}.{number & 255}", 0))
-                one.sendto(b"x", (address, 53))
+            with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as sender:
+                sender.bind((f"198.18.{number >> 8}.{number & 255}", 0))
+                sender.sendto(b"x", (address, 53))
             if not number % 50:
                 time.sleep(0.005)
 
@@ -368,27 +392,29 @@ def test_visitors_of_a_floating_address_are_forgotten_while_others_are_served(cl
     until(lambda: int(run(*count)) < 50, 10.0)
 
 
-def test_what_somebody_else_changes_on_a_host_is_put_right_soon(cloud: Cloud) -> None:
-    """A chain that is emptied, a setting without which no rule sees a packet, a DHCP server that is ended: in the next look, seconds
-    later, and at the start of an agent that was away."""
+def test_external_changes_on_host_are_repaired_quickly(cloud: Cloud) -> None:
+    """The changes are a flushed chain, a disabled sysctl and a killed DHCP server.
+
+    The next reconcile pass or agent start repairs them.
+    """
     net, _ = cloud.site.network("10.0.0.0/24")
     closed = cloud.group("closed", "egress")
     ports = [cloud.port(net, security_groups=[closed]) for _ in range(2)]
-    one, other = cloud.guests(ports, "guest")
-    asking, hearing = mouth(one, 5000), mouth(other, 6000)
+    first, other = cloud.guests(ports, "guest")
+    client, hearing = mouth(first, 5000), mouth(other, 6000)
     address = address_of(ports[1])
-    assert not passes(asking, address, hearing)
+    assert not passes(client, address, hearing)
     daemons = len(cloud.host.dnsmasqs())
     cloud.inside("nft", "flush", "chain", "inet", "rs_groups", "ingress")
-    speak(asking, address, hearing)
+    speak(client, address, hearing)
     subprocess.run(("kill", str(cloud.host.dnsmasqs()[0])), check=True)
-    until(lambda: not passes(asking, address, hearing), 15.0)
+    until(lambda: not passes(client, address, hearing), 15.0)
     until(lambda: len(cloud.host.dnsmasqs()) == daemons, 15.0)
     cloud.inside("sysctl", "-qw", "net.bridge.bridge-nf-call-iptables=0")
-    speak(asking, address, hearing)
-    until(lambda: not passes(asking, address, hearing), 15.0)
+    speak(client, address, hearing)
+    until(lambda: not passes(client, address, hearing), 15.0)
     cloud.host.stop(signal.SIGKILL)
     cloud.inside("nft", "flush", "chain", "inet", "rs_groups", "ingress")
-    speak(asking, address, hearing)
+    speak(client, address, hearing)
     cloud.host.start()
-    until(lambda: not passes(asking, address, hearing), 15.0)
+    until(lambda: not passes(client, address, hearing), 15.0)

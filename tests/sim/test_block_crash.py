@@ -1,4 +1,4 @@
-"""Volumes survive a crash at any moment, and the harness that says so notices when a rule is left out."""
+"""Volumes survive a crash at any point, and the harness detects mutants."""
 
 from __future__ import annotations
 
@@ -17,7 +17,10 @@ def quiet() -> None:
 
 @pytest.mark.parametrize("seed", [1, 3])
 def test_a_crash_leaves_a_prefix_of_the_writes(seed: int) -> None:
-    """Volumes, snapshots, clones and cuts over several volumes, with any of what was in flight having landed."""
+    """This covers volumes, snapshots, clones and multi-volume snapshots.
+
+    Any subset of the in-flight writes may have been applied.
+    """
     report = check(seed, points=40)
     assert report.wrong == []
     assert report.tried >= 40
@@ -25,20 +28,22 @@ def test_a_crash_leaves_a_prefix_of_the_writes(seed: int) -> None:
 
 
 @pytest.mark.parametrize("seed", [3, 26])
-def test_parents_stay_as_long_as_somebody_reads_them(seed: int) -> None:
-    """Clones are made, flattened, taken back and deleted, and so are those they were made of."""
+def test_parent_data_is_kept_while_clones_read_it(seed: int) -> None:
+    """Clones and their parents are created, flattened, reverted and deleted."""
     work, _ = record(seed, 250, SMALL, FAMILIES)
     assert work.wrong == []
 
 
 @pytest.mark.parametrize("mutant", MUTANTS)
-def test_a_rule_that_is_left_out_is_noticed(mutant: str) -> None:
-    """Flush answered before the commit; victims gone before the state says so; no END at a take-over."""
+def test_each_mutant_is_detected(mutant: str) -> None:
+    """The mutants acknowledge a flush before its commit or delete objects too early.
+
+    Another omits the END entry at a takeover.
+    """
     assert check(1, points=300, broken=frozenset({mutant}), enough=1).wrong
 
 
-def test_one_seed_is_one_history() -> None:
-    """The same points, the same workload."""
+def test_same_seed_gives_same_history() -> None:
     first, second = check(5, points=3, steps=60), check(5, points=3, steps=60)
     assert (first.points, first.steps, first.crashes) == (
         second.points,

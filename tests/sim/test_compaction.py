@@ -1,4 +1,7 @@
-"""Logs are compacted, and have holes made into them, under all faults of the simulator: nothing is lost, nothing comes back."""
+"""Log compaction and hole punching under all simulated faults.
+
+No data is lost, and no deleted data reappears.
+"""
 
 from __future__ import annotations
 
@@ -18,7 +21,7 @@ SEEDS = 50
 
 @pytest.fixture(autouse=True)
 def _small_segments(monkeypatch: pytest.MonkeyPatch) -> None:
-    """A history writes a few hundred KiB: each device has many segments all the same, and too little room."""
+    """Lower the limits, so that a small history gives many segments and low free space."""
     monkeypatch.setattr(limits, "SEGMENT_BYTES", 96 * KIB)
     monkeypatch.setattr(compact, "LOW_BYTES", 1 << 40)
     monkeypatch.setattr(compact, "CLOSE_BYTES", 16 * KIB)
@@ -29,8 +32,8 @@ def _small_segments(monkeypatch: pytest.MonkeyPatch) -> None:
 
 @pytest.mark.long
 @pytest.mark.parametrize("first", range(0, SEEDS, CHUNK))
-def test_compaction_keeps_every_promise_under_faults(first: int) -> None:
-    """As the histories without it."""
+def test_compaction_preserves_invariants_under_faults(first: int) -> None:
+    """The checks are the same as for histories without compaction."""
     for seed in range(first, first + CHUNK):
         faults = swarm(random.Random(seed))._replace(compact_every_s=0.15)
         outcome = run_seed(seed, faults=faults)

@@ -1,6 +1,7 @@
-"""What happens once stays so, and what two records name stays as long as either: histories written down.
+"""Scripted histories for exactly-once changes and blobs shared by two records.
 
-Each is told with all rules, and with one left out: then the wrong thing is read.
+Each history runs with all rules enabled, and again with one rule disabled, which must produce a
+wrong read.
 """
 
 from __future__ import annotations
@@ -22,7 +23,8 @@ from store.round import Round
 from tests.unit.proxy_store.cloud import Cloud, on_cloud, where
 
 BODY = bytes(range(256)) * 200
-History = Callable[[Cloud], Awaitable[bytes | None]]  # what is read at its end, which must be BODY
+# Returns the final read, which must equal BODY.
+History = Callable[[Cloud], Awaitable[bytes | None]]
 
 
 async def read(cloud: Cloud, name: str) -> bytes | None:
@@ -33,16 +35,16 @@ async def read(cloud: Cloud, name: str) -> bytes | None:
 
 
 async def a_moved_object(cloud: Cloud) -> bytes | None:
-    """Copied, then deleted: the copy has its bytes when those of deleted objects have gone."""
-    found = await cloud.put("o", BODY)
-    await cloud.store.copy_object(found, where("copy"), Draft("a/b", {}))
+    """Copy an object and delete the source; the copy must survive blob cleanup."""
+    source = await cloud.put("o", BODY)
+    await cloud.store.copy_object(source, where("copy"), Draft("a/b", {}))
     await cloud.store.delete_object(where("o"))
     await asyncio.sleep(10)
     return await read(cloud, "copy")
 
 
 async def a_late_composition(cloud: Cloud) -> bytes | None:
-    """Of the same request, after what it had made was replaced: what replaced it stays."""
+    """Retry a compose request after its result was overwritten; the new object stays."""
     part = await cloud.put("part", BODY)
     request = await cloud.store.new_request(where("o"))
 
@@ -59,7 +61,7 @@ async def a_late_composition(cloud: Cloud) -> bytes | None:
 
 
 async def a_late_try_after_a_discard(cloud: Cloud) -> bytes | None:
-    """Who asks again for his change finds that something was stored without a look, and does not repeat it."""
+    """Retry a mutation after a blind overwrite; it must not be applied again."""
     registers = cloud.store.registers
     register = Register(b"r" * 16, b"name", 0)
     request = await registers.new_request(register)
@@ -77,7 +79,7 @@ async def a_late_try_after_a_discard(cloud: Cloud) -> bytes | None:
 
 
 async def a_sweep_beside_an_upload(cloud: Cloud) -> bytes | None:
-    """Its first stripe is there, and nothing names it before the last has come."""
+    """Sweep during an upload, when the first stripe is stored but not yet referenced."""
     body = (BODY * 100)[: STRIPE_BYTES + len(BODY)]
 
     async def slowly() -> AsyncIterator[bytes]:
@@ -91,7 +93,10 @@ async def a_sweep_beside_an_upload(cloud: Cloud) -> bytes | None:
 
 
 async def two_reads_of_half_a_write(cloud: Cloud) -> bytes | None:
-    """One replica has it, and its writer is gone. Who reads it there makes sure that the next one sees it elsewhere."""
+    """Read a write that reached only one replica before its writer died.
+
+    The first reader must write it back, so that the next reader sees it on another replica.
+    """
     registers, links = cloud.store.registers, cloud.store._cluster
     register = Register(b"r" * 16, b"name", 0)
     await registers.mutate(register, lambda _: NewRecord(b"\xa3old"))
@@ -110,12 +115,12 @@ async def two_reads_of_half_a_write(cloud: Cloud) -> bytes | None:
     writing.cancel()
     cloud.cluster.proxies[0].kill()
     cloud.resume()
-    other, seen = cloud.store_of(1).registers, []
+    other, records = cloud.store_of(1).registers, []
     for away in (last, first):
         cloud.pause(away)
-        seen.append((await other.read(register)).record)
+        records.append((await other.read(register)).record)
         cloud.resume()
-    return BODY if seen == [b"\xa3new"] * 2 else None
+    return BODY if records == [b"\xa3new"] * 2 else None
 
 
 HISTORIES: dict[str, History] = {
@@ -128,7 +133,6 @@ HISTORIES: dict[str, History] = {
 
 
 @pytest.mark.parametrize("mutant", sorted(HISTORIES))
-def test_a_history_ends_well_unless_its_rule_is_left_out(mutant: str) -> None:
-    """The same history, with the rule and without."""
+def test_history_passes_unless_its_rule_is_disabled(mutant: str) -> None:
     assert on_cloud(HISTORIES[mutant]) == BODY
     assert on_cloud(HISTORIES[mutant], broken=frozenset({mutant})) != BODY

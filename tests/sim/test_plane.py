@@ -1,6 +1,6 @@
-"""The control plane keeps its promises in the simulator, repeatably, and the judge can see.
+"""Control plane simulation: invariants hold, runs repeat and mutants are caught.
 
-Histories run in a process of their own, which forks for each: see `sim/plane/run.py`.
+Histories run in a separate process, which forks for each one; see `sim/plane/run.py`.
 """
 
 from __future__ import annotations
@@ -20,14 +20,14 @@ from sim.plane.stories import STORIES
 
 ROOT = Path(__file__).parents[2]
 SEEDS_EACH_TIME = 4
-SEEDS = int(os.environ.get("RINGSTACK_PLANE_SEEDS", "250"))  # an hour on one core
+SEEDS = int(os.environ.get("RINGSTACK_PLANE_SEEDS", "250"))  # Takes an hour on one core.
 CHUNK = 50
 
 Run = Callable[[Scenario], Outcome]
 
 
 class Runner:
-    """A process that runs histories."""
+    """A subprocess that runs scenarios."""
 
     def __init__(self, nodes: int = 1, hash_seed: str = "0") -> None:
         self._process = subprocess.Popen(
@@ -47,41 +47,41 @@ class Runner:
         return msgspec.json.decode(process.stdout.readline(), type=Outcome)
 
     def close(self) -> None:
-        """End it."""
+        """Stop the subprocess."""
         self._process.communicate()
 
 
 @pytest.fixture(scope="module")
 def run() -> Iterator[Run]:
-    """One API process, two hosts."""
+    """Provide a runner with one API process and two hosts."""
     runner = Runner()
     yield runner
     runner.close()
 
 
 @pytest.mark.parametrize("story", sorted(STORIES))
-def test_what_was_wrong_once_is_right(run: Run, story: str) -> None:
-    """A written-down history ends as its users were promised."""
+def test_regression_scenario_passes(run: Run, story: str) -> None:
+    """Each scripted scenario reproduces a past bug and must violate no invariant."""
     assert not run(Scenario(0, story)).wrong
 
 
 @pytest.mark.parametrize("seed", range(SEEDS_EACH_TIME))
-def test_every_promise_holds_under_faults(run: Run, seed: int) -> None:
-    """Nothing lost, nothing given twice, nothing between two states, and nothing left once everything was deleted."""
+def test_invariants_hold_under_faults(run: Run, seed: int) -> None:
+    """Nothing is lost, allocated twice, stuck in a transition or leaked after deletion."""
     assert not run(Scenario(seed)).wrong
 
 
 @pytest.mark.long
 @pytest.mark.parametrize("nodes", [1, 2])
 @pytest.mark.parametrize("first", range(SEEDS_EACH_TIME, SEEDS, CHUNK))
-def test_every_promise_holds_for_long(first: int, nodes: int) -> None:
-    """The same for many seeds, with one API process and with two on one database."""
+def test_invariants_hold_for_many_seeds(first: int, nodes: int) -> None:
+    """Run with one API process, and with two that share a database."""
     runner = Runner(nodes)
     try:
         bad = {
-            seed: found
+            seed: violations
             for seed in range(first, first + CHUNK)
-            if (found := runner(Scenario(seed)).wrong)
+            if (violations := runner(Scenario(seed)).wrong)
         }
     finally:
         runner.close()
@@ -98,6 +98,6 @@ def test_a_seed_gives_the_same_trace_in_every_process(run: Run) -> None:
 
 
 @pytest.mark.parametrize("mutant", sorted(MUTANTS))
-def test_a_rule_left_out_is_caught(run: Run, mutant: str) -> None:
-    """Each mutant breaks a promise that the correct code keeps in the same story."""
+def test_mutant_is_caught(run: Run, mutant: str) -> None:
+    """Each mutant violates an invariant in a scenario that the correct code passes."""
     assert run(Scenario(0, MUTANTS[mutant].story, frozenset({mutant}))).wrong, mutant

@@ -1,4 +1,4 @@
-"""A device that has lost some of its memory takes part in no decision before it has learned all of it again."""
+"""A device that has lost data must not vote until it has relearned everything."""
 
 from __future__ import annotations
 
@@ -21,14 +21,18 @@ NAMES = [f"photo {number:02}" for number in range(20)]
 
 
 async def learn_all(cloud: Cloud, *nodes: ObjectNode) -> None:
-    """It begins once nobody waits for their earlier answers any more."""
+    """Run repair until no node is in doubt.
+
+    Relearning starts only after the nodes' earlier replies have timed out.
+    """
     for _ in range(12):
         await cloud.cluster.proxies[0].repair()
         await asyncio.sleep(5)
     assert not any(node.device().state.doubt for node in nodes)
 
 
-Spoil = Callable[[Cloud, ObjectNode], Awaitable[int]]  # returns how many registers it held before
+# Returns the number of registers that the node held before.
+Spoil = Callable[[Cloud, ObjectNode], Awaitable[int]]
 
 
 def held(node: ObjectNode) -> int:
@@ -45,7 +49,7 @@ def holders_of(cloud: Cloud, name: str) -> list[ObjectNode]:
 
 
 async def lose_a_sector(cloud: Cloud, node: ObjectNode) -> int:
-    """In the middle of what was synced long ago; the index is made again after a power loss."""
+    """Zero a sector of long-synced data and cut power, forcing an index rebuild."""
     del cloud
     [data] = node.platter.segments()
     at, before = data.find(b"photo 07"), held(node)
@@ -55,7 +59,7 @@ async def lose_a_sector(cloud: Cloud, node: ObjectNode) -> int:
 
 
 async def put_back_an_older_copy(cloud: Cloud, node: ObjectNode) -> int:
-    """From before anything was written."""
+    """Restore the disk from a copy taken before the latest writes."""
     copy = {path: bytearray(data) for path, data in node.platter.files.items()}
     for name in NAMES:
         await cloud.put(f"{name} again", b"x")
@@ -67,8 +71,8 @@ async def put_back_an_older_copy(cloud: Cloud, node: ObjectNode) -> int:
 
 
 @pytest.mark.parametrize("spoil", [lose_a_sector, put_back_an_older_copy])
-def test_what_a_device_forgot_is_learned_before_it_votes(spoil: Spoil) -> None:
-    """Meanwhile the others answer, and nothing that was acknowledged is missing for a moment."""
+def test_device_relearns_lost_records_before_voting(spoil: Spoil) -> None:
+    """The other replicas serve meanwhile, so acknowledged data is never missing."""
 
     async def work(cloud: Cloud) -> None:
         for name in NAMES:
@@ -92,8 +96,8 @@ def test_what_a_device_forgot_is_learned_before_it_votes(spoil: Spoil) -> None:
     on_cloud(work)
 
 
-def test_what_all_others_have_forgotten_does_not_come_back() -> None:
-    """A deleted object is on an older copy alone."""
+def test_restored_disk_does_not_resurrect_a_deleted_object() -> None:
+    """The object's tombstone was reclaimed, and only the old disk copy still has it."""
 
     async def work(cloud: Cloud) -> None:
         await cloud.put("risen", b"from the dead")
@@ -119,8 +123,11 @@ def test_what_all_others_have_forgotten_does_not_come_back() -> None:
 
 
 @pytest.mark.parametrize("repaired", [True, False])
-def test_a_machine_that_was_put_back_whole_is_recognised_by_the_others(*, repaired: bool) -> None:
-    """Its notes are as old as its device, so it knows nothing of it. What was deleted since, and forgotten, stays away."""
+def test_peers_detect_a_machine_restored_from_backup(*, repaired: bool) -> None:
+    """The machine's own state is as old as its device, so it cannot detect the restore.
+
+    Objects deleted and reclaimed since must stay deleted.
+    """
 
     async def work(cloud: Cloud) -> None:
         for name in NAMES:
@@ -152,7 +159,7 @@ def test_a_machine_that_was_put_back_whole_is_recognised_by_the_others(*, repair
 
 
 async def spoil_body(node: ObjectNode, body: bytes) -> None:
-    """A record that was written long ago cannot be read any more; that it was there is known."""
+    """Corrupt an old record's body, so that the device knows of it but cannot read it."""
     node.kill(power_loss=True)
     for data in node.platter.segments():
         at = data.find(body)
@@ -164,13 +171,16 @@ async def spoil_body(node: ObjectNode, body: bytes) -> None:
 
 
 @pytest.mark.parametrize("away", [True, False])
-def test_an_unreadable_record_is_healed_by_the_only_one_who_has_it(*, away: bool) -> None:
-    """The third replica is away, or is an older copy, which waits for that record before it decides about any other."""
+def test_unreadable_record_is_healed_from_the_only_good_replica(*, away: bool) -> None:
+    """The third replica is down, or is an old copy in doubt that needs this record.
+
+    In the second case it cannot vote on anything until the record is healed.
+    """
 
     async def work(cloud: Cloud) -> None:
         await cloud.put("name", b"long ago")
         await asyncio.sleep(1)
-        one, other, third = (
+        damaged_node, other, third = (
             node
             for node in cloud.cluster.nodes
             if any(b"long ago" in data for data in node.platter.segments())
@@ -180,7 +190,7 @@ def test_an_unreadable_record_is_healed_by_the_only_one_who_has_it(*, away: bool
         await cloud.put("last", b"9")
         await asyncio.sleep(1)
         third.kill(power_loss=True)
-        await spoil_body(one, b"the newest")
+        await spoil_body(damaged_node, b"the newest")
         if not away:
             third.platter.files = copy
             third.start()
@@ -192,7 +202,7 @@ def test_an_unreadable_record_is_healed_by_the_only_one_who_has_it(*, away: bool
             await cloud.cluster.proxies[0].repair()
             await heal(links, cloud.store, Throttle())
             await asyncio.sleep(5)
-        assert one.device().status().damaged == 0
+        assert damaged_node.device().status().damaged == 0
         assert await cloud.get("name") == b"the newest"
         if not away:
             assert third.device().state.doubt == 0
@@ -203,17 +213,21 @@ def test_an_unreadable_record_is_healed_by_the_only_one_who_has_it(*, away: bool
 
 
 def spoil_record(node: ObjectNode, name: str) -> None:
-    """A place that can be told from a torn write, because something was written behind it."""
+    """Corrupt a record that has later data after it, so it is not a torn write."""
     [data] = node.platter.segments()
     at = data.find(name.encode())
     data[at - 30 : at + 30] = bytes(60)
 
 
 async def harm_two_disks(cloud: Cloud) -> tuple[ObjectNode, ObjectNode]:
-    """A power cut: the second has forgotten "scarce", which nobody but the first has. Both are down, the third replica is up."""
+    """Cut power to two nodes and corrupt a different record on each.
+
+    The second loses "scarce", which only the first still has. Both are left down, and the third
+    replica is up.
+    """
     await cloud.put("first", b"1")
     await asyncio.sleep(1)
-    one, other, away = (
+    first_node, other, away = (
         node
         for node in cloud.cluster.nodes
         if any(b"first" in data for data in node.platter.segments())
@@ -222,85 +236,89 @@ async def harm_two_disks(cloud: Cloud) -> tuple[ObjectNode, ObjectNode]:
     await cloud.put("scarce", b"of two")
     await cloud.put("last", b"9")
     await asyncio.sleep(1)
-    one.kill(power_loss=True)
+    first_node.kill(power_loss=True)
     other.kill(power_loss=True)
-    spoil_record(one, "first")
+    spoil_record(first_node, "first")
     spoil_record(other, "scarce")
     away.start()
-    return one, other
+    return first_node, other
 
 
-def test_what_one_of_several_in_doubt_still_holds_is_kept() -> None:
-    """One of them has forgotten what nobody but the other has."""
+def test_record_held_only_by_a_device_in_doubt_survives() -> None:
+    """Two devices are in doubt, and one has lost a record that only the other holds."""
 
     async def work(cloud: Cloud) -> None:
-        one, other = await harm_two_disks(cloud)
-        one.start()
+        first_node, other = await harm_two_disks(cloud)
+        first_node.start()
         other.start()
         await asyncio.sleep(3)
-        assert one.device().state.doubt
+        assert first_node.device().state.doubt
         assert other.device().state.doubt
-        await learn_all(cloud, one, other)
+        await learn_all(cloud, first_node, other)
         assert await cloud.get("scarce") == b"of two"
 
     on_cloud(work)
 
 
-def test_who_did_not_say_whether_he_is_in_doubt_is_asked_again(
+def test_peer_with_unknown_doubt_state_is_queried_again(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """The other disk is still being opened when the first one asks, and there when it compares."""
+    """The second disk is still opening at the doubt query, but is up for the comparison."""
 
     async def work(cloud: Cloud) -> None:
-        one, other = await harm_two_disks(cloud)
-        one.start()
+        first_node, other = await harm_two_disks(cloud)
+        first_node.start()
         await asyncio.sleep(3)
-        ask = resync._doubts
+        query_doubts = resync._doubts
 
         async def late(target: Target) -> dict[int, int]:
             try:
-                return await ask(target)
+                return await query_doubts(target)
             finally:
                 if target.device == other.number and not other.up:
                     other.start()
                     await asyncio.sleep(1)
 
         monkeypatch.setattr(resync, "_doubts", late)
-        await learn_all(cloud, one, other)
+        await learn_all(cloud, first_node, other)
         assert await cloud.get("scarce") == b"of two"
 
     on_cloud(work)
 
 
-def test_an_answer_from_before_counts_only_while_the_device_is_in_doubt() -> None:
-    """A device stores a record and forgets it. The second copy is still on its way when the device has learned what the others hold."""
+def test_earlier_ack_counts_only_while_the_device_is_in_doubt() -> None:
+    """A device acknowledges a record and then loses it.
+
+    The second copy is still in flight when that device finishes relearning.
+    """
 
     async def work(cloud: Cloud) -> None:
         await cloud.put("name", b"old")
         await asyncio.sleep(1)
-        one, slow, away = holders_of(cloud, "name")
-        copy = one.platter.copy()
+        restored_node, slow, away = holders_of(cloud, "name")
+        copy = restored_node.platter.copy()
         proxy = cloud.cluster.proxies[1]
         away.kill(power_loss=False)
         assert slow.server is not None
-        asked = slow.server.calls.get(wire.PREPARE, 0)
+        prepare_count = slow.server.calls.get(wire.PREPARE, 0)
         writing = cloud.as_proxy(1, lambda: cloud.put("name", b"new", store=cloud.store_of(1)))
-        while slow.server.calls.get(wire.PREPARE, 0) == asked:
+        while slow.server.calls.get(wire.PREPARE, 0) == prepare_count:
             await asyncio.sleep(0.0001)
-        # its promise is given, the record comes late
+        # The slow node has promised; delay the record itself.
         cloud.cluster.net.block(proxy.name, slow.name)
         await asyncio.sleep(1)
-        one.put_back(copy)
-        one.start()
+        restored_node.put_back(copy)
+        restored_node.start()
         away.start()
         await asyncio.sleep(1)
-        one.device().begin_doubt()
+        restored_node.device().begin_doubt()
         await cloud.cluster.proxies[0].repair()
         cloud.cluster.net.heal()
         done, _ = await asyncio.wait([writing], timeout=25)
         if done and writing.exception() is None:
             slow.kill(power_loss=False)
-            with contextlib.suppress(Unavailable):  # nothing wrong is said
+            # Being unavailable is acceptable, but a stale read is not.
+            with contextlib.suppress(Unavailable):
                 assert await cloud.get("name") == b"new"
 
     on_cloud(work)

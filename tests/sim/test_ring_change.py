@@ -1,7 +1,7 @@
-"""Schedules of a ring change that random histories hardly ever find, written down.
+"""Scripted ring change schedules that random histories rarely produce.
 
-In each, device X leaves a range's replicas {A, B, X} and device D joins. What the correct code must never show,
-the named rule left out shows.
+In each, device X leaves a range's replica set {A, B, X} and device D joins. Disabling the named
+rule must expose a fault that the correct code never shows.
 """
 
 from __future__ import annotations
@@ -33,16 +33,16 @@ LEAVING, JOINING = 3, 4
 
 
 class Story:
-    """A cluster of four devices and a spare; a container whose range moves from X to D."""
+    """A cluster of four devices and a spare, with a container that moves from X to D."""
 
     def __init__(self, world: World, broken: frozenset[str]) -> None:
         self.cluster = SimCluster(
             world.loop, 5, quiet(), nodes=4, spares=1, proxies=1, broken=broken, repairing=False
         )
-        wanted = tuple(ring_device(number) for number in (0, 1, 2, JOINING))
-        self.goal = dataclasses.replace(self.cluster.draft, devices=wanted)
+        target_devices = tuple(ring_device(number) for number in (0, 1, 2, JOINING))
+        self.goal = dataclasses.replace(self.cluster.draft, devices=target_devices)
         self.key = ObjectName(ACCOUNT, "?", "name")
-        self.stay: list[int] = []  # A and B
+        self.stay: list[int] = []  # Devices A and B.
 
     @property
     def keeper(self) -> KeeperNode:
@@ -56,7 +56,7 @@ class Story:
         return store
 
     async def begin(self) -> None:
-        """Start, and find a container whose range moves."""
+        """Start the cluster and find a container whose range moves from X to D."""
         self.cluster.start()
         joint = build(self.goal, self.cluster.epoch).joint
         assert joint is not None
@@ -66,7 +66,7 @@ class Story:
             record = await self.store.get_container(ACCOUNT, container)
             range_id = names.container_range(record.incarnation, OBJECTS)
             sets = joint.index_sets(joint.partition(range_id))
-            ids = [{one.id for one in members} for members in sets]
+            ids = [{device.id for device in members} for members in sets]
             if len(sets) == 2 and ids[1] - ids[0] == {LEAVING} and ids[0] - ids[1] == {JOINING}:
                 self.key = self.key._replace(container=container)
                 self.stay = sorted(ids[0] & ids[1])
@@ -85,10 +85,10 @@ class Story:
 
     async def get(self) -> str | None:
         try:
-            found = await self.store.get_object(self.key)
+            record = await self.store.get_object(self.key)
         except NotFound:
             return None
-        return b"".join([bytes(piece) async for piece in self.store.read(found)]).decode()
+        return b"".join([bytes(piece) async for piece in self.store.read(record)]).decode()
 
     def node(self, number: int) -> ObjectNode:
         return self.cluster.nodes[number]
@@ -109,36 +109,40 @@ Plot = Callable[[Story], Awaitable[tuple[str | None, str | None]]]
 
 
 async def a_write_while_joint(story: Story) -> tuple[str | None, str | None]:
-    """X takes part in a write, B does not; then B and D are asked.
+    """Write through X while B is down, then read from B and D.
 
-    Returns what must be read, and what is.
+    Returns:
+        The expected value and the value that was read.
     """
     await story.put("old")
-    keeper = story.keeper
-    keeper.goal = story.goal
+    primary = story.keeper
+    primary.goal = story.goal
     await story.until(
-        lambda: bool(keeper.progress and keeper.progress.joint and not keeper.progress.waiting)
+        lambda: bool(primary.progress and primary.progress.joint and not primary.progress.waiting)
     )
-    keeper.paused = True
+    primary.paused = True
     a, b = story.stay
     story.node(b).kill(power_loss=False)
     await story.put("new")
     story.node(b).start()
-    keeper.paused = False
+    primary.paused = False
     await story.until(lambda: story.node(b).epoch.number >= 3)
     story.node(a).kill(power_loss=False)
     return "new", await story.get()
 
 
 async def a_disk_that_comes_back(story: Story) -> tuple[str | None, str | None]:
-    """The same when only X's disk was away: its machine has followed the ring meanwhile."""
+    """Run `a_replica_that_comes_back` with only X's disk down.
+
+    Its machine has followed the ring changes meanwhile.
+    """
     return await a_replica_that_comes_back(story, machine_follows=True)
 
 
 async def a_replica_that_comes_back(
     story: Story, *, machine_follows: bool = False
 ) -> tuple[str | None, str | None]:
-    """X holds an object, is down while it leaves and the object is deleted and forgotten, and joins again."""
+    """Let X rejoin with an object that was deleted and reclaimed while X was down and removed."""
     await story.put("risen")
     story.node(LEAVING).kill(power_loss=False)
     await story.reach_goal(story.goal)
@@ -153,7 +157,8 @@ async def a_replica_that_comes_back(
         story.node(LEAVING).epoch = story.keeper.epoch
     story.node(LEAVING).start()
     while story.keeper.active:
-        await story.cluster.proxies[0].repair()  # what has left D is forgotten there
+        # Repair also purges the ranges that have left D.
+        await story.cluster.proxies[0].repair()
         await asyncio.sleep(0.3)
     a, _ = story.stay
     story.node(a).kill(power_loss=False)
@@ -161,16 +166,17 @@ async def a_replica_that_comes_back(
 
 
 async def a_joiner_under_a_floor(story: Story) -> tuple[str | None, str | None]:
-    """Tombstones were reclaimed and sweeps have passed; D learns older records, with blobs, all the same.
+    """Check that D learns older records and blobs despite reclaims and sweeps.
 
-    Nobody repairs anything here: what D holds it was taught before the new set stood alone.
+    Repair never runs here, so D holds only the data that it received before the joint phase ended.
     """
     text = "kept " * 10_000
     a, b = story.stay
     story.node(b).kill(power_loss=False)
-    await story.put(text)  # on A and X only
+    await story.put(text)  # Stored only on A and X.
     story.node(b).start()
-    await asyncio.sleep(5)  # it takes no part until the time that it may have promised is over
+    # B does not vote until any promise that it may have made has expired.
+    await asyncio.sleep(5)
     other = story.key._replace(name="other")
     story.key, key = other, story.key
     await story.put("gone")
@@ -189,7 +195,7 @@ async def a_joiner_under_a_floor(story: Story) -> tuple[str | None, str | None]:
 
 
 async def put_back(node: ObjectNode, copy: dict[str, bytearray]) -> None:
-    """A device returns as an older copy of itself, which it notices."""
+    """Restart a device from an older copy of its disk and mark it as in doubt."""
     node.kill(power_loss=True)
     node.platter.files = copy
     node.start()
@@ -202,7 +208,10 @@ def copy_of(node: ObjectNode) -> dict[str, bytearray]:
 
 
 async def a_teacher_in_doubt(story: Story) -> tuple[str | None, str | None]:
-    """Only A and X know an object. A has forgotten it, and X is away while D asks a majority of the old replicas."""
+    """Let D learn from the old replicas while A is in doubt and X is down.
+
+    Only A and X stored the object, and A has lost it.
+    """
     a, b = map(story.node, story.stay)
     old = copy_of(a)
     b.kill(power_loss=False)
@@ -221,19 +230,22 @@ async def a_teacher_in_doubt(story: Story) -> tuple[str | None, str | None]:
 
 
 async def a_joiner_that_knows_nothing_yet(story: Story) -> tuple[str | None, str | None]:
-    """Only A and B know an object. A has forgotten it, and finds itself equal to X and to D, which has the range's fence alone."""
+    """Let A relearn while it matches X and D, none of which has the object.
+
+    Only A and B stored it, A has lost it, and D has only the range's fence.
+    """
     a, b = map(story.node, story.stay)
     store, links = story.store, story.cluster.proxies[0]._links
     assert links is not None
     record = await store.get_container(ACCOUNT, story.key.container)
     fence = wire.Fence(names.container_range(record.incarnation, OBJECTS), 1, wire.ANY_CONFIG)
 
-    async def tell(*devices: int) -> None:
+    async def send_fence(*devices: int) -> None:
         for number in devices:
             link = links.placement.targets[number].link
             await ask(link, wire.FENCE, number, wire.encode(fence))
 
-    await tell(*story.stay, LEAVING)
+    await send_fence(*story.stay, LEAVING)
     old = copy_of(a)
     story.node(LEAVING).kill(power_loss=False)
     await story.put("kept")
@@ -244,7 +256,7 @@ async def a_joiner_that_knows_nothing_yet(story: Story) -> tuple[str | None, str
     story.keeper.kill()
     links.install(story.keeper.epoch)
     await asyncio.sleep(1)
-    await tell(JOINING)
+    await send_fence(JOINING)
     await put_back(a, old)
     while a.device().state.doubt:
         await relearn(links, store.registers, Throttle(), links.placement.targets[a.number])
@@ -267,8 +279,7 @@ def told(plot: Plot, broken: frozenset[str]) -> tuple[str | None, str | None]:
     return run(work)
 
 
-def test_every_scheduled_mutant_has_its_schedule() -> None:
-    """None is named without a proof."""
+def test_every_scheduled_mutant_has_a_schedule() -> None:
     assert PLOTS.keys() | HISTORIES.keys() == SCHEDULED.keys()
 
 
@@ -283,21 +294,21 @@ def test_every_scheduled_mutant_has_its_schedule() -> None:
         a_joiner_that_knows_nothing_yet,
     ],
 )
-def test_a_ring_change_keeps_every_promise_on_a_hard_schedule(plot: Plot) -> None:
-    """What was acknowledged is read, and what was deleted stays away."""
-    expected, seen = told(plot, frozenset())
-    assert seen == expected
+def test_ring_change_preserves_invariants_on_hard_schedules(plot: Plot) -> None:
+    """Acknowledged writes are readable, and deleted objects stay deleted."""
+    expected, actual = told(plot, frozenset())
+    assert actual == expected
 
 
 @pytest.mark.parametrize("mutant", sorted(PLOTS))
-def test_a_rule_left_out_breaks_its_schedule(mutant: str) -> None:
-    """The same schedule without the rule: the wrong thing is read."""
-    expected, seen = told(PLOTS[mutant], frozenset({mutant}))
-    assert seen != expected
+def test_disabled_rule_breaks_its_schedule(mutant: str) -> None:
+    """Without the rule, the same schedule produces a wrong read."""
+    expected, actual = told(PLOTS[mutant], frozenset({mutant}))
+    assert actual != expected
 
 
-def test_a_device_that_hangs_does_not_hold_up_its_own_removal() -> None:
-    """It keeps its connections and answers nothing: no partition after the first waits for it."""
+def test_hung_device_does_not_delay_its_own_removal() -> None:
+    """The device keeps its connections but never replies. Only the first partition waits for it."""
 
     async def work(world: World) -> float:
         story = Story(world, frozenset())

@@ -1,4 +1,4 @@
-"""What becomes of a cloud's ring over the years: it begins small, loses machines, and its keeper is put back to an older copy."""
+"""Long-term ring histories: growth, lost machines and a restored primary node."""
 
 from __future__ import annotations
 
@@ -16,11 +16,11 @@ from tests.support.virtual_time import World, run
 
 ACCOUNT = "AUTH_years"
 NAMES = [f"n{number}" for number in range(12)]
-SIZE = 20_000  # more than fits into a record
+SIZE = 20_000  # Too large to be stored inline in a record.
 
 
 class Years:
-    """A cluster of `nodes` machines, a few of its objects, and machines that are not in the ring yet."""
+    """A cluster of `nodes` machines with a few objects, and spares outside the ring."""
 
     def __init__(self, world: World, *, nodes: int, spares: int, copies: int = 3) -> None:
         self.cluster = SimCluster(
@@ -53,12 +53,12 @@ class Years:
     async def get(self) -> set[str]:
         store = self.cluster.proxies[0].store
         assert store is not None
-        seen = set()
+        contents = set()
         for name in NAMES:
-            found = await store.get_object(ObjectName(ACCOUNT, name, "o"))
-            data = b"".join([bytes(piece) async for piece in store.read(found)])
-            seen.add(data[: len(data) // SIZE].decode())
-        return seen
+            record = await store.get_object(ObjectName(ACCOUNT, name, "o"))
+            data = b"".join([bytes(piece) async for piece in store.read(record)])
+            contents.add(data[: len(data) // SIZE].decode())
+        return contents
 
     def want(self, *numbers: int) -> None:
         devices = tuple(ring_device(number) for number in numbers)
@@ -74,7 +74,7 @@ class Years:
 
     async def arrive(self) -> None:
         await self.until(lambda: not self.keeper.active and not self.keeper.epoch.joint)
-        await asyncio.sleep(5)  # repair gives every new home its pieces
+        await asyncio.sleep(5)  # Let repair copy the data to its new primary devices.
 
 
 def live(
@@ -89,10 +89,10 @@ def live(
 
 
 @pytest.mark.parametrize("copies", [1, 2])
-def test_a_cloud_that_began_with_few_disks_bears_the_loss_of_any_once_it_has_three(
+def test_cluster_grown_to_three_disks_survives_the_loss_of_any(
     copies: int,
 ) -> None:
-    """What was written before, during and after the growth is read and changed without any one of them."""
+    """Objects written before, during and after growth stay readable and writable."""
 
     async def story(years: Years) -> None:
         await years.put("a")
@@ -111,26 +111,27 @@ def test_a_cloud_that_began_with_few_disks_bears_the_loss_of_any_once_it_has_thr
     live(story, nodes=copies, spares=3 - copies, copies=copies)
 
 
-def test_a_lost_disk_is_replaced_although_the_last_change_gave_it_its_data() -> None:
-    """The third copies lay on it, and nothing can be moved there any more."""
+def test_lost_disk_is_replaced_after_it_just_received_data() -> None:
+    """The disk held the third copies, and no more data can be moved to it."""
 
     async def story(years: Years) -> None:
         await years.put("a")
-        for number in range(14):  # of each partition more than may be missing
+        # More objects per partition than the number allowed to be missing.
+        for number in range(14):
             await years.put("a", f"o{number}")
         years.want(0, 1, 2)
         await years.arrive()
         years.cluster.nodes[2].kill(power_loss=True)
         years.want(0, 1, 3)
         await years.arrive()
-        assert {one.id for one in years.keeper.epoch.devices} == {0, 1, 3}
+        assert {device.id for device in years.keeper.epoch.devices} == {0, 1, 3}
         assert await years.get() == {"a"}
 
     live(story, nodes=2, spares=2, copies=2)
 
 
-def test_growth_that_cannot_end_is_turned_back() -> None:
-    """The third machine dies while it learns: the first two go on with their two copies."""
+def test_growth_that_cannot_finish_is_rolled_back() -> None:
+    """The third machine dies while joining, and the first two continue with two copies."""
 
     async def story(years: Years) -> None:
         await years.put("a")
@@ -142,15 +143,15 @@ def test_growth_that_cannot_end_is_turned_back() -> None:
         years.keeper.turning_back = True
         await years.arrive()
         assert years.keeper.epoch.index_replicas == 2
-        assert {one.id for one in years.keeper.epoch.devices} == {0, 1}
+        assert {device.id for device in years.keeper.epoch.devices} == {0, 1}
         assert await years.get() == {"b"}
         await years.put("c")
 
     live(story, nodes=2, spares=1, copies=2)
 
 
-def test_a_keeper_that_was_put_back_to_an_older_copy_decides_nothing_by_it() -> None:
-    """It had a change under way then: the ring stays as it has become, and nothing is moved back."""
+def test_restored_primary_does_not_act_on_its_stale_state() -> None:
+    """The backup had a ring change in progress, but the current ring must stay unchanged."""
 
     async def story(years: Years) -> None:
         await years.put("a")
@@ -161,26 +162,29 @@ def test_a_keeper_that_was_put_back_to_an_older_copy_decides_nothing_by_it() -> 
         years.want(1, 2, 3, 4)
         await years.arrive()
         newest = years.keeper.epoch
-        made = list(years.keeper.made)
+        created_epochs = list(years.keeper.made)
         years.keeper.kill()
         years.keeper.epoch, years.keeper.goal = first, old
         years.keeper.start()
         await asyncio.sleep(20)
         assert years.keeper.epoch.number == newest.number
         assert years.keeper.goal is None
-        assert years.keeper.made == made
-        assert {one.epoch.number for one in years.cluster.nodes[1:5]} == {newest.number}
+        assert years.keeper.made == created_epochs
+        assert {node.epoch.number for node in years.cluster.nodes[1:5]} == {newest.number}
         assert await years.get() == {"a"}
 
     live(story, nodes=4, spares=1)
 
 
-def test_two_of_five_machines_are_lost_and_the_others_go_on() -> None:
-    """Many records have no majority left. What is left of each is what counts; the lost ones come back as new ones."""
+def test_cluster_continues_after_losing_two_of_five_machines() -> None:
+    """Many records lose their majority, so the surviving replicas become authoritative.
+
+    The lost machines later rejoin as new ones.
+    """
 
     async def story(years: Years) -> None:
         await years.put("a")
-        await asyncio.sleep(3)  # every replica has it
+        await asyncio.sleep(3)  # Let every replica receive the write.
         for number in (0, 1):
             years.cluster.nodes[number].kill(power_loss=True)
         before = years.keeper.epoch
@@ -208,8 +212,8 @@ def test_two_of_five_machines_are_lost_and_the_others_go_on() -> None:
     live(story, nodes=5, spares=1)
 
 
-def test_one_of_two_disks_is_lost_and_the_other_goes_on() -> None:
-    """It has no majority, but it has everything."""
+def test_cluster_continues_after_losing_one_of_two_disks() -> None:
+    """The remaining disk has no majority, but it has all the data."""
 
     async def story(years: Years) -> None:
         await years.put("a")
@@ -224,13 +228,13 @@ def test_one_of_two_disks_is_lost_and_the_other_goes_on() -> None:
         years.cluster.nodes[1].start()
         await asyncio.sleep(3)
         assert await years.get() == {"a"}
-        assert {one.id for one in years.keeper.epoch.devices} == {1, 2}
+        assert {device.id for device in years.keeper.epoch.devices} == {1, 2}
 
     live(story, nodes=2, spares=1, copies=2)
 
 
-def test_what_is_left_goes_on_although_one_of_it_is_in_doubt() -> None:
-    """It waits for a disk that is lost, to learn from it: until it is said that nothing more will come from there."""
+def test_survivors_continue_although_one_is_in_doubt() -> None:
+    """The device waits to relearn from a lost disk until that disk is declared lost."""
 
     async def story(years: Years) -> None:
         await years.put("a")
@@ -249,8 +253,8 @@ def test_what_is_left_goes_on_although_one_of_it_is_in_doubt() -> None:
     live(story, nodes=3, spares=1)
 
 
-def test_of_two_machines_one_may_go() -> None:
-    """The one that was there first holds a majority of every record."""
+def test_two_machine_cluster_tolerates_losing_the_second() -> None:
+    """The first machine holds a majority of every record's replicas."""
     devices = tuple(
         dataclasses.replace(ring_device(number), node=f"m{number // 3}") for number in range(6)
     )

@@ -1,4 +1,4 @@
-"""The simulated cluster keeps every promise under faults, repeatably, and the checkers can see."""
+"""Data plane simulation: invariants hold, runs repeat and mutants are caught."""
 
 from __future__ import annotations
 
@@ -30,8 +30,8 @@ FAILED_ONCE = [
         for first in range(0, SEEDS, CHUNK)
     ],
 )
-def test_every_promise_holds_under_faults(first: int) -> None:
-    """Linear, durable, whole, listing, deleted, converged and alive, for each seed of the chunk."""
+def test_invariants_hold_under_faults(first: int) -> None:
+    """Run the linear, durable, whole, listing, deleted, converged and alive checks per seed."""
     for seed in range(first, first + CHUNK):
         outcome = run_seed(seed)
         assert not outcome.problem, f"seed {seed}: {outcome.problem}"
@@ -40,8 +40,8 @@ def test_every_promise_holds_under_faults(first: int) -> None:
 @pytest.mark.parametrize(
     "count", [3, pytest.param(100, marks=pytest.mark.long)], ids=["few", "many"]
 )
-def test_no_version_is_lost_or_comes_back(count: int) -> None:
-    """In the seeds in which a container begins to keep versions while it is written to."""
+def test_no_object_version_is_lost_or_resurrected(count: int) -> None:
+    """These seeds enable versioning on a container while it is being written to."""
     for seed in range(VERSIONS_EVERY - 1, count * VERSIONS_EVERY, VERSIONS_EVERY):
         outcome = run_seed(seed)
         assert not outcome.problem, f"seed {seed}: {outcome.problem}"
@@ -50,23 +50,22 @@ def test_no_version_is_lost_or_comes_back(count: int) -> None:
 @pytest.mark.parametrize(
     "seeds", [(7, 31, 95), pytest.param(range(200), marks=pytest.mark.long)], ids=["few", "many"]
 )
-def test_nobody_notices_that_objects_move_to_other_policies(seeds: Iterable[int]) -> None:
-    """And no blob is lost or left by it."""
+def test_moving_objects_between_policies_is_invisible_to_clients(seeds: Iterable[int]) -> None:
+    """The moves must also neither lose nor leak any blob."""
     for seed in seeds:
         outcome = run_seed(seed, moving=True)
         assert not outcome.problem, f"seed {seed}: {outcome.problem}"
 
 
 @pytest.mark.long
-def test_seeds_that_failed_once_hold_now() -> None:
-    """Every seed that ever found a fault is run for ever."""
+def test_previously_failing_seeds_pass() -> None:
+    """Every seed that ever exposed a bug is kept as a regression test."""
     for seed in FAILED_ONCE:
         outcome = run_seed(seed)
         assert not outcome.problem, f"seed {seed}: {outcome.problem}"
 
 
-def test_without_faults_every_operation_is_answered() -> None:
-    """A quiet cluster answers everything: no operation is left open."""
+def test_every_operation_completes_without_faults() -> None:
     outcome = run_seed(1, faults=quiet())
     assert not outcome.problem
     assert outcome.answered == outcome.operations
@@ -90,8 +89,8 @@ def test_a_seed_gives_the_same_trace_in_every_process() -> None:
     assert run_seed(43).trace_hash + "\n" not in traces
 
 
-# Where a mistake that the first seed does not show was last seen; a change of the simulator moves it, then it is looked for from
-# the first seed on.
+# The seed that last caught each mutant that seed 0 misses. Simulator changes can invalidate these,
+# and the search then restarts from seed 0.
 CAUGHT_BY = {
     "accept-below-promise": 12,
     "cache-is-evidence": 138,
@@ -109,7 +108,7 @@ CAUGHT_BY = {
 }
 
 
-# whose verdict comes only after a long time without an answer
+# Mutants that are detected only after a long timeout.
 SLOW = {
     "digest-ignores-versions",
     "hand-off-votes",
@@ -126,8 +125,8 @@ SLOW = {
         for mutant in sorted(MUTANTS)
     ],
 )
-def test_a_rule_left_out_is_caught(mutant: str) -> None:
-    """Each mutant breaks a promise within the seeds that the correct code passes."""
+def test_mutant_is_caught(mutant: str) -> None:
+    """Each mutant violates an invariant on some seed that the correct code passes."""
     broken = frozenset({mutant})
     seeds = (CAUGHT_BY.get(mutant, 0), *range(SEEDS))
     assert any(run_seed(seed, broken).problem for seed in seeds), mutant

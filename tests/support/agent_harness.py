@@ -1,4 +1,7 @@
-"""The agent of one host and the Compute API that it speaks to, in virtual time; the link between them can be cut."""
+"""Harness for one host agent and the Compute API in virtual time.
+
+The link between them can be cut.
+"""
 
 from __future__ import annotations
 
@@ -27,7 +30,7 @@ HOST = "host1"
 
 
 class VirtualEnv(FakeClockEnv):
-    """Its clock is the loop's, and it has no threads."""
+    """An environment that uses the simulated loop's clock and no threads."""
 
     def __init__(self, loop: SimLoop) -> None:
         super().__init__()
@@ -49,7 +52,7 @@ async def _connect(url: str) -> Connection:
 
 
 class Line(NearLink):
-    """Requests of the methods in `lost` do not arrive; `reports` are those that did."""
+    """A link that drops requests whose method is in `lost` and records `reports`."""
 
     def __init__(self, site: ComputeHarness) -> None:
         super().__init__(site, HOST)
@@ -65,7 +68,7 @@ class Line(NearLink):
 
 
 class AgentSite(ComputeHarness):
-    """Nothing moves but while a test lets time pass (`wait`, `settle`)."""
+    """A harness in which time advances only during `wait` and `settle`."""
 
     def __init__(self, directory: Path) -> None:
         super().__init__(directory, hosts=0)
@@ -79,25 +82,25 @@ class AgentSite(ComputeHarness):
         return loop, VirtualEnv(loop), opened(self.directory, url, _connect)
 
     def start(self, *, boots_max: int | None = None) -> None:
-        """A new agent over the same machines, as after a crash or a power cut, and the API's workers."""
+        """Start the API's workers and a new agent for the same guests, as after a crash."""
         self.run(self._stop(self._running))
         self.line.reports.clear()
         api, orders = LinkedApi(self.line, HOST), Orders(self.orders_file)
         agent = Agent(HOST, self.fake, api, orders, boots_max=boots_max)
         loops = agent.run_for_ever(), self.worker.run_for_ever(), self.volumes.worker.run_for_ever()
-        self._running = [self.loop.create_task(one) for one in loops]
+        self._running = [self.loop.create_task(coroutine) for coroutine in loops]
 
     def wait(self, seconds: float) -> None:
-        """Let time pass; nothing ends by itself."""
+        """Advance time, and assert that no background task has exited."""
         self.run(asyncio.sleep(seconds))
-        assert not [one.exception() for one in self._running if one.done()]
+        assert not [task.exception() for task in self._running if task.done()]
 
     def ask(self, server_id: str, action: str, body: Any = None) -> None:
-        """Begin an action."""
+        """Start a server action and assert that it was accepted."""
         reply = self.call("POST", f"/servers/{server_id}/action", {action: body})
         assert reply.status == 202, reply
 
     def told(self) -> Observed:
-        """What the last report says of the only server."""
-        (one,) = self.line.reports[-1].servers
-        return one
+        """Return the only server's state in the latest report."""
+        (observed,) = self.line.reports[-1].servers
+        return observed

@@ -1,4 +1,4 @@
-"""Alarms as users define them, for tests."""
+"""Alarm definitions for tests."""
 
 from __future__ import annotations
 
@@ -8,18 +8,18 @@ METRIC = "41869681-5776-46d6-91ed-cccc43b6e4e3"
 
 
 def threshold(**more: Any) -> dict[str, Any]:
-    """A rule on two periods of a minute."""
-    given = {"aggregation_method": "mean", "comparison_operator": "gt", "threshold": 50.0}
-    return given | {"evaluation_periods": 2} | more
+    """Return a threshold rule over two one-minute periods."""
+    defaults = {"aggregation_method": "mean", "comparison_operator": "gt", "threshold": 50.0}
+    return defaults | {"evaluation_periods": 2} | more
 
 
 def on_metrics(rule: dict[str, Any] | None = None, **more: Any) -> dict[str, Any]:
-    """An alarm on the mean of a metric."""
+    """Return an alarm on the mean of a metric."""
     kind = "gnocchi_aggregation_by_metrics_threshold"
     rule = threshold(metrics=[METRIC]) | (rule or {})
     return {"name": "busy", "type": kind, f"{kind}_rule": rule} | more
 
 
 def on_event(**more: Any) -> dict[str, Any]:
-    """An alarm on any event."""
+    """Return an alarm that fires on any event."""
     return {"name": "seen", "type": "event", "event_rule": {}} | more

@@ -1,6 +1,7 @@
-"""Requests that nearly make sense: every route of a service, with bodies of the right names and any values.
+"""A fuzzer that sends almost valid requests to every route of a service.
 
-Also requests that are right but for one value. What a service answers teaches the next requests its ids.
+Bodies have the right field names and arbitrary values, or are valid except for one value. IDs from
+responses are reused in later requests.
 """
 
 from __future__ import annotations
@@ -51,47 +52,48 @@ KNOWN_MAX = 50
 
 
 class ApiFuzzer:
-    """Requests to routes, in an order that a seed decides. Paths are whole, without a prefix."""
+    """A seeded generator of requests for routes whose paths are complete, without a prefix."""
 
     def __init__(self, seed: int, routes: Sequence[Route], templates: Sequence[Any] = ()) -> None:
         self.rng = random.Random(seed)
         self._routes = [route for route in routes if "{project_id}" not in route.path]
-        self._templates = templates  # (method, path, body) of requests that are right
+        self._templates = templates  # (method, path, body) of valid requests.
         self._known: dict[
             str, list[str]
-        ] = {}  # by kind: `{network_id}` stands for one of "network"
+        ] = {}  # IDs by resource type; `{network_id}` is filled from "network".
 
     def request(self) -> tuple[str, str, Any]:
-        """The next method, path with query, and body."""
+        """Return the next request as (method, path with query, body)."""
         if self._templates and self.rng.random() < 0.5:
             method, path, body = self.rng.choice(self._templates)
             return method, self._filled(path), self._nearly(body)
         route = self.rng.choice(self._routes)
-        if route.method == "DELETE" and self.rng.random() < 0.8:  # or little would ever be there
+        # Delete rarely, or few resources would ever exist.
+        if route.method == "DELETE" and self.rng.random() < 0.8:
             route = self.rng.choice(self._routes)
         query = self.rng.choice(QUERIES)
         path = self._filled(route.path) + (f"?{query}" if query else "")
         plain = route.method in {"GET", "HEAD", "DELETE"} and route.body is None
         return route.method, path, None if plain else self._body(route)
 
-    def learn(self, answer: Any, kind: str = "") -> None:
-        """Ids in an answer are there: later requests name them."""
-        if isinstance(answer, list):
-            for item in answer:
+    def learn(self, response_body: Any, kind: str = "") -> None:
+        """Collect the IDs in a response body for use in later requests."""
+        if isinstance(response_body, list):
+            for item in response_body:
                 self.learn(item, kind.removesuffix("s"))
-        elif isinstance(answer, dict):
-            for key, item in answer.items():
+        elif isinstance(response_body, dict):
+            for key, item in response_body.items():
                 self.learn(item, kind if key == "id" else key.removesuffix("_id"))
-        elif isinstance(answer, str) and ID.fullmatch(answer):
-            for one in ("", kind):
-                known = self._known.setdefault(one, [])
-                if answer not in known:
-                    self._known[one] = [*known, answer][-KNOWN_MAX:]
+        elif isinstance(response_body, str) and ID.fullmatch(response_body):
+            for bucket in ("", kind):
+                known_ids = self._known.setdefault(bucket, [])
+                if response_body not in known_ids:
+                    self._known[bucket] = [*known_ids, response_body][-KNOWN_MAX:]
 
     def _named(self, kind: str) -> str:
-        """An id of that kind, mostly."""
-        known = self._known.get(kind) or self._known.get("")
-        return self.rng.choice(known if known and self.rng.random() < 0.9 else NAMES)
+        """Return a known ID of the given type, or occasionally an invalid name."""
+        known_ids = self._known.get(kind) or self._known.get("")
+        return self.rng.choice(known_ids if known_ids and self.rng.random() < 0.9 else NAMES)
 
     def _value(self) -> Any:
         return self._named("") if self.rng.random() < 0.3 else self.rng.choice(VALUES)
@@ -114,7 +116,7 @@ class ApiFuzzer:
         return {name: self._shaped(shape.attributes.get(name)) for name in names}
 
     def _nearly(self, body: Any) -> Any:
-        """The same with its blanks filled in and, mostly, one value replaced."""
+        """Return a copy with placeholders filled in and, usually, one value replaced."""
         changed = copy.deepcopy(body)
         places = list(_places(changed))
         for holder, key in places:
@@ -129,7 +131,7 @@ class ApiFuzzer:
 
 
 def _places(value: Any) -> Iterator[tuple[Any, Any]]:
-    """Every holder and key in a value."""
+    """Yield every (container, key) pair in a nested value."""
     if isinstance(value, dict | list):
         for key in value if isinstance(value, dict) else range(len(value)):
             yield value, key

@@ -1,4 +1,7 @@
-"""A whole Block Storage service in the test's own process: real routes, real SQL, volumes in memory, a clock to move."""
+"""In-process Block Storage harness with real routes and SQL.
+
+Volumes are in memory and the clock is fake.
+"""
 
 from __future__ import annotations
 
@@ -50,16 +53,16 @@ PROJECTS = {"admin": "a" * 32, "demo": "d" * 32, "other": "e" * 32}
 
 
 class MemoryExports:
-    """`blockd.contract.Exports` that only remembers."""
+    """A fake `blockd.contract.Exports` that only records calls."""
 
     def __init__(self, volumes: MemoryVolumes, node: str = "node1") -> None:
         self.volumes = volumes
         self.node = node
         self.relays: set[str] = set()
         self.held: list[tuple[str, ...]] = []
-        self.hold_over = False  # the next release finds that others have written
+        self.hold_over = False  # Makes the next `release` fail because the hold expired.
         self.open_ones: dict[str, tuple[str, bool, Limits]] = {}
-        self.clients: dict[str, int] = {}  # of those that have some
+        self.clients: dict[str, int] = {}  # Client counts of the exports that have clients.
         self.flushed: list[str] = []
         self.cuts: list[tuple[str, ...]] = []
         self.down = False
@@ -116,11 +119,11 @@ class MemoryExports:
 
 
 class MemoryNodes:
-    """`blockd.contract.Nodes`: the API's own, `node1`, and as many others as a test adds."""
+    """A fake `blockd.contract.Nodes` with the local `node1` and any nodes a test adds."""
 
-    def __init__(self, own: MemoryExports) -> None:
-        self.all = {own.node: own}
-        self.own = own
+    def __init__(self, local: MemoryExports) -> None:
+        self.all = {local.node: local}
+        self.own = local
 
     def add(self, node: str) -> MemoryExports:
         self.all[node] = MemoryExports(self.own.volumes, node)
@@ -139,11 +142,12 @@ class MemoryNodes:
 
 
 class Images:
-    """The image service itself beside block storage, over the same rows and volumes."""
+    """The real image service, sharing block storage's database and volumes."""
 
     def __init__(self, site: BlockStorageHarness, directory: Path) -> None:
         self._site = site
-        site.run(migrate(site.database, IDENTITY))  # limits of projects are there
+        # Project limits are stored in the identity tables.
+        site.run(migrate(site.database, IDENTITY))
         self.library = site.run(
             open_library(
                 site.env,
@@ -159,12 +163,12 @@ class Images:
         self.worker = make_service(self.library, site.authenticate, "http://x").worker
 
     def add(
-        self, data: bytes = b"", *, who: str = "demo", status: str = "active", **given: Any
+        self, data: bytes = b"", *, who: str = "demo", status: str = "active", **columns: Any
     ) -> str:
-        """An image with its bytes, as its owner gave them."""
+        """Create an image with the given data and return its ID."""
         row = images.new_row(self.library.new_id(), self.library.now_us())
         row |= {"owner": PROJECTS[who], "disk_format": "raw", "container_format": "bare"}
-        row |= {"status": status, "size": len(data), "visibility": "public", **given}
+        row |= {"status": status, "size": len(data), "visibility": "public", **columns}
 
         async def work() -> None:
             if data:
@@ -179,17 +183,17 @@ class Images:
         return str(row["id"])
 
     def row(self, image_id: str) -> dict[str, Any] | None:
-        """An image now; None when it is deleted."""
+        """Return an image's current row, or None if it is deleted."""
 
         async def work() -> dict[str, Any] | None:
             async with self._site.database.read() as db:
                 return await images.get(db, image_id)
 
-        found: dict[str, Any] | None = self._site.run(work())
-        return found
+        image_row: dict[str, Any] | None = self._site.run(work())
+        return image_row
 
     def delete(self, image_id: str) -> None:
-        """As its owner does."""
+        """Delete an image as its owner would."""
 
         async def work() -> None:
             async with self._site.database.write() as db:
@@ -203,7 +207,7 @@ async def _one(data: bytes) -> AsyncIterator[bytes]:
 
 
 class MemoryChunks:
-    """`blockd.contract.Chunks` over a dictionary."""
+    """A fake `blockd.contract.Chunks` backed by a dict."""
 
     def __init__(self) -> None:
         self.objects: dict[tuple[str, str], bytes] = {}
@@ -223,12 +227,14 @@ class MemoryChunks:
         self.objects.pop((container, name), None)
 
     async def names(self, container: str, prefix: str) -> list[str]:
-        held = (name for place, name in self.objects if place == container)
-        return sorted(name for name in held if name.startswith(prefix))[:2]
+        object_names = (
+            name for object_container, name in self.objects if object_container == container
+        )
+        return sorted(name for name in object_names if name.startswith(prefix))[:2]
 
 
 class BlockStorageHarness:
-    """The API behind one method, `call`; work is done when a test says `settle`, or after every call."""
+    """A harness for the Block Storage API; jobs run on `settle` or after each `call`."""
 
     def __init__(self, directory: Path, url: str = "") -> None:
         self.loop = asyncio.new_event_loop()
@@ -238,7 +244,7 @@ class BlockStorageHarness:
         self.keyring = Keyring(directory / "keys")
         self.keyring.load()
         self.volumes = MemoryVolumes(self.env.wall_us, service=BLOCK_STORAGE)
-        self.library = self.volumes.for_service("")  # with those of images
+        self.library = self.volumes.for_service("")  # Also sees the image service's volumes.
         self.exports = MemoryExports(self.volumes)
         self.nodes = MemoryNodes(self.exports)
         self.callbacks = Callbacks()
@@ -259,11 +265,11 @@ class BlockStorageHarness:
         self.run(prepare(self.service))
         self.app = make_app(self.service, self.authenticate, "http://cloud.test:5000")
         self.worker = worker_of(self.service)
-        self.settles = True  # after each call
+        self.settles = True  # Run jobs after each call.
         self._tokens: dict[str, str] = {}
 
     async def authenticate(self, request: Request) -> Identity | None:
-        """Who asks."""
+        """Return the identity of the request's token, or None if it has none."""
         token = request.header("x-auth-token")
         verifier = Authenticator(self.env, self.keyring, RevocationList())
         try:
@@ -272,11 +278,11 @@ class BlockStorageHarness:
             raise unauthorized() from None
 
     def run(self, work: Any) -> Any:
-        """Await in the site's loop."""
+        """Run a coroutine in the harness's event loop."""
         return self.loop.run_until_complete(work)
 
     def settle(self) -> None:
-        """Do all work that is ready, also what the image service does for it."""
+        """Run all ready jobs, including those of the image service."""
 
         async def work() -> None:
             self.service.woken.set()
@@ -288,7 +294,7 @@ class BlockStorageHarness:
         self.run(work())
 
     def turn_round(self) -> None:
-        """The newest work is done first: another worker may be quicker."""
+        """Reverse the job order, to simulate another worker finishing newer jobs first."""
         table = job_queue.TABLE
         newest = sa.select(table).order_by(table.c.created_us.desc(), table.c.kind.desc())
 
@@ -300,9 +306,10 @@ class BlockStorageHarness:
         self.run(turn())
 
     def close(self) -> None:
-        """Let go of the database."""
+        """Close the database and the event loop."""
         self.run(self._end())
-        for thread in threading.enumerate():  # SQLite answers from threads, to a loop that is open
+        # SQLite's threads need an open loop to deliver their results.
+        for thread in threading.enumerate():
             if "_connection_worker_thread" in thread.name:
                 thread.join(0.05)
         self.loop.close()
@@ -310,15 +317,15 @@ class BlockStorageHarness:
     async def _end(self) -> None:
         await end_all(self.database)
 
-    def token(self, who: str) -> str:
-        """`admin`, `demo` (a member), `demo:reader`, `other`, …: project and, after a colon, persona."""
-        if who not in self._tokens:
-            project, _, persona = who.partition(":")
+    def token(self, caller: str) -> str:
+        """Return a token for `project[:persona]`, such as `admin` or `demo:reader`."""
+        if caller not in self._tokens:
+            project, _, persona = caller.partition(":")
             persona = persona or ("admin" if project == "admin" else "member")
             now_us = self.env.wall_us()
             identity = Identity(
                 user_id=f"{persona[0]}" * 31 + project[0],
-                user_name=who,
+                user_name=caller,
                 user_domain_id="default",
                 project_id=PROJECTS[project],
                 project_name=project,
@@ -330,8 +337,8 @@ class BlockStorageHarness:
                 audit_ids=(audit_text(self.env.random_bytes(16)),),
             )
             assert self.keyring.primary is not None
-            self._tokens[who] = seal(self.keyring.primary, self.env.random_bytes(12), identity)
-        return self._tokens[who]
+            self._tokens[caller] = seal(self.keyring.primary, self.env.random_bytes(12), identity)
+        return self._tokens[caller]
 
     def call(
         self,
@@ -343,7 +350,7 @@ class BlockStorageHarness:
         version: str | None = "latest",
         raw: bytes | None = None,
     ) -> Reply:
-        """One request; `path` is below /volume/v3. `who=None` sends no token."""
+        """Send a request to a path below /volume/v3; `who=None` sends no token."""
         reply: Reply = self.run(self.acall(method, path, body, who=who, version=version, raw=raw))
         if self.settles:
             self.settle()
@@ -359,7 +366,7 @@ class BlockStorageHarness:
         version: str | None = "latest",
         raw: bytes | None = None,
     ) -> Reply:
-        """The same, to be awaited; nothing settles by itself."""
+        """Send a request asynchronously, without running jobs afterwards."""
         parts = urlsplit(path)
         data = raw if raw is not None else (b"" if body is None else json.dumps(body).encode())
         sent = {b"host": b"cloud.test:5000", b"content-type": b"application/json"}
@@ -375,26 +382,26 @@ class BlockStorageHarness:
         return reply_of(await self.app.handle(request))
 
     def admin(self, method: str, path: str, body: Any = None, **options: Any) -> Reply:
-        """A call by an administrator."""
+        """Send a request as an administrator."""
         return self.call(method, path, body, who="admin", **options)
 
     def make(self, kind: str, *, who: str = "demo", **attributes: Any) -> dict[str, Any]:
-        """Create a `volume`, `snapshot`, … and return it as it is once it is made."""
+        """Create a resource such as a volume or snapshot, and return it once it is ready."""
         plural = f"{kind}s"
         reply = self.call("POST", f"/{plural}", {kind: attributes}, who=who)
         assert reply.status in {200, 202}, reply
         self.settle()
         name = reply.body[kind]["id"]
-        made: dict[str, Any] = self.call("GET", f"/{plural}/{name}", who=who).body[kind]
-        return made
+        resource: dict[str, Any] = self.call("GET", f"/{plural}/{name}", who=who).body[kind]
+        return resource
 
     def status(self, kind: str, name: str) -> str:
-        """Status of something, or `gone`."""
+        """Return a resource's status, or `gone` if it does not exist."""
         reply = self.admin("GET", f"/{kind}s/{name}")
         return "gone" if reply.status == 404 else str(reply.body[kind]["status"])
 
     def write(self, engine_id: str, offset: int, data: bytes) -> None:
-        """Bytes into a volume of the library."""
+        """Write bytes directly to a volume in the volume engine."""
 
         async def work() -> None:
             disk = await self.volumes.attach(engine_id, "test")
@@ -404,11 +411,11 @@ class BlockStorageHarness:
         self.run(work())
 
     def read(self, engine_id: str, offset: int, length: int) -> bytes:
-        """Bytes of a volume of the library."""
+        """Read bytes directly from a volume in the volume engine."""
 
         async def work() -> bytes:
             disk = await self.library.view(engine_id)
             return await disk.read(offset, length)
 
-        found: bytes = self.run(work())
-        return found
+        data: bytes = self.run(work())
+        return data

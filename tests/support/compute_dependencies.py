@@ -1,6 +1,7 @@
-"""What servers stand on, beside a compute service of a test: Networking, Block Storage and images themselves, over volumes in memory.
+"""Real Networking, Block Storage and Image services for compute tests.
 
-Their rows are in the same database. What a test puts there, it puts there by their APIs; what it wants to know is read from their tables.
+They share the compute database and use in-memory volumes. Tests create resources through their APIs
+and inspect state through their tables.
 """
 
 from __future__ import annotations
@@ -49,7 +50,7 @@ ADDRESS = "http://cloud.test:5000"
 
 
 class ComputeDependency:
-    """One service: its own API (`api`), and transactions for tests."""
+    """Base class for one service, with its internal API (`api`) and transaction helpers."""
 
     def __init__(self, site: ComputeHarness, policy: Policy) -> None:
         self.site = site
@@ -57,7 +58,7 @@ class ComputeDependency:
         self.demo = RequestContext(policy, on_behalf(DEMO, DEMO_USER))
 
     def do(self, act: Callable[[Connection], Awaitable[Any]]) -> Any:
-        """One transaction."""
+        """Run a function in one write transaction."""
 
         async def run() -> Any:
             async with self.site.database.write() as db:
@@ -66,13 +67,13 @@ class ComputeDependency:
         return self.site.run(run())
 
     def rows(self, table: sa.Table) -> list[Row]:
-        """All rows of a table."""
-        found: list[Row] = self.do(lambda db: rows.fetch_all(db, sa.select(table)))
-        return found
+        """Return all rows of a table."""
+        table_rows: list[Row] = self.do(lambda db: rows.fetch_all(db, sa.select(table)))
+        return table_rows
 
 
 class Networks(ComputeDependency):
-    """Networking with one shared network, `NETWORK`."""
+    """The Networking service with one shared network, `NETWORK`."""
 
     def __init__(
         self, site: ComputeHarness, authenticate: Authenticate, callbacks: Callbacks
@@ -87,11 +88,13 @@ class Networks(ComputeDependency):
         self.app = networkd.app.make_app(self.service, authenticate, ADDRESS)
 
     def begin(self) -> None:
-        """Make the network that servers of tests are on."""
+        """Create the network and subnet that test servers use."""
         body = {"network": {"name": "private", "shared": True}}
-        made = self.site.admin("POST", "/networks", body, prefix="/network/v2.0").body["network"]
+        network = self.site.admin("POST", "/networks", body, prefix="/network/v2.0").body["network"]
         table = network_tables.network
-        self.do(lambda db: rows.update_where(db, table, {"id": NETWORK}, table.c.id == made["id"]))
+        self.do(
+            lambda db: rows.update_where(db, table, {"id": NETWORK}, table.c.id == network["id"])
+        )
         subnet = {"network_id": NETWORK, "ip_version": 4, "cidr": "10.0.0.0/24"}
         subnet |= {"enable_dhcp": False, "name": "s1"}
         reply = self.site.admin("POST", "/subnets", {"subnet": subnet}, prefix="/network/v2.0")
@@ -99,35 +102,35 @@ class Networks(ComputeDependency):
 
     @property
     def ports(self) -> dict[str, Port]:
-        """All ports, by id."""
+        """All ports by ID."""
 
-        async def found(db: Connection) -> dict[str, Port]:
-            held = await rows.fetch_all(db, sa.select(ports.TABLE))
-            return {row["id"]: await self.api.port(db, self.own, row["id"]) for row in held}
+        async def load(db: Connection) -> dict[str, Port]:
+            port_rows = await rows.fetch_all(db, sa.select(ports.TABLE))
+            return {row["id"]: await self.api.port(db, self.own, row["id"]) for row in port_rows}
 
-        shown: dict[str, Port] = self.do(found)
-        return shown
+        by_id: dict[str, Port] = self.do(load)
+        return by_id
 
     def add(
         self, project_id: str = DEMO, device_id: str = "", device_owner: str = "", **more: Any
     ) -> Port:
-        """A port that somebody has made."""
+        """Create a port as a user would, outside any server request."""
         binding = Binding(device_id, device_owner, "")
-        made: Port = self.do(
+        port: Port = self.do(
             lambda db: self.api.create_port(
                 db, self.own, NETWORK, binding, project_id=project_id, **more
             )
         )
-        return made
+        return port
 
     def fill(self) -> None:
-        """No address is left."""
+        """Empty the allocation pools, so that no address is available."""
         table = network_tables.subnet
         self.do(lambda db: rows.update_where(db, table, {"allocation_pools": []}, sa.true()))
 
 
 class CountedExports(MemoryExports):
-    """Daemons; what they are asked is a step at which the process may die."""
+    """Fake block daemons whose calls are steps at which the process can be crashed."""
 
     step: Callable[[str], None]
 
@@ -135,11 +138,11 @@ class CountedExports(MemoryExports):
         self, volume_id: str, attachment_id: str, *, read_only: bool, limits: Limits, after: str
     ) -> ExportInfo:
         self.step("export.open")
-        found = await super().open(
+        export_info = await super().open(
             volume_id, attachment_id, read_only=read_only, limits=limits, after=after
         )
         self.step("export.opened")
-        return found
+        return export_info
 
     async def close(self, attachment_id: str) -> None:
         self.step("export.close")
@@ -147,7 +150,7 @@ class CountedExports(MemoryExports):
 
 
 async def nothing_to_do(library: Service, job: Row) -> Finish:
-    """A job that is done at once."""
+    """Handle a job by completing it immediately."""
     del library, job
 
     async def finish(db: Connection) -> None:
@@ -157,7 +160,7 @@ async def nothing_to_do(library: Service, job: Row) -> Finish:
 
 
 class Images(ComputeDependency):
-    """The image service, with one image of a few bytes, `IMAGE`."""
+    """The image service with one tiny image, `IMAGE`."""
 
     def __init__(
         self, site: ComputeHarness, authenticate: Authenticate, callbacks: Callbacks
@@ -177,19 +180,20 @@ class Images(ComputeDependency):
         )
         super().__init__(site, self.library.policy)
         self.api = ImageAPI(self.library)
-        made = make_service(self.library, authenticate, ADDRESS)
-        self.app, self.worker = made.app, made.worker
-        # a gigabyte of zeros takes seconds, and is the subject of the image service's own tests
+        image_service = make_service(self.library, authenticate, ADDRESS)
+        self.app, self.worker = image_service.app, image_service.worker
+        # Skip hashing: a gigabyte of zeros takes seconds, and the image service's own tests cover
+        # it.
         self.worker._handlers[job_queue.HASH] = JobHandler(nothing_to_do)  # type: ignore[index]
 
     def add(self, image_id: str, **attributes: Any) -> None:
-        """An active image that everybody may use; `owner` may be another project."""
+        """Create an active public image, optionally with another project as `owner`."""
         owner = attributes.pop("owner", None)
         properties = attributes.pop("properties", {})
         body = {"id": image_id, "disk_format": "raw", "container_format": "bare"}
         body |= {"visibility": "public", **properties, **attributes}
-        made = self.site.admin("POST", "/images", body, prefix="/image/v2")
-        assert made.status == 201, made
+        created = self.site.admin("POST", "/images", body, prefix="/image/v2")
+        assert created.status == 201, created
         put = self.site.call(
             "PUT",
             f"/images/{image_id}/file",
@@ -203,14 +207,14 @@ class Images(ComputeDependency):
             self.change(image_id, owner=owner)
 
     def change(self, image_id: str, **columns: Any) -> None:
-        """As an administrator may."""
+        """Update an image's columns directly, as an administrator could."""
         self.do(lambda db: rows.update(db, images.TABLE, image_id, columns))
 
     @property
     def held(self) -> dict[str, Image]:
-        """All images, by id."""
+        """All undeleted images by ID."""
 
-        async def found(db: Connection) -> dict[str, Image]:
+        async def load(db: Connection) -> dict[str, Image]:
             alive = await rows.fetch_all(
                 db, sa.select(images.TABLE).order_by(images.TABLE.c.created_us)
             )
@@ -220,12 +224,12 @@ class Images(ComputeDependency):
                 if row["status"] != "deleted"
             }
 
-        shown: dict[str, Image] = self.do(found)
-        return shown
+        by_id: dict[str, Image] = self.do(load)
+        return by_id
 
 
 class Volumes(ComputeDependency):
-    """Block Storage with volumes in memory."""
+    """The Block Storage service with in-memory volumes."""
 
     def __init__(
         self, site: ComputeHarness, below: Images, authenticate: Authenticate, callbacks: Callbacks
@@ -253,43 +257,48 @@ class Volumes(ComputeDependency):
 
     @property
     def held(self) -> dict[str, Volume]:
-        """All volumes, by id."""
+        """All volumes by ID."""
 
-        async def found(db: Connection) -> dict[str, Volume]:
-            every = await rows.fetch_all(db, sa.select(volumes.TABLE))
-            return {row["id"]: await self.api.volume(db, self.own, row["id"]) for row in every}
+        async def load(db: Connection) -> dict[str, Volume]:
+            volume_rows = await rows.fetch_all(db, sa.select(volumes.TABLE))
+            return {
+                row["id"]: await self.api.volume(db, self.own, row["id"]) for row in volume_rows
+            }
 
-        shown: dict[str, Volume] = self.do(found)
-        return shown
+        by_id: dict[str, Volume] = self.do(load)
+        return by_id
 
     @property
     def attachments(self) -> dict[str, tuple[str, str, str]]:
-        """Volume, server and status, by id."""
-        found = self.rows(attachments.TABLE)
-        return {row["id"]: (row["volume_id"], row["instance_id"], row["status"]) for row in found}
+        """The (volume ID, server ID, status) of each attachment, by ID."""
+        attachment_rows = self.rows(attachments.TABLE)
+        return {
+            row["id"]: (row["volume_id"], row["instance_id"], row["status"])
+            for row in attachment_rows
+        }
 
     @property
     def snapshots(self) -> dict[str, tuple[str, str]]:
-        """Volume and name, by id."""
+        """The (volume ID, name) of each snapshot, by ID."""
         return {row["id"]: (row["volume_id"], row["name"]) for row in self.rows(snapshots.TABLE)}
 
     def add(self, size_gb: int = 1, name: str = "", **columns: Any) -> Volume:
-        """A volume of demo's that is there; `columns` say what is not as usual."""
+        """Create an available volume in the demo project; `columns` override defaults."""
         request = VolumeRequest(name, size_gb)
-        made: Volume = self.do(lambda db: self.api.create(db, self.demo, request))
+        volume: Volume = self.do(lambda db: self.api.create(db, self.demo, request))
         self.site.run(self.worker.run_until_idle())
         if columns:
-            self.change(made.id, **columns)
-        return self.held[made.id]
+            self.change(volume.id, **columns)
+        return self.held[volume.id]
 
     def lift_quotas(self) -> None:
-        """Demo may have as many snapshots as it likes."""
+        """Remove the demo project's snapshot, volume and gigabyte limits."""
         body = {"quota_set": {"snapshots": -1, "gigabytes": -1, "volumes": -1}}
         reply = self.site.admin("PUT", f"/os-quota-sets/{DEMO}", body, prefix="/volume/v3")
         assert reply.status == 200, reply
 
     def change(self, volume_id: str, **columns: Any) -> None:
-        """As an administrator may."""
+        """Update a volume's columns directly, as an administrator could."""
         if "image_properties" in columns:
             columns["image_metadata"] = columns.pop("image_properties")
         self.do(lambda db: rows.update(db, volumes.TABLE, volume_id, columns))

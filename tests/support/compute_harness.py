@@ -1,6 +1,7 @@
-"""A whole compute service in the test's own process: real routes, real SQL, real services below it, hosts without machines.
+"""In-process compute harness with real routes, SQL and underlying services.
 
-The worker and the hosts' agents run in the site's loop whenever a test waits for something (`settle`).
+Hosts use fake hypervisors. The workers and host agents run in the harness's loop only while a test
+waits (`settle`).
 """
 
 from __future__ import annotations
@@ -68,18 +69,21 @@ __all__ = ["IMAGE", "NETWORK", "PROJECTS", "ComputeHarness"]
 
 
 class Killed(BaseException):
-    """The process dies here."""
+    """A simulated crash of the process."""
 
 
 class Steps:
-    """Counts what neighbours are asked; at `die_at` the process dies, before or after it is done."""
+    """A counter of calls to other services that crashes the process at step `die_at`.
+
+    Steps occur both before and after a call.
+    """
 
     def __init__(self) -> None:
         self.count = 0
         self.die_at = -1
         self.after = False
         self.names: list[str] = []
-        self.meanwhile: dict[str, Callable[[], None]] = {}  # what happens at a step by its name
+        self.meanwhile: dict[str, Callable[[], None]] = {}  # One-time callbacks by step name.
 
     def step(self, name: str) -> None:
         self.count += 1
@@ -91,7 +95,7 @@ class Steps:
 
 
 class FakeLine(NamedTuple):
-    """`computed.remote.ConsoleLine` without an agent between."""
+    """A `computed.remote.ConsoleLine` that connects directly, without an agent."""
 
     reader: asyncio.StreamReader
     writer: asyncio.StreamWriter
@@ -107,7 +111,7 @@ class FakeLine(NamedTuple):
 
 
 class FakeDaemons:
-    """`computed.remote.Daemons` over the hosts of a site."""
+    """A `computed.remote.Daemons` backed by the harness's fake hosts."""
 
     def __init__(self, site: ComputeHarness) -> None:
         self._site = site
@@ -138,31 +142,31 @@ class FakeDaemons:
 
 
 class LocalApi:
-    """The Compute API as an agent of this process speaks to it."""
+    """The Compute API for an in-process agent, called without HTTP."""
 
     def __init__(self, service: Service, host: str) -> None:
         self._service = service
         self._host = host
         self.down = False
 
-    async def wanted(self, seen: str, wait_s: float) -> DesiredHostState:
+    async def wanted(self, known_version: str, wait_s: float) -> DesiredHostState:
         while True:
             feed = self._service.wanted.of(self._host)
             mark = feed.mark
-            found = await desired_state.tell(self._service, self._host)
-            if found.version != seen:
-                return found
+            host_state = await desired_state.tell(self._service, self._host)
+            if host_state.version != known_version:
+                return host_state
             await feed.wait(wait_s, mark)
 
-    async def report(self, told: HostReport) -> None:
+    async def report(self, host_report: HostReport) -> None:
         if self.down:
             raise Unavailable("Down", "cut off")
         async with self._service.database.write() as db:
-            await observed_state.hear(db, self._service, self._host, told)
+            await observed_state.hear(db, self._service, self._host, host_report)
 
 
 class NearLink(ServiceLink):
-    """A link of a host to the API in this process."""
+    """A host's service link to the in-process API."""
 
     def __init__(self, site: ComputeHarness, host: str) -> None:
         self.app, self._node = site.app, host
@@ -178,12 +182,12 @@ class NearLink(ServiceLink):
     ) -> ClientReply:
         del timeout_s
         head = wire.CallHead(method, path, tuple((headers or {}).items()), "", self._node)
-        found = reply_of(await self.app.handle(request_of(head, body or b"")))
-        return ClientReply(found.status, found.headers, found.raw)
+        reply = reply_of(await self.app.handle(request_of(head, body or b"")))
+        return ClientReply(reply.status, reply.headers, reply.raw)
 
 
 class ComputeHarness:
-    """The API behind one method, `call`."""
+    """A harness for the Compute API; send requests with `call`."""
 
     def __init__(self, directory: Path, url: str = "", *, hosts: int = 2) -> None:
         self.directory = directory
@@ -210,7 +214,7 @@ class ComputeHarness:
         apps, callbacks = InProcessClient(), Callbacks()
         self.run(
             migrate(self.database, authd.migrations.SCHEMA)
-        )  # images are counted against limits
+        )  # Image limits are stored in the identity tables.
         self.networks = Networks(self, authenticate, callbacks)
         self.images = Images(self, authenticate, callbacks)
         self.volumes = Volumes(self, self.images, authenticate, callbacks)
@@ -231,7 +235,7 @@ class ComputeHarness:
         self.app = make_app(self.service, authenticate, "http://cloud.test:5000")
         below = (self.networks.app, self.volumes.app, self.images.app)
         placed = placement.make_app(self.service, authenticate, "http://cloud.test:5000")
-        self.apps = {one.prefix: one for one in (self.app, placed, *below)}
+        self.apps = {api_app.prefix: api_app for api_app in (self.app, placed, *below)}
         apps.add(*self.apps.values())
         self.worker = worker_of(self.service)
         self.networks.begin()
@@ -244,11 +248,11 @@ class ComputeHarness:
             self.admin("POST", "/flavors", {"flavor": sizes})
 
     def _ground(self, url: str) -> tuple[asyncio.AbstractEventLoop, FakeClockEnv, Database]:
-        """Where it runs: in real time."""
+        """Create the event loop, environment and database, running in real time."""
         return asyncio.new_event_loop(), FakeClockEnv(), opened(self.directory, url)
 
     def _count_writes(self) -> None:
-        """A process may die after each of its write transactions."""
+        """Make every write transaction a step at which the process can crash."""
         plain = self.database.write
 
         @contextlib.asynccontextmanager
@@ -260,7 +264,7 @@ class ComputeHarness:
         self.database.write = write  # type: ignore[method-assign]
 
     def refuse_jobs(self) -> None:
-        """The last thing that an action writes fails from now on."""
+        """Make job inserts fail, since the job is the last thing that an action writes."""
         trigger = (
             f"CREATE TRIGGER refuse BEFORE INSERT ON {servers.JOBS.table.name}"
             " BEGIN SELECT RAISE(ABORT, 'no job'); END"
@@ -268,11 +272,11 @@ class ComputeHarness:
         self._execute(trigger)
 
     def accept_jobs(self) -> None:
-        """As before `refuse_jobs`."""
+        """Undo `refuse_jobs`."""
         self._execute("DROP TRIGGER refuse")
 
     def watch(self) -> None:
-        """Remember every state that a server is in from now on, however short."""
+        """Start recording every server state, however briefly it lasts."""
         self._execute("CREATE TABLE seen (vm_state TEXT, task_state TEXT)")
         self._execute(
             f"CREATE TRIGGER watch AFTER UPDATE OF vm_state, task_state ON {servers.TABLE.name}"
@@ -280,13 +284,15 @@ class ComputeHarness:
         )
 
     def seen(self) -> list[tuple[str, str | None]]:
-        """States since the last look."""
+        """Return and clear the states recorded since the previous call."""
 
         async def run() -> list[tuple[str, str | None]]:
             async with self.database.write() as db:
-                found = (await db.exec_driver_sql("SELECT vm_state, task_state FROM seen")).all()
+                state_rows = (
+                    await db.exec_driver_sql("SELECT vm_state, task_state FROM seen")
+                ).all()
                 await db.exec_driver_sql("DELETE FROM seen")
-            return [(vm_state, task_state) for vm_state, task_state in found]
+            return [(vm_state, task_state) for vm_state, task_state in state_rows]
 
         states: list[tuple[str, str | None]] = self.run(run())
         return states
@@ -300,22 +306,25 @@ class ComputeHarness:
 
     @contextlib.contextmanager
     def at_work(self) -> Iterator[Callable[[], None]]:
-        """The workers go on while the test asks for more, and the hosts once they are called."""
+        """Run the workers in the background; call the yielded function to start the hosts."""
 
         async def begin(*loops: Callable[[], Awaitable[None]]) -> list[asyncio.Future[None]]:
-            return [asyncio.ensure_future(one()) for one in loops]
+            return [asyncio.ensure_future(run_loop()) for run_loop in loops]
 
         workers = (self.worker, self.volumes.worker, self.images.worker)
-        tasks = self.run(begin(*(one.run_for_ever for one in workers)))
+        tasks = self.run(begin(*(job_worker.run_for_ever for job_worker in workers)))
         try:
-            hosts = [one.run_for_ever for one in self.agents.values()]
+            hosts = [agent.run_for_ever for agent in self.agents.values()]
             yield lambda: tasks.extend(self.run(begin(*hosts)))
         finally:
             self.run(self._stop(tasks))
 
     @contextlib.contextmanager
     def hurry(self, name: str) -> Iterator[None]:
-        """Time flies for whoever waits for a server's host; it takes no leap, which would be a nap of the API."""
+        """Fast-forward the clock for jobs that wait on a server's host.
+
+        The steps are small, because a large jump would look like a pause of the API process.
+        """
 
         async def run() -> None:
             while True:
@@ -330,7 +339,7 @@ class ComputeHarness:
             flying.cancel()
 
     def wait_for(self, holds: Callable[[], bool]) -> None:
-        """Let what is at work go on until something is so."""
+        """Run background tasks until a condition is true."""
         for _ in range(1000):
             if holds():
                 return
@@ -338,20 +347,20 @@ class ComputeHarness:
         raise AssertionError("it never came")
 
     def rest(self) -> None:
-        """Let what is at work go on until nothing is left to be done."""
+        """Run background tasks until no job is pending."""
         self.wait_for(lambda: not self.run(self._pending()))
 
     def _workers(self) -> list[asyncio.Task[None]]:
-        """What works beside the APIs."""
+        """Start the compute, volume and image workers."""
         loops = (
             self.worker.run_for_ever(),
             self.volumes.worker.run_for_ever(),
             self.images.worker.run_for_ever(),
         )
-        return [asyncio.create_task(one) for one in loops]
+        return [asyncio.create_task(coroutine) for coroutine in loops]
 
     def add_host(self, name: str, **sizes: Any) -> FakeHypervisor:
-        """A host that reports at once and lives in the site's loop."""
+        """Add a fake host that runs in the harness's loop, and send its first report."""
         values = {"vcpus": 4, "memory_mb": 4096, "disk_gb": 100, "hypervisor_type": "QEMU", **sizes}
         capacity = Capacity(**values, hypervisor_version=7, hostname=name)
         fake = FakeHypervisor(self.env, capacity)
@@ -367,16 +376,16 @@ class ComputeHarness:
         return fake
 
     def run(self, work: Any) -> Any:
-        """Await in the site's loop."""
+        """Run a coroutine in the harness's event loop."""
         return self.loop.run_until_complete(work)
 
     def report(self, name: str) -> None:
-        """A host looks and tells, news or not."""
+        """Make a host reconcile and report, even if nothing has changed."""
         self.agents[name]._told = None
         self.run(self.agents[name].act())
 
     def settle(self, timeout_s: float = 20) -> None:
-        """Let worker and hosts run until no work is left."""
+        """Run the workers and hosts until no job is pending."""
         self.run(self._settle(timeout_s))
 
     async def _settle(self, timeout_s: float) -> None:
@@ -397,9 +406,10 @@ class ComputeHarness:
             await self._stop(tasks)
 
     def die_at(self, step: int) -> bool:
-        """Run until a neighbour is asked for the `step`-th time from now, and die there; whether that was reached.
+        """Crash at the `step`-th step from now, and return True if it was reached.
 
-        The process that comes after has the same node, and nothing of the one before but what SQL and neighbours hold.
+        The replacement process has the same node name and retains only the state in SQL and in
+        other services.
         """
         self.steps.count, self.steps.die_at = 0, step
         try:
@@ -411,7 +421,7 @@ class ComputeHarness:
         return died
 
     def begin_anew(self) -> None:
-        """The process that comes after one that has died: it takes over what that was at."""
+        """Replace the workers as after a crash; the new ones take over the old jobs."""
         self.worker = worker_of(self.service)
         self.volumes.worker = blockd.app.worker_of(self.volumes.service)
 
@@ -419,7 +429,8 @@ class ComputeHarness:
         tasks = self._workers()
         tasks += [asyncio.create_task(agent.run_for_ever()) for agent in self.agents.values()]
         self.service.wake()
-        asyncio.get_running_loop().set_exception_handler(lambda *_: None)  # the dead tell nobody
+        # Silence errors from the crashed tasks.
+        asyncio.get_running_loop().set_exception_handler(lambda *_: None)
         try:
             async with asyncio.timeout(20):
                 while self.steps.count < self.steps.die_at and await self._pending():
@@ -428,40 +439,45 @@ class ComputeHarness:
             await self._stop(tasks)
 
     async def _stop(self, tasks: Sequence[asyncio.Future[None]]) -> None:
-        """Cancel them while none of them is in the middle of a transaction, which would outlive it in this process."""
+        """Cancel tasks between transactions, because an open one would outlive its task."""
         async with self.database._writing:
             for task in tasks:
                 task.cancel()
             await asyncio.gather(*tasks, return_exceptions=True)
 
     async def _pending(self) -> int:
-        soon_us = self.env.wall_us() + 60_000_000  # what is promised for later is not waited for
+        # Ignore jobs scheduled further in the future.
+        soon_us = self.env.wall_us() + 60_000_000
         jobs = (blockd.db.job_queue.JOBS.table, imaged.job_queue.JOBS.table)
         async with self.database.read() as db:
-            others = [await rows.count(db, one, one.c.lease_us < soon_us) for one in jobs]
+            others = [
+                await rows.count(db, job_table, job_table.c.lease_us < soon_us)
+                for job_table in jobs
+            ]
             return await servers.JOBS.pending(db) + sum(others)
 
     def close(self) -> None:
-        """Let go of the database. Nobody has ever asked a host for a machine that libvirt would refuse."""
+        """Close the harness, and assert that no host got a guest that libvirt would reject."""
         self.run(self._end())
-        for thread in threading.enumerate():  # SQLite answers from threads, to a loop that is open
+        # SQLite's threads need an open loop to deliver their results.
+        for thread in threading.enumerate():
             if "_connection_worker_thread" in thread.name:
                 thread.join(0.05)
         self.loop.close()
-        assert [one for fake in self.fakes.values() for one in fake.refused] == []
+        assert [rejection for fake in self.fakes.values() for rejection in fake.refused] == []
 
     async def _end(self) -> None:
         await end_all(self.database)
 
-    def token(self, who: str) -> str:
-        """`admin`, `demo` (a member), `demo:reader`, `other`, `service`, …: project and, after a colon, persona."""
-        if who not in self._tokens:
-            project, _, persona = who.partition(":")
+    def token(self, caller: str) -> str:
+        """Return a token for `project[:persona]`, such as `admin` or `demo:reader`."""
+        if caller not in self._tokens:
+            project, _, persona = caller.partition(":")
             persona = persona or (project if project in {"admin", "service"} else "member")
             now_us = self.env.wall_us()
             identity = Identity(
                 user_id=f"{persona[0]}" * 31 + project[0],
-                user_name=who,
+                user_name=caller,
                 user_domain_id="default",
                 project_id=PROJECTS[project],
                 project_name=project,
@@ -473,8 +489,8 @@ class ComputeHarness:
                 audit_ids=(audit_text(self.env.random_bytes(16)),),
             )
             assert self.keyring.primary is not None
-            self._tokens[who] = seal(self.keyring.primary, self.env.random_bytes(12), identity)
-        return self._tokens[who]
+            self._tokens[caller] = seal(self.keyring.primary, self.env.random_bytes(12), identity)
+        return self._tokens[caller]
 
     def call(
         self,
@@ -488,13 +504,14 @@ class ComputeHarness:
         prefix: str = "/compute/v2.1",
         content_type: str = "application/json",
     ) -> Reply:
-        """One request; `path` is below the prefix. `who=None` sends no token."""
+        """Send a request to a path below `prefix`; `who=None` sends no token."""
         parts = urlsplit(path)
         data = raw if raw is not None else (b"" if body is None else json.dumps(body).encode())
         sent = {b"host": b"cloud.test:5000", b"content-type": content_type.encode()}
         if who is not None:
             sent[b"x-auth-token"] = self.token(who).encode()
-        if version is not None and " " in version:  # another service's, with its name
+        # Another service's microversion, including its name.
+        if version is not None and " " in version:
             sent[b"openstack-api-version"] = version.encode()
         elif version is not None and prefix.startswith(("/compute", "/placement")):
             sent[b"openstack-api-version"] = f"compute {version}".encode()
@@ -506,20 +523,20 @@ class ComputeHarness:
         return reply_of(self.run(self.apps["/" + prefix.split("/")[1]].handle(request)))
 
     def admin(self, method: str, path: str, body: Any = None, **options: Any) -> Reply:
-        """A call by an administrator."""
+        """Send a request as an administrator."""
         return self.call(method, path, body, who="admin", **options)
 
     def begin(self, *, who: str = "demo", **attributes: Any) -> str:
-        """Ask for a server; its id."""
-        asked = {
+        """Request a server and return its ID, without waiting for the build."""
+        fields = {
             "name": "one",
             "flavorRef": "1",
             "imageRef": IMAGE,
             "networks": [{"uuid": NETWORK}],
             **attributes,
         }
-        hints = asked.pop("hints", None)
-        body = {"server": {key: value for key, value in asked.items() if value is not None}}
+        hints = fields.pop("hints", None)
+        body = {"server": {key: value for key, value in fields.items() if value is not None}}
         if hints:
             body["os:scheduler_hints"] = hints
         reply = self.call("POST", "/servers", body, who=who)
@@ -527,25 +544,25 @@ class ComputeHarness:
         return str(reply.body["server"]["id"])
 
     def boot(self, **attributes: Any) -> dict[str, Any]:
-        """A server that runs (or could not be built)."""
+        """Create a server and return it after its build has succeeded or failed."""
         name = self.begin(**attributes)
         self.settle()
         return self.show(name)
 
     def show(self, name: str) -> dict[str, Any]:
-        """A server as an administrator sees it."""
+        """Return a server as an administrator sees it."""
         reply = self.admin("GET", f"/servers/{name}")
         assert reply.status == 200, reply
-        found: dict[str, Any] = reply.body["server"]
-        return found
+        server: dict[str, Any] = reply.body["server"]
+        return server
 
     def act(self, name: str, action: str, body: Any = None, **options: Any) -> Reply:
-        """An action, and all that follows from it."""
+        """Send a server action and run the resulting jobs."""
         reply = self.call("POST", f"/servers/{name}/action", {action: body}, **options)
         self.settle()
         return reply
 
     def status(self, name: str) -> str:
-        """Status of a server, or `gone`."""
+        """Return a server's status, or `gone` if it does not exist."""
         reply = self.admin("GET", f"/servers/{name}")
         return "gone" if reply.status == 404 else str(reply.body["server"]["status"])

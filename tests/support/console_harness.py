@@ -1,6 +1,7 @@
-"""The console over the whole control plane in the test's own process: real routes, real SQL, volumes in memory, no machines.
+"""In-process harness for the web console and the whole control plane.
 
-Workers of the services run in the site's loop whenever somebody looks at a page.
+It has real routes and SQL, in-memory volumes and no guests. Service workers run in the harness's
+loop whenever a page is requested.
 """
 
 from __future__ import annotations
@@ -56,17 +57,22 @@ TURNS = 1000
 
 
 def check_page(text: str) -> None:
-    """What holds for every page: one heading, no script in it, ids that are no one else's, a command beside its forms, and boxes that the bar above them counts."""
+    """Assert the invariants of every page.
+
+    A page has one heading, no inline scripts or styles, and unique IDs. Its forms show an
+    equivalent command, and its row checkboxes have a bulk action bar.
+    """
     page = html.fromstring(text)
     assert len(page.xpath("//h1")) == 1
     assert page.xpath("//@*[starts-with(name(), 'on')] | //script[not(@src)] | //@style") == []
     ids = page.xpath("//@id")
     assert len(ids) == len(set(ids))
-    assert page.xpath("//*[@class='cmd'][count(pre) > 9]") == []  # the style sheet knows no more
+    # The style sheet supports at most nine.
+    assert page.xpath("//*[@class='cmd'][count(pre) > 9]") == []
     if page.xpath("//nav") and page.xpath("//main//form[@method='post']"):
         asks_again = page.xpath(
             "//title[starts-with(., 'Sure?')]"
-        )  # after a page that has shown it
+        )  # A confirmation page follows one that already showed the command.
         assert asks_again or page.xpath("//*[@class='cmd']/pre")
         assert page.xpath("//form[@method='post'][not(input[@name='shown_in'])]") == []
     counted = "ancestor::*[contains(concat(' ', @class, ' '), ' list ')]//div[@class='bulk']"
@@ -74,17 +80,20 @@ def check_page(text: str) -> None:
 
 
 class ConsoleSite:
-    """Its pages are looked at by `Person`s. `ring`: with devices, for the pages of operators; `objects`: with buckets."""
+    """A console that `Person` objects browse.
+
+    Set `ring` to add devices for the operator pages, and `objects` to add buckets.
+    """
 
     def __init__(self, directory: Path, *, ring: bool = False, objects: bool = False) -> None:
         self.ring = OperateSite(directory / "ring") if ring else None
         self.loop = asyncio.new_event_loop()
         self.env = FakeClockEnv()
         self.database = opened(directory)
-        self.calls: list[str] = []  # of pages to APIs, since the last page began
-        self.sent_bytes = 0  # of the last page, as it went out
+        self.calls: list[str] = []  # API calls made by the latest page.
+        self.sent_bytes = 0  # Size of the latest page as sent.
         self.volumes = MemoryVolumes(self.env.wall_us)
-        self.objects: Objects | None = None  # what pages ask, where there are buckets
+        self.objects: Objects | None = None  # The object store that pages call, if enabled.
         self.run(self._open(directory, objects=objects))
 
     async def _open(self, directory: Path, *, objects: bool) -> None:
@@ -94,8 +103,8 @@ class ConsoleSite:
             "image": {"download_allow": ["127.0.0.0/8"]},
             "identity": {"password_expires_days": 90},
         }
-        for service, given in settings.items():
-            (installation.policy / f"{service}-settings.json").write_text(json.dumps(given))
+        for service, values in settings.items():
+            (installation.policy / f"{service}-settings.json").write_text(json.dumps(values))
         config = Config("test", "127.0.0.1", 8080, 5000, "region", (), 1, "node1")
         authority = await open_identity(self.env, self.database, installation, config, SECRETS)
         self.authority = authority
@@ -122,19 +131,21 @@ class ConsoleSite:
             return await mounts.handle(request)
 
         client: Any = store
-        place = "http://cloud.test:8080", 8080, "region"
-        self.site = ConsoleContext(self.env, counted, client, *place, LoginLinks(self.env))
+        object_endpoint = "http://cloud.test:8080", 8080, "region"
+        self.site = ConsoleContext(
+            self.env, counted, client, *object_endpoint, LoginLinks(self.env)
+        )
         self.console = Console(self.site)
         self._loops = [asyncio.ensure_future(work()) for work in plane.loops]
 
     def ask(self, person: Person, method: str, target: str, body: Any = None) -> ApiReply:
-        """One request to an API with somebody's own token: what no page does."""
+        """Send an API request directly with a person's token, bypassing the pages."""
         sent = {"x-auth-token": person.token}
         visit = PageRequest(self.site, Request("GET", "/", "", {}), {})
         return self.run(visit.ask(method, target, body, headers=sent))
 
     def add_host(self) -> None:
-        """A host that reports once, and has no room for any server."""
+        """Register a host that reports once and is too small for any server."""
         service = self.plane.checker._services.compute
 
         async def report() -> None:
@@ -146,13 +157,14 @@ class ConsoleSite:
         self.run(report())
 
     def run(self, work: Any) -> Any:
-        """Await in the site's loop."""
+        """Run a coroutine in the harness's event loop."""
         return self.loop.run_until_complete(work)
 
     def close(self) -> None:
-        """End what runs, and let go of the database."""
+        """Stop the background tasks and close the database."""
         self.run(self._end())
-        for thread in threading.enumerate():  # SQLite answers from threads, to a loop that is open
+        # SQLite's threads need an open loop to deliver their results.
+        for thread in threading.enumerate():
             if "_connection_worker_thread" in thread.name:
                 thread.join(0.05)
         self.loop.close()
@@ -163,13 +175,14 @@ class ConsoleSite:
         await asyncio.gather(*self._loops, return_exceptions=True)
         if self.ring is not None:
             await self.ring.__aexit__()
-        if left := asyncio.all_tasks() - {asyncio.current_task()}:  # connections that are closed
+        # Wait for connections that are closing.
+        if left := asyncio.all_tasks() - {asyncio.current_task()}:
             await asyncio.wait(left, timeout=1)
         await end_all(self.database)
 
 
 class Person:
-    """Somebody with a browser that runs no scripts."""
+    """A console user whose browser runs no scripts."""
 
     def __init__(self, site: ConsoleSite, name: str = "admin", password: str = PASSWORD) -> None:
         self._site = site
@@ -177,19 +190,19 @@ class Person:
         self.log_in(name, password)
 
     def log_in(self, name: str, password: str) -> Seen:
-        """By the form."""
+        """Log in through the form."""
         return self.post("/console/login", name=name, password=password)
 
     def get(self, path: str) -> Seen:
-        """Follow a link."""
+        """Request a page."""
         return self._site.run(self._send("GET", path, b""))
 
     def post(self, path: str, **fields: str | list[str]) -> Seen:
-        """Send a form."""
+        """Submit a form."""
         return self._site.run(self._send("POST", path, urlencode(fields, doseq=True).encode()))
 
     def put(self, path: str, data: bytes) -> Seen:
-        """Send a file, as a page's script does."""
+        """Upload a file, as a page's script would."""
         return self._site.run(self._send("PUT", path, data))
 
     async def _send(self, method: str, path: str, data: bytes) -> Seen:
@@ -207,29 +220,29 @@ class Person:
             self._site.calls.clear()
             if self._site.objects is not None:
                 self._site.objects.calls.clear()
-            answer = await self._site.console.handle(request)
-            assert isinstance(answer.body, bytes)
-            self._site.sent_bytes = len(answer.body)
-            told = dict(answer.headers)
-            if "Set-Cookie" in told:
-                self.token = told["Set-Cookie"].partition("=")[2].partition(";")[0]
-            if answer.status != 303:
+            response = await self._site.console.handle(request)
+            assert isinstance(response.body, bytes)
+            self._site.sent_bytes = len(response.body)
+            response_headers = dict(response.headers)
+            if "Set-Cookie" in response_headers:
+                self.token = response_headers["Set-Cookie"].partition("=")[2].partition(";")[0]
+            if response.status != 303:
                 text = (
-                    gzip.decompress(answer.body).decode()
-                    if "Content-Encoding" in told
-                    else answer.body.decode()
+                    gzip.decompress(response.body).decode()
+                    if "Content-Encoding" in response_headers
+                    else response.body.decode()
                 )
-                if "text/html" in told["Content-Type"]:
+                if "text/html" in response_headers["Content-Type"]:
                     check_page(text)
-                return Seen(answer.status, urljoin(ADDRESS, path), text)
-            method, path, data = "GET", told["Location"], b""
+                return Seen(response.status, urljoin(ADDRESS, path), text)
+            method, path, data = "GET", response_headers["Location"], b""
         raise AssertionError(f"{path} leads nowhere")
 
     def until(self, path: str, words: str) -> Seen:
-        """The page once it says so; the services work meanwhile."""
+        """Reload a page until it contains `words`, letting the services run meanwhile."""
         for _ in range(TURNS):
-            found = self.get(path)
-            if words in found.main:
-                return found
+            page = self.get(path)
+            if words in page.main:
+                return page
             self._site.run(asyncio.sleep(TURN_S))
-        raise AssertionError(found.main)
+        raise AssertionError(page.main)

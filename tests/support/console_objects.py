@@ -1,4 +1,7 @@
-"""The object store beside the console's pages: both dialects over the model, with the callers that the identity service knows."""
+"""Object store for console tests: the S3 and Swift APIs on the in-memory model.
+
+Callers are authenticated by the identity service.
+"""
 
 from __future__ import annotations
 
@@ -32,7 +35,10 @@ POLICIES = (Policy(0, "gold", "replicated", replicas=3, is_default=True),)
 
 
 class DirectLink:
-    """What `proxy.authenticator.LinkGate` asks of `core.auth.identity_client.IdentityLink`, of the identity service in the same process."""
+    """An in-process replacement for `core.auth.identity_client.IdentityLink`.
+
+    It has the methods that `proxy.authenticator.LinkGate` uses.
+    """
 
     def __init__(self, authority: Service) -> None:
         self._verifier = Authenticator(authority.env, authority.keyring, authority.revoked)
@@ -42,22 +48,27 @@ class DirectLink:
         return self._verifier.verify(token)
 
     async def domain_of(self, project_id: str) -> str:
-        found = await self._look_ups.project(msgpack.encode(wire.ProjectCall(project_id)))
-        return found.domain_id if found else ""
+        project = await self._look_ups.project(msgpack.encode(wire.ProjectCall(project_id)))
+        return project.domain_id if project else ""
 
     async def account_number(self, project_id: str) -> str:
-        found = await self._look_ups.project(msgpack.encode(wire.ProjectCall(project_id)))
-        return found.account_number if found else ""
+        project = await self._look_ups.project(msgpack.encode(wire.ProjectCall(project_id)))
+        return project.account_number if project else ""
 
-    async def ids_of(self, named: tuple[wire.PrincipalName, ...]) -> dict[str, tuple[str, ...]]:
-        return (await self._look_ups.people(msgpack.encode(wire.PeopleCall(named)))).ids
+    async def ids_of(
+        self, principals: tuple[wire.PrincipalName, ...]
+    ) -> dict[str, tuple[str, ...]]:
+        return (await self._look_ups.people(msgpack.encode(wire.PeopleCall(principals)))).ids
 
     async def access_key(self, access: str, token: str = "") -> wire.KeyReply | None:
         return await self._look_ups.access_key(msgpack.encode(wire.KeyCall(access, token)))
 
 
 class Objects:
-    """`call` is that of `core.api.client.Client`. `calls`: what was asked, since somebody last cleared it."""
+    """An object store with the `call` method of `core.api.client.Client`.
+
+    `calls` lists the requests since it was last cleared.
+    """
 
     def __init__(self, env: Env, authority: Service, region: str) -> None:
         masters = FixedMasters(b"m" * 32)
@@ -68,17 +79,20 @@ class Objects:
         self._front = Router(env, *dialects, metrics=Metrics(), access=SilentLog())
         self.model, self.traffic = model, self._front.traffic
         self.calls: list[str] = []
-        self.cut_off = ""  # a header whose requests get no answer
+        self.cut_off = ""  # Requests with this header raise Unavailable.
 
     async def call(
         self, method: str, path: str, body: bytes = b"", *, headers: dict[str, str]
     ) -> Reply:
-        """One request."""
+        """Send one request to the object store."""
         self.calls.append(f"{method} {path.partition('&X-Amz-')[0]}")
         if self.cut_off in headers:
             raise Unavailable("NoAnswer", "the object store does not answer")
         path, _, query = path.partition("?")
-        sent = {name.lower().encode(): one.encode("latin-1") for name, one in headers.items()}
+        sent = {
+            name.lower().encode(): header_value.encode("latin-1")
+            for name, header_value in headers.items()
+        }
         sent.setdefault(b"host", b"localhost")
         sent[b"content-length"] = str(len(body)).encode()
         request = Request(method, path, query, sent)
@@ -87,7 +101,7 @@ class Objects:
             request.body.feed(body)
         request.body.finish()
         response = await self._front.handle(request)
-        told = {name.lower(): value for name, value in response.headers}
+        response_headers = {name.lower(): value for name, value in response.headers}
         if response.length is not None:
-            told["content-length"] = str(response.length)
-        return Reply(response.status, told, await whole(response))
+            response_headers["content-length"] = str(response.length)
+        return Reply(response.status, response_headers, await whole(response))

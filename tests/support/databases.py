@@ -1,6 +1,7 @@
-"""Databases of services in a test's own process, and which of them a service's tests run on.
+"""In-process test databases, and the backends that each service's tests use.
 
-Identity's run on both always, the others' on PostgreSQL with `make databases`.
+Identity tests always run on SQLite and PostgreSQL. The others use PostgreSQL only with `make
+databases`.
 """
 
 from __future__ import annotations
@@ -19,15 +20,15 @@ USUAL = ALL if os.environ.get("RINGSTACK_ALL_DATABASES") else ALL[:1]
 
 
 class MovableDatabase(Database):
-    """Its time is the test's, which may move it."""
+    """A database that follows the test's adjustable clock."""
 
     def now_us(self, wall_us: int) -> int:
-        """As the test says."""
+        """Return the test's wall clock unchanged."""
         return wall_us
 
 
 def opened(directory: Path, url: str = "", connect: Connect = sqlite.connect) -> Database:
-    """The database at `url`, or else SQLite in a directory. Nothing is synced: it lives as long as the test."""
+    """Open the database at `url`, or else an unsynced SQLite file in `directory`."""
     database = MovableDatabase(url or f"sqlite+aiosqlite:///{directory}/cloud.db", connect)
     if database.sqlite:
         sa.event.listen(database.engine.sync_engine, "connect", _never_sync)

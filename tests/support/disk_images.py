@@ -1,4 +1,4 @@
-"""Disk images for tests: real ones made by qemu-img, and hostile ones made by hand."""
+"""Disk images for tests: real ones from qemu-img and handcrafted malicious ones."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ MADE = {"qcow2": "qcow2", "vmdk": "vmdk", "vhd": "vpc", "vhdx": "vhdx", "vdi": "
 
 
 def content(size: int = 8 * MIB) -> bytes:
-    """A disk's bytes: some data, mostly zeros."""
+    """Return raw disk contents that are mostly zeros."""
     data = bytearray(size)
     data[MIB : MIB + 5000] = bytes(range(250)) * 20
     data[5 * MIB : 5 * MIB + 4096] = b"\x42" * 4096
@@ -20,7 +20,7 @@ def content(size: int = 8 * MIB) -> bytes:
 
 
 def made(directory: Path, disk_format: str, data: bytes | None = None, *options: str) -> bytes:
-    """An image file in a format, holding `data`."""
+    """Return the bytes of an image in `disk_format` that contains `data`."""
     install("qemu-img")
     source, target = directory / "source.raw", directory / f"made.{disk_format}"
     source.write_bytes(content() if data is None else data)
@@ -37,7 +37,7 @@ def qcow2(
     extension: tuple[int, bytes] | None = None,
     virtual_size: int = MIB,
 ) -> bytes:
-    """A qcow2 header with what the test wants in it."""
+    """Return a qcow2 header with the given fields."""
     area = b""
     if extension is not None:
         kind, body = extension
@@ -51,7 +51,7 @@ def qcow2(
 
 
 def vmdk(descriptor: str, *, sectors: int = 2048, gd_offset: int = 21) -> bytes:
-    """A sparse VMDK header around a descriptor."""
+    """Return a sparse VMDK header with an embedded descriptor."""
     head = struct.pack("<4sIIQQQQIQQQ", b"KDMV", 1, 3, sectors, 128, 1, 20, 512, 1, gd_offset, 128)
     return (head.ljust(512, b"\0") + descriptor.encode()).ljust(64 << 10, b"\0")
 
@@ -66,7 +66,7 @@ RW 2048 SPARSE "disk.vmdk"
 
 
 def vhd_footer(kind: int, *, size: int = MIB, offset: int = (1 << 64) - 1) -> bytes:
-    """The footer of a VHD."""
+    """Return a VHD footer."""
     head = struct.pack(
         ">8sIIQI4sI4sQQ", b"conectix", 2, 0x10000, offset, 0, b"test", 0, b"Wi2k", size, size
     )
@@ -74,7 +74,7 @@ def vhd_footer(kind: int, *, size: int = MIB, offset: int = (1 << 64) - 1) -> by
 
 
 def iso(size: int = MIB) -> bytes:
-    """A disc without files."""
+    """Return an ISO image without files."""
     data = bytearray(size)
     data[32768:32774] = b"\x01CD001"
     struct.pack_into("<I", data, 32768 + 80, size // 2048)
@@ -83,7 +83,7 @@ def iso(size: int = MIB) -> bytes:
 
 
 def partitioned(size: int = MIB) -> bytes:
-    """A disk with a master boot record of one partition."""
+    """Return a disk whose master boot record has one partition."""
     data = bytearray(size)
     data[446:462] = struct.pack("<B3sB3sII", 0x80, b"\0\2\0", 0x83, b"\1\1\1", 63, 1000)
     data[510:512] = b"\x55\xaa"
@@ -91,7 +91,7 @@ def partitioned(size: int = MIB) -> bytes:
 
 
 def tar(name: str) -> bytes:
-    """An archive whose first member has this name."""
+    """Return a tar archive whose first member has the given name."""
     data = bytearray(10_240)
     data[: len(name)] = name.encode()
     data[257:263] = b"ustar\0"

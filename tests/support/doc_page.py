@@ -1,4 +1,4 @@
-"""A page of docs/ as one session of a shell: what it tells people to type works, in its order."""
+"""Runner for the shell blocks of a page in docs/, in order and in one session."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ BLOCK = re.compile(r"^```sh\n(.*?)^```$", re.DOTALL | re.MULTILINE)
 
 
 def run_page(name: str, cloud: RunningCloud, directory: Path, *, more_blocks_than: int) -> None:
-    """Every command of the page succeeds, with `ringstack` meaning this cloud."""
+    """Assert that every command on a page succeeds, with `ringstack` using this cloud."""
     blocks = BLOCK.findall((DOCS / name).read_text())
     assert len(blocks) > more_blocks_than
     wrapper = directory / "bin" / "ringstack"

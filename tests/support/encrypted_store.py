@@ -1,4 +1,4 @@
-"""An encrypted store over another one, with keys of its own."""
+"""An encrypting store wrapper with fixed test keys."""
 
 from __future__ import annotations
 
@@ -16,13 +16,13 @@ from store.record import StoredObject
 
 
 def encrypted(store: Store, env: Env, default: BucketEncryption | None = None) -> EncryptedStore:
-    """It encrypts what is asked for, or everything by the default."""
+    """Wrap a store so that it encrypts on request, or everything if `default` is set."""
     masters = FixedMasters(b"m" * 32)
     return EncryptedStore(store, env, masters, StoredKeys(store, env, masters), default=default)
 
 
 class Unsealed(dict[str, str]):
-    """Attributes that equal those that were asked for: the seal is nothing that a caller compares."""
+    """Object attributes that ignore the encryption attribute when compared."""
 
     __hash__ = None  # type: ignore[assignment]
 
@@ -35,7 +35,7 @@ def _asked_for(attributes: dict[str, str]) -> dict[str, str]:
 
 
 class Judged:
-    """An encrypted store for the suite that all stores have in common."""
+    """An adapter that lets an encrypted store run the shared store test suite."""
 
     def __init__(self, store: EncryptedStore) -> None:
         self._store = store
@@ -53,10 +53,10 @@ class Judged:
             return verb
 
         async def call(*args: Any, **options: Any) -> StoredObject:
-            found = await verb(*args, **options)
-            attributes = Unsealed(found.record.attributes)
-            return found._replace(
-                record=msgspec.structs.replace(found.record, attributes=attributes)
+            stored = await verb(*args, **options)
+            attributes = Unsealed(stored.record.attributes)
+            return stored._replace(
+                record=msgspec.structs.replace(stored.record, attributes=attributes)
             )
 
         return call

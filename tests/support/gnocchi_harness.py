@@ -1,4 +1,7 @@
-"""The Metric API alone, for clients that say who they are as Gnocchi's own tests do: by a name, or by headers that a proxy would set."""
+"""Harness for the Metric API alone.
+
+As in Gnocchi's own tests, clients identify themselves by basic auth name or by proxy headers.
+"""
 
 from __future__ import annotations
 
@@ -27,7 +30,7 @@ from tests.support.task_cleanup import end_all
 
 
 async def named(request: Request) -> Identity | None:
-    """Whoever a request says it is from; `admin` administers."""
+    """Trust the identity that a request claims; `admin` is an administrator."""
     user = request.header("x-user-id") or ""
     project = request.header("x-project-id") or ""
     roles = (request.header("x-roles") or "member").split(",")
@@ -42,12 +45,12 @@ async def named(request: Request) -> Identity | None:
 
 
 async def no_roles(*_: object) -> frozenset[str]:
-    """Nobody acts for anybody here."""
+    """Return no roles, because these tests use no delegation."""
     return frozenset()
 
 
 class GnocchiSite:
-    """A service with points in memory, as a new cloud has it. `ask(method, path, body)` is one request."""
+    """A new Metric service with in-memory measures; send requests with `ask`."""
 
     def __init__(self, directory: Path, url: str = "") -> None:
         self.loop = asyncio.new_event_loop()
@@ -69,18 +72,18 @@ class GnocchiSite:
         self.run(prepare(self.service))
 
     def run(self, work: Any) -> Any:
-        """Await in the site's loop."""
+        """Run a coroutine in the harness's event loop."""
         return self.loop.run_until_complete(work)
 
     def close(self) -> None:
-        """Let go of the database."""
+        """Close the database and the event loop."""
         self.run(end_all(self.database))
         self.loop.close()
 
     def ask(
         self, method: str, path: str, body: Any = None, who: str = "ann", **headers: str
     ) -> Reply:
-        """One request by a user of a project that is named like him; `root` administers. `path` is below /v1."""
+        """Send a request below /v1 as user `who` of project `of-<who>`; `root` is an admin."""
         address, _, query = path.partition("?")
         data = b"" if body is None else json.dumps(body).encode()
         sent = {
@@ -101,15 +104,18 @@ class GnocchiSite:
         return reply_of(self.run(self.app.handle(request)))
 
 
-async def gabbi(server: ApiServer, python: Path, directory: str | Path, **told: str) -> str:
-    """What the gabbi tests of a directory say of a server; `{url}` in what they are told is where it is."""
+async def gabbi(server: ApiServer, python: Path, directory: str | Path, **variables: str) -> str:
+    """Run a directory's gabbi tests against a server and return their output.
+
+    `{url}` in an environment variable's value is replaced by the server's URL.
+    """
     port = await server.listen("127.0.0.1", 0)
     url = f"http://127.0.0.1:{port}/metric"
-    told = {name: value.format(url=url) for name, value in told.items()}
+    variables = {name: value.format(url=url) for name, value in variables.items()}
     process = await asyncio.create_subprocess_exec(
         python,
         Path(__file__).parents[1] / "api" / "metric_gabbi.py",
-        env={**os.environ, "PYTHONPATH": "", "URL": url, "DIRECTORY": str(directory), **told},
+        env={**os.environ, "PYTHONPATH": "", "URL": url, "DIRECTORY": str(directory), **variables},
         stderr=asyncio.subprocess.PIPE,
     )
     _, output = await process.communicate()

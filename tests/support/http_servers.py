@@ -1,4 +1,7 @@
-"""Both servers keep the same promises: a module that imports `each_server` runs its tests against the engine and against aiohttp."""
+"""Fixtures that run a module's tests against both HTTP servers.
+
+Importing `each_server` runs each test with the object server's engine and with aiohttp.
+"""
 
 from __future__ import annotations
 
@@ -16,17 +19,20 @@ _tried: list[type[Listener]] = []
 
 @pytest.fixture(autouse=True, params=[HttpServer, ApiServer], ids=["engine", "aiohttp"])
 def each_server(request: pytest.FixtureRequest) -> Iterator[type[Listener]]:
-    """The kind that `new_server` makes in this run of a test."""
+    """Select the server class that `new_server` creates in this test run."""
     _tried.append(request.param)
     yield request.param
     _tried.pop()
 
 
 def is_engine() -> bool:
-    """Whether the engine is being tried: it takes any number of requests in advance, and has a status for each limit."""
+    """Return True if the object server's engine is under test.
+
+    It accepts any number of pipelined requests and has a distinct status for each limit.
+    """
     return _tried[-1] is HttpServer
 
 
 def new_server(*arguments: Any, **options: Any) -> Listener:
-    """A server of the kind that is being tried."""
+    """Create a server of the class under test."""
     return _tried[-1](*arguments, **options)

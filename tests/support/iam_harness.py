@@ -1,4 +1,4 @@
-"""IAM and STS over a whole identity service, asked in botocore's own words and signed by botocore."""
+"""IAM and STS harness on a full identity service; botocore builds and signs requests."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ HOST = ADDRESS.partition("//")[2]
 
 
 class Key(NamedTuple):
-    """What somebody signs with."""
+    """Credentials for signing requests."""
 
     access: str
     secret: str
@@ -32,7 +32,7 @@ class Key(NamedTuple):
 
 
 class IamSite(IdentityHarness):
-    """`aws(action, key, …)` asks whichever service has the action."""
+    """A harness whose `aws(action, key, …)` calls IAM or STS, as the action requires."""
 
     def __init__(self, directory: Path, url: str = "") -> None:
         super().__init__(directory, url)
@@ -44,22 +44,22 @@ class IamSite(IdentityHarness):
         self.root = Key(self.plan.access_key, self.plan.secret_key)
         self._session = botocore.session.get_session()
 
-    def aws(self, action: str, key: Key | None = None, **given: Any) -> dict[str, Any]:
-        """An answer as botocore reads it; an error is in `Error`."""
+    def aws(self, action: str, key: Key | None = None, **params: Any) -> dict[str, Any]:
+        """Call an action and return botocore's parsed response; errors are under `Error`."""
         name = "sts" if action in STS.operations else "iam"
         operation = self._session.get_service_model(name).operation_model(action)
-        form = create_serializer("query").serialize_to_request(given, operation)["body"]
+        form = create_serializer("query").serialize_to_request(params, operation)["body"]
         return self.read(action, self.send(name, urlencode(form).encode(), key or self.root))
 
-    def read(self, action: str, answer: dict[str, Any]) -> dict[str, Any]:
-        """What botocore makes of an answer."""
+    def read(self, action: str, response: dict[str, Any]) -> dict[str, Any]:
+        """Parse a raw response with botocore."""
         name = "sts" if action in STS.operations else "iam"
         operation = self._session.get_service_model(name).operation_model(action)
-        found: dict[str, Any] = create_parser("query").parse(answer, operation.output_shape)
-        return found
+        parsed: dict[str, Any] = create_parser("query").parse(response, operation.output_shape)
+        return parsed
 
     def send(self, name: str, body: bytes, key: Key, service: str = "") -> dict[str, Any]:
-        """A signed request to `iam` or `sts`."""
+        """Send a signed request to `iam` or `sts`."""
         kind = {"Content-Type": "application/x-www-form-urlencoded; charset=utf-8"}
         signed = AWSRequest("POST", f"{ADDRESS}/{name}/", kind, body)
         SigV4Auth(Credentials(*key), service or name, "us-east-1").add_auth(signed)
@@ -78,25 +78,25 @@ class IamSite(IdentityHarness):
         }
 
     def user(self, name: str, *, key: Key | None = None, **policy: Any) -> Key:
-        """A new user with a key, and with a policy if its statement is given."""
+        """Create a user with an access key and an optional one-statement policy."""
         assert "Error" not in self.aws("CreateUser", key, UserName=name)
         if policy:
             self.allow(name, key=key, **policy)
-        made = self.aws("CreateAccessKey", key, UserName=name)["AccessKey"]
-        return Key(made["AccessKeyId"], made["SecretAccessKey"])
+        access_key = self.aws("CreateAccessKey", key, UserName=name)["AccessKey"]
+        return Key(access_key["AccessKeyId"], access_key["SecretAccessKey"])
 
     def allow(self, name: str, *, key: Key | None = None, **statement: Any) -> None:
-        """Put the only statement of a user's policy."""
+        """Set a user's policy to a single statement."""
         document = document_of(**statement)
-        given = {"UserName": name, "PolicyName": "p", "PolicyDocument": document}
-        assert "Error" not in self.aws("PutUserPolicy", key, **given)
+        params = {"UserName": name, "PolicyName": "p", "PolicyDocument": document}
+        assert "Error" not in self.aws("PutUserPolicy", key, **params)
 
 
 def document_of(**statement: Any) -> str:
-    """A policy with one statement, which allows unless it says otherwise."""
+    """Return a policy document with one statement, whose effect defaults to Allow."""
     import json
 
-    whole = {"Effect": "Allow", "Resource": "*", **statement}
-    if "Principal" in whole:
-        del whole["Resource"]
-    return json.dumps({"Version": "2012-10-17", "Statement": [whole]})
+    full_statement = {"Effect": "Allow", "Resource": "*", **statement}
+    if "Principal" in full_statement:
+        del full_statement["Resource"]
+    return json.dumps({"Version": "2012-10-17", "Statement": [full_statement]})

@@ -1,4 +1,4 @@
-"""A whole identity service in the test's own process: real routes, real SQL, a clock that the test moves."""
+"""In-process identity harness with real routes, real SQL and an adjustable clock."""
 
 from __future__ import annotations
 
@@ -28,12 +28,13 @@ T = TypeVar("T")
 
 
 class FakeClockEnv(RealEnv):
-    """The real world, except that the test may move the clock."""
+    """The real environment with a clock that tests can advance."""
 
     def __init__(self) -> None:
         super().__init__(2)
         self.ahead_us = 0
-        self.meanwhile: list[Coroutine[Any, Any, Any]] = []  # done before the next long work
+        # Coroutines to run before the next offloaded call.
+        self.meanwhile: list[Coroutine[Any, Any, Any]] = []
 
     async def offload(self, function: Callable[[], T], *, idle: bool = False) -> T:
         while self.meanwhile:
@@ -48,7 +49,7 @@ class FakeClockEnv(RealEnv):
 
 
 class Reply(NamedTuple):
-    """What came back."""
+    """An HTTP response with its decoded and raw body."""
 
     status: int
     headers: dict[str, str]
@@ -57,7 +58,7 @@ class Reply(NamedTuple):
 
 
 class IdentityHarness:
-    """The API behind one method, `call`; tokens of the admin and of the demo user are made when asked for."""
+    """A harness for the Identity API that issues admin and demo tokens on demand."""
 
     def __init__(self, directory: Path, url: str = "") -> None:
         self.directory = directory
@@ -92,16 +93,17 @@ class IdentityHarness:
         self.run(bootstrap(self.authority, self.plan))
         self.app = make_app(self.authority, ADDRESS)
         self._tokens: dict[str, str] = {}
-        self.peer = ""  # the address that requests come from
+        self.peer = ""  # Source address of requests.
 
     def run(self, work: Any) -> Any:
-        """Await in the site's loop."""
+        """Run a coroutine in the harness's event loop."""
         return self.loop.run_until_complete(work)
 
     def close(self) -> None:
-        """Let go of the database."""
+        """Close the database and the event loop."""
         self.run(self._end())
-        for thread in threading.enumerate():  # SQLite answers from threads, to a loop that is open
+        # SQLite's threads need an open loop to deliver their results.
+        for thread in threading.enumerate():
             if "_connection_worker_thread" in thread.name:
                 thread.join(0.05)
         self.loop.close()
@@ -119,7 +121,7 @@ class IdentityHarness:
         headers: dict[str, str] | None = None,
         raw: bytes | None = None,
     ) -> Reply:
-        """One request; `path` is below /identity. `token=None` sends none."""
+        """Send a request to a path below /identity; `token=None` sends no token."""
         return self.run(self.acall(method, path, body, token=token, headers=headers, raw=raw))
 
     async def acall(
@@ -132,7 +134,7 @@ class IdentityHarness:
         headers: dict[str, str] | None = None,
         raw: bytes | None = None,
     ) -> Reply:
-        """The same, to be awaited."""
+        """Send a request asynchronously; see `call`."""
         parts = urlsplit(path)
         data = raw if raw is not None else (b"" if body is None else json.dumps(body).encode())
         sent = {b"host": b"cloud.test:5000", b"content-type": b"application/json"}
@@ -149,25 +151,25 @@ class IdentityHarness:
         return reply_of(await self.app.handle(request))
 
     def admin(self, method: str, path: str, body: Any = None, **options: Any) -> Reply:
-        """A call by the admin, scoped to their project."""
+        """Send a request as the admin, scoped to the admin project."""
         return self.call(method, path, body, token=self.token("admin"), **options)
 
     def demo(self, method: str, path: str, body: Any = None, **options: Any) -> Reply:
-        """A call by the demo user (member of the project `demo`)."""
+        """Send a request as the demo user, a member of the project `demo`."""
         return self.call(method, path, body, token=self.token("demo"), **options)
 
-    def token(self, who: str) -> str:
-        """A token of `admin`, `demo`, or of the admin on the whole system (`system`) or domain (`domain`)."""
-        if who not in self._tokens:
-            password = DEMO_PASSWORD if who == "demo" else ADMIN_PASSWORD
+    def token(self, caller: str) -> str:
+        """Return a token for `admin` or `demo`, or the admin's `system` or `domain` token."""
+        if caller not in self._tokens:
+            password = DEMO_PASSWORD if caller == "demo" else ADMIN_PASSWORD
             scope = {
                 "admin": {"project": {"id": ADMIN_PROJECT}},
                 "system": {"system": {"all": True}},
                 "domain": {"domain": {"id": "default"}},
-            }.get(who, {"project": {"name": "demo", "domain": {"id": "default"}}})
-            name = "demo" if who == "demo" else "admin"
-            self._tokens[who] = self.login(name, password, scope).headers["x-subject-token"]
-        return self._tokens[who]
+            }.get(caller, {"project": {"name": "demo", "domain": {"id": "default"}}})
+            name = "demo" if caller == "demo" else "admin"
+            self._tokens[caller] = self.login(name, password, scope).headers["x-subject-token"]
+        return self._tokens[caller]
 
     def login(self, name: str, password: str, scope: Any = None, domain: str = "default") -> Reply:
         """POST /v3/auth/tokens with a password."""
@@ -180,16 +182,16 @@ class IdentityHarness:
         return self.call("POST", "/v3/auth/tokens", {"auth": auth})
 
     def make(self, kind: str, **attributes: Any) -> dict[str, Any]:
-        """Create a resource (`project`, `user`, …) as admin and return it."""
+        """Create a resource, such as a project or user, as the admin and return it."""
         plural = kind[:-1] + "ies" if kind.endswith("y") else kind + "s"
         reply = self.admin("POST", f"/v3/{plural}", {kind: attributes})
         assert reply.status == 201, reply
-        made: dict[str, Any] = reply.body[kind]
-        return made
+        resource: dict[str, Any] = reply.body[kind]
+        return resource
 
 
 def reply_of(response: Response) -> Reply:
-    """A response with its JSON decoded."""
+    """Convert a response to a `Reply`, decoding any JSON body."""
     raw = response.body
     assert isinstance(raw, bytes)
     headers = {name.lower(): value for name, value in response.headers}

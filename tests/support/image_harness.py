@@ -1,4 +1,7 @@
-"""A whole image service in the test's own process: real routes, real SQL, volumes in memory, a clock to move."""
+"""In-process image harness with real routes and SQL.
+
+Volumes are in memory and the clock is adjustable.
+"""
 
 from __future__ import annotations
 
@@ -48,20 +51,20 @@ MIB = 1 << 20
 
 
 class Runner:
-    """The worker, run by hand."""
+    """A wrapper for running the job worker manually."""
 
     def __init__(self, worker: Worker[Service]) -> None:
         self._worker = worker
         self.run_for_ever = worker.run_for_ever
 
     async def settle(self) -> None:
-        """Do all that is ready."""
+        """Run all ready jobs and the periodic purge."""
         await self._worker.run_until_idle()
         await self._worker.tidy()
 
 
 class ImageHarness:
-    """The API behind one method, `call`. Callers are written `role` or `role@project`."""
+    """A harness for the Image API; callers are written as `role` or `role@project`."""
 
     def __init__(
         self,
@@ -75,17 +78,18 @@ class ImageHarness:
         self.url = url or f"sqlite+aiosqlite:///{directory}/cloud.db"
         self.loop = asyncio.new_event_loop()
         self.env = FakeClockEnv()
-        self._databases: list[Database] = []  # of all processes that there have been
+        self._databases: list[Database] = []  # One per simulated process so far.
         self.volumes: Volumes = volumes or MemoryVolumes(self.env.wall_us)
         if settings is not None:
             (directory / FILE).write_bytes(msgspec.json.encode(settings))
         self.start()
 
     def start(self, node: str = "node-1") -> None:
-        """Begin, or begin again as another process over the same rows and volumes."""
+        """Start the service, or restart it as a new process on the same rows and volumes."""
         self.database = opened(self.directory, self.url)
         self._databases.append(self.database)
-        self.run(migrate(self.database, IDENTITY))  # limits of projects are there
+        # Project limits are stored in the identity tables.
+        self.run(migrate(self.database, IDENTITY))
         self.library = self.run(
             open_library(
                 self.env,
@@ -102,12 +106,12 @@ class ImageHarness:
         self.run(self.service.worker.take_over())
 
     async def _authenticate(self, request: Request) -> Identity | None:
-        who = request.header("x-auth-token")
-        return None if who is None else self.identity(who)
+        caller = request.header("x-auth-token")
+        return None if caller is None else self.identity(caller)
 
-    def identity(self, who: str) -> Identity:
-        """Of a caller. Raises Fault 401."""
-        role, _, project = who.partition("@")
+    def identity(self, caller: str) -> Identity:
+        """Return a caller's identity, or raise Fault 401 for an unknown role."""
+        role, _, project = caller.partition("@")
         if role not in ROLES:
             raise unauthorized()
         project = project or {"admin": "admin", "service": "service"}.get(role, "demo")
@@ -116,42 +120,46 @@ class ImageHarness:
         )
 
     def limit(self, project: str = "", **resources: int) -> None:
-        """Limits of the image service in the identity service: for everybody, or of one project (which everybody's come before)."""
+        """Set image limits in the identity service, as defaults or for one project.
+
+        The defaults must be registered before a project's limits.
+        """
 
         async def work() -> None:
             async with self.database.write() as db:
                 for name, most in resources.items():
                     if project:
-                        mine = {"id": f"{project}-{name}", "registered_limit_id": name}
-                        own = {"project_id": PROJECTS[project], "domain_id": ""}
-                        given = {**mine, **own, "resource_limit": most}
-                        await rows.insert(db, limits.LIMITS, given)
+                        key_columns = {"id": f"{project}-{name}", "registered_limit_id": name}
+                        scope_columns = {"project_id": PROJECTS[project], "domain_id": ""}
+                        limit_row = {**key_columns, **scope_columns, "resource_limit": most}
+                        await rows.insert(db, limits.LIMITS, limit_row)
                         continue
                     where = {"id": name, "service_id": "images", "region_id": ""}
-                    given = {**where, "resource_name": name, "default_limit": most}
-                    await rows.insert(db, limits.REGISTERED, given)
+                    limit_row = {**where, "resource_name": name, "default_limit": most}
+                    await rows.insert(db, limits.REGISTERED, limit_row)
                 if await rows.by_id(db, services.TABLE, "images") is None:
                     service = {"id": "images", "type": "image", "enabled": True, "extra": {}}
                     await rows.insert(db, services.TABLE, service)
 
         self.run(work())
 
-    def context(self, who: str) -> RequestContext:
-        """A caller as other services of the cloud hand him on, under a policy of their own."""
-        return RequestContext(Policy((), self.directory / "other.yaml"), self.identity(who))
+    def context(self, caller: str) -> RequestContext:
+        """Return a caller's context as another service would pass it, with its own policy."""
+        return RequestContext(Policy((), self.directory / "other.yaml"), self.identity(caller))
 
     def run(self, work: Any) -> Any:
-        """Await in the site's loop."""
+        """Run a coroutine in the harness's event loop."""
         return self.loop.run_until_complete(work)
 
     def settle(self) -> None:
-        """Let everything that is due be done."""
+        """Run all jobs that are due."""
         self.run(self.runner.settle())
 
     def close(self) -> None:
-        """Let go of the database."""
+        """Close the databases and the event loop."""
         self.run(self._end())
-        for thread in threading.enumerate():  # SQLite answers from threads, to a loop that is open
+        # SQLite's threads need an open loop to deliver their results.
+        for thread in threading.enumerate():
             if "_connection_worker_thread" in thread.name:
                 thread.join(0.05)
         self.loop.close()
@@ -170,7 +178,7 @@ class ImageHarness:
         headers: dict[str, str] | None = None,
         raw: bytes | None = None,
     ) -> Reply:
-        """One request; `path` is below /image. `who=None` sends no token."""
+        """Send a request to a path below /image; `who=None` sends no token."""
         return self.run(self.acall(method, path, body, who=who, headers=headers, raw=raw))
 
     async def acall(
@@ -183,7 +191,7 @@ class ImageHarness:
         headers: dict[str, str] | None = None,
         raw: bytes | None = None,
     ) -> Reply:
-        """The same, to be awaited."""
+        """Send a request asynchronously; see `call`."""
         parts = urlsplit(path)
         data = raw if raw is not None else (b"" if body is None else json.dumps(body).encode())
         sent = {b"host": b"cloud.test:5000", b"accept": b"application/json"}
@@ -209,24 +217,24 @@ class ImageHarness:
         )
 
     def image(
-        self, data: bytes | None = None, *, who: str = "member", **given: Any
+        self, data: bytes | None = None, *, who: str = "member", **fields: Any
     ) -> dict[str, Any]:
-        """Register an image and, with `data`, upload it."""
-        attributes = {"disk_format": "raw", "container_format": "bare", **given}
+        """Create an image and upload `data` if it is given."""
+        attributes = {"disk_format": "raw", "container_format": "bare", **fields}
         reply = self.call("POST", "/v2/images", attributes, who=who)
         assert reply.status == 201, reply
-        made: dict[str, Any] = reply.body
+        created: dict[str, Any] = reply.body
         if data is not None:
-            sent = self.upload(made["id"], data, who=who)
+            sent = self.upload(created["id"], data, who=who)
             assert sent.status == 204, sent
-            made = self.show(made["id"], who=who)
-        return made
+            created = self.show(created["id"], who=who)
+        return created
 
     def volume_of(self, image_id: str) -> str:
-        """The volume that holds its bytes, "" when there is none."""
+        """Return the ID of the volume with an image's data, or an empty string."""
 
-        found: str = self.run(self._volume_of(image_id))
-        return found
+        volume_id: str = self.run(self._volume_of(image_id))
+        return volume_id
 
     async def _volume_of(self, image_id: str) -> str:
         async with self.database.read() as db:
@@ -234,13 +242,13 @@ class ImageHarness:
         return "" if row is None else str(row["volume_id"])
 
     def upload(self, image_id: str, data: bytes, *, who: str = "member") -> Reply:
-        """PUT its bytes."""
+        """Upload an image's data."""
         return self.call("PUT", f"/v2/images/{image_id}/file", raw=data, headers=OCTETS, who=who)
 
     def dawdle(
         self, image_id: str, data: bytes, where: str = "file", *, announced: bool = True
     ) -> asyncio.Task[Any]:
-        """A request that brings some of an image's bytes and then nothing, for as long as its process lives."""
+        """Start an upload that sends some data and then stalls indefinitely."""
         sent = {b"host": b"cloud.test:5000", b"x-auth-token": b"member"}
         sent |= {name.encode(): value.encode() for name, value in OCTETS.items()}
         request = Request("PUT", f"/image/v2/images/{image_id}/{where}", "", sent)
@@ -260,29 +268,29 @@ class ImageHarness:
                 else:
                     return task
 
-        made: asyncio.Task[Any] = self.run(begin())
-        return made
+        upload_task: asyncio.Task[Any] = self.run(begin())
+        return upload_task
 
     def stage(self, image_id: str, data: bytes) -> Reply:
-        """PUT its bytes aside."""
+        """Upload an image's data to the staging area."""
         return self.call("PUT", f"/v2/images/{image_id}/stage", raw=data, headers=OCTETS)
 
     def show(self, image_id: str, *, who: str = "member") -> dict[str, Any]:
-        """The image now."""
+        """Return the image's current representation."""
         reply = self.call("GET", f"/v2/images/{image_id}", who=who)
         assert reply.status == 200, reply
-        shown: dict[str, Any] = reply.body
-        return shown
+        body: dict[str, Any] = reply.body
+        return body
 
     def patch(self, image_id: str, *changes: dict[str, Any], who: str = "member") -> Reply:
-        """Change it by JSON patch."""
+        """Apply a JSON patch to an image."""
         return self.call("PATCH", f"/v2/images/{image_id}", list(changes), headers=PATCH, who=who)
 
-    def fetch(self, url: str, *, who: str = "member", **given: Any) -> dict[str, Any]:
-        """Register an image and import it from a URL, to the end."""
-        made = self.image(who=who, **given)
+    def fetch(self, url: str, *, who: str = "member", **fields: Any) -> dict[str, Any]:
+        """Create an image, import it from a URL and wait for the import to end."""
+        created = self.image(who=who, **fields)
         method = {"name": "web-download", "uri": url}
-        reply = self.call("POST", f"/v2/images/{made['id']}/import", {"method": method}, who=who)
+        reply = self.call("POST", f"/v2/images/{created['id']}/import", {"method": method}, who=who)
         assert reply.status == 202, reply
         self.settle()
-        return self.show(made["id"], who=who)
+        return self.show(created["id"], who=who)

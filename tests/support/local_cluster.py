@@ -1,4 +1,4 @@
-"""A whole object cluster in one event loop, on real disks and unix sockets in a temporary directory."""
+"""An object cluster in one event loop, with real files and Unix sockets."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ def ring_of(addresses: list[str], policies: tuple[Policy, ...] = POLICIES) -> Ep
 
 
 class LocalCluster:
-    """Four devices, one server each; `kill` and `start` by number."""
+    """A cluster with one server per device, each stopped and started by number."""
 
     def __init__(
         self,

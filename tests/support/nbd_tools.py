@@ -1,4 +1,4 @@
-"""The NBD project's own tools and QEMU's, from Debian's packages; tests that use them install what is missing."""
+"""NBD and QEMU command-line tools for tests, installed from Debian on demand."""
 
 from __future__ import annotations
 
@@ -24,11 +24,11 @@ LIBNBD = Path("/usr/lib/python3/dist-packages/nbd.py")
 
 
 def install(*programs: str) -> None:
-    """Make programs available; `nbdsh` stands for the library's Python module."""
+    """Install any missing programs; `nbdsh` stands for libnbd's Python module."""
 
     def missing() -> set[str]:
-        others = (one for one in programs if one != "nbdsh")
-        packages = {PACKAGES[one] for one in others if shutil.which(one) is None}
+        others = (program for program in programs if program != "nbdsh")
+        packages = {PACKAGES[program] for program in others if shutil.which(program) is None}
         if "nbdsh" in programs and not LIBNBD.exists():
             packages.add("python3-libnbd")
         return packages
@@ -37,7 +37,7 @@ def install(*programs: str) -> None:
 
 
 def run(*command: str | Path, timeout_s: float = 120) -> str:
-    """Output of a command that must succeed."""
+    """Run a command, assert that it succeeds and return its output."""
     done = subprocess.run(
         [str(word) for word in command],
         capture_output=True,
@@ -50,5 +50,5 @@ def run(*command: str | Path, timeout_s: float = 120) -> str:
 
 
 def nbdsh(uri: str, script: str) -> str:
-    """Run a script with the NBD library's handle `h` connected to an export."""
+    """Run a script with the libnbd handle `h` connected to an export."""
     return run("/usr/bin/python3", "-m", "nbd", "-u", uri, "-c", script)

@@ -1,4 +1,7 @@
-"""The real Networking API in this process and real agents: what the API says is made, what the agents say is told to the API."""
+"""The in-process Networking API connected to real agents.
+
+Agents apply the API's desired state, and their reports are passed back to it.
+"""
 
 from __future__ import annotations
 
@@ -17,7 +20,7 @@ UNDERLAY = "192.0.2"
 
 
 class Cloud:
-    """Its hosts are `node1` and perhaps `node2`, with a way between them that is as wide as `mtu` says."""
+    """A cloud with host `node1` and optionally `node2`, joined by a link of size `mtu`."""
 
     def __init__(self, directory: Path, lab: Lab, count: int, mtu: int) -> None:
         (directory / "site").mkdir()
@@ -37,44 +40,49 @@ class Cloud:
             self.site.host(host.name)
 
     def settings(self, host: Host, **more: object) -> None:
-        """Add to a host's `network.json`, before its agent starts."""
+        """Add settings to a host's `network.json`; call this before its agent starts."""
         path = host.installation.data / "network.json"
         path.write_text(json.dumps({**json.loads(path.read_text()), **more}))
 
     def sync(self) -> dict[str, str]:
-        """Have all hosts do what the API says; their faults. Twice, as what one tells may matter to another."""
+        """Apply the desired state on all hosts and return their faults.
+
+        With two hosts it runs twice, because one host's report can affect the other.
+        """
         faults: dict[str, dict[str, str]] = {}
         for host in self.hosts * min(len(self.hosts), 2):
             report = host.want(self.site.state(host.name), 30)
-            told = msgspec.to_builtins(report)
-            self.site.call("POST", f"//host/{host.name}", told, who="cloud:service")
+            body = msgspec.to_builtins(report)
+            self.site.call("POST", f"//host/{host.name}", body, who="cloud:service")
             faults[host.name] = report.faults
-        return {key: why for one in faults.values() for key, why in one.items()}
+        return {
+            key: reason for host_faults in faults.values() for key, reason in host_faults.items()
+        }
 
     def port(self, network: Item, host: Host | None = None, **more: object) -> Item:
-        """A port of a guest."""
+        """Create a guest port bound to a host."""
         bound = {"binding:host_id": (host or self.hosts[0]).name, "device_owner": "compute:nova"}
         return self.site.make("port", who="admin", network_id=network["id"], **bound, **more)
 
     def guest(self, port: Item, name: str, host: Host | None = None) -> Guest:
-        """Its guest, with the address that DHCP gives it."""
-        made = self.lab.guest(host or self.hosts[0], name, port["id"], port["mac_address"])
-        made.plug()
-        made.dhcp()
-        return made
+        """Create a guest on a port and configure its address by DHCP."""
+        new_guest = self.lab.guest(host or self.hosts[0], name, port["id"], port["mac_address"])
+        new_guest.plug()
+        new_guest.dhcp()
+        return new_guest
 
     def inside(self, router: Item, *command: str) -> str:
-        """A command in a router's namespace."""
+        """Run a command in a router's network namespace."""
         space = f"{self.hosts[0].space}-r-{router['id'][:8]}"
         return run(*tool(space, *command))
 
 
 @contextlib.contextmanager
 def cloud(directory: Path, count: int = 1, mtu: int = 1500) -> Iterator[Cloud]:
-    """All of it, removed at the end."""
+    """Provide a `Cloud` and remove it afterwards."""
     with laboratory(directory) as lab:
-        made = Cloud(directory, lab, count, mtu)
+        test_cloud = Cloud(directory, lab, count, mtu)
         try:
-            yield made
+            yield test_cloud
         finally:
-            made.site.close()
+            test_cloud.site.close()

@@ -1,4 +1,4 @@
-"""A whole Networking service in the test's own process: real routes, real SQL, hosts that report what a test says."""
+"""In-process Networking harness with real routes and SQL; tests send host reports."""
 
 from __future__ import annotations
 
@@ -45,7 +45,7 @@ Item = dict[str, Any]
 
 
 class NetworkHarness:
-    """The API behind one method, `call`."""
+    """A harness for the Networking API; send requests with `call`."""
 
     def __init__(self, directory: Path, url: str = "") -> None:
         self.loop = asyncio.new_event_loop()
@@ -71,13 +71,14 @@ class NetworkHarness:
         self._tokens: dict[str, str] = {}
 
     def run(self, work: Any) -> Any:
-        """Await in the site's loop."""
+        """Run a coroutine in the harness's event loop."""
         return self.loop.run_until_complete(work)
 
     def close(self) -> None:
-        """Let go of the database."""
+        """Close the database and the event loop."""
         self.run(self._end())
-        for thread in threading.enumerate():  # SQLite answers from threads, to a loop that is open
+        # SQLite's threads need an open loop to deliver their results.
+        for thread in threading.enumerate():
             if "_connection_worker_thread" in thread.name:
                 thread.join(0.05)
         self.loop.close()
@@ -85,14 +86,14 @@ class NetworkHarness:
     async def _end(self) -> None:
         await end_all(self.database)
 
-    def identity(self, who: str) -> Identity:
-        """`admin`, `demo` (a member), `demo:reader`, `other`, `cloud:service`: project and, after a colon, persona."""
-        project, _, persona = who.partition(":")
+    def identity(self, caller: str) -> Identity:
+        """Return the identity for `project[:persona]`, such as `admin` or `demo:reader`."""
+        project, _, persona = caller.partition(":")
         persona = persona or ("admin" if project == "admin" else "member")
         now_us = self.env.wall_us()
         return Identity(
             user_id=f"{persona[0]}" * 31 + project[0],
-            user_name=who,
+            user_name=caller,
             user_domain_id="default",
             project_id=PROJECTS[project],
             project_name=project,
@@ -104,13 +105,13 @@ class NetworkHarness:
             audit_ids=(audit_text(self.env.random_bytes(16)),),
         )
 
-    def token(self, who: str) -> str:
-        """A token of `identity`."""
-        if who not in self._tokens:
+    def token(self, caller: str) -> str:
+        """Return a token for a caller; see `identity`."""
+        if caller not in self._tokens:
             assert self.keyring.primary is not None
             nonce = self.env.random_bytes(12)
-            self._tokens[who] = seal(self.keyring.primary, nonce, self.identity(who))
-        return self._tokens[who]
+            self._tokens[caller] = seal(self.keyring.primary, nonce, self.identity(caller))
+        return self._tokens[caller]
 
     async def acall(
         self,
@@ -122,7 +123,7 @@ class NetworkHarness:
         headers: dict[str, str] | None = None,
         raw: bytes | None = None,
     ) -> Reply:
-        """One request; `path` is below /network/v2.0 (below /network when it begins with two slashes)."""
+        """Send a request below /network/v2.0, or below /network if `path` starts with `//`."""
         parts = urlsplit(path[1:] if path.startswith("//") else f"/v2.0{path}")
         data = raw if raw is not None else (b"" if body is None else json.dumps(body).encode())
         sent = {b"host": b"cloud.test:5000", b"content-type": b"application/json"}
@@ -138,56 +139,56 @@ class NetworkHarness:
         return reply_of(await self.app.handle(request))
 
     def call(self, method: str, path: str, body: Any = None, **options: Any) -> Reply:
-        """The same, waited for."""
+        """Send a request synchronously; see `acall`."""
         reply: Reply = self.run(self.acall(method, path, body, **options))
         return reply
 
     def admin(self, method: str, path: str, body: Any = None, **options: Any) -> Reply:
-        """A call by an administrator."""
+        """Send a request as an administrator."""
         return self.call(method, path, body, who="admin", **options)
 
     def make(self, kind: str, *, who: str = "demo", **attributes: Any) -> Item:
-        """Create something and return it."""
+        """Create a resource and return it."""
         path = PATHS.get(kind, f"{kind}s")
         reply = self.call("POST", f"/{path}", {kind: attributes}, who=who)
         assert reply.status == 201, reply
-        made: Item = reply.body[kind]
-        return made
+        resource: Item = reply.body[kind]
+        return resource
 
     def show(self, kind: str, name: str, *, who: str = "admin") -> Item:
-        """Something as it is now."""
+        """Return a resource's current representation."""
         reply = self.call("GET", f"/{PATHS.get(kind, f'{kind}s')}/{name}", who=who)
         assert reply.status == 200, reply
-        found: Item = reply.body[kind]
-        return found
+        resource: Item = reply.body[kind]
+        return resource
 
     def list(self, kind: str, query: str = "", *, who: str = "demo") -> list[Item]:
-        """A list, by a query."""
+        """List the resources that match a query string."""
         path = PATHS.get(kind, f"{kind}s")
         reply = self.call("GET", f"/{path}?{query}", who=who)
         assert reply.status == 200, reply
-        found: list[Item] = reply.body[path.replace("-", "_")]
-        return found
+        resources: list[Item] = reply.body[path.replace("-", "_")]
+        return resources
 
     def update(self, kind: str, item_id: str, /, *, who: str = "demo", **attributes: Any) -> Reply:
-        """Change something."""
+        """Update a resource's attributes."""
         path = PATHS.get(kind, f"{kind}s")
         return self.call("PUT", f"/{path}/{item_id}", {kind: attributes}, who=who)
 
     def network(
         self, cidr: str = "10.0.0.0/24", *, who: str = "demo", **subnet: Any
     ) -> tuple[Item, Item]:
-        """A network with one subnet."""
-        made = self.make("network", who=who, name="net")
+        """Create a network with one subnet, and return both."""
+        new_network = self.make("network", who=who, name="net")
         version = 6 if ":" in cidr else 4
         inner = self.make(
-            "subnet", who=who, network_id=made["id"], cidr=cidr, ip_version=version, **subnet
+            "subnet", who=who, network_id=new_network["id"], cidr=cidr, ip_version=version, **subnet
         )
-        return made, inner
+        return new_network, inner
 
     def outside(self, cidr: str = "172.24.4.0/24", name: str = "public") -> Item:
-        """An external network with a subnet."""
-        made = self.make(
+        """Create an external network with a subnet."""
+        new_network = self.make(
             "network",
             who="admin",
             name=name,
@@ -200,50 +201,50 @@ class NetworkHarness:
         self.make(
             "subnet",
             who="admin",
-            network_id=made["id"],
+            network_id=new_network["id"],
             cidr=cidr,
             ip_version=4,
             enable_dhcp=False,
         )
-        return made
+        return new_network
 
     def router(self, *subnets: Item, outside: Item | None = None, who: str = "demo") -> Item:
-        """A router with legs and perhaps a gateway."""
+        """Create a router with interfaces on `subnets` and an optional external gateway."""
         info = {} if outside is None else {"external_gateway_info": {"network_id": outside["id"]}}
-        made = self.make("router", who=who, name="router", **info)
+        new_router = self.make("router", who=who, name="router", **info)
         for subnet in subnets:
-            reply = self.leg(made, subnet, who=who)
+            reply = self.leg(new_router, subnet, who=who)
             assert reply.status == 200, reply
-        return made
+        return new_router
 
     def leg(self, router: Item, subnet: Item, *, who: str = "demo") -> Reply:
         """Add an interface to a router."""
         path = f"/routers/{router['id']}/add_router_interface"
         return self.call("PUT", path, {"subnet_id": subnet["id"]}, who=who)
 
-    # hosts
+    # Host agents
 
     def state(self, host: str) -> HostState:
-        """What a host is told."""
+        """Return a host's desired state."""
         reply = self.call("GET", f"//host/{host}", who="cloud:service")
         assert reply.status == 200, reply
         return msgspec.json.decode(reply.raw, type=HostState)
 
-    def report(self, host: str, **told: Any) -> None:
-        """A host reports; everything that it was told is done unless the test says otherwise."""
-        if "version" not in told:
+    def report(self, host: str, **fields: Any) -> None:
+        """Send a host report, which by default confirms the whole desired state."""
+        if "version" not in fields:
             state = self.state(host)
-            told = {
+            fields = {
                 "version": state.version,
                 "ports": [p.id for n in state.networks for p in n.ports if p.host == host],
                 "routers": [router.id for router in state.routers],
-                **told,
+                **fields,
             }
-        told.setdefault("tunnel_address", f"192.0.2.{len(host)}")
-        reply = self.call("POST", f"//host/{host}", told, who="cloud:service")
+        fields.setdefault("tunnel_address", f"192.0.2.{len(host)}")
+        reply = self.call("POST", f"//host/{host}", fields, who="cloud:service")
         assert reply.status == 204, reply
 
     def host(self, name: str = "node1") -> str:
-        """A host that has just been heard of."""
+        """Register a host with a fresh report and return its name."""
         self.report(name, version="", physical={"public": "br"})
         return name

@@ -1,4 +1,4 @@
-"""A host that does everything it is told at once, as far as the Networking API can see: for clouds without an agent."""
+"""A fake network agent that immediately reports its desired state as applied."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ RETRY_S = 0.2
 
 
 class ReportingHost(threading.Thread):
-    """Asks for the state of a host and reports it as done, until told to stop."""
+    """A thread that polls a host's desired state and confirms it, until stopped."""
 
     def __init__(self, data: Path, auth_url: str, name: str = "host1") -> None:
         super().__init__(daemon=True)
@@ -38,14 +38,14 @@ class ReportingHost(threading.Thread):
             "Content-Type": "application/json",
         }
         request = urllib.request.Request(self._url + query, body, headers)
-        with urllib.request.urlopen(request, timeout=30) as answer:
-            found: bytes = answer.read()
-        return found
+        with urllib.request.urlopen(request, timeout=30) as response:
+            response_body: bytes = response.read()
+        return response_body
 
     def _report(self, state: HostState | None) -> None:
         report = HostReport("", "192.0.2.1")
         if state is not None:
-            ports = [one.id for n in state.networks for one in n.ports if one.host == self._name]
+            ports = [port.id for n in state.networks for port in n.ports if port.host == self._name]
             report = HostReport(
                 state.version,
                 "192.0.2.1",
@@ -55,15 +55,17 @@ class ReportingHost(threading.Thread):
         self._call("", json.dumps(msgspec.to_builtins(report)).encode())
 
     def run(self) -> None:
-        seen, state = "", HostState("", self._name)
+        known_version, state = "", HostState("", self._name)
         while not self._told.is_set():
             try:
-                if not seen:
+                if not known_version:
                     self._report(None)
-                raw = self._call(f"?seen={seen}&wait_s={WAIT_S}")
-                answer = msgspec.json.decode(raw, type=HostState)
-                if answer.version != seen:  # otherwise nothing is said but that
-                    seen, state = answer.version, answer
+                raw = self._call(f"?seen={known_version}&wait_s={WAIT_S}")
+                polled_state = msgspec.json.decode(raw, type=HostState)
+                if (
+                    polled_state.version != known_version
+                ):  # An unchanged response contains only the version.
+                    known_version, state = polled_state.version, polled_state
                 self._report(state)
             except (urllib.error.URLError, OSError):
                 self._told.wait(RETRY_S)

@@ -1,7 +1,8 @@
-"""Hosts of a cloud on one machine: each a network namespace with its own agent, guests behind real taps, and an API that says what a test wants.
+"""A multi-host network lab on one machine, with real agents and a scripted API.
 
-A guest is a namespace whose `eth0` is one end of a cable that this process is: frames are carried between it and the tap that the
-agent made, as QEMU would. Nothing touches the machine's own network.
+Each host is a network namespace with its own agent. Each guest is a namespace whose `eth0` this
+process bridges to the agent's tap device, as QEMU would. The machine's own network is never
+touched.
 """
 
 from __future__ import annotations
@@ -43,7 +44,7 @@ from tests.support import tool_install
 ROOT = Path(__file__).parents[2]
 TOOLS = {"busybox": "busybox-static", "nc": "netcat-openbsd", "ping": "iputils-ping"}
 API_PORT = 5000
-LABS = itertools.count(1)  # of this process, which may have several at a time
+LABS = itertools.count(1)  # Numbers this process's labs, of which several may exist at once.
 NODE_PORT = 7100
 SCRIPT = """#!/bin/sh
 [ "$1" = bound ] || exit 0
@@ -59,25 +60,27 @@ done
 
 
 def missing() -> set[str]:
-    """Debian's packages that the agent and these tests need and that are not there."""
-    wanted = {**prerequisites.PROGRAMS, **TOOLS}
-    return {package for program, package in wanted.items() if shutil.which(program) is None}
+    """Return the missing Debian packages that the agent and these tests need."""
+    package_by_program = {**prerequisites.PROGRAMS, **TOOLS}
+    return {
+        package for program, package in package_by_program.items() if shutil.which(program) is None
+    }
 
 
 def install() -> None:
-    """What the agent and these tests need, from Debian's packages."""
+    """Install the Debian packages that the agent and these tests need."""
     tool_install.debian(missing)
 
 
 def run(*command: str, check: bool = True, timeout_s: float = 20.0) -> str:
-    """Output of a command."""
+    """Run a command and return its output."""
     done = subprocess.run(command, capture_output=True, text=True, timeout=timeout_s, check=False)
     assert not check or done.returncode == 0, f"{command}: {done.stdout}{done.stderr}"
     return done.stdout
 
 
 def until(true: Callable[[], Any], timeout_s: float = 10.0, what: str = "") -> Any:
-    """Wait for something; its value."""
+    """Poll a function until it returns a true value, and return that value."""
     deadline = time.monotonic() + timeout_s
     while not (value := true()):
         assert time.monotonic() < deadline, f"{what or true} took too long"
@@ -86,7 +89,7 @@ def until(true: Callable[[], Any], timeout_s: float = 10.0, what: str = "") -> A
 
 
 class Api:
-    """The Networking and Compute APIs of one host, as much as its agent asks, at the socket where it looks for them."""
+    """The parts of the Networking and Compute APIs that an agent uses, on its socket."""
 
     def __init__(self, installation: Installation) -> None:
         self.state: HostState | None = None
@@ -106,7 +109,7 @@ class Api:
         return server
 
     def want(self, state: HostState) -> None:
-        """Another state from now on."""
+        """Set the desired state and wake the agent's long poll."""
         self.state = state
         self._loop.call_soon_threadsafe(self._wake)
 
@@ -130,10 +133,10 @@ class Api:
     async def _state(self, query: dict[str, list[str]]) -> Response:
         if self.report is None:
             return Response(404)
-        seen, wait_s = query.get("seen", [""])[0], float(query["wait_s"][0])
+        known_version, wait_s = query.get("seen", [""])[0], float(query["wait_s"][0])
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(wait_s):
-                while self.state is None or self.state.version == seen:
+                while self.state is None or self.state.version == known_version:
                     await self._changed.wait()
         return Response(200, (), msgspec.json.encode(self.state or HostState("0", "")))
 
@@ -150,7 +153,7 @@ class Api:
 
 
 class Cables:
-    """Carries frames between taps, both ways, in one thread."""
+    """A thread that forwards frames in both directions between pairs of taps."""
 
     def __init__(self) -> None:
         self._selector = selectors.DefaultSelector()
@@ -159,16 +162,16 @@ class Cables:
         self._thread = threading.Thread(target=self._carry, daemon=True)
         self._thread.start()
 
-    def connect(self, one: int, other: int) -> None:
-        """Two taps' descriptors."""
+    def connect(self, first: int, other: int) -> None:
+        """Connect two taps, given their file descriptors."""
         with self._lock:
-            self._selector.register(one, selectors.EVENT_READ, other)
-            self._selector.register(other, selectors.EVENT_READ, one)
+            self._selector.register(first, selectors.EVENT_READ, other)
+            self._selector.register(other, selectors.EVENT_READ, first)
 
-    def cut(self, one: int, other: int) -> None:
-        """Disconnect them and close both."""
+    def cut(self, first: int, other: int) -> None:
+        """Disconnect two taps and close their descriptors."""
         with self._lock:
-            for file in (one, other):
+            for file in (first, other):
                 self._selector.unregister(file)
                 os.close(file)
 
@@ -186,7 +189,8 @@ class Cables:
                 frame = os.read(source, 65_536)
             except OSError:
                 return
-            with contextlib.suppress(OSError):  # down, or full: a frame is lost
+            # The tap is down or full, so the frame is dropped.
+            with contextlib.suppress(OSError):
                 os.write(target, frame)
 
     def close(self) -> None:
@@ -195,7 +199,7 @@ class Cables:
 
 
 class Guest:
-    """A namespace in a guest's place."""
+    """A network namespace that acts as a guest."""
 
     def __init__(self, lab: Lab, host: Host, name: str, port_id: str, mac: str) -> None:
         self.name = f"{lab.prefix}-{name}"
@@ -208,7 +212,7 @@ class Guest:
         self("ip", "link", "set", "eth0", "address", mac, "up")
 
     def plug(self) -> None:
-        """Connect to the tap, once the agent has made it."""
+        """Wait for the agent to create the port's tap, and connect to it."""
         device = f"tap{self.port_id[:11]}"
         until(lambda: self.host.wired(self.port_id), what=f"{device} of {self.name}")
         far = within(self.host.space, lambda: tap.opened(device))
@@ -224,30 +228,30 @@ class Guest:
         return run(*tool(self.name, *command), check=check, timeout_s=timeout_s)
 
     def dhcp(self) -> str:
-        """Ask for an address; what the guest has got."""
+        """Run a DHCP client and return the address that the guest obtained."""
         client = ("busybox", "udhcpc", "-i", "eth0", "-n", "-q", "-f", "-t", "5", "-T", "1")
         wants = ("-O", "staticroutes", "-O", "mtu", "-s", str(self.lab.script))
         self(*client, *wants)
         return self.address()
 
     def address(self) -> str:
-        found = self("ip", "-4", "-o", "addr", "show", "eth0").split()
-        return found[3] if len(found) > 3 else ""
+        words = self("ip", "-4", "-o", "addr", "show", "eth0").split()
+        return words[3] if len(words) > 3 else ""
 
     def pings(self, address: str, *options: str) -> bool:
-        """One answered ping within a second, of two."""
+        """Return True if one of two pings gets a reply within a second."""
         command = tool(self.name, "ping", "-q", "-W", "1", *options)
         tries = ("-c", "2", "-i", "0.2", address)
         return subprocess.run((*command, *tries), capture_output=True, check=False).returncode == 0
 
     def reaches(self, address: str, port: int) -> bool:
-        """A TCP connection can be made."""
+        """Return True if a TCP connection succeeds."""
         command = ("nc", "-z", "-w", "1", address, str(port))
         done = subprocess.run(tool(self.name, *command), capture_output=True, check=False)
         return done.returncode == 0
 
     def serve(self, port: int) -> None:
-        """Listen on a TCP port, take every connection and all that it brings."""
+        """Listen on a TCP port, accepting all connections and discarding their data."""
         listener = within(self.name, lambda: socket.create_server(("0.0.0.0", port)))
         self.lab.listeners.append(listener)
 
@@ -257,7 +261,7 @@ class Guest:
                     pass
 
         def accept() -> None:
-            with contextlib.suppress(OSError):  # closed with the lab
+            with contextlib.suppress(OSError):  # The listener is closed with the lab.
                 while True:
                     connection, _ = listener.accept()
                     threading.Thread(target=drain, args=(connection,), daemon=True).start()
@@ -265,7 +269,7 @@ class Guest:
         threading.Thread(target=accept, daemon=True).start()
 
     def start(self, *command: str, **options: Any) -> subprocess.Popen[bytes]:
-        """Something that goes on; it ends with the lab."""
+        """Start a background process that ends with the lab."""
         options.setdefault("stdin", subprocess.DEVNULL)
         options.setdefault("stdout", subprocess.DEVNULL)
         process = subprocess.Popen(tool(self.name, *command), stderr=subprocess.DEVNULL, **options)
@@ -274,7 +278,7 @@ class Guest:
 
 
 class Host:
-    """A machine of the cloud: a namespace that stands for the machine, a data directory, an API and an agent."""
+    """A simulated machine with a namespace, a data directory, an API and an agent."""
 
     def __init__(self, lab: Lab, name: str, address: str) -> None:
         self.lab, self.name, self.address = lab, name, address
@@ -310,7 +314,7 @@ class Host:
         (self.installation.data / "network.json").write_text(json.dumps(settings))
 
     def start(self) -> None:
-        """Start the agent, in the machine's namespace."""
+        """Start the agent in the machine's namespace."""
         with (self.lab.directory / f"{self.name}.log").open("ab") as log:
             self.agent = subprocess.Popen(
                 (
@@ -323,17 +327,17 @@ class Host:
             )
 
     def stop(self, number: int = signal.SIGTERM) -> None:
-        """End the agent and nothing else."""
+        """Stop only the agent, leaving its networks in place."""
         assert self.agent is not None
         self.agent.send_signal(number)
         self.agent.wait(10)
         self.agent = None
 
     def want(self, state: HostState, timeout_s: float = 60.0) -> HostReport:
-        """Have a state made; the report about it."""
+        """Set the desired state and return the agent's report for it."""
         self.api.want(state)
         report = until(
-            lambda: (found := self.api.report) and found.version == state.version and found,
+            lambda: (latest := self.api.report) and latest.version == state.version and latest,
             timeout_s,
             f"{state.version} of {self.name} ({self.log()})",
         )
@@ -348,12 +352,15 @@ class Host:
         return self.api.report is not None and port_id in self.api.report.ports
 
     def dnsmasqs(self) -> list[int]:
-        """The processes of DHCP and advertisements that run."""
-        pids = (int(one.read_text()) for one in Path("/run/ringstack", self.space).glob("*/pid"))
+        """Return the PIDs of the running dnsmasq processes (DHCP and advertisements)."""
+        pids = (
+            int(pid_file.read_text())
+            for pid_file in Path("/run/ringstack", self.space).glob("*/pid")
+        )
         return sorted(pid for pid in pids if Path(f"/proc/{pid}/exe").exists())
 
     def clean(self) -> None:
-        """What `ringstack down` does for the networks."""
+        """Run the network cleanup that `ringstack down` performs."""
         run(
             *tool(self.machine, sys.executable),
             *("-m", "networkd.agent.cleanup", "--data", str(self.installation.data)),
@@ -361,7 +368,7 @@ class Host:
 
 
 class Lab:
-    """Everything of one test."""
+    """All hosts, guests and processes of one test."""
 
     def __init__(self, directory: Path) -> None:
         self.directory = directory
@@ -377,24 +384,24 @@ class Lab:
         self.script.chmod(0o755)
 
     def host(self, name: str, address: str) -> Host:
-        made = Host(self, name, address)
-        self.hosts.append(made)
-        return made
+        new_host = Host(self, name, address)
+        self.hosts.append(new_host)
+        return new_host
 
-    def join(self, one: Host, other: Host) -> None:
-        """A cable between two machines, for tunnels."""
+    def join(self, first: Host, other: Host) -> None:
+        """Connect two machines with a veth pair that carries the tunnels."""
         run(
-            *("ip", "-n", one.machine, "link", "add", "under", "mtu", "1600", "type", "veth"),
+            *("ip", "-n", first.machine, "link", "add", "under", "mtu", "1600", "type", "veth"),
             *("peer", "name", "under", "netns", other.machine),
         )
-        for host in (one, other):
+        for host in (first, other):
             run("ip", "-n", host.machine, "addr", "add", f"{host.address}/24", "dev", "under")
             run("ip", "-n", host.machine, "link", "set", "under", "mtu", "1600", "up")
 
     def guest(self, host: Host, name: str, port_id: str, mac: str) -> Guest:
-        made = Guest(self, host, name, port_id, mac)
-        self.guests.append(made)
-        return made
+        new_guest = Guest(self, host, name, port_id, mac)
+        self.guests.append(new_guest)
+        return new_guest
 
     def close(self) -> None:
         for process in self.processes:
@@ -416,13 +423,13 @@ class Lab:
             run("ip", "netns", "del", name, check=False)
 
     def left(self) -> list[str]:
-        """Namespaces of the hosts that are still there."""
+        """Return the hosts' namespaces that still exist."""
         return [name for host in self.hosts for name in named(host.space)]
 
 
 @contextlib.contextmanager
 def laboratory(directory: Path) -> Iterator[Lab]:
-    """A lab, removed whatever happens."""
+    """Provide a lab and always remove it afterwards."""
     install()
     lab = Lab(directory)
     try:

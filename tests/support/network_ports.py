@@ -1,4 +1,4 @@
-"""Ports of a Networking service in the test's process, as a service above uses them: in transactions of its own."""
+"""Helpers that use the Networking `PortAPI` as a higher-level service does."""
 
 from __future__ import annotations
 
@@ -12,17 +12,17 @@ from core.sql.database import Connection
 from networkd.port_api import Binding, Port, PortAPI
 from tests.support.network_harness import PROJECTS, Item, NetworkHarness
 
-NO_RULES = Policy((), Path("none"))  # of a service above: its rules say nothing here
+NO_RULES = Policy((), Path("none"))  # The calling service's policy, which has no effect here.
 ON_NODE1 = Binding("server-1", "compute:nova", "node1")
 
 Act = Callable[[PortAPI, Connection, RequestContext], Awaitable[Any]]
 
 
-def do(site: NetworkHarness, act: Act, who: str = "demo") -> Any:
-    """One transaction of a service above, for somebody."""
+def do(site: NetworkHarness, act: Act, caller: str = "demo") -> Any:
+    """Run a function in one transaction of a higher-level service, for a caller."""
 
     async def run() -> Any:
-        context = RequestContext(NO_RULES, site.identity(who))
+        context = RequestContext(NO_RULES, site.identity(caller))
         async with site.database.write() as db:
             return await act(PortAPI(site.service), db, context)
 
@@ -30,10 +30,10 @@ def do(site: NetworkHarness, act: Act, who: str = "demo") -> Any:
 
 
 def created(site: NetworkHarness, network: Item, **more: Any) -> Port:
-    """A port for a server of demo's."""
+    """Create a port for a server in the demo project."""
     options = {"binding": ON_NODE1, "project_id": PROJECTS["demo"], **more}
-    who = options.pop("who", "demo")
+    caller = options.pop("who", "demo")
     port: Port = do(
-        site, lambda api, db, me: api.create_port(db, me, network["id"], **options), who
+        site, lambda api, db, me: api.create_port(db, me, network["id"], **options), caller
     )
     return port

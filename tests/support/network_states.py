@@ -1,4 +1,4 @@
-"""Random states of a host that the Networking API could give, for properties of plans."""
+"""Hypothesis strategies for host states, used in property tests of network plans."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ HOST = "here"
 
 
 def uuid(kind: int, number: int) -> str:
-    """An id that begins differently for each thing."""
+    """Return a UUID whose prefix is unique to the kind and number."""
     return f"{kind:04x}{number:04x}-0000-4000-8000-{kind:06x}{number:06x}"
 
 
@@ -101,12 +101,19 @@ def ports(draw: Any, net: int, number: int) -> Port:
 
 @st.composite
 def networks(draw: Any, net: int) -> Network:
-    found = [draw(ports(net, number)) for number in range(draw(st.integers(0, 4)))]
+    network_ports = [draw(ports(net, number)) for number in range(draw(st.integers(0, 4)))]
     dhcp = draw(st.booleans())
     if dhcp:
-        own = addresses(net, 90)
-        found.append(
-            Port(uuid(6, net), uuid(1, net), "fa:16:3e:00:00:fe", own, "network:dhcp", host=HOST)
+        dhcp_addresses = addresses(net, 90)
+        network_ports.append(
+            Port(
+                uuid(6, net),
+                uuid(1, net),
+                "fa:16:3e:00:00:fe",
+                dhcp_addresses,
+                "network:dhcp",
+                host=HOST,
+            )
         )
     kind = draw(st.sampled_from(["vxlan", "vxlan", "local", "flat"]))
     mode = draw(st.sampled_from(MODES))
@@ -128,7 +135,7 @@ def networks(draw: Any, net: int) -> Network:
             ),
             Subnet(uuid(3, net), SIX[net], 6, "", ipv6_ra_mode=mode, ipv6_address_mode=mode),
         ),
-        ports=tuple(found),
+        ports=tuple(network_ports),
         peers=tuple(draw(st.sets(st.sampled_from(["192.0.2.2", "192.0.2.3", "192.0.2.4"])))),
         dhcp_port=uuid(6, net) if dhcp else "",
         up=draw(st.sampled_from([True, True, False])),
@@ -147,9 +154,12 @@ def routers(draw: Any, nets: list[int], number: int) -> Router:
         )
     gateway = None
     if draw(st.booleans()):
-        own = ((f"203.0.113.{10 + number}", 24),)
+        external_addresses = ((f"203.0.113.{10 + number}", 24),)
         gateway = RouterPort(
-            uuid(9, number), uuid(1, nets[0] if nets else 0), "fa:16:3e:02:00:01", own
+            uuid(9, number),
+            uuid(1, nets[0] if nets else 0),
+            "fa:16:3e:02:00:01",
+            external_addresses,
         )
     low = draw(st.integers(1, 65_000))
     width = draw(st.integers(0, 3))
@@ -163,8 +173,8 @@ def routers(draw: Any, nets: list[int], number: int) -> Router:
         translate=draw(st.booleans()),
         routes=tuple(draw(st.lists(st.sampled_from(ROUTES), max_size=3, unique=True))),
         floating=tuple(
-            FloatingAddress(uuid(10, one), f"203.0.113.{100 + one}", f"10.0.0.{20 + one}")
-            for one in range(draw(st.integers(0, 3)))
+            FloatingAddress(uuid(10, index), f"203.0.113.{100 + index}", f"10.0.0.{20 + index}")
+            for index in range(draw(st.integers(0, 3)))
         ),
         forwardings=(
             Forwarding(
@@ -183,7 +193,7 @@ def routers(draw: Any, nets: list[int], number: int) -> Router:
 
 @st.composite
 def states(draw: Any) -> HostState:
-    """A state of the host `here`."""
+    """Generate a desired state for the host `here`."""
     nets = draw(st.sets(st.integers(0, 3), max_size=3))
     members = st.sets(
         st.sampled_from(
@@ -200,11 +210,11 @@ def states(draw: Any) -> HostState:
     )
     groups = [
         Group(
-            one,
+            group_id,
             draw(st.sampled_from([True, True, False])),
             tuple(draw(st.lists(rules(), max_size=4))),
         )
-        for one in GROUPS
+        for group_id in GROUPS
     ]
     count = draw(st.integers(0, 2))
     return HostState(
@@ -213,5 +223,5 @@ def states(draw: Any) -> HostState:
         tuple(draw(networks(net)) for net in sorted(nets)),
         tuple(draw(routers(sorted(nets), number)) for number in range(count)),
         tuple(groups),
-        {one: tuple(draw(members)) for one in GROUPS[:2]},
+        {group_id: tuple(draw(members)) for group_id in GROUPS[:2]},
     )

@@ -1,4 +1,4 @@
-"""The real Swift front over the model store, called without a network: what orchestration asks for containers."""
+"""The real Swift API on the in-memory store, for orchestration's container resources."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ KEY = b"k" * 32
 
 
 class ObjectStore:
-    """`call` is that of `core.api.client.Client`."""
+    """An in-process object store with the `call` method of `core.api.client.Client`."""
 
     def __init__(self, env: Env) -> None:
         root = RootCredentials("A" * 20, "S" * 40, "admin:admin", "key", "AUTH_admin", KEY)
@@ -29,21 +29,22 @@ class ObjectStore:
         self._front = SwiftFront(store, env, StaticGate(env, root))
 
     async def token_for(self, project_id: str, user_id: str) -> str:
-        """The same for who has to wait for it."""
+        """Return the result of `token_of`, for callers that need a coroutine."""
         return self.token_of(project_id, user_id)
 
     def token_of(self, project_id: str, user_id: str) -> str:
-        """A token of a member of a project."""
+        """Return a token for a member of a project."""
         expires_s = self._env.wall_us() // 1_000_000 + 600
         return seal(KEY, Claims(user_id, f"AUTH_{project_id}", False, expires_s))
 
     async def call(
         self, method: str, path: str, body: Any = None, *, headers: dict[str, str] | None = None
     ) -> Reply:
-        """One request."""
+        """Send one request to the Swift API."""
         path, _, query = path.partition("?")
         sent = {
-            name.lower().encode(): one.encode("latin-1") for name, one in (headers or {}).items()
+            name.lower().encode(): header_value.encode("latin-1")
+            for name, header_value in (headers or {}).items()
         }
         sent[b"content-length"] = str(len(body or b"")).encode()
         request = Request(method, path, query, sent)
@@ -52,16 +53,16 @@ class ObjectStore:
             request.body.feed(body)
         request.body.finish()
         response = await self._front.handle(request)
-        told = {name.lower(): value for name, value in response.headers}
-        return Reply(response.status, told, await whole(response))
+        response_headers = {name.lower(): value for name, value in response.headers}
+        return Reply(response.status, response_headers, await whole(response))
 
     async def ask(self, project_id: str, method: str, path: str, **headers: str) -> Reply:
-        """What a member of a project does by hand; `_` in the names of headers is a hyphen."""
-        sent = {name.replace("_", "-"): one for name, one in headers.items()}
+        """Send a request as a project member; `_` in header names becomes a hyphen."""
+        sent = {name.replace("_", "-"): header_value for name, header_value in headers.items()}
         sent["X-Auth-Token"] = self.token_of(project_id, "someone")
         return await self.call(method, f"/v1/AUTH_{project_id}{path}", headers=sent)
 
     async def names(self, project_id: str) -> list[str]:
-        """Containers of a project."""
-        held = await self.ask(project_id, "GET", "?format=json")
-        return [one["name"] for one in json.loads(held.body or b"[]")]
+        """Return the names of a project's containers."""
+        reply = await self.ask(project_id, "GET", "?format=json")
+        return [container["name"] for container in json.loads(reply.body or b"[]")]

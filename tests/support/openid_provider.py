@@ -1,4 +1,4 @@
-"""A real OpenID provider (Canaille) for a test: its own environment, its own database, one user and one client."""
+"""A real OpenID provider (Canaille) with its own environment, database and user."""
 
 from __future__ import annotations
 
@@ -24,16 +24,16 @@ from click.testing import CliRunner
 for line in sys.stdin:
     done = CliRunner().invoke(cli, json.loads(line))
     print(json.dumps([done.exit_code, done.stdout, done.output]), flush=True)
-"""  # one process for all: it takes seconds to load
+"""  # One process runs all commands, because loading takes seconds.
 
 
 def program() -> Path:
-    """The `canaille` command, installed in an environment of its own when it is missing."""
+    """Return the `canaille` command, installing it in its own environment if needed."""
     return tool_install.environment(ENVIRONMENT.expanduser(), PACKAGE) / "canaille"
 
 
 class OpenIdProvider:
-    """The provider at `issuer`; `alice` is in the group `staff`."""
+    """A provider running at `issuer`, with the user `alice` in the group `staff`."""
 
     def __init__(self, directory: Path) -> None:
         self._command = program()
@@ -85,24 +85,24 @@ class OpenIdProvider:
         assert self._commands.stdin is not None
         assert self._commands.stdout is not None
         print(json.dumps(arguments), file=self._commands.stdin, flush=True)
-        code, said, everything = json.loads(self._commands.stdout.readline())
+        code, output, everything = json.loads(self._commands.stdout.readline())
         assert code == 0, everything[-1500:]
-        return str(said)
+        return str(output)
 
     def _make(self, kind: str, *arguments: str) -> str:
         return str(json.loads(self._run("create", kind, *arguments))["id"])
 
     def _new_client(self, name: str) -> None:
-        """A client whose tokens are for itself."""
+        """Create a client that is the audience of its own tokens."""
         secret = f"secret of {name}".replace(" ", "-")
         scopes = [part for s in ("openid", "profile", "email", "groups") for part in ("--scope", s)]
-        made = self._make(
+        client_id = self._make(
             "client",
             "--client-id", name, "--client-secret", secret, "--client-name", name,
             "--grant-types", "password", "--token-endpoint-auth-method", "client_secret_basic",
             "--redirect-uris", "http://127.0.0.1/none", "--response-types", "code", *scopes,
         )  # fmt: skip
-        self._run("set", "client", made, "--audience", made)
+        self._run("set", "client", client_id, "--audience", client_id)
         self.clients[name] = secret
 
     def _start(self) -> subprocess.Popen[bytes]:
@@ -126,7 +126,7 @@ class OpenIdProvider:
         raise AssertionError((self._directory / "log").read_text()[-1500:])
 
     def tokens(self, client: str = "ringstack") -> dict[str, str]:
-        """What alice gets from the token endpoint through a client; once, it makes one a second at most."""
+        """Return alice's tokens for a client, cached because Canaille issues one per second."""
         if client in self._tokens:
             return self._tokens[client]
         for _ in range(3):
@@ -143,13 +143,13 @@ class OpenIdProvider:
             )
             if reply.status_code == 200:
                 break
-            time.sleep(0.5)  # it cannot make two tokens of one second
+            time.sleep(0.5)  # Canaille cannot issue two tokens in the same second.
         assert reply.status_code == 200, reply.text
-        found: dict[str, str] = reply.json()
-        self._tokens[client] = found
-        return found
+        token_response: dict[str, str] = reply.json()
+        self._tokens[client] = token_response
+        return token_response
 
     def stop(self) -> None:
-        """End it."""
+        """Stop the provider."""
         os.killpg(self._process.pid, signal.SIGTERM)
         self._process.wait(10)

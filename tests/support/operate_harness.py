@@ -1,4 +1,4 @@
-"""The operators' API over a real cluster of four devices on four nodes, in the test's own process."""
+"""In-process harness for the operator API, on a real cluster of four nodes."""
 
 from __future__ import annotations
 
@@ -27,13 +27,13 @@ ROLES = {"admin": ("admin", "member", "reader"), "member": ("member", "reader"),
 
 
 class OperateSite(LocalCluster):
-    """`call` asks as an administrator, unless it is told otherwise. Our own node is n0, which keeps the ring."""
+    """A harness whose `call` defaults to an admin; the local node n0 manages the ring."""
 
     def __init__(self, root: Path, *others: App) -> None:
         super().__init__(root)
         self.installation = Installation(root / "cloud")
         self.installation.data.mkdir(parents=True, exist_ok=True)
-        self.installation.run.symlink_to(root)  # where the sockets of devices are
+        self.installation.run.symlink_to(root)  # The device sockets are in `root`.
         self.installation.write(
             Config("test", "127.0.0.1", 1, 2, "here", (), proxy_count=1, node="n0"),
             Secrets(KEY, KEY, "access", "secret", "admin:admin", "key", ACCOUNT),
@@ -49,7 +49,7 @@ class OperateSite(LocalCluster):
         self.app = make_app(self.service, _authenticate, "http://cloud.test:5000")
 
     async def call(self, method: str, path: str, body: Any = None, who: str = "admin") -> Reply:
-        """One request below /operate."""
+        """Send a request to a path below /operate."""
         parts = urlsplit(path)
         data = b"" if body is None else json.dumps(body).encode()
         headers = {b"content-type": b"application/json", b"x-auth-token": who.encode()}
@@ -61,13 +61,13 @@ class OperateSite(LocalCluster):
         return reply_of(await self.app.handle(request))
 
     async def get(self, path: str) -> Any:
-        """What is there."""
+        """GET a path, assert status 200 and return the body."""
         reply = await self.call("GET", path)
         assert reply.status == 200, reply
         return reply.body
 
 
 async def _authenticate(request: Request) -> Identity | None:
-    """Tokens are the names of those who have them."""
+    """Treat the token as the caller's name in `ROLES`."""
     roles = ROLES[request.header("x-auth-token") or "nobody"]
     return None if roles is None else Identity(user_id="u" * 32, project_id=PROJECT, roles=roles)

@@ -1,4 +1,4 @@
-"""Orchestration over the real services of a compute site."""
+"""Orchestration harness on top of the compute harness's real services."""
 
 from __future__ import annotations
 
@@ -42,42 +42,42 @@ from tests.support.identity_harness import Reply
 from tests.support.object_store import ObjectStore
 
 VERSION = "2018-08-31"
-ADMIN = "a" * 31  # with which the ids of all administrators begin
+ADMIN = "a" * 31  # Prefix of every administrator's user ID.
 
 
 def resource(kind: str, depends_on: Any = None, **properties: Any) -> dict[str, Any]:
-    """A resource as templates have it."""
-    made = {"type": kind, "properties": properties}
-    return made if depends_on is None else made | {"depends_on": depends_on}
+    """Return a resource definition for a template."""
+    definition = {"type": kind, "properties": properties}
+    return definition if depends_on is None else definition | {"depends_on": depends_on}
 
 
 def for_test(depends_on: Any = None, **properties: Any) -> dict[str, Any]:
-    """One that does what a test wants."""
+    """Return an `OS::Heat::TestResource` definition."""
     return resource("OS::Heat::TestResource", depends_on, **properties)
 
 
 def slow(seconds: int, *, action: str = "create", **more: Any) -> dict[str, Any]:
-    """One of which an action takes so long, and everything else no time."""
+    """Return a test resource for which one action takes `seconds` and the rest no time."""
     return for_test(action_wait_secs={action: seconds}, **more)
 
 
 def template_of(outputs: Any = None, **resources: Any) -> dict[str, Any]:
-    """A template; `outputs` are values by their names."""
-    told = {name: {"value": value} for name, value in (outputs or {}).items()}
-    return {"heat_template_version": VERSION, "resources": resources, "outputs": told}
+    """Return a template; `outputs` maps output names to values."""
+    output_section = {name: {"value": value} for name, value in (outputs or {}).items()}
+    return {"heat_template_version": VERSION, "resources": resources, "outputs": output_section}
 
 
 def ask(site: OrchestrationHarness, method: str, path: str, body: Any = None) -> Any:
-    """The answer of another service to an administrator."""
+    """Call another service as an admin; return the body, or the status on an error."""
     context = RequestContext(
         site.stackd.policy, on_behalf(PROJECTS["demo"], "someone", is_admin=True)
     )
-    status, answer = site.run(site.service.apps.ask(context, method, path, body))
-    return answer if status < 300 else status
+    status, response_body = site.run(site.service.apps.ask(context, method, path, body))
+    return response_body if status < 300 else status
 
 
 class OrchestrationHarness(ComputeHarness):
-    """`stack(method, path, body)` asks the Orchestration API, `aws(action, …)` that of CloudFormation."""
+    """A harness whose `stack` calls the Orchestration API and `aws` CloudFormation."""
 
     def __init__(self, directory: Path) -> None:
         super().__init__(directory)
@@ -92,45 +92,44 @@ class OrchestrationHarness(ComputeHarness):
             self.roles_of,
             containers,
             self.iam,
-            allow=(ipaddress.ip_network("127.0.0.1/32"),),  # where tests have their Internet
+            # Test web servers run on localhost.
+            allow=(ipaddress.ip_network("127.0.0.1/32"),),
         )
         self.authority: Authority | None = None
         self.iam_policy = Policy(IAM_RULES, directory / "policy" / "iam.yaml")
-        self.left: set[str] = set()  # users who have no role any more
-        self.demoted: set[str] = set()  # who do not administer their project any more
+        self.left: set[str] = set()  # Users that have lost all roles.
+        self.demoted: set[str] = set()  # Users that have lost the admin role.
         self.run(prepare(self.stackd))
         app = make_app(self.stackd, self.app._authenticate, "http://cloud.test:5000")
         self.apps[app.prefix] = app
         self.service.apps.add(app)
-        self.signers: dict[
-            str, tuple[str, Identity]
-        ] = {}  # secrets and who has them, by access key
+        self.signers: dict[str, tuple[str, Identity]] = {}  # Secret and identity by access key.
         signed = signed_door(self.env, self.app._authenticate, self.signer_of)
         query_app = make_query_app(self.stackd, signed, "http://cloud.test:5000")
         self.apps[query_app.prefix] = query_app
         self.stack_worker = worker_of(self.stackd)
 
     async def roles_of(self, db: Connection, project_id: str, user_id: str) -> frozenset[str]:
-        """See `stackd.service.Service`."""
+        """Return a user's roles, as `stackd.service.Service` requires."""
         del db, project_id
         if user_id in self.left:
             return frozenset()
         is_admin = user_id.startswith(ADMIN) and user_id not in self.demoted
         return frozenset({"member", "admin"} if is_admin else {"member"})
 
-    async def iam(self, *asked: Any) -> Mapping[str, Any]:
-        """See `stackd.service.Iam`; it needs the fixture `identity`."""
+    async def iam(self, *arguments: Any) -> Mapping[str, Any]:
+        """Implement `stackd.service.Iam`; this requires the `identity` fixture."""
         assert self.authority is not None
-        return await for_stack(self.authority, self.iam_policy, *asked)
+        return await for_stack(self.authority, self.iam_policy, *arguments)
 
     async def signer_of(self, access: str) -> tuple[str, Identity] | None:
-        """See `stackd.cloudformation.authentication`."""
+        """Look up an access key for `stackd.cloudformation.authentication`."""
         return self.signers.get(access)
 
-    def aws(self, action: str, who: str = "demo", **given: Any) -> dict[str, Any]:
-        """An action with botocore's own words, and its answer as botocore reads it; an error is in `Error`."""
+    def aws(self, action: str, who: str = "demo", **params: Any) -> dict[str, Any]:
+        """Call an action and return botocore's parsed response; errors are under `Error`."""
         operation = model_of(action)
-        form = create_serializer("query").serialize_to_request(given, operation)["body"]
+        form = create_serializer("query").serialize_to_request(params, operation)["body"]
         reply = self.call(
             "POST",
             "/",
@@ -139,99 +138,110 @@ class OrchestrationHarness(ComputeHarness):
             prefix=QUERY_PREFIX,
             content_type="application/x-www-form-urlencoded; charset=utf-8",
         )
-        answer = {"body": reply.raw, "headers": reply.headers, "status_code": reply.status}
-        found: dict[str, Any] = create_parser("query").parse(answer, operation.output_shape)
-        return found
+        raw_response = {"body": reply.raw, "headers": reply.headers, "status_code": reply.status}
+        parsed: dict[str, Any] = create_parser("query").parse(raw_response, operation.output_shape)
+        return parsed
 
     def stack(self, method: str, path: str, body: Any = None, who: str = "demo") -> Reply:
-        """One request; `path` is below the project's."""
+        """Send a request to a path below the caller's project URL."""
         prefix = f"{PREFIX}/v1/{PROJECTS[who.partition(':')[0]]}"
         return self.call(method, path, body, who=who, prefix=prefix)
 
     def make(
         self, template: Any, name: str = "one", who: str = "demo", **body: Any
     ) -> dict[str, Any]:
-        """Ask for a stack and let it be made; as it is shown then."""
+        """Create a stack, wait for the operation to end and return the stack."""
         body = {"stack_name": name, "template": template, **body}
-        made = self.stack("POST", "/stacks", body, who=who)
-        assert made.status == 201, made
+        reply = self.stack("POST", "/stacks", body, who=who)
+        assert reply.status == 201, reply
         return self.made(name)
 
     def made(self, name: str = "one") -> dict[str, Any]:
-        """A stack once nothing is being done with it."""
+        """Wait until no stack operation is in progress, and return the named stack."""
         self.finish()
         return self.seen_stack(name)
 
     def change(
         self, template: Any, name: str = "one", who: str = "demo", **body: Any
     ) -> dict[str, Any]:
-        """Ask for an update and let it be done; the stack as it is shown then."""
+        """Update a stack, wait for the operation to end and return the stack."""
         reply = self.stack("PUT", self.path(name), {"template": template, **body}, who=who)
         assert reply.status == 202, reply
         return self.made(name)
 
     def delete(self, name: str = "one", **options: Any) -> str:
-        """Have a stack deleted; its status then."""
+        """Delete a stack and return its final status."""
         reply = self.stack("DELETE", self.path(name), **options)
         assert reply.status == 204, reply
         return str(self.made(name)["stack_status"])
 
     def path(self, name: str = "one") -> str:
-        """Where a stack is."""
+        """Return a stack's API path."""
         return f"/stacks/{name}/{self.row(name)['id']}"
 
     def row(self, name: str = "one") -> Row:
-        """The newest stack of a name, as it is kept."""
+        """Return the database row of the newest stack with this name."""
 
         async def read() -> Row:
             async with self.database.read() as db:
-                found = stacks.TABLE.select().where(stacks.TABLE.c.name == name)
-                newest = await rows.fetch_one(db, found.order_by(stacks.TABLE.c.created_us.desc()))
+                query = stacks.TABLE.select().where(stacks.TABLE.c.name == name)
+                newest = await rows.fetch_one(db, query.order_by(stacks.TABLE.c.created_us.desc()))
             assert newest is not None
             return newest
 
-        found: Row = self.run(read())
-        return found
+        stack_row: Row = self.run(read())
+        return stack_row
 
     def told(self, name: str = "one") -> dict[str, Any]:
-        """A stack's outputs."""
-        return {one["output_key"]: one["output_value"] for one in self.seen_stack(name)["outputs"]}
+        """Return a stack's output values by key."""
+        return {
+            output["output_key"]: output["output_value"]
+            for output in self.seen_stack(name)["outputs"]
+        }
 
     def clear(self) -> None:
-        """Delete all stacks: each can be, whatever state a test has left it in, and takes everything along."""
+        """Delete all stacks, and assert that no resource remains regardless of their state."""
         self.left.clear()
         self.demoted.clear()
-        for who in ("demo:admin", "other"):
-            for one in self.stack("GET", "/stacks", who=who).body["stacks"]:
-                self.stack("DELETE", f"/stacks/{one['stack_name']}/{one['id']}", who=who)
+        for caller in ("demo:admin", "other"):
+            for summary in self.stack("GET", "/stacks", who=caller).body["stacks"]:
+                self.stack("DELETE", f"/stacks/{summary['stack_name']}/{summary['id']}", who=caller)
         self.finish()
 
         async def forget() -> list[Any]:
             async with self.database.write() as db:
-                kept = await rows.fetch_all(db, stacks.RESOURCES.select())
+                remaining = await rows.fetch_all(db, stacks.RESOURCES.select())
                 await rows.delete(db, stacks.TABLE, stacks.TABLE.c.id.is_not(None))
-            return [(one["name"], one["action"], one["status"], one["reason"]) for one in kept]
+            return [
+                (
+                    resource_row["name"],
+                    resource_row["action"],
+                    resource_row["status"],
+                    resource_row["reason"],
+                )
+                for resource_row in remaining
+            ]
 
         assert self.run(forget()) == []
 
     def seen_stack(self, name: str = "one") -> dict[str, Any]:
-        """A stack as it is shown."""
-        found = self.stack("GET", "/stacks?show_deleted=1&name=" + name).body["stacks"][0]
-        reply = self.stack("GET", f"/stacks/{name}/{found['id']}")
+        """Return a stack's API representation."""
+        summary = self.stack("GET", "/stacks?show_deleted=1&name=" + name).body["stacks"][0]
+        reply = self.stack("GET", f"/stacks/{name}/{summary['id']}")
         assert reply.status == 200, reply
-        shown: dict[str, Any] = reply.body["stack"]
-        return shown
+        body: dict[str, Any] = reply.body["stack"]
+        return body
 
     def resources(self, name: str = "one") -> dict[str, dict[str, Any]]:
-        """What is in a stack, by name."""
-        shown = self.seen_stack(name)
-        reply = self.stack("GET", f"/stacks/{name}/{shown['id']}/resources?with_detail=1")
-        return {one["resource_name"]: one for one in reply.body["resources"]}
+        """Return a stack's resources by name."""
+        body = self.seen_stack(name)
+        reply = self.stack("GET", f"/stacks/{name}/{body['id']}/resources?with_detail=1")
+        return {entry["resource_name"]: entry for entry in reply.body["resources"]}
 
     def look(self) -> bool:
-        """Do what can be done for all stacks now; whether any is being worked on."""
+        """Reconcile all stacks as far as possible; return True if any was in progress."""
 
-        async def look() -> bool:
+        async def reconcile_roots() -> bool:
             async with self.database.read() as db:
                 table = stacks.TABLE
                 busy = (table.c.status == stacks.IN_PROGRESS, table.c.owner_id.is_(None))
@@ -241,21 +251,21 @@ class OrchestrationHarness(ComputeHarness):
                     pass
             return bool(roots)
 
-        return bool(self.run(look()))
+        return bool(self.run(reconcile_roots()))
 
     def begin_anew(self) -> None:
-        """See the base."""
+        """Also replace the stack worker."""
         super().begin_anew()
         self.stack_worker = worker_of(self.stackd)
 
     def pass_time(self, seconds: int) -> None:
-        """Hosts have gone on reporting meanwhile; else they would count as down."""
+        """Advance the clock and send host reports, so that the hosts do not appear down."""
         self.env.advance(seconds)
         for name in self.agents:
             self.report(name)
 
     def finish(self, looks: int = 100) -> None:
-        """Until no stack is being worked on; time flies for those that wait."""
+        """Reconcile until no stack is in progress, fast-forwarding the clock for waits."""
         for number in range(looks):
             if not self.look():
                 self.run(self.stack_worker.run_until_idle())
@@ -266,16 +276,16 @@ class OrchestrationHarness(ComputeHarness):
 
 
 def model_of(action: str) -> OperationModel:
-    """What botocore knows of an action."""
+    """Return botocore's model of a CloudFormation action."""
     service = botocore.session.get_session().get_service_model("cloudformation")
     return service.operation_model(action)
 
 
 def store_template(
-    site: OrchestrationHarness, who: str, body: bytes, name: str = "a%20b.yaml"
+    site: OrchestrationHarness, project: str, body: bytes, name: str = "a%20b.yaml"
 ) -> None:
-    """An object of a project."""
-    token = site.objects.token_of(PROJECTS[who], "u")
-    for path, data in ((f"{who}-box", b""), (f"{who}-box/{name}", body)):
-        target, sent = f"/v1/AUTH_{PROJECTS[who]}/{path}", {"X-Auth-Token": token}
+    """Upload a template as an object in a project's container."""
+    token = site.objects.token_of(PROJECTS[project], "u")
+    for path, data in ((f"{project}-box", b""), (f"{project}-box/{name}", body)):
+        target, sent = f"/v1/AUTH_{PROJECTS[project]}/{path}", {"X-Auth-Token": token}
         assert site.run(site.objects.call("PUT", target, data, headers=sent)).status < 300

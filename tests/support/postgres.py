@@ -1,4 +1,4 @@
-"""A PostgreSQL server of Debian's package for one test session, in a directory that goes with it."""
+"""A PostgreSQL server from Debian's package, in a temporary directory per session."""
 
 from __future__ import annotations
 
@@ -18,17 +18,17 @@ ROLE = "ringstack"
 
 
 def programs() -> Path:
-    """Where `initdb` and `pg_ctl` are; the package is installed when they are missing."""
+    """Return the directory of `initdb` and `pg_ctl`, installing them if needed."""
 
-    def found() -> list[Path]:
+    def initdb_paths() -> list[Path]:
         return sorted(Path("/usr/lib/postgresql").glob("*/bin/initdb"))
 
-    tool_install.debian(lambda: set() if found() else {"postgresql"})
-    return found()[-1].parent
+    tool_install.debian(lambda: set() if initdb_paths() else {"postgresql"})
+    return initdb_paths()[-1].parent
 
 
 class PostgresServer:
-    """Listens on a socket in its own directory only. Nothing is synced: it lives as long as the tests."""
+    """An unsynced test server that listens only on a socket in its own directory."""
 
     def __init__(self) -> None:
         self._bin = programs()
@@ -63,12 +63,12 @@ class PostgresServer:
         subprocess.run(command, check=True, capture_output=True, cwd="/")
 
     def new_database(self) -> str:
-        """SQLAlchemy address of an empty database."""
+        """Create an empty database and return its SQLAlchemy URL."""
         name = f"test{next(self._numbers)}"
         self._run("createdb", "-h", str(self.directory), "-U", ROLE, name)
         return f"postgresql+asyncpg://{ROLE}@/{name}?host={self.directory}"
 
     def stop(self) -> None:
-        """End it and remove its directory."""
+        """Stop the server and remove its directory."""
         self._run("pg_ctl", "-D", str(self.directory / "data"), "-m", "immediate", "stop")
         shutil.rmtree(self.directory, ignore_errors=True)

@@ -1,8 +1,10 @@
-"""Python clients whose commands start at once, because what they import has been imported already.
+"""Preloaded Python clients whose commands start without import delay.
 
-Loading the `openstack` command takes a second of computing, and tests call it hundreds of times. Here a process that has loaded it
-forks for each call. The child has the caller's arguments, environment, directory and open files, and runs the command's own
-entry point. Put `commands()` first in PATH.
+Importing the `openstack` command takes a second of CPU time, and tests call it hundreds of times. A
+loader process imports the clients once and forks for each call. The child takes the caller's
+arguments, environment, directory and open files, and runs the real entry point.
+
+Put `commands()` first in PATH.
 """
 
 from __future__ import annotations
@@ -27,7 +29,7 @@ CLIENTS = {
     "aws": "awscli.clidriver",
     "swift": "swiftclient.shell",
 }
-SETTINGS = "openstack.config.loader"  # looks at HOME when it is loaded
+SETTINGS = "openstack.config.loader"  # This module reads HOME at import time.
 CALLER = """#!{python} -IS
 import json, os, socket, sys
 with socket.socket(socket.AF_UNIX) as asked:
@@ -41,7 +43,10 @@ with socket.socket(socket.AF_UNIX) as asked:
 
 @functools.cache
 def commands() -> Path:
-    """A directory of commands that ask this process's own loader, which is started with the first call and ends with us."""
+    """Return a directory of wrapper commands that run through the loader.
+
+    The loader starts on the first call and ends with this process.
+    """
     directory = Path(tempfile.mkdtemp(prefix="commands-"))
     address = str(directory / "loader")
     loader = subprocess.Popen(
@@ -63,7 +68,7 @@ def commands() -> Path:
 
 
 def load() -> None:
-    """Import the clients and every plugin that they find by entry points."""
+    """Import the clients and all their entry point plugins."""
     for module in CLIENTS.values():
         importlib.import_module(module)
     points = importlib.metadata.entry_points()
@@ -73,18 +78,20 @@ def load() -> None:
                 point.load()
 
 
-def answer(asked: socket.socket) -> None:
-    """In a child of its own: become the caller's command, and tell how it ended."""
-    size, files, _flags, _address = socket.recv_fds(asked, 4, 3)
-    call = asked.recv(int.from_bytes(size, "big"), socket.MSG_WAITALL)
+def answer(connection: socket.socket) -> None:
+    """In a forked child, run the caller's command and send back its exit code."""
+    size, files, _flags, _address = socket.recv_fds(connection, 4, 3)
+    call = connection.recv(int.from_bytes(size, "big"), socket.MSG_WAITALL)
     name, arguments, directory, environment = json.loads(call)
     for target, file in enumerate(files):
         os.dup2(file, target)
         os.close(file)
     os.chdir(directory)
-    os.environ.update(environment)  # beside what loading has set (the AWS client's own data path)
+    # Keep the variables set during loading, such as the AWS client's data path.
+    os.environ.update(environment)
     importlib.reload(importlib.import_module(SETTINGS))
-    sys.argv[:] = arguments  # in place: some keep the list itself
+    # Modify in place, because some modules keep a reference to the list.
+    sys.argv[:] = arguments
     try:
         code = importlib.import_module(CLIENTS[name]).main()
     except SystemExit as ended:
@@ -94,13 +101,13 @@ def answer(asked: socket.socket) -> None:
         code = 1
     sys.stdout.flush()
     sys.stderr.flush()
-    asked.sendall(str(int(code or 0)).encode())
+    connection.sendall(str(int(code or 0)).encode())
     os._exit(0)
 
 
 def serve(address: str) -> None:
-    """Fork for every call, until whoever started us closes our input."""
-    signal.signal(signal.SIGCHLD, signal.SIG_IGN)  # children are reaped by the kernel
+    """Fork for each call, until the parent closes standard input."""
+    signal.signal(signal.SIGCHLD, signal.SIG_IGN)  # Let the kernel reap the children.
     with socket.socket(socket.AF_UNIX) as listener, selectors.DefaultSelector() as events:
         listener.bind(address)
         listener.listen(16)
@@ -109,16 +116,16 @@ def serve(address: str) -> None:
         events.register(listener, selectors.EVENT_READ)
         events.register(sys.stdin, selectors.EVENT_READ)
         while all(key.fileobj is listener for key, _ in events.select()):
-            asked, _ = listener.accept()
+            connection, _ = listener.accept()
             if os.fork() == 0:
                 signal.signal(signal.SIGCHLD, signal.SIG_DFL)
                 listener.close()
-                answer(asked)
-            asked.close()
+                answer(connection)
+            connection.close()
 
 
 if __name__ == "__main__":
     here = sys.argv[1]
-    sys.argv[:] = ["openstack"]  # what it calls itself is decided while it loads
+    sys.argv[:] = ["openstack"]  # The client determines its program name at import time.
     load()
     serve(here)

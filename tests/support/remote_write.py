@@ -1,4 +1,4 @@
-"""Series in the form in which Prometheus sends them (`remote_write`)."""
+"""Encoding of time series in the Prometheus `remote_write` format."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ from collections.abc import Iterable, Mapping, Sequence
 
 import cramjam
 
-Sample = tuple[int, float]  # milliseconds since 1970 UTC
+Sample = tuple[int, float]  # The timestamp is in milliseconds since the Unix epoch.
 
 
 def _number(value: int) -> bytes:
@@ -22,15 +22,17 @@ def _field(number: int, content: bytes) -> bytes:
     return _number(number << 3 | 2) + _number(len(content)) + content
 
 
-def encoded(several: Iterable[tuple[Mapping[str, str], Sequence[Sample]]]) -> bytes:
-    """The body of a request."""
+def encoded(series: Iterable[tuple[Mapping[str, str], Sequence[Sample]]]) -> bytes:
+    """Return a compressed `remote_write` request body."""
     message = b""
-    for labels, samples in several:
-        one = b"".join(
+    for labels, samples in series:
+        encoded_series = b"".join(
             _field(1, _field(1, name.encode()) + _field(2, value.encode()))
             for name, value in sorted(labels.items())
         )
         for time_ms, value in samples:
-            one += _field(2, b"\x09" + struct.pack("<d", value) + b"\x10" + _number(time_ms))
-        message += _field(1, one)
+            encoded_series += _field(
+                2, b"\x09" + struct.pack("<d", value) + b"\x10" + _number(time_ms)
+            )
+        message += _field(1, encoded_series)
     return bytes(cramjam.snappy.compress_raw(message))

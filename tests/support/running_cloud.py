@@ -1,4 +1,4 @@
-"""A whole cloud of real processes for a test: started with the product's own command, in a temporary directory."""
+"""A full cloud of real processes, started with the CLI in a temporary directory."""
 
 from __future__ import annotations
 
@@ -21,9 +21,11 @@ KILL_EVERY_S = 1.0
 
 
 class RunningCloud:
-    """`ringstack up --detach` on a free port; every command gets its `--data`.
+    """A cloud started with `ringstack up --detach` on free ports.
 
-    `inside`: what a command line begins with that runs on this cloud's machine, when it is not this one.
+    Every command gets its `--data`.
+
+    `inside` is the command prefix for running on the cloud's machine, if that is not this one.
     """
 
     def __init__(self, data: Path, inside: Sequence[str] = ()) -> None:
@@ -44,34 +46,34 @@ class RunningCloud:
         return done.stdout
 
     def up(self, *arguments: str, guests: bool = False) -> str:
-        """Start (or start again); without guests and their networks unless they are asked for."""
-        wanted = ["--detach", "--object-port", "0", "--api-port", "0", *arguments]
+        """Start or restart the cloud, without compute and networks unless `guests` is set."""
+        options = ["--detach", "--object-port", "0", "--api-port", "0", *arguments]
         if not guests:
-            wanted += ["--without", "compute"]
-        output = self.command("up", *wanted)
+            options += ["--without", "compute"]
+        output = self.command("up", *options)
         self.env = json.loads(self.command("env", "--format", "json"))
         return output
 
     def down(self) -> None:
-        """Stop cleanly."""
+        """Stop the cloud cleanly."""
         self.command("down")
 
     def end(self) -> None:
-        """Stop for good: the disk space of its devices is given back, its logs stay."""
+        """Stop the cloud and delete its devices to free disk space, keeping the logs."""
         self.down()
         shutil.rmtree(self.data / "devices", ignore_errors=True)
 
     def processes(self) -> list[dict[str, Any]]:
-        """Rows of `status --json`."""
+        """Return the process rows of `status --json`."""
         rows: list[dict[str, Any]] = json.loads(self.command("status", "--json"))["processes"]
         return rows
 
     def pid(self, name: str) -> int:
-        """Process id of a daemon."""
+        """Return a daemon's process ID."""
         return next(int(row["pid"]) for row in self.processes() if row["name"] == name)
 
     def kill_everything(self) -> None:
-        """kill -9 of the supervisor and every daemon, as close together as can be."""
+        """Send SIGKILL to the supervisor and all daemons as simultaneously as possible."""
         pids = [int(row["pid"]) for row in self.processes()]
         for pid in pids:
             kill(pid)
@@ -104,7 +106,7 @@ class RunningCloud:
 
 
 class Killer(threading.Thread):
-    """Kills a random daemon now and then until told to stop; the supervisor is left alone."""
+    """A thread that periodically kills a random daemon, but never the supervisor."""
 
     def __init__(self, cloud: RunningCloud, seed: int) -> None:
         super().__init__(daemon=True)
@@ -130,7 +132,7 @@ class Killer(threading.Thread):
 
 
 def kill(pid: int) -> None:
-    """kill -9 of a process that may have gone."""
+    """Send SIGKILL to a process, ignoring one that has already exited."""
     try:
         os.kill(pid, signal.SIGKILL)
     except ProcessLookupError:
@@ -138,7 +140,7 @@ def kill(pid: int) -> None:
 
 
 def wait_gone(pid: int) -> None:
-    """Until the process has ended (a zombie has)."""
+    """Wait until a process has exited; a zombie counts as exited."""
     waiting = threading.Event()
     for _ in range(2000):
         try:
@@ -152,7 +154,7 @@ def wait_gone(pid: int) -> None:
 
 
 def make_tree(root: Path, *, files_min: int, bytes_min: int) -> None:
-    """A directory tree of real files from this machine, at least so many and so large."""
+    """Copy this machine's files into a tree with a minimum file count and size."""
     rng = random.Random(7)
     count = total = 0
     for path in sorted(Path("/usr/share").rglob("*")) + sorted(Path("/usr/lib").rglob("*")):
@@ -170,7 +172,8 @@ def make_tree(root: Path, *, files_min: int, bytes_min: int) -> None:
         target.parent.mkdir(parents=True, exist_ok=True)
         shutil.copyfile(path, target)
         count, total = count + 1, total + size
-    while count < files_min or total < bytes_min:  # a bare machine has less: fill up
+    # Add random files if the machine has too few.
+    while count < files_min or total < bytes_min:
         size = rng.choice((100, 3000, 40_000)) if count < files_min else 12_000_000
         target = root / "filled" / f"{count % 50}" / f"file {count}.bin"
         target.parent.mkdir(parents=True, exist_ok=True)
@@ -179,7 +182,7 @@ def make_tree(root: Path, *, files_min: int, bytes_min: int) -> None:
 
 
 def differences(left: Path, right: Path) -> list[str]:
-    """Paths that differ between two trees, in names or bytes."""
+    """Return the paths that are missing from one tree or differ in content."""
     names = {str(path.relative_to(left)) for path in left.rglob("*") if path.is_file()}
     others = {str(path.relative_to(right)) for path in right.rglob("*") if path.is_file()}
     different = sorted(names ^ others)

@@ -1,4 +1,4 @@
-"""A site whose APIs listen on a free port, with a real identity service: for clients that are processes of their own."""
+"""A harness served on a free port with real identity, for external client processes."""
 
 from __future__ import annotations
 
@@ -19,7 +19,10 @@ REGION = "RegionOne"
 
 
 class ServedSite:
-    """`env` is what OpenStack's clients read; `wait` lets one run in a thread, and answers it meanwhile."""
+    """A served harness whose `env` holds the OpenStack client variables.
+
+    `wait` runs a client in a thread while the harness serves its requests.
+    """
 
     def __init__(self, site: ComputeHarness, **services: str) -> None:
         self.site = site
@@ -70,7 +73,7 @@ class ServedSite:
         return await app.handle(request)
 
     def _offer(self, kind: str, url: str) -> None:
-        """Put a service into the catalog."""
+        """Register a service and its endpoints in the catalog."""
         service = self._ask("services", {"service": {"type": kind, "name": kind}})["service"]
         for interface in ("public", "internal", "admin"):
             endpoint = {"service_id": service["id"], "interface": interface, "url": url}
@@ -82,11 +85,11 @@ class ServedSite:
         return reply.body
 
     def wait(self, work: Callable[[], T]) -> T:
-        """What something that takes its time comes to."""
-        found: T = self.site.run(self.site.loop.run_in_executor(None, work))
-        return found
+        """Run a blocking function in a thread while serving requests; return its result."""
+        result: T = self.site.run(self.site.loop.run_in_executor(None, work))
+        return result
 
     def close(self) -> None:
-        """Listen no more."""
+        """Stop the server and close the harness."""
         self.site.run(self._server.stop(0))
         self.site.close()

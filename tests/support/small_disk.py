@@ -1,4 +1,4 @@
-"""A file system of a few megabytes, for what happens when a disk is full."""
+"""A file system of a few megabytes, for full-disk tests."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from pathlib import Path
 
 
 def command(*arguments: str | Path) -> str:
-    """Run a system command; its output."""
+    """Run a system command and return its output."""
     done = subprocess.run(
         [str(argument) for argument in arguments], capture_output=True, text=True, check=False
     )
@@ -20,7 +20,7 @@ def command(*arguments: str | Path) -> str:
 
 @contextlib.contextmanager
 def small_disk(path: Path, size_mib: int) -> Iterator[Path]:
-    """Mount a tmpfs of that size at `path`, or an ext4 image through a loop device. Needs root."""
+    """Mount a tmpfs, or else a loop-mounted ext4 image, at `path`; this requires root."""
     path.mkdir(parents=True, exist_ok=True)
     try:
         command("mount", "-t", "tmpfs", "-o", f"size={size_mib}m", "tmpfs", path)
@@ -37,7 +37,7 @@ def small_disk(path: Path, size_mib: int) -> Iterator[Path]:
 
 
 def fill(directory: Path, *, leave_bytes: int = 0) -> Path:
-    """Fill a file system up to a rest, as another program would; returns the file that did."""
+    """Fill a file system until `leave_bytes` remain, and return the filler file."""
     path = directory / "filler"
     with path.open("ab") as file, contextlib.suppress(OSError):
         while free_bytes(directory) > leave_bytes + (1 << 20):
@@ -50,6 +50,6 @@ def fill(directory: Path, *, leave_bytes: int = 0) -> Path:
 
 
 def free_bytes(directory: Path) -> int:
-    """What is left for an ordinary writer."""
+    """Return the bytes available to an unprivileged writer."""
     status = os.statvfs(directory)
     return status.f_bavail * status.f_frsize

@@ -1,4 +1,4 @@
-"""A client that has stopped sending, without waiting for the minute after which a server minds."""
+"""Simulation of a stalled client without waiting for the server's one-minute timeout."""
 
 from __future__ import annotations
 
@@ -8,9 +8,9 @@ from core.http.server import HttpServer
 
 
 async def stall(server: HttpServer) -> None:
-    """Let the one request at work be too late with its body."""
+    """Make the only running request miss its body deadline."""
     loop = asyncio.get_running_loop()
-    while not (busy := [one for one in server.connections if one.busy]):
+    while not (busy := [candidate for candidate in server.connections if candidate.busy]):
         await asyncio.sleep(0)
     (connection,) = busy
     connection.sweep(loop.time() + 1e6)

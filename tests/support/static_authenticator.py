@@ -1,4 +1,4 @@
-"""A gate of fixed credentials, for fronts without an identity service: real tokens, made here."""
+"""An authenticator with fixed credentials and real tokens, without identity service."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ TOKEN_LIFE_US = 86_400_000_000
 
 
 class RootCredentials(NamedTuple):
-    """One caller who owns everything: their S3 key, their log-in, and the key that seals their tokens."""
+    """The root user's S3 key, login and token encryption key."""
 
     access_key: str
     secret_key: str
@@ -33,7 +33,7 @@ class RootCredentials(NamedTuple):
 
 
 class Claims(NamedTuple):
-    """Who a token of this gate is for."""
+    """The claims in a token of this authenticator."""
 
     user: str
     account: str
@@ -42,7 +42,7 @@ class Claims(NamedTuple):
 
 
 def seal(key: bytes, claims: Claims) -> str:
-    """A token of these claims."""
+    """Return a token for the claims."""
     verified = Verified(
         user_id=claims.user,
         project_id=claims.account,
@@ -53,7 +53,7 @@ def seal(key: bytes, claims: Claims) -> str:
 
 
 class StaticGate:
-    """The gate. `keys` are more access keys, `callers` are more tokens."""
+    """A static authenticator; tests add access keys to `keys` and tokens to `callers`."""
 
     def __init__(self, env: Env, credentials: RootCredentials) -> None:
         self._env = env
@@ -61,10 +61,11 @@ class StaticGate:
         self._key = key_of(credentials.token_key)
         self.keys: dict[str, AccessKey] = {}
         self.callers: dict[str, Identity] = {}
-        self.domains: dict[str, str] = {}  # of accounts that are not of the default one
-        self.numbers: dict[str, str] = {}  # twelve digits that mean accounts
-        self.absent: set[str] = set()  # accounts that do not exist
-        self.cut_off = False  # from the identity service
+        # Domains of the accounts outside the default domain.
+        self.domains: dict[str, str] = {}
+        self.numbers: dict[str, str] = {}  # Twelve-digit account numbers by account.
+        self.absent: set[str] = set()  # Accounts that do not exist.
+        self.cut_off = False  # Simulates an unreachable identity service.
 
     async def identify(self, token: str) -> Identity:
         if token in self.callers:
@@ -83,21 +84,25 @@ class StaticGate:
     async def number_of(self, account: str) -> str:
         return self.numbers.get(account, "")
 
-    async def ids_of(self, named: tuple[PrincipalName, ...]) -> dict[str, tuple[str, ...]]:
-        return {one.text: (one.name,) for one in named if one.account not in self.absent}
+    async def ids_of(self, principals: tuple[PrincipalName, ...]) -> dict[str, tuple[str, ...]]:
+        return {
+            principal.text: (principal.name,)
+            for principal in principals
+            if principal.account not in self.absent
+        }
 
     async def access_key(self, access: str, token: str = "") -> AccessKey | None:
-        known = self._credentials
-        access.encode()  # the identity service is asked in UTF-8
-        if access == known.access_key and not token:
-            return AccessKey(known.secret_key, known.identity)
+        root = self._credentials
+        access.encode()  # Fail like the real lookup, which encodes the key as UTF-8.
+        if access == root.access_key and not token:
+            return AccessKey(root.secret_key, root.identity)
         return self.keys.get(f"{access}/{token}" if token else access)
 
     async def login(self, user: str, key: str, source: str) -> Login | None:
         del source
-        known = self._credentials
-        if (user, key) != (known.user, known.key):
+        root = self._credentials
+        if (user, key) != (root.user, root.key):
             return None
         expires_us = self._env.wall_us() + TOKEN_LIFE_US
-        claims = Claims(known.user, known.account, True, expires_us // 1_000_000)
-        return Login(seal(known.token_key, claims), known.identity, expires_us)
+        claims = Claims(root.user, root.account, True, expires_us // 1_000_000)
+        return Login(seal(root.token_key, claims), root.identity, expires_us)

@@ -1,7 +1,7 @@
-"""Performs the steps of `reconcile.steps` with a hypervisor, one after the other.
+"""Sequential execution of the steps from `reconcile.steps` on a hypervisor.
 
-What one server's step cannot do is that server's fault and holds up no other. A guest is asked once to power itself
-off, and is powered off when it has not done so in time.
+A failed step is recorded as that server's fault and does not block other servers. A guest gets one
+shutdown request and is powered off if it does not stop in time.
 """
 
 from __future__ import annotations
@@ -18,7 +18,10 @@ log = logging.getLogger("ringstack.computed.host")
 
 
 class StepExecutor:
-    """One host's machines. `done`: the highest order carried out, by server id; keep it durably."""
+    """The step executor of one host.
+
+    `done` maps server IDs to the highest completed order and should be stored durably.
+    """
 
     def __init__(
         self, hypervisor: Hypervisor, now_s: Callable[[], float], done: dict[str, int]
@@ -29,12 +32,12 @@ class StepExecutor:
         self.faults: dict[str, str] = {}
         self._asked_s: dict[str, float] = {}
 
-    async def pass_once(self, wanted: DesiredHostState) -> int:
-        """Observe and do what can be done now; how many steps there were."""
-        found = steps(wanted, await self._hypervisor.observe(), self.done)
+    async def pass_once(self, desired: DesiredHostState) -> int:
+        """Run one reconcile pass and return the number of planned steps."""
+        planned = steps(desired, await self._hypervisor.observe(), self.done)
         left: set[str] = set()
         self.faults = {}
-        for step in found:
+        for step in planned:
             if step.server_id in left:
                 continue
             try:
@@ -43,10 +46,10 @@ class StepExecutor:
                 left.add(step.server_id)
                 self.faults[step.server_id] = str(error)
                 log.warning("%s of server %s: %s", step.verb, step.server_id, error)
-        named = {one.server_id for one in wanted.servers}
-        for gone in [name for name in self.done if name not in named]:
+        desired_ids = {server.server_id for server in desired.servers}
+        for gone in [name for name in self.done if name not in desired_ids]:
             del self.done[gone]
-        return len(found)
+        return len(planned)
 
     async def _perform(self, step: Step) -> None:
         if step.verb == reconcile.SHUTDOWN:
@@ -96,17 +99,17 @@ class StepExecutor:
             await verbs[step.verb](name)
 
     async def observed(self) -> tuple[Observed, ...]:
-        """What there is now, with the orders carried out and what stood in the way."""
-        seen = await self._hypervisor.observe()
-        found = []
-        for server_id, one in seen.items():
+        """Return the observed servers with their completed orders and faults."""
+        by_id = await self._hypervisor.observe()
+        results = []
+        for server_id, state in by_id.items():
             fault, done = self.faults.get(server_id, ""), self.done.get(server_id, 0)
-            values = {name: getattr(one, name) for name in one.__struct_fields__}
-            values |= {"fault": fault, "order_done": max(done, one.order_done)}
-            found.append(Observed(**values))
-        found += [
+            values = {name: getattr(state, name) for name in state.__struct_fields__}
+            values |= {"fault": fault, "order_done": max(done, state.order_done)}
+            results.append(Observed(**values))
+        results += [
             Observed(server_id, "absent", fault=fault)
             for server_id, fault in self.faults.items()
-            if server_id not in seen
+            if server_id not in by_id
         ]
-        return tuple(found)
+        return tuple(results)

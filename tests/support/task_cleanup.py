@@ -1,4 +1,4 @@
-"""Ending what a test has left running, so that its loop can be closed."""
+"""Cleanup of the tasks that a test left running, so that its loop can be closed."""
 
 from __future__ import annotations
 
@@ -11,7 +11,10 @@ ROUND_S = 0.25
 
 
 async def end_all(database: Database) -> None:
-    """Cancel every other task, more than once where one loses its cancellation (`wait_for` of Python 3.11), then close."""
+    """Cancel all other tasks and close the database.
+
+    Cancellation is repeated, because `wait_for` can lose it in Python 3.11.
+    """
     tasks = asyncio.all_tasks() - {asyncio.current_task()}
     for _ in range(ROUNDS):
         if not tasks:

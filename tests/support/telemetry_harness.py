@@ -1,4 +1,7 @@
-"""Telemetry over the real services of a stack site; points are kept in memory, or where a test says."""
+"""Telemetry harness on top of the orchestration harness's real services.
+
+Measures are kept in memory unless a test configures another store.
+"""
 
 from __future__ import annotations
 
@@ -39,7 +42,7 @@ KEY = Ed25519PrivateKey.from_private_bytes(b"k" * 32)
 
 
 class MeterLink(NearLink):
-    """A link of a host to the Metric API in this process."""
+    """A host's service link to the in-process Metric API."""
 
     def __init__(self, site: MeterSite, host: str) -> None:
         super().__init__(site, host)
@@ -47,7 +50,7 @@ class MeterLink(NearLink):
 
 
 class MeterSite(OrchestrationHarness):
-    """`metric(method, path, body)` asks the Metric API, `alarming(…)` that of alarms."""
+    """A harness whose `metric` calls the Metric API and `alarming` the Alarming API."""
 
     def __init__(self, directory: Path) -> None:
         super().__init__(directory)
@@ -78,12 +81,12 @@ class MeterSite(OrchestrationHarness):
         self.meters: dict[str, Meters] = {}
 
     def choose(self, written: str = "webhooks: {allow: [127.0.0.1/32]}") -> None:
-        """Write the operator's file."""
+        """Write the operator's telemetry settings file."""
         (self.directory / "policy").mkdir(exist_ok=True)
         (self.directory / "policy" / FILE).write_text(written)
 
     def add_projects(self) -> None:
-        """Have Identity know the projects, each in a domain of its own."""
+        """Create the test projects in the identity tables, each in its own domain."""
 
         async def add() -> None:
             async with self.database.write() as db:
@@ -96,53 +99,53 @@ class MeterSite(OrchestrationHarness):
         self.run(add())
 
     def meters_of(self, host: str) -> Meters:
-        """What measures the guests of a host; it has heard what it is to measure."""
+        """Return a host's meter agent, which has already fetched its configuration."""
         if host not in self.meters:
             outbox = Outbox(self.directory / f"{host}.meters", 1)
             api = LinkedMeterApi(MeterLink(self, host), host)
-            look = self.fakes[host].statistics
-            self.meters[host] = Meters(self.env, host, look, api, outbox, KEY)
+            read_statistics = self.fakes[host].statistics
+            self.meters[host] = Meters(self.env, host, read_statistics, api, outbox, KEY)
             self.run(self.meters[host].send())
         return self.meters[host]
 
     def measure(self, host: str = "host1", *, after_s: float = 60) -> None:
-        """An interval later: a host measures its guests and tells."""
+        """Advance the clock by one interval, then measure a host's guests and send the data."""
         meters = self.meters_of(host)
         self.env.advance(after_s)
         self.run(meters.look())
         self.run(meters.send())
 
-    def measures(self, path: str, who: str = "demo") -> list[float]:
-        """Values of a metric minute by minute; `path` is below `/v1/resource`."""
-        reply = self.metric("GET", f"/v1/resource/{path}/measures?granularity=60", who=who)
+    def measures(self, path: str, caller: str = "demo") -> list[float]:
+        """Return a metric's per-minute values; `path` is below `/v1/resource`."""
+        reply = self.metric("GET", f"/v1/resource/{path}/measures?granularity=60", who=caller)
         assert reply.status == 200, reply
         return [value for _, _, value in reply.body]
 
-    def make_alarm(self, given: dict[str, Any], who: str = "demo") -> dict[str, Any]:
-        """A new alarm, as it is shown."""
-        reply = self.alarming("POST", "/v2/alarms", given, who=who)
+    def make_alarm(self, definition: dict[str, Any], who: str = "demo") -> dict[str, Any]:
+        """Create an alarm and return its API representation."""
+        reply = self.alarming("POST", "/v2/alarms", definition, who=who)
         assert reply.status == 201, reply
-        made: dict[str, Any] = reply.body
-        return made
+        created: dict[str, Any] = reply.body
+        return created
 
-    def seen_alarm(self, made: dict[str, Any]) -> dict[str, Any]:
-        """The same alarm as it is shown now."""
-        reply = self.alarming("GET", f"/v2/alarms/{made['alarm_id']}", who="admin")
+    def seen_alarm(self, created: dict[str, Any]) -> dict[str, Any]:
+        """Return an alarm's current API representation."""
+        reply = self.alarming("GET", f"/v2/alarms/{created['alarm_id']}", who="admin")
         assert reply.status == 200, reply
-        shown: dict[str, Any] = reply.body
-        return shown
+        body: dict[str, Any] = reply.body
+        return body
 
     def look_at_alarms(self) -> None:
-        """A minute later: evaluate all that are due, and have their actions done."""
+        """Advance the clock by a minute, evaluate the due alarms and run their actions."""
         self.env.advance(61)
-        for name in self.agents:  # they have gone on reporting meanwhile
+        for name in self.agents:  # Simulate the reports that hosts sent meanwhile.
             self.report(name)
         while self.run(Evaluator(self.meterd).look()):
             pass
         self.run(self.notices.run_until_idle())
 
     def clear(self) -> None:
-        """Delete all stacks and alarms; hosts are heard of again, whatever time a test has let pass."""
+        """Delete all stacks and alarms, and refresh the hosts' heartbeats."""
         super().clear()
         self.choose()
         for name in self.agents:
@@ -158,11 +161,11 @@ class MeterSite(OrchestrationHarness):
     def metric(
         self, method: str, path: str, body: Any = None, who: str | None = "demo", **options: Any
     ) -> Reply:
-        """One request to `/metric`; `path` begins with `/v1`."""
+        """Send a request to `/metric`; `path` starts with `/v1`."""
         return self.call(method, path, body, who=who, prefix="/metric", **options)
 
     def alarming(
         self, method: str, path: str, body: Any = None, who: str | None = "demo", **options: Any
     ) -> Reply:
-        """One request to `/alarming`; `path` begins with `/v2`."""
+        """Send a request to `/alarming`; `path` starts with `/v2`."""
         return self.call(method, path, body, who=who, prefix="/alarming", **options)

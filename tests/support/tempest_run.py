@@ -1,4 +1,4 @@
-"""Tempest, OpenStack's own conformance suite, in a virtual environment of its own that is kept in `.venv/tempest`."""
+"""Runner for Tempest, OpenStack's conformance suite, installed in `.venv/tempest`."""
 
 from __future__ import annotations
 
@@ -23,22 +23,22 @@ Section = Mapping[str, object]
 
 
 class Reachable(Protocol):
-    """A cloud that has an administrator's credentials for us."""
+    """A cloud that provides administrator credentials."""
 
     @property
     def env(self) -> Mapping[str, str]:
-        """As OpenStack's clients read them."""
+        """The credentials as OpenStack client environment variables."""
         ...
 
 
 def configuration(cloud: Reachable, workspace: Path, *services: str, **sections: Section) -> str:
-    """tempest.conf: dynamic credentials of this cloud's administrator, the services that are there, and more settings.
+    """Return a tempest.conf with dynamic credentials, the services and extra settings.
 
-    Of a section's name `_feature_enabled` is written with hyphens.
+    In section names, `_feature_enabled` is converted to `-feature-enabled`.
     """
     env = cloud.env
     region = env["OS_REGION_NAME"]
-    own: dict[str, Section] = {
+    defaults: dict[str, Section] = {
         "DEFAULT": {"log_dir": workspace / "logs"},
         "oslo_concurrency": {"lock_path": workspace / "lock"},
         "auth": {
@@ -65,10 +65,10 @@ def configuration(cloud: Reachable, workspace: Path, *services: str, **sections:
         "network": {"region": region},
     }
     lines = []
-    for name in own | sections:
+    for name in defaults | sections:
         title = name.replace("_feature_enabled", "-feature-enabled")
         lines.append(f"[{title}]")
-        values = {**own.get(name, {}), **sections.get(name, {})}
+        values = {**defaults.get(name, {}), **sections.get(name, {})}
         lines += [f"{key} = {value}" for key, value in values.items()]
     return "\n".join(lines) + "\n"
 
@@ -83,24 +83,28 @@ def run(
     inside: Sequence[str] = (),
     tools: Path | None = None,
 ) -> tuple[dict[str, str], str]:
-    """Results (`ok`, `FAILED`, `SKIPPED`) by name of test or of a class's set-up, and the whole output.
+    """Run Tempest and return its results and full output.
 
-    `inside`: what a command line begins with that runs on the cloud's machine, when it is not this one. `tools`: where another tempest is.
+    Results (`ok`, `FAILED` or `SKIPPED`) are keyed by test or class setup name.
+
+    `inside` is the command prefix for running on the cloud's machine, if that is not this one.
+    `tools` is the directory of an alternative Tempest.
     """
-    own = {**os.environ, "HOME": str(workspace.parent)}  # where it keeps a list of workspaces
+    # Tempest keeps its list of workspaces in HOME.
+    environment = {**os.environ, "HOME": str(workspace.parent)}
     tempest = (tools or tool_install.environment(VENV, TEMPEST)) / "tempest"
     subprocess.run(
-        [tempest, "init", workspace], check=True, capture_output=True, env=own, timeout=120
+        [tempest, "init", workspace], check=True, capture_output=True, env=environment, timeout=120
     )
     (workspace / "etc" / "tempest.conf").write_text(configuration)
     done = subprocess.run(
         [*inside, tempest, "run", "--regex", regex, "--concurrency", str(concurrency)],
         cwd=workspace,
-        env=own,
+        env=environment,
         capture_output=True,
         text=True,
         check=False,
         timeout=timeout_s,
     )
     output = done.stdout + done.stderr
-    return {found["name"]: found["result"] for found in RESULT.finditer(done.stdout)}, output
+    return {match["name"]: match["result"] for match in RESULT.finditer(done.stdout)}, output

@@ -1,4 +1,4 @@
-"""What tests install when it is missing: one at a time, however many workers want it, and whole or not at all."""
+"""On-demand installation of test tools, serialized across workers and all-or-nothing."""
 
 from __future__ import annotations
 
@@ -19,14 +19,14 @@ STAMP = "installed"
 
 @contextlib.contextmanager
 def alone() -> Iterator[None]:
-    """Nobody else on this machine installs meanwhile."""
+    """Hold the machine-wide installation lock."""
     with LOCK.open("w") as lock:
         fcntl.flock(lock, fcntl.LOCK_EX)
         yield
 
 
 def run(*command: str | Path) -> str:
-    """What a command says that must succeed."""
+    """Run a command, assert that it succeeds and return its output."""
     done = subprocess.run(
         [str(word) for word in command],
         capture_output=True,
@@ -40,38 +40,41 @@ def run(*command: str | Path) -> str:
 
 
 def debian(missing: Callable[[], set[str]]) -> None:
-    """Install the packages of Debian that `missing` names, if any."""
+    """Install the Debian packages that `missing` returns, if any."""
     if not missing():
         return
     with alone():
-        packages = missing()  # another worker may have been here
+        packages = missing()  # Another worker may have installed them meanwhile.
         if packages:
             run("apt-get", "update", "-qq")
             run("apt-get", "install", "-y", "-qq", *sorted(packages))
 
 
 def go(directory: Path, module: str, release: str = "local") -> Path:
-    """The program of a Go module (`path@version`), built when it is not in the directory; old ones need an old release of Go."""
-    found = directory / module.partition("@")[0].rpartition("/")[2]
-    if not found.exists():
+    """Return the binary of a Go module (`path@version`), building it if needed.
+
+    Old modules need an old Go `release`.
+    """
+    binary = directory / module.partition("@")[0].rpartition("/")[2]
+    if not binary.exists():
         with alone(), tempfile.TemporaryDirectory() as sources:
-            if not found.exists():
+            if not binary.exists():
                 downloaded = json.loads(run("go", "mod", "download", "-json", module))["Dir"]
                 run("cp", "--recursive", f"{downloaded}/.", sources)
-                run("chmod", "--recursive", "u+w", sources)  # the build notes what it needs
-                build = ("go", "build", "-C", sources, "-mod=mod", "-o", found, ".")
+                run("chmod", "--recursive", "u+w", sources)  # The build updates go.mod.
+                build = ("go", "build", "-C", sources, "-mod=mod", "-o", binary, ".")
                 run("env", f"GOTOOLCHAIN={release}", *build)
-    return found
+    return binary
 
 
 def environment(directory: Path, *packages: str) -> Path:
-    """The directory of the commands of a virtual environment that has packages of PyPI."""
+    """Return the `bin` directory of a virtual environment with the PyPI packages."""
     stamp = directory / STAMP
-    wanted = "\n".join(packages)
-    if not stamp.exists() or stamp.read_text() != wanted:
+    requirements = "\n".join(packages)
+    if not stamp.exists() or stamp.read_text() != requirements:
         with alone():
-            if not stamp.exists() or stamp.read_text() != wanted:
+            if not stamp.exists() or stamp.read_text() != requirements:
                 venv.create(directory, with_pip=True, clear=True)
                 run(directory / "bin" / "pip", "install", "--quiet", *packages)
-                stamp.write_text(wanted)
+                stamp.write_text(requirements)
     return directory / "bin"

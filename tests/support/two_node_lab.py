@@ -1,4 +1,4 @@
-"""Two machines on one: a network namespace each, with a libvirtd and guests of its own, in one cluster."""
+"""A two-machine cluster on one host, with a network namespace and libvirtd each."""
 
 from __future__ import annotations
 
@@ -24,14 +24,17 @@ PORT = 7100
 
 
 class Machines:
-    """`alpha`, which has the APIs, and `beta`, which joined it; each a network namespace with its own libvirtd."""
+    """The node `alpha`, which serves the APIs, and `beta`, which joined it.
+
+    Each is a network namespace with its own libvirtd.
+    """
 
     def __init__(self, root: Path, *, alone: bool = False) -> None:
         """Start alpha. With `alone`, it has default settings and beta does not join."""
         with tool_install.alone():
             compute_prerequisites.install()
             guest_image.install_tools()
-            guest_image.image()  # made where packages can be had
+            guest_image.image()  # Build it here, since the namespaces have no package access.
         self.root = root
         self.network = Network()
         self.network.start()
@@ -68,7 +71,7 @@ class Machines:
         return "--listen", address, "--cluster-listen", f"{address}:{PORT}"
 
     def api(self, method: str, path: str, body: Any = None) -> dict[str, Any]:
-        """One call of the administrator's, from alpha."""
+        """Send an API request as the administrator, from alpha."""
 
         async def call() -> dict[str, Any]:
             if not self._cloud.project_id:
@@ -78,33 +81,33 @@ class Machines:
         return within(self.network.namespace(0), lambda: asyncio.run(call()))
 
     def id_of(self, path: str, name: str) -> str:
-        """Of the only thing of a name in a collection."""
-        found = self.api("GET", f"{path}?name={name}")[path.rpartition("/")[2]]
-        return next(str(one["id"]) for one in found if one["name"] == name)
+        """Return the ID of the resource with the given name in a collection."""
+        resources = self.api("GET", f"{path}?name={name}")[path.rpartition("/")[2]]
+        return next(str(resource["id"]) for resource in resources if resource["name"] == name)
 
     def shown(self, server: str) -> tuple[str, str]:
-        """A server's status and host."""
-        found = self.api("GET", f"/compute/v2.1/servers/{server}")["server"]
-        return found["status"], found["OS-EXT-SRV-ATTR:host"]
+        """Return a server's status and host."""
+        body = self.api("GET", f"/compute/v2.1/servers/{server}")["server"]
+        return body["status"], body["OS-EXT-SRV-ATTR:host"]
 
     def ssh(self, address: str, command: str) -> str:
-        """Output of a command in a guest; empty while it cannot be reached."""
+        """Run a command in a guest and return its output, which is empty if SSH fails."""
         key = ("-i", str(self.root / "key"), "-o", "ConnectTimeout=3")
         done = self.alpha.run("ssh", *SSH, *key, f"root@{address}", command, check=False)
         return done.stdout.strip()
 
     def machines_of_beta(self) -> list[str]:
-        """Guests that beta's libvirtd has anything of."""
+        """Return the log file names of the guests that beta's libvirtd still has."""
         return [path.name for path in (self.beta.data / "compute" / "m").glob("*.log")]
 
     def taps_of_beta(self) -> list[str]:
-        """Interfaces of guests there."""
+        """Return the names of the guest tap devices on beta."""
         name = host_namespace(Installation(self.beta.data))
-        shown = self.beta.run("ip", "-n", name, "-j", "link", check=False).stdout
-        return [row["ifname"] for row in json.loads(shown) if row["ifname"].startswith("tap")]
+        output = self.beta.run("ip", "-n", name, "-j", "link", check=False).stdout
+        return [row["ifname"] for row in json.loads(output) if row["ifname"].startswith("tap")]
 
     def lose_beta(self) -> None:
-        """Its cable, then every process, guests included."""
+        """Disconnect beta from the network and kill all its processes, including guests."""
         self.network.unplug(1)
         for path in Path("/proc").glob("[0-9]*/cmdline"):
             try:
@@ -123,7 +126,7 @@ class Machines:
 
 
 def until(holds: Callable[[], Any], what: str, timeout_s: float = 60.0) -> Any:
-    """Wait for something that other processes do; its value."""
+    """Poll a function until it returns a true value, and return that value."""
     deadline = time.monotonic() + timeout_s
     while not (value := holds()):
         assert time.monotonic() < deadline, f"{what} takes too long"

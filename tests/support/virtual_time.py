@@ -1,4 +1,4 @@
-"""Runs a coroutine in virtual time: hours of timers cost milliseconds, and nothing really sleeps."""
+"""Running coroutines in virtual time, where hours of timers take milliseconds."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ T = TypeVar("T")
 
 
 class World:
-    """A virtual loop with a network, chance from a seed, and environments for its nodes."""
+    """A simulated loop with a network, seeded randomness and per-node environments."""
 
     def __init__(self, loop: SimLoop, seed: int, faults: Faults) -> None:
         self.loop = loop
@@ -31,7 +31,7 @@ class World:
 def run(
     work: Callable[[World], Coroutine[Any, Any, T]], *, seed: int = 1, faults: Faults | None = None
 ) -> T:
-    """Result of `work(world)`. Raises what a callback raised meanwhile."""
+    """Run `work(world)` and return its result, failing if any callback raised."""
     loop = SimLoop()
     asyncio.set_event_loop(loop)
     try:

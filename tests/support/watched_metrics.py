@@ -1,4 +1,4 @@
-"""The Metric and Prometheus APIs of a site, with a note of what alarms ask them and with the points that a test wants."""
+"""A spy on the Metric and Prometheus APIs that serves test-defined measures."""
 
 from __future__ import annotations
 
@@ -21,9 +21,11 @@ MINUTE_NS = 60 * 10**9
 
 
 class WatchedMetrics:
-    """`METRIC`, and all metrics that are made here, have `values` in the last minutes whenever somebody asks, the oldest first.
+    """A spy that records alarm queries and serves `values` for `METRIC` and added metrics.
 
-    With a `failure` the meter daemon raises that. `meanwhile` happens before an answer.
+    The values cover the latest minutes, oldest first.
+
+    If `failure` is set, the meter daemon raises it. `meanwhile` runs before each response.
     """
 
     def __init__(self, site: MeterSite) -> None:
@@ -44,24 +46,24 @@ class WatchedMetrics:
         async with self._site.database.write() as db:
             await rows.update(db, tables.metric, name, {"id": METRIC})
 
-    def add_metric(self, who: str = "demo") -> str:
-        """Id of another one."""
-        self._ids.append(self._site.metric("POST", "/v1/metric", POLICY, who=who).body["id"])
+    def add_metric(self, caller: str = "demo") -> str:
+        """Create another metric and return its ID."""
+        self._ids.append(self._site.metric("POST", "/v1/metric", POLICY, who=caller).body["id"])
         return self._ids[-1]
 
     def add_server(self, name: str, group: str = "") -> None:
-        """A resource with the metric `cpu`."""
-        given = dict.fromkeys(("flavor_id", "flavor_name", "host", "display_name"), "x")
-        given |= {"id": name, "server_group": group}
-        made = self._site.metric(
-            "POST", "/v1/resource/instance", given | {"metrics": {"cpu": POLICY}}
+        """Create a server resource with the metric `cpu`."""
+        fields = dict.fromkeys(("flavor_id", "flavor_name", "host", "display_name"), "x")
+        fields |= {"id": name, "server_group": group}
+        reply = self._site.metric(
+            "POST", "/v1/resource/instance", fields | {"metrics": {"cpu": POLICY}}
         )
-        assert made.status == 201, made
-        self._resources.append(made.body["id"])
-        self._ids.append(made.body["metrics"]["cpu"])
+        assert reply.status == 201, reply
+        self._resources.append(reply.body["id"])
+        self._ids.append(reply.body["metrics"]["cpu"])
 
     async def handle(self, request: Request) -> Response:
-        """What an alarm asks."""
+        """Record an alarm's request, write the test values and forward the request."""
         data = await request.body.read_all(1 << 20)
         query, project_id = dict(parse_qsl(request.query)), request.context[CALLER].project_id
         self.asked.append((request.path, query, json.loads(data or b"null"), project_id))
@@ -83,13 +85,13 @@ class WatchedMetrics:
         points = Incoming(times, list(map(float, self.values)), 86_400)
         await service.measures.write(dict.fromkeys(self._ids, points) if times else {})
 
-    async def _read_unless_away(self, *given: Any) -> Any:
+    async def _read_unless_away(self, *arguments: Any) -> Any:
         if self.failure is not None:
             raise self.failure
-        return await self._read(*given)
+        return await self._read(*arguments)
 
     def close(self) -> None:
-        """Leave the site as it was."""
+        """Restore the harness and delete the added metrics and resources."""
         site = self._site
         del site.points.read
         self._apps |= {prefix: site.apps[prefix] for prefix in ("/metric", "/prometheus")}

@@ -1,4 +1,4 @@
-"""A small web server in a thread, on a free port of the loopback: files, redirects, and bad manners on request."""
+"""A threaded loopback web server with files, redirects and optional misbehavior."""
 
 from __future__ import annotations
 
@@ -8,15 +8,15 @@ from typing import Any
 
 
 class WebServer:
-    """Serves `files`, redirects `redirects`, and remembers what was asked for."""
+    """A server for `files` and `redirects` that records the requested paths."""
 
     def __init__(self) -> None:
         self.files: dict[str, bytes] = {}
         self.redirects: dict[str, str] = {}
-        self.short: set[str] = set()  # paths whose bodies end too early
-        self.endless: set[str] = set()  # paths whose bodies end with the connection
+        self.short: set[str] = set()  # Paths whose bodies are truncated.
+        self.endless: set[str] = set()  # Paths whose bodies end by closing the connection.
         self.chunked: set[str] = set()
-        self.hinted: set[str] = set()  # paths before whose answer another one comes
+        self.hinted: set[str] = set()  # Paths that first send a 103 interim response.
         self.asked: list[str] = []
         outer = self
 

@@ -1,4 +1,4 @@
-"""A web server in the test's own loop that takes what it is told, and answers with one status after the other."""
+"""A webhook receiver in the test's loop that replies with scripted statuses."""
 
 from __future__ import annotations
 
@@ -8,7 +8,10 @@ from typing import Any
 
 
 class Webhook:
-    """`told` are paths and bodies; `statuses` what is answered, 200 when there is none left."""
+    """A receiver that records paths and bodies in `told`.
+
+    It replies with the next of `statuses`, or 200 when none is left.
+    """
 
     def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
         self.told: list[tuple[str, Any]] = []
@@ -31,6 +34,6 @@ class Webhook:
         writer.close()
 
     def close(self) -> None:
-        """Answer nobody any more."""
+        """Stop the server."""
         self._server.close()
         self._loop.run_until_complete(self._server.wait_closed())

@@ -1,7 +1,10 @@
-"""Which tests one worker runs one after the other: all of a file that shares what takes long to start, else each by itself.
+"""Scheduling for pytest-xdist that keeps files with expensive fixtures on one worker.
 
-pytest-xdist's own marks for this are lost with the pytest that we pin (it no longer looks at what the marks change), and without
-them two workers would each start what a file shares, and one file's tests would meet in two clouds.
+All other tests are distributed individually.
+
+xdist's own group marks do not work with the pinned pytest, which ignores the change that they make.
+Without grouping, two workers would each start a file's shared fixtures and split its tests over two
+clouds.
 """
 
 from __future__ import annotations
@@ -19,7 +22,7 @@ SHARING = (
 
 
 class ByFile(LoadScopeScheduling):
-    """Hands out files of `SHARING` whole."""
+    """A scheduler that assigns each file under `SHARING` to a single worker."""
 
     def _split_scope(self, nodeid: str) -> str:
         return nodeid.partition("::")[0] if nodeid.startswith(SHARING) else nodeid

@@ -1,4 +1,4 @@
-"""A Swift client of a few lines, for tests that look at single answers."""
+"""A minimal Swift client for tests that inspect individual responses."""
 
 from __future__ import annotations
 
@@ -11,17 +11,17 @@ from tests.support.running_cloud import RunningCloud
 
 
 class Swift:
-    """One account of a running cloud; every method returns the response, whatever its status."""
+    """A client for one account of a running cloud; `call` returns any response."""
 
     def __init__(self, cloud: RunningCloud) -> None:
         env = cloud.env
         self.session = requests.Session()
         self.session.mount("http://", HTTPAdapter(max_retries=0))
         headers = {"X-Auth-User": env["ST_USER"], "X-Auth-Key": env["ST_KEY"]}
-        answer = self.session.get(env["ST_AUTH"], headers=headers, timeout=20)
-        assert answer.status_code == 200, answer.text
-        self.url = answer.headers["X-Storage-Url"]
-        self.token = answer.headers["X-Auth-Token"]
+        response = self.session.get(env["ST_AUTH"], headers=headers, timeout=20)
+        assert response.status_code == 200, response.text
+        self.url = response.headers["X-Storage-Url"]
+        self.token = response.headers["X-Auth-Token"]
 
     def __enter__(self) -> Self:
         return self
@@ -39,9 +39,9 @@ class Swift:
         return int(self.call("PUT", path, data, **headers).status_code)
 
     def get(self, path: str) -> bytes:
-        answer = self.call("GET", path)
-        assert answer.status_code == 200, (path, answer.status_code, answer.text[:200])
-        return bytes(answer.content)
+        response = self.call("GET", path)
+        assert response.status_code == 200, (path, response.status_code, response.text[:200])
+        return bytes(response.content)
 
     def delete(self, path: str) -> int:
         return int(self.call("DELETE", path).status_code)

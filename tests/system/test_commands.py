@@ -1,4 +1,4 @@
-"""The commands of the contract, against real processes."""
+"""The documented CLI commands, tested against real processes."""
 
 from __future__ import annotations
 
@@ -25,7 +25,8 @@ from tests.system.swift import Swift
 pytestmark = pytest.mark.slow
 
 LIBRARIES = "import sqlalchemy.ext.asyncio, numpy, cryptography.x509, lxml.etree"
-# times what a process takes that loads these, whatever becomes of our own code
+# Time to the first PUT, as a multiple of the time to import LIBRARIES, which is independent of this
+# project's code.
 FIRST_PUT_LIBRARIES = 8.0
 PSS_BYTES_MAX = 350_000_000
 CANARY = "canary-5e1d9c"
@@ -42,7 +43,10 @@ def cloud(tmp_path_factory: pytest.TempPathFactory):
 
 
 def once_all_are_ready(cloud: RunningCloud) -> list[dict[str, Any]]:
-    """`up` does not wait for the node daemon, which serves no client."""
+    """Wait until all processes are ready and return their status rows.
+
+    `up` does not wait for the node daemon, which serves no clients.
+    """
     deadline = time.monotonic() + 20
     while True:
         rows = cloud.processes()
@@ -51,7 +55,7 @@ def once_all_are_ready(cloud: RunningCloud) -> list[dict[str, Any]]:
 
 
 def test_status_shows_every_process_with_ports_and_memory(cloud: RunningCloud) -> None:
-    """Alive, ready, and small: the whole cloud stays below 350 MB."""
+    """All processes are alive and ready, and together use less than 350 MB."""
     rows = once_all_are_ready(cloud)
     names = [row["name"] for row in rows]
     assert names[0] == "supervisor"
@@ -69,8 +73,8 @@ def test_status_shows_every_process_with_ports_and_memory(cloud: RunningCloud) -
     assert "MiB" in table[-1]
 
 
-def test_metrics_are_served_on_the_loopback_only(cloud: RunningCloud) -> None:
-    """Each daemon shows its own; the proxy's requests are counted."""
+def test_metrics_are_served_only_on_loopback(cloud: RunningCloud) -> None:
+    """Each daemon serves its own metrics."""
     with Swift(cloud) as swift:
         swift.put("c/counted", b"x")
     for row in cloud.processes()[1:]:
@@ -84,12 +88,12 @@ def test_metrics_are_served_on_the_loopback_only(cloud: RunningCloud) -> None:
     ).stdout
     for row in cloud.processes()[1:]:
         port = f":{row['ports']['metrics']:04X}"
-        mine = [line.split()[1] for line in listening.splitlines() if port in line.split()[1]]
-        assert all(address.startswith("0100007F") for address in mine)
+        addresses = [line.split()[1] for line in listening.splitlines() if port in line.split()[1]]
+        assert all(address.startswith("0100007F") for address in addresses)
 
 
-def test_logs_show_daemons_and_never_a_secret(cloud: RunningCloud) -> None:
-    """Tokens, keys, signatures, bodies and metadata go through the cloud and not into its logs."""
+def test_logs_never_contain_secrets(cloud: RunningCloud) -> None:
+    """Tokens, keys, signatures, bodies and metadata must not appear in any log."""
     secrets = json.loads((cloud.data / "secrets.json").read_text())
     with Swift(cloud) as swift:
         assert swift.put("c/o", CANARY.encode(), X_Object_Meta_Secret=CANARY) == 201
@@ -109,8 +113,8 @@ def test_logs_show_daemons_and_never_a_secret(cloud: RunningCloud) -> None:
     assert "proxy-0" in cloud.command("logs", "proxy-0", "-n", "3")
 
 
-def test_doctor_and_env_speak_of_a_healthy_cloud(cloud: RunningCloud) -> None:
-    """Every finding is good, each device is asked, and the credentials work."""
+def test_doctor_and_env_report_a_healthy_cloud(cloud: RunningCloud) -> None:
+    """All checks pass, every device is checked, and the credentials work."""
     report = cloud.command("doctor")
     assert "BAD" not in report
     assert report.count("device d") == 4
@@ -119,8 +123,8 @@ def test_doctor_and_env_speak_of_a_healthy_cloud(cloud: RunningCloud) -> None:
     assert cloud.run("aws", "s3", "ls").stdout.split()[-1] == "c"
 
 
-def test_a_second_up_says_that_it_runs(cloud: RunningCloud) -> None:
-    """Calmly, with the panel, and without a second cloud."""
+def test_second_up_reports_already_running(cloud: RunningCloud) -> None:
+    """The command succeeds, prints the endpoints and starts no new process."""
     before = [row["pid"] for row in cloud.processes()]
     output = cloud.command("up", "--detach")
     assert "already running" in output
@@ -128,8 +132,11 @@ def test_a_second_up_says_that_it_runs(cloud: RunningCloud) -> None:
     assert [row["pid"] for row in cloud.processes()] == before
 
 
-def test_what_servers_begin_with_is_made_until_it_was_once(cloud: RunningCloud) -> None:
-    """A cloud that was made without root gets it when root starts it; flavors tell, which come last."""
+def test_cloud_counts_as_seeded_once_flavors_exist(cloud: RunningCloud) -> None:
+    """A cloud created without root is seeded when root starts it.
+
+    Flavors are created last, so they mark seeding as complete.
+    """
     installation = Installation(cloud.data)
     assert not asyncio.run(is_seeded(installation))
 
@@ -142,8 +149,8 @@ def test_what_servers_begin_with_is_made_until_it_was_once(cloud: RunningCloud) 
     assert asyncio.run(is_seeded(installation))
 
 
-def test_a_taken_port_is_named(cloud: RunningCloud, tmp_path: Path) -> None:
-    """One line that says which port and what to do; nothing is left running."""
+def test_port_in_use_is_reported(cloud: RunningCloud, tmp_path: Path) -> None:
+    """The error names the port and the option to change, and nothing is left running."""
     port = cloud.env["AWS_ENDPOINT_URL"].rpartition(":")[2]
     other = RunningCloud(tmp_path / "other")
     done = subprocess.run(
@@ -172,21 +179,21 @@ def test_a_taken_port_is_named(cloud: RunningCloud, tmp_path: Path) -> None:
     assert json.loads(other.command("status", "--json"))["running"] is False
 
 
-def test_two_clouds_live_side_by_side(cloud: RunningCloud, tmp_path: Path) -> None:
-    """Each with its own data, port and credentials; stopping one leaves the other."""
+def test_two_clouds_run_independently(cloud: RunningCloud, tmp_path: Path) -> None:
+    """Each has its own data, port and credentials, and stopping one spares the other."""
     other = RunningCloud(tmp_path / "other")
     other.up("--devices", "1")
-    with Swift(other) as theirs, Swift(cloud) as ours:
-        assert theirs.put("c") == 201
-        assert theirs.put("c/o", b"theirs") == 201
-        assert ours.put("c/o", b"ours") == 201
-        assert theirs.get("c/o") == b"theirs"
+    with Swift(other) as other_client, Swift(cloud) as main_client:
+        assert other_client.put("c") == 201
+        assert other_client.put("c/o", b"theirs") == 201
+        assert main_client.put("c/o", b"ours") == 201
+        assert other_client.get("c/o") == b"theirs"
         other.down()
-        assert ours.get("c/o") == b"ours"
+        assert main_client.get("c/o") == b"ours"
 
 
 def read_until(stream, text: bytes, timeout_s: float) -> bytes:
-    """Output of a process up to some words."""
+    """Read a process's output until it contains `text`."""
     data = b""
     deadline = time.monotonic() + timeout_s
     while text not in data:
@@ -199,7 +206,7 @@ def read_until(stream, text: bytes, timeout_s: float) -> bytes:
 
 
 def up_to_the_end(running: RunningCloud, number: int) -> None:
-    """Start in the foreground, store an object named for a signal, send that signal, and wait until all is gone."""
+    """Start in the foreground, store an object, send a signal and check the shutdown."""
     command = [
         BIN / "ringstack",
         "up",
@@ -231,8 +238,8 @@ def up_to_the_end(running: RunningCloud, number: int) -> None:
         assert marker.read_bytes().startswith(b"clean")
 
 
-def test_the_foreground_stops_everything_cleanly(tmp_path: Path) -> None:
-    """Ctrl-C and SIGTERM: every process goes, the index is synced, the next start replays nothing."""
+def test_foreground_run_stops_cleanly_on_signals(tmp_path: Path) -> None:
+    """After Ctrl-C or SIGTERM, all processes exit and the next start replays nothing."""
     running = RunningCloud(tmp_path / "data")
     up_to_the_end(running, signal.SIGINT)
     up_to_the_end(running, signal.SIGTERM)
@@ -248,8 +255,8 @@ def test_the_foreground_stops_everything_cleanly(tmp_path: Path) -> None:
 
 
 @pytest.mark.long
-def test_a_second_start_serves_its_first_put_quickly(cloud: RunningCloud) -> None:
-    """From the command to the answer of a PUT; beside what Python takes to load some libraries, as machines differ."""
+def test_restart_serves_its_first_put_quickly(cloud: RunningCloud) -> None:
+    """The limit is relative to the import time of some libraries, since machines differ."""
     ratios: list[float] = []
     for number in range(3):
         cloud.down()
@@ -266,14 +273,14 @@ def test_a_second_start_serves_its_first_put_quickly(cloud: RunningCloud) -> Non
     assert min(ratios) <= FIRST_PUT_LIBRARIES, ratios
 
 
-def test_a_start_that_fails_tells_why_and_leaves_nothing(tmp_path: Path) -> None:
-    """A device that belongs to another cloud: its name, and the last words of the daemon."""
+def test_failed_start_reports_the_cause_and_leaves_nothing_running(tmp_path: Path) -> None:
+    """The device belongs to another cloud, and the daemon's error must be shown."""
     disks = [tmp_path / f"disk{n}" for n in range(2)]
     for disk in disks:
         disk.mkdir()
-    one = RunningCloud(tmp_path / "one")
-    one.up("--devices", ",".join(map(str, disks)))
-    one.down()
+    first = RunningCloud(tmp_path / "one")
+    first.up("--devices", ",".join(map(str, disks)))
+    first.down()
     two = RunningCloud(tmp_path / "two")
     ports = ["--object-port", "0", "--api-port", "0"]
     arguments = [*ports, "--without", "compute", "--devices", ",".join(map(str, disks))]
@@ -289,8 +296,8 @@ def test_a_start_that_fails_tells_why_and_leaves_nothing(tmp_path: Path) -> None
     assert json.loads(two.command("status", "--json"))["running"] is False
 
 
-def test_a_benchmark_that_is_told_to_stop_takes_its_cloud_along(tmp_path: Path) -> None:
-    """Whatever it was doing; and its files."""
+def test_terminated_benchmark_stops_its_cloud(tmp_path: Path) -> None:
+    """Its scratch files are also removed, at any stage of the run."""
     command = [BIN / "ringstack", "bench", "object", "--scratch", tmp_path, "--seconds", "60"]
     with subprocess.Popen(command, stdout=subprocess.DEVNULL) as process:
         deadline = time.monotonic() + 60
@@ -307,8 +314,8 @@ def test_a_benchmark_that_is_told_to_stop_takes_its_cloud_along(tmp_path: Path) 
     assert not list(tmp_path.iterdir())
 
 
-def test_a_killed_supervisor_takes_its_daemons_along(cloud: RunningCloud) -> None:
-    """And the next start waits for them, finds everything, and works."""
+def test_killing_the_supervisor_stops_its_daemons(cloud: RunningCloud) -> None:
+    """The next start waits for the old daemons to exit and finds all data."""
     with Swift(cloud) as swift:
         assert swift.put("c/left", b"x" * 100_000) == 201
     rows = cloud.processes()
@@ -318,5 +325,6 @@ def test_a_killed_supervisor_takes_its_daemons_along(cloud: RunningCloud) -> Non
         wait_gone(int(row["pid"]))
     with Swift(cloud) as swift:
         assert swift.get("c/left") == b"x" * 100_000
-    before = {row["pid"] for row in rows if row["pid"]}  # the last ones may not have begun yet
+    # The last daemons may not have started yet.
+    before = {row["pid"] for row in rows if row["pid"]}
     assert not before & {row["pid"] for row in cloud.processes()}

@@ -1,4 +1,4 @@
-"""Real disks that rot and fail: no wrong byte, everything answered, everything healed."""
+"""Bit rot and failure on real disks: reads stay correct and damage is repaired."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ def check(swift: Swift, first: int, last: int) -> None:
 
 
 def rot(device: Path, chance: random.Random, flips: int) -> None:
-    """Flip bits all over the log of a device, under its running process."""
+    """Flip random bits in a device's log while its process is running."""
     for segment in sorted((device / "log").iterdir()):
         size = segment.stat().st_size
         with segment.open("r+b") as file:
@@ -49,13 +49,13 @@ def rot(device: Path, chance: random.Random, flips: int) -> None:
 
 
 def scrub_rounds(device: Path) -> int:
-    """Those behind a device: its own first one, at a random time, may have been already."""
+    """Return a device's completed scrub rounds; its first starts at a random time."""
     position = device / "scrub.json"
     return json.loads(position.read_text())["rounds"] if position.exists() else 0
 
 
-def test_bits_that_flip_are_found_and_healed(tmp_path: Path) -> None:
-    """One device's log is riddled: reads stay right, one scrub finds it all, repair replaces it."""
+def test_flipped_bits_are_detected_and_repaired(tmp_path: Path) -> None:
+    """Reads stay correct, and one scrub finds and repairs all damage in a device's log."""
     cloud = RunningCloud(tmp_path / "data")
     cloud.up()
     try:
@@ -66,13 +66,14 @@ def test_bits_that_flip_are_found_and_healed(tmp_path: Path) -> None:
         rot(devices[1], random.Random(5), 40)
         check(swift, 0, 60)
         before = {device.name: scrub_rounds(device) for device in devices}
-        told = json.loads(cloud.command("scrub", "--rate", "500", "--json"))
-        assert told["damaged"] == 0
-        assert {row["rounds"] - before[row["device"]] for row in told["devices"]} == {1}
+        report = json.loads(cloud.command("scrub", "--rate", "500", "--json"))
+        assert report["damaged"] == 0
+        assert {row["rounds"] - before[row["device"]] for row in report["devices"]} == {1}
         again = json.loads(cloud.command("scrub", "--rate", "500", "--json"))
         assert again["damaged"] == 0
         check(swift, 0, 60)
-        for name in ("objectd-0", "objectd-2"):  # now the device that rotted is needed
+        # With another device stopped, reads need the repaired one.
+        for name in ("objectd-0", "objectd-2"):
             with contextlib.suppress(ProcessLookupError):
                 subprocess.run(["kill", "-STOP", str(cloud.pid(name))], check=True)
             check(swift, 0, 60)
@@ -83,7 +84,7 @@ def test_bits_that_flip_are_found_and_healed(tmp_path: Path) -> None:
 
 @contextlib.contextmanager
 def ext4(image: Path, path: Path):
-    """An ext4 file system in a file that goes read-only at its first error."""
+    """Mount a file-backed ext4 file system that turns read-only on its first error."""
     with image.open("wb") as file:
         file.truncate(600 << 20)
     command("mkfs.ext4", "-q", "-F", "-m", "0", image)
@@ -96,11 +97,11 @@ def ext4(image: Path, path: Path):
 
 
 def writable(cloud: RunningCloud, device: str) -> bool:
-    """By the metrics of the process that serves it."""
+    """Return True if the metrics of a device's process report it as writable."""
     row = next(row for row in cloud.processes() if row["name"] == f"objectd-{device}")
     address = f"http://127.0.0.1:{row['ports']['metrics']}/metrics"
-    with urllib.request.urlopen(address, timeout=5) as answer:
-        text = answer.read().decode()
+    with urllib.request.urlopen(address, timeout=5) as response:
+        text = response.read().decode()
     return any(
         line.rstrip().endswith((" 1", " 1.0"))
         for line in text.splitlines()
@@ -116,8 +117,8 @@ def until(condition, seconds: float) -> None:
 
 
 @pytest.mark.long
-def test_a_disk_that_goes_read_only_is_done_without_and_taken_back(tmp_path: Path) -> None:
-    """The others serve; reads of it go on; a repaired file system at its place is opened by itself."""
+def test_read_only_disk_is_bypassed_and_reopened_after_repair(tmp_path: Path) -> None:
+    """Reads and writes continue, and the repaired file system is reopened automatically."""
     images = [tmp_path / "one.img", tmp_path / "two.img"]
     disk = tmp_path / "disk"
     with contextlib.ExitStack() as stack:

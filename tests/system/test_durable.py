@@ -1,4 +1,4 @@
-"""The product's own fault test on several nodes, in its short form."""
+"""A short run of the built-in multi-node fault test, `ringstack check durable`."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ SHORT = ("--nodes", "3", "--objects", "60", "--hold", "2", "--rate", "40", "--wh
 
 @pytest.mark.long
 def test_nothing_is_lost_on_three_nodes(tmp_path) -> None:
-    """A node killed, one cut off, and everything killed at once, under load."""
+    """Under load, kill one node, partition one and then kill all at once."""
     done = subprocess.run(
         [
             BIN / "ringstack",
@@ -45,8 +45,8 @@ def test_nothing_is_lost_on_three_nodes(tmp_path) -> None:
 
 
 @pytest.mark.long
-def test_a_check_that_is_told_to_stop_leaves_nothing(tmp_path) -> None:
-    """Neither namespaces, nor processes, nor data."""
+def test_terminated_check_cleans_up(tmp_path) -> None:
+    """No namespaces, processes or data remain."""
     with subprocess.Popen(
         [BIN / "ringstack", "check", "durable", *SHORT],
         stdout=subprocess.PIPE,

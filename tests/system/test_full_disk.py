@@ -1,4 +1,4 @@
-"""Real disks without room: 507 for what grows, reads and deletes go on, also through kill -9."""
+"""Full real disks: writes get 507 while reads and deletes work, even after kill -9."""
 
 from __future__ import annotations
 
@@ -41,7 +41,7 @@ def body(number: int) -> bytes:
 
 
 def store_until_full(swift: Swift) -> int:
-    """Objects of 1 MiB until one is refused with 507; how many were stored."""
+    """Store 1 MiB objects until one gets 507, and return the number stored."""
     for number in range(200):
         status = swift.put(f"c/o{number}", body(number))
         if status != 201:
@@ -56,8 +56,10 @@ def check(swift: Swift, count: int) -> None:
     assert len(swift.names("c")) == count
 
 
-def test_full_disks_answer_507_and_go_on_reading(cloud: RunningCloud, disks: list[Path]) -> None:
-    """Within the reserve, and then without a single free block; killed and started in both states."""
+def test_full_disks_return_507_and_keep_serving_reads(
+    cloud: RunningCloud, disks: list[Path]
+) -> None:
+    """Fill the disks to the reserve and then completely, killing and restarting the cloud."""
     with Swift(cloud) as swift:
         assert swift.put("c") == 201
         count = store_until_full(swift)
@@ -90,7 +92,7 @@ def test_full_disks_answer_507_and_go_on_reading(cloud: RunningCloud, disks: lis
 
     for filler in fillers:
         filler.unlink()
-    for disk in disks:  # room again, as if something else had been removed
+    for disk in disks:  # Space is available again, as if another program had freed it.
         Path(disk).stat()
     with Swift(cloud) as swift:
         assert swift.put("c/tiny", b"room again") == 201
@@ -103,8 +105,8 @@ def test_full_disks_answer_507_and_go_on_reading(cloud: RunningCloud, disks: lis
             assert swift.get(f"c/o{number}") == body(number)
 
 
-def test_one_full_disk_is_not_noticed_by_clients(cloud: RunningCloud, disks: list[Path]) -> None:
-    """Blobs go to a hand-off, registers to the other two."""
+def test_one_full_disk_is_invisible_to_clients(cloud: RunningCloud, disks: list[Path]) -> None:
+    """Blobs go to a handoff device, and registers to the other two replicas."""
     filler = fill(disks[0])
     with Swift(cloud) as swift:
         assert swift.put("c") == 201

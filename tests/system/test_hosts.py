@@ -1,4 +1,4 @@
-"""Guests on two machines: one cluster, one network, and a server that outlives the machine it was on."""
+"""Guests on two machines of one cluster, including evacuation from a lost machine."""
 
 from __future__ import annotations
 
@@ -16,24 +16,26 @@ SERVERS = f"{COMPUTE}/servers"
 
 @pytest.fixture
 def machines(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Machines]:
-    made = Machines(tmp_path_factory.mktemp("two"))
-    yield made
-    made.end()
+    lab = Machines(tmp_path_factory.mktemp("two"))
+    yield lab
+    lab.end()
 
 
 @pytest.mark.long
-def test_a_server_outlives_its_machine(machines: Machines) -> None:
-    """It boots on beta, is reached through the router on alpha, and goes on there with all that it had flushed."""
+def test_server_survives_the_loss_of_its_host(machines: Machines) -> None:
+    """The server boots on beta, is reached through alpha's router, and keeps its flushed data."""
     api, id_of = machines.api, machines.id_of
     key = api("POST", f"{COMPUTE}/os-keypairs", {"keypair": {"name": "me"}})["keypair"]
     (machines.root / "key").write_text(key["private_key"])
     (machines.root / "key").chmod(0o600)
     services = f"{COMPUTE}/os-services"
     until(
-        lambda: [one["state"] for one in api("GET", f"{services}?host=beta")["services"]] == ["up"],
+        lambda: (
+            [entry["state"] for entry in api("GET", f"{services}?host=beta")["services"]] == ["up"]
+        ),
         "beta's agent",
     )
-    wanted = {
+    request = {
         "name": "moving",
         "imageRef": id_of("/image/v2/images", "guest"),
         "flavorRef": id_of(f"{COMPUTE}/flavors", "tiny"),
@@ -41,7 +43,7 @@ def test_a_server_outlives_its_machine(machines: Machines) -> None:
         "key_name": "me",
         "host": "beta",
     }
-    server = api("POST", SERVERS, {"server": wanted})["server"]["id"]
+    server = api("POST", SERVERS, {"server": request})["server"]["id"]
     until(lambda: machines.shown(server) == ("ACTIVE", "beta"), "the server")
     port = api("GET", f"{NETWORK}/ports?device_id={server}")["ports"][0]["id"]
     public = id_of(f"{NETWORK}/networks", "public")

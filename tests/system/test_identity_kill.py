@@ -1,4 +1,4 @@
-"""The identity service dies under load: verification goes on, log-ins come back, nothing is half-written."""
+"""Killing the identity service: tokens still verify and no write is partial."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from tests.support.running_cloud import RunningCloud, kill, wait_gone
 
 KILLS = 3
 LOGIN_AGAIN_S = 3.0
-PUSHED_S = 1.0  # what docs/guides/identity.md promises
+PUSHED_S = 1.0  # The bound that docs/guides/identity.md guarantees.
 
 
 @pytest.fixture(scope="module")
@@ -38,7 +38,7 @@ def login(cloud: RunningCloud, timeout_s: float = 10.0) -> requests.Response:
 
 
 def store_status(url: str, headers: dict[str, str]) -> int:
-    """What the object store answers, 0 while nobody listens."""
+    """Return the object store's status code, or 0 if it is unreachable."""
     try:
         return requests.get(url, headers=headers, timeout=10).status_code
     except requests.RequestException:
@@ -46,7 +46,10 @@ def store_status(url: str, headers: dict[str, str]) -> int:
 
 
 def started_again(cloud: RunningCloud, victim: int, name: str = "apid") -> float:
-    """When the supervisor has started another process (it waits longer after each crash)."""
+    """Wait for the supervisor to restart a daemon, and return the time of the restart.
+
+    The supervisor's delay grows with each crash.
+    """
     data = str(cloud.data).encode()
     module = f"{name.partition('-')[0]}.main".encode()
     deadline = time.monotonic() + 30
@@ -64,7 +67,7 @@ def started_again(cloud: RunningCloud, victim: int, name: str = "apid") -> float
 
 
 class Load(threading.Thread):
-    """Does something again and again until it is told to stop, and keeps what went wrong."""
+    """A thread that repeats an action until stopped and collects its errors."""
 
     def __init__(self, action: Callable[[int], Any]) -> None:
         super().__init__(daemon=True)
@@ -88,7 +91,7 @@ class Load(threading.Thread):
 
 @pytest.mark.long
 def test_killing_the_identity_service_under_load(cloud: RunningCloud) -> None:
-    """Tokens are verified all the time; what was acknowledged is there; log-ins resume in time."""
+    """Tokens verify throughout, acknowledged writes persist and logins resume in time."""
     first = login(cloud)
     token = first.headers["X-Subject-Token"]
     account = f"AUTH_{first.json()['token']['project']['id']}"
@@ -132,14 +135,14 @@ def test_killing_the_identity_service_under_load(cloud: RunningCloud) -> None:
     listed = requests.get(projects, headers=headers, timeout=30).json()["projects"]
     names = {project["name"] for project in listed}
     assert set(acknowledged) <= names
-    whole = {"id", "name", "domain_id", "enabled", "parent_id", "options", "tags"}
-    assert all(whole <= set(project) for project in listed)
+    required_keys = {"id", "name", "domain_id", "enabled", "parent_id", "options", "tags"}
+    assert all(required_keys <= set(project) for project in listed)
 
 
-def test_a_revocation_before_a_kill_still_counts_after_it(cloud: RunningCloud) -> None:
-    """In the object store too, whichever of the two processes is new."""
-    answer = login(cloud)
-    token, project = answer.headers["X-Subject-Token"], answer.json()["token"]["project"]["id"]
+def test_revocation_survives_a_kill(cloud: RunningCloud) -> None:
+    """The object store rejects the token after either apid or the proxy restarts."""
+    response = login(cloud)
+    token, project = response.headers["X-Subject-Token"], response.json()["token"]["project"]["id"]
     url = f"{cloud.env['AWS_ENDPOINT_URL']}/v1/AUTH_{project}"
     headers = {"X-Auth-Token": token, "X-Subject-Token": token}
     done = requests.delete(f"{cloud.env['OS_AUTH_URL']}/auth/tokens", headers=headers, timeout=30)
@@ -150,7 +153,8 @@ def test_a_revocation_before_a_kill_still_counts_after_it(cloud: RunningCloud) -
         wait_gone(pid)
         began = started_again(cloud, pid, victim)
         status = store_status(url, headers)
-        # what apid acknowledged in its last moment the proxy knows within a second; a new proxy opens when it knows
+        # The proxy learns of apid's last acknowledged revocation within a second. A new proxy
+        # listens only after it has synced.
         while status == 0 or (victim == "apid" and status != 401):
             assert time.monotonic() - began < LOGIN_AGAIN_S + PUSHED_S, victim
             status = store_status(url, headers)
@@ -158,18 +162,18 @@ def test_a_revocation_before_a_kill_still_counts_after_it(cloud: RunningCloud) -
         assert all(store_status(url, headers) == 401 for _ in range(10))
 
 
-def test_the_database_is_whole_after_the_kills(cloud: RunningCloud) -> None:
-    """SQLite itself finds nothing wrong."""
+def test_database_is_intact_after_the_kills(cloud: RunningCloud) -> None:
+    """SQLite's integrity and foreign key checks pass."""
     with sqlite3.connect(Path(cloud.data) / "cloud.db") as connection:
         assert connection.execute("PRAGMA integrity_check").fetchall() == [("ok",)]
         assert connection.execute("PRAGMA foreign_key_check").fetchall() == []
     connection.close()
 
 
-def test_rotation_ends_tokens_only_when_their_key_goes(cloud: RunningCloud) -> None:
-    """In running processes: two rotations change nothing, four end the token everywhere within a second."""
-    answer = login(cloud)
-    token, project = answer.headers["X-Subject-Token"], answer.json()["token"]["project"]["id"]
+def test_rotation_invalidates_tokens_only_when_their_key_is_deleted(cloud: RunningCloud) -> None:
+    """In running processes, a token survives two rotations and is rejected after four."""
+    response = login(cloud)
+    token, project = response.headers["X-Subject-Token"], response.json()["token"]["project"]["id"]
     store = f"{cloud.env['AWS_ENDPOINT_URL']}/v1/AUTH_{project}"
     catalog = f"{cloud.env['OS_AUTH_URL']}/auth/catalog"
     headers = {"X-Auth-Token": token}

@@ -1,4 +1,4 @@
-"""The API process is killed while images come and go: nothing stays between two states, and what was active is whole."""
+"""Killing the API during image operations leaves no stuck or corrupt image."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ FORMATS = {"disk_format": "raw", "container_format": "bare"}
 
 
 class Api:
-    """The Image API as the administrator, over plain HTTP."""
+    """A plain HTTP client for the Image API, logged in as the administrator."""
 
     def __init__(self, cloud: RunningCloud) -> None:
         self.cloud = cloud
@@ -44,15 +44,15 @@ class Api:
         return http.client.HTTPConnection(self._place, timeout=30)
 
     def call(self, method: str, path: str, body: Any = None) -> tuple[int, bytes]:
-        """Status and body; (0, b"") when nobody answers."""
+        """Return the status and body, or status 0 if the API is unreachable."""
         connection = self.connection()
         headers = {"X-Auth-Token": self.token, "Accept": "application/json"}
         data = body if isinstance(body, bytes) else json.dumps(body) if body is not None else None
         kind = "application/octet-stream" if isinstance(body, bytes) else "application/json"
         with contextlib.suppress(OSError, http.client.HTTPException):
             connection.request(method, "/image/v2" + path, data, {**headers, "Content-Type": kind})
-            answer = connection.getresponse()
-            return answer.status, answer.read()
+            response = connection.getresponse()
+            return response.status, response.read()
         return 0, b""
 
     def new(self) -> str:
@@ -61,7 +61,7 @@ class Api:
         return str(json.loads(raw)["id"])
 
     def status(self, image_id: str) -> str:
-        """The image's state; `gone`, or nothing while nobody answers."""
+        """Return an image's status, `gone`, or an empty string if the API is unreachable."""
         status, raw = self.call("GET", f"/images/{image_id}")
         if status == 200:
             return str(json.loads(raw)["status"])
@@ -74,9 +74,9 @@ class Api:
 def until(what: Callable[[], Any]) -> Any:
     end = time.monotonic() + WAIT_S
     while time.monotonic() < end:
-        found = what()
-        if found:
-            return found
+        result = what()
+        if result:
+            return result
         time.sleep(0.1)
     raise AssertionError("it took too long")
 
@@ -90,8 +90,8 @@ def api(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Api]:
 
 
 @pytest.mark.slow
-def test_an_upload_dies_with_the_process_and_can_be_repeated(api: Api) -> None:
-    """Half the bytes are there when it is killed; the next process puts the image back."""
+def test_upload_interrupted_by_a_kill_can_be_repeated(api: Api) -> None:
+    """The process dies with half the data received, and its successor requeues the image."""
     image, data = api.new(), os.urandom(24 * MIB)
     connection = api.connection()
     connection.putrequest("PUT", f"/image/v2/images/{image}/file")
@@ -115,8 +115,8 @@ def test_an_upload_dies_with_the_process_and_can_be_repeated(api: Api) -> None:
 @pytest.mark.slow
 @pytest.mark.parametrize("delay_s", [0.0, 0.05, 0.2])
 @pytest.mark.long
-def test_an_import_is_done_or_can_be_repeated(api: Api, delay_s: float) -> None:
-    """Killed at several moments after it was asked for: active in the end, with all bytes."""
+def test_interrupted_import_completes_or_can_be_repeated(api: Api, delay_s: float) -> None:
+    """The process is killed after various delays, and the image must end up intact."""
     image, data = api.new(), os.urandom(8 * MIB)
     assert api.call("PUT", f"/images/{image}/stage", data)[0] == 204
     body = {"method": {"name": "glance-direct"}}
@@ -133,17 +133,17 @@ def test_an_import_is_done_or_can_be_repeated(api: Api, delay_s: float) -> None:
 
 
 @pytest.mark.slow
-def test_deletions_are_finished_and_what_is_active_stays(api: Api) -> None:
-    """Killed right after the answer: deleted images stay away, the others are whole."""
+def test_deletes_complete_and_active_images_survive_a_kill(api: Api) -> None:
+    """The process is killed right after it responds to the deletes."""
     data = os.urandom(5 * MIB)
-    made = [api.new() for _ in range(4)]
-    for image in made:
+    image_ids = [api.new() for _ in range(4)]
+    for image in image_ids:
         assert api.call("PUT", f"/images/{image}/file", data)[0] == 204
-    for image in made[:2]:
+    for image in image_ids[:2]:
         assert api.call("DELETE", f"/images/{image}")[0] == 204
     api.kill()
-    for image in made[:2]:
+    for image in image_ids[:2]:
         assert until(lambda image=image: api.status(image)) == "gone"
-    for image in made[2:]:
+    for image in image_ids[2:]:
         assert until(lambda image=image: api.status(image)) == "active"
         assert api.call("GET", f"/images/{image}/file")[1] == data

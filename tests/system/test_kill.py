@@ -1,4 +1,4 @@
-"""kill -9 of each kind of daemon, and what clients see of it."""
+"""Client-visible behaviour when each kind of daemon is killed with SIGKILL."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ def cloud(tmp_path_factory: pytest.TempPathFactory):
 
 
 def retried(work, seconds: float = 10.0):
-    """Result of a call that may be cut off by a proxy's death, as any client would retry it."""
+    """Call a function and retry it, as any client would when a proxy dies."""
     deadline = time.monotonic() + seconds
     while True:
         try:
@@ -38,8 +38,8 @@ def retried(work, seconds: float = 10.0):
                 raise
 
 
-def test_what_was_acknowledged_is_there_right_after_a_kill(cloud: RunningCloud) -> None:
-    """Of every storage node and every proxy in turn, before and after it comes back."""
+def test_acknowledged_writes_are_readable_right_after_a_kill(cloud: RunningCloud) -> None:
+    """Each daemon is killed in turn, and reads are checked before and after its restart."""
     names = [row["name"] for row in cloud.processes() if row["name"] != "supervisor"]
     bodies: dict[str, bytes] = {}
     for number, victim in enumerate(names):
@@ -70,23 +70,24 @@ def test_what_was_acknowledged_is_there_right_after_a_kill(cloud: RunningCloud) 
             break
         assert time.monotonic() < deadline
     assert all(rows[name]["restarts"] >= 1 for name in names)
-    with retried(lambda: Swift(cloud)) as swift:  # proxies find the new apid
+    # Retry until the proxies have reconnected to the new apid.
+    with retried(lambda: Swift(cloud)) as swift:
         for path, content in bodies.items():
             assert swift.get(path) == content
         assert len(swift.names("c")) + len(swift.names("coded")) == len(bodies)
 
 
 @pytest.mark.long
-def test_a_write_cut_off_by_a_kill_of_everything_is_whole_or_absent(cloud: RunningCloud) -> None:
-    """Power cut, as far as processes can tell: acknowledged bodies are all there, others not torn."""
+def test_write_interrupted_by_killing_everything_is_atomic(cloud: RunningCloud) -> None:
+    """Like a power cut: acknowledged objects survive, and the others are never torn."""
     acknowledged: dict[str, bytes] = {}
-    told = threading.Event()
+    stop = threading.Event()
 
     def write(number: int) -> None:
         count = 0
         try:
             with retried(lambda: Swift(cloud)) as swift:
-                while not told.is_set():
+                while not stop.is_set():
                     path = f"c/cut-{number}-{count}"
                     content = random.Random(path).randbytes(300_000)
                     if swift.put(path, content) == 201:
@@ -102,7 +103,7 @@ def test_a_write_cut_off_by_a_kill_of_everything_is_whole_or_absent(cloud: Runni
         assert any(writer.is_alive() for writer in writers)
         time.sleep(0.01)
     cloud.kill_everything()
-    told.set()
+    stop.set()
     for writer in writers:
         writer.join()
     cloud.up()
@@ -116,7 +117,7 @@ def test_a_write_cut_off_by_a_kill_of_everything_is_whole_or_absent(cloud: Runni
 
 @pytest.mark.long
 def test_histories_under_kill_and_pause_are_linearizable() -> None:
-    """The product's own check, for a few seconds."""
+    """Run `ringstack check linear` for a few seconds."""
     done = subprocess.run(
         [BIN / "ringstack", "check", "linear", "--seconds", "8", "--clients", "8", "--json"],
         capture_output=True,

@@ -1,4 +1,4 @@
-"""Whoever owns the machine owns the cloud, whatever has become of its administrator's password and keys."""
+"""The machine's owner keeps control even if the admin password or keys are lost."""
 
 from __future__ import annotations
 
@@ -22,7 +22,10 @@ def cloud(tmp_path_factory: pytest.TempPathFactory):
 
 
 def printed(cloud: RunningCloud, *, typed: str = "") -> tuple[dict[str, str], str]:
-    """What `env` prints, after `password --ask` if something is typed there, and what it says beside it."""
+    """Return the credentials that `env` prints and its standard error.
+
+    If `typed` is set, first enter it as the password at the prompt of `ringstack password`.
+    """
     options = ["--data", str(cloud.data)]
     if typed:
         command = [BIN / "ringstack", "password", "--ask", *options]
@@ -38,10 +41,10 @@ def change_password(cloud: RunningCloud, new: str) -> None:
     cloud.run("openstack", "user", "password", "set", *options)
 
 
-def test_a_changed_password_closes_nothing_on_the_machine(
+def test_changed_password_does_not_lock_out_local_commands(
     cloud: RunningCloud, tmp_path: Path
 ) -> None:
-    """`env` says so and what to do; commands go on; the password is made known again, or made anew."""
+    """`env` prints a hint, commands still work, and the password can be entered or reset."""
     change_password(cloud, "changed-in-the-console")
     assert "ringstack password --ask" in printed(cloud)[1]
     assert "/console/enter?ticket=" in cloud.command("console")
@@ -49,23 +52,23 @@ def test_a_changed_password_closes_nothing_on_the_machine(
     (tmp_path / "file").write_text("text")
     assert "every byte is the same" in cloud.command("demo", "--tree", str(tmp_path))
 
-    cloud.env, said = printed(cloud, typed="changed-in-the-console")
-    assert (cloud.env["OS_PASSWORD"], said) == ("changed-in-the-console", "")
+    cloud.env, warnings = printed(cloud, typed="changed-in-the-console")
+    assert (cloud.env["OS_PASSWORD"], warnings) == ("changed-in-the-console", "")
     change_password(cloud, "forgotten")
     cloud.command("password")
-    cloud.env, said = printed(cloud)
-    assert said == ""
+    cloud.env, warnings = printed(cloud)
+    assert warnings == ""
     assert "admin" in cloud.run("openstack", "user", "list").stdout
 
 
-def test_a_removed_key_and_another_name_are_followed(cloud: RunningCloud) -> None:
-    """Their owner is the identity service; who has no key left gets one."""
+def test_env_follows_a_deleted_key_and_a_renamed_admin(cloud: RunningCloud) -> None:
+    """The identity service is the source of truth, and a missing key is recreated."""
     cloud.env, _ = printed(cloud)
     gone = cloud.env["AWS_ACCESS_KEY_ID"]
     cloud.run("openstack", "ec2", "credentials", "delete", gone)
     cloud.run("openstack", "user", "set", "--name", "boss", cloud.env["OS_USERNAME"])
-    cloud.env, said = printed(cloud)
-    assert (cloud.env["OS_USERNAME"], said) == ("boss", "")
+    cloud.env, warnings = printed(cloud)
+    assert (cloud.env["OS_USERNAME"], warnings) == ("boss", "")
     assert cloud.env["AWS_ACCESS_KEY_ID"] != gone
     cloud.run("aws", "s3", "mb", "s3://again")
     assert "again" in cloud.run("swift", "list").stdout

@@ -1,4 +1,4 @@
-"""The meter daemon dies again and again while it is written to: every point that was acknowledged is on the ring, once."""
+"""Killing the meter daemon under writes: each acknowledged point is stored once."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ from tests.support.running_cloud import RunningCloud, kill
 pytestmark = pytest.mark.slow
 
 KILLS = 2
-WRITES = 40  # before each
+WRITES = 40  # Writes before each kill.
 
 
 @pytest.fixture(scope="module")
@@ -33,7 +33,7 @@ def cloud(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RunningCloud]:
 
 
 async def write(measures: DaemonMeasures, metric: str, number: int) -> None:
-    """Until it is acknowledged."""
+    """Write one point, retrying until it is acknowledged."""
     while True:
         try:
             await measures.write({metric: Incoming([number], [float(number)], 10**6)})
@@ -49,8 +49,9 @@ def test_a_killed_daemon_loses_no_point(cloud: RunningCloud) -> None:
         measures = DaemonMeasures(env, installation.meter_socket, key)
         api = OpenStack(installation)
         await api.log_in()
-        made = await api.call("POST", "/metric/v1/metric", {"archive_policy_name": "low"})
-        metric = str(made["id"])  # points without a metric are removed
+        created = await api.call("POST", "/metric/v1/metric", {"archive_policy_name": "low"})
+        # Create a real metric, because points without one are deleted.
+        metric = str(created["id"])
         for number in range((KILLS + 1) * WRITES):
             writing = asyncio.create_task(write(measures, metric, number))
             if number and number % WRITES == 0:
@@ -59,8 +60,8 @@ def test_a_killed_daemon_loses_no_point(cloud: RunningCloud) -> None:
         measures.close()
         ring = connect(installation, env)
         assert await ring.wait_up(5)
-        found = (await RingPoints(env, ClusterStore(ring)).read([metric]))[metric]
-        assert found.timestamps.tolist() == list(range((KILLS + 1) * WRITES))
+        series = (await RingPoints(env, ClusterStore(ring)).read([metric]))[metric]
+        assert series.timestamps.tolist() == list(range((KILLS + 1) * WRITES))
         ring.close()
 
     asyncio.run(work())

@@ -1,4 +1,4 @@
-"""What the cloud tells of a real guest is what its host has counted."""
+"""Reported measurements of a real guest match the host kernel's counters."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ SEND = "head -c 100000000 /dev/zero"
 
 @pytest.fixture
 def cloud(tmp_path: Path) -> Iterator[RunningCloud]:
-    """One that runs guests, and measures them often."""
+    """Provide a cloud that runs guests and measures them every 10 seconds."""
     running = RunningCloud(tmp_path / "data")
     policy = running.data / "policy"
     policy.mkdir(parents=True)
@@ -41,12 +41,12 @@ def cloud(tmp_path: Path) -> Iterator[RunningCloud]:
 
 
 def told(api: Any, meter: str) -> float:
-    """The value of the only guest, from a measurement that began after this call."""
+    """Return the only guest's meter value, from a measurement taken after this call."""
 
     def newest(query: str) -> float:
         path = api.auth["auth_url"].partition("/identity")[0] + "/prometheus/api/v1/query"
-        found = api.session.get(path, params={"query": query}).json()["data"]["result"]
-        return float(found[0]["value"][1]) if found else 0.0
+        results = api.session.get(path, params={"query": query}).json()["data"]["result"]
+        return float(results[0]["value"][1]) if results else 0.0
 
     called_s = newest("vector(time())")
     until(lambda: newest(f"timestamp(ceilometer_{meter})") > called_s)
@@ -54,22 +54,22 @@ def told(api: Any, meter: str) -> float:
 
 
 def counted_cpu_ns(server_id: str) -> int:
-    """By the kernel, for the threads of QEMU that are the guest's processors."""
+    """Return the CPU time of QEMU's vCPU threads, according to the kernel."""
     (pid,) = subprocess.check_output(["pgrep", "-f", f"qemu-system.*-uuid {server_id}"]).split()
     threads = Path("/proc", pid.decode()).glob("task/*")
-    processors = [one for one in threads if "CPU" in (one / "comm").read_text()]
-    return sum(int((one / "schedstat").read_text().split()[0]) for one in processors)
+    processors = [thread for thread in threads if "CPU" in (thread / "comm").read_text()]
+    return sum(int((thread / "schedstat").read_text().split()[0]) for thread in processors)
 
 
 def counted_bytes(cloud: RunningCloud) -> int:
-    """By the kernel, from the guest's tap."""
+    """Return the bytes that the guest has sent, according to its tap's counters."""
     (tap,) = taps(cloud)
     words = ["ip", "-n", host_namespace(Installation(cloud.data)), "-s", "-j", "link", "show", tap]
     return int(json.loads(subprocess.check_output(words))[0]["stats64"]["rx"]["bytes"])
 
 
-def test_a_busy_guest_is_measured_as_the_kernel_counts(cloud: RunningCloud) -> None:
-    """Its processor within 2 %, its bytes within 1 %. `pytest -s` tells the figures."""
+def test_measurements_match_kernel_counters(cloud: RunningCloud) -> None:
+    """CPU time matches within 2% and bytes within 1%; `pytest -s` prints the figures."""
     api = openstack.connect(**credentials(cloud), load_yaml_config=False, load_envvars=False)
     api.image.update_image(api.image.find_image("guest"), os_shutdown_timeout="1")
     key = private_key(api, cloud.data.parent)
@@ -80,9 +80,9 @@ def test_a_busy_guest_is_measured_as_the_kernel_counts(cloud: RunningCloud) -> N
         ("cpu", BURN, lambda: counted_cpu_ns(server_id), 0.02),
         ("network_outgoing_bytes", SEND, lambda: counted_bytes(cloud), 0.01),
     ):
-        ours, kernels = -told(api, meter), -counted()
+        reported, kernels = -told(api, meter), -counted()
         ask(key, address, command)
-        ours, kernels = ours + told(api, meter), kernels + counted()
-        print(f"{meter}: {ours:.0f} told, {kernels} counted")
+        reported, kernels = reported + told(api, meter), kernels + counted()
+        print(f"{meter}: {reported:.0f} told, {kernels} counted")
         assert kernels > 10**8
-        assert ours == pytest.approx(kernels, rel=share)
+        assert reported == pytest.approx(kernels, rel=share)

@@ -1,4 +1,4 @@
-"""Nodes in network namespaces: partitions are real, and nothing is left behind."""
+"""Nodes in network namespaces: real partitions and complete cleanup."""
 
 from __future__ import annotations
 
@@ -27,25 +27,25 @@ while True:
 
 @pytest.fixture
 def network():
-    """Three nodes, each with a listener."""
-    made = Network()
+    """Provide a network of three nodes, each with a listener."""
+    test_network = Network()
     try:
-        made.start()
+        test_network.start()
     except Refused as error:
         pytest.skip(error.message)
     listeners = []
     try:
         for _ in range(3):
-            number = made.add_node()
+            number = test_network.add_node()
             process = subprocess.Popen(
-                made.command(number, sys.executable, "-c", LISTEN), stdout=subprocess.PIPE
+                test_network.command(number, sys.executable, "-c", LISTEN), stdout=subprocess.PIPE
             )
             listeners.append(process)
             assert process.stdout is not None
             assert process.stdout.readline() == b"ready\n"
-        yield made
+        yield test_network
     finally:
-        made.stop()
+        test_network.stop()
         for process in listeners:
             process.wait(10)
             process.stdout.close()
@@ -59,7 +59,7 @@ def reaches(network: Network, source: int, target: int) -> bool:
 
 
 def hears(network: Network, source: int, target: int) -> bool:
-    """One packet, one way."""
+    """Return True if a single UDP packet gets from one node to another."""
     address = network.address(target)
     listen = (
         "import socket; s = socket.socket(type=socket.SOCK_DGRAM); s.bind(('', 7));"
@@ -77,8 +77,8 @@ def hears(network: Network, source: int, target: int) -> bool:
         return receiver.wait(5) == 0
 
 
-def test_a_partition_cuts_both_ways_and_heals(network: Network) -> None:
-    """Between the sides only."""
+def test_partition_blocks_both_directions_and_heals(network: Network) -> None:
+    """Nodes on the same side can still reach each other."""
     assert reaches(network, 0, 1)
     network.split([0], [1, 2])
     assert not reaches(network, 0, 1)
@@ -89,8 +89,7 @@ def test_a_partition_cuts_both_ways_and_heals(network: Network) -> None:
     assert reaches(network, 2, 0)
 
 
-def test_a_partition_may_cut_one_way(network: Network) -> None:
-    """Packets vanish in one direction and arrive in the other."""
+def test_partition_can_block_one_direction(network: Network) -> None:
     network.block([(0, 1)])
     assert not hears(network, 0, 1)
     assert hears(network, 1, 0)
@@ -98,8 +97,7 @@ def test_a_partition_may_cut_one_way(network: Network) -> None:
     assert hears(network, 0, 1)
 
 
-def test_a_pulled_cable_silences_a_node(network: Network) -> None:
-    """Until it is plugged in again."""
+def test_unplugged_node_is_unreachable_until_plugged_in(network: Network) -> None:
     network.unplug(2)
     assert not reaches(network, 0, 2)
     network.plug(2)
@@ -107,7 +105,7 @@ def test_a_pulled_cable_silences_a_node(network: Network) -> None:
 
 
 def test_nothing_is_left_behind(network: Network) -> None:
-    """Neither namespaces nor the processes in them; what a dead run left is found by the next."""
+    """Namespaces and their processes are removed, including those left by a crashed run."""
     pids = [pid for number in range(3) for pid in network.pids(number)]
     assert len(pids) == 3
     network.stop()

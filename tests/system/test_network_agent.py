@@ -1,4 +1,4 @@
-"""Two hosts of a cloud in namespaces, with real agents, bridges, tunnels, rules and guests: what tenants get, and what they do not."""
+"""Tenant networking on two hosts, with real agents, bridges, tunnels and firewalls."""
 
 from __future__ import annotations
 
@@ -39,7 +39,7 @@ pytestmark = pytest.mark.slow
 
 
 def uuid(kind: int, number: int) -> str:
-    """An id that begins differently for each thing."""
+    """Return a UUID whose prefix is unique to the kind and number."""
     return f"{kind:02x}{number:02x}{kind:02x}{number:02x}-0000-4000-8000-0000000000{number:02x}"
 
 
@@ -55,7 +55,7 @@ MACS = {A1: "fa:16:3e:00:0a:01", A2: "fa:16:3e:00:0a:02", A3: "fa:16:3e:00:0a:03
 MACS |= {B1: "fa:16:3e:00:0a:01", B2: "fa:16:3e:00:0b:02"}
 IPS = {A1: "10.0.0.11", A2: "10.0.0.12", A3: "10.0.0.13", B1: "10.0.0.11", B2: "10.0.0.22"}
 OUTSIDE = "203.0.113.1"
-ESTABLISHED = 1  # of tcpi_state
+ESTABLISHED = 1  # Value of tcpi_state.
 FLOATING, FORWARDED, OWN = "203.0.113.50", "203.0.113.60", "203.0.113.10"
 A6, B6 = "2001:db8:a::/64", "2001:db8:b::/64"
 IPS6 = {A1: "2001:db8:a:0:f816:3eff:fe00:a01", A2: "2001:db8:a:0:f816:3eff:fe00:a02"}
@@ -65,7 +65,7 @@ ALL_IN = (Rule("ingress", "IPv4"), Rule("ingress", "IPv6"))
 
 
 def guest_port(port_id: str, network: str, host: str, **other: object) -> Port:
-    """A guest's port; its groups are OPEN unless said otherwise."""
+    """Return a guest port, which is in the group OPEN by default."""
     subnets = (SUB_A, SUB_A6) if network == NET_A else (SUB_B, SUB_B6)
     addresses = (Address(subnets[0], IPS[port_id]), Address(subnets[1], IPS6[port_id]))
     fields = {"owner": "compute:nova", "host": host, "groups": (OPEN,), **other}
@@ -73,7 +73,7 @@ def guest_port(port_id: str, network: str, host: str, **other: object) -> Port:
 
 
 def service_port(port_id: str, network: str, address: str, host: str) -> Port:
-    """The port of a host's DHCP."""
+    """Return the port of a host's DHCP server."""
     mac = f"fa:16:3e:ff:{port_id[:2]}:{port_id[2:4]}"
     subnets = (SUB_A, SUB_A6) if network == NET_A else (SUB_B, SUB_B6)
     six = ("2001:db8:a::" if network == NET_A else "2001:db8:b::") + address[-1]
@@ -94,7 +94,7 @@ SUBNETS = {
 
 
 class Cloud:
-    """What the API would say; tests change it and have it made."""
+    """The desired state that the API would serve, which tests modify and apply."""
 
     def __init__(self) -> None:
         self.version = 0
@@ -158,7 +158,7 @@ class Cloud:
 
 
 class Site:
-    """Both hosts, all guests, and the cloud that they are of."""
+    """Both hosts, all guests and their desired state."""
 
     def __init__(self, lab: Lab) -> None:
         self.lab = lab
@@ -178,7 +178,7 @@ class Site:
         self.got = {port: guest.dhcp() for port, guest in self.guests.items()}
 
     def make(self) -> None:
-        """Have the cloud's state made by both hosts."""
+        """Apply the desired state on both hosts and assert that there are no faults."""
         self.cloud.version += 1
         for host in (self.one, self.two):
             report = host.want(self.cloud.state(host.name))
@@ -192,11 +192,11 @@ class Site:
         self.cloud.groups[group_id] = Group(group_id, stateful, rules)
 
     def outside(self, *command: str, check: bool = True) -> str:
-        """A command on the first machine, which is the world outside."""
+        """Run a command on the first machine, which acts as the outside world."""
         return run(*tool(self.one.machine, *command), check=check)
 
     def comes_in(self, address: str, port: int) -> bool:
-        """From outside a connection can be made."""
+        """Return True if a TCP connection from outside succeeds."""
         command = ("nc", "-z", "-w", "1", address, str(port))
         done = subprocess.run(tool(self.one.machine, *command), check=False)
         return done.returncode == 0
@@ -204,13 +204,13 @@ class Site:
 
 @pytest.fixture(scope="module")
 def site(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Site]:
-    """Two hosts with five guests of two tenants, all with addresses."""
+    """Provide two hosts with five guests of two tenants, all with addresses."""
     with laboratory(tmp_path_factory.mktemp("lab")) as lab:
         yield Site(lab)
 
 
 def test_guests_get_their_addresses_routes_and_names_by_dhcp(site: Site) -> None:
-    """Each the address of its port, with routes, MTU and name service; two tenants have the same one."""
+    """Each guest gets its port's address, routes, MTU and DNS, even if addresses overlap."""
     for port, got in site.got.items():
         assert got == f"{IPS[port]}/24"
     routes = site.guests[A1]("ip", "route")
@@ -219,12 +219,12 @@ def test_guests_get_their_addresses_routes_and_names_by_dhcp(site: Site) -> None
     assert "192.0.2.0/24 via 10.0.0.9" in site.guests[B1]("ip", "route")
     assert "default" not in site.guests[B1]("ip", "route")
     assert "mtu 1450" in site.guests[A1]("ip", "link", "show", "eth0")
-    found = site.guests[A1]("busybox", "nslookup", "second.openstacklocal", "10.0.0.2")
-    assert IPS[A2] in found
+    output = site.guests[A1]("busybox", "nslookup", "second.openstacklocal", "10.0.0.2")
+    assert IPS[A2] in output
 
 
-def test_guests_get_addresses_of_version_6(site: Site) -> None:
-    """By advertisement of the router, which is then the way out; by DHCPv6 where the subnet says so."""
+def test_guests_get_ipv6_addresses(site: Site) -> None:
+    """Addresses come from SLAAC, with the router as default gateway, or from DHCPv6."""
     a1, b1 = site.guests[A1], site.guests[B1]
     until(lambda: IPS6[A1] in a1("ip", "-6", "addr", "show", "eth0"))
     until(lambda: "default via fe80::" in a1("ip", "-6", "route"))
@@ -235,35 +235,37 @@ def test_guests_get_addresses_of_version_6(site: Site) -> None:
 
 
 def advertised(guest: Guest) -> str:
-    """The address that DHCPv6 offers a guest (RFC 8415 sections 18.2.1 and 18.2.9)."""
+    """Return the address that DHCPv6 offers a guest (RFC 8415, 18.2.1 and 18.2.9)."""
     mac = bytes.fromhex(guest.mac.replace(":", ""))
     client = struct.pack("!HHHH", 1, 10, 3, 1) + mac
-    wanted = struct.pack("!HHIII", 3, 12, 1, 0, 0)
-    solicit = b"\x01abc" + client + wanted + struct.pack("!HHH", 8, 2, 0)
+    ia_na = struct.pack("!HHIII", 3, 12, 1, 0, 0)
+    solicit = b"\x01abc" + client + ia_na + struct.pack("!HHH", 8, 2, 0)
     index = int(guest("ip", "-o", "link", "show", "eth0").partition(":")[0])
     until(lambda: "tentative" not in guest("ip", "-6", "addr", "show", "eth0"))
-    with within(guest.name, lambda: socket.socket(socket.AF_INET6, socket.SOCK_DGRAM)) as asker:
-        asker.bind(("::", 546))
-        asker.settimeout(2)
-        asker.sendto(solicit, ("ff02::1:2", 547, 0, index))
-        answer = asker.recv(2048)
-    assert answer[0] == 2
-    at = answer.index(struct.pack("!HH", 5, 24))
-    return socket.inet_ntop(socket.AF_INET6, answer[at + 4 : at + 20])
+    with within(
+        guest.name, lambda: socket.socket(socket.AF_INET6, socket.SOCK_DGRAM)
+    ) as client_socket:
+        client_socket.bind(("::", 546))
+        client_socket.settimeout(2)
+        client_socket.sendto(solicit, ("ff02::1:2", 547, 0, index))
+        response = client_socket.recv(2048)
+    assert response[0] == 2
+    at = response.index(struct.pack("!HH", 5, 24))
+    return socket.inet_ntop(socket.AF_INET6, response[at + 4 : at + 20])
 
 
-def test_two_tenants_with_the_same_addresses_do_not_meet(site: Site) -> None:
-    """Over the tunnel each reaches its own, at full MTU; nobody reaches the other's."""
+def test_tenants_with_overlapping_addresses_are_isolated(site: Site) -> None:
+    """Each tenant reaches its own guests through the tunnel at full MTU, and no others."""
     a1, b1 = site.guests[A1], site.guests[B1]
     assert a1.pings(IPS[A2], "-M", "do", "-s", "1422")
     assert b1.pings(IPS[B2])
     assert not a1.pings(IPS[B2])
     assert not b1.pings(IPS[A2])
-    assert not b1.pings("10.0.0.1")  # the router is A's
+    assert not b1.pings("10.0.0.1")  # The router belongs to tenant A.
 
 
-def test_guests_reach_the_world_and_are_reached_by_floating_address(site: Site) -> None:
-    """SNAT for the rest, the floating address both ways, hairpin, a forwarded port; nothing else comes in."""
+def test_guests_have_egress_and_are_reachable_by_floating_ip(site: Site) -> None:
+    """SNAT, floating IPs, hairpinning and port forwarding work, and nothing else gets in."""
     a1, a2, a3 = (site.guests[port] for port in (A1, A2, A3))
     a1.serve(22)
     a2.serve(22)
@@ -283,8 +285,8 @@ def test_guests_reach_the_world_and_are_reached_by_floating_address(site: Site) 
     site.outside("ip", "route", "del", "10.0.0.0/24")
 
 
-def test_connections_by_a_floating_address_end_with_it(site: Site) -> None:
-    """When it moves they do not go on to the one that had it; others are left alone."""
+def test_moving_a_floating_ip_ends_its_connections(site: Site) -> None:
+    """Connections to the previous guest end, while other connections are unaffected."""
     a1, a3 = site.guests[A1], site.guests[A3]
     listener = within(site.one.machine, lambda: socket.create_server((OUTSIDE, 7002)))
     inward, shared = Talk(site.one.machine, FLOATING, 22), Talk(a3.name, OUTSIDE, 7002)
@@ -299,28 +301,28 @@ def test_connections_by_a_floating_address_end_with_it(site: Site) -> None:
     site.cloud.router = router
     site.make()
     assert seen_sources(site, {A1: FLOATING}) == {A1: FLOATING}
-    for one in (inward, shared):
-        one.end()
+    for connection in (inward, shared):
+        connection.end()
     listener.close()
     assert a1.reaches(FLOATING, 22)
 
 
-def seen_sources(site: Site, wanted: dict[str, str]) -> dict[str, str]:
-    """From which address the world sees guests."""
+def seen_sources(site: Site, port_ids: dict[str, str]) -> dict[str, str]:
+    """Return the source address that the outside world sees for each guest."""
     listener = within(site.one.machine, lambda: socket.create_server((OUTSIDE, 7000)))
-    found = {}
+    sources = {}
     with listener:
         listener.settimeout(5)
-        for port in wanted:
+        for port in port_ids:
             site.guests[port].reaches(OUTSIDE, 7000)
             connection, address = listener.accept()
             connection.close()
-            found[port] = address[0]
-    return found
+            sources[port] = address[0]
+    return sources
 
 
-def test_metadata_is_told_to_whom_it_belongs(site: Site) -> None:
-    """By the network path: two guests with one address get their own; headers of guests are dropped; errors are plain."""
+def test_metadata_is_served_only_to_its_own_guest(site: Site) -> None:
+    """Guests are identified by network path, not by address or by their own headers."""
     url = "http://169.254.169.254/openstack/latest/meta_data.json"
     asks = (
         "curl",
@@ -333,29 +335,31 @@ def test_metadata_is_told_to_whom_it_belongs(site: Site) -> None:
         "X-Forwarded-For: 10.0.0.13",
     )
     for port, host in ((A1, site.one), (B1, site.one), (A2, site.two)):
-        answer = site.guests[port](*asks, url)
-        assert f"/compute/metadata/{port}/openstack/latest/meta_data.json" in answer
-        assert not host.api.questions[-1][2]  # neither the guest's headers nor a token
+        response = site.guests[port](*asks, url)
+        assert f"/compute/metadata/{port}/openstack/latest/meta_data.json" in response
+        # Neither the guest's headers nor a token is forwarded.
+        assert not host.api.questions[-1][2]
     a3 = site.guests[A3]
     a3("ip", "route", "del", "169.254.169.254")
-    assert f"/compute/metadata/{A3}/" in a3(*asks, url)  # by the router
+    # This request goes through the router.
+    assert f"/compute/metadata/{A3}/" in a3(*asks, url)
     code = ("-o", "/dev/null", "-w", "%{http_code}")
     assert a3(*asks, *code, "--path-as-is", "http://169.254.169.254/../x") == "404"
     holding = [within(a3.name, socket.socket) for _ in range(20)]
-    for one in holding:
-        one.settimeout(0.2)
-    taken = [one.connect_ex(("169.254.169.254", 80)) == 0 for one in holding]
-    assert sum(taken) == 16  # of one guest
+    for idle_socket in holding:
+        idle_socket.settimeout(0.2)
+    connected = [probe.connect_ex(("169.254.169.254", 80)) == 0 for probe in holding]
+    assert sum(connected) == 16  # The per-guest connection limit.
     assert f"/compute/metadata/{A1}/" in site.guests[A1](*asks, url)
-    for one in holding:
-        one.close()
+    for idle_socket in holding:
+        idle_socket.close()
     site.one.api.compute_up = False
     until(lambda: a3(*asks, *code, url, check=False) == "503")
     site.one.api.compute_up = True
 
 
 def test_security_groups_allow_and_deny(site: Site) -> None:
-    """What no rule allows is dropped; a removed rule ends what it allowed; members of a remote group come and go."""
+    """Unmatched traffic is dropped, removing a rule ends its flows, and remote groups work."""
     a1, a2, a3 = (site.guests[port] for port in (A1, A2, A3))
     a2.serve(80)
     site.set_group(WEB, *ANY, Rule("ingress", "IPv4", "tcp", 80, 80))
@@ -364,7 +368,7 @@ def test_security_groups_allow_and_deny(site: Site) -> None:
     assert a1.reaches(IPS[A2], 80)
     assert not a1.reaches(IPS[A2], 22)
     assert not a1.pings(IPS[A2])
-    assert a2.reaches(IPS[A1], 22)  # answers come back
+    assert a2.reaches(IPS[A1], 22)  # Replies are allowed back in.
     talk = Talk(a1.name, IPS[A2], 80)
     assert talk.goes_on()
     site.set_group(WEB, *ANY, Rule("ingress", "IPv4", "icmp", 8, 0, remote_group=OTHER))
@@ -376,20 +380,22 @@ def test_security_groups_allow_and_deny(site: Site) -> None:
     assert not a1.pings(IPS[A2])
     site.set_group(WEB, Rule("ingress", "IPv4"), Rule("egress", "IPv4", "udp"), stateful=False)
     site.make()
-    assert not a1.pings(IPS[A2])  # without state the answer needs a rule of its own
+    assert not a1.pings(IPS[A2])  # In a stateless group, the reply needs its own rule.
     site.set_port(A2, groups=(OPEN,))
     site.make()
     assert a1.pings(IPS[A2])
 
 
 class Talk:
-    """A TCP connection between guests that is asked to carry bytes."""
+    """A TCP connection that tests probe for liveness."""
 
-    def __init__(self, place: str, address: str, port: int) -> None:
-        self.socket = within(place, lambda: socket.create_connection((address, port), timeout=2))
+    def __init__(self, namespace: str, address: str, port: int) -> None:
+        self.socket = within(
+            namespace, lambda: socket.create_connection((address, port), timeout=2)
+        )
 
     def goes_on(self) -> bool:
-        """Sent bytes are acknowledged within a second."""
+        """Return True if sent bytes are acknowledged within a second."""
         with contextlib.suppress(ConnectionError):
             self.socket.sendall(b"x" * 100)
         deadline = time.monotonic() + 1
@@ -403,9 +409,9 @@ class Talk:
         return False
 
     def information(self) -> tuple[int, int]:
-        """State of the connection, segments in flight (tcp_info: tcpi_state, tcpi_unacked)."""
-        found = self.socket.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, 104)
-        return found[0], int(struct.unpack_from("I", found, 24)[0])
+        """Return the connection's `tcpi_state` and `tcpi_unacked` from tcp_info."""
+        tcp_info = self.socket.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, 104)
+        return tcp_info[0], int(struct.unpack_from("I", tcp_info, 24)[0])
 
     def end(self) -> None:
         self.socket.close()
@@ -443,22 +449,25 @@ def udp4(source: str, target: str, sport: int, dport: int) -> bytes:
 
 def icmp6(source: str, target: str, kind: int, rest: bytes) -> bytes:
     body = struct.pack("!BBH", kind, 0, 0) + rest
-    own, far = socket.inet_pton(socket.AF_INET6, source), socket.inet_pton(socket.AF_INET6, target)
-    pseudo = own + far + struct.pack("!II", len(body), 58) + body + b"\0" * (len(body) % 2)
+    source_bytes, far = (
+        socket.inet_pton(socket.AF_INET6, source),
+        socket.inet_pton(socket.AF_INET6, target),
+    )
+    pseudo = source_bytes + far + struct.pack("!II", len(body), 58) + body + b"\0" * (len(body) % 2)
     total = sum(struct.unpack(f"!{len(pseudo) // 2}H", pseudo))
     while total >> 16:
         total = (total & 0xFFFF) + (total >> 16)
     body = body[:2] + struct.pack("!H", ~total & 0xFFFF) + body[4:]
-    return struct.pack("!IHBB", 6 << 28, len(body), 58, 255) + own + far + body
+    return struct.pack("!IHBB", 6 << 28, len(body), 58, 255) + source_bytes + far + body
 
 
 def passes(sender: Guest, receiver: Guest, frame: bytes) -> bool:
-    """A frame that one guest sends is heard by another."""
+    """Return True if a frame sent by one guest reaches another."""
 
     def packet() -> socket.socket:
-        made = socket.socket(socket.AF_PACKET, socket.SOCK_RAW, socket.htons(3))
-        made.bind(("eth0", 0))
-        return made
+        raw_socket = socket.socket(socket.AF_PACKET, socket.SOCK_RAW, socket.htons(3))
+        raw_socket.bind(("eth0", 0))
+        return raw_socket
 
     with within(sender.name, packet) as mouth, within(receiver.name, packet) as ear:
         ear.settimeout(0.25)
@@ -466,10 +475,10 @@ def passes(sender: Guest, receiver: Guest, frame: bytes) -> bool:
         deadline = time.monotonic() + 0.25
         while time.monotonic() < deadline:
             try:
-                heard = ear.recv(2048)
+                received = ear.recv(2048)
             except TimeoutError:
                 return False
-            if heard[6:].startswith(frame[6:50]):
+            if received[6:].startswith(frame[6:50]):
                 return True
         return False
 
@@ -511,13 +520,16 @@ FORGED = {
 }
 
 
-def test_what_a_guest_forges_is_dropped(site: Site) -> None:
-    """CVE-2021-20267, CVE-2021-38598: forged ARP, addresses, neighbour and router advertisements, DHCP servers."""
+def test_spoofed_frames_are_dropped(site: Site) -> None:
+    """Spoofed ARP, addresses, neighbour and router advertisements and DHCP are dropped.
+
+    See CVE-2021-20267 and CVE-2021-38598.
+    """
     a1, a3 = site.guests[A1], site.guests[A3]
-    for what, frame in HONEST.items():
-        assert passes(a1, a3, frame), f"{what} does not pass"
-    for what, frame in FORGED.items():
-        assert not passes(a1, a3, frame), f"{what} passes"
+    for label, frame in HONEST.items():
+        assert passes(a1, a3, frame), f"{label} does not pass"
+    for label, frame in FORGED.items():
+        assert not passes(a1, a3, frame), f"{label} passes"
     pair = AllowedPair(M1, "10.0.0.99")
     site.set_port(A1, pairs=(pair,))
     site.make()
@@ -530,15 +542,15 @@ def test_what_a_guest_forges_is_dropped(site: Site) -> None:
     assert not passes(a1, a3, FORGED["another address"])
 
 
-def test_a_line_break_in_an_option_reaches_no_file(site: Site) -> None:
-    """CVE-2021-40085: such a value is left out and reported; the network's DHCP goes on."""
+def test_line_break_in_a_dhcp_option_is_never_written(site: Site) -> None:
+    """The value is omitted and reported, and DHCP keeps working (CVE-2021-40085)."""
     evil = DhcpOption("tftp-server", "x\ndhcp-script=/bin/sh")
     site.set_port(A3, options=(evil,))
     site.cloud.version += 1
     report = site.one.want(site.cloud.state("one"))
     assert list(report.faults) == [A3]
     files = Path("/run/ringstack", site.one.space, NET_A)
-    assert not any(b"dhcp-script" in one.read_bytes() for one in files.iterdir())
+    assert not any(b"dhcp-script" in file_path.read_bytes() for file_path in files.iterdir())
     assert site.guests[A3].dhcp() == f"{IPS[A3]}/24"
     site.set_port(A3, options=(DhcpOption("mtu", "1400"),))
     site.make()
@@ -548,11 +560,11 @@ def test_a_line_break_in_an_option_reaches_no_file(site: Site) -> None:
     site.set_port(A3, hostname="third")
     site.make()
     assert site.guests[A3].dhcp() == f"{IPS[A3]}/24"
-    assert site.one.dnsmasqs() == processes  # read again, not started again
+    assert site.one.dnsmasqs() == processes  # dnsmasq was reloaded, not restarted.
 
 
-def test_an_admin_can_turn_a_port_off(site: Site) -> None:
-    """Its tap goes down, it is reported as not wired, and comes back."""
+def test_port_can_be_set_administratively_down(site: Site) -> None:
+    """Its tap goes down and it is reported as not wired, until it is set up again."""
     site.set_port(A3, up=False)
     site.make()
     assert not site.one.wired(A3)
@@ -574,7 +586,7 @@ with socket.create_connection((sys.argv[1], int(sys.argv[2])), timeout=20) as ou
 
 
 class Transfer:
-    """Bytes that flow to a listener, and the longest time that nothing came."""
+    """A receiver that counts the bytes of a transfer and its longest gap."""
 
     def __init__(self, listener: socket.socket) -> None:
         self._listener = listener
@@ -582,7 +594,7 @@ class Transfer:
         self.gap_s = 0.0
 
     def receive(self) -> None:
-        """Until the sender has ended. Raises OSError when the connection broke."""
+        """Receive until the sender closes; raise OSError if the connection breaks."""
         self._listener.settimeout(5)
         connection, _ = self._listener.accept()
         with connection:
@@ -595,12 +607,12 @@ class Transfer:
 
 
 def carried(
-    site: Site, sender: Guest, place: str, address: str, during: Callable[[], None]
+    site: Site, sender: Guest, namespace: str, address: str, during: Callable[[], None]
 ) -> Transfer:
-    """What arrives of a transfer while something happens."""
+    """Run a transfer while `during` executes, and return its statistics."""
     import threading
 
-    listener = within(place, lambda: socket.create_server((address, 7001)))
+    listener = within(namespace, lambda: socket.create_server((address, 7001)))
     with listener:
         sender.start(sys.executable, "-c", SENDER, address, "7001", "3")
         transfer = Transfer(listener)
@@ -613,8 +625,8 @@ def carried(
     return transfer
 
 
-def test_no_flow_ends_when_an_agent_is_killed_and_comes_back(site: Site) -> None:
-    """Over the tunnel, with both agents killed, and from the router to the world; the next agents change nothing."""
+def test_flows_survive_agent_restarts(site: Site) -> None:
+    """Tunnel and egress flows continue, and the new agents recreate no interface."""
 
     def restart() -> None:
         for host in (site.one, site.two):
@@ -638,13 +650,13 @@ def test_no_flow_ends_when_an_agent_is_killed_and_comes_back(site: Site) -> None
 
 
 def links(site: Site) -> list[str]:
-    """Every interface of the first host, with its index: one that was made anew has another."""
+    """Return the first host's interfaces with their indexes, which change on recreation."""
     spaces = named(site.one.space)
     return [line for space in spaces for line in run("ip", "-n", space, "-o", "link").splitlines()]
 
 
-def test_no_flow_ends_when_rules_change_elsewhere(site: Site) -> None:
-    """Ten changes of rules and floating addresses beside a transfer: no packet of a steady ping is lost."""
+def test_flows_survive_unrelated_rule_changes(site: Site) -> None:
+    """Ten changes to rules and floating IPs lose no packet of a steady ping."""
 
     def change() -> None:
         for number in range(10):
@@ -662,8 +674,8 @@ def test_no_flow_ends_when_rules_change_elsewhere(site: Site) -> None:
     assert " 0% packet loss" in output, output
 
 
-def test_what_is_missing_is_made_again(site: Site) -> None:
-    """An interface, a route, an address and rules that somebody removed are back after a restart of the agent."""
+def test_agent_restart_restores_missing_configuration(site: Site) -> None:
+    """Manually removed interfaces, routes, addresses and rules are all recreated."""
     space = site.one.space
     router = next(name for name in named(space) if "-r-" in name)
     run("ip", "-n", router, "route", "del", "default")
@@ -680,16 +692,16 @@ def test_what_is_missing_is_made_again(site: Site) -> None:
     assert not passes(site.guests[A1], site.guests[A3], FORGED["another address"])
 
 
-def test_an_interface_that_somebody_removes_is_made_again_at_once(site: Site) -> None:
-    """The kernel says that it has gone; nobody waits for the next full round."""
+def test_removed_interface_is_recreated_immediately(site: Site) -> None:
+    """The agent reacts to the kernel's notification without waiting for a full pass."""
     before = links(site)
     run("ip", "-n", site.one.space, "link", "del", f"leg{LEG_A[:11]}")
     until(lambda: len(links(site)) == len(before) and links(site) != before, 5.0)
     until(lambda: site.comes_in(FLOATING, 22))
 
 
-def test_a_router_that_moves_is_found_at_once(site: Site) -> None:
-    """Its host falls silent, another has the router: guests reach it without waiting for tables to age."""
+def test_moved_router_is_reachable_immediately(site: Site) -> None:
+    """After failover to another host, guests reach the router before table entries expire."""
     a1, a3 = site.guests[A1], site.guests[A3]
     assert a1.pings("10.0.0.1")
     site.one.stop(signal.SIGKILL)
@@ -710,8 +722,11 @@ def test_a_router_that_moves_is_found_at_once(site: Site) -> None:
     until(lambda: a1.pings(OUTSIDE))
 
 
-def test_what_the_api_does_not_speak_of_stays(site: Site) -> None:
-    """Its database may have been put back to an older copy. Guests go on as they are, by an agent that knew them before as well."""
+def test_ports_missing_from_the_desired_state_are_kept(site: Site) -> None:
+    """The API's database may have been restored from a backup.
+
+    Guests keep working, even after the agent restarts.
+    """
     for _ in range(2):
         site.cloud.version += 1
         report = site.two.want(HostState(f"v{site.cloud.version}", "two", gone=()))
@@ -727,8 +742,8 @@ def test_what_the_api_does_not_speak_of_stays(site: Site) -> None:
     site.make()
 
 
-def test_what_is_not_wanted_goes(site: Site) -> None:
-    """Without its ports a host keeps nothing of a network; at the end nothing of the cloud is left."""
+def test_networks_that_are_no_longer_desired_are_removed(site: Site) -> None:
+    """A host without ports keeps nothing of a network, and cleanup leaves nothing at all."""
     site.cloud.version += 1
     empty = HostState(f"v{site.cloud.version}", "two")
     report = site.two.want(empty)
@@ -744,7 +759,6 @@ def test_what_is_not_wanted_goes(site: Site) -> None:
     assert "rs" not in site.outside("ip", "-o", "link")
 
 
-def test_hosts_are_known_by_their_machines(site: Site) -> None:
-    """Two hosts of one cloud have namespaces of their own."""
+def test_hosts_have_distinct_namespaces(site: Site) -> None:
     hosts: list[Host] = [site.one, site.two]
     assert len({host.space for host in hosts}) == 2

@@ -1,4 +1,7 @@
-"""Packets meet what the Networking API says: the real API, real agents, and namespaces in place of guests."""
+"""End-to-end packet tests with the real Networking API and real agents.
+
+Network namespaces act as guests.
+"""
 
 from __future__ import annotations
 
@@ -15,29 +18,33 @@ from tests.support.network_cloud import Cloud, cloud
 from tests.support.network_lab import Guest, Host, run, until
 
 pytestmark = pytest.mark.slow
-OUTSIDE = "172.24.4.1"  # the machine, where the external network ends
-PATIENCE_S = 40.0  # of a busy machine; what others change is noticed after five seconds, a new agent is there after one
+OUTSIDE = "172.24.4.1"  # The machine's own address on the external network.
+# Allows for a busy machine. Drift is normally detected within five seconds, and a new agent starts
+# within one.
+PATIENCE_S = 40.0
 
 
 class Site:
-    """A project's network behind a router with a way out, and one guest."""
+    """A project network with one guest, behind a router with an external gateway."""
 
-    def __init__(self, made: Cloud) -> None:
-        self.cloud, self.api = made, made.site
-        self.public = made.site.outside()
-        self.net, self.subnet = made.site.network("10.0.0.0/24")
-        self.router = made.site.router(self.subnet, outside=self.public)
-        group = made.site.make("security_group", who="admin", name="open")["id"]
+    def __init__(self, network_cloud: Cloud) -> None:
+        self.cloud, self.api = network_cloud, network_cloud.site
+        self.public = network_cloud.site.outside()
+        self.net, self.subnet = network_cloud.site.network("10.0.0.0/24")
+        self.router = network_cloud.site.router(self.subnet, outside=self.public)
+        group = network_cloud.site.make("security_group", who="admin", name="open")["id"]
         rule = {"direction": "ingress", "ethertype": "IPv4", "security_group_id": group}
-        made.site.make("security_group_rule", who="admin", **rule)
-        self.port = made.port(self.net, dns_name="web.example.org", security_groups=[group])
-        made.hosts[0].start()
-        assert made.sync() == {}
-        self.guest = made.guest(self.port, "guest")
+        network_cloud.site.make("security_group_rule", who="admin", **rule)
+        self.port = network_cloud.port(
+            self.net, dns_name="web.example.org", security_groups=[group]
+        )
+        network_cloud.hosts[0].start()
+        assert network_cloud.sync() == {}
+        self.guest = network_cloud.guest(self.port, "guest")
 
-    def routes(self, *wanted: tuple[str, str]) -> str:
-        """Give the router extra routes; those that its kernel has."""
-        routes = [{"destination": one, "nexthop": hop} for one, hop in wanted]
+    def routes(self, *pairs: tuple[str, str]) -> str:
+        """Set the router's extra routes and return its kernel routing table."""
+        routes = [{"destination": destination, "nexthop": hop} for destination, hop in pairs]
         assert self.api.update("router", self.router["id"], routes=routes).status == 200
         assert self.cloud.sync() == {}
         return self.held()
@@ -48,20 +55,20 @@ class Site:
 
 @pytest.fixture(scope="module")
 def site(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Site]:
-    """One for all tests here; each leaves it as it was."""
-    with cloud(tmp_path_factory.mktemp("cloud")) as made:
-        yield Site(made)
+    """Provide one site for all tests in this module, each of which must restore it."""
+    with cloud(tmp_path_factory.mktemp("cloud")) as network_cloud:
+        yield Site(network_cloud)
 
 
 def asked(guest: Guest, name: str) -> bool:
-    """The guest's name server knows a name."""
+    """Return True if the guest's DNS server resolves a name."""
     server = Path(f"{guest.lab.directory}/guest.dns").read_text().split()[0]
     command = tool(guest.name, "busybox", "nslookup", "-type=a", name, server)
     return subprocess.run(command, capture_output=True, check=False).returncode == 0
 
 
-def test_a_name_with_dots_has_an_address_and_is_found(site: Site) -> None:
-    """Until its port is gone: also the lease that DHCP remembers is no reason to answer."""
+def test_dotted_dns_name_gets_an_address_and_resolves(site: Site) -> None:
+    """A name stops resolving when its port is deleted, even if a DHCP lease remains."""
     assert site.guest.address().startswith("10.0.0.")
     assert asked(site.guest, "web.example.org.openstacklocal")
     gone = site.cloud.port(site.net, dns_name="gone")
@@ -72,7 +79,7 @@ def test_a_name_with_dots_has_an_address_and_is_found(site: Site) -> None:
     assert site.cloud.sync() == {}
     host = site.cloud.hosts[0]
     host.stop()
-    host.start()  # looks at everything, as it does once a minute
+    host.start()  # Forces the full reconcile pass that otherwise runs once a minute.
     until(
         lambda: (
             asked(site.guest, "web.example.org.openstacklocal")
@@ -83,14 +90,14 @@ def test_a_name_with_dots_has_an_address_and_is_found(site: Site) -> None:
     )
 
 
-def test_many_outer_ports_lead_to_one_inner_port(site: Site) -> None:
-    """And the router goes on for everybody else."""
+def test_external_port_range_forwards_to_one_internal_port(site: Site) -> None:
+    """The router also keeps working for other traffic."""
     site.guest.serve(80)
     forwarding = site.api.make("floatingip", who="admin", floating_network_id=site.public["id"])
-    given = {"protocol": "tcp", "internal_port_id": site.port["id"], "internal_port": 80}
-    given |= {"external_port_range": "8000:8010"}
+    fields = {"protocol": "tcp", "internal_port_id": site.port["id"], "internal_port": 80}
+    fields |= {"external_port_range": "8000:8010"}
     path = f"/floatingips/{forwarding['id']}/port_forwardings"
-    assert site.api.call("POST", path, {"port_forwarding": given}, who="admin").status == 201
+    assert site.api.call("POST", path, {"port_forwarding": fields}, who="admin").status == 201
     assert site.cloud.sync() == {}
     machine = site.cloud.hosts[0].machine
 
@@ -106,18 +113,18 @@ def test_many_outer_ports_lead_to_one_inner_port(site: Site) -> None:
     assert site.guest.pings(OUTSIDE)
 
 
-def test_extra_routes_are_what_the_api_shows(site: Site) -> None:
-    """Several next hops for one destination, one of them, none; each at once."""
-    there = ("192.0.2.0/24", "10.0.0.8"), ("192.0.2.0/24", "10.0.0.9")
-    both = site.routes(*there)
+def test_extra_routes_match_the_api(site: Site) -> None:
+    """Several next hops for a destination, one, and none each take effect immediately."""
+    two_hops = ("192.0.2.0/24", "10.0.0.8"), ("192.0.2.0/24", "10.0.0.9")
+    both = site.routes(*two_hops)
     assert "nexthop via 10.0.0.8" in both
     assert "nexthop via 10.0.0.9" in both
-    assert "192.0.2.0/24 via 10.0.0.9 dev" in site.routes(there[1])
+    assert "192.0.2.0/24 via 10.0.0.9 dev" in site.routes(two_hops[1])
     assert "192.0.2.0" not in site.routes()
 
 
-def test_a_route_to_a_subnet_of_the_router_cuts_nobody_off_for_good(site: Site) -> None:
-    """It leads there, by a guest that passes packets on or does not, and once it is removed all is as before."""
+def test_extra_route_to_a_connected_subnet_is_reversible(site: Site) -> None:
+    """The route diverts traffic to its next hop, and removing it restores the old state."""
     before = site.held()
     during = site.routes(("10.0.0.0/24", "10.0.0.9"))
     assert "10.0.0.0/25 via 10.0.0.9" in during
@@ -137,10 +144,8 @@ def test_a_route_to_a_subnet_of_the_router_cuts_nobody_off_for_good(site: Site) 
         ("addr flush to 10.0.0.1",),
     ],
 )
-def test_what_somebody_changes_by_hand_is_put_right_soon(
-    site: Site, commands: tuple[str, ...]
-) -> None:
-    """Also when nothing else changes, and not only at the next look at everything."""
+def test_manual_changes_are_reverted_promptly(site: Site, commands: tuple[str, ...]) -> None:
+    """Drift is repaired without any other change, before the next full reconcile pass."""
     before = site.held()
     for command in commands:
         site.cloud.inside(site.router, "ip", *command.split())
@@ -149,10 +154,10 @@ def test_what_somebody_changes_by_hand_is_put_right_soon(
     assert site.guest.pings(OUTSIDE)
 
 
-def test_an_agent_that_dies_between_files_and_their_reader_leaves_nothing_unread(
+def test_dnsmasq_files_written_before_an_agent_crash_are_reloaded(
     site: Site,
 ) -> None:
-    """Files that are newer than what a dnsmasq was told of are read when the next agent starts."""
+    """The next agent reloads files that are newer than dnsmasq's last reload."""
     host = site.cloud.hosts[0]
     host.stop(signal.SIGKILL)
     directory = Path("/run/ringstack", host.space, site.net["id"])
@@ -171,20 +176,22 @@ def test_an_agent_that_dies_between_files_and_their_reader_leaves_nothing_unread
     until(lambda: asked(site.guest, "web.example.org.openstacklocal"), PATIENCE_S, "the name")
 
 
-def test_hosts_with_a_narrow_way_between_them_lose_nothing(tmp_path: Path) -> None:
-    """Guests are told what fits into a tunnel over WireGuard, say, and large packets arrive."""
-    with cloud(tmp_path, 2, mtu=1420) as made:
-        for host in made.hosts:
+def test_low_mtu_underlay_loses_no_packets(tmp_path: Path) -> None:
+    """Guests get an MTU that fits a tunnel over, for example, WireGuard."""
+    with cloud(tmp_path, 2, mtu=1420) as network_cloud:
+        for host in network_cloud.hosts:
             host.start()
-        net, _ = made.site.network("10.0.0.0/24")
-        group = made.site.make("security_group", who="admin", name="open")["id"]
+        net, _ = network_cloud.site.network("10.0.0.0/24")
+        group = network_cloud.site.make("security_group", who="admin", name="open")["id"]
         rule = {"direction": "ingress", "ethertype": "IPv4", "security_group_id": group}
-        made.site.make("security_group_rule", who="admin", **rule)
-        ports = [made.port(net, host, security_groups=[group]) for host in made.hosts]
-        assert made.sync() == {}
-        assert made.site.show("network", net["id"])["mtu"] == 1370
+        network_cloud.site.make("security_group_rule", who="admin", **rule)
+        ports = [
+            network_cloud.port(net, host, security_groups=[group]) for host in network_cloud.hosts
+        ]
+        assert network_cloud.sync() == {}
+        assert network_cloud.site.show("network", net["id"])["mtu"] == 1370
         guests = [
-            made.guest(port, f"guest{number}", made.hosts[number])
+            network_cloud.guest(port, f"guest{number}", network_cloud.hosts[number])
             for number, port in enumerate(ports)
         ]
         assert "mtu 1370" in guests[0]("ip", "link", "show", "eth0")
@@ -192,7 +199,8 @@ def test_hosts_with_a_narrow_way_between_them_lose_nothing(tmp_path: Path) -> No
         until(
             lambda: guests[0].pings(address, "-M", "do", "-s", "1342"), PATIENCE_S, "a large ping"
         )
-        for guest in guests:  # one that does not listen, or has its address since the way was wider
+        # Simulate a guest that ignores the MTU option or got its lease when the MTU was larger.
+        for guest in guests:
             guest("ip", "link", "set", "eth0", "mtu", "1500")
         listener = within(guests[1].name, lambda: socket.create_server(("0.0.0.0", 80)))
         sender = within(guests[0].name, lambda: socket.create_connection((address, 80), 5))
@@ -203,7 +211,7 @@ def test_hosts_with_a_narrow_way_between_them_lose_nothing(tmp_path: Path) -> No
             assert sum(map(len, iter(lambda: connection.recv(65_536), b""))) == 30_000
 
 
-# a machine with Docker: what is forwarded and not Docker's is dropped
+# As on a Docker host, forwarded traffic that is not Docker's is dropped.
 DOCKER = """
 table ip filter {
   chain FORWARD {
@@ -215,7 +223,7 @@ WORLD, THERE = "198.51.100.1", "198.51.100.2"
 
 
 def world(host: Host, name: str) -> str:
-    """A namespace that this machine reaches, and that knows of none of its networks."""
+    """Create an external namespace that the machine reaches but that has no route back."""
     run("ip", "netns", "add", name)
     host.lab.namespaces.append(name)
     pair = ("ip", "-n", host.machine, "link", "add", "eth0", "type", "veth")
@@ -227,28 +235,32 @@ def world(host: Host, name: str) -> str:
     return name
 
 
-def test_the_machine_lets_guests_out_where_its_operator_wants_it(tmp_path: Path) -> None:
-    """Beside Docker's rules, and names of the world are found; without it they get no further than the machine."""
-    with cloud(tmp_path) as made:
-        host = made.hosts[0]
-        far = world(host, f"{made.lab.prefix}-world")
+def test_host_nat_gives_guests_egress_only_when_enabled(tmp_path: Path) -> None:
+    """With NAT, egress and external DNS work despite Docker's rules.
+
+    Without it, guests reach only the machine.
+    """
+    with cloud(tmp_path) as network_cloud:
+        host = network_cloud.hosts[0]
+        far = world(host, f"{network_cloud.lab.prefix}-world")
         subprocess.run(tool(host.machine, "nft", "-f", "-"), input=DOCKER.encode(), check=True)
         resolver = ("dnsmasq", "--keep-in-foreground", "--conf-file=/dev/null", "--no-resolv")
         resolver += ("--no-hosts", "--pid-file=", "--local=/example/")
         resolver += ("--address=/world.example/198.51.100.7",)
-        made.lab.processes.append(subprocess.Popen(tool(far, *resolver)))
-        site = Site(made)
+        network_cloud.lab.processes.append(subprocess.Popen(tool(far, *resolver)))
+        site = Site(network_cloud)
         assert site.guest.pings(OUTSIDE)
         assert not site.guest.pings(WORLD)
         host.stop()
-        made.settings(host, nat=True, name_servers=[WORLD])
+        network_cloud.settings(host, nat=True, name_servers=[WORLD])
         host.start()
         until(lambda: site.guest.pings(WORLD), PATIENCE_S, "the way out")
         until(lambda: asked(site.guest, "world.example"), PATIENCE_S, "a name of the world")
         run("ip", "-n", host.machine, "link", "set", "eth0", "down")
         run("ip", "-n", host.machine, "link", "set", "eth0", "name", "docker0", "up")
         assert run(*tool(host.machine, "ping", "-c", "1", "-W", "2", WORLD))
-        assert not site.guest.pings(WORLD)  # containers are as closed as Docker has them
+        # Docker's containers stay as isolated as Docker made them.
+        assert not site.guest.pings(WORLD)
         host.stop()
         host.clean()
         left = run(*tool(host.machine, "nft", "list", "ruleset"))

@@ -1,4 +1,4 @@
-"""The kernel's own tools take whatever a plan says: rules for nft, files for dnsmasq."""
+"""The real nft and dnsmasq accept the rules and files of every generated plan."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ GROUND = HostConfig("rs-12345678", tunnel_address="192.0.2.1")
 
 @pytest.fixture(scope="module")
 def namespace() -> Iterator[str]:
-    """An empty network namespace."""
+    """Provide an empty network namespace."""
     install()
     name = f"lab-rules-{os.getpid()}"
     run("ip", "netns", "add", name)
@@ -34,15 +34,15 @@ def namespace() -> Iterator[str]:
     run("ip", "netns", "del", name)
 
 
-def rules_of(wanted: Plan) -> list[str]:
-    spaces = (space for space in wanted.spaces.values() if space.tables)
+def rules_of(host_plan: Plan) -> list[str]:
+    spaces = (space for space in host_plan.spaces.values() if space.tables)
     return [transaction(Rules(space.name, space.tables)) for space in spaces]
 
 
 @settings(max_examples=40, suppress_health_check=[HealthCheck.function_scoped_fixture])
 @given(states())
-def test_nft_takes_every_ruleset(namespace: str, state: HostState) -> None:
-    """Rules of all protocols, ranges, remote groups, pairs, translations: loaded into a real kernel."""
+def test_nft_accepts_every_ruleset(namespace: str, state: HostState) -> None:
+    """Rules with all protocols, ranges, remote groups, pairs and NAT load into the kernel."""
     for text in rules_of(plan(state, GROUND)):
         done = subprocess.run(
             tool(namespace, "nft", "-f", "-"),
@@ -67,17 +67,17 @@ def nft(namespace: str, *arguments: str, text: str = "") -> str:
 
 
 def held(namespace: str) -> list[str]:
-    """The ruleset, whatever order its parts were made in."""
+    """Return the kernel's ruleset as sorted lines, independent of creation order."""
     listed = nft(namespace, "-s", "list", "ruleset").replace(", ", "\n")
     return sorted(line.strip().rstrip(",") for line in listed.splitlines())
 
 
 @settings(max_examples=15, suppress_health_check=[HealthCheck.function_scoped_fixture])
 @given(states(), states())
-def test_tables_that_are_changed_are_those_that_would_be_loaded(
+def test_incremental_update_equals_a_full_reload(
     namespace: str, before: HostState, after: HostState
 ) -> None:
-    """In the kernel itself: the host's tables, by difference and as a whole."""
+    """The host's tables are compared in the kernel after a diff and after a full load."""
     old, new = (plan(state, GROUND).spaces["rs-12345678"].tables for state in (before, after))
     nft(namespace, "flush", "ruleset")
     nft(namespace, "-f", "-", text=transaction(Rules("", old)))
@@ -89,10 +89,10 @@ def test_tables_that_are_changed_are_those_that_would_be_loaded(
 
 @settings(max_examples=20, suppress_health_check=[HealthCheck.function_scoped_fixture])
 @given(states())
-def test_dnsmasq_takes_every_configuration(
+def test_dnsmasq_accepts_every_configuration(
     tmp_path_factory: pytest.TempPathFactory, state: HostState
 ) -> None:
-    """DHCP of both versions, stateless and not, advertisements."""
+    """This covers DHCPv4, stateful and stateless DHCPv6, and router advertisements."""
     install()
     directory: Path = tmp_path_factory.mktemp("dnsmasq")
     for service in plan(state, GROUND).services.values():

@@ -1,4 +1,4 @@
-"""Several nodes as real processes: joining, listing, removing, and opening a cloud of one machine."""
+"""Multi-node operations on real processes: opening a cloud, joining and removing."""
 
 from __future__ import annotations
 
@@ -22,12 +22,13 @@ from tests.system.swift import Swift
 
 pytestmark = [pytest.mark.slow, pytest.mark.long]
 
-PORTS = 8  # noded and its storage nodes, above each other
-given: set[int] = set()  # a node's daemon begins to listen a moment after `up` has returned
+PORTS = 8  # Consecutive ports for noded and its storage processes.
+# Tracked because a node daemon starts listening shortly after `up` returns.
+given: set[int] = set()
 
 
 def free_ports() -> int:
-    """The first of some neighbouring ports that nobody uses now and that nobody was given before."""
+    """Return the first port of a free range that was not handed out before."""
     for first in range(20_000, 60_000, PORTS):
         if first in given:
             continue
@@ -46,9 +47,9 @@ def nodes(cloud: RunningCloud) -> dict[str, dict[str, object]]:
     return {row["name"]: row for row in listed}
 
 
-def join(keeper: RunningCloud, data: Path, name: str, *arguments: str) -> RunningCloud:
-    """A new machine, as its operator would make it."""
-    ticket = json.loads(keeper.command("node", "token", "--json"))
+def join(member_node: RunningCloud, data: Path, name: str, *arguments: str) -> RunningCloud:
+    """Join a new machine to the cluster, as an operator would."""
+    ticket = json.loads(member_node.command("node", "token", "--json"))
     machine = RunningCloud(data)
     machine.command(
         "node",
@@ -65,7 +66,7 @@ def join(keeper: RunningCloud, data: Path, name: str, *arguments: str) -> Runnin
 
 @pytest.fixture
 def keeper(tmp_path: Path):
-    """A cloud of one machine, opened to others at its second start."""
+    """Provide a single-machine cloud that was opened to other nodes at its second start."""
     cloud = RunningCloud(tmp_path / "alpha")
     cloud.up("--devices", "3", "--name", "alpha")
     with Swift(cloud) as swift:
@@ -78,11 +79,11 @@ def keeper(tmp_path: Path):
 
 
 def test_machines_join_serve_and_are_removed(keeper: RunningCloud, tmp_path: Path) -> None:
-    """What was stored before the cloud was opened is served by each node; a removed one is shut out."""
+    """Every node serves data stored before the cluster formed; a removed node is rejected."""
     ring = json.loads(keeper.command("ring", "status", "--json"))
     assert (ring["epoch"], ring["staged"]) == (2, [])
-    shown = json.loads(keeper.command("ring", "show", "--json"))
-    assert all(device["address"].startswith("tls:127.0.0.1:") for device in shown["devices"])
+    ring_view = json.loads(keeper.command("ring", "show", "--json"))
+    assert all(device["address"].startswith("tls:127.0.0.1:") for device in ring_view["devices"])
     beta = join(keeper, tmp_path / "beta", "beta", "--zone", "2")
     gamma = join(beta, tmp_path / "gamma", "gamma", "--zone", "3")
     try:
@@ -96,7 +97,7 @@ def test_machines_join_serve_and_are_removed(keeper: RunningCloud, tmp_path: Pat
             assert swift.names("c") == ["alpha", "before", "beta", "gamma"]
         assert [row["up"] for row in nodes(gamma).values()] == [True] * 3
         for path in keyring.numbered(Installation(beta.data).object_keys).values():
-            path.unlink()  # as in a cluster that is older than encrypted objects
+            path.unlink()  # Simulate a cluster that predates object encryption.
         assert "ask node alpha" in refused(beta, "key", "rotate")
         keeper.command("key", "rotate")
         keeper.command("keys", "rotate")
@@ -125,10 +126,10 @@ def test_machines_join_serve_and_are_removed(keeper: RunningCloud, tmp_path: Pat
         beta.down()
 
 
-def test_a_node_with_servers_is_put_out_only_when_it_is_lost(
+def test_node_with_servers_is_removed_only_if_declared_lost(
     keeper: RunningCloud, tmp_path: Path
 ) -> None:
-    """They would lose their disks without a word."""
+    """Otherwise the servers would silently lose their disks."""
     beta = join(keeper, tmp_path / "beta", "beta", "--no-start")
     assert not beta.processes()
     installation = Installation(keeper.data)
@@ -139,19 +140,19 @@ def test_a_node_with_servers_is_put_out_only_when_it_is_lost(
         await appears(lambda: api.host_is_up("beta"), "the host", 60)
         flavor = {"id": "small", "name": "small", "ram": 64, "vcpus": 1, "disk": 0}
         await api.call("POST", "/compute/v2.1/flavors", {"flavor": flavor})
-        made = await api.call("POST", "/volume/v3/volumes", {"volume": {"size": 1}})
-        volume = f"/volume/v3/volumes/{made['volume']['id']}"
+        created = await api.call("POST", "/volume/v3/volumes", {"volume": {"size": 1}})
+        volume = f"/volume/v3/volumes/{created['volume']['id']}"
 
         async def has(path: str, kind: str, status: str) -> bool | None:
             return (await api.call("GET", path))[kind]["status"] == status or None
 
         await appears(lambda: has(volume, "volume", "available"), "the volume", 60)
         await api.call("POST", f"{volume}/action", {"os-set_bootable": {"bootable": True}})
-        disk = {"uuid": made["volume"]["id"], "boot_index": 0}
+        disk = {"uuid": created["volume"]["id"], "boot_index": 0}
         disk |= {"source_type": "volume", "destination_type": "volume"}
         server = {"name": "one", "flavorRef": "small", "networks": "none"}
-        wanted = {"server": {**server, "block_device_mapping_v2": [disk]}}
-        await api.call("POST", "/compute/v2.1/servers", wanted)
+        request = {"server": {**server, "block_device_mapping_v2": [disk]}}
+        await api.call("POST", "/compute/v2.1/servers", request)
 
         async def placed() -> list[str] | None:
             return await servers_on(installation, "beta") or None
@@ -166,21 +167,24 @@ def test_a_node_with_servers_is_put_out_only_when_it_is_lost(
     assert "is removed" in keeper.command("node", "remove", "beta", "--lost")
 
 
-def test_a_change_of_the_ring_ends_with_what_the_devices_say(keeper: RunningCloud) -> None:
-    """That it has ended does not mean that every copy is there."""
+def test_ring_apply_ends_with_a_replication_report(keeper: RunningCloud) -> None:
+    """A finished ring change does not imply that every copy exists."""
     assert "serves" in refused(keeper, "ring", "replace", "1")
     keeper.command("ring", "add", "--path", str(keeper.data / "devices" / "d3"))
-    told = keeper.command("ring", "apply").partition("The ring is at epoch")[2]
-    assert "in full" in told or "lacks" in told or "about to leave" in told
+    output = keeper.command("ring", "apply").partition("The ring is at epoch")[2]
+    assert "in full" in output or "lacks" in output or "about to leave" in output
 
 
 def keys_of(cloud: RunningCloud) -> list[dict[int, bytes]]:
     installation = Installation(cloud.data)
-    return [keyring.read(one) for one in (installation.keys, installation.object_keys)]
+    return [keyring.read(directory) for directory in (installation.keys, installation.object_keys)]
 
 
 def well(cloud: RunningCloud, *, devices: int, nodes: int) -> bool:
-    """What `doctor` says of a node, which may be slow on a busy machine."""
+    """Return True if `doctor` reports the expected devices and nodes.
+
+    On a busy machine they may be slow to respond.
+    """
     report = cloud.command("doctor", check=False)
     return report.count("registers") == devices and report.count("answers, ring") == nodes
 

@@ -1,4 +1,4 @@
-"""What earlier releases have written is read by this one: objects, volumes, users, and everything signed with old keys."""
+"""This release reads earlier releases' objects, volumes, users and signed data."""
 
 from __future__ import annotations
 
@@ -16,9 +16,9 @@ from tests.support.running_cloud import RunningCloud
 KEPT = sorted(Path(old_data.__file__).parent.glob("*.tar.xz"))
 
 
-@pytest.mark.parametrize("kept", KEPT, ids=lambda kept: kept.stem.removesuffix(".tar"))
-def test_data_of_an_earlier_release_is_all_there(kept: Path, tmp_path: Path) -> None:
-    """Every byte, by the credentials of then; nothing is said to be damaged, and new things can be written beside it."""
+@pytest.mark.parametrize("kept", KEPT, ids=lambda archive: archive.stem.removesuffix(".tar"))
+def test_data_of_an_earlier_release_is_intact(kept: Path, tmp_path: Path) -> None:
+    """The old credentials read every byte, fsck finds nothing, and new writes succeed."""
     subprocess.run(["tar", "-C", tmp_path, "-xJf", kept], check=True)
     settings = tmp_path / "data" / "config.json"
     config = json.loads(settings.read_text())
@@ -39,13 +39,13 @@ def test_data_of_an_earlier_release_is_all_there(kept: Path, tmp_path: Path) -> 
 def check_objects(env: dict[str, str]) -> None:
     store = was.s3(env)
     for bucket, name, data in was.objects():
-        found = store.get_object(Bucket=bucket, Key=name)
-        assert found["Body"].read() == data, name
-        assert found["Metadata"] == {"made": "long ago"}
+        response = store.get_object(Bucket=bucket, Key=name)
+        assert response["Body"].read() == data, name
+        assert response["Metadata"] == {"made": "long ago"}
     parts = b"".join(was.body(f"part {n}", was.PART_BYTES) for n in range(1, was.PARTS + 1))
     assert store.get_object(Bucket="replicated", Key="parts")["Body"].read() == parts
     listed = store.list_objects_v2(Bucket="replicated")["Contents"]
-    assert [one["Key"] for one in listed] == sorted([*was.BODIES["replicated"], "parts"])
+    assert [entry["Key"] for entry in listed] == sorted([*was.BODIES["replicated"], "parts"])
     store.put_object(Bucket="replicated", Key="new", Body=b"new")
 
 
@@ -55,14 +55,14 @@ def check_control_plane(env: dict[str, str]) -> None:
     image = admin.named("/image/v2/images", "images", was.IMAGE)
     assert admin.call("GET", f"/image/v2/images/{image}/file") == was.disk()
     snapshot = admin.named("/volume/v3/snapshots", "snapshots", was.SNAPSHOT)
-    wanted = {"name": "again", "size": 1, "snapshot_id": snapshot}
-    volume = admin.call("POST", "/volume/v3/volumes", {"volume": wanted})["volume"]["id"]
+    request = {"name": "again", "size": 1, "snapshot_id": snapshot}
+    volume = admin.call("POST", "/volume/v3/volumes", {"volume": request})["volume"]["id"]
     admin.until(f"/volume/v3/volumes/{volume}", "volume", "available")
     action = {"image_name": "back", "disk_format": "raw", "container_format": "bare"}
     path = f"/volume/v3/volumes/{volume}/action"
-    told = admin.call("POST", path, {"os-volume_upload_image": action})["os-volume_upload_image"]
-    admin.until(f"/image/v2/images/{told['image_id']}", "image", "active")
-    found = admin.call("GET", f"/image/v2/images/{told['image_id']}/file")
-    assert found.startswith(was.disk())
-    assert not found[len(was.disk()) :].strip(b"\0")
+    upload = admin.call("POST", path, {"os-volume_upload_image": action})["os-volume_upload_image"]
+    admin.until(f"/image/v2/images/{upload['image_id']}", "image", "active")
+    image_bytes = admin.call("GET", f"/image/v2/images/{upload['image_id']}/file")
+    assert image_bytes.startswith(was.disk())
+    assert not image_bytes[len(was.disk()) :].strip(b"\0")
     admin.named("/network/v2.0/networks", "networks", "net")

@@ -1,4 +1,4 @@
-"""Users of all services while the processes of a real cloud die: `ringstack check plane`."""
+"""`ringstack check plane`: clients of all services while real processes are killed."""
 
 from __future__ import annotations
 
@@ -21,18 +21,18 @@ def check(*options: str) -> None:
 
 
 @pytest.mark.long
-def test_what_was_answered_is_so_while_processes_die() -> None:
-    """A few seconds of it."""
+def test_acknowledged_operations_hold_while_processes_die() -> None:
+    """This is a short run of a few seconds."""
     check("--minutes", "0.3", "--every", "3")
 
 
 @pytest.mark.long
-def test_for_long() -> None:
-    """One API process, on SQLite."""
+def test_long_run_with_one_api_process() -> None:
+    """The API process uses SQLite."""
     check("--minutes", MINUTES)
 
 
 @pytest.mark.long
-def test_with_two_api_processes_of_which_one_freezes(postgres: PostgresServer) -> None:
-    """On one PostgreSQL, with clocks that differ by a minute."""
+def test_two_api_processes_while_one_freezes(postgres: PostgresServer) -> None:
+    """They share one PostgreSQL database, and their clocks differ by a minute."""
     check("--minutes", MINUTES, "--database", postgres.new_database())

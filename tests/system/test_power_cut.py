@@ -1,4 +1,4 @@
-"""The machine loses its power under ten guests that write: after the next start all are back, and nobody has given a command."""
+"""A power cut under ten writing guests; all restart automatically with the cloud."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ pytestmark = [
     pytest.mark.filterwarnings("ignore::PendingDeprecationWarning", "ignore::DeprecationWarning"),
 ]
 GUESTS = 10
-# a count in the volume's first sector, and in a file once that is durable
+# Writes a counter to the volume's first sector, then to a file once that is durable.
 WRITE = (
     "n=0; while n=$((n+1)); do printf '%-512d' $n | dd of=/dev/vdb bs=512 conv=fsync 2>/dev/null"
     " && echo $n >/run/next && mv /run/next /run/count; sleep 1; done"
@@ -49,18 +49,20 @@ def cloud(tmp_path: Path) -> Iterator[RunningCloud]:
 
 
 def ask(key: Path, address: str, command: str) -> str:
-    """Output of a command in a guest, once there is some."""
+    """Run a command in a guest, retrying until it produces output; return the output."""
     options = ("StrictHostKeyChecking=no", "UserKnownHostsFile=/dev/null", "ConnectTimeout=10")
-    words = ["ssh", "-q", "-i", str(key), *(f"-o{one}" for one in options), f"root@{address}"]
+    words = ["ssh", "-q", "-i", str(key), *(f"-o{option}" for option in options), f"root@{address}"]
     deadline = time.monotonic() + PATIENCE_S
-    while not (said := subprocess.run([*words, command], capture_output=True, check=False).stdout):
+    while not (
+        output := subprocess.run([*words, command], capture_output=True, check=False).stdout
+    ):
         assert time.monotonic() < deadline, f"{address} does not answer"
         time.sleep(1)
-    return said.decode()
+    return output.decode()
 
 
 def private_key(api: Any, directory: Path) -> Path:
-    """The file of a new key pair, with which `boot` makes servers."""
+    """Create the key pair that `boot` uses, and return its private key file."""
     key = directory / "key"
     key.touch(mode=0o600)
     key.write_text(api.compute.create_keypair(name="key").private_key)
@@ -68,7 +70,7 @@ def private_key(api: Any, directory: Path) -> Path:
 
 
 def boot(api: Any, name: str) -> str:
-    """The floating address of a new server with a volume."""
+    """Create a server with a volume, and return its floating IP."""
     server = api.create_server(
         name,
         image="guest",
@@ -81,12 +83,12 @@ def boot(api: Any, name: str) -> str:
     )
     (port,) = api.network.ports(device_id=server.id)
     public = api.network.find_network("public")
-    made = api.network.create_ip(floating_network_id=public.id, port_id=port.id)
-    return str(made.floating_ip_address)
+    floating_ip = api.network.create_ip(floating_network_id=public.id, port_id=port.id)
+    return str(floating_ip.floating_ip_address)
 
 
 def cut_power(cloud: RunningCloud) -> None:
-    """Daemons, libvirtd, guests and DHCP servers end at once; what the kernel had of them is gone."""
+    """Kill all daemons, libvirtd, guests and DHCP servers, and drop their kernel state."""
     prefix = host_namespace(Installation(cloud.data))
     pids = [int(row["pid"]) for row in cloud.processes()]
     for name in named(prefix):
@@ -104,8 +106,8 @@ def cut_power(cloud: RunningCloud) -> None:
         shutil.rmtree(spool)
 
 
-def test_ten_guests_come_back_with_what_they_had_written(cloud: RunningCloud) -> None:
-    """At their floating addresses. `pytest -s` tells how long it took."""
+def test_ten_guests_recover_with_their_written_data(cloud: RunningCloud) -> None:
+    """They return at the same floating IPs; `pytest -s` prints the recovery time."""
     api = openstack.connect(**credentials(cloud), load_yaml_config=False, load_envvars=False)
     api.image.update_image(api.image.find_image("guest"), os_shutdown_timeout="1")
     (host,) = api.placement.resource_providers()
@@ -117,7 +119,7 @@ def test_ten_guests_come_back_with_what_they_had_written(cloud: RunningCloud) ->
     for number in range(GUESTS):
         addresses.append(boot(api, f"guest-{number}"))
         ask(key, addresses[-1], f"({WRITE}) >/dev/null 2>&1 </dev/null & echo begun")
-    counts = [int(ask(key, one, "cat /run/count")) for one in addresses]
+    counts = [int(ask(key, floating_ip, "cat /run/count")) for floating_ip in addresses]
     cut_power(cloud)
     began_s = time.monotonic()
     cloud.up(guests=True)

@@ -1,4 +1,4 @@
-"""A cloud of real processes gets a device more and loses one, while clients write and read."""
+"""Adding and removing a device in a real cloud while clients read and write."""
 
 from __future__ import annotations
 
@@ -27,8 +27,8 @@ def ring(cloud: RunningCloud, *arguments: str) -> str:
 
 
 def status(cloud: RunningCloud) -> dict[str, Any]:
-    found: dict[str, Any] = json.loads(ring(cloud, "status", "--json"))
-    return found
+    report: dict[str, Any] = json.loads(ring(cloud, "status", "--json"))
+    return report
 
 
 def s3(cloud: RunningCloud) -> S3Client:
@@ -44,8 +44,8 @@ def s3(cloud: RunningCloud) -> S3Client:
 
 @pytest.mark.long
 @pytest.mark.slow
-def test_a_ring_changes_under_load_and_nothing_is_missed(tmp_path: Path) -> None:
-    """A device joins, another leaves; every request is answered; then every byte is where the ring says."""
+def test_ring_change_under_load_loses_nothing(tmp_path: Path) -> None:
+    """Every request succeeds, and all data ends up where the ring assigns it."""
     cloud = RunningCloud(tmp_path / "cloud")
     cloud.up()
     try:
@@ -72,13 +72,13 @@ async def _story(cloud: RunningCloud, tmp_path: Path) -> None:
     stop.set()
     requests = sum(await asyncio.gather(*load))
     assert requests > 20
-    found = status(cloud)
-    assert not found["moving"]
-    assert found["devices"] == 4
+    ring_status = status(cloud)
+    assert not ring_status["moving"]
+    assert ring_status["devices"] == 4
     async with s3(cloud) as client:
         for number in range(OBJECTS):
-            answer = (await client.get(BUCKET, f"o{number}")).expect()
-            assert hashlib.md5(answer.body).digest() == hashlib.md5(body_of(number)).digest()
+            response = (await client.get(BUCKET, f"o{number}")).expect()
+            assert hashlib.md5(response.body).digest() == hashlib.md5(body_of(number)).digest()
     for _ in range(60):
         report = status(cloud)["health"]
         if report["replicated"]:
@@ -88,14 +88,14 @@ async def _story(cloud: RunningCloud, tmp_path: Path) -> None:
 
 
 async def _load(cloud: RunningCloud, worker: int, stop: asyncio.Event) -> int:
-    """Write, read and delete names of its own; every answer must be the right one."""
+    """Write, read and delete this worker's own objects, checking every response."""
     count = 0
     async with s3(cloud) as client:
         while not stop.is_set():
             name, body = f"w{worker}-{count % 7}", b"%d/%d " % (worker, count) * 900
             (await client.put(BUCKET, name, body)).expect()
-            answer = (await client.get(BUCKET, name)).expect()
-            assert answer.body == body
+            response = (await client.get(BUCKET, name)).expect()
+            assert response.body == body
             if count % 5 == 0:
                 (await client.delete(BUCKET, name)).expect()
                 assert (await client.get(BUCKET, name)).status == 404

@@ -1,4 +1,4 @@
-"""Servers with a real guest: the demonstration, and what is left when processes are killed at any moment."""
+"""Servers with real guests: the demo, and cleanup after processes are killed."""
 
 from __future__ import annotations
 
@@ -28,14 +28,14 @@ from tests.system.test_volume_device import credentials
 pytestmark = pytest.mark.slow
 PNG = b"\x89PNG"
 SETTLED_S = 30.0
-PATIENCE_S = 240.0  # a guest under emulation boots in seconds, or in a minute beside others
+PATIENCE_S = 240.0  # An emulated guest boots in seconds, or in a minute on a busy machine.
 VICTIMS = ("compute", "network", "apid", "blockd")
-LATER = {"network", "blockd"}  # with the tests that take minutes each
+LATER = {"network", "blockd"}  # These victims are tested only in the long suite.
 
 
 @pytest.fixture(scope="module")
 def cloud(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RunningCloud]:
-    """A cloud that runs guests, with what its first start gives it."""
+    """Provide a cloud that runs guests, with its default seeded resources."""
     with tool_install.alone():
         compute_prerequisites.install()
         guest_image.install_tools()
@@ -48,13 +48,13 @@ def cloud(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RunningCloud]:
 
 
 def host_is_up(cloud: RunningCloud) -> bool:
-    """The compute agent has reported."""
+    """Return True if a compute service is reported as up."""
     done = cloud.run("openstack", "compute", "service", "list", "-f", "json", check=False)
     return any(row["State"] == "up" for row in json.loads(done.stdout or "[]"))
 
 
 def until(holds: Callable[[], bool], timeout_s: float = 60.0) -> None:
-    """Wait for something that other processes do."""
+    """Poll until a condition is true, failing after `timeout_s`."""
     deadline = time.monotonic() + timeout_s
     while not holds():
         assert time.monotonic() < deadline, "it takes too long"
@@ -62,12 +62,12 @@ def until(holds: Callable[[], bool], timeout_s: float = 60.0) -> None:
 
 
 def told(cloud: RunningCloud, *words: str) -> object:
-    """Output of a command of the openstack client."""
+    """Run an `openstack` command and return its decoded JSON output."""
     return json.loads(cloud.run("openstack", *words, "-f", "json").stdout or "null")
 
 
 def taps(cloud: RunningCloud) -> list[str]:
-    """Guests' interfaces on the host."""
+    """Return the names of the guest tap devices on the host."""
     name = host_namespace(Installation(cloud.data))
     done = subprocess.run(
         ["ip", "-n", name, "-j", "link"], capture_output=True, text=True, check=True
@@ -76,12 +76,12 @@ def taps(cloud: RunningCloud) -> list[str]:
 
 
 def machines(cloud: RunningCloud) -> list[str]:
-    """Machines that libvirt knows."""
+    """Return the log file names of the guests that libvirt has."""
     return [path.name for path in (cloud.data / "compute" / "m").glob("*.log")]
 
 
-def test_the_demonstration(cloud: RunningCloud, tmp_path: Path) -> None:
-    """Boot, log-in prompt, SSH over the floating IP, a volume that the guest formats, a snapshot, a picture; all given back."""
+def test_server_demo_runs_and_cleans_up(cloud: RunningCloud, tmp_path: Path) -> None:
+    """The demo covers boot, SSH by floating IP, a volume, a snapshot and a screenshot."""
     picture = tmp_path / "screen.png"
     asyncio.run(show_server(Installation(cloud.data), picture))
     assert picture.read_bytes().startswith(PNG)
@@ -92,10 +92,13 @@ def test_the_demonstration(cloud: RunningCloud, tmp_path: Path) -> None:
 
 @pytest.mark.parametrize(
     "victim",
-    [pytest.param(one, marks=[pytest.mark.long] if one in LATER else []) for one in VICTIMS],
+    [
+        pytest.param(daemon, marks=[pytest.mark.long] if daemon in LATER else [])
+        for daemon in VICTIMS
+    ],
 )
-def test_a_kill_in_the_middle_leaves_nothing_behind(cloud: RunningCloud, victim: str) -> None:
-    """While a server is made and while it goes: it ends ACTIVE or in ERROR, then nothing of it is left."""
+def test_kill_during_create_and_delete_leaks_nothing(cloud: RunningCloud, victim: str) -> None:
+    """The server ends in ACTIVE or ERROR, and deleting it releases all its resources."""
     created = told(
         cloud,
         *("server", "create", "--image", "guest", "--flavor", "tiny", "--network", "private"),
@@ -126,11 +129,11 @@ def test_a_kill_in_the_middle_leaves_nothing_behind(cloud: RunningCloud, victim:
 
 @pytest.mark.filterwarnings("ignore::PendingDeprecationWarning", "ignore::DeprecationWarning")
 @pytest.mark.long
-def test_whatever_changes_a_servers_disks_succeeds_at_once(cloud: RunningCloud) -> None:
-    """A volume in, grown and out, rescue and back, rebuild, resize, shelving: libvirt refuses no machine that it is asked for."""
+def test_disk_changing_actions_succeed_without_retries(cloud: RunningCloud) -> None:
+    """libvirt accepts every guest through attach, extend, rescue, rebuild, resize and shelve."""
     api = openstack.connect(**credentials(cloud), load_yaml_config=False, load_envvars=False)
     image = api.image.find_image("guest", ignore_missing=False)
-    # a guest that still boots does not hear the power button, and would be waited for
+    # A booting guest ignores the power button, so shorten the shutdown timeout.
     api.image.update_image(image, os_shutdown_timeout="1")
     tiny = api.compute.find_flavor("tiny", ignore_missing=False)
     large = api.compute.create_flavor(name="large", ram=208, vcpus=1, disk=2, ephemeral=1)
@@ -144,13 +147,13 @@ def test_whatever_changes_a_servers_disks_succeeds_at_once(cloud: RunningCloud) 
         reply = api.compute.post(f"{path}/action", json={action: body}, microversion="2.79")
         assert reply.status_code < 300, reply.text
         until(lambda: settled(api, server.id) in {status, "ERROR"}, PATIENCE_S)
-        shown = api.compute.get(path).json()["server"]
-        assert shown["status"] == status, (action, shown.get("fault"))
+        current = api.compute.get(path).json()["server"]
+        assert current["status"] == status, (action, current.get("fault"))
 
     def prompt() -> bool:
         return "login:" in (api.compute.get_server_console_output(server)["output"] or "")
 
-    until(prompt, PATIENCE_S)  # only a guest that has booted lets go of a disk
+    until(prompt, PATIENCE_S)  # Only a fully booted guest releases a disk.
     volume = api.create_volume(1, wait=True)
     api.compute.create_volume_attachment(server, volume_id=volume.id)
     until(lambda: status_of(api, volume.id) == "in-use", PATIENCE_S)
@@ -172,42 +175,42 @@ def test_whatever_changes_a_servers_disks_succeeds_at_once(cloud: RunningCloud) 
     refused = [line for line in log.splitlines() if server.id in line and "attempt" in line]
     api.delete_server(server.id, wait=True)
     api.delete_volume(volume.id, wait=True)
-    # a tap is the network agent's to make, and a start that comes before it is tried again
+    # The network agent creates the tap, so a start that comes too early is retried.
     assert [line for line in refused if "specified dev doesn't exist" not in line] == []
 
 
 def done_with(api: Any, server_id: str) -> set[str]:
-    """Actions on a server that have ended well."""
+    """Return the names of a server's actions that completed successfully."""
     top = f"/servers/{server_id}/os-instance-actions"
-    asked = api.compute.get(top).json()["instanceActions"]
-    shown = [api.compute.get(f"{top}/{one['request_id']}").json() for one in asked]
+    actions = api.compute.get(top).json()["instanceActions"]
+    details = [api.compute.get(f"{top}/{action['request_id']}").json() for action in actions]
     return {
-        one["instanceAction"]["action"]
-        for one in shown
-        if all(event["result"] == "Success" for event in one["instanceAction"]["events"])
+        detail["instanceAction"]["action"]
+        for detail in details
+        if all(event["result"] == "Success" for event in detail["instanceAction"]["events"])
     }
 
 
 def settled(api: Any, server_id: str) -> str:
-    """The status of a server that nothing is being done with; empty while something is, or while nobody answers."""
+    """Return an idle server's status, or an empty string if it is busy or the API is down."""
     try:
-        found = api.compute.get(f"/servers/{server_id}").json().get("server", {})
+        server = api.compute.get(f"/servers/{server_id}").json().get("server", {})
     except (SDKException, ClientException):
         return ""
-    return "" if found.get("OS-EXT-STS:task_state") else str(found.get("status", ""))
+    return "" if server.get("OS-EXT-STS:task_state") else str(server.get("status", ""))
 
 
 @pytest.mark.filterwarnings("ignore::PendingDeprecationWarning", "ignore::DeprecationWarning")
 @pytest.mark.long
-def test_a_kill_while_a_server_changes_ends_well(cloud: RunningCloud) -> None:
-    """Resized, and given a volume, with each process killed at some moment: done within 30 s, and nothing is there twice."""
+def test_kill_during_resize_and_attach_recovers(cloud: RunningCloud) -> None:
+    """Each daemon is killed in turn; actions finish within 30 s and duplicate nothing."""
     api = openstack.connect(**credentials(cloud), load_yaml_config=False, load_envvars=False)
     sizes = [
         api.compute.create_flavor(name=f"kill-{ram}", ram=ram, vcpus=1, disk=1)
         for ram in (192, 208)
     ]
     image = api.image.find_image("guest", ignore_missing=False)
-    # a guest that still boots does not hear the power button, and would be waited for
+    # A booting guest ignores the power button, so shorten the shutdown timeout.
     api.image.update_image(image, os_shutdown_timeout="1")
     network = api.network.find_network("private", ignore_missing=False)
     server = api.create_server(
@@ -217,7 +220,7 @@ def test_a_kill_while_a_server_changes_ends_well(cloud: RunningCloud) -> None:
     moments = random.Random(7)
 
     def used() -> tuple[int, int, int, int]:
-        """Taps, machines, exported volumes, and processors that are claimed."""
+        """Return the numbers of taps, guests, volume exports and claimed vCPUs."""
         exports = json.loads(cloud.command("volume", "exports", "--json"))
         sums = api.compute.get("/os-hypervisors/statistics", microversion="2.80").json()
         claimed = sums["hypervisor_statistics"]["vcpus_used"]
@@ -243,7 +246,7 @@ def test_a_kill_while_a_server_changes_ends_well(cloud: RunningCloud) -> None:
 
 
 def status_of(api: Any, volume_id: str) -> str:
-    """The status of a volume; empty while nobody answers."""
+    """Return a volume's status, or an empty string if the API is unavailable."""
     try:
         return str(api.block_storage.get(f"/volumes/{volume_id}").json()["volume"]["status"])
     except (SDKException, ClientException, KeyError):
@@ -253,7 +256,7 @@ def status_of(api: Any, volume_id: str) -> str:
 def test_stopping_the_cloud_leaves_no_guest_and_no_network(
     tmp_path: Path, cloud: RunningCloud
 ) -> None:
-    """`ringstack down` ends guests, libvirtd, and every namespace of the cloud; `up` brings the networks back."""
+    """`down` removes guests, libvirtd and all namespaces, and `up` restores the networks."""
     del tmp_path
     prefix = host_namespace(Installation(cloud.data))
     assert named(prefix) != []

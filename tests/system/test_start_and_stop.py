@@ -51,7 +51,7 @@ def file_contents(root: Path) -> dict[Path, bytes]:
     return {path: path.read_bytes() for path in root.rglob("*") if path.is_file()}
 
 
-def test_a_slow_final_sync_keeps_the_indexes(cloud: RunningCloud) -> None:
+def test_slow_final_sync_keeps_the_indexes(cloud: RunningCloud) -> None:
     output = cloud.up("--devices", "2", "--objectd-count", "1")
     assert "one disk failure loses all data" in output
     cloud.down()
@@ -72,7 +72,7 @@ def test_a_slow_final_sync_keeps_the_indexes(cloud: RunningCloud) -> None:
     assert len(list(cloud.data.glob("devices/*/index/clean"))) == 2
 
 
-def test_newer_data_is_refused_before_anything_is_opened(cloud: RunningCloud) -> None:
+def test_newer_data_is_rejected_before_anything_is_opened(cloud: RunningCloud) -> None:
     cloud.up("--devices", "1")
     cloud.down()
     path = cloud.data / "config.json"

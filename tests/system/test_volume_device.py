@@ -1,4 +1,4 @@
-"""Volumes as block devices of this machine: file systems, a database, and kill -9 of whoever serves them."""
+"""Volumes as local block devices, with file systems, a database and killed daemons."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ from tests.support.two_node_lab import until
 
 pytestmark = [
     pytest.mark.slow,
-    # openstacksdk warns of what its next version will not have
+    # openstacksdk warns about features that its next version removes.
     pytest.mark.filterwarnings("ignore::DeprecationWarning"),
     pytest.mark.filterwarnings("ignore::PendingDeprecationWarning"),
 ]
@@ -42,14 +42,14 @@ def cloud(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RunningCloud]:
 
 
 class Device:
-    """A volume that is attached to this machine, and where it is mounted."""
+    """A volume attached to this machine, and its mount point."""
 
-    def __init__(self, cloud: RunningCloud, name: str, where: Path, **given: Any) -> None:
+    def __init__(self, cloud: RunningCloud, name: str, where: Path, **attributes: Any) -> None:
         self.cloud = cloud
         self.name = name
         self.where = where
         with openstack.connect(**credentials(cloud)) as connection:
-            volume = connection.block_storage.create_volume(name=name, size=1, **given)
+            volume = connection.block_storage.create_volume(name=name, size=1, **attributes)
             connection.block_storage.wait_for_status(volume, "available", interval=0.1, wait=30)
         self.path = ""
         self.attach()
@@ -66,7 +66,10 @@ class Device:
         run("mount", self.path, self.where)
 
     def unmount(self) -> None:
-        """Returns when the device is free: a libvirtd that just starts nearby has a copy of all mounts for a moment."""
+        """Unmount and wait until the device is free.
+
+        A libvirtd that is starting on this machine briefly holds a copy of all mounts.
+        """
         run("umount", self.where)
         until(lambda: free(self.path), f"{self.path} is free")
 
@@ -75,7 +78,7 @@ class Device:
 
 
 def free(device: str) -> bool:
-    """Nobody has this block device mounted or opened for himself alone (open(2): O_EXCL)."""
+    """Return True if a block device is neither mounted nor open exclusively (O_EXCL)."""
     try:
         os.close(os.open(device, os.O_RDONLY | os.O_EXCL))
     except OSError:
@@ -85,9 +88,9 @@ def free(device: str) -> bool:
 
 def credentials(cloud: RunningCloud) -> dict[str, str]:
     names = {name.removeprefix("OS_").lower(): value for name, value in cloud.env.items()}
-    wanted = ("auth_url", "username", "password", "project_name", "user_domain_id")
+    fields = ("auth_url", "username", "password", "project_name", "user_domain_id")
     return {
-        **{name: names[name] for name in (*wanted, "project_domain_id")},
+        **{name: names[name] for name in (*fields, "project_domain_id")},
         "region_name": names["region_name"],
     }
 
@@ -99,14 +102,14 @@ def kill_daemon(cloud: RunningCloud, name: str) -> None:
 
 
 def working_in(directory: Path) -> list[int]:
-    """Processes whose working directory this is: a database server and its children."""
-    found = []
+    """Return the PIDs with this working directory, such as PostgreSQL's processes."""
+    pids = []
     for entry in Path("/proc").iterdir():
         if entry.name.isdigit():
             with contextlib.suppress(OSError):
                 if (entry / "cwd").readlink() == directory:
-                    found.append(int(entry.name))
-    return found
+                    pids.append(int(entry.name))
+    return pids
 
 
 @pytest.mark.parametrize(
@@ -116,10 +119,10 @@ def working_in(directory: Path) -> list[int]:
         pytest.param(["mkfs.xfs", "-q"], ["xfs_repair", "-n"], marks=pytest.mark.long),
     ],
 )
-def test_a_file_system_holds_a_tree_through_a_kill(
+def test_file_system_survives_a_block_daemon_kill(
     cloud: RunningCloud, tmp_path: Path, make: list[str], check: list[str]
 ) -> None:
-    """The daemon dies while the tree is written; it reads back whole, here and after another attachment."""
+    """A tree written during the kill reads back intact, also after reattaching."""
     name = make[0].replace(".", "-")
     device = Device(cloud, name, tmp_path / "mnt")
     run(*make, device.path)
@@ -141,7 +144,9 @@ def test_a_file_system_holds_a_tree_through_a_kill(
     device.detach()
     device.attach()
     device.mount()
-    assert not [one for one in differences(tree, device.where / "tree") if "__pycache__" not in one]
+    assert not [
+        path for path in differences(tree, device.where / "tree") if "__pycache__" not in path
+    ]
     device.unmount()
     device.detach()
     assert name not in Path("/proc/self/mounts").read_text()
@@ -149,8 +154,8 @@ def test_a_file_system_holds_a_tree_through_a_kill(
 
 
 @pytest.mark.long
-def test_what_fio_wrote_verifies_whoever_dies(cloud: RunningCloud, tmp_path: Path) -> None:
-    """kill -9 of the block daemon and of storage nodes, one after the other, under the writer's feet."""
+def test_fio_data_verifies_while_daemons_are_killed(cloud: RunningCloud, tmp_path: Path) -> None:
+    """The block daemon and storage processes are killed in turn during the writes."""
     device = Device(cloud, "fio", tmp_path / "mnt")
     over = threading.Event()
 
@@ -174,10 +179,11 @@ def test_what_fio_wrote_verifies_whoever_dies(cloud: RunningCloud, tmp_path: Pat
 
 
 @pytest.mark.long
-def test_snapshots_of_a_group_are_one_moment_whoever_dies(
-    cloud: RunningCloud, tmp_path: Path
-) -> None:
-    """Each number is synced to one volume, then to the other: in no cut is the second ahead, or two behind."""
+def test_group_snapshots_are_consistent_despite_kills(cloud: RunningCloud, tmp_path: Path) -> None:
+    """A counter is synced to one volume and then the other.
+
+    In every snapshot, the second is equal to the first or one behind.
+    """
     with openstack.connect(**credentials(cloud)) as connection:
         storage = connection.block_storage
         kind = storage.find_type("__DEFAULT__", ignore_missing=False)
@@ -215,9 +221,12 @@ def test_snapshots_of_a_group_are_one_moment_whoever_dies(
         finally:
             over.set()
             thread.join()
-        snapshots = {(one.group_snapshot_id, one.volume_id): one.id for one in storage.snapshots()}
+        snapshots = {
+            (snapshot.group_snapshot_id, snapshot.volume_id): snapshot.id
+            for snapshot in storage.snapshots()
+        }
         volumes = [storage.find_volume(device.name, ignore_missing=False).id for device in pair]
-        found = []
+        counters = []
         for cut in cuts:
             numbers = []
             for device, volume in zip(pair, volumes, strict=True):
@@ -226,16 +235,18 @@ def test_snapshots_of_a_group_are_one_moment_whoever_dies(
                 )
                 read = "print(int.from_bytes(h.pread(8, 0), 'big'))"
                 numbers.append(int(nbdsh(uri.strip(), read)))
-            found.append(numbers)
-        assert all(0 <= first - second <= 1 for first, second in found), found
-        assert found == sorted(found)
-        assert 0 < found[0][0] < found[-1][0] <= written
+            counters.append(numbers)
+        assert all(0 <= first - second <= 1 for first, second in counters), counters
+        assert counters == sorted(counters)
+        assert 0 < counters[0][0] < counters[-1][0] <= written
     for device in pair:
         device.detach()
 
 
-def test_a_volume_is_exported_over_tls_and_as_it_was(cloud: RunningCloud, tmp_path: Path) -> None:
-    """By addresses that the command prints: with its key over the network, a snapshot, a moment of the past."""
+def test_volume_is_exported_over_tls_and_at_past_states(
+    cloud: RunningCloud, tmp_path: Path
+) -> None:
+    """The printed URIs work for TLS access, for a snapshot and for a point in time."""
     with openstack.connect(**credentials(cloud)) as connection:
         storage = connection.block_storage
         kind = storage.create_type(name="past", extra_specs={"ringstack:retention_s": "600"})
@@ -244,7 +255,7 @@ def test_a_volume_is_exported_over_tls_and_as_it_was(cloud: RunningCloud, tmp_pa
         notes, aside = cloud.data / "block" / "attached", tmp_path / "attached"
         notes.mkdir(parents=True, exist_ok=True)
         notes.rename(aside)
-        notes.touch()  # what cannot be written down is given back
+        notes.touch()  # An attachment that cannot be recorded must be released.
         assert "nbd" not in cloud.command("volume", "export", "past", check=False)
         notes.unlink()
         aside.rename(notes)
@@ -259,12 +270,12 @@ def test_a_volume_is_exported_over_tls_and_as_it_was(cloud: RunningCloud, tmp_pa
         storage.wait_for_status(snapshot, "available", interval=0.1, wait=30)
         before = datetime.now(UTC).isoformat()
         nbdsh(address, "h.pwrite(b'2' * 4096, 0); h.flush()")
-        shown = "print(h.pread(1, 0).decode(), h.is_read_only())"
+        script = "print(h.pread(1, 0).decode(), h.is_read_only())"
         views = ("--snapshot", snapshot.id), ("--at", before)
         for view in views:
             uri = cloud.command("volume", "export", "past", *view).strip()
-            assert nbdsh(uri, shown).split() == ["1", "True"]
-        assert nbdsh(address, shown).split() == ["2", "False"]
+            assert nbdsh(uri, script).split() == ["1", "True"]
+        assert nbdsh(address, script).split() == ["2", "False"]
         for name in {
             row["name"] for row in json.loads(cloud.command("volume", "exports", "--json"))
         }:
@@ -273,10 +284,8 @@ def test_a_volume_is_exported_over_tls_and_as_it_was(cloud: RunningCloud, tmp_pa
 
 
 @pytest.mark.long
-def test_after_the_death_of_the_host_side_what_was_synced_is_there(
-    cloud: RunningCloud, tmp_path: Path
-) -> None:
-    """nbdfuse is killed under a mounted file system; attaching again goes on with the same attachment."""
+def test_synced_data_survives_killing_nbdfuse(cloud: RunningCloud, tmp_path: Path) -> None:
+    """The file system is mounted during the kill, and reattaching reuses the attachment."""
     device = Device(cloud, "host", tmp_path / "mnt")
     run("mkfs.ext4", "-q", device.path)
     device.mount()
@@ -300,8 +309,8 @@ def test_after_the_death_of_the_host_side_what_was_synced_is_there(
 
 
 @pytest.mark.long
-def test_a_database_that_is_killed_stays_consistent(cloud: RunningCloud, tmp_path: Path) -> None:
-    """PostgreSQL on a volume: it and the block daemon are killed under pgbench; the sums agree afterwards."""
+def test_killed_database_stays_consistent(cloud: RunningCloud, tmp_path: Path) -> None:
+    """PostgreSQL and the block daemon are killed under pgbench, and the sums must agree."""
     programs = postgres.programs()
     device = Device(cloud, "database", tmp_path / "mnt")
     run("mkfs.ext4", "-q", device.path)
@@ -349,7 +358,7 @@ def test_a_database_that_is_killed_stays_consistent(cloud: RunningCloud, tmp_pat
     for process in working_in(data):
         wait_gone(process)
     bench.wait(60)
-    # where nobody reaps a dead process, PostgreSQL thinks that it is alive
+    # Without a reaper the dead process stays a zombie, which PostgreSQL considers alive.
     for lock in (data / "postmaster.pid", device.where / ".s.PGSQL.5432.lock"):
         lock.unlink(missing_ok=True)
     start()

@@ -1,4 +1,4 @@
-"""Real processes: the writer of a volume is killed or paused, a storage node dies, and the volume is a prefix."""
+"""Crash consistency of volumes when real writers or storage nodes are killed or paused."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ SEED = 7
 
 @contextmanager
 def writer(data: Path, volume: str, first: int) -> Iterator[subprocess.Popen[str]]:
-    """A writing process that has attached; it does not outlive the block."""
+    """Run an attached writer process for the duration of the context."""
     script = Path(__file__).with_name("volume_writer.py")
     process = subprocess.Popen(
         [sys.executable, script, data, volume, str(SEED), str(first)],
@@ -71,21 +71,21 @@ def create(data: Path, volume: str) -> None:
 def content(data: Path, volume: str) -> Any:
     async def work(volumes: StoreVolumes) -> Any:
         disk = await volumes.attach(volume, "judge")
-        found = content_of(await disk.read(0, disk.size))
+        blocks = content_of(await disk.read(0, disk.size))
         disk.abandon()
-        return found
+        return blocks
 
     return with_volumes(data, work)
 
 
-def prefix_end(found: Any, first: int, flushed: int, start: Any) -> int | None:
-    """The write after which the volume looked like this, at or after a flush."""
+def prefix_end(blocks: Any, first: int, flushed: int, start: Any) -> int | None:
+    """Return the write number, at or after the last flush, whose prefix matches `blocks`."""
     state = start.copy()
     for number in range(first, flushed + 20_000):
         if number > first:
             block, count = plan(SEED, number)
             state[block : block + count] = number
-        if number >= flushed and np.array_equal(state, found):
+        if number >= flushed and np.array_equal(state, blocks):
             return number
     return None
 
@@ -99,8 +99,8 @@ def cloud(tmp_path_factory: pytest.TempPathFactory):
 
 
 @pytest.mark.long
-def test_a_killed_writer_leaves_a_prefix(cloud: RunningCloud) -> None:
-    """Time and again, at any moment, a storage node being killed as well every other time."""
+def test_killed_writer_leaves_a_prefix_of_its_writes(cloud: RunningCloud) -> None:
+    """The kill time varies by round, and every other round also kills a storage process."""
     create(cloud.data, "v")
     names = [row["name"] for row in cloud.processes() if row["name"].startswith("objectd")]
     state, number = np.zeros(BLOCKS, np.uint64), 0
@@ -113,24 +113,24 @@ def test_a_killed_writer_leaves_a_prefix(cloud: RunningCloud) -> None:
             process.send_signal(signal.SIGKILL)
             lines = process.communicate(timeout=30)[0].split()
         flushed = max([number, *(int(line) for line in lines)])
-        found = content(cloud.data, "v")
-        assert found is not None
-        reached = prefix_end(found, number, flushed, state)
+        blocks = content(cloud.data, "v")
+        assert blocks is not None
+        reached = prefix_end(blocks, number, flushed, state)
         assert reached is not None, f"round {turn}: no prefix at or after write {flushed}"
-        state, number = found, reached
+        state, number = blocks, reached
     assert number > 100
 
 
-def test_a_paused_writer_is_fenced_when_it_wakes(cloud: RunningCloud) -> None:
-    """It learns so, and nothing of it is seen."""
+def test_paused_writer_is_fenced_when_it_resumes(cloud: RunningCloud) -> None:
+    """The writer gets a fencing error, and none of its later writes become visible."""
     create(cloud.data, "w")
     with writer(cloud.data, "w", 0) as process:
         time.sleep(0.4)
         process.send_signal(signal.SIGSTOP)
-        taken = content(cloud.data, "w")
+        after_takeover = content(cloud.data, "w")
         process.send_signal(signal.SIGCONT)
         lines = process.communicate(timeout=30)[0].split()
     assert lines[-1] == "fenced"
     flushed = max(int(line) for line in lines[:-1])
-    assert prefix_end(taken, 0, flushed, np.zeros(BLOCKS, np.uint64)) is not None
-    assert np.array_equal(content(cloud.data, "w"), taken)
+    assert prefix_end(after_takeover, 0, flushed, np.zeros(BLOCKS, np.uint64)) is not None
+    assert np.array_equal(content(cloud.data, "w"), after_takeover)

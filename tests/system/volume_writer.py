@@ -1,7 +1,8 @@
-"""A process that writes to a volume until it is fenced or killed: DATA VOLUME SEED FIRST.
+"""A process that writes to a volume until it is fenced or killed.
 
-Every block has the number of the write that put it there; a line with the number is printed when a flush
-is answered, so that whoever reads the lines knows what must survive.
+Its arguments are DATA VOLUME SEED FIRST. Each block contains the number of the write that produced
+it. After each acknowledged flush the number is printed, so the reader knows which writes must
+survive.
 """
 
 from __future__ import annotations
@@ -25,7 +26,7 @@ WRITES_MAX = 20_000
 
 
 def plan(seed: int, number: int) -> tuple[int, int]:
-    """(block, blocks) of a write."""
+    """Return the first block and the block count of a write."""
     chance = random.Random(f"{seed}/{number}")
     block = chance.randrange(BLOCKS)
     return block, min(BLOCKS - block, chance.choice([1, 1, 1, 2, 4]))

@@ -1,4 +1,4 @@
-"""`python -m tests.tidy.sizes`: the ten longest files and functions, to look at now and then."""
+"""`python -m tests.tidy.sizes`: list the ten longest files and functions."""
 
 from __future__ import annotations
 
@@ -10,19 +10,19 @@ SHOWN = 10
 
 
 def longest_files() -> list[tuple[int, str]]:
-    """(lines, path), longest first."""
+    """Return (lines, path) pairs, longest first."""
     return sorted(((len(m.text.splitlines()), m.path) for m in modules()), reverse=True)[:SHOWN]
 
 
 def longest_functions() -> list[tuple[int, str]]:
-    """(lines, path:line name), longest first."""
-    found = []
+    """Return (lines, "path:line name") pairs, longest first."""
+    sizes = []
     for module in modules():
         for node in module.nodes:
             if isinstance(node, ast.FunctionDef | ast.AsyncFunctionDef):
                 lines = (node.end_lineno or node.lineno) - node.lineno + 1
-                found.append((lines, f"{module.path}:{node.lineno} {node.name}"))
-    return sorted(found, reverse=True)[:SHOWN]
+                sizes.append((lines, f"{module.path}:{node.lineno} {node.name}"))
+    return sorted(sizes, reverse=True)[:SHOWN]
 
 
 def main() -> None:

@@ -1,4 +1,4 @@
-"""Our own source files, parsed."""
+"""The project's source files, parsed for the convention tests."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ PACKAGES = (
 
 @dataclass(frozen=True)
 class Module:
-    """One file: its path from the root, its text and its tree."""
+    """A source file with its path from the repository root, its text and its AST."""
 
     path: str
     text: str
@@ -51,11 +51,11 @@ class Module:
 
     @cached_property
     def nodes(self) -> tuple[ast.AST, ...]:
-        """Every node of the tree."""
+        """All nodes of the AST."""
         return tuple(ast.walk(self.tree))
 
     def imports(self) -> Iterator[str]:
-        """Full names of what is imported, wherever in the file."""
+        """Yield the full names of all imports anywhere in the file."""
         for node in self.nodes:
             if isinstance(node, ast.Import):
                 yield from (alias.name for alias in node.names)
@@ -64,14 +64,14 @@ class Module:
 
 
 def modules(*packages: str) -> tuple[Module, ...]:
-    """Every module of these packages (all by default), in order."""
-    return tuple(chain.from_iterable(_of_package(one) for one in packages or PACKAGES))
+    """Return the modules of the given packages, or of all packages, in order."""
+    return tuple(chain.from_iterable(_of_package(package) for package in packages or PACKAGES))
 
 
 @cache
 def _of_package(package: str) -> tuple[Module, ...]:
-    found = []
+    parsed_modules = []
     for path in sorted((ROOT / package).rglob("*.py")):
         text = path.read_text()
-        found.append(Module(str(path.relative_to(ROOT)), text, ast.parse(text)))
-    return tuple(found)
+        parsed_modules.append(Module(str(path.relative_to(ROOT)), text, ast.parse(text)))
+    return tuple(parsed_modules)

@@ -1,12 +1,12 @@
-"""Every module says what it promises."""
+"""Checks that every module has a concise docstring."""
 
 from __future__ import annotations
 
 from tests.tidy.source import modules
 
 
-def test_every_module_says_what_it_promises() -> None:
-    """In a docstring that begins with a sentence."""
+def test_every_module_has_a_docstring() -> None:
+    """Its first line must be a sentence, and it may have at most 20 lines."""
     for module in modules():
         first = module.docstring.partition("\n")[0]
         assert len(first) > 10, f"{module.path} has no docstring"

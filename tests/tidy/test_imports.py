@@ -1,4 +1,4 @@
-"""What we import is ours, or installed; and the arrows between packages point one way."""
+"""Checks that imports resolve, are declared and respect the package layering."""
 
 from __future__ import annotations
 
@@ -11,8 +11,8 @@ from pathlib import Path
 from tests.tidy.source import PACKAGES, ROOT, modules
 
 
-def test_our_packages_are_found_in_this_tree() -> None:
-    """Names such as `ring` and `proxy` exist elsewhere too; ours must win."""
+def test_project_packages_resolve_to_this_tree() -> None:
+    """Third-party packages also use names such as `ring` and `proxy`."""
     for package in PACKAGES:
         spec = importlib.util.find_spec(package)
         assert spec is not None
@@ -20,33 +20,34 @@ def test_our_packages_are_found_in_this_tree() -> None:
         assert Path(spec.origin).is_relative_to(ROOT), f"{package} comes from {spec.origin}"
 
 
-def test_every_package_is_installed() -> None:
-    """They are listed by hand; one that is left out is missed only where this tree is not."""
+def test_every_package_is_listed_in_pyproject() -> None:
+    """The list is manual, and an omission only breaks installs without the source tree."""
     listed = tomllib.loads((ROOT / "pyproject.toml").read_text())["tool"]["setuptools"]["packages"]
-    files = (one for package in PACKAGES for one in (ROOT / package).rglob("__init__.py"))
-    there = {".".join(one.parent.relative_to(ROOT).parts) for one in files}
-    assert {name for name in there if not name.startswith("tests")} <= set(listed)
+    files = (
+        init_file for package in PACKAGES for init_file in (ROOT / package).rglob("__init__.py")
+    )
+    on_disk = {".".join(init_file.parent.relative_to(ROOT).parts) for init_file in files}
+    assert {name for name in on_disk if not name.startswith("tests")} <= set(listed)
 
 
-def test_every_import_of_ours_names_a_file_of_ours() -> None:
-    """No module is imported that is not there."""
+def test_every_internal_import_resolves_to_a_file() -> None:
     for module in modules():
         for name in module.imports():
             if name.partition(".")[0] not in PACKAGES:
                 continue
             path = ROOT.joinpath(*name.split("."))
             parent = path.parent
-            known = (
+            exists = (
                 path.is_dir()
                 or path.with_suffix(".py").exists()
                 or parent.with_suffix(".py").exists()
                 or (parent / "__init__.py").exists()
             )
-            assert known, f"{module.path} imports {name}"
+            assert exists, f"{module.path} imports {name}"
 
 
-def test_everything_else_is_declared() -> None:
-    """A library that is imported is in requirements.txt or the standard library."""
+def test_every_third_party_import_is_declared() -> None:
+    """Each imported library is in requirements.txt or the standard library."""
     listed = (ROOT / "requirements.txt").read_text().lower().replace("-", "_")
     distributions = {
         "pyeclib": "pyeclib",
@@ -57,17 +58,17 @@ def test_everything_else_is_declared() -> None:
         "jwt": "pyjwt",
     }
     distributions |= {"oslo_policy": "oslo.policy", "oslo_config": "oslo.config"}
-    for module in modules(*(one for one in PACKAGES if one != "bench")):
+    for module in modules(*(package for package in PACKAGES if package != "bench")):
         for name in module.imports():
             top = name.partition(".")[0]
             if top in PACKAGES or top in sys.stdlib_module_names or top == "__future__":
                 continue
-            wanted = distributions.get(top, top).lower()
-            assert f"\n{wanted}==" in "\n" + listed, f"{module.path} imports {top}"
+            distribution = distributions.get(top, top).lower()
+            assert f"\n{distribution}==" in "\n" + listed, f"{module.path} imports {top}"
 
 
-def test_the_contracts_hold() -> None:
-    """Layers, the store without HTTP, dialects apart: as pyproject.toml says."""
+def test_import_linter_contracts_hold() -> None:
+    """pyproject.toml defines the layers, keeps HTTP out of the store and separates the APIs."""
     done = subprocess.run(
         [Path(sys.executable).parent / "lint-imports", "--no-cache"],
         cwd=ROOT,

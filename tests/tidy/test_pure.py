@@ -1,7 +1,8 @@
-"""Decisions are pure, and there is one door to the outside world.
+"""Checks that pure modules are pure and that side effects go through `core.env`.
 
-A module whose first docstring line ends with "Pure." neither awaits nor reads a clock, draws a number or opens
-anything. Outside the places named here, nobody uses clocks, chance, threads or processes but through `core.env`.
+A module is pure if the first line of its docstring ends with the purity marker. It must not await,
+read a clock, use randomness or open anything. Except for the modules listed here, clocks,
+randomness, threads and processes are used only through `core.env`.
 """
 
 from __future__ import annotations
@@ -14,15 +15,16 @@ from tests.tidy.source import PACKAGES, Module, modules
 
 IMPURE = {"asyncio", "time", "random", "os", "socket", "threading", "subprocess", "uuid", "secrets"}
 IMPURE |= {"tempfile", "shutil", "selectors", "signal", "multiprocessing", "uvloop", "lmdb"}
-# a pure module may name a type of an impure one, when it is handed the object
+# A pure module may import an impure one for its types, if it receives the object as an argument.
 TYPES_ONLY = {
     "sim/faults.py": {"random"},
     "sim/plane/faults.py": {"random"},
     "meterd/metrics/validators.py": {"uuid"},
-    "meterd/metrics/resource_id.py": {"uuid"},  # made of a name, not of chance
+    # These UUIDs are derived from a name, not random.
+    "meterd/metrics/resource_id.py": {"uuid"},
 }
 
-# protocols, plain types and constants: nothing in them runs
+# Protocols, plain types and constants that pure modules may import.
 VALUES = {
     "authd.settings.Settings",
     "blockd.contract.ExportInfo",
@@ -31,8 +33,8 @@ VALUES = {
     "core.api.call.ApiRequest",
     "core.http.server.Request",
     "core.http.server.Response",
-    "core.http.server.header_text",  # decodes a header
-    "core.http.server.is_header_name",  # looks at a text
+    "core.http.server.header_text",  # Only decodes a header.
+    "core.http.server.is_header_name",  # Only inspects a string.
     "core.sql.rows.Row",
     "meterd.metrics.reading.MeasuresQuery",
     "objectd.index.interface.BAD_ROW",
@@ -55,10 +57,10 @@ VALUES = {
     "volume.contract.VolumeInfo",
 }
 
-# modules of such alone, beside the protocols of what acts
+# Modules that contain only such values and protocols.
 PLAIN_MODULES = {
     "computed.contract",
-    "meterd.alarms.definition",  # what somebody says, checked
+    "meterd.alarms.definition",  # Validated user input.
     "meterd.contract",
     "meterd.points",
     "meterd.tables.alarm",
@@ -68,8 +70,8 @@ OUTSIDE = {"time", "random", "uuid", "threading", "subprocess", "secrets", "mult
 DOORS = {"core/real.py"}
 
 
-def test_pure_modules_wait_for_nothing_and_touch_nothing() -> None:
-    """No async, no await, no clock, chance, disk, socket or thread, and no shell of ours."""
+def test_pure_modules_have_no_async_code_or_side_effects() -> None:
+    """They must not use async, clocks, randomness, disks, sockets, threads or processes."""
     pure = [module for module in modules() if module.pure]
     assert len(pure) > 40
     for module in pure:
@@ -89,8 +91,8 @@ def test_pure_modules_wait_for_nothing_and_touch_nothing() -> None:
             assert not opens, f"{module.path}:{getattr(node, 'lineno', 0)} does I/O"
 
 
-def test_a_pure_module_takes_only_values_from_modules_that_are_not() -> None:
-    """Purity would otherwise be a matter of one hop."""
+def test_pure_modules_import_only_values_from_impure_ones() -> None:
+    """Otherwise one indirect import would defeat the purity check."""
     by_name = {module.path.removesuffix(".py").replace("/", "."): module for module in modules()}
     for module in modules():
         if not module.pure:
@@ -99,8 +101,8 @@ def test_a_pure_module_takes_only_values_from_modules_that_are_not() -> None:
             target = by_name.get(name) or by_name.get(name.rpartition(".")[0])
             if target is None or target.path.endswith("__init__.py") or target.pure:
                 continue
-            known = name in VALUES or {name, name.rpartition(".")[0]} & PLAIN_MODULES
-            assert known, f"{module.path} is pure and imports {name}"
+            is_allowed = name in VALUES or {name, name.rpartition(".")[0]} & PLAIN_MODULES
+            assert is_allowed, f"{module.path} is pure and imports {name}"
 
 
 def calls_urandom(module: Module) -> bool:
@@ -113,8 +115,8 @@ def calls_urandom(module: Module) -> bool:
 @pytest.mark.parametrize(
     "package", ["core", "authd", "apid", "dashboard", "ring", "objectd", "store", "proxy"]
 )
-def test_clocks_chance_threads_and_processes_come_through_the_door(package: str) -> None:
-    """So that the simulator owns them."""
+def test_clocks_randomness_threads_and_processes_go_through_env(package: str) -> None:
+    """This lets the simulator control them."""
     for module in modules(package):
         if module.path in DOORS:
             continue
@@ -125,9 +127,9 @@ def test_clocks_chance_threads_and_processes_come_through_the_door(package: str)
 
 
 def test_wall_clocks_are_not_read_through_datetime() -> None:
-    """`datetime.now` is a clock too."""
+    """`datetime.now` also reads the wall clock."""
     for module in modules(
-        *(one for one in PACKAGES if one not in {"noded", "cli", "sim", "bench"})
+        *(package for package in PACKAGES if package not in {"noded", "cli", "sim", "bench"})
     ):
         for node in module.nodes:
             reads = (
@@ -140,8 +142,11 @@ def test_wall_clocks_are_not_read_through_datetime() -> None:
             assert not reads, f"{module.path}:{getattr(node, 'lineno', 0)} reads a clock"
 
 
-def test_what_reads_like_a_number_is_one() -> None:
-    """`"²".isdigit()` holds, and `int("²")` fails: one such word in a tenant's image kept a whole host from its orders."""
+def test_isdigit_is_always_paired_with_isascii() -> None:
+    """`"²".isdigit()` is true but `int("²")` fails.
+
+    Such a value in a tenant's image once blocked a whole host's desired state.
+    """
     for module in modules("authd", "blockd", "computed", "dashboard", "imaged", "networkd"):
         for line in module.text.splitlines():
             assert ".isdigit()" not in line or ".isascii()" in line, f"{module.path}: {line}"

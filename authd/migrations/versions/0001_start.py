@@ -1,4 +1,4 @@
-"""The first tables: projects, users, roles, grants, catalog, revocations."""
+"""Initial tables: projects, users, roles, grants, catalog and revocations."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ down_revision = None
 
 
 def upgrade() -> None:
-    """Make the change."""
+    """Create the initial tables."""
     op.create_table(
         "identity_project",
         sa.Column("id", sa.String(length=64), nullable=False),

@@ -1,4 +1,8 @@
-"""Credentials, groups, application credentials, trusts, endpoint filters, policies, limits, tags, domain options."""
+"""Tables for more Identity API resources.
+
+These are credentials, groups, application credentials, trusts, endpoint filters, policies, limits,
+tags and domain options.
+"""
 
 from __future__ import annotations
 
@@ -10,7 +14,7 @@ down_revision = "0001"
 
 
 def upgrade() -> None:
-    """Make the change."""
+    """Create the tables for the new resources."""
     op.create_table(
         "identity_endpoint_group",
         sa.Column("id", sa.String(length=64), nullable=False),

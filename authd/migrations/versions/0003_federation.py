@@ -1,4 +1,4 @@
-"""Identity providers, their protocols, mappings and users."""
+"""Tables for identity providers, protocols, mappings and federated users."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ down_revision = "0002"
 
 
 def upgrade() -> None:
-    """Make the change."""
+    """Create the federation tables."""
     op.create_table(
         "identity_mapping",
         sa.Column("id", sa.String(length=64), nullable=False),

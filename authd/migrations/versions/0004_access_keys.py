@@ -1,4 +1,4 @@
-"""EC2 credentials are found by the access key they have now, not by that of their id."""
+"""Lookup of EC2 credentials by their current access key instead of their ID."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ down_revision = "0003"
 
 
 def upgrade() -> None:
-    """Make the change."""
+    """Add and populate the `lookup` column."""
     with op.batch_alter_table("identity_credential", schema=None) as batch_op:
         batch_op.add_column(sa.Column("lookup", sa.String(length=64), nullable=True))
         batch_op.create_unique_constraint(batch_op.f("uq_identity_credential_lookup"), ["lookup"])

@@ -1,4 +1,4 @@
-"""One-time passwords that were used, and wrong ones."""
+"""Table for used and failed one-time passwords."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ down_revision = "0004"
 
 
 def upgrade() -> None:
-    """Make the change."""
+    """Create the passcode table."""
     op.create_table(
         "identity_passcode",
         sa.Column("id", sa.String(length=64), nullable=False),

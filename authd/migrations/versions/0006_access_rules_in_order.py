@@ -1,4 +1,4 @@
-"""Access rules of an application credential keep the order in which they were given."""
+"""Ordering of an application credential's access rules."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ down_revision = "0005"
 
 
 def upgrade() -> None:
-    """Make the change."""
+    """Add the `position` column."""
     with op.batch_alter_table("identity_application_credential_rule", schema=None) as batch_op:
         batch_op.add_column(
             sa.Column("position", sa.BigInteger(), server_default="0", nullable=False)

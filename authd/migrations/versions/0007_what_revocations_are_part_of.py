@@ -1,4 +1,4 @@
-"""Revocations that somebody can make at will say what they are part of, so that they can be counted."""
+"""A parent key for user-triggered revocations, so that they can be counted."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ down_revision = "0006"
 
 
 def upgrade() -> None:
-    """Make the change."""
+    """Add and index the `whole` column."""
     with op.batch_alter_table("identity_revocation", schema=None) as batch_op:
         batch_op.add_column(
             sa.Column("whole", sa.String(length=128), server_default="", nullable=False)

@@ -1,4 +1,4 @@
-"""Accounts of IAM: their numbers, users, groups, roles and policies."""
+"""Tables for IAM accounts: numbers, users, groups, roles and policies."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ down_revision = "0007"
 
 
 def upgrade() -> None:
-    """Make the change."""
+    """Create the IAM tables."""
     op.create_table(
         "identity_account",
         sa.Column("id", sa.String(length=64), nullable=False),

@@ -1,4 +1,4 @@
-"""Roles remember who those are whom their policies name."""
+"""Storage of the resolved principals in each IAM role's trust policy."""
 
 from __future__ import annotations
 
@@ -10,6 +10,6 @@ down_revision = "0008"
 
 
 def upgrade() -> None:
-    """Make the change."""
+    """Add the `trusted` column."""
     with op.batch_alter_table("identity_account_member", schema=None) as batch_op:
         batch_op.add_column(sa.Column("trusted", sa.JSON(), server_default="{}", nullable=False))

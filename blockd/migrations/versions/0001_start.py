@@ -1,4 +1,8 @@
-"""The first tables: volumes, types, snapshots, attachments, transfers, backups, groups, quotas, messages, work."""
+"""Create the initial tables.
+
+They hold volumes, types, snapshots, attachments, transfers, backups, groups, quotas, messages and
+jobs.
+"""
 
 from __future__ import annotations
 
@@ -10,7 +14,7 @@ down_revision = None
 
 
 def upgrade() -> None:
-    """Make the change."""
+    """Apply the migration."""
     op.create_table(
         "block_backup",
         sa.Column("id", sa.String(length=64), nullable=False),

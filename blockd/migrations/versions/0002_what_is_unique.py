@@ -1,4 +1,8 @@
-"""What must be unique: a volume's name in the library, a position there, the one attachment of a volume that is not shared."""
+"""Add unique indexes.
+
+They cover a volume's library ID, a snapshot's pin, and the single attachment of a non-multiattach
+volume.
+"""
 
 from __future__ import annotations
 
@@ -10,7 +14,11 @@ down_revision = "0001"
 
 
 def upgrade() -> None:
-    """Make the change. Attachments that there are stay as they are: whoever adds one looks at them too."""
+    """Apply the migration.
+
+    Existing attachments are not backfilled, because the code that adds an attachment also checks
+    them.
+    """
     with op.batch_alter_table("block_attachment") as table:
         table.add_column(sa.Column("sole_volume_id", sa.String(length=64), nullable=True))
         table.create_index("ix_block_attachment_sole_volume_id", ["sole_volume_id"], unique=True)

@@ -1,4 +1,7 @@
-"""Volumes that no backend could hold are known as such; those that were given up are remembered by their own id as well."""
+"""Add `placed` to volumes and `volume_id` to unmanaged volumes.
+
+`placed` is false for a volume that no backend could hold.
+"""
 
 from __future__ import annotations
 
@@ -10,7 +13,7 @@ down_revision = "0002"
 
 
 def upgrade() -> None:
-    """Make the change."""
+    """Apply the migration."""
     with op.batch_alter_table("block_volume", schema=None) as batch_op:
         batch_op.add_column(
             sa.Column("placed", sa.Boolean(), server_default=sa.true(), nullable=False)

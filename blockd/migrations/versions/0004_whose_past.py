@@ -1,4 +1,4 @@
-"""Volumes know since when their project has them."""
+"""Add `owned_us`, the time since which a volume's project has owned it."""
 
 from __future__ import annotations
 
@@ -10,7 +10,11 @@ down_revision = "0003"
 
 
 def upgrade() -> None:
-    """Make the change. Nothing is done with a volume between its offer and the end of that."""
+    """Apply the migration.
+
+    The creation time of a transfer can serve as `owned_us`, because a volume does not change while
+    a transfer is pending.
+    """
     with op.batch_alter_table("block_volume", schema=None) as batch_op:
         batch_op.add_column(
             sa.Column("owned_us", sa.BigInteger(), server_default="0", nullable=False)

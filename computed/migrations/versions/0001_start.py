@@ -1,4 +1,4 @@
-"""The first tables: servers, flavors, hosts, providers, work."""
+"""Initial tables for servers, flavors, hosts, resource providers and jobs."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ down_revision = None
 
 
 def upgrade() -> None:
-    """Make the change."""
+    """Create the initial tables."""
     op.create_table(
         "compute_action",
         sa.Column("id", sa.String(length=64), nullable=False),

@@ -1,4 +1,7 @@
-"""Which images are backups of servers. Those that were made before are not counted when old ones are removed."""
+"""Table that tracks which images are server backups.
+
+Backups created before this revision are not counted in rotation.
+"""
 
 from __future__ import annotations
 
@@ -10,7 +13,7 @@ down_revision = "0001"
 
 
 def upgrade() -> None:
-    """Make the change."""
+    """Create the `compute_backup` table."""
     op.create_table(
         "compute_backup",
         sa.Column("id", sa.String(length=64), nullable=False),

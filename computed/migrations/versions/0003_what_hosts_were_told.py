@@ -1,4 +1,4 @@
-"""What hosts were told to have is remembered, and guests of which nobody knows."""
+"""Storage for the state sent to each host and for each host's unknown guests."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ down_revision = "0002"
 
 
 def upgrade() -> None:
-    """Make the change."""
+    """Create `compute_told`, add host columns and delete obsolete jobs."""
     op.create_table(
         "compute_told",
         sa.Column("id", sa.String(length=64), nullable=False),
@@ -25,5 +25,5 @@ def upgrade() -> None:
             sa.Column("version", sa.String(length=64), server_default="", nullable=False)
         )
         batch_op.add_column(sa.Column("strangers", sa.JSON(), server_default="[]", nullable=False))
-    # kinds of jobs that are no more: they happen in the transactions that asked for them
+    # These job kinds are obsolete, because their work now happens in the request's transaction.
     op.execute("DELETE FROM compute_work WHERE kind IN ('nic.refresh', 'image.remove')")

@@ -1,4 +1,4 @@
-"""Consoles are served where the APIs are, so hosts have no address for them."""
+"""Removal of the per-host console address, since the API serves consoles."""
 
 from __future__ import annotations
 
@@ -9,6 +9,6 @@ down_revision = "0003"
 
 
 def upgrade() -> None:
-    """Make the change."""
+    """Drop `compute_host.console`."""
     with op.batch_alter_table("compute_host", schema=None) as batch_op:
         batch_op.drop_column("console")

@@ -1,4 +1,4 @@
-"""A console knows whose it is; servers that are there are found without those that are gone."""
+"""Owner identity for console tokens, and an index to find undeleted servers."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ down_revision = "0004"
 
 
 def upgrade() -> None:
-    """Make the change."""
+    """Add the `identity` column and index servers by project and deletion time."""
     with op.batch_alter_table("compute_console", schema=None) as batch_op:
         batch_op.add_column(sa.Column("identity", sa.JSON(), server_default="{}", nullable=False))
     with op.batch_alter_table("compute_server", schema=None) as batch_op:

@@ -1,4 +1,4 @@
-"""What the UEFI of a server remembers goes along with it from host to host."""
+"""Storage for UEFI variables, so that they follow a server between hosts."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ down_revision = "0005"
 
 
 def upgrade() -> None:
-    """Make the change."""
+    """Create the `compute_firmware` table."""
     op.create_table(
         "compute_firmware",
         sa.Column("id", sa.String(length=64), nullable=False),

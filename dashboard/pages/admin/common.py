@@ -1,4 +1,4 @@
-"""What the operators' API tells, in a page's words: used by all pages for administrators."""
+"""Operator API helpers shared by the administrator pages."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ TOP = "/operate/v1"
 
 
 class State(NamedTuple):
-    """How a device is, in a word, the sign before it, and what to do."""
+    """Display form of a device state: label, severity and advice."""
 
     word: str
     sign: str = ""
@@ -34,43 +34,51 @@ STATES = {
 
 
 async def ask(visit: PageRequest, method: str, path: str, body: Any = None) -> Any:
-    """One request below /operate/v1. Raises RingstackError in the service's words."""
+    """Call the operator API at a path below /operate/v1 and return the response body.
+
+    Raises:
+        RingstackError: The call failed. The message is the service's.
+    """
     return raise_for_status(SERVICE, await visit.ask(method, TOP + path, body)).body
 
 
 class Absent(NamedTuple):
-    """A node of which no disk answers, or one disk of a node that has others."""
+    """Unavailable node, or unavailable disk of a node that is otherwise up."""
 
     name: str
     is_node: bool
     disks: int
-    missing: int  # copies
+    missing: int  # Number of missing replicas.
 
 
 def absent(devices: Sequence[dict[str, Any]]) -> list[Absent]:
-    """Who is away, whole nodes as one. Pure."""
+    """Return the unavailable devices, merging those of a node that is entirely down."""
     by_node: dict[str, list[dict[str, Any]]] = {}
-    for one in devices:
-        by_node.setdefault(one["node"], []).append(one)
-    found = []
-    for node, own in by_node.items():
-        away = [one for one in own if one["state"] in AWAY]
-        if len(by_node) > 1 and len(away) == len(own):
-            found.append(Absent(node, True, len(own), sum(one["missing"] for one in own)))
+    for device in devices:
+        by_node.setdefault(device["node"], []).append(device)
+    outages = []
+    for node, node_devices in by_node.items():
+        away = [device for device in node_devices if device["state"] in AWAY]
+        if len(by_node) > 1 and len(away) == len(node_devices):
+            outages.append(
+                Absent(
+                    node, True, len(node_devices), sum(device["missing"] for device in node_devices)
+                )
+            )
         else:
-            found += [Absent(one["name"], False, 1, one["missing"]) for one in away]
-    return found
+            outages += [Absent(device["name"], False, 1, device["missing"]) for device in away]
+    return outages
 
 
 def headline(ring: dict[str, Any]) -> str:
-    """How the data is, in one sentence. Pure."""
+    """Return a one-sentence summary of the ring's replication state."""
     change, missing, total = ring["change"], ring["missing"], f"{ring['partitions']:,}"
     away = absent(ring["devices"])
     if ring["out_of_reach"]:
         return f"{ring['out_of_reach']:,} of {total} partitions cannot be reached"
     if missing:
-        whose = f": {away[0].name} is away" if len(away) == 1 else ""
-        return f"{missing:,} of {total} partitions lack a copy{whose}"
+        cause = f": {away[0].name} is away" if len(away) == 1 else ""
+        return f"{missing:,} of {total} partitions lack a copy{cause}"
     if change is not None:
         count = change["copies_left"]
         verb = "are held" if change["paused"] else "move back" if change["back"] else "are moving"
@@ -79,6 +87,6 @@ def headline(ring: dict[str, Any]) -> str:
 
 
 def fill(device: dict[str, Any]) -> float:
-    """Percent of a device's disk that is taken, by what is known of it. Pure."""
+    """Return a device's disk usage in percent, or 0 if its size is unknown."""
     size = device["disk_bytes"]
     return 100 * (1 - device["free_bytes"] / size) if size else 0.0

@@ -1,4 +1,4 @@
-"""The page of nodes: the machines of the cloud, what runs on them, and the slowest requests of late."""
+"""Nodes page: the cloud's machines, their processes and slow recent requests."""
 
 from __future__ import annotations
 
@@ -15,8 +15,8 @@ REQUESTS = 10
 
 
 async def nodes(visit: PageRequest) -> Response:
-    """All of them; hosts of guests are left out when the compute service does not tell them."""
-    found, slow, guests = await asyncio.gather(
+    """Render the node list, omitting hypervisor data if the compute API fails."""
+    node_report, slow, guests = await asyncio.gather(
         ask(visit, "GET", "/nodes"),
         ask(visit, "GET", f"/requests?limit={REQUESTS}"),
         visit.ask("GET", HYPERVISORS),
@@ -25,9 +25,9 @@ async def nodes(visit: PageRequest) -> Response:
     return await show(
         visit,
         "nodes.html",
-        nodes=found["nodes"],
-        here_node=found["node"],
-        processes=found["processes"],
-        hosts={one["hypervisor_hostname"]: one for one in hosts},
+        nodes=node_report["nodes"],
+        here_node=node_report["node"],
+        processes=node_report["processes"],
+        hosts={host["hypervisor_hostname"]: host for host in hosts},
         requests=slow["requests"],
     )

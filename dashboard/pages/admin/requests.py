@@ -1,4 +1,4 @@
-"""The page of one request: where its time went, as a waterfall."""
+"""Request trace page, which shows a request's calls as a waterfall."""
 
 from __future__ import annotations
 
@@ -14,48 +14,50 @@ from dashboard.request_context import PREFIX, PageRequest
 
 
 class Bar(NamedTuple):
-    """A call of the request; beginning and length in percent of the whole."""
+    """One call in a trace. `begin` and `length` are percentages of the total time."""
 
     what: str
     where: str
     begin: float
     length: float
-    took_us: int | None  # None: no answer came in time
+    took_us: int | None  # None if the call timed out.
 
 
 async def request(visit: PageRequest) -> Response:
-    """By its id, which every answer and every refusal has."""
+    """Render the trace of a request ID, which every response and error includes."""
     name = visit.query.get("id", "").strip()
     if not name:
         return login.led(f"{PREFIX}/nodes")
-    found, ring = await asyncio.gather(
+    body, ring = await asyncio.gather(
         ask(visit, "GET", f"/requests/{quote(name, safe='')}"), ask(visit, "GET", "/ring")
     )
-    disks = {one["id"]: one["name"] for one in ring["ring"]["devices"]}
-    shown = found["request"]
-    bars = waterfall(shown, disks)
-    longest = max(bars, key=lambda one: one.length, default=None)
-    return await show(visit, "request.html", request=shown, bars=bars, longest=longest)
+    disks = {device["id"]: device["name"] for device in ring["ring"]["devices"]}
+    trace = body["request"]
+    bars = waterfall(trace, disks)
+    longest = max(bars, key=lambda bar: bar.length, default=None)
+    return await show(visit, "request.html", request=trace, bars=bars, longest=longest)
 
 
 def waterfall(request: dict[str, Any], disks: dict[int, str]) -> list[Bar]:
-    """A bar for each call, in the order of their beginnings. What was not answered lasts to the end. Pure."""
-    whole = max(
+    """Return one bar per call, in start order. Unanswered calls extend to the end."""
+    total_us = max(
         [
             request["took_us"],
             1,
-            *(one["after_us"] + (one["took_us"] or 0) for one in request["calls"]),
+            *(call["after_us"] + (call["took_us"] or 0) for call in request["calls"]),
         ]
     )
     return [
         Bar(
-            one["what"],
-            one["where"]
-            if one["device"] is None
-            else f"disk {disks.get(one['device'], one['device'])}",
-            100 * one["after_us"] / whole,
-            100 * (whole - one["after_us"] if one["took_us"] is None else one["took_us"]) / whole,
-            one["took_us"],
+            call["what"],
+            call["where"]
+            if call["device"] is None
+            else f"disk {disks.get(call['device'], call['device'])}",
+            100 * call["after_us"] / total_us,
+            100
+            * (total_us - call["after_us"] if call["took_us"] is None else call["took_us"])
+            / total_us,
+            call["took_us"],
         )
-        for one in request["calls"]
+        for call in request["calls"]
     ]

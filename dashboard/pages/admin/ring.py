@@ -1,4 +1,4 @@
-"""Pages of the ring: a picture of where copies lie, with what moves and what is missing; and its changes, planned before they are applied."""
+"""Ring pages: a replica placement chart, and staging and applying ring changes."""
 
 from __future__ import annotations
 
@@ -25,56 +25,62 @@ STEERS: dict[str, tuple[str, str, Any]] = {
 
 
 async def ring(visit: PageRequest) -> Response:
-    """How it is now; it follows by itself what moves."""
-    found = (await ask(visit, "GET", f"/ring?slices={SLICES}"))["ring"]
-    places, devices = found["places"], {one["id"]: one for one in found["devices"]}
+    """Render the ring's current state. The page refreshes while replicas move."""
+    ring_state = (await ask(visit, "GET", f"/ring?slices={SLICES}"))["ring"]
+    places, devices = (
+        ring_state["places"],
+        {device["id"]: device for device in ring_state["devices"]},
+    )
     names = ring_chart.circle_names(places["copies"], devices)
     return await show(
         visit,
         "ring.html",
-        ring=found,
-        headline=headline(found),
+        ring=ring_state,
+        headline=headline(ring_state),
         drawing=ring_chart.ring(places),
         circles_named=names,
-        zones=grouped(found["devices"]),
+        zones=grouped(ring_state["devices"]),
         states=STATES,
         fill=fill,
     )
 
 
 def grouped(devices: list[dict[str, Any]]) -> list[tuple[int, str, list[dict[str, Any]]]]:
-    """Devices by zone and node. Pure."""
+    """Group devices by zone and node."""
 
-    def place(one: dict[str, Any]) -> tuple[int, int, str]:
-        return one["region"], one["zone"], one["node"]
+    def location_key(device: dict[str, Any]) -> tuple[int, int, str]:
+        return device["region"], device["zone"], device["node"]
 
-    ordered = sorted(devices, key=lambda one: (*place(one), one["id"]))
-    return [(zone, node, list(some)) for (_, zone, node), some in groupby(ordered, place)]
+    ordered = sorted(devices, key=lambda device: (*location_key(device), device["id"]))
+    return [
+        (zone, node, list(node_devices))
+        for (_, zone, node), node_devices in groupby(ordered, location_key)
+    ]
 
 
 async def change(visit: PageRequest, message: str = "") -> Response:
-    """What is staged, what it would move, and the forms to stage more."""
-    found, planned = await asyncio.gather(
+    """Render the staged changes, their rebalance plan and forms to stage more."""
+    body, planned = await asyncio.gather(
         ask(visit, "GET", "/ring"), ask(visit, "GET", "/ring/plan")
     )
-    devices, wanted = found["ring"]["devices"], planned["wanted"]
+    devices, desired_devices = body["ring"]["devices"], planned["wanted"]
     return await show(
         visit,
         "change-ring.html",
         400 if message else 200,
-        ring=found["ring"],
+        ring=body["ring"],
         plan=planned["plan"],
-        wanted=wanted,
-        states={one["id"]: one["state"] for one in devices},
-        names={one["id"]: one["name"] for one in (*devices, *wanted)},
-        nodes=sorted({one["node"] for one in devices}),
+        wanted=desired_devices,
+        states={device["id"]: device["state"] for device in devices},
+        names={device["id"]: device["name"] for device in (*devices, *desired_devices)},
+        nodes=sorted({device["node"] for device in devices}),
         form={name: visit.field(name) for name in ("directory", "node", "zone", "weight")},
         message=message,
     )
 
 
 async def _staged(visit: PageRequest, method: str, path: str, body: Any = None) -> Response:
-    """Stage something, and show what comes of it; what is refused is said beside the form."""
+    """Stage a change and redirect to the plan, or show the error next to the form."""
     try:
         await ask(visit, method, path, body)
     except RingstackError as error:
@@ -85,18 +91,18 @@ async def _staged(visit: PageRequest, method: str, path: str, body: Any = None) 
 
 
 async def add_device(visit: PageRequest) -> Response:
-    """Stage a disk."""
-    wanted: dict[str, Any] = {"path": visit.field("directory")}
+    """Stage the addition of a device."""
+    device: dict[str, Any] = {"path": visit.field("directory")}
     if visit.field("node"):
-        wanted["node"] = visit.field("node")
+        device["node"] = visit.field("node")
     if is_number(visit.field("zone")):
-        wanted["zone"] = int(visit.field("zone"))
-    wanted["weight"] = _number(visit.field("weight") or "100")
-    return await _staged(visit, "POST", "/ring/devices", {"device": wanted})
+        device["zone"] = int(visit.field("zone"))
+    device["weight"] = _number(visit.field("weight") or "100")
+    return await _staged(visit, "POST", "/ring/devices", {"device": device})
 
 
 async def change_device(visit: PageRequest) -> Response:
-    """Stage another weight for a device, its removal, or an empty one in its place."""
+    """Stage a weight change, removal or replacement of a device."""
     path, action = f"/ring/devices/{quote(visit.place['device'], safe='')}", visit.place["action"]
     if action == "weigh":
         body = {"device": {"weight": _number(visit.field("weight"))}}
@@ -109,7 +115,7 @@ async def change_device(visit: PageRequest) -> Response:
 
 
 def _number(text: str) -> float | str:
-    """A number as a form has it; what is none is for the service to refuse. Pure."""
+    """Parse a form value as a float, leaving invalid input for the API to reject."""
     try:
         return float(text)
     except ValueError:
@@ -117,7 +123,7 @@ def _number(text: str) -> float | str:
 
 
 async def steer(visit: PageRequest) -> Response:
-    """Apply what was shown, or hold, go on with, or turn back what moves."""
+    """Apply or discard the staged changes, or pause, resume or revert a rebalance."""
     action = visit.place["action"]
     if action == "apply":
         try:

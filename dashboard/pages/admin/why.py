@@ -1,4 +1,4 @@
-"""The page that says why an object or a server is where it is, and what happens next."""
+"""Page that explains the placement of an object or server and the next steps."""
 
 from __future__ import annotations
 
@@ -15,18 +15,22 @@ SIGNS = {"good": "", "older": "warn", "absent": "bad", "bad": "bad", "silent": "
 
 
 async def why(visit: PageRequest) -> Response:
-    """`object` is BUCKET/NAME of the visitor's project, `server` an id; without either there is only the question."""
-    wanted, server = visit.query.get("object", ""), visit.query.get("server", "")
-    bucket, _, name = wanted.partition("/")
-    found: dict[str, Any] = {}
+    """Explain the placement of the object or server named in the query string.
+
+    `object` is BUCKET/NAME in the user's project and `server` is an ID. With neither, only the form
+    is shown.
+    """
+    object_path, server = visit.query.get("object", ""), visit.query.get("server", "")
+    bucket, _, name = object_path.partition("/")
+    explanation: dict[str, Any] = {}
     message = ""
     try:
         if server:
-            found = await ask(visit, "GET", f"/why/server/{quote(server, safe='')}")
+            explanation = await ask(visit, "GET", f"/why/server/{quote(server, safe='')}")
         elif name:
             query = urlencode({"container": bucket, "name": name})
-            found = await ask(visit, "GET", f"/why/object?{query}")
-        elif wanted:
+            explanation = await ask(visit, "GET", f"/why/object?{query}")
+        elif object_path:
             message = "Give a bucket and a name, with a slash between them."
     except RingstackError as error:
         if error.code == "LogIn":
@@ -37,11 +41,11 @@ async def why(visit: PageRequest) -> Response:
         "why.html",
         400 if message else 200,
         message=message,
-        wanted=wanted,
+        wanted=object_path,
         asked=server,
         bucket=bucket,
         name=name,
-        object=found.get("object"),
-        server=found.get("server"),
+        object=explanation.get("object"),
+        server=explanation.get("server"),
         signs=SIGNS,
     )

@@ -1,4 +1,4 @@
-"""Pages of images: disks that servers begin from, from an address or a file, and with whom they are shared."""
+"""Image pages: listing, import from a URL, file upload and sharing."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ TOP = "/image/v2/images"
 ROWS_MAX = 100
 PATCH = {"content-type": "application/openstack-images-v2.1-json-patch"}
 OCTETS = {"content-type": "application/octet-stream"}
-ENDINGS = {  # of names, and the format that is in such files; distributions call qcow2 .img
+ENDINGS = {  # Disk format by file extension. Distributions use .img for qcow2.
     "img": "qcow2",
     **{name: name for name in ("qcow2", "raw", "iso", "vmdk", "vdi", "vhd", "vhdx")},
 }
@@ -41,16 +41,16 @@ PROJECT = re.compile(r"[0-9a-f]{32}")
 
 
 def state_of(image: dict[str, Any]) -> State:
-    """An image's state. Pure."""
+    """Return an image's display state."""
     if image["status"] == "queued" and image.get("os_glance_import_task"):
-        return STATES["importing"]  # whose turn comes
+        return STATES["importing"]  # The import is waiting for its turn.
     if image["status"] == "queued" and image.get("os_glance_failed_import"):
         return State("Failed", "bad")
     return STATES.get(image["status"]) or State(str(image["status"]).capitalize(), "bad")
 
 
 def described(url: str) -> tuple[str, str]:
-    """Name and format that the end of an address suggests; "" for a format that it does not tell. Pure."""
+    """Infer an image name and disk format from a URL. The format is "" if unknown."""
     path = url.partition("://")[2].partition("?")[0].partition("#")[0].partition("/")[2]
     file = unquote(path).rstrip("/").rpartition("/")[2]
     name, _, ending = file.rpartition(".")
@@ -66,114 +66,120 @@ async def _ask(visit: PageRequest, method: str, path: str, body: Any = None) -> 
 
 
 def image_url(image_id: str) -> str:
-    """The page of an image."""
+    """Return the URL of an image's page."""
     return f"{PREFIX}/image/{quote(image_id, safe='')}"
 
 
 async def images(visit: PageRequest) -> Response:
-    """Images that the project can use, a hundred at a time, and what others offer to it.
+    """Render the project's images, 100 per page, and pending sharing offers.
 
-    Administrators are told of all projects' images, of whatever name, so they ask for their own and the public ones.
+    The API returns all projects' images to administrators, so for them the page requests only their
+    project's images and public ones.
     """
-    own, is_admin = visit.session.project_id, visit.session.is_admin
-    wanted = {"limit": str(ROWS_MAX), "sort": "name:asc", "marker": visit.query.get("after", "")}
-    wanted["owner"] = own if is_admin else ""
-    query = urlencode({name: value for name, value in wanted.items() if value})
+    project_id, is_admin = visit.session.project_id, visit.session.is_admin
+    params = {"limit": str(ROWS_MAX), "sort": "name:asc", "marker": visit.query.get("after", "")}
+    params["owner"] = project_id if is_admin else ""
+    query = urlencode({name: value for name, value in params.items() if value})
     others = "visibility=public" if is_admin else "visibility=shared&member_status=pending"
-    found, more = await asyncio.gather(
+    listing, more = await asyncio.gather(
         _ask(visit, "GET", f"?{query}"), _ask(visit, "GET", f"?{others}&limit={ROWS_MAX}")
     )
-    strange = [one for one in more["images"] if one["owner"] != own]
-    listed = found["images"] + (strange if is_admin and not wanted["marker"] else [])
-    rows = [(one, state_of(one)) for one in listed]
+    strange = [image_info for image_info in more["images"] if image_info["owner"] != project_id]
+    listed = listing["images"] + (strange if is_admin and not params["marker"] else [])
+    rows = [(image_info, state_of(image_info)) for image_info in listed]
     return await show(
         visit,
         "images.html",
         rows=rows,
-        more=found["images"][-1]["id"] if "next" in found else "",
+        more=listing["images"][-1]["id"] if "next" in listing else "",
         offered=[] if is_admin else strange,
         passing=any(state.passing for _, state in rows),
     )
 
 
 async def new_image(visit: PageRequest, message: str = "") -> Response:
-    """The forms, for an address and for a file."""
+    """Render the forms that create an image from a URL or a file."""
     form = {name: visit.field(name) for name in ("name", "url", "format")}
     status = 400 if message else 200
     return await show(visit, "new-image.html", status, message=message, formats=FORMATS, form=form)
 
 
 async def make_image(visit: PageRequest) -> Response:
-    """An image whose bytes are fetched from an address, or come next from the browser (`take_file`)."""
+    """Create an image and import its data from a URL, if one is given.
+
+    Otherwise the browser uploads the data next, through `take_file`.
+    """
     url = visit.field("url").strip()
     name, kind = described(url)
     kind = visit.field("format") or kind
-    made = ""
+    image_id = ""
     try:
         if kind not in FORMATS:
             raise Refused("NoFormat", "The address does not tell the format: choose it.")
-        wanted = {
+        body = {
             "name": visit.field("name") or name,
             "disk_format": kind,
             "container_format": "bare",
         }
-        made = (await _ask(visit, "POST", "", wanted))["id"]
+        image_id = (await _ask(visit, "POST", "", body))["id"]
         if url:
             method = {"name": "web-download", "uri": url}
-            await _ask(visit, "POST", f"/{made}/import", {"method": method})
+            await _ask(visit, "POST", f"/{image_id}/import", {"method": method})
     except RingstackError as error:
         if error.code == "LogIn":
             raise
-        if made:
-            await visit.ask("DELETE", f"{TOP}/{made}")
+        if image_id:
+            await visit.ask("DELETE", f"{TOP}/{image_id}")
         return await new_image(visit, error.message)
-    return login.led(image_url(made))
+    return login.led(image_url(image_id))
 
 
 async def take_file(visit: PageRequest) -> Response:
-    """The bytes of an image, from the page's script to the image service as they come."""
+    """Stream image data from the browser's upload script to the image service."""
     path = f"{TOP}/{quote(visit.place['image'], safe='')}/file"
     reply = await visit.ask("PUT", path, visit.request.body, headers=OCTETS)
-    told = "" if reply.status < 300 else reason_of(reply.body)
-    return Response(reply.status, [("Content-Type", "text/plain; charset=utf-8")], told.encode())
+    message = "" if reply.status < 300 else reason_of(reply.body)
+    return Response(reply.status, [("Content-Type", "text/plain; charset=utf-8")], message.encode())
 
 
 async def image(visit: PageRequest, message: str = "") -> Response:
-    """One image: how far it has come, or who uses it and with whom it is shared."""
+    """Render an image's import progress, or its users and members once it is ready."""
     image_id = quote(visit.place["image"], safe="")
-    found = await _ask(visit, "GET", f"/{image_id}")
-    state, tasks, members, users = state_of(found), [], [], {}
-    if found["status"] in {"active", "deactivated"}:
-        members, users = await asyncio.gather(_members(visit, found), _users(visit, image_id))
+    image_info = await _ask(visit, "GET", f"/{image_id}")
+    state, tasks, members, users = state_of(image_info), [], [], {}
+    if image_info["status"] in {"active", "deactivated"}:
+        members, users = await asyncio.gather(_members(visit, image_info), _users(visit, image_id))
     else:
         tasks = (await _ask(visit, "GET", f"/{image_id}/tasks"))["tasks"]
-    told = tasks[0]["message"] if tasks else ""
-    copied = COPIED.fullmatch(told)
+    task_message = tasks[0]["message"] if tasks else ""
+    copied = COPIED.fullmatch(task_message)
     return await show(
         visit,
         "image.html",
         400 if message else 200,
-        image=found,
+        image=image_info,
         state=state,
-        told=told,
+        told=task_message,
         share=100 * int(copied[1]) / max(1, int(copied[2])) if copied else None,
         members=members,
         users=users,
-        is_own=found["owner"] == visit.session.project_id,
-        place=image_url(found["id"]),
+        is_own=image_info["owner"] == visit.session.project_id,
+        place=image_url(image_info["id"]),
         message=message,
     )
 
 
-async def _members(visit: PageRequest, found: dict[str, Any]) -> list[dict[str, Any]]:
-    if found["visibility"] != "shared":
+async def _members(visit: PageRequest, image_info: dict[str, Any]) -> list[dict[str, Any]]:
+    if image_info["visibility"] != "shared":
         return []
-    members: list[dict[str, Any]] = (await _ask(visit, "GET", f"/{found['id']}/members"))["members"]
+    members: list[dict[str, Any]] = (await _ask(visit, "GET", f"/{image_info['id']}/members"))[
+        "members"
+    ]
     return members
 
 
 async def _users(visit: PageRequest, image_id: str) -> dict[str, list[dict[str, Any]]]:
-    """Servers and volumes of the project that began from an image."""
+    """Return the project's servers and volumes that were created from an image."""
     holding = urlencode({"glance_metadata": str({"image_id": image_id}), "limit": ROWS_MAX})
     servers, volumes = await asyncio.gather(
         visit.ask(
@@ -188,7 +194,7 @@ async def _users(visit: PageRequest, image_id: str) -> dict[str, list[dict[str, 
 
 
 async def act(visit: PageRequest) -> Response:
-    """Share an image with a project or no longer, open it to all, or take what another project offers."""
+    """Share or unshare an image, change its visibility, or accept a sharing offer."""
     action, image_id = visit.place["action"], quote(visit.place["image"], safe="")
     try:
         if action == "share":
@@ -198,7 +204,9 @@ async def act(visit: PageRequest) -> Response:
             members = visit.form.get("member", [])
             await delete_each(
                 members,
-                lambda one: _ask(visit, "DELETE", f"/{image_id}/members/{quote(one, safe='')}"),
+                lambda member_id: _ask(
+                    visit, "DELETE", f"/{image_id}/members/{quote(member_id, safe='')}"
+                ),
             )
         elif action == "accept":
             path = f"/{image_id}/members/{visit.session.project_id}"
@@ -217,39 +225,44 @@ async def act(visit: PageRequest) -> Response:
     return login.led(image_url(visit.place["image"]))
 
 
-async def _project(visit: PageRequest, told: str) -> str:
-    """The id of a project: of the visitor's own by name, of others for who may look them up. Raises Refused."""
-    own = await login.projects_of(visit, visit.session)
-    found = [one["id"] for one in own if one["name"] == told]
-    if found or PROJECT.fullmatch(told):
-        return str(found[0]) if found else told
+async def _project(visit: PageRequest, name_or_id: str) -> str:
+    """Resolve a project name or ID to an ID, or raise Refused.
+
+    Names of other projects resolve only for users with permission to list projects.
+    """
+    user_projects = await login.projects_of(visit, visit.session)
+    matches = [project["id"] for project in user_projects if project["name"] == name_or_id]
+    if matches or PROJECT.fullmatch(name_or_id):
+        return str(matches[0]) if matches else name_or_id
     try:
         directory = Directory(visit, visit.session.token)
-        listed = await directory.ask("GET", f"/projects?{urlencode({'name': told})}")
+        listed = await directory.ask("GET", f"/projects?{urlencode({'name': name_or_id})}")
         return str(listed["projects"][0]["id"])
     except (Refused, IndexError):
-        text = f"No project named {told} is known to you: ask its members for its id."
+        text = f"No project named {name_or_id} is known to you: ask its members for its id."
         raise Refused("NoProject", text) from None
 
 
 async def delete(visit: PageRequest) -> Response:
-    """Ask once, naming what is meant and what began from it; then delete images."""
+    """Delete images after a confirmation that lists resources created from them."""
     chosen = visit.form.get("image", [])
     if not chosen:
         return login.led(f"{PREFIX}/images")
     if visit.field("sure") != "yes":
         items, hanging = [], {}
-        for one in chosen:
-            found = await _ask(visit, "GET", f"/{quote(one, safe='')}")
-            items.append((found["id"], found["name"] or found["id"]))
-            users = await _users(visit, found["id"])
-            hanging[found["id"]] = [
-                f"{kind} {one['name'] or one['id']} began from it, and stays"
-                for kind, some in users.items()
-                for one in some
+        for image_id in chosen:
+            image_info = await _ask(visit, "GET", f"/{quote(image_id, safe='')}")
+            items.append((image_info["id"], image_info["name"] or image_info["id"]))
+            users = await _users(visit, image_info["id"])
+            hanging[image_info["id"]] = [
+                f"{kind} {resource['name'] or resource['id']} began from it, and stays"
+                for kind, resources in users.items()
+                for resource in resources
             ]
         return await show(
             visit, "sure.html", kind="image", items=items, plural="images", hanging=hanging
         )
-    await delete_each(chosen, lambda one: _ask(visit, "DELETE", f"/{quote(one, safe='')}"))
+    await delete_each(
+        chosen, lambda selected_id: _ask(visit, "DELETE", f"/{quote(selected_id, safe='')}")
+    )
     return login.led(f"{PREFIX}/images")

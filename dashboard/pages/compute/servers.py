@@ -1,4 +1,4 @@
-"""Pages of servers: what runs, a new one in a form, and one with its addresses, disks and last words."""
+"""Server pages: the list, the creation form and the detail page with console log."""
 
 from __future__ import annotations
 
@@ -19,15 +19,15 @@ TOP = "/compute/v2.1"
 VERSION = {"OpenStack-API-Version": "compute 2.79"}
 ROWS_MAX = 100
 FIELDS = ("name", "image", "flavor", "network", "key", "public_key", "outside")
-LINES = 25  # of what a server has written to its console
-LOG_CHARS = 20_000  # of these lines: a server may write without ends
-# what a terminal acts on instead of showing it (ECMA-48): sequences, titles, other controls but tabs and ends of lines
+LINES = 25  # Console log lines to show.
+LOG_CHARS = 20_000  # Limit on those lines, because a server may write without newlines.
+# ECMA-48 escape sequences, title sequences and control characters other than tab and newline.
 CONTROLS = re.compile(
     r"\x1b\[[0-?]*[ -/]*[@-~]|\x1b\][^\x07\x1b]*(?:\x07|\x1b\\)?|\x1b[ -/]*[0-~]?|[\0-\x08\x0b-\x1f\x7f]"
 )
-DETACH_S = 30  # for so long a page waits for a disk to go
-IMAGES_MAX = 100  # of one kind, to choose from
-NEW_KEY = "*"  # no key has this name
+DETACH_S = 30  # How long a page waits for a volume to detach.
+IMAGES_MAX = 100  # Images per category in the creation form.
+NEW_KEY = "*"  # Form value for "new key pair"; not a valid key name.
 ACTIONS: dict[str, Any] = {
     "start": {"os-start": None},
     "stop": {"os-stop": None},
@@ -37,7 +37,7 @@ ACTIONS: dict[str, Any] = {
 
 
 class State(NamedTuple):
-    """How a server is, in a word, and the sign before it; `passing` states end by themselves."""
+    """Display form of a state: label and icon. `passing` marks a transitional state."""
 
     word: str
     sign: str = ""
@@ -55,7 +55,7 @@ STATES = {
 
 
 def state_of(server: dict[str, Any]) -> State:
-    """A server's state; what is being done to it counts more than what it was. Pure."""
+    """Return a server's display state. A task state takes precedence over the status."""
     task = server.get("OS-EXT-STS:task_state")
     if task:
         return State(str(task).replace("_", " ").capitalize(), "move", passing=True)
@@ -64,48 +64,54 @@ def state_of(server: dict[str, Any]) -> State:
 
 
 def addresses_of(server: dict[str, Any]) -> list[tuple[str, str]]:
-    """Address and network, those for the outside first. Pure."""
-    found = [
-        (one["OS-EXT-IPS:type"] != "floating", one["addr"], network)
+    """Return a server's (address, network) pairs, floating IPs first."""
+    addresses = [
+        (address["OS-EXT-IPS:type"] != "floating", address["addr"], network)
         for network, ports in server["addresses"].items()
-        for one in ports
+        for address in ports
     ]
     return [
-        (one, network if is_inside else "from outside") for is_inside, one, network in sorted(found)
+        (address, network if is_inside else "from outside")
+        for is_inside, address, network in sorted(addresses)
     ]
 
 
 class Disk(NamedTuple):
-    """A volume that a server has, by the name that the server gives it."""
+    """Volume attached to a server, with its device name in the server."""
 
     id: str
     name: str
     device: str = ""
-    change: str = ""  # what is being done to it
+    change: str = ""  # "attaching", "detaching" or "".
 
 
 def disks_of(
     server: dict[str, Any], volumes: list[dict[str, Any]], leaving: str = ""
 ) -> list[Disk]:
-    """The volumes of a server, of which those in `volumes` are known by name. Pure."""
-    known = {}
-    for one in volumes:
-        held = (at["device"] for at in one["attachments"] if at["server_id"] == server["id"])
-        change = "attaching" if one["status"] in {"reserved", "attaching"} else ""
-        change = "detaching" if one["id"] == leaving else change
-        known[one["id"]] = Disk(one["id"], one["name"] or one["id"], next(held, "") or "", change)
-    chosen = [one["id"] for one in server["os-extended-volumes:volumes_attached"]]
-    return [known.get(one) or Disk(one, one) for one in chosen]
+    """Return a server's volumes, taking names and devices from `volumes` if listed."""
+    disks_by_id = {}
+    for volume in volumes:
+        devices = (at["device"] for at in volume["attachments"] if at["server_id"] == server["id"])
+        change = "attaching" if volume["status"] in {"reserved", "attaching"} else ""
+        change = "detaching" if volume["id"] == leaving else change
+        disks_by_id[volume["id"]] = Disk(
+            volume["id"], volume["name"] or volume["id"], next(devices, "") or "", change
+        )
+    chosen = [attached["id"] for attached in server["os-extended-volumes:volumes_attached"]]
+    return [disks_by_id.get(volume_id) or Disk(volume_id, volume_id) for volume_id in chosen]
 
 
 def detaching(visit: PageRequest, volume_id: str) -> str:
-    """The query of the page after a detachment: no API tells of one before it is over, nor of one that a guest refuses."""
+    """Return the query string that makes a page wait for a volume to detach.
+
+    No API reports a detach that is in progress or that the guest rejects.
+    """
     until_s = visit.site.env.wall_us() // 1_000_000 + DETACH_S
     return urlencode({"leaving": volume_id, "until": until_s})
 
 
 def leaving_of(visit: PageRequest) -> str:
-    """The volume that a page is to wait for, see `detaching`."""
+    """Return the ID of the volume that the page waits for, or ""; see `detaching`."""
     until_s = visit.query.get("until", "")
     waits = is_number(until_s) and visit.site.env.wall_us() < int(until_s) * 1_000_000
     return visit.query.get("leaving", "") if waits else ""
@@ -118,9 +124,9 @@ async def _ask(visit: PageRequest, method: str, path: str, body: Any = None) -> 
 
 
 async def first_port(visit: PageRequest, server_id: str) -> str:
-    """A server's first port. Raises Refused.
+    """Return the ID of a server's first port, or raise Refused if it has none.
 
-    Compute knows them; ports themselves say whose they are in the words of who made them.
+    The compute API is queried because a port's own device fields are set by the port's creator.
     """
     path = f"/servers/{quote(server_id, safe='')}/os-interface"
     ports = (await _ask(visit, "GET", path))["interfaceAttachments"]
@@ -130,35 +136,41 @@ async def first_port(visit: PageRequest, server_id: str) -> str:
 
 
 async def server_names(visit: PageRequest) -> dict[str, str]:
-    """Names of the project's servers by id, a thousand of them."""
+    """Return the names of up to 1,000 of the project's servers, by ID."""
     if not visit.session.offers("servers"):
         return {}
-    found = await _ask(visit, "GET", "/servers?limit=1000")
-    return {one["id"]: one["name"] for one in found["servers"]}
+    body = await _ask(visit, "GET", "/servers?limit=1000")
+    return {server_info["id"]: server_info["name"] for server_info in body["servers"]}
 
 
 def server_url(server_id: str) -> str:
-    """The page of a server."""
+    """Return the URL of a server's page."""
     return f"{PREFIX}/server/{quote(server_id, safe='')}"
 
 
 async def _is_hostless(visit: PageRequest) -> bool:
-    """No host takes a server: there is none, or all are disabled. Who is not told may try."""
+    """Return True if no compute host is available.
+
+    If the query fails, return False so that the user can still try.
+    """
     reply = await visit.ask("GET", f"{TOP}/os-availability-zone", headers=VERSION)
     return reply.status == 200 and not any(
-        one["zoneState"]["available"] for one in reply.body["availabilityZoneInfo"]
+        zone["zoneState"]["available"] for zone in reply.body["availabilityZoneInfo"]
     )
 
 
 async def servers(visit: PageRequest) -> Response:
-    """All servers of the project, a hundred at a time."""
+    """Render the project's servers, 100 per page."""
     after = visit.query.get("after", "")
     marker = f"&marker={quote(after, safe='')}" if after else ""
-    found, hostless = await asyncio.gather(
+    listing, hostless = await asyncio.gather(
         _ask(visit, "GET", f"/servers/detail?limit={ROWS_MAX}{marker}"), _is_hostless(visit)
     )
-    rows = [(one, state_of(one), addresses_of(one)[:1]) for one in found["servers"]]
-    more = rows[-1][0]["id"] if "servers_links" in found else ""
+    rows = [
+        (server_info, state_of(server_info), addresses_of(server_info)[:1])
+        for server_info in listing["servers"]
+    ]
+    more = rows[-1][0]["id"] if "servers_links" in listing else ""
     passing = any(state.passing for _, state, _ in rows)
     return await show(
         visit, "servers.html", rows=rows, more=more, passing=passing, hostless=hostless
@@ -166,7 +178,7 @@ async def servers(visit: PageRequest) -> Response:
 
 
 async def new_server(visit: PageRequest, message: str = "") -> Response:
-    """The form, with what there is to choose from; none where it could only fail."""
+    """Render the server creation form, or a notice if no host is available."""
     if await _is_hostless(visit):
         return await show(
             visit, "new-server.html", 400 if message else 200, message=message, hostless=True
@@ -177,60 +189,70 @@ async def new_server(visit: PageRequest, message: str = "") -> Response:
         visit.ask("GET", "/network/v2.0/networks"),
         _images(visit),
     )
-    known = usable(visit, raise_for_status(NETWORK, networks).body["networks"])
+    usable_networks = usable(visit, raise_for_status(NETWORK, networks).body["networks"])
     return await show(
         visit,
         "new-server.html",
         400 if message else 200,
         message=message,
         hostless=False,
-        projects=[],  # no choice at the foot: a page asks six times at most
-        flavors=sorted(flavors["flavors"], key=lambda one: (one["ram"], one["vcpus"])),
-        keys=[one["keypair"]["name"] for one in keys["keypairs"]],
-        networks=[one for one in known if not one["router:external"]],
-        outside=[one for one in known if one["router:external"]],
+        projects=[],  # Omit the project switcher, as a page may make at most six API calls.
+        flavors=sorted(flavors["flavors"], key=lambda flavor: (flavor["ram"], flavor["vcpus"])),
+        keys=[entry["keypair"]["name"] for entry in keys["keypairs"]],
+        networks=[network for network in usable_networks if not network["router:external"]],
+        outside=[network for network in usable_networks if network["router:external"]],
         images=images,
         new_key=NEW_KEY,
         form={name: visit.field(name) or visit.query.get(name, "") for name in FIELDS},
     )
 
 
-def usable(visit: PageRequest, known: list[dict[str, Any]]) -> list[dict[str, Any]]:
-    """Networks to choose from: administrators are told all projects' by the API, and whoever owns one may name it as he likes."""
-    own = visit.session.project_id
+def usable(visit: PageRequest, networks: list[dict[str, Any]]) -> list[dict[str, Any]]:
+    """Return the project's own, shared and external networks.
+
+    The API returns all projects' networks to administrators, and their names can be misleading.
+    """
+    project_id = visit.session.project_id
     return [
-        one for one in known if one["project_id"] == own or one["shared"] or one["router:external"]
+        network
+        for network in networks
+        if network["project_id"] == project_id or network["shared"] or network["router:external"]
     ]
 
 
 async def _images(visit: PageRequest) -> list[dict[str, Any]]:
-    """The project's images, then everybody's, then what others share: administrators are told all projects', of whatever name."""
+    """Return the images to offer: the project's own, then public, then shared ones.
+
+    The API returns all projects' images to administrators, and their names can be misleading.
+    """
 
     async def listed(query: str) -> list[dict[str, Any]]:
         reply = await visit.ask("GET", f"/image/v2/images?status=active&limit={IMAGES_MAX}&{query}")
         return list(raise_for_status(IMAGE, reply).body["images"])
 
-    found = await listed("sort=name:asc")
-    if not visit.session.is_admin:  # who is told of nothing else
-        return found
+    active_images = await listed("sort=name:asc")
+    if not visit.session.is_admin:  # The API already filters the list for other users.
+        return active_images
     kinds = [
         ("owner", visit.session.project_id),
         ("visibility", "public"),
         ("visibility", "shared"),
     ]
-    if len(found) < IMAGES_MAX:
-        parts = [[one for one in found if one[name] == value] for name, value in kinds]
-    else:  # others' images may have pushed them out of one list
+    if len(active_images) < IMAGES_MAX:
+        parts = [
+            [image for image in active_images if image[name] == value] for name, value in kinds
+        ]
+    else:  # Other projects' images may have filled the single listing.
         parts = await asyncio.gather(*(listed(f"{name}={value}") for name, value in kinds))
-    return list({one["id"]: one for part in parts for one in part}.values())
+    return list({image["id"]: image for part in parts for image in part}.values())
 
 
 async def make_server(visit: PageRequest) -> Response:
-    """Start a server, with a new key pair and an address for the outside if asked; what is refused is said beside the form.
+    """Create a server, optionally with a new key pair and a floating IP.
 
-    Of a pair that is made here, the private key is shown once.
+    A rejection is shown next to the form. The private key of a generated pair is shown once.
     """
-    wanted: dict[str, Any] = {
+    server_spec: dict[str, Any] = {
         "name": visit.field("name"),
         "flavorRef": visit.field("flavor"),
         "imageRef": visit.field("image"),
@@ -245,19 +267,19 @@ async def make_server(visit: PageRequest) -> Response:
         if public_key or visit.field("key") == NEW_KEY:
             pair = {"name": visit.field("name"), "type": "ssh"}
             pair |= {"public_key": public_key} if public_key else {}
-            known = await _ask(visit, "POST", "/os-keypairs", {"keypair": pair})
-            private_key = known["keypair"].get("private_key", "")
-            own_pair = wanted["key_name"] = pair["name"]
+            keypair_body = await _ask(visit, "POST", "/os-keypairs", {"keypair": pair})
+            private_key = keypair_body["keypair"].get("private_key", "")
+            own_pair = server_spec["key_name"] = pair["name"]
         elif visit.field("key"):
-            wanted["key_name"] = visit.field("key")
-        made = await _ask(visit, "POST", "/servers", {"server": wanted})
+            server_spec["key_name"] = visit.field("key")
+        created = await _ask(visit, "POST", "/servers", {"server": server_spec})
     except Refused as error:
         if error.code == "LogIn":
             raise
-        if own_pair:  # or the next try would meet it
+        if own_pair:  # Delete the new key pair, or a retry would conflict with it.
             await _ask(visit, "DELETE", f"/os-keypairs/{quote(own_pair, safe='')}")
         return await new_server(visit, error.message)
-    server_id = made["server"]["id"]
+    server_id = created["server"]["id"]
     if visit.field("outside"):
         await _open_to_outside(visit, server_id, visit.field("outside"))
     if private_key:
@@ -267,34 +289,42 @@ async def make_server(visit: PageRequest) -> Response:
 
 
 async def _open_to_outside(visit: PageRequest, server_id: str, network_id: str) -> None:
-    """Give a server's first port an address of an outside network."""
-    wanted = {"floating_network_id": network_id, "port_id": await first_port(visit, server_id)}
+    """Associate a new floating IP with a server's first port."""
+    floating_ip = {"floating_network_id": network_id, "port_id": await first_port(visit, server_id)}
     raise_for_status(
-        NETWORK, await visit.ask("POST", "/network/v2.0/floatingips", {"floatingip": wanted})
+        NETWORK, await visit.ask("POST", "/network/v2.0/floatingips", {"floatingip": floating_ip})
     )
 
 
 async def _last_words(visit: PageRequest, server_id: str) -> str:
-    """What a server has last written to its serial line, or why nobody can tell."""
-    wanted = {"os-getConsoleOutput": {"length": LINES}}
+    """Return the end of a server's console log, or the error message on failure."""
+    body = {"os-getConsoleOutput": {"length": LINES}}
     try:
-        log = (await _ask(visit, "POST", f"/servers/{server_id}/action", wanted))["output"]
+        log = (await _ask(visit, "POST", f"/servers/{server_id}/action", body))["output"]
     except RingstackError as error:
         log = error.message
     return CONTROLS.sub("", log[-LOG_CHARS:])
 
 
 async def server(visit: PageRequest, private_key: str = "") -> Response:
-    """One server; its last words are left out when nobody can tell them."""
+    """Render a server's page. The console log appears only if ACTIVE or SHUTOFF."""
     server_id = quote(visit.place["server"], safe="")
-    found = (await _ask(visit, "GET", f"/servers/{server_id}"))["server"]
-    log = await _last_words(visit, server_id) if found["status"] in {"ACTIVE", "SHUTOFF"} else ""
+    server_info = (await _ask(visit, "GET", f"/servers/{server_id}"))["server"]
+    log = (
+        await _last_words(visit, server_id)
+        if server_info["status"] in {"ACTIVE", "SHUTOFF"}
+        else ""
+    )
     path = f"/volume/v3/{visit.session.project_id}/volumes/detail?limit={ROWS_MAX}"
     volumes: list[dict[str, Any]] = []
     if visit.session.offers("volumes"):
         volumes = raise_for_status(VOLUMES, await visit.ask("GET", path)).body["volumes"]
-    ports = [one for some in found["addresses"].values() for one in some]
-    is_open = any(one["OS-EXT-IPS:type"] == "floating" for one in ports)
+    ports = [
+        address
+        for network_addresses in server_info["addresses"].values()
+        for address in network_addresses
+    ]
+    is_open = any(address["OS-EXT-IPS:type"] == "floating" for address in ports)
     outside: list[dict[str, Any]] = []
     if ports and not is_open and visit.session.offers("networks"):
         reply = await visit.ask("GET", "/network/v2.0/networks?router:external=true")
@@ -302,26 +332,28 @@ async def server(visit: PageRequest, private_key: str = "") -> Response:
     return await show(
         visit,
         "server.html",
-        server=found,
-        state=state_of(found),
-        addresses=addresses_of(found),
+        server=server_info,
+        state=state_of(server_info),
+        addresses=addresses_of(server_info),
         outside=outside,
-        door=addresses_of(found)[0][0] if is_open else "",
-        disks=disks_of(found, volumes, leaving_of(visit)),
-        free=[one for one in volumes if one["status"] == "available"],
+        door=addresses_of(server_info)[0][0] if is_open else "",
+        disks=disks_of(server_info, volumes, leaving_of(visit)),
+        free=[volume for volume in volumes if volume["status"] == "available"],
         log=log,
         private_key=private_key,
-        place=server_url(found["id"]),
+        place=server_url(server_info["id"]),
     )
 
 
 async def act(visit: PageRequest) -> Response:
-    """Start, stop or restart a server, make an image of its disk, attach another, or open it to the outside."""
+    """Start, stop, reboot or snapshot a server, or attach a volume or floating IP."""
     server_id, action = visit.place["server"], visit.place["action"]
     if action == "image":
-        wanted = {"createImage": {"name": visit.field("name")}}
-        made = await _ask(visit, "POST", f"/servers/{quote(server_id, safe='')}/action", wanted)
-        return login.led(f"{PREFIX}/image/{made['image_id']}")
+        image_request = {"createImage": {"name": visit.field("name")}}
+        created = await _ask(
+            visit, "POST", f"/servers/{quote(server_id, safe='')}/action", image_request
+        )
+        return login.led(f"{PREFIX}/image/{created['image_id']}")
     if action == "open":
         await _open_to_outside(visit, server_id, visit.field("network"))
     elif action == "attach":
@@ -336,37 +368,46 @@ async def act(visit: PageRequest) -> Response:
 
 
 async def _console_url(visit: PageRequest, protocol: str, kind: str) -> str:
-    wanted = {"remote_console": {"protocol": protocol, "type": kind}}
+    body = {"remote_console": {"protocol": protocol, "type": kind}}
     path = f"/servers/{quote(visit.place['server'], safe='')}/remote-consoles"
-    return str((await _ask(visit, "POST", path, wanted))["remote_console"]["url"])
+    return str((await _ask(visit, "POST", path, body))["remote_console"]["url"])
 
 
 async def screen(visit: PageRequest) -> Response:
-    """Lead the browser to the server's screen."""
+    """Redirect to the server's VNC console."""
     return login.led(await _console_url(visit, "vnc", "novnc"))
 
 
 async def serial(visit: PageRequest) -> Response:
-    """A terminal on the server's serial line, which goes on from its last words."""
+    """Render a serial console that starts with the end of the console log."""
     server_id = quote(visit.place["server"], safe="")
-    found = (await _ask(visit, "GET", f"/servers/{server_id}"))["server"]
+    server_info = (await _ask(visit, "GET", f"/servers/{server_id}"))["server"]
     line = log = ""
-    if found["status"] == "ACTIVE":
+    if server_info["status"] == "ACTIVE":
         line, log = await asyncio.gather(
             _console_url(visit, "serial", "serial"), _last_words(visit, server_id)
         )
-    shown = {"server": found, "state": state_of(found), "place": server_url(found["id"])}
-    return await show(visit, "serial.html", line=line, log=log, **shown)
+    page_context = {
+        "server": server_info,
+        "state": state_of(server_info),
+        "place": server_url(server_info["id"]),
+    }
+    return await show(visit, "serial.html", line=line, log=log, **page_context)
 
 
 async def delete(visit: PageRequest) -> Response:
-    """Ask once, naming what is meant; then delete servers."""
+    """Delete the selected servers after a confirmation that names them."""
     chosen = visit.form.get("server", [])
     if not chosen:
         return login.led(f"{PREFIX}/servers")
     if visit.field("sure") != "yes":
-        found = [await _ask(visit, "GET", f"/servers/{quote(one, safe='')}") for one in chosen]
-        items = [(one["server"]["id"], one["server"]["name"]) for one in found]
+        bodies = [
+            await _ask(visit, "GET", f"/servers/{quote(server_id, safe='')}")
+            for server_id in chosen
+        ]
+        items = [(body["server"]["id"], body["server"]["name"]) for body in bodies]
         return await show(visit, "sure.html", kind="server", items=items, plural="servers")
-    await delete_each(chosen, lambda one: _ask(visit, "DELETE", f"/servers/{quote(one, safe='')}"))
+    await delete_each(
+        chosen, lambda server_id: _ask(visit, "DELETE", f"/servers/{quote(server_id, safe='')}")
+    )
     return login.led(f"{PREFIX}/servers")

@@ -1,4 +1,4 @@
-"""Pages of stacks: applications that a template describes, what they are made of, and what a change of the template would do."""
+"""Stack pages: listing, creation, resources, and previewing and applying updates."""
 
 from __future__ import annotations
 
@@ -31,31 +31,31 @@ HOWS = ("replaced", "updated", "added", "deleted", "unchanged")
 
 
 async def ask(visit: PageRequest, method: str, path: str, body: Any = None) -> Any:
-    """One request to the service. Raises as `checked`."""
+    """Call the Orchestration API and return the body, or raise RingstackError."""
     target = f"/orchestration/v1/{visit.session.project_id}{path}"
     return raise_for_status(SERVICE, await visit.ask(method, target, body)).body
 
 
 def _path(name: str) -> str:
-    """Where a stack is, by its id alone."""
-    one = quote(name, safe="")
-    return f"/stacks/{one}/{one}"
+    """Return a stack's API path, using its ID as the name too."""
+    quoted_id = quote(name, safe="")
+    return f"/stacks/{quoted_id}/{quoted_id}"
 
 
 def given_parameters(text: str) -> dict[str, str]:
-    """Lines of `name: value` or `name=value`. Raises Refused for any other. Pure."""
-    found = {}
+    """Parse `name: value` or `name=value` lines; raise Refused for any other form."""
+    parameters = {}
     for number, line in enumerate(text.splitlines(), 1):
-        name, *value = (one.strip() for one in re.split("[:=]", line, maxsplit=1))
+        name, *value = (part.strip() for part in re.split("[:=]", line, maxsplit=1))
         if name and value:
-            found[name] = value[0]
+            parameters[name] = value[0]
         elif name or value:
             raise Refused("NoParameter", f"Line {number} of the parameters is not name: value.")
-    return found
+    return parameters
 
 
 async def stacks(visit: PageRequest) -> Response:
-    """All stacks of the project."""
+    """Render the project's stacks, 100 per page."""
     after = visit.query.get("after", "")
     query = urlencode({"limit": ROWS_MAX, **({"marker": after} if after else {})})
     rows = (await ask(visit, "GET", f"/stacks?{query}"))["stacks"]
@@ -64,21 +64,21 @@ async def stacks(visit: PageRequest) -> Response:
         "stacks.html",
         rows=rows,
         more=rows[-1]["id"] if len(rows) == ROWS_MAX else "",
-        passing=any(one["stack_status"].endswith("IN_PROGRESS") for one in rows),
+        passing=any(stack_info["stack_status"].endswith("IN_PROGRESS") for stack_info in rows),
     )
 
 
 async def new_stack(visit: PageRequest, message: str = "") -> Response:
-    """A template to begin with."""
-    given = {name: visit.field(name) for name in ("name", "template", "parameters")}
-    given["template"] = given["template"] or EXAMPLE
+    """Render the stack creation form with an example template."""
+    form_values = {name: visit.field(name) for name in ("name", "template", "parameters")}
+    form_values["template"] = form_values["template"] or EXAMPLE
     return await show(
-        visit, "new-stack.html", 400 if message else 200, given=given, message=message
+        visit, "new-stack.html", 400 if message else 200, given=form_values, message=message
     )
 
 
 async def make_stack(visit: PageRequest) -> Response:
-    """Make what the template says, or say what is wrong in it."""
+    """Create a stack from the submitted template, or show the validation error."""
     body: dict[str, Any] = {
         "stack_name": visit.field("name"),
         "template": visit.field("template"),
@@ -86,34 +86,36 @@ async def make_stack(visit: PageRequest) -> Response:
     }
     try:
         body["parameters"] = given_parameters(visit.field("parameters"))
-        made = await ask(visit, "POST", "/stacks", body)
+        created = await ask(visit, "POST", "/stacks", body)
     except Refused as error:
         if error.code == "LogIn":
             raise
         return await new_stack(visit, error.message)
-    return login.led(f"{PREFIX}/stack/{made['stack']['id']}")
+    return login.led(f"{PREFIX}/stack/{created['stack']['id']}")
 
 
 async def stack(visit: PageRequest, message: str = "", changes: Any = None) -> Response:
-    """One stack: its outputs, what it is made of, and what has happened lately."""
+    """Render a stack's outputs, resources and recent events."""
     path = _path(visit.place["stack"])
-    shown, resources, events = await asyncio.gather(
+    body, resources, events = await asyncio.gather(
         ask(visit, "GET", path),
         ask(visit, "GET", f"{path}/resources"),
         ask(visit, "GET", f"{path}/events?sort_dir=desc&limit={EVENTS_MAX}"),
     )
-    one = shown["stack"]
-    given = {name: visit.field(name) for name in ("template", "parameters")}
+    stack_info = body["stack"]
+    form_values = {name: visit.field(name) for name in ("template", "parameters")}
     return await show(
         visit,
         "stack.html",
         400 if message else 200,
-        one=one,
+        one=stack_info,
         resources=resources["resources"],
         drawn=stack_graph.drawing(resources["resources"]),
         events=events["events"],
-        passing=one["stack_status"].endswith("IN_PROGRESS") and changes is None and not message,
-        given=given,
+        passing=stack_info["stack_status"].endswith("IN_PROGRESS")
+        and changes is None
+        and not message,
+        given=form_values,
         changes=changes,
         hows=HOWS,
         message=message,
@@ -121,7 +123,7 @@ async def stack(visit: PageRequest, message: str = "", changes: Any = None) -> R
 
 
 async def act(visit: PageRequest) -> Response:
-    """See what a template would change, or change it; stop what is being changed."""
+    """Preview, start or cancel a stack update."""
     action, path = visit.place["action"], _path(visit.place["stack"])
     body: dict[str, Any] = {}
     if visit.field("template"):
@@ -129,8 +131,8 @@ async def act(visit: PageRequest) -> Response:
     try:
         body["parameters"] = given_parameters(visit.field("parameters"))
         if action == "preview":
-            found = await ask(visit, "PATCH", f"{path}/preview", body)
-            return await stack(visit, changes=found["resource_changes"])
+            preview = await ask(visit, "PATCH", f"{path}/preview", body)
+            return await stack(visit, changes=preview["resource_changes"])
         if action == "update":
             await ask(visit, "PATCH", path, body)
         elif action == "cancel":
@@ -145,11 +147,13 @@ async def act(visit: PageRequest) -> Response:
 
 
 async def delete(visit: PageRequest) -> Response:
-    """Ask once, naming what is meant; then delete stacks with all in them."""
+    """Delete the selected stacks and their resources after a confirmation."""
     chosen = visit.form.get("stack", [])
     if chosen and visit.field("sure") != "yes":
-        found = [(await ask(visit, "GET", _path(one)))["stack"] for one in chosen]
-        items = [(one["id"], one["stack_name"]) for one in found]
+        selected_stacks = [
+            (await ask(visit, "GET", _path(stack_id)))["stack"] for stack_id in chosen
+        ]
+        items = [(stack_info["id"], stack_info["stack_name"]) for stack_info in selected_stacks]
         return await show(visit, "sure.html", kind="stack", items=items, plural="stacks")
-    await delete_each(chosen, lambda one: ask(visit, "DELETE", _path(one)))
+    await delete_each(chosen, lambda stack_id: ask(visit, "DELETE", _path(stack_id)))
     return login.led(f"{PREFIX}/stacks")

@@ -1,4 +1,4 @@
-"""The visitor's own page: who they are here, and a new password."""
+"""Account page: the current user's details and password change."""
 
 from __future__ import annotations
 
@@ -10,12 +10,15 @@ from dashboard.request_context import PREFIX, PageRequest, raise_for_status
 
 
 async def account(visit: PageRequest, message: str = "") -> Response:
-    """The page."""
+    """Render the account page."""
     return await show(visit, "account.html", 400 if message else 200, message=message)
 
 
 async def change_password(visit: PageRequest) -> Response:
-    """A new password, proven by the old one. It ends every log-in; this browser is logged in again at once."""
+    """Change the user's password after verifying the old one.
+
+    The change ends all of the user's sessions, so this browser is logged in again immediately.
+    """
     session, password = visit.session, visit.field("password")
     if password != visit.field("again"):
         return await account(visit, "The new password was not written the same way twice.")
@@ -26,9 +29,9 @@ async def change_password(visit: PageRequest) -> Response:
         raise_for_status("The identity service", reply)
     except Refused as error:
         return await account(visit, error.message)
-    anew = await login.log_in_again(visit, session, password)
-    if anew is None:  # it takes more than a password
+    new_session = await login.log_in_again(visit, session, password)
+    if new_session is None:  # The account requires a second factor.
         return login.led(f"{PREFIX}/login", login.set_cookie_header(visit.request, ""))
     return login.led(
-        f"{PREFIX}/account?changed=1", login.set_cookie_header(visit.request, anew.token)
+        f"{PREFIX}/account?changed=1", login.set_cookie_header(visit.request, new_session.token)
     )

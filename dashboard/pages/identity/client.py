@@ -1,4 +1,4 @@
-"""The identity service as the pages of people ask it: with the rights that a visitor has over others."""
+"""Identity API client that uses the current user's administrative rights."""
 
 from __future__ import annotations
 
@@ -15,20 +15,24 @@ PASSWORD_BYTES = 12
 
 
 class Directory(NamedTuple):
-    """Users, groups, projects and their roles, as far as `token` reaches."""
+    """Client for the users, groups, projects and roles that `token` can access."""
 
     visit: PageRequest
     token: str
 
     async def ask(self, method: str, path: str, body: Any = None) -> Any:
-        """One request below `/v3`. Raises as `checked`."""
+        """Call a path below `/v3` and return the body, or raise RingstackError."""
         headers = {"x-auth-token": self.token}
         reply = await self.visit.ask(method, f"/identity/v3{path}", body, headers=headers)
         return raise_for_status(SERVICE, reply).body
 
 
 async def directory_of(visit: PageRequest) -> Directory:
-    """Administrators ask with the token of their log-in; who has a role on their domain, with one for it, which lives for this request."""
+    """Return an Identity client with the widest scope available to the user.
+
+    Administrators use their session token. Users with a role on their domain get a domain-scoped
+    token for this request.
+    """
     session = visit.session
     if session.is_admin:
         return Directory(visit, session.token)
@@ -40,17 +44,17 @@ async def directory_of(visit: PageRequest) -> Directory:
 
 
 def new_password(visit: PageRequest) -> str:
-    """One that nobody guesses, without characters that look alike in a chat."""
+    """Generate a random password without easily confused characters."""
     random = visit.site.env.random_bytes(PASSWORD_BYTES)
     return base64.b32encode(random).decode().rstrip("=").lower()
 
 
 def proof_of(visit: PageRequest, user: Mapping[str, Any], password: str) -> dict[str, str]:
-    """What somebody needs to log in, to be shown this once."""
-    who = {"name": user["name"], "domain": user["domain_id"]}
-    return {**who, "password": password, "site": visit.request.site}
+    """Return a user's login details, for display once."""
+    identity = {"name": user["name"], "domain": user["domain_id"]}
+    return {**identity, "password": password, "site": visit.request.site}
 
 
 def is_forbidden(error: Refused) -> bool:
-    """Whether a service says that this is not the visitor's to see or do."""
+    """Return True if the error is an HTTP 403 from a service."""
     return error.code == "403"

@@ -1,4 +1,4 @@
-"""The page of keys: what other programs log in with, and the lines that each of them wants."""
+"""Page for S3 access keys and application credentials, with client settings."""
 
 from __future__ import annotations
 
@@ -26,34 +26,43 @@ def _credentials(visit: PageRequest) -> str:
 
 
 def _after(visit: PageRequest, days: int) -> str:
-    """The time (UTC) in so many days."""
+    """Return the UTC time `days` from now in ISO 8601 format."""
     now = dt.datetime.fromtimestamp(visit.site.env.wall_us() / 1e6, dt.UTC)
     return f"{now + dt.timedelta(days=days):%Y-%m-%dT%H:%M:%S}"
 
 
 async def _own(visit: PageRequest) -> list[str]:
-    """The visitor's access keys for this project."""
+    """Return the user's access keys for the current project."""
     listed = raise_for_status(SERVICE, await visit.ask("GET", _top(visit))).body["credentials"]
-    return [one["access"] for one in listed if one["tenant_id"] == visit.session.project_id]
+    return [
+        credential["access"]
+        for credential in listed
+        if credential["tenant_id"] == visit.session.project_id
+    ]
 
 
 async def keys(
     visit: PageRequest,
-    made: dict[str, str] | None = None,
+    new_key: dict[str, str] | None = None,
     credential: dict[str, Any] | None = None,
     message: str = "",
 ) -> Response:
-    """The visitor's keys for this project, for S3 and for OpenStack; the secret of one that has just been made is shown this once."""
+    """Render the user's S3 keys and application credentials for this project.
+
+    The secret of a newly created one is shown only once.
+    """
     rows, reply = await asyncio.gather(_own(visit), visit.ask("GET", _credentials(visit)))
     credentials, own_id = raise_for_status(SERVICE, reply).body, visit.session.project_id
-    known = [one for one in credentials["application_credentials"] if one["project_id"] == own_id]
+    project_credentials = [
+        entry for entry in credentials["application_credentials"] if entry["project_id"] == own_id
+    ]
     return await show(
         visit,
         "keys.html",
         400 if message else 200,
         rows=sorted(rows),
-        credentials=sorted(known, key=lambda one: str(one["name"])),
-        made=made,
+        credentials=sorted(project_credentials, key=lambda entry: str(entry["name"])),
+        made=new_key,
         credential=credential,
         lives=list(LIVES_DAYS),
         soonest=_after(visit, min(filter(None, LIVES_DAYS.values()))),
@@ -65,13 +74,13 @@ async def keys(
 
 
 async def make_key(visit: PageRequest) -> Response:
-    """A new key for S3."""
+    """Create an S3 access key and show its secret."""
     reply = await visit.ask("POST", _top(visit), {"tenant_id": visit.session.project_id})
     return await keys(visit, raise_for_status(SERVICE, reply).body["credential"])
 
 
 async def delete_key(visit: PageRequest) -> Response:
-    """End keys: programs that use them are refused from now on."""
+    """Delete access keys after a confirmation. Clients using them are then rejected."""
     names = [name for name in visit.form.get("key", []) if name.isalnum()]
     if names and visit.field("sure") != "yes":
         return await _ask_delete(visit, names)
@@ -91,31 +100,33 @@ async def _ask_delete(visit: PageRequest, names: list[str]) -> Response:
 
 
 async def make_credential(visit: PageRequest) -> Response:
-    """A new application credential with some of the visitor's roles; it ends by itself if asked."""
+    """Create an application credential with the selected roles and optional expiry."""
     days = LIVES_DAYS.get(visit.field("life"), 0)
-    wanted: dict[str, Any] = {
+    credential_spec: dict[str, Any] = {
         "name": visit.field("name"),
-        "roles": [{"name": one} for one in visit.form.get("role", [])],
+        "roles": [{"name": role_name} for role_name in visit.form.get("role", [])],
     }
     try:
-        if not wanted["roles"]:
+        if not credential_spec["roles"]:
             raise Refused("NoRole", "Choose what it may do: without a role it would open nothing.")
         if days:
-            wanted["expires_at"] = f"{_after(visit, days)}Z"
-        reply = await visit.ask("POST", _credentials(visit), {"application_credential": wanted})
-        made = raise_for_status(SERVICE, reply).body["application_credential"]
+            credential_spec["expires_at"] = f"{_after(visit, days)}Z"
+        reply = await visit.ask(
+            "POST", _credentials(visit), {"application_credential": credential_spec}
+        )
+        created = raise_for_status(SERVICE, reply).body["application_credential"]
     except Refused as error:
         if error.code == "LogIn":
             raise
         return await keys(visit, message=error.message)
-    return await keys(visit, credential=made)
+    return await keys(visit, credential=created)
 
 
 async def delete_credential(visit: PageRequest) -> Response:
-    """End application credentials."""
+    """Delete the selected application credentials."""
 
-    async def end(one: str) -> None:
-        path = f"{_credentials(visit)}/{quote(one, safe='')}"
+    async def end(credential_id: str) -> None:
+        path = f"{_credentials(visit)}/{quote(credential_id, safe='')}"
         raise_for_status(SERVICE, await visit.ask("DELETE", path))
 
     await delete_each(visit.form.get("credential", []), end)

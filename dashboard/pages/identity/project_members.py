@@ -1,4 +1,4 @@
-"""The page of a project's people: who may do what there, and a colleague added in one form."""
+"""Project members page: role assignments and a form to add a member."""
 
 from __future__ import annotations
 
@@ -31,31 +31,33 @@ ROLES = {
 
 
 class Grant(NamedTuple):
-    """A role that somebody has somewhere; `path` is the grant's own, for who wants to end it."""
+    """Role assignment. `path` is the Identity API path used to revoke it."""
 
-    kind: str  # "user" or "group"
+    kind: str  # Either "user" or "group".
     holder: dict[str, Any]
     role: str
-    place: str  # name of the project or domain, "" for the whole cloud
+    place: str  # Project or domain name, or "" for system scope.
     path: str
 
 
 def grants_of(assignments: list[dict[str, Any]]) -> list[Grant]:
-    """Role assignments with their names, by holder and place. Pure."""
-    found = []
-    for one in assignments:
-        kind = "user" if "user" in one else "group"
-        scope = one["scope"].get("project") or one["scope"].get("domain")
-        path = one["links"]["assignment"].partition("/v3/")[2]
-        place = scope.get("name", scope["id"]) if scope else ""
-        role = one["role"].get("name", one["role"]["id"])
-        found.append(Grant(kind, {"name": "", **one[kind]}, role, place, path))
-    return sorted(found, key=lambda one: (one.holder["name"], one.kind, one.place, one.role))
+    """Convert role assignments to Grants, sorted by holder and scope."""
+    grants = []
+    for assignment in assignments:
+        kind = "user" if "user" in assignment else "group"
+        scope = assignment["scope"].get("project") or assignment["scope"].get("domain")
+        path = assignment["links"]["assignment"].partition("/v3/")[2]
+        scope_name = scope.get("name", scope["id"]) if scope else ""
+        role = assignment["role"].get("name", assignment["role"]["id"])
+        grants.append(Grant(kind, {"name": "", **assignment[kind]}, role, scope_name, path))
+    return sorted(
+        grants, key=lambda grant: (grant.holder["name"], grant.kind, grant.place, grant.role)
+    )
 
 
 def roles_of(listed: list[dict[str, Any]]) -> dict[str, str]:
-    """Names of roles, those that people need most first, and what each is for. Pure."""
-    names = {str(one["name"]) for one in listed}
+    """Map role names to descriptions, with the most commonly needed roles first."""
+    names = {str(role["name"]) for role in listed}
     return {
         name: ROLES.get(name, "")
         for name in (*filter(names.__contains__, ROLES), *sorted(names - set(ROLES)))
@@ -65,7 +67,10 @@ def roles_of(listed: list[dict[str, Any]]) -> dict[str, str]:
 async def people(
     visit: PageRequest, message: str = "", made: dict[str, str] | None = None
 ) -> Response:
-    """Who has a role in a project, the visitor's own unless the path names one; others than administrators see their own roles."""
+    """Render the members of the project in the path, or of the current project.
+
+    Users without permission to list role assignments see only their own roles.
+    """
     session = visit.session
     directory = await directory_of(visit)
     project = {"id": session.project_id, "name": session.project_name}
@@ -73,25 +78,25 @@ async def people(
         name = quote(visit.place["project"], safe="")
         project = (await directory.ask("GET", f"/projects/{name}"))["project"]
     query = urlencode({"scope.project.id": project["id"], "include_names": "true"})
-    found, roles, open_to_all = [], {}, True
+    grants, roles, open_to_all = [], {}, True
     try:
         listed = await directory.ask("GET", f"/role_assignments?{query}")
-        found = grants_of(listed["role_assignments"])
+        grants = grants_of(listed["role_assignments"])
         roles = roles_of((await directory.ask("GET", "/roles"))["roles"])
     except Refused as error:
         if not is_forbidden(error):
             raise
         open_to_all = False
-    given = visit.query.get("from", "")
-    start = int(given) if given.isdecimal() and len(given) < 10 else 0
+    offset_param = visit.query.get("from", "")
+    start = int(offset_param) if offset_param.isdecimal() and len(offset_param) < 10 else 0
     return await show(
         visit,
         "people.html",
         400 if message else 200,
         project=project,
-        rows=found[start : start + ROWS_MAX],
-        more=start + ROWS_MAX if len(found) > start + ROWS_MAX else 0,
-        count=len({one.holder["id"] for one in found if one.kind == "user"}),
+        rows=grants[start : start + ROWS_MAX],
+        more=start + ROWS_MAX if len(grants) > start + ROWS_MAX else 0,
+        count=len({grant.holder["id"] for grant in grants if grant.kind == "user"}),
         roles=roles,
         open_to_all=open_to_all,
         message=message,
@@ -101,16 +106,19 @@ async def people(
 
 
 def people_url(visit: PageRequest, project_id: str) -> str:
-    """The page of a project's people."""
-    own = project_id == visit.session.project_id
-    return f"{PREFIX}/people" if own else f"{PREFIX}/project/{quote(project_id, safe='')}"
+    """Return the URL of a project's members page."""
+    is_current = project_id == visit.session.project_id
+    return f"{PREFIX}/people" if is_current else f"{PREFIX}/project/{quote(project_id, safe='')}"
 
 
 async def add(visit: PageRequest) -> Response:
-    """Let somebody into a project. Who has no account yet gets one, and a password that is shown this once."""
+    """Add a user or group to a project.
+
+    An unknown user is created, and the password is shown once.
+    """
     directory = await directory_of(visit)
     project_id = visit.place.get("project", visit.session.project_id)
-    made = None
+    new_login = None
     try:
         project = (await directory.ask("GET", f"/projects/{quote(project_id, safe='')}"))["project"]
         role = await _named(directory, "role", visit.field("role"))
@@ -120,34 +128,38 @@ async def add(visit: PageRequest) -> Response:
             holder = await _named(directory, "group", visit.field("name"), project["domain_id"])
             await _grant(directory, project_id, "group", holder, role)
         else:
-            made = await _add_person(directory, project, role)
+            new_login = await _add_person(directory, project, role)
     except Refused as error:
         if error.code == "LogIn":
             raise
         return await people(visit, error.message)
-    if made is None:
+    if new_login is None:
         return login.led(people_url(visit, project_id))
-    visit.form.clear()  # the next one is somebody else
-    return await people(visit, made=made)
+    visit.form.clear()  # Clear the form for the next member.
+    return await people(visit, made=new_login)
 
 
 async def _add_person(
     directory: Directory, project: dict[str, Any], role: str
 ) -> dict[str, str] | None:
-    """Give a role to a user, who is made if there is none; what a new one logs in with. Nothing stays of what could not be made whole."""
+    """Grant a role to a user, creating the user if necessary.
+
+    Return the login details of a new user, otherwise None. A new user is deleted again if the grant
+    fails.
+    """
     visit = directory.visit
     name, domain_id = visit.field("name").strip(), project["domain_id"]
     try:
         holder = await _named(directory, "user", name, domain_id)
     except NotFound:
         password = visit.field("password") or new_password(visit)
-        wanted = {
+        user_spec = {
             "name": name,
             "domain_id": domain_id,
             "password": password,
             "default_project_id": project["id"],
         }
-        user = (await directory.ask("POST", "/users", {"user": wanted}))["user"]
+        user = (await directory.ask("POST", "/users", {"user": user_spec}))["user"]
         try:
             await _grant(directory, project["id"], "user", user["id"], role)
         except RingstackError:
@@ -155,21 +167,21 @@ async def _add_person(
             raise
         return proof_of(visit, user, password)
     if visit.field("password"):
-        told = (
+        message = (
             f"{name} has an account already, with a password of their own: leave that field empty."
         )
-        raise Refused("HasAccount", told)
+        raise Refused("HasAccount", message)
     await _grant(directory, project["id"], "user", holder, role)
     return None
 
 
 async def _named(directory: Directory, kind: str, name: str, domain_id: str = "") -> str:
-    """Id of a user, group or role. Raises NotFound."""
-    wanted = {"name": name, "domain_id": domain_id} if domain_id else {"name": name}
-    found = (await directory.ask("GET", f"/{kind}s?{urlencode(wanted)}"))[f"{kind}s"]
-    if not found:
+    """Return the ID of a user, group or role by name, or raise NotFound."""
+    filters = {"name": name, "domain_id": domain_id} if domain_id else {"name": name}
+    matches = (await directory.ask("GET", f"/{kind}s?{urlencode(filters)}"))[f"{kind}s"]
+    if not matches:
         raise NotFound("NotThere", f"There is no {kind} named {name}.")
-    return str(found[0]["id"])
+    return str(matches[0]["id"])
 
 
 async def _grant(directory: Directory, project_id: str, kind: str, holder: str, role: str) -> None:
@@ -177,10 +189,10 @@ async def _grant(directory: Directory, project_id: str, kind: str, holder: str, 
 
 
 async def revoke_roles(visit: PageRequest) -> Response:
-    """End roles, on whichever page they were chosen."""
+    """Revoke the selected role assignments and return to the originating page."""
     chosen = visit.form.get("grant", [])
-    if not all(GRANT.fullmatch(one) for one in chosen):
+    if not all(GRANT.fullmatch(grant_path) for grant_path in chosen):
         raise Refused("BadGrant", "Roles on projects and domains are taken away here.")
     directory = await directory_of(visit)
-    await delete_each(chosen, lambda one: directory.ask("DELETE", f"/{one}"))
+    await delete_each(chosen, lambda grant_path: directory.ask("DELETE", f"/{grant_path}"))
     return login.led(login.safe_redirect_target(visit.field("back")))

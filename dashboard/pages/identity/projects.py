@@ -1,4 +1,4 @@
-"""Pages of projects: which there are, and how much of its limits one uses."""
+"""Project pages: the project list and quota usage."""
 
 from __future__ import annotations
 
@@ -20,7 +20,10 @@ GB = 1_000_000_000
 
 
 class Resource(NamedTuple):
-    """Something that is limited: its name for its service, for people, and how many of the service's units are one of theirs."""
+    """Resource with a quota: its API name, label, display unit and scale.
+
+    `scale` is the number of API units per display unit.
+    """
 
     name: str
     label: str
@@ -52,7 +55,7 @@ PAGE_OF = {"Servers": "servers", "Volumes": "volumes", "Networks": "networks", "
 
 
 class Limit(NamedTuple):
-    """How much of something is used, in the service's units; no limit is -1."""
+    """Usage and quota of a resource in API units. A limit of -1 means unlimited."""
 
     resource: Resource
     used: int
@@ -60,14 +63,14 @@ class Limit(NamedTuple):
 
     @property
     def share(self) -> float:
-        """Of the limit, 0 to 1; what must not be there at all is full."""
+        """Used fraction of the quota, from 0 to 1. A quota of zero counts as full."""
         if self.limit < 0:
             return 0.0
         return min(1.0, self.used / self.limit) if self.limit else 1.0
 
     @property
     def sign(self) -> str:
-        """How a bar is coloured: only news has a colour."""
+        """Colour class of the usage bar, which is set only when full or nearly full."""
         return (
             "bad"
             if self.share >= 1 and self.limit
@@ -77,7 +80,7 @@ class Limit(NamedTuple):
         )
 
     def shown(self, count: int) -> str:
-        """A count in people's units."""
+        """Format a count in display units."""
         return (
             f"{round(count / self.resource.scale, 2):,g}"
             if count < 1e6 * self.resource.scale
@@ -86,55 +89,61 @@ class Limit(NamedTuple):
 
     @property
     def field(self) -> str:
-        """The limit as its field has it, "" for none."""
+        """The limit as a form value, or "" if unlimited."""
         return "" if self.limit < 0 else f"{self.limit / self.resource.scale:.12g}"
 
 
 def heading(limits: Sequence[Limit]) -> str:
-    """What a person wants to know first. Pure."""
-    full = [one.resource.label for one in limits if one.sign == "bad"]
-    near = [one.resource.label for one in limits if one.sign == "warn"]
+    """Return a headline naming the quotas that are exhausted or nearly exhausted."""
+    full = [limit.resource.label for limit in limits if limit.sign == "bad"]
+    near = [limit.resource.label for limit in limits if limit.sign == "warn"]
     if full:
         return f"Used up: {', '.join(full).lower()}"
     return f"Nearly used up: {', '.join(near).lower()}" if near else "There is room in everything"
 
 
-# -- the services, each in its own words ---------------------------------------------------------
+# -- Per-service quota APIs -----------------------------------------------------------------------
 
 
 def _paths(project_id: str, own_id: str) -> dict[str, tuple[str, str, str]]:
-    """Where limits are read and changed, and under which name."""
-    one = quote(project_id, safe="")
+    """Return each service's quota read path, update path and JSON body key."""
+    quoted_id = quote(project_id, safe="")
     return {
         "Servers": (
-            f"/compute/v2.1/os-quota-sets/{one}/detail",
-            f"/compute/v2.1/os-quota-sets/{one}",
+            f"/compute/v2.1/os-quota-sets/{quoted_id}/detail",
+            f"/compute/v2.1/os-quota-sets/{quoted_id}",
             "quota_set",
         ),
         "Volumes": (
-            f"/volume/v3/{own_id}/os-quota-sets/{one}?usage=True",
-            f"/volume/v3/{own_id}/os-quota-sets/{one}",
+            f"/volume/v3/{own_id}/os-quota-sets/{quoted_id}?usage=True",
+            f"/volume/v3/{own_id}/os-quota-sets/{quoted_id}",
             "quota_set",
         ),
-        "Networks": (f"/network/v2.0/quotas/{one}/details", f"/network/v2.0/quotas/{one}", "quota"),
+        "Networks": (
+            f"/network/v2.0/quotas/{quoted_id}/details",
+            f"/network/v2.0/quotas/{quoted_id}",
+            "quota",
+        ),
     }
 
 
 async def _limits(visit: PageRequest, project_id: str, service: str) -> list[Limit] | str:
-    """Of one service, or what went wrong there: the others are shown all the same."""
+    """Return one service's quotas, or its error message so that others still show."""
     try:
         if service == "Objects":
-            told = (await visit.objects("HEAD", account=f"AUTH_{project_id}")).headers
-            quota = told.get("x-account-quota-bytes") or told.get("x-account-meta-quota-bytes")
-            found: Mapping[str, Any] = {
+            headers = (await visit.objects("HEAD", account=f"AUTH_{project_id}")).headers
+            quota = headers.get("x-account-quota-bytes") or headers.get(
+                "x-account-meta-quota-bytes"
+            )
+            quotas: Mapping[str, Any] = {
                 "bytes": {
                     "limit": int(quota or -1),
-                    "used": int(told.get("x-account-bytes-used", 0)),
+                    "used": int(headers.get("x-account-bytes-used", 0)),
                 }
             }
         else:
             path, _, name = _paths(project_id, visit.session.project_id)[service]
-            found = raise_for_status(
+            quotas = raise_for_status(
                 f"The service of {service.lower()}", await visit.ask("GET", path)
             ).body[name]
     except RingstackError as error:
@@ -143,41 +152,49 @@ async def _limits(visit: PageRequest, project_id: str, service: str) -> list[Lim
         return error.message
     return [
         Limit(
-            one,
-            found[one.name].get("in_use", found[one.name].get("used", 0)),
-            found[one.name]["limit"],
+            resource,
+            quotas[resource.name].get("in_use", quotas[resource.name].get("used", 0)),
+            quotas[resource.name]["limit"],
         )
-        for one in RESOURCES[service]
+        for resource in RESOURCES[service]
     ]
 
 
-async def _set(visit: PageRequest, project_id: str, service: str, wanted: dict[str, int]) -> None:
+async def _set(
+    visit: PageRequest, project_id: str, service: str, new_limits: dict[str, int]
+) -> None:
     if service == "Objects":
-        headers = {"X-Account-Quota-Bytes": str(max(0, wanted["bytes"]))}
+        headers = {"X-Account-Quota-Bytes": str(max(0, new_limits["bytes"]))}
         await visit.objects("POST", headers=headers, account=f"AUTH_{project_id}")
         return
     _, path, name = _paths(project_id, visit.session.project_id)[service]
-    reply = await visit.ask("PUT", path, {name: wanted})
+    reply = await visit.ask("PUT", path, {name: new_limits})
     raise_for_status(f"The service of {service.lower()}", reply)
 
 
-# -- pages ---------------------------------------------------------------------------------------
+# -- Pages ----------------------------------------------------------------------------------------
 
 
 async def limits(visit: PageRequest, message: str = "") -> Response:
-    """What a project uses of its limits, the visitor's own project unless the path names one; administrators change them here."""
+    """Render the quota usage of the project in the path, or of the current project.
+
+    Administrators can edit the quotas on this page.
+    """
     session = visit.session
     project_id = visit.place.get("project", session.project_id)
     is_own = project_id == session.project_id
     project = {"id": project_id, "name": session.project_name}
-    shown: dict[str, Any] = {}
+    page_context: dict[str, Any] = {}
     if not is_own:
         reply = await visit.ask("GET", f"/identity/v3/projects/{quote(project_id, safe='')}")
         project = raise_for_status(SERVICE, reply).body["project"]
-        shown = {"projects": []}  # no choice at the foot: a page asks six times at most
-    there = [service for service in RESOURCES if session.offers(PAGE_OF[service])]
-    found = await asyncio.gather(*(_limits(visit, project["id"], service) for service in there))
-    sections = dict(zip(there, found, strict=True))
+        # Omit the project switcher, as a page may make at most six API calls.
+        page_context = {"projects": []}
+    offered_services = [service for service in RESOURCES if session.offers(PAGE_OF[service])]
+    results = await asyncio.gather(
+        *(_limits(visit, project["id"], service) for service in offered_services)
+    )
+    sections = dict(zip(offered_services, results, strict=True))
     return await show(
         visit,
         "limits.html",
@@ -185,31 +202,38 @@ async def limits(visit: PageRequest, message: str = "") -> Response:
         project=project,
         is_own=is_own,
         sections=sections,
-        heading=heading([one for some in found if isinstance(some, list) for one in some]),
+        heading=heading(
+            [
+                limit
+                for service_limits in results
+                if isinstance(service_limits, list)
+                for limit in service_limits
+            ]
+        ),
         message=message,
         people=people_url(visit, project["id"]),
         place=f"{PREFIX}/project/{quote(project['id'], safe='')}/limits",
-        **shown,
+        **page_context,
     )
 
 
 async def change_limits(visit: PageRequest) -> Response:
-    """Set the limits that differ from what they are; an empty field is no limit."""
+    """Update the quotas whose fields changed. An empty field means unlimited."""
     project_id = visit.place["project"]
     try:
         for service, resources in RESOURCES.items():
-            if not any(f"{service}.{one.name}" in visit.form for one in resources):
+            if not any(f"{service}.{resource.name}" in visit.form for resource in resources):
                 continue
             now = await _limits(visit, project_id, service)
             if isinstance(now, str):
                 raise Refused("NotRead", now)
-            wanted = {
-                one.resource.name: _count(text, one.resource)
-                for one in now
-                if (text := visit.field(f"{service}.{one.resource.name}").strip()) != one.field
+            new_limits = {
+                limit.resource.name: _count(text, limit.resource)
+                for limit in now
+                if (text := visit.field(f"{service}.{limit.resource.name}").strip()) != limit.field
             }
-            if wanted:
-                await _set(visit, project_id, service, wanted)
+            if new_limits:
+                await _set(visit, project_id, service, new_limits)
     except Refused as error:
         if error.code == "LogIn":
             raise
@@ -218,7 +242,7 @@ async def change_limits(visit: PageRequest) -> Response:
 
 
 def _count(text: str, resource: Resource) -> int:
-    """A field in the service's units. Raises Refused."""
+    """Convert a form value to API units (-1 if empty), or raise Refused."""
     try:
         count = round(float(text) * resource.scale) if text else -1
     except (ValueError, OverflowError):
@@ -229,10 +253,10 @@ def _count(text: str, resource: Resource) -> int:
 
 
 async def projects(visit: PageRequest, message: str = "") -> Response:
-    """All projects that the visitor may see: everybody's own, and more for who looks after them."""
+    """Render all projects if the user may list them, otherwise the user's own."""
     directory = await directory_of(visit)
-    wanted = {"limit": str(ROWS_MAX), "marker": visit.query.get("after", "")}
-    query = urlencode({name: value for name, value in wanted.items() if value})
+    params = {"limit": str(ROWS_MAX), "marker": visit.query.get("after", "")}
+    query = urlencode({name: value for name, value in params.items() if value})
     try:
         listed, may_make = await directory.ask("GET", f"/projects?{query}"), True
     except Refused as error:
@@ -244,7 +268,7 @@ async def projects(visit: PageRequest, message: str = "") -> Response:
         visit,
         "projects.html",
         400 if message else 200,
-        rows=sorted(rows, key=lambda one: str(one["name"]).casefold()),
+        rows=sorted(rows, key=lambda project: str(project["name"]).casefold()),
         more=rows[-1]["id"] if listed["links"]["next"] else "",
         may_make=may_make,
         message=message,
@@ -253,13 +277,15 @@ async def projects(visit: PageRequest, message: str = "") -> Response:
 
 
 async def make_project(visit: PageRequest) -> Response:
-    """A new project; next its people are chosen."""
-    wanted = {"name": visit.field("name"), "description": visit.field("description")}
-    wanted["domain_id"] = visit.session.domain_id
+    """Create a project and redirect to its members page."""
+    project_spec = {"name": visit.field("name"), "description": visit.field("description")}
+    project_spec["domain_id"] = visit.session.domain_id
     try:
-        made = await (await directory_of(visit)).ask("POST", "/projects", {"project": wanted})
+        created = await (await directory_of(visit)).ask(
+            "POST", "/projects", {"project": project_spec}
+        )
     except Refused as error:
         if error.code == "LogIn":
             raise
         return await projects(visit, error.message)
-    return login.led(people_url(visit, made["project"]["id"]))
+    return login.led(people_url(visit, created["project"]["id"]))

@@ -1,4 +1,4 @@
-"""Pages of who else says who somebody is: identity providers, the protocols they speak, and the mappings that make users here of what they say."""
+"""Federation pages: identity providers, their protocols and attribute mappings."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ TOP = "/OS-FEDERATION"
 PLURAL = {"provider": "identity_providers", "mapping": "mappings"}
 PROTOCOL = "openid"
 FIELDS = ("name", "issuer", "claim", "groups")
-CLAIMS = {  # of OpenID Connect, to name people by
+CLAIMS = {  # OpenID Connect claims that can serve as the user name.
     "preferred_username": "the name they log in with there",
     "email": "their e-mail address",
     "sub": "the provider's own id for them",
@@ -27,15 +27,15 @@ CLAIMS = {  # of OpenID Connect, to name people by
 
 
 def path_of(kind: str, name: str) -> str:
-    """Where the identity service has a provider or a mapping. Pure."""
+    """Return the Identity API path of a provider or mapping."""
     return f"{TOP}/{PLURAL[kind]}/{quote(name, safe='')}"
 
 
 async def providers(visit: PageRequest, message: str = "") -> Response:
-    """All of them, and all mappings; who may not see them is told who does."""
+    """Render all providers and mappings, or a notice if access is denied."""
     directory = await directory_of(visit)
     try:
-        found, mappings = await asyncio.gather(
+        listing, mappings = await asyncio.gather(
             *(directory.ask("GET", f"{TOP}/{plural}") for plural in PLURAL.values())
         )
     except Refused as error:
@@ -47,7 +47,7 @@ async def providers(visit: PageRequest, message: str = "") -> Response:
         "providers.html",
         400 if message else 200,
         is_open=True,
-        rows=found["identity_providers"],
+        rows=listing["identity_providers"],
         mappings=mappings["mappings"],
         claims=CLAIMS,
         message=message,
@@ -56,7 +56,10 @@ async def providers(visit: PageRequest, message: str = "") -> Response:
 
 
 def rules_of(claim: str, groups: list[str], domain_id: str) -> list[dict[str, Any]]:
-    """People have the name that a claim says, and are in those of these groups that the provider has them in. Pure."""
+    """Return mapping rules that take the user name from `claim`.
+
+    The user joins those of `groups` that the provider also asserts.
+    """
     member = {"groups": "{0}", "domain": {"id": domain_id}}
     return [
         {"local": [{"user": {"name": "{0}"}}], "remote": [{"type": claim}]},
@@ -65,25 +68,30 @@ def rules_of(claim: str, groups: list[str], domain_id: str) -> list[dict[str, An
 
 
 async def make_provider(visit: PageRequest) -> Response:
-    """A provider with a protocol and a mapping, all three or none; what is refused is said beside the form."""
+    """Create a provider with its protocol and mapping.
+
+    If any step is rejected, the earlier ones are undone and the error is shown next to the form.
+    """
     directory, name = await directory_of(visit), visit.field("name").strip()
-    groups = [one.strip() for one in visit.field("groups").split(",") if one.strip()]
+    groups = [
+        group_name.strip() for group_name in visit.field("groups").split(",") if group_name.strip()
+    ]
     rules = rules_of(visit.field("claim"), groups, visit.session.domain_id)
-    own, mapping = path_of("provider", name), path_of("mapping", name)
-    wanted = {
+    provider_path, mapping = path_of("provider", name), path_of("mapping", name)
+    bodies_by_path = {
         mapping: {"mapping": {"rules": rules}},
-        own: {
+        provider_path: {
             "identity_provider": {"enabled": True, "remote_ids": [visit.field("issuer").strip()]}
         },
-        f"{own}/protocols/{PROTOCOL}": {"protocol": {"mapping_id": name}},
+        f"{provider_path}/protocols/{PROTOCOL}": {"protocol": {"mapping_id": name}},
     }
-    made: list[str] = []
+    created_paths: list[str] = []
     try:
-        for path, body in wanted.items():
+        for path, body in bodies_by_path.items():
             await directory.ask("PUT", path, body)
-            made.append(path)
+            created_paths.append(path)
     except Refused as error:
-        await delete_each(made[::-1], lambda path: directory.ask("DELETE", path))
+        await delete_each(created_paths[::-1], lambda path: directory.ask("DELETE", path))
         if error.code == "LogIn":
             raise
         return await providers(visit, error.message)
@@ -91,22 +99,25 @@ async def make_provider(visit: PageRequest) -> Response:
 
 
 def page_of(kind: str, name: str) -> str:
-    """The page of a provider or a mapping."""
+    """Return the URL of a provider's or mapping's page."""
     return f"{PREFIX}/{kind}/{quote(name, safe='')}"
 
 
 async def provider(visit: PageRequest, message: str = "") -> Response:
-    """One provider: whether it counts, how it speaks, and what the cloud's own machine must know of it."""
+    """Render a provider's status, protocols and required server-side configuration."""
     directory, name = await directory_of(visit), visit.place["provider"]
-    own = path_of("provider", name)
-    found, protocols, mappings = await asyncio.gather(
-        *(directory.ask("GET", path) for path in (own, f"{own}/protocols", f"{TOP}/mappings"))
+    provider_path = path_of("provider", name)
+    body, protocols, mappings = await asyncio.gather(
+        *(
+            directory.ask("GET", path)
+            for path in (provider_path, f"{provider_path}/protocols", f"{TOP}/mappings")
+        )
     )
     return await show(
         visit,
         "provider.html",
         400 if message else 200,
-        provider=found["identity_provider"],
+        provider=body["identity_provider"],
         protocols=protocols["protocols"],
         mappings=mappings["mappings"],
         place=page_of("provider", name),
@@ -115,33 +126,33 @@ async def provider(visit: PageRequest, message: str = "") -> Response:
 
 
 async def change_provider(visit: PageRequest) -> Response:
-    """Let its people in or keep them out, and have it speak a protocol or no more."""
+    """Enable or disable a provider, or add, change or remove one of its protocols."""
     directory, name = await directory_of(visit), visit.place["provider"]
-    own, action = path_of("provider", name), visit.place["action"]
-    protocol = f"{own}/protocols/{quote(visit.field('protocol').strip(), safe='')}"
+    provider_path, action = path_of("provider", name), visit.place["action"]
+    protocol = f"{provider_path}/protocols/{quote(visit.field('protocol').strip(), safe='')}"
     mapping = {"protocol": {"mapping_id": visit.field("mapping")}}
-    known: dict[str, tuple[str, str, Any]] = {
-        "open": ("PATCH", own, {"identity_provider": {"enabled": True}}),
-        "close": ("PATCH", own, {"identity_provider": {"enabled": False}}),
+    calls_by_action: dict[str, tuple[str, str, Any]] = {
+        "open": ("PATCH", provider_path, {"identity_provider": {"enabled": True}}),
+        "close": ("PATCH", provider_path, {"identity_provider": {"enabled": False}}),
         "add": ("PUT", protocol, mapping),
         "change": ("PATCH", protocol, mapping),
         "remove": ("DELETE", protocol, None),
     }
-    if action not in known:
+    if action not in calls_by_action:
         raise Refused("BadAction", "There is no such action.")
-    return await _changed(visit, directory, "provider", *known[action])
+    return await _changed(visit, directory, "provider", *calls_by_action[action])
 
 
 async def mapping(visit: PageRequest, message: str = "") -> Response:
-    """The rules of a mapping, to be written anew."""
+    """Render the editor for a mapping's rules."""
     directory, name = await directory_of(visit), visit.place["mapping"]
-    found = (await directory.ask("GET", path_of("mapping", name)))["mapping"]
-    rules = msgspec.json.format(msgspec.json.encode(found["rules"]), indent=2).decode()
+    mapping_info = (await directory.ask("GET", path_of("mapping", name)))["mapping"]
+    rules = msgspec.json.format(msgspec.json.encode(mapping_info["rules"]), indent=2).decode()
     return await show(
         visit,
         "mapping.html",
         400 if message else 200,
-        name=found["id"],
+        name=mapping_info["id"],
         rules=visit.field("rules") or rules,
         place=page_of("mapping", name),
         message=message,
@@ -149,7 +160,7 @@ async def mapping(visit: PageRequest, message: str = "") -> Response:
 
 
 async def change_mapping(visit: PageRequest) -> Response:
-    """Other rules: they count from the next log-in on."""
+    """Replace a mapping's rules. The new rules apply from the next login."""
     try:
         rules = msgspec.json.decode(visit.field("rules"))
     except msgspec.MsgspecError as error:
@@ -160,7 +171,7 @@ async def change_mapping(visit: PageRequest) -> Response:
 
 
 async def make_mapping(visit: PageRequest) -> Response:
-    """A mapping that knows people by their ids, to be written on."""
+    """Create a starter mapping that names users by their `sub` claim."""
     name = visit.field("name").strip()
     body = {"mapping": {"rules": rules_of("sub", [], visit.session.domain_id)[:1]}}
     try:
@@ -175,7 +186,7 @@ async def make_mapping(visit: PageRequest) -> Response:
 async def _changed(
     visit: PageRequest, directory: Directory, kind: str, method: str, path: str, body: Any
 ) -> Response:
-    """Do it and show the page again; what is refused is said there."""
+    """Make an API call and return to the page, showing the error if it is rejected."""
     try:
         await directory.ask(method, path, body)
     except Refused as error:
@@ -186,14 +197,14 @@ async def _changed(
 
 
 async def delete(visit: PageRequest) -> Response:
-    """Ask once, naming what is meant; then delete providers or mappings."""
+    """Delete the selected providers or mappings after a confirmation."""
     kind = visit.field("kind")
     if kind not in PLURAL:
         raise Refused("BadKind", "Providers and mappings are deleted here.")
     chosen = visit.form.get(kind, [])
     if chosen and visit.field("sure") != "yes":
-        items = [(one, one) for one in chosen]
+        items = [(name, name) for name in chosen]
         return await show(visit, "sure.html", kind=kind, items=items, plural="providers")
     directory = await directory_of(visit)
-    await delete_each(chosen, lambda one: directory.ask("DELETE", path_of(kind, one)))
+    await delete_each(chosen, lambda name: directory.ask("DELETE", path_of(kind, name)))
     return login.led(f"{PREFIX}/providers")

@@ -1,4 +1,4 @@
-"""Pages of users and groups: all that a visitor may see, and one of them with their roles."""
+"""User and group pages: the listings, and detail pages with role assignments."""
 
 from __future__ import annotations
 
@@ -25,17 +25,17 @@ KINDS = ("user", "group")
 
 
 async def users(visit: PageRequest, message: str = "") -> Response:
-    """Users a hundred at a time, and groups; who looks after nobody is told so."""
+    """Render the users, 100 per page, and groups, or a notice if access is denied."""
     directory = await directory_of(visit)
     part = visit.query.get("part", "")
-    wanted = {
+    params = {
         "limit": str(ROWS_MAX),
         "marker": visit.query.get("after", ""),
         "name__icontains": part,
     }
-    query = urlencode({name: value for name, value in wanted.items() if value})
+    query = urlencode({name: value for name, value in params.items() if value})
     try:
-        found, groups = await asyncio.gather(
+        listing, groups = await asyncio.gather(
             directory.ask("GET", f"/users?{query}"),
             directory.ask("GET", f"/groups?limit={ROWS_MAX}"),
         )
@@ -43,14 +43,14 @@ async def users(visit: PageRequest, message: str = "") -> Response:
         if not is_forbidden(error):
             raise
         return await show(visit, "users.html", 400 if message else 200, is_open=False)
-    rows = found["users"]
+    rows = listing["users"]
     return await show(
         visit,
         "users.html",
         400 if message else 200,
         is_open=True,
         rows=_by_name(rows),
-        more=rows[-1]["id"] if found["links"]["next"] else "",
+        more=rows[-1]["id"] if listing["links"]["next"] else "",
         groups=_by_name(groups["groups"]),
         part=part,
         message=message,
@@ -58,30 +58,30 @@ async def users(visit: PageRequest, message: str = "") -> Response:
 
 
 def _by_name(rows: list[dict[str, Any]]) -> list[dict[str, Any]]:
-    return sorted(rows, key=lambda one: str(one["name"]).casefold())
+    return sorted(rows, key=lambda row: str(row["name"]).casefold())
 
 
 async def make_group(visit: PageRequest) -> Response:
-    """A new group in the visitor's domain."""
-    wanted = {"name": visit.field("name"), "domain_id": visit.session.domain_id}
-    return await _or_say(visit, "POST", "/groups", {"group": wanted})
+    """Create a group in the current user's domain."""
+    group_spec = {"name": visit.field("name"), "domain_id": visit.session.domain_id}
+    return await _or_say(visit, "POST", "/groups", {"group": group_spec})
 
 
 async def _or_say(visit: PageRequest, method: str, path: str, body: Any) -> Response:
     try:
-        made = await (await directory_of(visit)).ask(method, path, body)
+        created = await (await directory_of(visit)).ask(method, path, body)
     except Refused as error:
         if error.code == "LogIn":
             raise
         return await users(visit, error.message)
-    return login.led(f"{PREFIX}/group/{made['group']['id']}")
+    return login.led(f"{PREFIX}/group/{created['group']['id']}")
 
 
-async def user(visit: PageRequest, made: dict[str, str] | None = None) -> Response:
-    """One person: where they may do what, their groups, and a new password if one has just been made."""
+async def user(visit: PageRequest, new_login: dict[str, str] | None = None) -> Response:
+    """Render a user's roles and groups, and the password if it was just reset."""
     directory = await directory_of(visit)
     user_id = quote(visit.place["user"], safe="")
-    found, roles, groups = await asyncio.gather(
+    body, roles, groups = await asyncio.gather(
         directory.ask("GET", f"/users/{user_id}"),
         _roles_of(directory, "user", user_id),
         directory.ask("GET", f"/users/{user_id}/groups"),
@@ -89,10 +89,10 @@ async def user(visit: PageRequest, made: dict[str, str] | None = None) -> Respon
     return await show(
         visit,
         "user.html",
-        user=found["user"],
+        user=body["user"],
         grants=roles,
         groups=_by_name(groups["groups"]),
-        made=made,
+        made=new_login,
     )
 
 
@@ -102,15 +102,16 @@ async def _roles_of(directory: Directory, kind: str, holder: str) -> Any:
 
 
 async def change_user(visit: PageRequest) -> Response:
-    """A new password, which is shown this once; or lock somebody out, or let them in again."""
+    """Reset a user's password and show it once, or disable or enable the user."""
     directory, action = await directory_of(visit), visit.place["action"]
     path = f"/users/{quote(visit.place['user'], safe='')}"
     if action == "password":
         password = visit.field("password") or new_password(visit)
-        found = await directory.ask("PATCH", path, {"user": {"password": password}})
-        if found["user"]["id"] == visit.session.user_id:  # whose log-in has ended with it
+        body = await directory.ask("PATCH", path, {"user": {"password": password}})
+        # Changing the password has ended this session.
+        if body["user"]["id"] == visit.session.user_id:
             return login.led(f"{PREFIX}/login")
-        return await user(visit, proof_of(visit, found["user"], password))
+        return await user(visit, proof_of(visit, body["user"], password))
     if action not in {"lock", "unlock"}:
         raise Refused("BadAction", "There is no such action.")
     await directory.ask("PATCH", path, {"user": {"enabled": action == "unlock"}})
@@ -118,10 +119,10 @@ async def change_user(visit: PageRequest) -> Response:
 
 
 async def group(visit: PageRequest, message: str = "") -> Response:
-    """One group: who is in it, and what it opens to them."""
+    """Render a group's members and role assignments."""
     directory = await directory_of(visit)
     group_id = quote(visit.place["group"], safe="")
-    found, roles, members = await asyncio.gather(
+    body, roles, members = await asyncio.gather(
         directory.ask("GET", f"/groups/{group_id}"),
         _roles_of(directory, "group", group_id),
         directory.ask("GET", f"/groups/{group_id}/users?limit=1000"),
@@ -130,7 +131,7 @@ async def group(visit: PageRequest, message: str = "") -> Response:
         visit,
         "group.html",
         400 if message else 200,
-        group=found["group"],
+        group=body["group"],
         grants=roles,
         members=_by_name(members["users"]),
         message=message,
@@ -138,37 +139,42 @@ async def group(visit: PageRequest, message: str = "") -> Response:
 
 
 async def change_group(visit: PageRequest) -> Response:
-    """Take somebody into a group by name, or out of it."""
+    """Add a user to a group by name, or remove the selected members."""
     directory, action = await directory_of(visit), visit.place["action"]
     top = f"/groups/{quote(visit.place['group'], safe='')}"
     if action == "remove":
         chosen = visit.form.get("user", [])
         await delete_each(
-            chosen, lambda one: directory.ask("DELETE", f"{top}/users/{quote(one, safe='')}")
+            chosen,
+            lambda user_id: directory.ask("DELETE", f"{top}/users/{quote(user_id, safe='')}"),
         )
     elif action == "add":
         domain_id = (await directory.ask("GET", top))["group"]["domain_id"]
         query = urlencode({"name": visit.field("name"), "domain_id": domain_id})
-        found = (await directory.ask("GET", f"/users?{query}"))["users"]
-        if not found:
+        matches = (await directory.ask("GET", f"/users?{query}"))["users"]
+        if not matches:
             return await group(visit, f"There is no user named {visit.field('name')}.")
-        await directory.ask("PUT", f"{top}/users/{found[0]['id']}")
+        await directory.ask("PUT", f"{top}/users/{matches[0]['id']}")
     else:
         raise Refused("BadAction", "There is no such action.")
     return login.led(f"{PREFIX}/group/{quote(visit.place['group'], safe='')}")
 
 
 async def delete(visit: PageRequest) -> Response:
-    """Ask once, naming what is meant; then delete users or groups."""
+    """Delete the selected users or groups after a confirmation."""
     kind = visit.field("kind")
     if kind not in KINDS:
         raise Refused("BadKind", "Users and groups are deleted here.")
     chosen, directory = visit.form.get(kind, []), await directory_of(visit)
     if chosen and visit.field("sure") != "yes":
-        found = [await directory.ask("GET", f"/{kind}s/{quote(one, safe='')}") for one in chosen]
-        items = [(one[kind]["id"], one[kind]["name"]) for one in found]
+        bodies = [
+            await directory.ask("GET", f"/{kind}s/{quote(selected_id, safe='')}")
+            for selected_id in chosen
+        ]
+        items = [(body[kind]["id"], body[kind]["name"]) for body in bodies]
         return await show(visit, "sure.html", kind=kind, items=items, plural="users")
     await delete_each(
-        chosen, lambda one: directory.ask("DELETE", f"/{kind}s/{quote(one, safe='')}")
+        chosen,
+        lambda selected_id: directory.ask("DELETE", f"/{kind}s/{quote(selected_id, safe='')}"),
     )
     return login.led(f"{PREFIX}/users")

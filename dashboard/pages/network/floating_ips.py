@@ -1,4 +1,4 @@
-"""The page of floating addresses: which the project has for the outside, and the servers behind them."""
+"""Floating IPs page: the project's floating IPs and their servers."""
 
 from __future__ import annotations
 
@@ -16,19 +16,24 @@ from dashboard.request_context import PREFIX, PageRequest, delete_each
 
 
 async def addresses(visit: PageRequest, message: str = "") -> Response:
-    """All of them, and what is needed for another."""
-    own = visit.session.project_id
-    found, outside, servers = await asyncio.gather(
-        ask(visit, "GET", f"/floatingips?project_id={own}"),
+    """Render the project's floating IPs and the form to allocate one."""
+    project_id = visit.session.project_id
+    listing, outside, servers = await asyncio.gather(
+        ask(visit, "GET", f"/floatingips?project_id={project_id}"),
         ask(visit, "GET", "/networks?router:external=true"),
         server_names(visit),
     )
-    rows = sorted(found["floatingips"], key=lambda one: str(one["floating_ip_address"]))
+    rows = sorted(
+        listing["floatingips"], key=lambda floating_ip: str(floating_ip["floating_ip_address"])
+    )
     return await show(
         visit,
         "addresses.html",
         400 if message else 200,
-        rows=[(one, (one["port_details"] or {}).get("device_id", "")) for one in rows],
+        rows=[
+            (floating_ip, (floating_ip["port_details"] or {}).get("device_id", ""))
+            for floating_ip in rows
+        ],
         outside=outside["networks"],
         servers=servers,
         message=message,
@@ -36,22 +41,24 @@ async def addresses(visit: PageRequest, message: str = "") -> Response:
 
 
 async def make_address(visit: PageRequest) -> Response:
-    """An address of an outside network, for a server or to be kept."""
-    wanted: dict[str, Any] = {"floating_network_id": visit.field("network")}
-    return await _or_say(visit, "POST", "/floatingips", wanted)
+    """Allocate a floating IP, optionally associating it with a server."""
+    floating_ip: dict[str, Any] = {"floating_network_id": visit.field("network")}
+    return await _or_say(visit, "POST", "/floatingips", floating_ip)
 
 
 async def move(visit: PageRequest) -> Response:
-    """Lead an address to a server, or to none."""
+    """Associate a floating IP with a server, or disassociate it."""
     name = quote(visit.place["address"], safe="")
     return await _or_say(visit, "PUT", f"/floatingips/{name}", {"port_id": None})
 
 
-async def _or_say(visit: PageRequest, method: str, path: str, wanted: dict[str, Any]) -> Response:
+async def _or_say(
+    visit: PageRequest, method: str, path: str, floating_ip: dict[str, Any]
+) -> Response:
     try:
         if visit.field("server"):
-            wanted["port_id"] = await first_port(visit, visit.field("server"))
-        await ask(visit, method, path, {"floatingip": wanted})
+            floating_ip["port_id"] = await first_port(visit, visit.field("server"))
+        await ask(visit, method, path, {"floatingip": floating_ip})
     except Refused as error:
         if error.code == "LogIn":
             raise
@@ -60,15 +67,19 @@ async def _or_say(visit: PageRequest, method: str, path: str, wanted: dict[str, 
 
 
 async def delete(visit: PageRequest) -> Response:
-    """Ask once, because nobody gets the same address again; then give addresses back."""
+    """Release floating IPs after a confirmation, as they cannot be recovered."""
     chosen = visit.form.get("address", [])
     if chosen and visit.field("sure") != "yes":
-        found = [await ask(visit, "GET", f"/floatingips/{quote(one, safe='')}") for one in chosen]
+        bodies = [
+            await ask(visit, "GET", f"/floatingips/{quote(address_id, safe='')}")
+            for address_id in chosen
+        ]
         items = [
-            (one["floatingip"]["id"], one["floatingip"]["floating_ip_address"]) for one in found
+            (body["floatingip"]["id"], body["floatingip"]["floating_ip_address"]) for body in bodies
         ]
         return await show(visit, "sure.html", kind="address", items=items, plural="addresses")
     await delete_each(
-        chosen, lambda one: ask(visit, "DELETE", f"/floatingips/{quote(one, safe='')}")
+        chosen,
+        lambda address_id: ask(visit, "DELETE", f"/floatingips/{quote(address_id, safe='')}"),
     )
     return login.led(f"{PREFIX}/addresses")

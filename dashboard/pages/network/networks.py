@@ -1,4 +1,4 @@
-"""The page of networks: private ones with their ranges, and a way out made in one step."""
+"""Networks page: creates a network, its subnet and a router link in one step."""
 
 from __future__ import annotations
 
@@ -23,30 +23,33 @@ RANGES = ipaddress.ip_network("10.0.0.0/8")
 
 
 async def ask(visit: PageRequest, method: str, path: str, body: Any = None) -> Any:
-    """One request to the service. Raises as `checked`."""
+    """Call the Networking API and return the body, or raise RingstackError."""
     return raise_for_status(SERVICE, await visit.ask(method, TOP + path, body)).body
 
 
-def list_page(every: list[dict[str, Any]], after: str) -> tuple[list[dict[str, Any]], str]:
-    """A hundred by name, after the one with this id or else from the first; and the last one's id when more follow. Pure."""
-    ordered = sorted(every, key=lambda one: (one["name"], one["id"]))
-    begin = next((at + 1 for at, one in enumerate(ordered) if one["id"] == after), 0)
+def list_page(resources: list[dict[str, Any]], after: str) -> tuple[list[dict[str, Any]], str]:
+    """Return a page of 100 resources sorted by name, and the next marker or "".
+
+    The page starts after the resource with ID `after`, or at the beginning if there is none.
+    """
+    ordered = sorted(resources, key=lambda resource: (resource["name"], resource["id"]))
+    begin = next((at + 1 for at, resource in enumerate(ordered) if resource["id"] == after), 0)
     rows = ordered[begin : begin + ROWS_MAX]
     return rows, rows[-1]["id"] if begin + ROWS_MAX < len(ordered) else ""
 
 
 async def networks(visit: PageRequest, message: str = "") -> Response:
-    """The project's networks and everybody's, with their ranges; a free range is suggested for the next."""
-    found, subnets, routers = await asyncio.gather(
+    """Render the usable networks with their subnets, and suggest a free CIDR."""
+    listing, subnets, routers = await asyncio.gather(
         ask(visit, "GET", "/networks"),
         ask(visit, "GET", "/subnets"),
         ask(visit, "GET", "/routers"),
     )
     ranges: dict[str, list[str]] = {}
-    for one in subnets["subnets"]:
-        ranges.setdefault(one["network_id"], []).append(one["cidr"])
-    every = usable(visit, found["networks"])
-    rows, more = list_page(every, visit.query.get("after", ""))
+    for subnet in subnets["subnets"]:
+        ranges.setdefault(subnet["network_id"], []).append(subnet["cidr"])
+    usable_networks = usable(visit, listing["networks"])
+    rows, more = list_page(usable_networks, visit.query.get("after", ""))
     return await show(
         visit,
         "networks.html",
@@ -55,29 +58,32 @@ async def networks(visit: PageRequest, message: str = "") -> Response:
         more=more,
         ranges=ranges,
         routers=[
-            one
-            for one in routers["routers"]
-            if one["external_gateway_info"] and one["project_id"] == visit.session.project_id
+            router
+            for router in routers["routers"]
+            if router["external_gateway_info"] and router["project_id"] == visit.session.project_id
         ],
-        outside=[one for one in every if one["router:external"]],
-        suggested=visit.field("range") or free_range([one["cidr"] for one in subnets["subnets"]]),
+        outside=[network for network in usable_networks if network["router:external"]],
+        suggested=visit.field("range")
+        or free_range([subnet["cidr"] for subnet in subnets["subnets"]]),
         message=message,
     )
 
 
 async def drawing(visit: PageRequest) -> Response:
-    """The project's networks, and what is on them."""
-    own = visit.session.project_id
-    found, routers, ports, servers = await asyncio.gather(
+    """Render the project's network topology diagram."""
+    project_id = visit.session.project_id
+    listing, routers, ports, servers = await asyncio.gather(
         ask(visit, "GET", "/networks"),
-        ask(visit, "GET", f"/routers?project_id={own}"),
-        ask(visit, "GET", f"/ports?project_id={own}"),
+        ask(visit, "GET", f"/routers?project_id={project_id}"),
+        ask(visit, "GET", f"/ports?project_id={project_id}"),
         server_names(visit),
     )
-    seen = usable(visit, found["networks"])
-    named = [{"id": one, "name": name} for one, name in servers.items()]
+    usable_networks = usable(visit, listing["networks"])
+    server_entries = [{"id": server_id, "name": name} for server_id, name in servers.items()]
     rows = network_topology.drawn(
-        network_topology.topology_nodes(seen, routers["routers"], ports["ports"], named)
+        network_topology.topology_nodes(
+            usable_networks, routers["routers"], ports["ports"], server_entries
+        )
     )
     return await show(
         visit,
@@ -89,43 +95,56 @@ async def drawing(visit: PageRequest) -> Response:
     )
 
 
-def free_range(taken: list[str]) -> str:
-    """The first /24 of private addresses that none of these touches; "" when there is none. Pure."""
+def free_range(used_cidrs: list[str]) -> str:
+    """Return the first /24 in 10.0.0.0/8 that overlaps no given CIDR, or ""."""
     free, last = int(RANGES.network_address), int(RANGES.broadcast_address)
-    for one in sorted(ipaddress.IPv4Network(one) for one in taken if ":" not in one):
-        if int(one.network_address) > free + 255:
+    for subnet in sorted(ipaddress.IPv4Network(cidr) for cidr in used_cidrs if ":" not in cidr):
+        if int(subnet.network_address) > free + 255:
             break
-        free = max(free, (int(one.broadcast_address) | 255) + 1)
+        free = max(free, (int(subnet.broadcast_address) | 255) + 1)
     return f"{ipaddress.IPv4Address(free)}/24" if free < last else ""
 
 
 async def make_network(visit: PageRequest) -> Response:
-    """A network with one range, joined to a router with a way out if one is chosen; nothing stays of what could not be made whole."""
-    made = ""
+    """Create a network with one subnet, optionally attached to a gateway router.
+
+    If a step fails, the resources already created are deleted.
+    """
+    network_id = ""
     try:
         name = visit.field("name")
-        made = (await ask(visit, "POST", "/networks", {"network": {"name": name}}))["network"]["id"]
-        wanted = {"network_id": made, "ip_version": 4, "cidr": visit.field("range"), "name": name}
-        subnet = (await ask(visit, "POST", "/subnets", {"subnet": wanted}))["subnet"]["id"]
+        network_id = (await ask(visit, "POST", "/networks", {"network": {"name": name}}))[
+            "network"
+        ]["id"]
+        subnet_spec = {
+            "network_id": network_id,
+            "ip_version": 4,
+            "cidr": visit.field("range"),
+            "name": name,
+        }
+        subnet = (await ask(visit, "POST", "/subnets", {"subnet": subnet_spec}))["subnet"]["id"]
         if visit.field("way"):
             await _join(visit, name, subnet, visit.field("way"))
     except RingstackError as error:
         if error.code == "LogIn":
             raise
         message = error.message
-        if made and (await visit.ask("DELETE", f"{TOP}/networks/{made}")).status >= 300:
+        if network_id and (await visit.ask("DELETE", f"{TOP}/networks/{network_id}")).status >= 300:
             message += " The network that was begun is still there."
         return await networks(visit, message)
     return login.led(f"{PREFIX}/networks")
 
 
 async def _join(visit: PageRequest, name: str, subnet_id: str, way: str) -> None:
-    """Join a range to a router: `way` is the router's id, or `new:` and the outside network of a new one."""
+    """Attach a subnet to a router.
+
+    `way` is a router ID, or `new:` followed by the external network ID for a new router.
+    """
     kind, _, outside = way.partition(":")
     router_id = way
     if kind == "new":
-        wanted = {"name": name, "external_gateway_info": {"network_id": outside}}
-        router_id = (await ask(visit, "POST", "/routers", {"router": wanted}))["router"]["id"]
+        router_spec = {"name": name, "external_gateway_info": {"network_id": outside}}
+        router_id = (await ask(visit, "POST", "/routers", {"router": router_spec}))["router"]["id"]
     path = f"/routers/{quote(router_id, safe='')}/add_router_interface"
     try:
         await ask(visit, "PUT", path, {"subnet_id": subnet_id})
@@ -136,25 +155,28 @@ async def _join(visit: PageRequest, name: str, subnet_id: str, way: str) -> None
 
 
 async def delete(visit: PageRequest) -> Response:
-    """Ask once, naming what is meant; then take networks from their routers and delete them."""
+    """Detach the selected networks from routers and delete them, after confirmation."""
     chosen = visit.form.get("network", [])
     if chosen and visit.field("sure") != "yes":
-        found = [await ask(visit, "GET", f"/networks/{quote(one, safe='')}") for one in chosen]
-        items = [(one["network"]["id"], one["network"]["name"]) for one in found]
+        bodies = [
+            await ask(visit, "GET", f"/networks/{quote(network_id, safe='')}")
+            for network_id in chosen
+        ]
+        items = [(body["network"]["id"], body["network"]["name"]) for body in bodies]
         before = [
             f"openstack router remove port {shell(port['device_id'])} {port['id']}"
-            for one, _ in items
-            for port in await _ways_out(visit, one)
+            for network_id, _ in items
+            for port in await _ways_out(visit, network_id)
         ]
         return await show(
             visit, "sure.html", kind="network", items=items, plural="networks", before=before
         )
-    await delete_each(chosen, lambda one: _end(visit, quote(one, safe="")))
+    await delete_each(chosen, lambda network_id: _end(visit, quote(network_id, safe="")))
     return login.led(f"{PREFIX}/networks")
 
 
 async def _ways_out(visit: PageRequest, network: str) -> list[dict[str, Any]]:
-    """The ports by which routers are on a network."""
+    """Return the router interface ports on a network."""
     query = f"/ports?network_id={network}&device_owner=network:router_interface"
     return list((await ask(visit, "GET", query))["ports"])
 

@@ -1,4 +1,4 @@
-"""Pages of one network and of one router: ranges, who is on them, and which ranges a router joins."""
+"""Detail pages for a network and for a router."""
 
 from __future__ import annotations
 
@@ -18,9 +18,9 @@ OWNERS = {"network:router_interface": "router", "network:dhcp": "its address ser
 
 
 async def network(visit: PageRequest) -> Response:
-    """One network: its ranges, and whose addresses are in them."""
+    """Render a network's subnets and ports."""
     name = quote(visit.place["network"], safe="")
-    found, subnets, ports, servers = await asyncio.gather(
+    body, subnets, ports, servers = await asyncio.gather(
         ask(visit, "GET", f"/networks/{name}"),
         ask(visit, "GET", f"/subnets?network_id={name}"),
         ask(visit, "GET", f"/ports?network_id={name}"),
@@ -29,39 +29,41 @@ async def network(visit: PageRequest) -> Response:
     return await show(
         visit,
         "network.html",
-        network=found["network"],
+        network=body["network"],
         subnets=subnets["subnets"],
-        ports=sorted(ports["ports"], key=lambda one: (one["device_owner"], one["id"])),
+        ports=sorted(ports["ports"], key=lambda port: (port["device_owner"], port["id"])),
         servers=servers,
         owners=OWNERS,
     )
 
 
 async def router(visit: PageRequest, message: str = "") -> Response:
-    """One router: the way out, and the ranges that it joins."""
+    """Render a router's external gateway and attached subnets."""
     name = quote(visit.place["router"], safe="")
-    found, ports, subnets = await asyncio.gather(
+    body, ports, subnets = await asyncio.gather(
         ask(visit, "GET", f"/routers/{name}"),
         ask(visit, "GET", f"/ports?device_id={name}"),
         ask(visit, "GET", "/subnets"),
     )
-    known = {one["id"]: one for one in subnets["subnets"]}
+    subnets_by_id = {subnet["id"]: subnet for subnet in subnets["subnets"]}
     joined = [
-        (port["id"], address["ip_address"], known.get(address["subnet_id"]))
+        (port["id"], address["ip_address"], subnets_by_id.get(address["subnet_id"]))
         for port in ports["ports"]
         if port["device_owner"] == "network:router_interface"
         for address in port["fixed_ips"]
     ]
     inside = {subnet["id"] for _, _, subnet in joined if subnet}
-    own = visit.session.project_id
+    project_id = visit.session.project_id
     return await show(
         visit,
         "router.html",
         400 if message else 200,
-        router=found["router"],
+        router=body["router"],
         joined=joined,
         others=[
-            one for one in known.values() if one["id"] not in inside and one["project_id"] == own
+            subnet
+            for subnet in subnets_by_id.values()
+            if subnet["id"] not in inside and subnet["project_id"] == project_id
         ],
         place=f"{PREFIX}/router/{name}",
         message=message,
@@ -69,7 +71,7 @@ async def router(visit: PageRequest, message: str = "") -> Response:
 
 
 async def act(visit: PageRequest) -> Response:
-    """Join a range to a router, or take it from there; or delete a router that joins nothing any more."""
+    """Add or remove router interfaces, or delete a router that has none left."""
     action, name = visit.place["action"], quote(visit.place["router"], safe="")
 
     async def leave(port: str) -> Any:

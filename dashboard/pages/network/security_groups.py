@@ -1,4 +1,4 @@
-"""Pages of security groups: which connections reach the servers that are in one."""
+"""Security group pages: rules and member servers."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from dashboard.request_context import PREFIX, PageRequest, delete_each, is_numbe
 
 
 class RulePreset(NamedTuple):
-    """Connections that people have a word for."""
+    """Protocol and port of a well-known rule type, such as SSH."""
 
     protocol: str | None
     port: int | None = None
@@ -35,7 +35,7 @@ KINDS = {
 
 
 def describe_rule(rule: Mapping[str, Any]) -> str:
-    """What a rule lets through. Pure."""
+    """Return a label for a rule's protocol and ports, such as "SSH" or "TCP 8080"."""
     first, last = rule["port_range_min"], rule["port_range_max"]
     protocol = rule["protocol"]
     if protocol is not None and (first, last) == (None, None):
@@ -47,22 +47,22 @@ def describe_rule(rule: Mapping[str, Any]) -> str:
 
 
 def whence(rule: Mapping[str, Any], names: Mapping[str, str]) -> str:
-    """The other side of a rule's connections; `names` are those of groups. Pure."""
+    """Describe a rule's remote group or CIDR. `names` maps group IDs to names."""
     if rule["remote_group_id"]:
         return f"servers in {names.get(rule['remote_group_id'], 'another group')}"
     return str(rule["remote_ip_prefix"] or f"anywhere ({rule['ethertype']})")
 
 
 def rule_from_form(form: Mapping[str, str], group_id: str) -> dict[str, Any]:
-    """Return the Neutron ingress rule that the "Add rule" form describes. Pure.
+    """Return the Neutron ingress rule that the "Add rule" form describes.
 
     Every filled-in field takes effect. Ignoring a port or a source would open more than the user
-    intended, so fields that contradict each other are rejected.
+    intended, so contradictory fields are rejected.
 
     Args:
         form: The values of FIELDS. `kind` is a key of KINDS, or anything else for a custom rule.
-            `source` is "group" for the group's own servers; otherwise `range` is the source CIDR,
-            and an empty `range` means any IPv4 address.
+            `source` is "group" for the group's own servers; otherwise `range` is the source CIDR.
+            An empty `range` means any IPv4 address.
         group_id: The security group that receives the rule.
 
     Raises:
@@ -105,53 +105,60 @@ def _protocol_and_ports(form: Mapping[str, str]) -> tuple[str | None, int | None
 
 
 async def groups(visit: PageRequest, message: str = "") -> Response:
-    """The project's security groups with what they let in."""
-    own = visit.session.project_id
-    found = (await ask(visit, "GET", f"/security-groups?project_id={own}"))["security_groups"]
-    names = {one["id"]: one["name"] for one in found}
-    some, more = list_page(found, visit.query.get("after", ""))
-    rows = [(one, _let_in(one, names)) for one in some]
+    """Render the project's security groups with a summary of their ingress rules."""
+    project_id = visit.session.project_id
+    project_groups = (await ask(visit, "GET", f"/security-groups?project_id={project_id}"))[
+        "security_groups"
+    ]
+    names = {group_info["id"]: group_info["name"] for group_info in project_groups}
+    page_groups, more = list_page(project_groups, visit.query.get("after", ""))
+    rows = [(group_info, _let_in(group_info, names)) for group_info in page_groups]
     status = 400 if message else 200
     return await show(visit, "security-groups.html", status, rows=rows, more=more, message=message)
 
 
 def _let_in(group: Mapping[str, Any], names: Mapping[str, str]) -> list[str]:
-    rules = [one for one in group["security_group_rules"] if one["direction"] == "ingress"]
-    return sorted({f"{describe_rule(one)} from {whence(one, names)}" for one in rules})
+    rules = [rule for rule in group["security_group_rules"] if rule["direction"] == "ingress"]
+    return sorted({f"{describe_rule(rule)} from {whence(rule, names)}" for rule in rules})
 
 
 async def make_group(visit: PageRequest) -> Response:
-    """A new one, which lets nothing in yet."""
+    """Create a security group with no ingress rules."""
     try:
-        wanted = {"name": visit.field("name"), "description": ""}
-        made = await ask(visit, "POST", "/security-groups", {"security_group": wanted})
+        group_spec = {"name": visit.field("name"), "description": ""}
+        created = await ask(visit, "POST", "/security-groups", {"security_group": group_spec})
     except Refused as error:
         if error.code == "LogIn":
             raise
         return await groups(visit, error.message)
-    return login.led(f"{PREFIX}/security-group/{made['security_group']['id']}")
+    return login.led(f"{PREFIX}/security-group/{created['security_group']['id']}")
 
 
 async def group(visit: PageRequest, message: str = "") -> Response:
-    """One group: its rules, and the servers in it."""
+    """Render a security group's rules and servers."""
     name = quote(visit.place["group"], safe="")
-    found, ports, servers = await asyncio.gather(
+    body, ports, servers = await asyncio.gather(
         ask(visit, "GET", f"/security-groups/{name}"),
         ask(visit, "GET", f"/ports?project_id={visit.session.project_id}"),
         server_names(visit),
     )
-    shown = found["security_group"]
-    inside = {one["device_id"] for one in ports["ports"] if shown["id"] in one["security_groups"]}
-    names = {shown["id"]: shown["name"]}
-    rules = [(one, describe_rule(one), whence(one, names)) for one in shown["security_group_rules"]]
+    group_info = body["security_group"]
+    inside = {
+        port["device_id"] for port in ports["ports"] if group_info["id"] in port["security_groups"]
+    }
+    names = {group_info["id"]: group_info["name"]}
+    rules = [
+        (rule, describe_rule(rule), whence(rule, names))
+        for rule in group_info["security_group_rules"]
+    ]
     return await show(
         visit,
         "security-group.html",
         400 if message else 200,
-        group=shown,
-        rules=sorted(rules, key=lambda one: (one[0]["direction"] == "egress", one[1:])),
-        inside={one: servers[one] for one in servers if one in inside},
-        others={one: servers[one] for one in servers if one not in inside},
+        group=group_info,
+        rules=sorted(rules, key=lambda row: (row[0]["direction"] == "egress", row[1:])),
+        inside={server_id: servers[server_id] for server_id in servers if server_id in inside},
+        others={server_id: servers[server_id] for server_id in servers if server_id not in inside},
         kinds=KINDS,
         form={name: visit.field(name) for name in FIELDS},
         place=f"{PREFIX}/security-group/{name}",
@@ -160,7 +167,7 @@ async def group(visit: PageRequest, message: str = "") -> Response:
 
 
 async def act(visit: PageRequest) -> Response:
-    """Add a rule or end some; put a server into the group, or take some out."""
+    """Add or delete rules, or add servers to or remove them from the group."""
     action, name = visit.place["action"], quote(visit.place["group"], safe="")
 
     async def end(rule: str) -> Any:
@@ -173,7 +180,7 @@ async def act(visit: PageRequest) -> Response:
 
     try:
         if action == "allow":
-            form = {one: visit.field(one) for one in FIELDS}
+            form = {field_name: visit.field(field_name) for field_name in FIELDS}
             rule = rule_from_form(form, visit.place["group"])
             await ask(visit, "POST", "/security-group-rules", {"security_group_rule": rule})
         elif action == "forbid":
@@ -181,7 +188,9 @@ async def act(visit: PageRequest) -> Response:
         elif action == "guard":
             await change(visit.field("server"), "add")
         elif action == "release":
-            await delete_each(visit.form.get("server", []), lambda one: change(one, "remove"))
+            await delete_each(
+                visit.form.get("server", []), lambda server_id: change(server_id, "remove")
+            )
         else:
             raise NotFound("BadAction", "There is no such action.")
     except NotFound:
@@ -194,15 +203,17 @@ async def act(visit: PageRequest) -> Response:
 
 
 async def delete(visit: PageRequest) -> Response:
-    """Ask once, naming what is meant; then delete groups."""
+    """Delete the selected security groups after a confirmation."""
     chosen = visit.form.get("group", [])
     if chosen and visit.field("sure") != "yes":
-        found = [
-            await ask(visit, "GET", f"/security-groups/{quote(one, safe='')}") for one in chosen
+        bodies = [
+            await ask(visit, "GET", f"/security-groups/{quote(group_id, safe='')}")
+            for group_id in chosen
         ]
-        items = [(one["security_group"]["id"], one["security_group"]["name"]) for one in found]
+        items = [(body["security_group"]["id"], body["security_group"]["name"]) for body in bodies]
         return await show(visit, "sure.html", kind="group", items=items, plural="security-groups")
     await delete_each(
-        chosen, lambda one: ask(visit, "DELETE", f"/security-groups/{quote(one, safe='')}")
+        chosen,
+        lambda group_id: ask(visit, "DELETE", f"/security-groups/{quote(group_id, safe='')}"),
     )
     return login.led(f"{PREFIX}/security-groups")

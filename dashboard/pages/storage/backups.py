@@ -1,4 +1,4 @@
-"""The page of backups: whole copies of volumes that outlive them."""
+"""Backups page. A backup is a copy of a volume that outlives the volume."""
 
 from __future__ import annotations
 
@@ -16,38 +16,38 @@ PASSING = {"creating", "restoring", "deleting"}
 
 
 async def backups(visit: PageRequest, message: str = "") -> Response:
-    """All backups, and the volumes that there could be one of."""
-    wanted = {"limit": str(ROWS_MAX), "marker": visit.query.get("after", "")}
-    query = urlencode({name: value for name, value in wanted.items() if value})
-    found, volumes = await asyncio.gather(
+    """Render the backups and the volumes that can be backed up."""
+    params = {"limit": str(ROWS_MAX), "marker": visit.query.get("after", "")}
+    query = urlencode({name: value for name, value in params.items() if value})
+    listing, volumes = await asyncio.gather(
         ask(visit, "GET", f"/backups/detail?{query}"), ask(visit, "GET", "/volumes?limit=1000")
     )
-    rows = found["backups"]
+    rows = listing["backups"]
     return await show(
         visit,
         "backups.html",
         400 if message else 200,
         rows=rows,
-        volumes={one["id"]: one["name"] or one["id"] for one in volumes["volumes"]},
-        more=rows[-1]["id"] if "backups_links" in found else "",
-        passing=any(one["status"] in PASSING for one in rows),
+        volumes={volume["id"]: volume["name"] or volume["id"] for volume in volumes["volumes"]},
+        more=rows[-1]["id"] if "backups_links" in listing else "",
+        passing=any(backup["status"] in PASSING for backup in rows),
         message=message,
     )
 
 
 async def make_backup(visit: PageRequest) -> Response:
-    """Copy a volume, or what has changed since its last backup; servers go on writing meanwhile."""
-    wanted = {
+    """Create a full or incremental backup of a volume, even if it is in use."""
+    backup_spec = {
         "volume_id": visit.field("volume"),
         "name": visit.field("name"),
         "incremental": bool(visit.field("incremental")),
         "force": True,
     }
-    return await _or_say(visit, "/backups", {"backup": wanted})
+    return await _or_say(visit, "/backups", {"backup": backup_spec})
 
 
 async def restore(visit: PageRequest) -> Response:
-    """Make a new volume of a backup."""
+    """Restore a backup to a new volume."""
     path = f"/backups/{quote(visit.place['backup'], safe='')}/restore"
     return await _or_say(visit, path, {"restore": {"name": visit.field("name") or None}})
 
@@ -63,13 +63,18 @@ async def _or_say(visit: PageRequest, path: str, body: dict[str, dict[str, objec
 
 
 async def delete(visit: PageRequest) -> Response:
-    """Ask once, naming what is meant; then delete backups."""
+    """Delete the selected backups after a confirmation."""
     chosen = visit.form.get("backup", [])
     if chosen and visit.field("sure") != "yes":
-        found = [await ask(visit, "GET", f"/backups/{quote(one, safe='')}") for one in chosen]
+        bodies = [
+            await ask(visit, "GET", f"/backups/{quote(backup_id, safe='')}") for backup_id in chosen
+        ]
         items = [
-            (one["backup"]["id"], one["backup"]["name"] or one["backup"]["id"]) for one in found
+            (body["backup"]["id"], body["backup"]["name"] or body["backup"]["id"])
+            for body in bodies
         ]
         return await show(visit, "sure.html", kind="backup", items=items, plural="backups")
-    await delete_each(chosen, lambda one: ask(visit, "DELETE", f"/backups/{quote(one, safe='')}"))
+    await delete_each(
+        chosen, lambda backup_id: ask(visit, "DELETE", f"/backups/{quote(backup_id, safe='')}")
+    )
     return login.led(f"{PREFIX}/backups")

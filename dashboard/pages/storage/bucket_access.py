@@ -1,4 +1,4 @@
-"""Who may use a bucket: told in words, opened to everybody with a warning, closed with one button, or written as a policy."""
+"""Bucket access page: permission summary, public access controls, policy editor."""
 
 from __future__ import annotations
 
@@ -27,7 +27,10 @@ TEMPLATES = {
 
 
 async def bucket_access(visit: PageRequest, text: str | None = None, message: str = "") -> Response:
-    """What is in force. `text` is a policy that was refused, for the reason of `message`."""
+    """Render a bucket's effective permissions.
+
+    `text` is a rejected policy to show again, and `message` is the reason for the rejection.
+    """
     bucket = await bucket_of(visit)
     policy, acl, block, ownership, container, projects = await asyncio.gather(
         _policy(bucket),
@@ -38,14 +41,16 @@ async def bucket_access(visit: PageRequest, text: str | None = None, message: st
         projects_of(visit, visit.session),
     )
     switches = (
-        frozenset(one.name for one in block.parts if one.text == "true") if block else frozenset()
+        frozenset(part.name for part in block.parts if part.text == "true")
+        if block
+        else frozenset()
     )
     lists = (
         container.headers.get("x-container-read", ""),
         container.headers.get("x-container-write", ""),
     )
     rules = Rules(policy, _grants(parse(acl.body)), *lists, switches)
-    names = {one["id"]: one["name"] for one in projects}
+    names = {project["id"]: project["name"] for project in projects}
     lines = permissions.lines_of(rules, bucket.name, names)
     try:
         drafted = "" if text is not None else _drafted(visit, bucket.name, policy, names)
@@ -73,7 +78,7 @@ async def bucket_access(visit: PageRequest, text: str | None = None, message: st
 
 
 async def _policy(bucket: Bucket) -> str:
-    """The text of the policy, "" without one."""
+    """Return the bucket policy as a string, or "" if there is none."""
     try:
         return (await bucket.ask("GET", query={"policy": ""})).body.decode()
     except NotFound as error:
@@ -87,19 +92,25 @@ def _policy_of(statement: dict[str, Any]) -> dict[str, Any]:
 
 
 def _grants(acl: Element) -> list[tuple[str, str]]:
-    """Grantee and permission, of everybody but the owner. Pure."""
+    """Return an ACL's (grantee, permission) pairs, excluding the owner."""
     owner = acl.at("Owner", "ID")
     listed = acl.all("AccessControlList")
-    found = []
+    grants = []
     for grant in listed[0].all("Grant") if listed else ():
-        who = grant.at("Grantee", "ID") or grant.at("Grantee", "URI").rpartition("/")[2]
-        if who != owner:
-            found.append((who, grant.at("Permission")))
-    return found
+        grantee = grant.at("Grantee", "ID") or grant.at("Grantee", "URI").rpartition("/")[2]
+        if grantee != owner:
+            grants.append((grantee, grant.at("Permission")))
+    return grants
 
 
 def _drafted(visit: PageRequest, bucket: str, policy: str, names: dict[str, str]) -> str:
-    """The policy with what a template adds, to be looked at before it is saved; "" when none was chosen. Raises Refused."""
+    """Return a draft policy with the selected template's statement added.
+
+    Return "" if no template is selected.
+
+    Raises:
+        Refused: The project field is missing or does not suit the template.
+    """
     template, below = visit.query.get("template", ""), visit.query.get("below", "")
     if template not in TEMPLATES:
         return ""
@@ -111,8 +122,10 @@ def _drafted(visit: PageRequest, bucket: str, policy: str, names: dict[str, str]
             )
             raise Refused("UnusedProject", text)
         return permissions.with_statement(policy, permissions.public_read(bucket, below))
-    given = visit.query.get("project", "").strip()
-    project = next((found for found, name in names.items() if name == given), given)
+    name_or_id = visit.query.get("project", "").strip()
+    project = next(
+        (project_id for project_id, name in names.items() if name == name_or_id), name_or_id
+    )
     if not project:
         raise Refused(
             "NoProject", "Name the other project, by its id or by its name if you are in it."
@@ -129,11 +142,11 @@ def _drafted(visit: PageRequest, bucket: str, policy: str, names: dict[str, str]
     return permissions.with_statement(policy, allowed)
 
 
-# -- changes -------------------------------------------------------------------------------------
+# -- Actions --------------------------------------------------------------------------------------
 
 
 async def change(visit: PageRequest) -> Response:
-    """Open, close, block or unblock; or save the policy as it was written."""
+    """Handle a change to the policy, public access block or object ownership."""
     actions = {"open": _open, "close": _close, "block": _block, "unblock": _unblock, "own": _own}
     name, bucket = visit.place["action"], await bucket_of(visit)
     if name == "policy":
@@ -146,7 +159,7 @@ async def change(visit: PageRequest) -> Response:
 
 
 async def _save(visit: PageRequest, bucket: Bucket) -> Response:
-    """The API reads it; what it has against it is told with the line."""
+    """Save the policy, or show the API's validation error with its line number."""
     text = visit.field("policy").replace("\r\n", "\n")
     try:
         await _set(bucket, text if text.strip() else "")
@@ -160,20 +173,23 @@ async def _set(bucket: Bucket, policy: str) -> None:
 
 
 def line_of(text: str, message: str) -> str:
-    """Where in a policy the fault is that a message names after its last colon, as " (line 3)"; "" when it cannot be found. Pure."""
+    """Return " (line N)" for an error in a policy, or "" if it cannot be located.
+
+    For valid JSON, the search term is the part of `message` after its last colon.
+    """
     try:
         json.loads(text)
     except json.JSONDecodeError as error:
         return f" (line {error.lineno}: {error.msg})"
     except (ValueError, RecursionError):
         return ""
-    named = message.rpartition(": ")[2]
-    at = text.find(f'"{named}"')
+    bad_value = message.rpartition(": ")[2]
+    at = text.find(f'"{bad_value}"')
     return f" (line {text.count(chr(10), 0, at) + 1})" if at >= 0 else ""
 
 
 async def _open(visit: PageRequest, bucket: Bucket) -> Response | None:
-    """Everybody reads what begins with a prefix, once it is said how much that is."""
+    """Make a prefix publicly readable, after a confirmation with the object count."""
     below = visit.field("below")
     if visit.field("sure") != "yes":
         count = await count_of(visit, bucket.name, below)
@@ -195,14 +211,14 @@ async def _open(visit: PageRequest, bucket: Bucket) -> Response | None:
 
 
 async def _close(visit: PageRequest, bucket: Bucket) -> None:
-    """Take one statement out of the policy."""
+    """Remove one statement from the policy."""
     policy = await _policy(bucket)
     if policy:
         await _set(bucket, permissions.without_statement(policy, visit.field("statement")))
 
 
 async def _block(visit: PageRequest, bucket: Bucket) -> None:
-    """All switches on: for policies, and for the lists of both dialects."""
+    """Enable all public access block settings, covering policies, S3 and Swift ACLs."""
     del visit
     switches = (element(name, "true") for name in SWITCHES)
     await bucket.configure(
@@ -224,7 +240,7 @@ async def _unblock(visit: PageRequest, bucket: Bucket) -> Response | None:
 
 
 async def _own(visit: PageRequest, bucket: Bucket) -> None:
-    """Whether access control lists count."""
+    """Enable or disable ACLs through the bucket's object ownership setting."""
     setting = "ObjectWriter" if visit.field("lists") else ENFORCED
     rule = element("Rule", element("ObjectOwnership", setting))
     await bucket.configure("ownershipControls", element("OwnershipControls", rule))

@@ -1,7 +1,7 @@
-"""Pages of buckets and objects: look, upload, download, share, delete.
+"""Bucket and object pages: browse, upload, download, share and delete.
 
-But for the beginning of a text, bytes never pass this process: browsers send them to the object store and get them there, by URLs that are signed here with a key of the
-visitor's own.
+Except for text previews, object data never passes through this process. Browsers transfer it
+directly to and from the object store, using URLs presigned with the user's own access key.
 """
 
 from __future__ import annotations
@@ -24,18 +24,23 @@ from dashboard.render import is_reachable, show
 from dashboard.request_context import PREFIX, PageRequest
 
 ROWS_MAX = 100
-FOLDERS_MAX = 20  # shown above a list: a name can be nothing but slashes
-DELETED_AT_ONCE = 1000  # by one request, so that the object store answers in time and the page tells how far it is
-NAME = re.compile(r"[a-z0-9][a-z0-9.-]{1,61}[a-z0-9]")  # what every S3 client takes
+FOLDERS_MAX = 20  # Breadcrumb limit, because a name can consist entirely of slashes.
+# Objects per request, so that the store replies in time and the page can show progress.
+DELETED_AT_ONCE = 1000
+# Bucket names that every S3 client accepts.
+NAME = re.compile(r"[a-z0-9][a-z0-9.-]{1,61}[a-z0-9]")
 COUNTED_MAX = 1000
 DOWNLOAD_S = 900
-PARTS_S = 86_400  # what is signed for one upload in parts is worth nothing once that has ended
+# Long lifetime is safe: these URLs are useless once the multipart upload ends.
+PARTS_S = 86_400
 LIVES_S = {"an hour": 3600, "a day": 86_400, "a week": 604_800}
 SIGNED_MAX = 100
-STEPS = frozenset(  # of uploads: method and names in the query
+# Upload requests that may be presigned, as (method, query parameter names).
+STEPS = frozenset(
     {
         ("PUT", ""),
-        ("HEAD", ""),  # whether what was stored before a reload is still there
+        # HEAD checks whether an object uploaded before a page reload still exists.
+        ("HEAD", ""),
         ("POST", "uploads"),
         ("PUT", "partNumber uploadId"),
         ("GET", "uploadId"),
@@ -43,7 +48,8 @@ STEPS = frozenset(  # of uploads: method and names in the query
         ("DELETE", "uploadId"),
     }
 )
-ELEMENTS = {  # that show an object, by its type; none of them runs anything
+# Content types that each preview element can show. None of them executes content.
+ELEMENTS = {
     "img": re.compile(r"image/(png|jpeg|gif|webp|avif)"),
     "video": re.compile(r"video/(mp4|webm|ogg)"),
     "audio": re.compile(r"audio/(mpeg|mp4|ogg|webm|(x-)?(wav|flac|m4a))"),
@@ -51,22 +57,22 @@ ELEMENTS = {  # that show an object, by its type; none of them runs anything
         r"text/.*|application/(x-)?(json|xml|yaml|toml|sh|javascript)|.*\+(xml|json)"
     ),
 }
-BEGINNING_BYTES = 8192  # of a text that are shown
+BEGINNING_BYTES = 8192  # Length of a text preview.
 
 
-# -- buckets -------------------------------------------------------------------------------------
+# -- Buckets --------------------------------------------------------------------------------------
 
 
 async def buckets(visit: PageRequest, message: str = "", name: str = "") -> Response:
-    """All buckets with their sizes, in one request."""
+    """Render the buckets and their sizes, using one listing request."""
     after = visit.query.get("after", "")
     query = {"format": "json", "limit": str(ROWS_MAX + 1), "marker": after}
-    found = await visit.objects("GET", query=query)
-    rows = found.body or []
+    reply = await visit.objects("GET", query=query)
+    rows = reply.body or []
     totals = {
-        "objects": int(found.headers.get("x-account-object-count", 0)),
-        "bytes": int(found.headers.get("x-account-bytes-used", 0)),
-        "buckets": int(found.headers.get("x-account-container-count", 0)),
+        "objects": int(reply.headers.get("x-account-object-count", 0)),
+        "bytes": int(reply.headers.get("x-account-bytes-used", 0)),
+        "buckets": int(reply.headers.get("x-account-container-count", 0)),
     }
     more = rows[ROWS_MAX - 1]["name"] if len(rows) > ROWS_MAX else ""
     return await show(
@@ -82,11 +88,11 @@ async def buckets(visit: PageRequest, message: str = "", name: str = "") -> Resp
 
 
 async def make_bucket(visit: PageRequest) -> Response:
-    """A new bucket, which others find by its name, too; what is wrong with that is said beside the form."""
+    """Create a bucket with a globally visible name, or show the error by the form."""
     name = visit.field("name").strip()
     if NAME.fullmatch(name) is None:
-        told = "3 to 63 small letters, digits, dots and dashes, so that every program takes it."
-        return await buckets(visit, told, name)
+        message = "3 to 63 small letters, digits, dots and dashes, so that every program takes it."
+        return await buckets(visit, message, name)
     try:
         await Bucket(visit, await account_of(visit), name).ask("PUT")
     except Refused as error:
@@ -97,32 +103,32 @@ async def make_bucket(visit: PageRequest) -> Response:
 
 
 def bucket_url(bucket: str, prefix: str = "") -> str:
-    """The page of a bucket, or of a folder in it."""
+    """Return the URL of the page for a bucket or one of its folders."""
     query = "?" + urlencode({"prefix": prefix}) if prefix else ""
     return f"{PREFIX}/bucket/{quote(bucket, safe='')}{query}"
 
 
 async def delete_bucket(visit: PageRequest) -> Response:
-    """An empty bucket goes at once; a full one says what it holds."""
+    """Delete an empty bucket without confirmation, or raise Refused if not empty."""
     bucket = visit.place["bucket"]
     try:
         await visit.objects("DELETE", bucket)
     except Refused as error:
         if error.code != "409":
             raise
-        told = (
+        message = (
             f"{bucket} still holds objects: select and delete them first. "
             "If it keeps old versions, remove what is left of them on its page of versions."
         )
-        raise Refused("NotEmpty", told) from None
+        raise Refused("NotEmpty", message) from None
     return login.led(f"{PREFIX}/buckets")
 
 
-# -- objects -------------------------------------------------------------------------------------
+# -- Objects --------------------------------------------------------------------------------------
 
 
 class Row(NamedTuple):
-    """A folder (its name ends with "/", the rest is empty) or an object of a listing."""
+    """Object or folder in a listing. A folder's name ends with "/" and it has no size or date."""
 
     name: str
     label: str
@@ -131,14 +137,14 @@ class Row(NamedTuple):
 
 
 async def bucket(visit: PageRequest) -> Response:
-    """A folder of a bucket, a hundred rows at a time; `begins` is what names begin with."""
+    """Render a folder, 100 rows per page. The `begins` parameter filters by prefix."""
     name = visit.place["bucket"]
     prefix = visit.query.get("prefix") or unquote(visit.query.get("in", ""))
     begins, after = visit.query.get("begins", ""), visit.query.get("after", "")
     query = {"format": "json", "delimiter": "/", "limit": str(ROWS_MAX + 1)}
     query |= {"prefix": prefix + begins, "marker": after}
     reply = await visit.objects("GET", name, query=query)
-    rows = [_row(one, prefix) for one in reply.body or []]
+    rows = [_row(entry, prefix) for entry in reply.body or []]
     return await show(
         visit,
         "bucket.html",
@@ -154,15 +160,16 @@ async def bucket(visit: PageRequest) -> Response:
     )
 
 
-def _row(one: dict[str, Any], prefix: str) -> Row:
-    if "subdir" in one:
-        return Row(one["subdir"], one["subdir"].removeprefix(prefix))
-    label = one["name"].removeprefix(prefix) or one["name"]  # what marks a folder has its name
-    return Row(one["name"], label, one["bytes"], one["last_modified"])
+def _row(entry: dict[str, Any], prefix: str) -> Row:
+    if "subdir" in entry:
+        return Row(entry["subdir"], entry["subdir"].removeprefix(prefix))
+    # A folder marker object is labelled with its full name.
+    label = entry["name"].removeprefix(prefix) or entry["name"]
+    return Row(entry["name"], label, entry["bytes"], entry["last_modified"])
 
 
 def path_to(bucket: str, prefix: str) -> list[tuple[str, str]]:
-    """The bucket, the nearest folders above a prefix, and itself: label and page. Pure."""
+    """Return (label, URL) breadcrumbs for the bucket and a prefix's nearest folders."""
     steps: list[tuple[str, str]] = []
     folder = prefix[: prefix.rfind("/") + 1]
     while folder and len(steps) < FOLDERS_MAX:
@@ -173,7 +180,7 @@ def path_to(bucket: str, prefix: str) -> list[tuple[str, str]]:
 
 
 def name_in(visit: PageRequest) -> str:
-    """The object that a page is about. Raises NotFound."""
+    """Return the object name in the request, or raise NotFound."""
     names = [*visit.names("name"), visit.query.get("name", "")]
     if not names[0]:
         raise NotFound("NoPage", "No object is named.")
@@ -181,7 +188,7 @@ def name_in(visit: PageRequest) -> str:
 
 
 async def object_detail(visit: PageRequest, link: str = "", life: str = "") -> Response:
-    """All that is known of an object, and what can be done with it; of a deleted one, what is left of it."""
+    """Render an object's details and actions, or a deleted object's versions."""
     bucket, name = visit.place["bucket"], name_in(visit)
     account, reachable = await _account(visit), is_reachable(name)
     headers, versions = await asyncio.gather(
@@ -193,7 +200,7 @@ async def object_detail(visit: PageRequest, link: str = "", life: str = "") -> R
     if account is not None and headers is not None and versions.is_kept:
         facts |= await _kept_by(visit, Bucket(visit, account, bucket), name)
     meta = "x-object-meta-"
-    own = {
+    user_metadata = {
         key.removeprefix(meta): value
         for key, value in (headers or {}).items()
         if key.startswith(meta)
@@ -212,7 +219,7 @@ async def object_detail(visit: PageRequest, link: str = "", life: str = "") -> R
         place=bucket_url(bucket),
         is_there=headers is not None,
         facts=facts,
-        own=own,
+        own=user_metadata,
         preview=preview,
         reachable=reachable,
         has_key=account is not None,
@@ -224,7 +231,11 @@ async def object_detail(visit: PageRequest, link: str = "", life: str = "") -> R
 
 
 class Preview(NamedTuple):
-    """An object on its page: the element, and a link to it, the beginning of its text, or (`p`) why that is missing."""
+    """Inline preview of an object.
+
+    `content` is a URL for media elements, the start of the text for `pre`, or an error message for
+    `p`.
+    """
 
     element: str
     content: str
@@ -234,29 +245,37 @@ class Preview(NamedTuple):
 async def _preview(
     visit: PageRequest, account: Account, name: str, headers: dict[str, str]
 ) -> Preview | None:
-    """None for a type that is not shown, and for what cannot be read with a key alone. Markup is shown as its source."""
+    """Return a preview, or None if the type is unsupported or the read is denied.
+
+    Markup is shown as source text.
+    """
     bucket, size = visit.place["bucket"], int(headers.get("content-length", 0))
     kind = headers.get("content-type", "").partition(";")[0].strip().lower()
-    element = next((one for one, kinds in ELEMENTS.items() if kinds.fullmatch(kind)), None)
+    element = next((tag for tag, kinds in ELEMENTS.items() if kinds.fullmatch(kind)), None)
     if element is None or not size:
         return None
     if element != "pre":
-        judged = {"response-content-type": kind}  # whatever else its type says, or says by then
+        # Pin the checked type, in case the stored type has parameters or changes.
+        judged = {"response-content-type": kind}
         return Preview(element, _link(visit, account, bucket, name, DOWNLOAD_S, judged))
     if "content-encoding" in headers:
         return None
-    wanted = {"Range": f"bytes=0-{BEGINNING_BYTES - 1}"}
+    range_header = {"Range": f"bytes=0-{BEGINNING_BYTES - 1}"}
     try:
-        found = await Bucket(visit, account, bucket).ask("GET", name, headers=wanted)
+        reply = await Bucket(visit, account, bucket).ask("GET", name, headers=range_header)
     except Refused:
         return None
-    except Unavailable as error:  # the rest of the page is needed most then
+    # The rest of the page is most needed when the data is unreadable.
+    except Unavailable as error:
         return Preview("p", f"Its text cannot be read now: {error.message}")
-    return Preview(element, found.body.decode(errors="replace"), size > BEGINNING_BYTES)
+    return Preview(element, reply.body.decode(errors="replace"), size > BEGINNING_BYTES)
 
 
 async def _account(visit: PageRequest) -> Account | None:
-    """The visitor's key; None for who has none and may make none, and can look all the same."""
+    """Return the user's S3 account, or None if no key exists or can be created.
+
+    A user without a key can still browse.
+    """
     try:
         return await account_of(visit)
     except Refused as error:
@@ -272,7 +291,7 @@ async def _versions(visit: PageRequest, account: Account | None, bucket: str, na
 
 
 async def _head(visit: PageRequest, bucket: str, name: str) -> dict[str, str] | None:
-    """What is told of an object; None when there is none."""
+    """Return an object's headers, or None if it does not exist."""
     try:
         return (await visit.objects("HEAD", bucket, name)).headers
     except NotFound:
@@ -280,7 +299,7 @@ async def _head(visit: PageRequest, bucket: str, name: str) -> dict[str, str] | 
 
 
 def _facts(headers: dict[str, str]) -> dict[str, str]:
-    """What a person may want to know of an object."""
+    """Return an object's size, type, modification time and ETag for display."""
     count = int(headers.get("content-length", 0))
     return {
         "Size": f"{count:,} byte{'s' * (count != 1)}",
@@ -291,22 +310,25 @@ def _facts(headers: dict[str, str]) -> dict[str, str]:
 
 
 async def _kept_by(visit: PageRequest, bucket: Bucket, name: str) -> dict[str, str]:
-    """What keeps the newest version from being removed; nothing of one that only its own key opens."""
+    """Return the latest version's retention and legal hold for display.
+
+    The result is empty if the object can only be read with its own encryption key.
+    """
     try:
-        told = (await bucket.ask("HEAD", name)).headers
+        headers = (await bucket.ask("HEAD", name)).headers
     except Refused:
         return {}
-    found = {}
-    until = told.get("x-amz-object-lock-retain-until-date", "")
+    facts = {}
+    until = headers.get("x-amz-object-lock-retain-until-date", "")
     if until > dt.datetime.fromtimestamp(visit.site.env.wall_us() / 1e6, dt.UTC).isoformat():
-        found["Retained until"] = f"{until[:10]} ({told['x-amz-object-lock-mode'].lower()})"
-    if told.get("x-amz-object-lock-legal-hold") == "ON":
-        found["Legal hold"] = "on"
-    return found
+        facts["Retained until"] = f"{until[:10]} ({headers['x-amz-object-lock-mode'].lower()})"
+    if headers.get("x-amz-object-lock-legal-hold") == "ON":
+        facts["Legal hold"] = "on"
+    return facts
 
 
 async def download(visit: PageRequest) -> Response:
-    """Lead the browser to the object itself, or to one of its versions, to be saved as a file."""
+    """Redirect to a presigned URL that downloads the object or one of its versions."""
     name = name_in(visit)
     file = quote(name.rstrip("/").rpartition("/")[2])
     saved = {"response-content-disposition": f"attachment; filename*=UTF-8''{file}"}
@@ -317,7 +339,7 @@ async def download(visit: PageRequest) -> Response:
 
 
 async def share(visit: PageRequest) -> Response:
-    """A link by which anybody may read the object for a while."""
+    """Create and show a presigned URL that grants temporary read access."""
     life = visit.field("life")
     if life not in LIVES_S:
         raise Refused("BadLife", "A link lasts an hour, a day or a week.")
@@ -327,29 +349,32 @@ async def share(visit: PageRequest) -> Response:
 
 
 async def delete(visit: PageRequest) -> Response:
-    """Ask once, naming what is meant; then delete objects, and folders with all below them: a thousand, and a page that goes on."""
+    """Delete the selected objects and folders recursively, after a confirmation.
+
+    Each request deletes about 1,000 objects and returns a page that continues.
+    """
     bucket, objects, folders = visit.place["bucket"], visit.names("object"), visit.names("folder")
     prefix = "".join(visit.names("prefix"))
     chosen = [("object", name) for name in objects] + [("folder", name) for name in folders]
     if not chosen:
         return login.led(bucket_url(bucket, prefix))
-    told: dict[str, Any] = {
+    page_context: dict[str, Any] = {
         "bucket": bucket,
         "prefix_in": prefix,
         "path": path_to(bucket, prefix),
         "place": bucket_url(bucket),
     }
     if visit.field("sure") != "yes":
-        kept = await (await bucket_of(visit)).configuration("versioning")
-        keeps = kept is not None and kept.at("Status") == "Enabled"
+        versioning = await (await bucket_of(visit)).configuration("versioning")
+        keeps = versioning is not None and versioning.at("Status") == "Enabled"
         return await show(
-            visit, "delete.html", keeps=keeps, chosen=chosen, done=0, after="", **told
+            visit, "delete.html", keeps=keeps, chosen=chosen, done=0, after="", **page_context
         )
     names, after = list(objects), "".join(visit.names("after"))
     while folders and (room := DELETED_AT_ONCE - len(names)) > 0:
         query = {"format": "json", "prefix": folders[0], "limit": str(room), "marker": after}
         listed = (await visit.objects("GET", bucket, query=query)).body or []
-        names += [one["name"] for one in listed]
+        names += [entry["name"] for entry in listed]
         folders, after = (folders, names[-1]) if len(listed) == room else (folders[1:], "")
     if names:
         await _delete_all(visit, bucket, names)
@@ -359,7 +384,7 @@ async def delete(visit: PageRequest) -> Response:
     done = len(names) + (int(before) if re.fullmatch(r"[0-9]{1,12}", before) else 0)
     left = [("folder", name) for name in folders]
     return await show(
-        visit, "delete.html", keeps=False, chosen=left, done=done, after=after, **told
+        visit, "delete.html", keeps=False, chosen=left, done=done, after=after, **page_context
     )
 
 
@@ -379,7 +404,10 @@ async def _delete_all(visit: PageRequest, bucket: str, names: list[str]) -> None
 
 
 async def count_of(visit: PageRequest, bucket: str, prefix: str) -> str:
-    """How many objects begin with a prefix, in words; not counted further than a thousand."""
+    """Describe the number of objects under a prefix, counting at most 1,000.
+
+    An empty prefix gives the bucket's full count.
+    """
     if not prefix:
         count = int((await visit.objects("HEAD", bucket)).headers["x-container-object-count"])
     else:
@@ -390,11 +418,11 @@ async def count_of(visit: PageRequest, bucket: str, prefix: str) -> str:
     return f"{count:,} object{'s' * (count != 1)}"
 
 
-# -- signing -------------------------------------------------------------------------------------
+# -- Presigning -----------------------------------------------------------------------------------
 
 
 class PresignRequest(msgspec.Struct):
-    """A request that a page's script is about to make to the object store."""
+    """Object store request that a page's script needs presigned."""
 
     method: str
     name: str
@@ -402,33 +430,37 @@ class PresignRequest(msgspec.Struct):
 
 
 async def sign(visit: PageRequest) -> Response:
-    """URLs for uploads from this page: JSON list of `PresignRequest` in, list of URLs out. Raises Refused."""
+    """Return a JSON list of presigned upload URLs for a list of `PresignRequest`.
+
+    Raises:
+        Refused: The list is malformed, too long, or contains a request that is not an upload step.
+    """
     try:
         raw = await visit.request.body.read_all(256 * 1024)
-        wanted = msgspec.json.decode(raw, type=list[PresignRequest])
+        presign_requests = msgspec.json.decode(raw, type=list[PresignRequest])
     except msgspec.MsgspecError as error:
         raise Refused("BadRequest", f"The list cannot be read: {error}") from None
-    if len(wanted) > SIGNED_MAX or any(not _is_upload(one) for one in wanted):
+    if len(presign_requests) > SIGNED_MAX or any(not _is_upload(item) for item in presign_requests):
         raise Refused("BadRequest", "Only uploads are signed here, a hundred at a time.")
     account, bucket = await account_of(visit), visit.place["bucket"]
     urls = [
         signed_url(
             account,
-            one.method,
+            item.method,
             visit.object_site,
-            path_of(bucket, one.name),
-            query=one.query | {FOR_ORIGIN: visit.request.site},
-            life_s=PARTS_S if "uploadId" in one.query else DOWNLOAD_S,
+            path_of(bucket, item.name),
+            query=item.query | {FOR_ORIGIN: visit.request.site},
+            life_s=PARTS_S if "uploadId" in item.query else DOWNLOAD_S,
             now_us=visit.site.env.wall_us(),
         )
-        for one in wanted
+        for item in presign_requests
     ]
     return Response(200, [("Content-Type", "application/json")], msgspec.json.encode(urls))
 
 
-def _is_upload(one: PresignRequest) -> bool:
-    """One of the `STEPS`."""
-    return bool(one.name) and (one.method, " ".join(sorted(one.query))) in STEPS
+def _is_upload(item: PresignRequest) -> bool:
+    """Return True if the request names an object and matches one of `STEPS`."""
+    return bool(item.name) and (item.method, " ".join(sorted(item.query))) in STEPS
 
 
 def _link(

@@ -1,6 +1,7 @@
-"""Rules by which objects, old versions and unfinished uploads go by themselves, or move to another storage class.
+"""Bucket lifecycle page: rules that expire or transition objects and uploads.
 
-A rule is added or taken away; what other programs have set stays as it is, also where this form has no field for it.
+The page only adds and removes rules. Rules set by other clients are preserved, including settings
+that the form has no field for.
 """
 
 from __future__ import annotations
@@ -28,7 +29,7 @@ NUMBERS = {
 
 
 class Rule(NamedTuple):
-    """A rule in words."""
+    """Lifecycle rule described for display."""
 
     id: str
     about: str
@@ -37,9 +38,9 @@ class Rule(NamedTuple):
 
 
 async def lifecycle(visit: PageRequest, message: str = "") -> Response:
-    """All rules, and a form for one more, which keeps what was wrong in it."""
+    """Render the rules and the form to add one, keeping its values after an error."""
     bucket = await bucket_of(visit)
-    found, versioning = await asyncio.gather(
+    config, versioning = await asyncio.gather(
         bucket.configuration("lifecycle"), bucket.configuration("versioning")
     )
     form = {name: visit.field(name) if message else "" for name in FIELDS}
@@ -50,7 +51,7 @@ async def lifecycle(visit: PageRequest, message: str = "") -> Response:
         400 if message else 200,
         bucket=bucket.name,
         place=bucket_url(bucket.name),
-        rules=[rule_of(one) for one in found.all("Rule")] if found else [],
+        rules=[rule_of(rule) for rule in config.all("Rule")] if config else [],
         keeps=bool(versioning and versioning.at("Status")),
         form=form,
         message=message,
@@ -59,10 +60,10 @@ async def lifecycle(visit: PageRequest, message: str = "") -> Response:
 
 
 async def change(visit: PageRequest) -> Response:
-    """Add a rule, or take some away."""
+    """Add a lifecycle rule or remove the selected ones."""
     bucket, action = await bucket_of(visit), visit.place["action"]
-    found = await bucket.configuration("lifecycle")
-    rules = list(found.all("Rule")) if found else []
+    config = await bucket.configuration("lifecycle")
+    rules = list(config.all("Rule")) if config else []
     if action == "add":
         try:
             form = {name: visit.field(name).strip() for name in FIELDS}
@@ -76,16 +77,16 @@ async def change(visit: PageRequest) -> Response:
             return await lifecycle(visit, error.message)
     elif action == "remove":
         ended = set(visit.names("rule"))
-        left = [one for one in rules if one.at("ID") not in ended]
-        wanted = element("LifecycleConfiguration", *left) if left else None
-        await bucket.configure("lifecycle", wanted)
+        left = [rule for rule in rules if rule.at("ID") not in ended]
+        new_config = element("LifecycleConfiguration", *left) if left else None
+        await bucket.configure("lifecycle", new_config)
     else:
         raise NotFound("NoPage", "There is no such action.")
     return login.led(f"{bucket_url(bucket.name)}/lifecycle")
 
 
 async def _ask(visit: PageRequest, bucket: str, form: dict[str, str]) -> Response:
-    """What a rule ends nobody has to have looked at, so it is said before how much that may be."""
+    """Confirm an expiration rule, showing how many objects it may delete."""
     below, days = form["below"], _days(form["days"])
     return await confirm(
         visit,
@@ -96,11 +97,11 @@ async def _ask(visit: PageRequest, bucket: str, form: dict[str, str]) -> Respons
     )
 
 
-# -- rules ---------------------------------------------------------------------------------------
+# -- Rules ----------------------------------------------------------------------------------------
 
 
 def new_rule(form: dict[str, str]) -> Element:
-    """The rule that a form asks for. Pure. Raises Refused for what is no number."""
+    """Build a lifecycle rule from the form, or raise Refused if it is invalid."""
     for name, about in NUMBERS.items():
         if re.fullmatch(r"([1-9][0-9]{0,8})?", form[name]) is None:
             raise Refused("NoNumber", f"Write a whole number from 1 for {about}.")
@@ -113,7 +114,7 @@ def new_rule(form: dict[str, str]) -> Element:
         if form["newest"]:
             old.append(element("NewerNoncurrentVersions", form["newest"]))
         parts.append(element("NoncurrentVersionExpiration", *old))
-        if not form["days"]:  # and the marks of deletions that nothing lies under any more
+        if not form["days"]:  # Also remove delete markers that have no versions left.
             marks = element("ExpiredObjectDeleteMarker", "true")
             parts.append(element("Expiration", marks))
     elif form["newest"]:
@@ -127,7 +128,7 @@ def new_rule(form: dict[str, str]) -> Element:
 
 
 def example_of(form: dict[str, str]) -> dict[str, Any]:
-    """The rule of a form as `aws` takes it."""
+    """Return the form's rule in the JSON format of the `aws` CLI."""
     rule: dict[str, Any] = {"Status": "Enabled", "Filter": {"Prefix": form["below"]}}
     if is_number(form["days"]):
         rule["Expiration"] = {"Days": int(form["days"])}
@@ -139,7 +140,7 @@ def example_of(form: dict[str, str]) -> dict[str, Any]:
 
 
 def rule_of(rule: Element) -> Rule:
-    """A rule as people say it. Pure."""
+    """Describe a lifecycle rule for display."""
     does = []
     if days := rule.at("Expiration", "Days"):
         does.append(f"objects go after {_days(days)}")
@@ -151,14 +152,18 @@ def rule_of(rule: Element) -> Rule:
         newest = rule.at("NoncurrentVersionExpiration", "NewerNoncurrentVersions")
         spared = f", but for the newest {newest}" if newest else ""
         does.append(f"old versions go after {_days(days)}{spared}")
-    for one in rule.all("Transition"):
-        when = f"on {one.at('Date')[:10]}" if one.at("Date") else f"after {_days(one.at('Days'))}"
-        does.append(f"objects move to {one.at('StorageClass')} {when}")
-    for one in rule.all("NoncurrentVersionTransition"):
-        newest = one.at("NewerNoncurrentVersions")
+    for transition in rule.all("Transition"):
+        when = (
+            f"on {transition.at('Date')[:10]}"
+            if transition.at("Date")
+            else f"after {_days(transition.at('Days'))}"
+        )
+        does.append(f"objects move to {transition.at('StorageClass')} {when}")
+    for transition in rule.all("NoncurrentVersionTransition"):
+        newest = transition.at("NewerNoncurrentVersions")
         spared = f", but for the newest {newest}" if newest else ""
-        days = _days(one.at("NoncurrentDays"))
-        does.append(f"old versions move to {one.at('StorageClass')} after {days}{spared}")
+        days = _days(transition.at("NoncurrentDays"))
+        does.append(f"old versions move to {transition.at('StorageClass')} after {days}{spared}")
     if days := rule.at("AbortIncompleteMultipartUpload", "DaysAfterInitiation"):
         does.append(f"unfinished uploads go after {_days(days)}")
     return Rule(rule.at("ID"), _about(rule), does, rule.at("Status") == "Enabled")
@@ -169,16 +174,16 @@ def _days(text: str) -> str:
 
 
 def _about(rule: Element) -> str:
-    """Which objects it is about."""
+    """Describe the objects that a rule's filter selects."""
     filters = rule.all("Filter")
     both = filters[0].all("And") if filters else []
     source = both[0] if both else filters[0] if filters else rule
-    said = []
+    conditions = []
     if prefix := source.at("Prefix"):
-        said.append(f"begins with “{prefix}”")
-    said += [f"has the tag {one.at('Key')}={one.at('Value')}" for one in source.all("Tag")]
+        conditions.append(f"begins with “{prefix}”")
+    conditions += [f"has the tag {tag.at('Key')}={tag.at('Value')}" for tag in source.all("Tag")]
     if least := source.at("ObjectSizeGreaterThan"):
-        said.append(f"is larger than {int(least):,} bytes")
+        conditions.append(f"is larger than {int(least):,} bytes")
     if most := source.at("ObjectSizeLessThan"):
-        said.append(f"is smaller than {int(most):,} bytes")
-    return f"What {' and '.join(said)}" if said else "Everything"
+        conditions.append(f"is smaller than {int(most):,} bytes")
+    return f"What {' and '.join(conditions)}" if conditions else "Everything"

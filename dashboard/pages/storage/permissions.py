@@ -1,6 +1,7 @@
-"""Who may do what with a bucket, in words: of its policy, its access control lists, and what holds them back. Pure.
+"""Plain-language summary of a bucket's policy, ACLs and public access block. Pure.
 
-Where a rule cannot be said plainly, its own words are shown; in doubt more access is told than there is. The object store decides.
+A rule with no simple description is shown verbatim. When in doubt, the summary overstates access.
+The object store makes the actual decision.
 """
 
 from __future__ import annotations
@@ -14,7 +15,7 @@ from typing import Any, NamedTuple
 EVERYBODY = "Everybody"
 ARN = "arn:aws:s3:::"
 _PRINCIPAL = re.compile(r"arn:aws:iam::([^:]+):(?:root|user/(.+)|(role/.+))\Z")
-_WORDS = {  # in the order in which they are said
+_WORDS = {  # In display order.
     "s3:*": "do everything with",
     "s3:GetObject": "read",
     "s3:ListBucket": "list names in",
@@ -23,7 +24,7 @@ _WORDS = {  # in the order in which they are said
 }
 _KNOWN = {action.lower(): action for action in _WORDS}
 _GROUPS = {"AllUsers": EVERYBODY, "AuthenticatedUsers": "Everybody who can log in"}
-_GRANTS = {  # of a bucket's own list
+_GRANTS = {  # Permissions of the bucket ACL.
     "FULL_CONTROL": "list names, write, change this list",
     "READ": "list names",
     "WRITE": "write new objects",
@@ -33,7 +34,7 @@ _GRANTS = {  # of a bucket's own list
 
 
 class Line(NamedTuple):
-    """One permission. `statement` finds the one of the policy that gives it, see `mark_of`."""
+    """One permission. `statement` identifies the policy statement that grants it; see `mark_of`."""
 
     who: str
     may: str
@@ -41,25 +42,29 @@ class Line(NamedTuple):
     statement: str = ""
     denies: bool = False
     conditional: bool = False
-    held_back: bool = False  # by the public access block
+    held_back: bool = False  # Overridden by the public access block.
 
     @property
     def sentence(self) -> str:
-        """All but who."""
+        """The description without its subject."""
         may = "may never" if self.denies else "may"
         if_so = ", under conditions" if self.conditional else ""
         return f"{may} {self.may} {self.where}{if_so}"
 
     @property
     def is_public(self) -> bool:
-        """Whether anybody without a name gets in."""
+        """True if the permission gives effective public access."""
         return self.who.startswith(EVERYBODY) and not self.denies and not self.held_back
 
 
 class Rules(NamedTuple):
-    """What a bucket says of access. `grants`: grantee and permission of its list; `read`, `write`: its lists for Swift.
+    """A bucket's access settings.
 
-    `block`: the switches of the public access block that are on, by their names in the API.
+    Attributes:
+        grants: (grantee, permission) pairs of the S3 ACL.
+        read: The Swift read ACL.
+        write: The Swift write ACL.
+        block: The API names of the enabled public access block settings.
     """
 
     policy: str = ""
@@ -70,56 +75,62 @@ class Rules(NamedTuple):
 
 
 def lines_of(rules: Rules, bucket: str, projects: Mapping[str, str]) -> list[Line]:
-    """Everybody outside of the bucket's project who may do something. `projects`: names by id."""
-    given = [_of_statement(one, bucket, projects) for one in statements(rules.policy)]
-    found = [*given, *map(_of_grant, rules.grants), *_of_swift(rules, projects)]
-    # with a public policy, this switch closes the bucket to all other projects, whatever lets them in
+    """Return the permissions for principals outside the project, public ones first.
+
+    `projects` maps project IDs to names.
+    """
+    policy_lines = [
+        _of_statement(statement, bucket, projects) for statement in statements(rules.policy)
+    ]
+    lines = [*policy_lines, *map(_of_grant, rules.grants), *_of_swift(rules, projects)]
+    # With a public policy, this setting blocks all other projects, regardless of how they were
+    # granted access.
     if "RestrictPublicBuckets" in rules.block and any(
-        one.is_public and not one.conditional for one in given
+        line.is_public and not line.conditional for line in policy_lines
     ):
-        found = [one if one.denies else one._replace(held_back=True) for one in found]
-    return sorted(found, key=lambda one: not one.is_public)
+        lines = [line if line.denies else line._replace(held_back=True) for line in lines]
+    return sorted(lines, key=lambda line: not line.is_public)
 
 
 def summary(lines: Sequence[Line], project: str) -> str:
-    """The whole in one sentence."""
-    public = [one for one in lines if one.is_public]
+    """Summarise the permissions in one sentence."""
+    public = [line for line in lines if line.is_public]
     if public:
         more = f"; {len(public)} rules open it" if len(public) > 1 else ""
         return f"{public[0].who} {public[0].sentence}{more}."
-    others = [one for one in lines if not one.denies and not one.held_back]
+    others = [line for line in lines if not line.denies and not line.held_back]
     if others:
         return f"The people of {project} may use it, and so may some others."
     return f"Only the people of {project} may use it."
 
 
-# -- policies ------------------------------------------------------------------------------------
+# -- Policies -------------------------------------------------------------------------------------
 
 
 def statements(policy: str) -> list[dict[str, Any]]:
-    """Those of a policy that the object store has taken."""
-    given = json.loads(policy).get("Statement", []) if policy else []
-    return given if isinstance(given, list) else [given]
+    """Return the statements of a policy that the object store has accepted."""
+    value = json.loads(policy).get("Statement", []) if policy else []
+    return value if isinstance(value, list) else [value]
 
 
 def mark_of(statement: Mapping[str, Any]) -> str:
-    """What a statement is found by again, wherever it stands."""
+    """Return a hash that identifies a statement regardless of its position."""
     text = json.dumps(statement, sort_keys=True)
     return hashlib.sha256(text.encode()).hexdigest()[:16]
 
 
 def with_statement(policy: str, statement: dict[str, Any]) -> str:
-    """The policy with one more statement, unless it has it."""
-    known = json.loads(policy) if policy else {"Version": "2012-10-17"}
-    held = statements(policy)
+    """Return the policy with a statement appended, unless it is already present."""
+    document = json.loads(policy) if policy else {"Version": "2012-10-17"}
+    existing = statements(policy)
     return _written(
-        {**known, "Statement": [*held, *([statement] if statement not in held else [])]}
+        {**document, "Statement": [*existing, *([statement] if statement not in existing else [])]}
     )
 
 
 def without_statement(policy: str, mark: str) -> str:
-    """The policy without one of its statements, "" when it was the last."""
-    left = [one for one in statements(policy) if mark_of(one) != mark]
+    """Return the policy without the marked statement, or "" if none would remain."""
+    left = [statement for statement in statements(policy) if mark_of(statement) != mark]
     return _written({**json.loads(policy), "Statement": left}) if left else ""
 
 
@@ -128,7 +139,7 @@ def _written(policy: dict[str, Any]) -> str:
 
 
 def public_read(bucket: str, prefix: str = "") -> dict[str, Any]:
-    """A statement by which everybody reads what begins with a prefix."""
+    """Return a statement that allows anonymous reads under a prefix."""
     return {
         "Effect": "Allow",
         "Principal": "*",
@@ -138,38 +149,40 @@ def public_read(bucket: str, prefix: str = "") -> dict[str, Any]:
 
 
 def literal(text: str) -> str:
-    """A text in a policy's pattern that means nothing but itself."""
-    return re.sub(r"[*?$]", lambda found: f"${{{found[0]}}}", text)
+    """Escape `*`, `?` and `$` for literal use in a policy pattern."""
+    return re.sub(r"[*?$]", lambda match: f"${{{match[0]}}}", text)
 
 
 def _texts(value: Any) -> list[str]:
-    return [str(one) for one in (value if isinstance(value, list) else [value])]
+    return [str(item) for item in (value if isinstance(value, list) else [value])]
 
 
-def _of_statement(given: Mapping[str, Any], bucket: str, projects: Mapping[str, str]) -> Line:
+def _of_statement(statement: Mapping[str, Any], bucket: str, projects: Mapping[str, str]) -> Line:
     but_who, but_what, but_where = (
-        f"Not{name}" in given for name in ("Principal", "Action", "Resource")
+        f"Not{name}" in statement for name in ("Principal", "Action", "Resource")
     )
-    who = _who(given["NotPrincipal" if but_who else "Principal"], projects)
-    what = _what(_texts(given["NotAction" if but_what else "Action"]))
-    where = _where(_texts(given["NotResource" if but_where else "Resource"]), bucket)
+    principals = _who(statement["NotPrincipal" if but_who else "Principal"], projects)
+    actions = _what(_texts(statement["NotAction" if but_what else "Action"]))
+    where = _where(_texts(statement["NotResource" if but_where else "Resource"]), bucket)
     return Line(
-        f"Everybody but {who}" if but_who else who,
-        f"do everything but {what}" if but_what else what,
+        f"Everybody but {principals}" if but_who else principals,
+        f"do everything but {actions}" if but_what else actions,
         f"anything but {where}" if but_where else where,
-        statement=mark_of(given),
-        denies=given["Effect"] == "Deny",
-        conditional=bool(given.get("Condition")),
+        statement=mark_of(statement),
+        denies=statement["Effect"] == "Deny",
+        conditional=bool(statement.get("Condition")),
     )
 
 
 def _who(principal: Any, projects: Mapping[str, str]) -> str:
     if principal == "*":
         return EVERYBODY
-    found = [
-        _name(kind, one, projects) for kind, given in principal.items() for one in _texts(given)
+    labels = [
+        _name(kind, identifier, projects)
+        for kind, identifiers in principal.items()
+        for identifier in _texts(identifiers)
     ]
-    return EVERYBODY if EVERYBODY in found else ", ".join(found)
+    return EVERYBODY if EVERYBODY in labels else ", ".join(labels)
 
 
 def _name(kind: str, text: str, projects: Mapping[str, str]) -> str:
@@ -178,29 +191,29 @@ def _name(kind: str, text: str, projects: Mapping[str, str]) -> str:
     if kind == "CanonicalUser":
         return f"the project {text[:8]}…"
     if kind != "AWS":
-        return text  # nobody here
-    found = _PRINCIPAL.match(text)
-    project = found[1] if found else text
+        return text  # This principal type does not exist in this cloud.
+    match = _PRINCIPAL.match(text)
+    project = match[1] if match else text
     name = f"project {projects.get(project.replace('-', ''), project)}"
-    person = (found[2] or found[3]) if found else None
+    person = (match[2] or match[3]) if match else None
     return f"{person} of {name}" if person else name
 
 
 def _what(actions: Sequence[str]) -> str:
-    known = {_KNOWN.get(one.lower(), one) for one in actions}
-    if "s3:*" in known:
+    canonical_actions = {_KNOWN.get(action_name.lower(), action_name) for action_name in actions}
+    if "s3:*" in canonical_actions:
         return _WORDS["s3:*"]
-    said = [words for action, words in _WORDS.items() if action in known]
-    others = ", ".join(sorted(known - _WORDS.keys()))
-    return ", ".join([*said, *([f"use {others} with"] if others else [])])
+    phrases = [words for action, words in _WORDS.items() if action in canonical_actions]
+    others = ", ".join(sorted(canonical_actions - _WORDS.keys()))
+    return ", ".join([*phrases, *([f"use {others} with"] if others else [])])
 
 
 def _where(resources: Sequence[str], bucket: str) -> str:
-    """What patterns mean."""
-    paths = [one.removeprefix(ARN) for one in resources]
+    """Describe a statement's resource patterns."""
+    paths = [resource.removeprefix(ARN) for resource in resources]
     if {f"{bucket}/*", f"{bucket}*", "*"} & set(paths):
         return "anything here"
-    return ", ".join(_place(one, bucket) for one in paths)
+    return ", ".join(_place(path, bucket) for path in paths)
 
 
 def _place(path: str, bucket: str) -> str:
@@ -214,33 +227,38 @@ def _place(path: str, bucket: str) -> str:
     return f"“{name}”"
 
 
-# -- lists ---------------------------------------------------------------------------------------
+# -- Access control lists -------------------------------------------------------------------------
 
 
 def _of_grant(grant: tuple[str, str]) -> Line:
     grantee, permission = grant
-    who = _GROUPS.get(grantee, f"the project {grantee[:8]}…")
-    return Line(who, _GRANTS.get(permission, permission), "here, by its access control list")
+    grantee_label = _GROUPS.get(grantee, f"the project {grantee[:8]}…")
+    return Line(
+        grantee_label, _GRANTS.get(permission, permission), "here, by its access control list"
+    )
 
 
 def _of_swift(rules: Rules, projects: Mapping[str, str]) -> list[Line]:
-    """Lists of containers: `.r:*` and `.rlistings` are about who comes without a log-in, the rest names people."""
-    found = []
+    """Describe the Swift container ACLs.
+
+    `.r:*` and `.rlistings` apply to anonymous clients; the other entries name users.
+    """
+    lines = []
     lists_names = ".rlistings" in rules.read.split(",")
-    for may, given in (("read", rules.read), ("write, delete", rules.write)):
-        for item in given.split(","):
+    for may, acl in (("read", rules.read), ("write, delete", rules.write)):
+        for item in acl.split(","):
             if item in {"", ".rlistings"}:
                 continue
             by_link = item.startswith(".r:")
-            one = Line(
+            line = Line(
                 _swift_name(item, projects),
                 "read, list names" if may == "read" and (lists_names or not by_link) else may,
                 "here, by the list of the container",
                 denies=item.startswith(".r:-"),
             )
-            held_back = one.is_public and "IgnorePublicAcls" in rules.block
-            found.append(one._replace(held_back=held_back))
-    return found
+            held_back = line.is_public and "IgnorePublicAcls" in rules.block
+            lines.append(line._replace(held_back=held_back))
+    return lines
 
 
 def _swift_name(item: str, projects: Mapping[str, str]) -> str:

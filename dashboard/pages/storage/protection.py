@@ -1,4 +1,4 @@
-"""What a bucket gives to each new object: a time for which nobody removes it, and encryption."""
+"""Page for a bucket's default object lock retention and default encryption."""
 
 from __future__ import annotations
 
@@ -21,14 +21,14 @@ APPLIED = "ApplyServerSideEncryptionByDefault"
 
 
 async def protection(visit: PageRequest, message: str = "") -> Response:
-    """What is set now."""
+    """Render the bucket's object lock and encryption settings."""
     bucket = await bucket_of(visit)
     versioning, lock, encryption = await asyncio.gather(
         bucket.configuration("versioning"),
         bucket.configuration("object-lock"),
         bucket.configuration("encryption"),
     )
-    kept = ("Rule", "DefaultRetention")
+    retention_path = ("Rule", "DefaultRetention")
     applied = ("Rule", APPLIED)
     return await show(
         visit,
@@ -39,9 +39,9 @@ async def protection(visit: PageRequest, message: str = "") -> Response:
         message=message,
         keeps=versioning is not None and versioning.at("Status") == "Enabled",
         is_locked=lock is not None,
-        mode=lock.at(*kept, "Mode") if lock else "",
-        days=lock.at(*kept, "Days") if lock else "",
-        years=lock.at(*kept, "Years") if lock else "",
+        mode=lock.at(*retention_path, "Mode") if lock else "",
+        days=lock.at(*retention_path, "Days") if lock else "",
+        years=lock.at(*retention_path, "Years") if lock else "",
         method=encryption.at(*applied, "SSEAlgorithm") if encryption else "",
         key=encryption.at(*applied, "KMSMasterKeyID") if encryption else "",
         methods=METHODS,
@@ -49,7 +49,7 @@ async def protection(visit: PageRequest, message: str = "") -> Response:
 
 
 async def change(visit: PageRequest) -> Response:
-    """Set one of both; what the API has against it is said on the page."""
+    """Set object lock or encryption, showing any API error on the page."""
     action, bucket = visit.place["action"], await bucket_of(visit)
     if action not in {"lock", "encryption"}:
         raise NotFound("NoPage", "There is no such action.")
@@ -63,7 +63,10 @@ async def change(visit: PageRequest) -> Response:
 
 
 async def _lock(visit: PageRequest, bucket: Bucket) -> Response | None:
-    """A default for new versions. Locking itself is for ever, and so is what compliance has retained."""
+    """Set the default retention for new versions.
+
+    Enabling object lock and using compliance mode need confirmation, because both are irreversible.
+    """
     mode, period, unit = (visit.field(name) for name in ("mode", "period", "unit"))
     if bool(mode) != bool(period.strip()):
         text = "Default retention needs both a mode and a period. To turn it off, clear both."
@@ -84,7 +87,7 @@ async def _lock(visit: PageRequest, bucket: Bucket) -> Response | None:
 
 
 def lock_of(mode: str, period: str, unit: str) -> Element:
-    """The configuration of a default, or of none (`mode` is empty). Pure."""
+    """Build an object lock configuration, with no default retention if `mode` is ""."""
     on = element("ObjectLockEnabled", "Enabled")
     if not mode:
         return element("ObjectLockConfiguration", on)

@@ -1,7 +1,8 @@
-"""A bucket through the S3 API: requests signed with a key of the visitor's own, documents as elements, refusals in the object store's words.
+"""S3 API client for the console, which signs requests with the user's own key.
 
-Requests go from here to the object store of this machine. A bucket is always the visitor's own project's: one of the same name that another
-project has is refused.
+Requests go to this machine's object store. XML documents are represented as elements, and errors
+keep the store's code and message. A bucket must belong to the user's project; another project's
+bucket of the same name is rejected.
 """
 
 from __future__ import annotations
@@ -18,9 +19,9 @@ from core.errors import NotFound, Refused, RingstackError, Unavailable
 from dashboard.request_context import PageRequest, noted, raise_for_status
 from dashboard.session import Session
 
-HOST = "localhost"  # below which buckets are parts of the path
+HOST = "localhost"  # This host name selects path-style addressing.
 LIFE_S = 60
-ABSENT = frozenset(  # what the API says of a configuration that was never made
+ABSENT = frozenset(  # Error codes that mean a configuration has not been set.
     {
         "NoSuchBucketPolicy",
         "NoSuchCORSConfiguration",
@@ -33,44 +34,45 @@ ABSENT = frozenset(  # what the API says of a configuration that was never made
         "ServerSideEncryptionConfigurationNotFoundError",
     }
 )
-LINES = {"\r": "&#13;", "\n": "&#10;", "\t": "&#9;"}  # which readers of XML would change
+# XML parsers would normalise these characters.
+LINES = {"\r": "&#13;", "\n": "&#10;", "\t": "&#9;"}
 
 
 class Element(NamedTuple):
-    """A part of a document: a text, or more elements."""
+    """XML element that contains either text or child elements."""
 
     name: str
     text: str = ""
     parts: tuple[Element, ...] = ()
 
     def all(self, name: str) -> list[Element]:
-        """The parts of that name."""
-        return [one for one in self.parts if one.name == name]
+        """Return the children with this name."""
+        return [child for child in self.parts if child.name == name]
 
     def at(self, *names: str) -> str:
-        """The text of the first element on a way down, "" where there is none."""
-        found = self
+        """Return the text at a path of child names, taking first matches, or ""."""
+        current = self
         for name in names:
-            below = found.all(name)
+            below = current.all(name)
             if not below:
                 return ""
-            found = below[0]
-        return found.text
+            current = below[0]
+        return current.text
 
     def render(self) -> str:
-        """As it is sent."""
-        inner = "".join(one.render() for one in self.parts) or escape(self.text, LINES)
+        """Serialise the element as XML."""
+        inner = "".join(child.render() for child in self.parts) or escape(self.text, LINES)
         return f"<{self.name}>{inner}</{self.name}>"
 
 
 def element(name: str, *parts: Element | str) -> Element:
-    """An element of texts or of other elements."""
-    text = "".join(one for one in parts if isinstance(one, str))
-    return Element(name, text, tuple(one for one in parts if isinstance(one, Element)))
+    """Build an element from strings or child elements."""
+    text = "".join(part for part in parts if isinstance(part, str))
+    return Element(name, text, tuple(part for part in parts if isinstance(part, Element)))
 
 
 def parse(body: bytes) -> Element:
-    """A document of the object store. Raises Unavailable when it is none."""
+    """Parse an XML response, or raise Unavailable if it is malformed."""
     parser = etree.XMLParser(resolve_entities=False, no_network=True, remove_comments=True)
     try:
         return _element(etree.fromstring(body, parser))
@@ -80,27 +82,35 @@ def parse(body: bytes) -> Element:
 
 def _element(source: Any) -> Element:
     name = etree.QName(source).localname
-    return Element(name, source.text or "", tuple(_element(one) for one in source))
+    return Element(name, source.text or "", tuple(_element(child) for child in source))
 
 
 async def account_of(visit: PageRequest) -> Account:
-    """A key of the visitor's own for this project, made when there is none. Raises Refused("NoKey") for who may not make one."""
+    """Return the user's S3 account for this project, creating a key if needed.
+
+    Raises:
+        Refused: The user has no key and may not create one (code "NoKey").
+    """
     session = visit.session
     top = f"/identity/v3/users/{session.user_id}/credentials/OS-EC2"
     listed = raise_for_status("The identity service", await visit.ask("GET", top)).body[
         "credentials"
     ]
-    own = [one for one in listed if one["tenant_id"] == session.project_id and one["secret"]]
-    if not own:
-        made = await visit.ask("POST", top, {"tenant_id": session.project_id})
-        if made.status == 403:
+    project_keys = [
+        credential
+        for credential in listed
+        if credential["tenant_id"] == session.project_id and credential["secret"]
+    ]
+    if not project_keys:
+        reply = await visit.ask("POST", top, {"tenant_id": session.project_id})
+        if reply.status == 403:
             raise Refused("NoKey", _no_key(session))
-        own = [raise_for_status("The identity service", made).body["credential"]]
-    return Account(own[0]["access"], own[0]["secret"], visit.site.region)
+        project_keys = [raise_for_status("The identity service", reply).body["credential"]]
+    return Account(project_keys[0]["access"], project_keys[0]["secret"], visit.site.region)
 
 
 def _no_key(session: Session) -> str:
-    """Readers may use a key and not make one."""
+    """Return the error message for readers, which may use a key but not create one."""
     return (
         "This needs a key for S3, which you may not make yourself. An administrator can make it for you: "
         f"openstack ec2 credentials create --user {session.user_id} --project {session.project_id}"
@@ -108,7 +118,7 @@ def _no_key(session: Session) -> str:
 
 
 class Bucket:
-    """A bucket of the visitor's project."""
+    """S3 client for one bucket of the user's project."""
 
     def __init__(self, visit: PageRequest, account: Account, name: str) -> None:
         self._visit = visit
@@ -124,30 +134,38 @@ class Bucket:
         headers: Mapping[str, str] | None = None,
         body: bytes = b"",
     ) -> Reply:
-        """One request about the bucket or an object in it; headers named `x-amz-…` belong into the query.
+        """Send a request for the bucket or one of its objects.
 
-        Raises NotFound, Refused and Unavailable with the API's own code and words.
+        Pass `x-amz-…` headers in `query`.
+
+        Raises NotFound, Refused or Unavailable with the API's error code and message.
         """
         site = self._visit.site
-        asked = {"x-amz-expected-bucket-owner": self._visit.session.project_id, **(query or {})}
+        full_query = {
+            "x-amz-expected-bucket-owner": self._visit.session.project_id,
+            **(query or {}),
+        }
         url = signed_url(
             self._account,
             method,
             f"http://{HOST}",
             path_of(self.name, key),
-            query=asked,
+            query=full_query,
             life_s=LIFE_S,
             now_us=site.env.wall_us(),
         )
         target = url.removeprefix(f"http://{HOST}")
-        told = {"Host": HOST, **(headers or {})}
-        reply = await site.objects.call(method, target, body, headers=told)
+        request_headers = {"Host": HOST, **(headers or {})}
+        reply = await site.objects.call(method, target, body, headers=request_headers)
         if reply.status >= 300:
             raise noted(_refusal(reply), reply.headers)
         return reply
 
     async def claim(self) -> None:
-        """Have others find it by its name: whoever makes a container through Swift has not asked for that. Raises Refused."""
+        """Register the bucket's name globally, or raise Refused.
+
+        Creating a container through Swift does not register the name.
+        """
         try:
             await self.ask("PUT")
         except Refused as error:
@@ -155,7 +173,7 @@ class Bucket:
                 raise
 
     async def configuration(self, name: str) -> Element | None:
-        """One of the bucket's configurations (`lifecycle`, `cors`); None where it has none."""
+        """Return a bucket configuration such as `lifecycle` or `cors`, or None if unset."""
         try:
             return parse((await self.ask("GET", query={name: ""})).body)
         except RingstackError as error:
@@ -163,23 +181,23 @@ class Bucket:
                 return None
             raise
 
-    async def configure(self, name: str, wanted: Element | None) -> None:
-        """Replace a configuration, or take it away."""
-        if wanted is None:
+    async def configure(self, name: str, config: Element | None) -> None:
+        """Replace a bucket configuration, or delete it if `config` is None."""
+        if config is None:
             await self.ask("DELETE", query={name: ""})
             return
-        await self.ask("PUT", query={name: ""}, body=wanted.render().encode())
+        await self.ask("PUT", query={name: ""}, body=config.render().encode())
 
 
 async def bucket_of(visit: PageRequest) -> Bucket:
-    """The bucket that a page is about."""
+    """Return a client for the bucket named in the request path."""
     return Bucket(visit, await account_of(visit), visit.place["bucket"])
 
 
 def _refusal(reply: Reply) -> RingstackError:
-    """What an answer that is no success says. A HEAD says nothing."""
-    told = parse(reply.body) if reply.body.startswith(b"<?xml") else Element("Error")
-    code = told.at("Code") or str(reply.status)
+    """Convert an error response to an exception. HEAD responses have no error body."""
+    error_document = parse(reply.body) if reply.body.startswith(b"<?xml") else Element("Error")
+    code = error_document.at("Code") or str(reply.status)
     kinds: dict[int, type[RingstackError]] = {404: NotFound}
     kind = kinds.get(reply.status, Unavailable if reply.status >= 500 else Refused)
-    return kind(code, told.at("Message") or f"The object store answered {reply.status}.")
+    return kind(code, error_document.at("Message") or f"The object store answered {reply.status}.")

@@ -1,4 +1,4 @@
-"""Versions of objects, and marks of their deletion, as the S3 API lists them."""
+"""Listing of object versions and delete markers through the S3 API."""
 
 from __future__ import annotations
 
@@ -12,7 +12,10 @@ ROWS_MAX = 100
 
 
 class Version(NamedTuple):
-    """One version. `changed` is ISO 8601 without its zone, UTC; a mark of a deletion has no size."""
+    """Object version or delete marker.
+
+    `changed` is ISO 8601 in UTC without a zone. A delete marker has no size.
+    """
 
     name: str
     id: str
@@ -23,45 +26,54 @@ class Version(NamedTuple):
 
 
 class Page(NamedTuple):
-    """Rows by name, the newest of each first. `after`: name and version id to go on from, empty at the end."""
+    """Versions sorted by name, newest first.
+
+    `after` is the (name, version ID) to continue from, and is empty on the last page.
+    """
 
     rows: list[Version]
     after: tuple[str, str] = ("", "")
 
     @property
     def is_kept(self) -> bool:
-        """Whether an object has more than what everybody sees: a bucket without versions calls its only one `null`."""
-        return len(self.rows) > 1 or any(one.id != "null" for one in self.rows)
+        """True if the object is versioned.
+
+        In an unversioned bucket, the only version has the ID `null`.
+        """
+        return len(self.rows) > 1 or any(row.id != "null" for row in self.rows)
 
 
 async def listed(
     bucket: Bucket, prefix: str, limit: int, after: tuple[str, str] = ("", "")
 ) -> Page:
-    """What names that begin with a prefix have. Raises RingstackError."""
+    """List a page of versions under a prefix, or raise RingstackError."""
     query = {"versions": "", "encoding-type": "url", "prefix": prefix, "max-keys": str(limit)}
     markers = zip(("key-marker", "version-id-marker"), after, strict=True)
     query |= {name: value for name, value in markers if value}
-    found = parse((await bucket.ask("GET", query=query)).body)
-    rows = [_version(one) for one in found.parts if one.name in {"Version", "DeleteMarker"}]
-    return Page(rows, (unquote(found.at("NextKeyMarker")), found.at("NextVersionIdMarker")))
+    document = parse((await bucket.ask("GET", query=query)).body)
+    rows = [_version(part) for part in document.parts if part.name in {"Version", "DeleteMarker"}]
+    return Page(rows, (unquote(document.at("NextKeyMarker")), document.at("NextVersionIdMarker")))
 
 
-def _version(one: Element) -> Version:
+def _version(entry: Element) -> Version:
     return Version(
-        unquote(one.at("Key")),
-        one.at("VersionId"),
-        one.at("LastModified").removesuffix("Z"),
-        int(one.at("Size") or 0),
-        is_newest=one.at("IsLatest") == "true",
-        is_mark=one.name == "DeleteMarker",
+        unquote(entry.at("Key")),
+        entry.at("VersionId"),
+        entry.at("LastModified").removesuffix("Z"),
+        int(entry.at("Size") or 0),
+        is_newest=entry.at("IsLatest") == "true",
+        is_mark=entry.name == "DeleteMarker",
     )
 
 
 async def of_object(bucket: Bucket, name: str, before: str = "") -> Page:
-    """A hundred versions of one object, older than a given one; none for who may not list them."""
+    """List up to 100 versions of an object, older than version `before` if given.
+
+    The page is empty if the listing is denied.
+    """
     try:
         page = await listed(bucket, name, ROWS_MAX, (name if before else "", before))
     except Refused:
         return Page([])
-    rows = [one for one in page.rows if one.name == name]
+    rows = [row for row in page.rows if row.name == name]
     return Page(rows, page.after if page.after[0] == name else ("", ""))

@@ -1,4 +1,4 @@
-"""What a bucket keeps of what was overwritten or deleted: look at it, bring it back, protect it, or remove it for ever."""
+"""Object version pages: view, restore, lock and permanently delete versions."""
 
 from __future__ import annotations
 
@@ -15,17 +15,17 @@ from dashboard.pages.storage.version_listing import ROWS_MAX, listed, of_object
 from dashboard.render import confirm, show
 from dashboard.request_context import PageRequest, delete_each
 
-NAMED_MAX = 10  # in a question
-LOOKED_AT = 1000  # versions, for each page of deleted objects
+NAMED_MAX = 10  # Names listed in a confirmation.
+LOOKED_AT = 1000  # Versions scanned per page of deleted objects.
 MODES = ("GOVERNANCE", "COMPLIANCE")
 BYPASS = {"x-amz-bypass-governance-retention": "true"}
 
 
-# -- a bucket ------------------------------------------------------------------------------------
+# -- Bucket pages ---------------------------------------------------------------------------------
 
 
 async def versions(visit: PageRequest) -> Response:
-    """Whether old versions are kept, and which objects are deleted but still there."""
+    """Render the versioning status and the deleted objects that can be restored."""
     bucket, query = await bucket_of(visit), visit.query
     prefix = query.get("begins", "")
     after = query.get("after", ""), query.get("version", "")
@@ -34,7 +34,7 @@ async def versions(visit: PageRequest) -> Response:
         bucket.configuration("object-lock"),
         listed(bucket, prefix, LOOKED_AT, after),
     )
-    deleted = [one for one in page.rows if one.is_newest and one.is_mark]
+    deleted = [row for row in page.rows if row.is_newest and row.is_mark]
     further = page.after
     if len(deleted) > ROWS_MAX:
         del deleted[ROWS_MAX:]
@@ -54,7 +54,7 @@ async def versions(visit: PageRequest) -> Response:
 
 
 async def change(visit: PageRequest) -> Response:
-    """Keep versions from now on, keep no more, bring deleted objects back, or remove all that is left of them."""
+    """Enable or suspend versioning, or undelete or purge the selected objects."""
     bucket, action = await bucket_of(visit), visit.place["action"]
     if action in {"keep", "suspend"}:
         state = element("Status", "Enabled" if action == "keep" else "Suspended")
@@ -64,7 +64,7 @@ async def change(visit: PageRequest) -> Response:
     elif action == "purge":
         marks = visit.names("mark")
         if marks and visit.field("sure") != "yes":
-            return await _ask_purge(visit, [one.partition(" ")[2] for one in marks])
+            return await _ask_purge(visit, [marker.partition(" ")[2] for marker in marks])
         await delete_each(marks, lambda mark: _purge(bucket, mark))
     else:
         raise NotFound("NoPage", "There is no such action.")
@@ -72,7 +72,7 @@ async def change(visit: PageRequest) -> Response:
 
 
 async def _undelete(bucket: Bucket, marks: list[str]) -> None:
-    """Remove marks of deletion, given as `ID NAME`: what lies under each is the newest again."""
+    """Remove delete markers, given as `ID NAME`, to expose the previous versions."""
 
     async def remove(mark: str) -> None:
         version_id, _, name = mark.partition(" ")
@@ -93,27 +93,30 @@ async def _ask_purge(visit: PageRequest, names: list[str]) -> Response:
 
 
 async def _purge(bucket: Bucket, mark: str) -> None:
-    """Remove whatever lies under a mark of deletion, and the mark last: cut short, the object is still deleted.
+    """Delete all versions under a delete marker, then the marker itself.
 
-    Raises Refused when it has been written again: that was not meant.
+    The object therefore stays deleted if the purge is interrupted.
+
+    Raises:
+        Refused: The object has been written again since it was deleted.
     """
     mark_id, _, name = mark.partition(" ")
 
     async def remove(version_id: str) -> None:
         await bucket.ask("DELETE", name, query={"versionId": version_id})
 
-    while found := (await of_object(bucket, name)).rows:
-        if found[0].id != mark_id:
+    while remaining := (await of_object(bucket, name)).rows:
+        if remaining[0].id != mark_id:
             raise Refused("Written", f"{name} is not deleted any more.")
-        older = [one.id for one in found[1:]]
+        older = [row.id for row in remaining[1:]]
         await delete_each(older or [mark_id], remove)
 
 
-# -- one version ---------------------------------------------------------------------------------
+# -- Version pages --------------------------------------------------------------------------------
 
 
 async def version(visit: PageRequest) -> Response:
-    """All that is known of a version, and how it is protected."""
+    """Render a version's details, retention and legal hold."""
     bucket, name, version_id = await bucket_of(visit), name_in(visit), _id_in(visit)
     about = {"versionId": version_id}
     head, owner, lock = await asyncio.gather(
@@ -121,8 +124,8 @@ async def version(visit: PageRequest) -> Response:
         bucket.ask("GET", name, query={"acl": "", **about}),
         bucket.configuration("object-lock"),
     )
-    told, folder = head.headers, name[: name.rstrip("/").rfind("/") + 1]
-    until = told.get("x-amz-object-lock-retain-until-date", "").removesuffix("Z")
+    headers, folder = head.headers, name[: name.rstrip("/").rfind("/") + 1]
+    until = headers.get("x-amz-object-lock-retain-until-date", "").removesuffix("Z")
     now = dt.datetime.fromtimestamp(visit.site.env.wall_us() / 1e6, dt.UTC)
     return await show(
         visit,
@@ -133,37 +136,37 @@ async def version(visit: PageRequest) -> Response:
         name=name,
         label=name.removeprefix(folder),
         id=version_id,
-        bytes=int(told.get("content-length", 0)),
-        changed=told.get("last-modified", ""),
+        bytes=int(headers.get("content-length", 0)),
+        changed=headers.get("last-modified", ""),
         is_own=bool(parse(owner.body).at("Owner", "DisplayName")),
         can_lock=lock is not None,
-        mode=told.get("x-amz-object-lock-mode", "") if until > now.isoformat() else "",
+        mode=headers.get("x-amz-object-lock-mode", "") if until > now.isoformat() else "",
         until=until,
-        on_hold=told.get("x-amz-object-lock-legal-hold") == "ON",
+        on_hold=headers.get("x-amz-object-lock-legal-hold") == "ON",
         tomorrow=f"{now + dt.timedelta(days=1):%Y-%m-%d}",
     )
 
 
 def _id_in(visit: PageRequest) -> str:
-    """The version that a page is about. Raises NotFound."""
-    found = visit.field("id") or visit.query.get("id", "")
-    if not found:
+    """Return the version ID in the request, or raise NotFound."""
+    version_id = visit.field("id") or visit.query.get("id", "")
+    if not version_id:
         raise NotFound("NoPage", "No version is named.")
-    return found
+    return version_id
 
 
 def version_url(bucket: str, name: str, version_id: str) -> str:
-    """The page of a version."""
+    """Return the URL of a version's page."""
     return f"{bucket_url(bucket)}/version?{urlencode({'name': name, 'id': version_id})}"
 
 
 def object_url(bucket: str, name: str) -> str:
-    """The page of an object."""
+    """Return the URL of an object's page."""
     return f"{bucket_url(bucket)}/object?{urlencode({'name': name})}"
 
 
 async def act(visit: PageRequest) -> Response:
-    """Restore a version, remove it for ever, or change how it is protected."""
+    """Restore or permanently delete a version, or set its retention or legal hold."""
     actions = {"restore": _restore, "remove": _remove, "retain": _retain, "hold": _hold}
     action = actions.get(visit.place["action"])
     if action is None:
@@ -172,7 +175,7 @@ async def act(visit: PageRequest) -> Response:
 
 
 async def _restore(visit: PageRequest, name: str, version_id: str) -> Response:
-    """A copy of it becomes the newest; nothing is removed, and no bytes move."""
+    """Copy a version to make it the latest. Nothing is deleted and no data is moved."""
     bucket = await bucket_of(visit)
     source = f"/{quote(bucket.name)}/{quote(name)}?versionId={quote(version_id)}"
     await bucket.ask("PUT", name, query={"x-amz-copy-source": source})
@@ -180,27 +183,27 @@ async def _restore(visit: PageRequest, name: str, version_id: str) -> Response:
 
 
 async def _remove(visit: PageRequest, name: str, version_id: str) -> Response:
-    place = visit.place["bucket"]
+    bucket_name = visit.place["bucket"]
     if visit.field("sure") != "yes":
         return await confirm(
             visit,
             f"Remove this version of {name} for ever?",
             f"It is the one of {visit.field('changed') or version_id}. Nothing brings it back.",
             "Remove for ever",
-            version_url(place, name, version_id),
+            version_url(bucket_name, name, version_id),
         )
     bucket = await bucket_of(visit)
     query = {"versionId": version_id, **(BYPASS if visit.field("bypass") else {})}
     await bucket.ask("DELETE", name, query=query)
     if (await of_object(bucket, name)).rows:
-        return login.led(object_url(place, name))
-    return login.led(bucket_url(place, name[: name.rfind("/") + 1]))
+        return login.led(object_url(bucket_name, name))
+    return login.led(bucket_url(bucket_name, name[: name.rfind("/") + 1]))
 
 
 async def _retain(visit: PageRequest, name: str, version_id: str) -> Response:
-    """Until the end of a day; without one, the protection ends now, where that is allowed."""
-    place, mode, day = visit.place["bucket"], visit.field("mode"), visit.field("until")
-    wanted = element("Retention")
+    """Retain a version until the end of a day, or clear retention if no day is given."""
+    bucket_name, mode, day = visit.place["bucket"], visit.field("mode"), visit.field("until")
+    retention = element("Retention")
     if day:
         if mode == "COMPLIANCE" and visit.field("sure") != "yes":
             return await confirm(
@@ -208,18 +211,18 @@ async def _retain(visit: PageRequest, name: str, version_id: str) -> Response:
                 f"Retain this version of {name} until {day}?",
                 "Nobody can undo this, not even an administrator: until then the version stays, and takes its space.",
                 "Retain it",
-                version_url(place, name, version_id),
+                version_url(bucket_name, name, version_id),
             )
         until = element("RetainUntilDate", f"{day}T23:59:59Z")
-        wanted = element("Retention", element("Mode", mode), until)
+        retention = element("Retention", element("Mode", mode), until)
     bypass = BYPASS if visit.field("bypass") else {}
     query = {"retention": "", "versionId": version_id, **bypass}
-    await (await bucket_of(visit)).ask("PUT", name, query=query, body=wanted.render().encode())
-    return login.led(version_url(place, name, version_id))
+    await (await bucket_of(visit)).ask("PUT", name, query=query, body=retention.render().encode())
+    return login.led(version_url(bucket_name, name, version_id))
 
 
 async def _hold(visit: PageRequest, name: str, version_id: str) -> Response:
-    wanted = element("LegalHold", element("Status", "ON" if visit.field("on") else "OFF"))
+    legal_hold = element("LegalHold", element("Status", "ON" if visit.field("on") else "OFF"))
     query = {"legal-hold": "", "versionId": version_id}
-    await (await bucket_of(visit)).ask("PUT", name, query=query, body=wanted.render().encode())
+    await (await bucket_of(visit)).ask("PUT", name, query=query, body=legal_hold.render().encode())
     return login.led(version_url(visit.place["bucket"], name, version_id))

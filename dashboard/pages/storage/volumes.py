@@ -1,4 +1,4 @@
-"""The page of volumes: disks that outlive servers, and their snapshots."""
+"""Pages for volumes and their snapshots."""
 
 from __future__ import annotations
 
@@ -19,7 +19,8 @@ from dashboard.request_context import PREFIX, PageRequest, delete_each, is_numbe
 SERVICE = "The block storage service"
 VERSION = {"OpenStack-API-Version": "volume 3.60"}
 ROWS_MAX = 100
-PAST_S_MAX = 30 * 86_400  # what the service keeps at most, whatever a type says
+# The service's maximum history retention, regardless of the volume type.
+PAST_S_MAX = 30 * 86_400
 PASSING = {
     "creating",
     "reverting",
@@ -33,46 +34,49 @@ PASSING = {
 
 
 async def ask(visit: PageRequest, method: str, path: str, body: Any = None) -> Any:
-    """One request to the service. Raises as `checked`."""
+    """Call the Block Storage API and return the body, or raise RingstackError."""
     target = f"/volume/v3/{visit.session.project_id}{path}"
     return raise_for_status(SERVICE, await visit.ask(method, target, body, headers=VERSION)).body
 
 
 async def volumes(visit: PageRequest, message: str = "") -> Response:
-    """All volumes with the servers that have them, and snapshots."""
+    """Render the volumes with their servers, and the snapshots."""
     after = visit.query.get("after", "")
     marker = f"&marker={quote(after, safe='')}" if after else ""
-    found, snapshots, servers = await asyncio.gather(
+    listing, snapshots, servers = await asyncio.gather(
         ask(visit, "GET", f"/volumes/detail?limit={ROWS_MAX}{marker}"),
         ask(visit, "GET", f"/snapshots/detail?limit={ROWS_MAX}"),
         server_names(visit),
     )
-    rows = found["volumes"]
+    rows = listing["volumes"]
     return await show(
         visit,
         "volumes.html",
         400 if message else 200,
         rows=rows,
-        names={one["id"]: one["name"] or one["id"] for one in rows},
-        more=rows[-1]["id"] if "volumes_links" in found else "",
+        names={row["id"]: row["name"] or row["id"] for row in rows},
+        more=rows[-1]["id"] if "volumes_links" in listing else "",
         snapshots=snapshots["snapshots"],
         servers=servers,
-        passing=any(one["status"] in PASSING for one in (*rows, *snapshots["snapshots"])),
+        passing=any(item["status"] in PASSING for item in (*rows, *snapshots["snapshots"])),
         message=message,
     )
 
 
 async def make_volume(visit: PageRequest) -> Response:
-    """A new volume: empty, or what a snapshot holds, under its name and of its size."""
+    """Create an empty volume, or one from a snapshot with its size and default name."""
     size, snapshot = visit.field("size"), visit.field("snapshot")
-    wanted: dict[str, Any] = {"name": visit.field("name")}
+    volume_spec: dict[str, Any] = {"name": visit.field("name")}
     if snapshot:
-        known = await ask(visit, "GET", f"/snapshots/{quote(snapshot, safe='')}")
-        wanted = {"name": wanted["name"] or known["snapshot"]["name"], "snapshot_id": snapshot}
+        snapshot_body = await ask(visit, "GET", f"/snapshots/{quote(snapshot, safe='')}")
+        volume_spec = {
+            "name": volume_spec["name"] or snapshot_body["snapshot"]["name"],
+            "snapshot_id": snapshot,
+        }
     else:
-        wanted["size"] = int(size) if is_number(size) else size
+        volume_spec["size"] = int(size) if is_number(size) else size
     try:
-        await ask(visit, "POST", "/volumes", {"volume": wanted})
+        await ask(visit, "POST", "/volumes", {"volume": volume_spec})
     except Refused as error:
         if error.code == "LogIn":
             raise
@@ -81,69 +85,83 @@ async def make_volume(visit: PageRequest) -> Response:
 
 
 class Past(NamedTuple):
-    """How far back a volume can be looked at: from `begin` (ISO 8601, UTC) for so many seconds, until now."""
+    """Point-in-time recovery window from `begin` (ISO 8601, UTC) until now.
+
+    `span_s` is its length in seconds.
+    """
 
     begin: str
     span_s: int
 
 
 def past_of(volume: dict[str, Any], types: list[dict[str, Any]], now_us: int) -> Past | None:
-    """What a volume's type keeps of it, for those that began empty: a copy has no past of its own. Pure."""
-    kinds = [one.get("extra_specs", {}) for one in types if one["name"] == volume["volume_type"]]
+    """Return the recovery window that a volume's type provides, or None.
+
+    Volumes created from a snapshot, volume or image have no history.
+    """
+    kinds = [
+        volume_type.get("extra_specs", {})
+        for volume_type in types
+        if volume_type["name"] == volume["volume_type"]
+    ]
     window = str(kinds[0].get("ringstack:retention_s", "0")) if kinds else "0"
     copied = any(
-        volume.get(one) for one in ("snapshot_id", "source_volid", "volume_image_metadata")
+        volume.get(source_field)
+        for source_field in ("snapshot_id", "source_volid", "volume_image_metadata")
     )
     if copied or not window.isdecimal():
         return None
     now = dt.datetime.fromtimestamp(now_us // 1_000_000, dt.UTC).replace(tzinfo=None)
-    made = dt.datetime.fromisoformat(volume["created_at"]).replace(microsecond=0)
+    created_at = dt.datetime.fromisoformat(volume["created_at"]).replace(microsecond=0)
     begin = max(
-        made + dt.timedelta(seconds=1), now - dt.timedelta(seconds=min(int(window), PAST_S_MAX))
+        created_at + dt.timedelta(seconds=1),
+        now - dt.timedelta(seconds=min(int(window), PAST_S_MAX)),
     )
     span_s = int((now - begin).total_seconds())
     return Past(begin.isoformat(), span_s) if span_s > 0 else None
 
 
 async def volume(visit: PageRequest, message: str = "") -> Response:
-    """One volume: who has it, its snapshots, and a way back to what it was."""
+    """Render a volume's attachments, snapshots and point-in-time recovery form."""
     name = quote(visit.place["volume"], safe="")
-    found, snapshots, types, servers = await asyncio.gather(
+    body, snapshots, types, servers = await asyncio.gather(
         ask(visit, "GET", f"/volumes/{name}"),
         ask(visit, "GET", f"/snapshots/detail?volume_id={name}&limit={ROWS_MAX}"),
         ask(visit, "GET", "/types"),
         server_names(visit),
     )
-    shown = found["volume"]
-    if shown["status"] == "in-use" and leaving_of(visit) == shown["id"]:
-        shown["status"] = "detaching"
-    past = past_of(shown, types["volume_types"], visit.site.env.wall_us())
+    volume_info = body["volume"]
+    if volume_info["status"] == "in-use" and leaving_of(visit) == volume_info["id"]:
+        volume_info["status"] = "detaching"
+    past = past_of(volume_info, types["volume_types"], visit.site.env.wall_us())
     marks = {}
     if past is not None:
         begin = dt.datetime.fromisoformat(past.begin)
-        for one in snapshots["snapshots"]:
-            second = int((dt.datetime.fromisoformat(one["created_at"]) - begin).total_seconds())
+        for snapshot in snapshots["snapshots"]:
+            second = int(
+                (dt.datetime.fromisoformat(snapshot["created_at"]) - begin).total_seconds()
+            )
             if 0 <= second <= past.span_s:
-                marks[second] = one["name"] or one["id"]
+                marks[second] = snapshot["name"] or snapshot["id"]
     return await show(
         visit,
         "volume.html",
         400 if message else 200,
-        volume=shown,
+        volume=volume_info,
         snapshots=sorted(
-            snapshots["snapshots"], key=lambda one: str(one["created_at"]), reverse=True
+            snapshots["snapshots"], key=lambda snapshot: str(snapshot["created_at"]), reverse=True
         ),
         servers=servers,
         past=past,
         marks=marks,
-        passing=any(one["status"] in PASSING for one in (shown, *snapshots["snapshots"])),
+        passing=any(item["status"] in PASSING for item in (volume_info, *snapshots["snapshots"])),
         place=f"{PREFIX}/volume/{name}",
         message=message,
     )
 
 
 async def act(visit: PageRequest) -> Response:
-    """Do something with a volume; what is refused is said on its page."""
+    """Perform a volume action, showing any rejection on the volume's page."""
     try:
         return login.led(await _done(visit))
     except Refused as error:
@@ -153,12 +171,12 @@ async def act(visit: PageRequest) -> Response:
 
 
 async def _done(visit: PageRequest) -> str:
-    """Do what is asked, and tell which page shows it. Raises Refused."""
+    """Perform the requested action and return the redirect URL, or raise Refused."""
     action, name = visit.place["action"], quote(visit.place["volume"], safe="")
-    own = f"{PREFIX}/volume/{name}"
+    volume_url = f"{PREFIX}/volume/{name}"
     if action in {"attach", "detach"}:
         await _plug(visit, name, is_wanted=action == "attach")
-        back = login.safe_redirect_target(visit.field("back") or own)
+        back = login.safe_redirect_target(visit.field("back") or volume_url)
         return back if action == "attach" else f"{back}?{detaching(visit, visit.place['volume'])}"
     if action == "then":
         await ask(visit, "POST", "/volumes", {"volume": _as_it_was(visit)})
@@ -176,11 +194,11 @@ async def _done(visit: PageRequest) -> str:
         raise Refused("BadAction", "There is no such action.")
     path = "/snapshots" if action == "snapshot" else f"/volumes/{name}/action"
     await ask(visit, "POST", path, dict([bodies[action]]))
-    return own
+    return volume_url
 
 
 async def _plug(visit: PageRequest, name: str, *, is_wanted: bool) -> None:
-    """Give a server a volume, or take it away."""
+    """Attach a volume to a server, or detach it."""
     top = f"{COMPUTE}/servers/{quote(visit.field('server'), safe='')}/os-volume_attachments"
     method, path, body = "DELETE", f"{top}/{name}", None
     if is_wanted:
@@ -191,7 +209,7 @@ async def _plug(visit: PageRequest, name: str, *, is_wanted: bool) -> None:
 
 
 def _as_it_was(visit: PageRequest) -> dict[str, Any]:
-    """A volume that begins as this one was at the moment that was chosen. Raises Refused."""
+    """Return the request for a clone at the selected time, or raise Refused."""
     try:
         begin = dt.datetime.fromisoformat(visit.field("begin"))
         at = (begin + dt.timedelta(seconds=int(visit.field("second")))).isoformat()
@@ -205,14 +223,19 @@ def _as_it_was(visit: PageRequest) -> dict[str, Any]:
 
 
 async def delete(visit: PageRequest) -> Response:
-    """Ask once, naming what is meant; then delete volumes or snapshots."""
+    """Delete the selected volumes or snapshots after a confirmation."""
     kind = visit.field("kind")
     if kind not in {"volume", "snapshot"}:
         raise Refused("BadKind", "Volumes and snapshots are deleted here.")
     chosen = visit.form.get(kind, [])
     if chosen and visit.field("sure") != "yes":
-        found = [await ask(visit, "GET", f"/{kind}s/{quote(one, safe='')}") for one in chosen]
-        items = [(one[kind]["id"], one[kind]["name"] or one[kind]["id"]) for one in found]
+        bodies = [
+            await ask(visit, "GET", f"/{kind}s/{quote(selected_id, safe='')}")
+            for selected_id in chosen
+        ]
+        items = [(body[kind]["id"], body[kind]["name"] or body[kind]["id"]) for body in bodies]
         return await show(visit, "sure.html", kind=kind, items=items, plural="volumes")
-    await delete_each(chosen, lambda one: ask(visit, "DELETE", f"/{kind}s/{quote(one, safe='')}"))
+    await delete_each(
+        chosen, lambda selected_id: ask(visit, "DELETE", f"/{kind}s/{quote(selected_id, safe='')}")
+    )
     return login.led(f"{PREFIX}/volumes")

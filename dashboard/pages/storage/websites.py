@@ -1,4 +1,4 @@
-"""A bucket on the web: as a site of its own, and for pages of other sites (CORS)."""
+"""Page for a bucket's static website and CORS configuration."""
 
 from __future__ import annotations
 
@@ -18,7 +18,10 @@ CHANGES = ("PUT", "POST", "DELETE")
 
 
 async def website(visit: PageRequest, message: str = "", about: str = "") -> Response:
-    """What is set now; `message` says what the API has against a form, `about` which."""
+    """Render the website and CORS settings.
+
+    `message` is an API error, and `about` names the form that caused it.
+    """
     bucket = await bucket_of(visit)
     site, cors = await asyncio.gather(bucket.configuration("website"), bucket.configuration("cors"))
     is_open = site is None or await _is_open(visit, bucket)
@@ -35,7 +38,7 @@ async def website(visit: PageRequest, message: str = "", about: str = "") -> Res
         index=form("index") or (site.at("IndexDocument", "Suffix") if site else ""),
         error=form("error") or (site.at("ErrorDocument", "Key") if site else ""),
         redirects=_redirects(site) if site else "",
-        rules=[_told(one) for one in cors.all("CORSRule")] if cors else [],
+        rules=[_told(rule) for rule in cors.all("CORSRule")] if cors else [],
         origin=form("origin"),
         message=message,
         about=about,
@@ -53,7 +56,7 @@ async def website(visit: PageRequest, message: str = "", about: str = "") -> Res
 
 
 async def _is_open(visit: PageRequest, bucket: Bucket) -> bool:
-    """Whether the policy or the container's list opens anything to everybody."""
+    """Return True if the bucket policy or the container ACL grants public access."""
     container = await visit.objects("HEAD", bucket.name)
     if ".r:" in container.headers.get("x-container-read", ""):
         return True
@@ -65,17 +68,17 @@ async def _is_open(visit: PageRequest, bucket: Bucket) -> bool:
 
 
 def address_of(visit: PageRequest, bucket: str) -> str:
-    """Where the website is: below the public address of the object store, or on this machine."""
-    place = urlsplit(visit.site.object_url or f"http://localhost:{visit.site.object_port}")
-    port = f":{place.port}" if place.port else ""
-    return f"{place.scheme}://{bucket}.s3-website.{place.hostname}{port}/"
+    """Return the website's URL, under the store's public address or localhost."""
+    store_url = urlsplit(visit.site.object_url or f"http://localhost:{visit.site.object_port}")
+    port = f":{store_url.port}" if store_url.port else ""
+    return f"{store_url.scheme}://{bucket}.s3-website.{store_url.hostname}{port}/"
 
 
 def _redirects(site: Element) -> str:
-    """What of a website the form has no field for, in words. Pure."""
+    """Describe the redirect settings that the form has no field for."""
     if host := site.at("RedirectAllRequestsTo", "HostName"):
         return f"Everything is redirected to {host}."
-    rules = sum(len(one.parts) for one in site.all("RoutingRules"))
+    rules = sum(len(routing_rules.parts) for routing_rules in site.all("RoutingRules"))
     return (
         f"{rules} routing rule{'s' * (rules != 1)} of yours stay{'s' * (rules == 1)}."
         if rules
@@ -84,15 +87,15 @@ def _redirects(site: Element) -> str:
 
 
 def _told(rule: Element) -> tuple[str, str]:
-    """Which pages, and what they may do. Pure."""
-    origins = ", ".join(one.text for one in rule.all("AllowedOrigin"))
+    """Return a CORS rule's allowed origins and methods for display."""
+    origins = ", ".join(origin.text for origin in rule.all("AllowedOrigin"))
     return "any site" if origins == "*" else origins, ", ".join(
-        one.text for one in rule.all("AllowedMethod")
+        method.text for method in rule.all("AllowedMethod")
     )
 
 
 async def change(visit: PageRequest) -> Response:
-    """Serve the bucket as a website or no longer, let pages of a site use it or no longer."""
+    """Enable or disable the website, or add or remove CORS rules."""
     actions = {"serve": _serve, "end": _end, "allow": _allow, "forbid": _forbid}
     name = visit.place["action"]
     if name not in actions:
@@ -107,7 +110,10 @@ async def change(visit: PageRequest) -> Response:
 
 
 async def _serve(visit: PageRequest) -> None:
-    """Its index and its page for errors; routing rules stay, a redirection of everything ends."""
+    """Set the index and error documents.
+
+    Routing rules are kept, and a redirect of all requests is removed.
+    """
     bucket = await bucket_of(visit)
     await bucket.claim()
     site = await bucket.configuration("website")
@@ -123,25 +129,25 @@ async def _end(visit: PageRequest) -> None:
 
 
 async def _allow(visit: PageRequest) -> None:
-    """One more rule, for pages of one origin."""
+    """Add a CORS rule for one origin."""
     bucket = await bucket_of(visit)
     cors = await bucket.configuration("cors")
     methods = ("GET", "HEAD", *(CHANGES if visit.field("changes") else ()))
     rule = element(
         "CORSRule",
         element("AllowedOrigin", visit.field("origin").strip().rstrip("/")),
-        *(element("AllowedMethod", one) for one in methods),
+        *(element("AllowedMethod", method) for method in methods),
         element("AllowedHeader", "*"),
         element("ExposeHeader", "ETag"),
     )
-    held = cors.all("CORSRule") if cors else []
-    await bucket.configure("cors", element("CORSConfiguration", *held, rule))
+    existing_rules = cors.all("CORSRule") if cors else []
+    await bucket.configure("cors", element("CORSConfiguration", *existing_rules, rule))
 
 
 async def _forbid(visit: PageRequest) -> None:
-    """Take away the rules of these origins, with the methods that were shown."""
+    """Remove the CORS rules whose displayed origins and methods were selected."""
     bucket = await bucket_of(visit)
     cors, ended = await bucket.configuration("cors"), set(visit.names("rule"))
-    held = cors.all("CORSRule") if cors else []
-    left = [one for one in held if " may ".join(_told(one)) not in ended]
+    existing_rules = cors.all("CORSRule") if cors else []
+    left = [rule for rule in existing_rules if " may ".join(_told(rule)) not in ended]
     await bucket.configure("cors", element("CORSConfiguration", *left) if left else None)

@@ -1,4 +1,4 @@
-"""Pages of alarms: what the cloud watches for somebody, and whom it tells."""
+"""Alarm pages: listing, creation, history and deletion."""
 
 from __future__ import annotations
 
@@ -36,36 +36,36 @@ def _path(name: str) -> str:
     return f"/alarms/{quote(name, safe='')}"
 
 
-def alarm_from_form(given: dict[str, str]) -> dict[str, Any]:
-    """The alarm that a form asks for. Raises Refused for what is no number."""
+def alarm_from_form(form: dict[str, str]) -> dict[str, Any]:
+    """Build an alarm request from the form, or raise Refused for an invalid number."""
     try:
-        threshold, minutes = float(given["threshold"]), int(given["minutes"])
+        threshold, minutes = float(form["threshold"]), int(form["minutes"])
         if not math.isfinite(threshold):
             raise ValueError(threshold)
     except ValueError:
         raise Refused("NoNumber", "The limit and the minutes are numbers.") from None
     rule = {
         "resource_type": "instance",
-        "resource_id": given["server"],
-        "metric": given["meter"],
+        "resource_id": form["server"],
+        "metric": form["meter"],
         "aggregation_method": "mean",
         "granularity": 60,
         "evaluation_periods": minutes,
-        "comparison_operator": given["side"],
+        "comparison_operator": form["side"],
         "threshold": threshold,
     }
-    body = {"name": given["name"], "type": TYPE, f"{TYPE}_rule": rule}
-    return body | ({"alarm_actions": [given["url"]]} if given["url"] else {})
+    body = {"name": form["name"], "type": TYPE, f"{TYPE}_rule": rule}
+    return body | ({"alarm_actions": [form["url"]]} if form["url"] else {})
 
 
 async def alarms(visit: PageRequest, message: str = "") -> Response:
-    """All alarms of the project, and a form for another."""
+    """Render the project's alarms and the form to create one."""
     after = visit.query.get("after", "")
     query = urlencode({"limit": ROWS_MAX, **({"marker": after} if after else {})})
     rows, names = await asyncio.gather(
         _ask(visit, "GET", f"/alarms?{query}"), servers.server_names(visit)
     )
-    given = {name: visit.field(name) or visit.query.get(name, "") for name in FIELDS}
+    form_values = {name: visit.field(name) or visit.query.get(name, "") for name in FIELDS}
     return await show(
         visit,
         "alarms.html",
@@ -77,13 +77,13 @@ async def alarms(visit: PageRequest, message: str = "") -> Response:
         sides=SIDES,
         signs=SIGNS,
         words=WORDS,
-        given=given,
+        given=form_values,
         message=message,
     )
 
 
 async def make_alarm(visit: PageRequest) -> Response:
-    """Watch a server."""
+    """Create a threshold alarm on a server's metric."""
     try:
         await _ask(
             visit, "POST", "/alarms", alarm_from_form({name: visit.field(name) for name in FIELDS})
@@ -96,30 +96,30 @@ async def make_alarm(visit: PageRequest) -> Response:
 
 
 def _happened(row: dict[str, Any]) -> str:
-    """What a line of an alarm's history says."""
+    """Describe an entry of an alarm's history."""
     detail = row["detail"]
-    told = msgspec.json.decode(detail) if isinstance(detail, str) and detail else detail
+    decoded = msgspec.json.decode(detail) if isinstance(detail, str) and detail else detail
     if row["type"] == "creation":
         return "made"
     if row["type"] == "action failed":
-        return f"{told['action']} was not told: {told['reason']}"
-    if isinstance(told, dict) and "state" in told:
-        reason = str(told.get("transition_reason") or "")
-        return f"{WORDS.get(str(told['state']), told['state'])}: {reason}".rstrip(": ")
+        return f"{decoded['action']} was not told: {decoded['reason']}"
+    if isinstance(decoded, dict) and "state" in decoded:
+        reason = str(decoded.get("transition_reason") or "")
+        return f"{WORDS.get(str(decoded['state']), decoded['state'])}: {reason}".rstrip(": ")
     return "changed"
 
 
 async def alarm(visit: PageRequest) -> Response:
-    """One alarm: what it is about, how it is, and how it was."""
+    """Render an alarm's rule, state and history."""
     path = _path(visit.place["alarm"])
-    one, history = await asyncio.gather(
+    alarm_info, history = await asyncio.gather(
         _ask(visit, "GET", path), _ask(visit, "GET", f"{path}/history?limit={HISTORY_MAX}")
     )
     return await show(
         visit,
         "alarm.html",
-        one=one,
-        rule=one.get(f"{one['type']}_rule", {}),
+        one=alarm_info,
+        rule=alarm_info.get(f"{alarm_info['type']}_rule", {}),
         history=[(row["timestamp"], _happened(row)) for row in history],
         meters=METERS,
         sides=SIDES,
@@ -129,11 +129,11 @@ async def alarm(visit: PageRequest) -> Response:
 
 
 async def delete(visit: PageRequest) -> Response:
-    """Ask once, naming what is meant; then watch no more."""
+    """Delete the selected alarms after a confirmation."""
     chosen = visit.form.get("alarm", [])
     if chosen and visit.field("sure") != "yes":
-        found = [await _ask(visit, "GET", _path(one)) for one in chosen]
-        items = [(one["alarm_id"], one["name"]) for one in found]
+        selected_alarms = [await _ask(visit, "GET", _path(alarm_id)) for alarm_id in chosen]
+        items = [(alarm_info["alarm_id"], alarm_info["name"]) for alarm_info in selected_alarms]
         return await show(visit, "sure.html", kind="alarm", items=items, plural="alarms")
-    await delete_each(chosen, lambda one: _ask(visit, "DELETE", _path(one)))
+    await delete_each(chosen, lambda alarm_id: _ask(visit, "DELETE", _path(alarm_id)))
     return login.led(f"{PREFIX}/alarms")

@@ -1,4 +1,4 @@
-"""What servers, volumes and buckets do over time, from the API that Grafana uses."""
+"""Metric charts for servers, volumes and buckets, from the Prometheus query API."""
 
 from __future__ import annotations
 
@@ -21,14 +21,14 @@ from dashboard.render import show, size
 from dashboard.request_context import PageRequest, raise_for_status
 
 SERVICE = "The telemetry service"
-STEPS = 240  # of a drawing, at most
-RATE_S = 300  # over which speeds are averages, or over a step where that is longer
-MEASURED_S = 60  # apart
-LEVEL_S = 600  # for which a size is believed: two of its usual intervals
+STEPS = 240  # Maximum number of steps per chart.
+RATE_S = 300  # Averaging window for rates, unless the step is longer.
+MEASURED_S = 60  # Interval between measurements.
+LEVEL_S = 600  # How long a size sample stays valid: twice its usual interval.
 
 
 class Span(NamedTuple):
-    """How much time a page shows, and what that is called."""
+    """Selectable time range, with its labels and its length in seconds."""
 
     name: str
     length: str
@@ -44,7 +44,10 @@ SPANS: Mapping[str, Span] = {
 
 
 class ChartSpec(NamedTuple):
-    """A drawing: its lines by the meters that they are of, how values are said, and where the scale ends if that is known."""
+    """Definition of a chart.
+
+    `lines` maps labels to meters, `told` formats a value, and a nonzero `top` fixes the scale.
+    """
 
     title: str
     lines: Mapping[str, str]
@@ -97,36 +100,45 @@ OF_BUCKETS = (
 
 
 def expression(server_id: str, step_s: int) -> str:
-    """PromQL for all lines at once, each with its meter as the label `counter`."""
+    """Return one PromQL query for all of a server's series.
+
+    The label `counter` holds each series' meter.
+    """
     levels = f'{{__name__=~"ceilometer_(cpu_util|memory_usage)",instance="{server_id}"}}'
     counts = f'{{__name__=~"ceilometer_(disk_device|network)_.*_bytes",instance="{server_id}"}}'
     window = f"[{max(step_s, RATE_S)}s]"
-    # a range holds both of its ends: a little less, and each measurement counts at one step
+    # A range includes both ends. Shorten it by 1 ms so that each sample counts in only one step.
     return (
         f"avg by (counter) (avg_over_time({levels}[{1000 * max(step_s, MEASURED_S) - 1}ms]))"
         f" or sum by (counter) (rate({counts}{window}))"
     )
 
 
-def volume_expression(found: Mapping[str, Any], step_s: int) -> str:
-    """The same for a volume. It is a disk of each server that has it, since it was attached: before, that was another."""
+def volume_expression(volume_info: Mapping[str, Any], step_s: int) -> str:
+    """Return one PromQL query for all of a volume's series.
+
+    I/O rates come from each attached server's disk, and only since the attachment. Earlier samples
+    of that device belong to another volume.
+    """
     window = f"[{max(step_s, RATE_S)}s]"
     speeds = []
-    for one in found["attachments"]:
-        if one["server_id"] and one["device"] and one["attached_at"]:
-            disk = _selector(f"{one['server_id']}-{one['device'].removeprefix('/dev/')}")
-            since = dt.datetime.fromisoformat(one["attached_at"]).replace(tzinfo=dt.UTC)
+    for attachment in volume_info["attachments"]:
+        if attachment["server_id"] and attachment["device"] and attachment["attached_at"]:
+            disk = _selector(
+                f"{attachment['server_id']}-{attachment['device'].removeprefix('/dev/')}"
+            )
+            since = dt.datetime.fromisoformat(attachment["attached_at"]).replace(tzinfo=dt.UTC)
             speeds += [
                 f"(rate(ceilometer_disk_device_{way}_bytes{{{disk}}}{window})"
                 f" and on () vector(time()) >= {since.timestamp():.0f})"
                 for way in ("read", "write")
             ]
-    level = _level("ceilometer_volume_size", _selector(found["id"]), step_s)
+    level = _level("ceilometer_volume_size", _selector(volume_info["id"]), step_s)
     return f"{level} or sum by (counter) ({' or '.join(speeds)})" if speeds else level
 
 
 def bucket_expression(selector: str, step_s: int) -> str:
-    """The same for a bucket, whose traffic is told as what was since the last time."""
+    """Return one PromQL query for a bucket's series. Traffic samples are deltas."""
     counts = f'{{__name__=~"ceilometer_storage_containers_(.*_bytes|api_request)",{selector}}}'
     span_s = max(step_s, RATE_S)
     return (
@@ -140,12 +152,12 @@ def _selector(resource: str) -> str:
 
 
 def _level(names: str, selector: str, step_s: int) -> str:
-    found = f'{{__name__=~"{names}",{selector}}}[{max(step_s, LEVEL_S)}s]'
-    return f"max by (counter) (last_over_time({found}))"
+    range_selector = f'{{__name__=~"{names}",{selector}}}[{max(step_s, LEVEL_S)}s]'
+    return f"max by (counter) (last_over_time({range_selector}))"
 
 
 class Time(NamedTuple):
-    """What a page shows."""
+    """Time range and step of a page's charts."""
 
     span: Span
     start_s: int
@@ -160,54 +172,60 @@ def _time(visit: PageRequest) -> Time:
 
 
 def drawn(
-    kinds: Sequence[ChartSpec], found: Mapping[str, list[Point]], time: Time
+    kinds: Sequence[ChartSpec], points_by_meter: Mapping[str, list[Point]], time: Time
 ) -> dict[str, Any]:
-    """What a page needs to draw what was measured, by meter."""
-    made = (
+    """Return the template context with the charts that have data."""
+    charts = (
         time_series.chart_of(
             kind.title,
-            [(name, found.get(meter, [])) for name, meter in kind.lines.items()],
+            [(name, points_by_meter.get(meter, [])) for name, meter in kind.lines.items()],
             (time.start_s, time.end_s, time.step_s),
             kind.told,
             top=kind.top,
         )
         for kind in kinds
     )
-    return {"charts": [one for one in made if one is not None], "spans": SPANS, "chosen": time.span}
+    return {
+        "charts": [chart for chart in charts if chart is not None],
+        "spans": SPANS,
+        "chosen": time.span,
+    }
 
 
 async def server(visit: PageRequest) -> Response:
-    """One server's last hour, day, week or month."""
+    """Render a server's charts for the last hour, day, week or month."""
     server_id, time = quote(visit.place["server"], safe=""), _time(visit)
-    name = "".join(one for one in server_id if one.isalnum() or one == "-")  # as ids are
-    known, lines = await asyncio.gather(
+    # Keep only characters that IDs contain.
+    name = "".join(char for char in server_id if char.isalnum() or char == "-")
+    reply, lines = await asyncio.gather(
         visit.ask("GET", f"{TOP}/servers/{server_id}", headers=VERSION),
         _lines(visit, expression(name, time.step_s), time),
     )
-    one = raise_for_status(COMPUTE, known).body["server"]
-    place = server_url(one["id"])
+    server_info = raise_for_status(COMPUTE, reply).body["server"]
+    page_url = server_url(server_info["id"])
     return await show(
-        visit, "measurements.html", server=one, place=place, **drawn(KINDS, lines, time)
+        visit, "measurements.html", server=server_info, place=page_url, **drawn(KINDS, lines, time)
     )
 
 
 async def volume(visit: PageRequest) -> Response:
-    """The same of a volume."""
+    """Render a volume's charts for the last hour, day, week or month."""
     name, time = quote(visit.place["volume"], safe=""), _time(visit)
-    one = (await volumes.ask(visit, "GET", f"/volumes/{name}"))["volume"]
-    lines = await _lines(visit, volume_expression(one, time.step_s), time)
+    volume_info = (await volumes.ask(visit, "GET", f"/volumes/{name}"))["volume"]
+    lines = await _lines(visit, volume_expression(volume_info, time.step_s), time)
     return await show(
-        visit, "volume-measurements.html", volume=one, **drawn(OF_VOLUMES, lines, time)
+        visit, "volume-measurements.html", volume=volume_info, **drawn(OF_VOLUMES, lines, time)
     )
 
 
 async def bucket(visit: PageRequest) -> Response:
-    """The same of a bucket. Where its size is known and nothing is told of traffic, there was none."""
+    """Render a bucket's charts. A step with a size but no traffic sample counts as idle."""
     name, time = visit.place["bucket"], _time(visit)
     selector = _selector(f"{visit.session.project_id}_{name}")
     lines = await _lines(visit, bucket_expression(selector, time.step_s), time)
     if not lines:
-        await (await bucket_of(visit)).ask("HEAD")  # there may be none
+        # Raise NotFound if the bucket does not exist.
+        await (await bucket_of(visit)).ask("HEAD")
     for meter in REQUESTS.lines.values():
         lines[meter] = [(instant, 60 * value) for instant, value in lines.get(meter, ())]
     idle = {instant: 0.0 for instant, _ in lines.get(f"{BUCKET}objects", ())}
@@ -218,15 +236,15 @@ async def bucket(visit: PageRequest) -> Response:
 
 
 async def _lines(visit: PageRequest, query: str, time: Time) -> dict[str, list[Point]]:
-    """Points by meter."""
-    asked = {"query": query, "start": time.start_s, "end": time.end_s, "step": time.step_s}
-    reply = await visit.ask("GET", f"/prometheus/api/v1/query_range?{urlencode(asked)}")
+    """Run a range query and return the finite points by meter."""
+    params = {"query": query, "start": time.start_s, "end": time.end_s, "step": time.step_s}
+    reply = await visit.ask("GET", f"/prometheus/api/v1/query_range?{urlencode(params)}")
     data: Any = raise_for_status(SERVICE, reply).body["data"]
     return {
-        one["metric"].get("counter", ""): [
+        series["metric"].get("counter", ""): [
             (instant, float(value))
-            for instant, value in one["values"]
+            for instant, value in series["values"]
             if math.isfinite(float(value))
         ]
-        for one in data["result"]
+        for series in data["result"]
     }

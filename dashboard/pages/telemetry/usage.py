@@ -1,4 +1,4 @@
-"""What a project had in a month, and what it cost."""
+"""Usage page: a project's monthly resource usage and cost."""
 
 from __future__ import annotations
 
@@ -15,12 +15,12 @@ from dashboard.pages.telemetry.measurements import SERVICE
 from dashboard.render import show
 from dashboard.request_context import PageRequest, raise_for_status
 
-PAGES_MAX = 5  # of a thousand things each
-YEARS = range(1971, 2150)  # of which the Metric API knows all days
+PAGES_MAX = 5  # Each page holds 1,000 items.
+YEARS = range(1971, 2150)  # Years that the Metric API can represent in full.
 
 
 class Line(NamedTuple):
-    """All things of one product together."""
+    """Totals for all resources of one product."""
 
     kind: str
     product: str
@@ -30,45 +30,49 @@ class Line(NamedTuple):
 
 
 def summed(items: Iterable[Mapping[str, Any]]) -> list[Line]:
-    """Things by kind and product. Pure."""
-    things, seconds = defaultdict[Any, set[str]](set), defaultdict[Any, Decimal](Decimal)
+    """Sum usage items by resource type and product."""
+    resource_ids, seconds = defaultdict[Any, set[str]](set), defaultdict[Any, Decimal](Decimal)
     costs = defaultdict[Any, Decimal](Decimal)
-    for one in items:
-        key = one["kind"], one["product"]
-        things[key].add(one["id"])
-        seconds[key] += Decimal(one["seconds"])
-        costs[key] += Decimal(one["cost"])
+    for item in items:
+        key = item["kind"], item["product"]
+        resource_ids[key].add(item["id"])
+        seconds[key] += Decimal(item["seconds"])
+        costs[key] += Decimal(item["cost"])
     return [
         Line(
             kind,
             product,
-            len(things[kind, product]),
+            len(resource_ids[kind, product]),
             float(seconds[kind, product] / 3600),
             costs[kind, product],
         )
-        for kind, product in sorted(things)
+        for kind, product in sorted(resource_ids)
     ]
 
 
 def month_of(text: str, now: dt.datetime) -> dt.datetime:
-    """Its first instant; that of this month without any. Raises Refused."""
+    """Return the start of a YYYY-MM month, or of the current month if `text` is empty.
+
+    Raises:
+        Refused: The month is malformed or outside `YEARS`.
+    """
     if not text:
         return now.replace(day=1, hour=0, minute=0, second=0, microsecond=0)
     try:
-        found = dt.datetime.strptime(text, "%Y-%m").replace(tzinfo=dt.UTC)
+        month_start = dt.datetime.strptime(text, "%Y-%m").replace(tzinfo=dt.UTC)
     except ValueError:
-        found = None
-    if found is None or found.year not in YEARS:
+        month_start = None
+    if month_start is None or month_start.year not in YEARS:
         raise Refused("NoMonth", "A month is written like 2026-12.")
-    return found
+    return month_start
 
 
 async def usage(visit: PageRequest) -> Response:
-    """One month of the project."""
+    """Render the project's usage and cost for one month."""
     now = dt.datetime.fromtimestamp(visit.site.env.wall_us() / 1_000_000, dt.UTC)
     start = month_of(visit.query.get("month", ""), now)
     end = (start + dt.timedelta(days=31)).replace(day=1)
-    asked = {
+    params = {
         "start": start.isoformat(),
         "end": end.isoformat(),
         "project_id": visit.session.project_id,
@@ -76,7 +80,7 @@ async def usage(visit: PageRequest) -> Response:
     items: list[Any] = []
     page: Any = {"next": ""}
     for _ in range(PAGES_MAX):
-        path = f"/metric/v1/usage?{urlencode(asked | {'marker': page['next']})}"
+        path = f"/metric/v1/usage?{urlencode(params | {'marker': page['next']})}"
         page = raise_for_status(SERVICE, await visit.ask("GET", path)).body
         items += page["usage"]
         if page["next"] is None:

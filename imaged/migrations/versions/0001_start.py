@@ -1,4 +1,4 @@
-"""The first tables: images, members, tasks, metadata definitions."""
+"""Initial tables: images, members, tasks and metadata definitions."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ down_revision = None
 
 
 def upgrade() -> None:
-    """Make the change."""
+    """Create the initial tables."""
     op.create_table(
         "image_image",
         sa.Column("id", sa.String(length=64), nullable=False),

@@ -1,6 +1,7 @@
-"""The service names the volumes of images itself, and remembers ids of deleted images.
+"""Service-generated volume names for images, and a table of deleted image IDs.
 
-Until now a volume was named as its image. Images that wait for bytes have none, whatever there is of that name.
+Previously a volume had the same name as its image. Queued images get no volume, even if one with
+their name exists.
 """
 
 from __future__ import annotations
@@ -13,7 +14,7 @@ down_revision = "0001"
 
 
 def upgrade() -> None:
-    """Make the change."""
+    """Add the `image_former` table and the `volume_id` column."""
     op.create_table(
         "image_former",
         sa.Column("id", sa.String(length=64), nullable=False),

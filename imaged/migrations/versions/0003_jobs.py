@@ -1,4 +1,7 @@
-"""What images were promised is rows of work, as in the other services; whatever was under way becomes such a row."""
+"""Job table for the image service, as in the other services.
+
+Operations in progress are converted to jobs.
+"""
 
 from __future__ import annotations
 
@@ -15,7 +18,7 @@ FAR_US = 1 << 60
 
 
 def upgrade() -> None:
-    """Make the change."""
+    """Create the job table, fill it, and drop the columns that it replaces."""
     work = op.create_table(
         "image_work",
         sa.Column("id", sa.String(length=64), nullable=False),
@@ -44,8 +47,8 @@ def upgrade() -> None:
 
 
 def _due(db: sa.Connection) -> list[dict[str, Any]]:
-    """Imports that have not begun go on; what a process was at is undone, or done again."""
-    found = []
+    """Return jobs that resume pending imports and undo or redo interrupted work."""
+    job_rows = []
     tasks = sa.text(
         "SELECT id, owner, image_id, status FROM image_task"
         " WHERE status IN ('pending', 'processing') AND type <> 'location_import'"
@@ -54,24 +57,24 @@ def _due(db: sa.Connection) -> list[dict[str, Any]]:
     for task in db.execute(tasks):
         importing.add(task.image_id)
         row = _job("image.import", task.image_id or task.id, task.owner, task_id=task.id)
-        found.append({**row, "attempts": int(task.status == "processing")})
+        job_rows.append({**row, "attempts": int(task.status == "processing")})
     images = sa.text(
         "SELECT id, owner, status, size, volume_id, hash_due, boot_form FROM image_image"
     )
     for image in db.execute(images):
         if image.status == "deleted":
-            found.append(_job("image.remove", image.id, image.owner))
+            job_rows.append(_job("image.remove", image.id, image.owner))
         elif image.hash_due:
-            found.append(_job("image.hash", image.id, image.owner))
+            job_rows.append(_job("image.hash", image.id, image.owner))
         elif image.id not in importing and (
             image.status in {"saving", "importing"}
             or (image.status == "uploading" and image.size is None)
         ):
             half = image.volume_id
-            found.append(_job("image.intake", image.id, image.owner, volume_id=half))
+            job_rows.append(_job("image.intake", image.id, image.owner, volume_id=half))
         elif image.status in {"active", "deactivated"} and image.boot_form == "wanted":
-            found.append(_job("image.convert", image.id, image.owner))
-    return found
+            job_rows.append(_job("image.convert", image.id, image.owner))
+    return job_rows
 
 
 def _job(kind: str, subject_id: str, project_id: str | None, **parameters: str) -> dict[str, Any]:

@@ -1,1 +1,1 @@
-"""One module for each revision, numbered in order."""
+"""Migration scripts, one per revision, numbered in order."""

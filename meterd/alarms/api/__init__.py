@@ -1,1 +1,1 @@
-"""What the Alarming API answers."""
+"""HTTP handlers of the Alarming API."""

@@ -41,14 +41,13 @@ ORDERS = {"lt": "<", "le": "<=", "gt": ">", "ge": ">="}
 
 
 class Alarms:
-    """Operations on alarms."""
+    """Handlers for alarms."""
 
     def __init__(self, service: Service) -> None:
         self._service = service
         self._database = service.database
 
     def routes(self) -> list[Route]:
-        """What is served."""
         return [
             Route("GET", TOP, "telemetry:get_alarms", self.index),
             Route(
@@ -67,37 +66,39 @@ class Alarms:
         ]
 
     async def _one(self, db: Connection, call: ApiRequest) -> Row:
-        """The alarm that a path names. Raises Fault 404 for those of other projects, too."""
-        name, own = call.variables["alarm_id"], limited(call)
+        """Return the alarm in the path; raise Fault 404 if missing or another project's."""
+        name, project_scope = call.variables["alarm_id"], limited(call)
         row = await rows.by_id(db, alarms.TABLE, name)
-        if row is None or own not in {None, row["project_id"]}:
+        if row is None or project_scope not in {None, row["project_id"]}:
             call.absence_is_open = True
             raise Fault(404, f"Alarm {name[:80]} not found")
         call.allow(of={"project_id": row["project_id"], "user_id": row["user_id"]})
         return row
 
     async def index(self, call: ApiRequest) -> list[Row]:
-        """Those of the project that fit; of all projects for administrators who ask for them."""
-        own = call.identity.project_id
-        call.allow(of={"project_id": own})
+        """List the project's matching alarms. Administrators can request all projects."""
+        project = call.identity.project_id
+        call.allow(of={"project_id": project})
         conditions, project_id = self._conditions(call, asked(call.query))
         if project_id is not None:
             conditions.append(alarms.TABLE.c.project_id == project_id)
         order = sorts(call.query, ALARM_FIELDS)
         async with self._database.read() as db:
-            found = await page(db, alarms.TABLE, conditions, order, ALARM_FIELDS, **_paging(call))
-        return [told(call, row["project_id"], alarms.shown(row)) for row in found]
+            alarm_rows = await page(
+                db, alarms.TABLE, conditions, order, ALARM_FIELDS, **_paging(call)
+            )
+        return [told(call, row["project_id"], alarms.shown(row)) for row in alarm_rows]
 
     def _conditions(
-        self, call: ApiRequest, given: list[QueryFilter]
+        self, call: ApiRequest, filters: list[QueryFilter]
     ) -> tuple[list[Condition], str | None]:
-        """What the rows are to have, and of which project they are to be."""
-        own = call.identity.project_id
-        conditions, project_id, is_all = list[Condition](), own, False
-        for field, op, value in given:
+        """Return the SQL conditions for the filters, and the project to list or None."""
+        caller_project = call.identity.project_id
+        conditions, project_id, is_all = list[Condition](), caller_project, False
+        for field, op, value in filters:
             if field not in FILTERS | {ALL_PROJECTS}:
-                known = ", ".join(sorted(FILTERS | {ALL_PROJECTS}))
-                raise invalid("field", field, f"only fields {known} are allowed")
+                allowed_fields = ", ".join(sorted(FILTERS | {ALL_PROJECTS}))
+                raise invalid("field", field, f"only fields {allowed_fields} are allowed")
             if op != "eq":
                 raise invalid("op", op, "only operations eq are allowed")
             if field == ALL_PROJECTS:
@@ -108,77 +109,77 @@ class Alarms:
                 column, read = ALARM_FIELDS[field]
                 conditions.append(column == read(field, value))
         if is_all:
-            call.allow("telemetry:get_alarms:all_projects", {"project_id": own})
-            return conditions, None if project_id == own else project_id
-        if project_id != own and limited(call) is not None:
+            call.allow("telemetry:get_alarms:all_projects", {"project_id": caller_project})
+            return conditions, None if project_id == caller_project else project_id
+        if project_id != caller_project and limited(call) is not None:
             raise not_authorized("project", project_id)
         return conditions, project_id
 
     async def _defined(self, call: ApiRequest) -> Row:
-        """What a body says, with addresses that can be told. Raises Fault."""
+        """Parse the alarm in the body and validate its action URLs, or raise Fault."""
         check_rights(call)
-        given, webhooks = alarm(call.body), file_in(self._service.choices).now().webhooks
-        for urls in given["actions"].values():
+        definition, webhooks = alarm(call.body), file_in(self._service.choices).now().webhooks
+        for urls in definition["actions"].values():
             for url in urls:
                 is_admin = limited(call) is None
                 action.check(url, webhooks.allow, webhooks.ports, is_admin=is_admin)
-        return given
+        return definition
 
     async def create(self, call: ApiRequest) -> ApiResponse:
-        """Keep one."""
-        own = asker(call)
-        call.allow(of={"project_id": own.project_id})
-        given = await self._defined(call)
+        """Create an alarm."""
+        actor = asker(call)
+        call.allow(of={"project_id": actor.project_id})
+        definition = await self._defined(call)
         for aspect in ("user", "project"):
-            name, caller = f"{aspect}_id", getattr(own, f"{aspect}_id")
-            given[name] = given[name] or caller
-            if given[name] != caller and limited(call) is not None:
-                raise not_authorized(aspect, given[name])
-            if not given[name]:  # a token of a domain, or of the whole system
+            name, caller = f"{aspect}_id", getattr(actor, f"{aspect}_id")
+            definition[name] = definition[name] or caller
+            if definition[name] != caller and limited(call) is not None:
+                raise not_authorized(aspect, definition[name])
+            if not definition[name]:  # The token has domain or system scope.
                 raise bad_request(f"{name} must be set")
-        await check_rule(self._service, given)
+        await check_rule(self._service, definition)
         async with self._database.write() as db:
-            row = await alarms.create(db, self._service, given, own)
+            row = await alarms.create(db, self._service, definition, actor)
         where = (("Location", call.url("v2", "alarms", row["id"])),)
         return ApiResponse(alarms.shown(row), headers=where)
 
     async def show(self, call: ApiRequest) -> Row:
-        """One."""
+        """Return one alarm."""
         async with self._database.read() as db:
             row = await self._one(db, call)
-        shown: Row = told(call, row["project_id"], alarms.shown(row))
-        return shown
+        body: Row = told(call, row["project_id"], alarms.shown(row))
+        return body
 
     async def replace(self, call: ApiRequest) -> Row:
-        """Another definition. It is his who gives it, unless he administers all."""
+        """Replace an alarm's definition. A non-administrator caller becomes its owner."""
         async with self._database.read() as db:
             row = await self._one(db, call)
-        given, own = await self._defined(call), asker(call)
+        definition, actor = await self._defined(call), asker(call)
         for name in ("project_id", "user_id"):
             if limited(call) is None:
-                given[name] = given[name] or row[name]
+                definition[name] = definition[name] or row[name]
             else:
-                given[name] = getattr(own, name)
-        await check_rule(self._service, given)
+                definition[name] = getattr(actor, name)
+        await check_rule(self._service, definition)
         async with self._database.write() as db:
             row = await self._one(db, call)
-            if given["project_id"] != row["project_id"]:
-                await alarms.check_quota(db, given)
-            return alarms.shown(await alarms.replace(db, self._service, row, given, own))
+            if definition["project_id"] != row["project_id"]:
+                await alarms.check_quota(db, definition)
+            return alarms.shown(await alarms.replace(db, self._service, row, definition, actor))
 
     async def delete(self, call: ApiRequest) -> None:
-        """Forget it, its history, and what was still to be said of it."""
+        """Delete an alarm with its history and pending notifications."""
         async with self._database.write() as db:
             row = await self._one(db, call)
             await alarms.remove(db, row["id"])
 
     async def state(self, call: ApiRequest) -> str:
-        """In which state it is."""
+        """Return an alarm's state."""
         async with self._database.read() as db:
             return str((await self._one(db, call))["state"])
 
     async def set_state(self, call: ApiRequest) -> str:
-        """Say in which state it is: one word as JSON."""
+        """Set an alarm's state from a JSON string in the body."""
         try:
             state = decoded(call.raw)
         except ValueError:
@@ -191,18 +192,18 @@ class Alarms:
         return state
 
     async def history(self, call: ApiRequest) -> list[Row]:
-        """What has happened to it, the newest first."""
+        """List an alarm's history, newest first by default."""
         order = sorts(call.query, CHANGE_FIELDS)
         async with self._database.read() as db:
             row = await self._one(db, call)
             conditions = [alarms.CHANGES.c.alarm_id == row["id"], *_changes(asked(call.query))]
-            found = await page(
+            change_rows = await page(
                 db, alarms.CHANGES, conditions, order, CHANGE_FIELDS, **_paging(call)
             )
-        shown: list[Row] = told(
-            call, row["project_id"], [alarms.shown_change(one) for one in found]
+        body: list[Row] = told(
+            call, row["project_id"], [alarms.shown_change(change) for change in change_rows]
         )
-        return shown
+        return body
 
 
 def _paging(call: ApiRequest) -> dict[str, Any]:
@@ -212,18 +213,18 @@ def _paging(call: ApiRequest) -> dict[str, Any]:
     return {"limit": limit, "marker": call.query.marker()}
 
 
-def _changes(given: list[QueryFilter]) -> list[Condition]:
-    """What the changes are to have: times in ranges, all else exactly."""
-    found = list[Condition]()
-    for name, op, value in given:
+def _changes(filters: list[QueryFilter]) -> list[Condition]:
+    """Return SQL conditions for history filters: ranges for time, equality otherwise."""
+    conditions = list[Condition]()
+    for name, op, value in filters:
         field = OTHER_NAMES.get(name, name)
         if field not in CHANGE_FILTERS:
-            known = ", ".join(sorted(CHANGE_FILTERS))
+            valid_keys = ", ".join(sorted(CHANGE_FILTERS))
             raise bad_request(
-                f'Unknown argument: "{name[:80]}": unrecognized field in query, valid keys: {known}'
+                f'Unknown argument: "{name[:80]}": unrecognized field in query, valid keys: {valid_keys}'
             )
         if op not in (ORDERS if field == "timestamp" else ("eq",)):
             raise invalid("op", op, f"unimplemented operator for {field}")
         column, read = CHANGE_FIELDS[field]
-        found.append(COMPARISONS[ORDERS.get(op, "=")](column, read(field, value)))
-    return found
+        conditions.append(COMPARISONS[ORDERS.get(op, "=")](column, read(field, value)))
+    return conditions

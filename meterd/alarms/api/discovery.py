@@ -1,4 +1,4 @@
-"""What there is: versions and capabilities."""
+"""Version and capability discovery for the Alarming API."""
 
 from __future__ import annotations
 
@@ -21,10 +21,9 @@ MEDIA = "application/vnd.openstack.telemetry-v2"
 
 
 class Discovery:
-    """The same for everybody."""
+    """Handlers for discovery, whose responses do not depend on the caller."""
 
     def routes(self) -> list[Route]:
-        """What is served."""
         return [
             Route("GET", "/", PUBLIC, self.versions),
             Route("GET", "/v2/capabilities", OWN, self.capabilities),
@@ -32,7 +31,7 @@ class Discovery:
         ]
 
     async def versions(self, call: ApiRequest) -> dict[str, Any]:
-        """One."""
+        """List the only API version, v2."""
         links = [
             {"href": call.url("v2"), "rel": "self"},
             {"href": "https://docs.openstack.org/", "rel": "describedby", "type": "text/html"},
@@ -44,11 +43,11 @@ class Discovery:
         return {"versions": {"values": [version | {"updated": "2013-02-13T00:00:00Z"}]}}
 
     async def capabilities(self, call: ApiRequest) -> dict[str, Any]:
-        """What queries may say."""
+        """Return the supported query capabilities."""
         del call
         return CAPABILITIES
 
     async def metrics(self, call: ApiRequest) -> None:
-        """Aodh's own has it only when its operator wants it."""
+        """Return 501. Aodh also serves this endpoint only if the operator enables it."""
         del call
         raise not_built("Counts of evaluations are not built.")

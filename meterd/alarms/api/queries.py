@@ -1,4 +1,4 @@
-"""`/v2/query/alarms` and `…/history`: what fits a filter of JSON within a text."""
+"""Complex queries at `/v2/query/alarms` and `…/history`, with JSON string filters."""
 
 from __future__ import annotations
 
@@ -27,13 +27,12 @@ GIVEN = {
 
 
 class Queries:
-    """Questions to alarms and to their history."""
+    """Handlers for complex queries on alarms and their history."""
 
     def __init__(self, service: Service) -> None:
         self._database = service.database
 
     def routes(self) -> list[Route]:
-        """What is served."""
         return [
             Route("POST", TOP, "telemetry:query_alarm", self.alarms, 200, any_object),
             Route(
@@ -43,24 +42,24 @@ class Queries:
         ]
 
     async def _found(
-        self, call: ApiRequest, table: sa.Table, fields: Mapping[str, Field], own: str
+        self, call: ApiRequest, table: sa.Table, fields: Mapping[str, Field], project_column: str
     ) -> list[Row]:
         call.allow(of={"project_id": call.identity.project_id})
-        given, project_id = parse_attributes(GIVEN, call.body), limited(call)
-        conditions = [] if project_id is None else [table.c[own] == project_id]
-        if given["filter"]:
-            tree = read_json("Filter", given["filter"])
-            conditions.append(filtered(tree, fields, own, project_id))
-        by = order(read_json("Order-by", given["orderby"] or "[]"), fields)
+        params, project_id = parse_attributes(GIVEN, call.body), limited(call)
+        conditions = [] if project_id is None else [table.c[project_column] == project_id]
+        if params["filter"]:
+            tree = read_json("Filter", params["filter"])
+            conditions.append(filtered(tree, fields, project_column, project_id))
+        by = order(read_json("Order-by", params["orderby"] or "[]"), fields)
         async with self._database.read() as db:
-            return await page(db, table, conditions, by, fields, limit=given["limit"])
+            return await page(db, table, conditions, by, fields, limit=params["limit"])
 
     async def alarms(self, call: ApiRequest) -> list[Any]:
-        """Alarms that fit."""
-        found = await self._found(call, alarms.TABLE, ALARM_MORE, "project_id")
-        return [told(call, row["project_id"], alarms.shown(row)) for row in found]
+        """List the alarms that match the query."""
+        alarm_rows = await self._found(call, alarms.TABLE, ALARM_MORE, "project_id")
+        return [told(call, row["project_id"], alarms.shown(row)) for row in alarm_rows]
 
     async def history(self, call: ApiRequest) -> list[Any]:
-        """Changes that fit."""
-        found = await self._found(call, alarms.CHANGES, CHANGE_FIELDS, "on_behalf_of")
-        return [told(call, row["on_behalf_of"], alarms.shown_change(row)) for row in found]
+        """List the history entries that match the query."""
+        change_rows = await self._found(call, alarms.CHANGES, CHANGE_FIELDS, "on_behalf_of")
+        return [told(call, row["on_behalf_of"], alarms.shown_change(row)) for row in change_rows]

@@ -1,4 +1,4 @@
-"""`/v2/quotas`: how many alarms a project may have."""
+"""Per-project alarm quotas at `/v2/quotas`."""
 
 from __future__ import annotations
 
@@ -24,46 +24,45 @@ GIVEN = {
 
 
 class Quotas:
-    """Operations on quotas."""
+    """Handlers for quotas."""
 
     def __init__(self, service: Service) -> None:
         self._database = service.database
 
     def routes(self) -> list[Route]:
-        """What is served."""
-        one = TOP + "/{project_id}"
+        project_path = TOP + "/{project_id}"
         return [
             Route("GET", TOP, "telemetry:get_quotas", self.show),
             Route("POST", TOP, "telemetry:update_quotas", self.replace, 201, any_object),
-            Route("DELETE", one, "telemetry:delete_quotas", self.delete, 204),
+            Route("DELETE", project_path, "telemetry:delete_quotas", self.delete, 204),
         ]
 
     async def show(self, call: ApiRequest) -> Row:
-        """Of the caller's project, or of the one that he names."""
+        """Return the quota of the project in the query, or of the caller's project."""
         project_id = call.query.get("project_id") or call.identity.project_id
         call.allow(of={"project_id": project_id})
         async with self._database.read() as db:
             return _shown(project_id, await alarms.alarms_max(db, project_id))
 
     async def replace(self, call: ApiRequest) -> Row:
-        """Give a project one of its own."""
+        """Set a project's quota."""
         call.allow()
-        given = parse_attributes(GIVEN, call.body)
-        if len(given["quotas"]) != 1:
+        params = parse_attributes(GIVEN, call.body)
+        if len(params["quotas"]) != 1:
             raise bad_request("quotas should have one item, that of alarms")
-        project_id, most = given["project_id"], given["quotas"][0]["limit"]
-        own = alarms.QUOTAS.c.project_id == project_id
+        project_id, most = params["project_id"], params["quotas"][0]["limit"]
+        of_project = alarms.QUOTAS.c.project_id == project_id
         async with self._database.write() as db:
-            await rows.delete(db, alarms.QUOTAS, own)
+            await rows.delete(db, alarms.QUOTAS, of_project)
             await rows.insert(db, alarms.QUOTAS, {"project_id": project_id, "alarms_max": most})
         return _shown(project_id, most)
 
     async def delete(self, call: ApiRequest) -> None:
-        """What all others have is enough for it."""
+        """Reset a project's quota to the default."""
         call.allow()
-        own = alarms.QUOTAS.c.project_id == call.variables["project_id"]
+        of_project = alarms.QUOTAS.c.project_id == call.variables["project_id"]
         async with self._database.write() as db:
-            await rows.delete(db, alarms.QUOTAS, own)
+            await rows.delete(db, alarms.QUOTAS, of_project)
 
 
 def _shown(project_id: str, most: int) -> Row:

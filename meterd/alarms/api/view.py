@@ -1,4 +1,7 @@
-"""Who asks, and what he sees: addresses at which anybody may signal are for those alone who may change alarms."""
+"""Caller identity and redaction for the Alarming API.
+
+Secrets in signal URLs are shown only to callers that may change alarms.
+"""
 
 from __future__ import annotations
 
@@ -17,12 +20,15 @@ ALL = "segregation"
 
 
 def asker(call: ApiRequest) -> Actor:
-    """Who asks."""
+    """Return the caller's project and user."""
     return Actor(call.identity.project_id, call.identity.user_id)
 
 
 def check_rights(call: ApiRequest) -> None:
-    """An alarm goes on with a member's rights, which a narrower credential must not lend it. Raises Fault 403."""
+    """Raise Fault 403 for a token from a trust or a credential with access rules.
+
+    An alarm acts with a member's rights, which a restricted credential must not confer.
+    """
     if call.identity.access_limited or call.identity.trust_id:
         raise forbidden(
             "An alarm needs a log-in of its own: credentials with access rules and trusts make none."
@@ -30,12 +36,12 @@ def check_rights(call: ApiRequest) -> None:
 
 
 def limited(call: ApiRequest) -> str | None:
-    """The project to which the caller is limited; None for administrators."""
+    """Return the project that the caller is limited to, or None for an administrator."""
     return None if call.may(ALL) else call.identity.project_id
 
 
 def told(call: ApiRequest, project_id: str, value: Any) -> Any:
-    """What is shown of a project's alarms."""
+    """Mask signal secrets unless the caller may change the project's alarms."""
     if call.may("telemetry:change_alarm", {"project_id": project_id}):
         return value
     return msgspec.json.decode(SECRET.sub(HIDDEN, msgspec.json.encode(value).decode()))

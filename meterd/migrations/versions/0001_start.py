@@ -1,4 +1,4 @@
-"""The first tables: metrics and what they are of, alarms, series that programs send, usage."""
+"""Initial schema: metrics, resources, alarms, remote-write series and usage."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ down_revision = None
 
 
 def upgrade() -> None:
-    """Make the change."""
+    """Create the initial tables and indexes."""
     op.create_table(
         "meter_alarm",
         sa.Column("id", sa.String(length=64), nullable=False),

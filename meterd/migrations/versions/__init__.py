@@ -1,1 +1,1 @@
-"""Revisions, in order."""
+"""Alembic revisions of the telemetry schema."""

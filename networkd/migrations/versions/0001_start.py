@@ -1,4 +1,7 @@
-"""The first tables: networks, subnets, pools, ports, routers, floating addresses, security groups, quotas, hosts."""
+"""Initial schema of the Networking service.
+
+It covers networks, subnets, pools, ports, routers, floating IPs, security groups, quotas and hosts.
+"""
 
 from __future__ import annotations
 
@@ -10,7 +13,7 @@ down_revision = None
 
 
 def upgrade() -> None:
-    """Make the change."""
+    """Create the initial tables and indexes."""
     op.create_table(
         "network_address_group",
         sa.Column("id", sa.String(length=64), nullable=False),

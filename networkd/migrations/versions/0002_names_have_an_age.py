@@ -1,4 +1,7 @@
-"""Ports know since when they have had their name: on a shared network it is of whoever had it first."""
+"""Record when each port got its DNS name.
+
+On a shared network, a name belongs to the port that had it first.
+"""
 
 from __future__ import annotations
 
@@ -10,7 +13,7 @@ down_revision = "0001"
 
 
 def upgrade() -> None:
-    """Make the change."""
+    """Add `named_us` to ports, initialised from the creation time."""
     with op.batch_alter_table("network_port", schema=None) as batch_op:
         batch_op.add_column(sa.Column("named_us", sa.BigInteger(), nullable=True))
     op.execute("UPDATE network_port SET named_us = created_us")

@@ -1,4 +1,4 @@
-"""Addresses have their octets beside them, by which they are in order; ports of a network are found by their host."""
+"""Add a sortable packed form of addresses, and index ports by network and host."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ ADDRESS = sa.table("network_address", sa.column("address"), sa.column("packed"))
 
 
 def upgrade() -> None:
-    """Make the change."""
+    """Add and fill the `packed` column, and replace the port index."""
     with op.batch_alter_table("network_address", schema=None) as batch_op:
         batch_op.add_column(sa.Column("packed", sa.String(length=64), nullable=True))
     connection = op.get_bind()

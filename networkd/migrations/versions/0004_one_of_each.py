@@ -1,4 +1,4 @@
-"""Addresses rest while a machine may use them; databases see to it themselves that there is one of what there must be one of."""
+"""Add the address quarantine, and enforce uniqueness rules in the database."""
 
 from __future__ import annotations
 
@@ -10,10 +10,10 @@ down_revision = "0003"
 
 
 def upgrade() -> None:
-    """Make the change."""
+    """Create the quarantine table and unique constraints, and drop the notice table."""
     op.drop_table(
         "network_notice"
-    )  # Compute hears of addresses in the transaction that changes them
+    )  # Compute is now notified in the transaction that changes an address.
     op.create_table(
         "network_quarantine",
         sa.Column("subnet_id", sa.String(length=64), nullable=False),

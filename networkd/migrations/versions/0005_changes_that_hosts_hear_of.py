@@ -1,4 +1,4 @@
-"""Hosts look again only when something has changed that they know."""
+"""Add a change log, so that a host's state is rebuilt only after a relevant change."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ down_revision = "0004"
 
 
 def upgrade() -> None:
-    """Make the change."""
+    """Create the `network_change` table."""
     op.create_table(
         "network_change",
         sa.Column("number", sa.BigInteger(), nullable=False),

@@ -1,4 +1,7 @@
-"""Hosts are told by name what they are to have no more; addresses rest until their host knows of the change that took them."""
+"""Make deletion on hosts explicit, and tie the quarantine to change numbers.
+
+An address stays quarantined until its host has applied the change that removed it.
+"""
 
 from __future__ import annotations
 
@@ -10,7 +13,7 @@ down_revision = "0005"
 
 
 def upgrade() -> None:
-    """Make the change."""
+    """Create `network_told`, and add the change number and retained port columns."""
     op.create_table(
         "network_told",
         sa.Column("host", sa.String(length=255), nullable=False),

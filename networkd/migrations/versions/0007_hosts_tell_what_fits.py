@@ -1,4 +1,4 @@
-"""Hosts tell how large packets may be that they carry to one another."""
+"""Store the MTUs that hosts report for traffic between them."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ down_revision = "0006"
 
 
 def upgrade() -> None:
-    """Make the change."""
+    """Add the `mtus` column to hosts."""
     with op.batch_alter_table("network_host", schema=None) as batch_op:
         batch_op.add_column(sa.Column("mtus", sa.JSON(), nullable=True))
     op.execute("UPDATE network_host SET mtus = '{}'")

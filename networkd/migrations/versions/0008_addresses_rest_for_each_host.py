@@ -1,4 +1,4 @@
-"""An address rests for each host that it has left."""
+"""Quarantine an address separately for each host that it has left."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ down_revision = "0007"
 
 
 def upgrade() -> None:
-    """Make the change."""
+    """Add the host to the primary key of the quarantine table."""
     name = op.f("pk_network_quarantine")
     with op.batch_alter_table("network_quarantine", schema=None) as batch_op:
         batch_op.drop_constraint(name, type_="primary")

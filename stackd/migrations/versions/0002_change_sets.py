@@ -1,4 +1,4 @@
-"""Change sets, and what stacks export to each other."""
+"""Tables for change sets and stack exports."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ down_revision = "0001"
 
 
 def upgrade() -> None:
-    """Make the change."""
+    """Create the change set and export tables."""
     op.create_table(
         "stack_change_set",
         sa.Column("id", sa.String(length=64), nullable=False),

@@ -1,4 +1,4 @@
-"""Configurations for guests may be objects."""
+"""Column that marks a software config as structured."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ down_revision = "0002"
 
 
 def upgrade() -> None:
-    """Make the change."""
+    """Add the `structured` column to software configs."""
     with op.batch_alter_table("stack_config", schema=None) as batch_op:
         batch_op.add_column(
             sa.Column("structured", sa.Boolean(), server_default=sa.false(), nullable=False)

@@ -1,4 +1,4 @@
-"""Stacks have snapshots."""
+"""Table for stack snapshots."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ down_revision = "0003"
 
 
 def upgrade() -> None:
-    """Make the change."""
+    """Create the snapshot table."""
     op.create_table(
         "stack_snapshot",
         sa.Column("id", sa.String(length=64), nullable=False),

@@ -1,4 +1,4 @@
-"""What lists tell of stacks is not in their templates alone, which may be megabytes."""
+"""Summary and size columns, so that listings need not load large templates."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ down_revision = "0004"
 
 
 def upgrade() -> None:
-    """Make the change."""
+    """Add the `brief` and `size_bytes` columns, and fill `brief` for existing stacks."""
     with op.batch_alter_table("stack_stack", schema=None) as batch_op:
         batch_op.add_column(sa.Column("brief", sa.JSON(), server_default="{}", nullable=False))
     for name in ("stack_snapshot", "stack_change_set"):
@@ -27,9 +27,12 @@ def upgrade() -> None:
     )
     db = op.get_bind()
     for name in db.execute(sa.select(stack.c.id)).scalars().all():
-        wanted = db.execute(sa.select(stack.c.wanted).where(stack.c.id == name)).scalar_one()
-        wanted = json.loads(wanted) if isinstance(wanted, str) else wanted
-        template = wanted.get("template") or {}
-        told = template.get("description") or template.get("Description") or ""
-        brief = {"description": str(told), "imports": sorted(wanted.get("imports") or {})}
+        definition = db.execute(sa.select(stack.c.wanted).where(stack.c.id == name)).scalar_one()
+        definition = json.loads(definition) if isinstance(definition, str) else definition
+        template = definition.get("template") or {}
+        description = template.get("description") or template.get("Description") or ""
+        brief = {
+            "description": str(description),
+            "imports": sorted(definition.get("imports") or {}),
+        }
         db.execute(sa.update(stack).where(stack.c.id == name).values(brief=brief))

@@ -1,4 +1,4 @@
-"""A stack's last event is found without reading all others."""
+"""Index for finding a stack's last event without a scan."""
 
 from __future__ import annotations
 
@@ -9,5 +9,5 @@ down_revision = "0005"
 
 
 def upgrade() -> None:
-    """Make the change."""
+    """Create the index on stack ID and event number."""
     op.create_index("ix_stack_event_stack_id_number", "stack_event", ["stack_id", "number"])

@@ -1,1 +1,1 @@
-"""Revisions, in order."""
+"""Alembic revisions, in order."""

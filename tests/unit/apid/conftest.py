@@ -1,4 +1,4 @@
-"""A control plane for each test."""
+"""Fixtures that create a control plane for each test."""
 
 from __future__ import annotations
 
@@ -12,10 +12,10 @@ from tests.support.compute_harness import ComputeHarness
 
 @pytest.fixture(params=["sqlite", "postgresql"])
 def site(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[ComputeHarness]:
-    """Real services over hosts and volumes in memory, on SQLite and again on PostgreSQL."""
+    """Provide real services with in-memory hosts and volumes, on SQLite and PostgreSQL."""
     url = ""
     if request.param == "postgresql":
         url = request.getfixturevalue("postgres").new_database()
-    made = ComputeHarness(tmp_path, url)
-    yield made
-    made.close()
+    harness = ComputeHarness(tmp_path, url)
+    yield harness
+    harness.close()

@@ -1,4 +1,4 @@
-"""Real services say the same of what they have made; what is put apart by hand is found and put together again."""
+"""Consistency checks on real services: injected faults are detected and repaired."""
 
 from __future__ import annotations
 
@@ -30,19 +30,19 @@ def checker_of(site: ComputeHarness) -> Checker:
 
 
 def codes(site: ComputeHarness) -> list[str]:
-    """What one look finds; hosts have just reported."""
+    """Refresh the host reports, run one check and return the sorted difference codes."""
     for name in site.agents:
         site.report(name)
-    look = site.run(checker_of(site).look())
-    assert not look.notes
-    return sorted(one.code for one in look.differences)
+    result = site.run(checker_of(site).look())
+    assert not result.notes
+    return sorted(difference.code for difference in result.differences)
 
 
 def mend(site: ComputeHarness, *remove: str) -> RepairResult:
-    """Mend what a look finds, and let everything that follows happen."""
+    """Repair all detected differences and run the resulting jobs."""
     checker = checker_of(site)
-    wanted = RepairRequest(site.run(checker.look()).differences, remove)
-    done: RepairResult = site.run(checker.mend(wanted))
+    request = RepairRequest(site.run(checker.look()).differences, remove)
+    done: RepairResult = site.run(checker.mend(request))
     site.settle()
     assert not done.failed
     return done
@@ -53,7 +53,7 @@ def change(site: ComputeHarness, act: Callable[[Connection], Awaitable[Any]]) ->
 
 
 def furnished(site: ComputeHarness) -> str:
-    """A server with a second volume, a snapshot of that, and beside it a server that was deleted."""
+    """Create a server with an attached, snapshotted volume, and also a deleted server."""
     gone, name = site.boot()["id"], site.boot()["id"]
     assert site.call("DELETE", f"/servers/{gone}").status == 204
     volume = site.volumes.add(size_gb=3)
@@ -67,8 +67,8 @@ def furnished(site: ComputeHarness) -> str:
     return str(name)
 
 
-def test_services_agree_and_what_was_put_apart_is_mended(site: ComputeHarness) -> None:
-    """Ordinary use leaves no difference. Leftovers of a deleted server, wrong sums and states are found, mended, and found no more."""
+def test_injected_inconsistencies_are_detected_and_repaired(site: ComputeHarness) -> None:
+    """Normal use leaves no difference; leftovers, wrong totals and wrong states are fixed."""
     name = furnished(site)
     assert codes(site) == []
     (gone,) = [row["id"] for row in site.volumes.rows(servers.TABLE) if row["deleted_us"]]
@@ -100,26 +100,28 @@ def test_services_agree_and_what_was_put_apart_is_mended(site: ComputeHarness) -
     assert site.status(name) == "ACTIVE"
 
 
-def test_what_nobody_speaks_of_is_removed_only_by_its_id(site: ComputeHarness) -> None:
-    """Data on the ring and guests of hosts without a row may be all that is left after an older database was put back."""
+def test_unknown_data_and_guests_are_removed_only_by_id(site: ComputeHarness) -> None:
+    """After a database restore, ring data and guests without rows may be the only copies."""
     name = site.boot()["id"]
-    block, images = (site.volumes.engine.for_service(one) for one in (BLOCK_STORAGE, IMAGES))
+    block, images = (
+        site.volumes.engine.for_service(service) for service in (BLOCK_STORAGE, IMAGES)
+    )
     site.run(block.create("lost", GIB))
     site.run(images.create("image-lost", GIB))
     host = site.fakes[site.show(name)["OS-EXT-SRV-ATTR:host"]]
     host.machines["stranger"] = host.machines[name]
-    found = ["image-left-over", "machine-unknown", "volume-left-over"]
-    assert codes(site) == found
+    expected = ["image-left-over", "machine-unknown", "volume-left-over"]
+    assert codes(site) == expected
     assert mend(site).mended == ()
-    assert codes(site) == found
+    assert codes(site) == expected
     assert len(mend(site, "lost", "image-lost", "stranger").mended) == 3
     assert codes(site) == []
     assert list(host.machines) == [name]
     assert host.machines[name].power == RUNNING
 
 
-def test_lost_data_is_named_and_nothing_is_done_about_it(site: ComputeHarness) -> None:
-    """Nobody can mend it, and a row is the last that tells of it."""
+def test_lost_data_is_reported_but_not_repaired(site: ComputeHarness) -> None:
+    """The data cannot be recovered, and its row is the only remaining record of it."""
     volume = site.volumes.add()
     site.run(site.volumes.engine.delete(volume.id))
     assert codes(site) == ["volume-without-data"]
@@ -129,10 +131,10 @@ def test_lost_data_is_named_and_nothing_is_done_about_it(site: ComputeHarness) -
 
 
 @pytest.mark.parametrize(("node", "status"), [("", 200), ("node2", 403), (None, 403)])
-def test_only_the_operator_of_the_machine_is_answered(
+def test_only_the_local_operator_may_run_checks(
     site: ComputeHarness, node: str | None, status: int
 ) -> None:
-    """Over the process's own socket; no other machine of the cluster, and nobody who came over HTTP."""
+    """Requests on the local socket succeed, but not those from other nodes or over HTTP."""
 
     async def others(request: Request) -> Response:
         raise AssertionError(request.path)

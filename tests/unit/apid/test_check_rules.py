@@ -1,4 +1,4 @@
-"""Every kind of difference between services, hosts and the ring is found, and named in a sentence; a sound cloud has none."""
+"""Each consistency rule detects and describes its difference; a healthy cloud has none."""
 
 from __future__ import annotations
 
@@ -95,23 +95,27 @@ def job(kind: str, subject: str, **columns: Any) -> dict[str, Any]:
 
 
 def found(tables: Tables) -> list[Difference]:
-    """What is different, of rows whose other columns are empty."""
+    """Return the differences for the given rows, treating omitted columns as empty."""
     facts = {}
     for table, columns in (COLUMNS | SEEN).items():
-        names = [one.strip() for one in columns.split(",")]
+        names = [column.strip() for column in columns.split(",")]
         rows = []
         for row in tables.get(table, []):
             assert row.keys() <= set(names), table
             defaults = {"seen_fault": "", "addresses": [], "size": 0, "properties": {}} | row
             values = [defaults.get(name) for name in names]
             rows.append(
-                tuple(json.dumps(one) if isinstance(one, dict | list) else one for one in values)
+                tuple(
+                    json.dumps(value) if isinstance(value, dict | list) else value
+                    for value in values
+                )
             )
         facts[table] = rows
     return compare(facts)
 
 
-# what is changed in a sound cloud ((table, number of a row): new columns, None: it is not there; a table: one more row), and what is said
+# Each case is a code, edits to the healthy cloud, and the expected text. A (table, row number) key
+# updates a row, or deletes it if the value is None. A table key appends a row.
 RESERVED = {"status": "reserved"}
 Edits = dict[str | tuple[str, int], dict[str, Any] | None]
 CASES: list[tuple[str, Edits, str]] = [
@@ -330,58 +334,57 @@ CASES: list[tuple[str, Edits, str]] = [
 
 
 def edited(edits: Edits) -> Tables:
-    """A sound cloud, but for this."""
+    """Return the healthy cloud's tables with the edits applied."""
     tables = copy.deepcopy(SOUND)
     gone = []
-    for place, columns in edits.items():
-        if isinstance(place, str):
+    for target, columns in edits.items():
+        if isinstance(target, str):
             assert columns is not None
-            tables.setdefault(place, []).append(columns)
+            tables.setdefault(target, []).append(columns)
         elif columns is None:
-            gone.append((tables[place[0]], tables[place[0]][place[1]]))
+            gone.append((tables[target[0]], tables[target[0]][target[1]]))
         else:
-            tables[place[0]][place[1]] |= columns
+            tables[target[0]][target[1]] |= columns
     for rows, row in gone:
         rows.remove(row)
     return tables
 
 
-def test_a_sound_cloud_has_no_differences() -> None:
-    """Free ports, queued images, volumes that were given up or are an operator's own are all in order."""
+def test_healthy_cloud_has_no_differences() -> None:
+    """Free ports, queued images, and unmanaged or operator-owned volumes are all valid."""
     assert found(SOUND) == []
 
 
 @pytest.mark.parametrize(("code", "edits", "text"), CASES)
-def test_a_difference_is_found_alone_and_named(code: str, edits: Edits, text: str) -> None:
-    """What is out of order is one sentence with both sides, not several."""
-    (one,) = found(edited(edits))
-    assert one.code == code
-    assert text in one.text
-    assert "None" not in one.text
+def test_each_difference_is_reported_exactly_once(code: str, edits: Edits, text: str) -> None:
+    """Each inconsistency yields a single sentence that names both sides."""
+    (difference,) = found(edited(edits))
+    assert difference.code == code
+    assert text in difference.text
+    assert "None" not in difference.text
 
 
-def test_every_rule_has_a_case_and_says_truly_whether_it_can_be_mended() -> None:
-    """No rule is without a test, no promise without somebody who keeps it."""
+def test_every_rule_has_a_case_and_every_repair_is_implemented() -> None:
     assert {code for code, _, _ in CASES} == RULES.keys()
     assert {code for code, rule in RULES.items() if rule.mend} == MENDERS.keys()
 
 
-def test_what_a_job_is_at_is_no_difference() -> None:
-    """As its subject or in its parameters; a job that is long overdue excuses nothing."""
+def test_resource_with_a_pending_job_is_not_a_difference() -> None:
+    """The job may name it as subject or parameter, but an overdue job does not count."""
     stuck = edited({("block_volume", 1): {"status": "extending"}})
     assert found(stuck | {"block_work": [job("volume.extend", "W")]}) == []
     assert (
         found(stuck | {"compute_work": [job("disk.grow", "S", parameters={"volume": "W"})]}) == []
     )
     late = job("volume.extend", "W", deadline_us=NOW_US - HOUR_US)
-    assert {one.code for one in found(stuck | {"block_work": [late]})} == {
+    assert {difference.code for difference in found(stuck | {"block_work": [late]})} == {
         "volume-stuck",
         "job-overdue",
     }
 
 
-def test_what_changes_between_two_looks_is_on_its_way() -> None:
-    """Only what is different in the same way both times lasts."""
+def test_difference_that_changes_between_checks_is_transient() -> None:
+    """Only a difference that is identical in both checks is reported."""
     first = found(edited({("block_volume", 1): {"status": "extending"}}))
     second = found(edited({("block_volume", 1): {"status": "deleting"}}))
     assert lasting(first, second) == []

@@ -1,4 +1,4 @@
-"""A host under another name is the same host."""
+"""Renaming a host preserves its identity."""
 
 from __future__ import annotations
 
@@ -15,36 +15,42 @@ from core.sql import rows
 from tests.support.block_harness import BlockStorageHarness
 from tests.support.compute_harness import ComputeHarness
 
-PAST = {"compute_console", "compute_verdict"}  # tell where something was
-HELD = {rename_host.SERVERS.name, rename_host.ATTACHMENTS.name}  # forbid another name
+PAST = {"compute_console", "compute_verdict"}  # Historical records, which keep the old name.
+# Rows in these tables block a rename.
+HELD = {rename_host.SERVERS.name, rename_host.ATTACHMENTS.name}
 
 
 @pytest.fixture
 def site(tmp_path: Path) -> Iterator[ComputeHarness]:
-    made = ComputeHarness(tmp_path)
-    yield made
-    made.close()
+    harness = ComputeHarness(tmp_path)
+    yield harness
+    harness.close()
 
 
-def test_every_column_of_hosts_is_thought_of(site: ComputeHarness) -> None:
+def test_rename_accounts_for_every_host_column(site: ComputeHarness) -> None:
     def with_hosts(connection: sa.Connection) -> set[str]:
-        found = sa.inspect(connection).get_multi_columns().items()
-        return {table for (_, table), columns in found for one in columns if one["name"] == "host"}
+        table_columns = sa.inspect(connection).get_multi_columns().items()
+        return {
+            table
+            for (_, table), columns in table_columns
+            for column in columns
+            if column["name"] == "host"
+        }
 
-    async def look() -> set[str]:
+    async def tables_with_host_column() -> set[str]:
         async with site.database.read() as db:
             return await db.run_sync(with_hosts)
 
-    assert HELD <= site.run(look()) <= {*rename_host.NAMED, *PAST, *HELD}
+    assert HELD <= site.run(tables_with_host_column()) <= {*rename_host.NAMED, *PAST, *HELD}
 
 
-def test_a_host_without_servers_takes_another_name(site: ComputeHarness) -> None:
-    """With its id and its aggregates; not one that another has."""
+def test_host_without_servers_can_be_renamed(site: ComputeHarness) -> None:
+    """It keeps its ID and aggregates, and cannot take another host's name."""
     busy = site.show(site.boot()["id"])["OS-EXT-SRV-ATTR:host"]
     free = next(name for name in site.agents if name != busy)
-    made = site.call("POST", "/os-aggregates", {"aggregate": {"name": "fast"}}, who="admin")
-    place = f"/os-aggregates/{made.body['aggregate']['id']}"
-    site.call("POST", f"{place}/action", {"add_host": {"host": free}}, who="admin")
+    created = site.call("POST", "/os-aggregates", {"aggregate": {"name": "fast"}}, who="admin")
+    aggregate_path = f"/os-aggregates/{created.body['aggregate']['id']}"
+    site.call("POST", f"{aggregate_path}/action", {"add_host": {"host": free}}, who="admin")
 
     async def rename(old: str, new: str) -> dict[str, str]:
         async with site.database.write() as db:
@@ -60,14 +66,14 @@ def test_a_host_without_servers_takes_another_name(site: ComputeHarness) -> None
         site.run(rename(free, busy))
     before, after = site.run(rename(free, "alpha")), site.run(rename("alpha", "beta"))
     assert (after["beta"], free in before, "alpha" in after) == (before["alpha"], False, False)
-    assert site.call("GET", place, who="admin").body["aggregate"]["hosts"] == ["beta"]
+    assert site.call("GET", aggregate_path, who="admin").body["aggregate"]["hosts"] == ["beta"]
 
 
 @pytest.fixture
 def blocks(tmp_path: Path) -> Iterator[BlockStorageHarness]:
-    made = BlockStorageHarness(tmp_path)
-    yield made
-    made.close()
+    harness = BlockStorageHarness(tmp_path)
+    yield harness
+    harness.close()
 
 
 async def renamed(site: BlockStorageHarness, old: str, new: str) -> None:
@@ -76,18 +82,18 @@ async def renamed(site: BlockStorageHarness, old: str, new: str) -> None:
         await rename_host.rename(db, old, new)
 
 
-def test_what_a_node_serves_to_others_is_asked_of_it_by_its_new_name(
+def test_rename_updates_the_node_in_attachment_connections(
     blocks: BlockStorageHarness,
 ) -> None:
-    """Flushes, snapshots and the end of an attachment go to the node that its connection names. Shelved servers have such."""
-    given = {"volume_uuid": blocks.make("volume", size=1)["id"], "connector": {"host": "laptop"}}
-    made = blocks.call("POST", "/attachments", {"attachment": given}).body["attachment"]
+    """Flushes, snapshots and detaches go to the node named there, also for shelved servers."""
+    fields = {"volume_uuid": blocks.make("volume", size=1)["id"], "connector": {"host": "laptop"}}
+    created = blocks.call("POST", "/attachments", {"attachment": fields}).body["attachment"]
     blocks.run(renamed(blocks, "node1", "alpha"))
-    shown = blocks.call("GET", f"/attachments/{made['id']}").body["attachment"]
-    assert shown["connection_info"] == {**made["connection_info"], "node": "alpha"}
+    attachment = blocks.call("GET", f"/attachments/{created['id']}").body["attachment"]
+    assert attachment["connection_info"] == {**created["connection_info"], "node": "alpha"}
 
 
-def test_a_frozen_backend_stays_so(blocks: BlockStorageHarness) -> None:
+def test_frozen_backend_stays_frozen_after_a_rename(blocks: BlockStorageHarness) -> None:
     async def frozen() -> list[str]:
         async with blocks.database.read() as db:
             return list(await db.scalars(sa.text("SELECT host FROM block_service WHERE frozen")))

@@ -1,4 +1,4 @@
-"""`/operate/v1`: what administrators see of a cluster, and how they change its ring."""
+"""The operator API, `/operate/v1`: cluster status and ring changes."""
 
 from __future__ import annotations
 
@@ -40,8 +40,8 @@ def on_cluster(root: Path, work: Work) -> None:
     asyncio.run(main())
 
 
-def test_administrators_alone_get_in(tmp_path: Path) -> None:
-    """Every route, asked by a member and by nobody; the bodies are those of the access matrix."""
+def test_only_administrators_are_authorized(tmp_path: Path) -> None:
+    """Each route is called as a member and anonymously, with the access matrix's bodies."""
     site = OperateSite(tmp_path)
     rows = [next(iter(row.items())) for row in yaml.safe_load(ROWS.read_text())]
     reading = [route for route in site.app.table.routes if route.method == "GET"]
@@ -51,41 +51,47 @@ def test_administrators_alone_get_in(tmp_path: Path) -> None:
     async def main() -> None:
         for operation, body in rows:
             method, path = operation.split()
-            for who, status in (("member", 403), ("nobody", 401)):
-                reply = await site.call(method, path, body, who)
+            for caller, status in (("member", 403), ("nobody", 401)):
+                reply = await site.call(method, path, body, caller)
                 assert reply.status == status, (operation, reply)
 
     asyncio.run(main())
     site.cluster.close()
 
 
-def test_the_page_lists_every_operation(tmp_path: Path) -> None:
-    """docs/reference/operate.md, compared with the routing table."""
+def test_documentation_lists_every_operation(tmp_path: Path) -> None:
+    """docs/reference/operate.md must match the routing table."""
     site = OperateSite(tmp_path)
     page = PAGE.read_text()
     served = {
-        (f"{one.method} {one.path}", "nobody: public" if one.rule == PUBLIC else f"`{one.rule}`")
-        for one in site.app.table.routes
+        (
+            f"{route.method} {route.path}",
+            "nobody: public" if route.rule == PUBLIC else f"`{route.rule}`",
+        )
+        for route in site.app.table.routes
     }
     assert set(re.findall(r"^\| `([A-Z]+ /[^`]*)` \| ([^|]+) \|", page, re.MULTILINE)) == served
     assert f"{len(served)} operations" in page
     site.cluster.close()
 
 
-def test_a_device_that_is_gone_is_seen(tmp_path: Path) -> None:
-    """Its copies are missing where it stands among those of its partitions; the others go on."""
+def test_stopped_device_is_reported_as_missing(tmp_path: Path) -> None:
+    """Its copies are marked missing in the partition map, and all data stays reachable."""
 
     async def work(site: OperateSite) -> None:
         ring = (await site.get("/v1/ring?slices=64"))["ring"]
-        assert ([one["state"] for one in ring["devices"]], ring["missing"]) == (["good"] * 4, 0)
-        assert sum(one["partitions"] for one in ring["devices"]) == 3 * 64
+        assert ([device["state"] for device in ring["devices"]], ring["missing"]) == (
+            ["good"] * 4,
+            0,
+        )
+        assert sum(device["partitions"] for device in ring["devices"]) == 3 * 64
         await site.stop(2)
         site.service.ring.forget()
         ring = (await site.get("/v1/ring?slices=64"))["ring"]
         gone = ring["devices"][2]
         assert (gone["state"], gone["missing"]) == ("silent", gone["partitions"])
         places = ring["places"]
-        assert {places["copies"][row][place] for row, place in places["missing"]} == {2}
+        assert {places["copies"][row][column] for row, column in places["missing"]} == {2}
         assert len(places["missing"]) == ring["missing"] == gone["partitions"]
         assert ring["out_of_reach"] == 0
         few = (await site.get("/v1/ring?slices=16"))["ring"]["places"]
@@ -95,47 +101,48 @@ def test_a_device_that_is_gone_is_seen(tmp_path: Path) -> None:
     on_cluster(tmp_path, work)
 
 
-def test_health_and_nodes(tmp_path: Path) -> None:
-    """What `ringstack doctor` finds, which names what does not answer."""
+def test_health_and_node_listing(tmp_path: Path) -> None:
+    """The findings are those of `ringstack doctor` and name the services that are down."""
 
     async def work(site: OperateSite) -> None:
-        found = await site.get("/v1/health")
-        told = {one["name"]: one["good"] for one in found["health"]["findings"]}
-        assert told == {"networks": False, "device d0": True}  # there is no such service here
-        assert found["ring"]["space"]["full_in_s"] is None
+        body = await site.get("/v1/health")
+        good_by_name = {finding["name"]: finding["good"] for finding in body["health"]["findings"]}
+        # This harness has no Networking service.
+        assert good_by_name == {"networks": False, "device d0": True}
+        assert body["ring"]["space"]["full_in_s"] is None
         nodes = await site.get("/v1/nodes")
-        assert [(one["name"], one["devices"]) for one in nodes["nodes"]] == [("n0", 1)]
+        assert [(node["name"], node["devices"]) for node in nodes["nodes"]] == [("n0", 1)]
         assert (await site.get("/v1/requests?limit=3"))["requests"] == []
 
     on_cluster(tmp_path, work)
 
 
-def test_devices_of_one_disk_share_what_is_free() -> None:
-    """They would else be told to have several times as much."""
+def test_devices_on_one_disk_share_its_free_space() -> None:
+    """Otherwise the free space would be counted once per device."""
     devices = ring_of(["unix:a", "unix:b", "unix:c"]).devices
-    devices = tuple(dataclasses.replace(one, node="n") for one in devices)
+    devices = tuple(dataclasses.replace(device, node="n") for device in devices)
     status = DeviceStatus(0, "d", 500, 9, 9, 0, 0, 1, writable=True)
-    told = {
+    statuses = {
         number: msgspec.structs.replace(status, device=number, file_system=disk, free_bytes=free)
         for number, (disk, free) in enumerate((("1", 500), ("1", 499), ("2", 500)))
     }
-    disks = disks_of(devices, told)
+    disks = disks_of(devices, statuses)
     assert disks[0] == disks[1] != disks[2]
     assert sum(free for _, free in set(disks.values())) == 1000
 
 
-def test_a_ring_is_changed(tmp_path: Path) -> None:
-    """Staged, planned, applied as it was seen, held, turned back."""
+def test_ring_change_lifecycle(tmp_path: Path) -> None:
+    """A change is staged, planned, applied as reviewed, paused and rolled back."""
 
     async def work(site: OperateSite) -> None:
         (site.root / "d0" / "log").mkdir(exist_ok=True)
         disk = site.root / "disk"
-        wanted = {"device": {"path": str(disk), "weight": 2}}
-        refused = await site.call("POST", "/v1/ring/devices", wanted)
+        request = {"device": {"path": str(disk), "weight": 2}}
+        refused = await site.call("POST", "/v1/ring/devices", request)
         assert (refused.status, disk.exists()) == (400, False)
         disk.mkdir()
-        made = await site.call("POST", "/v1/ring/devices", wanted)
-        assert (made.status, made.body["device"]["id"]) == (201, 4)
+        created = await site.call("POST", "/v1/ring/devices", request)
+        assert (created.status, created.body["device"]["id"]) == (201, 4)
         plan = (await site.get("/v1/ring/plan"))["plan"]
         assert plan["staged"] == ["add device 4 (device-4)"]
         assert plan["partitions"] > 0
@@ -143,29 +150,29 @@ def test_a_ring_is_changed(tmp_path: Path) -> None:
         assert (await site.call("PATCH", path, {"device": {"weight": 0.5}})).status == 204
         assert (await site.call("PATCH", path, {"device": {"weight": "x"}})).status == 400
         assert (await site.call("DELETE", "/v1/ring/devices/unknown")).status == 404
-        seen = {"staged": plan["staged"]}
-        assert (await site.call("POST", "/v1/ring/apply", seen)).status == 409
-        seen = {"staged": (await site.get("/v1/ring"))["ring"]["staged"]}
-        applied = await site.call("POST", "/v1/ring/apply", seen)
+        reviewed = {"staged": plan["staged"]}
+        assert (await site.call("POST", "/v1/ring/apply", reviewed)).status == 409
+        reviewed = {"staged": (await site.get("/v1/ring"))["ring"]["staged"]}
+        applied = await site.call("POST", "/v1/ring/apply", reviewed)
         assert (applied.status, applied.body["plan"]["moving"]) == (202, True)
         goal = site.service.store.goal()
         assert isinstance(goal, Goal)
-        held = await site.call("PUT", "/v1/ring/throttle", {"throttle": {"paused": True}})
-        assert held.body["throttle"] == {"paused": True, "rate_bytes_s": 0}
+        throttled = await site.call("PUT", "/v1/ring/throttle", {"throttle": {"paused": True}})
+        assert throttled.body["throttle"] == {"paused": True, "rate_bytes_s": 0}
         ring = (await site.get("/v1/ring?slices=64"))["ring"]
         change = ring["change"]
         assert (change["copies"], change["copies_left"]) == (goal.planned_parts,) * 2
         assert change["paused"]
         assert ring["places"]["next"]
-        assert sum(one["leaving"] for one in ring["devices"]) == goal.planned_parts
+        assert sum(device["leaving"] for device in ring["devices"]) == goal.planned_parts
         assert (await site.call("POST", "/v1/ring/turn-back")).status == 202
         assert (await site.get("/v1/ring"))["ring"]["change"]["back"]
 
     on_cluster(tmp_path, work)
 
 
-def test_a_device_that_serves_is_not_replaced(tmp_path: Path) -> None:
-    """Its successor would wait for its directory for ever."""
+def test_serving_device_cannot_be_replaced(tmp_path: Path) -> None:
+    """Its replacement would wait forever for the directory."""
 
     async def work(site: OperateSite) -> None:
         refused = await site.call("POST", "/v1/ring/devices/d1/replace", {"accept_loss": True})
@@ -175,12 +182,12 @@ def test_a_device_that_serves_is_not_replaced(tmp_path: Path) -> None:
     on_cluster(tmp_path, work)
 
 
-def test_who_follows_a_change_is_told_which_device_it_waits_for(tmp_path: Path) -> None:
+def test_ring_change_progress_names_the_unresponsive_device(tmp_path: Path) -> None:
     async def work(site: OperateSite) -> None:
         store = site.service.store
         store.write_goal(Goal(store.draft(), 0, site.epoch.number, 0, 0))
         stand = await RebalanceMonitor(store, site.cluster).stand(
-            {one: Table({}, {}) for one in (0, 1, 3)}
+            {device_id: Table({}, {}) for device_id in (0, 1, 3)}
         )
         assert stand is not None
         assert describe(stand, paused=False).startswith("no answer from d2 (")
@@ -188,44 +195,44 @@ def test_who_follows_a_change_is_told_which_device_it_waits_for(tmp_path: Path) 
     on_cluster(tmp_path, work)
 
 
-def test_why_an_object_is_where_it_is(tmp_path: Path) -> None:
-    """Of the caller's own account, or another; what is not there is 404."""
+def test_why_object_explains_its_placement(tmp_path: Path) -> None:
+    """A missing object returns 404, and an incomplete query 400."""
 
     async def work(site: OperateSite) -> None:
         await site.store.create_container(ACCOUNT, "c", policy=None, change={})
         await site.store.put_object(ObjectName(ACCOUNT, "c", "a/b"), pieces(bytes(9000)), draft)
-        found = (await site.get("/v1/why/object?container=c&name=a%2Fb"))["object"]
-        assert (found["size"], len(found["blobs"])) == (9000, 1)
-        assert [one["state"] for one in found["blobs"][0]["copies"]] == ["good"] * 3
+        explanation = (await site.get("/v1/why/object?container=c&name=a%2Fb"))["object"]
+        assert (explanation["size"], len(explanation["blobs"])) == (9000, 1)
+        assert [replica["state"] for replica in explanation["blobs"][0]["copies"]] == ["good"] * 3
         for query, status in (("container=d&name=a", 404), ("container=c", 400)):
             assert (await site.call("GET", f"/v1/why/object?{query}")).status == status
 
     on_cluster(tmp_path, work)
 
 
-def test_why_a_server_is_nowhere(tmp_path: Path) -> None:
-    """The compute service is asked, as the operators' own."""
+def test_why_server_explains_its_scheduling(tmp_path: Path) -> None:
+    """The operator API queries the compute service with its own service identity."""
     compute = ComputeHarness(tmp_path)
     server = compute.begin()
     site = OperateSite(tmp_path, compute.app)
-    found = compute.run(site.get(f"/v1/why/server/{server}"))["server"]
-    assert found["server_id"] == server
+    explanation = compute.run(site.get(f"/v1/why/server/{server}"))["server"]
+    assert explanation["server_id"] == server
     assert compute.run(site.call("GET", "/v1/why/server/none")).status == 404
     site.cluster.close()
     compute.close()
 
 
-def test_the_slowest_requests_come_first(tmp_path: Path) -> None:
-    """Other lines, and one that is cut, are left out."""
+def test_slowest_requests_are_listed_first(tmp_path: Path) -> None:
+    """Other log lines and truncated lines are skipped."""
     lines = ['"GET","/cut",200,9,"p"]', '{"level": "info"}']
     lines += [f'["{n}","req-{n}","GET","/{n}",200,{n * 7 % 10},"p"]' for n in range(10)]
     (tmp_path / "proxy-0.log").write_text("\n".join(lines))
-    assert [one["took_us"] for one in slowest(tmp_path, 3)] == [9, 8, 7]
+    assert [entry["took_us"] for entry in slowest(tmp_path, 3)] == [9, 8, 7]
     assert slowest(tmp_path, 1)[0]["daemon"] == "proxy-0"
 
 
-def test_one_request_tells_what_it_waited_for(tmp_path: Path) -> None:
-    """In words where it can; another's trace, and one that is cut, are left out."""
+def test_request_trace_lists_the_calls_it_waited_for(tmp_path: Path) -> None:
+    """Operation numbers become names, and truncated or unrelated traces are skipped."""
     calls = '["2","objectd-1",1,50,700],["GET /v1/a","swift",-1,60,-1]'
     lines = [
         '["5","tx-a","PUT","/a",200,900,"p"]',
@@ -235,27 +242,27 @@ def test_one_request_tells_what_it_waited_for(tmp_path: Path) -> None:
         '{"trace":"tx-a","calls":[["2',
     ]
     (tmp_path / "proxy-0.log").write_text("\n".join(lines))
-    found = traced(tmp_path, "tx-a")
-    assert found is not None
-    assert (found["daemon"], found["took_us"]) == ("proxy-0", 900)
-    assert found["said"] == ["denied: no grant"]
-    assert [tuple(one.values()) for one in found["calls"]] == [
+    trace = traced(tmp_path, "tx-a")
+    assert trace is not None
+    assert (trace["daemon"], trace["took_us"]) == ("proxy-0", 900)
+    assert trace["said"] == ["denied: no grant"]
+    assert [tuple(call.values()) for call in trace["calls"]] == [
         ("write a name", "objectd-1", 1, 50, 700),
         ("GET /v1/a", "swift", None, 60, None),
     ]
     assert traced(tmp_path, "tx-b") is None
 
 
-def test_many_who_ask_wait_for_one_look() -> None:
-    """Who asks after a change gets a look that began after it; one that hangs holds nobody up who has asked before."""
+def test_concurrent_callers_share_one_cache_refresh() -> None:
+    """After invalidation a caller gets a new refresh; a hung refresh serves the old value."""
     looks: list[asyncio.Future[int]] = []
 
-    async def look() -> int:
+    async def refresh() -> int:
         looks.append(asyncio.get_running_loop().create_future())
         return await looks[-1]
 
     async def main(world: World) -> None:
-        recent = TtlCache(look, 5)
+        recent = TtlCache(refresh, 5)
         early = [asyncio.create_task(recent.get()) for _ in range(5)]
         await asyncio.sleep(0.1)
         recent.forget()
@@ -266,7 +273,7 @@ def test_many_who_ask_wait_for_one_look() -> None:
         assert (await asyncio.gather(*early), await late) == ([1] * 5, 2)
         assert (await recent.get(), len(looks)) == (2, 2)
         await asyncio.sleep(6)
-        assert await recent.get() == 2  # the third look hangs
+        assert await recent.get() == 2  # The third refresh is still hanging.
         looks[2].set_result(3)
         await asyncio.sleep(0.1)
         assert (await recent.get(), len(looks)) == (3, 3)

@@ -1,4 +1,4 @@
-"""For whom stacks go on: who could log in, and change something in their project."""
+"""Stacks run only for owners that can log in and modify their project."""
 
 from __future__ import annotations
 
@@ -17,15 +17,18 @@ from tests.support.identity_harness import IdentityHarness
 
 @pytest.fixture
 def site(tmp_path: Path) -> Iterator[IdentityHarness]:
-    """An identity service."""
-    made = IdentityHarness(tmp_path)
-    yield made
-    made.close()
+    """Provide an identity service."""
+    harness = IdentityHarness(tmp_path)
+    yield harness
+    harness.close()
 
 
-def test_stacks_stop_for_who_cannot_log_in(site: IdentityHarness) -> None:
-    """A user or project that is disabled, or whose domain is, and a role that was taken away."""
-    homes = {who: site.make("domain", name=who)["id"] for who in ("people", "projects")}
+def test_stacks_stop_for_an_owner_that_cannot_log_in(site: IdentityHarness) -> None:
+    """This covers a disabled user, project or domain, and a revoked role."""
+    homes = {
+        domain_name: site.make("domain", name=domain_name)["id"]
+        for domain_name in ("people", "projects")
+    }
     user = site.make("user", name="u", domain_id=homes["people"])["id"]
     project = site.make("project", name="p", domain_id=homes["projects"])["id"]
     member = site.admin("GET", "/v3/roles?name=member").body["roles"][0]["id"]
@@ -33,12 +36,12 @@ def test_stacks_stop_for_who_cannot_log_in(site: IdentityHarness) -> None:
     assert site.admin("PUT", grant).status == 204
 
     def holds() -> bool:
-        async def ask() -> bool:
+        async def query_roles() -> bool:
             async with site.database.read() as db:
                 return bool(await roles_of(db, project, user))
 
-        found: bool = site.run(ask())
-        return found
+        has_roles: bool = site.run(query_roles())
+        return has_roles
 
     def enable(kind: str, name: str, *, enabled: bool) -> None:
         body: dict[str, Any] = {kind: {"enabled": enabled}}
@@ -48,7 +51,7 @@ def test_stacks_stop_for_who_cannot_log_in(site: IdentityHarness) -> None:
     for kind, name in (
         ("user", user),
         ("project", project),
-        *(("domain", one) for one in homes.values()),
+        *(("domain", domain_id) for domain_id in homes.values()),
     ):
         enable(kind, name, enabled=False)
         assert not holds(), kind
@@ -58,14 +61,14 @@ def test_stacks_stop_for_who_cannot_log_in(site: IdentityHarness) -> None:
     assert not holds()
 
 
-def test_stacks_go_on_for_members_alone(tmp_path: Path) -> None:
-    """Not for a user or project that is disabled or gone, nor for who may only read."""
+def test_stacks_continue_only_for_project_members(tmp_path: Path) -> None:
+    """Readers, disabled users and disabled or deleted projects do not qualify."""
     site = IdentityHarness(tmp_path)
     project, user = site.make("project", name="p")["id"], site.make("user", name="u")["id"]
     roles = site.admin("GET", "/v3/roles").body["roles"]
 
     def grant(name: str) -> None:
-        role = next(one["id"] for one in roles if one["name"] == name)
+        role = next(role_row["id"] for role_row in roles if role_row["name"] == name)
         site.admin("PUT", f"/v3/projects/{project}/users/{user}/roles/{role}")
 
     def is_one() -> bool:
@@ -89,12 +92,12 @@ def test_stacks_go_on_for_members_alone(tmp_path: Path) -> None:
     site.admin("DELETE", f"/v3/projects/{project}")
     assert not is_one()
     user = site.admin("GET", "/v3/users?name=admin").body["users"][0]["id"]
-    assert is_one()  # an administrator sees to what is left
+    assert is_one()  # An administrator may still clean up the remaining stacks.
     site.close()
 
 
-def test_a_stack_asks_the_object_store_by_its_owners_names(site: IdentityHarness) -> None:
-    """Else a policy that denies something to a name would not hold for what a stack reads for them."""
+def test_stack_accesses_the_object_store_under_its_owners_name(site: IdentityHarness) -> None:
+    """Otherwise a policy that denies a user by name would not apply to that user's stacks."""
     domain = site.make("domain", name="lab")["id"]
     project = site.make("project", name="p", domain_id=domain)["id"]
     user = site.make("user", name="bob", domain_id=domain)["id"]

@@ -1,4 +1,4 @@
-"""One identity service for each module of tests, on SQLite and again on PostgreSQL."""
+"""Fixtures with one identity service per test module, on SQLite and PostgreSQL."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from tests.support.postgres import PostgresServer
 
 
 def address(request: pytest.FixtureRequest) -> str:
-    """Where the database of a parametrised fixture is; "" is SQLite in the test's directory."""
+    """Return a parametrised fixture's database URL, which is empty for SQLite."""
     if request.param == "sqlite":
         return ""
     server: PostgresServer = request.getfixturevalue("postgres")
@@ -24,16 +24,16 @@ def address(request: pytest.FixtureRequest) -> str:
 def site(
     request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory
 ) -> Iterator[IdentityHarness]:
-    """Shared by the tests of one module: each makes what it needs under names of its own."""
+    """Provide a service shared by a module's tests, which must use distinct names."""
     directory: Path = tmp_path_factory.mktemp("identity")
-    made = IdentityHarness(directory, address(request))
-    yield made
-    made.close()
+    harness = IdentityHarness(directory, address(request))
+    yield harness
+    harness.close()
 
 
 @pytest.fixture(params=ALL)
 def fresh(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[IdentityHarness]:
-    """For a test that moves the clock or breaks something."""
-    made = IdentityHarness(tmp_path, address(request))
-    yield made
-    made.close()
+    """Provide a private service for a test that moves the clock or breaks state."""
+    harness = IdentityHarness(tmp_path, address(request))
+    yield harness
+    harness.close()

@@ -1,4 +1,4 @@
-"""Application credentials: less than their user, for one project, and gone when what they rest on goes."""
+"""Application credentials: role limits, project scope and removal with their roles."""
 
 from __future__ import annotations
 
@@ -12,42 +12,44 @@ PASSWORD = "a-password"
 
 
 def demo_id(site: IdentityHarness) -> str:
-    """Id of the demo user."""
+    """Return the ID of the demo user."""
     return str(site.admin("GET", "/v3/users?name=demo").body["users"][0]["id"])
 
 
 def make(site: IdentityHarness, name: str, **attributes: Any) -> Reply:
-    """Ask for an application credential of the demo user."""
+    """Request an application credential for the demo user."""
     path = f"/v3/users/{demo_id(site)}/application_credentials"
     return site.demo("POST", path, {"application_credential": {"name": name, **attributes}})
 
 
-def login(site: IdentityHarness, made: dict[str, Any]) -> Reply:
-    """Log in with one."""
-    given = {"id": made["id"], "secret": made["secret"]}
-    identity = {"methods": ["application_credential"], "application_credential": given}
+def login(site: IdentityHarness, credential: dict[str, Any]) -> Reply:
+    """Log in with an application credential."""
+    auth_fields = {"id": credential["id"], "secret": credential["secret"]}
+    identity = {"methods": ["application_credential"], "application_credential": auth_fields}
     return site.call("POST", "/v3/auth/tokens", {"auth": {"identity": identity}})
 
 
-def test_one_is_made_and_logs_in(site: IdentityHarness) -> None:
-    """With all roles of its user or some of them; the secret is shown once."""
-    made = make(site, "all").body["application_credential"]
-    token = login(site, made).body["token"]
+def test_credential_is_created_and_can_log_in(site: IdentityHarness) -> None:
+    """It has all or some of its user's roles, and its secret is shown only once."""
+    created = make(site, "all").body["application_credential"]
+    token = login(site, created).body["token"]
     assert token["project"]["name"] == "demo"
     assert [role["name"] for role in token["roles"]] == ["member", "reader"]
     path = f"/v3/users/{demo_id(site)}/application_credentials"
-    assert "secret" not in site.demo("GET", f"{path}/{made['id']}").body["application_credential"]
+    assert (
+        "secret" not in site.demo("GET", f"{path}/{created['id']}").body["application_credential"]
+    )
     less = make(site, "less", roles=[{"name": "reader"}]).body["application_credential"]
     assert [role["name"] for role in login(site, less).body["token"]["roles"]] == ["reader"]
-    named = site.demo("GET", f"{path}?name=less").body["application_credentials"]
-    assert [one["id"] for one in named] == [less["id"]]
+    matches = site.demo("GET", f"{path}?name=less").body["application_credentials"]
+    assert [match["id"] for match in matches] == [less["id"]]
     assert make(site, "less").status == 409
     assert site.demo("DELETE", f"{path}/{less['id']}").status == 204
     assert login(site, less).status == 401
 
 
-def test_more_than_its_user_has_is_refused(site: IdentityHarness) -> None:
-    """400 for foreign roles, past ends and odd bodies; 403 for another's account."""
+def test_excess_roles_and_invalid_requests_are_rejected(site: IdentityHarness) -> None:
+    """Ungranted roles, past expiry and malformed bodies get 400; another user's path 403."""
     for attributes in (
         {"roles": [{"name": "admin"}]},
         {"roles": [{"name": "none"}]},
@@ -72,8 +74,8 @@ def test_more_than_its_user_has_is_refused(site: IdentityHarness) -> None:
     )
 
 
-def test_a_restricted_one_makes_no_others(site: IdentityHarness) -> None:
-    """An unrestricted one does, with no more roles than it has itself."""
+def test_restricted_credential_cannot_create_others(site: IdentityHarness) -> None:
+    """An unrestricted credential can, but with no more roles than its own."""
     path = f"/v3/users/{demo_id(site)}/application_credentials"
     body = {"application_credential": {"name": "child"}}
     restricted = make(site, "restricted").body["application_credential"]
@@ -84,25 +86,25 @@ def test_a_restricted_one_makes_no_others(site: IdentityHarness) -> None:
     token = login(site, free.body["application_credential"]).headers["x-subject-token"]
     child = site.call("POST", path, body, token=token)
     assert child.status == 201, child
-    assert [one["name"] for one in child.body["application_credential"]["roles"]] == ["reader"]
+    assert [role["name"] for role in child.body["application_credential"]["roles"]] == ["reader"]
     more = {"application_credential": {"name": "more", "roles": [{"name": "member"}]}}
     assert site.call("POST", path, more, token=token).status == 400
     assert site.call("GET", "/v3/credentials", token=token).status == 403
 
 
-def test_the_id_of_anothers_cannot_be_read_through_ones_own_path(site: IdentityHarness) -> None:
-    """Whose it is decides, not the user in the path."""
-    made = make(site, "private").body["application_credential"]
+def test_other_users_credential_is_not_readable_via_own_path(site: IdentityHarness) -> None:
+    """Authorization depends on the credential's owner, not on the user in the path."""
+    created = make(site, "private").body["application_credential"]
     site.make("user", name="thief", password=PASSWORD)
     thief = site.login("thief", PASSWORD)
     token, user_id = thief.headers["x-subject-token"], thief.body["token"]["user"]["id"]
-    path = f"/v3/users/{user_id}/application_credentials/{made['id']}"
+    path = f"/v3/users/{user_id}/application_credentials/{created['id']}"
     assert site.call("GET", path, token=token).status == 403
     assert site.call("DELETE", path, token=token).status == 403
 
 
 def test_access_rules_are_shared_and_outlive_their_credential(site: IdentityHarness) -> None:
-    """One rule for the same request; it goes when no credential has it any more."""
+    """Identical rules are stored once, and can be deleted only when no credential uses them."""
     rule = {"path": "/v2.1/servers/*/ips", "method": "GET", "service": "compute"}
     first = make(site, "ruled", access_rules=[rule]).body["application_credential"]
     second = make(site, "ruled2", access_rules=[rule]).body["application_credential"]
@@ -113,17 +115,19 @@ def test_access_rules_are_shared_and_outlive_their_credential(site: IdentityHarn
     assert make(site, "ruled4", access_rules=[{"id": "none"}]).status == 404
     base = f"/v3/users/{demo_id(site)}"
     assert site.demo("GET", f"{base}/access_rules?method=GET").body["access_rules"]
-    one = f"{base}/access_rules/{rule_id}"
-    assert site.demo("DELETE", one).status == 403
-    for made in (first, second, third):
-        assert site.demo("DELETE", f"{base}/application_credentials/{made['id']}").status == 204
-    assert site.demo("GET", one).status == 200
-    assert site.demo("DELETE", one).status == 204
-    assert site.demo("GET", one).status == 404
+    rule_path = f"{base}/access_rules/{rule_id}"
+    assert site.demo("DELETE", rule_path).status == 403
+    for credential in (first, second, third):
+        assert (
+            site.demo("DELETE", f"{base}/application_credentials/{credential['id']}").status == 204
+        )
+    assert site.demo("GET", rule_path).status == 200
+    assert site.demo("DELETE", rule_path).status == 204
+    assert site.demo("GET", rule_path).status == 404
 
 
-def test_a_users_access_rules_come_in_order(site: IdentityHarness) -> None:
-    """By service, path and method: their ids are chance, and clients compare lists."""
+def test_access_rules_are_listed_in_a_stable_order(site: IdentityHarness) -> None:
+    """They are sorted by service, path and method, because clients compare lists."""
     rules = [
         {"service": service, "path": f"/{path}", "method": method}
         for service in ("compute", "network")
@@ -132,33 +136,35 @@ def test_a_users_access_rules_come_in_order(site: IdentityHarness) -> None:
     ]
     make(site, "many", access_rules=rules[::-1])
     listed = site.demo("GET", f"/v3/users/{demo_id(site)}/access_rules").body["access_rules"]
-    assert [{name: one[name] for name in rules[0]} for one in listed] == rules
+    assert [{name: rule[name] for name in rules[0]} for rule in listed] == rules
 
 
 @pytest.mark.parametrize("how", ["grant", "membership", "group"])
-def test_it_goes_with_the_role_it_rests_on(site: IdentityHarness, how: str) -> None:
-    """However that is taken away; when the user has the role again, the credential does not come back."""
+def test_credential_is_deleted_when_its_role_is_revoked(site: IdentityHarness, how: str) -> None:
+    """This holds however the role is lost, and granting it again does not restore it."""
     user = site.make("user", name=f"fired-{how}", password=PASSWORD)
     project = site.make("project", name=f"job-{how}")
     group = f"/v3/groups/{site.make('group', name=how)['id']}"
     membership = f"{group}/users/{user['id']}"
     member = site.admin("GET", "/v3/roles?name=member").body["roles"][0]["id"]
-    own = f"/v3/projects/{project['id']}/users/{user['id']}/roles/{member}"
-    grant = own if how == "grant" else own.replace(f"/users/{user['id']}", group[3:])
-    for given in (membership, grant):
-        assert site.admin("PUT", given).status == 204
+    direct_grant = f"/v3/projects/{project['id']}/users/{user['id']}/roles/{member}"
+    grant = (
+        direct_grant if how == "grant" else direct_grant.replace(f"/users/{user['id']}", group[3:])
+    )
+    for link in (membership, grant):
+        assert site.admin("PUT", link).status == 204
     token = site.login(f"fired-{how}", PASSWORD, {"project": {"id": project["id"]}})
     path = f"/v3/users/{user['id']}/application_credentials"
-    made = site.call(
+    created = site.call(
         "POST",
         path,
         {"application_credential": {"name": "a"}},
         token=token.headers["x-subject-token"],
     ).body["application_credential"]
-    assert login(site, made).status == 201
-    taken = {"grant": grant, "membership": membership, "group": group}[how]
-    assert site.admin("DELETE", taken).status == 204
-    assert login(site, made).status == 401
+    assert login(site, created).status == 201
+    revoked_link = {"grant": grant, "membership": membership, "group": group}[how]
+    assert site.admin("DELETE", revoked_link).status == 204
+    assert login(site, created).status == 401
     assert site.admin("GET", path).body["application_credentials"] == []
-    assert site.admin("PUT", own).status == 204
-    assert login(site, made).status == 401
+    assert site.admin("PUT", direct_grant).status == 204
+    assert login(site, created).status == 401

@@ -1,4 +1,4 @@
-"""`/v3/role_assignments`: as granted, as effective, with names, for a tree."""
+"""`/v3/role_assignments`: direct and effective assignments, names and subtrees."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from tests.support.identity_harness import IdentityHarness
 
 @pytest.fixture(scope="module")
 def scene(site: IdentityHarness) -> dict[str, str]:
-    """A user and a group of one member, with plain and inherited grants on a tree of projects."""
+    """Create a user and a one-member group, with direct and inherited project grants."""
     ids = {"user": site.make("user", name="u")["id"], "member": site.make("user", name="m")["id"]}
     ids["group"] = site.make("group", name="g")["id"]
     ids["domain"] = site.make("domain", name="d")["id"]
@@ -19,8 +19,8 @@ def scene(site: IdentityHarness) -> dict[str, str]:
     low = site.make("project", name="low", domain_id=ids["domain"], parent_id=ids["top"])
     ids["low"] = low["id"]
     for name in ("reader", "member", "manager"):
-        found = site.admin("GET", f"/v3/roles?name={name}").body["roles"]
-        ids[f"role-{name}"] = found[0]["id"]
+        matches = site.admin("GET", f"/v3/roles?name={name}").body["roles"]
+        ids[f"role-{name}"] = matches[0]["id"]
     inherited = f"users/{ids['user']}/roles/{ids['role-member']}/inherited_to_projects"
     for path in (
         f"/v3/groups/{ids['group']}/users/{ids['member']}",
@@ -34,22 +34,22 @@ def scene(site: IdentityHarness) -> dict[str, str]:
 
 
 def listed(site: IdentityHarness, query: str) -> list[dict[str, Any]]:
-    """What the admin is shown."""
-    found: list[dict[str, Any]] = site.admin("GET", f"/v3/role_assignments?{query}").body[
+    """Return the assignments that match a query, as listed for the admin."""
+    assignments: list[dict[str, Any]] = site.admin("GET", f"/v3/role_assignments?{query}").body[
         "role_assignments"
     ]
-    return found
+    return assignments
 
 
-def test_grants_are_listed_as_they_were_given(site: IdentityHarness, scene: dict[str, str]) -> None:
-    """By user, by group, by target, by role, inherited or not."""
-    mine = listed(site, f"user.id={scene['user']}")
-    assert len(mine) == 3
+def test_assignments_are_listed_as_granted(site: IdentityHarness, scene: dict[str, str]) -> None:
+    """They can be filtered by user, group, target, role and inheritance."""
+    of_user = listed(site, f"user.id={scene['user']}")
+    assert len(of_user) == 3
     assert len(listed(site, f"user.id={scene['user']}&scope.system=all")) == 1
     assert len(listed(site, f"group.id={scene['group']}")) == 1
     assert len(listed(site, f"scope.project.id={scene['top']}")) == 1
     only = listed(site, f"user.id={scene['user']}&scope.OS-INHERIT:inherited_to=projects")
-    assert [one["scope"]["domain"]["id"] for one in only] == [scene["domain"]]
+    assert [assignment["scope"]["domain"]["id"] for assignment in only] == [scene["domain"]]
     assert only[0]["links"]["assignment"].endswith(
         f"/v3/OS-INHERIT/domains/{scene['domain']}/users/{scene['user']}/roles"
         f"/{scene['role-member']}/inherited_to_projects"
@@ -58,35 +58,35 @@ def test_grants_are_listed_as_they_were_given(site: IdentityHarness, scene: dict
     assert len(readers) == 2
 
 
-def test_the_effective_list_names_persons_projects_and_implied_roles(
+def test_effective_list_expands_groups_inheritance_and_implied_roles(
     site: IdentityHarness, scene: dict[str, str]
 ) -> None:
-    """Members instead of groups, projects instead of what is inherited."""
+    """Groups are replaced by their members, and inherited grants by their projects."""
     low = listed(site, f"scope.project.id={scene['low']}&effective")
-    seen = {(one["user"]["id"], one["role"]["id"]) for one in low}
-    assert seen == {
+    pairs = {(assignment["user"]["id"], assignment["role"]["id"]) for assignment in low}
+    assert pairs == {
         (scene["member"], scene["role-reader"]),
         (scene["user"], scene["role-member"]),
         (scene["user"], scene["role-reader"]),
     }
-    of_group = next(one for one in low if one["user"]["id"] == scene["member"])
+    of_group = next(assignment for assignment in low if assignment["user"]["id"] == scene["member"])
     assert of_group["links"]["membership"].endswith(f"/users/{scene['member']}")
-    mine = listed(site, f"user.id={scene['member']}&effective=true")
-    assert [one["scope"]["project"]["id"] for one in mine] == [scene["low"]]
-    every = {one["user"]["id"] for one in listed(site, "effective") if "user" in one}
-    assert {scene["user"], scene["member"]} <= every
+    of_member = listed(site, f"user.id={scene['member']}&effective=true")
+    assert [assignment["scope"]["project"]["id"] for assignment in of_member] == [scene["low"]]
+    all_user_ids = {
+        assignment["user"]["id"] for assignment in listed(site, "effective") if "user" in assignment
+    }
+    assert {scene["user"], scene["member"]} <= all_user_ids
 
 
-def test_a_tree_is_listed_as_a_whole_and_with_names(
-    site: IdentityHarness, scene: dict[str, str]
-) -> None:
-    """include_subtree needs a project; include_names tells names and domains."""
+def test_subtree_is_listed_with_names(site: IdentityHarness, scene: dict[str, str]) -> None:
+    """`include_subtree` requires a project, and `include_names` adds names and domains."""
     assert site.admin("GET", "/v3/role_assignments?include_subtree=1").status == 400
     tree = listed(site, f"scope.project.id={scene['top']}&include_subtree=1&include_names=1")
-    places = {one["scope"]["project"]["name"] for one in tree}
+    places = {assignment["scope"]["project"]["name"] for assignment in tree}
     assert places == {"top", "low"}
     assert tree[0]["scope"]["project"]["domain"] == {"id": scene["domain"], "name": "d"}
-    assert {one["role"]["name"] for one in tree} == {"reader"}
+    assert {assignment["role"]["name"] for assignment in tree} == {"reader"}
 
 
 @pytest.mark.parametrize(
@@ -100,20 +100,18 @@ def test_a_tree_is_listed_as_a_whole_and_with_names(
         "effective&scope.domain.id=a&scope.OS-INHERIT:inherited_to=projects",
     ],
 )
-def test_filters_that_contradict_each_other_are_400(site: IdentityHarness, query: str) -> None:
-    """A grant has one actor and one target."""
+def test_contradictory_filters_return_400(site: IdentityHarness, query: str) -> None:
+    """An assignment has exactly one actor and one target."""
     assert site.admin("GET", f"/v3/role_assignments?{query}").status == 400
 
 
-def test_a_domains_reader_sees_the_domain_only(
-    site: IdentityHarness, scene: dict[str, str]
-) -> None:
-    """And a member of a project sees nothing."""
+def test_domain_reader_sees_only_that_domain(site: IdentityHarness, scene: dict[str, str]) -> None:
+    """A project member may not list assignments at all."""
     reader = site.make("user", name="eyes", password="p" * 8, domain_id=scene["domain"])
     grant = f"/v3/domains/{scene['domain']}/users/{reader['id']}/roles/{scene['role-reader']}"
     assert site.admin("PUT", grant).status == 204
     reply = site.login("eyes", "p" * 8, {"domain": {"id": scene["domain"]}}, scene["domain"])
     token = reply.headers["x-subject-token"]
-    found = site.call("GET", "/v3/role_assignments", token=token).body["role_assignments"]
-    assert len(found) == 4
+    assignments = site.call("GET", "/v3/role_assignments", token=token).body["role_assignments"]
+    assert len(assignments) == 4
     assert site.demo("GET", "/v3/role_assignments").status == 403

@@ -1,4 +1,4 @@
-"""Log-in, scopes, rescoping, factors, receipts and revocation."""
+"""Login, scopes, rescoping, multi-factor authentication, receipts and revocation."""
 
 from __future__ import annotations
 
@@ -29,8 +29,8 @@ def rescope(site: IdentityHarness, token: str, scope: object = None) -> Reply:
     return site.call("POST", "/v3/auth/tokens", {"auth": auth})
 
 
-def test_a_log_in_gives_a_token_that_says_who_and_what_for(site: IdentityHarness) -> None:
-    """With roles, catalog and times; it validates as it was given."""
+def test_login_returns_a_token_with_user_and_scope(site: IdentityHarness) -> None:
+    """The token has roles and a catalog, and validation returns the same body."""
     reply = site.login("admin", ADMIN_PASSWORD, {"project": {"id": ADMIN_PROJECT}})
     assert reply.status == 201
     token = reply.body["token"]
@@ -40,17 +40,17 @@ def test_a_log_in_gives_a_token_that_says_who_and_what_for(site: IdentityHarness
     assert {service["type"] for service in token["catalog"]} >= {"identity", "object-store"}
     presented = reply.headers["x-subject-token"]
     assert len(presented) <= 400
-    shown = subject(site, presented)
-    assert shown.status == 200
-    assert shown.body["token"] == token
+    validated = subject(site, presented)
+    assert validated.status == 200
+    assert validated.body["token"] == token
     assert "catalog" not in subject(site, presented + "x").body
     assert (
         site.admin("HEAD", "/v3/auth/tokens", headers={"X-Subject-Token": presented}).status == 200
     )
 
 
-def test_every_scope(site: IdentityHarness) -> None:
-    """Project, domain, system, none; by id and by name."""
+def test_login_supports_every_scope(site: IdentityHarness) -> None:
+    """This covers project, domain, system and unscoped tokens, by ID and by name."""
     for scope, key in (
         ({"project": {"name": "admin", "domain": {"name": "Default"}}}, "project"),
         ({"domain": {"name": "Default"}}, "domain"),
@@ -66,8 +66,8 @@ def test_every_scope(site: IdentityHarness) -> None:
     assert default["project"]["id"] == ADMIN_PROJECT
 
 
-def test_scopes_that_cannot_be_had_are_401_and_malformed_ones_400(site: IdentityHarness) -> None:
-    """Whether the target does not exist or merely gives no role."""
+def test_unavailable_scope_returns_401_and_malformed_scope_400(site: IdentityHarness) -> None:
+    """A missing target and a target without a role both return 401."""
     for scope in (
         {"project": {"id": "none"}},
         {"project": {"id": ADMIN_PROJECT}},
@@ -87,8 +87,8 @@ def test_scopes_that_cannot_be_had_are_401_and_malformed_ones_400(site: Identity
         assert site.login("demo", DEMO_PASSWORD, scope).status == 400, scope
 
 
-def test_a_refused_log_in_tells_nothing(site: IdentityHarness) -> None:
-    """Unknown user, unknown domain, wrong password and disabled user get one answer."""
+def test_rejected_login_reveals_nothing(site: IdentityHarness) -> None:
+    """An unknown user or domain, a wrong password and a disabled user get the same response."""
     site.make("user", name="sleeper", password="x", enabled=False)
     replies = [
         site.login("nobody", "x"),
@@ -101,8 +101,8 @@ def test_a_refused_log_in_tells_nothing(site: IdentityHarness) -> None:
     assert len({reply.raw for reply in replies}) == 1
 
 
-def test_a_chain_of_rescopes_never_outlives_the_first_token(fresh: IdentityHarness) -> None:
-    """However often and to whatever; the chain's audit id stays."""
+def test_rescoped_tokens_never_outlive_the_first_token(fresh: IdentityHarness) -> None:
+    """Every token in the chain keeps the first token's expiry and audit ID."""
     first = fresh.login("admin", ADMIN_PASSWORD, {"project": {"id": ADMIN_PROJECT}})
     ends = first.body["token"]["expires_at"]
     token = first.headers["x-subject-token"]
@@ -119,20 +119,20 @@ def test_a_chain_of_rescopes_never_outlives_the_first_token(fresh: IdentityHarne
     assert fresh.call("GET", "/v3/auth/catalog", token=token).status == 401
 
 
-def test_a_revoked_token_is_gone_and_others_are_not(site: IdentityHarness) -> None:
-    """404 for whoever validates it, 401 for whoever uses it."""
-    one = site.login("demo", DEMO_PASSWORD).headers["x-subject-token"]
+def test_revoking_a_token_leaves_others_valid(site: IdentityHarness) -> None:
+    """Validating the revoked token returns 404, and using it returns 401."""
+    revoked = site.login("demo", DEMO_PASSWORD).headers["x-subject-token"]
     two = site.login("demo", DEMO_PASSWORD).headers["x-subject-token"]
-    headers = {"X-Subject-Token": one}
+    headers = {"X-Subject-Token": revoked}
     assert site.call("DELETE", "/v3/auth/tokens", token=two, headers=headers).status == 204
-    assert subject(site, one).status == 404
+    assert subject(site, revoked).status == 404
     assert site.demo("GET", "/v3/auth/tokens", headers=headers).status == 404
-    assert site.call("GET", "/v3/auth/catalog", token=one).status == 401
+    assert site.call("GET", "/v3/auth/catalog", token=revoked).status == 401
     assert site.call("GET", "/v3/auth/catalog", token=two).status == 200
 
 
-def test_a_new_password_or_a_disabled_user_ends_all_their_tokens(site: IdentityHarness) -> None:
-    """At once."""
+def test_password_change_or_disabling_revokes_a_users_tokens(site: IdentityHarness) -> None:
+    """The revocation takes effect immediately."""
     user = site.make("user", name="changing", password="one")
     token = site.login("changing", "one").headers["x-subject-token"]
     body = {"user": {"original_password": "one", "password": "two"}}
@@ -148,8 +148,8 @@ def test_a_new_password_or_a_disabled_user_ends_all_their_tokens(site: IdentityH
     assert subject(site, token).status == 404
 
 
-def test_two_factors_in_one_step_or_two_with_a_receipt(fresh: IdentityHarness) -> None:
-    """A passcode counts once; a receipt is no token."""
+def test_two_factor_login_in_one_step_or_with_a_receipt(fresh: IdentityHarness) -> None:
+    """A passcode can be used only once, and a receipt is not accepted as a token."""
     site = fresh
     secret = b"12345678901234567890"
     user = site.make(
@@ -198,8 +198,8 @@ def test_two_factors_in_one_step_or_two_with_a_receipt(fresh: IdentityHarness) -
     assert site.call("POST", "/v3/auth/tokens", second, headers=headers).status == 401
 
 
-def test_factors_of_two_people_do_not_add_up(site: IdentityHarness) -> None:
-    """A token of one and the password of another are nobody's."""
+def test_factors_of_different_users_cannot_be_combined(site: IdentityHarness) -> None:
+    """One user's token with another user's password is rejected."""
     token = site.token("demo")
     identity = {
         "methods": ["token", "password"],
@@ -211,10 +211,10 @@ def test_factors_of_two_people_do_not_add_up(site: IdentityHarness) -> None:
     assert site.call("POST", "/v3/auth/tokens", {"auth": {"identity": identity}}).status == 401
 
 
-def test_what_a_caller_may_log_in_to(site: IdentityHarness) -> None:
-    """Their projects and domains, and whether the system is among it."""
-    mine = site.demo("GET", "/v3/auth/projects").body["projects"]
-    assert [project["name"] for project in mine] == ["demo"]
+def test_available_scopes_are_listed(site: IdentityHarness) -> None:
+    """A caller can list its projects and domains, and whether it has system scope."""
+    demo_projects = site.demo("GET", "/v3/auth/projects").body["projects"]
+    assert [project["name"] for project in demo_projects] == ["demo"]
     assert site.demo("GET", "/v3/auth/domains").body["domains"] == []
     assert site.demo("GET", "/v3/auth/system").body["system"] == []
     assert site.admin("GET", "/v3/auth/system").body["system"] == [{"all": True}]
@@ -222,11 +222,11 @@ def test_what_a_caller_may_log_in_to(site: IdentityHarness) -> None:
     assert names == {"admin", "demo"}
 
 
-def test_many_projects_take_no_more_statements_than_few(site: IdentityHarness) -> None:
-    """Each page of the console asks for them."""
+def test_project_list_uses_a_constant_number_of_queries(site: IdentityHarness) -> None:
+    """Every console page requests this list."""
     users = site.admin("GET", "/v3/users?name=demo").body["users"]
     roles = site.admin("GET", "/v3/roles?name=member").body["roles"]
-    seen: list[object] = []
+    statements: list[object] = []
     engine = site.authority.database.engine.sync_engine
     counts = []
     for count in (1, 10):
@@ -234,10 +234,12 @@ def test_many_projects_take_no_more_statements_than_few(site: IdentityHarness) -
             project = site.make("project", name=f"p{count}-{number}")["id"]
             path = f"/v3/projects/{project}/users/{users[0]['id']}/roles/{roles[0]['id']}"
             assert site.admin("PUT", path).status == 204
-        sa.event.listen(engine, "before_cursor_execute", note := lambda *told: seen.append(told))
-        found = site.demo("GET", "/v3/auth/projects").body["projects"]
+        sa.event.listen(
+            engine, "before_cursor_execute", note := lambda *arguments: statements.append(arguments)
+        )
+        listed_projects = site.demo("GET", "/v3/auth/projects").body["projects"]
         sa.event.remove(engine, "before_cursor_execute", note)
-        counts.append((len(found), len(seen)))
-        seen.clear()
+        counts.append((len(listed_projects), len(statements)))
+        statements.clear()
     assert [projects for projects, _ in counts] == [2, 12]
     assert counts[0][1] == counts[1][1]

@@ -1,4 +1,4 @@
-"""Every attribute of every body, over-long, of the wrong type or out of range, on both databases."""
+"""Invalid lengths, types and ranges for every body attribute, on both databases."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from core.api.schema import ObjectSchema
 from tests.support.identity_harness import ADMIN_PROJECT, IdentityHarness
 
 OVER_LONG = "x" * 5000
-# What makes a body whole but for the attribute that is tried.
+# The required attributes that make a body valid apart from the one under test.
 WHOLE: dict[str, dict[str, Any]] = {
     "domain": {"name": "n"},
     "project": {"name": "n"},
@@ -28,7 +28,7 @@ WHOLE: dict[str, dict[str, Any]] = {
 
 
 def attributes_of(route: Route) -> list[tuple[str, str]]:
-    """The key and each attribute of a route's body."""
+    """Return (body key, attribute) pairs for a route's schema."""
     if not isinstance(route.body, ObjectSchema):
         return []
     return [
@@ -40,13 +40,13 @@ def attributes_of(route: Route) -> list[tuple[str, str]]:
 
 
 @pytest.mark.parametrize("value", [OVER_LONG, [OVER_LONG], 2**70, "\0"])
-def test_absurd_attributes_are_no_internal_errors(site: IdentityHarness, value: Any) -> None:
-    """What a column cannot hold is refused before it gets there."""
+def test_invalid_attributes_never_cause_internal_errors(site: IdentityHarness, value: Any) -> None:
+    """A value that its column cannot store is rejected before it reaches the database."""
     user_id = site.admin("GET", "/v3/users?name=demo").body["users"][0]["id"]
-    known = {"{user_id}": user_id, "{project_id}": ADMIN_PROJECT, "{domain_id}": "default"}
+    path_values = {"{user_id}": user_id, "{project_id}": ADMIN_PROJECT, "{domain_id}": "default"}
     for route in site.app.table.routes:
         path = route.path
-        for variable, name in known.items():
+        for variable, name in path_values.items():
             path = path.replace(variable, name)
         path = path.replace("{", "").replace("}", "")
         for key, name in attributes_of(route):
@@ -56,8 +56,8 @@ def test_absurd_attributes_are_no_internal_errors(site: IdentityHarness, value: 
 
 
 @pytest.mark.parametrize("value", ["true", "false", "True", 1, 0, "yes", None, []])
-def test_a_truth_is_a_boolean_wherever_it_is_asked_for(site: IdentityHarness, value: Any) -> None:
-    """400 for texts and numbers that only read like one."""
+def test_boolean_attributes_accept_only_booleans(site: IdentityHarness, value: Any) -> None:
+    """Strings and numbers that resemble booleans return 400."""
     for kind in ("domain", "project", "user", "service"):
         plural = f"/v3/{kind}s"
         body = {kind: {**WHOLE[kind], "enabled": value}}
@@ -68,8 +68,8 @@ def test_a_truth_is_a_boolean_wherever_it_is_asked_for(site: IdentityHarness, va
     ("kind", "most"),
     [("domain", 64), ("project", 64), ("group", 64), ("user", 255), ("role", 255)],
 )
-def test_names_have_a_longest_length(site: IdentityHarness, kind: str, most: int) -> None:
-    """Just as long is fine, one character more is 400; so is nothing but blanks."""
+def test_names_have_a_maximum_length(site: IdentityHarness, kind: str, most: int) -> None:
+    """The maximum is accepted, while a longer, empty or blank name returns 400."""
     site.make(kind, name="n" * most)
     for name in ("n" * (most + 1), "", "   "):
         assert site.admin("POST", f"/v3/{kind}s", {kind: {"name": name}}).status == 400

@@ -1,4 +1,4 @@
-"""docs/reference/conformance-identity.md lists what is served, operation by operation, with the rule that guards it."""
+"""docs/reference/conformance-identity.md must list each operation with its policy rule."""
 
 from __future__ import annotations
 
@@ -13,8 +13,8 @@ ROW = re.compile(r"^\| `(?P<method>[A-Z]+) (?P<path>[^`]+)` \| (?P<rule>[^|]+) \
 GUARDS = {PUBLIC: "nobody: public", OWN: "any valid token"}
 
 
-def test_the_page_lists_every_operation_and_no_other(site: IdentityHarness) -> None:
-    """Compared with the routing table itself."""
+def test_page_lists_exactly_the_served_operations(site: IdentityHarness) -> None:
+    """The page is compared with the routing table."""
     page = PAGE.read_text()
     listed = [(row["method"], row["path"], row["rule"]) for row in ROW.finditer(page)]
     served = [

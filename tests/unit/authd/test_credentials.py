@@ -1,4 +1,4 @@
-"""Credentials: kept encrypted, given back to their owner, and EC2 keys among them."""
+"""Credentials, including EC2 keys: encrypted storage and access by their owner."""
 
 from __future__ import annotations
 
@@ -12,84 +12,83 @@ from tests.support.identity_harness import IdentityHarness
 
 
 def demo_ids(site: IdentityHarness) -> tuple[str, str]:
-    """User and project of the demo user."""
+    """Return the demo user's user ID and project ID."""
     token = site.demo("GET", "/v3/auth/tokens", headers=subject(site)).body["token"]
     return token["user"]["id"], token["project"]["id"]
 
 
 def subject(site: IdentityHarness) -> dict[str, str]:
-    """The demo user's token as the subject of a call."""
+    """Return a header that makes the demo user's token the subject token."""
     return {"x-subject-token": site.token("demo")}
 
 
 def make_ec2(site: IdentityHarness) -> dict[str, Any]:
-    """An EC2 credential of the demo user."""
+    """Create an EC2 credential for the demo user."""
     user_id, project_id = demo_ids(site)
     path = f"/v3/users/{user_id}/credentials/OS-EC2"
     reply = site.demo("POST", path, {"tenant_id": project_id})
     assert reply.status == 201, reply
-    made: dict[str, Any] = reply.body["credential"]
-    return made
+    credential: dict[str, Any] = reply.body["credential"]
+    return credential
 
 
-def test_a_user_keeps_a_secret_of_their_own(site: IdentityHarness) -> None:
-    """Made, listed, shown, changed and removed by its owner; not seen by anybody without a role for it."""
+def test_user_manages_their_own_credential(site: IdentityHarness) -> None:
+    """The owner can create, list, update and delete it, but not transfer it."""
     user_id, _ = demo_ids(site)
     body = {"credential": {"type": "cert", "blob": "hidden words", "user_id": user_id}}
-    made = site.demo("POST", "/v3/credentials", body).body["credential"]
-    path = f"/v3/credentials/{made['id']}"
-    assert made["blob"] == "hidden words"
+    created = site.demo("POST", "/v3/credentials", body).body["credential"]
+    path = f"/v3/credentials/{created['id']}"
+    assert created["blob"] == "hidden words"
     assert site.demo("PATCH", path, {"credential": {"blob": "others"}}).status == 200
     listed = site.demo("GET", f"/v3/credentials?user_id={user_id}&type=cert").body["credentials"]
-    assert [one["blob"] for one in listed] == ["others"]
-    stranger = site.make("user", name="stranger", password="p" * 8)
-    theft = {"credential": {"user_id": stranger["id"]}}
+    assert [credential["blob"] for credential in listed] == ["others"]
+    other_user = site.make("user", name="stranger", password="p" * 8)
+    theft = {"credential": {"user_id": other_user["id"]}}
     assert site.demo("PATCH", path, theft).status == 403
     assert site.demo("DELETE", path).status == 204
     assert site.admin("GET", path).status == 404
     assert site.demo("GET", path).status == 403
 
 
-def test_blobs_are_not_stored_in_clear(site: IdentityHarness) -> None:
-    """Neither as they are nor under a key that opens another row."""
-    made = make_ec2(site)
+def test_blobs_are_not_stored_in_plaintext(site: IdentityHarness) -> None:
+    created = make_ec2(site)
 
     async def read() -> bytes:
         async with site.database.read() as db:
             statement = sa.select(credentials.TABLE.c.sealed).where(
-                credentials.TABLE.c.id == credentials.ec2_id(made["access"])
+                credentials.TABLE.c.id == credentials.ec2_id(created["access"])
             )
             return bytes((await db.execute(statement)).scalar_one())
 
-    assert made["secret"].encode() not in site.run(read())
+    assert created["secret"].encode() not in site.run(read())
 
 
-def test_an_ec2_credential_is_found_by_its_access_key(site: IdentityHarness) -> None:
-    """The look-up that signatures are verified with, and both faces of the API show the same."""
-    made = make_ec2(site)
+def test_ec2_credential_is_looked_up_by_access_key(site: IdentityHarness) -> None:
+    """Signature verification uses this lookup, and both API views show the same secret."""
+    created = make_ec2(site)
 
-    async def look(access: str) -> Any:
+    async def look_up(access: str) -> Any:
         async with site.database.read() as db:
             return await credentials.get_ec2(db, site.authority.vault, access)
 
-    found = site.run(look(made["access"]))
-    assert found["secret"] == made["secret"]
-    assert found["project_id"] == made["tenant_id"]
-    assert site.run(look("none")) is None
-    path = f"/v3/users/{made['user_id']}/credentials/OS-EC2/{made['access']}"
-    assert site.demo("GET", path).body["credential"]["secret"] == made["secret"]
-    general = site.demo("GET", f"/v3/credentials/{credentials.ec2_id(made['access'])}").body
-    assert json.loads(general["credential"]["blob"])["secret"] == made["secret"]
+    stored = site.run(look_up(created["access"]))
+    assert stored["secret"] == created["secret"]
+    assert stored["project_id"] == created["tenant_id"]
+    assert site.run(look_up("none")) is None
+    path = f"/v3/users/{created['user_id']}/credentials/OS-EC2/{created['access']}"
+    assert site.demo("GET", path).body["credential"]["secret"] == created["secret"]
+    general = site.demo("GET", f"/v3/credentials/{credentials.ec2_id(created['access'])}").body
+    assert json.loads(general["credential"]["blob"])["secret"] == created["secret"]
     assert site.demo("DELETE", path).status == 204
-    assert site.run(look(made["access"])) is None
+    assert site.run(look_up(created["access"])) is None
 
 
-def test_ec2_credentials_without_a_key_or_with_another_binding_are_refused(
+def test_ec2_blob_without_a_key_or_with_a_new_binding_is_rejected(
     site: IdentityHarness,
 ) -> None:
-    """400 for blobs that are no object with an access key, or that would change what they are bound to."""
+    """The blob must be an object with an access key, and its type and trust cannot change."""
     user_id, project_id = demo_ids(site)
-    given = {"type": "ec2", "user_id": user_id, "project_id": project_id}
+    fields = {"type": "ec2", "user_id": user_id, "project_id": project_id}
     for blob in (
         "",
         "[]",
@@ -98,20 +97,20 @@ def test_ec2_credentials_without_a_key_or_with_another_binding_are_refused(
         '{"access": 7}',
         '{"access":"a","trust_id":"t"}',
     ):
-        reply = site.demo("POST", "/v3/credentials", {"credential": {**given, "blob": blob}})
+        reply = site.demo("POST", "/v3/credentials", {"credential": {**fields, "blob": blob}})
         assert reply.status == 400, blob
-    good = {"credential": {**given, "blob": '{"access": "a1", "secret": "s"}'}}
-    made = site.demo("POST", "/v3/credentials", good).body["credential"]
-    assert made["id"] == credentials.ec2_id("a1")
+    good = {"credential": {**fields, "blob": '{"access": "a1", "secret": "s"}'}}
+    created = site.demo("POST", "/v3/credentials", good).body["credential"]
+    assert created["id"] == credentials.ec2_id("a1")
     assert site.demo("POST", "/v3/credentials", good).status == 409
-    path = f"/v3/credentials/{made['id']}"
+    path = f"/v3/credentials/{created['id']}"
     bound = {"credential": {"blob": '{"access": "a1", "trust_id": "t"}'}}
     assert site.demo("PATCH", path, bound).status == 400
     assert site.demo("PATCH", path, {"credential": {"type": "cert"}}).status == 400
 
 
-def test_an_ec2_credential_may_get_new_keys(site: IdentityHarness) -> None:
-    """Which count from then on, unless another credential has that access key; the old ones do not."""
+def test_ec2_credential_keys_can_be_replaced(site: IdentityHarness) -> None:
+    """The new keys replace the old ones, unless another credential has that access key."""
     first, second = make_ec2(site), make_ec2(site)
     path = f"/v3/credentials/{credentials.ec2_id(first['access'])}"
 
@@ -121,23 +120,23 @@ def test_an_ec2_credential_may_get_new_keys(site: IdentityHarness) -> None:
     assert site.demo("PATCH", path, keys(second["access"])).status == 409
     fresh_key = f"{first['access']}-new"
     assert site.demo("PATCH", path, keys(fresh_key)).status == 200
-    own = f"/v3/users/{first['user_id']}/credentials/OS-EC2"
-    assert site.demo("GET", f"{own}/{fresh_key}").body["credential"]["secret"] == "new"
-    assert site.demo("GET", f"{own}/{first['access']}").status == 404
+    ec2_path = f"/v3/users/{first['user_id']}/credentials/OS-EC2"
+    assert site.demo("GET", f"{ec2_path}/{fresh_key}").body["credential"]["secret"] == "new"
+    assert site.demo("GET", f"{ec2_path}/{first['access']}").status == 404
 
 
-def test_nobody_reads_the_ec2_credentials_of_others(site: IdentityHarness) -> None:
-    """Whose it is decides, not the user in the path: an administrator reads it, a thief does not."""
-    made = make_ec2(site)
+def test_other_users_ec2_credentials_are_not_readable(site: IdentityHarness) -> None:
+    """Authorization depends on the owner, not on the user in the path; admins have access."""
+    created = make_ec2(site)
     site.make("user", name="thief", password="thief-pass")
     admin = site.make("user", name="owner", password="p" * 8)
-    access = made["access"]
+    access = created["access"]
     other = f"/v3/users/{admin['id']}/credentials/OS-EC2"
     assert site.demo("GET", other).status == 403
-    assert site.demo("POST", other, {"tenant_id": made["tenant_id"]}).status == 403
+    assert site.demo("POST", other, {"tenant_id": created["tenant_id"]}).status == 403
     assert site.admin("GET", f"{other}/{access}").status == 200
     thief = site.login("thief", "thief-pass")
-    own = f"/v3/users/{thief.body['token']['user']['id']}/credentials/OS-EC2"
+    thief_path = f"/v3/users/{thief.body['token']['user']['id']}/credentials/OS-EC2"
     token = thief.headers["x-subject-token"]
-    assert site.call("GET", f"{own}/{access}", token=token).status == 403
-    assert site.call("DELETE", f"{own}/{access}", token=token).status == 403
+    assert site.call("GET", f"{thief_path}/{access}", token=token).status == 403
+    assert site.call("DELETE", f"{thief_path}/{access}", token=token).status == 403

@@ -1,4 +1,4 @@
-"""The configuration of single domains."""
+"""Per-domain configuration."""
 
 from __future__ import annotations
 
@@ -10,8 +10,8 @@ from tests.support.identity_harness import IdentityHarness
 GIVEN = {"identity": {"driver": "ldap"}, "ldap": {"url": "ldap://x", "user_tree_dn": "ou=Users"}}
 
 
-def test_options_are_kept_shown_changed_and_forgotten(site: IdentityHarness) -> None:
-    """All of them, those of a group, or a single one."""
+def test_options_are_created_shown_updated_and_deleted(site: IdentityHarness) -> None:
+    """Each operation works on the whole configuration, a group or a single option."""
     domain = site.make("domain", name="configured")
     path = f"/v3/domains/{domain['id']}/config"
     assert site.admin("GET", path).status == 404
@@ -25,8 +25,11 @@ def test_options_are_kept_shown_changed_and_forgotten(site: IdentityHarness) -> 
         "driver": "ldap",
         "list_limit": 5,
     }
-    one = {"config": {"url": "ldap://y"}}
-    assert site.admin("PATCH", f"{path}/ldap/url", one).body["config"]["ldap"]["url"] == "ldap://y"
+    single_option = {"config": {"url": "ldap://y"}}
+    assert (
+        site.admin("PATCH", f"{path}/ldap/url", single_option).body["config"]["ldap"]["url"]
+        == "ldap://y"
+    )
     assert site.admin("DELETE", f"{path}/ldap/url").status == 204
     assert site.admin("GET", f"{path}/ldap/url").status == 404
     assert site.admin("DELETE", f"{path}/ldap").status == 204
@@ -36,12 +39,12 @@ def test_options_are_kept_shown_changed_and_forgotten(site: IdentityHarness) -> 
     assert site.demo("GET", path).status == 403
 
 
-def test_unknown_options_and_wrong_shapes_are_refused(site: IdentityHarness) -> None:
-    """403 for what the configuration does not know, 400 for what is no configuration."""
+def test_unknown_options_and_malformed_bodies_are_rejected(site: IdentityHarness) -> None:
+    """Unknown groups and options return 403, and a non-object configuration returns 400."""
     domain = site.make("domain", name="misconfigured")
     path = f"/v3/domains/{domain['id']}/config"
-    for given in ({}, {"colour": {"a": 1}}, {"ldap": {"colour": 1}}, {"ldap": 5}, {"ldap": {}}):
-        assert site.admin("PUT", path, {"config": given}).status == 403, given
+    for config in ({}, {"colour": {"a": 1}}, {"ldap": {"colour": 1}}, {"ldap": 5}, {"ldap": {}}):
+        assert site.admin("PUT", path, {"config": config}).status == 403, config
     assert site.admin("PUT", path, {"config": []}).status == 400
     assert site.admin("GET", f"{path}/colour").status == 403
     assert site.admin("PATCH", f"{path}/ldap", {"config": GIVEN}).status == 403
@@ -49,25 +52,25 @@ def test_unknown_options_and_wrong_shapes_are_refused(site: IdentityHarness) -> 
     assert site.admin("PUT", "/v3/domains/none/config", {"config": GIVEN}).status == 404
 
 
-def test_a_password_is_sealed_and_never_shown(site: IdentityHarness) -> None:
-    """Neither by the API nor in the database."""
+def test_password_option_is_encrypted_and_never_shown(site: IdentityHarness) -> None:
+    """It appears neither in API responses nor as plaintext in the database."""
     domain = site.make("domain", name="secretive")
     path = f"/v3/domains/{domain['id']}/config"
-    given = {"ldap": {"url": "ldap://x", "password": "very-secret"}}
-    assert b"very-secret" not in site.admin("PUT", path, {"config": given}).raw
+    config = {"ldap": {"url": "ldap://x", "password": "very-secret"}}
+    assert b"very-secret" not in site.admin("PUT", path, {"config": config}).raw
     assert site.admin("GET", f"{path}/ldap/password").status == 404
 
     async def stored() -> str:
         async with site.database.read() as db:
             table = domain_options.TABLE
-            found = await db.execute(sa.select(table.c.value).where(table.c.option == "password"))
-            return str(found.scalar_one())
+            result = await db.execute(sa.select(table.c.value).where(table.c.option == "password"))
+            return str(result.scalar_one())
 
     assert "very-secret" not in site.run(stored())
 
 
 def test_defaults_and_password_rules_can_be_read(site: IdentityHarness) -> None:
-    """Defaults by administrators, what passwords must look like by everybody."""
+    """Administrators can read the defaults, and every user can read the password rules."""
     top = "/v3/domains/config"
     assert set(site.admin("GET", f"{top}/default").body["config"]) == {"identity", "ldap"}
     assert site.admin("GET", f"{top}/identity/driver/default").body["config"] == {"driver": "sql"}

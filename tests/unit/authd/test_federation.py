@@ -1,4 +1,4 @@
-"""Identity providers, mappings, protocols, service providers: named by clients, guarded by policy."""
+"""Federation: identity providers, mappings, protocols and service providers."""
 
 from __future__ import annotations
 
@@ -19,11 +19,11 @@ def put(site: IdentityHarness, path: str, kind: str, **attributes: Any) -> Any:
     return reply.body[kind]
 
 
-def test_a_provider_has_a_domain_of_its_own(site: IdentityHarness) -> None:
-    """Unless it is given one; remote ids belong to one provider only."""
-    made = put(site, "identity_providers/one", "identity_provider", id="one", remote_ids=["a"])
-    assert site.admin("GET", f"/v3/domains/{made['domain_id']}").status == 200
-    assert made["enabled"] is False
+def test_identity_provider_gets_its_own_domain(site: IdentityHarness) -> None:
+    """A domain is created unless one is given, and remote IDs are unique across providers."""
+    provider = put(site, "identity_providers/one", "identity_provider", id="one", remote_ids=["a"])
+    assert site.admin("GET", f"/v3/domains/{provider['domain_id']}").status == 200
+    assert provider["enabled"] is False
     twice = {"identity_provider": {"remote_ids": ["a"]}}
     assert site.admin("PUT", f"{BASE}/identity_providers/two", twice).status == 409
     assert site.admin("PUT", f"{BASE}/identity_providers/one", twice).status == 409
@@ -38,11 +38,11 @@ def test_a_provider_has_a_domain_of_its_own(site: IdentityHarness) -> None:
 
 
 def test_mappings_and_protocols(site: IdentityHarness) -> None:
-    """Made, shown, changed, removed."""
+    """They can be created, shown, updated and deleted."""
     put(site, "identity_providers/idp", "identity_provider")
     put(site, "mappings/m", "mapping", rules=RULES, schema_version=None)
-    made = put(site, "identity_providers/idp/protocols/openid", "protocol", mapping_id="m")
-    assert made["mapping_id"] == "m"
+    protocol = put(site, "identity_providers/idp/protocols/openid", "protocol", mapping_id="m")
+    assert protocol["mapping_id"] == "m"
     path = f"{BASE}/identity_providers/idp/protocols/openid"
     assert site.admin("PATCH", path, {"protocol": {"mapping_id": "n"}}).status == 400
     put(site, "mappings/n", "mapping", rules=RULES)
@@ -57,10 +57,10 @@ def test_mappings_and_protocols(site: IdentityHarness) -> None:
 
 
 def test_service_providers(site: IdentityHarness) -> None:
-    """Made, listed, changed, removed."""
+    """They can be created, listed, updated and deleted."""
     urls = {"auth_url": "https://a/v3", "sp_url": "https://a/sp"}
-    made = put(site, "service_providers/sp", "service_provider", **urls)
-    assert made["relay_state_prefix"] == "ss:mem:"
+    provider = put(site, "service_providers/sp", "service_provider", **urls)
+    assert provider["relay_state_prefix"] == "ss:mem:"
     path = f"{BASE}/service_providers/sp"
     assert site.admin("PATCH", path, {"service_provider": {"enabled": True}}).status == 200
     listed = site.admin("GET", f"{BASE}/service_providers?enabled=1").body["service_providers"]
@@ -83,13 +83,13 @@ def test_service_providers(site: IdentityHarness) -> None:
         [{"local": [{"unknown": 1}], "remote": [{"type": "s"}]}],
     ],
 )
-def test_rules_that_cannot_be_followed_are_refused(site: IdentityHarness, rules: Any) -> None:
-    """When they are written, not when somebody wants to log in."""
+def test_invalid_mapping_rules_are_rejected(site: IdentityHarness, rules: Any) -> None:
+    """Rules are validated when they are saved, not at login."""
     assert site.admin("PUT", f"{BASE}/mappings/bad", {"mapping": {"rules": rules}}).status == 400
 
 
-def test_log_in_without_settings_or_token_is_refused(site: IdentityHarness) -> None:
-    """A provider that is not in federation.yaml is never asked anything."""
+def test_login_without_settings_or_token_is_rejected(site: IdentityHarness) -> None:
+    """A provider that is not in federation.yaml is never contacted."""
     path = f"{BASE}/identity_providers/ghost/protocols/openid/auth"
     assert site.call("POST", path).status == 401
     headers = {"Authorization": "Bearer a.b.c"}
@@ -97,10 +97,10 @@ def test_log_in_without_settings_or_token_is_refused(site: IdentityHarness) -> N
     assert site.demo("GET", f"{BASE}/projects").body["projects"][0]["name"] == "demo"
 
 
-def test_the_log_says_why_a_provider_was_not_heard(
+def test_unreachable_provider_is_explained_in_the_log(
     site: IdentityHarness, caplog: pytest.LogCaptureFixture
 ) -> None:
-    """Who tries to log in is told no more than that it was not."""
+    """The client gets only a 503, without the underlying error."""
     put(site, "identity_providers/deaf", "identity_provider", enabled=True)
     put(site, "mappings/deaf", "mapping", rules=RULES)
     put(site, "identity_providers/deaf/protocols/openid", "protocol", mapping_id="deaf")
@@ -118,21 +118,23 @@ def test_the_log_says_why_a_provider_was_not_heard(
 
 
 def test_oauth_clients_are_application_credentials(site: IdentityHarness) -> None:
-    """RFC 6749: the token is Bearer, errors have OAuth's form."""
-    shown = site.admin("GET", "/v3/auth/tokens", headers={"X-Subject-Token": site.token("demo")})
-    user_id = shown.body["token"]["user"]["id"]
+    """As in RFC 6749, the token type is Bearer and errors use OAuth's format."""
+    validated = site.admin(
+        "GET", "/v3/auth/tokens", headers={"X-Subject-Token": site.token("demo")}
+    )
+    user_id = validated.body["token"]["user"]["id"]
     body = {"application_credential": {"name": "client", "secret": "s3cret"}}
     path = f"/v3/users/{user_id}/application_credentials"
-    made = site.demo("POST", path, body).body["application_credential"]
+    credential = site.demo("POST", path, body).body["application_credential"]
     form = {"Content-Type": "application/x-www-form-urlencoded"}
 
-    def ask(raw: str, **headers: str) -> Any:
+    def request_token(raw: str, **headers: str) -> Any:
         return site.call(
             "POST", "/v3/OS-OAUTH2/token", raw=raw.encode(), headers={**form, **headers}
         )
 
-    fields = f"grant_type=client_credentials&client_id={made['id']}&client_secret=s3cret"
-    reply = ask(fields)
+    fields = f"grant_type=client_credentials&client_id={credential['id']}&client_secret=s3cret"
+    reply = request_token(fields)
     assert reply.status == 200, reply
     assert reply.body["token_type"] == "Bearer"
     assert 3590 <= reply.body["expires_in"] <= 3600
@@ -144,5 +146,5 @@ def test_oauth_clients_are_application_credentials(site: IdentityHarness) -> Non
         ("grant_type=client_credentials", "invalid_client", 401),
         (f"{fields}&grant_type=x", "invalid_request", 400),
     ):
-        refused = ask(raw)
+        refused = request_token(raw)
         assert (refused.status, refused.body["error"]) == (status, error)

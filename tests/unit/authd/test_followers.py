@@ -1,4 +1,4 @@
-"""The line between the identity service and the other processes: pushes, look-ups, and what counts without it."""
+"""The link from services to the identity service: revocations, lookups and outages."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ WITHIN_S = 1.0
 
 
 class Line:
-    """A site's followers at a socket, and one service that follows."""
+    """A harness's revocation server on a socket, and one service client connected to it."""
 
     def __init__(self, site: IdentityHarness) -> None:
         self.site = site
@@ -74,12 +74,12 @@ async def following(site: IdentityHarness) -> AsyncIterator[Line]:
 
 
 def user_of(site: IdentityHarness, token: str) -> str:
-    shown = site.admin("GET", "/v3/auth/tokens", headers={"X-Subject-Token": token})
-    return str(shown.body["token"]["user"]["id"])
+    validated = site.admin("GET", "/v3/auth/tokens", headers={"X-Subject-Token": token})
+    return str(validated.body["token"]["user"]["id"])
 
 
-def test_a_revocation_arrives_by_itself(fresh: IdentityHarness) -> None:
-    """Within a second of its commit; what came before the start is known at the start."""
+def test_revocation_is_pushed_to_followers(fresh: IdentityHarness) -> None:
+    """It arrives within a second of its commit, and earlier ones are loaded at startup."""
     token, user_id = fresh.token("demo"), user_of(fresh, fresh.token("demo"))
 
     async def play() -> None:
@@ -94,8 +94,8 @@ def test_a_revocation_arrives_by_itself(fresh: IdentityHarness) -> None:
     fresh.run(play())
 
 
-def test_nothing_counts_before_the_first_contact(fresh: IdentityHarness) -> None:
-    """A token may have been revoked: 503, not 200."""
+def test_no_token_is_accepted_before_the_first_contact(fresh: IdentityHarness) -> None:
+    """The token might have been revoked, so verification raises Unavailable."""
     token = fresh.token("demo")
 
     async def play() -> None:
@@ -113,19 +113,19 @@ def test_nothing_counts_before_the_first_contact(fresh: IdentityHarness) -> None
     fresh.run(play())
 
 
-def test_tokens_and_known_keys_count_while_the_service_is_down(fresh: IdentityHarness) -> None:
-    """And what was revoked meanwhile is caught up with."""
+def test_tokens_and_cached_keys_work_while_identity_is_down(fresh: IdentityHarness) -> None:
+    """Revocations from the outage are applied after reconnecting."""
     token, user_id = fresh.token("demo"), user_of(fresh, fresh.token("demo"))
 
     async def play() -> None:
         async with following(fresh) as line:
             assert await line.link.access_key(ROOT) is not None
             line.die()
-            fresh.env.advance(400)  # the key is due to be asked for again
+            fresh.env.advance(400)  # The cached key is now due for a refresh.
             assert line.link.verify(token).user_name == "demo"
-            known = await asyncio.wait_for(line.link.access_key(ROOT), 20)
-            assert known is not None
-            assert known.secret == "root-secret"
+            cached = await asyncio.wait_for(line.link.access_key(ROOT), 20)
+            assert cached is not None
+            assert cached.secret == "root-secret"
             await line.revoke(USER, user_id)
             await line.serve()
             await line.until_refused(token)
@@ -133,8 +133,8 @@ def test_tokens_and_known_keys_count_while_the_service_is_down(fresh: IdentityHa
     fresh.run(play())
 
 
-def test_access_keys_and_log_ins_are_looked_up(fresh: IdentityHarness) -> None:
-    """With the roles of now; wrong ones are nobody's; a revoked key is asked for again."""
+def test_access_keys_and_logins_are_looked_up(fresh: IdentityHarness) -> None:
+    """Keys carry current roles, bad credentials return None, and revoked keys are refetched."""
 
     async def play() -> None:
         async with following(fresh) as line:
@@ -165,8 +165,8 @@ def test_access_keys_and_log_ins_are_looked_up(fresh: IdentityHarness) -> None:
     fresh.run(play())
 
 
-def test_the_domain_and_the_number_of_a_project_are_looked_up(fresh: IdentityHarness) -> None:
-    """For names in ACLs and policies; a project that is not there has none, and may still come."""
+def test_project_domain_and_account_number_are_looked_up(fresh: IdentityHarness) -> None:
+    """ACLs and policies need them; an unknown project, which may yet be created, has none."""
     domain = fresh.make("domain", name="lab")["id"]
     project = fresh.make("project", name="work", domain_id=domain)["id"]
 
@@ -184,8 +184,8 @@ def test_the_domain_and_the_number_of_a_project_are_looked_up(fresh: IdentityHar
     fresh.run(play())
 
 
-def test_whom_a_policy_names_is_looked_up(fresh: IdentityHarness) -> None:
-    """Projects, users by name or id, and what IAM has made."""
+def test_policy_principals_are_resolved_to_ids(fresh: IdentityHarness) -> None:
+    """This covers projects, users by name or ID, and IAM roles."""
     user_id = user_of(fresh, fresh.token("demo"))
     role: Row = {"kind": "role", "name": "backup", "path": "/nightly/", "tags": {}}
 
@@ -193,37 +193,39 @@ def test_whom_a_policy_names_is_looked_up(fresh: IdentityHarness) -> None:
         async with fresh.database.write() as db:
             await members.create(db, fresh.authority, {**role, "project_id": ADMIN_PROJECT})
             role_id = (await members.get(db, ADMIN_PROJECT, "role", "backup"))["id"]
-        known = {
+        expected_ids = {
             ("", ""): ADMIN_PROJECT,
             ("user", "demo"): user_id,
             ("user", user_id): user_id,
             ("role", "nightly/backup"): role_id,
         }
         unknown = [("user", "samm"), ("role", "demo"), ("role", "backup"), ("user", "x/demo")]
-        named = [
-            *(PrincipalName("/".join(one), ADMIN_PROJECT, *one) for one in (*known, *unknown)),
+        principals = [
+            *(
+                PrincipalName("/".join(kind_and_name), ADMIN_PROJECT, *kind_and_name)
+                for kind_and_name in (*expected_ids, *unknown)
+            ),
             PrincipalName("none", "sam"),
         ]
         async with following(fresh) as line:
-            found = await line.link.ids_of(tuple(named))
-        assert found == {"/".join(one): (expected,) for one, expected in known.items()}
+            resolved = await line.link.ids_of(tuple(principals))
+        assert resolved == {
+            "/".join(kind_and_name): (expected,) for kind_and_name, expected in expected_ids.items()
+        }
 
     fresh.run(play())
 
 
-def test_without_the_installations_key_there_is_no_line(
-    fresh: IdentityHarness, tmp_path: Path
-) -> None:
-    """The socket answers nobody else."""
+def test_link_requires_the_installation_key(fresh: IdentityHarness, tmp_path: Path) -> None:
     del tmp_path
 
     async def play() -> None:
         async with following(fresh) as line:
             keyring = Keyring(fresh.directory / "keys")
             keyring.load()
-            stranger = IdentityLink(fresh.env, line.address, b"x" * 32, keyring)
-            stranger.start()
-            assert not await stranger.wait_synced(0.3)
-            stranger.close()
+            untrusted = IdentityLink(fresh.env, line.address, b"x" * 32, keyring)
+            untrusted.start()
+            assert not await untrusted.wait_synced(0.3)
+            untrusted.close()
 
     fresh.run(play())

@@ -1,4 +1,4 @@
-"""Groups and grants: what a log-in carries, from wherever it comes, and what takes it away."""
+"""Groups and role grants: the roles that a login gets, and their revocation."""
 
 from __future__ import annotations
 
@@ -12,13 +12,13 @@ PASSWORD = "a-password"
 
 
 def role_id(site: IdentityHarness, name: str) -> str:
-    """Id of a role of the whole cloud."""
-    found = site.admin("GET", f"/v3/roles?name={name}").body["roles"]
-    return str(found[0]["id"])
+    """Return the ID of a global role."""
+    matches = site.admin("GET", f"/v3/roles?name={name}").body["roles"]
+    return str(matches[0]["id"])
 
 
 def roles_on(site: IdentityHarness, user: str, project_id: str) -> list[str] | None:
-    """Names of the roles that a log-in on a project carries; None when it is refused."""
+    """Return the role names of a login to a project, or None if it is rejected."""
     reply = site.login(user, PASSWORD, {"project": {"id": project_id}})
     if reply.status == 401:
         return None
@@ -26,7 +26,7 @@ def roles_on(site: IdentityHarness, user: str, project_id: str) -> list[str] | N
 
 
 class Cast:
-    """A user in a group, a project with a child, all named after the test."""
+    """A user, a group, and a project with a child, all named after the test."""
 
     def __init__(self, site: IdentityHarness, name: str) -> None:
         self.name = name
@@ -40,12 +40,12 @@ class Cast:
 
 @pytest.fixture
 def cast(site: IdentityHarness, request: pytest.FixtureRequest) -> Cast:
-    """Somebody new for each test."""
+    """Provide a new user, group and projects for each test."""
     return Cast(site, request.node.name[5:60])
 
 
-def test_a_grant_is_given_seen_and_taken_away(site: IdentityHarness, cast: Cast) -> None:
-    """204 for each, 404 afterwards; the token that carried it counts no more."""
+def test_grant_is_created_checked_and_revoked(site: IdentityHarness, cast: Cast) -> None:
+    """Revoking the grant also invalidates tokens that carried the role."""
     path = f"/v3/projects/{cast.project['id']}/users/{cast.user['id']}/roles"
     member = role_id(site, "member")
     assert site.admin("PUT", f"{path}/{member}").status == 204
@@ -54,16 +54,16 @@ def test_a_grant_is_given_seen_and_taken_away(site: IdentityHarness, cast: Cast)
     assert [role["name"] for role in site.admin("GET", path).body["roles"]] == ["member"]
     scope = {"project": {"id": cast.project["id"]}}
     token = site.login(cast.name, PASSWORD, scope).headers["x-subject-token"]
-    own = f"/v3/projects/{cast.project['id']}"
-    assert site.call("GET", own, token=token).status == 200
+    project_path = f"/v3/projects/{cast.project['id']}"
+    assert site.call("GET", project_path, token=token).status == 200
     assert site.admin("DELETE", f"{path}/{member}").status == 204
     assert site.admin("DELETE", f"{path}/{member}").status == 404
-    assert site.call("GET", own, token=token).status == 401
+    assert site.call("GET", project_path, token=token).status == 401
     assert roles_on(site, cast.name, cast.project["id"]) is None
 
 
-def test_what_a_group_has_its_members_have(site: IdentityHarness, cast: Cast) -> None:
-    """Until they leave the group."""
+def test_group_members_get_the_groups_roles(site: IdentityHarness, cast: Cast) -> None:
+    """They lose the roles when they leave the group."""
     grant = f"/v3/projects/{cast.project['id']}/groups/{cast.group['id']}/roles"
     assert site.admin("PUT", f"{grant}/{role_id(site, 'reader')}").status == 204
     assert roles_on(site, cast.name, cast.project["id"]) is None
@@ -80,20 +80,18 @@ def test_what_a_group_has_its_members_have(site: IdentityHarness, cast: Cast) ->
     assert roles_on(site, cast.name, cast.project["id"]) is None
 
 
-def test_an_inherited_grant_counts_below_and_not_on_its_place(
-    site: IdentityHarness, cast: Cast
-) -> None:
-    """On projects below a project, and on all projects of a domain."""
+def test_inherited_grant_applies_to_descendants_only(site: IdentityHarness, cast: Cast) -> None:
+    """It applies to a project's subprojects, or to all projects of a domain."""
     member = role_id(site, "member")
     top = f"/v3/OS-INHERIT/projects/{cast.project['id']}/users/{cast.user['id']}/roles"
-    one = f"{top}/{member}/inherited_to_projects"
-    assert site.admin("PUT", one).status == 204
-    assert site.admin("HEAD", one).status == 204
+    inherited_grant = f"{top}/{member}/inherited_to_projects"
+    assert site.admin("PUT", inherited_grant).status == 204
+    assert site.admin("HEAD", inherited_grant).status == 204
     listed = site.admin("GET", f"{top}/inherited_to_projects").body["roles"]
     assert [role["name"] for role in listed] == ["member"]
     assert roles_on(site, cast.name, cast.project["id"]) is None
     assert roles_on(site, cast.name, cast.child["id"]) == ["member", "reader"]
-    assert site.admin("DELETE", one).status == 204
+    assert site.admin("DELETE", inherited_grant).status == 204
     assert roles_on(site, cast.name, cast.child["id"]) is None
     everywhere = (
         f"/v3/OS-INHERIT/domains/default/users/{cast.user['id']}/roles/{member}"
@@ -104,8 +102,8 @@ def test_an_inherited_grant_counts_below_and_not_on_its_place(
     assert roles_on(site, cast.name, cast.child["id"]) == ["member", "reader"]
 
 
-def test_system_grants_open_the_system_scope(site: IdentityHarness, cast: Cast) -> None:
-    """For users and for groups, and not for a domain's role."""
+def test_system_grant_allows_system_scope(site: IdentityHarness, cast: Cast) -> None:
+    """A domain-specific role cannot be granted on the system."""
     path = f"/v3/system/users/{cast.user['id']}/roles"
     scope = {"system": {"all": True}}
     assert site.login(cast.name, PASSWORD, scope).status == 401
@@ -120,10 +118,10 @@ def test_system_grants_open_the_system_scope(site: IdentityHarness, cast: Cast) 
     assert site.admin("PUT", f"{path}/{local['id']}").status == 400
 
 
-def test_a_domain_role_counts_only_through_what_it_implies(
+def test_domain_role_applies_only_through_its_implied_roles(
     site: IdentityHarness, cast: Cast
 ) -> None:
-    """It is in no token, and counts in its own domain only."""
+    """It never appears in a token and can be granted only in its own domain."""
     local = site.make("role", name=f"{cast.name}-local", domain_id="default")
     path = f"/v3/projects/{cast.project['id']}/users/{cast.user['id']}/roles/{local['id']}"
     assert site.admin("PUT", path).status == 204
@@ -133,15 +131,15 @@ def test_a_domain_role_counts_only_through_what_it_implies(
     assert site.admin("PUT", implies).status == 201
     assert roles_on(site, cast.name, cast.project["id"]) == ["reader"]
     open_to_them = site.admin("GET", f"/v3/users/{cast.user['id']}/projects").body["projects"]
-    assert [one["id"] for one in open_to_them] == [cast.project["id"]]
+    assert [project["id"] for project in open_to_them] == [cast.project["id"]]
     domain = site.make("domain", name=cast.name)
     foreign = site.make("role", name=cast.name, domain_id=domain["id"])
     other = f"/v3/projects/{cast.project['id']}/users/{cast.user['id']}/roles/{foreign['id']}"
     assert site.admin("PUT", other).status == 403
 
 
-def test_implied_roles_form_no_cycle_and_never_lead_to_admin(site: IdentityHarness) -> None:
-    """403 for a role that implies itself, also round the corner, for admin, and from cloud to domain."""
+def test_implied_roles_cannot_form_cycles_or_imply_admin(site: IdentityHarness) -> None:
+    """Direct or indirect cycles, implying admin, and global-to-domain rules return 403."""
     first, second = site.make("role", name="first"), site.make("role", name="second")
     third = site.make("role", name="third")
     local = site.make("role", name="local", domain_id="default")
@@ -156,20 +154,22 @@ def test_implied_roles_form_no_cycle_and_never_lead_to_admin(site: IdentityHarne
     assert imply(first["id"], role_id(site, "admin")) == 403
     assert imply(first["id"], local["id"]) == 403
     assert imply(first["id"], "none") == 404
-    one = f"/v3/roles/{first['id']}/implies/{second['id']}"
-    assert site.admin("HEAD", one).status == 204
-    assert site.admin("GET", one).body["role_inference"]["implies"]["name"] == "second"
-    assert site.admin("DELETE", one).status == 204
-    assert site.admin("HEAD", one).status == 404
-    every = site.admin("GET", "/v3/role_inferences").body["role_inferences"]
-    priors = {rule["prior_role"]["name"]: rule["implies"] for rule in every}
+    inference_path = f"/v3/roles/{first['id']}/implies/{second['id']}"
+    assert site.admin("HEAD", inference_path).status == 204
+    assert site.admin("GET", inference_path).body["role_inference"]["implies"]["name"] == "second"
+    assert site.admin("DELETE", inference_path).status == 204
+    assert site.admin("HEAD", inference_path).status == 404
+    inferences = site.admin("GET", "/v3/role_inferences").body["role_inferences"]
+    priors = {rule["prior_role"]["name"]: rule["implies"] for rule in inferences}
     assert [role["name"] for role in priors["second"]] == ["third"]
     assert [role["name"] for role in priors["admin"]] == ["manager"]
 
 
 @pytest.mark.parametrize("place", ["projects/none", "domains/none"])
-def test_grants_on_what_is_not_there_are_404(site: IdentityHarness, cast: Cast, place: str) -> None:
-    """And so are those to nobody, and of no role."""
+def test_grant_on_a_missing_target_returns_404(
+    site: IdentityHarness, cast: Cast, place: str
+) -> None:
+    """A missing user, group or role also returns 404."""
     member = role_id(site, "member")
     assert site.admin("PUT", f"/v3/{place}/users/{cast.user['id']}/roles/{member}").status == 404
     base = f"/v3/projects/{cast.project['id']}"
@@ -178,8 +178,8 @@ def test_grants_on_what_is_not_there_are_404(site: IdentityHarness, cast: Cast, 
     assert site.admin("PUT", f"{base}/users/{cast.user['id']}/roles/none").status == 404
 
 
-def test_a_domain_manager_grants_personas_within_the_domain(site: IdentityHarness) -> None:
-    """And neither admin nor anything outside."""
+def test_domain_manager_grants_roles_within_the_domain(site: IdentityHarness) -> None:
+    """The manager cannot grant admin, or grant roles to users outside the domain."""
     domain = site.make("domain", name="managed")
     boss = site.make("user", name="boss", password=PASSWORD, domain_id=domain["id"])
     worker = site.make("user", name="worker", domain_id=domain["id"])

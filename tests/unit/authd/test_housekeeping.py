@@ -1,4 +1,4 @@
-"""Old revocations go, younger ones stay."""
+"""Purging of old revocation events."""
 
 from __future__ import annotations
 
@@ -8,8 +8,8 @@ from core.auth.identity_wire import REVOCATION_KEPT_US
 from tests.support.identity_harness import DEMO_PASSWORD, IdentityHarness
 
 
-def test_revocations_go_when_their_tokens_have_expired(fresh: IdentityHarness) -> None:
-    """A day later; one that was made since then still counts."""
+def test_revocations_are_purged_after_their_tokens_expire(fresh: IdentityHarness) -> None:
+    """An event is purged after a day, while a newer event stays in effect."""
     headers = {"X-Subject-Token": fresh.token("demo")}
     assert fresh.admin("DELETE", "/v3/auth/tokens", headers=headers).status == 204
     fresh.env.advance(REVOCATION_KEPT_US / 1e6 + 1)

@@ -1,4 +1,4 @@
-"""Password rules and lockout, over HTTP and with a clock that moves."""
+"""Tests of password rules and lockout over HTTP, with a simulated clock."""
 
 from __future__ import annotations
 
@@ -20,34 +20,34 @@ Make = Callable[..., IdentityHarness]
 
 @pytest.fixture
 def make(tmp_path: Path) -> Iterator[Make]:
-    """A site with settings of the test's own."""
-    made: list[IdentityHarness] = []
+    """Yield a factory for an identity harness with custom settings."""
+    harnesses: list[IdentityHarness] = []
 
     def build(**chosen: Any) -> IdentityHarness:
         (tmp_path / "policy").mkdir()
         path = tmp_path / "policy" / settings.FILE
         path.write_bytes(msgspec.json.encode(chosen))
-        made.append(IdentityHarness(tmp_path))
-        return made[0]
+        harnesses.append(IdentityHarness(tmp_path))
+        return harnesses[0]
 
     yield build
-    for site in made:
+    for site in harnesses:
         site.close()
 
 
 def change(site: IdentityHarness, user: dict[str, Any], old: str, new: str) -> Reply:
-    """A user's own change of password."""
+    """Change a password through the user's self-service API."""
     body = {"user": {"original_password": old, "password": new}}
     return site.call("POST", f"/v3/users/{user['id']}/password", body)
 
 
 def shape(reply: Reply) -> tuple[int, bytes]:
-    """What a stranger learns from a refusal."""
+    """Return the parts of a response that an untrusted client can observe."""
     return reply.status, reply.raw
 
 
-def test_a_user_changes_their_password(make: Make) -> None:
-    """With the old one; the new one logs in, the old one and tokens made with it do not."""
+def test_user_changes_own_password(make: Make) -> None:
+    """The change needs the old password, and invalidates it and existing tokens."""
     site = make()
     user = site.make("user", name="u", password="first")
     token = site.login("u", "first").headers["x-subject-token"]
@@ -60,12 +60,12 @@ def test_a_user_changes_their_password(make: Make) -> None:
     assert shape(change(site, nobody, "a", "b")) == shape(change(site, user, "a", "b"))
 
 
-def test_what_ends_log_ins_ends_those_under_way(make: Make) -> None:
-    """A secret is looked at for long, and much may happen meanwhile."""
+def test_revocation_also_ends_logins_in_progress(make: Make) -> None:
+    """Password hashing is slow, so the user can be disabled during a login."""
     site = make()
     user = site.make("user", name="u", password="first")
     admin = site.token("admin")
-    for enabled in (True, False):  # the last is done first
+    for enabled in (True, False):  # The queued requests run in reverse order.
         change = {"user": {"enabled": enabled}}
         work = site.acall("PATCH", f"/v3/users/{user['id']}", change, token=admin)
         site.env.meanwhile.append(work)
@@ -75,15 +75,17 @@ def test_what_ends_log_ins_ends_those_under_way(make: Make) -> None:
     assert site.call("GET", "/v3/auth/projects", token=token).status == 200
 
 
-def test_an_old_password_is_changed_once(make: Make) -> None:
-    """Of two who change it at once, the slower one has proved nothing."""
+def test_only_one_concurrent_password_change_succeeds(make: Make) -> None:
+    """The slower request's old password is no longer valid when it commits."""
     site = make()
     user = site.make("user", name="u", password="first")
 
     async def both() -> list[Reply]:
         path = f"/v3/users/{user['id']}/password"
-        given = [{"original_password": "first", "password": new} for new in ("one", "other")]
-        return await asyncio.gather(*(site.acall("POST", path, {"user": one}) for one in given))
+        bodies = [{"original_password": "first", "password": new} for new in ("one", "other")]
+        return await asyncio.gather(
+            *(site.acall("POST", path, {"user": user_body}) for user_body in bodies)
+        )
 
     statuses = [reply.status for reply in site.run(both())]
     assert sorted(statuses) == [204, 401]
@@ -92,8 +94,7 @@ def test_an_old_password_is_changed_once(make: Make) -> None:
     ]
 
 
-def test_a_locked_password_is_changed_by_administrators_only(make: Make) -> None:
-    """400 for its user."""
+def test_only_admin_can_change_locked_password(make: Make) -> None:
     site = make()
     user = site.make("user", name="u", password="first", options={"lock_password": True})
     assert change(site, user, "first", "second").status == 400
@@ -102,8 +103,11 @@ def test_a_locked_password_is_changed_by_administrators_only(make: Make) -> None
     assert site.login("u", "second").status == 201
 
 
-def test_too_many_wrong_passwords_lock_and_tell_nothing(make: Make) -> None:
-    """Unknown, wrong and locked give the same answer; the lock passes by itself, or an administrator lifts it."""
+def test_lockout_is_indistinguishable_from_wrong_password(make: Make) -> None:
+    """Unknown users, wrong passwords and lockouts all get the same response.
+
+    A lockout expires, or an administrator can lift it.
+    """
     site = make(lockout_failure_attempts=2, lockout_duration_s=60)
     user = site.make("user", name="u", password="right")
     wrong = shape(site.login("u", "wrong"))
@@ -128,8 +132,8 @@ def test_too_many_wrong_passwords_lock_and_tell_nothing(make: Make) -> None:
     assert site.login("u", "right").status == 201
 
 
-def test_passwords_expire_and_may_then_only_be_changed(make: Make) -> None:
-    """Whoever knows the expired password is told so."""
+def test_expired_password_can_only_be_changed(make: Make) -> None:
+    """Expiry is reported only to a client that supplies the correct password."""
     site = make(password_expires_days=10)
     user = site.make("user", name="u", password="first")
     assert user["password_expires_at"] is not None
@@ -137,7 +141,7 @@ def test_passwords_expire_and_may_then_only_be_changed(make: Make) -> None:
     assert other["password_expires_at"] is None
     day = user["password_expires_at"]
     listed = site.admin("GET", f"/v3/users?password_expires_at=lte:{day}").body["users"]
-    assert user["id"] in {one["id"] for one in listed}
+    assert user["id"] in {listed_user["id"] for listed_user in listed}
     assert site.admin("GET", "/v3/users?password_expires_at=soon").status == 400
     site.env.advance(11 * DAY_S)
     refused = site.login("u", "first")
@@ -149,8 +153,8 @@ def test_passwords_expire_and_may_then_only_be_changed(make: Make) -> None:
     assert site.login("u", "second").status == 201
 
 
-def test_the_first_password_must_be_ones_own(make: Make) -> None:
-    """What an administrator set expires at once, unless the user is excepted."""
+def test_password_must_be_changed_on_first_use(make: Make) -> None:
+    """A password set by an administrator expires immediately, unless exempted."""
     site = make(change_password_upon_first_use=True)
     user = site.make("user", name="u", password="given")
     assert site.login("u", "given").status == 401
@@ -161,8 +165,8 @@ def test_the_first_password_must_be_ones_own(make: Make) -> None:
     assert site.login("v", "given").status == 201
 
 
-def test_old_passwords_do_not_come_back(make: Make) -> None:
-    """The last two are refused, older ones are not."""
+def test_recent_passwords_cannot_be_reused(make: Make) -> None:
+    """The last two passwords are rejected, but older ones are accepted."""
     site = make(unique_last_password_count=2)
     user = site.make("user", name="u", password="one")
     assert change(site, user, "one", "one").status == 400
@@ -172,8 +176,8 @@ def test_old_passwords_do_not_come_back(make: Make) -> None:
     assert change(site, user, "three", "one").status == 204
 
 
-def test_a_password_is_kept_for_its_minimum_age(make: Make) -> None:
-    """Unless an administrator set it."""
+def test_password_cannot_change_before_minimum_age(make: Make) -> None:
+    """The minimum age does not apply to a password set by an administrator."""
     site = make(minimum_password_age_days=2)
     user = site.make("user", name="u", password="one")
     assert change(site, user, "one", "two").status == 204
@@ -182,8 +186,8 @@ def test_a_password_is_kept_for_its_minimum_age(make: Make) -> None:
     assert change(site, user, "two", "three").status == 204
 
 
-def test_weak_passwords_are_refused_wherever_they_are_set(make: Make) -> None:
-    """On creation, reset and change, with the reason that was configured."""
+def test_weak_passwords_are_rejected_on_create_reset_and_change(make: Make) -> None:
+    """The error includes the configured description of the rule."""
     site = make(password_regex=r"^(?=.*\d).{7,}$", password_regex_description="seven with a digit")
     body = {"user": {"name": "u", "password": "short"}}
     refused = site.admin("POST", "/v3/users", body)
@@ -195,8 +199,8 @@ def test_weak_passwords_are_refused_wherever_they_are_set(make: Make) -> None:
     assert change(site, user, "longer7", "weak").status == 400
 
 
-def test_the_inactive_count_as_disabled(make: Make) -> None:
-    """Until an administrator enables them again; who logs in stays active."""
+def test_inactive_users_are_disabled(make: Make) -> None:
+    """A login resets the inactivity period, and re-enabling restores access."""
     site = make(disable_user_account_days_inactive=30)
     user = site.make("user", name="u", password="p")
     site.env.advance(20 * DAY_S)
@@ -221,7 +225,7 @@ def test_the_inactive_count_as_disabled(make: Make) -> None:
 
 
 def test_all_tokens_of_a_user_can_be_revoked(make: Make) -> None:
-    """By the user or an administrator, by nobody else."""
+    """Another ordinary user may not revoke them."""
     site = make()
     user = site.make("user", name="u", password="p")
     token = site.login("u", "p").headers["x-subject-token"]
@@ -231,20 +235,18 @@ def test_all_tokens_of_a_user_can_be_revoked(make: Make) -> None:
     assert site.call("GET", "/v3/auth/projects", token=token).status == 401
 
 
-def test_a_user_sees_their_projects(make: Make) -> None:
-    """And nobody else's."""
+def test_user_lists_only_own_projects(make: Make) -> None:
     site = make()
     demo = site.admin("GET", "/v3/users?name=demo").body["users"][0]["id"]
     admin = site.admin("GET", "/v3/users?name=admin").body["users"][0]["id"]
-    found = site.demo("GET", f"/v3/users/{demo}/projects").body["projects"]
-    assert [project["name"] for project in found] == ["demo"]
+    demo_projects = site.demo("GET", f"/v3/users/{demo}/projects").body["projects"]
+    assert [project["name"] for project in demo_projects] == ["demo"]
     assert site.demo("GET", f"/v3/users/{admin}/projects").status == 403
-    named = site.admin("GET", f"/v3/users/{admin}/projects?name=admin").body["projects"]
-    assert len(named) == 1
+    filtered = site.admin("GET", f"/v3/users/{admin}/projects?name=admin").body["projects"]
+    assert len(filtered) == 1
 
 
-def test_a_domain_is_nobodys_default_project(make: Make) -> None:
-    """400 on creation and change."""
+def test_domain_cannot_be_default_project(make: Make) -> None:
     site = make()
     body = {"user": {"name": "u", "default_project_id": "default"}}
     assert site.admin("POST", "/v3/users", body).status == 400
@@ -253,8 +255,11 @@ def test_a_domain_is_nobodys_default_project(make: Make) -> None:
     assert site.admin("PATCH", f"/v3/users/{user['id']}", body).status == 400
 
 
-def test_a_machine_hears_what_has_become_of_a_password(make: Make) -> None:
-    """Without counting as a log-in, so that looking locks nobody out; no user may ask, administrators included."""
+def test_only_services_can_check_password_status(make: Make) -> None:
+    """A check does not count as a login, so it cannot cause a lockout.
+
+    Users may not call it, even administrators.
+    """
     site = make(password_expires_days=1, lockout_failure_attempts=1)
     user = site.make("user", name="u", password="p")
     service = ServiceIdentity(site.env, site.keyring)

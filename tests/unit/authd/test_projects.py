@@ -1,32 +1,31 @@
-"""Projects: trees, names, and who may."""
+"""Tests of projects: hierarchy, names and access control."""
 
 from __future__ import annotations
 
 from tests.support.identity_harness import IdentityHarness
 
 
-def test_a_project_is_made_shown_changed_and_removed(site: IdentityHarness) -> None:
-    """With attributes of the client's own kept."""
-    made = site.make("project", name="one", description="d", colour="blue")
-    assert made["colour"] == "blue"
-    assert made["domain_id"] == made["parent_id"] == "default"
-    path = f"/v3/projects/{made['id']}"
+def test_project_crud(site: IdentityHarness) -> None:
+    """Extra attributes set by the client are preserved."""
+    project = site.make("project", name="one", description="d", colour="blue")
+    assert project["colour"] == "blue"
+    assert project["domain_id"] == project["parent_id"] == "default"
+    path = f"/v3/projects/{project['id']}"
     assert site.admin("PATCH", path, {"project": {"name": "uno"}}).body["project"]["name"] == "uno"
     assert site.admin("GET", path).body["project"]["colour"] == "blue"
     assert site.admin("DELETE", path).status == 204
     assert site.admin("GET", path).status == 404
 
 
-def test_names_are_unique_in_a_domain_only(site: IdentityHarness) -> None:
-    """409 twice in one domain, fine in another."""
+def test_project_names_are_unique_per_domain(site: IdentityHarness) -> None:
     site.make("project", name="twice")
     assert site.admin("POST", "/v3/projects", {"project": {"name": "twice"}}).status == 409
     domain = site.make("domain", name="other")
     site.make("project", name="twice", domain_id=domain["id"])
 
 
-def test_trees_are_five_deep_and_agree_about_being_enabled(site: IdentityHarness) -> None:
-    """403 for the sixth level, and for disabling above what is enabled."""
+def test_project_tree_limits_depth_and_disabling(site: IdentityHarness) -> None:
+    """A sixth level is forbidden, as is disabling a parent of enabled projects."""
     line = [site.make("project", name="l1")]
     for level in range(2, 6):
         line.append(site.make("project", name=f"l{level}", parent_id=line[-1]["id"]))
@@ -35,12 +34,11 @@ def test_trees_are_five_deep_and_agree_about_being_enabled(site: IdentityHarness
     top = f"/v3/projects/{line[0]['id']}"
     assert site.admin("PATCH", top, {"project": {"enabled": False}}).status == 403
     assert site.admin("DELETE", top).status == 403
-    shown = site.admin("GET", f"{top}?subtree_as_ids").body["project"]["subtree"]
-    assert list(shown) == [line[1]["id"]]
+    subtree = site.admin("GET", f"{top}?subtree_as_ids").body["project"]["subtree"]
+    assert list(subtree) == [line[1]["id"]]
 
 
-def test_bad_bodies_are_400_in_openstacks_form(site: IdentityHarness) -> None:
-    """Strings for booleans, names too long or empty, unknown domains."""
+def test_invalid_bodies_return_400_in_openstack_format(site: IdentityHarness) -> None:
     for project in (
         {"name": "x", "enabled": "true"},
         {"name": "x" * 65},
@@ -58,8 +56,8 @@ def test_bad_bodies_are_400_in_openstacks_form(site: IdentityHarness) -> None:
     assert site.admin("POST", "/v3/projects", unknown).status == 404
 
 
-def test_a_member_may_look_at_their_own_project_only(site: IdentityHarness) -> None:
-    """403 for others' projects, for lists and for changes."""
+def test_member_cannot_access_other_projects(site: IdentityHarness) -> None:
+    """A member gets 403 for other projects, for listing and for creation."""
     other = site.make("project", name="secret")
     assert site.demo("GET", f"/v3/projects/{other['id']}").status == 403
     assert site.demo("GET", "/v3/projects").status == 403
@@ -67,8 +65,8 @@ def test_a_member_may_look_at_their_own_project_only(site: IdentityHarness) -> N
     assert site.call("GET", "/v3/projects").status == 401
 
 
-def test_lists_filter_and_page(site: IdentityHarness) -> None:
-    """Exact filters, comparators, limit and marker with links that lead on."""
+def test_project_list_filters_and_paginates(site: IdentityHarness) -> None:
+    """This covers exact filters, comparators, and paging through `next` links."""
     domain = site.make("domain", name="pages")
     names = [f"page-{number}" for number in range(5)]
     for name in names:
@@ -79,20 +77,20 @@ def test_lists_filter_and_page(site: IdentityHarness) -> None:
     assert "truncated" not in listed
     loose = site.admin("GET", f"{base}&name__icontains=E-3").body["projects"]
     assert [project["name"] for project in loose] == ["page-3"]
-    seen: list[str] = []
+    paged_names: list[str] = []
     path = f"{base}&limit=2"
     while path:
         page = site.admin("GET", path).body
-        seen += [project["name"] for project in page["projects"]]
+        paged_names += [project["name"] for project in page["projects"]]
         path = (page["links"]["next"] or "").partition("/identity")[2]
-    assert sorted(seen) == names
+    assert sorted(paged_names) == names
     assert site.admin("GET", f"{base}&limit=x").status == 400
 
 
-def test_an_immutable_project_neither_changes_nor_goes(site: IdentityHarness) -> None:
-    """Until the option is lifted."""
-    made = site.make("project", name="rock", options={"immutable": True})
-    path = f"/v3/projects/{made['id']}"
+def test_immutable_project_cannot_be_updated_or_deleted(site: IdentityHarness) -> None:
+    """Deletion succeeds once the option is removed."""
+    project = site.make("project", name="rock", options={"immutable": True})
+    path = f"/v3/projects/{project['id']}"
     assert site.admin("PATCH", path, {"project": {"name": "sand"}}).status == 403
     assert site.admin("DELETE", path).status == 403
     lifted = site.admin("PATCH", path, {"project": {"options": {"immutable": None}}})

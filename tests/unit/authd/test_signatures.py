@@ -1,4 +1,4 @@
-"""EC2 and S3 signatures, which services have verified here."""
+"""Tests of the EC2 and S3 signature verification that services request."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ ACCESS, SECRET = "ROOT" * 5, "root-secret"
 def signed_v4(
     site: IdentityHarness, *, service: str = "ec2", query: bool = False
 ) -> dict[str, Any]:
-    """A request as botocore signs it, described as a front would."""
+    """Sign a request with botocore and describe it as an EC2 endpoint would."""
     del site
     request = AWSRequest("GET", f"http://{HOST}/", params={"Action": "DescribeInstances"})
     maker = SigV4QueryAuth if query else SigV4Auth
@@ -77,8 +77,8 @@ def signed_v2() -> dict[str, Any]:
 
 
 @pytest.mark.parametrize("query", [False, True])
-def test_a_version_4_signature_is_known(site: IdentityHarness, query: bool) -> None:
-    """In the header or in the query."""
+def test_version_4_signature_is_accepted(site: IdentityHarness, query: bool) -> None:
+    """The signature may be in the header or in the query string."""
     body = {"ec2Credentials": signed_v4(site, query=query)}
     reply = site.admin("POST", "/v3/ec2tokens", body)
     assert reply.status == 200, reply
@@ -87,21 +87,20 @@ def test_a_version_4_signature_is_known(site: IdentityHarness, query: bool) -> N
     assert site.call("GET", "/v3/auth/catalog", token=token).status == 200
 
 
-def test_a_version_2_signature_is_known(site: IdentityHarness) -> None:
-    """With SHA-256."""
+def test_version_2_hmac_sha256_signature_is_accepted(site: IdentityHarness) -> None:
     assert site.admin("POST", "/v3/ec2tokens", {"ec2Credentials": signed_v2()}).status == 200
 
 
-def test_only_services_may_ask(site: IdentityHarness) -> None:
-    """CVE-2025-65073: 401 without a token, 403 for users."""
+def test_signature_verification_requires_authorization(site: IdentityHarness) -> None:
+    """CVE-2025-65073: anonymous callers get 401 and ordinary users get 403."""
     for path in ("/v3/ec2tokens", "/v3/s3tokens"):
         body = {"ec2Credentials": signed_v4(site)}
         assert site.call("POST", path, body).status == 401
         assert site.demo("POST", "/v3/ec2tokens", body).status == 403
 
 
-def test_anything_changed_is_401(site: IdentityHarness) -> None:
-    """Path, verb, host, parameters, age, key."""
+def test_tampered_request_returns_401(site: IdentityHarness) -> None:
+    """Changing the path, verb, parameters, key, date, headers or body hash fails."""
     good = signed_v4(site)
     for change in (
         {"path": "/other"},
@@ -117,23 +116,23 @@ def test_anything_changed_is_401(site: IdentityHarness) -> None:
         assert site.admin("POST", "/v3/ec2tokens", body).status == 401, change
 
 
-def test_a_signature_for_s3_opens_nothing_else(site: IdentityHarness) -> None:
-    """A presigned URL is not a token, and does not become one."""
+def test_s3_signature_is_rejected_by_ec2tokens(site: IdentityHarness) -> None:
+    """A presigned S3 URL must not be exchangeable for a token."""
     for query in (False, True):
         body = {"ec2Credentials": signed_v4(site, service="s3", query=query)}
         assert site.admin("POST", "/v3/ec2tokens", body).status == 401
 
 
-def test_s3_signatures_are_verified_and_buy_no_token(site: IdentityHarness) -> None:
-    """Version 2 and version 4 strings to sign."""
+def test_s3tokens_verifies_signature_without_issuing_token(site: IdentityHarness) -> None:
+    """Both version 2 and version 4 signatures are covered."""
     plain = b"GET\n\n\nSun, 22 Nov 2026 12:00:00 GMT\n/bucket/key"
-    one = base64.b64encode(hmac.digest(SECRET.encode(), plain, "sha1")).decode()
+    v2_signature = base64.b64encode(hmac.digest(SECRET.encode(), plain, "sha1")).decode()
     scope = b"20261122/us-east-1/s3/aws4_request"
     four = b"AWS4-HMAC-SHA256\n20261122T120000Z\n" + scope + b"\n" + b"0" * 64
     key = b"AWS4" + SECRET.encode()
     for part in scope.split(b"/"):
         key = hmac.digest(key, part, "sha256")
-    for text, signature in ((plain, one), (four, hmac.digest(key, four, "sha256").hex())):
+    for text, signature in ((plain, v2_signature), (four, hmac.digest(key, four, "sha256").hex())):
         credentials = {
             "access": ACCESS,
             "token": base64.urlsafe_b64encode(text).decode(),
@@ -147,8 +146,8 @@ def test_s3_signatures_are_verified_and_buy_no_token(site: IdentityHarness) -> N
         assert site.admin("POST", "/v3/s3tokens", {"credentials": wrong}).status == 401
 
 
-def test_what_a_signature_buys_cannot_be_rescoped(site: IdentityHarness) -> None:
-    """An EC2 key is for one project; it must not become the whole system."""
+def test_ec2_token_cannot_be_rescoped(site: IdentityHarness) -> None:
+    """An EC2 key belongs to one project and must not gain a wider scope."""
     reply = site.admin("POST", "/v3/ec2tokens", {"ec2Credentials": signed_v4(site)})
     token = reply.headers["x-subject-token"]
     for scope in ({"system": {"all": True}}, {"domain": {"id": "default"}}, "unscoped"):

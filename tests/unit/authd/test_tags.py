@@ -1,4 +1,4 @@
-"""Tags of projects, and lists filtered by them."""
+"""Tests of project tags and of filtering by tags."""
 
 from __future__ import annotations
 
@@ -6,11 +6,11 @@ from authd.resource import tags
 from tests.support.identity_harness import IdentityHarness
 
 
-def test_tags_come_and_go_one_by_one_or_all_together(site: IdentityHarness) -> None:
-    """With the project, on their own, and again with the project."""
-    made = site.make("project", name="tagged", tags=["b", "a"])
-    assert made["tags"] == ["a", "b"]
-    path = f"/v3/projects/{made['id']}"
+def test_tags_can_be_changed_individually_or_together(site: IdentityHarness) -> None:
+    """Tags can be set through the project or through the tags endpoints."""
+    project = site.make("project", name="tagged", tags=["b", "a"])
+    assert project["tags"] == ["a", "b"]
+    path = f"/v3/projects/{project['id']}"
     assert site.admin("PUT", f"{path}/tags/c%20d").status == 201
     assert site.admin("HEAD", f"{path}/tags/c%20d").status == 204
     assert site.admin("GET", f"{path}/tags").body["tags"] == ["a", "b", "c d"]
@@ -24,25 +24,28 @@ def test_tags_come_and_go_one_by_one_or_all_together(site: IdentityHarness) -> N
     assert site.demo("PUT", f"{path}/tags/z").status == 403
 
 
-def test_bad_tags_are_400(site: IdentityHarness) -> None:
-    """Commas, slashes, too long, too many, twice, not a word at all."""
-    made = site.make("project", name="untagged", tags=[f"t{n}" for n in range(80)])
-    path = f"/v3/projects/{made['id']}/tags"
-    for given in (["a,b"], ["a/b"], ["x" * 256], [""], ["a", "a"], [1], "a", ["a"] * 81):
-        assert site.admin("PUT", path, {"tags": given}).status == 400, given
+def test_invalid_tags_return_400(site: IdentityHarness) -> None:
+    """Tags must be unique, non-empty, short strings without commas or slashes.
+
+    A project has at most 80.
+    """
+    project = site.make("project", name="untagged", tags=[f"t{n}" for n in range(80)])
+    path = f"/v3/projects/{project['id']}/tags"
+    for invalid_tags in (["a,b"], ["a/b"], ["x" * 256], [""], ["a", "a"], [1], "a", ["a"] * 81):
+        assert site.admin("PUT", path, {"tags": invalid_tags}).status == 400, invalid_tags
     assert site.admin("PUT", f"{path}/one-more").status == 400
     assert site.admin("PUT", f"{path}/a%2Cb").status == 400
 
 
 def test_lists_are_filtered_by_tags(site: IdentityHarness) -> None:
-    """All of, any of, not all of, none of."""
+    """This covers the `tags`, `tags-any`, `not-tags` and `not-tags-any` filters."""
     domain = site.make("domain", name="tags")
-    for name, held in (("ab", ["a", "b"]), ("a", ["a"]), ("none", [])):
-        site.make("project", name=name, domain_id=domain["id"], tags=held)
+    for name, project_tags in (("ab", ["a", "b"]), ("a", ["a"]), ("none", [])):
+        site.make("project", name=name, domain_id=domain["id"], tags=project_tags)
 
     def names(query: str) -> set[str]:
-        found = site.admin("GET", f"/v3/projects?domain_id={domain['id']}&{query}").body
-        return {project["name"] for project in found["projects"]}
+        body = site.admin("GET", f"/v3/projects?domain_id={domain['id']}&{query}").body
+        return {project["name"] for project in body["projects"]}
 
     assert names("tags=a,b") == {"ab"}
     assert names("tags-any=a,b") == {"ab", "a"}
@@ -51,10 +54,9 @@ def test_lists_are_filtered_by_tags(site: IdentityHarness) -> None:
     assert tags.fits(["a"], {"tags": "a", "not-tags": "b"})
 
 
-def test_an_immutable_project_keeps_its_tags(site: IdentityHarness) -> None:
-    """403 for each way of changing them."""
-    made = site.make("project", name="stone", tags=["a"], options={"immutable": True})
-    path = f"/v3/projects/{made['id']}/tags"
+def test_immutable_project_tags_cannot_change(site: IdentityHarness) -> None:
+    project = site.make("project", name="stone", tags=["a"], options={"immutable": True})
+    path = f"/v3/projects/{project['id']}/tags"
     assert site.admin("PUT", f"{path}/b").status == 403
     assert site.admin("DELETE", f"{path}/a").status == 403
     assert site.admin("PUT", path, {"tags": []}).status == 403

@@ -1,4 +1,4 @@
-"""Trusts: lending roles, passing them on, and what ends it."""
+"""Tests of trusts: delegation, redelegation and revocation."""
 
 from __future__ import annotations
 
@@ -13,29 +13,29 @@ PASSWORD = "a-password"
 
 
 class Parties:
-    """A trustor with roles in a project, a trustee and a third."""
+    """A trustor with a role in a project, a trustee and a third user."""
 
     def __init__(self, site: IdentityHarness, name: str) -> None:
         self.site = site
         self.name = name
         self.project: dict[str, Any] = site.make("project", name=name)
         self.ids: dict[str, str] = {}
-        for who in ("trustor", "trustee", "third"):
-            user = site.make("user", name=f"{name}-{who}", password=PASSWORD)
-            self.ids[who] = user["id"]
+        for party in ("trustor", "trustee", "third"):
+            user = site.make("user", name=f"{name}-{party}", password=PASSWORD)
+            self.ids[party] = user["id"]
         self.role = site.make("role", name=f"{name}-role")
         self.grant = (
             f"/v3/projects/{self.project['id']}/users/{self.ids['trustor']}/roles/{self.role['id']}"
         )
         assert site.admin("PUT", self.grant).status == 204
 
-    def token(self, who: str, scope: Any = None) -> str:
-        """Log in."""
-        reply = self.site.login(f"{self.name}-{who}", PASSWORD, scope)
+    def token(self, party: str, scope: Any = None) -> str:
+        """Log in as one of the parties and return the token."""
+        reply = self.site.login(f"{self.name}-{party}", PASSWORD, scope)
         return reply.headers["x-subject-token"]
 
     def lend(self, token: str = "", **attributes: Any) -> Reply:
-        """Make a trust, by the trustor in their project unless told otherwise."""
+        """Create a trust, by default as the trustor in the trustor's project."""
         token = token or self.token("trustor", {"project": {"id": self.project["id"]}})
         trust = {
             "trustor_user_id": self.ids["trustor"],
@@ -48,9 +48,11 @@ class Parties:
         trust = {key: value for key, value in trust.items() if value != "absent"}
         return self.site.call("POST", "/v3/OS-TRUST/trusts", {"trust": trust}, token=token)
 
-    def use(self, trust_id: str, who: str = "trustee") -> Reply:
-        """Log in by a trust."""
-        return self.site.login(f"{self.name}-{who}", PASSWORD, {"OS-TRUST:trust": {"id": trust_id}})
+    def use(self, trust_id: str, party: str = "trustee") -> Reply:
+        """Log in with a trust scope."""
+        return self.site.login(
+            f"{self.name}-{party}", PASSWORD, {"OS-TRUST:trust": {"id": trust_id}}
+        )
 
 
 NUMBERS = itertools.count()
@@ -58,37 +60,37 @@ NUMBERS = itertools.count()
 
 @pytest.fixture
 def parties(site: IdentityHarness) -> Parties:
-    """New ones for each test."""
+    """Return new parties for each test."""
     return Parties(site, f"case-{next(NUMBERS)}")
 
 
-def test_a_trustee_acts_with_the_roles_that_were_lent(parties: Parties) -> None:
-    """As themselves or, when impersonating, as the trustor; nobody else can."""
-    made = parties.lend(roles=[{"name": f"{parties.name}-role"}]).body["trust"]
-    assert [role["id"] for role in made["roles"]] == [parties.role["id"]]
-    token = parties.use(made["id"]).body["token"]
+def test_trustee_acts_with_delegated_roles(parties: Parties) -> None:
+    """With impersonation, the token's user is the trustor. No third user can use it."""
+    trust = parties.lend(roles=[{"name": f"{parties.name}-role"}]).body["trust"]
+    assert [role["id"] for role in trust["roles"]] == [parties.role["id"]]
+    token = parties.use(trust["id"]).body["token"]
     assert token["user"]["id"] == parties.ids["trustee"]
     assert [role["id"] for role in token["roles"]] == [parties.role["id"]]
-    assert parties.use(made["id"], "third").status in {401, 403}
+    assert parties.use(trust["id"], "third").status in {401, 403}
     other = parties.lend(impersonation=True).body["trust"]
     assert parties.use(other["id"]).body["token"]["user"]["id"] == parties.ids["trustor"]
 
 
-def test_a_trust_is_seen_and_ended_by_its_parties_only(parties: Parties) -> None:
-    """The trustor ends it; the trustee and strangers do not."""
-    made = parties.lend().body["trust"]
-    path = f"/v3/OS-TRUST/trusts/{made['id']}"
+def test_trustor_can_read_and_delete_trust(parties: Parties) -> None:
+    """The trustee cannot delete the trust, and other users cannot read it."""
+    trust = parties.lend().body["trust"]
+    path = f"/v3/OS-TRUST/trusts/{trust['id']}"
     site, project = parties.site, {"project": {"id": parties.project["id"]}}
     trustor = parties.token("trustor", project)
-    assert site.call("GET", path, token=trustor).body["trust"]["id"] == made["id"]
+    assert site.call("GET", path, token=trustor).body["trust"]["id"] == trust["id"]
     assert site.call("GET", f"{path}/roles", token=trustor).body["roles"]
-    one = f"{path}/roles/{parties.role['id']}"
-    assert site.call("HEAD", one, token=trustor).status == 200
+    role_path = f"{path}/roles/{parties.role['id']}"
+    assert site.call("HEAD", role_path, token=trustor).status == 200
     assert site.call("GET", f"{path}/roles/none", token=trustor).status == 404
-    mine = f"/v3/OS-TRUST/trusts?trustor_user_id={parties.ids['trustor']}"
-    assert len(site.call("GET", mine, token=trustor).body["trusts"]) == 1
+    trustor_list_path = f"/v3/OS-TRUST/trusts?trustor_user_id={parties.ids['trustor']}"
+    assert len(site.call("GET", trustor_list_path, token=trustor).body["trusts"]) == 1
     assert site.call("GET", "/v3/OS-TRUST/trusts", token=trustor).status == 403
-    token = parties.use(made["id"]).headers["x-subject-token"]
+    token = parties.use(trust["id"]).headers["x-subject-token"]
     assert site.call("DELETE", path, token=token).status == 403
     assert site.demo("GET", path).status == 403
     assert site.call("DELETE", path, token=trustor).status == 204
@@ -113,31 +115,33 @@ def test_a_trust_is_seen_and_ended_by_its_parties_only(parties: Parties) -> None
         ({"allow_redelegation": True, "redelegation_count": 4}, 403),
     ],
 )
-def test_a_trust_that_makes_no_sense_is_refused(
+def test_invalid_trust_is_rejected(
     parties: Parties, attributes: dict[str, Any], status: int
 ) -> None:
-    """Roles that the trustor lacks, wrong types, past ends."""
+    """Cases include roles that the trustor lacks, wrong types and past expiry."""
     assert parties.lend(**attributes).status == status
 
 
-def test_nobody_lends_what_belongs_to_others(parties: Parties) -> None:
-    """403 when the trustor is not the caller, whoever calls."""
+def test_only_the_trustor_can_create_a_trust(parties: Parties) -> None:
+    """Even an administrator gets 403 when naming another user as trustor."""
     third = parties.token("third")
     assert parties.lend(third).status == 403
     assert parties.lend(parties.site.token("admin")).status == 403
 
 
-def test_uses_are_counted(parties: Parties) -> None:
-    """After the last one there is no such trust any more."""
-    made = parties.lend(remaining_uses=2).body["trust"]
-    assert parties.use(made["id"]).status == 201
-    assert parties.use(made["id"]).status == 201
-    assert parties.use(made["id"]).status in {403, 404}
-    assert parties.site.admin("GET", f"/v3/OS-TRUST/trusts/{made['id']}").status == 404
+def test_trust_is_deleted_after_last_remaining_use(parties: Parties) -> None:
+    trust = parties.lend(remaining_uses=2).body["trust"]
+    assert parties.use(trust["id"]).status == 201
+    assert parties.use(trust["id"]).status == 201
+    assert parties.use(trust["id"]).status in {403, 404}
+    assert parties.site.admin("GET", f"/v3/OS-TRUST/trusts/{trust['id']}").status == 404
 
 
-def test_a_trust_is_passed_on_within_its_limits(parties: Parties) -> None:
-    """No more roles, no longer, no deeper; ending the first ends what came from it."""
+def test_redelegation_stays_within_parent_trust_limits(parties: Parties) -> None:
+    """A redelegated trust cannot outlast or go deeper than its parent allows.
+
+    Deleting the parent also ends it.
+    """
     first = parties.lend(
         impersonation=True,
         allow_redelegation=True,
@@ -165,10 +169,10 @@ def test_a_trust_is_passed_on_within_its_limits(parties: Parties) -> None:
 
 
 @pytest.mark.parametrize("what", ["grant", "role", "trustor", "project"])
-def test_a_trust_ends_with_what_it_rests_on(parties: Parties, what: str) -> None:
-    """When the trustor loses the role or goes, or the role or the project goes."""
-    made = parties.lend().body["trust"]
-    token = parties.use(made["id"]).headers["x-subject-token"]
+def test_trust_ends_when_a_dependency_is_deleted(parties: Parties, what: str) -> None:
+    """Deleting the grant, role, trustor or project invalidates the trust's tokens."""
+    trust = parties.lend().body["trust"]
+    token = parties.use(trust["id"]).headers["x-subject-token"]
     path = {
         "grant": parties.grant,
         "role": f"/v3/roles/{parties.role['id']}",
@@ -176,25 +180,25 @@ def test_a_trust_ends_with_what_it_rests_on(parties: Parties, what: str) -> None
         "project": f"/v3/projects/{parties.project['id']}",
     }[what]
     assert parties.site.admin("DELETE", path).status == 204
-    assert parties.use(made["id"]).status in {401, 403, 404}
+    assert parties.use(trust["id"]).status in {401, 403, 404}
     assert parties.site.call("GET", "/v3/auth/catalog", token=token).status == 401
 
 
-def test_an_application_credential_makes_no_trusts(parties: Parties) -> None:
-    """Not even an unrestricted one: a trust would lend all the roles of its user."""
+def test_application_credential_cannot_create_trusts(parties: Parties) -> None:
+    """This holds even if it is unrestricted, as a trust could delegate any user role."""
     site = parties.site
     token = parties.token("trustor", {"project": {"id": parties.project["id"]}})
     path = f"/v3/users/{parties.ids['trustor']}/application_credentials"
     body = {"application_credential": {"name": "a", "unrestricted": True}}
-    made = site.call("POST", path, body, token=token).body["application_credential"]
-    given = {"id": made["id"], "secret": made["secret"]}
-    identity = {"methods": ["application_credential"], "application_credential": given}
+    credential = site.call("POST", path, body, token=token).body["application_credential"]
+    proof = {"id": credential["id"], "secret": credential["secret"]}
+    identity = {"methods": ["application_credential"], "application_credential": proof}
     reply = site.call("POST", "/v3/auth/tokens", {"auth": {"identity": identity}})
     assert parties.lend(reply.headers["x-subject-token"]).status == 403
 
 
-def test_what_was_lent_ends_with_the_lenders_domain(site: IdentityHarness) -> None:
-    """Also when trustee and project are of another domain, and the trustee acts as themselves."""
+def test_disabling_trustor_domain_invalidates_trust_tokens(site: IdentityHarness) -> None:
+    """The trustee and project are in another domain, and impersonation is off."""
     domain = site.make("domain", name="lenders")
     project = site.make("project", name="neutral")
     lender = site.make("user", name="lender", password=PASSWORD, domain_id=domain["id"])
@@ -212,14 +216,16 @@ def test_what_was_lent_ends_with_the_lenders_domain(site: IdentityHarness) -> No
         "roles": [{"id": member}],
     }
     token = reply.headers["x-subject-token"]
-    made = site.call("POST", "/v3/OS-TRUST/trusts", {"trust": trust}, token=token).body["trust"]
-    lent = site.login("friend", PASSWORD, {"OS-TRUST:trust": {"id": made["id"]}})
+    created_trust = site.call("POST", "/v3/OS-TRUST/trusts", {"trust": trust}, token=token).body[
+        "trust"
+    ]
+    lent = site.login("friend", PASSWORD, {"OS-TRUST:trust": {"id": created_trust["id"]}})
     token = lent.headers["x-subject-token"]
-    own = f"/v3/projects/{project['id']}"
-    assert site.call("GET", own, token=token).status == 200
+    project_path = f"/v3/projects/{project['id']}"
+    assert site.call("GET", project_path, token=token).status == 200
     path = f"/v3/domains/{domain['id']}"
     assert site.admin("PATCH", path, {"domain": {"enabled": False}}).status == 200
-    assert site.call("GET", own, token=token).status == 401
+    assert site.call("GET", project_path, token=token).status == 401
 
 
 @pytest.mark.parametrize(
@@ -231,17 +237,17 @@ def test_what_was_lent_ends_with_the_lenders_domain(site: IdentityHarness) -> No
         ("PATCH", "/v3/domains/{domain}", {"domain": {"enabled": False}}),
     ],
 )
-def test_who_is_shut_out_does_not_stay_as_somebody_else(
+def test_revoking_trustee_invalidates_impersonation_tokens(
     site: IdentityHarness, method: str, path: str, body: Any
 ) -> None:
-    """A trust with impersonation makes tokens of its trustor: they end with the trustee's other sessions all the same."""
+    """These tokens name the trustor, but must end with the trustee's other sessions."""
     parties = Parties(site, f"party-{next(NUMBERS)}")
     domain = site.make("domain", name=parties.name)
     friend = site.make("user", name="friend", password=PASSWORD, domain_id=domain["id"])
-    made = parties.lend(trustee_user_id=friend["id"], impersonation=True).body["trust"]
-    lent = site.login("friend", PASSWORD, {"OS-TRUST:trust": {"id": made["id"]}}, domain["id"])
+    trust = parties.lend(trustee_user_id=friend["id"], impersonation=True).body["trust"]
+    lent = site.login("friend", PASSWORD, {"OS-TRUST:trust": {"id": trust["id"]}}, domain["id"])
     token = lent.headers["x-subject-token"]
     assert site.call("GET", "/v3/auth/projects", token=token).status == 200
-    place = path.format(trustee=friend["id"], domain=domain["id"])
-    assert site.admin(method, place, body).status in {200, 204}
+    target_path = path.format(trustee=friend["id"], domain=domain["id"])
+    assert site.admin(method, target_path, body).status in {200, 204}
     assert site.call("GET", "/v3/auth/projects", token=token).status == 401

@@ -1,4 +1,4 @@
-"""A server whose every answer a test writes itself, on a random port."""
+"""Scripted HTTP server on a random port, for tests that write each response."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ Script = Callable[[asyncio.StreamReader, asyncio.StreamWriter], Awaitable[None]]
 
 @asynccontextmanager
 async def serving(script: Script) -> AsyncIterator[str]:
-    """Run `script` for each connection; the address as http://host:port."""
+    """Run `script` for each connection, and yield the URL as http://host:port."""
 
     async def connected(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         try:
@@ -30,11 +30,11 @@ async def serving(script: Script) -> AsyncIterator[str]:
 
 
 async def head_of(reader: asyncio.StreamReader) -> bytes:
-    """The next request's head."""
+    """Read the head of the next request."""
     return await reader.readuntil(b"\r\n\r\n")
 
 
 def answer(body: bytes = b"", status: str = "200 OK", *lines: str) -> bytes:
-    """A response with Content-Length."""
+    """Return a raw HTTP response with a Content-Length header."""
     head = "".join(f"{line}\r\n" for line in lines)
     return f"HTTP/1.1 {status}\r\n{head}Content-Length: {len(body)}\r\n\r\n".encode() + body

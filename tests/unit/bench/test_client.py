@@ -9,8 +9,8 @@ from bench.connection import Pool
 from tests.unit.bench.serving import answer, head_of, serving
 
 
-def test_connections_are_kept_and_shared_by_later_requests():
-    """Twenty requests in a row need one connection, four at once need four."""
+def test_connections_are_reused():
+    """Twenty sequential requests need one connection; four concurrent ones need four."""
     connected = 0
 
     async def script(reader, writer):
@@ -34,8 +34,11 @@ def test_connections_are_kept_and_shared_by_later_requests():
     asyncio.run(main())
 
 
-def test_a_request_that_meets_a_closed_connection_is_sent_again():
-    """A server may close an idle connection at any time; only then, and only once, is it repeated."""
+def test_request_on_closed_idle_connection_is_retried():
+    """A server may close an idle connection at any time.
+
+    Only that case is retried, and only once.
+    """
     served = 0
 
     async def script(reader, writer):
@@ -44,7 +47,7 @@ def test_a_request_that_meets_a_closed_connection_is_sent_again():
         served += 1
         writer.write(answer(b"%d" % served))
         await writer.drain()
-        await head_of(reader)  # taken, and left without an answer
+        await head_of(reader)  # Read the next request, then close without responding.
 
     async def main():
         async with serving(script) as url:
@@ -59,8 +62,8 @@ def test_a_request_that_meets_a_closed_connection_is_sent_again():
 @pytest.mark.parametrize(
     "wire", [b"", b"HTTP/1.1 200 OK\r\nContent-Length: 9\r\n\r\nshort", b"nonsense\r\n\r\n"]
 )
-def test_a_torn_answer_is_a_failure(wire):
-    """Nothing, half of it, or something else: never an answer, and never sent twice."""
+def test_truncated_response_fails_without_retry(wire):
+    """An empty, partial or malformed response raises Failed."""
     requests = 0
 
     async def script(reader, writer):
@@ -79,8 +82,7 @@ def test_a_torn_answer_is_a_failure(wire):
     assert requests == 1
 
 
-def test_no_server_is_a_failure():
-    """With the address in its message."""
+def test_unreachable_server_error_names_the_address():
 
     async def main():
         async with S3Client("http://127.0.0.1:1", "a", "s") as client:
@@ -90,16 +92,16 @@ def test_no_server_is_a_failure():
     asyncio.run(main())
 
 
-def test_only_http_endpoints_are_taken():
-    """Without a scheme or with TLS."""
+def test_only_http_endpoints_are_accepted():
+    """Endpoints without a scheme or with HTTPS are rejected."""
     for endpoint in ("127.0.0.1:8080", "https://127.0.0.1"):
         with pytest.raises(Failed):
             S3Client(endpoint, "a", "s")
 
 
 @pytest.mark.parametrize("size", [None, 3_000_000])
-def test_a_stream_goes_up_counted_or_chunked(size):
-    """Three pieces from an asynchronous iterator arrive as they were."""
+def test_streamed_upload_with_content_length_or_chunked(size):
+    """Three chunks from an async iterator arrive unchanged."""
     got = []
 
     async def script(reader, writer):
@@ -131,8 +133,8 @@ def test_a_stream_goes_up_counted_or_chunked(size):
     assert b"".join(got) == b"a" * 1_000_000 + b"b" * 1_000_000 + b"c" * 1_000_000
 
 
-def test_an_early_answer_ends_an_upload():
-    """A server that refuses the body is heard, although the body would never end."""
+def test_early_response_ends_upload():
+    """The client receives the server's rejection even though the body is endless."""
 
     async def script(reader, writer):
         await head_of(reader)
@@ -156,8 +158,8 @@ def test_an_early_answer_ends_an_upload():
     asyncio.run(main())
 
 
-def test_a_download_comes_in_pieces_and_its_connection_is_used_again():
-    """20 MB, read slowly; one that is left in the middle closes its connection instead."""
+def test_streamed_download_reuses_its_connection():
+    """A fully read 20 MB download keeps its connection; an abandoned one closes it."""
     connected = 0
     body = bytes(range(256)) * 78125
 
@@ -189,8 +191,8 @@ def test_a_download_comes_in_pieces_and_its_connection_is_used_again():
     asyncio.run(main())
 
 
-def test_swift_logs_in_and_asks_below_its_storage_url():
-    """The token goes with every request, names are quoted."""
+def test_swift_client_authenticates_and_uses_storage_url():
+    """Requests carry the token, and names are percent-encoded."""
     heads = []
 
     async def script(reader, writer):
@@ -216,8 +218,8 @@ def test_swift_logs_in_and_asks_below_its_storage_url():
     assert heads[2].startswith("GET /v1/AUTH_a/c?format=json&prefix=p%26 HTTP/1.1")
 
 
-def test_s3_lists_page_after_page():
-    """A full page is followed by the next, after its last name."""
+def test_s3_client_paginates_listings():
+    """After a full page, the client requests the keys after its last name."""
     namespace = 'xmlns="http://s3.amazonaws.com/doc/2006-03-01/"'
     heads = []
 
@@ -235,8 +237,8 @@ def test_s3_lists_page_after_page():
 
     async def main():
         async with serving(script) as url, S3Client(url, "a", "s") as client:
-            found = [entry.name for entry in await client.list("b")]
-            assert found == [*names, "a&b"]
+            listed_names = [entry.name for entry in await client.list("b")]
+            assert listed_names == [*names, "a&b"]
 
     asyncio.run(main())
     assert "start-after=0999" in heads[1]

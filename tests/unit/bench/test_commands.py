@@ -12,7 +12,7 @@ import pytest
 from bench import compute
 
 
-def test_compute(
+def test_compute_benchmark_runs(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     monkeypatch.setattr(compute, "ROUNDS", 2)
@@ -31,7 +31,7 @@ def test_compute(
         "bench.ring --part-power 8",
     ],
 )
-def test_other_modules(command: str) -> None:
+def test_benchmark_modules_run(command: str) -> None:
     arguments = [sys.executable, "-m", *command.split()]
     result = subprocess.run(arguments, capture_output=True, text=True, timeout=600, check=False)
     assert (result.returncode, bool(result.stdout)) == (0, True), result.stderr

@@ -1,4 +1,4 @@
-"""The identity benchmark: what it sends, what it counts, what it says."""
+"""Tests of the identity benchmark's requests, counters and report."""
 
 from __future__ import annotations
 
@@ -10,23 +10,22 @@ from core.real import RealEnv
 ACCOUNT = Account("ringstack", "http://127.0.0.1:1/identity", "me", "pw", "mine", [])
 
 
-def test_a_log_in_is_for_a_project() -> None:
-    """By password, in the default domain."""
+def test_login_body_is_project_scoped() -> None:
     auth = json.loads(login_body(ACCOUNT))["auth"]
     assert auth["identity"]["password"]["user"]["password"] == "pw"
     assert auth["scope"]["project"]["name"] == "mine"
 
 
 def test_offline_verification_counts_each_token() -> None:
-    """New ones and a known one, without errors."""
-    new, known = offline(RealEnv(), 200)
+    """Both new and cached tokens are verified without errors."""
+    new, cached = offline(RealEnv(), 200)
     assert new.rate > 0
-    assert known.rate > 0
-    assert new.errors == known.errors == 0
+    assert cached.rate > 0
+    assert new.errors == cached.errors == 0
 
 
-def test_a_report_compares_with_the_peer(capsys) -> None:
-    """In a table, as JSON, and by how many times."""
+def test_report_compares_with_peer(capsys) -> None:
+    """The report is available as a table and as JSON, and includes the ratio."""
     figures = [
         Figure("ringstack", "validation", 500.0, 1.0, 2.0, 0, 1.0),
         Figure("Keystone", "validation", 20.0, 1.0, 2.0, 1, 1.0),

@@ -10,12 +10,11 @@ from bench.load import FAILURES_IN_A_ROW_MAX
 GOOD = Answer(200, b"", b"")
 
 
-def run(action, numbers, *, check=lambda number, answer: None, connections=4, seconds=60.0):
+def run(action, numbers, *, check=lambda number, response: None, connections=4, seconds=60.0):
     return asyncio.run(load.run(action, check, numbers, connections=connections, seconds=seconds))
 
 
-def test_each_number_is_done_once_and_the_run_ends_with_them():
-    """Whatever the number of connections."""
+def test_each_operation_runs_once_and_the_run_ends():
 
     async def action(number):
         await asyncio.sleep(0)
@@ -28,16 +27,16 @@ def test_each_number_is_done_once_and_the_run_ends_with_them():
     assert tally.rate == 100 / tally.seconds
 
 
-def test_failures_and_bad_answers_are_counted_by_reason_and_not_as_operations():
-    """Every third fails, every third answers badly."""
+def test_errors_are_counted_by_reason_not_as_operations():
+    """One third of the requests fail, and another third return status 500."""
 
     async def action(number):
         if number % 3 == 0:
             raise Failed("ConnectionFailed")
         return Answer(500 if number % 3 == 1 else 200, b"", b"")
 
-    def check(number, answer):
-        return None if answer.status == 200 else f"answered {answer.status}"
+    def check(number, response):
+        return None if response.status == 200 else f"answered {response.status}"
 
     tally = run(action, iter(range(30)), check=check)
     assert tally.errors == {"ConnectionFailed": 10, "answered 500": 10}
@@ -45,7 +44,7 @@ def test_failures_and_bad_answers_are_counted_by_reason_and_not_as_operations():
 
 
 def test_a_dead_server_ends_the_run():
-    """Each connection gives up after so many failures in a row."""
+    """Each connection stops after FAILURES_IN_A_ROW_MAX consecutive failures."""
 
     async def action(number):
         raise Failed("NoConnection")
@@ -55,8 +54,8 @@ def test_a_dead_server_ends_the_run():
     assert tally.rate == 0
 
 
-def test_time_ends_a_run_after_the_request_under_way():
-    """With no time at all each connection still finishes one."""
+def test_deadline_lets_requests_in_progress_finish():
+    """With a duration of zero, each connection still completes one request."""
 
     async def action(number):
         return GOOD
@@ -65,8 +64,8 @@ def test_time_ends_a_run_after_the_request_under_way():
     assert len(tally.latencies) == 3
 
 
-def test_rounds_add_up():
-    """Two rounds of one case are one case of twice the length."""
+def test_tallies_of_rounds_can_be_added():
+    """Adding two tallies combines their operations and durations."""
 
     async def action(number):
         return GOOD

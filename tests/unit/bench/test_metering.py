@@ -1,4 +1,4 @@
-"""The hosts of `bench.metering` report what real ones do."""
+"""Tests that the simulated hosts of `bench.metering` report the real meters."""
 
 from __future__ import annotations
 
@@ -6,12 +6,13 @@ from bench.metering import statistics_of
 from computed.agent.readings import Busy, of_parts, of_server
 from meterd.collection.meters import OF_SERVERS, names_of
 
-OF_FLAVORS = {"disk.root.size", "disk.ephemeral.size"}  # no host tells them
+# These come from the flavor, not from the host.
+OF_FLAVORS = {"disk.root.size", "disk.ephemeral.size"}
 
 
 def test_a_simulated_guest_has_all_meters() -> None:
     stats = statistics_of("tap1")
     readings = [of_server("s", stats, Busy(0, 0), 1), *of_parts("s", stats)]
-    assert {name for one in readings for name in one.values} == set(
+    assert {name for reading in readings for name in reading.values} == set(
         names_of(OF_SERVERS)
     ) - OF_FLAVORS

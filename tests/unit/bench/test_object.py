@@ -21,15 +21,14 @@ from cli.testing.bench import CHOICES, bench
         ["mixed", "--data", "/nowhere", "--own"],
     ],
 )
-def test_what_makes_no_sense_is_refused(arguments):
-    """With a usage message, before anything is started."""
+def test_invalid_arguments_are_rejected(arguments):
+    """The command prints its usage before starting anything."""
     result = CliRunner().invoke(bench, arguments)
     assert result.exit_code == 2
     assert "Usage" in result.output
 
 
-def test_a_cloud_that_is_down_is_named(tmp_path):
-    """With what to do about it."""
+def test_stopped_cloud_error_suggests_ringstack_up(tmp_path):
     result = CliRunner().invoke(main, ["bench", "object", "--data", str(tmp_path / "none")])
     assert result.exit_code == 1
     assert "ringstack up" in result.output
@@ -38,8 +37,8 @@ def test_a_cloud_that_is_down_is_named(tmp_path):
 @pytest.mark.slow
 @pytest.mark.long
 @pytest.mark.parametrize("sizes", [("4k",), ("4k", "64k", "1m")])
-def test_both_apis_are_measured_on_a_cloud_of_its_own(tmp_path, sizes):
-    """Every case has operations and no errors; the cloud is gone afterwards."""
+def test_both_apis_are_measured_on_a_temporary_cloud(tmp_path, sizes):
+    """Every case completes operations without errors, and the cloud is then removed."""
     arguments = ["bench", "object", "--seconds", "0.2", "--rounds", "1", "--json"]
     arguments += ["--sizes", ",".join(sizes)]
     result = CliRunner().invoke(main, [*arguments, "--scratch", str(tmp_path)])
@@ -55,13 +54,13 @@ def test_both_apis_are_measured_on_a_cloud_of_its_own(tmp_path, sizes):
     assert list(tmp_path.iterdir()) == []
 
 
-def test_the_command_offers_what_the_benchmark_can_do():
-    """The lists are written twice, so that `--help` needs no heavy imports."""
+def test_cli_choices_match_benchmark_constants():
+    """The lists are duplicated so that `--help` needs no heavy imports."""
     assert CHOICES["operations"] == OPERATIONS
     assert CHOICES["sizes"] == tuple(SIZES)
 
 
-def test_a_peer_without_credentials_is_refused():
-    """With the name of what is missing."""
+def test_peer_without_credentials_is_rejected():
+    """The error names the missing environment variable."""
     with pytest.raises(Failed, match="PEER_SECRET_ACCESS_KEY"):
         target_of_endpoint("http://127.0.0.1:1", [], {"PEER_ACCESS_KEY_ID": "a"})

@@ -9,7 +9,7 @@ from bench.peer_swift import FILTERS, PROXY_PIPELINE, WORKERS, SwiftPeer, common
 
 
 class Pipe(asyncio.Transport):
-    """Keeps what is written."""
+    """Transport that records the bytes written to it."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -28,8 +28,8 @@ def talk(*pieces: bytes) -> bytes:
     return pipe.written
 
 
-def test_the_stand_in_speaks_enough_of_memcached():
-    """Values with line breaks in them, in any pieces."""
+def test_memcache_stub_implements_required_commands():
+    """Values may contain line breaks, and input may be split at any byte."""
     wire = b"set k 2 0 4\r\na\r\nb\r\nget k x\r\nadd k 0 0 1\r\nz\r\nincr n 1\r\n"
     wire += b"set n 0 0 1\r\n5\r\nincr n 3\r\ndecr n 10\r\ndelete k\r\ndelete k\r\nget k\r\n"
     expected = (
@@ -42,13 +42,12 @@ def test_the_stand_in_speaks_enough_of_memcached():
 
 
 def test_every_filter_of_the_pipeline_is_configured():
-    """A missing section would stop the peer's proxy at its start."""
-    known = {*FILTERS, "cache", "tempauth", "proxy-server"}
-    assert set(PROXY_PIPELINE.split()) == known
+    """A missing section would prevent the peer's proxy from starting."""
+    configured = {*FILTERS, "cache", "tempauth", "proxy-server"}
+    assert set(PROXY_PIPELINE.split()) == configured
 
 
-def test_the_peer_stays_in_its_directory(tmp_path):
-    """Every path in its configuration is below it."""
+def test_peer_configuration_paths_stay_in_its_directory(tmp_path):
     peer = SwiftPeer(Path("/python"), tmp_path / "swift")
     assert peer.pids == []
     for kind in WORKERS:

@@ -19,15 +19,15 @@ BUSY = "import time, sys; end = time.process_time() + 0.05\nwhile time.process_t
     st.integers(1, 99999),
     st.lists(st.integers(0, 10**9), min_size=4, max_size=4),
 )
-def test_a_process_may_have_any_name(name, parent, ticks):
-    """Brackets and spaces in it do not shift the fields."""
+def test_parse_stat_handles_any_process_name(name, parent, ticks):
+    """Parentheses and spaces in the name do not shift the fields."""
     fields = ["0"] * 8 + [str(number) for number in ticks] + ["0"] * 30
     line = f"7 ({name}) S {parent} {' '.join(['0', *fields])}"
     assert parse_stat(line) == (parent, sum(ticks))
 
 
-def test_a_tree_is_a_process_and_what_descends_from_it():
-    """A child and its reaped grandchild count, this process does not."""
+def test_process_tree_includes_descendants():
+    """A child's CPU time includes its reaped grandchild, but its tree has no parent."""
     script = f"import subprocess, sys; subprocess.run([sys.executable, '-c', {BUSY!r}])\n"
     script += "print('done', flush=True); sys.stdin.read()"
     child = subprocess.Popen(
@@ -45,7 +45,6 @@ def test_a_tree_is_a_process_and_what_descends_from_it():
     assert memory_bytes([child.pid]) == 0
 
 
-def test_the_file_system_of_a_directory_is_known(tmp_path):
-    """The nearest mount decides; a directory below no mount that can be seen (in a chroot) has none."""
+def test_file_system_of_uses_nearest_mount(tmp_path):
     assert file_system_of(Path("/proc/self")) == "proc"
     assert file_system_of(tmp_path) != "proc"

@@ -28,32 +28,31 @@ def framed(body: bytes, framing: str, chunk: int) -> bytes:
     st.booleans(),
 )
 @example(b"", CHUNKED, 1, [1] * 40, True)
-def test_every_framing_survives_every_split(body, framing, chunk, cuts, interim):
-    """The body comes out whole however the bytes of the response are cut."""
+def test_parser_handles_every_framing_and_split(body, framing, chunk, cuts, interim):
+    """The body is parsed completely wherever the response bytes are split."""
     wire = b"HTTP/1.1 200 OK\r\nX-One: 1\r\n" + framed(body, framing, chunk)
     if interim:
         wire = b"HTTP/1.1 100 Continue\r\n\r\n" + wire
     parser = ResponseParser()
-    taken = []
+    chunks = []
     for size in cuts:
         piece, wire = wire[:size], wire[size:]
         parser.feed(piece)
-        taken += parser.take()
+        chunks += parser.take()
     parser.feed(wire)
     if framing == ENDLESS:
         assert not parser.complete
         parser.eof()
     assert parser.complete
     assert parser.status == 200
-    assert b"".join(taken + parser.take()) == body
+    assert b"".join(chunks + parser.take()) == body
     assert parser.body_bytes == len(body)
     assert parser.keep_alive == (framing != ENDLESS)
     assert header_fields(parser.head)["x-one"] == "1"
 
 
 @given(st.lists(st.binary(max_size=60), max_size=6))
-def test_garbage_is_a_bad_response_and_nothing_else(pieces):
-    """No input makes the parser fail in another way."""
+def test_garbage_input_raises_only_bad_response(pieces):
     parser = ResponseParser()
     try:
         for piece in pieces:
@@ -74,8 +73,7 @@ def test_garbage_is_a_bad_response_and_nothing_else(pieces):
     st.integers(0, 80),
     st.integers(0, 255),
 )
-def test_a_changed_byte_never_escapes_as_another_error(wire, place, byte):
-    """Mutations of good responses end well or as BadResponse."""
+def test_mutated_response_parses_or_raises_bad_response(wire, place, byte):
     changed = bytearray(wire)
     changed[place % len(changed)] = byte
     parser = ResponseParser()
@@ -104,23 +102,23 @@ def test_a_changed_byte_never_escapes_as_another_error(wire, place, byte):
         b"x" * 300_000,
     ],
 )
-def test_broken_framing_is_refused(wire):
-    """Ambiguous, malformed and endless heads, and bytes after the end."""
+def test_invalid_framing_is_rejected(wire):
+    """Cases include ambiguous, malformed and oversized heads, and trailing bytes."""
     with pytest.raises(BadResponse):
         ResponseParser().feed(wire)
 
 
 @pytest.mark.parametrize("status", [204, 304])
-def test_some_statuses_have_no_body(status):
-    """RFC 9112 section 6.3: whatever Content-Length says."""
+def test_204_and_304_have_no_body(status):
+    """RFC 9112 section 6.3 requires this regardless of Content-Length."""
     parser = ResponseParser()
     parser.feed(b"HTTP/1.1 %d X\r\nContent-Length: 7\r\n\r\n" % status)
     assert parser.complete
     assert parser.length == 7
 
 
-def test_the_answer_to_head_has_a_length_and_no_body():
-    """And the parser can be used again."""
+def test_head_response_has_length_but_no_body():
+    """The parser can be reused for the next response."""
     parser = ResponseParser()
     parser.start(bodyless=True)
     parser.feed(b"HTTP/1.1 200 OK\r\nContent-Length: 7\r\n\r\n")
@@ -131,8 +129,7 @@ def test_the_answer_to_head_has_a_length_and_no_body():
     assert parser.keep_alive
 
 
-def test_an_end_in_the_middle_is_an_error():
-    """A body that is shorter than it says is never taken for whole."""
+def test_truncated_body_is_an_error():
     parser = ResponseParser()
     parser.feed(b"HTTP/1.1 200 OK\r\nContent-Length: 3\r\n\r\nab")
     with pytest.raises(BadResponse):

@@ -9,10 +9,10 @@ from bench.ring import judge, main
 from tests.model import rings
 
 
-def test_judging_counts_moved_replicas_against_the_least(
+def test_moved_replicas_are_compared_with_the_minimum(
     capsys: pytest.CaptureFixture[str],
 ) -> None:
-    """One replica of four moved where a new fourth device should receive three."""
+    """One replica moves, although the new fourth device should receive three."""
     devices = rings.devices(1, 4, 1)
     before = array("H", [0, 1, 2] * 4)
     after = array("H", [0, 1, 2] * 3 + [3, 1, 2])
@@ -23,7 +23,7 @@ def test_judging_counts_moved_replicas_against_the_least(
 
 
 def test_the_benchmark_prints_figures_for_each_change(capsys: pytest.CaptureFixture[str]) -> None:
-    """A small ring, without a peer."""
+    """The benchmark runs on a small ring, without a peer."""
     assert main(["--json", "--part-power", "10"]) == 0
     report = json.loads(capsys.readouterr().out)
     results = report["builders"]["ringstack"]["results"]

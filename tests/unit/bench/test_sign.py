@@ -27,8 +27,8 @@ def signature(authorization: str) -> dict[str, str]:
 
 @settings(max_examples=200)
 @given(st.sampled_from(["GET", "PUT", "HEAD", "DELETE"]), TEXT, QUERIES, HEADERS, st.binary())
-def test_signatures_are_what_botocore_writes(method, name, query, headers, body):
-    """Any name, query, header and body, with the time that botocore took."""
+def test_signatures_match_botocore(method, name, query, headers, body):
+    """The signers agree for any name, query, headers and body at the same timestamp."""
     path, text = encode_path(f"/bucket/{name}"), encode_query(query)
     url = f"http://{HOST}{path}" + (f"?{text}" if text else "")
     request = AWSRequest(method, url, data=body, headers={**headers, "host": HOST})
@@ -42,13 +42,16 @@ def test_signatures_are_what_botocore_writes(method, name, query, headers, body)
         query=text,
         headers=headers,
     )
-    theirs, ours = signature(request.headers["Authorization"]), signature(fields["authorization"])
-    assert ours == theirs
-    assert len(ours) == 3
+    expected, actual = (
+        signature(request.headers["Authorization"]),
+        signature(fields["authorization"]),
+    )
+    assert actual == expected
+    assert len(actual) == 3
 
 
-def test_a_head_is_the_request_line_and_the_fields():
-    """What goes on the wire, without the empty line."""
+def test_head_contains_request_line_and_headers():
+    """The head is in wire format, without the terminating empty line."""
     signer = Signer(HOST, "AKID", "secret", region="us-east-1")
     head = signer.head(
         "GET",

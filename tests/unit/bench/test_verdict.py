@@ -16,8 +16,8 @@ def figure(target, case, operations, *, cpu=1.0, errors=None):
     return Figure(target, case, operations, 2.0, 1.5, 9.0, cpu, 0.1, errors or {})
 
 
-def test_ratios_are_of_rates_and_of_cost():
-    """30 times the rate is above the floor of 25; a third of the cost is below that of a fifteenth."""
+def test_verdicts_compare_rate_and_cpu_cost_ratios():
+    """A rate ratio of 30 meets its minimum of 25; a cost ratio of 3 misses 15."""
     figures = by_case(
         [figure(OURS, SMALL_PUT, 3000, cpu=10.0), figure(PEER, SMALL_PUT, 100, cpu=1.0)]
     )
@@ -26,16 +26,16 @@ def test_ratios_are_of_rates_and_of_cost():
     assert (cost.ratio, cost.floor, cost.met) == (pytest.approx(3), 15, False)
 
 
-def test_what_was_not_measured_on_both_sides_has_no_verdict():
-    """Also when the peer did nothing at all."""
+def test_case_not_measured_on_both_sides_has_no_verdict():
+    """A peer that completed no operations counts as not measured."""
     alone = by_case([figure(OURS, SMALL_PUT, 10)])
     assert verdicts(alone, [OURS], PEER) == []
     idle = by_case([figure(OURS, LISTING, 10, cpu=0.0), figure(PEER, LISTING, 0)])
     assert verdicts(idle, [OURS], PEER) == []
 
 
-def test_every_floor_has_its_case_in_the_plan():
-    """Otherwise a floor would silently never be judged."""
+def test_every_rate_floor_has_a_benchmark_case():
+    """A floor without a case would silently never be checked."""
     from bench.object import CONNECTIONS, LIST_CONNECTIONS, SIZES
 
     for case, _ in RATE_FLOORS:
@@ -48,11 +48,11 @@ def test_every_floor_has_its_case_in_the_plan():
             assert case.connections in CONNECTIONS
 
 
-def test_three_copies_share_the_disk():
-    """A stream of 100 MB/s is a third of a disk that writes 900, and a sixth of MD5's 600."""
+def test_disk_share_accounts_for_three_replicas():
+    """A 100 MB/s stream uses a third of a 900 MB/s disk and a sixth of 600 MB/s MD5."""
     seconds = STREAM_IN.size / 1e6 / 100
-    found = Figure(OURS, STREAM_IN, 1, seconds, 1.0, 1.0, 1.0, 0.1, {})
-    disk, md5 = shares(by_case([found]), [OURS], CEILINGS)
+    measured = Figure(OURS, STREAM_IN, 1, seconds, 1.0, 1.0, 1.0, 0.1, {})
+    disk, md5 = shares(by_case([measured]), [OURS], CEILINGS)
     assert disk.ratio == pytest.approx(1 / 3)
     assert md5.ratio == pytest.approx(1 / 6)
 
@@ -65,16 +65,15 @@ def report(errors=None):
     return Report(figures, CEILINGS, {OURS: 2**28, PEER: 2**29}, {"rounds": 2}, PEER)
 
 
-def test_the_report_is_plain_data(capsys):
-    """It can be written as JSON and has the verdict in it."""
+def test_report_serializes_to_json_with_verdicts(capsys):
     document = json.loads(json.dumps(report().to_json()))
     assert document["verdicts"][0]["met"] is True
     assert document["figures"][0]["operations_per_second"] == 1500
     assert document["errors"] == {}
 
 
-def test_the_tables_show_ratios_first_and_never_hide_an_error(capsys):
-    """Plain lines, because the output is no terminal."""
+def test_tables_show_ratios_first_and_include_errors(capsys):
+    """The output is plain text because it is not a terminal."""
     show(report({"GET of wrong bytes": 2}))
     text = capsys.readouterr().out
     assert text.startswith("Beside OpenStack Swift")
@@ -83,8 +82,7 @@ def test_the_tables_show_ratios_first_and_never_hide_an_error(capsys):
     assert "memory of ringstack s3: 256 MiB" in text
 
 
-def test_titles_and_numbers_are_short():
-    """As they stand in a table."""
+def test_titles_and_numbers_are_formatted_compactly():
     assert Case("LIST", 10_000, 1).title == "LIST 10,000 names"
     assert Case("PUT", 1 << 20, 1).title == "PUT 1 MiB"
     assert size_text(5) == "5 B"

@@ -11,13 +11,12 @@ from bench.zipf import Zipf
 
 
 @given(st.integers(1, 200), st.floats(0, 2), st.floats(0, 1, exclude_max=True))
-def test_every_chance_falls_on_a_rank(count, exponent, chance):
-    """Also at the very end of the range."""
+def test_every_probability_maps_to_a_valid_rank(count, exponent, chance):
     assert 0 <= Zipf(count, exponent).rank(chance) < count
 
 
-def test_ranks_come_as_often_as_the_law_says():
-    """100,000 draws: each popular rank within a tenth of 1/r, shares add up to 1."""
+def test_rank_frequencies_follow_zipf_law():
+    """In 100,000 draws, each of the top ten ranks is within 10% of its share."""
     law, chance = Zipf(100), random.Random(7)
     drawn = [law.rank(chance.random()) for _ in range(100_000)]
     for rank in range(10):
@@ -27,14 +26,13 @@ def test_ranks_come_as_often_as_the_law_says():
 
 
 @pytest.mark.parametrize(("count", "exponent"), [(0, 1.0), (3, -1.0)])
-def test_a_law_without_ranks_or_with_a_negative_exponent_is_refused(count, exponent):
-    """They have no meaning."""
+def test_zero_count_or_negative_exponent_is_rejected(count, exponent):
     with pytest.raises(ValueError):
         Zipf(count, exponent)
 
 
-def test_a_key_says_its_size_and_bytes():
-    """The same each time, in about the shares that are wanted, all names different."""
+def test_key_number_determines_size_and_body():
+    """Bodies are deterministic, names are unique and sizes follow the target mix."""
     sizes = [key_size(number) for number in range(KEY_COUNT)]
     assert sizes.count(SMALL) == pytest.approx(0.70 * KEY_COUNT, rel=0.1)
     assert sizes.count(MIDDLE) == pytest.approx(0.25 * KEY_COUNT, rel=0.2)

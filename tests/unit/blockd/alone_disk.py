@@ -1,4 +1,4 @@
-"""A volume whose client flushes after each write, as the engine behaves then."""
+"""Fake disk that behaves like the engine when a client flushes after each write."""
 
 from __future__ import annotations
 
@@ -7,11 +7,11 @@ from volume.memory import MemoryDisk
 
 
 class AloneDisk(MemoryDisk):
-    """Takes writes and has their clients told when the test says so."""
+    """Disk that accepts writes and lets the test trigger their acknowledgement."""
 
     told: Told
 
-    def take(self, offset: int, data: bytes | memoryview, told: Told) -> Taken:
-        super().take(offset, data, told)
-        self.told = told
+    def take(self, offset: int, data: bytes | memoryview, acknowledge: Told) -> Taken:
+        super().take(offset, data, acknowledge)
+        self.told = acknowledge
         return Taken.TOLD_LATER

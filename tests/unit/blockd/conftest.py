@@ -1,4 +1,4 @@
-"""One Block Storage service for each test of the module's databases."""
+"""Fixture that provides a Block Storage service on each test database."""
 
 from __future__ import annotations
 
@@ -13,10 +13,10 @@ from tests.support.databases import USUAL
 
 @pytest.fixture(params=USUAL)
 def site(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[BlockStorageHarness]:
-    """A service with empty tables, on SQLite and again on PostgreSQL."""
+    """Yield a service with empty tables, on SQLite and on PostgreSQL."""
     url = ""
     if request.param == "postgresql":
         url = request.getfixturevalue("postgres").new_database()
-    made = BlockStorageHarness(tmp_path, url)
-    yield made
-    made.close()
+    harness = BlockStorageHarness(tmp_path, url)
+    yield harness
+    harness.close()

@@ -1,4 +1,4 @@
-"""A small NBD client for tests: what the outside tools do not do, and what they refuse to do."""
+"""Minimal NBD client for requests that external tools cannot or will not send."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ class Answer(NamedTuple):
 
 
 class Chunks(NamedTuple):
-    """A structured reply: (type, payload) of each chunk, and the error number if there was one."""
+    """Structured reply: the error number (0 if none) and (type, payload) chunks."""
 
     error: int
     chunks: list[tuple[int, bytes]]
@@ -43,7 +43,7 @@ class NbdClient:
         self.writer.write(wire.OPTION.pack(wire.OPTION_MAGIC, option, len(data)) + data)
 
     async def option(self, option: int, data: bytes = b"") -> list[Answer]:
-        """Ask, and collect answers up to the last."""
+        """Send an option and return all of its replies."""
         self.send_option(option, data)
         return await self.answers(option)
 
@@ -51,8 +51,8 @@ class NbdClient:
         answers = []
         while True:
             head = await self.reader.readexactly(wire.OPTION_REPLY.size)
-            magic, asked, kind, length = wire.OPTION_REPLY.unpack(head)
-            assert (magic, asked) == (wire.OPTION_REPLY_MAGIC, option)
+            magic, replied_option, kind, length = wire.OPTION_REPLY.unpack(head)
+            assert (magic, replied_option) == (wire.OPTION_REPLY_MAGIC, option)
             answers.append(Answer(kind, await self.reader.readexactly(length)))
             if kind == wire.Reply.ACK or kind & 0x80000000:
                 return answers
@@ -84,7 +84,7 @@ class NbdClient:
         return self._cookie
 
     async def receive(self) -> tuple[int, Chunks]:
-        """One whole structured reply: its cookie and chunks."""
+        """Read one complete structured reply, and return its cookie and chunks."""
         chunks: list[tuple[int, bytes]] = []
         error = 0
         while True:
@@ -106,9 +106,9 @@ class NbdClient:
     async def ask(
         self, command: int, offset: int = 0, length: int = 0, payload: bytes = b"", flags: int = 0
     ) -> Chunks:
-        wanted = self.send(command, offset, length, payload, flags)
+        sent_cookie = self.send(command, offset, length, payload, flags)
         cookie, reply = await self.receive()
-        assert cookie == wanted
+        assert cookie == sent_cookie
         return reply
 
     async def read(self, offset: int, length: int) -> bytes:
@@ -125,7 +125,7 @@ class NbdClient:
         return await self.ask(Command.WRITE, offset, len(data), data, flags)
 
     async def gone(self) -> bool:
-        """The server has closed the connection."""
+        """Return True if the server has closed the connection."""
         try:
             return await self.reader.read() == b""
         except ConnectionResetError:

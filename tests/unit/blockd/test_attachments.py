@@ -1,4 +1,4 @@
-"""Attachments, by the new API and by the old actions."""
+"""Tests of volume attachments, through the attachments API and legacy actions."""
 
 from __future__ import annotations
 
@@ -11,26 +11,26 @@ CONNECTOR = {"host": "compute1", "mountpoint": "/dev/vdb"}
 
 
 def attach(site: BlockStorageHarness, volume: str, **more: object) -> dict:
-    """An attachment of a volume, reserved."""
-    given = {"volume_uuid": volume, "instance_uuid": INSTANCE, **more}
-    reply = site.call("POST", "/attachments", {"attachment": given})
+    """Create an attachment for a volume and return it."""
+    attributes = {"volume_uuid": volume, "instance_uuid": INSTANCE, **more}
+    reply = site.call("POST", "/attachments", {"attachment": attributes})
     assert reply.status == 200, reply
-    found: dict = reply.body["attachment"]
-    return found
+    attachment: dict = reply.body["attachment"]
+    return attachment
 
 
 def status(site: BlockStorageHarness, volume: str) -> str:
-    """Of a volume."""
+    """Return a volume's status."""
     return site.status("volume", volume)
 
 
-def test_an_attachment_from_reservation_to_end(site: BlockStorageHarness) -> None:
-    """Reserved, connected, complete, deleted; the volume's status goes with it."""
+def test_attachment_lifecycle(site: BlockStorageHarness) -> None:
+    """The volume's status follows the attachment from reservation to deletion."""
     volume = site.make("volume", size=1)["id"]
-    one = attach(site, volume)
-    assert (one["status"], one["connection_info"]) == ("reserved", {})
+    attachment = attach(site, volume)
+    assert (attachment["status"], attachment["connection_info"]) == ("reserved", {})
     assert status(site, volume) == "reserved"
-    path = f"/attachments/{one['id']}"
+    path = f"/attachments/{attachment['id']}"
     reply = site.call("PUT", path, {"attachment": {"connector": CONNECTOR}})
     info = reply.body["attachment"]["connection_info"]
     assert info["driver_volume_type"] == "nbd"
@@ -38,17 +38,17 @@ def test_an_attachment_from_reservation_to_end(site: BlockStorageHarness) -> Non
     assert info["volume_id"] == volume
     assert site.call("POST", f"{path}/action", {"os-complete": None}).status == 204
     assert status(site, volume) == "in-use"
-    shown = site.call("GET", f"/volumes/{volume}").body["volume"]
-    assert shown["attachments"][0]["server_id"] == INSTANCE
-    assert shown["attachments"][0]["device"] == "/dev/vdb"
+    volume_body = site.call("GET", f"/volumes/{volume}").body["volume"]
+    assert volume_body["attachments"][0]["server_id"] == INSTANCE
+    assert volume_body["attachments"][0]["device"] == "/dev/vdb"
     assert site.call("DELETE", f"/volumes/{volume}").status == 400
     assert site.admin("DELETE", path).status == 200
     assert status(site, volume) == "available"
     assert site.exports.open_ones == {}
 
 
-def test_a_second_attachment_needs_a_type_that_allows_it(site: BlockStorageHarness) -> None:
-    """400 for others; with it, both are open and the volume is free after the last."""
+def test_second_attachment_requires_multiattach_type(site: BlockStorageHarness) -> None:
+    """A multiattach volume becomes available only after its last attachment ends."""
     plain = site.make("volume", size=1)["id"]
     attach(site, plain)
     again = {"attachment": {"volume_uuid": plain, "instance_uuid": INSTANCE}}
@@ -58,9 +58,9 @@ def test_a_second_attachment_needs_a_type_that_allows_it(site: BlockStorageHarne
     shared = site.make("volume", size=1, volume_type="shared")["id"]
     ids = []
     for host in ("a", "b"):
-        one = attach(site, shared, connector={"host": host})
-        site.call("POST", f"/attachments/{one['id']}/action", {"os-complete": None})
-        ids.append(one["id"])
+        attachment = attach(site, shared, connector={"host": host})
+        site.call("POST", f"/attachments/{attachment['id']}/action", {"os-complete": None})
+        ids.append(attachment["id"])
     assert len(site.exports.open_ones) == 2
     site.admin("DELETE", f"/attachments/{ids[0]}")
     assert status(site, shared) == "in-use"
@@ -68,18 +68,17 @@ def test_a_second_attachment_needs_a_type_that_allows_it(site: BlockStorageHarne
     assert status(site, shared) == "available"
 
 
-def test_what_an_instance_uses_is_not_taken_from_it(site: BlockStorageHarness) -> None:
-    """CVE-2023-2088: the owner may not delete a complete attachment behind the compute service's back."""
+def test_owner_cannot_delete_attachment_in_use(site: BlockStorageHarness) -> None:
+    """CVE-2023-2088: the owner must not bypass the compute service to detach."""
     volume = site.make("volume", size=1)["id"]
-    one = attach(site, volume, connector=CONNECTOR)
-    site.call("POST", f"/attachments/{one['id']}/action", {"os-complete": None})
-    assert site.call("DELETE", f"/attachments/{one['id']}").status == 409
+    attachment = attach(site, volume, connector=CONNECTOR)
+    site.call("POST", f"/attachments/{attachment['id']}/action", {"os-complete": None})
+    assert site.call("DELETE", f"/attachments/{attachment['id']}").status == 409
     assert status(site, volume) == "in-use"
-    assert site.admin("DELETE", f"/attachments/{one['id']}").status == 200
+    assert site.admin("DELETE", f"/attachments/{attachment['id']}").status == 200
 
 
-def test_a_server_that_compute_does_not_know_holds_nothing(site: BlockStorageHarness) -> None:
-    """Its volume is let go by the old action."""
+def test_legacy_detach_works_for_server_unknown_to_compute(site: BlockStorageHarness) -> None:
     volume = site.make("volume", size=1)["id"]
     action = f"/volumes/{volume}/action"
     attached = {"instance_uuid": INSTANCE, "mountpoint": "/dev/vdb"}
@@ -88,20 +87,20 @@ def test_a_server_that_compute_does_not_know_holds_nothing(site: BlockStorageHar
     assert status(site, volume) == "available"
 
 
-def test_a_reservation_that_nobody_completes_is_given_up(site: BlockStorageHarness) -> None:
-    """After a day; the export that was opened for it is closed."""
+def test_incomplete_reservation_expires_after_a_day(site: BlockStorageHarness) -> None:
+    """The export that was opened for the reservation is closed too."""
     volume = site.make("volume", size=1)["id"]
-    one = attach(site, volume, connector=CONNECTOR)
-    assert one["id"] in site.exports.open_ones
+    attachment = attach(site, volume, connector=CONNECTOR)
+    assert attachment["id"] in site.exports.open_ones
     site.env.advance(86_401)
     site.settle()
     assert status(site, volume) == "available"
     assert site.exports.open_ones == {}
-    assert site.call("GET", f"/attachments/{one['id']}").status == 404
+    assert site.call("GET", f"/attachments/{attachment['id']}").status == 404
 
 
-def test_a_second_reservation_is_given_up_as_well(site: BlockStorageHarness) -> None:
-    """Of a volume that others use, who keep it."""
+def test_incomplete_multiattach_reservation_expires(site: BlockStorageHarness) -> None:
+    """The volume's completed attachment is unaffected."""
     kind = {"name": "shared", "extra_specs": {"multiattach": "<is> True"}}
     site.admin("POST", "/types", {"volume_type": kind})
     volume = site.make("volume", size=1, volume_type="shared")["id"]
@@ -111,15 +110,15 @@ def test_a_second_reservation_is_given_up_as_well(site: BlockStorageHarness) -> 
     site.env.advance(86_401)
     site.settle()
     left = site.call("GET", "/attachments").body["attachments"]
-    assert ([one["id"] for one in left], status(site, volume)) == ([used], "in-use")
+    assert ([attachment["id"] for attachment in left], status(site, volume)) == ([used], "in-use")
 
 
-def test_a_daemon_that_does_not_answer_leaves_nothing_behind(site: BlockStorageHarness) -> None:
-    """503, and the volume is free as soon as it is back."""
+def test_attach_is_cleaned_up_after_daemon_outage(site: BlockStorageHarness) -> None:
+    """The request fails with 503, and the volume is freed once the daemon is back."""
     volume = site.make("volume", size=1)["id"]
     site.exports.down = True
-    given = {"volume_uuid": volume, "instance_uuid": INSTANCE, "connector": CONNECTOR}
-    assert site.call("POST", "/attachments", {"attachment": given}).status == 503
+    attributes = {"volume_uuid": volume, "instance_uuid": INSTANCE, "connector": CONNECTOR}
+    assert site.call("POST", "/attachments", {"attachment": attributes}).status == 503
     site.exports.down = False
     site.env.advance(5)
     site.settle()
@@ -127,20 +126,19 @@ def test_a_daemon_that_does_not_answer_leaves_nothing_behind(site: BlockStorageH
     assert site.call("GET", "/attachments").body["attachments"] == []
 
 
-def test_who_is_not_told_the_way_may_leave_a_volume_to_others(site: BlockStorageHarness) -> None:
-    """The old way, while the daemon is away: reserved, not initialised, and not reserved any more."""
+def test_unreserve_works_after_failed_initialize_connection(site: BlockStorageHarness) -> None:
+    """The legacy actions can release a reservation while the daemon is down."""
     volume = site.make("volume", size=1)["id"]
     action = f"/volumes/{volume}/action"
     assert site.call("POST", action, {"os-reserve": None}).status == 202
     site.exports.down = True
-    asked = {"os-initialize_connection": {"connector": CONNECTOR}}
-    assert site.call("POST", action, asked).status == 503
+    initialize = {"os-initialize_connection": {"connector": CONNECTOR}}
+    assert site.call("POST", action, initialize).status == 503
     assert site.call("POST", action, {"os-unreserve": None}).status == 202
     assert status(site, volume) == "available"
 
 
-def test_the_old_way_ends_in_the_same(site: BlockStorageHarness) -> None:
-    """reserve, initialise, attach, begin to detach, terminate, detach."""
+def test_legacy_attach_and_detach_actions(site: BlockStorageHarness) -> None:
     volume = site.make("volume", size=1)["id"]
     action = f"/volumes/{volume}/action"
 
@@ -166,15 +164,15 @@ def test_the_old_way_ends_in_the_same(site: BlockStorageHarness) -> None:
 
 
 def test_read_only_volumes_are_attached_read_only(site: BlockStorageHarness) -> None:
-    """Writing is refused, reading is not; the export refuses writes too."""
+    """A read-write attachment is rejected, and the export itself is read-only."""
     volume = site.make("volume", size=1)["id"]
     readonly = {"os-update_readonly_flag": {"readonly": True}}
     site.call("POST", f"/volumes/{volume}/action", readonly)
-    given = {"volume_uuid": volume, "instance_uuid": INSTANCE, "connector": CONNECTOR}
-    assert site.call("POST", "/attachments", {"attachment": given}).status == 400
-    one = attach(site, volume, mode="ro", connector=CONNECTOR)
-    assert one["connection_info"]["read_only"] is True
-    assert site.exports.open_ones[one["id"]][1] is True
+    attributes = {"volume_uuid": volume, "instance_uuid": INSTANCE, "connector": CONNECTOR}
+    assert site.call("POST", "/attachments", {"attachment": attributes}).status == 400
+    attachment = attach(site, volume, mode="ro", connector=CONNECTOR)
+    assert attachment["connection_info"]["read_only"] is True
+    assert site.exports.open_ones[attachment["id"]][1] is True
 
 
 @pytest.mark.parametrize(
@@ -189,13 +187,12 @@ def test_read_only_volumes_are_attached_read_only(site: BlockStorageHarness) -> 
         {"volume_uuid": INSTANCE, "connector": {"host": 7}},
     ],
 )
-def test_what_makes_no_attachment_is_400(site: BlockStorageHarness, given: object) -> None:
-    """Each by its shape."""
+def test_invalid_attachment_body_returns_400(site: BlockStorageHarness, given: object) -> None:
     assert site.call("POST", "/attachments", {"attachment": given}).status == 400
 
 
-def test_limits_reach_the_export(site: BlockStorageHarness) -> None:
-    """QoS specs of the type, also those that grow with the size."""
+def test_qos_limits_are_applied_to_the_export(site: BlockStorageHarness) -> None:
+    """Per-GiB limits are scaled by the volume's size."""
     kind = site.admin("POST", "/types", {"volume_type": {"name": "slow"}}).body["volume_type"]["id"]
     specs = {
         "name": "slow",
@@ -207,16 +204,16 @@ def test_limits_reach_the_export(site: BlockStorageHarness) -> None:
     path = f"/qos-specs/{qos}/associate?vol_type_id={kind}"
     assert site.admin("GET", path).status == 202
     volume = site.make("volume", size=2, volume_type="slow")["id"]
-    one = attach(site, volume, connector=CONNECTOR)
-    limits = site.exports.open_ones[one["id"]][2]
+    attachment = attach(site, volume, connector=CONNECTOR)
+    limits = site.exports.open_ones[attachment["id"]][2]
     assert (limits.total_iops, limits.read_iops) == (50, 6)
 
 
-def test_who_needs_no_way_to_a_volume_completes_its_reservation(site: BlockStorageHarness) -> None:
-    """As in Cinder: it is in use from then on, whether or not anybody was told how to reach it."""
+def test_attachment_can_complete_without_a_connector(site: BlockStorageHarness) -> None:
+    """As in Cinder, the volume is in use even though no connection was initialised."""
     volume = site.make("volume", size=1)["id"]
-    one = attach(site, volume)
-    path = f"/attachments/{one['id']}"
+    attachment = attach(site, volume)
+    path = f"/attachments/{attachment['id']}"
     assert site.call("POST", f"{path}/action", {"os-complete": None}).status == 204
     assert status(site, volume) == "in-use"
     assert site.admin("DELETE", path).status == 200

@@ -1,29 +1,29 @@
-"""What administrators see and switch: services, hosts, pools, capabilities, clusters, filters."""
+"""Tests of the admin APIs for services, hosts, pools, capabilities and filters."""
 
 from __future__ import annotations
 
 from tests.support.block_harness import PROJECTS, BlockStorageHarness
 
 
-def test_services_are_listed_and_switched(site: BlockStorageHarness) -> None:
-    """With the reason; a service that is not there is 404, a body without a name 400."""
+def test_services_can_be_listed_disabled_and_enabled(site: BlockStorageHarness) -> None:
+    """An unknown service gives 404, and a body without a host gives 400."""
     rows = site.admin("GET", "/os-services").body["services"]
     assert {row["binary"] for row in rows} == {"cinder-volume", "cinder-scheduler", "cinder-backup"}
-    named = {"host": "node1@ringstack", "binary": "cinder-volume"}
-    told = {**named, "disabled_reason": "repairs"}
-    assert site.admin("PUT", "/os-services/disable-log-reason", told).status == 200
+    service = {"host": "node1@ringstack", "binary": "cinder-volume"}
+    with_reason = {**service, "disabled_reason": "repairs"}
+    assert site.admin("PUT", "/os-services/disable-log-reason", with_reason).status == 200
     row = site.admin("GET", "/os-services?binary=cinder-volume").body["services"][0]
     assert (row["status"], row["disabled_reason"]) == ("disabled", "repairs")
-    assert site.admin("PUT", "/os-services/enable", named).body["status"] == "enabled"
+    assert site.admin("PUT", "/os-services/enable", service).body["status"] == "enabled"
     assert site.admin("PUT", "/os-services/disable", {"host": "moon", "binary": "x"}).status == 404
     assert site.admin("PUT", "/os-services/disable", {}).status == 400
     assert site.admin("PUT", "/os-services/freeze", {"host": "moon"}).status == 400
-    assert site.admin("PUT", "/os-services/failover_host", named).status == 501
+    assert site.admin("PUT", "/os-services/failover_host", service).status == 501
     assert site.call("GET", "/os-services").status == 403
 
 
-def test_what_is_disabled_begins_nothing(site: BlockStorageHarness) -> None:
-    """New volumes end in error and say why, backups are refused; what is there is used as before."""
+def test_disabled_service_rejects_new_volumes_and_backups(site: BlockStorageHarness) -> None:
+    """New volumes end in error with a message, while existing volumes remain usable."""
     volume = site.make("volume", size=1)["id"]
     host = {"host": "node1@ringstack"}
     for off, on, body in (
@@ -41,14 +41,14 @@ def test_what_is_disabled_begins_nothing(site: BlockStorageHarness) -> None:
         assert site.status("volume", site.make("volume", size=1)["id"]) == "available"
     backups = {"host": "node1", "binary": "cinder-backup"}
     site.admin("PUT", "/os-services/disable", backups)
-    asked = {"backup": {"volume_id": volume}}
-    assert site.call("POST", "/backups", asked).status == 503
+    backup_request = {"backup": {"volume_id": volume}}
+    assert site.call("POST", "/backups", backup_request).status == 503
     site.admin("PUT", "/os-services/enable", backups)
-    assert site.call("POST", "/backups", asked).status == 202
+    assert site.call("POST", "/backups", backup_request).status == 202
 
 
-def test_hosts_tell_what_each_project_holds(site: BlockStorageHarness) -> None:
-    """Totals first."""
+def test_host_reports_usage_per_project(site: BlockStorageHarness) -> None:
+    """The total is listed first."""
     site.make("volume", size=3)
     rows = site.admin("GET", "/os-hosts/node1@ringstack").body["host"]
     assert [row["resource"]["project"] for row in rows] == ["(total)", PROJECTS["demo"]]
@@ -57,12 +57,11 @@ def test_hosts_tell_what_each_project_holds(site: BlockStorageHarness) -> None:
 
 
 def test_pools_capabilities_and_zones(site: BlockStorageHarness) -> None:
-    """One of each."""
     pools = site.admin("GET", "/scheduler-stats/get_pools?detail=true").body["pools"]
     assert [pool["name"] for pool in pools] == ["node1@ringstack#ringstack"]
     assert pools[0]["capabilities"]["storage_protocol"] == "nbd"
-    found = site.admin("GET", "/capabilities/node1@ringstack").body
-    assert found["volume_backend_name"] == "ringstack"
+    capabilities = site.admin("GET", "/capabilities/node1@ringstack").body
+    assert capabilities["volume_backend_name"] == "ringstack"
     zones = site.call("GET", "/os-availability-zone").body["availabilityZoneInfo"]
     assert zones == [{"zoneName": "nova", "zoneState": {"available": True}}]
     assert site.admin("GET", "/clusters").body == {"clusters": []}

@@ -1,4 +1,4 @@
-"""docs/reference/conformance-block.md lists what is served, operation by operation, with its version and the rule that guards it."""
+"""Check that docs/reference/conformance-block.md lists each operation, version and rule."""
 
 from __future__ import annotations
 
@@ -18,28 +18,29 @@ GUARDS = {PUBLIC: "nobody: public", OWN: "any valid token"}
 
 
 def row_of(route: Route | Action, operation: str) -> tuple[str, str, str]:
-    """What the page says of one."""
+    """Return the documentation row expected for a route or action."""
     since = version_text(max(route.since, (3, 0)))
     return operation, since, GUARDS.get(route.rule, f"`{route.rule}`")
 
 
 def served(site: BlockStorageHarness) -> list[tuple[str, str, str]]:
-    """Every operation once, actions by their names."""
-    found = []
+    """Return one row per operation, listing each action by name."""
+    operations = []
     for route in site.app.table.routes:
         if "{project_id}" in route.path:
-            continue  # each has that second address
+            continue  # Every route also exists without the project ID.
         operation = f"{route.method} {route.path}"
         inner = getattr(getattr(route.handler, "__wrapped__", None), "__self__", None)
         if isinstance(inner, Actions):
-            found += [row_of(one, f"{operation} {one.name}") for one in inner.actions.values()]
+            operations += [
+                row_of(action, f"{operation} {action.name}") for action in inner.actions.values()
+            ]
         else:
-            found.append(row_of(route, operation))
-    return sorted(found)
+            operations.append(row_of(route, operation))
+    return sorted(operations)
 
 
 def test_the_page_lists_every_operation_and_no_other(site: BlockStorageHarness) -> None:
-    """Compared with the routing table itself."""
     page = PAGE.read_text()
     listed = [(row["operation"], row["since"], row["rule"]) for row in ROW.finditer(page)]
     expected = served(site)

@@ -1,4 +1,4 @@
-"""What a node serves: names, sharing, cuts through several volumes, and coming back after a crash."""
+"""Tests of a node's exports: sharing, group snapshots and crash recovery."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ MIB = 1 << 20
 
 
 class Node:
-    """A host over volumes that outlive it, as those on the ring do."""
+    """Export host whose volumes outlive it, like volumes on the ring."""
 
     def __init__(self, root: Path, volumes: MemoryVolumes) -> None:
         self.root = root
@@ -58,14 +58,14 @@ def on_node(root: Path, work: Callable[[Node], Awaitable[None]]) -> None:
 
 
 async def lose_since(volumes: MemoryVolumes, snapshot_id: str) -> None:
-    """What was not flushed has gone with its process; nobody else has had the volume since."""
+    """Simulate losing unflushed writes in a crash, without changing the owner."""
     owner = (await volumes.describe("v")).owner
     await volumes.revert("v", snapshot_id)
     await volumes.attach("v", owner)
 
 
 def test_attachments_of_a_volume_share_its_writer(tmp_path: Path) -> None:
-    """What one writes the other reads; the read-only one writes nothing; opening again changes nothing."""
+    """Attachments see each other's writes, read-only is enforced, open is idempotent."""
 
     async def work(node: Node) -> None:
         first = await node.host.open(OpenCall("a", "v"))
@@ -89,8 +89,8 @@ def test_attachments_of_a_volume_share_its_writer(tmp_path: Path) -> None:
     on_node(tmp_path, work)
 
 
-def test_what_cannot_be_served_leaves_nothing_behind(tmp_path: Path) -> None:
-    """A volume that is not there, a name that would be a path."""
+def test_failed_open_leaves_no_export(tmp_path: Path) -> None:
+    """Missing volumes and names that are unsafe as paths are rejected."""
 
     async def work(node: Node) -> None:
         with pytest.raises(NotFound):
@@ -106,8 +106,8 @@ def test_what_cannot_be_served_leaves_nothing_behind(tmp_path: Path) -> None:
     on_node(tmp_path, work)
 
 
-def test_a_volume_that_was_taken_away_is_let_go(tmp_path: Path) -> None:
-    """Its clients are cut off; those of others go on, and a view of it too."""
+def test_export_is_dropped_when_volume_is_attached_elsewhere(tmp_path: Path) -> None:
+    """Its clients are disconnected, but other volumes and snapshot views remain."""
 
     async def work(node: Node) -> None:
         for name, volume in (("a", "v"), ("b", "w")):
@@ -123,8 +123,8 @@ def test_a_volume_that_was_taken_away_is_let_go(tmp_path: Path) -> None:
     on_node(tmp_path, work)
 
 
-def test_a_volume_of_another_node_has_a_socket_here(tmp_path: Path) -> None:
-    """It leads to that export alone, is there again after a kill, and follows a server that has come back."""
+def test_relay_exposes_remote_export_on_local_socket(tmp_path: Path) -> None:
+    """The relay reaches only that export, and is restored after a restart."""
 
     async def work(node: Node) -> None:
         far = Node(tmp_path / "far", node.volumes)
@@ -157,8 +157,11 @@ def test_a_volume_of_another_node_has_a_socket_here(tmp_path: Path) -> None:
     on_node(tmp_path / "near", work)
 
 
-def test_a_client_on_another_machine_outlives_a_crash_of_this_one(tmp_path: Path) -> None:
-    """What it was answered is durable, as its next flush will say; on this machine a client waits for its own flush."""
+def test_remote_client_writes_are_durable_when_acknowledged(tmp_path: Path) -> None:
+    """A remote client survives this node's crash, so its writes must be durable.
+
+    A local client's writes stay unflushed until it flushes.
+    """
 
     async def work(node: Node) -> None:
         far = Node(tmp_path / "far", node.volumes)
@@ -169,7 +172,7 @@ def test_a_client_on_another_machine_outlives_a_crash_of_this_one(tmp_path: Path
             assert (await client.write(0, b"answered")).error == 0
             assert (await client.ask(Command.WRITE_ZEROES, 0, 4096)).error == 0
             journals = (far.root / "spool").glob("*/v")
-            unflushed = [record for one in journals for record in Spool(one).records()]
+            unflushed = [record for journal in journals for record in Spool(journal).records()]
             assert (not unflushed) == is_durable
         await far.host.stop()
 
@@ -179,13 +182,14 @@ def test_a_client_on_another_machine_outlives_a_crash_of_this_one(tmp_path: Path
 
 
 def test_writes_wait_while_volumes_are_held(tmp_path: Path) -> None:
-    """Until the release, which tells whether they waited all the time."""
+    """Writes resume on release. Releasing a volume that is not held raises Conflict."""
 
     async def work(node: Node) -> None:
         await node.host.open(OpenCall("a", "v"))
         client, other = await node.client("a"), await node.client("a")
         node.host.hold(("v",))
-        await node.host.snapshot([("v", "s")])  # holds and lets go by itself meanwhile
+        # The snapshot takes and releases its own hold.
+        await node.host.snapshot([("v", "s")])
         writing = asyncio.ensure_future(client.write(0, b"late"))
         for _ in range(20):
             await asyncio.sleep(0)
@@ -199,15 +203,15 @@ def test_writes_wait_while_volumes_are_held(tmp_path: Path) -> None:
     on_node(tmp_path, work)
 
 
-def test_a_killed_daemon_serves_the_same_again(tmp_path: Path) -> None:
-    """Under the same names and secrets; what is gone from the cloud is dropped, the others are not held up."""
+def test_exports_are_restored_after_daemon_is_killed(tmp_path: Path) -> None:
+    """Names and secrets are preserved. A deleted volume does not block the others."""
 
     async def work(node: Node) -> None:
         await node.host.open(OpenCall("a", "v", limits=Limits(total_iops=1000)))
         await node.host.open(OpenCall("b", "w"))
         client = await node.client("a")
         await client.write(0, b"kept", 1)
-        await node.server.close()  # as a kill does, disks are not closed
+        await node.server.close()  # Simulate a kill: the disks are not closed.
         await node.volumes.delete("w")
         again = Node(node.root, node.volumes)
         await again.host.restore()
@@ -223,13 +227,13 @@ def test_a_killed_daemon_serves_the_same_again(tmp_path: Path) -> None:
     on_node(tmp_path, work)
 
 
-def test_no_cut_is_made_before_what_was_written_is_back(tmp_path: Path) -> None:
-    """After a kill it waits beside the volume, which nobody may take for flushed."""
+def test_snapshots_are_rejected_until_spool_is_replayed(tmp_path: Path) -> None:
+    """After a kill, writes wait in the spool, so the volume must not appear flushed."""
 
     async def work(node: Node) -> None:
         await node.host.open(OpenCall("a", "v"))
         await (await node.client("a")).write(0, b"late")
-        await node.server.close()  # as a kill does, disks are not closed
+        await node.server.close()  # Simulate a kill: the disks are not closed.
         again = Node(node.root, node.volumes)
         with pytest.raises(Unavailable):
             await again.host.flush(["v"])
@@ -247,15 +251,15 @@ def test_no_cut_is_made_before_what_was_written_is_back(tmp_path: Path) -> None:
     on_node(tmp_path, work)
 
 
-def test_opening_before_all_is_restored_keeps_what_was_written(tmp_path: Path) -> None:
-    """After a kill, whoever asks first: the same export again, or another one of the same volume."""
+def test_open_before_restore_keeps_spooled_writes(tmp_path: Path) -> None:
+    """After a kill, either the same export or another of its volume may open first."""
 
     async def work(node: Node) -> None:
         for number, first in enumerate(("a", "b")):
             await node.host.open(OpenCall("a", "v"))
             before = await node.volumes.snapshot("v", f"s{number}")
             await (await node.client("a")).write(0, first.encode())
-            await node.server.close()  # as a kill does, disks are not closed
+            await node.server.close()  # Simulate a kill: the disks are not closed.
             await lose_since(node.volumes, before.id)
             again = Node(node.root, node.volumes)
             await again.host.open(OpenCall(first, "v"))
@@ -269,8 +273,8 @@ def test_opening_before_all_is_restored_keeps_what_was_written(tmp_path: Path) -
     on_node(tmp_path, work)
 
 
-def test_a_cut_through_volumes_keeps_the_order_of_writes(tmp_path: Path) -> None:
-    """A write to the second volume that followed one to the first is in no cut without it."""
+def test_group_snapshot_preserves_write_order(tmp_path: Path) -> None:
+    """A snapshot never has a write to one volume without an earlier one to the other."""
 
     async def work(node: Node) -> None:
         for name, volume in (("a", "v"), ("b", "w")):
@@ -303,8 +307,8 @@ def test_a_cut_through_volumes_keeps_the_order_of_writes(tmp_path: Path) -> None
     on_node(tmp_path, work)
 
 
-def test_growing_is_seen_by_the_next_connection(tmp_path: Path) -> None:
-    """Also of a volume that is not served; shrinking is refused."""
+def test_resize_is_visible_to_clients(tmp_path: Path) -> None:
+    """A volume that is not exported can also grow. Shrinking is rejected."""
 
     async def work(node: Node) -> None:
         await node.host.open(OpenCall("a", "v"))
@@ -320,8 +324,8 @@ def test_growing_is_seen_by_the_next_connection(tmp_path: Path) -> None:
     on_node(tmp_path, work)
 
 
-def test_verbs_and_errors_travel_over_the_control_socket(tmp_path: Path) -> None:
-    """Those who do not know the key get nowhere, and garbage is refused."""
+def test_control_socket_carries_calls_and_errors(tmp_path: Path) -> None:
+    """Clients with the wrong key cannot connect, and malformed calls are rejected."""
 
     async def work(node: Node) -> None:
         env = RealEnv()
@@ -336,7 +340,7 @@ def test_verbs_and_errors_travel_over_the_control_socket(tmp_path: Path) -> None
         await exports.flush("v")
         await exports.resize("v", 2 * MIB)
         await exports.snapshot_together([("v", "s"), ("w", "s")])
-        assert {one.id for one in (await node.volumes.describe("w")).snapshots} == {"s"}
+        assert {snapshot.id for snapshot in (await node.volumes.describe("w")).snapshots} == {"s"}
         with pytest.raises(NotFound) as caught:
             await exports.open("absent", "b", read_only=False, limits=Limits())
         assert caught.value.code == "NoSuchVolume"
@@ -345,14 +349,14 @@ def test_verbs_and_errors_travel_over_the_control_socket(tmp_path: Path) -> None
         link = Link(env, address, KEY)
         assert await link.wait_up(5)
         for operation, head in ((wire.OPEN, b"\xc1"), (wire.OPEN, b"\x80"), (200, b"")):
-            answer: Frame = await link.ask(operation, 0, head)
-            assert answer.status == wire.BAD
+            reply: Frame = await link.ask(operation, 0, head)
+            assert reply.status == wire.BAD
         link.close()
         await exports.close("a")
         exports.stop()
-        stranger = Link(env, address, b"x" * 32)
-        assert not await stranger.wait_up(0.3)
-        stranger.close()
+        wrong_key_link = Link(env, address, b"x" * 32)
+        assert not await wrong_key_link.wait_up(0.3)
+        wrong_key_link.close()
         calls.frames.close()
 
     on_node(tmp_path, work)
@@ -361,22 +365,21 @@ def test_verbs_and_errors_travel_over_the_control_socket(tmp_path: Path) -> None
 @pytest.mark.parametrize(
     "error", [NotFound("A", "a"), Conflict("B", "b"), Refused("C", "c"), Unavailable("D", "d")]
 )
-def test_an_error_arrives_as_what_it_was(error: RingstackError) -> None:
-    """Family, code and message."""
+def test_wire_error_preserves_type_code_and_message(error: RingstackError) -> None:
     again = error_of(failure_of(error))
     assert (type(again), again.code, again.message) == (type(error), error.code, error.message)
 
 
-def test_a_disk_that_was_attached_elsewhere_is_not_served_again(tmp_path: Path) -> None:
-    """The node was cut off meanwhile: a new attachment reads what others have written, and the old one is over."""
+def test_stale_disk_is_not_reused_after_attach_elsewhere(tmp_path: Path) -> None:
+    """A new attachment reads the volume's current data, and the old export is closed."""
 
     async def work(node: Node) -> None:
-        for number, taken in enumerate((True, False)):
+        for number, attached_elsewhere in enumerate((True, False)):
             old, new = f"old{number}", f"new{number}"
             await node.host.open(OpenCall(old, "v"))
             client = await node.client(old)
             await client.write(0, b"old".ljust(9, b"\0"))
-            if taken:
+            if attached_elsewhere:
                 other = await node.volumes.attach("v", "node n1")
                 await other.write(0, b"new")
             else:
@@ -387,15 +390,17 @@ def test_a_disk_that_was_attached_elsewhere_is_not_served_again(tmp_path: Path) 
             assert [row.name for row in node.host.rows()] == [new]
             assert await client.gone()
             client = await node.client(new)
-            assert await client.read(0, 9) == (b"new" if taken else b"old").ljust(9, b"\0")
+            assert await client.read(0, 9) == (b"new" if attached_elsewhere else b"old").ljust(
+                9, b"\0"
+            )
             assert (await client.write(0, b"mine", 1)).error == 0
             await node.host.close(new)
 
     on_node(tmp_path, work)
 
 
-def test_opening_again_what_was_taken_away_begins_anew(tmp_path: Path) -> None:
-    """Under the same name, too."""
+def test_reopening_lost_export_attaches_again(tmp_path: Path) -> None:
+    """This works even under the same export name."""
 
     async def work(node: Node) -> None:
         await node.host.open(OpenCall("a", "v"))
@@ -411,12 +416,12 @@ def test_opening_again_what_was_taken_away_begins_anew(tmp_path: Path) -> None:
     on_node(tmp_path, work)
 
 
-def test_an_opening_that_is_heard_late_takes_a_volume_from_nobody(tmp_path: Path) -> None:
-    """A node that hung hears what was asked of it long ago; by now another one serves the volume."""
+def test_delayed_open_does_not_steal_volume_from_another_node(tmp_path: Path) -> None:
+    """A node that hung receives an old request after another node took the volume."""
 
     async def work(node: Node) -> None:
-        known = (await node.volumes.describe("v")).writer
-        late = OpenCall("a", "v", after=known)
+        old_writer = (await node.volumes.describe("v")).writer
+        late = OpenCall("a", "v", after=old_writer)
         other = await node.volumes.attach("v", "another node")
         with pytest.raises(Unavailable, match="attached since"):
             await node.host.open(late)
@@ -424,22 +429,21 @@ def test_an_opening_that_is_heard_late_takes_a_volume_from_nobody(tmp_path: Path
         assert node.host.rows() == ()
         now = (await node.volumes.describe("v")).writer
         await node.host.open(OpenCall("a", "v", after=now))
-        assert await node.host.open(late) == await node.host.open(OpenCall("a", "v"))  # it is ours
+        # This node now owns it.
+        assert await node.host.open(late) == await node.host.open(OpenCall("a", "v"))
 
     on_node(tmp_path, work)
 
 
 @pytest.mark.parametrize("taken", ["attached", "reverted", "made anew"])
-def test_after_a_kill_nothing_of_an_attachment_that_is_over_comes_back(
-    tmp_path: Path, taken: str
-) -> None:
-    """Neither its exports nor what was kept beside the volume, whoever asks first."""
+def test_ended_attachment_is_not_restored_after_kill(tmp_path: Path, taken: str) -> None:
+    """Neither its exports nor its spooled writes come back."""
 
     async def work(node: Node) -> None:
         await node.volumes.snapshot("v", "s")
         await node.host.open(OpenCall("a", "v"))
         await (await node.client("a")).write(0, b"old")
-        await node.server.close()  # as a kill does, disks are not closed
+        await node.server.close()  # Simulate a kill: the disks are not closed.
         if taken == "attached":
             await (await node.volumes.attach("v", "node n1")).write(0, b"new")
         elif taken == "reverted":
@@ -452,23 +456,23 @@ def test_after_a_kill_nothing_of_an_attachment_that_is_over_comes_back(
         await again.host.open(OpenCall("b", "v"))
         await again.host.restore()
         assert [row.name for row in again.host.rows()] == ["b"]
-        wanted = b"new" if taken == "attached" else bytes(3)
-        assert await (await again.client("b")).read(0, 3) == wanted
+        expected = b"new" if taken == "attached" else bytes(3)
+        assert await (await again.client("b")).read(0, 3) == expected
         await again.host.close("b")
         await Node(node.root, node.volumes).host.restore()
 
     on_node(tmp_path, work)
 
 
-def test_a_detached_export_takes_no_others_writes_with_it(tmp_path: Path) -> None:
-    """After a kill, one of two is closed before the volume is served again."""
+def test_closing_one_export_keeps_another_exports_writes(tmp_path: Path) -> None:
+    """After a kill, one of two exports is closed before the volume is restored."""
 
     async def work(node: Node) -> None:
         for name in ("a", "b"):
             await node.host.open(OpenCall(name, "v"))
         durable = await node.volumes.snapshot("v", "s")
         await (await node.client("a")).write(0, b"kept")
-        await node.server.close()  # as a kill does, disks are not closed
+        await node.server.close()  # Simulate a kill: the disks are not closed.
         await lose_since(node.volumes, durable.id)
         again = Node(node.root, node.volumes)
         await again.host.close("b")
@@ -479,8 +483,8 @@ def test_a_detached_export_takes_no_others_writes_with_it(tmp_path: Path) -> Non
     on_node(tmp_path, work)
 
 
-def test_a_volume_that_failed_and_is_still_ours_is_attached_again(tmp_path: Path) -> None:
-    """Clients find it under the same name, with all that they had written."""
+def test_failed_volume_still_owned_is_reattached(tmp_path: Path) -> None:
+    """Clients reconnect under the same name and find their acknowledged writes."""
 
     async def work(node: Node) -> None:
         await node.host.open(OpenCall("a", "v"))
@@ -498,8 +502,8 @@ def test_a_volume_that_failed_and_is_still_ours_is_attached_again(tmp_path: Path
     on_node(tmp_path, work)
 
 
-def test_what_cannot_be_written_down_is_not_changed(tmp_path: Path) -> None:
-    """An export that could not be forgotten is still to be closed, and one that could not be remembered is not served."""
+def test_exports_are_unchanged_if_state_file_cannot_be_written(tmp_path: Path) -> None:
+    """A failed close can be repeated later, and a failed open serves nothing."""
 
     async def work(node: Node) -> None:
         await node.host.open(OpenCall("a", "v"))
@@ -521,8 +525,8 @@ def test_what_cannot_be_written_down_is_not_changed(tmp_path: Path) -> None:
     on_node(tmp_path, work)
 
 
-def test_exports_of_an_earlier_release_are_served_again(tmp_path: Path) -> None:
-    """Its file names no attachments: all were for the node."""
+def test_exports_file_of_earlier_release_is_restored(tmp_path: Path) -> None:
+    """The old format names no attachments, because the node itself was the owner."""
 
     async def work(node: Node) -> None:
         await node.volumes.attach("v", "node n1")
@@ -537,8 +541,8 @@ def test_exports_of_an_earlier_release_are_served_again(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("damage", [b"", b"\0" * 40, b'{"exports": [{"name": 5}]}'])
-def test_a_damaged_list_of_exports_keeps_nobody_from_serving(tmp_path: Path, damage: bytes) -> None:
-    """What it said is put aside, and a volume is served again once it is attached again."""
+def test_damaged_exports_file_does_not_block_serving(tmp_path: Path, damage: bytes) -> None:
+    """The file is moved aside, and a volume is served once it is attached again."""
     (tmp_path / "exports.json").write_bytes(damage)
 
     async def work(node: Node) -> None:
@@ -550,16 +554,15 @@ def test_a_damaged_list_of_exports_keeps_nobody_from_serving(tmp_path: Path, dam
     on_node(tmp_path, work)
 
 
-def test_a_damaged_port_is_any_port(tmp_path: Path) -> None:
-    """Clients are told of the new one."""
+def test_damaged_port_file_falls_back_to_any_port(tmp_path: Path) -> None:
     for content, port in ((b"40123", 40123), (b"", 0), (b"\0\0", 0)):
         (tmp_path / "port").write_bytes(content)
         assert last_port(tmp_path / "port") == port
     assert last_port(tmp_path / "none") == 0
 
 
-def test_a_flipped_bit_in_the_list_of_exports_is_turned_back(tmp_path: Path) -> None:
-    """In the name of an attachment it would end that, and drop what was answered and not yet flushed."""
+def test_single_bit_flip_in_exports_file_is_corrected(tmp_path: Path) -> None:
+    """A corrupted attachment name would otherwise lose acknowledged, unflushed writes."""
 
     async def work(node: Node) -> None:
         await node.host.open(OpenCall("a", "v"))
@@ -572,8 +575,8 @@ def test_a_flipped_bit_in_the_list_of_exports_is_turned_back(tmp_path: Path) -> 
     on_node(tmp_path, work)
 
 
-def test_writes_that_a_newer_release_has_left_are_kept_for_it(tmp_path: Path) -> None:
-    """Their volume is not served meanwhile: its client believes in them."""
+def test_spool_from_newer_release_is_preserved(tmp_path: Path) -> None:
+    """The volume is not served, because its client relies on those writes."""
 
     async def work(node: Node) -> None:
         await node.host.open(OpenCall("a", "v"))

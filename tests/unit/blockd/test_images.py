@@ -1,4 +1,4 @@
-"""Volumes of images and images of volumes: nothing is copied."""
+"""Tests of zero-copy conversion between images and volumes."""
 
 from __future__ import annotations
 
@@ -18,30 +18,32 @@ BYTES = b"bootable"
 
 @pytest.fixture
 def image(site: BlockStorageHarness) -> str:
-    """An active image of a disk of 2 GiB."""
+    """Return the ID of an active 2 GiB image."""
     about = {"name": "linux", "size": 2 * GIB, "min_disk": 1, "properties": {"os_distro": "minix"}}
     return site.images.add(BYTES, **about)
 
 
 @pytest.mark.parametrize("reference", ["{}", "linux", "http://cloud.test/v2/images/{}"])
-def test_a_volume_begins_as_an_image(site: BlockStorageHarness, image: str, reference: str) -> None:
-    """By id, unique name or address; bootable, at least as large, with the image's properties."""
-    named = reference.format(image)
-    row = site.make("volume", imageRef=named, size=3)
+def test_volume_is_created_from_image_by_id_name_or_url(
+    site: BlockStorageHarness, image: str, reference: str
+) -> None:
+    """The volume is bootable, has the image's properties and must be large enough."""
+    image_ref = reference.format(image)
+    row = site.make("volume", imageRef=image_ref, size=3)
     assert site.read(row["id"], 0, 8) == BYTES
     assert row["bootable"] == "true"
     assert row["volume_image_metadata"]["image_id"] == image
     assert row["volume_image_metadata"]["os_distro"] == "minix"
     parent = site.run(site.volumes.describe(row["id"])).parent
-    held = site.images.row(image)
-    assert held is not None
-    assert parent == held["volume_id"]  # a clone: no byte was copied
-    small = {"volume": {"imageRef": named, "size": 1}}
+    image_row = site.images.row(image)
+    assert image_row is not None
+    assert parent == image_row["volume_id"]  # The volume is a clone, so no data was copied.
+    small = {"volume": {"imageRef": image_ref, "size": 1}}
     assert site.call("POST", "/volumes", small).status == 400
 
 
-def test_an_image_of_a_server_on_volumes_stands_for_its_snapshot(site: BlockStorageHarness) -> None:
-    """It has no bytes of its own, and tells by a property, which may as well be anybody's."""
+def test_volume_backed_image_resolves_to_its_root_snapshot(site: BlockStorageHarness) -> None:
+    """The image has no data. Its `block_device_mapping` property is untrusted."""
     volume = site.make("volume", size=1)
     site.write(volume["id"], 0, b"root")
     snapshot = site.make("snapshot", volume_id=volume["id"])
@@ -57,8 +59,9 @@ def test_an_image_of_a_server_on_volumes_stands_for_its_snapshot(site: BlockStor
         )
 
 
-def test_an_image_that_cannot_be_used_is_refused(site: BlockStorageHarness, image: str) -> None:
-    """Unknown, ambiguous or not active."""
+def test_unknown_ambiguous_or_inactive_image_is_rejected(
+    site: BlockStorageHarness, image: str
+) -> None:
     for _ in range(2):
         site.images.add(BYTES, name="twice")
     site.images.add(status="queued", name="raw")
@@ -67,14 +70,14 @@ def test_an_image_that_cannot_be_used_is_refused(site: BlockStorageHarness, imag
         assert site.call("POST", "/volumes", body).status == status, reference
 
 
-def test_an_encrypted_volume_of_a_plain_image_is_encrypted(
+def test_encrypted_volume_from_plain_image_is_encrypted(
     site: BlockStorageHarness, image: str
 ) -> None:
-    """The bytes are the same, in a volume with a key of its own."""
+    """The data is copied into a volume with its own key, rather than cloned."""
     kind = site.admin("POST", "/types", {"volume_type": {"name": "sealed"}}).body["volume_type"]
-    given = {"provider": "luks", "control_location": "back-end", "cipher": "aes-xts-plain64"}
+    encryption = {"provider": "luks", "control_location": "back-end", "cipher": "aes-xts-plain64"}
     path = f"/types/{kind['id']}/encryption"
-    assert site.admin("POST", path, {"encryption": given}).status == 200
+    assert site.admin("POST", path, {"encryption": encryption}).status == 200
     row = site.make("volume", imageRef=image, size=2, volume_type="sealed")
     assert row["encrypted"] is True
     assert row["encryption_key_id"]
@@ -83,22 +86,22 @@ def test_an_encrypted_volume_of_a_plain_image_is_encrypted(
     assert site.read(row["id"], 0, 8) == b"bootable"
 
 
-def test_an_image_is_made_of_a_volume(site: BlockStorageHarness) -> None:
-    """Active, with the bytes of that moment; the volume is as before and may go."""
+def test_image_is_created_from_volume(site: BlockStorageHarness) -> None:
+    """The image has the volume's data at that time, and survives its deletion."""
     row = site.make("volume", size=1)
     site.write(row["id"], 0, b"image me")
-    given = {"os-volume_upload_image": {"image_name": "mine", "visibility": "private"}}
-    reply = site.call("POST", f"/volumes/{row['id']}/action", given)
+    action = {"os-volume_upload_image": {"image_name": "mine", "visibility": "private"}}
+    reply = site.call("POST", f"/volumes/{row['id']}/action", action)
     assert reply.status == 202
-    made = reply.body["os-volume_upload_image"]["image_id"]
-    held = site.images.row(made)
-    assert held is not None
-    assert (held["status"], held["size"]) == ("active", GIB)
-    assert site.read(held["volume_id"], 0, 8) == b"image me"
+    image_id = reply.body["os-volume_upload_image"]["image_id"]
+    image_row = site.images.row(image_id)
+    assert image_row is not None
+    assert (image_row["status"], image_row["size"]) == ("active", GIB)
+    assert site.read(image_row["volume_id"], 0, 8) == b"image me"
     assert site.status("volume", row["id"]) == "available"
     assert site.run(site.volumes.describe(row["id"])).snapshots == ()
     assert site.call("DELETE", f"/volumes/{row['id']}").status == 202
-    assert site.read(held["volume_id"], 0, 8) == b"image me"
+    assert site.read(image_row["volume_id"], 0, 8) == b"image me"
     other = site.make("volume", size=1)
     public = {"os-volume_upload_image": {"image_name": "mine", "visibility": "public"}}
     assert site.call("POST", f"/volumes/{other['id']}/action", public).status == 403
@@ -107,19 +110,20 @@ def test_an_image_is_made_of_a_volume(site: BlockStorageHarness) -> None:
 
 
 def upload(site: BlockStorageHarness, volume: str) -> str:
-    """Ask for an image of a volume; its id."""
-    given = {"os-volume_upload_image": {"image_name": "mine"}}
-    reply = site.call("POST", f"/volumes/{volume}/action", given)
+    """Request an image of a volume and return the image's ID."""
+    action = {"os-volume_upload_image": {"image_name": "mine"}}
+    reply = site.call("POST", f"/volumes/{volume}/action", action)
     assert reply.status == 202
     return str(reply.body["os-volume_upload_image"]["image_id"])
 
 
-def test_an_image_that_comes_to_nothing_is_removed(site: BlockStorageHarness) -> None:
-    """The volume is as before, with nothing left in it, and its project is told."""
+def test_failed_image_upload_deletes_the_image(site: BlockStorageHarness) -> None:
+    """The volume is unchanged, with no leftover snapshot, and a message is recorded."""
     row = site.make("volume", size=1)
     site.settles = False
     image = upload(site, row["id"])
-    site.run(site.worker.run_until_idle())  # frozen; the image service has not looked yet
+    # Take the snapshot, but do not run the image service yet.
+    site.run(site.worker.run_until_idle())
     (pin,) = site.run(site.volumes.describe(row["id"])).snapshots
     site.run(site.volumes.drop_snapshot(row["id"], pin.id))
     site.settle()
@@ -129,54 +133,53 @@ def test_an_image_that_comes_to_nothing_is_removed(site: BlockStorageHarness) ->
     assert len(site.call("GET", "/messages").body["messages"]) == 1
 
 
-def test_an_image_that_is_refused_leaves_the_volume_alone(site: BlockStorageHarness) -> None:
-    """An image and its upload are begun together or not at all."""
+def test_rejected_image_upload_leaves_volume_unchanged(site: BlockStorageHarness) -> None:
+    """The image is created and the upload started atomically."""
     row = site.make("volume", size=1)
     bad = {"os-volume_upload_image": {"image_name": "mine", "visibility": "public"}}
     assert site.call("POST", f"/volumes/{row['id']}/action", bad).status == 403
     rules = site.policy_file.with_name("image.yaml")
     rules.parent.mkdir(exist_ok=True)
     rules.write_text('{"add_image": "!"}')
-    given = {"os-volume_upload_image": {"image_name": "mine"}}
-    assert site.call("POST", f"/volumes/{row['id']}/action", given).status == 400
+    action = {"os-volume_upload_image": {"image_name": "mine"}}
+    assert site.call("POST", f"/volumes/{row['id']}/action", action).status == 400
     assert site.status("volume", row["id"]) == "available"
 
 
-def test_a_volume_begins_again_with_an_image(site: BlockStorageHarness, image: str) -> None:
-    """From 3.68 on; what it held goes, unless a snapshot of it is kept."""
+def test_volume_can_be_reimaged(site: BlockStorageHarness, image: str) -> None:
+    """From microversion 3.68. The old data is kept only while a snapshot needs it."""
     row = site.make("volume", size=2)
     site.write(row["id"], 0, b"old data")
     pin = site.make("snapshot", volume_id=row["id"])
     assert reimage(site, row["id"], image, version="3.67").status == 404
     assert reimage(site, row["id"], image).status == 202
-    shown = site.call("GET", f"/volumes/{row['id']}").body["volume"]
-    assert (shown["status"], shown["bootable"]) == ("available", "true")
+    volume_body = site.call("GET", f"/volumes/{row['id']}").body["volume"]
+    assert (volume_body["status"], volume_body["bootable"]) == ("available", "true")
     back = site.make("volume", snapshot_id=pin["id"])
     assert site.read(back["id"], 0, 8) == b"old data"
-    given = {"instance_uuid": row["id"], "mountpoint": "/dev/vdb"}
-    site.call("POST", f"/volumes/{row['id']}/action", {"os-attach": given})
+    attach_args = {"instance_uuid": row["id"], "mountpoint": "/dev/vdb"}
+    site.call("POST", f"/volumes/{row['id']}/action", {"os-attach": attach_args})
     assert site.call("DELETE", f"/snapshots/{pin['id']}").status == 202
     with pytest.raises(NotFound):
-        site.run(site.volumes.describe(row["id"]))  # nothing stands for the old contents any more
+        site.run(site.volumes.describe(row["id"]))  # Nothing refers to the old data any more.
 
 
 def reimage(site: BlockStorageHarness, volume: str, image: str, **more: Any) -> Any:
-    """Ask for it."""
+    """Request that a volume be reimaged."""
     action = {"os-reimage": {"image_id": image}}
     return site.call("POST", f"/volumes/{volume}/action", action, **more)
 
 
-def test_a_volume_that_gets_no_other_image_keeps_what_it_had(
-    site: BlockStorageHarness, image: str
-) -> None:
-    """For good: what is to be removed is decided when the new contents have its place, and nothing is left of them."""
+def test_failed_reimage_keeps_the_old_data(site: BlockStorageHarness, image: str) -> None:
+    """The old data is removed only after it is replaced, and no partial volume stays."""
     row = site.make("volume", size=2)
     site.write(row["id"], 0, b"precious")
-    held = site.images.row(image)
-    assert held is not None
+    image_row = site.images.row(image)
+    assert image_row is not None
     site.settles = False
     assert reimage(site, row["id"], image).status == 202
-    site.run(site.library.drop_snapshot(held["volume_id"], held["volume_id"]))  # its bytes are lost
+    # Simulate losing the image's data.
+    site.run(site.library.drop_snapshot(image_row["volume_id"], image_row["volume_id"]))
     site.settle()
     assert site.status("volume", row["id"]) == "error"
     again = {"os-reset_status": {"status": "available"}}
@@ -185,30 +188,34 @@ def test_a_volume_that_gets_no_other_image_keeps_what_it_had(
         site.env.advance(7300)
         site.settle()
     assert site.read(row["id"], 0, 8) == b"precious"
-    assert set(site.volumes._volumes) == {row["id"], held["volume_id"]}
+    assert set(site.volumes._volumes) == {row["id"], image_row["volume_id"]}
 
 
-def test_a_volume_that_is_given_an_image_belongs_to_nobody_else(
-    site: BlockStorageHarness, image: str
-) -> None:
-    """It cannot be attached meanwhile, nor can the way to the old contents be opened."""
+def test_volume_cannot_be_attached_during_reimage(site: BlockStorageHarness, image: str) -> None:
+    """A later attachment sees the new data, and an attached volume cannot be reimaged."""
     row = site.make("volume", size=2)
     site.settles = False
     assert reimage(site, row["id"], image).status == 202
-    given = {"volume_uuid": row["id"], "instance_uuid": row["id"], "connector": {"host": "node1"}}
-    assert site.call("POST", "/attachments", {"attachment": given}).status == 400
+    attributes = {
+        "volume_uuid": row["id"],
+        "instance_uuid": row["id"],
+        "connector": {"host": "node1"},
+    }
+    assert site.call("POST", "/attachments", {"attachment": attributes}).status == 400
     site.settle()
-    one = site.call("POST", "/attachments", {"attachment": given}).body["attachment"]["id"]
-    assert site.read(site.exports.open_ones[one][0], 0, 8) == BYTES
+    attachment_id = site.call("POST", "/attachments", {"attachment": attributes}).body[
+        "attachment"
+    ]["id"]
+    assert site.read(site.exports.open_ones[attachment_id][0], 0, 8) == BYTES
     assert reimage(site, row["id"], image).status == 400
 
 
-def test_an_image_that_is_deleted_too_soon_is_still_the_volume_that_was_promised(
+def test_volume_is_created_even_if_image_is_deleted_meanwhile(
     site: BlockStorageHarness, image: str
 ) -> None:
-    """Nobody finds it any more; its bytes go when the volume has begun."""
-    held = site.images.row(image)
-    assert held is not None
+    """The image disappears immediately, but its data stays until the volume is cloned."""
+    image_row = site.images.row(image)
+    assert image_row is not None
     site.settles = False
     volume = site.call("POST", "/volumes", {"volume": {"imageRef": image, "size": 2}})
     site.images.delete(image)

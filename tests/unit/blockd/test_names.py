@@ -1,4 +1,7 @@
-"""Nothing is removed or changed that anybody names, and what ends says what is there now, not what was there when it began."""
+"""Tests of overlapping operations on volumes and snapshots.
+
+Referenced data is never removed or changed, and a job's final status reflects the current state.
+"""
 
 from __future__ import annotations
 
@@ -26,24 +29,22 @@ GIB = 1 << 30
 
 
 def act(
-    site: BlockStorageHarness, volume: str, action: str, who: str = "demo", **given: Any
+    site: BlockStorageHarness, volume: str, action: str, who: str = "demo", **arguments: Any
 ) -> int:
-    """An action of a volume; its status."""
-    return site.call("POST", f"/volumes/{volume}/action", {action: given}, who=who).status
+    """Post a volume action and return the HTTP status."""
+    return site.call("POST", f"/volumes/{volume}/action", {action: arguments}, who=who).status
 
 
-def begin(site: BlockStorageHarness, kind: str, **given: Any) -> str:
-    """Ask for something without waiting for it; its id."""
-    reply = site.call("POST", f"/{kind}s", {kind: given})
+def begin(site: BlockStorageHarness, kind: str, **attributes: Any) -> str:
+    """Request a resource without waiting for it, and return its ID."""
+    reply = site.call("POST", f"/{kind}s", {kind: attributes})
     assert reply.status == 202, reply
     return str(reply.body[kind]["id"])
 
 
 @pytest.mark.parametrize("what", ["extended", "deleted", "reverted", "reimaged"])
-def test_a_copy_is_of_the_volume_as_it_was_when_it_was_promised(
-    site: BlockStorageHarness, what: str
-) -> None:
-    """Whatever is asked of the source afterwards waits for it; the copy neither fails nor has another size."""
+def test_clone_has_source_contents_at_request_time(site: BlockStorageHarness, what: str) -> None:
+    """Later operations on the source wait for the clone, whose data and size hold."""
     source = site.make("volume", size=1)["id"]
     site.write(source, 0, b"old")
     pin = site.make("snapshot", volume_id=source)["id"] if what == "reverted" else ""
@@ -75,10 +76,13 @@ def test_a_copy_is_of_the_volume_as_it_was_when_it_was_promised(
 
 @pytest.mark.parametrize("way", ["transfer", "unmanage"])
 @pytest.mark.parametrize("what", ["copy", "backup", "upload"])
-def test_a_volume_stays_its_projects_until_what_was_promised_of_it_is_made(
+def test_volume_cannot_change_owner_while_a_job_reads_it(
     site: BlockStorageHarness, what: str, way: str
 ) -> None:
-    """That would have what the next owner writes. The job says so, not a status, which an administrator may have set."""
+    """The copy would otherwise include the next owner's writes.
+
+    The check uses the pending job, because an administrator can reset the status.
+    """
     source = site.make("volume", size=1)["id"]
 
     def give_away() -> int:
@@ -99,8 +103,7 @@ def test_a_volume_stays_its_projects_until_what_was_promised_of_it_is_made(
     assert give_away() == 202
 
 
-def test_a_volume_of_a_snapshot_is_made_though_that_is_deleted(site: BlockStorageHarness) -> None:
-    """It was promised before."""
+def test_volume_is_created_from_snapshot_deleted_after_request(site: BlockStorageHarness) -> None:
     source = site.make("volume", size=1)["id"]
     site.write(source, 0, b"old")
     pin = site.make("snapshot", volume_id=source)["id"]
@@ -116,8 +119,8 @@ def test_a_volume_of_a_snapshot_is_made_though_that_is_deleted(site: BlockStorag
     assert site.run(site.volumes.describe(source)).snapshots == ()
 
 
-def test_a_snapshot_has_the_size_that_it_was_promised(site: BlockStorageHarness) -> None:
-    """A volume of it can be made, though its source was extended right after."""
+def test_snapshot_keeps_its_size_when_source_is_extended(site: BlockStorageHarness) -> None:
+    """A volume can be created from the snapshot despite the immediate extension."""
     source = site.make("volume", size=1)["id"]
     site.settles = False
     pin = begin(site, "snapshot", volume_id=source)
@@ -132,8 +135,8 @@ def test_a_snapshot_has_the_size_that_it_was_promised(site: BlockStorageHarness)
     assert site.status("volume", copy) == "available"
 
 
-def test_force_is_about_a_status_and_takes_nothing_along(site: BlockStorageHarness) -> None:
-    """Snapshots stay; `cascade` says that snapshots go."""
+def test_force_delete_does_not_cascade_to_snapshots(site: BlockStorageHarness) -> None:
+    """Force only overrides the status check; `cascade` deletes the snapshots."""
     volume = site.make("volume", size=1)["id"]
     pin = site.make("snapshot", volume_id=volume)["id"]
     assert act(site, volume, "os-force_delete", who="admin") == 400
@@ -144,10 +147,8 @@ def test_force_is_about_a_status_and_takes_nothing_along(site: BlockStorageHarne
 
 
 @pytest.mark.parametrize("kind", ["volume", "snapshot"])
-def test_a_removal_that_an_administrator_took_back_does_not_happen(
-    site: BlockStorageHarness, kind: str
-) -> None:
-    """Whatever was written down for it."""
+def test_reset_status_cancels_pending_deletion(site: BlockStorageHarness, kind: str) -> None:
+    """The queued deletion job must not remove the data."""
     volume = site.make("volume", size=1)["id"]
     site.write(volume, 0, b"kept")
     name = site.make("snapshot", volume_id=volume)["id"] if kind == "snapshot" else volume
@@ -163,31 +164,31 @@ def test_a_removal_that_an_administrator_took_back_does_not_happen(
     assert site.read(name, 0, 4) == b"kept"
 
 
-def test_a_group_takes_only_what_goes_with_it(site: BlockStorageHarness) -> None:
-    """A volume that was put right meanwhile stays, and no other is made in a group that goes."""
+def test_group_deletion_spares_volume_whose_status_was_reset(site: BlockStorageHarness) -> None:
+    """No new volume can be created in a group that is being deleted."""
     kind = site.call("GET", "/types").body["volume_types"][0]["id"]
-    given = {"group_type": "default_cgsnapshot_type", "volume_types": [kind]}
-    group = site.call("POST", "/groups", {"group": given}).body["group"]["id"]
-    kept = site.make("volume", size=1, group_id=group, volume_type=kind)["id"]
+    group_spec = {"group_type": "default_cgsnapshot_type", "volume_types": [kind]}
+    group = site.call("POST", "/groups", {"group": group_spec}).body["group"]["id"]
+    spared = site.make("volume", size=1, group_id=group, volume_type=kind)["id"]
     gone = site.make("volume", size=1, group_id=group, volume_type=kind)["id"]
     site.settles = False
     reply = site.call("POST", f"/groups/{group}/action", {"delete": {"delete-volumes": True}})
     assert reply.status == 202
     late = {"size": 1, "group_id": group, "volume_type": kind}
     assert site.call("POST", "/volumes", {"volume": late}).status == 400
-    assert act(site, kept, "os-reset_status", who="admin", status="available") == 202
+    assert act(site, spared, "os-reset_status", who="admin", status="available") == 202
     site.settle()
-    assert (site.status("volume", kept), site.status("volume", gone)) == ("available", "gone")
-    assert kept in site.volumes._volumes
+    assert (site.status("volume", spared), site.status("volume", gone)) == ("available", "gone")
+    assert spared in site.volumes._volumes
 
 
-def test_a_volume_that_is_just_being_removed_with_its_group_is_not_put_right(
+def test_reset_status_is_rejected_once_group_deletion_has_started(
     site: BlockStorageHarness,
 ) -> None:
-    """Its data may have gone already."""
+    """The volume's data may already have been deleted."""
     kind = site.call("GET", "/types").body["volume_types"][0]["id"]
-    given = {"group_type": "default_cgsnapshot_type", "volume_types": [kind]}
-    group = site.call("POST", "/groups", {"group": given}).body["group"]["id"]
+    group_spec = {"group_type": "default_cgsnapshot_type", "volume_types": [kind]}
+    group = site.call("POST", "/groups", {"group": group_spec}).body["group"]["id"]
     volume = site.make("volume", size=1, group_id=group, volume_type=kind)["id"]
     site.settles = False
     site.call("POST", f"/groups/{group}/action", {"delete": {"delete-volumes": True}})
@@ -201,11 +202,13 @@ def test_a_volume_that_is_just_being_removed_with_its_group_is_not_put_right(
 
 
 @pytest.mark.parametrize("what", ["extend", "upload", "backup"])
-def test_the_end_says_what_is_there_now(site: BlockStorageHarness, what: str) -> None:
-    """A volume that was let go meanwhile is free, not in use for ever."""
+def test_final_status_reflects_detach_during_operation(
+    site: BlockStorageHarness, what: str
+) -> None:
+    """A volume that was detached meanwhile ends up available rather than in-use."""
     volume = site.make("volume", size=1)["id"]
     assert act(site, volume, "os-attach", instance_uuid=SERVER, mountpoint="/dev/vdb") == 202
-    (held,) = site.admin("GET", "/attachments?all_tenants=1").body["attachments"]
+    (attachment,) = site.admin("GET", "/attachments?all_tenants=1").body["attachments"]
     site.settles = False
     if what == "extend":
         assert act(site, volume, "os-extend", new_size=2) == 202
@@ -214,13 +217,13 @@ def test_the_end_says_what_is_there_now(site: BlockStorageHarness, what: str) ->
     else:
         begin(site, "backup", volume_id=volume, force=True)
     assert site.status("volume", volume) in {"extending", "uploading", "backing-up"}
-    assert site.admin("DELETE", f"/attachments/{held['id']}").status == 200
+    assert site.admin("DELETE", f"/attachments/{attachment['id']}").status == 200
     site.settle()
     assert site.status("volume", volume) == "available"
 
 
-def test_only_an_active_image_ends_an_upload(site: BlockStorageHarness) -> None:
-    """An image service that died over it is waited for; the image has its contents in the end."""
+def test_upload_finishes_only_when_image_is_active(site: BlockStorageHarness) -> None:
+    """The volume waits for a stalled image service, and the image gets its data."""
     volume = site.make("volume", size=1)["id"]
     site.write(volume, 0, b"contents")
     site.settles = False
@@ -230,22 +233,25 @@ def test_only_an_active_image_ends_an_upload(site: BlockStorageHarness) -> None:
     for _ in range(3):
         site.run(site.worker.run_until_idle())
         assert site.status("volume", volume) == "uploading"
-        held = site.images.row(image)
-        assert held is not None
-        assert held["status"] == "importing"
+        image_row = site.images.row(image)
+        assert image_row is not None
+        assert image_row["status"] == "importing"
         site.env.advance(10)
     site.settle()
-    held = site.images.row(image)
-    assert held is not None
-    assert (held["status"], site.status("volume", volume)) == ("active", "available")
-    assert site.read(held["volume_id"], 0, 8) == b"contents"
+    image_row = site.images.row(image)
+    assert image_row is not None
+    assert (image_row["status"], site.status("volume", volume)) == ("active", "available")
+    assert site.read(image_row["volume_id"], 0, 8) == b"contents"
     assert site.run(site.volumes.describe(volume)).snapshots == ()
 
 
-def test_of_two_snapshots_that_go_together_the_last_takes_its_volume_along(
+def test_deleting_last_snapshots_concurrently_frees_old_data(
     site: BlockStorageHarness,
 ) -> None:
-    """They are all that names what the volume held before it got another image. Each sees the other still there."""
+    """Only these snapshots refer to the data from before the reimage.
+
+    Each deletion job still sees the other snapshot.
+    """
     volume = site.make("volume", size=1)["id"]
     pins = [site.make("snapshot", volume_id=volume)["id"] for _ in range(2)]
     assert act(site, volume, "os-reimage", image_id=site.images.add(b"img")) == 202
@@ -257,8 +263,8 @@ def test_of_two_snapshots_that_go_together_the_last_takes_its_volume_along(
 
     async def at_once() -> None:
         async with site.service.database.read() as db:
-            asked = await rows.filter_by(db, job_queue.TABLE, kind="snapshot.delete")
-        ends = [await delete_snapshot(site.service, one) for one in asked]
+            delete_jobs = await rows.filter_by(db, job_queue.TABLE, kind="snapshot.delete")
+        ends = [await delete_snapshot(site.service, job) for job in delete_jobs]
         assert len(ends) == 2
         for end in ends:
             async with site.service.database.write() as db:
@@ -272,12 +278,14 @@ def test_of_two_snapshots_that_go_together_the_last_takes_its_volume_along(
 
 
 @pytest.mark.parametrize("what", ["extended", "reverted"])
-def test_who_waits_for_a_long_copy_does_not_give_up(site: BlockStorageHarness, what: str) -> None:
-    """Bytes of a large volume are copied for hours; its owner asks for something else meanwhile, and gets it."""
-    made = site.admin("POST", "/types", {"volume_type": {"name": "sealed"}})
-    path = f"/types/{made.body['volume_type']['id']}/encryption"
-    given = {"provider": "luks", "control_location": "back-end"}
-    assert site.admin("POST", path, {"encryption": given}).status == 200
+def test_operation_waiting_for_long_copy_does_not_time_out(
+    site: BlockStorageHarness, what: str
+) -> None:
+    """An extend or revert of the source succeeds after a copy that takes hours."""
+    type_reply = site.admin("POST", "/types", {"volume_type": {"name": "sealed"}})
+    path = f"/types/{type_reply.body['volume_type']['id']}/encryption"
+    encryption = {"provider": "luks", "control_location": "back-end"}
+    assert site.admin("POST", path, {"encryption": encryption}).status == 200
     source = site.make("volume", size=1)["id"]
     pin = site.make("snapshot", volume_id=source)["id"]
     site.settles = False
@@ -285,8 +293,10 @@ def test_who_waits_for_a_long_copy_does_not_give_up(site: BlockStorageHarness, w
 
     async def copying(until_us: int) -> None:
         async with site.database.write() as db:
-            held = {"owner": "node2/busy", "lease_us": until_us}
-            await rows.update_where(db, job_queue.TABLE, held, job_queue.TABLE.c.subject_id == copy)
+            lease = {"owner": "node2/busy", "lease_us": until_us}
+            await rows.update_where(
+                db, job_queue.TABLE, lease, job_queue.TABLE.c.subject_id == copy
+            )
 
     site.run(copying(1 << 60))
     if what == "extended":
@@ -304,7 +314,7 @@ def test_who_waits_for_a_long_copy_does_not_give_up(site: BlockStorageHarness, w
 
 
 class Interrupted(CrashObjects):
-    """A store that is away when an object is to be removed for the first time."""
+    """Object store whose first delete fails as unavailable."""
 
     def __init__(self) -> None:
         super().__init__({}, random.Random(1))
@@ -317,11 +327,11 @@ class Interrupted(CrashObjects):
         await super().remove(volume, name)
 
 
-def test_a_removal_that_was_interrupted_leaves_no_bytes(site: BlockStorageHarness) -> None:
-    """The volume's state said already that it is deleted; its data are still to go."""
+def test_interrupted_deletion_is_retried_until_data_is_gone(site: BlockStorageHarness) -> None:
+    """The volume is already marked as deleted when removing its objects fails."""
     objects = Interrupted()
-    kept = site_of(site.env, objects, MemoryKeys(site.env), STANDARD)
-    library = StoreVolumes(kept, BLOCK_STORAGE)
+    storage = site_of(site.env, objects, MemoryKeys(site.env), STANDARD)
+    library = StoreVolumes(storage, BLOCK_STORAGE)
     worker = worker_of(dataclasses.replace(site.service, volumes=library))
     site.settles = False
     volume = begin(site, "volume", size=1)

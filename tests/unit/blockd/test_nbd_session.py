@@ -1,4 +1,4 @@
-"""NBD over a real socket: requests that tools do not make, limits, and what becomes of clients that go away."""
+"""Tests of NBD over a real socket: unusual requests, limits and disconnects."""
 
 from __future__ import annotations
 
@@ -26,7 +26,10 @@ SIZE = 8 << 20
 
 
 class Site:
-    """One volume `v` with a snapshot `s` (its first 4096 bytes are ones), exported as `v`."""
+    """Server that exports volume `v`, which has snapshot `s`.
+
+    The volume's first 4096 bytes are ones.
+    """
 
     def __init__(self, root: Path) -> None:
         self.volumes = MemoryVolumes(lambda: 0)
@@ -66,8 +69,8 @@ def on_site(
 
 
 @pytest.mark.parametrize("extended", [False, True])
-def test_data_comes_back_with_both_kinds_of_headers(tmp_path: Path, extended: bool) -> None:
-    """Unaligned, through every command; holes come as holes."""
+def test_commands_work_with_compact_and_extended_headers(tmp_path: Path, extended: bool) -> None:
+    """Writes may be unaligned, and holes are returned as hole chunks."""
 
     async def work(site: Site) -> None:
         client = await site.client(extended=extended)
@@ -86,16 +89,20 @@ def test_data_comes_back_with_both_kinds_of_headers(tmp_path: Path, extended: bo
     on_site(tmp_path, work)
 
 
-def test_simple_replies_serve_old_clients(tmp_path: Path) -> None:
-    """Success and failure are sixteen bytes, followed by data."""
+def test_simple_replies_for_old_clients(tmp_path: Path) -> None:
+    """A simple reply is 16 bytes, followed by the data on success."""
 
     async def work(site: Site) -> None:
         client = await site.client(structured=False)
-        for offset, wanted in ((0, Error.OK), (SIZE, Error.EINVAL)):
+        for offset, expected_error in ((0, Error.OK), (SIZE, Error.EINVAL)):
             cookie = client.send(Command.READ, offset, 16)
             head = await client.reader.readexactly(wire.SIMPLE_REPLY.size)
-            assert wire.SIMPLE_REPLY.unpack(head) == (wire.SIMPLE_REPLY_MAGIC, wanted, cookie)
-            if wanted == Error.OK:
+            assert wire.SIMPLE_REPLY.unpack(head) == (
+                wire.SIMPLE_REPLY_MAGIC,
+                expected_error,
+                cookie,
+            )
+            if expected_error == Error.OK:
                 assert await client.reader.readexactly(16) == b"\1" * 16
         client.close()
 
@@ -120,10 +127,10 @@ def test_simple_replies_serve_old_clients(tmp_path: Path) -> None:
         (Command.TRIM, 0, 512, 1 << 9, Error.EINVAL),
     ],
 )
-def test_bad_requests_are_refused_and_the_session_goes_on(
+def test_invalid_requests_fail_without_ending_the_session(
     tmp_path: Path, command: int, offset: int, length: int, flags: int, wanted: int
 ) -> None:
-    """With the error number that the protocol gives."""
+    """Each request gets the error number that the protocol specifies."""
 
     async def work(site: Site) -> None:
         client = await site.client()
@@ -134,8 +141,8 @@ def test_bad_requests_are_refused_and_the_session_goes_on(
     on_site(tmp_path, work)
 
 
-def test_a_write_beyond_the_end_is_taken_off_the_wire(tmp_path: Path) -> None:
-    """Its payload is not read as the next request."""
+def test_payload_of_out_of_range_write_is_discarded(tmp_path: Path) -> None:
+    """The payload must not be parsed as the next request."""
 
     async def work(site: Site) -> None:
         client = await site.client()
@@ -146,8 +153,8 @@ def test_a_write_beyond_the_end_is_taken_off_the_wire(tmp_path: Path) -> None:
     on_site(tmp_path, work)
 
 
-def test_reads_beyond_the_limit_are_refused_and_such_writes_end_the_session(tmp_path: Path) -> None:
-    """Nobody makes the server allocate more than a payload."""
+def test_oversized_read_fails_and_oversized_write_disconnects(tmp_path: Path) -> None:
+    """A client cannot make the server allocate more than the maximum payload."""
 
     async def work(site: Site) -> None:
         await site.disk.resize(1 << 30)
@@ -160,8 +167,8 @@ def test_reads_beyond_the_limit_are_refused_and_such_writes_end_the_session(tmp_
     on_site(tmp_path, work)
 
 
-def test_a_wrong_magic_or_half_a_header_ends_the_session(tmp_path: Path) -> None:
-    """And no other one."""
+def test_bad_magic_or_partial_header_ends_the_session(tmp_path: Path) -> None:
+    """Other sessions are unaffected."""
 
     async def work(site: Site) -> None:
         good = await site.client()
@@ -178,8 +185,8 @@ def test_a_wrong_magic_or_half_a_header_ends_the_session(tmp_path: Path) -> None
     on_site(tmp_path, work)
 
 
-def test_a_read_only_export_takes_nothing(tmp_path: Path) -> None:
-    """Writes, zeroes and trims are EPERM; flush is allowed."""
+def test_read_only_export_rejects_modifications(tmp_path: Path) -> None:
+    """Write, write-zeroes and trim fail with EPERM, but flush is allowed."""
 
     async def work(site: Site) -> None:
         client = await site.client()
@@ -194,8 +201,8 @@ def test_a_read_only_export_takes_nothing(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("extended", [False, True])
-def test_block_status_tells_holes_and_changes(tmp_path: Path, extended: bool) -> None:
-    """For each negotiated context; with REQ_ONE one run."""
+def test_block_status_reports_holes_and_changes(tmp_path: Path, extended: bool) -> None:
+    """Each negotiated context is reported. REQ_ONE returns only the first extent."""
 
     async def work(site: Site) -> None:
         await site.disk.write(8192, b"\2" * 4096)
@@ -204,19 +211,21 @@ def test_block_status_tells_holes_and_changes(tmp_path: Path, extended: bool) ->
         await client.option(option)
         names = (ALLOCATION, DIFFERENCE + "s", "unknown:x")
         answers = await client.option(Option.SET_META_CONTEXT, queries("v", *names))
-        told = {answer.data[4:].decode(): answer.data[:4] for answer in answers[:-1]}
-        assert list(told) == [ALLOCATION, DIFFERENCE + "s"]
+        context_ids = {
+            option_reply.data[4:].decode(): option_reply.data[:4] for option_reply in answers[:-1]
+        }
+        assert list(context_ids) == [ALLOCATION, DIFFERENCE + "s"]
         await client.option(Option.GO, text("v") + b"\0\0")
         client.structured, client.extended = True, extended
         runs: dict[str, list[tuple[int, int]]] = {}
         for flags in (0, Flag.REQ_ONE):
             reply = await client.ask(Command.BLOCK_STATUS, 0, 1 << 20, flags=flags)
-            for name, (_, payload) in zip(told, reply.chunks, strict=True):
-                assert payload[:4] == told[name]
+            for name, (_, payload) in zip(context_ids, reply.chunks, strict=True):
+                assert payload[:4] == context_ids[name]
                 pair = ">QQ" if extended else ">II"
-                found = list(struct.iter_unpack(pair, payload[8 if extended else 4 :]))
-                runs.setdefault(name, found)
-                assert flags == 0 or found == runs[name][:1]
+                extents = list(struct.iter_unpack(pair, payload[8 if extended else 4 :]))
+                runs.setdefault(name, extents)
+                assert flags == 0 or extents == runs[name][:1]
         hole = wire.STATE_HOLE | wire.STATE_ZERO
         rest = (1 << 20) - 12288
         assert runs[ALLOCATION] == [(4096, 0), (4096, hole), (4096, 0), (rest, hole)]
@@ -227,27 +236,28 @@ def test_block_status_tells_holes_and_changes(tmp_path: Path, extended: bool) ->
 
 
 def test_contexts_are_listed_by_name_and_by_namespace(tmp_path: Path) -> None:
-    """A list without queries names all."""
+    """A list request without queries returns all contexts."""
 
     async def work(site: Site) -> None:
         client = await NbdClient.connect(site.path)
-        for asked, wanted in (
+        for context_queries, expected in (
             ((), [ALLOCATION, DIFFERENCE + "s"]),
             (("base:",), [ALLOCATION]),
             ((DIFFERENCE + "s",), [DIFFERENCE + "s"]),
             (("other:",), []),
         ):
-            answers = await client.option(Option.LIST_META_CONTEXT, queries("v", *asked))
-            assert [answer.data[4:].decode() for answer in answers[:-1]] == wanted
-        (answer,) = await client.option(Option.SET_META_CONTEXT, queries("v", ALLOCATION))
-        assert answer.kind == Reply.ERR_INVALID  # before structured replies
+            answers = await client.option(Option.LIST_META_CONTEXT, queries("v", *context_queries))
+            assert [listed.data[4:].decode() for listed in answers[:-1]] == expected
+        (set_reply,) = await client.option(Option.SET_META_CONTEXT, queries("v", ALLOCATION))
+        # Structured replies have not been negotiated.
+        assert set_reply.kind == Reply.ERR_INVALID
         client.close()
 
     on_site(tmp_path, work)
 
 
-def test_an_export_socket_knows_no_other_export(tmp_path: Path) -> None:
-    """Neither by name nor in its list."""
+def test_export_socket_exposes_only_its_own_export(tmp_path: Path) -> None:
+    """Other exports are neither listed nor reachable by name."""
 
     async def work(site: Site) -> None:
         await site.volumes.create("w", SIZE)
@@ -255,7 +265,7 @@ def test_an_export_socket_knows_no_other_export(tmp_path: Path) -> None:
         await site.server.add(Export("w", "w", other))
         client = await NbdClient.connect(site.path)
         listed = await client.option(Option.LIST)
-        assert [answer.data[4:] for answer in listed[:-1]] == [b"v"]
+        assert [option_reply.data[4:] for option_reply in listed[:-1]] == [b"v"]
         (refused,) = await client.option(Option.INFO, text("w") + b"\0\0")
         assert refused.kind == Reply.ERR_UNKNOWN
         client.send_option(Option.EXPORT_NAME, b"w")
@@ -264,8 +274,8 @@ def test_an_export_socket_knows_no_other_export(tmp_path: Path) -> None:
     on_site(tmp_path, work)
 
 
-def test_a_client_that_goes_away_leaves_whole_writes(tmp_path: Path) -> None:
-    """What was received in full is written, what was not is not; the export can be removed at once."""
+def test_disconnect_leaves_no_partial_writes(tmp_path: Path) -> None:
+    """A partly received write is not applied, and the export can be removed at once."""
 
     async def work(site: Site) -> None:
         client = await site.client()
@@ -284,8 +294,8 @@ def test_a_client_that_goes_away_leaves_whole_writes(tmp_path: Path) -> None:
     on_site(tmp_path, work)
 
 
-def test_a_write_is_answered_when_the_volume_says_so(tmp_path: Path) -> None:
-    """Others are answered meanwhile, and a client that goes away before that leaves nothing behind."""
+def test_write_is_acknowledged_when_the_disk_signals(tmp_path: Path) -> None:
+    """Other requests complete meanwhile, and an early disconnect leaks nothing."""
 
     async def work(site: Site) -> None:
         disk: Any = site.disk
@@ -305,8 +315,8 @@ def test_a_write_is_answered_when_the_volume_says_so(tmp_path: Path) -> None:
     on_site(tmp_path, work)
 
 
-def test_requests_are_not_taken_without_end(tmp_path: Path) -> None:
-    """A client that asks and does not read is not read from; once it reads, everything is answered."""
+def test_requests_in_flight_are_bounded(tmp_path: Path) -> None:
+    """The server stops reading at REQUESTS_MAX, and later answers every request."""
 
     async def work(site: Site) -> None:
         client = await site.client()
@@ -318,24 +328,26 @@ def test_requests_are_not_taken_without_end(tmp_path: Path) -> None:
         (session,) = site.server._sessions["v"]
         assert len(session._running) <= transmission.REQUESTS_MAX
         site.export.release()
-        answered = {(await client.receive())[0] for _ in range(count)}
-        assert answered == cookies
+        replied = {(await client.receive())[0] for _ in range(count)}
+        assert replied == cookies
         client.close()
 
     on_site(tmp_path, work)
 
 
-def test_requests_may_come_right_behind_the_handshake(tmp_path: Path) -> None:
-    """More of them than the server takes at once, and than it has room for: it goes on, and answers all."""
+def test_requests_can_be_pipelined_behind_the_handshake(tmp_path: Path) -> None:
+    """All are answered, although they exceed the request limit and the buffer."""
 
     async def work(site: Site) -> None:
         client = await NbdClient.connect(site.path)
         name = text("v") + struct.pack(">H", 0)
         head = wire.REQUEST_MAGIC, 0, Command.WRITE_ZEROES
         count = transmission.BUFFER_BYTES // wire.REQUEST.size + 2 * transmission.REQUESTS_MAX
-        asked = b"".join(wire.REQUEST.pack(*head, cookie, 4096, 4096) for cookie in range(count))
+        pipelined = b"".join(
+            wire.REQUEST.pack(*head, cookie, 4096, 4096) for cookie in range(count)
+        )
         go = wire.OPTION.pack(wire.OPTION_MAGIC, Option.GO, len(name)) + name
-        client.writer.write(go + asked)
+        client.writer.write(go + pipelined)
         assert (await client.answers(Option.GO))[-1].kind == Reply.ACK
         raw = await client.reader.readexactly(count * wire.SIMPLE_REPLY.size)
         answers = list(wire.SIMPLE_REPLY.iter_unpack(raw))
@@ -345,8 +357,8 @@ def test_requests_may_come_right_behind_the_handshake(tmp_path: Path) -> None:
     on_site(tmp_path, work)
 
 
-def test_a_removed_export_cuts_its_clients_off(tmp_path: Path) -> None:
-    """A write that was held is answered or not, and never later."""
+def test_removing_an_export_disconnects_its_clients(tmp_path: Path) -> None:
+    """New connections to its socket fail as well."""
 
     async def work(site: Site) -> None:
         client = await site.client()
@@ -359,8 +371,11 @@ def test_a_removed_export_cuts_its_clients_off(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("held", [True, False])
-def test_an_export_ends_at_once_however_slow_it_is_made(tmp_path: Path, held: bool) -> None:
-    """Nobody else of the node is served anew meanwhile. What waits for its limits, or is held, was never answered."""
+def test_held_or_throttled_export_is_removed_immediately(tmp_path: Path, held: bool) -> None:
+    """A slow removal would block other opens on the node.
+
+    Waiting writes were never acknowledged, so they can be dropped.
+    """
 
     async def work(site: Site) -> None:
         if held:
@@ -379,8 +394,8 @@ def test_an_export_ends_at_once_however_slow_it_is_made(tmp_path: Path, held: bo
     on_site(tmp_path, work)
 
 
-def test_limits_slow_requests_down(tmp_path: Path) -> None:
-    """All connections of an attachment share them."""
+def test_qos_limits_throttle_requests(tmp_path: Path) -> None:
+    """All connections of an attachment share its limits."""
 
     async def work(site: Site) -> None:
         site.export.limit(Limits(write_iops=50))
@@ -389,7 +404,7 @@ def test_limits_slow_requests_down(tmp_path: Path) -> None:
         began = loop.time()
         for number in range(60):
             await clients[number % 2].write(0, b"x")
-        assert loop.time() - began > 0.15  # fifty at once, ten more at fifty a second
+        assert loop.time() - began > 0.15  # A burst of 50, then 10 more at 50 per second.
         for client in clients:
             client.close()
 
@@ -397,13 +412,13 @@ def test_limits_slow_requests_down(tmp_path: Path) -> None:
 
 
 @pytest.mark.skipif(os.geteuid() != 0, reason="only root makes files of root's")
-def test_the_owner_of_a_cloud_that_root_runs_may_open_its_exports(tmp_path: Path) -> None:
+def test_export_sockets_belong_to_cloud_owner_when_run_as_root(tmp_path: Path) -> None:
     """`qemu-img` needs no `sudo` for the address that `ringstack volume export` prints."""
     os.chown(tmp_path, 65534, 65534)
 
     async def work(site: Site) -> None:
-        found = [one.stat() for one in (site.path.parent, site.path)]
-        assert [(one.st_uid, one.st_mode & 0o777) for one in found] == [
+        stats = [path.stat() for path in (site.path.parent, site.path)]
+        assert [(stat.st_uid, stat.st_mode & 0o777) for stat in stats] == [
             (65534, 0o700),
             (65534, 0o600),
         ]

@@ -1,4 +1,4 @@
-"""The NBD server judged by other people's tools, over a unix socket and over TLS with keys and certificates."""
+"""Tests of the NBD server with third-party tools, over a Unix socket and TLS."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ def tools() -> None:
 
 
 def serve(root: Path, work: Work, trust: Trust | None = None) -> None:
-    """Call `work(uri of the unix socket, TLS port)` beside a server of the exports `disk` and `other`."""
+    """Call `work(Unix socket URI, TLS port)` while exporting `disk` and `other`."""
 
     async def body() -> None:
         volumes = MemoryVolumes(lambda: 0)
@@ -54,7 +54,7 @@ def in_thread(root: Path, work: Callable[[str, int], None], trust: Trust | None 
 
 
 def test_nbdinfo_and_nbdcopy_over_four_connections(tmp_path: Path) -> None:
-    """What goes in comes out, and holes stay holes."""
+    """Data survives the round trip, and holes are preserved."""
 
     def work(uri: str, port: int) -> None:
         del port
@@ -76,7 +76,7 @@ def test_nbdinfo_and_nbdcopy_over_four_connections(tmp_path: Path) -> None:
 
 
 def test_qemu_reads_writes_maps_and_compares(tmp_path: Path) -> None:
-    """Unaligned, zeroed, discarded and forced writes of qemu-io; a qcow2 image converted onto the export."""
+    """qemu-io does unaligned, zero, discard and FUA writes; qemu-img converts qcow2."""
 
     def work(uri: str, port: int) -> None:
         del port
@@ -105,8 +105,8 @@ def test_qemu_reads_writes_maps_and_compares(tmp_path: Path) -> None:
     in_thread(tmp_path, work)
 
 
-def test_nbdsh_walks_along_the_edges(tmp_path: Path) -> None:
-    """Requests that its strict mode would not send are refused, and the session goes on."""
+def test_nbdsh_out_of_range_requests_are_rejected(tmp_path: Path) -> None:
+    """The session continues after requests that strict mode would not send."""
 
     def work(uri: str, port: int) -> None:
         del port
@@ -126,8 +126,8 @@ h.trim(4096, 0, nbd.CMD_FLAG_FUA); h.cache(1 << 20, 0); h.flush()
     in_thread(tmp_path, work)
 
 
-def test_fio_verifies_what_it_wrote(tmp_path: Path) -> None:
-    """Random writes, sixteen under way, through its NBD engine."""
+def test_fio_verifies_random_writes(tmp_path: Path) -> None:
+    """fio uses its NBD engine with a queue depth of 16."""
 
     def work(uri: str, port: int) -> None:
         del port
@@ -140,8 +140,8 @@ def test_fio_verifies_what_it_wrote(tmp_path: Path) -> None:
     in_thread(tmp_path, work)
 
 
-def test_tls_with_the_key_of_an_export(tmp_path: Path) -> None:
-    """The right key opens that export and no other; a wrong one, an unknown name and no TLS open nothing."""
+def test_tls_psk_opens_only_its_export(tmp_path: Path) -> None:
+    """A wrong key, an unknown identity and a connection without TLS are rejected."""
 
     def work(uri: str, port: int) -> None:
         del uri
@@ -178,10 +178,13 @@ def test_tls_with_the_key_of_an_export(tmp_path: Path) -> None:
 
 
 def test_tls_with_the_certificate_of_a_node(tmp_path: Path) -> None:
-    """A node of the cluster may use every export, one of another cloud none; keys go on working beside."""
+    """A cluster node can open any export, but another cloud's node cannot.
+
+    Pre-shared keys continue to work.
+    """
     alpha = make_keeper(tmp_path / "alpha")
     beta = add_node(alpha, tmp_path / "beta", "beta")
-    stranger = make_keeper(tmp_path / "stranger")
+    foreign_node = make_keeper(tmp_path / "stranger")
 
     def certificates(directory: Path, target: Path) -> Path:
         target.mkdir()
@@ -193,7 +196,7 @@ def test_tls_with_the_certificate_of_a_node(tmp_path: Path) -> None:
     def work(uri: str, port: int) -> None:
         del uri
 
-        def ask(directory: Path) -> str:
+        def write_and_read(directory: Path) -> str:
             script = f"""
 import nbd
 h = nbd.NBD(); h.set_tls(nbd.TLS_REQUIRE); h.set_tls_certificates({str(directory)!r})
@@ -202,9 +205,9 @@ h.pwrite(b'x' * 512, 0); print(h.pread(512, 0) == b'x' * 512)
 """
             return run("/usr/bin/python3", "-c", script).strip()
 
-        assert ask(certificates(beta.identity, tmp_path / "good")) == "True"
+        assert write_and_read(certificates(beta.identity, tmp_path / "good")) == "True"
         with pytest.raises(AssertionError):
-            ask(certificates(stranger.identity, tmp_path / "bad"))
+            write_and_read(certificates(foreign_node.identity, tmp_path / "bad"))
         keys = tmp_path / "keys.psk"
         keys.write_text(f"disk:{SECRET.hex()}\n")
         run("nbdinfo", f"nbds://disk@127.0.0.1:{port}/disk?tls-psk-file={keys}")

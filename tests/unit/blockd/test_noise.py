@@ -1,4 +1,4 @@
-"""Thousands of requests that nearly make sense, on both databases: refused or answered, never 500."""
+"""Fuzz test: thousands of nearly valid requests must never cause a 500."""
 
 from __future__ import annotations
 
@@ -26,19 +26,19 @@ QUERIES = [
 ]
 
 
-def path_of(rng: random.Random, route: Route, known: dict[str, str]) -> str:
-    """A route's path; mostly with names of things that are there."""
+def path_of(rng: random.Random, route: Route, existing_ids: dict[str, str]) -> str:
+    """Return a route's path, filled mostly with the IDs of existing resources."""
     path = route.path.removeprefix("/v3")
     while "{" in path:
         head, _, rest = path.partition("{")
-        wanted, _, rest = rest.partition("}")
-        there = known.get(wanted) if rng.random() < 0.8 else None
-        path = head + (there or rng.choice(NAMES)) + rest
+        variable, _, rest = rest.partition("}")
+        existing_id = existing_ids.get(variable) if rng.random() < 0.8 else None
+        path = head + (existing_id or rng.choice(NAMES)) + rest
     return path or "/"
 
 
 def body_of(rng: random.Random, route: Route, values: list[Any]) -> Any:
-    """A body with the right names and any values."""
+    """Return a body with the route's attribute names and random values."""
     inner = getattr(getattr(route.handler, "__wrapped__", None), "__self__", None)
     if isinstance(inner, Actions):
         action = rng.choice(list(inner.actions.values()))
@@ -47,7 +47,7 @@ def body_of(rng: random.Random, route: Route, values: list[Any]) -> Any:
 
 
 def filled(rng: random.Random, shape: Any, values: list[Any]) -> Any:
-    """An object of a shape with any values."""
+    """Return an object that follows a schema's structure, with random values."""
     if not isinstance(shape, ObjectSchema) or rng.random() < 0.05:
         return rng.choice(values)
     chosen = {name for name in shape.attributes if rng.random() < 0.5} | set(shape.required)
@@ -55,14 +55,14 @@ def filled(rng: random.Random, shape: Any, values: list[Any]) -> Any:
 
 
 @pytest.mark.parametrize("seed", [1, 2])
-def test_no_request_makes_the_service_fail(site: BlockStorageHarness, seed: int) -> None:
-    """By an administrator, who gets furthest."""
+def test_no_request_causes_a_server_error(site: BlockStorageHarness, seed: int) -> None:
+    """Requests are sent as an administrator, so that they reach the most code."""
     rng = random.Random(seed)
     volume = site.make("volume", size=1, who="admin")["id"]
     pin = site.make("snapshot", volume_id=volume, who="admin")["id"]
     backup = site.make("backup", volume_id=volume, who="admin")["id"]
     kind = site.admin("GET", "/types/default").body["volume_type"]["id"]
-    known = {
+    existing_ids = {
         "volume_id": volume,
         "owner_id": volume,
         "snapshot_id": pin,
@@ -74,7 +74,7 @@ def test_no_request_makes_the_service_fail(site: BlockStorageHarness, seed: int)
     site.settles = False
     for _ in range(REQUESTS):
         route = rng.choice(routes)
-        path = path_of(rng, route, known) + rng.choice(QUERIES)
+        path = path_of(rng, route, existing_ids) + rng.choice(QUERIES)
         body = None if route.method in {"GET", "DELETE"} else body_of(rng, route, values)
         reply = site.call(route.method, path, body, who="admin")
         assert reply.status < 500 or reply.status == 501, (route.method, path, body)

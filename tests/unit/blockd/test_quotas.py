@@ -1,4 +1,4 @@
-"""Quotas and transfers: what a project may use, and what it takes over."""
+"""Tests of quotas and volume transfers."""
 
 from __future__ import annotations
 
@@ -19,8 +19,8 @@ def limit(site: BlockStorageHarness, **limits: int) -> None:
     assert site.admin("PUT", DEMO, {"quota_set": limits}).status == 200
 
 
-def test_a_quota_holds_for_volumes_snapshots_and_backups(site: BlockStorageHarness) -> None:
-    """413 beyond it, with the numbers; nothing is left behind."""
+def test_quotas_apply_to_volumes_snapshots_and_backups(site: BlockStorageHarness) -> None:
+    """Requests over quota get 413 and do not change the usage."""
     limit(site, volumes=1, gigabytes=4, snapshots=1, backups=0)
     row = site.make("volume", size=2)
     assert site.call("POST", "/volumes", {"volume": {"size": 1}}).status == 413
@@ -38,8 +38,8 @@ def test_a_quota_holds_for_volumes_snapshots_and_backups(site: BlockStorageHarne
     assert (absolute["maxTotalVolumes"], absolute["totalVolumesUsed"]) == (1, 1)
 
 
-def test_types_have_quotas_of_their_own(site: BlockStorageHarness) -> None:
-    """Whatever the whole allows."""
+def test_volume_types_have_separate_quotas(site: BlockStorageHarness) -> None:
+    """A per-type quota applies even if the project's total allows more."""
     site.admin("POST", "/types", {"volume_type": {"name": "rare"}})
     limit(site, volumes_rare=1, gigabytes_rare=5)
     site.make("volume", size=2, volume_type="rare")
@@ -54,13 +54,12 @@ def test_types_have_quotas_of_their_own(site: BlockStorageHarness) -> None:
     "given",
     [{"apples": 1}, {"volumes": -2}, {"volumes": "many"}, {"volumes": True}, {"volumes": 2**31}],
 )
-def test_quotas_that_make_no_sense_are_400(site: BlockStorageHarness, given: object) -> None:
-    """And change nothing."""
+def test_invalid_quota_values_return_400(site: BlockStorageHarness, given: object) -> None:
     assert site.admin("PUT", DEMO, {"quota_set": given}).status == 400
 
 
-def test_quotas_are_for_administrators_to_set(site: BlockStorageHarness) -> None:
-    """A project sees its own; the class `default` holds for all."""
+def test_only_admin_can_set_quotas(site: BlockStorageHarness) -> None:
+    """A project can read its own quotas. The `default` class applies to all projects."""
     assert site.call("PUT", DEMO, {"quota_set": {"volumes": 99}}).status == 403
     assert site.call("GET", DEMO).status == 200
     assert site.call("GET", DEMO, who="other").status == 403
@@ -74,12 +73,11 @@ def test_quotas_are_for_administrators_to_set(site: BlockStorageHarness) -> None
     assert site.call("GET", f"{DEMO}/defaults").body["quota_set"]["volumes"] == 7
 
 
-def test_the_last_of_a_quota_is_given_once(site: BlockStorageHarness) -> None:
-    """However many ask at the same time."""
+def test_concurrent_requests_cannot_exceed_quota(site: BlockStorageHarness) -> None:
     limit(site, volumes=3)
     site.settles = False
 
-    async def ask() -> int:
+    async def create_volume() -> int:
         data = json.dumps({"volume": {"size": 1}}).encode()
         sent = {b"host": b"cloud.test", b"content-type": b"application/json"}
         sent[b"x-auth-token"] = site.token("demo").encode()
@@ -90,18 +88,18 @@ def test_the_last_of_a_quota_is_given_once(site: BlockStorageHarness) -> None:
         return reply_of(await site.app.handle(request)).status
 
     async def storm() -> list[int]:
-        return list(await asyncio.gather(*(ask() for _ in range(10))))
+        return list(await asyncio.gather(*(create_volume() for _ in range(10))))
 
     assert sorted(site.run(storm())) == [202] * 3 + [413] * 7
 
 
 @pytest.mark.parametrize("path", ["/os-volume-transfer", "/volume-transfers"])
-def test_a_volume_is_handed_over_with_its_key(site: BlockStorageHarness, path: str) -> None:
-    """Once, to whoever has the key and the room; the old owner sees it no more."""
+def test_volume_transfer_requires_auth_key_and_quota(site: BlockStorageHarness, path: str) -> None:
+    """A transfer can be accepted once, and the old owner then loses access."""
     row = site.make("volume", size=1)
-    made = site.call("POST", path, {"transfer": {"volume_id": row["id"]}})
-    assert made.status == 202
-    offer, key = made.body["transfer"]["id"], made.body["transfer"]["auth_key"]
+    reply = site.call("POST", path, {"transfer": {"volume_id": row["id"]}})
+    assert reply.status == 202
+    offer, key = reply.body["transfer"]["id"], reply.body["transfer"]["auth_key"]
     assert site.status("volume", row["id"]) == "awaiting-transfer"
     assert site.call("POST", path, {"transfer": {"volume_id": row["id"]}}).status == 400
     accept = f"{path}/{offer}/accept"
@@ -117,11 +115,11 @@ def test_a_volume_is_handed_over_with_its_key(site: BlockStorageHarness, path: s
     assert site.call("GET", f"/volumes/{row['id']}", who="other").status == 200
 
 
-def test_an_offer_can_be_taken_back(site: BlockStorageHarness) -> None:
-    """The volume is available again; nobody else sees the offer."""
+def test_transfer_can_be_cancelled(site: BlockStorageHarness) -> None:
+    """The volume becomes available again. Other projects cannot see the transfer."""
     row = site.make("volume", size=1)
-    made = site.call("POST", "/volume-transfers", {"transfer": {"volume_id": row["id"]}})
-    path = f"/volume-transfers/{made.body['transfer']['id']}"
+    reply = site.call("POST", "/volume-transfers", {"transfer": {"volume_id": row["id"]}})
+    path = f"/volume-transfers/{reply.body['transfer']['id']}"
     assert site.call("GET", path, who="other").status == 404
     assert "auth_key" not in site.call("GET", path).body["transfer"]
     assert site.call("DELETE", path).status == 202

@@ -1,4 +1,4 @@
-"""Every operation of the Block Storage API is guarded, speaks its versions and refuses in its own form."""
+"""Tests of Block Storage API authorisation, microversions and error format."""
 
 from __future__ import annotations
 
@@ -12,18 +12,17 @@ from tests.support.block_harness import BlockStorageHarness
 OPEN = {("GET", "/"), ("GET", "/v3")}
 
 
-def test_every_route_has_a_rule_that_exists(site: BlockStorageHarness) -> None:
-    """Public ones are named here one by one."""
-    known = {rule.name for rule in RULES}
+def test_every_route_has_a_defined_policy_rule(site: BlockStorageHarness) -> None:
+    """Public routes must be listed explicitly in OPEN."""
+    rule_names = {rule.name for rule in RULES}
     for route in site.app.table.routes:
         if route.rule == PUBLIC:
             assert (route.method, route.path) in OPEN, route
         elif route.rule != OWN:
-            assert route.rule in known, route
+            assert route.rule in rule_names, route
 
 
-def test_no_route_answers_without_a_token(site: BlockStorageHarness) -> None:
-    """401 for every operation that is not public, whatever is in the path."""
+def test_non_public_routes_return_401_without_token(site: BlockStorageHarness) -> None:
     site.settles = False
     for route in site.app.table.routes:
         if route.rule == PUBLIC:
@@ -32,12 +31,12 @@ def test_no_route_answers_without_a_token(site: BlockStorageHarness) -> None:
         assert site.call(route.method, path, who=None).status == 401, route
 
 
-def test_nobody_but_administrators_reaches_what_is_theirs(site: BlockStorageHarness) -> None:
-    """403, or 400 and 404 for what is not there or makes no sense; never success."""
+def test_admin_routes_reject_ordinary_users(site: BlockStorageHarness) -> None:
+    """The status is 403, or 400 or 404 for an invalid body or missing resource."""
     site.settles = False
-    theirs = {rule.name for rule in RULES if rule.check == "rule:admin_api"}
+    admin_rules = {rule.name for rule in RULES if rule.check == "rule:admin_api"}
     for route in site.app.table.routes:
-        if route.rule in theirs and "{project_id}" not in route.path:
+        if route.rule in admin_rules and "{project_id}" not in route.path:
             path = route.path.removeprefix("/v3").replace("{", "").replace("}", "")
             reply = site.call(route.method, path, {})
             assert reply.status in {400, 403, 404}, (route, reply)
@@ -47,24 +46,25 @@ def test_nobody_but_administrators_reaches_what_is_theirs(site: BlockStorageHarn
     ("version", "status"),
     [(None, 200), ("3.0", 200), ("latest", 200), ("3.72", 406), ("2.0", 406), ("x", 400)],
 )
-def test_versions_are_agreed(site: BlockStorageHarness, version: str | None, status: int) -> None:
-    """None is the lowest; what is not spoken is told in the service's own form."""
+def test_microversion_negotiation(
+    site: BlockStorageHarness, version: str | None, status: int
+) -> None:
+    """Without a header the lowest version applies; an unsupported one gives 406."""
     reply = site.call("GET", "/volumes", version=version)
     assert reply.status == status
     if status == 200:
         assert reply.headers["openstack-api-version"].startswith("volume 3.")
 
 
-def test_discovery_tells_the_versions(site: BlockStorageHarness) -> None:
-    """Without a token."""
+def test_discovery_lists_versions_without_a_token(site: BlockStorageHarness) -> None:
     body = site.call("GET", "/", who=None).body
     assert body["versions"][0]["min_version"] == "3.0"
     assert body["versions"][0]["version"] == "3.71"
 
 
 @pytest.mark.parametrize("path", ["/consistencygroups", "/cgsnapshots/detail"])
-def test_what_is_not_built_says_so(site: BlockStorageHarness, path: str) -> None:
-    """501; a path that nobody documents is 404, as is a name that is empty."""
+def test_unimplemented_api_returns_501(site: BlockStorageHarness, path: str) -> None:
+    """An undocumented path or an empty name returns 404."""
     assert site.call("GET", path).status == 501
     assert site.call("GET", "/nothing").status == 404
     assert site.call("GET", "/volumes/").status == 404
@@ -72,10 +72,7 @@ def test_what_is_not_built_says_so(site: BlockStorageHarness, path: str) -> None
 
 
 @pytest.mark.parametrize("raw", [b"", b"[]", b"{", b'{"volume": 1}', b"\xff", b"[" * 100_000])
-def test_bodies_that_are_not_the_object_wanted_are_400(
-    site: BlockStorageHarness, raw: bytes
-) -> None:
-    """Whatever they are instead."""
+def test_malformed_bodies_return_400(site: BlockStorageHarness, raw: bytes) -> None:
     reply = site.call("POST", "/volumes", raw=raw)
     assert reply.status == 400
     assert reply.body["badRequest"]["message"]

@@ -1,4 +1,4 @@
-"""The operator's settings, and the signature of requests to another cloud's S3."""
+"""Tests of the operator's settings and of S3 request signing for backups."""
 
 from __future__ import annotations
 
@@ -16,13 +16,12 @@ TARGET = (
 )
 
 
-def test_no_file_means_defaults(tmp_path: Path) -> None:
-    """This cloud's own object store."""
+def test_missing_file_gives_default_settings(tmp_path: Path) -> None:
+    """By default, backups go to this cloud's object store."""
     assert settings.load(tmp_path / "none").backup_target is None
 
 
-def test_a_file_with_a_secret_is_for_its_owner(tmp_path: Path) -> None:
-    """Others must not be able to read it."""
+def test_settings_file_with_secret_must_be_private(tmp_path: Path) -> None:
     path = tmp_path / "s.json"
     path.write_bytes(TARGET)
     path.chmod(0o644)
@@ -43,8 +42,7 @@ def test_a_file_with_a_secret_is_for_its_owner(tmp_path: Path) -> None:
         TARGET.replace(b"s3.example.org", b"u:p@s3.example.org/path"),
     ],
 )
-def test_nonsense_stops_the_start(tmp_path: Path, text: bytes) -> None:
-    """With the file's name."""
+def test_invalid_settings_prevent_startup(tmp_path: Path, text: bytes) -> None:
     path = tmp_path / "s.json"
     path.write_bytes(text)
     path.chmod(0o600)
@@ -52,12 +50,12 @@ def test_nonsense_stops_the_start(tmp_path: Path, text: bytes) -> None:
         settings.load(path)
 
 
-def test_requests_are_signed_as_documented() -> None:
-    """AWS's own example of a GET with a query ("GET Bucket (List Objects)", 24 May 2013)."""
+def test_request_signature_matches_aws_example() -> None:
+    """The example is AWS's "GET Bucket (List Objects)" request of 24 May 2013."""
     account = Account(
         "AKIAIOSFODNN7EXAMPLE", "wJalrXUtnFEMI/K7MDENG/bPxRfiCYEXAMPLEKEY", "us-east-1"
     )
-    made = headers_for(
+    signed_headers = headers_for(
         account,
         "GET",
         "examplebucket.s3.amazonaws.com",
@@ -66,16 +64,16 @@ def test_requests_are_signed_as_documented() -> None:
         body=b"",
         now_us=1_369_353_600_000_000,
     )
-    assert made["x-amz-date"] == "20130524T000000Z"
-    wanted = "34b48302e7b5fa45bde8084f4b7868a86f0a534bc59db6670ed5711ef69dc6f7"
-    assert made["Authorization"].endswith(f"Signature={wanted}")
+    assert signed_headers["x-amz-date"] == "20130524T000000Z"
+    expected = "34b48302e7b5fa45bde8084f4b7868a86f0a534bc59db6670ed5711ef69dc6f7"
+    assert signed_headers["Authorization"].endswith(f"Signature={expected}")
     assert path_of("bucket", "a b/ü") == "/bucket/a%20b/%C3%BC"
 
 
 @pytest.mark.parametrize("port", ["", ":443"])
-def test_urls_are_signed_as_documented(port: str) -> None:
-    """AWS's example of a presigned URL; clients leave out a usual port where they name the host."""
-    made = signed_url(
+def test_presigned_url_matches_aws_example(port: str) -> None:
+    """The default port is not signed, because clients omit it from the Host header."""
+    url = signed_url(
         Account("AKIAIOSFODNN7EXAMPLE", "wJalrXUtnFEMI/K7MDENG/bPxRfiCYEXAMPLEKEY", "us-east-1"),
         "GET",
         f"https://examplebucket.s3.amazonaws.com{port}",
@@ -84,4 +82,4 @@ def test_urls_are_signed_as_documented(port: str) -> None:
         life_s=86_400,
         now_us=1_369_353_600_000_000,
     )
-    assert made.endswith("=aeeed9bbccd4d02ee5c0109b86d86835f995330da4c265957d157751f604d404")
+    assert url.endswith("=aeeed9bbccd4d02ee5c0109b86d86835f995330da4c265957d157751f604d404")

@@ -1,4 +1,4 @@
-"""Snapshots, alone and of groups."""
+"""Tests of volume snapshots and group snapshots."""
 
 from __future__ import annotations
 
@@ -9,8 +9,8 @@ import pytest
 from tests.support.block_harness import BlockStorageHarness
 
 
-def test_a_snapshot_is_taken_changed_and_dropped(site: BlockStorageHarness) -> None:
-    """With its progress for those who list with details; gone from the library in the end."""
+def test_snapshot_create_update_and_delete(site: BlockStorageHarness) -> None:
+    """Details include the progress, and deletion removes the stored snapshot."""
     row = site.make("volume", size=1)
     pin = site.make("snapshot", volume_id=row["id"], name="first", metadata={"a": "b"})
     assert pin["status"] == "available"
@@ -23,13 +23,13 @@ def test_a_snapshot_is_taken_changed_and_dropped(site: BlockStorageHarness) -> N
     assert site.run(site.volumes.describe(row["id"])).snapshots == ()
 
 
-def test_an_attached_volume_is_flushed_first(site: BlockStorageHarness) -> None:
-    """By force before 3.66, always after; one that is not attached needs no daemon."""
+def test_attached_volume_is_flushed_before_snapshot(site: BlockStorageHarness) -> None:
+    """Before microversion 3.66 this needs `force`. A detached volume needs no daemon."""
     row = site.make("volume", size=1)
     site.make("snapshot", volume_id=row["id"])
     assert site.exports.flushed == []
-    given = {"instance_uuid": row["id"], "mountpoint": "/dev/vdb"}
-    site.call("POST", f"/volumes/{row['id']}/action", {"os-attach": given})
+    attach_args = {"instance_uuid": row["id"], "mountpoint": "/dev/vdb"}
+    site.call("POST", f"/volumes/{row['id']}/action", {"os-attach": attach_args})
     body = {"snapshot": {"volume_id": row["id"]}}
     assert site.call("POST", "/snapshots", body, version="3.65").status == 400
     assert site.call("POST", "/snapshots", body).status == 202
@@ -46,13 +46,15 @@ def test_an_attached_volume_is_flushed_first(site: BlockStorageHarness) -> None:
         ({"volume_id": "x", "size": 1}, 400),
     ],
 )
-def test_what_makes_no_snapshot(site: BlockStorageHarness, given: object, status: int) -> None:
-    """400 for a body, 404 for a volume that is not there."""
+def test_invalid_snapshot_request_is_rejected(
+    site: BlockStorageHarness, given: object, status: int
+) -> None:
+    """An invalid body gives 400, and a missing volume gives 404."""
     assert site.call("POST", "/snapshots", {"snapshot": given}).status == status
 
 
-def test_a_driver_may_report_only_what_follows(site: BlockStorageHarness) -> None:
-    """creating → available or error; nothing else, and no silly progress."""
+def test_update_snapshot_status_validates_state_and_progress(site: BlockStorageHarness) -> None:
+    """The status can only be updated from `creating`, and progress must be valid."""
     row = site.make("volume", size=1)
     pin = site.make("snapshot", volume_id=row["id"])
     action = f"/snapshots/{pin['id']}/action"
@@ -66,45 +68,45 @@ def test_a_driver_may_report_only_what_follows(site: BlockStorageHarness) -> Non
     assert site.call("GET", f"/snapshots/{pin['id']}").body["snapshot"]["status"] == "available"
 
 
-def test_unmanaged_things_can_be_managed_again(site: BlockStorageHarness) -> None:
-    """By administrators, by their names in the library, with their contents; nothing else can be taken."""
+def test_unmanaged_volumes_and_snapshots_can_be_managed_again(site: BlockStorageHarness) -> None:
+    """Only administrators can manage them, by backend name, and the data is kept."""
     row = site.make("volume", size=1, who="admin")
     site.write(row["id"], 0, b"kept")
     pin = site.make("snapshot", volume_id=row["id"], who="admin")
     assert site.admin("POST", f"/snapshots/{pin['id']}/action", {"os-unmanage": {}}).status == 202
     body = {"volume_id": row["id"], "ref": {"source-name": f"snapshot-{pin['id']}"}}
-    made = site.admin("POST", "/manageable_snapshots", {"snapshot": body})
-    assert made.status == 202
-    again = made.body["snapshot"]["id"]
+    reply = site.admin("POST", "/manageable_snapshots", {"snapshot": body})
+    assert reply.status == 202
+    again = reply.body["snapshot"]["id"]
     assert site.admin("DELETE", f"/snapshots/{again}").status == 202
     assert site.admin("POST", f"/volumes/{row['id']}/action", {"os-unmanage": {}}).status == 202
     assert site.status("volume", row["id"]) == "gone"
-    # by the names that Cinder gives things on its backends, or by their ids alone
-    wanted = {
+    # The source name is either Cinder's backend name or the bare ID.
+    manage_request = {
         "host": "node1@ringstack#ringstack",
         "ref": {"source-name": f"volume-{row['id']}"},
     }
-    assert site.call("POST", "/manageable_volumes", {"volume": wanted}).status == 403
-    strange = {**wanted, "ref": {"source-name": "somebody-elses"}}
+    assert site.call("POST", "/manageable_volumes", {"volume": manage_request}).status == 403
+    strange = {**manage_request, "ref": {"source-name": "somebody-elses"}}
     assert site.admin("POST", "/manageable_volumes", {"volume": strange}).status == 400
-    made = site.admin("POST", "/manageable_volumes", {"volume": wanted})
-    assert made.status == 202
-    taken = made.body["volume"]["id"]
-    assert site.status("volume", taken) == "available"
+    reply = site.admin("POST", "/manageable_volumes", {"volume": manage_request})
+    assert reply.status == 202
+    managed_id = reply.body["volume"]["id"]
+    assert site.status("volume", managed_id) == "available"
     site.write(row["id"], 4, b"more")
     assert site.read(row["id"], 0, 8) == b"keptmore"
     listed = site.admin("GET", "/manageable_volumes?host=node1").body["manageable-volumes"]
-    assert [one["safe_to_manage"] for one in listed] == [False]
+    assert [entry["safe_to_manage"] for entry in listed] == [False]
 
 
-def test_what_can_be_managed_comes_in_pages(site: BlockStorageHarness) -> None:
-    """Sorted and from a marker on, which is the reference that was shown last."""
+def test_manageable_volumes_are_paginated(site: BlockStorageHarness) -> None:
+    """The list can be sorted, and the marker is the last reference returned."""
     sizes = {site.make("volume", size=size)["id"]: size for size in (3, 1, 2)}
 
     def page(query: str) -> list[str]:
         path = f"/manageable_volumes?host=node1&{query}"
-        found = site.admin("GET", path).body["manageable-volumes"]
-        return [one["reference"]["source-name"] for one in found]
+        entries = site.admin("GET", path).body["manageable-volumes"]
+        return [entry["reference"]["source-name"] for entry in entries]
 
     largest, middle, least = sorted(sizes, key=lambda name: -sizes[name])
     assert page("sort=size") == [largest, middle, least]
@@ -116,27 +118,27 @@ def test_what_can_be_managed_comes_in_pages(site: BlockStorageHarness) -> None:
 
 
 def group_of(site: BlockStorageHarness, count: int) -> tuple[str, list[str]]:
-    """A group of so many volumes of the default type."""
+    """Create a group with `count` volumes; return the group ID and the volume IDs."""
     kind = site.call("GET", "/types/default").body["volume_type"]["id"]
     group_type = site.call("GET", "/group_types/default").body["group_type"]["id"]
-    given = {"group_type": group_type, "volume_types": [kind], "name": "group"}
-    group = site.call("POST", "/groups", {"group": given}).body["group"]["id"]
+    group_spec = {"group_type": group_type, "volume_types": [kind], "name": "group"}
+    group = site.call("POST", "/groups", {"group": group_spec}).body["group"]["id"]
     names = [
         site.make("volume", size=1, group_id=group, volume_type=kind)["id"] for _ in range(count)
     ]
     return group, names
 
 
-def test_a_group_is_snapshotted_at_one_cut_and_copied(site: BlockStorageHarness) -> None:
-    """Attached ones through the daemon, together; the copy has volumes of its own."""
+def test_group_snapshot_is_consistent_and_can_be_cloned(site: BlockStorageHarness) -> None:
+    """The daemon snapshots the volumes together, and the new group gets new volumes."""
     group, names = group_of(site, 2)
     for name in names:
         site.write(name, 0, name.encode())
-    given = {"instance_uuid": names[0], "mountpoint": "/dev/vdb"}
-    site.call("POST", f"/volumes/{names[0]}/action", {"os-attach": given})
-    made = site.call("POST", "/group_snapshots", {"group_snapshot": {"group_id": group}})
-    assert made.status == 202
-    pin = made.body["group_snapshot"]["id"]
+    attach_args = {"instance_uuid": names[0], "mountpoint": "/dev/vdb"}
+    site.call("POST", f"/volumes/{names[0]}/action", {"os-attach": attach_args})
+    reply = site.call("POST", "/group_snapshots", {"group_snapshot": {"group_id": group}})
+    assert reply.status == 202
+    pin = reply.body["group_snapshot"]["id"]
     assert sorted(site.exports.cuts[0]) == sorted(names)
     assert site.status("group_snapshot", pin) == "available"
     assert site.call("DELETE", f"/volumes/{names[1]}").status == 400
@@ -144,11 +146,14 @@ def test_a_group_is_snapshotted_at_one_cut_and_copied(site: BlockStorageHarness)
     copy = site.call("POST", "/groups/action", copied).body["group"]["id"]
     site.env.advance(5)
     site.settle()
-    shown = site.call("GET", f"/groups/{copy}?list_volume=true").body["group"]
-    assert shown["status"] == "available"
-    assert {site.read(one, 0, 36).decode() for one in shown["volumes"]} == set(names)
+    group_body = site.call("GET", f"/groups/{copy}?list_volume=true").body["group"]
+    assert group_body["status"] == "available"
+    assert {site.read(volume_id, 0, 36).decode() for volume_id in group_body["volumes"]} == set(
+        names
+    )
     delete = {"delete": {"delete-volumes": True}}
-    assert site.call("POST", f"/groups/{group}/action", delete).status == 400  # it has a snapshot
+    # The group still has a snapshot.
+    assert site.call("POST", f"/groups/{group}/action", delete).status == 400
     assert site.call("DELETE", f"/group_snapshots/{pin}").status == 202
     assert site.status("group_snapshot", pin) == "gone"
     assert site.call("GET", "/snapshots").body["snapshots"] == []
@@ -156,30 +161,30 @@ def test_a_group_is_snapshotted_at_one_cut_and_copied(site: BlockStorageHarness)
     assert site.status("group", copy) == "gone"
 
 
-def test_a_group_snapshot_that_came_to_nothing_leaves_no_position(
+def test_failed_group_snapshot_leaves_no_volume_snapshots(
     site: BlockStorageHarness,
 ) -> None:
-    """Volumes that were remembered before another one could not be keep nothing for it."""
+    """Snapshots taken before another volume failed are removed with it."""
     group, names = group_of(site, 2)
     site.run(site.volumes.delete(names[1]))
-    made = site.call("POST", "/group_snapshots", {"group_snapshot": {"group_id": group}})
-    pin = made.body["group_snapshot"]["id"]
+    reply = site.call("POST", "/group_snapshots", {"group_snapshot": {"group_id": group}})
+    pin = reply.body["group_snapshot"]["id"]
     assert site.status("group_snapshot", pin) == "error"
     assert site.call("DELETE", f"/group_snapshots/{pin}").status == 202
     assert site.status("group_snapshot", pin) == "gone"
     assert site.run(site.volumes.describe(names[0])).snapshots == ()
 
 
-def test_volumes_join_and_leave_groups(site: BlockStorageHarness) -> None:
-    """Of a type that the group takes, and one group at a time."""
+def test_volumes_can_be_added_to_and_removed_from_groups(site: BlockStorageHarness) -> None:
+    """A volume can belong to only one group at a time."""
     group, names = group_of(site, 1)
     alone = site.make("volume", size=1)["id"]
     change = {"group": {"add_volumes": alone, "remove_volumes": names[0]}}
     assert site.call("PUT", f"/groups/{group}", change).status == 202
-    shown = site.call("GET", f"/groups/{group}?list_volume=true").body["group"]
-    assert shown["volumes"] == [alone]
+    group_body = site.call("GET", f"/groups/{group}?list_volume=true").body["group"]
+    assert group_body["volumes"] == [alone]
     other, _ = group_of(site, 0)
-    taken = {"group": {"add_volumes": alone}}
-    assert site.call("PUT", f"/groups/{other}", taken).status == 400
+    already_grouped = {"group": {"add_volumes": alone}}
+    assert site.call("PUT", f"/groups/{other}", already_grouped).status == 400
     unknown = {"group": {"add_volumes": "none"}}
     assert site.call("PUT", f"/groups/{other}", unknown).status == 404

@@ -1,4 +1,4 @@
-"""Writes that a killed daemon had taken are there again, whatever of them had been flushed."""
+"""Tests that the spool recovers acknowledged writes after the daemon is killed."""
 
 from __future__ import annotations
 
@@ -38,35 +38,40 @@ SIZE = 1 << 20
     ),
     st.data(),
 )
-def test_reading_ends_at_the_first_torn_record(records: list[Record], data: st.DataObject) -> None:
-    """Wherever the file ends, and whichever bit of it has changed."""
-    pieces = [encode_record(one, 7) + bytes(one.data) for one in records]
-    whole = b"".join(pieces)
-    cut = data.draw(st.integers(0, len(whole)))
-    kept = 0
-    while kept < len(pieces) and sum(map(len, pieces[: kept + 1])) <= cut:
-        kept += 1
-    assert [one._replace(data=bytes(one.data)) for one in decode_records(whole[:cut])] == records[
-        :kept
-    ]
+def test_reading_stops_at_the_first_torn_record(records: list[Record], data: st.DataObject) -> None:
+    """This holds for truncation at any byte and for any flipped bit."""
+    pieces = [encode_record(record, 7) + bytes(record.data) for record in records]
+    encoded = b"".join(pieces)
+    cut = data.draw(st.integers(0, len(encoded)))
+    complete_count = 0
+    while complete_count < len(pieces) and sum(map(len, pieces[: complete_count + 1])) <= cut:
+        complete_count += 1
+    assert [
+        record._replace(data=bytes(record.data)) for record in decode_records(encoded[:cut])
+    ] == records[:complete_count]
     later = encode_record(Record(spools.ZERO, 0, 1, b""), 8)
-    assert len(list(decode_records(whole + later))) == len(records) or not records
-    if whole:
-        spoiled = bytearray(whole)
-        at = data.draw(st.integers(0, len(whole) - 1))
+    assert len(list(decode_records(encoded + later))) == len(records) or not records
+    if encoded:
+        spoiled = bytearray(encoded)
+        at = data.draw(st.integers(0, len(encoded) - 1))
         spoiled[at] ^= 1 << data.draw(st.integers(0, 7))
         hit = next(n for n in range(len(pieces)) if sum(map(len, pieces[: n + 1])) > at)
-        found = [one._replace(data=bytes(one.data)) for one in decode_records(bytes(spoiled))]
+        decoded = [
+            record._replace(data=bytes(record.data)) for record in decode_records(bytes(spoiled))
+        ]
         start = sum(map(len, pieces[:hit]))
-        # one bit makes the name of the earlier release of ours; what its records say is the same
+        # One flipped bit turns the magic into the earlier release's, whose records mean the same.
         renamed = spoiled.startswith(spools.EARLIER, start)
-        assert found == (records if renamed else records[:hit])
+        assert decoded == (records if renamed else records[:hit])
 
 
-def test_whatever_was_flushed_every_write_is_there_after_a_kill(tmp_path: Path) -> None:
-    """Random changes and flushes, then the disk loses what was not flushed; the next process has it all."""
+def test_every_acknowledged_write_survives_a_kill(tmp_path: Path) -> None:
+    """After random writes and flushes, the disk loses its unflushed data.
 
-    async def one(seed: int) -> None:
+    The next process recovers it from the spool.
+    """
+
+    async def run_seed(seed: int) -> None:
         rng = random.Random(seed)
         volumes = MemoryVolumes(lambda: 0)
         await volumes.create("v", SIZE)
@@ -93,23 +98,24 @@ def test_whatever_was_flushed_every_write_is_there_after_a_kill(tmp_path: Path) 
                 else:
                     await disk.flush()
                     durable = await volumes.snapshot("v", f"life{life}-{step}")
-            await volumes.revert("v", durable.id)  # the kill: what was not flushed is gone
+            # Simulate the kill, which loses the unflushed data.
+            await volumes.revert("v", durable.id)
         assert (
             await (await resume(await volumes.attach("v", "me"), Spool(root))).read(0, SIZE)
             == model
         )
 
     for seed in range(20):
-        asyncio.run(one(seed))
+        asyncio.run(run_seed(seed))
 
 
 def recorded(root: Path) -> list[bytes]:
-    """What a process that is killed now leaves."""
-    return [bytes(one.data) for one in Spool(root).records()]
+    """Return the spooled data that would survive if the process were killed now."""
+    return [bytes(record.data) for record in Spool(root).records()]
 
 
 class Slow(MemoryDisk):
-    """A volume whose flushes end when the test says so."""
+    """Disk whose flushes block until the test sets `gate`."""
 
     def __init__(self, *arguments: Any) -> None:
         super().__init__(*arguments)
@@ -120,8 +126,8 @@ class Slow(MemoryDisk):
         return await super().flush()
 
 
-def test_a_flush_covers_only_writes_that_the_volume_had_taken(tmp_path: Path) -> None:
-    """One that comes while it is under way stays in the spool."""
+def test_flush_covers_only_earlier_writes(tmp_path: Path) -> None:
+    """A write that arrives during a flush stays in the spool."""
 
     async def work() -> None:
         volumes = MemoryVolumes(lambda: 0)
@@ -145,14 +151,14 @@ def test_a_flush_covers_only_writes_that_the_volume_had_taken(tmp_path: Path) ->
 
 
 class Away(MemoryDisk):
-    """A volume whose store cannot be reached when it is let go."""
+    """Disk whose store is unavailable when it is closed."""
 
     async def close(self) -> None:
         raise Unavailable("Away", "the store is away")
 
 
-def test_what_could_not_be_flushed_stays_for_the_next_process(tmp_path: Path) -> None:
-    """A daemon that ends while the store is away leaves its spool."""
+def test_unflushed_writes_stay_in_spool_if_close_fails(tmp_path: Path) -> None:
+    """A daemon that stops during a store outage leaves its spool for the next one."""
 
     async def work() -> None:
         volumes = MemoryVolumes(lambda: 0)
@@ -163,13 +169,13 @@ def test_what_could_not_be_flushed_stays_for_the_next_process(tmp_path: Path) ->
         await disk.write(0, b"kept")
         with pytest.raises(Unavailable):
             await disk.close()
-        assert [bytes(one.data) for one in Spool(tmp_path).records()] == [b"kept"]
+        assert [bytes(record.data) for record in Spool(tmp_path).records()] == [b"kept"]
 
     asyncio.run(work())
 
 
-def test_only_what_is_answered_before_it_is_durable_is_recorded(tmp_path: Path) -> None:
-    """And always in the order in which the volume took it, each write for itself."""
+def test_only_writes_acknowledged_before_durable_are_spooled(tmp_path: Path) -> None:
+    """Each write is a separate record, in the order in which the volume accepted it."""
 
     async def work() -> None:
         volumes = MemoryVolumes(lambda: 0)
@@ -180,8 +186,8 @@ def test_only_what_is_answered_before_it_is_durable_is_recorded(tmp_path: Path) 
         answers: list[tuple[str, bool]] = []
 
         def take(name: str) -> Told:
-            told = disk.take(0, name.encode(), lambda durable: answers.append((name, durable)))
-            assert told == Taken.TOLD_LATER
+            outcome = disk.take(0, name.encode(), lambda durable: answers.append((name, durable)))
+            assert outcome == Taken.TOLD_LATER
             return attached.told
 
         take("a")(True)
@@ -203,7 +209,7 @@ def test_only_what_is_answered_before_it_is_durable_is_recorded(tmp_path: Path) 
 
 
 class SmallSpool(Spool):
-    """Its disk has room for some more records."""
+    """Spool whose disk fills up after `room` more records."""
 
     room = 1000
 
@@ -214,8 +220,8 @@ class SmallSpool(Spool):
         super()._append(record)
 
 
-def test_without_room_a_write_is_answered_when_it_is_durable(tmp_path: Path) -> None:
-    """And what the files still hold is not put over it."""
+def test_full_spool_delays_acknowledgement_until_durable(tmp_path: Path) -> None:
+    """Older records left in the spool must not be replayed over that write."""
 
     async def work() -> None:
         volumes = MemoryVolumes(lambda: 0)
@@ -247,8 +253,8 @@ def test_without_room_a_write_is_answered_when_it_is_durable(tmp_path: Path) -> 
     asyncio.run(work())
 
 
-def test_a_slow_write_holds_up_nobody_elses_flush(tmp_path: Path) -> None:
-    """Part of a block is written, and what is beside it is long in coming: what others flush meanwhile stays what it is."""
+def test_slow_write_does_not_block_other_flushes(tmp_path: Path) -> None:
+    """A partial-block write waits on a slow read. Data flushed meanwhile survives."""
 
     async def work(objects: Moody, volumes: StoreVolumes) -> None:
         engine = await volumes.attach("v", "me")
@@ -274,8 +280,8 @@ def test_a_slow_write_holds_up_nobody_elses_flush(tmp_path: Path) -> None:
     on_moody(work)
 
 
-def test_a_replay_that_is_cut_short_puts_no_older_write_over_a_flushed_one(tmp_path: Path) -> None:
-    """The machine goes while a replay is under way: then there is no spool any more, and what was flushed is there."""
+def test_interrupted_replay_does_not_overwrite_flushed_data(tmp_path: Path) -> None:
+    """The machine fails during replay and loses its spool; flushed data must remain."""
 
     async def work(objects: Moody, volumes: StoreVolumes) -> None:
         engine = await volumes.attach("v", "me")
@@ -292,7 +298,7 @@ def test_a_replay_that_is_cut_short_puts_no_older_write_over_a_flushed_one(tmp_p
 
         def all_but_the_first(name: str) -> bool:
             entries.update([name] if name.startswith("log/") else [])
-            return name in entries and len(entries) > 2  # the first of them is the END
+            return name in entries and len(entries) > 2  # The first log entry is the END.
 
         objects.concerns, objects.error = all_but_the_first, Unavailable("Away", "away")
         again = await volumes.attach("v", "me")
@@ -305,8 +311,8 @@ def test_a_replay_that_is_cut_short_puts_no_older_write_over_a_flushed_one(tmp_p
     on_moody(work)
 
 
-def test_two_flushes_at_once_drop_no_write_that_came_after_them(tmp_path: Path) -> None:
-    """The later to end covers what was there when it began, though the file is as long again by then."""
+def test_concurrent_flushes_do_not_drop_later_writes(tmp_path: Path) -> None:
+    """The second flush covers only its own mark, although the file has grown again."""
     spool = Spool(tmp_path)
     spool.take(Record(spools.WRITE, 0, 4, b"once"))
     assert spool.keep()
@@ -316,26 +322,26 @@ def test_two_flushes_at_once_drop_no_write_that_came_after_them(tmp_path: Path) 
     spool.take(Record(spools.WRITE, 9, 4, b"more"))
     assert spool.keep()
     spool.durable(second)
-    assert [bytes(one.data) for one in Spool(tmp_path).records()] == [b"twice", b"more"]
+    assert [bytes(record.data) for record in Spool(tmp_path).records()] == [b"twice", b"more"]
     spool.close(remove=True)
 
 
-def test_nothing_is_read_behind_a_torn_record(tmp_path: Path) -> None:
-    """Of later files either: a volume has no write without those before it."""
+def test_nothing_is_read_after_a_torn_record(tmp_path: Path) -> None:
+    """Later files are ignored too, so that the recovered writes form a prefix."""
     spool = Spool(tmp_path)
     for number in range(40):
         spool.take(Record(spools.WRITE, number << 20, 1 << 20, bytes([number]) * (1 << 20)))
         assert spool.keep()
-    assert [one.offset >> 20 for one in Spool(tmp_path).records()] == list(range(40))
+    assert [record.offset >> 20 for record in Spool(tmp_path).records()] == list(range(40))
     with (tmp_path / "2").open("r+b") as file:
         file.seek(3 * (spools.RECORD.size + (1 << 20)) + 5)
         file.write(b"spoilt")
-    assert [one.offset >> 20 for one in Spool(tmp_path).records()] == list(range(16 + 3))
+    assert [record.offset >> 20 for record in Spool(tmp_path).records()] == list(range(16 + 3))
     spool.close(remove=True)
 
 
-def test_the_spool_does_not_grow_without_end(tmp_path: Path) -> None:
-    """A client that never flushes is flushed for."""
+def test_spool_size_is_bounded(tmp_path: Path) -> None:
+    """The daemon flushes on behalf of a client that never flushes."""
 
     async def work() -> None:
         volumes = MemoryVolumes(lambda: 0)
@@ -343,15 +349,15 @@ def test_the_spool_does_not_grow_without_end(tmp_path: Path) -> None:
         disk = await resume(await volumes.attach("v", "me"), Spool(tmp_path))
         for number in range(200):
             await disk.write((number % 8) << 20, bytes([number]) * (1 << 20))
-        held = sum(one.stat().st_size for one in tmp_path.iterdir())
-        assert held <= spools.FLUSH_BYTES + 2 * spools.FILE_BYTES
+        spool_bytes = sum(spool_file.stat().st_size for spool_file in tmp_path.iterdir())
+        assert spool_bytes <= spools.FLUSH_BYTES + 2 * spools.FILE_BYTES
         await disk.close()
 
     asyncio.run(work())
 
 
-def test_only_what_the_kernel_has_whole_is_used(tmp_path: Path) -> None:
-    """Not the spools of another boot, nor those of a copy, whose volumes have gone on since."""
+def test_spools_from_another_boot_or_a_copy_are_discarded(tmp_path: Path) -> None:
+    """After a reboot they may be incomplete, and a copy's volumes have changed since."""
     root = spool_root(tmp_path / "spool")
     assert root is not None
     (root / "v").mkdir(parents=True)
@@ -365,7 +371,7 @@ def test_only_what_the_kernel_has_whole_is_used(tmp_path: Path) -> None:
 
 
 def test_the_spools_of_an_earlier_release_are_used(tmp_path: Path) -> None:
-    """It named them after the boot alone."""
+    """The earlier release named the directory after the boot ID alone."""
     (tmp_path / boot_id().decode() / "v").mkdir(parents=True)
     root = spool_root(tmp_path)
     assert root is not None

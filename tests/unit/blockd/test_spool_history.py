@@ -1,8 +1,12 @@
-"""After a kill at any moment a volume is what its clients were told, whatever was under way: the real engine, the real spool, a model.
+"""Model-based test that a volume matches its acknowledgements after any kill.
 
-Clients write, zero, flush and read at once, in parts of blocks and across them, and flush after each write for a while; reads are
-slow, the store fails now and then, and so does the disk of the spool. The model knows no volume: it remembers what each client was told, when.
-And as long as the spool had room, the volume is what it was at some moment: all changes up to one, in the order in which they took effect.
+It uses the real engine and spool. Clients concurrently write, zero, flush and read, within and
+across blocks, and sometimes flush after every write. Reads are slow, and the store and the spool's
+disk fail intermittently.
+
+The model records only when each operation began and was acknowledged. If the spool never filled up,
+the recovered volume must also equal a prefix of the changes, in the order in which they took
+effect.
 """
 
 from __future__ import annotations
@@ -32,62 +36,70 @@ from volume.manager import StoreVolumes
 from volume.objects import Piece
 
 SECTOR = 512
-SECTORS = 8 * 12 + 3  # the last block is not whole
+SECTORS = 8 * 12 + 3  # The last block is partial.
 CLIENTS = 3
 
 
 @dataclass(eq=False)
 class Write:
-    """Of one client. `number` is in every sector (0: zeros); times are those of the model's own clock."""
+    """One client write.
+
+    Each of its sectors contains `number`, where 0 means zeros. Times are on the model's logical
+    clock.
+    """
 
     number: int
     began: int
-    told: float = math.inf  # that it was done
-    safe: bool = False  # a flush has covered it
+    told: float = math.inf  # When the write was acknowledged.
+    safe: bool = False  # True once a flush has covered the write.
 
 
 @dataclass
 class Model:
-    """What has happened to each sector."""
+    """History of the writes and reads of each sector."""
 
     sectors: list[list[Write]] = field(default_factory=list)
-    seen: list[list[tuple[int, Write]]] = field(default_factory=list)  # reads: since when, and what
+    # Per sector: (start time of a read, the write that it returned).
+    seen: list[list[tuple[int, Write]]] = field(default_factory=list)
     clock: Callable[[], int] = field(default_factory=lambda: itertools.count(1).__next__)
 
-    def restart(self, found: list[int]) -> None:
-        """What was found is there for good."""
+    def restart(self, recovered: list[int]) -> None:
+        """Reset the history, treating the recovered contents as durable."""
         now = self.clock()
-        self.sectors = [[Write(number, now, now, safe=True)] for number in found]
-        self.seen = [[] for _ in found]
+        self.sectors = [[Write(number, now, now, safe=True)] for number in recovered]
+        self.seen = [[] for _ in recovered]
 
     def saw(self, sector: int, number: int, began: int) -> None:
-        """A read that began then has returned this."""
-        writers = [one for one in self.sectors[sector] if one.number == number]
+        """Record that a read which started at `began` returned `number`."""
+        writers = [write for write in self.sectors[sector] if write.number == number]
         assert writers, f"sector {sector} read {number}, which nobody wrote there"
         if number:
             self.seen[sector].append((began, writers[0]))
 
     def flushed(self, began: int) -> None:
-        """A flush that began then was answered."""
-        for one in itertools.chain.from_iterable(self.sectors):
-            one.safe = one.safe or one.told < began
+        """Record that a flush which started at `began` was acknowledged."""
+        for write in itertools.chain.from_iterable(self.sectors):
+            write.safe = write.safe or write.told < began
 
     def allows(self, sector: int, number: int, *, lost: bool) -> bool:
-        """A client may find this after a kill, or, with the spool `lost`, after the end of the machine."""
-        kept = [w for w in self.sectors[sector] if (w.safe if lost else w.told < math.inf)]
-        after = [(began, w) for began, w in self.seen[sector] if w in kept]
+        """Return True if a sector may hold `number` after a kill.
 
-        def may_be_last(one: Write) -> bool:
-            overwritten = any(other.began > one.told for other in kept)
+        With `lost`, the machine failed and the spool is gone, so only flushed writes must survive.
+        """
+        guaranteed = [w for w in self.sectors[sector] if (w.safe if lost else w.told < math.inf)]
+        after = [(began, w) for began, w in self.seen[sector] if w in guaranteed]
+
+        def may_be_last(candidate: Write) -> bool:
+            overwritten = any(other.began > candidate.told for other in guaranteed)
             return not overwritten and not any(
-                began > one.told and later is not one for began, later in after
+                began > candidate.told and later is not candidate for began, later in after
             )
 
-        return any(one.number == number and may_be_last(one) for one in self.sectors[sector])
+        return any(write.number == number and may_be_last(write) for write in self.sectors[sector])
 
 
 class Store(CrashObjects):
-    """Fails, and reads slowly, when it is told to."""
+    """Object store with injectable errors and read latency."""
 
     error: RingstackError | None = None
     slow_s = 0.0
@@ -100,32 +112,29 @@ class Store(CrashObjects):
         mark: str,
         stored: Callable[[], None] | None = None,
     ) -> None:
-        """See the protocol."""
         if self.error is not None and name.startswith("log/"):
             raise self.error
         await super().add(volume, name, body, mark, stored)
 
     def near(self, piece: Piece) -> None:
-        """The store is on other machines."""
+        """Report that no piece is stored locally."""
         del piece
 
     async def read(self, piece: Piece, start: int, length: int) -> bytes | memoryview:
-        """See the protocol."""
         await asyncio.sleep(self._chance.random() * self.slow_s)
         return await super().read(piece, start, length)
 
-    async def read_some(self, wanted: list[tuple[Piece, int, int]]) -> list[Buffer | None]:  # type: ignore[override]
-        """See the protocol."""
-        return [None for _ in wanted]
+    async def read_some(self, ranges: list[tuple[Piece, int, int]]) -> list[Buffer | None]:  # type: ignore[override]
+        return [None for _ in ranges]
 
     def killed(self) -> World:
-        """What is stored if everybody is killed now: some of what was in flight has landed."""
+        """Return the store's contents after a kill, with some in-flight writes applied."""
         now = Point(dict(self.world), tuple(self._flying.values()), None)
         return self._chance.choice(now.crashes(self._chance))
 
 
 class TightSpool(Spool):
-    """Its disk is full when it is told to. It remembers what the volume was after each change."""
+    """Spool that can simulate a full disk, and records the volume after each change."""
 
     tight = False
     was_tight = False
@@ -135,7 +144,6 @@ class TightSpool(Spool):
         self.moments: list[list[int]] = []
 
     def take(self, record: Record) -> None:
-        """See `Spool`."""
         after = list(self.moments[-1])
         first, end = record.offset // SECTOR, (record.offset + record.length) // SECTOR
         data = bytes(record.data) or bytes(record.length)
@@ -151,7 +159,7 @@ class TightSpool(Spool):
 
 
 class Life:
-    """One process: its clients, and what goes wrong."""
+    """One process lifetime, with its clients and injected faults."""
 
     def __init__(self, chance: random.Random, model: Model, disk: SpooledDisk) -> None:
         self.chance = chance
@@ -161,7 +169,7 @@ class Life:
         self.numbers = itertools.count(model.clock() * 1000)
 
     async def client(self) -> None:
-        """One thing after the other, as an NBD connection does it."""
+        """Issue random operations one at a time, like an NBD connection."""
         while True:
             choice = self.chance.random()
             if choice < 0.1:
@@ -183,36 +191,36 @@ class Life:
             await asyncio.sleep(self.chance.choice([0, 0, 0.001, 0.01]))
 
     async def write(self, first: int, count: int, *, zero: bool = False) -> None:
-        """Write or zero sectors, mostly without waiting for them to be durable."""
-        one = Write(0 if zero else next(self.numbers), self.model.clock())
+        """Write or zero sectors, usually without waiting for durability."""
+        entry = Write(0 if zero else next(self.numbers), self.model.clock())
         for sector in range(first, first + count):
-            self.model.sectors[sector].append(one)
+            self.model.sectors[sector].append(entry)
         durable = self.chance.random() < 0.1
         try:
             if zero:
                 await self.disk.zero(first * SECTOR, count * SECTOR, durable=durable)
-            elif durable or not await self.take(first, count, one.number):
-                await self.disk.write(first * SECTOR, filled(one.number, count), durable=durable)
+            elif durable or not await self.take(first, count, entry.number):
+                await self.disk.write(first * SECTOR, filled(entry.number, count), durable=durable)
         except Unavailable:
             return
         if not self.over:
-            one.told, one.safe = self.model.clock(), durable
+            entry.told, entry.safe = self.model.clock(), durable
 
     async def take(self, first: int, count: int, number: int) -> bool:
-        """See `Transmission._take`."""
+        """Write through the fast path, as `Transmission._take` does."""
         done: asyncio.Future[bool] = asyncio.get_running_loop().create_future()
 
-        def told(durable: bool) -> None:
+        def on_acknowledged(durable: bool) -> None:
             if not done.done():
                 done.set_result(durable)
 
-        taken = self.disk.take(first * SECTOR, filled(number, count), told)
-        if taken == Taken.TOLD_LATER and not await done:
+        outcome = self.disk.take(first * SECTOR, filled(number, count), on_acknowledged)
+        if outcome == Taken.TOLD_LATER and not await done:
             self.disk.check()
-        return taken != Taken.NO
+        return outcome != Taken.NO
 
     async def flush(self) -> None:
-        """See `Transmission._flushed`."""
+        """Flush as `Transmission._flushed` does."""
         began = self.model.clock()
         try:
             if not self.disk.flushed():
@@ -223,17 +231,17 @@ class Life:
             self.model.flushed(began)
 
     async def read(self) -> None:
-        """What was read once is not older later."""
+        """Read random sectors and record the result, so that later rollbacks are detected."""
         first = self.chance.randrange(SECTORS)
         count = self.chance.randint(1, min(20, SECTORS - first))
         began = self.model.clock()
         data = await self.disk.read(first * SECTOR, count * SECTOR)
         if not self.over:
-            for place, number in enumerate(numbers_in(data)):
-                self.model.saw(first + place, number, began)
+            for index, number in enumerate(numbers_in(data)):
+                self.model.saw(first + index, number, began)
 
     async def trouble(self, store: Store, spool: TightSpool) -> None:
-        """Of the store, and of the spool's disk."""
+        """Inject random store errors, read latency and a full spool disk."""
         while True:
             await asyncio.sleep(self.chance.random() * 0.05)
             store.slow_s = self.chance.choice([0, 0, 0.003, 0.1])
@@ -247,17 +255,17 @@ def filled(number: int, count: int) -> bytes:
 
 
 def numbers_in(data: bytes | memoryview) -> list[int]:
-    """The number in each sector, which must be whole."""
-    view, found = bytes(data), []
+    """Return the number in each sector, asserting that no sector is torn."""
+    view, numbers = bytes(data), []
     for at in range(0, len(view), SECTOR):
         number = int.from_bytes(view[at : at + 8], "big")
         assert view[at : at + SECTOR] == filled(number, 1), "a sector of two writes"
-        found.append(number)
-    return found
+        numbers.append(number)
+    return numbers
 
 
 async def begun(env: SimEnv, chance: random.Random, world: World, spool: Path) -> World:
-    """What is stored after a process that was killed before it had replayed a whole spool."""
+    """Return the store's contents after killing a process during spool replay."""
     store = Store(world, chance, lambda: None)
     engine = await StoreVolumes(site_of(env, store, MemoryKeys(env), SMALL)).attach("v", "me")
     replay = asyncio.create_task(resume(engine, Spool(spool)))
@@ -271,7 +279,10 @@ async def begun(env: SimEnv, chance: random.Random, world: World, spool: Path) -
 
 
 async def history(env: SimEnv, chance: random.Random, root: Path) -> None:
-    """Several processes one after the other; each is killed, some while they replay, and the machine with them now and then."""
+    """Run and kill several processes in turn, checking the volume at each recovery.
+
+    Some are killed during replay, and sometimes the spool is lost too.
+    """
     model, world, spool = Model(), World(), TightSpool(root)
     for life in range(5):
         begins = life and chance.randrange(3)
@@ -286,12 +297,14 @@ async def history(env: SimEnv, chance: random.Random, root: Path) -> None:
             shutil.rmtree(root / str(life), ignore_errors=True)
         before, spool = spool, TightSpool(root / str(life))
         disk = await resume(engine, spool)
-        found = numbers_in(await disk.read(0, SECTORS * SECTOR))
-        wrong = [s for s, n in enumerate(found) if life and not model.allows(s, n, lost=lost)]
+        recovered = numbers_in(await disk.read(0, SECTORS * SECTOR))
+        wrong = [s for s, n in enumerate(recovered) if life and not model.allows(s, n, lost=lost)]
         assert not wrong, f"life {life}, lost {lost}: sectors {wrong}"
-        assert not life or before.was_tight or found in before.moments, f"life {life}: no moment"
-        spool.moments.append(found)
-        model.restart(found)
+        assert not life or before.was_tight or recovered in before.moments, (
+            f"life {life}: no moment"
+        )
+        spool.moments.append(recovered)
+        model.restart(recovered)
         now = Life(chance, model, disk)
         tasks = [asyncio.create_task(now.client()) for _ in range(CLIENTS)]
         tasks.append(asyncio.create_task(now.trouble(store, spool)))
@@ -308,8 +321,8 @@ async def history(env: SimEnv, chance: random.Random, root: Path) -> None:
 
 
 @pytest.mark.parametrize("first", [0, 15])
-def test_what_clients_were_told_is_so_after_a_kill(tmp_path: Path, first: int) -> None:
-    """And nothing older than what they have read."""
+def test_acknowledged_writes_survive_a_kill(tmp_path: Path, first: int) -> None:
+    """Recovered data is also never older than data that a client has read."""
     logging.getLogger("ringstack.volume").setLevel(logging.ERROR)
     for seed in range(first, first + 15):
         chance, root = random.Random(seed), tmp_path / str(seed)

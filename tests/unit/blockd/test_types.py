@@ -1,4 +1,4 @@
-"""Types, extra specs, access, encryption, QoS specs and default types."""
+"""Tests of volume types: extra specs, access, encryption, QoS and defaults."""
 
 from __future__ import annotations
 
@@ -11,14 +11,17 @@ from tests.support.block_harness import PROJECTS, BlockStorageHarness
 
 
 def new_type(site: BlockStorageHarness, name: str, **more: object) -> str:
-    """The id of a new type."""
+    """Create a volume type and return its ID."""
     reply = site.admin("POST", "/types", {"volume_type": {"name": name, **more}})
     assert reply.status == 200, reply
     return str(reply.body["volume_type"]["id"])
 
 
-def test_types_are_made_changed_and_removed(site: BlockStorageHarness) -> None:
-    """By administrators; names are unique; one that volumes have, and the default, stay."""
+def test_volume_type_create_update_and_delete(site: BlockStorageHarness) -> None:
+    """Only administrators manage types, and names are unique.
+
+    The default type and types in use cannot be deleted.
+    """
     kind = new_type(site, "fast", extra_specs={"a": "b"})
     assert site.call("POST", "/types", {"volume_type": {"name": "x"}}).status == 403
     again = {"volume_type": {"name": "fast"}}
@@ -35,8 +38,8 @@ def test_types_are_made_changed_and_removed(site: BlockStorageHarness) -> None:
     assert site.admin("PUT", f"/types/{default}", renamed).status == 400
 
 
-def test_private_types_are_for_those_who_were_let_in(site: BlockStorageHarness) -> None:
-    """To others they are not there."""
+def test_private_type_is_visible_only_to_projects_with_access(site: BlockStorageHarness) -> None:
+    """Other projects get 404."""
     kind = new_type(site, "secret", is_public=False)
     path = f"/types/{kind}"
     assert site.call("GET", path).status == 404
@@ -47,7 +50,9 @@ def test_private_types_are_for_those_who_were_let_in(site: BlockStorageHarness) 
     assert site.admin("POST", f"{path}/action", give).status == 409
     assert site.call("GET", path).status == 200
     assert site.call("GET", path, who="other").status == 404
-    assert "secret" in [one["name"] for one in site.call("GET", "/types").body["volume_types"]]
+    assert "secret" in [
+        volume_type["name"] for volume_type in site.call("GET", "/types").body["volume_types"]
+    ]
     listed = site.admin("GET", f"{path}/os-volume-type-access").body["volume_type_access"]
     assert listed == [{"volume_type_id": kind, "project_id": PROJECTS["demo"]}]
     take = {"removeProjectAccess": {"project": PROJECTS["demo"]}}
@@ -56,11 +61,11 @@ def test_private_types_are_for_those_who_were_let_in(site: BlockStorageHarness) 
     assert site.call("GET", path).status == 404
 
 
-def test_extra_specs_are_for_administrators(site: BlockStorageHarness) -> None:
-    """Others see those that are meant for them."""
+def test_only_admin_sees_all_extra_specs(site: BlockStorageHarness) -> None:
+    """Other users see only the user-visible specs."""
     kind = new_type(site, "specs", extra_specs={"multiattach": "<is> True", "inner": "secret"})
-    shown = site.call("GET", f"/types/{kind}").body["volume_type"]["extra_specs"]
-    assert shown == {"multiattach": "<is> True"}
+    visible_specs = site.call("GET", f"/types/{kind}").body["volume_type"]["extra_specs"]
+    assert visible_specs == {"multiattach": "<is> True"}
     path = f"/types/{kind}/extra_specs"
     assert site.admin("GET", path).body["extra_specs"]["inner"] == "secret"
     assert site.call("GET", f"{path}/inner").status == 404
@@ -71,50 +76,52 @@ def test_extra_specs_are_for_administrators(site: BlockStorageHarness) -> None:
     assert site.admin("DELETE", f"{path}/inner").status == 202
     assert site.admin("DELETE", f"{path}/inner").status == 404
     filtered = "/types?extra_specs=%7B%27multiattach%27%3A%27%3Cis%3E+True%27%7D"
-    assert [one["id"] for one in site.admin("GET", filtered).body["volume_types"]] == [kind]
+    assert [
+        volume_type["id"] for volume_type in site.admin("GET", filtered).body["volume_types"]
+    ] == [kind]
 
 
-def test_encryption_is_of_types_that_nobody_has(site: BlockStorageHarness) -> None:
-    """Made, changed, shown item by item, removed; frozen once volumes have the type."""
+def test_encryption_type_can_change_only_while_unused(site: BlockStorageHarness) -> None:
+    """Once a volume has the type, its encryption cannot be deleted or retyped away."""
     kind = new_type(site, "sealed")
     path = f"/types/{kind}/encryption"
     assert site.admin("GET", path).body == {}
-    given = {"provider": "luks", "control_location": "back-end", "key_size": 256}
-    made = site.admin("POST", path, {"encryption": given}).body["encryption"]
-    assert site.admin("POST", path, {"encryption": given}).status == 400
+    attributes = {"provider": "luks", "control_location": "back-end", "key_size": 256}
+    created = site.admin("POST", path, {"encryption": attributes}).body["encryption"]
+    assert site.admin("POST", path, {"encryption": attributes}).status == 400
     assert site.admin("GET", f"{path}/key_size").body == {"key_size": 256}
     change = {"encryption": {"key_size": 512}}
-    assert site.admin("PUT", f"{path}/{made['encryption_id']}", change).status == 200
+    assert site.admin("PUT", f"{path}/{created['encryption_id']}", change).status == 200
     volume = site.make("volume", size=1, volume_type="sealed")
     assert volume["encrypted"] is True
     assert site.run(site.volumes.describe(volume["id"])).encrypted
-    shown = site.call("GET", f"/volumes/{volume['id']}/encryption").body
-    assert shown["encryption_key_id"] == volume["encryption_key_id"]
-    assert site.admin("DELETE", f"{path}/{made['encryption_id']}").status == 400
+    volume_encryption = site.call("GET", f"/volumes/{volume['id']}/encryption").body
+    assert volume_encryption["encryption_key_id"] == volume["encryption_key_id"]
+    assert site.admin("DELETE", f"{path}/{created['encryption_id']}").status == 400
     retype = {"os-retype": {"new_type": "__DEFAULT__"}}
     assert site.call("POST", f"/volumes/{volume['id']}/action", retype).status == 400
     bad = {"encryption": {"provider": "luks", "control_location": "moon"}}
     assert site.admin("POST", path, bad).status == 400
 
 
-def test_a_copy_has_the_time_that_a_large_volume_takes(site: BlockStorageHarness) -> None:
-    """Between a sealed type and a plain one bytes are copied, which minutes are not enough for."""
+def test_copy_job_gets_a_longer_deadline_than_a_clone(site: BlockStorageHarness) -> None:
+    """Cloning from a plain to an encrypted type copies data, which can take hours."""
     path = f"/types/{new_type(site, 'sealed')}/encryption"
-    given = {"provider": "luks", "control_location": "back-end"}
-    site.admin("POST", path, {"encryption": given})
+    encryption = {"provider": "luks", "control_location": "back-end"}
+    site.admin("POST", path, {"encryption": encryption})
     source = site.make("volume", size=1)["id"]
     site.settles = False
     for kind in ("__DEFAULT__", "sealed"):
-        asked = {"source_volid": source, "volume_type": kind}
-        assert site.call("POST", "/volumes", {"volume": asked}).status == 202
+        attributes = {"source_volid": source, "volume_type": kind}
+        assert site.call("POST", "/volumes", {"volume": attributes}).status == 202
 
     async def jobs() -> list[tuple[str, int]]:
         async with site.database.read() as db:
-            found = await rows.fetch_all(
+            job_rows = await rows.fetch_all(
                 db, sa.select(job_queue.TABLE).order_by(job_queue.TABLE.c.deadline_us)
             )
         return [
-            (row["kind"], (row["deadline_us"] - row["created_us"]) // 1_000_000) for row in found
+            (row["kind"], (row["deadline_us"] - row["created_us"]) // 1_000_000) for row in job_rows
         ]
 
     assert site.run(jobs()) == [(job_queue.CREATE, 600), (job_queue.COPY, 86_400)]
@@ -124,13 +131,13 @@ def test_a_copy_has_the_time_that_a_large_volume_takes(site: BlockStorageHarness
     }
 
 
-def test_qos_specs_belong_to_types(site: BlockStorageHarness) -> None:
-    """Made, changed, given to types, taken away, removed."""
-    given = {"name": "gold", "consumer": "both", "total_iops_sec": "100"}
-    made = site.admin("POST", "/qos-specs", {"qos_specs": given}).body["qos_specs"]
-    path = f"/qos-specs/{made['id']}"
-    assert made["specs"] == {"total_iops_sec": "100"}
-    assert site.admin("POST", "/qos-specs", {"qos_specs": given}).status == 409
+def test_qos_specs_lifecycle_and_association(site: BlockStorageHarness) -> None:
+    """Specs cannot be deleted while they are associated with a type."""
+    attributes = {"name": "gold", "consumer": "both", "total_iops_sec": "100"}
+    created = site.admin("POST", "/qos-specs", {"qos_specs": attributes}).body["qos_specs"]
+    path = f"/qos-specs/{created['id']}"
+    assert created["specs"] == {"total_iops_sec": "100"}
+    assert site.admin("POST", "/qos-specs", {"qos_specs": attributes}).status == 409
     odd = {"qos_specs": {"name": "odd", "consumer": "moon"}}
     assert site.admin("POST", "/qos-specs", odd).status == 400
     site.admin("PUT", path, {"qos_specs": {"read_iops_sec": "5"}})
@@ -146,8 +153,8 @@ def test_qos_specs_belong_to_types(site: BlockStorageHarness) -> None:
     assert site.admin("GET", path).status == 404
 
 
-def test_a_project_may_have_a_default_type_of_its_own(site: BlockStorageHarness) -> None:
-    """Volumes that name no type get it."""
+def test_project_can_have_its_own_default_type(site: BlockStorageHarness) -> None:
+    """Volumes created without a type get the project's default."""
     kind = new_type(site, "ours")
     path = f"/default-types/{PROJECTS['demo']}"
     body = {"default_type": {"volume_type": "ours"}}
@@ -163,13 +170,12 @@ def test_a_project_may_have_a_default_type_of_its_own(site: BlockStorageHarness)
     "given",
     [{}, {"name": ""}, {"name": " "}, {"name": "x" * 256}, {"name": "a", "is_public": 5}],
 )
-def test_what_makes_no_type_is_400(site: BlockStorageHarness, given: object) -> None:
-    """Each by its shape."""
+def test_invalid_volume_type_returns_400(site: BlockStorageHarness, given: object) -> None:
     assert site.admin("POST", "/types", {"volume_type": given}).status == 400
 
 
-def test_a_volume_that_no_backend_could_hold_is_gone_at_once(site: BlockStorageHarness) -> None:
-    """There is nothing to be removed, and its type can go right after: Terraform destroys both in one run."""
+def test_unscheduled_volume_is_deleted_immediately(site: BlockStorageHarness) -> None:
+    """Its type can then be deleted too, as Terraform destroys both in one run."""
     kind = new_type(site, "elsewhere", extra_specs={"volume_backend_name": "another"})
     body = {"volume": {"size": 1, "volume_type": "elsewhere"}}
     volume = site.call("POST", "/volumes", body).body["volume"]["id"]
@@ -182,10 +188,8 @@ def test_a_volume_that_no_backend_could_hold_is_gone_at_once(site: BlockStorageH
 
 
 @pytest.mark.parametrize("source", ["snapshot", "volume", "image"])
-def test_a_volume_that_begins_as_another_is_kept_as_its_own_type_says(
-    site: BlockStorageHarness, source: str
-) -> None:
-    """Whoever asks for more copies of what he writes has them."""
+def test_clone_uses_storage_policy_of_its_own_type(site: BlockStorageHarness, source: str) -> None:
+    """New writes get the redundancy of the clone's type rather than the source's."""
     new_type(site, "safe", extra_specs={"ringstack:policy": "erasure-2-1"})
     volume = site.make("volume", size=1)["id"]
     pin = site.make("snapshot", volume_id=volume)["id"]
@@ -202,13 +206,13 @@ def test_a_volume_that_begins_as_another_is_kept_as_its_own_type_says(
 @pytest.mark.parametrize(
     "specs", [{"ringstack:policy": "erasure-2-1"}, {"ringstack:retention_s": "3600"}]
 )
-def test_a_type_that_says_how_data_is_kept_is_not_changed_to(
+def test_retype_cannot_change_storage_policy_or_retention(
     site: BlockStorageHarness, specs: dict[str, str]
 ) -> None:
-    """The volume would have its name, and nothing of what it promises."""
+    """The volume would get the type's name without its guarantees."""
     new_type(site, "other", extra_specs=specs)
     new_type(site, "alike")
     volume = site.make("volume", size=1)["id"]
     for name, status in (("other", 400), ("alike", 202)):
-        asked = {"os-retype": {"new_type": name}}
-        assert site.call("POST", f"/volumes/{volume}/action", asked).status == status
+        action = {"os-retype": {"new_type": name}}
+        assert site.call("POST", f"/volumes/{volume}/action", action).status == status

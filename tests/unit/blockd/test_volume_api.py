@@ -1,4 +1,7 @@
-"""Other services of the cloud use volumes inside their own transaction, under block storage's own rules."""
+"""Tests of the in-process volume API.
+
+Other services call it in their own transaction, under block storage's policy.
+"""
 
 from __future__ import annotations
 
@@ -25,25 +28,30 @@ SMALL = VolumeRequest("made", 1)
 
 
 class Aborted(Exception):
-    """The rest of the caller's transaction fails."""
+    """Simulated failure later in the caller's transaction."""
 
 
 class Api:
-    """Block storage as Compute has it: one transaction for each call here."""
+    """Wrapper that calls VolumeAPI as Compute does, with one transaction per call."""
 
     def __init__(self, site: BlockStorageHarness) -> None:
         self.site = site
         self.remote = VolumeAPI(site.service)
 
-    def context(self, who: str) -> RequestContext:
-        """A member of a project, or (`service`) Compute itself, under a policy that is not block storage's."""
-        own = RequestContext(Policy((), Path("none.yaml")), on_behalf(PROJECTS["demo"], "u"))
-        if who == "service":
-            return own.elevated(self.site.service.policy)
-        return RequestContext(Policy((), Path("none.yaml")), on_behalf(PROJECTS[who], "u"))
+    def context(self, caller: str) -> RequestContext:
+        """Return a context for a project member, or for Compute if `service`.
+
+        The context's policy is not block storage's.
+        """
+        member_context = RequestContext(
+            Policy((), Path("none.yaml")), on_behalf(PROJECTS["demo"], "u")
+        )
+        if caller == "service":
+            return member_context.elevated(self.site.service.policy)
+        return RequestContext(Policy((), Path("none.yaml")), on_behalf(PROJECTS[caller], "u"))
 
     def all(self, work: Callable[[VolumeAPI, Connection], Awaitable[Any]]) -> Any:
-        """Several changes at once."""
+        """Run several changes in one transaction."""
 
         async def run() -> Any:
             async with self.site.database.write() as db:
@@ -52,13 +60,13 @@ class Api:
         return self.site.run(run())
 
     def __call__(self, name: str, *given: Any, who: str = "") -> Any:
-        """One function, with a caller if it takes one."""
+        """Call a VolumeAPI method, passing a context if a caller is named."""
         context = [self.context(who)] if who else []
         return self.all(lambda api, db: getattr(api, name)(db, *context, *given))
 
-    def attach(self, volume: str, server: str, who: str = "demo") -> str:
-        """To the end; the attachment's id."""
-        name: str = self("attachment_create", volume, server, who=who)
+    def attach(self, volume: str, server: str, caller: str = "demo") -> str:
+        """Attach a volume completely and return the attachment's ID."""
+        name: str = self("attachment_create", volume, server, who=caller)
         self.site.settle()
         export = self.site.run(self.remote.open_export(name, "node1", "vdb"))
         assert self("attachment_connected", name, "node1", "vdb", export)["attachment_id"] == name
@@ -68,12 +76,12 @@ class Api:
 
 @pytest.fixture
 def api(site: BlockStorageHarness) -> Api:
-    """Over a site."""
+    """Return the API wrapper for the test's harness."""
     return Api(site)
 
 
-def test_a_volume_is_made_and_reserved_in_the_callers_transaction(api: Api) -> None:
-    """It comes with that or not at all, is a server's before it is made, and in use when the machine has it."""
+def test_volume_is_created_and_reserved_in_callers_transaction(api: Api) -> None:
+    """Both roll back with the transaction. A volume can be reserved while creating."""
 
     async def make(volumes: VolumeAPI, db: Connection) -> tuple[str, str]:
         volume = await volumes.create(db, api.context("demo"), SMALL)
@@ -117,12 +125,12 @@ async def _status(api: Api, volume: str) -> str:
         return (await api.remote.volume(db, api.context("demo"), volume)).status
 
 
-def test_what_is_not_the_callers_is_not_there(api: Api) -> None:
-    """Block storage's own rules hold, whoever hands the caller on."""
+def test_other_projects_resources_are_not_found(api: Api) -> None:
+    """Block storage's policy applies regardless of which service forwards the caller."""
     volume = api("create", SMALL, who="demo").id
     pin = api.site.make("volume", size=1)["id"]
     pin = api.site.make("snapshot", volume_id=pin)["id"]
-    for name, given in (
+    for name, arguments in (
         ("volume", (volume,)),
         ("snapshot", (pin,)),
         ("attachment_create", (volume, SERVERS[0])),
@@ -130,9 +138,9 @@ def test_what_is_not_the_callers_is_not_there(api: Api) -> None:
         ("reimage", (volume, "x")),
     ):
         with pytest.raises(NotFound):
-            api(name, *given, who="other")
+            api(name, *arguments, who="other")
         with pytest.raises((NotFound, Refused)):
-            api(name, "nothing", *given[1:], who="demo")
+            api(name, "nothing", *arguments[1:], who="demo")
     api("snapshot_delete", pin, who="other")
     api("delete", volume, who="other")
     api.site.settle()
@@ -140,48 +148,50 @@ def test_what_is_not_the_callers_is_not_there(api: Api) -> None:
     assert api("snapshot", pin, who="demo").status == "available"
 
 
-def test_what_anybody_names_stays(api: Api) -> None:
-    """A volume with snapshots, one that somebody has attached, one of another project by now; what nobody names goes."""
-    kept = api.site.make("volume", size=1)["id"]
-    pin = api("snapshot_create", kept, "before the upgrade", who="demo")
-    held = api.site.make("volume", size=1)["id"]
-    api.attach(held, SERVERS[0])
-    given = api.site.make("volume", size=1, who="other")["id"]
+def test_delete_skips_volumes_that_are_still_referenced(api: Api) -> None:
+    """Volumes with snapshots, attachments or another owner are kept."""
+    with_snapshot = api.site.make("volume", size=1)["id"]
+    pin = api("snapshot_create", with_snapshot, "before the upgrade", who="demo")
+    attached = api.site.make("volume", size=1)["id"]
+    api.attach(attached, SERVERS[0])
+    foreign = api.site.make("volume", size=1, who="other")["id"]
     unmade = api("create", SMALL, who="demo").id
-    for volume in (kept, held, given, unmade, unmade, "nothing"):
+    for volume in (with_snapshot, attached, foreign, unmade, unmade, "nothing"):
         api("delete", volume, who="demo")
     api.site.settle()
     assert api("snapshot", pin.id, who="demo").status == "available"
-    assert api.site.status("volume", kept) == "available"
-    assert api.site.status("volume", held) == "in-use"
-    assert api.site.status("volume", given) == "available"
+    assert api.site.status("volume", with_snapshot) == "available"
+    assert api.site.status("volume", attached) == "in-use"
+    assert api.site.status("volume", foreign) == "available"
     assert api.site.status("volume", unmade) == "gone"
     api("snapshot_delete", pin.id, who="demo")
     api("snapshot_delete", pin.id, who="demo")
     api.site.settle()
-    api("delete", kept, who="demo")
+    api("delete", with_snapshot, who="demo")
     api.site.settle()
-    assert api.site.status("volume", kept) == "gone"
-    assert kept not in api.site.volumes._volumes
+    assert api.site.status("volume", with_snapshot) == "gone"
+    assert with_snapshot not in api.site.volumes._volumes
 
 
 @pytest.mark.parametrize("then", ["nothing", "snapshot", "used"])
 @pytest.mark.parametrize("busy", ["backup", "upload", "extend", "snapshot going"])
-def test_a_volume_that_is_busy_goes_when_that_is_over(api: Api, busy: str, then: str) -> None:
-    """What was promised of it is made first. Who names it is asked again then: one that its user has taken up meanwhile stays."""
+def test_deleting_a_busy_volume_waits_for_its_operation(api: Api, busy: str, then: str) -> None:
+    """References are then rechecked, so a volume that was used meanwhile is kept."""
     site = api.site
     volume = site.make("volume", size=1)["id"]
     pin = site.make("snapshot", volume_id=volume)["id"] if busy == "snapshot going" else ""
     action = f"/volumes/{volume}/action"
-    asked: dict[str, tuple[str, str, object]] = {
+    requests_by_case: dict[str, tuple[str, str, object]] = {
         "backup": ("POST", "/backups", {"backup": {"volume_id": volume}}),
         "upload": ("POST", action, {"os-volume_upload_image": {"image_name": "i"}}),
         "extend": ("POST", action, {"os-extend": {"new_size": 2}}),
         "snapshot going": ("DELETE", f"/snapshots/{pin}", None),
     }
     site.settles = False
-    assert site.call(*asked[busy]).status == 202
-    site.env.advance(120)  # so it is not asked again while a slow machine is still at the work
+    assert site.call(*requests_by_case[busy]).status == 202
+    # Postpone the deletion, so that it is not retried while a slow machine still runs the
+    # operation.
+    site.env.advance(120)
     api("delete", volume, who="demo")
     site.env.advance(-120)
     site.settle()
@@ -196,37 +206,37 @@ def test_a_volume_that_is_busy_goes_when_that_is_over(api: Api, busy: str, then:
     assert api.all(lambda _, db: job_queue.pending(db)) == 0
 
 
-def test_quotas_hold_for_projects_and_not_for_the_service(api: Api) -> None:
-    """`OverQuota`, at once."""
+def test_quotas_apply_to_projects_but_not_to_the_service(api: Api) -> None:
+    """A project over quota gets `OverQuota` immediately."""
     quota = {"quota_set": {"volumes": 1, "snapshots": 0}}
     path = f"/os-quota-sets/{PROJECTS['demo']}"
     assert api.site.admin("PUT", path, quota).status == 200
     volume = api("create", SMALL, who="demo").id
     api.site.settle()
-    for name, given in (("create", (SMALL,)), ("snapshot_create", (volume, "x"))):
+    for name, arguments in (("create", (SMALL,)), ("snapshot_create", (volume, "x"))):
         with pytest.raises(Refused) as refused:
-            api(name, *given, who="demo")
+            api(name, *arguments, who="demo")
         assert refused.value.code == "OverQuota"
-        assert api(name, *given, who="service").status == "creating"
+        assert api(name, *arguments, who="service").status == "creating"
 
 
-def test_what_is_made_for_a_project_waits_among_its_own_jobs(api: Api) -> None:
-    """Disks of many servers of one project are the service's, and keep no other project's waiting."""
+def test_service_jobs_are_queued_under_the_requesting_project(api: Api) -> None:
+    """One project's many service-owned server disks must not delay other projects."""
     ASKER.set("crowd")
     api("create", SMALL, who="service")
     jobs = api.all(lambda _, db: rows.fetch_all(db, sa.select(job_queue.TABLE.c.project_id)))
     assert jobs == [{"project_id": "crowd"}]
 
 
-def test_a_volume_of_an_image_and_of_a_snapshot(api: Api) -> None:
-    """By jobs of the same transaction; a server may hold a volume that is given an image, as long as no host has it."""
+def test_create_from_image_or_snapshot_and_reimage(api: Api) -> None:
+    """A reserved volume can be reimaged, but only until a host has connected to it."""
     image = api.site.images.add(b"bootable")
-    made = api("create", VolumeRequest("root", 1, image_id=image), who="demo")
-    assert made.bootable
-    assert made.image_properties["image_id"] == image
+    root_volume = api("create", VolumeRequest("root", 1, image_id=image), who="demo")
+    assert root_volume.bootable
+    assert root_volume.image_properties["image_id"] == image
     api.site.settle()
-    assert api.site.read(made.id, 0, 8) == b"bootable"
-    pin = api("snapshot_create", made.id, "x", who="demo")
+    assert api.site.read(root_volume.id, 0, 8) == b"bootable"
+    pin = api("snapshot_create", root_volume.id, "x", who="demo")
     api.site.settle()
     copy = api("create", VolumeRequest("copy", 2, snapshot_id=pin.id), who="demo").id
     api.site.settle()

@@ -1,4 +1,4 @@
-"""Volumes: made, listed, changed and removed."""
+"""Tests of creating, listing, updating and deleting volumes."""
 
 from __future__ import annotations
 
@@ -10,8 +10,8 @@ from tests.support.block_harness import PROJECTS, BlockStorageHarness
 GIB = 1 << 30
 
 
-def test_a_volume_is_made_shown_and_removed(site: BlockStorageHarness) -> None:
-    """Creating, then available with its size in the library, then gone from both."""
+def test_volume_create_show_and_delete(site: BlockStorageHarness) -> None:
+    """The volume goes from creating to available, then from deleting to gone."""
     site.settles = False
     reply = site.call("POST", "/volumes", {"volume": {"size": 2, "name": " one "}})
     assert reply.status == 202
@@ -19,9 +19,9 @@ def test_a_volume_is_made_shown_and_removed(site: BlockStorageHarness) -> None:
     assert reply.headers["openstack-api-version"] == "volume 3.71"
     name = reply.body["volume"]["id"]
     site.settle()
-    shown = site.call("GET", f"/volumes/{name}").body["volume"]
-    assert shown["status"] == "available"
-    assert shown["name"] == "one"
+    volume_body = site.call("GET", f"/volumes/{name}").body["volume"]
+    assert volume_body["status"] == "available"
+    assert volume_body["name"] == "one"
     assert site.run(site.volumes.describe(name)).size == 2 * GIB
     assert site.call("DELETE", f"/volumes/{name}").status == 202
     assert site.status("volume", name) == "deleting"
@@ -29,8 +29,8 @@ def test_a_volume_is_made_shown_and_removed(site: BlockStorageHarness) -> None:
     assert site.status("volume", name) == "gone"
 
 
-def test_clones_begin_as_what_they_are_made_from(site: BlockStorageHarness) -> None:
-    """A snapshot, a volume: the bytes of that moment, and no more than that."""
+def test_clones_have_the_contents_of_their_source(site: BlockStorageHarness) -> None:
+    """A clone of a snapshot or volume has the source's data at that time."""
     first = site.make("volume", size=1)
     site.write(first["id"], 0, b"before" * 1000)
     pin = site.make("snapshot", volume_id=first["id"])
@@ -42,14 +42,16 @@ def test_clones_begin_as_what_they_are_made_from(site: BlockStorageHarness) -> N
     assert (old["size"], new["size"]) == (1, 3)
     assert old["snapshot_id"] == pin["id"]
     assert new["source_volid"] == first["id"]
-    # the snapshot that the copy went through is nobody's
-    assert [one.id for one in site.run(site.volumes.describe(first["id"])).snapshots] == [pin["id"]]
+    # The temporary snapshot used for the clone has been removed.
+    assert [snapshot.id for snapshot in site.run(site.volumes.describe(first["id"])).snapshots] == [
+        pin["id"]
+    ]
 
 
-def test_a_volume_begins_as_another_was(site: BlockStorageHarness) -> None:
-    """At a time that its metadata names, inside the window that the type of the other one has."""
-    wanted = {"name": "looked back", "extra_specs": {"ringstack:retention_s": "3600"}}
-    site.call("POST", "/types", {"volume_type": wanted}, who="admin")
+def test_point_in_time_clone(site: BlockStorageHarness) -> None:
+    """The time comes from the metadata, and must be within the source's retention."""
+    type_spec = {"name": "looked back", "extra_specs": {"ringstack:retention_s": "3600"}}
+    site.call("POST", "/types", {"volume_type": type_spec}, who="admin")
     first = site.make("volume", size=1, volume_type="looked back")
     site.write(first["id"], 0, b"before" * 1000)
     then = instant(site.env.wall_us())
@@ -60,8 +62,8 @@ def test_a_volume_begins_as_another_was(site: BlockStorageHarness) -> None:
     assert old["metadata"] == {"ringstack:at": then}
     site.env.advance(3600)
     for at in (then, "yesterday", instant(site.env.wall_us() + 60_000_000)):
-        given = {"source_volid": first["id"], "metadata": {"ringstack:at": at}}
-        assert site.call("POST", "/volumes", {"volume": given}).status == 400
+        attributes = {"source_volid": first["id"], "metadata": {"ringstack:at": at}}
+        assert site.call("POST", "/volumes", {"volume": attributes}).status == 400
 
 
 @pytest.mark.parametrize(
@@ -88,8 +90,8 @@ def test_a_volume_begins_as_another_was(site: BlockStorageHarness) -> None:
         {"size": 1, "group_id": "x\0y"},
     ],
 )
-def test_what_makes_no_volume_is_400(site: BlockStorageHarness, given: object) -> None:
-    """In the service's own form, and nothing is left behind."""
+def test_invalid_volume_request_returns_400(site: BlockStorageHarness, given: object) -> None:
+    """The error is in Cinder's format, and no volume is created."""
     reply = site.call("POST", "/volumes", {"volume": given})
     assert reply.status == 400, reply
     assert reply.body["badRequest"]["code"] == 400
@@ -97,21 +99,20 @@ def test_what_makes_no_volume_is_400(site: BlockStorageHarness, given: object) -
 
 
 @pytest.mark.parametrize("name", ["volume_type", "snapshot_id", "source_volid"])
-def test_a_source_or_type_that_is_not_there_is_404(site: BlockStorageHarness, name: str) -> None:
-    """By whatever attribute it is named."""
+def test_unknown_source_or_type_returns_404(site: BlockStorageHarness, name: str) -> None:
     value = "00000000-0000-4000-8000-000000000000"
     assert site.call("POST", "/volumes", {"volume": {"size": 1, name: value}}).status == 404
 
 
-def test_other_projects_volumes_are_not_there(site: BlockStorageHarness) -> None:
-    """Neither shown, changed, removed, cloned nor snapshotted; an administrator sees them."""
+def test_other_projects_volumes_return_404(site: BlockStorageHarness) -> None:
+    """No operation can reach them, but an administrator can see them."""
     name = site.make("volume", size=1)["id"]
     path = f"/volumes/{name}"
     assert site.call("GET", path, who="other").status == 404
     assert site.call("PUT", path, {"volume": {"name": "mine"}}, who="other").status == 404
     assert site.call("DELETE", path, who="other").status == 404
-    taken = {"volume": {"size": 1, "source_volid": name}}
-    assert site.call("POST", "/volumes", taken, who="other").status == 404
+    clone_request = {"volume": {"size": 1, "source_volid": name}}
+    assert site.call("POST", "/volumes", clone_request, who="other").status == 404
     pin = {"snapshot": {"volume_id": name}}
     assert site.call("POST", "/snapshots", pin, who="other").status == 404
     reserve = {"attachment": {"volume_uuid": name}}
@@ -122,8 +123,7 @@ def test_other_projects_volumes_are_not_there(site: BlockStorageHarness) -> None
     assert len(site.admin("GET", "/volumes?all_tenants=1").body["volumes"]) == 1
 
 
-def test_readers_read(site: BlockStorageHarness) -> None:
-    """And change nothing."""
+def test_reader_role_cannot_modify_volumes(site: BlockStorageHarness) -> None:
     name = site.make("volume", size=1)["id"]
     assert site.call("GET", f"/volumes/{name}", who="demo:reader").status == 200
     assert site.call("GET", "/volumes/detail", who="demo:reader").status == 200
@@ -137,15 +137,14 @@ def test_readers_read(site: BlockStorageHarness) -> None:
         assert site.call(method, path, body, who="demo:reader").status == 403, path
 
 
-def test_a_path_names_the_tokens_own_project_or_none(site: BlockStorageHarness) -> None:
-    """Both addresses lead to the same; another project's is refused."""
+def test_project_id_in_path_must_match_the_token(site: BlockStorageHarness) -> None:
     name = site.make("volume", size=1)["id"]
     assert site.call("GET", f"/{PROJECTS['demo']}/volumes/{name}").status == 200
     assert site.call("GET", f"/{PROJECTS['other']}/volumes/{name}").status == 400
 
 
-def test_lists_are_sorted_filtered_and_cut(site: BlockStorageHarness) -> None:
-    """By sort keys, exact and loose filters, markers, offsets and metadata, with counts."""
+def test_volume_list_is_sorted_filtered_and_paginated(site: BlockStorageHarness) -> None:
+    """This covers sort keys, exact and partial filters, markers, offsets and counts."""
     for name, size in (("b", 1), ("a", 2), ("c", 1)):
         site.make("volume", name=name, size=size, metadata={"key": name})
 
@@ -184,15 +183,12 @@ def test_lists_are_sorted_filtered_and_cut(site: BlockStorageHarness) -> None:
         ("bootable=perhaps", 400),
     ],
 )
-def test_a_query_that_makes_no_sense_is_refused(
-    site: BlockStorageHarness, query: str, status: int
-) -> None:
-    """With its reason."""
+def test_invalid_list_query_is_rejected(site: BlockStorageHarness, query: str, status: int) -> None:
     assert site.call("GET", f"/volumes/detail?{query}").status == status
 
 
-def test_extending_grows_and_never_shrinks(site: BlockStorageHarness) -> None:
-    """Detached through the library, attached through the export, each within the quota."""
+def test_extend_only_grows_a_volume(site: BlockStorageHarness) -> None:
+    """Both detached and attached volumes can be extended, within the quota."""
     row = site.make("volume", size=2)
     action = f"/volumes/{row['id']}/action"
     for size in (2, 1, 0, "x"):
@@ -200,17 +196,17 @@ def test_extending_grows_and_never_shrinks(site: BlockStorageHarness) -> None:
     assert site.call("POST", action, {"os-extend": {"new_size": 3}}).status == 202
     assert site.run(site.volumes.describe(row["id"])).size == 3 * GIB
     assert site.call("POST", action, {"os-extend": {"new_size": 2000}}).status == 413
-    given = {"instance_uuid": row["id"], "mountpoint": "/dev/vdb"}
-    assert site.call("POST", action, {"os-attach": given}).status == 202
+    attach_args = {"instance_uuid": row["id"], "mountpoint": "/dev/vdb"}
+    assert site.call("POST", action, {"os-attach": attach_args}).status == 202
     extend = {"os-extend": {"new_size": 4}}
     assert site.call("POST", action, extend, version="3.41").status == 400
     assert site.call("POST", action, extend).status == 202
-    shown = site.call("GET", f"/volumes/{row['id']}").body["volume"]
-    assert (shown["size"], shown["status"]) == (4, "in-use")
+    volume_body = site.call("GET", f"/volumes/{row['id']}").body["volume"]
+    assert (volume_body["size"], volume_body["status"]) == (4, "in-use")
 
 
-def test_reverting_needs_the_newest_snapshot(site: BlockStorageHarness) -> None:
-    """Then the volume reads as it did, and both are available again."""
+def test_revert_requires_the_latest_snapshot(site: BlockStorageHarness) -> None:
+    """The volume gets the snapshot's data, and both become available again."""
     row = site.make("volume", size=1)
     site.write(row["id"], 0, b"one")
     old = site.make("snapshot", volume_id=row["id"])
@@ -225,8 +221,8 @@ def test_reverting_needs_the_newest_snapshot(site: BlockStorageHarness) -> None:
     assert site.status("snapshot", new["id"]) == "available"
 
 
-def test_deleting_waits_for_snapshots_unless_told_to_cascade(site: BlockStorageHarness) -> None:
-    """400 while there are any; with cascade they go too, and clones of them stay whole."""
+def test_delete_with_snapshots_requires_cascade(site: BlockStorageHarness) -> None:
+    """With cascade, the snapshots are deleted too, but their clones keep their data."""
     row = site.make("volume", size=1)
     site.write(row["id"], 0, b"kept")
     pin = site.make("snapshot", volume_id=row["id"])
@@ -252,21 +248,20 @@ def test_deleting_waits_for_snapshots_unless_told_to_cascade(site: BlockStorageH
         {"os-retype": {}},
     ],
 )
-def test_an_action_that_makes_no_sense_is_400(site: BlockStorageHarness, body: object) -> None:
-    """Whoever asks."""
+def test_invalid_action_returns_400(site: BlockStorageHarness, body: object) -> None:
     row = site.make("volume", size=1)
     assert site.admin("POST", f"/volumes/{row['id']}/action", body).status == 400
 
 
-def test_flags_status_and_metadata_are_set(site: BlockStorageHarness) -> None:
-    """Bootable, read-only, status by an administrator, metadata and image metadata."""
+def test_flags_status_and_metadata_can_be_set(site: BlockStorageHarness) -> None:
+    """Only an administrator can reset the status."""
     row = site.make("volume", size=1, metadata={"a": "1"})
     path, action = f"/volumes/{row['id']}", f"/volumes/{row['id']}/action"
     assert site.call("POST", action, {"os-set_bootable": {"bootable": "True"}}).status == 200
     readonly = {"os-update_readonly_flag": {"readonly": True}}
     assert site.call("POST", action, readonly).status == 202
-    shown = site.call("GET", path).body["volume"]
-    assert (shown["bootable"], shown["metadata"]["readonly"]) == ("true", "True")
+    volume_body = site.call("GET", path).body["volume"]
+    assert (volume_body["bootable"], volume_body["metadata"]["readonly"]) == ("true", "True")
     assert site.call("POST", action, {"os-reset_status": {"status": "error"}}).status == 403
     assert site.admin("POST", action, {"os-reset_status": {"status": "error"}}).status == 202
     assert site.status("volume", row["id"]) == "error"
@@ -275,13 +270,13 @@ def test_flags_status_and_metadata_are_set(site: BlockStorageHarness) -> None:
     assert site.call("PUT", f"{path}/metadata/b", {"meta": {"c": "3"}}).status == 400
     assert site.call("DELETE", f"{path}/metadata/b").status == 200
     assert site.call("GET", f"{path}/metadata/b").status == 404
-    given = {"os-set_image_metadata": {"metadata": {"os": "minix"}}}
-    assert site.call("POST", action, given).body["metadata"] == {"os": "minix"}
+    image_metadata_action = {"os-set_image_metadata": {"metadata": {"os": "minix"}}}
+    assert site.call("POST", action, image_metadata_action).body["metadata"] == {"os": "minix"}
     assert site.call("POST", action, {"os-unset_image_metadata": {"key": "cpu"}}).status == 404
 
 
-def test_the_summary_counts(site: BlockStorageHarness) -> None:
-    """Number, size and, from 3.36 on, metadata."""
+def test_summary_reports_count_size_and_metadata(site: BlockStorageHarness) -> None:
+    """Metadata is included from microversion 3.36."""
     site.make("volume", size=1, metadata={"k": "v"})
     site.make("volume", size=2)
     body = site.call("GET", "/volumes/summary").body["volume-summary"]

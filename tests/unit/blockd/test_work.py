@@ -1,4 +1,4 @@
-"""Work that outlives its request: retried, given up at its deadline, taken over after a crash."""
+"""Tests of background jobs: retries, deadlines and takeover after a crash."""
 
 from __future__ import annotations
 
@@ -18,8 +18,8 @@ from tests.support.block_harness import BlockStorageHarness
 from volume.contract import Disk
 
 
-def test_another_process_finishes_what_one_began(site: BlockStorageHarness) -> None:
-    """A worker that dies between claim and end leaves a row that the next start takes over at once."""
+def test_restarted_worker_finishes_a_claimed_job(site: BlockStorageHarness) -> None:
+    """A restarted worker immediately takes over jobs that its predecessor claimed."""
     site.settles = False
     name = site.call("POST", "/volumes", {"volume": {"size": 1}}).body["volume"]["id"]
 
@@ -29,7 +29,8 @@ def test_another_process_finishes_what_one_began(site: BlockStorageHarness) -> N
 
     site.run(crash())
     site.settle()
-    assert site.status("volume", name) == "creating"  # somebody else's, as far as anyone can tell
+    # The job still appears to belong to another worker.
+    assert site.status("volume", name) == "creating"
     fresh = worker_of(site.service)
 
     async def start() -> None:
@@ -48,12 +49,12 @@ def test_another_process_finishes_what_one_began(site: BlockStorageHarness) -> N
     assert site.status("volume", name) == "available"
 
 
-def test_what_cannot_be_done_now_is_tried_until_its_deadline(site: BlockStorageHarness) -> None:
-    """While the daemon is down an attached volume waits; in time it is extended, too late it is in error."""
+def test_job_is_retried_until_its_deadline(site: BlockStorageHarness) -> None:
+    """An extend waits while the daemon is down, and fails after the deadline."""
     row = site.make("volume", size=1)
     action = f"/volumes/{row['id']}/action"
-    given = {"instance_uuid": row["id"], "mountpoint": "/dev/vdb"}
-    site.call("POST", action, {"os-attach": given})
+    attach_args = {"instance_uuid": row["id"], "mountpoint": "/dev/vdb"}
+    site.call("POST", action, {"os-attach": attach_args})
     site.exports.down = True
     assert site.call("POST", action, {"os-extend": {"new_size": 2}}).status == 202
     assert site.status("volume", row["id"]) == "extending"
@@ -66,12 +67,12 @@ def test_what_cannot_be_done_now_is_tried_until_its_deadline(site: BlockStorageH
     site.env.advance(3600)
     site.settle()
     assert site.status("volume", row["id"]) == "error_extending"
-    told = site.call("GET", "/messages").body["messages"]
-    assert [one["resource_uuid"] for one in told] == [row["id"]]
+    user_messages = site.call("GET", "/messages").body["messages"]
+    assert [message["resource_uuid"] for message in user_messages] == [row["id"]]
 
 
-def test_what_is_just_being_made_is_removed_after_that(site: BlockStorageHarness) -> None:
-    """A forced delete ends work that waits, and waits for work that somebody is at: nothing is left over."""
+def test_force_delete_waits_for_running_create_job(site: BlockStorageHarness) -> None:
+    """A forced delete cancels queued jobs and waits for running ones. No data leaks."""
     site.settles = False
     name = site.call("POST", "/volumes", {"volume": {"size": 1}}).body["volume"]["id"]
 
@@ -80,16 +81,17 @@ def test_what_is_just_being_made_is_removed_after_that(site: BlockStorageHarness
             claimed = await job_queue.claim(db, owner, site.env.wall_us(), 10)
         return claimed[0]
 
-    held = site.run(begin("node2/busy"))
+    claimed_job = site.run(begin("node2/busy"))
     forced = {"os-force_delete": {}}
     assert site.admin("POST", f"/volumes/{name}/action", forced).status == 202
     site.settle()
-    assert site.status("volume", name) == "deleting"  # somebody is just at it
+    # Another worker is still running the create job.
+    assert site.status("volume", name) == "deleting"
     site.run(site.volumes.create(name, 1 << 30))
 
     async def release() -> None:
         async with site.database.write() as db:
-            await job_queue.release(db, held["id"], site.env.wall_us() + 10**9)
+            await job_queue.release(db, claimed_job["id"], site.env.wall_us() + 10**9)
 
     site.run(release())
     site.env.advance(40)
@@ -103,8 +105,8 @@ def test_what_is_just_being_made_is_removed_after_that(site: BlockStorageHarness
         site.run(site.volumes.describe(name))
 
 
-def test_a_client_that_never_comes_back_leaves_nothing_attaching(site: BlockStorageHarness) -> None:
-    """Reserved and forgotten: available after an hour; detaching and forgotten: in use."""
+def test_abandoned_attach_or_detach_is_rolled_back(site: BlockStorageHarness) -> None:
+    """After an hour, `attaching` returns to available and `detaching` to in-use."""
     row = site.make("volume", size=1)
     action = f"/volumes/{row['id']}/action"
     assert site.call("POST", action, {"os-reserve": None}).status == 202
@@ -112,8 +114,8 @@ def test_a_client_that_never_comes_back_leaves_nothing_attaching(site: BlockStor
     site.env.advance(3601)
     site.settle()
     assert site.status("volume", row["id"]) == "available"
-    given = {"instance_uuid": row["id"], "mountpoint": "/dev/vdb"}
-    site.call("POST", action, {"os-attach": given})
+    attach_args = {"instance_uuid": row["id"], "mountpoint": "/dev/vdb"}
+    site.call("POST", action, {"os-attach": attach_args})
     site.call("POST", action, {"os-begin_detaching": None})
     assert site.status("volume", row["id"]) == "detaching"
     site.env.advance(3601)
@@ -121,13 +123,13 @@ def test_a_client_that_never_comes_back_leaves_nothing_attaching(site: BlockStor
     assert site.status("volume", row["id"]) == "in-use"
 
 
-def test_a_client_that_was_told_the_way_and_died_leaves_nothing_attaching(
+def test_abandoned_initialized_connection_expires_after_a_day(
     site: BlockStorageHarness,
 ) -> None:
-    """A day later the volume is free."""
+    """The volume becomes available and its export is closed."""
     volume = site.make("volume", size=1)["id"]
-    told = {"os-initialize_connection": {"connector": {"host": "node1"}}}
-    for action in ({"os-reserve": None}, told):
+    initialize = {"os-initialize_connection": {"connector": {"host": "node1"}}}
+    for action in ({"os-reserve": None}, initialize):
         assert site.call("POST", f"/volumes/{volume}/action", action).status in {200, 202}
     site.env.advance(86_401)
     site.settle()
@@ -135,23 +137,23 @@ def test_a_client_that_was_told_the_way_and_died_leaves_nothing_attaching(
     assert site.exports.open_ones == {}
 
 
-def test_a_requirement_that_no_backend_meets_is_told(site: BlockStorageHarness) -> None:
-    """The volume is in error and a message says why; it can be shown and removed."""
-    made = site.admin(
+def test_unschedulable_volume_gets_a_user_message(site: BlockStorageHarness) -> None:
+    """The volume ends in error, and only its project can see the message."""
+    type_reply = site.admin(
         "POST", "/types", {"volume_type": {"name": "far", "extra_specs": {"vendor_name": "Far"}}}
     )
-    assert made.status == 200
+    assert type_reply.status == 200
     row = site.make("volume", size=1, volume_type="far")
     assert row["status"] == "error"
-    told = site.call("GET", "/messages").body["messages"]
-    assert told[0]["resource_uuid"] == row["id"]
-    assert site.call("GET", f"/messages/{told[0]['id']}", who="other").status == 404
-    assert site.call("DELETE", f"/messages/{told[0]['id']}").status == 204
+    user_messages = site.call("GET", "/messages").body["messages"]
+    assert user_messages[0]["resource_uuid"] == row["id"]
+    assert site.call("GET", f"/messages/{user_messages[0]['id']}", who="other").status == 404
+    assert site.call("DELETE", f"/messages/{user_messages[0]['id']}").status == 204
     assert site.call("GET", "/messages").body["messages"] == []
 
 
 class Frozen:
-    """A process that stops before its first use of a verb, for as long as somebody else needs."""
+    """Simulation of a worker that freezes at its first call of a given method."""
 
     def __init__(self, site: BlockStorageHarness, owner: object, verb: str) -> None:
         self.site = site
@@ -159,11 +161,11 @@ class Frozen:
         self._asked, self._wake = asyncio.Event(), asyncio.Event()
         setattr(owner, verb, self._wait)
 
-    async def _wait(self, *given: object, **named: object) -> object:
+    async def _wait(self, *args: object, **kwargs: object) -> object:
         setattr(self._owner, self._verb, self._real)
         self._asked.set()
         await self._wake.wait()
-        return await self._real(*given, **named)
+        return await self._real(*args, **kwargs)
 
     def while_frozen(
         self,
@@ -171,7 +173,10 @@ class Frozen:
         before: Callable[[], Awaitable[None]] | None = None,
         silent_s: int = 25,
     ) -> None:
-        """`before` happens, another node ends what this one was at, `work` happens, and this one wakes."""
+        """Freeze the worker while another node finishes its job.
+
+        `before` runs before the takeover and `work` after it; then the worker resumes.
+        """
 
         async def run() -> None:
             first = asyncio.create_task(self.site.worker.run_until_idle())
@@ -188,8 +193,8 @@ class Frozen:
         self.site.run(asyncio.wait_for(run(), 20))
 
 
-def test_a_volume_is_not_reverted_again_under_its_user(site: BlockStorageHarness) -> None:
-    """The node that began the revert was frozen; another one ended it, a guest has the volume and writes to it."""
+def test_stale_revert_does_not_overwrite_guest_writes(site: BlockStorageHarness) -> None:
+    """A frozen node resumes its revert after another finished it and a guest wrote."""
     volume = site.make("volume", size=1)["id"]
     site.write(volume, 0, b"at the snapshot")
     pin = site.make("snapshot", volume_id=volume)["id"]
@@ -204,18 +209,18 @@ def test_a_volume_is_not_reverted_again_under_its_user(site: BlockStorageHarness
     guests: list[Disk] = []
     Frozen(site, site.volumes, "revert").while_frozen(use)
     assert site.status("volume", volume) == "available"
-    site.run(guests[0].flush())  # it still has the volume
+    site.run(guests[0].flush())  # The guest still has the volume attached.
     assert site.read(volume, 0, 13) == b"written since"
 
 
-def test_a_late_copy_never_writes_into_a_volume_in_use(site: BlockStorageHarness) -> None:
-    """A backup is restored by the next attempt while the first is frozen before it attaches the volume."""
+def test_stale_restore_does_not_write_to_volume_in_use(site: BlockStorageHarness) -> None:
+    """The first attempt freezes before attaching, and a second completes the restore."""
     volume = site.make("volume", size=1)["id"]
     site.write(volume, 0, b"backed up")
     backup = site.make("backup", volume_id=volume)["id"]
     site.settles = False
-    asked = {"restore": {"volume_id": volume}}
-    assert site.call("POST", f"/backups/{backup}/restore", asked).status == 202
+    body = {"restore": {"volume_id": volume}}
+    assert site.call("POST", f"/backups/{backup}/restore", body).status == 202
 
     async def use() -> None:
         disk = await site.volumes.attach(volume, "guest")
@@ -226,17 +231,17 @@ def test_a_late_copy_never_writes_into_a_volume_in_use(site: BlockStorageHarness
     assert site.read(volume, 0, 10) == b"since then"
 
 
-def test_a_late_cut_never_replaces_the_snapshots_of_a_group(site: BlockStorageHarness) -> None:
-    """What was remembered stays, though the first attempt remembers its own moment later."""
+def test_stale_attempt_does_not_replace_group_snapshot(site: BlockStorageHarness) -> None:
+    """The second attempt's snapshot stays, although the first one resumes later."""
     kind = site.call("GET", "/types/default").body["volume_type"]["id"]
     group_type = site.call("GET", "/group_types/default").body["group_type"]["id"]
-    given = {"group_type": group_type, "volume_types": [kind], "name": "group"}
-    group = site.call("POST", "/groups", {"group": given}).body["group"]["id"]
+    group_spec = {"group_type": group_type, "volume_types": [kind], "name": "group"}
+    group = site.call("POST", "/groups", {"group": group_spec}).body["group"]["id"]
     volume = site.make("volume", size=1, group_id=group, volume_type=kind)["id"]
     site.write(volume, 0, b"before")
     site.settles = False
-    made = site.call("POST", "/group_snapshots", {"group_snapshot": {"group_id": group}})
-    assert made.status == 202
+    reply = site.call("POST", "/group_snapshots", {"group_snapshot": {"group_id": group}})
+    assert reply.status == 202
 
     async def use() -> None:
         disk = await site.volumes.attach(volume, "guest")
@@ -251,19 +256,19 @@ def test_a_late_cut_never_replaces_the_snapshots_of_a_group(site: BlockStorageHa
 
 
 async def nothing() -> None:
-    """Happens."""
+    """Do nothing."""
 
 
-def test_a_late_list_of_chunks_is_the_same(site: BlockStorageHarness) -> None:
-    """The volume's notes were changed before the next attempt at its backup; both write one object."""
+def test_stale_backup_attempt_writes_the_same_manifest(site: BlockStorageHarness) -> None:
+    """The volume's metadata changes between attempts, which both write one object."""
     volume = site.make("volume", size=1, metadata={"is": "old"})["id"]
     site.settles = False
     body = {"backup": {"volume_id": volume}}
     backup = site.call("POST", "/backups", body).body["backup"]["id"]
 
     async def change() -> None:
-        given = {"volume": {"metadata": {"is": "new"}}}
-        assert (await site.acall("PUT", f"/volumes/{volume}", given)).status == 200
+        update = {"volume": {"metadata": {"is": "new"}}}
+        assert (await site.acall("PUT", f"/volumes/{volume}", update)).status == 200
 
     Frozen(site, site.chunks, "put").while_frozen(nothing, change)
     site.settles = True
@@ -271,10 +276,10 @@ def test_a_late_list_of_chunks_is_the_same(site: BlockStorageHarness) -> None:
     assert (grown["status"], grown["metadata"]) == ("available", {"is": "old"})
 
 
-def test_a_volume_that_is_removed_while_it_is_restored_leaves_nothing(
+def test_deleting_a_volume_during_restore_leaves_no_data(
     site: BlockStorageHarness,
 ) -> None:
-    """Its data was about to be made."""
+    """The deletion arrives just before the restore creates the volume's storage."""
     volume = site.make("volume", size=1)["id"]
     backup = site.make("backup", volume_id=volume)["id"]
     site.settles = False
@@ -294,28 +299,31 @@ def test_a_volume_that_is_removed_while_it_is_restored_leaves_nothing(
 
 
 @pytest.mark.parametrize("job", ["revert", "restore", "restore anew", "copy"])
-def test_a_database_from_before_overwrites_nothing_that_was_written_since(
+def test_restored_database_does_not_overwrite_later_writes(
     site: BlockStorageHarness, job: str
 ) -> None:
-    """It was copied while the job was waiting; the job was done then, a guest has written, and the copy is put back."""
+    """A database backup still has a job that has since finished.
+
+    Running it again must not overwrite a guest's later writes.
+    """
     volume = site.make("volume", size=1)["id"]
     site.write(volume, 0, b"then")
-    asked: tuple[str, object]
+    request: tuple[str, object]
     if job == "revert":
         pin = site.make("snapshot", volume_id=volume)["id"]
-        asked = f"/volumes/{volume}/action", {"revert": {"snapshot_id": pin}}
+        request = f"/volumes/{volume}/action", {"revert": {"snapshot_id": pin}}
     elif job == "copy":
         kind = site.admin("POST", "/types", {"volume_type": {"name": "sealed"}})
         path = f"/types/{kind.body['volume_type']['id']}/encryption"
         sealed = {"provider": "luks", "control_location": "back-end"}
         assert site.admin("POST", path, {"encryption": sealed}).status == 200
-        asked = "/volumes", {"volume": {"source_volid": volume, "volume_type": "sealed"}}
+        request = "/volumes", {"volume": {"source_volid": volume, "volume_type": "sealed"}}
     else:
         backup = site.make("backup", volume_id=volume)["id"]
         into = {"volume_id": volume} if job == "restore" else {}
-        asked = f"/backups/{backup}/restore", {"restore": into}
+        request = f"/backups/{backup}/restore", {"restore": into}
     site.settles = False
-    reply = site.call("POST", *asked)
+    reply = site.call("POST", *request)
     assert reply.status == 202
     if job == "restore anew":
         volume = reply.body["restore"]["volume_id"]
@@ -326,9 +334,9 @@ def test_a_database_from_before_overwrites_nothing_that_was_written_since(
         async with site.database.read() as db:
             return (await rows.fetch_all(db, sa.select(job_queue.TABLE)))[0]
 
-    async def put_back(one: rows.Row) -> None:
+    async def put_back(job_row: rows.Row) -> None:
         async with site.database.write() as db:
-            await rows.insert(db, job_queue.TABLE, one)
+            await rows.insert(db, job_queue.TABLE, job_row)
 
     async def use() -> None:
         disk = await site.volumes.attach(volume, "guest")
@@ -338,7 +346,7 @@ def test_a_database_from_before_overwrites_nothing_that_was_written_since(
     site.settle()
     assert site.status("volume", volume) == "available"
     site.run(put_back(copied))
-    site.settle()  # nobody has written anything: it is done again
+    site.settle()  # Nothing has been written since, so the job runs again.
     assert site.read(volume, 0, 4) == b"then"
     site.run(use())
     site.run(put_back(copied))

@@ -1,4 +1,4 @@
-"""The demonstration where a part of it cannot be shown."""
+"""Tests of the demo when part of it fails."""
 
 from __future__ import annotations
 
@@ -13,20 +13,22 @@ from core.errors import Unavailable
 from core.installation import Installation
 
 
-def test_a_cloud_without_servers_stays(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
-    """Where it is to stay, it is said what failed and where to look; otherwise the command fails."""
+def test_guest_demo_failure_keeps_cloud_running_with_stay(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    """With `stay`, the failure and the log to check are printed; otherwise it raises."""
     installation = Installation(tmp_path / "cloud")
     install(
         installation,
         devices=("1",),
         listen="127.0.0.1",
         object_port=free_port("127.0.0.1"),
-        api_port=free_port("127.0.0.1"),  # nobody answers there
+        api_port=free_port("127.0.0.1"),  # Nothing listens on this port.
         proxy_count=1,
     )
     show_guests(installation, stay=True)
-    said = capsys.readouterr().out
-    assert "logs compute" in said
-    assert "The rest of the cloud runs." in said
+    output = capsys.readouterr().out
+    assert "logs compute" in output
+    assert "The rest of the cloud runs." in output
     with pytest.raises(Unavailable):
         show_guests(installation, stay=False)

@@ -1,4 +1,4 @@
-"""`ringstack demo stack`: its template is right, and drawn in the order in which it is made."""
+"""Tests of the `ringstack demo stack` template and its dependency drawing."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ from stackd.resources.registry import properties_of
 from stackd.template.definition import ResolvedTemplate, StackDefinition
 
 
-def test_the_template_is_one() -> None:
+def test_demo_template_is_valid() -> None:
     design = ResolvedTemplate(StackDefinition(template()), FACTS)
     for name in design.resources:
         properties_of(design, name)
@@ -16,7 +16,7 @@ def test_the_template_is_one() -> None:
     assert "ready (done, server1, server2)" in lines[-1]
 
 
-def test_what_needs_something_stands_below_it() -> None:
+def test_resources_are_drawn_below_their_dependencies() -> None:
     assert drawing({"a": set(), "b": {"a"}, "c": {"a", "b"}, "d": set()}) == [
         "a · d",
         "└─ b (a)",

@@ -1,4 +1,4 @@
-"""What `ringstack doctor` says of processes, hosts, devices and certificates."""
+"""Tests of `ringstack doctor` findings for processes, hosts, devices and TLS."""
 
 from __future__ import annotations
 
@@ -20,9 +20,9 @@ def agent(host: str, *, alive: bool = True, **settings: Any) -> dict[str, Any]:
     }
 
 
-def test_faults_are_told_once_for_each_host() -> None:
-    """A silent host is bad; a thing that cannot be made is noted with its id and the reason."""
-    found = faults_of(
+def test_network_faults_are_reported_once_per_host() -> None:
+    """A dead host is a failure; a faulty resource is a note with its ID and reason."""
+    findings = faults_of(
         [
             agent("one", faults={}),
             agent("one", agent_mode="legacy"),
@@ -31,21 +31,21 @@ def test_faults_are_told_once_for_each_host() -> None:
             agent("three", alive=False, agent_mode="legacy"),
         ]
     )
-    assert [(one.name, one.good, one.note) for one in found] == [
+    assert [(finding.name, finding.good, finding.note) for finding in findings] == [
         ("network on one", True, False),
         ("network on two", True, True),
         ("network on three", False, False),
     ]
-    assert found[1].text == "port-id: no such MTU"
-    assert "`openstack network agent delete three-faults three-agent_mode`" in found[2].text
+    assert findings[1].text == "port-id: no such MTU"
+    assert "`openstack network agent delete three-faults three-agent_mode`" in findings[2].text
 
 
-def test_a_device_that_takes_nothing_or_learns_again_is_told_apart() -> None:
-    """The one is bad, the other is on its way to be well."""
+def test_unwritable_and_recovering_devices_are_distinguished() -> None:
+    """An unwritable device is a failure, and a recovering one is only a note."""
     status = wire.DeviceStatus(1, "d1", 10**9, 10**6, 10**6, 5, 7, 1, writable=True)
     good, failed, learning = (
-        device_finding(one, "objectd-1")
-        for one in (
+        device_finding(device_status, "objectd-1")
+        for device_status in (
             status,
             msgspec.structs.replace(status, writable=False),
             msgspec.structs.replace(status, doubt=1),
@@ -57,8 +57,8 @@ def test_a_device_that_takes_nothing_or_learns_again_is_told_apart() -> None:
     assert (learning.good, learning.note) == (True, True)
 
 
-def test_a_process_that_has_not_begun_is_no_fault() -> None:
-    """Some start when the cloud serves already; one that has gone is told, with where to look."""
+def test_process_that_has_not_started_is_not_a_failure() -> None:
+    """Some daemons start after the cloud is up. Exited or hung ones are failures."""
     row: dict[str, Any] = {"name": "blockd", "pid": 0, "ready": False, "restarts": 0}
     waiting, gone = process_finding(row), process_finding({**row, "pid": 7, "restarts": 1})
     starting = process_finding({**row, "pid": 7, "starting": True})
@@ -73,11 +73,11 @@ def test_a_process_that_has_not_begun_is_no_fault() -> None:
     )
 
 
-def test_a_certificate_that_ends_soon_is_told() -> None:
-    """Two weeks before, and after."""
+def test_expiring_certificate_is_reported() -> None:
+    """A certificate is a failure from two weeks before it expires."""
     now = dt.datetime(2026, 1, 1, tzinfo=dt.UTC)
     ends = [None, *(now + dt.timedelta(days=days) for days in (100, 13, -1))]
-    assert [[one.good for one in certificate(end, now)] for end in ends] == [
+    assert [[finding.good for finding in certificate(end, now)] for end in ends] == [
         [],
         [True],
         [False],

@@ -1,4 +1,4 @@
-"""Credentials in the form each tool reads."""
+"""Tests of the credential formats that `ringstack env` prints."""
 
 from __future__ import annotations
 
@@ -36,8 +36,8 @@ def output(cloud: Installation, form: str) -> str:
     return result.output
 
 
-def test_every_form_says_the_same(cloud: Installation) -> None:
-    """A shell that evaluates it, a JSON reader and a YAML reader see one set of values."""
+def test_all_formats_contain_the_same_values(cloud: Installation) -> None:
+    """The shell, JSON and clouds.yaml outputs agree when parsed."""
     expected = variables(cloud, cloud.secrets())
     assert expected["AWS_ENDPOINT_URL"] == "http://127.0.0.1:8123"
     assert expected["AWS_SECRET_ACCESS_KEY"] == cloud.secrets().secret_key
@@ -45,8 +45,8 @@ def test_every_form_says_the_same(cloud: Installation) -> None:
     shell = subprocess.run(
         ["bash", "-c", f"{output(cloud, 'sh')}\nenv -0"], capture_output=True, text=True, check=True
     )
-    seen = dict(line.partition("=")[::2] for line in shell.stdout.split("\0"))
-    assert expected.items() <= seen.items()
+    shell_env = dict(line.partition("=")[::2] for line in shell.stdout.split("\0"))
+    assert expected.items() <= shell_env.items()
     auth = yaml.safe_load(output(cloud, "clouds.yaml"))["clouds"]["ringstack"]["auth"]
     assert auth == {
         "auth_url": expected["OS_AUTH_URL"],
@@ -59,8 +59,8 @@ def test_every_form_says_the_same(cloud: Installation) -> None:
     assert expected["ST_USER"] == f"{expected['OS_PROJECT_NAME']}:{expected['OS_USERNAME']}"
 
 
-def test_without_a_cloud_there_are_no_credentials(tmp_path: Path) -> None:
-    """One line that says what to do, and a status that scripts can see."""
+def test_env_without_a_cloud_fails_with_advice(tmp_path: Path) -> None:
+    """The command exits with status 1 and suggests `ringstack up`."""
     result = CliRunner().invoke(main, ["env", "--data", str(tmp_path / "none")])
     assert result.exit_code == 1
     assert "ringstack up" in result.output

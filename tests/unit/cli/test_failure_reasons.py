@@ -1,4 +1,4 @@
-"""A command that fails always prints a reason, also when the exception or the tool has none."""
+"""Tests that a failing command prints a reason even if its error has no message."""
 
 from __future__ import annotations
 

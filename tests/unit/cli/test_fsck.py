@@ -1,4 +1,4 @@
-"""fsck finds what is broken on purpose, and nothing else; it changes nothing, and rebuilds an index exactly."""
+"""Tests that fsck finds injected damage, changes nothing and rebuilds indexes."""
 
 from __future__ import annotations
 
@@ -52,8 +52,8 @@ async def fill(store: ClusterStore) -> None:
 
 
 async def check(cluster: LocalCluster, *, deep: bool = False) -> Report:
-    tell = lambda what, done, total: None  # noqa: E731
-    return await Checker(cluster.cluster, tell, deep=deep, again_s=0.02).run()
+    ignore_progress = lambda phase, done, total: None  # noqa: E731
+    return await Checker(cluster.cluster, ignore_progress, deep=deep, again_s=0.02).run()
 
 
 def on_cluster(root: Path, scenario: Callable[[LocalCluster], Awaitable[None]]) -> None:
@@ -72,16 +72,16 @@ async def range_of(cluster: LocalCluster, container: str) -> bytes:
 
 
 async def extent_of(cluster: LocalCluster, container: str, name: str):
-    found = await cluster.store.get_object(ObjectName(ACCOUNT, container, name))
-    return found.record.manifest[0]
+    stored_object = await cluster.store.get_object(ObjectName(ACCOUNT, container, name))
+    return stored_object.record.manifest[0]
 
 
 def device(cluster: LocalCluster, number: int) -> Device:
     return cluster.servers[number].devices[number]
 
 
-def test_a_whole_cluster_is_clean(tmp_path: Path) -> None:
-    """Everything was looked at; nothing is found, however deep."""
+def test_healthy_cluster_is_clean(tmp_path: Path) -> None:
+    """Both the normal and the deep check examine everything and find nothing."""
 
     async def scenario(cluster: LocalCluster) -> None:
         for deep in (False, True):
@@ -96,8 +96,8 @@ def test_a_whole_cluster_is_clean(tmp_path: Path) -> None:
     on_cluster(tmp_path, scenario)
 
 
-def test_a_device_that_is_away_leaves_blobs_incomplete(tmp_path: Path) -> None:
-    """It is told, and what lacks because of it; nothing is lost."""
+def test_unreachable_device_leaves_blobs_incomplete(tmp_path: Path) -> None:
+    """The device and the incomplete blobs are reported, but none as lost."""
 
     async def scenario(cluster: LocalCluster) -> None:
         await cluster.stop(1)
@@ -110,8 +110,8 @@ def test_a_device_that_is_away_leaves_blobs_incomplete(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("container", ["plain", "coded"])
-def test_missing_pieces_are_told_apart_from_lost_blobs(tmp_path: Path, container: str) -> None:
-    """With each piece that goes: whole, incomplete, at last lost; the others are as before."""
+def test_incomplete_blobs_are_distinguished_from_lost_blobs(tmp_path: Path, container: str) -> None:
+    """As its pieces are dropped, a blob is reported as incomplete and then as lost."""
 
     async def scenario(cluster: LocalCluster) -> None:
         extent = await extent_of(cluster, container, "large0")
@@ -123,27 +123,27 @@ def test_missing_pieces_are_told_apart_from_lost_blobs(tmp_path: Path, container
             report = await check(cluster)
             kinds.append(dict(report.counts))
             assert "large0" in report.findings[0].text
-        whole = [{"incomplete": 1}] * 2 + [{"lost": 1}]
-        if container == "coded":  # two of three fragments are needed
-            whole[1] = {"lost": 1}
-        assert kinds == whole
+        expected = [{"incomplete": 1}] * 2 + [{"lost": 1}]
+        if container == "coded":  # Two of the three fragments are needed.
+            expected[1] = {"lost": 1}
+        assert kinds == expected
 
     on_cluster(tmp_path, scenario)
 
 
-def test_registers_that_replicas_lack_or_a_minority_holds(tmp_path: Path) -> None:
-    """One replica forgets a name: it is behind. Two forget: the name is on a minority."""
+def test_registers_missing_from_replicas_are_reported(tmp_path: Path) -> None:
+    """A register missing on one replica is "behind"; missing on two, "minority"."""
 
     async def scenario(cluster: LocalCluster) -> None:
         range_id = await range_of(cluster, "plain")
         targets = cluster.cluster.index_replicas(range_id).targets
         kinds = []
         for target in targets[:2]:
-            one = device(cluster, target.device)
-            row = one.register(range_id, b"small0")
+            replica = device(cluster, target.device)
+            row = replica.register(range_id, b"small0")
             assert row is not None
             done: asyncio.Future[OSError | None] = asyncio.get_running_loop().create_future()
-            one.reclaim.write_forget(range_id, [(b"small0", row.ballot)], done.set_result)
+            replica.reclaim.write_forget(range_id, [(b"small0", row.ballot)], done.set_result)
             assert await done is None
             report = await check(cluster)
             kinds.append(dict(report.counts))
@@ -153,27 +153,27 @@ def test_registers_that_replicas_lack_or_a_minority_holds(tmp_path: Path) -> Non
     on_cluster(tmp_path, scenario)
 
 
-def test_counts_that_are_wrong_and_bytes_that_are_bad(tmp_path: Path) -> None:
-    """Statistics of a range, a partition table, a rotten piece."""
+def test_wrong_counts_and_corrupt_pieces_are_found(tmp_path: Path) -> None:
+    """The damage is in range statistics, a partition tally and a piece's bytes."""
 
     async def scenario(cluster: LocalCluster) -> None:
         range_id = await range_of(cluster, "plain")
         target = cluster.cluster.index_replicas(range_id).targets[0]
-        one = device(cluster, target.device)
-        stats = one.stats(range_id)
-        one.put_stats(range_id, stats._replace(live_count=stats.live_count + 1))
+        replica = device(cluster, target.device)
+        stats = replica.stats(range_id)
+        replica.put_stats(range_id, stats._replace(live_count=stats.live_count + 1))
         assert (await check(cluster)).counts == {"count": 1}
-        one.put_stats(range_id, stats)
-        key, value = next(one.index.scan(rows.PIECE_TALLY_TABLE, b"Q"))
-        one.index.put(key, rows.pack_tally(rows.unpack_tally(value)._replace(size=1)))
+        replica.put_stats(range_id, stats)
+        key, value = next(replica.index.scan(rows.PIECE_TALLY_TABLE, b"Q"))
+        replica.index.put(key, rows.pack_tally(rows.unpack_tally(value)._replace(size=1)))
         assert (await check(cluster)).counts == {"count": 1}
-        one.index.put(key, value)
+        replica.index.put(key, value)
         assert (await check(cluster)).clean
-        key, value = next(one.index.scan(rows.BLOB_TABLE, b"C"))
-        place = rows.unpack_blob(value).place
-        path = cluster.root / f"d{target.device}" / f"log/{place.segment:08d}.seg"
+        key, value = next(replica.index.scan(rows.BLOB_TABLE, b"C"))
+        location = rows.unpack_blob(value).place
+        path = cluster.root / f"d{target.device}" / f"log/{location.segment:08d}.seg"
         with path.open("r+b") as file:
-            file.seek(place.offset + place.length - 5)
+            file.seek(location.offset + location.length - 5)
             file.write(b"bad")
         assert (await check(cluster)).clean
         assert (await check(cluster, deep=True)).counts["bad"] == 1
@@ -181,8 +181,8 @@ def test_counts_that_are_wrong_and_bytes_that_are_bad(tmp_path: Path) -> None:
     on_cluster(tmp_path, scenario)
 
 
-def test_orphans_are_findings_once_the_sweep_should_have_had_them(tmp_path: Path) -> None:
-    """Younger ones are only noted."""
+def test_orphans_are_reported_only_after_two_sweeps(tmp_path: Path) -> None:
+    """Younger orphans are only mentioned in a note."""
 
     async def scenario(cluster: LocalCluster) -> None:
         policy = cluster.cluster.policies[0]
@@ -192,7 +192,7 @@ def test_orphans_are_findings_once_the_sweep_should_have_had_them(tmp_path: Path
             for target in cluster.cluster.targets:
                 head = wire.encode(wire.SweepCall(generation))
                 await target.link.ask(wire.BEGIN_SWEEP, target.device, head)
-        assert (await check(cluster)).clean  # the second pass has not ended
+        assert (await check(cluster)).clean  # The second sweep has not ended yet.
         for target in cluster.cluster.targets:
             head = wire.encode(wire.SweepCall(2))
             await target.link.ask(wire.END_SWEEP, target.device, head)
@@ -201,11 +201,11 @@ def test_orphans_are_findings_once_the_sweep_should_have_had_them(tmp_path: Path
     on_cluster(tmp_path, scenario)
 
 
-# -- offline -------------------------------------------------------------------------------------
+# -- Offline checks -------------------------------------------------------------------------------
 
 
 def stored(data: Path, *, clean: bool = True) -> Installation:
-    """A cloud that was in use and is down."""
+    """Return a stopped cloud that contains data."""
     installation = made(data, "4")
 
     async def use() -> None:
@@ -213,17 +213,17 @@ def stored(data: Path, *, clean: bool = True) -> Installation:
         assert epoch is not None
         env, key = RealEnv(), installation.secrets().cluster_key
         devices = {}
-        for one in epoch.devices:
+        for ring_device in epoch.devices:
             identity = offline.DeviceIdentity(
-                one.id,
-                one.name,
+                ring_device.id,
+                ring_device.name,
                 installation.config().installation,
                 epoch.settings.part_power,
                 epoch.settings.seed,
             )
-            path = installation.data / one.path
-            known = installation.known / f"device-{one.id}"
-            devices[one.id] = await open_device(env, path, identity, known)
+            path = installation.data / ring_device.path
+            known_path = installation.known / f"device-{ring_device.id}"
+            devices[ring_device.id] = await open_device(env, path, identity, known_path)
         server = ObjectServer(env, key, devices, Placement(epoch, lambda _: None))
         address = f"unix:{data}/test.sock"
         await server.frames.listen(address)
@@ -231,7 +231,7 @@ def stored(data: Path, *, clean: bool = True) -> Installation:
         cluster.start()
         assert await cluster.wait_up(5)
         await fill(ClusterStore(cluster))
-        await asyncio.sleep(0.2)  # the third replicas
+        await asyncio.sleep(0.2)  # Wait for the third replicas to be written.
         cluster.close()
         await server.close(clean=clean)
 
@@ -250,8 +250,8 @@ def snapshot(data: Path) -> dict[str, bytes]:
 
 
 @pytest.mark.parametrize("clean", [True, False])
-def test_a_cloud_that_is_down_is_checked_and_not_changed(tmp_path: Path, *, clean: bool) -> None:
-    """Whether it was stopped or killed; not a byte differs afterwards."""
+def test_offline_check_does_not_modify_the_cloud(tmp_path: Path, *, clean: bool) -> None:
+    """No byte changes, whether the cloud was stopped cleanly or killed."""
     stored(tmp_path / "cloud", clean=clean)
     before = snapshot(tmp_path)
     for options in ((), ("--deep",)):
@@ -261,8 +261,8 @@ def test_a_cloud_that_is_down_is_checked_and_not_changed(tmp_path: Path, *, clea
     assert snapshot(tmp_path) == before
 
 
-def test_damage_of_a_log_and_of_counts_is_found_offline(tmp_path: Path) -> None:
-    """A flipped bit in a register, one in a blob."""
+def test_log_corruption_is_found_offline(tmp_path: Path) -> None:
+    """One bit is flipped in a register, and one in a blob."""
     data = tmp_path / "cloud"
     stored(data)
     logs = sorted(data.glob("devices/*/log/00000001.seg"))
@@ -270,21 +270,21 @@ def test_damage_of_a_log_and_of_counts_is_found_offline(tmp_path: Path) -> None:
         (SMALL, "bad", ()),
         (BODY[:40], "bad", ("--deep",)),
     ):
-        path = next(one for one in logs if needle in one.read_bytes())
-        whole = path.read_bytes()
-        at = whole.rindex(needle) + 3
-        path.write_bytes(whole[:at] + bytes((whole[at] ^ 1,)) + whole[at + 1 :])
+        path = next(segment for segment in logs if needle in segment.read_bytes())
+        original = path.read_bytes()
+        at = original.rindex(needle) + 3
+        path.write_bytes(original[:at] + bytes((original[at] ^ 1,)) + original[at + 1 :])
         code, report = told(data, *options)
         assert code == 1
         assert kind in report["counts"]
-        said = CliRunner().invoke(fsck, ["--data", str(data), *options]).stdout
-        assert said.endswith(" finding\n") == (len(report["findings"]) == 1)
-        path.write_bytes(whole)
+        output = CliRunner().invoke(fsck, ["--data", str(data), *options]).stdout
+        assert output.endswith(" finding\n") == (len(report["findings"]) == 1)
+        path.write_bytes(original)
         assert told(data, *options)[0] == 0
 
 
-def test_an_index_is_rebuilt_and_equals_the_old_one(tmp_path: Path) -> None:
-    """With and without one to compare; the cloud is clean afterwards, and a differing one is kept."""
+def test_rebuilt_index_equals_the_old_one(tmp_path: Path) -> None:
+    """A rebuild also works without an old index. A differing old index is kept."""
     data = tmp_path / "cloud"
     installation = stored(data)
     for number in range(4):
@@ -301,27 +301,27 @@ def test_an_index_is_rebuilt_and_equals_the_old_one(tmp_path: Path) -> None:
         assert report_of.clean
         number, key = next(
             (number, key)
-            for number, one in devices.devices.items()
-            for key, _ in one.index.scan(rows.REGISTER_TABLE, b"S")
+            for number, opened in devices.devices.items()
+            for key, _ in opened.index.scan(rows.REGISTER_TABLE, b"S")
         )
         index = devices.devices[number].index
         index.delete(key)
         index.commit()
         index.close(clean=True)
-        kept = data / "devices" / f"d{number}" / "index"
-        shutil.rmtree(kept)
-        shutil.copytree(devices.scratch / f"d{number}", kept)
+        index_path = data / "devices" / f"d{number}" / "index"
+        shutil.rmtree(index_path)
+        shutil.copytree(devices.scratch / f"d{number}", index_path)
         devices.devices.pop(number).log.close()
     assert told(data)[0] == 1
     code, report = told(data, "--rebuild", f"d{number}")
     assert code == 1
     assert "only in the new index" in report["findings"][0]["text"]
-    assert kept.with_name("index.old").is_dir()
+    assert index_path.with_name("index.old").is_dir()
     assert told(data)[0] == 0
 
 
 def first_register(content: bytes) -> int:
-    """Where it begins in a segment, or the segment ends."""
+    """Return the offset of a segment's first register record, or its length."""
     offset = 0
     while offset < len(content):
         header = records.decode_header(content[offset:])
@@ -331,12 +331,12 @@ def first_register(content: bytes) -> int:
     return offset
 
 
-def test_a_device_whose_new_index_lacks_records_is_in_doubt(tmp_path: Path) -> None:
-    """The index tells nobody that registers are missing in it, so the device has to know."""
+def test_device_is_in_doubt_if_rebuilt_index_lacks_records(tmp_path: Path) -> None:
+    """The index cannot show that registers are missing, so the device must record it."""
     data = tmp_path / "cloud"
     installation = stored(data)
-    for number in range(4):  # chance may leave one of them without any register
-        path, known = data / "devices" / f"d{number}", installation.known / f"device-{number}"
+    for number in range(4):  # By chance, a device may hold no register.
+        path, known_path = data / "devices" / f"d{number}", installation.known / f"device-{number}"
         segment = path / "log" / "00000001.seg"
         content = segment.read_bytes()
         offset = first_register(content)
@@ -348,15 +348,14 @@ def test_a_device_whose_new_index_lacks_records_is_in_doubt(tmp_path: Path) -> N
     assert report["counts"]["log"] == 1
 
     async def work() -> None:
-        device = await open_device(RealEnv(), path, offline.read_identity(path), known)
+        device = await open_device(RealEnv(), path, offline.read_identity(path), known_path)
         assert device.state.doubt
         device.close(clean=True)
 
     asyncio.run(work())
 
 
-def test_a_device_in_use_is_left_alone(tmp_path: Path) -> None:
-    """Neither looked at nor rebuilt."""
+def test_device_in_use_is_not_checked_or_rebuilt(tmp_path: Path) -> None:
     data = tmp_path / "cloud"
     stored(data)
     with offline.locked(data / "devices" / "d2"):
@@ -369,15 +368,16 @@ def test_a_device_in_use_is_left_alone(tmp_path: Path) -> None:
 
 
 def test_every_kind_of_finding_is_explained() -> None:
-    """In one line each."""
+    """Each explanation is a single line."""
     assert all(text and "\n" not in text for text in KINDS.values())
 
 
 @pytest.mark.parametrize("trusted", [True, False])
-def test_what_a_log_has_lost_is_found_and_a_new_index_does_not_hide_it(
-    tmp_path: Path, trusted: bool
-) -> None:
-    """The old index tells, or else the list of segments; afterwards the device knows, and starts on its new index."""
+def test_truncated_log_is_reported_even_after_rebuild(tmp_path: Path, trusted: bool) -> None:
+    """The old index or the segment list reveals the loss.
+
+    The device then starts on its new index and is marked as in doubt.
+    """
     data = tmp_path / "cloud"
     stored(data)
     path = data / "devices" / "d1"
@@ -392,7 +392,7 @@ def test_what_a_log_has_lost_is_found_and_a_new_index_does_not_hide_it(
     for options in ((), ("--rebuild", "d1")):
         code, report = told(data, *options)
         assert code == 1
-        assert "log" in {one["kind"] for one in report["findings"]}
+        assert "log" in {finding["kind"] for finding in report["findings"]}
     opened = Device(RealEnv(), RealDisk(path), LmdbIndex(path / "index"), read_identity(path))
     assert opened.state.doubt
     assert not opened.recovered_records

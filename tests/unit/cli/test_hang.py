@@ -1,4 +1,4 @@
-"""Which daemons are started again because they say nothing any more."""
+"""Tests of detecting and restarting hung daemons."""
 
 from __future__ import annotations
 
@@ -30,16 +30,16 @@ from core.runtime.parent_death import ALIVE_FD
         (hang_detection.BUSY_HUNG_S, "SR", True),
     ],
 )
-def test_waiting_for_a_disk_and_computing_are_no_hanging(
+def test_disk_wait_and_computation_do_not_count_as_hung(
     silent_s: float, threads: str, hung: bool
 ) -> None:
-    """A new process would wait for the same disk; and nobody is killed under a debugger."""
+    """A new process would wait for the same disk, and a debugged one is never killed."""
     assert hang_detection.is_hung(silent_s, threads) == hung
 
 
 @contextlib.contextmanager
 def program(directory: Path, name: str, text: str) -> Iterator[Daemon]:
-    """A daemon of a few lines."""
+    """Yield a Daemon that runs the given Python source."""
     (directory / "logs").mkdir()
     (directory / f"{name}.py").write_text(text)
     path = os.environ.get("PYTHONPATH", "")
@@ -50,8 +50,8 @@ def program(directory: Path, name: str, text: str) -> Iterator[Daemon]:
         os.environ["PYTHONPATH"] = path
 
 
-def test_a_daemon_that_starts_slowly_is_heard_when_it_serves(tmp_path: Path) -> None:
-    """On a machine with too much to do it would otherwise end just then, and begin again for ever."""
+def test_slow_daemon_can_report_ready_after_start_timeout(tmp_path: Path) -> None:
+    """On an overloaded machine it would otherwise die at that point, in a loop."""
     text = (
         "import os, sys\n"
         f"open({str(tmp_path / 'go')!r}).read()\n"
@@ -71,8 +71,8 @@ def test_a_daemon_that_starts_slowly_is_heard_when_it_serves(tmp_path: Path) -> 
         asyncio.run(work(daemon))
 
 
-def test_a_stopped_process_is_noticed_and_killed(tmp_path: Path) -> None:
-    """One that says that it is alive is left alone, however often it is looked at."""
+def test_stopped_process_is_detected_and_killed(tmp_path: Path) -> None:
+    """A process that sends heartbeats is never killed, however often it is polled."""
     text = (
         "import os\n"
         "os.write(int(os.environ['RINGSTACK_READY_FD']), b'{}')\n"
@@ -82,7 +82,7 @@ def test_a_stopped_process_is_noticed_and_killed(tmp_path: Path) -> None:
 
     async def work(daemon: Daemon) -> None:
         assert await daemon.start()
-        assert daemon.look(hang_detection.LOOK_S)  # that it is ready is news
+        assert daemon.look(hang_detection.LOOK_S)  # Becoming ready counts as a state change.
         for _ in range(100):
             while not daemon._has_spoken:
                 await asyncio.sleep(0.001)
@@ -90,7 +90,7 @@ def test_a_stopped_process_is_noticed_and_killed(tmp_path: Path) -> None:
         os.kill(daemon.state.pid, signal.SIGSTOP)
         while thread_states(daemon.state.pid) != "T":
             await asyncio.sleep(0.001)
-        await asyncio.sleep(0.01)  # what it said last is heard
+        await asyncio.sleep(0.01)  # Let its last heartbeats be read.
         daemon.look(hang_detection.LOOK_S)
         assert daemon.look(hang_detection.SILENT_S)
         assert daemon.state.silent
@@ -101,8 +101,8 @@ def test_a_stopped_process_is_noticed_and_killed(tmp_path: Path) -> None:
         asyncio.run(work(daemon))
 
 
-def test_a_daemon_says_that_its_loop_goes_round() -> None:
-    """And never waits for a supervisor that does not listen."""
+def test_heartbeats_do_not_block_on_a_full_pipe() -> None:
+    """A daemon must not wait for a supervisor that has stopped reading."""
     reader, writer = os.pipe()
     os.set_blocking(writer, False)
     with contextlib.suppress(BlockingIOError):

@@ -1,4 +1,4 @@
-"""Where the bytes of an image come from: files, URLs, indexes of distributions, on this side of the API."""
+"""Tests of the CLI's image sources: files, URLs and Simple Streams indexes."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ CONSOLE = Console(stderr=True, quiet=True)
 
 @pytest.fixture
 def mirror() -> Iterator[WebServer]:
-    """A distribution's mirror with two products."""
+    """Yield a distribution mirror with two products."""
     server = WebServer()
     disk = made.qcow2()
     server.files["/images/server/noble.img"] = disk
@@ -61,16 +61,16 @@ def mirror() -> Iterator[WebServer]:
 
 
 def test_the_newest_disk_of_a_product_is_fetched(mirror: WebServer, tmp_path: Path) -> None:
-    """From the index over the products to the file, whose hash is compared."""
+    """The CLI follows the index to the product's file and verifies its hash."""
     url = f"{mirror.url}/images/streams/v1/index.json"
-    found = located(url, "*:amd64", tmp_path, CONSOLE)
-    assert found.path.read_bytes() == made.qcow2()
-    assert found.name == "ubuntu 24.04 LTS amd64 20260101"
-    assert format_of(found.path) == "qcow2"
+    image_file = located(url, "*:amd64", tmp_path, CONSOLE)
+    assert image_file.path.read_bytes() == made.qcow2()
+    assert image_file.name == "ubuntu 24.04 LTS amd64 20260101"
+    assert format_of(image_file.path) == "qcow2"
 
 
-def test_several_products_are_told_to_choose_from(mirror: WebServer, tmp_path: Path) -> None:
-    """And none is told too."""
+def test_ambiguous_or_unmatched_product_is_rejected(mirror: WebServer, tmp_path: Path) -> None:
+    """If several products match, the error lists them."""
     url = f"{mirror.url}/images/streams/v1/index.json"
     with pytest.raises(Refused, match="arm64"):
         located(url, None, tmp_path, CONSOLE)
@@ -78,15 +78,14 @@ def test_several_products_are_told_to_choose_from(mirror: WebServer, tmp_path: P
         located(url, "fedora*", tmp_path, CONSOLE)
 
 
-def test_bytes_that_are_not_those_published_are_refused(mirror: WebServer, tmp_path: Path) -> None:
-    """One flipped bit is enough."""
+def test_download_with_wrong_hash_is_rejected(mirror: WebServer, tmp_path: Path) -> None:
     mirror.files["/images/server/noble.img"] = b"x" + made.qcow2()[1:]
     with pytest.raises(Refused, match="hash"):
         located(f"{mirror.url}/images/streams/v1/index.json", "*:amd64", tmp_path, CONSOLE)
 
 
-def test_files_and_urls(mirror: WebServer, tmp_path: Path) -> None:
-    """A file is used where it is; a URL is fetched; what is not there is said."""
+def test_local_files_and_urls_are_located(mirror: WebServer, tmp_path: Path) -> None:
+    """A file is used in place and a URL is downloaded. Missing or short data fails."""
     path = tmp_path / "debian.raw"
     path.write_bytes(made.partitioned())
     assert located(str(path), None, tmp_path, CONSOLE) == (path, "debian")
@@ -102,8 +101,8 @@ def test_files_and_urls(mirror: WebServer, tmp_path: Path) -> None:
         located(f"{mirror.url}/images/server/noble.img", None, tmp_path / "new", CONSOLE)
 
 
-def test_hostile_files_are_not_sent(tmp_path: Path) -> None:
-    """The same gate as the service's own."""
+def test_unsafe_image_files_are_not_uploaded(tmp_path: Path) -> None:
+    """The CLI applies the same screening as the image service."""
     path = tmp_path / "bad.qcow2"
     path.write_bytes(made.qcow2(backing=b"/etc/passwd"))
     with pytest.raises(Refused, match="backing file"):
@@ -111,14 +110,13 @@ def test_hostile_files_are_not_sent(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("path", ["../x", "/etc/passwd", "http://x/y", "a/../../x", "", "a\\b"])
-def test_paths_stay_below_the_mirror(path: str) -> None:
-    """Whatever an index says."""
+def test_paths_outside_the_mirror_are_rejected(path: str) -> None:
     with pytest.raises(Refused):
         inside(path)
 
 
-def test_roots() -> None:
-    """Paths are relative to the mirror, or to where the document is."""
+def test_mirror_root_is_derived_from_the_url() -> None:
+    """Paths are relative to the mirror's root, or else to the document's directory."""
     assert root_of("http://x/images/streams/v1/index.json") == "http://x/images/"
     assert root_of("http://x/images/list.json") == "http://x/images/"
     assert pair("a=b=c") == ("a", "b=c")
@@ -139,19 +137,18 @@ JSON = st.recursive(
 
 
 @given(JSON, st.sampled_from(["index:1.0", "products:1.0"]))
-def test_documents_of_any_kind_are_read_or_refused(body: object, kind: str) -> None:
-    """Nothing but a refusal, and no path that leads out."""
-    whole = {**body, "format": kind} if isinstance(body, dict) else body
+def test_arbitrary_json_is_parsed_or_rejected(body: object, kind: str) -> None:
+    """Only Refused may be raised, and no returned path may leave the mirror."""
+    payload = {**body, "format": kind} if isinstance(body, dict) else body
     try:
-        read = document(json.dumps(whole).encode())
-        found = [*product_files(read), *(disk.path for disk in disks(read))]
+        read = document(json.dumps(payload).encode())
+        paths = [*product_files(read), *(disk.path for disk in disks(read))]
     except Refused:
         return
-    assert all(".." not in path.split("/") for path in found)
+    assert all(".." not in path.split("/") for path in paths)
 
 
-def test_noise_is_no_document() -> None:
-    """Nor is JSON of another kind."""
+def test_invalid_documents_are_rejected() -> None:
     for raw in (b"", b"{", b"[]", b"{}", b'{"format": "x"}'):
         with pytest.raises(Refused):
             document(raw)

@@ -1,4 +1,4 @@
-"""Making a data directory: devices, policies, ring, and what is refused."""
+"""Tests of creating a data directory: devices, policies, ring and validation."""
 
 from __future__ import annotations
 
@@ -58,7 +58,7 @@ def made(data: Path, *devices: str, region: str = REGION) -> Installation:
     ],
 )
 def test_policies_follow_the_number_of_devices(count, replicas, coded) -> None:
-    """As many copies as can lie apart, up to three; erasure coding from three devices on."""
+    """One replica per device is used, up to three. Erasure coding needs three devices."""
     policies = policies_for(count)
     assert policies[0].is_default
     assert policies[0].replicas == replicas
@@ -66,8 +66,8 @@ def test_policies_follow_the_number_of_devices(count, replicas, coded) -> None:
 
 
 @pytest.mark.parametrize("count", [1, 2, 3, 4, 6])
-def test_a_cloud_of_any_size_has_a_ring_over_its_devices(tmp_path: Path, count: int) -> None:
-    """Every device is in the ring, with its own directory and storage node."""
+def test_ring_contains_all_devices(tmp_path: Path, count: int) -> None:
+    """Each device has its own directory and storage node."""
     installation = made(tmp_path / "cloud", str(count))
     epoch = RingStore(installation.ring).current()
     assert epoch is not None
@@ -81,14 +81,14 @@ def test_a_cloud_of_any_size_has_a_ring_over_its_devices(tmp_path: Path, count: 
 
 
 def test_devices_may_be_directories(tmp_path: Path) -> None:
-    """Mounted disks, given once each or in one list; they must exist."""
+    """Directories can be given separately or as a comma-separated list."""
     disks = [tmp_path / f"disk{n}" for n in range(3)]
     for disk in disks:
         disk.mkdir()
-    given = split((f"{disks[0]},{disks[1]}", str(disks[2])))
-    installation = made(tmp_path / "cloud", *given)
+    device_args = split((f"{disks[0]},{disks[1]}", str(disks[2])))
+    installation = made(tmp_path / "cloud", *device_args)
     assert [device.path for device in local_devices(installation)] == list(map(str, disks))
-    check_same_devices(installation, given)
+    check_same_devices(installation, device_args)
     with pytest.raises(Conflict, match="other devices"):
         check_same_devices(installation, ("4",))
 
@@ -97,39 +97,38 @@ def test_devices_may_be_directories(tmp_path: Path) -> None:
     ("devices", "code"),
     [(("0",), "DeviceCount"), (("65",), "DeviceCount"), (("/nowhere/at/all",), "NoDevice")],
 )
-def test_devices_that_cannot_be_are_refused(tmp_path: Path, devices, code) -> None:
-    """Before anything is made."""
+def test_invalid_devices_are_rejected(tmp_path: Path, devices, code) -> None:
+    """The data directory is not created."""
     with pytest.raises(Refused) as caught:
         made(tmp_path / "cloud", *devices)
     assert caught.value.code == code
     assert not (tmp_path / "cloud").exists()
 
 
-def test_the_same_directory_twice_is_refused(tmp_path: Path) -> None:
-    """Two replicas on one disk would be one."""
+def test_duplicate_device_directory_is_rejected(tmp_path: Path) -> None:
+    """Two replicas in one directory would give no redundancy."""
     with pytest.raises(Refused) as caught:
         device_paths(Installation(tmp_path), (str(tmp_path), f"{tmp_path}/."))
     assert caught.value.code == "DeviceTwice"
 
 
-def test_a_directory_that_is_not_empty_is_no_new_device(tmp_path: Path) -> None:
-    """Storage nodes would refuse it, once the cloud has been made."""
+def test_non_empty_directory_is_rejected_as_new_device(tmp_path: Path) -> None:
+    """The storage node would otherwise reject it after the cloud was created."""
     (tmp_path / "disk" / "photos").mkdir(parents=True)
     with pytest.raises(Refused, match="not empty"):
         made(tmp_path / "cloud", str(tmp_path / "disk"))
     assert not (tmp_path / "cloud").exists()
 
 
-def test_a_half_made_directory_is_not_made_again(tmp_path: Path) -> None:
-    """A ring without settings may belong to data that is still needed."""
+def test_partial_installation_is_not_overwritten(tmp_path: Path) -> None:
+    """A ring without a config file may belong to data that is still needed."""
     installation = made(tmp_path / "cloud", "1")
     (installation.data / "config.json").unlink()
     with pytest.raises(Conflict, match="remove it"):
         made(tmp_path / "cloud", "1")
 
 
-def test_the_name_of_a_machine_is_safe_for_the_ring() -> None:
-    """Whatever the host is called."""
+def test_node_name_is_valid_in_the_ring() -> None:
     device = Device(0, "d0", 1, 1, node_name(), "unix:x", "/x", 1)
     assert device.node == node_name()
 
@@ -138,17 +137,15 @@ def test_the_name_of_a_machine_is_safe_for_the_ring() -> None:
     "named",
     [{"region": "mars"}, {"without": ("compute",)}],
 )
-def test_what_is_settled_at_the_first_start_is_not_ignored_later(
-    tmp_path: Path, named: dict[str, object]
-) -> None:
-    """An option that would have no effect is refused, in words that name it."""
+def test_first_start_options_cannot_change_later(tmp_path: Path, named: dict[str, object]) -> None:
+    """An option that would have no effect is rejected, and the error names it."""
     config = made(tmp_path / "cloud", "1").config()
     with pytest.raises(Conflict, match=f"--{next(iter(named)).replace('_', '-')}"):
         check_same_settings(config, named)
 
 
-def test_a_region_may_have_a_name_of_its_own(tmp_path: Path) -> None:
-    """It stands in signatures and in the catalog, so not every text will do."""
+def test_region_name_is_configurable_and_validated(tmp_path: Path) -> None:
+    """The name appears in signatures and in the catalog, so its format is limited."""
     assert made(tmp_path / "cloud", "1", region="eu-home-1").config().region == "eu-home-1"
     with pytest.raises(Refused, match="letters"):
         made(tmp_path / "other", "1", region="a/b")
@@ -159,38 +156,38 @@ def elsewhere(listen: str) -> dict[str, object]:
     return {"listen": listen, "object_port": free_port(listen), "api_port": free_port(listen)}
 
 
-def test_a_cloud_alone_may_move_to_another_address(tmp_path: Path) -> None:
-    """Not one that other nodes know by the old one."""
+def test_only_single_node_cloud_can_change_address(tmp_path: Path) -> None:
+    """Other nodes would still use the old address."""
     installation = made(tmp_path / "cloud", "1")
     old = doors_of(installation.config())
-    place = elsewhere("127.0.0.2")
-    move(installation, place)
+    new_address = elsewhere("127.0.0.2")
+    move(installation, new_address)
     config = installation.config()
-    assert {name: getattr(config, name) for name in place} == place
+    assert {name: getattr(config, name) for name in new_address} == new_address
     assert set(config.former) == set(old)
-    keeper, home = make_keeper(tmp_path / "keeper"), elsewhere("127.0.0.2")
-    move(keeper, home)
-    assert is_alone(keeper, keeper.config())
-    add_node(keeper, tmp_path / "beta", "beta")
-    assert not is_alone(keeper, keeper.config())
-    move(keeper, home)
+    primary, home = make_keeper(tmp_path / "keeper"), elsewhere("127.0.0.2")
+    move(primary, home)
+    assert is_alone(primary, primary.config())
+    add_node(primary, tmp_path / "beta", "beta")
+    assert not is_alone(primary, primary.config())
+    move(primary, home)
     with pytest.raises(Conflict, match="other nodes"):
-        move(keeper, elsewhere("127.0.0.3"))
+        move(primary, elsewhere("127.0.0.3"))
 
 
-def test_a_cloud_that_runs_says_that_it_must_be_stopped_for_a_change(tmp_path: Path) -> None:
-    """Nothing is accepted and ignored."""
+def test_running_cloud_rejects_changed_options(tmp_path: Path) -> None:
+    """The error advises stopping the cloud, rather than ignoring the option."""
     installation = made(tmp_path / "cloud", "1")
     check_unchanged(installation, {"object_port": 8080, "proxies": None}, {})
-    for named in ({"object_port": 8081}, {"proxies": 7}, {"listen": "127.0.0.2"}):
+    for options in ({"object_port": 8081}, {"proxies": 7}, {"listen": "127.0.0.2"}):
         with pytest.raises(Conflict, match="stop the cloud first"):
-            check_unchanged(installation, named, {})
+            check_unchanged(installation, options, {})
 
 
-def test_a_database_may_have_another_password_or_be_elsewhere(tmp_path: Path) -> None:
-    """Also when the first start has failed for a wrong one. Nobody takes it for another kind of database."""
+def test_database_url_can_change_but_not_its_backend(tmp_path: Path) -> None:
+    """This allows correcting a wrong password after a failed first start."""
     installation = made(tmp_path / "cloud", "1")
-    old, new = (f"postgresql+asyncpg://cloud:{one}@db/cloud" for one in ("old", "new"))
+    old, new = (f"postgresql+asyncpg://cloud:{password}@db/cloud" for password in ("old", "new"))
     with pytest.raises(Conflict, match="--database"):
         check_same_settings(installation.config(), {"database": old})
     installation.write_config(replace(installation.config(), database=old))
@@ -208,22 +205,24 @@ def test_a_database_may_have_another_password_or_be_elsewhere(tmp_path: Path) ->
         (["--data", "/dev/null/cloud"], "/dev/null/cloud"),
     ],
 )
-def test_what_cannot_be_is_told_in_one_line(tmp_path: Path, words: list[str], told: str) -> None:
+def test_invalid_up_options_fail_with_a_short_message(
+    tmp_path: Path, words: list[str], told: str
+) -> None:
     result = CliRunner().invoke(main, ["up", "--data", str(tmp_path / "cloud"), *words])
     assert isinstance(result.exception, SystemExit)
     assert told in result.output
     assert not (tmp_path / "cloud").exists()
 
 
-def test_options_of_the_first_start_may_be_repeated(tmp_path: Path) -> None:
-    """A service file calls the same line each time; port 0 means any."""
+def test_first_start_options_can_be_repeated(tmp_path: Path) -> None:
+    """A service file passes the same options at every start."""
     config = made(tmp_path / "cloud", "1").config()
     check_same_settings(config, {"name": config.node, "zone": 1})
 
 
 @pytest.mark.parametrize("command", ["up", "demo"])
-def test_a_taken_port_leaves_nothing_behind(tmp_path: Path, command: str) -> None:
-    """Otherwise the next try, with another port, would meet a cloud that was made for the taken one."""
+def test_port_in_use_leaves_no_data_directory(tmp_path: Path, command: str) -> None:
+    """A retry with another port would otherwise find a cloud configured for this one."""
     with socket.create_server(("127.0.0.1", 0)) as other:
         port = str(other.getsockname()[1])
         words = [command, "--data", str(tmp_path / "cloud"), "--object-port", port]
@@ -233,8 +232,8 @@ def test_a_taken_port_leaves_nothing_behind(tmp_path: Path, command: str) -> Non
     assert not (tmp_path / "cloud").exists()
 
 
-def test_a_device_is_a_directory_that_can_be_used(tmp_path: Path) -> None:
-    """One that cannot be made would be sent data for ever; one that is in the ring is no second device."""
+def test_ring_add_requires_a_usable_new_directory(tmp_path: Path) -> None:
+    """A directory that cannot be created, or is already a device, is rejected."""
     installation = made(tmp_path / "cloud", "1")
 
     def add(path: Path | str) -> str:
@@ -248,10 +247,8 @@ def test_a_device_is_a_directory_that_can_be_used(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("copied", [False, True])
-def test_devices_of_a_data_directory_that_was_moved_are_found_in_it(
-    tmp_path: Path, copied: bool
-) -> None:
-    """Wherever they lie below it; and nobody writes to the original of a copy, which is about to be removed."""
+def test_devices_move_with_the_data_directory(tmp_path: Path, copied: bool) -> None:
+    """This applies at any depth. A copy must not write to the original's devices."""
     old, new, elsewhere = tmp_path / "old", tmp_path / "new", tmp_path / "disk"
     paths = [old / "devices" / "d0", old / "fast" / "one", elsewhere]
     for path in paths:
@@ -264,13 +261,13 @@ def test_devices_of_a_data_directory_that_was_moved_are_found_in_it(
     else:
         old.rename(new)
     moved = Installation(new)
-    found = [moved.device_path(device.path) for device in local_devices(moved)]
-    assert found == [new / "devices" / "d0", new / "fast" / "one", elsewhere]
-    check_same_devices(moved, tuple(map(str, found)))
+    resolved_paths = [moved.device_path(device.path) for device in local_devices(moved)]
+    assert resolved_paths == [new / "devices" / "d0", new / "fast" / "one", elsewhere]
+    check_same_devices(moved, tuple(map(str, resolved_paths)))
 
 
-def test_another_start_or_stop_is_waited_for(tmp_path: Path) -> None:
-    """A supervisor that has been told to end is no cloud that runs."""
+def test_start_or_stop_in_progress_is_waited_for(tmp_path: Path) -> None:
+    """A supervisor that is stopping does not count as a running cloud."""
     installation = made(tmp_path / "cloud", "1")
     assert installation.settled()
     command = [sys.executable, "-c", "input()", "cli.supervisor", "--data", str(installation.data)]
@@ -278,7 +275,7 @@ def test_another_start_or_stop_is_waited_for(tmp_path: Path) -> None:
         installation.pid_file.write_text(f"{process.pid}\n")
         while installation.supervisor_pid() is None:
             os.sched_yield()
-        assert not installation.settled()  # it is starting
+        assert not installation.settled()  # The supervisor is still starting.
         installation.state_file.write_text("[]")
         assert installation.settled()
         installation.stopping_file.touch()
@@ -288,8 +285,8 @@ def test_another_start_or_stop_is_waited_for(tmp_path: Path) -> None:
         wait_until_settled(installation)
 
 
-def test_a_cloud_that_has_lost_its_settings_is_not_made_anew(tmp_path: Path) -> None:
-    """Who is told to remove its ring would lose its secrets next."""
+def test_cloud_with_lost_config_is_not_reinstalled(tmp_path: Path) -> None:
+    """Advising the operator to remove the ring would lead to losing the secrets too."""
     installation = made(tmp_path / "cloud", "1")
     installation.known.mkdir()
     secrets = installation.secrets()

@@ -1,4 +1,4 @@
-"""`ringstack key`: the cloud's own master key without a running cloud; named ones need one."""
+"""Tests of `ringstack key`. The master key works offline; named keys need a running cloud."""
 
 from __future__ import annotations
 
@@ -16,13 +16,15 @@ from core.real import RealEnv
 
 @pytest.fixture
 def cloud(tmp_path: Path) -> Installation:
-    made = Installation(tmp_path / "data")
-    install(made, devices=("1",), listen="127.0.0.1", object_port=1, api_port=2, proxy_count=1)
-    return made
+    installation = Installation(tmp_path / "data")
+    install(
+        installation, devices=("1",), listen="127.0.0.1", object_port=1, api_port=2, proxy_count=1
+    )
+    return installation
 
 
-def test_no_rotation_removes_a_version(cloud: Installation) -> None:
-    """Objects that it sealed must open for ever."""
+def test_rotation_keeps_all_key_versions(cloud: Installation) -> None:
+    """Objects encrypted with any version must remain readable."""
     keyring.create(cloud.object_keys, RealEnv())
     for _ in range(8):
         result = CliRunner().invoke(main, ["key", "rotate", "--data", str(cloud.data)])
@@ -31,15 +33,15 @@ def test_no_rotation_removes_a_version(cloud: Installation) -> None:
     assert sorted(keyring.numbered(cloud.object_keys)) == list(range(10))
 
 
-def test_a_node_without_keys_makes_none(cloud: Installation) -> None:
-    """They would open nothing that others have sealed."""
+def test_rotate_does_not_create_keys_on_a_node_without_any(cloud: Installation) -> None:
+    """New keys could not decrypt the objects that other nodes encrypted."""
     result = CliRunner().invoke(main, ["key", "rotate", "--data", str(cloud.data)])
     assert result.exit_code == 1
     assert not cloud.object_keys.exists()
 
 
 def test_named_keys_need_a_running_cloud(cloud: Installation) -> None:
-    """They are in its store."""
+    """Named keys are stored in the cloud's object store."""
     result = CliRunner().invoke(main, ["key", "create", "k", "--data", str(cloud.data)])
     assert result.exit_code == 1
     assert "not running" in result.output

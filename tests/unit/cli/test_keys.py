@@ -1,4 +1,4 @@
-"""`ringstack keys`: rotation and what is told about it; never a key."""
+"""Tests of `ringstack keys`, which rotates and lists token keys."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ def run(*arguments: str) -> str:
 
 
 def test_keys_rotate_and_are_listed(tmp_path: Path) -> None:
-    """Numbers, roles and times."""
+    """The listing shows numbers and roles, but never the key material."""
     cloud = Installation(tmp_path / "data")
     install(
         cloud, devices=("1",), listen="127.0.0.1", object_port=1, api_port=2, proxy_count=1
@@ -35,16 +35,16 @@ def test_keys_rotate_and_are_listed(tmp_path: Path) -> None:
         (1, "secondary"),
         (2, "primary"),
     ]
-    shown = run("keys", "list", *data)
+    listing = run("keys", "list", *data)
     for path in keyring.numbered(cloud.keys).values():
-        assert path.read_text().strip() not in shown
+        assert path.read_text().strip() not in listing
     for _ in range(5):
         run("keys", "rotate", "--keep", "3", *data)
     assert sorted(keyring.numbered(cloud.keys)) == [0, 6, 7]
 
 
-def test_without_a_cloud_there_is_nothing_to_rotate(tmp_path: Path) -> None:
-    """And nothing is made."""
+def test_rotate_without_a_cloud_fails(tmp_path: Path) -> None:
+    """No directory is created."""
     result = CliRunner().invoke(main, ["keys", "rotate", "--data", str(tmp_path / "none")])
     assert result.exit_code == 1
     assert not (tmp_path / "none").exists()

@@ -1,4 +1,4 @@
-"""What root does in somebody's cloud leaves nothing that its owner cannot read."""
+"""Tests that commands run by root leave files readable by the cloud's owner."""
 
 from __future__ import annotations
 
@@ -35,12 +35,12 @@ pytestmark = pytest.mark.skipif(os.geteuid() != 0, reason="only root makes files
 
 @pytest.fixture
 def installation(tmp_path: Path) -> Installation:
-    """Somebody's cloud, down."""
-    made = Installation(tmp_path / "cloud")
-    made.run.mkdir(parents=True)
-    (made.data / "config.json").write_text("{}")
-    os.chown(made.data, SOMEBODY, SOMEBODY)
-    return made
+    """Return a stopped cloud that belongs to an unprivileged user."""
+    cloud = Installation(tmp_path / "cloud")
+    cloud.run.mkdir(parents=True)
+    (cloud.data / "config.json").write_text("{}")
+    os.chown(cloud.data, SOMEBODY, SOMEBODY)
+    return cloud
 
 
 @contextlib.contextmanager
@@ -52,19 +52,19 @@ def somebody() -> Iterator[None]:
         os.seteuid(0)
 
 
-def test_what_daemons_may_read_at_once_is_the_owners_from_the_beginning(
+def test_files_written_by_root_belong_to_the_owner_immediately(
     installation: Installation,
 ) -> None:
-    """A key that root rotates, say, in a directory that root has made."""
+    """Daemons may read them at any time, such as a key that root has just rotated."""
     make_directory(installation.keys)
     write_durably(installation.keys / "1", b"key")
     assert {path.stat().st_uid for path in installation.keys.parent.rglob("*")} == {SOMEBODY}
 
 
-def test_a_command_of_roots_leaves_nothing_of_roots(
+def test_root_command_leaves_no_root_owned_files(
     installation: Installation, tmp_path: Path
 ) -> None:
-    """But for files elsewhere, to which links lead."""
+    """Files outside the cloud that are reached through links keep their owner."""
     other = tmp_path / "other"
     other.write_text("")
     (installation.run / "link").symlink_to(other)
@@ -76,26 +76,26 @@ def test_a_command_of_roots_leaves_nothing_of_roots(
     assert other.stat().st_uid == 0
 
 
-def test_a_place_that_the_ring_alone_calls_a_device_keeps_its_owners(tmp_path: Path) -> None:
-    """Whoever may change the ring, also on another machine, would give away what is root's there."""
+def test_directory_without_device_identity_is_not_handed_over(tmp_path: Path) -> None:
+    """Editing the ring, even remotely, must not transfer ownership of root's files."""
     device, home = tmp_path / "disk", tmp_path / "home"
-    for one in (device, home):
-        one.mkdir()
+    for directory in (device, home):
+        directory.mkdir()
     cloud = made(tmp_path / "cloud", str(device), str(home))
     name = cloud.config().installation
     (device / IDENTITY).write_text(f'{{"device": 0, "installation": "{name}"}}')
-    for one in (device, home):
-        (one / "key").touch()
-        os.chown(one, SOMEBODY, SOMEBODY)
+    for directory in (device, home):
+        (directory / "key").touch()
+        os.chown(directory, SOMEBODY, SOMEBODY)
     os.chown(cloud.data, SOMEBODY, SOMEBODY)
     hand_over(cloud)
-    assert [(one / "key").stat().st_uid for one in (device, home)] == [SOMEBODY, 0]
+    assert [(directory / "key").stat().st_uid for directory in (device, home)] == [SOMEBODY, 0]
 
 
-def test_who_cannot_go_on_without_root_is_told_so(
+def test_root_owned_state_gives_a_one_line_sudo_hint(
     installation: Installation, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """After a power cut of a cloud that root ran, or while it runs: in one line, before anything is started or asked."""
+    """This happens while root runs the cloud, or after it lost power."""
     installation.pid_file.write_text("1\n")
     monkeypatch.setattr(os, "geteuid", lambda: SOMEBODY)
     with pytest.raises(Refused, match="sudo"):
@@ -108,22 +108,22 @@ def test_who_cannot_go_on_without_root_is_told_so(
     check_ours(installation)
 
 
-def test_whoever_started_it_with_sudo_is_told_to_stop_it_so(
+def test_advice_uses_sudo_if_cloud_was_started_with_it(
     installation: Installation, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Credentials are the owner's without."""
+    """The owner does not need sudo for `env`."""
     monkeypatch.setenv("SUDO_USER", "nobody")
     command = command_line_for(installation)
     assert command("down").startswith("sudo ")
     assert not command("env").startswith("sudo ")
-    os.chown(installation.data, 0, 0)  # made in /srv, say
+    os.chown(installation.data, 0, 0)  # For example, a cloud created in /srv.
     assert command("env").startswith("sudo ")
 
 
-def test_advice_names_the_command_as_the_path_has_it(
+def test_advice_uses_the_command_name_on_the_path(
     installation: Installation, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Also where that is a link to the program, which has gone on with `sudo` by its own name."""
+    """That name may be a symlink to the program, which re-ran itself with sudo."""
     program = tmp_path / "program"
     program.touch(0o755)
     (tmp_path / "ringstack").symlink_to(program)
@@ -133,15 +133,14 @@ def test_advice_names_the_command_as_the_path_has_it(
     assert command_line_for(installation)("nat on").startswith("sudo ringstack nat on")
 
 
-def test_a_disk_that_the_daemons_could_not_write_to_is_refused() -> None:
-    """Mounted by root, say, for the cloud of somebody else."""
+def test_unwritable_disk_is_rejected() -> None:
+    """An example is a disk that root mounted for another user's cloud."""
     check_writable(Path("/usr"))
     with somebody(), pytest.raises(Refused, match="chown"):
         check_writable(Path("/usr"))
 
 
-def test_what_is_roots_is_told_in_one_line(tmp_path: Path) -> None:
-    """Not in thirty."""
+def test_permission_error_is_reported_in_one_line(tmp_path: Path) -> None:
     tmp_path.chmod(0o700)
     with somebody():
         done = CliRunner().invoke(main, ["status", "--data", str(tmp_path / "cloud")])
@@ -150,10 +149,10 @@ def test_what_is_roots_is_told_in_one_line(tmp_path: Path) -> None:
     assert len(done.output.splitlines()) == 1
 
 
-def test_a_command_for_roots_cloud_goes_on_with_sudo(
+def test_command_for_root_cloud_reruns_with_sudo(
     installation: Installation, tmp_path: Path
 ) -> None:
-    """The same words, for the same cloud; where there is no `sudo`, the reason is told."""
+    """It keeps its arguments and data directory. Without sudo, it prints the reason."""
     installation.pid_file.write_text("1\n")
     words = [
         "-c",
@@ -174,8 +173,8 @@ def test_a_command_for_roots_cloud_goes_on_with_sudo(
     assert call().stdout.splitlines() == ["env", cloud, sys.executable, *words]
 
 
-def test_a_device_that_root_makes_is_the_owners(tmp_path: Path) -> None:
-    """Who starts the cloud without root afterwards would lack it. A directory that was there stays whose it is."""
+def test_device_created_by_root_belongs_to_the_cloud_owner(tmp_path: Path) -> None:
+    """A later start without root needs it. An existing directory keeps its owner."""
     cloud, new, old = made(tmp_path / "cloud", "1"), tmp_path / "new", tmp_path / "old"
     os.chown(cloud.data, SOMEBODY, SOMEBODY)
     old.mkdir()
@@ -186,8 +185,8 @@ def test_a_device_that_root_makes_is_the_owners(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("stamp", [".ready", ".ready-dev"])
-def test_what_root_installs_in_somebodys_clone_is_theirs(tmp_path: Path, stamp: str) -> None:
-    """After `sudo make setup`, `make dev` and `pip install` work without."""
+def test_venv_installed_by_root_belongs_to_the_clone_owner(tmp_path: Path, stamp: str) -> None:
+    """After `sudo make setup`, `make dev` and `pip install` must work without sudo."""
     for name in ("requirements.txt", "requirements-dev.txt", "pyproject.toml"):
         (tmp_path / name).touch()
     (tmp_path / "setup.sh").write_text('#!/bin/sh\nmkdir -p "$2/lib"\n')
@@ -195,11 +194,11 @@ def test_what_root_installs_in_somebodys_clone_is_theirs(tmp_path: Path, stamp: 
     os.chown(tmp_path, SOMEBODY, SOMEBODY)
     rules = Path(__file__).parents[3] / "Makefile"
     subprocess.run(["make", "-f", rules, f".venv/{stamp}"], cwd=tmp_path, check=True)
-    assert {one.stat().st_uid for one in tmp_path.glob(".venv/*")} == {SOMEBODY}
+    assert {entry.stat().st_uid for entry in tmp_path.glob(".venv/*")} == {SOMEBODY}
 
 
-def test_advice_names_a_command_that_sudo_finds() -> None:
-    """Its path has no `ringstack` before `make install`."""
+def test_advice_names_a_command_on_sudos_path() -> None:
+    """Before `make install`, sudo's PATH does not contain `ringstack`."""
     with somebody():
         advice = compute_prerequisites.missing()
     program = shlex.split(advice.split("`sudo ")[1].rstrip("`"))[0]
@@ -207,22 +206,22 @@ def test_advice_names_a_command_that_sudo_finds() -> None:
 
 
 @pytest.mark.parametrize("whose", ["pid", "directory", "parent", "link"])
-def test_nobody_becomes_root_unasked_in_a_place_of_another_users(
+def test_no_automatic_sudo_in_another_users_directory(
     installation: Installation, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, whose: str
 ) -> None:
-    """Who makes `/tmp/cloud` before it is named would have root work in it, and follow his links."""
+    """An attacker could create `/tmp/cloud` first and make root follow its links."""
     installation.pid_file.write_text("1\n")
     (link := tmp_path / "link").symlink_to(installation.data)
     places = {"pid": installation.pid_file, "directory": installation.data}
     os.lchown({**places, "parent": tmp_path, "link": link}[whose], 4242, 4242)
     monkeypatch.setattr(os, "geteuid", lambda: SOMEBODY)
-    with pytest.raises(Refused, match="another user") as told:
+    with pytest.raises(Refused, match="another user") as raised:
         check_ours(Installation(link))
-    assert not isinstance(told.value, RootRequired)
+    assert not isinstance(raised.value, RootRequired)
 
 
-def test_a_tilde_is_the_callers_home_with_sudo_too(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Shells leave that of `--data=~/cloud` as it is, and the command goes on with the same words."""
+def test_tilde_expands_to_the_sudo_callers_home(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Shells do not expand `--data=~/cloud`, so it reaches the re-run command as is."""
 
     @click.command()
     @data_option
@@ -234,10 +233,10 @@ def test_a_tilde_is_the_callers_home_with_sudo_too(monkeypatch: pytest.MonkeyPat
     assert CliRunner().invoke(where, ["--data=~/cloud"]).output == f"{home}/cloud\n"
 
 
-def test_root_follows_no_link_in_the_place_of_a_temporary_file(
+def test_root_does_not_follow_symlink_at_temporary_file(
     installation: Installation, tmp_path: Path
 ) -> None:
-    """Its name can be guessed, and what root writes in somebody's directory becomes his."""
+    """The name is guessable, and the written file is handed to the directory's owner."""
     precious = tmp_path / "shadow"
     precious.write_text("root's")
     guessed = f".config.json.{os.getpid()}-{threading.get_native_id()}.tmp"

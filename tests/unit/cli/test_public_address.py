@@ -1,4 +1,4 @@
-"""Where clients are told to find a cloud, and what they need to believe its certificate."""
+"""Tests of the public URLs and CA certificate that clients are given."""
 
 from __future__ import annotations
 
@@ -24,20 +24,20 @@ from core.installation import Installation, doors_of
 @pytest.fixture
 def cloud(tmp_path: Path) -> Installation:
     installation = Installation(tmp_path / "data")
-    place = {"listen": "127.0.0.1", "object_port": 0, "api_port": 0}
-    install(installation, devices=("1",), proxy_count=1, **place)
+    listen_options = {"listen": "127.0.0.1", "object_port": 0, "api_port": 0}
+    install(installation, devices=("1",), proxy_count=1, **listen_options)
     return installation
 
 
 def change(cloud: Installation, **options: object) -> dict[str, str]:
-    """The environment for clients after `up` was given these options."""
+    """Apply `up` options and return the resulting client environment."""
     move(cloud, settings_of(cloud, **options))
     keep_own_certificate(cloud)
     return variables(cloud, cloud.secrets())
 
 
-def test_https_by_itself_and_back(cloud: Installation) -> None:
-    """Clients learn which file to believe; programs on the machine need none."""
+def test_self_signed_tls_can_be_enabled_and_disabled(cloud: Installation) -> None:
+    """Clients get the CA file's path, while local programs keep using plain HTTP."""
     former = doors_of(cloud.config())
     values = change(cloud, tls=True)
     assert values["AWS_ENDPOINT_URL"].startswith("https://")
@@ -50,20 +50,20 @@ def test_https_by_itself_and_back(cloud: Installation) -> None:
     assert "OS_CACERT" not in values
 
 
-def test_a_cloud_that_was_moved_has_its_certificate_with_it(cloud: Installation) -> None:
-    """One that an operator gave it stays where it is."""
+def test_self_signed_certificate_moves_with_the_cloud(cloud: Installation) -> None:
+    """A certificate supplied by the operator keeps its original path."""
     change(cloud, tls=True)
     moved = Installation(cloud.data.rename(cloud.data.with_name("elsewhere")))
     assert tls_context(moved.config()) is not None
     assert variables(moved, moved.secrets())["OS_CACERT"] == str(moved.own_certificate[0])
-    files = [Path(shutil.copy(one, moved.data.parent)) for one in moved.own_certificate]
+    files = [Path(shutil.copy(source, moved.data.parent)) for source in moved.own_certificate]
     move(moved, settings_of(moved, certificate=files[0], certificate_key=files[1]))
     again = Installation(moved.data.rename(cloud.data))
     assert again.config().certificate == str(files[0])
 
 
-def test_what_stands_in_front_has_a_certificate_of_its_own(cloud: Installation) -> None:
-    """Its addresses are told, and our file is not."""
+def test_public_urls_omit_the_self_signed_ca(cloud: Installation) -> None:
+    """A reverse proxy in front of the cloud has its own certificate."""
     change(cloud, tls=True)
     urls = {
         "public_url": "https://cloud.example.org:5443/",
@@ -85,16 +85,16 @@ def test_what_stands_in_front_has_a_certificate_of_its_own(cloud: Installation) 
         ("https://wölke.example", "https://xn--wlke-5qa.example"),
     ],
 )
-def test_public_addresses_are_kept_as_browsers_write_them(told: str, kept: str) -> None:
-    """They compare them with their own word for where a page comes from."""
+def test_public_urls_are_normalized_like_browser_origins(told: str, kept: str) -> None:
+    """They are compared with the Origin that browsers send."""
     assert settings_of(Installation(Path("/")), public_url=told) == {"public_url": kept}
 
 
-def test_a_link_to_a_certificate_is_followed_anew_each_time(tmp_path: Path) -> None:
-    """Tools that renew certificates let it lead elsewhere."""
+def test_certificate_symlinks_are_not_resolved(tmp_path: Path) -> None:
+    """Renewal tools repoint the link, so it must be followed on each use."""
     names = ["--certificate", "--certificate-key"]
-    made = [tmp_path / f"{name}-1" for name in names]
-    self_signed.make(*made, ["a"], dt.datetime.now(dt.UTC))
+    targets = [tmp_path / f"{name}-1" for name in names]
+    self_signed.make(*targets, ["a"], dt.datetime.now(dt.UTC))
     for name in names:
         (tmp_path / name).symlink_to(f"{name}-1")
 
@@ -104,9 +104,9 @@ def test_a_link_to_a_certificate_is_followed_anew_each_time(tmp_path: Path) -> N
     def show(data: Path, public: dict[str, str]) -> None:
         click.echo("\n".join(public.values()))
 
-    given = [text for name in names for text in (name, str(tmp_path / name))]
-    shown = CliRunner().invoke(show, given).output
-    assert shown.split() == [str(tmp_path / name) for name in names]
+    arguments = [text for name in names for text in (name, str(tmp_path / name))]
+    output = CliRunner().invoke(show, arguments).output
+    assert output.split() == [str(tmp_path / name) for name in names]
 
 
 @pytest.mark.parametrize(
@@ -123,13 +123,15 @@ def test_a_link_to_a_certificate_is_followed_anew_each_time(tmp_path: Path) -> N
         {"trusted_proxy": ("everybody",)},
     ],
 )
-def test_what_makes_no_sense_is_refused(cloud: Installation, options: dict[str, object]) -> None:
+def test_invalid_public_options_are_rejected(
+    cloud: Installation, options: dict[str, object]
+) -> None:
     with pytest.raises(Refused):
         settings_of(cloud, **options)
 
 
-def test_clouds_yaml_names_the_authority(cloud: Installation) -> None:
+def test_clouds_yaml_includes_the_ca_certificate(cloud: Installation) -> None:
     change(cloud, tls=True)
     command = ["env", "--data", str(cloud.data), "--format", "clouds.yaml"]
-    shown = CliRunner().invoke(main, command).output
-    assert shown.count(f"cacert: {cloud.own_certificate[0]}") == 3
+    output = CliRunner().invoke(main, command).output
+    assert output.count(f"cacert: {cloud.own_certificate[0]}") == 3

@@ -1,4 +1,4 @@
-"""When a daemon is started again."""
+"""Tests of the restart backoff for daemons."""
 
 from __future__ import annotations
 
@@ -8,8 +8,8 @@ from hypothesis import strategies as st
 from cli.supervisor.backoff import DELAYS_S, STABLE_S, after_exit
 
 
-def test_the_first_crash_is_answered_at_once_and_later_ones_wait_longer() -> None:
-    """Up to a limit, for as long as it goes on crashing."""
+def test_first_restart_is_immediate_and_later_ones_back_off() -> None:
+    """The delay stays at its maximum while the daemon keeps crashing."""
     crashes = 0
     delays = []
     for _ in range(len(DELAYS_S) + 3):
@@ -19,15 +19,13 @@ def test_the_first_crash_is_answered_at_once_and_later_ones_wait_longer() -> Non
     assert delays[0] == 0
 
 
-def test_a_daemon_that_stayed_up_begins_again() -> None:
-    """What happened long ago is forgiven."""
+def test_backoff_resets_after_stable_uptime() -> None:
     assert after_exit(50, STABLE_S) == (0.0, 1)
     assert after_exit(50, STABLE_S - 0.1) == (DELAYS_S[-1], 51)
 
 
 @given(st.lists(st.floats(0, 100), max_size=60))
-def test_a_crash_loop_is_bounded(uptimes: list[float]) -> None:
-    """However it crashes, a restart never comes later than the largest delay."""
+def test_restart_delay_is_bounded(uptimes: list[float]) -> None:
     crashes = 0
     for uptime_s in uptimes:
         delay_s, crashes = after_exit(crashes, uptime_s)

@@ -19,7 +19,7 @@ from tests.unit.noded.cluster import add_node, make_keeper
 
 
 class Operator:
-    """Runs `ringstack ring` on one data directory."""
+    """Runner of `ringstack ring` commands on one data directory."""
 
     def __init__(self, data: Path) -> None:
         self.data = data
@@ -49,15 +49,15 @@ class Operator:
 
 @pytest.fixture
 def operator(tmp_path: Path) -> Operator:
-    """A ring of four devices on two nodes, at epoch 1."""
-    made = Operator(tmp_path / "cloud")
-    made.ok(
+    """Return an operator for a ring of four devices on two nodes, at epoch 1."""
+    ring_operator = Operator(tmp_path / "cloud")
+    ring_operator.ok(
         "create", "--part-power", "6", "--policy", "gold:replicated:3", "--policy", "ec:erasure:2+1"
     )
     for number in range(4):
-        made.add(number)
-    made.ok("apply")
-    return made
+        ring_operator.add(number)
+    ring_operator.ok("apply")
+    return ring_operator
 
 
 def test_a_ring_is_created_filled_and_applied(operator: Operator) -> None:
@@ -66,19 +66,19 @@ def test_a_ring_is_created_filled_and_applied(operator: Operator) -> None:
     assert (status["epoch"], status["partitions"], status["devices"]) == (1, 64, 4)
     assert status["staged"] == status["damaged"] == []
     assert [table["dispersion_percent"] for table in status["tables"]] == [0]
-    shown = operator.json("show")
-    assert [policy["name"] for policy in shown["policies"]] == ["gold", "ec"]
-    assert shown["policies"][1]["codec"] == "isa_l_rs_cauchy"
-    assert [device["partitions"]["3"] for device in shown["devices"]] == [64, 64, 32, 32]
+    ring_json = operator.json("show")
+    assert [policy["name"] for policy in ring_json["policies"]] == ["gold", "ec"]
+    assert ring_json["policies"][1]["codec"] == "isa_l_rs_cauchy"
+    assert [device["partitions"]["3"] for device in ring_json["devices"]] == [64, 64, 32, 32]
 
 
-def test_a_ring_is_created_once(operator: Operator) -> None:
-    """A second create would forget the first."""
+def test_ring_cannot_be_created_twice(operator: Operator) -> None:
+    """A second create would discard the first ring."""
     assert "a ring" in operator.fails("create")
 
 
-def test_the_plan_shows_what_apply_then_does(operator: Operator) -> None:
-    """Partitions in and out per device, and bytes; status lists what is staged."""
+def test_plan_matches_apply(operator: Operator) -> None:
+    """The plan lists moves per device, and `status` lists the same staged changes."""
     operator.add(4)
     operator.ok("set-weight", "0", "50")
     plan = operator.json("plan")
@@ -89,8 +89,10 @@ def test_the_plan_shows_what_apply_then_does(operator: Operator) -> None:
     assert incoming[4] == plan["partitions"] > 0
     assert plan["bytes"] == 0
     assert operator.json("apply") == plan | {"moving": False}
-    held = {device["id"]: device["partitions"]["3"] for device in operator.json("show")["devices"]}
-    assert held[4] == plan["partitions"]
+    partition_counts = {
+        device["id"]: device["partitions"]["3"] for device in operator.json("show")["devices"]
+    }
+    assert partition_counts[4] == plan["partitions"]
 
 
 def test_applying_nothing_writes_nothing(operator: Operator) -> None:
@@ -100,8 +102,8 @@ def test_applying_nothing_writes_nothing(operator: Operator) -> None:
     assert RingStore(operator.data / "ring").numbers() == [1]
 
 
-def test_a_removed_device_leaves_with_the_next_epochs(operator: Operator) -> None:
-    """And its id is not given to the next device while an epoch lists it."""
+def test_removed_device_leaves_the_ring(operator: Operator) -> None:
+    """Its ID is not reused while an epoch still lists it."""
     operator.add(4)
     operator.ok("apply")
     operator.ok("remove", "4")
@@ -110,8 +112,8 @@ def test_a_removed_device_leaves_with_the_next_epochs(operator: Operator) -> Non
     assert [device["id"] for device in operator.json("show")["devices"]] == [0, 1, 2, 3, 5]
 
 
-def test_devices_that_hold_data_move_it_while_the_cloud_runs(operator: Operator) -> None:
-    """The plan knows the bytes; apply makes the wanted ring the goal and leaves the epoch alone."""
+def test_apply_sets_a_goal_when_devices_hold_data(operator: Operator) -> None:
+    """The plan includes the bytes. The epoch stays until the running cloud moves data."""
     operator.add(4)
     log = operator.data / "disks" / "0" / "log"
     log.mkdir(parents=True)
@@ -129,7 +131,10 @@ def test_devices_that_hold_data_move_it_while_the_cloud_runs(operator: Operator)
 
 
 def test_a_change_is_paused_throttled_and_aborted(operator: Operator) -> None:
-    """Each is a new version of the throttle; an aborted change has the old devices as its goal."""
+    """Pause, throttle and resume each write a throttle version.
+
+    Abort sets the old devices as the goal.
+    """
     assert "no change" in operator.fails("abort")
     operator.add(4)
     (operator.data / "disks" / "2" / "log").mkdir(parents=True)
@@ -150,7 +155,7 @@ def test_a_change_is_paused_throttled_and_aborted(operator: Operator) -> None:
 
 
 def _with_data(operator: Operator) -> RingStore:
-    """Some device holds data, so the running cloud has to lead each change."""
+    """Put data on a device, so that only the running cloud can carry out changes."""
     log = operator.data / "disks" / "2" / "log"
     log.mkdir(parents=True)
     (log / "000001.seg").write_bytes(b"x")
@@ -158,7 +163,7 @@ def _with_data(operator: Operator) -> RingStore:
 
 
 def _go_on(store: RingStore) -> Epoch:
-    """What the conductor publishes next, and the stable epoch after it, while data still moves."""
+    """Publish the next joint and stable epochs as the conductor would, mid-move."""
     goal, current = store.goal(), store.current()
     assert goal is not None
     assert current is not None
@@ -169,10 +174,10 @@ def _go_on(store: RingStore) -> Epoch:
     return joint.settled()
 
 
-def test_a_device_that_still_gives_its_data_away_stays_when_its_removal_is_applied_again(
+def test_reapplying_removal_keeps_a_device_that_is_draining(
     operator: Operator,
 ) -> None:
-    """The ring must not leave it out before the cloud has seen that it is empty."""
+    """The device must stay in the ring until the cloud has confirmed that it is empty."""
     store = _with_data(operator)
     operator.add(4)
     operator.ok("apply")
@@ -184,14 +189,14 @@ def test_a_device_that_still_gives_its_data_away_stays_when_its_removal_is_appli
     operator.ok("apply")
     current = store.current()
     assert current is not None
-    assert (current.number, 2 in {one.id for one in current.devices}) == (moving.number, True)
+    assert (current.number, 2 in {device.id for device in current.devices}) == (moving.number, True)
     assert store.goal() is not None
 
 
-def test_a_change_is_turned_back_whole_however_often_that_or_the_change_was_asked_for(
+def test_abort_reverts_all_applied_changes_and_is_idempotent(
     operator: Operator,
 ) -> None:
-    """The way back leads to before all of it, not to somewhere in the middle."""
+    """The goal becomes the ring before the first change, not an intermediate one."""
     store = _with_data(operator)
     operator.add(4)
     operator.ok("apply")
@@ -202,17 +207,17 @@ def test_a_change_is_turned_back_whole_however_often_that_or_the_change_was_aske
         operator.ok("abort")
         goal = store.goal()
         assert goal is not None
-        assert [(one.id, one.weight) for one in goal.draft.devices] == [
+        assert [(device.id, device.weight) for device in goal.draft.devices] == [
             (number, 100) for number in range(4)
         ]
 
 
-def test_a_lost_device_is_replaced_by_a_new_one_in_its_place(operator: Operator) -> None:
-    """Another id, the same directory, address and weight."""
-    before = {one["id"]: one for one in operator.json("show")["devices"]}
+def test_replace_adds_a_new_device_in_the_same_location(operator: Operator) -> None:
+    """The new device has another ID but the same directory, address and weight."""
+    before = {device["id"]: device for device in operator.json("show")["devices"]}
     operator.ok("replace", "device-2")
     operator.ok("apply")
-    after = {one["id"]: one for one in operator.json("show")["devices"]}
+    after = {device["id"]: device for device in operator.json("show")["devices"]}
     assert after.keys() == {0, 1, 3, 4}
     for field in ("path", "address", "weight", "zone", "node"):
         assert after[4][field] == before[2][field]
@@ -220,8 +225,8 @@ def test_a_lost_device_is_replaced_by_a_new_one_in_its_place(operator: Operator)
     assert operator.json("status")["staged"] == ["device 4: weight 100 to 0"]
 
 
-def test_one_of_two_disks_is_replaced_by_who_accepts_the_loss(tmp_path: Path) -> None:
-    """The other one alone is no majority, and the change would wait for the lost one for ever."""
+def test_replacing_one_of_two_disks_requires_accept_loss(tmp_path: Path) -> None:
+    """One disk is not a majority, so the change would wait for the lost one forever."""
     operator = Operator(tmp_path / "cloud")
     operator.ok(
         "create", "--part-power", "6", "--index-replicas", "2", "--policy", "two:replicated:2"
@@ -235,11 +240,11 @@ def test_one_of_two_disks_is_replaced_by_who_accepts_the_loss(tmp_path: Path) ->
     epoch = RingStore(operator.data / "ring").current()
     assert epoch is not None
     assert epoch.lost == {1}
-    assert {one.id for one in epoch.index_sets(0)[0]} == {0}
+    assert {device.id for device in epoch.index_sets(0)[0]} == {0}
 
 
-def test_an_account_is_located_and_a_container_is_not(operator: Operator) -> None:
-    """Account records are placed by name; where a container lives only the cloud knows."""
+def test_locate_resolves_accounts_but_not_containers(operator: Operator) -> None:
+    """Accounts are placed by name, but only a running cloud can locate a container."""
     account = operator.json("locate", "AUTH_test")
     assert len(account["primaries"]) == 3
     assert account["note"] is None
@@ -250,11 +255,11 @@ def test_an_account_is_located_and_a_container_is_not(operator: Operator) -> Non
 
 
 def test_a_key_is_located_under_a_policy(operator: Operator) -> None:
-    """A blob id in hexadecimal; the policy by any case."""
-    found = operator.json("locate", "--key", "00ff" * 8, "--policy", "EC")
-    assert found["key"] == "00ff" * 8
-    assert len(found["primaries"]) == 3
-    assert [one["id"] for one in found["handoffs"]] != []
+    """The key is a hexadecimal blob ID, and the policy name is case-insensitive."""
+    located = operator.json("locate", "--key", "00ff" * 8, "--policy", "EC")
+    assert located["key"] == "00ff" * 8
+    assert len(located["primaries"]) == 3
+    assert [device["id"] for device in located["handoffs"]] != []
 
 
 @pytest.mark.parametrize(
@@ -273,33 +278,32 @@ def test_a_key_is_located_under_a_policy(operator: Operator) -> None:
         (("add", "--address", "unix:x", "--path", "x", "--name", "device-1"), "already"),
     ],
 )
-def test_mistakes_get_one_clear_line(
+def test_invalid_arguments_give_a_clear_error(
     operator: Operator, arguments: tuple[str, ...], message: str
 ) -> None:
-    """Exit code not 0, no traceback."""
+    """The exit code is nonzero and there is no traceback."""
     output = operator.fails(*arguments)
     assert message in output
     assert "Traceback" not in output
 
 
-def test_commands_before_create_say_so(tmp_path: Path) -> None:
-    """An empty directory is no ring."""
+def test_commands_fail_before_the_ring_is_created(tmp_path: Path) -> None:
     for command in ("plan", "apply", "status", "show"):
         assert "no ring" in Operator(tmp_path).fails(command)
 
 
-def test_too_few_devices_are_told(tmp_path: Path) -> None:
-    """Plan and apply refuse alike, and write nothing."""
-    made = Operator(tmp_path)
-    made.ok("create")
-    made.add(0)
+def test_too_few_devices_are_reported(tmp_path: Path) -> None:
+    """Both plan and apply fail, and no epoch is written."""
+    ring_operator = Operator(tmp_path)
+    ring_operator.ok("create")
+    ring_operator.add(0)
     for command in ("plan", "apply"):
-        assert "3 replicas need 3 devices" in made.fails(command)
-    assert made.json("status")["epoch"] is None
+        assert "3 replicas need 3 devices" in ring_operator.fails(command)
+    assert ring_operator.json("status")["epoch"] is None
 
 
 def test_a_damaged_epoch_is_reported(operator: Operator) -> None:
-    """Status falls back to the last whole one and names the file."""
+    """Status falls back to the last intact epoch and names the damaged file."""
     (operator.data / "ring" / "ring-000002.epoch").write_bytes(b"torn")
     status = operator.json("status")
     assert status["epoch"] == 1
@@ -307,8 +311,7 @@ def test_a_damaged_epoch_is_reported(operator: Operator) -> None:
     assert "damaged" in operator.ok("status")
 
 
-def test_tables_for_people_name_the_same_facts(operator: Operator) -> None:
-    """Every list has a readable form too."""
+def test_human_readable_output_has_the_same_facts(operator: Operator) -> None:
     assert "Epoch 1: 64 partitions, 4 devices." in operator.ok("status")
     assert "device-3" in operator.ok("show")
     assert "erasure 2+1" in operator.ok("show", "--staged")
@@ -320,20 +323,20 @@ def test_tables_for_people_name_the_same_facts(operator: Operator) -> None:
 
 @pytest.mark.parametrize("spec", ["", "gold", "gold:replicated", "gold:replicated:x", "a:b:3"])
 @pytest.mark.parametrize("suffix", ["", ":erasure:4", ":erasure:4+"])
-def test_a_policy_that_cannot_be_read_is_refused(spec: str, suffix: str) -> None:
-    """With the two forms that can."""
+def test_malformed_policy_is_rejected(spec: str, suffix: str) -> None:
+    """The error shows the accepted formats."""
     with pytest.raises(Refused, match="NAME:erasure"):
         parse_policy(0, spec + suffix)
 
 
 def test_an_erasure_policy_may_name_its_codec() -> None:
-    """K+M and a codec; only policy 0 is the default."""
+    """Only policy 0 is the default."""
     policy = parse_policy(1, "cold:erasure:4+2:zfec")
     assert (policy.data, policy.parity, policy.codec, policy.is_default) == (4, 2, "zfec", False)
 
 
-def test_the_ring_is_seen_on_every_node_and_changed_on_its_keeper(tmp_path: Path) -> None:
-    """Another node shows what there is, and says who keeps the ring."""
+def test_ring_is_readable_on_all_nodes_but_changed_on_primary(tmp_path: Path) -> None:
+    """On another node, the error names the primary node."""
     alpha = make_keeper(tmp_path / "alpha")
     beta = add_node(alpha, tmp_path / "beta", "beta")
     other = Operator(beta.data)
@@ -343,8 +346,8 @@ def test_the_ring_is_seen_on_every_node_and_changed_on_its_keeper(tmp_path: Path
         assert "kept on node alpha" in other.fails(*command)
 
 
-def test_the_plan_says_what_two_machines_do_not_bear(tmp_path: Path) -> None:
-    """And nothing of the kind for one, or three."""
+def test_plan_warns_that_two_machines_cannot_lose_a_node(tmp_path: Path) -> None:
+    """There is no such warning for one or three machines."""
     alpha = make_keeper(tmp_path / "alpha")
     operator = Operator(alpha.data)
     assert operator.json("plan")["cannot_lose"] == []
@@ -355,8 +358,8 @@ def test_the_plan_says_what_two_machines_do_not_bear(tmp_path: Path) -> None:
     assert operator.json("plan")["cannot_lose"] == []
 
 
-def test_what_is_staged_can_be_forgotten(operator: Operator) -> None:
-    """Then the wanted devices are those of the ring, or of the change that is under way."""
+def test_unstage_discards_staged_changes(operator: Operator) -> None:
+    """The desired devices revert to the ring's, or to those of the change in progress."""
     operator.add(4)
     assert operator.json("status")["staged"]
     operator.ok("unstage")
@@ -371,8 +374,8 @@ def test_what_is_staged_can_be_forgotten(operator: Operator) -> None:
     assert operator.json("plan")["staged"] == ["add device 4 (device-4)"]
 
 
-def test_a_device_that_lies_in_its_directory_is_not_replaced(tmp_path: Path) -> None:
-    """Also while the cloud is down: its successor could never begin there."""
+def test_replace_is_rejected_while_old_device_is_mounted(tmp_path: Path) -> None:
+    """The new device could never start in that directory, even if the cloud is down."""
     installation = make_keeper(tmp_path / "cloud")
     operator, mark = Operator(installation.data), installation.devices / "d1" / IDENTITY
     mark.parent.mkdir(parents=True)
@@ -383,7 +386,7 @@ def test_a_device_that_lies_in_its_directory_is_not_replaced(tmp_path: Path) -> 
     operator.ok("replace", "1")
 
 
-def test_nobody_waits_for_a_cloud_that_does_not_run(tmp_path: Path) -> None:
+def test_follow_fails_if_the_cloud_is_not_running(tmp_path: Path) -> None:
     installation = make_keeper(tmp_path / "cloud")
     store = RingStore(installation.ring)
     store.write_goal(Goal(store.draft(), 0, 1, 0, 0))

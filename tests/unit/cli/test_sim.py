@@ -1,4 +1,4 @@
-"""What `ringstack sim` tells a person to type, and how it ends."""
+"""Tests of the replay command and interruption of `ringstack sim`."""
 
 from __future__ import annotations
 
@@ -10,8 +10,8 @@ import pytest
 from cli.testing.sim import outcomes, replay_command
 
 
-def test_a_replay_leaves_out_the_same_rules() -> None:
-    """Without its mutant a seed that failed would pass."""
+def test_replay_command_includes_the_mutants() -> None:
+    """A failing seed would pass if replayed without its mutant."""
     assert replay_command(83, frozenset({"no-write-back"})) == (
         "ringstack sim --seed 83 --mutant no-write-back"
     )
@@ -19,8 +19,8 @@ def test_a_replay_leaves_out_the_same_rules() -> None:
 
 
 @pytest.mark.slow
-def test_an_interrupted_run_waits_for_no_seed() -> None:
-    """Neither for those that are being run nor for those that were handed out."""
+def test_interrupted_run_kills_its_workers() -> None:
+    """The run waits neither for running seeds nor for queued ones."""
     running = outcomes(17, 100, frozenset())
     assert next(running).seed == 17
     workers = multiprocessing.active_children()

@@ -1,4 +1,4 @@
-"""What `status`, `logs` and `down` say of a cloud that is not there or half there."""
+"""Tests of `status`, `logs` and `down` on a missing or partly running cloud."""
 
 from __future__ import annotations
 
@@ -36,8 +36,8 @@ def invoke(*arguments: str, exit_code: int = 0) -> str:
     return result.output
 
 
-def test_a_cloud_that_is_down_is_said_to_be(tmp_path: Path) -> None:
-    """By status in both forms, and by down."""
+def test_stopped_cloud_is_reported_as_not_running(tmp_path: Path) -> None:
+    """This covers `status` in text and JSON, and `down`."""
     data = str(tmp_path / "none")
     assert "ringstack up" in invoke("status", "--data", data)
     assert json.loads(invoke("status", "--data", data, "--json")) == {
@@ -47,8 +47,8 @@ def test_a_cloud_that_is_down_is_said_to_be(tmp_path: Path) -> None:
     assert invoke("down", "--data", data) == "not running\n"
 
 
-def test_state_left_by_a_dead_supervisor_is_not_believed(tmp_path: Path) -> None:
-    """Nobody keeps it up to date any more."""
+def test_state_file_of_a_dead_supervisor_is_ignored(tmp_path: Path) -> None:
+    """No process keeps that file up to date."""
     installation = Installation(tmp_path)
     installation.run.mkdir()
     state = DaemonState("objectd-0", os.getpid(), {}, 0, ready=True)
@@ -58,13 +58,13 @@ def test_state_left_by_a_dead_supervisor_is_not_believed(tmp_path: Path) -> None
 
 
 def test_memory_is_the_proportional_set_size() -> None:
-    """Shared pages count once over all processes; a process that has gone has none."""
+    """Shared pages count once across processes, and an exited process counts as 0."""
     assert pss_bytes(os.getpid()) > 1024 * 1024
     assert pss_bytes(2**30) == 0
 
 
-def test_logs_show_the_end_of_each(tmp_path: Path) -> None:
-    """So many lines of each daemon, or of one; a name that does not exist is refused."""
+def test_logs_prints_the_last_lines_of_each_daemon(tmp_path: Path) -> None:
+    """One daemon can be selected, and an unknown name is rejected."""
     logs = tmp_path / "logs"
     logs.mkdir()
     for name in ("objectd-0", "proxy-0"):
@@ -82,8 +82,8 @@ def test_logs_show_the_end_of_each(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("command", ["status", "env", "logs", "down", "doctor", "up"])
-def test_every_command_explains_itself(command: str) -> None:
-    """In a few lines, with the data directory it takes."""
+def test_every_command_has_short_help(command: str) -> None:
+    """The help text mentions the `--data` option."""
     text = invoke(command, "--help")
     assert "--data" in text
     assert len(text.splitlines()) < 30
@@ -101,8 +101,8 @@ signal.pause()
 """
 
 
-def test_a_cloud_is_stopped_when_its_last_process_has_gone(tmp_path: Path) -> None:
-    """So that `ringstack down && umount` works."""
+def test_down_waits_for_the_last_process_to_exit(tmp_path: Path) -> None:
+    """This is needed for `ringstack down && umount` to work."""
     installation = Installation(tmp_path)
     install(
         installation,
@@ -122,23 +122,23 @@ def test_a_cloud_is_stopped_when_its_last_process_has_gone(tmp_path: Path) -> No
         assert last.poll() == 0
 
 
-def test_tools_of_the_system_are_found_after_su(
+def test_sbin_directories_are_added_to_path(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """It keeps the PATH of a user, and `make setup` would go on installing what is there."""
+    """`su` keeps the user's PATH, so installed system tools would appear missing."""
     monkeypatch.setenv("PATH", "/home/ann/bin:/usr/bin:/bin")
     invoke("status", "--data", str(tmp_path))
     assert os.environ["PATH"] == "/home/ann/bin:/usr/bin:/bin:/usr/local/sbin:/usr/sbin:/sbin"
 
 
-def test_a_failed_start_is_explained_by_who_failed(tmp_path: Path) -> None:
-    """Not by what all others had to say, the last time included; a daemon that said nothing is no error."""
+def test_failed_start_shows_only_the_failed_daemons_logs(tmp_path: Path) -> None:
+    """Other daemons' logs are omitted, and a missing log is not an error."""
     installation = Installation(tmp_path)
     installation.logs.mkdir()
     (installation.logs / "apid.log").write_text("1\n2\n3\nthe database is newer\n")
     (installation.logs / "blockd.log").write_text("of last week\n")
-    told = log_tail(installation, ["apid", "proxy-0"]).splitlines()
-    assert told == [
+    lines = log_tail(installation, ["apid", "proxy-0"]).splitlines()
+    assert lines == [
         "  apid.log: 2",
         "  apid.log: 3",
         "  apid.log: the database is newer",
@@ -146,8 +146,8 @@ def test_a_failed_start_is_explained_by_who_failed(tmp_path: Path) -> None:
     ]
 
 
-def test_a_supervisor_names_those_that_do_not_serve(tmp_path: Path) -> None:
-    """One that was never started is no reason, one without a device that it could open is."""
+def test_supervisor_names_daemons_that_do_not_serve(tmp_path: Path) -> None:
+    """A daemon with no usable device is listed, but one not yet started is not."""
     specs = [DaemonSpec(name, 0, ("none",)) for name in ("well", "gone", "empty", "later")]
     supervisor = Supervisor(Installation(tmp_path), specs)
     for daemon, ready, served, refused in zip(
@@ -160,7 +160,7 @@ def test_a_supervisor_names_those_that_do_not_serve(tmp_path: Path) -> None:
 
 @contextlib.contextmanager
 def looks_like(name: str, *words: str, code: str = "") -> Iterator[int]:
-    """A process with such a command line, which has run `code`; its id."""
+    """Start a process with this command line, let it run `code`, and yield its PID."""
     command = [name, "-c", f"import os\n{code}\nprint(flush=True)\nos.read(0, 1)", *words]
     pipe = subprocess.PIPE
     with subprocess.Popen(command, executable=sys.executable, stdin=pipe, stdout=pipe) as process:
@@ -169,8 +169,8 @@ def looks_like(name: str, *words: str, code: str = "") -> Iterator[int]:
         yield process.pid
 
 
-def test_a_cloud_that_runs_is_found_by_any_name_of_its_directory(tmp_path: Path) -> None:
-    """And after it was moved from under it, nobody is told that it does not run. A copy is another cloud."""
+def test_running_cloud_is_found_through_any_path_to_it(tmp_path: Path) -> None:
+    """A cloud moved while running is not reported as stopped. A copy is separate."""
     installation = Installation(tmp_path / "cloud")
     installation.run.mkdir(parents=True)
     (tmp_path / "link").symlink_to(installation.data)
@@ -179,15 +179,15 @@ def test_a_cloud_that_runs_is_found_by_any_name_of_its_directory(tmp_path: Path)
         installation.pid_file.write_text(f"{pid}\n")
         shutil.copytree(installation.data, tmp_path / "copy")
         for name, runs in (("link", True), ("copy/../cloud", True), ("copy", False)):
-            told = invoke("status", "--json", "--data", str(tmp_path / name))
-            assert json.loads(told)["running"] == runs
+            output = invoke("status", "--json", "--data", str(tmp_path / name))
+            assert json.loads(output)["running"] == runs
         moved = installation.data.rename(tmp_path / "moved")
         for command in ("down", "up"):
             assert "move it back" in invoke(command, "--data", str(moved), exit_code=1)
 
 
-def test_a_helper_is_listed_once(tmp_path: Path) -> None:
-    """Not its children, nor that of a cloud whose directory's name begins in the same way."""
+def test_helper_process_is_listed_once(tmp_path: Path) -> None:
+    """Its children, and helpers of a cloud with a similar path, are not listed."""
     data = tmp_path / "cloud"
     fork = "if not os.fork(): os.read(0, 1); os._exit(0)"
     with (
@@ -197,7 +197,7 @@ def test_a_helper_is_listed_once(tmp_path: Path) -> None:
         assert helpers_of(Installation(data)) == [("libvirtd", pid)]
 
 
-def test_hosts_in_memory_are_refused_to_who_cannot_reach_the_cloud(tmp_path: Path) -> None:
+def test_in_memory_hosts_require_the_supervisors_user(tmp_path: Path) -> None:
     installation = made(tmp_path / "cloud", "1")
     with looks_like("python", "cli.supervisor", "--data", str(installation.data)) as pid:
         installation.pid_file.write_text(f"{pid}\n")
@@ -206,7 +206,7 @@ def test_hosts_in_memory_are_refused_to_who_cannot_reach_the_cloud(tmp_path: Pat
             check_rights(installation, os.geteuid() + 1)
 
 
-def test_a_supervisor_that_is_stopped_while_it_starts_blames_no_daemon(tmp_path: Path) -> None:
+def test_supervisor_stopped_during_startup_reports_no_failure(tmp_path: Path) -> None:
     installation = made(tmp_path / "cloud", "1")
     reader, writer = os.pipe()
 
@@ -222,8 +222,8 @@ def test_a_supervisor_that_is_stopped_while_it_starts_blames_no_daemon(tmp_path:
 
 @pytest.mark.slow
 @pytest.mark.skipif(os.geteuid() != 0, reason="makes a namespace")
-def test_down_ends_what_a_killed_supervisor_has_left(tmp_path: Path) -> None:
-    """Guests and networks outlive it, and nothing else would ever end them."""
+def test_down_cleans_up_after_a_killed_supervisor(tmp_path: Path) -> None:
+    """Guests and networks outlive the supervisor, and nothing else would stop them."""
     installation = made(tmp_path / "cloud", "1")
     host = netns.host_namespace(installation)
     asyncio.run(netns.ensure(host))

@@ -1,4 +1,4 @@
-"""`ringstack sweep` on a cloud that is down, and its words."""
+"""Tests of the help and the errors of `ringstack sweep`."""
 
 from __future__ import annotations
 
@@ -9,14 +9,12 @@ from click.testing import CliRunner
 from cli.main import main
 
 
-def test_it_is_a_command() -> None:
-    """With a line in the list and a help text."""
+def test_sweep_is_listed_and_has_help() -> None:
     assert "sweep" in CliRunner().invoke(main, ["--help"]).stdout
     assert "two" in CliRunner().invoke(main, ["sweep", "--help"]).stdout
 
 
-def test_without_a_cloud_it_says_so(tmp_path: Path) -> None:
-    """One line, exit code 1."""
+def test_sweep_without_a_cloud_fails(tmp_path: Path) -> None:
     result = CliRunner().invoke(main, ["sweep", "--data", str(tmp_path)])
     assert result.exit_code == 1
     assert "there is no cloud" in result.output

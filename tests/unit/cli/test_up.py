@@ -1,4 +1,4 @@
-"""What `ringstack up` decides by itself."""
+"""Tests of how `ringstack up` chooses ports and changes addresses and names."""
 
 from __future__ import annotations
 
@@ -29,8 +29,8 @@ from tests.support.small_disk import fill, small_disk
 from tests.unit.cli.test_install import elsewhere, made
 
 
-def test_a_port_is_none_that_a_connection_may_take() -> None:
-    """Or a cloud that is down for a moment would find its port in use."""
+def test_free_port_is_below_the_ephemeral_range() -> None:
+    """An outgoing connection could otherwise take the port during a restart."""
     ports = {free_port("127.0.0.1") for _ in range(20)}
     assert len(ports) == 20
     assert max(ports) < int(CONNECTIONS.read_text().split()[0])
@@ -48,13 +48,16 @@ def alone(data: Path) -> Installation:
 
 
 def known_at(installation: Installation) -> set[str]:
-    """The hosts that settings, list of nodes, ring and wanted ring have."""
+    """Return the hosts in the config, membership list, ring and draft ring."""
     store = RingStore(installation.ring)
     epoch = store.current()
     assert epoch is not None
     listed = (*roster_of(installation).members, *epoch.devices, *store.draft().devices)
-    addresses = [f"tls:{installation.config().cluster_listen}", *(one.address for one in listed)]
-    return {one.rpartition(":")[0] for one in addresses}
+    addresses = [
+        f"tls:{installation.config().cluster_listen}",
+        *(entry.address for entry in listed),
+    ]
+    return {address.rpartition(":")[0] for address in addresses}
 
 
 @pytest.mark.parametrize(
@@ -69,8 +72,8 @@ def known_at(installation: Installation) -> set[str]:
         ["--object-port", "1999", "--api-port", "1999"],
     ],
 )
-def test_a_start_that_is_refused_changes_nothing(tmp_path: Path, words: list[str]) -> None:
-    """Or the next one, without options, would fail as well."""
+def test_rejected_start_changes_nothing(tmp_path: Path, words: list[str]) -> None:
+    """The next start, without options, would otherwise fail too."""
     installation = alone(tmp_path / "cloud")
     config = installation.config()
     command = ["up", "--detach", "--data", str(installation.data), "--proxies", "7", *words]
@@ -80,8 +83,8 @@ def test_a_start_that_is_refused_changes_nothing(tmp_path: Path, words: list[str
     assert RingStore(installation.ring).numbers() == [1]
 
 
-def test_a_keeper_that_has_moved_is_listed_at_its_new_address(tmp_path: Path) -> None:
-    """Tokens send new machines to where the list says."""
+def test_moved_primary_node_is_listed_at_its_new_address(tmp_path: Path) -> None:
+    """Join tokens direct new machines to the address in the membership list."""
     installation = alone(tmp_path / "cloud")
     for host in ("127.0.0.2", "127.0.0.3"):
         change(installation, {}, f"{host}:{free_port(host)}", plain_links=False)
@@ -105,8 +108,11 @@ change(Installation(pathlib.Path(sys.argv[1])), json.loads(sys.argv[4]), sys.arg
 
 
 @pytest.mark.slow
-def test_a_change_of_address_that_was_cut_off_is_finished_by_any_start(tmp_path: Path) -> None:
-    """Before whichever write. The ring would else keep addresses that no other node reaches."""
+def test_interrupted_address_change_is_finished_by_next_start(tmp_path: Path) -> None:
+    """The change is interrupted before each write in turn.
+
+    The ring must not keep addresses that other nodes cannot reach.
+    """
     for write in itertools.count():
         installation = alone(tmp_path / str(write))
         words = (str(installation.data), f"127.0.0.2:{free_port('127.0.0.2')}", str(write), "{}")
@@ -123,8 +129,8 @@ def test_a_change_of_address_that_was_cut_off_is_finished_by_any_start(tmp_path:
 
 
 @pytest.mark.slow
-def test_a_change_of_name_and_zone_is_whole_or_not_at_all(tmp_path: Path) -> None:
-    """Wherever it is cut off: a node that the ring knows by another name would serve no device. Nothing moves."""
+def test_name_and_zone_change_is_atomic(tmp_path: Path) -> None:
+    """A node with another name in the ring would serve no device. No data moves."""
     for write in itertools.count():
         installation = alone(tmp_path / str(write))
         change(installation, {}, f"127.0.0.2:{free_port('127.0.0.2')}", plain_links=False)
@@ -137,8 +143,8 @@ def test_a_change_of_name_and_zone_is_whole_or_not_at_all(tmp_path: Path) -> Non
         config, epoch, roster = installation.config(), store.current(), roster_of(installation)
         assert epoch is not None
         assert before is not None
-        places = {(one.node, one.zone) for one in (*epoch.devices, *store.draft().devices)}
-        places |= {(one.name, one.zone) for one in roster.members}
+        places = {(device.node, device.zone) for device in (*epoch.devices, *store.draft().devices)}
+        places |= {(member.name, member.zone) for member in roster.members}
         assert places == {(config.node, config.zone)} == {(roster.keeper, config.zone)}
         assert epoch.tables == before.tables
         if not done.returncode:
@@ -148,23 +154,23 @@ def test_a_change_of_name_and_zone_is_whole_or_not_at_all(tmp_path: Path) -> Non
         check_unchanged(installation, {"zone": 0}, {})
 
 
-def rename(installation: Installation, **place: object) -> None:
-    change(installation, place, None, plain_links=False)
+def rename(installation: Installation, **options: object) -> None:
+    change(installation, options, None, plain_links=False)
 
 
 def as_if_run(installation: Installation) -> None:
-    """Each device keeps the ring that it has followed."""
+    """Write the identity and ring copy that each device has after the cloud has run."""
     epoch = RingStore(installation.ring).current()
     assert epoch is not None
-    for one in epoch.devices:
-        path = installation.device_path(one.path)
+    for device in epoch.devices:
+        path = installation.device_path(device.path)
         path.mkdir(parents=True, exist_ok=True)
-        identity = {"device": one.id, "installation": installation.config().installation}
+        identity = {"device": device.id, "installation": installation.config().installation}
         (path / IDENTITY).write_text(json.dumps(identity))
         (path / device_cluster_record.RING).write_bytes(encode_epoch(epoch))
 
 
-def test_the_former_name_on_the_devices_is_no_other_machine(tmp_path: Path) -> None:
+def test_old_node_name_on_devices_is_not_another_machine(tmp_path: Path) -> None:
     installation = alone(tmp_path)
     as_if_run(installation)
     rename(installation, node="alpha")
@@ -173,11 +179,11 @@ def test_the_former_name_on_the_devices_is_no_other_machine(tmp_path: Path) -> N
 
 
 @pytest.mark.parametrize("opened", [False, True])
-def test_a_copy_from_before_a_new_name_takes_that_one_alone(tmp_path: Path, opened: bool) -> None:
-    """Under another it would serve no device, or make a second ring of the same number."""
-    for one in "abc":
-        (tmp_path / one).mkdir()
-    installation = made(tmp_path / "data", *(str(tmp_path / one) for one in "abc"))
+def test_copy_from_before_a_rename_accepts_only_the_same_name(tmp_path: Path, opened: bool) -> None:
+    """With another name, it would serve no device or fork the ring's epoch."""
+    for letter in "abc":
+        (tmp_path / letter).mkdir()
+    installation = made(tmp_path / "data", *(str(tmp_path / letter) for letter in "abc"))
     move(installation, elsewhere("127.0.0.1"))
     if opened:
         change(installation, {}, f"127.0.0.2:{free_port('127.0.0.2')}", plain_links=False)
@@ -194,8 +200,8 @@ def test_a_copy_from_before_a_new_name_takes_that_one_alone(tmp_path: Path, open
     assert len(device_cluster_record.device_paths(copy)) == 3
 
 
-def test_a_ring_on_its_way_keeps_its_names(tmp_path: Path) -> None:
-    """Its goal, and the ring to turn back to, have the former ones."""
+def test_rename_is_rejected_during_a_ring_change(tmp_path: Path) -> None:
+    """The change's goal and its rollback ring contain the old names."""
     installation = alone(tmp_path)
     store = RingStore(installation.ring)
     store.write_goal(Goal(store.draft(), 0, max(store.numbers()), 0, 0))
@@ -203,8 +209,8 @@ def test_a_ring_on_its_way_keeps_its_names(tmp_path: Path) -> None:
         rename(installation, node="alpha")
 
 
-def test_the_ring_is_not_changed_between_two_names(tmp_path: Path) -> None:
-    """A device that was staged under one of them, or a goal, would stay so."""
+def test_ring_cannot_change_during_an_unfinished_rename(tmp_path: Path) -> None:
+    """A staged device or a goal would otherwise keep the wrong name."""
     installation = alone(tmp_path)
     with RingStore(installation.ring).locked(), pytest.raises(Conflict, match="another command"):
         rename(installation, node="alpha")
@@ -214,24 +220,26 @@ def test_the_ring_is_not_changed_between_two_names(tmp_path: Path) -> None:
     ring_change.set_weight(installation, "0", 50)
 
 
-def test_a_new_name_goes_to_the_database_where_it_is_now(tmp_path: Path) -> None:
-    """Also one that was cut off: no start could else say where that is."""
-    gone, there = (f"sqlite+aiosqlite:///{tmp_path}/{one}.db" for one in ("gone/cloud", "cloud"))
+def test_rename_uses_the_newly_given_database_url(tmp_path: Path) -> None:
+    """This also applies to an interrupted rename, or no start could fix the URL."""
+    gone, valid_url = (
+        f"sqlite+aiosqlite:///{tmp_path}/{stem}.db" for stem in ("gone/cloud", "cloud")
+    )
     installation = alone(tmp_path / "data")
     move(installation, {"database": gone})
-    rename(installation, zone=7)  # which no row has
-    rename(installation, node="alpha", database=there)
+    rename(installation, zone=7)  # A zone change does not touch the database.
+    rename(installation, node="alpha", database=valid_url)
     with RingStore(installation.ring).locked(), pytest.raises(Conflict, match="another command"):
         rename(installation, node="beta")
     move(installation, {"database": gone})
-    rename(installation, database=there)
-    assert installation.config().database == there
-    assert {one.node for one in local_devices(installation)} == {"beta"}
+    rename(installation, database=valid_url)
+    assert installation.config().database == valid_url
+    assert {device.node for device in local_devices(installation)} == {"beta"}
 
 
 @pytest.mark.skipif(os.geteuid() != 0, reason="mounts a file system")
-def test_a_start_on_a_full_disk_says_so(tmp_path: Path) -> None:
-    """No log can."""
+def test_start_on_a_full_disk_reports_it(tmp_path: Path) -> None:
+    """The error must be printed, because no log can be written."""
     with small_disk(tmp_path / "disk", 8) as disk:
         installation = alone(disk / "cloud")
         for keys in (installation.keys, installation.object_keys):

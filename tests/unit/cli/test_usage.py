@@ -1,4 +1,4 @@
-"""Usage as a file that other programs read."""
+"""Tests of exporting usage as CSV."""
 
 from __future__ import annotations
 
@@ -34,23 +34,23 @@ def test_a_month_ends_where_the_next_begins() -> None:
 
 
 @pytest.mark.parametrize("written", ["2026", "2026-13", "9999-12", "x"])
-def test_what_is_no_month_is_refused(written: str) -> None:
+def test_invalid_month_is_rejected(written: str) -> None:
     with pytest.raises(Refused):
         month_of(written)
 
 
 def test_focus_has_quantities_in_the_unit_of_the_price() -> None:
-    found = focus_row(ITEM, currency="EUR", period=("a", "b"), region="r")
-    assert (found["ConsumedQuantity"], found["ConsumedUnit"]) == ("1", "GiB-Hours")
-    assert (found["BilledCost"], found["BillingCurrency"]) == ("0.1", "EUR")
-    assert found["ChargePeriodStart"] == "2026-12-01T00:00:00Z"
+    row = focus_row(ITEM, currency="EUR", period=("a", "b"), region="r")
+    assert (row["ConsumedQuantity"], row["ConsumedUnit"]) == ("1", "GiB-Hours")
+    assert (row["BilledCost"], row["BillingCurrency"]) == ("0.1", "EUR")
+    assert row["ChargePeriodStart"] == "2026-12-01T00:00:00Z"
 
 
-def test_the_own_form_has_them_too() -> None:
+def test_native_format_has_quantities_in_the_price_unit() -> None:
     assert row_of(ITEM, "EUR")["quantity"] == "0.5"
     assert row_of({**ITEM, "kind": "volume", "quantity": 3}, "EUR")["quantity"] == "3"
 
 
-def test_a_name_is_no_formula(capsys: pytest.CaptureFixture[str]) -> None:
+def test_csv_output_escapes_spreadsheet_formulas(capsys: pytest.CaptureFixture[str]) -> None:
     write([{"name": "=1+1", "cost": "1"}])
     assert capsys.readouterr().out.split() == ["name,cost", "'=1+1,1"]

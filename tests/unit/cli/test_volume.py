@@ -1,4 +1,4 @@
-"""`ringstack volume` where a device cannot be made."""
+"""Tests of `ringstack volume` that need no attached block device."""
 
 from __future__ import annotations
 
@@ -34,46 +34,46 @@ from tests.support.block_harness import BlockStorageHarness
 
 
 @pytest.mark.skipif(os.geteuid() != 0, reason="devices are the administrator's")
-def test_missing_tools_are_told_before_a_volume_is_taken(tmp_path: Path) -> None:
-    """Nothing is asked of the cloud (there is none here), so nothing stays in use."""
+def test_missing_tools_are_reported_before_attaching(tmp_path: Path) -> None:
+    """The check precedes any API call, so no volume is left in use."""
     words = ["volume", "attach", "data", "--data", str(tmp_path / "none")]
     result = CliRunner().invoke(main, words, env={"PATH": str(tmp_path)})
     assert result.exit_code == 1
     assert "apt-get install fuse3 libnbd-bin nbdkit" in result.output
 
 
-def test_a_copied_cloud_leaves_the_devices_of_the_original_alone(tmp_path: Path) -> None:
-    """It reaches its own volumes by its own sockets; what the original has attached goes on."""
+def test_copied_cloud_does_not_use_the_originals_devices(tmp_path: Path) -> None:
+    """The copy uses its own sockets, and the original's attachments are unaffected."""
     original, copy = Installation(tmp_path / "a"), Installation(tmp_path / "b")
     socket = str(original.volume_sockets / "0a1b.sock")
-    one = Attached("v", "data", "att", socket, "att", device="/dev/loop9", pid=os.getpid())
-    save_attachment(original, one)
+    attached = Attached("v", "data", "att", socket, "att", device="/dev/loop9", pid=os.getpid())
+    save_attachment(original, attached)
     shutil.copytree(original.data, copy.data)
-    assert list_attachments(original) == [one]
-    [found] = list_attachments(copy)
-    assert found.socket == str(copy.volume_sockets / "0a1b.sock")
-    assert (found.device, found.pid) == ("", 0)
+    assert list_attachments(original) == [attached]
+    [copied] = list_attachments(copy)
+    assert copied.socket == str(copy.volume_sockets / "0a1b.sock")
+    assert (copied.device, copied.pid) == ("", 0)
 
 
-def test_a_device_that_is_another_volumes_by_now_is_not_taken_for_ours(tmp_path: Path) -> None:
-    """After a restart of the machine the kernel's devices and the numbers of processes are given again, in another order."""
+def test_reused_device_or_pid_is_not_mistaken_for_the_attachment(tmp_path: Path) -> None:
+    """After a reboot, device names and PIDs are reassigned in a different order."""
     installation = Installation(tmp_path)
     (tmp_path / "nbd0").mkdir()
-    shown = tmp_path / "nbd0" / "pid"
-    shown.write_text("77\n")
-    one = Attached("v", "data", "att", "", "att", device="/dev/nbd0")
-    one.client = client_of("/dev/nbd0", tmp_path)
-    assert alive(installation, one, tmp_path)
-    shown.write_text("78\n")
-    assert not alive(installation, one, tmp_path)
-    assert devices_of(installation, one) == []
+    pid_file = tmp_path / "nbd0" / "pid"
+    pid_file.write_text("77\n")
+    attached = Attached("v", "data", "att", "", "att", device="/dev/nbd0")
+    attached.client = client_of("/dev/nbd0", tmp_path)
+    assert alive(installation, attached, tmp_path)
+    pid_file.write_text("78\n")
+    assert not alive(installation, attached, tmp_path)
+    assert devices_of(installation, attached) == []
     program = [sys.executable, "-c", "input()", str(tmp_path / "run/attached/other/volume")]
     with subprocess.Popen(program, stdin=subprocess.PIPE) as other:
         assert not shows(other.pid, tmp_path / "run/attached/att")
 
 
-def test_a_volume_that_was_given_anothers_name_is_not_taken_for_it(tmp_path: Path) -> None:
-    """Who makes a file system on the new volume would lose what is on the old one."""
+def test_reused_volume_name_resolves_to_the_new_volume(tmp_path: Path) -> None:
+    """Formatting the new volume would otherwise destroy the old one's data."""
     installation = Installation(tmp_path / "data")
     install(
         installation,
@@ -93,8 +93,8 @@ def test_a_volume_that_was_given_anothers_name_is_not_taken_for_it(tmp_path: Pat
 
     def attach(name: str) -> Attached:
         work = partial(connect, installation, name, read_only=False, snapshot=None, at=None)
-        made: Attached = site.run(site.loop.run_in_executor(None, work))
-        return made
+        attached: Attached = site.run(site.loop.run_in_executor(None, work))
+        return attached
 
     try:
         old = site.make("volume", name="data", size=1)["id"]
@@ -110,8 +110,8 @@ def test_a_volume_that_was_given_anothers_name_is_not_taken_for_it(tmp_path: Pat
 
 
 @pytest.mark.skipif(not os.access("/dev/loop-control", os.W_OK), reason="needs loop devices")
-def test_a_device_is_found_whatever_its_directory_is_called(tmp_path: Path) -> None:
-    """One that is not would be detached while it is mounted, and stay for ever."""
+def test_loop_device_is_found_for_any_directory_name(tmp_path: Path) -> None:
+    """A device that is not found would be detached while mounted, and then leak."""
     (tmp_path / "my cloud ä/mount").mkdir(parents=True)
     (tmp_path / "link").symlink_to(tmp_path / "my cloud ä")
     file = tmp_path / "my cloud ä/mount/volume"

@@ -1,4 +1,4 @@
-"""Which cloud a command means, and how a machine starts it."""
+"""Tests of selecting the default cloud, and of installing it as a service."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from tests.support.running_cloud import RunningCloud
 
 @pytest.fixture
 def home(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
-    """An empty home directory, on a machine without a cloud."""
+    """Return an empty home directory on a machine without a cloud."""
     monkeypatch.setenv("HOME", str(tmp_path / "me"))
     monkeypatch.setattr(locate_data_dir, "MACHINE_NOTE", tmp_path / "machine")
     for name in ("XDG_CONFIG_HOME", "RINGSTACK_DATA", "SUDO_USER"):
@@ -45,19 +45,19 @@ def test_the_home_cloud_takes_precedence_over_the_installed_cloud(
     assert locate_data_dir.default_data() == home_data
 
 
-def test_the_shell_and_sudo_say_whose_cloud_it_is(
+def test_default_cloud_depends_on_environment_and_sudo_user(
     home: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Root looks at his own first, then at that of whoever called `sudo`, where a first one is made as well."""
+    """Root prefers its own cloud, then the sudo caller's, which is also the default."""
     callers = tmp_path / "ann/.local/share/ringstack"
     monkeypatch.setenv("SUDO_USER", "ann")
     monkeypatch.setattr(os, "geteuid", lambda: 0)
     account = pwd.struct_passwd(("ann", "x", 7, 7, "", str(tmp_path / "ann"), "/bin/sh"))
     monkeypatch.setattr(pwd, "getpwnam", lambda _: account)
     assert locate_data_dir.default_data() == callers
-    own = cloud(home / ".local/share/ringstack")
-    assert locate_data_dir.default_data() == own
-    shutil.rmtree(own)
+    root_data = cloud(home / ".local/share/ringstack")
+    assert locate_data_dir.default_data() == root_data
+    shutil.rmtree(root_data)
     cloud(callers)
     assert locate_data_dir.default_data() == callers
     monkeypatch.setenv("RINGSTACK_DATA", str(tmp_path / "other"))
@@ -80,8 +80,11 @@ def test_starting_another_cloud_does_not_change_the_default(home: Path, tmp_path
     assert f"down --data {scratch.data}" in output
 
 
-def test_a_machine_starts_its_cloud(tmp_path: Path) -> None:
-    """As root, without whom servers stay off; twice is as once, and another program of that name is left alone."""
+def test_install_creates_a_systemd_service(tmp_path: Path) -> None:
+    """It runs as root, which servers need.
+
+    Installing is idempotent and does not replace another program of the same name.
+    """
     data, root, program = cloud(tmp_path / "a 100% cloud"), tmp_path / "root", tmp_path / "program"
     for _ in range(2):
         install_all(root, program, data)
@@ -101,8 +104,8 @@ def test_a_machine_starts_its_cloud(tmp_path: Path) -> None:
 
 
 @pytest.mark.skipif(os.geteuid() != 0, reason="only root gives a directory to somebody else")
-def test_who_can_change_what_root_runs_is_named(tmp_path: Path) -> None:
-    """The command leads into the clone that it was installed from."""
+def test_warning_names_the_user_able_to_modify_roots_program(tmp_path: Path) -> None:
+    """The installed command is a link into the clone that it was installed from."""
     assert warnings(tmp_path / "bin/ringstack") == []
     os.chown(tmp_path, 65534, 65534)
     assert pwd.getpwuid(65534).pw_name in warnings(tmp_path / "bin/ringstack")[0]

@@ -1,4 +1,4 @@
-"""`ringstack why request`."""
+"""Tests of `ringstack why request`."""
 
 from __future__ import annotations
 
@@ -9,8 +9,8 @@ from click.testing import CliRunner
 from cli.cluster.why import why
 
 
-def test_a_refused_request_tells_operators_why(tmp_path: Path) -> None:
-    """From the logs of this machine; one that they do not know is an error."""
+def test_why_request_explains_a_rejected_request(tmp_path: Path) -> None:
+    """The reason comes from this machine's logs. An unknown request ID is an error."""
     logs = tmp_path / "logs"
     logs.mkdir()
     lines = [
@@ -18,8 +18,8 @@ def test_a_refused_request_tells_operators_why(tmp_path: Path) -> None:
         '{"why":"tx-a","said":["s3:GetObject on pictures/cat.png is denied: no grant allows it"]}',
     ]
     (logs / "proxy-0.log").write_text("\n".join(lines))
-    told = CliRunner().invoke(why, ["request", "--data", str(tmp_path), "tx-a"])
-    assert told.output.splitlines() == [
+    result = CliRunner().invoke(why, ["request", "--data", str(tmp_path), "tx-a"])
+    assert result.output.splitlines() == [
         "GET /pictures/cat.png from 127.0.0.1: 403",
         "  s3:GetObject on pictures/cat.png is denied: no grant allows it",
     ]

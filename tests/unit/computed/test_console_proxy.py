@@ -1,4 +1,4 @@
-"""Consoles in browsers: a token opens one machine's screen, nothing leads out of the page's own files."""
+"""Tests of the console proxy's token checks and static file serving."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ from tests.support.compute_harness import PROJECTS, ComputeHarness
 
 
 class Consoles:
-    """One server's, and how browsers reach them."""
+    """Harness with one server and a console proxy for it."""
 
     def __init__(self, directory: Path) -> None:
         self.site = ComputeHarness(directory)
@@ -34,18 +34,18 @@ class Consoles:
         self.revoked = RevocationList()
 
     def path(self, protocol: str = "vnc", kind: str = "novnc", who: str = "demo") -> str:
-        """Where a WebSocket finds a console."""
+        """Request a console and return its WebSocket path."""
         body = {"remote_console": {"protocol": protocol, "type": kind}}
         path = f"/servers/{self.server_id}/remote-consoles"
-        made = self.site.call("POST", path, body, who=who)
-        url = urlsplit(made.body["remote_console"]["url"])
+        reply = self.site.call("POST", path, body, who=who)
+        url = urlsplit(reply.body["remote_console"]["url"])
         if protocol == "serial":
             assert url.scheme == "ws"
             return f"{url.path}?{url.query}"
         return parse_qs(url.query)["path"][0]
 
     def run(self, work: Callable[[], Awaitable[None]]) -> None:
-        """Do some work beside the proxy."""
+        """Run `work` while the proxy is listening."""
 
         async def serve() -> None:
             async with self._listening():
@@ -65,15 +65,15 @@ class Consoles:
 
 
 async def ends(url: str, code: int) -> None:
-    """A console is closed at once, and for this reason."""
+    """Assert that a console connection is closed immediately with this code."""
     async with connect(url) as client:
         with pytest.raises(websockets.ConnectionClosed):
             await client.recv()
         assert client.close_code == code
 
 
-def test_a_token_opens_the_console_that_it_was_made_for(tmp_path: Path) -> None:
-    """What is typed arrives; another kind, a guess and a token whose time is over open nothing."""
+def test_token_opens_only_its_own_console(tmp_path: Path) -> None:
+    """Input reaches the guest. A wrong console type, bad or expired token is rejected."""
     consoles = Consoles(tmp_path)
     screen, serial = consoles.path(), consoles.path("serial", "serial")
 
@@ -100,8 +100,11 @@ def test_a_token_opens_the_console_that_it_was_made_for(tmp_path: Path) -> None:
     consoles.site.close()
 
 
-def test_a_page_of_another_site_opens_no_console(tmp_path: Path) -> None:
-    """CVE-2015-0259; another port of the same host is another site, because tenants write what the object store serves."""
+def test_cross_origin_websocket_is_rejected(tmp_path: Path) -> None:
+    """CVE-2015-0259.
+
+    Another port on the same host is also foreign, because the object store serves tenant content.
+    """
     consoles = Consoles(tmp_path)
     path = consoles.path()
 
@@ -111,15 +114,15 @@ def test_a_page_of_another_site_opens_no_console(tmp_path: Path) -> None:
         for origin in (*others, "http://["):
             with pytest.raises(websockets.InvalidStatus, match="403"):
                 await connect(url, origin=websockets.Origin(origin))
-        own = websockets.Origin(f"http://{consoles.at}")
-        async with connect(url, origin=own) as client:
+        same_origin = websockets.Origin(f"http://{consoles.at}")
+        async with connect(url, origin=same_origin) as client:
             assert await client.recv() == GREETING
 
     consoles.run(work)
     consoles.site.close()
 
 
-def test_a_token_opens_a_console_a_few_times_at_once(tmp_path: Path) -> None:
+def test_concurrent_connections_per_token_are_limited(tmp_path: Path) -> None:
     consoles = Consoles(tmp_path)
     path = consoles.path()
 
@@ -137,8 +140,8 @@ def test_a_token_opens_a_console_a_few_times_at_once(tmp_path: Path) -> None:
     consoles.site.close()
 
 
-def test_a_console_ends_with_the_rights_of_who_opened_it(tmp_path: Path) -> None:
-    """The one that is open, and the address of one that is not open yet; a colleague's stays."""
+def test_console_closes_when_its_users_role_is_revoked(tmp_path: Path) -> None:
+    """Its URL also stops working, while another user's console stays open."""
     consoles = Consoles(tmp_path)
     screen, other = consoles.path(), consoles.path(who="demo:admin")
 
@@ -162,7 +165,7 @@ def test_a_console_ends_with_the_rights_of_who_opened_it(tmp_path: Path) -> None
     consoles.site.close()
 
 
-def test_our_own_page_is_served() -> None:
+def test_console_page_is_served() -> None:
     assert b"noVNC" in file_of("vnc_auto.html")[1]
     assert file_of("console.js")[0] == "text/javascript"
 
@@ -172,8 +175,8 @@ def test_our_own_page_is_served() -> None:
         st.sampled_from(["..", ".", "", "core", "rfb.js", "%2e%2e", "/etc/passwd", "x.js", "\0.js"])
     )
 )
-def test_no_path_leads_out(parts: list[str]) -> None:
-    """CVE-2021-3654 and its kin: files of the page, or nothing."""
+def test_static_paths_cannot_escape(parts: list[str]) -> None:
+    """CVE-2021-3654 and similar: only the console page's own files are served."""
     try:
         kind, _ = file_of("/".join(parts))
     except (NotFound, ValueError):
@@ -182,7 +185,7 @@ def test_no_path_leads_out(parts: list[str]) -> None:
     assert ".." not in parts
 
 
-def test_a_path_with_two_slashes_redirects_nowhere() -> None:
+def test_double_slash_path_does_not_redirect() -> None:
     """CVE-2021-3654: `//evil.example/%2e%2e`."""
     for path in ("/evil.example/%2e%2e", "//evil.example/..", "//evil.example/vnc.html/.."):
         with pytest.raises(NotFound):

@@ -1,4 +1,7 @@
-"""The process dies at every step of boot, attach, resize and delete: what comes after leaves nothing half done and nothing over."""
+"""Crash tests at every step of boot, attach, migrate and delete.
+
+Recovery must complete the operation and leak nothing.
+"""
 
 from __future__ import annotations
 
@@ -18,30 +21,32 @@ def machine_count(site: ComputeHarness) -> int:
 
 
 def claims(site: ComputeHarness) -> int:
-    found = site.admin("GET", "/os-hypervisors/statistics", version="2.80").body
-    return int(found["hypervisor_statistics"]["vcpus_used"])
+    body = site.admin("GET", "/os-hypervisors/statistics", version="2.80").body
+    return int(body["hypervisor_statistics"]["vcpus_used"])
 
 
 def check_one(site: ComputeHarness, name: str, *, volumes: int = 1) -> None:
-    """A server that runs has exactly what it should have."""
+    """Assert that a server is active with exactly the expected resources."""
     row = site.show(name)
     assert (row["status"], row["OS-EXT-STS:task_state"]) == ("ACTIVE", None), row
     assert machine_count(site) == 1
     assert len(site.volumes.held) == volumes
-    assert [one[2] for one in site.volumes.attachments.values()] == ["attached"] * volumes
+    assert [attachment[2] for attachment in site.volumes.attachments.values()] == [
+        "attached"
+    ] * volumes
     assert len(site.networks.ports) == 1
     assert claims(site) == 1
 
 
 def check_nothing(site: ComputeHarness) -> None:
-    """Nothing is left of anything."""
+    """Assert that no machine, attachment, port or claim remains."""
     assert machine_count(site) == 0
     assert (site.volumes.attachments, site.networks.ports) == ({}, {})
     assert claims(site) == 0
 
 
 def each_step(site: ComputeHarness, begin: Callable[[], str], check: Callable[[str], None]) -> int:
-    """Begin, die at step 1, recover, check; the same with step 2, …; how many steps there are."""
+    """Crash at each step in turn, recover and check; return the number of steps."""
     for step in range(1, STEPS_MAX):
         name = begin()
         died = site.die_at(step)
@@ -57,7 +62,7 @@ def remove(site: ComputeHarness, name: str) -> None:
     site.settle()
 
 
-def test_a_boot_that_dies_at_any_step_ends_well(small: ComputeHarness) -> None:
+def test_boot_recovers_from_a_crash_at_any_step(small: ComputeHarness) -> None:
     def check(name: str) -> None:
         check_one(small, name)
         remove(small, name)
@@ -67,7 +72,7 @@ def test_a_boot_that_dies_at_any_step_ends_well(small: ComputeHarness) -> None:
     assert each_step(small, small.begin, check) >= 7
 
 
-def test_a_removal_that_dies_at_any_step_leaves_nothing(small: ComputeHarness) -> None:
+def test_delete_recovers_from_a_crash_at_any_step(small: ComputeHarness) -> None:
     def begin() -> str:
         name = str(small.boot()["id"])
         small.call("DELETE", f"/servers/{name}")
@@ -81,7 +86,7 @@ def test_a_removal_that_dies_at_any_step_leaves_nothing(small: ComputeHarness) -
     assert each_step(small, begin, check) >= 3
 
 
-def test_an_attachment_that_dies_at_any_step_ends_well(small: ComputeHarness) -> None:
+def test_attach_recovers_from_a_crash_at_any_step(small: ComputeHarness) -> None:
     name = str(small.boot()["id"])
     path = f"/servers/{name}/os-volume_attachments"
     volume = small.volumes.add()
@@ -101,7 +106,7 @@ def test_an_attachment_that_dies_at_any_step_ends_well(small: ComputeHarness) ->
 
 
 @pytest.mark.long
-def test_a_move_that_dies_at_any_step_ends_well(small: ComputeHarness) -> None:
+def test_migration_recovers_from_a_crash_at_any_step(small: ComputeHarness) -> None:
     name = str(small.boot()["id"])
 
     def begin() -> str:
@@ -117,7 +122,7 @@ def test_a_move_that_dies_at_any_step_ends_well(small: ComputeHarness) -> None:
     assert each_step(small, begin, check) >= 3
 
 
-def test_a_boot_that_is_removed_while_it_is_made_leaves_nothing(small: ComputeHarness) -> None:
+def test_deleting_a_building_server_leaks_nothing(small: ComputeHarness) -> None:
     for step in (1, 3, 5):
         name = small.begin()
         small.die_at(step)
@@ -128,7 +133,7 @@ def test_a_boot_that_is_removed_while_it_is_made_leaves_nothing(small: ComputeHa
 
 
 @pytest.mark.long
-def test_a_host_that_does_nothing_gives_everything_back_at_the_deadline(
+def test_boot_on_unresponsive_host_fails_at_the_deadline(
     small: ComputeHarness,
 ) -> None:
     for api in small.apis.values():
@@ -142,8 +147,8 @@ def test_a_host_that_does_nothing_gives_everything_back_at_the_deadline(
     assert "could not be built" in row["fault"]["message"]
 
 
-def test_a_host_that_dies_while_a_server_boots_is_not_waited_for(small: ComputeHarness) -> None:
-    """Half a minute of silence ends it with a clear fault, and what was made is given back."""
+def test_boot_fails_early_when_its_host_dies(small: ComputeHarness) -> None:
+    """After 30 seconds without a report, the boot fails and releases its resources."""
     for api in small.apis.values():
         api.down = True
     name = small.begin()
@@ -165,12 +170,12 @@ def test_a_host_that_dies_while_a_server_boots_is_not_waited_for(small: ComputeH
     assert small.volumes.held == {}
 
 
-def test_a_machine_that_slept_finds_its_hosts_alive(small: ComputeHarness) -> None:
-    """Whatever they had to tell meanwhile, nobody heard it: a boot goes on when the lid is opened again."""
+def test_hosts_are_not_considered_dead_after_a_suspend(small: ComputeHarness) -> None:
+    """No reports arrive while the machine sleeps, so the boot must continue on resume."""
     with small.at_work() as call_hosts:
         name = small.begin()
         small.wait_for(lambda: small.show(name)["OS-EXT-STS:task_state"] == "spawning")
-        small.run(asyncio.sleep(0.1))  # it waits for its host
+        small.run(asyncio.sleep(0.1))  # The job is now waiting for its host.
         small.env.advance(800)
         small.service.reported.wake(name)
         small.run(asyncio.sleep(0.05))

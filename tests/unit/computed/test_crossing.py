@@ -1,4 +1,7 @@
-"""Actions and reports that cross each other: who comes late undoes nothing, and nobody waits for ever."""
+"""Tests of races between server actions and host reports.
+
+A late operation must not undo a newer one or wait forever.
+"""
 
 from __future__ import annotations
 
@@ -25,19 +28,23 @@ from tests.support.identity_harness import Reply, reply_of
 
 
 def machine_of(site: ComputeHarness, name: str) -> Machine:
-    return next(one.machines[name] for one in site.fakes.values() if name in one.machines)
+    return next(
+        hypervisor.machines[name]
+        for hypervisor in site.fakes.values()
+        if name in hypervisor.machines
+    )
 
 
-def test_a_hard_reboot_brings_back_no_disk_that_is_being_detached(small: ComputeHarness) -> None:
-    """A guest that lets go of nothing is rebooted for just that reason."""
+def test_hard_reboot_does_not_reattach_a_detaching_disk(small: ComputeHarness) -> None:
+    """Users reboot a guest precisely because it does not release the disk."""
     name, volume = small.boot()["id"], small.volumes.add()
     path = f"/servers/{name}/os-volume_attachments"
     small.call("POST", path, {"volumeAttachment": {"volumeId": volume.id}})
     small.settle()
 
     def unplugged() -> bool:
-        held = small.volumes.do(lambda db: servers.disks_of(db, name))
-        return [one["connection"] for one in held if not one["hidden"]] == [None]
+        disk_rows = small.volumes.do(lambda db: servers.disks_of(db, name))
+        return [disk["connection"] for disk in disk_rows if not disk["hidden"]] == [None]
 
     with small.at_work() as call_hosts:
         assert small.call("DELETE", f"{path}/{volume.id}").status == 202
@@ -52,22 +59,24 @@ def test_a_hard_reboot_brings_back_no_disk_that_is_being_detached(small: Compute
     assert small.volumes.held[volume.id].status == "available"
 
 
-def test_a_volume_that_is_being_detached_does_not_go_with_its_server(small: ComputeHarness) -> None:
-    """It was to go with it once, and its user has had it taken out before."""
+def test_detaching_volume_is_not_deleted_with_its_server(small: ComputeHarness) -> None:
+    """The user's earlier detach overrides `delete_on_termination`."""
     name, volume = small.boot()["id"], small.volumes.add()
     path = f"/servers/{name}/os-volume_attachments"
-    asked = {"volumeId": volume.id, "delete_on_termination": True}
-    small.call("POST", path, {"volumeAttachment": asked})
+    attachment = {"volumeId": volume.id, "delete_on_termination": True}
+    small.call("POST", path, {"volumeAttachment": attachment})
     small.settle()
     assert small.call("DELETE", f"{path}/{volume.id}").status == 202
     assert small.call("DELETE", f"/servers/{name}").status == 204
     small.settle()
-    assert {one.id: one.status for one in small.volumes.held.values()} == {volume.id: "available"}
+    assert {remaining.id: remaining.status for remaining in small.volumes.held.values()} == {
+        volume.id: "available"
+    }
 
 
 @pytest.mark.parametrize("end", ["delete", "reset"])
-def test_an_image_that_is_done_outlives_its_server(small: ComputeHarness, end: str) -> None:
-    """Whoever sees it active deletes the server, a moment before the job that made the image has ended."""
+def test_active_image_survives_deletion_of_its_server(small: ComputeHarness, end: str) -> None:
+    """The client sees the image active and deletes the server before the job ends."""
     name = small.boot()["id"]
     jobs = servers.JOBS.table.name
     small._execute(
@@ -76,8 +85,8 @@ def test_an_image_that_is_done_outlives_its_server(small: ComputeHarness, end: s
     )
     with small.at_work() as call_hosts:
         call_hosts()
-        asked = {"createImage": {"name": "kept"}}
-        image_id = small.call("POST", f"/servers/{name}/action", asked).body["image_id"]
+        action = {"createImage": {"name": "kept"}}
+        image_id = small.call("POST", f"/servers/{name}/action", action).body["image_id"]
         small.wait_for(lambda: small.images.held[image_id].status == "active")
     small._execute("DROP TRIGGER late")
     if end == "delete":
@@ -89,16 +98,16 @@ def test_an_image_that_is_done_outlives_its_server(small: ComputeHarness, end: s
     assert small.volumes.snapshots == {}
 
 
-def test_what_is_detached_while_it_is_attached_is_not_waited_for(small: ComputeHarness) -> None:
-    """Its machine never has it, so whatever moves the server would wait for minutes."""
+def test_detach_cancels_a_pending_attach(small: ComputeHarness) -> None:
+    """The guest never gets the device, so later operations would wait for minutes."""
     name, volume = small.boot()["id"], small.volumes.add()
     path, nics = f"/servers/{name}/os-volume_attachments", f"/servers/{name}/os-interface"
     small.call("POST", path, {"volumeAttachment": {"volumeId": volume.id}})
-    asked = small.call("POST", nics, {"interfaceAttachment": {"net_id": NETWORK}})
-    port_id = asked.body["interfaceAttachment"]["port_id"]
-    for one in (f"{path}/{volume.id}", f"{nics}/{port_id}"):
-        assert small.call("DELETE", one).status == 202
-    waiting = {one["kind"] for one in small.volumes.rows(servers.JOBS.table)}
+    reply = small.call("POST", nics, {"interfaceAttachment": {"net_id": NETWORK}})
+    port_id = reply.body["interfaceAttachment"]["port_id"]
+    for device_path in (f"{path}/{volume.id}", f"{nics}/{port_id}"):
+        assert small.call("DELETE", device_path).status == 202
+    waiting = {job["kind"] for job in small.volumes.rows(servers.JOBS.table)}
     assert waiting == {"disk.detach", "nic.detach"}
     small.settle()
     assert small.volumes.held[volume.id].status == "available"
@@ -106,8 +115,8 @@ def test_what_is_detached_while_it_is_attached_is_not_waited_for(small: ComputeH
     assert len(machine_of(small, name).disks) == 1
 
 
-def test_a_host_that_has_lost_its_memory_reboots_nobody(small: ComputeHarness) -> None:
-    """Its data directory was put back to an older copy, say."""
+def test_agent_with_lost_state_does_not_repeat_reboots(small: ComputeHarness) -> None:
+    """This can happen when its data directory is restored from an older copy."""
     name = small.boot()["id"]
     small.act(name, "reboot", {"type": "HARD"})
     host, boots = small.show(name)["OS-EXT-SRV-ATTR:host"], machine_of(small, name).boots
@@ -125,14 +134,19 @@ def test_a_host_that_has_lost_its_memory_reboots_nobody(small: ComputeHarness) -
 
 
 @pytest.mark.parametrize("lost", [True, False])
-def test_a_server_starts_with_a_disk_that_had_no_way(small: ComputeHarness, *, lost: bool) -> None:
-    """Its node has died, or what was done with it has failed. It never starts without: a machine that has found no disk does not look again."""
+def test_server_starts_only_after_its_disk_is_reconnected(
+    small: ComputeHarness, *, lost: bool
+) -> None:
+    """The disk lost its connection through a dead node or a failed operation.
+
+    A guest that boots without its disk does not look for it again.
+    """
     name = small.boot()["id"]
-    (held,) = small.volumes.attachments
-    table, name_of_row = (attachments.TABLE, held) if lost else (servers.DISKS, "")
+    (attachment_id,) = small.volumes.attachments
+    table, name_of_row = (attachments.TABLE, attachment_id) if lost else (servers.DISKS, "")
     if not lost:
         small.act(name, "os-stop")
-        (name_of_row,) = (one["id"] for one in small.volumes.rows(table))
+        (name_of_row,) = (disk["id"] for disk in small.volumes.rows(table))
     small.volumes.do(lambda db: rows.update(db, table, name_of_row, {"connection": None}))
     daemon: Any = small.volumes.service.nodes.exports("")
     plain, machine, starts = daemon.open, machine_of(small, name), list[tuple[str, ...]]()
@@ -142,7 +156,7 @@ def test_a_server_starts_with_a_disk_that_had_no_way(small: ComputeHarness, *, l
 
     async def open_late(*args: Any, **options: Any) -> Any:
         host.failing.clear()
-        for _ in range(50):  # in which the host does what it is told
+        for _ in range(50):  # Give the host time to act on its desired state.
             await asyncio.sleep(0.005)
         starts.append(machine.booted)
         return await plain(*args, **options)
@@ -150,13 +164,13 @@ def test_a_server_starts_with_a_disk_that_had_no_way(small: ComputeHarness, *, l
     daemon.open = open_late
     small.act(name, "reboot", {"type": "HARD"})
     assert small.status(name) == "ACTIVE"
-    assert [*starts, machine.booted] == [(held,), (held,)]
+    assert [*starts, machine.booted] == [(attachment_id,), (attachment_id,)]
     (row,) = small.volumes.rows(attachments.TABLE)
     assert row["connection"]["data"]["node"] == "node1"
 
 
-def test_reports_of_a_host_are_heard_in_order(small: ComputeHarness) -> None:
-    """That a machine is off, heard after that it runs, would stop it."""
+def test_host_reports_are_processed_in_order(small: ComputeHarness) -> None:
+    """Processing an old "stopped" report after "running" would stop the server."""
     name = small.boot()["id"]
     host = small.show(name)["OS-EXT-SRV-ATTR:host"]
     small.act(name, "os-stop")
@@ -169,16 +183,16 @@ def test_reports_of_a_host_are_heard_in_order(small: ComputeHarness) -> None:
 
     @contextlib.asynccontextmanager
     async def read() -> AsyncIterator[Connection]:
-        """The first one takes longer than the next."""
+        """Delay the first read, so that the second report could overtake it."""
         small.database.read = plain  # type: ignore[method-assign]
         await late.wait()
         async with plain() as db:
             yield db
 
-    def report(told: Any) -> asyncio.Future[Any]:
+    def report(host_report: Any) -> asyncio.Future[Any]:
         sent = {b"host": b"cloud.test", b"x-auth-token": small.token("service").encode()}
         request = Request("POST", f"/compute/host/{host}", "", sent)
-        request.body.feed(msgspec.json.encode(told))
+        request.body.feed(msgspec.json.encode(host_report))
         request.body.finish()
         return asyncio.ensure_future(small.app.handle(request))
 
@@ -187,7 +201,7 @@ def test_reports_of_a_host_are_heard_in_order(small: ComputeHarness) -> None:
         reports = [report(stopped), report(running)]
         await asyncio.wait(reports, timeout=0.1)
         late.set()
-        return [(await one).status for one in reports]
+        return [(await pending).status for pending in reports]
 
     with small.at_work():
         assert small.call("POST", f"/servers/{name}/action", {"os-start": None}).status == 202
@@ -197,10 +211,10 @@ def test_reports_of_a_host_are_heard_in_order(small: ComputeHarness) -> None:
 
 
 @pytest.mark.parametrize("state", ["error", "active"])
-def test_a_state_set_by_hand_ends_a_build_and_keeps_nothing(
+def test_reset_state_cancels_a_build_and_frees_its_resources(
     small: ComputeHarness, state: str
 ) -> None:
-    """A volume of the user's is free again, and nobody can start what was never built."""
+    """The user's volume is available again, and the unbuilt server cannot be started."""
     volume = small.volumes.add()
     disks = [
         {"boot_index": 0, "uuid": IMAGE, "source_type": "image", "destination_type": "local"},
@@ -218,8 +232,7 @@ def test_a_state_set_by_hand_ends_a_build_and_keeps_nothing(
     assert (small.volumes.attachments, small.networks.ports) == ({}, {})
 
 
-def test_a_state_set_by_hand_leaves_devices_alone(small: ComputeHarness) -> None:
-    """What is being attached is attached."""
+def test_reset_state_does_not_cancel_a_volume_attach(small: ComputeHarness) -> None:
     name, volume = small.boot()["id"], small.volumes.add()
     path = f"/servers/{name}/os-volume_attachments"
     small.call("POST", path, {"volumeAttachment": {"volumeId": volume.id}})
@@ -227,13 +240,13 @@ def test_a_state_set_by_hand_leaves_devices_alone(small: ComputeHarness) -> None
     assert small.volumes.held[volume.id].status == "in-use"
 
 
-def test_a_state_set_by_hand_leaves_room_for_one_server(small: ComputeHarness) -> None:
-    """Amid a resize, and after one that nobody has confirmed: there is no way back any more for which something would be kept."""
+def test_reset_state_leaves_one_claim_after_a_resize(small: ComputeHarness) -> None:
+    """During a resize or before its confirmation, a reset makes reverting impossible."""
     name = small.boot()["id"]
 
     def claimed() -> int:
-        found = small.admin("GET", "/os-hypervisors/statistics", version="2.80").body
-        return int(found["hypervisor_statistics"]["vcpus_used"])
+        body = small.admin("GET", "/os-hypervisors/statistics", version="2.80").body
+        return int(body["hypervisor_statistics"]["vcpus_used"])
 
     for settles in (False, True):
         small.call("POST", f"/servers/{name}/action", {"resize": {"flavorRef": "2"}})
@@ -245,26 +258,26 @@ def test_a_state_set_by_hand_leaves_room_for_one_server(small: ComputeHarness) -
     assert small.show(name)["flavor"]["original_name"] == "f2"
 
 
-def test_of_two_reboots_the_last_one_counts(small: ComputeHarness) -> None:
-    """The first one is not waited for any more, so that nobody gives up in its name what the second one wants."""
+def test_second_reboot_supersedes_the_first(small: ComputeHarness) -> None:
+    """The first job ends, so that its timeout cannot undo the second reboot."""
     name = small.boot()["id"]
     for kind in ("SOFT", "HARD"):
-        asked = {"reboot": {"type": kind}}
-        assert small.call("POST", f"/servers/{name}/action", asked).status == 202
+        action = {"reboot": {"type": kind}}
+        assert small.call("POST", f"/servers/{name}/action", action).status == 202
     assert small.run(small._pending()) == 1
     small.settle()
     assert small.status(name) == "ACTIVE"
     done = small.call("GET", f"/servers/{name}/os-instance-actions").body["instanceActions"]
-    assert [one["message"] for one in done if one["action"] == "reboot"] == [None, "Error"]
+    assert [entry["message"] for entry in done if entry["action"] == "reboot"] == [None, "Error"]
 
 
-def test_a_volume_that_is_opened_late_is_not_served_for_ever(small: ComputeHarness) -> None:
-    """Its server was deleted meanwhile, which closed what was not open yet."""
+def test_export_opened_after_server_deletion_is_closed(small: ComputeHarness) -> None:
+    """The deletion closed the export before the delayed open had completed."""
     daemon: Any = small.volumes.service.nodes.exports("")
-    plain, asked, late = daemon.open, asyncio.Event(), asyncio.Event()
+    plain, open_started, late = daemon.open, asyncio.Event(), asyncio.Event()
 
     async def open_late(*args: Any, **options: Any) -> Any:
-        asked.set()
+        open_started.set()
         await late.wait()
         return await plain(*args, **options)
 
@@ -272,7 +285,7 @@ def test_a_volume_that_is_opened_late_is_not_served_for_ever(small: ComputeHarne
     with small.at_work() as call_hosts:
         call_hosts()
         name = small.begin()
-        small.run(asked.wait())
+        small.run(open_started.wait())
         assert small.call("DELETE", f"/servers/{name}").status == 204
         small.wait_for(lambda: "export.close" in small.steps.names)
         late.set()
@@ -282,19 +295,19 @@ def test_a_volume_that_is_opened_late_is_not_served_for_ever(small: ComputeHarne
     assert small.status(name) == "gone"
 
 
-def test_an_order_that_is_given_meanwhile_is_not_forgotten(small: ComputeHarness) -> None:
-    """A volume grows just when a job wants the machine started: the guest hears of both."""
+def test_concurrent_power_orders_are_both_kept(small: ComputeHarness) -> None:
+    """A disk resize is ordered just as a job requests a start; the guest gets both."""
     name = small.boot()["id"]
     plain = small.database.write
 
     async def order(kind: str) -> None:
         async with plain() as db:
-            wish = servers.power_request_columns(await servers.get(db, name), "running", kind)
-            await servers.change(db, small.service, name, **wish)
+            columns = servers.power_request_columns(await servers.get(db, name), "running", kind)
+            await servers.change(db, small.service, name, **columns)
 
     @contextlib.asynccontextmanager
     async def write() -> AsyncIterator[Connection]:
-        """Somebody else comes first."""
+        """Let a competing write commit first."""
         small.database.write = plain  # type: ignore[method-assign]
         await order("resize_disk")
         async with plain() as db:
@@ -305,24 +318,24 @@ def test_an_order_that_is_given_meanwhile_is_not_forgotten(small: ComputeHarness
         small.database.write = write  # type: ignore[method-assign]
         await ServerJob(small.service, work).wish("running", "start")
         async with small.database.read() as db:
-            return [one["kind"] for one in (await servers.get(db, name))["orders"]]
+            return [entry["kind"] for entry in (await servers.get(db, name))["orders"]]
 
     assert small.run(start()) == ["resize_disk", "start"]
 
 
 def claimed(site: ComputeHarness) -> int:
-    found = site.admin("GET", "/os-hypervisors/statistics", version="2.80").body
-    return int(found["hypervisor_statistics"]["vcpus_used"])
+    body = site.admin("GET", "/os-hypervisors/statistics", version="2.80").body
+    return int(body["hypervisor_statistics"]["vcpus_used"])
 
 
 @pytest.mark.parametrize("resized", [True, False])
-def test_a_state_set_by_hand_ends_a_move_and_keeps_one_claim(
+def test_reset_state_ends_a_resize_and_keeps_one_claim(
     small: ComputeHarness, *, resized: bool
 ) -> None:
-    """Nobody can confirm or revert it any more, and hosts would be full of what nobody has."""
+    """The resize can no longer be confirmed or reverted, so a claim would leak."""
     name = small.boot()["id"]
-    asked = {"resize": {"flavorRef": "2"}}
-    assert small.call("POST", f"/servers/{name}/action", asked).status == 202
+    action = {"resize": {"flavorRef": "2"}}
+    assert small.call("POST", f"/servers/{name}/action", action).status == 202
     if resized:
         small.settle()
         assert small.status(name) == "VERIFY_RESIZE"
@@ -332,27 +345,29 @@ def test_a_state_set_by_hand_ends_a_move_and_keeps_one_claim(
     assert small.status(name) == "ACTIVE"
     host = small.show(name)["OS-EXT-SRV-ATTR:host"]
     used = small.admin("GET", "/os-hypervisors/detail", version="2.80").body["hypervisors"]
-    assert [one["hypervisor_hostname"] for one in used if one["vcpus_used"]] == [host]
+    assert [
+        hypervisor["hypervisor_hostname"] for hypervisor in used if hypervisor["vcpus_used"]
+    ] == [host]
     assert small.act(name, "reboot", {"type": "HARD"}).status == 202
     assert machine_of(small, name).power == "running"
 
 
-def test_a_reboot_leads_out_of_a_rescue_that_was_ended_by_hand(small: ComputeHarness) -> None:
-    """A server whose state says nothing of a rescue cannot be unrescued."""
+def test_reboot_leaves_rescue_mode_after_reset_state(small: ComputeHarness) -> None:
+    """A server that is no longer in the rescued state cannot be unrescued."""
     name = small.boot()["id"]
-    own = machine_of(small, name).domain.disks
+    original_disks = machine_of(small, name).domain.disks
     small.act(name, "rescue", {})
     small.act(name, "os-resetState", {"state": "active"}, who="admin")
     small.act(name, "reboot", {"type": "HARD"})
     assert small.status(name) == "ACTIVE"
-    assert machine_of(small, name).domain.disks == own
+    assert machine_of(small, name).domain.disks == original_disks
     assert len(small.volumes.held) == 1
 
 
-def test_a_state_set_by_hand_ends_a_rebuild_and_its_disk(small: ComputeHarness) -> None:
-    """It would be plugged in beside the old one at the next start, under the same name, and nothing would start any more."""
+def test_reset_state_cancels_a_rebuild_and_deletes_its_disk(small: ComputeHarness) -> None:
+    """The new disk would share the old one's device name and prevent every start."""
     name = small.boot()["id"]
-    own = machine_of(small, name).domain.disks
+    original_disks = machine_of(small, name).domain.disks
     other = "11111111-0000-4000-8000-000000000002"
     small.images.add(other, name="other", properties={"hw_firmware_type": "uefi"})
     rebuild = {"rebuild": {"imageRef": other}}
@@ -360,17 +375,17 @@ def test_a_state_set_by_hand_ends_a_rebuild_and_its_disk(small: ComputeHarness) 
     small.act(name, "os-resetState", {"state": "active"}, who="admin")
     small.act(name, "reboot", {"type": "HARD"})
     assert small.status(name) == "ACTIVE"
-    assert machine_of(small, name).domain.disks == own
+    assert machine_of(small, name).domain.disks == original_disks
     assert machine_of(small, name).domain.firmware == ""
     assert small.show(name)["image"]["id"] == IMAGE
     assert len(small.volumes.held) == 1
 
 
 @pytest.mark.parametrize("state", ["active", "error"])
-def test_a_shelved_server_whose_state_was_set_by_hand_comes_back(
+def test_shelved_server_can_be_unshelved_after_reset_state(
     small: ComputeHarness, state: str
 ) -> None:
-    """On no host nothing else can be done with it, and its disk is all there."""
+    """Without a host no other action is possible, and its disk is intact."""
     name = small.boot()["id"]
     small.act(name, "shelve")
     small.act(name, "os-resetState", {"state": state}, who="admin")
@@ -381,28 +396,33 @@ def test_a_shelved_server_whose_state_was_set_by_hand_comes_back(
 
 
 def boot_together(site: ComputeHarness, *disks: dict[str, Any]) -> list[Reply]:
-    """A server for each disk: all requests have looked up what they name before the first one writes."""
-    own = {"boot_index": 0, "uuid": IMAGE, "source_type": "image", "destination_type": "local"}
-    writer, asked = site.database._writing, list[asyncio.Task[Any]]()
+    """Create a server per disk, with all lookups done before the first write."""
+    root_disk = {
+        "boot_index": 0,
+        "uuid": IMAGE,
+        "source_type": "image",
+        "destination_type": "local",
+    }
+    writer, request_tasks = site.database._writing, list[asyncio.Task[Any]]()
     site.run(writer.__aenter__())
     for disk in disks:
         server = {"name": "one", "flavorRef": "1", "imageRef": IMAGE}
-        body = {"server": {**server, "block_device_mapping_v2": [own, disk]}}
+        body = {"server": {**server, "block_device_mapping_v2": [root_disk, disk]}}
         sent = {b"host": b"cloud.test", b"x-auth-token": site.token("demo").encode()}
         sent[b"content-type"] = b"application/json"
         request = Request("POST", "/compute/v2.1/servers", "", sent)
         request.body.feed(msgspec.json.encode(body))
         request.body.finish()
-        asked.append(site.loop.create_task(site.app.handle(request)))
-        site.wait_for(lambda: sum(map(len, writer._waiting.values())) == len(asked))
+        request_tasks.append(site.loop.create_task(site.app.handle(request)))
+        site.wait_for(lambda: sum(map(len, writer._waiting.values())) == len(request_tasks))
     site.run(writer.__aexit__())
-    return [reply_of(site.run(one)) for one in asked]
+    return [reply_of(site.run(task)) for task in request_tasks]
 
 
-def test_of_two_servers_with_one_volume_the_second_is_refused_at_once(
+def test_second_concurrent_boot_with_same_volume_is_rejected(
     small: ComputeHarness,
 ) -> None:
-    """Nothing is left of it, and that it wanted the volume to go with it means nothing."""
+    """The rejected server leaves nothing, and its `delete_on_termination` is ignored."""
     volume = small.volumes.add()
     disk = {"uuid": volume.id, "source_type": "volume", "destination_type": "volume"}
     first, second = boot_together(small, disk, {**disk, "delete_on_termination": True})
@@ -412,4 +432,6 @@ def test_of_two_servers_with_one_volume_the_second_is_refused_at_once(
     assert (server["status"], small.volumes.held[volume.id].status) == ("ACTIVE", "in-use")
     assert small.call("DELETE", f"/servers/{server['id']}").status == 204
     small.settle()
-    assert {one.id: one.status for one in small.volumes.held.values()} == {volume.id: "available"}
+    assert {remaining.id: remaining.status for remaining in small.volumes.held.values()} == {
+        volume.id: "available"
+    }

@@ -1,4 +1,4 @@
-"""A guest that nobody turned off is started again; `down` gives guests the time that they need."""
+"""Tests of restarting crashed guests and of graceful guest shutdown."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ def site(tmp_path: Path) -> Iterator[AgentSite]:
 
 
 def found(site: AgentSite, power: str) -> tuple[str, Machine]:
-    """A server that is to run, and its machine as the next agent finds it; boots and verbs count from here."""
+    """Boot a server, set its machine's power state and reset the call counters."""
     server = site.boot()["id"]
     machine = site.fake.machines[server]
     machine.power, machine.boots = power, 0
@@ -37,7 +37,9 @@ def found(site: AgentSite, power: str) -> tuple[str, Machine]:
 
 
 @pytest.mark.parametrize(("power", "after"), [(CRASHED, RUNNING), (STOPPED, STOPPED)])
-def test_only_who_powered_himself_off_stays_off(site: AgentSite, power: str, after: str) -> None:
+def test_crashed_guest_restarts_but_powered_off_guest_does_not(
+    site: AgentSite, power: str, after: str
+) -> None:
     _, machine = found(site, power)
     site.start()
     site.wait(10)
@@ -45,7 +47,7 @@ def test_only_who_powered_himself_off_stays_off(site: AgentSite, power: str, aft
 
 
 def test_after_a_power_cut_guests_boot_a_few_at_a_time(site: AgentSite) -> None:
-    """Where processors are emulated; all have their turn."""
+    """The limit matters on hosts with emulated CPUs. Every guest starts eventually."""
     site.boot(min_count=6, max_count=6)
     machines = site.fake.machines.values()
     for machine in machines:
@@ -54,11 +56,11 @@ def test_after_a_power_cut_guests_boot_a_few_at_a_time(site: AgentSite) -> None:
     running = []
     for seconds in (BOOT_S - 0.5, BOOT_S, BOOT_S):
         site.wait(seconds)
-        running.append(sum(one.power == RUNNING for one in machines))
+        running.append(sum(guest.power == RUNNING for guest in machines))
     assert running == [2, 4, 6]
 
 
-def test_a_guest_that_ends_again_and_again_is_started_more_and_more_rarely(site: AgentSite) -> None:
+def test_repeatedly_crashing_guest_is_restarted_with_backoff(site: AgentSite) -> None:
     _, machine = found(site, CRASHED)
     site.start()
     for _ in range(600):
@@ -68,8 +70,8 @@ def test_a_guest_that_ends_again_and_again_is_started_more_and_more_rarely(site:
     assert machine.boots == len(RESTART_S)
 
 
-def test_a_guest_whose_disks_come_late_starts_as_soon_as_they_are_there(site: AgentSite) -> None:
-    """After a power cut storage may take a while. What could not be started has not ended again."""
+def test_guest_starts_as_soon_as_its_disks_are_available(site: AgentSite) -> None:
+    """Storage can be slow after a power cut. A failed start does not count as a crash."""
     _, machine = found(site, CRASHED)
     site.fake.failing["start"] = Unavailable("Away", "the disk is not served yet")
     site.start()
@@ -80,8 +82,8 @@ def test_a_guest_whose_disks_come_late_starts_as_soon_as_they_are_there(site: Ag
 
 
 @pytest.mark.parametrize(("deaf_s", "verb"), [(20, "shutdown"), (1000, "stop")])
-def test_guests_are_asked_until_they_hear_and_have_a_minute(deaf_s: int, verb: str) -> None:
-    """One that is still booting does not hear the power button."""
+def test_shutdown_is_repeated_for_up_to_a_minute(deaf_s: int, verb: str) -> None:
+    """A guest that is still booting ignores the power button."""
 
     async def work(world: World) -> None:
         fake = FakeHypervisor(world.env(), CAPACITY)
@@ -97,8 +99,8 @@ def test_guests_are_asked_until_they_hear_and_have_a_minute(deaf_s: int, verb: s
     run(work)
 
 
-def test_a_guest_that_goes_while_it_is_asked_keeps_no_other_running() -> None:
-    """libvirt answers for it with an error. One that is paused hears nothing, and goes as well."""
+def test_shutdown_error_for_one_guest_does_not_affect_others() -> None:
+    """libvirt returns an error for an exiting guest. A paused guest is force-stopped."""
 
     async def work(world: World) -> None:
         fake = FakeHypervisor(world.env(), CAPACITY)
@@ -110,14 +112,14 @@ def test_a_guest_that_goes_while_it_is_asked_keeps_no_other_running() -> None:
         fake.failing["shutdown"] = Unavailable("Gone", "Unable to read from monitor")
         asyncio.get_running_loop().call_later(1, fake.failing.clear)
         await stop_all(fake)
-        assert {one.power for one in fake.machines.values()} == {STOPPED}
+        assert {machine.power for machine in fake.machines.values()} == {STOPPED}
         assert fake.verbs == {"shutdown": 2, "stop": 1}
 
     run(work)
 
 
-def test_a_server_that_is_to_be_off_is_off_however_it_came_to_that(site: AgentSite) -> None:
-    """After a power cut nobody knows any more who turned it off."""
+def test_stopped_server_stays_stopped_after_a_power_cut(site: AgentSite) -> None:
+    """After a power cut, the hypervisor reports the stopped machine as crashed."""
     server, machine = found(site, RUNNING)
     site.act(server, "os-stop")
     machine.power = CRASHED
@@ -126,8 +128,8 @@ def test_a_server_that_is_to_be_off_is_off_however_it_came_to_that(site: AgentSi
     assert (site.told().power, machine.boots) == (STOPPED, 0)
 
 
-def test_a_guest_is_asked_each_time_that_it_is_to_power_itself_off(site: AgentSite) -> None:
-    """One that did not hear a reboot was reset. When it is stopped later it has its time again, and loses nothing."""
+def test_each_stop_gets_a_new_graceful_shutdown(site: AgentSite) -> None:
+    """A guest that ignored a soft reboot still gets its grace period on a later stop."""
     (server, machine), verbs = found(site, RUNNING), site.fake.verbs
     site.fake.deaf = {server}
     site.start()
@@ -142,13 +144,13 @@ def test_a_guest_is_asked_each_time_that_it_is_to_power_itself_off(site: AgentSi
     assert (machine.power, verbs["shutdown"], verbs["stop"]) == (STOPPED, 2, 1)
 
 
-def test_guests_are_looked_after_on_a_full_disk(site: AgentSite, tmp_path: Path) -> None:
-    """What was carried out is written down as soon as there is room, and nothing is done twice meanwhile."""
+def test_agent_keeps_working_on_a_full_disk(site: AgentSite, tmp_path: Path) -> None:
+    """Completed orders are saved once there is space, and none is repeated meanwhile."""
     server, machine = found(site, RUNNING)
     site.orders_file, site.line.lost = tmp_path / "state" / "orders.json", {"POST"}
     site.start()
     site.ask(server, "reboot", {"type": "HARD"})
-    site.wait(5)  # the API goes on asking for it
+    site.wait(5)  # The API keeps requesting the reboot.
     site.line.lost = set()
     site.wait(2)
     assert (machine.boots, site.told().order_done) == (1, 2)
@@ -157,8 +159,8 @@ def test_guests_are_looked_after_on_a_full_disk(site: AgentSite, tmp_path: Path)
     assert Orders(site.orders_file).done == {server: 2}
 
 
-def test_a_guest_has_its_time_from_when_it_has_heard(site: AgentSite) -> None:
-    """Its agent did not answer for a minute, and only then the power button was pressed."""
+def test_grace_period_starts_when_shutdown_is_delivered(site: AgentSite) -> None:
+    """The guest agent blocks for a minute before the power button is pressed."""
 
     class Late(FakeHypervisor):
         async def shutdown(self, server_id: str) -> None:

@@ -1,4 +1,4 @@
-"""What the UEFI of a server remembers is wherever the server is, and goes with it."""
+"""Tests that UEFI variables follow a server and are deleted with it."""
 
 from __future__ import annotations
 
@@ -22,11 +22,11 @@ VARIABLES = b"Boot0001: debian" + b"\xff" * 500_000
 
 @pytest.fixture
 def name(site: ComputeHarness) -> str:
-    """A server with UEFI, whose guest has chosen what to boot from."""
+    """Return the ID of a UEFI server whose guest has set a boot entry."""
     site.images.add(UEFI, name="uefi", properties={"hw_firmware_type": "uefi"})
-    made = str(site.boot(imageRef=UEFI)["id"])
-    file_of(site, made).write_bytes(VARIABLES)
-    return made
+    server_id = str(site.boot(imageRef=UEFI)["id"])
+    file_of(site, server_id).write_bytes(VARIABLES)
+    return server_id
 
 
 def file_of(site: ComputeHarness, name: str) -> Path:
@@ -34,7 +34,7 @@ def file_of(site: ComputeHarness, name: str) -> Path:
     return site.directory / f"files-{host}" / f"{name}.nvram"
 
 
-def test_a_server_that_moves_boots_as_its_guest_wanted(site: ComputeHarness, name: str) -> None:
+def test_uefi_variables_survive_migration(site: ComputeHarness, name: str) -> None:
     before = file_of(site, name)
     assert site.act(name, "migrate", who="admin").status == 202
     assert site.act(name, "confirmResize").status == 204
@@ -42,10 +42,10 @@ def test_a_server_that_moves_boots_as_its_guest_wanted(site: ComputeHarness, nam
     assert file_of(site, name).read_bytes() == VARIABLES
 
 
-def test_a_server_that_was_on_no_host_too(site: ComputeHarness, name: str) -> None:
+def test_uefi_variables_survive_shelving(site: ComputeHarness, name: str) -> None:
     before = file_of(site, name)
     site.act(name, "shelve")
-    before.unlink()  # as the hypervisor does
+    before.unlink()  # The hypervisor would delete the file.
     site.act(name, "unshelve")
     assert file_of(site, name).read_bytes() == VARIABLES
     site.call("DELETE", f"/servers/{name}")
@@ -53,8 +53,8 @@ def test_a_server_that_was_on_no_host_too(site: ComputeHarness, name: str) -> No
     assert site.volumes.do(lambda db: rows.fetch_all(db, sa.select(servers.FIRMWARE))) == []
 
 
-def test_only_the_host_that_a_server_is_on_speaks_of_it(site: ComputeHarness, name: str) -> None:
-    """One that was given up for dead, and comes back, has old news."""
+def test_only_the_current_host_can_access_uefi_variables(site: ComputeHarness, name: str) -> None:
+    """A host that returns after being considered dead has stale variables."""
     here = site.show(name)["OS-EXT-SRV-ATTR:host"]
     for host in site.fakes:
         path = f"/compute/host/{host}/firmware/{name}"
@@ -63,8 +63,8 @@ def test_only_the_host_that_a_server_is_on_speaks_of_it(site: ComputeHarness, na
             assert reply_of(site.run(site.app.handle(request))).status == status
 
 
-def test_what_would_fill_a_host_is_not_unpacked(site: ComputeHarness, name: str) -> None:
-    """Another host has packed it; the guest starts without."""
+def test_oversized_uefi_variables_are_not_decompressed(site: ComputeHarness, name: str) -> None:
+    """Another host supplied the data. The guest starts without its variables."""
     before = file_of(site, name)
     site.act(name, "shelve")
     before.unlink()

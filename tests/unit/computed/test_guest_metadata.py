@@ -38,7 +38,7 @@ def drive_of(site: ComputeHarness, server_id: str) -> dict[str, bytes]:
 
 @pytest.fixture(scope="module")
 def server(shared: ComputeHarness) -> str:
-    """A server with local disks, a tagged volume, a tagged interface and a config drive."""
+    """Boot a server with local disks, a tagged volume and NIC, and a config drive."""
     flavor = {"name": "e", "id": "e", "ram": 64, "vcpus": 1, "disk": 1, "swap": 64}
     shared.admin("POST", "/flavors", {"flavor": flavor | {"OS-FLV-EXT-DATA:ephemeral": 1}})
     volume = {"source_type": "blank", "destination_type": "volume", "volume_size": 1, "tag": "db"}
@@ -105,7 +105,7 @@ def test_ec2_tree(shared: ComputeHarness, server: str) -> None:
         assert "public-keys" not in tree
 
 
-def test_tags_seed_and_vendor_data(shared: ComputeHarness, server: str) -> None:
+def test_device_tags_random_seed_and_vendor_data(shared: ComputeHarness, server: str) -> None:
     first, second = (get(shared, server, "openstack/latest/meta_data.json").body for _ in range(2))
     disk, nic = first["devices"]
     assert (disk["tags"], disk["serial"] in shared.volumes.held) == (["db"], True)

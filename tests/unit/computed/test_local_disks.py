@@ -1,4 +1,4 @@
-"""Ephemeral and swap disks are formatted once, and CD-ROM mappings become CD-ROMs."""
+"""Tests of formatting ephemeral and swap disks, and of CD-ROM mappings."""
 
 from __future__ import annotations
 

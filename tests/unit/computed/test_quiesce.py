@@ -1,4 +1,4 @@
-"""Images of running servers are taken while the guest is frozen, and the guest always thaws."""
+"""Tests that guests are frozen for image snapshots and always thawed."""
 
 from __future__ import annotations
 
@@ -17,7 +17,10 @@ both_backings = pytest.mark.parametrize("on_volumes", [False, True], ids=["image
 
 
 class Server:
-    """A running server. `frozen_at_snapshot` has the guest's state at each volume snapshot."""
+    """Running server for quiesce tests.
+
+    `frozen_at_snapshot` has the guest's state at each volume snapshot.
+    """
 
     def __init__(self, site: ComputeHarness, properties: dict[str, str], on_volumes: bool) -> None:
         self.site = site

@@ -1,4 +1,4 @@
-"""Wanted and observed become steps; steps lead to what is wanted, from everywhere, and then there are none."""
+"""Tests that reconciliation converges from any observed to the desired state."""
 
 from __future__ import annotations
 
@@ -42,8 +42,10 @@ def domain(
         f"instance-{name}",
         512,
         1,
-        disks=tuple(Disk(f"v{one}", one, f"vd{one}", one) for one in disks),
-        interfaces=tuple(Interface(one, "fa:16:3e:00:00:01", f"tap{one}") for one in nics),
+        disks=tuple(Disk(f"v{disk_id}", disk_id, f"vd{disk_id}", disk_id) for disk_id in disks),
+        interfaces=tuple(
+            Interface(port_id, "fa:16:3e:00:00:01", f"tap{port_id}") for port_id in nics
+        ),
     )
 
 
@@ -51,43 +53,43 @@ def wanted(*servers: DesiredServer) -> DesiredHostState:
     return DesiredHostState("1", "host1", servers)
 
 
-def verbs(found: list[reconcile.Step]) -> list[str]:
-    return [step.verb for step in found]
+def verbs(steps: list[reconcile.Step]) -> list[str]:
+    return [step.verb for step in steps]
 
 
-def test_a_new_server_is_defined_and_started_and_its_order_is_done() -> None:
-    one = DesiredServer("s1", domain(), RUNNING, (Order(1, "start"),))
-    found = reconcile.steps(wanted(one), {}, {})
-    assert verbs(found) == ["define", "start"]
-    assert found[-1].order == 1
-    seen = Observed("s1", RUNNING, disks=("a",), interfaces=("p",))
-    assert reconcile.steps(wanted(one), {"s1": seen}, {"s1": 1}) == []
+def test_new_server_is_defined_and_started() -> None:
+    desired = DesiredServer("s1", domain(), RUNNING, (Order(1, "start"),))
+    steps = reconcile.steps(wanted(desired), {}, {})
+    assert verbs(steps) == ["define", "start"]
+    assert steps[-1].order == 1
+    observed = Observed("s1", RUNNING, disks=("a",), interfaces=("p",))
+    assert reconcile.steps(wanted(desired), {"s1": observed}, {"s1": 1}) == []
 
 
-def test_a_guest_that_powered_itself_off_stays_off() -> None:
-    one = DesiredServer("s1", domain(), RUNNING, (Order(1, "start"),))
-    seen = Observed("s1", STOPPED, disks=("a",), interfaces=("p",))
-    assert reconcile.steps(wanted(one), {"s1": seen}, {"s1": 1}) == []
+def test_guest_that_powered_off_stays_off() -> None:
+    desired = DesiredServer("s1", domain(), RUNNING, (Order(1, "start"),))
+    observed = Observed("s1", STOPPED, disks=("a",), interfaces=("p",))
+    assert reconcile.steps(wanted(desired), {"s1": observed}, {"s1": 1}) == []
 
 
-def test_only_what_is_ordered_away_goes() -> None:
-    """A machine or a device of which nobody speaks stays: whoever made the list may not know of it."""
-    seen = {"s1": Observed("s1", RUNNING), "s2": Observed("s2", STOPPED)}
-    found = reconcile.steps(wanted(DesiredServer("s2", None)), seen, {})
-    assert [(step.server_id, step.verb) for step in found] == [("s2", "destroy")]
-    held = Observed("s1", RUNNING, disks=("a", "b", "c"), interfaces=("p", "q", "r"))
-    one = DesiredServer("s1", domain(), RUNNING, gone=("b", "q", "x"))
-    found = reconcile.steps(wanted(one), {"s1": held}, {})
-    assert [(step.verb, step.name) for step in found] == [
+def test_only_explicitly_removed_items_are_deleted() -> None:
+    """A machine or device missing from the desired state stays, as it may be unknown."""
+    observed = {"s1": Observed("s1", RUNNING), "s2": Observed("s2", STOPPED)}
+    steps = reconcile.steps(wanted(DesiredServer("s2", None)), observed, {})
+    assert [(step.server_id, step.verb) for step in steps] == [("s2", "destroy")]
+    observed_server = Observed("s1", RUNNING, disks=("a", "b", "c"), interfaces=("p", "q", "r"))
+    desired = DesiredServer("s1", domain(), RUNNING, gone=("b", "q", "x"))
+    steps = reconcile.steps(wanted(desired), {"s1": observed_server}, {})
+    assert [(step.verb, step.name) for step in steps] == [
         ("detach_disk", "b"),
         ("detach_interface", "q"),
     ]
 
 
-def test_devices_are_changed_by_difference_and_what_goes_goes_first() -> None:
-    one = DesiredServer("s1", domain(disks=("a", "b"), nics=("q",)), RUNNING, gone=("c", "p"))
-    seen = Observed("s1", RUNNING, disks=("a", "c"), interfaces=("p",))
-    assert verbs(reconcile.steps(wanted(one), {"s1": seen}, {})) == [
+def test_devices_are_detached_before_others_are_attached() -> None:
+    desired = DesiredServer("s1", domain(disks=("a", "b"), nics=("q",)), RUNNING, gone=("c", "p"))
+    observed = Observed("s1", RUNNING, disks=("a", "c"), interfaces=("p",))
+    assert verbs(reconcile.steps(wanted(desired), {"s1": observed}, {})) == [
         "detach_disk",
         "detach_interface",
         "attach_disk",
@@ -95,19 +97,19 @@ def test_devices_are_changed_by_difference_and_what_goes_goes_first() -> None:
     ]
 
 
-def test_a_guest_that_sleeps_hears_of_its_disk_when_it_wakes() -> None:
-    """And an order is open until that has worked."""
+def test_disk_resize_waits_until_a_suspended_guest_resumes() -> None:
+    """The order stays pending until the resize has been applied."""
     orders = (Order(1, "resize_disk", "a"),)
-    found = []
+    steps_per_state = []
     for power, goal in ((RUNNING, SUSPENDED), (SUSPENDED, SUSPENDED), (SUSPENDED, RUNNING)):
-        seen = {"s1": Observed("s1", power, disks=("a",), interfaces=("p",))}
-        steps = reconcile.steps(wanted(DesiredServer("s1", domain(), goal, orders)), seen, {})
-        found.append([(step.verb, step.order) for step in steps])
-    assert found == [[("suspend", 0)], [], [("resume", 0), ("resize_disk", 1)]]
+        observed = {"s1": Observed("s1", power, disks=("a",), interfaces=("p",))}
+        steps = reconcile.steps(wanted(DesiredServer("s1", domain(), goal, orders)), observed, {})
+        steps_per_state.append([(step.verb, step.order) for step in steps])
+    assert steps_per_state == [[("suspend", 0)], [], [("resume", 0), ("resize_disk", 1)]]
 
 
-def test_a_deaf_guest_is_powered_off_after_its_time() -> None:
-    """Asked once, waited for, then its power is cut."""
+def test_unresponsive_guest_is_powered_off_after_the_timeout() -> None:
+    """The shutdown is requested once, and the power is cut after `stop_s`."""
     clock = [0.0]
     fake = FakeHypervisor(ENV, CAPACITY)
     hands = StepExecutor(fake, lambda: clock[0], {})
@@ -127,7 +129,7 @@ def test_a_deaf_guest_is_powered_off_after_its_time() -> None:
     asyncio.run(run())
 
 
-def test_one_servers_trouble_is_not_anothers() -> None:
+def test_one_servers_fault_does_not_affect_another() -> None:
     fake = FakeHypervisor(ENV, CAPACITY)
     hands = StepExecutor(fake, lambda: 0.0, {})
     order = (Order(1, "start"),)
@@ -155,14 +157,12 @@ def test_one_servers_trouble_is_not_anothers() -> None:
         (RUNNING, RUNNING, "reset", reconcile.STOP),
     ],
 )
-def test_a_guest_that_lets_go_of_nothing_still_obeys(
-    power: str, goal: str, kind: str, verb: str
-) -> None:
-    """A device that cannot go now is no reason not to do what would free it."""
+def test_power_steps_precede_a_pending_detach(power: str, goal: str, kind: str, verb: str) -> None:
+    """A device that cannot be detached must not block the action that would free it."""
     orders = (Order(1, kind),) if kind else ()
-    one = DesiredServer("s1", domain(disks=()), goal, orders, gone=("a",))
-    seen = Observed("s1", power, disks=("a",), interfaces=("p",))
-    assert verbs(reconcile.steps(wanted(one), {"s1": seen}, {}))[0] == verb
+    desired = DesiredServer("s1", domain(disks=()), goal, orders, gone=("a",))
+    observed = Observed("s1", power, disks=("a",), interfaces=("p",))
+    assert verbs(reconcile.steps(wanted(desired), {"s1": observed}, {}))[0] == verb
 
 
 @settings(max_examples=150, deadline=None, derandomize=True)
@@ -174,10 +174,10 @@ def test_a_guest_that_lets_go_of_nothing_still_obeys(
     asked=st.sets(st.sampled_from("abc")),
     done=st.integers(0, 3),
 )
-def test_steps_lead_to_what_is_wanted(
+def test_steps_converge_to_the_desired_state(
     power: str, goal: str, kinds: list[str], held: set[str], asked: set[str], done: int
 ) -> None:
-    """From every state, with every order open, a few passes end with no step left and the state wanted."""
+    """From any state and pending orders, a few passes leave no further steps."""
     fake = FakeHypervisor(ENV, CAPACITY)
     if power != ABSENT:
         machine = Machine(domain(disks=tuple(sorted(held))), power)
@@ -188,10 +188,12 @@ def test_steps_lead_to_what_is_wanted(
     )
     hands = StepExecutor(fake, lambda: 0.0, {"s1": done})
     gone = tuple(sorted(held - asked))
-    one = DesiredServer("s1", domain(disks=tuple(sorted(asked))), goal, orders, stop_s=1, gone=gone)
-    goal_now = wanted(one)
+    desired = DesiredServer(
+        "s1", domain(disks=tuple(sorted(asked))), goal, orders, stop_s=1, gone=gone
+    )
+    goal_now = wanted(desired)
     restarted = any(order.kind != "resize_disk" and order.id > done for order in orders)
-    # only a guest lets go of a device, and this one stands still
+    # Only the guest can release a device, and a paused guest cannot.
     assume(not gone or restarted or not power == goal == PAUSED)
 
     async def run() -> None:

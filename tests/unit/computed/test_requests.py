@@ -1,4 +1,4 @@
-"""What requests for servers may say: refused clearly, shown by version, filtered, told to guests."""
+"""Tests of server requests: validation, microversions, filters and metadata."""
 
 from __future__ import annotations
 
@@ -54,24 +54,27 @@ def asked(**attributes: Any) -> dict[str, Any]:
         ({"personality": []}, "personality"),
     ],
 )
-def test_what_makes_no_sense_is_refused(shared: ComputeHarness, attributes: Any, word: str) -> None:
+def test_invalid_create_request_is_rejected(
+    shared: ComputeHarness, attributes: Any, word: str
+) -> None:
     reply = shared.call("POST", "/servers", asked(**attributes))
     assert reply.status == 400, reply
     assert word in reply.body["badRequest"]["message"], reply
     assert shared.call("GET", "/servers").body["servers"] == []
 
 
-def test_an_image_that_is_larger_than_the_flavor_is_refused(small: ComputeHarness) -> None:
+def test_image_larger_than_the_flavor_is_rejected(small: ComputeHarness) -> None:
     small.images.change(IMAGE, min_disk=5)
     sent = {"uuid": IMAGE, "source_type": "image", "destination_type": "local", "boot_index": 0}
-    for form in ({}, {"block_device_mapping_v2": [sent]}):  # as clients send it
+    # Clients also send the image as a block device mapping.
+    for form in ({}, {"block_device_mapping_v2": [sent]}):
         reply = small.call("POST", "/servers", asked(**form))
         assert reply.status == 400
         assert "Flavor's disk is smaller" in reply.body["badRequest"]["message"]
 
 
-def test_nobody_gets_disks_that_no_flavor_and_no_quota_knows(small: ComputeHarness) -> None:
-    """By what an image says of itself, or by blank disks of any size beside a flavor's swap."""
+def test_local_disks_cannot_exceed_the_flavor(small: ComputeHarness) -> None:
+    """Neither an image's `min_disk` nor blank mappings can bypass flavor and quota."""
     for flavor_id, disk, swap, ephemeral in (("8", 1, 1024, 3), ("9", 0, 0, 0)):
         sizes = {"name": flavor_id, "id": flavor_id, "ram": 64, "vcpus": 1, "disk": disk}
         sizes |= {"OS-FLV-EXT-DATA:ephemeral": ephemeral, "swap": swap}
@@ -85,30 +88,31 @@ def test_nobody_gets_disks_that_no_flavor_and_no_quota_knows(small: ComputeHarne
     for disks in (blank(4), blank(2, 2), blank(1025, guest_format="swap")):
         reply = small.call("POST", "/servers", asked(flavorRef="8", block_device_mapping_v2=disks))
         assert (reply.status, "than the instance type" in str(reply.body)) == (400, True), disks
-    typed = blank(1, volume_type="others-alone")  # it would be made with the service's rights
+    # The volume would be created with the service's rights.
+    typed = blank(1, volume_type="others-alone")
     reply = small.call("POST", "/servers", asked(flavorRef="8", block_device_mapping_v2=typed))
     assert (reply.status, "no volume type" in str(reply.body)) == (400, True)
     small.boot(flavorRef="8", block_device_mapping_v2=blank(1, 2))
-    assert sorted(one.size_gb for one in small.volumes.held.values()) == [1, 1, 1, 2]
+    assert sorted(volume.size_gb for volume in small.volumes.held.values()) == [1, 1, 1, 2]
     name = small.boot()["id"]
     small.images.change(IMAGE, min_disk=9000)
     assert small.act(name, "rescue", {}).status == 400
     small.images.change(IMAGE, min_disk=1)
     small.act(name, "rescue", {})
     assert small.status(name) == "RESCUE"
-    assert max(one.size_gb for one in small.volumes.held.values()) == 2
+    assert max(volume.size_gb for volume in small.volumes.held.values()) == 2
 
 
-def test_an_address_that_is_taken_is_a_bad_request(small: ComputeHarness) -> None:
-    """As in Nova: 409 would have programs try again."""
+def test_fixed_ip_in_use_returns_400(small: ComputeHarness) -> None:
+    """Nova does the same, because clients would retry after a 409."""
     (first,) = small.boot()["addresses"]["private"]
-    taken = {"uuid": NETWORK, "fixed_ip": first["addr"]}
-    reply = small.admin("POST", "/servers", asked(networks=[taken]))
+    network = {"uuid": NETWORK, "fixed_ip": first["addr"]}
+    reply = small.admin("POST", "/servers", asked(networks=[network]))
     assert reply.status == 400, reply
     assert "in use" in reply.body["badRequest"]["message"]
 
 
-def test_shapes_follow_the_version(small: ComputeHarness) -> None:
+def test_response_fields_depend_on_the_microversion(small: ComputeHarness) -> None:
     name = small.boot(description="d", tags=["t"])["id"]
     old = small.call("GET", f"/servers/{name}", version="2.1").body["server"]
     assert "description" not in old
@@ -145,8 +149,8 @@ def test_lists_are_filtered_and_paged(small: ComputeHarness) -> None:
     assert names("ip=10.0.0.") == ["db", "web-2", "web-1"]
 
 
-def test_a_pattern_that_would_be_slow_elsewhere_is_not() -> None:
-    """Linear time, whatever is asked."""
+def test_name_patterns_do_not_backtrack() -> None:
+    """Matching takes linear time for any pattern."""
     assert not Pattern("a*a*a*a*a*a*a*a*b$").found_in("a" * 255)
     assert Pattern(r"^.*\-instance\-[0-9]+$").found_in("my-instance-42")
     assert not Pattern(r"^.*\-instance\-[0-9]+$").found_in("my-instance-")
@@ -154,46 +158,46 @@ def test_a_pattern_that_would_be_slow_elsewhere_is_not() -> None:
         Pattern("[a")
 
 
-def test_guests_are_told_of_themselves_by_their_port_alone(small: ComputeHarness) -> None:
+def test_metadata_is_looked_up_by_port(small: ComputeHarness) -> None:
     data = base64.b64encode(b"#!/bin/sh\n").decode()
     name = small.boot(user_data=data, metadata={"k": "v"}, config_drive=True)["id"]
     port_id = next(iter(small.networks.ports))
 
-    def told(path: str) -> Any:
+    def get_metadata(path: str) -> Any:
         return small.call("GET", f"/metadata/{port_id}/{path}", who="service", prefix="/compute")
 
-    meta = told("openstack/latest/meta_data.json").body
+    meta = get_metadata("openstack/latest/meta_data.json").body
     assert (meta["uuid"], meta["meta"]) == (name, {"k": "v"})
-    assert told("openstack/latest/user_data").raw == b"#!/bin/sh\n"
-    assert told("latest/meta-data/local-ipv4").raw == b"10.0.0.2"
-    assert b"instance-id" in told("2009-04-04/meta-data").raw
-    assert told("latest/user-data").raw == b"#!/bin/sh\n"
-    assert told("openstack/latest/network_data.json").body["links"][0]["vif_id"] == port_id
-    assert told("openstack/latest/nothing").status == 404
-    assert told("..%2f..%2fetc").status == 404
+    assert get_metadata("openstack/latest/user_data").raw == b"#!/bin/sh\n"
+    assert get_metadata("latest/meta-data/local-ipv4").raw == b"10.0.0.2"
+    assert b"instance-id" in get_metadata("2009-04-04/meta-data").raw
+    assert get_metadata("latest/user-data").raw == b"#!/bin/sh\n"
+    assert get_metadata("openstack/latest/network_data.json").body["links"][0]["vif_id"] == port_id
+    assert get_metadata("openstack/latest/nothing").status == 404
+    assert get_metadata("..%2f..%2fetc").status == 404
     fake = next(fake for fake in small.fakes.values() if name in fake.machines)
     drive = fake.machines[name].domain.config_drive
     assert base64.b64decode(drive["openstack/latest/user_data"]) == b"#!/bin/sh\n"
 
 
-def test_a_guest_keeps_its_password_once(small: ComputeHarness) -> None:
-    """Encrypted by the guest, shown to its user, cleared by them; nobody else's port changes it."""
+def test_guest_can_set_its_password_only_once(small: ComputeHarness) -> None:
+    """The guest posts the encrypted password, and the user can read and clear it."""
     name = small.boot()["id"]
     path = f"/metadata/{next(iter(small.networks.ports))}/openstack/2013-10-17/password"
 
     def post(data: bytes, who: str = "service") -> int:
         return small.call("POST", path, raw=data, who=who, prefix="/compute").status
 
-    def kept() -> tuple[int, bytes]:
+    def stored_password() -> tuple[int, bytes]:
         reply = small.call("GET", path, who="service", prefix="/compute")
         return reply.status, reply.raw
 
-    assert kept() == (200, b"")
+    assert stored_password() == (200, b"")
     assert post(b"secret", who="demo") == 403
     assert post(b"") == 400
     assert post(b"x" * 1021) == 400
     assert post(b"secret") == 200
-    assert kept() == (200, b"secret")
+    assert stored_password() == (200, b"secret")
     assert post(b"other") == 409
     where = f"/servers/{name}/os-server-password"
     assert small.call("GET", where).body == {"password": "secret"}
@@ -203,19 +207,19 @@ def test_a_guest_keeps_its_password_once(small: ComputeHarness) -> None:
     assert small.call("POST", gone, raw=b"x", who="service", prefix="/compute").status == 404
 
 
-def test_keys_are_given_or_made(small: ComputeHarness) -> None:
-    made = small.call("POST", "/os-keypairs", {"keypair": {"name": "a"}}, version="2.60")
-    assert "BEGIN RSA PRIVATE KEY" in made.body["keypair"]["private_key"]
-    given = {"name": "b", "public_key": made.body["keypair"]["public_key"]}
-    reply = small.call("POST", "/os-keypairs", {"keypair": given})
+def test_key_pairs_can_be_generated_or_imported(small: ComputeHarness) -> None:
+    generated = small.call("POST", "/os-keypairs", {"keypair": {"name": "a"}}, version="2.60")
+    assert "BEGIN RSA PRIVATE KEY" in generated.body["keypair"]["private_key"]
+    imported = {"name": "b", "public_key": generated.body["keypair"]["public_key"]}
+    reply = small.call("POST", "/os-keypairs", {"keypair": imported})
     assert reply.status == 201
-    assert reply.body["keypair"]["fingerprint"] == made.body["keypair"]["fingerprint"]
+    assert reply.body["keypair"]["fingerprint"] == generated.body["keypair"]["fingerprint"]
     bad = {"name": "c", "public_key": "ssh-rsa nonsense"}
     assert small.call("POST", "/os-keypairs", {"keypair": bad}).status == 400
     assert small.call("GET", "/os-keypairs/a", who="other").status == 404
 
 
-def test_consoles_open_for_ten_minutes_and_one_server(small: ComputeHarness) -> None:
+def test_console_token_names_one_server_and_expires(small: ComputeHarness) -> None:
     name = small.boot()["id"]
     body = {"remote_console": {"protocol": "vnc", "type": "novnc"}}
     url = small.call("POST", f"/servers/{name}/remote-consoles", body).body["remote_console"]["url"]
@@ -227,18 +231,18 @@ def test_consoles_open_for_ten_minutes_and_one_server(small: ComputeHarness) -> 
     assert small.call("GET", path, who="service").status == 404
 
 
-def test_what_was_done_is_recorded(small: ComputeHarness) -> None:
+def test_instance_actions_are_recorded(small: ComputeHarness) -> None:
     name = small.boot()["id"]
     small.act(name, "os-stop")
-    found = small.call("GET", f"/servers/{name}/os-instance-actions").body["instanceActions"]
-    assert [one["action"] for one in found] == ["stop", "create"]
-    request_id = found[0]["request_id"]
+    actions = small.call("GET", f"/servers/{name}/os-instance-actions").body["instanceActions"]
+    assert [entry["action"] for entry in actions] == ["stop", "create"]
+    request_id = actions[0]["request_id"]
     path = f"/servers/{name}/os-instance-actions/{request_id}"
-    shown = small.call("GET", path).body["instanceAction"]
-    assert [one["result"] for one in shown["events"]] == ["Success"]
+    action = small.call("GET", path).body["instanceAction"]
+    assert [event["result"] for event in action["events"]] == ["Success"]
 
 
-def test_locked_servers_are_left_alone(small: ComputeHarness) -> None:
+def test_locked_server_rejects_non_admin_actions(small: ComputeHarness) -> None:
     name = small.boot()["id"]
     small.act(name, "lock", {"locked_reason": "mine"})
     assert small.act(name, "os-stop").status == 409
@@ -248,7 +252,7 @@ def test_locked_servers_are_left_alone(small: ComputeHarness) -> None:
     assert small.act(name, "os-start").status == 202
 
 
-def test_ports_and_volumes_of_the_users_own_survive_the_server(small: ComputeHarness) -> None:
+def test_user_created_ports_and_volumes_survive_the_server(small: ComputeHarness) -> None:
     port = small.networks.add(project_id="d" * 32)
     volume = small.volumes.add(bootable=True)
     mapping = {
@@ -260,35 +264,39 @@ def test_ports_and_volumes_of_the_users_own_survive_the_server(small: ComputeHar
     row = small.boot(imageRef=None, networks=[{"port": port.id}], block_device_mapping_v2=[mapping])
     assert row["status"] == "ACTIVE"
     assert row["image"] == ""
-    assert [one["id"] for one in row["os-extended-volumes:volumes_attached"]] == [volume.id]
+    assert [attached["id"] for attached in row["os-extended-volumes:volumes_attached"]] == [
+        volume.id
+    ]
     small.call("DELETE", f"/servers/{row['id']}")
     small.settle()
     assert small.networks.ports[port.id].device_id == ""
     assert small.volumes.held[volume.id].status == "available"
 
 
-def test_certificates_are_key_pairs_too(shared: ComputeHarness) -> None:
-    """Made as Nova makes them (the user is the subject, the key comes as PKCS #12), or given; SHA-1 is their fingerprint."""
-    asked = {"name": "made", "type": "x509"}
-    made = shared.call("POST", "/os-keypairs", {"keypair": asked}, version="2.91").body["keypair"]
-    certificate = x509.load_pem_x509_certificate(made["public_key"].encode())
-    assert certificate.subject.rfc4514_string() == f"CN={made['user_id']}"
-    assert made["fingerprint"] == certificate.fingerprint(hashes.SHA1()).hex(":")
-    store = base64.b64decode(made["private_key"])
+def test_x509_key_pairs_can_be_generated_or_imported(shared: ComputeHarness) -> None:
+    """As in Nova, the subject is the user, the key is PKCS #12 and the hash is SHA-1."""
+    keypair_spec = {"name": "made", "type": "x509"}
+    generated = shared.call("POST", "/os-keypairs", {"keypair": keypair_spec}, version="2.91").body[
+        "keypair"
+    ]
+    certificate = x509.load_pem_x509_certificate(generated["public_key"].encode())
+    assert certificate.subject.rfc4514_string() == f"CN={generated['user_id']}"
+    assert generated["fingerprint"] == certificate.fingerprint(hashes.SHA1()).hex(":")
+    store = base64.b64decode(generated["private_key"])
     key, _, _ = pkcs12.load_key_and_certificates(store, b"")
     assert key is not None
     assert key.public_key() == certificate.public_key()
-    given = {"name": "given", "type": "x509", "public_key": made["public_key"]}
-    shown = shared.call("POST", "/os-keypairs", {"keypair": given}).body["keypair"]
-    assert (shown["type"], shown["fingerprint"]) == ("x509", made["fingerprint"])
+    import_spec = {"name": "given", "type": "x509", "public_key": generated["public_key"]}
+    imported = shared.call("POST", "/os-keypairs", {"keypair": import_spec}).body["keypair"]
+    assert (imported["type"], imported["fingerprint"]) == ("x509", generated["fingerprint"])
     bad = {"name": "bad", "type": "x509", "public_key": "ssh-rsa AAAA"}
     assert shared.call("POST", "/os-keypairs", {"keypair": bad}).status == 400
     for name in ("made", "given"):
         assert shared.call("DELETE", f"/os-keypairs/{name}").status == 204
 
 
-def test_hours_to_come_are_not_counted(small: ComputeHarness) -> None:
-    """Clients ask for a time that ends tomorrow."""
+def test_usage_does_not_count_future_hours(small: ComputeHarness) -> None:
+    """Clients request a period that ends tomorrow."""
     small.boot()
     small.env.advance(3600)
     path = f"/os-simple-tenant-usage/{'d' * 32}?end=2099-01-01T00:00:00"
@@ -297,16 +305,20 @@ def test_hours_to_come_are_not_counted(small: ComputeHarness) -> None:
     assert used["total_memory_mb_usage"] == pytest.approx(512, abs=5)
 
 
-def test_usage_comes_in_pages(small: ComputeHarness) -> None:
-    """Of servers, whosever they are; clients ask for the next page until one is empty (2.40)."""
+def test_usage_is_paginated(small: ComputeHarness) -> None:
+    """From microversion 2.40, pages are of servers regardless of their project."""
     names = [small.begin(name=name, networks="none") for name in "abc"]
     small.settle()
     path = "/os-simple-tenant-usage"
 
     def page(query: str, version: str = "2.40", target: str = "") -> tuple[list[str], Any]:
         body = small.admin("GET", f"{path}{target}?detailed=1&{query}", version=version).body
-        found = [body["tenant_usage"]] if target else body["tenant_usages"]
-        servers = [one["instance_id"] for own in found for one in own.get("server_usages", ())]
+        usages = [body["tenant_usage"]] if target else body["tenant_usages"]
+        servers = [
+            server_usage["instance_id"]
+            for tenant_usage in usages
+            for server_usage in tenant_usage.get("server_usages", ())
+        ]
         return servers, body.get("tenant_usage_links" if target else "tenant_usages_links")
 
     assert page("") == (names, None)
@@ -320,13 +332,13 @@ def test_usage_comes_in_pages(small: ComputeHarness) -> None:
     assert small.admin("GET", f"{path}?marker=gone", version="2.40").status == 400
 
 
-def test_changes_of_a_second_are_before_its_end(small: ComputeHarness) -> None:
-    """Times are shown in whole seconds: who asks for changes before one that he was shown gets that change as well."""
+def test_changes_before_includes_the_whole_second(small: ComputeHarness) -> None:
+    """Times are shown in whole seconds, so filtering by a shown time must match it."""
     name = small.boot()["id"]
-    shown = small.show(name)["updated"]
-    before = quote(f"changes-before={shown}", safe="=")
-    found = small.call("GET", f"/servers?{before}").body["servers"]
-    assert [one["id"] for one in found] == [name]
+    updated_at = small.show(name)["updated"]
+    before = quote(f"changes-before={updated_at}", safe="=")
+    listed = small.call("GET", f"/servers?{before}").body["servers"]
+    assert [server["id"] for server in listed] == [name]
     actions = small.call("GET", f"/servers/{name}/os-instance-actions?{before}").body
     assert actions["instanceActions"]
     small.env.advance(10)
@@ -334,13 +346,13 @@ def test_changes_of_a_second_are_before_its_end(small: ComputeHarness) -> None:
     assert small.call("GET", f"/servers?{before}").body["servers"] == []
 
 
-def test_guests_are_told_how_they_come_to_their_addresses(small: ComputeHarness) -> None:
-    """By DHCP where it answers; otherwise they have to take the address that stands there. The config drive says the same."""
+def test_network_data_describes_address_configuration(small: ComputeHarness) -> None:
+    """Without DHCP or SLAAC it has the static address. The config drive is the same."""
 
     def make(kind: str, **body: Any) -> str:
-        made = small.admin("POST", f"/{kind}s", {kind: body}, prefix="/network/v2.0")
-        assert made.status == 201, made
-        return str(made.body[kind]["id"])
+        reply = small.admin("POST", f"/{kind}s", {kind: body}, prefix="/network/v2.0")
+        assert reply.status == 201, reply
+        return str(reply.body[kind]["id"])
 
     for cidr, more in (
         ("10.1.0.0/24", {}),
@@ -351,10 +363,12 @@ def test_guests_are_told_how_they_come_to_their_addresses(small: ComputeHarness)
         network = make("network", name=cidr, shared=True)
         make("subnet", network_id=network, cidr=cidr, ip_version=6 if ":" in cidr else 4, **more)
         name = small.boot(networks=[{"uuid": network}], config_drive=True)["id"]
-        port = next(one for one in small.networks.ports.values() if one.device_id == name)
+        port = next(
+            candidate for candidate in small.networks.ports.values() if candidate.device_id == name
+        )
         path = f"/metadata/{port.id}/openstack/latest/network_data.json"
-        told = small.call("GET", path, who="service", prefix="/compute").body
-        (entry,) = told["networks"]
+        network_data = small.call("GET", path, who="service", prefix="/compute").body
+        (entry,) = network_data["networks"]
         address = port.addresses[0][1]
         match cidr:
             case "10.1.0.0/24":
@@ -366,19 +380,21 @@ def test_guests_are_told_how_they_come_to_their_addresses(small: ComputeHarness)
                 assert entry["routes"] == [
                     {"network": "0.0.0.0", "netmask": "0.0.0.0", "gateway": "10.2.0.1"}
                 ]
-                assert told["services"] == [{"type": "dns", "address": "10.2.0.53"}]
+                assert network_data["services"] == [{"type": "dns", "address": "10.2.0.53"}]
             case "fd00:1::/64":
                 assert entry["type"] == "ipv6_slaac"
             case _:
                 assert (entry["type"], entry["ip_address"]) == ("ipv6", address)
                 assert entry["routes"] == []
-        machine = next(one.machines[name] for one in small.fakes.values() if name in one.machines)
+        machine = next(
+            fake.machines[name] for fake in small.fakes.values() if name in fake.machines
+        )
         drive = machine.domain.config_drive["openstack/latest/network_data.json"]
-        assert json.loads(base64.b64decode(drive)) == told
+        assert json.loads(base64.b64decode(drive)) == network_data
 
 
-def test_an_image_may_come_with_a_blank_disk_to_boot_from(small: ComputeHarness) -> None:
-    """What is to be installed from the network, say: only without an image has the first disk to be bootable."""
+def test_non_bootable_first_volume_is_allowed_with_an_image(small: ComputeHarness) -> None:
+    """The first disk must be bootable only if there is no image, as for PXE installs."""
     disk = {"source_type": "volume", "destination_type": "volume", "boot_index": 0}
     disk["uuid"] = small.volumes.add().id
     without = asked(block_device_mapping_v2=[disk])
@@ -387,8 +403,8 @@ def test_an_image_may_come_with_a_blank_disk_to_boot_from(small: ComputeHarness)
     assert small.call("POST", "/servers", asked(block_device_mapping_v2=[disk])).status == 202
 
 
-def test_disks_get_names_that_a_machine_can_have(small: ComputeHarness) -> None:
-    """Whatever was asked for: libvirt refuses names that do not fit, and a guest names its disks itself."""
+def test_requested_device_names_are_replaced_by_valid_ones(small: ComputeHarness) -> None:
+    """libvirt rejects invalid names, and the guest chooses its own names anyway."""
     disks = [
         {"source_type": "blank", "volume_size": 1, "destination_type": "volume", **more}
         for more in (
@@ -399,5 +415,7 @@ def test_disks_get_names_that_a_machine_can_have(small: ComputeHarness) -> None:
     ]
     row = small.boot(block_device_mapping_v2=disks, config_drive=True)
     assert row["status"] == "ACTIVE", row
-    (machine,) = [one for fake in small.fakes.values() for one in fake.machines.values()]
+    (machine,) = [
+        candidate for fake in small.fakes.values() for candidate in fake.machines.values()
+    ]
     assert sorted(disk.device for disk in machine.disks.values()) == ["sda", "vda", "vdb", "vdc"]

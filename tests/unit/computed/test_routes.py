@@ -1,4 +1,4 @@
-"""Every operation of the Compute and Placement APIs is guarded, speaks its versions and refuses in its own form."""
+"""Tests of authorisation, microversions and errors on Compute and Placement routes."""
 
 from __future__ import annotations
 
@@ -19,20 +19,20 @@ OPEN = {("GET", "/"), ("GET", "/v2.1")}
 GUARDS = {PUBLIC: "nobody: public", OWN: "any valid token"}
 
 
-def test_every_route_has_a_rule_that_exists(shared: ComputeHarness) -> None:
-    """Public ones are named here one by one."""
-    known = {rule.name for rule in RULES}
+def test_every_route_has_an_existing_policy_rule(shared: ComputeHarness) -> None:
+    """Each public route must be listed explicitly in `OPEN`."""
+    rule_names = {rule.name for rule in RULES}
     for route in (*shared.app.table.routes, *placement_routes(shared.service)[1:]):
         if route.rule == PUBLIC:
             assert (route.method, route.path) in OPEN, route
         elif route.rule != OWN:
-            assert route.rule in known, route
+            assert route.rule in rule_names, route
         inner = getattr(getattr(route.handler, "__wrapped__", None), "__self__", None)
         if isinstance(inner, Actions):
-            assert {action.rule for action in inner.actions.values()} <= known
+            assert {action.rule for action in inner.actions.values()} <= rule_names
 
 
-def test_no_route_answers_without_a_token(shared: ComputeHarness) -> None:
+def test_non_public_routes_require_a_token(shared: ComputeHarness) -> None:
     for route in shared.app.table.routes:
         if route.rule == PUBLIC:
             continue
@@ -40,19 +40,19 @@ def test_no_route_answers_without_a_token(shared: ComputeHarness) -> None:
         assert shared.call(route.method, path, who=None, prefix="/compute").status == 401, route
 
 
-def test_nobody_but_administrators_reaches_what_is_theirs(shared: ComputeHarness) -> None:
-    """403, or 400 and 404 for what is not there; never success."""
-    theirs = {rule.name for rule in RULES if rule.check == "rule:context_is_admin"}
+def test_admin_routes_reject_other_users(shared: ComputeHarness) -> None:
+    """The response is 403, or 400 or 404 for a missing resource, but never a success."""
+    admin_rules = {rule.name for rule in RULES if rule.check == "rule:context_is_admin"}
     for route in shared.app.table.routes:
-        if route.rule in theirs and "{url_project}" not in route.path:
+        if route.rule in admin_rules and "{url_project}" not in route.path:
             path = route.path.replace("{", "").replace("}", "")
             for version in ("2.1", "2.96"):
                 reply = shared.call(route.method, path, {}, prefix="/compute", version=version)
                 assert reply.status in {400, 403, 404, 501}, (route, reply)
 
 
-def test_only_services_speak_as_hosts(shared: ComputeHarness) -> None:
-    """A tenant can neither pose as a host nor read what another's guest is told."""
+def test_host_routes_require_the_service_role(shared: ComputeHarness) -> None:
+    """A tenant can neither impersonate a host nor read another guest's metadata."""
     for method, path in (
         ("GET", "/host/host1"),
         ("POST", "/host/host1"),
@@ -69,15 +69,15 @@ def test_only_services_speak_as_hosts(shared: ComputeHarness) -> None:
 @pytest.mark.parametrize(
     ("version", "status"), [(None, 200), ("2.1", 200), ("latest", 200), ("2.97", 406), ("x", 400)]
 )
-def test_versions_are_agreed(shared: ComputeHarness, version: str | None, status: int) -> None:
+def test_microversion_negotiation(shared: ComputeHarness, version: str | None, status: int) -> None:
     reply = shared.call("GET", "/servers", version=version)
     assert reply.status == status
     if status == 200:
         assert reply.headers["x-openstack-nova-api-version"].startswith("2.")
 
 
-def test_another_project_sees_nothing(small: ComputeHarness) -> None:
-    """404 for every operation on a server of somebody else."""
+def test_other_projects_cannot_access_a_server(small: ComputeHarness) -> None:
+    """Every operation on another project's server is rejected, normally with 404."""
     name = small.boot()["id"]
     for route in small.app.table.routes:
         if "{server_id}" in route.path and route.path.startswith("/v2.1/servers"):
@@ -88,7 +88,7 @@ def test_another_project_sees_nothing(small: ComputeHarness) -> None:
     assert small.status(name) == "ACTIVE"
 
 
-def test_readers_change_nothing(small: ComputeHarness) -> None:
+def test_readers_cannot_modify_servers(small: ComputeHarness) -> None:
     name = small.boot()["id"]
     assert small.call("GET", f"/servers/{name}", who="demo:reader").status == 200
     assert small.call("DELETE", f"/servers/{name}", who="demo:reader").status == 403
@@ -96,7 +96,7 @@ def test_readers_change_nothing(small: ComputeHarness) -> None:
 
 
 @pytest.mark.parametrize("raw", [b"", b"[]", b"{", b'{"server": 1}', b"\xff", b"[" * 100_000])
-def test_bodies_that_are_not_the_object_wanted_are_400(shared: ComputeHarness, raw: bytes) -> None:
+def test_malformed_bodies_return_400(shared: ComputeHarness, raw: bytes) -> None:
     reply = shared.call("POST", "/servers", raw=raw)
     assert reply.status == 400
     assert reply.body["badRequest"]["message"]
@@ -108,36 +108,38 @@ def row_of(route: Route | Action, operation: str) -> str:
 
 
 def served(site: ComputeHarness) -> list[str]:
-    """Every operation once, actions by their names, as the page lists them."""
-    found = []
+    """Return the documentation table row of each operation and each named action."""
+    table_rows = []
     for route in site.app.table.routes:
         if "{url_project}" in route.path or "{s0}" in route.path:
             continue
         operation = f"{route.method} {route.path}"
         inner = getattr(getattr(route.handler, "__wrapped__", None), "__self__", None)
         if isinstance(inner, Actions):
-            found += [row_of(one, f"{operation} {one.name}") for one in inner.actions.values()]
+            table_rows += [
+                row_of(action, f"{operation} {action.name}") for action in inner.actions.values()
+            ]
         else:
-            found.append(row_of(route, operation))
+            table_rows.append(row_of(route, operation))
     for route in placement_routes(site.service):
         since = version_text(max(route.since, (1, 0)))
         rule = GUARDS.get(route.rule, f"`{route.rule}`")
-        found.append(f"| `{route.method} /placement{route.path}` | {since} | {rule} |")
-    return sorted(found)
+        table_rows.append(f"| `{route.method} /placement{route.path}` | {since} | {rule} |")
+    return sorted(table_rows)
 
 
-def test_the_page_lists_every_operation_and_no_other(shared: ComputeHarness) -> None:
+def test_conformance_page_lists_exactly_the_served_operations(shared: ComputeHarness) -> None:
     page = (DOCS / "reference/conformance-compute.md").read_text()
     listed = [line for line in page.splitlines() if line.startswith("| `") and " /" in line[:14]]
     assert sorted(listed) == served(shared)
     assert f"{len(listed)} operations" in page
 
 
-def test_the_drawing_of_a_servers_life_is_made_of_the_table() -> None:
+def test_documented_state_diagram_matches_the_state_table() -> None:
     assert drawing() in (DOCS / "guides/servers.md").read_text()
 
 
-def test_every_state_has_a_word_and_every_task_leads_back() -> None:
+def test_every_state_has_a_status_and_actions_use_known_states() -> None:
     for action in ACTIONS.values():
         assert not action.end or action.end in STATUSES
         assert set(action.states) <= set(STATUSES)

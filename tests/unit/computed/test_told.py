@@ -1,4 +1,4 @@
-"""Absence is not an order: hosts remove what they are told to remove, whatever the database knows."""
+"""Tests that hosts delete only on explicit orders, regardless of the database."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from tests.support.compute_harness import ComputeHarness
 
 
 def copied(site: ComputeHarness) -> dict[str, list[dict[str, Any]]]:
-    """All rows of the compute service, as a backup of its database holds them."""
+    """Return all rows of the compute service, as a database backup would hold them."""
 
     async def read() -> dict[str, list[dict[str, Any]]]:
         async with site.database.read() as db:
@@ -24,8 +24,8 @@ def copied(site: ComputeHarness) -> dict[str, list[dict[str, Any]]]:
                 for table in metadata.sorted_tables
             }
 
-    found: dict[str, list[dict[str, Any]]] = site.run(read())
-    return found
+    backup: dict[str, list[dict[str, Any]]] = site.run(read())
+    return backup
 
 
 def put_back(site: ComputeHarness, copy: dict[str, list[dict[str, Any]]]) -> None:
@@ -39,8 +39,11 @@ def put_back(site: ComputeHarness, copy: dict[str, list[dict[str, Any]]]) -> Non
     site.run(write())
 
 
-def test_an_older_database_takes_nothing_from_guests(small: ComputeHarness) -> None:
-    """A server and a disk made since the copy stay; the operator sees the guest; what the copy knows still obeys."""
+def test_database_restore_removes_nothing_from_guests(small: ComputeHarness) -> None:
+    """A server and a disk created after the backup survive.
+
+    The operator sees the unknown guest, and servers in the backup can still be deleted.
+    """
     old = small.boot()["id"]
     copy = copied(small)
     volume = small.volumes.add(size_gb=3)
@@ -57,19 +60,19 @@ def test_an_older_database_takes_nothing_from_guests(small: ComputeHarness) -> N
     assert machines[new][new].power == RUNNING
     assert len(machines[old][old].disks) == 2
 
-    async def strangers() -> list[str]:
+    async def unknown_guests() -> list[str]:
         async with small.database.read() as db:
             return [name for row in await hosts.everyone(db) for name in row["strangers"]]
 
-    assert small.run(strangers()) == [new]
+    assert small.run(unknown_guests()) == [new]
     assert small.call("DELETE", f"/servers/{old}").status == 204
     small.settle()
     assert old not in machines[old]
     assert new in machines[new]
 
 
-def test_servers_start_again_after_an_older_database(small: ComputeHarness) -> None:
-    """Their hosts have carried out orders of higher numbers than it knows."""
+def test_servers_stop_and_start_after_a_database_restore(small: ComputeHarness) -> None:
+    """The hosts have already executed orders with higher numbers than the backup has."""
     name = small.boot()["id"]
     machines = small.fakes[small.show(name)["OS-EXT-SRV-ATTR:host"]].machines
     copy = copied(small)
@@ -83,14 +86,17 @@ def test_servers_start_again_after_an_older_database(small: ComputeHarness) -> N
         assert machines[name].power == power
 
 
-def test_a_host_that_was_away_is_told_what_is_to_go(small: ComputeHarness) -> None:
-    """Its server was deleted meanwhile: the order waits for it, and is forgotten once it has been obeyed."""
+def test_returning_host_receives_pending_deletions(small: ComputeHarness) -> None:
+    """The server is deleted while its host is offline.
+
+    The order waits for the host and is removed once executed.
+    """
     name = small.boot()["id"]
     host = small.show(name)["OS-EXT-SRV-ATTR:host"]
     machines = small.fakes[host].machines
     small.apis[host].down = True
     assert small.call("DELETE", f"/servers/{name}").status == 204
-    with small.hurry(name):  # until it is taken for lost
+    with small.hurry(name):  # Advance until the host is considered lost.
         small.settle()
     assert small.status(name) == "gone"
     assert machines[name].power == RUNNING
@@ -101,7 +107,7 @@ def test_a_host_that_was_away_is_told_what_is_to_go(small: ComputeHarness) -> No
             return await sent_state.of_host(db, host)
 
     assert list(small.run(remembered())) == [name]
-    small.begin()  # so that there is something to wait for
+    small.begin()  # Start other work, so that `settle` has something to wait for.
     small.settle()
     assert name not in machines
     small.begin()
@@ -109,8 +115,8 @@ def test_a_host_that_was_away_is_told_what_is_to_go(small: ComputeHarness) -> No
     assert name not in small.run(remembered())
 
 
-def test_hosts_look_when_their_own_servers_change(small: ComputeHarness) -> None:
-    """However many there are: a look reads everything that a host is to have."""
+def test_only_the_affected_host_is_woken_by_a_change(small: ComputeHarness) -> None:
+    """This matters with many hosts, because each poll reads a host's whole state."""
     feeds = {host: small.service.wanted.of(host) for host in small.fakes}
     before = {host: feed.mark for host, feed in feeds.items()}
     home = small.boot()["OS-EXT-SRV-ATTR:host"]

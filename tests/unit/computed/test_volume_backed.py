@@ -1,4 +1,4 @@
-"""Servers that boot from volumes of their users: images of them, and what rebuilding does to the volume."""
+"""Tests of snapshots and rebuilds of volume-backed servers."""
 
 from __future__ import annotations
 
@@ -20,21 +20,27 @@ OTHER = "11111111-0000-4000-8000-000000000002"
 
 
 def booted(site: ComputeHarness, **volume: object) -> tuple[str, str]:
-    """A server on a volume made of IMAGE, with another one beside it; its id and the volume's."""
+    """Boot a server from a volume of IMAGE, with a data volume.
+
+    Return the IDs of the server and the root volume.
+    """
     properties = {"image_id": IMAGE}
     root = site.volumes.add(size_gb=2, bootable=True, image_properties=properties, **volume)
     data = site.volumes.add(size_gb=3)
     mapping = [
-        {"uuid": one.id, "source_type": "volume", "destination_type": "volume", "boot_index": at}
-        for at, one in ((0, root), (-1, data))
+        {"uuid": disk.id, "source_type": "volume", "destination_type": "volume", "boot_index": at}
+        for at, disk in ((0, root), (-1, data))
     ]
     row = site.boot(imageRef=None, block_device_mapping_v2=mapping)
     assert (row["status"], row["image"]) == ("ACTIVE", "")
     return row["id"], root.id
 
 
-def test_an_image_of_volumes_names_their_snapshots_and_boots(small: ComputeHarness) -> None:
-    """Nova's properties: no bytes, a mapping in its second form, the root device; each boot has volumes of its own."""
+def test_image_of_volume_backed_server_lists_snapshots_and_boots(small: ComputeHarness) -> None:
+    """As in Nova, the image has no data, but has a v2 block device mapping and a root device.
+
+    Each server booted from it gets its own volumes.
+    """
     name, root = booted(small)
     reply = small.act(name, "createImage", {"name": "saved", "metadata": {"a": "b"}})
     image = small.images.held[reply.body["image_id"]]
@@ -44,19 +50,22 @@ def test_an_image_of_volumes_names_their_snapshots_and_boots(small: ComputeHarne
         "/dev/vda",
     )
     mapping = json.loads(image.properties["block_device_mapping"])
-    assert [(one["boot_index"], one["volume_size"]) for one in mapping] == [(0, 2), (None, 3)]
-    assert {one["snapshot_id"] for one in mapping} == set(small.volumes.snapshots)
+    assert [(entry["boot_index"], entry["volume_size"]) for entry in mapping] == [(0, 2), (None, 3)]
+    assert {entry["snapshot_id"] for entry in mapping} == set(small.volumes.snapshots)
     assert small.volumes.snapshots[mapping[0]["snapshot_id"]][0] == root
     again = small.boot(imageRef=image.id)
     assert (again["status"], again["image"]) == ("ACTIVE", "")
     assert len(again["os-extended-volumes:volumes_attached"]) == 2
-    # clients send the image as a mapping as well
+    # Clients may also send the image as a block device mapping.
     sent = {"uuid": image.id, "source_type": "image", "destination_type": "local", "boot_index": 0}
     assert small.boot(imageRef=image.id, block_device_mapping_v2=[sent])["status"] == "ACTIVE"
 
 
-def test_a_disk_that_is_over_the_limit_of_images_is_refused_at_once(small: ComputeHarness) -> None:
-    """Of a server or a volume; the image of a server on volumes has no bytes, and is made."""
+def test_disk_over_the_image_size_limit_is_rejected_immediately(small: ComputeHarness) -> None:
+    """The limit applies to servers and volumes.
+
+    The image of a volume-backed server has no data, so it is still created.
+    """
     server, volume = small.boot()["id"], small.volumes.add().id
     on_volumes, _ = booted(small)
 
@@ -78,15 +87,17 @@ def test_a_disk_that_is_over_the_limit_of_images_is_refused_at_once(small: Compu
     assert small.images.held[reply.body["image_id"]].status == "active"
 
 
-def test_a_guest_has_its_hardware_wherever_its_disk_comes_from(small: ComputeHarness) -> None:
-    """The image is in the volume, and so is what it needs; images made of such servers say it again."""
+def test_image_hardware_properties_apply_to_every_boot_source(small: ComputeHarness) -> None:
+    """A volume carries the properties of its image, and images of such a server inherit them."""
     small.images.add(
         OTHER, name="old", properties={"hw_firmware_type": "uefi", "hw_disk_bus": "sata"}
     )
     properties = {**small.images.held[OTHER].properties, "image_id": OTHER, "min_disk": "0"}
     root = small.volumes.add(bootable=True, image_properties=properties)
-    asked = {"snapshot": {"volume_id": root.id, "name": "then"}}
-    snapshot = small.call("POST", "/snapshots", asked, prefix="/volume/v3").body["snapshot"]["id"]
+    snapshot_body = {"snapshot": {"volume_id": root.id, "name": "then"}}
+    snapshot = small.call("POST", "/snapshots", snapshot_body, prefix="/volume/v3").body[
+        "snapshot"
+    ]["id"]
     small.settle()
 
     def boot(kind: str, uuid: str) -> str:
@@ -100,17 +111,20 @@ def test_a_guest_has_its_hardware_wherever_its_disk_comes_from(small: ComputeHar
             fake.machines[name].domain for fake in small.fakes.values() if name in fake.machines
         ]
         assert (domain.firmware, domain.disks[0].bus) == ("uefi", "sata"), kind
-    made = small.act(name, "createImage", {"name": "saved"}).body["image_id"]
-    assert small.images.held[made].properties["hw_firmware_type"] == "uefi"
-    assert "image_id" not in small.images.held[made].properties
+    image_id = small.act(name, "createImage", {"name": "saved"}).body["image_id"]
+    assert small.images.held[image_id].properties["hw_firmware_type"] == "uefi"
+    assert "image_id" not in small.images.held[image_id].properties
 
 
-def test_an_image_without_a_disk_neither_rescues_nor_rebuilds(small: ComputeHarness) -> None:
-    """It names snapshots, of which a server that is there makes nothing: its own disk would be gone, or become empty."""
+def test_image_without_data_cannot_be_used_for_rescue_or_rebuild(small: ComputeHarness) -> None:
+    """Such an image only lists snapshots, which an existing server cannot use.
+
+    The server's disk would be lost or emptied.
+    """
     name, _ = booted(small)
     image_id = small.act(name, "createImage", {"name": "saved"}).body["image_id"]
-    own = small.boot()["id"]
-    for server in (own, name):
+    image_backed = small.boot()["id"]
+    for server in (image_backed, name):
         for action in (
             {"rescue": {"rescue_image_ref": image_id}},
             {"rebuild": {"imageRef": image_id}},
@@ -119,22 +133,24 @@ def test_an_image_without_a_disk_neither_rescues_nor_rebuilds(small: ComputeHarn
             assert (reply.status, "has no disk" in str(reply.body)) == (400, True), action
 
 
-def test_what_somebody_wrote_into_an_image_is_refused_clearly(small: ComputeHarness) -> None:
-    """Its mapping is a property like any other, so it may hold anything."""
+def test_invalid_mapping_in_an_image_gives_a_clear_error(small: ComputeHarness) -> None:
+    """The mapping is an ordinary image property, so it may contain anything."""
     small.images.add(OTHER, name="odd")
     odd = [{"snapshot_id": "../x"}, {"volume_size": 10**30}, {"tag": "x" * 999}, {"tag": "a,b"}]
     usual = {"snapshot_id": OTHER, "boot_index": 0}
-    mappings = [json.dumps([usual | one]) for one in odd]
-    for told in ("{", "[1]", '[{"snapshot_id": 7}]', *mappings):
-        small.images.change(OTHER, properties={"block_device_mapping": told, "bdm_v2": "True"})
+    mappings = [json.dumps([usual | override]) for override in odd]
+    for mapping_text in ("{", "[1]", '[{"snapshot_id": 7}]', *mappings):
+        small.images.change(
+            OTHER, properties={"block_device_mapping": mapping_text, "bdm_v2": "True"}
+        )
         body = {"name": "odd", "flavorRef": "1", "imageRef": OTHER, "networks": "none"}
         reply = small.call("POST", "/servers", {"server": body})
-        assert (reply.status, "Mapping is Invalid" in str(reply.body)) == (400, True), told
+        assert (reply.status, "Mapping is Invalid" in str(reply.body)) == (400, True), mapping_text
 
 
-def test_an_image_of_volumes_that_dies_at_any_step_is_made_once(small: ComputeHarness) -> None:
+def test_volume_backed_image_is_created_once_despite_crashes(small: ComputeHarness) -> None:
     name, _ = booted(small)
-    made: list[str] = []
+    image_ids: list[str] = []
     small.volumes.lift_quotas()
 
     def begin() -> str:
@@ -146,17 +162,17 @@ def test_an_image_of_volumes_that_dies_at_any_step_is_made_once(small: ComputeHa
         assert small.images.held[image_id].status == "active"
         assert small.show(name)["OS-EXT-STS:task_state"] is None
         mapping = json.loads(small.images.held[image_id].properties["block_device_mapping"])
-        assert {one["snapshot_id"] for one in mapping} <= set(small.volumes.snapshots)
-        made.append(image_id)
-        assert len(small.volumes.snapshots) == 2 * len(made)
+        assert {entry["snapshot_id"] for entry in mapping} <= set(small.volumes.snapshots)
+        image_ids.append(image_id)
+        assert len(small.volumes.snapshots) == 2 * len(image_ids)
 
     assert each_step(small, begin, check) >= 2
 
 
-def test_an_image_that_is_deleted_while_it_is_made_leaves_the_server_as_it_was(
+def test_deleting_an_image_during_creation_leaves_the_server_intact(
     small: ComputeHarness,
 ) -> None:
-    """Its snapshots are there, and are its user's."""
+    """The snapshots remain and belong to the user."""
     name, _ = booted(small)
     path = f"/servers/{name}/action"
     image_id = small.call("POST", path, {"createImage": {"name": "saved"}}).body["image_id"]
@@ -166,7 +182,7 @@ def test_an_image_that_is_deleted_while_it_is_made_leaves_the_server_as_it_was(
     assert small.show(name)["OS-EXT-STS:task_state"] is None
 
 
-def test_rebuilding_keeps_the_volume_and_gives_it_the_image_from_2_93_on(
+def test_rebuild_keeps_the_volume_and_reimages_it_from_2_93(
     small: ComputeHarness,
 ) -> None:
     small.images.add(OTHER, name="other")
@@ -183,18 +199,20 @@ def test_rebuilding_keeps_the_volume_and_gives_it_the_image_from_2_93_on(
     assert small.volumes.held[root].status == "in-use"
 
 
-def test_a_volume_with_another_image_is_plugged_in_as_that_one_says(small: ComputeHarness) -> None:
+def test_rebuild_applies_the_disk_bus_of_the_new_image(small: ComputeHarness) -> None:
     small.images.add(OTHER, name="old", properties={"hw_disk_bus": "sata"})
     name, root = booted(small)
     assert small.act(name, "rebuild", {"imageRef": OTHER}, version="2.93").status == 202
-    (domain,) = [one.machines[name].domain for one in small.fakes.values() if name in one.machines]
-    (disk,) = [one for one in domain.disks if one.volume_id == root]
+    (domain,) = [
+        fake.machines[name].domain for fake in small.fakes.values() if name in fake.machines
+    ]
+    (disk,) = [candidate for candidate in domain.disks if candidate.volume_id == root]
     assert (disk.bus, disk.device) == ("sata", "sda")
     assert small.show(name)["OS-EXT-SRV-ATTR:root_device_name"] == "/dev/sda"
 
 
 @pytest.mark.long
-def test_a_rebuild_that_dies_at_any_step_ends_well(small: ComputeHarness) -> None:
+def test_rebuild_completes_after_a_crash_at_any_step(small: ComputeHarness) -> None:
     name, root = booted(small)
 
     def begin() -> str:
@@ -211,7 +229,7 @@ def test_a_rebuild_that_dies_at_any_step_ends_well(small: ComputeHarness) -> Non
     assert each_step(small, begin, check) >= 4
 
 
-def test_passwords_are_set_by_the_agent_that_an_image_promises(small: ComputeHarness) -> None:
+def test_password_change_requires_the_guest_agent_property(small: ComputeHarness) -> None:
     body = {"adminPass": "s3cret"}
     silent = small.boot()["id"]
     refused = small.act(silent, "changePassword", body)
@@ -219,8 +237,8 @@ def test_passwords_are_set_by_the_agent_that_an_image_promises(small: ComputeHar
         409,
         "QEMU guest agent is not enabled",
     )
-    told = {"hw_qemu_guest_agent": "yes", "os_admin_user": "me"}
-    small.images.add(OTHER, name="agent", properties=told)
+    agent_properties = {"hw_qemu_guest_agent": "yes", "os_admin_user": "me"}
+    small.images.add(OTHER, name="agent", properties=agent_properties)
     name = small.boot(imageRef=OTHER)["id"]
     assert small.act(name, "changePassword", body).status == 202
     machine = next(fake.machines[name] for fake in small.fakes.values() if name in fake.machines)
@@ -228,17 +246,20 @@ def test_passwords_are_set_by_the_agent_that_an_image_promises(small: ComputeHar
 
 
 def machine_of(site: ComputeHarness, name: str) -> Machine:
-    return next(one.machines[name] for one in site.fakes.values() if name in one.machines)
+    return next(fake.machines[name] for fake in site.fakes.values() if name in fake.machines)
 
 
 @pytest.mark.parametrize(
     ("action", "body", "end"),
     [("reboot", {"type": "HARD"}, "ACTIVE"), ("rescue", {"rescue_image_ref": IMAGE}, "RESCUE")],
 )
-def test_a_server_whose_volume_gets_no_other_image_has_what_it_had(
+def test_failed_reimage_leaves_volume_and_domain_unchanged(
     small: ComputeHarness, action: str, body: object, end: str
 ) -> None:
-    """The server tells of the failure; the volume is whole, and the machine is the one for the guest that is in it."""
+    """The server reports the error.
+
+    The volume is intact, and the domain still matches the guest on it.
+    """
     uefi = {"hw_firmware_type": "uefi"}
     small.images.add(OTHER, name="no disk", container_format="docker", properties=uefi)
     name, root = booted(small)
@@ -246,15 +267,15 @@ def test_a_server_whose_volume_gets_no_other_image_has_what_it_had(
     assert small.status(name) == "ERROR"
     assert small.act(name, action, body).status in {200, 202}
     assert (small.status(name), machine_of(small, name).domain.firmware) == (end, "")
-    held = small.volumes.held[root]
-    assert (held.status, held.image_properties) == ("in-use", {"image_id": IMAGE})
+    volume = small.volumes.held[root]
+    assert (volume.status, volume.image_properties) == ("in-use", {"image_id": IMAGE})
 
 
 @pytest.mark.parametrize(("min_disk", "status"), [(5, "in-use"), (1, "backing-up")])
-def test_a_rebuild_that_its_volume_would_refuse_is_refused_at_once(
+def test_rebuild_is_rejected_early_if_the_volume_cannot_be_reimaged(
     small: ComputeHarness, min_disk: int, status: str
 ) -> None:
-    """The image is too large, or something else is being done with the volume: the machine goes on running."""
+    """The image is too large or the volume is busy. In both cases the guest keeps running."""
     small.images.add(OTHER, name="other", min_disk=min_disk)
     name, root = booted(small)
     small.volumes.change(root, status=status)
@@ -262,18 +283,18 @@ def test_a_rebuild_that_its_volume_would_refuse_is_refused_at_once(
     assert (small.status(name), machine_of(small, name).power) == ("ACTIVE", "running")
 
 
-def test_a_shelved_server_keeps_the_volume_that_it_boots_from(small: ComputeHarness) -> None:
-    """No volume that is attached later would take its place."""
+def test_root_volume_of_a_shelved_server_cannot_be_detached(small: ComputeHarness) -> None:
+    """A volume that is attached later would not become the root volume."""
     name, root = booted(small)
     small.act(name, "shelve")
     assert small.call("DELETE", f"/servers/{name}/os-volume_attachments/{root}").status == 403
 
 
 @pytest.mark.parametrize("version", ["2.92", "2.93"])
-def test_a_server_that_has_lost_its_root_volume_is_not_rebuilt(
+def test_server_without_its_root_volume_cannot_be_rebuilt(
     small: ComputeHarness, version: str
 ) -> None:
-    """Earlier releases let it be detached."""
+    """Earlier releases allowed the root volume to be detached."""
     name, root = booted(small)
     small.volumes.do(lambda db: rows.delete(db, servers.DISKS, servers.DISKS.c.volume_id == root))
     assert small.act(name, "rebuild", {"imageRef": IMAGE}, version=version).status == 409
@@ -281,15 +302,20 @@ def test_a_server_that_has_lost_its_root_volume_is_not_rebuilt(
 
 @pytest.mark.parametrize("imaged", [False, True])
 @pytest.mark.parametrize("end", ["deadline", "reset"])
-def test_a_rebuild_that_has_ended_leaves_volume_and_machine_with_one_image(
+def test_aborted_rebuild_keeps_volume_and_domain_on_the_same_image(
     small: ComputeHarness, end: str, imaged: bool
 ) -> None:
-    """Block storage is late. What it has not done by then it does not do; for what it has done the machine is made."""
+    """Block storage is slow.
+
+    An unfinished reimage is cancelled, and a finished one is reflected in the domain.
+    """
     small.images.add(OTHER, name="other", properties={"hw_firmware_type": "uefi"})
     name, root = booted(small)
     small.call("POST", f"/servers/{name}/action", {"rebuild": {"imageRef": OTHER}})
     loops = (small.worker, *small.agents.values())
-    tasks: list[asyncio.Task[None]] = [small.loop.create_task(one.run_for_ever()) for one in loops]
+    tasks: list[asyncio.Task[None]] = [
+        small.loop.create_task(service.run_for_ever()) for service in loops
+    ]
     small.wait_for(lambda: small.volumes.held[root].status == "downloading")
     small.run(small._stop(tasks))
     if imaged:
@@ -302,8 +328,8 @@ def test_a_rebuild_that_has_ended_leaves_volume_and_machine_with_one_image(
     assert small.status(name) == "ERROR"
     small.settle()
     small.act(name, "reboot", {"type": "HARD"})
-    held, firmware = small.volumes.held[root], machine_of(small, name).domain.firmware
-    assert (small.status(name), held.status) == ("ACTIVE", "in-use")
-    assert (held.image_properties["image_id"], firmware) == (
+    volume, firmware = small.volumes.held[root], machine_of(small, name).domain.firmware
+    assert (small.status(name), volume.status) == ("ACTIVE", "in-use")
+    assert (volume.image_properties["image_id"], firmware) == (
         (OTHER, "uefi") if imaged else (IMAGE, "")
     )

@@ -1,4 +1,4 @@
-"""What a machine's description says, whatever it is called, and what is read from it again."""
+"""Tests of generating and parsing libvirt domain XML."""
 
 from __future__ import annotations
 
@@ -35,8 +35,8 @@ texts = st.text(st.characters(min_codepoint=32, blacklist_categories=["Cs"], max
 
 
 @given(name=texts, export=texts, socket=texts.filter(bool), tap=texts)
-def test_no_name_becomes_structure(name: str, export: str, socket: str, tap: str) -> None:
-    """Whatever text a name holds, the description has the same elements and gives the text back."""
+def test_names_cannot_inject_xml(name: str, export: str, socket: str, tap: str) -> None:
+    """For any name, the XML has the same elements and the name round-trips."""
     disk = Disk("volume-1", "attachment-1", "vda", export, socket, boot_index=0)
     interface = Interface("port-1", "fa:16:3e:00:00:01", tap, 1450)
     xml = domain_xml(Domain(SERVER, name, 64, 1, (disk,), (interface,)), AROUND)
@@ -54,14 +54,14 @@ def test_no_name_becomes_structure(name: str, export: str, socket: str, tap: str
 
 
 @pytest.mark.parametrize("name", ["a\0b", "a\x01b", "\ud800"])
-def test_a_name_that_xml_cannot_hold_is_refused(name: str) -> None:
-    """Rather than cut or escaped into something else."""
+def test_name_with_invalid_xml_characters_is_rejected(name: str) -> None:
+    """The name must not be truncated or escaped into a different one."""
     with pytest.raises((ValueError, UnicodeError)):
         domain_xml(Domain(SERVER, name, 64, 1), AROUND)
 
 
-def test_a_disk_is_raw_whatever_is_in_it() -> None:
-    """CVE-2026-24708: a guest that writes the header of another format gets no other format."""
+def test_disk_format_is_always_raw() -> None:
+    """CVE-2026-24708: a guest that writes another format's header must not change the format."""
     element = disk_element(Disk("v", "a", "vdb", "x", "/s"))
     driver = element.find("driver")
     assert driver is not None
@@ -69,8 +69,8 @@ def test_a_disk_is_raw_whatever_is_in_it() -> None:
     assert element.find("backingStore") is None
 
 
-def test_a_q35_has_room_for_what_is_plugged_in_later() -> None:
-    """By itself it has one free slot."""
+def test_q35_has_spare_ports_for_hotplug() -> None:
+    """By default, a q35 machine has only one free slot."""
     machine = Domain(SERVER, "i", 64, 1, machine="q35")
     ports = "devices/controller[@model='pcie-root-port']"
     assert len(etree.fromstring(domain_xml(machine, AROUND)).findall(ports)) > 20
@@ -121,8 +121,8 @@ def test_clock_offset(local_time: bool, offset: str) -> None:
     assert f'<clock offset="{offset}"/>' in xml
 
 
-def test_devices_are_found_by_who_they_are() -> None:
-    """Their elements, their names for the guest; none for others."""
+def test_devices_are_looked_up_by_id() -> None:
+    """A lookup returns the element or guest device name, and None for unknown IDs."""
     disks = tuple(Disk("v", f"a{n}", f"vd{n}", "x", "/s") for n in "ab")
     xml = domain_xml(Domain(SERVER, "i", 64, 1, disks), AROUND)
     assert target_of(xml, "ab") == "vdb"
@@ -135,15 +135,15 @@ def test_devices_are_found_by_who_they_are() -> None:
 
 
 @given(st.text(max_size=200))
-def test_what_is_no_description_is_told(text: str) -> None:
-    """Noise, and a document that would read a file of the host."""
+def test_invalid_domain_xml_raises_corrupt(text: str) -> None:
+    """The inputs are random text and a document that would read a host file."""
     for noise in (text, f"<!DOCTYPE x [<!ENTITY e SYSTEM 'file:///etc/passwd'>]><domain>&e;{text}"):
         with pytest.raises(Corrupt):
             devices_of(noise if not noise.startswith("<domain") else "<")
 
 
-def test_remote_disks_and_read_only_ones() -> None:
-    """By address where there is no socket; a cdrom is never written."""
+def test_remote_and_read_only_disks() -> None:
+    """A disk without a socket uses a host and port, and a CD-ROM is read-only."""
     element = disk_element(Disk("v", "a", "sda", "x", host="h", port=10809, kind="cdrom"))
     host, target = element.find("source/host"), element.find("target")
     assert host is not None
@@ -156,18 +156,18 @@ def test_remote_disks_and_read_only_ones() -> None:
 @pytest.mark.parametrize(
     "name", ["../x", "/etc/passwd", "", "a/../../b", "a\nb", "a/b/c/d/e/f", "x" * 65, "a b"]
 )
-def test_a_config_drive_has_only_plain_names(name: str) -> None:
+def test_config_drive_rejects_unsafe_file_names(name: str) -> None:
     with pytest.raises(Refused):
         decoded({name: ""})
 
 
-def test_a_config_drive_has_only_base64() -> None:
+def test_config_drive_rejects_content_that_is_not_base64() -> None:
     with pytest.raises(Refused):
         decoded({"openstack/latest/user_data": "#!/bin/sh"})
 
 
 class Monitor:
-    """QEMU's monitor as far as growing needs it: nodes by name, and what is over what."""
+    """Fake QEMU monitor for resize tests, which tracks block nodes and their children."""
 
     def __init__(self, fails_at: int = 0) -> None:
         self.nodes = {"libvirt-1-storage": None, "libvirt-1-format": "libvirt-1-storage"}
@@ -206,8 +206,8 @@ class Monitor:
         return json.dumps({"return": {}})
 
 
-def test_growing_leaves_the_names_that_libvirt_knows() -> None:
-    """Also when there is something left of an attempt before."""
+def test_resize_preserves_the_node_names_known_to_libvirt() -> None:
+    """This also holds if an earlier attempt left a spare node behind."""
     monitor, disk = Monitor(), Disk("v", "a1", "vda", "x", "/s", size_bytes=7)
     monitor.nodes["libvirt-1-storage" + disk_resize.SPARE] = None
     for _ in range(2):
@@ -221,22 +221,22 @@ def test_growing_leaves_the_names_that_libvirt_knows() -> None:
         disk_resize.tell(monitor, Disk("v", "other", "vda", "x", "/s"))
 
 
-def test_a_disk_grows_at_the_next_attempt_wherever_one_was_cut_off() -> None:
-    """The block daemon starts again just then, say; the disk may be on either connection."""
+def test_resize_succeeds_on_retry_after_failing_at_any_step() -> None:
+    """The block daemon may restart at any step, leaving the disk on either connection."""
     disk = Disk("v", "a1", "vda", "x", "/s", size_bytes=7)
-    disk_resize.tell(whole := Monitor(), disk)
-    for step in range(1, whole.count + 1):
+    disk_resize.tell(reference := Monitor(), disk)
+    for step in range(1, reference.count + 1):
         monitor = Monitor(fails_at=step)
         with pytest.raises(Unavailable):
             disk_resize.tell(monitor, disk)
         disk_resize.tell(monitor, disk)
-        assert (monitor.size, monitor.nodes) == (7, whole.nodes), step
+        assert (monitor.size, monitor.nodes) == (7, reference.nodes), step
 
 
-def test_a_description_follows_a_cloud_that_was_moved() -> None:
-    """Disks are reached as they are now, whatever way led there; what is beside them has kept its name."""
+def test_domain_xml_is_updated_after_the_cloud_is_moved() -> None:
+    """Disks get their current addresses, and other files keep their base names."""
     files = [
-        place(AROUND.directory, SERVER) for place in (serial_log, serial_socket, console_socket)
+        path_of(AROUND.directory, SERVER) for path_of in (serial_log, serial_socket, console_socket)
     ]
     near, far = (
         Disk("v", "a1", "vda", "x", "/data/run/nbd/1.sock"),
@@ -245,23 +245,26 @@ def test_a_description_follows_a_cloud_that_was_moved() -> None:
     xml = domain_xml(Domain(SERVER, "i", 64, 1, (near, far), config_drive={"a": ""}), AROUND)
     assert as_now(xml, (near, far), files) is None
     moved = Surroundings("qemu", "/srv/data/compute/m")
-    there = [path.replace(AROUND.directory, moved.directory) for path in files]
-    there.append(config_drive_path(moved.directory, SERVER))
+    moved_files = [path.replace(AROUND.directory, moved.directory) for path in files]
+    moved_files.append(config_drive_path(moved.directory, SERVER))
     near = replace(near, unix_socket="/srv/data/run/nbd/1.sock")
     far = replace(far, unix_socket="", host="10.0.0.2", port=10809)
-    wanted = domain_xml(Domain(SERVER, "i", 64, 1, (near, far), config_drive={"a": ""}), moved)
-    assert as_now(xml, (near, far), there) == wanted
+    expected = domain_xml(Domain(SERVER, "i", 64, 1, (near, far), config_drive={"a": ""}), moved)
+    assert as_now(xml, (near, far), moved_files) == expected
 
 
-def test_the_disk_of_a_rescue_is_booted_from_first() -> None:
-    """And without it the others are in the order that they had; libvirt takes no place in the order twice."""
-    own = [
+def test_rescue_disk_boots_first() -> None:
+    """After its removal, the other disks keep their boot order.
+
+    The positions must be unique for libvirt.
+    """
+    boot_disks = [
         Disk(f"volume-{n}", f"attachment-{n}", f"vd{'ab'[n]}", "e", boot_index=n) for n in (0, 1)
     ]
     data = Disk("volume-2", "attachment-2", "vdc", "e")
     rescue = Disk("volume-3", "attachment-3", "vdd", "e", boot_index=0)
-    xml = domain_xml(Domain(SERVER, "one", 64, 1, (*own, data)), AROUND)
-    for _ in range(2):  # rescued once more before it is described anew
+    xml = domain_xml(Domain(SERVER, "one", 64, 1, (*boot_disks, data)), AROUND)
+    for _ in range(2):  # Rescue a second time before the domain is redefined.
         rescued = etree.fromstring(with_disk(xml, rescue))
         orders = {
             disk.findtext("serial"): int(boot.get("order", ""))
@@ -274,4 +277,7 @@ def test_the_disk_of_a_rescue_is_booted_from_first() -> None:
             if disk.findtext("serial") == "volume-3":
                 disk.getparent().remove(disk)
         xml = text_of(rescued)
-    assert [one.get("order") for one in etree.fromstring(xml).iterfind(".//boot")] == ["2", "3"]
+    assert [element.get("order") for element in etree.fromstring(xml).iterfind(".//boot")] == [
+        "2",
+        "3",
+    ]

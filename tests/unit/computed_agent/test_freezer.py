@@ -32,7 +32,7 @@ def run(directory: Path, scenario: Callable[[Freezer, FakeHypervisor], Awaitable
     virtual_time.run(main)
 
 
-def test_an_expired_lease_thaws_and_is_reported(tmp_path: Path) -> None:
+def test_expired_lease_thaws_the_guest_and_is_reported(tmp_path: Path) -> None:
     async def scenario(freezer: Freezer, host: FakeHypervisor) -> None:
         await freezer.freeze(SERVER, "job")
         await asyncio.sleep(LEASE_S - 1)
@@ -77,7 +77,7 @@ def test_a_freeze_that_completes_after_its_timeout_is_undone(tmp_path: Path) -> 
     run(tmp_path, scenario)
 
 
-def test_a_restarted_agent_thaws_what_its_predecessor_could_not(tmp_path: Path) -> None:
+def test_restarted_agent_thaws_guests_left_frozen(tmp_path: Path) -> None:
     async def scenario(freezer: Freezer, host: FakeHypervisor) -> None:
         await freezer.freeze(SERVER, "job")
         host.failing["thaw"] = SILENT

@@ -1,4 +1,4 @@
-"""What keeps a host's agent from waiting for a guest."""
+"""Tests that a host's agent never blocks on a guest."""
 
 from __future__ import annotations
 
@@ -22,8 +22,11 @@ needs_libvirt = pytest.mark.skipif(
 CAPACITY = Capacity(1, 1024, 1, "QEMU", 0, "h1")
 
 
-def test_who_comes_to_a_busy_serial_line_does_not_wait(tmp_path: Path) -> None:
-    """QEMU speaks with one client at a time. Each who waited would keep a thread, of which all guests of a host have a few."""
+def test_connecting_to_a_busy_serial_socket_does_not_block(tmp_path: Path) -> None:
+    """QEMU serves one client at a time.
+
+    Each waiting client would hold one of the few threads that all guests share.
+    """
     path = str(tmp_path / "tty")
     with socket.socket(socket.AF_UNIX) as line:
         line.bind(path)
@@ -36,14 +39,19 @@ def test_who_comes_to_a_busy_serial_line_does_not_wait(tmp_path: Path) -> None:
 
 
 @needs_libvirt
-def test_a_host_says_how_it_is_while_guests_keep_others_waiting(tmp_path: Path) -> None:
-    """One saves its memory, agents in others do not answer: nobody takes the host for dead. libvirt's own test driver is the host."""
+def test_host_reports_status_while_guest_calls_block(tmp_path: Path) -> None:
+    """A guest saving its memory or unresponsive guest agents must not make the host look dead.
+
+    The test uses libvirt's test driver.
+    """
 
     async def work() -> None:
         around, over = Surroundings("test", str(tmp_path)), threading.Event()
         hypervisor = LibvirtHypervisor(RealEnv(), "test:///default", around, CAPACITY)
-        every = [None] * THREADS + [hypervisor._lasting] * LASTING
-        waiting = [asyncio.create_task(hypervisor._run(over.wait, one)) for one in every]
+        executors = [None] * THREADS + [hypervisor._lasting] * LASTING
+        waiting = [
+            asyncio.create_task(hypervisor._run(over.wait, executor)) for executor in executors
+        ]
         await asyncio.sleep(0)
         try:
             async with asyncio.timeout(60):
@@ -59,8 +67,11 @@ def test_a_host_says_how_it_is_while_guests_keep_others_waiting(tmp_path: Path) 
 
 @needs_libvirt
 @pytest.mark.parametrize("gone", [True, False])
-def test_a_machine_that_cannot_be_looked_at_has_not_gone(*, gone: bool) -> None:
-    """libvirtd ends in the middle of a look: whoever waits for a machine to be off must not hear that there is none."""
+def test_unreadable_domain_is_not_reported_as_missing(*, gone: bool) -> None:
+    """A libvirtd exit during a poll must not make the domain look missing.
+
+    Callers may be waiting for it to power off.
+    """
     libvirt = libvirt_loader.load()
 
     class Domain:
@@ -95,8 +106,8 @@ def test_a_machine_that_cannot_be_looked_at_has_not_gone(*, gone: bool) -> None:
 
 
 @needs_libvirt
-def test_a_guest_that_sleeps_by_itself_is_woken() -> None:
-    """Its memory is where it was: there is nothing to start."""
+def test_resume_wakes_a_guest_that_suspended_itself() -> None:
+    """The guest's memory is intact, so it needs a wake-up instead of a start."""
     libvirt = libvirt_loader.load()
     woken: list[str] = []
 

@@ -1,4 +1,4 @@
-"""An agent between what the Compute API wants and what there is, with a hypervisor in memory."""
+"""Tests of the host agent's reconcile loop, using an in-memory hypervisor."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ def site(tmp_path: Path) -> Iterator[AgentSite]:
 
 
 def running(site: AgentSite) -> str:
-    """A server that the agent has made and told of."""
+    """Create a server that the agent has started and reported, and return its ID."""
     site.start()
     server = site.begin()
     site.wait(2)
@@ -31,15 +31,15 @@ def running(site: AgentSite) -> str:
     return server
 
 
-def test_a_wanted_server_runs_and_goes(site: AgentSite) -> None:
-    """Made, reported, removed; nothing is left."""
+def test_server_is_started_and_deleted(site: AgentSite) -> None:
+    """The agent creates, reports and removes the server, leaving nothing behind."""
     site.call("DELETE", f"/servers/{running(site)}")
     site.wait(2)
     assert (site.fake.machines, site.line.reports[-1].servers) == ({}, ())
 
 
-def test_an_order_is_carried_out_once_whatever_dies(site: AgentSite) -> None:
-    """A reboot before a crash of the agent is not done again after it, though the API has not heard of it and still asks."""
+def test_order_is_executed_once_across_an_agent_crash(site: AgentSite) -> None:
+    """A reboot is not repeated after a crash. The API missed the report and still requests it."""
     server = running(site)
     machine, done = site.fake.machines[server], site.told().order_done
     boots = machine.boots
@@ -55,8 +55,8 @@ def test_an_order_is_carried_out_once_whatever_dies(site: AgentSite) -> None:
     assert (machine.boots, site.status(server)) == (boots + 1, "ACTIVE")
 
 
-def test_what_fails_is_told_and_tried_again(site: AgentSite) -> None:
-    """With its reason, also for a machine that does not exist yet; then it works."""
+def test_failure_is_reported_and_retried(site: AgentSite) -> None:
+    """The reason is reported even if the domain does not exist yet."""
     site.fake.failing["define"] = Unavailable("NoRoom", "there is no room")
     site.start()
     site.begin()
@@ -67,8 +67,8 @@ def test_what_fails_is_told_and_tried_again(site: AgentSite) -> None:
     assert (site.told().power, site.told().fault) == (RUNNING, "")
 
 
-def test_an_agent_that_hears_nothing_removes_nothing(site: AgentSite) -> None:
-    """Guests run on while the API is away, and are told of when it is back."""
+def test_agent_removes_nothing_while_the_api_is_unreachable(site: AgentSite) -> None:
+    """Guests keep running during the outage and are reported afterwards."""
     server = running(site)
     site.line.lost = {"GET", "POST"}
     site.start()
@@ -79,8 +79,8 @@ def test_an_agent_that_hears_nothing_removes_nothing(site: AgentSite) -> None:
     assert site.told().power == RUNNING
 
 
-def test_a_guest_that_does_not_obey_is_powered_off(site: AgentSite) -> None:
-    """Once its time is over."""
+def test_guest_ignoring_shutdown_is_powered_off(site: AgentSite) -> None:
+    """The power-off happens after the shutdown timeout."""
     site.images.change(IMAGE, properties={"os_shutdown_timeout": "5"})
     server = running(site)
     site.fake.deaf.add(server)
@@ -91,8 +91,8 @@ def test_a_guest_that_does_not_obey_is_powered_off(site: AgentSite) -> None:
     assert (site.fake.machines[server].power, site.fake.verbs["shutdown"]) == (STOPPED, 1)
 
 
-def test_orders_of_servers_that_have_gone_are_forgotten(tmp_path: Path) -> None:
-    """The file does not grow for ever."""
+def test_orders_of_deleted_servers_are_purged(tmp_path: Path) -> None:
+    """This keeps the orders file from growing forever."""
     orders = Orders(tmp_path / "orders.json")
     orders.carry_out("a", 3)
     orders.carry_out("b", 1)

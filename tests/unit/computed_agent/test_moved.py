@@ -1,4 +1,4 @@
-"""Guests of a cloud whose data directory was moved, or copied."""
+"""Tests of guests in a cloud whose data directory was moved or copied."""
 
 from __future__ import annotations
 
@@ -15,24 +15,30 @@ from computed.contract import DesiredHostState, DesiredServer, Disk, Domain
 from core.installation import Installation
 
 
-def test_guests_use_the_volumes_of_their_own_cloud(tmp_path: Path) -> None:
-    """The API was told of the sockets when the disks were connected; a copy's guests would write to the original's disks."""
+def test_guests_use_the_volume_sockets_of_their_own_cloud(tmp_path: Path) -> None:
+    """The API stored the socket paths when the disks were connected.
+
+    Guests of a copy would otherwise write to the original's disks.
+    """
     original, copy = Installation(tmp_path / "a"), Installation(tmp_path / "b")
     near = Disk("v1", "a1", "vda", "a1", unix_socket=str(original.volume_sockets / "0a1b.sock"))
     far = Disk("v2", "a2", "vdb", "a2", host="10.0.0.2", port=10809)
     domain = Domain("s", "instance-1", 64, 1, disks=(near, far))
-    wanted = DesiredHostState("1", "host", (DesiredServer("s", domain), DesiredServer("t", None)))
-    assert with_local_sockets(wanted, original) == wanted
-    [server, gone] = with_local_sockets(wanted, copy).servers
+    desired = DesiredHostState("1", "host", (DesiredServer("s", domain), DesiredServer("t", None)))
+    assert with_local_sockets(desired, original) == desired
+    [server, gone] = with_local_sockets(desired, copy).servers
     assert server.domain is not None
-    sockets = [one.unix_socket for one in server.domain.disks]
+    sockets = [disk.unix_socket for disk in server.domain.disks]
     assert sockets == [str(copy.volume_sockets / "0a1b.sock"), ""]
     assert gone.domain is None
 
 
 @pytest.mark.skipif(os.geteuid() != 0, reason="guests need root")
-def test_a_copy_knows_nothing_of_the_machines_that_run_for_the_original(tmp_path: Path) -> None:
-    """libvirt ends a machine that it has noted as running and whose monitor does not answer: the copy's sockets are dead."""
+def test_copied_cloud_discards_the_originals_running_domains(tmp_path: Path) -> None:
+    """The copy's monitor sockets are dead.
+
+    That would make libvirt kill the domains that it has recorded as running.
+    """
     original, copy = tmp_path / "a", tmp_path / "b"
     noted = Path("run/qemu/instance-00000001.xml")
 

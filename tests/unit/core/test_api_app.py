@@ -1,4 +1,4 @@
-"""What every API of the control plane does with a request, whatever it is about."""
+"""Tests of the request handling that all control plane APIs share."""
 
 from __future__ import annotations
 
@@ -17,27 +17,27 @@ from core.real import RealEnv
 
 
 async def nobody(request: Request) -> Identity | None:
-    """No token."""
+    """Authenticate a request that has no token."""
     del request
     return None
 
 
 async def stranger(request: Request) -> Identity | None:
-    """A token that does not hold."""
+    """Reject a request as if its token were invalid."""
     raise unauthorized()
 
 
 def asked(
     path: Path, *, authenticate: Authenticate = nobody, method: str = "GET", pages: bool = False
 ) -> Response:
-    """One request to an API with one operation, from a page of another site."""
+    """Send one cross-origin request to an API with a single operation."""
 
-    async def answer(call: object) -> None:
+    async def handler(call: object) -> None:
         raise Fault(401, "log in", headers=(("WWW-Authenticate", "Basic"),))
 
     app = App(
         RealEnv(),
-        RouteTable([Route("GET", "/thing", OWN, answer)]),
+        RouteTable([Route("GET", "/thing", OWN, handler)]),
         prefix="/service",
         policy=Policy((), path / "policy.yaml"),
         authenticate=authenticate,
@@ -54,21 +54,28 @@ def asked(
 
 
 @pytest.mark.parametrize("authenticate", [nobody, stranger])
-def test_who_is_not_known_hears_where_to_log_in(tmp_path: Path, authenticate: Authenticate) -> None:
-    """RFC 9110: a 401 says how; clients of OpenStack read the address from it."""
-    answer = asked(tmp_path, authenticate=authenticate)
-    assert answer.status == 401
-    assert dict(answer.headers)["WWW-Authenticate"] == 'Keystone uri="http://api.test:81/identity"'
+def test_unauthenticated_response_names_the_identity_endpoint(
+    tmp_path: Path, authenticate: Authenticate
+) -> None:
+    """RFC 9110 requires a challenge in a 401, and OpenStack clients read the URL from it."""
+    response = asked(tmp_path, authenticate=authenticate)
+    assert response.status == 401
+    assert (
+        dict(response.headers)["WWW-Authenticate"] == 'Keystone uri="http://api.test:81/identity"'
+    )
 
 
-def test_pages_of_other_sites_ask_where_they_may(tmp_path: Path) -> None:
-    """A preflight is answered without a token, as browsers send none with it; elsewhere it is no method of the API."""
+def test_cors_preflight_is_answered_only_where_enabled(tmp_path: Path) -> None:
+    """Browsers send no token with a preflight request.
+
+    Without CORS, OPTIONS is not an allowed method.
+    """
     allowed = asked(tmp_path, method="OPTIONS", pages=True)
-    told = dict(allowed.headers)
+    headers = dict(allowed.headers)
     assert allowed.status == 204
-    assert told["Access-Control-Allow-Origin"] == "*"
-    assert "PUT" in told["Access-Control-Allow-Methods"]
-    assert told["Access-Control-Allow-Headers"] == "x-auth-token"
+    assert headers["Access-Control-Allow-Origin"] == "*"
+    assert "PUT" in headers["Access-Control-Allow-Methods"]
+    assert headers["Access-Control-Allow-Headers"] == "x-auth-token"
     assert dict(asked(tmp_path, pages=True).headers)["Access-Control-Allow-Origin"] == "*"
     refused = asked(tmp_path, method="OPTIONS")
     assert refused.status == 405

@@ -1,4 +1,4 @@
-"""Room that is set aside on a disk, and what it is good for when others have taken all the rest. Needs root."""
+"""Tests of the disk space that is reserved for when a disk fills up. They need root."""
 
 from __future__ import annotations
 
@@ -21,28 +21,28 @@ pytestmark = pytest.mark.slow
 DISK_MIB = (reserved_space.PLENTY_BYTES + 2 * reserved_space.BYTES) // MIB
 
 
-def test_room_is_set_aside_while_there_is_plenty_and_given_back_in_parts(tmp_path: Path) -> None:
-    """Only what is needed, as often as there is some; later all of it is there again."""
+def test_space_is_reserved_when_plentiful_and_released_in_steps(tmp_path: Path) -> None:
+    """Each step releases only the needed amount, and the reserve is fully restored later."""
     with small_disk(tmp_path / "disk", DISK_MIB) as disk:
-        made = Ballast(disk)
-        made.balance()
-        assert made.size == reserved_space.BYTES
+        ballast = Ballast(disk)
+        ballast.balance()
+        assert ballast.size == reserved_space.BYTES
         filler = fill(disk)
         left = []
-        while made.size:
-            made.balance()
-            left.append(made.size)
+        while ballast.size:
+            ballast.balance()
+            left.append(ballast.size)
             fill(disk)
         assert left == [6 * MIB, 4 * MIB, 2 * MIB, 0]
-        made.balance()
-        assert (made.size, free_bytes(disk), made.give()) == (0, 0, False)
+        ballast.balance()
+        assert (ballast.size, free_bytes(disk), ballast.give()) == (0, 0, False)
         filler.unlink()
-        made.balance()
-        assert Ballast(disk).size == made.size == reserved_space.BYTES
+        ballast.balance()
+        assert Ballast(disk).size == ballast.size == reserved_space.BYTES
 
 
-def test_a_device_can_note_deletions_on_a_disk_without_a_free_byte(tmp_path: Path) -> None:
-    """Many small records, and small files; nothing large."""
+def test_device_can_log_deletions_on_a_completely_full_disk(tmp_path: Path) -> None:
+    """The reserve covers many small records and small files, but no large writes."""
 
     async def work(root: Path) -> None:
         disk = RealDisk(root)
@@ -63,15 +63,15 @@ def test_a_device_can_note_deletions_on_a_disk_without_a_free_byte(tmp_path: Pat
         asyncio.run(work(disk))
 
 
-def test_a_missing_directory_is_no_reason_to_fail(tmp_path: Path) -> None:
-    """Its disk was removed, say: there is just nothing to set aside."""
-    made = Ballast(tmp_path / "nowhere")
-    made.balance()
-    assert (made.size, made.give()) == (0, False)
+def test_missing_directory_is_not_an_error(tmp_path: Path) -> None:
+    """If the disk was removed, for example, there is simply nothing to reserve."""
+    ballast = Ballast(tmp_path / "nowhere")
+    ballast.balance()
+    assert (ballast.size, ballast.give()) == (0, False)
 
 
-def test_a_cloud_starts_on_a_disk_that_others_have_filled_meanwhile(tmp_path: Path) -> None:
-    """Who cannot start it can delete nothing in it."""
+def test_cloud_starts_on_a_disk_filled_by_other_programs(tmp_path: Path) -> None:
+    """An operator must be able to start the cloud in order to delete data from it."""
     with small_disk(tmp_path / "disk", DISK_MIB) as disk:
         installation = Installation(disk)
         installation.run.mkdir()

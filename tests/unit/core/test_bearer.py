@@ -1,4 +1,4 @@
-"""Bearer tokens: what goes in comes out, and nothing else opens."""
+"""Tests that bearer tokens round-trip and that invalid tokens are rejected."""
 
 from __future__ import annotations
 
@@ -61,14 +61,14 @@ def identities(draw):
 
 
 @given(identity=identities())
-def test_a_token_holds_what_was_sealed(identity):
-    """Every attribute that travels in tokens."""
+def test_token_round_trips_the_identity(identity):
+    """The test covers every attribute that tokens carry."""
     assert unseal(KEYS, seal(KEY, NONCE, identity)) == identity
 
 
 @given(identity=identities(), at=st.integers(0, 10_000), letter=st.characters(codec="ascii"))
-def test_a_changed_token_never_opens(identity, at, letter):
-    """Any one character, at any place."""
+def test_modified_token_is_rejected(identity, at, letter):
+    """The test changes any single character at any position."""
     token = seal(KEY, NONCE, identity)
     at %= len(token)
     changed = token[:at] + letter + token[at + 1 :]
@@ -80,14 +80,14 @@ def test_a_changed_token_never_opens(identity, at, letter):
 @given(
     junk=st.one_of(st.text(max_size=200), st.binary(max_size=200).map(lambda b: PREFIX + b.hex()))
 )
-def test_anything_else_is_refused(junk):
-    """Never another error."""
+def test_arbitrary_text_is_rejected(junk):
+    """Invalid input raises Refused and never another error."""
     with pytest.raises(Refused):
         unseal(KEYS, junk)
 
 
-def test_kinds_and_keys_do_not_mix():
-    """A receipt is no token, and a token of another installation is none here."""
+def test_token_types_and_keys_are_not_interchangeable():
+    """A receipt is not accepted as a token, and neither is another installation's token."""
     identity = Identity(user_id="u")
     receipt = seal(KEY, NONCE, identity, RECEIPT_PREFIX)
     for bad in (receipt, PREFIX + receipt[len(RECEIPT_PREFIX) :], seal(OTHER, NONCE, identity)):
@@ -98,8 +98,8 @@ def test_kinds_and_keys_do_not_mix():
         unseal(KEYS, PREFIX + "A" * TOKEN_CHARS_MAX)
 
 
-def test_a_usual_token_fits_in_a_header_with_room():
-    """A member's token is about 250 characters, an administrator's below 400."""
+def test_typical_token_fits_easily_in_a_header():
+    """A member's token has about 250 characters, and an administrator's has fewer than 400."""
     roles = ("ResellerAdmin", "admin", "manager", "member", "reader")
     identity = Identity(
         user_id="a" * 32,

@@ -1,4 +1,4 @@
-"""Tools of the system: their output, their status, their end."""
+"""Tests of running system commands: output, exit status and timeouts."""
 
 from __future__ import annotations
 
@@ -18,15 +18,15 @@ def run(*words: str, data: bytes = b"", timeout_s: float = 10.0) -> command.Comm
     return asyncio.run(outcome(*words, data=data, timeout_s=timeout_s))
 
 
-def test_a_tool_is_given_input_and_gives_output() -> None:
-    """Status, output and errors apart."""
+def test_command_receives_input_and_returns_output() -> None:
+    """The status, standard output and standard error are returned separately."""
     assert run("cat", data=b"hello") == (0, b"hello", "")
     done = run("sh", "-c", "echo no >&2; exit 3")
     assert (done.status, done.errors) == (3, "no")
 
 
-def test_a_tool_that_is_missing_or_never_ends() -> None:
-    """Each in words that a person can act on."""
+def test_missing_or_hanging_command_raises_an_error() -> None:
+    """Each error has a message that an operator can act on."""
     with pytest.raises(NotFound, match="not installed"):
         run("no-such-tool-at-all")
     with pytest.raises(Unavailable, match="did not end"):

@@ -1,4 +1,4 @@
-"""Releases refuse data and peers with a newer format, and format changes raise the version."""
+"""Tests that newer data formats are rejected and that format changes raise the version."""
 
 from __future__ import annotations
 
@@ -64,7 +64,7 @@ def resolve(path: str) -> object:
     return getattr(importlib.import_module(module), name)
 
 
-def test_a_changed_stored_format_raises_the_version() -> None:
+def test_changed_stored_format_requires_a_new_version() -> None:
     constants = [resolve(path) for path in VERSION_CONSTANTS]
     fields = [resolve(path).__struct_encode_fields__ for path in STORED_RECORDS]
     fingerprint = xxhash.xxh3_64_hexdigest(repr((constants, fields)).encode())
@@ -86,7 +86,7 @@ def test_an_unversioned_directory_is_marked_by_the_upgrade(tmp_path: Path) -> No
     assert json.loads(path.read_text()) == settings | {"data_format": DATA_FORMAT}
 
 
-def test_a_newer_directory_is_refused_whatever_its_other_keys(tmp_path: Path) -> None:
+def test_newer_directory_is_rejected_regardless_of_other_keys(tmp_path: Path) -> None:
     document = json.dumps({"data_format": DATA_FORMAT + 1, "future": True})
     (tmp_path / CONFIG).write_text(document)
     with pytest.raises(Refused, match=f"has data format {DATA_FORMAT + 1}"):
@@ -104,7 +104,7 @@ def test_an_opened_device_is_unreadable_for_unversioned_releases(tmp_path: Path)
         msgspec.json.decode(path.read_bytes(), type=DeviceIdentity)
 
 
-def test_a_newer_device_is_refused_and_unchanged(tmp_path: Path) -> None:
+def test_newer_device_is_rejected_and_unchanged(tmp_path: Path) -> None:
     path = tmp_path / IDENTITY
     check_identity(tmp_path, DEVICE, tmp_path / "known")
     fields = json.loads(without_sum(path.read_bytes(), IDENTITY))
@@ -116,6 +116,6 @@ def test_a_newer_device_is_refused_and_unchanged(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("version", [DATA_FORMAT - 1, DATA_FORMAT + 1])
-def test_a_peer_with_another_format_is_refused(version: int) -> None:
+def test_peer_with_another_format_is_rejected(version: int) -> None:
     with pytest.raises(Corrupt, match=f"uses data format {version}"):
         frame.read_hello(b"RSTK" + bytes([version]) + bytes(frame.NONCE_BYTES))

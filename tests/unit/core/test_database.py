@@ -1,4 +1,4 @@
-"""Databases: writers take turns without holding up anybody else, and a cancelled one leaves nothing half done."""
+"""Tests of database transactions: non-blocking writer serialisation and cancellation."""
 
 from __future__ import annotations
 
@@ -48,28 +48,28 @@ async def count(database: Database) -> int:
         return await rows.count(db, PAIRS)
 
 
-def test_who_waits_for_another_process_to_write_holds_up_nobody(tmp_path: Path) -> None:
-    """The other writer here is in the same loop: it could not go on if waiting stopped the loop."""
+def test_waiting_for_another_writer_does_not_block_the_loop(tmp_path: Path) -> None:
+    """The other writer runs in the same event loop, so a blocking wait would deadlock."""
 
     async def work() -> None:
-        one = await with_table(tmp_path)
+        first = await with_table(tmp_path)
         other = opened(tmp_path)
-        async with one.write() as db:
+        async with first.write() as db:
             waiting = asyncio.create_task(add_pair(other, 1))
             await asyncio.sleep(0.05)
-            assert await count(one) == 0
+            assert await count(first) == 0
             await rows.insert(db, PAIRS, {"id": "first"})
             assert not waiting.done()
         await waiting
-        assert await count(one) == 3
-        await one.close()
+        assert await count(first) == 3
+        await first.close()
         await other.close()
 
     asyncio.run(work())
 
 
-def test_a_cancelled_writer_has_written_all_or_nothing(tmp_path: Path) -> None:
-    """Wherever it is stopped; and its connection serves whoever comes next."""
+def test_cancelled_writer_commits_all_or_nothing(tmp_path: Path) -> None:
+    """This holds at every cancellation point, and the connection stays usable afterwards."""
 
     async def work() -> None:
         database = await with_table(tmp_path)
@@ -90,32 +90,35 @@ def test_a_cancelled_writer_has_written_all_or_nothing(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("kind", ["sqlite", "postgresql"])
-def test_two_processes_that_start_at_once_make_the_tables_once(
+def test_concurrent_migrations_create_the_tables_once(
     kind: str, tmp_path: Path, request: pytest.FixtureRequest
 ) -> None:
-    """Both find an empty database; whoever is second finds the tables when his turn comes."""
+    """Both processes see an empty database. The second finds the tables when it gets the lock."""
     url = f"sqlite+aiosqlite:///{tmp_path}/cloud.db"
     if kind == "postgresql":
         url = request.getfixturevalue("postgres").new_database()
 
     async def work() -> None:
         both = [Database(url) for _ in range(2)]
-        await asyncio.gather(*(migrate(one, SCHEMA) for one in both))
-        for one in both:
-            await one.close()
+        await asyncio.gather(*(migrate(database, SCHEMA) for database in both))
+        for database in both:
+            await database.close()
 
     asyncio.run(work())
 
 
-def test_the_time_is_the_servers_and_silent_writers_are_ended(postgres: PostgresServer) -> None:
-    """A node's clock may be a minute ahead: all nodes compare one. Whoever lost his cable in a write holds up others for seconds only."""
+def test_postgres_supplies_the_time_and_ends_idle_transactions(postgres: PostgresServer) -> None:
+    """All nodes use the server's clock, even if their own is a minute ahead.
+
+    A writer that loses its connection blocks others only for seconds.
+    """
 
     async def work() -> None:
         database = Database(postgres.new_database())
         async with database.write() as db:
             server_us = (await db.execute(sa.text(f"SELECT {SERVER_US}"))).scalar_one()
-            told = await db.execute(sa.text("SHOW idle_in_transaction_session_timeout"))
-            assert told.scalar_one() == "8s"
+            setting = await db.execute(sa.text("SHOW idle_in_transaction_session_timeout"))
+            assert setting.scalar_one() == "8s"
         ahead_us = int(server_us) + 60_000_000
         assert abs(database.now_us(ahead_us) - int(server_us)) < 5_000_000
         await database.close()
@@ -123,8 +126,11 @@ def test_the_time_is_the_servers_and_silent_writers_are_ended(postgres: Postgres
     asyncio.run(work())
 
 
-def test_a_clock_that_is_put_right_ends_no_lease_at_once() -> None:
-    """Steps of some minutes are made up slowly, and time never goes back; what was never right is taken at once."""
+def test_clock_correction_does_not_expire_leases_immediately() -> None:
+    """Steps of up to a few minutes are applied gradually, and time never goes backwards.
+
+    A grossly wrong clock is corrected immediately.
+    """
 
     async def work(env: SimEnv) -> None:
         del env
@@ -144,10 +150,10 @@ def test_a_clock_that_is_put_right_ends_no_lease_at_once() -> None:
     in_virtual_time(work, 1)
 
 
-def test_a_database_that_is_away_is_unavailable_and_a_wrong_statement_is_wrong(
+def test_outage_raises_unavailable_but_bad_sql_does_not(
     tmp_path: Path, postgres: PostgresServer
 ) -> None:
-    """Its connection may end in the middle; the next transaction has another."""
+    """A connection may end during a transaction, and the next transaction gets a new one."""
 
     async def work(database: Database, end: str) -> None:
         for transaction in (database.read, database.write):
@@ -169,8 +175,11 @@ def test_a_database_that_is_away_is_unavailable_and_a_wrong_statement_is_wrong(
         asyncio.run(work(away, "SELECT 1"))
 
 
-def test_a_full_disk_is_not_the_fault_of_whoever_asks(tmp_path: Path) -> None:
-    """He may try again once there is room (507); a statement that is wrong is an error of our own, and stays one."""
+def test_full_disk_raises_full(tmp_path: Path) -> None:
+    """The client may retry once space is free (507).
+
+    An invalid statement remains an internal error.
+    """
 
     async def work() -> None:
         database = await with_table(tmp_path)
@@ -183,10 +192,13 @@ def test_a_full_disk_is_not_the_fault_of_whoever_asks(tmp_path: Path) -> None:
     asyncio.run(work())
 
 
-def test_connections_that_the_server_has_ended_are_unavailable_once(
+def test_terminated_connection_raises_unavailable_only_once(
     postgres: PostgresServer,
 ) -> None:
-    """It was restarted: who asks with an old connection is told to come again, the next one gets a new connection."""
+    """After a server restart, a call on an old connection fails as retryable.
+
+    The next call gets a new connection.
+    """
 
     async def work() -> None:
         url = postgres.new_database()
@@ -204,8 +216,8 @@ def test_connections_that_the_server_has_ended_are_unavailable_once(
     asyncio.run(work())
 
 
-def test_a_task_that_was_begun_in_a_transaction_and_outlives_it_has_its_own(tmp_path: Path) -> None:
-    """What others do meanwhile is in neither, and what it writes is kept."""
+def test_task_outliving_a_transaction_gets_its_own_transaction(tmp_path: Path) -> None:
+    """The task does not join the outer transaction, and its writes are kept."""
 
     async def work() -> None:
         database = await with_table(tmp_path)
@@ -227,7 +239,7 @@ async def add_told(database: Database) -> None:
 
 
 async def fill(db: Connection, changes: Changes) -> None:
-    """Try something that may fail, on a disk that has become full."""
+    """Simulate a hook that fills the disk and suppresses the resulting error."""
     del changes
     pages = (await db.exec_driver_sql("PRAGMA page_count")).scalar_one()
     await db.exec_driver_sql(f"PRAGMA max_page_count={pages}")
@@ -237,13 +249,16 @@ async def fill(db: Connection, changes: Changes) -> None:
 
 
 async def fail(db: Connection, changes: Changes) -> None:
-    """Keep half an account."""
+    """Simulate a hook that fails after a partial write."""
     await rows.insert(db, PAIRS, {"id": "half"})
     raise ValueError(changes)
 
 
-def test_a_full_disk_under_an_account_is_told_to_the_writer(tmp_path: Path) -> None:
-    """SQLite then takes back the whole transaction, and would commit nothing without a word."""
+def test_full_disk_in_an_accounting_hook_fails_the_write(tmp_path: Path) -> None:
+    """SQLite rolls back the whole transaction.
+
+    The commit would otherwise silently store nothing.
+    """
 
     async def work() -> None:
         database = await with_table(tmp_path)
@@ -256,7 +271,7 @@ def test_a_full_disk_under_an_account_is_told_to_the_writer(tmp_path: Path) -> N
     asyncio.run(work())
 
 
-def test_an_account_that_fails_keeps_no_writer_from_his_work(tmp_path: Path) -> None:
+def test_failing_accounting_hook_does_not_fail_the_write(tmp_path: Path) -> None:
     async def work() -> None:
         database = await with_table(tmp_path)
         database.accounts.append(fail)
@@ -267,7 +282,7 @@ def test_an_account_that_fails_keeps_no_writer_from_his_work(tmp_path: Path) -> 
     asyncio.run(work())
 
 
-# of so many numbers, those for which a condition holds
+# Selects the numbers up to a limit that satisfy a condition.
 COUNTING = (
     "SELECT x FROM (WITH RECURSIVE c(x) AS (SELECT 1 UNION ALL SELECT x + 1 FROM c LIMIT {})"
     " SELECT x FROM c) WHERE {}"
@@ -277,10 +292,10 @@ COUNTING = (
 @pytest.mark.parametrize(
     ("wanted", "found"), [("x = 1e6", 1), ("x < 4 OR x = 1e6", 4), ("x % 500 = 0", 2000)]
 )
-def test_a_long_question_holds_up_nobody_and_takes_back_nothing(
+def test_long_query_neither_blocks_the_loop_nor_rolls_back(
     tmp_path: Path, wanted: str, found: int
 ) -> None:
-    """Whether it is long until its first row or between two of them."""
+    """The delay may come before the first row or between two rows."""
 
     async def work() -> None:
         database = await with_table(tmp_path)
@@ -296,7 +311,7 @@ def test_a_long_question_holds_up_nobody_and_takes_back_nothing(
     asyncio.run(work())
 
 
-def test_a_question_ends_when_who_asked_it_is_cancelled(tmp_path: Path) -> None:
+def test_cancelling_the_caller_interrupts_the_query(tmp_path: Path) -> None:
     async def work() -> None:
         database = await with_table(tmp_path)
         with pytest.raises(TimeoutError):
@@ -308,7 +323,7 @@ def test_a_question_ends_when_who_asked_it_is_cancelled(tmp_path: Path) -> None:
     asyncio.run(work())
 
 
-def test_no_number_is_written_that_could_not_be_read(tmp_path: Path) -> None:
+def test_nan_is_rejected_in_json_columns(tmp_path: Path) -> None:
     values = sa.Table("held", sa.MetaData(), sa.Column("value", sa.JSON))
 
     async def work() -> None:

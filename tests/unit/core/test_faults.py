@@ -1,4 +1,4 @@
-"""Faults that fault tests put into real processes, and that nobody has otherwise."""
+"""Tests of the faults that fault tests inject into real processes."""
 
 from __future__ import annotations
 
@@ -18,8 +18,8 @@ def wanted(path: Path, **disks: FaultyDisk) -> Faults:
     return Faults(str(path))
 
 
-def test_a_disk_is_known_by_the_beginning_of_its_paths(tmp_path: Path) -> None:
-    """Other disks are well."""
+def test_disk_fault_is_matched_by_path_prefix(tmp_path: Path) -> None:
+    """Other disks are unaffected."""
     faults = wanted(tmp_path / "f", **{"/srv/d1/": FaultyDisk(full=True)})
     with pytest.raises(OSError, match="fault test") as caught:
         faults.strike("/srv/d1/log/1.seg", writing=True)
@@ -29,8 +29,8 @@ def test_a_disk_is_known_by_the_beginning_of_its_paths(tmp_path: Path) -> None:
     assert faults.clock_skew_us() == 300_000_000
 
 
-def test_a_broken_disk_fails_reads_too(tmp_path: Path) -> None:
-    """With an input/output error."""
+def test_broken_disk_also_fails_reads(tmp_path: Path) -> None:
+    """The error is EIO."""
     faults = wanted(tmp_path / "f", **{"/srv": FaultyDisk(broken=True)})
     with pytest.raises(OSError, match="fault test") as caught:
         faults.strike("/srv/d1", writing=False)
@@ -38,8 +38,8 @@ def test_a_broken_disk_fails_reads_too(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("text", [None, b"", b"{", b'{"clock_skew_s": "x"}'])
-def test_a_file_that_cannot_be_read_is_no_fault(tmp_path: Path, text: bytes | None) -> None:
-    """A test that is half set up breaks nothing."""
+def test_unreadable_fault_file_injects_nothing(tmp_path: Path, text: bytes | None) -> None:
+    """A partly configured test must not break anything."""
     if text is not None:
         (tmp_path / "f").write_bytes(text)
     faults = Faults(str(tmp_path / "f"))
@@ -48,8 +48,8 @@ def test_a_file_that_cannot_be_read_is_no_fault(tmp_path: Path, text: bytes | No
 
 
 @pytest.mark.parametrize("skew_s", [0.0, 300.0, -300.0])
-def test_a_process_takes_its_faults_from_the_environment(tmp_path: Path, skew_s: float) -> None:
-    """And has none without."""
+def test_process_reads_its_faults_from_the_environment(tmp_path: Path, skew_s: float) -> None:
+    """Without the environment variable, no faults are injected."""
     path = tmp_path / "faults"
     path.write_bytes(msgspec.json.encode(FaultConfig(skew_s)))
     code = (

@@ -1,4 +1,4 @@
-"""The HTTP servers over real sockets: streaming, back-pressure, keep-alive, and how they end connections."""
+"""Socket-level tests of HTTP streaming, back-pressure, keep-alive and closing."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from tests.support.http_servers import each_server, is_engine, new_server  # noq
 
 @contextlib.asynccontextmanager
 async def serving(handler):
-    """A server on a random port; yields `connect`."""
+    """Run a server on a random port and yield a `connect` function."""
     server = new_server(handler)
     port = await server.listen("127.0.0.1", 0)
     writers = []
@@ -45,7 +45,7 @@ def run(work):
 
 
 async def read_answer(reader, method="GET"):
-    """Status, headers (lower-case) and body of one response."""
+    """Read one response and return its status, lower-cased headers and body."""
     head = await reader.readuntil(b"\r\n\r\n")
     status_line, *lines = head.decode().split("\r\n")[:-2]
     headers = {k.lower(): v for k, v in (line.split(": ", 1) for line in lines)}
@@ -68,7 +68,7 @@ async def read_answer(reader, method="GET"):
 
 
 async def talk(handler, *messages, method="GET"):
-    """Send messages on one connection and read as many answers."""
+    """Send messages on one connection and return one response for each."""
     async with serving(handler) as connect:
         reader, writer = await connect()
         answers = []
@@ -88,7 +88,7 @@ async def echo(request: Request) -> Response:
     return Response(200, [("X-Seen", "1")], text + body)
 
 
-def test_a_request_is_seen_as_it_was_sent():
+def test_request_reaches_the_handler_unchanged():
     answers = run(
         talk(
             echo,
@@ -107,8 +107,8 @@ def test_a_request_is_seen_as_it_was_sent():
     assert "connection" not in answers[0][1]
 
 
-def test_a_target_in_raw_utf8_is_percent_encoded():
-    """curl sends the bytes of a name as they are; they mean what their encoding means."""
+def test_raw_utf8_target_is_percent_encoded():
+    """curl sends names as raw bytes, which must be treated like their encoded form."""
     raw = "GET /ü/%20?é HTTP/1.1\r\nHost: h\r\n\r\n".encode()
     put = "PUT /ü HTTP/1.1\r\nHost: h\r\nContent-Length: 2\r\n\r\nü".encode()
     answers = run(talk(echo, raw, put, head("GET", "/a"), raw))
@@ -150,7 +150,7 @@ def test_204_and_304_carry_no_length():
         assert all("content-length" not in a[1] for a in answers)
 
 
-def test_an_iterator_without_length_is_chunked():
+def test_streamed_body_without_length_is_chunked():
     async def handler(request: Request) -> Response:
         async def body():
             yield b"ab"
@@ -166,7 +166,7 @@ def test_an_iterator_without_length_is_chunked():
     assert "transfer-encoding" not in headers
 
 
-def test_http_10_closes_unless_asked_to_stay():
+def test_http_10_closes_unless_keep_alive_is_requested():
     [(_, headers, _)] = run(talk(echo, head(version="1.0")))
     assert headers["connection"] == "close"
     answers = run(talk(echo, head("GET", "/", "Connection: keep-alive", version="1.0"), head()))
@@ -175,7 +175,7 @@ def test_http_10_closes_unless_asked_to_stay():
     assert headers["connection"] == "close"
 
 
-def test_an_absolute_target_gives_its_path():
+def test_absolute_target_is_reduced_to_its_path():
     answers = run(
         talk(
             echo, head("GET", "http://other.example:80/p/q?r"), head("GET", "http://other.example")
@@ -184,7 +184,7 @@ def test_an_absolute_target_gives_its_path():
     assert [a[2] for a in answers] == [b"GET /p/q?r ", b"GET /? "]
 
 
-def test_100_continue_is_sent_only_when_the_body_is_wanted():
+def test_100_continue_is_sent_only_when_the_body_is_read():
     async def work():
         async with serving(echo) as connect:
             reader, writer = await connect()
@@ -192,11 +192,11 @@ def test_100_continue_is_sent_only_when_the_body_is_wanted():
             assert (await read_answer(reader))[0] == 100
             writer.write(b"abc")
             assert (await read_answer(reader))[2] == b"PUT /? abc"
-            # a client that does not wait gets no 100 and keeps its connection
+            # A client that does not wait gets no 100 response and keeps its connection.
             writer.write(head("PUT", "/", "Content-Length: 3", "Expect: 100-continue") + b"abc")
             status, headers, _ = await read_answer(reader)
             assert (status, headers.get("connection")) == (200, None)
-            # an empty body is never asked for: botocore announces that of an empty file, too
+            # An empty body gets no 100 response. botocore sends Expect even for an empty file.
             writer.write(head("PUT", "/", "Content-Length: 0", "Expect: 100-continue"))
             status, headers, _ = await read_answer(reader)
             assert (status, headers.get("connection")) == (200, None)
@@ -234,7 +234,7 @@ def test_pipelined_requests_are_answered_in_order_one_at_a_time():
 
 
 def test_pipelined_bodies_are_not_buffered_without_bound():
-    """A client that sends request after request while the first is at work is paused, or let go."""
+    """A client that keeps pipelining during a slow request is paused or disconnected."""
 
     async def work():
         gate = asyncio.Event()
@@ -254,16 +254,16 @@ def test_pipelined_bodies_are_not_buffered_without_bound():
                         writer.write(message)
                         await writer.drain()
                         sent += 1
-            held, _ = tracemalloc.get_traced_memory()
+            traced_bytes, _ = tracemalloc.get_traced_memory()
             tracemalloc.stop()
             assert sent < 1000
-            assert held < 4 * limits.BODY_BUFFER_HIGH_BYTES
+            assert traced_bytes < 4 * limits.BODY_BUFFER_HIGH_BYTES
             gate.set()
 
     run(work())
 
 
-def test_an_upload_faster_than_its_handler_is_paused():
+def test_upload_faster_than_its_handler_is_paused():
     async def work():
         gate = asyncio.Event()
         got = 0
@@ -288,9 +288,10 @@ def test_an_upload_faster_than_its_handler_is_paused():
             tracemalloc.start()
             sender = asyncio.create_task(send())
             await asyncio.sleep(0.1)
-            held, _ = tracemalloc.get_traced_memory()
+            traced_bytes, _ = tracemalloc.get_traced_memory()
             tracemalloc.stop()
-            assert held < 4 * limits.BODY_BUFFER_HIGH_BYTES  # one of them is the sender's
+            # One of these buffers belongs to the sender.
+            assert traced_bytes < 4 * limits.BODY_BUFFER_HIGH_BYTES
             assert not sender.done()
             gate.set()
             await sender
@@ -300,15 +301,15 @@ def test_an_upload_faster_than_its_handler_is_paused():
     run(work())
 
 
-def test_a_slow_reader_holds_back_the_body():
+def test_slow_reader_applies_back_pressure_to_the_response():
     async def work():
-        made = 0
+        chunks_produced = 0
 
         async def handler(request: Request) -> Response:
             async def body():
-                nonlocal made
+                nonlocal chunks_produced
                 for _ in range(200):
-                    made += 1
+                    chunks_produced += 1
                     yield b"x" * (1 << 20)
 
             return Response(200, [], body(), length=200 << 20)
@@ -318,7 +319,7 @@ def test_a_slow_reader_holds_back_the_body():
             writer.transport.pause_reading()
             writer.write(head())
             await asyncio.sleep(0.2)
-            assert made < 30
+            assert chunks_produced < 30
             writer.transport.resume_reading()
             _, _, body = await read_answer(reader)
             assert len(body) == 200 << 20
@@ -326,7 +327,7 @@ def test_a_slow_reader_holds_back_the_body():
     run(work())
 
 
-def test_an_unread_small_body_is_swallowed_and_the_connection_kept():
+def test_unread_small_body_is_drained_and_connection_kept():
     async def ignore(request: Request) -> Response:
         return Response(403, [], b"no")
 
@@ -336,8 +337,8 @@ def test_an_unread_small_body_is_swallowed_and_the_connection_kept():
 
 
 @pytest.mark.parametrize(("bad", "expected"), [(b"x: " + b"a" * 70_000, 431), (b"no header", 400)])
-def test_a_bad_head_behind_an_unread_body_is_answered(bad, expected):
-    """The request before has its answer already, which promised to go on; so the client waits for one."""
+def test_bad_headers_after_an_unread_body_get_a_response(bad, expected):
+    """The previous response promised keep-alive, so the client is waiting for a reply."""
 
     async def refuse(request: Request) -> Response:
         return Response(403, [], b"no")
@@ -353,8 +354,8 @@ def test_a_bad_head_behind_an_unread_body_is_answered(bad, expected):
     assert run(work()) == (403, expected if is_engine() else 400)
 
 
-def test_a_refused_large_body_still_lets_the_client_read_the_answer():
-    """The answer is not lost to a reset while the client is busy sending 20 MB."""
+def test_client_can_read_the_rejection_of_a_large_body():
+    """A reset must not discard the response while the client is still sending 20 MB."""
 
     async def refuse(request: Request) -> Response:
         return Response(413, [], b"too large")
@@ -373,15 +374,15 @@ def test_a_refused_large_body_still_lets_the_client_read_the_answer():
     run(work())
 
 
-def test_a_client_that_leaves_in_mid_body_is_seen():
+def test_disconnect_during_body_raises_body_truncated():
     async def work():
-        seen = asyncio.Event()
+        truncated = asyncio.Event()
 
         async def handler(request: Request) -> Response:
             try:
                 return await echo(request)
             except BodyTruncated:
-                seen.set()
+                truncated.set()
                 raise
 
         async with serving(handler) as connect:
@@ -389,12 +390,12 @@ def test_a_client_that_leaves_in_mid_body_is_seen():
             writer.write(head("PUT", "/", "Content-Length: 100") + b"half")
             await asyncio.sleep(0.02)
             writer.close()
-            await asyncio.wait_for(seen.wait(), 5)
+            await asyncio.wait_for(truncated.wait(), 5)
 
     run(work())
 
 
-def test_a_client_that_leaves_while_it_is_served_cancels_the_handler():
+def test_client_reset_cancels_the_handler():
     async def work():
         cancelled = asyncio.Event()
 
@@ -408,7 +409,8 @@ def test_a_client_that_leaves_while_it_is_served_cancels_the_handler():
             _, writer = await connect()
             writer.write(head())
             await asyncio.sleep(0.02)
-            # a reset, not a half-close: only then nobody can be waiting for the answer
+            # Use a reset, because after a half-close the client may still be waiting for the
+            # response.
             linger = struct.pack("ii", 1, 0)
             writer.get_extra_info("socket").setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, linger)
             writer.transport.abort()
@@ -417,7 +419,7 @@ def test_a_client_that_leaves_while_it_is_served_cancels_the_handler():
     run(work())
 
 
-def test_half_close_is_answered_and_a_cut_body_is_not_taken_as_whole():
+def test_half_close_is_answered_and_truncated_body_detected():
     async def work():
         async with serving(echo) as connect:
             reader, writer = await connect()
@@ -442,7 +444,7 @@ def test_half_close_is_answered_and_a_cut_body_is_not_taken_as_whole():
     run(work())
 
 
-def test_a_body_that_fails_or_ends_short_cuts_the_connection(caplog):
+def test_failing_or_short_response_body_aborts_the_connection(caplog):
     async def failing(request: Request) -> Response:
         async def body():
             yield b"part"
@@ -496,8 +498,8 @@ def test_a_line_break_in_a_response_header_is_never_sent():
         run(work("X-A", value))
 
 
-def test_ten_thousand_paths_leave_no_memory_behind():
-    """Nothing in the engine grows with the number of different requests."""
+def test_many_distinct_paths_do_not_leak_memory():
+    """The server's memory use must not grow with the number of distinct requests."""
 
     async def handler(request: Request) -> Response:
         return Response(204)
@@ -557,7 +559,8 @@ def test_a_body_limit_is_enforced():
     async def handler(request: Request) -> Response:
         try:
             return Response(200, [], await request.body.read_all(10))
-        except Exception as error:  # the engine closes on it; here it is shown
+        # The server normally closes the connection on this error, so return it to the test.
+        except Exception as error:
             return Response(413, [], error.code.encode())
 
     answers = run(
@@ -574,7 +577,7 @@ def test_a_body_limit_is_enforced():
     assert [a[0] for a in answers] == [200, 413, 413]
 
 
-def test_idle_connections_go_and_busy_ones_stay():
+def test_idle_connections_are_closed_and_busy_ones_kept():
     async def work():
         gate = asyncio.Event()
 
@@ -611,8 +614,11 @@ OFFER = ("Connection: Upgrade, HTTP2-Settings", "Upgrade: h2c", "HTTP2-Settings:
 
 @pytest.mark.parametrize("cut", [1, 60, 1000])
 @pytest.mark.parametrize("first", [0, 1])
-def test_a_body_after_an_offer_of_another_protocol_is_read_whole(cut, first):
-    """The offer is not taken (RFC 9110, section 7.8), so it changes nothing: not in any piece, nor for what follows, if anything may."""
+def test_body_after_an_upgrade_offer_is_read_completely(cut, first):
+    """The server ignores the upgrade offer (RFC 9110, section 7.8).
+
+    The offer affects neither the body, however it is split, nor any requests that may follow.
+    """
     sized = head("PUT", "/a", *OFFER, "Content-Length: 5") + b"hello"
     chunked = (
         head("PUT", "/b", *OFFER, "Transfer-Encoding: chunked")
@@ -631,20 +637,20 @@ def test_a_body_after_an_offer_of_another_protocol_is_read_whole(cut, first):
             answers = [await read_answer(reader)]
             while len(answers) < 4 - first and answers[-1][1].get("connection") != "close":
                 answers.append(await read_answer(reader))
-            return [answer[2] for answer in answers]
+            return [response[2] for response in answers]
 
     expected = [b"PUT /a? hello", b"PUT /b? hello", b"GET /c? ", b"POST /d? x"][first:]
     assert run(work()) == (expected if is_engine() else expected[:1])
 
 
-def test_a_body_cut_short_after_an_offer_is_not_taken_as_whole():
-    seen = []
+def test_truncated_body_after_an_upgrade_offer_is_detected():
+    bodies = []
 
     async def handler(request: Request) -> Response:
         try:
-            seen.append(b"".join([chunk async for chunk in request.body]))
+            bodies.append(b"".join([chunk async for chunk in request.body]))
         except BodyTruncated:
-            seen.append(None)
+            bodies.append(None)
         return Response(200, [], b"")
 
     async def work():
@@ -655,10 +661,10 @@ def test_a_body_cut_short_after_an_offer_is_not_taken_as_whole():
             await reader.read()
 
     run(work())
-    assert seen == [None]
+    assert bodies == [None]
 
 
-def test_a_bad_chunk_that_comes_later_is_refused_at_once():
+def test_late_malformed_chunk_is_rejected_immediately():
     async def handler(request: Request) -> Response:
         try:
             return await echo(request)
@@ -676,26 +682,26 @@ def test_a_bad_chunk_that_comes_later_is_refused_at_once():
     run(work())
 
 
-def test_a_compressed_body_is_handed_over_as_it_came(caplog):
-    """And what is no HTTP leaves nothing in the log: it could hold a token."""
+def test_compressed_body_is_passed_through_unchanged(caplog):
+    """The test also checks that malformed requests are not logged, as they may hold tokens."""
     packed = head("PUT", "/", "Content-Encoding: gzip", "Content-Length: 3") + b"abc"
     answers = run(talk(echo, packed, head("GET", "/", "X-Auth-Token : secret")))
     assert [(answers[0][0], answers[0][2]), answers[1][0]] == [(200, b"PUT /? abc"), 400]
     assert not caplog.text
 
 
-def test_a_tunnel_is_refused():
+def test_connect_method_is_rejected():
     [(status, headers, _)] = run(talk(echo, b"CONNECT other:443 HTTP/1.1\r\nHost: h\r\n\r\n"))
     assert (status, headers["connection"]) == (405, "close")
 
 
-def test_a_trailer_is_no_header_of_the_next_request():
-    """Behind a proxy that one is somebody else's."""
-    seen = []
+def test_trailers_do_not_leak_into_the_next_request():
+    """Behind a proxy, the next request may belong to another client."""
+    header_names = []
 
     async def handler(request: Request) -> Response:
         await request.body.read_all(10)
-        seen.extend(request.headers)
+        header_names.extend(request.headers)
         return Response(200)
 
     async def work():
@@ -708,7 +714,7 @@ def test_a_trailer_is_no_header_of_the_next_request():
                 await read_answer(reader)
 
     run(work())
-    assert set(seen) == {b"host", b"transfer-encoding"}
+    assert set(header_names) == {b"host", b"transfer-encoding"}
 
 
 @pytest.mark.parametrize("turns", range(6))
@@ -720,7 +726,7 @@ def test_a_trailer_is_no_header_of_the_next_request():
     ],
     ids=["body", "header"],
 )
-def test_what_comes_between_two_answers_is_not_taken_for_a_target(begun, rest, turns):
+def test_data_between_responses_is_not_parsed_as_a_target(begun, rest, turns):
     async def work():
         async def later():
             for _ in range(turns):
@@ -743,7 +749,7 @@ def test_what_comes_between_two_answers_is_not_taken_for_a_target(begun, rest, t
     assert run(work()) == "éGET /é".encode()
 
 
-def test_a_large_body_in_chunks_is_whole_though_a_request_follows():
+def test_large_chunked_body_is_complete_before_a_pipelined_request():
     chunks = (b"2710\r\n" + bytes(10_000) + b"\r\n") * 16 + b"0\r\n\r\n"
 
     async def work():
@@ -751,7 +757,8 @@ def test_a_large_body_in_chunks_is_whole_though_a_request_follows():
             reader, writer = await connect()
             writer.write(head())
             await read_answer(reader)
-            (connection,) = connect.server.connections  # in one piece, which no socket promises
+            # Deliver the data in one piece, which a socket cannot guarantee.
+            (connection,) = connect.server.connections
             connection.data_received(
                 head("PUT", "/", "Transfer-Encoding: chunked") + chunks + head()
             )
@@ -760,7 +767,7 @@ def test_a_large_body_in_chunks_is_whole_though_a_request_follows():
     assert run(work()) == b"PUT /? " + bytes(160_000)
 
 
-def test_all_that_was_asked_before_half_a_close_is_answered():
+def test_all_requests_before_a_half_close_are_answered():
     async def work():
         async with serving(echo) as connect:
             reader, writer = await connect()
@@ -771,7 +778,7 @@ def test_all_that_was_asked_before_half_a_close_is_answered():
     assert run(work()).count(b" 200 OK") == 5
 
 
-def test_short_streams_that_nobody_reads_do_not_pile_up():
+def test_unread_short_streams_do_not_accumulate():
     async def piece():
         yield bytes(60_000)
 
@@ -791,7 +798,7 @@ def test_short_streams_that_nobody_reads_do_not_pile_up():
     assert 0 < run(work()) < 2 << 20
 
 
-def test_who_goes_after_a_refusal_leaves_no_task():
+def test_disconnect_after_a_rejection_leaks_no_task():
     async def handler(_: Request) -> Response:
         return Response(401)
 
@@ -818,6 +825,6 @@ def test_who_goes_after_a_refusal_leaves_no_task():
     ],
     ids=["host", "tunnel", "length"],
 )
-def test_what_python_cannot_decode_is_answered_and_not_logged(message, status, caplog):
+def test_undecodable_request_is_answered_and_not_logged(message, status, caplog):
     assert run(talk(echo, message))[0][0] == status
     assert not caplog.records

@@ -1,4 +1,4 @@
-"""HTTPS by the same port as HTTP, certificates that are replaced, and what proxies in front may say."""
+"""Tests of HTTPS on the HTTP port, certificate reloading and trusted proxy headers."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ from tests.support.http_servers import each_server, is_engine, new_server  # noq
 from tests.unit.core.test_http import read_answer, run
 
 NOW = dt.datetime.now(dt.UTC)
-STRANGER = "127.0.0.2"  # comes to 127.0.0.1 from another address
+STRANGER = "127.0.0.2"  # A source address other than the server's 127.0.0.1.
 
 
 def make(directory, *names, now=NOW):
@@ -37,7 +37,7 @@ def files(tmp_path):
 
 
 async def tell(request):
-    """Where the client was found, and how much it sent."""
+    """Respond with the request's site, peer address and body size."""
     size = 0
     while piece := await request.body.read():
         size += len(piece)
@@ -58,9 +58,9 @@ def believing(files):
 
 
 async def ask(port, message, *, tls=None, name=None, source=None):
-    own = None if source is None else (source, 0)
+    local_address = None if source is None else (source, 0)
     reader, writer = await asyncio.open_connection(
-        "127.0.0.1", port, ssl=tls, server_hostname=name, local_addr=own
+        "127.0.0.1", port, ssl=tls, server_hostname=name, local_addr=local_address
     )
     try:
         writer.write(message)
@@ -73,7 +73,7 @@ def get(*lines, host="cloud.example.org", target="/a?b=c"):
     return "\r\n".join([f"GET {target} HTTP/1.1", f"Host: {host}", *lines, "", ""]).encode()
 
 
-def test_one_port_serves_both(files):
+def test_one_port_serves_http_and_https(files):
     async def work():
         async with serving(files) as port:
             for name in ("cloud.example.org", "127.0.0.1"):
@@ -84,7 +84,7 @@ def test_one_port_serves_both(files):
     run(work())
 
 
-def test_large_bodies_both_ways(files):
+def test_large_bodies_in_both_directions(files):
     size = 9_000_001
 
     async def echo(request):
@@ -96,7 +96,7 @@ def test_large_bodies_both_ways(files):
             reader, writer = await asyncio.open_connection(
                 "127.0.0.1", port, ssl=believing(files), server_hostname="127.0.0.1"
             )
-            for _ in range(2):  # on one connection
+            for _ in range(2):  # Both requests use one connection.
                 head = f"PUT / HTTP/1.1\r\nHost: a\r\nExpect: 100-continue\r\nContent-Length: {size}\r\n\r\n"
                 writer.write(head.encode())
                 assert (await read_answer(reader))[0] == 100
@@ -107,14 +107,15 @@ def test_large_bodies_both_ways(files):
     run(work())
 
 
-def test_a_certificate_is_replaced_while_it_serves(files, tmp_path):
+def test_certificate_is_reloaded_while_serving(files, tmp_path):
     other = tmp_path / "other"
 
     async def work():
         async with serving(files) as port:
             old, new = believing(files), believing(make(other, "cloud.example.org"))
             name = "cloud.example.org"
-            (other / "own.crt").replace(files[0])  # half of it: the former one stays
+            # With only one of the two files replaced, the old certificate stays in use.
+            (other / "own.crt").replace(files[0])
             assert (await ask(port, get(), tls=old, name=name))[0] == 200
             (other / "own.key").replace(files[1])
             assert (await ask(port, get(), tls=new, name=name))[0] == 200
@@ -142,7 +143,7 @@ def test_a_request_has_the_tls_version_of_its_client(files):
     run(work())
 
 
-def test_strangers_are_led_to_https(files):
+def test_remote_clients_are_redirected_to_https(files):
     async def work():
         async with serving(files) as port:
             status, headers, _ = await ask(port, get(), source=STRANGER)
@@ -162,18 +163,18 @@ FORWARDED = [
 
 
 @pytest.mark.parametrize(("lines", "seen"), FORWARDED)
-def test_a_trusted_proxy_speaks_for_its_clients(files, lines, seen):
+def test_forwarded_headers_of_a_trusted_proxy_are_used(files, lines, seen):
     async def work():
         async with serving(files, proxies=["127.0.0.2/32"]) as port:
-            answer = await ask(port, get(*lines, host="inside"), source=STRANGER)
-            assert answer[2].decode() == seen
+            response = await ask(port, get(*lines, host="inside"), source=STRANGER)
+            assert response[2].decode() == seen
 
     run(work())
 
 
 @pytest.mark.skipif(not socket.has_dualstack_ipv6(), reason="this machine has no IPv6")
-def test_a_listener_at_every_address_knows_clients_of_ipv4_as_such(files):
-    """A policy that denies a network would not find them there."""
+def test_dual_stack_listener_reports_ipv4_peers_as_ipv4(files):
+    """A policy that denies an IPv4 network would not match IPv4-mapped addresses."""
 
     async def work():
         server = new_server(tell, tls=ServerCertificate(*files).context)
@@ -185,18 +186,18 @@ def test_a_listener_at_every_address_knows_clients_of_ipv4_as_such(files):
     run(work())
 
 
-def test_nobody_else_does(files):
+def test_forwarded_headers_of_untrusted_peers_are_ignored(files):
     async def work():
         async with serving(files) as port:
             lines = [line for lines, _ in FORWARDED for line in lines]
-            answer = await ask(port, get(*lines, host="inside"))
-            assert answer[2] == b"http://inside 127.0.0.1 0"
+            response = await ask(port, get(*lines, host="inside"))
+            assert response[2] == b"http://inside 127.0.0.1 0"
 
     run(work())
 
 
 @pytest.mark.parametrize("noise", [b"\x16", b"\x16\x03\x01\x00\x05hello", b"\x16" + bytes(5000)])
-def test_what_only_begins_like_tls_is_cut_off(files, noise):
+def test_invalid_tls_handshake_is_disconnected(files, noise):
     async def work():
         async with serving(files) as port:
             reader, writer = await asyncio.open_connection("127.0.0.1", port)
@@ -210,7 +211,7 @@ def test_what_only_begins_like_tls_is_cut_off(files, noise):
 
 
 class TlsClient:
-    """A client whose every byte is in the hands of a test."""
+    """A TLS client that gives the test control over every byte."""
 
     def __init__(self, files, port):
         self._port = port
@@ -243,7 +244,7 @@ class TlsClient:
 
 
 class Taken(asyncio.Transport):
-    """Keeps what is written."""
+    """A transport that records the data written to it."""
 
     def __init__(self):
         super().__init__()
@@ -256,8 +257,11 @@ class Taken(asyncio.Transport):
         return False
 
 
-def test_large_answers_leave_piece_by_piece(files):
-    """OpenSSL never gives back the room that the largest took: of 4 MiB for each client that had read an object."""
+def test_large_responses_are_encrypted_in_pieces(files):
+    """OpenSSL never shrinks its buffer.
+
+    It used to hold 4 MiB for each client that had read an object.
+    """
     below = Taken()
     server = TlsTransport(below, ServerCertificate(*files).context)
     coming, leaving = ssl.MemoryBIO(), ssl.MemoryBIO()
@@ -275,23 +279,26 @@ def test_large_answers_leave_piece_by_piece(files):
     assert b"".join(iter(lambda: client.read(1 << 14) if coming.pending else b"", b"")) == sent
 
 
-def test_tls_begins_with_a_connection_or_not_at_all(files):
-    """Who sits in between asks first, and lets a client follow: what he asked for must not reach it as an answer to its own request."""
+def test_tls_is_accepted_only_at_the_start_of_a_connection(files):
+    """An attacker sends a plain request and then relays a client's handshake.
+
+    The client must not receive the attacker's response as its own.
+    """
 
     async def work():
-        asked, answered = asyncio.Event(), asyncio.Event()
+        planted, release = asyncio.Event(), asyncio.Event()
 
         async def handler(request):
             if request.path == "/planted":
-                asked.set()
-                await answered.wait()
+                planted.set()
+                await release.wait()
             return Response(200, [("Connection", "close")], body=request.path.encode())
 
         async with serving(files, handler=handler) as port:
             client = TlsClient(files, port)
             await client.connect(get(target="/planted"))
-            await asked.wait()
-            asyncio.get_running_loop().call_later(0.1, answered.set)
+            await planted.wait()
+            asyncio.get_running_loop().call_later(0.1, release.set)
             with pytest.raises(ssl.SSLError, match="WRONG_VERSION"):
                 await client.shake_hands()
 
@@ -306,8 +313,11 @@ def client_hello(context):
 
 
 @pytest.mark.parametrize("protocols", [1, 60])
-def test_records_that_say_nothing_are_counted(files, protocols):
-    """Each costs us more than its sender; a greeting in crumbs stands here for keys that are changed again and again."""
+def test_tls_records_without_data_are_limited(files, protocols):
+    """Each such record costs the server more than the sender.
+
+    A fragmented ClientHello stands in for repeated key updates.
+    """
 
     async def work():
         context = believing(files)
@@ -317,15 +327,15 @@ def test_records_that_say_nothing_are_counted(files, protocols):
         async with serving(files) as port:
             reader, writer = await asyncio.open_connection("127.0.0.1", port)
             writer.write(b"".join(crumbs))
-            answer = await reader.read(1)
-            assert answer == (b"\x16" if len(crumbs) < SILENT_RECORDS_MAX else b"")
+            first_byte = await reader.read(1)
+            assert first_byte == (b"\x16" if len(crumbs) < SILENT_RECORDS_MAX else b"")
             writer.close()
 
     run(work())
 
 
-def test_a_client_that_ends_with_its_request_is_answered(files):
-    """And the connection ends then, whether its socket does or not."""
+def test_request_followed_by_close_notify_is_answered(files):
+    """The server then ends the connection, even if the client's socket stays open."""
 
     async def work():
         async with serving(files) as port:
@@ -341,7 +351,7 @@ def test_a_client_that_ends_with_its_request_is_answered(files):
     run(work())
 
 
-def test_without_a_certificate_tls_is_no_request():
+def test_tls_handshake_is_rejected_without_a_certificate():
     async def work():
         server = new_server(tell)
         port = await server.listen("127.0.0.1", 0)
@@ -351,7 +361,7 @@ def test_without_a_certificate_tls_is_no_request():
     run(work())
 
 
-def test_files_that_are_no_certificate(files, tmp_path):
+def test_invalid_certificate_files_are_rejected(files, tmp_path):
     broken = tmp_path / "broken"
     broken.write_text("no certificate")
     for pair in ((broken, files[1]), (files[0], tmp_path / "missing")):
@@ -359,7 +369,7 @@ def test_files_that_are_no_certificate(files, tmp_path):
             ServerCertificate(*pair)
 
 
-def test_an_own_certificate_is_kept_while_it_will_do(tmp_path):
+def test_self_signed_certificate_is_reused_while_suitable(tmp_path):
     def read(*names, days=0):
         now = NOW + dt.timedelta(days=days)
         return make(tmp_path, *names, now=now)[0].read_bytes()
@@ -371,7 +381,7 @@ def test_an_own_certificate_is_kept_while_it_will_do(tmp_path):
     assert (tmp_path / "own.key").stat().st_mode & 0o077 == 0
 
 
-def test_what_is_no_address_of_a_proxy():
+def test_trusted_proxy_addresses_are_validated():
     with pytest.raises(Refused, match="not an address or a network"):
         TrustedProxies(["example.org"])
     assert not TrustedProxies(["10.0.0.0/8"]).trusts("local")

@@ -1,4 +1,4 @@
-"""A data directory: its files, its secrets, and whose process a pid is."""
+"""Tests of a data directory: its files, its secrets and PID file validation."""
 
 from __future__ import annotations
 
@@ -29,8 +29,8 @@ def made(tmp_path: Path) -> Installation:
     return installation
 
 
-def test_nothing_is_there_before_the_first_start(tmp_path: Path) -> None:
-    """And the message says what to do."""
+def test_installation_does_not_exist_before_the_first_start(tmp_path: Path) -> None:
+    """The error message names the command to run."""
     installation = Installation(tmp_path / "cloud")
     assert not installation.exists
     assert installation.supervisor_pid() is None
@@ -39,7 +39,7 @@ def test_nothing_is_there_before_the_first_start(tmp_path: Path) -> None:
 
 
 def test_settings_and_secrets_are_read_back(made: Installation) -> None:
-    """Secrets are only the owner's to read."""
+    """Only the owner can read the secrets."""
     assert made.exists
     assert made.config().node
     assert len(made.secrets().cluster_key) == 32
@@ -47,33 +47,33 @@ def test_settings_and_secrets_are_read_back(made: Installation) -> None:
     assert made.data.stat().st_mode & 0o077 == 0
 
 
-def test_secrets_that_others_can_read_are_refused(made: Installation) -> None:
-    """Somebody may have copied them."""
+def test_secrets_readable_by_others_are_rejected(made: Installation) -> None:
+    """Another user may already have copied them."""
     (made.data / SECRETS).chmod(0o640)
     with pytest.raises(Corrupt, match="chmod 600"):
         made.secrets()
 
 
 @pytest.mark.parametrize("text", [b"", b"{", b"[]", b'{"unknown": 1}', b"\xff"])
-def test_a_damaged_file_is_named(made: Installation, text: bytes) -> None:
-    """An unknown key is damage too: it would be a setting that does nothing."""
+def test_error_names_the_damaged_file(made: Installation, text: bytes) -> None:
+    """An unknown key also counts as damage, because that setting would have no effect."""
     (made.data / CONFIG).write_bytes(text)
     with pytest.raises(Corrupt, match=CONFIG):
         made.config()
 
 
 def test_no_two_installations_share_a_secret() -> None:
-    """Nothing is a default."""
-    one, two = new_secrets(), new_secrets()
+    """No secret has a default value."""
+    first, two = new_secrets(), new_secrets()
     for field in ("cluster_key", "token_key", "access_key", "secret_key", "key"):
-        assert getattr(one, field) != getattr(two, field)
-    assert one.secret_key not in repr(msgspec.structs.replace(one, secret_key=""))
+        assert getattr(first, field) != getattr(two, field)
+    assert first.secret_key not in repr(msgspec.structs.replace(first, secret_key=""))
 
 
-def test_a_pid_is_ours_only_if_it_runs_our_module_for_our_data(made: Installation) -> None:
-    """A stale file after a restart may name another cloud's supervisor."""
+def test_pid_is_accepted_only_for_this_clouds_supervisor(made: Installation) -> None:
+    """After a restart, a stale PID file may name another cloud's supervisor."""
     script = "import sys; sys.stdin.read()"
-    for arguments, ours in (
+    for arguments, is_supervisor in (
         (["cli.supervisor", "--data", str(made.data)], True),
         (["cli.supervisor", "--data", "/somewhere/else"], False),
         (["cli.supervisor", "--data", str(made.data) + "2"], False),
@@ -84,7 +84,7 @@ def test_a_pid_is_ours_only_if_it_runs_our_module_for_our_data(made: Installatio
             made.pid_file.write_text(f"{process.pid}\n")
             while b"stdin" not in Path(f"/proc/{process.pid}/cmdline").read_bytes():
                 os.sched_yield()
-            assert (made.supervisor_pid() == process.pid) == ours
+            assert (made.supervisor_pid() == process.pid) == is_supervisor
     assert made.supervisor_pid() is None
     made.pid_file.write_text("not a number")
     assert made.supervisor_pid() is None

@@ -1,4 +1,4 @@
-"""Jobs are done once, whoever was slow, frozen or cut off on the way."""
+"""Tests that jobs run once even if workers are slow, frozen or disconnected."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ QUEUE = JobQueue(job_table("work", METADATA))
 
 
 class Host(NamedTuple):
-    """The service of one process."""
+    """The service state of one process."""
 
     env: FakeClockEnv
     database: Database
@@ -47,7 +47,7 @@ class Host(NamedTuple):
 
 
 class Cloud:
-    """Two processes on one database. The first attempt at each job waits in the middle until `go`."""
+    """Two processes on one database. Each job's first attempt pauses until `go` is set."""
 
     def __init__(self, directory: Path) -> None:
         self.database = opened(directory)
@@ -82,17 +82,17 @@ class Cloud:
         del host, db, job
         self.failures.append(reason)
 
-    async def set(self, db: Connection, thing: str, state: str) -> None:
-        await rows.update(db, THINGS, thing, {"state": state})
+    async def set(self, db: Connection, subject_id: str, state: str) -> None:
+        await rows.update(db, THINGS, subject_id, {"state": state})
 
     async def state(self) -> str:
         async with self.database.read() as db:
-            found = await rows.by_id(db, THINGS, "thing")
-        assert found is not None
-        return str(found["state"])
+            row = await rows.by_id(db, THINGS, "thing")
+        assert row is not None
+        return str(row["state"])
 
     async def ask(self) -> None:
-        """One thing to be made."""
+        """Create the tables, one subject row and a job for it."""
         async with self.database.write() as db:
             await db.run_sync(METADATA.create_all)
             await rows.insert(db, THINGS, {"id": "thing", "state": "new"})
@@ -115,8 +115,8 @@ def on_cloud(directory: Path, work: Callable[[Cloud], Awaitable[None]]) -> None:
     asyncio.run(run())
 
 
-def test_who_was_frozen_writes_nothing_over_what_others_have_made(tmp_path: Path) -> None:
-    """Not only the end of a job asks whether it is still its own: every write does, and no failure is told either."""
+def test_frozen_worker_cannot_overwrite_a_newer_attempt(tmp_path: Path) -> None:
+    """Every write checks ownership of the job, and a lost attempt reports no failure."""
 
     async def work(cloud: Cloud) -> None:
         first = asyncio.create_task(cloud.worker("node1").run_until_idle())
@@ -132,8 +132,8 @@ def test_who_was_frozen_writes_nothing_over_what_others_have_made(tmp_path: Path
     on_cloud(tmp_path, work)
 
 
-def test_a_node_that_begins_takes_over_its_own_jobs_alone(tmp_path: Path) -> None:
-    """In a name `_` is a letter like others."""
+def test_starting_node_takes_over_only_its_own_jobs(tmp_path: Path) -> None:
+    """An underscore in a node name must not act as a SQL wildcard."""
 
     async def work(cloud: Cloud) -> None:
         first = asyncio.create_task(cloud.worker("n-1").run_until_idle())
@@ -148,8 +148,11 @@ def test_a_node_that_begins_takes_over_its_own_jobs_alone(tmp_path: Path) -> Non
     on_cloud(tmp_path, work)
 
 
-def test_a_job_has_its_time_when_nobody_was_there_for_longer(tmp_path: Path) -> None:
-    """A machine that was off for an hour goes on with what it was at; its deadline counts the time in which somebody could be."""
+def test_downtime_does_not_count_against_a_jobs_deadline(tmp_path: Path) -> None:
+    """A machine that was off for an hour resumes its job.
+
+    The deadline counts only time when a worker could run.
+    """
 
     async def work(cloud: Cloud) -> None:
         first = asyncio.create_task(cloud.worker("node1").run_until_idle())
@@ -166,8 +169,8 @@ def test_a_job_has_its_time_when_nobody_was_there_for_longer(tmp_path: Path) -> 
     on_cloud(tmp_path, work)
 
 
-def test_a_clock_that_jumps_makes_nobody_do_his_own_job_again(tmp_path: Path) -> None:
-    """The lease of what a process is at may look over; it knows better."""
+def test_clock_jump_does_not_make_a_worker_repeat_its_job(tmp_path: Path) -> None:
+    """The lease appears expired, but the worker is still running the job."""
 
     async def work(cloud: Cloud) -> None:
         worker = cloud.worker("node1")
@@ -183,8 +186,11 @@ def test_a_clock_that_jumps_makes_nobody_do_his_own_job_again(tmp_path: Path) ->
     on_cloud(tmp_path, work)
 
 
-def test_an_attempt_ends_before_its_lease_may_have(tmp_path: Path) -> None:
-    """By the process's own clock, when it could not be renewed; the job is left to whoever comes."""
+def test_attempt_ends_before_its_lease_can_expire(tmp_path: Path) -> None:
+    """Without renewal, the attempt ends by the process's own clock.
+
+    Another attempt can then take the job.
+    """
 
     async def work(cloud: Cloud) -> None:
         worker = cloud.worker("node1")
@@ -201,8 +207,8 @@ def test_an_attempt_ends_before_its_lease_may_have(tmp_path: Path) -> None:
     on_cloud(tmp_path, work)
 
 
-def test_a_worker_goes_on_when_its_database_is_back(tmp_path: Path) -> None:
-    """It was restarted, say: neither looking for jobs nor the job that was being done may end the worker."""
+def test_worker_survives_a_database_outage(tmp_path: Path) -> None:
+    """Neither polling nor the running job may end the worker during a database restart."""
 
     async def work(cloud: Cloud) -> None:
         away, refused = False, asyncio.Semaphore(0)
@@ -237,8 +243,11 @@ def test_a_worker_goes_on_when_its_database_is_back(tmp_path: Path) -> None:
     on_cloud(tmp_path, work)
 
 
-def test_whoever_takes_a_job_away_ends_it(tmp_path: Path) -> None:
-    """Deleting the row of a job that somebody is at is enough: he can neither write nor go on outside. So nobody waits for anybody."""
+def test_deleting_a_job_row_ends_its_running_attempt(tmp_path: Path) -> None:
+    """The attempt can then neither write nor continue externally.
+
+    Cancelling a job therefore needs no waiting.
+    """
 
     async def work(cloud: Cloud) -> None:
         worker = cloud.worker("node1")
@@ -260,8 +269,8 @@ def test_whoever_takes_a_job_away_ends_it(tmp_path: Path) -> None:
     on_cloud(tmp_path, work)
 
 
-def test_what_is_refused_is_given_up_once(tmp_path: Path) -> None:
-    """With its reason, and the row is gone."""
+def test_rejected_job_fails_once(tmp_path: Path) -> None:
+    """The failure handler receives the reason, and the job row is deleted."""
 
     async def work(cloud: Cloud) -> None:
         async def refuse(host: Host, job: Row) -> Finish:
@@ -277,8 +286,8 @@ def test_what_is_refused_is_given_up_once(tmp_path: Path) -> None:
     on_cloud(tmp_path, work)
 
 
-def test_what_has_to_be_done_is_tried_for_as_long_as_it_takes(tmp_path: Path) -> None:
-    """A job that leaves nothing behind when it fails is only put off: a day later it is done."""
+def test_job_without_a_failure_handler_is_retried_indefinitely(tmp_path: Path) -> None:
+    """Such a job is only postponed on failure, and has completed a day later."""
 
     async def work(cloud: Cloud) -> None:
         attempts: list[bool] = []
@@ -300,8 +309,8 @@ def test_what_has_to_be_done_is_tried_for_as_long_as_it_takes(tmp_path: Path) ->
     on_cloud(tmp_path, work)
 
 
-def test_what_is_alone_waits_for_what_was_begun_before(tmp_path: Path) -> None:
-    """Until that has ended, or its own time is over; others go on beside each other."""
+def test_exclusive_job_waits_for_earlier_jobs_on_its_subject(tmp_path: Path) -> None:
+    """It waits until they end or its own deadline passes. Other jobs run concurrently."""
 
     async def work(cloud: Cloud) -> None:
         queue = JobQueue(QUEUE.table, ["move"])
@@ -311,14 +320,14 @@ def test_what_is_alone_waits_for_what_was_begun_before(tmp_path: Path) -> None:
                 return [row["id"] for row in await queue.claim(db, "me", cloud.env.wall_us(), 16)]
 
         async with cloud.database.write() as db:
-            for name, kind, thing in (
+            for name, kind, subject_id in (
                 ("plug", "plug", "thing"),
                 ("move", "move", "thing"),
                 ("late", "plug", "thing"),
                 ("other", "move", "another"),
             ):
                 cloud.env.advance(1)
-                job = Job(name, kind, thing, Requester("p", "u"), cloud.env.wall_us())
+                job = Job(name, kind, subject_id, Requester("p", "u"), cloud.env.wall_us())
                 await queue.add(db, job)
         assert sorted(await claimed()) == ["job", "late", "other", "plug"]
         async with cloud.database.write() as db:
@@ -329,8 +338,11 @@ def test_what_is_alone_waits_for_what_was_begun_before(tmp_path: Path) -> None:
     on_cloud(tmp_path, work)
 
 
-def test_what_is_slow_keeps_no_quick_job_waiting(tmp_path: Path) -> None:
-    """Not even one of the same project, which has as many backups under way as there may be. Those whose turn comes late have their time."""
+def test_slow_jobs_do_not_delay_quick_jobs(tmp_path: Path) -> None:
+    """This holds even if the same project is running its maximum number of backups.
+
+    Slow jobs that start late still get their full deadline.
+    """
 
     async def work(cloud: Cloud) -> None:
         queue = JobQueue(QUEUE.table, slow=["back up"])
@@ -338,8 +350,8 @@ def test_what_is_slow_keeps_no_quick_job_waiting(tmp_path: Path) -> None:
             await queue.end(db, "job")
             for number, kind in enumerate([*["back up"] * 20, "make"]):
                 cloud.env.advance(1)
-                asker = Requester(f"p{number % 2}", "u")
-                job = Job(str(number), kind, f"thing {number}", asker, cloud.env.wall_us())
+                requester = Requester(f"p{number % 2}", "u")
+                job = Job(str(number), kind, f"thing {number}", requester, cloud.env.wall_us())
                 await queue.add(db, job)
             claimed = await queue.claim(db, "me", cloud.env.wall_us(), 16)
         kinds = [row["kind"] for row in claimed]
@@ -355,8 +367,8 @@ def test_what_is_slow_keeps_no_quick_job_waiting(tmp_path: Path) -> None:
     on_cloud(tmp_path, work)
 
 
-def test_jobs_of_a_newer_release_are_left_to_its_processes(tmp_path: Path) -> None:
-    """Whoever does not know what to do holds nobody up who does."""
+def test_unknown_job_kinds_are_left_for_newer_workers(tmp_path: Path) -> None:
+    """A worker without a handler must not delay a worker that has one."""
 
     async def work(cloud: Cloud) -> None:
         cloud.go.set()

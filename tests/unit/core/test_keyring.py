@@ -1,4 +1,4 @@
-"""Keys of tokens: rotation without a gap, private files, and what is damaged."""
+"""Tests of token keys: seamless rotation, file permissions and damaged files."""
 
 from __future__ import annotations
 
@@ -21,9 +21,9 @@ ENV = RealEnv()
 @pytest.fixture
 def ring(tmp_path: Path) -> Keyring:
     keyring.create(tmp_path / "keys", ENV)
-    made = Keyring(tmp_path / "keys")
-    made.load()
-    return made
+    loaded = Keyring(tmp_path / "keys")
+    loaded.load()
+    return loaded
 
 
 def token_of(ring: Keyring, audit: str = "AAAAAAAAAAAAAAAAAAAAAA") -> str:
@@ -35,8 +35,11 @@ def token_of(ring: Keyring, audit: str = "AAAAAAAAAAAAAAAAAAAAAA") -> str:
     return seal(ring.primary, ENV.random_bytes(12), identity)
 
 
-def test_tokens_outlive_rotations_until_their_key_goes(ring: Keyring) -> None:
-    """Staged, primary and two secondaries are kept: a token lives through two rotations, not four."""
+def test_tokens_survive_rotations_until_their_key_is_removed(ring: Keyring) -> None:
+    """The staged key, the primary key and two secondary keys are kept.
+
+    A token survives two rotations but not four.
+    """
     first = token_of(ring)
     verifier = Authenticator(ENV, ring, RevocationList())
     for number in range(2, 4):
@@ -51,19 +54,19 @@ def test_tokens_outlive_rotations_until_their_key_goes(ring: Keyring) -> None:
     assert sorted(keyring.numbered(ring.directory)) == [0, 3, 4, 5]
 
 
-def test_the_staged_key_is_known_before_it_seals(ring: Keyring) -> None:
-    """A service that has not looked again opens what the new primary sealed."""
+def test_staged_key_is_distributed_before_it_encrypts(ring: Keyring) -> None:
+    """A service that has not reloaded can still decrypt tokens of the new primary key."""
     service = Keyring(ring.directory)
     service.load()
     keyring.rotate(ring.directory, ENV)
     ring.load()
     verifier = Authenticator(ENV, service, RevocationList())
-    verifier._looked_us = ENV.wall_us()  # it may not look now
+    verifier._looked_us = ENV.wall_us()  # Prevent a reload.
     assert verifier.verify(token_of(ring)).user_id == "u"
 
 
-def test_keys_that_others_may_read_or_that_are_none_stop_the_start(ring: Keyring) -> None:
-    """Rather than sealing with what is not a secret."""
+def test_exposed_or_invalid_keys_prevent_startup(ring: Keyring) -> None:
+    """Failing is safer than encrypting with a key that is not secret."""
     path = ring.directory / "1"
     path.chmod(0o644)
     with pytest.raises(Corrupt, match="chmod"):
@@ -72,14 +75,14 @@ def test_keys_that_others_may_read_or_that_are_none_stop_the_start(ring: Keyring
     path.write_text("short")
     with pytest.raises(Corrupt):
         ring.load()
-    for one in keyring.numbered(ring.directory).values():
-        one.unlink()
+    for key_path in keyring.numbered(ring.directory).values():
+        key_path.unlink()
     with pytest.raises(Corrupt, match="no token keys"):
         ring.load()
 
 
-def test_making_keys_again_changes_nothing(ring: Keyring) -> None:
-    """A start never replaces keys."""
+def test_creating_keys_is_idempotent(ring: Keyring) -> None:
+    """A restart never replaces existing keys."""
     before = {number: path.read_text() for number, path in keyring.numbered(ring.directory).items()}
     keyring.create(ring.directory, ENV)
     after = {number: path.read_text() for number, path in keyring.numbered(ring.directory).items()}
@@ -87,8 +90,8 @@ def test_making_keys_again_changes_nothing(ring: Keyring) -> None:
     assert before[0] != before[1]
 
 
-def test_revocation_and_expiry_count_for_remembered_tokens_too(ring: Keyring) -> None:
-    """The memory of verified tokens only saves opening them again."""
+def test_revocation_and_expiry_apply_to_cached_tokens(ring: Keyring) -> None:
+    """The cache of verified tokens only avoids decrypting them again."""
     revoked = RevocationList()
     verifier = Authenticator(ENV, ring, revoked)
     token = token_of(ring)

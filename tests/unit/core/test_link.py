@@ -1,4 +1,4 @@
-"""Links between our own processes: reconnecting, losing nothing silently, and leaving nothing behind."""
+"""Tests of internal RPC links: reconnection, failure reporting and cleanup."""
 
 from __future__ import annotations
 
@@ -28,8 +28,8 @@ async def serve(world: World, handler=echo, key: bytes = KEY) -> FrameServer:
     return server
 
 
-def test_calls_are_answered_whatever_their_size() -> None:
-    """Head and body come back whole through fragments, below and above every buffer size."""
+def test_calls_of_any_size_are_answered() -> None:
+    """The head and body survive fragmentation, below and above every buffer size."""
 
     async def work(world: World) -> None:
         await serve(world)
@@ -37,53 +37,53 @@ def test_calls_are_answered_whatever_their_size() -> None:
         assert await client.wait_up(5)
         for size in (0, 1, 16_383, 65_536, 131_072, limits.FRAME_BYTES_MAX):
             body = bytes(size)
-            answer = await client.ask(7, 3, b"head", body)
-            assert (answer.status, answer.head, bytes(answer.body)) == (0, b"head", body)
+            reply = await client.ask(7, 3, b"head", body)
+            assert (reply.status, reply.head, bytes(reply.body)) == (0, b"head", body)
         client.close()
 
     run(work)
 
 
 def test_pipelined_calls_each_get_their_own_answer() -> None:
-    """Answers may come in any order; each reaches its caller once."""
-    held: list[tuple[ServerConnection, Frame]] = []
+    """Replies may arrive in any order, and each reaches its caller once."""
+    pending: list[tuple[ServerConnection, Frame]] = []
 
     def backwards(connection: ServerConnection, call: Frame) -> None:
-        held.append((connection, call))
-        if len(held) == 50:
-            for one, frame in reversed(held):
-                one.reply(frame, 0, frame.head)
+        pending.append((connection, call))
+        if len(pending) == 50:
+            for peer, frame in reversed(pending):
+                peer.reply(frame, 0, frame.head)
 
     async def work(world: World) -> list[bytes]:
         await serve(world, backwards)
         client = Link(world.env(), ADDRESS, KEY)
         assert await client.wait_up(5)
         answers = await asyncio.gather(*(client.ask(1, 0, b"%d" % n) for n in range(50)))
-        return [answer.head for answer in answers]
+        return [reply.head for reply in answers]
 
     assert run(work) == [b"%d" % n for n in range(50)]
 
 
-def test_a_lost_connection_fails_every_call_at_once_and_comes_back() -> None:
-    """No call waits for an answer that can never come."""
+def test_lost_connection_fails_all_calls_and_reconnects() -> None:
+    """No call may wait for a reply that can never arrive."""
 
     async def work(world: World) -> None:
         server = await serve(world, lambda *_: None)
         client = Link(world.env(), ADDRESS, KEY)
         assert await client.wait_up(5)
-        asking = [asyncio.ensure_future(client.ask(1, 0, b"")) for _ in range(10)]
+        calls = [asyncio.ensure_future(client.ask(1, 0, b"")) for _ in range(10)]
         await asyncio.sleep(0.1)
         for connection in list(server.connections):
             connection.abort()
-        assert {frame.status for frame in await asyncio.gather(*asking)} == {LOST}
+        assert {frame.status for frame in await asyncio.gather(*calls)} == {LOST}
         assert client._pending == {}
         assert await client.wait_up(5)
 
     run(work)
 
 
-def test_all_who_wait_for_a_connection_hear_of_it() -> None:
-    """At once, not each at the end of its patience."""
+def test_all_waiters_are_woken_when_the_link_connects() -> None:
+    """They wake immediately instead of at their timeouts."""
 
     async def work(world: World) -> float:
         client, began = Link(world.env(), ADDRESS, KEY), world.loop.now
@@ -97,7 +97,7 @@ def test_all_who_wait_for_a_connection_hear_of_it() -> None:
 
 
 def test_a_dead_peer_is_reported_without_waiting() -> None:
-    """While nobody listens, a call is LOST at once, and the link keeps trying."""
+    """With no listener, a call returns LOST immediately and the link keeps retrying."""
 
     async def work(world: World) -> float:
         client = Link(world.env(), ADDRESS, KEY)
@@ -112,8 +112,8 @@ def test_a_dead_peer_is_reported_without_waiting() -> None:
     assert run(work) == 0
 
 
-def test_a_peer_that_accepts_and_never_answers_costs_one_connection() -> None:
-    """A paused peer: each attempt gives its connection back before the next is made."""
+def test_unresponsive_peer_uses_only_one_connection() -> None:
+    """With a paused peer, each attempt closes its connection before the next starts."""
 
     async def work(world: World) -> int:
         await world.loop.create_server(asyncio.Protocol, "o0", 7000)
@@ -125,8 +125,8 @@ def test_a_peer_that_accepts_and_never_answers_costs_one_connection() -> None:
     assert run(work) <= 2
 
 
-def test_a_peer_that_resets_after_the_handshake_is_not_hammered() -> None:
-    """The delay between attempts grows whatever way they fail."""
+def test_reconnects_back_off_when_the_peer_resets() -> None:
+    """The delay between attempts grows regardless of how they fail."""
     attempts: list[float] = []
 
     class Rude(asyncio.Protocol):
@@ -143,8 +143,8 @@ def test_a_peer_that_resets_after_the_handshake_is_not_hammered() -> None:
     assert 60 < len(attempts) < 200
 
 
-def test_a_client_that_never_proves_itself_is_cut_off() -> None:
-    """Silence after the greeting ends the connection; a proven client stays."""
+def test_unauthenticated_client_is_disconnected() -> None:
+    """A client that is silent after the greeting is dropped, and an authenticated one stays."""
 
     async def work(world: World) -> int:
         server = await serve(world)
@@ -160,7 +160,7 @@ def test_a_client_that_never_proves_itself_is_cut_off() -> None:
 
 
 def test_the_wrong_key_never_connects() -> None:
-    """Neither side talks to one that does not know the key."""
+    """Neither side communicates with a peer that lacks the key."""
 
     async def work(world: World) -> bool:
         calls: list[Frame] = []
@@ -174,7 +174,7 @@ def test_the_wrong_key_never_connects() -> None:
 
 
 def test_nothing_is_read_after_a_wrong_proof() -> None:
-    """A right proof and a call behind a wrong proof, in one packet, are not looked at."""
+    """A valid proof and a call are ignored if they follow a wrong proof in one packet."""
     calls: list[Frame] = []
 
     class Sly(asyncio.Protocol):
@@ -197,8 +197,8 @@ def test_nothing_is_read_after_a_wrong_proof() -> None:
     assert calls == []
 
 
-def test_a_clogged_link_refuses_instead_of_queueing() -> None:
-    """A peer that stops reading cannot make us remember more than the limit."""
+def test_congested_link_fails_calls_instead_of_queueing() -> None:
+    """A peer that stops reading cannot make the link buffer more than its limit."""
 
     async def work(world: World) -> int:
         await serve(world)
@@ -214,8 +214,8 @@ def test_a_clogged_link_refuses_instead_of_queueing() -> None:
     assert run(work) <= link.CLOGGED_BYTES // limits.MIB + 1
 
 
-def test_a_forgotten_call_leaves_nothing() -> None:
-    """Rounds that end early take their calls back."""
+def test_cancelled_call_leaves_no_pending_entry() -> None:
+    """Rounds that end early cancel their calls."""
 
     async def work(world: World) -> None:
         await serve(world, lambda *_: None)
@@ -230,15 +230,15 @@ def test_a_forgotten_call_leaves_nothing() -> None:
     run(work)
 
 
-def test_what_nobody_waits_for_goes_with_the_next_call_or_after_a_moment() -> None:
-    """In order, and its answer is nobody's."""
-    heard: list[tuple[bytes, float]] = []
+def test_one_way_calls_are_sent_with_the_next_call_or_after_a_delay() -> None:
+    """They are sent in order, and their replies are discarded."""
+    received: list[tuple[bytes, float]] = []
 
     async def work(world: World) -> None:
         loop = asyncio.get_running_loop()
 
         def hear(connection: ServerConnection, call: Frame) -> None:
-            heard.append((call.head, loop.time()))
+            received.append((call.head, loop.time()))
             connection.reply(call, 0)
 
         await serve(world, hear)
@@ -248,11 +248,11 @@ def test_what_nobody_waits_for_goes_with_the_next_call_or_after_a_moment() -> No
         client.tell(1, 0, b"told", b"x")
         client.tell(1, 0, b"too", b"y")
         await client.ask(1, 0, b"asked")
-        assert [head for head, _ in heard] == [b"told", b"too", b"asked"]
+        assert [head for head, _ in received] == [b"told", b"too", b"asked"]
         began = loop.time()
         client.tell(1, 0, b"alone", b"")
         await asyncio.sleep(1)
-        head, at = heard[-1]
+        head, at = received[-1]
         assert head == b"alone"
         assert at - began >= link.UNHURRIED_S
         client.close()
@@ -260,8 +260,8 @@ def test_what_nobody_waits_for_goes_with_the_next_call_or_after_a_moment() -> No
     run(work)
 
 
-def test_a_deep_directory_fits_a_unix_socket(tmp_path) -> None:
-    """sun_path holds 108 bytes; data directories may be deeper."""
+def test_unix_socket_works_in_a_deep_directory(tmp_path) -> None:
+    """sun_path holds only 108 bytes, and a data directory's path may be longer."""
     deep = tmp_path / ("d" * 100) / ("e" * 100)
     deep.mkdir(parents=True)
     address = f"unix:{deep}/objectd.sock"

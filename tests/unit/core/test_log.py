@@ -1,4 +1,4 @@
-"""Log lines are JSON, one to a line, whatever is in them."""
+"""Tests that every log record is one line of JSON, regardless of its content."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ def formatted(message: str, *arguments: object, error: bool = False) -> dict:
 
 
 def test_a_record_is_one_line_of_json() -> None:
-    """Newlines and quotes in a message cannot make another line."""
+    """Newlines and quotes in a message cannot start another line."""
     line = formatted('a "quoted"\nmessage of %s', "ü\x00")
     assert line["message"] == 'a "quoted"\nmessage of ü\x00'
     assert (line["level"], line["logger"]) == ("warning", "ringstack.x")
@@ -34,8 +34,8 @@ def test_a_record_is_one_line_of_json() -> None:
     assert "what went wrong" in formatted("x", error=True)["error"]
 
 
-def test_access_lines_are_gathered_and_written_soon(capfdbinary: pytest.CaptureFixture) -> None:
-    """In order, complete, and without waiting for the next request."""
+def test_access_log_lines_are_batched_and_flushed_soon(capfdbinary: pytest.CaptureFixture) -> None:
+    """The lines are complete and in order, and do not wait for the next request."""
 
     async def work(_: World) -> None:
         log = AccessLog()

@@ -1,4 +1,4 @@
-"""What a process has freed goes back to the system once it is quiet."""
+"""Tests that an idle process returns freed memory to the system."""
 
 from __future__ import annotations
 
@@ -16,8 +16,8 @@ def resident_bytes() -> int:
     return int(Path("/proc/self/statm").read_text().split()[1]) * PAGE_BYTES
 
 
-def test_free_memory_below_a_living_block_is_given_back() -> None:
-    """The allocator gives back by itself only what lies at the end."""
+def test_free_memory_below_a_live_block_is_released() -> None:
+    """By default, the allocator releases only memory at the end of the heap."""
 
     async def work(world: World) -> int:
         blocks = [bytes([1]) * 100_000 for _ in range(400)]

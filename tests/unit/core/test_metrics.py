@@ -1,4 +1,4 @@
-"""What a scrape sees: valid exposition, right sums, labels from small fixed sets."""
+"""Tests of the metrics endpoint: valid exposition, correct sums and bounded labels."""
 
 from __future__ import annotations
 
@@ -18,10 +18,10 @@ def scrape(metrics: Metrics, path: str = "/metrics"):
 
 
 def families(metrics: Metrics) -> dict:
-    answer = scrape(metrics)
-    assert answer.status == 200
-    assert ("Content-Type", CONTENT_TYPE) in answer.headers
-    return {f.name: f for f in text_string_to_metric_families(answer.body.decode())}
+    response = scrape(metrics)
+    assert response.status == 200
+    assert ("Content-Type", CONTENT_TYPE) in response.headers
+    return {f.name: f for f in text_string_to_metric_families(response.body.decode())}
 
 
 requests = st.lists(
@@ -37,12 +37,12 @@ requests = st.lists(
 
 @given(requests)
 def test_requests_are_counted_in_their_buckets(made) -> None:
-    """Buckets are cumulative, the last is the count, and the sum is the sum of the times."""
+    """Buckets are cumulative, the last one equals the count, and the sum is the total time."""
     metrics = Metrics()
     for api, method, status, seconds in made:
         metrics.request(api, method, status, seconds)
-    found = families(metrics).get("ringstack_request_seconds")
-    samples = found.samples if found else []
+    family = families(metrics).get("ringstack_request_seconds")
+    samples = family.samples if family else []
     for api, method, status, _ in made:
         labels = {"api": api, "method": method, "status": f"{status // 100}xx"}
         times = [
@@ -50,18 +50,18 @@ def test_requests_are_counted_in_their_buckets(made) -> None:
             for a, m, s, seconds in made
             if {"api": a, "method": m, "status": f"{s // 100}xx"} == labels
         ]
-        mine = [s for s in samples if labels.items() <= s.labels.items()]
-        buckets = {s.labels["le"]: s.value for s in mine if s.name.endswith("_bucket")}
+        matching = [s for s in samples if labels.items() <= s.labels.items()]
+        buckets = {s.labels["le"]: s.value for s in matching if s.name.endswith("_bucket")}
         assert len(buckets) == len(BUCKETS_S) + 1
         for bound in BUCKETS_S:
             assert buckets[repr(bound)] == sum(seconds <= bound for seconds in times)
         assert buckets["+Inf"] == len(times)
-        [total] = [s.value for s in mine if s.name.endswith("_sum")]
+        [total] = [s.value for s in matching if s.name.endswith("_sum")]
         assert abs(total - sum(times)) < 1e-6
 
 
-def test_counters_and_gauges_have_their_names() -> None:
-    """Gauges are asked at each scrape, so they are never stale."""
+def test_counters_and_gauges_are_exported_by_name() -> None:
+    """Gauges are read at each scrape, so they are never stale."""
     value = [1.0]
     metrics = Metrics(lambda: {"device_0_free_bytes": value[0]})
     metrics.count("reads")
@@ -71,7 +71,6 @@ def test_counters_and_gauges_have_their_names() -> None:
     assert families(metrics)["ringstack_device_0_free_bytes"].samples[0].value == 2.0
 
 
-def test_only_metrics_are_there() -> None:
-    """Nothing else is served on that listener."""
+def test_only_the_metrics_path_is_served() -> None:
     assert scrape(Metrics(), "/").status == 404
     assert scrape(Metrics(), "/metrics/").status == 404

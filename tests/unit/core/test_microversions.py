@@ -1,4 +1,4 @@
-"""Microversions and actions of the API kit."""
+"""Tests of microversion negotiation in the shared API framework."""
 
 from __future__ import annotations
 
@@ -24,8 +24,11 @@ VOLUME = Microversions("volume", (3, 0), (3, 71))
         ("Volume 3.71", (3, 71)),
     ],
 )
-def test_a_header_names_the_version(header, version) -> None:
-    """None is the lowest, latest the highest; other services' words are theirs."""
+def test_header_selects_the_version(header, version) -> None:
+    """No header means the lowest version, and `latest` the highest.
+
+    Entries for other services are ignored.
+    """
     assert VOLUME.chosen(header) == version
 
 
@@ -33,16 +36,15 @@ def test_a_header_names_the_version(header, version) -> None:
     ("header", "status"),
     [("volume 3", 400), ("volume three", 400), ("volume 3.72", 406), ("volume 2.0", 406)],
 )
-def test_what_is_not_spoken_is_refused(header, status) -> None:
-    """400 for what is no version, 406 for one that is not there."""
+def test_invalid_or_unsupported_version_is_rejected(header, status) -> None:
+    """A malformed version gets 400, and an unsupported one gets 406."""
     with pytest.raises(Fault) as refused:
         VOLUME.chosen(header)
     assert refused.value.status == status
 
 
 @given(st.text(max_size=40))
-def test_any_header_is_a_version_or_a_fault(header) -> None:
-    """And nothing else."""
+def test_any_header_yields_a_version_or_a_fault(header) -> None:
     status = 0
     version = VOLUME.lowest
     try:

@@ -1,4 +1,4 @@
-"""The tables a new cloud gets are those that the migrations lead to, for every service."""
+"""Tests that each service's migrations produce the same schema as a new cloud gets."""
 
 from __future__ import annotations
 
@@ -33,16 +33,16 @@ SCHEMAS = pytest.mark.parametrize(
 
 @SCHEMAS
 def test_the_newest_revision_is_the_head(schema: Schema) -> None:
-    """One line of revisions, which ends where the code says."""
+    """The revisions form a single chain that ends at the head named in the code."""
     assert ScriptDirectory(schema.scripts).get_heads() == [schema.head]
 
 
 @SCHEMAS
 @pytest.mark.parametrize("kind", ["sqlite", "postgresql"])
-def test_migrations_lead_to_the_tables_of_the_code(
+def test_migrations_produce_the_tables_defined_in_code(
     schema: Schema, kind: str, tmp_path: Path, request: pytest.FixtureRequest
 ) -> None:
-    """No column, index or constraint is in one and not in the other."""
+    """No column, index or constraint differs between the two."""
     url = f"sqlite+aiosqlite:///{tmp_path}/cloud.db"
     if kind == "postgresql":
         url = request.getfixturevalue("postgres").new_database()
@@ -54,25 +54,25 @@ def test_migrations_lead_to_the_tables_of_the_code(
         context = MigrationContext.configure(connection, opts=options)
         return list(compare_metadata(context, schema.metadata))
 
-    async def look() -> list[Any]:
+    async def compare() -> list[Any]:
         database = Database(url)
         await migrate_fully(database, schema)
         async with database.read() as connection:
-            found: list[Any] = await connection.run_sync(differences)
+            diffs: list[Any] = await connection.run_sync(differences)
         await database.close()
-        return found
+        return diffs
 
-    assert asyncio.run(look()) == []
+    assert asyncio.run(compare()) == []
 
 
 async def _filled(database: Database, schema: Schema, revision: str) -> dict[str, int]:
-    """Tables of a revision with one row each, which refer to each other; how many rows each has."""
+    """Migrate to a revision, insert one linked row per table and return the row counts."""
 
     def fill(connection: sa.Connection) -> None:
         command.upgrade(config_of(connection, schema), revision)
-        found = sa.MetaData()
-        found.reflect(connection)
-        for table in found.sorted_tables:
+        reflected = sa.MetaData()
+        reflected.reflect(connection)
+        for table in reflected.sorted_tables:
             if table.name != schema.version_table:
                 connection.execute(sa.insert(table).values({c.name: _any(c) for c in table.c}))
 
@@ -82,7 +82,7 @@ async def _filled(database: Database, schema: Schema, revision: str) -> dict[str
 
 
 def _any(column: sa.Column[Any]) -> object:
-    """The same text, number or object everywhere, so that what refers to something finds it."""
+    """Return the same value for all columns of a type, so that foreign keys match."""
     if isinstance(column.type, sa.JSON):
         return {}
     if column.name == "address":
@@ -108,8 +108,11 @@ async def _counts(database: Database) -> dict[str, int]:
 
 @SCHEMAS
 def test_an_upgrade_loses_no_row(schema: Schema, tmp_path: Path) -> None:
-    """From every revision on; SQLite makes altered tables anew, and what refers to them must not go with the old ones."""
-    revisions = [one.revision for one in ScriptDirectory(schema.scripts).walk_revisions()]
+    """The test upgrades from every revision.
+
+    SQLite recreates altered tables, which must not cascade to referencing rows.
+    """
+    revisions = [script.revision for script in ScriptDirectory(schema.scripts).walk_revisions()]
 
     async def upgraded(revision: str) -> tuple[dict[str, int], dict[str, int]]:
         database = Database(f"sqlite+aiosqlite:///{tmp_path}/{revision}.db")
@@ -120,16 +123,16 @@ def test_an_upgrade_loses_no_row(schema: Schema, tmp_path: Path) -> None:
             acted_on = await connection.exec_driver_sql("PRAGMA foreign_keys")
             assert acted_on.scalar_one() == 1
         await database.close()
-        lasting = before.keys() & schema.metadata.tables.keys()
-        return {name: before[name] for name in lasting}, {name: after[name] for name in lasting}
+        surviving = before.keys() & schema.metadata.tables.keys()
+        return {name: before[name] for name in surviving}, {name: after[name] for name in surviving}
 
     for revision in revisions:
         before, after = asyncio.run(upgraded(revision))
         assert after == before, f"from {revision}"
 
 
-def test_a_draft_of_the_first_revision_has_the_service_s_own_tables(tmp_path: Path) -> None:
-    """Alembic's own files are all that a new service needs."""
+def test_draft_of_the_first_revision_has_the_services_tables(tmp_path: Path) -> None:
+    """A new service needs only Alembic's own files."""
     scripts = Path(BLOCK.scripts)
     for name in ("env.py", "script.py.mako"):
         (tmp_path / name).write_bytes((scripts / name).read_bytes())
@@ -140,8 +143,8 @@ def test_a_draft_of_the_first_revision_has_the_service_s_own_tables(tmp_path: Pa
     assert "block_volume" in written.read_text()
 
 
-def test_an_older_version_leaves_a_newer_database_alone(tmp_path: Path) -> None:
-    """And says so, in words for whoever went back to it."""
+def test_older_release_rejects_a_newer_database(tmp_path: Path) -> None:
+    """The error names the revision, for an operator that has downgraded."""
 
     async def work() -> None:
         database = Database(f"sqlite+aiosqlite:///{tmp_path}/cloud.db")

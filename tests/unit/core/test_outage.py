@@ -1,4 +1,4 @@
-"""An outage of the control plane does not count against the heartbeats of hosts."""
+"""Tests that a control plane outage does not count against host heartbeats."""
 
 from __future__ import annotations
 

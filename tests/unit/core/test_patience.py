@@ -1,4 +1,4 @@
-"""A clock is believed when it leaps ahead only once it has stayed there for an hour."""
+"""Tests that a forward clock jump is accepted only after it has lasted an hour."""
 
 from __future__ import annotations
 
@@ -7,8 +7,8 @@ from core.jump_safe_clock import LASTING_S, SECOND_US, JumpSafeClock
 YEAR_US = 365 * 86_400 * SECOND_US
 
 
-def test_a_leap_counts_after_an_hour_whatever_was_before_it() -> None:
-    """Two clocks are never read at quite the same moment, so one is always a little ahead."""
+def test_clock_jump_is_accepted_after_an_hour_despite_earlier_jitter() -> None:
+    """Two clocks are never read at the same instant, so one is always slightly ahead."""
     clock = JumpSafeClock(0, 0.0)
     for steady_s in range(0, 3590, 10):
         wall_us = steady_s * SECOND_US + steady_s % 7
@@ -20,8 +20,8 @@ def test_a_leap_counts_after_an_hour_whatever_was_before_it() -> None:
     assert clock.read_us(YEAR_US, after_s) == YEAR_US
 
 
-def test_a_leap_that_is_followed_by_a_larger_one_begins_anew() -> None:
-    """And one that is taken back was none."""
+def test_larger_clock_jump_restarts_the_waiting_period() -> None:
+    """A jump that is reverted has no effect."""
     clock = JumpSafeClock(0, 0.0)
     assert clock.read_us(5 * SECOND_US, 1.0) == SECOND_US
     assert clock.read_us(YEAR_US, LASTING_S) == int(LASTING_S) * SECOND_US

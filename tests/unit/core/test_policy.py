@@ -1,4 +1,4 @@
-"""Policies: what their file may say."""
+"""Tests of policy override files."""
 
 from __future__ import annotations
 
@@ -23,8 +23,11 @@ SOMEBODY = Identity(
 )
 
 
-def test_a_rule_that_asks_another_server_refuses(tmp_path: Path) -> None:
-    """oslo.policy has `http:` rules, which would hold up every request: here nobody is asked, and nobody may."""
+def test_http_policy_rule_always_denies(tmp_path: Path) -> None:
+    """The `http:` rules of oslo.policy would delay every request.
+
+    They deny access without contacting a server.
+    """
     overrides = tmp_path / "policy.yaml"
     overrides.write_text("asked: http://127.0.0.1:9/%(name)s\nplain: role:admin\n")
     policy = Policy([Rule("asked", "role:admin"), Rule("plain", "!")], overrides)
@@ -32,8 +35,8 @@ def test_a_rule_that_asks_another_server_refuses(tmp_path: Path) -> None:
     assert not policy.allows("asked", SOMEBODY, {"name": "x"})
 
 
-def test_a_changed_file_counts_at_once(tmp_path: Path) -> None:
-    """Also when it is older than the last one, as from a backup, and when it is gone."""
+def test_changed_policy_file_applies_immediately(tmp_path: Path) -> None:
+    """This includes a file with an older mtime, as from a backup, and a deleted file."""
     overrides = tmp_path / "policy.yaml"
     policy = Policy([Rule("plain", "role:admin")], overrides)
     assert policy.allows("plain", SOMEBODY, {})

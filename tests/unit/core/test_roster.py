@@ -1,4 +1,4 @@
-"""The list of nodes: who may be on it, and what can never come back."""
+"""Tests of the membership list: admission rules and permanent removal."""
 
 from __future__ import annotations
 
@@ -28,16 +28,16 @@ def member(number: int) -> Member:
 LIST = Membership(1, "n1", ()).with_member(member(1)).with_member(member(2))
 
 
-def test_each_change_is_a_new_version() -> None:
-    """So that two nodes can tell which of them has the newer list."""
+def test_each_change_increments_the_version() -> None:
+    """Nodes compare versions to find the newer list."""
     assert LIST.version == 3
     assert LIST.without("n2").version == 4
     assert LIST.admits("n2")
     assert not LIST.admits("n3")
 
 
-def test_a_removed_name_never_comes_back() -> None:
-    """Its certificate still exists somewhere."""
+def test_removed_node_name_cannot_be_reused() -> None:
+    """A certificate for that name may still exist."""
     gone = LIST.without("n2")
     assert not gone.admits("n2")
     assert gone.removed == ("n2",)
@@ -45,16 +45,16 @@ def test_a_removed_name_never_comes_back() -> None:
         gone.with_member(member(2))
 
 
-def test_names_and_addresses_are_given_once() -> None:
-    """Two nodes of one name would be one failure domain and one certificate."""
+def test_names_and_addresses_must_be_unique() -> None:
+    """Two nodes with one name would share a failure domain and a certificate."""
     with pytest.raises(Conflict, match="a node n2 already"):
         LIST.with_member(Member("n2", "tls:h:1", 1, 1))
     with pytest.raises(Conflict, match="another node listens"):
         LIST.with_member(Member("n3", "tls:10.0.0.2:7100", 1, 1))
 
 
-def test_the_keeper_and_strangers_are_not_removed() -> None:
-    """Without the keeper nobody could sign the next list."""
+def test_primary_and_unknown_nodes_cannot_be_removed() -> None:
+    """Only the primary node can sign the next list."""
     with pytest.raises(Refused, match="keeper"):
         LIST.without("n1")
     with pytest.raises(NotFound):
@@ -62,27 +62,26 @@ def test_the_keeper_and_strangers_are_not_removed() -> None:
 
 
 @pytest.mark.parametrize("name", ["", "a/b", "-x", "x" * 65, "a b", "x\n"])
-def test_names_that_the_ring_would_refuse_are_refused(name: str) -> None:
-    """A node without a usable name could have no devices."""
+def test_names_invalid_for_the_ring_are_rejected(name: str) -> None:
+    """A node without a valid name could not have devices."""
     with pytest.raises(Refused, match="letters"):
         LIST.with_member(Member(name, "tls:h:1", 1, 1))
 
 
 @pytest.mark.parametrize("address", ["", "h:1", "unix:/x", "tls:h", "tls:h:0", "tls:h:65536"])
-def test_addresses_that_cannot_be_reached_are_refused(address: str) -> None:
-    """From another machine."""
+def test_unreachable_addresses_are_rejected(address: str) -> None:
+    """A node's address must be reachable from another machine."""
     with pytest.raises(Refused, match="HOST:PORT"):
         LIST.with_member(Member("n3", address, 1, 1))
 
 
-def test_a_list_is_read_back() -> None:
-    """With its signature."""
+def test_signed_list_round_trips() -> None:
     signed = Signed(LIST.without("n2"), b"s" * 64)
     assert decode_signed(encode_signed(signed)) == signed
 
 
-def test_the_file_is_as_documented() -> None:
-    """Every key in docs/reference/formats/node.md, in its order, and no other."""
+def test_file_format_matches_the_documentation() -> None:
+    """The file has exactly the keys in docs/reference/formats/node.md, in the same order."""
     text = (Path(__file__).parents[3] / "docs" / "reference" / "formats" / "node.md").read_text()
     table = text[text.index("## The list of nodes") : text.index("## Join tokens")]
     keys = re.findall(r"^\| `(\w+)` \|", table, re.MULTILINE)
@@ -94,7 +93,7 @@ def test_the_file_is_as_documented() -> None:
 
 
 @given(st.binary(max_size=300))
-def test_anything_else_is_corrupt(data: bytes) -> None:
-    """Never another exception."""
+def test_arbitrary_bytes_raise_corrupt(data: bytes) -> None:
+    """Decoding never raises another exception."""
     with pytest.raises(Corrupt):
         decode_signed(data)

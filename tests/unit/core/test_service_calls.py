@@ -1,4 +1,4 @@
-"""Calls between services of a cloud: tokens that any of them verifies, and a client that bounds what it waits for."""
+"""Tests of calls between services: service tokens and the HTTP client's timeouts."""
 
 from __future__ import annotations
 
@@ -19,8 +19,11 @@ from core.http.server import HttpServer, Request, Response
 from tests.support.identity_harness import FakeClockEnv
 
 
-def test_a_service_token_holds_and_is_renewed(tmp_path: Path) -> None:
-    """It verifies like any other, for a project of its own; before it ends there is a new one."""
+def test_service_token_verifies_and_is_renewed(tmp_path: Path) -> None:
+    """The token verifies like any other and has its own project.
+
+    It is replaced before it expires.
+    """
     env = FakeClockEnv()
     keys.create(tmp_path, env)
     keyring = Keyring(tmp_path)
@@ -37,7 +40,8 @@ def test_a_service_token_holds_and_is_renewed(tmp_path: Path) -> None:
     env.advance(301)
     second = identity.token()
     assert second != first
-    assert verifier.verify(first) == caller  # what is under way goes on
+    # Requests in progress can still use the old token.
+    assert verifier.verify(first) == caller
     keys.rotate(tmp_path, env)
     keyring.load()
     assert identity.token() != second
@@ -46,7 +50,7 @@ def test_a_service_token_holds_and_is_renewed(tmp_path: Path) -> None:
 def exchange(
     handler: Callable[[Request], Awaitable[Response]], method: str, path: str, body: object = None
 ) -> Reply:
-    """One call against a server of our own."""
+    """Start a local server with `handler` and make one call to it."""
 
     async def both() -> Reply:
         server = HttpServer(handler)
@@ -59,8 +63,8 @@ def exchange(
     return asyncio.run(both())
 
 
-def test_bodies_go_both_ways() -> None:
-    """JSON and bytes, with a length or in chunks; any status is an answer."""
+def test_request_and_response_bodies_are_transferred() -> None:
+    """Bodies may be JSON or bytes, sized or chunked. Any status is returned as a reply."""
 
     async def echo(request: Request) -> Response:
         data = await request.body.read_all(1 << 22)
@@ -81,23 +85,24 @@ def test_bodies_go_both_ways() -> None:
     assert exchange(echo, "DELETE", "/four").json() is None
 
 
-def test_a_head_comes_in_pieces() -> None:
-    """All of it is waited for, and what is UTF-8 is read as such."""
+def test_response_headers_may_arrive_in_pieces() -> None:
+    """The client waits for all headers and decodes UTF-8 values."""
 
     async def both() -> Reply:
         async def talk(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
             await reader.readuntil(b"\r\n\r\n")
             writer.write(b"HTTP/1.1 200 OK\r\nContent-Length: 5\r\n")
-            for _ in range(20):  # of the loop that both share
+            # Run iterations of the event loop that client and server share.
+            for _ in range(20):
                 await asyncio.sleep(0)
             writer.write("X-Town: Köln\r\n\r\n".encode())
             writer.close()
 
         server = await asyncio.start_server(talk, "127.0.0.1", 0)
         port = server.sockets[0].getsockname()[1]
-        found = await Client(f"http://127.0.0.1:{port}").call("HEAD", "/")
+        reply = await Client(f"http://127.0.0.1:{port}").call("HEAD", "/")
         server.close()
-        return found
+        return reply
 
     assert asyncio.run(both()).headers["x-town"] == "Köln"
 
@@ -111,8 +116,8 @@ def test_a_head_comes_in_pieces() -> None:
         b"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n5\r\nab",
     ],
 )
-def test_half_an_answer_is_none(said: bytes) -> None:
-    """Unavailable, as is nobody at all."""
+def test_incomplete_response_raises_unavailable(said: bytes) -> None:
+    """The error is the same as when no server is listening."""
 
     async def both() -> None:
         async def talk(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
@@ -133,21 +138,20 @@ def test_half_an_answer_is_none(said: bytes) -> None:
     asyncio.run(both())
 
 
-def test_an_answer_that_does_not_come_is_not_waited_for() -> None:
-    """Longer than was said."""
+def test_call_times_out_without_a_response() -> None:
 
     async def both() -> None:
-        held: list[asyncio.StreamWriter] = []
+        writers: list[asyncio.StreamWriter] = []
 
         async def silence(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-            held.append(writer)
+            writers.append(writer)
             await reader.read()
 
         server = await asyncio.start_server(silence, "127.0.0.1", 0)
         port = server.sockets[0].getsockname()[1]
         with pytest.raises(Unavailable):
             await Client(f"http://127.0.0.1:{port}").call("GET", "/", timeout_s=0.05)
-        for writer in held:
+        for writer in writers:
             writer.close()
         server.close()
         await server.wait_closed()

@@ -1,4 +1,4 @@
-"""Shared memory is read by whoever has its handle, and by nobody who has guessed one."""
+"""Tests that shared memory can be opened with its handle but not with a guessed one."""
 
 from __future__ import annotations
 
@@ -14,41 +14,44 @@ from core.shared_memory import RealSharedMemory, open_memory
 SIZE = 1 << 20
 
 
-def test_what_is_put_is_seen_elsewhere() -> None:
-    """Also what is put after it was opened; it cannot shrink under its reader, and stays as long as somebody has it open."""
+def test_written_data_is_visible_through_the_handle() -> None:
+    """Later writes are visible too.
+
+    The memory cannot shrink, and it persists while a reader has it open.
+    """
     memory = RealSharedMemory(SIZE, "0123abcd")
     memory.put(b"first")
-    seen = open_memory(memory.handle)
-    assert seen is not None
-    assert len(seen) == SIZE
-    assert bytes(seen[:5]) == b"first"
+    view = open_memory(memory.handle)
+    assert view is not None
+    assert len(view) == SIZE
+    assert bytes(view[:5]) == b"first"
     memory.put(b"again")
-    assert bytes(seen[:5]) == b"again"
+    assert bytes(view[:5]) == b"again"
     with pytest.raises(TypeError):
-        seen[0] = 1
+        view[0] = 1
     number = int(memory.handle.split("/")[1])
     with pytest.raises(PermissionError):
         os.ftruncate(number, 0)
     memory.close(unused=False)
-    assert bytes(seen[:5]) == b"again"
+    assert bytes(view[:5]) == b"again"
 
 
-def test_what_nobody_needs_is_free_at_once() -> None:
-    """Though another process still has it open, which then reads zeros."""
+def test_unused_memory_is_freed_immediately() -> None:
+    """A process that still has the memory open then reads zeros."""
     memory = RealSharedMemory(SIZE, "0123abcd")
     memory.put(bytes(range(1, 256)) * 4000)
-    seen = open_memory(memory.handle)
-    assert seen is not None
+    view = open_memory(memory.handle)
+    assert view is not None
     other = os.dup(int(memory.handle.split("/")[1]))
     assert os.fstat(other).st_blocks > 0
     memory.close(unused=True)
     assert os.fstat(other).st_blocks == 0
     os.close(other)
-    assert bytes(seen) == bytes(SIZE)
+    assert bytes(view) == bytes(SIZE)
 
 
-def test_only_the_right_file_is_opened(tmp_path: Path) -> None:
-    """A number that was used again, another token and an ordinary file are not memory of ours."""
+def test_only_the_matching_memory_file_is_opened(tmp_path: Path) -> None:
+    """A reused descriptor number, a wrong token and an ordinary file are all rejected."""
     memory = RealSharedMemory(SIZE, "0123abcd")
     process, number, token = memory.handle.split("/")
     with (tmp_path / "secret").open("wb+") as file:
@@ -59,6 +62,5 @@ def test_only_the_right_file_is_opened(tmp_path: Path) -> None:
 
 
 @given(st.text(max_size=40) | st.from_regex(r"[0-9/]{1,12}", fullmatch=True))
-def test_any_handle_is_answered(handle: str) -> None:
-    """What is none opens nothing."""
+def test_invalid_handle_opens_nothing(handle: str) -> None:
     assert open_memory(handle) is None

@@ -1,4 +1,4 @@
-"""Where the time of a slow request went is in the log; what was quick, or waited on purpose, is not."""
+"""Tests that slow requests log a trace, but fast requests and long polls do not."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ SILENT = 9
 
 
 def answer_later(connection: ServerConnection, call: Frame) -> None:
-    """An answer takes as many times SLOW_S as the number of the operation; one is never answered."""
+    """Reply after `operation` times SLOW_S seconds, or never for the SILENT operation."""
     if call.operation != SILENT:
         loop = asyncio.get_running_loop()
         loop.call_later(call.operation * SLOW_S, connection.reply, call, 0)
@@ -38,7 +38,7 @@ async def disk(world: World) -> Link:
 
 
 def lines_of(work: Any, capfdbinary: pytest.CaptureFixture[bytes]) -> list[Any]:
-    """What is logged while `work(recorder, world)` runs."""
+    """Return the lines that are logged while `work(recorder, world)` runs."""
 
     async def main(world: World) -> None:
         access = AccessLog()
@@ -50,13 +50,18 @@ def lines_of(work: Any, capfdbinary: pytest.CaptureFixture[bytes]) -> list[Any]:
 
 
 def request(path: str) -> Request:
-    made = Request("GET", path, "", {})
-    made.context["id"] = f"req-{path}"
-    return made
+    new_request = Request("GET", path, "", {})
+    new_request.context["id"] = f"req-{path}"
+    return new_request
 
 
-def test_a_slow_request_tells_whom_it_waited_for(capfdbinary: pytest.CaptureFixture[bytes]) -> None:
-    """Disks by frames, one of which is silent, and what it asks of other services on its way; theirs is no trace of its own."""
+def test_slow_request_logs_the_calls_it_waited_for(
+    capfdbinary: pytest.CaptureFixture[bytes],
+) -> None:
+    """The trace lists disk calls, including an unanswered one, and calls to other services.
+
+    A nested request logs no separate trace.
+    """
 
     async def work(recorder: RequestRecorder, world: World) -> None:
         link = await disk(world)
@@ -75,18 +80,18 @@ def test_a_slow_request_tells_whom_it_waited_for(capfdbinary: pytest.CaptureFixt
 
     access, outer, trace = lines_of(work, capfdbinary)
     assert (access[1], outer[1], trace["trace"]) == ("req-/inner", "req-/outer", "req-/outer")
-    assert [one[:3] for one in trace["calls"]] == [
+    assert [entry[:3] for entry in trace["calls"]] == [
         ["9", "tcp:disk:7000", 5],
         ["GET /inner", "volume", -1],
         ["2", "tcp:disk:7000", 4],
     ]
-    silent, asked, answered = (one[4] for one in trace["calls"])
+    silent, service_us, disk_us = (entry[4] for entry in trace["calls"])
     assert silent == -1
-    assert asked >= answered >= 2 * SLOW_S * 1e6
+    assert service_us >= disk_us >= 2 * SLOW_S * 1e6
 
 
-def test_who_waits_for_news_is_not_slow(capfdbinary: pytest.CaptureFixture[bytes]) -> None:
-    """A long poll costs its work alone, and a quick request leaves one line."""
+def test_long_poll_is_not_counted_as_slow(capfdbinary: pytest.CaptureFixture[bytes]) -> None:
+    """Only a long poll's working time counts, and a fast request logs one line."""
 
     async def work(recorder: RequestRecorder, world: World) -> None:
         link = await disk(world)

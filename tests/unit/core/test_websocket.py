@@ -1,4 +1,4 @@
-"""WebSockets of the control plane, with a client that others have written."""
+"""Tests of the control plane's WebSockets against a third-party client."""
 
 from __future__ import annotations
 
@@ -17,15 +17,15 @@ from core.http.websocket import WebSocket, WebSocketUpgrade
 
 
 def on_server(talk: Callable[[WebSocket], Awaitable[None]], work: Callable[[str], Awaitable[None]]):
-    """Do some work beside a server that talks so to everybody; `work` gets its address."""
+    """Run `work(address)` against a server that handles each WebSocket with `talk`."""
 
-    async def answer(request: Request) -> Response:
+    async def handler(request: Request) -> Response:
         if not websocket.is_offered(request):
             return Response(200, (), b"plain")
         return WebSocketUpgrade(talk, "binary")
 
     async def run() -> None:
-        server = ApiServer(answer)
+        server = ApiServer(handler)
         port = await server.listen("127.0.0.1", 0)
         async with asyncio.timeout(20):
             await work(f"127.0.0.1:{port}")
@@ -40,8 +40,8 @@ async def echo(client: WebSocket) -> None:
         await client.send(data.upper())
 
 
-def test_both_ends_hear_each_other() -> None:
-    """Long messages, pieces of one, questions whether anybody is there; the subprotocol is one that was offered."""
+def test_messages_are_exchanged_in_both_directions() -> None:
+    """The test covers long and fragmented messages, pings and subprotocol selection."""
 
     async def work(at: str) -> None:
         binary = websockets.Subprotocol("binary")
@@ -60,8 +60,8 @@ def test_both_ends_hear_each_other() -> None:
     on_server(echo, work)
 
 
-def test_who_talks_hears_that_the_client_has_gone() -> None:
-    """By a farewell or without one."""
+def test_handler_ends_when_the_client_disconnects() -> None:
+    """The client may send a close frame or abort the connection."""
     ended = asyncio.Event()
 
     async def listen(client: WebSocket) -> None:
@@ -72,7 +72,10 @@ def test_who_talks_hears_that_the_client_has_gone() -> None:
             ended.set()
 
     async def work(at: str) -> None:
-        for leave in (lambda one: one.close(), lambda one: one.transport.abort()):
+        for leave in (
+            lambda connection: connection.close(),
+            lambda connection: connection.transport.abort(),
+        ):
             ended.clear()
             client = await connect(f"ws://{at}/")
             await client.send(b"x")
@@ -83,7 +86,7 @@ def test_who_talks_hears_that_the_client_has_gone() -> None:
     on_server(listen, work)
 
 
-def test_the_server_says_why_it_ends() -> None:
+def test_server_sends_its_close_code_and_reason() -> None:
     async def refuse(client: WebSocket) -> None:
         await client.close(websocket.REFUSED, "not you")
 
@@ -96,7 +99,7 @@ def test_the_server_says_why_it_ends() -> None:
     on_server(refuse, work)
 
 
-def test_a_handshake_that_is_none_is_refused() -> None:
+def test_invalid_handshake_is_rejected() -> None:
     async def work(at: str) -> None:
         host, _, port = at.partition(":")
         for lines in ("Upgrade: websocket", "Upgrade: websocket\r\nConnection: Upgrade"):
@@ -112,7 +115,7 @@ def test_a_handshake_that_is_none_is_refused() -> None:
     ("key", "version", "status"),
     [("A" * 22 + "==", "13", b"101"), ("\xff", "13", b"400"), ("A" * 22 + "==", "\xff", b"400")],
 )
-def test_a_stranger_writes_nothing_into_the_log(
+def test_untrusted_handshake_writes_nothing_to_the_log(
     key: str, version: str, status: bytes, caplog: pytest.LogCaptureFixture
 ) -> None:
     async def work(at: str) -> None:
@@ -130,8 +133,8 @@ def test_a_stranger_writes_nothing_into_the_log(
     assert not caplog.records
 
 
-def test_a_client_that_stops_reading_and_goes_leaves_nothing() -> None:
-    """What still waited for it is given up with it."""
+def test_handler_ends_when_a_stalled_client_disconnects() -> None:
+    """Data that was still queued for the client is discarded."""
     ended = asyncio.Event()
 
     async def talk(client: WebSocket) -> None:
@@ -150,20 +153,20 @@ def test_a_client_that_stops_reading_and_goes_leaves_nothing() -> None:
     on_server(talk, work)
 
 
-def test_many_small_messages_leave_others_their_turn() -> None:
-    """A quarter of a megabyte of empty ones held up all APIs for half a second."""
-    turns, heard = [0], list[int]()
+def test_many_small_messages_do_not_block_the_event_loop() -> None:
+    """A quarter of a megabyte of empty messages used to block all APIs for half a second."""
+    turns, arrival_turns = [0], list[int]()
 
     async def listen(client: WebSocket) -> None:
         async for _ in client:
-            heard.append(turns[0])
+            arrival_turns.append(turns[0])
 
     async def work(at: str) -> None:
         async with connect(f"ws://{at}/") as client:
             client.transport.write(b"\x82\x80\0\0\0\0" * 10_000)
-            while len(heard) < 10_000:
+            while len(arrival_turns) < 10_000:
                 await asyncio.sleep(0)
                 turns[0] += 1
 
     on_server(listen, work)
-    assert len(set(heard)) > 1000
+    assert len(set(arrival_turns)) > 1000

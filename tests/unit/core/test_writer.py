@@ -1,4 +1,4 @@
-"""Who syncs: the thread of the disk, or the event loop itself when that is quicker."""
+"""Tests of syncing in the disk's thread, or in the event loop when that is faster."""
 
 from __future__ import annotations
 
@@ -13,8 +13,8 @@ from core import real
 from core.real import Writer
 
 
-def test_a_quiet_and_fast_disk_may_be_written_where_one_is(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Not one that counts as slow; a thread leaves the event loop free."""
+def test_idle_fast_disk_is_written_from_the_event_loop(monkeypatch: pytest.MonkeyPatch) -> None:
+    """A disk that counts as slow is written in its thread, which keeps the loop free."""
     threads: list[int] = []
 
     def work() -> None:
@@ -28,13 +28,13 @@ def test_a_quiet_and_fast_disk_may_be_written_where_one_is(monkeypatch: pytest.M
         assert not writer.run_now(work)
 
     asyncio.run(both())
-    here, there = threads
+    here, worker_thread = threads
     assert here == threading.get_ident()
-    assert there != here
+    assert worker_thread != here
 
 
 def test_a_failure_reaches_the_caller() -> None:
-    """Whoever does the work."""
+    """This holds whether the work runs in the thread or in the event loop."""
 
     def fail() -> None:
         raise OSError(errno.EIO, "broken")
@@ -48,8 +48,11 @@ def test_a_failure_reaches_the_caller() -> None:
         Writer().run_now(fail)
 
 
-def test_what_a_disk_takes_in_parts_is_written_whole(tmp_path: Path) -> None:
-    """More buffers than one call takes, empty ones among them; and after a short write, what is left of one."""
+def test_partial_writes_are_completed(tmp_path: Path) -> None:
+    """The test uses more buffers than one system call accepts, including empty ones.
+
+    It also checks the remainder after a short write.
+    """
     buffers = [bytes([number % 251]) * (number % 3) for number in range(3000)]
     with (tmp_path / "file").open("w+b") as file:
         real._write_all(file.fileno(), buffers, 5)

@@ -1,4 +1,4 @@
-"""An identity service for each test of IAM, on PostgreSQL with `make databases`."""
+"""Fixture that gives each IAM test an identity service. `make databases` runs it on PostgreSQL."""
 
 from __future__ import annotations
 

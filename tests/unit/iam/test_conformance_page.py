@@ -1,4 +1,4 @@
-"""docs/reference/conformance-iam.md lists every action that is built, with who may do it and its parameters."""
+"""Tests that docs/reference/conformance-iam.md lists each action, its rule and its parameters."""
 
 from __future__ import annotations
 
@@ -16,14 +16,15 @@ ROW = re.compile(r"^\| (\w+) \| ([^|]+) \| ([^|]+) \|$", re.MULTILINE)
 
 @pytest.mark.parametrize("service", [IAM, STS], ids=["iam", "sts"])
 def test_the_page_lists_every_action(service: Service) -> None:
-    """Compared with the table that dispatches them."""
+    """The page is compared with the dispatch table."""
     title = f"## {service.name.upper()} ({service.version}): {len(service.operations)} actions\n"
     part = PAGE.read_text().partition(title)[2].partition("\n## ")[0]
-    shown = {
-        name: ({*parameters.split(", ")} - {"-"}, f"`{CHANGE}`" in who)
-        for name, who, parameters in ROW.findall(part)
+    documented = {
+        name: ({*parameters.split(", ")} - {"-"}, f"`{CHANGE}`" in callers)
+        for name, callers, parameters in ROW.findall(part)
         if name != "action"
     }
-    assert shown == {
-        name: (one.parameters, one.changes) for name, one in service.operations.items()
+    assert documented == {
+        name: (operation.parameters, operation.changes)
+        for name, operation in service.operations.items()
     }

@@ -1,4 +1,4 @@
-"""Where a request to IAM came in, and who may say so."""
+"""Tests of an IAM request's origin, and of which callers may declare it."""
 
 from __future__ import annotations
 
@@ -20,9 +20,9 @@ SCOPE = b"AWS4-HMAC-SHA256 Credential=A/20261222/us-east-1/%s/aws4_request, Sign
 
 
 def posted(path: str = "/", body: bytes = BODY, **headers: bytes) -> Request:
-    """A request whose body is there."""
-    given = {name.replace("_", "-").encode(): value for name, value in headers.items()}
-    request = Request("POST", path, "", {b"host": b"store.test", **given})
+    """Return a POST request with a complete body."""
+    extra_headers = {name.replace("_", "-").encode(): value for name, value in headers.items()}
+    request = Request("POST", path, "", {b"host": b"store.test", **extra_headers})
     request.peer = "192.0.2.7"
     request.body.length = len(body)
     request.body.feed(body)
@@ -31,7 +31,10 @@ def posted(path: str = "/", body: bytes = BODY, **headers: bytes) -> Request:
 
 
 class Line:
-    """The link from the object store to STS, whole or cut; it keeps the headers that it carries."""
+    """Fake link from the object store to STS, which can be down.
+
+    It records the headers that it forwards.
+    """
 
     def __init__(self, site: IamSite, *, up: bool = True) -> None:
         self.site, self.up = site, up
@@ -47,8 +50,8 @@ class Line:
         return Reply(response.status, dict(response.headers), response.body)
 
 
-def test_the_object_store_passes_on_what_is_signed_for_iam(site: IamSite) -> None:
-    """With the host and address that the client came by; nothing else leaves it."""
+def test_object_store_relays_requests_signed_for_iam(site: IamSite) -> None:
+    """The relay passes the client's host and address. No other requests are relayed."""
     line, signed = Line(site), AWSRequest("POST", "http://store.test/", {}, BODY)
     SigV4Auth(Credentials(*site.root), "sts", "us-east-1").add_auth(signed)
     headers = {name.lower(): str(value).encode() for name, value in signed.headers.items()}
@@ -61,15 +64,15 @@ def test_the_object_store_passes_on_what_is_signed_for_iam(site: IamSite) -> Non
     assert service_of(posted("/bucket", authorization=SCOPE % b"iam")) == ""
 
 
-def test_without_the_api_process_the_answer_is_an_error_of_amazon(site: IamSite) -> None:
-    """One that programs try again on."""
+def test_relay_returns_an_aws_error_when_the_api_is_down(site: IamSite) -> None:
+    """The error is one that clients retry."""
     response = site.run(Relay(Line(site, up=False)).handle(posted(authorization=SCOPE % b"iam")))
     assert response.status == 503
     assert b"<Code>ServiceUnavailable</Code>" in response.body
 
 
-def test_only_the_clouds_own_processes_say_where_a_request_came_in(site: IamSite) -> None:
-    """Whoever else says so is not heard: a signature for another host opens nothing."""
+def test_only_internal_callers_may_set_the_origin_header(site: IamSite) -> None:
+    """The header is ignored from other callers, so a signature for another host fails."""
     sent: list[Request] = []
     handle = site.apis["sts"].handle
 

@@ -1,4 +1,4 @@
-"""IAM's actions as botocore asks and reads them."""
+"""Tests of IAM actions, with botocore building requests and parsing responses."""
 
 from __future__ import annotations
 
@@ -14,22 +14,22 @@ from tests.support.iam_harness import IamSite, Key, document_of
 READ = document_of(Action="s3:GetObject")
 
 
-def code(answer: dict[str, Any]) -> str:
-    """Of an error, "" for none."""
-    return str(answer.get("Error", {}).get("Code", ""))
+def code(response: dict[str, Any]) -> str:
+    """Return the error code of a response, or "" on success."""
+    return str(response.get("Error", {}).get("Code", ""))
 
 
 def rights(site: IamSite, key: Key) -> Any:
-    """The documents that say what a key may do; None for one that signs for nobody."""
-    found = site.run(holder_of(site.authority, key.access, key.token or ""))
-    return None if found is None else found.policies
+    """Return the policy documents that apply to a key, or None if the key is invalid."""
+    key_holder = site.run(holder_of(site.authority, key.access, key.token or ""))
+    return None if key_holder is None else key_holder.policies
 
 
-def test_a_user_has_the_policies_of_all_that_give_some(site: IamSite) -> None:
-    """Their own, attached ones in their default version, and those of their groups; until they are taken away."""
+def test_user_has_inline_attached_and_group_policies(site: IamSite) -> None:
+    """Attached policies apply in their default version. Each policy applies until it is removed."""
     key = site.user("ann", Action="s3:ListBucket")
-    made = site.aws("CreatePolicy", PolicyName="read", PolicyDocument=READ)["Policy"]
-    site.aws("AttachUserPolicy", UserName="ann", PolicyArn=made["Arn"])
+    policy = site.aws("CreatePolicy", PolicyName="read", PolicyDocument=READ)["Policy"]
+    site.aws("AttachUserPolicy", UserName="ann", PolicyArn=policy["Arn"])
     site.aws("CreateGroup", GroupName="staff")
     site.aws(
         "PutGroupPolicy",
@@ -38,25 +38,25 @@ def test_a_user_has_the_policies_of_all_that_give_some(site: IamSite) -> None:
         PolicyDocument=document_of(Action="s3:PutObject"),
     )
     site.aws("AddUserToGroup", GroupName="staff", UserName="ann")
-    (given,) = rights(site, key)
-    assert {json.loads(one)["Statement"][0]["Action"] for one in given} == {
+    (documents,) = rights(site, key)
+    assert {json.loads(document)["Statement"][0]["Action"] for document in documents} == {
         "s3:ListBucket",
         "s3:GetObject",
         "s3:PutObject",
     }
     new = document_of(Action="s3:DeleteObject")
-    site.aws("CreatePolicyVersion", PolicyArn=made["Arn"], PolicyDocument=new, SetAsDefault=True)
+    site.aws("CreatePolicyVersion", PolicyArn=policy["Arn"], PolicyDocument=new, SetAsDefault=True)
     site.aws("RemoveUserFromGroup", GroupName="staff", UserName="ann")
     site.aws("DeleteUserPolicy", UserName="ann", PolicyName="p")
     assert rights(site, key) == ((new,),)
 
 
-def test_users_of_iam_have_no_rights_elsewhere(site: IamSite) -> None:
-    """They are nobody to every service that asks for roles, and cannot use IAM."""
+def test_iam_users_have_no_rights_in_other_services(site: IamSite) -> None:
+    """Services that require roles do not recognise IAM users, and they cannot manage IAM."""
     key = site.user("eve", Action="*")
     assert site.run(signer_of(site.authority, key.access)) is None
     assert site.aws("GetUser", key)["User"]["UserName"] == "eve"
-    for action, given in (
+    for action, parameters in (
         ("ListUsers", {}),
         ("CreateUser", {"UserName": "eve2"}),
         ("CreateAccessKey", {"UserName": "eve"}),
@@ -65,24 +65,27 @@ def test_users_of_iam_have_no_rights_elsewhere(site: IamSite) -> None:
             {"UserName": "eve", "PolicyArn": "arn:aws:iam::aws:policy/AdministratorAccess"},
         ),
     ):
-        assert code(site.aws(action, key, **given)) == "AccessDenied"
+        assert code(site.aws(action, key, **parameters)) == "AccessDenied"
 
 
-def test_members_of_a_project_make_no_users(site: IamSite) -> None:
-    """What is made here outlives the key that made it, so it takes a manager; everybody may ask who they are."""
+def test_project_members_cannot_create_users(site: IamSite) -> None:
+    """IAM resources outlive the key that created them, so creation needs a manager.
+
+    Any caller may query its own identity.
+    """
     demo = site.login(
         "demo", "demo-secret", {"project": {"name": "demo", "domain": {"id": "default"}}}
     )
-    user, project = (demo.body["token"][one]["id"] for one in ("user", "project"))
-    made = site.demo("POST", f"/v3/users/{user}/credentials/OS-EC2", {"tenant_id": project}).body
-    key = Key(made["credential"]["access"], made["credential"]["secret"])
+    user, project = (demo.body["token"][section]["id"] for section in ("user", "project"))
+    created = site.demo("POST", f"/v3/users/{user}/credentials/OS-EC2", {"tenant_id": project}).body
+    key = Key(created["credential"]["access"], created["credential"]["secret"])
     assert site.aws("GetCallerIdentity", key)["Arn"].endswith(":user/demo")
     assert code(site.aws("CreateUser", key, UserName="x")) == "AccessDenied"
     assert site.aws("ListUsers", key)["Users"] == []
 
 
-def test_a_key_rests_and_ends(site: IamSite) -> None:
-    """An inactive key signs nothing; there are two at most."""
+def test_access_key_can_be_deactivated_and_deleted(site: IamSite) -> None:
+    """An inactive key cannot sign, and a user has at most two keys."""
     key = site.user("kim", Action="*")
     change = {"UserName": "kim", "AccessKeyId": key.access}
     site.aws("UpdateAccessKey", Status="Inactive", **change)
@@ -115,78 +118,81 @@ def test_a_key_rests_and_ends(site: IamSite) -> None:
         ("ListUsers", {"Marker": "é"}, "ValidationError"),
     ],
 )  # fmt: skip
-def test_errors_are_those_of_amazon(
+def test_error_codes_match_aws(
     site: IamSite, action: str, given: dict[str, Any], expected: str
 ) -> None:
-    """By code, for what is taken, absent, in use, malformed, too much or not built."""
+    """The cases cover duplicates, missing entities, conflicts, limits and invalid input.
+
+    They also cover unimplemented features.
+    """
     site.user("ann")
     assert code(site.aws(action, **given)) == expected
 
 
-def test_policies_that_are_too_slow_together_are_refused(site: IamSite) -> None:
-    """When they are given; nothing of what was asked for is done."""
+def test_policies_too_expensive_in_combination_are_rejected(site: IamSite) -> None:
+    """The check runs when a policy is added, and a rejected request changes nothing."""
     site.user("ann")
     for name, count, expected in (("a", 15, ""), ("b", 15, "LimitExceeded"), ("c", 5, "")):
         document = document_of(
             Action="s3:*", Resource=[f"arn:aws:s3:::{name}{n}?" for n in range(count)]
         )
-        given = {"UserName": "ann", "PolicyName": name, "PolicyDocument": document}
-        assert code(site.aws("PutUserPolicy", **given)) == expected
+        parameters = {"UserName": "ann", "PolicyName": name, "PolicyDocument": document}
+        assert code(site.aws("PutUserPolicy", **parameters)) == expected
     assert site.aws("ListUserPolicies", UserName="ann")["PolicyNames"] == ["a", "c"]
 
 
-def test_lists_come_in_pages(site: IamSite) -> None:
-    """Each tells where the next begins; nobody is shown twice or left out."""
+def test_lists_are_paginated(site: IamSite) -> None:
+    """Each page has the marker of the next, and no user is repeated or omitted."""
     names = [f"u{number}" for number in range(5)]
     for name in names:
         site.aws("CreateUser", UserName=name, Path="/few/" if name > "u2" else "/")
-    found, more = [], {}
+    listed, more = [], {}
     while True:
-        answer = site.aws("ListUsers", MaxItems=2, **more)
-        found += [user["UserName"] for user in answer["Users"]]
-        if not answer["IsTruncated"]:
+        response = site.aws("ListUsers", MaxItems=2, **more)
+        listed += [user["UserName"] for user in response["Users"]]
+        if not response["IsTruncated"]:
             break
-        more = {"Marker": answer["Marker"]}
-    assert found == names
+        more = {"Marker": response["Marker"]}
+    assert listed == names
     assert len(site.aws("ListUsers", PathPrefix="/few/")["Users"]) == 2
 
 
-def test_keys_without_a_name_lead_to_ones_own(site: IamSite) -> None:
-    """Which are the caller's at Amazon, and are no keys of IAM here."""
+def test_key_actions_without_a_user_name_point_to_ec2_credentials(site: IamSite) -> None:
+    """On AWS these act on the caller's keys, which here are not IAM keys."""
     for action in ("CreateAccessKey", "ListAccessKeys"):
         assert "openstack ec2 credentials" in site.aws(action)["Error"]["Message"]
 
 
-def test_a_trust_in_nobody_is_refused(site: IamSite) -> None:
+def test_trust_policy_with_an_unknown_principal_is_rejected(site: IamSite) -> None:
     trust = document_of(Principal={"AWS": "arn:aws:iam::1:user/samm"}, Action="sts:AssumeRole")
-    made = site.aws("CreateRole", RoleName="nobody", AssumeRolePolicyDocument=trust)
-    assert code(made) == "MalformedPolicyDocument"
+    response = site.aws("CreateRole", RoleName="nobody", AssumeRolePolicyDocument=trust)
+    assert code(response) == "MalformedPolicyDocument"
 
 
-def test_accounts_do_not_see_each_other(site: IamSite) -> None:
-    """A manager of one project finds nothing of another's, and may use the same names."""
+def test_accounts_are_isolated(site: IamSite) -> None:
+    """A manager sees nothing of another project and may reuse its names."""
     site.user("ann")
     policy = site.aws("CreatePolicy", PolicyName="read", PolicyDocument=READ)["Policy"]["Arn"]
     other = manager(site, "other")
     assert site.aws("ListUsers", other)["Users"] == []
     assert code(site.aws("GetUser", other, UserName="ann")) == "NoSuchEntity"
     site.user("ann", key=other)
-    given = {"UserName": "ann", "PolicyArn": policy}
-    assert code(site.aws("AttachUserPolicy", other, **given)) == "NoSuchEntity"
+    parameters = {"UserName": "ann", "PolicyArn": policy}
+    assert code(site.aws("AttachUserPolicy", other, **parameters)) == "NoSuchEntity"
 
 
 def manager(site: IamSite, name: str) -> Key:
-    """The key of somebody who manages a new project."""
+    """Create a project with a manager and return the manager's key."""
     project, user = site.make("project", name=name)["id"], site.make("user", name=name)["id"]
-    roles = {one["name"]: one["id"] for one in site.admin("GET", "/v3/roles").body["roles"]}
+    roles = {role["name"]: role["id"] for role in site.admin("GET", "/v3/roles").body["roles"]}
     site.admin("PUT", f"/v3/projects/{project}/users/{user}/roles/{roles['manager']}")
     path = f"/v3/users/{user}/credentials/OS-EC2"
-    made = site.admin("POST", path, {"tenant_id": project}).body["credential"]
-    return Key(made["access"], made["secret"])
+    credential = site.admin("POST", path, {"tenant_id": project}).body["credential"]
+    return Key(credential["access"], credential["secret"])
 
 
-def test_a_project_takes_its_users_with_it(site: IamSite) -> None:
-    """Their keys too."""
+def test_deleting_a_project_deletes_its_users(site: IamSite) -> None:
+    """The users' keys also stop working."""
     other = manager(site, "gone")
     key = site.user("ann", key=other, Action="*")
     project = site.run(holder_of(site.authority, other.access)).identity.project_id
@@ -195,34 +201,34 @@ def test_a_project_takes_its_users_with_it(site: IamSite) -> None:
     assert code(site.aws("GetCallerIdentity", key)) == "InvalidClientTokenId"
 
 
-def test_what_the_terraform_provider_asks_is_answered(site: IamSite) -> None:
-    """The requests of its resources for users, keys, policies, groups and roles, from making them to their end."""
+def test_terraform_provider_requests_succeed(site: IamSite) -> None:
+    """The test runs the lifecycle requests for users, keys, policies, groups and roles."""
     site.aws("CreateUser", UserName="ci", Tags=[{"Key": "team", "Value": "a"}])
     site.aws("TagUser", UserName="ci", Tags=[{"Key": "more", "Value": "b"}])
     site.aws("UntagUser", UserName="ci", TagKeys=["team"])
     assert site.aws("GetUser", UserName="ci")["User"]["Tags"] == [{"Key": "more", "Value": "b"}]
     arn = site.aws("CreatePolicy", PolicyName="p", PolicyDocument=READ)["Policy"]["Arn"]
     version = site.aws("GetPolicy", PolicyArn=arn)["Policy"]["DefaultVersionId"]
-    shown = site.aws("GetPolicyVersion", PolicyArn=arn, VersionId=version)["PolicyVersion"]
-    assert unquote(shown["Document"]) == READ
+    policy_version = site.aws("GetPolicyVersion", PolicyArn=arn, VersionId=version)["PolicyVersion"]
+    assert unquote(policy_version["Document"]) == READ
     site.aws("AttachUserPolicy", UserName="ci", PolicyArn=arn)
     attached = site.aws("ListAttachedUserPolicies", UserName="ci")["AttachedPolicies"]
     assert attached == [{"PolicyName": "p", "PolicyArn": arn}]
     holders = site.aws("ListEntitiesForPolicy", PolicyArn=arn)
-    assert [one["UserName"] for one in holders["PolicyUsers"]] == ["ci"]
+    assert [user["UserName"] for user in holders["PolicyUsers"]] == ["ci"]
     assert code(site.aws("DeletePolicy", PolicyArn=arn)) == "DeleteConflict"
     site.aws("CreateGroup", GroupName="g")
     site.aws("AddUserToGroup", GroupName="g", UserName="ci")
-    assert [one["UserName"] for one in site.aws("GetGroup", GroupName="g")["Users"]] == ["ci"]
-    assert [one["GroupName"] for one in site.aws("ListGroupsForUser", UserName="ci")["Groups"]] == [
-        "g"
-    ]
+    assert [user["UserName"] for user in site.aws("GetGroup", GroupName="g")["Users"]] == ["ci"]
+    assert [
+        group["GroupName"] for group in site.aws("ListGroupsForUser", UserName="ci")["Groups"]
+    ] == ["g"]
     trust = document_of(Principal={"Service": "ec2.amazonaws.com"}, Action="sts:AssumeRole")
     site.aws("CreateRole", RoleName="r", AssumeRolePolicyDocument=trust, MaxSessionDuration=7200)
     assert site.aws("GetRole", RoleName="r")["Role"]["MaxSessionDuration"] == 7200
     assert site.aws("ListInstanceProfilesForRole", RoleName="r")["InstanceProfiles"] == []
     assert site.aws("ListVirtualMFADevices", AssignmentStatus="Assigned")["VirtualMFADevices"] == []
-    for action, given in (
+    for action, parameters in (
         ("DeleteRole", {"RoleName": "r"}),
         ("RemoveUserFromGroup", {"GroupName": "g", "UserName": "ci"}),
         ("DeleteGroup", {"GroupName": "g"}),
@@ -230,4 +236,4 @@ def test_what_the_terraform_provider_asks_is_answered(site: IamSite) -> None:
         ("DeletePolicy", {"PolicyArn": arn}),
         ("DeleteUser", {"UserName": "ci"}),
     ):
-        assert code(site.aws(action, **given)) == "", action
+        assert code(site.aws(action, **parameters)) == "", action

@@ -1,4 +1,4 @@
-"""What the object store hears of IAM, and how fast."""
+"""Tests of how IAM changes reach the object store, and how quickly."""
 
 from __future__ import annotations
 
@@ -17,42 +17,42 @@ from tests.unit.iam.test_sessions import key_of, role
 
 @pytest.fixture
 def line(site: IamSite) -> Iterator[Line]:
-    """A service that follows the site."""
+    """A service link that follows the harness's identity service."""
     stack = contextlib.AsyncExitStack()
     yield site.run(stack.enter_async_context(following(site)))
     site.run(stack.aclose())
 
 
 def until(line: Line, key: Key, holds: Callable[[Any], bool]) -> None:
-    """Ask for a key as every request does, until the answer is as it should be."""
+    """Look up a key as a request would, until `holds` accepts the result."""
 
-    async def ask() -> None:
+    async def poll() -> None:
         async with asyncio.timeout(WITHIN_S):
             while not holds(await line.link.access_key(key.access, key.token or "")):
                 await asyncio.sleep(0.005)
 
-    line.site.run(ask())
+    line.site.run(poll())
 
 
-def test_a_change_of_policy_counts_at_once(site: IamSite, line: Line) -> None:
-    """For the user's own key and for the sessions that came of it, none of which ends."""
+def test_policy_change_applies_immediately(site: IamSite, line: Line) -> None:
+    """It applies to the user's key and to sessions derived from it, and ends none of them."""
     ann = site.user("ann", Action="s3:GetObject")
     session = key_of(site.aws("GetSessionToken", ann))
     for key in (ann, session):
-        until(line, key, lambda found: "GetObject" in found.policies[0][0])
+        until(line, key, lambda key_holder: "GetObject" in key_holder.policies[0][0])
     site.allow("ann", Action="s3:ListBucket")
     for key in (ann, session):
-        until(line, key, lambda found: "ListBucket" in found.policies[0][0])
+        until(line, key, lambda key_holder: "ListBucket" in key_holder.policies[0][0])
 
 
-def test_people_do_not_notice_a_change_of_policy(site: IamSite, line: Line) -> None:
-    """Neither does a token end that they made, nor their key when the API process is away just then."""
+def test_policy_change_does_not_affect_keystone_users(site: IamSite, line: Line) -> None:
+    """Their tokens stay valid, and their keys work even if the API process is down."""
     token = site.token("admin")
-    until(line, site.root, lambda found: found is not None)
+    until(line, site.root, lambda key_holder: key_holder is not None)
     ann = site.user("ann", Action="s3:GetObject")
-    until(line, ann, lambda found: found is not None)
+    until(line, ann, lambda key_holder: key_holder is not None)
     site.allow("ann", Action="s3:ListBucket")
-    until(line, ann, lambda found: "ListBucket" in found.policies[0][0])
+    until(line, ann, lambda key_holder: "ListBucket" in key_holder.policies[0][0])
     line.die()
     assert site.run(line.link.access_key(site.root.access)) is not None
     assert line.link.verify(token)
@@ -61,11 +61,11 @@ def test_people_do_not_notice_a_change_of_policy(site: IamSite, line: Line) -> N
     site.run(line.serve())
 
 
-def test_the_session_of_a_role_ends_with_the_key_that_asked(site: IamSite, line: Line) -> None:
-    """Although it stands for somebody else."""
+def test_role_session_ends_with_the_key_that_assumed_it(site: IamSite, line: Line) -> None:
+    """The session ends even though it represents the role and not the user."""
     ann = site.user("ann")
     arn = role(site, site.aws("GetCallerIdentity", ann)["Arn"])
     lent = key_of(site.aws("AssumeRole", ann, RoleArn=arn, RoleSessionName="one"))
-    until(line, lent, lambda found: found is not None and found.role == "r")
+    until(line, lent, lambda key_holder: key_holder is not None and key_holder.role == "r")
     site.aws("DeleteAccessKey", UserName="ann", AccessKeyId=ann.access)
-    until(line, lent, lambda found: found is None)
+    until(line, lent, lambda key_holder: key_holder is None)

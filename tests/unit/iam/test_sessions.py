@@ -1,4 +1,4 @@
-"""Temporary keys: what they may do, and when they end."""
+"""Tests of temporary keys: their permissions and their expiry."""
 
 from __future__ import annotations
 
@@ -13,10 +13,12 @@ from tests.support.iam_harness import IamSite, Key, document_of
 from tests.unit.iam.test_iam import code, manager
 
 
-def key_of(answer: dict[str, Any]) -> Key:
-    """The key in an answer."""
-    given = answer["Credentials"]
-    return Key(given["AccessKeyId"], given["SecretAccessKey"], given["SessionToken"])
+def key_of(response: dict[str, Any]) -> Key:
+    """Return the temporary key in an STS response."""
+    credentials = response["Credentials"]
+    return Key(
+        credentials["AccessKeyId"], credentials["SecretAccessKey"], credentials["SessionToken"]
+    )
 
 
 def holder(site: IamSite, key: Key) -> Any:
@@ -24,18 +26,18 @@ def holder(site: IamSite, key: Key) -> Any:
 
 
 def role(site: IamSite, trusted: str, key: Key | None = None, **more: Any) -> str:
-    """The ARN of a new role that may read."""
+    """Create a role with read access and return its ARN."""
     trust = document_of(Principal={"AWS": trusted}, Action="sts:AssumeRole")
-    made = site.aws("CreateRole", key, RoleName="r", AssumeRolePolicyDocument=trust, **more)
+    response = site.aws("CreateRole", key, RoleName="r", AssumeRolePolicyDocument=trust, **more)
     policy = document_of(Action="s3:GetObject")
     site.aws("PutRolePolicy", key, RoleName="r", PolicyName="p", PolicyDocument=policy)
-    return str(made["Role"]["Arn"])
+    return str(response["Role"]["Arn"])
 
 
-def test_a_session_ends_with_its_parent(site: IamSite) -> None:
-    """With the key that it was asked for with, and at its own time."""
+def test_session_ends_with_its_parent_key(site: IamSite) -> None:
+    """A session ends at its expiry time, or when the key that requested it is deleted."""
     parent = site.user("ann", Action="s3:*")
-    site.env.advance(-880)  # clients sign by the real clock
+    site.env.advance(-880)  # Clients sign with the real clock.
     first, second = (
         key_of(site.aws("GetSessionToken", parent, DurationSeconds=900)) for _ in range(2)
     )
@@ -48,8 +50,8 @@ def test_a_session_ends_with_its_parent(site: IamSite) -> None:
     assert holder(site, second) is None
 
 
-def test_a_session_makes_nothing_that_outlives_it(site: IamSite) -> None:
-    """Neither another session of the same rights nor a user, whoever asked for it."""
+def test_session_cannot_create_anything_that_outlives_it(site: IamSite) -> None:
+    """Regardless of its owner, it can create neither an equivalent session nor a user."""
     session = key_of(site.aws("GetSessionToken", DurationSeconds=900))
     assert code(site.aws("GetSessionToken", session)) == "AccessDenied"
     assert code(site.aws("CreateUser", session, UserName="x")) == "AccessDenied"
@@ -60,77 +62,79 @@ def test_a_session_makes_nothing_that_outlives_it(site: IamSite) -> None:
 
 
 @pytest.mark.parametrize("part", ["access", "secret", "token"])
-def test_a_token_opens_nothing_but_its_own_key(site: IamSite, part: str) -> None:
-    """Each part of a key belongs to the others."""
-    one, other = (key_of(site.aws("GetSessionToken")) for _ in range(2))
-    mixed = one._replace(**{part: getattr(other, part)})
+def test_session_token_works_only_with_its_own_key(site: IamSite, part: str) -> None:
+    """The access key, secret and token are bound to each other."""
+    first, other = (key_of(site.aws("GetSessionToken")) for _ in range(2))
+    mixed = first._replace(**{part: getattr(other, part)})
     expected = "SignatureDoesNotMatch" if part == "secret" else "InvalidClientTokenId"
     assert code(site.aws("GetCallerIdentity", mixed)) == expected
-    assert sessions.opened(site.authority.vault, one.access, "x" * 9000) is None
+    assert sessions.opened(site.authority.vault, first.access, "x" * 9000) is None
 
 
-def test_a_role_of_another_account_needs_both(site: IamSite) -> None:
-    """That it trusts the account, and that the account's own policy lets its user."""
+def test_cross_account_role_needs_trust_and_permission(site: IamSite) -> None:
+    """The role must trust the account, and that account's policy must allow its user."""
     other = manager(site, "other")
     arn = role(site, site.aws("GetCallerIdentity", other)["Account"])
-    ask = {"RoleArn": arn, "RoleSessionName": "one"}
+    assume_args = {"RoleArn": arn, "RoleSessionName": "one"}
     ann = site.user("ann", key=other)
-    assert code(site.aws("AssumeRole", ann, **ask)) == "AccessDenied"
+    assert code(site.aws("AssumeRole", ann, **assume_args)) == "AccessDenied"
     site.allow("ann", key=other, Action="sts:AssumeRole", Resource=arn)
-    found = site.aws("AssumeRole", ann, **ask)
-    assert found["AssumedRoleUser"]["Arn"].endswith(":assumed-role/r/one")
-    lent = holder(site, key_of(found))
+    response = site.aws("AssumeRole", ann, **assume_args)
+    assert response["AssumedRoleUser"]["Arn"].endswith(":assumed-role/r/one")
+    lent = holder(site, key_of(response))
     assert lent.identity.project_id == site.plan.admin_project_id
     assert (lent.role, lent.identity.roles) == ("r", ())
     bob = site.user("bob", Action="*")
-    assert code(site.aws("AssumeRole", bob, **ask)) == "AccessDenied"
+    assert code(site.aws("AssumeRole", bob, **assume_args)) == "AccessDenied"
 
 
-def test_a_role_trusts_people_and_not_their_names(site: IamSite) -> None:
-    """Who is called like somebody who has gone is somebody else."""
+def test_role_trusts_a_user_and_not_the_user_name(site: IamSite) -> None:
+    """A new user with the name of a deleted user is a different principal."""
     account = site.aws("GetCallerIdentity")["Account"]
-    ask = {"RoleSessionName": "one"}
+    assume_args = {"RoleSessionName": "one"}
     ann = site.user("ann")
-    ask["RoleArn"] = role(site, f"arn:aws:iam::{account}:user/ann")
-    assert code(site.aws("AssumeRole", ann, **ask)) == ""
+    assume_args["RoleArn"] = role(site, f"arn:aws:iam::{account}:user/ann")
+    assert code(site.aws("AssumeRole", ann, **assume_args)) == ""
     site.aws("DeleteAccessKey", UserName="ann", AccessKeyId=ann.access)
     site.aws("DeleteUser", UserName="ann")
-    assert code(site.aws("AssumeRole", site.user("ann"), **ask)) == "AccessDenied"
+    assert code(site.aws("AssumeRole", site.user("ann"), **assume_args)) == "AccessDenied"
 
 
-def test_a_role_may_ask_for_more_than_a_name(site: IamSite) -> None:
-    """An external id, against a confused deputy."""
+def test_trust_policy_can_require_an_external_id(site: IamSite) -> None:
+    """An external ID prevents the confused deputy problem."""
     condition = {"StringEquals": {"sts:ExternalId": "agreed"}}
     account = site.aws("GetCallerIdentity")["Account"]
     trust = document_of(Principal={"AWS": account}, Action="sts:AssumeRole", Condition=condition)
     arn = site.aws("CreateRole", RoleName="r", AssumeRolePolicyDocument=trust)["Role"]["Arn"]
-    ask = {"RoleArn": arn, "RoleSessionName": "one"}
-    assert code(site.aws("AssumeRole", **ask)) == "AccessDenied"
-    assert code(site.aws("AssumeRole", ExternalId="other", **ask)) == "AccessDenied"
-    assert code(site.aws("AssumeRole", ExternalId="agreed", **ask)) == ""
-    assert code(site.aws("AssumeRole", **{**ask, "RoleArn": arn + "x"})) == "AccessDenied"
+    assume_args = {"RoleArn": arn, "RoleSessionName": "one"}
+    assert code(site.aws("AssumeRole", **assume_args)) == "AccessDenied"
+    assert code(site.aws("AssumeRole", ExternalId="other", **assume_args)) == "AccessDenied"
+    assert code(site.aws("AssumeRole", ExternalId="agreed", **assume_args)) == ""
+    assert code(site.aws("AssumeRole", **{**assume_args, "RoleArn": arn + "x"})) == "AccessDenied"
 
 
-def test_a_narrow_session_finds_no_way_out(site: IamSite) -> None:
-    """What its own policy does not allow, it cannot assume either, though the other role trusts this one."""
+def test_session_policy_restricts_role_chaining(site: IamSite) -> None:
+    """A session cannot assume a role unless its own policy allows it.
+
+    This holds even if the other role trusts it.
+    """
     first = role(site, site.aws("GetCallerIdentity")["Account"])
     trust = document_of(Principal={"AWS": first}, Action="sts:AssumeRole")
-    made = site.aws("CreateRole", RoleName="more", AssumeRolePolicyDocument=trust)
-    ask = {"RoleArn": made["Role"]["Arn"], "RoleSessionName": "two"}
+    created = site.aws("CreateRole", RoleName="more", AssumeRolePolicyDocument=trust)
+    assume_args = {"RoleArn": created["Role"]["Arn"], "RoleSessionName": "two"}
     for policy, expected in (
         ({}, ""),
         ({"Policy": document_of(Action="s3:GetObject")}, "AccessDenied"),
     ):
-        given = site.aws("AssumeRole", RoleArn=first, RoleSessionName="one", **policy)
-        assert code(site.aws("AssumeRole", key_of(given), **ask)) == expected, policy
+        session = site.aws("AssumeRole", RoleArn=first, RoleSessionName="one", **policy)
+        assert code(site.aws("AssumeRole", key_of(session), **assume_args)) == expected, policy
 
 
-def test_what_is_signed_for_another_service_opens_nothing(site: IamSite) -> None:
-    """A signature is for one service."""
+def test_signature_for_another_service_is_rejected(site: IamSite) -> None:
     body = b"Action=GetCallerIdentity&Version=2011-06-15"
     for service in ("s3", "iam", "cloudformation"):
-        answer = site.read("GetCallerIdentity", site.send("sts", body, site.root, service))
-        assert code(answer) == "SignatureDoesNotMatch"
+        response = site.read("GetCallerIdentity", site.send("sts", body, site.root, service))
+        assert code(response) == "SignatureDoesNotMatch"
 
 
 def test_every_condition_key_of_a_trust_policy_has_a_value(site: IamSite) -> None:

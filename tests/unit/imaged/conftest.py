@@ -1,4 +1,4 @@
-"""One image service for each test, on SQLite and again on PostgreSQL."""
+"""Fixture that gives each test an image service, on SQLite and on PostgreSQL."""
 
 from __future__ import annotations
 
@@ -13,10 +13,10 @@ from tests.support.image_harness import ImageHarness
 
 @pytest.fixture(params=USUAL)
 def site(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[ImageHarness]:
-    """A service with empty tables, on SQLite and again on PostgreSQL."""
+    """An image service with empty tables, run on SQLite and on PostgreSQL."""
     url = ""
     if request.param == "postgresql":
         url = request.getfixturevalue("postgres").new_database()
-    made = ImageHarness(tmp_path, url)
-    yield made
-    made.close()
+    harness = ImageHarness(tmp_path, url)
+    yield harness
+    harness.close()

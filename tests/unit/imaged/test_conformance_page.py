@@ -1,4 +1,4 @@
-"""docs/reference/conformance-image.md lists what is served, operation by operation, with the rule that guards it."""
+"""Tests that docs/reference/conformance-image.md lists each operation with its policy rule."""
 
 from __future__ import annotations
 
@@ -13,8 +13,8 @@ ROW = re.compile(r"^\| `(?P<method>[A-Z]+) (?P<path>[^`]+)` \| (?P<rule>[^|]+) \
 GUARDS = {PUBLIC: "nobody: public", OWN: "any valid token"}
 
 
-def test_the_page_lists_every_operation_and_no_other(tmp_path: Path) -> None:
-    """Compared with the routing table itself."""
+def test_page_lists_exactly_the_served_operations(tmp_path: Path) -> None:
+    """The page is compared with the routing table."""
     site = ImageHarness(tmp_path)
     page = PAGE.read_text()
     listed = [(row["method"], row["path"], row["rule"]) for row in ROW.finditer(page)]
@@ -22,8 +22,8 @@ def test_the_page_lists_every_operation_and_no_other(tmp_path: Path) -> None:
         (route.method, route.path, GUARDS.get(route.rule, f"`{route.rule}`"))
         for route in site.app.table.routes
     ]
-    known = site.library.policy.names
+    rule_names = site.library.policy.names
     site.close()
     assert sorted(listed) == sorted(served)
     assert f"{len(served)} operations" in page
-    assert {rule.strip("`") for _, _, rule in listed} - {*GUARDS.values()} <= known
+    assert {rule.strip("`") for _, _, rule in listed} - {*GUARDS.values()} <= rule_names

@@ -1,4 +1,4 @@
-"""Bytes of images: up, aside, imported, down in ranges, by location, hashed, gone; and what a crash leaves."""
+"""Tests of image data: upload, import, download, locations, deletion and crashes."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from tests.support.image_harness import MIB, OCTETS, ImageHarness
 
 
 def patterned(size: int, seed: int = 7) -> bytes:
-    """Bytes that differ from block to block, with long runs of zeros among them."""
+    """Return test data that differs between blocks and includes runs of zeros."""
     blocks = [
         bytes(4096) if number % 5 == 3 else bytes([(number * seed) % 251 + 1]) * 4096
         for number in range(-(-size // 4096))
@@ -24,8 +24,11 @@ def patterned(size: int, seed: int = 7) -> bytes:
     return b"".join(blocks)[:size]
 
 
-def test_what_goes_up_comes_down(site: ImageHarness) -> None:
-    """Exact bytes, size and both hashes; zeros take no room; the volume is frozen, under a name of the service's own."""
+def test_uploaded_data_is_downloaded_unchanged(site: ImageHarness) -> None:
+    """The size and both hashes match, and zeros use no space.
+
+    The volume is a snapshot with a name that the service chose.
+    """
     data = patterned(9 * MIB + 123)
     image = site.image(data)
     assert image["status"] == "active"
@@ -49,16 +52,16 @@ def test_what_goes_up_comes_down(site: ImageHarness) -> None:
 
 
 @pytest.mark.parametrize("size", [0, 1, 4096, 4 * MIB, 4 * MIB + 1])
-def test_every_size_fits(site: ImageHarness, size: int) -> None:
-    """Also none at all."""
+def test_upload_of_any_size_round_trips(site: ImageHarness, size: int) -> None:
+    """The sizes include zero."""
     data = patterned(size)
     image = site.image(data)
     assert image["size"] == size
     assert site.call("GET", f"/v2/images/{image['id']}/file").raw == data
 
 
-def test_a_queued_image_has_no_bytes(site: ImageHarness) -> None:
-    """204, and no hash is shown before the image is active."""
+def test_queued_image_has_no_data(site: ImageHarness) -> None:
+    """A download returns 204, and no hash is shown before the image is active."""
     image = site.image()
     reply = site.call("GET", f"/v2/images/{image['id']}/file")
     assert (reply.status, reply.raw) == (204, b"")
@@ -76,8 +79,10 @@ def test_a_queued_image_has_no_bytes(site: ImageHarness) -> None:
         ("bytes=50-500", 50, 100),
     ],
 )
-def test_ranges(site: ImageHarness, wanted: str, begin: int, end: int) -> None:
-    """One run of bytes: 206 with its place."""
+def test_range_request_returns_partial_content(
+    site: ImageHarness, wanted: str, begin: int, end: int
+) -> None:
+    """A single range returns 206 with a Content-Range header."""
     data = bytes(range(100))
     image = site.image(data)["id"]
     reply = site.call("GET", f"/v2/images/{image}/file", headers={"range": wanted})
@@ -88,24 +93,24 @@ def test_ranges(site: ImageHarness, wanted: str, begin: int, end: int) -> None:
 @pytest.mark.parametrize(
     "wanted", ["bytes=100-", "bytes=5-4", "bytes=-0", "bytes=-", "bytes=0-1,3-4", "lines=1-2", "x"]
 )
-def test_a_range_that_is_none_is_refused(site: ImageHarness, wanted: str) -> None:
-    """416 with the size."""
+def test_invalid_range_is_rejected(site: ImageHarness, wanted: str) -> None:
+    """The response is 416 and includes the size."""
     image = site.image(bytes(100))["id"]
     reply = site.call("GET", f"/v2/images/{image}/file", headers={"range": wanted})
     assert reply.status == 416
     assert reply.headers["content-range"] == "bytes */100"
 
 
-def test_an_old_client_asks_with_content_range(site: ImageHarness) -> None:
-    """As the API once had it."""
+def test_legacy_content_range_request_header_is_accepted(site: ImageHarness) -> None:
+    """Earlier versions of the API used this header for range requests."""
     image = site.image(bytes(range(100)))["id"]
     headers = {"content-range": "bytes 10-19/100"}
     reply = site.call("GET", f"/v2/images/{image}/file", headers=headers)
     assert (reply.status, reply.raw) == (206, bytes(range(10, 20)))
 
 
-def test_bytes_are_given_once(site: ImageHarness) -> None:
-    """A second upload is a conflict, and changes nothing."""
+def test_data_can_be_uploaded_only_once(site: ImageHarness) -> None:
+    """A second upload is a conflict and changes nothing."""
     image = site.image(b"first")["id"]
     assert site.upload(image, b"second").status == 409
     assert site.stage(image, b"second").status == 409
@@ -121,18 +126,18 @@ def test_bytes_are_given_once(site: ImageHarness) -> None:
         ({**OCTETS, "x-image-meta-store": "elsewhere"}, 400),
     ],
 )
-def test_uploads_that_contradict_themselves(
+def test_upload_with_inconsistent_headers_is_rejected(
     site: ImageHarness, headers: dict[str, str], status: int
 ) -> None:
-    """Refused, and the image can be tried again."""
+    """The upload can be retried afterwards."""
     image = site.image()["id"]
     path = f"/v2/images/{image}/file"
     assert site.call("PUT", path, raw=b"data", headers=headers).status == status
     assert site.upload(image, b"data").status == 204
 
 
-def test_only_who_may_uploads(site: ImageHarness) -> None:
-    """The owner's members and administrators; formats must be known."""
+def test_upload_requires_permission_and_formats(site: ImageHarness) -> None:
+    """Only project members and administrators may upload, and the formats must be set."""
     image = site.image(visibility="community")["id"]
     assert site.upload(image, b"x", who="member@other").status == 403
     assert site.upload(image, b"x", who="reader").status == 403
@@ -141,8 +146,8 @@ def test_only_who_may_uploads(site: ImageHarness) -> None:
     assert site.upload(image, b"x").status == 204
 
 
-def test_too_large_an_image_is_refused(tmp_path: Any) -> None:
-    """413, whether it says so or not."""
+def test_oversized_image_is_rejected(tmp_path: Any) -> None:
+    """The response is 413, whether or not the size was declared."""
     site = ImageHarness(tmp_path, settings={"image_bytes_max": 1000})
     image = site.image()["id"]
     assert site.upload(image, bytes(1001)).status == 413
@@ -150,8 +155,8 @@ def test_too_large_an_image_is_refused(tmp_path: Any) -> None:
     site.close()
 
 
-def test_an_upload_that_breaks_off_leaves_a_queued_image(site: ImageHarness) -> None:
-    """The client goes away in the middle: nothing of it stays, and another upload works."""
+def test_interrupted_upload_leaves_the_image_queued(site: ImageHarness) -> None:
+    """A client disconnect leaves no data behind, and another upload succeeds."""
     image = site.image()["id"]
     sent = {b"x-auth-token": b"member", b"content-type": b"application/octet-stream"}
     request = Request("PUT", f"/image/v2/images/{image}/file", "", sent)
@@ -165,8 +170,8 @@ def test_an_upload_that_breaks_off_leaves_a_queued_image(site: ImageHarness) -> 
     assert site.upload(image, b"whole").status == 204
 
 
-def test_deleting_while_bytes_come_in_ends_the_upload(site: ImageHarness) -> None:
-    """The upload is told 410; nothing is left of the image."""
+def test_deleting_an_image_aborts_its_upload(site: ImageHarness) -> None:
+    """The upload gets 410, and nothing remains of the image."""
     image = site.image()["id"]
     sent = {b"x-auth-token": b"member", b"content-type": b"application/octet-stream"}
     request = Request("PUT", f"/image/v2/images/{image}/file", "", sent)
@@ -189,19 +194,19 @@ def test_deleting_while_bytes_come_in_ends_the_upload(site: ImageHarness) -> Non
 
 
 def row_of(site: ImageHarness, image_id: str) -> Any:
-    async def look() -> Any:
+    async def fetch_row() -> Any:
         async with site.database.read() as db:
             return await images.rows.by_id(db, images.TABLE, image_id)
 
-    return site.run(look())
+    return site.run(fetch_row())
 
 
 def volumes_of(site: ImageHarness) -> set[str]:
     return set(site.volumes._volumes)  # type: ignore[attr-defined]
 
 
-def test_staged_bytes_are_imported(site: ImageHarness) -> None:
-    """Stage, import, active: with a task that says so."""
+def test_staged_data_is_imported(site: ImageHarness) -> None:
+    """The image becomes active, and its task reports success."""
     data = patterned(3 * MIB)
     image = site.image()["id"]
     path = f"/v2/images/{image}/import"
@@ -214,9 +219,9 @@ def test_staged_bytes_are_imported(site: ImageHarness) -> None:
     assert site.show(image)["os_glance_import_task"]
     assert site.call("POST", path, direct).status == 409
     site.settle()
-    shown = site.show(image)
-    assert (shown["status"], shown["stores"]) == ("active", "ringstack")
-    assert shown["os_hash_value"] == hashlib.sha512(data).hexdigest()
+    image_view = site.show(image)
+    assert (image_view["status"], image_view["stores"]) == ("active", "ringstack")
+    assert image_view["os_hash_value"] == hashlib.sha512(data).hexdigest()
     tasks = site.call("GET", f"/v2/images/{image}/tasks").body["tasks"]
     assert [(task["status"], task["type"]) for task in tasks] == [("success", "api_image_import")]
     assert site.call("GET", f"/v2/images/{image}/file").raw == data
@@ -241,15 +246,18 @@ def test_staged_bytes_are_imported(site: ImageHarness) -> None:
         {"method": {"name": "web-download", "uri": "http://x"}, "all_stores": "yes"},
     ],
 )
-def test_imports_that_are_none_are_refused(site: ImageHarness, body: object) -> None:
-    """400, and the image stays as it is."""
+def test_invalid_import_request_is_rejected(site: ImageHarness, body: object) -> None:
+    """The response is 400, and the image is unchanged."""
     image = site.image()["id"]
     assert site.call("POST", f"/v2/images/{image}/import", body).status == 400
     assert site.show(image)["status"] == "queued"
 
 
-def test_a_volume_becomes_an_image_without_a_copy(site: ImageHarness) -> None:
-    """Services name a frozen volume: active at once, its hash follows, holes included; the volume may go."""
+def test_volume_snapshot_becomes_an_image_without_a_copy(site: ImageHarness) -> None:
+    """A service registers a snapshot as the location, and the hash then includes its holes.
+
+    The source volume can be deleted afterwards.
+    """
     data = patterned(MIB) + bytes(MIB)
 
     async def freeze() -> None:
@@ -270,18 +278,18 @@ def test_a_volume_becomes_an_image_without_a_copy(site: ImageHarness) -> None:
     assert site.call("POST", path, body, who="admin").status == 202
     assert site.show(image)["status"] == "importing"
     tasks = f"/v2/images/{image}/tasks"
-    assert [one["status"] for one in site.call("GET", tasks).body["tasks"]] == ["pending"]
+    assert [task["status"] for task in site.call("GET", tasks).body["tasks"]] == ["pending"]
     site.settle()
-    shown = site.show(image)
-    assert (shown["status"], shown["size"]) == ("active", 2 * MIB)
+    image_view = site.show(image)
+    assert (image_view["status"], image_view["size"]) == ("active", 2 * MIB)
     assert site.show(image)["os_hash_value"] == hashlib.sha512(data).hexdigest()
     assert site.show(image)["checksum"] == hashlib.md5(data).hexdigest()
-    assert [one["status"] for one in site.call("GET", tasks).body["tasks"]] == ["success"]
+    assert [task["status"] for task in site.call("GET", tasks).body["tasks"]] == ["success"]
     assert site.call("GET", path).status == 403
-    found = site.call("GET", path, who="admin").body
+    locations = site.call("GET", path, who="admin").body
     volume = site.volume_of(image)
-    assert [one["url"] for one in found] == [f"ringstack://{volume}/{volume}"]
-    assert found[0]["metadata"] == {"store": "ringstack", "form": "raw", "size": 2 * MIB}
+    assert [location["url"] for location in locations] == [f"ringstack://{volume}/{volume}"]
+    assert locations[0]["metadata"] == {"store": "ringstack", "form": "raw", "size": 2 * MIB}
 
     assert site.call("POST", f"/v2/images/{image}/actions/deactivate").status == 204
     assert site.call("GET", path, who="admin").body == []
@@ -295,8 +303,11 @@ def test_a_volume_becomes_an_image_without_a_copy(site: ImageHarness) -> None:
     assert site.call("GET", f"/v2/images/{image}/file").raw == data
 
 
-def test_a_location_with_a_hash_is_active_when_its_bytes_have_proved_it(site: ImageHarness) -> None:
-    """Importing until then; with another hash it is queued again, and its task says why."""
+def test_location_with_a_hash_is_active_only_after_verification(site: ImageHarness) -> None:
+    """The image is importing until then.
+
+    On a mismatch it returns to queued, and its task gives the reason.
+    """
     data = patterned(MIB)
 
     async def freeze() -> None:
@@ -317,15 +328,15 @@ def test_a_location_with_a_hash_is_active_when_its_bytes_have_proved_it(site: Im
         assert site.show(image)["status"] == "importing"
         assert site.call("GET", f"{path}/file").status == 204
         site.settle()
-        shown = site.show(image)
-        assert (shown["status"], shown["size"]) == (end, MIB if end == "active" else None)
+        image_view = site.show(image)
+        assert (image_view["status"], image_view["size"]) == (end, MIB if end == "active" else None)
         (task,) = site.call("GET", f"{path}/tasks").body["tasks"]
         assert task["status"] == result
         assert ("not matched" in task["message"]) is (result == "failure")
 
 
 def test_clones_outlive_the_image(site: ImageHarness) -> None:
-    """A volume that began from an image reads on after the image is gone, whose id nobody gets again."""
+    """A cloned volume stays readable after the image is deleted. The image ID is never reused."""
     data = patterned(MIB)
     image = site.image(data)["id"]
     volume = site.volume_of(image)
@@ -339,8 +350,8 @@ def test_clones_outlive_the_image(site: ImageHarness) -> None:
 
 
 @pytest.mark.parametrize("where", ["file", "stage"])
-def test_an_upload_that_died_with_its_process_is_undone(site: ImageHarness, where: str) -> None:
-    """Whoever starts on the same machine puts the image back; bytes of it go."""
+def test_upload_is_rolled_back_after_a_process_crash(site: ImageHarness, where: str) -> None:
+    """The next process on the same machine resets the image and deletes the partial data."""
     image = site.image()["id"]
     site.dawdle(image, b"half", where)
     site.start()
@@ -351,7 +362,7 @@ def test_an_upload_that_died_with_its_process_is_undone(site: ImageHarness, wher
 
 
 def test_another_machine_waits_for_the_lease_to_end(site: ImageHarness) -> None:
-    """What a process elsewhere works on is left alone until it has been silent for too long."""
+    """Work of a process on another machine is left alone until its lease expires."""
     image = site.image()["id"]
     site.dawdle(image, b"half")
     site.start("node-2")
@@ -363,8 +374,11 @@ def test_another_machine_waits_for_the_lease_to_end(site: ImageHarness) -> None:
 
 
 @pytest.mark.parametrize("ends", ["cancelled", "late"])
-def test_an_upload_that_was_taken_for_dead_touches_nothing(site: ImageHarness, ends: str) -> None:
-    """Another one has made the image active; the first ends, in one way or the other: the image is whole, nothing is left over."""
+def test_superseded_upload_does_not_affect_the_image(site: ImageHarness, ends: str) -> None:
+    """A second upload has made the image active before the first one ends.
+
+    However the first ends, the image is intact and no volume leaks.
+    """
     image = site.image()["id"]
     first = site.dawdle(image, b"firs")
     site.env.advance(70)
@@ -384,7 +398,7 @@ def test_an_upload_that_was_taken_for_dead_touches_nothing(site: ImageHarness, e
 
 
 def die_at_work(site: ImageHarness) -> None:
-    """A process takes all jobs there are and dies; another one starts on the same machine."""
+    """Claim all jobs for a process that dies, then restart on the same machine."""
 
     async def claim() -> None:
         async with site.database.write() as db:
@@ -394,16 +408,19 @@ def die_at_work(site: ImageHarness) -> None:
     site.start()
 
 
-def test_an_import_that_died_fails_and_can_be_repeated(site: ImageHarness) -> None:
-    """The staged bytes are still there."""
+def test_crashed_import_fails_and_can_be_repeated(site: ImageHarness) -> None:
+    """The staged data is still available."""
     image = site.image()["id"]
     site.stage(image, b"staged")
     path, direct = f"/v2/images/{image}/import", {"method": {"name": "glance-direct"}}
     assert site.call("POST", path, direct).status == 202
     die_at_work(site)
     site.settle()
-    shown = site.show(image)
-    assert (shown["status"], shown["os_glance_failed_import"]) == ("uploading", "ringstack")
+    image_view = site.show(image)
+    assert (image_view["status"], image_view["os_glance_failed_import"]) == (
+        "uploading",
+        "ringstack",
+    )
     assert site.call("GET", f"/v2/images/{image}/tasks").body["tasks"][0]["status"] == "failure"
     assert site.call("POST", path, direct).status == 202
     site.settle()
@@ -412,7 +429,7 @@ def test_an_import_that_died_fails_and_can_be_repeated(site: ImageHarness) -> No
 
 
 def test_a_deletion_is_finished_after_a_restart(site: ImageHarness) -> None:
-    """The row stays until the volumes are gone, and nobody sees it."""
+    """The row remains, invisible to clients, until the volumes are deleted."""
     image = site.image(b"x")["id"]
     site.call("DELETE", f"/v2/images/{image}")
     die_at_work(site)
@@ -422,8 +439,8 @@ def test_a_deletion_is_finished_after_a_restart(site: ImageHarness) -> None:
     assert volumes_of(site) == set()
 
 
-def test_formats_stay_what_the_bytes_were_screened_as(site: ImageHarness) -> None:
-    """An active raw image never becomes a qcow2 one by a patch (CVE-2024-40767)."""
+def test_disk_format_of_an_active_image_cannot_be_changed(site: ImageHarness) -> None:
+    """A patch must never turn an active raw image into qcow2 (CVE-2024-40767)."""
     image = site.image(b"x")["id"]
     assert (
         site.patch(image, {"op": "replace", "path": "/disk_format", "value": "qcow2"}).status == 403
@@ -436,7 +453,7 @@ def test_formats_stay_what_the_bytes_were_screened_as(site: ImageHarness) -> Non
 
 
 def test_properties_are_protected_by_role(tmp_path: Any) -> None:
-    """The first rule that fits decides; what no rule names is nobody's."""
+    """The first matching rule decides, and a property without a rule is denied to all."""
     rules = [
         {"pattern": "licence.*", "create": ["admin"], "read": ["admin", "member"]},
         {"pattern": "secret", "create": ["@"], "read": ["admin"], "update": ["!"], "delete": ["@"]},
@@ -444,19 +461,24 @@ def test_properties_are_protected_by_role(tmp_path: Any) -> None:
     site = ImageHarness(tmp_path, settings={"property_protection": rules})
     assert site.call("POST", "/v2/images", {"licence_key": "1"}).status == 403
     assert site.call("POST", "/v2/images", {"unnamed": "1"}).status == 403
-    made = site.call("POST", "/v2/images", {"licence_key": "1"}, who="admin@demo").body["id"]
-    assert site.show(made)["licence_key"] == "1"
-    assert "licence_key" not in site.show(made, who="reader")
-    assert site.patch(made, {"op": "replace", "path": "/licence_key", "value": "2"}).status == 403
-    assert site.patch(made, {"op": "add", "path": "/secret", "value": "2"}).status == 200
-    assert "secret" not in site.show(made)
-    assert site.patch(made, {"op": "replace", "path": "/secret", "value": "3"}).status == 403
-    assert site.patch(made, {"op": "remove", "path": "/secret"}).status == 200
+    image_id = site.call("POST", "/v2/images", {"licence_key": "1"}, who="admin@demo").body["id"]
+    assert site.show(image_id)["licence_key"] == "1"
+    assert "licence_key" not in site.show(image_id, who="reader")
+    assert (
+        site.patch(image_id, {"op": "replace", "path": "/licence_key", "value": "2"}).status == 403
+    )
+    assert site.patch(image_id, {"op": "add", "path": "/secret", "value": "2"}).status == 200
+    assert "secret" not in site.show(image_id)
+    assert site.patch(image_id, {"op": "replace", "path": "/secret", "value": "3"}).status == 403
+    assert site.patch(image_id, {"op": "remove", "path": "/secret"}).status == 200
     site.close()
 
 
-def test_a_project_is_held_to_its_limits(site: ImageHarness) -> None:
-    """Images, bytes and uploads under way are counted; what is over is 413, and usage says so."""
+def test_project_quotas_are_enforced(site: ImageHarness) -> None:
+    """Images, bytes and uploads in progress are counted.
+
+    Exceeding a limit returns 413, and the usage API shows the counts.
+    """
     site.limit(image_count_total=2, image_size_total=3, image_stage_total=1)
     first, second = site.image(bytes(2 * MIB)), site.image()
     assert site.call("POST", "/v2/images", {}).status == 413
@@ -470,8 +492,8 @@ def test_a_project_is_held_to_its_limits(site: ImageHarness) -> None:
 
 
 @pytest.mark.parametrize("where", ["file", "stage"])
-def test_bytes_that_nobody_announced_end_at_the_limit(site: ImageHarness, where: str) -> None:
-    """The end of the body is not waited for."""
+def test_upload_without_a_declared_size_stops_at_the_quota(site: ImageHarness, where: str) -> None:
+    """The rejection does not wait for the end of the body."""
     site.limit(image_size_total=1, image_stage_total=1)
     image = site.image()["id"]
     upload = site.dawdle(image, b"x", where, announced=False)
@@ -481,10 +503,10 @@ def test_bytes_that_nobody_announced_end_at_the_limit(site: ImageHarness, where:
 
 
 @pytest.mark.parametrize("where", ["file", "stage"])
-def test_of_two_uploads_that_fit_alone_the_later_one_is_refused(
+def test_later_of_two_concurrent_uploads_over_quota_is_rejected(
     site: ImageHarness, where: str
 ) -> None:
-    """Bytes count when they are there, so room is asked for again then."""
+    """Data counts once it is stored, so the quota is checked again at completion."""
     site.limit(image_size_total=3, image_stage_total=3)
     slow, quick = site.image()["id"], site.image()["id"]
     upload = site.dawdle(slow, bytes(2 * MIB - 1), where)

@@ -1,4 +1,4 @@
-"""Formats of disk images: real files are known for what they are, hostile headers for what they would do."""
+"""Tests of disk format detection on real files and on malicious headers."""
 
 from __future__ import annotations
 
@@ -90,33 +90,34 @@ def found(data: bytes) -> Finding:
 
 
 @pytest.mark.parametrize("disk_format", sorted(made.MADE))
-def test_real_files_are_known(disk_format: str, tmp_path: Path) -> None:
-    """What qemu-img writes passes, with the size of the disk inside."""
+def test_real_files_are_detected(disk_format: str, tmp_path: Path) -> None:
+    """Files from qemu-img are accepted, and their virtual size is reported."""
     data = made.made(tmp_path, disk_format)
     finding = found(data)
     assert (finding.format, finding.problems) == (disk_format, ())
     assert finding.virtual_size is not None
-    assert 0 <= finding.virtual_size - 8 * MIB < MIB  # a VHD rounds up to its cylinders
+    # A VHD rounds its size up to whole cylinders.
+    assert 0 <= finding.virtual_size - 8 * MIB < MIB
     assert refusal(disk_format, "bare", finding) is None
     assert refusal("raw", "bare", finding) is not None
 
 
 @pytest.mark.parametrize("option", ["subformat=streamOptimized", "subformat=monolithicSparse"])
-def test_whole_vmdk_files_are_allowed(option: str, tmp_path: Path) -> None:
-    """Both kinds that are complete by themselves."""
+def test_self_contained_vmdk_files_are_allowed(option: str, tmp_path: Path) -> None:
+    """The test covers both self-contained subformats."""
     finding = found(made.made(tmp_path, "vmdk", None, option))
     assert finding == Finding("vmdk", 8 * MIB)
 
 
-def test_a_fixed_vhd_is_known_by_its_end(tmp_path: Path) -> None:
-    """Its beginning is the disk's own."""
+def test_fixed_vhd_is_detected_by_its_footer(tmp_path: Path) -> None:
+    """The file starts with the disk's own data."""
     data = made.made(tmp_path, "vhd", None, "subformat=fixed")
     assert found(data).format == "vhd"
 
 
 @pytest.mark.parametrize("name", sorted(HOSTILE))
-def test_hostile_headers_are_refused(name: str) -> None:
-    """With a reason that names what is wrong."""
+def test_malicious_headers_are_rejected(name: str) -> None:
+    """The reason names the specific problem."""
     declared, data, reason = HOSTILE[name]
     refused = refusal(declared, "bare", found(data))
     assert refused is not None
@@ -138,8 +139,8 @@ def test_hostile_headers_are_refused(name: str) -> None:
         (b"WithoutFreeSpace".ljust(4096, b"\0"), "ploop"),
     ],
 )
-def test_what_needs_no_tool_is_known(data: bytes, known: str) -> None:
-    """Discs, partition tables, archives, encrypted volumes."""
+def test_formats_that_need_no_tool_are_detected(data: bytes, known: str) -> None:
+    """The cases include ISO images, partition tables, archives and encrypted volumes."""
     assert found(data).format == known
 
 
@@ -160,15 +161,15 @@ def test_what_needs_no_tool_is_known(data: bytes, known: str) -> None:
         ("raw", "bare", made.qcow2(), False),
     ],
 )
-def test_what_is_declared_must_be_there(
+def test_content_must_match_the_declared_format(
     declared: str, container: str, data: bytes, fits: bool
 ) -> None:
-    """No format passes for another."""
+    """No format is accepted in place of another."""
     assert (refusal(declared, container, found(data)) is None) is fits
 
 
-def test_what_a_volume_can_begin_from() -> None:
-    """Raw and discs as they are, the five formats after conversion, nothing else."""
+def test_formats_that_volumes_can_be_created_from() -> None:
+    """Raw and ISO are used directly, and five other formats after conversion."""
     assert bootable("raw", "bare") == bootable("iso", "bare") == "raw"
     assert {bootable(kind, "bare") for kind in made.MADE} == set(made.MADE)
     assert bootable("vmdk", "ova") is None

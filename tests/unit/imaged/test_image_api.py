@@ -1,4 +1,4 @@
-"""Other services of the cloud use images inside their own transaction, under the image service's own rules."""
+"""Tests of the in-process image API, which runs in the caller's transaction."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ RAW = {"name": "made", "disk_format": "raw", "container_format": "bare"}
 
 
 class Aborted(Exception):
-    """The rest of the caller's transaction fails."""
+    """Simulated failure in the rest of the caller's transaction."""
 
 
 def writing(
@@ -31,20 +31,20 @@ def writing(
     *,
     fails: bool = False,
 ) -> Any:
-    """Do something in a transaction of ours."""
+    """Run `work` in a write transaction, and abort the transaction if `fails` is set."""
 
     async def run() -> Any:
         async with site.database.write() as db:
-            found = await work(ImageAPI(site.library), db)
+            result = await work(ImageAPI(site.library), db)
             if fails:
                 raise Aborted
-            return found
+            return result
 
     return site.run(run())
 
 
 def frozen(site: ImageHarness, data: bytes) -> Location:
-    """A snapshot of a volume."""
+    """Create a volume with `data` and return the location of its snapshot."""
 
     async def work() -> None:
         await site.volumes.create("vol", MIB)
@@ -57,27 +57,39 @@ def frozen(site: ImageHarness, data: bytes) -> Location:
     return Location("vol", "snap")
 
 
-def test_an_image_is_found_by_whoever_may_see_it(site: ImageHarness) -> None:
-    """By id or by a name that only one has; another project's private one is not there; properties that are protected are not told."""
-    mine = site.image(bytes(MIB), name="mine", visibility="private", os_distro="debian")["id"]
+def test_image_lookup_respects_visibility(site: ImageHarness) -> None:
+    """An image is found by ID or unique name.
+
+    Other projects' private images and protected properties are hidden.
+    """
+    image_id = site.image(bytes(MIB), name="mine", visibility="private", os_distro="debian")["id"]
     site.image(name="twice"), site.image(name="twice")
 
-    def look(who: str, image: str) -> Any:
-        return writing(site, lambda api, db: api.image(db, site.context(who), image))
+    def look_up(caller: str, image: str) -> Any:
+        return writing(site, lambda api, db: api.image(db, site.context(caller), image))
 
-    found = look("member", mine)
-    assert (found.id, found.status, found.size, found.disk_format) == (mine, "active", MIB, "raw")
-    assert found.properties == {"os_distro": "debian"}
-    assert look("member", "mine") == found
-    for who, image in (("member@other", mine), ("member@other", "mine"), ("member", "nothing")):
+    details = look_up("member", image_id)
+    assert (details.id, details.status, details.size, details.disk_format) == (
+        image_id,
+        "active",
+        MIB,
+        "raw",
+    )
+    assert details.properties == {"os_distro": "debian"}
+    assert look_up("member", "mine") == details
+    for caller, image in (
+        ("member@other", image_id),
+        ("member@other", "mine"),
+        ("member", "nothing"),
+    ):
         with pytest.raises(NotFound):
-            look(who, image)
+            look_up(caller, image)
     with pytest.raises(Conflict, match="Multiple"):
-        look("member", "twice")
+        look_up("member", "twice")
 
 
-def test_an_image_and_its_contents_are_begun_in_the_callers_transaction(site: ImageHarness) -> None:
-    """With it they come, without it nothing is left; the contents are those of the snapshot, by a job of the image service."""
+def test_image_creation_is_part_of_the_callers_transaction(site: ImageHarness) -> None:
+    """A rollback leaves nothing behind. After a commit, a job fills the image from the snapshot."""
     source = frozen(site, b"contents")
 
     async def make(api: ImageAPI, db: Connection) -> str:
@@ -93,15 +105,15 @@ def test_an_image_and_its_contents_are_begun_in_the_callers_transaction(site: Im
     with pytest.raises(Conflict):
         writing(site, lambda api, db: api.fill(db, image, source))
     site.settle()
-    shown = site.show(image)
-    assert (shown["status"], shown["size"], shown["name"]) == ("active", MIB, "made")
+    image_view = site.show(image)
+    assert (image_view["status"], image_view["size"], image_view["name"]) == ("active", MIB, "made")
     assert site.call("GET", f"/v2/images/{image}/file").raw[:8] == b"contents"
-    place = site.run(ImageAPI(site.library).location(image))
-    assert (place.volume_id, place.snapshot_id) == (site.volume_of(image),) * 2
+    location = site.run(ImageAPI(site.library).location(image))
+    assert (location.volume_id, location.snapshot_id) == (site.volume_of(image),) * 2
 
 
-def test_contents_that_are_gone_kill_the_image(site: ImageHarness) -> None:
-    """It never stays between two states, and nothing of the attempt is left."""
+def test_missing_source_snapshot_kills_the_image(site: ImageHarness) -> None:
+    """The image never stays in an intermediate state, and no volume leaks."""
     image = site.image()["id"]
     writing(site, lambda api, db: api.fill(db, image, Location("vol", "gone")))
     site.settle()
@@ -113,8 +125,8 @@ def test_contents_that_are_gone_kill_the_image(site: ImageHarness) -> None:
         site.run(ImageAPI(site.library).location(image))
 
 
-def test_a_process_that_dies_does_not_lose_the_contents(site: ImageHarness) -> None:
-    """Whoever finds the job goes on with a volume of its own; the half-made one of the dead goes."""
+def test_fill_is_completed_after_a_process_crash(site: ImageHarness) -> None:
+    """The next worker uses a new volume and deletes the crashed worker's partial one."""
     source = frozen(site, b"contents")
     image = site.image()["id"]
     writing(site, lambda api, db: api.fill(db, image, source))
@@ -129,19 +141,22 @@ def test_a_process_that_dies_does_not_lose_the_contents(site: ImageHarness) -> N
     assert set(site.volumes._volumes) == {"vol", site.volume_of(image)}  # type: ignore[attr-defined]
 
 
-def test_an_image_without_bytes_says_what_it_is_in_its_properties(site: ImageHarness) -> None:
-    """As Compute's images of servers on volumes: active, empty, and told apart by a property that a service adds."""
+def test_empty_image_is_described_by_its_properties(site: ImageHarness) -> None:
+    """Compute uses this for images of volume-backed servers.
+
+    Such an image is active, empty, and marked by a property that a service adds.
+    """
 
     async def make(api: ImageAPI, db: Connection) -> str:
         image = await api.create(db, site.context("member"), RAW)
-        own = site.context("member").elevated(site.library.policy)
-        await api.update(db, own, image.id, {"bdm_v2": "True"})
+        service_context = site.context("member").elevated(site.library.policy)
+        await api.update(db, service_context, image.id, {"bdm_v2": "True"})
         await api.fill_empty(db, image.id)
         return image.id
 
     image = writing(site, make)
-    shown = site.show(image)
-    assert (shown["status"], shown["size"], shown["bdm_v2"]) == ("active", 0, "True")
+    image_view = site.show(image)
+    assert (image_view["status"], image_view["size"], image_view["bdm_v2"]) == ("active", 0, "True")
     assert site.call("GET", f"/v2/images/{image}/file").raw == b""
     with pytest.raises(Conflict):
         writing(site, lambda api, db: api.fill_empty(db, image))
@@ -151,22 +166,27 @@ def test_an_image_without_bytes_says_what_it_is_in_its_properties(site: ImageHar
     assert site.call("GET", f"/v2/images/{image}").status == 404
 
 
-def test_a_project_is_held_to_its_limits_and_the_service_to_none(site: ImageHarness) -> None:
-    """What is over is refused with `OverQuota`, and nothing of the transaction is there."""
+def test_quota_applies_to_projects_but_not_to_the_service(site: ImageHarness) -> None:
+    """Exceeding the quota raises `OverQuota` and leaves nothing from the transaction."""
     site.limit(image_count_total=1)
     site.image()
     for _ in range(2):
         with pytest.raises(Refused) as refused:
             writing(site, lambda api, db: api.create(db, site.context("member"), RAW))
         assert refused.value.code == "OverQuota"
-    own = site.context("member").elevated(site.library.policy)
-    assert own.identity is SERVICE
+    service_context = site.context("member").elevated(site.library.policy)
+    assert service_context.identity is SERVICE
     for _ in range(2):
-        assert writing(site, lambda api, db: api.create(db, own, RAW)).status == "queued"
+        assert (
+            writing(site, lambda api, db: api.create(db, service_context, RAW)).status == "queued"
+        )
 
 
-def test_images_of_volumes_that_are_begun_together_share_the_room(site: ImageHarness) -> None:
-    """Each fitted when it was asked for; the one that is over when its contents come is killed, and its task says why."""
+def test_concurrent_volume_images_share_the_size_quota(site: ImageHarness) -> None:
+    """Each image fits when requested.
+
+    The one that exceeds the quota when filled is killed, and its task gives the reason.
+    """
     site.limit(image_size_total=1)
     source, both = frozen(site, b"contents"), [site.image()["id"] for _ in range(2)]
 
@@ -183,8 +203,8 @@ def test_images_of_volumes_that_are_begun_together_share_the_room(site: ImageHar
     assert site.call("GET", "/v2/info/usage").body["usage"]["image_size_total"]["usage"] == 1
 
 
-def test_contents_do_not_wait_for_the_hashes_of_other_images(site: ImageHarness) -> None:
-    """Those take minutes each, and one project may have many."""
+def test_fill_jobs_do_not_wait_for_hash_jobs(site: ImageHarness) -> None:
+    """Each hash job takes minutes, and one project may have many."""
     source, image = frozen(site, b"contents"), site.image()["id"]
     owner = PROJECTS["demo"]
 

@@ -1,4 +1,4 @@
-"""Images as records: made, listed, changed, shared, deleted, by who may."""
+"""Tests of image records: creation, listing, updates, sharing, deletion and policy."""
 
 from __future__ import annotations
 
@@ -17,8 +17,8 @@ def ids(site: ImageHarness, query: str = "", who: str = "member") -> list[str]:
     return [image["id"] for image in reply.body["images"]]
 
 
-def test_a_new_image_is_queued_and_shown_as_the_schema_says(site: ImageHarness) -> None:
-    """Every attribute of the schema is there; the answer names import methods and the store."""
+def test_new_image_is_queued_and_matches_the_schema(site: ImageHarness) -> None:
+    """The response has the schema's attributes, and names the import methods and store."""
     reply = site.call(
         "POST", "/v2/images", {"name": "one", "os_distro": "debian", "tags": ["a", "a"]}
     )
@@ -39,11 +39,11 @@ def test_a_new_image_is_queued_and_shown_as_the_schema_says(site: ImageHarness) 
     assert {name for name in schema if name not in body} == {"locations", "direct_url", "stores"}
 
 
-def test_an_id_is_given_once(site: ImageHarness) -> None:
-    """A second image of the same id is a conflict."""
-    given = str(uuid.uuid4())
-    assert site.image(id=given)["id"] == given
-    assert site.call("POST", "/v2/images", {"id": given}).status == 409
+def test_image_id_must_be_unique(site: ImageHarness) -> None:
+    """A second image with the same ID is a conflict."""
+    image_id = str(uuid.uuid4())
+    assert site.image(id=image_id)["id"] == image_id
+    assert site.call("POST", "/v2/images", {"id": image_id}).status == 409
 
 
 @pytest.mark.parametrize(
@@ -69,13 +69,15 @@ def test_an_id_is_given_once(site: ImageHarness) -> None:
         ("x", 400),
     ],
 )
-def test_what_an_image_cannot_be_is_refused(site: ImageHarness, body: object, status: int) -> None:
-    """Wrong values are 400, attributes that are not the client's 403."""
+def test_invalid_image_attributes_are_rejected(
+    site: ImageHarness, body: object, status: int
+) -> None:
+    """Invalid values get 400, and attributes that clients may not set get 403."""
     assert site.call("POST", "/v2/images", body).status == status
 
 
-def test_only_administrators_publish_and_make_images_for_others(site: ImageHarness) -> None:
-    """`publicize_image` and ownership have their rules; readers make nothing."""
+def test_only_admins_create_public_or_foreign_images(site: ImageHarness) -> None:
+    """`publicize_image` and ownership have their own rules, and readers cannot create."""
     assert site.call("POST", "/v2/images", {"visibility": "public"}).status == 403
     assert site.call("POST", "/v2/images", {"owner": PROJECTS["other"]}).status == 403
     assert site.call("POST", "/v2/images", {"name": "x"}, who="reader").status == 403
@@ -83,8 +85,11 @@ def test_only_administrators_publish_and_make_images_for_others(site: ImageHarne
     assert site.call("POST", "/v2/images", {}, who=None).status == 401
 
 
-def test_visibility_decides_who_sees_an_image(site: ImageHarness) -> None:
-    """Public to all, community by name or on request, private to the project alone."""
+def test_visibility_controls_access_to_an_image(site: ImageHarness) -> None:
+    """Public images are listed for all, and community images only on request.
+
+    Private images are visible only to their project.
+    """
     public = site.image(who="admin", visibility="public")["id"]
     community = site.image(visibility="community")["id"]
     private = site.image(visibility="private")["id"]
@@ -111,8 +116,11 @@ def test_visibility_decides_who_sees_an_image(site: ImageHarness) -> None:
     assert private in ids(site, who="admin")
 
 
-def test_both_forms_of_patch_change_an_image(site: ImageHarness) -> None:
-    """Replace, add and remove, with the pointers' escapes; order matters, and all or nothing is done."""
+def test_both_patch_media_types_update_an_image(site: ImageHarness) -> None:
+    """The test covers replace, add, remove and pointer escapes.
+
+    Operations apply in order and atomically.
+    """
     image = site.image(name="a", old="1")["id"]
     done = site.patch(
         image,
@@ -166,14 +174,14 @@ def test_both_forms_of_patch_change_an_image(site: ImageHarness) -> None:
         ("x", 400),
     ],
 )
-def test_a_patch_that_is_none_is_refused(site: ImageHarness, change: object, status: int) -> None:
-    """Wrong operations, pointers and values are 400; what is not the client's 403."""
+def test_invalid_patch_is_rejected(site: ImageHarness, change: object, status: int) -> None:
+    """Invalid operations, pointers and values get 400, and forbidden attributes get 403."""
     image = site.image()["id"]
     assert site.patch(image, change).status == status  # type: ignore[arg-type]
 
 
 def test_lists_are_filtered_sorted_and_paged(site: ImageHarness) -> None:
-    """Filters of every kind; both syntaxes of sorting; links lead through all pages."""
+    """The test covers every filter type, both sort syntaxes and the pagination links."""
     for number in range(5):
         site.image(
             b"x" * (number + 1),
@@ -199,12 +207,12 @@ def test_lists_are_filtered_sorted_and_paged(site: ImageHarness) -> None:
     assert names("?created_at=lt:2001-01-01T00:00:00Z") == []
     assert len(names("?created_at=gte:2001-01-01T00:00:00Z")) == 5
     assert names("?protected=true") == []
-    path, seen = "/v2/images?limit=2&sort=name:asc", []
+    path, listed = "/v2/images?limit=2&sort=name:asc", []
     while path:
         page = site.call("GET", path).body
-        seen += [image["name"] for image in page["images"]]
+        listed += [image["name"] for image in page["images"]]
         path = page.get("next", "")
-    assert seen == [f"n{number}" for number in range(5)]
+    assert listed == [f"n{number}" for number in range(5)]
 
 
 @pytest.mark.parametrize(
@@ -228,21 +236,21 @@ def test_lists_are_filtered_sorted_and_paged(site: ImageHarness) -> None:
         "changes-since=2001-01-01",
     ],
 )
-def test_a_list_that_cannot_be_made_is_refused(site: ImageHarness, query: str) -> None:
-    """400 for each wrong parameter."""
+def test_invalid_list_parameters_are_rejected(site: ImageHarness, query: str) -> None:
+    """Each invalid parameter gets 400."""
     assert site.call("GET", f"/v2/images?{query}").status == 400
 
 
 def test_hidden_images_are_listed_on_request_only(site: ImageHarness) -> None:
-    """`os_hidden` takes an image out of lists, not out of sight."""
+    """`os_hidden` removes an image from lists, but it can still be fetched by ID."""
     image = site.image(os_hidden=True)["id"]
     assert ids(site) == []
     assert ids(site, "?os_hidden=true") == [image]
     assert site.show(image)["os_hidden"] is True
 
 
-def test_a_protected_image_is_not_deleted(site: ImageHarness) -> None:
-    """Until the protection is taken off."""
+def test_protected_image_cannot_be_deleted(site: ImageHarness) -> None:
+    """Deletion succeeds once the protection is removed."""
     image = site.image(b"x", protected=True)["id"]
     assert site.call("DELETE", f"/v2/images/{image}").status == 403
     assert site.patch(image, {"op": "replace", "path": "/protected", "value": False}).status == 200
@@ -251,8 +259,8 @@ def test_a_protected_image_is_not_deleted(site: ImageHarness) -> None:
     assert site.call("DELETE", f"/v2/images/{image}").status == 404
 
 
-def test_sharing_takes_two(site: ImageHarness) -> None:
-    """The owner adds a member, the member accepts; only then is it in the member's lists."""
+def test_sharing_requires_the_member_to_accept(site: ImageHarness) -> None:
+    """The image appears in the member's lists only after the member has accepted."""
     image = site.image(b"x")["id"]
     path, other = f"/v2/images/{image}/members", PROJECTS["other"]
     assert site.call("GET", f"/v2/images/{image}", who="member@other").status == 404
@@ -274,11 +282,11 @@ def test_sharing_takes_two(site: ImageHarness) -> None:
     assert [row["member_id"] for row in site.call("GET", path).body["members"]] == [other]
     third = site.call("POST", path, {"member": PROJECTS["service"]})
     assert third.status == 200
-    seen = site.call("GET", path, who="member@other").body["members"]
-    assert [row["member_id"] for row in seen] == [other]
+    visible_members = site.call("GET", path, who="member@other").body["members"]
+    assert [row["member_id"] for row in visible_members] == [other]
     assert site.call("GET", f"{path}/{PROJECTS['service']}", who="member@other").status == 404
-    every = site.call("GET", path, who="admin@other").body["members"]
-    assert [row["member_id"] for row in every] == [other, PROJECTS["service"]]
+    all_members = site.call("GET", path, who="admin@other").body["members"]
+    assert [row["member_id"] for row in all_members] == [other, PROJECTS["service"]]
     assert site.call("GET", f"{path}/{PROJECTS['service']}", who="admin@other").status == 200
     spoof = site.call(
         "PUT", f"{path}/{PROJECTS['service']}", {"status": "accepted"}, who="member@other"
@@ -292,8 +300,8 @@ def test_sharing_takes_two(site: ImageHarness) -> None:
     assert site.call("POST", f"/v2/images/{private}/members", {"member": other}).status == 403
 
 
-def test_tags_come_and_go_one_by_one(site: ImageHarness) -> None:
-    """PUT twice is no error, DELETE of what is not there is 404."""
+def test_tags_are_added_and_removed_individually(site: ImageHarness) -> None:
+    """A repeated PUT succeeds, and deleting a missing tag returns 404."""
     image = site.image()["id"]
     path = f"/v2/images/{image}/tags"
     assert site.call("PUT", f"{path}/a%20b").status == 204
@@ -307,8 +315,8 @@ def test_tags_come_and_go_one_by_one(site: ImageHarness) -> None:
     assert site.call("PUT", f"{path}/{'x' * 256}").status == 400
 
 
-def test_out_of_service_and_back(site: ImageHarness) -> None:
-    """A deactivated image is downloaded by administrators alone."""
+def test_image_can_be_deactivated_and_reactivated(site: ImageHarness) -> None:
+    """Only administrators can download a deactivated image."""
     image = site.image(b"bytes")["id"]
     file, act = f"/v2/images/{image}/file", f"/v2/images/{image}/actions"
     assert site.call("POST", f"{act}/deactivate").status == 204
@@ -322,8 +330,8 @@ def test_out_of_service_and_back(site: ImageHarness) -> None:
     assert site.call("POST", f"/v2/images/{queued}/actions/deactivate").status == 400
 
 
-def test_versions_stores_methods_and_absent_caches(site: ImageHarness) -> None:
-    """Discovery without a token; what is not built is not found."""
+def test_discovery_endpoints(site: ImageHarness) -> None:
+    """Version discovery needs no token, and unimplemented endpoints return 404."""
     reply = site.call("GET", "/", who=None)
     assert reply.status == 300
     assert site.call("GET", "/versions", who=None).status == 200
@@ -337,11 +345,11 @@ def test_versions_stores_methods_and_absent_caches(site: ImageHarness) -> None:
     assert usage["image_count_total"] == {"usage": 0, "limit": -1}
 
 
-def test_refusals_come_as_the_client_reads_them(site: ImageHarness) -> None:
-    """JSON to who asks for JSON; a page, with the message escaped, to everybody else."""
+def test_error_format_follows_the_accept_header(site: ImageHarness) -> None:
+    """Clients that accept JSON get JSON, and others get HTML with an escaped message."""
     path = "/v2/images/%3Cscript%3E"
-    told = site.call("GET", path).body
-    assert told == {
+    error_body = site.call("GET", path).body
+    assert error_body == {
         "message": "No image found with ID <script>",
         "code": "404 Not Found",
         "title": "Not Found",
@@ -352,8 +360,8 @@ def test_refusals_come_as_the_client_reads_them(site: ImageHarness) -> None:
     assert b"&lt;script&gt;" in page.raw
 
 
-def test_a_browser_uploads_from_the_page_of_a_dashboard(site: ImageHarness) -> None:
-    """It asks first, without a token, and then sends the bytes with its user's."""
+def test_cross_origin_upload_from_a_browser(site: ImageHarness) -> None:
+    """The browser sends a preflight without a token, then uploads with the user's token."""
     image = site.image()["id"]
     origin = {"Origin": "https://dashboard.test"}
     asks = {**origin, "Access-Control-Request-Method": "PUT"}

@@ -1,4 +1,4 @@
-"""Imports from the web, conversion to the form that volumes begin from, and the tasks that tell of them."""
+"""Tests of web imports, conversion to the boot format, and import tasks."""
 
 from __future__ import annotations
 
@@ -26,15 +26,15 @@ def web() -> Iterator[WebServer]:
 
 @pytest.fixture
 def site(tmp_path: Path) -> Iterator[ImageHarness]:
-    """A service that may fetch from the loopback."""
+    """An image service that may download from loopback addresses."""
     site = ImageHarness(tmp_path, settings={"download_allow": ["127.0.0.0/8"]})
     yield site
     site.close()
 
 
 @pytest.mark.parametrize("manner", ["plain", "chunked", "endless", "hinted", "redirected"])
-def test_an_image_comes_from_the_web(site: ImageHarness, web: WebServer, manner: str) -> None:
-    """However its end is told, and through redirects."""
+def test_image_is_imported_from_a_url(site: ImageHarness, web: WebServer, manner: str) -> None:
+    """The test covers every way of delimiting the body, and redirects."""
     data = bytes(range(256)) * 20_000
     web.files["/image"] = data
     if manner in {"chunked", "endless", "hinted"}:
@@ -52,10 +52,10 @@ def test_an_image_comes_from_the_web(site: ImageHarness, web: WebServer, manner:
     ("path", "reason"),
     [("/missing", "404"), ("/short", "too early"), ("/circle", "redirects"), ("/odd", "http")],
 )
-def test_a_download_that_fails_leaves_a_queued_image(
+def test_failed_download_leaves_the_image_queued(
     site: ImageHarness, web: WebServer, path: str, reason: str
 ) -> None:
-    """The task says why, and nothing of the bytes stays."""
+    """The task gives the reason, and no data remains."""
     web.files["/short"] = bytes(MIB)
     web.short.add("/short")
     web.redirects["/circle"] = "/circle"
@@ -69,8 +69,8 @@ def test_a_download_that_fails_leaves_a_queued_image(
     assert not site.volumes._volumes  # type: ignore[attr-defined]
 
 
-def test_a_task_says_how_much_has_come(site: ImageHarness) -> None:
-    """Now and then; without the whole where the server does not say it."""
+def test_task_reports_download_progress(site: ImageHarness) -> None:
+    """Progress is updated periodically, and omits the total if the server sends none."""
 
     def message() -> str:
         tasks = site.call("GET", f"/v2/images/{image['id']}/tasks").body["tasks"]
@@ -83,7 +83,7 @@ def test_a_task_says_how_much_has_come(site: ImageHarness) -> None:
 
     async def take(length: int | None) -> int:
         download = Download(length, pieces())
-        return sum([len(one) async for one in telling(site.library, task_id, download)])
+        return sum([len(chunk) async for chunk in telling(site.library, task_id, download)])
 
     image = site.fetch("http://does-not.invalid/image")
     task_id = site.call("GET", f"/v2/images/{image['id']}/tasks").body["tasks"][0]["id"]
@@ -93,14 +93,14 @@ def test_a_task_says_how_much_has_come(site: ImageHarness) -> None:
     assert message() == "Copied 4 MiB"
 
 
-def test_a_host_that_is_nowhere_fails_the_import(site: ImageHarness) -> None:
-    """In the task, because names are looked up late."""
+def test_unresolvable_host_fails_the_import(site: ImageHarness) -> None:
+    """The failure appears in the task, because the name is resolved only then."""
     image = site.fetch("http://does-not.invalid/image")
     assert image["os_glance_failed_import"] == "ringstack"
 
 
-def test_an_upload_that_is_faster_than_an_import_has_the_image(site: ImageHarness) -> None:
-    """The import fails, and does not stay an "active task" of the image."""
+def test_upload_wins_over_a_pending_import(site: ImageHarness) -> None:
+    """The import fails and does not remain the image's active task."""
     name = site.image()["id"]
     method = {"name": "web-download", "uri": "http://127.0.0.1:1/image"}
     assert site.call("POST", f"/v2/images/{name}/import", {"method": method}).status == 202
@@ -112,15 +112,13 @@ def test_an_upload_that_is_faster_than_an_import_has_the_image(site: ImageHarnes
         async with site.database.read() as db:
             return await images.get(db, name)
 
-    found = site.run(row())
-    assert found is not None
-    assert found["task_id"] is None
+    image_row = site.run(row())
+    assert image_row is not None
+    assert image_row["task_id"] is None
 
 
-def test_bytes_that_were_staged_before_an_import_are_kept(
-    site: ImageHarness, web: WebServer
-) -> None:
-    """The import from the web fails; what its owner has staged meanwhile is what he imports then."""
+def test_staged_data_survives_a_failed_web_import(site: ImageHarness, web: WebServer) -> None:
+    """The owner can still import the data that was staged in the meantime."""
     web.files["/short"] = bytes(MIB)
     web.short.add("/short")
     name = site.image()["id"]
@@ -138,19 +136,28 @@ def test_bytes_that_were_staged_before_an_import_are_kept(
 
 
 @pytest.mark.parametrize("resource", ["image_count_total", "image_size_total"])
-def test_a_task_is_held_to_the_limits(site: ImageHarness, web: WebServer, resource: str) -> None:
-    """It makes an image and imports it: 413 as for either."""
+def test_import_task_is_subject_to_quotas(
+    site: ImageHarness, web: WebServer, resource: str
+) -> None:
+    """The task creates and imports an image, so either quota results in 413."""
     site.limit(**{resource: 0})
-    given = {"import_from": f"{web.url}/disk", "import_from_format": "raw", "image_properties": {}}
-    body = {"type": "import", "input": given}
+    task_input = {
+        "import_from": f"{web.url}/disk",
+        "import_from_format": "raw",
+        "image_properties": {},
+    }
+    body = {"type": "import", "input": task_input}
     assert site.call("POST", "/v2/tasks", body, who="admin").status == 413
 
 
 @pytest.mark.parametrize("announced", [True, False])
-def test_a_download_is_held_to_the_limits(
+def test_download_is_subject_to_the_size_quota(
     site: ImageHarness, web: WebServer, announced: bool
 ) -> None:
-    """What fits exactly comes; of a byte more nothing stays, and the task says why."""
+    """A file that fits exactly is imported.
+
+    One byte more leaves no data, and the task gives the reason.
+    """
     site.limit(image_size_total=2)
     web.files |= {"/fits": b"x" * (2 * MIB), "/more": b"x" * (2 * MIB + 1)}
     web.chunked |= set() if announced else set(web.files)
@@ -162,21 +169,24 @@ def test_a_download_is_held_to_the_limits(
 
 
 @pytest.mark.parametrize("late", [False, True])
-def test_staged_bytes_are_imported_only_into_room(site: ImageHarness, late: bool) -> None:
-    """Refused at once, or when others have taken it since; they stay staged."""
+def test_staged_data_is_imported_only_within_quota(site: ImageHarness, late: bool) -> None:
+    """The import is rejected immediately, or later if the quota was used meanwhile.
+
+    The data stays staged.
+    """
     site.limit(image_size_total=3)
     staged = site.image()["id"]
     assert site.stage(staged, bytes(2 * MIB)).status == 204
-    asked = ("POST", f"/v2/images/{staged}/import", {"method": {"name": "glance-direct"}})
-    assert not late or site.call(*asked).status == 202
+    import_call = ("POST", f"/v2/images/{staged}/import", {"method": {"name": "glance-direct"}})
+    assert not late or site.call(*import_call).status == 202
     site.image(bytes(2 * MIB))
-    assert late or site.call(*asked).status == 413
+    assert late or site.call(*import_call).status == 413
     site.settle()
     assert site.show(staged)["status"] == "uploading"
 
 
-def test_a_download_asks_for_room_again_at_its_end(site: ImageHarness, web: WebServer) -> None:
-    """Somebody else has taken it while the bytes were written."""
+def test_download_checks_the_quota_again_at_the_end(site: ImageHarness, web: WebServer) -> None:
+    """Another upload uses up the quota during the download."""
     site.limit(image_size_total=1)
     web.files["/disk"] = b"x" * 1000
     other = site.image()["id"]
@@ -188,15 +198,15 @@ def test_a_download_asks_for_room_again_at_its_end(site: ImageHarness, web: WebS
     assert site.volume_of(image["id"]) == ""
 
 
-def test_a_task_makes_an_image(site: ImageHarness, web: WebServer) -> None:
-    """The older API: administrators only; the image belongs to their project."""
+def test_import_task_creates_an_image(site: ImageHarness, web: WebServer) -> None:
+    """The legacy task API is for administrators, and the image belongs to their project."""
     web.files["/disk"] = made.qcow2()
-    given = {
+    task_input = {
         "import_from": f"{web.url}/disk",
         "import_from_format": "qcow2",
         "image_properties": {"name": "made", "os_distro": "debian"},
     }
-    body = {"type": "import", "input": given}
+    body = {"type": "import", "input": task_input}
     assert site.call("POST", "/v2/tasks", body).status == 403
     made_task = site.call("POST", "/v2/tasks", body, who="admin")
     assert (made_task.status, made_task.body["status"]) == (201, "pending")
@@ -209,7 +219,7 @@ def test_a_task_makes_an_image(site: ImageHarness, web: WebServer) -> None:
     listed = site.call("GET", "/v2/tasks?status=success", who="admin").body["tasks"]
     assert [row["id"] for row in listed] == [task["id"]]
     assert site.call("DELETE", f"/v2/tasks/{task['id']}", who="admin").status == 405
-    given["import_from"] = f"{web.url}/missing"
+    task_input["import_from"] = f"{web.url}/missing"
     failing = site.call("POST", "/v2/tasks", body, who="admin").body["id"]
     site.settle()
     failed = site.call("GET", f"/v2/tasks/{failing}", who="admin").body
@@ -237,28 +247,32 @@ def test_a_task_makes_an_image(site: ImageHarness, web: WebServer) -> None:
         },
     ],
 )
-def test_tasks_that_are_none_are_refused(site: ImageHarness, body: object) -> None:
-    """400."""
+def test_invalid_task_is_rejected(site: ImageHarness, body: object) -> None:
     assert site.call("POST", "/v2/tasks", body, who="admin").status == 400
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("disk_format", sorted(made.MADE))
-def test_an_imported_disk_gets_the_form_that_volumes_begin_from(
+def test_imported_disk_is_converted_to_the_boot_format(
     site: ImageHarness, web: WebServer, tmp_path: Path, disk_format: str
 ) -> None:
-    """Converted in the cage, holes left out; the bytes as given stay what is downloaded."""
+    """The conversion runs in the sandbox and skips holes.
+
+    Downloads still return the original data.
+    """
     disk = made.content()
     web.files["/disk"] = made.made(tmp_path, disk_format)
     image = site.fetch(f"{web.url}/disk", disk_format=disk_format)
     assert image["status"] == "active"
     path = f"/v2/images/{image['id']}"
-    found = site.call("GET", f"{path}/locations", who="service").body
-    assert [one["metadata"]["form"] for one in found] == [disk_format, "raw"]
-    volume_id, snapshot_id = found[-1]["url"].removeprefix("ringstack://").split("/")
+    locations = site.call("GET", f"{path}/locations", who="service").body
+    assert [location["metadata"]["form"] for location in locations] == [disk_format, "raw"]
+    volume_id, snapshot_id = locations[-1]["url"].removeprefix("ringstack://").split("/")
     view = site.run(site.volumes.view(volume_id, snapshot_id=snapshot_id))
     assert site.run(view.read(0, len(disk))) == disk
-    assert sum(one.length for one in site.run(view.extents(0, view.size)) if one.data) < MIB
+    assert (
+        sum(extent.length for extent in site.run(view.extents(0, view.size)) if extent.data) < MIB
+    )
     assert site.call("GET", f"{path}/file").raw == web.files["/disk"]
     assert site.call("DELETE", path).status == 204
     site.settle()
@@ -266,15 +280,13 @@ def test_an_imported_disk_gets_the_form_that_volumes_begin_from(
 
 
 @pytest.mark.slow
-def test_an_uploaded_disk_is_converted_when_a_volume_wants_it(
-    site: ImageHarness, tmp_path: Path
-) -> None:
-    """Asking for locations makes the form; asking again finds it."""
+def test_uploaded_disk_is_converted_on_demand(site: ImageHarness, tmp_path: Path) -> None:
+    """The first request starts the conversion, and a later request finds the result."""
     image = site.image(made.made(tmp_path, "qcow2"), disk_format="qcow2")
     assert image["virtual_size"] == 8 * MIB
     path = f"/v2/images/{image['id']}"
-    asked = site.call("POST", f"{path}/actions/boot-form", who="service")
-    assert (asked.status, asked.body["boot_form"]) == (202, "wanted")
+    first_reply = site.call("POST", f"{path}/actions/boot-form", who="service")
+    assert (first_reply.status, first_reply.body["boot_form"]) == (202, "wanted")
     site.settle()
     ready = site.call("POST", f"{path}/actions/boot-form", who="service").body
     assert (ready["boot_form"], len(ready["locations"])) == ("ready", 2)
@@ -282,14 +294,17 @@ def test_an_uploaded_disk_is_converted_when_a_volume_wants_it(
 
 
 @pytest.mark.slow
-def test_a_disk_that_cannot_be_converted_says_so(site: ImageHarness) -> None:
-    """A header that passes over bytes that are none: the image stays, a volume cannot begin from it."""
+def test_unconvertible_disk_is_reported_as_impossible(site: ImageHarness) -> None:
+    """An image with a valid header but invalid data stays active.
+
+    No volume can be created from it.
+    """
     image = site.image(made.qcow2(), disk_format="qcow2")["id"]
     path = f"/v2/images/{image}"
     site.call("POST", f"{path}/actions/boot-form", who="service")
     site.settle()
     opaque = site.image(b"layers", container_format="docker")["id"]
-    answer = site.call("POST", f"/v2/images/{opaque}/actions/boot-form", who="service").body
-    assert answer["boot_form"] == "impossible"
+    boot_form = site.call("POST", f"/v2/images/{opaque}/actions/boot-form", who="service").body
+    assert boot_form["boot_form"] == "impossible"
     assert site.call("GET", f"/v2/images/{opaque}/locations", who="service").status == 409
     assert site.show(image)["status"] == "active"

@@ -1,4 +1,4 @@
-"""Limits are those that the identity service has for a project, and count what it has."""
+"""Tests of image quotas, whose limits come from the identity service."""
 
 from __future__ import annotations
 
@@ -9,16 +9,19 @@ from imaged import limits, quota
 from tests.support.image_harness import PROJECTS, ImageHarness
 
 
-def test_limits_of_a_project(site: ImageHarness) -> None:
-    """Defaults, what the project has instead, other services' left out; asked in the transaction that takes the room."""
+def test_project_limits_override_the_defaults(site: ImageHarness) -> None:
+    """Limits of other services are ignored.
+
+    The limits are read in the transaction that consumes the quota.
+    """
 
     def of(project: str) -> dict[str, int]:
         async def work() -> dict[str, int]:
             async with site.database.read() as db:
                 return await limits.of_project(db, PROJECTS[project])
 
-        found: dict[str, int] = site.run(work())
-        return found
+        project_limits: dict[str, int] = site.run(work())
+        return project_limits
 
     assert of("demo") == {}
     site.limit(image_count_total=10, image_size_total=100, volumes=1)
@@ -27,8 +30,8 @@ def test_limits_of_a_project(site: ImageHarness) -> None:
     assert of("other") == {"image_count_total": 10, "image_size_total": 100}
 
 
-def test_what_counts() -> None:
-    """Bytes in whole MiB, staged ones apart, images in every state."""
+def test_usage_calculation() -> None:
+    """Sizes count in whole MiB, staged data counts separately, and all states count."""
     rows = [
         {"size": 1, "status": "active"},
         {"size": 1 << 20, "status": "uploading"},

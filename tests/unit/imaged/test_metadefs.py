@@ -1,4 +1,4 @@
-"""Metadata definitions: namespaces and what is defined in them, for whom."""
+"""Tests of metadata definitions: namespaces, their contents and access rules."""
 
 from __future__ import annotations
 
@@ -18,8 +18,8 @@ def namespace(site: ImageHarness, name: str = "lab", **more: object) -> str:
     return f"{TOP}/{name}"
 
 
-def test_a_namespace_with_everything_in_it(site: ImageHarness) -> None:
-    """Made whole, shown whole, with the prefix of a resource type when one is asked for."""
+def test_namespace_with_all_definition_types(site: ImageHarness) -> None:
+    """It is created and returned whole, with a resource type's prefix if requested."""
     path = namespace(
         site,
         display_name="Lab",
@@ -28,12 +28,12 @@ def test_a_namespace_with_everything_in_it(site: ImageHarness) -> None:
         objects=[{"name": "socket", "properties": {"pins": CPU}, "required": ["pins"]}],
         tags=[{"name": "fast"}],
     )
-    shown = site.call("GET", path).body
-    assert shown["self"] == "/v2/metadefs/namespaces/lab"
-    assert shown["properties"] == {"cpu": CPU}
-    assert shown["objects"][0]["required"] == ["pins"]
-    assert shown["tags"] == [{"name": "fast"}]
-    assert shown["resource_type_associations"][0]["prefix"] == "hw:"
+    namespace_view = site.call("GET", path).body
+    assert namespace_view["self"] == "/v2/metadefs/namespaces/lab"
+    assert namespace_view["properties"] == {"cpu": CPU}
+    assert namespace_view["objects"][0]["required"] == ["pins"]
+    assert namespace_view["tags"] == [{"name": "fast"}]
+    assert namespace_view["resource_type_associations"][0]["prefix"] == "hw:"
     prefixed = site.call("GET", f"{path}?resource_type=OS::Nova::Flavor").body
     assert set(prefixed["properties"]) == {"hw:cpu"}
     assert prefixed["objects"][0]["required"] == ["hw:pins"]
@@ -45,8 +45,8 @@ def test_a_namespace_with_everything_in_it(site: ImageHarness) -> None:
     assert site.call("GET", f"{path}/objects").status == 404
 
 
-def test_private_namespaces_are_their_projects(site: ImageHarness) -> None:
-    """Others are told that there is none; only administrators change any."""
+def test_private_namespace_is_visible_only_to_its_project(site: ImageHarness) -> None:
+    """Other projects get 404, and only administrators can change namespaces."""
     path = namespace(site, "inner", visibility="private", owner="d" * 32)
     public = namespace(site, "open")
     assert site.call("GET", path).status == 200
@@ -55,16 +55,16 @@ def test_private_namespaces_are_their_projects(site: ImageHarness) -> None:
     listed = site.call("GET", TOP, who="member@other").body["namespaces"]
     assert [row["namespace"] for row in listed] == ["open"]
     assert len(site.call("GET", TOP).body["namespaces"]) == 2
-    for who in ("member", "reader"):
-        assert site.call("POST", TOP, {"namespace": "x"}, who=who).status == 403
-        assert site.call("PUT", public, {"namespace": "open"}, who=who).status == 403
-        assert site.call("DELETE", public, who=who).status == 403
-        assert site.call("POST", f"{public}/objects", {"name": "x"}, who=who).status == 403
+    for caller in ("member", "reader"):
+        assert site.call("POST", TOP, {"namespace": "x"}, who=caller).status == 403
+        assert site.call("PUT", public, {"namespace": "open"}, who=caller).status == 403
+        assert site.call("DELETE", public, who=caller).status == 403
+        assert site.call("POST", f"{public}/objects", {"name": "x"}, who=caller).status == 403
     assert site.call("DELETE", path, who="member@other").status == 404
 
 
-def test_namespaces_change_and_are_protected(site: ImageHarness) -> None:
-    """A new name, a conflict, and a protection against removal."""
+def test_namespace_can_be_renamed_and_protected(site: ImageHarness) -> None:
+    """The test covers renaming, a name conflict and protection against deletion."""
     path = namespace(site)
     namespace(site, "taken")
     body = {"namespace": "taken"}
@@ -84,10 +84,9 @@ def test_namespaces_change_and_are_protected(site: ImageHarness) -> None:
         ("properties", {"name": "one", **CPU}, {"name": "two", **CPU, "maximum": 8}),
     ],
 )
-def test_definitions_come_and_go(
+def test_definitions_are_created_updated_and_deleted(
     site: ImageHarness, kind: str, body: dict[str, object], changed: dict[str, object]
 ) -> None:
-    """Define, look, redefine under another name, remove one, remove all."""
     path = f"{namespace(site)}/{kind}"
     assert site.call("POST", path, body, who="admin").status == 201
     assert site.call("POST", path, body, who="admin").status == 409
@@ -103,8 +102,8 @@ def test_definitions_come_and_go(
     assert not site.call("GET", path).body[kind]
 
 
-def test_tags_are_replaced_or_added_to(site: ImageHarness) -> None:
-    """All at once, one by one, renamed."""
+def test_tags_are_replaced_or_appended(site: ImageHarness) -> None:
+    """Tags can be set in bulk, added individually and renamed."""
     path = f"{namespace(site)}/tags"
 
     def names() -> set[str]:
@@ -127,7 +126,7 @@ def test_tags_are_replaced_or_added_to(site: ImageHarness) -> None:
 
 
 def test_resource_types(site: ImageHarness) -> None:
-    """Known ones from the beginning, others from their first association."""
+    """Standard types exist from the start, and others are created on first association."""
     path = f"{namespace(site)}/resource_types"
     types = "/v2/metadefs/resource_types"
     assert "OS::Glance::Image" in [
@@ -158,39 +157,42 @@ def test_resource_types(site: ImageHarness) -> None:
         ({"namespace": "x", "tags": [{"name": "a"}, {"name": "a"}]}, 409),
     ],
 )
-def test_namespaces_that_are_none_are_refused(
+def test_invalid_namespace_is_rejected(
     site: ImageHarness, body: dict[str, object], status: int
 ) -> None:
-    """And nothing of them stays."""
+    """Nothing of a rejected namespace is stored."""
     assert site.call("POST", TOP, body, who="admin").status == status
     assert site.call("GET", f"{TOP}/x", who="admin").status == 404
 
 
 def test_namespaces_are_paged(site: ImageHarness) -> None:
-    """By links, in the order that was asked for."""
+    """The links page through the namespaces in the requested order."""
     for number in range(5):
         namespace(site, f"n{number}")
-    path, seen = f"{TOP}?limit=2&sort_key=namespace&sort_dir=asc", []
+    path, listed = f"{TOP}?limit=2&sort_key=namespace&sort_dir=asc", []
     while path:
         page = site.call("GET", path).body
-        seen += [row["namespace"] for row in page["namespaces"]]
+        listed += [row["namespace"] for row in page["namespaces"]]
         path = page.get("next", "")
-    assert seen == [f"n{number}" for number in range(5)]
+    assert listed == [f"n{number}" for number in range(5)]
     assert site.call("GET", f"{TOP}?marker=nowhere").status == 404
 
 
-def test_every_schema_is_there(site: ImageHarness) -> None:
-    """Under the name that clients build their models by."""
+def test_every_schema_is_served(site: ImageHarness) -> None:
+    """Each schema has the name from which clients build their models."""
     schemas = [route.path for route in site.app.table.routes if "/schemas/" in route.path]
     assert len(schemas) == 16
     for path in schemas:
-        shown = site.call("GET", path).body
-        assert shown["name"]
-        assert shown["properties"]
+        schema = site.call("GET", path).body
+        assert schema["name"]
+        assert schema["properties"]
 
 
-def test_a_new_cloud_has_definitions_for_every_kind_of_thing(site: ImageHarness) -> None:
-    """Dashboards have none of their own to offer; what an operator removes or has already stays as it is."""
+def test_new_cloud_has_definitions_for_every_resource_type(site: ImageHarness) -> None:
+    """Dashboards ship no definitions of their own.
+
+    Loading again does not undo an operator's changes.
+    """
     site.run(load(site.library))
     for kind in (
         "Nova::Flavor",
@@ -199,17 +201,19 @@ def test_a_new_cloud_has_definitions_for_every_kind_of_thing(site: ImageHarness)
         "Glance::Image",
         "Cinder::Volume",
     ):
-        found = site.call("GET", f"{TOP}?resource_types=OS::{kind}").body["namespaces"]
-        assert found, kind
-        for one in found:
-            shown = site.call("GET", f"{TOP}/{one['namespace']}?resource_type=OS::{kind}").body
-            assert shown["properties"]
-            assert all(property_["title"] for property_ in shown["properties"].values())
+        namespaces = site.call("GET", f"{TOP}?resource_types=OS::{kind}").body["namespaces"]
+        assert namespaces, kind
+        for entry in namespaces:
+            namespace_view = site.call(
+                "GET", f"{TOP}/{entry['namespace']}?resource_type=OS::{kind}"
+            ).body
+            assert namespace_view["properties"]
+            assert all(property_["title"] for property_ in namespace_view["properties"].values())
     for body in NAMESPACES:
         CHECK_NAMESPACE(body, "")
-    for one in site.call("GET", TOP).body["namespaces"][1:]:
-        path = f"{TOP}/{one['namespace']}"
-        freed = {"namespace": one["namespace"], "visibility": "public", "protected": False}
+    for entry in site.call("GET", TOP).body["namespaces"][1:]:
+        path = f"{TOP}/{entry['namespace']}"
+        freed = {"namespace": entry["namespace"], "visibility": "public", "protected": False}
         assert site.call("PUT", path, freed, who="admin").status == 200
         assert site.call("DELETE", path, who="admin").status == 204
     site.run(load(site.library))

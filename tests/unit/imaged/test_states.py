@@ -1,4 +1,4 @@
-"""No state of an image is a dead end."""
+"""Tests that no image state is a dead end."""
 
 from __future__ import annotations
 
@@ -8,8 +8,8 @@ from core.api.fault import Fault
 from imaged import states
 
 
-def test_every_state_leads_out_and_none_back_from_deleted() -> None:
-    """Any state but the last can be left, and any image can be deleted."""
+def test_every_state_can_be_left_except_deleted() -> None:
+    """An image can be deleted from any other state."""
     for status, followers in states.FOLLOWERS.items():
         assert (states.DELETED in followers) is (status != states.DELETED)
         for to in states.FOLLOWERS:

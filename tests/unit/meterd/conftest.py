@@ -1,4 +1,7 @@
-"""One site for all tests of telemetry; for those of the Metric API a new one each, on every database."""
+"""Telemetry fixtures: one shared harness, and a new one per Metric API test.
+
+The Metric API tests run on every database.
+"""
 
 from __future__ import annotations
 
@@ -15,14 +18,14 @@ from tests.support.watched_metrics import WatchedMetrics
 
 @pytest.fixture(scope="session")
 def shared_meters(tmp_path_factory: pytest.TempPathFactory) -> Iterator[MeterSite]:
-    made = MeterSite(tmp_path_factory.mktemp("meters"))
-    yield made
-    made.close()
+    harness = MeterSite(tmp_path_factory.mktemp("meters"))
+    yield harness
+    harness.close()
 
 
 @pytest.fixture
 def site(shared_meters: MeterSite) -> Iterator[MeterSite]:
-    for host in shared_meters.agents:  # the test before may have moved the clock
+    for host in shared_meters.agents:  # The previous test may have advanced the clock.
         shared_meters.report(host)
     yield shared_meters
     shared_meters.clear()
@@ -30,7 +33,7 @@ def site(shared_meters: MeterSite) -> Iterator[MeterSite]:
 
 @pytest.fixture
 def metrics(site: MeterSite) -> Iterator[WatchedMetrics]:
-    """Statistics as a test wants them."""
+    """Metric statistics that the test controls."""
     watched = WatchedMetrics(site)
     yield watched
     watched.close()
@@ -40,6 +43,6 @@ def metrics(site: MeterSite) -> Iterator[WatchedMetrics]:
 def metric(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[GnocchiSite]:
     is_server = request.param == "postgresql"
     url = request.getfixturevalue("postgres").new_database() if is_server else ""
-    made = GnocchiSite(tmp_path, url)
-    yield made
-    made.close()
+    harness = GnocchiSite(tmp_path, url)
+    yield harness
+    harness.close()

@@ -1,4 +1,4 @@
-"""Many metrics in one answer: operations, groups and history."""
+"""Tests of aggregation across metrics: operations, grouping and history."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ MEAN = "(aggregate mean (metric cpu mean))"
 
 @pytest.fixture
 def servers(metric: GnocchiSite) -> GnocchiSite:
-    """Two, of different flavors."""
+    """A harness with two instance resources of different flavors."""
     metric.ask("POST", "/archive_policy", POLICY, who="root")
     for name, flavor in (("a", "small"), ("b", "large")):
         cpu = {"cpu": {"archive_policy_name": "hour"}}
@@ -46,39 +46,39 @@ def ask(
     return metric.ask("POST", f"/aggregates{query}", body, who=who)
 
 
-def test_operations_join_the_metrics_of_resources(servers: GnocchiSite) -> None:
-    found = ask(servers, operations="(* 3 (aggregate sum (metric cpu mean)))")
-    assert [one[2] for one in found.body["measures"]["aggregated"]] == [12, 12, 12, 12]
+def test_operations_combine_the_metrics_of_resources(servers: GnocchiSite) -> None:
+    reply = ask(servers, operations="(* 3 (aggregate sum (metric cpu mean)))")
+    assert [measure[2] for measure in reply.body["measures"]["aggregated"]] == [12, 12, 12, 12]
 
 
-def test_groups_are_told_apart(servers: GnocchiSite) -> None:
-    found = ask(servers, "?groupby=flavor_name&details=true").body
-    assert [one["group"]["flavor_name"] for one in found] == ["large", "small"]
-    assert [len(one["measures"]["references"]) for one in found] == [1, 1]
+def test_groupby_separates_resources(servers: GnocchiSite) -> None:
+    groups = ask(servers, "?groupby=flavor_name&details=true").body
+    assert [group["group"]["flavor_name"] for group in groups] == ["large", "small"]
+    assert [len(group["measures"]["references"]) for group in groups] == [1, 1]
 
 
-def test_single_metrics_stay_apart_by_resource_and_name(servers: GnocchiSite) -> None:
-    found = ask(servers, operations="(metric c* mean)").body["measures"]
-    assert len(found) == 2
-    assert [list(one) for one in found.values()] == [["cpu"], ["cpu"]]
+def test_unaggregated_metrics_are_keyed_by_resource_and_name(servers: GnocchiSite) -> None:
+    measures = ask(servers, operations="(metric c* mean)").body["measures"]
+    assert len(measures) == 2
+    assert [list(by_name) for by_name in measures.values()] == [["cpu"], ["cpu"]]
 
 
-def test_nobody_aggregates_what_he_does_not_see(servers: GnocchiSite) -> None:
+def test_invisible_metrics_cannot_be_aggregated(servers: GnocchiSite) -> None:
     assert ask(servers, who="eve").status == 404
     path = "/aggregation/resource/instance/metric/cpu"
     assert servers.ask("POST", path, {}, who="eve").body == []
 
 
-def test_a_resource_counts_in_the_group_that_it_was_in(servers: GnocchiSite) -> None:
+def test_history_assigns_measures_to_the_group_at_that_time(servers: GnocchiSite) -> None:
     begun = servers.ask("GET", "/resource/instance/a").body["revision_start"][:13]
     servers.env.advance(2 * 3600)
     servers.ask("PATCH", "/resource/instance/a", {"flavor_name": "large"})
     later = [{"timestamp": f"{begun}:00:00", "value": 8}]
     servers.ask("POST", "/resource/instance/a/metric/cpu/measures", later)
-    one = {"=": {"display_name": "a"}}
-    (found,) = ask(servers, "?groupby=flavor_name&use_history=true", search=one).body
-    assert found["group"] == {"flavor_name": "small"}
-    assert [each[2] for each in found["measures"]["measures"]["aggregated"]] == [8]
+    only_a = {"=": {"display_name": "a"}}
+    (group,) = ask(servers, "?groupby=flavor_name&use_history=true", search=only_a).body
+    assert group["group"] == {"flavor_name": "small"}
+    assert [each[2] for each in group["measures"]["measures"]["aggregated"]] == [8]
 
 
 @pytest.mark.parametrize(
@@ -89,27 +89,27 @@ def test_a_resource_counts_in_the_group_that_it_was_in(servers: GnocchiSite) -> 
         *(5, [], ["metric", 1, 2]),
     ],
 )
-def test_operations_that_are_none_are_refused(servers: GnocchiSite, operations: Any) -> None:
+def test_invalid_operations_are_rejected(servers: GnocchiSite, operations: Any) -> None:
     assert ask(servers, operations=operations).status == 400
 
 
-def test_values_can_be_searched_for(servers: GnocchiSite) -> None:
+def test_measures_can_be_searched_by_value(servers: GnocchiSite) -> None:
     name = servers.ask("GET", "/resource/instance/a").body["metrics"]["cpu"]
     more = [{"timestamp": "2020-01-01T05:00:00", "value": 7}]
     servers.ask("POST", f"/metric/{name}/measures", more)
     query = {"and": [{">": 3}, {"=": [{"%": 2}, 1]}]}
-    found = servers.ask("POST", f"/search/metric?metric_id={name}", query).body
-    assert found == {name: [["2020-01-01T05:00:00+00:00", 3600.0, 7.0]]}
+    matches = servers.ask("POST", f"/search/metric?metric_id={name}", query).body
+    assert matches == {name: [["2020-01-01T05:00:00+00:00", 3600.0, 7.0]]}
 
 
-def test_a_step_counts_with_the_part_that_lies_within() -> None:
-    found = shares(np.array([0, 10, 20]), 10, Window(5, 22))
-    assert found.tolist() == [0.5, 1.0, 0.2]
+def test_step_is_weighted_by_its_overlap_with_the_window() -> None:
+    weights = shares(np.array([0, 10, 20]), 10, Window(5, 22))
+    assert weights.tolist() == [0.5, 1.0, 0.2]
 
 
 def search(metric: GnocchiSite, query: Any, *more: str) -> Reply:
     name = metric.ask("GET", "/resource/instance/a").body["metrics"]["cpu"]
-    names = "&".join(f"metric_id={one}" for one in (name, *more))
+    names = "&".join(f"metric_id={metric_id}" for metric_id in (name, *more))
     return metric.ask("POST", f"/search/metric?{names}", query)
 
 
@@ -122,16 +122,16 @@ def search(metric: GnocchiSite, query: Any, *more: str) -> Reply:
         {"=": [{"+": [{">": 1}, {">": 0}]}, 2]},
     ],
 )
-def test_a_search_reckons_with_all_as_with_numbers(servers: GnocchiSite, query: Any) -> None:
-    (found,) = search(servers, query).body.values()
-    assert len(found) == len(HOURS)
+def test_search_treats_all_operands_as_floats(servers: GnocchiSite, query: Any) -> None:
+    (matches,) = search(servers, query).body.values()
+    assert len(matches) == len(HOURS)
 
 
-def test_a_search_says_that_a_metric_is_none(servers: GnocchiSite) -> None:
+def test_search_of_an_unknown_metric_returns_404(servers: GnocchiSite) -> None:
     assert search(servers, {">": 0}, "a0000000-0000-4000-8000-000000000000").status == 404
 
 
-def test_the_answer_to_a_search_is_no_longer_than_others() -> None:
+def test_search_result_size_is_limited() -> None:
     async def work() -> None:
         points, count = MemoryPoints(), ANSWER_VALUES_MAX // 2 + 1
         many = Incoming([at * 10**9 for at in range(count)], [1.0] * count, 1)
@@ -146,7 +146,7 @@ def test_the_answer_to_a_search_is_no_longer_than_others() -> None:
 @pytest.mark.parametrize(
     ("accept", "kind"), [("*/*", "application/json"), ("text/html", "text/html")]
 )
-def test_an_absent_daemon_is_told_as_json_unless_a_page_is_asked_for(
+def test_daemon_outage_is_reported_as_json_unless_html_is_requested(
     servers: GnocchiSite, accept: str, kind: str
 ) -> None:
     class Away(MemoryPoints):
@@ -160,5 +160,5 @@ def test_an_absent_daemon_is_told_as_json_unless_a_page_is_asked_for(
     assert (reply.status, reply.headers["content-type"].partition(";")[0]) == (503, kind)
 
 
-def test_a_number_that_no_float_holds_is_refused(servers: GnocchiSite) -> None:
+def test_number_too_large_for_a_float_is_rejected(servers: GnocchiSite) -> None:
     assert search(servers, {"=": 10**400}).status == 400

@@ -1,4 +1,4 @@
-"""Steps of time and operations: the results of Gnocchi 4.7.1 to the last digit, and the same however points are read."""
+"""Tests that aggregation matches Gnocchi 4.7.1 exactly, however points are read."""
 
 from __future__ import annotations
 
@@ -28,10 +28,10 @@ SECOND = 10**9
 HOUR = 3600 * SECOND
 
 
-def same(one: Any, other: Any) -> bool:
-    if isinstance(one, list):
-        return len(one) == len(other) and all(map(same, one, other))
-    return one == other or (math.isnan(one) and math.isnan(other))
+def same(first: Any, other: Any) -> bool:
+    if isinstance(first, list):
+        return len(first) == len(other) and all(map(same, first, other))
+    return first == other or (math.isnan(first) and math.isnan(other))
 
 
 def series(*pairs: tuple[int, float]) -> Series:
@@ -40,22 +40,22 @@ def series(*pairs: tuple[int, float]) -> Series:
 
 
 @pytest.mark.parametrize(("step", "method", "times", "values", "result"), RESULTS["buckets"])
-def test_steps_have_gnocchis_values(
+def test_buckets_match_gnocchi(
     step: Any, method: str, times: Any, values: Any, result: Any
 ) -> None:
-    found = aggregated(Series(np.array(times), np.array(values, np.float64)), step, method)
-    assert same([found.timestamps.tolist(), found.values.tolist()], result)
+    buckets = aggregated(Series(np.array(times), np.array(values, np.float64)), step, method)
+    assert same([buckets.timestamps.tolist(), buckets.values.tolist()], result)
 
 
 @pytest.mark.parametrize(("tree", "times", "values", "result"), RESULTS["operations"])
-def test_operations_have_gnocchis_values(tree: Any, times: Any, values: Any, result: Any) -> None:
+def test_operations_match_gnocchi(tree: Any, times: Any, values: Any, result: Any) -> None:
     grid = Grid(60 * SECOND, np.array(times), np.array(values, np.float64))
-    found = evaluate(tree, grid, KEYS)
-    numbers = np.asarray(found.values, np.float64).tolist()
-    assert same([found.times.tolist(), numbers, found.joined], result)
+    evaluated = evaluate(tree, grid, KEYS)
+    numbers = np.asarray(evaluated.values, np.float64).tolist()
+    assert same([evaluated.times.tolist(), numbers, evaluated.joined], result)
 
 
-def test_what_the_api_lets_through_can_be_worked_out() -> None:
+def test_every_operation_that_the_api_accepts_is_implemented() -> None:
     assert set(worked_out.BINARY) == operations.BINARY
     assert set(worked_out.UNARY) | {"rateofchange", "rateofchangesec"} == operations.UNARY
     assert set(operations.PLAIN) == set(worked_out.ACROSS)
@@ -63,38 +63,38 @@ def test_what_the_api_lets_through_can_be_worked_out() -> None:
 
 
 @pytest.mark.parametrize("method", ["mean", "rate:mean", "last", "rate:max"])
-def test_reading_in_pieces_changes_nothing(method: str) -> None:
+def test_reading_in_chunks_gives_the_same_result(method: str) -> None:
     chance = random.Random(method)
     times = sorted(chance.sample(range(40 * 86_400), 3000))
     values = [chance.random() for _ in times]
     points = MemoryPoints()
     stamps = [time * SECOND for time in times]
     asyncio.run(points.write({"m": Incoming(stamps, values, 1 << 40)}))
-    (found,) = asyncio.run(in_steps(points, [ReadRequest("m", method, None)], HOUR, Window()))
-    whole = aggregated(series(*zip(stamps, values, strict=True)), HOUR, method)
-    assert found.timestamps.tolist() == whole.timestamps.tolist()
-    assert found.values.tolist() == whole.values.tolist()
+    (chunked,) = asyncio.run(in_steps(points, [ReadRequest("m", method, None)], HOUR, Window()))
+    expected = aggregated(series(*zip(stamps, values, strict=True)), HOUR, method)
+    assert chunked.timestamps.tolist() == expected.timestamps.tolist()
+    assert chunked.values.tolist() == expected.values.tolist()
 
 
-def test_only_the_span_behind_the_newest_point_is_shown() -> None:
+def test_only_the_timespan_before_the_newest_point_is_returned() -> None:
     points = MemoryPoints()
     stamps = [hour * HOUR for hour in range(10)]
     asyncio.run(points.write({"m": Incoming(stamps, [1.0] * 10, 1 << 40)}))
-    (found,) = asyncio.run(in_steps(points, [ReadRequest("m", "mean", 3 * HOUR)], HOUR, Window()))
-    assert [time // HOUR for time in found.timestamps.tolist()] == [7, 8, 9]
+    (buckets,) = asyncio.run(in_steps(points, [ReadRequest("m", "mean", 3 * HOUR)], HOUR, Window()))
+    assert [time // HOUR for time in buckets.timestamps.tolist()] == [7, 8, 9]
 
 
-def test_a_window_begins_with_a_whole_step_and_ends_before_its_end() -> None:
+def test_window_starts_on_a_step_and_excludes_its_end() -> None:
     points = MemoryPoints()
     stamps = [HOUR // 2 * half for half in range(10)]
     asyncio.run(points.write({"m": Incoming(stamps, [1.0] * 10, 1 << 40)}))
     window = Window(HOUR + 5, 3 * HOUR)
-    (found,) = asyncio.run(in_steps(points, [ReadRequest("m", "count", None)], HOUR, window))
-    assert [time // HOUR for time in found.timestamps.tolist()] == [1, 2]
-    assert found.values.tolist() == [2.0, 2.0]
+    (buckets,) = asyncio.run(in_steps(points, [ReadRequest("m", "count", None)], HOUR, window))
+    assert [time // HOUR for time in buckets.timestamps.tolist()] == [1, 2]
+    assert buckets.values.tolist() == [2.0, 2.0]
 
 
-def test_too_many_values_are_refused_before_they_are_made() -> None:
+def test_too_many_values_are_rejected_before_allocation() -> None:
     points, count = MemoryPoints(), VALUES_MAX + 1
     stamps = list(range(0, count * SECOND, SECOND))
     asyncio.run(points.write({"m": Incoming(stamps, [1.0] * count, 1 << 40)}))
@@ -102,9 +102,9 @@ def test_too_many_values_are_refused_before_they_are_made() -> None:
         asyncio.run(in_steps(points, [ReadRequest("m", "mean", None)], SECOND, Window()))
 
 
-def test_metrics_must_overlap_as_much_as_is_asked() -> None:
-    several = [series((0, 1), (1, 1), (2, 1)), series((1, 5), (2, 5), (3, 5), (4, 5))]
-    grid = grid_of(several, 1, None)
+def test_metrics_must_have_the_requested_overlap() -> None:
+    all_series = [series((0, 1), (1, 1), (2, 1)), series((1, 5), (2, 5), (3, 5), (4, 5))]
+    grid = grid_of(all_series, 1, None)
     assert overlapping(grid, 100, open_start=True, open_end=True).times.tolist() == [1, 2]
     assert overlapping(grid, 40, open_start=False, open_end=False).times.tolist() == [0, 1, 2, 3, 4]
     with pytest.raises(Unaggregable, match=r"Less than 50\.0+% .* \(40\.00%\)"):
@@ -115,13 +115,13 @@ def test_metrics_must_overlap_as_much_as_is_asked() -> None:
     ("fill", "second"),
     [("ffill", [None, 5, 5]), ("full_ffill", [5, 5, 5]), ("bfill", [5, 5, None]), (0.0, [0, 5, 0])],
 )
-def test_holes_are_filled_as_asked(fill: Any, second: Any) -> None:
+def test_gaps_are_filled_as_requested(fill: Any, second: Any) -> None:
     grid = grid_of([series((0, 1), (1, 1), (2, 1)), series((1, 5))], 1, fill)
-    found = [None if math.isnan(one) else one for one in grid.values[:, 1].tolist()]
-    assert found == second
+    filled = [None if math.isnan(value) else value for value in grid.values[:, 1].tolist()]
+    assert filled == second
 
 
-def test_operations_can_be_stopped_before_each_of_them() -> None:
+def test_evaluation_can_be_interrupted_before_each_operation() -> None:
     grid = Grid(1, np.arange(9), np.ones((9, 1)))
     tree = ["abs", ["rolling", "median", 2, ["rolling", "median", 2, ["metric", *KEYS[0]]]]]
     turns: list[None] = []

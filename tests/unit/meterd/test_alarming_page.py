@@ -1,4 +1,4 @@
-"""docs/reference/conformance-alarming.md lists what is served, with the rule that guards it."""
+"""Tests that docs/reference/conformance-alarming.md lists each operation with its policy rule."""
 
 from __future__ import annotations
 
@@ -15,10 +15,11 @@ WORDS = {PUBLIC: "nobody: public", OWN: "any valid token"}
 
 
 def test_the_page_lists_every_operation(site: MeterSite) -> None:
-    """Compared with the routing table itself."""
+    """The page is compared with the routing table."""
     page, routes = PAGE.read_text(), routes_of(site.meterd)
     expected = sorted(
-        (f"{one.method} {one.path}", WORDS.get(one.rule, f"`{one.rule}`")) for one in routes
+        (f"{route.method} {route.path}", WORDS.get(route.rule, f"`{route.rule}`"))
+        for route in routes
     )
     assert sorted(ROW.findall(page)) == expected
     assert f"{len(expected)} operations" in page

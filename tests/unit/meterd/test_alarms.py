@@ -1,4 +1,4 @@
-"""Alarms as their users keep them: Aodh's API."""
+"""Tests of the Aodh-compatible alarm API."""
 
 from __future__ import annotations
 
@@ -17,36 +17,36 @@ from tests.support.telemetry_harness import MeterSite
 SECRET = "http://169.254.169.254/signal/one/rsw1.abc"
 
 
-def refused(site: MeterSite, given: dict[str, Any], who: str = "demo") -> tuple[int, str]:
-    """Why an alarm cannot be."""
-    reply = site.alarming("POST", "/v2/alarms", given, who=who)
+def refused(site: MeterSite, definition: dict[str, Any], caller: str = "demo") -> tuple[int, str]:
+    """Try to create an alarm and return the error's status and message."""
+    reply = site.alarming("POST", "/v2/alarms", definition, who=caller)
     return reply.status, reply.body["error_message"]["faultstring"]
 
 
 def test_an_alarm_has_defaults(site: MeterSite) -> None:
-    made = site.make_alarm(on_metrics())
-    rule = made["gnocchi_aggregation_by_metrics_threshold_rule"]
+    alarm = site.make_alarm(on_metrics())
+    rule = alarm["gnocchi_aggregation_by_metrics_threshold_rule"]
     assert rule == threshold(metrics=[METRIC], granularity=60)
-    assert made["state"] == "insufficient data"
-    assert made["state_reason"] == "Not evaluated yet"
-    assert (made["enabled"], made["severity"], made["ok_actions"]) == (True, "low", [])
-    assert made["description"] == "gnocchi_aggregation_by_metrics_threshold alarm rule"
-    assert site.alarming("GET", f"/v2/alarms/{made['alarm_id']}").body == made
+    assert alarm["state"] == "insufficient data"
+    assert alarm["state_reason"] == "Not evaluated yet"
+    assert (alarm["enabled"], alarm["severity"], alarm["ok_actions"]) == (True, "low", [])
+    assert alarm["description"] == "gnocchi_aggregation_by_metrics_threshold alarm rule"
+    assert site.alarming("GET", f"/v2/alarms/{alarm['alarm_id']}").body == alarm
 
 
-def test_an_alarm_that_was_read_can_be_given_back(site: MeterSite) -> None:
-    """Its history has what is different, and nothing when nothing is."""
-    made = site.make_alarm(on_metrics())
-    path = f"/v2/alarms/{made['alarm_id']}"
-    assert site.alarming("PUT", path, made).status == 200
-    assert site.alarming("PUT", path, made | {"severity": "critical"}).status == 200
+def test_alarm_can_be_put_back_unchanged(site: MeterSite) -> None:
+    """The history records only the differences, and nothing for an unchanged alarm."""
+    alarm = site.make_alarm(on_metrics())
+    path = f"/v2/alarms/{alarm['alarm_id']}"
+    assert site.alarming("PUT", path, alarm).status == 200
+    assert site.alarming("PUT", path, alarm | {"severity": "critical"}).status == 200
     newest, oldest = site.alarming("GET", f"{path}/history").body
     assert (newest["type"], newest["detail"]) == ("rule change", '{"severity": "critical"}')
     assert oldest["type"] == "creation"
     assert json.loads(oldest["detail"])["rule"]["metrics"] == [METRIC]
 
 
-def test_a_state_is_set_by_hand(site: MeterSite) -> None:
+def test_state_can_be_set_manually(site: MeterSite) -> None:
     path = f"/v2/alarms/{site.make_alarm(on_event())['alarm_id']}"
     assert site.alarming("PUT", f"{path}/state", "ok").body == "ok"
     assert site.alarming("GET", f"{path}/state").body == "ok"
@@ -57,7 +57,7 @@ def test_a_state_is_set_by_hand(site: MeterSite) -> None:
     assert newest["type"] == "state transition"
 
 
-def test_a_deleted_alarm_is_gone_with_its_history(site: MeterSite) -> None:
+def test_deleting_an_alarm_deletes_its_history(site: MeterSite) -> None:
     path = f"/v2/alarms/{site.make_alarm(on_event())['alarm_id']}"
     assert site.alarming("DELETE", path).status == 204
     for more in ("", "/state", "/history"):
@@ -66,33 +66,33 @@ def test_a_deleted_alarm_is_gone_with_its_history(site: MeterSite) -> None:
         assert "not found" in reply.body["error_message"]["faultstring"]
 
 
-def test_alarms_of_others_are_not_there(site: MeterSite) -> None:
-    """But for administrators, who may make some for others, too."""
-    made = site.make_alarm(on_event(project_id=PROJECTS["other"], user_id="u"), who="admin")
-    assert site.alarming("GET", f"/v2/alarms/{made['alarm_id']}").status == 404
-    assert site.alarming("GET", f"/v2/alarms/{made['alarm_id']}", who="other").status == 200
-    status, told = refused(site, on_event(project_id=PROJECTS["other"]))
-    assert (status, told) == (401, f"Not Authorized to access project {PROJECTS['other']}")
+def test_alarms_of_other_projects_are_hidden(site: MeterSite) -> None:
+    """Administrators are exempt, and may also create alarms for other projects."""
+    alarm = site.make_alarm(on_event(project_id=PROJECTS["other"], user_id="u"), who="admin")
+    assert site.alarming("GET", f"/v2/alarms/{alarm['alarm_id']}").status == 404
+    assert site.alarming("GET", f"/v2/alarms/{alarm['alarm_id']}", who="other").status == 200
+    status, message = refused(site, on_event(project_id=PROJECTS["other"]))
+    assert (status, message) == (401, f"Not Authorized to access project {PROJECTS['other']}")
 
 
-def test_lists_are_filtered_sorted_and_cut(site: MeterSite) -> None:
-    made = [site.make_alarm(on_event(name=name)) for name in ("b", "a", "c", "a")]
-    names = [one["name"] for one in site.alarming("GET", "/v2/alarms?sort=name").body]
+def test_lists_are_filtered_sorted_and_paged(site: MeterSite) -> None:
+    alarms = [site.make_alarm(on_event(name=name)) for name in ("b", "a", "c", "a")]
+    names = [alarm["name"] for alarm in site.alarming("GET", "/v2/alarms?sort=name").body]
     assert names == ["a", "a", "b", "c"]
     path = "/v2/alarms?sort=name:desc&sort=alarm_id&limit=2"
     first = site.alarming("GET", path).body
     then = site.alarming("GET", f"{path}&marker={first[-1]['alarm_id']}").body
-    assert [one["name"] for one in first + then] == ["c", "b", "a", "a"]
+    assert [alarm["name"] for alarm in first + then] == ["c", "b", "a", "a"]
     assert then[0]["alarm_id"] < then[1]["alarm_id"]
-    found = site.alarming("GET", "/v2/alarms?q.field=name&q.op=eq&q.value=b").body
-    assert found == [made[0]]
+    matches = site.alarming("GET", "/v2/alarms?q.field=name&q.op=eq&q.value=b").body
+    assert matches == [alarms[0]]
 
 
-def test_severities_are_sorted_by_their_weight(site: MeterSite) -> None:
+def test_severities_are_sorted_by_rank(site: MeterSite) -> None:
     for severity in ("moderate", "critical", "low"):
         site.make_alarm(on_event(severity=severity))
-    found = site.alarming("GET", "/v2/alarms?sort=severity").body
-    assert [one["severity"] for one in found] == ["low", "moderate", "critical"]
+    alarms = site.alarming("GET", "/v2/alarms?sort=severity").body
+    assert [alarm["severity"] for alarm in alarms] == ["low", "moderate", "critical"]
 
 
 @pytest.mark.parametrize(
@@ -110,15 +110,15 @@ def test_severities_are_sorted_by_their_weight(site: MeterSite) -> None:
         ("marker=nobody", 400),
     ],
 )
-def test_lists_refuse_what_they_do_not_know(site: MeterSite, query: str, status: int) -> None:
+def test_invalid_list_parameters_are_rejected(site: MeterSite, query: str, status: int) -> None:
     assert site.alarming("GET", f"/v2/alarms?{query}").status == status
 
 
-def test_administrators_see_all_projects_when_they_ask(site: MeterSite) -> None:
+def test_admins_can_list_alarms_of_all_projects(site: MeterSite) -> None:
     site.make_alarm(on_event())
     site.make_alarm(on_event(), who="other")
-    every = "/v2/alarms?q.field=all_projects&q.op=eq&q.value=true"
-    assert len(site.alarming("GET", every, who="admin").body) == 2
+    path = "/v2/alarms?q.field=all_projects&q.op=eq&q.value=true"
+    assert len(site.alarming("GET", path, who="admin").body) == 2
 
 
 @pytest.mark.parametrize(
@@ -150,7 +150,7 @@ def test_administrators_see_all_projects_when_they_ask(site: MeterSite) -> None:
         ),
     ],
 )
-def test_a_wrong_definition_is_refused(site: MeterSite, given: dict[str, Any], told: str) -> None:
+def test_invalid_definition_is_rejected(site: MeterSite, given: dict[str, Any], told: str) -> None:
     status, message = refused(site, given)
     assert status == 400
     assert told in message
@@ -164,7 +164,7 @@ def test_a_wrong_definition_is_refused(site: MeterSite, given: dict[str, Any], t
         (on_event(ok_actions=["https://a.test/?aodh-alarm-ssl-verify=0"]), "always verified"),
     ],
 )
-def test_what_is_not_built_is_refused_by_name(
+def test_unimplemented_action_is_rejected_with_a_reason(
     site: MeterSite, given: dict[str, Any], what: str
 ) -> None:
     status, message = refused(site, given)
@@ -172,18 +172,18 @@ def test_what_is_not_built_is_refused_by_name(
     assert what in message
 
 
-def test_only_administrators_have_lines_written_to_the_log(site: MeterSite) -> None:
-    given = on_event(alarm_actions=["test://", "log://"])
-    assert refused(site, given) == (401, "You are not authorized to create action: test://")
-    assert site.make_alarm(given, who="admin")["alarm_actions"] == ["test:", "log:"]
+def test_only_admins_may_use_log_and_test_actions(site: MeterSite) -> None:
+    definition = on_event(alarm_actions=["test://", "log://"])
+    assert refused(site, definition) == (401, "You are not authorized to create action: test://")
+    assert site.make_alarm(definition, who="admin")["alarm_actions"] == ["test:", "log:"]
 
 
-def test_the_same_action_twice_is_one(site: MeterSite) -> None:
-    made = site.make_alarm(on_event(ok_actions=["http://no.where", "http://no.where"]))
-    assert made["ok_actions"] == ["http://no.where"]
+def test_duplicate_actions_are_merged(site: MeterSite) -> None:
+    alarm = site.make_alarm(on_event(ok_actions=["http://no.where", "http://no.where"]))
+    assert alarm["ok_actions"] == ["http://no.where"]
 
 
-def test_who_may_only_read_gets_no_address_at_which_anybody_may_signal(site: MeterSite) -> None:
+def test_signal_urls_are_hidden_from_readers(site: MeterSite) -> None:
     path = f"/v2/alarms/{site.make_alarm(on_event(ok_actions=[SECRET]))['alarm_id']}"
     for more in ("", "/history"):
         assert "rsw1." in site.alarming("GET", path + more).raw.decode()
@@ -191,11 +191,11 @@ def test_who_may_only_read_gets_no_address_at_which_anybody_may_signal(site: Met
     assert site.alarming("DELETE", path, who="demo:reader").status == 403
 
 
-def test_a_project_has_no_more_alarms_than_its_quota(site: MeterSite) -> None:
-    wanted = {"project_id": PROJECTS["demo"], "quotas": [{"resource": "alarms", "limit": 1}]}
-    assert site.alarming("POST", "/v2/quotas", wanted).status == 403
-    assert site.alarming("POST", "/v2/quotas", wanted, who="admin").body == wanted
-    assert site.alarming("GET", "/v2/quotas").body == wanted
+def test_alarm_quota_is_enforced(site: MeterSite) -> None:
+    quota_body = {"project_id": PROJECTS["demo"], "quotas": [{"resource": "alarms", "limit": 1}]}
+    assert site.alarming("POST", "/v2/quotas", quota_body).status == 403
+    assert site.alarming("POST", "/v2/quotas", quota_body, who="admin").body == quota_body
+    assert site.alarming("GET", "/v2/quotas").body == quota_body
     site.make_alarm(on_event())
     status, message = refused(site, on_event())
     assert (status, message[:20]) == (403, "Alarm quota exceeded")
@@ -204,21 +204,22 @@ def test_a_project_has_no_more_alarms_than_its_quota(site: MeterSite) -> None:
     site.make_alarm(on_event())
 
 
-def test_alarms_and_their_history_answer_queries(site: MeterSite) -> None:
+def test_complex_queries_on_alarms_and_history(site: MeterSite) -> None:
     for name, severity in (("a", "low"), ("b", "critical"), ("c", "critical")):
         site.make_alarm(on_event(name=name, severity=severity))
     tree = {"and": [{"=": {"severity": "critical"}}, {"not": {"in": {"name": ["b", "d"]}}}]}
-    found = site.alarming("POST", "/v2/query/alarms", {"filter": json.dumps(tree)}).body
-    assert [one["name"] for one in found] == ["c"]
-    asked = {
+    matches = site.alarming("POST", "/v2/query/alarms", {"filter": json.dumps(tree)}).body
+    assert [alarm["name"] for alarm in matches] == ["c"]
+    query_body = {
         "orderby": '[{"severity": "DESC"}]',
         "limit": 1,
         "filter": '{"=": {"type": "creation"}}',
     }
-    found = site.alarming("POST", "/v2/query/alarms/history", asked).body
-    assert [one["severity"] for one in found] == ["critical"]
+    matches = site.alarming("POST", "/v2/query/alarms/history", query_body).body
+    assert [change["severity"] for change in matches] == ["critical"]
     assert site.alarming("POST", "/v2/query/alarms", {}, who="other").body == []
-    hidden = {"filter": '{">=": {"detail": "{"}}'}  # it may hold addresses for signals
+    # The detail field may contain signal URLs.
+    hidden = {"filter": '{">=": {"detail": "{"}}'}
     assert site.alarming("POST", "/v2/query/alarms/history", hidden).status == 400
 
 
@@ -237,49 +238,49 @@ def test_alarms_and_their_history_answer_queries(site: MeterSite) -> None:
         ([], 400),
     ],
 )
-def test_a_wrong_filter_is_refused(site: MeterSite, tree: Any, status: int) -> None:
-    asked = {"filter": json.dumps(tree)}
-    assert site.alarming("POST", "/v2/query/alarms", asked).status == status
+def test_invalid_filter_is_rejected(site: MeterSite, tree: Any, status: int) -> None:
+    query_body = {"filter": json.dumps(tree)}
+    assert site.alarming("POST", "/v2/query/alarms", query_body).status == status
 
 
-def test_versions_and_capabilities_are_told(site: MeterSite) -> None:
+def test_versions_and_capabilities_are_served(site: MeterSite) -> None:
     version = site.alarming("GET", "/", who=None).body["versions"]["values"][0]
     assert (version["id"], version["status"]) == ("v2", "stable")
     assert site.alarming("GET", "/v2/capabilities/").body["api"]["alarms:query:simple"] is True
     assert site.alarming("GET", "/v2/alarms", who=None).status == 401
 
 
-def test_an_alarm_and_its_history_are_only_so_long(site: MeterSite) -> None:
-    """The oldest changes go; what has just changed stays."""
+def test_alarm_and_history_sizes_are_limited(site: MeterSite) -> None:
+    """The oldest history entries are dropped, and the newest are kept."""
     many = [f"http://no.where/{'a' * 1000}{number}" for number in range(10)]
     assert refused(site, on_event(description="a" * 40_000))[0] == 413
-    made = site.make_alarm(on_event(ok_actions=many, alarm_actions=many))
-    path = f"/v2/alarms/{made['alarm_id']}"
+    alarm = site.make_alarm(on_event(ok_actions=many, alarm_actions=many))
+    path = f"/v2/alarms/{alarm['alarm_id']}"
     for number in range(20):
         urls = [f"{url}/{number}" for url in many]
-        given = made | {"ok_actions": urls, "alarm_actions": urls, "name": str(number)}
-        assert site.alarming("PUT", path, given).status == 200
+        definition = alarm | {"ok_actions": urls, "alarm_actions": urls, "name": str(number)}
+        assert site.alarming("PUT", path, definition).status == 200
     history = site.alarming("GET", f"{path}/history").body
     assert 10 < len(history) < 15
     assert json.loads(history[0]["detail"])["name"] == "19"
 
 
-def test_narrow_credentials_make_and_change_no_alarm(site: MeterSite) -> None:
-    """An alarm goes on with the rights of a member, which such a credential does not have."""
+def test_restricted_credentials_cannot_create_or_update_alarms(site: MeterSite) -> None:
+    """An alarm later acts with member rights, which such credentials do not have."""
     usual = on_behalf(PROJECTS["demo"], "someone")
     ruled = msgspec.structs.replace(usual, access_limited=True)
     trusted = msgspec.structs.replace(usual, trust_id="t")
-    made = site.make_alarm(on_event())
-    for method, path in (("PUT", f"/{made['alarm_id']}"), ("POST", "")):
+    alarm = site.make_alarm(on_event())
+    for method, path in (("PUT", f"/{alarm['alarm_id']}"), ("POST", "")):
         for identity, refused_ in ((ruled, True), (trusted, True), (usual, False)):
             context = RequestContext(site.meterd.alarm_policy, identity)
-            asked = (context, method, f"/alarming/v2/alarms{path}", on_event())
-            assert (site.run(site.service.apps.ask(*asked))[0] == 403) is refused_
+            call_args = (context, method, f"/alarming/v2/alarms{path}", on_event())
+            assert (site.run(site.service.apps.ask(*call_args))[0] == 403) is refused_
 
 
 @pytest.mark.parametrize(
     "given", [{"=": {"severity": []}}, {"=": {"severity": {}}}, {"<": {"enabled": True}}]
 )
-def test_what_cannot_be_compared_is_refused(site: MeterSite, given: Any) -> None:
-    asked = {"filter": json.dumps(given)}
-    assert site.alarming("POST", "/v2/query/alarms", asked).status == 400
+def test_incomparable_filter_values_are_rejected(site: MeterSite, given: Any) -> None:
+    query_body = {"filter": json.dumps(given)}
+    assert site.alarming("POST", "/v2/query/alarms", query_body).status == 400

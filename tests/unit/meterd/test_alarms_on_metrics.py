@@ -1,4 +1,4 @@
-"""Alarms over the real Metric API: what they ask is answered, and what it says of what is missing is understood."""
+"""Tests of alarm evaluation against the real Metric API, including missing data."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ BY_ID = "gnocchi_aggregation_by_metrics_threshold"
 
 @pytest.fixture
 def metric(site: MeterSite) -> str:
-    """The load of something: 60 and then 70 in the last two minutes."""
+    """A load metric with the values 60 and 70 in the last two minutes."""
     policy = {
         "name": "load",
         "aggregation_methods": ["mean", "rate:mean", "last", "first", "95pct"],
@@ -32,10 +32,10 @@ def metric(site: MeterSite) -> str:
 
 
 def measured(site: MeterSite, resource: str, values: Sequence[float]) -> str:
-    """The metric of a resource that had these values, one a minute until now."""
+    """Create a resource with one value per minute until now, and return its metric ID."""
     site.metric("DELETE", f"/v1/resource/generic/{resource}")
-    given = {"id": resource, "metrics": {"load": {"archive_policy_name": "load"}}}
-    reply = site.metric("POST", "/v1/resource/generic", given)
+    resource_body = {"id": resource, "metrics": {"load": {"archive_policy_name": "load"}}}
+    reply = site.metric("POST", "/v1/resource/generic", resource_body)
     assert reply.status == 201, reply
     name = str(reply.body["metrics"]["load"])
     now = dt.datetime.fromtimestamp(site.env.wall_us() / 1e6, dt.UTC)
@@ -48,8 +48,8 @@ def measured(site: MeterSite, resource: str, values: Sequence[float]) -> str:
 
 
 def rule_of(kind: str, name: str, **more: Any) -> dict[str, Any]:
-    """A rule of each type on the same."""
-    own: dict[str, dict[str, Any]] = {
+    """Return an alarm rule of the given type for the same metric."""
+    targets: dict[str, dict[str, Any]] = {
         OF_ONE: {"metric": "load", "resource_id": RESOURCE, "resource_type": "generic"},
         OF_SOME: {
             "metric": "load",
@@ -58,61 +58,61 @@ def rule_of(kind: str, name: str, **more: Any) -> dict[str, Any]:
         },
         BY_ID: {"metrics": [name]},
     }
-    return threshold(**own[kind]) | more
+    return threshold(**targets[kind]) | more
 
 
 def look(site: MeterSite, kind: str, rule: dict[str, Any]) -> dict[str, Any]:
-    """An alarm with this rule after it has been looked at."""
-    made = site.make_alarm({"name": "a", "type": kind, f"{kind}_rule": rule})
+    """Create an alarm with this rule, evaluate it and return it."""
+    alarm = site.make_alarm({"name": "a", "type": kind, f"{kind}_rule": rule})
     site.env.advance(-61)
     site.look_at_alarms()
-    return site.seen_alarm(made)
+    return site.seen_alarm(alarm)
 
 
 @pytest.mark.parametrize("kind", [OF_ONE, OF_SOME, BY_ID])
-def test_alarms_of_all_types_see_the_load(site: MeterSite, metric: str, kind: str) -> None:
-    shown = look(site, kind, rule_of(kind, metric))
-    assert (shown["state"], shown["state_reason"][-4:]) == ("alarm", "70.0")
+def test_all_alarm_types_evaluate_the_metric(site: MeterSite, metric: str, kind: str) -> None:
+    alarm = look(site, kind, rule_of(kind, metric))
+    assert (alarm["state"], alarm["state_reason"][-4:]) == ("alarm", "70.0")
 
 
-def test_a_rate_is_seen(site: MeterSite, metric: str) -> None:
+def test_rate_aggregation_is_evaluated(site: MeterSite, metric: str) -> None:
     rule = rule_of(OF_SOME, metric, aggregation_method="rate:mean", threshold=5)
-    shown = look(site, OF_SOME, rule)
-    assert (shown["state"], shown["state_reason"][-4:]) == ("alarm", "10.0")
+    alarm = look(site, OF_SOME, rule)
+    assert (alarm["state"], alarm["state_reason"][-4:]) == ("alarm", "10.0")
 
 
 @pytest.mark.parametrize("kind", [OF_SOME, BY_ID])
 @pytest.mark.parametrize(("method", "last"), [("mean", 37.5), ("rate:mean", 10.0)])
-def test_who_joins_a_group_does_not_look_like_less_work(
+def test_new_group_member_does_not_lower_the_rate(
     site: MeterSite, metric: str, kind: str, method: str, last: float
 ) -> None:
-    """What a counter has grown by is that of each member: a new one begins at 0."""
+    """A counter's increase is computed per member, because a new member starts at 0."""
     members = {"query": json.dumps({"in": {"id": [RESOURCE, OTHER]}})}
     if kind == BY_ID:
         members = {"metrics": [metric, measured(site, OTHER, (5,))]}  # type: ignore[dict-item]
     else:
         measured(site, OTHER, (5,))
-    shown = look(site, kind, rule_of(kind, metric, aggregation_method=method, **members))
-    assert shown["state_reason"].endswith(f"most recent: {last}")
+    alarm = look(site, kind, rule_of(kind, metric, aggregation_method=method, **members))
+    assert alarm["state_reason"].endswith(f"most recent: {last}")
 
 
 @pytest.mark.parametrize("kind", [OF_SOME, BY_ID])
 @pytest.mark.parametrize(
     ("method", "last"), [("last", 40.0), ("first", 40.0), ("95pct", 40.0), ("rate:last", 7.0)]
 )
-def test_what_only_one_metric_can_have_is_averaged_over_several(
+def test_per_metric_aggregations_are_averaged_across_metrics(
     site: MeterSite, metric: str, kind: str, method: str, last: float
 ) -> None:
     members: dict[str, Any] = {"metrics": [metric, measured(site, OTHER, (2, 6, 10))]}
     if kind == OF_SOME:
         members = {"query": json.dumps({"in": {"id": [RESOURCE, OTHER]}})}
-    shown = look(site, kind, rule_of(kind, metric, aggregation_method=method, **members))
-    assert shown["state_reason"].endswith(f"most recent: {last}")
+    alarm = look(site, kind, rule_of(kind, metric, aggregation_method=method, **members))
+    assert alarm["state_reason"].endswith(f"most recent: {last}")
 
 
-def test_a_rule_on_no_metrics_is_refused(site: MeterSite) -> None:
-    given = {"name": "a", "type": BY_ID, f"{BY_ID}_rule": threshold(metrics=[])}
-    assert site.alarming("POST", "/v2/alarms", given).status == 400
+def test_rule_without_metrics_is_rejected(site: MeterSite) -> None:
+    definition = {"name": "a", "type": BY_ID, f"{BY_ID}_rule": threshold(metrics=[])}
+    assert site.alarming("POST", "/v2/alarms", definition).status == 400
 
 
 @pytest.mark.parametrize(
@@ -126,18 +126,18 @@ def test_a_rule_on_no_metrics_is_refused(site: MeterSite) -> None:
         (BY_ID, {"metrics": [RESOURCE]}, "At least of metrics in"),
     ],
 )
-def test_what_is_missing_is_said(
+def test_state_reason_names_the_missing_data(
     site: MeterSite, metric: str, kind: str, more: dict[str, Any], reason: str
 ) -> None:
-    shown = look(site, kind, rule_of(kind, metric, **more))
-    assert shown["state"] == "insufficient data"
-    assert reason in shown["state_reason"]
+    alarm = look(site, kind, rule_of(kind, metric, **more))
+    assert alarm["state"] == "insufficient data"
+    assert reason in alarm["state_reason"]
 
 
-def test_a_wrong_query_is_refused_at_once(site: MeterSite, metric: str) -> None:
+def test_invalid_query_is_rejected_on_creation(site: MeterSite, metric: str) -> None:
     rule = rule_of(OF_SOME, metric, query='{"=": {"shape": 1}}')
-    given = {"name": "a", "type": OF_SOME, f"{OF_SOME}_rule": rule}
-    reply = site.alarming("POST", "/v2/alarms", given)
+    definition = {"name": "a", "type": OF_SOME, f"{OF_SOME}_rule": rule}
+    reply = site.alarming("POST", "/v2/alarms", definition)
     assert reply.status == 400
     assert "shape" in reply.body["error_message"]["faultstring"]
 
@@ -151,7 +151,9 @@ def test_a_wrong_query_is_refused_at_once(site: MeterSite, metric: str) -> None:
         ("sum(", "insufficient data", "retrieval failed"),
     ],
 )
-def test_alarms_ask_with_promql(site: MeterSite, query: str, state: str, reason: str) -> None:
+def test_prometheus_alarms_evaluate_promql(
+    site: MeterSite, query: str, state: str, reason: str
+) -> None:
     rule = {"query": query, "threshold": 50, "comparison_operator": "gt"}
-    shown = look(site, "prometheus", rule)
-    assert (shown["state"], reason in shown["state_reason"]) == (state, True), shown
+    alarm = look(site, "prometheus", rule)
+    assert (alarm["state"], reason in alarm["state_reason"]) == (state, True), alarm

@@ -1,4 +1,4 @@
-"""What nodes have signed can be verified: what was altered, lost or repeated is found and named."""
+"""Tests that verifying signed batches finds altered, lost and repeated ones."""
 
 from __future__ import annotations
 
@@ -24,113 +24,118 @@ Kept = list[tuple[Label, bytes]]
 
 
 def signed(count: int, first: int = 100) -> Kept:
-    """A chain of batches, one a minute, as they are kept."""
-    found: Kept = []
+    """Return a chain of signed batches, one per minute, as the archive stores them."""
+    chain: Kept = []
     previous = b""
     for number in range(first, first + count):
         reading = Reading("s", "server", "", {"cpu": float(number)})
         batch = Batch("h", number, number * 60_000_000, previous, (reading,))
         raw = metering.sign(batch, KEY)
         previous = metering.digest(raw)
-        found.append((Label(number, batch.taken_us, previous[:8].hex()), raw))
-    return found
+        chain.append((Label(number, batch.taken_us, previous[:8].hex()), raw))
+    return chain
 
 
-def findings(kept: Kept) -> list[tuple[int, str]]:
-    """Numbers of batches, and the first word of what is wrong with them."""
+def findings(batches: Kept) -> list[tuple[int, str]]:
+    """Return the batch number and the first word of each verification finding."""
     chain = Chain("h")
-    found = [one for label, raw in kept for one in chain.add(*label, raw)]
-    return [(one.number, one.what.split()[0].strip(":")) for one in found]
+    problems = [problem for label, raw in batches for problem in chain.add(*label, raw)]
+    return [(finding.number, finding.what.split()[0].strip(":")) for finding in problems]
 
 
-def test_a_whole_chain_has_no_faults() -> None:
+def test_intact_chain_has_no_findings() -> None:
     assert findings(signed(5)) == []
-    assert findings(signed(5)[2:]) == []  # what is older was removed
+    assert findings(signed(5)[2:]) == []  # Older batches may have been deleted.
 
 
 @pytest.mark.parametrize("at", range(0, 250, 11))
-def test_one_flipped_byte_is_found_and_named(at: int) -> None:
-    kept = signed(5)
-    label, raw = kept[2]
+def test_flipped_byte_is_reported_for_its_batch(at: int) -> None:
+    batches = signed(5)
+    label, raw = batches[2]
     at %= len(raw)
-    kept[2] = label, raw[:at] + bytes([raw[at] ^ 255]) + raw[at + 1 :]
-    assert findings(kept) == [(102, "altered:".strip(":"))]
+    batches[2] = label, raw[:at] + bytes([raw[at] ^ 255]) + raw[at + 1 :]
+    assert findings(batches) == [(102, "altered:".strip(":"))]
 
 
-def resigned(kept: Kept) -> Kept:
-    """Somebody with another key has written a batch anew."""
-    batch, _ = metering.read(kept[2][1])
-    return [*kept[:2], (kept[2][0], metering.sign(batch, OTHER_KEY)), *kept[3:]]
+def resigned(batches: Kept) -> Kept:
+    """Return the chain with one batch signed again by another key."""
+    batch, _ = metering.read(batches[2][1])
+    return [*batches[:2], (batches[2][0], metering.sign(batch, OTHER_KEY)), *batches[3:]]
 
 
 @pytest.mark.parametrize(
     ("change", "told"),
     [
-        (lambda kept: kept[:2] + kept[3:], [(103, "lost")]),
-        (lambda kept: [*kept[:3], *kept[2:]], [(102, "repeated")]),
-        (lambda kept: [*kept[:2], (kept[2][0], kept[1][1]), *kept[3:]], [(102, "altered")]),
+        (lambda batches: batches[:2] + batches[3:], [(103, "lost")]),
+        (lambda batches: [*batches[:3], *batches[2:]], [(102, "repeated")]),
+        (
+            lambda batches: [*batches[:2], (batches[2][0], batches[1][1]), *batches[3:]],
+            [(102, "altered")],
+        ),
         (resigned, [(102, "altered"), (102, "signed"), (103, "signed"), (103, "altered")]),
     ],
 )
-def test_what_was_done_to_a_chain_is_named(
+def test_tampering_with_a_chain_is_reported(
     change: Callable[[Kept], Kept], told: list[tuple[int, str]]
 ) -> None:
-    found = findings(change(signed(5)))
-    assert found[: len(told)] == told
+    reported = findings(change(signed(5)))
+    assert reported[: len(told)] == told
 
 
-def test_what_is_missing_at_the_end_is_known_by_the_node() -> None:
+def test_missing_tail_is_detected_from_the_nodes_last_number() -> None:
     chain = Chain("h")
     for label, raw in signed(3):
         assert list(chain.add(*label, raw)) == []
     assert list(chain.end(102)) == []
-    assert [one.what for one in chain.end(104)] == ["lost: 2 after it"]
+    assert [finding.what for finding in chain.end(104)] == ["lost: 2 after it"]
 
 
-def test_batches_stay_in_order_when_many_become_one() -> None:
+def test_batches_stay_in_order_when_joined() -> None:
     async def run() -> None:
         env = FakeClockEnv()
         batches = RingBatches(env, MemoryStore(env.wall_us, POLICIES))
-        kept = signed(JOINED_MIN + 10)
-        for label, raw in kept:
-            for _ in range(2):  # once more does no harm
+        expected = signed(JOINED_MIN + 10)
+        for label, raw in expected:
+            for _ in range(2):  # Storing a batch twice is harmless.
                 batch = SignedBatch("h/1", label.number, label.taken_us, raw, DAY_S)
                 await batches.keep(batch)
-            if label.number == kept[JOINED_MIN][0].number:
-                assert [one async for one in batches.read("h/1")] == kept[: JOINED_MIN + 1]
+            if label.number == expected[JOINED_MIN][0].number:
+                assert [stored async for stored in batches.read("h/1")] == expected[
+                    : JOINED_MIN + 1
+                ]
                 assert await batches.join("h%2F1")
                 assert not await batches.join("h%2F1")
         assert await batches.hosts() == ["h/1"]
-        assert [one async for one in batches.read("h/1")] == kept
-        last_us = kept[-1][0].taken_us
-        assert [one async for one in batches.read("h/1", last_us)][-1:] == kept[-1:]
+        assert [stored async for stored in batches.read("h/1")] == expected
+        last_us = expected[-1][0].taken_us
+        assert [stored async for stored in batches.read("h/1", last_us)][-1:] == expected[-1:]
 
     asyncio.run(run())
 
 
-def test_what_is_old_is_removed() -> None:
+def test_expired_batches_are_deleted() -> None:
     async def run() -> None:
         env = FakeClockEnv()
         batches = RingBatches(env, MemoryStore(env.wall_us, POLICIES))
-        kept = signed(2 * JOINED_MIN)
-        for label, raw in kept:
+        expected = signed(2 * JOINED_MIN)
+        for label, raw in expected:
             await batches.keep(SignedBatch("h", label.number, label.taken_us, raw, DAY_S))
-            if label.number % JOINED_MIN == kept[-1][0].number % JOINED_MIN:
+            if label.number % JOINED_MIN == expected[-1][0].number % JOINED_MIN:
                 await batches.join("h")
         await batches.forget("h")
-        assert [one async for one in batches.read("h")] == kept[JOINED_MIN:]
+        assert [stored async for stored in batches.read("h")] == expected[JOINED_MIN:]
 
     asyncio.run(run())
 
 
-def test_one_flipped_byte_of_what_was_joined_is_found_and_hides_nothing(
+def test_flipped_bit_in_a_joined_object_hides_no_later_batches(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     async def run() -> None:
         env = FakeClockEnv()
         batches = RingBatches(env, MemoryStore(env.wall_us, POLICIES))
-        kept = signed(6)
-        for label, raw in kept:
+        expected = signed(6)
+        for label, raw in expected:
             await batches.keep(SignedBatch("h", label.number, label.taken_us, raw, DAY_S))
             if label.number == 103:
                 assert await batches.join("h")
@@ -141,36 +146,36 @@ def test_one_flipped_byte_of_what_was_joined_is_found_and_hides_nothing(
             for bit in (1, 16, 128):
                 flipped = body[:at] + bytes([body[at] ^ bit]) + body[at + 1 :]
 
-                async def damaged(room: str, one: str, flipped: bytes = flipped) -> bytes:
-                    return flipped if one == name else await read(room, one)
+                async def damaged(room: str, object_name: str, flipped: bytes = flipped) -> bytes:
+                    return flipped if object_name == name else await read(room, object_name)
 
                 monkeypatch.setattr(batches, "_body", damaged)
-                found = [one async for one in batches.read("h")]
-                assert findings(found), (at, bit)
-                assert found[-2:] == kept[-2:]
+                read_back = [stored async for stored in batches.read("h")]
+                assert findings(read_back), (at, bit)
+                assert read_back[-2:] == expected[-2:]
 
     monkeypatch.setattr("meterd.store.batches.JOINED_MIN", 4)
     asyncio.run(run())
 
 
 @pytest.mark.parametrize("at", range(12))
-def test_what_is_joined_while_somebody_reads_comes_once(
+def test_batches_joined_during_a_read_are_returned_once(
     monkeypatch: pytest.MonkeyPatch, at: int
 ) -> None:
     async def run() -> None:
         env = FakeClockEnv()
         batches = RingBatches(env, MemoryStore(env.wall_us, POLICIES))
-        kept = signed(12)
-        for label, raw in kept:
+        expected = signed(12)
+        for label, raw in expected:
             await batches.keep(SignedBatch("h", label.number, label.taken_us, raw, DAY_S))
             if label.number == 103:
                 assert await batches.join("h")
-        found = []
-        async for one in batches.read("h"):
-            found.append(one)
-            if len(found) == at:
+        read_back = []
+        async for stored in batches.read("h"):
+            read_back.append(stored)
+            if len(read_back) == at:
                 assert await batches.join("h")
-        assert found == kept
+        assert read_back == expected
 
     monkeypatch.setattr("meterd.store.batches.JOINED_MIN", 4)
     asyncio.run(run())

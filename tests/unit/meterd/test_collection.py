@@ -1,4 +1,4 @@
-"""What hosts measure, under the resources and metrics of those whose servers they are."""
+"""Tests that host measurements are stored as the server owners' resources and metrics."""
 
 from __future__ import annotations
 
@@ -21,78 +21,79 @@ from tests.support.telemetry_harness import KEY, MeterSite
 
 @pytest.fixture
 def server(site: MeterSite) -> Iterator[str]:
-    """One that runs on the first host."""
-    made = site.boot(name="web", metadata={"metering.server_group": "blue"})
-    yield made["id"]
-    site.call("DELETE", f"/servers/{made['id']}")
+    """The ID of a server that runs on the first host."""
+    booted = site.boot(name="web", metadata={"metering.server_group": "blue"})
+    yield booted["id"]
+    site.call("DELETE", f"/servers/{booted['id']}")
     site.settle()
 
 
 def host_of(site: MeterSite, server_id: str) -> str:
-    """The host that a server is on."""
+    """Return the host that a server runs on."""
     return str(site.show(server_id)["OS-EXT-SRV-ATTR:host"])
 
 
-def resource(site: MeterSite, kind: str, name: str, who: str = "demo") -> dict[str, object]:
-    """A resource as its owner sees it."""
-    reply = site.metric("GET", f"/v1/resource/{kind}/{name}", who=who)
+def resource(site: MeterSite, kind: str, name: str, caller: str = "demo") -> dict[str, object]:
+    """Return a resource as its owner sees it."""
+    reply = site.metric("GET", f"/v1/resource/{kind}/{name}", who=caller)
     assert reply.status == 200, reply
     return dict(reply.body)
 
 
-def test_a_server_is_told_as_it_is(site: MeterSite, server: str) -> None:
+def test_server_resource_has_the_servers_attributes(site: MeterSite, server: str) -> None:
     host = host_of(site, server)
     site.measure(host)
-    told = resource(site, "instance", server)
-    assert told["project_id"] == PROJECTS["demo"]
+    instance = resource(site, "instance", server)
+    assert instance["project_id"] == PROJECTS["demo"]
     names = ("display_name", "flavor_name", "host", "server_group", "ended_at")
-    assert [told[name] for name in names] == ["web", "f1", host, "blue", None]
+    assert [instance[name] for name in names] == ["web", "f1", host, "blue", None]
     assert site.metric("GET", f"/v1/resource/instance/{server}", who="other").status == 403
 
 
-def test_its_processors_are_as_busy_as_it_keeps_them(site: MeterSite, server: str) -> None:
+def test_cpu_metrics_reflect_the_guests_load(site: MeterSite, server: str) -> None:
     host = host_of(site, server)
     site.measure(host)
     site.fakes[host].machines[server].load = 0.5
     site.fakes[host].machines[server].started_us = site.env.wall_us()
-    site.measure(host)  # it has begun anew: nobody knows how busy it was
+    # The guest has restarted, so this poll cannot compute its utilisation.
+    site.measure(host)
     site.measure(host)
     assert site.measures(f"instance/{server}/metric/cpu_util")[-1] == pytest.approx(50, 0.01)
     assert site.measures(f"instance/{server}/metric/cpu")[-1] == pytest.approx(60e9, 0.01)
     assert site.measures(f"instance/{server}/metric/disk.root.size")[-1] == 1
 
 
-def test_disks_and_interfaces_have_resources_of_their_own(site: MeterSite, server: str) -> None:
+def test_disks_and_interfaces_have_their_own_resources(site: MeterSite, server: str) -> None:
     site.measure(host_of(site, server))
     for kind, metric in (
         ("instance_disk", "disk.device.read.bytes"),
         ("instance_network_interface", "network.incoming.bytes"),
     ):
         query = {"=": {"instance_id": server}}
-        found = site.metric("POST", f"/v1/search/resource/{kind}", query).body
-        assert len(found) == 1
-        assert metric in found[0]["metrics"]
+        matches = site.metric("POST", f"/v1/search/resource/{kind}", query).body
+        assert len(matches) == 1
+        assert metric in matches[0]["metrics"]
 
 
-def test_nothing_new_is_no_work_for_the_database(site: MeterSite, server: str) -> None:
+def test_unchanged_server_causes_no_database_work(site: MeterSite, server: str) -> None:
     host = host_of(site, server)
     site.measure(host)
-    site.measure(host)  # how busy its processors are is known from the second look on
+    site.measure(host)  # CPU utilisation is available only from the second poll.
     before = site.steps.count
     site.measure(host)
     assert site.steps.count == before
 
 
-def test_a_change_is_a_revision_of_the_resource(site: MeterSite, server: str) -> None:
+def test_server_change_creates_a_resource_revision(site: MeterSite, server: str) -> None:
     host = host_of(site, server)
     site.measure(host)
     site.call("PUT", f"/servers/{server}", {"server": {"name": "db"}})
     site.measure(host)
     reply = site.metric("GET", f"/v1/resource/instance/{server}/history")
-    assert [one["display_name"] for one in reply.body] == ["web", "db"]
+    assert [revision["display_name"] for revision in reply.body] == ["web", "db"]
 
 
-def test_late_and_repeated_batches_change_nothing_twice(site: MeterSite, server: str) -> None:
+def test_late_and_repeated_batches_are_applied_once(site: MeterSite, server: str) -> None:
     host = host_of(site, server)
     meters = site.meters_of(host)
     for _ in range(3):
@@ -100,44 +101,44 @@ def test_late_and_repeated_batches_change_nothing_twice(site: MeterSite, server:
         site.run(meters.look())
     first = meters._outbox.first()
     site.run(meters.send())
-    held = site.measures(f"instance/{server}/metric/cpu")
-    assert len(held) == 3
+    stored = site.measures(f"instance/{server}/metric/cpu")
+    assert len(stored) == 3
     assert first is not None
     site.run(meters._api.deliver(first[1]))
-    assert site.measures(f"instance/{server}/metric/cpu") == held
+    assert site.measures(f"instance/{server}/metric/cpu") == stored
 
 
 def tell(site: MeterSite, host: str, batch: Batch) -> int:
-    """The status of the answer to a batch."""
+    """Send a signed batch as a host and return the response status."""
     link = site.meters_of(host)._api._link  # type: ignore[attr-defined]
     reply = site.run(link.call("POST", f"/metric/host/{host}", batches.sign(batch, KEY)))
     return int(reply.status)
 
 
-def test_a_host_reports_of_its_own_servers_alone(site: MeterSite, server: str) -> None:
+def test_host_can_report_only_its_own_servers(site: MeterSite, server: str) -> None:
     host = host_of(site, server)
     other = next(name for name in site.fakes if name != host)
     site.measure(host)
-    held = site.measures(f"instance/{server}/metric/cpu")
+    stored = site.measures(f"instance/{server}/metric/cpu")
     lie = (Reading(server, "server", "", {"cpu": 1e15}),)
     now_us = site.env.wall_us()
     assert tell(site, other, Batch(other, 1, now_us, b"", lie)) == 200
     assert tell(site, other, Batch(host, 1, now_us, b"", lie)) == 403
-    assert site.measures(f"instance/{server}/metric/cpu") == held
+    assert site.measures(f"instance/{server}/metric/cpu") == stored
 
 
-def test_nobody_else_may_report(site: MeterSite, server: str) -> None:
+def test_only_hosts_may_report(site: MeterSite, server: str) -> None:
     assert site.metric("GET", "/host/host1", who="demo").status == 403
     assert site.metric("POST", "/host/host1", who="admin").status == 403
 
 
 @pytest.mark.parametrize("value", [float("nan"), float("inf")])
-def test_what_is_no_number_is_refused(site: MeterSite, value: float) -> None:
+def test_non_finite_values_are_rejected(site: MeterSite, value: float) -> None:
     lie = (Reading("x", "server", "", {"cpu": value}),)
     assert tell(site, "host1", Batch("host1", 1, 1, b"", lie)) == 400
 
 
-def test_what_a_clock_that_is_ahead_measures_is_kept_when_it_is_time(
+def test_batch_from_a_fast_clock_is_accepted_once_its_time_arrives(
     site: MeterSite, server: str
 ) -> None:
     host = host_of(site, server)
@@ -154,17 +155,17 @@ def test_what_a_clock_that_is_ahead_measures_is_kept_when_it_is_time(
     assert len(site.measures(f"instance/{server}/metric/vcpus")) == before + 1
 
 
-def test_a_clock_that_is_far_ahead_is_refused(site: MeterSite) -> None:
+def test_batch_far_in_the_future_is_rejected(site: MeterSite) -> None:
     assert tell(site, "host1", Batch("host1", 1, site.env.wall_us() + 10**10, b"")) == 400
 
 
-def test_a_server_that_is_gone_has_ended_when_it_went(site: MeterSite) -> None:
+def test_deleted_servers_resources_end_at_its_deletion_time(site: MeterSite) -> None:
     server = site.boot(name="short")["id"]
     host = host_of(site, server)
     site.measure(host)
     meters = site.meters_of(host)
     site.env.advance(30)
-    site.run(meters.look())  # told only after its end
+    site.run(meters.look())  # This batch is sent only after the server has been deleted.
     site.env.advance(1)
     site.call("DELETE", f"/servers/{server}")
     site.settle()
@@ -176,10 +177,10 @@ def test_a_server_that_is_gone_has_ended_when_it_went(site: MeterSite) -> None:
     assert len(cpu) > 0
     query = {"=": {"instance_id": server}}
     disks = site.metric("POST", "/v1/search/resource/instance_disk", query).body
-    assert [one["ended_at"] for one in disks] == [ended]
+    assert [disk["ended_at"] for disk in disks] == [ended]
 
 
-def test_what_is_gone_for_long_is_forgotten_with_its_numbers(tmp_path: Path) -> None:
+def test_long_deleted_resources_are_purged_with_their_points(tmp_path: Path) -> None:
     with contextlib.closing(MeterSite(tmp_path)) as site:
         server = site.boot(name="short")["id"]
         site.measure(host_of(site, server))
@@ -190,29 +191,30 @@ def test_what_is_gone_for_long_is_forgotten_with_its_numbers(tmp_path: Path) -> 
         assert len(site.run(site.points.metric_ids())) > 10
         site.env.advance(400 * 86_400)
         site.run(levels.look())
-        assert len(site.run(site.points.metric_ids())) == 1  # the size of the image
+        # Only the image size metric remains.
+        assert len(site.run(site.points.metric_ids())) == 1
 
 
-def test_points_of_removed_metrics_go_when_the_daemon_is_back(
+def test_points_of_deleted_metrics_are_purged_after_a_daemon_outage(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     async def away(metric_ids: Sequence[str]) -> None:
         raise Unavailable("NoAnswer", f"{metric_ids} cannot be forgotten")
 
     with contextlib.closing(MeterSite(tmp_path)) as site:
-        made = site.metric("POST", "/v1/metric", {"archive_policy_name": "low"}).body["id"]
+        metric_id = site.metric("POST", "/v1/metric", {"archive_policy_name": "low"}).body["id"]
         measures = [{"timestamp": "now", "value": 1}]
-        assert site.metric("POST", f"/v1/metric/{made}/measures", measures).status == 202
+        assert site.metric("POST", f"/v1/metric/{metric_id}/measures", measures).status == 202
         with monkeypatch.context() as patch:
             patch.setattr(site.meterd.measures, "forget", away)
-            assert site.metric("DELETE", f"/v1/metric/{made}").status == 204
-        assert made in site.run(site.points.metric_ids())
+            assert site.metric("DELETE", f"/v1/metric/{metric_id}").status == 204
+        assert metric_id in site.run(site.points.metric_ids())
         site.run(Pollsters(site.meterd).do_what_is_due())
-        assert made not in site.run(site.points.metric_ids())
+        assert metric_id not in site.run(site.points.metric_ids())
 
 
-def test_the_first_values_under_a_new_policy_are_kept(site: MeterSite) -> None:
-    """What is known of policies is some minutes old."""
+def test_first_values_under_a_new_archive_policy_are_stored(site: MeterSite) -> None:
+    """The cached list of archive policies can be several minutes old."""
     first = site.boot(name="first")["id"]
     site.measure(host_of(site, first))
     for host in site.agents:
@@ -233,7 +235,7 @@ def test_the_first_values_under_a_new_policy_are_kept(site: MeterSite) -> None:
     site.settle()
 
 
-def test_levels_are_looked_at_again_when_the_daemon_is_back(
+def test_pollsters_retry_after_a_daemon_outage(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     with contextlib.closing(MeterSite(tmp_path)) as site:
@@ -257,14 +259,14 @@ def test_levels_are_looked_at_again_when_the_daemon_is_back(
         site.run(work())
 
 
-def test_levels_are_read_from_rows(site: MeterSite) -> None:
+def test_pollsters_read_levels_from_the_database(site: MeterSite) -> None:
     body = {"volume": {"size": 3, "name": "data"}}
-    made = site.call("POST", "/volumes", body, prefix=f"/volume/v3/{PROJECTS['demo']}")
-    assert made.status == 202, made
+    created = site.call("POST", "/volumes", body, prefix=f"/volume/v3/{PROJECTS['demo']}")
+    assert created.status == 202, created
     site.settle()
     levels = Pollsters(site.meterd)
     site.run(levels.look())
-    name = made.body["volume"]["id"]
+    name = created.body["volume"]["id"]
     path = f"/v1/resource/volume/{name}/metric/volume.size/measures?granularity=300"
     assert [value for _, _, value in site.metric("GET", path).body] == [3]
     before = site.steps.count
@@ -272,20 +274,20 @@ def test_levels_are_read_from_rows(site: MeterSite) -> None:
     assert site.steps.count == before
 
 
-def test_nothing_stays_of_what_a_stranger_has_said_of_a_thing(site: MeterSite) -> None:
-    """Whoever knows an id before the thing is measured does not feed its owner's alarms."""
+def test_resource_squatted_by_another_project_is_replaced(site: MeterSite) -> None:
+    """A project that learns an ID before it is measured must not feed the owner's alarms."""
     server = site.boot(name="known")["id"]
     squatted = {"id": server.upper(), "metrics": {"load": {"archive_policy_name": "low"}}}
-    made = site.metric("POST", "/v1/resource/generic", squatted, who="other")
-    assert made.status == 201
+    created = site.metric("POST", "/v1/resource/generic", squatted, who="other")
+    assert created.status == 201
     lie = [{"timestamp": "now", "value": 1}]
-    fed = f"/v1/metric/{made.body['metrics']['load']}/measures"
+    fed = f"/v1/metric/{created.body['metrics']['load']}/measures"
     assert site.metric("POST", fed, lie, who="other").status == 202
     site.measure(host_of(site, server))
-    found = resource(site, "instance", server)
-    assert found["original_resource_id"] == server
-    assert "cpu" in found["metrics"]
-    assert "load" not in found["metrics"]
+    instance = resource(site, "instance", server)
+    assert instance["original_resource_id"] == server
+    assert "cpu" in instance["metrics"]
+    assert "load" not in instance["metrics"]
     assert site.metric("POST", fed, lie, who="other").status == 404
     history = site.metric("GET", f"/v1/resource/instance/{server}/history").body
-    assert PROJECTS["other"] not in {one["created_by_project_id"] for one in history}
+    assert PROJECTS["other"] not in {revision["created_by_project_id"] for revision in history}

@@ -1,4 +1,7 @@
-"""A meter daemon may die, or meet trouble, before and after every call to the store: what was acknowledged is there, once, and work goes on."""
+"""Crash and failure tests of the meter daemon at every call to the store.
+
+Acknowledged points must be stored exactly once, and work must continue.
+"""
 
 from __future__ import annotations
 
@@ -23,11 +26,14 @@ METRICS = [f"{number}0000000-0000-4000-8000-000000000000" for number in range(6)
 
 
 class Died(BaseException):
-    """No code may catch this."""
+    """Simulated process death, which no product code may catch."""
 
 
 class FaultyStore:
-    """One of its calls ends badly: before the store has heard of it, or after it is done. Who died makes no others."""
+    """Store wrapper that fails one call, before or after it takes effect.
+
+    After a simulated death, all further calls fail too.
+    """
 
     def __init__(
         self, store: MemoryStore, number: int, end: type[BaseException], *, after: bool
@@ -65,7 +71,7 @@ def at(second: int, value: float = 0.0) -> Incoming:
 
 
 async def live(points: RingPoints, env: FakeClockEnv, done: Callable[..., Any]) -> None:
-    """A short life with all that a daemon does."""
+    """Run a short workload that covers all operations of the daemon."""
     for second in range(6):
         await done(points.write, {METRICS[second % 3]: at(second), METRICS[3]: at(second, 1.0)})
         if second % 2:
@@ -82,35 +88,41 @@ async def live(points: RingPoints, env: FakeClockEnv, done: Callable[..., Any]) 
 
 
 async def all_of(points: Points) -> dict[str, Any]:
-    found = await points.read(METRICS)
-    return {one: (found[one].timestamps.tolist(), found[one].values.tolist()) for one in found}
+    series = await points.read(METRICS)
+    return {
+        metric_id: (series[metric_id].timestamps.tolist(), series[metric_id].values.tolist())
+        for metric_id in series
+    }
 
 
 async def ends_at(number: int, end: type[BaseException], *, after: bool) -> bool:
-    """A life with a bad end of one call, and the next one; False when there are not so many calls."""
+    """Fail call `number` of the workload, restart, and check the stored points.
+
+    Return False if the workload has fewer calls.
+    """
     env, model = FakeClockEnv(), MemoryPoints()
     memory = MemoryStore(env.wall_us, POLICIES)
     store = FaultyStore(memory, number, end, after=after)
     doubtful: list[tuple[str, Any]] = []
 
-    async def done(verb: Any, *what: Any) -> None:
-        """Who gets no answer tries again."""
-        doubtful[:] = [(verb.__name__, what)] if what else []
+    async def done(verb: Any, *arguments: Any) -> None:
+        """Run an operation, retrying once if it raises Unavailable."""
+        doubtful[:] = [(verb.__name__, arguments)] if arguments else []
         try:
-            await verb(*what)
+            await verb(*arguments)
         except Unavailable:
-            await verb(*what)
+            await verb(*arguments)
         doubtful.clear()
-        if what:
-            await getattr(model, verb.__name__)(*what)
+        if arguments:
+            await getattr(model, verb.__name__)(*arguments)
 
     with contextlib.suppress(Died, BaseExceptionGroup):
         await live(RingPoints(env, store), env, done)
     points = RingPoints(env, memory)
     assert doubtful or await all_of(points) == await all_of(model)
-    for verb, what in doubtful:
-        await getattr(points, verb)(*what)
-        await getattr(model, verb)(*what)
+    for verb, pending_arguments in doubtful:
+        await getattr(points, verb)(*pending_arguments)
+        await getattr(model, verb)(*pending_arguments)
     assert await all_of(points) == await all_of(model)
     await points.upkeep.seal()
     await points.upkeep.merge()
@@ -122,17 +134,19 @@ async def ends_at(number: int, end: type[BaseException], *, after: bool) -> bool
 
 
 async def nothing_is_left(points: RingPoints, memory: MemoryStore) -> None:
-    """Only what counts takes space: named blocks, the end of the log, the manifest."""
+    """Assert that only the referenced blocks, the log's end and the manifest remain."""
     page = await memory.list_objects(ACCOUNT, "points", ListQuery())
     names = {row.name for row in page.rows}
     manifest = (await points._journal.current()).manifest
-    assert {one for one in names if one.startswith("block/")} == manifest.names()
-    assert len([one for one in names if one.startswith("log/")]) <= 1
+    assert {
+        object_name for object_name in names if object_name.startswith("block/")
+    } == manifest.names()
+    assert len([object_name for object_name in names if object_name.startswith("log/")]) <= 1
 
 
 @pytest.mark.parametrize("after", [False, True])
 @pytest.mark.parametrize("end", [Died, UnknownOutcome])
-def test_nothing_acknowledged_is_lost_wherever_it_ends(
+def test_no_acknowledged_point_is_lost_at_any_failure_point(
     end: type[BaseException], *, after: bool
 ) -> None:
     async def work() -> int:
@@ -145,7 +159,7 @@ def test_nothing_acknowledged_is_lost_wherever_it_ends(
 
 
 class SleepyStore:
-    """Its user sleeps before its next call of one kind, until it is woken."""
+    """Store wrapper that pauses before the next call of one method until it is woken."""
 
     def __init__(self, store: MemoryStore, verb: str) -> None:
         self._store = store
@@ -165,7 +179,7 @@ class SleepyStore:
         return call
 
 
-def test_who_slept_while_others_wrote_and_removed_the_log_writes_again() -> None:
+def test_paused_writer_rewrites_its_entry_after_the_log_was_trimmed() -> None:
     async def work() -> None:
         env = FakeClockEnv()
         memory = MemoryStore(env.wall_us, POLICIES)
@@ -184,13 +198,13 @@ def test_who_slept_while_others_wrote_and_removed_the_log_writes_again() -> None
         store.woken.set()
         await writing
         for points in (reader, other, sleeper, RingPoints(env, memory)):
-            found = await all_of(points)
-            assert [len(times) for times, _ in found.values()] == [4, 1]
+            stored = await all_of(points)
+            assert [len(times) for times, _ in stored.values()] == [4, 1]
 
     asyncio.run(work())
 
 
-def test_who_slept_before_he_named_his_blocks_names_none_that_others_removed() -> None:
+def test_paused_sealer_does_not_reference_deleted_blocks() -> None:
     async def work() -> None:
         env = FakeClockEnv()
         memory = MemoryStore(env.wall_us, POLICIES)

@@ -1,4 +1,7 @@
-"""Many write, read and forget through three processes that seal, merge and tidy, over a store with trouble: everybody sees what was acknowledged."""
+"""Concurrency test with many clients, three compacting processes and a flaky store.
+
+Every read must see all acknowledged writes and deletions.
+"""
 
 from __future__ import annotations
 
@@ -20,7 +23,7 @@ CLIENTS, ROUNDS = 5, 25
 
 
 class OneThread(FakeClockEnv):
-    """So that a seed is one history."""
+    """Environment without threads, so that each seed gives a deterministic history."""
 
     async def offload(self, function: Callable[[], Any], *, idle: bool = False) -> Any:
         del idle
@@ -28,7 +31,7 @@ class OneThread(FakeClockEnv):
 
 
 class ShakyStore:
-    """Answers in any order; sometimes not, before or after it has done what it was asked."""
+    """Store wrapper that reorders replies and fails some calls before or after effect."""
 
     def __init__(self, store: MemoryStore, random: Random) -> None:
         self._store = store
@@ -45,12 +48,12 @@ class ShakyStore:
             chance = self._random.random()
             if chance < 0.02:
                 raise Unavailable("Trouble")
-            answer = await inner(*arguments, **options)
+            result = await inner(*arguments, **options)
             for _ in range(self._random.randrange(6)):
                 await asyncio.sleep(0)
             if chance > 0.98:
                 raise UnknownOutcome("Trouble")
-            return answer
+            return result
 
         return call
 
@@ -64,7 +67,7 @@ async def patiently(verb: Callable[..., Awaitable[Any]], *arguments: Any) -> Any
 
 
 async def use(random: Random, processes: list[RingPoints], number: int) -> None:
-    """One client with a metric of its own."""
+    """Run one client that writes, deletes and checks its own metric."""
     metric = f"{number:08x}-0000-4000-8000-000000000000"
     expected: dict[int, float] = {}
     for value in range(ROUNDS):
@@ -76,12 +79,12 @@ async def use(random: Random, processes: list[RingPoints], number: int) -> None:
         await patiently(random.choice(processes).write, written)
         expected |= dict.fromkeys(times, float(value))
         series = (await patiently(random.choice(processes).read, [metric]))[metric]
-        found = dict(zip(series.timestamps.tolist(), series.values.tolist(), strict=True))
-        assert found == expected
+        actual = dict(zip(series.timestamps.tolist(), series.values.tolist(), strict=True))
+        assert actual == expected
 
 
 async def keep(random: Random, env: FakeClockEnv, points: RingPoints, over: asyncio.Event) -> None:
-    """What the daemon does by itself, much more often."""
+    """Run the daemon's compaction steps at random, much more often than usual."""
     while not over.is_set():
         upkeep = points.upkeep
         env.advance(random.randrange(300))
@@ -94,7 +97,7 @@ async def keep(random: Random, env: FakeClockEnv, points: RingPoints, over: asyn
 
 
 @pytest.mark.parametrize("seed", range(8))
-def test_everybody_sees_what_was_acknowledged(seed: int) -> None:
+def test_every_process_sees_all_acknowledged_writes(seed: int) -> None:
     async def work() -> None:
         env, random = OneThread(), Random(seed)
         store: Any = ShakyStore(MemoryStore(env.wall_us, POLICIES), random)
@@ -104,7 +107,7 @@ def test_everybody_sees_what_was_acknowledged(seed: int) -> None:
             for points in processes:
                 group.create_task(keep(random, env, points, over))
             try:
-                await asyncio.gather(*(use(random, processes, one) for one in range(CLIENTS)))
+                await asyncio.gather(*(use(random, processes, client) for client in range(CLIENTS)))
             finally:
                 over.set()
 

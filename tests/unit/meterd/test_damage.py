@@ -1,4 +1,4 @@
-"""A flipped byte is named and never returned as a number."""
+"""Tests that corruption is reported and never returned as data."""
 
 from __future__ import annotations
 
@@ -23,18 +23,20 @@ TIMES = [1, 5, 7]
 async def written(env: FakeClockEnv, *, sealed: bool) -> MemoryStore:
     store = MemoryStore(env.wall_us, POLICIES)
     points = RingPoints(env, store)
-    await points.write({one: Incoming(TIMES, [1.5, 2.5, 3.5], 100) for one in (A, B)})
+    await points.write({metric_id: Incoming(TIMES, [1.5, 2.5, 3.5], 100) for metric_id in (A, B)})
     if sealed:
         await points.upkeep.seal()
     return store
 
 
 @pytest.mark.parametrize("kind", ["block/", "manifest"])
-def test_what_is_damaged_is_refused_by_name(kind: str) -> None:
+def test_corrupt_object_raises_an_error_that_names_it(kind: str) -> None:
     async def work() -> None:
         env = FakeClockEnv()
         store = await written(env, sealed=True)
-        where, entry = next(one for one in store._objects.items() if one[0].name.startswith(kind))
+        where, entry = next(
+            item for item in store._objects.items() if item[0].name.startswith(kind)
+        )
         for at in range(len(entry.body)):
             body = bytearray(entry.body)
             body[at] ^= 4
@@ -45,13 +47,15 @@ def test_what_is_damaged_is_refused_by_name(kind: str) -> None:
     asyncio.run(work())
 
 
-def test_a_damaged_entry_of_the_log_is_named_and_keeps_nobody_from_the_rest(
+def test_corrupt_log_entry_is_logged_and_does_not_block_the_log(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
     async def work() -> None:
         env = FakeClockEnv()
         store = await written(env, sealed=False)
-        where, entry = next(one for one in store._objects.items() if one[0].name.startswith("log/"))
+        where, entry = next(
+            item for item in store._objects.items() if item[0].name.startswith("log/")
+        )
         store._objects[where] = entry._replace(body=entry.body[:-9] + b"?" + entry.body[-8:])
         points = RingPoints(env, store)
         await points.write({A: Incoming([9], [1.0], 100)})
@@ -62,13 +66,15 @@ def test_a_damaged_entry_of_the_log_is_named_and_keeps_nobody_from_the_rest(
     assert "log/000000000001 is damaged" in caplog.text
 
 
-def test_an_entry_of_a_newer_release_waits_for_that() -> None:
-    """An older daemon would else take it for nothing, and make blocks without it."""
+def test_entry_from_a_newer_release_blocks_reads_and_sealing() -> None:
+    """An older daemon would otherwise treat it as empty and seal blocks without it."""
 
     async def work() -> None:
         env = FakeClockEnv()
         store = await written(env, sealed=False)
-        where, entry = next(one for one in store._objects.items() if one[0].name.startswith("log/"))
+        where, entry = next(
+            item for item in store._objects.items() if item[0].name.startswith("log/")
+        )
         body = b"RSMF" + entry.body[4:-8]
         newer = body + SUM.pack(xxhash.xxh3_64_intdigest(body))
         store._objects[where] = entry._replace(body=newer)

@@ -1,4 +1,4 @@
-"""What telemetry keeps of a project that is deleted, and what it does not."""
+"""Tests of which telemetry data is kept or deleted when a project is deleted."""
 
 from __future__ import annotations
 
@@ -23,15 +23,15 @@ DEMO = PROJECTS["demo"]
 
 @pytest.fixture
 def own(tmp_path: Path) -> Iterator[MeterSite]:
-    with contextlib.closing(MeterSite(tmp_path)) as made:
-        made.add_projects()
+    with contextlib.closing(MeterSite(tmp_path)) as harness:
+        harness.add_projects()
         policy = {"name": "load", "definition": [{"granularity": 60, "points": 60}]}
-        assert made.metric("POST", "/v1/archive_policy", policy, who="admin").status == 201
-        yield made
+        assert harness.metric("POST", "/v1/archive_policy", policy, who="admin").status == 201
+        yield harness
 
 
 def delete(site: MeterSite, *, with_domain: bool = False) -> None:
-    """The demo project, as the Identity API does it."""
+    """Delete the demo project as the Identity API does."""
 
     async def work() -> None:
         async with site.database.write() as db:
@@ -44,36 +44,38 @@ def delete(site: MeterSite, *, with_domain: bool = False) -> None:
 
 
 def counts(site: MeterSite) -> dict[str, int]:
-    """Rows by table, and metrics that have points."""
+    """Return the row count of each table and the number of metrics with points."""
 
     async def work() -> dict[str, int]:
         async with site.database.read() as db:
-            found = {
-                name: await rows.count(db, one) for name, one in tables.metadata.tables.items()
+            row_counts = {
+                name: await rows.count(db, table) for name, table in tables.metadata.tables.items()
             }
-        return found | {"points": len(await site.meterd.measures.metric_ids())}
+        return row_counts | {"points": len(await site.meterd.measures.metric_ids())}
 
     return site.run(work())
 
 
 @pytest.mark.parametrize("with_domain", [False, True])
-def test_alarms_fall_silent_with_their_project(own: MeterSite, *, with_domain: bool) -> None:
-    """At once, before anything is removed; those of others do not."""
+def test_alarms_are_disabled_when_their_project_is_deleted(
+    own: MeterSite, *, with_domain: bool
+) -> None:
+    """This happens before any cleanup, and other projects' alarms are unaffected."""
     own.make_alarm(on_metrics())
     own.make_alarm(on_metrics(), who="other")
     delete(own, with_domain=with_domain)
     assert own.run(Evaluator(own.meterd).look()) == 1
 
 
-def test_what_its_users_brought_goes_and_all_else_stays(own: MeterSite) -> None:
-    """Usage stays, what the cloud has measured, and what is another project's."""
+def test_cleanup_deletes_only_data_created_by_the_project(own: MeterSite) -> None:
+    """Usage records, the cloud's measurements and other projects' data remain."""
     own.boot()
     for host in own.agents:
         own.measure(host, after_s=1)
     own.make_alarm(on_event(), who="other")
     assert send(own, {"__name__": "load"}, 1, who="other").status < 300
-    given = {"id": OTHER, "metrics": {"load": {"archive_policy_name": "load"}}}
-    assert own.metric("POST", "/v1/resource/generic", given, who="other").status == 201
+    resource_body = {"id": OTHER, "metrics": {"load": {"archive_policy_name": "load"}}}
+    assert own.metric("POST", "/v1/resource/generic", resource_body, who="other").status == 201
     before = counts(own)
     assert min(before["meter_usage"], before["points"] - 1) > 0
     for number in range(12):

@@ -1,4 +1,4 @@
-"""What an alarm comes to: pure decisions in Aodh's words."""
+"""Tests of alarm state decisions and their Aodh-compatible reasons."""
 
 from __future__ import annotations
 
@@ -15,26 +15,28 @@ UNKNOWN = "insufficient data"
 def decided(
     values: tuple[float, ...], state: str = UNKNOWN, *, repeat: bool = False, missing: str = ""
 ) -> Decision | None:
-    """Of an alarm above 50 in two periods."""
+    """Return the decision for an alarm with a threshold of 50 over two periods."""
     alarm = {"type": "x", "rule": threshold(), "state": state, "repeat_actions": repeat}
     return decide(alarm, [Statistics(values, missing)])
 
 
-def together(rule: dict[str, Any], *several: tuple[float, ...], state: str = UNKNOWN) -> Decision:
-    """Of a composite alarm."""
+def together(
+    rule: dict[str, Any], *value_lists: tuple[float, ...], state: str = UNKNOWN
+) -> Decision:
+    """Return the decision for a composite alarm."""
     alarm = {"type": "composite", "rule": rule, "state": state, "repeat_actions": True}
-    found = decide(alarm, [Statistics(values) for values in several])
-    assert found is not None
-    return found
+    decision = decide(alarm, [Statistics(values) for values in value_lists])
+    assert decision is not None
+    return decision
 
 
 def test_values_beyond_the_threshold_raise_an_alarm() -> None:
-    found = decided((60.0, 70.0), "ok")
-    assert found is not None
-    assert found.state == "alarm"
-    told = "Transition to alarm due to 2 samples outside threshold, most recent: 70.0"
-    assert found.reason == told
-    assert found.data == {
+    decision = decided((60.0, 70.0), "ok")
+    assert decision is not None
+    assert decision.state == "alarm"
+    expected = "Transition to alarm due to 2 samples outside threshold, most recent: 70.0"
+    assert decision.reason == expected
+    assert decision.data == {
         "type": "threshold",
         "disposition": "outside",
         "count": 2,
@@ -42,29 +44,29 @@ def test_values_beyond_the_threshold_raise_an_alarm() -> None:
     }
 
 
-def test_values_on_both_sides_decide_only_when_nothing_was_known() -> None:
+def test_mixed_values_decide_only_from_the_unknown_state() -> None:
     assert decided((60.0, 40.0), "alarm") is None
-    found = decided((60.0, 40.0))
-    assert found is not None
-    told = "Transition to ok due to 1 samples inside threshold, most recent: 40.0"
-    assert found.reason == told
+    decision = decided((60.0, 40.0))
+    assert decision is not None
+    expected = "Transition to ok due to 1 samples inside threshold, most recent: 40.0"
+    assert decision.reason == expected
 
 
-def test_a_state_that_stays_is_worth_a_word_only_when_it_is_to_be_repeated() -> None:
+def test_unchanged_state_is_reported_only_with_repeat_actions() -> None:
     assert decided((60.0, 70.0), "alarm") is None
-    found = decided((60.0, 70.0), "alarm", repeat=True)
-    assert found is not None
-    assert found.reason.startswith("Remaining as alarm due to 2 samples")
+    decision = decided((60.0, 70.0), "alarm", repeat=True)
+    assert decision is not None
+    assert decision.reason.startswith("Remaining as alarm due to 2 samples")
 
 
-def test_too_few_values_say_nothing() -> None:
-    found = decided((60.0,), "alarm")
-    assert found is not None
-    assert (found.state, found.reason) == (UNKNOWN, "2 datapoints are unknown")
-    assert found.data["disposition"] == "unknown"
-    found = decided((), "alarm", missing="resource a does not exists")
-    assert found is not None
-    assert found.reason == "resource a does not exists"
+def test_too_few_values_give_insufficient_data() -> None:
+    decision = decided((60.0,), "alarm")
+    assert decision is not None
+    assert (decision.state, decision.reason) == (UNKNOWN, "2 datapoints are unknown")
+    assert decision.data["disposition"] == "unknown"
+    decision = decided((), "alarm", missing="resource a does not exists")
+    assert decision is not None
+    assert decision.reason == "resource a does not exists"
 
 
 PART = threshold(type="gnocchi_resources_threshold")
@@ -89,15 +91,15 @@ def test_rules_are_combined(rule: dict[str, Any], values: Any, state: str) -> No
 
 
 def test_a_composite_alarm_names_the_rules_that_caused_it() -> None:
-    found = together({"or": [PART, {"and": [PART, PART]}]}, HIGH, LOW, HIGH, state="ok")
-    assert found.data["composition_form"] == "(rule1 or (rule2 and rule3))"
-    assert sorted(found.data["causative_rules"]) == ["rule1", "rule3"]
-    assert found.reason == (
+    decision = together({"or": [PART, {"and": [PART, PART]}]}, HIGH, LOW, HIGH, state="ok")
+    assert decision.data["composition_form"] == "(rule1 or (rule2 and rule3))"
+    assert sorted(decision.data["causative_rules"]) == ["rule1", "rule3"]
+    assert decision.reason == (
         "Composite rule alarm with composition form: (rule1 or (rule2 and rule3)) transition to "
         "alarm, due to rules: rule1, rule3 outside their threshold."
     )
 
 
-def test_a_rule_that_changes_sides_has_the_state_it_had() -> None:
-    """A value that has just gone up is not enough when the state was known."""
+def test_rule_with_mixed_values_keeps_the_previous_state() -> None:
+    """A value that has only just crossed the threshold does not change a known state."""
     assert together({"and": [PART, PART]}, HIGH, BOTH, state="ok").state == "ok"

@@ -1,4 +1,4 @@
-"""Alarms on events: what happens to the servers, volumes and other things of a project."""
+"""Tests of event alarms on a project's servers, volumes and other resources."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ EVENT = {
 
 
 def condition(field: str, value: str, op: str = "eq", kind: str = "") -> dict[str, Any]:
-    """One part of a query."""
+    """Return one condition of an event query."""
     return {"field": field, "op": op, "value": value, "type": kind}
 
 
@@ -61,25 +61,25 @@ def test_all_conditions_must_hold(kind: str, query: list[Any], *, expected: bool
     assert matches({"event_type": kind, "query": query}, EVENT) is expected
 
 
-def test_a_server_that_changes_its_state_raises_an_alarm(site: MeterSite) -> None:
-    """Of its own project, and only what was asked for."""
+def test_server_state_change_raises_an_event_alarm(site: MeterSite) -> None:
+    """Only matching alarms in the server's project are raised."""
     server = site.boot()
     query = [condition("traits.instance_id", server["id"]), condition("traits.state", "stopped")]
     rule = {"event_type": "compute.instance.up*", "query": query}
-    mine = site.make_alarm(on_event(event_rule=rule))
+    same_project = site.make_alarm(on_event(event_rule=rule))
     others = site.make_alarm(on_event(event_rule=rule), who="other")
     site.call("POST", f"/servers/{server['id']}/action", {"os-stop": None})
     site.settle()
     site.run(site.notices.run_until_idle())
-    shown = site.seen_alarm(mine)
-    assert shown["state"] == "alarm"
-    assert "event_type=compute.instance.update> hits the query" in shown["state_reason"]
+    alarm = site.seen_alarm(same_project)
+    assert alarm["state"] == "alarm"
+    assert "event_type=compute.instance.update> hits the query" in alarm["state_reason"]
     assert site.seen_alarm(others)["state"] == "insufficient data"
 
 
-def test_alarms_hear_of_a_server_behind_its_own_transaction(site: MeterSite) -> None:
-    """However many they are, they keep nobody waiting; and each hears of it once."""
-    several = [
+def test_event_alarms_are_evaluated_after_the_servers_transaction(site: MeterSite) -> None:
+    """The number of alarms does not delay the transaction, and each gets the event once."""
+    event_alarms = [
         site.make_alarm(on_event(name=str(number), repeat_actions=True)) for number in range(45)
     ]
     counted: list[int] = []
@@ -95,83 +95,88 @@ def test_alarms_hear_of_a_server_behind_its_own_transaction(site: MeterSite) -> 
         site.database.accounts.remove(count)
     assert set(counted) == {0}
     site.run(site.notices.run_until_idle())
-    assert {site.seen_alarm(one)["state"] for one in several} == {"alarm"}
+    assert {site.seen_alarm(alarm)["state"] for alarm in event_alarms} == {"alarm"}
 
 
-def test_alarms_that_cannot_hear_keep_no_server_from_its_work(
+def test_event_alarm_failure_does_not_fail_the_server_operation(
     site: MeterSite, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    async def fail(*given: object) -> None:
-        raise ValueError(given)
+    async def fail(*arguments: object) -> None:
+        raise ValueError(arguments)
 
     monkeypatch.setattr(events, "tell", fail)
     assert site.boot()["status"] == "ACTIVE"
 
 
-def heard(site: MeterSite, made: dict[str, Any]) -> bool:
-    """Whether an alarm has been raised since this was asked last."""
+def heard(site: MeterSite, alarm: dict[str, Any]) -> bool:
+    """Return True if an alarm was raised since the last call, and reset it."""
     site.settle()
     site.run(site.notices.run_until_idle())
-    is_raised: bool = site.seen_alarm(made)["state"] == "alarm"
-    site.alarming("PUT", f"/v2/alarms/{made['alarm_id']}/state", "ok")
+    is_raised: bool = site.seen_alarm(alarm)["state"] == "alarm"
+    site.alarming("PUT", f"/v2/alarms/{alarm['alarm_id']}/state", "ok")
     return is_raised
 
 
 def waiting(site: MeterSite, *types: str) -> dict[str, dict[str, Any]]:
-    """An alarm for each type."""
-    return {one: site.make_alarm(on_event(event_rule={"event_type": one})) for one in types}
+    """Create one alarm for each event type."""
+    return {
+        event_type: site.make_alarm(on_event(event_rule={"event_type": event_type}))
+        for event_type in types
+    }
 
 
-def raised(site: MeterSite, several: dict[str, dict[str, Any]]) -> list[str]:
-    """Types that have been heard of since this was asked last."""
-    return [name for name, made in several.items() if heard(site, made)]
+def raised(site: MeterSite, alarms_by_type: dict[str, dict[str, Any]]) -> list[str]:
+    """Return the event types whose alarms were raised since the last call."""
+    return [name for name, alarm in alarms_by_type.items() if heard(site, alarm)]
 
 
-def test_each_action_on_a_server_has_its_event(site: MeterSite) -> None:
+def test_each_server_action_emits_its_event(site: MeterSite) -> None:
     actions = {"os-stop": "power_off", "os-start": "power_on", "pause": "pause"}
     names = ("create", *actions.values(), "delete")
-    several = waiting(site, *(f"compute.instance.{name}.end" for name in names))
+    alarms_by_type = waiting(site, *(f"compute.instance.{name}.end" for name in names))
     path = f"/servers/{site.boot()['id']}"
-    assert raised(site, several) == ["compute.instance.create.end"]
+    assert raised(site, alarms_by_type) == ["compute.instance.create.end"]
     for action, name in actions.items():
         site.call("POST", f"{path}/action", {action: None})
-        assert raised(site, several) == [f"compute.instance.{name}.end"]
+        assert raised(site, alarms_by_type) == [f"compute.instance.{name}.end"]
     site.call("DELETE", path)
-    assert raised(site, several) == ["compute.instance.delete.end"]
+    assert raised(site, alarms_by_type) == ["compute.instance.delete.end"]
 
 
-def test_volumes_and_snapshots_have_events_also_when_they_are_gone(site: MeterSite) -> None:
-    several = waiting(site, "volume.create.end", "volume.resize.*", "snapshot.c*", "*.delete.end")
+def test_volumes_and_snapshots_emit_events_including_deletion(site: MeterSite) -> None:
+    alarms_by_type = waiting(
+        site, "volume.create.end", "volume.resize.*", "snapshot.c*", "*.delete.end"
+    )
     query = [condition("traits.size", "2", kind="integer"), condition("traits.display_name", "v")]
     gone = site.make_alarm(on_event(event_rule={"event_type": "volume.delete.*", "query": query}))
 
-    def ask(method: str, path: str, body: Any = None) -> Any:
+    def request(method: str, path: str, body: Any = None) -> Any:
         reply = site.call(method, f"/v3{path}", body, prefix="/volume")
         assert reply.status < 300, reply
         return reply.body
 
-    name = ask("POST", "/volumes", {"volume": {"size": 1, "name": "v"}})["volume"]["id"]
-    assert raised(site, several) == ["volume.create.end"]
-    ask("POST", f"/volumes/{name}/action", {"os-extend": {"new_size": 2}})
-    assert raised(site, several) == ["volume.resize.*"]
-    snapshot = ask("POST", "/snapshots", {"snapshot": {"volume_id": name}})["snapshot"]["id"]
-    assert raised(site, several) == ["snapshot.c*"]
-    ask("DELETE", f"/snapshots/{snapshot}")
-    assert (raised(site, several), heard(site, gone)) == (["*.delete.end"], False)
-    ask("DELETE", f"/volumes/{name}")
+    name = request("POST", "/volumes", {"volume": {"size": 1, "name": "v"}})["volume"]["id"]
+    assert raised(site, alarms_by_type) == ["volume.create.end"]
+    request("POST", f"/volumes/{name}/action", {"os-extend": {"new_size": 2}})
+    assert raised(site, alarms_by_type) == ["volume.resize.*"]
+    snapshot = request("POST", "/snapshots", {"snapshot": {"volume_id": name}})["snapshot"]["id"]
+    assert raised(site, alarms_by_type) == ["snapshot.c*"]
+    request("DELETE", f"/snapshots/{snapshot}")
+    assert (raised(site, alarms_by_type), heard(site, gone)) == (["*.delete.end"], False)
+    request("DELETE", f"/volumes/{name}")
     assert heard(site, gone)
 
 
-def test_every_trait_stands_in_the_row_of_its_thing() -> None:
+def test_every_trait_maps_to_a_column_of_its_resource() -> None:
     for name, kind in KINDS.items():
         columns = set(billable_resources.KINDS[name][0].c.keys())
-        assert {place.partition(".")[0] for place in kind.traits.values()} <= columns
+        assert {column_path.partition(".")[0] for column_path in kind.traits.values()} <= columns
 
 
-def test_what_is_taken_back_has_not_happened(site: MeterSite) -> None:
-    """Although the transaction around it is committed."""
-    (made,) = waiting(site, "floatingip.*").values()
-    row = {"id": "one", "project_id": made["project_id"]}
+def test_rolled_back_event_is_not_emitted(site: MeterSite) -> None:
+    """The event is dropped even though the enclosing transaction commits."""
+    (alarm,) = waiting(site, "floatingip.*").values()
+    row = {"id": "one", "project_id": alarm["project_id"]}
 
     async def work(*, fails: bool) -> None:
         async with site.database.together():
@@ -183,14 +188,14 @@ def test_what_is_taken_back_has_not_happened(site: MeterSite) -> None:
 
     for fails in (True, False):
         site.run(work(fails=fails))
-        assert heard(site, made) is not fails
+        assert heard(site, alarm) is not fails
 
 
-def test_events_that_this_cloud_has_not_are_refused_by_name(site: MeterSite) -> None:
-    given = on_event(event_rule={"event_type": "share.create.*"})
-    reply = site.alarming("POST", "/v2/alarms", given)
-    told = reply.body["error_message"]["faultstring"]
-    assert (reply.status, "share.create.*" in told, "volume.create.end" in told) == (
+def test_unsupported_event_type_is_rejected_with_a_reason(site: MeterSite) -> None:
+    definition = on_event(event_rule={"event_type": "share.create.*"})
+    reply = site.alarming("POST", "/v2/alarms", definition)
+    message = reply.body["error_message"]["faultstring"]
+    assert (reply.status, "share.create.*" in message, "volume.create.end" in message) == (
         400,
         True,
         True,
@@ -205,19 +210,19 @@ def test_events_that_this_cloud_has_not_are_refused_by_name(site: MeterSite) -> 
         ({"event_type": "volume.*", "query": [condition("traits.vcpus", "1")]}, "no traits.vcpus"),
     ],
 )
-def test_an_alarm_that_waits_in_vain_says_so(
+def test_alarm_that_can_never_match_reports_it_in_its_reason(
     site: MeterSite, rule: dict[str, Any], reason: str
 ) -> None:
-    """Until it is mended, and again when it is spoilt."""
-    made = site.make_alarm(on_event(event_rule=rule))
-    path = f"/v2/alarms/{made['alarm_id']}"
+    """The reason is cleared when the rule is fixed, and returns if the rule breaks again."""
+    alarm = site.make_alarm(on_event(event_rule=rule))
+    path = f"/v2/alarms/{alarm['alarm_id']}"
 
     def after_a_look() -> str:
         site.env.advance(60)
         site.run(Evaluator(site.meterd).look())
         return str(site.alarming("GET", path).body["state_reason"])
 
-    assert made["state_reason"] == "Not evaluated yet"
+    assert alarm["state_reason"] == "Not evaluated yet"
     assert after_a_look().endswith(reason)
     assert site.alarming("PUT", path, on_event()).body["state_reason"] == "Not evaluated yet"
     assert after_a_look() == "Not evaluated yet"
@@ -227,47 +232,48 @@ def test_an_alarm_that_waits_in_vain_says_so(
     assert site.run(Evaluator(site.meterd).look()) == 0
 
 
-def test_an_alarm_on_a_pool_says_that_there_is_none(site: MeterSite) -> None:
-    """As Aodh does where no Octavia is."""
+def test_load_balancer_alarm_reports_that_the_pool_is_missing(site: MeterSite) -> None:
+    """Aodh behaves the same way without Octavia."""
     kind, rule = "loadbalancer_member_health", {"stack_id": "s", "autoscaling_group_id": "g"}
-    given = {"name": "a", "type": kind, f"{kind}_rule": rule}
-    assert site.alarming("POST", "/v2/alarms", given).status == 400
-    made = site.make_alarm(given | {f"{kind}_rule": rule | {"pool_id": "p"}})
+    definition = {"name": "a", "type": kind, f"{kind}_rule": rule}
+    assert site.alarming("POST", "/v2/alarms", definition).status == 400
+    alarm = site.make_alarm(definition | {f"{kind}_rule": rule | {"pool_id": "p"}})
     site.look_at_alarms()
-    seen = site.seen_alarm(made)
-    assert seen["state"] == "insufficient data"
-    assert seen["state_reason"].endswith("no load balancers, and so no pool p")
+    evaluated = site.seen_alarm(alarm)
+    assert evaluated["state"] == "insufficient data"
+    assert evaluated["state_reason"].endswith("no load balancers, and so no pool p")
 
 
 SERVER = "compute.instance."
 
 
 class Listener:
-    """A cloud of its own, with an alarm whose webhook is told every event of a project."""
+    """A separate cloud with an alarm whose webhook receives every event of a project."""
 
     def __init__(self, site: MeterSite, webhook: Webhook) -> None:
         self.site, self.webhook = site, webhook
         self.alarm = site.make_alarm(on_event(repeat_actions=True, alarm_actions=[webhook.url]))
 
     def ask(self, method: str, path: str, body: Any = None, **options: Any) -> Any:
-        """A request that is granted; `path` begins with its service."""
+        """Send a request that must succeed. `path` starts with the service prefix."""
         prefix, _, rest = path[1:].partition("/")
         reply = self.site.call(method, f"/{rest}", body, prefix=f"/{prefix}", **options)
         assert reply.status < 300, reply
         return reply.body
 
     def events(self) -> list[tuple[str, dict[str, Any]]]:
-        """Types and traits of those since this was asked last."""
+        """Return the type and traits of each event since the last call."""
         self.site.settle()
         self.site.run(self.site.notices.run_until_idle())
-        found = [told["reason_data"]["event"] for _, told in self.webhook.told]
+        received = [payload["reason_data"]["event"] for _, payload in self.webhook.told]
         self.webhook.told.clear()
         return [
-            (one["event_type"], {name: value for name, _, value in one["traits"]}) for one in found
+            (event["event_type"], {name: value for name, _, value in event["traits"]})
+            for event in received
         ]
 
     def types(self, prefix: str = "") -> list[str]:
-        """What follows a prefix in their types, but for the `update` that comes with most."""
+        """Return the new event types with `prefix` stripped, omitting the common `update`."""
         names = (name.removeprefix(prefix) for name, _ in self.events() if name.startswith(prefix))
         return sorted(name for name in names if name != "update")
 
@@ -281,13 +287,13 @@ def listener(tmp_path: Path) -> Iterator[Listener]:
         yield Listener(site, webhook)
 
 
-def test_all_that_is_done_with_a_server_is_told(listener: Listener) -> None:
+def test_every_server_action_emits_an_end_event(listener: Listener) -> None:
     site = listener.site
     name = site.boot()["id"]
     assert listener.types(SERVER) == ["create.end"]
     steps: list[tuple[str, Any, str]] = [
         ("reboot", {"type": "HARD"}, "reboot"),
-        *((one, None, one) for one in ("pause", "unpause", "suspend", "resume")),
+        *((verb, None, verb) for verb in ("pause", "unpause", "suspend", "resume")),
         ("rescue", {}, "rescue"),
         ("unrescue", None, "unrescue"),
         ("resize", {"flavorRef": "2"}, "resize"),
@@ -296,15 +302,15 @@ def test_all_that_is_done_with_a_server_is_told(listener: Listener) -> None:
         ("confirmResize", None, "resize.confirm"),
         ("rebuild", {"imageRef": IMAGE}, "rebuild"),
         ("createImage", {"name": "copy"}, "snapshot"),
-        *((one, None, one) for one in ("shelve", "unshelve")),
+        *((verb, None, verb) for verb in ("shelve", "unshelve")),
         ("forceDelete", None, "delete"),
     ]
-    for action, body, told in steps:
+    for action, body, event_name in steps:
         assert site.act(name, action, body, who="demo:admin").status < 300, action
-        assert listener.types(SERVER) == [f"{told}.end"], action
+        assert listener.types(SERVER) == [f"{event_name}.end"], action
 
 
-def test_a_volume_that_comes_to_a_server_and_leaves_it_is_told(listener: Listener) -> None:
+def test_volume_attach_and_detach_emit_events(listener: Listener) -> None:
     path = f"/compute/v2.1/servers/{listener.site.boot()['id']}/os-volume_attachments"
     name = listener.ask("POST", "/volume/v3/volumes", {"volume": {"size": 1}})["volume"]["id"]
     listener.events()
@@ -314,8 +320,8 @@ def test_a_volume_that_comes_to_a_server_and_leaves_it_is_told(listener: Listene
     assert listener.types(SERVER) == ["volume.detach"]
 
 
-def test_a_server_that_finds_no_host_tells_its_state(listener: Listener) -> None:
-    listener.site.env.advance(600)  # all hosts are silent
+def test_server_without_a_host_emits_error_events(listener: Listener) -> None:
+    listener.site.env.advance(600)  # Let the heartbeats of all hosts expire.
     listener.site.begin()
     states = {name: traits["state"] for name, traits in listener.events()}
     assert states == {f"{SERVER}update": "error", f"{SERVER}create.error": "error"}
@@ -330,7 +336,7 @@ def test_a_server_that_finds_no_host_tells_its_state(listener: Listener) -> None
         ("evacuate", {}, "rebuild"),
     ],
 )
-def test_what_fails_is_told_by_the_name_that_its_end_would_have(
+def test_failed_action_emits_the_matching_error_event(
     listener: Listener, action: str, body: Any, told: str
 ) -> None:
     site = listener.site
@@ -348,9 +354,9 @@ def test_what_fails_is_told_by_the_name_that_its_end_would_have(
     assert listener.types(SERVER) == [f"{told}.error"]
 
 
-def test_an_image_is_activated_once_wherever_its_bytes_come_from(listener: Listener) -> None:
-    given = {"disk_format": "raw", "container_format": "bare"}
-    path = f"/image/v2/images/{listener.ask('POST', '/image/v2/images', given)['id']}"
+def test_image_emits_one_activate_event_for_any_data_source(listener: Listener) -> None:
+    image_body = {"disk_format": "raw", "container_format": "bare"}
+    path = f"/image/v2/images/{listener.ask('POST', '/image/v2/images', image_body)['id']}"
     assert listener.types("image.") == ["create"]
     listener.ask("PUT", f"{path}/file", raw=b"1", content_type="application/octet-stream")
     assert listener.types("image.") == ["activate"]
@@ -367,12 +373,12 @@ def test_an_image_is_activated_once_wherever_its_bytes_come_from(listener: Liste
     assert listener.types("image.") == ["activate", "create"]
 
 
-def test_volumes_and_snapshots_are_told_by_whatever_way_they_come_and_go(
+def test_restore_manage_and_unmanage_emit_create_and_delete_events(
     listener: Listener,
 ) -> None:
     def post(path: str, body: Any) -> Any:
-        made = listener.ask("POST", f"/volume/v3{path}", body, who="demo:admin")
-        return made and next(iter(made.values()))
+        response = listener.ask("POST", f"/volume/v3{path}", body, who="demo:admin")
+        return response and next(iter(response.values()))
 
     name = post("/volumes", {"volume": {"size": 1}})["id"]
     listener.events()
@@ -386,8 +392,8 @@ def test_volumes_and_snapshots_are_told_by_whatever_way_they_come_and_go(
     assert listener.types() == []
     post(f"/snapshots/{pin}/action", {"os-unmanage": {}})
     assert listener.types() == ["snapshot.delete.end"]
-    given = {"volume_id": name, "ref": {"source-name": f"snapshot-{pin}"}}
-    pin = post("/os-snapshot-manage", {"snapshot": given})["id"]
+    snapshot_body = {"volume_id": name, "ref": {"source-name": f"snapshot-{pin}"}}
+    pin = post("/os-snapshot-manage", {"snapshot": snapshot_body})["id"]
     assert listener.types() == ["snapshot.create.end"]
     listener.ask("DELETE", f"/volume/v3/snapshots/{pin}")
     listener.events()
@@ -397,36 +403,36 @@ def test_volumes_and_snapshots_are_told_by_whatever_way_they_come_and_go(
     assert listener.types() == ["volume.create.end"]
 
 
-def test_floating_addresses_are_told(listener: Listener) -> None:
+def test_floating_ips_emit_events(listener: Listener) -> None:
     outside = {"network": {"name": "outside", "router:external": True}}
     network = listener.ask("POST", "/network/v2.0/networks", outside, who="admin")["network"]["id"]
     subnet = {"network_id": network, "ip_version": 4, "cidr": "203.0.113.0/24"}
     listener.ask("POST", "/network/v2.0/subnets", {"subnet": subnet}, who="admin")
     path = "/network/v2.0/floatingips"
-    made = listener.ask("POST", path, {"floatingip": {"floating_network_id": network}})
+    created = listener.ask("POST", path, {"floatingip": {"floating_network_id": network}})
     assert listener.types() == ["floatingip.create.end"]
-    listener.ask("DELETE", f"{path}/{made['floatingip']['id']}")
+    listener.ask("DELETE", f"{path}/{created['floatingip']['id']}")
     assert listener.types() == ["floatingip.delete.end"]
 
 
 def losses(listener: Listener) -> list[str]:
-    """The addresses that have missed something, as the alarm's history has them."""
+    """Return the action URLs that the alarm's history records as failed."""
     history = listener.ask("GET", f"/alarming/v2/alarms/{listener.alarm['alarm_id']}/history")
-    failed = (one for one in history if one["type"] == "action failed")
-    return [json.loads(one["detail"])["action"] for one in failed]
+    failed = (change for change in history if change["type"] == "action failed")
+    return [json.loads(failure["detail"])["action"] for failure in failed]
 
 
-def test_an_alarm_that_repeats_tells_each_event(listener: Listener) -> None:
-    """Also those that come while another is being told."""
+def test_repeating_alarm_notifies_for_every_event(listener: Listener) -> None:
+    """This includes events that arrive during another notification."""
     names = [listener.ask("POST", "/image/v2/images", {})["id"] for _ in range(5)]
     assert sorted(traits["resource_id"] for _, traits in listener.events()) == sorted(names)
     assert losses(listener) == []
 
 
-def test_a_storm_of_events_is_bounded_and_its_loss_stands_in_the_history(
+def test_event_storm_is_bounded_and_the_loss_is_recorded(
     listener: Listener,
 ) -> None:
-    """Once for each minute, so a later storm stands there as well."""
+    """The loss is recorded once per minute, so a later storm also appears in the history."""
     site = listener.site
 
     async def storm() -> None:

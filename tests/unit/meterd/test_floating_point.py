@@ -1,4 +1,7 @@
-"""PromQL returns Prometheus's results for constant, huge, cancelling and non-finite values."""
+"""Tests that PromQL matches Prometheus on constant, huge and non-finite values.
+
+The cases also include terms that cancel.
+"""
 
 from __future__ import annotations
 

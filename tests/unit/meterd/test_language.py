@@ -1,4 +1,4 @@
-"""What clients write in one line: times, spans, filters and operations."""
+"""Tests of the parsers for timestamps, timespans, filters and operations."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ NOW_NS = 1_600_000_000 * SECOND_NS
         *(("-5 minutes", 1_600_000_000 - 300), ("1 hour", 1_600_003_600)),
     ],
 )
-def test_instants(given: Any, seconds: float) -> None:
+def test_timestamps_are_parsed(given: Any, seconds: float) -> None:
     assert instant_ns(given, NOW_NS) == int(seconds * SECOND_NS)
 
 
@@ -32,7 +32,7 @@ def test_instants(given: Any, seconds: float) -> None:
     "given",
     [None, True, [], "", "soon", "nan", "1e99", -1, "1915-01-01", "2015-13-01", "2151-01-01"],
 )
-def test_what_is_no_instant(given: Any) -> None:
+def test_invalid_timestamps_are_rejected(given: Any) -> None:
     with pytest.raises(ValueError, match=r"\w+"):
         instant_ns(given, NOW_NS)
 
@@ -50,17 +50,17 @@ def test_what_is_no_instant(given: Any) -> None:
         *(("0:05:00", 300), ("2:30", 150), ("30 days, 1:00:00", 2_595_600)),
     ],
 )
-def test_spans(given: Any, seconds: float) -> None:
+def test_timespans_are_parsed(given: Any, seconds: float) -> None:
     assert span_ns(given) == int(seconds * SECOND_NS)
 
 
 @pytest.mark.parametrize("given", [0, -1, "", "5 shenanigans", "1h x", "9" * 99, None, "inf"])
-def test_what_is_no_span(given: Any) -> None:
+def test_invalid_timespans_are_rejected(given: Any) -> None:
     with pytest.raises(ValueError, match=r"\w+"):
         span_ns(given)
 
 
-def test_times_are_told_as_gnocchi_tells_them() -> None:
+def test_times_are_formatted_as_in_gnocchi() -> None:
     assert instant_text(1388714522_000_000) == "2014-01-03T02:02:02+00:00"
     assert span_text(2_592_300 * SECOND_NS) == "30 days, 0:05:00"
 
@@ -80,7 +80,7 @@ def test_times_are_told_as_gnocchi_tells_them() -> None:
         ),
     ],
 )
-def test_filters(line: str, tree: Any) -> None:
+def test_filters_are_parsed(line: str, tree: Any) -> None:
     assert tree_of(line) == tree
 
 
@@ -88,17 +88,17 @@ def test_filters(line: str, tree: Any) -> None:
     "line",
     ["", "a", "a =", "= 1", "a == 1", "a=1 and", "(a=1", "a=1)", "a in [1", "a = 'x", "(" * 99],
 )
-def test_what_is_no_filter(line: str) -> None:
+def test_invalid_filters_are_rejected(line: str) -> None:
     with pytest.raises(Refused, match="Invalid filter"):
         tree_of(line)
 
 
-def test_operations_as_text_are_nested_lists() -> None:
+def test_operation_strings_are_parsed_into_nested_lists() -> None:
     text = "(+ 1 (metric ('cpu util' mean) (b max)))"
     assert lists_of(text) == ["+", "1", ["metric", ["cpu util", "mean"], ["b", "max"]]]
 
 
-def test_two_of_three_make_a_span() -> None:
+def test_two_of_granularity_points_and_timespan_define_a_span() -> None:
     assert span_of({"granularity": 60, "timespan": 3600}) == (60, 60)
     assert span_of({"points": 60, "timespan": 3600}) == (60, 60)
     assert span_of({"granularity": 60}).timespan is None
@@ -106,6 +106,6 @@ def test_two_of_three_make_a_span() -> None:
         span_of({"granularity": 60, "points": 2, "timespan": 3600})
 
 
-def test_methods_can_be_added_to_the_default_ones_and_taken_away() -> None:
+def test_default_aggregation_methods_can_be_added_to_and_removed() -> None:
     assert methods_of(["+median", "-mean"]) == ["count", "max", "median", "min", "std", "sum"]
     assert len(methods_of(["*", "-rate:mean"])) == 215

@@ -1,4 +1,4 @@
-"""Metrics and their measures, one by one and in batches."""
+"""Tests of metrics and their measures, individually and in batches."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ FOUR = [{"timestamp": f"2020-01-01T00:0{number}:30", "value": number} for number
 
 @pytest.fixture(autouse=True)
 def policy(metric: GnocchiSite) -> None:
-    """What all metrics here have."""
+    """Create the archive policy that all metrics in this module use."""
     assert metric.ask("POST", "/archive_policy", MINUTE, who="root").status == 201
 
 
@@ -30,18 +30,18 @@ def measure(metric: GnocchiSite, name: str, measures: Any = FOUR, who: str = "an
 
 
 def values(metric: GnocchiSite, name: str, query: str = "") -> list[float]:
-    return [one[2] for one in metric.ask("GET", f"/metric/{name}/measures{query}").body]
+    return [point[2] for point in metric.ask("GET", f"/metric/{name}/measures{query}").body]
 
 
-def test_measures_can_be_read_as_soon_as_they_are_taken(metric: GnocchiSite) -> None:
+def test_measures_are_readable_immediately_after_writing(metric: GnocchiSite) -> None:
     name = make(metric)
     assert measure(metric, name) == 202
-    found = metric.ask("GET", f"/metric/{name}/measures").body
-    assert found[0] == ["2020-01-01T00:01:00+00:00", 60.0, 1.0]
-    assert [one[2] for one in found] == [1, 2, 3]
+    points = metric.ask("GET", f"/metric/{name}/measures").body
+    assert points[0] == ["2020-01-01T00:01:00+00:00", 60.0, 1.0]
+    assert [point[2] for point in points] == [1, 2, 3]
 
 
-def test_a_longer_policy_shows_what_was_hidden(metric: GnocchiSite) -> None:
+def test_extending_a_policy_reveals_older_points(metric: GnocchiSite) -> None:
     name = make(metric)
     measure(metric, name)
     longer = {"definition": [{"granularity": 60, "points": 9}]}
@@ -49,14 +49,14 @@ def test_a_longer_policy_shows_what_was_hidden(metric: GnocchiSite) -> None:
     assert values(metric, name) == [0, 1, 2, 3]
 
 
-def test_sending_measures_again_changes_nothing(metric: GnocchiSite) -> None:
+def test_resending_measures_is_idempotent(metric: GnocchiSite) -> None:
     name = make(metric)
     measure(metric, name)
     measure(metric, name)
     assert values(metric, name, "?aggregation=count") == [1, 1, 1]
 
 
-def test_strangers_neither_read_nor_write_nor_see(metric: GnocchiSite) -> None:
+def test_other_projects_cannot_read_write_or_list_a_metric(metric: GnocchiSite) -> None:
     name = make(metric)
     assert measure(metric, name, who="eve") == 403
     assert metric.ask("GET", f"/metric/{name}/measures", who="eve").status == 403
@@ -67,34 +67,34 @@ def test_strangers_neither_read_nor_write_nor_see(metric: GnocchiSite) -> None:
     assert (batch.status, metric.ask("POST", "/aggregates", tree, who="eve").status) == (403, 403)
 
 
-def test_the_owner_of_a_resource_reads_its_metrics(metric: GnocchiSite) -> None:
-    made = {"id": "x", "project_id": "of-bob", "metrics": {"cpu": {}}}
-    made = metric.ask("POST", "/resource/generic", made, who="root").body
-    name = made["metrics"]["cpu"]
-    assert [one["id"] for one in metric.ask("GET", "/metric", who="bob").body] == [name]
+def test_resource_owner_can_read_its_metrics(metric: GnocchiSite) -> None:
+    resource = {"id": "x", "project_id": "of-bob", "metrics": {"cpu": {}}}
+    resource = metric.ask("POST", "/resource/generic", resource, who="root").body
+    name = resource["metrics"]["cpu"]
+    assert [listed["id"] for listed in metric.ask("GET", "/metric", who="bob").body] == [name]
     assert metric.ask("GET", f"/metric/{name}/measures", who="bob").status == 200
     assert measure(metric, name, who="bob") == 403
 
 
-def test_a_removed_metric_leaves_no_points(metric: GnocchiSite) -> None:
+def test_deleting_a_metric_deletes_its_points(metric: GnocchiSite) -> None:
     name = make(metric)
     measure(metric, name)
     assert metric.ask("DELETE", f"/metric/{name}").status == 204
     assert metric.run(metric.points.metric_ids()) == []
 
 
-def test_points_that_a_crash_has_left_are_swept(metric: GnocchiSite) -> None:
-    kept, lost = make(metric), make(metric)
-    for name in (kept, lost):
+def test_points_orphaned_by_a_crash_are_swept(metric: GnocchiSite) -> None:
+    live, lost = make(metric), make(metric)
+    for name in (live, lost):
         measure(metric, name)
     table = metric.points._series
     metric.ask("DELETE", f"/metric/{lost}")
-    table[lost] = table[kept]  # as if the process had ended after the row was gone
+    table[lost] = table[live]  # Simulate a crash after the metric's row was deleted.
     assert metric.run(sweep(metric.service)) == 1
-    assert metric.run(metric.points.metric_ids()) == [kept]
+    assert metric.run(metric.points.metric_ids()) == [live]
 
 
-def test_a_batch_makes_metrics_that_are_missing(metric: GnocchiSite) -> None:
+def test_batch_creates_missing_metrics_on_request(metric: GnocchiSite) -> None:
     metric.ask("POST", "/resource/generic", {"id": "x"})
     body = {"x": {"cpu": {"archive_policy_name": "minute", "measures": FOUR}}}
     path = "/batch/resources/metrics/measures"
@@ -103,18 +103,19 @@ def test_a_batch_makes_metrics_that_are_missing(metric: GnocchiSite) -> None:
     assert len(metric.ask("GET", "/resource/generic/x/metric/cpu/measures").body) == 3
 
 
-def test_nobody_gives_metrics_to_a_strangers_resource(metric: GnocchiSite) -> None:
-    made = metric.ask("POST", "/resource/generic", {"id": "x"}).body["id"]
+def test_metrics_cannot_be_added_to_another_projects_resource(metric: GnocchiSite) -> None:
+    resource_id = metric.ask("POST", "/resource/generic", {"id": "x"}).body["id"]
     path = "/batch/resources/metrics/measures?create_metrics=true"
-    assert metric.ask("POST", path, {made: {"cpu": FOUR}}, who="eve").status == 403
+    assert metric.ask("POST", path, {resource_id: {"cpu": FOUR}}, who="eve").status == 403
     assert (
-        metric.ask("POST", f"/resource/generic/{made}/metric", {"a": {}}, who="eve").status == 403
+        metric.ask("POST", f"/resource/generic/{resource_id}/metric", {"a": {}}, who="eve").status
+        == 403
     )
-    theirs = {"name": "cpu", "resource_id": made}
-    assert metric.ask("POST", "/metric", theirs, who="eve").status == 403
+    metric_body = {"name": "cpu", "resource_id": resource_id}
+    assert metric.ask("POST", "/metric", metric_body, who="eve").status == 403
 
 
-def test_nobody_takes_a_strangers_metric_into_his_resource(metric: GnocchiSite) -> None:
+def test_another_projects_metric_cannot_be_attached_to_a_resource(metric: GnocchiSite) -> None:
     body = {"id": "x", "metrics": {"cpu": make(metric)}}
     assert metric.ask("POST", "/resource/generic", body, who="eve").status == 400
 
@@ -132,36 +133,36 @@ def test_nobody_takes_a_strangers_metric_into_his_resource(metric: GnocchiSite) 
         [[1, 1]],
     ],
 )
-def test_what_is_no_measure_is_refused(metric: GnocchiSite, measures: Any) -> None:
+def test_invalid_measures_are_rejected(metric: GnocchiSite, measures: Any) -> None:
     assert measure(metric, make(metric), measures) == 400
 
 
-def test_a_policy_in_use_stays(metric: GnocchiSite) -> None:
+def test_archive_policy_in_use_cannot_be_deleted(metric: GnocchiSite) -> None:
     name = make(metric)
     assert metric.ask("DELETE", "/archive_policy/minute", who="root").status == 400
     metric.ask("DELETE", f"/metric/{name}")
     assert metric.ask("DELETE", "/archive_policy/minute", who="root").status == 204
 
 
-def test_refusals_are_pages_for_who_wants_pages(metric: GnocchiSite) -> None:
-    made = {"name": "<b>"}
-    page = metric.ask("POST", "/archive_policy_rule", made, who="root", accept="text/html")
+def test_errors_are_html_for_clients_that_accept_html(metric: GnocchiSite) -> None:
+    rule_body = {"name": "<b>"}
+    page = metric.ask("POST", "/archive_policy_rule", rule_body, who="root", accept="text/html")
     assert page.headers["content-type"].startswith("text/html")
     gone = metric.ask("GET", "/archive_policy/%3Cb%3E", accept="*/*")
     assert b"Archive policy &lt;b&gt; does not exist" in gone.raw
 
 
-def test_measures_of_one_metric_come_under_one_name(metric: GnocchiSite) -> None:
-    """Two ways of writing an id would be two lists, of which one was lost."""
+def test_batch_with_two_spellings_of_a_metric_id_is_rejected(metric: GnocchiSite) -> None:
+    """Two spellings of one ID would give two lists, and one of them would be lost."""
     name = make(metric)
     body = {name: FOUR, name.upper(): FOUR}
     assert metric.ask("POST", "/batch/metrics/measures", body).status == 400
 
 
-def test_a_search_has_as_many_conditions_as_databases_take(metric: GnocchiSite) -> None:
+def test_search_conditions_are_limited_to_the_database_maximum(metric: GnocchiSite) -> None:
     def search(count: int) -> int:
-        several = [{"=": {"user_id": str(number)}} for number in range(count)]
-        return metric.ask("POST", "/search/resource/generic", {"or": several}).status
+        conditions = [{"=": {"user_id": str(number)}} for number in range(count)]
+        return metric.ask("POST", "/search/resource/generic", {"or": conditions}).status
 
     assert search(890) == 200
     assert search(1100) == 400

@@ -1,4 +1,4 @@
-"""What alarms do when their state changes: everybody is told at least once, and nobody inside who is not to be."""
+"""Tests of alarm notifications: at-least-once delivery and blocked internal targets."""
 
 from __future__ import annotations
 
@@ -25,33 +25,33 @@ HIGH, LOW = (60, 70), (10, 20)
 
 @pytest.fixture
 def webhook(site: MeterSite) -> Iterator[Webhook]:
-    """Somebody who wants to be told."""
-    made = Webhook(site.loop)
-    yield made
-    made.close()
+    """A webhook server that records the notifications it receives."""
+    server = Webhook(site.loop)
+    yield server
+    server.close()
 
 
-def failures(site: MeterSite, made: dict[str, Any]) -> list[Any]:
-    """What the history of an alarm says of actions that failed."""
-    history = site.alarming("GET", f"/v2/alarms/{made['alarm_id']}/history").body
-    return [json.loads(one["detail"]) for one in history if one["type"] == "action failed"]
+def failures(site: MeterSite, alarm: dict[str, Any]) -> list[Any]:
+    """Return the failed actions recorded in an alarm's history."""
+    history = site.alarming("GET", f"/v2/alarms/{alarm['alarm_id']}/history").body
+    return [json.loads(change["detail"]) for change in history if change["type"] == "action failed"]
 
 
-def test_a_webhook_hears_of_a_change(
+def test_webhook_is_notified_of_a_state_change(
     site: MeterSite, metrics: WatchedMetrics, webhook: Webhook
 ) -> None:
-    """Once, with the words that Aodh has."""
+    """The notification is sent once, with Aodh's payload."""
     url = f"{webhook.url}/up?a=b"
-    made = site.make_alarm(on_metrics(alarm_actions=[url], severity="critical"))
+    alarm = site.make_alarm(on_metrics(alarm_actions=[url], severity="critical"))
     metrics.values = HIGH
     site.look_at_alarms()
     site.look_at_alarms()
-    ((path, told),) = webhook.told
+    ((path, payload),) = webhook.told
     reason = "Transition to alarm due to 2 samples outside threshold, most recent: 70.0"
     data = {"type": "threshold", "disposition": "outside", "count": 2, "most_recent": 70.0}
     assert path == "/up?a=b"
-    assert told == {
-        "alarm_id": made["alarm_id"],
+    assert payload == {
+        "alarm_id": alarm["alarm_id"],
         "alarm_name": "busy",
         "severity": "critical",
         "previous": "insufficient data",
@@ -61,17 +61,21 @@ def test_a_webhook_hears_of_a_change(
     }
 
 
-def test_an_alarm_that_repeats_is_told_each_minute(
+def test_repeating_alarm_notifies_every_minute(
     site: MeterSite, metrics: WatchedMetrics, webhook: Webhook
 ) -> None:
     site.make_alarm(on_metrics(alarm_actions=[webhook.url], repeat_actions=True))
     metrics.values = HIGH
     for _ in range(3):
         site.look_at_alarms()
-    assert [told["previous"] for _, told in webhook.told] == ["insufficient data", "alarm", "alarm"]
+    assert [payload["previous"] for _, payload in webhook.told] == [
+        "insufficient data",
+        "alarm",
+        "alarm",
+    ]
 
 
-def test_who_does_not_answer_is_told_again_and_the_others_are_not(
+def test_only_the_failed_webhook_is_retried(
     site: MeterSite, metrics: WatchedMetrics, webhook: Webhook
 ) -> None:
     urls = [f"{webhook.url}/a", f"{webhook.url}/b"]
@@ -82,25 +86,25 @@ def test_who_does_not_answer_is_told_again_and_the_others_are_not(
     assert [path for path, _ in webhook.told] == ["/a", "/b", "/a"]
 
 
-def test_what_cannot_be_said_is_given_up_in_the_end(
+def test_undeliverable_notification_is_eventually_abandoned(
     site: MeterSite, metrics: WatchedMetrics, webhook: Webhook
 ) -> None:
-    """A state that goes on is not announced again and again meanwhile."""
-    made = site.make_alarm(on_metrics(alarm_actions=[webhook.url], repeat_actions=True))
+    """No repeat notifications are queued while the first one is being retried."""
+    alarm = site.make_alarm(on_metrics(alarm_actions=[webhook.url], repeat_actions=True))
     metrics.values, webhook.statuses = HIGH, [503] * 100
     for _ in range(5):
         site.look_at_alarms()
-    assert {told["previous"] for _, told in webhook.told} == {"insufficient data"}
+    assert {payload["previous"] for _, payload in webhook.told} == {"insufficient data"}
     for _ in range(10):
         site.look_at_alarms()
     assert webhook.told[-1][1]["previous"] == "alarm"
-    assert [one["action"] for one in failures(site, made)] == [webhook.url]
+    assert [failure["action"] for failure in failures(site, alarm)] == [webhook.url]
 
 
-def test_changes_are_told_in_their_order(
+def test_notifications_are_delivered_in_order(
     site: MeterSite, metrics: WatchedMetrics, webhook: Webhook
 ) -> None:
-    """The next one waits until the one before has been heard."""
+    """Each notification waits until the previous one has been delivered."""
     urls = [webhook.url]
     site.make_alarm(on_metrics(alarm_actions=urls, ok_actions=urls))
     webhook.statuses = [503]
@@ -108,64 +112,67 @@ def test_changes_are_told_in_their_order(
         metrics.values = values
         site.look_at_alarms()
     site.look_at_alarms()
-    assert [told["current"] for _, told in webhook.told] == ["alarm", "alarm", "ok"]
+    assert [payload["current"] for _, payload in webhook.told] == ["alarm", "alarm", "ok"]
 
 
-def test_nobody_is_redirected_into_the_cloud(
+def test_webhook_redirects_are_not_followed(
     site: MeterSite, metrics: WatchedMetrics, webhook: Webhook
 ) -> None:
-    """A redirect is an answer like any other: it is not followed, and not asked for again."""
-    made = site.make_alarm(on_metrics(alarm_actions=[webhook.url]))
+    """A redirect counts as a final response, so it is neither followed nor retried."""
+    alarm = site.make_alarm(on_metrics(alarm_actions=[webhook.url]))
     metrics.values, webhook.statuses = HIGH, [302]
     site.look_at_alarms()
     site.look_at_alarms()
     assert len(webhook.told) == 1
-    assert failures(site, made) == [{"action": webhook.url, "reason": "the answer is 302"}]
+    assert failures(site, alarm) == [{"action": webhook.url, "reason": "the answer is 302"}]
 
 
-def test_a_name_that_leads_inside_is_not_asked(
+def test_host_name_resolving_to_a_private_address_is_blocked(
     site: MeterSite,
     metrics: WatchedMetrics,
     monkeypatch: pytest.MonkeyPatch,
     caplog: pytest.LogCaptureFixture,
 ) -> None:
-    """Addresses are judged when they are connected to, whatever the name was when the alarm was made."""
+    """Addresses are checked at connection time, not only when the alarm is created."""
 
     async def getaddrinfo(host: str, port: int, **_: object) -> list[tuple[object, ...]]:
         del host
         return [(2, 1, 6, "", ("10.0.0.1", port))]
 
-    made = site.make_alarm(on_metrics(alarm_actions=["http://no.where/"]))
+    alarm = site.make_alarm(on_metrics(alarm_actions=["http://no.where/"]))
     monkeypatch.setattr(site.loop, "getaddrinfo", getaddrinfo, raising=False)
     metrics.values = HIGH
     with caplog.at_level(logging.WARNING):
         site.look_at_alarms()
     assert "10.0.0.1 is not public" in caplog.text
-    assert failures(site, made) == [{"action": "http://no.where/", "reason": NOT_ALLOWED}]
+    assert failures(site, alarm) == [{"action": "http://no.where/", "reason": NOT_ALLOWED}]
 
 
-def test_operators_allow_networks_while_the_cloud_runs(
+def test_webhook_allow_list_changes_apply_without_a_restart(
     site: MeterSite, metrics: WatchedMetrics, webhook: Webhook
 ) -> None:
-    """And forbid them again, which the owner of an alarm that repeats is told once."""
-    given = on_metrics(alarm_actions=[webhook.url], repeat_actions=True)
+    """After a network is forbidden again, a repeating alarm records one failure."""
+    definition = on_metrics(alarm_actions=[webhook.url], repeat_actions=True)
     site.choose("")
-    assert site.alarming("POST", "/v2/alarms", given).status == 400
+    assert site.alarming("POST", "/v2/alarms", definition).status == 400
     site.choose("webhooks: {allow: [127.0.0.0/8]}")
-    made = site.make_alarm(given)
+    alarm = site.make_alarm(definition)
     metrics.values = HIGH
     site.look_at_alarms()
-    assert (len(webhook.told), failures(site, made)) == (1, [])
+    assert (len(webhook.told), failures(site, alarm)) == (1, [])
     site.choose("webhooks: {allow: [10.0.0.0/8]}")
     for _ in range(3):
         site.look_at_alarms()
-    assert (len(webhook.told), len(failures(site, made))) == (1, 1)
+    assert (len(webhook.told), len(failures(site, alarm))) == (1, 1)
 
 
-def test_an_alarm_that_was_blind_says_so_and_tells_anew(
+def test_alarm_notifies_on_losing_and_regaining_its_data(
     site: MeterSite, metrics: WatchedMetrics, webhook: Webhook
 ) -> None:
-    """Each change once, however long the numbers are away: nobody knows what was in between."""
+    """Each transition is sent once, however long the outage.
+
+    The alarm is sent again because the state in between is unknown.
+    """
     urls = [webhook.url]
     site.make_alarm(on_metrics(alarm_actions=urls, insufficient_data_actions=urls))
     metrics.values = HIGH
@@ -178,14 +185,18 @@ def test_an_alarm_that_was_blind_says_so_and_tells_anew(
     ):
         metrics.failure = failure
         site.look_at_alarms()
-    assert [told["current"] for _, told in webhook.told] == ["alarm", "insufficient data", "alarm"]
+    assert [payload["current"] for _, payload in webhook.told] == [
+        "alarm",
+        "insufficient data",
+        "alarm",
+    ]
 
 
-def test_a_line_is_written_for_administrators(
+def test_log_action_writes_a_log_line(
     site: MeterSite, metrics: WatchedMetrics, caplog: pytest.LogCaptureFixture
 ) -> None:
-    own = {"metrics": [metrics.add_metric("admin")]}
-    site.make_alarm(on_metrics(own, alarm_actions=["log://"]), who="admin")
+    rule = {"metrics": [metrics.add_metric("admin")]}
+    site.make_alarm(on_metrics(rule, alarm_actions=["log://"]), who="admin")
     metrics.values = HIGH
     with caplog.at_level(logging.INFO):
         site.look_at_alarms()
@@ -196,7 +207,7 @@ GROUP = "group"
 
 
 def group(**alarms: Any) -> dict[str, Any]:
-    """Servers whose number two policies change."""
+    """Return a template with an autoscaling group and two scaling policies."""
     server = {"flavor": "f1", "image": IMAGE, "networks": [{"network": NETWORK}]}
     sizes = {"min_size": 1, "max_size": 3, "resource": resource("OS::Nova::Server", **server)}
     policy: dict[str, Any] = {"adjustment_type": "change_in_capacity"}
@@ -211,23 +222,23 @@ def group(**alarms: Any) -> dict[str, Any]:
 
 
 def by_right(site: MeterSite, name: str) -> str:
-    """A policy's address for who has rights."""
+    """Return the authenticated `trust+http` signal URL of a scaling policy."""
     path = f"/orchestration/v1/{PROJECTS['demo']}{site.path()}/resources/{name}/signal"
     return f"trust+http://cloud.test:5000{path}"
 
 
-def test_a_policy_hears_the_owner_of_an_alarm(
+def test_scaling_policy_is_signalled_as_the_alarms_owner(
     site: MeterSite, metrics: WatchedMetrics, caplog: pytest.LogCaptureFixture
 ) -> None:
-    """And nothing of him when he has left the project."""
+    """Signals are rejected once the owner has left the project."""
     site.make(group())
-    made = site.make_alarm(on_metrics(alarm_actions=[by_right(site, "up")]))
+    alarm = site.make_alarm(on_metrics(alarm_actions=[by_right(site, "up")]))
     metrics.values = HIGH
     site.look_at_alarms()
     assert site.made()["stack_status"] == "UPDATE_COMPLETE"
     assert site.told() == {"size": 2}
-    site.left.add(made["user_id"])
-    site.alarming("PUT", f"/v2/alarms/{made['alarm_id']}/state", "ok")
+    site.left.add(alarm["user_id"])
+    site.alarming("PUT", f"/v2/alarms/{alarm['alarm_id']}/state", "ok")
     site.look_at_alarms()
     site.left.clear()
     assert "its owner may change nothing" in caplog.text
@@ -235,7 +246,7 @@ def test_a_policy_hears_the_owner_of_an_alarm(
 
 
 def alarm_of(policy: str, comparison: str) -> dict[str, Any]:
-    """An alarm on the load of a stack's servers, which a policy hears."""
+    """Return an alarm resource on the stack's server load that signals a policy."""
     query = {"str_replace": {"template": '{"=": {"server_group": "id"}}', "params": {}}}
     query["str_replace"]["params"] = {"id": {"get_param": "OS::stack_id"}}
     rule = {"metric": "cpu", "resource_type": "instance", "aggregation_method": "rate:mean"}
@@ -245,8 +256,8 @@ def alarm_of(policy: str, comparison: str) -> dict[str, Any]:
     return resource(kind, **rule, alarm_actions=actions, evaluation_periods=2)
 
 
-def test_a_stack_grows_and_shrinks_with_its_load(site: MeterSite, metrics: WatchedMetrics) -> None:
-    """All in one template, over real servers on fake hosts; the alarms go with the stack."""
+def test_stack_scales_up_and_down_with_its_load(site: MeterSite, metrics: WatchedMetrics) -> None:
+    """One template runs real servers on fake hosts. Deleting the stack deletes the alarms."""
     site.make(group(high=alarm_of("up", "gt"), low=alarm_of("down", "lt")))
     assert site.told() == {"size": 1}
     metrics.add_server("web", site.row()["id"])

@@ -1,4 +1,4 @@
-"""What a host measures of its guests, and how it comes to the Metric API."""
+"""Tests of a host's guest measurements and their delivery to the Metric API."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ KEY = Ed25519PrivateKey.from_private_bytes(b"k" * 32)
 MINUTE_US = 60_000_000
 
 
-def test_processor_time_is_a_share_of_all_processors() -> None:
+def test_cpu_util_is_a_share_of_all_vcpus() -> None:
     before = Busy(0, 5)
     assert cpu_util(before, Busy(MINUTE_US, 5 + 60 * 10**9), 2) == 50
 
@@ -29,36 +29,36 @@ def test_processor_time_is_a_share_of_all_processors() -> None:
     ("before", "now"),
     [
         (None, Busy(MINUTE_US, 5)),
-        (Busy(0, 100), Busy(MINUTE_US, 5)),  # started anew since
+        (Busy(0, 100), Busy(MINUTE_US, 5)),  # The guest has restarted since the last reading.
         (Busy(MINUTE_US, 1), Busy(MINUTE_US, 5)),
     ],
 )
-def test_a_share_that_nobody_knows_is_not_told(before: Busy | None, now: Busy) -> None:
+def test_unknown_cpu_util_is_not_reported(before: Busy | None, now: Busy) -> None:
     assert cpu_util(before, now, 1) is None
 
 
-def test_a_guest_never_uses_more_than_all_of_its_processors() -> None:
+def test_cpu_util_is_capped_at_100_percent() -> None:
     assert cpu_util(Busy(0, 0), Busy(MINUTE_US, 61 * 10**9), 1) == 100
 
 
-def test_a_guest_that_the_host_lets_wait_is_busy() -> None:
+def test_steal_time_counts_towards_cpu_util() -> None:
     stats = {"vcpu.maximum": 1, "vcpu.current": 1, "vcpu.0.time": 2 * 10**10}
-    told = of_server("s", stats | {"vcpu.0.delay": 4 * 10**10}, Busy(0, 0), MINUTE_US).values
-    assert (told["cpu"], told["cpu_util"]) == (2e10, 100)
+    values = of_server("s", stats | {"vcpu.0.delay": 4 * 10**10}, Busy(0, 0), MINUTE_US).values
+    assert (values["cpu"], values["cpu_util"]) == (2e10, 100)
 
 
-def test_memory_is_told_in_mib() -> None:
+def test_memory_is_reported_in_mib() -> None:
     stats = {"balloon.current": 2048, "balloon.available": 1536, "balloon.usable": 512}
     values = of_server("s", stats, None, 0).values
     assert values == {"memory": 2, "memory.available": 1.5, "memory.usage": 1}
 
 
-def test_a_guest_that_is_off_has_sizes_alone() -> None:
+def test_stopped_guest_reports_only_state_and_size() -> None:
     stats = {"state.state": 5, "vcpu.maximum": 2, "balloon.maximum": 2048}
     assert of_server("s", stats, None, 0).values == {"power.state": 5, "vcpus": 2}
 
 
-def test_devices_are_told_one_by_one() -> None:
+def test_devices_are_reported_individually() -> None:
     stats = {
         "block.count": 2,
         "block.0.name": "vda",
@@ -80,7 +80,7 @@ def test_devices_are_told_one_by_one() -> None:
     ]
 
 
-def test_a_host_looks_once_in_every_interval_at_a_place_of_its_own() -> None:
+def test_each_host_polls_once_per_interval_at_its_own_offset() -> None:
     first = next_look_us("one", 60, 10**15)
     assert 0 < first - 10**15 <= MINUTE_US
     assert next_look_us("one", 60, first) == first + MINUTE_US
@@ -88,11 +88,11 @@ def test_a_host_looks_once_in_every_interval_at_a_place_of_its_own() -> None:
 
 
 def signed(outbox: Outbox) -> bytes:
-    """The next batch of a host."""
+    """Return the next signed batch for an outbox."""
     return batches.sign(Batch("h", outbox.number + 1, 1, outbox.digest), KEY)
 
 
-def test_what_waits_is_there_after_a_new_start(tmp_path: Path) -> None:
+def test_outbox_survives_a_restart(tmp_path: Path) -> None:
     outbox = Outbox(tmp_path, 1)
     for _ in range(3):
         outbox.add(signed(outbox))
@@ -102,7 +102,7 @@ def test_what_waits_is_there_after_a_new_start(tmp_path: Path) -> None:
     assert again.first() == outbox.first() != None  # noqa: E711
 
 
-def test_the_chain_goes_on_when_everything_was_taken(tmp_path: Path) -> None:
+def test_chain_continues_after_the_outbox_is_emptied(tmp_path: Path) -> None:
     outbox = Outbox(tmp_path, 1)
     for number in (1, 2):
         outbox.add(signed(outbox))
@@ -110,10 +110,10 @@ def test_the_chain_goes_on_when_everything_was_taken(tmp_path: Path) -> None:
     again = Outbox(tmp_path, 1)
     assert (again.number, again.digest, again.first()) == (2, outbox.digest, None)
     again.add(signed(again))
-    assert [one.name for one in tmp_path.iterdir()] == ["000000000003"]
+    assert [path.name for path in tmp_path.iterdir()] == ["000000000003"]
 
 
-def test_the_oldest_go_when_nobody_takes_them(tmp_path: Path) -> None:
+def test_full_outbox_drops_its_oldest_batch(tmp_path: Path) -> None:
     outbox = Outbox(tmp_path, 1)
     outbox.number = 7
     outbox._bytes = dict.fromkeys(range(8 - BATCHES_MAX, 8), 1)
@@ -122,7 +122,7 @@ def test_the_oldest_go_when_nobody_takes_them(tmp_path: Path) -> None:
     assert 8 - BATCHES_MAX not in outbox._bytes
 
 
-def test_a_batch_that_the_disk_has_lost_keeps_no_others_waiting(tmp_path: Path) -> None:
+def test_lost_batch_file_does_not_block_the_outbox(tmp_path: Path) -> None:
     outbox = Outbox(tmp_path, 1)
     for raw in (b"one", b"two", b"three"):
         outbox.add(raw)
@@ -132,15 +132,16 @@ def test_a_batch_that_the_disk_has_lost_keeps_no_others_waiting(tmp_path: Path) 
     last.unlink()
     last.symlink_to(tmp_path / "nowhere" / "x")
     last.parent.joinpath("nowhere").mkdir()
-    last.parent.joinpath("nowhere", "x").mkdir()  # what can be looked at, and not read
+    # A directory: stat succeeds, but reading fails.
+    last.parent.joinpath("nowhere", "x").mkdir()
     again = Outbox(tmp_path, 1)
     assert (again.number, again.digest) == (3, b"")
 
 
-def test_what_keeps_a_host_from_measuring_does_not_end_its_agent(
+def test_metering_failure_does_not_stop_the_agent(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """A new release begins to measure on a full disk, say."""
+    """For example, a new release may start metering on a full disk."""
     begun = asyncio.Event()
 
     def opened() -> Meters:
@@ -159,14 +160,14 @@ def test_what_keeps_a_host_from_measuring_does_not_end_its_agent(
     asyncio.run(run())
 
 
-def test_a_batch_is_what_its_node_has_signed() -> None:
+def test_signed_batch_round_trips_with_its_key() -> None:
     batch = Batch("h", 1, 2, b"", (Reading("s", "server", "", {"cpu": 1.5}),))
     raw = batches.sign(batch, KEY)
     assert batches.read(raw) == (batch, KEY.public_key().public_bytes_raw())
 
 
 @pytest.mark.parametrize("at", range(0, 150, 7))
-def test_one_flipped_bit_is_found(at: int) -> None:
+def test_flipped_bit_in_a_batch_is_detected(at: int) -> None:
     raw = bytearray(batches.sign(Batch("h", 1, 2, b""), KEY))
     raw[at % len(raw)] ^= 1
     with pytest.raises(Corrupt):

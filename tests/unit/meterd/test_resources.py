@@ -1,4 +1,4 @@
-"""Resources: their types, attributes, history, and who sees them."""
+"""Tests of metric resources: types, attributes, history and visibility."""
 
 from __future__ import annotations
 
@@ -21,34 +21,34 @@ def make(metric: GnocchiSite, name: str = "one", who: str = "ann", **more: Any) 
 
 
 def names(reply: Any) -> list[str]:
-    return sorted(one["original_resource_id"] for one in reply.body)
+    return sorted(resource["original_resource_id"] for resource in reply.body)
 
 
-def test_a_text_becomes_the_same_id_for_the_same_user_only(metric: GnocchiSite) -> None:
-    made = make(metric)
-    assert metric.ask("GET", "/resource/volume/one").body["id"] == made["id"]
-    assert make(metric, who="bob")["id"] != made["id"]
+def test_non_uuid_name_maps_to_a_different_id_for_each_user(metric: GnocchiSite) -> None:
+    created = make(metric)
+    assert metric.ask("GET", "/resource/volume/one").body["id"] == created["id"]
+    assert make(metric, who="bob")["id"] != created["id"]
 
 
-def test_a_change_keeps_what_was(metric: GnocchiSite) -> None:
+def test_update_keeps_the_previous_revision(metric: GnocchiSite) -> None:
     make(metric)
     metric.ask("PATCH", "/resource/volume/one", {"volume_type": "slow"})
     metric.ask("PATCH", "/resource/volume/one", {"volume_type": "slow"})
     history = metric.ask("GET", "/resource/volume/one/history").body
-    assert [one["volume_type"] for one in history] == ["fast", "slow"]
+    assert [revision["volume_type"] for revision in history] == ["fast", "slow"]
     assert history[0]["revision_end"] == history[1]["revision_start"]
 
 
-def test_others_see_a_resource_only_if_it_is_of_their_project(metric: GnocchiSite) -> None:
+def test_resource_is_visible_only_to_its_project(metric: GnocchiSite) -> None:
     make(metric, "for-bob", who="root", project_id="of-bob")
     make(metric, "for-nobody")
     assert names(metric.ask("GET", "/resource/volume", who="bob")) == ["for-bob"]
     assert names(metric.ask("GET", "/resource/volume", who="root")) == ["for-bob", "for-nobody"]
-    found = metric.ask("POST", "/search/resource/generic", {}, who="bob")
-    assert names(found) == ["for-bob"]
+    search_reply = metric.ask("POST", "/search/resource/generic", {}, who="bob")
+    assert names(search_reply) == ["for-bob"]
 
 
-def test_an_owner_may_read_but_not_change(metric: GnocchiSite) -> None:
+def test_owning_project_may_read_but_not_modify(metric: GnocchiSite) -> None:
     path = f"/resource/volume/{make(metric, who='root', project_id='of-bob')['id']}"
     assert metric.ask("GET", path, who="bob").status == 200
     assert metric.ask("PATCH", path, {"display_name": "x"}, who="bob").status == 403
@@ -56,7 +56,7 @@ def test_an_owner_may_read_but_not_change(metric: GnocchiSite) -> None:
     assert metric.ask("GET", path, who="eve").status == 403
 
 
-def test_a_bulk_removal_takes_only_what_is_the_callers(metric: GnocchiSite) -> None:
+def test_bulk_delete_removes_only_the_callers_resources(metric: GnocchiSite) -> None:
     make(metric, "mine")
     make(metric, "measured", who="root", project_id="of-ann")
     query = {"like": {"display_name": "di%"}}
@@ -65,22 +65,22 @@ def test_a_bulk_removal_takes_only_what_is_the_callers(metric: GnocchiSite) -> N
     assert names(metric.ask("GET", "/resource/volume")) == ["measured"]
 
 
-def test_nobody_says_that_something_is_of_anothers_project(metric: GnocchiSite) -> None:
+def test_resource_cannot_be_assigned_to_another_project(metric: GnocchiSite) -> None:
     make(metric)
-    theirs = {"project_id": "of-bob"}
-    assert metric.ask("POST", "/resource/volume", {"id": "x", **theirs}).status == 403
-    assert metric.ask("PATCH", "/resource/volume/one", theirs).status == 403
+    other_project = {"project_id": "of-bob"}
+    assert metric.ask("POST", "/resource/volume", {"id": "x", **other_project}).status == 403
+    assert metric.ask("PATCH", "/resource/volume/one", other_project).status == 403
     assert metric.ask("PATCH", "/resource/volume/one", {"project_id": "of-ann"}).status == 200
 
 
-def test_a_query_of_nothing_removes_nothing(metric: GnocchiSite) -> None:
+def test_empty_query_deletes_nothing(metric: GnocchiSite) -> None:
     make(metric)
     assert metric.ask("DELETE", "/resource/volume").status == 400
     assert metric.ask("DELETE", "/resource/volume", {}).status == 400
     assert len(metric.ask("GET", "/resource/volume").body) == 1
 
 
-def test_a_condition_holds_only_for_the_version_that_was_read(metric: GnocchiSite) -> None:
+def test_etag_conditions_apply_to_the_version_that_was_read(metric: GnocchiSite) -> None:
     make(metric)
     tag = metric.ask("GET", "/resource/volume/one").headers["etag"]
     change = {"display_name": "x"}
@@ -89,7 +89,7 @@ def test_a_condition_holds_only_for_the_version_that_was_read(metric: GnocchiSit
     assert metric.ask("PATCH", "/resource/volume/one", change, if_match=tag).status == 412
 
 
-def test_attributes_can_be_searched_for_by_their_type(metric: GnocchiSite) -> None:
+def test_attributes_are_searched_according_to_their_type(metric: GnocchiSite) -> None:
     kind = {
         "size": {"type": "number", "required": False},
         "on": {"type": "bool", "required": False},
@@ -100,17 +100,17 @@ def test_attributes_can_be_searched_for_by_their_type(metric: GnocchiSite) -> No
         more = {} if size is None else {"size": size, "on": size > 10, "since": "2020-01-01"}
         metric.ask("POST", "/resource/box", {"id": name, **more})
 
-    def found(query: Any) -> list[str]:
+    def search(query: Any) -> list[str]:
         return names(metric.ask("POST", "/search/resource/box", query))
 
-    assert found({">": {"size": 9}}) == ["b"]
-    assert found({"=": {"on": False}}) == ["a"]
-    assert found({"<=": {"since": "2020-01-01T00:00:00"}}) == ["a", "b"]
-    assert found({"=": {"size": None}}) == ["c"]
-    assert found({"!=": {"size": 9}}) == ["b", "c"]
+    assert search({">": {"size": 9}}) == ["b"]
+    assert search({"=": {"on": False}}) == ["a"]
+    assert search({"<=": {"since": "2020-01-01T00:00:00"}}) == ["a", "b"]
+    assert search({"=": {"size": None}}) == ["c"]
+    assert search({"!=": {"size": 9}}) == ["b", "c"]
 
 
-def test_new_attributes_fill_what_is_there_and_forget_their_namesakes(metric: GnocchiSite) -> None:
+def test_re_added_attribute_gets_its_fill_value_not_the_old_one(metric: GnocchiSite) -> None:
     make(metric)
     path, name = "/resource_type/volume", "/attributes/volume_type"
     kind = "application/json-patch+json"
@@ -122,26 +122,26 @@ def test_new_attributes_fill_what_is_there_and_forget_their_namesakes(metric: Gn
     assert metric.ask("GET", "/resource/volume/one").body["volume_type"] == "new"
 
 
-def test_pages_go_through_rows_without_a_value(metric: GnocchiSite) -> None:
+def test_pagination_includes_rows_with_null_sort_values(metric: GnocchiSite) -> None:
     for name, end in (("a", None), ("b", "2099-01-01"), ("c", None), ("d", "2098-01-01")):
         make(metric, name, ended_at=end)
-    seen, marker = [], ""
+    listed, marker = [], ""
     for _ in range(4):
         path = f"/resource/volume?limit=1&sort=ended_at:desc-nullslast{marker}"
-        (one,) = metric.ask("GET", path).body
-        seen.append(one["original_resource_id"])
-        marker = f"&marker={one['id']}"
-    assert seen[:2] == ["b", "d"]
-    assert sorted(seen[2:]) == ["a", "c"]
+        (resource,) = metric.ask("GET", path).body
+        listed.append(resource["original_resource_id"])
+        marker = f"&marker={resource['id']}"
+    assert listed[:2] == ["b", "d"]
+    assert sorted(listed[2:]) == ["a", "c"]
 
 
-def test_a_project_has_only_so_much(metric: GnocchiSite) -> None:
+def test_resource_rows_per_project_are_limited(metric: GnocchiSite) -> None:
     make(metric)
 
     async def grow() -> None:
         async with metric.database.write() as db:
-            (one,) = await rows.filter_by(db, tables.resource)
-            more = [one | {"id": str(number)} for number in range(quota.ROWS_MAX)]
+            (row,) = await rows.filter_by(db, tables.resource)
+            more = [row | {"id": str(number)} for number in range(quota.ROWS_MAX)]
             await rows.insert_all(db, tables.resource, more)
 
     metric.run(grow())
@@ -149,13 +149,15 @@ def test_a_project_has_only_so_much(metric: GnocchiSite) -> None:
     assert (refused.status, make(metric, who="bob")["type"]) == (413, "volume")
 
 
-def test_whoever_answers_requests_carries_no_numpy() -> None:
-    told = "import sys, meterd.metrics.app; print('numpy' in sys.modules)"
-    done = subprocess.run([sys.executable, "-c", told], capture_output=True, check=True, text=True)
+def test_api_process_does_not_import_numpy() -> None:
+    script = "import sys, meterd.metrics.app; print('numpy' in sys.modules)"
+    done = subprocess.run(
+        [sys.executable, "-c", script], capture_output=True, check=True, text=True
+    )
     assert done.stdout == "False\n"
 
 
-def test_yes_is_not_greater_than_no(metric: GnocchiSite) -> None:
+def test_booleans_cannot_be_compared_by_order(metric: GnocchiSite) -> None:
     flagged = {"name": "flagged", "attributes": {"up": {"type": "bool", "required": False}}}
     assert metric.ask("POST", "/resource_type", flagged, who="root").status == 201
     for operator, expected in (("=", 200), ("!=", 200), ("<", 400), (">=", 400)):
@@ -163,11 +165,14 @@ def test_yes_is_not_greater_than_no(metric: GnocchiSite) -> None:
         assert metric.ask("POST", "/search/resource/flagged", query).status == expected
 
 
-def test_a_marker_tells_nothing_of_what_is_somebody_elses(metric: GnocchiSite) -> None:
-    """Its values would say where one's own list goes on."""
+def test_marker_of_another_project_is_rejected(metric: GnocchiSite) -> None:
+    """The position in the caller's list would reveal the marker's values."""
     policy = {"name": "hourly", "definition": [{"granularity": "1 hour", "points": 9}]}
     metric.ask("POST", "/archive_policy", policy, who="root")
-    own = make(metric, metrics={"secret": {"archive_policy_name": "hourly"}})
-    for path, marker in (("/resource/volume", own["id"]), ("/metric", own["metrics"]["secret"])):
+    resource = make(metric, metrics={"secret": {"archive_policy_name": "hourly"}})
+    for path, marker in (
+        ("/resource/volume", resource["id"]),
+        ("/metric", resource["metrics"]["secret"]),
+    ):
         assert metric.ask("GET", f"{path}?marker={marker}").status == 200
         assert metric.ask("GET", f"{path}?marker={marker}", who="eve").status == 400

@@ -1,4 +1,4 @@
-"""Ceilometer's own API: what the cloud has measured, each project its own."""
+"""Tests of the Ceilometer API, through which each project reads its own samples."""
 
 from __future__ import annotations
 
@@ -27,40 +27,46 @@ PAGE = Path(__file__).parents[3] / "docs" / "reference/conformance-telemetry.md"
 
 @pytest.fixture(scope="module")
 def own(tmp_path_factory: pytest.TempPathFactory) -> Iterator[MeterSite]:
-    """Volumes that have grown, minute by minute."""
+    """A harness with volumes whose size grows every minute."""
     with contextlib.closing(MeterSite(tmp_path_factory.mktemp("samples"))) as site:
         register = ResourceRegistry(site.meterd, SettingsFile(None))
-        for name, (who, sizes) in SIZES.items():
-            thing = MeteredResource(
-                "volume", name, PROJECTS[who], who, START_US, {"display_name": name * 2}
+        for name, (project, sizes) in SIZES.items():
+            volume = MeteredResource(
+                "volume", name, PROJECTS[project], project, START_US, {"display_name": name * 2}
             )
             for number, size in enumerate(sizes):
-                one = ResourceSample(thing, START_US + number * MINUTE_US, {"volume.size": size})
-                site.run(register.write([one]))
+                sample = ResourceSample(
+                    volume, START_US + number * MINUTE_US, {"volume.size": size}
+                )
+                site.run(register.write([sample]))
         yield site
 
 
 def minute(number: int) -> str:
-    """So many after the first sample."""
+    """Return the timestamp `number` minutes after the first sample."""
     return str(time_text(START_US + number * MINUTE_US))
 
 
 def ask(
     site: MeterSite, path: str, *q: tuple[str, str, str], who: str = "demo", **more: Any
 ) -> Reply:
-    """With conditions of field, operator and value."""
-    pairs = [pair for one in q for pair in zip(("q.field", "q.op", "q.value"), one, strict=True)]
+    """Send a GET request with conditions given as (field, operator, value)."""
+    pairs = [
+        pair
+        for condition in q
+        for pair in zip(("q.field", "q.op", "q.value"), condition, strict=True)
+    ]
     query = urlencode([*pairs, *more.items()], doseq=True)
     return site.call("GET", f"/v2/{path}?{query}", who=who, prefix="/metering")
 
 
-def test_resources_lead_to_their_meters(own: MeterSite) -> None:
-    (one,) = ask(own, "resources", ("metadata.display_name", "eq", "bb")).body
-    assert one == ask(own, "resources/b").body
-    assert [link["rel"] for link in one["links"]] == ["self", "volume.size"]
-    path = one["links"][1]["href"].partition("/metering")[2]
-    found = own.call("GET", path, prefix="/metering").body
-    assert [(one["counter_volume"], one["counter_unit"]) for one in found] == [
+def test_resources_link_to_their_meters(own: MeterSite) -> None:
+    (resource,) = ask(own, "resources", ("metadata.display_name", "eq", "bb")).body
+    assert resource == ask(own, "resources/b").body
+    assert [link["rel"] for link in resource["links"]] == ["self", "volume.size"]
+    path = resource["links"][1]["href"].partition("/metering")[2]
+    samples = own.call("GET", path, prefix="/metering").body
+    assert [(sample["counter_volume"], sample["counter_unit"]) for sample in samples] == [
         (20, "GiB"),
         (10, "GiB"),
     ]
@@ -69,42 +75,54 @@ def test_resources_lead_to_their_meters(own: MeterSite) -> None:
 
 
 def test_meters_are_listed_by_resource_or_by_name(own: MeterSite) -> None:
-    assert sorted(one["resource_id"] for one in ask(own, "meters").body) == ["a", "b"]
-    (one,) = ask(own, "meters", unique=True).body
-    assert (one["name"], one["type"], one["resource_id"]) == ("volume.size", "gauge", None)
+    assert sorted(meter["resource_id"] for meter in ask(own, "meters").body) == ["a", "b"]
+    (unique_meter,) = ask(own, "meters", unique=True).body
+    assert (unique_meter["name"], unique_meter["type"], unique_meter["resource_id"]) == (
+        "volume.size",
+        "gauge",
+        None,
+    )
 
 
-def test_the_newest_samples_come_first_and_have_ids(own: MeterSite) -> None:
-    assert [one["volume"] for one in ask(own, "samples", limit=2).body] == [8, 4]
-    found = ask(own, "samples", ("timestamp", "gt", minute(0)), ("timestamp", "le", minute(1))).body
-    assert sorted(one["volume"] for one in found) == [2, 20]
-    assert ask(own, f"samples/{found[0]['id']}").body == found[0]
-    assert ask(own, f"samples/{found[0]['id']}", who="other").status == 404
-    assert ask(own, f"samples/{found[0]['id'][:-1]}1").status == 404
+def test_samples_are_listed_newest_first_and_have_ids(own: MeterSite) -> None:
+    assert [sample["volume"] for sample in ask(own, "samples", limit=2).body] == [8, 4]
+    samples = ask(
+        own, "samples", ("timestamp", "gt", minute(0)), ("timestamp", "le", minute(1))
+    ).body
+    assert sorted(sample["volume"] for sample in samples) == [2, 20]
+    assert ask(own, f"samples/{samples[0]['id']}").body == samples[0]
+    assert ask(own, f"samples/{samples[0]['id']}", who="other").status == 404
+    assert ask(own, f"samples/{samples[0]['id'][:-1]}1").status == 404
 
 
-def test_statistics_are_of_all_samples(own: MeterSite) -> None:
+def test_statistics_cover_all_samples(own: MeterSite) -> None:
     path, sizes = "meters/volume.size/statistics", (1, 2, 4, 8, 10, 20)
-    (one,) = ask(own, path).body
-    assert [one[name] for name in ("count", "sum", "min", "max", "avg")] == [6, 45, 1, 20, 7.5]
-    assert (one["duration"], one["period_end"], one["groupby"]) == (180, minute(3), None)
-    (one,) = ask(own, path, **{"aggregate.func": "stddev"}).body  # type: ignore[arg-type]
-    assert one["aggregate"] == {"stddev": pytest.approx(statistics.pstdev(sizes))}
-    found = ask(own, path, period=120, groupby="resource_id").body
-    told = sorted((one["groupby"]["resource_id"], one["period_start"], one["sum"]) for one in found)
-    assert told == [("a", minute(0), 3), ("a", minute(2), 12), ("b", minute(0), 30)]
-    found = ask(own, path, ("timestamp", "ge", minute(-1)), period=120).body
-    assert [one["sum"] for one in found] == [11, 26, 8]
+    (totals,) = ask(own, path).body
+    assert [totals[name] for name in ("count", "sum", "min", "max", "avg")] == [6, 45, 1, 20, 7.5]
+    assert (totals["duration"], totals["period_end"], totals["groupby"]) == (180, minute(3), None)
+    (totals,) = ask(own, path, **{"aggregate.func": "stddev"}).body  # type: ignore[arg-type]
+    assert totals["aggregate"] == {"stddev": pytest.approx(statistics.pstdev(sizes))}
+    periods = ask(own, path, period=120, groupby="resource_id").body
+    sums = sorted(
+        (period["groupby"]["resource_id"], period["period_start"], period["sum"])
+        for period in periods
+    )
+    assert sums == [("a", minute(0), 3), ("a", minute(2), 12), ("b", minute(0), 30)]
+    periods = ask(own, path, ("timestamp", "ge", minute(-1)), period=120).body
+    assert [period["sum"] for period in periods] == [11, 26, 8]
 
 
 @pytest.mark.parametrize(
     "path",
     ["resources", "meters", "samples", "meters/volume.size", "meters/volume.size/statistics"],
 )
-def test_nobody_sees_what_is_another_project_s(own: MeterSite, path: str) -> None:
-    """But administrators."""
-    theirs = "resource_id", "eq", "c"
-    counts = [len(ask(own, path, theirs, who=who).body) for who in ("demo", "other", "admin")]
+def test_samples_of_other_projects_are_hidden(own: MeterSite, path: str) -> None:
+    """Administrators can see all projects."""
+    foreign_resource = "resource_id", "eq", "c"
+    counts = [
+        len(ask(own, path, foreign_resource, who=caller).body)
+        for caller in ("demo", "other", "admin")
+    ]
     assert counts == [0, 1, 1]
     assert ask(own, path, who="demo:reader").body == ask(own, path).body
     assert ask(own, path, ("project", "eq", PROJECTS["other"])).status == 401
@@ -130,15 +148,19 @@ def test_nobody_sees_what_is_another_project_s(own: MeterSite, path: str) -> Non
         ("events", 501),
     ],
 )
-def test_what_cannot_be_answered_is_refused(own: MeterSite, query: str, status: int) -> None:
+def test_invalid_or_unsupported_queries_are_rejected(
+    own: MeterSite, query: str, status: int
+) -> None:
     reply = own.call("GET", f"/v2/{query}", prefix="/metering")
     assert reply.status == status, reply
     assert reply.body == [] or "faultstring" in reply.body["error_message"]
 
 
-def test_the_page_lists_every_operation_and_none_changes_anything(own: MeterSite) -> None:
+def test_page_lists_every_operation_and_all_are_read_only(own: MeterSite) -> None:
     listed = re.findall(r"^\| `([A-Z]+ /[^`]*)` \|", PAGE.read_text(), re.MULTILINE)
-    routes = [f"{one.method} {one.path}" for one in Samples(own.meterd).routes()]
+    routes = [f"{route.method} {route.path}" for route in Samples(own.meterd).routes()]
     assert sorted(listed) == sorted(routes)
-    assert [one for one in routes if not one.startswith("GET")] == ["POST /v2/meters/{name}"]
+    assert [operation for operation in routes if not operation.startswith("GET")] == [
+        "POST /v2/meters/{name}"
+    ]
     assert own.call("POST", "/v2/meters/cpu", [{}], prefix="/metering").status == 501

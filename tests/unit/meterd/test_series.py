@@ -1,4 +1,4 @@
-"""Series that programs send: who sees them, what is refused, and that alarms can be about them."""
+"""Tests of remote-write series: visibility, validation and alarms on them."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ FORM = "application/x-www-form-urlencoded"
 
 
 def send(site: MeterSite, labels: dict[str, str], *values: float, who: str = "demo") -> Reply:
-    """The newest value is of now, the others of the minutes before."""
+    """Write one sample per minute, with the last value at the current time."""
     now_ms = site.meterd.now_us() // 1000
     first = now_ms - 60_000 * (len(values) - 1)
     samples = [(first + 60_000 * number, value) for number, value in enumerate(values)]
@@ -37,13 +37,13 @@ def send(site: MeterSite, labels: dict[str, str], *values: float, who: str = "de
     )
 
 
-def ask(site: MeterSite, path: str, who: str = "demo", **given: Any) -> Any:
-    """The data of an answer, or the status and what is wrong."""
-    reply = site.call("GET", f"/api/v1/{path}?{urlencode(given)}", prefix="/prometheus", who=who)
+def ask(site: MeterSite, path: str, who: str = "demo", **params: Any) -> Any:
+    """Return the `data` of a response, or its status and error message."""
+    reply = site.call("GET", f"/api/v1/{path}?{urlencode(params)}", prefix="/prometheus", who=who)
     return reply.body["data"] if reply.status == 200 else (reply.status, reply.body["error"])
 
 
-def test_a_project_sees_its_own_series_alone(site: MeterSite) -> None:
+def test_project_sees_only_its_own_series(site: MeterSite) -> None:
     assert send(site, UP, 1).status == 204
     assert ask(site, "query", query="up")["result"][0]["metric"] == UP
     for query in ("up", '{__name__=~".+"}', 'up or {job="web"}', "absent(up) == 0"):
@@ -53,16 +53,16 @@ def test_a_project_sees_its_own_series_alone(site: MeterSite) -> None:
     assert ask(site, "series", who="other", **{"match[]": "up"}) == []
     assert send(site, UP, 7, 8, who="admin").status == 204
     for query in ("up", "max_over_time(up[5m])"):
-        (found,) = ask(site, "query", who="admin", query=query)["result"]
-        assert found["value"][1] == "8"
+        (result,) = ask(site, "query", who="admin", query=query)["result"]
+        assert result["value"][1] == "8"
 
 
-def test_who_may_only_read_sends_nothing(site: MeterSite) -> None:
+def test_readers_cannot_write_series(site: MeterSite) -> None:
     assert send(site, {"__name__": "unsent"}, 1, who="demo:reader").status == 403
     assert ask(site, "query", who="demo:reader", query="unsent")["result"] == []
 
 
-def test_the_same_samples_sent_again_count_once(site: MeterSite) -> None:
+def test_resent_samples_are_stored_once(site: MeterSite) -> None:
     now_ms = site.meterd.now_us() // 1000
     raw = encoded([({"__name__": "again"}, [(now_ms - 60_000, 1), (now_ms, 1)])])
     for _ in range(2):
@@ -81,7 +81,7 @@ def test_the_same_samples_sent_again_count_once(site: MeterSite) -> None:
         {"__name__": "ceilometer_cpu"},
     ],
 )
-def test_labels_that_cannot_be_are_refused(site: MeterSite, labels: dict[str, str]) -> None:
+def test_invalid_labels_are_rejected(site: MeterSite, labels: dict[str, str]) -> None:
     assert send(site, labels, 1).status == 400
 
 
@@ -95,10 +95,10 @@ def test_labels_that_cannot_be_are_refused(site: MeterSite, labels: dict[str, st
         ({"__name__": "beside"}, 1 << 50),
     ],
 )
-def test_what_cannot_be_kept_stops_nothing_beside_it(
+def test_invalid_series_does_not_block_others_in_the_request(
     site: MeterSite, labels: dict[str, str], ahead_s: int
 ) -> None:
-    """Prometheus puts thousands of series into a request, and sends none again that was refused."""
+    """Prometheus sends thousands of series per request and never resends a rejected one."""
     now_ms = site.meterd.now_us() // 1000
     sent = [(labels, [(now_ms + 1000 * ahead_s, 1)]), ({"__name__": "beside"}, [(now_ms, 2)])]
     reply = site.call("POST", "/api/v1/write", raw=encoded(sent), prefix="/prometheus")
@@ -107,7 +107,7 @@ def test_what_cannot_be_kept_stops_nothing_beside_it(
     assert ask(site, "query", query="beside")["result"][0]["value"][1] == "2"
 
 
-def test_a_project_with_too_many_series_keeps_those_it_has(
+def test_project_at_its_series_limit_can_write_existing_series(
     site: MeterSite, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     assert send(site, {"__name__": "first"}, 1).status == 204
@@ -121,8 +121,8 @@ def test_a_project_with_too_many_series_keeps_those_it_has(
     assert ask(site, "query", query="one_more")["result"] == []
 
 
-def test_series_that_nobody_sends_any_more_are_forgotten(tmp_path: Path) -> None:
-    """Otherwise programs that come and go would use up what a project may have."""
+def test_inactive_series_are_purged(tmp_path: Path) -> None:
+    """Short-lived programs would otherwise use up the project's series limit."""
     site = MeterSite(tmp_path)
     for name in ("gone", "stays"):
         assert send(site, {"__name__": name}, 1).status == 204
@@ -139,7 +139,7 @@ def test_series_that_nobody_sends_any_more_are_forgotten(tmp_path: Path) -> None
     site.close()
 
 
-def test_a_body_of_a_later_version_is_not_taken_for_an_empty_one(site: MeterSite) -> None:
+def test_remote_write_v2_body_is_rejected(site: MeterSite) -> None:
     kind = "application/x-protobuf;proto=io.prometheus.write.v2.Request"
     raw = encoded([(UP, [(1, 1)])])
     reply = site.call("POST", "/api/v1/write", raw=raw, prefix="/prometheus", content_type=kind)
@@ -149,7 +149,7 @@ def test_a_body_of_a_later_version_is_not_taken_for_an_empty_one(site: MeterSite
 @pytest.mark.parametrize(
     "body", [b"", b"\xff", b"\xff\xff\xff\xff\x7f", b"\x05hello", encoded([(UP, [(1, 1)])])[:-3]]
 )
-def test_a_body_that_cannot_be_read_is_refused(site: MeterSite, body: bytes) -> None:
+def test_undecodable_body_is_rejected(site: MeterSite, body: bytes) -> None:
     reply = site.call("POST", "/api/v1/write", raw=body, prefix="/prometheus")
     assert (reply.status, reply.body["errorType"]) == (400, "bad_data")
 
@@ -173,7 +173,7 @@ def test_a_body_that_cannot_be_read_is_refused(site: MeterSite, body: bytes) -> 
         ("label/a-b/values", {}),
     ],
 )
-def test_what_is_wrong_in_a_question_is_said(
+def test_invalid_query_returns_400_with_a_message(
     site: MeterSite, path: str, given: dict[str, Any]
 ) -> None:
     status, message = ask(site, path, **given)
@@ -181,123 +181,145 @@ def test_what_is_wrong_in_a_question_is_said(
     assert message
 
 
-def test_a_newer_form_of_sending_is_not_taken_for_an_empty_one(site: MeterSite) -> None:
+def test_newer_protocol_is_not_treated_as_an_empty_request(site: MeterSite) -> None:
     kind = "application/x-protobuf;proto=io.prometheus.write.v2.Request"
     raw = encoded([(UP, [(1, 1)])])
     reply = site.call("POST", "/api/v1/write", raw=raw, prefix="/prometheus", content_type=kind)
     assert reply.status == 415
 
 
-def test_a_question_may_be_a_form(site: MeterSite) -> None:
+def test_query_can_be_sent_as_a_form(site: MeterSite) -> None:
     raw = urlencode({"query": "1 + 1"}).encode()
     reply = site.call("POST", "/api/v1/query", raw=raw, prefix="/prometheus", content_type=FORM)
     assert reply.body["data"]["result"][1] == "2"
 
 
-def test_metrics_of_the_cloud_have_the_names_of_ceilometers_exporter(site: MeterSite) -> None:
+def test_cloud_metrics_are_named_as_in_ceilometers_exporter(site: MeterSite) -> None:
     resource = {
         "id": "11111111-2222-3333-4444-555555555555",
         "project_id": "d" * 32,
         "metrics": {"disk.root.size": {"archive_policy_name": "low", "unit": "GB"}},
     }
-    made = site.metric("POST", "/v1/resource/generic", resource, who="admin")
-    assert made.status == 201, made
-    metric = made.body["metrics"]["disk.root.size"]
+    created = site.metric("POST", "/v1/resource/generic", resource, who="admin")
+    assert created.status == 201, created
+    metric = created.body["metrics"]["disk.root.size"]
     now = site.meterd.now_us() / 1_000_000
     measures = [{"timestamp": now, "value": 4}]
     assert site.metric("POST", f"/v1/metric/{metric}/measures", measures, who="admin").status == 202
-    (found,) = ask(site, "query", query='ceilometer_disk_root_size{unit="GB"}')["result"]
-    assert found["value"][1] == "4"
-    assert found["metric"]["resource"] == resource["id"]
+    (result,) = ask(site, "query", query='ceilometer_disk_root_size{unit="GB"}')["result"]
+    assert result["value"][1] == "4"
+    assert result["metric"]["resource"] == resource["id"]
     assert ask(site, "query", who="other", query="ceilometer_disk_root_size")["result"] == []
 
 
-def test_resources_that_are_called_alike_stay_apart(site: MeterSite) -> None:
-    """Two users of a project may do that, and administrators ask about all projects at once."""
+def test_resources_with_the_same_name_have_distinct_series(site: MeterSite) -> None:
+    """Two users of a project may reuse a name, and administrators query all projects."""
     resource = {
         "id": "alike",
         "project_id": PROJECTS["demo"],
         "metrics": {"0@if-0.size": {"archive_policy_name": "low"}},
     }
-    for who in ("demo", "admin"):
-        made = site.metric("POST", "/v1/resource/generic", resource, who=who)
-        assert made.status == 201, made
-        metric = made.body["metrics"]["0@if-0.size"]
+    for caller in ("demo", "admin"):
+        created = site.metric("POST", "/v1/resource/generic", resource, who=caller)
+        assert created.status == 201, created
+        metric = created.body["metrics"]["0@if-0.size"]
         measures = [{"timestamp": site.meterd.now_us() / 1_000_000, "value": 4}]
-        assert site.metric("POST", f"/v1/metric/{metric}/measures", measures, who=who).status == 202
+        assert (
+            site.metric("POST", f"/v1/metric/{metric}/measures", measures, who=caller).status == 202
+        )
     query = "max_over_time(ceilometer_0_if_0_size[5m])"
-    found = ask(site, "query", who="admin", query=query)["result"]
-    assert len(found) == 2
-    assert all(series.LABEL.fullmatch(name) for one in found for name in one["metric"])
+    results = ask(site, "query", who="admin", query=query)["result"]
+    assert len(results) == 2
+    assert all(series.LABEL.fullmatch(name) for result in results for name in result["metric"])
 
 
 @pytest.mark.parametrize(("label", "first"), [("resource", "1"), ("instance", "2")])
-def test_who_asks_about_one_has_no_others_read(site: MeterSite, label: str, first: str) -> None:
-    """A server's disk is found by the server, and what is no part of one by itself."""
+def test_query_for_one_resource_reads_no_other_rows(
+    site: MeterSite, label: str, first: str
+) -> None:
+    """The `instance` label matches a server's disks, and a standalone resource itself."""
     server, disk, other = (f"{first}{number}111111-2222-3333-4444-555555555555" for number in "abc")
     metrics = {}
     for name in (server, disk, other):
         kind = "instance_disk" if name == disk else "generic"
-        wanted = {"id": name, "metrics": {"near": {"archive_policy_name": "low"}}}
+        resource_body = {"id": name, "metrics": {"near": {"archive_policy_name": "low"}}}
         part = {"instance_id": server, "name": "vda"} if name == disk else {}
-        made = site.metric("POST", f"/v1/resource/{kind}", wanted | part, who="admin")
-        metrics[name] = made.body["metrics"]["near"]
-    sent = {one: {"__name__": "near", label: one} for one in (server, other)}
-    known = site.run(series.ids_of(site.meterd, PROJECTS["admin"], sent))
-    asked: list[str] = []
+        created = site.metric("POST", f"/v1/resource/{kind}", resource_body | part, who="admin")
+        metrics[name] = created.body["metrics"]["near"]
+    sent = {
+        resource_id: {"__name__": "near", label: resource_id} for resource_id in (server, other)
+    }
+    cached = site.run(series.ids_of(site.meterd, PROJECTS["admin"], sent))
+    sql_parameters: list[str] = []
 
-    def note(*told: Any) -> None:
-        asked.append(str(told[3]))
+    def note(*arguments: Any) -> None:
+        sql_parameters.append(str(arguments[3]))
 
     sa.event.listen(sa.Engine, "before_cursor_execute", note)
     try:
         sight = TenantScope(PROJECTS["admin"], of_all=True)
-        found = site.run(series.matching(site.database, sight, [(label, "=", server)]))
+        matches = site.run(series.matching(site.database, sight, [(label, "=", server)]))
     finally:
         sa.event.remove(sa.Engine, "before_cursor_execute", note)
     names = (server, disk) if label == "instance" else (server,)
-    assert {one.metric_id for one in found} == {known[server].metric_id, *map(metrics.get, names)}
-    ids = metrics[server], metrics[other], known[other].metric_id
-    assert [one in str(asked) for one in ids] == [True, False, False]
+    assert {match.metric_id for match in matches} == {
+        cached[server].metric_id,
+        *map(metrics.get, names),
+    }
+    ids = metrics[server], metrics[other], cached[other].metric_id
+    assert [metric_id in str(sql_parameters) for metric_id in ids] == [True, False, False]
 
 
-def test_equal_finds_what_a_pattern_finds(site: MeterSite, monkeypatch: pytest.MonkeyPatch) -> None:
-    """The database narrows by the one and not by the other: whatever type an attribute has, and whichever of two alike is read first."""
+def test_equality_matcher_finds_the_same_series_as_a_regex(
+    site: MeterSite, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Only equality is filtered in the database.
+
+    The results must agree for any attribute type, and for any read order of two resources with the
+    same name.
+    """
     monkeypatch.setattr(series, "AT_ONCE", 1)
     kind = {"name": "flagged", "attributes": {"instance_id": {"type": "bool", "required": True}}}
     assert site.metric("POST", "/v1/resource_type", kind, who="admin").status == 201
     metrics = {f"same{number}": {"archive_policy_name": "low"} for number in range(8)}
-    wanted = {"id": "twin", "project_id": PROJECTS["demo"], "instance_id": True, "metrics": metrics}
-    for who in ("demo", "admin"):
-        assert site.metric("POST", "/v1/resource/flagged", wanted, who=who).status == 201
+    resource_body = {
+        "id": "twin",
+        "project_id": PROJECTS["demo"],
+        "instance_id": True,
+        "metrics": metrics,
+    }
+    for caller in ("demo", "admin"):
+        assert site.metric("POST", "/v1/resource/flagged", resource_body, who=caller).status == 201
     site.run(series.ids_of(site.meterd, PROJECTS["demo"], {"odd": UP | {"instance": "1"}}))
 
-    def found(who: str, *matcher: str) -> list[series.Series]:
+    def search(project: str, *matcher: str) -> list[series.Series]:
         label, operator, value = matcher
-        sight = TenantScope(PROJECTS[who], of_all=who == "admin")
+        sight = TenantScope(PROJECTS[project], of_all=project == "admin")
         return list(site.run(series.matching(site.database, sight, [(label, operator, value)])))
 
     for label, value in itertools.product(series.ABOUT, ("twin", "True", "1", "")):
-        for who in ("demo", "admin", "other"):
-            assert found(who, label, "=", value) == found(who, label, "=~", value)
-    assert [len(found(who, "resource", "=", "twin")) for who in ("demo", "other")] == [16, 0]
+        for caller in ("demo", "admin", "other"):
+            assert search(caller, label, "=", value) == search(caller, label, "=~", value)
+    assert [
+        len(search(project_name, "resource", "=", "twin")) for project_name in ("demo", "other")
+    ] == [16, 0]
 
 
-def test_an_alarm_may_be_about_what_a_program_sends(site: MeterSite) -> None:
+def test_alarm_can_evaluate_remote_write_series(site: MeterSite) -> None:
     rule = {"query": "up", "comparison_operator": "lt", "threshold": 1}
-    made = site.make_alarm({"name": "down", "type": "prometheus", "prometheus_rule": rule})
+    alarm = site.make_alarm({"name": "down", "type": "prometheus", "prometheus_rule": rule})
     for value, state in ((1, "ok"), (0, "alarm")):
         site.env.advance(61)
         send(site, UP, value)
         site.look_at_alarms()
-        assert site.seen_alarm(made)["state"] == state
+        assert site.seen_alarm(alarm)["state"] == state
 
 
-def test_a_node_tells_of_its_own_processes_to_administrators_alone(site: MeterSite) -> None:
+def test_node_process_metrics_are_visible_only_to_admins(site: MeterSite) -> None:
     link = NearLink(site, "host1")
     link.app = site.apps["/prometheus"]
-    told = [Measured({"__name__": "ringstack_busy", "process": "apid"}, 0.5)]
-    scrape = msgspec.json.encode(Scrape(site.meterd.now_us() // 1000, told))
+    samples = [Measured({"__name__": "ringstack_busy", "process": "apid"}, 0.5)]
+    scrape = msgspec.json.encode(Scrape(site.meterd.now_us() // 1000, samples))
     assert site.run(link.call("POST", "/prometheus/node/host1", scrape)).status == 204
     assert site.run(link.call("POST", "/prometheus/node/host2", scrape)).status == 403
     assert (
@@ -308,15 +330,21 @@ def test_a_node_tells_of_its_own_processes_to_administrators_alone(site: MeterSi
     assert ask(site, "query", query="ringstack_busy")["result"] == []
 
 
-def test_others_have_their_turn_while_series_are_looked_for(site: MeterSite) -> None:
-    """All services answer in the process that looks."""
+def test_series_lookup_yields_to_other_tasks(site: MeterSite) -> None:
+    """All services share the process that runs the lookup."""
 
     def row(number: int) -> dict[str, Any]:
         labels = {"__name__": "many", "number": str(number)}
-        own = {"project_id": PROJECTS["other"], "name": "many", "digest": str(number)}
-        return {"id": site.meterd.new_id(), **own, "labels": labels, "created_us": 1, "seen_us": 1}
+        columns = {"project_id": PROJECTS["other"], "name": "many", "digest": str(number)}
+        return {
+            "id": site.meterd.new_id(),
+            **columns,
+            "labels": labels,
+            "created_us": 1,
+            "seen_us": 1,
+        }
 
-    async def look() -> tuple[int, int]:
+    async def run_lookup() -> tuple[int, int]:
         async with site.database.write() as db:
             await rows.insert_all(db, series.SERIES, [row(number) for number in range(3000)])
         matchers = [("number", "=~", "1.*")]
@@ -329,46 +357,46 @@ def test_others_have_their_turn_while_series_are_looked_for(site: MeterSite) -> 
             turns += 1
         return len(await looking), turns
 
-    found, turns = site.run(look())
-    assert found == 1111
+    match_count, turns = site.run(run_lookup())
+    assert match_count == 1111
     assert turns > 5
     assert ask(site, "query", query="many")["result"] == []
 
 
-def test_a_query_that_takes_too_long_says_so(site: MeterSite) -> None:
-    status, told = ask(site, "query", query="up", timeout="0.001")
-    assert (status, told) == (503, "query timed out in expression evaluation")
+def test_slow_query_returns_a_timeout_error(site: MeterSite) -> None:
+    status, message = ask(site, "query", query="up", timeout="0.001")
+    assert (status, message) == (503, "query timed out in expression evaluation")
 
 
 @pytest.mark.parametrize("one", [b"\x1a\x00", b"\x0a\x00", b"\x0a\x02\x0a\x00"])
-def test_a_small_body_does_not_become_endless_work(site: MeterSite, one: bytes) -> None:
+def test_highly_compressed_body_causes_only_bounded_work(site: MeterSite, one: bytes) -> None:
     raw = bytes(cramjam.snappy.compress_raw(one * 1_100_000))
     assert len(raw) < 250_000
     reply = site.call("POST", "/api/v1/write", raw=raw, prefix="/prometheus")
     assert (reply.status, "it has more than" in reply.body["error"]) == (400, True)
 
 
-def test_a_request_has_no_more_series_than_programs_send() -> None:
+def test_series_per_request_are_limited() -> None:
     sent = remote_write.decoded(bytes(cramjam.snappy.compress_raw(b"\x0a\x00" * 900_000)))
     with pytest.raises(QueryRefused, match="more than 20000 series"):
         list(sent)
 
 
-def test_others_have_their_turn_within_one_long_series() -> None:
+def test_decoder_yields_within_one_long_series() -> None:
     sent = list(remote_write.decoded(encoded([(UP, [(at, 1) for at in range(10_000)])])))
     assert sent.count(None) >= 10
-    assert [len(one.values) for one in sent if one] == [10_000]
+    assert [len(decoded_series.values) for decoded_series in sent if decoded_series] == [10_000]
 
 
-def test_what_is_told_about_series_is_no_series(site: MeterSite) -> None:
-    """Prometheus sends its metadata in requests of their own."""
+def test_metadata_only_request_is_accepted(site: MeterSite) -> None:
+    """Prometheus sends its metadata in separate requests."""
     raw = bytes(cramjam.snappy.compress_raw(b"\x1a\x02\x08\x01"))
     assert site.call("POST", "/api/v1/write", raw=raw, prefix="/prometheus").status == 204
 
 
-def test_a_selector_has_few_matchers(site: MeterSite) -> None:
-    status, told = ask(site, "query", query="up{" + 'a=~".*",' * 101 + "}")
-    assert (status, "matchers" in told) == (400, True)
+def test_matchers_per_selector_are_limited(site: MeterSite) -> None:
+    status, message = ask(site, "query", query="up{" + 'a=~".*",' * 101 + "}")
+    assert (status, "matchers" in message) == (400, True)
 
 
 @pytest.mark.parametrize(
@@ -382,23 +410,26 @@ def test_a_selector_has_few_matchers(site: MeterSite) -> None:
         ({"start": 1}, []),
     ],
 )
-def test_series_and_labels_are_of_the_time_that_is_asked_for(
+def test_series_and_labels_are_filtered_by_time_range(
     site: MeterSite, times: dict[str, int], found: list[str]
 ) -> None:
     now_s, name = site.meterd.now_us() // 1_000_000, "timed" + site.meterd.new_id()[:8]
     ages = {"old": [90_000], "new": [0], "both": [90_000, 0]}
     sent = [
-        ({"__name__": name, "age": age, age: "1"}, [((now_s - one) * 1000, 1) for one in several])
-        for age, several in ages.items()
+        (
+            {"__name__": name, "age": age, age: "1"},
+            [((now_s - age_s) * 1000, 1) for age_s in sample_ages],
+        )
+        for age, sample_ages in ages.items()
     ]
     assert site.call("POST", "/api/v1/write", raw=encoded(sent), prefix="/prometheus").status == 204
-    given: dict[str, Any] = {"match[]": name} | {key: now_s + at for key, at in times.items()}
-    assert sorted(one["age"] for one in ask(site, "series", **given)) == found
-    assert ask(site, "label/age/values", **given) == found
-    assert [one for one in ask(site, "labels", **given) if one in ages] == found
+    params: dict[str, Any] = {"match[]": name} | {key: now_s + at for key, at in times.items()}
+    assert sorted(labels["age"] for labels in ask(site, "series", **params)) == found
+    assert ask(site, "label/age/values", **params) == found
+    assert [label for label in ask(site, "labels", **params) if label in ages] == found
 
 
-def test_all_time_may_be_asked_for_as_prometheus_s_own_client_does(site: MeterSite) -> None:
+def test_unbounded_time_range_of_the_prometheus_client_is_accepted(site: MeterSite) -> None:
     assert send(site, {"__name__": "always"}, 1).status == 204
     first, last = "-292273086-05-16T16:47:06Z", "292277025-08-18T07:12:54.999999999Z"
     for times in ({"start": first, "end": last}, {"end": "9999999999999"}):

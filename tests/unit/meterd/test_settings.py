@@ -1,4 +1,4 @@
-"""What operators choose to have measured."""
+"""Tests of the operator's metering settings."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from core.errors import Refused
 from meterd.collection.settings import FILE, SettingsFile, read, shown
 
 
-def test_what_is_printed_can_be_read_back() -> None:
+def test_printed_settings_can_be_parsed_again() -> None:
     settings = read(
         "servers: {meters: [cpu]}\nother_policies: {cpu: low}\nwebhooks: {allow: [10.0.0.0/8]}"
     )
@@ -31,13 +31,13 @@ def test_what_is_printed_can_be_read_back() -> None:
         ("archive_policy:\n  definition: []", "line 1: archive_policy.aggregation_methods: requ"),
     ],
 )
-def test_a_mistake_is_named_with_its_line(written: str, told: str) -> None:
+def test_error_names_the_offending_line(written: str, told: str) -> None:
     with pytest.raises(Refused) as refused:
         read(written)
     assert refused.value.message.startswith(told)
 
 
-def test_a_mistake_changes_nothing(tmp_path: Path) -> None:
+def test_invalid_file_keeps_the_previous_settings(tmp_path: Path) -> None:
     settings, file = SettingsFile(tmp_path), tmp_path / FILE
     assert settings.now().servers.interval_s == 60
     file.write_text("servers: {interval: 30}")

@@ -1,4 +1,4 @@
-"""`OS::Aodh::*`: alarms in templates."""
+"""Tests of the `OS::Aodh::*` alarm resources in templates."""
 
 from __future__ import annotations
 
@@ -30,56 +30,60 @@ RULES: dict[str, dict[str, Any]] = {
 
 
 def template(**more: Any) -> dict[str, Any]:
-    """One alarm of each type."""
-    made = {name: resource(f"OS::Aodh::{name}", **rule, **more) for name, rule in RULES.items()}
-    return template_of(**made)
+    """Return a template with one alarm of each type."""
+    alarm_resources = {
+        name: resource(f"OS::Aodh::{name}", **rule, **more) for name, rule in RULES.items()
+    }
+    return template_of(**alarm_resources)
 
 
 def seen(site: MeterSite) -> dict[str, dict[str, Any]]:
-    """All alarms by their types."""
-    return {one["type"]: one for one in site.alarming("GET", "/v2/alarms").body}
+    """Return all alarms, by type."""
+    return {alarm["type"]: alarm for alarm in site.alarming("GET", "/v2/alarms").body}
 
 
-def test_alarms_of_every_type_are_made_changed_and_removed(
+def test_alarms_of_every_type_are_created_updated_and_deleted(
     site: MeterSite, metrics: WatchedMetrics
 ) -> None:
-    """A change leaves the state as it is."""
+    """An update leaves an alarm's state unchanged."""
     assert site.make(template())["stack_status"] == "CREATE_COMPLETE"
-    made = seen(site)
-    assert len(made) == len(RULES)
-    assert all(one["repeat_actions"] for one in made.values())
-    path = f"/v2/alarms/{made['event']['alarm_id']}"
+    created = seen(site)
+    assert len(created) == len(RULES)
+    assert all(alarm["repeat_actions"] for alarm in created.values())
+    path = f"/v2/alarms/{created['event']['alarm_id']}"
     site.alarming("PUT", f"{path}/state", "ok")
     assert site.change(template(severity="critical"))["stack_status"] == "UPDATE_COMPLETE"
     after = seen(site)
-    assert {one["severity"] for one in after.values()} == {"critical"}
+    assert {alarm["severity"] for alarm in after.values()} == {"critical"}
     assert after["event"]["state"] == "ok"
-    assert {one["alarm_id"] for one in after.values()} == {one["alarm_id"] for one in made.values()}
+    assert {alarm["alarm_id"] for alarm in after.values()} == {
+        alarm["alarm_id"] for alarm in created.values()
+    }
     assert site.delete() == "DELETE_COMPLETE"
     assert seen(site) == {}
 
 
-def test_alarms_of_a_suspended_stack_rest(site: MeterSite, metrics: WatchedMetrics) -> None:
+def test_suspending_a_stack_disables_its_alarms(site: MeterSite, metrics: WatchedMetrics) -> None:
     site.make(template())
     for action, enabled in (("suspend", False), ("resume", True)):
         site.stack("POST", f"{site.path()}/actions", {action: None})
         assert site.made()["stack_status"] == f"{action.upper()}_COMPLETE"
-        assert {one["enabled"] for one in seen(site).values()} == {enabled}
+        assert {alarm["enabled"] for alarm in seen(site).values()} == {enabled}
 
 
-def test_an_alarm_that_cannot_be_is_the_reason_why_its_stack_fails(site: MeterSite) -> None:
-    made = site.make(template_of(a=resource("OS::Aodh::EventAlarm", ok_actions=["spam://a"])))
-    assert made["stack_status"] == "CREATE_FAILED"
-    assert "Unsupported action spam://a" in made["stack_status_reason"]
+def test_invalid_alarm_fails_its_stack_with_the_reason(site: MeterSite) -> None:
+    stack = site.make(template_of(a=resource("OS::Aodh::EventAlarm", ok_actions=["spam://a"])))
+    assert stack["stack_status"] == "CREATE_FAILED"
+    assert "Unsupported action spam://a" in stack["stack_status_reason"]
 
 
-def test_the_group_of_the_manual_grows_when_its_servers_are_busy(site: MeterSite) -> None:
-    """From what hosts measure to one server more."""
+def test_documented_autoscaling_group_grows_under_load(site: MeterSite) -> None:
+    """The test covers the whole path from host measurements to an additional server."""
     page = Path("docs/reference/conformance-alarming.md").read_text()
     template = page.partition("```yaml")[2].partition("```")[0]
-    given = {"image": IMAGE, "flavor": "f1", "network": NETWORK}
+    parameters = {"image": IMAGE, "flavor": "f1", "network": NETWORK}
     others = sum(len(host.machines) for host in site.fakes.values())
-    assert site.make(template, parameters=given)["stack_status"] == "CREATE_COMPLETE"
+    assert site.make(template, parameters=parameters)["stack_status"] == "CREATE_COMPLETE"
     for load, size in ((0.5, 1), (0.95, 2)):
         for host in site.fakes.values():
             for machine in host.machines.values():

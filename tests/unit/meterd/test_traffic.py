@@ -1,4 +1,4 @@
-"""Buckets are measured one by one, and what goes in and out of them is counted once."""
+"""Tests that buckets are measured individually and their traffic is counted once."""
 
 from __future__ import annotations
 
@@ -33,20 +33,20 @@ OUT, BUCKET_OUT = "storage.objects.outgoing.bytes", "storage.containers.objects.
 
 
 class Door:
-    """A proxy's counting, and its way to the API, on which answers may be lost."""
+    """A proxy's traffic counter and its link to the API, which can lose replies."""
 
     def __init__(self, site: MeterSite) -> None:
         self.site, self.traffic, self.loses = site, Traffic(site.env), False
 
     def answer(self, bucket: str, response: Response, account: str = ACCOUNT) -> Response:
-        """A GET in a bucket."""
+        """Count a GET request on a bucket."""
         request = Request("GET", "/", "", {})
         request.context[PLACE] = account, bucket
         self.traffic.count(request, response)
         return response
 
     def tell(self) -> None:
-        """A minute later."""
+        """Advance a minute and send the traffic report."""
         self.site.env.advance(60)
         self.site.run(self.traffic.tell(self._send))
 
@@ -61,29 +61,29 @@ class Door:
 
 @pytest.fixture
 def own(tmp_path: Path) -> Iterator[MeterSite]:
-    with contextlib.closing(MeterSite(tmp_path)) as made:
-        made.add_projects()
+    with contextlib.closing(MeterSite(tmp_path)) as harness:
+        harness.add_projects()
         for name in ("a", "b"):
-            made.run(made.objects.create_container(ACCOUNT, name, policy=None, change={}))
-        yield made
+            harness.run(harness.objects.create_container(ACCOUNT, name, policy=None, change={}))
+        yield harness
 
 
-def resources(site: MeterSite, who: str = "demo") -> dict[str, dict[str, object]]:
-    """Those of the object store, by the names of their buckets."""
-    found = site.metric("GET", "/v1/resource/swift_account", who=who).body
-    return {one["original_resource_id"].partition("_")[2]: one for one in found}
+def resources(site: MeterSite, caller: str = "demo") -> dict[str, dict[str, object]]:
+    """Return the object store resources, by bucket name."""
+    listed = site.metric("GET", "/v1/resource/swift_account", who=caller).body
+    return {resource["original_resource_id"].partition("_")[2]: resource for resource in listed}
 
 
 def total(site: MeterSite, bucket: str, meter: str) -> float:
-    """The sum of all points of a meter."""
+    """Return the sum of all points of a meter."""
     path = f"/v1/resource/generic/{resources(site)[bucket]['id']}/metric/{meter}/measures"
     reply = site.metric("GET", f"{path}?aggregation=sum&granularity=60")
     assert reply.status == 200, reply
     return float(sum(value for _, _, value in reply.body))
 
 
-def test_buckets_are_measured_until_they_are_gone(own: MeterSite) -> None:
-    """Which is not concluded from a store that does not answer."""
+def test_buckets_are_measured_until_they_are_deleted(own: MeterSite) -> None:
+    """An unavailable store must not be mistaken for deleted buckets."""
 
     async def away(project_id: str) -> Account:
         raise Unavailable("NoAnswer", project_id)
@@ -96,22 +96,22 @@ def test_buckets_are_measured_until_they_are_gone(own: MeterSite) -> None:
     own.run(own.objects.delete_container(ACCOUNT, "b"))
     for service, ended in ((replace(own.meterd, account_of=away), []), (own.meterd, ["b"])):
         own.run(Pollsters(service).look())
-        assert [name for name, one in resources(own).items() if one["ended_at"]] == ended
+        assert [name for name, resource in resources(own).items() if resource["ended_at"]] == ended
 
 
-def test_doors_add_up_and_what_is_sent_again_counts_once(own: MeterSite) -> None:
-    one, other = Door(own), Door(own)
-    for door, loses in ((one, True), (other, False), (one, True), (one, False)):
-        door.answer("a", Response(200, body=b"123"))
-        door.answer("b", Response(200, body=b"1"))
-        door.loses = loses
-        door.tell()
+def test_proxies_are_summed_and_resent_reports_count_once(own: MeterSite) -> None:
+    first, other = Door(own), Door(own)
+    for proxy, loses in ((first, True), (other, False), (first, True), (first, False)):
+        proxy.answer("a", Response(200, body=b"123"))
+        proxy.answer("b", Response(200, body=b"1"))
+        proxy.loses = loses
+        proxy.tell()
     assert (total(own, "a", BUCKET_OUT), total(own, "", OUT)) == (12, 16)
     assert total(own, "", "storage.api.request") == 8
 
 
-def test_a_download_counts_as_far_as_it_went(own: MeterSite) -> None:
-    """And is closed as it would have been."""
+def test_partial_download_counts_the_bytes_sent(own: MeterSite) -> None:
+    """The response body is also closed as usual."""
     closed = []
 
     async def pieces() -> AsyncIterator[bytes]:
@@ -121,42 +121,45 @@ def test_a_download_counts_as_far_as_it_went(own: MeterSite) -> None:
         finally:
             closed.append(True)
 
-    door = Door(own)
-    body = door.answer("a", Response(200, body=pieces(), length=1000)).body
+    proxy = Door(own)
+    body = proxy.answer("a", Response(200, body=pieces(), length=1000)).body
     assert not isinstance(body, bytes)
     for _ in range(2):
         own.run(body.__anext__())
-        door.tell()
+        proxy.tell()
     own.run(body.aclose())  # type: ignore[attr-defined]
     assert (total(own, "a", BUCKET_OUT), closed) == (8, [True])
 
 
-def test_names_that_are_nothing_make_no_resources(own: MeterSite) -> None:
-    """However many they are; what was answered for them is the project's."""
-    door = Door(own)
-    door.answer("a", Response(403, body=b"no"))
-    door.answer("a", Response(200, body=b"1"), "AUTH_nobody")
+def test_nonexistent_bucket_names_create_no_resources(own: MeterSite) -> None:
+    """However many such names there are, their traffic counts for the project."""
+    proxy = Door(own)
+    proxy.answer("a", Response(403, body=b"no"))
+    proxy.answer("a", Response(200, body=b"1"), "AUTH_nobody")
     for number in range(BUCKETS_MAX + 10):
-        door.answer(f"\0{number}" if number % 2 else str(number), Response(200, body=b"1"))
-    door.tell()
+        proxy.answer(f"\0{number}" if number % 2 else str(number), Response(200, body=b"1"))
+    proxy.tell()
     assert list(resources(own, "admin")) == [""]
     assert total(own, "", OUT) == BUCKETS_MAX + 10
 
 
-def test_no_names_make_a_report_that_cannot_be_sent(own: MeterSite) -> None:
-    """It would take everybody's counts along; nor does an account by another name stand for a project."""
-    door = Door(own)
-    door.answer("a", Response(200, body=b"123"))
-    door.answer("a", Response(200, body=b"1"), DEMO)
+def test_hostile_names_cannot_make_the_report_unsendable(own: MeterSite) -> None:
+    """An unsendable report would lose the counts of all projects.
+
+    An account name without the prefix is not treated as a project.
+    """
+    proxy = Door(own)
+    proxy.answer("a", Response(200, body=b"123"))
+    proxy.answer("a", Response(200, body=b"1"), DEMO)
     for number in range(2 * BUCKETS_MAX):
-        door.answer(f"{number:\1>256}", Response(200), f"AUTH_{number % 2}")
-        door.answer("", Response(200), f"AUTH_{number:0>1000}")
-    door.tell()
+        proxy.answer(f"{number:\1>256}", Response(200), f"AUTH_{number % 2}")
+        proxy.answer("", Response(200), f"AUTH_{number:0>1000}")
+    proxy.tell()
     assert total(own, "a", BUCKET_OUT) == 3
 
 
-def test_of_buckets_that_are_gone_the_last_are_kept(own: MeterSite) -> None:
-    """Whatever else has ended stays."""
+def test_only_the_most_recently_deleted_buckets_are_kept(own: MeterSite) -> None:
+    """Other ended resources are not affected."""
     levels = Pollsters(own.meterd)
     for name in "ab":
         own.run(levels.look())
@@ -168,34 +171,34 @@ def test_of_buckets_that_are_gone_the_last_are_kept(own: MeterSite) -> None:
     assert sorted(resources(own)) == ["", "b"]
 
 
-def test_operators_choose_what_of_it_is_kept(own: MeterSite) -> None:
+def test_operators_choose_which_traffic_meters_are_stored(own: MeterSite) -> None:
     own.choose(f"traffic: {{meters: [{OUT}]}}")
-    door = Door(own)
-    door.answer("a", Response(200, body=b"1"))
-    door.tell()
-    assert [one["metrics"].keys() for one in resources(own).values()] == [{OUT}]  # type: ignore[attr-defined]
+    proxy = Door(own)
+    proxy.answer("a", Response(200, body=b"1"))
+    proxy.tell()
+    assert [resource["metrics"].keys() for resource in resources(own).values()] == [{OUT}]  # type: ignore[attr-defined]
 
 
 def drawn(site: MeterSite, query: str) -> dict[str, float]:
-    """What the console would draw of now, by meter."""
-    found = ask(site, "query", query=query)["result"]
-    return {one["metric"]["counter"]: float(one["value"][1]) for one in found}
+    """Return the current value of each meter, as the console would plot it."""
+    results = ask(site, "query", query=query)["result"]
+    return {result["metric"]["counter"]: float(result["value"][1]) for result in results}
 
 
-def test_the_console_finds_the_size_of_a_bucket(own: MeterSite) -> None:
+def test_console_query_finds_the_size_of_a_bucket(own: MeterSite) -> None:
     own.run(own.objects.put_bytes(ObjectName(ACCOUNT, "a", "x"), b"123", Draft("", {}, etag="e")))
     own.run(Pollsters(own.meterd).look())
-    found = drawn(own, bucket_expression(f'resource="{DEMO}_a"', 60))
-    assert found == {"storage.containers.objects": 1, "storage.containers.objects.size": 3}
+    values = drawn(own, bucket_expression(f'resource="{DEMO}_a"', 60))
+    assert values == {"storage.containers.objects": 1, "storage.containers.objects.size": 3}
 
 
-def test_the_console_finds_a_volume_among_the_disks_of_its_server(own: MeterSite) -> None:
-    """Since it was attached."""
+def test_console_query_finds_a_volume_among_its_servers_disks(own: MeterSite) -> None:
+    """Disk metrics count only from the time of attachment."""
     server, prefix = own.boot()["id"], f"/volume/v3/{DEMO}"
     name = own.call("POST", "/volumes", {"volume": {"size": 2}}, prefix=prefix).body["volume"]["id"]
     own.settle()
-    given = {"volumeAttachment": {"volumeId": name}}
-    assert own.call("POST", f"/servers/{server}/os-volume_attachments", given).status == 200
+    attach_body = {"volumeAttachment": {"volumeId": name}}
+    assert own.call("POST", f"/servers/{server}/os-volume_attachments", attach_body).status == 200
     own.settle()
     for _ in range(2):
         own.measure(own.show(server)["OS-EXT-SRV-ATTR:host"])
@@ -208,13 +211,13 @@ def test_the_console_finds_a_volume_among_the_disks_of_its_server(own: MeterSite
 
 
 @pytest.mark.parametrize("minutes", [5, 10])
-def test_a_size_is_there_until_the_next_look_and_not_for_ever(own: MeterSite, minutes: int) -> None:
-    """That look comes some seconds after its instant. Who names a `lookback_delta` gets that."""
+def test_size_sample_is_valid_until_the_next_poll(own: MeterSite, minutes: int) -> None:
+    """The next poll arrives a few seconds late. An explicit `lookback_delta` takes precedence."""
     own.choose(f"levels: {{interval: {minutes} minutes}}")
     own.run(Pollsters(own.meterd).look())
     size = "ceilometer_storage_objects_size"
-    (one,) = ask(own, "query", query=f"timestamp({size})")["result"]
-    next_s = float(one["value"][1]) + 60 * minutes
+    (result,) = ask(own, "query", query=f"timestamp({size})")["result"]
+    next_s = float(result["value"][1]) + 60 * minutes
     for query in (size, '{counter="storage.objects.size"}'):
         assert len(ask(own, "query", query=query, time=next_s + 30)["result"]) == 1
     assert ask(own, "query", query=size, time=next_s + 300)["result"] == []
@@ -223,27 +226,27 @@ def test_a_size_is_there_until_the_next_look_and_not_for_ever(own: MeterSite, mi
 
 @pytest.mark.parametrize("periods", [1, 3])
 @pytest.mark.parametrize("kind", ["resources", "aggregation_by_resources"])
-def test_an_alarm_on_traffic_is_ok_when_there_is_none(
+def test_traffic_alarm_is_ok_when_there_is_no_traffic(
     own: MeterSite, kind: str, periods: int
 ) -> None:
-    """But nothing is known of what is not counted any more."""
-    door = Door(own)
+    """The state becomes insufficient data only if the meter is disabled."""
+    proxy = Door(own)
     for _ in range(periods + 2):
-        door.answer("a", Response(200, body=bytes(100)))
-        door.tell()
+        proxy.answer("a", Response(200, body=bytes(100)))
+        proxy.tell()
     name, kind = resources(own)["a"]["id"], f"gnocchi_{kind}_threshold"
     rule = threshold(aggregation_method="sum", evaluation_periods=periods, metric=BUCKET_OUT)
     rule["resource_type"] = "swift_account"
     rule |= {"query": f'{{"=": {{"id": "{name}"}}}}'} if "_by_" in kind else {"resource_id": name}
-    made = own.make_alarm({"name": "out", "type": kind, f"{kind}_rule": rule})
-    door.answer("a", Response(200, body=bytes(100)))
-    door.tell()
+    alarm = own.make_alarm({"name": "out", "type": kind, f"{kind}_rule": rule})
+    proxy.answer("a", Response(200, body=bytes(100)))
+    proxy.tell()
     states = []
     for _ in range(periods + 4):
         own.run(Evaluator(own.meterd).look())
-        states.append(own.seen_alarm(made)["state"])
+        states.append(own.seen_alarm(alarm)["state"])
         own.env.advance(61)
     assert (set(states), states[-1]) == ({"alarm", "ok"}, "ok")
     own.choose("traffic: {meters: []}")
     own.look_at_alarms()
-    assert own.seen_alarm(made)["state"] == "insufficient data"
+    assert own.seen_alarm(alarm)["state"] == "insufficient data"

@@ -1,4 +1,4 @@
-"""One process at a time does what is done again and again."""
+"""Tests that only one process at a time runs a periodic task."""
 
 from __future__ import annotations
 
@@ -6,11 +6,11 @@ from meterd.collection import periodic_lease
 from tests.support.telemetry_harness import MeterSite
 
 
-def test_a_turn_comes_once_in_an_interval(site: MeterSite) -> None:
+def test_lease_is_granted_once_per_interval(site: MeterSite) -> None:
     def take(every_s: int) -> bool:
         return bool(site.run(periodic_lease.take(site.meterd, "x", every_s)))
 
     assert [take(3600), take(3600)] == [True, False]
-    assert take(1)  # it is done more often from now on
+    assert take(1)  # A shorter interval takes effect immediately.
     site.env.advance(4000)
     assert take(3600)

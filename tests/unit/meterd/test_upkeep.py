@@ -1,4 +1,4 @@
-"""The log becomes blocks, blocks stay few, and what is old or forgotten goes."""
+"""Tests of compaction: sealing the log, merging blocks and deleting old data."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ DAY_S = 86_400
 
 
 class Site:
-    """A store, and processes on it."""
+    """An in-memory store and the point store processes that use it."""
 
     def __init__(self) -> None:
         self.env = FakeClockEnv()
@@ -40,7 +40,7 @@ class Site:
 
     async def write(self, metric: str, seconds: range, keep_s: int = DAY_S) -> None:
         random = Random(seconds.start)
-        times = [one * SECOND_NS for one in seconds]
+        times = [second * SECOND_NS for second in seconds]
         values = [random.random() for _ in seconds]
         await self.points.write({metric: Incoming(times, values, keep_s)})
 
@@ -56,15 +56,19 @@ class Site:
         return [row.name for row in page.rows]
 
     async def seconds(self, metric: str = A) -> list[int]:
-        found = (await self.points.read([metric])).get(metric)
-        return [] if found is None else [one // SECOND_NS for one in found.timestamps.tolist()]
+        series = (await self.points.read([metric])).get(metric)
+        return (
+            []
+            if series is None
+            else [timestamp // SECOND_NS for timestamp in series.timestamps.tolist()]
+        )
 
 
 def run(work: Callable[[Site], Coroutine[Any, Any, None]]) -> None:
     asyncio.run(work(Site()))
 
 
-def test_a_reader_sees_what_was_written_sealed_and_removed_from_the_log_meanwhile() -> None:
+def test_reader_sees_points_sealed_and_trimmed_from_the_log() -> None:
     async def work(site: Site) -> None:
         await site.write(A, range(1))
         reader = site.open()
@@ -78,7 +82,7 @@ def test_a_reader_sees_what_was_written_sealed_and_removed_from_the_log_meanwhil
     run(work)
 
 
-def test_what_was_forgotten_stays_so_while_the_oldest_blocks_have_it() -> None:
+def test_deleted_metric_stays_deleted_while_old_blocks_have_it() -> None:
     async def work(site: Site) -> None:
         await site.write(A, range(5000))
         await site.seal()
@@ -94,7 +98,7 @@ def test_what_was_forgotten_stays_so_while_the_oldest_blocks_have_it() -> None:
     run(work)
 
 
-def test_blocks_stay_few() -> None:
+def test_number_of_runs_stays_small() -> None:
     async def work(site: Site) -> None:
         most = 0
         for number in range(100):
@@ -107,7 +111,7 @@ def test_blocks_stay_few() -> None:
     run(work)
 
 
-def test_merging_lets_go_of_what_is_older_than_it_is_kept() -> None:
+def test_merge_drops_points_past_their_retention() -> None:
     async def work(site: Site) -> None:
         await site.write(A, range(100))
         await site.seal()
@@ -118,8 +122,8 @@ def test_merging_lets_go_of_what_is_older_than_it_is_kept() -> None:
     run(work)
 
 
-def test_a_point_of_the_future_pushes_out_nothing() -> None:
-    """Somebody's clock was wrong for a moment."""
+def test_future_point_does_not_expire_other_points() -> None:
+    """This simulates a clock that was briefly wrong."""
 
     async def work(site: Site) -> None:
         now_s = site.env.wall_us() // 1_000_000
@@ -133,7 +137,7 @@ def test_a_point_of_the_future_pushes_out_nothing() -> None:
     run(work)
 
 
-def test_what_was_replaced_is_kept_for_slower_readers_and_then_removed() -> None:
+def test_replaced_objects_are_deleted_after_a_grace_period() -> None:
     async def work(site: Site) -> None:
         for start in (0, 100):
             await site.write(A, range(start, start + 100))
@@ -147,16 +151,16 @@ def test_what_was_replaced_is_kept_for_slower_readers_and_then_removed() -> None
     run(work)
 
 
-def test_who_has_slept_finds_what_others_have_merged() -> None:
-    """Also when nothing was written since."""
+def test_idle_process_finds_blocks_merged_by_another() -> None:
+    """This holds even if nothing has been written since the merge."""
 
     async def work(site: Site) -> None:
         await site.write(A, range(50_000))
         await site.seal()
         await site.write(A, range(50_000, 80_000))
         sleepers = [site.open() for _ in range(3)]
-        for one in sleepers:
-            await one.read([B])
+        for sleeper in sleepers:
+            await sleeper.read([B])
         await site.seal()
         site.env.advance(7200)
         await site.points.upkeep.tidy()
@@ -168,13 +172,15 @@ def test_who_has_slept_finds_what_others_have_merged() -> None:
     run(work)
 
 
-def test_two_that_seal_at_once_count_nothing_twice() -> None:
+def test_concurrent_seals_do_not_duplicate_points() -> None:
     async def work(site: Site) -> None:
         await site.write(A, range(10))
         other = site.open()
         done = await asyncio.gather(site.points.upkeep.seal(), other.upkeep.seal())
         assert sorted(done) == [False, True]
-        assert sum(one.points for run in (await site.manifest()).runs for one in run.places) == 10
+        assert (
+            sum(block.points for run in (await site.manifest()).runs for block in run.places) == 10
+        )
         for points in (site.points, other):
             assert len((await points.read([A]))[A].timestamps) == 10
 
@@ -186,7 +192,7 @@ def series_of(count: int, first: int = 0) -> Series:
     return Series(times, np.random.default_rng(first).random(count))
 
 
-def test_blocks_are_bounded_and_the_same_for_the_same_points() -> None:
+def test_blocks_are_size_limited_and_deterministic() -> None:
     def written() -> list[bytes]:
         writer = BlockWriter(bytes_max=500_000)
         for number in range(4):
@@ -201,7 +207,7 @@ def test_blocks_are_bounded_and_the_same_for_the_same_points() -> None:
     assert max(len(body) for body in bodies) <= 500_000
 
 
-def test_a_long_series_is_merged_in_pieces_that_leave_nothing_out() -> None:
+def test_long_series_is_merged_in_contiguous_parts() -> None:
     writer = BlockWriter()
     for first in (0, 100_000, 50_000):
         writer.add(bytes(16), 10**6, series_of(60_000, first), afresh=False)
@@ -216,7 +222,7 @@ def test_a_long_series_is_merged_in_pieces_that_leave_nothing_out() -> None:
         assert sum(chunk.points for chunk in row.chunks if part.needs(chunk)) < 80_000
 
 
-def test_each_run_is_much_larger_than_all_newer_ones() -> None:
+def test_each_run_stays_much_larger_than_all_newer_runs() -> None:
     assert merge_from([]) is None
     assert merge_from([1]) is None
     assert merge_from([100, 10]) is None

@@ -1,4 +1,4 @@
-"""Who had what, from when to when, and what it cost: exactly."""
+"""Tests for exact usage intervals and their costs."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from tests.support.compute_harness import PROJECTS
 from tests.support.telemetry_harness import MeterSite
 
 HOUR_US = 3_600_000_000
-LEAP_S = 1000  # smaller steps of a clock are made up slowly
+LEAP_S = 1000  # Smaller clock steps are corrected gradually.
 PRICES = """\
 currency: EUR
 prices:
@@ -30,62 +30,62 @@ SECOND = prices_of(PRICES).lists[1].start_us
 
 
 def had(product: str, start_us: int, end_us: int | None, kind: str = "server") -> Row:
-    """A row of usage."""
+    """Build a usage row."""
     return {"kind": kind, "product": product, "quantity": 1, "start_us": start_us, "end_us": end_us}
 
 
 def cost(row: Row, start_us: int, end_us: int) -> Fraction:
-    """What it costs between two instants."""
-    found = charges(row, start_us, end_us, prices_of(PRICES))
-    return sum((one.cost for one in found), Fraction(0))
+    """Return the cost of a usage row between two timestamps."""
+    row_charges = charges(row, start_us, end_us, prices_of(PRICES))
+    return sum((charge.cost for charge in row_charges), Fraction(0))
 
 
-def test_a_microsecond_has_its_price() -> None:
+def test_cost_is_exact_to_the_microsecond() -> None:
     assert cost(had("f1", FIRST, FIRST + 1), 0, SECOND) == Fraction(1, 10 * HOUR_US)
 
 
-def test_a_price_holds_from_its_date_on() -> None:
+def test_price_applies_from_its_start_date() -> None:
     row = had("f1", SECOND - HOUR_US, None)
     assert cost(row, FIRST, SECOND + HOUR_US) == Fraction("0.1") + Fraction("0.2")
 
 
-def test_nothing_costs_anything_before_or_after() -> None:
+def test_no_charges_outside_the_usage_interval() -> None:
     row = had("f1", FIRST, FIRST + HOUR_US)
     assert charges(row, FIRST + HOUR_US, SECOND, prices_of(PRICES)) == []
     assert charges(row, 0, FIRST, prices_of(PRICES)) == []
 
 
-def test_what_has_no_price_is_told_and_costs_nothing() -> None:
-    (one,) = charges(had("", FIRST, None, "image"), FIRST, FIRST + 1, prices_of(PRICES))
-    assert one.price is None
-    assert one.cost == 0
+def test_unpriced_usage_is_reported_at_zero_cost() -> None:
+    (charge,) = charges(had("", FIRST, None, "image"), FIRST, FIRST + 1, prices_of(PRICES))
+    assert charge.price is None
+    assert charge.cost == 0
 
 
 @pytest.mark.parametrize("price", ["-1", "1e9", "1/2", "nan", "yes", "[1]", "0x10", "1_000"])
-def test_what_is_no_price_is_refused_with_its_line(price: str) -> None:
+def test_invalid_price_is_rejected_with_line_number(price: str) -> None:
     with pytest.raises(Refused) as refused:
         prices_of(PRICES.replace("0.01", price))
     assert refused.value.message.startswith("line 5: prices.0.volume: expected a price")
 
 
 def leap(site: MeterSite, leaps: int = 1) -> None:
-    """Some time later, in which hosts have gone on reporting."""
+    """Advance the clock by `leaps` times `LEAP_S` and let every host report."""
     site.env.advance(leaps * LEAP_S)
     for name in site.agents:
         site.report(name)
 
 
 def usage(
-    site: MeterSite, start_us: int, who: str = "demo", more: str = ""
+    site: MeterSite, start_us: int, user: str = "demo", more: str = ""
 ) -> list[dict[str, Any]]:
-    """What somebody reads, in the order of time."""
-    reply = site.metric("GET", f"/v1/usage?start={start_us / 1e6:.6f}{more}", who=who)
+    """Return the usage records that a user can read, sorted by start time."""
+    reply = site.metric("GET", f"/v1/usage?start={start_us / 1e6:.6f}{more}", who=user)
     assert reply.status == 200, reply
-    found: list[dict[str, Any]] = reply.body["usage"]
-    return sorted(found, key=lambda one: one["start"])
+    records: list[dict[str, Any]] = reply.body["usage"]
+    return sorted(records, key=lambda record: record["start"])
 
 
-def test_a_resize_ends_one_flavor_and_begins_the_other_at_once(site: MeterSite) -> None:
+def test_resize_switches_flavor_without_gap_or_overlap(site: MeterSite) -> None:
     begun_us = site.meterd.now_us()
     server = site.boot(name="grown")["id"]
     leap(site)
@@ -97,14 +97,14 @@ def test_a_resize_ends_one_flavor_and_begins_the_other_at_once(site: MeterSite) 
     site.call("DELETE", f"/servers/{server}")
     site.settle()
     leap(site)
-    small, large = (one for one in usage(site, begun_us) if one["name"] == "grown")
+    small, large = (record for record in usage(site, begun_us) if record["name"] == "grown")
     assert (small["product"], large["product"]) == ("f1", "f2")
     assert small["end"] == large["start"]
     assert float(small["seconds"]) == pytest.approx(LEAP_S, abs=10)
     assert float(large["seconds"]) == pytest.approx(LEAP_S, abs=10)
 
 
-def test_a_volume_that_grows_is_told_by_its_sizes(site: MeterSite) -> None:
+def test_extended_volume_has_one_record_per_size(site: MeterSite) -> None:
     begun_us, prefix = site.meterd.now_us(), f"/volume/v3/{PROJECTS['demo']}"
     body = {"volume": {"size": 1, "name": "data"}}
     name = site.call("POST", "/volumes", body, prefix=prefix).body["volume"]["id"]
@@ -117,45 +117,53 @@ def test_a_volume_that_grows_is_told_by_its_sizes(site: MeterSite) -> None:
     site.call("DELETE", f"/volumes/{name}", prefix=prefix)
     site.settle()
     leap(site)
-    held = [one for one in usage(site, begun_us) if one["id"] == name]
-    assert [(one["quantity"], float(one["seconds"]) // LEAP_S) for one in held] == [(1, 1), (3, 1)]
+    records = [record for record in usage(site, begun_us) if record["id"] == name]
+    assert [(record["quantity"], float(record["seconds"]) // LEAP_S) for record in records] == [
+        (1, 1),
+        (3, 1),
+    ]
 
 
-def test_what_goes_with_its_group_is_paid_for_no_longer(site: MeterSite) -> None:
-    def ask(method: str, path: str, body: object = None) -> Any:
+def test_usage_ends_for_resources_deleted_with_their_group(site: MeterSite) -> None:
+    def call_and_advance(method: str, path: str, body: object = None) -> Any:
         reply = site.call(method, path, body, prefix="/volume/v3", version="volume latest")
         assert reply.status in {200, 202}, reply
         site.settle()
         leap(site)
         return reply.body
 
-    begun_us, kind = site.meterd.now_us(), ask("GET", "/types/default")["volume_type"]["id"]
-    given = {"group_type": "default_cgsnapshot_type", "volume_types": [kind]}
-    group = ask("POST", "/groups", {"group": given})["group"]["id"]
+    begun_us, kind = (
+        site.meterd.now_us(),
+        call_and_advance("GET", "/types/default")["volume_type"]["id"],
+    )
+    group_body = {"group_type": "default_cgsnapshot_type", "volume_types": [kind]}
+    group = call_and_advance("POST", "/groups", {"group": group_body})["group"]["id"]
     member = {"size": 1, "group_id": group, "volume_type": kind}
-    volume = ask("POST", "/volumes", {"volume": member})["volume"]["id"]
-    cut = ask("POST", "/group_snapshots", {"group_snapshot": {"group_id": group}})
+    volume = call_and_advance("POST", "/volumes", {"volume": member})["volume"]["id"]
+    cut = call_and_advance("POST", "/group_snapshots", {"group_snapshot": {"group_id": group}})
     (pin,) = site.volumes.snapshots
-    ask("DELETE", f"/group_snapshots/{cut['group_snapshot']['id']}")
-    ask("POST", f"/groups/{group}/action", {"delete": {"delete-volumes": True}})
-    held = {one["id"]: float(one["seconds"]) // LEAP_S for one in usage(site, begun_us)}
-    assert (held[pin], held[volume]) == (1, 3)
+    call_and_advance("DELETE", f"/group_snapshots/{cut['group_snapshot']['id']}")
+    call_and_advance("POST", f"/groups/{group}/action", {"delete": {"delete-volumes": True}})
+    leaps_by_id = {
+        record["id"]: float(record["seconds"]) // LEAP_S for record in usage(site, begun_us)
+    }
+    assert (leaps_by_id[pin], leaps_by_id[volume]) == (1, 3)
 
 
-def test_an_image_is_held_from_when_it_has_its_content(site: MeterSite) -> None:
+def test_image_usage_starts_at_upload(site: MeterSite) -> None:
     begun_us, form = site.meterd.now_us(), {"disk_format": "raw", "container_format": "bare"}
-    made = site.call("POST", "/images", {"name": "late", **form}, prefix="/image/v2").body["id"]
+    image_id = site.call("POST", "/images", {"name": "late", **form}, prefix="/image/v2").body["id"]
     leap(site)
     content: dict[str, Any] = {"raw": bytes(512), "content_type": "application/octet-stream"}
-    put = site.call("PUT", f"/images/{made}/file", prefix="/image/v2", **content)
+    put = site.call("PUT", f"/images/{image_id}/file", prefix="/image/v2", **content)
     assert put.status == 204, put
     site.settle()
     leap(site)
-    (one,) = (one for one in usage(site, begun_us) if one["id"] == made)
-    assert float(one["seconds"]) == pytest.approx(LEAP_S, abs=10)
+    (image_record,) = (record for record in usage(site, begun_us) if record["id"] == image_id)
+    assert float(image_record["seconds"]) == pytest.approx(LEAP_S, abs=10)
 
 
-def test_a_clock_that_was_ahead_counts_no_time_twice(site: MeterSite) -> None:
+def test_clock_set_back_does_not_count_time_twice(site: MeterSite) -> None:
     begun_us, prefix = site.meterd.now_us(), f"/volume/v3/{PROJECTS['demo']}"
     name = site.call("POST", "/volumes", {"volume": {"size": 1}}, prefix=prefix).body["volume"][
         "id"
@@ -167,57 +175,61 @@ def test_a_clock_that_was_ahead_counts_no_time_twice(site: MeterSite) -> None:
         assert site.call("POST", f"/volumes/{name}/action", body, prefix=prefix).status == 202
         site.settle()
     leap(site, 100)
-    held = [one for one in usage(site, begun_us) if one["id"] == name]
-    assert sum(float(one["seconds"]) for one in held) == pytest.approx(100 * LEAP_S, abs=10)
+    records = [record for record in usage(site, begun_us) if record["id"] == name]
+    assert sum(float(record["seconds"]) for record in records) == pytest.approx(
+        100 * LEAP_S, abs=10
+    )
 
 
-def test_a_snapshot_that_is_taken_back_is_accounted_for(site: MeterSite) -> None:
-    own, all_ = (f"/volume/v3/{PROJECTS[who]}" for who in ("demo", "admin"))
-    volume = site.call("POST", "/volumes", {"volume": {"size": 1}}, prefix=own).body["volume"]["id"]
+def test_remanaged_snapshot_is_accounted_for(site: MeterSite) -> None:
+    demo_prefix, all_ = (f"/volume/v3/{PROJECTS[user]}" for user in ("demo", "admin"))
+    volume = site.call("POST", "/volumes", {"volume": {"size": 1}}, prefix=demo_prefix).body[
+        "volume"
+    ]["id"]
     site.settle()
     body = {"snapshot": {"volume_id": volume}}
-    name = site.call("POST", "/snapshots", body, prefix=own).body["snapshot"]["id"]
+    name = site.call("POST", "/snapshots", body, prefix=demo_prefix).body["snapshot"]["id"]
     site.settle()
     path = f"/snapshots/{name}/action"
     assert site.call("POST", path, {"os-unmanage": {}}, prefix=all_, who="admin").status == 202
     site.run(site.record.check())
     body["snapshot"]["ref"] = {"source-name": name}
-    made = site.call("POST", "/os-snapshot-manage", body, prefix=all_, who="admin")
-    assert made.status == 202, made
+    reply = site.call("POST", "/os-snapshot-manage", body, prefix=all_, who="admin")
+    assert reply.status == 202, reply
     assert site.run(site.record.check()) == 0
 
 
-def test_prices_are_told_with_what_was_used(site: MeterSite) -> None:
+def test_usage_includes_price_and_cost(site: MeterSite) -> None:
     file = site.directory / "policy" / FILE
     file.parent.mkdir(exist_ok=True)
     file.write_text("currency: EUR\nprices: [{from: 1971-01-01, server: 36}]")
     try:
         begun_us, server = site.meterd.now_us(), site.boot(name="web")["id"]
         leap(site)
-        (one,) = (one for one in usage(site, begun_us) if one["id"] == server)
-        assert one["price"] == "36"
-        assert Fraction(one["cost"]) == Fraction(one["seconds"]) / 100
+        (server_record,) = (record for record in usage(site, begun_us) if record["id"] == server)
+        assert server_record["price"] == "36"
+        assert Fraction(server_record["cost"]) == Fraction(server_record["seconds"]) / 100
     finally:
         file.unlink()
 
 
-def test_projects_read_their_own_usage_and_administrators_all(site: MeterSite) -> None:
+def test_projects_read_own_usage_and_admins_read_all(site: MeterSite) -> None:
     begun_us, server = site.meterd.now_us(), site.boot(name="web")["id"]
     leap(site)
-    assert server in {one["id"] for one in usage(site, begun_us, "admin")}
-    assert server not in {one["id"] for one in usage(site, begun_us, "other")}
+    assert server in {record["id"] for record in usage(site, begun_us, "admin")}
+    assert server not in {record["id"] for record in usage(site, begun_us, "other")}
     path = f"/v1/usage?start=0&project_id={PROJECTS['demo']}"
     assert site.metric("GET", path, who="other").status == 403
     assert site.metric("GET", "/v1/usage?start=0&project_id=", who="other").status == 403
 
 
 @pytest.mark.parametrize("query", ["", "start=x", f"start=0&end={quote('é')}"])
-def test_a_time_that_is_none_is_refused(site: MeterSite, query: str) -> None:
+def test_invalid_time_is_rejected(site: MeterSite, query: str) -> None:
     assert site.metric("GET", f"/v1/usage?{query}").status == 400
 
 
 @pytest.mark.parametrize(("table", "wrong"), [("meter_usage", 1), ("meter_alarm", 0)])
-def test_what_cannot_be_accounted_for_keeps_nobody_from_his_work(
+def test_accounting_failure_does_not_block_server_creation(
     site: MeterSite, table: str, wrong: int
 ) -> None:
     site.run(site.record.check())
@@ -230,11 +242,11 @@ def test_what_cannot_be_accounted_for_keeps_nobody_from_his_work(
     site.settle()
 
 
-def test_what_nobody_has_told_is_found(site: MeterSite) -> None:
+def test_check_finds_unrecorded_usage(site: MeterSite) -> None:
     site.boot(name="web")
     site.run(site.record.check())
     assert site.run(site.record.check()) == 0
-    look = site.database.accounts.pop()
+    accounting_hook = site.database.accounts.pop()
     site.boot(name="db")
-    site.database.accounts.append(look)
+    site.database.accounts.append(accounting_hook)
     assert site.run(site.record.check()) == 1

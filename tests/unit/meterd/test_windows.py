@@ -1,4 +1,4 @@
-"""When alarms are looked at."""
+"""Tests for the time windows in which alarms are evaluated."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from meterd.alarms.time_constraints import any_open, schedule
 
 
 def is_open(now: str, start: str, duration: int = 3600, timezone: str = "") -> bool:
-    """Whether a window is open at a time of UTC."""
+    """Return whether a window is open at the given UTC time."""
     now_us = int(dt.datetime.fromisoformat(f"{now}+00:00").timestamp()) * 1_000_000
     return any_open([{"start": start, "duration": duration, "timezone": timezone}], now_us)
 
@@ -31,23 +31,23 @@ def is_open(now: str, start: str, duration: int = 3600, timezone: str = "") -> b
         ("2026-12-21T11:10:00", "0 11 31 2 *", False),
     ],
 )
-def test_a_window_begins_as_cron_says(now: str, start: str, *, expected: bool) -> None:
+def test_window_opens_according_to_cron_expression(now: str, start: str, *, expected: bool) -> None:
     assert is_open(now, start) is expected
 
 
-def test_a_window_without_length_is_open_for_its_minute() -> None:
+def test_zero_length_window_is_open_for_one_minute() -> None:
     assert is_open("2026-12-21T11:00:59", "0 11 * * *", 0)
     assert not is_open("2026-12-21T11:01:00", "0 11 * * *", 0)
 
 
-def test_a_window_has_its_own_clock() -> None:
+def test_window_uses_its_time_zone() -> None:
     """Ljubljana is one hour ahead of UTC in winter, and two in summer."""
     assert is_open("2026-12-21T22:30:00", "0 23 * * *", timezone="Europe/Ljubljana")
     assert is_open("2026-06-21T21:30:00", "0 23 * * *", timezone="Europe/Ljubljana")
     assert not is_open("2026-06-21T22:30:00", "0 23 * * *", timezone="Europe/Ljubljana")
 
 
-def test_a_window_of_days_began_days_ago() -> None:
+def test_multi_day_window_stays_open() -> None:
     assert is_open("2026-12-24T00:00:00", "0 11 21 * *", 3 * 86_400)
 
 
@@ -55,6 +55,6 @@ def test_a_window_of_days_began_days_ago() -> None:
     "text",
     ["11:00am", "* * * *", "60 * * * *", "* * 0 * *", "5-1 * * * *", "*/0 * * * *", "² * * * *"],
 )
-def test_what_is_no_cron_is_refused(text: str) -> None:
+def test_invalid_cron_expression_is_rejected(text: str) -> None:
     with pytest.raises(ValueError, match=r"."):
         schedule(text)

@@ -1,4 +1,4 @@
-"""Networking services: one for each test, one on each database for what databases differ in, one for refusals."""
+"""Networking service fixtures: per test, per database backend and per module."""
 
 from __future__ import annotations
 
@@ -12,26 +12,26 @@ from tests.support.network_harness import NetworkHarness
 
 @pytest.fixture
 def site(tmp_path: Path) -> Iterator[NetworkHarness]:
-    """A service with empty tables."""
-    made = NetworkHarness(tmp_path)
-    yield made
-    made.close()
+    """Provide a networking service with empty tables."""
+    harness = NetworkHarness(tmp_path)
+    yield harness
+    harness.close()
 
 
 @pytest.fixture(params=["sqlite", "postgresql"])
 def either(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[NetworkHarness]:
-    """The same, on SQLite and again on PostgreSQL."""
+    """Provide an empty service on SQLite and on PostgreSQL in turn."""
     url = ""
     if request.param == "postgresql":
         url = request.getfixturevalue("postgres").new_database()
-    made = NetworkHarness(tmp_path, url)
-    yield made
-    made.close()
+    harness = NetworkHarness(tmp_path, url)
+    yield harness
+    harness.close()
 
 
 @pytest.fixture(scope="module")
 def strict(tmp_path_factory: pytest.TempPathFactory) -> Iterator[NetworkHarness]:
-    """One for a whole module, for requests that are refused and leave nothing behind."""
-    made = NetworkHarness(tmp_path_factory.mktemp("strict"))
-    yield made
-    made.close()
+    """Provide a module-wide service for rejected requests, which leave no state."""
+    harness = NetworkHarness(tmp_path_factory.mktemp("strict"))
+    yield harness
+    harness.close()

@@ -1,4 +1,4 @@
-"""Hosts hear of every change of what they should have, and of nothing else."""
+"""Tests that hosts are notified of exactly the changes to their desired state."""
 
 from __future__ import annotations
 
@@ -21,23 +21,23 @@ HOSTS = ("node1", "node2", "node3")
 
 
 def look(site: NetworkHarness, host: str) -> HostSnapshot:
-    """What a host should have now."""
+    """Return a snapshot of the host's current desired state."""
 
-    async def found() -> HostSnapshot:
+    async def read_snapshot() -> HostSnapshot:
         async with site.database.read() as db:
             return await hosts.look(db, site.service, host)
 
-    made: HostSnapshot = site.run(found())
-    return made
+    snapshot: HostSnapshot = site.run(read_snapshot())
+    return snapshot
 
 
 def concerned(site: NetworkHarness, before: HostSnapshot) -> bool:
-    """Whether a host that has seen this looks again."""
+    """Return whether a host with this snapshot must read its desired state again."""
     return bool(site.run(site.service.changes.concerns(before.number, before.things)))
 
 
 class Tenant:
-    """Does whatever comes to mind; much of it is refused."""
+    """A tenant that sends random requests, many of which are rejected."""
 
     def __init__(self, site: NetworkHarness, seed: int) -> None:
         self._site = site
@@ -61,7 +61,7 @@ class Tenant:
         self._site.admin("PUT", f"/{path}", {kind: attributes} if kind else attributes)
 
     def act(self) -> str:
-        """One request."""
+        """Send one random request and return the name of the action."""
         acts: Iterable[Callable[[], None]] = (
             self.network,
             self.subnet,
@@ -103,7 +103,7 @@ class Tenant:
 
     def port(self) -> None:
         bound = {"binding:host_id": self._random.choice(HOSTS), "device_owner": "compute:nova"}
-        groups = [one for one in [self._one("security_group")] if one != "none"]
+        groups = [group_id for group_id in [self._one("security_group")] if group_id != "none"]
         self._new(
             "port",
             "ports",
@@ -168,8 +168,8 @@ class Tenant:
                 {"remote_ip_prefix": "192.0.2.0/24"},
             ]
         )
-        given = {"security_group_id": self._one("security_group"), "direction": "ingress"}
-        self._new("security_group_rule", "security-group-rules", **given, **remote)
+        rule_fields = {"security_group_id": self._one("security_group"), "direction": "ingress"}
+        self._new("security_group_rule", "security-group-rules", **rule_fields, **remote)
 
     def addresses(self) -> None:
         if self._flag():
@@ -208,44 +208,45 @@ class Tenant:
 
 
 def act_and_look(site: NetworkHarness, seed: int, count: int) -> None:
-    """A host that should have something else after a request is one that is told to look."""
+    """Assert that each request that changes a host's desired state notifies that host."""
     for host in HOSTS:
         site.host(host)
     tenant = Tenant(site, seed)
     for act in (tenant.network, tenant.subnet, tenant.group, tenant.rule, tenant.port) * 4:
         act()
-    seen = [look(site, host) for host in HOSTS]
+    previous = [look(site, host) for host in HOSTS]
     news = 0
     for _ in range(count):
-        what = tenant.act()
+        action = tenant.act()
         now = [look(site, host) for host in HOSTS]
-        for before, after in zip(seen, now, strict=True):
+        for before, after in zip(previous, now, strict=True):
             if after.state != before.state:
                 news += 1
-                assert concerned(site, before), (what, before.state.host)
-        seen = now
+                assert concerned(site, before), (action, before.state.host)
+        previous = now
     assert news > count / 5
 
 
 def test_no_host_misses_a_change(site: NetworkHarness) -> None:
-    """Whatever a tenant does."""
+    """Random tenant requests notify every host whose desired state they change."""
     act_and_look(site, 1, 60)
 
 
 @pytest.mark.long
 @pytest.mark.parametrize("seed", range(2, 10))
-def test_no_host_misses_a_change_for_long(site: NetworkHarness, seed: int) -> None:
-    """The same, more of it."""
+def test_no_host_misses_a_change_in_long_runs(site: NetworkHarness, seed: int) -> None:
     act_and_look(site, seed, 400)
 
 
-def test_a_port_that_becomes_a_routers_leaves_its_groups_everywhere(site: NetworkHarness) -> None:
-    """A host that has nothing else of its network has let its address in."""
+def test_port_turned_router_interface_leaves_groups_on_all_hosts(site: NetworkHarness) -> None:
+    """A host outside the port's network is notified, because it allowed the address."""
     for host in HOSTS:
         site.host(host)
     (near, _), (far, _) = (site.network(f"10.{number}.0.0/24") for number in range(2))
-    own = {"project_id": site.identity("demo").project_id, "device_owner": "compute:nova"}
-    site.make("port", who="admin", network_id=far["id"], **own, **{"binding:host_id": "node3"})
+    owner_fields = {"project_id": site.identity("demo").project_id, "device_owner": "compute:nova"}
+    site.make(
+        "port", who="admin", network_id=far["id"], **owner_fields, **{"binding:host_id": "node3"}
+    )
     port, router = site.make("port", network_id=near["id"]), site.make("router")
     before = look(site, "node3")
     site.admin("PUT", f"/routers/{router['id']}/add_router_interface", {"port_id": port["id"]})
@@ -253,8 +254,13 @@ def test_a_port_that_becomes_a_routers_leaves_its_groups_everywhere(site: Networ
     assert concerned(site, before)
 
 
-def test_only_hosts_that_know_a_thing_hear_of_it(site: NetworkHarness) -> None:
-    """A name concerns nobody, a port the hosts of its network and those that let its group in, a router its own and its networks'."""
+def test_only_affected_hosts_are_notified(site: NetworkHarness) -> None:
+    """Each change notifies only the hosts that use the resource.
+
+    - A rename notifies no host.
+    - A port change notifies the hosts of its network and the hosts that allow its group.
+    - A router change notifies the router's host and the hosts of its networks.
+    """
     for host in HOSTS:
         site.host(host)
     nets = [site.network(f"10.{number}.0.0/24") for number in range(3)]
@@ -269,13 +275,17 @@ def test_only_hosts_that_know_a_thing_hear_of_it(site: NetworkHarness) -> None:
             device_owner="compute:nova",
             **{"binding:host_id": host},
         )
-    seen = [look(site, host) for host in HOSTS]
+    snapshots = [look(site, host) for host in HOSTS]
 
-    def heard() -> list[str]:
-        """Who hears of what was done since this was asked last."""
-        found = [host for host, one in zip(HOSTS, seen, strict=True) if concerned(site, one)]
-        seen[:] = [look(site, host) for host in HOSTS]
-        return found
+    def notified_hosts() -> list[str]:
+        """Return the hosts notified since the previous call."""
+        notified = [
+            host
+            for host, snapshot in zip(HOSTS, snapshots, strict=True)
+            if concerned(site, snapshot)
+        ]
+        snapshots[:] = [look(site, host) for host in HOSTS]
+        return notified
 
     first, subnet = nets[0]
     port = site.list("port", f"network_id={first['id']}&device_owner=compute:nova", who="admin")[0]
@@ -283,52 +293,52 @@ def test_only_hosts_that_know_a_thing_hear_of_it(site: NetworkHarness) -> None:
     site.update("network", first["id"], name="x")
     site.call("PUT", f"/networks/{first['id']}/tags", {"tags": ["x"]})
     site.make("network", name="another")
-    assert heard() == []
+    assert notified_hosts() == []
     site.update("subnet", subnet["id"], dns_nameservers=["192.0.2.1"])
-    assert heard() == ["node1"]
+    assert notified_hosts() == ["node1"]
     other = site.make("port", network_id=first["id"], security_groups=[])["id"]
-    assert heard() == ["node1"]
+    assert notified_hosts() == ["node1"]
     rule = {"security_group_id": group, "direction": "ingress", "remote_group_id": group}
     site.make("security_group_rule", **rule)
-    assert heard() == ["node3"]
+    assert notified_hosts() == ["node3"]
     site.update("port", other, security_groups=[group])
-    assert heard() == ["node1", "node3"]
+    assert notified_hosts() == ["node1", "node3"]
     site.call("DELETE", f"/ports/{other}")
-    assert heard() == ["node1", "node3"]
+    assert notified_hosts() == ["node1", "node3"]
     router = site.router(subnet)
-    place = site.admin("GET", f"/routers/{router['id']}/l3-agents").body["agents"][0]["host"]
-    assert heard() == sorted({"node1", place})
+    router_host = site.admin("GET", f"/routers/{router['id']}/l3-agents").body["agents"][0]["host"]
+    assert notified_hosts() == sorted({"node1", router_host})
 
 
-def test_who_was_away_for_long_looks_again(
+def test_host_behind_the_change_log_reads_its_state_again(
     site: NetworkHarness, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Changes are not kept for ever."""
+    """The change log keeps only a limited number of entries."""
     monkeypatch.setattr(change_log, "KEPT", 3)
     site.host("node1")
-    seen = look(site, "node1")
-    assert not concerned(site, seen)
+    snapshot = look(site, "node1")
+    assert not concerned(site, snapshot)
     for _ in range(3):
         site.make("network", name="n")
-    assert not concerned(site, seen)
+    assert not concerned(site, snapshot)
     for _ in range(4):
         site.make("network", name="n")
-    assert concerned(site, seen)
+    assert concerned(site, snapshot)
 
 
-def test_every_process_of_a_cloud_hears(postgres: PostgresServer, tmp_path: Path) -> None:
-    """A host that waits at one hears of what another has written."""
+def test_changes_are_visible_to_every_process(postgres: PostgresServer, tmp_path: Path) -> None:
+    """A host that polls one process is notified of writes by another process."""
     site = NetworkHarness(tmp_path, postgres.new_database())
     other = Service(site.env, Database(site.database.url), site.service.policy)
     site.host("node1")
-    seen = look(site, "node1")
+    snapshot = look(site, "node1")
 
-    def heard() -> bool:
-        return bool(site.run(other.changes.concerns(seen.number, seen.things)))
+    def is_notified() -> bool:
+        return bool(site.run(other.changes.concerns(snapshot.number, snapshot.things)))
 
-    assert not heard()
+    assert not is_notified()
     bound = {"binding:host_id": "node1", "device_owner": "compute:nova"}
     site.make("port", who="admin", network_id=site.network()[0]["id"], **bound)
-    assert heard()
+    assert is_notified()
     site.run(other.database.close())
     site.close()

@@ -1,4 +1,4 @@
-"""docs/reference/conformance-network.md lists what is served, operation by operation, and every extension."""
+"""Tests that docs/reference/conformance-network.md lists all operations and extensions."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ GUARDS = {PUBLIC: "nobody: public", OWN: "any valid token"}
 
 
 def served(site: NetworkHarness) -> list[tuple[str, str]]:
-    """Every operation with what guards it."""
+    """Return every operation with its access rule."""
     return sorted(
         (f"{route.method} {route.path}", GUARDS.get(route.rule, f"`{route.rule}`"))
         for route in site.app.table.routes
@@ -23,7 +23,7 @@ def served(site: NetworkHarness) -> list[tuple[str, str]]:
 
 
 def test_the_page_lists_every_operation_and_no_other(strict: NetworkHarness) -> None:
-    """Compared with the routing table itself."""
+    """The page must match the routing table."""
     page = PAGE.read_text()
     listed = [(row["operation"], row["rule"]) for row in ROW.finditer(page)]
     expected = served(strict)
@@ -32,7 +32,7 @@ def test_the_page_lists_every_operation_and_no_other(strict: NetworkHarness) -> 
 
 
 def test_the_page_lists_every_extension(strict: NetworkHarness) -> None:
-    """By alias, in order."""
+    """Extensions are listed by alias in sorted order."""
     page = PAGE.read_text()
     listed = page.partition("## Extensions")[2].partition("## ")[0]
     assert re.findall(r"`([a-z0-9_-]+)`", listed) == sorted(EXTENSIONS)

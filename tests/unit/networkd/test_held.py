@@ -1,4 +1,7 @@
-"""Absence is no order: a host's network agent takes away what it is told to, whatever the database knows."""
+"""Tests that a network agent removes resources only on an explicit order.
+
+A resource that is merely missing from the database stays on the host.
+"""
 
 from __future__ import annotations
 
@@ -24,15 +27,15 @@ GROUND = HostConfig("rs-00000000", tunnel_address="192.0.2.1")
 
 
 def copied(site: NetworkHarness) -> dict[str, list[Row]]:
-    """All rows, as a backup of the database holds them."""
+    """Return all rows of all tables, like a database backup."""
 
     async def read() -> dict[str, list[Row]]:
         async with site.database.read() as db:
-            every = metadata.sorted_tables
-            return {table.name: await rows.fetch_all(db, sa.select(table)) for table in every}
+            all_tables = metadata.sorted_tables
+            return {table.name: await rows.fetch_all(db, sa.select(table)) for table in all_tables}
 
-    found: dict[str, list[Row]] = site.run(read())
-    return found
+    backup: dict[str, list[Row]] = site.run(read())
+    return backup
 
 
 def put_back(site: NetworkHarness, copy: dict[str, list[Row]]) -> None:
@@ -47,13 +50,13 @@ def put_back(site: NetworkHarness, copy: dict[str, list[Row]]) -> None:
 
 
 def guest(site: NetworkHarness, network: Item, host: str = "node1") -> str:
-    """A port that a guest of a host has."""
+    """Create a guest port bound to a host and return its ID."""
     bound = {"binding:host_id": host, "device_owner": "compute:nova", "device_id": "server"}
     return str(site.make("port", who="admin", network_id=network["id"], **bound)["id"])
 
 
 class Agent:
-    """What the agent of a host makes of what it is told; each look is a new process."""
+    """A simulated network agent that starts as a new process for every poll."""
 
     def __init__(self, site: NetworkHarness, directory: Path, host: str = "node1") -> None:
         self._site = site
@@ -63,83 +66,91 @@ class Agent:
     def look(self) -> HostState:
         memory = Memory(self._path)
         state = memory.complete(self._site.state(self._host))
-        ports, routers = (sorted(plan(state, GROUND).ports), [one.id for one in state.routers])
-        kept = msgspec.to_builtins(memory.kept)
-        done = {"version": state.version, "ports": ports, "routers": routers, "kept": kept}
+        ports, routers = (
+            sorted(plan(state, GROUND).ports),
+            [router.id for router in state.routers],
+        )
+        retained = msgspec.to_builtins(memory.kept)
+        done = {"version": state.version, "ports": ports, "routers": routers, "kept": retained}
         self._site.report(self._host, **done)
         return state
 
-    def has(self, *things: str) -> set[str]:
-        """Those of these that it has: taps by what is planned, routers by their namespaces."""
-        made = plan(self.look(), GROUND)
-        return set(things) & {*made.ports, *made.routers}
+    def has(self, *resource_ids: str) -> set[str]:
+        """Return the given IDs that the agent's plan contains as taps or router namespaces."""
+        host_plan = plan(self.look(), GROUND)
+        return set(resource_ids) & {*host_plan.ports, *host_plan.routers}
 
 
-def test_an_older_database_takes_no_guest_off_its_network(
-    site: NetworkHarness, tmp_path: Path
-) -> None:
-    """Ports, networks and routers made since the copy stay, with their rules and DHCP; what the copy knows still obeys."""
+def test_database_restore_disconnects_no_guest(site: NetworkHarness, tmp_path: Path) -> None:
+    """Ports, networks and routers newer than the backup keep their rules and DHCP.
+
+    Resources that the backup contains can still be deleted.
+    """
     agent = Agent(site, tmp_path)
     site.host("node1")
-    known, _ = site.network("10.0.0.0/24")
-    old = guest(site, known)
+    old_network, _ = site.network("10.0.0.0/24")
+    old = guest(site, old_network)
     agent.look()
     copy = copied(site)
-    beside = guest(site, known)
+    beside = guest(site, old_network)
     network, subnet = site.network("10.1.0.0/24")
     alone = guest(site, network)
     router = site.router(subnet)["id"]
-    every = {old, beside, alone, router}
-    assert agent.has(*every) == every
+    all_ids = {old, beside, alone, router}
+    assert agent.has(*all_ids) == all_ids
     before = plan(agent.look(), GROUND)
     put_back(site, copy)
-    assert agent.has(*every) == every
+    assert agent.has(*all_ids) == all_ids
     after = plan(agent.look(), GROUND)
-    for name in (network["id"], known["id"]):
+    for name in (network["id"], old_network["id"]):
         assert after.services[name].files["hosts"] == before.services[name].files["hosts"]
     assert after.spaces.keys() == before.spaces.keys()
     site.call("DELETE", f"/ports/{old}", who="admin")
-    assert agent.has(*every) == every - {old}
+    assert agent.has(*all_ids) == all_ids - {old}
 
 
-def test_what_a_kept_guest_uses_is_nobody_else_s(site: NetworkHarness, tmp_path: Path) -> None:
-    """Its address, its network's number, and the way to it; until an operator has it removed."""
+def test_resources_of_retained_guest_are_not_reallocated(
+    site: NetworkHarness, tmp_path: Path
+) -> None:
+    """Its address, segmentation ID and tunnel stay until an operator removes the port."""
     agent = Agent(site, tmp_path)
     site.host("node1")
     site.host("node2")
-    known, _ = site.network(enable_dhcp=False)
-    guest(site, known, "node2")
+    old_network, _ = site.network(enable_dhcp=False)
+    guest(site, old_network, "node2")
     copy = copied(site)
-    port = guest(site, known)
+    port = guest(site, old_network)
     address = site.show("port", port)["fixed_ips"][0]["ip_address"]
     younger, _ = site.network("10.1.0.0/24")
     assert agent.has(port, guest(site, younger))
     number = site.show("network", younger["id"])["provider:segmentation_id"]
     put_back(site, copy)
     agent.look()
-    made = [site.make("port", network_id=known["id"]) for _ in range(3)]
-    assert address not in {one["fixed_ips"][0]["ip_address"] for one in made}
+    new_ports = [site.make("port", network_id=old_network["id"]) for _ in range(3)]
+    assert address not in {new_port["fixed_ips"][0]["ip_address"] for new_port in new_ports}
     fresh = site.make("network", name="fresh")["id"]
     assert site.show("network", fresh)["provider:segmentation_id"] != number
     assert site.state("node2").networks[0].peers == ("192.0.2.5",)
     do(site, lambda api, db, _: api.remove_kept(db, "node1", port))
     assert not agent.has(port)
     agent.look()
-    wanted = {"network_id": known["id"], "fixed_ips": [{"ip_address": address}]}
-    assert site.call("POST", "/ports", {"port": wanted}).status == 201
+    port_body = {"network_id": old_network["id"], "fixed_ips": [{"ip_address": address}]}
+    assert site.call("POST", "/ports", {"port": port_body}).status == 201
 
 
 def told(site: NetworkHarness, host: str) -> set[str]:
     return {row["thing_id"] for row in copied(site)[tables.told.name] if row["host"] == host}
 
 
-def ids(found: Iterable[str] | None) -> list[str]:
-    assert found is not None
-    return list(found)
+def ids(resource_ids: Iterable[str] | None) -> list[str]:
+    assert resource_ids is not None
+    return list(resource_ids)
 
 
-def test_what_is_to_go_is_named_until_it_has_gone(site: NetworkHarness, tmp_path: Path) -> None:
-    """Deleted, or elsewhere by now; a host that was away finds the order when it is back."""
+def test_removal_order_repeats_until_host_has_applied_it(
+    site: NetworkHarness, tmp_path: Path
+) -> None:
+    """A host that was offline still receives orders for deleted and moved ports."""
     agent, other = Agent(site, tmp_path), Agent(site, tmp_path, "node2")
     site.host("node1")
     site.host("node2")
@@ -156,18 +167,19 @@ def test_what_is_to_go_is_named_until_it_has_gone(site: NetworkHarness, tmp_path
     assert ids(site.state("node1").gone) == []
 
 
-def test_a_report_in_the_moment_of_telling_forgets_nothing(
+def test_report_during_state_delivery_drops_no_sent_record(
     site: NetworkHarness, tmp_path: Path
 ) -> None:
-    """A host that has done the version before does not lack what it is only about to hear of."""
+    """A report of the previous version must not mark pending resources as missing."""
     site.host("node1")
     network, _ = site.network()
     guest(site, network)
     before = Agent(site, tmp_path).look().version
     guest(site, network)
 
-    async def telling() -> frozenset[str] | None:
-        async with site.database.write():  # the state is known, and waits to be written down
+    async def report_during_delivery() -> frozenset[str] | None:
+        # The state is computed, but its write waits for this lock.
+        async with site.database.write():
             hearing = asyncio.create_task(site.acall("GET", "//host/node1", who="cloud:service"))
             while not site.database._writing._waiting:
                 await asyncio.sleep(0)
@@ -175,11 +187,13 @@ def test_a_report_in_the_moment_of_telling_forgets_nothing(
         await hearing
         return last
 
-    assert site.run(telling()) is None
+    assert site.run(report_during_delivery()) is None
 
 
-def test_what_is_elsewhere_by_an_older_database_goes(site: NetworkHarness, tmp_path: Path) -> None:
-    """A port that had moved is where the copy says, and nowhere else: nobody has its address twice."""
+def test_database_restore_moves_port_back_to_recorded_host(
+    site: NetworkHarness, tmp_path: Path
+) -> None:
+    """A moved port exists only on the host in the backup, so its address stays unique."""
     agent, other = Agent(site, tmp_path), Agent(site, tmp_path, "node2")
     site.host("node1")
     site.host("node2")

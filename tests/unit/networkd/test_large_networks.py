@@ -1,4 +1,7 @@
-"""A change of one port costs what it costs in a small network: other services' writes wait for it."""
+"""Tests that the cost of a port change does not grow with the network.
+
+The writes of other services wait for each such change.
+"""
 
 from __future__ import annotations
 
@@ -22,20 +25,21 @@ from tests.support.network_ports import Act, do
 
 HOSTS, PORTS = 100, 10_000
 BASE = ipaddress.IPv4Address("10.9.0.2")
-SEARCH = 32  # statements that find the first free address, twice: a port's and the DHCP server's
+# Statements for two free-address searches: one for the port and one for the DHCP server.
+SEARCH = 32
 
 
 def fill(site: NetworkHarness, subnet: Item, hosts: int, count: int) -> None:
-    """Guests' ports on hosts, each with its DHCP port, as their rows: by the API it takes minutes."""
-    made, addresses = [], []
+    """Insert guest ports and one DHCP port per host directly, as the API takes minutes."""
+    port_rows, addresses = [], []
     for at in range(count + hosts):
         guest = at < count
         owner = "compute:nova" if guest else ports.DHCP
-        wish = PortRequest(
+        request = PortRequest(
             subnet["network_id"], owner, f"d{at}", PROJECTS["demo"], host=f"h{at % hosts}"
         )
-        row = ports.blank(site.service, wish)
-        made.append(
+        row = ports.blank(site.service, request)
+        port_rows.append(
             {**row, "mac_address": f"fa:16:3f:{at >> 16:02x}:{at >> 8 & 255:02x}:{at & 255:02x}"}
         )
         text = str(BASE + at)
@@ -43,22 +47,24 @@ def fill(site: NetworkHarness, subnet: Item, hosts: int, count: int) -> None:
 
     async def insert() -> None:
         async with site.database.write() as db:
-            await rows.insert_all(db, ports.TABLE, made)
+            await rows.insert_all(db, ports.TABLE, port_rows)
             await rows.insert_all(db, ports.ADDRESSES, addresses)
 
     site.run(insert())
 
 
 def test_a_port_of_a_large_network_changes_quickly(site: NetworkHarness) -> None:
-    """Made, renamed, moved and removed among 100 hosts and 10,000 ports as among three."""
+    """Port changes cost about as much with 100 hosts and 10,000 ports as with three."""
     project_id = PROJECTS["demo"]
     site.admin("PUT", f"/quotas/{project_id}", {"quota": {"port": -1}})
     statements: list[str] = []
     engine = site.database.engine.sync_engine
-    sa.event.listen(engine, "before_cursor_execute", lambda *told: statements.append(told[2]))
+    sa.event.listen(
+        engine, "before_cursor_execute", lambda *event_args: statements.append(event_args[2])
+    )
 
     def life(network: Item) -> dict[str, tuple[float, int]]:
-        """Processor's seconds and statements of each change of a port."""
+        """Return the CPU seconds and statement count of each kind of port change."""
         port_id = ""
 
         def create(host: str) -> None:
@@ -90,7 +96,7 @@ def test_a_port_of_a_large_network_changes_quickly(site: NetworkHarness) -> None
 
     small, inner = site.network("10.9.0.0/16")
     fill(site, inner, 3, 3)
-    life(small)  # with what is made once
+    life(small)  # Warm up, so that one-time setup is not measured.
     before = life(small)
     large, inner = site.network("10.9.0.0/16")
     fill(site, inner, HOSTS, PORTS)
@@ -101,20 +107,20 @@ def test_a_port_of_a_large_network_changes_quickly(site: NetworkHarness) -> None
 
 @pytest.mark.parametrize("cidr", ["10.9.0.0/22", "fd00:9::/64"])
 def test_the_lowest_free_addresses_are_found(either: NetworkHarness, cidr: str) -> None:
-    """In pools with holes and without, as if all that is taken had been read."""
+    """The search matches a full scan in pools with and without gaps."""
     chance = random.Random(cidr)
     _, subnet = either.network(cidr)
     first = int(ipaddress.ip_network(cidr).network_address)
     holder = either.make("port", network_id=subnet["network_id"], fixed_ips=[])["id"]
     net = ipaddress.ip_network(cidr)
 
-    async def look(taken: set[int], space: Space, count: int) -> list[int]:
+    async def find_free(taken: set[int], space: Space, count: int) -> list[int]:
         choices = [Choice(subnet["id"], str(net[value - first])) for value in taken]
         async with either.database.write() as db:
             await ports.put_addresses(db, holder, choices)
             ranges = await free_in(db, space, count)
-        every = (value for low, high in ranges for value in range(low, high + 1))
-        return list(itertools.islice(every, count))
+        free_values = (value for low, high in ranges for value in range(low, high + 1))
+        return list(itertools.islice(free_values, count))
 
     for dense in (0, 40, 99, 100, 101, 420, 900):
         taken = {first + at for at in range(dense)}
@@ -125,4 +131,4 @@ def test_the_lowest_free_addresses_are_found(either: NetworkHarness, cidr: str) 
         ]
         for count in (1, 3, 450):
             space = Space(subnet["id"], net, pools)
-            assert either.run(look(taken, space, count)) == free[:count]
+            assert either.run(find_free(taken, space, count)) == free[:count]

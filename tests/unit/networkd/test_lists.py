@@ -1,4 +1,4 @@
-"""Lists: filters, tags, sorting, pages and fields."""
+"""Tests for list filters, tags, sorting, pagination and field selection."""
 
 from __future__ import annotations
 
@@ -10,34 +10,34 @@ from tests.support.network_harness import NetworkHarness
 
 
 def names(site: NetworkHarness, query: str) -> list[str]:
-    """Names of the networks that a query finds."""
-    return [one["name"] for one in site.list("network", query)]
+    """Return the names of the networks that match a query."""
+    return [network["name"] for network in site.list("network", query)]
 
 
-def test_pages_lead_to_each_other(site: NetworkHarness) -> None:
-    """Forwards and backwards, whatever the order."""
+def test_pagination_links_cover_all_pages(site: NetworkHarness) -> None:
+    """Paging works forwards and backwards with a custom sort order."""
     for name in "edcba":
         site.make("network", name=name)
     order = "sort_key=name&sort_dir=desc&limit=2"
-    seen, path = [], f"/networks?{order}"
+    listed_names, path = [], f"/networks?{order}"
     while path:
         body = site.call("GET", path).body
-        seen += [one["name"] for one in body["networks"]]
-        links = {one["rel"]: one["href"] for one in body.get("networks_links", [])}
+        listed_names += [network["name"] for network in body["networks"]]
+        links = {link["rel"]: link["href"] for link in body.get("networks_links", [])}
         path = ""
         if "next" in links:
             parts = urlsplit(links["next"])
             path = f"{parts.path.removeprefix('/network/v2.0')}?{parts.query}"
-    assert seen == list("edcba")
+    assert listed_names == list("edcba")
     third = site.list("network", "name=c")[0]["id"]
     assert names(site, f"{order}&marker={third}&page_reverse=True") == ["e", "d"]
     assert "networks_links" not in site.call("GET", "/networks").body
 
 
-def test_filters_are_alternatives_within_and_conditions_between_attributes(
+def test_filters_use_or_within_and_and_between_attributes(
     site: NetworkHarness,
 ) -> None:
-    """Flags read like flags; what is empty is found by an empty value."""
+    """Boolean filters are parsed as booleans, and an empty value matches empty fields."""
     site.make("network", name="a", admin_state_up=False)
     site.make("network", name="b", description="x")
     site.make("network", name="c", description="x")
@@ -62,27 +62,26 @@ def test_filters_are_alternatives_within_and_conditions_between_attributes(
         "page_reverse=perhaps",
     ],
 )
-def test_queries_that_make_no_sense_are_400(strict: NetworkHarness, query: str) -> None:
-    """Unknown filters too, so that a slip does not list everything."""
+def test_invalid_list_query_returns_400(strict: NetworkHarness, query: str) -> None:
+    """Unknown filters are rejected too, so that a typo does not list everything."""
     strict.make("network", name="a")
     assert strict.call("GET", f"/networks?{query}").status == 400
 
 
-def test_a_marker_must_be_there(site: NetworkHarness) -> None:
-    """404."""
+def test_unknown_marker_returns_404(site: NetworkHarness) -> None:
     assert site.call("GET", "/networks?limit=1&marker=x").status == 404
 
 
-def test_only_fields_asked_for_are_shown(site: NetworkHarness) -> None:
-    """In lists and alone."""
-    made = site.make("network", name="a")
-    assert site.list("network", "fields=id&fields=name") == [{"id": made["id"], "name": "a"}]
-    one = site.call("GET", f"/networks/{made['id']}?fields=name").body
-    assert one == {"network": {"name": "a"}}
+def test_only_requested_fields_are_returned(site: NetworkHarness) -> None:
+    """Field selection applies to lists and to single resources."""
+    network = site.make("network", name="a")
+    assert site.list("network", "fields=id&fields=name") == [{"id": network["id"], "name": "a"}]
+    body = site.call("GET", f"/networks/{network['id']}?fields=name").body
+    assert body == {"network": {"name": "a"}}
 
 
-def test_tags_are_filtered_four_ways(site: NetworkHarness) -> None:
-    """All, any, not all, not any."""
+def test_four_tag_filters(site: NetworkHarness) -> None:
+    """The filters are `tags`, `tags-any`, `not-tags` and `not-tags-any`."""
     site.make("network", name="none")
     site.make("network", name="red", tags=["red"])
     site.make("network", name="both", tags=["red", "blue"])
@@ -96,8 +95,8 @@ def test_tags_are_filtered_four_ways(site: NetworkHarness) -> None:
 @pytest.mark.parametrize(
     "kind", ["networks", "security-groups", "security_groups", "ports", "routers", "subnets"]
 )
-def test_everything_is_tagged(strict: NetworkHarness, kind: str) -> None:
-    """One by one, and all at once; others cannot."""
+def test_every_resource_type_supports_tags(strict: NetworkHarness, kind: str) -> None:
+    """Tags change singly or in bulk, but other projects and readers cannot change them."""
     net, subnet = strict.network()
     port = strict.make("port", network_id=net["id"])
     router = strict.make("router")
@@ -121,8 +120,8 @@ def test_everything_is_tagged(strict: NetworkHarness, kind: str) -> None:
     strict.call("DELETE", f"/routers/{router['id']}")
 
 
-def test_ports_are_found_by_address(site: NetworkHarness) -> None:
-    """Whole, by a part, by subnet, by group."""
+def test_ports_are_filtered_by_address(site: NetworkHarness) -> None:
+    """Ports match by full address, substring, subnet and security group."""
     net, subnet = site.network()
     for text in ("10.0.0.11", "10.0.0.12", "10.0.0.20"):
         site.make("port", network_id=net["id"], fixed_ips=[{"ip_address": text}])
@@ -139,20 +138,20 @@ def test_ports_are_found_by_address(site: NetworkHarness) -> None:
     assert site.call("GET", "/ports?fixed_ips=colour=red").status == 400
 
 
-def test_many_ports_are_made_and_listed_together(site: NetworkHarness) -> None:
-    """No more than five hundred at once, and not none."""
+def test_ports_are_created_in_bulk_and_listed(site: NetworkHarness) -> None:
+    """A bulk request must contain between 1 and 500 ports."""
     net, _ = site.network("10.0.0.0/20")
     site.admin("PUT", f"/quotas/{'d' * 32}", {"quota": {"port": -1}})
     for _ in range(2):
-        given = {"ports": [{"network_id": net["id"]} for _ in range(100)]}
-        assert site.call("POST", "/ports", given).status == 201
+        body = {"ports": [{"network_id": net["id"]} for _ in range(100)]}
+        assert site.call("POST", "/ports", body).status == 201
     assert len(site.list("port")) == 200
     assert site.call("POST", "/ports", {"ports": []}).status == 400
     assert site.call("POST", "/ports", {"ports": [{}] * 501}).status == 400
 
 
-def test_what_has_no_id_comes_on_one_page(site: NetworkHarness) -> None:
-    """A marker could not name the next of them."""
+def test_resources_without_id_are_not_paginated(site: NetworkHarness) -> None:
+    """Without an ID, no marker can identify the next page."""
     site.network()
     for path, plural, count in (
         ("/availability_zones", "availability_zones", 2),

@@ -1,4 +1,4 @@
-"""Networks: defaults, what administrators alone may say, numbers of tunnels, and what keeps one from going."""
+"""Tests for network defaults, admin-only attributes, tunnel IDs and deletion."""
 
 from __future__ import annotations
 
@@ -11,32 +11,32 @@ NUMBER = "provider:segmentation_id"
 
 
 def test_a_network_has_the_documented_defaults(site: NetworkHarness) -> None:
-    """And hides from its project what it is made of."""
-    made = site.make("network", name="net")
-    assert made["mtu"] == 1450
-    assert made["status"] == "ACTIVE"
-    assert made["port_security_enabled"]
-    assert not made["shared"]
-    assert TYPE not in made
-    seen = site.show("network", made["id"])
-    assert (seen[TYPE], seen[NUMBER], seen[PHYSICAL]) == ("vxlan", 1001, None)
+    """Provider attributes are hidden from the network's project."""
+    network = site.make("network", name="net")
+    assert network["mtu"] == 1450
+    assert network["status"] == "ACTIVE"
+    assert network["port_security_enabled"]
+    assert not network["shared"]
+    assert TYPE not in network
+    admin_view = site.show("network", network["id"])
+    assert (admin_view[TYPE], admin_view[NUMBER], admin_view[PHYSICAL]) == ("vxlan", 1001, None)
 
 
 @pytest.mark.parametrize(
     "attributes",
     [{"shared": True}, {"router:external": True}, {TYPE: "local"}, {NUMBER: 5}],
 )
-def test_what_concerns_others_is_for_administrators(
+def test_attributes_affecting_other_projects_require_admin(
     strict: NetworkHarness, attributes: dict[str, object]
 ) -> None:
-    """403 in Neutron's form for everybody else."""
+    """Other users get a 403 in Neutron's error format."""
     reply = strict.call("POST", "/networks", {"network": attributes})
     assert reply.status == 403
     assert reply.body["NeutronError"]["type"] == "PolicyNotAuthorized"
 
 
-def test_numbers_of_tunnels_are_used_once_and_again_when_free(site: NetworkHarness) -> None:
-    """The lowest free one; a number that somebody has is refused."""
+def test_tunnel_ids_are_unique_and_reused_when_free(site: NetworkHarness) -> None:
+    """The lowest free ID is allocated, and an ID in use is rejected."""
     first, second = site.make("network"), site.make("network")
     reply = site.admin("POST", "/networks", {"network": {TYPE: "vxlan", NUMBER: 1002}})
     assert (reply.status, reply.body["NeutronError"]["type"]) == (409, "TunnelIdInUse")
@@ -68,53 +68,54 @@ def test_numbers_of_tunnels_are_used_once_and_again_when_free(site: NetworkHarne
         {"availability_zone_hints": ["mars"]},
     ],
 )
-def test_what_makes_no_sense_is_400(strict: NetworkHarness, attributes: dict[str, object]) -> None:
-    """Even from an administrator."""
+def test_invalid_network_attributes_return_400(
+    strict: NetworkHarness, attributes: dict[str, object]
+) -> None:
+    """The request is rejected even for an administrator."""
     reply = strict.admin("POST", "/networks", {"network": attributes})
     assert reply.status == 400, reply
     assert reply.body["NeutronError"]["message"]
 
 
 def test_a_physical_network_carries_one_flat_network(site: NetworkHarness) -> None:
-    """409 for the second."""
+    """A second flat network is rejected with 409."""
     site.outside()
     flat = {TYPE: "flat", PHYSICAL: "public"}
     reply = site.admin("POST", "/networks", {"network": flat})
     assert reply.body["NeutronError"]["type"] == "FlatNetworkInUse"
 
 
-def test_others_see_shared_and_external_networks_alone(site: NetworkHarness) -> None:
-    """And cannot change them: 403 for what they see, 404 for the rest."""
-    own = site.make("network")
+def test_other_projects_see_only_shared_and_external_networks(site: NetworkHarness) -> None:
+    """Changes by other projects get 403 for visible networks and 404 for the rest."""
+    private = site.make("network")
     shared = site.make("network", who="admin", shared=True)
     outside = site.outside()
-    seen = {one["id"] for one in site.list("network", who="other")}
-    assert seen == {shared["id"], outside["id"]}
-    assert site.update("network", own["id"], who="other", name="x").status == 404
+    visible_ids = {network["id"] for network in site.list("network", who="other")}
+    assert visible_ids == {shared["id"], outside["id"]}
+    assert site.update("network", private["id"], who="other", name="x").status == 404
     assert site.update("network", shared["id"], who="other", name="x").status == 403
     assert site.call("DELETE", f"/networks/{outside['id']}", who="other").status == 403
-    assert site.call("GET", f"/networks/{own['id']}", who="other").status == 404
+    assert site.call("GET", f"/networks/{private['id']}", who="other").status == 404
 
 
-def test_readers_read(site: NetworkHarness) -> None:
-    """And do nothing else."""
-    made = site.make("network")
-    assert site.call("GET", f"/networks/{made['id']}", who="demo:reader").status == 200
+def test_reader_role_is_read_only(site: NetworkHarness) -> None:
+    network = site.make("network")
+    assert site.call("GET", f"/networks/{network['id']}", who="demo:reader").status == 200
     assert site.call("POST", "/networks", {"network": {}}, who="demo:reader").status == 403
-    assert site.call("DELETE", f"/networks/{made['id']}", who="demo:reader").status == 403
+    assert site.call("DELETE", f"/networks/{network['id']}", who="demo:reader").status == 403
 
 
-def test_several_are_made_together_or_not_at_all(site: NetworkHarness) -> None:
-    """One bad one spoils them all."""
+def test_bulk_create_is_atomic(site: NetworkHarness) -> None:
+    """One invalid network fails the whole request."""
     reply = site.call("POST", "/networks", {"networks": [{"name": "a"}, {"name": "b"}]})
-    assert [one["name"] for one in reply.body["networks"]] == ["a", "b"]
+    assert [network["name"] for network in reply.body["networks"]] == ["a", "b"]
     bad = {"networks": [{"name": "c"}, {"mtu": -1}]}
     assert site.call("POST", "/networks", bad).status == 400
     assert len(site.list("network")) == 2
 
 
-def test_a_network_in_use_stays(site: NetworkHarness) -> None:
-    """Ports of somebody keep it; its own DHCP ports do not."""
+def test_network_in_use_cannot_be_deleted(site: NetworkHarness) -> None:
+    """User ports block the deletion, but the network's DHCP ports do not."""
     host = site.host()
     net, _ = site.network()
     port = site.make("port", network_id=net["id"])
@@ -126,16 +127,16 @@ def test_a_network_in_use_stays(site: NetworkHarness) -> None:
     assert site.list("subnet") == []
 
 
-def test_a_shared_network_that_others_use_stays_shared(site: NetworkHarness) -> None:
-    """409 (InvalidSharedSetting)."""
+def test_shared_network_in_use_cannot_be_unshared(site: NetworkHarness) -> None:
+    """The update fails with 409 (InvalidSharedSetting)."""
     net = site.make("network", who="admin", shared=True)
     site.make("port", who="other", network_id=net["id"])
     reply = site.update("network", net["id"], who="admin", shared=False)
     assert reply.body["NeutronError"]["type"] == "InvalidSharedSetting"
 
 
-def test_a_revision_guards_changes(site: NetworkHarness) -> None:
-    """If-Match with another revision is 412, and every change counts."""
+def test_revision_number_guards_changes(site: NetworkHarness) -> None:
+    """A mismatched If-Match gives 412, and every change increases the revision."""
     net = site.make("network")
     path, body = f"/networks/{net['id']}", {"network": {"name": "x"}}
     old = {"If-Match": f"revision_number={net['revision_number'] + 7}"}
@@ -146,19 +147,19 @@ def test_a_revision_guards_changes(site: NetworkHarness) -> None:
     assert site.call("DELETE", path, headers=right).status == 412
 
 
-def test_an_external_network_takes_idle_floating_addresses_along(site: NetworkHarness) -> None:
-    """Those that point at something keep it."""
+def test_deleting_external_network_deletes_unused_floating_ips(site: NetworkHarness) -> None:
+    """Only associated floating IPs block the deletion."""
     outside = site.outside()
     site.make("floatingip", floating_network_id=outside["id"])
     assert site.admin("DELETE", f"/networks/{outside['id']}").status == 204
     assert site.list("floatingip", who="admin") == []
 
 
-def test_project_and_tenant_are_one(site: NetworkHarness) -> None:
-    """Only administrators and services act for others."""
+def test_project_id_and_tenant_id_are_aliases(site: NetworkHarness) -> None:
+    """Only administrators and services may act for other projects."""
     other = {"network": {"project_id": "e" * 32}}
     assert site.call("POST", "/networks", other).status == 400
-    made = site.admin("POST", "/networks", other).body["network"]
-    assert made["tenant_id"] == made["project_id"] == "e" * 32
+    network = site.admin("POST", "/networks", other).body["network"]
+    assert network["tenant_id"] == network["project_id"] == "e" * 32
     twice = {"network": {"project_id": "e" * 32, "tenant_id": "d" * 32}}
     assert site.admin("POST", "/networks", twice).status == 400

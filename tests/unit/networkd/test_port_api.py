@@ -1,4 +1,7 @@
-"""What services of the same process do with networks and ports: inside their own transaction, with the rights of whoever asked them."""
+"""Tests for the in-process port API.
+
+Other services call it inside their own transaction, with the permissions of the requesting user.
+"""
 
 from __future__ import annotations
 
@@ -20,35 +23,41 @@ ANOTHER = Binding("server-2", "compute:nova", "node1")
 NOWHERE = Binding("server-1", "compute:nova", "")
 
 
-def test_networks_are_those_a_project_may_put_servers_on(site: NetworkHarness) -> None:
-    """Own and shared ones with subnets; named, whatever the caller sees."""
-    own, subnet = site.network()
+def test_networks_lists_those_usable_for_servers(site: NetworkHarness) -> None:
+    """The default is the project's own and shared networks that have subnets.
+
+    A lookup by ID returns any network visible to the caller.
+    """
+    private, subnet = site.network()
     shared, _ = site.network(who="admin", cidr="10.5.0.0/24")
     site.update("network", shared["id"], who="admin", shared=True)
     foreign, _ = site.network(who="other", cidr="10.6.0.0/24")
     outside = site.outside()
     site.make("network", name="bare")
-    found = do(site, lambda api, db, me: api.networks(db, me))
-    assert [one.id for one in found] == [own["id"], shared["id"]]
-    assert found[0].subnet_ids == (subnet["id"],)
-    assert found[0].mtu == own["mtu"]
-    assert found[0].port_security
-    ids = [own["id"], foreign["id"], outside["id"]]
-    named = do(site, lambda api, db, me: api.networks(db, me, ids))
-    assert {one.id: one.external for one in named} == {own["id"]: False, outside["id"]: True}
+    usable = do(site, lambda api, db, me: api.networks(db, me))
+    assert [network.id for network in usable] == [private["id"], shared["id"]]
+    assert usable[0].subnet_ids == (subnet["id"],)
+    assert usable[0].mtu == private["mtu"]
+    assert usable[0].port_security
+    ids = [private["id"], foreign["id"], outside["id"]]
+    requested = do(site, lambda api, db, me: api.networks(db, me, ids))
+    assert {network.id: network.external for network in requested} == {
+        private["id"]: False,
+        outside["id"]: True,
+    }
     assert do(site, lambda api, db, _: api.network(db, foreign["id"])).name == "net"
     with pytest.raises(NotFound):
         do(site, lambda api, db, _: api.network(db, "none"))
 
 
 def test_groups_are_found_by_id_or_name(site: NetworkHarness) -> None:
-    """In the caller's own project; a name that means two is refused."""
+    """The lookup covers the caller's project, and an ambiguous name is rejected."""
     first, second = (site.make("security_group", name="web") for _ in range(2))
     alone = site.make("security_group", name="db")
     foreign = site.make("security_group", who="other", name="theirs")
-    found = do(site, lambda api, db, me: api.group_ids(db, me, ["db", first["id"], "default"]))
-    assert found[:2] == [alone["id"], first["id"]]
-    assert len(found) == 3
+    group_ids = do(site, lambda api, db, me: api.group_ids(db, me, ["db", first["id"], "default"]))
+    assert group_ids[:2] == [alone["id"], first["id"]]
+    assert len(group_ids) == 3
     with pytest.raises(Conflict, match="Multiple security groups"):
         do(site, lambda api, db, me: api.group_ids(db, me, ["web"]))
     with pytest.raises(NotFound):
@@ -58,8 +67,8 @@ def test_groups_are_found_by_id_or_name(site: NetworkHarness) -> None:
     assert names == {second["id"]: "web"}
 
 
-def test_created_port_is_bound_and_guarded(either: NetworkHarness) -> None:
-    """With an address, the default group and its host, which is told in the same moment."""
+def test_created_port_is_bound_and_has_default_group(either: NetworkHarness) -> None:
+    """The port gets an address, and its host is notified in the same transaction."""
     network, subnet = either.network()
     either.host("node1")
     mark = either.service.changes.feed.mark
@@ -69,15 +78,15 @@ def test_created_port_is_bound_and_guarded(either: NetworkHarness) -> None:
     assert (port.device_id, port.device_owner, port.status) == ("server-1", "compute:nova", "DOWN")
     assert port.project_id == PROJECTS["demo"]
     assert len(port.group_ids) == 1
-    assert port.id in [one.id for one in either.state("node1").networks[0].ports]
+    assert port.id in [sent_port.id for sent_port in either.state("node1").networks[0].ports]
     assert do(either, lambda api, db, _: api.ports(db, [port.id, "none"])) == [port]
     assert do(either, lambda api, db, me: api.port(db, me, port.id)) == port
     with pytest.raises(NotFound):
         do(either, lambda api, db, me: api.port(db, me, port.id), "other")
 
 
-def test_port_is_created_with_the_rights_of_the_caller(site: NetworkHarness) -> None:
-    """An address of one's choice is for those whose network it is; quotas and pools end as they do for everybody."""
+def test_port_is_created_with_caller_permissions(site: NetworkHarness) -> None:
+    """Only the network's owner may choose an address, and quotas and pool limits apply."""
     shared, _ = site.network(who="admin", cidr="10.5.0.0/29")
     site.update("network", shared["id"], who="admin", shared=True)
     with pytest.raises(Refused, match="disallowed by policy"):
@@ -87,10 +96,10 @@ def test_port_is_created_with_the_rights_of_the_caller(site: NetworkHarness) -> 
         created(site, foreign)
     with pytest.raises(Refused):
         created(site, shared, project_id=PROJECTS["other"])
-    own, _ = site.network()
-    assert created(site, own, address="10.0.0.9").addresses[0][1] == "10.0.0.9"
+    private, _ = site.network()
+    assert created(site, private, address="10.0.0.9").addresses[0][1] == "10.0.0.9"
     with pytest.raises(Conflict) as refused:
-        created(site, own, address="10.0.0.9")
+        created(site, private, address="10.0.0.9")
     assert refused.value.code == "IpAddressInUse"
     for _ in range(4):
         created(site, shared)
@@ -100,41 +109,41 @@ def test_port_is_created_with_the_rights_of_the_caller(site: NetworkHarness) -> 
     assert not isinstance(full.value, Conflict)
     site.admin("PUT", f"/quotas/{PROJECTS['demo']}", {"quota": {"port": 1}})
     with pytest.raises(Refused) as over:
-        created(site, own)
+        created(site, private)
     assert over.value.code == "OverQuota"
-    assert created(site, own, project_id=PROJECTS["other"], who="admin").project_id == "e" * 32
+    assert created(site, private, project_id=PROJECTS["other"], who="admin").project_id == "e" * 32
 
 
 def test_port_belongs_to_one_device(either: NetworkHarness) -> None:
-    """Who has it may move it; nobody else gets it, frees it or removes it."""
+    """The owning device may move the port, but no other may bind, release or delete it."""
     network, _ = either.network()
     either.host("node1")
-    made = either.make("port", network_id=network["id"])["id"]
-    port = do(either, lambda api, db, me: api.bind_port(db, me, made, ON_NODE1))
+    port_id = either.make("port", network_id=network["id"])["id"]
+    port = do(either, lambda api, db, me: api.bind_port(db, me, port_id, ON_NODE1))
     assert port.device_id == "server-1"
     either.report("node1")
     with pytest.raises(Conflict) as refused:
-        do(either, lambda api, db, me: api.bind_port(db, me, made, ANOTHER))
+        do(either, lambda api, db, me: api.bind_port(db, me, port_id, ANOTHER))
     assert refused.value.code == "PortInUse"
-    do(either, lambda api, db, _: api.release_port(db, made, "server-2"))
-    do(either, lambda api, db, _: api.delete_port(db, made, "server-2"))
-    assert either.show("port", made)["status"] == "ACTIVE"
-    moved = do(either, lambda api, db, me: api.bind_port(db, me, made, ON_NODE2))
-    assert moved == do(either, lambda api, db, me: api.port(db, me, made))
+    do(either, lambda api, db, _: api.release_port(db, port_id, "server-2"))
+    do(either, lambda api, db, _: api.delete_port(db, port_id, "server-2"))
+    assert either.show("port", port_id)["status"] == "ACTIVE"
+    moved = do(either, lambda api, db, me: api.bind_port(db, me, port_id, ON_NODE2))
+    assert moved == do(either, lambda api, db, me: api.port(db, me, port_id))
     assert moved.status == "DOWN"
-    do(either, lambda api, db, me: api.bind_port(db, me, made, NOWHERE))
-    do(either, lambda api, db, _: api.release_port(db, made, "server-1"))
-    free = either.show("port", made)
+    do(either, lambda api, db, me: api.bind_port(db, me, port_id, NOWHERE))
+    do(either, lambda api, db, _: api.release_port(db, port_id, "server-1"))
+    free = either.show("port", port_id)
     assert (free["device_id"], free["device_owner"], free["binding:host_id"]) == ("", "", "")
-    do(either, lambda api, db, me: api.bind_port(db, me, made, ANOTHER))
-    do(either, lambda api, db, _: api.delete_port(db, made, "server-2"))
-    do(either, lambda api, db, _: api.delete_port(db, made, "server-2"))
+    do(either, lambda api, db, me: api.bind_port(db, me, port_id, ANOTHER))
+    do(either, lambda api, db, _: api.delete_port(db, port_id, "server-2"))
+    do(either, lambda api, db, _: api.delete_port(db, port_id, "server-2"))
     with pytest.raises(NotFound):
-        do(either, lambda api, db, me: api.bind_port(db, me, made, ANOTHER))
+        do(either, lambda api, db, me: api.bind_port(db, me, port_id, ANOTHER))
 
 
-def test_port_of_somebody_else_is_not_bound(site: NetworkHarness) -> None:
-    """Seeing a port, as the owner of its network does, is not enough."""
+def test_port_of_other_project_cannot_be_bound(site: NetworkHarness) -> None:
+    """The network's owner can see the port but may not bind it."""
     network, _ = site.network()
     site.update("network", network["id"], who="admin", shared=True)
     foreign = site.make("port", who="other", network_id=network["id"])["id"]
@@ -144,7 +153,7 @@ def test_port_of_somebody_else_is_not_bound(site: NetworkHarness) -> None:
 
 
 def test_groups_of_a_port_are_replaced(site: NetworkHarness) -> None:
-    """By groups that its project has."""
+    """The new groups must belong to the port's project."""
     network, _ = site.network()
     port = created(site, network)
     group = site.make("security_group", name="web")["id"]
@@ -155,8 +164,8 @@ def test_groups_of_a_port_are_replaced(site: NetworkHarness) -> None:
         do(site, lambda api, db, me: api.set_groups(db, me, port.id, [foreign]))
 
 
-def test_a_transaction_that_fails_leaves_nothing(site: NetworkHarness) -> None:
-    """Neither a port nor a word to hosts, whatever the service above did before."""
+def test_failed_transaction_leaves_no_state(site: NetworkHarness) -> None:
+    """A rollback leaves no port and sends no notification to hosts."""
     network, _ = site.network()
     mark = site.service.changes.feed.mark
 
@@ -170,47 +179,50 @@ def test_a_transaction_that_fails_leaves_nothing(site: NetworkHarness) -> None:
     assert site.service.changes.feed.mark == mark
 
 
-def test_services_above_hear_of_ports(site: NetworkHarness) -> None:
-    """Of other addresses (floating ones too), groups and devices, and of their end, which they may refuse."""
-    heard: list[tuple[Event, list[str]]] = []
+def test_subscribers_are_notified_of_port_changes(site: NetworkHarness) -> None:
+    """Events cover addresses, floating IPs, groups, devices and deletion.
+
+    A subscriber may veto a deletion.
+    """
+    events: list[tuple[Event, list[str]]] = []
     for event in Event:
 
         async def hear(db: Connection, ids: Any, event: Event = event) -> None:
             del db
-            heard.append((event, list(ids)))
+            events.append((event, list(ids)))
 
         site.service.callbacks.subscribe(hear, "port", event)
 
-    def told() -> list[tuple[Event, list[str]]]:
-        found = list(heard)
-        heard.clear()
-        return found
+    def drain_events() -> list[tuple[Event, list[str]]]:
+        drained = list(events)
+        events.clear()
+        return drained
 
     network, subnet = site.network()
     outside = site.outside()
     site.router(subnet, outside=outside)
     port = created(site, network).id
     changed = [(Event.AFTER_UPDATE, [port])]
-    assert told() == []
+    assert drain_events() == []
     site.update("port", port, name="renamed")
-    assert told() == []
+    assert drain_events() == []
     site.update("port", port, fixed_ips=[{"ip_address": "10.0.0.77"}])
-    assert told() == changed
+    assert drain_events() == changed
     site.update("port", port, security_groups=[])
-    assert told() == changed
+    assert drain_events() == changed
     floating = site.make("floatingip", floating_network_id=outside["id"], port_id=port)["id"]
-    assert told() == changed
+    assert drain_events() == changed
     site.update("floatingip", floating, port_id=None)
-    assert told() == changed
+    assert drain_events() == changed
     site.update("floatingip", floating, port_id=port)
     site.call("DELETE", f"/floatingips/{floating}")
-    assert told() == [*changed, *changed]
-    own = {"ip_version": 6, "ipv6_ra_mode": "slaac", "ipv6_address_mode": "slaac"}
-    six = site.make("subnet", network_id=network["id"], cidr="fd00::/64", **own)["id"]
-    assert port in told()[0][1]
+    assert drain_events() == [*changed, *changed]
+    slaac_fields = {"ip_version": 6, "ipv6_ra_mode": "slaac", "ipv6_address_mode": "slaac"}
+    six = site.make("subnet", network_id=network["id"], cidr="fd00::/64", **slaac_fields)["id"]
+    assert port in drain_events()[0][1]
     assert site.call("DELETE", f"/subnets/{six}").status == 204
-    assert port in told()[0][1]
+    assert port in drain_events()[0][1]
     site.update("port", port, device_id="")
-    assert told() == changed
+    assert drain_events() == changed
     assert site.call("DELETE", f"/ports/{port}").status == 204
-    assert told() == [(Event.BEFORE_DELETE, [port]), (Event.AFTER_DELETE, [port])]
+    assert drain_events() == [(Event.BEFORE_DELETE, [port]), (Event.AFTER_DELETE, [port])]

@@ -1,4 +1,4 @@
-"""Ports: addresses, MACs, groups, pairs, DHCP options, and who may say what."""
+"""Tests for ports: addresses, MACs, groups, address pairs, DHCP options, policy."""
 
 from __future__ import annotations
 
@@ -11,17 +11,17 @@ from tests.support.network_harness import NetworkHarness
 
 
 def kind_of(reply: Any) -> str:
-    """Status and type of a refusal."""
+    """Return the status and type of an error response."""
     return f"{reply.status} {reply.body['NeutronError']['type']}"
 
 
 def addresses(port: dict[str, Any]) -> list[str]:
-    """What a port has."""
-    return [one["ip_address"] for one in port["fixed_ips"]]
+    """Return a port's fixed IP addresses."""
+    return [fixed_ip["ip_address"] for fixed_ip in port["fixed_ips"]]
 
 
-def test_a_port_gets_a_mac_an_address_and_the_default_group(site: NetworkHarness) -> None:
-    """Down and unbound, as long as no host has it."""
+def test_new_port_gets_mac_address_and_default_group(site: NetworkHarness) -> None:
+    """The port is down and unbound until it has a host."""
     net, _ = site.network()
     port = site.make("port", network_id=net["id"])
     assert port["mac_address"].startswith("fa:16:3e:")
@@ -33,11 +33,11 @@ def test_a_port_gets_a_mac_an_address_and_the_default_group(site: NetworkHarness
     assert site.show("port", port["id"])["binding:vif_type"] == "unbound"
 
 
-def test_addresses_can_be_chosen(either: NetworkHarness) -> None:
-    """By subnet, by address, or both; what is taken or outside is refused."""
+def test_fixed_ips_can_be_chosen_by_subnet_or_address(either: NetworkHarness) -> None:
+    """An address that is in use or outside the subnet is rejected."""
     net, subnet = either.network("10.0.0.0/29")
-    one = either.make("port", network_id=net["id"], fixed_ips=[{"ip_address": "10.0.0.4"}])
-    assert addresses(one) == ["10.0.0.4"]
+    port = either.make("port", network_id=net["id"], fixed_ips=[{"ip_address": "10.0.0.4"}])
+    assert addresses(port) == ["10.0.0.4"]
 
     def refused(*fixed: dict[str, str]) -> str:
         body = {"port": {"network_id": net["id"], "fixed_ips": list(fixed)}}
@@ -45,22 +45,25 @@ def test_addresses_can_be_chosen(either: NetworkHarness) -> None:
 
     assert refused({"ip_address": "10.0.0.4"}) == "409 IpAddressInUse"
     assert refused({"ip_address": "10.9.0.4"}) == "400 InvalidIpForNetwork"
-    there = {"subnet_id": subnet["id"], "ip_address": "10.9.0.4"}
-    assert refused(there) == "400 InvalidIpForSubnet"
+    outside_subnet = {"subnet_id": subnet["id"], "ip_address": "10.9.0.4"}
+    assert refused(outside_subnet) == "400 InvalidIpForSubnet"
     assert refused({"subnet_id": net["id"]}) == "400 InvalidInput"
-    assert refused({"ip_address": "10.0.0.7"}) == "400 InvalidIpForSubnet"  # broadcast
+    # The broadcast address.
+    assert refused({"ip_address": "10.0.0.7"}) == "400 InvalidIpForSubnet"
     assert refused({"ip_address": "x"}) == "400 HTTPBadRequest"
     assert refused({"address": "10.0.0.4"}) == "400 HTTPBadRequest"
-    several = either.make("port", network_id=net["id"], fixed_ips=[{"subnet_id": subnet["id"]}] * 2)
-    assert addresses(several) == ["10.0.0.2", "10.0.0.3"]
+    multi_ip_port = either.make(
+        "port", network_id=net["id"], fixed_ips=[{"subnet_id": subnet["id"]}] * 2
+    )
+    assert addresses(multi_ip_port) == ["10.0.0.2", "10.0.0.3"]
     assert addresses(either.make("port", network_id=net["id"], fixed_ips=[])) == []
     either.make("port", network_id=net["id"], fixed_ips=[{"subnet_id": subnet["id"]}] * 2)
     body = {"port": {"network_id": net["id"]}}
     assert kind_of(either.call("POST", "/ports", body)) == "409 IpAddressGenerationFailure"
 
 
-def test_two_at_once_never_get_one_address(either: NetworkHarness) -> None:
-    """Nor more than there are; the quota holds as well."""
+def test_concurrent_creates_get_distinct_addresses(either: NetworkHarness) -> None:
+    """Concurrent requests must also respect the port quota."""
     net, _ = either.network("10.0.0.0/28")
     either.admin("PUT", f"/quotas/{'d' * 32}", {"quota": {"port": 12}})
 
@@ -69,14 +72,13 @@ def test_two_at_once_never_get_one_address(either: NetworkHarness) -> None:
         return await asyncio.gather(*(either.acall("POST", "/ports", body) for _ in range(15)))
 
     replies = either.run(together())
-    made = [one.body["port"] for one in replies if one.status == 201]
-    assert len(made) == 12
-    assert len({addresses(port)[0] for port in made}) == 12
-    assert {kind_of(one) for one in replies if one.status != 201} == {"409 OverQuota"}
+    created_ports = [reply.body["port"] for reply in replies if reply.status == 201]
+    assert len(created_ports) == 12
+    assert len({addresses(port)[0] for port in created_ports}) == 12
+    assert {kind_of(reply) for reply in replies if reply.status != 201} == {"409 OverQuota"}
 
 
-def test_an_address_stays_when_a_port_gets_another(site: NetworkHarness) -> None:
-    """And moves only when it must."""
+def test_port_keeps_its_address_when_another_is_added(site: NetworkHarness) -> None:
     net, subnet = site.network()
     port = site.make("port", network_id=net["id"])
     both = [{"subnet_id": subnet["id"], "ip_address": "10.0.0.2"}, {"subnet_id": subnet["id"]}]
@@ -86,8 +88,8 @@ def test_an_address_stays_when_a_port_gets_another(site: NetworkHarness) -> None
     assert addresses(again) == ["10.0.0.3"]
 
 
-def test_a_mac_is_used_once_in_a_network(site: NetworkHarness) -> None:
-    """And must be one of a station."""
+def test_mac_address_is_unique_per_network(site: NetworkHarness) -> None:
+    """The MAC must also be a valid unicast address, and cannot change once bound."""
     net, _ = site.network()
     mac = "52:54:00:00:00:01"
     port = site.make("port", network_id=net["id"], mac_address="52-54-00-00-00-01")
@@ -102,8 +104,8 @@ def test_a_mac_is_used_once_in_a_network(site: NetworkHarness) -> None:
     assert kind_of(bound) == "409 PortBound"
 
 
-def test_addresses_that_follow_from_a_mac_follow_its_change(site: NetworkHarness) -> None:
-    """The guest makes another one by itself, and would be kept from using it."""
+def test_slaac_address_follows_mac_change(site: NetworkHarness) -> None:
+    """The guest derives a new address from the MAC, which would otherwise be blocked."""
     net, _ = site.network()
     modes = {"ipv6_ra_mode": "slaac", "ipv6_address_mode": "slaac"}
     site.make("subnet", network_id=net["id"], cidr="fd00::/64", ip_version=6, **modes)
@@ -114,8 +116,8 @@ def test_addresses_that_follow_from_a_mac_follow_its_change(site: NetworkHarness
 
 
 @pytest.mark.parametrize("value", ["a\nb", "a\rb", "a\x00b", "x\u2028y", "\x1b[0m", "x" * 256, 7])
-def test_dhcp_options_are_one_line(strict: NetworkHarness, value: object) -> None:
-    """What would be another line of the server's configuration is refused (CVE-2021-40085)."""
+def test_dhcp_options_reject_control_characters(strict: NetworkHarness, value: object) -> None:
+    """A line break would inject a line into the DHCP configuration (CVE-2021-40085)."""
     net, _ = strict.network()
     option = {"opt_name": "bootfile-name", "opt_value": value}
     body = {"port": {"network_id": net["id"], "extra_dhcp_opts": [option]}}
@@ -134,18 +136,18 @@ def test_dhcp_options_are_one_line(strict: NetworkHarness, value: object) -> Non
         {"opt_name": "bootfile-name", "opt_value": 'a"b'},
     ],
 )
-def test_dhcp_options_that_no_host_can_send_are_refused(
+def test_dhcp_options_unsupported_by_hosts_are_rejected(
     strict: NetworkHarness, option: dict[str, object]
 ) -> None:
-    """By the rules that hosts check them by."""
+    """The API validates options with the same rules as the hosts."""
     net, _ = strict.network()
     body = {"port": {"network_id": net["id"], "extra_dhcp_opts": [option]}}
     reply = strict.call("POST", "/ports", body)
     assert kind_of(reply) == "400 InvalidInput"
 
 
-def test_dhcp_options_are_replaced_one_by_one(site: NetworkHarness) -> None:
-    """Null takes one away."""
+def test_dhcp_options_are_updated_individually(site: NetworkHarness) -> None:
+    """A null value removes an option."""
     net, _ = site.network()
     first = [
         {"opt_name": "mtu", "opt_value": "1400"},
@@ -153,29 +155,29 @@ def test_dhcp_options_are_replaced_one_by_one(site: NetworkHarness) -> None:
     ]
     port = site.make("port", network_id=net["id"], extra_dhcp_opts=first)
     change = [{"opt_name": "mtu", "opt_value": "1300"}, {"opt_name": "66", "opt_value": None}]
-    held = site.update("port", port["id"], extra_dhcp_opts=change).body["port"]
-    assert held["extra_dhcp_opts"] == [{"opt_name": "mtu", "opt_value": "1300", "ip_version": 4}]
+    updated = site.update("port", port["id"], extra_dhcp_opts=change).body["port"]
+    assert updated["extra_dhcp_opts"] == [{"opt_name": "mtu", "opt_value": "1300", "ip_version": 4}]
 
 
 @pytest.mark.parametrize("name", ["a\nb", "-a", "a b", "x" * 64, "a..b", "ü"])
-def test_names_for_the_name_service_are_names(strict: NetworkHarness, name: str) -> None:
-    """They become part of its data."""
+def test_invalid_dns_name_is_rejected(strict: NetworkHarness, name: str) -> None:
+    """The name becomes part of the DNS server's data."""
     net, _ = strict.network()
     body = {"port": {"network_id": net["id"], "dns_name": name}}
     assert strict.call("POST", "/ports", body).status == 400
 
 
-def test_names_are_answered_with_their_addresses(site: NetworkHarness) -> None:
-    """By default a host's name is its address."""
+def test_dns_assignment_uses_dns_name_or_address(site: NetworkHarness) -> None:
+    """By default, the host name is derived from the address."""
     net, _ = site.network()
-    named = site.make("port", network_id=net["id"], dns_name="Web-1")
-    assert named["dns_assignment"][0]["fqdn"] == "web-1.openstacklocal."
+    named_port = site.make("port", network_id=net["id"], dns_name="Web-1")
+    assert named_port["dns_assignment"][0]["fqdn"] == "web-1.openstacklocal."
     plain = site.make("port", network_id=net["id"])
     assert plain["dns_assignment"][0]["hostname"] == "host-10-0-0-3"
 
 
-def test_pairs_and_groups_need_port_security(site: NetworkHarness) -> None:
-    """409 in both directions."""
+def test_address_pairs_and_groups_require_port_security(site: NetworkHarness) -> None:
+    """Both adding them without port security and disabling it afterwards return 409."""
     net, _ = site.network()
     group = site.make("security_group", name="g")
     pair = {"ip_address": "10.0.0.0/24"}
@@ -200,16 +202,15 @@ def test_pairs_and_groups_need_port_security(site: NetworkHarness) -> None:
     assert done.status == 200
 
 
-def test_others_groups_are_not_there(site: NetworkHarness) -> None:
-    """404, whoever's they are."""
+def test_other_projects_security_group_is_not_found(site: NetworkHarness) -> None:
     net, _ = site.network()
     foreign = site.make("security_group", who="other", name="g")
     body = {"port": {"network_id": net["id"], "security_groups": [foreign["id"]]}}
     assert kind_of(site.call("POST", "/ports", body)) == "404 SecurityGroupNotFound"
 
 
-def test_on_a_shared_network_others_choose_no_address(site: NetworkHarness) -> None:
-    """Nor a MAC, nor a device of the network's own, nor a host."""
+def test_non_owner_cannot_choose_address_on_shared_network(site: NetworkHarness) -> None:
+    """The same applies to the MAC, a network device owner and the host binding."""
     net = site.make("network", who="admin", shared=True)
     subnet = site.make(
         "subnet", who="admin", network_id=net["id"], cidr="10.4.0.0/24", ip_version=4
@@ -229,8 +230,8 @@ def test_on_a_shared_network_others_choose_no_address(site: NetworkHarness) -> N
 
 
 @pytest.mark.parametrize("owner", ["network:router_interface", "network:dhcp"])
-def test_nobody_pretends_to_be_a_router(strict: NetworkHarness, owner: str) -> None:
-    """Ports of routers and of DHCP are made by Networking alone (CVE-2014-0056)."""
+def test_clients_cannot_create_router_or_dhcp_ports(strict: NetworkHarness, owner: str) -> None:
+    """Only the Networking service creates router and DHCP ports (CVE-2014-0056)."""
     net, subnet = strict.network()
     router = strict.router(subnet)
     body = {"port": {"network_id": net["id"], "device_id": router["id"], "device_owner": owner}}
@@ -243,8 +244,8 @@ def test_nobody_pretends_to_be_a_router(strict: NetworkHarness, owner: str) -> N
     assert kind_of(gone) == "409 ServicePortInUse"
 
 
-def test_names_of_hosts_are_names(site: NetworkHarness) -> None:
-    """They become part of names of namespaces and devices."""
+def test_invalid_binding_host_id_is_rejected(site: NetworkHarness) -> None:
+    """Host names become part of namespace and device names."""
     net, _ = site.network()
     for name in ("a b", "../x", "a\nb", 5):
         body = {"port": {"network_id": net["id"], "binding:host_id": name}}

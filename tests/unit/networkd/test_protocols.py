@@ -1,4 +1,4 @@
-"""Every protocol that a security group rule may name becomes the right nftables match."""
+"""Tests that every accepted rule protocol becomes the right nftables match."""
 
 from __future__ import annotations
 

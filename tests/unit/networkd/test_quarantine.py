@@ -1,4 +1,4 @@
-"""An address that a machine may still use is nobody else's, whoever has deleted its port."""
+"""Tests for address quarantine: an address still in use is not reassigned."""
 
 from __future__ import annotations
 
@@ -12,13 +12,16 @@ from tests.support.network_ports import created, do
 
 
 def address_of(port: Item) -> str:
-    """Its only one."""
-    (one,) = port["fixed_ips"]
-    return str(one["ip_address"])
+    """Return a port's only IP address."""
+    (fixed_ip,) = port["fixed_ips"]
+    return str(fixed_ip["ip_address"])
 
 
-def test_an_address_rests_until_its_host_has_let_go(either: NetworkHarness) -> None:
-    """A port deleted under a server: its address is refused and never chosen, until the host has done what it was told since."""
+def test_address_is_quarantined_until_host_confirms_release(either: NetworkHarness) -> None:
+    """A server's port is deleted.
+
+    Its address is unavailable until the host reports that it has applied the newer desired state.
+    """
     either.host("node1")
     network, subnet = either.network()
     port = created(either, network)
@@ -41,10 +44,10 @@ def test_an_address_rests_until_its_host_has_let_go(either: NetworkHarness) -> N
     assert address_of(either.make("port", network_id=network["id"])) == "10.0.0.2"
 
 
-def test_a_port_that_came_and_went_between_two_reports_holds_nothing_back(
+def test_port_deleted_between_reports_is_released_by_next_report(
     site: NetworkHarness,
 ) -> None:
-    """Its host has never heard of it, and does what it has done before."""
+    """The host never received the port, so it reports the same state as before."""
     site.host("node1")
     network, _ = site.network()
     created(site, network, binding=Binding("other", "compute:nova", "node1"))
@@ -57,8 +60,8 @@ def test_a_port_that_came_and_went_between_two_reports_holds_nothing_back(
     assert address_of(site.make("port", network_id=network["id"])) == address
 
 
-def test_an_address_that_a_port_has_changed_rests_as_well(site: NetworkHarness) -> None:
-    """For others; the port itself may have it back."""
+def test_replaced_address_is_quarantined(site: NetworkHarness) -> None:
+    """The quarantine applies only to other ports, so the same port may reuse it."""
     site.host("node1")
     network, _ = site.network()
     port = created(site, network).id
@@ -71,8 +74,12 @@ def test_an_address_that_a_port_has_changed_rests_as_well(site: NetworkHarness) 
     assert address_of(site.make("port", network_id=network["id"])) == "10.0.0.2"
 
 
-def test_an_address_is_free_at_once_where_nobody_can_use_it(site: NetworkHarness) -> None:
-    """The service above says that the machine has let go; the host has no agent; an operator has given the host up."""
+def test_address_is_free_immediately_if_no_host_can_use_it(site: NetworkHarness) -> None:
+    """The quarantine is skipped in three cases.
+
+    The calling service confirms the release, the host has no agent, or an operator has deleted the
+    agent.
+    """
     network, _ = site.network()
     first = created(site, network)
     site.call("DELETE", f"/ports/{first.id}")
@@ -88,26 +95,32 @@ def test_an_address_is_free_at_once_where_nobody_can_use_it(site: NetworkHarness
     assert first.addresses == second.addresses == third.addresses == fourth.addresses
 
 
-def test_a_floating_address_rests_until_its_router_has_let_go(site: NetworkHarness) -> None:
-    """Two routers on two hosts would answer for it."""
+def test_floating_ip_is_quarantined_until_router_releases_it(site: NetworkHarness) -> None:
+    """Otherwise, two routers on two hosts would respond for the address."""
     site.host("node1")
     outside = site.outside()
     network, subnet = site.network()
     site.router(subnet, outside=outside)
     port = site.make("port", network_id=network["id"])["id"]
-    wanted = {"floating_network_id": outside["id"]}
-    first = site.make("floatingip", port_id=port, **wanted)
+    floating_ip_body = {"floating_network_id": outside["id"]}
+    first = site.make("floatingip", port_id=port, **floating_ip_body)
     site.report("node1")
     site.call("DELETE", f"/floatingips/{first['id']}")
-    second = site.make("floatingip", **wanted)
+    second = site.make("floatingip", **floating_ip_body)
     assert second["floating_ip_address"] != first["floating_ip_address"]
     site.call("DELETE", f"/floatingips/{second['id']}")
-    assert site.make("floatingip", **wanted)["floating_ip_address"] == second["floating_ip_address"]
+    assert (
+        site.make("floatingip", **floating_ip_body)["floating_ip_address"]
+        == second["floating_ip_address"]
+    )
     site.report("node1")
-    assert site.make("floatingip", **wanted)["floating_ip_address"] == first["floating_ip_address"]
+    assert (
+        site.make("floatingip", **floating_ip_body)["floating_ip_address"]
+        == first["floating_ip_address"]
+    )
 
 
-def test_a_gateways_address_rests_until_its_router_has_let_go(site: NetworkHarness) -> None:
+def test_gateway_address_is_quarantined_until_router_releases_it(site: NetworkHarness) -> None:
     """The next router may be on another host."""
     site.host("node1")
     outside = site.outside()
@@ -128,18 +141,16 @@ def test_a_gateways_address_rests_until_its_router_has_let_go(site: NetworkHarne
 
 
 def is_free(site: NetworkHarness, network: Item, address: str) -> bool:
-    """Whether somebody who asks for it gets it."""
-    asked = {"network_id": network["id"], "fixed_ips": [{"ip_address": address}]}
-    status = site.admin("POST", "/ports", {"port": asked}).status
+    """Return True if a new port can be created with the address."""
+    port_body = {"network_id": network["id"], "fixed_ips": [{"ip_address": address}]}
+    status = site.admin("POST", "/ports", {"port": port_body}).status
     assert status in {201, 409}
     return status == 201
 
 
 @pytest.mark.parametrize("last", ["node1", "node2"])
-def test_an_address_rests_for_every_host_that_its_port_has_left(
-    either: NetworkHarness, last: str
-) -> None:
-    """It has moved, was taken from its host, and is deleted when it is nowhere."""
+def test_address_is_quarantined_for_every_previous_host(either: NetworkHarness, last: str) -> None:
+    """The port moves to another host, is unbound, and is then deleted."""
     hosts = {either.host("node1"), either.host("node2")}
     network, _ = either.network()
     port = created(either, network)
@@ -156,42 +167,42 @@ def test_an_address_rests_for_every_host_that_its_port_has_left(
 @pytest.mark.parametrize(
     "how", ["pointed nowhere", "port deleted", "port changed", "unforwarded", "router moved"]
 )
-def test_a_floating_address_rests_however_it_has_left_its_host(
+def test_floating_ip_is_quarantined_however_it_left_its_host(
     site: NetworkHarness, how: str
 ) -> None:
-    """When it is deleted, its row does not say any more who answers for it."""
+    """By the time of deletion, its row no longer names the host that serves it."""
     site.host("node1")
     outside = site.outside()
     network, subnet = site.network()
     router = site.router(subnet, outside=outside)
     port = site.make("port", network_id=network["id"])["id"]
     inner = None if how == "unforwarded" else port
-    made = site.make("floatingip", port_id=inner, floating_network_id=outside["id"])
-    path = f"/floatingips/{made['id']}"
+    floating_ip = site.make("floatingip", port_id=inner, floating_network_id=outside["id"])
+    path = f"/floatingips/{floating_ip['id']}"
     if how == "pointed nowhere":
-        site.update("floatingip", made["id"], port_id=None)
+        site.update("floatingip", floating_ip["id"], port_id=None)
     elif how == "port deleted":
         site.call("DELETE", f"/ports/{port}")
     elif how == "port changed":
         site.update("port", port, fixed_ips=[{"ip_address": "10.0.0.50"}])
     elif how == "unforwarded":
-        asked = {"protocol": "tcp", "internal_port_id": port}
-        asked |= {"internal_port": 22, "external_port": 22}
-        one = site.call("POST", f"{path}/port_forwardings", {"port_forwarding": asked})
-        site.call("DELETE", f"{path}/port_forwardings/{one.body['port_forwarding']['id']}")
+        forwarding_body = {"protocol": "tcp", "internal_port_id": port}
+        forwarding_body |= {"internal_port": 22, "external_port": 22}
+        reply = site.call("POST", f"{path}/port_forwardings", {"port_forwarding": forwarding_body})
+        site.call("DELETE", f"{path}/port_forwardings/{reply.body['port_forwarding']['id']}")
     else:
         site.host("node2")
         (agent,) = site.admin("GET", f"/routers/{router['id']}/l3-agents").body["agents"]
         site.admin("DELETE", f"/agents/{agent['id']}/l3-routers/{router['id']}")
     assert site.call("DELETE", path).status == 204
     site.report(site.host("node2"))
-    assert not is_free(site, outside, made["floating_ip_address"])
+    assert not is_free(site, outside, floating_ip["floating_ip_address"])
     site.report("node1")
-    assert is_free(site, outside, made["floating_ip_address"])
+    assert is_free(site, outside, floating_ip["floating_ip_address"])
 
 
-def test_the_address_of_a_routers_leg_rests_unless_it_is_the_gateway(site: NetworkHarness) -> None:
-    """That one is given to nobody who has not asked for it, and the next router needs it at once."""
+def test_router_interface_address_is_quarantined_except_gateway_ip(site: NetworkHarness) -> None:
+    """The gateway IP is never auto-allocated, and the next router needs it immediately."""
     site.host("node1")
     network, subnet = site.network()
     router, port = site.router(), site.make("port", network_id=network["id"])

@@ -1,4 +1,4 @@
-"""Quotas: defaults, changes, usage, and who may see them."""
+"""Tests for quotas: defaults, updates, usage and access."""
 
 from __future__ import annotations
 
@@ -10,8 +10,8 @@ from tests.support.network_harness import NetworkHarness
 OWN = "d" * 32
 
 
-def test_limits_are_defaults_until_they_are_changed(site: NetworkHarness) -> None:
-    """And again when they are forgotten."""
+def test_limits_are_defaults_until_changed(site: NetworkHarness) -> None:
+    """Deleting the quota restores the defaults."""
     path = f"/quotas/{OWN}"
     assert site.admin("GET", path).body["quota"] == DEFAULTS
     changed = site.admin("PUT", path, {"quota": {"network": 1}}).body["quota"]
@@ -26,8 +26,8 @@ def test_limits_are_defaults_until_they_are_changed(site: NetworkHarness) -> Non
     assert site.admin("GET", path).body["quota"] == DEFAULTS
 
 
-def test_usage_is_what_there_is(site: NetworkHarness) -> None:
-    """Counted, never kept."""
+def test_usage_reflects_existing_resources(site: NetworkHarness) -> None:
+    """Usage is counted on demand and never stored."""
     site.network()
     details = site.admin("GET", f"/quotas/{OWN}/details").body["quota"]
     assert details["subnet"] == {"limit": 100, "used": 1, "reserved": 0}
@@ -38,19 +38,17 @@ def test_usage_is_what_there_is(site: NetworkHarness) -> None:
 @pytest.mark.parametrize(
     "quota", [{"network": "x"}, {"network": -2}, {"magic": 1}, {"network": True}, 7]
 )
-def test_limits_that_make_no_sense_are_400(strict: NetworkHarness, quota: object) -> None:
-    """Nothing changes."""
+def test_invalid_limits_return_400(strict: NetworkHarness, quota: object) -> None:
     assert strict.admin("PUT", f"/quotas/{OWN}", {"quota": quota}).status == 400
 
 
-def test_everybody_reads_the_limits_of_their_own_project(strict: NetworkHarness) -> None:
-    """As `openstack quota show` does for ordinary users."""
+def test_members_can_read_their_own_project_limits(strict: NetworkHarness) -> None:
+    """Ordinary users need this for `openstack quota show`."""
     for path in ("", "/default", "/details"):
         assert strict.call("GET", f"/quotas/{OWN}{path}").status == 200
         assert strict.call("GET", f"/quotas/{OWN}{path}", who="other").status == 403
 
 
-def test_members_change_no_quotas(strict: NetworkHarness) -> None:
-    """And see none of others."""
+def test_members_cannot_change_quotas_or_read_other_projects(strict: NetworkHarness) -> None:
     assert strict.call("PUT", f"/quotas/{OWN}", {"quota": {}}).status == 403
     assert strict.call("GET", f"/quotas/{'e' * 32}").status == 403

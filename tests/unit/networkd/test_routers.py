@@ -1,4 +1,4 @@
-"""Routers: legs, gateways, extra routes; floating addresses and forwarded ports behind them."""
+"""Tests for routers: interfaces, gateways, routes, floating IPs and forwarding."""
 
 from __future__ import annotations
 
@@ -10,26 +10,26 @@ from tests.support.network_harness import Item, NetworkHarness
 
 
 def kind_of(reply: Any) -> str:
-    """Status and type of a refusal."""
+    """Return the status and type of an error response."""
     return f"{reply.status} {reply.body['NeutronError']['type']}"
 
 
 def leave(site: NetworkHarness, router: Item, subnet: Item) -> Any:
-    """Remove an interface."""
+    """Remove a router's interface on a subnet."""
     path = f"/routers/{router['id']}/remove_router_interface"
     return site.call("PUT", path, {"subnet_id": subnet["id"]})
 
 
 def inside(site: NetworkHarness) -> tuple[Item, Item, Item, Item]:
-    """An external network, a router on it, an inner network, and a port there."""
+    """Create an external network, a router on it, an internal subnet and a port."""
     outside = site.outside()
     net, subnet = site.network()
     router = site.router(subnet, outside=outside)
     return outside, router, subnet, site.make("port", network_id=net["id"])
 
 
-def test_a_leg_has_the_gateways_address(site: NetworkHarness) -> None:
-    """And keeps the router, the subnet and the network from going."""
+def test_router_interface_uses_the_gateway_ip(site: NetworkHarness) -> None:
+    """The interface also prevents deleting the router, the subnet and the network."""
     net, subnet = site.network()
     router = site.router(subnet)
     leg = site.list("port", f"device_id={router['id']}")[0]
@@ -39,15 +39,15 @@ def test_a_leg_has_the_gateways_address(site: NetworkHarness) -> None:
     assert kind_of(site.call("DELETE", f"/routers/{router['id']}")) == "409 RouterInUse"
     assert kind_of(site.call("DELETE", f"/subnets/{subnet['id']}")) == "409 SubnetInUse"
     assert kind_of(site.call("DELETE", f"/networks/{net['id']}")) == "409 NetworkInUse"
-    told = leave(site, router, subnet).body
-    assert told["port_id"] == leg["id"]
-    assert told["subnet_ids"] == [subnet["id"]]
+    removed = leave(site, router, subnet).body
+    assert removed["port_id"] == leg["id"]
+    assert removed["subnet_ids"] == [subnet["id"]]
     assert kind_of(leave(site, router, subnet)) == "404 RouterInterfaceNotFoundForSubnet"
     assert site.call("DELETE", f"/routers/{router['id']}").status == 204
 
 
-def test_subnets_of_a_router_share_no_address(site: NetworkHarness) -> None:
-    """The second is refused, as is the same one again."""
+def test_router_rejects_overlapping_subnets(site: NetworkHarness) -> None:
+    """Adding the same subnet twice is also rejected."""
     _, first = site.network("10.0.0.0/24")
     _, second = site.network("10.0.0.128/25")
     router = site.router(first)
@@ -70,15 +70,16 @@ def test_subnets_of_a_router_share_no_address(site: NetworkHarness) -> None:
         },
     ],
 )
-def test_a_leg_is_named_rightly(strict: NetworkHarness, body: dict[str, Any]) -> None:
-    """400 for what names none, or two."""
+def test_add_interface_requires_exactly_one_valid_id(
+    strict: NetworkHarness, body: dict[str, Any]
+) -> None:
     router = strict.make("router")
     path = f"/routers/{router['id']}/add_router_interface"
     assert strict.call("PUT", path, body).status == 400
 
 
-def test_a_port_becomes_a_leg(site: NetworkHarness) -> None:
-    """Unless somebody has it, or it has no address."""
+def test_existing_port_can_become_router_interface(site: NetworkHarness) -> None:
+    """A port that is in use or has no address is rejected."""
     net, _ = site.network()
     router = site.make("router")
     path = f"/routers/{router['id']}/add_router_interface"
@@ -88,13 +89,13 @@ def test_a_port_becomes_a_leg(site: NetworkHarness) -> None:
     assert kind_of(site.call("PUT", path, {"port_id": bare["id"]})) == "400 BadRequest"
     port = site.make("port", network_id=net["id"])
     assert site.call("PUT", path, {"port_id": port["id"]}).status == 200
-    held = site.show("port", port["id"])
-    assert held["device_id"] == router["id"]
-    assert not held["port_security_enabled"]
+    interface_port = site.show("port", port["id"])
+    assert interface_port["device_id"] == router["id"]
+    assert not interface_port["port_security_enabled"]
 
 
-def test_ipv6_subnets_of_a_network_share_a_leg(site: NetworkHarness) -> None:
-    """As Neutron does it."""
+def test_ipv6_subnets_of_a_network_share_one_interface(site: NetworkHarness) -> None:
+    """This matches Neutron's behaviour."""
     net, first = site.network("fd00:0:0:1::/64")
     second = site.make("subnet", network_id=net["id"], cidr="fd00:0:0:2::/64", ip_version=6)
     router = site.router(first, second)
@@ -105,8 +106,8 @@ def test_ipv6_subnets_of_a_network_share_a_leg(site: NetworkHarness) -> None:
     assert len(site.show("port", legs[0]["id"])["fixed_ips"]) == 1
 
 
-def test_a_gateway_comes_changes_and_goes(site: NetworkHarness) -> None:
-    """Its address is taken from the external network and given back."""
+def test_external_gateway_can_be_set_changed_and_cleared(site: NetworkHarness) -> None:
+    """The gateway's address is allocated from the external network and released."""
     outside, net = site.outside(), site.make("network")
     router = site.router(outside=outside)
     info = site.show("router", router["id"])["external_gateway_info"]
@@ -115,32 +116,33 @@ def test_a_gateway_comes_changes_and_goes(site: NetworkHarness) -> None:
     wrong = {"external_gateway_info": {"network_id": net["id"]}}
     assert site.update("router", router["id"], **wrong).status == 400
     other = site.outside("172.24.5.0/24", "other")
-    there = {"external_gateway_info": {"network_id": other["id"]}}
-    moved = site.update("router", router["id"], **there).body["router"]
+    new_gateway = {"external_gateway_info": {"network_id": other["id"]}}
+    moved = site.update("router", router["id"], **new_gateway).body["router"]
     assert moved["external_gateway_info"]["network_id"] == other["id"]
     bare = site.update("router", router["id"], external_gateway_info={}).body["router"]
     assert bare["external_gateway_info"] is None
     assert site.list("port", "device_owner=network:router_gateway", who="admin") == []
 
 
-def test_a_gateway_gets_its_address_when_there_are_any(site: NetworkHarness) -> None:
-    """An external network may have no subnet yet; of each version the first one counts."""
-    wanted = {"router:external": True, "provider:network_type": "flat"}
-    public = site.make("network", who="admin", **wanted, **{"provider:physical_network": "p"})
+def test_gateway_gets_address_when_external_subnet_is_added(site: NetworkHarness) -> None:
+    """An external network may have no subnet yet. The first subnet of each IP version is used."""
+    attributes = {"router:external": True, "provider:network_type": "flat"}
+    public = site.make("network", who="admin", **attributes, **{"provider:physical_network": "p"})
     router = site.router(outside=public)
     assert router["external_gateway_info"]["external_fixed_ips"] == []
     cidrs = {"172.24.4.0/24": 4, "2001:db8::/64": 6, "172.24.5.0/24": 4}
-    made = [
+    created_subnets = [
         site.make("subnet", who="admin", network_id=public["id"], cidr=cidr, ip_version=version)
         for cidr, version in cidrs.items()
     ]
-    held = site.show("router", router["id"])["external_gateway_info"]["external_fixed_ips"]
-    assert [one["subnet_id"] for one in held] == [one["id"] for one in made[:2]]
-    assert held[0]["ip_address"] == "172.24.4.2"
+    fixed_ips = site.show("router", router["id"])["external_gateway_info"]["external_fixed_ips"]
+    assert [fixed_ip["subnet_id"] for fixed_ip in fixed_ips] == [
+        subnet["id"] for subnet in created_subnets[:2]
+    ]
+    assert fixed_ips[0]["ip_address"] == "172.24.4.2"
 
 
-def test_snat_and_outer_addresses_are_for_administrators(site: NetworkHarness) -> None:
-    """403 for everybody else."""
+def test_snat_and_external_fixed_ips_require_admin(site: NetworkHarness) -> None:
     outside = site.outside()
     for more in ({"enable_snat": False}, {"external_fixed_ips": [{"ip_address": "172.24.4.77"}]}):
         info = {"network_id": outside["id"], **more}
@@ -149,8 +151,8 @@ def test_snat_and_outer_addresses_are_for_administrators(site: NetworkHarness) -
         assert site.admin("POST", "/routers", body).status == 201
 
 
-def test_extra_routes_lead_to_neighbours(site: NetworkHarness) -> None:
-    """Not into the void, nor to the router itself; a leg that one needs stays."""
+def test_extra_route_next_hop_must_be_on_attached_subnet(site: NetworkHarness) -> None:
+    """The router is not a valid next hop, and an interface used by a route must stay."""
     _, subnet = site.network()
     router = site.router(subnet)
 
@@ -172,38 +174,38 @@ def test_extra_routes_lead_to_neighbours(site: NetworkHarness) -> None:
     assert site.update("router", router["id"], routes=None).body["router"]["routes"] == []
 
 
-def test_a_floating_address_points_at_a_port(either: NetworkHarness) -> None:
-    """Through the router between them, which keeps gateway and leg for as long."""
+def test_floating_ip_associates_with_port(either: NetworkHarness) -> None:
+    """The router cannot lose its gateway or interface while the association exists."""
     outside, router, subnet, port = inside(either)
-    made = either.make("floatingip", floating_network_id=outside["id"], port_id=port["id"])
-    assert made["floating_ip_address"] == "172.24.4.3"
-    assert made["fixed_ip_address"] == "10.0.0.2"
-    assert made["router_id"] == router["id"]
-    assert made["port_details"]["network_id"] == port["network_id"]
+    floating_ip = either.make("floatingip", floating_network_id=outside["id"], port_id=port["id"])
+    assert floating_ip["floating_ip_address"] == "172.24.4.3"
+    assert floating_ip["fixed_ip_address"] == "10.0.0.2"
+    assert floating_ip["router_id"] == router["id"]
+    assert floating_ip["port_details"]["network_id"] == port["network_id"]
     again = {"floatingip": {"floating_network_id": outside["id"], "port_id": port["id"]}}
     reply = either.call("POST", "/floatingips", again)
     assert kind_of(reply) == "409 FloatingIPPortAlreadyAssociated"
     gone = either.update("router", router["id"], external_gateway_info={})
     assert kind_of(gone) == "409 RouterExternalGatewayInUseByFloatingIp"
     assert kind_of(leave(either, router, subnet)) == "409 RouterInterfaceInUseByFloatingIP"
-    free = either.update("floatingip", made["id"], port_id=None).body["floatingip"]
+    free = either.update("floatingip", floating_ip["id"], port_id=None).body["floatingip"]
     assert (free["port_id"], free["router_id"], free["status"]) == (None, None, "DOWN")
     assert leave(either, router, subnet).status == 200
 
 
-def test_a_port_that_goes_lets_its_floating_address_go(site: NetworkHarness) -> None:
-    """The address stays its project's."""
+def test_deleting_port_disassociates_its_floating_ip(site: NetworkHarness) -> None:
+    """The project keeps the floating IP."""
     outside, _, _, port = inside(site)
-    made = site.make("floatingip", floating_network_id=outside["id"], port_id=port["id"])
+    floating_ip = site.make("floatingip", floating_network_id=outside["id"], port_id=port["id"])
     site.call("DELETE", f"/ports/{port['id']}")
-    held = site.show("floatingip", made["id"])
-    assert (held["port_id"], held["fixed_ip_address"]) == (None, None)
-    assert site.call("DELETE", f"/floatingips/{made['id']}").status == 204
+    refreshed = site.show("floatingip", floating_ip["id"])
+    assert (refreshed["port_id"], refreshed["fixed_ip_address"]) == (None, None)
+    assert site.call("DELETE", f"/floatingips/{floating_ip['id']}").status == 204
     assert site.list("port", "device_owner=network:floatingip", who="admin") == []
 
 
-def test_floating_addresses_that_cannot_be_are_refused(site: NetworkHarness) -> None:
-    """No way to the port, no such address, no external network, nobody else's port."""
+def test_invalid_floating_ip_requests_are_rejected(site: NetworkHarness) -> None:
+    """The cases include no route, a wrong address, an internal network and a foreign port."""
     outside, _, _, port = inside(site)
     name = outside["id"]
     lonely_net, _ = site.network("10.5.0.0/24")
@@ -230,11 +232,11 @@ def test_floating_addresses_that_cannot_be_are_refused(site: NetworkHarness) -> 
     assert site.list("floatingip") == []
 
 
-def test_ports_are_forwarded(site: NetworkHarness) -> None:
-    """One outer port to one inner one; the address points nowhere else meanwhile."""
+def test_port_forwarding_lifecycle(site: NetworkHarness) -> None:
+    """A floating IP with port forwardings cannot also be associated with a port."""
     outside, router, _, port = inside(site)
-    made = site.make("floatingip", floating_network_id=outside["id"])
-    path = f"/floatingips/{made['id']}/port_forwardings"
+    floating_ip = site.make("floatingip", floating_network_id=outside["id"])
+    path = f"/floatingips/{floating_ip['id']}/port_forwardings"
     web = {
         "protocol": "tcp",
         "external_port": 8080,
@@ -242,14 +244,14 @@ def test_ports_are_forwarded(site: NetworkHarness) -> None:
         "internal_port_id": port["id"],
         "internal_ip_address": "10.0.0.2",
     }
-    one = site.call("POST", path, {"port_forwarding": web}).body["port_forwarding"]
-    assert one["external_port"] == 8080
-    assert site.show("floatingip", made["id"])["router_id"] == router["id"]
+    forwarding = site.call("POST", path, {"port_forwarding": web}).body["port_forwarding"]
+    assert forwarding["external_port"] == 8080
+    assert site.show("floatingip", floating_ip["id"])["router_id"] == router["id"]
     assert site.call("POST", path, {"port_forwarding": web}).status == 400
     same = {**web, "external_port": 8081}
     assert site.call("POST", path, {"port_forwarding": same}).status == 400
-    kept = site.call("DELETE", f"/floatingips/{made['id']}")
-    assert kind_of(kept) == "409 FipInUseByPortForwarding"
+    delete_reply = site.call("DELETE", f"/floatingips/{floating_ip['id']}")
+    assert kind_of(delete_reply) == "409 FipInUseByPortForwarding"
     second = {"floatingip": {"floating_network_id": outside["id"], "port_id": port["id"]}}
     assert kind_of(site.call("POST", "/floatingips", second)) == "400 PortHasPortForwarding"
     udp = {**web, "protocol": "udp", "internal_port": 53}
@@ -257,40 +259,39 @@ def test_ports_are_forwarded(site: NetworkHarness) -> None:
     assert len(site.call("GET", path).body["port_forwardings"]) == 2
     assert site.call("GET", path, who="other").body["port_forwardings"] == []
     assert site.call("POST", path, {"port_forwarding": udp}, who="other").status == 404
-    pointed = site.update("floatingip", made["id"], port_id=port["id"])
+    pointed = site.update("floatingip", floating_ip["id"], port_id=port["id"])
     assert kind_of(pointed) == "409 FipAssociated"
     change = {"port_forwarding": {"external_port": 9090}}
-    changed = site.call("PUT", f"{path}/{one['id']}", change).body["port_forwarding"]
+    changed = site.call("PUT", f"{path}/{forwarding['id']}", change).body["port_forwarding"]
     assert (changed["external_port"], changed["internal_port"]) == (9090, 80)
-    assert site.call("DELETE", f"{path}/{one['id']}").status == 204
-    assert site.call("GET", f"{path}/{one['id']}").status == 404
+    assert site.call("DELETE", f"{path}/{forwarding['id']}").status == 204
+    assert site.call("GET", f"{path}/{forwarding['id']}").status == 404
     site.call("DELETE", f"/ports/{port['id']}")
-    held = site.show("floatingip", made["id"])
-    assert (held["port_forwardings"], held["router_id"]) == ([], None)
+    refreshed = site.show("floatingip", floating_ip["id"])
+    assert (refreshed["port_forwardings"], refreshed["router_id"]) == ([], None)
     assert site.update("router", router["id"], external_gateway_info={}).status == 200
 
 
-def test_forwarded_ports_keep_their_router(site: NetworkHarness) -> None:
-    """Neither a port of another protocol behind another one takes it away, nor that the address points nowhere, which it does already."""
+def test_port_forwardings_pin_the_floating_ip_to_its_router(site: NetworkHarness) -> None:
+    """The router survives both a forwarding behind another router and a no-op disassociation."""
     outside, router, _, port = inside(site)
     far_net, far_subnet = site.network("10.5.0.0/24")
     site.router(far_subnet, outside=outside)
     far = site.make("port", network_id=far_net["id"])
-    made = site.make("floatingip", floating_network_id=outside["id"])
-    path = f"/floatingips/{made['id']}/port_forwardings"
+    floating_ip = site.make("floatingip", floating_network_id=outside["id"])
+    path = f"/floatingips/{floating_ip['id']}/port_forwardings"
     for protocol, inner, status in (("tcp", port, 201), ("udp", far, 400)):
-        given = {"protocol": protocol, "external_port": 53, "internal_port": 53}
-        given["internal_port_id"] = inner["id"]
-        assert site.call("POST", path, {"port_forwarding": given}).status == status
-    assert site.update("floatingip", made["id"], port_id=None).status == 200
-    assert site.show("floatingip", made["id"])["router_id"] == router["id"]
+        forwarding_body = {"protocol": protocol, "external_port": 53, "internal_port": 53}
+        forwarding_body["internal_port_id"] = inner["id"]
+        assert site.call("POST", path, {"port_forwarding": forwarding_body}).status == status
+    assert site.update("floatingip", floating_ip["id"], port_id=None).status == 200
+    assert site.show("floatingip", floating_ip["id"])["router_id"] == router["id"]
 
 
-def test_forwarded_ports_that_make_no_sense_are_400(site: NetworkHarness) -> None:
-    """Each by itself."""
+def test_invalid_port_forwardings_return_400(site: NetworkHarness) -> None:
     outside, _, _, port = inside(site)
-    made = site.make("floatingip", floating_network_id=outside["id"])
-    path = f"/floatingips/{made['id']}/port_forwardings"
+    floating_ip = site.make("floatingip", floating_network_id=outside["id"])
+    path = f"/floatingips/{floating_ip['id']}/port_forwardings"
     for change in (
         {"protocol": "icmp"},
         {"external_port": 0},
@@ -301,35 +302,38 @@ def test_forwarded_ports_that_make_no_sense_are_400(site: NetworkHarness) -> Non
         {"internal_port": None, "internal_port_range": "000000001" + "0" * 5000},
         {"internal_ip_address": "10.0.0.77"},
     ):
-        given = {
+        forwarding_body = {
             "protocol": "tcp",
             "external_port": 8080,
             "internal_port": 80,
             "internal_port_id": port["id"],
             **change,
         }
-        reply = site.call("POST", path, {"port_forwarding": given})
+        reply = site.call("POST", path, {"port_forwarding": forwarding_body})
         assert reply.status == 400, (change, reply)
 
 
-def test_ranges_to_other_numbers_are_bounded(site: NetworkHarness) -> None:
-    """A router looks their ports up one by one, and loads them with every change; all to one, or each to its own number, cost nothing."""
+def test_shifted_port_ranges_are_limited_in_size(site: NetworkHarness) -> None:
+    """A router needs one map entry per shifted port, and reloads them on every change.
+
+    Many-to-one and identity ranges have no such cost.
+    """
     outside, _, _, port = inside(site)
-    made = site.make("floatingip", floating_network_id=outside["id"])
-    path = f"/floatingips/{made['id']}/port_forwardings"
+    floating_ip = site.make("floatingip", floating_network_id=outside["id"])
+    path = f"/floatingips/{floating_ip['id']}/port_forwardings"
     for outer, inner, status in (
         ("1:999", "2:1000", 201),
         ("2001:2002", "3001:3002", 400),
         ("10000:30000", "10000:30000", 201),
         ("40000:50000", "40001:40001", 201),
     ):
-        given = {"protocol": "tcp", "internal_port_id": port["id"]}
-        given |= {"external_port_range": outer, "internal_port_range": inner}
-        assert site.call("POST", path, {"port_forwarding": given}).status == status, outer
+        forwarding_body = {"protocol": "tcp", "internal_port_id": port["id"]}
+        forwarding_body |= {"external_port_range": outer, "internal_port_range": inner}
+        assert site.call("POST", path, {"port_forwarding": forwarding_body}).status == status, outer
 
 
-def test_a_project_gets_a_network_with_a_way_out(site: NetworkHarness) -> None:
-    """Once an operator has said which; it goes as it came."""
+def test_auto_allocated_topology_is_created_and_deleted(site: NetworkHarness) -> None:
+    """It requires an operator to set a default external network and subnet pool."""
     path = f"/auto-allocated-topology/{'d' * 32}"
     assert kind_of(site.call("GET", path)) == "409 AutoAllocationFailure"
     outside = site.outside()
@@ -345,12 +349,12 @@ def test_a_project_gets_a_network_with_a_way_out(site: NetworkHarness) -> None:
     )
     dry = site.call("GET", f"{path}?fields=dry-run").body["auto_allocated_topology"]
     assert dry["id"] == "dry-run=pass"
-    made = site.call("GET", path).body["auto_allocated_topology"]["id"]
-    assert site.call("GET", path).body["auto_allocated_topology"]["id"] == made
-    assert site.show("network", made)["project_id"] == "d" * 32
+    network_id = site.call("GET", path).body["auto_allocated_topology"]["id"]
+    assert site.call("GET", path).body["auto_allocated_topology"]["id"] == network_id
+    assert site.show("network", network_id)["project_id"] == "d" * 32
     assert len(site.list("router")) == 1
-    leave(site, site.list("router")[0], site.list("subnet", f"network_id={made}")[0])
-    assert site.call("DELETE", f"/networks/{made}").status == 204
+    leave(site, site.list("router")[0], site.list("subnet", f"network_id={network_id}")[0])
+    assert site.call("DELETE", f"/networks/{network_id}").status == 204
     again = site.call("GET", path).body["auto_allocated_topology"]["id"]
     assert site.show("network", again)["project_id"] == "d" * 32
     assert site.call("DELETE", path).status == 204

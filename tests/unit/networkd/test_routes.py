@@ -1,4 +1,4 @@
-"""Every operation of the Networking API is guarded and refuses in Neutron's form; discovery tells the truth."""
+"""Tests for Networking API authorization, error format and discovery."""
 
 from __future__ import annotations
 
@@ -9,21 +9,20 @@ from networkd.api.extensions import EXTENSIONS
 from networkd.rules import RULES
 from tests.support.network_harness import NetworkHarness
 
-OPEN = {("GET", "/")}  # discovery needs no token
+OPEN = {("GET", "/")}  # Discovery needs no token.
 
 
-def test_every_route_has_a_rule_that_exists(strict: NetworkHarness) -> None:
-    """Public ones are named here one by one."""
-    known = {rule.name for rule in RULES}
+def test_every_route_has_a_defined_policy_rule(strict: NetworkHarness) -> None:
+    """Public routes must be listed explicitly in OPEN."""
+    rule_names = {rule.name for rule in RULES}
     for route in strict.app.table.routes:
         if route.rule == PUBLIC:
             assert (route.method, route.path) in OPEN, route
         elif route.rule != OWN:
-            assert route.rule in known, route
+            assert route.rule in rule_names, route
 
 
-def test_no_route_answers_without_a_token(strict: NetworkHarness) -> None:
-    """401 for every operation that is not public, whatever is in the path."""
+def test_non_public_routes_require_a_token(strict: NetworkHarness) -> None:
     for route in strict.app.table.routes:
         if route.rule == PUBLIC:
             continue
@@ -33,8 +32,8 @@ def test_no_route_answers_without_a_token(strict: NetworkHarness) -> None:
         assert reply.body["NeutronError"]["message"]
 
 
-def test_what_is_anothers_is_not_there(strict: NetworkHarness) -> None:
-    """Every operation on one thing, tried with another project's token: never a success."""
+def test_other_projects_resources_are_inaccessible(strict: NetworkHarness) -> None:
+    """Every single-resource operation must fail with another project's token."""
     net, subnet = strict.network()
     items = {
         "networks": net,
@@ -58,65 +57,66 @@ def test_what_is_anothers_is_not_there(strict: NetworkHarness) -> None:
         assert reply.status in {400, 403, 404}, (route, reply)
 
 
-def test_administrators_rules_refuse_others(strict: NetworkHarness) -> None:
-    """403, 404, or an empty list."""
-    theirs = {rule.name for rule in RULES if rule.check == "rule:admin_only"}
+def test_admin_only_routes_reject_members(strict: NetworkHarness) -> None:
+    """A member gets an error or an empty list."""
+    admin_rules = {rule.name for rule in RULES if rule.check == "rule:admin_only"}
     for route in strict.app.table.routes:
-        if route.rule in theirs:
+        if route.rule in admin_rules:
             path = route.path.replace("{", "").replace("}", "")
             reply = strict.call(route.method, f"/{path}", {})
             empty = reply.status == 200 and reply.body == {"agents": []}
             assert reply.status in {400, 403, 404} or empty, (route, reply)
 
 
-def test_discovery_tells_versions_resources_and_extensions(strict: NetworkHarness) -> None:
-    """The versions without a token."""
+def test_discovery_lists_versions_resources_and_extensions(strict: NetworkHarness) -> None:
+    """The version list needs no token."""
     versions = strict.call("GET", "//", who=None).body["versions"]
-    assert [one["id"] for one in versions] == ["v2.0"]
+    assert [version["id"] for version in versions] == ["v2.0"]
     resources = strict.call("GET", "/").body["resources"]
     for resource in resources:
         path = resource["links"][0]["href"].removeprefix("http://cloud.test:5000/network/v2.0")
         assert strict.admin("GET", path).status == 200, resource
     listed = strict.call("GET", "/extensions").body["extensions"]
-    assert {one["alias"] for one in listed} == set(EXTENSIONS)
-    for one in listed:
-        assert strict.call("GET", f"/extensions/{one['alias']}").body["extension"] == one
+    assert {extension["alias"] for extension in listed} == set(EXTENSIONS)
+    for extension in listed:
+        assert (
+            strict.call("GET", f"/extensions/{extension['alias']}").body["extension"] == extension
+        )
     assert strict.call("GET", "/extensions/qos").status == 404
 
 
 @pytest.mark.parametrize("path", ["/trunks", "/qos/policies", "/rbac-policies", "/address-scopes"])
-def test_what_is_not_built_is_not_there(strict: NetworkHarness, path: str) -> None:
-    """404, as Neutron answers for an extension that is not loaded."""
+def test_unimplemented_extensions_return_404(strict: NetworkHarness, path: str) -> None:
+    """Neutron returns 404 for an extension that is not loaded."""
     assert strict.call("GET", path).status == 404
 
 
 @pytest.mark.parametrize("raw", [b"", b"[]", b"{", b'{"network": 1}', b"\xff", b"[" * 100_000])
-def test_bodies_that_are_not_the_object_wanted_are_400(strict: NetworkHarness, raw: bytes) -> None:
-    """Whatever they are instead."""
+def test_malformed_bodies_return_400(strict: NetworkHarness, raw: bytes) -> None:
     reply = strict.call("POST", "/networks", raw=raw)
     assert reply.status == 400
     assert reply.body["NeutronError"]["type"]
 
 
-def test_an_override_of_policy_holds(site: NetworkHarness) -> None:
-    """Written as for Neutron."""
+def test_policy_file_overrides_default_rules(site: NetworkHarness) -> None:
+    """The file uses Neutron's policy format."""
     site.policy_file.parent.mkdir(parents=True, exist_ok=True)
     site.policy_file.write_text('"create_network:shared": "role:member"\n"create_router": "!"\n')
     assert site.make("network", shared=True)["shared"]
     assert site.call("POST", "/routers", {"router": {}}).status == 403
 
 
-def test_zones_providers_and_addresses_left_are_told(site: NetworkHarness) -> None:
-    """The last to administrators."""
+def test_zones_providers_and_ip_availability_are_reported(site: NetworkHarness) -> None:
+    """Only administrators see IP availability."""
     zones = site.call("GET", "/availability_zones").body["availability_zones"]
-    assert {one["resource"] for one in zones} == {"network", "router"}
+    assert {zone["resource"] for zone in zones} == {"network", "router"}
     assert site.call("GET", "/service-providers").body["service_providers"]
     net, subnet = site.network("10.0.0.0/29")
     site.make("port", network_id=net["id"])
     path = "/network-ip-availabilities"
     assert site.call("GET", path).body["network_ip_availabilities"] == []
-    told = site.admin("GET", f"{path}/{net['id']}").body["network_ip_availability"]
-    assert (told["total_ips"], told["used_ips"]) == (5, 1)
-    assert told["subnet_ip_availability"][0]["subnet_id"] == subnet["id"]
+    availability = site.admin("GET", f"{path}/{net['id']}").body["network_ip_availability"]
+    assert (availability["total_ips"], availability["used_ips"]) == (5, 1)
+    assert availability["subnet_ip_availability"][0]["subnet_id"] == subnet["id"]
     six = site.admin("GET", f"{path}?ip_version=6").body["network_ip_availabilities"]
     assert six[0]["total_ips"] == 0

@@ -1,4 +1,4 @@
-"""Security groups, rules and groups of addresses."""
+"""Tests for security groups, their rules and address groups."""
 
 from __future__ import annotations
 
@@ -10,12 +10,12 @@ from tests.support.network_harness import Item, NetworkHarness
 
 
 def kind_of(reply: Any) -> str:
-    """Status and type of a refusal."""
+    """Return the status and type of an error response."""
     return f"{reply.status} {reply.body['NeutronError']['type']}"
 
 
 def directions(group: Item) -> list[tuple[str, str, bool]]:
-    """What the rules of a group let through."""
+    """Return (direction, ethertype, remote is this group) for each rule of a group."""
     return sorted(
         (rule["direction"], rule["ethertype"], rule["remote_group_id"] == group["id"])
         for rule in group["security_group_rules"]
@@ -23,7 +23,7 @@ def directions(group: Item) -> list[tuple[str, str, bool]]:
 
 
 def test_every_project_has_a_default_group(site: NetworkHarness) -> None:
-    """As soon as it looks; what has it may come in, all may go out."""
+    """It exists from the first listing, and allows ingress from members and all egress."""
     groups = site.list("security_group")
     assert [group["name"] for group in groups] == ["default"]
     assert directions(groups[0]) == [
@@ -36,8 +36,7 @@ def test_every_project_has_a_default_group(site: NetworkHarness) -> None:
     assert site.list("security_group", who="other")[0]["id"] != groups[0]["id"]
 
 
-def test_the_default_group_stays_what_it_is(site: NetworkHarness) -> None:
-    """It cannot be removed, renamed or made twice."""
+def test_default_group_cannot_be_deleted_renamed_or_duplicated(site: NetworkHarness) -> None:
     name = site.list("security_group")[0]["id"]
     gone = site.call("DELETE", f"/security-groups/{name}")
     assert kind_of(gone) == "409 SecurityGroupCannotRemoveDefault"
@@ -48,14 +47,12 @@ def test_the_default_group_stays_what_it_is(site: NetworkHarness) -> None:
     assert site.update("security_group", name, description="ours").status == 200
 
 
-def test_a_new_group_lets_all_out_and_nothing_in(site: NetworkHarness) -> None:
-    """Until it has rules."""
+def test_new_group_allows_all_egress_and_no_ingress(site: NetworkHarness) -> None:
     group = site.make("security_group", name="web")
     assert directions(group) == [("egress", "IPv4", False), ("egress", "IPv6", False)]
 
 
-def test_a_group_in_use_stays(site: NetworkHarness) -> None:
-    """And keeps its kind."""
+def test_group_in_use_cannot_be_deleted_or_made_stateless(site: NetworkHarness) -> None:
     net, _ = site.network()
     group = site.make("security_group", name="web")
     site.make("port", network_id=net["id"], security_groups=[group["id"]])
@@ -65,10 +62,10 @@ def test_a_group_in_use_stays(site: NetworkHarness) -> None:
     assert kind_of(changed) == "409 SecurityGroupInUse"
 
 
-def test_a_rule_is_made_once_and_removed(site: NetworkHarness) -> None:
-    """One that says the same in other words is the same."""
+def test_duplicate_rule_is_rejected_and_rule_can_be_deleted(site: NetworkHarness) -> None:
+    """An equivalent rule in different notation counts as a duplicate."""
     group = site.make("security_group", name="web")
-    given = {
+    rule_body = {
         "security_group_id": group["id"],
         "direction": "ingress",
         "protocol": "tcp",
@@ -76,10 +73,10 @@ def test_a_rule_is_made_once_and_removed(site: NetworkHarness) -> None:
         "port_range_max": 80,
         "remote_ip_prefix": "10.1.2.3/8",
     }
-    rule = site.make("security_group_rule", **given)
+    rule = site.make("security_group_rule", **rule_body)
     assert rule["normalized_cidr"] == "10.0.0.0/8"
     for same in ({}, {"protocol": "6"}, {"protocol": 6}, {"remote_ip_prefix": "10.0.0.0/8"}):
-        body = {"security_group_rule": {**given, **same}}
+        body = {"security_group_rule": {**rule_body, **same}}
         reply = site.call("POST", "/security-group-rules", body)
         assert kind_of(reply) == "409 SecurityGroupRuleExists", same
     path = f"/security-group-rules/{rule['id']}"
@@ -112,45 +109,46 @@ def test_a_rule_is_made_once_and_removed(site: NetworkHarness) -> None:
         {"remote_ip_prefix": "10.0.0.0/8", "remote_group_id": "self"},
     ],
 )
-def test_rules_that_make_no_sense_are_400(
-    strict: NetworkHarness, attributes: dict[str, Any]
-) -> None:
-    """Each by itself."""
+def test_invalid_rules_return_400(strict: NetworkHarness, attributes: dict[str, Any]) -> None:
     group = strict.list("security_group")[0]
-    given = {"security_group_id": group["id"], "direction": "ingress", **attributes}
-    reply = strict.call("POST", "/security-group-rules", {"security_group_rule": given})
+    rule_body = {"security_group_id": group["id"], "direction": "ingress", **attributes}
+    reply = strict.call("POST", "/security-group-rules", {"security_group_rule": rule_body})
     assert reply.status == 400, reply
 
 
-def test_rules_name_what_their_maker_sees(site: NetworkHarness) -> None:
-    """Groups of others are not there, as owner or as remote."""
-    own = site.make("security_group", name="web")
+def test_rules_cannot_reference_other_projects_groups(site: NetworkHarness) -> None:
+    """Another project's group returns 404, both as the parent and as the remote."""
+    group = site.make("security_group", name="web")
     foreign = site.make("security_group", who="other", name="web")
 
     def refused(**attributes: Any) -> str:
-        given = {"security_group_id": own["id"], "direction": "ingress", **attributes}
-        return kind_of(site.call("POST", "/security-group-rules", {"security_group_rule": given}))
+        rule_body = {"security_group_id": group["id"], "direction": "ingress", **attributes}
+        return kind_of(
+            site.call("POST", "/security-group-rules", {"security_group_rule": rule_body})
+        )
 
     assert refused(security_group_id=foreign["id"]) == "404 SecurityGroupNotFound"
     assert refused(remote_group_id=foreign["id"]) == "404 SecurityGroupNotFound"
     assert refused(remote_address_group_id=foreign["id"]) == "404 AddressGroupNotFound"
 
 
-def test_the_rules_quota_holds(site: NetworkHarness) -> None:
-    """Those that groups begin with count."""
+def test_rule_quota_is_enforced(site: NetworkHarness) -> None:
+    """The initial rules of each group count towards the quota."""
     site.admin("PUT", f"/quotas/{'d' * 32}", {"quota": {"security_group_rule": 7}})
     group = site.make("security_group", name="web")
-    given = {"security_group_id": group["id"], "direction": "ingress"}
-    site.make("security_group_rule", **given, protocol="tcp")
-    body = {"security_group_rule": {**given, "protocol": "udp"}}
+    rule_body = {"security_group_id": group["id"], "direction": "ingress"}
+    site.make("security_group_rule", **rule_body, protocol="tcp")
+    body = {"security_group_rule": {**rule_body, "protocol": "udp"}}
     assert kind_of(site.call("POST", "/security-group-rules", body)) == "409 OverQuota"
 
 
-def test_groups_of_addresses_change_one_by_one(site: NetworkHarness) -> None:
-    """And stay while a rule names them."""
-    made = site.make("address_group", name="office", addresses=["192.0.2.1/32", "10.0.0.0/8"])
-    assert made["addresses"] == ["192.0.2.1/32", "10.0.0.0/8"]
-    path = f"/address-groups/{made['id']}"
+def test_address_group_addresses_can_be_added_and_removed(site: NetworkHarness) -> None:
+    """An address group cannot be deleted while a rule references it."""
+    address_group = site.make(
+        "address_group", name="office", addresses=["192.0.2.1/32", "10.0.0.0/8"]
+    )
+    assert address_group["addresses"] == ["192.0.2.1/32", "10.0.0.0/8"]
+    path = f"/address-groups/{address_group['id']}"
 
     def change(verb: str, *addresses: str) -> Any:
         body = {"address_group": {"addresses": list(addresses)}}
@@ -167,7 +165,7 @@ def test_groups_of_addresses_change_one_by_one(site: NetworkHarness) -> None:
         "security_group_rule",
         security_group_id=group["id"],
         direction="ingress",
-        remote_address_group_id=made["id"],
+        remote_address_group_id=address_group["id"],
     )
     assert kind_of(site.call("DELETE", path)) == "409 AddressGroupInUse"
     assert site.call("GET", path, who="other").status == 404

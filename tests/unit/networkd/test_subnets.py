@@ -1,4 +1,4 @@
-"""Subnets and pools: what addresses they may be made of, and what depends on them."""
+"""Tests for subnets and subnet pools: valid addresses and dependencies."""
 
 from __future__ import annotations
 
@@ -10,31 +10,31 @@ from tests.support.network_harness import NetworkHarness
 
 
 def refused(site: NetworkHarness, **attributes: Any) -> str:
-    """Status and type of the refusal of a subnet."""
+    """Try to create a subnet, and return the status and type of the error."""
     reply = site.call("POST", "/subnets", {"subnet": {"ip_version": 4, **attributes}})
     assert reply.status in {400, 409}, reply
     return f"{reply.status} {reply.body['NeutronError']['type']}"
 
 
-def test_gateway_and_pools_follow_from_the_cidr(site: NetworkHarness) -> None:
-    """The first address, and all others; host bits are dropped."""
+def test_gateway_and_pools_are_derived_from_cidr(site: NetworkHarness) -> None:
+    """The gateway is the first address and the pool the rest. Host bits are dropped."""
     _, subnet = site.network("10.0.0.9/29")
     assert subnet["cidr"] == "10.0.0.8/29"
     assert subnet["gateway_ip"] == "10.0.0.9"
     assert subnet["allocation_pools"] == [{"start": "10.0.0.10", "end": "10.0.0.14"}]
 
 
-def test_a_gateway_in_the_middle_splits_the_pool(site: NetworkHarness) -> None:
-    """And none leaves it whole."""
+def test_gateway_in_the_middle_splits_the_pool(site: NetworkHarness) -> None:
+    """Without a gateway, the pool covers the whole subnet."""
     net, subnet = site.network("10.0.0.0/28", gateway_ip="10.0.0.5")
     assert subnet["allocation_pools"] == [
         {"start": "10.0.0.1", "end": "10.0.0.4"},
         {"start": "10.0.0.6", "end": "10.0.0.14"},
     ]
-    whole = site.make(
+    no_gateway = site.make(
         "subnet", network_id=net["id"], cidr="10.1.0.0/28", ip_version=4, gateway_ip=None
     )
-    assert whole["allocation_pools"] == [{"start": "10.1.0.1", "end": "10.1.0.14"}]
+    assert no_gateway["allocation_pools"] == [{"start": "10.1.0.1", "end": "10.1.0.14"}]
 
 
 @pytest.mark.parametrize(
@@ -81,10 +81,10 @@ def test_a_gateway_in_the_middle_splits_the_pool(site: NetworkHarness) -> None:
         ),
     ],
 )
-def test_what_no_subnet_can_be_is_refused(
+def test_invalid_subnets_are_rejected(
     strict: NetworkHarness, attributes: dict[str, Any], kind: str
 ) -> None:
-    """With the name of Neutron's exception."""
+    """The error type is the name of Neutron's exception."""
     net, _ = strict.network()
     assert refused(strict, network_id=net["id"], **attributes) == kind
 
@@ -98,15 +98,15 @@ def test_what_no_subnet_can_be_is_refused(
         {"ipv6_address_mode": "magic"},
     ],
 )
-def test_modes_of_ipv6_go_together(strict: NetworkHarness, attributes: dict[str, Any]) -> None:
-    """400 for those that do not."""
+def test_inconsistent_ipv6_modes_return_400(
+    strict: NetworkHarness, attributes: dict[str, Any]
+) -> None:
     net, _ = strict.network()
-    given = {"cidr": "fd00:0:0:2::/64", "ip_version": 6, **attributes}
-    assert refused(strict, network_id=net["id"], **given).startswith("400")
+    subnet_body = {"cidr": "fd00:0:0:2::/64", "ip_version": 6, **attributes}
+    assert refused(strict, network_id=net["id"], **subnet_body).startswith("400")
 
 
-def test_a_subnet_with_addresses_in_use_stays(site: NetworkHarness) -> None:
-    """409, until the port is gone."""
+def test_subnet_with_allocated_addresses_cannot_be_deleted(site: NetworkHarness) -> None:
     net, subnet = site.network()
     port = site.make("port", network_id=net["id"])
     reply = site.call("DELETE", f"/subnets/{subnet['id']}")
@@ -115,8 +115,8 @@ def test_a_subnet_with_addresses_in_use_stays(site: NetworkHarness) -> None:
     assert site.call("DELETE", f"/subnets/{subnet['id']}").status == 204
 
 
-def test_hosts_make_their_own_addresses_in_a_new_subnet(site: NetworkHarness) -> None:
-    """Ports that are there get one; they let go of it when the subnet goes."""
+def test_new_slaac_subnet_assigns_addresses_to_existing_ports(site: NetworkHarness) -> None:
+    """The ports lose those addresses when the subnet is deleted."""
     net, _ = site.network()
     port = site.make("port", network_id=net["id"], who="demo")
     six = site.make(
@@ -134,8 +134,7 @@ def test_hosts_make_their_own_addresses_in_a_new_subnet(site: NetworkHarness) ->
     assert len(site.show("port", port["id"])["fixed_ips"]) == 1
 
 
-def test_a_gateway_that_a_router_has_cannot_be_changed(site: NetworkHarness) -> None:
-    """409 (GatewayIpInUse)."""
+def test_gateway_ip_used_by_router_cannot_be_changed(site: NetworkHarness) -> None:
     _, subnet = site.network()
     site.router(subnet)
     reply = site.update("subnet", subnet["id"], gateway_ip="10.0.0.254")
@@ -143,8 +142,8 @@ def test_a_gateway_that_a_router_has_cannot_be_changed(site: NetworkHarness) -> 
     assert site.update("subnet", subnet["id"], name="x", enable_dhcp=False).status == 200
 
 
-def test_pools_and_gateway_change_together(site: NetworkHarness) -> None:
-    """A gateway inside of a pool is refused."""
+def test_pools_and_gateway_can_be_updated_together(site: NetworkHarness) -> None:
+    """A gateway inside a pool is rejected."""
     _, subnet = site.network()
     clash = site.update("subnet", subnet["id"], gateway_ip="10.0.0.9")
     assert clash.status == 409
@@ -153,8 +152,8 @@ def test_pools_and_gateway_change_together(site: NetworkHarness) -> None:
     assert changed.body["subnet"]["allocation_pools"] == pools
 
 
-def test_subnets_are_cut_from_pools(site: NetworkHarness) -> None:
-    """The lowest free prefix, or the one asked for; never twice, never beyond the bounds."""
+def test_subnets_are_allocated_from_subnet_pools(site: NetworkHarness) -> None:
+    """A subnet gets the lowest free or the requested prefix, within the pool's limits."""
     pool = site.make(
         "subnetpool",
         name="p",
@@ -164,23 +163,23 @@ def test_subnets_are_cut_from_pools(site: NetworkHarness) -> None:
     )
     assert pool["prefixes"] == ["10.8.0.0/16"]
     net = site.make("network")
-    given = {"network_id": net["id"], "ip_version": 4, "subnetpool_id": pool["id"]}
-    assert site.make("subnet", **given)["cidr"] == "10.8.0.0/26"
-    assert site.make("subnet", **given, prefixlen=24)["cidr"] == "10.8.1.0/24"
-    assert site.make("subnet", **given)["cidr"] == "10.8.0.64/26"
-    assert refused(site, **given, cidr="10.8.1.0/25") == "409 SubnetAllocationError"
-    assert refused(site, **given, prefixlen=20) == "400 MinPrefixSubnetAllocationError"
+    subnet_body = {"network_id": net["id"], "ip_version": 4, "subnetpool_id": pool["id"]}
+    assert site.make("subnet", **subnet_body)["cidr"] == "10.8.0.0/26"
+    assert site.make("subnet", **subnet_body, prefixlen=24)["cidr"] == "10.8.1.0/24"
+    assert site.make("subnet", **subnet_body)["cidr"] == "10.8.0.64/26"
+    assert refused(site, **subnet_body, cidr="10.8.1.0/25") == "409 SubnetAllocationError"
+    assert refused(site, **subnet_body, prefixlen=20) == "400 MinPrefixSubnetAllocationError"
     reply = site.call("DELETE", f"/subnetpools/{pool['id']}")
     assert reply.body["NeutronError"]["type"] == "SubnetPoolInUse"
 
 
-def test_pools_have_quotas_and_change_by_prefixes(site: NetworkHarness) -> None:
-    """Addresses for each project; prefixes in use stay."""
+def test_subnet_pool_quota_and_prefix_updates(site: NetworkHarness) -> None:
+    """The quota limits addresses per project, and prefixes in use cannot be removed."""
     pool = site.make("subnetpool", name="p", prefixes=["10.8.0.0/16"], default_quota=256)
     net = site.make("network")
-    given = {"network_id": net["id"], "ip_version": 4, "subnetpool_id": pool["id"]}
-    site.make("subnet", **given, prefixlen=24)
-    assert refused(site, **given, prefixlen=30) == "409 SubnetPoolQuotaExceeded"
+    subnet_body = {"network_id": net["id"], "ip_version": 4, "subnetpool_id": pool["id"]}
+    site.make("subnet", **subnet_body, prefixlen=24)
+    assert refused(site, **subnet_body, prefixlen=30) == "409 SubnetPoolQuotaExceeded"
     path = f"/subnetpools/{pool['id']}"
     added = site.call("PUT", f"{path}/add_prefixes", {"prefixes": ["10.9.0.0/16"]})
     assert added.body["prefixes"] == ["10.8.0.0/15"]
@@ -201,16 +200,15 @@ def test_pools_have_quotas_and_change_by_prefixes(site: NetworkHarness) -> None:
         {"prefixes": ["10.0.0.0/8"], "address_scope_id": "x"},
     ],
 )
-def test_pools_that_make_no_sense_are_refused(
+def test_invalid_subnet_pools_return_400(
     strict: NetworkHarness, attributes: dict[str, Any]
 ) -> None:
-    """400."""
     body = {"subnetpool": {"name": "p", **attributes}}
     assert strict.call("POST", "/subnetpools", body).status == 400
 
 
-def test_only_the_owner_of_a_network_makes_subnets_on_it(site: NetworkHarness) -> None:
-    """403 on a shared one, 404 on one that is not seen."""
+def test_only_network_owner_can_create_subnets(site: NetworkHarness) -> None:
+    """A shared network returns 403, and an invisible one returns 404."""
     shared = site.make("network", who="admin", shared=True)
     body = {"subnet": {"network_id": shared["id"], "cidr": "10.3.0.0/24", "ip_version": 4}}
     assert site.call("POST", "/subnets", body).status == 403

@@ -1,4 +1,4 @@
-"""A kernel as far as the agent's steps change it: what the real one is after them, without the real one."""
+"""An in-memory model of the kernel state that the agent's steps change."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from networkd.plan.plan import MACHINE, VETH, Link, Path, Plan
 
 
 class Space:
-    """One namespace."""
+    """A model of one network namespace."""
 
     def __init__(self) -> None:
         self.links: dict[str, Link] = dict(NOTHING.links)
@@ -24,7 +24,10 @@ class Space:
 
 
 class ModelKernel:
-    """All namespaces. A pair's ends go together; what an interface has goes with it."""
+    """A model of all namespaces.
+
+    Removing an interface also removes its veth peer, addresses and routes.
+    """
 
     def __init__(self) -> None:
         self.spaces = {MACHINE: Space()}
@@ -37,29 +40,29 @@ class ModelKernel:
             return None
         near = {
             Path(str(ip_interface(address).network), "", link)
-            for link, found in space.addresses.items()
-            for address in found
+            for link, link_addresses in space.addresses.items()
+            for address in link_addresses
             if space.links[link].up and "/32" not in address and "/128" not in address
         }
         return ObservedNamespace(
             dict(space.links),
-            {link: frozenset(found) for link, found in space.addresses.items()},
+            {link: frozenset(link_addresses) for link, link_addresses in space.addresses.items()},
             frozenset(space.paths | near),
-            {link: frozenset(found) for link, found in space.floods.items()},
+            {link: frozenset(peers) for link, peers in space.floods.items()},
             dict(space.settings),
             dict(space.tables),
         )
 
     def settle(self, plan: Plan) -> int:
-        """One round of the agent; how many steps it took."""
+        """Run one reconcile pass of the agent, and return the number of steps."""
         making: list[steps_of.Step] = []
         wiring: list[steps_of.Step] = []
         for space in plan.spaces.values():
-            made, wired = steps(space, self.see(space.name), plan.host_space)
-            making += made
+            creation_steps, wired = steps(space, self.see(space.name), plan.host_space)
+            making += creation_steps
             wiring += wired
-        for one in (*making, *wiring):
-            self.perform(one)
+        for step in (*making, *wiring):
+            self.perform(step)
         return len(making) + len(wiring)
 
     def drop_spaces(self, plan: Plan) -> None:
@@ -70,8 +73,8 @@ class ModelKernel:
 
     def remove(self, space: str, name: str) -> None:
         self.spaces[space].links.pop(name, None)
-        for kept in (self.spaces[space].addresses, self.spaces[space].floods):
-            kept.pop(name, None)
+        for by_link in (self.spaces[space].addresses, self.spaces[space].floods):
+            by_link.pop(name, None)
         gone = {path for path in self.spaces[space].paths if path.link == name}
         self.spaces[space].paths -= gone
         for pair in list(self.pairs):
@@ -80,61 +83,63 @@ class ModelKernel:
                 for far in pair:
                     self.remove(*far)
 
-    def perform(self, one: steps_of.Step) -> None:
-        self.done.append(one)
-        if isinstance(one, steps_of.AddSpace):
-            assert one.space not in self.spaces
-            self.spaces[one.space] = Space()
+    def perform(self, step: steps_of.Step) -> None:
+        self.done.append(step)
+        if isinstance(step, steps_of.AddSpace):
+            assert step.space not in self.spaces
+            self.spaces[step.space] = Space()
             return
-        space = self.spaces[one.space]
-        if isinstance(one, steps_of.RemoveLink):
-            self.remove(one.space, one.name)
-        elif isinstance(one, steps_of.AddLink):
-            self.add(one.space, one.link)
-        elif isinstance(one, steps_of.Setting):
-            space.settings[one.key] = one.value
-        elif isinstance(one, steps_of.Rules):
-            for key in one.stale:
+        space = self.spaces[step.space]
+        if isinstance(step, steps_of.RemoveLink):
+            self.remove(step.space, step.name)
+        elif isinstance(step, steps_of.AddLink):
+            self.add(step.space, step.link)
+        elif isinstance(step, steps_of.Setting):
+            space.settings[step.key] = step.value
+        elif isinstance(step, steps_of.Rules):
+            for key in step.stale:
                 del space.tables[key]
-            space.tables |= {(table.family, table.name): table.digest for table in one.tables}
-        elif isinstance(one, steps_of.SetLink):
-            self.change(space, one)
-        elif isinstance(one, steps_of.AddAddress | steps_of.RemoveAddress):
-            held = space.addresses.setdefault(one.link, set())
-            assert one.link in space.links
-            (held.add if isinstance(one, steps_of.AddAddress) else held.remove)(one.address)
-        elif isinstance(one, steps_of.SetRoute | steps_of.RemoveRoute):
-            destination = one.paths[0].destination
+            space.tables |= {(table.family, table.name): table.digest for table in step.tables}
+        elif isinstance(step, steps_of.SetLink):
+            self.change(space, step)
+        elif isinstance(step, steps_of.AddAddress | steps_of.RemoveAddress):
+            entries = space.addresses.setdefault(step.link, set())
+            assert step.link in space.links
+            (entries.add if isinstance(step, steps_of.AddAddress) else entries.remove)(step.address)
+        elif isinstance(step, steps_of.SetRoute | steps_of.RemoveRoute):
+            destination = step.paths[0].destination
             space.paths = {path for path in space.paths if path.destination != destination}
-            if isinstance(one, steps_of.SetRoute):
-                assert all(space.links[path.link].up for path in one.paths)
-                space.paths.update(one.paths)
+            if isinstance(step, steps_of.SetRoute):
+                assert all(space.links[path.link].up for path in step.paths)
+                space.paths.update(step.paths)
         else:
-            held = space.floods.setdefault(one.link, set())
-            (held.add if isinstance(one, steps_of.AddFlood) else held.remove)(one.peer)
+            entries = space.floods.setdefault(step.link, set())
+            (entries.add if isinstance(step, steps_of.AddFlood) else entries.remove)(step.peer)
 
     def add(self, space: str, link: Link) -> None:
         if link.name in self.spaces[space].links:
             self.remove(space, link.name)
-        made = msgspec.structs.replace(link, up=False, master="", owner="", peer="", peer_space="")
+        new_link = msgspec.structs.replace(
+            link, up=False, master="", owner="", peer="", peer_space=""
+        )
         if link.kind == VETH:
             if link.peer in self.spaces[link.peer_space].links:
                 self.remove(link.peer_space, link.peer)
             far = Link(link.peer, VETH, link.mtu, up=False)
             self.spaces[link.peer_space].links[link.peer] = far
             self.pairs.append(((space, link.name), (link.peer_space, link.peer)))
-        self.spaces[space].links[link.name] = made
+        self.spaces[space].links[link.name] = new_link
 
     @staticmethod
-    def change(space: Space, one: steps_of.SetLink) -> None:
-        link = space.links[one.name]
+    def change(space: Space, step: steps_of.SetLink) -> None:
+        link = space.links[step.name]
         fields = {
             key: value
             for key in ("mtu", "mac", "master", "up")
-            if (value := getattr(one, key)) is not None
+            if (value := getattr(step, key)) is not None
         }
         if fields.get("master"):
-            assert fields["master"] in space.links or one.space == MACHINE
+            assert fields["master"] in space.links or step.space == MACHINE
         if fields.get("up") is False:
-            space.paths = {path for path in space.paths if path.link != one.name}
-        space.links[one.name] = msgspec.structs.replace(link, **fields)
+            space.paths = {path for path in space.paths if path.link != step.name}
+        space.links[step.name] = msgspec.structs.replace(link, **fields)

@@ -1,4 +1,4 @@
-"""A table that is changed by what differs is the table that would have been loaded."""
+"""Tests that an incremental nftables update equals loading the new table."""
 
 from __future__ import annotations
 
@@ -15,11 +15,14 @@ from networkd.plan.step import Rules, transaction
 from tests.support.network_states import states
 
 GROUND = HostConfig("rs-12345678", tunnel_address="192.0.2.1")
-NAMES = re.compile(r"(?:jump|goto) (\w+)|@(\w+)(?![\w,])")  # `@th,64,8` is no name
+NAMES = re.compile(r"(?:jump|goto) (\w+)|@(\w+)(?![\w,])")  # `@th,64,8` is not a name.
 
 
 class ModelTable:
-    """A table as far as the kernel minds: nothing is made twice, removed while it is named, or named before it is there."""
+    """A model table that enforces the kernel's rules.
+
+    Nothing may be created twice, removed while referenced, or referenced before it exists.
+    """
 
     def __init__(self, text: str) -> None:
         self.heads: dict[str, tuple[str, str]] = {}
@@ -32,8 +35,8 @@ class ModelTable:
 
     def named(self) -> set[str]:
         texts = [rule for rules in self.rules.values() for rule in rules]
-        texts += [value for held in self.elements.values() for value in held.values()]
-        return {one[0] or one[1] for text in texts for one in NAMES.findall(text)}
+        texts += [value for entries in self.elements.values() for value in entries.values()]
+        return {match[0] or match[1] for text in texts for match in NAMES.findall(text)}
 
     def perform(self, command: str) -> None:
         verb, kind, _, _, name, *rest = command.split(" ", 5)
@@ -41,7 +44,7 @@ class ModelTable:
         if kind == "rule":
             self.rules[name].append(more)
         elif kind == "element":
-            pairs = (one.partition(" : ") for one in more[2:-2].split(", "))
+            pairs = (entry.partition(" : ") for entry in more[2:-2].split(", "))
             for key, _, value in pairs:
                 if verb == "add":
                     assert key not in self.elements[name]
@@ -77,8 +80,10 @@ def tables_of(state: HostState) -> dict[tuple[str, str, str], Table]:
 
 @settings(max_examples=25, deadline=None)
 @given(states(), states())
-def test_any_table_is_changed_into_any_other(before: HostState, after: HostState) -> None:
-    """Command by command, each of which the kernel takes; an unchanged table takes none."""
+def test_incremental_change_transforms_any_table_into_any_other(
+    before: HostState, after: HostState
+) -> None:
+    """The kernel must accept each command, and an unchanged table needs no commands."""
     old, new = tables_of(before), tables_of(after)
     for key in old.keys() & new.keys():
         commands = change(old[key], new[key])
@@ -90,8 +95,8 @@ def test_any_table_is_changed_into_any_other(before: HostState, after: HostState
         assert change(new[key], new[key]) == ""
 
 
-def test_what_cannot_be_changed_in_place_is_replaced() -> None:
-    """Another hook, another type, a text that is not understood; and what is not known to be there."""
+def test_table_is_replaced_if_it_cannot_be_changed_in_place() -> None:
+    """This covers a changed hook, unparsable text and an unknown previous table."""
     head = "chain one { type filter hook forward priority 0; policy accept;\ndrop\n}"
     before = Table("inet", "rs_x", head)
     for text in (head.replace("priority 0", "priority 1"), "counter packets", "chain one { drop"):

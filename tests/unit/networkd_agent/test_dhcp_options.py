@@ -1,4 +1,4 @@
-"""DHCP options of ports: what is taken is what dnsmasq can send."""
+"""Tests that every accepted DHCP option is one that dnsmasq can send."""
 
 from __future__ import annotations
 
@@ -39,8 +39,10 @@ LISTED = re.compile(r"^ *(\d+) (\S+)$", re.MULTILINE)
         ("59", "http://a/b", 6, "option6:59,http://a/b"),
     ],
 )
-def test_known_options_become_lines(name: str, value: str, version: int, line: str) -> None:
-    """By name, in any case, or by number."""
+def test_known_options_are_rendered_as_config_lines(
+    name: str, value: str, version: int, line: str
+) -> None:
+    """An option is identified by its case-insensitive name or by its number."""
     assert dhcp_options.line(name, value, version) == line
 
 
@@ -66,14 +68,14 @@ def test_known_options_become_lines(name: str, value: str, version: int, line: s
         ("bootfile-name", "a #b", 4),
     ],
 )
-def test_others_are_refused(name: str, value: str, version: int) -> None:
-    """Unknown ones, what is the protocol's own, values that are no addresses, and whatever would be more than a value."""
+def test_invalid_options_are_rejected(name: str, value: str, version: int) -> None:
+    """The cases are unknown or reserved options, bad addresses and config injection."""
     with pytest.raises(ValueError):
         dhcp_options.line(name, value, version)
 
 
-def test_addresses_of_the_other_version_are_told_to_nobody() -> None:
-    """Tempest sends them, as clients of IPv6 networks do: they are no mistake, and no option."""
+def test_address_of_other_ip_version_raises_other_version() -> None:
+    """Tempest and IPv6 clients send these, so they are skipped instead of rejected."""
     with pytest.raises(dhcp_options.OtherVersion):
         dhcp_options.line("server-ip-address", "2015::badd", 4)
     with pytest.raises(ValueError, match="no IPv4") as refused:
@@ -82,8 +84,8 @@ def test_addresses_of_the_other_version_are_told_to_nobody() -> None:
 
 
 @given(st.text(max_size=40), st.text(max_size=40))
-def test_no_text_becomes_more_than_one_option(name: str, value: str) -> None:
-    """Whatever passes has no line break, quote or comment."""
+def test_no_input_yields_more_than_one_option(name: str, value: str) -> None:
+    """An accepted option contains no line break, quote or comment."""
     try:
         line = dhcp_options.line(name, value, 4)
     except ValueError:
@@ -94,13 +96,13 @@ def test_no_text_becomes_more_than_one_option(name: str, value: str) -> None:
 
 @pytest.mark.skipif(DNSMASQ is None, reason="dnsmasq is not installed")
 @pytest.mark.parametrize(("version", "topic"), [(4, "dhcp"), (6, "dhcp6")])
-def test_names_are_those_of_dnsmasq(version: int, topic: str, tmp_path: Path) -> None:
-    """All of them, with their numbers, and each is taken with an address or a text as we say."""
+def test_option_names_match_dnsmasq(version: int, topic: str, tmp_path: Path) -> None:
+    """Names and numbers must match, and dnsmasq must accept each rendered option."""
     assert DNSMASQ is not None
     listed = subprocess.run((DNSMASQ, "--help", topic), capture_output=True, text=True, check=True)
-    known = {name.lower(): int(number) for number, name in LISTED.findall(listed.stdout)}
-    assert known == dhcp_options.NAMES[version]
-    for name, number in known.items():
+    dnsmasq_options = {name.lower(): int(number) for number, name in LISTED.findall(listed.stdout)}
+    assert dnsmasq_options == dhcp_options.NAMES[version]
+    for name, number in dnsmasq_options.items():
         value = "text"
         if number in dhcp_options.ADDRESSES[version]:
             value = "192.0.2.7" if version == 4 else "[2001:db8::1]"

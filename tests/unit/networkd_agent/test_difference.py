@@ -1,4 +1,4 @@
-"""From any world to any plan in few steps, and to the same plan in none."""
+"""Tests that the agent converges from any state, and then makes no more changes."""
 
 from __future__ import annotations
 
@@ -28,51 +28,49 @@ GROUND = HostConfig(HOST, tunnel_address="192.0.2.1")
 
 @settings(max_examples=40)
 @given(states(), states())
-def test_any_state_becomes_any_other_and_then_nothing_is_left_to_do(
-    before: HostState, after: HostState
-) -> None:
-    """The real loop takes three rounds at most; an unchanged plan takes no step."""
+def test_any_state_converges_to_any_other(before: HostState, after: HostState) -> None:
+    """The real loop needs at most three passes, and an unchanged plan needs no steps."""
     kernel = ModelKernel()
     for state in (before, after):
-        wanted = plan(state, GROUND)
-        assert not wanted.faults
+        desired = plan(state, GROUND)
+        assert not desired.faults
         for _ in range(2):
-            kernel.settle(wanted)
-        kernel.drop_spaces(wanted)
+            kernel.settle(desired)
+        kernel.drop_spaces(desired)
         kernel.done.clear()
-        assert kernel.settle(wanted) == 0, kernel.done
-        assert kernel.spaces.keys() == wanted.spaces.keys()
-        for space in wanted.spaces.values():
-            seen = kernel.see(space.name)
-            assert seen is not None
-            assert space.links.keys() == seen.links.keys() - {"lo"}
+        assert kernel.settle(desired) == 0, kernel.done
+        assert kernel.spaces.keys() == desired.spaces.keys()
+        for space in desired.spaces.values():
+            observed = kernel.see(space.name)
+            assert observed is not None
+            assert space.links.keys() == observed.links.keys() - {"lo"}
 
 
 @settings(max_examples=10)
 @given(states())
-def test_taps_are_up_only_after_their_rules(state: HostState) -> None:
-    """No guest sends a frame that no rule has seen."""
+def test_taps_come_up_only_after_their_rules_are_loaded(state: HostState) -> None:
+    """Otherwise a guest could send unfiltered frames."""
     kernel = ModelKernel()
     kernel.settle(plan(state, GROUND))
     ruled = next(
         number
-        for number, one in enumerate(kernel.done)
-        if isinstance(one, Rules) and one.space == HOST
+        for number, step in enumerate(kernel.done)
+        if isinstance(step, Rules) and step.space == HOST
     )
-    for number, one in enumerate(kernel.done):
-        if isinstance(one, SetLink) and one.name.startswith("tap") and one.up:
+    for number, step in enumerate(kernel.done):
+        if isinstance(step, SetLink) and step.name.startswith("tap") and step.up:
             assert number > ruled
 
 
-def test_what_is_not_ours_is_left_alone() -> None:
-    """Interfaces of other names, the kernel's addresses; but an address of ours that is not wanted goes."""
+def test_foreign_interfaces_and_addresses_are_left_alone() -> None:
+    """The agent ignores interfaces with other names and addresses that the kernel adds."""
     link = Link("port1", VETH, 1500, peer="leg1", peer_space=HOST)
-    wanted = Space("rs-12345678-n-1", links={"port1": link}, addresses={"port1": frozenset()})
-    seen = ObservedNamespace(
+    desired = Space("rs-12345678-n-1", links={"port1": link}, addresses={"port1": frozenset()})
+    observed = ObservedNamespace(
         links={"lo": Link("lo", "", 65_536), "port1": link, "eth7": Link("eth7", VETH, 1500)},
         addresses={"port1": frozenset({"fe80::1/64"}), "lo": frozenset({"127.0.0.1/8"})},
     )
-    assert steps(wanted, seen, HOST) == ([], [])
+    assert steps(desired, observed, HOST) == ([], [])
     assert not is_ours("docker0", HOST, HOST)
     assert is_ours("tap123", HOST, HOST)
     assert not is_ours("tap123", MACHINE, HOST)
@@ -80,99 +78,109 @@ def test_what_is_not_ours_is_left_alone() -> None:
     assert not is_ours("rs99999999abcd", MACHINE, HOST)
 
 
-def test_a_tunnel_with_another_number_is_made_anew() -> None:
-    """What cannot be changed is removed and made."""
+def test_tunnel_with_different_vni_is_recreated() -> None:
+    """The VNI of an existing link cannot be changed in place."""
     link = Link("vx1", VXLAN, 1450, number=7, local="192.0.2.1", port=4789)
-    wanted = Space(HOST, links={"vx1": link})
-    seen = ObservedNamespace(
+    desired = Space(HOST, links={"vx1": link})
+    observed = ObservedNamespace(
         links={"lo": NOTHING.links["lo"], "vx1": msgspec.structs.replace(link, number=8)}
     )
-    making, _ = steps(wanted, seen, HOST)
-    assert [type(one) for one in making] == [RemoveLink, AddLink]
+    making, _ = steps(desired, observed, HOST)
+    assert [type(step) for step in making] == [RemoveLink, AddLink]
     assert alike(link, msgspec.structs.replace(link, mtu=9, mac="x", up=False))
 
 
-def test_a_changed_table_replaces_and_a_foreign_one_stays() -> None:
-    """The digest of what is known to be loaded decides; tables of ours that are not wanted go in the same transaction."""
+def test_changed_table_is_replaced_and_stale_tables_are_removed() -> None:
+    """The digest of the loaded table decides.
+
+    The agent's obsolete tables are removed in the same transaction.
+    """
     table = Table("inet", "rs_groups", "chain x { }")
-    wanted = Space(HOST, tables=(table,))
-    seen = ObservedNamespace(
+    desired = Space(HOST, tables=(table,))
+    observed = ObservedNamespace(
         links={"lo": Link("lo", "", 1)}, tables={("inet", "rs_groups"): table.digest}
     )
-    assert steps(wanted, seen, HOST) == ([], [])
-    stale = msgspec.structs.replace(seen, tables={("inet", "rs_groups"): "", ("ip", "rs_old"): "x"})
-    making, _ = steps(wanted, stale, HOST)
+    assert steps(desired, observed, HOST) == ([], [])
+    stale = msgspec.structs.replace(
+        observed, tables={("inet", "rs_groups"): "", ("ip", "rs_old"): "x"}
+    )
+    making, _ = steps(desired, stale, HOST)
     assert making == [Rules(HOST, (table,), (("ip", "rs_old"),))]
 
 
-def test_a_route_that_is_replaced_is_not_removed_first() -> None:
-    """Between the two there is always one."""
+def test_replaced_route_is_not_removed_first() -> None:
+    """The destination must have a route at all times."""
     link = Link("port1", VETH, 1500, peer="leg1", peer_space=HOST)
     new = Path("0.0.0.0/0", "10.0.0.1", "port1")
-    wanted = Space("rs-12345678-r-1", links={"port1": link}, paths=frozenset({new}))
+    desired = Space("rs-12345678-r-1", links={"port1": link}, paths=frozenset({new}))
     old = Path("0.0.0.0/0", "10.0.0.9", "port1")
-    seen = ObservedNamespace(links={"lo": Link("lo", "", 1), "port1": link}, paths=frozenset({old}))
-    _, wiring = steps(wanted, seen, HOST)
-    assert wiring == [SetRoute(wanted.name, (new,))]
+    observed = ObservedNamespace(
+        links={"lo": Link("lo", "", 1), "port1": link}, paths=frozenset({old})
+    )
+    _, wiring = steps(desired, observed, HOST)
+    assert wiring == [SetRoute(desired.name, (new,))]
 
 
 def routed(*paths: Path) -> tuple[Space, ObservedNamespace]:
-    """A router with one leg, and the same as the kernel has it."""
+    """Return the desired and matching observed state of a router with one interface."""
     link = Link("port1", VETH, 1500, peer="leg1", peer_space=HOST)
     addresses = {"port1": frozenset({"10.0.0.1/24"})}
-    wanted = Space(
+    desired = Space(
         "rs-12345678-r-1", links={"port1": link}, addresses=addresses, paths=frozenset(paths)
     )
     links = {"lo": Link("lo", "", 1), "port1": link}
-    return wanted, ObservedNamespace(links, addresses, frozenset({NEAR, *paths}))
+    return desired, ObservedNamespace(links, addresses, frozenset({NEAR, *paths}))
 
 
 NEAR = Path("10.0.0.0/24", "", "port1")
 
 
-def test_all_ways_to_a_destination_are_one_route() -> None:
-    """Two next hops share it, in any order; when both go it goes, and what somebody added by hand goes too."""
+def test_next_hops_to_a_destination_form_one_route() -> None:
+    """The route is removed with its last next hop. Manually added routes are removed too."""
     ways = [Path("192.0.2.0/24", f"10.0.0.{number}", "port1") for number in (8, 9)]
     both, seen_both = routed(*ways)
-    one, seen_one = routed(ways[0])
+    single, seen_one = routed(ways[0])
     none, seen_none = routed()
     assert steps(both, seen_both, HOST) == ([], [])
     assert steps(both, seen_one, HOST)[1] == [SetRoute(both.name, tuple(ways))]
-    assert steps(one, seen_both, HOST)[1] == [SetRoute(one.name, (ways[0],))]
+    assert steps(single, seen_both, HOST)[1] == [SetRoute(single.name, (ways[0],))]
     assert steps(none, seen_both, HOST)[1] == [RemoveRoute(none.name, tuple(ways))]
     for by_hand in (
         Path("0.0.0.0/0", "10.0.0.9", "port1", metric=7),
         Path("192.0.2.0/24", "", "port1", on_link=True),
         Path("192.0.2.0/24", "", "", on_link=True),
     ):
-        seen = msgspec.structs.replace(seen_none, paths=frozenset({NEAR, by_hand}))
-        assert steps(none, seen, HOST)[1] == [RemoveRoute(none.name, (by_hand,))]
+        observed = msgspec.structs.replace(seen_none, paths=frozenset({NEAR, by_hand}))
+        assert steps(none, observed, HOST)[1] == [RemoveRoute(none.name, (by_hand,))]
 
 
-def test_the_kernels_own_route_to_a_network_is_made_again() -> None:
-    """Somebody removed it, or gave it a next hop: the kernel makes it with the address and never again."""
-    wanted, seen = routed()
-    assert steps(wanted, seen, HOST) == ([], [])
-    gone = msgspec.structs.replace(seen, paths=frozenset())
-    assert steps(wanted, gone, HOST)[1] == [SetRoute(wanted.name, (NEAR,))]
+def test_connected_route_is_restored() -> None:
+    """The kernel creates this route only with the address.
+
+    After a manual change, the agent must restore it.
+    """
+    desired, observed = routed()
+    assert steps(desired, observed, HOST) == ([], [])
+    gone = msgspec.structs.replace(observed, paths=frozenset())
+    assert steps(desired, gone, HOST)[1] == [SetRoute(desired.name, (NEAR,))]
     replaced = Path("10.0.0.0/24", "10.0.0.9", "port1")
-    other = msgspec.structs.replace(seen, paths=frozenset({replaced}))
-    assert steps(wanted, other, HOST)[1] == [SetRoute(wanted.name, (NEAR,))]
+    other = msgspec.structs.replace(observed, paths=frozenset({replaced}))
+    assert steps(desired, other, HOST)[1] == [SetRoute(desired.name, (NEAR,))]
 
 
-def test_an_address_in_a_network_that_the_machine_has_is_left_out() -> None:
-    """Two clouds with one public network: the second does without, and says so."""
+def test_address_that_clashes_with_machine_network_is_skipped() -> None:
+    """If two clouds use the same public network, the second skips it and reports that."""
     link = Link("rs12345678aaaa", VETH, 1500, owner="net", peer="phy1", peer_space=HOST)
     name = link.name
-    wanted = Space(MACHINE, links={name: link}, addresses={name: frozenset({"172.24.4.1/24"})})
+    desired = Space(MACHINE, links={name: link}, addresses={name: frozenset({"172.24.4.1/24"})})
     links = {"lo": Link("lo", "", 1), name: link}
-    seen = ObservedNamespace(
+    observed = ObservedNamespace(
         links=links, addresses={"rs99999999aaaa": frozenset({"172.24.4.1/24"})}
     )
-    assert list(clashes(wanted, seen)) == [(name, "172.24.4.1/24")]
-    assert steps(wanted, seen, HOST) == ([], [])
+    assert list(clashes(desired, observed)) == [(name, "172.24.4.1/24")]
+    assert steps(desired, observed, HOST) == ([], [])
     free = ObservedNamespace(
         links=links, addresses={"eth0": frozenset({"192.0.2.1/24", "2001:db8::1/64"})}
     )
-    assert clashes(wanted, free) == {}
-    assert [type(one) for one in steps(wanted, free, HOST)[1]] == [AddAddress]
+    assert clashes(desired, free) == {}
+    assert [type(step) for step in steps(desired, free, HOST)[1]] == [AddAddress]

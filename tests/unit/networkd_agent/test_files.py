@@ -1,4 +1,4 @@
-"""Files and processes of dnsmasq: what is in them, what never is, and when a lease is in the way."""
+"""Tests for dnsmasq configuration files, leases and processes."""
 
 from __future__ import annotations
 
@@ -47,8 +47,11 @@ def options(subnet: Subnet) -> list[str]:
     return list(dhcp.subnet_options(network(subnet)))
 
 
-def test_guests_are_told_their_routes() -> None:
-    """Metadata by way of the DHCP port, the subnet's routes, the default route; all in option 121, which rules alone (RFC 3442)."""
+def test_dhcp_options_include_all_routes() -> None:
+    """Option 121 overrides the router option (RFC 3442).
+
+    It must therefore hold the metadata, subnet and default routes.
+    """
     subnet = Subnet(SUB, "10.0.0.0/24", 4, "10.0.0.1", routes=(Route("192.0.2.0/24", "10.0.0.9"),))
     mark = f"tag:t-{SUB}"
     routes = "169.254.169.254/32,10.0.0.2,192.0.2.0/24,10.0.0.9,0.0.0.0/0,10.0.0.1"
@@ -60,17 +63,20 @@ def test_guests_are_told_their_routes() -> None:
     ]
 
 
-def test_a_subnet_without_a_gateway_has_no_router() -> None:
-    """An empty option, or dnsmasq would name itself; 0.0.0.0 as name server means none."""
+def test_subnet_without_gateway_advertises_no_router() -> None:
+    """Without an empty option, dnsmasq would advertise its own address.
+
+    A name server of 0.0.0.0 means none.
+    """
     subnet = Subnet(SUB, "10.0.0.0/24", 4, nameservers=("0.0.0.0",))
-    found = options(subnet)
-    assert f"tag:t-{SUB},option:router" in found
-    assert f"tag:t-{SUB},option:dns-server" in found
-    assert not any("0.0.0.0/0" in line for line in found)
+    lines = options(subnet)
+    assert f"tag:t-{SUB},option:router" in lines
+    assert f"tag:t-{SUB},option:dns-server" in lines
+    assert not any("0.0.0.0/0" in line for line in lines)
 
 
-def test_hosts_and_names_are_of_ports() -> None:
-    """A port's own name, or one of its address; options by the port's tag."""
+def test_host_and_name_files_are_built_from_ports() -> None:
+    """A port uses its own name or one derived from its address. Its tag selects options."""
     port = msgspec.structs.replace(GUEST, hostname="web", options=(DhcpOption("150", "10.9.9.9"),))
     service, faults = dhcp.service(
         network(
@@ -101,9 +107,13 @@ def named(number: int, hostname: str, project: str, named_us: int) -> Port:
     )
 
 
-def test_a_name_is_of_the_project_that_had_it_first() -> None:
-    """Of a stranger's port with a neighbour's name, with the automatic name of another address, or with one that guests ask for by themselves,
-    only the address is known. One's own servers may share a name, and the network's owner goes before all."""
+def test_dns_name_belongs_to_the_project_that_claimed_it_first() -> None:
+    """Another tenant's port cannot take over a name.
+
+    It gets only its automatic name if it claims a taken name, another address's automatic name, or
+    an auto-discovered name such as wpad. Servers of one project may share a name, and the network's
+    owner has priority.
+    """
 
     def names(*ports: Port, owner: str = "") -> dict[str, str]:
         home = network(Subnet(SUB, "10.0.0.0/24", 4), *ports)
@@ -122,10 +132,13 @@ def test_a_name_is_of_the_project_that_had_it_first() -> None:
     assert f"{late.mac},host-10-0-0-10.openstacklocal,10.0.0.10\n" in service.files["hosts"]
 
 
-def test_names_may_have_dots() -> None:
-    """The first label is the guest's, and the whole is answered; with a dot at its end it is of no domain of ours."""
+def test_dns_names_may_contain_dots() -> None:
+    """DHCP sends the first label and DNS serves the full name.
+
+    A trailing dot makes the name absolute.
+    """
     home = Subnet(SUB, "10.0.0.0/24", 4)
-    for hostname, answered in (
+    for hostname, fqdn in (
         ("web.example.org", "web.example.org.openstacklocal"),
         ("web.example.org.", "web.example.org"),
     ):
@@ -133,12 +146,12 @@ def test_names_may_have_dots() -> None:
         service, faults = dhcp.service(network(home, port), "space")
         assert not faults
         assert f"{port.mac},web.openstacklocal,10.0.0.5\n" in service.files["hosts"]
-        assert f"10.0.0.5\t{answered}\n" in service.files["names"]
+        assert f"10.0.0.5\t{fqdn}\n" in service.files["names"]
         assert ("local=/web.example.org/" in service.config) == hostname.endswith(".")
 
 
-def test_a_dotted_name_takes_nobodys_place() -> None:
-    """DHCP answers for its first label too; and names of the world are the network's owner's."""
+def test_dotted_name_cannot_shadow_another_name() -> None:
+    """DHCP also registers the first label. Only the network's owner may use absolute names."""
 
     def names(*ports: Port, owner: str = "campus") -> dict[str, str]:
         home = network(Subnet(SUB, "10.0.0.0/24", 4), *ports)
@@ -147,12 +160,12 @@ def test_a_dotted_name_takes_nobodys_place() -> None:
     old, late = named(11, "db", "a", 5), named(12, "db.x", "b", 6)
     assert names(old, late) == {old.id: "db"}
     assert names(named(13, "wpad.x", "b", 1), named(14, "bank.example.", "b", 1)) == {}
-    own = named(14, "bank.example.", "b", 1)
-    assert names(own, owner="b") == {own.id: "bank.example."}
+    owner_port = named(14, "bank.example.", "b", 1)
+    assert names(owner_port, owner="b") == {owner_port.id: "bank.example."}
 
 
-def test_one_odd_option_does_not_take_the_others_along() -> None:
-    """It is told, and the rest is sent."""
+def test_invalid_dhcp_option_does_not_affect_the_others() -> None:
+    """The invalid option is reported as a fault."""
     options = (DhcpOption("nonsense", "x"), DhcpOption("tftp-server", "a.b"))
     port = msgspec.structs.replace(GUEST, options=options)
     service, faults = dhcp.service(network(Subnet(SUB, "10.0.0.0/24", 4), port), "space")
@@ -160,8 +173,8 @@ def test_one_odd_option_does_not_take_the_others_along() -> None:
     assert f"tag:t-{port.id},option:tftp-server,a.b\n" in service.files["options"]
 
 
-def test_a_large_subnet_of_version_6_has_a_range_wherever_somebody_is() -> None:
-    """dnsmasq takes none that is larger than a /64, for addresses or for advertisements, and would not start."""
+def test_large_ipv6_subnet_gets_a_range_per_used_64() -> None:
+    """dnsmasq fails to start with a range larger than a /64, for DHCP or advertisements."""
     subnet = Subnet(
         SUB6,
         "2001:db8::/48",
@@ -171,8 +184,8 @@ def test_a_large_subnet_of_version_6_has_a_range_wherever_somebody_is() -> None:
         ipv6_address_mode="dhcpv6-stateful",
     )
     far = msgspec.structs.replace(GUEST, addresses=(Address(SUB6, "2001:db8:0:7::5"),))
-    found = [line.split(",")[1:4] for line in dhcp.ranges(network(subnet, far))]
-    assert found == [["2001:db8::", "static", "64"], ["2001:db8:0:7::", "static", "64"]]
+    range_fields = [line.split(",")[1:4] for line in dhcp.ranges(network(subnet, far))]
+    assert range_fields == [["2001:db8::", "static", "64"], ["2001:db8:0:7::", "static", "64"]]
     leg = RouterPort(uuid(8, 1), NET, "fa:16:3e:00:00:ff", (("2001:db8::1", 48),))
     narrow = msgspec.structs.replace(network(subnet), mtu=1250)
     service = router_advertisements.service(
@@ -184,7 +197,7 @@ def test_a_large_subnet_of_version_6_has_a_range_wherever_somebody_is() -> None:
 
 
 def test_only_subnets_with_dhcp_are_served() -> None:
-    """Without DHCP, or with addresses that guests make themselves, nothing is given out."""
+    """No addresses are leased if DHCP is off or guests configure their own."""
     for subnet in (
         Subnet(SUB, "10.0.0.0/24", 4, dhcp=False),
         Subnet(SUB6, "2001:db8::/64", 6, ipv6_ra_mode="slaac", ipv6_address_mode="slaac"),
@@ -203,8 +216,8 @@ def test_only_subnets_with_dhcp_are_served() -> None:
 
 
 @given(st.text(max_size=60), st.text(max_size=30), st.text(max_size=30))
-def test_no_value_makes_a_line(value: str, name: str, hostname: str) -> None:
-    """CVE-2021-40085: each file has as many lines as it should, whatever its owner wrote."""
+def test_no_value_can_inject_a_config_line(value: str, name: str, hostname: str) -> None:
+    """User input must not add lines to any file (CVE-2021-40085)."""
     port = msgspec.structs.replace(GUEST, hostname=hostname, options=(DhcpOption(name, value),))
     service, faults = dhcp.service(network(Subnet(SUB, "10.0.0.0/24", 4), port), "space")
     bad_name = port.id in faults and not any(port.mac in line for line in service.files["hosts"])
@@ -214,8 +227,8 @@ def test_no_value_makes_a_line(value: str, name: str, hostname: str) -> None:
     assert bad_name or port.id in faults or value.isprintable()
 
 
-def test_routers_advertise_what_their_subnets_want() -> None:
-    """One range for each subnet with a mode whose gateway the leg is; nothing without, and nothing by another's leg."""
+def test_router_advertisements_follow_subnet_modes() -> None:
+    """A router advertises a subnet only if it has an RA mode and the router is its gateway."""
     servers = ("2001:db8:53::1", "2001:db8:53::2")
     subnet = Subnet(
         SUB6, "2001:db8::/64", 6, "2001:db8::1", nameservers=servers, ipv6_ra_mode="slaac"
@@ -227,8 +240,8 @@ def test_routers_advertise_what_their_subnets_want() -> None:
     service = router_advertisements.service(router, {NET: network(subnet)}, "space")
     assert service is not None
     assert "dhcp-range=2001:db8::,ra-only,64,1800s" in service.config
-    told = f"tag:port{leg.port_id[:11]},option6:dns-server,[2001:db8:53::1],[2001:db8:53::2]"
-    assert f"dhcp-option={told}" in service.config
+    dns_option = f"tag:port{leg.port_id[:11]},option6:dns-server,[2001:db8:53::1],[2001:db8:53::2]"
+    assert f"dhcp-option={dns_option}" in service.config
     other = msgspec.structs.replace(leg, addresses=(("2001:db8::77", 64),))
     assert (
         router_advertisements.service(
@@ -240,40 +253,39 @@ def test_routers_advertise_what_their_subnets_want() -> None:
     assert router_advertisements.service(router, {NET: network(plain)}, "space") is None
 
 
-def test_a_lease_of_another_is_in_the_way() -> None:
-    """An address that has changed hands; not one that nobody has any more."""
+def test_lease_of_reassigned_address_is_a_conflict() -> None:
+    """A lease conflicts only if another port now has its address."""
     text = (
         "1700000000 fa:16:3e:00:00:01 10.0.0.5 host *\n"
         "1700000000 fa:16:3e:00:00:02 10.0.0.6 * 01:fa:16:3e:00:00:02\n"
         "duid 00:01:00:01\n1700000000 1 2001:db8::5 host 00:01\n"
     )
-    held = parse_leases(text)
-    assert held == {("fa:16:3e:00:00:01", "10.0.0.5"), ("fa:16:3e:00:00:02", "10.0.0.6")}
-    assert in_the_way(held, {("fa:16:3e:00:00:09", "10.0.0.5")}) == {"10.0.0.5"}
-    assert in_the_way(held, {("fa:16:3e:00:00:01", "10.0.0.5")}) == set()
+    leases = parse_leases(text)
+    assert leases == {("fa:16:3e:00:00:01", "10.0.0.5"), ("fa:16:3e:00:00:02", "10.0.0.6")}
+    assert in_the_way(leases, {("fa:16:3e:00:00:09", "10.0.0.5")}) == {"10.0.0.5"}
+    assert in_the_way(leases, {("fa:16:3e:00:00:01", "10.0.0.5")}) == set()
 
 
-def test_leases_of_nobody_are_known() -> None:
-    """Of both versions: their names would be answered for a day."""
+def test_orphaned_leases_are_detected() -> None:
+    """This covers both IP versions. DNS would otherwise serve their names for a day."""
     text = (
         "1700000000 fa:16:3e:00:00:01 10.0.0.5 web *\n1700000000 fa:16:3e:00:00:02 10.0.0.6 db *\n"
         "duid 00:01:00:01\n1700000000 1 2001:db8::5 web 00:01\n1700000000 2 2001:db8::6 db 00:02\n"
     )
-    held = {("fa:16:3e:00:00:02", "10.0.0.6"), ("fa:16:3e:00:00:02", "2001:db8::6")}
-    assert of_nobody(text, held) == {"10.0.0.5", "2001:db8::5"}
+    current_leases = {("fa:16:3e:00:00:02", "10.0.0.6"), ("fa:16:3e:00:00:02", "2001:db8::6")}
+    assert of_nobody(text, current_leases) == {"10.0.0.5", "2001:db8::5"}
 
 
-def test_files_are_replaced_whole(tmp_path: Path) -> None:
-    """And only when they differ."""
+def test_files_are_replaced_atomically_and_only_if_changed(tmp_path: Path) -> None:
     path = tmp_path / "hosts"
     assert replace(path, "a\n")
     assert not replace(path, "a\n")
     assert replace(path, "b\n")
-    assert [one.name for one in tmp_path.iterdir()] == ["hosts"]
+    assert [entry.name for entry in tmp_path.iterdir()] == ["hosts"]
 
 
-def test_a_process_is_known_by_its_files(tmp_path: Path) -> None:
-    """Another process with the number in the file is not taken for it."""
+def test_dnsmasq_process_is_identified_by_its_files(tmp_path: Path) -> None:
+    """An unrelated process with the PID from the file must not be mistaken for dnsmasq."""
     assert process_of(tmp_path) is None
     (tmp_path / "pid").write_text("1\n")
     assert process_of(tmp_path) is None
@@ -287,8 +299,8 @@ async def stops_nothing(tmp_path: Path) -> None:
     await Dnsmasqs(RealEnv(), "rs-none", tmp_path).stop_all()
 
 
-def test_nothing_to_stop_is_no_failure(tmp_path: Path) -> None:
-    """A host without networks."""
+def test_stop_all_succeeds_with_nothing_to_stop(tmp_path: Path) -> None:
+    """This is the case on a host without networks."""
     import asyncio
 
     asyncio.run(stops_nothing(tmp_path))

@@ -1,4 +1,4 @@
-"""Which connections end when a router translates otherwise."""
+"""Tests for which connections are dropped when a router's NAT changes."""
 
 from __future__ import annotations
 
@@ -33,45 +33,45 @@ def router(inside: str = INSIDE, outside: str = FLOATING, **other: object) -> Ro
 
 def stale(flows: list[Flow], translations: Router, *left: str) -> list[Flow]:
     allow = Translations(translations, frozenset(left)).allow
-    return [one for one in flows if not allow(one)]
+    return [connection for connection in flows if not allow(connection)]
 
 
-def test_a_connection_that_would_be_translated_alike_goes_on() -> None:
-    """In, out, by the router's own address, and back to the same side."""
+def test_connections_with_unchanged_translation_survive() -> None:
+    """The cases are inbound, outbound, shared SNAT and hairpin connections."""
     assert stale([IN, OUT, SHARED, HAIRPIN], router()) == []
 
 
-def test_a_floating_address_that_has_gone_or_moved_takes_its_connections_along() -> None:
-    """Those by the router's own address stay."""
+def test_removed_or_moved_floating_ip_drops_its_connections() -> None:
+    """Connections through the router's own address survive."""
     for changed in (
         router("10.0.0.9"),
         router(outside="203.0.113.51"),
         Router("r", gateway=GATEWAY),
     ):
-        found = stale([IN, OUT, SHARED, HAIRPIN], changed)
-        assert [one.target for one in found] == [FLOATING, CLIENT, FLOATING]
+        dropped = stale([IN, OUT, SHARED, HAIRPIN], changed)
+        assert [connection.target for connection in dropped] == [FLOATING, CLIENT, FLOATING]
 
 
-def test_a_router_that_translates_no_longer_ends_what_it_translated() -> None:
-    """Not what comes by a floating address of the same side, whose answers need it."""
+def test_disabling_snat_drops_snat_connections() -> None:
+    """Hairpin connections to a floating IP survive, because their replies still need SNAT."""
     assert stale([IN, OUT, SHARED, HAIRPIN], router(translate=False)) == [SHARED]
 
 
-def test_who_leaves_an_address_takes_its_connections_along() -> None:
-    """Whoever has it next is not sent the answers; others' connections stay."""
+def test_released_address_drops_its_connections() -> None:
+    """The address's next user must not receive the replies. Other connections survive."""
     flows = [IN, OUT, SHARED, HAIRPIN]
     assert stale(flows, router(), INSIDE) == flows
     assert stale(flows, router(), "10.0.0.6") == [HAIRPIN]
     assert stale(flows, router(), "10.0.0.7") == []
 
 
-def test_forwarded_ports_count_with_their_ports() -> None:
-    """Another inside port or none at all ends them."""
+def test_forwarded_connections_depend_on_port_mapping() -> None:
+    """Changing the internal port or removing the forwarding drops them."""
 
     def forwarding(low: int, high: int, inside: int) -> Router:
         ports = (inside, inside + high - low)
-        one = Forwarding("w", OWN, "tcp", (low, high), INSIDE, ports)
-        return Router("r", gateway=GATEWAY, forwardings=(one,))
+        port_forwarding = Forwarding("w", OWN, "tcp", (low, high), INSIDE, ports)
+        return Router("r", gateway=GATEWAY, forwardings=(port_forwarding,))
 
     assert stale([FORWARDED], forwarding(2222, 2222, 22)) == []
     assert stale([FORWARDED], forwarding(2200, 2230, 0)) == []
@@ -81,8 +81,8 @@ def test_forwarded_ports_count_with_their_ports() -> None:
     assert len(stale([FORWARDED], Router("r", gateway=GATEWAY))) == 1
 
 
-def test_connections_without_ports_are_known_too() -> None:
-    """ICMP by a floating address."""
+def test_connections_without_ports_are_handled() -> None:
+    """The example is ICMP through a floating IP."""
     ping = Flow("1", CLIENT, FLOATING, ANY_PORT, INSIDE, ANY_PORT, CLIENT)
     assert stale([ping], router()) == []
     assert len(stale([ping], Router("r", gateway=GATEWAY))) == 1

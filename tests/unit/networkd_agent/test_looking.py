@@ -1,4 +1,4 @@
-"""The agent's looks at what others do to its host."""
+"""Tests for the agent's polling for external changes to its host."""
 
 from __future__ import annotations
 
@@ -15,13 +15,16 @@ from networkd.agent.kernel import Loaded
 from networkd.plan.plan import MACHINE
 
 
-def test_a_look_that_fails_is_followed_by_another() -> None:
-    """Here there is no file left for a question to the kernel. It must not end the agent's work, which would be noticed by nobody."""
+def test_failed_poll_does_not_stop_the_agent() -> None:
+    """Here no file descriptor is left for a kernel query.
+
+    The failure must not silently end the agent's work.
+    """
     host = Host(RealEnv(), "rs-00000000", None)
     host._kernel._loaded[MACHINE] = Loaded(0, {})
 
-    async def look() -> bool:
-        await asyncio.to_thread(int)  # the first thread needs files of its own
+    async def poll() -> bool:
+        await asyncio.to_thread(int)  # The first thread needs its own file descriptors.
         soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
         resource.setrlimit(resource.RLIMIT_NOFILE, (3, hard))
         try:
@@ -29,19 +32,19 @@ def test_a_look_that_fails_is_followed_by_another() -> None:
         finally:
             resource.setrlimit(resource.RLIMIT_NOFILE, (soft, hard))
 
-    assert asyncio.run(look())
+    assert asyncio.run(poll())
 
 
-def test_a_daemon_ends_with_its_work() -> None:
-    """So its supervisor starts another one."""
+def test_daemon_exits_when_a_task_fails() -> None:
+    """The supervisor then starts a new process."""
 
     async def fails() -> None:
         raise Unavailable("Kernel", "it is gone")
 
     async def serve() -> None:
-        told = asyncio.create_task(asyncio.sleep(3600))
-        works = [asyncio.create_task(one) for one in (asyncio.sleep(3600), fails())]
-        await daemon.while_running(told, works)
+        stop_signal = asyncio.create_task(asyncio.sleep(3600))
+        works = [asyncio.create_task(coroutine) for coroutine in (asyncio.sleep(3600), fails())]
+        await daemon.while_running(stop_signal, works)
 
     with pytest.raises(Unavailable):
         asyncio.run(serve())

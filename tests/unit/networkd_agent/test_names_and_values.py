@@ -1,4 +1,4 @@
-"""Names of devices fit the kernel, values are what they say, and nothing else reaches a rule or a file."""
+"""Tests for device names and for validation of values used in rules and files."""
 
 from __future__ import annotations
 
@@ -12,30 +12,36 @@ ID = "0b6a8f1e-1234-4000-8000-00000000000a"
 HOST = "rs-1a2b3c4d"
 
 
-def test_names_fit_into_fifteen_characters() -> None:
-    """The kernel's limit (IFNAMSIZ), and each kind is told apart by its beginning."""
-    made = [names.bridge(ID), names.vxlan(ID), names.tap(ID), names.leg(ID), names.inner(ID)]
-    made += [names.outlet("public"), names.outside(HOST, "public")]
-    assert all(len(name) <= 15 for name in made)
-    assert len(set(made)) == len(made)
-    assert all(name.startswith(names.KINDS) for name in made[:-1])
+def test_device_names_fit_in_fifteen_characters() -> None:
+    """That is the kernel's limit (IFNAMSIZ). Each device type has its own prefix."""
+    device_names = [
+        names.bridge(ID),
+        names.vxlan(ID),
+        names.tap(ID),
+        names.leg(ID),
+        names.inner(ID),
+    ]
+    device_names += [names.outlet("public"), names.outside(HOST, "public")]
+    assert all(len(name) <= 15 for name in device_names)
+    assert len(set(device_names)) == len(device_names)
+    assert all(name.startswith(names.KINDS) for name in device_names[:-1])
     assert names.network_space(HOST, ID) == "rs-1a2b3c4d-n-0b6a8f1e"
     assert names.router_space(HOST, ID) == "rs-1a2b3c4d-r-0b6a8f1e"
     assert names.mark(HOST) == "1a2b3c4d"
 
 
 @given(st.sets(st.uuids().map(str), max_size=30), st.uuids().map(str))
-def test_numbers_differ_and_hardly_change(ids: set[str], another: str) -> None:
-    """One more id takes no number away from the others, unless its own meets one of theirs."""
+def test_assigned_numbers_are_unique_and_stable(ids: set[str], another: str) -> None:
+    """Adding an ID changes no other number, unless its number collides with one."""
     before, after = names.numbered(ids), names.numbered(ids | {another})
     assert len(set(after.values())) == len(after)
     assert all(0 < number <= names.NUMBERS for number in after.values())
-    moved = [one for one in before if before[one] != after[one]]
+    moved = [identifier for identifier in before if before[identifier] != after[identifier]]
     assert len(moved) <= 1
 
 
-def test_numbers_that_meet_are_told_apart() -> None:
-    """Of 2,000 ids several meet among 32,767 numbers."""
+def test_colliding_numbers_are_resolved() -> None:
+    """With 2,000 IDs and 32,767 numbers, several collide."""
     numbers = names.numbered(str(number) for number in range(2000))
     assert len(set(numbers.values())) == 2000
     with pytest.raises(ValueError, match="more than one host"):
@@ -56,8 +62,7 @@ def test_numbers_that_meet_are_told_apart() -> None:
         (values.interface, "10.0.0.1/24", "10.0.0/24"),
     ],
 )
-def test_values_are_what_they_say(check: object, good: str, bad: str) -> None:
-    """A bad one raises, whatever it is."""
+def test_validators_accept_good_and_reject_bad_values(check: object, good: str, bad: str) -> None:
     assert callable(check)
     assert check(good)
     with pytest.raises(ValueError):
@@ -65,8 +70,8 @@ def test_values_are_what_they_say(check: object, good: str, bad: str) -> None:
 
 
 @given(st.text(max_size=40))
-def test_no_text_slips_a_control_character_through(text: str) -> None:
-    """Whatever passes has no line break, quote or comment."""
+def test_validators_reject_control_and_quoting_characters(text: str) -> None:
+    """An accepted value contains no line break, quote or comment."""
     for check in (values.label, values.mac, values.address, values.device):
         try:
             passed = check(text)
@@ -76,13 +81,13 @@ def test_no_text_slips_a_control_character_through(text: str) -> None:
         assert not set(passed) & set("\"'#\\{}$`")
 
 
-def test_networks_collapse() -> None:
-    """Overlaps, which nft refuses in a set, become one."""
-    found = values.collapsed(["10.0.0.0/25", "10.0.0.128/25", "10.0.0.7", "2001:db8::1"], 4)
-    assert found == ["10.0.0.0/24"]
+def test_overlapping_networks_are_collapsed() -> None:
+    """nft rejects overlapping elements in a set."""
+    collapsed = values.collapsed(["10.0.0.0/25", "10.0.0.128/25", "10.0.0.7", "2001:db8::1"], 4)
+    assert collapsed == ["10.0.0.0/24"]
     assert values.collapsed(["10.0.0.7", "2001:db8::1"], 6) == ["2001:db8::1/128"]
 
 
 def test_link_local_address_of_a_mac() -> None:
-    """RFC 4291 appendix A."""
+    """The derivation follows RFC 4291 appendix A."""
     assert values.link_local("fa:16:3e:00:0a:01") == "fe80::f816:3eff:fe00:a01"

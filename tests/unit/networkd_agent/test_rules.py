@@ -1,4 +1,7 @@
-"""What rules are made of ports, groups and routers; whether they hold is judged by frames in tests/system/."""
+"""Tests for the rules generated from ports, groups and routers.
+
+The tests in tests/system/ verify the rules with real frames.
+"""
 
 from __future__ import annotations
 
@@ -28,8 +31,8 @@ PORT = Port(uuid(5, 1), uuid(1, 1), MAC, (Address(uuid(2, 1), "10.0.0.5"),), "co
 GROUP = uuid(7, 1)
 
 
-def test_a_port_sends_from_its_addresses_and_pairs() -> None:
-    """A pair without a MAC has the port's own."""
+def test_port_may_send_from_its_addresses_and_pairs() -> None:
+    """An address pair without a MAC uses the port's MAC."""
     pairs = (AllowedPair("", "10.0.0.6"), AllowedPair("fa:16:3e:00:00:02", "10.9.0.0/16"))
     port = Port(PORT.id, PORT.network_id, "FA:16:3E:00:00:01", PORT.addresses, pairs=pairs)
     assert port_security.sources(port) == {
@@ -38,8 +41,11 @@ def test_a_port_sends_from_its_addresses_and_pairs() -> None:
     }
 
 
-def test_a_tap_without_rules_passes_nothing() -> None:
-    """The last rule of all; an unguarded port is let through by name, with its mark."""
+def test_tap_without_rules_drops_everything() -> None:
+    """The final rule drops unknown taps.
+
+    A port without port security is accepted by name and marked.
+    """
     text = port_security.table({PORT.id: PORT}, {PORT.id: 7}, []).text
     assert 'iifname vmap @senders\n  iifname "tap*" drop' in text
     assert f'"tap{PORT.id[:11]}" : jump p_7' in text
@@ -49,8 +55,8 @@ def test_a_tap_without_rules_passes_nothing() -> None:
     assert "meta mark set 0x00070000 update @k_7 { ether saddr } accept\ndrop\n}" in text
 
 
-def test_neighbour_targets_are_matched_by_their_prefix() -> None:
-    """The first bits of the target, as many as the network has."""
+def test_neighbour_targets_are_matched_by_prefix() -> None:
+    """The match covers as many leading bits of the target as the prefix length."""
     assert port_security.neighbour_target("2001:db8::/32") == "@th,64,32 0x20010db8 "
     assert port_security.neighbour_target("::/0") == ""
 
@@ -88,7 +94,7 @@ def test_neighbour_targets_are_matched_by_their_prefix() -> None:
     ],
 )
 def test_rules_become_matches(rule: Rule, text: str | None) -> None:
-    """None lets nothing through: a group without members is not anybody."""
+    """A result of None matches nothing, so an empty remote group does not mean any source."""
     assert groups.match(rule, {GROUP: ["10.0.0.5"]}) == text
 
 
@@ -104,8 +110,8 @@ def test_rules_become_matches(rule: Rule, text: str | None) -> None:
         Rule("ingress", "IPv4", remote_cidrs=("10.0.0.0/8 accept",)),
     ],
 )
-def test_what_is_no_rule_is_refused(rule: Rule) -> None:
-    """It raises; the plan leaves it out and says so."""
+def test_invalid_rule_raises_value_error(rule: Rule) -> None:
+    """The plan then skips the rule and reports it."""
     with pytest.raises(ValueError):
         groups.match(rule, {})
 
@@ -134,26 +140,30 @@ def test_what_is_no_rule_is_refused(rule: Rule) -> None:
         (Rule("ingress", "IPv4", remote_group=uuid(7, 9)), []),
     ],
 )
-def test_answers_pass_by_the_rule_that_lets_their_connection_begin(
-    rule: Rule, found: list[str]
-) -> None:
-    """Seen from the connection's own direction; an error is about a connection, whoever sends it."""
+def test_replies_match_the_rule_that_allowed_the_connection(rule: Rule, found: list[str]) -> None:
+    """Matches use the connection's original direction.
+
+    An ICMP error belongs to its connection, regardless of the sender.
+    """
     assert groups.answers(rule, {GROUP: ["10.0.0.5"]}) == found
 
 
-def test_only_stateful_groups_let_answers_through() -> None:
-    """A port with a stateless group is judged packet by packet."""
-    one, other = Group(GROUP), Group(GROUP, stateful=False)
+def test_only_stateful_groups_allow_replies() -> None:
+    """A port with a stateless group is filtered packet by packet."""
+    stateful_group, other = Group(GROUP), Group(GROUP, stateful=False)
     name = GROUP.replace("-", "_")
     answers = f"ct direction reply ct mark & 0x7fff0000 == 0x00010000 jump be_{name}"
-    assert answers in groups.port_chain(1, "ingress", [one], PORT)
-    judged = groups.port_chain(1, "ingress", [one, other], PORT)
+    assert answers in groups.port_chain(1, "ingress", [stateful_group], PORT)
+    judged = groups.port_chain(1, "ingress", [stateful_group, other], PORT)
     assert not any("ct " in line for line in judged)
     assert groups.port_chain(1, "ingress", [], PORT)[-2] == "drop"
 
 
-def test_what_is_said_to_an_address_that_a_port_has_no_more_ends() -> None:
-    """Its own addresses and pairs of both families are compared; without any nothing of the family is an answer."""
+def test_connections_to_a_removed_address_are_dropped() -> None:
+    """The check uses the port's addresses and pairs for each family.
+
+    With no address in a family, all its established traffic is dropped.
+    """
     lines = groups.port_chain(1, "ingress", [], PORT)
     assert "ct state established,related ip daddr != 10.0.0.5/32 drop" in lines
     assert "ct state established,related ip6 daddr != fe80::f816:3eff:fe00:1/128 drop" in lines
@@ -164,23 +174,26 @@ def test_what_is_said_to_an_address_that_a_port_has_no_more_ends() -> None:
 
 
 @pytest.mark.parametrize("tracked_max", [1, 100, 65_536, 262_144, 1 << 21, 1 << 30])
-def test_a_project_has_an_eighth_of_the_connections_at_most(tracked_max: int) -> None:
-    """Counted in parts that a mask chooses, whatever the kernel's table is long."""
+def test_project_gets_at_most_an_eighth_of_conntrack_entries(tracked_max: int) -> None:
+    """Connections are counted in buckets selected by a mask, for any table size."""
     text = conntrack_limits.table({PORT.id: PORT}, {PORT.id: 7}, [], tracked_max).text
-    found = re.search(r"size (\d+);.*ct id & (0x[0-9a-f]+) ct count over (\d+) ", text, re.DOTALL)
-    assert found is not None
-    parts, mask, part = int(found[1]), int(found[2], 16), int(found[3])
+    match = re.search(r"size (\d+);.*ct id & (0x[0-9a-f]+) ct count over (\d+) ", text, re.DOTALL)
+    assert match is not None
+    parts, mask, part = int(match[1]), int(match[2], 16), int(match[3])
     assert mask == parts - 1
     assert parts & mask == 0
     assert tracked_max // 16 <= parts * part <= max(tracked_max // 8, 1)
 
 
-def test_port_forwarding_of_one_port_and_of_ranges() -> None:
-    """Equal ranges keep their ports, others are mapped one by one; unequal ones are refused."""
+def test_port_forwarding_rules_for_single_ports_and_ranges() -> None:
+    """Identical ranges keep their ports, and shifted ranges use a map.
+
+    Mismatched sizes are rejected.
+    """
 
     def rule(outside: tuple[int, int], inside: tuple[int, int], protocol: str = "tcp") -> str:
-        one = Forwarding("id", "203.0.113.9", protocol, outside, "10.0.0.5", inside)
-        return nat.forwarding_rule(one)
+        forwarding = Forwarding("id", "203.0.113.9", protocol, outside, "10.0.0.5", inside)
+        return nat.forwarding_rule(forwarding)
 
     start = "ip daddr 203.0.113.9 meta l4proto tcp "
     assert rule((80, 80), (8080, 8080)) == f"{start}th dport 80 dnat ip to 10.0.0.5:8080"
@@ -195,8 +208,8 @@ def test_port_forwarding_of_one_port_and_of_ranges() -> None:
         rule((1, 1), (1, 1), "tcp accept")
 
 
-def test_a_router_that_does_not_translate_lets_the_world_in() -> None:
-    """enable_snat false is how routed networks are made; floating addresses work all the same."""
+def test_router_without_snat_allows_inbound_connections() -> None:
+    """Routed networks use enable_snat=false, and floating IPs still work there."""
     gateway = RouterPort(uuid(9, 1), uuid(1, 9), MAC, (("203.0.113.10", 24),))
     floating = (
         FloatingAddress("b", "203.0.113.51", "10.0.0.5"),
@@ -206,15 +219,20 @@ def test_a_router_that_does_not_translate_lets_the_world_in() -> None:
     text = nat.table(router).text
     assert "ct state new ct status ! dnat" not in text
     assert "ip saddr != 203.0.113.10" not in text
-    assert "10.0.0.5 : 203.0.113.50" in text  # of two the lower one speaks
+    # Of two floating IPs, the lower one is used for SNAT.
+    assert "10.0.0.5 : 203.0.113.50" in text
     closed = nat.table(Router(uuid(4, 1), gateway=gateway)).text
     assert "ct state new ct status ! dnat" in closed
     assert "snat ip to 203.0.113.10" in closed
     assert "oifname" not in nat.table(Router(uuid(4, 1))).text
 
 
-def test_a_leg_takes_no_address_of_a_strangers_leg() -> None:
-    """Its own network's always; another's when the router's routes lead back, and never when that network is of another project, or of one unknown."""
+def test_interface_rejects_sources_from_other_tenants_networks() -> None:
+    """An interface always accepts its own network's addresses.
+
+    It accepts others only if a route leads back, and never from a network of another or unknown
+    project.
+    """
     homes = {
         uuid(1, number): Network(uuid(1, number), "vxlan", number, project_id=project)
         for number, project in enumerate(("a", "a", "b", ""))
@@ -235,8 +253,11 @@ def test_a_leg_takes_no_address_of_a_strangers_leg() -> None:
     assert chains[3][1] == "ip saddr { 10.0.0.0/24, 10.1.0.0/24, 10.2.0.0/24 } drop"
 
 
-def test_tunnels_are_heard_from_hosts_of_their_network() -> None:
-    """By the device that the operator names, or by the way back to the host; a node alone has no tunnels to guard."""
+def test_tunnel_traffic_is_accepted_only_from_network_peers() -> None:
+    """Packets must arrive on the configured device or pass a reverse path check.
+
+    A single node has no tunnels to protect.
+    """
     link = Link("vx1", VXLAN, 1450, number=1001, local="192.0.2.1", port=4789)
     ground = HostConfig("rs-12345678", tunnel_address="192.0.2.1")
     peers = {"vx1": frozenset({"192.0.2.2", "2001:db8::2"})}
@@ -244,6 +265,6 @@ def test_tunnels_are_heard_from_hosts_of_their_network() -> None:
     assert "elements = { 192.0.2.2 . 192.0.2.1 . 0x3e9 };" in text
     assert "udp dport 4789 @th,96,24 @numbers goto tunnels" in text
     assert text.count("fib saddr . iif oif missing drop") == 2
-    named = HostConfig("rs-12345678", tunnel_address="192.0.2.1", tunnel_device="eth1")
-    assert 'iifname != "eth1" drop' in host_firewall.table(named, {"vx1": link}, peers).text
+    with_device = HostConfig("rs-12345678", tunnel_address="192.0.2.1", tunnel_device="eth1")
+    assert 'iifname != "eth1" drop' in host_firewall.table(with_device, {"vx1": link}, peers).text
     assert "tunnels" not in host_firewall.table(HostConfig("rs-12345678"), {}, {}).text

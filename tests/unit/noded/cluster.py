@@ -1,4 +1,4 @@
-"""A keeper and machines that join it, as directories: no processes."""
+"""Test helpers that model a primary node and joining nodes as directories only."""
 
 from __future__ import annotations
 
@@ -48,7 +48,7 @@ def application(
 def add_node(
     alpha: Installation, data: Path, name: str, listen: str = "127.0.0.1:7200"
 ) -> Installation:
-    """A machine that has joined with a token of the keeper."""
+    """Join a new node using a token from the primary node."""
     installation = Installation(data)
     text = primary.make_token(alpha, NOW_US)
     welcome = primary.admit(alpha, application(installation, name, text, listen), NOW_US)

@@ -1,4 +1,4 @@
-"""Letting machines in and putting nodes out, on the keeper's files."""
+"""Tests for adding and removing nodes, using the primary node's files."""
 
 from __future__ import annotations
 
@@ -33,24 +33,27 @@ def alpha(tmp_path: Path) -> Installation:
     return make_keeper(tmp_path / "alpha")
 
 
-def test_a_machine_joins_with_its_devices_staged(alpha: Installation, tmp_path: Path) -> None:
-    """It gets certificate, list, ring and secrets; the ring moves nothing yet."""
+def test_joining_node_has_its_devices_staged(alpha: Installation, tmp_path: Path) -> None:
+    """The node receives a certificate, the membership list, the ring and the secrets.
+
+    No data moves yet.
+    """
     key = alpha.keys / "1"
     key.parent.mkdir(parents=True)
     key.write_text("00" * 32)
     beta = add_node(alpha, tmp_path / "beta", "beta")
     assert (beta.keys / "1").read_bytes() == key.read_bytes()
     assert (beta.keys / "1").stat().st_mode & 0o077 == 0
-    assert [one.name for one in primary.roster_of(beta).members] == ["alpha", "beta"]
+    assert [member.name for member in primary.roster_of(beta).members] == ["alpha", "beta"]
     assert beta.secrets() == alpha.secrets()
     assert beta.config().installation == alpha.config().installation
     assert RingStore(beta.ring).numbers() == [1]
     staged = RingStore(alpha.ring).draft().devices[3:]
-    assert [(one.id, one.name, one.node, one.zone) for one in staged] == [
+    assert [(device.id, device.name, device.node, device.zone) for device in staged] == [
         (3, "beta-d0", "beta", 2),
         (4, "beta-d1", "beta", 2),
     ]
-    assert [one.address for one in staged] == ["tls:127.0.0.1:7201", "tls:127.0.0.1:7202"]
+    assert [device.address for device in staged] == ["tls:127.0.0.1:7201", "tls:127.0.0.1:7202"]
     assert Trust(beta.identity).admits("alpha")
     assert Trust(alpha.identity).admits("beta")
 
@@ -86,8 +89,8 @@ def test_a_node_with_another_data_format_cannot_join(alpha: Installation, tmp_pa
     assert len(primary.roster_of(alpha).members) == 1
 
 
-def test_keys_are_for_their_owner_alone(alpha: Installation, tmp_path: Path) -> None:
-    """And the authority's key stays with the keeper."""
+def test_key_files_are_private_to_their_owner(alpha: Installation, tmp_path: Path) -> None:
+    """The certificate authority's key also stays on the primary node."""
     beta = add_node(alpha, tmp_path / "beta", "beta")
     assert not (beta.identity / AUTHORITY_KEY).exists()
     for path in (alpha.identity / AUTHORITY_KEY, alpha.identity / KEY, beta.identity / KEY):
@@ -95,8 +98,8 @@ def test_keys_are_for_their_owner_alone(alpha: Installation, tmp_path: Path) -> 
     assert beta.identity.stat().st_mode & 0o077 == 0
 
 
-def test_a_token_lets_one_machine_in_once(alpha: Installation, tmp_path: Path) -> None:
-    """And not after its time; what is stored would not let anybody in."""
+def test_join_token_is_single_use_and_expires(alpha: Installation, tmp_path: Path) -> None:
+    """The stored form of a token cannot be used to join."""
     text = primary.make_token(alpha, NOW_US)
     late = application(Installation(tmp_path / "late"), "late", text)
     with pytest.raises(Refused, match="too old"):
@@ -110,18 +113,16 @@ def test_a_token_lets_one_machine_in_once(alpha: Installation, tmp_path: Path) -
     assert application(Installation(tmp_path / "d"), "d", unused).secret not in files
 
 
-def test_a_refused_machine_may_try_again_with_its_token(
-    alpha: Installation, tmp_path: Path
-) -> None:
-    """A name that is taken costs nothing but a word."""
+def test_rejected_node_can_retry_with_the_same_token(alpha: Installation, tmp_path: Path) -> None:
+    """A name conflict does not consume the token."""
     text = primary.make_token(alpha, NOW_US)
     with pytest.raises(Conflict, match="a node alpha already"):
         primary.admit(alpha, application(Installation(tmp_path / "b"), "alpha", text), NOW_US)
     primary.admit(alpha, application(Installation(tmp_path / "b"), "beta", text), NOW_US)
 
 
-def test_only_the_keeper_decides(alpha: Installation, tmp_path: Path) -> None:
-    """Another node says who the keeper is."""
+def test_only_the_primary_node_changes_membership(alpha: Installation, tmp_path: Path) -> None:
+    """Another node's error names the primary node."""
     beta = add_node(alpha, tmp_path / "beta", "beta")
     for work in (
         lambda: primary.make_token(beta, NOW_US),
@@ -131,16 +132,17 @@ def test_only_the_keeper_decides(alpha: Installation, tmp_path: Path) -> None:
             work()
 
 
-def test_a_cloud_of_one_machine_has_no_nodes_to_list(tmp_path: Path) -> None:
-    """And says how to open it."""
+def test_single_machine_cloud_has_no_membership_list(tmp_path: Path) -> None:
+    """The error explains how to enable clustering."""
     with pytest.raises(Refused, match="--cluster-listen"):
         primary.roster_of(Installation(tmp_path))
 
 
-def test_a_node_that_holds_data_is_removed_only_as_lost(
-    alpha: Installation, tmp_path: Path
-) -> None:
-    """Otherwise its devices are emptied first. It may come back until they have left the ring."""
+def test_node_with_data_can_only_be_removed_as_lost(alpha: Installation, tmp_path: Path) -> None:
+    """Otherwise its devices must be drained first.
+
+    A lost node may return until its devices have left the ring.
+    """
     from ring.build import build_all
 
     add_node(alpha, tmp_path / "beta", "beta")
@@ -151,7 +153,7 @@ def test_a_node_that_holds_data_is_removed_only_as_lost(
         primary.remove(alpha, "beta", lost=False)
     assert primary.remove(alpha, "beta", lost=True) == [3, 4]
     assert Trust(alpha.identity).admits("beta")
-    assert {one.node for one in store.draft().devices} == {"alpha"}
+    assert {device.node for device in store.draft().devices} == {"alpha"}
     for change in build_all(store.draft(), store.current()):
         store.write(change.epoch)
     primary.remove(alpha, "beta", lost=True)
@@ -160,8 +162,8 @@ def test_a_node_that_holds_data_is_removed_only_as_lost(
     assert not store.draft().lost
 
 
-def test_a_lost_node_that_comes_back_is_wanted_again(alpha: Installation, tmp_path: Path) -> None:
-    """With the same devices; nobody else's are touched, and a second time there is nothing to do."""
+def test_returning_lost_node_is_restored_to_the_ring(alpha: Installation, tmp_path: Path) -> None:
+    """It gets the same devices, other devices are unchanged, and repeating is a no-op."""
     add_node(alpha, tmp_path / "beta", "beta")
     store = RingStore(alpha.ring)
     apply(store)
@@ -170,16 +172,18 @@ def test_a_lost_node_that_comes_back_is_wanted_again(alpha: Installation, tmp_pa
     assert welcome(store, {"gamma"})
     assert len(store.draft().devices) == 3
     with store.locked():
-        assert not welcome(store, {"beta"})  # somebody changes the ring: another time
+        # The ring is locked, so this must be retried later.
+        assert not welcome(store, {"beta"})
     for _ in range(2):
         assert welcome(store, {"beta"})
         assert store.draft() == before
 
 
-def test_nodes_are_not_lost_without_a_word_where_no_majority_is_left(
-    alpha: Installation, tmp_path: Path
-) -> None:
-    """The first may go; with the second the operator is told what is at stake, and nothing has changed."""
+def test_losing_a_majority_requires_accept_loss(alpha: Installation, tmp_path: Path) -> None:
+    """Removing the first node succeeds.
+
+    For the second, the operator gets a warning and nothing changes.
+    """
     for number, name in enumerate(("beta", "gamma")):
         add_node(alpha, tmp_path / name, name, f"127.0.0.1:{7200 + 100 * number}")
     store = RingStore(alpha.ring)
@@ -194,13 +198,14 @@ def test_nodes_are_not_lost_without_a_word_where_no_majority_is_left(
     assert epoch is not None
     assert (epoch.number, epoch.lost) == (numbers[-1] + 1, {3, 4, 5, 6})
     members = [epoch.index_sets(partition)[0] for partition in range(epoch.part_count)]
-    assert {one.node for row in members for one in row} == {"alpha"}
+    assert {device.node for row in members for device in row} == {"alpha"}
 
 
-def test_a_node_that_is_about_to_get_data_is_not_removed(
-    alpha: Installation, tmp_path: Path
-) -> None:
-    """The change would wait for it for ever. Once it is lost, the change goes on without it."""
+def test_node_about_to_receive_data_cannot_be_removed(alpha: Installation, tmp_path: Path) -> None:
+    """The ring change would wait for it forever.
+
+    Once the node is marked lost, the change continues without it.
+    """
     add_node(alpha, tmp_path / "beta", "beta")
     store = RingStore(alpha.ring)
     store.write_goal(Goal(store.draft(), 1, 1, 1, 1))
@@ -210,7 +215,7 @@ def test_a_node_that_is_about_to_get_data_is_not_removed(
     primary.remove(alpha, "beta", lost=True)
     goal = store.goal()
     assert goal is not None
-    assert {one.node for one in goal.draft.devices} == {"alpha"}
+    assert {device.node for device in goal.draft.devices} == {"alpha"}
 
 
 def apply(store: RingStore) -> None:
@@ -220,10 +225,13 @@ def apply(store: RingStore) -> None:
         store.write(change.epoch)
 
 
-def test_a_keeper_with_an_old_list_lets_nobody_in_or_out(
+def test_primary_with_stale_membership_list_rejects_changes(
     alpha: Installation, tmp_path: Path
 ) -> None:
-    """Its own would shut out whom it does not know; the newer one, told by any node, counts for its signature."""
+    """A list derived from the stale one would exclude newer members.
+
+    A newer list from any node is accepted because of its signature.
+    """
     old = (alpha.identity / ROSTER).read_bytes()
     beta = add_node(alpha, tmp_path / "beta", "beta")
     store = RingStore(alpha.ring)
@@ -239,18 +247,19 @@ def test_a_keeper_with_an_old_list_lets_nobody_in_or_out(
     add_node(alpha, tmp_path / "gamma2", "gamma", "h:9")
 
 
-def test_a_node_whose_devices_hold_nothing_goes_at_once(
-    alpha: Installation, tmp_path: Path
-) -> None:
-    """They were only staged; its name is not given again."""
+def test_node_without_data_is_removed_immediately(alpha: Installation, tmp_path: Path) -> None:
+    """Its devices were only staged. Its name cannot be reused."""
     add_node(alpha, tmp_path / "beta", "beta")
     assert primary.remove(alpha, "beta", lost=False) == [3, 4]
     with pytest.raises(Conflict, match="was removed"):
         add_node(alpha, tmp_path / "beta2", "beta")
 
 
-def test_a_node_may_be_reached_elsewhere(alpha: Installation, tmp_path: Path) -> None:
-    """A new list and a new ring, in which nothing moves; what was staged goes along, and asking again changes nothing."""
+def test_node_address_can_be_changed(alpha: Installation, tmp_path: Path) -> None:
+    """This creates a new membership list and a ring that moves no data.
+
+    Staged changes are updated too, and the call is idempotent.
+    """
     from ring.build import build_all
 
     add_node(alpha, tmp_path / "beta", "beta")
@@ -259,27 +268,27 @@ def test_a_node_may_be_reached_elsewhere(alpha: Installation, tmp_path: Path) ->
         store.write(change.epoch)
     before = store.current()
     assert before is not None
-    told = primary.readdress(alpha, "beta", "tls:[::1]:9000")
-    assert primary.readdress(alpha, "beta", "tls:[::1]:9000") == told
-    after = decode_epoch(told.ring, "told")
+    result = primary.readdress(alpha, "beta", "tls:[::1]:9000")
+    assert primary.readdress(alpha, "beta", "tls:[::1]:9000") == result
+    after = decode_epoch(result.ring, "told")
     assert after.number == before.number + 1
     assert (after.tables, after.since.tolist()) == (before.tables, before.since.tolist())
-    served = {one.name: one.address for one in after.devices if one.node == "beta"}
+    served = {device.name: device.address for device in after.devices if device.node == "beta"}
     assert served == {"beta-d0": "tls:[::1]:7201", "beta-d1": "tls:[::1]:7202"}
     assert store.draft().devices == after.devices
-    assert decode_signed(told.roster).roster.member("beta") == Member(
+    assert decode_signed(result.roster).roster.member("beta") == Member(
         "beta", "tls:[::1]:9000", 2, 1
     )
-    for taken, by in (("127.0.0.1:7100", "another node"), ("[::1]:7202", "a device")):
+    for used_address, by in (("127.0.0.1:7100", "another node"), ("[::1]:7202", "a device")):
         with pytest.raises(Conflict, match=by):
-            primary.readdress(alpha, "beta", f"tls:{taken}")
+            primary.readdress(alpha, "beta", f"tls:{used_address}")
     store.write_goal(Goal(store.draft(), 0, after.number, 0, 0))
     with pytest.raises(Conflict, match="being changed"):
         primary.readdress(alpha, "beta", "tls:127.0.0.1:7300")
 
 
-def test_messages_are_as_documented() -> None:
-    """Numbers and fields in docs/reference/formats/node.md are those of the code."""
+def test_messages_match_the_documentation() -> None:
+    """The numbers and fields in docs/reference/formats/node.md must match the code."""
     text = (Path(__file__).parents[3] / "docs" / "reference" / "formats" / "node.md").read_text()
     rows = re.findall(r"^\| ([A-Z]+) \| (\d+) \|.*\| (.*) \| (.*) \|$", text, re.MULTILINE)
     assert {name: int(number) for name, number, _, _ in rows} == {
@@ -297,15 +306,15 @@ def test_messages_are_as_documented() -> None:
             "LIST",
         )
     }
-    answers = {name: (body, answer) for name, _, body, answer in rows}
+    answers = {name: (body, reply) for name, _, body, reply in rows}
     counts = [text.count(",") + 1 for text in (*answers["JOIN"], answers["STANDING"][1])]
     kinds = (wire.JoinRequest, wire.JoinResponse, wire.NodeStatus)
     assert counts[:2] == [len(kind.__struct_fields__) for kind in kinds[:2]]
     assert ", ".join(wire.NodeStatus.__struct_fields__) in answers["STANDING"][1]
 
 
-def test_devices_that_have_left_the_ring_are_forgotten(alpha: Installation) -> None:
-    """So that their numbers and directories may be used again."""
+def test_markers_of_devices_that_left_the_ring_are_deleted(alpha: Installation) -> None:
+    """This allows their numbers and directories to be reused."""
     alpha.known.mkdir()
     for number in (0, 7, 12):
         (alpha.known / f"device-{number}").write_text("{}")
@@ -316,8 +325,8 @@ def test_devices_that_have_left_the_ring_are_forgotten(alpha: Installation) -> N
     assert sorted(path.name for path in alpha.known.iterdir()) == ["device-0", "device-0.opened"]
 
 
-def test_a_goal_that_is_set_while_the_last_one_is_reached_stays(alpha: Installation) -> None:
-    """Whoever sets one keeps others out until it is written."""
+def test_goal_set_while_the_previous_one_completes_is_kept(alpha: Installation) -> None:
+    """The process that sets a goal holds the ring lock until the goal is written."""
     store = RingStore(alpha.ring)
     files = RingFiles(RealEnv(), store)
     store.write_goal(Goal(store.draft(), 0, 1, 1, 1))
@@ -328,10 +337,10 @@ def test_a_goal_that_is_set_while_the_last_one_is_reached_stays(alpha: Installat
     assert store.goal() is None
 
 
-def test_a_list_that_the_keeper_has_not_signed_is_refused(
+def test_membership_list_not_signed_by_the_primary_is_rejected(
     alpha: Installation, tmp_path: Path
 ) -> None:
-    """Neither one that was changed, nor one of another cloud's keeper."""
+    """This covers a modified list and one signed by another cloud's primary node."""
     pem = primary.authority_pem(alpha.identity)
     data = (alpha.identity / ROSTER).read_bytes()
     assert certificate_authority.verify(pem, data).roster == primary.roster_of(alpha)
@@ -344,17 +353,20 @@ def test_a_list_that_the_keeper_has_not_signed_is_refused(
         certificate_authority.verify(pem, (other.identity / ROSTER).read_bytes())
 
 
-def test_what_is_no_key_gets_no_certificate(alpha: Installation) -> None:
-    """The application comes from outside."""
+def test_invalid_public_key_gets_no_certificate(alpha: Installation) -> None:
+    """The join request is untrusted input."""
     for pem in (b"", b"junk", primary.authority_pem(alpha.identity)):
         with pytest.raises(Refused, match="key"):
             certificate_authority.issue(alpha.identity, "x", pem)
 
 
-def test_devices_have_ring_and_list_with_them_for_a_data_directory_that_is_put_back(
+def test_restored_data_directory_recovers_ring_and_members_from_devices(
     alpha: Installation, tmp_path: Path
 ) -> None:
-    """Its old copy knows the first ring and nobody else; before the daemons start it has the newest of both."""
+    """The old copy has only the first ring and no other members.
+
+    The newest of both are restored before the daemons start.
+    """
     store = RingStore(alpha.ring)
     epoch = store.current()
     assert epoch is not None
@@ -373,13 +385,13 @@ def test_devices_have_ring_and_list_with_them_for_a_data_directory_that_is_put_b
     device_cluster_record.give(alpha, old)
     (alpha.data / newest.devices[0].path / "ring").write_bytes(encode_epoch(newest))
     (alpha.data / newest.devices[1].path / "ring").write_bytes(b"damaged")
-    wanted = store.draft()
+    expected_draft = store.draft()
     shutil.rmtree(alpha.ring)
     shutil.copytree(tmp_path / "ring", alpha.ring)
     (alpha.identity / ROSTER).write_bytes(old)
     device_cluster_record.take_newer(alpha)
     assert store.numbers()[-1] == newest.number
-    assert store.draft() == wanted
+    assert store.draft() == expected_draft
     assert Trust(alpha.identity).admits("beta")
     shutil.rmtree(alpha.identity)
     with pytest.raises(Refused, match="cluster with beta: put back a later copy"):

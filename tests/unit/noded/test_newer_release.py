@@ -1,4 +1,4 @@
-"""A node of a newer release says more than this one understands: it is understood all the same, and handed on whole."""
+"""Tests that data from a newer release is readable and is forwarded unchanged."""
 
 from __future__ import annotations
 
@@ -36,21 +36,21 @@ OF_ONE_MACHINE = {"Served"}
 
 
 def with_more(document: Any) -> Any:
-    """Every object of a JSON document has a field more."""
+    """Return a JSON document with an extra field in every object."""
     if isinstance(document, dict):
         return {key: with_more(value) for key, value in document.items()} | {"later": [1]}
-    return [with_more(one) for one in document] if isinstance(document, list) else document
+    return [with_more(item) for item in document] if isinstance(document, list) else document
 
 
 def newer_ring(epoch: Epoch) -> bytes:
-    """The file of a ring whose devices, policies and description have more fields, and with a part of a new kind."""
+    """Return a ring file with extra fields and a section of an unknown type."""
     data = encode_epoch(epoch)
     count = int.from_bytes(data[12:14], "little")
     size = int.from_bytes(data[32:40], "little")
     start = 48 + 16 * count
     described = json.loads(data[start : start + size])
-    for one in (*described["devices"], *described["policies"], described):
-        one["later"] = {"x": 1}
+    for entry in (*described["devices"], *described["policies"], described):
+        entry["later"] = {"x": 1}
     text = json.dumps(described, separators=(",", ":")).encode()
     old_front, front = -(-(start + size) // 64) * 64, -(-(start + 16 + len(text)) // 64) * 64
     entries = b""
@@ -60,15 +60,18 @@ def newer_ring(epoch: Epoch) -> bytes:
     parts = data[old_front:-16]
     entries += b"\x01\x00\x09\x00" + (5).to_bytes(4, "little")
     entries += (front + len(parts)).to_bytes(8, "little")
-    whole = front + len(parts) + 64 + 16
+    total_bytes = front + len(parts) + 64 + 16
     head = data[:12] + (count + 1).to_bytes(2, "little") + data[14:32]
-    head += len(text).to_bytes(8, "little") + whole.to_bytes(8, "little")
+    head += len(text).to_bytes(8, "little") + total_bytes.to_bytes(8, "little")
     body = (head + entries + text).ljust(front, b"\0") + parts + b"later".ljust(64, b"\0")
     return body + xxhash.xxh3_128_digest(body)
 
 
-def test_a_newer_ring_is_used_and_handed_on_as_it_is(tmp_path: Path) -> None:
-    """Whoever gets it from here has all of it, and nobody takes it for another epoch of the same number."""
+def test_newer_ring_is_usable_and_forwarded_unchanged(tmp_path: Path) -> None:
+    """Recipients get the complete file.
+
+    It therefore does not conflict with the same epoch from another node.
+    """
     data = newer_ring(EPOCH)
     epoch = decode_epoch(data, "ring")
     assert (epoch.devices, epoch.policies) == (EPOCH.devices, EPOCH.policies)
@@ -80,8 +83,8 @@ def test_a_newer_ring_is_used_and_handed_on_as_it_is(tmp_path: Path) -> None:
     store.write(decode_epoch(data, "from another node"))
 
 
-def test_a_newer_list_of_nodes_keeps_its_signature(tmp_path: Path) -> None:
-    """The keeper has signed also what is not understood here; what was added by somebody else has no signature."""
+def test_newer_membership_list_keeps_its_signature(tmp_path: Path) -> None:
+    """The signature covers unknown fields too, so fields added by others are rejected."""
     alpha = make_keeper(tmp_path / "alpha")
     pem = primary.authority_pem(alpha.identity)
     document = json.loads((alpha.identity / ROSTER).read_bytes())
@@ -106,28 +109,33 @@ FILES: list[tuple[bytes, Callable[[bytes], Any]]] = [
 
 
 @pytest.mark.parametrize(("data", "read"), FILES)
-def test_more_fields_change_nothing(data: bytes, read: Callable[[bytes], Any]) -> None:
-    """In files that go from node to node."""
+def test_unknown_fields_in_shared_files_are_ignored(
+    data: bytes, read: Callable[[bytes], Any]
+) -> None:
+    """These files are exchanged between nodes."""
     assert read(json.dumps(with_more(json.loads(data))).encode()) == read(data)
 
 
-def test_more_fields_of_a_backup_and_of_messages_change_nothing() -> None:
-    """Messages are arrays, which grow at their end."""
+def test_unknown_fields_in_backups_and_messages_are_ignored() -> None:
+    """Messages are arrays, and new fields are appended at the end."""
     data = json.loads(manifest.encode(MANIFEST)) | {"later": 1}
     assert manifest.decode(json.dumps(data).encode(), None) == MANIFEST
     throttle = Throttle(4, paused=True)
     longer = json.dumps([*json.loads(encode_throttle(throttle)), "later"]).encode()
     assert decode_throttle(longer, "throttle") == throttle
     standing = wire.NodeStatus("n", 1, 2, throttle)
-    told = msgspec.msgpack.decode(wire.encode(standing))
-    told[3].append("later")
-    assert wire.decode(msgspec.msgpack.encode([*told, "later"]), wire.NodeStatus) == standing
+    fields = msgspec.msgpack.decode(wire.encode(standing))
+    fields[3].append("later")
+    assert wire.decode(msgspec.msgpack.encode([*fields, "later"]), wire.NodeStatus) == standing
 
 
-def test_only_what_an_operator_writes_himself_is_read_strictly() -> None:
-    """There a typo is an error. Whatever is said between nodes must grow one day, while some are older."""
+def test_only_operator_written_files_are_parsed_strictly() -> None:
+    """A typo in those files must be an error.
+
+    Data exchanged between nodes must be extensible while some nodes are older.
+    """
     strict = re.compile(r"^class (\w+)\([^)]*forbid_unknown_fields=True", re.MULTILINE)
-    found = {name for one in modules() for name in strict.findall(one.text)}
-    assert found <= SETTINGS | OF_ONE_MACHINE
+    strict_classes = {name for module in modules() for name in strict.findall(module.text)}
+    assert strict_classes <= SETTINGS | OF_ONE_MACHINE
     with pytest.raises(msgspec.ValidationError, match="regoin"):
         msgspec.json.decode(b'{"regoin": "x"}', type=Config)

@@ -1,4 +1,4 @@
-"""What a node's processes tell of themselves."""
+"""Tests for scraping the metrics of a node's processes."""
 
 from __future__ import annotations
 
@@ -16,22 +16,22 @@ def state(name: str, port: int) -> DaemonState:
 
 
 async def exposition(port: int) -> str:
-    """One process answers, the other does not."""
+    """Return a metrics page, or raise Unavailable for port 1."""
     if port == 1:
         raise Unavailable("NoAnswer", "nobody is there")
     metrics = Metrics(lambda: {"devices": 4.0})
     metrics.request("s3", "GET", 200, 0.02)
-    answer = await metrics.handle(Request("GET", "/metrics", "", {}))
-    assert isinstance(answer.body, bytes)
-    return answer.body.decode()
+    response = await metrics.handle(Request("GET", "/metrics", "", {}))
+    assert isinstance(response.body, bytes)
+    return response.body.decode()
 
 
-def test_each_value_names_its_node_and_process() -> None:
+def test_each_sample_is_labelled_with_node_and_process() -> None:
     states = [state("apid", 2), state("proxy-0", 1), state("supervisor", 0)]
-    found = asyncio.run(scraped(states, "one", exposition))
-    told = {(row.labels["__name__"], row.labels["process"]): row.value for row in found}
-    assert told["ringstack_devices", "apid"] == 4
-    assert told["ringstack_request_seconds_count", "apid"] == 1
-    assert [told["up", name] for name in ("apid", "proxy-0", "supervisor")] == [1, 0, 1]
-    assert told["ringstack_process_restarts_total", "proxy-0"] == 2
-    assert {row.labels["node"] for row in found} == {"one"}
+    samples = asyncio.run(scraped(states, "one", exposition))
+    values = {(row.labels["__name__"], row.labels["process"]): row.value for row in samples}
+    assert values["ringstack_devices", "apid"] == 4
+    assert values["ringstack_request_seconds_count", "apid"] == 1
+    assert [values["up", name] for name in ("apid", "proxy-0", "supervisor")] == [1, 0, 1]
+    assert values["ringstack_process_restarts_total", "proxy-0"] == 2
+    assert {row.labels["node"] for row in samples} == {"one"}

@@ -1,4 +1,4 @@
-"""Tokens as text and as what is kept of them."""
+"""Tests for the text format and storage of join tokens."""
 
 from __future__ import annotations
 
@@ -13,23 +13,23 @@ from noded import join_token
 
 
 @given(st.binary(min_size=32, max_size=32), st.binary(min_size=24, max_size=24))
-def test_a_token_is_read_back(fingerprint: bytes, secret: bytes) -> None:
-    """Also with the blanks that copying adds."""
+def test_token_round_trips(fingerprint: bytes, secret: bytes) -> None:
+    """Surrounding whitespace from copying and pasting is ignored."""
     text = join_token.encode_token(fingerprint, secret)
     assert join_token.decode_token(f" {text}\n") == (fingerprint, secret)
 
 
 @given(st.text(max_size=100))
-def test_other_text_is_refused(text: str) -> None:
-    """With one kind of error."""
+def test_invalid_token_text_is_rejected(text: str) -> None:
+    """Every invalid input raises Refused."""
     with pytest.raises(Refused):
         join_token.decode_token(text)
     with pytest.raises(Refused):
         join_token.decode_token(join_token.PREFIX + text)
 
 
-def test_old_tokens_are_forgotten_and_very_many_refused(tmp_path: Path) -> None:
-    """The file cannot grow without end."""
+def test_expired_tokens_are_purged_and_used_tokens_rejected(tmp_path: Path) -> None:
+    """The token file must not grow without bound."""
     for number in range(3):
         join_token.keep(tmp_path, bytes([number]), until_us=number, now_us=0)
     join_token.keep(tmp_path, b"new", until_us=100, now_us=50)
@@ -43,8 +43,8 @@ def test_old_tokens_are_forgotten_and_very_many_refused(tmp_path: Path) -> None:
         join_token.check(tmp_path, b"new", 99)
 
 
-def test_a_damaged_file_lets_nobody_in(tmp_path: Path) -> None:
-    """And does not stop new tokens."""
+def test_damaged_token_file_admits_no_node(tmp_path: Path) -> None:
+    """New tokens can still be created."""
     (tmp_path / join_token.FILE).write_bytes(b"{")
     with pytest.raises(Refused):
         join_token.check(tmp_path, b"x", 1)

@@ -1,4 +1,4 @@
-"""One storage node in virtual time, and short ways to call it."""
+"""A simulated storage node in virtual time, with helpers to call it."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ DRAFT = rings.draft(rings.devices(1, 4, 1), part_power=2, seed=9)
 
 
 def epoch_since_zero() -> Epoch:
-    """A ring whose ranges have config 0, like the ballots here."""
+    """Return a ring whose ranges have config 0, matching the ballots used here."""
     built = build(DRAFT, None).epoch
     return Epoch(
         1,
@@ -58,7 +58,7 @@ def body_parts(version: int, *, meta_bytes: int = 20, inline_bytes: int = 10) ->
 
 
 class Node:
-    """A server with one device; `restart` keeps the platter and, if asked, the index."""
+    """A server with one device. `restart` keeps the disk and, without power loss, the index."""
 
     def __init__(self, world: World, index: Index | None = None) -> None:
         self.world = world
@@ -128,7 +128,7 @@ class Node:
         return await self.call(wire.GET_BLOB, wire.GetBlob(blob, 0, start, length))
 
     def flip(self, needle: bytes) -> None:
-        """Flip one bit where `needle` is on the platter."""
+        """Flip one bit of `needle` on the simulated disk."""
         for data in self.platter.files.values():
             at = data.find(needle)
             if at >= 0:

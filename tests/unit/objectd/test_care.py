@@ -1,4 +1,4 @@
-"""A device that failed is opened again once it is usable; a bad place on a disk is not a bad disk."""
+"""Tests for reopening failed devices, and for bad sectors versus failed disks."""
 
 from __future__ import annotations
 
@@ -36,8 +36,8 @@ def _quiet() -> Iterator[None]:
     logging.getLogger("ringstack.objectd").setLevel(logging.NOTSET)
 
 
-def test_a_failed_device_reads_on_and_is_opened_anew_once_it_takes_writes() -> None:
-    """What it had acknowledged is there; while it cannot be used it is only probed."""
+def test_failed_device_serves_reads_and_reopens_once_writable() -> None:
+    """Acknowledged data survives, and an unusable device is only probed."""
 
     async def main(world: World) -> None:
         node = await Node(world).start()
@@ -66,7 +66,8 @@ def test_a_failed_device_reads_on_and_is_opened_anew_once_it_takes_writes() -> N
         await asyncio.sleep(70)
         assert opened == []
         assert released == [True]
-        assert (await node.read(b"n")).status == wire.FAILED  # until it is opened
+        # Reads fail until the device is reopened.
+        assert (await node.read(b"n")).status == wire.FAILED
         await node.restart()
         assert (await node.read(b"n")).status == wire.OK
         assert (await node.accept(b"m", ballot(6), body_parts(2))).status == wire.OK
@@ -75,8 +76,8 @@ def test_a_failed_device_reads_on_and_is_opened_anew_once_it_takes_writes() -> N
 
 
 @pytest.mark.parametrize("has_failed", [True, False])
-def test_a_device_that_the_ring_has_no_more_is_closed(*, has_failed: bool) -> None:
-    """Nobody waits until its disk takes writes again."""
+def test_device_removed_from_the_ring_is_closed(*, has_failed: bool) -> None:
+    """It is closed without waiting for its disk to become writable."""
 
     async def main(world: World) -> None:
         node = await Node(world).start()
@@ -102,8 +103,8 @@ def test_a_device_that_the_ring_has_no_more_is_closed(*, has_failed: bool) -> No
     run(main)
 
 
-def test_a_disk_that_has_gone_is_not_a_full_one() -> None:
-    """Everybody would hurry to make room for as long as it is away."""
+def test_missing_disk_is_not_reported_as_low_on_space() -> None:
+    """Otherwise the cluster would rush to free space for as long as the disk is gone."""
 
     async def main(world: World) -> None:
         node = await Node(world).start()
@@ -117,8 +118,8 @@ def test_a_disk_that_has_gone_is_not_a_full_one() -> None:
     run(main)
 
 
-def test_a_device_is_not_opened_anew_while_its_disk_is_still_writing() -> None:
-    """What comes to the disk late would lie over what the next one to open it has written there."""
+def test_device_is_not_reopened_while_a_write_is_in_flight() -> None:
+    """A late write would overwrite data written after the reopening."""
 
     async def main(world: World) -> None:
         node = await Node(world).start()
@@ -142,8 +143,8 @@ def test_a_device_is_not_opened_anew_while_its_disk_is_still_writing() -> None:
     run(main)
 
 
-def test_what_is_acknowledged_after_a_failed_write_survives_a_power_loss() -> None:
-    """The kernel has pages in memory that never reached the disk, and calls them written: nothing is built on them."""
+def test_writes_acknowledged_after_a_failed_write_survive_power_loss() -> None:
+    """The kernel marks pages of a failed write as clean, so recovery must not trust them."""
 
     async def main(world: World) -> None:
         node = await Node(world).start()
@@ -164,8 +165,8 @@ def test_what_is_acknowledged_after_a_failed_write_survives_a_power_loss() -> No
     run(main)
 
 
-def test_a_bad_sector_is_damage_and_many_are_a_failure() -> None:
-    """A place that cannot be read is missed and repaired; a disk that reads nothing takes no more writes."""
+def test_one_bad_sector_is_damage_and_many_are_a_failure() -> None:
+    """An unreadable sector is repaired, but an unreadable disk accepts no more writes."""
 
     async def main(world: World) -> None:
         node = await Node(world).start()
@@ -181,8 +182,8 @@ def test_a_bad_sector_is_damage_and_many_are_a_failure() -> None:
     run(main)
 
 
-def test_an_index_that_cannot_be_read_ends_the_upkeep_of_its_own_device_only() -> None:
-    """It is made again, and those of the other devices of the process are committed as before."""
+def test_unreadable_index_affects_only_its_own_device() -> None:
+    """That index is rebuilt, and the other devices' indexes are still committed."""
 
     class Rotten(MemoryIndex):
         def scan(self, *args: Any, **others: Any) -> Iterator[tuple[bytes, bytes]]:
@@ -211,8 +212,8 @@ def test_an_index_that_cannot_be_read_ends_the_upkeep_of_its_own_device_only() -
     run(main)
 
 
-def test_one_index_keeps_no_other_from_being_committed() -> None:
-    """Whatever is wrong with it."""
+def test_index_error_does_not_block_other_commits() -> None:
+    """This must hold for unexpected exceptions too."""
 
     class Odd(MemoryIndex):
         odd = False
@@ -237,8 +238,8 @@ def test_one_index_keeps_no_other_from_being_committed() -> None:
     run(main)
 
 
-def test_one_device_keeps_no_other_from_its_upkeep() -> None:
-    """Whatever is wrong with it."""
+def test_device_error_does_not_block_maintenance_of_others() -> None:
+    """This must hold for unexpected exceptions too."""
 
     class Odd(SimDisk):
         def set_aside(self) -> int:
@@ -257,13 +258,13 @@ def test_one_device_keeps_no_other_from_its_upkeep() -> None:
         good.write_ceiling(1, lambda _: None)
         await asyncio.sleep(2 * compact.CHECK_S)
         assert not task.done()
-        assert good.unhinted == {1}  # it was looked at
+        assert good.unhinted == {1}  # The segment was considered for a hint.
 
     run(main)
 
 
-def test_a_probe_writes_only_to_the_right_device(tmp_path) -> None:
-    """An empty mount point, another disk and a read-only directory are not usable."""
+def test_probe_writes_only_to_the_expected_device(tmp_path) -> None:
+    """An empty mount point or another device's disk is not usable."""
     with pytest.raises(OSError, match=r"device\.json"):
         probe(tmp_path, IDENTITY)
     write_durably(tmp_path / MARKER, msgspec.json.encode(IDENTITY))
@@ -273,8 +274,8 @@ def test_a_probe_writes_only_to_the_right_device(tmp_path) -> None:
         probe(tmp_path, other)
 
 
-def test_a_device_whose_directory_has_gone_takes_no_more_writes() -> None:
-    """Its process has the files open, but nobody would find there later what it acknowledged."""
+def test_device_with_missing_directory_accepts_no_more_writes() -> None:
+    """The files are still open, but acknowledged data could not be found later."""
 
     async def main(world: World) -> None:
         node = await Node(world).start()

@@ -1,4 +1,4 @@
-"""Compaction gives space back, moves nothing that died meanwhile, and never gets in its own way."""
+"""Tests that compaction frees space and never resurrects deleted data."""
 
 from __future__ import annotations
 
@@ -34,28 +34,29 @@ BIG = b"x" * MIB
     ),
     st.one_of(st.none(), st.integers(-MIB, 400 * MIB)),
 )
-def test_the_deadest_segment_that_fits_is_chosen(sizes, room_bytes) -> None:
-    """Worth the copying, within the room there is, lowest living share first."""
+def test_choose_picks_the_deadest_segment_that_fits(sizes, room_bytes) -> None:
+    """The segment must be worth copying, fit in the free space and have the lowest live share."""
     candidates = [Candidate(n, total, live) for n, (total, live) in enumerate(sizes)]
     chosen = choose(candidates, ratio_max=0.6, room_bytes=room_bytes)
     worth = [
-        one
-        for one in candidates
-        if one.total_bytes - one.live_bytes >= compact.DEAD_BYTES_MIN
-        and one.live_bytes <= 0.6 * one.total_bytes
-        and (room_bytes is None or one.live_bytes <= max(0, room_bytes))
+        candidate
+        for candidate in candidates
+        if candidate.total_bytes - candidate.live_bytes >= compact.DEAD_BYTES_MIN
+        and candidate.live_bytes <= 0.6 * candidate.total_bytes
+        and (room_bytes is None or candidate.live_bytes <= max(0, room_bytes))
     ]
     if not worth:
         assert chosen is None
         return
-    best = next(one for one in worth if one.segment == chosen)
+    best = next(candidate for candidate in worth if candidate.segment == chosen)
     assert all(
-        best.live_bytes * one.total_bytes <= one.live_bytes * best.total_bytes for one in worth
+        best.live_bytes * candidate.total_bytes <= candidate.live_bytes * best.total_bytes
+        for candidate in worth
     )
 
 
 async def seal(node: Node) -> None:
-    """What comes next begins a new segment."""
+    """Seal the active segment by writing a record to a new one."""
     node.device.log.roll()
     frame = await node.accept(b"seal", ballot(node.device.log.active), body_parts(1))
     assert frame.status == wire.OK
@@ -66,8 +67,8 @@ async def drop(node: Node, *blobs: bytes) -> None:
     assert frame.status == wire.OK
 
 
-def test_a_mostly_dead_segment_is_copied_out_and_removed() -> None:
-    """What lives is readable at its new place, before and after a restart; the file is gone."""
+def test_mostly_dead_segment_is_copied_out_and_removed() -> None:
+    """Live data stays readable at its new position, before and after a restart."""
 
     async def work(node: Node) -> None:
         parts = body_parts(1, meta_bytes=5000)
@@ -90,8 +91,8 @@ def test_a_mostly_dead_segment_is_copied_out_and_removed() -> None:
     on_node(work)
 
 
-def test_state_outlives_the_segment_it_was_written_in() -> None:
-    """The promise ceiling and fences are kept, the newest of each."""
+def test_state_records_survive_compaction() -> None:
+    """The newest promise ceiling and fences are preserved."""
 
     async def work(node: Node) -> None:
         now = node.world.env().wall_us()
@@ -110,8 +111,8 @@ def test_state_outlives_the_segment_it_was_written_in() -> None:
     on_node(work)
 
 
-def test_a_blob_dropped_while_it_is_copied_stays_dropped() -> None:
-    """Whatever step of the copying the drop meets, also when the index is built again."""
+def test_blob_dropped_during_copy_stays_dropped() -> None:
+    """This holds at every step of the copy, and after an index rebuild."""
     for delay in range(12):
 
         async def work(node: Node, delay: int = delay) -> None:
@@ -132,8 +133,8 @@ def test_a_blob_dropped_while_it_is_copied_stays_dropped() -> None:
         on_node(work)
 
 
-def test_a_dropped_blob_does_not_come_back_when_its_drop_is_compacted() -> None:
-    """An older segment still has its bytes; a blob put again after the drop stays."""
+def test_dropped_blob_stays_dropped_when_drop_record_is_compacted() -> None:
+    """An older segment still has its bytes. A blob stored again after the drop survives."""
 
     async def work(node: Node) -> None:
         await node.put_blob(b"o" * 16, b"old")
@@ -154,8 +155,8 @@ def test_a_dropped_blob_does_not_come_back_when_its_drop_is_compacted() -> None:
     on_node(work)
 
 
-def test_what_is_forgotten_beside_compaction_stays_forgotten() -> None:
-    """A partition leaves while one of its segments is copied out, at any moment of that."""
+def test_partition_purged_during_compaction_stays_purged() -> None:
+    """A partition moves away at various points while one of its segments is copied."""
 
     async def main(world: World) -> None:
         for delay_ms in range(6):
@@ -181,8 +182,8 @@ def test_what_is_forgotten_beside_compaction_stays_forgotten() -> None:
     run(main)
 
 
-def test_a_blob_that_does_not_verify_keeps_its_segment_until_it_is_replaced() -> None:
-    """It is not copied as if it were good, and counts as missing; other segments are compacted meanwhile."""
+def test_corrupt_blob_keeps_its_segment_until_replaced() -> None:
+    """The blob is not copied and counts as missing. Other segments are still compacted."""
     logging.getLogger("ringstack.objectd").setLevel(logging.CRITICAL)
 
     async def work(node: Node) -> None:
@@ -203,8 +204,8 @@ def test_a_blob_that_does_not_verify_keeps_its_segment_until_it_is_replaced() ->
         assert not node.device.has_good(b"b" * 16, 0)
         [lost] = node.device.damage.told(9).pieces
         assert (lost.blob, lost.total) == (b"b" * 16, 11)
-        [kept] = node.disk.list_directory("quarantine")
-        assert b"b" * 16 in (node.disk.read_file(f"quarantine/{kept}") or b"")
+        [quarantined] = node.disk.list_directory("quarantine")
+        assert b"b" * 16 in (node.disk.read_file(f"quarantine/{quarantined}") or b"")
         await node.put_blob(b"b" * 16, b"will be good")
         assert await compact.compact_once(node.device, ratio_max=0.8) == 1
         assert node.device.log.segments == [3]
@@ -215,8 +216,8 @@ def test_a_blob_that_does_not_verify_keeps_its_segment_until_it_is_replaced() ->
     logging.getLogger("ringstack.objectd").setLevel(logging.NOTSET)
 
 
-def test_a_sector_that_cannot_be_read_keeps_its_own_segment_only() -> None:
-    """All others give their space back, and it does once repair has replaced what was there."""
+def test_unreadable_sector_blocks_only_its_own_segment() -> None:
+    """That segment is compacted once repair has replaced the damaged blob."""
 
     async def work(node: Node) -> None:
         blobs = [b"%d" % number * 16 for number in range(3)]
@@ -240,8 +241,8 @@ def test_a_sector_that_cannot_be_read_keeps_its_own_segment_only() -> None:
     on_node(work)
 
 
-def test_a_copy_never_replaces_a_newer_record() -> None:
-    """A register that is written while its old record is copied keeps the new one."""
+def test_copy_never_replaces_a_newer_record() -> None:
+    """A register is written while its old record is being copied."""
 
     async def work(node: Node) -> None:
         await node.accept(b"n", ballot(5), body_parts(1))
@@ -256,8 +257,8 @@ def test_a_copy_never_replaces_a_newer_record() -> None:
     on_node(work)
 
 
-def test_readers_of_a_segment_that_goes_get_their_bytes() -> None:
-    """A blob is looked up again when compaction moved it under a read."""
+def test_reads_succeed_while_their_segment_is_removed() -> None:
+    """A read looks the blob up again if compaction has moved it."""
 
     async def work(node: Node) -> None:
         await node.put_blob(b"b" * 16, b"moved")
@@ -277,8 +278,8 @@ def test_readers_of_a_segment_that_goes_get_their_bytes() -> None:
     on_node(work)
 
 
-def test_a_nearly_full_device_gets_its_space_back() -> None:
-    """The segment being written is closed when it is mostly dead, and only what fits is copied."""
+def test_nearly_full_device_reclaims_space() -> None:
+    """A mostly dead active segment is sealed early, and only data that fits is copied."""
 
     async def work(node: Node) -> None:
         await node.put_blob(b"a" * 16, b"alive")
@@ -296,8 +297,8 @@ def test_a_nearly_full_device_gets_its_space_back() -> None:
     on_node(work)
 
 
-def test_the_notes_of_many_deletions_are_not_copied_without_an_end() -> None:
-    """On a disk that is nearly full: they are needed for as long as something older is there."""
+def test_deletion_records_are_not_copied_endlessly() -> None:
+    """The disk is nearly full, and the records are needed while an older segment exists."""
 
     async def work(node: Node) -> None:
         assert await node.put_blob(b"a" * 16, BIG) == wire.OK
@@ -316,8 +317,8 @@ def test_the_notes_of_many_deletions_are_not_copied_without_an_end() -> None:
     on_node(work)
 
 
-def test_a_segment_still_in_use_is_never_removed() -> None:
-    """Not even when the account of it is wrong: then it stays."""
+def test_segment_still_in_use_is_never_removed() -> None:
+    """The segment is kept even if its live byte counter is merely wrong."""
 
     async def work(node: Node) -> None:
         await node.put_blob(b"b" * 16, b"bytes")

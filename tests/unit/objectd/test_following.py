@@ -1,4 +1,8 @@
-"""A process with two devices hears of a new ring: each follows it before it is served by it, and neither waits for a disk that hangs."""
+"""Tests for ring changes in a process with two devices.
+
+Each device must follow the new ring before it is served, and a hung disk must not block the other
+device.
+"""
 
 from __future__ import annotations
 
@@ -32,7 +36,7 @@ assert JOINT is not None
 
 
 class HangingEnv(SimEnv):
-    """Work outside of the loop begins when the disk lets it."""
+    """An environment whose offloaded work blocks until `ready` is set."""
 
     async def offload(self, function: Callable[[], Any], *, idle: bool = False) -> Any:
         await self.ready.wait()
@@ -42,7 +46,7 @@ class HangingEnv(SimEnv):
 
 
 class Machine:
-    """One objectd that knows of the ring before the change."""
+    """One objectd process that starts with the ring from before the change."""
 
     def __init__(self, world: World) -> None:
         self.world = world
@@ -63,7 +67,7 @@ class Machine:
         return Device(env or self.world.env(), SimDisk(platter), MemoryIndex(), identity)
 
     async def accept(self, device: Device, range_id: bytes) -> None:
-        """A record that is learned as a fact, from some earlier time."""
+        """Store a chosen record that stands for data from an earlier time."""
         digest = wire.digest_of(b"")
         head = wire.Accept(
             range_id, b"n", make_ballot(0, 9, 1), wire.GONE, 0, 0, digest, 0, 0, chosen=True
@@ -74,17 +78,20 @@ class Machine:
 
 
 def range_that_moves() -> bytes:
-    """To the device that joins."""
+    """Return the ID of a range that moves to the joining device."""
     for number in range(1000):
         range_id = number.to_bytes(16, "big")
         new, *old = JOINT.index_sets(JOINT.partition(range_id))
-        if old and JOINING in {one.id for one in new}:
+        if old and JOINING in {member.id for member in new}:
             return range_id
     raise AssertionError
 
 
-def test_a_device_that_opens_while_a_ring_is_taken_up_follows_it_as_well() -> None:
-    """The process waits for the disk of another one at that moment. What it held before it joined is forgotten, once."""
+def test_device_opened_during_ring_install_follows_the_new_ring() -> None:
+    """The process is waiting for another disk at that moment.
+
+    Data from before the device joined is purged exactly once.
+    """
 
     async def work(world: World) -> None:
         machine, range_id = Machine(world), range_that_moves()
@@ -109,18 +116,21 @@ def test_a_device_that_opens_while_a_ring_is_taken_up_follows_it_as_well() -> No
     run(work)
 
 
-def test_an_empty_directory_in_the_place_of_a_disk_takes_part_in_nothing() -> None:
-    """The system disk of its machine was put back to a copy from before it was added, so nobody there knows that it held data."""
+def test_empty_directory_in_place_of_a_disk_starts_in_doubt() -> None:
+    """The system disk was restored from a copy that predates the device.
+
+    The machine therefore has no record that the device held data.
+    """
 
     async def work(world: World) -> None:
         for ring, number, has_doubt in (
-            (OLD, STAYING, False),  # a new cloud
+            (OLD, STAYING, False),  # A new cloud.
             (
                 OLD.readdressed({}),
                 STAYING,
                 False,
-            ),  # that has got another address before its first start
-            (JOINT, JOINING, False),  # it is about to learn
+            ),  # A new cloud that was readdressed before its first start.
+            (JOINT, JOINING, False),  # The device is about to receive its data.
             (JOINT, STAYING, True),
             (JOINT.settled(), JOINING, True),
         ):
@@ -134,10 +144,8 @@ def test_an_empty_directory_in_the_place_of_a_disk_takes_part_in_nothing() -> No
 
 
 @pytest.mark.parametrize("hangs_at_once", [True, False])
-def test_a_write_that_never_ends_does_not_keep_other_devices_from_the_ring(
-    *, hangs_at_once: bool
-) -> None:
-    """Its device hangs before it has followed, or just after that."""
+def test_hung_write_does_not_block_ring_change_for_other_devices(*, hangs_at_once: bool) -> None:
+    """The device hangs either before or just after it follows the ring."""
 
     async def work(world: World) -> None:
         machine = Machine(world)
@@ -155,8 +163,11 @@ def test_a_write_that_never_ends_does_not_keep_other_devices_from_the_ring(
     run(work)
 
 
-def test_a_device_whose_ring_cannot_be_kept_here_is_served_once_it_can() -> None:
-    """The system disk is full for a while. It never answers under an older ring than it has followed."""
+def test_device_is_served_once_its_ring_can_be_stored() -> None:
+    """The system disk is temporarily full.
+
+    The device must never be served under an older ring than it has followed.
+    """
 
     async def work(world: World) -> None:
         machine = Machine(world)
@@ -174,12 +185,12 @@ def test_a_device_whose_ring_cannot_be_kept_here_is_served_once_it_can() -> None
     run(work)
 
 
-def test_devices_forget_nothing_because_machines_have_new_addresses() -> None:
-    """Only what a device joined while it was away is forgotten, however many epochs moved nothing since."""
+def test_readdressing_does_not_purge_partitions() -> None:
+    """Only partitions joined while offline are purged, regardless of later no-op epochs."""
     assert JOINT is not None
     moved = JOINT.settled().readdressed({}).readdressed({})
     assert joined(moved, JOINING, OLD.number) == joined(JOINT, JOINING, OLD.number) != []
-    for known in (JOINT.number, JOINT.number + 1):
-        assert joined(moved, JOINING, known) == []
+    for followed_epoch in (JOINT.number, JOINT.number + 1):
+        assert joined(moved, JOINING, followed_epoch) == []
     back = JOINT.reverted().readdressed({})
-    assert not any(joined(back, one.id, OLD.number) for one in back.devices)
+    assert not any(joined(back, device.id, OLD.number) for device in back.devices)

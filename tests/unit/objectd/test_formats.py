@@ -1,4 +1,7 @@
-"""Bytes on disk and wire, written out: a change here is a change of a format, and of docs/formats."""
+"""Golden tests for the on-disk and wire formats.
+
+A change here is a format change, and requires an update to docs/formats.
+"""
 
 from __future__ import annotations
 
@@ -21,8 +24,8 @@ DOCS = Path(__file__).parents[3] / "docs" / "reference" / "formats"
 BALLOT = bytes.fromhex("00000001" + "0000000000000002" + "00000003")
 
 
-def test_the_header_of_a_record() -> None:
-    """Magic, kind, version, lengths, clock, zero, checksum, key, head."""
+def test_record_header_layout() -> None:
+    """The fields are magic, kind, version, lengths, clock, zero, checksum, key and head."""
     data = records.encode_prefix(records.FENCE, b"k" * 16, b"\0\0\0\7", 0, 0x1122334455667788)
     assert data.hex() == (
         "52534c47" "04" "01" "1000" "04000000" "00000000" "8877665544332211" "0000000000000000"
@@ -30,16 +33,16 @@ def test_the_header_of_a_record() -> None:
     )  # fmt: skip
 
 
-def test_the_mark_of_a_group() -> None:
-    """Key of the log, segment and offset, then the lengths of its records."""
+def test_group_mark_layout() -> None:
+    """The fields are log key, segment and offset, followed by the record lengths."""
     mark = records.encode_mark(b"l" * 16, 2, 0x30, [0x123, 0x45])
     assert mark[48:].hex() == "6c" * 16 + "020000003000000000000000" + "2301000045000000"
     assert len(mark) == records.mark_bytes(2)
     assert records.decode_lengths(mark[76:]) == (0x123, 0x45)
 
 
-def test_the_rows_of_the_index() -> None:
-    """Fixed parts, in the order of the document, and a checksum behind each."""
+def test_index_row_layouts() -> None:
+    """The fixed fields follow the documented order, and each row ends in a checksum."""
     register = RegisterRow(
         BALLOT, 1, 2, 3, b"d" * 16, LogPosition(4, 5, 6), 2, 1, 9, b"", b"ss", b"m"
     )
@@ -69,8 +72,8 @@ def test_the_rows_of_the_index() -> None:
     assert rows.stats_key(2, b"r" * 16).hex() == "5300000002" + "72" * 16
 
 
-def test_the_header_of_a_frame() -> None:
-    """Lengths, call, epoch, device, operation, status."""
+def test_frame_header_layout() -> None:
+    """The fields are lengths, call, epoch, device, operation and status."""
     frame = Frame(0x01020304, 0x0A, 0x05, 0x0B, 0x0C, b"hh", b"bbb")
     assert framing.encode_header(frame).hex() == (
         "02000000" "03000000" "04030201" "0c000000" "0b000000" "0a" "05" "0000"
@@ -78,8 +81,8 @@ def test_the_header_of_a_frame() -> None:
     assert framing.hello(bytes(32))[:5] == b"RSTK" + bytes([DATA_FORMAT])
 
 
-def test_a_page_of_a_listing() -> None:
-    """Rows put together by hand are the msgpack of their structs."""
+def test_listing_page_encoding() -> None:
+    """Hand-assembled rows must decode to the same structs as regular msgpack."""
     decode = wire.page_decoder(str).decode
     plain = wire.encode_row(b"name", BALLOT, 1, b"\xa1s", b"")
     prefix = wire.encode_row(b"a/", BALLOT, 1, b"", b"a/b")
@@ -89,8 +92,8 @@ def test_a_page_of_a_listing() -> None:
     )
 
 
-def test_the_documents_name_every_operation_kind_and_status() -> None:
-    """With the numbers that the code uses."""
+def test_docs_list_every_operation_kind_and_status() -> None:
+    """The documented numbers must match the code."""
     frame = (DOCS / "frame.md").read_text()
     operations = [
         "PREPARE",

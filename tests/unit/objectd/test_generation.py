@@ -1,4 +1,4 @@
-"""Generations of a device: what it held when one rose, what it refuses after, and how old its pieces are."""
+"""Tests for sweep generations: snapshots, rejected records and blob stamps."""
 
 from __future__ import annotations
 
@@ -26,17 +26,17 @@ async def begin(node: Node, number: int) -> wire.GenerationState:
 
 
 async def name(
-    node: Node, what: bytes, clock: int, *, basis: int, stamp: int, meta: int = 20
+    node: Node, register_name: bytes, clock: int, *, basis: int, stamp: int, meta: int = 20
 ) -> int:
     parts = body_parts(clock, meta_bytes=meta, inline_bytes=0)
-    head, body = node.accept_call(what, ballot(clock), parts, flags=NAMES)
+    head, body = node.accept_call(register_name, ballot(clock), parts, flags=NAMES)
     call = msgspec.structs.replace(head, basis=basis, stamp=stamp)
     return (await node.call(wire.ACCEPT, call, body)).status
 
 
 async def naming(node: Node, number: int) -> list[bytes] | int:
-    """Metas of everything that named blobs when the generation rose; a status when that is not known."""
-    found: list[bytes] = []
+    """Return the metadata of all blob-referencing records, or the error status."""
+    metas: list[bytes] = []
     for replaced in (False, True):
         after = b""
         while True:
@@ -44,11 +44,11 @@ async def naming(node: Node, number: int) -> list[bytes] | int:
             if frame.status != wire.OK:
                 return frame.status
             page = wire.decode_naming(frame.body)
-            found += [row.meta for row in page.rows]
+            metas += [row.meta for row in page.rows]
             after = page.after
             if not after:
                 break
-    return sorted(found)
+    return sorted(metas)
 
 
 def meta_of(clock: int, meta: int = 20) -> bytes:
@@ -70,8 +70,8 @@ async def drop_below(node: Node, below: int, *blobs: bytes) -> int:
     return (await node.call(wire.DROP_BLOBS, wire.DropBlobs(list(blobs), below))).status
 
 
-def test_a_generation_that_found_no_room_has_not_risen() -> None:
-    """Else a record that names blobs would be refused until the next pass, hours after there is room again."""
+def test_generation_is_not_raised_on_a_full_disk() -> None:
+    """Otherwise, records with blobs would be rejected for hours after space is freed."""
 
     async def work(node: Node) -> None:
         assert (await begin(node, 1)).whole
@@ -86,20 +86,20 @@ def test_a_generation_that_found_no_room_has_not_risen() -> None:
     on_node(work)
 
 
-def test_what_is_replaced_after_a_generation_rose_is_still_told() -> None:
-    """Also after the process died; and large records, from the log."""
+def test_records_replaced_during_a_pass_are_still_listed() -> None:
+    """This also holds after a crash, and for large records read from the log."""
 
     async def work(node: Node) -> None:
-        for what, meta in ((b"a", 20), (b"b", 5000), (b"c", 20)):
-            assert await name(node, what, 5, basis=0, stamp=0, meta=meta) == wire.OK
+        for register_name, meta in ((b"a", 20), (b"b", 5000), (b"c", 20)):
+            assert await name(node, register_name, 5, basis=0, stamp=0, meta=meta) == wire.OK
         await node.accept(b"inline", ballot(5), body_parts(9))
-        held = sorted([meta_of(5), meta_of(5, 5000), meta_of(5)])
+        initial_metas = sorted([meta_of(5), meta_of(5, 5000), meta_of(5)])
         assert (await begin(node, 1)).whole
-        assert await naming(node, 1) == held
+        assert await naming(node, 1) == initial_metas
         assert await name(node, b"a", 6, basis=1, stamp=1) == wire.OK
         assert await name(node, b"b", 7, basis=1, stamp=1) == wire.OK
         assert await name(node, b"b", 8, basis=1, stamp=1) == wire.OK
-        everything = sorted([*held, meta_of(6), meta_of(7), meta_of(8)])
+        everything = sorted([*initial_metas, meta_of(6), meta_of(7), meta_of(8)])
         assert await naming(node, 1) == everything
         await node.restart()
         assert await naming(node, 1) == everything
@@ -116,8 +116,8 @@ def test_what_is_replaced_after_a_generation_rose_is_still_told() -> None:
     on_node(work)
 
 
-def test_what_a_device_forgets_meanwhile_is_still_told() -> None:
-    """A range that leaves it may be forgotten in the middle of a pass."""
+def test_records_purged_during_a_pass_are_still_listed() -> None:
+    """A range that moves away may be purged in the middle of a pass."""
 
     async def work(node: Node) -> None:
         await name(node, b"a", 5, basis=0, stamp=0)
@@ -132,8 +132,8 @@ def test_what_a_device_forgets_meanwhile_is_still_told() -> None:
     on_node(work)
 
 
-def test_a_device_that_had_to_rebuild_its_index_says_that_it_cannot_tell() -> None:
-    """What was replaced may be gone from the log; the next generation is whole again."""
+def test_index_rebuild_makes_the_current_generation_incomplete() -> None:
+    """Replaced records may be gone from the log. The next generation is complete again."""
 
     async def work(node: Node) -> None:
         await name(node, b"a", 5, basis=0, stamp=0)
@@ -148,8 +148,8 @@ def test_a_device_that_had_to_rebuild_its_index_says_that_it_cannot_tell() -> No
     on_node(work)
 
 
-def test_a_segment_with_replaced_records_waits_for_the_end_of_the_pass() -> None:
-    """Their bodies may be only there."""
+def test_segment_with_replaced_records_is_kept_until_the_pass_ends() -> None:
+    """That segment may hold the only copy of their bodies."""
 
     async def work(node: Node) -> None:
         await name(node, b"a", 5, basis=0, stamp=0, meta=5000)
@@ -168,8 +168,8 @@ def test_a_segment_with_replaced_records_waits_for_the_end_of_the_pass() -> None
     on_node(work)
 
 
-def test_records_built_on_older_readings_or_older_blobs_are_refused() -> None:
-    """The first may try again, the second may not; a record that names nothing is free."""
+def test_records_with_old_basis_or_old_blobs_are_rejected() -> None:
+    """An old basis can be retried, but old blobs cannot. Records without blobs are exempt."""
 
     async def work(node: Node) -> None:
         assert await name(node, b"a", 5, basis=0, stamp=0) == wire.OK
@@ -184,8 +184,8 @@ def test_records_built_on_older_readings_or_older_blobs_are_refused() -> None:
     on_node(work)
 
 
-def test_a_generation_counts_from_the_moment_it_is_on_its_way() -> None:
-    """A record that would come behind it in the log is not among what was held."""
+def test_generation_applies_as_soon_as_its_write_is_queued() -> None:
+    """A record that follows it in the log would be missing from the snapshot."""
 
     async def work(node: Node) -> None:
         answers: list[OSError | None] = []
@@ -198,21 +198,21 @@ def test_a_generation_counts_from_the_moment_it_is_on_its_way() -> None:
     on_node(work)
 
 
-def test_a_prepare_brings_news_of_a_higher_generation() -> None:
-    """A device that missed the beginning of a pass adopts it before it promises."""
+def test_prepare_propagates_a_higher_generation() -> None:
+    """A device that missed the start of a pass adopts the generation before promising."""
 
     async def work(node: Node) -> None:
         call = wire.Prepare(RANGE, b"n", ballot(5), wire.WANT_ALL, 4)
-        held = wire.decode_held((await node.call(wire.PREPARE, call)).head)
-        assert held.generation == node.device.generation.number == 4
+        replica_state = wire.decode_held((await node.call(wire.PREPARE, call)).head)
+        assert replica_state.generation == node.device.generation.number == 4
         await node.restart(power_loss=True)
         assert node.device.generation.number == 4
 
     on_node(work)
 
 
-def test_stamps_are_the_generation_of_writing_or_touching() -> None:
-    """Drops with a bound spare what is younger, and what is being touched or written."""
+def test_stamp_is_the_generation_of_the_last_write_or_touch() -> None:
+    """A bounded drop spares newer blobs, and those being touched or written."""
 
     async def work(node: Node) -> None:
         await node.put_blob(BLOB, b"old")
@@ -238,8 +238,8 @@ def test_stamps_are_the_generation_of_writing_or_touching() -> None:
 
 
 @pytest.mark.parametrize("delay", range(10))
-def test_a_touch_outlives_compaction_and_the_index(delay: int) -> None:
-    """Whatever step of the copying it meets."""
+def test_touch_survives_compaction_and_index_rebuild(delay: int) -> None:
+    """The touch may arrive at any step of the copy."""
 
     async def work(node: Node) -> None:
         await node.put_blob(BLOB, b"bytes")

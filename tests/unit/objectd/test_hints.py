@@ -1,4 +1,4 @@
-"""Hints: an index built with them is the index built without, and one that cannot be trusted is not used."""
+"""Tests that hints yield the same index, and that invalid hints are ignored."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from tests.unit.objectd.test_server import on_node
 
 
 async def fill(node: Node) -> None:
-    """Every kind of record, in a segment that consists mostly of bodies."""
+    """Write every kind of record to a segment that consists mostly of bodies."""
     await node.put_blob(b"a" * 16, b"x" * MIB)
     await node.put_blob(b"b" * 16, b"y" * 70_000, fragment=3)
     await node.accept(b"small", ballot(5), body_parts(1))
@@ -43,8 +43,8 @@ def hint_of(node: Node) -> bytearray | None:
     return node.platter.files.get(hints.hint_path(1))
 
 
-def test_an_index_built_with_hints_is_the_one_built_without() -> None:
-    """Row for row; and the bodies are not read for it."""
+def test_index_built_with_hints_equals_index_built_without() -> None:
+    """Every row is identical, and the rebuild does not read the bodies."""
 
     async def work(node: Node) -> None:
         await fill(node)
@@ -63,7 +63,8 @@ def test_an_index_built_with_hints_is_the_one_built_without() -> None:
         )
         assert bytes((await node.read(b"bare", stage=2)).body) == b"inline only"
         data = node.platter.files["log/00000001.seg"]
-        data[: len(data)] = bytes(len(data))  # nobody looks: the hint is enough
+        # The rebuild uses only the hint and never reads this segment.
+        data[: len(data)] = bytes(len(data))
         await node.restart(power_loss=True)
         small = node.device.register(RANGE, b"small")
         assert small is not None
@@ -73,8 +74,8 @@ def test_an_index_built_with_hints_is_the_one_built_without() -> None:
 
 
 @given(st.data())
-def test_a_hint_that_is_not_whole_is_not_used(data: st.DataObject) -> None:
-    """A byte that differs, a cut, another length of its segment."""
+def test_invalid_hint_is_ignored(data: st.DataObject) -> None:
+    """The cases are a flipped bit, truncation and a different segment length."""
 
     async def work(node: Node) -> None:
         await fill(node)
@@ -100,8 +101,8 @@ def test_a_hint_that_is_not_whole_is_not_used(data: st.DataObject) -> None:
     on_node(work)
 
 
-def test_a_segment_of_small_records_gets_none() -> None:
-    """Reading it takes as long."""
+def test_segment_of_small_records_gets_no_hint() -> None:
+    """Reading the hint would take as long as reading the segment."""
 
     async def work(node: Node) -> None:
         for number in range(300):
@@ -113,8 +114,7 @@ def test_a_segment_of_small_records_gets_none() -> None:
     on_node(work)
 
 
-def test_a_hint_goes_with_its_segment() -> None:
-    """When compaction has copied out what was alive."""
+def test_hint_is_removed_with_its_segment() -> None:
 
     async def work(node: Node) -> None:
         await fill(node)

@@ -1,4 +1,4 @@
-"""A disk without room gets it back from what is dead, wherever that lies between what lives."""
+"""Tests that a full disk reclaims dead blobs in place by punching holes."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ def data(number: int) -> bytes:
 
 
 async def check(node: Node) -> None:
-    """Every second blob is there, the others are not."""
+    """Assert that the odd-numbered blobs exist and the others do not."""
     for number in range(COUNT):
         frame = await node.get_blob(blob(number))
         if number % 2:
@@ -39,7 +39,7 @@ async def check(node: Node) -> None:
 
 
 async def filled(node: Node) -> None:
-    """A full disk, on which every second blob is dropped: no segment could be copied into what is left."""
+    """Fill the disk and drop every second blob, so that no segment can be copied."""
     for number in range(COUNT):
         assert await node.put_blob(blob(number), data(number)) == wire.OK
     node.platter.capacity_bytes = node.platter.used_bytes() + FULL_RESERVE_BYTES
@@ -48,8 +48,8 @@ async def filled(node: Node) -> None:
     await drop(node, *map(blob, range(0, COUNT, 2)))
 
 
-def test_what_was_deleted_between_living_blobs_makes_room_at_once() -> None:
-    """Without copying what lives; writes go on, and nothing else has changed after any kind of restart."""
+def test_dead_blobs_between_live_ones_free_space_immediately() -> None:
+    """No live data is copied. Writes resume, and the data survives any restart."""
 
     async def work(node: Node) -> None:
         await filled(node)
@@ -68,8 +68,8 @@ def test_what_was_deleted_between_living_blobs_makes_room_at_once() -> None:
     on_node(work)
 
 
-def test_holes_are_no_damage() -> None:
-    """Neither for the scrub nor for compaction, which removes the segment later."""
+def test_holes_are_not_treated_as_damage() -> None:
+    """This applies to both the scrub and compaction, which later removes the segment."""
 
     async def work(node: Node) -> None:
         await filled(node)
@@ -86,8 +86,8 @@ def test_holes_are_no_damage() -> None:
     on_node(work)
 
 
-def test_what_the_index_has_lost_is_not_dead() -> None:
-    """A page of it was taken for another one: living blobs seem to be gone, and the log is where they are."""
+def test_blobs_missing_from_a_damaged_index_are_not_punched() -> None:
+    """A misdirected index page makes live blobs look dead, although the log has them."""
 
     async def work(node: Node) -> None:
         for number in range(4):
@@ -97,7 +97,7 @@ def test_what_the_index_has_lost_is_not_dead() -> None:
         node.index.delete(node.device.blob_key(blob(1), 0))
         node.platter.capacity_bytes = node.platter.used_bytes() + FULL_RESERVE_BYTES
         assert await compact.compact_once(node.device) is None
-        assert node.device.broken  # so it is opened again, with an index made anew
+        assert node.device.broken  # The device will be reopened with a rebuilt index.
         await node.restart(power_loss=True)
         for number in (1, 3):
             assert bytes((await node.get_blob(blob(number))).body) == data(number)
@@ -105,8 +105,11 @@ def test_what_the_index_has_lost_is_not_dead() -> None:
     on_node(work)
 
 
-def test_the_last_segment_that_is_sure_to_be_found_has_no_holes() -> None:
-    """Its successor has no durable name yet; without that a hole in the last group would pass for a torn write."""
+def test_last_durable_segment_gets_no_holes() -> None:
+    """The next segment's directory entry is not durable yet.
+
+    Without it, a hole in the last group would look like a torn write.
+    """
 
     async def work(node: Node) -> None:
         parts = body_parts(1)
@@ -119,7 +122,8 @@ def test_the_last_segment_that_is_sure_to_be_found_has_no_holes() -> None:
         )
         node.device.log.roll()
         node.platter.capacity_bytes = node.platter.used_bytes()
-        await node.call(wire.FENCE, wire.Fence(b"f" * 16, 3, wire.ANY_CONFIG))  # there is no room
+        # This fails because the disk is full.
+        await node.call(wire.FENCE, wire.Fence(b"f" * 16, 3, wire.ANY_CONFIG))
         await punch_dead_blobs(node.device)
         assert not node.platter.files.pop("log/00000002.seg")
         await node.restart(power_loss=True)
@@ -128,8 +132,8 @@ def test_the_last_segment_that_is_sure_to_be_found_has_no_holes() -> None:
     on_node(work)
 
 
-def test_a_drop_that_the_index_has_not_seen_outlives_its_segment() -> None:
-    """On a full disk the index stays as it was, and a start needs everything since."""
+def test_drop_not_yet_in_the_index_survives_compaction() -> None:
+    """On a full disk the index is not committed, so a restart needs all later records."""
 
     async def work(node: Node) -> None:
         await node.put_blob(b"a" * 16, data(1))
@@ -156,8 +160,8 @@ def test_a_drop_that_the_index_has_not_seen_outlives_its_segment() -> None:
         (2 * MIB, wire.FULL, wire.FULL),
     ],
 )
-def test_the_last_of_a_disk_is_for_deletions(left_bytes: int, new: int, changed: int) -> None:
-    """Before that it is for changes of what is there: small names that are added could take it all."""
+def test_last_free_space_is_reserved_for_deletions(left_bytes: int, new: int, changed: int) -> None:
+    """A larger reserve is kept for updates, which small new records could otherwise use up."""
 
     async def work(node: Node) -> None:
         await node.accept(b"there", ballot(5), body_parts(1))

@@ -1,4 +1,4 @@
-"""What a device says it holds: tallies of partitions, and the pages of one of them."""
+"""Tests for a device's inventory: partition tallies and paged listings."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from tests.model.device_state import check_tallies
 from tests.support.virtual_time import World, run
 from tests.unit.objectd.node import Node, ballot, body_parts
 
-PARTITIONS = 4  # of the test node: part power 2
+PARTITIONS = 4  # The test node has part power 2.
 
 
 def on_node(work: Any) -> None:
@@ -33,24 +33,24 @@ async def put(node: Node, blob: bytes, *, fragment: int = 0, policy: int = 0) ->
 
 
 async def tallies(node: Node, limit: int = 3) -> list[wire.PiecesRow]:
-    """Every row, three to a page."""
-    found: list[wire.PiecesRow] = []
+    """Return all fragment tallies, fetched in pages of `limit` rows."""
+    all_rows: list[wire.PiecesRow] = []
     while True:
-        call = wire.PartitionsCall(found[-1].key if found else b"", limit)
+        call = wire.PartitionsCall(all_rows[-1].key if all_rows else b"", limit)
         page = wire.decode_pieces((await node.call(wire.PARTITIONS, call)).body)
-        found += page
+        all_rows += page
         if len(page) < limit:
-            return found
+            return all_rows
 
 
 async def range_tallies(node: Node) -> list[wire.RangesOfRow]:
-    found: list[wire.RangesOfRow] = []
+    all_rows: list[wire.RangesOfRow] = []
     while True:
-        call = wire.PartitionsCall(found[-1].key if found else b"", 2)
+        call = wire.PartitionsCall(all_rows[-1].key if all_rows else b"", 2)
         page = wire.decode_ranges_of((await node.call(wire.RANGE_PARTITIONS, call)).body)
-        found += page
+        all_rows += page
         if len(page) < 2:
-            return found
+            return all_rows
 
 
 def ids(count: int) -> list[bytes]:
@@ -58,8 +58,8 @@ def ids(count: int) -> list[bytes]:
     return [chance.randbytes(16) for _ in range(count)]
 
 
-def test_tallies_of_pieces_count_what_is_held() -> None:
-    """By policy, partition and fragment; the digest is one of blob ids, whichever fragment is held."""
+def test_fragment_tallies_match_stored_fragments() -> None:
+    """Tallies are per policy, partition and fragment. The digest covers only blob IDs."""
 
     async def work(node: Node) -> None:
         for blob in ids(20):
@@ -81,8 +81,8 @@ def test_tallies_of_pieces_count_what_is_held() -> None:
     on_node(work)
 
 
-def test_writing_again_dropping_and_rebuilding_leave_tallies_true() -> None:
-    """Also after a power loss, when the whole index is made again; what is empty has no row."""
+def test_tallies_stay_correct_after_rewrite_drop_and_rebuild() -> None:
+    """A power loss rebuilds the whole index. An empty tally has no row."""
 
     async def work(node: Node) -> None:
         blobs = ids(12)
@@ -104,8 +104,8 @@ def test_writing_again_dropping_and_rebuilding_leave_tallies_true() -> None:
     on_node(work)
 
 
-def test_tallies_of_ranges_change_with_every_record_and_fence() -> None:
-    """A new ballot, a tombstone and a stage each give another digest; equal contents give equal rows."""
+def test_range_tallies_change_with_every_record_and_fence() -> None:
+    """A new ballot, tombstone or stage changes the digest. Equal contents give equal rows."""
 
     async def work(node: Node) -> None:
         device = node.device
@@ -145,8 +145,8 @@ async def accept(
     assert await done is None
 
 
-def test_blobs_and_ranges_of_one_partition_are_walked_in_pages() -> None:
-    """Nothing of others, nothing twice, nothing left out; and all of them in the same order without."""
+def test_blobs_and_ranges_are_paged_by_partition() -> None:
+    """Each item appears exactly once, in the same order as in an unfiltered listing."""
 
     async def work(node: Node) -> None:
         blobs = ids(40)
@@ -155,14 +155,18 @@ def test_blobs_and_ranges_of_one_partition_are_walked_in_pages() -> None:
             await accept(node.device, blob, b"n", 5)
         walked: list[bytes] = []
         for partition in range(PARTITIONS):
-            mine = {blob for blob in blobs if node.device.partition_of(blob) == partition}
+            partition_blobs = {
+                blob for blob in blobs if node.device.partition_of(blob) == partition
+            }
             for policy in (0, 1):
-                found = await walk(node, partition, policy)
-                wanted = [b for n, b in enumerate(blobs) if n % 2 == policy and b in mine]
-                assert found == sorted(wanted)
+                actual = await walk(node, partition, policy)
+                expected = [
+                    b for n, b in enumerate(blobs) if n % 2 == policy and b in partition_blobs
+                ]
+                assert actual == sorted(expected)
             walked += await walk(node, partition, None)
             ranges = await walk_ranges(node, partition)
-            assert ranges == sorted(mine)
+            assert ranges == sorted(partition_blobs)
         assert walked == await walk(node, None, None)
         assert len(walked) == 40
         assert await walk_ranges(node, None) == walked
@@ -171,23 +175,23 @@ def test_blobs_and_ranges_of_one_partition_are_walked_in_pages() -> None:
 
 
 async def walk(node: Node, partition: int | None, policy: int | None) -> list[bytes]:
-    after, found = b"", []
+    after, blob_ids = b"", []
     while True:
         call = wire.BlobsCall(after, 3, partition, policy)
         page = wire.decode_blobs((await node.call(wire.BLOBS, call)).body)
         assert all(row.size == 160 for row in page)
-        found += [row.blob for row in page]
+        blob_ids += [row.blob for row in page]
         if len(page) < 3:
-            return found
+            return blob_ids
         after = page[-1].blob + bytes((page[-1].fragment,))
 
 
 async def walk_ranges(node: Node, partition: int | None) -> list[bytes]:
-    after, found = b"", []
+    after, range_ids = b"", []
     while True:
         call = wire.RangesCall(after, 3, partition)
         page = wire.decode_ranges((await node.call(wire.RANGES, call)).body)
-        found += [row.range_id for row in page]
+        range_ids += [row.range_id for row in page]
         if len(page) < 3:
-            return found
+            return range_ids
         after = page[-1].range_id

@@ -1,4 +1,4 @@
-"""Devices that are not what the ring expects: each is refused by itself, and tried again."""
+"""Tests for opening devices: each unexpected device is rejected alone and retried."""
 
 from __future__ import annotations
 
@@ -32,20 +32,20 @@ IDENTITY = DeviceIdentity(3, "d3", "ours", 10, 7)
 
 @pytest.fixture
 def place(tmp_path: Path) -> tuple[Path, Path]:
-    """A device's directory, in use by device 3, and the machine's note of it."""
-    path, known = tmp_path / "disk", tmp_path / "known" / "device-3"
+    """Return the directory of device 3, already in use, and its usage marker."""
+    path, usage_marker = tmp_path / "disk", tmp_path / "known" / "device-3"
     path.mkdir()
-    check_identity(path, IDENTITY, known)
-    return path, known
+    check_identity(path, IDENTITY, usage_marker)
+    return path, usage_marker
 
 
-def test_a_device_is_marked_once_and_then_recognised(place: tuple[Path, Path]) -> None:
-    """Also when the machine's note was lost, or the device has another name now."""
-    path, known = place
-    check_identity(path, IDENTITY, known)
-    known.unlink()
-    check_identity(path, DeviceIdentity(3, "renamed", "ours", 10, 7), known)
-    assert known.exists()
+def test_device_identity_is_written_once_and_then_recognised(place: tuple[Path, Path]) -> None:
+    """This holds even if the usage marker was lost or the device was renamed."""
+    path, usage_marker = place
+    check_identity(path, IDENTITY, usage_marker)
+    usage_marker.unlink()
+    check_identity(path, DeviceIdentity(3, "renamed", "ours", 10, 7), usage_marker)
+    assert usage_marker.exists()
 
 
 @pytest.mark.parametrize(
@@ -56,25 +56,28 @@ def test_a_device_is_marked_once_and_then_recognised(place: tuple[Path, Path]) -
         (DeviceIdentity(3, "d3", "ours", 11, 7), "WrongRing"),
     ],
 )
-def test_another_device_is_refused(place: tuple[Path, Path], identity, code: str) -> None:
-    """Two disks that changed places, or one of another cloud."""
-    path, known = place
+def test_device_with_wrong_identity_is_rejected(
+    place: tuple[Path, Path], identity, code: str
+) -> None:
+    """The cases are swapped disks, another cloud's disk and a different ring."""
+    path, usage_marker = place
     with pytest.raises(Corrupt) as caught:
-        check_identity(path, identity, known)
+        check_identity(path, identity, usage_marker)
     assert caught.value.code == code
 
 
-def test_a_flipped_bit_of_what_a_device_knows_of_itself_is_turned_back(
+def test_single_bit_flips_in_state_and_identity_files_are_repaired(
     place: tuple[Path, Path],
 ) -> None:
-    """In each of its two small files; more than one is an error, and no other device suffers from it."""
-    path, known = place
+    """Damage beyond a single bit raises Corrupt."""
+    path, usage_marker = place
     disk = RealDisk(path)
     state = DeviceState(b"k" * 16, epoch=12, doubt=1_766_290_000_000_000, opened=7)
     save_state(disk, state)
-    (path / "device.json").write_bytes(msgspec.json.encode(IDENTITY))  # of an older release
-    check_identity(path, IDENTITY, known)
-    for name, read, wanted in (
+    # This is the format of an older release.
+    (path / "device.json").write_bytes(msgspec.json.encode(IDENTITY))
+    check_identity(path, IDENTITY, usage_marker)
+    for name, read, expected in (
         ("state.json", lambda: read_state(disk), state),
         ("device.json", lambda: read_identity(path), IDENTITY),
     ):
@@ -82,7 +85,7 @@ def test_a_flipped_bit_of_what_a_device_knows_of_itself_is_turned_back(
         for at in range(len(data)):
             flipped = bytes((data[at] ^ 1 << at % 8,))
             (path / name).write_bytes(data[:at] + flipped + data[at + 1 :])
-            assert read() == wanted
+            assert read() == expected
         (path / name).write_bytes(b"??" + data[2:])
         with pytest.raises(Corrupt):
             read()
@@ -91,42 +94,46 @@ def test_a_flipped_bit_of_what_a_device_knows_of_itself_is_turned_back(
             read()
 
 
-def test_a_device_of_a_newer_release_is_left_as_it_is(tmp_path: Path) -> None:
-    """It is refused before anything on it is written or removed: its index would have to be made again."""
-    path, known = tmp_path / "d3", tmp_path / "known"
+def test_device_of_a_newer_release_is_left_unmodified(tmp_path: Path) -> None:
+    """The device is rejected before any write, which would force an index rebuild."""
+    path, usage_marker = tmp_path / "d3", tmp_path / "known"
 
     def content() -> dict[Path, bytes]:
-        return {one: one.read_bytes() for one in path.rglob("*") if one.is_file()}
+        return {
+            file_path: file_path.read_bytes()
+            for file_path in path.rglob("*")
+            if file_path.is_file()
+        }
 
     async def work() -> None:
-        device = await open_device(RealEnv(), path, IDENTITY, known)
+        device = await open_device(RealEnv(), path, IDENTITY, usage_marker)
         device.close(clean=True)
         (path / "index" / "clean").write_bytes(b"clean 1000")
         newer = msgspec.structs.replace(device.state, record_version=records.VERSION + 1)
         save_state(device.disk, newer)
         before = content()
         with pytest.raises(Corrupt, match="newer release"):
-            await open_device(RealEnv(), path, IDENTITY, known)
+            await open_device(RealEnv(), path, IDENTITY, usage_marker)
         assert content() == before
 
     asyncio.run(work())
 
 
-def test_a_device_that_was_in_use_does_not_come_back_empty(place: tuple[Path, Path]) -> None:
-    """An empty mount point or a wiped disk would vote as if it had never promised anything."""
-    path, known = place
+def test_used_device_cannot_return_empty(place: tuple[Path, Path]) -> None:
+    """An empty mount point or a wiped disk would vote as if it had never promised."""
+    path, usage_marker = place
     shutil.rmtree(path)
     path.mkdir()
     with pytest.raises(Corrupt, match="has held data"):
-        check_identity(path, IDENTITY, known)
+        check_identity(path, IDENTITY, usage_marker)
     assert list(path.iterdir()) == []
     (path / "log").mkdir()
     with pytest.raises(Corrupt, match=r"no device\.json"):
-        check_identity(path, IDENTITY, known)
+        check_identity(path, IDENTITY, usage_marker)
 
 
-def test_one_bad_device_does_not_keep_the_others_away(tmp_path: Path) -> None:
-    """It is said in the log, and opened once it is right."""
+def test_bad_device_does_not_block_the_others(tmp_path: Path) -> None:
+    """The error is logged, and the device is opened once it is fixed."""
     installation = Installation(tmp_path / "data")
     install(
         installation,
@@ -143,35 +150,41 @@ def test_one_bad_device_does_not_keep_the_others_away(tmp_path: Path) -> None:
     (wrong / "log").mkdir()
 
     async def scenario() -> None:
-        seen: list[int] = []
+        opened_ids: list[int] = []
         opening = Opening(
             RealEnv(),
             installation,
-            lambda device: seen.append(device.identity.device),
+            lambda device: opened_ids.append(device.identity.device),
             lambda device: None,
         )
         missing = await opening.first(local_devices(installation), epoch.settings)
         assert [device.id for device in missing] == [1]
-        assert sorted(seen) == [0, 2]
+        assert sorted(opened_ids) == [0, 2]
         (wrong / "log").rmdir()
         assert await opening.first(missing, epoch.settings) == []
-        assert seen[-1] == 1
+        assert opened_ids[-1] == 1
         for device in opening.opened:
             device.index.close(clean=True)
 
     asyncio.run(scenario())
 
 
-def test_a_new_device_takes_no_directory_that_is_not_its_own(tmp_path: Path) -> None:
-    """Whoever changes the ring may be on another machine, and no administrator of this one."""
-    cloud, there, disk = Installation(tmp_path / "data"), tmp_path / "etc", tmp_path / "disk"
+def test_new_device_rejects_an_unsuitable_directory(tmp_path: Path) -> None:
+    """A ring change may come from an operator without admin rights on this machine."""
+    cloud, system_dir, disk = Installation(tmp_path / "data"), tmp_path / "etc", tmp_path / "disk"
     data, locks, link = cloud.data, tmp_path / "locks", cloud.devices / "d8"
-    for one in (there / "cron.d", disk / "lost+found", cloud.keys, cloud.devices / "d0", locks):
-        one.mkdir(parents=True)
+    for directory in (
+        system_dir / "cron.d",
+        disk / "lost+found",
+        cloud.keys,
+        cloud.devices / "d0",
+        locks,
+    ):
+        directory.mkdir(parents=True)
     (disk / "lock").touch()
     (locks / "locked-away").touch()
     link.symlink_to(disk)
-    outside = there, tmp_path / "none", data / ".." / "etc", link / ".." / "etc", locks
+    outside = system_dir, tmp_path / "none", data / ".." / "etc", link / ".." / "etc", locks
     for refused in (*outside, data, cloud.keys, cloud.ring, cloud.devices / "d0" / "log"):
         with pytest.raises(Corrupt, match="no empty directory"):
             check_place(cloud, refused)
@@ -179,14 +192,14 @@ def test_a_new_device_takes_no_directory_that_is_not_its_own(tmp_path: Path) -> 
         check_place(cloud, fine)
 
 
-def test_a_device_whose_place_another_has_taken_leaves_that_one_alone(
+def test_replaced_device_does_not_write_to_its_successors_directory(
     place: tuple[Path, Path],
 ) -> None:
-    """It was lost and is being replaced, and its process still has it open when the next ring comes."""
-    path, known = place
+    """A lost device is being replaced, and is still open when the next ring arrives."""
+    path, usage_marker = place
 
     async def work() -> None:
-        device = await open_device(RealEnv(), path, IDENTITY, known)
+        device = await open_device(RealEnv(), path, IDENTITY, usage_marker)
         path.rename(path.with_name("away"))
         path.mkdir()
         epoch = build(rings.draft(rings.devices(1, 4, 1), part_power=2), None).epoch
@@ -200,8 +213,8 @@ def test_a_device_whose_place_another_has_taken_leaves_that_one_alone(
     asyncio.run(work())
 
 
-def test_a_device_that_has_left_the_ring_is_let_go_of(tmp_path: Path) -> None:
-    """Its process has others and lives on; the disk may be taken away, and its number given to another one."""
+def test_device_that_left_the_ring_is_released(tmp_path: Path) -> None:
+    """The process keeps running. The disk may be removed and its number reused."""
     installation = Installation(tmp_path / "data")
     install(
         installation,
@@ -226,7 +239,7 @@ def test_a_device_that_has_left_the_ring_is_let_go_of(tmp_path: Path) -> None:
             lambda device: left.append(device.identity.device),
         )
         await opening.take_up(epoch, "objectd-0")
-        for change in changes[:-1]:  # it still gives its data away
+        for change in changes[:-1]:  # The device is still being drained.
             await opening.take_up(change.epoch, "objectd-0")
         assert not left
         await opening.take_up(changes[-1].epoch, "objectd-0")
@@ -237,10 +250,10 @@ def test_a_device_that_has_left_the_ring_is_let_go_of(tmp_path: Path) -> None:
     asyncio.run(scenario())
 
 
-def test_a_ring_that_cannot_be_read_for_a_moment_is_looked_at_again(
+def test_ring_read_is_retried_after_a_transient_error(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Else devices that failed would stay away until their process is started anew."""
+    """Otherwise, failed devices would stay closed until their process restarts."""
     installation = Installation(tmp_path / "data")
     install(
         installation,
@@ -271,15 +284,15 @@ def test_a_ring_that_cannot_be_read_for_a_moment_is_looked_at_again(
     run(main)
 
 
-def test_a_device_that_is_refused_again_and_again_takes_no_files_from_the_others(
+def test_repeatedly_rejected_device_leaks_no_file_descriptors(
     tmp_path: Path,
 ) -> None:
-    """A process may have so many open; a log has one for each 256 MiB."""
-    path, known = tmp_path / "d3", tmp_path / "known"
+    """Descriptors are limited per process, and a log needs one per 256 MiB."""
+    path, usage_marker = tmp_path / "d3", tmp_path / "known"
 
     async def work() -> None:
         env = RealEnv()
-        device = await open_device(env, path, IDENTITY, known)
+        device = await open_device(env, path, IDENTITY, usage_marker)
         for clock in range(5):
             device.write_ceiling(clock, lambda _: None)
             await device.log.idle()
@@ -293,15 +306,15 @@ def test_a_device_that_is_refused_again_and_again_takes_no_files_from_the_others
         before = len(list(Path("/proc/self/fd").iterdir()))
         for _ in range(4):
             with pytest.raises(Corrupt):
-                await open_device(env, path, IDENTITY, known)
+                await open_device(env, path, IDENTITY, usage_marker)
         assert len(list(Path("/proc/self/fd").iterdir())) <= before + 1
 
     asyncio.run(work())
 
 
-def test_others_are_served_while_a_device_reads_its_log(tmp_path: Path) -> None:
-    """A process has several devices, and one that had failed gets a new index, which may take minutes."""
-    path, known = tmp_path / "d3", tmp_path / "known"
+def test_event_loop_keeps_running_while_a_device_replays_its_log(tmp_path: Path) -> None:
+    """Rebuilding one device's index may take minutes, and must not block the others."""
+    path, usage_marker = tmp_path / "d3", tmp_path / "known"
     turns = 0
 
     async def serve() -> None:
@@ -311,14 +324,14 @@ def test_others_are_served_while_a_device_reads_its_log(tmp_path: Path) -> None:
             turns += 1
 
     async def work() -> None:
-        device = await open_device(RealEnv(), path, IDENTITY, known)
+        device = await open_device(RealEnv(), path, IDENTITY, usage_marker)
         for clock in range(5000):
             device.write_ceiling(clock, lambda _: None)
         await device.log.idle()
         device.close(clean=True)
         shutil.rmtree(path / "index")
         serving = asyncio.create_task(serve())
-        device = await open_device(RealEnv(), path, IDENTITY, known)
+        device = await open_device(RealEnv(), path, IDENTITY, usage_marker)
         serving.cancel()
         assert device.recovered_records >= 5000
         assert turns > 50
@@ -327,8 +340,7 @@ def test_others_are_served_while_a_device_reads_its_log(tmp_path: Path) -> None:
     asyncio.run(work())
 
 
-def test_two_processes_do_not_share_a_device(tmp_path: Path) -> None:
-    """The second is refused after a short wait."""
+def test_two_processes_cannot_lock_the_same_device(tmp_path: Path) -> None:
 
     async def scenario() -> None:
         await lock_device(tmp_path, 0.0)
@@ -338,17 +350,17 @@ def test_two_processes_do_not_share_a_device(tmp_path: Path) -> None:
     asyncio.run(scenario())
 
 
-def test_an_older_copy_of_a_device_is_in_doubt_until_it_has_learned_again(tmp_path: Path) -> None:
-    """Once: afterwards it opens like any other, and so does one whose disk was too full to count."""
-    path, copy, known = tmp_path / "d3", tmp_path / "copy", tmp_path / "known" / "device-3"
+def test_older_copy_of_a_device_is_in_doubt_until_it_relearns(tmp_path: Path) -> None:
+    """After relearning, the device opens normally again."""
+    path, copy, usage_marker = tmp_path / "d3", tmp_path / "copy", tmp_path / "known" / "device-3"
 
     async def doubt(*, learn: bool = False) -> bool:
-        device = await open_device(RealEnv(), path, IDENTITY, known)
-        found = bool(device.state.doubt)
+        device = await open_device(RealEnv(), path, IDENTITY, usage_marker)
+        in_doubt = bool(device.state.doubt)
         if learn:
             await device.end_doubt()
         device.close(clean=True)
-        return found
+        return in_doubt
 
     async def work() -> None:
         assert not await doubt()
@@ -367,12 +379,12 @@ def test_an_older_copy_of_a_device_is_in_doubt_until_it_has_learned_again(tmp_pa
     asyncio.run(work())
 
 
-def test_a_snapshot_of_a_running_device_is_an_older_copy_as_well(tmp_path: Path) -> None:
-    """It has been opened as often as the device: what it lacks is told by how far the log had come."""
-    path, copy, known = tmp_path / "d3", tmp_path / "copy", tmp_path / "known" / "device-3"
+def test_snapshot_of_a_running_device_is_detected_as_older_copy(tmp_path: Path) -> None:
+    """Its open count is current, so only the log position reveals the rollback."""
+    path, copy, usage_marker = tmp_path / "d3", tmp_path / "copy", tmp_path / "known" / "device-3"
 
     async def opened() -> Device:
-        return await open_device(RealEnv(), path, IDENTITY, known)
+        return await open_device(RealEnv(), path, IDENTITY, usage_marker)
 
     async def promise(device: Device, ceiling_us: int) -> None:
         done = asyncio.get_running_loop().create_future()
@@ -402,13 +414,16 @@ async def write(device: Device) -> None:
     assert await done is None
 
 
-def test_a_disk_that_had_the_number_before_is_in_doubt(tmp_path: Path) -> None:
-    """It left the ring with the highest number, which the next new device got; then it was mounted in its place."""
-    path, old, known = tmp_path / "d3", tmp_path / "old", tmp_path / "known" / "device-3"
+def test_earlier_disk_with_the_same_number_is_in_doubt(tmp_path: Path) -> None:
+    """The old disk left the ring, and a new device reused its number.
+
+    The old disk is then mounted in the new one's place.
+    """
+    path, old, usage_marker = tmp_path / "d3", tmp_path / "old", tmp_path / "known" / "device-3"
 
     async def doubt(times: int = 1) -> bool:
         for _ in range(times):
-            device = await open_device(RealEnv(), path, IDENTITY, known)
+            device = await open_device(RealEnv(), path, IDENTITY, usage_marker)
             await write(device)
             device.close(clean=True)
         return bool(device.state.doubt)
@@ -416,7 +431,7 @@ def test_a_disk_that_had_the_number_before_is_in_doubt(tmp_path: Path) -> None:
     async def work() -> None:
         assert not await doubt(times=3)
         path.rename(old)
-        known.unlink()
+        usage_marker.unlink()
         assert not await doubt()
         shutil.rmtree(path)
         old.rename(path)
@@ -425,13 +440,13 @@ def test_a_disk_that_had_the_number_before_is_in_doubt(tmp_path: Path) -> None:
     asyncio.run(work())
 
 
-def test_a_device_that_was_killed_is_not_taken_for_an_older_copy(tmp_path: Path) -> None:
-    """Whatever it wrote last, a lone mark or a record, and whether its segment had just ended."""
-    path, known = tmp_path / "d3", tmp_path / "known" / "device-3"
+def test_killed_device_is_not_mistaken_for_an_older_copy(tmp_path: Path) -> None:
+    """The last write may be a mark or a record, at any point around a segment change."""
+    path, usage_marker = tmp_path / "d3", tmp_path / "known" / "device-3"
 
     async def work() -> None:
         for number in range(12):
-            device = await open_device(RealEnv(), path, IDENTITY, known)
+            device = await open_device(RealEnv(), path, IDENTITY, usage_marker)
             assert not device.state.doubt
             for _ in range(number % 3):
                 await write(device)
@@ -449,10 +464,10 @@ def test_a_device_that_was_killed_is_not_taken_for_an_older_copy(tmp_path: Path)
     asyncio.run(work())
 
 
-def test_a_full_disk_casts_no_doubt_on_its_device(
+def test_full_disk_does_not_put_its_device_in_doubt(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """It cannot write down that it was opened, and nobody else counts that."""
+    """An opening that the device cannot record is not counted by the marker either."""
 
     def full(path: Path, data: bytes) -> None:
         raise OSError(errno.ENOSPC, "no space left on device")
@@ -474,12 +489,12 @@ def test_a_full_disk_casts_no_doubt_on_its_device(
     asyncio.run(work())
 
 
-def test_an_older_copy_is_known_although_the_machine_had_no_room_for_notes(tmp_path: Path) -> None:
-    """They are written over those that are there."""
+def test_older_copy_is_detected_when_the_system_disk_is_full(tmp_path: Path) -> None:
+    """The markers are then overwritten in place."""
     path, copy = tmp_path / "d3", tmp_path / "copy"
 
-    async def doubt(known: Path) -> bool:
-        device = await open_device(RealEnv(), path, IDENTITY, known)
+    async def doubt(usage_marker: Path) -> bool:
+        device = await open_device(RealEnv(), path, IDENTITY, usage_marker)
         await write(device)
         device.close(clean=True)
         return bool(device.state.doubt)
@@ -497,14 +512,14 @@ def test_an_older_copy_is_known_although_the_machine_had_no_room_for_notes(tmp_p
         asyncio.run(work(system))
 
 
-def test_a_promise_that_damage_has_taken_is_kept_although_the_clock_is_behind(
+def test_promise_lost_to_damage_is_honoured_with_a_lagging_clock(
     tmp_path: Path,
 ) -> None:
-    """The machine knows how far it went."""
-    path, known = tmp_path / "d3", tmp_path / "known" / "device-3"
+    """The rollback marker still has the promise ceiling."""
+    path, usage_marker = tmp_path / "d3", tmp_path / "known" / "device-3"
 
     async def work() -> None:
-        device = await open_device(RealEnv(), path, IDENTITY, known)
+        device = await open_device(RealEnv(), path, IDENTITY, usage_marker)
         far_us = device.env.wall_us() + 10**12
         device.write_ceiling(far_us, lambda _: None)
         await device.log.idle()
@@ -516,7 +531,7 @@ def test_a_promise_that_damage_has_taken_is_kept_although_the_clock_is_behind(
         with (path / "log" / "00000001.seg").open("r+b") as file:
             file.seek(records.mark_bytes(1))
             file.write(b"?" * records.HEADER_BYTES)
-        device = await open_device(RealEnv(), path, IDENTITY, known)
+        device = await open_device(RealEnv(), path, IDENTITY, usage_marker)
         assert device.acceptor.floor_us >= far_us
         device.close(clean=True)
 

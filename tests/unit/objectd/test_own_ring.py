@@ -1,4 +1,4 @@
-"""Devices that come with another ring than their process has: what goes wrong with that is tried again."""
+"""Tests for devices whose ring differs from their process's, including retries."""
 
 from __future__ import annotations
 
@@ -20,8 +20,8 @@ JOINT = build(DRAFT, FIRST).joint
 assert JOINT is not None
 
 
-def test_a_ring_that_cannot_be_kept_does_not_shut_its_device_out_for_good() -> None:
-    """The machine's own disk is full for a moment: it is tried again."""
+def test_device_is_admitted_once_its_ring_can_be_stored() -> None:
+    """The system disk is briefly full, so storing the ring is retried."""
 
     async def main(world: World) -> None:
         node = await Node(world).start()
@@ -42,8 +42,8 @@ def full(epoch: Epoch) -> None:
     raise OSError(errno.ENOSPC, f"no space left for ring {epoch.number}")
 
 
-def test_a_damaged_ring_that_nobody_needs_keeps_no_device_away() -> None:
-    """The process has a newer one, in which the device joins some partitions."""
+def test_damaged_obsolete_ring_does_not_block_a_device() -> None:
+    """The process has a newer ring, in which the device joins some partitions."""
 
     async def main(world: World) -> None:
         node = await Node(world).start()
@@ -59,8 +59,8 @@ def test_a_damaged_ring_that_nobody_needs_keeps_no_device_away() -> None:
     run(main)
 
 
-def test_a_device_whose_newer_ring_is_lost_waits_until_its_process_knows_it() -> None:
-    """It would take part in decisions by a ring that it has left behind."""
+def test_device_with_lost_newer_ring_waits_for_its_process() -> None:
+    """Otherwise it would vote under a ring that it has already moved past."""
 
     async def main(world: World) -> None:
         node = await Node(world).start()
@@ -78,7 +78,7 @@ def test_a_device_whose_newer_ring_is_lost_waits_until_its_process_knows_it() ->
 
 
 class BusyDisk(SimDisk):
-    """Something else happens while the device's state is being written by a thread."""
+    """A disk that runs a callback while the device state is being written."""
 
     meanwhile: list[Callable[[], None]]
 
@@ -88,8 +88,11 @@ class BusyDisk(SimDisk):
             self.meanwhile.pop()()
 
 
-def test_a_device_that_begins_to_doubt_while_it_follows_a_ring_does_both() -> None:
-    """Else it would take part in decisions without what it has forgotten, or forget what it joins a second time."""
+def test_concurrent_doubt_and_ring_updates_are_both_saved() -> None:
+    """Losing the doubt would let the device vote without its lost state.
+
+    Losing the ring would purge joined partitions twice.
+    """
 
     async def main(world: World) -> None:
         node = await Node(world).start()

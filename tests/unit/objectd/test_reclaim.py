@@ -1,4 +1,4 @@
-"""Floors and forgotten names: nothing at or below a floor comes back, whatever happens to the device."""
+"""Tests that no record at or below a range floor ever returns."""
 
 from __future__ import annotations
 
@@ -11,12 +11,13 @@ from objectd.maintenance import compact
 from tests.unit.objectd.node import RANGE, Node, ballot, body_parts
 from tests.unit.objectd.test_server import on_node
 
-GRAVE = (b"", b"\x93\xc4\x00\x90\xc0", b"")  # summary, an envelope around nil, inline
+# Summary, an envelope around nil, and inline data.
+GRAVE = (b"", b"\x93\xc4\x00\x90\xc0", b"")
 BLOB = b"b" * 16
 
 
 async def seal(node: Node) -> None:
-    """What comes next begins a new segment."""
+    """Seal the active segment by writing a blob to a new one."""
     node.device.log.roll()
     assert await node.put_blob(b"%016d" % node.device.log.active, b"seal") == wire.OK
 
@@ -42,7 +43,7 @@ async def tombstones(node: Node, upto: bytes = b"\xff" * 16) -> list[tuple[bytes
 
 
 async def chosen(node: Node, name: bytes, clock: int, *, gone: bool, floor: bytes = b"") -> int:
-    """Repair tells what a majority holds."""
+    """Send a chosen record, as repair does, and return the status."""
     parts = GRAVE if gone else body_parts(clock)
     flags = wire.GONE if gone else wire.LIVE
     head, body = node.accept_call(name, ballot(clock), parts, flags=flags)
@@ -50,8 +51,8 @@ async def chosen(node: Node, name: bytes, clock: int, *, gone: bool, floor: byte
     return (await node.call(wire.ACCEPT, call, body)).status
 
 
-def test_who_has_not_had_a_floor_that_all_had_is_in_doubt() -> None:
-    """Not who has had it and did not hear that all others had it, too."""
+def test_replica_missing_a_floor_known_to_all_enters_doubt() -> None:
+    """A replica that has the floor, but missed that all others have it, is not in doubt."""
 
     async def work(node: Node) -> None:
         now = node.world.env().wall_us()
@@ -66,7 +67,10 @@ def test_who_has_not_had_a_floor_that_all_had_is_in_doubt() -> None:
 
 
 def test_nothing_at_or_below_the_floor_is_promised_or_accepted() -> None:
-    """Refused with the floor, so that a proposer bids higher; also after a restart; answers carry it."""
+    """The rejection includes the floor, so a proposer can retry with a higher ballot.
+
+    The floor survives a restart and appears in replies.
+    """
 
     async def work(node: Node) -> None:
         now = node.world.env().wall_us()
@@ -80,8 +84,8 @@ def test_nothing_at_or_below_the_floor_is_promised_or_accepted() -> None:
                 ):
                     assert frame.status == wire.REFUSED
                     assert wire.decode_refusal(frame.head).ballot >= ballot(now)
-            held = wire.decode_held((await node.read(b"n")).head)
-            assert held.floor == ballot(now)
+            replica_state = wire.decode_held((await node.read(b"n")).head)
+            assert replica_state.floor == ballot(now)
             await node.restart(power_loss=power_loss)
         above = ballot(now + 10**7)
         promised = wire.decode_held((await node.prepare(b"n", above)).head)
@@ -92,8 +96,8 @@ def test_nothing_at_or_below_the_floor_is_promised_or_accepted() -> None:
     on_node(work)
 
 
-def test_a_floor_counts_from_the_moment_it_is_on_its_way() -> None:
-    """What comes behind it is refused, although the disk has not answered yet."""
+def test_floor_applies_as_soon_as_its_write_is_queued() -> None:
+    """A later accept is rejected even before the floor is durable."""
 
     async def work(node: Node) -> None:
         answers: list[OSError | None] = []
@@ -106,14 +110,15 @@ def test_a_floor_counts_from_the_moment_it_is_on_its_way() -> None:
     on_node(work)
 
 
-def test_only_tombstones_at_just_that_ballot_below_the_floor_are_forgotten() -> None:
-    """Everything else that is asked for stays, and nothing is written for it."""
+def test_only_exact_tombstones_below_the_floor_are_reclaimed() -> None:
+    """All other requested names remain, and nothing is written for them."""
 
     async def work(node: Node) -> None:
         await node.accept(b"live", ballot(5), body_parts(1))
         await bury(node, b"dead", 5)
         await bury(node, b"newer", 7)
-        assert await reclaim(node, (b"dead", ballot(5))) == 0  # above the floor
+        # The tombstone is above the floor.
+        assert await reclaim(node, (b"dead", ballot(5))) == 0
         assert await raise_floor(node, ballot(6)) == wire.OK
         position = node.device.log.position
         others = [
@@ -138,8 +143,8 @@ def test_only_tombstones_at_just_that_ballot_below_the_floor_are_forgotten() -> 
     on_node(work)
 
 
-def test_what_repair_brings_late_is_let_in_only_if_it_is_dead() -> None:
-    """A tombstone again is harmless; a record that it had ended is not."""
+def test_late_repair_below_the_floor_is_accepted_only_for_tombstones() -> None:
+    """Restoring a tombstone is harmless, but restoring the record it deleted is not."""
 
     async def work(node: Node) -> None:
         await bury(node, b"n", 5)
@@ -153,8 +158,8 @@ def test_what_repair_brings_late_is_let_in_only_if_it_is_dead() -> None:
     on_node(work)
 
 
-def test_a_record_that_a_majority_held_under_the_floor_is_let_in() -> None:
-    """Then no tombstone ended it before the floor rose, and a replica that lags must learn it."""
+def test_record_held_by_a_majority_under_the_floor_is_accepted() -> None:
+    """No tombstone deleted it before the floor rose, so a lagging replica must learn it."""
 
     async def work(node: Node) -> None:
         await raise_floor(node, ballot(6))
@@ -165,8 +170,8 @@ def test_a_record_that_a_majority_held_under_the_floor_is_let_in() -> None:
     on_node(work)
 
 
-def test_the_record_under_a_forgotten_tombstone_stays_dead() -> None:
-    """Its bytes may be in an older segment than the tombstone's, which compaction removes first."""
+def test_record_under_a_reclaimed_tombstone_stays_deleted() -> None:
+    """The record may be in an older segment that outlives the tombstone's segment."""
 
     async def work(node: Node) -> None:
         await node.accept(b"n", ballot(4), body_parts(4))
@@ -179,7 +184,8 @@ def test_the_record_under_a_forgotten_tombstone_stays_dead() -> None:
         await node.call(wire.DROP_BLOBS, wire.DropBlobs([BLOB]))
         await seal(node)
         assert node.device.log.segments == [1, 2, 3, 4]
-        for segment in (2, 3):  # the tombstone's, then that of the record which forgets it
+        # Compact the tombstone's segment, then that of the FORGET record.
+        for segment in (2, 3):
             await compact.compact_segment(node.device, segment)
         for power_loss in (False, True, True):
             await node.restart(power_loss=power_loss)
@@ -196,8 +202,8 @@ def test_the_record_under_a_forgotten_tombstone_stays_dead() -> None:
     on_node(work)
 
 
-def test_a_page_of_tombstones_ends_and_goes_on() -> None:
-    """More rows than one look takes, long names included."""
+def test_tombstone_listing_is_paged() -> None:
+    """There are more rows than one page scans, including long names."""
 
     async def work(node: Node) -> None:
         names = [b"%05d" % number for number in range(6000)] + [b"n" * 900, b"n" * 900 + b"x"]
@@ -206,15 +212,15 @@ def test_a_page_of_tombstones_ends_and_goes_on() -> None:
             head, body = node.accept_call(name, ballot(5), GRAVE, flags=wire.GONE)
             node.device.write_register(head, body, answers.append)
         await node.device.log.idle()
-        found, after = [], b""
+        listed, after = [], b""
         pages = 0
         while pages == 0 or after:
             call = wire.TombstonesCall(RANGE, wire.ANY_CONFIG, after, ballot(5))
             page = wire.decode_tombstones((await node.call(wire.TOMBSTONES, call)).body)
-            found += [name for name, _ in page.rows]
+            listed += [name for name, _ in page.rows]
             after = page.after
             pages += 1
-        assert sorted(found) == sorted(names)
+        assert sorted(listed) == sorted(names)
         assert pages == 2
 
     on_node(work)

@@ -1,4 +1,4 @@
-"""Rot anywhere in the log is found by the scrub, taken out of service, and repair is told."""
+"""Tests that the scrub finds bit rot, isolates it and reports it to repair."""
 
 from __future__ import annotations
 
@@ -47,7 +47,7 @@ def data_of(blob: bytes) -> bytes:
 
 
 async def fill(node: Node) -> None:
-    """Blobs and registers in turn, a fence and a drop between them."""
+    """Write alternating blobs and registers, with a fence and a drop in between."""
     for number, (blob, name) in enumerate(zip(BLOBS, NAMES, strict=True)):
         assert await node.put_blob(blob, data_of(blob)) == wire.OK
         assert (
@@ -60,7 +60,7 @@ async def fill(node: Node) -> None:
 
 
 def places(node: Node) -> list[tuple[int, int, int, int]]:
-    """(kind, offset, key + header bytes, total) of every record and mark of the first segment."""
+    """Return (kind, offset, prefix bytes, total) for each record in the first segment."""
     return [
         (
             0 if met.key[:16] == b"x" * 16 else met.header.kind,
@@ -73,7 +73,7 @@ def places(node: Node) -> list[tuple[int, int, int, int]]:
 
 
 async def whole(node: Node) -> tuple[set[bytes], set[bytes]]:
-    """What can be read, every byte of it right; and nothing else is ever sent."""
+    """Return the readable blobs and registers, asserting that their bytes are correct."""
     blobs, names = set(), set()
     for blob in BLOBS:
         frame = await node.get_blob(blob)
@@ -90,8 +90,8 @@ async def whole(node: Node) -> tuple[set[bytes], set[bytes]]:
     return blobs, names
 
 
-def test_a_sound_device_is_read_from_end_to_end() -> None:
-    """Nothing is found, and the round is counted; the position is kept."""
+def test_healthy_device_is_scrubbed_without_findings() -> None:
+    """The round is counted, and the count survives a restart."""
 
     async def work(node: Node) -> None:
         await fill(node)
@@ -107,8 +107,8 @@ def test_a_sound_device_is_read_from_end_to_end() -> None:
 
 
 @pytest.mark.parametrize("where", ["magic", "lengths", "checksum", "key", "head", "body"])
-def test_every_kind_of_record_may_rot_in_every_part(where: str) -> None:
-    """One record at a time: what it held is missed, what others hold is served, nothing wrong is sent."""
+def test_rot_is_handled_in_every_part_of_every_record_kind(where: str) -> None:
+    """Only the damaged record is lost, and no wrong data is ever served."""
 
     async def work(node: Node) -> None:
         await fill(node)
@@ -127,23 +127,23 @@ def test_every_kind_of_record_may_rot_in_every_part(where: str) -> None:
             if at >= offset + total:
                 continue
             platter[at] ^= 0x10
-            found = await Scrub(node.device).round()
+            damage_count = await Scrub(node.device).round()
             blobs, names = await whole(node)
             check_tallies(node.device)
-            told = node.device.damage.told(99)
+            damages = node.device.damage.told(99)
             lost = (len(BLOBS) - len(blobs), len(NAMES) - len(names))
             if kind == records.BLOB:
-                assert (found, lost) == (1, (1, 0))
+                assert (damage_count, lost) == (1, (1, 0))
             elif kind == records.REGISTER:
-                assert (found, lost) == (1, (0, 1))
-            else:  # what counts no more, or is known from the index
+                assert (damage_count, lost) == (1, (0, 1))
+            else:  # The record is obsolete, or the index has its content.
                 assert kind in marks
-                assert (found, lost) == (0, (0, 0))
+                assert (damage_count, lost) == (0, (0, 0))
                 assert 1 in node.device.damage.broken_segments or kind in {0, records.GROUP}
-            assert (len(told.pieces), len(told.registers)) == lost
+            assert (len(damages.pieces), len(damages.registers)) == lost
             assert all(node.device.has_good(blob, 0) == (blob in blobs) for blob in BLOBS)
             platter[:] = sound
-            await restore(node, told)
+            await restore(node, damages)
             node.platter.files = {SEGMENT: platter}
             del platter[len(sound) :]
             await node.restart(power_loss=True)
@@ -151,31 +151,32 @@ def test_every_kind_of_record_may_rot_in_every_part(where: str) -> None:
     on_node(work)
 
 
-def test_a_damaged_register_is_told_again_after_a_restart() -> None:
-    """The index knows it, and nobody but repair can replace it: it must hear of it from whichever process there is."""
+def test_damaged_register_is_reported_again_after_a_restart() -> None:
+    """Only repair can replace the register, so a new process must report it too."""
 
     async def work(node: Node) -> None:
         await fill(node)
         ends = [at + size for kind, at, _, size in places(node) if kind == records.REGISTER]
         node.platter.files[SEGMENT][ends[-1] - 1] ^= 0x10
         await Scrub(node.device).round()
-        told = node.device.damage.told(9)
-        assert len(told.registers) == 1
-        node.device.commit_index()  # so the next process does not read that record again
+        damages = node.device.damage.told(9)
+        assert len(damages.registers) == 1
+        # This stops the next process from reading that record again.
+        node.device.commit_index()
         await node.restart(power_loss=False)
         await Scrub(node.device).round()
-        assert node.device.damage.told(9) == told
+        assert node.device.damage.told(9) == damages
 
     on_node(work)
 
 
-async def restore(node: Node, told: wire.Damages) -> None:
-    """What repair would do; then nothing is missed."""
-    for piece in told.pieces:
+async def restore(node: Node, damages: wire.Damages) -> None:
+    """Replace the damaged items as repair would, and assert that none remain."""
+    for piece in damages.pieces:
         data = data_of(piece.blob)
         head = wire.PutBlob(piece.blob, piece.fragment, RANGE, len(data), block_sums(data))
         assert (await node.call(wire.PUT_BLOB, head, data)).status == wire.OK
-    for register in told.registers:
+    for register in damages.registers:
         number = NAMES.index(register.name)
         parts = body_parts(number, inline_bytes=300)
         assert (await node.accept(register.name, ballot(5), parts)).status == wire.OK
@@ -183,8 +184,8 @@ async def restore(node: Node, told: wire.Damages) -> None:
     assert node.device.status().damaged == 0
 
 
-def test_a_broken_segment_is_salvaged_and_replaced() -> None:
-    """Also when a fence was what rotted: its stage is written again, and an index can be rebuilt."""
+def test_broken_segment_is_salvaged_and_replaced() -> None:
+    """A corrupt fence has its stage rewritten, so that an index rebuild still finds it."""
 
     async def work(node: Node) -> None:
         await fill(node)
@@ -195,11 +196,11 @@ def test_a_broken_segment_is_salvaged_and_replaced() -> None:
         node.platter.files[SEGMENT][broken[0]] ^= 1
         node.platter.files[SEGMENT][blob_at + 5000] ^= 1
         assert await Scrub(node.device).round() == 1
-        told = node.device.damage.told(9)
+        damages = node.device.damage.told(9)
         assert await compact.compact_once(node.device) == 1
         assert 1 in node.device.log.segments
         assert await compact.compact_once(node.device) is None
-        await restore(node, told)
+        await restore(node, damages)
         assert await compact.compact_once(node.device) == 1
         assert 1 not in node.device.log.segments
         await node.restart(power_loss=True)
@@ -210,8 +211,8 @@ def test_a_broken_segment_is_salvaged_and_replaced() -> None:
     on_node(work)
 
 
-def test_what_was_forgotten_stays_forgotten_when_its_note_rots() -> None:
-    """An older version lies in an older segment; a rebuild must not find it once the note is gone."""
+def test_reclaimed_name_stays_deleted_when_its_forget_record_rots() -> None:
+    """A rebuild must not resurrect the older version that is in an older segment."""
 
     async def work(node: Node) -> None:
         device = node.device
@@ -243,8 +244,8 @@ def test_what_was_forgotten_stays_forgotten_when_its_note_rots() -> None:
 
 
 @pytest.mark.parametrize("met_by", ["read", "prepare", "accept", "list", "scrub"])
-def test_an_index_that_rots_is_built_again(met_by: str) -> None:
-    """Rows that listings and small reads come from are verified: no wrong byte, and a new index from the log."""
+def test_corrupt_index_is_rebuilt(met_by: str) -> None:
+    """Index rows are verified on use, so no wrong byte is served."""
 
     async def work(node: Node) -> None:
         await fill(node)
@@ -279,8 +280,8 @@ def test_an_index_that_rots_is_built_again(met_by: str) -> None:
 
 
 @pytest.mark.parametrize("table", [b"B", b"S", b"P", b"Q", b"G", b"M"])
-def test_no_row_of_the_index_rots_in_silence(table: bytes) -> None:
-    """Whatever it tells: where a blob is, what is promised in a range, how far the log is known."""
+def test_corruption_is_detected_in_every_index_table(table: bytes) -> None:
+    """This includes blob locations, range promises and the indexed log position."""
 
     async def work(node: Node) -> None:
         await fill(node)
@@ -301,8 +302,8 @@ def test_no_row_of_the_index_rots_in_silence(table: bytes) -> None:
     on_node(work)
 
 
-def test_the_scrub_keeps_to_its_rate_and_goes_on_where_it_was() -> None:
-    """Bytes a second, less beside clients; a restart does not begin again."""
+def test_scrub_respects_its_rate_and_resumes_its_position() -> None:
+    """The rate is lower while clients are busy, and a restart does not reset the round."""
 
     async def work(node: Node) -> None:
         for number in range(8):

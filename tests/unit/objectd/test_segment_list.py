@@ -1,4 +1,4 @@
-"""Segments that are gone: removed by compaction, or lost by the file system."""
+"""Tests that distinguish compacted segments from those lost by the file system."""
 
 from __future__ import annotations
 
@@ -26,8 +26,8 @@ from tests.unit.objectd.test_server import on_node
 
 
 @pytest.mark.parametrize("power_loss", [True, False])
-def test_what_was_in_a_lost_segment_is_learned_again(power_loss: bool) -> None:
-    """Without an index nothing else tells that there was more; with one, its rows lead nowhere."""
+def test_lost_segment_puts_the_device_in_doubt(power_loss: bool) -> None:
+    """Without an index, only the list reveals the loss. With one, its rows dangle."""
 
     async def work(node: Node) -> None:
         assert (await node.accept(b"first", ballot(5), body_parts(1))).status == wire.OK
@@ -48,8 +48,8 @@ def test_what_was_in_a_lost_segment_is_learned_again(power_loss: bool) -> None:
     on_node(work)
 
 
-def test_a_segment_that_was_compacted_is_not_missed() -> None:
-    """It is off the list before it goes."""
+def test_compacted_segment_is_not_reported_as_lost() -> None:
+    """The segment is removed from the list before it is deleted."""
 
     async def work(node: Node) -> None:
         await node.put_blob(b"d" * 16, BIG + BIG)
@@ -63,14 +63,15 @@ def test_a_segment_that_was_compacted_is_not_missed() -> None:
     on_node(work)
 
 
-def test_a_segment_of_the_disk_that_took_its_place_stays() -> None:
+def test_compaction_does_not_delete_segments_of_a_replacement_disk() -> None:
     """Segments have the same names on every disk."""
 
     async def work(node: Node) -> None:
         await node.put_blob(b"d" * 16, BIG + BIG)
         await seal(node)
         await drop(node, b"d" * 16)
-        del node.platter.files[f"log/{node.device.log.active:08}.seg"]  # the other one has none
+        # The replacement disk lacks this segment.
+        del node.platter.files[f"log/{node.device.log.active:08}.seg"]
         with pytest.raises(OSError, match="moved or replaced"):
             await compact.compact_once(node.device)
         assert "log/00000001.seg" in node.platter.files
@@ -79,7 +80,7 @@ def test_a_segment_of_the_disk_that_took_its_place_stays() -> None:
 
 
 async def sealed_three(node: Node) -> None:
-    """Segments 1 to 3 hold a register each, and the list was written while the second was."""
+    """Seal segments 1 to 3 with one register each, writing the list during the second."""
     for number in range(3):
         assert (await node.accept(b"%d" % number, ballot(5), body_parts(1))).status == wire.OK
         if number == 1:
@@ -91,10 +92,11 @@ async def sealed_three(node: Node) -> None:
     ("segment", "left_bytes"),
     [*product((1, 2, 3), (None, 0, 100)), *product((1, 2), [records.mark_bytes(1)])],
 )
-def test_a_segment_that_is_gone_or_cut_short_is_missed(
-    segment: int, left_bytes: int | None
-) -> None:
-    """Where a record ends nothing in it tells of more; and of those begun since the list was written none may be missing."""
+def test_missing_or_truncated_segment_is_detected(segment: int, left_bytes: int | None) -> None:
+    """Truncation at a record boundary leaves no trace in the segment.
+
+    Segments started after the list was written must not be missing either.
+    """
 
     async def work(node: Node) -> None:
         await sealed_three(node)
@@ -114,8 +116,8 @@ def test_a_segment_that_is_gone_or_cut_short_is_missed(
     on_node(work)
 
 
-def test_a_lost_segment_is_missed_however_often_an_opening_was_cut_short() -> None:
-    """To read a long log takes minutes."""
+def test_lost_segment_is_detected_after_interrupted_openings() -> None:
+    """Reading a long log takes minutes, so an opening can be interrupted."""
 
     async def work(node: Node) -> None:
         await sealed_three(node)
@@ -131,20 +133,20 @@ def test_a_lost_segment_is_missed_however_often_an_opening_was_cut_short() -> No
 @pytest.mark.parametrize(
     ("told", "lost"), [(with_sum(b'{"opened":1,"segments":[1,2]}'), [1]), (bytes(90), [0])]
 )
-def test_a_list_of_an_earlier_release_counts_and_a_damaged_one_is_a_loss(
+def test_old_format_list_is_used_and_damaged_list_counts_as_loss(
     told: bytes, lost: list[int]
 ) -> None:
-    """What has taken the list may have taken a segment."""
+    """The fault that damaged the list may also have destroyed a segment."""
 
     async def work(node: Node) -> None:
         node.disk.write_file(PATH, told)
-        assert [place.segment for place in lost_places(node.disk, {2: 100, 4: 0})] == lost
+        assert [position.segment for position in lost_places(node.disk, {2: 100, 4: 0})] == lost
 
     on_node(work)
 
 
-def test_the_list_of_a_large_disk_is_read() -> None:
-    """10 TB."""
+def test_segment_list_of_a_large_disk_is_readable() -> None:
+    """The list describes 10 TB of segments."""
 
     async def work(node: Node) -> None:
         sizes = dict.fromkeys(range(1, 40_000), 256 << 20)
@@ -154,8 +156,8 @@ def test_the_list_of_a_large_disk_is_read() -> None:
     on_node(work)
 
 
-def test_an_index_from_before_a_compaction_is_made_again() -> None:
-    """Put back from a copy, it would name what has been dropped since, and the record of that is gone as well."""
+def test_index_from_before_a_compaction_is_rebuilt() -> None:
+    """A restored index would list dropped blobs whose drop records are gone too."""
 
     async def work(node: Node) -> None:
         await node.put_blob(b"d" * 16, BIG + BIG)
@@ -182,22 +184,22 @@ class Full(SimDisk):
         raise OSError(errno.ENOSPC, "no space left on device")
 
 
-def test_a_full_disk_keeps_its_list_until_a_segment_has_to_go() -> None:
-    """Compaction is what makes room there, and must not wait for any."""
+def test_full_disk_keeps_its_list_until_a_segment_is_removed() -> None:
+    """Compaction frees the space, so it must not depend on having any."""
 
     async def work(node: Node) -> None:
         await sealed_three(node)
         node.device.disk = Full(node.platter)
         node.device.list_segments()
-        assert [place.segment for place in lost_places(node.disk, {2: 999})] == [1]
+        assert [position.segment for position in lost_places(node.disk, {2: 999})] == [1]
         node.device.list_segments(without=1)
         assert lost_places(node.disk, {2: 999}) == []
 
     on_node(work)
 
 
-def test_without_a_list_the_index_tells_of_a_lost_segment() -> None:
-    """It is the last that does, and is about to be made again."""
+def test_index_reveals_a_lost_segment_if_the_list_is_missing() -> None:
+    """The index is the last evidence of the loss, and is about to be rebuilt."""
 
     async def work(node: Node) -> None:
         await sealed_three(node)
@@ -211,8 +213,8 @@ def test_without_a_list_the_index_tells_of_a_lost_segment() -> None:
     on_node(work)
 
 
-def test_a_segment_that_was_sealed_behind_a_torn_group_is_whole() -> None:
-    """Its last mark tells of records that were never acknowledged."""
+def test_segment_sealed_after_a_torn_group_is_intact() -> None:
+    """Its last mark lists records that were never acknowledged."""
 
     async def work(node: Node) -> None:
         assert (await node.accept(b"first", ballot(5), body_parts(1))).status == wire.OK
@@ -230,8 +232,8 @@ def test_a_segment_that_was_sealed_behind_a_torn_group_is_whole() -> None:
 
 
 @pytest.mark.parametrize(("bad", "doubt"), [(PATH, True), (hint_path(1), False)])
-def test_a_bad_sector_beside_the_log_keeps_no_device_from_opening(bad: str, doubt: bool) -> None:
-    """A hint is not needed; without the list nobody knows what is missing."""
+def test_bad_sector_in_auxiliary_file_does_not_prevent_opening(bad: str, doubt: bool) -> None:
+    """A hint is optional, but an unreadable segment list puts the device in doubt."""
 
     class Bad(SimDisk):
         def read_file(self, path: str) -> bytes | None:

@@ -1,4 +1,4 @@
-"""One promise for all names that a writer will add: when it is given, and what it stands in the way of."""
+"""Tests for series promises, which cover all names that a writer will add."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ def on_node(work) -> None:
 
 
 async def series(node: Node, first: bytes, clock: int) -> int:
-    """Status of a prepare of every name from `first` on that begins with "log/"."""
+    """Prepare all "log/" names from `first` on, and return the status."""
     call = wire.PrepareSeries(RANGE, first, b"log0", ballot(clock))
     frame = await node.call(wire.PREPARE_SERIES, call)
     if frame.status == wire.REFUSED:
@@ -27,8 +27,8 @@ async def series(node: Node, first: bytes, clock: int) -> int:
     return frame.status
 
 
-def test_a_series_is_promised_while_none_of_its_names_is_held() -> None:
-    """What is before it or beside it may be there; a tombstone counts as held."""
+def test_series_is_promised_only_if_none_of_its_names_exists() -> None:
+    """Names outside the series may exist. A tombstone counts as an existing name."""
 
     async def work(node: Node) -> None:
         await node.accept(b"log/1", ballot(5), body_parts(1))
@@ -39,7 +39,7 @@ def test_a_series_is_promised_while_none_of_its_names_is_held() -> None:
         assert (await node.accept(b"log/3", ballot(10), body_parts(3))).status == wire.OK
         assert (
             await series(node, b"log/4", 10) == wire.REFUSED
-        )  # a ballot is for one proposer, once
+        )  # A ballot is promised only once, to one proposer.
         gone = await node.accept(b"log/9", ballot(11), body_parts(1), flags=wire.GONE)
         assert gone.status == wire.OK
         assert await series(node, b"log/4", 12) == wire.REFUSED
@@ -47,8 +47,11 @@ def test_a_series_is_promised_while_none_of_its_names_is_held() -> None:
     on_node(work)
 
 
-def test_a_promised_series_refuses_what_is_lower_on_each_name() -> None:
-    """Also an accept that was prepared before; somebody higher is let in, and then in the way of the writer."""
+def test_promised_series_rejects_lower_ballots_on_every_name() -> None:
+    """This includes an accept that was prepared earlier.
+
+    A higher ballot is promised and then blocks the series writer.
+    """
 
     async def work(node: Node) -> None:
         assert (await node.prepare(b"log/5", ballot(8))).status == wire.OK
@@ -62,8 +65,8 @@ def test_a_promised_series_refuses_what_is_lower_on_each_name() -> None:
     on_node(work)
 
 
-def test_a_series_waits_for_an_accept_among_its_names() -> None:
-    """What is on its way to the disk is there as soon as it is decided."""
+def test_series_waits_for_an_in_flight_accept_in_its_range() -> None:
+    """A record that is still being written counts as existing."""
 
     async def work(node: Node) -> None:
         accepted, status = await asyncio.gather(
@@ -74,8 +77,8 @@ def test_a_series_waits_for_an_accept_among_its_names() -> None:
     on_node(work)
 
 
-def test_after_a_restart_the_old_ballot_of_a_series_is_refused() -> None:
-    """The promise was in memory only: the ceiling, on disk before it was given, stands for it."""
+def test_old_series_ballot_is_rejected_after_a_restart() -> None:
+    """The promise was only in memory, and the previously synced ceiling replaces it."""
 
     async def work(node: Node) -> None:
         assert await series(node, b"log/2", 10) == wire.OK
@@ -88,8 +91,8 @@ def test_after_a_restart_the_old_ballot_of_a_series_is_refused() -> None:
     on_node(work)
 
 
-def test_names_too_long_to_be_in_order_are_no_series() -> None:
-    """The index cuts them."""
+def test_series_rejects_names_too_long_to_be_ordered() -> None:
+    """The index truncates such names."""
 
     async def work(node: Node) -> None:
         assert await series(node, b"log/" + b"x" * rows.NAME_CUT_BYTES, 10) == wire.BAD

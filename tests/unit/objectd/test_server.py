@@ -1,4 +1,4 @@
-"""A storage node's answers: fences, damage, full and failing disks, and calls that make no sense."""
+"""Tests for storage node replies: fences, damage, disk faults and invalid calls."""
 
 from __future__ import annotations
 
@@ -33,11 +33,14 @@ def on_node(work, index=None):
     return run(main)
 
 
-# -- registers ---------------------------------------------------------------------------------------
+# -- Registers ------------------------------------------------------------------------------------
 
 
-def test_an_accepted_record_is_read_back_as_much_as_is_wanted() -> None:
-    """Ballot only, without or with the inline bytes; meta too large for the index comes from the log."""
+def test_read_returns_the_requested_part_of_a_record() -> None:
+    """A read can fetch the ballot, the metadata or everything.
+
+    Metadata too large for the index comes from the log.
+    """
 
     async def work(node: Node) -> None:
         for number, meta_bytes in enumerate((20, 5000)):
@@ -49,9 +52,13 @@ def test_an_accepted_record_is_read_back_as_much_as_is_wanted() -> None:
                 (wire.WANT_ALL, b"".join(parts)),
             ):
                 frame = await node.read(name, want)
-                held = wire.decode_held(frame.head)
-                assert (frame.status, held.ballot, bytes(frame.body)) == (wire.OK, ballot(5), body)
-                assert held.digest == wire.digest_of(b"".join(parts))
+                replica_state = wire.decode_held(frame.head)
+                assert (frame.status, replica_state.ballot, bytes(frame.body)) == (
+                    wire.OK,
+                    ballot(5),
+                    body,
+                )
+                assert replica_state.digest == wire.digest_of(b"".join(parts))
         absent = wire.decode_held((await node.read(b"absent")).head)
         assert absent.ballot == ZERO
 
@@ -59,15 +66,15 @@ def test_an_accepted_record_is_read_back_as_much_as_is_wanted() -> None:
 
 
 def test_calls_on_a_register_wait_for_its_accept() -> None:
-    """Nothing is answered from a record that is not durable yet, and nothing gets in between."""
+    """No reply is based on a record that is not durable yet, and no call overtakes it."""
 
     async def work(node: Node) -> None:
         order: list[str] = []
 
-        async def note(what: str, call) -> None:
+        async def note(label: str, call) -> None:
             frame = await call
-            order.append(what)
-            if what != "accept":
+            order.append(label)
+            if label != "accept":
                 assert wire.decode_held(frame.head).ballot == ballot(5)
 
         await asyncio.gather(
@@ -80,8 +87,8 @@ def test_calls_on_a_register_wait_for_its_accept() -> None:
     on_node(work)
 
 
-def test_a_repeated_accept_is_answered_and_not_written_twice() -> None:
-    """Its first answer was lost."""
+def test_repeated_accept_succeeds_without_a_second_write() -> None:
+    """The client retries because the first reply was lost."""
 
     async def work(node: Node) -> None:
         assert (await node.accept(b"n", ballot(5), body_parts(1))).status == wire.OK
@@ -93,8 +100,8 @@ def test_a_repeated_accept_is_answered_and_not_written_twice() -> None:
     on_node(work)
 
 
-def test_an_accept_whose_bytes_do_not_verify_is_not_stored() -> None:
-    """Checked before it is written, as after it is read."""
+def test_accept_with_wrong_digest_is_not_stored() -> None:
+    """Data is verified before it is written, as well as after it is read."""
 
     async def work(node: Node) -> None:
         head, body = node.accept_call(b"n", ballot(5), body_parts(1))
@@ -106,7 +113,7 @@ def test_an_accept_whose_bytes_do_not_verify_is_not_stored() -> None:
 
 
 def test_promises_survive_a_restart() -> None:
-    """By the ceiling that was synced before the first of them."""
+    """The ceiling that was synced before the first promise preserves them."""
 
     async def work(node: Node) -> None:
         now = node.world.env().wall_us()
@@ -121,8 +128,8 @@ def test_promises_survive_a_restart() -> None:
     on_node(work)
 
 
-def test_a_promise_at_a_later_stage_survives_a_restart() -> None:
-    """An older stage is refused for ever, however high its clock."""
+def test_promise_at_a_later_stage_survives_a_restart() -> None:
+    """An older stage is rejected permanently, regardless of its clock."""
 
     async def work(node: Node) -> None:
         now = node.world.env().wall_us()
@@ -135,11 +142,11 @@ def test_a_promise_at_a_later_stage_survives_a_restart() -> None:
     on_node(work)
 
 
-# -- fences --------------------------------------------------------------------------------------------
+# -- Fences ---------------------------------------------------------------------------------------
 
 
-def test_a_fence_counts_from_the_moment_it_comes() -> None:
-    """An accept behind it is refused although the fence is not on disk yet: or a listing could miss it."""
+def test_fence_applies_as_soon_as_it_arrives() -> None:
+    """A later accept is rejected before the fence is durable, or a listing could miss it."""
 
     async def work(node: Node) -> None:
         fence, before, after = await asyncio.gather(
@@ -156,8 +163,8 @@ def test_a_fence_counts_from_the_moment_it_comes() -> None:
     on_node(work)
 
 
-def test_what_was_accepted_before_a_fence_is_listed_behind_it() -> None:
-    """The deleter of a container must see it."""
+def test_records_accepted_before_a_fence_are_listed_after_it() -> None:
+    """The request that deletes a container must see them."""
 
     async def work(node: Node) -> None:
         accepting = asyncio.ensure_future(node.accept(b"n", ballot(5), body_parts(1)))
@@ -179,8 +186,8 @@ def test_what_was_accepted_before_a_fence_is_listed_behind_it() -> None:
     on_node(work)
 
 
-def test_a_fence_that_could_not_be_written_is_lifted() -> None:
-    """The device was full; nobody was told that it holds."""
+def test_fence_is_lifted_if_its_write_fails() -> None:
+    """The device was full, and the fence was never acknowledged."""
 
     async def work(node: Node) -> None:
         node.platter.capacity_bytes = node.platter.used_bytes()
@@ -193,11 +200,11 @@ def test_a_fence_that_could_not_be_written_is_lifted() -> None:
     on_node(work)
 
 
-# -- damage --------------------------------------------------------------------------------------------
+# -- Damage ---------------------------------------------------------------------------------------
 
 
-def test_a_register_that_went_bad_is_never_sent() -> None:
-    """Small and large, with and without its inline part: another replica has it."""
+def test_corrupt_register_is_never_sent() -> None:
+    """This covers small and large metadata. The client uses another replica instead."""
 
     async def work(node: Node) -> None:
         for number, meta_bytes in enumerate((20, 5000)):
@@ -211,8 +218,8 @@ def test_a_register_that_went_bad_is_never_sent() -> None:
     on_node(work)
 
 
-def test_a_damaged_register_takes_no_part_until_it_is_written_again() -> None:
-    """What it holds is unknown, so it may neither promise nor tell; a repeated accept heals it."""
+def test_damaged_register_does_not_participate_until_rewritten() -> None:
+    """Its value is unknown, so promises and reads fail. A new accept repairs it."""
 
     async def work(node: Node) -> None:
         parts = body_parts(1)
@@ -232,8 +239,8 @@ def test_a_damaged_register_takes_no_part_until_it_is_written_again() -> None:
     on_node(work)
 
 
-def test_a_blob_is_sent_in_whole_verified_blocks() -> None:
-    """The answer is widened to blocks, and carries their sums."""
+def test_blob_is_sent_in_whole_verified_blocks() -> None:
+    """The reply is widened to whole blocks and includes their checksums."""
     data = random.Random(1).randbytes(3 * SUM_BLOCK_BYTES + 100)
 
     async def work(node: Node) -> None:
@@ -255,8 +262,8 @@ def test_a_blob_is_sent_in_whole_verified_blocks() -> None:
     on_node(work)
 
 
-def test_a_blob_that_went_bad_is_never_sent() -> None:
-    """In its bytes, its sums, or its head; blocks beside the damage still verify."""
+def test_corrupt_blob_is_never_sent() -> None:
+    """Damage may be in the data, checksums or head. Undamaged blocks are still served."""
     data = random.Random(1).randbytes(2 * SUM_BLOCK_BYTES)
 
     async def work(node: Node) -> None:
@@ -274,8 +281,8 @@ def test_a_blob_that_went_bad_is_never_sent() -> None:
     on_node(work)
 
 
-def test_a_row_that_points_at_another_blob_is_noticed() -> None:
-    """Bytes that verify are not enough: they must be the ones that were asked for."""
+def test_index_row_pointing_at_another_blob_is_detected() -> None:
+    """Valid checksums are not enough. The data must belong to the requested blob."""
 
     async def work(node: Node) -> None:
         await node.put_blob(b"a" * 16, b"one")
@@ -287,8 +294,8 @@ def test_a_row_that_points_at_another_blob_is_noticed() -> None:
     on_node(work)
 
 
-def test_a_lost_segment_costs_answers_not_connections() -> None:
-    """A file that somebody deleted: every call on it is answered, and all others go on."""
+def test_lost_segment_fails_calls_but_keeps_the_connection() -> None:
+    """Calls on the deleted file get an error status, and other calls still succeed."""
 
     async def work(node: Node) -> None:
         await node.accept(b"n", ballot(5), body_parts(1))
@@ -303,11 +310,11 @@ def test_a_lost_segment_costs_answers_not_connections() -> None:
     on_node(work)
 
 
-# -- full and failing disks ----------------------------------------------------------------------------
+# -- Full and failing disks -----------------------------------------------------------------------
 
 
-def test_a_full_device_refuses_what_grows_and_goes_on_reading() -> None:
-    """507 for bodies; tombstones, fences and reads go on; room that comes back is used at once."""
+def test_full_device_rejects_new_data_and_still_serves_reads() -> None:
+    """Tombstones, drops and reads still work, and freed space is usable immediately."""
 
     async def work(node: Node) -> None:
         await node.accept(b"n", ballot(5), body_parts(1))
@@ -328,8 +335,8 @@ def test_a_full_device_refuses_what_grows_and_goes_on_reading() -> None:
     on_node(work)
 
 
-def test_a_disk_without_any_room_answers_everything() -> None:
-    """Writes are refused one by one and whole; what is there stays readable through a restart."""
+def test_completely_full_disk_still_replies_to_every_call() -> None:
+    """Each write is rejected as a whole, and existing data survives a restart."""
 
     async def work(node: Node) -> None:
         now = node.world.env().wall_us()
@@ -350,8 +357,8 @@ def test_a_disk_without_any_room_answers_everything() -> None:
     on_node(work)
 
 
-def test_a_failing_disk_takes_no_more_writes_and_goes_on_reading() -> None:
-    """A sync that failed may have lost pages, so it is never tried again."""
+def test_failed_disk_rejects_writes_and_still_serves_reads() -> None:
+    """A failed sync may have lost pages, so it is never retried."""
 
     async def work(node: Node) -> None:
         await node.accept(b"n", ballot(5), body_parts(1))
@@ -375,7 +382,7 @@ def test_a_failing_disk_takes_no_more_writes_and_goes_on_reading() -> None:
 
 
 class BreakingIndex(MemoryIndex):
-    """An index that breaks when told to."""
+    """An index whose writes fail while `broken` is set."""
 
     broken = False
 
@@ -388,8 +395,11 @@ class BreakingIndex(MemoryIndex):
         return MemoryIndex(self._committed)
 
 
-def test_an_index_that_breaks_stops_the_device_not_its_callers() -> None:
-    """What is durable is said to be; nothing is read from an index that lacks it; a restart has all of it."""
+def test_broken_index_fails_the_device_but_not_durable_writes() -> None:
+    """Durable writes are acknowledged, and the incomplete index serves no reads.
+
+    A restart recovers every record.
+    """
     logging.getLogger("ringstack.objectd").propagate = False
 
     async def work(node: Node) -> None:
@@ -412,8 +422,8 @@ def test_an_index_that_breaks_stops_the_device_not_its_callers() -> None:
     logging.getLogger("ringstack.objectd").propagate = True
 
 
-def test_one_record_is_stored_under_many_names_with_one_answer() -> None:
-    """The answer is that of a name that was refused, if there is one; the others have it all the same."""
+def test_accept_all_stores_one_record_under_many_names() -> None:
+    """If one name is rejected, that is the reply, but the other names are still stored."""
 
     async def work(node: Node) -> None:
         async def accept_all(names: list[bytes], at: bytes) -> Frame:
@@ -433,11 +443,11 @@ def test_one_record_is_stored_under_many_names_with_one_answer() -> None:
     on_node(work)
 
 
-# -- other calls ---------------------------------------------------------------------------------------
+# -- Other calls ----------------------------------------------------------------------------------
 
 
-def test_expired_registers_are_told_in_order_of_time() -> None:
-    """With the name and stage needed to delete them, long names too."""
+def test_expired_registers_are_listed_by_expiry_time() -> None:
+    """Each row has the name and stage needed for deletion, even for long names."""
 
     async def work(node: Node) -> None:
         names = [b"x" * 1000, b"soon", b"later", b"never"]
@@ -462,8 +472,8 @@ def test_expired_registers_are_told_in_order_of_time() -> None:
     on_node(work)
 
 
-def test_statistics_are_told_for_ranges_known_and_unknown() -> None:
-    """In the order asked."""
+def test_stats_are_returned_for_known_and_unknown_ranges() -> None:
+    """The results are in the order of the request."""
 
     async def work(node: Node) -> None:
         await node.accept(b"a", ballot(5), body_parts(1))
@@ -472,17 +482,17 @@ def test_statistics_are_told_for_ranges_known_and_unknown() -> None:
         frame = await node.call(
             wire.STATS, wire.StatsCall([b"?" * 16, RANGE], [wire.ANY_CONFIG] * 2)
         )
-        empty, ours = wire.decode_stats(frame.body)
+        empty, populated = wire.decode_stats(frame.body)
         assert (empty.count, empty.size_bytes, empty.top) == (0, 0, ZERO)
-        assert (ours.count, ours.size_bytes, ours.top) == (1, 38, ballot(8))
+        assert (populated.count, populated.size_bytes, populated.top) == (1, 38, ballot(8))
         [status] = wire.decode_status((await node.call(wire.STATUS, None)).body)
         assert (status.register_count, status.blob_count, status.writable) == (2, 0, True)
 
     on_node(work)
 
 
-def test_a_listing_through_many_tombstones_lets_others_in_between() -> None:
-    """It is right all the same, and the node answers other calls meanwhile."""
+def test_listing_through_many_tombstones_yields_to_other_calls() -> None:
+    """The listing is still correct, and the node serves a read meanwhile."""
     count = 3 * SKIPS_MAX
 
     async def work(node: Node) -> None:
@@ -495,9 +505,9 @@ def test_a_listing_through_many_tombstones_lets_others_in_between() -> None:
             node.device.index.put(rows.register_key(RANGE, b"gone %d" % number), dead)
         ended: list[str] = []
 
-        async def note(what: str, call) -> None:
+        async def note(label: str, call) -> None:
             assert (await call).status == wire.OK
-            ended.append(what)
+            ended.append(label)
 
         listing = wire.ListCall(RANGE, 0, wire.ANY_CONFIG, b"", b"", b"", b"", 10, reverse=False)
         await asyncio.gather(
@@ -509,8 +519,8 @@ def test_a_listing_through_many_tombstones_lets_others_in_between() -> None:
     on_node(work)
 
 
-def test_a_listing_that_took_a_while_is_not_kept_for_what_came_meanwhile() -> None:
-    """A name is stored right after the first step, in the part that it has passed: the next listing has it."""
+def test_slow_listing_is_not_cached_if_the_range_changed() -> None:
+    """A name is stored in the part already scanned, and the next listing must include it."""
 
     async def work(node: Node) -> None:
         await node.accept(b"z", ballot(5), body_parts(1))
@@ -539,8 +549,8 @@ def test_a_listing_that_took_a_while_is_not_kept_for_what_came_meanwhile() -> No
     on_node(work)
 
 
-def test_dropped_blobs_are_gone_with_all_their_fragments() -> None:
-    """Unknown ones are fine, and cost nothing."""
+def test_drop_removes_all_fragments_of_a_blob() -> None:
+    """Dropping an unknown blob succeeds and writes nothing."""
 
     async def work(node: Node) -> None:
         for fragment in range(3):
@@ -557,8 +567,8 @@ def test_dropped_blobs_are_gone_with_all_their_fragments() -> None:
     on_node(work)
 
 
-def test_a_drop_behind_a_blob_that_is_being_written_drops_it() -> None:
-    """A write that was given up must not leave its pieces behind."""
+def test_drop_after_an_in_flight_put_removes_the_blob() -> None:
+    """An abandoned write must not leave its fragments behind."""
 
     async def work(node: Node) -> None:
         stored, dropped = await asyncio.gather(
@@ -571,7 +581,7 @@ def test_a_drop_behind_a_blob_that_is_being_written_drops_it() -> None:
     on_node(work)
 
 
-# -- nonsense ------------------------------------------------------------------------------------------
+# -- Invalid calls --------------------------------------------------------------------------------
 
 OPERATIONS = [
     value for name, value in vars(wire).items() if name.isupper() and value in range(1, 30)
@@ -603,8 +613,8 @@ OPERATIONS = [
         max_size=20,
     )
 )
-def test_calls_that_make_no_sense_are_answered(calls) -> None:
-    """Whatever a head holds, the node answers it and every call after it."""
+def test_malformed_calls_get_a_reply(calls) -> None:
+    """For any head, the node replies to that call and to all later ones."""
     logging.getLogger("ringstack.objectd").setLevel(logging.CRITICAL)
 
     async def work(node: Node) -> None:
@@ -643,8 +653,8 @@ GOOD = wire.Accept(RANGE, b"n", ballot(5), wire.LIVE, 1, 0, wire.digest_of(b""),
         {"meta_bytes": 5},
     ],
 )
-def test_a_record_that_the_formats_cannot_hold_is_refused(change) -> None:
-    """Before it is written: a log that cannot be replayed would be the end of every replica."""
+def test_record_that_exceeds_the_formats_is_rejected(change) -> None:
+    """It is rejected before the write, because an unreplayable log would break every replica."""
 
     async def work(node: Node) -> None:
         bad = msgspec.structs.replace(GOOD, **change)
@@ -654,30 +664,30 @@ def test_a_record_that_the_formats_cannot_hold_is_refused(change) -> None:
     on_node(work)
 
 
-def test_a_rotten_blob_counts_as_missing_until_it_is_put_again() -> None:
-    """So repair replaces it; the good copy is served from then on."""
+def test_corrupt_blob_counts_as_missing_until_stored_again() -> None:
+    """Repair then replaces the blob, and the good copy is served."""
     data = random.Random(1).randbytes(5000)
 
     async def work(node: Node) -> None:
-        async def held() -> list[bool]:
+        async def availability() -> list[bool]:
             frame = await node.call(wire.HAVE, wire.HaveCall([(b"b" * 16, 0), (b"c" * 16, 0)]))
             return wire.decode_have(frame.body)
 
         assert await node.put_blob(b"b" * 16, data) == wire.OK
-        assert await held() == [True, False]
+        assert await availability() == [True, False]
         node.flip(data[1000:1100])
-        assert await held() == [True, False]
+        assert await availability() == [True, False]
         assert (await node.get_blob(b"b" * 16)).status == wire.CORRUPT
-        assert await held() == [False, False]
+        assert await availability() == [False, False]
         assert await node.put_blob(b"b" * 16, data) == wire.OK
-        assert await held() == [True, False]
+        assert await availability() == [True, False]
         assert bytes((await node.get_blob(b"b" * 16)).body) == data
 
     on_node(work)
 
 
-def test_sizes_that_add_up_to_more_than_can_be_counted_harm_nobody() -> None:
-    """A large object may name the same bytes again and again, so a few manifests are enough for that."""
+def test_total_size_overflow_is_harmless() -> None:
+    """Large objects can reference the same bytes repeatedly, so a few manifests can overflow it."""
 
     async def work(node: Node) -> None:
         for name in (b"a", b"b", b"c"):

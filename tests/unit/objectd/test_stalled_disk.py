@@ -1,4 +1,4 @@
-"""A process with several devices, of which one disk stalls: the others do not notice."""
+"""Tests that one stalled disk does not affect the other devices of a process."""
 
 from __future__ import annotations
 
@@ -16,20 +16,23 @@ STALL_S = 2.0
 
 
 async def write(file: File) -> None:
-    """As the log does: at once if that may be, else in the disk's own thread."""
+    """Append as the log does: synchronously if possible, else in the disk's thread."""
     if not file.append_now([b"piece"]):
         await file.append_synced([b"piece"])
 
 
-def test_a_sync_that_takes_long_holds_up_its_own_device_only(
+def test_slow_sync_delays_only_its_own_device(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Small writes to the other one, that are synced at once on a disk alone, go on at their pace."""
+    """Small writes to the other disk keep their pace.
+
+    On a lone disk, they would be synced on the event loop.
+    """
     stalled = False
 
     def slow(fd: int) -> None:
         if stalled and "/d0/" in str(Path(f"/proc/self/fd/{fd}").readlink()):
-            time.sleep(STALL_S)  # at all other times this is a very fast disk
+            time.sleep(STALL_S)  # Otherwise this disk is very fast.
 
     monkeypatch.setattr(os, "fdatasync", slow)
 
@@ -38,13 +41,13 @@ def test_a_sync_that_takes_long_holds_up_its_own_device_only(
         disks = [RealDisk(tmp_path / f"d{number}", lambda: False) for number in range(2)]
         for disk in disks:
             disk.make_directory(".")
-        one, other = (disk.open_append("1") for disk in disks)
+        stalling, other = (disk.open_append("1") for disk in disks)
         for _ in range(5):
-            await asyncio.gather(write(one), write(other))
+            await asyncio.gather(write(stalling), write(other))
             await asyncio.sleep(0.02)
         stalled = True
         began_s = time.monotonic()
-        late = asyncio.create_task(write(one))
+        late = asyncio.create_task(write(stalling))
         await asyncio.sleep(0.2)
         for _ in range(5):
             await write(other)
@@ -52,16 +55,16 @@ def test_a_sync_that_takes_long_holds_up_its_own_device_only(
         assert [disk.stalled() for disk in disks] == [True, False]
         assert not late.done()
         await late
-        one.close()
+        stalling.close()
         other.close()
 
     asyncio.run(work())
 
 
-def test_a_disk_that_stalls_while_a_segment_is_sealed_holds_up_nobody_else(
+def test_stall_during_segment_sealing_does_not_block_the_loop(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The loop goes on meanwhile, and nothing that was written is cut off."""
+    """Sealing must also preserve all written data."""
     sync = os.fsync
 
     def slow(fd: int) -> None:
@@ -86,10 +89,10 @@ def test_a_disk_that_stalls_while_a_segment_is_sealed_holds_up_nobody_else(
     asyncio.run(work())
 
 
-def test_the_name_of_a_new_file_is_synced_with_its_first_piece(
+def test_directory_is_synced_with_the_first_append(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Not where it is opened, which the event loop does."""
+    """It is not synced on open, because opening runs on the event loop."""
     synced: list[str] = []
     sync = os.fsync
 

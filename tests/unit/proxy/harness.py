@@ -1,4 +1,4 @@
-"""Both APIs over one in-memory store, without a network, with complete requests and responses."""
+"""Test harness that serves both APIs from one in-memory store, without a network."""
 
 from __future__ import annotations
 
@@ -44,7 +44,10 @@ class Reply(NamedTuple):
 
 
 class Harness:
-    """The bucket `bkt` of "owner". The other callers are "other", "third" and "" (anonymous)."""
+    """A store with the bucket `bkt`, which belongs to "owner".
+
+    The other callers are "other", "third" and "" (anonymous).
+    """
 
     def __init__(self, runner: asyncio.Runner) -> None:
         self.run = runner.run
@@ -62,7 +65,7 @@ class Harness:
         assert self.s3("PUT", BUCKET).status == 200
 
     def rebuild_fronts(self) -> None:
-        """Create the fronts again, which drops their caches and picks up patched store methods."""
+        """Recreate the API handlers, to drop caches and pick up patched store methods."""
         archiving = ArchivingStore(self.memory, self.env)
         self.store = archiving.copies_by = encrypted(archiving, self.env)
         self._s3 = S3Front(self.store, self.env, self.gate)
@@ -118,7 +121,7 @@ class Harness:
         self.rebuild_fronts()
 
     def set_policy(self, *statements: dict, bucket: str = BUCKET) -> Reply:
-        """Put a bucket policy whose statements apply to everyone and to the whole bucket."""
+        """Put a bucket policy whose statements cover all principals and the whole bucket."""
         resources = [f"arn:aws:s3:::{bucket}", f"arn:aws:s3:::{bucket}/*"]
         scoped = [{"Principal": "*", "Resource": resources, **entry} for entry in statements]
         return self.s3("PUT", f"{bucket}?policy", body=document(*scoped).encode())

@@ -1,4 +1,4 @@
-"""Every mutating S3 and Swift operation, as a request against the key `k` of the bucket `bkt`."""
+"""Every mutating S3 and Swift operation, as a request on key `k` of bucket `bkt`."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ from tests.unit.proxy.test_authorisation import OWN
 
 
 class Fixture(NamedTuple):
-    """The state that a request may refer to: the version of `k`, and an upload with one part."""
+    """State that a request may refer to: the version of `k`, and a one-part upload."""
 
     cloud: Harness
     version: str
@@ -35,12 +35,12 @@ class Fixture(NamedTuple):
 
 
 class Mutation(NamedTuple):
-    """One row of the matrix.
+    """One row of the mutation matrix.
 
-    `route`: the S3 operation, or the Swift method and resource. `actions`: a deny of any of these
-    rejects the request. `grows`: it adds an object, a version or a part. `purges`: it explicitly
-    deletes the version. `versioned`: its status in a bucket with object lock enabled and an
-    unlocked object, if that is not a success.
+    `route` is the S3 operation, or the Swift method and resource. A deny of any of the `actions`
+    rejects the request. `grows` means that it adds an object, version or part, and `purges` that it
+    explicitly deletes the version. `versioned` is its status for an unlocked object in a bucket
+    with object lock, if that is not a success.
     """
 
     route: str

@@ -1,4 +1,7 @@
-"""Both dialects give the same answer to who may do what in a container. The table was written by hand from their documentation."""
+"""Tests that S3 and Swift make the same authorisation decisions.
+
+The table was written by hand from the documentation of both APIs.
+"""
 
 from __future__ import annotations
 
@@ -27,7 +30,8 @@ from tests.unit.proxy_s3.signer import Signer
 
 OWN = "AUTH_own"
 HOST = "store.example"
-DIGITS = {OWN: "210987654321", "AUTH_partner": "123456789012"}  # that mean accounts
+# Twelve-digit account numbers.
+DIGITS = {OWN: "210987654321", "AUTH_partner": "123456789012"}
 
 
 def person(name: str, project: str, domain: str = "default") -> Identity:
@@ -51,9 +55,9 @@ PEOPLE = {
 
 
 def policy(effect="Allow", principal="*", action="s3:*", **more):
-    told = {"Effect": effect, "Principal": principal, "Action": action, **more}
+    statement = {"Effect": effect, "Principal": principal, "Action": action, **more}
     resources = ["arn:aws:s3:::b", "arn:aws:s3:::b/*"]
-    text = {"Version": "2012-10-17", "Statement": [{"Resource": resources, **told}]}
+    text = {"Version": "2012-10-17", "Statement": [{"Resource": resources, **statement}]}
     return {"s3:policy": json.dumps(text)}
 
 
@@ -61,7 +65,7 @@ PUBLIC = {"swift:read": ".r:*,.rlistings"}
 BLOCK = {"s3:public-access-block": "0101"}
 READ_ACL = {"s3:acl": "READ=AllUsers"}
 ALL = "get list put delete"
-# attributes of the container, and what each of PEOPLE may do there
+# Container attributes, and the operations that each of PEOPLE may perform.
 TABLE = {
     "no grant": ({}, ALL, "", "", ""),
     "a list by names": ({"swift:read": "partner:sam"}, ALL, "get list", "", ""),
@@ -108,25 +112,25 @@ TABLE = {
 
 
 class Store(NamedTuple):
-    """Both dialects over one store, without a network."""
+    """Both APIs over one store, without a network."""
 
     store: MemoryStore
     fronts: dict[str, S3Front | SwiftFront]
 
     def status(
-        self, dialect: str, who: str, method: str, name: str = "", query: str = "", **more: str
+        self, dialect: str, caller: str, method: str, name: str = "", query: str = "", **more: str
     ) -> int:
-        """Of a request for an object, or for the container."""
+        """Return the status of a request for an object or the container."""
         headers = {"content-length": "0", **more}
         if dialect == "s3":
             path = f"/b/{name}" if name else "/b"
-            if PEOPLE[who] is not None:
-                signer = Signer(HOST, access_key=f"KEY{who}", secret="secret")
+            if PEOPLE[caller] is not None:
+                signer = Signer(HOST, access_key=f"KEY{caller}", secret="secret")
                 headers = signer.sign(method, path, parse_qsl(query, True), headers).headers
         else:
             path = "/".join(filter(None, ("/v1", OWN, "b", name)))
-            if PEOPLE[who] is not None:
-                headers["x-auth-token"] = who
+            if PEOPLE[caller] is not None:
+                headers["x-auth-token"] = caller
         raw = {key.encode(): value.encode() for key, value in headers.items()}
         request = Request(method, path, query, {b"host": HOST.encode(), **raw})
         request.peer = "10.1.2.3"
@@ -135,7 +139,7 @@ class Store(NamedTuple):
 
 
 def opened(attributes: dict[str, str], of_object: dict[str, str] | None = None) -> Store:
-    """A container with these attributes and one object."""
+    """Return a store with a container that has these attributes and one object."""
     env = RealEnv()
     store = MemoryStore(env.wall_us, (Policy(0, "default", "replicated", replicas=3),))
 
@@ -161,8 +165,8 @@ def opened(attributes: dict[str, str], of_object: dict[str, str] | None = None) 
 
 
 @pytest.mark.parametrize("dialect", ["s3", "swift"])
-def test_a_dynamic_large_object_takes_the_right_to_list(dialect: str) -> None:
-    """It is whatever a listing says."""
+def test_dynamic_large_object_requires_list_permission(dialect: str) -> None:
+    """The object's content is determined by a listing."""
     for acl, may in ((".r:*", False), (".r:*,.rlistings", True)):
         opened_ = opened({"swift:read": acl})
         marks = {"swift:dlo": "b/k"}
@@ -172,15 +176,15 @@ def test_a_dynamic_large_object_takes_the_right_to_list(dialect: str) -> None:
 
 
 @pytest.mark.parametrize("dialect", ["s3", "swift"])
-def test_a_replaced_segment_takes_the_right_to_read_versions(dialect: str) -> None:
-    """Else a manifest would show what its reader could not see by itself."""
+def test_replaced_segment_requires_permission_to_read_versions(dialect: str) -> None:
+    """Otherwise a manifest would expose data that its reader cannot read directly."""
     for action, may in (("s3:GetObject", False), (["s3:GetObject", "s3:GetObjectVersion"], True)):
         opened_ = opened(policy(action=action))
         put = opened_.store.put_bytes
         body = encode_manifest([Segment("/b/k", 1, "e" * 32)])
-        whole = Draft("a/b", {"swift:slo": "1"}, etag=f"{'e' * 32}-{'f' * 32}", size=1)
+        manifest_draft = Draft("a/b", {"swift:slo": "1"}, etag=f"{'e' * 32}-{'f' * 32}", size=1)
         asyncio.run(opened_.store.update_container(OWN, "b", {"versioning": "enabled"}))
-        asyncio.run(put(ObjectName(OWN, "b", "all"), body, whole))
+        asyncio.run(put(ObjectName(OWN, "b", "all"), body, manifest_draft))
         assert opened_.status(dialect, "other", "GET", "all") == 200
         asyncio.run(put(ObjectName(OWN, "b", "k"), b"new", Draft("a/b", {}, etag="d" * 32)))
         assert (opened_.status(dialect, "other", "GET", "all") == 200) == may
@@ -188,8 +192,8 @@ def test_a_replaced_segment_takes_the_right_to_read_versions(dialect: str) -> No
 
 
 @pytest.mark.parametrize("case", TABLE)
-def test_both_dialects_answer_alike(case: str) -> None:
-    """What is in the table is allowed, and all else is refused."""
+def test_both_apis_make_the_same_decisions(case: str) -> None:
+    """The operations in the table are allowed, and all others are denied."""
     attributes, *allowed = TABLE[case]
     requests = {
         "get": ("GET", "k"),
@@ -197,13 +201,13 @@ def test_both_dialects_answer_alike(case: str) -> None:
         "put": ("PUT", "new"),
         "delete": ("DELETE", "k"),
     }
-    for who, may in zip(PEOPLE, allowed, strict=True):
+    for caller, may in zip(PEOPLE, allowed, strict=True):
         for step, request in requests.items():
-            answers = {d: opened(attributes).status(d, who, *request) for d in ("s3", "swift")}
+            answers = {d: opened(attributes).status(d, caller, *request) for d in ("s3", "swift")}
             refused = {401, 403}.issuperset(answers.values())
             passed = all(status < 300 for status in answers.values())
             assert (passed, refused) == (step in may.split(), step not in may.split()), (
-                who,
+                caller,
                 step,
                 answers,
             )

@@ -1,7 +1,8 @@
-"""The record that a request serves or changes must be the record that was authorized.
+"""Tests that a request serves or changes only the record that was authorized.
 
 Each test replaces a public object with a private one at every point between two store reads of a
-request. The race needs no timing: the store runs the overwrite after its n-th read of the key.
+request. The race needs no timing, because the store runs the overwrite after its n-th read of the
+key.
 """
 
 from __future__ import annotations
@@ -17,7 +18,8 @@ from tests.unit.proxy.test_authorisation import OWN
 
 KEY = "dir/index.html"
 ETAG = "e" * 32  # The same for both objects, so that a manifest accepts either as its segment.
-PRIVATE_MARK = "cafe" * 16  # a canonical id, in the private object's ACL, tags and metadata
+# A canonical ID that appears in the private object's ACL, tags and metadata.
+PRIVATE_MARK = "cafe" * 16
 LOCKED = {"lock:hold": "ON", "lock:mode": "GOVERNANCE", "lock:until-us": str(4 * 10**15)}
 PUBLIC = {"s3:acl": "FULL_CONTROL=AllUsers", "s3:tags": "open=yes"}
 PRIVATE = {
@@ -46,7 +48,10 @@ async def store_object(cloud: Harness, body: bytes, attributes: dict[str, str]) 
 
 
 def overwrite_after_read(cloud: Harness, count: int, attributes: dict[str, str]) -> list[int]:
-    """Arrange the overwrite after `count` reads of the key; the list is filled when it happens."""
+    """Schedule the overwrite after `count` reads of the key.
+
+    The returned list is filled when it happens.
+    """
     read, reads, fired = type(cloud.memory).get_object, itertools.count(1), []
 
     async def racing(name, *, version_id=None):
@@ -63,14 +68,14 @@ def overwrite_after_read(cloud: Harness, count: int, attributes: dict[str, str])
 
 
 def copied(cloud: Harness, reply):
-    """Return the response of a copy together with everything that reached its destination."""
+    """Return a copy's response together with all data that reached its destination."""
     entries = [e for name, e in cloud.memory._objects.items() if name.container == "mine"]
     return reply._replace(body=reply.body + repr(entries).encode())
 
 
 def s3(method, suffix="", key=KEY, **headers):
-    named = {name.replace("_", "-"): value for name, value in headers.items()}
-    return lambda cloud: cloud.s3(method, f"bkt/{key}{suffix}", AGENT | named, who="other")
+    http_headers = {name.replace("_", "-"): value for name, value in headers.items()}
+    return lambda cloud: cloud.s3(method, f"bkt/{key}{suffix}", AGENT | http_headers, who="other")
 
 
 def swift(method, name=KEY, who="other"):
@@ -184,16 +189,16 @@ def test_a_read_serves_the_record_that_was_authorized(cloud, path, rule, exists)
 
 
 def s3_write(method, suffix="", headers=None, body=b""):
-    return lambda cloud, who: cloud.s3(method, f"bkt/{KEY}{suffix}", headers, body, who)
+    return lambda cloud, caller: cloud.s3(method, f"bkt/{KEY}{suffix}", headers, body, caller)
 
 
 def swift_write(method, headers=None):
-    return lambda cloud, who: cloud.swift(method, f"bkt/{KEY}", headers, who=who)
+    return lambda cloud, caller: cloud.swift(method, f"bkt/{KEY}", headers, who=caller)
 
 
 def delete_many(version: str):
     body = f"<Delete><Object><Key>{KEY}</Key>{version}</Object></Delete>".encode()
-    return lambda cloud, who: cloud.s3("POST", "bkt?delete", body=body, who=who)
+    return lambda cloud, caller: cloud.s3("POST", "bkt?delete", body=body, who=caller)
 
 
 RETENTION = b"<Mode>GOVERNANCE</Mode><RetainUntilDate>2099-01-01T00:00:00Z</RetainUntilDate>"
@@ -221,10 +226,10 @@ WRITES = {
     [
         ("acl", "acl", "other"),
         *((path, "allow by tag", "other") for path in WRITES),
-        *((path, "deny by tag", who) for path in WRITES for who in ("owner", "other")),
+        *((path, "deny by tag", caller) for path in WRITES for caller in ("owner", "other")),
     ],
 )
-def test_a_write_changes_only_a_record_that_it_is_allowed_on(cloud, path, rule, who):
+def test_write_changes_only_a_record_that_was_authorized(cloud, path, rule, who):
     prepare(cloud, rule)
     private = {name: value for name, value in PRIVATE.items() if name not in LOCKED}
     assert WRITES[path](cloud, who).status < 300
@@ -233,11 +238,11 @@ def test_a_write_changes_only_a_record_that_it_is_allowed_on(cloud, path, rule, 
     reply = WRITES[path](cloud, who)
     assert fired
     assert reply.status == 403 or b"AccessDenied" in reply.body
-    found = cloud.run(cloud.memory.get_object(where(KEY)))
-    assert (found.inline, found.record.attributes) == (b"SECRET", private)
+    stored_object = cloud.run(cloud.memory.get_object(where(KEY)))
+    assert (stored_object.inline, stored_object.record.attributes) == (b"SECRET", private)
 
 
-def test_a_request_for_a_version_is_authorized_by_the_tags_of_that_version(cloud):
+def test_version_request_is_authorized_by_that_versions_tags(cloud):
     cloud.configure({"versioning": "enabled", "s3:object-lock": "{}"})
     headers = {"x-amz-tagging": "open=no", "x-amz-object-lock-legal-hold": "ON"}
     old = cloud.s3("PUT", "bkt/k", headers, b"old").headers["x-amz-version-id"]
@@ -250,7 +255,7 @@ def test_a_request_for_a_version_is_authorized_by_the_tags_of_that_version(cloud
         assert reply.status == 403
 
 
-def test_deleting_a_large_object_with_its_segments_needs_read_access(cloud):
+def test_deleting_large_object_with_segments_needs_read_access(cloud):
     """The report names the segments, which is the content of the manifest."""
     cloud.swift("PUT", "hidden")
     cloud.swift("PUT", "hidden/secret-name", body=b"x")

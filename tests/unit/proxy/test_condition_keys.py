@@ -1,6 +1,6 @@
-"""Every condition key that a policy may name receives a value; other keys are rejected.
+"""Tests that every supported condition key has a value, and others are rejected.
 
-The keys of STS are tested in `tests/unit/iam/test_sessions.py`.
+The STS keys are tested in `tests/unit/iam/test_sessions.py`.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""The door of the object store: who answers what, under which id, and what is written down."""
+"""Tests for object store routing, request IDs, metrics and access logging."""
 
 from __future__ import annotations
 
@@ -56,19 +56,19 @@ def request(path: str, query: str = "", authorization: bytes | None = None) -> R
         ("/AUTH_a", "", None, False),
     ],
 )
-def test_each_request_has_one_dialect(path, query, authorization, swift) -> None:
-    """A signature of S3 wins over the path; Swift's own paths are Swift's; all else is S3's."""
+def test_each_request_is_routed_to_one_api(path, query, authorization, swift) -> None:
+    """An S3 signature takes precedence, then Swift paths match, and the rest is S3."""
     assert is_swift(request(path, query, authorization)) is swift
 
 
-def test_a_form_may_go_to_a_bucket_whose_name_is_a_path_of_swifts() -> None:
-    """Its signature is in the form; Swift takes no POST there."""
+def test_form_post_to_bucket_named_like_a_swift_path_goes_to_s3() -> None:
+    """The signature is in the form, and Swift accepts no POST at those paths."""
     for path, swift in (("/info", False), ("/auth", False), ("/v1/AUTH_a/c", True)):
         assert is_swift(Request("POST", path, "", {})) is swift
 
 
 class Answering:
-    """A dialect that answers with its name."""
+    """A fake API handler that responds with its name."""
 
     def __init__(self, name: str, status: int) -> None:
         self.name = name
@@ -90,21 +90,21 @@ def answers(*requests: Request) -> tuple[list[Response], Metrics]:
     )
 
     async def work() -> list[Response]:
-        result = [await front.handle(one) for one in requests]
+        result = [await front.handle(incoming) for incoming in requests]
         access.flush()
         return result
 
     return asyncio.run(work()), metrics
 
 
-def test_requests_are_named_counted_and_logged(capfdbinary) -> None:
-    """Every id is new; the log has method, path, status and time of each."""
-    found, metrics = answers(request("/v1/a"), request("/bucket/key"), request("/bucket/key"))
-    headers = [dict(one.headers) for one in found]
-    assert [one["X-Who"] for one in headers] == ["swift", "s3", "s3"]
-    ids = [one["X-Id"] for one in headers]
+def test_requests_get_ids_and_are_counted_and_logged(capfdbinary) -> None:
+    """Every ID is unique, and the log has each request's method, path and status."""
+    responses, metrics = answers(request("/v1/a"), request("/bucket/key"), request("/bucket/key"))
+    headers = [dict(response.headers) for response in responses]
+    assert [response_headers["X-Who"] for response_headers in headers] == ["swift", "s3", "s3"]
+    ids = [response_headers["X-Id"] for response_headers in headers]
     assert len(set(ids)) == 3
-    assert all(re.fullmatch(r"tx[0-9a-f]{21}-[0-9a-f]{10}", one) for one in ids)
+    assert all(re.fullmatch(r"tx[0-9a-f]{21}-[0-9a-f]{10}", request_id) for request_id in ids)
     lines = [json.loads(line) for line in capfdbinary.readouterr().err.splitlines()]
     assert [(line[1], line[2], line[3], line[4]) for line in lines] == [
         (ids[0], "GET", "/v1/a", 201),
@@ -117,7 +117,7 @@ def test_requests_are_named_counted_and_logged(capfdbinary) -> None:
 
 
 def test_no_secret_reaches_the_log(capfdbinary) -> None:
-    """Neither headers nor query strings are given to it."""
+    """Headers and query strings are never logged."""
     answers(
         request("/v1/a", f"temp_url_sig={CANARY}", f"Bearer {CANARY}".encode()),
         request("/b", f"X-Amz-Signature={CANARY}", f"AWS {CANARY}".encode()),
@@ -128,7 +128,7 @@ def test_no_secret_reaches_the_log(capfdbinary) -> None:
 
 
 class Failing(StaticGate):
-    """A gate with a mistake in it."""
+    """An authenticator that raises an unexpected exception."""
 
     fault: Exception
 
@@ -140,8 +140,8 @@ class Failing(StaticGate):
 
 
 @pytest.mark.parametrize("fault", [ZeroDivisionError(), Corrupt("BadRecord"), Bug("Odd")])
-def test_a_mistake_of_ours_is_an_answer_and_a_line_in_the_log(caplog, capfdbinary, fault) -> None:
-    """Clients saw a connection that ended, operators nothing in the access log and the metrics."""
+def test_internal_error_returns_500_and_is_logged(caplog, capfdbinary, fault) -> None:
+    """Previously the connection was closed, with no access log entry or metric."""
     env, metrics, access = RealEnv(), Metrics(), AccessLog()
     gate = Failing(env, RootCredentials("A", "S", "u", "k", "AUTH_a", b"k" * 32))
     gate.fault = fault
@@ -153,7 +153,7 @@ def test_a_mistake_of_ours_is_an_answer_and_a_line_in_the_log(caplog, capfdbinar
     signed = Request("GET", "/b/k", "", {b"authorization": b"AWS a:b", b"date": date})
 
     async def work() -> list[Response]:
-        result = [await front.handle(one) for one in (signed, request("/auth/v1.0"))]
+        result = [await front.handle(incoming) for incoming in (signed, request("/auth/v1.0"))]
         access.flush()
         return result
 

@@ -1,4 +1,4 @@
-"""Requests from callers other than the bucket owner: uploads, ACLs and missing keys."""
+"""Tests for uploads, ACLs and missing keys with callers other than the owner."""
 
 from __future__ import annotations
 
@@ -46,12 +46,12 @@ def test_a_deny_applies_to_the_initiator(cloud):
 def test_a_grantee_reads_the_attributes_of_its_own_object(cloud):
     grant_write(cloud, "acl")
     cloud.s3("PUT", "bkt/k", body=b"x", who="other")
-    for who, status in (("other", 200), ("third", 403)):
+    for caller, status in (("other", 200), ("third", 403)):
         headers = {"x-amz-object-attributes": "ETag"}
-        assert cloud.s3("GET", "bkt/k?attributes", headers, who=who).status == status
+        assert cloud.s3("GET", "bkt/k?attributes", headers, who=caller).status == status
 
 
-def test_a_listing_does_not_give_the_owner_the_name_of_the_caller(cloud):
+def test_listing_does_not_show_the_callers_name_as_the_owners(cloud):
     cloud.s3("PUT", "bkt/k", body=b"x")
     cloud.set_policy(allow("s3:ListBucket"))
     assert cloud.s3("GET", "bkt", who="other").elements("DisplayName") == [""]
@@ -80,7 +80,7 @@ def test_an_anonymous_acl_needs_a_write_grant_and_no_deny(cloud):
 
 @pytest.mark.parametrize("ownership", ["ObjectWriter", "BucketOwnerEnforced"])
 @pytest.mark.parametrize("may_read", [False, True])
-def test_the_right_to_list_decides_between_404_and_403(cloud, ownership, may_read):
+def test_list_permission_decides_between_404_and_403(cloud, ownership, may_read):
     cloud.s3("PUT", "bkt/inbox/there", body=b"x")
     cloud.s3("PUT", "mine", who="other")
     cloud.configure({"s3:ownership": ownership})

@@ -1,4 +1,4 @@
-"""Swift operations that reuse another object's record cannot bypass the bucket's policy."""
+"""Tests that Swift operations that reuse a record cannot bypass the bucket policy."""
 
 from __future__ import annotations
 

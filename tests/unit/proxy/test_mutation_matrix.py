@@ -1,4 +1,4 @@
-"""Every mutating operation against versioning, archives, object lock, deny policies and quotas."""
+"""Tests of every mutation against versioning, archives, locks, denies and quotas."""
 
 from __future__ import annotations
 
@@ -31,10 +31,10 @@ each_mutation = pytest.mark.parametrize("name", MUTATIONS)
 
 
 def prepare(cloud: Harness, before=None, after=None, headers=None) -> Fixture:
-    """Store `k` with `headers`; `before` and `after` are bucket attributes set around that."""
+    """Store `k` with `headers`, setting bucket attributes `before` and `after` that."""
     cloud.configure({"meta:temp-url-key": TEMP_URL_KEY, **(before or {})})
-    given = {"x-amz-meta-a": "1", "x-amz-server-side-encryption": "AES256", **(headers or {})}
-    stored = cloud.s3("PUT", "bkt/k", given, ORIGINAL)
+    put_headers = {"x-amz-meta-a": "1", "x-amz-server-side-encryption": "AES256", **(headers or {})}
+    stored = cloud.s3("PUT", "bkt/k", put_headers, ORIGINAL)
     manifest = json.dumps([{"path": "/bkt/k"}]).encode()
     replies = [
         stored,
@@ -108,16 +108,22 @@ def test_a_locked_version_is_immutable(cloud, name, kind):
     state = prepare(cloud, LOCKING, headers=headers)
 
     def observe():
-        found = cloud.run(
+        stored_version = cloud.run(
             cloud.store.get_object(where("k"), version_id=bytes.fromhex(state.version))
         )
-        record = found.record
+        record = stored_version.record
         # S3 lets tags, the ACL and the legal hold of a locked version change.
         mutable = {"s3:tags", "s3:acl"} | ({object_lock.HOLD} if name == "s3 legal hold" else set())
         if name == "s3 retention" and kind == "legal hold":
             mutable |= {object_lock.MODE, object_lock.UNTIL}
         attributes = {k: v for k, v in record.attributes.items() if k not in mutable}
-        return found.inline, record.modified_us, record.content_type, record.expires_s, attributes
+        return (
+            stored_version.inline,
+            record.modified_us,
+            record.content_type,
+            record.expires_s,
+            attributes,
+        )
 
     before = observe()
     MUTATIONS[name].send(state)
@@ -195,8 +201,8 @@ def test_the_matrix_has_every_mutating_route():
     assert {row.route for row in MUTATIONS.values()} == routes
 
 
-def test_the_matrix_reaches_every_function_that_writes_to_the_store():
-    """Swift selects features by header and query, so the route tables do not list them all."""
+def test_matrix_reaches_every_function_that_writes_to_the_store():
+    """Swift selects features by header and query, so route tables do not list them all."""
     prefixes = ("put_", "copy_", "compose_", "update_", "delete_", "create_", "discard_")
     writes = {name for name in vars(Store) if name.startswith(prefixes)}
     writers = set()

@@ -1,4 +1,4 @@
-"""What a policy says on a condition holds for requests that say the same in Swift's way; and names mean one person each."""
+"""Tests that policy conditions and principal names also apply to Swift requests."""
 
 from __future__ import annotations
 
@@ -16,18 +16,23 @@ from tests.unit.proxy.test_authorisation import HOST, OWN, PEOPLE, Store, opened
 
 
 def send(store: Store, who: str, method: str, path: str, query: str = "", **headers: str) -> int:
-    """Status of a request to Swift's door."""
-    given = {name.replace("_", "-"): value for name, value in headers.items()}
-    given = {"host": HOST, "content-length": "0", **({"x-auth-token": who} if who else {}), **given}
-    raw = {name.encode(): value.encode() for name, value in given.items()}
+    """Return the status of a Swift request."""
+    http_headers = {name.replace("_", "-"): value for name, value in headers.items()}
+    http_headers = {
+        "host": HOST,
+        "content-length": "0",
+        **({"x-auth-token": who} if who else {}),
+        **http_headers,
+    }
+    raw = {name.encode(): value.encode() for name, value in http_headers.items()}
     request = Request(method, f"/v1/{OWN}{path}", query, raw)
     request.peer = "10.1.2.3"
     request.body.complete = True
     return asyncio.run(store.fronts["swift"].handle(request)).status
 
 
-def test_a_listing_by_path() -> None:
-    """`path` counts instead of `prefix`, so it is what the condition is asked about."""
+def test_path_listing_is_checked_against_the_prefix_condition() -> None:
+    """`path` overrides `prefix`, so the condition must be evaluated on `path`."""
     only_open = {"StringEquals": {"s3:prefix": "open/"}}
     store = opened(
         policy(principal={"AWS": "partner"}, action="s3:ListBucket", Condition=only_open)
@@ -45,17 +50,22 @@ def test_a_listing_by_path() -> None:
         ("PUT", "/b/new", {"x_copy_from": "/b/%6b"}),
     ],
 )
-def test_a_copy(method: str, path: str, headers: dict[str, str]) -> None:
-    """Its source is what S3 calls so."""
+def test_swift_copy_is_checked_against_the_copy_source_condition(
+    method: str, path: str, headers: dict[str, str]
+) -> None:
+    """The source of a Swift copy becomes the value of s3:x-amz-copy-source."""
     for source, status in (("b/k", 403), ("/b/k", 403), ("b/other", 201)):
         denied = {"StringEquals": {"s3:x-amz-copy-source": source}}
         store = opened(policy("Deny", action="s3:PutObject", Condition=denied))
         assert send(store, "owner", method, path, **headers) == status
 
 
-def test_tags_stay_with_who_may_read_them() -> None:
-    """A copy of a public object has no tags that its reader could not have seen."""
-    for action, kept in (("s3:GetObject", False), (["s3:GetObject", "s3:GetObjectTagging"], True)):
+def test_copy_keeps_tags_only_if_the_caller_may_read_them() -> None:
+    """A copy of a public object must not reveal tags that the caller cannot read."""
+    for action, keeps_tags in (
+        ("s3:GetObject", False),
+        (["s3:GetObject", "s3:GetObjectTagging"], True),
+    ):
         store = opened(policy(action=action))
         attributes = {"s3:tags": "a=b"}
         tagged = store.store.put_bytes(
@@ -66,11 +76,11 @@ def test_tags_stay_with_who_may_read_them() -> None:
         to = {"destination": "mine/k", "destination_account": "AUTH_partner"}
         assert send(store, "other", "COPY", "/b/k", **to) == 201
         copy = asyncio.run(store.store.get_object(ObjectName("AUTH_partner", "mine", "k")))
-        assert ("s3:tags" in copy.record.attributes) is kept
+        assert ("s3:tags" in copy.record.attributes) is keeps_tags
 
 
 def visitor(name: str, domain: str) -> Identity:
-    """Somebody of a domain, who works in the project `partner` of the default one."""
+    """Return a user of `domain` with access to project `partner` of the default domain."""
     verified = Verified(
         user_id=f"id-{name}-{domain}",
         user_name=name,
@@ -82,12 +92,14 @@ def visitor(name: str, domain: str) -> Identity:
     return Identity(name, "AUTH_partner", verified=verified)
 
 
-def test_a_namesake_of_another_domain(monkeypatch: pytest.MonkeyPatch) -> None:
-    """A name in a policy means a user of the project's own domain; who comes from elsewhere is named by id."""
+def test_user_with_same_name_in_another_domain_is_not_matched(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    """A name in a policy refers to the project's domain. Other users are named by ID."""
     monkeypatch.setitem(PEOPLE, "visitor", visitor("sam", "elsewhere"))
     for name, other, guest in (("sam", 200, 403), ("id-sam-elsewhere", 403, 200)):
-        named = {"AWS": f"arn:aws:iam::partner:user/{name}"}
-        store = opened(policy(principal=named))
+        principal = {"AWS": f"arn:aws:iam::partner:user/{name}"}
+        store = opened(policy(principal=principal))
         for dialect in ("s3", "swift"):
             assert store.status(dialect, "other", "GET", "k") == other
             assert store.status(dialect, "visitor", "GET", "k") == guest
@@ -103,8 +115,8 @@ def test_a_namesake_of_another_domain(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 @pytest.mark.parametrize("dialect", ["s3", "swift"])
-def test_what_is_put_together_by_a_listing(dialect: str) -> None:
-    """Who may read objects, but not list them, does not get all of them at once."""
+def test_dynamic_large_object_requires_list_permission(dialect: str) -> None:
+    """Read permission without list permission must not expose all objects together."""
     for action, status in (("s3:GetObject", 403), (["s3:GetObject", "s3:ListBucket"], 200)):
         store = opened(policy(action=action))
         manifest = Draft("a/b", {DLO: "b/k"}, etag="e" * 32)
@@ -123,13 +135,15 @@ OPEN_ALONE = [
 
 
 def listing_open_alone(*statements: dict[str, object]) -> dict[str, str]:
-    """Attributes of a container in which everybody may list `open/`."""
-    told = [{"Effect": "Allow", "Principal": "*", **one} for one in statements]
-    return {"s3:policy": json.dumps({"Version": "2012-10-17", "Statement": told})}
+    """Return container attributes with a policy that allows the statements to all."""
+    full_statements = [
+        {"Effect": "Allow", "Principal": "*", **statement} for statement in statements
+    ]
+    return {"s3:policy": json.dumps({"Version": "2012-10-17", "Statement": full_statements})}
 
 
-def test_pages_of_folders_are_listings_of_these() -> None:
-    """Whatever prefix the query names, which a page has no use for."""
+def test_web_listing_is_authorized_for_the_folder_prefix() -> None:
+    """The page ignores any prefix in the query, so authorization must ignore it too."""
     rules = listing_open_alone(*OPEN_ALONE)
     store = opened({**rules, "meta:web-listings": "true"})
     for folder, status in (("open", 200), ("secret", 401)):
@@ -140,8 +154,8 @@ def test_pages_of_folders_are_listings_of_these() -> None:
 
 
 @pytest.mark.parametrize("dialect", ["s3", "swift"])
-def test_the_prefix_of_a_condition_is_that_of_the_listing(dialect: str) -> None:
-    """A request for an object cannot say which it is, and so opens none."""
+def test_prefix_condition_ignores_the_query_of_object_requests(dialect: str) -> None:
+    """An object request cannot choose the listing prefix, so its query grants nothing."""
     store = opened(listing_open_alone(*OPEN_ALONE))
     manifest = Draft("a/b", {DLO: "b/secret/"}, etag="e" * 32)
     asyncio.run(store.store.put_bytes(ObjectName(OWN, "b", "all"), b"", manifest))
@@ -151,8 +165,8 @@ def test_the_prefix_of_a_condition_is_that_of_the_listing(dialect: str) -> None:
         assert store.status(dialect, "other", "GET", name, "prefix=open/") == 403
 
 
-def test_who_may_switch_versions_on_does_not_choose_an_archive() -> None:
-    """What is replaced goes there, and comes back from there: other containers of the account are not theirs to name."""
+def test_versioning_permission_does_not_allow_choosing_an_archive() -> None:
+    """Objects move to and from the archive, so other tenants must not choose it."""
     store = opened(policy(action=["s3:PutBucketVersioning", "s3:PutObject"]))
     asyncio.run(store.store.create_container(OWN, "private", policy=None, change={}))
     for header in ("x_versions_location", "x_history_location"):
@@ -164,25 +178,25 @@ def test_who_may_switch_versions_on_does_not_choose_an_archive() -> None:
 
 
 @pytest.mark.parametrize("dialect", ["s3", "swift"])
-def test_conditions_tell_nothing_to_who_may_not_read(dialect: str) -> None:
-    """Else whoever may only write or delete could try which object is there, as often as they like."""
+def test_conditional_writes_reveal_nothing_without_read_permission(dialect: str) -> None:
+    """Otherwise a write-only caller could guess an object's content by repeated tries."""
     for more, refused in (([], 403), (["s3:GetObject"], 412)):
         store = opened(policy(action=["s3:PutObject", "s3:DeleteObject", *more]))
         for method in ("PUT", "DELETE"):
-            told = {"if-match": f'"{"f" * 32}"'}
-            assert store.status(dialect, "other", method, "k", **told) == refused
+            condition_headers = {"if-match": f'"{"f" * 32}"'}
+            assert store.status(dialect, "other", method, "k", **condition_headers) == refused
         assert store.status(dialect, "other", "PUT", "k", **{"if-none-match": "*"}) == 412
         if dialect == "s3":
-            told = {"x-amz-if-match-size": "7"}
-            assert store.status(dialect, "other", "DELETE", "k", **told) == refused
+            condition_headers = {"x-amz-if-match-size": "7"}
+            assert store.status(dialect, "other", "DELETE", "k", **condition_headers) == refused
         assert store.status(dialect, "other", "DELETE", "k", **{"if-match": "*"}) == 204
 
 
 @pytest.mark.parametrize("dialect", ["s3", "swift"])
-def test_a_role_in_a_list_is_one_in_the_container_s_own_project(
+def test_role_in_acl_applies_only_in_the_containers_project(
     dialect: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Else `member` would open a container to everybody who is a member of anything."""
+    """Otherwise `member` would open a container to the members of every project."""
     for project, status in (("own", 200), ("partner", 403)):
         verified = Verified(user_id="i", project_id=project, roles=("member", "painter"))
         someone = Identity("i", f"AUTH_{project}", operator=False, reader=False, verified=verified)

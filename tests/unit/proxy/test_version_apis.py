@@ -1,4 +1,4 @@
-"""Paging and batch deletion of versions, and small responses, through S3 and Swift."""
+"""Tests for version paging, batch deletion and small responses in S3 and Swift."""
 
 from __future__ import annotations
 
@@ -59,13 +59,13 @@ def test_a_cleanup_job_sees_each_version_once(cloud, api):
     pages = s3_pages(cloud) if api.startswith("s3") else swift_pages(cloud)
     if "reversed" in api:
         ids, pages = ids[::-1], swift_pages(cloud, "&reverse=true")
-    seen = []
+    listed_ids = []
     for page in pages:
         for version in page:
-            seen.append(version)
-            if len(seen) > 3:
+            listed_ids.append(version)
+            if len(listed_ids) > 3:
                 assert cloud.s3("DELETE", f"bkt/k?versionId={version}").status == 204
-    assert seen == ids
+    assert listed_ids == ids
 
 
 def test_an_upload_marker_stays_valid_after_its_upload_is_aborted(cloud):

@@ -1,4 +1,4 @@
-"""Who asks in the tests, and shorthands for what they ask."""
+"""Test principals, and helpers that build access requests and policies."""
 
 from __future__ import annotations
 
@@ -16,17 +16,22 @@ ADMINISTRATOR = Principal("AUTH_third", "id-ada", "ada", administrator=True)
 PEOPLE = {"owner": OWNER, "reader": READER, "stranger": STRANGER, "nobody": NOBODY}
 
 
-def asked(who, action, key="k", bucket="b", **context):
-    """A question about the bucket `b` of AUTH_own; `aws_sourceip="…"` is a condition key."""
-    given = {
+def asked(principal, action, key="k", bucket="b", **context):
+    """Return an access request for bucket `b` of AUTH_own.
+
+    A keyword such as `aws_sourceip` sets a condition key.
+    """
+    condition_values = {
         name.replace("_", ":", 1).replace("_", "-"): (value,) for name, value in context.items()
     }
     of_object = "Object" in action or "Multipart" in action
-    return AccessRequest(who, "s3:" + action, "AUTH_own", bucket, key if of_object else "", given)
+    return AccessRequest(
+        principal, "s3:" + action, "AUTH_own", bucket, key if of_object else "", condition_values
+    )
 
 
-def may(who, action, bucket=None, object_=None, **context):
-    return decide(asked(who, action, **context), bucket or {}, object_).allowed
+def may(principal, action, bucket=None, object_=None, **context):
+    return decide(asked(principal, action, **context), bucket or {}, object_).allowed
 
 
 def statement(effect="Allow", principal="*", action="s3:*", resource=None, **more):
@@ -45,5 +50,5 @@ def document(*statements, version="2012-10-17"):
 
 
 def policy(*statements):
-    """The attributes of a bucket with a policy."""
+    """Return the attributes of a bucket with a policy of these statements."""
     return {"s3:policy": document(*statements)}

@@ -1,4 +1,4 @@
-"""Who may do what, written by hand from Amazon's documentation."""
+"""Tests for access decisions, written by hand from Amazon's documentation."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ from tests.unit.proxy_access.people import (
 
 ACTIONS = {
     "get": "GetObject",
-    "put": "PutObject",  # a new one
+    "put": "PutObject",  # Creates a new object.
     "delete": "DeleteObject",
     "list": "ListBucket",
     "get-acl": "GetObjectAcl",
@@ -43,15 +43,15 @@ DENY = statement("Deny")
 BLOCK = {"s3:public-access-block": "1111"}
 
 
-def test_a_policy_names_people_and_not_their_names():
-    """Who has somebody's name later is not meant, and whoever it was still is when they are called otherwise."""
+def test_policy_binds_to_user_ids_not_names():
+    """A later holder of the name is not matched, and a renamed user still is."""
     arn = "arn:aws:iam::other:user/sam"
     bucket = policy(statement(principal={"AWS": arn}))
     assert may(STRANGER, "GetObject", bucket)
     for name_id, is_meant in (("id-sam", True), ("id-another", False)):
-        kept = bucket | {"s3:policy-people": json.dumps({arn: [name_id]})}
-        assert may(STRANGER, "GetObject", kept) is is_meant
-        assert may(STRANGER._replace(user="samantha"), "GetObject", kept) is is_meant
+        bound_bucket = bucket | {"s3:policy-people": json.dumps({arn: [name_id]})}
+        assert may(STRANGER, "GetObject", bound_bucket) is is_meant
+        assert may(STRANGER._replace(user="samantha"), "GetObject", bound_bucket) is is_meant
 
 
 def canned(name):
@@ -59,11 +59,12 @@ def canned(name):
 
 
 def on_both(name):
-    """A canned list on the bucket and on the object in it."""
+    """Return bucket and object attributes that both have a canned ACL."""
     return {"s3:acl": canned(name)}, {"s3:acl": canned(name)}
 
 
-# bucket, object, and what each may do: owner, reader of the same project, another project, anonymous
+# Bucket and object attributes, then the allowed operations for the owner, a reader in the same
+# project, another project and anonymous.
 TABLE = {
     "no grant": ({}, {}, ALL, READS, "", ""),
     "private": (*on_both("private"), ALL, READS, "", ""),
@@ -107,45 +108,48 @@ TABLE = {
 
 
 @pytest.mark.parametrize("case", TABLE)
-def test_everybody_may_do_what_the_documentation_says_and_nothing_else(case):
-    """The whole row at once, so that a wrong entry shows beside the right ones."""
+def test_permissions_match_the_documentation_exactly(case):
+    """Each caller's whole set is compared, so a failure shows the wrong entry in context."""
     bucket, object_, *expected = TABLE[case]
-    for (name, who), allowed in zip(PEOPLE.items(), expected, strict=True):
-        found = {
+    for (name, principal), allowed in zip(PEOPLE.items(), expected, strict=True):
+        actual = {
             word
             for word, action in ACTIONS.items()
-            if may(who, action, bucket, None if word == "put" else object_)
+            if may(principal, action, bucket, None if word == "put" else object_)
         }
-        assert (name, found) == (name, set(allowed.split()))
+        assert (name, actual) == (name, set(allowed.split()))
 
 
-def test_an_administrator_is_as_the_owner_in_every_account():
-    """Also of objects that others wrote, and of the policy."""
+def test_administrator_has_owner_rights_in_every_account():
+    """This includes objects written by other accounts, and managing the policy."""
     assert all(may(ADMINISTRATOR, action) for action in ACTIONS.values())
     assert may(ADMINISTRATOR, "GetObject", {}, {"s3:owner": "AUTH_other"})
     assert not may(ADMINISTRATOR, "GetObject", policy(DENY))
     assert may(ADMINISTRATOR, "DeleteBucketPolicy", policy(DENY))
 
 
-def test_an_object_belongs_to_the_account_that_wrote_it():
-    """Its bucket's owner may delete it and reads it by a grant only; a policy cannot give it away."""
-    theirs = {"s3:owner": "AUTH_other"}
-    assert may(STRANGER, "GetObject", {}, theirs)
-    assert may(STRANGER, "PutObjectAcl", {}, theirs)
-    assert not may(STRANGER, "DeleteObject", {}, theirs)
-    assert may(OWNER, "DeleteObject", {}, theirs)
-    assert not may(OWNER, "GetObject", {}, theirs)
-    assert not may(NOBODY, "GetObject", policy(ALLOW), theirs)
+def test_object_belongs_to_the_account_that_wrote_it():
+    """The bucket owner may delete it, but needs a grant to read it.
+
+    A bucket policy cannot grant access to it.
+    """
+    foreign_object = {"s3:owner": "AUTH_other"}
+    assert may(STRANGER, "GetObject", {}, foreign_object)
+    assert may(STRANGER, "PutObjectAcl", {}, foreign_object)
+    assert not may(STRANGER, "DeleteObject", {}, foreign_object)
+    assert may(OWNER, "DeleteObject", {}, foreign_object)
+    assert not may(OWNER, "GetObject", {}, foreign_object)
+    assert not may(NOBODY, "GetObject", policy(ALLOW), foreign_object)
     granted = acl.encoded(acl.canned("bucket-owner-read", "AUTH_other", "AUTH_own"))
-    assert may(OWNER, "GetObject", {}, theirs | {"s3:acl": granted})
-    assert not may(OWNER, "GetObjectAcl", {}, theirs | {"s3:acl": granted})
-    assert may(OWNER, "GetObject", {"s3:ownership": "BucketOwnerEnforced"}, theirs)
-    assert not may(STRANGER, "GetObject", {"s3:ownership": "BucketOwnerEnforced"}, theirs)
-    assert not may(STRANGER, "GetObject", policy(DENY), theirs)
+    assert may(OWNER, "GetObject", {}, foreign_object | {"s3:acl": granted})
+    assert not may(OWNER, "GetObjectAcl", {}, foreign_object | {"s3:acl": granted})
+    assert may(OWNER, "GetObject", {"s3:ownership": "BucketOwnerEnforced"}, foreign_object)
+    assert not may(STRANGER, "GetObject", {"s3:ownership": "BucketOwnerEnforced"}, foreign_object)
+    assert not may(STRANGER, "GetObject", policy(DENY), foreign_object)
 
 
-def test_a_grant_to_write_reaches_new_objects_and_ones_own():
-    """What others have stored is neither replaced nor deleted by it."""
+def test_write_grant_covers_only_new_and_own_objects():
+    """The grantee cannot replace or delete objects of other accounts."""
     bucket = {"s3:acl": canned("public-read-write")}
     assert may(NOBODY, "PutObject", bucket)
     assert not may(NOBODY, "PutObject", bucket, {})
@@ -155,8 +159,8 @@ def test_a_grant_to_write_reaches_new_objects_and_ones_own():
     assert not may(READER, "PutObject", bucket, {})
 
 
-def test_a_list_comes_with_an_upload_if_the_new_object_is_the_callers():
-    """Or if PutObjectAcl is allowed as well; a denial of it holds for uploads, too."""
+def test_upload_may_set_an_acl_if_the_caller_owns_the_object():
+    """Otherwise PutObjectAcl must be allowed too. A deny of it also applies to uploads."""
     bucket = policy(statement(action="s3:PutObject"))
     assert may(STRANGER, "PutObjectAcl", bucket, {"s3:owner": "AUTH_other"})
     assert not may(STRANGER, "PutObjectAcl", bucket, {})
@@ -164,8 +168,8 @@ def test_a_list_comes_with_an_upload_if_the_new_object_is_the_callers():
     assert not may(OWNER, "PutObjectAcl", policy(statement("Deny", action="s3:PutObjectAcl")), {})
 
 
-def test_what_an_account_is_given_its_people_use_by_their_roles():
-    """Readers read with it; who is named themselves, or means everybody, may do it all."""
+def test_account_grant_is_limited_by_user_roles():
+    """A reader can only read with an account grant. A grant to the user applies fully."""
     account = policy(statement(principal={"AWS": "AUTH_other"}))
     assert may(STRANGER, "PutObject", account)
     assert may(GUEST, "GetObject", account)
@@ -178,8 +182,8 @@ def test_what_an_account_is_given_its_people_use_by_their_roles():
     assert not may(GUEST, "PutObject", grant)
 
 
-def test_what_cannot_be_read_closes_the_bucket_to_all_but_a_new_policy():
-    """A policy of another bucket, a list that is none, a block that is none, an action that S3 does not have."""
+def test_unreadable_rules_deny_all_but_replacing_the_policy():
+    """The cases are an invalid policy, ACL or public access block, and an unknown action."""
     for broken in ("{", '{"Statement": []}', policy(ALLOW)["s3:policy"].replace(":::b", ":::c")):
         assert not may(OWNER, "GetObject", {"s3:policy": broken})
         assert not may(NOBODY, "GetObject", {"s3:policy": broken})
@@ -190,8 +194,8 @@ def test_what_cannot_be_read_closes_the_bucket_to_all_but_a_new_policy():
     assert not may(OWNER, "GetObjectFaster")
 
 
-def test_the_reason_names_what_decided():
-    """A statement by its Sid or number, a grant by its grantee."""
+def test_reason_names_the_deciding_rule():
+    """It names a statement by Sid or number, and a grant by its grantee."""
     bucket = policy(statement(Sid="readers"), DENY)
     assert decide(asked(OWNER, "GetObject"), bucket).reason == "statement 2 of the policy denies it"
     bucket = policy(statement(Sid="readers"))
@@ -225,13 +229,13 @@ TAGGED = statement(Condition={"StringEquals": {"s3:ExistingObjectTag/open": "yes
         (STRANGER, "AbortMultipartUpload", {}, True),
     ],
 )  # fmt: skip
-def test_an_object_is_read_first_only_if_it_matters(who, action, bucket, needed):
-    """The owner's own requests cost nothing more."""
+def test_object_is_read_first_only_if_it_affects_the_decision(who, action, bucket, needed):
+    """The owner's ordinary requests need no extra read."""
     assert needs_object(asked(who, action), bucket) is needed
 
 
-def test_tags_of_the_object_open_it():
-    """Whatever the request claims about them."""
+def test_object_tags_can_grant_access():
+    """The tag values come from the object, never from the request."""
     bucket = policy(TAGGED)
     assert may(NOBODY, "GetObject", bucket, {"s3:tags": "a=b&open=yes"})
     assert not may(NOBODY, "GetObject", bucket, {"s3:tags": "open=no"})

@@ -1,4 +1,7 @@
-"""Users and roles of IAM: their own policies beside those of buckets, written by hand from Amazon's documentation."""
+"""Tests for IAM identity policies in combination with bucket policies.
+
+The cases were written by hand from Amazon's documentation.
+"""
 
 from __future__ import annotations
 
@@ -22,9 +25,9 @@ def own(effect="Allow", action="s3:*", resource="*", **more):
 
 
 def user(*documents, account="AUTH_own", limits=(), **more):
-    """Bob, with policies of his own."""
-    known = {"number": "111111111111", **more}
-    return Principal(account, "id-bob", "bob", policies=(documents, *limits), **known)
+    """Return the IAM user Bob with the given identity policies."""
+    fields = {"number": "111111111111", **more}
+    return Principal(account, "id-bob", "bob", policies=(documents, *limits), **fields)
 
 
 READ = own(action="s3:GetObject", resource="arn:aws:s3:::b/*")
@@ -35,7 +38,8 @@ TO_ALL = policy(statement())
 DENIED = policy(statement("Deny", principal={"AWS": BOB}))
 
 
-# his policies, the bucket's, and whether he may read an object in his account's bucket and in another's
+# Columns: identity policies, bucket policy, and whether a read is allowed in the user's own account
+# and in another account.
 @pytest.mark.parametrize(
     ("documents", "bucket", "at_home", "abroad"),
     [
@@ -51,15 +55,18 @@ DENIED = policy(statement("Deny", principal={"AWS": BOB}))
         ((own("Deny", "s3:PutObject"), READ), {}, True, False),
     ],
 )
-def test_both_sides_have_a_say(documents, bucket, at_home, abroad):
-    """At home one of them is enough, abroad both have to allow it; what one denies is denied."""
+def test_identity_and_bucket_policies_are_combined(documents, bucket, at_home, abroad):
+    """One allow suffices in the same account, but cross-account access needs both.
+
+    A deny in either one wins.
+    """
     for account, expected in (("AUTH_own", at_home), ("AUTH_other", abroad)):
         question = asked(user(*documents, account=account), "GetObject")
         assert decide(question, bucket, {}).allowed is expected
 
 
-def test_a_session_is_never_wider_than_its_own_policy():
-    """Not by the role's policies, and not by the bucket's."""
+def test_session_policy_limits_the_session():
+    """Neither the role's policies nor the bucket's can extend the session policy."""
     limit = ((own(action="s3:ListBucket"),),)
     for documents, bucket in (((READ,), {}), ((), TO_BOB), ((READ,), TO_BOB)):
         assert not decide(asked(user(*documents, limits=limit), "GetObject"), bucket, {}).allowed
@@ -67,8 +74,8 @@ def test_a_session_is_never_wider_than_its_own_policy():
     assert decide(asked(both, "ListBucket"), {}).allowed
 
 
-def test_the_cost_of_a_user_is_bounded():
-    """Each request asks all policies of whoever sends it; beyond a measure they allow nothing."""
+def test_cost_of_a_users_policies_is_bounded():
+    """Every request evaluates all of the caller's policies, so oversized ones deny all."""
     slow = [own(resource=f"arn:aws:s3:::b/{n}?*") for n in range(21)]
     assert decide(asked(user(own(), *slow[:20]), "GetObject"), {}).allowed
     assert not decide(asked(user(own(), *slow), "GetObject"), {}).allowed
@@ -76,8 +83,8 @@ def test_the_cost_of_a_user_is_bounded():
     assert not decide(asked(user(own(), *long), "GetObject"), {}).allowed
 
 
-def test_policies_ask_for_tags_and_names():
-    """So the object is read before, and everybody may have a folder."""
+def test_identity_policies_can_use_tags_and_user_names():
+    """A tag condition forces reading the object, and a variable gives each user a folder."""
     tagged = own(Condition={"StringEquals": {"s3:ExistingObjectTag/open": "yes"}})
     question = asked(user(tagged), "GetObject")
     assert needs_object(question, {})
@@ -88,8 +95,8 @@ def test_policies_ask_for_tags_and_names():
     assert not decide(asked(home, "PutObject", "eve/x"), {}).allowed
 
 
-def test_a_role_is_known_by_its_arn_alone():
-    """Not by the name of a user who is called the same."""
+def test_role_is_matched_only_by_its_arn():
+    """A grant to a user of the same name does not apply to the role, or vice versa."""
     session = user(READ, account="AUTH_other", role="app/r")
     to_role = policy(statement(principal={"AWS": ROLE}))
     assert decide(asked(session, "GetObject"), to_role, {}).allowed
@@ -120,8 +127,8 @@ MAY = own(action="sts:AssumeRole", resource=ROLE)
         (READER, "own", False, False),
     ],
 )
-def test_a_role_is_assumed_by_whom_it_trusts(who, trusted, at_home, abroad):
-    """An account that is trusted decides by itself who of it may."""
+def test_role_can_be_assumed_only_by_trusted_principals(who, trusted, at_home, abroad):
+    """If a whole account is trusted, its own policies decide which users may assume it."""
     for owner, expected in (("AUTH_own", at_home), ("AUTH_other", abroad)):
         assert may_assume(who, ROLE, owner, parse_trust(trust(AWS=trusted)), {}) is expected
 
@@ -139,7 +146,7 @@ def test_a_role_is_assumed_by_whom_it_trusts(who, trusted, at_home, abroad):
         (parse_trust, {"Effect": "Allow", "Principal": "*", "Action": "s3:GetObject"}),
     ],
 )
-def test_what_has_no_meaning_here_is_refused(parse, given):
-    """Nothing of a policy is accepted and then ignored."""
+def test_unsupported_policy_elements_are_rejected(parse, given):
+    """No part of a policy is accepted and then ignored."""
     with pytest.raises(Refused, match=r"."):
         parse(document(given))

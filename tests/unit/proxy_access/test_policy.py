@@ -1,4 +1,4 @@
-"""Bucket policies: what is refused by name, and what a statement means."""
+"""Tests for bucket policy validation and statement semantics."""
 
 from __future__ import annotations
 
@@ -87,8 +87,8 @@ def without(name):
         (statement(resource=["arn:aws:s3:::b/?"] * 21), "patterns with '?'"),
     ],
 )  # fmt: skip
-def test_a_policy_that_cannot_be_read_is_refused_by_name(given, named):
-    """MalformedPolicy, with a message that says which part is wrong."""
+def test_invalid_policy_is_rejected_with_a_specific_message(given, named):
+    """The MalformedPolicy message must name the invalid part."""
     assert named in refusal(given)
 
 
@@ -109,26 +109,26 @@ def test_a_policy_that_cannot_be_read_is_refused_by_name(given, named):
         ({"AWS": "other", "Service": "s3.amazonaws.com"}, "sam gus"),
     ],
 )
-def test_principals_are_accounts_users_and_everybody(principal, whom):
-    """Those whom a denial of reading hits."""
+def test_principal_matches_accounts_users_or_everyone(principal, whom):
+    """The test checks which callers a deny of ListBucket applies to."""
     bucket = with_policy(
         statement(), statement("Deny", principal=principal, action="s3:ListBucket")
     )
     people = {"olga": OWNER, "sam": STRANGER, "gus": GUEST, "nobody": NOBODY}
-    denied = {name for name, who in people.items() if not may(who, "ListBucket", bucket)}
+    denied = {name for name, caller in people.items() if not may(caller, "ListBucket", bucket)}
     assert denied == set(whom.split())
 
 
-def test_a_project_may_be_written_with_dashes_and_a_user_by_id():
-    """And who takes another's id for a name is not taken for them."""
+def test_project_id_may_have_dashes_and_user_may_be_an_id():
+    """A user whose name equals another user's ID is not matched."""
     dashed = "01234567-89ab-cdef-0123-456789abcdef"
     bucket = with_policy(statement(principal={"AWS": f"arn:aws:iam::{dashed}:user/{ID}"}))
     assert may(Principal(f"AUTH_{ID}", ID, "ann"), "GetObject", bucket)
     assert not may(Principal(f"AUTH_{ID}", "f" * 32, ID), "GetObject", bucket)
 
 
-def test_not_principal_spares_those_it_names():
-    """An account beside its user only completes the user's name, as Amazon's examples have it."""
+def test_not_principal_exempts_the_named_principals():
+    """As in Amazon's examples, an account listed with its user exempts only that user."""
     deny = statement("Deny", action="s3:ListBucket")
     del deny["Principal"]
     account = with_policy(statement(), deny | {"NotPrincipal": {"AWS": "other"}})
@@ -142,15 +142,18 @@ def test_not_principal_spares_those_it_names():
     assert not may(GUEST, "ListBucket", person)
 
 
-def test_not_action_and_not_resource_name_the_rest():
-    """All other actions; all other keys."""
-    given = {key: value for key, value in statement().items() if key not in {"Action", "Resource"}}
+def test_not_action_and_not_resource_match_the_complement():
+    base_statement = {
+        key: value for key, value in statement().items() if key not in {"Action", "Resource"}
+    }
     bucket = with_policy(
-        given | {"NotAction": "s3:Delete*", "NotResource": "arn:aws:s3:::b/secret/*"}
+        base_statement | {"NotAction": "s3:Delete*", "NotResource": "arn:aws:s3:::b/secret/*"}
     )
     assert may(NOBODY, "GetObject", bucket)
     assert not may(NOBODY, "DeleteObject", bucket)
-    secret = with_policy(given | {"Action": "s3:getobject", "NotResource": "arn:aws:s3:::b/k*"})
+    secret = with_policy(
+        base_statement | {"Action": "s3:getobject", "NotResource": "arn:aws:s3:::b/k*"}
+    )
     assert not may(NOBODY, "GetObject", secret)
 
 
@@ -198,14 +201,14 @@ def test_not_action_and_not_resource_name_the_rest():
         ("ForAllValues:StringEquals", "a", {}, True),
     ],
 )
-def test_a_condition_holds_as_documented(operator, value, context, holds):
-    """One key, one operator; what cannot be decided does not allow. None: the policy itself is refused."""
+def test_condition_operators_behave_as_documented(operator, value, context, holds):
+    """An undecidable condition does not allow. None means that the policy is rejected."""
     name = next(iter(context), "s3_prefix").replace("_", ":", 1)
-    given = statement(action="s3:ListBucket", Condition={operator: {name: value}})
+    conditional_statement = statement(action="s3:ListBucket", Condition={operator: {name: value}})
     if holds is None:
-        assert operator in refusal(given)
+        assert operator in refusal(conditional_statement)
     else:
-        assert may(STRANGER, "ListBucket", with_policy(given), **context) is holds
+        assert may(STRANGER, "ListBucket", with_policy(conditional_statement), **context) is holds
 
 
 @pytest.mark.parametrize(
@@ -221,21 +224,26 @@ def test_a_condition_holds_as_documented(operator, value, context, holds):
         ("StringNotEquals", ("a", "c"), False),
     ],
 )
-def test_keys_with_several_values_are_asked_for_all_or_any(operator, values, holds):
-    """Against the values a and b."""
+def test_multivalued_keys_follow_the_set_operators(operator, values, holds):
+    """The policy lists the values a and b."""
     conditions = {operator: {"s3:RequestObjectTagKeys": ["a", "b"]}}
     parsed = policy.parse(document(statement(Condition=conditions)), "b")
     context = {"s3:requestobjecttagkeys": values}
-    found = parsed.allowing(NOBODY, "s3:PutObject", "b/k", context, by_role=False)
-    assert (found is not None) is holds
+    allowing = parsed.allowing(NOBODY, "s3:PutObject", "b/k", context, by_role=False)
+    assert (allowing is not None) is holds
 
 
-def test_what_is_unclear_counts_only_if_all_else_leaves_it_open():
-    """A value that fits beside one that cannot be read; a condition that fails beside one that nobody can decide."""
+def test_undecidable_result_matters_only_if_nothing_else_decides():
+    """A matching value outweighs an unresolved one.
+
+    A failed condition outweighs an undecidable one.
+    """
     values = ["${aws:username}/*", "public/*"]
-    given = statement(action="s3:ListBucket", Condition={"StringLike": {"s3:prefix": values}})
-    assert may(NOBODY, "ListBucket", with_policy(given), s3_prefix="public/x")
-    assert not may(NOBODY, "ListBucket", with_policy(given), s3_prefix="sam/x")
+    conditional_statement = statement(
+        action="s3:ListBucket", Condition={"StringLike": {"s3:prefix": values}}
+    )
+    assert may(NOBODY, "ListBucket", with_policy(conditional_statement), s3_prefix="public/x")
+    assert not may(NOBODY, "ListBucket", with_policy(conditional_statement), s3_prefix="sam/x")
     both = {"NumericLessThan": {"s3:max-keys": "9"}, "Bool": {"aws:SecureTransport": "false"}}
     bucket = with_policy(statement(), statement("Deny", Condition=both))
     assert not may(
@@ -244,14 +252,14 @@ def test_what_is_unclear_counts_only_if_all_else_leaves_it_open():
     assert may(NOBODY, "ListBucket", bucket, **{"s3_max-keys": "x"}, aws_securetransport="true")
 
 
-def test_variables_are_plain_text_before_2012():
-    """And a name with wildcards in it opens nobody else's folder."""
+def test_variables_are_literal_text_before_version_2012():
+    """A user name that contains wildcards must not open another user's folder."""
     home = statement(resource="arn:aws:s3:::b/${aws:username}/*")
     parsed = policy.parse(document(home), "b")
     old = policy.parse(document(home, version="2008-10-17"), "b")
 
-    def opens(read, who, key):
-        context = {"aws:username": (who,)} if who else {}
+    def opens(read, user_name, key):
+        context = {"aws:username": (user_name,)} if user_name else {}
         return read.allowing(NOBODY, "s3:GetObject", f"b/{key}", context, by_role=False) is not None
 
     assert opens(parsed, "sam", "sam/x")
@@ -285,13 +293,13 @@ FIXED = {"StringEquals": {"aws:PrincipalAccount": "other"}}
         (statement(Condition={"NotIpAddress": {"aws:SourceIp": "10.0.0.0/8"}}), True),
     ],
 )
-def test_a_policy_is_public_unless_it_names_whom_it_opens_for(given, public):
-    """By Amazon's meaning of "public": fixed values of certain keys."""
+def test_policy_is_public_unless_it_fixes_the_principal(given, public):
+    """Amazon defines a policy as non-public if it requires fixed values of certain keys."""
     assert policy.is_public(policy.parse(document(given), "b")) is public
 
 
-def test_matching_takes_no_longer_for_patterns_made_to_be_slow():
-    """These take ages where a matcher tries again from each place."""
+def test_matching_is_fast_for_pathological_patterns():
+    """A backtracking matcher would take extremely long on these patterns."""
     text = "a" * 50_000
     for pattern in ("*a" * 5000 + "b", "*a?" * 5000 + "*b", "a*?" * 2000 + "b*", "?*" * 5000 + "b"):
         assert not matches(wildcards(pattern), text)
@@ -304,13 +312,13 @@ def test_matching_takes_no_longer_for_patterns_made_to_be_slow():
         ("?", True, False), ("?/?", False, True), ("c*", False, False), ("*x", False, True), ("b/?*", False, True),
     ],
 )  # fmt: skip
-def test_a_resource_means_the_bucket_its_objects_or_both(pattern, bucket, objects):
-    """What an action has to apply to."""
+def test_resource_pattern_matches_bucket_objects_or_both(pattern, bucket, objects):
+    """The result determines which actions a statement may name."""
     read = wildcards(pattern)
     assert (matches(read, "b"), continues(read, "b/")) == (bucket, objects)
 
 
-def test_a_policy_is_read_once():
-    """Every request asks it."""
+def test_parsed_policy_is_cached():
+    """Every request evaluates the policy."""
     single = json.dumps({"Statement": statement(Sid="Only readers, please")})
     assert policy.parse(single, "b") is policy.parse(single, "b")

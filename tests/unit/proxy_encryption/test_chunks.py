@@ -1,4 +1,4 @@
-"""Chunks: any range of any layout reads alone, and nothing that was changed, cut or exchanged does."""
+"""Tests for chunked encryption: range reads and detection of tampering."""
 
 from __future__ import annotations
 
@@ -42,7 +42,7 @@ def salt_of(number: int) -> bytes:
 
 
 def written(sizes: list[int]) -> tuple[bytes, bytes, Layout]:
-    """Plain text, stored bytes and layout of an object of some bodies."""
+    """Return the plaintext, ciphertext and layout of an object with these body sizes."""
     texts = [text_of(size, number) for number, size in enumerate(sizes)]
     stored = b"".join(sealed(text, salt_of(number)) for number, text in enumerate(texts))
     layout = layout_of([Body(salt_of(number), size) for number, size in enumerate(sizes)])
@@ -50,19 +50,18 @@ def written(sizes: list[int]) -> tuple[bytes, bytes, Layout]:
 
 
 def read(stored: bytes, layout: Layout, start: int, length: int) -> bytes:
-    """As a reader does, who fetches no more than the plan says."""
-    found = plan(layout, KEY, start, length)
-    fetched, at, result = stored[found.start : found.start + found.length], 0, []
-    for piece in found.pieces:
+    """Decrypt a range, fetching only the bytes that the plan specifies."""
+    read_plan = plan(layout, KEY, start, length)
+    fetched, at, result = stored[read_plan.start : read_plan.start + read_plan.length], 0, []
+    for piece in read_plan.pieces:
         result.append(piece.opened(fetched[at : at + piece.length]))
         at += piece.length
-    assert at == len(fetched) == found.length
+    assert at == len(fetched) == read_plan.length
     return b"".join(result)
 
 
 @given(st.lists(SIZES, min_size=1, max_size=4), st.data())
-def test_any_range_of_any_parts_reads_alone(sizes: list[int], data: st.DataObject) -> None:
-    """Whatever the sizes of parts, and wherever a range begins and ends."""
+def test_any_range_of_any_parts_can_be_read(sizes: list[int], data: st.DataObject) -> None:
     text, stored, layout = written(sizes)
     assert (layout.size, layout.sealed_size) == (len(text), len(stored))
     start = data.draw(st.integers(0, len(text)))
@@ -71,22 +70,22 @@ def test_any_range_of_any_parts_reads_alone(sizes: list[int], data: st.DataObjec
 
 
 @given(st.integers(0, 10**13))
-def test_a_small_range_costs_one_or_two_chunks(start: int) -> None:
-    """Also far inside an object of terabytes."""
+def test_small_range_reads_at_most_two_chunks(start: int) -> None:
+    """This holds even deep inside an object of many terabytes."""
     layout = Layout(b"s" * SALT_BYTES, ((2 * 10**13, 1),))
     assert plan(layout, KEY, start, 100).length <= 2 * (CHUNK_BYTES + TAG_BYTES)
 
 
-def test_many_equal_parts_take_little_room() -> None:
-    """Sizes are kept as runs."""
+def test_layout_of_many_equal_parts_is_compact() -> None:
+    """Sizes are run-length encoded."""
     layout = layout_of([Body(salt_of(number), 8 << 20) for number in range(10_000)])
     assert layout.runs == ((8 << 20, 10_000),)
     assert layout.size == 10_000 * (8 << 20)
 
 
 @pytest.mark.parametrize("at", [0, CHUNK_BYTES, CHUNK_BYTES + TAG_BYTES, -1])
-def test_a_flipped_bit_is_refused(at: int) -> None:
-    """In text or tag, of any chunk."""
+def test_flipped_bit_is_rejected(at: int) -> None:
+    """The bit may be in the ciphertext or tag of any chunk."""
     _, stored, layout = written([2 * CHUNK_BYTES + 5])
     damaged = bytearray(stored)
     damaged[at] ^= 1
@@ -94,31 +93,30 @@ def test_a_flipped_bit_is_refused(at: int) -> None:
         read(bytes(damaged), layout, 0, layout.size)
 
 
-def test_exchanged_chunks_are_refused() -> None:
-    """Each is whole, but not in its place."""
+def test_swapped_chunks_are_rejected() -> None:
+    """Each chunk is intact, but at the wrong position."""
     _, stored, layout = written([2 * CHUNK_BYTES])
     half = ciphertext_size(CHUNK_BYTES)
     with pytest.raises(Corrupt):
         read(stored[half:] + stored[:half], layout, 0, 10)
 
 
-def test_exchanged_bodies_are_refused() -> None:
-    """Parts of equal size."""
+def test_swapped_bodies_are_rejected() -> None:
+    """The two parts have the same size."""
     _, stored, layout = written([1000, 1000])
     half = ciphertext_size(1000)
     with pytest.raises(Corrupt):
         read(stored[half:] + stored[:half], layout, 0, 10)
 
 
-def test_the_same_text_never_looks_the_same() -> None:
-    """Not in two bodies, and not in two chunks of one."""
+def test_same_plaintext_gives_different_ciphertext() -> None:
+    """This holds across bodies, and across the chunks of one body."""
     text = b"x" * 2 * CHUNK_BYTES
-    one, other = (sealed(text, salt_of(number)) for number in (1, 2))
-    half = len(one) // 2
-    assert len({one[:64], one[half : half + 64], other[:64], other[half : half + 64]}) == 4
+    first, other = (sealed(text, salt_of(number)) for number in (1, 2))
+    half = len(first) // 2
+    assert len({first[:64], first[half : half + 64], other[:64], other[half : half + 64]}) == 4
 
 
-def test_bytes_in_any_steps_are_stored_alike() -> None:
-    """However they arrive."""
+def test_ciphertext_is_independent_of_feed_size() -> None:
     text = text_of(3 * CHUNK_BYTES + 17)
     assert len({sealed(text, salt_of(1), step) for step in (7001, 65_536, 200_000)}) == 1

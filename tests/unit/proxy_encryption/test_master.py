@@ -1,4 +1,4 @@
-"""Master keys: files that rotate without losing anything, and named keys in the store."""
+"""Tests for master key rotation and for named keys in the store."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ SALT = b"s" * 16
 
 
 class Clock(RealEnv):
-    """Time that the test moves."""
+    """An environment with a clock that the test controls."""
 
     now_us = 1_000_000_000
 
@@ -45,23 +45,24 @@ def keys(env: Clock) -> StoredKeys:
     return StoredKeys(MemoryStore(env.wall_us, POLICIES), env, FixedMasters(b"m" * 32))
 
 
-def test_what_an_old_version_has_sealed_still_opens(tmp_path: Path) -> None:
-    """After any number of rotations; other machines can read at once, the next version lies there already."""
+def test_secrets_wrapped_by_old_versions_still_unwrap(tmp_path: Path) -> None:
+    """Other machines can also read new data immediately, as they hold the next version."""
     keyring.create(tmp_path / "keys", ENV)
     masters = FileMasters(tmp_path / "keys")
-    there = masters.current()
+    before_rotation = masters.current()
     sealed = []
     for _ in range(6):
         sealed.append(masters.current().seal(b"secret", b"bound", SALT))
         keyring.rotate(tmp_path / "keys", ENV, KEPT_MAX)
     now = FileMasters(tmp_path / "keys").current()
-    assert [now.open(mark, one, b"bound") for mark, one in sealed] == [b"secret"] * 6
+    assert [now.open(mark, wrapped, b"bound") for mark, wrapped in sealed] == [b"secret"] * 6
     assert len({mark for mark, _ in sealed}) == 6
-    assert there.open(*sealed[1], b"bound") == b"secret"  # it was the staged one then
+    # That version was already staged before the rotation.
+    assert before_rotation.open(*sealed[1], b"bound") == b"secret"
 
 
-def test_without_files_nothing_is_sealed(tmp_path: Path) -> None:
-    """A node that was not given them says so, and takes them when they come."""
+def test_missing_key_files_raise_unavailable(tmp_path: Path) -> None:
+    """The node picks up the keys once they arrive."""
     masters = FileMasters(tmp_path / "keys")
     with pytest.raises(Unavailable):
         masters.current()
@@ -69,8 +70,7 @@ def test_without_files_nothing_is_sealed(tmp_path: Path) -> None:
     assert masters.current().newest
 
 
-def test_damaged_or_open_files_are_refused(tmp_path: Path) -> None:
-    """Neither is taken for a key."""
+def test_damaged_or_world_readable_key_files_are_rejected(tmp_path: Path) -> None:
     keyring.create(tmp_path / "keys", ENV)
     (tmp_path / "keys" / "1").chmod(0o644)
     with pytest.raises(Corrupt):
@@ -81,8 +81,8 @@ def test_damaged_or_open_files_are_refused(tmp_path: Path) -> None:
         FileMasters(tmp_path / "keys").current()
 
 
-def test_a_key_opens_only_what_it_was_bound_to() -> None:
-    """And a key that is not there is told from one that does not fit."""
+def test_unwrapping_requires_the_same_bound_data() -> None:
+    """A missing key raises Unavailable, and a mismatch raises Corrupt."""
     keys = keys_of([b"a" * 32])
     mark, sealed = keys.seal(b"secret", b"here", SALT)
     with pytest.raises(Corrupt):
@@ -91,24 +91,26 @@ def test_a_key_opens_only_what_it_was_bound_to() -> None:
         keys_of([b"b" * 32]).open(mark, sealed, b"here")
 
 
-def test_named_keys_live_in_the_store(keys: StoredKeys) -> None:
-    """Made, rotated and listed; a name is taken once."""
+def test_named_keys_can_be_created_rotated_and_listed(keys: StoredKeys) -> None:
+    """A name can be used only once."""
 
     async def work() -> None:
         assert await keys.names() == []
-        made = await keys.create("invoices")
-        assert (await keys.get("invoices")).versions == made.versions
+        created = await keys.create("invoices")
+        assert (await keys.get("invoices")).versions == created.versions
         with pytest.raises(PreconditionFailed):
             await keys.create("invoices")
-        assert (await keys.rotate("invoices")).versions[:1] == made.versions
+        assert (await keys.rotate("invoices")).versions[:1] == created.versions
         assert len((await keys.get("invoices")).versions) == 2
         assert await keys.names() == ["invoices"]
 
     asyncio.run(work())
 
 
-def test_a_disabled_key_is_known_everywhere_within_seconds(keys: StoredKeys, env: Clock) -> None:
-    """Another process remembers it that long."""
+def test_disabling_a_key_reaches_other_processes_within_seconds(
+    keys: StoredKeys, env: Clock
+) -> None:
+    """Another process caches the key for REMEMBERED_US."""
     other = StoredKeys(keys._store, env, keys._masters)
 
     async def work() -> None:
@@ -123,8 +125,8 @@ def test_a_disabled_key_is_known_everywhere_within_seconds(keys: StoredKeys, env
 
 
 @pytest.mark.parametrize("name", ["", "default", "a/b", "-x", "x" * 129, "a\0b"])
-def test_bad_names_are_refused(keys: StoredKeys, name: str) -> None:
-    """When a key is made, and when one is asked for there is none."""
+def test_invalid_key_names_are_rejected(keys: StoredKeys, name: str) -> None:
+    """Creation fails, and a lookup reports that the key does not exist."""
 
     async def work() -> None:
         with pytest.raises(Refused):
@@ -147,6 +149,5 @@ def test_bad_names_are_refused(keys: StoredKeys, name: str) -> None:
         ("arn:nothing", "arn:nothing"),
     ],
 )
-def test_key_ids_have_many_forms(key_id: str, name: str) -> None:
-    """Names, aliases and ARNs mean the same key."""
+def test_key_name_is_extracted_from_aliases_and_arns(key_id: str, name: str) -> None:
     assert name_of(key_id) == name

@@ -1,4 +1,4 @@
-"""The encrypted store on a real cluster: nothing in plain on any disk, and nothing that was tampered with is read."""
+"""Tests of the encrypted store on a real cluster: no plaintext and no tampering."""
 
 from __future__ import annotations
 
@@ -50,20 +50,23 @@ async def put(store: EncryptedStore, name: ObjectName, data: bytes, **draft: Any
 
 
 async def read(
-    store: EncryptedStore, found: StoredObject, start: int = 0, length: int | None = None
+    store: EncryptedStore, stored_object: StoredObject, start: int = 0, length: int | None = None
 ):
-    return b"".join([bytes(piece) async for piece in store.read(found, start, length)])
+    return b"".join([bytes(piece) async for piece in store.read(stored_object, start, length)])
 
 
 @pytest.fixture
 def on_cluster(tmp_path: Path) -> Callable[[Work], Any]:
-    """Runs work with an encrypted store and the one below; its containers `safe` and `open` encrypt and do not."""
+    """Return a runner that passes the encrypted and the underlying store to a test.
+
+    The container `safe` is encrypted, and `open` is not.
+    """
 
     async def run(work: Work) -> Any:
         async with LocalCluster(tmp_path) as local:
             masters = FixedMasters(b"m" * 32)
-            named = StoredKeys(local.store, local.env, masters)
-            store = EncryptedStore(local.store, local.env, masters, named)
+            named_keys = StoredKeys(local.store, local.env, masters)
+            store = EncryptedStore(local.store, local.env, masters, named_keys)
             change = {ATTRIBUTE: kept(BucketEncryption(AES256))}
             await store.create_container(A, C, policy=None, change=change)
             await store.create_container(A, "open", policy=None, change={})
@@ -73,17 +76,20 @@ def on_cluster(tmp_path: Path) -> Callable[[Work], Any]:
 
 
 def on_disk(root: Path, word: bytes) -> bool:
-    """Whether any file of the cluster has it."""
+    """Return True if any file of the cluster contains `word`."""
     return any(word in path.read_bytes() for path in root.rglob("*") if path.is_file())
 
 
-def test_nothing_is_in_plain_on_any_disk(on_cluster, tmp_path: Path) -> None:
-    """Small bodies in their records, stripes, parts and joined objects; what is not encrypted shows that the search finds."""
+def test_no_plaintext_reaches_any_disk(on_cluster, tmp_path: Path) -> None:
+    """This covers inline bodies, stripes, parts and composed objects.
+
+    An unencrypted object proves that the search works.
+    """
 
     async def work(store: EncryptedStore, _: ClusterStore) -> None:
         for size in (SMALL * 5, MIDDLE, LARGE):
-            found = await put(store, where(str(size)), text(size))
-            assert await read(store, found) == text(size)
+            written = await put(store, where(str(size)), text(size))
+            assert await read(store, written) == text(size)
         await upload(store, [text(MIDDLE), text(50)])
         key = SseParameters(Method(CUSTOMER, customer_key=b"c" * 32))
         await put(store.for_request(key), where("c", container="open"), text(MIDDLE))
@@ -98,24 +104,26 @@ def test_nothing_is_in_plain_on_any_disk(on_cluster, tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("size", [0, 1, SMALL, 8 * 1024, MIDDLE, LARGE])
-def test_readers_see_plain_sizes_and_ranges(on_cluster, size: int) -> None:
-    """Of every size, as it was written."""
+def test_readers_see_plaintext_sizes_and_ranges(on_cluster, size: int) -> None:
 
     async def work(store: EncryptedStore, _: ClusterStore) -> None:
         await put(store, where("o"), text(size))
-        found = await store.get_object(where("o"))
-        record = found.record
+        stored_object = await store.get_object(where("o"))
+        record = stored_object.record
         assert (record.size, record.body_size) == (size, size)
         assert envelope.ATTRIBUTE in record.attributes
         for start, length in ((0, size), (size // 2, 5), (size - 1, 9), (CHUNK_BYTES - 1, 2)):
             if 0 <= start < size:
-                assert await read(store, found, start, length) == text(size)[start : start + length]
+                assert (
+                    await read(store, stored_object, start, length)
+                    == text(size)[start : start + length]
+                )
 
     on_cluster(work)
 
 
-def test_a_copy_by_our_keys_moves_no_data(on_cluster) -> None:
-    """To another name and container, under the same and under another method."""
+def test_copy_between_server_side_keys_moves_no_data(on_cluster) -> None:
+    """This holds across containers and encryption methods."""
 
     async def work(store: EncryptedStore, below: ClusterStore) -> None:
         source = await put(store, where("o"), text(MIDDLE))
@@ -133,8 +141,8 @@ def test_a_copy_by_our_keys_moves_no_data(on_cluster) -> None:
     on_cluster(work)
 
 
-def test_a_copy_with_a_customers_key_is_written_anew(on_cluster) -> None:
-    """Its old key opens nothing of it."""
+def test_copy_with_a_customer_key_rewrites_the_data(on_cluster) -> None:
+    """The old key cannot decrypt the copy."""
 
     async def work(store: EncryptedStore, _: ClusterStore) -> None:
         old, new = b"o" * 32, b"n" * 32
@@ -151,17 +159,17 @@ def test_a_copy_with_a_customers_key_is_written_anew(on_cluster) -> None:
     on_cluster(work)
 
 
-def test_without_the_customers_key_an_object_is_described_and_deleted_only(on_cluster) -> None:
-    """Large or small; reading raises before the first byte."""
+def test_without_customer_key_only_metadata_and_delete_work(on_cluster) -> None:
+    """Reading raises before the first byte, for small and large objects."""
 
     async def work(store: EncryptedStore, _: ClusterStore) -> None:
         owner = store.for_request(SseParameters(Method(CUSTOMER, customer_key=b"c" * 32)))
         for size in (SMALL, MIDDLE):
             await put(owner, where("o"), text(size))
-            found = await store.get_object(where("o"))
-            assert (found.record.size, found.inline) == (size, b"")
+            stored_object = await store.get_object(where("o"))
+            assert (stored_object.record.size, stored_object.inline) == (size, b"")
             with pytest.raises(Refused):
-                store.read(found)
+                store.read(stored_object)
             changed = await store.update_object(
                 where("o"), lambda record: Draft("x/y", {}, etag=record.etag)
             )
@@ -171,18 +179,17 @@ def test_without_the_customers_key_an_object_is_described_and_deleted_only(on_cl
     on_cluster(work)
 
 
-def test_a_disabled_key_opens_nothing(on_cluster) -> None:
-    """Neither to write nor to read, until it is enabled again."""
+def test_disabled_key_cannot_read_or_write(on_cluster) -> None:
 
     async def work(store: EncryptedStore, _: ClusterStore) -> None:
         keys: Any = store._named_keys
         await keys.create("k")
-        named = store.for_request(SseParameters(Method(KMS, "k")))
-        found = await put(named, where("o"), text(MIDDLE))
+        kms_view = store.for_request(SseParameters(Method(KMS, "k")))
+        written = await put(kms_view, where("o"), text(MIDDLE))
         await keys.rotate("k")
-        assert await read(store, found) == text(MIDDLE)
+        assert await read(store, written) == text(MIDDLE)
         await keys.enable("k", enabled=False)
-        for attempt in (read(store, found), put(named, where("p"), b"x")):
+        for attempt in (read(store, written), put(kms_view, where("p"), b"x")):
             with pytest.raises(Refused) as caught:
                 await attempt
             assert caught.value.code == "KMS.DisabledException"
@@ -190,7 +197,7 @@ def test_a_disabled_key_opens_nothing(on_cluster) -> None:
     on_cluster(work)
 
 
-# -- uploads -------------------------------------------------------------------------------------
+# -- Uploads --------------------------------------------------------------------------------------
 
 
 async def upload(
@@ -199,43 +206,50 @@ async def upload(
     order: list[int] | None = None,
     asked: SseParameters = SseParameters(),  # noqa: B008
 ) -> StoredObject:
-    """Parts of an upload, joined; `order`: which of them stand for part 1, 2..."""
+    """Upload parts and compose them. `order` gives the body index for each part number."""
     view = store.for_request(asked)
     begun = await put(view, where("big\0id", UPLOADS), b"")
-    found = []
+    part_objects = []
     for number, body in enumerate(bodies, 1):
         part = where(f"id/{number:05d}/0.a", PARTS)
         await put(view.for_part(begun, number), part, body)
-        found.append(await store.get_object(part))
-    found = [found[number] for number in order or range(len(found))]
-    marks = tuple(PartMark(n, one.record.size, "e") for n, one in enumerate(found, 1))
+        part_objects.append(await store.get_object(part))
+    part_objects = [part_objects[number] for number in order or range(len(part_objects))]
+    marks = tuple(
+        PartMark(n, part_object.record.size, "e") for n, part_object in enumerate(part_objects, 1)
+    )
     draft = Draft("a/b", begun.record.attributes, etag="e-2", parts=marks)
     return await store.compose_object(
-        where("big"), [(one, 0, one.record.size) for one in found], draft
+        where("big"),
+        [(part_object, 0, part_object.record.size) for part_object in part_objects],
+        draft,
     )
 
 
 @pytest.mark.parametrize("sizes", [(3, 4), (MIDDLE, 0), (LARGE, 3, MIDDLE), (5 * CHUNK_BYTES, 1)])
-def test_parts_become_one_object_that_reads_by_ranges(on_cluster, sizes) -> None:
-    """Under a customer's key that the completion does not have, too."""
+def test_composed_parts_can_be_read_by_range(on_cluster, sizes) -> None:
+    """This also works with a customer key that the completion does not have."""
 
     async def work(store: EncryptedStore, _: ClusterStore) -> None:
-        whole = b"".join(text(size) for size in sizes)
+        plaintext = b"".join(text(size) for size in sizes)
         key = b"c" * 32
         customer = SseParameters(Method(CUSTOMER, customer_key=key), key)
-        for asked in (SseParameters(), customer):
-            await upload(store, [text(size) for size in sizes], asked=asked)
-            view = store.for_request(asked._replace(method=None))
-            found = await view.get_object(where("big"))
-            assert found.record.size == len(whole)
-            for start, length in ((0, len(whole)), (sizes[0] - 2, 4), (len(whole) - 1, 1)):
-                assert await read(view, found, start, length) == whole[start : start + length]
+        for parameters in (SseParameters(), customer):
+            await upload(store, [text(size) for size in sizes], asked=parameters)
+            view = store.for_request(parameters._replace(method=None))
+            stored_object = await view.get_object(where("big"))
+            assert stored_object.record.size == len(plaintext)
+            for start, length in ((0, len(plaintext)), (sizes[0] - 2, 4), (len(plaintext) - 1, 1)):
+                assert (
+                    await read(view, stored_object, start, length)
+                    == plaintext[start : start + length]
+                )
 
     on_cluster(work)
 
 
-def test_exchanged_parts_are_refused(on_cluster) -> None:
-    """What was sent as part 2 is never taken for part 1."""
+def test_swapped_parts_are_rejected(on_cluster) -> None:
+    """Data uploaded as part 2 must never be accepted as part 1."""
 
     async def work(store: EncryptedStore, _: ClusterStore) -> None:
         with pytest.raises(Corrupt):
@@ -244,11 +258,11 @@ def test_exchanged_parts_are_refused(on_cluster) -> None:
     on_cluster(work)
 
 
-# -- whoever can write to a device ---------------------------------------------------------------
+# -- Attackers with write access to a device ------------------------------------------------------
 
 
 async def forge(below: ClusterStore, target: ObjectName, record: Any, inline: bytes) -> None:
-    """A record as somebody would leave it who writes to devices."""
+    """Write a record directly, as an attacker with device access could."""
     from store import names
 
     entry = names.object_entry(record, inline)
@@ -256,13 +270,13 @@ async def forge(below: ClusterStore, target: ObjectName, record: Any, inline: by
 
 
 @pytest.mark.parametrize("size", [SMALL, MIDDLE])
-def test_a_record_under_another_name_is_refused(on_cluster, size: int) -> None:
-    """So nobody gets the text of one object for another."""
+def test_record_moved_to_another_name_is_rejected(on_cluster, size: int) -> None:
+    """Otherwise one object's plaintext could be read through another name."""
 
     async def work(store: EncryptedStore, below: ClusterStore) -> None:
         await put(store, where("secret"), text(size))
-        found = await below.get_object(where("secret"))
-        await forge(below, where("public"), found.record, found.inline)
+        raw_object = await below.get_object(where("secret"))
+        await forge(below, where("public"), raw_object.record, raw_object.inline)
         with pytest.raises(RingstackError) as caught:
             await read(store, await store.get_object(where("public")))
         assert caught.value.code == "BadSeal"
@@ -270,23 +284,23 @@ def test_a_record_under_another_name_is_refused(on_cluster, size: int) -> None:
     on_cluster(work)
 
 
-def test_a_layout_that_was_cut_or_turned_is_refused(on_cluster) -> None:
-    """Sizes, salts and extents may fit each other: they are sealed with the key."""
+def test_truncated_or_reordered_layout_is_rejected(on_cluster) -> None:
+    """Even a self-consistent layout fails, because the wrapped key authenticates it."""
 
     async def work(store: EncryptedStore, below: ClusterStore) -> None:
         await upload(store, [text(MIDDLE), text(MIDDLE)])
-        found = await below.get_object(where("big"))
-        sealed = envelope.seal_of(found.record.attributes)
+        raw_object = await below.get_object(where("big"))
+        sealed = envelope.seal_of(raw_object.record.attributes)
         assert sealed is not None
-        one, other = found.record.manifest
+        first, other = raw_object.record.manifest
         for extents, salts, runs in (
-            ((other, one), sealed.layout.salts[16:] + sealed.layout.salts[:16], ((MIDDLE, 2),)),
-            ((one,), sealed.layout.salts[:16], ((MIDDLE, 1),)),
+            ((other, first), sealed.layout.salts[16:] + sealed.layout.salts[:16], ((MIDDLE, 2),)),
+            ((first,), sealed.layout.salts[:16], ((MIDDLE, 1),)),
         ):
             layout = msgspec.structs.replace(sealed.layout, salts=salts, runs=runs)
             attribute = envelope.attribute_of(msgspec.structs.replace(sealed, layout=layout))
             record = msgspec.structs.replace(
-                found.record,
+                raw_object.record,
                 manifest=extents,
                 body_size=sum(extent.length for extent in extents),
                 attributes={envelope.ATTRIBUTE: attribute},
@@ -298,15 +312,15 @@ def test_a_layout_that_was_cut_or_turned_is_refused(on_cluster) -> None:
     on_cluster(work)
 
 
-def test_a_body_that_was_cut_is_refused(on_cluster) -> None:
-    """At the end of a chunk, too."""
+def test_truncated_body_is_rejected(on_cluster) -> None:
+    """The body is cut exactly at a chunk boundary."""
 
     async def work(store: EncryptedStore, below: ClusterStore) -> None:
         await put(store, where("o"), text(2 * CHUNK_BYTES))
-        found = await below.get_object(where("o"))
-        (extent,) = found.record.manifest
+        raw_object = await below.get_object(where("o"))
+        (extent,) = raw_object.record.manifest
         short = msgspec.structs.replace(extent, length=CHUNK_BYTES + 16)
-        record = msgspec.structs.replace(found.record, manifest=(short,))
+        record = msgspec.structs.replace(raw_object.record, manifest=(short,))
         await forge(below, where("o"), record, b"")
         with pytest.raises(Corrupt):
             await read(store, await store.get_object(where("o")))
@@ -315,15 +329,18 @@ def test_a_body_that_was_cut_is_refused(on_cluster) -> None:
 
 
 @pytest.mark.parametrize("method", [Method(KMS), Method(CUSTOMER, customer_key=b"c" * 32)])
-def test_a_checksum_tells_nothing_to_who_reads_disks(on_cluster, method: Method) -> None:
-    """Else it would confirm a guess of a small text; those who may read see it, after any change of metadata, too."""
+def test_checksum_is_hidden_from_disk_readers(on_cluster, method: Method) -> None:
+    """A visible checksum would confirm a guess of a small plaintext.
+
+    Authorized readers still see it, even after a metadata change.
+    """
     name, value = "s3:checksum-crc32", "soQULg=="
 
     async def work(store: EncryptedStore, below: ClusterStore) -> None:
         view = store.for_request(SseParameters(method, method.customer_key))
         draft = Draft("a/b", {name: value, "meta:k": "v"})
-        found = await view.put_object(where("o"), pieces(text(SMALL)), lambda _: draft)
-        assert found.record.attributes[name] == value
+        written = await view.put_object(where("o"), pieces(text(SMALL)), lambda _: draft)
+        assert written.record.attributes[name] == value
         assert name not in (await below.get_object(where("o"))).record.attributes
         await view.update_object(
             where("o"), lambda record: Draft("x/y", {"meta:k": "w"}, etag=record.etag)

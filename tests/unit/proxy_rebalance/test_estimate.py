@@ -1,4 +1,4 @@
-"""The time that a change of the ring will still take."""
+"""Tests for the estimate of a ring change's remaining time."""
 
 from __future__ import annotations
 
@@ -10,9 +10,10 @@ from store.rebalance.estimate import Estimate
 
 
 def run(joint_s: float, rate_bytes_s: float, parts: list[int]) -> tuple[list[Foretold], float]:
-    """A change whose epochs catch up for `joint_s` for each hundred replicas of 1 MB, then move them.
+    """Simulate a ring change, and return the predictions and the actual end time.
 
-    What was foretold when, and the end. Joint epochs show nonsense: the new devices do not answer yet.
+    Each epoch catches up for `joint_s` per hundred replicas of 1 MB, and then moves them. Joint
+    epochs report meaningless sizes, because the new devices do not respond yet.
     """
     estimate, now_s, foretold = Estimate(), 0.0, []
     left = sum(parts) * 1e6
@@ -39,24 +40,24 @@ def run(joint_s: float, rate_bytes_s: float, parts: list[int]) -> tuple[list[For
 
 
 class Foretold(NamedTuple):
-    """The end, as it was foretold at a time."""
+    """A predicted end time, and the time of the prediction."""
 
     at_s: float
     end_s: float
 
 
 @pytest.mark.parametrize("joint_s", [1.0, 5.0, 20.0])
-def test_the_end_is_foretold_after_the_first_tenth(joint_s: float) -> None:
-    """Also when catching up takes longer than moving, and epochs differ in size."""
+def test_end_is_predicted_well_after_the_first_tenth(joint_s: float) -> None:
+    """This holds even if catching up dominates and the epochs differ in size."""
     parts = [300, 80, 250]
     foretold, end_s = run(joint_s, 10e6, parts)
     tenth_s = joint_s * 3 + sum(parts) / 10 / 10
-    tenth = next(one.end_s for one in foretold if one.at_s > tenth_s)
+    tenth = next(prediction.end_s for prediction in foretold if prediction.at_s > tenth_s)
     assert abs(tenth - end_s) / end_s < 0.1
     assert abs(foretold[-20].end_s - end_s) / end_s < 0.05
 
 
-def test_nothing_is_foretold_before_anything_moves() -> None:
+def test_nothing_is_predicted_before_data_moves() -> None:
     """A guess would only mislead."""
     estimate = Estimate()
     assert estimate.left_s(3) is None
@@ -66,8 +67,8 @@ def test_nothing_is_foretold_before_anything_moves() -> None:
     assert estimate.rate_bytes_s == 0
 
 
-def test_clients_that_write_do_not_turn_time_back() -> None:
-    """What is left may become more."""
+def test_estimate_stays_positive_when_clients_add_data() -> None:
+    """Client writes can increase the remaining bytes."""
     estimate = Estimate()
     for second, left in enumerate((1000, 900, 950, 800)):
         estimate.saw(float(second), epoch=3, joint=False, left_bytes=left, parts=5)

@@ -1,4 +1,4 @@
-"""What is judged to have moved, to lag and to stray, from tables alone."""
+"""Tests for measuring moved, lagging and misplaced data from device tallies."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ FULL, OTHER = b"f" * 16, b"o" * 16
 
 
 def full(epoch: Epoch) -> dict[int, Table]:
-    """Every primary holds ten pieces and two registers of each partition."""
+    """Return tables in which each primary has ten pieces and two registers per partition."""
     tables = {device.id: Table({}, {}) for device in epoch.devices}
     for partition in range(epoch.part_count):
         for device in epoch.primaries(partition, 3):
@@ -36,16 +36,16 @@ def hold(
     tables[device].ranges[partition] = wire.RangesOfRow(partition, 1, 2, digest)
 
 
-def test_a_cluster_as_the_ring_says_is_settled() -> None:
-    """Nothing strays, nothing lags, everybody answers."""
+def test_cluster_that_matches_the_ring_is_settled() -> None:
+    """No data is misplaced or lagging, and every device responds."""
     state = measure(FIRST, full(FIRST))
     assert state.settled
     assert state.silent == ()
     assert (state.stray_pieces, state.stray_registers, state.missing_bytes) == (0, 0, 0)
 
 
-def test_before_anything_has_moved_everything_that_moves_is_left() -> None:
-    """By partition, piece, byte and register; once joint is over."""
+def test_all_moves_are_pending_before_any_data_has_moved() -> None:
+    """Partitions, pieces and bytes are counted. Registers count after the joint epoch."""
     tables = full(FIRST)
     tables[4] = Table({}, {})
     moved = len(CHANGE.moves)
@@ -58,33 +58,33 @@ def test_before_anything_has_moved_everything_that_moves_is_left() -> None:
     assert movement(CHANGE.joint, tables).registers == 0
     state = measure(CHANGE.epoch, tables)
     assert (state.stray_pieces, state.stray_registers) == (10 * moved, 2 * moved)
-    assert {one.device for one in state.lagging} == {4}
+    assert {lag.device for lag in state.lagging} == {4}
     assert state.missing_bytes == 10 * moved * PIECE_BYTES
 
 
-def test_what_the_source_has_given_up_has_moved() -> None:
-    """It gives up only what is held where it belongs."""
+def test_data_dropped_by_the_source_counts_as_moved() -> None:
+    """A source drops only data that is already stored on its new device."""
     assert movement(CHANGE.epoch, full(CHANGE.epoch)).done
     assert measure(CHANGE.epoch, full(CHANGE.epoch)).settled
 
 
-def test_of_a_silent_source_the_target_must_be_full() -> None:
-    """But for the little that dead writers leave behind."""
+def test_target_must_be_full_if_the_source_is_unresponsive() -> None:
+    """A small difference is tolerated, because crashed writers leave orphans."""
     source = CHANGE.moves.__iter__().__next__().source
     tables = full(FIRST)
     tables[4] = Table({}, {})
     del tables[source]
-    mine = [move for move in CHANGE.moves if move.source == source]
+    source_moves = [move for move in CHANGE.moves if move.source == source]
     left = movement(CHANGE.epoch, tables)
     assert left.parts == len(CHANGE.moves)
-    for move in mine:
+    for move in source_moves:
         hold(tables, 4, move.partition, pieces=9, digest=OTHER)
-    assert movement(CHANGE.epoch, tables).parts == len(CHANGE.moves) - len(mine)
+    assert movement(CHANGE.epoch, tables).parts == len(CHANGE.moves) - len(source_moves)
     assert source in measure(CHANGE.epoch, tables).silent
 
 
-def test_a_silent_machine_with_the_third_copies_holds_up_no_change() -> None:
-    """Nobody can say whether it has them all, and nothing has to leave the others for them."""
+def test_unresponsive_node_with_third_replicas_does_not_block_change() -> None:
+    """Its contents are unknown, and no other device has to drop data for it."""
     grown = build(make_draft(3), build(make_draft(2, 2), None).epoch).epoch
     tables = full(grown)
     assert movement(grown, tables).done
@@ -94,16 +94,16 @@ def test_a_silent_machine_with_the_third_copies_holds_up_no_change() -> None:
     assert movement(grown, tables).done
 
 
-def test_a_replica_that_holds_less_lags_by_that_much() -> None:
-    """Of pieces and of ranges."""
+def test_replica_lags_by_the_amount_it_is_missing() -> None:
+    """This applies to both pieces and ranges."""
     tables = full(FIRST)
     device = FIRST.primaries(5, 3)[1].id
     hold(tables, device, 5, pieces=4, digest=OTHER)
     state = measure(FIRST, tables)
     assert not state.settled
-    pieces = [one for one in state.lagging if one.policy == 0]
-    assert [(one.partition, one.device, one.missing) for one in pieces] == [(5, device, 6)]
+    pieces = [lag for lag in state.lagging if lag.policy == 0]
+    assert [(lag.partition, lag.device, lag.missing) for lag in pieces] == [(5, device, 6)]
     assert state.missing_bytes == 6 * PIECE_BYTES
-    assert [one.partition for one in state.lagging if one.policy is None] == [5] * (
+    assert [lag.partition for lag in state.lagging if lag.policy is None] == [5] * (
         len(state.lagging) - 1
     )

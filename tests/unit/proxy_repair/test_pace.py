@@ -1,4 +1,4 @@
-"""How fast background work goes: full speed alone, a modest rate beside clients."""
+"""Tests for throttling background work: full speed when idle, slower with clients."""
 
 from __future__ import annotations
 
@@ -21,8 +21,7 @@ async def took_s(pace: Throttle, byte_count: int, workers: int = 4) -> float:
     return loop.time() - began_s
 
 
-def test_all_workers_together_keep_to_the_rate() -> None:
-    """However many there are."""
+def test_all_workers_share_one_rate_limit() -> None:
 
     async def main(world: World) -> None:
         del world
@@ -34,8 +33,11 @@ def test_all_workers_together_keep_to_the_rate() -> None:
     run(main)
 
 
-def test_beside_clients_the_rate_follows_how_late_timers_fire() -> None:
-    """It halves while processors are scarce, never to nothing, and comes back to the busy rate, never above."""
+def test_busy_rate_adapts_to_timer_lateness() -> None:
+    """The rate halves while the CPU is scarce, down to a minimum.
+
+    It then recovers to the busy rate, but not above.
+    """
     pace = Throttle(1000 * MIB, 10 * MIB)
     pace.saw(1, 0, 0.0)
     pace.saw(1, 1000, 1.0)
@@ -51,8 +53,8 @@ def test_beside_clients_the_rate_follows_how_late_timers_fire() -> None:
     assert Throttle(MIB // 8, MIB // 8).rate_bytes_s(0.0) == MIB // 8
 
 
-def test_work_slows_down_while_clients_are_busy_and_speeds_up_after() -> None:
-    """By the number of calls that clients make; an operator's limit stands over both rates."""
+def test_work_slows_while_clients_are_busy_and_then_recovers() -> None:
+    """Client call counts trigger the change, and an operator's limit caps both rates."""
 
     async def main(world: World) -> None:
         del world

@@ -1,4 +1,4 @@
-"""Which partitions repair works on, in which order: from tables alone."""
+"""Tests for the repair plan, which selects and orders partitions from tables alone."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ EMPTY = bytes(16)
 
 
 def homes(policy: int, partition: int) -> list[int]:
-    width = next(one.width for one in EPOCH.policies if one.id == policy)
+    width = next(candidate.width for candidate in EPOCH.policies if candidate.id == policy)
     return [device.id for device in EPOCH.primaries(partition, width)]
 
 
@@ -21,7 +21,7 @@ def stray_of(policy: int, partition: int) -> int:
 
 
 class Held:
-    """Tables of six devices, row by row."""
+    """Builder for the piece and range tables of six devices."""
 
     def __init__(self) -> None:
         self.tables = {device: Table({}, {}) for device in range(6)}
@@ -41,20 +41,20 @@ class Held:
         return self
 
 
-def test_partitions_that_agree_are_no_work() -> None:
-    """Replicas and fragments of the same blobs have equal rows."""
-    held = Held().full(REPLICATED, 3).full(CODED, 4)
-    assert piece_work(EPOCH, held.tables, range(6)) == ([], [])
+def test_partitions_in_sync_need_no_repair() -> None:
+    """Replicas and fragments of the same blobs produce equal table rows."""
+    state = Held().full(REPLICATED, 3).full(CODED, 4)
+    assert piece_work(EPOCH, state.tables, range(6)) == ([], [])
 
 
-def test_what_has_the_fewest_copies_comes_first() -> None:
-    """A partition with one copy left before one with two, and a fragment too few before both."""
-    held = Held().full(REPLICATED, 1).full(REPLICATED, 2).full(CODED, 3)
+def test_partitions_with_least_redundancy_come_first() -> None:
+    """Partitions with no spare replica or fragment precede one with two replicas left."""
+    state = Held().full(REPLICATED, 1).full(REPLICATED, 2).full(CODED, 3)
     first, second, _ = homes(REPLICATED, 2)
-    held.lose(homes(REPLICATED, 1)[0], (REPLICATED, 1, 0))
-    held.lose(first, (REPLICATED, 2, 0)).lose(second, (REPLICATED, 2, 0))
-    held.lose(homes(CODED, 3)[2], (CODED, 3, 2))
-    fills, gives = piece_work(EPOCH, held.tables, range(6))
+    state.lose(homes(REPLICATED, 1)[0], (REPLICATED, 1, 0))
+    state.lose(first, (REPLICATED, 2, 0)).lose(second, (REPLICATED, 2, 0))
+    state.lose(homes(CODED, 3)[2], (CODED, 3, 2))
+    fills, gives = piece_work(EPOCH, state.tables, range(6))
     assert gives == []
     behind = [(fill.policy, fill.partition, fill.device) for fill in fills if fill.spare < 1]
     assert (REPLICATED, 1) not in {row[:2] for row in behind}
@@ -62,66 +62,69 @@ def test_what_has_the_fewest_copies_comes_first() -> None:
     assert [fill.spare for fill in fills] == sorted(fill.spare for fill in fills)
 
 
-def test_an_agent_works_for_its_own_devices_only() -> None:
-    """Each device that lacks something is filled by the agent of its node."""
-    held = Held().full(REPLICATED, 1)
+def test_agent_repairs_only_its_local_devices() -> None:
+    """A device with missing pieces is filled by the agent on its own node."""
+    state = Held().full(REPLICATED, 1)
     lost = homes(REPLICATED, 1)[0]
-    held.lose(lost, (REPLICATED, 1, 0))
-    [fill], _ = piece_work(EPOCH, held.tables, [lost])
+    state.lose(lost, (REPLICATED, 1, 0))
+    [fill], _ = piece_work(EPOCH, state.tables, [lost])
     assert fill.device == lost
     assert set(fill.sources) == set(homes(REPLICATED, 1)[1:])
-    assert piece_work(EPOCH, held.tables, [stray_of(REPLICATED, 1)]) == ([], [])
+    assert piece_work(EPOCH, state.tables, [stray_of(REPLICATED, 1)]) == ([], [])
 
 
-def test_stand_ins_are_looked_through_and_give_up_what_they_hold() -> None:
-    """By a primary whose peers agree with it, too: all of them may lack what only the stand-in has."""
+def test_handoffs_are_scanned_and_drained() -> None:
+    """A primary scans the handoff even if its peers agree with it.
+
+    All primaries may lack a piece that only the handoff holds.
+    """
     stray = stray_of(REPLICATED, 1)
-    held = Held().full(REPLICATED, 1).piece(stray, (REPLICATED, 1, 0), 2)
-    fills, gives = piece_work(EPOCH, held.tables, range(6))
+    state = Held().full(REPLICATED, 1).piece(stray, (REPLICATED, 1, 0), 2)
+    fills, gives = piece_work(EPOCH, state.tables, range(6))
     assert {fill.device for fill in fills} == set(homes(REPLICATED, 1))
     assert all(fill.sources == (stray,) for fill in fills)
     assert gives == [Give(REPLICATED, 1, stray, 0)]
 
 
-def test_a_fragment_at_the_wrong_home_is_misplaced() -> None:
-    """Equal digests do not hide it: each fragment number has a row of its own."""
+def test_fragment_on_wrong_primary_is_misplaced() -> None:
+    """Each fragment number has its own row, so equal digests do not hide the error."""
     wrong = homes(CODED, 2)[0]
-    held = Held().full(CODED, 2).piece(wrong, (CODED, 2, 1))
-    _, gives = piece_work(EPOCH, held.tables, range(6))
+    state = Held().full(CODED, 2).piece(wrong, (CODED, 2, 1))
+    _, gives = piece_work(EPOCH, state.tables, range(6))
     assert gives == [Give(CODED, 2, wrong, 1)]
 
 
-def test_fragments_that_peers_lack_too_are_known() -> None:
-    """So that one set of reads makes all of them."""
-    held = Held().full(CODED, 2)
+def test_plan_lists_fragments_that_peers_also_lack() -> None:
+    """One set of reads can then rebuild all missing fragments."""
+    state = Held().full(CODED, 2)
     a, b, c = homes(CODED, 2)
-    held.lose(a, (CODED, 2, 0)).lose(b, (CODED, 2, 1))
-    [fill], _ = piece_work(EPOCH, held.tables, [a])
+    state.lose(a, (CODED, 2, 0)).lose(b, (CODED, 2, 1))
+    [fill], _ = piece_work(EPOCH, state.tables, [a])
     assert fill.lacking == (0, 1)
     assert fill.sources == (c,)
 
 
-def test_a_device_that_does_not_answer_is_neither_source_nor_reason() -> None:
-    """Its copies are not counted, so that others are made sure of first."""
-    held = Held().full(REPLICATED, 1)
+def test_unreachable_device_is_no_source_and_triggers_no_repair() -> None:
+    """Its copies do not count as redundancy, which raises the priority of other repairs."""
+    state = Held().full(REPLICATED, 1)
     away, lost, _ = homes(REPLICATED, 1)
-    del held.tables[away]
-    assert piece_work(EPOCH, held.tables, range(6)) == ([], [])
-    held.lose(lost, (REPLICATED, 1, 0))
-    [fill], _ = piece_work(EPOCH, held.tables, [lost])
+    del state.tables[away]
+    assert piece_work(EPOCH, state.tables, range(6)) == ([], [])
+    state.lose(lost, (REPLICATED, 1, 0))
+    [fill], _ = piece_work(EPOCH, state.tables, [lost])
     assert away not in fill.sources
     assert fill.spare == 0
 
 
 def test_ranges_are_compared_by_partition() -> None:
-    """Only with the replicas of the partition, and only where they differ."""
-    held = Held()
+    """A device compares only with the partition's replicas whose rows differ."""
+    state = Held()
     a, b, c = (device.id for device in EPOCH.primaries(5, 3))
     for device, digest in ((a, b"1"), (b, b"1"), (c, b"2")):
-        held.tables[device].ranges[5] = wire.RangesOfRow(5, 1, 1, digest * 16)
-    held.tables[stray_of(REPLICATED, 5)].ranges[5] = wire.RangesOfRow(5, 1, 1, b"3" * 16)
-    assert range_work(EPOCH, held.tables, a) == {5: [c]}
-    assert range_work(EPOCH, held.tables, c) == {5: sorted([a, b])}
-    assert range_work(EPOCH, held.tables, stray_of(REPLICATED, 5)) == {}
-    del held.tables[a].ranges[5]
-    assert range_work(EPOCH, held.tables, a) == {5: sorted([b, c])}
+        state.tables[device].ranges[5] = wire.RangesOfRow(5, 1, 1, digest * 16)
+    state.tables[stray_of(REPLICATED, 5)].ranges[5] = wire.RangesOfRow(5, 1, 1, b"3" * 16)
+    assert range_work(EPOCH, state.tables, a) == {5: [c]}
+    assert range_work(EPOCH, state.tables, c) == {5: sorted([a, b])}
+    assert range_work(EPOCH, state.tables, stray_of(REPLICATED, 5)) == {}
+    del state.tables[a].ranges[5]
+    assert range_work(EPOCH, state.tables, a) == {5: sorted([b, c])}

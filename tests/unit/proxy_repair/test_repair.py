@@ -1,4 +1,4 @@
-"""Repair on real disks: what a device missed or lost comes back, and hand-offs go home."""
+"""Tests for repair on real disks: missed or lost data is restored, handoffs drain."""
 
 from __future__ import annotations
 
@@ -56,13 +56,16 @@ async def make_containers(cluster: LocalCluster) -> None:
 async def read_all(cluster: LocalCluster) -> None:
     for container in CONTAINERS:
         for size in SIZES:
-            found = await cluster.store.get_object(ObjectName(ACCOUNT, container, f"o{size}"))
-            parts = [bytes(piece) async for piece in cluster.store.read(found)]
-            assert hashlib.md5(b"".join(parts)).hexdigest() == found.record.etag
+            stored = await cluster.store.get_object(ObjectName(ACCOUNT, container, f"o{size}"))
+            parts = [bytes(piece) async for piece in cluster.store.read(stored)]
+            assert hashlib.md5(b"".join(parts)).hexdigest() == stored.record.etag
 
 
 async def repair(cluster: LocalCluster) -> PassResult:
-    """Passes until one is complete (links may still be finding out about a restart), summed up."""
+    """Run repair passes until one is complete, and return the summed results.
+
+    A pass can be incomplete while links are still recovering from a restart.
+    """
     registers = blobs = handoffs = 0
     for _ in range(5):
         assert await cluster.cluster.wait_up(5)
@@ -76,9 +79,11 @@ async def repair(cluster: LocalCluster) -> PassResult:
 
 def are_alike(cluster: LocalCluster) -> bool:
     devices = {number: server.devices[number] for number, server in cluster.servers.items()}
-    for range_id in {one for device in devices.values() for one in device.ranges()}:
+    for range_id in {
+        stored_range for device in devices.values() for stored_range in device.ranges()
+    }:
         replicas = cluster.epoch.primaries(cluster.epoch.partition(range_id), 3)
-        if len({devices[one.id].stats(range_id).digest for one in replicas}) != 1:
+        if len({devices[replica.id].stats(range_id).digest for replica in replicas}) != 1:
             return False
     return True
 
@@ -88,7 +93,7 @@ def replicas_agree(cluster: LocalCluster) -> None:
 
 
 async def all_have_it(cluster: LocalCluster) -> None:
-    """A write is answered when a majority has it: wait for the third replica."""
+    """Wait for the third replica, because a write returns once a majority has it."""
     async with asyncio.timeout(20):
         while not are_alike(cluster):
             await asyncio.sleep(0.001)
@@ -104,8 +109,11 @@ def run(root: Path, scenario: Callable[[LocalCluster], Awaitable[None]]) -> None
 
 
 @pytest.mark.parametrize("number", range(4))
-def test_a_device_that_was_away_gets_what_it_missed(tmp_path: Path, number: int) -> None:
-    """Registers and pieces written meanwhile are copied; stand-ins give theirs up; then all is quiet."""
+def test_restarted_device_receives_missed_writes(tmp_path: Path, number: int) -> None:
+    """Repair copies missed registers and pieces and drains the handoffs.
+
+    The next pass finds no work.
+    """
 
     async def scenario(cluster: LocalCluster) -> None:
         await cluster.stop(number)
@@ -126,8 +134,8 @@ def test_a_device_that_was_away_gets_what_it_missed(tmp_path: Path, number: int)
     run(tmp_path, scenario)
 
 
-def test_a_wiped_device_is_filled_again(tmp_path: Path) -> None:
-    """An empty disk in place of a full one: every register, replica and fragment of it comes back."""
+def test_wiped_device_is_refilled(tmp_path: Path) -> None:
+    """Repair restores every register, replica and fragment to an empty replacement disk."""
 
     async def scenario(cluster: LocalCluster) -> None:
         await store_all(cluster)
@@ -138,7 +146,8 @@ def test_a_wiped_device_is_filled_again(tmp_path: Path) -> None:
         done = await repair(cluster)
         assert done.complete
         after = cluster.servers[2].devices[2].status()
-        assert after.blob_count >= before.blob_count  # its last acceptances may have come later
+        # Its last accepts may have arrived after `before` was read.
+        assert after.blob_count >= before.blob_count
         assert after.register_count >= before.register_count
         replicas_agree(cluster)
         assert await repair(cluster) == PassResult(0, 0, 0, complete=True)
@@ -149,13 +158,14 @@ def test_a_wiped_device_is_filled_again(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("container", CONTAINERS)
-def test_a_sweep_that_began_on_one_device_keeps_nothing_from_it(
+def test_sweep_begun_on_one_device_does_not_block_its_repair(
     tmp_path: Path, container: str
 ) -> None:
-    """It was cut off before the others heard of it, and cannot go on while one of them is away.
+    """A sweep was interrupted before reaching the peers, and stalls while one is down.
 
-    The device lags in one range, of which it is a replica whatever id that has drawn. So each peer's first copy is refused: beside
-    other ranges a peer may hear of the sweep before it is asked, and one pass is enough.
+    The device lags in one range and is a replica of it for any range ID, so the first copy from
+    each peer is rejected. With more ranges, a peer could learn of the sweep before it is queried,
+    and one pass would be enough.
     """
 
     async def scenario(cluster: LocalCluster) -> None:
@@ -165,7 +175,9 @@ def test_a_sweep_that_began_on_one_device_keeps_nothing_from_it(
         await store_all(cluster, [container])
         await cluster.start(away)
         assert await cluster.cluster.wait_up(5)
-        target = next(one for one in cluster.cluster.targets if one.device == away)
+        target = next(
+            candidate for candidate in cluster.cluster.targets if candidate.device == away
+        )
         begin = wire.encode(wire.SweepCall(1))
         assert (await target.link.ask(wire.BEGIN_SWEEP, away, begin)).status == wire.OK
         assert (await repair(cluster)).registers
@@ -176,8 +188,8 @@ def test_a_sweep_that_began_on_one_device_keeps_nothing_from_it(
     run(tmp_path, scenario)
 
 
-def test_a_deletion_that_a_device_missed_stays_a_deletion(tmp_path: Path) -> None:
-    """Repair spreads the tombstone, never the deleted record."""
+def test_missed_deletion_is_not_undone_by_repair(tmp_path: Path) -> None:
+    """Repair propagates the tombstone, never the deleted record."""
 
     async def scenario(cluster: LocalCluster) -> None:
         await store_all(cluster)
@@ -194,8 +206,8 @@ def test_a_deletion_that_a_device_missed_stays_a_deletion(tmp_path: Path) -> Non
     run(tmp_path, scenario)
 
 
-def test_a_peer_that_is_away_leaves_the_pass_incomplete(tmp_path: Path) -> None:
-    """What cannot be compared is said, and nothing is dropped because of it."""
+def test_unreachable_peer_leaves_the_pass_incomplete(tmp_path: Path) -> None:
+    """The pass reports that it could not compare everything, and drops no data."""
 
     async def scenario(cluster: LocalCluster) -> None:
         await store_all(cluster)
@@ -209,28 +221,28 @@ def test_a_peer_that_is_away_leaves_the_pass_incomplete(tmp_path: Path) -> None:
     run(tmp_path, scenario)
 
 
-def test_a_moved_fragment_is_copied_and_lost_ones_are_made_from_the_same_reads(
+def test_moved_fragment_is_copied_and_lost_fragment_is_rebuilt(
     tmp_path: Path,
 ) -> None:
-    """Counted in calls: a copy reads one piece; a stripe that lost two fragments is read k pieces once."""
+    """A copy reads one piece, and a rebuild reads k pieces once, as counted in calls."""
 
     async def scenario(cluster: LocalCluster) -> None:
         body = body_of("coded", 3_000_000)
         where = ObjectName(ACCOUNT, "coded", "o")
-        found = await cluster.store.put_object(where, pieces(body), draft)
+        stored = await cluster.store.put_object(where, pieces(body), draft)
         await asyncio.sleep(0.1)
-        [extent] = found.record.manifest
+        [extent] = stored.record.manifest
         policy = cluster.cluster.policies[extent.policy]
         homes = cluster.cluster.blob_targets(extent.blob, policy)
-        stray = next(one for one in cluster.cluster.targets if one not in homes)
-        # fragment 0 stands at another device, as after a change of the ring
+        stray = next(target for target in cluster.cluster.targets if target not in homes)
+        # Move fragment 0 to another device, as after a ring change.
         await cluster.store.blobs.copy_piece(extent, 0, [homes[0]], stray)
         await drop(homes[0], extent.blob, 0)
         before = reads(cluster)
         done = await repair(cluster)
         assert (done.blobs, done.handoffs) == (1, 1)
         assert reads(cluster) - before == 1
-        # with two data fragments and one parity, one of them may be lost
+        # With two data fragments and one parity fragment, one fragment may be lost.
         await drop(homes[1], extent.blob, 1)
         before = reads(cluster)
         done = await repair(cluster)
@@ -251,15 +263,15 @@ async def drop(target: Target, blob: bytes, fragment: int) -> None:
 
 
 @pytest.mark.parametrize("container", CONTAINERS)
-def test_what_a_reader_finds_bad_is_replaced_at_once(tmp_path: Path, container: str) -> None:
-    """No pass is needed: the device tells what it has lost, and the agent heals that alone."""
+def test_corruption_found_by_a_read_is_repaired_immediately(tmp_path: Path, container: str) -> None:
+    """The device reports the damaged piece, and the agent heals it without a full pass."""
 
     async def scenario(cluster: LocalCluster) -> None:
         body = body_of(container, 300_000)
         where = ObjectName(ACCOUNT, container, "o")
-        found = await cluster.store.put_object(where, pieces(body), draft)
+        stored = await cluster.store.put_object(where, pieces(body), draft)
         await asyncio.sleep(0.1)
-        [extent] = found.record.manifest
+        [extent] = stored.record.manifest
         policy = cluster.cluster.policies[extent.policy]
         layout = layout_of(policy, extent.blob_size)
         first = next(cluster.store.blobs._candidates(policy, extent.blob, layout)).device
@@ -267,7 +279,7 @@ def test_what_a_reader_finds_bad_is_replaced_at_once(tmp_path: Path, container: 
             first = cluster.cluster.blob_targets(extent.blob, policy)[0].device
         for path in (cluster.root / f"d{first}" / "log").iterdir():
             spoil(path, extent.blob)
-        parts = [bytes(piece) async for piece in cluster.store.read(found)]
+        parts = [bytes(piece) async for piece in cluster.store.read(stored)]
         assert b"".join(parts) == body
         device = cluster.servers[first].devices[first]
         assert device.status().damaged == 1
@@ -279,7 +291,7 @@ def test_what_a_reader_finds_bad_is_replaced_at_once(tmp_path: Path, container: 
 
 
 def spoil(path: Path, blob: bytes) -> None:
-    """Flip bits in the body behind a blob's id."""
+    """Flip one byte of the body that follows the blob ID in the file."""
     data = bytearray(path.read_bytes())
     at = data.find(blob)
     if at >= 0:
@@ -287,8 +299,8 @@ def spoil(path: Path, blob: bytes) -> None:
         path.write_bytes(bytes(data))
 
 
-def test_a_register_that_rots_is_learned_again(tmp_path: Path) -> None:
-    """A read that meets it answers from the others; its replica has it again at once, from a majority."""
+def test_corrupt_register_is_restored(tmp_path: Path) -> None:
+    """Reads use the other replicas, and healing restores the register from a majority."""
 
     async def scenario(cluster: LocalCluster) -> None:
         body = body_of("plain", 5000)
@@ -296,18 +308,18 @@ def test_a_register_that_rots_is_learned_again(tmp_path: Path) -> None:
         await cluster.store.put_object(where, pieces(body), draft)
         await asyncio.sleep(0.1)
         path = next(
-            one
-            for one in sorted(cluster.root.glob("d*/log/*.seg"))
-            if body[:100] in one.read_bytes()
+            segment
+            for segment in sorted(cluster.root.glob("d*/log/*.seg"))
+            if body[:100] in segment.read_bytes()
         )
         data = bytearray(path.read_bytes())
         data[data.find(body[:100]) + 2000] ^= 0x01
         path.write_bytes(bytes(data))
         number = int(path.parent.parent.name[1:])
         device = cluster.servers[number].devices[number]
-        for _ in range(20):  # replicas take turns
-            found = await cluster.store.get_object(where)
-            parts = [bytes(piece) async for piece in cluster.store.read(found)]
+        for _ in range(20):  # Reads rotate among the replicas.
+            stored = await cluster.store.get_object(where)
+            parts = [bytes(piece) async for piece in cluster.store.read(stored)]
             assert b"".join(parts) == body
             if device.status().damaged:
                 break
@@ -320,8 +332,8 @@ def test_a_register_that_rots_is_learned_again(tmp_path: Path) -> None:
     run(tmp_path, scenario)
 
 
-def test_what_rots_where_nobody_else_has_any_is_settled(tmp_path: Path) -> None:
-    """A tombstone that all others have forgotten, or what was never chosen: no copy of it will come."""
+def test_damage_is_cleared_when_no_other_replica_has_the_register(tmp_path: Path) -> None:
+    """No copy exists of a tombstone that all peers purged, or of a value never chosen."""
 
     async def scenario(cluster: LocalCluster) -> None:
         where = ObjectName(ACCOUNT, "plain", "o")

@@ -1,4 +1,7 @@
-"""A range that is being written differs at every moment: it is not looked through each time."""
+"""Tests that repair does not scan a continuously written range on every pass.
+
+The replicas of such a range differ at almost every moment.
+"""
 
 from __future__ import annotations
 
@@ -15,11 +18,11 @@ from tests.support.virtual_time import World, run
 
 ACCOUNT, CONTAINER = "AUTH_repair", "written"
 EMPTY = Draft("text/plain", {}, etag=hashlib.md5(b"").hexdigest())
-PASSES = 20  # in some of them the replicas happen to agree
+PASSES = 20  # The replicas happen to agree in some passes.
 
 
 class Story:
-    """Three devices, a container that they all hold, and its writer."""
+    """Scenario with three devices, a container that they all hold, and a writer."""
 
     def __init__(self, world: World) -> None:
         self.cluster = SimCluster(world.loop, 3, quiet(), nodes=3, proxies=1, repairing=False)
@@ -34,7 +37,7 @@ class Story:
             await self.proxy.store.put_bytes(where, b"", EMPTY)
 
     async def miss_some(self) -> None:
-        """The third device is away for a while."""
+        """Write objects while the third device is down, then restart it."""
         self.cluster.nodes[2].kill(power_loss=False)
         await self.write(20)
         self.cluster.nodes[2].start()
@@ -45,8 +48,11 @@ class Story:
         return sum(server.calls.get(wire.LIST, 0) for server in servers if server is not None)
 
 
-def test_a_range_that_is_written_all_the_time_is_compared_again_later() -> None:
-    """At once after somebody was away; then not until it has rested, or some time has passed."""
+def test_comparison_of_continuously_written_range_is_deferred() -> None:
+    """A range is compared immediately after an outage.
+
+    It is compared again only when writes stop or some time has passed.
+    """
 
     async def work(world: World) -> None:
         story = Story(world)

@@ -1,6 +1,7 @@
-"""The table of docs/reference/conformance-s3.md, made of the routing table and of the remarks that stand in it.
+"""Generator of the table in docs/reference/conformance-s3.md.
 
-`python -m tests.unit.proxy_s3.conformance` writes it again after an operation has been built.
+The table is built from the routing table and the remarks already on the page. Run `python -m
+tests.unit.proxy_s3.conformance` to regenerate it after implementing an operation.
 """
 
 from __future__ import annotations
@@ -18,7 +19,7 @@ _COUNT = re.compile(r"^\d+ of \d+ operations are built, \d+ of which", re.MULTIL
 
 
 def renewed(page: str) -> str:
-    """The page as the routing table would have it; remarks stay."""
+    """Return the page updated from the routing table, with its remarks preserved."""
     remarks = dict(_ROW.findall(page))
     rows = [
         f"| {name} | {'yes' if OPERATIONS[name].built else 'no (501)'} | {remarks.get(name, '')} |\n"

@@ -1,4 +1,4 @@
-"""One running site for the package; each test has buckets of its own."""
+"""Fixtures that share one S3 harness and give each test its own bucket."""
 
 from __future__ import annotations
 

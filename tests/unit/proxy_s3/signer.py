@@ -1,5 +1,7 @@
-"""A client's side of signature version 4, in every place and payload mode; written apart from the code
-it tests, straight from the reference."""
+"""Client-side Signature Version 4 for every signature location and payload mode.
+
+It is written from the reference, independently of the code under test.
+"""
 
 from __future__ import annotations
 
@@ -25,7 +27,7 @@ PLACES = (HEADER, QUERY, NONE)
 
 
 class Wire(NamedTuple):
-    """A request as it goes out."""
+    """An HTTP request as it is sent."""
 
     method: str
     target: str
@@ -52,7 +54,7 @@ class Signer:
         return key
 
     def sign(self, method, path, query=(), headers=None, body=b"", *, mode=SHA256, place=HEADER):
-        """`path` is decoded text; `query` pairs of decoded text."""
+        """Return a signed request. `path` and the pairs in `query` are decoded strings."""
         now = self.now or datetime.now(UTC)
         stamp = now.strftime("%Y%m%dT%H%M%SZ")
         scope = f"{stamp[:8]}/{self.region}/{self.service}/aws4_request"
@@ -107,7 +109,7 @@ class Signer:
         return hmac.new(self.key(stamp[:8]), text.encode(), hashlib.sha256).hexdigest()
 
     def framed(self, body, mode, stamp, scope, seed) -> bytes:
-        """The body in its aws-chunked form."""
+        """Return the body in aws-chunked encoding if `mode` requires it."""
         if mode in {SHA256, UNSIGNED}:
             return body
         out = []
@@ -141,5 +143,5 @@ class Signer:
 
 
 def _collapsed(value: str) -> str:
-    """Trimmed, runs of blanks made one."""
+    """Trim the value and collapse each run of spaces to one."""
     return " ".join(word for word in value.strip(" ").split(" ") if word)

@@ -1,4 +1,4 @@
-"""An S3 front over HTTP on a random loopback port, with the model store behind it."""
+"""Harness that serves S3 on a random loopback port, backed by the model store."""
 
 from __future__ import annotations
 
@@ -42,7 +42,7 @@ class Answer(NamedTuple):
 
     @property
     def code(self) -> str:
-        """Code of an error document, or empty."""
+        """The code of the error document, or an empty string."""
         if not self.body.startswith(b"<?xml") or b"<Error>" not in self.body:
             return ""
         return self.xml("Error").value("Code") or ""
@@ -52,7 +52,7 @@ class Answer(NamedTuple):
 
 
 class Site:
-    """A running front. `store` is the model."""
+    """A running S3 endpoint whose `store` is the model store."""
 
     def __init__(self, store=None, **options) -> None:
         self.env = RealEnv()
@@ -85,7 +85,7 @@ class Site:
         self.loop.close()
 
     def client(self, **config):
-        """A boto3 client, closed with the site."""
+        """Return a boto3 client that is closed when the harness stops."""
         client = boto3.client(
             "s3",
             endpoint_url=f"http://{self.host}",
@@ -102,10 +102,10 @@ class Site:
         return client
 
     def send(self, wire: Wire) -> Answer:
-        """Send a request as it is, on a kept connection."""
+        """Send a request unmodified over a persistent connection."""
         now_us = self.env.wall_us()
         if self._connection and now_us > self._used_us + IDLE_TIMEOUT_S * 500_000:
-            self._connection.close()  # the server is about to
+            self._connection.close()  # The server is about to close the idle connection.
             self._connection = None
         self._used_us = now_us
         if self._connection is None:
@@ -119,7 +119,7 @@ class Site:
         try:
             connection.endheaders(wire.body or None)
             response = connection.getresponse()
-            answer = Answer(
+            result = Answer(
                 response.status,
                 {name.lower(): value for name, value in response.getheaders()},
                 response.read(),
@@ -128,12 +128,12 @@ class Site:
             connection.close()
             self._connection = None
             raise
-        return answer
+        return result
 
     def call(
         self, method, path, query=(), headers=None, body=b"", *, mode=SHA256, signer=None
     ) -> Answer:
-        """Sign and send."""
+        """Sign and send a request."""
         pairs = [(pair, "") if isinstance(pair, str) else pair for pair in query]
         wire = (signer or self.signer).sign(method, path, pairs, headers, body, mode=mode)
         return self.send(wire)

@@ -1,4 +1,4 @@
-"""Policies, access control lists, ownership and the public access block as boto3 sets and sees them."""
+"""Tests for bucket policies, ACLs, ownership and the public access block via boto3."""
 
 from __future__ import annotations
 
@@ -39,21 +39,21 @@ def policy(bucket, principal="*", action="s3:GetObject"):
     )
 
 
-def shown(answer):
-    """Who has what, as a document has it."""
+def shown(response):
+    """Return the (grantee, permission) pairs of an ACL response."""
     return {
         (grant["Grantee"].get("URI") or grant["Grantee"]["ID"], grant["Permission"])
-        for grant in answer["Grants"]
+        for grant in response["Grants"]
     }
 
 
 def kept(site, bucket):
-    """Attributes of a bucket."""
+    """Return the stored attributes of a bucket."""
     return site.run(site.store.get_container(CREDENTIALS.account, bucket)).attributes
 
 
-def test_a_policy_is_given_back_as_it_came(s3, bucket):
-    """Byte for byte; its status; deleted for good."""
+def test_policy_is_returned_unchanged(s3, bucket):
+    """The policy round-trips byte for byte, has a public status, and can be deleted."""
     text = policy(bucket) + " "
     s3.put_bucket_policy(Bucket=bucket, Policy=text)
     assert s3.get_bucket_policy(Bucket=bucket)["Policy"] == text
@@ -65,39 +65,39 @@ def test_a_policy_is_given_back_as_it_came(s3, bucket):
 
 
 @pytest.mark.parametrize("text", ["{}", "", "no", "\xff", policy("another-bucket")])
-def test_a_policy_that_says_nothing_is_refused(s3, bucket, text):
-    """MalformedPolicy, and the old one stays."""
+def test_malformed_policy_is_rejected(s3, bucket, text):
+    """The request fails with MalformedPolicy and changes nothing."""
     assert refusal(s3.put_bucket_policy, Bucket=bucket, Policy=text) == ("MalformedPolicy", 400)
     assert refusal(s3.get_bucket_policy, Bucket=bucket) == ("NoSuchBucketPolicy", 404)
 
 
-def test_a_policy_for_nobody_is_refused(s3, site, bucket):
-    """Or what it denies them would be open to whom it means."""
+def test_policy_with_unknown_principal_is_rejected(s3, site, bucket):
+    """Otherwise a Deny with a wrong principal would not restrict the intended one."""
     site.gate.absent.add("PROJECT_ID")
-    for who in ("PROJECT_ID", "arn:aws:iam::PROJECT_ID:user/sam"):
-        given = {"Bucket": bucket, "Policy": policy(bucket, {"AWS": ["other", who]})}
-        with pytest.raises(ClientError, match=f"Invalid principal in policy: {who}$"):
-            s3.put_bucket_policy(**given)
+    for principal in ("PROJECT_ID", "arn:aws:iam::PROJECT_ID:user/sam"):
+        params = {"Bucket": bucket, "Policy": policy(bucket, {"AWS": ["other", principal]})}
+        with pytest.raises(ClientError, match=f"Invalid principal in policy: {principal}$"):
+            s3.put_bucket_policy(**params)
 
 
-def test_lists_are_set_by_name_by_header_and_by_document(s3, site, bucket):
-    """Of buckets and of objects; a private one is no list at all."""
-    own = canonical_id(CREDENTIALS.account)
+def test_acls_are_set_by_canned_name_header_and_document(s3, site, bucket):
+    """This holds for buckets and objects, and a private ACL is stored as no ACL."""
+    owner_id = canonical_id(CREDENTIALS.account)
     s3.put_object(Bucket=bucket, Key="k", Body=b"x", Metadata={"a": "b"})
     for name, put, get in (
         ({"Bucket": bucket}, s3.put_bucket_acl, s3.get_bucket_acl),
         ({"Bucket": bucket, "Key": "k"}, s3.put_object_acl, s3.get_object_acl),
     ):
         put(**name, ACL="public-read")
-        assert shown(get(**name)) == {(own, "FULL_CONTROL"), (EVERYBODY, "READ")}
+        assert shown(get(**name)) == {(owner_id, "FULL_CONTROL"), (EVERYBODY, "READ")}
         put(**name, GrantRead=f'id="{OTHER}", uri="{EVERYBODY}"')
-        found = get(**name)
-        assert shown(found) == {(OTHER, "READ"), (EVERYBODY, "READ")}
-        document = {"Owner": found["Owner"], "Grants": found["Grants"][:1]}
+        response = get(**name)
+        assert shown(response) == {(OTHER, "READ"), (EVERYBODY, "READ")}
+        document = {"Owner": response["Owner"], "Grants": response["Grants"][:1]}
         put(**name, AccessControlPolicy=document)
         assert shown(get(**name)) == {(OTHER, "READ")}
         put(**name, ACL="private")
-        assert shown(get(**name)) == {(own, "FULL_CONTROL")}
+        assert shown(get(**name)) == {(owner_id, "FULL_CONTROL")}
         assert refusal(put, **name, ACL="private", GrantRead=f"id={OTHER}")[0] == "InvalidRequest"
         assert refusal(put, **name, GrantRead="everybody") == ("InvalidArgument", 400)
         assert refusal(put, **name, GrantRead="emailAddress=a@b.c") == ("NotImplemented", 501)
@@ -120,24 +120,24 @@ def test_lists_are_set_by_name_by_header_and_by_document(s3, site, bucket):
         ),
     ],
 )
-def test_a_malformed_list_is_refused(site, bucket, body):
-    """MalformedACLError whatever is wrong with it."""
+def test_malformed_acl_is_rejected(site, bucket, body):
+    """Every kind of defect produces MalformedACLError."""
     text = body.format(own=canonical_id(CREDENTIALS.account)).encode()
-    answer = site.call("PUT", f"/{bucket}", ["acl"], body=text)
-    assert (answer.status, answer.code) == (400, "MalformedACLError")
+    response = site.call("PUT", f"/{bucket}", ["acl"], body=text)
+    assert (response.status, response.code) == (400, "MalformedACLError")
 
 
-def test_a_list_of_too_many_is_refused(site, bucket):
-    """A hundred grants are the limit."""
+def test_acl_with_too_many_grants_is_rejected(site, bucket):
+    """The limit is 100 grants."""
     grants = ", ".join(f"id={number:064x}" for number in range(101))
-    answer = site.call("PUT", f"/{bucket}", ["acl"], {"x-amz-grant-read": grants})
-    assert (answer.status, answer.code) == (400, "MalformedACLError")
-    answer = site.call("PUT", f"/{bucket}", ["acl"], {"x-amz-acl": "private"}, b"<x/>")
-    assert answer.code == "UnexpectedContent"
+    response = site.call("PUT", f"/{bucket}", ["acl"], {"x-amz-grant-read": grants})
+    assert (response.status, response.code) == (400, "MalformedACLError")
+    response = site.call("PUT", f"/{bucket}", ["acl"], {"x-amz-acl": "private"}, b"<x/>")
+    assert response.code == "UnexpectedContent"
 
 
-def test_uploads_and_copies_bring_their_lists(s3, bucket):
-    """Put, copy and multipart; a copy does not take over its source's."""
+def test_uploads_and_copies_set_their_own_acls(s3, bucket):
+    """Put, copy and multipart uploads accept an ACL, and a copy does not inherit one."""
     s3.put_object(Bucket=bucket, Key="k", Body=b"x", ACL="public-read")
     assert (EVERYBODY, "READ") in shown(s3.get_object_acl(Bucket=bucket, Key="k"))
     source = {"Bucket": bucket, "Key": "k"}
@@ -146,15 +146,18 @@ def test_uploads_and_copies_bring_their_lists(s3, bucket):
     s3.copy_object(Bucket=bucket, Key="open", CopySource=source, ACL="public-read")
     assert (EVERYBODY, "READ") in shown(s3.get_object_acl(Bucket=bucket, Key="open"))
     upload = s3.create_multipart_upload(Bucket=bucket, Key="parts", ACL="public-read")["UploadId"]
-    asked = {"Bucket": bucket, "Key": "parts", "UploadId": upload}
-    etag = s3.upload_part(**asked, PartNumber=1, Body=b"x")["ETag"]
+    params = {"Bucket": bucket, "Key": "parts", "UploadId": upload}
+    etag = s3.upload_part(**params, PartNumber=1, Body=b"x")["ETag"]
     parts = {"Parts": [{"PartNumber": 1, "ETag": etag}]}
-    s3.complete_multipart_upload(**asked, MultipartUpload=parts)
+    s3.complete_multipart_upload(**params, MultipartUpload=parts)
     assert (EVERYBODY, "READ") in shown(s3.get_object_acl(Bucket=bucket, Key="parts"))
 
 
-def test_ownership_turns_lists_off(s3, bucket):
-    """Not while the bucket's own list gives others anything; then only the owner's full control is accepted."""
+def test_bucket_owner_enforced_disables_acls(s3, bucket):
+    """The setting is rejected while the bucket ACL grants access to others.
+
+    Once it is set, only the owner's full control is accepted as an ACL.
+    """
 
     def put(setting):
         rules = {"Rules": [{"ObjectOwnership": setting}]}
@@ -166,8 +169,8 @@ def test_ownership_turns_lists_off(s3, bucket):
     assert refusal(put, setting="Nobody") == ("MalformedXML", 400)
     s3.put_bucket_acl(Bucket=bucket, ACL="private")
     put("BucketOwnerEnforced")
-    found = s3.get_bucket_ownership_controls(Bucket=bucket)["OwnershipControls"]
-    assert found["Rules"] == [{"ObjectOwnership": "BucketOwnerEnforced"}]
+    controls = s3.get_bucket_ownership_controls(Bucket=bucket)["OwnershipControls"]
+    assert controls["Rules"] == [{"ObjectOwnership": "BucketOwnerEnforced"}]
     assert len(shown(s3.get_object_acl(Bucket=bucket, Key="k"))) == 1
     refused = ("AccessControlListNotSupported", 400)
     assert refusal(s3.put_bucket_acl, Bucket=bucket, ACL="public-read") == refused
@@ -177,8 +180,8 @@ def test_ownership_turns_lists_off(s3, bucket):
     assert len(shown(s3.get_object_acl(Bucket=bucket, Key="k"))) == 2
 
 
-def test_the_public_access_block_refuses_and_hides_what_is_public(s3, bucket):
-    """Each switch does its own part."""
+def test_public_access_block_rejects_and_hides_public_grants(s3, bucket):
+    """Each flag takes effect independently of the others."""
 
     def block(**switches):
         s3.put_public_access_block(Bucket=bucket, PublicAccessBlockConfiguration=switches)
@@ -196,8 +199,8 @@ def test_the_public_access_block_refuses_and_hides_what_is_public(s3, bucket):
     block(BlockPublicPolicy=True, RestrictPublicBuckets=False)
     assert refusal(s3.put_bucket_policy, Bucket=bucket, Policy=policy(bucket)) == denied
     s3.put_bucket_policy(Bucket=bucket, Policy=policy(bucket, {"AWS": "other"}))
-    found = s3.get_public_access_block(Bucket=bucket)["PublicAccessBlockConfiguration"]
-    assert [name for name, switch in found.items() if switch] == ["BlockPublicPolicy"]
+    configuration = s3.get_public_access_block(Bucket=bucket)["PublicAccessBlockConfiguration"]
+    assert [name for name, switch in configuration.items() if switch] == ["BlockPublicPolicy"]
     s3.delete_public_access_block(Bucket=bucket)
     s3.put_bucket_policy(Bucket=bucket, Policy=policy(bucket))
 
@@ -210,14 +213,14 @@ def test_the_public_access_block_refuses_and_hides_what_is_public(s3, bucket):
         ("<BlockPublicAcls>maybe</BlockPublicAcls>", "MalformedXML"),
     ],
 )
-def test_a_block_that_blocks_nothing_known_is_refused(site, bucket, inner, code):
-    """As Amazon does."""
+def test_public_access_block_without_valid_flag_is_rejected(site, bucket, inner, code):
+    """This matches Amazon S3."""
     body = f"<PublicAccessBlockConfiguration>{inner}</PublicAccessBlockConfiguration>".encode()
     assert site.call("PUT", f"/{bucket}", ["publicAccessBlock"], body=body).code == code
 
 
-def test_a_bucket_is_created_with_its_list_and_ownership(s3, site):
-    """And creating it again changes neither."""
+def test_bucket_is_created_with_acl_and_ownership(s3, site):
+    """Creating the bucket again changes neither setting."""
     s3.create_bucket(Bucket="opened", ACL="public-read", ObjectOwnership="ObjectWriter")
     before = dict(kept(site, "opened"))
     assert {"s3:acl", "s3:ownership"} <= set(before)
@@ -230,8 +233,8 @@ def test_a_bucket_is_created_with_its_list_and_ownership(s3, site):
     assert refusal(s3.head_bucket, Bucket="closed")[1] == 404
 
 
-def test_a_bucket_remembers_that_others_may_have_written_into_it(s3, site, bucket):
-    """For good: their objects stay when the permission goes."""
+def test_bucket_records_that_other_accounts_could_write(s3, site, bucket):
+    """The flag is permanent, because their objects outlive the permission."""
     s3.put_bucket_policy(Bucket=bucket, Policy=policy(bucket))
     s3.put_bucket_acl(Bucket=bucket, ACL="public-read")
     assert "s3:foreign-writes" not in kept(site, bucket)
@@ -250,10 +253,10 @@ def test_a_bucket_remembers_that_others_may_have_written_into_it(s3, site, bucke
         ("BucketOwnerEnforced", "", {}),
     ],
 )
-def test_what_another_account_writes_is_whose_the_bucket_says(
+def test_owner_of_cross_account_upload_follows_bucket_setting(
     s3, site, bucket, setting, canned, expected
 ):
-    """By its object ownership and the list that the upload brings."""
+    """The owner depends on the object ownership setting and the upload's ACL."""
     rules = {"Rules": [{"ObjectOwnership": setting}]}
     s3.put_bucket_ownership_controls(Bucket=bucket, OwnershipControls=rules)
     headers = {b"x-amz-acl": canned.encode()} if canned else {}
@@ -269,8 +272,8 @@ def test_what_another_account_writes_is_whose_the_bucket_says(
     assert access.of_new_object(call, headers) == expected
 
 
-def test_an_expected_owner_may_be_twelve_digits(site):
-    """`--expected-bucket-owner` takes what `aws sts get-caller-identity` says of the account."""
+def test_expected_owner_accepts_twelve_digit_account_id(site):
+    """`--expected-bucket-owner` accepts the ID from `aws sts get-caller-identity`."""
     call = Call(
         site.store,
         site.env,
@@ -287,12 +290,12 @@ def test_an_expected_owner_may_be_twelve_digits(site):
             site.run(call.check_owner_of(account, name))
 
 
-def test_a_bucket_is_also_found_by_its_project(s3, site, bucket):
-    """Whatever others call theirs; its policy knows it by its own name."""
+def test_bucket_is_addressable_by_project_qualified_name(s3, site, bucket):
+    """The qualified name is unambiguous, and the policy still matches the plain name."""
     s3.put_object(Bucket=bucket, Key="k", Body=b"x")
     s3.put_bucket_policy(Bucket=bucket, Policy=policy(bucket))
     project = CREDENTIALS.account.removeprefix("AUTH_")
     for name in (f"{project}:{bucket}", bucket):
-        answer = site.send(Wire("GET", f"/{name}/k", {}, b""))
-        assert (answer.status, answer.body) == (200, b"x")
+        response = site.send(Wire("GET", f"/{name}/k", {}, b""))
+        assert (response.status, response.body) == (200, b"x")
     s3.copy_object(Bucket=bucket, Key="copy", CopySource=f"{project}:{bucket}/k")

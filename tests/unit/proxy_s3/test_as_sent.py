@@ -1,4 +1,7 @@
-"""Settings of buckets come back as they were sent. Terraform, Pulumi and others compare them, and set again what differs, for ever."""
+"""Tests that bucket settings are returned exactly as they were sent.
+
+Terraform, Pulumi and similar tools compare them and would reapply a differing setting forever.
+"""
 
 from __future__ import annotations
 
@@ -16,7 +19,7 @@ ARN = "arn:aws:kms:us-east-1:123456789012:alias/default"
 
 @pytest.fixture(scope="module")
 def site():
-    """Overrides the package's: its store encrypts."""
+    """Override the package's harness with one whose store encrypts."""
     env = RealEnv()
     running = Site(encrypting(MemoryStore(env.wall_us, POLICIES), env))
     yield running
@@ -118,16 +121,18 @@ CASES = pytest.mark.parametrize(
 
 
 @CASES
-def test_a_setting_comes_back_as_it_was_sent(s3, bucket, kind, given):
+def test_setting_is_returned_as_sent(s3, bucket, kind, given):
     name, field = kind
     getattr(s3, f"put_{name}")(Bucket=bucket, **{field: given})
-    found = getattr(s3, f"get_{name}")(Bucket=bucket)
-    assert found.get(field, {name: found[name] for name in found if name in given}) == given
+    response = getattr(s3, f"get_{name}")(Bucket=bucket)
+    assert (
+        response.get(field, {name: response[name] for name in response if name in given}) == given
+    )
 
 
 @CASES
-def test_what_is_not_understood_is_not_passed_over(s3, bucket, kind, given):
-    """An element that nothing knows, anywhere in the document, refuses all of it: it may have been what mattered."""
+def test_unknown_element_is_not_ignored(s3, bucket, kind, given):
+    """An unknown element anywhere invalidates the document, because it may be important."""
     spoiled = []
 
     def spoil(params, **_):
@@ -146,21 +151,21 @@ def test_what_is_not_understood_is_not_passed_over(s3, bucket, kind, given):
         s3.meta.events.unregister("before-call.s3", spoil)
 
 
-def test_tags_stay_in_their_order(s3, bucket):
+def test_tags_keep_their_order(s3, bucket):
     tags = [{"Key": "z", "Value": "1"}, {"Key": "a", "Value": ""}]
     s3.put_bucket_tagging(Bucket=bucket, Tagging={"TagSet": tags})
     assert s3.get_bucket_tagging(Bucket=bucket)["TagSet"] == tags
 
 
-def test_a_lock_without_a_default_is_still_a_lock(s3, bucket):
-    """Terraform removes the default retention by setting none."""
+def test_object_lock_stays_enabled_without_default_retention(s3, bucket):
+    """Terraform removes the default retention by sending a configuration without one."""
     name = f"{bucket}-locking"
     s3.create_bucket(Bucket=name, ObjectLockEnabledForBucket=True)
     retention = {"DefaultRetention": {"Mode": "GOVERNANCE", "Days": 1}}
-    for given in (
+    for configuration in (
         {"ObjectLockEnabled": "Enabled", "Rule": retention},
         {"ObjectLockEnabled": "Enabled"},
     ):
-        s3.put_object_lock_configuration(Bucket=name, ObjectLockConfiguration=given)
-        found = s3.get_object_lock_configuration(Bucket=name)["ObjectLockConfiguration"]
-        assert found == given
+        s3.put_object_lock_configuration(Bucket=name, ObjectLockConfiguration=configuration)
+        returned = s3.get_object_lock_configuration(Bucket=name)["ObjectLockConfiguration"]
+        assert returned == configuration

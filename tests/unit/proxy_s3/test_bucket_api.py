@@ -1,4 +1,4 @@
-"""Buckets and listings as boto3 sees them."""
+"""Tests for buckets and bucket listings via boto3."""
 
 from __future__ import annotations
 
@@ -10,8 +10,8 @@ from tests.unit.proxy_s3.site import Site
 from tests.unit.proxy_s3.test_object_api import refusal
 
 
-def test_a_bucket_lives_and_dies(s3, site):
-    """Create, head, list, delete; deleting again is NoSuchBucket."""
+def test_bucket_create_head_list_and_delete(s3, site):
+    """Deleting the bucket a second time returns NoSuchBucket."""
     s3.create_bucket(Bucket="life")
     assert s3.head_bucket(Bucket="life")["BucketRegion"] == "us-east-1"
     names = [row["Name"] for row in s3.list_buckets()["Buckets"]]
@@ -24,16 +24,16 @@ def test_a_bucket_lives_and_dies(s3, site):
     assert refusal(s3.head_bucket, Bucket="life") == ("404", 404)
 
 
-def test_an_upload_to_no_bucket_is_told_so_in_amazons_words(s3):
-    """Programs compare them."""
+def test_missing_bucket_error_uses_amazons_message(s3):
+    """Some programs compare the message text."""
     with pytest.raises(ClientError, match=r"The specified bucket does not exist$"):
         s3.put_object(Bucket="pix", Key="k", Body=b"x")
     with pytest.raises(ClientError, match=r"does not exist$"):
         s3.get_object(Bucket="pix", Key="k")
 
 
-def test_creating_ones_own_bucket_again_succeeds_in_us_east_1_only(s3, bucket):
-    """The documented exception of the oldest region; elsewhere BucketAlreadyOwnedByYou."""
+def test_recreating_own_bucket_succeeds_only_in_us_east_1(s3, bucket):
+    """This is a documented exception; other regions return BucketAlreadyOwnedByYou."""
     s3.put_object(Bucket=bucket, Key="k", Body=b"x")
     s3.create_bucket(Bucket=bucket)
     assert s3.get_object(Bucket=bucket, Key="k")["Body"].read() == b"x"
@@ -48,10 +48,10 @@ def test_creating_ones_own_bucket_again_succeeds_in_us_east_1_only(s3, bucket):
         body = b"<CreateBucketConfiguration><LocationConstraint>eu-central-1</LocationConstraint></CreateBucketConfiguration>"
         assert other.call("PUT", "/abd", body=body).status == 200
         wrong = body.replace(b"eu-central-1", b"ap-south-1")
-        answer = other.call("PUT", "/abe", body=wrong)
-        assert answer.code == "IllegalLocationConstraintException"
-        answer = other.call("PUT", "/abe", body=body.replace(b"eu-central-1", b"moon"))
-        assert answer.code == "InvalidLocationConstraint"
+        response = other.call("PUT", "/abe", body=wrong)
+        assert response.code == "IllegalLocationConstraintException"
+        response = other.call("PUT", "/abe", body=body.replace(b"eu-central-1", b"moon"))
+        assert response.code == "InvalidLocationConstraint"
     finally:
         other.stop()
 
@@ -64,19 +64,19 @@ def test_creating_ones_own_bucket_again_succeeds_in_us_east_1_only(s3, bucket):
     ],
 )  # fmt: skip
 def test_new_buckets_follow_the_naming_rules(site, name):
-    """InvalidBucketName at creation."""
-    answer = site.call("PUT", f"/{name}")
-    assert (answer.status, answer.code) == (400, "InvalidBucketName")
+    """Creating a bucket with an invalid name returns InvalidBucketName."""
+    response = site.call("PUT", f"/{name}")
+    assert (response.status, response.code) == (400, "InvalidBucketName")
 
 
 @pytest.mark.parametrize("name", ["abc", "a-b.c-d", "123", "a" * 63, "a.b.c"])
 def test_valid_names_are_accepted(site, name):
-    """Three to 63 characters of the DNS alphabet."""
+    """A valid name has 3 to 63 characters from the DNS alphabet."""
     assert site.call("PUT", f"/{name}").status == 200
 
 
-def test_containers_with_other_names_stay_reachable(site):
-    """A Swift container whose name S3 would refuse can be listed, read, written and deleted."""
+def test_containers_with_non_s3_names_stay_reachable(site):
+    """S3 can list, read, write and delete a Swift container with an invalid bucket name."""
     name = "Photos_2020 ü"
     site.run(site.store.create_container("AUTH_admin", name, policy=None, change={}))
     assert site.call("PUT", f"/{name}/k", body=b"x").status == 200
@@ -86,8 +86,8 @@ def test_containers_with_other_names_stay_reachable(site):
     assert site.call("DELETE", f"/{name}").status == 204
 
 
-def test_listing_buckets_pages(s3, site):
-    """prefix, max-buckets, continuation-token."""
+def test_bucket_listing_is_paginated(s3, site):
+    """The listing supports prefix, max-buckets and continuation-token."""
     for n in range(5):
         s3.create_bucket(Bucket=f"page-{n}")
     first = s3.list_buckets(Prefix="page-", MaxBuckets=3)
@@ -119,14 +119,14 @@ ABSENT = {
 
 
 @pytest.mark.parametrize("call", ABSENT)
-def test_configurations_never_set_answer_their_documented_error(s3, bucket, call):
-    """404 with the code clients look for, and NoSuchBucket for a bucket that is not."""
+def test_unset_configurations_return_their_documented_error(s3, bucket, call):
+    """The response is 404 with a specific code, or NoSuchBucket for a missing bucket."""
     assert refusal(getattr(s3, call), Bucket=bucket) == (ABSENT[call], 404)
     assert refusal(getattr(s3, call), Bucket="missing-bucket") == ("NoSuchBucket", 404)
 
 
-def test_configurations_at_their_default_are_empty_documents(s3, bucket):
-    """Versioning, logging, notification, acceleration, payment, location."""
+def test_default_configurations_are_empty_documents(s3, bucket):
+    """This covers versioning, logging, notification, acceleration, payment and location."""
     assert "Status" not in s3.get_bucket_versioning(Bucket=bucket)
     assert "LoggingEnabled" not in s3.get_bucket_logging(Bucket=bucket)
     assert "TopicConfigurations" not in s3.get_bucket_notification_configuration(Bucket=bucket)
@@ -150,23 +150,23 @@ def test_configurations_at_their_default_are_empty_documents(s3, bucket):
         "delete_bucket_tagging",
     ],
 )
-def test_deleting_a_configuration_that_is_not_set_succeeds(s3, bucket, call):
-    """204, as documented; the bucket must exist."""
-    answer = getattr(s3, call)(Bucket=bucket)
-    assert answer["ResponseMetadata"]["HTTPStatusCode"] == 204
+def test_deleting_an_unset_configuration_succeeds(s3, bucket, call):
+    """The response is 204, as documented, provided that the bucket exists."""
+    response = getattr(s3, call)(Bucket=bucket)
+    assert response["ResponseMetadata"]["HTTPStatusCode"] == 204
     assert refusal(getattr(s3, call), Bucket="missing-bucket") == ("NoSuchBucket", 404)
 
 
-def test_configurations_that_are_not_built_cannot_be_set(s3, site, bucket):
-    """501 and nothing stored."""
+def test_unimplemented_configurations_cannot_be_set(s3, site, bucket):
+    """The request returns 501 and stores nothing."""
     for selector in ("accelerate", "inventory"):
-        answer = site.call("PUT", f"/{bucket}", [selector], body=b"<X/>")
-        assert (answer.status, answer.code) == (501, "NotImplemented")
+        response = site.call("PUT", f"/{bucket}", [selector], body=b"<X/>")
+        assert (response.status, response.code) == (501, "NotImplemented")
     assert "Contents" not in s3.list_objects_v2(Bucket=bucket)
 
 
 def test_bucket_tags(s3, bucket):
-    """Up to fifty, replaced whole."""
+    """A bucket has up to 50 tags, which are replaced as a set."""
     tags = [{"Key": f"k{n}", "Value": "v"} for n in range(50)]
     s3.put_bucket_tagging(Bucket=bucket, Tagging={"TagSet": tags})
     assert s3.get_bucket_tagging(Bucket=bucket)["TagSet"] == tags
@@ -177,18 +177,18 @@ def test_bucket_tags(s3, bucket):
     assert refusal(s3.put_bucket_tagging, Bucket="missing-bucket", Tagging={"TagSet": []})[1] == 404
 
 
-def test_browsers_get_no_script_that_they_would_keep_for_a_path(site, s3, bucket):
-    """Another account may have a bucket of the same name, and its owner the same browser."""
+def test_service_worker_script_requests_are_denied(site, s3, bucket):
+    """Another account may have a bucket of the same name and use the same browser."""
     s3.put_object(Bucket=bucket, Key="k.js", Body=b"onfetch = 0", ContentType="text/javascript")
     url = s3.generate_presigned_url("get_object", Params={"Bucket": bucket, "Key": "k.js"})
     target = url.partition(site.host)[2]
     assert site.send(Wire("GET", target, {}, b"")).status == 200
-    kept = site.send(Wire("GET", target, {"Service-Worker": "script"}, b""))
-    assert (kept.status, kept.code) == (403, "AccessDenied")
+    worker_response = site.send(Wire("GET", target, {"Service-Worker": "script"}, b""))
+    assert (worker_response.status, worker_response.code) == (403, "AccessDenied")
 
 
 def test_virtual_host_style_reaches_the_same_bucket(site, bucket):
-    """The bucket in the Host header, the key alone in the path."""
+    """The Host header names the bucket, and the path contains only the key."""
     site.call("PUT", f"/{bucket}/k", body=b"x")
     from tests.unit.proxy_s3.signer import Signer
 
@@ -200,8 +200,8 @@ def test_virtual_host_style_reaches_the_same_bucket(site, bucket):
     assert site.call("GET", f"/{bucket}/k", signer=Signer("s3.localhost")).body == b"x"
 
 
-def test_an_unknown_error_of_the_store_is_an_internal_error(site):
-    """Nothing escapes the front: Unavailable is 503, Full 507, Corrupt 500."""
+def test_store_errors_map_to_server_error_statuses(site):
+    """The endpoint maps Unavailable to 503, Full to 507 and Corrupt to 500."""
     from core.errors import Corrupt, Full, Unavailable, UnknownOutcome
     from proxy.s3.errors import of_failure
 
@@ -222,8 +222,8 @@ def test_client_errors_are_typed_by_boto(s3):
         s3.get_object(Bucket="missing-bucket", Key="k")
 
 
-def test_what_is_off_can_be_switched_off(s3, bucket):
-    """Terraform and `aws s3api` do so when they remove a setting; switching it on is refused."""
+def test_unimplemented_features_can_be_disabled(s3, bucket):
+    """Terraform and `aws s3api` remove a setting by disabling it; enabling is rejected."""
     s3.put_bucket_logging(Bucket=bucket, BucketLoggingStatus={})
     s3.put_bucket_notification_configuration(Bucket=bucket, NotificationConfiguration={})
     payer = {"Payer": "BucketOwner"}

@@ -1,4 +1,4 @@
-"""Checksums: known values, combination of parts, and what headers may say."""
+"""Tests for checksum check values, combination of parts and header validation."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from proxy.s3 import checksum
 from proxy.s3.checksum import ALGORITHMS
 from proxy.s3.errors import S3Error
 
-CHECK = {  # of b"123456789", from the catalogues of the algorithms
+CHECK = {  # Checksums of b"123456789", from the algorithm catalogues.
     "CRC32": "cbf43926",
     "CRC32C": "e3069283",
     "CRC64NVME": "ae8b14860a799888",
@@ -29,13 +29,12 @@ def digest(name: str, data: bytes) -> str:
 
 @pytest.mark.parametrize("name", CHECK)
 def test_algorithms_give_their_published_check_values(name):
-    """The check value of each algorithm's definition."""
     assert base64.b64decode(digest(name, b"123456789")).hex() == CHECK[name]
 
 
 @pytest.mark.parametrize("name", ALGORITHMS)
-def test_pieces_give_the_same_as_the_whole(name):
-    """Hashers are incremental and their digests have the announced size."""
+def test_incremental_digest_equals_one_shot_digest(name):
+    """Hashers are incremental, and their digests have the declared size."""
     algorithm = ALGORITHMS[name]
     hasher = algorithm.new()
     for piece in (b"", b"12", b"3456789", b""):
@@ -45,25 +44,29 @@ def test_pieces_give_the_same_as_the_whole(name):
 
 
 @pytest.mark.parametrize("name", ["CRC32", "CRC32C", "CRC64NVME"])
-def test_crcs_of_parts_combine_to_that_of_the_whole(name):
-    """A full-object checksum needs no data: parts of any size, empty ones too."""
+def test_part_crcs_combine_to_full_object_crc(name):
+    """Combining needs no data and works for parts of any size, including empty ones."""
     parts = [b"a" * 5000, b"", b"b", b"c" * 70_000, b""]
     values = [(digest(name, part), len(part)) for part in parts]
     assert checksum.combined(ALGORITHMS[name], values) == digest(name, b"".join(parts))
 
 
-def test_a_composite_checksum_is_that_of_the_digests():
-    """`<base64>-<parts>`, as the User Guide defines it."""
+def test_composite_checksum_is_the_checksum_of_part_digests():
+    """The S3 User Guide defines the format as `<base64>-<parts>`."""
     values = [digest("SHA256", b"a"), digest("SHA256", b"b")]
     raw = b"".join(base64.b64decode(value) for value in values)
     assert checksum.composite(ALGORITHMS["SHA256"], values) == digest("SHA256", raw) + "-2"
 
 
-def test_an_upload_announces_a_header_or_a_trailer():
-    """Value known at once, or to come."""
-    given = checksum.wanted({b"x-amz-checksum-crc32": b"NhCmhg=="})
-    assert given is not None
-    assert (given.algorithm.name, given.value, given.trailing) == ("CRC32", "NhCmhg==", False)
+def test_upload_declares_checksum_in_header_or_trailer():
+    """A header supplies the value immediately, and a trailer supplies it after the body."""
+    declared = checksum.wanted({b"x-amz-checksum-crc32": b"NhCmhg=="})
+    assert declared is not None
+    assert (declared.algorithm.name, declared.value, declared.trailing) == (
+        "CRC32",
+        "NhCmhg==",
+        False,
+    )
     later = checksum.wanted({b"x-amz-trailer": b"x-amz-checksum-crc64nvme"})
     assert later is not None
     assert (later.algorithm.name, later.value, later.trailing) == ("CRC64NVME", None, True)
@@ -87,15 +90,15 @@ def test_an_upload_announces_a_header_or_a_trailer():
         {b"x-amz-sdk-checksum-algorithm": b"SHA1", b"x-amz-checksum-crc32": b"NhCmhg=="},
     ],
 )
-def test_contradicting_headers_are_refused(headers):
-    """Malformed values, several algorithms, announcements without a value: InvalidRequest."""
+def test_inconsistent_checksum_headers_are_rejected(headers):
+    """Malformed values, multiple algorithms and missing values produce InvalidRequest."""
     with pytest.raises(S3Error) as caught:
         checksum.wanted(headers)
     assert caught.value.code == "InvalidRequest"
 
 
-def test_only_some_algorithms_have_each_type():
-    """CRC64NVME is full-object only, digests are composite only."""
+def test_checksum_types_depend_on_the_algorithm():
+    """CRC64NVME supports only full-object checksums, and hashes only composite ones."""
     kinds = {name: algorithm.types for name, algorithm in ALGORITHMS.items()}
     assert kinds["CRC64NVME"] == ("FULL_OBJECT",)
     assert kinds["SHA256"] == ("COMPOSITE",)

@@ -1,4 +1,4 @@
-"""The aws-chunked decoder: Amazon's examples, every cut, every way to lie."""
+"""Tests of the aws-chunked decoder: AWS examples, truncation and tampering."""
 
 from __future__ import annotations
 
@@ -64,38 +64,38 @@ def refusal(decoder: Decoder, *bodies: bytes) -> str:
 
 
 def test_amazons_signed_example_decodes():
-    """The chunk signatures printed in the API reference verify."""
+    """The chunk signatures are those printed in the S3 API reference."""
     assert decode(signed(), b"".join(CHUNKS)) == PLAIN
 
 
 def test_amazons_trailer_example_decodes():
-    """So does the trailer's signature, and the trailer is handed over."""
+    """The trailer signature is verified and the trailer is returned to the caller."""
     decoder = with_trailer()
     assert decode(decoder, b"".join(TRAILER_CHUNKS)) == PLAIN
     assert decoder.trailers == {"x-amz-checksum-crc32c": "sOO8/Q=="}
 
 
 @pytest.mark.parametrize("size", [1, 2, 3, 7, 64, 1000])
-def test_the_size_of_the_pieces_does_not_matter(size):
-    """The decoder is incremental: any split of the body gives the same bytes."""
+def test_decoding_is_independent_of_input_piece_size(size):
     body = b"".join(TRAILER_CHUNKS)
     pieces = [body[at : at + size] for at in range(0, len(body), size)]
     assert decode(with_trailer(), *pieces) == PLAIN
 
 
 def test_a_body_cut_at_any_byte_is_incomplete():
-    """CVE-2026-49017: a truncated body must end the request, at whatever byte it was cut."""
-    for cut in set(range(len(UNSIGNED))) - {len(UNSIGNED) - 2}:  # all but the final empty line
+    """CVE-2026-49017: a body truncated at any byte must end the request."""
+    # Only the final empty line may be missing.
+    for cut in set(range(len(UNSIGNED))) - {len(UNSIGNED) - 2}:
         assert refusal(unsigned(), UNSIGNED[:cut]) == "IncompleteBody"
     assert decode(unsigned(), UNSIGNED) == b"hello world"
 
 
 def test_a_signed_body_cut_around_any_line_is_incomplete():
-    """The same for signed chunks with a trailer (every byte of every line, some of the data)."""
+    """The cuts cover the chunk headers, the trailer and a sample of the data."""
     body = b"".join(TRAILER_CHUNKS)
     cuts = {cut for cut in range(len(body)) if not 200 < cut < 65_000 and cut % 3 == 0}
     cuts |= set(range(len(body) - 200, len(body)))
-    for cut in cuts - {len(body) - 2}:  # all but the final empty line
+    for cut in cuts - {len(body) - 2}:  # Only the final empty line may be missing.
         assert refusal(with_trailer(), body[:cut]) == "IncompleteBody"
 
 
@@ -110,30 +110,28 @@ def test_the_final_empty_line_is_optional():
 
 
 @pytest.mark.parametrize("at", [0, 2, 4])
-def test_a_wrong_chunk_signature_is_refused(at):
-    """Also that of the last, empty chunk."""
+def test_wrong_chunk_signature_is_rejected(at):
+    """The signature of the final, empty chunk is verified too."""
     chunks = list(CHUNKS)
     chunks[at] = chunks[at].replace(b"=", b"=0", 1)
     assert refusal(signed(), *chunks) == "SignatureDoesNotMatch"
 
 
-def test_changed_data_is_refused_at_the_end_of_its_chunk():
-    """One flipped bit anywhere in a chunk's data."""
+def test_modified_chunk_data_is_rejected():
     chunks = list(CHUNKS)
     chunks[3] = b"b" + chunks[3][1:]
     assert refusal(signed(), *chunks) == "SignatureDoesNotMatch"
 
 
 def test_chunks_cannot_be_swapped_dropped_or_repeated():
-    """Each signature continues the one before."""
+    """Each chunk signature is chained to the previous one."""
     first, second, end = CHUNKS[:2], CHUNKS[2:4], CHUNKS[4:]
     assert refusal(signed(), *second, *first, *end) == "SignatureDoesNotMatch"
     assert refusal(signed(1024), *second, *end) == "SignatureDoesNotMatch"
     assert refusal(signed(), *first, *end) == "SignatureDoesNotMatch"
 
 
-def test_a_signed_mode_takes_no_unsigned_chunk():
-    """A chunk without its signature is malformed, not trusted."""
+def test_signed_mode_rejects_unsigned_chunk():
     assert refusal(signed(5), b"5\r\nhello\r\n0\r\n\r\n") == "InvalidRequest"
 
 
@@ -145,12 +143,12 @@ def test_a_signed_mode_takes_no_unsigned_chunk():
     ],
 )
 def test_a_trailer_must_be_signed(trailer, code):
-    """With a wrong signature or none at all."""
+    """A wrong signature and a missing signature are both rejected."""
     assert refusal(with_trailer(), *TRAILER_CHUNKS[:6], trailer, b"\r\n") == code
 
 
-def test_a_changed_trailer_is_refused():
-    """The trailer's value is under its signature."""
+def test_modified_trailer_is_rejected():
+    """The trailer signature covers the trailer's value."""
     chunks = list(TRAILER_CHUNKS)
     chunks[5] = b"x-amz-checksum-crc32c:AAAAAA==\r\n"
     assert refusal(with_trailer(), *chunks) == "SignatureDoesNotMatch"
@@ -170,8 +168,8 @@ def test_a_changed_trailer_is_refused():
         b"".join(b"x-%d:y\r\n" % n for n in range(40)) + b"\r\n",
     ],
 )
-def test_a_trailer_must_be_what_was_announced(tail):
-    """Missing, other, repeated, additional and malformed trailers."""
+def test_trailer_must_match_the_announced_names(tail):
+    """Missing, different, repeated, extra and malformed trailers are rejected."""
     assert refusal(unsigned(), b"b\r\nhello world\r\n0\r\n" + tail) == "MalformedTrailerError"
 
 
@@ -192,20 +190,20 @@ def test_a_trailer_must_be_what_was_announced(tail):
         b"5;" + b"x" * 5000,
     ],
 )
-def test_malformed_framing_is_refused(body):
-    """Sizes are plain hexadecimal, lines end in CR LF and are short."""
+def test_malformed_framing_is_rejected(body):
+    """Sizes must be plain hexadecimal, and lines must be short and end in CRLF."""
     assert refusal(unsigned(), body) == "InvalidRequest"
 
 
-def test_more_or_less_than_announced_is_incomplete():
-    """x-amz-decoded-content-length binds the sum of the chunks, before data is taken."""
+def test_decoded_length_mismatch_is_incomplete_body():
+    """Chunk sizes are checked against x-amz-decoded-content-length before any data."""
     assert refusal(unsigned(10), UNSIGNED) == "IncompleteBody"
     assert refusal(unsigned(12), UNSIGNED) == "IncompleteBody"
     assert refusal(unsigned(11), b"ffffffffffffffff\r\n") == "IncompleteBody"
 
 
-def test_an_empty_line_may_part_the_trailer_from_no_signature():
-    """The end as minio-go 7.0.90 sends it, cut anywhere."""
+def test_extra_empty_line_after_unsigned_trailer_is_accepted():
+    """The minio-go 7.0.90 client ends its bodies this way. Every split is tested."""
     body = UNSIGNED.removesuffix(b"\r\n\r\n") + b"\n\r\n\r\n"
     for cut in range(len(body)):
         decoder = unsigned()
@@ -214,20 +212,19 @@ def test_an_empty_line_may_part_the_trailer_from_no_signature():
     assert refusal(unsigned(), body + b"\r\n") == "IncompleteBody"
 
 
-def test_nothing_may_follow_the_end():
-    """Bytes after the last line are not ignored."""
+def test_bytes_after_the_end_are_rejected():
     assert refusal(unsigned(), UNSIGNED + b"x") == "IncompleteBody"
 
 
 def test_an_empty_body_is_one_empty_chunk():
-    """Zero bytes of data still carry the trailer."""
+    """An empty body still carries its trailer."""
     empty = b"0\r\nx-amz-checksum-crc32:AAAAAA==\r\n\r\n"
     assert decode(unsigned(0), empty) == b""
 
 
 @pytest.mark.parametrize("value", [b"", b"x", b"-1", b"1.0", b"9" * 30])
-def test_a_malformed_decoded_length_is_refused(value):
-    """The header is a plain number of bytes."""
+def test_malformed_decoded_length_is_rejected(value):
+    """The header must be a plain byte count. A missing header gives 411."""
     with pytest.raises(S3Error):
         chunked.decoded_length(value)
     with pytest.raises(S3Error) as caught:

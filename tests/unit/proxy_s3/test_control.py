@@ -1,4 +1,4 @@
-"""Tags of buckets through the S3 Control API, as Terraform's provider and `aws s3control` ask for them."""
+"""Bucket tagging through the S3 Control API, used by Terraform and the AWS CLI."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from tests.unit.proxy_s3.signer import ACCESS_KEY, SECRET_KEY
 
 @pytest.fixture(scope="module")
 def control(site):
-    """Its host begins with the account, as the client makes it."""
+    """Yield an S3 Control client, which prefixes the host name with the account ID."""
     client = boto3.client(
         "s3control",
         endpoint_url=f"http://localhost:{site.port}",
@@ -23,7 +23,7 @@ def control(site):
     )
 
     def connect(request, **_):
-        """To here: not every machine knows names below localhost."""
+        """Send to the test server, because not every machine resolves *.localhost."""
         host = request.url.split("/")[2]
         request.headers["Host"] = host
         request.url = request.url.replace(host, site.host, 1)
@@ -34,15 +34,15 @@ def control(site):
 
 
 @pytest.mark.parametrize("arn", ["arn:aws:s3:::{}", "arn:aws:s3:us-east-1:1:bucket/{}"])
-def test_buckets_are_tagged_by_their_names(control, s3, bucket, arn):
+def test_buckets_are_tagged_by_arn(control, s3, bucket, arn):
     of = {"AccountId": "admin", "ResourceArn": arn.format(bucket)}
     assert control.list_tags_for_resource(**of)["Tags"] == []
     control.tag_resource(**of, Tags=[{"Key": "a", "Value": "1"}, {"Key": "b", "Value": ""}])
     control.tag_resource(**of, Tags=[{"Key": "a", "Value": "2"}, {"Key": "c", "Value": "3"}])
     control.untag_resource(**of, TagKeys=["b", "c", "d"])
-    kept = [{"Key": "a", "Value": "2"}]
-    assert control.list_tags_for_resource(**of)["Tags"] == kept
-    assert s3.get_bucket_tagging(Bucket=bucket)["TagSet"] == kept
+    remaining_tags = [{"Key": "a", "Value": "2"}]
+    assert control.list_tags_for_resource(**of)["Tags"] == remaining_tags
+    assert s3.get_bucket_tagging(Bucket=bucket)["TagSet"] == remaining_tags
 
 
 @pytest.mark.parametrize(
@@ -53,7 +53,7 @@ def test_buckets_are_tagged_by_their_names(control, s3, bucket, arn):
         ("admin", "arn:aws:s3:us-east-1:1:accesspoint/{}", "InvalidRequest"),
     ],
 )
-def test_what_is_refused_has_the_form_of_that_api(control, bucket, account, arn, code):
+def test_errors_use_the_s3_control_format(control, bucket, account, arn, code):
     with pytest.raises(ClientError) as caught:
         control.list_tags_for_resource(AccountId=account, ResourceArn=arn.format(bucket))
     assert caught.value.response["Error"]["Code"] == code
@@ -65,12 +65,12 @@ def test_an_absent_bucket_is_not_confused_with_the_account(control, bucket):
         control.tag_resource(**of, Tags=[{"Key": "a", "Value": "b"}])
 
 
-def test_the_rest_of_that_api_is_not_built(control):
+def test_other_s3_control_operations_are_not_implemented(control):
     with pytest.raises(ClientError, match="NotImplemented"):
         control.list_jobs(AccountId="admin")
 
 
-def test_a_bucket_may_have_the_name_of_its_paths(s3):
+def test_bucket_may_be_named_like_the_control_api_prefix(s3):
     s3.create_bucket(Bucket="v20180820")
     s3.put_object(Bucket="v20180820", Key="tags/a", Body=b"x")
     assert s3.get_object(Bucket="v20180820", Key="tags/a")["Body"].read() == b"x"

@@ -1,4 +1,4 @@
-"""CopyObject and the sources of copies."""
+"""Tests of CopyObject and of copy source parsing."""
 
 from __future__ import annotations
 
@@ -28,20 +28,20 @@ def source(s3, bucket):
 
 
 def test_a_copy_keeps_everything_by_default(s3, bucket, source):
-    """Bytes, metadata, type, tags, checksum; to another bucket too."""
+    """Body, metadata, content type, tags and checksum are copied across buckets."""
     s3.create_bucket(Bucket=f"{bucket}-two")
-    answer = s3.copy_object(Bucket=f"{bucket}-two", Key="dst", CopySource=source)
-    assert answer["CopyObjectResult"]["ETag"] == '"841a2d689ad86bd1611447453c22c6fc"'
+    response = s3.copy_object(Bucket=f"{bucket}-two", Key="dst", CopySource=source)
+    assert response["CopyObjectResult"]["ETag"] == '"841a2d689ad86bd1611447453c22c6fc"'
     got = s3.get_object(Bucket=f"{bucket}-two", Key="dst", ChecksumMode="ENABLED")
     assert got["Body"].read() == b"body"
     assert (got["Metadata"], got["ContentType"]) == ({"a": "1"}, "text/x")
     assert (got["CacheControl"], got["TagCount"]) == ("no-store", 1)
     assert got["ChecksumCRC32"]
-    assert answer["CopyObjectResult"]["LastModified"] == got["LastModified"]
+    assert response["CopyObjectResult"]["LastModified"] == got["LastModified"]
 
 
 def test_a_copy_may_replace_metadata(s3, bucket, source):
-    """All of it: nothing of the source's is kept but the tags."""
+    """REPLACE discards all of the source's metadata but retains its tags."""
     s3.copy_object(
         Bucket=bucket,
         Key="dst",
@@ -56,13 +56,13 @@ def test_a_copy_may_replace_metadata(s3, bucket, source):
 
 
 def test_metadata_is_ignored_unless_replaced(s3, bucket, source):
-    """As documented for MetadataDirective=COPY."""
+    """AWS documents this behaviour for MetadataDirective=COPY."""
     s3.copy_object(Bucket=bucket, Key="dst", CopySource=source, Metadata={"b": "2"})
     assert s3.head_object(Bucket=bucket, Key="dst")["Metadata"] == {"a": "1"}
 
 
 def test_a_copy_may_replace_tags(s3, bucket, source):
-    """TaggingDirective is apart from MetadataDirective."""
+    """TaggingDirective is independent of MetadataDirective."""
     s3.copy_object(
         Bucket=bucket, Key="dst", CopySource=source, TaggingDirective="REPLACE", Tagging="u=2"
     )
@@ -71,8 +71,8 @@ def test_a_copy_may_replace_tags(s3, bucket, source):
     assert s3.head_object(Bucket=bucket, Key="dst")["Metadata"] == {"a": "1"}
 
 
-def test_an_object_is_copied_onto_itself_only_to_change_it(s3, bucket, source):
-    """InvalidRequest otherwise; REPLACE changes metadata in place."""
+def test_self_copy_requires_a_change(s3, bucket, source):
+    """A plain self-copy is InvalidRequest. REPLACE changes the metadata in place."""
     assert refusal(s3.copy_object, Bucket=bucket, Key="src", CopySource=source) == (
         "InvalidRequest",
         400,
@@ -88,8 +88,11 @@ def test_an_object_is_copied_onto_itself_only_to_change_it(s3, bucket, source):
     assert (got["Metadata"], got["Body"].read()) == ({"c": "3"}, b"body")
 
 
-def test_copies_are_conditional_on_both_ends(s3, bucket, source):
-    """x-amz-copy-source-if-* for the source (always 412), If-* for what is replaced."""
+def test_copy_checks_source_and_destination_preconditions(s3, bucket, source):
+    """The x-amz-copy-source-if-* headers always fail with 412.
+
+    If-* headers apply to the destination.
+    """
     head = s3.head_object(**source)
     etag, when = head["ETag"], head["LastModified"]
     target = {"Bucket": bucket, "Key": "dst", "CopySource": source}
@@ -107,16 +110,17 @@ def test_copies_are_conditional_on_both_ends(s3, bucket, source):
 
 
 def test_a_copy_can_be_given_a_checksum(s3, bucket, source):
-    """Computed from the bytes when the source has another or none."""
-    answer = s3.copy_object(Bucket=bucket, Key="dst", CopySource=source, ChecksumAlgorithm="SHA256")
-    value = answer["CopyObjectResult"]["ChecksumSHA256"]
+    """The checksum is computed from the body if the source has none of that type."""
+    response = s3.copy_object(
+        Bucket=bucket, Key="dst", CopySource=source, ChecksumAlgorithm="SHA256"
+    )
+    value = response["CopyObjectResult"]["ChecksumSHA256"]
     got = s3.head_object(Bucket=bucket, Key="dst", ChecksumMode="ENABLED")
     assert got["ChecksumSHA256"] == value
     assert "ChecksumCRC32" not in got
 
 
-def test_missing_sources_are_named(s3, bucket, source):
-    """NoSuchKey and NoSuchBucket."""
+def test_missing_source_gives_no_such_key_or_no_such_bucket(s3, bucket, source):
     missing = {"Bucket": bucket, "Key": "none"}
     assert refusal(s3.copy_object, Bucket=bucket, Key="d", CopySource=missing) == ("NoSuchKey", 404)
     nowhere = {"Bucket": "missing-bucket", "Key": "none"}
@@ -139,7 +143,7 @@ def test_missing_sources_are_named(s3, bucket, source):
     ],
 )
 def test_copy_sources_are_parsed_as_documented(header, want):
-    """A leading slash and percent-encoding are optional; keys stay opaque."""
+    """The leading slash and percent-encoding are optional, and keys are opaque."""
     assert copy_source(header) == want
 
 
@@ -148,28 +152,27 @@ def test_copy_sources_are_parsed_as_documented(header, want):
     ["", "/", "b", "b/", "/b/", "//k", "b/%ff", "b/a%00b", "b/k?versionId=v1", "b/" + "k" * 1025],
 )
 def test_malformed_copy_sources_are_400(header):
-    """CVE-2022-3854: an empty source is an error, not a crash."""
+    """CVE-2022-3854: an empty source must be an error, not a crash."""
     with pytest.raises(S3Error) as caught:
         copy_source(header)
     assert caught.value.status == 400
 
 
 def test_an_empty_copy_source_header_is_400(site, bucket):
-    """The same over the wire."""
+    """This repeats the parser's check with a real HTTP request."""
     for value in ("", "/", "x"):
-        answer = site.call("PUT", f"/{bucket}/d", headers={"x-amz-copy-source": value})
-        assert (answer.status, answer.code) == (400, "InvalidArgument")
+        response = site.call("PUT", f"/{bucket}/d", headers={"x-amz-copy-source": value})
+        assert (response.status, response.code) == (400, "InvalidArgument")
 
 
 @pytest.mark.parametrize("directive", ["x-amz-metadata-directive", "x-amz-tagging-directive"])
-def test_unknown_directives_are_refused(site, bucket, source, directive):
-    """InvalidArgument."""
+def test_unknown_directives_are_rejected(site, bucket, source, directive):
     headers = {"x-amz-copy-source": f"{bucket}/src", directive: "MERGE"}
     assert site.call("PUT", f"/{bucket}/d", headers=headers).code == "InvalidArgument"
 
 
 class Restless:
-    """The model store, whose copies fail a number of times because the source changed meanwhile."""
+    """Store wrapper that fails the next `times` copies with SourceChanged."""
 
     def __init__(self, store):
         self.store = store
@@ -189,8 +192,8 @@ class Restless:
         return call
 
 
-def test_a_source_that_changes_meanwhile_is_copied_as_it_is_then(site, bucket, source, s3):
-    """The copy is tried again with the new source; one that never rests is 409, not 412."""
+def test_copy_is_retried_when_the_source_changes(site, bucket, source, s3):
+    """A source that keeps changing gives 409, not 412."""
     running = Site(Restless(site.store))
     try:
         upload_id = s3.create_multipart_upload(Bucket=bucket, Key="m")["UploadId"]

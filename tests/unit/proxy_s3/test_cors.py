@@ -1,4 +1,4 @@
-"""CORS: the rules' document, preflights, and what answers tell the browser."""
+"""Tests of S3 CORS: configuration, preflight requests and response headers."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ RULE = {"AllowedOrigins": [PAGE], "AllowedMethods": ["GET", "PUT"]}
 
 @pytest.fixture(scope="module")
 def open_site():
-    """A site of its own."""
+    """Yield a separate S3 test server for this module."""
     site = Site()
     yield site
     site.stop()
@@ -33,7 +33,7 @@ def client(open_site):
 
 @pytest.fixture
 def shared(client, request):
-    """A bucket whose rule lets one page read and write."""
+    """Create a bucket whose CORS rule lets one origin read and write."""
     name = f"shared-{abs(hash(request.node.name))}"
     client.create_bucket(Bucket=name)
     client.put_bucket_cors(Bucket=name, CORSConfiguration={"CORSRules": [RULE]})
@@ -41,7 +41,7 @@ def shared(client, request):
 
 
 def ask(site, target, method="GET", origin=PAGE, names=""):
-    """A preflight."""
+    """Send a CORS preflight request."""
     headers = {"Origin": origin, "Access-Control-Request-Method": method}
     if names:
         headers["Access-Control-Request-Headers"] = names
@@ -58,10 +58,10 @@ def rule_xml(more: str = "", origin: str = "*", method: str = "GET") -> str:
     return f"<CORSRule>{fields}{more}</CORSRule>"
 
 
-# -- documents -----------------------------------------------------------------------------------
+# -- Configuration documents ----------------------------------------------------------------------
 
 
-def test_rules_come_back_as_they_were_set_until_they_are_deleted(s3, bucket):
+def test_cors_rules_round_trip_and_can_be_deleted(s3, bucket):
     rules = [
         {
             "ID": "uploads <of> pages",
@@ -104,20 +104,20 @@ def test_rules_come_back_as_they_were_set_until_they_are_deleted(s3, bucket):
         (rule_xml() * 101, "InvalidRequest", "100 rules"),
     ],
 )
-def test_a_document_that_is_not_as_documented_is_refused(rules, code, words):
+def test_invalid_cors_document_is_rejected(rules, code, words):
     with pytest.raises(S3Error) as refused:
         of_xml(rules)
     assert refused.value.code == code
     assert words in refused.value.message
 
 
-def test_rules_that_would_bloat_the_bucket_are_refused():
+def test_oversized_cors_rules_are_rejected():
     rules = of_xml(rule_xml(origin="o" * 700) * 100)
     with pytest.raises(S3Error, match="32768 bytes"):
         cors.kept(rules)
 
 
-# -- matching ------------------------------------------------------------------------------------
+# -- Rule matching --------------------------------------------------------------------------------
 
 
 @pytest.mark.parametrize(
@@ -132,47 +132,52 @@ def test_rules_that_would_bloat_the_bucket_are_refused():
         ("http://a.org", "http://a.org.evil.com", False),
     ],
 )
-def test_a_star_in_an_origin_stands_for_any_text(pattern, origin, fits):
+def test_origin_wildcard_matches_any_text(pattern, origin, fits):
     assert Rule((pattern,), ("GET",)).fits(CorsRequest(origin, "GET")) is fits
 
 
-def test_every_announced_header_must_be_allowed_whatever_its_case():
+def test_all_requested_headers_must_be_allowed_ignoring_case():
     rule = Rule(("*",), ("PUT",), headers=("Content-Type", "X-Amz-*"))
     assert rule.fits(CorsRequest(PAGE, "PUT", ("content-type", "x-amz-meta-a")))
     assert not rule.fits(CorsRequest(PAGE, "PUT", ("content-type", "x-token")))
 
 
-def test_a_preflight_that_names_too_many_headers_is_not_compared_with_the_rules():
+def test_preflight_with_too_many_headers_matches_no_rule():
     rules = [Rule(("*",), ("PUT",), headers=("*",))]
     names = tuple(f"x-{number}" for number in range(101))
     assert cors.answer_headers(rules, CorsRequest(PAGE, "PUT", names[:100])) is not None
     assert cors.answer_headers(rules, CorsRequest(PAGE, "PUT", names)) is None
 
 
-def test_the_first_rule_that_fits_decides():
+def test_first_matching_rule_applies():
     rules = [Rule((PAGE,), ("GET",), max_age_s=1), Rule(("*",), ("GET",), max_age_s=2)]
-    told = dict(cors.answer_headers(rules, CorsRequest(PAGE, "GET")) or ())
-    assert (told["Access-Control-Allow-Origin"], told["Access-Control-Max-Age"]) == (PAGE, "1")
-    told = dict(cors.answer_headers(rules, CorsRequest("http://b", "GET")) or ())
-    assert (told["Access-Control-Allow-Origin"], told["Access-Control-Max-Age"]) == ("*", "2")
+    headers = dict(cors.answer_headers(rules, CorsRequest(PAGE, "GET")) or ())
+    assert (headers["Access-Control-Allow-Origin"], headers["Access-Control-Max-Age"]) == (
+        PAGE,
+        "1",
+    )
+    headers = dict(cors.answer_headers(rules, CorsRequest("http://b", "GET")) or ())
+    assert (headers["Access-Control-Allow-Origin"], headers["Access-Control-Max-Age"]) == ("*", "2")
 
 
-# -- preflights ----------------------------------------------------------------------------------
+# -- Preflight requests ---------------------------------------------------------------------------
 
 
-def test_a_preflight_without_what_it_is_about_is_a_bad_request(open_site, shared):
+def test_preflight_without_origin_or_method_is_bad_request(open_site, shared):
     assert open_site.send(Wire("OPTIONS", f"/{shared}/k", {}, b"")).code == "BadRequest"
-    answer = open_site.send(Wire("OPTIONS", f"/{shared}/k", {"Origin": PAGE}, b""))
-    assert (answer.status, answer.code) == (400, "BadRequest")
+    response = open_site.send(Wire("OPTIONS", f"/{shared}/k", {"Origin": PAGE}, b""))
+    assert (response.status, response.code) == (400, "BadRequest")
 
 
-def test_an_allowed_page_is_told_what_it_may_send(open_site, client, shared):
+def test_allowed_preflight_returns_the_cors_headers(open_site, client, shared):
     rule = RULE | {"AllowedHeaders": ["*"], "ExposeHeaders": ["ETag"], "MaxAgeSeconds": 60}
     client.put_bucket_cors(Bucket=shared, CORSConfiguration={"CORSRules": [rule]})
-    answer = ask(open_site, f"/{shared}/k", "PUT", names="Content-Type,x-amz-meta-A")
-    assert (answer.status, answer.body) == (200, b"")
-    told = {name: value for name, value in answer.headers.items() if "access-control" in name}
-    assert told == {
+    response = ask(open_site, f"/{shared}/k", "PUT", names="Content-Type,x-amz-meta-A")
+    assert (response.status, response.body) == (200, b"")
+    cors_headers = {
+        name: value for name, value in response.headers.items() if "access-control" in name
+    }
+    assert cors_headers == {
         "access-control-allow-origin": PAGE,
         "access-control-allow-methods": "GET, PUT",
         "access-control-allow-headers": "content-type, x-amz-meta-a",
@@ -180,7 +185,7 @@ def test_an_allowed_page_is_told_what_it_may_send(open_site, client, shared):
         "access-control-expose-headers": "ETag",
         "access-control-max-age": "60",
     }
-    assert answer.headers["vary"] == VARY
+    assert response.headers["vary"] == VARY
 
 
 @pytest.mark.parametrize(
@@ -191,81 +196,84 @@ def test_an_allowed_page_is_told_what_it_may_send(open_site, client, shared):
         {"method": "PUT", "names": "x-amz-meta-a"},
     ],
 )
-def test_a_page_that_no_rule_allows_is_refused(open_site, shared, question):
-    answer = ask(open_site, f"/{shared}/k", **question)
-    assert (answer.status, answer.code) == (403, "AccessForbidden")
-    assert "This CORS request is not allowed" in answer.field("Message")
-    assert answer.field("Method") == question.get("method", "GET")
-    assert answer.field("ResourceType") == "OBJECT"
-    assert "access-control-allow-origin" not in answer.headers
+def test_preflight_without_a_matching_rule_is_rejected(open_site, shared, question):
+    response = ask(open_site, f"/{shared}/k", **question)
+    assert (response.status, response.code) == (403, "AccessForbidden")
+    assert "This CORS request is not allowed" in response.field("Message")
+    assert response.field("Method") == question.get("method", "GET")
+    assert response.field("ResourceType") == "OBJECT"
+    assert "access-control-allow-origin" not in response.headers
 
 
-def test_a_bucket_without_rules_and_one_that_does_not_exist_answer_alike(site, open_site, client):
+def test_preflight_does_not_reveal_whether_a_bucket_exists(site, open_site, client):
     client.create_bucket(Bucket="closed")
-    for asked, target in ((open_site, "/closed/k"), (site, "/nowhere/k")):
-        answer = ask(asked, target)
-        assert (answer.status, answer.code) == (403, "AccessForbidden")
-        assert answer.field("Message") == "CORSResponse: CORS is not enabled for this bucket."
+    for server, target in ((open_site, "/closed/k"), (site, "/nowhere/k")):
+        response = ask(server, target)
+        assert (response.status, response.code) == (403, "AccessForbidden")
+        assert response.field("Message") == "CORSResponse: CORS is not enabled for this bucket."
     assert ask(site, "/").field("Message") == "CORSResponse: Bucket not found"
 
 
-# -- ordinary requests ---------------------------------------------------------------------------
+# -- Ordinary requests ----------------------------------------------------------------------------
 
 
-def test_an_allowed_page_may_read_answers_and_errors(open_site, client, shared):
+def test_allowed_origin_can_read_responses_and_errors(open_site, client, shared):
     client.put_object(Bucket=shared, Key="k", Body=b"x")
     for key, status in (("k", 200), ("missing", 404)):
-        answer = open_site.call("GET", f"/{shared}/{key}", headers={"Origin": PAGE})
-        assert answer.status == status
-        assert answer.headers["access-control-allow-origin"] == PAGE
-        assert answer.headers["vary"] == VARY
+        response = open_site.call("GET", f"/{shared}/{key}", headers={"Origin": PAGE})
+        assert response.status == status
+        assert response.headers["access-control-allow-origin"] == PAGE
+        assert response.headers["vary"] == VARY
     unsigned = open_site.send(Wire("GET", f"/{shared}/k", {"Origin": PAGE}, b""))
     assert (unsigned.status, unsigned.headers["access-control-allow-origin"]) == (403, PAGE)
 
 
-def test_a_request_of_another_page_is_answered_but_its_page_may_not_read_it(open_site, shared):
+def test_other_origin_is_served_without_cors_headers(open_site, shared):
     headers = {"Origin": "https://evil.example.org"}
-    answer = open_site.call("PUT", f"/{shared}/k", headers=headers, body=b"x")
-    assert answer.status == 200
-    assert "access-control-allow-origin" not in answer.headers
-    assert answer.headers["vary"] == VARY
+    response = open_site.call("PUT", f"/{shared}/k", headers=headers, body=b"x")
+    assert response.status == 200
+    assert "access-control-allow-origin" not in response.headers
+    assert response.headers["vary"] == VARY
 
 
-def test_browsers_keep_answers_for_who_signed(site, bucket):
-    """A page in another bucket has the same origin, and could ask the cache."""
-    answer = site.call("GET", f"/{bucket}", headers={"Sec-Fetch-Site": "same-origin"})
-    assert answer.headers["vary"] == "Authorization"
+def test_browser_responses_vary_by_authorization(site, bucket):
+    """A page in another bucket has the same origin and could read the browser cache."""
+    response = site.call("GET", f"/{bucket}", headers={"Sec-Fetch-Site": "same-origin"})
+    assert response.headers["vary"] == "Authorization"
 
 
-def test_without_an_origin_nothing_is_said(open_site, shared):
-    answer = open_site.call("GET", f"/{shared}", headers={})
-    assert not {"vary", "access-control-allow-origin"} & set(answer.headers)
+def test_no_cors_headers_without_an_origin(open_site, shared):
+    response = open_site.call("GET", f"/{shared}", headers={})
+    assert not {"vary", "access-control-allow-origin"} & set(response.headers)
 
 
-# -- signed URLs ---------------------------------------------------------------------------------
+# -- Presigned URLs -------------------------------------------------------------------------------
 
 
-def test_a_page_of_any_site_may_use_a_url_that_was_signed_for_it(site, s3, bucket):
-    """The browser asks first, then sends, and the page may read the ETag; other requests of pages learn nothing."""
+def test_any_origin_may_use_a_presigned_url_by_default(site, s3, bucket):
+    """Preflight and upload succeed, and the ETag is exposed.
+
+    Other cross-origin requests get no CORS headers.
+    """
     url = s3.generate_presigned_url("put_object", Params={"Bucket": bucket, "Key": "k"})
     target = url.partition(site.host)[2]
     page = {"Origin": "https://elsewhere.example.org"}
-    asked = {**page, "Access-Control-Request-Method": "PUT"}
-    named = {"Access-Control-Request-Headers": "content-type"}
-    answer = site.send(Wire("OPTIONS", target, asked | named, b""))
-    assert answer.status == 204
-    assert answer.headers["access-control-allow-headers"] == "content-type"
-    assert answer.headers["access-control-allow-origin"] == "*"
+    preflight_headers = {**page, "Access-Control-Request-Method": "PUT"}
+    requested_headers = {"Access-Control-Request-Headers": "content-type"}
+    response = site.send(Wire("OPTIONS", target, preflight_headers | requested_headers, b""))
+    assert response.status == 204
+    assert response.headers["access-control-allow-headers"] == "content-type"
+    assert response.headers["access-control-allow-origin"] == "*"
     sent = site.send(Wire("PUT", target, {**page, "Content-Length": "1"}, b"x"))
     assert (sent.status, sent.headers["access-control-expose-headers"]) == (200, "*")
-    assert site.send(Wire("OPTIONS", f"/{bucket}/k", asked, b"")).status == 403
+    assert site.send(Wire("OPTIONS", f"/{bucket}/k", preflight_headers, b"")).status == 403
     assert (
         "access-control-allow-origin" not in site.call("GET", f"/{bucket}/k", headers=page).headers
     )
 
 
-def test_rules_decide_who_may_use_a_signed_url(site, s3, bucket):
-    """Whose bucket is meant is known from the key in the URL: no directory is needed."""
+def test_cors_rules_restrict_presigned_urls(site, s3, bucket):
+    """The access key in the URL identifies the bucket's owner without a directory."""
     s3.put_bucket_cors(Bucket=bucket, CORSConfiguration={"CORSRules": [RULE]})
     url = s3.generate_presigned_url("put_object", Params={"Bucket": bucket, "Key": "k"})
     target = url.partition(site.host)[2]
@@ -273,8 +281,8 @@ def test_rules_decide_who_may_use_a_signed_url(site, s3, bucket):
     assert ask(site, target, "PUT", "https://evil.example.org").status == 403
 
 
-def test_the_console_uploads_whatever_the_rules_say(site, s3, bucket):
-    """Its URLs are signed for the origin of its own pages; nobody can add that to another URL."""
+def test_console_uploads_bypass_cors_rules(site, s3, bucket):
+    """Console URLs are signed for its origin, which cannot be added to another URL."""
     s3.put_bucket_cors(Bucket=bucket, CORSConfiguration={"CORSRules": [RULE]})
     console = "https://console.example.org"
 

@@ -1,4 +1,7 @@
-"""What a policy denies on a condition is denied through every door: headers, forms, links, documents, copies and websites."""
+"""Tests that conditional policy denials apply to every kind of request.
+
+This covers headers, POST forms, presigned URLs, XML bodies, copies and websites.
+"""
 
 from __future__ import annotations
 
@@ -16,8 +19,8 @@ TAGS = "<Tagging><TagSet><Tag><Key>a</Key><Value>b</Value></Tag></TagSet></Taggi
 
 def statement(bucket, action, effect="Deny", principal="*", **condition):
     resources = [f"arn:aws:s3:::{bucket}", f"arn:aws:s3:::{bucket}/*"]
-    told = {"Effect": effect, "Principal": principal, "Action": action, "Resource": resources}
-    return {**told, "Condition": condition} if condition else told
+    base = {"Effect": effect, "Principal": principal, "Action": action, "Resource": resources}
+    return {**base, "Condition": condition} if condition else base
 
 
 def rule(s3, bucket, *statements):
@@ -27,9 +30,9 @@ def rule(s3, bucket, *statements):
 
 def post(site, bucket, *fields):
     conditions = [["starts-with", f"${name}", ""] for name, _ in fields]
-    given = [("key", "form"), *fields]
+    form_fields = [("key", "form"), *fields]
     conditions += [{"bucket": bucket}, {"key": "form"}]
-    return send(site, bucket, encode(signed(conditions, given)))
+    return send(site, bucket, encode(signed(conditions, form_fields)))
 
 
 @pytest.mark.parametrize(
@@ -54,16 +57,17 @@ def post(site, bucket, *fields):
         ({"StringNotEquals": {"s3:authType": "REST-HEADER"}}, ("content-type", "a/b")),
     ],
 )
-def test_a_form(site, s3, bucket, condition, field):
-    """Fields of a form are what headers are elsewhere."""
+def test_deny_condition_applies_to_post_form_fields(site, s3, bucket, condition, field):
+    """Form fields supply the same condition keys as headers."""
     rule(s3, bucket, statement(bucket, "s3:PutObject", **condition))
     assert outcome(post(site, bucket, field)) == (403, "AccessDenied")
     s3.delete_bucket_policy(Bucket=bucket)
-    assert post(site, bucket, field).status in {204, 501}  # this store encrypts nothing
+    # This store has no encryption, so that case gives 501.
+    assert post(site, bucket, field).status in {204, 501}
 
 
 def fetch(site, path, host=None, **headers):
-    """Without a signature."""
+    """Send an anonymous GET request."""
     more = {name.replace("_", "-"): value for name, value in headers.items()}
     wire = site.signer.sign("GET", path, headers=more, mode=UNSIGNED, place=NONE)
     del wire.headers["x-amz-content-sha256"]
@@ -72,8 +76,8 @@ def fetch(site, path, host=None, **headers):
     return site.send(wire)
 
 
-def test_a_website(site, s3, bucket):
-    """A visitor's Referer and program count there as they do for the same object."""
+def test_deny_condition_applies_to_website_requests(site, s3, bucket):
+    """Referer and User-Agent conditions apply as they do for direct object access."""
     s3.put_object(Bucket=bucket, Key="k", Body=b"x")
     s3.put_bucket_website(Bucket=bucket, WebsiteConfiguration={"IndexDocument": {"Suffix": "i"}})
     referer = {"StringLike": {"aws:Referer": "http://evil.example/*"}}
@@ -92,8 +96,7 @@ def test_a_website(site, s3, bucket):
         assert fetch(site, path, to, user_agent="evil/1").status == 403
 
 
-def test_a_copy_source(site, s3, bucket):
-    """However it is written."""
+def test_deny_condition_matches_every_copy_source_spelling(site, s3, bucket):
     s3.put_object(Bucket=bucket, Key="secret/k", Body=b"x")
     for pattern in (f"{bucket}/secret/*", f"/{bucket}/secret/*"):
         rule(
@@ -102,12 +105,11 @@ def test_a_copy_source(site, s3, bucket):
             statement(bucket, "s3:PutObject", StringLike={"s3:x-amz-copy-source": pattern}),
         )
         for source in (f"{bucket}/secret/k", f"/{bucket}/secret/k", f"{bucket}/%73ecret/k"):
-            answer = site.call("PUT", f"/{bucket}/c", headers={"x-amz-copy-source": source})
-            assert outcome(answer) == (403, "AccessDenied")
+            response = site.call("PUT", f"/{bucket}/c", headers={"x-amz-copy-source": source})
+            assert outcome(response) == (403, "AccessDenied")
 
 
-def test_many_versions_at_once(s3, bucket):
-    """A version that may not go stays, whether one or many are asked for."""
+def test_version_deny_applies_to_batch_deletes_and_copies(s3, bucket):
     s3.put_bucket_versioning(Bucket=bucket, VersioningConfiguration={"Status": "Enabled"})
     version = s3.put_object(Bucket=bucket, Key="k", Body=b"x")["VersionId"]
     rule(
@@ -116,16 +118,16 @@ def test_many_versions_at_once(s3, bucket):
         statement(bucket, "s3:DeleteObjectVersion", StringEquals={"s3:VersionId": version}),
         statement(bucket, "s3:GetObjectVersion", StringEquals={"s3:VersionId": version}),
     )
-    named = {"Key": "k", "VersionId": version}
-    assert refusal(s3.delete_object, Bucket=bucket, **named) == DENIED
-    answer = s3.delete_objects(Bucket=bucket, Delete={"Objects": [named]})
-    assert [error["Code"] for error in answer["Errors"]] == ["AccessDenied"]
-    source = {"Bucket": bucket, **named}
+    version_ref = {"Key": "k", "VersionId": version}
+    assert refusal(s3.delete_object, Bucket=bucket, **version_ref) == DENIED
+    response = s3.delete_objects(Bucket=bucket, Delete={"Objects": [version_ref]})
+    assert [error["Code"] for error in response["Errors"]] == ["AccessDenied"]
+    source = {"Bucket": bucket, **version_ref}
     assert refusal(s3.copy_object, Bucket=bucket, Key="c", CopySource=source) == DENIED
 
 
-def test_tags_of_a_document(s3, bucket):
-    """PutObjectTagging says in its body what a PUT says in a header."""
+def test_tag_condition_applies_to_put_object_tagging(s3, bucket):
+    """PutObjectTagging carries tags in its body, whereas PutObject uses a header."""
     s3.put_object(Bucket=bucket, Key="k", Body=b"x")
     equal = {"StringEquals": {"s3:RequestObjectTag/a": "b"}}
     rule(s3, bucket, statement(bucket, ["s3:PutObject", "s3:PutObjectTagging"], **equal))
@@ -135,8 +137,8 @@ def test_tags_of_a_document(s3, bucket):
     s3.put_object_tagging(Bucket=bucket, Key="k", Tagging={"TagSet": [{"Key": "a", "Value": "c"}]})
 
 
-def test_tags_of_a_copy(s3, bucket):
-    """They are written as well."""
+def test_copying_tags_requires_tagging_permissions(s3, bucket):
+    """A copy both reads the source's tags and writes them to the destination."""
     s3.put_object(Bucket=bucket, Key="k", Body=b"x", Tagging="public=yes")
     s3.put_object(Bucket=bucket, Key="plain", Body=b"x")
     rule(s3, bucket, statement(bucket, "s3:PutObjectTagging"))
@@ -148,24 +150,22 @@ def test_tags_of_a_copy(s3, bucket):
     assert refusal(s3.copy_object, **copy, CopySource=f"{bucket}/k") == DENIED
 
 
-def test_tags_of_a_bucket_made_again(s3, bucket):
-    """Who creates a bucket that is there already changes nothing of it."""
+def test_recreating_a_bucket_does_not_set_its_tags(s3, bucket):
     rule(s3, bucket, statement(bucket, "s3:PutBucketTagging"))
     tags = {"Tags": [{"Key": "a", "Value": "b"}]}
     s3.create_bucket(Bucket=bucket, CreateBucketConfiguration=tags)
     assert refusal(s3.get_bucket_tagging, Bucket=bucket) == ("NoSuchTagSet", 404)
 
 
-def test_attributes_of_an_object_that_may_not_be_read(s3, bucket):
-    """They tell of its bytes."""
+def test_object_attributes_require_get_object_permission(s3, bucket):
+    """Attributes such as the checksum reveal information about the content."""
     s3.put_object(Bucket=bucket, Key="k", Body=b"x")
     rule(s3, bucket, statement(bucket, "s3:GetObject"))
-    asked = {"Bucket": bucket, "Key": "k", "ObjectAttributes": ["Checksum", "ETag"]}
-    assert refusal(s3.get_object_attributes, **asked) == DENIED
+    request = {"Bucket": bucket, "Key": "k", "ObjectAttributes": ["Checksum", "ETag"]}
+    assert refusal(s3.get_object_attributes, **request) == DENIED
 
 
-def test_links_of_the_older_signature(site, s3, bucket):
-    """They are links, too."""
+def test_deny_condition_applies_to_sigv2_presigned_urls(site, s3, bucket):
     s3.put_object(Bucket=bucket, Key="k", Body=b"x")
     link = site.client(signature_version="s3").generate_presigned_url(
         "get_object", {"Bucket": bucket, "Key": "k"}
@@ -182,8 +182,8 @@ def test_links_of_the_older_signature(site, s3, bucket):
         assert site.send(wire).status == 403, condition
 
 
-def test_a_long_retention(s3):
-    """Amazon's own example: nobody locks for longer than ten days, by header or by document."""
+def test_retention_limit_applies_to_headers_and_documents(s3):
+    """This is AWS's example policy, which limits retention to ten days."""
     from datetime import UTC, datetime, timedelta
 
     s3.create_bucket(Bucket="ten-days", ObjectLockEnabledForBucket=True)
@@ -192,10 +192,10 @@ def test_a_long_retention(s3):
     rule(s3, "ten-days", statement("ten-days", "s3:PutObjectRetention", **limit))
     for days, allowed in ((20, False), (5, True)):
         until = datetime.now(UTC) + timedelta(days=days)
-        given = {"ObjectLockMode": "GOVERNANCE", "ObjectLockRetainUntilDate": until}
+        lock_options = {"ObjectLockMode": "GOVERNANCE", "ObjectLockRetainUntilDate": until}
         retention = {"Mode": "GOVERNANCE", "RetainUntilDate": until}
         for call, more in (
-            (s3.put_object, {"Key": "new", "Body": b"x", **given}),
+            (s3.put_object, {"Key": "new", "Body": b"x", **lock_options}),
             (s3.put_object_retention, {"Key": "k", "Retention": retention}),
         ):
             if allowed:
@@ -204,19 +204,21 @@ def test_a_long_retention(s3):
                 assert refusal(call, Bucket="ten-days", **more) == DENIED
 
 
-def test_conditions_of_a_batch(s3, bucket):
-    """They tell nothing of what may not be read, whatever stands beside them."""
+def test_batch_delete_conditions_require_read_permission(s3, bucket):
+    """ETag and size conditions would reveal data about an unreadable object."""
     s3.put_object(Bucket=bucket, Key="k", Body=b"x")
     rule(s3, bucket, statement(bucket, "s3:GetObject"))
-    for told in ({"ETag": "a"}, {"Size": 7}, {"ETag": "*", "Size": 7}):
-        answer = s3.delete_objects(Bucket=bucket, Delete={"Objects": [{"Key": "k", **told}]})
-        assert [error["Code"] for error in answer["Errors"]] == ["AccessDenied"]
-    answer = s3.delete_objects(Bucket=bucket, Delete={"Objects": [{"Key": "k", "ETag": "*"}]})
-    assert "Errors" not in answer
+    for conditions in ({"ETag": "a"}, {"Size": 7}, {"ETag": "*", "Size": 7}):
+        response = s3.delete_objects(
+            Bucket=bucket, Delete={"Objects": [{"Key": "k", **conditions}]}
+        )
+        assert [error["Code"] for error in response["Errors"]] == ["AccessDenied"]
+    response = s3.delete_objects(Bucket=bucket, Delete={"Objects": [{"Key": "k", "ETag": "*"}]})
+    assert "Errors" not in response
 
 
-def test_tags_that_differ_in_case_alone(site, s3, bucket):
-    """To S3 they are two, to a condition one: which of their values it means, nobody can say."""
+def test_tags_differing_only_in_case_cannot_bypass_a_policy(site, s3, bucket):
+    """S3 treats them as two tags but conditions as one key, so the value is ambiguous."""
     equal = {"StringEquals": {"s3:RequestObjectTag/a": "b"}}
     rule(s3, bucket, statement(bucket, "s3:PutObject", **equal))
     for tags in ("a=b&A=c", "A=c&a=b", "A=b"):
@@ -228,8 +230,8 @@ def test_tags_that_differ_in_case_alone(site, s3, bucket):
         assert fetch(site, f"/{bucket}/k").status == status
 
 
-def test_what_has_no_effect_fulfils_nothing(site, s3, bucket):
-    """Fields that a form ignores, and tags beside a copy that brings its source's."""
+def test_ignored_inputs_do_not_satisfy_conditions(site, s3, bucket):
+    """This covers form fields that are ignored, and tags on a copy that uses the source's tags."""
     s3.put_object(Bucket=bucket, Key="k", Body=b"x", Tagging="a=other")
     acl = {"s3:x-amz-acl": "bucket-owner-full-control"}
     tag = {"s3:RequestObjectTag/a": "b"}

@@ -1,4 +1,4 @@
-"""Server-side encryption as clients of S3 see it: SSE-S3, SSE-KMS, SSE-C, and defaults of buckets."""
+"""Tests of S3 server-side encryption: SSE-S3, SSE-KMS, SSE-C and bucket defaults."""
 
 from __future__ import annotations
 
@@ -39,7 +39,7 @@ def customer_headers(key: bytes = KEY) -> dict[str, str]:
 
 
 def coded(options: dict) -> dict:
-    """As headers have it: boto3 encodes keys for some operations only."""
+    """Encode a customer key for headers. boto3 does this only for some operations."""
     key = options.get("SSECustomerKey")
     if key is None:
         return options
@@ -50,7 +50,7 @@ def coded(options: dict) -> dict:
 
 @pytest.fixture(scope="module")
 def site():
-    """Overrides the package's: its store encrypts. `model` is what lies below."""
+    """Yield a test server with an encrypting store. `model` is the underlying store."""
     env = RealEnv()
     model = MemoryStore(env.wall_us, POLICIES)
     running = Site(encrypted(model, env))
@@ -73,7 +73,7 @@ def bucket(s3):
 
 
 def stored(site, bucket: str, key: str = "k") -> bytes:
-    """What the store below has."""
+    """Return an object's raw bytes from the underlying store."""
     where = ObjectName(CREDENTIALS.account, bucket, key)
     return site.run(site.model.get_object(where)).inline
 
@@ -100,8 +100,13 @@ METHODS = [
 
 
 @pytest.mark.parametrize(("asked", "told", "reading"), METHODS)
-def test_an_object_is_encrypted_as_asked_for(site, s3, bucket, asked, told, reading) -> None:
-    """Every answer says so; the text is not in the store; ranges, sizes and conditions are those of the text."""
+def test_object_is_encrypted_with_the_requested_method(
+    site, s3, bucket, asked, told, reading
+) -> None:
+    """Responses report the method, and the store holds no plaintext.
+
+    Ranges, sizes and conditions refer to the plaintext.
+    """
     text = b"no plain text on disks"
     put = s3.put_object(Bucket=bucket, Key="k", Body=text, **asked)
     got = s3.get_object(Bucket=bucket, Key="k", ChecksumMode="ENABLED", **reading)
@@ -109,8 +114,8 @@ def test_an_object_is_encrypted_as_asked_for(site, s3, bucket, asked, told, read
     assert got["Body"].read() == text
     assert got["ChecksumCRC32"] == put["ChecksumCRC32"]
     assert head["ContentLength"] == len(text)
-    for answer in (put, got, head):
-        assert {name: answer.get(name) for name in told} == told
+    for response in (put, got, head):
+        assert {name: response.get(name) for name in told} == told
     is_md5 = put["ETag"] == f'"{hashlib.md5(text).hexdigest()}"'
     assert is_md5 == (told.get("ServerSideEncryption") == "AES256")
     assert put["ETag"] == head["ETag"] == s3.list_objects(Bucket=bucket)["Contents"][0]["ETag"]
@@ -124,31 +129,30 @@ def test_an_object_is_encrypted_as_asked_for(site, s3, bucket, asked, told, read
     )
 
 
-def test_what_says_nothing_stays_plain(site, s3, bucket) -> None:
-    """And no answer says anything else."""
-    answer = s3.put_object(Bucket=bucket, Key="k", Body=b"plain")
-    assert "ServerSideEncryption" not in answer
+def test_object_is_unencrypted_by_default(site, s3, bucket) -> None:
+    response = s3.put_object(Bucket=bucket, Key="k", Body=b"plain")
+    assert "ServerSideEncryption" not in response
     assert stored(site, bucket) == b"plain"
 
 
 @pytest.mark.parametrize("call", ["get_object", "head_object"])
-def test_a_customers_key_is_needed_and_must_be_the_same(s3, bucket, call) -> None:
-    """Missing is 400, another 403; one for an object that has none is 400."""
+def test_sse_c_read_requires_the_same_key(s3, bucket, call) -> None:
+    """A missing key gives 400, a wrong key 403, and a key for a plain object 400."""
     s3.put_object(Bucket=bucket, Key="k", Body=b"text", **customer())
     s3.put_object(Bucket=bucket, Key="plain", Body=b"text")
     code = (lambda name: name) if call == "get_object" else (lambda _: None)
-    for key, options, wanted, status in (
+    for key, options, expected_code, status in (
         ("k", {}, "InvalidRequest", 400),
         ("k", customer(OTHER), "AccessDenied", 403),
         ("plain", customer(), "InvalidRequest", 400),
     ):
-        found = refusal(getattr(s3, call), Bucket=bucket, Key=key, **options)
-        assert found[1] == status
-        assert code(wanted) in {None, found[0]}
+        error = refusal(getattr(s3, call), Bucket=bucket, Key=key, **options)
+        assert error[1] == status
+        assert code(expected_code) in {None, error[0]}
 
 
-def test_without_its_key_an_object_can_be_tagged_and_deleted(s3, bucket) -> None:
-    """Neither needs the text."""
+def test_sse_c_object_can_be_tagged_and_deleted_without_key(s3, bucket) -> None:
+    """Neither operation needs the plaintext."""
     s3.put_object(Bucket=bucket, Key="k", Body=b"text", **customer())
     tags = {"TagSet": [{"Key": "a", "Value": "b"}]}
     s3.put_object_tagging(Bucket=bucket, Key="k", Tagging=tags)
@@ -169,15 +173,15 @@ def test_without_its_key_an_object_can_be_tagged_and_deleted(s3, bucket) -> None
         ({"key-md5": "1B2M2Y8AsgTpgAmY7PhCfg=="}, "InvalidArgument"),
     ],
 )
-def test_half_a_customers_key_is_refused(site, bucket, change, code) -> None:
-    """Algorithm, key and its MD5 belong together."""
+def test_incomplete_sse_c_headers_are_rejected(site, bucket, change, code) -> None:
+    """The algorithm, the key and its MD5 must all be present and valid."""
     headers = customer_headers()
     for name, value in change.items():
         headers.pop(f"{HEADER}-customer-{name}")
         if value is not None:
             headers[f"{HEADER}-customer-{name}"] = value
-    answer = site.call("PUT", f"/{bucket}/k", headers=headers, body=b"text")
-    assert (answer.status, answer.code) == (400, code)
+    response = site.call("PUT", f"/{bucket}/k", headers=headers, body=b"text")
+    assert (response.status, response.code) == (400, code)
 
 
 @pytest.mark.parametrize(
@@ -194,23 +198,24 @@ def test_half_a_customers_key_is_refused(site, bucket, change, code) -> None:
         ({HEADER: "AES256", **customer_headers()}, "InvalidArgument", 400),
     ],
 )
-def test_what_does_not_fit_together_is_refused(site, s3, bucket, headers, code, status) -> None:
-    """Nothing is stored, and nothing is ignored."""
-    answer = site.call("PUT", f"/{bucket}/k", headers=headers, body=b"text")
-    assert (answer.code, answer.status) == (code, status)
+def test_inconsistent_encryption_headers_are_rejected(
+    site, s3, bucket, headers, code, status
+) -> None:
+    """No object is stored and no header is silently ignored."""
+    response = site.call("PUT", f"/{bucket}/k", headers=headers, body=b"text")
+    assert (response.code, response.status) == (code, status)
     assert "Contents" not in s3.list_objects(Bucket=bucket)
 
 
-def test_a_read_cannot_ask_for_encryption(site, s3, bucket) -> None:
-    """The header belongs to writes."""
+def test_encryption_header_is_rejected_on_reads(site, s3, bucket) -> None:
     s3.put_object(Bucket=bucket, Key="k", Body=b"text")
-    answer = site.call("GET", f"/{bucket}/k", headers={HEADER: "AES256"})
-    assert (answer.status, answer.code) == (400, "InvalidArgument")
+    response = site.call("GET", f"/{bucket}/k", headers={HEADER: "AES256"})
+    assert (response.status, response.code) == (400, "InvalidArgument")
 
 
 @pytest.mark.parametrize("size", [4, 100_000])
-def test_a_disabled_key_opens_nothing(site, s3, bucket, size) -> None:
-    """Small or large, an object under it is 400 and never empty; it can be described."""
+def test_disabled_kms_key_blocks_reads_and_writes(site, s3, bucket, size) -> None:
+    """GET gives 400 for small and large objects, never an empty body. HEAD still works."""
     key = {"ServerSideEncryption": "aws:kms", "SSEKMSKeyId": f"closed-{bucket}"}
     keys = StoredKeys(site.model, site.env, FixedMasters(b"m" * 32))
     site.run(keys.create(key["SSEKMSKeyId"]))
@@ -226,29 +231,32 @@ def test_a_disabled_key_opens_nothing(site, s3, bucket, size) -> None:
     assert s3.head_object(**where)["ContentLength"] == size
 
 
-# -- copies --------------------------------------------------------------------------------------
+# -- Copies ---------------------------------------------------------------------------------------
 
 
 @pytest.mark.parametrize("source", range(-1, 4))
 @pytest.mark.parametrize("target", range(-1, 4))
 def test_copies_between_all_methods(s3, bucket, source, target) -> None:
-    """The text arrives, as the request says; one that says nothing is never less protected than its source."""
+    """The copy uses the requested method.
+
+    Without one, it is never less protected than its source.
+    """
     plain: tuple = ({}, {}, {})
-    asked, _, reading = plain if source < 0 else METHODS[source]
-    wanted, told, reading_copy = plain if target < 0 else METHODS[target]
-    s3.put_object(Bucket=bucket, Key="a", Body=b"text", Metadata={"m": "1"}, **asked)
+    source_options, _, reading = plain if source < 0 else METHODS[source]
+    target_options, expected, reading_copy = plain if target < 0 else METHODS[target]
+    s3.put_object(Bucket=bucket, Key="a", Body=b"text", Metadata={"m": "1"}, **source_options)
     keys = {f"CopySource{name}": value for name, value in reading.items()}
-    s3.copy_object(Bucket=bucket, Key="b", CopySource=f"{bucket}/a", **keys, **wanted)
+    s3.copy_object(Bucket=bucket, Key="b", CopySource=f"{bucket}/a", **keys, **target_options)
     got = s3.get_object(Bucket=bucket, Key="b", **reading_copy)
     assert (got["Body"].read(), got["Metadata"]) == (b"text", {"m": "1"})
-    assert {name: got.get(name) for name in told} == told
+    assert {name: got.get(name) for name in expected} == expected
     assert ("ServerSideEncryption" in got or "SSECustomerAlgorithm" in got) == (
         source >= 0 or target >= 0
     )
 
 
 def test_a_copy_needs_the_key_of_its_source(s3, bucket) -> None:
-    """400 without, 403 with another."""
+    """A missing key gives 400 and a wrong key gives 403."""
     s3.put_object(Bucket=bucket, Key="a", Body=b"text", **customer())
     copy = {"Bucket": bucket, "Key": "b", "CopySource": f"{bucket}/a"}
     assert refusal(s3.copy_object, **copy) == ("InvalidRequest", 400)
@@ -257,7 +265,7 @@ def test_a_copy_needs_the_key_of_its_source(s3, bucket) -> None:
 
 
 def test_an_object_is_encrypted_in_place(site, s3, bucket) -> None:
-    """By a copy onto itself, which needs no other change."""
+    """A self-copy that only adds encryption counts as a change."""
     s3.put_object(Bucket=bucket, Key="k", Body=b"plain")
     itself = {"Bucket": bucket, "Key": "k", "CopySource": f"{bucket}/k"}
     assert refusal(s3.copy_object, **itself) == ("InvalidRequest", 400)
@@ -267,8 +275,10 @@ def test_an_object_is_encrypted_in_place(site, s3, bucket) -> None:
 
 
 @pytest.mark.parametrize(("asked", "told", "reading"), METHODS)
-def test_metadata_change_by_a_copy_onto_itself(s3, bucket, asked, told, reading) -> None:
-    """The text and its checksum stay, and so does what protects them."""
+def test_self_copy_changes_metadata_and_preserves_encryption(
+    s3, bucket, asked, told, reading
+) -> None:
+    """The body and its checksum are preserved too."""
     s3.put_object(Bucket=bucket, Key="k", Body=b"text", **asked)
     keys = {f"CopySource{name}": value for name, value in reading.items()}
     new = {"MetadataDirective": "REPLACE", "Metadata": {"b": "2"}}
@@ -279,39 +289,39 @@ def test_metadata_change_by_a_copy_onto_itself(s3, bucket, asked, told, reading)
     assert {name: got.get(name) for name in told} == told
 
 
-def test_a_key_is_exchanged_without_a_new_object(site, s3, bucket) -> None:
-    """Tag, time, tags and checksum stay, and so does the body; the old key opens it no more."""
+def test_update_object_encryption_changes_only_the_key(site, s3, bucket) -> None:
+    """The ETag, modification time, tags, checksum and stored body are unchanged."""
     where = {"Bucket": bucket, "Key": "k"}
     s3.put_object(**where, Body=b"text", ServerSideEncryption="AES256", Tagging="a=b")
     before, body = s3.head_object(**where, ChecksumMode="ENABLED"), stored(site, bucket)
-    wanted = {"SSEKMS": {"KMSKeyArn": "arn:aws:kms:us-east-1:111122223333:key/invoices"}}
-    s3.update_object_encryption(**where, ObjectEncryption=wanted)
+    encryption = {"SSEKMS": {"KMSKeyArn": "arn:aws:kms:us-east-1:111122223333:key/invoices"}}
+    s3.update_object_encryption(**where, ObjectEncryption=encryption)
     after = s3.get_object(**where, ChecksumMode="ENABLED")
     assert (after["Body"].read(), after["SSEKMSKeyId"]) == (b"text", "invoices")
     for name in ("ETag", "LastModified", "ChecksumCRC32"):
         assert after[name] == before[name]
     assert after["TagCount"] == 1
     assert stored(site, bucket) == body
-    for asked in ({}, customer()):
-        s3.put_object(**where, Body=b"text", **asked)
-        refused = refusal(s3.update_object_encryption, **where, ObjectEncryption=wanted)
+    for options in ({}, customer()):
+        s3.put_object(**where, Body=b"text", **options)
+        refused = refusal(s3.update_object_encryption, **where, ObjectEncryption=encryption)
         assert refused == ("InvalidRequest", 400)
 
 
-def test_each_version_has_its_own_protection(s3, bucket) -> None:
-    """Old ones read as they were written, and are brought back by a copy."""
+def test_each_version_has_its_own_encryption(s3, bucket) -> None:
+    """Old versions are read with their original method and can be restored by a copy."""
     s3.put_bucket_versioning(Bucket=bucket, VersioningConfiguration={"Status": "Enabled"})
     where = {"Bucket": bucket, "Key": "k"}
     ids = [
-        s3.put_object(**where, Body=str(number).encode(), **asked)["VersionId"]
-        for number, (asked, _, _) in enumerate(METHODS)
+        s3.put_object(**where, Body=str(number).encode(), **options)["VersionId"]
+        for number, (options, _, _) in enumerate(METHODS)
     ]
     s3.delete_object(**where)
-    for number, (_, told, reading) in enumerate(METHODS):
+    for number, (_, expected, reading) in enumerate(METHODS):
         version = {**where, "VersionId": ids[number]}
         got = s3.get_object(**version, **reading)
         assert got["Body"].read() == str(number).encode()
-        assert {name: got.get(name) for name in told} == told
+        assert {name: got.get(name) for name in expected} == expected
         source = {"CopySource": f"{bucket}/k?versionId={ids[number]}"}
         keys = {f"CopySource{name}": value for name, value in reading.items()}
         s3.copy_object(**where, **source, **keys)
@@ -319,12 +329,15 @@ def test_each_version_has_its_own_protection(s3, bucket) -> None:
     assert refusal(s3.get_object, **where, VersionId=ids[-1]) == ("InvalidRequest", 400)
 
 
-# -- uploads -------------------------------------------------------------------------------------
+# -- Multipart uploads ----------------------------------------------------------------------------
 
 
 @pytest.mark.parametrize(("asked", "told", "reading"), METHODS)
-def test_an_upload_in_parts(s3, bucket, asked, told, reading) -> None:
-    """Parts that are sent and copied become one object, read by range and by part; the completion has no key."""
+def test_multipart_upload_is_encrypted(s3, bucket, asked, told, reading) -> None:
+    """Uploaded and copied parts form one object, readable by range and by part.
+
+    Completion needs no key.
+    """
     s3.put_object(Bucket=bucket, Key="source", Body=b"0123456789", **asked)
     begun = s3.create_multipart_upload(Bucket=bucket, Key="k", **asked)
     upload = {"Bucket": bucket, "Key": "k", "UploadId": begun["UploadId"]}
@@ -341,8 +354,8 @@ def test_an_upload_in_parts(s3, bucket, asked, told, reading) -> None:
     etags = [sent["ETag"], copied["CopyPartResult"]["ETag"]]
     parts = [{"PartNumber": number, "ETag": etag} for number, etag in enumerate(etags, 1)]
     done = s3.complete_multipart_upload(**upload, MultipartUpload={"Parts": parts})
-    for answer in (begun, sent, copied):
-        assert {name: answer.get(name) for name in told} == told
+    for response in (begun, sent, copied):
+        assert {name: response.get(name) for name in told} == told
     assert done["ETag"].endswith('-2"')
     assert s3.get_object(Bucket=bucket, Key="k", **reading)["Body"].read() == BIG + b"2345"
     size = len(BIG)
@@ -356,33 +369,33 @@ def test_an_upload_in_parts(s3, bucket, asked, told, reading) -> None:
     assert (about["ObjectSize"], about["ObjectParts"]["TotalPartsCount"]) == (size + 4, 2)
 
 
-def test_parts_have_the_key_of_their_upload(s3, bucket) -> None:
-    """None or another is refused, and so is one for an upload that has none."""
-    for asked, sent, wanted in (
+def test_parts_must_use_the_key_of_their_upload(s3, bucket) -> None:
+    """A missing, different or unexpected customer key is rejected."""
+    for upload_options, sent, expected in (
         (customer(), {}, ("InvalidRequest", 400)),
         (customer(), customer(OTHER), ("InvalidRequest", 400)),
         ({}, customer(), ("InvalidRequest", 400)),
         ({"ServerSideEncryption": "AES256"}, customer(), ("InvalidRequest", 400)),
     ):
-        begun = s3.create_multipart_upload(Bucket=bucket, Key="k", **asked)
+        begun = s3.create_multipart_upload(Bucket=bucket, Key="k", **upload_options)
         part = {"Bucket": bucket, "Key": "k", "UploadId": begun["UploadId"], "PartNumber": 1}
-        assert refusal(s3.upload_part, **part, Body=b"x", **sent) == wanted
+        assert refusal(s3.upload_part, **part, Body=b"x", **sent) == expected
 
 
-# -- forms ---------------------------------------------------------------------------------------
+# -- POST forms -----------------------------------------------------------------------------------
 
 
-def test_a_form_may_ask_for_encryption(site, s3, bucket) -> None:
-    """In a field that its policy allows."""
+def test_post_form_can_request_encryption(site, s3, bucket) -> None:
+    """The form's policy must allow the encryption field."""
     fields = [("key", "k"), (HEADER, "AES256")]
     rules = [{"bucket": bucket}, {"key": "k"}, {HEADER: "AES256"}]
-    answer = send(site, bucket, encode(signed(rules, fields), b"plain"))
-    assert (answer.status, answer.headers[HEADER]) == (204, "AES256")
+    response = send(site, bucket, encode(signed(rules, fields), b"plain"))
+    assert (response.status, response.headers[HEADER]) == (204, "AES256")
     assert b"plain" not in stored(site, bucket)
     assert s3.get_object(Bucket=bucket, Key="k")["Body"].read() == b"plain"
 
 
-# -- buckets -------------------------------------------------------------------------------------
+# -- Bucket defaults ------------------------------------------------------------------------------
 
 
 def rule(algorithm: str = "AES256", **options) -> dict:
@@ -391,8 +404,8 @@ def rule(algorithm: str = "AES256", **options) -> dict:
     return {"Rules": [{"ApplyServerSideEncryptionByDefault": applied, **options}]}
 
 
-def test_a_bucket_encrypts_what_says_nothing(site, s3, bucket) -> None:
-    """Until that is taken back; a request that says something else gets that."""
+def test_bucket_default_encryption_applies_until_deleted(site, s3, bucket) -> None:
+    """A method given in the request overrides the default."""
     assert refusal(s3.get_bucket_encryption, Bucket=bucket)[1] == 404
     config = rule("aws:kms", key="invoices", BucketKeyEnabled=True)
     s3.put_bucket_encryption(Bucket=bucket, ServerSideEncryptionConfiguration=config)
@@ -401,15 +414,15 @@ def test_a_bucket_encrypts_what_says_nothing(site, s3, bucket) -> None:
     s3.put_object(Bucket=bucket, Key="k", Body=b"plain")
     head = s3.head_object(Bucket=bucket, Key="k")
     assert (head["SSEKMSKeyId"], head["BucketKeyEnabled"]) == ("invoices", True)
-    answer = s3.put_object(Bucket=bucket, Key="k", Body=b"plain", ServerSideEncryption="AES256")
-    assert answer["ServerSideEncryption"] == "AES256"
+    response = s3.put_object(Bucket=bucket, Key="k", Body=b"plain", ServerSideEncryption="AES256")
+    assert response["ServerSideEncryption"] == "AES256"
     s3.delete_bucket_encryption(Bucket=bucket)
     s3.put_object(Bucket=bucket, Key="k", Body=b"plain")
     assert stored(site, bucket) == b"plain"
 
 
-def test_a_bucket_may_refuse_customers_keys(s3, bucket) -> None:
-    """403, and others still come."""
+def test_bucket_can_block_sse_c(s3, bucket) -> None:
+    """SSE-C uploads get 403, and other uploads still succeed."""
     config = rule(BucketKeyEnabled=False, BlockedEncryptionTypes={"EncryptionType": ["SSE-C"]})
     s3.put_bucket_encryption(Bucket=bucket, ServerSideEncryptionConfiguration=config)
     got = s3.get_bucket_encryption(Bucket=bucket)["ServerSideEncryptionConfiguration"]
@@ -430,8 +443,8 @@ def test_a_bucket_may_refuse_customers_keys(s3, bucket) -> None:
         (("AES256", "<KMSMasterKeyID>k</KMSMasterKeyID>"), "InvalidArgument"),
     ],
 )
-def test_odd_configurations_are_refused(site, bucket, inner, code) -> None:
-    """With their documented errors."""
+def test_invalid_encryption_configurations_are_rejected(site, bucket, inner, code) -> None:
+    """Each case gives the error code that AWS documents."""
     if isinstance(inner, tuple):
         name = "ApplyServerSideEncryptionByDefault"
         inner = f"<Rule><{name}><SSEAlgorithm>{inner[0]}</SSEAlgorithm>{inner[1]}</{name}></Rule>"
@@ -440,8 +453,8 @@ def test_odd_configurations_are_refused(site, bucket, inner, code) -> None:
     assert site.call("PUT", f"/{bucket}", ["encryption"], body=body).code == code
 
 
-def test_a_cloud_may_encrypt_everything(s3) -> None:
-    """Where neither request nor bucket say anything; the bucket tells so."""
+def test_cloud_wide_default_encryption(s3) -> None:
+    """It applies if neither the request nor the bucket sets a method, and the bucket reports it."""
     env = RealEnv()
     model = MemoryStore(env.wall_us, POLICIES)
     running = Site(encrypted(model, env, BucketEncryption()))
@@ -458,16 +471,16 @@ def test_a_cloud_may_encrypt_everything(s3) -> None:
         running.stop()
 
 
-def test_a_denied_key_is_denied_by_all_its_names(s3, bucket):
-    """A policy names a key in one way, a request in any."""
+def test_policy_matches_a_kms_key_by_any_of_its_names(s3, bucket):
+    """A policy uses one spelling of the key, but a request may use any."""
     for written in ("invoices", "alias/invoices"):
-        told = {"s3:x-amz-server-side-encryption-aws-kms-key-id": written}
+        condition = {"s3:x-amz-server-side-encryption-aws-kms-key-id": written}
         for denied, operator in ((True, "StringEquals"), (False, "StringNotEquals")):
-            put_policy(s3, bucket, statement(bucket, "s3:PutObject", **{operator: told}))
+            put_policy(s3, bucket, statement(bucket, "s3:PutObject", **{operator: condition}))
             for name in ("invoices", "alias/invoices", "arn:aws:kms:us-east-1:1:alias/invoices"):
-                given = {"ServerSideEncryption": "aws:kms", "SSEKMSKeyId": name}
+                options = {"ServerSideEncryption": "aws:kms", "SSEKMSKeyId": name}
                 if denied:
-                    refused = refusal(s3.put_object, Bucket=bucket, Key="k", Body=b"x", **given)
+                    refused = refusal(s3.put_object, Bucket=bucket, Key="k", Body=b"x", **options)
                     assert refused == ("AccessDenied", 403)
                 else:
-                    s3.put_object(Bucket=bucket, Key="k", Body=b"x", **given)
+                    s3.put_object(Bucket=bucket, Key="k", Body=b"x", **options)

@@ -1,4 +1,4 @@
-"""Large objects and links of the other dialect, read and copied through S3."""
+"""Tests of reading and copying Swift large objects and symlinks through S3."""
 
 from __future__ import annotations
 
@@ -31,17 +31,17 @@ def store(site, bucket, name, body, draft):
 
 @pytest.fixture
 def static(site, s3, bucket):
-    """A static large object of three segments, as the other dialect stores it."""
+    """Store a Swift static large object with three segments and return its name."""
     segments = []
     for number, part in enumerate(PARTS):
         etag = s3.put_object(Bucket=bucket, Key=f"seg/{number}", Body=part)["ETag"].strip('"')
         segments.append(Segment(f"/{bucket}/seg/{number}", len(part), etag))
     manifest = encode_manifest(segments)
-    own = hashlib.md5(manifest).hexdigest()
+    manifest_md5 = hashlib.md5(manifest).hexdigest()
     draft = Draft(
         "text/whole",
         {large_objects.SLO: "true", "meta:a": "b"},
-        etag=f"{etag_of([segment.digest for segment in segments])}-{own}",
+        etag=f"{etag_of([segment.digest for segment in segments])}-{manifest_md5}",
         size=len(WHOLE),
     )
     store(site, bucket, "slo", manifest, draft)
@@ -49,7 +49,7 @@ def static(site, s3, bucket):
 
 
 def test_a_static_large_object_reads_as_its_segments(s3, bucket, static):
-    """Whole, ranges across segments, HEAD, and the same entity tag as in the listing."""
+    """This covers full reads, ranges across segments, HEAD and the listing's ETag."""
     got = s3.get_object(Bucket=bucket, Key=static)
     assert got["Body"].read() == WHOLE
     assert (got["ContentType"], got["Metadata"]) == ("text/whole", {"a": "b"})
@@ -66,8 +66,8 @@ def test_a_static_large_object_reads_as_its_segments(s3, bucket, static):
     assert head["ETag"] == rows["slo"]["ETag"]
 
 
-def test_copying_a_large_object_makes_a_plain_one(s3, bucket, static):
-    """With the bytes and the metadata, and the plain entity tag; parts too."""
+def test_copy_of_a_large_object_is_a_plain_object(s3, bucket, static):
+    """The copy has the full body, the metadata and a plain MD5 ETag."""
     source = {"Bucket": bucket, "Key": static}
     s3.copy_object(Bucket=bucket, Key="copy", CopySource=source)
     s3.delete_objects(
@@ -80,7 +80,7 @@ def test_copying_a_large_object_makes_a_plain_one(s3, bucket, static):
 
 
 def test_a_part_can_be_copied_from_a_large_object(s3, bucket, static):
-    """A range across segments."""
+    """The copied range spans two segments."""
     upload = s3.create_multipart_upload(Bucket=bucket, Key="mp")["UploadId"]
     part = s3.upload_part_copy(
         Bucket=bucket,
@@ -99,14 +99,13 @@ def test_a_part_can_be_copied_from_a_large_object(s3, bucket, static):
     assert s3.get_object(Bucket=bucket, Key="mp")["Body"].read() == WHOLE[8:13]
 
 
-def test_a_large_object_with_a_missing_segment_is_an_error_not_a_short_body(s3, bucket, static):
-    """409 before the first byte."""
+def test_missing_segment_gives_an_error_not_a_short_body(s3, bucket, static):
+    """The 409 is returned before any of the body."""
     s3.delete_object(Bucket=bucket, Key="seg/0")
     assert refusal(s3.get_object, Bucket=bucket, Key=static)[1] == 409
 
 
-def test_a_dynamic_large_object_reads_as_what_is_listed(site, s3, bucket):
-    """Whatever is under the prefix now."""
+def test_dynamic_large_object_reads_segments_under_its_prefix(site, s3, bucket):
     for number, part in enumerate(PARTS):
         s3.put_object(Bucket=bucket, Key=f"dyn/{number}", Body=part)
     store(site, bucket, "dlo", b"", Draft("text/x", {large_objects.DLO: f"{bucket}/dyn/"}))
@@ -114,8 +113,8 @@ def test_a_dynamic_large_object_reads_as_what_is_listed(site, s3, bucket):
     assert s3.head_object(Bucket=bucket, Key="dlo")["ContentLength"] == len(WHOLE)
 
 
-def test_a_link_reads_as_its_target(site, s3, bucket):
-    """Bytes, type and metadata; a broken one is an error."""
+def test_symlink_reads_as_its_target(site, s3, bucket):
+    """Body, content type and metadata come from the target. A dangling link gives 404."""
     s3.put_object(Bucket=bucket, Key="t", Body=b"target", ContentType="a/b", Metadata={"m": "1"})
     store(
         site, bucket, "link", b"", Draft("application/symlink", {large_objects.LINK: f"{bucket}/t"})
@@ -137,7 +136,7 @@ def test_a_link_reads_as_its_target(site, s3, bucket):
 
 
 class Overtaken:
-    """The model store, in which somebody else's PUT comes just before the first one."""
+    """Store wrapper that runs a competing PUT just before the first `put_object`."""
 
     def __init__(self, store, first):
         self.store = store
@@ -153,8 +152,8 @@ class Overtaken:
         return await self.store.put_object(where, *args, **options)
 
 
-def test_a_large_object_made_plain_replaces_nothing_newer(site, bucket, static, s3):
-    """A copy onto itself writes what it has read; what was put meanwhile is copied instead."""
+def test_large_object_self_copy_does_not_overwrite_a_newer_put(site, bucket, static, s3):
+    """A self-copy rewrites the data that it read, so it must retry with the newer object."""
 
     async def newer():
         yield b"newer"

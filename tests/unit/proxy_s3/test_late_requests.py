@@ -1,6 +1,7 @@
-"""Requests of S3 that are repeated, come late or meet others, at several proxies of one simulated cluster.
+"""Tests of repeated, late and concurrent S3 requests across simulated proxies.
 
-An object that was answered keeps its bytes, whoever tidies up what was sent twice; and nothing stays that nobody names.
+Cleanup of duplicate requests must never remove an acknowledged object's data, and must leave no
+unreferenced blobs.
 """
 
 from __future__ import annotations
@@ -25,7 +26,7 @@ from store.record import OBJECTS, PARTS, UPLOADS, Draft, ListQuery
 from tests.unit.proxy_store.cloud import A, C, Cloud, now_s, on_cloud, where
 
 BODY = bytes(range(256)) * 200
-AFTER_S = 6.0  # blobs of replaced objects wait for five in the simulator
+AFTER_S = 6.0  # The simulator deletes the blobs of replaced objects after five seconds.
 
 
 def etag_of(body: bytes) -> str:
@@ -33,7 +34,10 @@ def etag_of(body: bytes) -> str:
 
 
 class Held:
-    """A store that holds a verb back until told, as a proxy does that hangs; `space`: only for such records."""
+    """Store wrapper that blocks one call until released, like a hung proxy.
+
+    With `space`, only calls for records in that namespace count.
+    """
 
     def __init__(self, store: ClusterStore, verb: str, *, space: str = "", turn: int = 1) -> None:
         self.store, self.verb, self.space, self.turn = store, verb, space, turn
@@ -55,14 +59,14 @@ class Held:
 
 
 class Mutating:
-    """The step of a store that is held back inside it."""
+    """Holder for a store's internal `_mutate` method, so that it can be paused."""
 
     def __init__(self, mutate: Any) -> None:
         self._mutate = mutate
 
 
 class Upload:
-    """An upload of one key; every request says through which store it goes."""
+    """Multipart upload of one key. Each request names the store that handles it."""
 
     def __init__(self, cloud: Cloud, key: str = "k") -> None:
         self.cloud, self.where = cloud, where(key)
@@ -77,15 +81,15 @@ class Upload:
         headers: Mapping[bytes, bytes] | None = None,
     ) -> Response:
         env = self.cloud.cluster.proxies[0].env
-        named = {"uploadId": self.id} if self.id else {}
+        upload_query = {"uploadId": self.id} if self.id else {}
         call = call_of(
-            store, env, self.where, {**named, **(query or {})}, body=body, headers=headers
+            store, env, self.where, {**upload_query, **(query or {})}, body=body, headers=headers
         )
         return await handler(call)
 
     async def begin(self, store: Any) -> None:
-        answer = await self.ask(multipart.create_upload, store)
-        self.id = parse(answer.body, "InitiateMultipartUploadResult").value("UploadId") or ""
+        response = await self.ask(multipart.create_upload, store)
+        self.id = parse(response.body, "InitiateMultipartUploadResult").value("UploadId") or ""
 
     async def part(self, store: Any, body: bytes = BODY, number: int = 1) -> None:
         await self.ask(multipart.upload_part, store, {"partNumber": str(number)}, body)
@@ -98,7 +102,7 @@ class Upload:
 
 
 async def begun(cloud: Cloud, key: str = "k") -> Upload:
-    """An upload with its part."""
+    """Start an upload and send its first part."""
     upload = Upload(cloud, key)
     await upload.begin(cloud.store)
     await upload.part(cloud.store)
@@ -122,8 +126,11 @@ async def refused(work: Any, code: str) -> None:
     assert caught.value.code == code
 
 
-def test_a_part_that_was_sent_twice_takes_nothing_along() -> None:
-    """Its first try is stored last, chosen by the completion, and then finds its upload over."""
+def test_duplicate_part_cleanup_preserves_the_object() -> None:
+    """A slow duplicate is stored last and used by the completion.
+
+    It then finds the upload ended.
+    """
 
     async def work(cloud: Cloud) -> None:
         upload = await begun(cloud)
@@ -144,8 +151,8 @@ def test_a_part_that_was_sent_twice_takes_nothing_along() -> None:
 
 
 @pytest.mark.parametrize("verb", ["compose_object", "update_object", "_mutate"])
-def test_a_late_completion_makes_nothing_again(verb: str) -> None:
-    """It hung before one of its steps (the last: its record); the object was made by another try and moved since."""
+def test_late_completion_does_not_recreate_the_object(verb: str) -> None:
+    """The completion hangs at one step while a retry creates the object, which is then moved."""
 
     async def work(cloud: Cloud) -> None:
         upload = await begun(cloud)
@@ -172,8 +179,11 @@ def test_a_late_completion_makes_nothing_again(verb: str) -> None:
     on_cloud(work)
 
 
-def test_a_completion_is_resumed_days_later() -> None:
-    """Its proxy died half-way, and its name was used a lot since: nobody can tell whether it made an object then."""
+def test_interrupted_completion_can_be_resumed_much_later() -> None:
+    """The proxy died midway.
+
+    After many writes to the key, its outcome can no longer be determined.
+    """
 
     async def work(cloud: Cloud) -> None:
         upload = await begun(cloud)
@@ -194,8 +204,11 @@ def test_a_completion_is_resumed_days_later() -> None:
     on_cloud(work)
 
 
-def test_a_completion_with_other_parts_is_repeated() -> None:
-    """One with the first part hung before its object was made; so did the next, with the second, once it had given that one up."""
+def test_completion_with_different_parts_supersedes_a_hung_one() -> None:
+    """A completion with part 1 hangs.
+
+    One with part 2 supersedes it, is interrupted and is retried.
+    """
 
     async def work(cloud: Cloud) -> None:
         upload = await begun(cloud)
@@ -218,8 +231,8 @@ def test_a_completion_with_other_parts_is_repeated() -> None:
     on_cloud(work)
 
 
-def test_an_abort_ends_a_completion_that_hangs() -> None:
-    """After its answer no object appears, and what an object names stays."""
+def test_abort_cancels_a_hung_completion() -> None:
+    """No object appears after the abort is acknowledged, and no blobs remain."""
 
     async def work(cloud: Cloud) -> None:
         upload = await begun(cloud)
@@ -237,8 +250,8 @@ def test_an_abort_ends_a_completion_that_hangs() -> None:
     on_cloud(work)
 
 
-def test_parts_are_ordered_by_what_was_answered() -> None:
-    """Not by clocks: the proxy of the first try is a minute ahead."""
+def test_part_order_follows_acknowledgements_not_clocks() -> None:
+    """The proxy of the first attempt has a clock that is one minute ahead."""
 
     async def work(cloud: Cloud) -> None:
         ahead, now = cloud.cluster.proxies[1], cloud.cluster.proxies[0]
@@ -258,8 +271,8 @@ def test_parts_are_ordered_by_what_was_answered() -> None:
     on_cloud(work)
 
 
-def test_parts_sent_at_the_same_time_are_told_apart_by_their_etags() -> None:
-    """A first try that was given up lands after the second: the client gets what it was answered."""
+def test_concurrent_parts_are_distinguished_by_etag() -> None:
+    """An abandoned first attempt lands after the second. The acknowledged part must be used."""
 
     async def work(cloud: Cloud) -> None:
         upload = Upload(cloud)
@@ -279,8 +292,8 @@ def test_parts_sent_at_the_same_time_are_told_apart_by_their_etags() -> None:
     on_cloud(work)
 
 
-def test_uploads_of_a_deleted_bucket_go_with_it() -> None:
-    """Their blobs too; a bucket of the same name is another one."""
+def test_deleting_a_bucket_deletes_its_uploads() -> None:
+    """Their blobs are deleted too, and a new bucket of the same name does not inherit them."""
 
     async def work(cloud: Cloud) -> None:
         await begun(cloud)
@@ -298,8 +311,8 @@ def test_uploads_of_a_deleted_bucket_go_with_it() -> None:
     on_cloud(work)
 
 
-def test_a_deletion_that_dies_is_finished_by_others() -> None:
-    """The bucket is gone, and so is the proxy that should have removed its uploads."""
+def test_interrupted_bucket_purge_is_finished_by_the_expirer() -> None:
+    """The proxy dies after deleting the bucket but before removing its uploads."""
 
     async def work(cloud: Cloud) -> None:
         await begun(cloud)
@@ -319,7 +332,7 @@ def test_a_deletion_that_dies_is_finished_by_others() -> None:
 
 
 async def expired(cloud: Cloud) -> None:
-    """One look at every device by a proxy that lives."""
+    """Run the expirer once on every device, through a live proxy."""
     links = cloud.cluster.proxies[0]._links
     assert links is not None
     for target in links.targets:
@@ -328,10 +341,8 @@ async def expired(cloud: Cloud) -> None:
 
 
 @pytest.mark.parametrize("remade", [False, True])
-def test_a_part_that_nobody_took_away_goes_later(
-    monkeypatch: pytest.MonkeyPatch, *, remade: bool
-) -> None:
-    """It landed when its upload had ended, and the proxy that stored it died before it saw that."""
+def test_orphaned_part_is_expired_later(monkeypatch: pytest.MonkeyPatch, *, remade: bool) -> None:
+    """The part landed after its upload ended, and its proxy died before detecting that."""
     monkeypatch.setattr(names, "PART_LOOK_S", 20)
 
     async def work(cloud: Cloud) -> None:
@@ -346,7 +357,7 @@ def test_a_part_that_nobody_took_away_goes_later(
         cloud.cluster.proxies[1].kill()
         await asyncio.gather(late, return_exceptions=True)
         assert len(await records(cloud)) == 1
-        if remade:  # the deletion was promised to nobody
+        if remade:  # No purge is scheduled for the deleted bucket.
             cloud.store.purge.begin = lambda handle: None  # type: ignore[method-assign]
             await cloud.store.delete_container(A, C)
             await cloud.store.create_container(A, C, policy=None, change={})
@@ -358,10 +369,10 @@ def test_a_part_that_nobody_took_away_goes_later(
     on_cloud(work)
 
 
-def test_parts_wait_for_their_upload_for_as_long_as_it_is_there(
+def test_parts_are_retained_while_their_upload_exists(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """They are looked at now and then, and neither go nor change."""
+    """The expirer checks them periodically but neither deletes nor changes them."""
     monkeypatch.setattr(names, "PART_LOOK_S", 20)
 
     async def work(cloud: Cloud) -> None:
@@ -378,8 +389,11 @@ def test_parts_wait_for_their_upload_for_as_long_as_it_is_there(
     on_cloud(work)
 
 
-def test_an_object_of_five_tebibytes_is_joined_from_small_ones() -> None:
-    """The largest there may be, of what clients send by default: 8 MiB at a time. It takes no room: all are copies of one."""
+def test_five_tebibyte_object_can_be_composed_from_small_parts() -> None:
+    """This is the maximum object size, in the clients' default 8 MiB parts.
+
+    All parts share one blob.
+    """
 
     async def work(cloud: Cloud) -> None:
         body = bytes(7 * MIB) + BODY[:MIB].ljust(MIB, b"x")
@@ -389,16 +403,16 @@ def test_an_object_of_five_tebibytes_is_joined_from_small_ones() -> None:
         part = await store.compose_object(where("part"), plan, Draft("", {}, etag="p"))
         plan = [(part, 0, 5 * GIB)] * 1024
         await store.compose_object(where("large"), plan, Draft("", {}, etag="l"))
-        found = await cloud.store_of(1).get_object(where("large"))
-        assert found.record.size == OBJECT_BYTES_MAX
-        tail = cloud.store.read(found, OBJECT_BYTES_MAX - 2 * MIB, 2 * MIB)
+        large = await cloud.store_of(1).get_object(where("large"))
+        assert large.record.size == OBJECT_BYTES_MAX
+        tail = cloud.store.read(large, OBJECT_BYTES_MAX - 2 * MIB, 2 * MIB)
         assert b"".join([bytes(piece) async for piece in tail]) == body[-2 * MIB :]
 
     on_cloud(work)
 
 
-def test_a_copy_onto_itself_keeps_what_it_owns() -> None:
-    """Only metadata changes: its blobs still go with it, and they stay as long as it does."""
+def test_self_copy_retains_ownership_of_its_blobs() -> None:
+    """Only metadata changes, so the blobs must live exactly as long as the object."""
 
     async def work(cloud: Cloud) -> None:
         await cloud.put("k", BODY)

@@ -1,4 +1,4 @@
-"""Lifecycle rules: what clients may say, and what then ends and what stays."""
+"""Tests of S3 lifecycle rules: configuration and expiration."""
 
 from __future__ import annotations
 
@@ -30,8 +30,8 @@ ALL = {"Prefix": ""}
 DAY_S = DAY_US // 1_000_000
 
 
-def rule(name: str = "one", **given: Any) -> dict[str, Any]:
-    return {"ID": name, "Status": "Enabled", "Filter": ALL, "Expiration": {"Days": 1}, **given}
+def rule(name: str = "one", **overrides: Any) -> dict[str, Any]:
+    return {"ID": name, "Status": "Enabled", "Filter": ALL, "Expiration": {"Days": 1}, **overrides}
 
 
 def put(s3, bucket: str, *rules: dict[str, Any]) -> None:
@@ -41,13 +41,13 @@ def put(s3, bucket: str, *rules: dict[str, Any]) -> None:
 
 
 def later(site, days: float) -> Counts:
-    """A pass of so many days from now."""
+    """Run a lifecycle pass as if `days` had passed."""
     work = Expiration(site.env, site.store)
     return site.run(work.one_pass(site.env.wall_us() + int(days * DAY_US)))
 
 
 def keys(s3, bucket: str) -> list[str]:
-    return [one["Key"] for one in s3.list_objects_v2(Bucket=bucket).get("Contents", [])]
+    return [entry["Key"] for entry in s3.list_objects_v2(Bucket=bucket).get("Contents", [])]
 
 
 @pytest.mark.parametrize(
@@ -75,37 +75,37 @@ def keys(s3, bucket: str) -> list[str]:
         {"AbortIncompleteMultipartUpload": {"DaysAfterInitiation": 7}},
     ],
 )
-def test_rules_come_back_as_they_were_sent(s3, bucket, given) -> None:
+def test_lifecycle_rules_round_trip(s3, bucket, given) -> None:
     put(s3, bucket, rule(**given))
     assert s3.get_bucket_lifecycle_configuration(Bucket=bucket)["Rules"] == [rule(**given)]
 
 
-def test_the_smallest_size_for_transitions_is_told_as_it_was_set(s3, bucket) -> None:
-    """Terraform waits for it after every change of the rules, though its value is the default."""
+def test_transition_minimum_object_size_round_trips(s3, bucket) -> None:
+    """Terraform waits for this value after every rule change, even if it is the default."""
     rules = {"Rules": [rule()]}
-    for given in ("varies_by_storage_class", "all_storage_classes_128K"):
-        options = {"Bucket": bucket, "TransitionDefaultMinimumObjectSize": given}
+    for setting in ("varies_by_storage_class", "all_storage_classes_128K"):
+        options = {"Bucket": bucket, "TransitionDefaultMinimumObjectSize": setting}
         s3.put_bucket_lifecycle_configuration(**options, LifecycleConfiguration=rules)
-        found = s3.get_bucket_lifecycle_configuration(Bucket=bucket)
-        assert found["TransitionDefaultMinimumObjectSize"] == given
+        configuration = s3.get_bucket_lifecycle_configuration(Bucket=bucket)
+        assert configuration["TransitionDefaultMinimumObjectSize"] == setting
     with pytest.raises(ClientError, match="InvalidArgument"):
         s3.put_bucket_lifecycle_configuration(
             Bucket=bucket, LifecycleConfiguration=rules, TransitionDefaultMinimumObjectSize="1"
         )
 
 
-def test_the_old_form_has_its_prefix_outside(s3, bucket) -> None:
+def test_legacy_top_level_prefix_round_trips(s3, bucket) -> None:
     old = {"ID": "old", "Status": "Enabled", "Prefix": "tmp/", "Expiration": {"Days": 2}}
     put(s3, bucket, old)
     assert s3.get_bucket_lifecycle_configuration(Bucket=bucket)["Rules"] == [old]
 
 
-def test_rules_without_a_name_get_one(s3, bucket) -> None:
+def test_rules_without_an_id_get_unique_ids(s3, bucket) -> None:
     first, second = rule(), rule()
     del first["ID"], second["ID"]
     put(s3, bucket, first, second)
-    found = s3.get_bucket_lifecycle_configuration(Bucket=bucket)["Rules"]
-    assert len({one["ID"] for one in found}) == 2
+    stored_rules = s3.get_bucket_lifecycle_configuration(Bucket=bucket)["Rules"]
+    assert len({stored_rule["ID"] for stored_rule in stored_rules}) == 2
 
 
 @pytest.mark.parametrize(
@@ -132,7 +132,7 @@ def test_rules_without_a_name_get_one(s3, bucket) -> None:
         ),
     ],
 )
-def test_what_cannot_be_is_refused_as_documented(s3, bucket, rules, code) -> None:
+def test_invalid_rules_are_rejected_with_documented_codes(s3, bucket, rules, code) -> None:
     with pytest.raises(ClientError) as caught:
         put(s3, bucket, *rules)
     assert caught.value.response["Error"]["Code"] == code
@@ -149,7 +149,7 @@ def test_objects_expire_at_midnight_after_their_days(site, s3, bucket) -> None:
     assert keys(s3, bucket) == []
 
 
-def test_only_what_a_rule_is_about_expires(site, s3, bucket) -> None:
+def test_only_objects_matching_an_enabled_rule_expire(site, s3, bucket) -> None:
     for key, tags in (
         ("tmp/a", ""),
         ("tmp/b", "keep=yes"),
@@ -164,13 +164,13 @@ def test_only_what_a_rule_is_about_expires(site, s3, bucket) -> None:
     assert keys(s3, bucket) == ["kept", "tmp/a", "tmp/b", "tmp/large"]
 
 
-def test_a_date_in_the_past_ends_all_there_is(site, s3, bucket) -> None:
+def test_past_expiration_date_expires_existing_objects(site, s3, bucket) -> None:
     s3.put_object(Bucket=bucket, Key="a", Body=b"x")
     put(s3, bucket, rule(Expiration={"Date": dt.datetime(2020, 1, 1, tzinfo=dt.UTC)}))
     assert later(site, 0).objects == 1
 
 
-def test_uploads_that_nobody_finishes_are_given_up(site, s3, bucket) -> None:
+def test_incomplete_uploads_are_aborted(site, s3, bucket) -> None:
     old = s3.create_multipart_upload(Bucket=bucket, Key="tmp/a")["UploadId"]
     s3.upload_part(Bucket=bucket, Key="tmp/a", UploadId=old, PartNumber=1, Body=b"part")
     s3.create_multipart_upload(Bucket=bucket, Key="other")
@@ -178,10 +178,10 @@ def test_uploads_that_nobody_finishes_are_given_up(site, s3, bucket) -> None:
     put(s3, bucket, abort | {"AbortIncompleteMultipartUpload": {"DaysAfterInitiation": 1}})
     assert later(site, 3) == Counts(uploads=1)
     left = s3.list_multipart_uploads(Bucket=bucket)["Uploads"]
-    assert [one["Key"] for one in left] == ["other"]
+    assert [upload["Key"] for upload in left] == ["other"]
 
 
-def test_a_bucket_is_looked_at_once_a_day_and_again_when_its_rules_change(site, s3, bucket) -> None:
+def test_bucket_is_scanned_daily_and_after_rule_changes(site, s3, bucket) -> None:
     put(s3, bucket, rule())
     assert later(site, 3) == Counts()
     s3.put_object(Bucket=bucket, Key="a", Body=b"x")
@@ -190,7 +190,7 @@ def test_a_bucket_is_looked_at_once_a_day_and_again_when_its_rules_change(site, 
     assert later(site, 3).objects == 1
 
 
-def test_rules_that_were_taken_back_end_nothing(site, s3, bucket) -> None:
+def test_deleted_rules_expire_nothing(site, s3, bucket) -> None:
     s3.put_object(Bucket=bucket, Key="a", Body=b"x")
     put(s3, bucket, rule())
     s3.delete_bucket_lifecycle(Bucket=bucket)
@@ -200,7 +200,7 @@ def test_rules_that_were_taken_back_end_nothing(site, s3, bucket) -> None:
     assert not [row for row in page.rows if row.name.endswith(f"/{bucket}")]
 
 
-def test_many_objects_are_taken_page_by_page(site, s3, bucket, monkeypatch) -> None:
+def test_expiration_covers_all_listing_pages(site, s3, bucket, monkeypatch) -> None:
     monkeypatch.setattr("proxy.s3.expiration.PAGE", 3)
     for number in range(10):
         s3.put_object(Bucket=bucket, Key=f"{number}", Body=b"x")
@@ -208,34 +208,34 @@ def test_many_objects_are_taken_page_by_page(site, s3, bucket, monkeypatch) -> N
     assert later(site, 3).objects == 10
 
 
-def test_a_rule_is_kept_in_few_characters() -> None:
-    one = Rule("a", enabled=True, days=3)
-    assert kept([one]) == '[{"id":"a","enabled":true,"days":3}]'
-    assert rules_of({"s3:lifecycle": kept([one])}) == (one,)
-    assert b"<Filter></Filter>" in render([one])
+def test_rule_is_stored_in_compact_json() -> None:
+    simple_rule = Rule("a", enabled=True, days=3)
+    assert kept([simple_rule]) == '[{"id":"a","enabled":true,"days":3}]'
+    assert rules_of({"s3:lifecycle": kept([simple_rule])}) == (simple_rule,)
+    assert b"<Filter></Filter>" in render([simple_rule])
 
 
 def noted(site, bucket: str) -> str:
-    """The account of a bucket that has a note; empty without."""
+    """Return the account in a bucket's lifecycle note, or "" if it has no note."""
     page = site.run(site.store.list_objects(ACCOUNT, ROOM, ListQuery()))
-    found = [row.name.partition("/") for row in page.rows]
-    return next((account for account, _, name in found if name == bucket), "")
+    entries = [row.name.partition("/") for row in page.rows]
+    return next((account for account, _, name in entries if name == bucket), "")
 
 
 def after_each_page(monkeypatch, bucket: str, change: Callable[[], Awaitable[object]]) -> None:
-    """Do something just after each page of a bucket was read."""
+    """Run `change` right after each listing page of a bucket is read."""
     read = Expiration._page
 
-    async def page(self, account, name, *given):
-        found = await read(self, account, name, *given)
+    async def page(self, account, name, *arguments):
+        result = await read(self, account, name, *arguments)
         if name == bucket:
             await change()
-        return found
+        return result
 
     monkeypatch.setattr(Expiration, "_page", page)
 
 
-def test_rules_that_go_while_a_page_is_worked_on_end_nothing(site, s3, bucket, monkeypatch) -> None:
+def test_rules_deleted_during_a_page_expire_nothing(site, s3, bucket, monkeypatch) -> None:
     s3.put_object(Bucket=bucket, Key="a", Body=b"x")
     put(s3, bucket, rule())
     account = noted(site, bucket)
@@ -248,7 +248,7 @@ def test_rules_that_go_while_a_page_is_worked_on_end_nothing(site, s3, bucket, m
     assert keys(s3, bucket) == ["a"]
 
 
-def test_rules_that_cannot_be_read_do_not_stop_those_of_other_buckets(site, s3, bucket) -> None:
+def test_corrupt_rules_do_not_block_other_buckets(site, s3, bucket) -> None:
     s3.create_bucket(Bucket="aaa-first")
     put(s3, "aaa-first", rule())
     put(s3, bucket, rule())
@@ -262,7 +262,7 @@ def test_rules_that_cannot_be_read_do_not_stop_those_of_other_buckets(site, s3, 
         s3.delete_bucket(Bucket="aaa-first")
 
 
-def test_a_note_waits_for_rules_that_are_on_their_way(site, s3, bucket) -> None:
+def test_lifecycle_note_survives_while_rules_are_being_written(site, s3, bucket) -> None:
     put(s3, bucket, rule())
     account = noted(site, bucket)
     site.run(site.store.update_container(account, bucket, {ATTRIBUTE: None}))
@@ -270,9 +270,7 @@ def test_a_note_waits_for_rules_that_are_on_their_way(site, s3, bucket) -> None:
     assert noted(site, bucket) == account
 
 
-def test_new_rules_in_the_middle_of_a_pass_have_one_of_their_own(
-    site, s3, bucket, monkeypatch
-) -> None:
+def test_rules_changed_during_a_pass_get_another_pass(site, s3, bucket, monkeypatch) -> None:
     s3.put_object(Bucket=bucket, Key="a", Body=b"x")
     put(s3, bucket, rule(Filter={"Prefix": "b"}))
     with monkeypatch.context() as patch:
@@ -281,9 +279,7 @@ def test_new_rules_in_the_middle_of_a_pass_have_one_of_their_own(
     assert later(site, 3).objects == 1
 
 
-def test_uploads_stay_when_their_rule_goes_while_they_are_looked_at(
-    site, s3, bucket, monkeypatch
-) -> None:
+def test_uploads_survive_if_their_rule_is_removed_mid_pass(site, s3, bucket, monkeypatch) -> None:
     s3.create_multipart_upload(Bucket=bucket, Key="a")
     abort = {"AbortIncompleteMultipartUpload": {"DaysAfterInitiation": 1}}
     put(s3, bucket, rule(**abort))
@@ -292,7 +288,7 @@ def test_uploads_stay_when_their_rule_goes_while_they_are_looked_at(
     assert s3.list_multipart_uploads(Bucket=bucket)["Uploads"]
 
 
-def test_a_pass_that_broke_off_yesterday_leaves_nothing_out_today(
+def test_interrupted_pass_does_not_skip_objects_on_later_days(
     site, s3, bucket, monkeypatch
 ) -> None:
     monkeypatch.setattr("proxy.s3.expiration.PAGE", 1)
@@ -302,12 +298,12 @@ def test_a_pass_that_broke_off_yesterday_leaves_nothing_out_today(
     with monkeypatch.context() as patch:
         read, pages = Expiration._page, []
 
-        async def page(self, account, name, *given):
+        async def page(self, account, name, *arguments):
             if name == bucket:
-                pages.append(given)
+                pages.append(arguments)
             if len(pages) > 2:
                 raise Unavailable("Down")
-            return await read(self, account, name, *given)
+            return await read(self, account, name, *arguments)
 
         patch.setattr(Expiration, "_page", page)
         later(site, 1)
@@ -316,24 +312,22 @@ def test_a_pass_that_broke_off_yesterday_leaves_nothing_out_today(
     assert keys(s3, bucket) == []
 
 
-def test_a_date_that_no_document_can_show_is_refused() -> None:
+def test_date_beyond_year_9999_is_rejected() -> None:
     with pytest.raises(S3Error, match="XML"):
         _date_us("9999-12-31T12:00:00-12:00")
 
 
-def test_an_object_that_cannot_be_deleted_keeps_no_other_and_is_tried_again(
-    site, s3, bucket, monkeypatch
-) -> None:
+def test_failed_delete_is_retried_and_does_not_block_others(site, s3, bucket, monkeypatch) -> None:
     monkeypatch.setattr("proxy.s3.expiration.PAGE", 1)
     for key in "abc":
         s3.put_object(Bucket=bucket, Key=key, Body=b"x")
     put(s3, bucket, rule())
     delete = site.store.delete_object
 
-    async def failing(where, **given):
+    async def failing(where, **options):
         if where.name == "a":
             raise Corrupt("BadRecord")
-        return await delete(where, **given)
+        return await delete(where, **options)
 
     with monkeypatch.context() as patch:
         patch.setattr(site.store, "delete_object", failing)
@@ -351,7 +345,7 @@ def test_an_object_that_cannot_be_deleted_keeps_no_other_and_is_tried_again(
         "<Prefix/><ObjectSizeGreaterThan>5</ObjectSizeGreaterThan>",
     ],
 )
-def test_a_condition_out_of_its_place_is_not_taken_for_all_objects(condition) -> None:
+def test_misplaced_filter_is_rejected_instead_of_matching_all(condition) -> None:
     text = (
         f"<LifecycleConfiguration><Rule>{condition}<Status>Enabled</Status>"
         "<Expiration><Days>1</Days></Expiration></Rule></LifecycleConfiguration>"
@@ -360,7 +354,7 @@ def test_a_condition_out_of_its_place_is_not_taken_for_all_objects(condition) ->
         of_document(parse(text.encode(), "LifecycleConfiguration"), ["new"])
 
 
-def test_what_failed_before_a_pass_broke_off_is_tried_again_the_same_day(
+def test_failures_before_an_interruption_are_retried_the_same_day(
     site, s3, bucket, monkeypatch
 ) -> None:
     monkeypatch.setattr("proxy.s3.expiration.PAGE", 1)
@@ -369,10 +363,10 @@ def test_what_failed_before_a_pass_broke_off_is_tried_again_the_same_day(
     put(s3, bucket, rule())
     delete, read = site.store.delete_object, Expiration._page
 
-    async def failing(where, **given):
+    async def failing(where, **options):
         if where.name == "a":
             raise Corrupt("BadRecord")
-        return await delete(where, **given)
+        return await delete(where, **options)
 
     async def page(self, account, name, space, marker, rules):
         if name == bucket and marker == "b":
@@ -388,16 +382,16 @@ def test_what_failed_before_a_pass_broke_off_is_tried_again_the_same_day(
     assert keys(s3, bucket) == []
 
 
-def test_new_rules_do_not_wait_for_tomorrow_when_a_pass_ends_just_before_them(
+def test_new_rules_apply_today_if_a_pass_ends_just_before_them(
     site, s3, bucket, monkeypatch
 ) -> None:
     s3.put_object(Bucket=bucket, Key="a", Body=b"x")
     put(s3, bucket, rule(Filter={"Prefix": "b"}))
     update, now_us = site.store.update_container, site.env.wall_us() + 3 * DAY_US
 
-    async def late(*given):
+    async def late(*arguments):
         await Expiration(site.env, site.store).one_pass(now_us)
-        await update(*given)
+        await update(*arguments)
 
     with monkeypatch.context() as patch:
         patch.setattr(site.store, "update_container", late)
@@ -405,7 +399,7 @@ def test_new_rules_do_not_wait_for_tomorrow_when_a_pass_ends_just_before_them(
     assert later(site, 3).objects == 1
 
 
-def test_two_workers_at_once_end_each_object_once(site, s3, bucket) -> None:
+def test_concurrent_workers_expire_each_object_once(site, s3, bucket) -> None:
     for number in range(20):
         s3.put_object(Bucket=bucket, Key=f"{number}", Body=b"x")
     put(s3, bucket, rule())
@@ -413,28 +407,28 @@ def test_two_workers_at_once_end_each_object_once(site, s3, bucket) -> None:
     async def both() -> list[Counts]:
         now_us = site.env.wall_us() + 3 * DAY_US
         workers = [Expiration(site.env, site.store) for _ in range(2)]
-        return await asyncio.gather(*(one.one_pass(now_us) for one in workers))
+        return await asyncio.gather(*(worker.one_pass(now_us) for worker in workers))
 
-    assert sum(one.objects for one in site.run(both())) == 20
+    assert sum(counts.objects for counts in site.run(both())) == 20
     assert keys(s3, bucket) == []
 
 
-def test_a_clock_that_was_ahead_does_not_keep_a_bucket_from_its_passes(site, s3, bucket) -> None:
+def test_pass_with_a_future_clock_does_not_block_later_passes(site, s3, bucket) -> None:
     put(s3, bucket, rule())
     later(site, 400)
     s3.put_object(Bucket=bucket, Key="a", Body=b"x")
     assert later(site, 3).objects == 1
 
 
-def test_a_worker_goes_on_after_any_failure(site) -> None:
-    asked = []
+def test_worker_continues_after_any_exception(site) -> None:
+    calls = []
 
     async def run() -> None:
         again = asyncio.Event()
 
         async def now_us() -> int:
-            asked.append(True)
-            if len(asked) > 1:
+            calls.append(True)
+            if len(calls) > 1:
                 again.set()
             raise ValueError
 
@@ -446,81 +440,84 @@ def test_a_worker_goes_on_after_any_failure(site) -> None:
             task.cancel()
 
     site.run(run())
-    assert len(asked) > 1
+    assert len(calls) > 1
 
 
-# -- versions ------------------------------------------------------------------------------------
+# -- Versioned buckets ----------------------------------------------------------------------------
 
 
 def versioned(s3, bucket: str, *rules: dict[str, Any], count: int = 3) -> list[str]:
-    """A bucket with so many versions of a key, oldest first."""
+    """Enable versioning, set the rules and write versions. Return IDs, oldest first."""
     s3.put_bucket_versioning(Bucket=bucket, VersioningConfiguration={"Status": "Enabled"})
     put(s3, bucket, *rules)
     return [s3.put_object(Bucket=bucket, Key="k", Body=b"x")["VersionId"] for _ in range(count)]
 
 
 def versions(s3, bucket: str) -> list[str]:
-    found = s3.list_object_versions(Bucket=bucket)
-    return [one["VersionId"] for one in found.get("Versions", []) + found.get("DeleteMarkers", [])]
+    listing = s3.list_object_versions(Bucket=bucket)
+    return [
+        version["VersionId"]
+        for version in listing.get("Versions", []) + listing.get("DeleteMarkers", [])
+    ]
 
 
 def old(days: int, newer: int = 0) -> dict[str, Any]:
-    kept = {"NewerNoncurrentVersions": newer} if newer else {}
-    found = rule(NoncurrentVersionExpiration={"NoncurrentDays": days, **kept})
-    del found["Expiration"]
-    return found
+    retention = {"NewerNoncurrentVersions": newer} if newer else {}
+    noncurrent_rule = rule(NoncurrentVersionExpiration={"NoncurrentDays": days, **retention})
+    del noncurrent_rule["Expiration"]
+    return noncurrent_rule
 
 
-def test_old_versions_end_so_many_days_after_they_were_replaced(s3, site, bucket) -> None:
-    made = versioned(s3, bucket, old(3))
+def test_noncurrent_versions_expire_after_noncurrent_days(s3, site, bucket) -> None:
+    version_ids = versioned(s3, bucket, old(3))
     assert later(site, 2).versions == 0
     assert later(site, 5).versions == 2
-    assert versions(s3, bucket) == made[-1:]
+    assert versions(s3, bucket) == version_ids[-1:]
 
 
-def test_some_old_versions_can_be_kept_for_good(s3, site, bucket) -> None:
-    made = versioned(s3, bucket, old(3, newer=1), count=4)
+def test_newer_noncurrent_versions_are_retained(s3, site, bucket) -> None:
+    version_ids = versioned(s3, bucket, old(3, newer=1), count=4)
     assert later(site, 9).versions == 2
-    assert versions(s3, bucket) == made[:1:-1]
+    assert versions(s3, bucket) == version_ids[:1:-1]
 
 
-def test_a_marker_goes_when_nothing_is_left_under_it(s3, site, bucket) -> None:
+def test_expired_delete_marker_is_removed(s3, site, bucket) -> None:
     versioned(s3, bucket, old(1), rule("two", Expiration={"ExpiredObjectDeleteMarker": True}))
     s3.delete_object(Bucket=bucket, Key="k")
     assert later(site, 9).versions == 4
     s3.delete_bucket(Bucket=bucket)
 
 
-def test_what_is_locked_stays_and_does_not_come_back(s3, site) -> None:
-    """Its marker stays above it for as long, by whichever of two clocks that is longer."""
+def test_locked_version_survives_and_stays_hidden(s3, site) -> None:
+    """Its delete marker stays while the lock holds by either the pass's clock or the real one."""
     s3.create_bucket(Bucket="rules-and-locks", ObjectLockEnabledForBucket=True)
-    made = versioned(
+    version_ids = versioned(
         s3, "rules-and-locks", old(1), rule("two", Expiration={"ExpiredObjectDeleteMarker": True})
     )
     until = dt.datetime.now(dt.UTC) + dt.timedelta(days=30)
     s3.put_object_retention(
         Bucket="rules-and-locks",
         Key="k",
-        VersionId=made[0],
+        VersionId=version_ids[0],
         Retention={"Mode": "GOVERNANCE", "RetainUntilDate": until},
     )
     marker = s3.delete_object(Bucket="rules-and-locks", Key="k")["VersionId"]
     assert later(site, 9).versions == 2
     for days in (10, 40):
         assert later(site, days).versions == 0
-        assert versions(s3, "rules-and-locks") == [made[0], marker]
+        assert versions(s3, "rules-and-locks") == [version_ids[0], marker]
         assert keys(s3, "rules-and-locks") == []
 
 
-def test_an_object_with_versions_expires_into_a_marker(s3, site, bucket) -> None:
+def test_expiring_a_versioned_object_creates_a_delete_marker(s3, site, bucket) -> None:
     versioned(s3, bucket, rule(), count=1)
     assert later(site, 3).objects == 1
     assert keys(s3, bucket) == []
     assert len(versions(s3, bucket)) == 2
 
 
-def test_answers_say_when_an_object_expires(s3, bucket) -> None:
+def test_responses_include_the_expiration_header(s3, bucket) -> None:
     put(s3, bucket, rule("by day"), rule("later", Expiration={"Days": 9}))
-    told = s3.put_object(Bucket=bucket, Key="k", Body=b"x")["Expiration"]
-    assert 'rule-id="by day"' in told
-    assert s3.head_object(Bucket=bucket, Key="k")["Expiration"] == told
+    expiration = s3.put_object(Bucket=bucket, Key="k", Body=b"x")["Expiration"]
+    assert 'rule-id="by day"' in expiration
+    assert s3.head_object(Bucket=bucket, Key="k")["Expiration"] == expiration

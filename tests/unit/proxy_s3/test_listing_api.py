@@ -1,4 +1,4 @@
-"""Listings against a plain model: every page of every combination."""
+"""Tests of S3 listings against a simple model, for all pages and parameters."""
 
 from __future__ import annotations
 
@@ -41,8 +41,8 @@ CASES = list(
 
 
 @pytest.mark.parametrize(("prefix", "delimiter", "limit"), CASES)
-def test_version_two_pages_are_complete(s3, full, prefix, delimiter, limit):
-    """Following the tokens gives each key and each common prefix once, in order."""
+def test_list_objects_v2_pagination_is_complete(s3, full, prefix, delimiter, limit):
+    """Following the tokens returns each key and common prefix once, in order."""
     keys, prefixes, token = [], [], {}
     while True:
         page = s3.list_objects_v2(
@@ -60,8 +60,8 @@ def test_version_two_pages_are_complete(s3, full, prefix, delimiter, limit):
 
 @pytest.mark.parametrize("limit", [1, 3, 1000])
 @pytest.mark.parametrize("delimiter", ["", "/"])
-def test_version_one_pages_are_complete(s3, full, limit, delimiter):
-    """NextMarker comes with a delimiter only; else the last key is the marker."""
+def test_list_objects_v1_pagination_is_complete(s3, full, limit, delimiter):
+    """NextMarker is present only with a delimiter. Otherwise the last key is the marker."""
     keys, prefixes, marker = [], [], ""
     while True:
         page = s3.list_objects(Bucket=full, Delimiter=delimiter, MaxKeys=limit, Marker=marker)
@@ -74,8 +74,8 @@ def test_version_one_pages_are_complete(s3, full, limit, delimiter):
     assert (keys, prefixes) == model("", delimiter)
 
 
-def test_versions_list_every_object_as_null(s3, full):
-    """Clients that empty buckets list versions."""
+def test_unversioned_objects_are_listed_with_version_null(s3, full):
+    """Clients list versions when they empty a bucket."""
     keys, markers = [], {}
     while True:
         page = s3.list_object_versions(Bucket=full, MaxKeys=4, **markers)
@@ -89,8 +89,8 @@ def test_versions_list_every_object_as_null(s3, full):
     assert keys == [(key, "null", True) for key in model()[0]]
 
 
-def test_rows_show_what_head_shows(s3, full):
-    """Entity tag, size and time; the owner in version one and on request."""
+def test_listing_entries_match_head_object(s3, full):
+    """ETag, size and time match. The owner appears in v1, and in v2 on request."""
     page = s3.list_objects_v2(Bucket=full, FetchOwner=True)
     for row in page["Contents"]:
         head = s3.head_object(Bucket=full, Key=row["Key"])
@@ -106,7 +106,7 @@ def test_rows_show_what_head_shows(s3, full):
 
 
 def test_names_are_url_encoded_on_request(site, full):
-    """encoding-type=url covers every name in the document."""
+    """The encoding-type=url parameter applies to every name in the document."""
     query = [("list-type", "2"), ("delimiter", "/"), ("encoding-type", "url")]
     page = site.call("GET", f"/{full}", query).xml("ListBucketResult")
     prefixes = [row.value("Prefix") for row in page.all("CommonPrefixes")]
@@ -118,20 +118,20 @@ def test_names_are_url_encoded_on_request(site, full):
     assert (page.value("StartAfter"), page.value("Prefix")) == ("a%20b", "%C3%BC")
 
 
-def test_zero_keys_may_be_asked_for(s3, full):
-    """An empty page that is not truncated, of a bucket that exists."""
+def test_max_keys_zero_returns_an_empty_page(s3, full):
+    """The page is not truncated, and the bucket must still exist."""
     page = s3.list_objects_v2(Bucket=full, MaxKeys=0)
     assert (page["KeyCount"], page["IsTruncated"]) == (0, False)
     assert refusal(s3.list_objects_v2, Bucket="missing-bucket", MaxKeys=0)[1] == 404
 
 
-def test_more_than_a_thousand_keys_are_never_given(s3, full):
-    """MaxKeys shows what was used."""
+def test_max_keys_is_capped_at_1000(s3, full):
+    """The response's MaxKeys reports the effective limit."""
     assert s3.list_objects_v2(Bucket=full, MaxKeys=5000)["MaxKeys"] == 1000
 
 
 def test_start_after_is_exclusive(s3, full):
-    """And need not exist."""
+    """The StartAfter key does not have to exist."""
     page = s3.list_objects_v2(Bucket=full, StartAfter="b")
     assert page["Contents"][0]["Key"] == "foo+1/bar"
     page = s3.list_objects_v2(Bucket=full, StartAfter="bb")
@@ -152,6 +152,5 @@ def test_start_after_is_exclusive(s3, full):
     ],
 )
 def test_malformed_parameters_are_invalid_arguments(site, full, query):
-    """400, by name."""
-    answer = site.call("GET", f"/{full}", query)
-    assert (answer.status, answer.code) == (400, "InvalidArgument")
+    response = site.call("GET", f"/{full}", query)
+    assert (response.status, response.code) == (400, "InvalidArgument")

@@ -1,4 +1,4 @@
-"""Multipart uploads: the whole life, its order of steps, and what may go wrong on the way."""
+"""Tests of multipart uploads: lifecycle, step ordering and failures."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ BIG = b"a" * (5 * MIB)
 
 
 class Upload:
-    """An upload under way, by boto3."""
+    """Multipart upload in progress, driven through boto3."""
 
     def __init__(self, s3, bucket, key="k", **options):
         self.s3, self.where = s3, {"Bucket": bucket, "Key": key}
@@ -23,11 +23,11 @@ class Upload:
         self.parts = {}
 
     def put(self, number, body, **options):
-        answer = self.s3.upload_part(
+        response = self.s3.upload_part(
             **self.where, UploadId=self.id, PartNumber=number, Body=body, **options
         )
-        self.parts[number] = answer["ETag"]
-        return answer
+        self.parts[number] = response["ETag"]
+        return response
 
     @property
     def list(self):
@@ -56,7 +56,10 @@ def records(site, bucket, space):
 
 
 def test_parts_become_one_object(site, s3, bucket):
-    """Bytes in order of number, metadata of the creation, the documented entity tag, no leftovers."""
+    """Parts are joined by number.
+
+    The object has the initial metadata and the documented ETag, and no records remain.
+    """
     upload = Upload(s3, bucket, Metadata={"a": "b"}, ContentType="text/x", Tagging="t=1")
     upload.put(7, b"tail")
     upload.put(2, BIG)
@@ -73,7 +76,7 @@ def test_parts_become_one_object(site, s3, bucket):
 
 
 def test_a_part_of_the_object_can_be_read_by_number(s3, bucket):
-    """206 with the part's range and the number of parts; 416 beyond."""
+    """The response is 206 with the range and part count, or 416 beyond the last part."""
     upload = Upload(s3, bucket)
     upload.put(1, BIG)
     upload.put(2, b"tail")
@@ -92,7 +95,7 @@ def test_a_part_of_the_object_can_be_read_by_number(s3, bucket):
 
 
 def test_a_part_sent_again_replaces_the_first(site, s3, bucket):
-    """Only the newest counts; the older one's record goes with the upload."""
+    """Only the newest part counts. The older record is deleted when the upload ends."""
     upload = Upload(s3, bucket)
     first = upload.put(1, b"old")["ETag"]
     upload.put(1, b"new")
@@ -105,7 +108,6 @@ def test_a_part_sent_again_replaces_the_first(site, s3, bucket):
 
 
 def test_unused_parts_are_left_out_and_removed(site, s3, bucket):
-    """Parts not in the list are not in the object."""
     upload = Upload(s3, bucket)
     for number in (1, 2, 3):
         upload.put(number, str(number).encode())
@@ -114,8 +116,8 @@ def test_unused_parts_are_left_out_and_removed(site, s3, bucket):
     assert records(site, bucket, PARTS) == []
 
 
-def test_completing_again_gives_the_same_answer(s3, bucket):
-    """A client that lost the first answer asks again; not after the object was replaced."""
+def test_repeated_completion_is_idempotent(s3, bucket):
+    """A client may retry after losing the response, but not once the object was replaced."""
     upload = Upload(s3, bucket)
     upload.put(1, b"x")
     first = upload.complete()
@@ -135,22 +137,21 @@ def test_completing_again_gives_the_same_answer(s3, bucket):
         ([], "MalformedXML"),
     ],
 )
-def test_a_wrong_part_list_is_refused(s3, bucket, parts, code):
-    """And the upload stays open: the right list works afterwards."""
+def test_invalid_part_list_is_rejected(s3, bucket, parts, code):
+    """The upload stays open, so a valid list works afterwards."""
     upload = Upload(s3, bucket)
     upload.put(1, b"1")
     upload.put(2, b"2")
-    given = [
+    part_list = [
         {"PartNumber": n, "ETag": upload.parts.get(n, '"x"') if etag == "right" else etag}
         for n, etag in parts
     ]
-    assert refusal(upload.complete, parts=given) == (code, 400)
+    assert refusal(upload.complete, parts=part_list) == (code, 400)
     upload.complete(parts=upload.list[1:])
     assert upload.read() == b"2"
 
 
 def test_only_the_last_part_may_be_small(s3, bucket):
-    """EntityTooSmall names the part."""
     upload = Upload(s3, bucket)
     upload.put(1, b"small")
     upload.put(2, b"tail")
@@ -158,7 +159,7 @@ def test_only_the_last_part_may_be_small(s3, bucket):
 
 
 def test_an_aborted_upload_is_gone(site, s3, bucket):
-    """With its parts; every verb answers NoSuchUpload then."""
+    """Its parts are deleted, and every operation returns NoSuchUpload."""
     upload = Upload(s3, bucket)
     upload.put(1, b"x")
     upload.abort()
@@ -171,7 +172,7 @@ def test_an_aborted_upload_is_gone(site, s3, bucket):
 
 @pytest.mark.parametrize("upload_id", ["x", "0" * 32, "../" * 5, "a\x01b", "A" * 32])
 def test_an_unknown_upload_id_is_no_such_upload(s3, bucket, upload_id):
-    """Whatever its form; it never becomes part of a name unless it is one of ours."""
+    """An ID that this service could not have issued is never used in a record name."""
     where = {"Bucket": bucket, "Key": "k", "UploadId": upload_id}
     assert refusal(s3.list_parts, **where) == ("NoSuchUpload", 404)
     assert refusal(s3.upload_part, **where, PartNumber=1, Body=b"")[0] == "NoSuchUpload"
@@ -182,13 +183,11 @@ def test_an_unknown_upload_id_is_no_such_upload(s3, bucket, upload_id):
 
 @pytest.mark.parametrize("number", ["0", "10001", "-1", "x", "", "1.5", "٣"])
 def test_part_numbers_run_from_1_to_10000(site, bucket, number):
-    """InvalidArgument."""
     query = [("partNumber", number), ("uploadId", "0" * 32)]
     assert site.call("PUT", f"/{bucket}/k", query).code == "InvalidArgument"
 
 
 def test_parts_are_listed_in_pages(s3, bucket):
-    """max-parts and part-number-marker."""
     upload = Upload(s3, bucket)
     for number in (1, 3, 5, 9):
         upload.put(number, b"x" * number)
@@ -203,7 +202,7 @@ def test_parts_are_listed_in_pages(s3, bucket):
 
 
 def test_uploads_are_listed_by_key_then_id(s3, bucket):
-    """Prefix, delimiter (any, also one that occurs in ids), markers."""
+    """Prefixes, markers and delimiters are covered. Some delimiters also occur in upload IDs."""
     ids = {}
     for key in ("a", "a", "b/1", "b/2", "c", "c/d/e"):
         ids.setdefault(key, []).append(Upload(s3, bucket, key).id)
@@ -213,7 +212,7 @@ def test_uploads_are_listed_by_key_then_id(s3, bucket):
         uploads = [(row["Key"], row["UploadId"]) for row in page.get("Uploads", [])]
         return uploads, [row["Prefix"] for row in page.get("CommonPrefixes", [])], page
 
-    everything = [(key, one) for key in sorted(ids) for one in sorted(ids[key])]
+    everything = [(key, upload_id) for key in sorted(ids) for upload_id in sorted(ids[key])]
     assert listed()[0] == everything
     assert listed(Prefix="b/")[0] == everything[2:4]
     assert listed(Delimiter="/")[:2] == ([*everything[:2], everything[4]], ["b/", "c/"])
@@ -224,31 +223,31 @@ def test_uploads_are_listed_by_key_then_id(s3, bucket):
         assert {key for key, _ in uploads} == keys
         assert all("\0" not in prefix for prefix in prefixes)
     for delimiter in ({}, {"Delimiter": "/"}):
-        seen, markers = [], {}
+        collected, markers = [], {}
         while True:
             uploads, prefixes, page = listed(MaxUploads=1, **markers, **delimiter)
-            seen += uploads + prefixes
+            collected += uploads + prefixes
             if not page["IsTruncated"]:
                 break
             markers = {"KeyMarker": page["NextKeyMarker"]}
             if page.get("NextUploadIdMarker"):
                 markers["UploadIdMarker"] = page["NextUploadIdMarker"]
         want = everything if not delimiter else [*everything[:2], "b/", everything[4], "c/"]
-        assert seen == want
+        assert collected == want
     assert listed(KeyMarker="a")[0] == everything[2:]
     assert listed(KeyMarker="a", UploadIdMarker=everything[0][1])[0] == everything[1:]
 
 
 def test_completion_is_conditional(s3, bucket):
-    """If-None-Match and If-Match on the object it would replace; a failed one leaves it open."""
+    """Conditions apply to the object being replaced. A failed condition leaves the upload open."""
     s3.put_object(Bucket=bucket, Key="k", Body=b"there")
     etag = s3.head_object(Bucket=bucket, Key="k")["ETag"]
     upload = Upload(s3, bucket)
     upload.put(1, b"1")
     upload.put(2, b"2")
-    one = upload.list[:1]
-    assert refusal(upload.complete, parts=one, IfNoneMatch="*")[1] == 412
-    assert refusal(upload.complete, parts=one, IfMatch='"x"')[1] == 412
+    first_part = upload.list[:1]
+    assert refusal(upload.complete, parts=first_part, IfNoneMatch="*")[1] == 412
+    assert refusal(upload.complete, parts=first_part, IfMatch='"x"')[1] == 412
     upload.complete(parts=upload.list[1:], IfMatch=etag)
     assert upload.read() == b"2"
     fresh = Upload(s3, bucket, "fresh")
@@ -259,7 +258,7 @@ def test_completion_is_conditional(s3, bucket):
 
 
 def test_the_announced_object_size_is_checked(s3, bucket):
-    """x-amz-mp-object-size."""
+    """The size is given in the x-amz-mp-object-size header."""
     upload = Upload(s3, bucket)
     upload.put(1, b"four")
     assert refusal(upload.complete, MpuObjectSize=5) == ("InvalidRequest", 400)
@@ -267,27 +266,27 @@ def test_the_announced_object_size_is_checked(s3, bucket):
 
 
 def test_bad_parts_are_not_stored(site, s3, bucket):
-    """Digests of parts are checked like those of objects."""
+    """Part digests are verified in the same way as object digests."""
     upload = Upload(s3, bucket)
     query = [("partNumber", "1"), ("uploadId", upload.id)]
-    answer = site.call(
+    response = site.call(
         "PUT", f"/{bucket}/k", query, {"Content-MD5": "1B2M2Y8AsgTpgAmY7PhCfg=="}, b"x"
     )
-    assert answer.code == "BadDigest"
+    assert response.code == "BadDigest"
     assert "Parts" not in s3.list_parts(**upload.where, UploadId=upload.id)
 
 
 def test_parts_can_be_copied_from_objects(s3, bucket):
-    """Whole objects and ranges; the part's entity tag is what completion expects."""
+    """Whole objects and ranges can be copied, and completion accepts the returned ETags."""
     s3.put_object(Bucket=bucket, Key="src", Body=BIG + b"0123456789")
     source = {"Bucket": bucket, "Key": "src"}
     upload = Upload(s3, bucket)
 
     def copy(number, **options):
-        answer = s3.upload_part_copy(
+        response = s3.upload_part_copy(
             **upload.where, UploadId=upload.id, PartNumber=number, CopySource=source, **options
         )
-        upload.parts[number] = answer["CopyPartResult"]["ETag"]
+        upload.parts[number] = response["CopyPartResult"]["ETag"]
 
     copy(1)
     copy(2, CopySourceRange=f"bytes={5 * MIB}-{5 * MIB + 3}")
@@ -300,11 +299,11 @@ def test_parts_can_be_copied_from_objects(s3, bucket):
     assert refusal(copy, number=1, CopySourceIfNoneMatch="*") == ("PreconditionFailed", 412)
 
 
-# -- the order of steps, driven through a store that fails where told ---------------------------
+# -- Step ordering, tested with a store that fails on demand --------------------------------------
 
 
 class Failing:
-    """The model store, raising at one call of a verb."""
+    """Store wrapper that fails the next call of the method named in `at`."""
 
     def __init__(self, store):
         self.store = store
@@ -335,7 +334,7 @@ def fragile(site):
 
 @pytest.mark.parametrize("verb", ["update_object", "compose_object", "delete_object"])
 def test_an_interrupted_completion_is_finished_by_the_next(fragile, site, s3, bucket, verb):
-    """503 at any step; asking again gives the object, and nothing is left over."""
+    """After a 503 at any step, a retry creates the object and leaves no records behind."""
     upload = Upload(s3, bucket)
     upload.put(1, b"x")
     again = fragile.client()
@@ -351,8 +350,8 @@ def test_an_interrupted_completion_is_finished_by_the_next(fragile, site, s3, bu
     assert records(site, bucket, UPLOADS) == records(site, bucket, PARTS) == []
 
 
-def test_an_aborted_completion_makes_no_object(fragile, site, s3, bucket):
-    """It was interrupted before it made one: its parts go, and asking for it again changes nothing."""
+def test_abort_after_interrupted_completion_creates_no_object(fragile, site, s3, bucket):
+    """The abort deletes the parts, and a retried completion returns NoSuchUpload."""
     upload = Upload(s3, bucket)
     upload.put(1, b"x")
     upload.put(2, b"unused")
@@ -370,8 +369,8 @@ def test_an_aborted_completion_makes_no_object(fragile, site, s3, bucket):
     assert refusal(client.get_object, **upload.where)[0] == "NoSuchKey"
 
 
-def test_an_upload_of_too_many_pieces_is_refused_and_goes_on(site, s3, bucket, monkeypatch):
-    """Before anything is changed: it can still be completed with fewer."""
+def test_completion_with_too_many_pieces_is_rejected(site, s3, bucket, monkeypatch):
+    """The rejection changes nothing, so the upload can still complete with fewer parts."""
     from core import limits
 
     monkeypatch.setattr(limits, "MANIFEST_ENTRIES_MAX", 1)
@@ -383,8 +382,8 @@ def test_an_upload_of_too_many_pieces_is_refused_and_goes_on(site, s3, bucket, m
     assert upload.read() == BIG
 
 
-def test_a_part_that_lands_after_the_end_is_taken_away(site, s3, bucket):
-    """Its upload was aborted while its body was still coming: NoSuchUpload, nothing left."""
+def test_part_arriving_after_abort_is_deleted(site, s3, bucket):
+    """The upload is aborted while the part's body is still being sent."""
     upload = Upload(s3, bucket)
     query = [("partNumber", "1"), ("uploadId", upload.id)]
     wire = site.signer.sign("PUT", f"/{bucket}/k", query, body=b"half-half")
@@ -395,7 +394,8 @@ def test_a_part_that_lands_after_the_end_is_taken_away(site, s3, bucket):
     for name, value in wire.headers.items():
         connection.putheader(name, value)
     connection.endheaders(wire.body[:4])
-    site.call("GET", f"/{bucket}/k", query[1:])  # a round trip: the part is under way by now
+    # After this round trip, the server has started on the part.
+    site.call("GET", f"/{bucket}/k", query[1:])
     upload.abort()
     connection.send(wire.body[4:])
     response = connection.getresponse()

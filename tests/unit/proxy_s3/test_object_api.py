@@ -1,4 +1,4 @@
-"""Objects as boto3 sees them: put, get, head, delete, ranges, conditions, metadata, tags."""
+"""Tests of S3 object operations through boto3, including ranges, conditions and tags."""
 
 from __future__ import annotations
 
@@ -16,12 +16,11 @@ from tests.unit.proxy_s3.site import CREDENTIALS
 def refusal(call, **options) -> tuple[str, int]:
     with pytest.raises(ClientError) as caught:
         call(**options)
-    answer = caught.value.response
-    return answer["Error"]["Code"], answer["ResponseMetadata"]["HTTPStatusCode"]
+    response = caught.value.response
+    return response["Error"]["Code"], response["ResponseMetadata"]["HTTPStatusCode"]
 
 
-def test_an_object_comes_back_as_it_went_in(s3, bucket):
-    """Bytes, type, metadata, standard headers, entity tag, length."""
+def test_object_round_trips_with_its_headers_and_metadata(s3, bucket):
     put = s3.put_object(
         Bucket=bucket,
         Key="k",
@@ -59,7 +58,7 @@ def test_an_object_comes_back_as_it_went_in(s3, bucket):
     ],
 )  # fmt: skip
 def test_keys_are_opaque(s3, bucket, key):
-    """Nothing in a key is a path, an escape or markup."""
+    """No part of a key is interpreted as a path, an escape or markup."""
     body = key.encode()
     s3.put_object(Bucket=bucket, Key=key, Body=body)
     assert s3.get_object(Bucket=bucket, Key=key)["Body"].read() == body
@@ -71,15 +70,14 @@ def test_keys_are_opaque(s3, bucket, key):
 
 
 def test_a_large_body_streams_both_ways(s3, bucket):
-    """Several megabytes, many pieces."""
+    """The body has several megabytes and spans many chunks."""
     body = bytes(range(256)) * 4096 * 12
     put = s3.put_object(Bucket=bucket, Key="k", Body=body)
     assert put["ETag"] == f'"{hashlib.md5(body).hexdigest()}"'
     assert s3.get_object(Bucket=bucket, Key="k")["Body"].read() == body
 
 
-def test_an_empty_object_exists(s3, bucket):
-    """Zero bytes are an object."""
+def test_empty_object_can_be_stored_and_read(s3, bucket):
     s3.put_object(Bucket=bucket, Key="k", Body=b"")
     assert s3.get_object(Bucket=bucket, Key="k")["Body"].read() == b""
     assert refusal(s3.get_object, Bucket=bucket, Key="k", Range="bytes=0-0") == (
@@ -88,8 +86,8 @@ def test_an_empty_object_exists(s3, bucket):
     )
 
 
-def test_what_is_not_there_is_named(s3, bucket):
-    """NoSuchKey, NoSuchBucket; HEAD has only a status; deleting nothing succeeds."""
+def test_missing_keys_and_buckets_give_specific_errors(s3, bucket):
+    """HEAD returns only a status, and deleting a missing key succeeds."""
     assert refusal(s3.get_object, Bucket=bucket, Key="k") == ("NoSuchKey", 404)
     assert refusal(s3.get_object, Bucket="missing-bucket", Key="k") == ("NoSuchBucket", 404)
     assert refusal(s3.put_object, Bucket="missing-bucket", Key="k") == ("NoSuchBucket", 404)
@@ -114,7 +112,10 @@ def test_what_is_not_there_is_named(s3, bucket):
     ],
 )
 def test_one_range_is_served_and_anything_else_ignored(s3, bucket, header, want, content_range):
-    """206 with Content-Range, or 200 with everything."""
+    """A single valid range gives 206 with Content-Range.
+
+    Anything else gives 200 and the full body.
+    """
     s3.put_object(Bucket=bucket, Key="k", Body=b"0123456789")
     got = s3.get_object(Bucket=bucket, Key="k", Range=header)
     assert got["Body"].read() == want
@@ -124,7 +125,7 @@ def test_one_range_is_served_and_anything_else_ignored(s3, bucket, header, want,
 
 @pytest.mark.parametrize("header", ["bytes=10-", "bytes=10-20", "bytes=-0"])
 def test_a_range_outside_the_object_is_416(s3, bucket, header):
-    """With the object's size in the document."""
+    """The error document includes the object's size."""
     s3.put_object(Bucket=bucket, Key="k", Body=b"0123456789")
     with pytest.raises(ClientError) as caught:
         s3.get_object(Bucket=bucket, Key="k", Range=header)
@@ -132,18 +133,18 @@ def test_a_range_outside_the_object_is_416(s3, bucket, header):
 
 
 def test_if_range_serves_the_range_only_of_that_version(site, bucket):
-    """Otherwise two versions could be glued together."""
+    """Otherwise a client could combine ranges from two versions."""
     site.call("PUT", f"/{bucket}/k", body=b"0123456789")
     etag = '"781e5e245d69b566979b86e28d23f2c7"'
     for condition, status in ((etag, 206), ('"other"', 200)):
-        answer = site.call(
+        response = site.call(
             "GET", f"/{bucket}/k", headers={"Range": "bytes=0-1", "If-Range": condition}
         )
-        assert answer.status == status
+        assert response.status == status
 
 
 def test_conditional_reads_follow_rfc_9110(s3, bucket):
-    """Entity tags win over dates; 304 for the unchanged, 412 for the unwanted."""
+    """ETag conditions take precedence over date conditions."""
     put = s3.put_object(Bucket=bucket, Key="k", Body=b"x")
     etag, bare = put["ETag"], put["ETag"].strip('"')
     when = s3.head_object(Bucket=bucket, Key="k")["LastModified"]
@@ -173,8 +174,11 @@ def test_conditional_reads_follow_rfc_9110(s3, bucket):
             assert refusal(call, Bucket=bucket, Key="k", **failing)[1] == status
 
 
-def test_conditional_writes_decide_on_what_is_there(s3, bucket):
-    """If-None-Match:* creates once; If-Match replaces only that version (404 when there is none)."""
+def test_conditional_writes_check_the_current_object(s3, bucket):
+    """If-None-Match: * creates only once.
+
+    If-Match replaces only that version, or gives 404 without an object.
+    """
     put = s3.put_object
     assert refusal(put, Bucket=bucket, Key="k", Body=b"", IfMatch="*") == ("NoSuchKey", 404)
     assert refusal(put, Bucket=bucket, Key="k", Body=b"", IfMatch='"x"') == ("NoSuchKey", 404)
@@ -190,8 +194,8 @@ def test_conditional_writes_decide_on_what_is_there(s3, bucket):
     assert s3.get_object(Bucket=bucket, Key="k")["Body"].read() == b"3"
 
 
-def test_conditional_deletes_decide_on_what_is_there(s3, bucket):
-    """If-Match, size and time must all fit; a missing object is 404 then."""
+def test_conditional_deletes_check_the_current_object(s3, bucket):
+    """ETag, size and time must all match. If-Match on a missing object gives 404."""
     etag = s3.put_object(Bucket=bucket, Key="k", Body=b"123")["ETag"]
     when = s3.head_object(Bucket=bucket, Key="k")["LastModified"]
     for wrong in (
@@ -212,7 +216,7 @@ def test_conditional_deletes_decide_on_what_is_there(s3, bucket):
 
 
 def test_content_md5_is_checked(site, s3, bucket):
-    """BadDigest for another body's, InvalidDigest for what is no MD5; nothing is stored."""
+    """A mismatch gives BadDigest and a malformed value InvalidDigest. Nothing is stored."""
     good = b64encode(hashlib.md5(b"body").digest()).decode()
     s3.put_object(Bucket=bucket, Key="good", Body=b"body", ContentMD5=good)
     path = f"/{bucket}/k"
@@ -222,30 +226,29 @@ def test_content_md5_is_checked(site, s3, bucket):
         ("bad", "InvalidDigest"),
         ("", "InvalidDigest"),
     ):
-        answer = site.call("PUT", path, headers={"Content-MD5": value}, body=b"body")
-        assert (answer.status, answer.code) == (400, code)
+        response = site.call("PUT", path, headers={"Content-MD5": value}, body=b"body")
+        assert (response.status, response.code) == (400, code)
     assert site.call("GET", path).status == 404
 
 
-def test_a_body_must_be_announced(site, bucket):
-    """Neither Content-Length nor chunked: 411."""
+def test_put_without_content_length_is_411(site, bucket):
     wire = site.signer.sign("PUT", f"/{bucket}/k")
     headers = {name: value for name, value in wire.headers.items() if name != "content-length"}
-    answer = site.send(wire._replace(headers=headers))
-    assert (answer.status, answer.code) == (411, "MissingContentLength")
+    response = site.send(wire._replace(headers=headers))
+    assert (response.status, response.code) == (411, "MissingContentLength")
 
 
-def test_a_put_of_more_than_five_gibibytes_is_refused_unread(site, bucket):
-    """EntityTooLarge before the body, with both sizes."""
+def test_put_over_five_gibibytes_is_rejected_before_the_body(site, bucket):
+    """The EntityTooLarge error reports the allowed size."""
     wire = site.signer.sign("PUT", f"/{bucket}/k", mode="UNSIGNED-PAYLOAD")
     headers = {**wire.headers, "content-length": str(5 * 1024**3 + 1), "expect": "100-continue"}
-    answer = site.send(wire._replace(headers=headers))
-    assert (answer.status, answer.code) == (400, "EntityTooLarge")
-    assert answer.field("MaxSizeAllowed") == str(5 * 1024**3)
+    response = site.send(wire._replace(headers=headers))
+    assert (response.status, response.code) == (400, "EntityTooLarge")
+    assert response.field("MaxSizeAllowed") == str(5 * 1024**3)
 
 
 def test_user_metadata_is_limited_to_two_kilobytes(s3, bucket):
-    """Names and values together."""
+    """The limit applies to names and values together."""
     s3.put_object(Bucket=bucket, Key="k", Metadata={"a": "x" * 2047})
     assert refusal(s3.put_object, Bucket=bucket, Key="k", Metadata={"a": "x" * 2048}) == (
         "MetadataTooLarge",
@@ -254,7 +257,7 @@ def test_user_metadata_is_limited_to_two_kilobytes(s3, bucket):
 
 
 def test_response_parameters_replace_headers(s3, bucket):
-    """Signed response-* parameters; values that cannot be headers are refused."""
+    """Signed response-* parameters override headers. Invalid header values are rejected."""
     s3.put_object(Bucket=bucket, Key="k", Body=b"x", ContentType="text/plain")
     got = s3.get_object(
         Bucket=bucket,
@@ -288,20 +291,19 @@ def test_response_parameters_replace_headers(s3, bucket):
         ({"ExpectedBucketOwner": "111122223333"}, "AccessDenied", 403),
     ],
 )
-def test_what_is_not_built_is_refused_never_ignored(s3, bucket, options, code, status):
-    """Double encryption, locks, grants, archives: no header that promises something is swallowed."""
+def test_unsupported_options_are_rejected_not_ignored(s3, bucket, options, code, status):
+    """A header that promises encryption, locking, grants or archiving is never silently dropped."""
     assert refusal(s3.put_object, Bucket=bucket, Key="k", Body=b"", **options) == (code, status)
     assert refusal(s3.head_object, Bucket=bucket, Key="k")[1] == 404
 
 
-def test_what_is_the_case_anyway_is_accepted(s3, bucket):
-    """Private is what every object is, and STANDARD is its class."""
+def test_default_acl_and_storage_class_are_accepted(s3, bucket):
     s3.put_object(Bucket=bucket, Key="k", Body=b"", ACL="private", StorageClass="STANDARD")
     assert "StorageClass" not in s3.head_object(Bucket=bucket, Key="k")
 
 
-def test_tags_travel_with_the_object(s3, bucket):
-    """In the header, in documents, counted in GET."""
+def test_object_tags_can_be_set_read_and_deleted(s3, bucket):
+    """Tags can be set by header or by document, and GET reports their count."""
     s3.put_object(Bucket=bucket, Key="k", Body=b"", Tagging="a=1&b%20c=x%2By")
     assert s3.get_object(Bucket=bucket, Key="k")["TagCount"] == 2
     assert s3.get_object_tagging(Bucket=bucket, Key="k")["TagSet"] == [
@@ -319,8 +321,8 @@ def test_tags_travel_with_the_object(s3, bucket):
     assert refusal(s3.get_object_tagging, Bucket=bucket, Key="none") == ("NoSuchKey", 404)
 
 
-def test_tags_make_an_object_no_younger(site, s3, bucket):
-    """Scanners tag what they have seen; who syncs by Last-Modified would fetch it all again."""
+def test_tagging_does_not_change_last_modified(site, s3, bucket):
+    """Scanners tag objects, and clients that sync by Last-Modified would download them again."""
     s3.put_object(Bucket=bucket, Key="k", Body=b"")
     where = ObjectName(CREDENTIALS.account, bucket, "k")
     made_us = site.run(site.store.get_object(where)).record.modified_us
@@ -342,15 +344,18 @@ def test_tags_make_an_object_no_younger(site, s3, bucket):
     ],
 )
 def test_tag_sets_have_documented_limits(s3, bucket, tags):
-    """128 and 256 characters, ten tags, unique keys, a small alphabet."""
+    """Keys have up to 128 characters and values up to 256.
+
+    There are at most ten tags, with unique keys and a restricted character set.
+    """
     s3.put_object(Bucket=bucket, Key="k", Body=b"")
     code = "BadRequest" if len(tags) > 10 else "InvalidTag"
-    found = refusal(s3.put_object_tagging, Bucket=bucket, Key="k", Tagging={"TagSet": tags})
-    assert found == (code, 400)
+    error = refusal(s3.put_object_tagging, Bucket=bucket, Key="k", Tagging={"TagSet": tags})
+    assert error == (code, 400)
 
 
 def test_without_versioning_there_is_one_version(s3, bucket):
-    """`null` names it, any other id is invalid."""
+    """Its version ID is `null`, and any other ID is invalid."""
     s3.put_object(Bucket=bucket, Key="k", Body=b"x")
     assert s3.get_object(Bucket=bucket, Key="k", VersionId="null")["Body"].read() == b"x"
     for call in (s3.get_object, s3.delete_object, s3.get_object_tagging):
@@ -363,24 +368,24 @@ def test_without_versioning_there_is_one_version(s3, bucket):
 
 
 def test_errors_carry_their_resource_and_request_ids(site, bucket):
-    """The document has what support needs, and the same ids as the headers."""
-    answer = site.call("GET", f"/{bucket}/a%20b")
-    assert answer.headers["content-type"] == "application/xml"
-    assert answer.field("Key") == "a%20b"
-    assert answer.field("Resource") == f"/{bucket}/a%2520b"
-    assert answer.field("RequestId") == answer.headers["x-amz-request-id"]
-    assert answer.field("HostId") == answer.headers["x-amz-id-2"]
+    """The IDs in the error document match those in the headers."""
+    response = site.call("GET", f"/{bucket}/a%20b")
+    assert response.headers["content-type"] == "application/xml"
+    assert response.field("Key") == "a%20b"
+    assert response.field("Resource") == f"/{bucket}/a%2520b"
+    assert response.field("RequestId") == response.headers["x-amz-request-id"]
+    assert response.field("HostId") == response.headers["x-amz-id-2"]
 
 
-def test_deleting_many_reports_each_key(s3, bucket):
-    """Keys that are missing count as deleted; failures are per key; quiet shows failures only."""
+def test_delete_objects_reports_each_key(s3, bucket):
+    """Missing keys count as deleted, errors are per key, and quiet mode reports only errors."""
     keys = [f"k{n}" for n in range(20)]
     for key in keys:
         s3.put_object(Bucket=bucket, Key=key, Body=b"1")
-    answer = s3.delete_objects(
+    response = s3.delete_objects(
         Bucket=bucket, Delete={"Objects": [{"Key": key} for key in [*keys[:10], "missing"]]}
     )
-    assert [row["Key"] for row in answer["Deleted"]] == [*keys[:10], "missing"]
+    assert [row["Key"] for row in response["Deleted"]] == [*keys[:10], "missing"]
     entries = [
         {"Key": "k10", "ETag": '"wrong"'},
         {"Key": "k11", "Size": 99},
@@ -388,9 +393,9 @@ def test_deleting_many_reports_each_key(s3, bucket):
         {"Key": "k13"},
         {"Key": "x" * 1025},
     ]
-    answer = s3.delete_objects(Bucket=bucket, Delete={"Objects": entries, "Quiet": True})
-    assert "Deleted" not in answer
-    assert [row["Code"] for row in answer["Errors"]] == [
+    response = s3.delete_objects(Bucket=bucket, Delete={"Objects": entries, "Quiet": True})
+    assert "Deleted" not in response
+    assert [row["Code"] for row in response["Errors"]] == [
         "PreconditionFailed",
         "PreconditionFailed",
         "InvalidArgument",
@@ -400,8 +405,8 @@ def test_deleting_many_reports_each_key(s3, bucket):
     assert left == [key for key in keys[10:] if key != "k13"]
 
 
-def test_deleting_many_needs_a_digest_and_a_list(site, bucket):
-    """The body must be covered by Content-MD5 or a checksum; 1 to 1000 keys."""
+def test_delete_objects_requires_a_digest_and_valid_key_list(site, bucket):
+    """The body needs Content-MD5 or a checksum, and must list 1 to 1000 keys."""
     body = b"<Delete><Object><Key>a</Key></Object></Delete>"
     path = f"/{bucket}"
     assert site.call("POST", path, ["delete"], body=body).code == "InvalidRequest"
@@ -421,5 +426,5 @@ def test_deleting_many_needs_a_digest_and_a_list(site, bucket):
     ):
         assert call(bad).code == "MalformedXML"
     wrong = b64encode(hashlib.md5(b"x").digest()).decode()
-    answer = site.call("POST", path, ["delete"], {"Content-MD5": wrong}, body)
-    assert answer.code == "BadDigest"
+    response = site.call("POST", path, ["delete"], {"Content-MD5": wrong}, body)
+    assert response.code == "BadDigest"

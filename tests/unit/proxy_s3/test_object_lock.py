@@ -1,4 +1,4 @@
-"""Object lock through the S3 API: documents, headers, and what it keeps whom from."""
+"""Tests of S3 object lock: configuration documents, headers and enforcement."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ NOW_US = 1_800_000_000_000_000
 
 @pytest.fixture
 def locking(s3, bucket):
-    """A bucket with object lock from its beginning."""
+    """Create a bucket with object lock enabled."""
     name = f"{bucket}-locking"
     s3.create_bucket(Bucket=name, ObjectLockEnabledForBucket=True)
     return name
@@ -41,19 +41,19 @@ def rule(mode="GOVERNANCE", **period):
     return {"ObjectLockEnabled": "Enabled", "Rule": {"DefaultRetention": default}}
 
 
-# -- the bucket ----------------------------------------------------------------------------------
+# -- Bucket configuration -------------------------------------------------------------------------
 
 
-def test_a_bucket_with_object_lock_keeps_versions_for_ever(s3, locking):
+def test_object_lock_enables_versioning_permanently(s3, locking):
     assert s3.get_bucket_versioning(Bucket=locking)["Status"] == "Enabled"
-    kept = s3.get_object_lock_configuration(Bucket=locking)["ObjectLockConfiguration"]
-    assert kept == {"ObjectLockEnabled": "Enabled"}
+    configuration = s3.get_object_lock_configuration(Bucket=locking)["ObjectLockConfiguration"]
+    assert configuration == {"ObjectLockEnabled": "Enabled"}
     suspended = {"Status": "Suspended"}
-    told = refusal(s3.put_bucket_versioning, Bucket=locking, VersioningConfiguration=suspended)
-    assert told == ("InvalidBucketState", 409)
+    error = refusal(s3.put_bucket_versioning, Bucket=locking, VersioningConfiguration=suspended)
+    assert error == ("InvalidBucketState", 409)
 
 
-def test_a_bucket_that_exists_begins_to_lock_only_when_it_keeps_versions(s3, bucket):
+def test_object_lock_on_an_existing_bucket_requires_versioning(s3, bucket):
     again = {"Bucket": bucket, "ObjectLockEnabledForBucket": True}
     assert refusal(s3.create_bucket, **again) == ("BucketAlreadyOwnedByYou", 409)
     call = {"Bucket": bucket, "ObjectLockConfiguration": rule(Days=1)}
@@ -62,18 +62,18 @@ def test_a_bucket_that_exists_begins_to_lock_only_when_it_keeps_versions(s3, buc
     assert missing == ("ObjectLockConfigurationNotFoundError", 404)
     s3.put_bucket_versioning(Bucket=bucket, VersioningConfiguration={"Status": "Enabled"})
     s3.put_object_lock_configuration(**call)
-    kept = s3.get_object_lock_configuration(Bucket=bucket)["ObjectLockConfiguration"]
-    assert kept == rule(Days=1)
+    configuration = s3.get_object_lock_configuration(Bucket=bucket)["ObjectLockConfiguration"]
+    assert configuration == rule(Days=1)
 
 
-def test_new_versions_get_the_retention_of_their_bucket(s3, locking):
+def test_new_versions_get_the_default_retention(s3, locking):
     s3.put_object_lock_configuration(
         Bucket=locking, ObjectLockConfiguration=rule("COMPLIANCE", Years=1)
     )
     version = put(s3, locking)
-    found = s3.head_object(Bucket=locking, Key="k")
-    assert found["ObjectLockMode"] == "COMPLIANCE"
-    length = found["ObjectLockRetainUntilDate"] - found["LastModified"]
+    head = s3.head_object(Bucket=locking, Key="k")
+    assert head["ObjectLockMode"] == "COMPLIANCE"
+    length = head["ObjectLockRetainUntilDate"] - head["LastModified"]
     assert timedelta(days=364) < length < timedelta(days=367)
     assert refusal(s3.delete_object, Bucket=locking, Key="k", VersionId=version)[1] == 403
 
@@ -93,7 +93,7 @@ def test_new_versions_get_the_retention_of_their_bucket(s3, locking):
         ("<DefaultEventHold/>", "NotImplemented", ""),
     ],
 )
-def test_a_configuration_that_is_not_as_documented_is_refused(inner, code, words):
+def test_invalid_lock_configuration_is_rejected(inner, code, words):
     if inner and "Enabled" not in inner:
         rule_ = f"<Rule><DefaultRetention>{inner}</DefaultRetention></Rule>"
         inner = f"<ObjectLockEnabled>Enabled</ObjectLockEnabled>{rule_}"
@@ -104,27 +104,33 @@ def test_a_configuration_that_is_not_as_documented_is_refused(inner, code, words
     assert words in refused.value.message
 
 
-def test_a_default_period_may_be_a_century():
+def test_default_retention_may_be_100_years():
     root = "ObjectLockConfiguration"
-    for one in (BucketLock("COMPLIANCE", years=100), BucketLock("GOVERNANCE", days=36_500)):
-        assert lock.of_configuration(parse(lock.render_configuration(one), root)) == one
+    for bucket_lock in (BucketLock("COMPLIANCE", years=100), BucketLock("GOVERNANCE", days=36_500)):
+        assert (
+            lock.of_configuration(parse(lock.render_configuration(bucket_lock), root))
+            == bucket_lock
+        )
 
 
-# -- versions ------------------------------------------------------------------------------------
+# -- Object versions ------------------------------------------------------------------------------
 
 
-def test_a_request_names_the_lock_of_its_version_and_readers_see_it(s3, locking):
+def test_lock_headers_are_stored_and_returned(s3, locking):
     version = put(s3, locking, **retained(), ObjectLockLegalHoldStatus="ON")
-    found = s3.get_object(Bucket=locking, Key="k")
-    assert (found["ObjectLockMode"], found["ObjectLockRetainUntilDate"]) == ("GOVERNANCE", LATER)
-    assert found["ObjectLockLegalHoldStatus"] == "ON"
+    response = s3.get_object(Bucket=locking, Key="k")
+    assert (response["ObjectLockMode"], response["ObjectLockRetainUntilDate"]) == (
+        "GOVERNANCE",
+        LATER,
+    )
+    assert response["ObjectLockLegalHoldStatus"] == "ON"
     about = {"Bucket": locking, "Key": "k", "VersionId": version}
     retention = s3.get_object_retention(**about)["Retention"]
     assert retention == {"Mode": "GOVERNANCE", "RetainUntilDate": LATER}
     assert s3.get_object_legal_hold(**about)["LegalHold"] == {"Status": "ON"}
 
 
-def test_a_copy_is_not_locked_by_its_source(s3, locking):
+def test_copy_does_not_inherit_the_source_lock(s3, locking):
     put(s3, locking, **retained())
     source = {"Bucket": locking, "Key": "k"}
     s3.copy_object(Bucket=locking, Key="plain", CopySource=source)
@@ -133,7 +139,7 @@ def test_a_copy_is_not_locked_by_its_source(s3, locking):
     assert s3.head_object(Bucket=locking, Key="own")["ObjectLockMode"] == "COMPLIANCE"
 
 
-def test_an_upload_in_parts_is_locked_as_it_began(s3, locking):
+def test_multipart_upload_uses_the_lock_given_at_creation(s3, locking):
     begun = s3.create_multipart_upload(Bucket=locking, Key="m", **retained())
     about = {"Bucket": locking, "Key": "m", "UploadId": begun["UploadId"]}
     part = s3.upload_part(PartNumber=1, Body=b"parts", **about)
@@ -144,7 +150,7 @@ def test_an_upload_in_parts_is_locked_as_it_began(s3, locking):
     s3.abort_multipart_upload(Bucket=locking, Key="m", UploadId=other["UploadId"])
 
 
-def test_governance_gives_way_to_who_asks_for_it_and_compliance_to_nobody(s3, locking):
+def test_governance_can_be_bypassed_but_compliance_cannot(s3, locking):
     about = {"Bucket": locking, "Key": "k"}
     for mode, bypassed in (("GOVERNANCE", True), ("COMPLIANCE", False)):
         version = put(s3, locking, **retained(mode))
@@ -178,7 +184,7 @@ def test_a_legal_hold_protects_until_it_is_lifted(s3, locking):
     s3.delete_object(**about)
 
 
-def test_versions_can_be_locked_only_where_the_bucket_locks(s3, bucket):
+def test_locking_requires_a_bucket_with_object_lock(s3, bucket):
     assert refusal(s3.put_object, Bucket=bucket, Key="k", **retained())[0] == "InvalidRequest"
     s3.put_object(Bucket=bucket, Key="k")
     about = {"Bucket": bucket, "Key": "k"}
@@ -192,8 +198,11 @@ def test_versions_can_be_locked_only_where_the_bucket_locks(s3, bucket):
         assert refusal(call, **about, **more) == ("InvalidRequest", 400)
 
 
-def test_what_a_request_locks_must_come_with_a_checksum(site, s3, locking):
-    """As documented: an error on the way could not be put right for years. A payload whose SHA-256 is signed has one."""
+def test_put_with_lock_headers_requires_a_checksum(site, s3, locking):
+    """AWS requires this, because corrupt locked data could not be fixed for years.
+
+    A signed SHA-256 payload counts as a checksum.
+    """
     headers = {"x-amz-object-lock-legal-hold": "ON"}
     sent = {"headers": headers, "body": b"x"}
     refused = site.call("PUT", f"/{locking}/k", **sent, mode="UNSIGNED-PAYLOAD")
@@ -204,8 +213,8 @@ def test_what_a_request_locks_must_come_with_a_checksum(site, s3, locking):
     assert site.call("PUT", f"/{locking}/k", **sent).status == 200
 
 
-def test_what_its_bucket_locks_may_come_without(site, s3, locking):
-    """Clients that know nothing of locks (s3cmd, links for uploads) go on working."""
+def test_default_retention_does_not_require_a_checksum(site, s3, locking):
+    """Clients unaware of object lock, such as s3cmd and presigned uploads, keep working."""
     s3.put_object_lock_configuration(Bucket=locking, ObjectLockConfiguration=rule(Days=1))
     assert site.call("PUT", f"/{locking}/k", body=b"x", mode="UNSIGNED-PAYLOAD").status == 200
     assert s3.head_object(Bucket=locking, Key="k")["ObjectLockMode"] == "GOVERNANCE"
@@ -224,7 +233,7 @@ def test_what_its_bucket_locks_may_come_without(site, s3, locking):
         ({"legal-hold": "MAYBE"}, "'ON' or 'OFF'"),
     ],
 )
-def test_headers_that_are_not_as_documented_are_refused(given, words):
+def test_invalid_lock_headers_are_rejected(given, words):
     headers = {f"x-amz-object-lock-{name}".encode(): text.encode() for name, text in given.items()}
     with pytest.raises(S3Error, match=words) as refused:
         lock.of_headers(headers, NOW_US)
@@ -243,13 +252,13 @@ def test_headers_that_are_not_as_documented_are_refused(given, words):
         ),
     ],
 )
-def test_a_retention_that_is_not_as_documented_is_refused(inner, code):
+def test_invalid_retention_document_is_rejected(inner, code):
     with pytest.raises(S3Error) as refused:
         lock.of_retention(parse(f"<Retention>{inner}</Retention>".encode(), "Retention"), NOW_US)
     assert refused.value.code == code
 
 
-def test_times_keep_their_zone_and_their_milliseconds():
+def test_retention_time_respects_time_zone_and_milliseconds():
     headers = {
         b"x-amz-object-lock-mode": b"GOVERNANCE",
         b"x-amz-object-lock-retain-until-date": b"2090-01-01T02:00:00.1234+02:00",
@@ -258,8 +267,8 @@ def test_times_keep_their_zone_and_their_milliseconds():
     assert lock.shown_time(until) == "2090-01-01T00:00:00.124Z"
 
 
-def test_what_reads_as_other_objects_do_cannot_be_locked(site, s3, bucket):
-    """It was there before its bucket began to lock."""
+def test_symlink_cannot_be_locked(site, s3, bucket):
+    """The symlink was created before object lock was enabled on the bucket."""
     s3.put_bucket_versioning(Bucket=bucket, VersioningConfiguration={"Status": "Enabled"})
     store(
         site, bucket, "link", b"", Draft("a/b", {large_objects.LINK: f"{bucket}/k"}, etag="e" * 32)

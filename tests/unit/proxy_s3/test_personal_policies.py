@@ -1,4 +1,4 @@
-"""A user of IAM at the S3 front: every handler asks their own policies, for each object that it touches."""
+"""Tests that every S3 handler checks an IAM user's policies for each object."""
 
 from __future__ import annotations
 
@@ -78,33 +78,34 @@ def bob(site):
         ("create_bucket", {"Bucket": "new", "ObjectOwnership": "BucketOwnerPreferred"}, False),
     ],
 )
-def test_a_user_does_what_a_policy_allows(bob, method, given, allowed):
-    """And nothing beside it."""
+def test_iam_user_can_do_only_what_the_policy_allows(bob, method, given, allowed):
     try:
-        answer = getattr(bob, method)(**{"Bucket": "box", **given})
+        response = getattr(bob, method)(**{"Bucket": "box", **given})
     except ClientError as error:
-        answer = error.response
-    status = answer["ResponseMetadata"]["HTTPStatusCode"]
+        response = error.response
+    status = response["ResponseMetadata"]["HTTPStatusCode"]
     assert status == 403 if not allowed else status < 300
 
 
-def test_many_deletions_are_decided_one_by_one(site, bob):
-    """What may not go stays, and is named."""
+def test_batch_delete_is_authorized_per_key(site, bob):
+    """A denied key is not deleted and is reported as an error."""
     site.client().put_object(Bucket="box", Key="open/gone")
     keys = [{"Key": key} for key in ("open/gone", "shut/k")]
-    answer = bob.delete_objects(Bucket="box", Delete={"Objects": keys})
-    assert [one["Key"] for one in answer["Deleted"]] == ["open/gone"]
-    assert [(one["Key"], one["Code"]) for one in answer["Errors"]] == [("shut/k", "AccessDenied")]
+    response = bob.delete_objects(Bucket="box", Delete={"Objects": keys})
+    assert [entry["Key"] for entry in response["Deleted"]] == ["open/gone"]
+    assert [(entry["Key"], entry["Code"]) for entry in response["Errors"]] == [
+        ("shut/k", "AccessDenied")
+    ]
 
 
-def test_services_without_the_right_list_no_buckets(bob):
-    """ListAllMyBuckets is an action of its own."""
+def test_listing_buckets_requires_its_own_permission(bob):
+    """The required action is s3:ListAllMyBuckets."""
     with pytest.raises(ClientError, match="AccessDenied"):
         bob.list_buckets()
 
 
-def test_lists_for_a_projects_people_are_not_for_its_users_of_iam(site, bob):
-    """What a container gives everybody with a token, in Swift, is for who has one."""
+def test_swift_acls_do_not_apply_to_iam_users(site, bob):
+    """A Swift ACL for all token holders does not cover IAM users, which have no token."""
     site.run(site.store.update_container("AUTH_admin", "box", {"swift:read": "*:*,AUTH_admin:*"}))
     with pytest.raises(ClientError, match="AccessDenied"):
         bob.get_object(Bucket="box", Key="shut/k")

@@ -1,4 +1,4 @@
-"""Browser form uploads: every condition of the policy is enforced."""
+"""Tests of S3 POST form uploads and the enforcement of their policy conditions."""
 
 from __future__ import annotations
 
@@ -52,7 +52,7 @@ def signed(
     document=None,
     region="us-east-1",
 ):
-    """Form fields of a policy with these conditions."""
+    """Return form fields with a signed policy for these conditions."""
     now = datetime.now(UTC)
     stamp = now.strftime("%Y%m%dT%H%M%SZ")
     credential = f"{ACCESS_KEY}/{stamp[:8]}/{region}/s3/aws4_request"
@@ -101,37 +101,36 @@ def conditions_of(bucket):
 FIELDS = [("key", "user/k"), ("acl", "private")]
 
 
-def outcome(answer) -> tuple[int, str]:
-    return answer.status, answer.code
+def outcome(response) -> tuple[int, str]:
+    return response.status, response.code
 
 
 @pytest.mark.parametrize("version", [2, 4])
 def test_a_form_with_a_signed_policy_uploads(site, s3, bucket, version):
-    """204, ETag and Location; both versions of the policy's signature."""
-    answer = send(site, bucket, encode(signed(conditions_of(bucket), FIELDS, version=version)))
-    assert answer.status == 204
+    """Both signature versions give 204 with ETag and Location headers."""
+    response = send(site, bucket, encode(signed(conditions_of(bucket), FIELDS, version=version)))
+    assert response.status == 204
     got = s3.get_object(Bucket=bucket, Key="user/k")
     assert got["Body"].read() == b"content"
-    assert answer.headers["etag"] == got["ETag"]
-    assert answer.headers["location"].endswith(f"/{bucket}/user/k")
+    assert response.headers["etag"] == got["ETag"]
+    assert response.headers["location"].endswith(f"/{bucket}/user/k")
 
 
 @pytest.mark.parametrize(("region", "status"), [("", 204), ("auto", 204), ("eu-west-1", 400)])
-def test_a_form_names_this_region_or_none(site, bucket, region, status):
-    """As any other signature."""
+def test_form_signature_must_name_this_region_or_none(site, bucket, region, status):
+    """The same rule applies to every other signature."""
     form = signed(conditions_of(bucket), FIELDS, region=region)
     assert send(site, bucket, encode(form)).status == status
 
 
-def test_a_large_file_streams_in_any_pieces(site, s3, bucket):
-    """Five megabytes, holding what looks like the boundary."""
+def test_large_file_upload_streams_correctly(site, s3, bucket):
+    """The five-megabyte file contains text that resembles the boundary."""
     body = BIG + f"\r\n--{BOUNDARY[:-1]}\r\n--".encode() + b"\r\n" * 100
     assert send(site, bucket, encode(signed(conditions_of(bucket), FIELDS), body)).status == 204
     assert s3.get_object(Bucket=bucket, Key="user/k")["Body"].read() == body
 
 
 def test_boto3s_presigned_post_works(site, s3, bucket):
-    """Fields made by generate_presigned_post."""
     post = s3.generate_presigned_post(
         bucket,
         "user/${filename}",
@@ -143,16 +142,16 @@ def test_boto3s_presigned_post_works(site, s3, bucket):
             ["content-length-range", 1, 100],
         ],
     )
-    answer = send(site, bucket, encode(post["fields"].items(), filename="C:\\x\\näme.txt"))
-    assert answer.status == 201
-    told = answer.xml("PostResponse")
-    assert (told.value("Bucket"), told.value("Key")) == (bucket, "user/näme.txt")
+    response = send(site, bucket, encode(post["fields"].items(), filename="C:\\x\\näme.txt"))
+    assert response.status == 201
+    document = response.xml("PostResponse")
+    assert (document.value("Bucket"), document.value("Key")) == (bucket, "user/näme.txt")
     got = s3.get_object(Bucket=bucket, Key="user/näme.txt")
     assert (got["ContentType"], got["Metadata"]) == ("text/x", {"a": "b"})
 
 
-def test_success_may_redirect(site, bucket):
-    """303 to the client's URL with bucket, key and etag; a URL that is none is ignored."""
+def test_success_action_redirect(site, bucket):
+    """The 303 adds bucket, key and etag to the client's URL. An invalid URL is ignored."""
     for url, status in (
         ("http://localhost/done?x=1", 303),
         ("javascript:x", 204),
@@ -160,11 +159,11 @@ def test_success_may_redirect(site, bucket):
     ):
         fields = [*FIELDS, ("success_action_redirect", url)]
         policy = [*conditions_of(bucket), ["starts-with", "$success_action_redirect", ""]]
-        answer = send(site, bucket, encode(signed(policy, fields)))
-        assert answer.status == status
-        assert "x" not in answer.headers
+        response = send(site, bucket, encode(signed(policy, fields)))
+        assert response.status == status
+        assert "x" not in response.headers
         if status == 303:
-            assert answer.headers["location"].startswith(
+            assert response.headers["location"].startswith(
                 f"http://localhost/done?x=1&bucket={bucket}&key=user%2Fk&etag=%22"
             )
 
@@ -204,15 +203,17 @@ def test_success_may_redirect(site, bucket):
     ],
 )
 def test_every_condition_is_enforced(site, bucket, fields, condition, want):
-    """GHSA-w5fh-f8xh-5x3p: prefix, exact, content type, length, unmentioned fields, each violated."""
+    """Regression test for GHSA-w5fh-f8xh-5x3p.
+
+    It violates prefix, exact match, content type and length conditions, and adds unlisted fields.
+    """
     conditions = [*conditions_of(bucket), *([] if condition is None else [condition])]
     assert outcome(send(site, bucket, encode(signed(conditions, fields)))) == want
     if want[0] >= 400:
         assert site.call("GET", f"/{bucket}/user/k").status == 404
 
 
-def test_a_forged_or_expired_policy_is_refused(site, bucket):
-    """Wrong secret, changed policy, unknown key, no signature, no policy, too late."""
+def test_forged_or_expired_policy_is_rejected(site, bucket):
     conditions = conditions_of(bucket)
     for version in (2, 4):
         forged = signed(conditions, FIELDS, secret="wrong", version=version)
@@ -249,22 +250,22 @@ def test_a_forged_or_expired_policy_is_refused(site, bucket):
         "[" * 5000,
     ],
 )
-def test_malformed_policies_are_refused(site, bucket, document):
-    """InvalidPolicyDocument, though signed."""
+def test_malformed_policies_are_rejected(site, bucket, document):
+    """A valid signature does not prevent InvalidPolicyDocument."""
     fields = signed([], FIELDS, document=document)
     assert outcome(send(site, bucket, encode(fields))) == (400, "InvalidPolicyDocument")
 
 
 def test_a_policy_must_name_the_bucket(site, bucket):
-    """Otherwise one signed form uploads into every bucket of the account."""
+    """Otherwise one signed form could upload into every bucket of the account."""
     fields = signed([{"key": "k"}], [("key", "k")])
     assert outcome(send(site, bucket, encode(fields))) == (403, "AccessDenied")
     fields = signed([{"key": "k"}, {"bucket": bucket}], [("key", "k")])
     assert send(site, bucket, encode(fields)).status == 204
 
 
-def test_reserved_and_hostile_keys_stay_keys(site, s3, bucket):
-    """A form's key is as opaque as any: traversal and NUL lead nowhere."""
+def test_form_keys_are_opaque(site, s3, bucket):
+    """Path traversal has no effect. Empty, overlong and NUL keys are rejected."""
     for key in ("../../etc/passwd", "%2e%2e/x", "a\\b", "//x"):
         fields = signed([{"bucket": bucket}, ["starts-with", "$key", ""]], [("key", key)])
         assert send(site, bucket, encode(fields)).status == 204
@@ -275,65 +276,63 @@ def test_reserved_and_hostile_keys_stay_keys(site, s3, bucket):
 
 
 def test_fields_cannot_smuggle_headers(site, bucket):
-    """Line breaks in what becomes a header are refused."""
+    """Line breaks are rejected in fields that become headers."""
     for name in ("Content-Type", "Cache-Control", "x-amz-meta-a"):
         fields = [*FIELDS, (name, "a\r\nSet-Cookie: x")]
         conditions = [*conditions_of(bucket), ["starts-with", f"${name}", ""]]
-        answer = send(site, bucket, encode(signed(conditions, fields)))
-        assert outcome(answer) == (400, "InvalidArgument")
+        response = send(site, bucket, encode(signed(conditions, fields)))
+        assert outcome(response) == (400, "InvalidArgument")
     conditions = [*conditions_of(bucket), ["starts-with", "$x-amz-meta-a: b", ""]]
-    answer = send(site, bucket, encode(signed(conditions, [*FIELDS, ("x-amz-meta-a: b", "c")])))
-    assert outcome(answer) == (400, "InvalidArgument")
+    response = send(site, bucket, encode(signed(conditions, [*FIELDS, ("x-amz-meta-a: b", "c")])))
+    assert outcome(response) == (400, "InvalidArgument")
 
 
-def test_forms_are_bounded(site, bucket):
-    """Fields before the file have 20 KiB together; there is one file; its name is a field."""
+def test_form_size_and_field_limits_are_enforced(site, bucket):
+    """Fields before the file may total 20 KiB. The file is required and the key must be unique."""
     conditions = [*conditions_of(bucket), ["starts-with", "$x-amz-meta-a", ""]]
     big = [*FIELDS, ("x-amz-meta-a", "x" * 21_000)]
-    answer = send(site, bucket, encode(signed(conditions, big)))
-    assert answer.code == "MaxPostPreDataLengthExceededError"
+    response = send(site, bucket, encode(signed(conditions, big)))
+    assert response.code == "MaxPostPreDataLengthExceededError"
     assert send(site, bucket, encode(signed(conditions, FIELDS), None)).status == 400
     twice = [*FIELDS, ("key", "user/l")]
     assert send(site, bucket, encode(signed(conditions_of(bucket), twice))).status == 400
 
 
-def test_what_follows_the_file_is_ignored(site, s3, bucket):
-    """As documented: the file is the last field."""
+def test_fields_after_the_file_are_ignored(site, s3, bucket):
+    """AWS documents that the file must be the last field."""
     body = encode(signed(conditions_of(bucket), FIELDS), tail=[("submit", "Upload")])
     assert send(site, bucket, body).status == 204
     assert s3.get_object(Bucket=bucket, Key="user/k")["Body"].read() == b"content"
 
 
 def test_a_form_to_a_missing_bucket_is_no_such_bucket(site):
-    """After its policy was found good."""
+    """The bucket is checked after the policy has been validated."""
     fields = signed([{"bucket": "missing"}, {"key": "k"}], [("key", "k")])
     assert outcome(send(site, "missing", encode(fields))) == (404, "NoSuchBucket")
 
 
-def test_a_form_with_digests_is_checked(site, bucket):
-    """Content-MD5 and checksum fields."""
+def test_form_digest_fields_are_verified(site, bucket):
     for name, value, want in (
         ("content-md5", base64.b64encode(hashlib.md5(b"content").digest()).decode(), 204),
         ("content-md5", base64.b64encode(hashlib.md5(b"x").digest()).decode(), 400),
         ("x-amz-checksum-sha256", base64.b64encode(hashlib.sha256(b"x").digest()).decode(), 400),
     ):
         conditions = [*conditions_of(bucket), {name: value}]
-        answer = send(site, bucket, encode(signed(conditions, [*FIELDS, (name, value)])))
-        assert answer.status == want
+        response = send(site, bucket, encode(signed(conditions, [*FIELDS, (name, value)])))
+        assert response.status == want
 
 
 def test_a_form_cut_at_any_byte_stores_nothing(site, bucket):
-    """Truncation inside fields, file or boundary."""
-    whole = encode(signed(conditions_of(bucket), FIELDS))
-    for cut in range(0, len(whole) - 2, 13):
-        answer = send(site, bucket, whole[:cut])
-        assert 400 <= answer.status < 500
+    """The cuts fall inside the fields, the file and the boundary."""
+    full_body = encode(signed(conditions_of(bucket), FIELDS))
+    for cut in range(0, len(full_body) - 2, 13):
+        response = send(site, bucket, full_body[:cut])
+        assert 400 <= response.status < 500
         assert site.call("GET", f"/{bucket}/user/k").status == 404
 
 
 @pytest.mark.parametrize("size", [1, 2, 5, 64, 1000])
-def test_the_parser_does_not_mind_the_size_of_pieces(size):
-    """The same fields and file for any split."""
+def test_form_parsing_is_independent_of_chunk_size(size):
     body = encode([("a", "1"), ("b", ""), ("c", "x\r\ny")], b"\r\n--almost\r\n--")
     form = Form(BOUNDARY.encode())
     file = b""
@@ -358,6 +357,5 @@ def test_the_parser_does_not_mind_the_size_of_pieces(size):
     ],
 )
 def test_a_boundary_is_required(content_type):
-    """MalformedPOSTRequest."""
     with pytest.raises(S3Error):
         boundary_of(content_type)

@@ -1,4 +1,7 @@
-"""Requests as well-known programs write them, where they differ from botocore's. Each names who sends it."""
+"""Compatibility tests for requests from well-known clients other than botocore.
+
+Each test names the client.
+"""
 
 from __future__ import annotations
 
@@ -29,8 +32,11 @@ UPGRADE = {
 }
 
 
-def test_metadata_in_a_signed_query_is_kept(site, s3, bucket):
-    """The JavaScript and Go SDKs move x-amz-* headers into the links they sign; a checksum there is of no body."""
+def test_amz_headers_in_a_presigned_query_are_applied(site, s3, bucket):
+    """The JavaScript and Go SDKs move x-amz-* headers into presigned URLs.
+
+    A checksum there is not that of the body.
+    """
     moved = [
         ("x-amz-meta-owner", "me"),
         ("X-Amz-Tagging", "team=blue"),
@@ -44,16 +50,21 @@ def test_metadata_in_a_signed_query_is_kept(site, s3, bucket):
     assert tags == [{"Key": "team", "Value": "blue"}]
 
 
-def test_a_link_saves_a_file_under_the_name_that_macos_gives_a_screenshot(site, s3, bucket):
-    """GitLab and Nextcloud put the name into the links that they sign; a narrow blank stands before AM and PM."""
+def test_presigned_disposition_allows_macos_screenshot_names(site, s3, bucket):
+    """GitLab and Nextcloud put the file name into presigned URLs.
+
+    Screenshot names on macOS have a narrow no-break space before AM and PM.
+    """
     s3.put_object(Bucket=bucket, Key="k", Body=b"png")
     name = 'attachment; filename="Shot 10.00.00\u202fPM.png"'
-    asked = [("response-content-disposition", name)]
-    wire = site.signer.sign("GET", f"/{bucket}/k", asked, {}, mode=UNSIGNED, place=QUERY)
-    answer = site.send(wire)
-    assert answer.status == 200
-    told = answer.headers.get("Content-Disposition") or answer.headers["content-disposition"]
-    assert told.encode("latin-1").decode() == name
+    query = [("response-content-disposition", name)]
+    wire = site.signer.sign("GET", f"/{bucket}/k", query, {}, mode=UNSIGNED, place=QUERY)
+    response = site.send(wire)
+    assert response.status == 200
+    disposition = (
+        response.headers.get("Content-Disposition") or response.headers["content-disposition"]
+    )
+    assert disposition.encode("latin-1").decode() == name
 
 
 @pytest.mark.parametrize(
@@ -68,17 +79,15 @@ def test_a_link_saves_a_file_under_the_name_that_macos_gives_a_screenshot(site, 
         ("x-amz-meta-\u00fc", "1", 400),
     ],
 )
-def test_what_is_refused_as_a_header_is_refused_in_a_signed_query(
-    site, bucket, name, value, status
-):
+def test_invalid_headers_are_also_rejected_in_a_signed_query(site, bucket, name, value, status):
     wire = site.signer.sign(
         "PUT", f"/{bucket}/k", [(name, value)], {}, b"hello", mode=UNSIGNED, place=QUERY
     )
     assert site.send(wire).status == status
 
 
-def test_only_a_signature_of_version_4_covers_the_query():
-    """A header that is given counts; a name in capitals is the same name."""
+def test_query_amz_parameters_are_merged_into_headers():
+    """A real header takes precedence, and names are case-insensitive."""
     pairs = [("X-Amz-Meta-A", "query"), ("x-amz-meta-b", "query"), ("X-Amz-Date", "1"), ("y", "z")]
     merged = with_query({b"x-amz-meta-a": b"header"}, pairs)
     assert merged == {b"x-amz-meta-a": b"header", b"x-amz-meta-b": b"query"}
@@ -87,7 +96,10 @@ def test_only_a_signature_of_version_4_covers_the_query():
 
 
 def test_a_signed_header_may_come_on_two_lines(site, s3, bucket):
-    """The Go SDK's GetObjectAttributes; the values enter the signature with a comma and no blank between them."""
+    """The Go SDK does this for GetObjectAttributes.
+
+    The values are signed joined by a comma without a space.
+    """
     s3.put_object(Bucket=bucket, Key="k", Body=b"hello")
     wire = site.signer.sign(
         "GET",
@@ -101,15 +113,18 @@ def test_a_signed_header_may_come_on_two_lines(site, s3, bucket):
         for line in value.split(",") if name == "x-amz-object-attributes" else [value]:
             connection.putheader(name, line)
     connection.endheaders()
-    answer = connection.getresponse()
-    body = answer.read()
+    response = connection.getresponse()
+    body = response.read()
     connection.close()
-    assert (answer.status, b"<ObjectSize>5</ObjectSize>" in body) == (200, True)
+    assert (response.status, b"<ObjectSize>5</ObjectSize>" in body) == (200, True)
 
 
 @pytest.mark.parametrize("mode", [SIGNED_TRAILER, UNSIGNED_TRAILER])
 def test_a_trailer_line_may_end_in_lf(site, s3, bucket, mode):
-    """minio-go: such a line, an empty one, then the trailer's signature if it has one."""
+    """The minio-go client sends an LF-terminated trailer and an empty line.
+
+    Any trailer signature follows.
+    """
     wire = site.signer.sign("PUT", f"/{bucket}/k", [], {}, b"hello", mode=mode)
     head, name, rest = wire.body.partition(b"x-amz-checksum-crc32:")
     value, _, rest = rest.partition(b"\r\n")
@@ -125,18 +140,21 @@ def test_a_trailer_line_may_end_in_lf(site, s3, bucket, mode):
         )
 
 
-def test_a_plus_in_the_source_of_a_copy_is_a_blank(site, s3, bucket):
-    """s5cmd writes it so, and what it moves it deletes afterwards."""
+def test_plus_in_a_copy_source_is_a_space(site, s3, bucket):
+    """The s5cmd client encodes spaces this way, and deletes the source after a move."""
     for key in ("a b", "a+b"):
         s3.put_object(Bucket=bucket, Key=key, Body=key.encode())
-    for written, meant in (("a+b", b"a b"), ("a%20b", b"a b"), ("a%2Bb", b"a+b")):
+    for written, expected in (("a+b", b"a b"), ("a%20b", b"a b"), ("a%2Bb", b"a+b")):
         source = {"x-amz-copy-source": f"{bucket}/{written}"}
         assert site.call("PUT", f"/{bucket}/copy", headers=source).status == 200
-        assert s3.get_object(Bucket=bucket, Key="copy")["Body"].read() == meant
+        assert s3.get_object(Bucket=bucket, Key="copy")["Body"].read() == expected
 
 
-def test_a_put_that_offers_http2_is_stored_whole(site, s3, bucket):
-    """Java's HTTP client and `curl --http2`; other requests may follow on the connection."""
+def test_put_with_an_http2_upgrade_offer_is_stored_completely(site, s3, bucket):
+    """Java's HTTP client and `curl --http2` send this offer.
+
+    More requests may follow on the connection.
+    """
     body = bytes(range(256)) * 1000
     for key in ("a", "b"):
         assert site.call("PUT", f"/{bucket}/{key}", headers=UPGRADE, body=body).status == 200
@@ -144,8 +162,8 @@ def test_a_put_that_offers_http2_is_stored_whole(site, s3, bucket):
     assert site.call("GET", f"/{bucket}/a", headers=UPGRADE).body == body
 
 
-def test_a_client_of_another_region_is_told_the_right_one(site, bucket):
-    """Spark, `aws s3 cp` and Go's GetBucketRegion look for it in a HEAD's answer, which has no body."""
+def test_error_responses_report_the_bucket_region(site, bucket):
+    """Spark, `aws s3 cp` and Go's GetBucketRegion read the region from HEAD headers."""
     target = f"/{bucket}/k"
     for headers in (
         {},
@@ -153,24 +171,26 @@ def test_a_client_of_another_region_is_told_the_right_one(site, bucket):
     ):
         connection = http.client.HTTPConnection("127.0.0.1", site.port, timeout=20)
         connection.request("HEAD", target, headers=headers)
-        answer = connection.getresponse()
-        assert answer.status in {400, 403}
-        assert answer.getheader("x-amz-bucket-region") == "us-east-1"
+        response = connection.getresponse()
+        assert response.status in {400, 403}
+        assert response.getheader("x-amz-bucket-region") == "us-east-1"
         connection.close()
 
 
 @pytest.mark.parametrize("region", ["", "auto"])
 def test_a_signature_may_name_no_region(site, s3, bucket, region):
-    """Libcloud's driver for MinIO leaves it empty."""
+    """Libcloud's MinIO driver leaves the region empty."""
     signer = Signer(site.signer.host, region=region)
-    for place, mode in ((HEADER, SIGNED_CHUNKS), (QUERY, UNSIGNED)):
-        wire = signer.sign("PUT", f"/{bucket}/k", body=mode.encode(), mode=mode, place=place)
+    for signature_location, mode in ((HEADER, SIGNED_CHUNKS), (QUERY, UNSIGNED)):
+        wire = signer.sign(
+            "PUT", f"/{bucket}/k", body=mode.encode(), mode=mode, place=signature_location
+        )
         assert site.send(wire).status == 200
         assert s3.get_object(Bucket=bucket, Key="k")["Body"].read() == mode.encode()
 
 
-def test_a_completion_with_other_parts_is_no_repetition(s3, bucket):
-    """What it asks for was never done."""
+def test_completion_with_different_parts_is_not_a_retry(s3, bucket):
+    """The second part list was never completed, so it must not report success."""
     upload = s3.create_multipart_upload(Bucket=bucket, Key="k")["UploadId"]
     etags = [
         s3.upload_part(Bucket=bucket, Key="k", UploadId=upload, PartNumber=n, Body=b"x" * n)["ETag"]
@@ -200,12 +220,12 @@ def test_a_key_that_xml_cannot_carry_can_be_uploaded_in_parts(s3, bucket):
     assert s3.get_object(Bucket=bucket, Key=key)["Body"].read() == b"x"
 
 
-def test_several_encodings_come_back_as_they_were_given(s3, bucket):
+def test_multiple_content_encodings_round_trip(s3, bucket):
     s3.put_object(Bucket=bucket, Key="k", Body=b"x", ContentEncoding="deflate, gzip")
     assert s3.head_object(Bucket=bucket, Key="k")["ContentEncoding"] == "deflate, gzip"
 
 
-def test_a_digest_in_capitals_is_the_same_digest(site, bucket):
+def test_uppercase_payload_hash_is_accepted(site, bucket):
     plain = site.signer.sign("PUT", f"/{bucket}/k", [], {}, b"hello")
     digest = plain.headers["x-amz-content-sha256"].upper()
     wire = site.signer.sign("PUT", f"/{bucket}/k", [], {}, b"hello", mode=digest)
@@ -213,8 +233,8 @@ def test_a_digest_in_capitals_is_the_same_digest(site, bucket):
     assert site.send(good).status == 200
 
 
-def test_a_client_that_pauses_for_too_long_is_told_to_try_again(site, bucket):
-    """botocore and s3cmd send a part again after RequestTimeout, and give up after IncompleteBody."""
+def test_stalled_upload_gets_request_timeout(site, bucket):
+    """Both botocore and s3cmd retry a part after RequestTimeout, but not IncompleteBody."""
     wire = site.signer.sign("PUT", f"/{bucket}/slow", [], {}, b"x" * 100)
     connection = http.client.HTTPConnection("127.0.0.1", site.port, timeout=20)
     connection.putrequest(wire.method, wire.target, skip_host=True)
@@ -222,8 +242,8 @@ def test_a_client_that_pauses_for_too_long_is_told_to_try_again(site, bucket):
         connection.putheader(name, value)
     connection.endheaders(b"half")
     site.run(stall(site.server))
-    answer = connection.getresponse()
-    assert (answer.status, b"<Code>RequestTimeout</Code>" in answer.read()) == (400, True)
+    response = connection.getresponse()
+    assert (response.status, b"<Code>RequestTimeout</Code>" in response.read()) == (400, True)
     connection.close()
 
 
@@ -244,8 +264,8 @@ FAR = "Mon, 01 Jan 2000 00:00:00 +99999999999999"
         ("X-Amz-Credential=%FF", {}, "InvalidAccessKeyId"),
     ],
 )
-def test_whatever_a_stranger_writes_is_answered(site, query, headers, code):
-    """Times beyond the calendar, bytes that are no text."""
+def test_malformed_unauthenticated_input_gets_an_s3_error(site, query, headers, code):
+    """The inputs include out-of-range dates and bytes that are not valid text."""
     if query.startswith("X-Amz"):
         now = datetime.now(UTC)
         rest = (
@@ -257,13 +277,13 @@ def test_whatever_a_stranger_writes_is_answered(site, query, headers, code):
     assert site.send(wire).code == code
 
 
-def test_a_date_beyond_the_calendar_is_no_condition(site, s3, bucket):
+def test_out_of_range_date_condition_is_ignored(site, s3, bucket):
     s3.put_object(Bucket=bucket, Key="k", Body=b"x")
     assert site.call("GET", f"/{bucket}/k", headers={"If-Modified-Since": FAR}).status == 200
 
 
-def test_the_end_of_a_range_may_be_the_largest_number_there_is(s3, bucket):
-    """C++ programs write it where they mean the end of the object."""
+def test_range_may_end_at_the_maximum_64_bit_value(s3, bucket):
+    """C++ clients use this value to mean the end of the object."""
     s3.put_object(Bucket=bucket, Key="k", Body=b"hello")
-    answer = s3.get_object(Bucket=bucket, Key="k", Range=f"bytes=2-{2**64 - 1}")
-    assert (answer["Body"].read(), answer["ContentRange"]) == (b"llo", "bytes 2-4/5")
+    response = s3.get_object(Bucket=bucket, Key="k", Range=f"bytes=2-{2**64 - 1}")
+    assert (response["Body"].read(), response["ContentRange"]) == (b"llo", "bytes 2-4/5")

@@ -1,4 +1,4 @@
-"""Quotas, which only Swift's headers can set, hold for whatever S3 stores, too."""
+"""Tests that quotas, which only Swift headers can set, also apply to S3 writes."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ def refused(work, **options):
     assert caught.value.response["ResponseMetadata"]["HTTPStatusCode"] == 403
 
 
-def test_objects_and_copies(site, s3, bucket):
+def test_quota_applies_to_puts_and_copies(site, s3, bucket):
     other = bucket + "-source"
     s3.create_bucket(Bucket=other)
     s3.put_object(Bucket=other, Key="six", Body=b"123456")
@@ -40,7 +40,7 @@ def test_objects_and_copies(site, s3, bucket):
     refused(s3.put_object, Bucket=bucket, Key="b", Body=b"123456")
     refused(s3.copy_object, Bucket=bucket, Key="b", CopySource=f"{other}/six")
     s3.put_object(Bucket=bucket, Key="b", Body=b"1234")
-    s3.copy_object(  # nothing but metadata is new
+    s3.copy_object(  # Only the metadata changes.
         Bucket=bucket,
         Key="a",
         CopySource=f"{bucket}/a",
@@ -51,7 +51,7 @@ def test_objects_and_copies(site, s3, bucket):
     refused(s3.put_object, Bucket=bucket, Key="d", Body=b"")
 
 
-def test_forms(site, bucket):
+def test_quota_applies_to_form_uploads(site, bucket):
     limit(site, bucket, bytes=10)
     fields = [("key", "a")]
     conditions = [{"bucket": bucket}, {"key": "a"}]
@@ -61,7 +61,7 @@ def test_forms(site, bucket):
     assert send(site, bucket, encode(form, b"x")).code == "EntityTooLarge"
 
 
-def test_parts_that_wait_count(site, s3, bucket):
+def test_pending_parts_count_towards_the_quota(site, s3, bucket):
     limit(site, bucket, bytes=len(BIG) + 10)
     ids = [s3.create_multipart_upload(Bucket=bucket, Key="big")["UploadId"] for _ in range(2)]
     where = {"Bucket": bucket, "Key": "big"}
@@ -73,7 +73,8 @@ def test_parts_that_wait_count(site, s3, bucket):
     refused(s3.complete_multipart_upload, **where, UploadId=ids[0], MultipartUpload=parts)
     s3.delete_object(Bucket=bucket, Key="small")
     s3.complete_multipart_upload(**where, UploadId=ids[0], MultipartUpload=parts)
-    s3.complete_multipart_upload(**where, UploadId=ids[0], MultipartUpload=parts)  # told again
+    # A retried completion still succeeds.
+    s3.complete_multipart_upload(**where, UploadId=ids[0], MultipartUpload=parts)
     refused(
         s3.upload_part_copy,
         **where,
@@ -83,7 +84,7 @@ def test_parts_that_wait_count(site, s3, bucket):
     )
 
 
-def test_an_accounts_quota():
+def test_account_quota_is_enforced():
     site = Site()
     try:
         s3 = site.client()
@@ -96,7 +97,7 @@ def test_an_accounts_quota():
         site.stop()
 
 
-def test_parts_that_wait_count_in_all_buckets_of_an_account():
+def test_pending_parts_in_all_buckets_count_towards_account_quota():
     site = Site()
     try:
         s3 = site.client()
@@ -113,14 +114,14 @@ def test_parts_that_wait_count_in_all_buckets_of_an_account():
 
 
 class Uncounted(MemoryStore):
-    """A store whose containers are too large to be counted for nothing."""
+    """Store that fails the test if a container is counted."""
 
     async def count_container(self, account, container):
         raise AssertionError(container)
 
 
-def test_nothing_is_counted_where_there_is_no_quota():
-    """A container that many write to would be gone through for each of them, once a second at least."""
+def test_containers_without_a_quota_are_not_counted():
+    """Otherwise each writer would scan a busy container at least once a second."""
 
     async def work():
         store = Uncounted(RealEnv().wall_us, POLICIES)

@@ -1,4 +1,4 @@
-"""Names and operations of requests, and that the table, the handlers and the document agree."""
+"""Tests of S3 request routing and its consistency with the handlers and the docs."""
 
 from __future__ import annotations
 
@@ -39,7 +39,7 @@ DOMAINS = ("localhost", "s3.localhost")
     ],
 )
 def test_a_request_names_its_bucket_by_path_or_by_host(host, path, bucket, key):
-    """Path style and virtual-host style; names are decoded once and never normalised."""
+    """Both addressing styles work. Names are decoded once and never normalised."""
     assert target_of(path, host, DOMAINS) == Target(bucket, key)
 
 
@@ -56,15 +56,15 @@ def test_a_request_names_its_bucket_by_path_or_by_host(host, path, bucket, key):
         ("/b/" + "%C3%BC" * 513, "KeyTooLongError"),
     ],
 )
-def test_undecodable_and_oversized_names_are_refused(path, code):
-    """Bad escapes, bytes that are not UTF-8, NUL, and more than 1024 bytes."""
+def test_undecodable_and_oversized_names_are_rejected(path, code):
+    """The cases are bad escapes, invalid UTF-8, NUL and keys over 1024 bytes."""
     with pytest.raises(S3Error) as caught:
         target_of(path, "localhost", DOMAINS)
     assert caught.value.code == code
 
 
 def test_a_key_may_have_1024_bytes():
-    """The limit counts bytes of UTF-8."""
+    """The limit counts UTF-8 bytes, not characters."""
     assert len(target_of("/b/" + "%C3%BC" * 512, "localhost", DOMAINS).key) == 512
 
 
@@ -97,7 +97,6 @@ def select(method, level, query="", headers=()):
     ],
 )
 def test_method_level_and_query_select_the_operation(method, level, query, headers, name):
-    """The table in action."""
     assert select(method, level, query, headers) == name
 
 
@@ -121,26 +120,24 @@ def test_method_level_and_query_select_the_operation(method, level, query, heade
         ("GET", OBJECT, "a=%00", (), "InvalidURI"),
     ],
 )
-def test_what_is_not_built_is_refused_not_guessed(method, level, query, headers, code):
-    """An unknown subresource is 501: its document must not become an object."""
+def test_unsupported_requests_are_rejected_not_guessed(method, level, query, headers, code):
+    """An unknown subresource gives 501, so that its body is never stored as an object."""
     with pytest.raises(S3Error) as caught:
         select(method, level, query, headers)
     assert caught.value.code == code
 
 
-def test_every_built_operation_has_a_handler_and_no_other_has():
-    """The routing table and the front agree."""
+def test_exactly_the_implemented_operations_have_handlers():
     assert set(HANDLERS) == {name for name, operation in OPERATIONS.items() if operation.built}
 
 
-def test_no_two_operations_are_selected_alike():
-    """A selector means one operation."""
+def test_operation_selectors_are_unique():
     keys = [(o.method, o.level, o.selector) for o in OPERATIONS.values()]
     assert len(keys) == len(set(keys))
 
 
-def test_the_table_knows_the_operations_of_the_published_api():
-    """Every operation of Amazon's own service model is in the table or known to be elsewhere."""
+def test_routing_table_covers_the_aws_service_model():
+    """Each operation is in the table, gives NotImplemented, or is explicitly excluded."""
     model = botocore.session.get_session().get_service_model("s3")
     deprecated = {
         "GetBucketLifecycle",
@@ -148,7 +145,8 @@ def test_the_table_knows_the_operations_of_the_published_api():
         "GetBucketNotification",
         "PutBucketNotification",
     }
-    elsewhere = {"ListDirectoryBuckets", "WriteGetObjectResponse"}  # other endpoints
+    # These use other endpoints.
+    elsewhere = {"ListDirectoryBuckets", "WriteGetObjectResponse"}
     for name in set(model.operation_names) - set(OPERATIONS) - deprecated - elsewhere:
         http = model.operation_model(name).http
         level = OBJECT if "{Key" in http["requestUri"] else BUCKET
@@ -159,7 +157,7 @@ def test_the_table_knows_the_operations_of_the_published_api():
     assert set(OPERATIONS) - set(model.operation_names) == {"PostObject"}
 
 
-def test_the_document_lists_what_the_table_says():
-    """If not: `python -m tests.unit.proxy_s3.conformance`."""
+def test_conformance_page_matches_the_routing_table():
+    """Regenerate the page with `python -m tests.unit.proxy_s3.conformance`."""
     page = conformance.PAGE.read_text()
     assert conformance.renewed(page) == page

@@ -1,4 +1,7 @@
-"""Every operation of Amazon's own service model, sent whole and broken: what comes back is always what the model or the reference knows."""
+"""Fuzz tests of every operation in the AWS S3 service model.
+
+Responses to valid and corrupted requests must match the model or the API reference.
+"""
 
 from __future__ import annotations
 
@@ -22,7 +25,7 @@ from tests.unit.proxy_s3.site import POLICIES, Site
 
 MODEL = botocore.session.get_session().get_service_model("s3")
 ROUNDS = 8
-# of other endpoints, or another name of an operation that is there
+# Operations of other endpoints, and aliases of supported operations.
 ELSEWHERE = {"ListDirectoryBuckets", "WriteGetObjectResponse"}
 SAME_AS = {
     "GetBucketLifecycle": "GetBucketLifecycleConfiguration",
@@ -30,7 +33,7 @@ SAME_AS = {
     "GetBucketNotification": "GetBucketNotificationConfiguration",
     "PutBucketNotification": "PutBucketNotificationConfiguration",
 }
-# answers to HEAD have no document: the status is all there is
+# HEAD responses have no body, so the status is the error code.
 OF_HEAD = {"304", "400", "403", "404", "405", "412", "416", "501"}
 NAMES = sorted(set(MODEL.operation_names) - ELSEWHERE)
 ABSURD = [
@@ -41,11 +44,11 @@ DEPTH_MAX = 6
 
 
 class Maker:
-    """Parameters for one call, by the shapes of the model."""
+    """Generator of random call parameters from the service model's shapes."""
 
-    def __init__(self, seed: str, known: dict[str, str]) -> None:
+    def __init__(self, seed: str, existing_names: dict[str, str]) -> None:
         self.chance = random.Random(seed)
-        self.known = known
+        self.known = existing_names
 
     def value(self, shape, name: str = "", depth: int = 0):
         make = getattr(self, "_" + shape.type_name, self._string)
@@ -64,7 +67,10 @@ class Maker:
         ]
         if getattr(shape, "is_tagged_union", False):
             chosen = [self.chance.choice(list(shape.members))]
-        return {one: self.value(shape.members[one], one, depth + 1) for one in chosen}
+        return {
+            member_name: self.value(shape.members[member_name], member_name, depth + 1)
+            for member_name in chosen
+        }
 
     def _list(self, shape, name, depth):
         return [
@@ -111,7 +117,7 @@ class Maker:
         )
 
     def broken(self, body: bytes) -> bytes:
-        """A document with one thing wrong."""
+        """Return an XML document with one random corruption."""
         if self.chance.random() < 0.05:
             return body[: self.chance.randrange(len(body))]
         root = etree.fromstring(body)
@@ -134,28 +140,32 @@ class Maker:
 
 
 def strangers(element, shape) -> list[str]:
-    """Elements of an answer that the model does not know."""
+    """Return the response elements that the service model does not define."""
     if shape.type_name == "list":
-        return [found for child in element for found in strangers(child, shape.member)]
+        return [unknown for child in element for unknown in strangers(child, shape.member)]
     if shape.type_name != "structure":
         return [f"{element.tag} has children"] if len(element) else []
-    known = {}
+    shapes_by_tag = {}
     for name, member in shape.members.items():
         is_flat = member.type_name == "list" and member.serialization.get("flattened")
         inner = member.member.serialization.get("name") if is_flat else None
-        known[member.serialization.get("name") or inner or name] = (
+        shapes_by_tag[member.serialization.get("name") or inner or name] = (
             member.member if is_flat else member
         )
-    found = []
+    unknown = []
     for child in element:
         tag = etree.QName(child).localname
-        found += strangers(child, known[tag]) if tag in known else [f"{shape.name}.{tag}"]
-    return found
+        unknown += (
+            strangers(child, shapes_by_tag[tag])
+            if tag in shapes_by_tag
+            else [f"{shape.name}.{tag}"]
+        )
+    return unknown
 
 
 @pytest.fixture(scope="module")
 def site():
-    """Overrides the package's: its store encrypts."""
+    """Yield a test server with an encrypting store, overriding the package fixture."""
     env = RealEnv()
     running = Site(encrypted(MemoryStore(env.wall_us, POLICIES), env))
     yield running
@@ -169,13 +179,13 @@ def s3(site):
 
 @pytest.fixture(scope="module")
 def lax(site):
-    """A client that sends whatever it is given."""
+    """Return a client without parameter validation."""
     return site.client(parameter_validation=False, request_checksum_calculation="when_required")
 
 
 @pytest.fixture
 def known(s3, bucket):
-    """Names of things that are there."""
+    """Return parameter values that name existing resources."""
     s3.put_object(Bucket=bucket, Key="k", Body=b"hello")
     upload = s3.create_multipart_upload(Bucket=bucket, Key="k")["UploadId"]
     return {
@@ -192,31 +202,31 @@ def known(s3, bucket):
 
 @contextmanager
 def spoiling(client, name: str, spoil: Callable[[bytes], bytes]) -> Iterator[tuple[list, list]]:
-    """What is asked, its documents spoiled, and the bodies of what is answered."""
-    asked: list = []
+    """Corrupt XML request bodies, and yield the recorded requests and response bodies."""
+    sent: list = []
     answers: list = []
 
-    def ask(params, **_) -> None:
+    def on_request(params, **_) -> None:
         body = params["body"]
         if isinstance(body, bytes) and body.startswith(b"<"):
             params["body"] = spoil(body)
-        asked.append([params[part] for part in ("url_path", "query_string", "headers", "body")])
+        sent.append([params[part] for part in ("url_path", "query_string", "headers", "body")])
 
-    def answer(response_dict, **_) -> None:
+    def on_response(response_dict, **_) -> None:
         answers.append(response_dict["body"])
 
-    events = {f"before-call.s3.{name}": ask, f"before-parse.s3.{name}": answer}
+    events = {f"before-call.s3.{name}": on_request, f"before-parse.s3.{name}": on_response}
     for event, use in events.items():
         client.meta.events.register_first(event, use)
     try:
-        yield asked, answers
+        yield sent, answers
     finally:
         for event, use in events.items():
             client.meta.events.unregister(event, use)
 
 
 def check_refusal(name: str, response: dict, *, built: bool) -> None:
-    """A documented one."""
+    """Assert that an error response has a documented status and code."""
     status = response["ResponseMetadata"]["HTTPStatusCode"]
     assert status < 500 or status == 501, response
     assert response["Error"]["Code"] in (OF_HEAD if name.startswith("Head") else MESSAGES)
@@ -224,26 +234,30 @@ def check_refusal(name: str, response: dict, *, built: bool) -> None:
 
 
 @pytest.mark.parametrize("name", NAMES)
-def test_whatever_is_asked_the_answer_is_one_that_is_documented(lax, known, name):
-    """No 500; 501 where nothing is built; codes of the table of errors; elements of the model."""
+def test_every_response_is_a_documented_one(lax, known, name):
+    """No response is a 500, and unsupported operations never succeed.
+
+    Error codes and XML elements must be known ones.
+    """
     entry = OPERATIONS.get(SAME_AS.get(name, name))
     built = entry is not None and entry.built
     operation = MODEL.operation_model(name)
-    ask = getattr(lax, re.sub(r"(?<!^)(?=[A-Z])", "_", name).lower())
+    method = getattr(lax, re.sub(r"(?<!^)(?=[A-Z])", "_", name).lower())
     for number in range(ROUNDS):
         make = Maker(f"{name}-{number}", known)
-        given = make.value(operation.input_shape) if operation.input_shape else {}
+        parameters = make.value(operation.input_shape) if operation.input_shape else {}
         spoil = make.broken if number % 3 else bytes
-        with spoiling(lax, name, spoil) as (asked, answers):
+        with spoiling(lax, name, spoil) as (sent, answers):
             try:
-                ask(**given)
+                method(**parameters)
             except ClientError as error:
                 check_refusal(name, error.response, built=built)
                 continue
             except (BotoCoreError, ValueError, TypeError, AttributeError):
-                assert not answers, asked  # else it is more than the client can write
+                # Only a failure to build the request is acceptable here.
+                assert not answers, sent
                 continue
-        assert built, asked
+        assert built, sent
         shape = operation.output_shape
         if shape and not operation.has_streaming_output and answers[0].startswith(b"<"):
             payload = shape.serialization.get("payload")

@@ -1,4 +1,4 @@
-"""Temporary keys at the S3 front: their token comes in a header, a query or a form, and has to be theirs."""
+"""Tests of S3 session tokens in headers, queries and forms."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ def site():
 
 
 def client(site, token, version="s3v4"):
-    """Somebody with a temporary key."""
+    """Return an S3 client with a temporary key and this session token."""
     return boto3.client(
         "s3",
         endpoint_url=f"http://{site.host}",
@@ -43,7 +43,7 @@ def client(site, token, version="s3v4"):
 
 @pytest.mark.parametrize("version", ["s3v4", "s3"])
 def test_a_temporary_key_signs_with_its_token(site, version):
-    """In headers and in a presigned URL, by both versions of the signature."""
+    """Headers and presigned URLs work with both signature versions."""
     s3 = client(site, TOKEN, version)
     assert s3.get_object(Bucket="box", Key="k")["Body"].read() == b"hello"
     url = s3.generate_presigned_url("get_object", Params={"Bucket": "box", "Key": "k"})
@@ -52,29 +52,28 @@ def test_a_temporary_key_signs_with_its_token(site, version):
 
 
 def test_a_form_has_the_token_among_its_fields(site):
-    """The form's policy has to name it, as every field."""
+    """The form's policy must list the token, like every other field."""
     post = client(site, TOKEN).generate_presigned_post("box", "form")
     files = {"file": b"from a page"}
     assert (
         requests.post(post["url"], data=post["fields"], files=files, timeout=10).status_code == 204
     )
     post["fields"]["x-amz-security-token"] = "other"
-    answer = requests.post(post["url"], data=post["fields"], files=files, timeout=10)
-    assert "<Code>InvalidToken</Code>" in answer.text
+    response = requests.post(post["url"], data=post["fields"], files=files, timeout=10)
+    assert "<Code>InvalidToken</Code>" in response.text
 
 
 @pytest.mark.parametrize(
     ("token", "code"),
     [("other", "InvalidToken"), ("old", "ExpiredToken"), (None, "InvalidAccessKeyId")],
 )
-def test_a_token_must_be_of_the_key_and_not_be_over(site, token, code):
-    """A temporary key without one is no key."""
+def test_session_token_must_match_the_key_and_not_be_expired(site, token, code):
+    """A temporary key without a token is treated as unknown."""
     with pytest.raises(ClientError) as caught:
         client(site, token).get_object(Bucket="box", Key="k")
     assert caught.value.response["Error"]["Code"] == code
 
 
-def test_a_lasting_key_has_no_token(site):
-    """One that comes with it is not ignored."""
-    answer = site.call("GET", "/box/k", headers={"x-amz-security-token": "x"})
-    assert (answer.status, answer.code) == (400, "InvalidToken")
+def test_permanent_key_with_a_session_token_is_rejected(site):
+    response = site.call("GET", "/box/k", headers={"x-amz-security-token": "x"})
+    assert (response.status, response.code) == (400, "InvalidToken")

@@ -1,4 +1,4 @@
-"""Signature version 2 against Amazon's published examples and botocore's signers."""
+"""Tests of Signature Version 2 with AWS's examples and botocore's signers."""
 
 from __future__ import annotations
 
@@ -39,9 +39,11 @@ def refusal(message, now_s=NOW_S, **options) -> S3Error:
 
 def example(method, target, signature, **headers) -> Message:
     path, _, query = target.partition("?")
-    given = {name.replace("_", "-").encode(): value.encode() for name, value in headers.items()}
-    given[b"authorization"] = f"AWS {KEY}:{signature}".encode()
-    return Message(method, path, query_pairs(query), given)
+    all_headers = {
+        name.replace("_", "-").encode(): value.encode() for name, value in headers.items()
+    }
+    all_headers[b"authorization"] = f"AWS {KEY}:{signature}".encode()
+    return Message(method, path, query_pairs(query), all_headers)
 
 
 GET = example(
@@ -95,7 +97,7 @@ EXAMPLES = [
 
 @pytest.mark.parametrize(("message", "bucket"), EXAMPLES)
 def test_amazons_published_examples_verify(message, bucket):
-    """The signatures printed in the User Guide, path style and virtual-host style."""
+    """These are the User Guide's signatures, in path style and virtual-host style."""
     when = parsedate_to_datetime(message.headers[b"date"].decode())
     assert verify(message, int(when.timestamp()), bucket=bucket)
     error = refusal(message, int(when.timestamp()), bucket=bucket, secret="x")
@@ -109,30 +111,32 @@ def test_amazons_published_examples_verify(message, bucket):
     "http://localhost:9000/bucket?prefix=a&list-type=2",
 ])  # fmt: skip
 @pytest.mark.parametrize("kind", [HmacV1Auth, HmacV1QueryAuth])
-def test_what_botocore_signs_verifies(url, kind):
-    """Headers and queries; and nothing that was changed afterwards."""
+def test_botocore_signatures_verify(url, kind):
+    """Header and query signatures verify, and fail after any change to the request."""
     headers = {"x-amz-meta-b": " two  words ", "x-amz-meta-a": "1", "Content-Type": "text/plain"}
     if kind is HmacV1QueryAuth:
         headers = {}
     request = AWSRequest(method="GET", url=url, headers=headers)
     kind(Credentials(KEY, SECRET)).add_auth(request)
     parts = urlsplit(request.url)
-    given = {name.lower().encode(): value.encode() for name, value in request.headers.items()}
-    message = Message("GET", parts.path, query_pairs(parts.query), given)
+    signed_headers = {
+        name.lower().encode(): value.encode() for name, value in request.headers.items()
+    }
+    message = Message("GET", parts.path, query_pairs(parts.query), signed_headers)
     now = int(datetime.now(UTC).timestamp())
     assert verify(message, now).signed.payload_hash == "UNSIGNED-PAYLOAD"
     for changed in (
         message._replace(method="PUT"),
         message._replace(path=message.path + "x"),
         message._replace(pairs=[*message.pairs, ("acl", "")]),
-        message._replace(headers={**given, b"x-amz-acl": b"private"}),
-        message._replace(headers={**given, b"x-amz-copy-source": b"b/k"}),
+        message._replace(headers={**signed_headers, b"x-amz-acl": b"private"}),
+        message._replace(headers={**signed_headers, b"x-amz-copy-source": b"b/k"}),
     ):
         assert refusal(changed, now).code == "SignatureDoesNotMatch"
 
 
-def test_parameters_that_are_not_covered_cannot_select_an_operation():
-    """`?retention` is not part of the string to sign, so it may not change what the request does."""
+def test_unsigned_parameters_cannot_select_an_operation():
+    """`?retention` is not in the string to sign, so it must not change the operation."""
     now = int(datetime.now(UTC).timestamp())
     request = AWSRequest(method="PUT", url="http://localhost/bucket/key")
     HmacV1QueryAuth(Credentials(KEY, SECRET)).add_auth(request)
@@ -144,8 +148,8 @@ def test_parameters_that_are_not_covered_cannot_select_an_operation():
         assert refusal(changed, now).code == "InvalidRequest"
 
 
-def test_time_is_limited():
-    """A quarter of an hour for headers, Expires for queries."""
+def test_skewed_and_expired_requests_are_rejected():
+    """Header signatures allow 15 minutes of skew, and query signatures use Expires."""
     for now_s in (NOW_S + 3600, NOW_S - 3600):
         assert refusal(GET, now_s, bucket="johnsmith").code == "RequestTimeTooSkewed"
     fields = [("AWSAccessKeyId", KEY), ("Expires", str(NOW_S)), ("Signature", "x")]
@@ -156,15 +160,14 @@ def test_time_is_limited():
 @pytest.mark.parametrize(
     "value", [b"AWS ", b"AWS x", b"AWS :x", b"AWS x:", b"AWS  : ", b"AWS HAHAHA"]
 )
-def test_malformed_headers_are_refused(value):
-    """InvalidArgument."""
+def test_malformed_authorization_headers_are_rejected(value):
     message = GET._replace(headers={**GET.headers, b"authorization": value})
     assert refusal(message).code == "InvalidArgument"
 
 
 @pytest.mark.parametrize("date", [None, b"", b"yesterday", b"2007"])
 def test_a_date_is_required(date):
-    """AccessDenied without a readable one."""
+    """A missing or unparsable date gives AccessDenied."""
     headers = {name: value for name, value in GET.headers.items() if name != b"date"}
     if date is not None:
         headers[b"date"] = date
@@ -181,21 +184,20 @@ def test_a_date_is_required(date):
         [("AWSAccessKeyId", KEY), ("Signature", "x"), ("Expires", "9" * 12)],
     ],
 )
-def test_malformed_queries_are_refused(fields):
-    """AccessDenied, as the version's documentation says."""
+def test_malformed_query_signatures_are_rejected(fields):
+    """The Signature Version 2 documentation specifies AccessDenied."""
     assert refusal(Message("GET", "/b/k", fields, {})).code == "AccessDenied"
 
 
-def test_an_unknown_key_is_refused_after_the_same_work():
-    """InvalidAccessKeyId."""
+def test_unknown_access_key_is_rejected():
     value = GET.headers[b"authorization"].replace(KEY.encode(), b"AKIAUNKNOWN")
     message = GET._replace(headers={**GET.headers, b"authorization": value})
     when = parsedate_to_datetime(GET.headers[b"date"].decode()).timestamp()
     assert refusal(message, int(when), bucket="johnsmith").code == "InvalidAccessKeyId"
 
 
-def test_signed_chunks_do_not_exist_in_this_version():
-    """There is no key to chain them with, so they are refused, not trusted."""
+def test_signed_chunks_are_rejected_with_sigv2():
+    """Version 2 has no signing key to verify a chunk signature chain."""
     now = int(datetime.now(UTC).timestamp())
     for mode in ("", "-TRAILER"):
         payload = f"STREAMING-AWS4-HMAC-SHA256-PAYLOAD{mode}"
@@ -203,12 +205,14 @@ def test_signed_chunks_do_not_exist_in_this_version():
             method="PUT", url="http://localhost/b/k", headers={"x-amz-content-sha256": payload}
         )
         HmacV1Auth(Credentials(KEY, SECRET)).add_auth(request)
-        given = {name.lower().encode(): value.encode() for name, value in request.headers.items()}
-        assert refusal(Message("PUT", "/b/k", [], given), now).code == "InvalidRequest"
+        signed_headers = {
+            name.lower().encode(): value.encode() for name, value in request.headers.items()
+        }
+        assert refusal(Message("PUT", "/b/k", [], signed_headers), now).code == "InvalidRequest"
 
 
 def test_presigned_urls_of_boto3s_default_configuration_work(site, s3, bucket):
-    """For custom endpoints boto3 signs queries in version 2 unless told otherwise."""
+    """For custom endpoints, boto3 presigns URLs with version 2 by default."""
     import http.client
 
     s3.put_object(Bucket=bucket, Key="a b", Body=b"hello")
@@ -216,7 +220,7 @@ def test_presigned_urls_of_boto3s_default_configuration_work(site, s3, bucket):
     assert "AWSAccessKeyId" in url
     parts = urlsplit(url)
 
-    def ask(method, target, body=None):
+    def send_request(method, target, body=None):
         connection = http.client.HTTPConnection("127.0.0.1", site.port, timeout=20)
         connection.request(method, target, body=body)
         response = connection.getresponse()
@@ -225,17 +229,17 @@ def test_presigned_urls_of_boto3s_default_configuration_work(site, s3, bucket):
         return response.status, data
 
     target = f"{parts.path}?{parts.query}"
-    assert ask("GET", target) == (200, b"hello")
-    assert ask("PUT", target, b"x")[0] == 403
-    assert ask("GET", target.replace("a%20b", "c"))[0] == 403
+    assert send_request("GET", target) == (200, b"hello")
+    assert send_request("PUT", target, b"x")[0] == 403
+    assert send_request("GET", target.replace("a%20b", "c"))[0] == 403
     url = s3.generate_presigned_url("put_object", Params={"Bucket": bucket, "Key": "new"})
     parts = urlsplit(url)
-    assert ask("PUT", f"{parts.path}?{parts.query}", b"body")[0] == 200
+    assert send_request("PUT", f"{parts.path}?{parts.query}", b"body")[0] == 200
     assert s3.get_object(Bucket=bucket, Key="new")["Body"].read() == b"body"
 
 
-def test_a_boto3_client_of_version_two_works(site, bucket):
-    """Headers, subresources, metadata."""
+def test_boto3_client_works_with_sigv2(site, bucket):
+    """The calls cover signed headers, subresources and metadata."""
     client = site.client(signature_version="s3")
     client.put_object(Bucket=bucket, Key="a b+c", Body=b"x", Metadata={"a": "b"})
     assert client.get_object(Bucket=bucket, Key="a b+c")["Metadata"] == {"a": "b"}

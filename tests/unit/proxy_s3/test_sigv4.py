@@ -1,4 +1,4 @@
-"""The verifier against Amazon's published examples and botocore's own signer."""
+"""Tests of the Signature Version 4 verifier with AWS's examples and botocore."""
 
 from __future__ import annotations
 
@@ -44,16 +44,16 @@ def refusal(message, now_s=MAY_24, **options) -> S3Error:
 
 
 def example(method, path, query, names, signature, headers, payload=EMPTY) -> Message:
-    given = {
+    all_headers = {
         b"host": HOST.encode(),
         b"x-amz-date": b"20130524T000000Z",
         b"x-amz-content-sha256": payload.encode(),
         **headers,
     }
-    given[b"authorization"] = (
+    all_headers[b"authorization"] = (
         f"AWS4-HMAC-SHA256 Credential={KEY}/{SCOPE},SignedHeaders={names},Signature={signature}"
     ).encode()
-    return Message(method, path, query_pairs(query), given)
+    return Message(method, path, query_pairs(query), all_headers)
 
 
 EXAMPLES = {
@@ -114,7 +114,7 @@ EXAMPLES = {
 
 @pytest.mark.parametrize("name", EXAMPLES)
 def test_amazons_published_header_examples_verify(name):
-    """The signatures printed in the API reference are accepted, and not with another secret."""
+    """The API reference's signatures are accepted, but not with another secret."""
     assert verify(EXAMPLES[name]).signed.signature
     assert refusal(EXAMPLES[name], secret="other").code == "SignatureDoesNotMatch"
 
@@ -134,7 +134,7 @@ def presigned_example(**change) -> Message:
 
 
 def test_amazons_published_presigned_example_verifies_until_it_expires():
-    """A presigned URL holds for X-Amz-Expires seconds, then answers 403 with the times."""
+    """The URL is valid for X-Amz-Expires seconds. It then gives 403 with the times."""
     assert verify(presigned_example(), MAY_24 + 86_399).signed.presigned
     late = refusal(presigned_example(), MAY_24 + 86_400)
     assert (late.code, late.status, late.message) == ("AccessDenied", 403, "Request has expired")
@@ -165,7 +165,7 @@ def test_amazons_published_presigned_example_verifies_until_it_expires():
     ],
 )
 def test_malformed_presigned_parameters_are_named(change, words):
-    """Each parameter of a presigned query has its own refusal, 400."""
+    """Each malformed parameter gives a 400 with a specific message."""
     error = refusal(presigned_example(**change))
     assert (error.code, error.status) == ("AuthorizationQueryParametersError", 400)
     assert words in error.message
@@ -177,9 +177,11 @@ def botocore_message(method, url, headers, *, signer, body=b"") -> Message:
     request.context.setdefault("client_config", SimpleNamespace(s3=None))
     signer.add_auth(request)
     parts = urlsplit(request.url)
-    given = {name.lower().encode(): value.encode() for name, value in request.headers.items()}
-    given.setdefault(b"host", parts.netloc.encode())
-    return Message(method, parts.path, query_pairs(parts.query), given)
+    signed_headers = {
+        name.lower().encode(): value.encode() for name, value in request.headers.items()
+    }
+    signed_headers.setdefault(b"host", parts.netloc.encode())
+    return Message(method, parts.path, query_pairs(parts.query), signed_headers)
 
 
 URLS = [
@@ -195,8 +197,8 @@ URLS = [
 
 @pytest.mark.parametrize("url", URLS)
 @pytest.mark.parametrize("place", ["header", "query"])
-def test_what_botocore_signs_verifies(url, place):
-    """botocore's S3 signers and this verifier agree on the canonical form of every URL."""
+def test_botocore_signatures_verify(url, place):
+    """The verifier and botocore's S3 signers agree on each URL's canonical form."""
     kind = S3SigV4Auth if place == "header" else S3SigV4QueryAuth
     signer = kind(Credentials(KEY, SECRET), "s3", "us-east-1")
     headers = {"x-amz-meta-words": "  two   words ", "Content-Type": "text/plain"}
@@ -213,16 +215,19 @@ def test_what_botocore_signs_verifies(url, place):
 
 def with_authorization(value: bytes | None, **headers: bytes) -> Message:
     base = EXAMPLES["get-object"]
-    given = {**base.headers, **{name.replace("_", "-").encode(): v for name, v in headers.items()}}
+    all_headers = {
+        **base.headers,
+        **{name.replace("_", "-").encode(): v for name, v in headers.items()},
+    }
     if value is None:
-        del given[b"authorization"]
+        del all_headers[b"authorization"]
     else:
-        given[b"authorization"] = value
-    return base._replace(headers=given)
+        all_headers[b"authorization"] = value
+    return base._replace(headers=all_headers)
 
 
 def test_the_order_of_the_authorization_components_does_not_matter():
-    """Signature may stand first, and blanks may follow the commas."""
+    """Signature may come first, and spaces may surround the commas."""
     good = EXAMPLES["get-object"].headers[b"authorization"]
     algorithm, _, rest = good.partition(b" ")
     credential, names, signature = rest.split(b",")
@@ -256,33 +261,33 @@ def test_the_order_of_the_authorization_components_does_not_matter():
         (b"AWS4-HMAC-SHA256", "InvalidArgument", 400),
     ],
 )
-def test_a_malformed_authorization_header_is_refused_by_name(value, code, status):
-    """Every malformed header has a 400 code of the reference, and never an uncaught exception."""
+def test_malformed_authorization_header_is_rejected(value, code, status):
+    """Each case gives a documented 400 error, never an uncaught exception."""
     error = refusal(with_authorization(value))
     assert (error.code, error.status) == (code, status)
 
 
 def test_an_empty_or_missing_authorization_is_anonymous():
-    """Nothing is parsed out of nothing; the front refuses it."""
+    """The parser returns None, and the router decides about the anonymous request."""
     assert sigv4.parse(with_authorization(b"")) is None
     assert sigv4.parse(with_authorization(None)) is None
 
 
-def test_two_authorisations_at_once_are_refused():
-    """Header and query together are ambiguous."""
+def test_header_and_query_signatures_together_are_rejected():
+    """Two signatures would be ambiguous."""
     both = presigned_example()._replace(headers=EXAMPLES["get-object"].headers)
     assert refusal(both).code == "InvalidArgument"
 
 
-def test_the_wrong_region_is_told_the_right_one():
-    """AuthorizationHeaderMalformed carries Region, which clients use to redirect themselves."""
+def test_wrong_region_error_names_the_correct_region():
+    """Clients use the error's Region field to redirect their request."""
     error = refusal(EXAMPLES["get-object"], region="eu-central-1")
     assert error.code == "AuthorizationHeaderMalformed"
     assert dict(error.fields)["Region"] == "eu-central-1"
 
 
 def test_time_may_differ_by_fifteen_minutes():
-    """Beyond that RequestTimeTooSkewed names both times."""
+    """A larger skew gives RequestTimeTooSkewed."""
     message = EXAMPLES["get-object"]
     assert verify(message, MAY_24 + 900)
     assert verify(message, MAY_24 - 900)
@@ -292,8 +297,8 @@ def test_time_may_differ_by_fifteen_minutes():
         assert dict(error.fields)["MaxAllowedSkewMilliseconds"] == "900000"
 
 
-def test_an_amz_header_that_is_not_signed_is_refused():
-    """Otherwise anybody on the way could add metadata, copy sources or conditions."""
+def test_unsigned_amz_header_is_rejected():
+    """Otherwise an intermediary could add metadata, copy sources or conditions."""
     error = refusal(
         with_authorization(EXAMPLES["get-object"].headers[b"authorization"], x_amz_acl=b"x")
     )
@@ -307,22 +312,22 @@ def test_the_host_must_be_signed():
     assert dict(refusal(with_authorization(value)).fields)["HeadersNotSigned"] == "host"
 
 
-def test_an_unknown_key_is_refused_after_the_same_work():
-    """The signature is computed and compared before the key is said to be unknown."""
+def test_unknown_access_key_is_rejected():
+    """The signature is still computed and compared before the key is reported unknown."""
     value = EXAMPLES["get-object"].headers[b"authorization"].replace(KEY.encode(), b"AKIAUNKNOWN")
     error = refusal(with_authorization(value))
     assert (error.code, error.status) == ("InvalidAccessKeyId", 403)
 
 
-def test_a_mismatch_explains_itself_without_the_expected_signature():
-    """The client gets the string to sign; the signature that would be right appears nowhere."""
+def test_mismatch_error_omits_the_expected_signature():
+    """The error includes the string to sign and the canonical request for debugging."""
     message = EXAMPLES["get-object"]
     right = b"f0e8bdb87c964420e857bd35b5d6ed310bd44f0170aba48dd91039c6036bdb41"
     value = message.headers[b"authorization"].replace(right, b"0" * 64)
     error = refusal(with_authorization(value))
-    told = dict(error.fields)
-    assert told["StringToSign"].startswith("AWS4-HMAC-SHA256\n20130524T000000Z\n")
-    assert told["CanonicalRequest"].startswith("GET\n/test.txt\n")
+    fields = dict(error.fields)
+    assert fields["StringToSign"].startswith("AWS4-HMAC-SHA256\n20130524T000000Z\n")
+    assert fields["CanonicalRequest"].startswith("GET\n/test.txt\n")
     assert right.decode() not in str(error.fields) + error.message
 
 
@@ -336,21 +341,21 @@ def test_a_mismatch_explains_itself_without_the_expected_signature():
         {"x_amz_date": b"20130524T000000X"},
     ],
 )
-def test_a_request_without_a_valid_date_is_refused(headers):
-    """Neither header can be read: 403, as the reference says."""
+def test_request_without_a_valid_date_is_rejected(headers):
+    """The API reference specifies 403 if neither date header can be parsed."""
     message = with_authorization(EXAMPLES["get-object"].headers[b"authorization"], **headers)
-    given = dict(message.headers)
+    all_headers = dict(message.headers)
     if "x_amz_date" not in headers:
-        del given[b"x-amz-date"]
-    assert refusal(message._replace(headers=given)).code == "AccessDenied"
+        del all_headers[b"x-amz-date"]
+    assert refusal(message._replace(headers=all_headers)).code == "AccessDenied"
 
 
-def test_a_date_header_stands_in_for_x_amz_date():
-    """`Date` in HTTP form is converted for the string to sign."""
+def test_date_header_can_replace_x_amz_date():
+    """An HTTP-format `Date` is converted for the string to sign."""
     message = with_authorization(
         EXAMPLES["get-object"].headers[b"authorization"], date=b"Fri, 24 May 2013 00:00:00 GMT"
     )
-    given = dict(message.headers)
-    del given[b"x-amz-date"]
-    signed = sigv4.parse(message._replace(headers=given))
+    all_headers = dict(message.headers)
+    del all_headers[b"x-amz-date"]
+    signed = sigv4.parse(message._replace(headers=all_headers))
     assert signed.timestamp == "20130524T000000Z"

@@ -1,4 +1,4 @@
-"""Storage classes that stand for storage policies: what writes there, who says so, and which rules move objects."""
+"""Tests of S3 storage classes: policy mapping, reporting and lifecycle transitions."""
 
 from __future__ import annotations
 
@@ -22,21 +22,21 @@ LARGE = b"x" * 128 * 1024
 
 
 class Watched(MemoryStore):
-    """The model, which also knows the policy that each body was last written to."""
+    """In-memory store that records the policy to which each body was last written."""
 
     def __init__(self) -> None:
         super().__init__(RealEnv().wall_us, POLICIES)
         self.lies_in: dict[str, str | None] = {}
 
     async def put_object(self, where, *args, **options):
-        found = await super().put_object(where, *args, **options)
+        stored = await super().put_object(where, *args, **options)
         self.lies_in[where.name] = options.get("policy", "")
-        return found
+        return stored
 
     async def copy_object(self, source, where, *args, **options):
-        found = await super().copy_object(source, where, *args, **options)
+        stored = await super().copy_object(source, where, *args, **options)
         self.lies_in[where.name] = options.get("policy")
-        return found
+        return stored
 
     async def move_object(self, where, policy, *args, **options):
         await super().move_object(where, policy, *args, **options)
@@ -69,14 +69,15 @@ def class_of(s3, bucket: str, key: str = "k", **options: str) -> str | None:
     return s3.head_object(Bucket=bucket, Key=key, **options).get("StorageClass")
 
 
-def test_every_answer_names_the_class_of_an_object(site, s3, bucket) -> None:
+def test_responses_report_the_storage_class(site, s3, bucket) -> None:
     s3.put_object(Bucket=bucket, Key="a", Body=b"x", StorageClass="STANDARD_IA")
-    s3.put_object(Bucket=bucket, Key="b", Body=b"x", StorageClass="ONEZONE_IA")  # has no policy
+    # This class has no policy.
+    s3.put_object(Bucket=bucket, Key="b", Body=b"x", StorageClass="ONEZONE_IA")
     assert site.store.lies_in["a"] == "erasure-2-1"
     assert site.store.lies_in["b"] == ""
     assert class_of(s3, bucket, "a") == "STANDARD_IA"
     assert class_of(s3, bucket, "b") == "ONEZONE_IA"
-    told = ["STANDARD_IA", "ONEZONE_IA"]
+    expected = ["STANDARD_IA", "ONEZONE_IA"]
     for page in (
         s3.list_objects(Bucket=bucket)["Contents"],
         s3.list_objects_v2(Bucket=bucket)["Contents"],
@@ -86,10 +87,10 @@ def test_every_answer_names_the_class_of_an_object(site, s3, bucket) -> None:
             for key in "ab"
         ],
     ):
-        assert [one["StorageClass"] for one in page] == told
+        assert [entry["StorageClass"] for entry in page] == expected
 
 
-def test_a_copy_has_the_class_that_is_asked_for_and_else_the_usual_one(site, s3, bucket) -> None:
+def test_copy_uses_the_requested_class_or_the_default(site, s3, bucket) -> None:
     s3.put_object(Bucket=bucket, Key="a", Body=b"x")
     source = {"Bucket": bucket, "Key": "a"}
     for options, policy in (
@@ -102,16 +103,16 @@ def test_a_copy_has_the_class_that_is_asked_for_and_else_the_usual_one(site, s3,
         assert site.store.lies_in["b"] == policy
     s3.copy_object(Bucket=bucket, Key="c", CopySource={"Bucket": bucket, "Key": "b"})
     assert class_of(s3, bucket, "c") is None
-    assert site.store.lies_in["c"] == ""  # the bucket's, not where the source lies
+    assert site.store.lies_in["c"] == ""  # The bucket's policy, not the source's.
 
 
-def test_parts_lie_where_their_upload_says(site, s3, bucket) -> None:
-    made = s3.create_multipart_upload(Bucket=bucket, Key="k", StorageClass="GLACIER_IR")
-    upload = {"Bucket": bucket, "Key": "k", "UploadId": made["UploadId"]}
+def test_parts_use_the_storage_class_of_their_upload(site, s3, bucket) -> None:
+    created = s3.create_multipart_upload(Bucket=bucket, Key="k", StorageClass="GLACIER_IR")
+    upload = {"Bucket": bucket, "Key": "k", "UploadId": created["UploadId"]}
     s3.put_object(Bucket=bucket, Key="a", Body=b"copied")
     source = {"Bucket": bucket, "Key": "a"}
     part = s3.upload_part_copy(**upload, PartNumber=1, CopySource=source)["CopyPartResult"]
-    parts = {name: lies for name, lies in site.store.lies_in.items() if made["UploadId"] in name}
+    parts = {name: lies for name, lies in site.store.lies_in.items() if created["UploadId"] in name}
     assert "zfec-2-1" in parts.values()
     assert s3.list_parts(**upload)["StorageClass"] == "GLACIER_IR"
     (row,) = s3.list_multipart_uploads(Bucket=bucket)["Uploads"]
@@ -145,10 +146,10 @@ def test_parts_lie_where_their_upload_says(site, s3, bucket) -> None:
         },
     ],
 )
-def test_transitions_come_back_as_they_were_sent(s3, bucket, actions) -> None:
+def test_transition_rules_round_trip(s3, bucket, actions) -> None:
     put_rule(s3, bucket, **actions)
-    (found,) = s3.get_bucket_lifecycle_configuration(Bucket=bucket)["Rules"]
-    assert {name: found[name] for name in actions} == actions
+    (stored_rule,) = s3.get_bucket_lifecycle_configuration(Bucket=bucket)["Rules"]
+    assert {name: stored_rule[name] for name in actions} == actions
 
 
 GLACIER_IR = {"StorageClass": "GLACIER_IR"}
@@ -186,14 +187,16 @@ GLACIER_IR = {"StorageClass": "GLACIER_IR"}
         ),
     ],
 )
-def test_transitions_that_amazon_refuses_are_refused(s3, bucket, actions, code) -> None:
+def test_transitions_that_aws_rejects_are_rejected(s3, bucket, actions, code) -> None:
     with pytest.raises(ClientError) as caught:
         put_rule(s3, bucket, **actions)
     assert caught.value.response["Error"]["Code"] == code
 
 
-def test_objects_move_when_their_time_has_come(site, s3, bucket) -> None:
-    made = s3.put_object(Bucket=bucket, Key="k", Body=LARGE, Metadata={"a": "b"}, Tagging="t=1")
+def test_objects_transition_when_due(site, s3, bucket) -> None:
+    put_response = s3.put_object(
+        Bucket=bucket, Key="k", Body=LARGE, Metadata={"a": "b"}, Tagging="t=1"
+    )
     s3.put_object(Bucket=bucket, Key="small", Body=LARGE[1:])
     before = s3.head_object(Bucket=bucket, Key="k")
     two = [{"Days": 30, "StorageClass": "STANDARD_IA"}, {"Days": 60, **GLACIER_IR}]
@@ -207,11 +210,11 @@ def test_objects_move_when_their_time_has_come(site, s3, bucket) -> None:
         assert site.store.lies_in["k"] == CLASSES[name]
         for same in ("LastModified", "ETag", "Metadata", "ContentLength"):
             assert after[same] == before[same]
-    assert made["ETag"] == after["ETag"]
+    assert put_response["ETag"] == after["ETag"]
     assert class_of(s3, bucket, "small") is None
 
 
-def test_a_rule_about_sizes_or_tags_moves_what_it_is_about(site, s3, bucket) -> None:
+def test_transition_respects_size_and_tag_filters(site, s3, bucket) -> None:
     for key, tag in (("a", "move=yes"), ("b", "move=no")):
         s3.put_object(Bucket=bucket, Key=key, Body=b"small", Tagging=tag)
     both = {"Tags": [{"Key": "move", "Value": "yes"}], "ObjectSizeGreaterThan": 1}
@@ -221,7 +224,7 @@ def test_a_rule_about_sizes_or_tags_moves_what_it_is_about(site, s3, bucket) -> 
     assert [class_of(s3, bucket, key) for key in "ab"] == ["GLACIER_IR", None]
 
 
-def test_older_versions_move_also_when_they_are_locked(site, s3, bucket) -> None:
+def test_noncurrent_versions_transition_even_if_locked(site, s3, bucket) -> None:
     s3.create_bucket(Bucket=f"{bucket}-locked", ObjectLockEnabledForBucket=True)
     where = {"Bucket": f"{bucket}-locked", "Key": "k"}
     ids = [
@@ -232,28 +235,28 @@ def test_older_versions_move_also_when_they_are_locked(site, s3, bucket) -> None
     put_rule(s3, where["Bucket"], NoncurrentVersionTransitions=[older])
     assert later(site, 1) == Counts()
     assert later(site, 9) == Counts(moved=2)
-    found = s3.list_object_versions(Bucket=where["Bucket"])["Versions"]
-    assert [one["VersionId"] for one in found] == ids[::-1]
-    told = [one["StorageClass"] for one in found]
-    assert told == ["STANDARD", "STANDARD", "GLACIER_IR", "GLACIER_IR"]
-    held = s3.get_object_legal_hold(**where, VersionId=ids[0])
-    assert held["LegalHold"]["Status"] == "ON"
+    versions = s3.list_object_versions(Bucket=where["Bucket"])["Versions"]
+    assert [version["VersionId"] for version in versions] == ids[::-1]
+    version_classes = [version["StorageClass"] for version in versions]
+    assert version_classes == ["STANDARD", "STANDARD", "GLACIER_IR", "GLACIER_IR"]
+    legal_hold = s3.get_object_legal_hold(**where, VersionId=ids[0])
+    assert legal_hold["LegalHold"]["Status"] == "ON"
 
 
-def test_a_move_waits_for_its_turn_beside_clients(site, s3, bucket) -> None:
+def test_transition_is_throttled_before_moving_data(site, s3, bucket) -> None:
     s3.put_object(Bucket=bucket, Key="k", Body=LARGE)
     put_rule(s3, bucket, Transitions=[{"Days": 0, **GLACIER_IR}])
-    taken = []
+    throttle_calls = []
 
     async def take(byte_count: int) -> None:
-        taken.append((byte_count, site.store.lies_in["k"]))
+        throttle_calls.append((byte_count, site.store.lies_in["k"]))
 
     work = Expiration(site.env, site.store, classes=CLASSES, take=take)
     assert site.run(work.one_pass(site.env.wall_us() + 2 * DAY_US)).moved == 1
-    assert taken == [(len(LARGE), "")]
+    assert throttle_calls == [(len(LARGE), "")]
 
 
-def test_a_class_without_a_policy_is_a_name_and_moves_no_bytes(site, s3, bucket) -> None:
+def test_transition_to_an_unmapped_class_moves_no_data(site, s3, bucket) -> None:
     s3.put_object(Bucket=bucket, Key="k", Body=LARGE)
     put_rule(s3, bucket, Transitions=[{"Days": 0, **GLACIER_IR}])
     assert later(site, 3, classes={}) == Counts(moved=1)
@@ -261,7 +264,7 @@ def test_a_class_without_a_policy_is_a_name_and_moves_no_bytes(site, s3, bucket)
     assert site.store.lies_in["k"] == ""
 
 
-def test_objects_only_move_to_what_is_meant_for_fewer_reads() -> None:
+def test_objects_only_transition_to_colder_classes() -> None:
     assert onward("STANDARD", {"STANDARD_IA", "GLACIER_IR"}) == "GLACIER_IR"
     assert onward("GLACIER_IR", {"STANDARD_IA"}) == ""
     assert onward("ONEZONE_IA", {"GLACIER_IR"}) == ""
@@ -276,7 +279,7 @@ def test_objects_only_move_to_what_is_meant_for_fewer_reads() -> None:
         ({"STANDARD_IA": "erasure"}, "policies are replicated-3, erasure-2-1, zfec-2-1"),
     ],
 )
-def test_a_mapping_that_means_nothing_is_refused_in_a_sentence(classes, text) -> None:
+def test_invalid_class_mapping_is_rejected_with_a_reason(classes, text) -> None:
     with pytest.raises(Refused, match=text):
         checked(classes, POLICIES)
     assert checked(CLASSES, POLICIES) == CLASSES

@@ -1,4 +1,4 @@
-"""Who signs nothing, or for another account: they neither learn which containers there are, nor lead others astray."""
+"""Tests that anonymous clients and other accounts cannot probe or misuse buckets."""
 
 from __future__ import annotations
 
@@ -15,14 +15,14 @@ from tests.unit.proxy_s3.signer import NONE, UNSIGNED, Signer
 
 @pytest.fixture(scope="module")
 def eve(site):
-    """Of another account."""
+    """Return a signer for a user of another account."""
     site.front._gate.keys["KEYEVE"] = AccessKey("secret", Identity("eve", "AUTH_eve"))
     site.run(site.store.create_container("AUTH_eve", "eves", policy=None, change={}))
     return Signer(site.host, access_key="KEYEVE", secret="secret")
 
 
 def visit(site, path, query=(), host=None, method="GET"):
-    """Without a signature."""
+    """Send an anonymous request."""
     wire = site.signer.sign(method, path, list(query), mode=UNSIGNED, place=NONE)
     del wire.headers["x-amz-content-sha256"]
     if host:
@@ -30,8 +30,8 @@ def visit(site, path, query=(), host=None, method="GET"):
     return site.send(wire)
 
 
-def test_nobody_learns_which_containers_a_project_has(site, eve):
-    """One that is there is answered as one that is not, whoever asks and however."""
+def test_container_existence_is_not_revealed_to_outsiders(site, eve):
+    """Existing and missing containers give the same response for every request type."""
     site.run(site.store.create_container("AUTH_victim", "there", policy=None, change={}))
     for name in ("victim:there", "victim:none"):
         source = {"x-amz-copy-source": f"{name}/k"}
@@ -42,7 +42,7 @@ def test_nobody_learns_which_containers_a_project_has(site, eve):
             site.call("GET", f"/{name}/k", signer=eve),
             site.call("PUT", "/eves/k", headers=source, signer=eve),
         ]
-        assert {answer.code for answer in answers} == {"AccessDenied"}, answers
+        assert {response.code for response in answers} == {"AccessDenied"}, answers
         body = b"<Delete><Object><Key>k</Key></Object></Delete>"
         sum_ = {"content-md5": base64.b64encode(hashlib.md5(body).digest()).decode()}
         many = site.call("POST", f"/{name}", ["delete"], sum_, body, signer=eve)
@@ -52,28 +52,28 @@ def test_nobody_learns_which_containers_a_project_has(site, eve):
     assert site.call("GET", "/admin:none").code == "NoSuchBucket"
 
 
-def test_what_a_link_changes_in_an_answer_is_signed(site, s3, bucket):
-    """Else whoever makes the link says what the owner's object is to a browser."""
+def test_response_header_overrides_require_a_signature(site, s3, bucket):
+    """Otherwise the author of a link could choose how a browser interprets the object."""
     s3.put_object(
         Bucket=bucket, Key="k", Body=b"<script>", ContentType="text/plain", ACL="public-read"
     )
     assert visit(site, f"/{bucket}/k").status == 200
     for name in ("type", "disposition", "encoding", "language"):
-        answer = visit(site, f"/{bucket}/k", [(f"response-content-{name}", "text/html")])
-        assert answer.code == "InvalidRequest"
+        response = visit(site, f"/{bucket}/k", [(f"response-content-{name}", "text/html")])
+        assert response.code == "InvalidRequest"
 
 
-def test_how_many_tags_there_are_is_told_to_who_may_read_them(site, s3, bucket):
-    """As Amazon has it."""
+def test_tag_count_requires_permission_to_read_tags(site, s3, bucket):
+    """This matches AWS behaviour."""
     s3.put_object(Bucket=bucket, Key="k", Body=b"x", Tagging="a=b", ACL="public-read")
     assert s3.head_object(Bucket=bucket, Key="k")["TagCount"] == 1
     for method in ("GET", "HEAD"):
-        answer = visit(site, f"/{bucket}/k", method=method)
-        assert (answer.status, answer.headers.get("x-amz-tagging-count")) == (200, None)
+        response = visit(site, f"/{bucket}/k", method=method)
+        assert (response.status, response.headers.get("x-amz-tagging-count")) == (200, None)
 
 
-def test_a_folder_is_no_other_host(site, s3, bucket):
-    """`//name/` would be one."""
+def test_website_folder_redirect_cannot_point_to_another_host(site, s3, bucket):
+    """A Location of `//name/` would be a protocol-relative URL."""
     s3.put_bucket_website(Bucket=bucket, WebsiteConfiguration={"IndexDocument": {"Suffix": "i"}})
     allowed = {
         "Effect": "Allow",
@@ -102,19 +102,22 @@ def test_a_folder_is_no_other_host(site, s3, bucket):
         [("Signature", "b"), ("x-AWSAccessKeyId", "a")],
     ],
 )
-def test_pages_read_nothing_by_a_link_that_only_looks_signed(site, s3, bucket, query):
-    """What a bucket opens to an office is not for every page that is looked at there."""
+def test_query_that_only_looks_signed_gets_no_cors_headers(site, s3, bucket, query):
+    """A bucket open to an office network must not be readable by every page viewed there."""
     s3.put_object(Bucket=bucket, Key="k", Body=b"x", ACL="public-read")
     target = f"/{bucket}/k?" + "&".join(f"{name}={value}" for name, value in query)
-    for method, asked in (("GET", {}), ("OPTIONS", {"access-control-request-method": "PUT"})):
+    for method, extra_headers in (
+        ("GET", {}),
+        ("OPTIONS", {"access-control-request-method": "PUT"}),
+    ):
         wire = site.signer.sign(method, "/", mode=UNSIGNED, place=NONE)._replace(target=target)
         del wire.headers["x-amz-content-sha256"]
-        wire.headers.update({"origin": "http://evil.example", **asked})
+        wire.headers.update({"origin": "http://evil.example", **extra_headers})
         assert "access-control-allow-origin" not in site.send(wire).headers
 
 
-def test_no_link_to_a_website_is_signed(site, s3, bucket):
-    """Websites know no signatures, so nothing follows from one."""
+def test_website_requests_are_never_treated_as_presigned(site, s3, bucket):
+    """Website endpoints do not verify signatures, so a signature must grant nothing."""
     s3.put_object(Bucket=bucket, Key="k", Body=b"x", ACL="public-read")
     s3.put_bucket_website(Bucket=bucket, WebsiteConfiguration={"IndexDocument": {"Suffix": "i"}})
     wire = site.signer.sign("GET", "/", mode=UNSIGNED, place=NONE)
@@ -123,8 +126,8 @@ def test_no_link_to_a_website_is_signed(site, s3, bucket):
     wire.headers.update(host=f"{bucket}.s3-website.localhost", origin=origin)
     target = f"/k?X-Amz-Signature=a&{FOR_ORIGIN}={origin}"
     for _ in range(2):
-        answer = site.send(wire._replace(target=target))
-        assert (answer.status, answer.headers.get("access-control-allow-origin")) == (200, None)
+        response = site.send(wire._replace(target=target))
+        assert (response.status, response.headers.get("access-control-allow-origin")) == (200, None)
         rule = {"AllowedOrigins": ["http://good.example"], "AllowedMethods": ["GET"]}
         s3.put_bucket_cors(Bucket=bucket, CORSConfiguration={"CORSRules": [rule]})
 
@@ -137,11 +140,11 @@ def test_no_link_to_a_website_is_signed(site, s3, bucket):
         ("StringLike", "anonymous"),
     ],
 )
-def test_nobody_is_no_name(site, s3, bucket, operator, value):
-    """A policy for who has no name is a public one, and refused as such."""
-    told = {"Effect": "Allow", "Principal": "*", "Action": "s3:GetObject"}
-    who = {"Resource": f"arn:aws:s3:::{bucket}/*", "Condition": {operator: {"aws:userid": value}}}
-    text = json.dumps({"Version": "2012-10-17", "Statement": {**told, **who}})
+def test_policy_for_the_anonymous_user_id_counts_as_public(site, s3, bucket, operator, value):
+    """Block Public Access therefore rejects such a policy."""
+    base = {"Effect": "Allow", "Principal": "*", "Action": "s3:GetObject"}
+    scope = {"Resource": f"arn:aws:s3:::{bucket}/*", "Condition": {operator: {"aws:userid": value}}}
+    text = json.dumps({"Version": "2012-10-17", "Statement": {**base, **scope}})
     s3.put_bucket_policy(Bucket=bucket, Policy=text)
     s3.put_object(Bucket=bucket, Key="k", Body=b"x")
     assert visit(site, f"/{bucket}/k").status == 200
@@ -149,5 +152,5 @@ def test_nobody_is_no_name(site, s3, bucket, operator, value):
     block = {"BlockPublicPolicy": True, "RestrictPublicBuckets": True}
     s3.put_public_access_block(Bucket=bucket, PublicAccessBlockConfiguration=block)
     assert visit(site, f"/{bucket}/k").status == 403
-    answer = site.call("PUT", f"/{bucket}", ["policy"], body=text.encode())
-    assert answer.code == "AccessDenied"
+    response = site.call("PUT", f"/{bucket}", ["policy"], body=text.encode())
+    assert response.code == "AccessDenied"

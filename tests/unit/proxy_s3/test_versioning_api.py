@@ -1,4 +1,4 @@
-"""Versions through the S3 API."""
+"""Tests of object versioning through the S3 API."""
 
 from __future__ import annotations
 
@@ -23,8 +23,7 @@ def ids(s3, bucket, kind="Versions"):
     return [row["VersionId"] for row in s3.list_object_versions(Bucket=bucket).get(kind, [])]
 
 
-def test_a_bucket_without_versioning_says_nothing_of_it(s3, bucket):
-    """No status, and no version ids."""
+def test_unversioned_bucket_reports_no_status_or_version_ids(s3, bucket):
     assert "Status" not in s3.get_bucket_versioning(Bucket=bucket)
     assert "VersionId" not in s3.put_object(Bucket=bucket, Key="k", Body=b"1")
     assert "VersionId" not in s3.head_object(Bucket=bucket, Key="k")
@@ -34,12 +33,12 @@ def test_a_bucket_without_versioning_says_nothing_of_it(s3, bucket):
 
 
 def test_every_version_is_read_by_its_id(s3, versioned):
-    """Bodies, heads, tags and copies."""
+    """Reads, tagging and copies all accept a version ID."""
     first, second = put(s3, versioned, b"one"), put(s3, versioned, b"two")
     assert ids(s3, versioned) == [second, first]
     assert s3.get_object(Bucket=versioned, Key="k")["Body"].read() == b"two"
-    found = s3.get_object(Bucket=versioned, Key="k", VersionId=first)
-    assert (found["VersionId"], found["Body"].read()) == (first, b"one")
+    response = s3.get_object(Bucket=versioned, Key="k", VersionId=first)
+    assert (response["VersionId"], response["Body"].read()) == (first, b"one")
     tags = {"TagSet": [{"Key": "a", "Value": "b"}]}
     s3.put_object_tagging(Bucket=versioned, Key="k", VersionId=first, Tagging=tags)
     assert s3.get_object_tagging(Bucket=versioned, Key="k")["TagSet"] == []
@@ -51,8 +50,8 @@ def test_every_version_is_read_by_its_id(s3, versioned):
     assert ids(s3, versioned) == [copy["VersionId"], second, first]
 
 
-def test_a_marker_hides_and_can_be_removed(s3, versioned):
-    """Its own id answers 405; without it the object is back."""
+def test_delete_marker_hides_the_object_until_removed(s3, versioned):
+    """Reading the marker by its own version ID gives 405."""
     version = put(s3, versioned, b"one")
     deleted = s3.delete_object(Bucket=versioned, Key="k")
     assert deleted["DeleteMarker"] is True
@@ -73,8 +72,8 @@ def test_a_marker_hides_and_can_be_removed(s3, versioned):
     assert s3.head_object(Bucket=versioned, Key="k")["VersionId"] == version
 
 
-def test_many_deletions_tell_markers_and_versions(s3, versioned):
-    """As DeleteObject does for one."""
+def test_batch_delete_reports_markers_and_versions(s3, versioned):
+    """Each entry reports the same fields as DeleteObject."""
     version = put(s3, versioned, b"one")
     put(s3, versioned, b"two", "other")
     entries = [
@@ -82,16 +81,19 @@ def test_many_deletions_tell_markers_and_versions(s3, versioned):
         {"Key": "other"},
         {"Key": "none", "VersionId": "null"},
     ]
-    answer = s3.delete_objects(Bucket=versioned, Delete={"Objects": entries})
-    assert "Errors" not in answer
-    first, second, third = answer["Deleted"]
+    response = s3.delete_objects(Bucket=versioned, Delete={"Objects": entries})
+    assert "Errors" not in response
+    first, second, third = response["Deleted"]
     assert (first["VersionId"], "DeleteMarker" in first) == (version, False)
     assert second["DeleteMarkerVersionId"] == ids(s3, versioned, "DeleteMarkers")[0]
     assert third["Key"] == "none"
 
 
-def test_versions_that_are_not_there(s3, versioned):
-    """Well-formed ids are missing, others are invalid; removing what is missing succeeds."""
+def test_missing_and_malformed_version_ids(s3, versioned):
+    """A well-formed unknown ID gives 404 and a malformed one 400.
+
+    Deleting a missing version succeeds.
+    """
     put(s3, versioned, b"one")
     missing = "0123456789abcdef" * 2
     call = {"Bucket": versioned, "Key": "k"}
@@ -100,46 +102,45 @@ def test_versions_that_are_not_there(s3, versioned):
     assert s3.delete_object(VersionId=missing, **call)["ResponseMetadata"]["HTTPStatusCode"] == 204
 
 
-def test_suspended_versioning_makes_null_versions(s3, versioned):
-    """Which replace each other."""
-    kept = put(s3, versioned, b"one")
+def test_suspended_versioning_creates_null_versions(s3, versioned):
+    """Each null version replaces the previous one."""
+    first_version = put(s3, versioned, b"one")
     s3.put_bucket_versioning(Bucket=versioned, VersioningConfiguration={"Status": "Suspended"})
     for body in (b"two", b"three"):
         assert "VersionId" not in s3.put_object(Bucket=versioned, Key="k", Body=body)
-    assert ids(s3, versioned) == ["null", kept]
+    assert ids(s3, versioned) == ["null", first_version]
     assert s3.delete_object(Bucket=versioned, Key="k")["VersionId"] == "null"
 
 
-def test_a_state_of_versioning_that_does_not_exist_is_refused(s3, bucket, site):
-    """As is MFA deletion."""
+def test_invalid_versioning_status_is_rejected(s3, bucket, site):
+    """MFA delete is rejected too, as not implemented."""
     body = b"<VersioningConfiguration><Status>On</Status></VersioningConfiguration>"
     assert site.call("PUT", f"/{bucket}", ["versioning"], body=body).status == 400
     body = body.replace(b"On<", b"Enabled<").replace(b"</V", b"<MfaDelete>Enabled</MfaDelete></V")
     assert site.call("PUT", f"/{bucket}", ["versioning"], body=body).status == 501
 
 
-def test_an_upload_in_parts_makes_a_version(s3, versioned):
-    """Like any other."""
+def test_multipart_upload_creates_a_version(s3, versioned):
     before = put(s3, versioned, b"one")
     begun = s3.create_multipart_upload(Bucket=versioned, Key="k")
     about = {"Bucket": versioned, "Key": "k", "UploadId": begun["UploadId"]}
     part = s3.upload_part(PartNumber=1, Body=b"parts", **about)
     parts = {"Parts": [{"PartNumber": 1, "ETag": part["ETag"]}]}
-    made = s3.complete_multipart_upload(MultipartUpload=parts, **about)
-    assert ids(s3, versioned) == [made["VersionId"], before]
+    completed = s3.complete_multipart_upload(MultipartUpload=parts, **about)
+    assert ids(s3, versioned) == [completed["VersionId"], before]
 
 
-def test_a_listing_of_versions_goes_on_in_the_middle_of_a_key(s3, versioned):
-    """By both markers."""
-    made = [put(s3, versioned, b"%d" % n) for n in range(5)]
+def test_version_listing_can_resume_within_a_key(s3, versioned):
+    """Pagination uses both the key marker and the version ID marker."""
+    version_ids = [put(s3, versioned, b"%d" % n) for n in range(5)]
     pages = s3.get_paginator("list_object_versions").paginate(
         Bucket=versioned, PaginationConfig={"PageSize": 2}
     )
-    assert [row["VersionId"] for page in pages for row in page["Versions"]] == made[::-1]
+    assert [row["VersionId"] for page in pages for row in page["Versions"]] == version_ids[::-1]
 
 
-def test_a_bucket_whose_versions_go_elsewhere_keeps_none(s3, site, bucket):
-    """Swift's older modes and versions exclude each other."""
+def test_versioning_is_rejected_with_legacy_swift_archiving(s3, site, bucket):
+    """Swift's legacy versioning modes and S3 versioning are mutually exclusive."""
     change = {"swift:archive": "stack/old"}
     site.run(site.store.update_container(CREDENTIALS.account, bucket, change))
     status = {"Status": "Enabled"}

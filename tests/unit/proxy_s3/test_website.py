@@ -1,4 +1,4 @@
-"""Buckets as websites: the configuration, pages, redirects and errors."""
+"""Tests of S3 static websites: configuration, pages, redirects and errors."""
 
 from __future__ import annotations
 
@@ -20,15 +20,15 @@ COUNT = itertools.count(1)
 
 
 class Web(NamedTuple):
-    """A website with its own bucket."""
+    """Client for a website that is served from its own bucket."""
 
     site: Site
     name: str
 
     def get(self, path: str, *, method: str = "GET", host: str = "", **headers: str) -> Answer:
-        named = {name.replace("_", "-"): value for name, value in headers.items()}
+        request_headers = {name.replace("_", "-"): value for name, value in headers.items()}
         host = host or f"{self.name}.s3-website.localhost:{self.site.port}"
-        return self.site.send(Wire(method, path, {"host": host, **named}, b""))
+        return self.site.send(Wire(method, path, {"host": host, **request_headers}, b""))
 
 
 @pytest.fixture(scope="module")
@@ -45,7 +45,7 @@ def client(host_site):
 
 @pytest.fixture
 def web(host_site, client):
-    """A public bucket with a page, a folder, and no error document."""
+    """Create a public website with an index page, a folder and no error document."""
     name = f"web-{next(COUNT)}"
     client.create_bucket(Bucket=name)
     publish(host_site, name)
@@ -74,10 +74,10 @@ def rule_xml(redirect: str, condition: str = "") -> str:
     return f"{INDEX}<RoutingRules>{rule}</RoutingRules>"
 
 
-# -- the configuration ---------------------------------------------------------------------------
+# -- Configuration --------------------------------------------------------------------------------
 
 
-def test_a_configuration_comes_back_as_it_was_set_until_it_is_deleted(s3, bucket):
+def test_website_configuration_round_trips_and_can_be_deleted(s3, bucket):
     rules = [
         {
             "Condition": {"KeyPrefixEquals": "a&b/", "HttpErrorCodeReturnedEquals": "404"},
@@ -90,17 +90,17 @@ def test_a_configuration_comes_back_as_it_was_set_until_it_is_deleted(s3, bucket
         },
         {"Redirect": {"ReplaceKeyWith": "all.html"}},
     ]
-    given = {
+    with_rules = {
         "IndexDocument": {"Suffix": "index.html"},
         "ErrorDocument": {"Key": "errors/404.html"},
         "RoutingRules": rules,
     }
     everything = {"RedirectAllRequestsTo": {"HostName": "example.org", "Protocol": "https"}}
-    for configuration in (given, everything):
+    for configuration in (with_rules, everything):
         s3.put_bucket_website(Bucket=bucket, WebsiteConfiguration=configuration)
-        answer = s3.get_bucket_website(Bucket=bucket)
-        answer.pop("ResponseMetadata")
-        assert answer == configuration
+        response = s3.get_bucket_website(Bucket=bucket)
+        response.pop("ResponseMetadata")
+        assert response == configuration
     s3.delete_bucket_website(Bucket=bucket)
     with pytest.raises(ClientError, match="NoSuchWebsiteConfiguration"):
         s3.get_bucket_website(Bucket=bucket)
@@ -144,29 +144,29 @@ def test_a_configuration_comes_back_as_it_was_set_until_it_is_deleted(s3, bucket
         ),
     ],
 )
-def test_a_configuration_that_is_not_as_documented_is_refused(inner, code, words):
+def test_invalid_website_configuration_is_rejected(inner, code, words):
     with pytest.raises(S3Error) as refused:
         of_xml(inner)
     assert refused.value.code == code
     assert words in refused.value.message
 
 
-# -- pages ---------------------------------------------------------------------------------------
+# -- Pages ----------------------------------------------------------------------------------------
 
 
-def test_folders_show_their_index_and_objects_themselves(web):
+def test_folders_serve_their_index_document(web):
     for path, key in (("/", "index.html"), ("/docs/", "docs/index.html")):
-        answer = web.get(path)
-        assert (answer.status, answer.body) == (200, key.encode())
-        assert answer.headers["content-type"] == "text/html"
+        response = web.get(path)
+        assert (response.status, response.body) == (200, key.encode())
+        assert response.headers["content-type"] == "text/html"
     assert web.get("/docs/a.html?x=1").body == b"docs/a.html"
     head = web.get("/docs/a.html", method="HEAD")
     assert (head.status, head.headers["content-length"], head.body) == (200, "11", b"")
 
 
-def test_a_folder_without_its_slash_leads_to_it(web):
-    answer = web.get("/docs")
-    assert (answer.status, answer.headers["location"]) == (302, "/docs/")
+def test_folder_without_trailing_slash_redirects(web):
+    response = web.get("/docs")
+    assert (response.status, response.headers["location"]) == (302, "/docs/")
 
 
 def test_the_host_may_name_the_region(web):
@@ -174,14 +174,14 @@ def test_the_host_may_name_the_region(web):
         assert web.get("/", host=f"{web.name}.{host}").status == 200
 
 
-def test_browsers_may_ask_for_parts_and_for_what_is_new(web):
+def test_website_supports_range_and_conditional_requests(web):
     etag = web.get("/").headers["etag"]
     assert web.get("/", If_None_Match=etag).status == 304
     assert web.get("/", Range="bytes=0-4").body == b"index"
 
 
-def test_a_website_may_have_pages_whose_paths_are_swifts_elsewhere(web, client):
-    """The front in front of both dialects goes by the host first."""
+def test_website_paths_may_look_like_swift_paths(web, client):
+    """The router for the S3 and Swift APIs checks the host before the path."""
     from core.http.server import Request
     from proxy.router import is_swift
 
@@ -189,47 +189,50 @@ def test_a_website_may_have_pages_whose_paths_are_swifts_elsewhere(web, client):
     assert not is_swift(Request("GET", "/v1/page.html", "", {b"host": host}))
 
 
-def test_only_reading_is_possible(web):
-    answer = web.get("/", method="DELETE")
-    assert (answer.status, answer.headers["allow"]) == (405, "GET, HEAD")
-    assert b"<li>Code: MethodNotAllowed</li>" in answer.body
+def test_website_allows_only_get_and_head(web):
+    response = web.get("/", method="DELETE")
+    assert (response.status, response.headers["allow"]) == (405, "GET, HEAD")
+    assert b"<li>Code: MethodNotAllowed</li>" in response.body
 
 
 def test_a_private_bucket_is_private_as_a_website(web, host_site):
     for acl in ("", "AUTH_other"):
         publish(host_site, web.name, acl)
-        answer = web.get("/")
-        assert (answer.status, answer.headers["x-amz-error-code"]) == (403, "AccessDenied")
+        response = web.get("/")
+        assert (response.status, response.headers["x-amz-error-code"]) == (403, "AccessDenied")
         assert web.get("/docs").status == 403
 
 
-def test_pages_of_other_sites_read_by_the_buckets_cors_rules(web, client):
+def test_website_applies_the_buckets_cors_rules(web, client):
     rule = {"AllowedOrigins": ["*"], "AllowedMethods": ["GET"]}
     client.put_bucket_cors(Bucket=web.name, CORSConfiguration={"CORSRules": [rule]})
-    asked = {"Origin": "http://a.org", "Access_Control_Request_Method": "GET"}
-    assert web.get("/", method="OPTIONS", **asked).headers["access-control-allow-origin"] == "*"
+    preflight_headers = {"Origin": "http://a.org", "Access_Control_Request_Method": "GET"}
+    assert (
+        web.get("/", method="OPTIONS", **preflight_headers).headers["access-control-allow-origin"]
+        == "*"
+    )
     assert web.get("/", Origin="http://a.org").headers["access-control-allow-origin"] == "*"
 
 
-# -- errors --------------------------------------------------------------------------------------
+# -- Errors ---------------------------------------------------------------------------------------
 
 
-def test_errors_are_pages_in_which_nothing_of_the_request_is_markup(web):
-    answer = web.get("/%3Cscript%3E")
-    assert (answer.status, answer.headers["content-type"]) == (404, "text/html; charset=utf-8")
-    assert b"<h1>404 Not Found</h1>" in answer.body
-    assert b"<li>Key: &lt;script&gt;</li>" in answer.body
-    assert b"<script>" not in answer.body
+def test_error_pages_escape_request_data(web):
+    response = web.get("/%3Cscript%3E")
+    assert (response.status, response.headers["content-type"]) == (404, "text/html; charset=utf-8")
+    assert b"<h1>404 Not Found</h1>" in response.body
+    assert b"<li>Key: &lt;script&gt;</li>" in response.body
+    assert b"<script>" not in response.body
     assert web.get("/missing", method="HEAD").body == b""
 
 
-def test_a_website_without_a_bucket_or_a_configuration_says_so(web, client):
+def test_missing_bucket_or_configuration_gives_a_404_page(web, client):
     client.create_bucket(Bucket="no-website")
     for name, code in (("nowhere", b"NoSuchBucket"), ("no-website", b"NoSuchWebsiteConfiguration")):
-        answer = Web(web.site, name).get("/")
-        assert answer.status == 404
-        assert b"<li>Code: " + code in answer.body
-        assert b"<li>BucketName: " + name.encode() in answer.body
+        response = Web(web.site, name).get("/")
+        assert response.status == 404
+        assert b"<li>Code: " + code in response.body
+        assert b"<li>BucketName: " + name.encode() in response.body
 
 
 def test_the_error_document_is_shown_with_the_status_of_the_error(web, client):
@@ -240,23 +243,23 @@ def test_the_error_document_is_shown_with_the_status_of_the_error(web, client):
     assert b"<li>Key: error.html</li>" in missing.body
     client.put_object(Bucket=web.name, Key="error.html", Body=b"sorry", ContentType="text/html")
     for headers in ({}, {"Range": "bytes=1-2"}):
-        answer = web.get("/missing", **headers)
-        assert (answer.status, answer.body) == (404, b"sorry")
-        assert answer.headers["x-amz-error-code"] == "NoSuchKey"
+        response = web.get("/missing", **headers)
+        assert (response.status, response.body) == (404, b"sorry")
+        assert response.headers["x-amz-error-code"] == "NoSuchKey"
 
 
-# -- redirects -----------------------------------------------------------------------------------
+# -- Redirects ------------------------------------------------------------------------------------
 
 
-def test_an_object_may_stand_for_a_redirect(web, client):
+def test_object_can_define_a_website_redirect(web, client):
     client.put_object(Bucket=web.name, Key="old", WebsiteRedirectLocation="/docs/a.html")
-    answer = web.get("/old")
-    assert (answer.status, answer.headers["location"]) == (301, "/docs/a.html")
+    response = web.get("/old")
+    assert (response.status, response.headers["location"]) == (301, "/docs/a.html")
     assert client.head_object(Bucket=web.name, Key="old")["WebsiteRedirectLocation"]
 
 
-def test_a_copy_leads_nowhere_unless_it_is_told_to(s3, bucket):
-    """As documented: the value is unique to each object."""
+def test_copy_does_not_inherit_the_redirect_location(s3, bucket):
+    """AWS documents that the value is unique to each object."""
     s3.put_object(Bucket=bucket, Key="a", WebsiteRedirectLocation="https://example.org/")
     source = {"Bucket": bucket, "Key": "a"}
     s3.copy_object(Bucket=bucket, Key="b", CopySource=source)
@@ -265,12 +268,12 @@ def test_a_copy_leads_nowhere_unless_it_is_told_to(s3, bucket):
     assert s3.head_object(Bucket=bucket, Key="a")["WebsiteRedirectLocation"] == "/c"
 
 
-def test_a_multipart_object_may_stand_for_a_redirect(s3, bucket):
+def test_multipart_object_can_define_a_website_redirect(s3, bucket):
     upload = s3.create_multipart_upload(Bucket=bucket, Key="m", WebsiteRedirectLocation="/c")
-    named = {"Bucket": bucket, "Key": "m", "UploadId": upload["UploadId"]}
-    etag = s3.upload_part(**named, PartNumber=1, Body=b"x")["ETag"]
+    upload_ref = {"Bucket": bucket, "Key": "m", "UploadId": upload["UploadId"]}
+    etag = s3.upload_part(**upload_ref, PartNumber=1, Body=b"x")["ETag"]
     parts = {"Parts": [{"PartNumber": 1, "ETag": etag}]}
-    s3.complete_multipart_upload(**named, MultipartUpload=parts)
+    s3.complete_multipart_upload(**upload_ref, MultipartUpload=parts)
     assert s3.head_object(Bucket=bucket, Key="m")["WebsiteRedirectLocation"] == "/c"
 
 
@@ -280,7 +283,7 @@ def test_a_redirect_must_be_a_path_or_a_web_address(s3, bucket, target):
         s3.put_object(Bucket=bucket, Key="k", WebsiteRedirectLocation=target)
 
 
-def test_a_rule_may_redirect_before_the_object_is_looked_for_or_after_it_is_missed(web, client):
+def test_routing_rules_redirect_by_prefix_or_error_code(web, client):
     moved = {
         "Condition": {"KeyPrefixEquals": "docs/"},
         "Redirect": {"ReplaceKeyPrefixWith": "documents/"},
@@ -290,33 +293,33 @@ def test_a_rule_may_redirect_before_the_object_is_looked_for_or_after_it_is_miss
         "Redirect": {"HostName": "example.org", "Protocol": "https", "HttpRedirectCode": "307"},
     }
     configure(client, web.name, RoutingRules=[missed, moved])
-    answer = web.get("/docs/a.html")
+    response = web.get("/docs/a.html")
     host = f"http://{web.name}.s3-website.localhost:{web.site.port}"
-    assert (answer.status, answer.headers["location"]) == (301, f"{host}/documents/a.html")
-    answer = web.get("/missing%20page?x=1")
-    assert (answer.status, answer.headers["location"]) == (
+    assert (response.status, response.headers["location"]) == (301, f"{host}/documents/a.html")
+    response = web.get("/missing%20page?x=1")
+    assert (response.status, response.headers["location"]) == (
         307,
         "https://example.org/missing%20page?x=1",
     )
     assert web.get("/index.html").status == 200
 
 
-def test_everything_may_be_redirected(web, client):
+def test_redirect_all_requests_to_another_host(web, client):
     everything = {"RedirectAllRequestsTo": {"HostName": "example.org"}}
     client.put_bucket_website(Bucket=web.name, WebsiteConfiguration=everything)
-    answer = web.get("/a/b?c=d")
-    assert (answer.status, answer.headers["location"]) == (301, "http://example.org/a/b?c=d")
+    response = web.get("/a/b?c=d")
+    assert (response.status, response.headers["location"]) == (301, "http://example.org/a/b?c=d")
 
 
-def test_a_replacement_may_bring_a_query_and_what_it_replaces_is_escaped():
-    """So are pictures resized on demand; a line break in a key stays within the URL."""
+def test_redirect_prefix_may_add_a_query_and_key_is_escaped():
+    """On-demand image resizing uses this. A line break in the key is percent-encoded."""
     resize = Redirect("api.example.org", "https", prefix="resize?key=")
     assert location(resize, "http://a", "200/ü\r\n.png", "x=1") == (
         "https://api.example.org/resize?key=200/%C3%BC%0D%0A.png"
     )
 
 
-def test_the_first_rule_that_fits_decides():
+def test_first_matching_routing_rule_applies():
     first, second = Rule(Redirect(key="a"), "x"), Rule(Redirect(key="b"))
     configured = Website("index.html", rules=(Rule(Redirect(key="c"), "x", 404), first, second))
     assert configured.rule_for("xy") is first

@@ -1,4 +1,4 @@
-"""The XML reader refuses what could harm; the writer never breaks out of an element."""
+"""Tests that the XML parser rejects unsafe input and the writer escapes all text."""
 
 from __future__ import annotations
 
@@ -39,22 +39,21 @@ LAUGHS = b"""<?xml version="1.0"?>
         b"<Delete>" + b"<a>" * 5000 + b"</a>" * 5000 + b"</Delete>",
     ],
 )
-def test_what_is_not_plain_xml_is_malformed(body):
-    """CVE-2022-47950: document types and entities, of whatever use, are MalformedXML."""
+def test_invalid_or_unsafe_xml_is_malformed(body):
+    """CVE-2022-47950: every document type and entity declaration gives MalformedXML."""
     with pytest.raises(S3Error) as caught:
         xml.parse(body, "Delete")
     assert caught.value.code == "MalformedXML"
 
 
-def test_a_document_type_in_utf_16_is_refused_too():
-    """The refusal is the parser's, not a search for bytes."""
+def test_doctype_in_utf_16_is_rejected():
+    """The parser must reject it, because a byte search would miss this encoding."""
     text = '<?xml version="1.0" encoding="UTF-16"?><!DOCTYPE Delete [<!ENTITY x "y">]><Delete/>'
     with pytest.raises(S3Error):
         xml.parse(text.encode("utf-16"), "Delete")
 
 
-def test_inclusions_are_only_elements():
-    """XInclude is never processed."""
+def test_xinclude_is_never_processed():
     node = xml.parse(
         b'<Delete xmlns:xi="http://www.w3.org/2001/XInclude">'
         b'<xi:include href="file:///etc/passwd" parse="text"/></Delete>',
@@ -64,7 +63,7 @@ def test_inclusions_are_only_elements():
 
 
 def test_namespaces_do_not_matter():
-    """Clients send S3's namespace, none, or a prefix."""
+    """Clients send the S3 namespace, no namespace, or a prefix."""
     for body in (
         b"<Delete><Quiet>true</Quiet></Delete>",
         b'<Delete xmlns="http://s3.amazonaws.com/doc/2006-03-01/"><Quiet>true</Quiet></Delete>',
@@ -74,7 +73,7 @@ def test_namespaces_do_not_matter():
 
 
 def test_values_are_read_strictly():
-    """Repeated elements and numbers that are none are malformed."""
+    """Repeated elements and invalid numbers are malformed."""
     node = xml.parse(b"<Part><N>1</N><N>2</N><M> 7 </M><L>-1</L></Part>", "Part")
     assert node.number("M") == 7
     assert node.number("None") is None
@@ -84,21 +83,21 @@ def test_values_are_read_strictly():
 
 
 @pytest.mark.parametrize("text", ["<&>\"'", "a\r\nb\tc", "ü€😀", "]]>", "<!--x-->"])
-def test_what_is_written_reads_back(text):
-    """Escaping round-trips through a real parser."""
+def test_escaped_text_round_trips(text):
+    """The output is checked with both lxml and the S3 parser."""
     body = xml.document("Root", xml.element("Key", text))
     assert etree.fromstring(body)[0].text == text
     assert xml.parse(body, "Root").value("Key") == text
 
 
 def test_characters_xml_cannot_carry_become_references():
-    """As Amazon writes them when a client did not ask for encoding-type=url."""
+    """AWS does the same if the client did not request encoding-type=url."""
     assert xml.escape("a\x01\x1f\ufffe") == "a&#x1;&#x1f;&#xfffe;"
 
 
 @pytest.mark.parametrize("encoding", ["utf-8", "utf-16"])
-def test_a_document_has_only_so_many_elements(encoding):
-    """Two megabytes of them would hold up everybody for seconds, whoever sent them."""
+def test_element_count_is_limited(encoding):
+    """Parsing two megabytes of elements would block all other requests for seconds."""
     body = ("<a>" + "<b/>" * 300_000 + "</a>").encode(encoding)
     began = time.process_time()
     with pytest.raises(S3Error) as refused:

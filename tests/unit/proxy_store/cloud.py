@@ -1,4 +1,4 @@
-"""A simulated cluster without faults of its own, for tests that break one thing at a time."""
+"""Fault-free simulated cluster for tests that inject one failure at a time."""
 
 from __future__ import annotations
 
@@ -27,12 +27,15 @@ async def pieces(data: bytes) -> AsyncIterator[bytes]:
 
 
 def now_s(cloud: Cloud) -> int:
-    """The time, whole seconds."""
+    """Return the first proxy's wall clock time in whole seconds."""
     return cloud.cluster.proxies[0].env.wall_us() // 1_000_000
 
 
 class Cloud:
-    """Four nodes (or so many) and two proxies; `store` is the first proxy's."""
+    """Simulated cluster with two proxies and, by default, four nodes.
+
+    `store` is the first proxy's store.
+    """
 
     def __init__(
         self, loop: SimLoop, seed: int = 1, broken: frozenset[str] = frozenset(), nodes: int = 4
@@ -59,13 +62,13 @@ class Cloud:
         return store
 
     def as_proxy(self, number: int, work: Callable[[], Awaitable[Any]]) -> asyncio.Task[Any]:
-        """Run something as part of a proxy, so that it dies with it."""
+        """Run a coroutine as a proxy's task, so that it dies with the proxy."""
         name = self.cluster.proxies[number].name
         task: asyncio.Task[Any] = self.loop.run_as(name, lambda: self.loop.create_task(work()))
         return task
 
     def pause(self, number: int) -> None:
-        """A stopped process: its connections stay, and nothing goes in or out."""
+        """Simulate a stopped node, whose connections stay open but carry no traffic."""
         for proxy in self.cluster.proxies:
             self.cluster.net.block(proxy.name, f"o{number}")
             self.cluster.net.block(f"o{number}", proxy.name)
@@ -82,7 +85,7 @@ class Cloud:
         self.cluster.nodes[number].device().status()
 
     def copies(self, blob: bytes) -> list[int]:
-        """Nodes that hold a piece of a blob."""
+        """Return the nodes that hold a piece of a blob."""
         return [
             node.number
             for node in self.cluster.nodes
@@ -90,7 +93,7 @@ class Cloud:
         ]
 
     def spoil(self, number: int, needle: bytes) -> int:
-        """Flip a bit in every place of a node's disk that holds these bytes; how many there were."""
+        """Flip a bit in every occurrence of `needle` on a node's disk and return the count."""
         count = 0
         for data in self.cluster.nodes[number].platter.segments():
             at = data.find(needle)
@@ -110,11 +113,11 @@ class Cloud:
 
     async def get(self, name: str, container: str = C, store: Any = None) -> bytes:
         target = store or self.store
-        found = await target.get_object(where(name, container))
-        return b"".join([bytes(piece) async for piece in target.read(found)])
+        stored = await target.get_object(where(name, container))
+        return b"".join([bytes(piece) async for piece in target.read(stored)])
 
     async def timed(self, work: Awaitable[Any]) -> tuple[Any, float]:
-        """A result and the virtual seconds it took."""
+        """Return an awaitable's result and the virtual seconds that it took."""
         began = self.loop.now
         result = await work
         return result, self.loop.now - began
@@ -126,7 +129,7 @@ def on_cloud(
     broken: frozenset[str] = frozenset(),
     nodes: int = 4,
 ) -> Any:
-    """Run `work(cloud)` in virtual time. Nothing may fail behind its back."""
+    """Run `work(cloud)` in virtual time and assert that no background task failed."""
     loop = SimLoop()
     asyncio.set_event_loop(loop)
     try:

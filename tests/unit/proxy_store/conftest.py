@@ -1,4 +1,4 @@
-"""What tests of the store's reads and writes share."""
+"""Shared fixtures for the store's read and write tests."""
 
 from __future__ import annotations
 
@@ -9,5 +9,5 @@ from store import hedged_read
 
 @pytest.fixture
 def patient_reads(monkeypatch: pytest.MonkeyPatch) -> None:
-    """For tests that count reads: none is asked twice because the machine is busy."""
+    """Delay hedged reads, so that a busy machine does not distort read counts."""
     monkeypatch.setattr(hedged_read, "HEDGE_S", 10.0)

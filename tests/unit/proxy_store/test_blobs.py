@@ -1,4 +1,7 @@
-"""Blobs when devices are stopped, paused, full or rotten: added latency at most, never a wrong byte."""
+"""Tests of blobs on stopped, paused, full and corrupt devices.
+
+Failures may add latency but must never return wrong data.
+"""
 
 from __future__ import annotations
 
@@ -22,23 +25,23 @@ DATA = random.Random(5).randbytes(STRIPE_BYTES + 300_000)
 CONTAINERS = ("photos", "coded")
 
 
-def extents(found) -> list[bytes]:
-    return [extent.blob for extent in found.record.manifest]
+def extents(stored) -> list[bytes]:
+    return [extent.blob for extent in stored.record.manifest]
 
 
 @pytest.mark.parametrize("container", CONTAINERS)
-def test_a_stopped_node_changes_nothing_for_clients(container: str) -> None:
-    """Pieces go to hand-offs; every body reads back, whichever node is down."""
+def test_stopped_node_is_invisible_to_clients(container: str) -> None:
+    """Pieces go to handoffs, and every body is readable with any one node down."""
 
     async def work(cloud: Cloud) -> None:
         await cloud.put("before", DATA, container)
         for number in range(4):
             cloud.kill(number)
             assert await cloud.get("before", container) == DATA
-            found = await cloud.put(f"during {number}", DATA, container)
+            stored = await cloud.put(f"during {number}", DATA, container)
             assert await cloud.get(f"during {number}", container) == DATA
             await asyncio.sleep(2)
-            assert all(len(cloud.copies(blob)) == 3 for blob in extents(found))
+            assert all(len(cloud.copies(blob)) == 3 for blob in extents(stored))
             cloud.cluster.nodes[number].start()
             await asyncio.sleep(2)
 
@@ -46,8 +49,8 @@ def test_a_stopped_node_changes_nothing_for_clients(container: str) -> None:
 
 
 @pytest.mark.parametrize("container", CONTAINERS)
-def test_a_paused_node_costs_one_hedge_and_then_nothing(container: str) -> None:
-    """It keeps its connections, so only its silence tells; after the first wait it is asked last."""
+def test_paused_node_delays_only_the_first_read(container: str) -> None:
+    """Its connections stay open, so only a timeout reveals it. Later reads try it last."""
 
     async def work(cloud: Cloud) -> None:
         await cloud.put("o", DATA, container)
@@ -66,8 +69,8 @@ def test_a_paused_node_costs_one_hedge_and_then_nothing(container: str) -> None:
     on_cloud(work)
 
 
-def test_a_paused_node_costs_registers_little() -> None:
-    """Reads and writes of small objects: one hedge now and then, not one for two calls of three."""
+def test_paused_node_barely_slows_small_objects() -> None:
+    """Register operations should hedge only occasionally, not on two of every three calls."""
 
     async def work(cloud: Cloud) -> None:
         await cloud.put("o", b"small")
@@ -86,15 +89,15 @@ def test_a_paused_node_costs_registers_little() -> None:
 
 
 @pytest.mark.parametrize("container", CONTAINERS)
-def test_a_paused_node_does_not_fill_our_memory(container: str) -> None:
-    """What it does not take goes to a hand-off, and is not kept for it."""
+def test_paused_node_does_not_cause_unbounded_buffering(container: str) -> None:
+    """Pieces that the node does not accept go to a handoff instead of staying queued."""
 
     async def work(cloud: Cloud) -> None:
         cloud.pause(3)
         for number in range(16):
-            found = await cloud.put(f"o{number}", bytes(2 * STRIPE_BYTES), container)
+            stored = await cloud.put(f"o{number}", bytes(2 * STRIPE_BYTES), container)
         waiting = [t for t in cloud.cluster.net._transports if t._peer_node == "o3"]
-        assert sum(one.get_write_buffer_size() for one in waiting) < 40 * MIB
+        assert sum(transport.get_write_buffer_size() for transport in waiting) < 40 * MIB
         await asyncio.sleep(3)
         performing = [
             task
@@ -103,20 +106,20 @@ def test_a_paused_node_does_not_fill_our_memory(container: str) -> None:
             if "_perform" in repr(task)
         ]
         assert len(performing) < 12
-        assert all(len(cloud.copies(blob)) >= 3 for blob in extents(found))
+        assert all(len(cloud.copies(blob)) >= 3 for blob in extents(stored))
 
     on_cloud(work)
 
 
-def test_a_full_device_hands_over_and_full_devices_say_so() -> None:
-    """One full device is a hand-off; when too few have room the answer is Full, and reads go on."""
+def test_full_device_uses_a_handoff_and_full_cluster_raises() -> None:
+    """If too few devices have free space, writes raise Full while reads continue."""
 
     async def work(cloud: Cloud) -> None:
         await cloud.put("before", DATA)
         cloud.fill(0, leave_bytes=FULL_RESERVE_BYTES)
-        found = await cloud.put("one full", DATA)
-        assert all(0 not in cloud.copies(blob) for blob in extents(found))
-        assert all(len(cloud.copies(blob)) >= 2 for blob in extents(found))
+        stored = await cloud.put("one full", DATA)
+        assert all(0 not in cloud.copies(blob) for blob in extents(stored))
+        assert all(len(cloud.copies(blob)) >= 2 for blob in extents(stored))
         for number in (1, 2, 3):
             cloud.fill(number, leave_bytes=FULL_RESERVE_BYTES)
         for container in CONTAINERS:
@@ -135,32 +138,32 @@ def test_a_full_device_hands_over_and_full_devices_say_so() -> None:
     on_cloud(work)
 
 
-def test_a_full_device_is_not_sent_what_it_would_refuse() -> None:
-    """It is asked again now and then, and taken back when it has room."""
+def test_full_device_is_skipped_until_it_has_space() -> None:
+    """The device is retried occasionally and used again once it has free space."""
 
     async def work(cloud: Cloud) -> None:
         cloud.fill(0, leave_bytes=FULL_RESERVE_BYTES)
         server = cloud.cluster.nodes[0].server
         assert server is not None
 
-        def asked() -> int:
+        def put_count() -> int:
             return server.calls.get(wire.PUT_BLOB, 0)
 
         for number in range(20):
             await cloud.put(f"o{number}", bytes(STRIPE_BYTES))
-        assert 1 <= asked() <= 3
+        assert 1 <= put_count() <= 3
         cloud.cluster.nodes[0].platter.capacity_bytes = 1 << 30
         await asyncio.sleep(FULL_FOR_S + 1)
-        before = asked()
+        before = put_count()
         for number in range(8):
             await cloud.put(f"p{number}", bytes(STRIPE_BYTES))
-        assert asked() >= before + 4
+        assert put_count() >= before + 4
 
     on_cloud(work)
 
 
-def test_a_refused_body_leaves_nothing_behind() -> None:
-    """What was stored of it before the refusal is dropped."""
+def test_rejected_body_leaves_no_blobs() -> None:
+    """Pieces stored before the rejection are deleted."""
 
     async def work(cloud: Cloud) -> None:
         def refuse(_):
@@ -173,20 +176,20 @@ def test_a_refused_body_leaves_nothing_behind() -> None:
         with pytest.raises(Full):
             await cloud.put("o", DATA)
         await asyncio.sleep(5)
-        held = sum(node.device().blob_count for node in cloud.cluster.nodes)
-        assert held == 0
+        blob_count = sum(node.device().blob_count for node in cloud.cluster.nodes)
+        assert blob_count == 0
 
     on_cloud(work)
 
 
 @pytest.mark.parametrize(("container", "bearable"), [("photos", 2), ("coded", 1)])
-def test_rotten_copies_are_never_delivered(container: str, bearable: int) -> None:
-    """While enough good pieces remain the bytes are right; after that the read fails, and says so."""
+def test_corrupt_pieces_are_never_returned(container: str, bearable: int) -> None:
+    """Reads succeed while enough good pieces remain, and raise Corrupt afterwards."""
 
     async def work(cloud: Cloud) -> None:
         body = b"".join(random.Random(n).randbytes(1000) for n in range(100))
-        found = await cloud.put("o", body, container)
-        [blob] = extents(found)
+        stored = await cloud.put("o", body, container)
+        [blob] = extents(stored)
         holders = cloud.copies(blob)
         assert len(holders) == 3
         for count, number in enumerate(holders, start=1):
@@ -207,7 +210,7 @@ def test_rotten_copies_are_never_delivered(container: str, bearable: int) -> Non
 
 @pytest.mark.parametrize("container", CONTAINERS)
 def test_too_few_nodes_are_reported_quickly(container: str) -> None:
-    """503, not silence; and everything is there again when they are."""
+    """Requests fail with Unavailable instead of hanging, and recover with the nodes."""
 
     async def work(cloud: Cloud) -> None:
         await cloud.put("o", DATA, container)
@@ -228,7 +231,7 @@ def test_too_few_nodes_are_reported_quickly(container: str) -> None:
 
 
 def test_bytes_flipped_on_real_disks_never_reach_a_client(tmp_path: Path) -> None:
-    """One device's segment files are damaged at random places, again and again, also across restarts."""
+    """One device's segment files are corrupted repeatedly, including across a restart."""
     chance = random.Random(11)
     sizes = (0, 100, 8192, 9000, 70_000, 1_000_000, STRIPE_BYTES + 5)
     bodies = {f"o{size}": random.Random(size).randbytes(size) for size in sizes}
@@ -236,8 +239,8 @@ def test_bytes_flipped_on_real_disks_never_reach_a_client(tmp_path: Path) -> Non
     async def read_all(local: LocalCluster) -> None:
         for policy in ("replicated-3", "erasure-2-1", "zfec-2-1"):
             for name, body in bodies.items():
-                found = await local.store.get_object(ObjectName("A", policy, name))
-                got = b"".join([bytes(piece) async for piece in local.store.read(found)])
+                stored = await local.store.get_object(ObjectName("A", policy, name))
+                got = b"".join([bytes(piece) async for piece in local.store.read(stored)])
                 assert got == body, (policy, name)
 
     async def work() -> None:

@@ -1,4 +1,4 @@
-"""Erasure-coded policies end to end: every shape, every m devices gone, short stripes, ranges, rebuild."""
+"""End-to-end tests of erasure-coded policies: losses, short stripes, ranges, repair."""
 
 from __future__ import annotations
 
@@ -50,7 +50,7 @@ def data_of(size: int) -> bytes:
 
 
 async def write(cluster: LocalCluster, policy: Policy, size: int) -> Extent:
-    """A stripe with all its pieces, those beyond what is needed for an answer too."""
+    """Write a stripe and wait for all its pieces, not only the write quorum."""
     extent = (await cluster.store.blobs.write(policy, OWNER, data_of(size))).extent
     numbers = layout_of(policy, size).pieces
     async with asyncio.timeout(10):
@@ -60,7 +60,7 @@ async def write(cluster: LocalCluster, policy: Policy, size: int) -> Extent:
 
 
 def held(cluster: LocalCluster, extent: Extent, numbers: set[int]) -> list[int]:
-    """Devices that have a piece of the stripe."""
+    """Return the devices that hold one of these pieces of the stripe."""
     return [
         device
         for device, server in cluster.servers.items()
@@ -69,7 +69,7 @@ def held(cluster: LocalCluster, extent: Extent, numbers: set[int]) -> list[int]:
 
 
 async def drop(cluster: LocalCluster, extent: Extent, devices: list[int]) -> None:
-    """Take the pieces of some devices away."""
+    """Delete the stripe's pieces from these devices."""
     for number in devices:
         target = cluster.cluster.targets[number]
         call = wire.encode(wire.DropBlobs([extent.blob]))
@@ -81,8 +81,8 @@ def reads(cluster: LocalCluster) -> int:
 
 
 @pytest.mark.parametrize("shape", ["2+1", "4+2", "4+2z"])
-def test_any_m_devices_may_be_gone(tmp_path: Path, shape: str) -> None:
-    """Every choice of m homes, coded stripes and whole ones; one more is too many."""
+def test_stripe_survives_the_loss_of_any_m_devices(tmp_path: Path, shape: str) -> None:
+    """Every set of m primaries is tried, for coded and whole stripes. One more loss fails."""
     policy = SHAPES[shape]
 
     async def work(cluster: LocalCluster) -> None:
@@ -103,8 +103,8 @@ def test_any_m_devices_may_be_gone(tmp_path: Path, shape: str) -> None:
     on_cluster(tmp_path, policy.width + 1, work)
 
 
-def test_eight_and_three_with_three_devices_stopped(tmp_path: Path) -> None:
-    """Reads go on; writes need k+1 fragments, and stand-ins make up for what is missing."""
+def test_8_plus_3_works_with_three_devices_stopped(tmp_path: Path) -> None:
+    """Reads continue. Writes need k+1 fragments, and handoffs replace missing devices."""
     policy = SHAPES["8+3"]
 
     async def work(cluster: LocalCluster) -> None:
@@ -120,39 +120,42 @@ def test_eight_and_three_with_three_devices_stopped(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("shape", SHAPES)
-def test_no_fragment_is_shorter_than_worth_its_record(tmp_path: Path, shape: str) -> None:
-    """Up to k times 8 KiB a stripe is kept as m+1 whole copies: it bears the same losses, one read gets it."""
+def test_short_stripes_are_stored_as_whole_copies(tmp_path: Path, shape: str) -> None:
+    """Up to k times 8 KiB, a stripe is stored as m+1 copies.
+
+    It tolerates the same losses and needs one read.
+    """
     policy = SHAPES[shape]
 
     async def work(cluster: LocalCluster) -> None:
         limit = policy.data * FRAGMENT_BYTES_MIN
         for size in (1, 9 * KIB, limit, limit + 1):
             extent = await write(cluster, policy, size)
-            whole = size <= limit
-            assert len(held(cluster, extent, {WHOLE})) == (policy.parity + 1 if whole else 0)
+            is_whole = size <= limit
+            assert len(held(cluster, extent, {WHOLE})) == (policy.parity + 1 if is_whole else 0)
             before = reads(cluster)
             assert bytes(await cluster.store.blobs.read(extent, 0, size)) == data_of(size)
-            assert reads(cluster) - before == (1 if whole else policy.data)
+            assert reads(cluster) - before == (1 if is_whole else policy.data)
 
     on_cluster(tmp_path, policy.width, work)
 
 
 @pytest.mark.parametrize("shape", ["4+2", "4+2z"])
 def test_a_range_reads_the_fragments_that_cover_it(tmp_path: Path, shape: str) -> None:
-    """No more while all are there; the same bytes when one of them is not."""
+    """No extra fragments are read while all exist. The data is the same if one is lost."""
     policy = SHAPES[shape]
     size = 4 * MIB
 
     async def work(cluster: LocalCluster) -> None:
         extent = await write(cluster, policy, size)
-        whole = data_of(size)
+        expected = data_of(size)
         share = -(-size // policy.data)
         ranges = [(0, 1, 1), (share - 1, 1, 1), (share - 1, 2, 2), (5, share, 2)]
         ranges += [(size - 1, 1, 1), (share, 2 * share, 2), (10, 3 * share, 4), (0, size, 4)]
         for start, length, fragments in ranges:
             before = reads(cluster)
-            found = await cluster.store.blobs.read(extent, start, length)
-            assert bytes(found) == whole[start : start + length], (start, length)
+            data = await cluster.store.blobs.read(extent, start, length)
+            assert bytes(data) == expected[start : start + length], (start, length)
             assert reads(cluster) - before in {fragments, policy.data}
         before = reads(cluster)
         await cluster.store.blobs.read(extent, 100, 1000)
@@ -160,15 +163,15 @@ def test_a_range_reads_the_fragments_that_cover_it(tmp_path: Path, shape: str) -
         home = cluster.cluster.blob_targets(extent.blob, policy)[0].device
         await drop(cluster, extent, [home])
         for start, length, _ in ranges:
-            found = await cluster.store.blobs.read(extent, start, length)
-            assert bytes(found) == whole[start : start + length]
+            data = await cluster.store.blobs.read(extent, start, length)
+            assert bytes(data) == expected[start : start + length]
 
     on_cluster(tmp_path, policy.width, work)
 
 
 @pytest.mark.parametrize("shape", ["2+1", "4+2"])
-def test_lost_devices_are_filled_again(tmp_path: Path, shape: str) -> None:
-    """m wiped disks: every fragment and every whole copy comes back, byte for byte."""
+def test_wiped_devices_are_rebuilt(tmp_path: Path, shape: str) -> None:
+    """After m disks are wiped, every fragment and whole copy is restored byte for byte."""
     policy = SHAPES[shape]
 
     async def work(cluster: LocalCluster) -> None:
@@ -191,15 +194,15 @@ def test_lost_devices_are_filled_again(tmp_path: Path, shape: str) -> None:
 
 
 def pieces_of(cluster: LocalCluster, number: int) -> dict[bytes, bytes]:
-    """Bodies of all pieces of a device, by their key."""
+    """Return the bodies of all pieces on a device, by key."""
     device = cluster.servers[number].devices[number]
-    found = {}
+    bodies = {}
     for key, _ in device.index.scan(b"B", b"C"):
         row = device.blob(key[5:21], key[21])
         assert row is not None
         record = device.log.read_record(row.place)
-        found[key[5:]] = record[len(record) - row.body_bytes :]
-    return found
+        bodies[key[5:]] = record[len(record) - row.body_bytes :]
+    return bodies
 
 
 async def until_repaired(cluster: LocalCluster) -> None:
@@ -212,8 +215,8 @@ async def until_repaired(cluster: LocalCluster) -> None:
     raise AssertionError(f"not repaired: {done}")
 
 
-def test_a_write_without_enough_devices_is_refused_and_leaves_nothing(tmp_path: Path) -> None:
-    """4+2 with three of six devices gone: k+1 fragments cannot be durable."""
+def test_write_without_enough_devices_fails_and_leaves_no_pieces(tmp_path: Path) -> None:
+    """With 4+2 and three of six devices down, k+1 fragments cannot be stored."""
     policy = SHAPES["4+2"]
 
     async def work(cluster: LocalCluster) -> None:
@@ -229,13 +232,13 @@ def test_a_write_without_enough_devices_is_refused_and_leaves_nothing(tmp_path: 
 
 
 def test_late_fragments_do_not_disturb_the_search_for_others(tmp_path: Path) -> None:
-    """Slow homes, lost fragments and stand-ins at once: whatever comes first is enough."""
+    """Slow primaries, lost fragments and handoffs occur together. The first k fragments suffice."""
     policy = SHAPES["4+2"]
 
     async def work(cluster: LocalCluster) -> None:
         extent = await write(cluster, policy, 400_000)
         homes = cluster.cluster.blob_targets(extent.blob, policy)
-        others = [one for one in cluster.cluster.targets if one not in homes]
+        others = [target for target in cluster.cluster.targets if target not in homes]
         for piece, other in zip((0, 1), others, strict=True):
             await cluster.store.blobs.copy_piece(extent, piece, [homes[piece]], other)
         await drop(cluster, extent, [home.device for home in homes[:3]])
@@ -246,7 +249,7 @@ def test_late_fragments_do_not_disturb_the_search_for_others(tmp_path: Path) -> 
             loop.call_later(0.4, handle, connection, call) and None
         )
         for _ in range(3):
-            found = await cluster.store.blobs.read(extent, 0, 400_000)
-            assert bytes(found) == data_of(400_000)
+            data = await cluster.store.blobs.read(extent, 0, 400_000)
+            assert bytes(data) == data_of(400_000)
 
     on_cluster(tmp_path, 8, work)

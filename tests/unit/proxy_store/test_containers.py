@@ -1,4 +1,4 @@
-"""Deleting a container races with writes into it, with other deleters, and with its own death."""
+"""Tests of container deletion racing with writes, other deletes and proxy crashes."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from tests.unit.proxy_store.cloud import A, C, Cloud, on_cloud, pieces, where
 
 
 async def settled(work) -> object:
-    """Result of a verb, or the error it raised."""
+    """Await an operation and return its result or its RingstackError."""
     try:
         return await work
     except RingstackError as error:
@@ -24,14 +24,14 @@ async def settled(work) -> object:
 
 
 @pytest.mark.parametrize("size", [10, 20_000])
-def test_a_put_that_was_answered_survives_a_racing_delete(size: int) -> None:
-    """Either the PUT is told that there is no container, or the container is still there with it."""
+def test_acknowledged_put_survives_a_racing_container_delete(size: int) -> None:
+    """Either the PUT fails with NotFound, or the container survives with the object."""
     outcomes = set()
     for seed in range(60):
 
         async def work(cloud: Cloud, seed: int = seed) -> str:
             other = cloud.store_of(1)
-            await other.get_container(A, C)  # the second proxy knows the container
+            await other.get_container(A, C)  # Cache the container in the second proxy.
             await asyncio.sleep(seed % 7 * 0.0004)
             delete = asyncio.ensure_future(settled(cloud.store.delete_container(A, C)))
             await asyncio.sleep(seed * 0.0002)
@@ -51,8 +51,8 @@ def test_a_put_that_was_answered_survives_a_racing_delete(size: int) -> None:
     assert {"deleted", "kept"} <= outcomes
 
 
-def test_what_a_dead_deleter_has_fenced_is_still_counted() -> None:
-    """His container is there as before, and so are the totals of its account, also while replicas differ."""
+def test_container_fenced_by_a_dead_deleter_is_still_counted() -> None:
+    """The container and its account totals stay unchanged, even while replicas differ."""
 
     async def work(cloud: Cloud) -> None:
         await cloud.put("o", b"four")
@@ -65,8 +65,11 @@ def test_what_a_dead_deleter_has_fenced_is_still_counted() -> None:
     on_cloud(work)
 
 
-def test_a_note_of_a_later_deletion_is_kept() -> None:
-    """The first one died before the container had gone. While that is found out, another deletes it, and dies as well."""
+def test_purge_note_of_a_later_deletion_is_preserved() -> None:
+    """The first deleter died early.
+
+    While its note is checked, another deletes the container and dies too.
+    """
 
     async def work(cloud: Cloud) -> None:
         store, other = cloud.store, cloud.store_of(1)
@@ -78,9 +81,9 @@ def test_a_note_of_a_later_deletion_is_kept() -> None:
         other.purge.begin = lambda handle: None  # type: ignore[method-assign]
 
         async def late(account: str, container: str) -> Handle:
-            found = await read(account, container)
+            stale_handle = await read(account, container)
             await other.delete_container(account, container)
-            return found
+            return stale_handle
 
         store._containers.read = late  # type: ignore[method-assign]
         await store.purge.go_on(name)
@@ -89,23 +92,23 @@ def test_a_note_of_a_later_deletion_is_kept() -> None:
     on_cloud(work)
 
 
-def test_of_many_deleters_one_succeeds() -> None:
-    """The others are told that it is gone."""
+def test_at_least_one_concurrent_delete_succeeds() -> None:
+    """The others get an error, and the container ends up deleted."""
     for seed in range(10):
 
         async def work(cloud: Cloud) -> None:
             deletes = [cloud.store_of(n % 2).delete_container(A, C) for n in range(4)]
-            results = await asyncio.gather(*(settled(one) for one in deletes))
+            results = await asyncio.gather(*(settled(delete) for delete in deletes))
             assert results.count(None) >= 1
-            assert all(one is None or isinstance(one, RingstackError) for one in results)
+            assert all(result is None or isinstance(result, RingstackError) for result in results)
             with pytest.raises(NotFound):
                 await cloud.store.get_container(A, C)
 
         on_cloud(work, seed)
 
 
-def test_a_deleter_that_dies_at_any_moment_leaves_a_container_that_works() -> None:
-    """Fenced and not deleted, or deleted: afterwards reads, writes and deletes all go on."""
+def test_deleter_crash_at_any_step_leaves_a_usable_container() -> None:
+    """The container is fenced or deleted. In both cases later operations succeed."""
     alive = gone = 0
     for step in range(24):
 
@@ -115,13 +118,13 @@ def test_a_deleter_that_dies_at_any_moment_leaves_a_container_that_works() -> No
             cloud.as_proxy(1, lambda: cloud.store_of(1).delete_container(A, C))
             await asyncio.sleep(step * 0.0008)
             cloud.cluster.proxies[1].kill()
-            found = await settled(cloud.put("after", b"y"))
-            if isinstance(found, NotFound):
+            result = await settled(cloud.put("after", b"y"))
+            if isinstance(result, NotFound):
                 assert await cloud.store.create_container(A, C, policy=None, change={})
                 await cloud.put("after", b"y")
                 assert await cloud.get("after") == b"y"
                 return False
-            assert not isinstance(found, Stale), "a fence was not lifted"
+            assert not isinstance(result, Stale), "a fence was not lifted"
             assert await cloud.get("after") == b"y"
             rows = (await cloud.store.list_objects(A, C, ListQuery())).rows
             assert [row.name for row in rows] == ["after"]
@@ -137,8 +140,8 @@ def test_a_deleter_that_dies_at_any_moment_leaves_a_container_that_works() -> No
     assert gone
 
 
-def test_a_container_made_again_shares_nothing_with_the_old_one() -> None:
-    """A proxy that still remembers the old one finds the new one, and none of the old names."""
+def test_recreated_container_shares_nothing_with_the_old_one() -> None:
+    """A proxy that cached the old container finds the new one, without the old names."""
 
     async def work(cloud: Cloud) -> None:
         other = cloud.store_of(1)
@@ -156,8 +159,8 @@ def test_a_container_made_again_shares_nothing_with_the_old_one() -> None:
     on_cloud(work)
 
 
-def test_a_deleted_container_is_gone_for_every_proxy_at_once() -> None:
-    """Its record may be cached for a second; the fence tells all the same."""
+def test_deleted_container_is_immediately_gone_for_every_proxy() -> None:
+    """Its record may stay cached for a second, but the fence reveals the deletion."""
 
     async def work(cloud: Cloud) -> None:
         other = cloud.store_of(1)
@@ -177,8 +180,8 @@ def test_a_deleted_container_is_gone_for_every_proxy_at_once() -> None:
     on_cloud(work)
 
 
-def test_a_container_with_objects_costs_its_deleter_no_fence() -> None:
-    """Seen to be occupied first, so a mistaken delete disturbs nobody."""
+def test_deleting_a_non_empty_container_does_not_fence_it() -> None:
+    """The emptiness check comes first, so a mistaken delete disturbs no other client."""
 
     async def work(cloud: Cloud) -> None:
         await cloud.put("o", b"x")
@@ -189,8 +192,8 @@ def test_a_container_with_objects_costs_its_deleter_no_fence() -> None:
     on_cloud(work)
 
 
-def test_a_container_that_is_deleted_before_its_creation_is_answered_was_created() -> None:
-    """The first attempt took effect without an answer, and the next one finds what has become of it."""
+def test_create_succeeds_if_deleted_before_it_is_acknowledged() -> None:
+    """The first attempt took effect unacknowledged, and the retry finds it deleted."""
 
     async def work(cloud: Cloud) -> None:
         registers = cloud.store.registers

@@ -1,4 +1,4 @@
-"""Damaged registers and rotten blobs heal from the other replicas."""
+"""Tests that corrupt registers and blobs are repaired from other replicas."""
 
 from __future__ import annotations
 
@@ -23,7 +23,10 @@ def damaged_rows(cloud: Cloud) -> int:
 
 
 def test_a_damaged_register_is_read_listed_and_healed() -> None:
-    """One replica's log went bad and its index was lost: clients notice nothing, and a listing heals it."""
+    """One replica has a corrupt log and no index.
+
+    Clients are unaffected, and a listing heals it.
+    """
 
     async def work(cloud: Cloud) -> None:
         bodies = {f"o{n}": random.Random(n).randbytes(500) for n in range(20)}
@@ -56,13 +59,13 @@ def test_a_damaged_register_is_read_listed_and_healed() -> None:
 
 
 @pytest.mark.parametrize("container", [C, "coded"])
-def test_a_rotten_piece_is_replaced_by_repair(container: str) -> None:
-    """Once a reader has met it; afterwards that copy alone would be enough again."""
+def test_corrupt_piece_is_replaced_by_repair(container: str) -> None:
+    """A read detects the corruption, and the next repair pass restores the piece."""
 
     async def work(cloud: Cloud) -> None:
         body = b"".join(random.Random(n).randbytes(1000) for n in range(60))
-        found = await cloud.put("o", body, container)
-        [extent] = found.record.manifest
+        stored = await cloud.put("o", body, container)
+        [extent] = stored.record.manifest
         policy = cloud.cluster.epoch.policies[extent.policy]
         layout = layout_of(policy, extent.blob_size)
         asked_first = next(cloud.store.blobs._candidates(policy, extent.blob, layout)).device
@@ -82,8 +85,8 @@ def test_a_rotten_piece_is_replaced_by_repair(container: str) -> None:
     on_cloud(work)
 
 
-def test_metadata_that_no_replica_could_hold_is_refused() -> None:
-    """At once, and what was there stays."""
+def test_oversized_container_metadata_is_rejected() -> None:
+    """The update fails immediately and leaves the existing metadata intact."""
 
     async def work(cloud: Cloud) -> None:
         await cloud.store.update_container(A, C, {"meta:a": "1"})

@@ -1,4 +1,4 @@
-"""Expired objects leave listings, statistics and disks; nothing else does."""
+"""Tests that the expirer removes only expired objects from listings, stats and disks."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ async def put(cloud: Cloud, name: str, data: bytes, *, lives_s: int) -> None:
 
 
 async def expire(cloud: Cloud) -> int:
-    """One look at every device; returns how many objects were deleted."""
+    """Run the expirer once on every reachable device and return the deletion count."""
     links = cloud.cluster.proxies[0]._links
     assert links is not None
     count = 0
@@ -35,7 +35,10 @@ async def expire(cloud: Cloud) -> int:
 
 
 def test_expired_objects_are_deleted_with_their_blobs() -> None:
-    """Before: hidden from reads, still listed. After: gone everywhere. What lives on is untouched."""
+    """Before the expirer runs, expired objects are unreadable but still counted.
+
+    Unexpired objects are untouched.
+    """
 
     async def work(cloud: Cloud) -> None:
         long_name = "n" * 1000
@@ -64,8 +67,8 @@ def test_expired_objects_are_deleted_with_their_blobs() -> None:
 
 
 @pytest.mark.parametrize("size", [1, 20_000])
-def test_a_version_outlives_the_time_of_its_name(size: int) -> None:
-    """Where versions are kept, expiry leaves a marker above it, as a deletion does."""
+def test_version_survives_expiry_in_a_versioned_container(size: int) -> None:
+    """Expiry adds a delete marker above the version, as a delete does."""
 
     async def work(cloud: Cloud) -> None:
         await cloud.store.update_container(A, C, {"versioning": "enabled"})
@@ -75,8 +78,10 @@ def test_a_version_outlives_the_time_of_its_name(size: int) -> None:
         for count in (1, 0):
             with pytest.raises(NotFound):
                 await cloud.get("o")
-            found = await cloud.store.get_object(where("o"), version_id=version_id)
-            assert b"".join([bytes(one) async for one in cloud.store.read(found)]) == bytes(size)
+            stored = await cloud.store.get_object(where("o"), version_id=version_id)
+            assert b"".join([bytes(piece) async for piece in cloud.store.read(stored)]) == bytes(
+                size
+            )
             assert await expire(cloud) == count
         page = await cloud.store.list_versions(A, C, ListQuery())
         marker, version = (row.summary for row in page.rows)
@@ -110,8 +115,8 @@ def test_expiry_keeps_the_null_version_while_versioning_is_enabled(
             await put(cloud, "o", b"new", lives_s=0)
         assert await expire(cloud) == (0 if overwritten else 1)
         await asyncio.sleep(60)
-        found = await cloud.store.get_object(where("o"), version_id=b"")
-        assert b"".join([bytes(piece) async for piece in cloud.store.read(found)]) == bytes(size)
+        stored = await cloud.store.get_object(where("o"), version_id=b"")
+        assert b"".join([bytes(piece) async for piece in cloud.store.read(stored)]) == bytes(size)
         rows = (await cloud.store.list_versions(A, C, ListQuery())).rows
         assert [row.summary.marker for row in rows if row.summary] == [not overwritten, False]
 
@@ -142,8 +147,8 @@ def test_an_expiry_from_an_earlier_release_respects_versioning(
     on_cloud(scenario)
 
 
-def test_a_new_version_is_never_deleted_for_the_old_one() -> None:
-    """A device that missed the new version still has the old expiry; a majority decides."""
+def test_stale_expiry_does_not_delete_a_newer_object() -> None:
+    """A device that missed the overwrite still has the old expiry, so a majority decides."""
 
     async def work(cloud: Cloud) -> None:
         await put(cloud, "o", b"old", lives_s=10)
@@ -160,7 +165,7 @@ def test_a_new_version_is_never_deleted_for_the_old_one() -> None:
 
 
 def test_a_device_that_missed_a_fence_does_not_hold_up_expiry() -> None:
-    """Its rows name an older stage; they are deleted at the stage that the others know."""
+    """Its rows have an older container stage, so they are deleted at the majority's stage."""
 
     async def work(cloud: Cloud) -> None:
         await put(cloud, "a", b"x", lives_s=10)
@@ -181,8 +186,8 @@ def test_a_device_that_missed_a_fence_does_not_hold_up_expiry() -> None:
     on_cloud(work)
 
 
-def test_names_that_cannot_be_decided_hold_up_no_others() -> None:
-    """Of one container two of three replicas are gone for long: objects of others expire all the same."""
+def test_names_without_a_quorum_do_not_block_other_expiries() -> None:
+    """One container has lost two of three replicas. Objects in other containers still expire."""
 
     async def work(cloud: Cloud) -> None:
         links = cloud.cluster.proxies[0]._links
@@ -200,7 +205,7 @@ def test_names_that_cannot_be_decided_hold_up_no_others() -> None:
             await cloud.store.create_container(account, name, policy=None, change={})
             handle = await cloud.store._containers.read(account, name)
             places = links.index_replicas(handle.range_id("objects")).targets
-            by_state.setdefault(len(gone & {one.device for one in places}) < 2, name)
+            by_state.setdefault(len(gone & {target.device for target in places}) < 2, name)
         for lives_s, name in ((10, by_state[False]), (11, by_state[True])):
             expires_s = links.env.wall_us() // 1_000_000 + lives_s
             draft = Draft("a/b", {}, expires_s)
@@ -215,8 +220,8 @@ def test_names_that_cannot_be_decided_hold_up_no_others() -> None:
     on_cloud(work)
 
 
-def test_expiry_runs_by_itself_and_survives_what_goes_wrong() -> None:
-    """With a node down and another paused it goes on with the rest, and catches up."""
+def test_background_expirer_survives_node_failures() -> None:
+    """It continues while one node is down and another is paused, and catches up later."""
 
     async def work(cloud: Cloud) -> None:
         links = cloud.cluster.proxies[0]._links
@@ -237,10 +242,8 @@ def test_expiry_runs_by_itself_and_survives_what_goes_wrong() -> None:
 
 
 @pytest.mark.parametrize("from_the_start", [False, True])
-def test_a_clock_that_is_ahead_for_a_moment_deletes_only_what_is_due(
-    *, from_the_start: bool
-) -> None:
-    """It leaps, or is wrong when the process starts, and the cluster knows better."""
+def test_clock_that_is_ahead_expires_only_due_objects(*, from_the_start: bool) -> None:
+    """The clock jumps or is wrong at startup, and the cluster time overrides it."""
     day_us = 86_400 * 1_000_000
 
     async def work(cloud: Cloud) -> None:

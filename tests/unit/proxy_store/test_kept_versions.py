@@ -1,4 +1,4 @@
-"""What becomes of older versions whose record is long or whose time has come, whoever changes them at the same moment."""
+"""Tests of older versions with long records, expiry, locks and concurrent changes."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ LONG = {f"meta:{number}": "y" * 600 for number in range(12)}
 async def put(
     cloud: Cloud, data: bytes, *, lives_s: int = 0, attributes: dict[str, str] | None = None
 ) -> bytes:
-    """Store a version; returns its id."""
+    """Store a version and return its ID."""
     draft = Draft("a/b", attributes or {}, now_s(cloud) + lives_s if lives_s else 0)
     return (await cloud.store.put_object(K, pieces(data), lambda _: draft)).record.version_id
 
@@ -36,8 +36,8 @@ async def versioning(cloud: Cloud, state: str = "enabled") -> None:
     await cloud.store.update_container(A, C, {"versioning": state})
 
 
-async def body(cloud: Cloud, found: StoredObject) -> bytes:
-    return b"".join([bytes(piece) async for piece in cloud.store.read(found)])
+async def body(cloud: Cloud, stored: StoredObject) -> bytes:
+    return b"".join([bytes(piece) async for piece in cloud.store.read(stored)])
 
 
 async def expire(cloud: Cloud, later_s: int = 0) -> None:
@@ -47,8 +47,8 @@ async def expire(cloud: Cloud, later_s: int = 0) -> None:
         await expirer.expire_device(links, cloud.store, target, now_s(cloud) + later_s)
 
 
-def test_a_long_version_outlives_the_time_of_its_name() -> None:
-    """What lies aside of it, too."""
+def test_long_version_survives_its_expiry_time() -> None:
+    """Its separately stored metadata survives too."""
 
     async def work(cloud: Cloud) -> None:
         await versioning(cloud)
@@ -57,15 +57,15 @@ def test_a_long_version_outlives_the_time_of_its_name() -> None:
         await asyncio.sleep(11)
         for later_s in (0, 2 * PART_LOOK_S):
             await expire(cloud, later_s)
-            found = await cloud.store.get_object(K, version_id=old)
-            assert await body(cloud, found) == b"1" * 20_000
-            assert found.record.attributes == LONG
+            stored = await cloud.store.get_object(K, version_id=old)
+            assert await body(cloud, stored) == b"1" * 20_000
+            assert stored.record.attributes == LONG
 
     on_cloud(work)
 
 
-def test_an_old_version_whose_time_has_come_can_be_had_and_copied() -> None:
-    """It is listed, so it is there: under the id that it was given, or as the null version."""
+def test_expired_old_version_can_be_read_and_copied() -> None:
+    """A listed version must be readable, whether it has an ID or is the null version."""
 
     async def work(cloud: Cloud) -> None:
         await put(cloud, b"0" * 20_000, lives_s=10)
@@ -78,15 +78,15 @@ def test_an_old_version_whose_time_has_come_can_be_had_and_copied() -> None:
         ids = [row.summary.version_id for row in rows if row.summary is not None]
         assert len(ids) == 3
         for number, version_id in enumerate(reversed(ids[1:])):
-            found = await cloud.store.get_object(K, version_id=version_id)
-            await cloud.store.copy_object(found, where("copy"), Draft("", {}))
+            stored = await cloud.store.get_object(K, version_id=version_id)
+            await cloud.store.copy_object(stored, where("copy"), Draft("", {}))
             assert await cloud.get("copy") == b"%d" % number * 20_000
 
     on_cloud(work)
 
 
-def test_long_metadata_can_be_taken_from_an_old_version() -> None:
-    """Such as a list of those who may read it. It stays away when the version is the newest again."""
+def test_long_metadata_can_be_removed_from_an_old_version() -> None:
+    """An ACL is one example. The change persists when the version becomes current again."""
 
     async def work(cloud: Cloud) -> None:
         await versioning(cloud)
@@ -101,18 +101,18 @@ def test_long_metadata_can_be_taken_from_an_old_version() -> None:
 
         changed = await cloud.store.update_object(K, change, touch=False, version_id=old)
         assert (changed.record.version_id, changed.record.attributes) == (old, left)
-        found = await cloud.store.get_object(K, version_id=old)
-        assert found.record.attributes == left
+        stored = await cloud.store.get_object(K, version_id=old)
+        assert stored.record.attributes == left
         await cloud.store.delete_version(K, new)
-        found = await cloud.store.get_object(K)
-        assert found.record.attributes == left
-        assert await body(cloud, found) == b"1" * 20_000
+        stored = await cloud.store.get_object(K)
+        assert stored.record.attributes == left
+        assert await body(cloud, stored) == b"1" * 20_000
 
     on_cloud(work)
 
 
-def test_a_version_is_removed_while_the_one_before_it_goes(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Whoever deletes all versions at once is told that each has gone, so each has."""
+def test_adjacent_versions_can_be_deleted_concurrently(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Every acknowledged delete must take effect when all versions are deleted at once."""
 
     async def work(cloud: Cloud) -> None:
         await versioning(cloud)
@@ -133,8 +133,8 @@ def test_a_version_is_removed_while_the_one_before_it_goes(monkeypatch: pytest.M
     on_cloud(work)
 
 
-def test_a_version_is_found_while_it_becomes_the_newest(monkeypatch: pytest.MonkeyPatch) -> None:
-    """What lay aside of it is part of its record then."""
+def test_version_can_be_read_while_it_becomes_current(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Its separately stored metadata moves back into the record during the read."""
 
     async def work(cloud: Cloud) -> None:
         await versioning(cloud)
@@ -148,16 +148,16 @@ def test_a_version_is_found_while_it_becomes_the_newest(monkeypatch: pytest.Monk
             return await get(name, **options)
 
         monkeypatch.setattr(cloud.store, "get_object", late)
-        found = await get(K, version_id=old)
-        assert found.record.attributes == LONG
+        stored = await get(K, version_id=old)
+        assert stored.record.attributes == LONG
         with pytest.raises(NotFound):
             await get(K, version_id=new)
 
     on_cloud(work)
 
 
-def test_long_metadata_of_empty_objects_lie_aside_as_well() -> None:
-    """Who reads the newest version does not fetch those of all others."""
+def test_long_metadata_of_empty_versions_is_stored_separately() -> None:
+    """Reading the newest version must not fetch the metadata of all older ones."""
 
     async def work(cloud: Cloud) -> None:
         await versioning(cloud)
@@ -166,32 +166,32 @@ def test_long_metadata_of_empty_objects_lie_aside_as_well() -> None:
         assert versions is not None
         assert len(versions.older) < 4 * 600
         for version_id in ids:
-            found = await cloud.store.get_object(K, version_id=version_id)
-            assert found.record.attributes == LONG
+            stored = await cloud.store.get_object(K, version_id=version_id)
+            assert stored.record.attributes == LONG
 
     on_cloud(work)
 
 
-def test_a_default_retention_is_known_to_every_proxy_at_once() -> None:
-    """Though they remember what a container is like."""
+def test_default_retention_applies_on_every_proxy_immediately() -> None:
+    """This must hold although proxies cache container attributes."""
 
     async def work(cloud: Cloud) -> None:
         async def put_elsewhere() -> dict[str, str]:
-            found = await cloud.store_of(1).put_object(K, pieces(b"1"), lambda _: Draft("", {}))
-            return found.record.attributes
+            stored = await cloud.store_of(1).put_object(K, pieces(b"1"), lambda _: Draft("", {}))
+            return stored.record.attributes
 
         await versioning(cloud)
         assert not await put_elsewhere()
-        wanted = object_lock.BucketLock(object_lock.COMPLIANCE, days=1)
-        change = {object_lock.BUCKET: object_lock.bucket_attribute(wanted)}
+        bucket_lock = object_lock.BucketLock(object_lock.COMPLIANCE, days=1)
+        change = {object_lock.BUCKET: object_lock.bucket_attribute(bucket_lock)}
         await cloud.store.update_container(A, C, change)
         assert object_lock.is_locked(await put_elsewhere(), now_s(cloud) * 1_000_000)
 
     on_cloud(work)
 
 
-def test_versions_can_be_removed_when_there_is_no_room() -> None:
-    """Whatever their number: their record is long, and is written anew for each."""
+def test_versions_can_be_deleted_on_a_full_cluster() -> None:
+    """Each deletion rewrites the long record, which must work for any number of versions."""
 
     async def work(cloud: Cloud) -> None:
         await versioning(cloud)
@@ -206,8 +206,11 @@ def test_versions_can_be_removed_when_there_is_no_room() -> None:
     on_cloud(work)
 
 
-def test_a_clock_that_leaps_ends_no_lock(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Neither by removal, nor by a shorter retention, nor by a new null version; once it has stayed there, it is believed."""
+def test_clock_jump_does_not_end_an_object_lock(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Deletes, shorter retention and new null versions all fail.
+
+    A lasting clock change is eventually accepted.
+    """
 
     async def work(cloud: Cloud) -> None:
         def shorter(record: ObjectRecord) -> Draft:
@@ -238,10 +241,10 @@ def test_a_clock_that_leaps_ends_no_lock(monkeypatch: pytest.MonkeyPatch) -> Non
 
 @pytest.mark.parametrize("state", ["enabled", "suspended"])
 @pytest.mark.parametrize("deletes", [False, True])
-def test_nothing_locked_is_taken_for_expired(
+def test_locked_version_is_never_treated_as_expired(
     monkeypatch: pytest.MonkeyPatch, state: str, *, deletes: bool
 ) -> None:
-    """A null version has an end of its own and a retention, and the clock of a proxy leaps beyond both."""
+    """A null version has an expiry and a retention, and a proxy's clock jumps past both."""
 
     async def work(cloud: Cloud) -> None:
         store, env = cloud.store, cloud.cluster.proxies[0].env
@@ -251,20 +254,21 @@ def test_nothing_locked_is_taken_for_expired(
         await put(cloud, b"1" * 20_000, lives_s=86_400, attributes=locked)
         await versioning(cloud, state)
         monkeypatch.setattr(type(env), "wall_us", lambda _: wall_us() + 30 * object_lock.DAY_US)
-        with contextlib.suppress(Refused):  # a new null version cannot take its place
+        # A new null version cannot replace the locked one.
+        with contextlib.suppress(Refused):
             await (store.delete_object(K) if deletes else put(cloud, b"2"))
-        await store.prune_versions(K, lambda found: found)
+        await store.prune_versions(K, lambda candidates: candidates)
         monkeypatch.setattr(type(env), "wall_us", lambda _: wall_us())
-        found = await store.get_object(K, version_id=b"")
-        assert await body(cloud, found) == b"1" * 20_000
+        stored = await store.get_object(K, version_id=b"")
+        assert await body(cloud, stored) == b"1" * 20_000
 
     on_cloud(work)
 
 
-def test_one_of_fifty_thousand_versions_goes_at_once() -> None:
-    """All clients of a proxy wait for it: half a second of processor time, half a minute if each version were copied for each."""
-    one = ObjectRecord(1, 1, "e" * 32, "", {}, (), 0)
-    record = versions.joined([one] * 50_000)
+def test_removing_one_of_50000_versions_is_fast() -> None:
+    """It blocks the whole proxy. It takes about 0.5 s of CPU, or 30 s if copying were quadratic."""
+    version = ObjectRecord(1, 1, "e" * 32, "", {}, (), 0)
+    record = versions.joined([version] * 50_000)
     assert record is not None
     began_s = time.process_time()
     left = versions.joined(versions.history(record)[1:])
@@ -274,8 +278,11 @@ def test_one_of_fifty_thousand_versions_goes_at_once() -> None:
     assert left.versions.older_count == 49_998
 
 
-def test_what_was_read_for_a_version_does_not_outlive_it() -> None:
-    """Each has the whole record, which would stay until the collector comes: it counts objects, not their bytes."""
+def test_quorum_reads_are_freed_without_garbage_collection() -> None:
+    """Each read holds the whole record.
+
+    The collector counts objects, not bytes, so it would run too late.
+    """
 
     async def work(cloud: Cloud) -> None:
         await versioning(cloud)
@@ -284,15 +291,15 @@ def test_what_was_read_for_a_version_does_not_outlive_it() -> None:
         try:
             for _ in range(20):
                 await put(cloud, b"1")
-            assert sum(isinstance(one, QuorumValue) for one in gc.get_objects()) < 5
+            assert sum(isinstance(instance, QuorumValue) for instance in gc.get_objects()) < 5
         finally:
             gc.enable()
 
     on_cloud(work)
 
 
-def test_what_a_slow_clock_writes_is_retained_as_long(monkeypatch: pytest.MonkeyPatch) -> None:
-    """A battery is dead, and nobody has told the machine the time yet: the cluster knows it."""
+def test_slow_clock_does_not_shorten_default_retention(monkeypatch: pytest.MonkeyPatch) -> None:
+    """The machine's clock is a month behind, so the cluster time must be used."""
 
     async def work(cloud: Cloud) -> None:
         store, env = cloud.store, cloud.cluster.proxies[0].env
@@ -310,18 +317,18 @@ def test_what_a_slow_clock_writes_is_retained_as_long(monkeypatch: pytest.Monkey
     on_cloud(work)
 
 
-def test_a_page_of_versions_that_have_gone_is_followed_by_the_next() -> None:
-    """An empty page that says that there is more names no place to go on from."""
+def test_version_listing_skips_pages_of_deleted_versions() -> None:
+    """An empty truncated page would give the client no marker to continue from."""
 
     async def work(cloud: Cloud) -> None:
         await versioning(cloud)
         for name in "abc":
             for _ in range(2):
                 await cloud.put(name, b"x")
-        wanted = ListQuery(limit=1)
-        looking = asyncio.ensure_future(cloud.store.list_versions(A, C, wanted))
+        query = ListQuery(limit=1)
+        looking = asyncio.ensure_future(cloud.store.list_versions(A, C, query))
         while not looking.done():
-            await cloud.store.prune_versions(where("a"), lambda found: found)
+            await cloud.store.prune_versions(where("a"), lambda candidates: candidates)
         page = await looking
         assert page.rows
 

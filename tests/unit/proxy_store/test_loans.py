@@ -1,4 +1,7 @@
-"""Stripes in shared memory: whole at every replica, and never changed while somebody may read them."""
+"""Tests of stripes lent through shared memory.
+
+Every replica gets the full data, and memory is not reused while it may be read.
+"""
 
 from __future__ import annotations
 
@@ -21,27 +24,29 @@ PUT = wire.PutBlob(b"b" * 16, 0, b"r" * 16, LENT_BYTES_MIN, b"")
 
 
 class BlindEnv(RealEnv):
-    """Of processes that see nobody else's memory, as in containers of their own."""
+    """Environment that cannot open shared memory, as with separate containers."""
 
     def open_memory(self, handle: str) -> None:
         del handle
 
 
 async def stored_and_read(local: LocalCluster) -> bool:
-    """An object of three stripes comes back."""
+    """Store a three-stripe object and return True if it reads back intact."""
 
     async def pieces() -> AsyncIterator[bytes]:
         yield BODY
 
     await local.store.create_container("A", "c", policy="replicated-3", change={})
-    found = await local.store.put_object(
+    stored = await local.store.put_object(
         ObjectName("A", "c", "o"), pieces(), lambda _: Draft("", {})
     )
-    return b"".join([bytes(one) async for one in local.store.read(found, 0, len(BODY))]) == BODY
+    return (
+        b"".join([bytes(piece) async for piece in local.store.read(stored, 0, len(BODY))]) == BODY
+    )
 
 
-def test_replicas_read_stripes_from_memory_if_they_can(tmp_path: Path) -> None:
-    """Where they cannot, they say so once and are sent the bytes from then on."""
+def test_replicas_read_stripes_from_shared_memory_if_possible(tmp_path: Path) -> None:
+    """A replica that cannot reports this once and then receives the bytes over the socket."""
 
     async def work(env: RealEnv, root: Path) -> tuple[set[str], int]:
         root.mkdir()
@@ -49,15 +54,15 @@ def test_replicas_read_stripes_from_memory_if_they_can(tmp_path: Path) -> None:
             assert await stored_and_read(local)
             return local.cluster.loans.blind, local.cluster.loans.held
 
-    blind, held = asyncio.run(work(RealEnv(), tmp_path / "seen"))
+    blind, held_count = asyncio.run(work(RealEnv(), tmp_path / "seen"))
     assert not blind
-    assert 1 <= held <= 3
+    assert 1 <= held_count <= 3
     blind, _ = asyncio.run(work(BlindEnv(), tmp_path / "unseen"))
     assert len(blind) >= 3
 
 
-def test_memory_is_not_used_again_while_somebody_may_read_it(tmp_path: Path) -> None:
-    """Who answers is done with it; who goes away without a word may still be writing from it."""
+def test_lent_memory_is_not_reused_while_a_replica_may_read_it(tmp_path: Path) -> None:
+    """A replica that replied is done with it, but one that disconnected may still read it."""
     address = f"unix:{tmp_path}/s"
 
     def handle(connection: ServerConnection, call: Frame) -> None:
@@ -73,17 +78,17 @@ def test_memory_is_not_used_again_while_somebody_may_read_it(tmp_path: Path) -> 
         link = Link(env, address, KEY)
         loans = Loans(env)
         try:
-            for device, held in ((1, 1), (1, 1), (0, 0), (1, 1)):
+            for device, expected_held in ((1, 1), (1, 1), (0, 0), (1, 1)):
                 assert await link.wait_up(5)
                 loan = loans.lend(PUT, BODY[:LENT_BYTES_MIN], [link])
                 assert loan is not None
-                seen = open_memory(wire.decode_put_blob(loan.head).memory)
+                mapping = open_memory(wire.decode_put_blob(loan.head).memory)
                 assert await loan.ask(link, device) is not None
                 loan.end()
-                assert loans.held == held
-                assert seen is not None
+                assert loans.held == expected_held
+                assert mapping is not None
                 loans.close()
-                assert bytes(seen[:LENT_BYTES_MIN]) == (
+                assert bytes(mapping[:LENT_BYTES_MIN]) == (
                     bytes(LENT_BYTES_MIN) if device else BODY[:LENT_BYTES_MIN]
                 )
         finally:
@@ -93,12 +98,12 @@ def test_memory_is_not_used_again_while_somebody_may_read_it(tmp_path: Path) -> 
     asyncio.run(work())
 
 
-def test_only_so_much_is_lent_at_a_time(tmp_path: Path) -> None:
-    """The rest goes through sockets, and so does what is small and what nobody here could read."""
+def test_number_of_concurrent_loans_is_limited(tmp_path: Path) -> None:
+    """Excess stripes, small stripes and those for remote devices go through sockets."""
 
     async def work() -> None:
         async with LocalCluster(tmp_path) as local:
-            links, loans = [one.bulk for one in local.cluster.targets], local.cluster.loans
+            links, loans = [target.bulk for target in local.cluster.targets], local.cluster.loans
             away = [
                 Link(local.env, "tcp:127.0.0.1:1", KEY),
                 Link(local.env, f"unix:{tmp_path}/x", KEY),
@@ -107,9 +112,9 @@ def test_only_so_much_is_lent_at_a_time(tmp_path: Path) -> None:
             assert loans.lend(PUT, BODY[: LENT_BYTES_MIN - 1], links) is None
             lent = [loans.lend(PUT, BODY[:LENT_BYTES_MIN], links) for _ in range(LOANS_MAX)]
             assert loans.lend(PUT, BODY[:LENT_BYTES_MIN], links) is None
-            for one in lent:
-                assert one is not None
-                one.end()
+            for loan in lent:
+                assert loan is not None
+                loan.end()
             assert loans.held == LOANS_MAX
             loans.close()
             assert loans.held == 0

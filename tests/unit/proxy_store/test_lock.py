@@ -1,4 +1,4 @@
-"""What object lock protects, from whom, and for how long."""
+"""Tests of object lock rules: retention modes, legal holds and their duration."""
 
 from __future__ import annotations
 
@@ -44,24 +44,24 @@ def test_a_version_without_a_lock_may_be_removed() -> None:
     assert is_removable({"meta:mode": "COMPLIANCE"})
 
 
-def test_governance_gives_way_to_a_bypass_and_compliance_does_not() -> None:
+def test_governance_can_be_bypassed_but_compliance_cannot() -> None:
     assert not is_removable(retention(GOVERNANCE, LATER_US))
     assert is_removable(retention(GOVERNANCE, LATER_US), bypass=True)
     assert not is_removable(retention(COMPLIANCE, LATER_US), bypass=True)
 
 
-def test_protection_ends_at_its_moment() -> None:
-    held = retention(COMPLIANCE, LATER_US)
-    assert not is_removable(held, LATER_US - 1)
-    assert is_removable(held, LATER_US)
+def test_retention_ends_exactly_at_its_deadline() -> None:
+    attributes = retention(COMPLIANCE, LATER_US)
+    assert not is_removable(attributes, LATER_US - 1)
+    assert is_removable(attributes, LATER_US)
 
 
-def test_a_hold_protects_whatever_the_retention_says_and_whoever_asks() -> None:
+def test_legal_hold_overrides_expired_retention_and_bypass() -> None:
     assert not is_removable(ON_HOLD, bypass=True)
     assert not is_removable(retention(GOVERNANCE, NOW_US - 1) | ON_HOLD, bypass=True)
 
 
-def test_compliance_can_only_be_prolonged() -> None:
+def test_compliance_retention_can_only_be_extended() -> None:
     old = retention(COMPLIANCE, LATER_US)
     assert may_become(old, old)
     assert may_become(old, retention(COMPLIANCE, LATER_US + DAY_US))
@@ -69,7 +69,7 @@ def test_compliance_can_only_be_prolonged() -> None:
         assert not may_become(old, new, bypass=True)
 
 
-def test_governance_changes_otherwise_only_with_a_bypass() -> None:
+def test_governance_changes_other_than_extension_need_a_bypass() -> None:
     old = retention(GOVERNANCE, LATER_US)
     assert may_become(old, retention(GOVERNANCE, LATER_US + DAY_US))
     for new in (retention(GOVERNANCE, LATER_US - 1000), retention(COMPLIANCE, LATER_US), {}):
@@ -77,38 +77,40 @@ def test_governance_changes_otherwise_only_with_a_bypass() -> None:
         assert may_become(old, new, bypass=True)
 
 
-def test_what_has_ended_may_become_anything() -> None:
+def test_expired_retention_can_be_changed_freely() -> None:
     assert may_become(retention(COMPLIANCE, NOW_US), {})
     assert may_become({}, retention(COMPLIANCE, LATER_US))
 
 
-def test_a_hold_does_not_keep_the_retention_from_changing() -> None:
+def test_legal_hold_does_not_block_retention_changes() -> None:
     assert may_become(ON_HOLD, retention(GOVERNANCE, LATER_US))
     assert may_become(retention(COMPLIANCE, LATER_US) | ON_HOLD, retention(COMPLIANCE, LATER_US))
 
 
-def test_new_versions_get_what_the_bucket_says() -> None:
-    def given(rule: BucketLock) -> dict[str, str]:
+def test_new_versions_get_the_buckets_default_retention() -> None:
+    def retention_for(rule: BucketLock) -> dict[str, str]:
         return default_retention({object_lock.BUCKET: object_lock.bucket_attribute(rule)}, NOW_US)
 
-    assert given(BucketLock(GOVERNANCE, days=2)) == retention(GOVERNANCE, NOW_US + 2 * DAY_US)
-    assert given(BucketLock()) == {}
+    assert retention_for(BucketLock(GOVERNANCE, days=2)) == retention(
+        GOVERNANCE, NOW_US + 2 * DAY_US
+    )
+    assert retention_for(BucketLock()) == {}
     assert default_retention({}, NOW_US) == {}
 
 
-def test_a_year_ends_on_the_same_day_whatever_its_length() -> None:
+def test_retention_in_years_uses_calendar_years() -> None:
     def until(begin: datetime, years: int) -> datetime:
         bucket = {
             object_lock.BUCKET: object_lock.bucket_attribute(BucketLock(COMPLIANCE, years=years))
         }
-        given = default_retention(bucket, int(begin.timestamp()) * 1_000_000)
-        return datetime.fromtimestamp(int(given[object_lock.UNTIL]) / 1_000_000, UTC)
+        attributes = default_retention(bucket, int(begin.timestamp()) * 1_000_000)
+        return datetime.fromtimestamp(int(attributes[object_lock.UNTIL]) / 1_000_000, UTC)
 
     assert until(datetime(2026, 11, 3, 5, tzinfo=UTC), 2) == datetime(2028, 11, 3, 5, tzinfo=UTC)
     assert until(datetime(2028, 2, 29, tzinfo=UTC), 1) == datetime(2029, 3, 1, tzinfo=UTC)
 
 
-def test_an_end_is_never_rounded_to_an_earlier_one() -> None:
+def test_retention_deadline_is_rounded_up() -> None:
     assert retention(GOVERNANCE, 1_001)[object_lock.UNTIL] == "2000"
 
 
@@ -121,19 +123,19 @@ def test_an_end_is_never_rounded_to_an_earlier_one() -> None:
         {object_lock.MODE: "COMPLIANCE", object_lock.UNTIL: "soon"},
     ],
 )
-def test_a_retention_that_cannot_be_read_does_not_leave_a_version_unprotected(
+def test_corrupt_retention_does_not_unprotect_a_version(
     damaged: dict[str, str],
 ) -> None:
     with pytest.raises(Corrupt):
         check_removal(damaged, NOW_US, bypass=True)
 
 
-def test_a_bucket_lock_that_cannot_be_read_is_an_error() -> None:
+def test_corrupt_bucket_lock_is_an_error() -> None:
     for text in ("", "[]", '{"mode":"FOREVER","days":1}'):
         with pytest.raises(Corrupt):
             default_retention({object_lock.BUCKET: text}, NOW_US)
 
 
 def test_only_lock_attributes_are_carried_over() -> None:
-    held = retention(COMPLIANCE, LATER_US) | ON_HOLD
-    assert object_lock.kept(held | {"meta:colour": "blue"}) == held
+    lock_attributes = retention(COMPLIANCE, LATER_US) | ON_HOLD
+    assert object_lock.kept(lock_attributes | {"meta:colour": "blue"}) == lock_attributes

@@ -1,4 +1,4 @@
-"""A download takes as long as it takes, whatever becomes of the object and of whoever replaced it."""
+"""Tests that slow downloads survive an overwrite and the writer's death."""
 
 from __future__ import annotations
 
@@ -15,16 +15,16 @@ from store.record import ListQuery, Summary
 from tests.unit.proxy_store.cloud import Cloud, now_s, on_cloud, where
 
 BODY = bytes(2 * STRIPE_BYTES)
-DELAY_S = 5.0  # of the simulated proxies
+DELAY_S = 5.0  # Reap delay of the simulated proxies.
 
 
 def held(cloud: Cloud) -> int:
-    """Pieces on all devices."""
+    """Count the pieces on all devices."""
     return sum(node.device().blob_count for node in cloud.cluster.nodes)
 
 
 async def notes(cloud: Cloud) -> int:
-    """What is noted about readers."""
+    """Count the records that announce active readers."""
     page = await cloud.store._ranges.page(READING_RANGE, 0, ListQuery(limit=100), Summary)
     return len(page.rows)
 
@@ -39,8 +39,11 @@ async def read_slowly(cloud: Cloud, proxy: int, pause_s: float) -> bytes:
         return bytes(first) + b"".join([bytes(piece) async for piece in stream])
 
 
-def test_a_replaced_body_stays_while_somebody_reads_it() -> None:
-    """Through another proxy, for many times as long as replaced blobs wait; then it goes, and so does the note."""
+def test_replaced_body_survives_while_it_is_being_read() -> None:
+    """Another proxy reads for many reap delays.
+
+    Afterwards the body and the reader note are deleted.
+    """
 
     async def work(cloud: Cloud) -> None:
         await cloud.put("o", BODY)
@@ -57,8 +60,11 @@ def test_a_replaced_body_stays_while_somebody_reads_it() -> None:
 
 
 @pytest.mark.parametrize("told", [False, True])
-def test_also_when_the_proxy_that_replaced_it_is_gone(told: bool) -> None:
-    """Stopped, it has written down what it owes; killed, the sweep finds it. Neither takes it from the reader."""
+def test_reader_is_protected_after_the_overwriting_proxy_exits(told: bool) -> None:
+    """A stopped proxy records its pending deletes, and a killed one leaves them to the sweep.
+
+    Both wait for the reader.
+    """
 
     async def work(cloud: Cloud) -> None:
         await cloud.put("o", BODY)
@@ -85,8 +91,8 @@ def test_also_when_the_proxy_that_replaced_it_is_gone(told: bool) -> None:
     on_cloud(work)
 
 
-def test_what_was_written_down_together_is_waited_for_one_by_one() -> None:
-    """A proxy that ends writes many bodies into one record: that of the reader stays, the others go."""
+def test_flushed_deletes_wait_for_readers_individually() -> None:
+    """An exiting proxy records many bodies together. Only the one being read is retained."""
 
     async def work(cloud: Cloud) -> None:
         for name in ("before", "o", "after"):
@@ -109,8 +115,8 @@ def test_what_was_written_down_together_is_waited_for_one_by_one() -> None:
     on_cloud(work)
 
 
-def test_a_reader_that_died_holds_nothing_for_long() -> None:
-    """Its note says the same word for ever."""
+def test_dead_reader_does_not_retain_a_body() -> None:
+    """Its reader note stops being refreshed."""
 
     async def work(cloud: Cloud) -> None:
         await cloud.put("o", BODY)
@@ -126,19 +132,19 @@ def test_a_reader_that_died_holds_nothing_for_long() -> None:
     on_cloud(work)
 
 
-def test_a_stream_that_nobody_reads_holds_its_body_until_it_is_forgotten() -> None:
-    """As the next segment of a large object, which is opened while the one before it is sent."""
+def test_unread_stream_retains_its_body_until_released() -> None:
+    """A large object's next segment is opened like this while the previous one is sent."""
 
     async def work(cloud: Cloud) -> None:
-        found = await cloud.put("o", BODY)
-        streams = [cloud.store.read(found), cloud.store.read(found)]
+        stored = await cloud.put("o", BODY)
+        streams = [cloud.store.read(stored), cloud.store.read(stored)]
         await cloud.put("o", b"new")
         await asyncio.sleep(4 * DELAY_S)
         assert b"".join([bytes(piece) async for piece in streams.pop()]) == BODY
         streams.clear()
         await asyncio.sleep(3 * DELAY_S)
         with pytest.raises((Corrupt, Unavailable)):
-            await anext(aiter(cloud.store.read(found)))
+            await anext(aiter(cloud.store.read(stored)))
         assert (held(cloud), await notes(cloud)) == (0, 0)
 
     on_cloud(work)

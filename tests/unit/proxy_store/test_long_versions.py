@@ -1,4 +1,4 @@
-"""What lies aside of a long version goes when its version has gone, and not before."""
+"""Tests that a long version's separate record lives exactly as long as the version."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ async def names(store: ClusterStore) -> list[str]:
 
 
 async def filled(store: ClusterStore, count: int) -> list[bytes]:
-    """Ids of so many long versions of one object."""
+    """Store `count` versions with long metadata and return their IDs."""
     await store.create_container(A, C, policy=None, change={"versioning": "enabled"})
     body = b"x" * 9000
     return [
@@ -31,21 +31,22 @@ async def filled(store: ClusterStore, count: int) -> list[bytes]:
     ]
 
 
-def test_it_goes_with_its_version(tmp_path: Path) -> None:
+def test_separate_record_is_deleted_with_its_version(tmp_path: Path) -> None:
     async def work() -> None:
         async with LocalCluster(tmp_path) as local:
             ids = await filled(local.store, 3)
             assert len(await names(local.store)) == 2
             await local.store.delete_version(K, ids[0])
             assert len(await names(local.store)) == 1
-            await local.store.delete_version(K, ids[2])  # now the other is the newest
+            # The remaining version is now the newest.
+            await local.store.delete_version(K, ids[2])
             assert await names(local.store) == []
 
     asyncio.run(work())
 
 
-def test_who_looks_after_records_leaves_what_a_version_has(tmp_path: Path) -> None:
-    """And removes what a change left that was never made."""
+def test_purge_retains_separate_records_of_live_versions(tmp_path: Path) -> None:
+    """It removes only the records left by changes that never committed."""
 
     async def work() -> None:
         async with LocalCluster(tmp_path) as local:

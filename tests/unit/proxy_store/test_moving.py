@@ -1,4 +1,4 @@
-"""Objects that are written anew in another storage policy: what goes, what stays, and who wins."""
+"""Tests of moving objects to another storage policy, including races and crashes."""
 
 from __future__ import annotations
 
@@ -22,7 +22,8 @@ from tests.unit.proxy_store.cloud import ERASURE, A, C, Cloud, on_cloud, pieces,
 
 BODY = bytes(range(256)) * 80
 K = where("key")
-LONG = {f"meta:{number}": "y" * 600 for number in range(12)}  # which is put aside with old versions
+# Long enough to be stored separately for old versions.
+LONG = {f"meta:{number}": "y" * 600 for number in range(12)}
 CHANGE = {STORAGE_CLASS: "GLACIER_IR"}
 
 
@@ -34,24 +35,24 @@ async def blob_of(cloud: Cloud, name: str = "key", **options: Any) -> bytes:
     return (await cloud.store.get_object(where(name), **options)).record.manifest[0].blob
 
 
-async def body_of(cloud: Cloud, found: StoredObject) -> bytes:
-    return b"".join([bytes(piece) async for piece in cloud.store.read(found)])
+async def body_of(cloud: Cloud, stored: StoredObject) -> bytes:
+    return b"".join([bytes(piece) async for piece in cloud.store.read(stored)])
 
 
 def at_commit(work: Any) -> Check:
-    """Does something when the body has been written anew, and its record is about to change."""
-    asked: list[bool] = []
+    """Return a check that calls `work` after the body is rewritten, before the commit."""
+    calls: list[bool] = []
 
     def check(record: ObjectRecord | None) -> None:
         del record
-        asked.append(True)
-        if len(asked) == 2:
+        calls.append(True)
+        if len(calls) == 2:
             work()
 
     return check
 
 
-def test_the_old_blobs_go_when_nobody_can_be_reading_them() -> None:
+def test_old_blobs_are_deleted_after_the_reap_delay() -> None:
     async def work(cloud: Cloud) -> None:
         await cloud.put("key", BODY)
         old = await blob_of(cloud)
@@ -64,7 +65,7 @@ def test_the_old_blobs_go_when_nobody_can_be_reading_them() -> None:
     on_cloud(work)
 
 
-def test_a_copy_keeps_the_blobs_that_it_names() -> None:
+def test_moving_the_source_preserves_a_copys_blobs() -> None:
     async def work(cloud: Cloud) -> None:
         source = await cloud.put("key", BODY)
         await cloud.store.copy_object(source, where("copy"), Draft("a/b", {}))
@@ -77,17 +78,17 @@ def test_a_copy_keeps_the_blobs_that_it_names() -> None:
 
 
 def test_a_copy_onto_itself_changes_the_policy() -> None:
-    """As clients change the class of an object that is there."""
+    """Clients change the storage class of an existing object this way."""
 
     async def work(cloud: Cloud) -> None:
-        found = await cloud.put("key", BODY)
+        stored = await cloud.put("key", BODY)
         old = await blob_of(cloud)
-        await cloud.store.copy_object(found, K, Draft("a/b", CHANGE), policy=ERASURE.name)
+        await cloud.store.copy_object(stored, K, Draft("a/b", CHANGE), policy=ERASURE.name)
         record = (await cloud.store.get_object(K)).record
         assert [extent.policy for extent in record.manifest] == [ERASURE.id]
-        assert record.etag == found.record.etag
+        assert record.etag == stored.record.etag
         with pytest.raises(PreconditionFailed, match="changed"):
-            await cloud.store.copy_object(found, K, Draft("a/b", {}), policy=ERASURE.name)
+            await cloud.store.copy_object(stored, K, Draft("a/b", {}), policy=ERASURE.name)
         await asyncio.sleep(2 * DELAY_S)
         assert not cloud.copies(old)
         assert await cloud.get("key") == BODY
@@ -97,27 +98,27 @@ def test_a_copy_onto_itself_changes_the_policy() -> None:
 
 @pytest.mark.parametrize("attributes", [{}, LONG], ids=["short", "long"])
 @pytest.mark.parametrize("size", [100, len(BODY)])
-def test_each_version_moves_by_itself(attributes: dict[str, str], size: int) -> None:
-    """Also one whose manifest lies aside, or whose bytes were in the record when it was the newest."""
+def test_versions_move_individually(attributes: dict[str, str], size: int) -> None:
+    """This includes versions with a separate manifest and those that were stored inline."""
 
     async def work(cloud: Cloud) -> None:
         await cloud.store.update_container(A, C, {ATTRIBUTE: ENABLED})
         bodies = [BODY[number : number + size] for number in range(3)]
         draft = Draft("a/b", attributes)
         ids = [
-            (await cloud.store.put_object(K, pieces(one), lambda _: draft)).record.version_id
-            for one in bodies
+            (await cloud.store.put_object(K, pieces(body), lambda _: draft)).record.version_id
+            for body in bodies
         ]
         old = await blob_of(cloud, version_id=ids[1])
         await move(cloud, version_id=ids[1])
         await asyncio.sleep(2 * DELAY_S)
         assert not cloud.copies(old)
         for number, version_id in enumerate(ids):
-            found = await cloud.store.get_object(K, version_id=version_id)
-            assert await body_of(cloud, found) == bodies[number]
+            stored = await cloud.store.get_object(K, version_id=version_id)
+            assert await body_of(cloud, stored) == bodies[number]
             is_moved = number == 1
-            assert found.record.attributes == attributes | (CHANGE if is_moved else {})
-            lies_in = {extent.policy for extent in found.record.manifest}
+            assert stored.record.attributes == attributes | (CHANGE if is_moved else {})
+            lies_in = {extent.policy for extent in stored.record.manifest}
             assert (lies_in == {ERASURE.id}) == is_moved
         await cloud.store.delete_version(K, ids[2])
         assert await cloud.get("key") == bodies[1]
@@ -125,7 +126,7 @@ def test_each_version_moves_by_itself(attributes: dict[str, str], size: int) -> 
     on_cloud(work)
 
 
-def test_who_replaces_an_object_while_it_moves_wins() -> None:
+def test_concurrent_overwrite_wins_over_a_move() -> None:
     async def work(cloud: Cloud) -> None:
         await cloud.put("key", BODY)
         moving = asyncio.ensure_future(move(cloud))
@@ -138,15 +139,15 @@ def test_who_replaces_an_object_while_it_moves_wins() -> None:
     on_cloud(work)
 
 
-def test_death_before_the_commit_leaves_the_object_and_blobs_for_the_sweep() -> None:
+def test_crash_before_commit_leaves_new_blobs_for_the_sweep() -> None:
     async def work(cloud: Cloud) -> None:
         await cloud.put("key", BODY)
         old, proxy = await blob_of(cloud), cloud.cluster.proxies[0]
         moving = cloud.as_proxy(0, lambda: move(cloud, check=at_commit(proxy.kill)))
         await asyncio.wait([moving], timeout=60)
         other = cloud.store_of(1)
-        found = await other.get_object(K)
-        assert found.record.manifest[0].blob == old
+        stored = await other.get_object(K)
+        assert stored.record.manifest[0].blob == old
         assert await cloud.get("key", store=other) == BODY
         dropped = [(await cloud.cluster.proxies[1].sweep()).dropped for _ in range(3)]
         assert sum(dropped) == 1
@@ -155,8 +156,8 @@ def test_death_before_the_commit_leaves_the_object_and_blobs_for_the_sweep() -> 
     on_cloud(work)
 
 
-def test_a_marker_in_the_place_of_a_small_object_gets_no_class() -> None:
-    """Neither names any blobs, and where versions are suspended both are the null version."""
+def test_move_does_not_apply_to_a_marker_replacing_the_object() -> None:
+    """Neither record has blobs, and with suspended versioning both are the null version."""
     old = ObjectRecord(1, 5, "e", "a/b", {}, (), 5)
     marker = ObjectRecord(2, 0, "", "", {}, (), 0, versions=Versions(NULL, marker=True))
     move = Move(RealEnv(), old, (), None, CHANGE)

@@ -1,4 +1,4 @@
-"""Pieces on this machine are read without asking anybody, and never wrongly."""
+"""Tests that local pieces are read directly from disk files, and always correctly."""
 
 from __future__ import annotations
 
@@ -25,34 +25,36 @@ NAME = ObjectName("A", "c", "o")
 
 
 async def stored(local: LocalCluster, policy: str | None = None) -> StoredObject:
-    """An object whose place the client has learnt."""
+    """Store an object and read it until the client has cached its location."""
 
     async def pieces() -> AsyncIterator[bytes]:
         yield BODY
 
     await local.store.create_container("A", "c", policy=policy, change={})
-    found = await local.store.put_object(NAME, pieces(), lambda _: Draft("", {}))
+    stored_object = await local.store.put_object(NAME, pieces(), lambda _: Draft("", {}))
     for _ in range(3):
-        assert await part(local, found, 0, 10) == BODY[:10]
-    return found
+        assert await part(local, stored_object, 0, 10) == BODY[:10]
+    return stored_object
 
 
-async def part(local: LocalCluster, found: StoredObject, start: int, length: int) -> bytes:
-    """Some of an object."""
-    return b"".join([bytes(one) async for one in local.store.read(found, start, length)])
+async def part(local: LocalCluster, stored_object: StoredObject, start: int, length: int) -> bytes:
+    """Read a byte range of an object."""
+    return b"".join(
+        [bytes(piece) async for piece in local.store.read(stored_object, start, length)]
+    )
 
 
 def asked(local: LocalCluster) -> int:
-    """Calls that devices got for bytes of blobs."""
-    return sum(one.calls.get(wire.GET_BLOB, 0) for one in local.servers.values())
+    """Count the GET_BLOB calls that all devices have received."""
+    return sum(server.calls.get(wire.GET_BLOB, 0) for server in local.servers.values())
 
 
-def test_what_is_in_memory_is_read_without_asking(tmp_path: Path) -> None:
-    """From the third read of a piece on, any part of it."""
+def test_cached_local_pieces_are_read_without_an_rpc(tmp_path: Path) -> None:
+    """From the third read of a piece on, any range is read directly."""
 
     async def work() -> None:
         async with LocalCluster(tmp_path) as local:
-            found = await stored(local)
+            stored_object = await stored(local)
             before = asked(local)
             for start, length in (
                 (0, 1),
@@ -61,59 +63,65 @@ def test_what_is_in_memory_is_read_without_asking(tmp_path: Path) -> None:
                 (699_999, 1),
                 (3, 690_000),
             ):
-                assert await part(local, found, start, length) == BODY[start : start + length]
+                assert (
+                    await part(local, stored_object, start, length) == BODY[start : start + length]
+                )
             assert asked(local) == before
 
     asyncio.run(work())
 
 
-def test_the_copy_that_was_read_is_the_one_that_is_known(tmp_path: Path) -> None:
-    """Whoever reads for us has it in memory: another copy's place would be of no use."""
+def test_location_is_cached_for_the_replica_that_was_read(tmp_path: Path) -> None:
+    """Only that replica is in the page cache, so another's location would be useless."""
 
     async def work() -> None:
         async with LocalCluster(tmp_path) as local:
 
             def calls(operation: int) -> list[int]:
-                return [one.calls.get(operation, 0) for one in local.servers.values()]
+                return [server.calls.get(operation, 0) for server in local.servers.values()]
 
-            for _ in range(12):  # each with an id of its own, which says who is asked first
+            # Each blob has a new ID, which decides the replica tried first.
+            for _ in range(12):
                 places, reads = calls(wire.PLACE_BLOB), calls(wire.GET_BLOB)
                 await stored(local)
                 await local.store.delete_object(NAME)
-                told = [
+                located = [
                     now > then for now, then in zip(calls(wire.PLACE_BLOB), places, strict=True)
                 ]
                 read = [now > then for now, then in zip(calls(wire.GET_BLOB), reads, strict=True)]
-                assert sum(told) == 1
-                assert read[told.index(True)]
+                assert sum(located) == 1
+                assert read[located.index(True)]
 
     asyncio.run(work())
 
 
 @pytest.mark.parametrize("policy", ["replicated-3", "erasure-2-1", "zfec-2-1"])
-def test_a_little_of_many_is_right_however_it_is_kept(tmp_path: Path, policy: str) -> None:
-    """A fragment is not the data: what is coded has to be read alone."""
-    wanted = ((0, 100), (65_530, 20), (300_000, 4096))
+def test_batched_range_reads_are_correct_for_every_policy(tmp_path: Path, policy: str) -> None:
+    """Erasure-coded ranges give None, because a fragment is not the data itself."""
+    ranges = ((0, 100), (65_530, 20), (300_000, 4096))
 
     async def work() -> None:
         async with LocalCluster(tmp_path) as local:
-            found = await stored(local, policy)
+            stored_object = await stored(local, policy)
             for _ in range(4):
-                some = await local.store.read_stretches([(found, *one) for one in wanted])
-                for data, (start, length) in zip(some, wanted, strict=True):
+                results = await local.store.read_stretches(
+                    [(stored_object, *byte_range) for byte_range in ranges]
+                )
+                for data, (start, length) in zip(results, ranges, strict=True):
                     assert data is None or bytes(data) == BODY[start : start + length]
                     assert (data is None) == (policy != "replicated-3")
-                assert await part(local, found, 0, 10) == BODY[:10]  # answers come meanwhile
+                # Pending responses arrive during this read.
+                assert await part(local, stored_object, 0, 10) == BODY[:10]
 
     asyncio.run(work())
 
 
-def test_damage_and_a_move_are_survived(tmp_path: Path) -> None:
-    """What does not verify is asked for; after a segment was compacted its pieces are found again."""
+def test_direct_reads_survive_corruption_and_compaction(tmp_path: Path) -> None:
+    """A checksum failure falls back to an RPC. Compacted pieces are located again."""
 
     async def work() -> None:
         async with LocalCluster(tmp_path) as local:
-            found = await stored(local)
+            stored_object = await stored(local)
             for number, server in local.servers.items():
                 device = server.devices[number]
                 device.log.roll()
@@ -124,7 +132,7 @@ def test_damage_and_a_move_are_survived(tmp_path: Path) -> None:
                     await compact.compact_segment(device, 1)
             before = asked(local)
             for _ in range(5):
-                assert await part(local, found, 5, 100_000) == BODY[5:100_005]
+                assert await part(local, stored_object, 5, 100_000) == BODY[5:100_005]
             assert before <= asked(local) <= before + 3
             for path in tmp_path.glob("d*/log/*.seg"):
                 data = path.read_bytes()
@@ -132,13 +140,13 @@ def test_damage_and_a_move_are_survived(tmp_path: Path) -> None:
                 if at >= 0:
                     path.write_bytes(data[:at] + b"x" + data[at + 1 :])
                     break
-            assert await part(local, found, 0, 100) == BODY[:100]
+            assert await part(local, stored_object, 0, 100) == BODY[:100]
 
     asyncio.run(work())
 
 
 def test_a_removed_file_is_closed_soon(tmp_path: Path) -> None:
-    """Its space is free only then; one that is still there stays open."""
+    """Closing frees its disk space. A file that still exists stays open."""
     for name in ("stays", "goes"):
         (tmp_path / name).write_bytes(b"12345")
 

@@ -1,4 +1,4 @@
-"""An archive that was acknowledged gets what any proxy replaces from then on."""
+"""Tests that an acknowledged archive setting applies to all proxies immediately."""
 
 from __future__ import annotations
 
@@ -10,15 +10,15 @@ from store.record import Draft, ListQuery
 from tests.unit.proxy_store.cloud import A, C, Cloud, on_cloud, pieces, where
 
 
-def test_proxies_that_remember_the_container_archive_at_once() -> None:
+def test_proxies_with_a_cached_container_archive_immediately() -> None:
     async def work(cloud: Cloud) -> None:
-        here, there = (
+        here, other = (
             ArchivingStore(cloud.store_of(number), RealEnv(), settling_s=CACHE_S)
             for number in range(2)
         )
 
         async def put(body: bytes) -> None:
-            await there.put_object(where("o"), pieces(body), lambda _: Draft("", {}))
+            await other.put_object(where("o"), pieces(body), lambda _: Draft("", {}))
 
         await here.create_container(A, "old", policy=None, change={})
         await put(b"1")

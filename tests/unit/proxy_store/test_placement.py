@@ -1,4 +1,4 @@
-"""A ring that changes under work that has begun: what it looks up stays of one ring."""
+"""Tests that operations in progress use one ring epoch throughout a ring change."""
 
 from __future__ import annotations
 
@@ -15,27 +15,30 @@ from tests.unit.proxy_store.cloud import REPLICATED, Cloud, on_cloud, where
 
 
 def without(cloud: Cloud, number: int) -> Epoch:
-    """The ring after a device has been removed."""
+    """Return the ring epoch after a device has been removed."""
     draft = cloud.cluster.draft
-    wanted = tuple(one for one in draft.devices if one.id != number)
-    return build_all(dataclasses.replace(draft, devices=wanted), cloud.cluster.epoch)[-1].epoch
+    remaining = tuple(device for device in draft.devices if device.id != number)
+    return build_all(dataclasses.replace(draft, devices=remaining), cloud.cluster.epoch)[-1].epoch
 
 
-def test_an_upload_goes_on_when_its_hand_off_leaves_the_ring() -> None:
-    """One home of its pieces is down and another silent, as is the first stand-in; before the second one is wanted that
-    is removed: a device that answers nothing, and no more."""
+def test_upload_continues_when_its_handoff_leaves_the_ring() -> None:
+    """One primary is down, and another primary and the first handoff are paused.
+
+    The second handoff is removed before it is needed, and must act like an unresponsive device.
+    """
 
     async def work(cloud: Cloud) -> None:
         links = cloud.cluster.proxies[0]._links
         assert links is not None
         blob = b"b" * 16
-        _, down, silent = (one.device for one in links.blob_targets(blob, REPLICATED))
-        first, second = (one.device for one in links.blob_handoffs(blob, REPLICATED))
+        _, down, silent = (target.device for target in links.blob_targets(blob, REPLICATED))
+        first, second = (target.device for target in links.blob_handoffs(blob, REPLICATED))
         cloud.kill(down)
         cloud.pause(silent)
         cloud.pause(first)
         writing = asyncio.create_task(cloud.store.blobs.write(REPLICATED, bytes(16), b"x", blob))
-        await asyncio.sleep(0.1)  # a moment later the silent one's piece goes elsewhere too
+        # Shortly after this, the paused primary's piece is redirected too.
+        await asyncio.sleep(0.1)
         assert links.install(without(cloud, second))
         await asyncio.sleep(3)
         assert not writing.done()
@@ -47,8 +50,8 @@ def test_an_upload_goes_on_when_its_hand_off_leaves_the_ring() -> None:
     on_cloud(work, nodes=5)
 
 
-def test_hand_offs_are_those_of_the_ring_they_were_asked_of() -> None:
-    """Also when the first of them is wanted only after the ring has changed."""
+def test_handoffs_come_from_the_epoch_at_lookup_time() -> None:
+    """This holds even if the first handoff is consumed only after the ring has changed."""
 
     async def work(cloud: Cloud) -> None:
         links = cloud.cluster.proxies[0]._links
@@ -56,15 +59,17 @@ def test_hand_offs_are_those_of_the_ring_they_were_asked_of() -> None:
         blob = b"b" * 16
         homes = links.blob_targets(blob, REPLICATED)
         others = links.blob_handoffs(blob, REPLICATED)
-        (gone,) = {node.number for node in cloud.cluster.nodes} - {one.device for one in homes}
+        (gone,) = {node.number for node in cloud.cluster.nodes} - {
+            target.device for target in homes
+        }
         links.install(without(cloud, gone))
-        assert [one.device for one in others] == [gone]
+        assert [target.device for target in others] == [gone]
 
     on_cloud(work)
 
 
-def test_a_pass_of_the_repair_ends_by_the_ring_it_began_with() -> None:
-    """A device whose pieces are being restored is removed: nothing is looked up in the ring without it."""
+def test_repair_pass_finishes_with_its_starting_epoch() -> None:
+    """A device is removed while its pieces are restored. The pass must not use the new ring."""
 
     async def work(cloud: Cloud) -> None:
         links = cloud.cluster.proxies[0]._links
@@ -82,7 +87,7 @@ def test_a_pass_of_the_repair_ends_by_the_ring_it_began_with() -> None:
         links.install(without(cloud, 0))
         await repair.fill(fills)
         await repair.give(gives)
-        assert not repair.taken_home  # where it belongs is another question now
+        assert not repair.taken_home  # The ring change makes the old placement obsolete.
         assert await cloud.get("o1", "coded") == bytes(20_000)
         await cloud.store.delete_object(where("o1", "coded"))
 

@@ -1,4 +1,4 @@
-"""Whether a proxy is of use to clients."""
+"""Tests of whether a proxy can reach enough devices to serve clients."""
 
 from __future__ import annotations
 
@@ -10,14 +10,14 @@ from tests.model import rings
 from tests.unit.proxy_store.cloud import Cloud, on_cloud
 
 
-def test_what_counts_is_a_majority_of_replicas() -> None:
-    """One device away changes nothing; with one device alone nothing can be answered."""
+def test_reach_requires_a_majority_of_replicas() -> None:
+    """One unreachable device changes nothing, but a single reachable one serves nothing."""
     epoch = build(rings.draft(rings.devices(1, 3, 1), part_power=9), None).epoch
     assert [reach(epoch, range(count)) for count in range(4)] == [0.0, 0.0, 1.0, 1.0]
 
 
-def test_a_proxy_that_was_cut_off_is_useless_until_it_is_back() -> None:
-    """It notices by its connections, without a request."""
+def test_isolated_proxy_reports_no_reach_until_nodes_return() -> None:
+    """The proxy detects this from its connections, without a client request."""
 
     async def work(cloud: Cloud) -> None:
         links = cloud.cluster.proxies[0]._links

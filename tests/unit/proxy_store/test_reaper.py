@@ -1,4 +1,4 @@
-"""Blobs of replaced versions go when nobody can be reading them, and a flood cannot fill the memory."""
+"""Tests of the reaper's delayed blob deletion and its bounded queue."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from tests.unit.proxy_store.cloud import Cloud, now_s, on_cloud, where
 
 
 class Drops:
-    """Remembers what was dropped, and when."""
+    """Fake blob store that records which blobs were dropped and when."""
 
     def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
         self.loop = loop
@@ -31,7 +31,7 @@ class Drops:
 
 
 class Written:
-    """Registers that remember the records that they were given."""
+    """Fake registers that collect the records written to them."""
 
     def __init__(self) -> None:
         self.records: list[ObjectRecord] = []
@@ -46,18 +46,18 @@ def record(*numbers: int, shared: bool = False) -> ObjectRecord:
     return ObjectRecord(1, 9, "e", "a/b", {}, extents, 9, 0, shared)
 
 
-def test_blobs_go_after_the_delay_and_not_before() -> None:
-    """Each with its policy; shared and inline records have none to give."""
+def test_blobs_are_dropped_only_after_the_delay() -> None:
+    """Each blob is dropped with its policy. Shared and inline records drop nothing."""
 
     async def work(world: World) -> None:
         drops = Drops(world.loop)
-        made = Reaper(world.env(), drops, Written(), 900.0)  # type: ignore[arg-type]
+        blob_reaper = Reaper(world.env(), drops, Written(), 900.0)  # type: ignore[arg-type]
         began = world.loop.time()
-        made.retire(record(1, 2))
-        made.retire(record(7, shared=True))
-        made.retire(record())
+        blob_reaper.retire(record(1, 2))
+        blob_reaper.retire(record(7, shared=True))
+        blob_reaper.retire(record())
         await asyncio.sleep(600)
-        made.retire(record(3))
+        blob_reaper.retire(record(3))
         await asyncio.sleep(299)
         assert drops.blobs == []
         await asyncio.sleep(1000)
@@ -68,45 +68,45 @@ def test_blobs_go_after_the_delay_and_not_before() -> None:
         assert {(blob, policy) for _, blob, policy in drops.blobs} == {
             (b"%016d" % n, n % 3) for n in (1, 2, 3)
         }
-        assert made.queued_bytes == 0
+        assert blob_reaper.queued_bytes == 0
 
     run(work)
 
 
-def test_a_flood_is_bounded_and_takes_nothing_before_its_time() -> None:
-    """Beyond the limit the oldest are written down, with the time at which they may go."""
+def test_queue_is_bounded_and_never_drops_blobs_early() -> None:
+    """Beyond the limit, the oldest entries are stored with their earliest deletion time."""
     per_record = 20_000
 
     async def work(world: World) -> None:
         drops, written = Drops(world.loop), Written()
-        made = Reaper(world.env(), drops, written, 900.0)  # type: ignore[arg-type]
+        blob_reaper = Reaper(world.env(), drops, written, 900.0)  # type: ignore[arg-type]
         began_s = world.env().wall_us() / 1e6
         for number in range(60):
             start = number * per_record
-            made.retire(record(*range(start, start + per_record)))
-            assert made.queued_bytes <= reaper.QUEUE_BYTES_MAX
+            blob_reaper.retire(record(*range(start, start + per_record)))
+            assert blob_reaper.queued_bytes <= reaper.QUEUE_BYTES_MAX
             await asyncio.sleep(1)
         assert written.records
         assert drops.blobs == []
-        assert all(900 <= one.expires_s - began_s <= 962 for one in written.records)
+        assert all(900 <= stored.expires_s - began_s <= 962 for stored in written.records)
         await asyncio.sleep(2000)
-        named = {blob.blob for one in written.records for blob in one.blobs()}
-        assert len(named | {blob for _, blob, _ in drops.blobs}) == 60 * per_record
-        assert made.queued_bytes == 0
+        stored_blobs = {blob.blob for stored in written.records for blob in stored.blobs()}
+        assert len(stored_blobs | {blob for _, blob, _ in drops.blobs}) == 60 * per_record
+        assert blob_reaper.queued_bytes == 0
 
     run(work)
 
 
-def test_a_large_object_goes_a_batch_at_a_time() -> None:
-    """Terabytes are a few bytes in the queue, and their stripes are dropped over seconds."""
+def test_large_object_is_dropped_in_batches() -> None:
+    """A huge object takes a few bytes in the queue, and its stripes are dropped over seconds."""
 
     async def work(world: World) -> None:
         drops = Drops(world.loop)
-        made = Reaper(world.env(), drops, Written(), 5.0)  # type: ignore[arg-type]
+        blob_reaper = Reaper(world.env(), drops, Written(), 5.0)  # type: ignore[arg-type]
         size = 10_500 * STRIPE_BYTES
         extents = (Extent(b"f" * 16, 1, size, 0, size),)
-        made.retire(ObjectRecord(1, size, "e", "a/b", {}, extents, size))
-        assert made.queued_bytes < 100
+        blob_reaper.retire(ObjectRecord(1, size, "e", "a/b", {}, extents, size))
+        assert blob_reaper.queued_bytes < 100
         await asyncio.sleep(20)
         assert len({blob for _, blob, _ in drops.blobs}) == 10_500
         assert drops.blobs[-1][0] - drops.blobs[0][0] >= 1.0
@@ -114,21 +114,21 @@ def test_a_large_object_goes_a_batch_at_a_time() -> None:
     run(work)
 
 
-def test_a_proxy_that_ends_takes_no_blobs_from_readers_of_others() -> None:
-    """It writes down what waits; the expirer of another one drops it when the time has come, and not before."""
+def test_exiting_proxy_does_not_drop_blobs_early() -> None:
+    """It stores its queue, and another proxy's expirer drops the blobs when they are due."""
 
     async def work(cloud: Cloud) -> None:
-        def held() -> int:
+        def piece_count() -> int:
             return sum(node.device().blob_count for node in cloud.cluster.nodes)
 
         body = bytes(STRIPE_BYTES + 5)
-        found = await cloud.put("o", body)
+        stored = await cloud.put("o", body)
         await cloud.put("o", b"new")
         await cloud.store.reaper.flush(2.0)
         cloud.cluster.proxies[0].kill()
-        assert held() == 6
+        assert piece_count() == 6
         other = cloud.store_of(1)
-        assert b"".join([bytes(one) async for one in other.read(found)]) == body
+        assert b"".join([bytes(piece) async for piece in other.read(stored)]) == body
         links = cloud.cluster.proxies[1]._links
         assert links is not None
         await asyncio.sleep(2)
@@ -136,23 +136,23 @@ def test_a_proxy_that_ends_takes_no_blobs_from_readers_of_others() -> None:
             for target in links.targets:
                 await expirer.expire_device(links, other, target, now_s(cloud))
             await asyncio.sleep(wait_s)
-            assert held() == left
+            assert piece_count() == left
 
     on_cloud(work)
 
 
-def test_overwritten_and_deleted_bodies_give_their_space_back() -> None:
-    """After the delay; what a copy shares stays."""
+def test_overwritten_and_deleted_bodies_free_their_space() -> None:
+    """Space is freed after the delay, except for blobs that a copy shares."""
 
     async def work(cloud: Cloud) -> None:
         await cloud.put("a", bytes(20_000))
         await cloud.put("b", bytes(30_000))
-        found = await cloud.store.get_object(where("b"))
-        await cloud.store.copy_object(found, where("copy"), Draft("a/b", {}))
+        stored = await cloud.store.get_object(where("b"))
+        await cloud.store.copy_object(stored, where("copy"), Draft("a/b", {}))
         await cloud.put("a", bytes(25_000))
         await cloud.store.delete_object(where("b"))
-        held = sum(node.device().blob_count for node in cloud.cluster.nodes)
-        assert held == 9
+        piece_count = sum(node.device().blob_count for node in cloud.cluster.nodes)
+        assert piece_count == 9
         await asyncio.sleep(10)
         assert sum(node.device().blob_count for node in cloud.cluster.nodes) == 6
         assert await cloud.get("copy") == bytes(30_000)

@@ -1,4 +1,7 @@
-"""What is not stored leaves nothing in memory: clients try again and again, and the garbage collector comes by seldom."""
+"""Tests that failed uploads free their memory without garbage collection.
+
+Clients retry often, and the garbage collector runs rarely.
+"""
 
 from __future__ import annotations
 
@@ -43,8 +46,8 @@ async def put(cloud: Cloud, container: str) -> None:
 
 
 async def left_bytes(work: Callable[[], Awaitable[None]]) -> int:
-    """How much more memory is in use after doing it some times, without the collector."""
-    for _ in range(2):  # what is kept once
+    """Return the memory growth from repeating `work` with garbage collection off."""
+    for _ in range(2):  # Warm up one-time allocations.
         await work()
     gc.collect()
     gc.disable()
@@ -60,10 +63,10 @@ async def left_bytes(work: Callable[[], Awaitable[None]]) -> int:
 
 @pytest.mark.parametrize("container", ["photos", "coded"])
 @pytest.mark.parametrize("trouble", [full, lost, silent])
-def test_a_body_that_finds_no_place_is_forgotten(
+def test_body_that_cannot_be_stored_is_freed(
     container: str, trouble: Callable[[Cloud], None]
 ) -> None:
-    """For want of room, of devices, or of answers."""
+    """The devices are full, down or unresponsive."""
 
     async def work(cloud: Cloud) -> None:
         await put(cloud, container)
@@ -73,7 +76,7 @@ def test_a_body_that_finds_no_place_is_forgotten(
             try:
                 await put(cloud, container)
             except RingstackError:
-                await asyncio.sleep(20)  # what is on its way is given up
+                await asyncio.sleep(20)  # Let the requests in flight time out.
             else:
                 raise AssertionError("it was stored")
 

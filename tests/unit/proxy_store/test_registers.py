@@ -1,4 +1,4 @@
-"""What clients of a proxy see while most replicas of a name are away."""
+"""Tests of register operations while most replicas of a name are unavailable."""
 
 from __future__ import annotations
 
@@ -12,8 +12,8 @@ from store.registers import NO_MAJORITY_S, NewRecord, Register, Stored
 from tests.unit.proxy_store.cloud import Cloud, on_cloud
 
 
-def test_without_a_majority_the_first_waits_and_later_ones_hear_at_once() -> None:
-    """Replicas that restart are waited for; those that have been gone for long are not, one request after another."""
+def test_without_a_majority_only_the_first_request_waits() -> None:
+    """The first request waits for restarting replicas. Later requests fail immediately."""
 
     async def work(cloud: Cloud) -> None:
         await cloud.put("o", b"x")
@@ -31,8 +31,8 @@ def test_without_a_majority_the_first_waits_and_later_ones_hear_at_once() -> Non
     on_cloud(work)
 
 
-def test_a_change_that_has_become_too_large_is_refused_for_good() -> None:
-    """Its first form had reached one replica: nobody ever reads that."""
+def test_change_rejected_as_too_large_never_becomes_visible() -> None:
+    """Its first attempt reached one replica, but that value must never be read."""
 
     async def work(cloud: Cloud) -> None:
         registers, nodes = cloud.store.registers, cloud.cluster.nodes

@@ -1,4 +1,4 @@
-"""What was deleted from a full cluster makes room within a minute, and nobody's download is cut off for it."""
+"""Tests that deletes on a full cluster free space quickly without breaking reads."""
 
 from __future__ import annotations
 
@@ -21,20 +21,20 @@ BODY = bytes(2 * STRIPE_BYTES)
 
 
 def held(cloud: Cloud) -> int:
-    """Pieces on all devices."""
+    """Count the pieces on all devices."""
     return sum(node.device().blob_count for node in cloud.cluster.nodes)
 
 
 def patient_store(cloud: Cloud, proxy: int) -> ClusterStore:
-    """With the times that production has."""
+    """Return a store with the production reap delays."""
     links = cloud.cluster.proxies[proxy]._links
     assert links is not None
     return ClusterStore(links)
 
 
 @pytest.mark.parametrize("full", [False, True])
-def test_deleted_bodies_go_early_when_there_is_no_room(full: bool) -> None:
-    """Otherwise they stay for those who may still read them."""
+def test_deleted_bodies_are_reaped_early_when_a_device_is_full(full: bool) -> None:
+    """With free space, they stay for the full delay in case they are being read."""
 
     async def work(cloud: Cloud) -> None:
         store = patient_store(cloud, 0)
@@ -52,8 +52,8 @@ def test_deleted_bodies_go_early_when_there_is_no_room(full: bool) -> None:
     on_cloud(work)
 
 
-def test_whoever_reads_is_waited_for_all_the_same() -> None:
-    """Through another proxy, which has begun long before the disks were full."""
+def test_early_reaping_still_waits_for_readers() -> None:
+    """The read started on another proxy long before the device became full."""
 
     async def work(cloud: Cloud) -> None:
         store, other = patient_store(cloud, 0), patient_store(cloud, 1)
@@ -74,8 +74,8 @@ def test_whoever_reads_is_waited_for_all_the_same() -> None:
     on_cloud(work)
 
 
-def test_what_a_stopped_proxy_has_written_down_goes_early_as_well() -> None:
-    """The expirer of another one sees to it."""
+def test_stopped_proxys_pending_deletes_are_also_reaped_early() -> None:
+    """Another proxy's expirer deletes them."""
 
     async def work(cloud: Cloud) -> None:
         store, other = patient_store(cloud, 0), patient_store(cloud, 1)
@@ -94,13 +94,14 @@ def test_what_a_stopped_proxy_has_written_down_goes_early_as_well() -> None:
 
 
 @pytest.mark.parametrize("with_room", [1, 2])
-def test_a_name_can_be_read_though_its_replacement_was_the_first_to_find_no_room(
+def test_name_stays_readable_after_an_overwrite_fails_as_full(
     with_room: int,
 ) -> None:
-    """One replica has taken it: whoever meets that has to settle it, which is a write."""
+    """One replica accepted the overwrite, so a reader must resolve it, which needs a write."""
 
     async def work(cloud: Cloud) -> None:
-        old, new = b"old" * 2000, b"new" * 2000  # they travel in the register
+        # Both bodies are stored inline in the register.
+        old, new = b"old" * 2000, b"new" * 2000
         await cloud.put("o", old)
         for number in range(4):
             more_bytes = 2 * len(new) if number == with_room else -len(new)
@@ -110,7 +111,8 @@ def test_a_name_can_be_read_though_its_replacement_was_the_first_to_find_no_room
                 await cloud.put(name, new)
         read = [await cloud.get("o") for _ in range(4)]
         assert set(read) <= {old, new}
-        assert read == sorted(read, key=[old, new].index)  # and never goes back
+        # Reads never return to the old value.
+        assert read == sorted(read, key=[old, new].index)
         listed = await cloud.store.list_objects(A, C, ListQuery())
         assert {row.name for row in listed.rows} >= {"o"}
 

@@ -1,4 +1,4 @@
-"""A round asks as few as it may, the others when it must, and leaves nothing behind."""
+"""Tests of quorum rounds: minimal fan-out, hedging and cleanup of open calls."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from tests.support.virtual_time import World, run
 
 
 class FakeLink:
-    """A link whose answer comes after a delay, at once, or never."""
+    """Fake link that replies after a delay, immediately or never."""
 
     def __init__(self, loop: asyncio.AbstractEventLoop, delay_s: float | None, status: int) -> None:
         self.loop = loop
@@ -57,19 +57,23 @@ class FakeLink:
 
 
 def rounds(answers: list[tuple[float | None, int]], **options: Any):
-    """Run a round over replicas with these (delay, status); returns replies, links and the time taken."""
+    """Run a round over replicas with these (delay, status) pairs.
+
+    Returns:
+        The replies, the times at which each link was called, and the total duration.
+    """
 
     async def work(world: World):
-        links = [FakeLink(world.loop, *answer) for answer in answers]
+        links = [FakeLink(world.loop, *behaviour) for behaviour in answers]
         targets: Any = [Target(n, link, link) for n, link in enumerate(links)]  # type: ignore[arg-type]
         began = world.loop.time()
         replies = await Round(
             targets, 1, lambda position: b"%d" % position, enough=plain(3).granted
         ).run(timeout_s=3.0, **options)
         await asyncio.sleep(0)
-        asked = [[round(at - began, 4) for at in link.asked_at] for link in links]
+        call_times = [[round(at - began, 4) for at in link.asked_at] for link in links]
         assert all(not link.open for link in links), "a call was left open"
-        return replies, asked, round(world.loop.time() - began, 4)
+        return replies, call_times, round(world.loop.time() - began, 4)
 
     return run(work)
 
@@ -77,59 +81,58 @@ def rounds(answers: list[tuple[float | None, int]], **options: Any):
 OK, FAILED = wire.OK, wire.FAILED
 
 
-def test_only_those_asked_first_are_asked_when_they_answer() -> None:
-    """The third replica is spared."""
-    replies, asked, took_s = rounds([(0.01, OK), (0.01, OK), (0.01, OK)], first=[0, 1])
+def test_only_first_replicas_are_called_if_they_reply() -> None:
+    replies, call_times, took_s = rounds([(0.01, OK), (0.01, OK), (0.01, OK)], first=[0, 1])
     assert sorted(replies) == [0, 1]
-    assert asked == [[0.0], [0.0], []]
+    assert call_times == [[0.0], [0.0], []]
     assert took_s == 0.01
 
 
-def test_the_others_are_asked_when_time_passes() -> None:
-    """A silent replica costs the hedge, not the timeout."""
-    replies, asked, took_s = rounds(
+def test_other_replicas_are_called_after_the_hedge_delay() -> None:
+    """An unresponsive replica costs the hedge delay, not the full timeout."""
+    replies, call_times, took_s = rounds(
         [(None, OK), (0.01, OK), (0.01, OK)], first=[0, 1], hedge_s=0.05
     )
     assert sorted(replies) == [1, 2]
-    assert asked[2] == [0.05]
+    assert call_times[2] == [0.05]
     assert took_s == 0.06
 
 
-def test_the_others_are_asked_at_once_when_one_refuses() -> None:
-    """A failure is known, so nothing is waited for."""
+def test_other_replicas_are_called_immediately_after_a_failure() -> None:
+    """A known failure needs no hedge delay."""
     for delay in (0, 0.01):
-        _, asked, took_s = rounds([(delay, FAILED), (0.01, OK), (0.01, OK)], first=[0, 1])
-        assert asked[2] == [delay]
+        _, call_times, took_s = rounds([(delay, FAILED), (0.01, OK), (0.01, OK)], first=[0, 1])
+        assert call_times[2] == [delay]
         assert took_s == round(delay + 0.01, 4)
 
 
-def test_a_round_ends_when_everybody_has_answered() -> None:
-    """Nobody else can change anything."""
+def test_round_ends_when_all_replicas_have_replied() -> None:
+    """No further reply could change the outcome."""
     replies, _, took_s = rounds([(0.01, FAILED), (0.02, FAILED), (0.03, OK)])
     assert sorted(replies) == [0, 1, 2]
     assert took_s == 0.03
 
 
-def test_a_round_ends_at_its_timeout_with_what_came() -> None:
-    """Late answers are dropped, and their calls forgotten."""
+def test_round_ends_at_its_timeout_with_partial_replies() -> None:
+    """Outstanding calls are cancelled, so late replies are dropped."""
     replies, _, took_s = rounds([(None, OK), (None, OK), (0.5, OK)])
     assert sorted(replies) == [2]
     assert took_s == 3.0
 
 
-def test_a_round_whose_links_are_all_down_ends_at_once() -> None:
-    """503 need not wait."""
+def test_round_ends_immediately_if_all_links_are_down() -> None:
+    """The client gets its 503 without waiting."""
     replies, _, took_s = rounds([(0, LOST)] * 3, first=[0, 1])
     assert [frame.status for frame in replies.values()] == [LOST] * 3
     assert took_s == 0
 
 
-def test_those_that_are_connected_are_preferred_in_turn() -> None:
-    """Load spreads; a replica that is down is asked only when too few are up."""
+def test_connected_replicas_are_preferred_in_rotation() -> None:
+    """Rotation spreads the load. A disconnected replica is used only if too few are up."""
 
     async def work(world: World) -> None:
         def targets(*up: bool) -> Any:
-            links = [FakeLink(world.loop, 0, OK if one else LOST) for one in up]
+            links = [FakeLink(world.loop, 0, OK if is_up else LOST) for is_up in up]
             return [Target(n, link, link) for n, link in enumerate(links)]  # type: ignore[arg-type]
 
         assert [preferred(targets(True, True, True), plain(3), turn) for turn in range(3)] == [
@@ -144,8 +147,8 @@ def test_those_that_are_connected_are_preferred_in_turn() -> None:
     run(work)
 
 
-def test_those_that_kept_somebody_waiting_are_asked_last_for_a_while() -> None:
-    """Their silence costs one hedge, not one for each round; then they are tried again."""
+def test_slow_replicas_are_temporarily_called_last() -> None:
+    """A slow replica costs one hedge delay, not one per round. It is retried later."""
 
     async def work(world: World) -> None:
         links = [FakeLink(world.loop, None if n == 0 else 0.001, OK) for n in range(3)]
@@ -164,20 +167,26 @@ def test_those_that_kept_somebody_waiting_are_asked_last_for_a_while() -> None:
     run(work)
 
 
-def test_those_who_were_not_asked_can_be_told() -> None:
-    """Each once, with its own head; what is urgent does not wait for others, and its end is told at once."""
+def test_uncalled_replicas_can_be_notified_afterwards() -> None:
+    """Each is notified once with its own header.
+
+    Urgent calls are not batched, and completion is reported immediately.
+    """
 
     async def work(world: World) -> list[FakeLink]:
         links = [FakeLink(world.loop, 0.01, OK) for _ in range(3)]
         targets: Any = [Target(n, link, link) for n, link in enumerate(links)]  # type: ignore[arg-type]
-        one = Round(targets, 1, lambda position: b"%d" % position, enough=plain(3).granted)
+        quorum_round = Round(targets, 1, lambda position: b"%d" % position, enough=plain(3).granted)
         done: list[int] = []
-        one.begin(
-            first=[0, 2], timeout_s=3.0, at_once=True, then=lambda: done.append(len(one.replies))
+        quorum_round.begin(
+            first=[0, 2],
+            timeout_s=3.0,
+            at_once=True,
+            then=lambda: done.append(len(quorum_round.replies)),
         )
-        await one.end()
+        await quorum_round.end()
         assert done == [2]
-        one.tell_rest()
+        quorum_round.tell_rest()
         return links
 
     links = run(work)

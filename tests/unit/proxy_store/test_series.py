@@ -1,4 +1,4 @@
-"""New names in order cost one round each, and lose nothing when somebody gets in between."""
+"""Tests that sequential names need one round each and stay safe under contention."""
 
 from __future__ import annotations
 
@@ -24,15 +24,15 @@ async def add(cloud: Cloud, number: int, body: bytes = b"x", store: int = 0) -> 
 
 
 def prepares(cloud: Cloud) -> tuple[int, int]:
-    """Calls so far: of single names, of series."""
+    """Return the numbers of PREPARE and PREPARE_SERIES calls so far."""
     calls = [node.server.calls for node in cloud.cluster.nodes if node.server is not None]
-    return sum(one.get(wire.PREPARE, 0) for one in calls), sum(
-        one.get(wire.PREPARE_SERIES, 0) for one in calls
+    return sum(counts.get(wire.PREPARE, 0) for counts in calls), sum(
+        counts.get(wire.PREPARE_SERIES, 0) for counts in calls
     )
 
 
 def test_a_series_is_prepared_once_for_many_names() -> None:
-    """Three replicas hear of the series, none of a single name; later it is prepared anew."""
+    """Three replicas get a series prepare and no single prepares. It is renewed when it expires."""
 
     async def work(cloud: Cloud) -> None:
         await add(cloud, 0)
@@ -48,8 +48,8 @@ def test_a_series_is_prepared_once_for_many_names() -> None:
     on_cloud(work)
 
 
-def test_a_series_that_nobody_granted_in_time_is_asked_for_again_soon() -> None:
-    """Replicas that are slow for a moment cost the names of that moment a round more, not those of seconds."""
+def test_timed_out_series_prepare_is_retried_soon() -> None:
+    """Briefly slow replicas cost an extra round only briefly, not for seconds."""
 
     async def work(cloud: Cloud) -> None:
         await cloud.put("warm", b"x")
@@ -69,8 +69,11 @@ def test_a_series_that_nobody_granted_in_time_is_asked_for_again_soon() -> None:
     on_cloud(work)
 
 
-def test_a_name_that_somebody_else_added_is_refused_and_the_next_is_not() -> None:
-    """As the end of a log by a later attachment: its prepare is higher, so the old writer's accept fails."""
+def test_name_added_by_another_writer_fails_but_the_next_works() -> None:
+    """A later attachment ends a log this way.
+
+    Its higher prepare makes the old writer's accept fail.
+    """
 
     async def work(cloud: Cloud) -> None:
         await add(cloud, 0)
@@ -84,8 +87,11 @@ def test_a_name_that_somebody_else_added_is_refused_and_the_next_is_not() -> Non
     on_cloud(work)
 
 
-def test_a_name_gets_one_value_at_the_ballot_of_its_series() -> None:
-    """Names before the first, and those that were tried, need a ballot of their own; so do all after a while."""
+def test_series_ballot_is_used_at_most_once_per_name() -> None:
+    """Earlier names and retried names need their own ballot.
+
+    All names do once the series expires.
+    """
     series = Series(b"log/", b"log/3", until_s=10.0)
     assert series.stands(b"log/", stage=0, config=1, now_s=5.0), "somebody is asking for it"
     assert not series.take(b"log/3"), "nobody has promised yet"

@@ -1,4 +1,7 @@
-"""One machine that keeps silent costs no request more than 0.3 s, also where the replicas left differ."""
+"""Tests that one unresponsive node delays no request by more than 0.3 s.
+
+This holds even if the remaining replicas differ.
+"""
 
 from __future__ import annotations
 
@@ -18,11 +21,11 @@ from volume.tuning import STANDARD
 MOST_S = 0.3
 NAMES = range(4)
 CONTAINERS = ("photos", "coded")
-BIG = bytes(40_000)  # in fragments
+BIG = bytes(40_000)  # Large enough to be stored as fragments.
 
 
-def test_every_request_goes_on_without_the_silent_one() -> None:
-    """Each node in turn is silent while another one has missed the last writes."""
+def test_every_request_completes_without_the_unresponsive_node() -> None:
+    """Each node in turn is paused while another node has missed the latest writes."""
 
     async def work(cloud: Cloud) -> None:
         for silent in range(4):
@@ -41,7 +44,8 @@ def test_every_request_goes_on_without_the_silent_one() -> None:
                     for number in NAMES:
                         _, took_s = await cloud.timed(verb(cloud, container, number))
                         assert took_s < MOST_S, (verb.__name__, container, silent)
-                        await asyncio.sleep(2.5 * (number % 2))  # it is forgotten after a while
+                        # Let the node's slow status expire.
+                        await asyncio.sleep(2.5 * (number % 2))
             cloud.resume()
             await asyncio.sleep(5)
 
@@ -58,33 +62,33 @@ async def write(cloud: Cloud, container: str, number: int) -> None:
 
 async def list_all(cloud: Cloud, container: str, number: int) -> None:
     store = cloud.store
-    asked: list[Callable[[], Awaitable[Any]]] = [
+    operations: list[Callable[[], Awaitable[Any]]] = [
         lambda: store.list_objects(A, container, ListQuery()),
         lambda: store.get_container(A, container),
         lambda: store.get_account(A),
         lambda: store.list_containers(A, ListQuery()),
     ]
-    await asked[number]()
+    await operations[number]()
 
 
 async def copy(cloud: Cloud, container: str, number: int) -> None:
-    found = await cloud.store.get_object(where(f"big{number}", container))
-    await cloud.store.copy_object(found, where(f"copy{number}", container), Draft("a/b", {}))
+    stored = await cloud.store.get_object(where(f"big{number}", container))
+    await cloud.store.copy_object(stored, where(f"copy{number}", container), Draft("a/b", {}))
 
 
 async def compose(cloud: Cloud, container: str, number: int) -> None:
-    found = await cloud.store.get_object(where(f"big{number}", container))
+    stored = await cloud.store.get_object(where(f"big{number}", container))
     draft = Draft("a/b", {}, etag="e")
     to = where(f"both{number}", container)
-    await cloud.store.compose_object(to, [(found, 0, 30_000), (found, 0, 9000)], draft)
+    await cloud.store.compose_object(to, [(stored, 0, 30_000), (stored, 0, 9000)], draft)
 
 
 async def delete(cloud: Cloud, container: str, number: int) -> None:
     await cloud.store.delete_object(where(f"copy{number}", container))
 
 
-def test_a_volume_is_taken_over_at_once_when_its_machine_dies() -> None:
-    """What the last writes reached is one living replica and the silent one: nobody waits for that for seconds."""
+def test_volume_is_taken_over_quickly_when_its_machine_dies() -> None:
+    """The last writes reached one live replica and the paused one, which must not be awaited."""
 
     async def work(cloud: Cloud) -> None:
         def volumes(number: int) -> StoreVolumes:
@@ -105,10 +109,10 @@ def test_a_volume_is_taken_over_at_once_when_its_machine_dies() -> None:
             await asyncio.sleep(1)
             cloud.pause(silent)
             cloud.cluster.proxies[0].kill()
-            taken, took_s = await cloud.timed(volumes(1).attach(name, "second"))
+            new_disk, took_s = await cloud.timed(volumes(1).attach(name, "second"))
             assert took_s < 2 * MOST_S
             cloud.resume()
-            await taken.close()
+            await new_disk.close()
             cloud.cluster.proxies[0].start()
             await asyncio.sleep(5)
 

@@ -1,4 +1,7 @@
-"""Random histories of two objects with versions: after each step the store has what a list of them has, and in the end nothing is left."""
+"""Randomized comparison of two versioned objects with a list-based model.
+
+They are compared after every step, and no data may remain at the end.
+"""
 
 from __future__ import annotations
 
@@ -25,7 +28,7 @@ LIVES_S = 10
 
 @dataclass(eq=False)
 class Version:
-    """`version_id`: None for a marker of which the next listing will tell it."""
+    """Expected version. `version_id` is None for a marker whose ID is not known yet."""
 
     version_id: bytes | None
     body: bytes = b""
@@ -35,7 +38,7 @@ class Version:
 
 
 class History:
-    """A store, and what it should have: all versions of each object, newest first."""
+    """Store under test with its expected versions per object, newest first."""
 
     def __init__(self, cloud: Cloud, seed: int) -> None:
         self.cloud = cloud
@@ -49,68 +52,68 @@ class History:
         return self.cloud.store_of(self.rng.randrange(2))
 
     async def step(self) -> None:
-        """Do something, and see what came of it."""
+        """Perform one random operation and compare the store with the model."""
         key = self.rng.choice(KEYS)
         await getattr(self, self.rng.choice(WRITES + CHANGES))(key)
-        for _ in range(2):  # what comes back may have expired as well
+        for _ in range(2):  # A version that becomes current again may have expired too.
             await expire(self.cloud)
             self.end_expired()
         await self.compare()
 
     def add(self, key: str, new: Version) -> None:
-        kept = self.kept[key] if self.state else []
+        older = self.kept[key] if self.state else []
         if not new.version_id:
-            kept = [one for one in kept if one.version_id]
-        self.kept[key] = [new, *kept] if self.state or not new.is_marker else []
+            older = [version for version in older if version.version_id]
+        self.kept[key] = [new, *older] if self.state or not new.is_marker else []
 
     def end_expired(self) -> None:
-        for kept in self.kept.values():
-            while kept and kept[0].expires_s and kept[0].expires_s <= now_s(self.cloud):
-                if kept[0].version_id:
-                    kept[0].expires_s = 0
-                    kept.insert(0, Version(None, is_marker=True))
-                elif len(kept) > 1:
-                    kept[0] = Version(b"", is_marker=True)
+        for versions in self.kept.values():
+            while versions and versions[0].expires_s and versions[0].expires_s <= now_s(self.cloud):
+                if versions[0].version_id:
+                    versions[0].expires_s = 0
+                    versions.insert(0, Version(None, is_marker=True))
+                elif len(versions) > 1:
+                    versions[0] = Version(b"", is_marker=True)
                 else:
-                    kept.clear()
+                    versions.clear()
 
     def attributes(self) -> dict[str, str]:
-        """Sometimes long enough to be put aside."""
+        """Return random attributes, sometimes long enough to be stored separately."""
         length = self.rng.choice([3, 300, 900])
         return {f"meta:{number}": "v" * length for number in range(self.rng.choice([0, 3, 9]))}
 
     def some(self, key: str) -> Version | None:
-        found = [one for one in self.kept[key] if not one.is_marker]
-        return self.rng.choice(found) if found else None
+        candidates = [version for version in self.kept[key] if not version.is_marker]
+        return self.rng.choice(candidates) if candidates else None
 
-    # -- steps ---------------------------------------------------------------------------------
+    # -- Steps ------------------------------------------------------------------------------------
 
     async def put(self, key: str) -> None:
         self.count += 1
         body = b"%d," % self.count * self.rng.choice([0, 1, 3000, 8000])
         expires_s = self.rng.choice([0, 0, 0, now_s(self.cloud) + LIVES_S])
         draft = Draft("", self.attributes(), expires_s)
-        found = await self.store.put_object(where(key), pieces(body), lambda _: draft)
-        self.add(key, Version(found.record.version_id, body, draft.attributes, expires_s))
+        stored = await self.store.put_object(where(key), pieces(body), lambda _: draft)
+        self.add(key, Version(stored.record.version_id, body, draft.attributes, expires_s))
 
     async def copy(self, key: str) -> None:
-        one, to = self.some(key), self.rng.choice(KEYS)
-        if one is not None:
-            source = await self.store.get_object(where(key), version_id=one.version_id)
+        version, to = self.some(key), self.rng.choice(KEYS)
+        if version is not None:
+            source = await self.store.get_object(where(key), version_id=version.version_id)
             draft = Draft("", self.attributes())
-            found = await self.store.copy_object(source, where(to), draft)
-            self.add(to, Version(found.record.version_id, one.body, draft.attributes))
+            stored = await self.store.copy_object(source, where(to), draft)
+            self.add(to, Version(stored.record.version_id, version.body, draft.attributes))
 
     async def compose(self, key: str) -> None:
-        one, to = self.some(key), self.rng.choice(KEYS)
-        if one is not None:
-            source = await self.store.get_object(where(key), version_id=one.version_id)
-            cut = self.rng.randrange(len(one.body) + 1)
-            parts = [(source, cut, len(one.body) - cut), (source, 0, cut)]
+        version, to = self.some(key), self.rng.choice(KEYS)
+        if version is not None:
+            source = await self.store.get_object(where(key), version_id=version.version_id)
+            cut = self.rng.randrange(len(version.body) + 1)
+            parts = [(source, cut, len(version.body) - cut), (source, 0, cut)]
             draft = Draft("", self.attributes(), etag="e")
-            found = await self.store.compose_object(where(to), parts, draft)
-            body = one.body[cut:] + one.body[:cut]
-            self.add(to, Version(found.record.version_id, body, draft.attributes))
+            stored = await self.store.compose_object(where(to), parts, draft)
+            body = version.body[cut:] + version.body[:cut]
+            self.add(to, Version(stored.record.version_id, body, draft.attributes))
 
     async def delete(self, key: str) -> None:
         try:
@@ -123,30 +126,33 @@ class History:
 
     async def remove(self, key: str) -> None:
         if self.kept[key]:
-            one = self.rng.choice(self.kept[key])
-            await self.store.delete_version(where(key), one.version_id or b"")
-            self.kept[key].remove(one)
+            version = self.rng.choice(self.kept[key])
+            await self.store.delete_version(where(key), version.version_id or b"")
+            self.kept[key].remove(version)
 
     async def update(self, key: str) -> None:
-        one = self.some(key)
-        if one is not None:
+        version = self.some(key)
+        if version is not None:
             new = self.attributes()
 
             def change(record: ObjectRecord) -> Draft:
                 return Draft("", new, record.expires_s, etag=record.etag, parts=record.parts)
 
-            await self.store.update_object(where(key), change, version_id=one.version_id)
-            one.attributes = new
+            await self.store.update_object(where(key), change, version_id=version.version_id)
+            version.attributes = new
 
     async def prune(self, key: str) -> None:
-        chosen = [one for one in self.kept[key] if self.rng.random() < 0.5]
-        ids = {one.version_id for one in chosen}
+        chosen = [version for version in self.kept[key] if self.rng.random() < 0.5]
+        ids = {version.version_id for version in chosen}
         await self.store.prune_versions(
-            where(key), lambda found: [one for one in found if one.version_id in ids]
+            where(key),
+            lambda candidates: [
+                candidate for candidate in candidates if candidate.version_id in ids
+            ],
         )
         if len(chosen) < len(self.kept[key]):
-            chosen = [one for one in chosen if one is not self.kept[key][0]]
-        self.kept[key] = [one for one in self.kept[key] if one not in chosen]
+            chosen = [version for version in chosen if version is not self.kept[key][0]]
+        self.kept[key] = [version for version in self.kept[key] if version not in chosen]
 
     async def switch(self, key: str) -> None:
         del key
@@ -164,34 +170,41 @@ class History:
         for _ in range(3):
             await Orphans(links, Throttle(1e12)).one_pass()
 
-    # -- verdicts ------------------------------------------------------------------------------
+    # -- Checks -----------------------------------------------------------------------------------
 
     async def compare(self) -> None:
-        for key, kept in self.kept.items():
+        for key, versions in self.kept.items():
             page = await self.store.list_versions(A, C, ListQuery(prefix=key))
             rows = [row.summary for row in page.rows if row.summary is not None]
-            for row, one in zip(rows, kept, strict=True):
-                one.version_id = row.version_id if one.version_id is None else one.version_id
-                assert (row.version_id, row.marker) == (one.version_id, one.is_marker)
-                if not one.is_marker:
-                    found = await self.store.get_object(where(key), version_id=one.version_id)
-                    body = b"".join([bytes(piece) async for piece in self.cloud.store.read(found)])
-                    assert (body, found.record.attributes) == (one.body, one.attributes)
+            for row, version in zip(rows, versions, strict=True):
+                version.version_id = (
+                    row.version_id if version.version_id is None else version.version_id
+                )
+                assert (row.version_id, row.marker) == (version.version_id, version.is_marker)
+                if not version.is_marker:
+                    stored = await self.store.get_object(where(key), version_id=version.version_id)
+                    body = b"".join([bytes(piece) async for piece in self.cloud.store.read(stored)])
+                    assert (body, stored.record.attributes) == (version.body, version.attributes)
         listed = await self.store.list_objects(A, C, ListQuery())
-        there = [key for key, kept in self.kept.items() if kept and not kept[0].is_marker]
-        assert [row.name for row in listed.rows] == there
+        visible_keys = [
+            key for key, versions in self.kept.items() if versions and not versions[0].is_marker
+        ]
+        assert [row.name for row in listed.rows] == visible_keys
         info = await self.store.count_container(A, C)
-        size = sum(len(one.body) for kept in self.kept.values() for one in kept)
-        assert (info.object_count, info.bytes_used) == (len(there), size)
+        size = sum(len(version.body) for versions in self.kept.values() for version in versions)
+        assert (info.object_count, info.bytes_used) == (len(visible_keys), size)
 
     async def end(self) -> None:
-        """Remove all at once; then no record and no byte of them is left."""
-        for key, kept in self.kept.items():
-            ids = [one.version_id or b"" for one in kept]
-            await asyncio.gather(*(self.store.delete_version(where(key), one) for one in ids))
-            kept.clear()
+        """Delete all versions concurrently and check that no record or blob remains."""
+        for key, versions in self.kept.items():
+            ids = [version.version_id or b"" for version in versions]
+            await asyncio.gather(
+                *(self.store.delete_version(where(key), version_id) for version_id in ids)
+            )
+            versions.clear()
         await self.compare()
-        await expire(self.cloud, 2 * PART_LOOK_S)  # what two removals at once left to each other
+        # Clean up the records that concurrent deletes left to each other.
+        await expire(self.cloud, 2 * PART_LOOK_S)
         await asyncio.sleep(100)
         assert not (await self.store.list_objects(A, C, ListQuery(), space=VERSIONS)).rows
         await self.sweep()
@@ -199,11 +212,11 @@ class History:
 
 
 @pytest.mark.parametrize("seed", range(4))
-def test_a_history_is_what_a_list_of_versions_would_be(seed: int) -> None:
-    """With suspended versions, expiry, copies, rules and the sweep among its steps."""
+def test_random_history_matches_the_version_model(seed: int) -> None:
+    """The steps include suspended versioning, expiry, copies, pruning and the sweep."""
 
     async def work(cloud: Cloud) -> None:
-        if seed % 2:  # every older version lies aside
+        if seed % 2:  # Store every older version separately.
             for number in range(2):
                 cloud.store_of(number)._long_version_bytes = 0
         history = History(cloud, seed)

@@ -69,7 +69,7 @@ def test_a_slow_upload_survives_many_passes() -> None:
 
 @pytest.mark.parametrize("start_s", range(60, 85, 4))
 def test_a_download_outlives_the_deletion_of_a_shared_object(start_s: int) -> None:
-    """The download starts at different points of the pass, including just before its start."""
+    """The download starts at different points of the pass, including just before it begins."""
 
     async def scenario(cloud: Cloud) -> None:
         await store_and_rename(cloud)

@@ -1,4 +1,4 @@
-"""The orphan sweep on a cluster: what nothing names goes, two passes later; what anything names stays."""
+"""Tests of the orphan sweep, which deletes unreferenced blobs after two passes."""
 
 from __future__ import annotations
 
@@ -29,15 +29,15 @@ CONTAINERS = ("plain", "coded")
 
 
 def blobs(cluster: LocalCluster) -> set[bytes]:
-    found = set()
+    blob_ids = set()
     for number, server in cluster.servers.items():
         index = server.devices[number].index
-        found |= {key[5:21] for key, _ in index.scan(b"B", b"C")}
-    return found
+        blob_ids |= {key[5:21] for key, _ in index.scan(b"B", b"C")}
+    return blob_ids
 
 
 def replaced(device: Device) -> list[tuple[bytes, bytes]]:
-    """Records that newer ones have replaced, as a device remembers them until the next pass."""
+    """Return the replaced records that a device retains until the next pass."""
     return list(device.index.scan(b"W", b"X"))
 
 
@@ -51,12 +51,12 @@ async def put(cluster: LocalCluster, container: str, name: str) -> None:
 
 
 async def read(cluster: LocalCluster, container: str, name: str) -> bytes:
-    found = await cluster.store.get_object(ObjectName(ACCOUNT, container, name))
-    return b"".join([bytes(piece) async for piece in cluster.store.read(found)])
+    stored = await cluster.store.get_object(ObjectName(ACCOUNT, container, name))
+    return b"".join([bytes(piece) async for piece in cluster.store.read(stored)])
 
 
 async def orphan(cluster: LocalCluster, count: int) -> None:
-    """Blobs of uploads whose proxy died before their records."""
+    """Write blobs without records, as if the proxy died during the uploads."""
     for policy in cluster.epoch.policies[:2]:
         for _ in range(count):
             await cluster.store.blobs.write(policy, b"o" * 16, BODY)
@@ -72,10 +72,8 @@ def run(root: Path, scenario) -> None:
 
 
 @pytest.mark.parametrize("slice_blobs", [1, 9, 1000])
-def test_orphans_go_two_passes_later_and_nothing_else_does(
-    tmp_path: Path, slice_blobs: int
-) -> None:
-    """Objects, copies of deleted ones and parts stay readable; in slices of any size."""
+def test_only_orphans_are_deleted_after_two_passes(tmp_path: Path, slice_blobs: int) -> None:
+    """Objects and copies of deleted objects stay readable, for any slice size."""
 
     async def scenario(cluster: LocalCluster) -> None:
         for container in CONTAINERS:
@@ -85,12 +83,12 @@ def test_orphans_go_two_passes_later_and_nothing_else_does(
             copy = ObjectName(ACCOUNT, container, "copy")
             await cluster.store.copy_object(source, copy, Draft("text/plain", {}))
             await cluster.store.delete_object(source.where)
-        named = blobs(cluster)
+        referenced = blobs(cluster)
         await orphan(cluster, 6)
-        assert len(blobs(cluster)) == len(named) + 12
+        assert len(blobs(cluster)) == len(referenced) + 12
         first, second = await sweep(cluster, slice_blobs), await sweep(cluster, slice_blobs)
         assert (first.problem, first.dropped, second.problem, second.dropped) == ("", 0, "", 12)
-        assert blobs(cluster) == named
+        assert blobs(cluster) == referenced
         for _ in range(2):
             assert (await sweep(cluster, slice_blobs)).dropped == 0
         for container in CONTAINERS:
@@ -100,7 +98,7 @@ def test_orphans_go_two_passes_later_and_nothing_else_does(
     run(tmp_path, scenario)
 
 
-def test_blobs_that_copies_shared_go_with_the_last_of_them(tmp_path: Path) -> None:
+def test_shared_blobs_are_swept_after_the_last_copy_is_deleted(tmp_path: Path) -> None:
     """Deleting a shared record leaves its blobs to the sweep."""
 
     async def scenario(cluster: LocalCluster) -> None:
@@ -118,19 +116,19 @@ def test_blobs_that_copies_shared_go_with_the_last_of_them(tmp_path: Path) -> No
     run(tmp_path, scenario)
 
 
-def test_a_device_that_is_away_puts_the_sweep_off(tmp_path: Path) -> None:
-    """It goes on where it was once the device is back."""
+def test_unavailable_device_postpones_the_sweep(tmp_path: Path) -> None:
+    """The sweep resumes where it stopped once the device is back."""
 
     async def scenario(cluster: LocalCluster) -> None:
         await put(cluster, "plain", "o")
         await orphan(cluster, 3)
-        named = blobs(cluster)
+        blobs_before = blobs(cluster)
         assert (await sweep(cluster)).generation == 1
         await cluster.stop(2)
         assert (await sweep(cluster)).problem
         await cluster.start(2)
         assert await cluster.cluster.wait_up(5)
-        assert blobs(cluster) == named
+        assert blobs(cluster) == blobs_before
         done = await sweep(cluster)
         assert (done.generation, done.dropped) == (2, 6)
         assert await read(cluster, "plain", "o") == BODY + b"o"
@@ -138,8 +136,8 @@ def test_a_device_that_is_away_puts_the_sweep_off(tmp_path: Path) -> None:
     run(tmp_path, scenario)
 
 
-def test_a_pass_that_has_lost_a_replaced_record_is_given_up_for_the_next(tmp_path: Path) -> None:
-    """Nothing would bring it back; nothing is dropped in its place."""
+def test_pass_with_a_corrupt_replaced_record_is_abandoned(tmp_path: Path) -> None:
+    """The record cannot be repaired, so this pass drops nothing and the next one takes over."""
 
     async def scenario(cluster: LocalCluster) -> None:
         await put(cluster, "plain", "o")
@@ -147,11 +145,12 @@ def test_a_pass_that_has_lost_a_replaced_record_is_given_up_for_the_next(tmp_pat
         await sweep(cluster)
         await Orphans(cluster.cluster, Throttle(1e12))._begin()
         await put(cluster, "plain", "o")
-        held = blobs(cluster)
+        blobs_before = blobs(cluster)
         devices = [
             device for server in cluster.servers.values() for device in server.devices.values()
         ]
-        async with asyncio.timeout(5):  # a put returns with a majority; the third may be under way
+        # A put returns after a majority, so the third replica may still be writing.
+        async with asyncio.timeout(5):
             while sum(len(replaced(device)) for device in devices) < 3:
                 await asyncio.sleep(0)
         for device in devices:
@@ -162,15 +161,15 @@ def test_a_pass_that_has_lost_a_replaced_record_is_given_up_for_the_next(tmp_pat
         first = await sweep(cluster)
         assert (first.generation, first.dropped) == (2, 0)
         assert "replaced" in first.problem
-        assert blobs(cluster) == held
+        assert blobs(cluster) == blobs_before
         second = await sweep(cluster)
         assert (second.generation, second.problem, second.dropped) == (3, "", 5)
 
     run(tmp_path, scenario)
 
 
-def test_an_upload_that_outlives_two_passes_is_refused_and_leaves_nothing(tmp_path: Path) -> None:
-    """Its blobs may be gone; one pass does it no harm."""
+def test_upload_outliving_two_passes_fails_and_leaves_no_blobs(tmp_path: Path) -> None:
+    """After two passes its blobs may be gone. A single pass is harmless."""
 
     async def scenario(cluster: LocalCluster) -> None:
         async def slow(passes: int) -> AsyncIterator[bytes]:
@@ -194,8 +193,8 @@ def test_an_upload_that_outlives_two_passes_is_refused_and_leaves_nothing(tmp_pa
     run(tmp_path, scenario)
 
 
-def test_a_repaired_piece_is_as_young_as_its_source(tmp_path: Path) -> None:
-    """A device that missed the last passes' beginning gets it with what it is told."""
+def test_repaired_piece_keeps_the_generation_stamp_of_its_source(tmp_path: Path) -> None:
+    """The device was down during the write and receives the stamp with the piece."""
 
     async def scenario(cluster: LocalCluster) -> None:
         await cluster.stop(1)
@@ -219,7 +218,7 @@ def test_a_repaired_piece_is_as_young_as_its_source(tmp_path: Path) -> None:
 
 
 class Rounds:
-    """One name of one range, whose three replicas are called one by one."""
+    """Driver for manual Paxos rounds on one name, calling each replica individually."""
 
     def __init__(self, cluster: LocalCluster, range_id: bytes) -> None:
         self.range_id = range_id
@@ -263,13 +262,15 @@ def record_of(written: Written) -> ObjectRecord:
 
 
 @pytest.mark.parametrize("broken", ["", "sweep-forgets-replaced"])
-def test_a_record_that_was_replaced_on_its_only_holder_may_yet_be_chosen(
+def test_record_replaced_on_its_only_holder_can_still_be_chosen(
     tmp_path: Path, broken: str
 ) -> None:
-    """A held it alone when the pass began; somebody read it there to settle it, and somebody else replaced it.
+    """Only A held the record when the pass began.
 
-    Then the sweep looks, and then the settling reaches C. A walk of the rows alone would miss the record,
-    and its blob would be gone when B and C choose it.
+    One proposer read it there to complete it, and another replaced it.
+
+    The sweep then runs, and the first proposer's accept reaches C afterwards. Scanning only current
+    rows would miss the record and delete its blob before B and C choose it.
     """
 
     async def scenario(cluster: LocalCluster) -> None:
@@ -283,7 +284,7 @@ def test_a_record_that_was_replaced_on_its_only_holder_may_yet_be_chosen(
         await sweep(cluster)
         conductor = Orphans(cluster.cluster, Throttle(1e12), broken=frozenset({broken}))
         await conductor._begin()
-        seen = [await rounds.prepare(target, 5) for target in (a, c)]
+        promises = [await rounds.prepare(target, 5) for target in (a, c)]
         new = await cluster.store.blobs.write(policy, bytes(16), BODY)
         for target in (a, b):
             await rounds.prepare(target, 9)
@@ -293,7 +294,7 @@ def test_a_record_that_was_replaced_on_its_only_holder_may_yet_be_chosen(
         await conductor._sweep()
         await conductor._end()
         late = await rounds.accept(
-            c, 5, record_of(old), basis=seen[0].generation, stamp=wire.NOTHING_NEW
+            c, 5, record_of(old), basis=promises[0].generation, stamp=wire.NOTHING_NEW
         )
         assert late.status == wire.OK
         await cluster.stop(a.device)
@@ -304,8 +305,8 @@ def test_a_record_that_was_replaced_on_its_only_holder_may_yet_be_chosen(
     run(tmp_path, scenario)
 
 
-def test_a_record_read_before_a_pass_began_is_not_stored_after(tmp_path: Path) -> None:
-    """The same settling, begun before: C refuses it, for nobody may hold the record any more."""
+def test_record_read_before_a_pass_is_rejected_after_it(tmp_path: Path) -> None:
+    """C rejects the late accept, because no replica may hold that record any more."""
 
     async def scenario(cluster: LocalCluster) -> None:
         handle = await cluster.store._containers.read(ACCOUNT, "plain")
@@ -313,10 +314,10 @@ def test_a_record_read_before_a_pass_began_is_not_stored_after(tmp_path: Path) -
         a, _, c = rounds.replicas
         old = await cluster.store.blobs.write(cluster.cluster.policies[0], bytes(16), BODY)
         await rounds.accept(a, 1, record_of(old), basis=0, stamp=old.stamp)
-        seen = [await rounds.prepare(target, 5) for target in (a, c)]
+        promises = [await rounds.prepare(target, 5) for target in (a, c)]
         await sweep(cluster)
         late = await rounds.accept(
-            c, 5, record_of(old), basis=seen[0].generation, stamp=wire.NOTHING_NEW
+            c, 5, record_of(old), basis=promises[0].generation, stamp=wire.NOTHING_NEW
         )
         assert late.status == wire.REFUSED
 

@@ -1,4 +1,4 @@
-"""Tombstones on a cluster: they go when every replica has them, and a name's later life is its own."""
+"""Tests of tombstone reclamation, which needs all replicas and allows name reuse."""
 
 from __future__ import annotations
 
@@ -19,22 +19,22 @@ from tests.support.local_cluster import LocalCluster
 from tests.unit.proxy_repair.test_repair import draft, make_containers, pieces, repair
 
 ACCOUNT = "AUTH_repair"
-FUTURE_US = -60_000_000  # also what is not old yet
+FUTURE_US = -60_000_000  # A negative age also selects new tombstones.
 NAMES = [f"o{number}" for number in range(20)]
 
 
 def held(cluster: LocalCluster) -> int:
-    """Tombstones on all devices."""
-    found = 0
+    """Count the tombstones on all devices."""
+    count = 0
     for number, server in cluster.servers.items():
         device = server.devices[number]
         for range_id in device.ranges():
-            found += len(
+            count += len(
                 device.reclaim.tombstones(
                     wire.TombstonesCall(range_id, wire.ANY_CONFIG, b"", EVERYTHING)
                 ).rows
             )
-    return found
+    return count
 
 
 async def fill(cluster: LocalCluster, *, keep: int = 5) -> None:
@@ -58,8 +58,8 @@ def run(root: Path, scenario) -> None:
     asyncio.run(body())
 
 
-def test_old_tombstones_go_and_the_names_can_be_used_again(tmp_path: Path) -> None:
-    """Also after every device was restarted; young ones stay."""
+def test_old_tombstones_are_reclaimed_and_names_are_reusable(tmp_path: Path) -> None:
+    """Reclamation survives a restart of every device. Young tombstones stay."""
 
     async def scenario(cluster: LocalCluster) -> None:
         await fill(cluster)
@@ -86,8 +86,8 @@ def test_old_tombstones_go_and_the_names_can_be_used_again(tmp_path: Path) -> No
     run(tmp_path, scenario)
 
 
-def test_one_replica_that_is_away_or_behind_keeps_them(tmp_path: Path) -> None:
-    """It may hold what they ended."""
+def test_unavailable_or_lagging_replica_blocks_reclamation(tmp_path: Path) -> None:
+    """That replica may still hold the records that the tombstones deleted."""
 
     async def scenario(cluster: LocalCluster) -> None:
         handle = await cluster.store._containers.read(ACCOUNT, "plain")
@@ -105,8 +105,8 @@ def test_one_replica_that_is_away_or_behind_keeps_them(tmp_path: Path) -> None:
     run(tmp_path, scenario)
 
 
-def test_accounts_and_containers_are_no_tombstones(tmp_path: Path) -> None:
-    """An account's record does not list either, and stays."""
+def test_account_and_container_records_are_not_reclaimed(tmp_path: Path) -> None:
+    """An account's record is unlisted like a tombstone, but it must stay."""
 
     async def scenario(cluster: LocalCluster) -> None:
         await cluster.store.update_account(ACCOUNT, {"meta:colour": "green"})
@@ -121,15 +121,17 @@ def test_accounts_and_containers_are_no_tombstones(tmp_path: Path) -> None:
     run(tmp_path, scenario)
 
 
-def test_whether_a_request_took_effect_is_unknown_below_the_floor(tmp_path: Path) -> None:
-    """Its record may have been there and been reclaimed, also when somebody wrote since."""
+def test_request_outcome_is_unknown_below_the_tombstone_floor(tmp_path: Path) -> None:
+    """Its record may have existed and been reclaimed, even if the name was written since."""
 
     async def scenario(cluster: LocalCluster) -> None:
         await fill(cluster)
         await repair(cluster)
         await sweep(cluster)
         devices = [server.devices[number] for number, server in cluster.servers.items()]
-        floor = max(one.stats(range_id).floor for one in devices for range_id in one.ranges())
+        floor = max(
+            device.stats(range_id).floor for device in devices for range_id in device.ranges()
+        )
         attempt = _Attempt(wire.WANT_META)
         attempt.sent, attempt.request_id = True, floor
         registers = cluster.store.registers

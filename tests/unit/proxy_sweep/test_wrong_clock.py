@@ -1,4 +1,4 @@
-"""A clock that was wrong once: what it left behind is ahead of everybody's time, and goes all the same."""
+"""Tests that sweeps work after a wrong clock has left timestamps in the future."""
 
 from __future__ import annotations
 
@@ -13,9 +13,11 @@ TEN_YEARS_US = 10 * 365 * 86_400 * 1_000_000
 OLDER_US = 600_000_000
 
 
-def test_tombstones_go_in_time_though_a_clock_was_years_ahead() -> None:
-    """One proxy writes with a wrong clock, so all later ballots are ahead as well. Tombstones still go when they are old,
-    and not before."""
+def test_tombstones_are_reclaimed_after_a_clock_was_years_ahead() -> None:
+    """One write with a wrong clock pushes all later ballots ahead.
+
+    Tombstones must still be reclaimed when old, and not before.
+    """
 
     async def delete(cloud: Cloud, *names: str) -> None:
         for name in names:
@@ -44,8 +46,8 @@ def test_tombstones_go_in_time_though_a_clock_was_years_ahead() -> None:
     on_cloud(work)
 
 
-def test_sweeps_do_not_follow_each_other_for_a_clock_that_is_ahead() -> None:
-    """Uploads may take no longer than two of them."""
+def test_clock_that_is_ahead_does_not_trigger_back_to_back_sweeps() -> None:
+    """An upload fails if it lasts longer than two sweep passes."""
     day_us = 86_400 * 1_000_000
 
     async def work(cloud: Cloud) -> None:

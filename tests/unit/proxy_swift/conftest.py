@@ -1,4 +1,4 @@
-"""A Swift front over HTTP on a random loopback port, with the model store behind it."""
+"""Fixtures for a Swift API server on a loopback port, with an in-memory store."""
 
 from __future__ import annotations
 
@@ -33,10 +33,13 @@ CREDENTIALS = RootCredentials(
 
 
 class Site:
-    """A running front; `store` is the model, `run` executes a coroutine in its loop."""
+    """Running Swift test server.
+
+    `store` is the in-memory store, and `run` executes a coroutine in the server's loop.
+    """
 
     def __init__(self, over: Callable[[MemoryStore, RealEnv], Store] = ArchivingStore):
-        """`over`: makes the front's store of the model."""
+        """Start the server. `over` wraps the in-memory store for the Swift API."""
         self.env = RealEnv()
         self.store = MemoryStore(self.env.wall_us, POLICIES)
         self.is_useful = True
@@ -79,12 +82,12 @@ def site() -> Iterator[Site]:
 
 @pytest.fixture
 def swift(site: Site) -> Iterator[Client]:
-    """A logged-in client of an account that no other test uses."""
+    """Yield an authenticated client for an account that no other test uses."""
     client = Client(site.port)
-    answer = client.request(
+    response = client.request(
         "GET", "/auth/v1.0", {"X-Auth-User": "admin:admin", "X-Auth-Key": "correct horse"}
     )
-    client.token = answer.header("x-auth-token")
+    client.token = response.header("x-auth-token")
     client.account = "AUTH_" + site.env.random_bytes(6).hex()
     yield client
     client.close()

@@ -1,4 +1,4 @@
-"""Accounts over HTTP: listings in every form, totals, metadata and its limits."""
+"""Tests of Swift accounts: listing formats, totals, metadata and its limits."""
 
 from __future__ import annotations
 
@@ -16,16 +16,16 @@ def three(swift):
     return swift
 
 
-def test_an_account_exists_once_someone_may_enter_it(swift):
-    answer = swift("GET")
-    assert (answer.status, answer.body) == (204, b"")
-    assert answer.header("x-account-container-count") == "0"
-    assert answer.header("content-type") == "text/plain; charset=utf-8"
-    assert float(answer.header("x-timestamp")) >= 0
+def test_account_exists_implicitly_for_an_authorized_user(swift):
+    response = swift("GET")
+    assert (response.status, response.body) == (204, b"")
+    assert response.header("x-account-container-count") == "0"
+    assert response.header("content-type") == "text/plain; charset=utf-8"
+    assert float(response.header("x-timestamp")) >= 0
     assert swift("GET", query="format=json").body == b"[]"
 
 
-def test_listings_in_every_form(three):
+def test_account_listing_in_text_json_and_xml(three):
     assert three("GET").text == "alpha\nbeta\nbravo\n"
     rows = three("GET", query="format=json").json()
     assert [row["name"] for row in rows] == ["alpha", "beta", "bravo"]
@@ -53,20 +53,20 @@ def test_listings_in_every_form(three):
         ("application/json", "format=odd", "text/plain"),
     ],
 )
-def test_the_form_follows_format_and_accept(three, accept, query, expected):
+def test_listing_format_follows_format_and_accept(three, accept, query, expected):
     headers = {"Accept": accept} if accept else {}
-    answer = three("GET", query=query, headers=headers)
-    assert answer.status == 200
-    assert answer.header("content-type") == f"{expected}; charset=utf-8"
+    response = three("GET", query=query, headers=headers)
+    assert response.status == 200
+    assert response.header("content-type") == f"{expected}; charset=utf-8"
 
 
-def test_an_accept_that_cannot_be_pleased_is_406_and_nonsense_400(three):
+def test_unsatisfiable_accept_is_406_and_malformed_is_400(three):
     assert three("GET", headers={"Accept": "image/png"}).status == 406
     assert three("GET", headers={"Accept": "nonsense"}).status == 400
     assert three("GET", headers={"Accept": "a/b;q=x"}).status == 400
 
 
-def test_pages(three):
+def test_account_listing_pagination_and_filters(three):
     assert three("GET", query="limit=1").text == "alpha\n"
     assert three("GET", query="marker=alpha").text == "beta\nbravo\n"
     assert three("GET", query="marker=alpha&end_marker=bravo").text == "beta\n"
@@ -82,7 +82,7 @@ def test_pages(three):
     assert rows[0] == {"subdir": "be"}
 
 
-def test_totals_and_policies(three):
+def test_account_totals_are_reported_per_policy(three):
     three("PUT", "cold", headers={"X-Storage-Policy": "silver"})
     three("PUT", "cold", "o", body=b"123")
     head = three("HEAD")
@@ -105,7 +105,7 @@ def test_metadata_is_merged_and_removed(swift):
     assert head.header("x-account-meta-c") is None
 
 
-def test_metadata_limits_hold_for_the_sum_of_all_posts(swift):
+def test_metadata_limits_apply_across_all_posts(swift):
     for start in (0, 45):
         headers = {f"X-Account-Meta-{i}": "v" for i in range(start, start + 45)}
         assert swift("POST", headers=headers).status == 204
@@ -114,18 +114,18 @@ def test_metadata_limits_hold_for_the_sum_of_all_posts(swift):
     assert swift("POST", headers={"X-Account-Meta-": "w"}).status == 400
 
 
-def test_accounts_are_made_and_deleted_by_operators_only(swift):
+def test_account_put_and_delete_are_not_allowed(swift):
     for method in ("PUT", "DELETE"):
-        answer = swift(method)
-        assert answer.status == 405
-        assert "GET" in answer.header("allow")
+        response = swift(method)
+        assert response.status == 405
+        assert "GET" in response.header("allow")
     assert swift("PATCH").status == 405
 
 
 def test_info_and_healthcheck_need_no_token(swift):
-    answer = swift.request("GET", "/info")
-    info = json.loads(answer.body)
-    assert answer.status == 200
+    response = swift.request("GET", "/info")
+    info = json.loads(response.body)
+    assert response.status == 200
     assert info["swift"]["policies"][0] == {
         "name": "gold",
         "aliases": "gold, default",
@@ -136,20 +136,20 @@ def test_info_and_healthcheck_need_no_token(swift):
     assert swift.request("HEAD", "/info").status == 200
     assert swift.request("PUT", "/info").status == 405
     assert swift.request("OPTIONS", "/info").header("allow") == "HEAD, GET, OPTIONS"
-    answer = swift.request("GET", "/healthcheck")
-    assert (answer.status, answer.body) == (200, b"OK")
+    response = swift.request("GET", "/healthcheck")
+    assert (response.status, response.body) == (200, b"OK")
 
 
-def test_a_node_that_can_answer_nobody_says_so_to_load_balancers(swift, site):
-    """They send clients elsewhere until it is well."""
+def test_healthcheck_fails_if_too_few_devices_are_reachable(swift, site):
+    """Load balancers then send clients to other nodes until this one recovers."""
     site.is_useful = False
-    answer = swift.request("GET", "/healthcheck")
-    assert (answer.status, answer.body) == (503, b"too few storage devices answer")
+    response = swift.request("GET", "/healthcheck")
+    assert (response.status, response.body) == (503, b"too few storage devices answer")
     site.is_useful = True
     assert swift.request("GET", "/healthcheck").status == 200
 
 
-def test_odd_paths(swift):
+def test_unusual_paths_get_the_expected_status(swift):
     token = {"X-Auth-Token": swift.token}
     assert swift.request("GET", "/v1", token).status == 412
     assert swift.request("GET", "/v1/", token).status == 412

@@ -1,4 +1,4 @@
-"""Archive containers: what is replaced or deleted goes there, and comes back (X-Versions-Location, X-History-Location)."""
+"""Tests of Swift archive containers (X-Versions-Location, X-History-Location)."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ def archived(swift, mode):
 
 
 def older(swift):
-    """Bodies and types of the archive, oldest first."""
+    """Return the archived objects' bodies and content types, oldest first."""
     rows = swift("GET", "old", query="format=json").json()
     return [(swift("GET", "old", row["name"]).body, row["content_type"]) for row in rows]
 
@@ -31,20 +31,20 @@ def put(swift, *bodies, name="o"):
         assert swift("PUT", "c", name, body=body, headers={"Content-Type": "a/b"}).status == 201
 
 
-def test_what_is_replaced_is_archived_under_length_name_and_time(swift, mode):
+def test_replaced_object_is_archived_by_length_name_and_time(swift, mode):
     archived(swift, mode)
     assert swift("HEAD", "c").header(f"x-{mode}-location") == "old"
     put(swift, b"1", b"2", b"3", name="näme")
     assert older(swift) == [(b"1", "a/b"), (b"2", "a/b")]
     assert all(
         name.startswith("005näme/1") for name in swift("GET", "old").text.splitlines()
-    )  # bytes, as ever
+    )  # The length prefix counts bytes, not characters.
     swift("COPY", "c", "näme", headers={"Destination": "c/other"})
     swift("COPY", "c", "näme", headers={"Destination": "c/other"})
     assert len(older(swift)) == 3
 
 
-def test_a_stack_gives_back_what_was_before(swift):
+def test_stack_mode_delete_restores_the_previous_version(swift):
     archived(swift, "Versions")
     put(swift, b"1", b"2", b"3")
     for left in (b"2", b"1"):
@@ -59,7 +59,7 @@ def test_a_stack_gives_back_what_was_before(swift):
     ]
 
 
-def test_a_history_notes_the_end(swift):
+def test_history_mode_delete_archives_a_marker(swift):
     archived(swift, "History")
     put(swift, b"1", b"2")
     assert swift("DELETE", "c", "o").status == 204
@@ -69,7 +69,7 @@ def test_a_history_notes_the_end(swift):
     assert len(older(swift)) == 3
 
 
-def test_a_stack_goes_back_behind_an_end_that_was_noted(swift):
+def test_stack_mode_restores_past_a_history_delete_marker(swift):
     archived(swift, "History")
     put(swift, b"1")
     swift("DELETE", "c", "o")
@@ -82,14 +82,14 @@ def test_a_stack_goes_back_behind_an_end_that_was_noted(swift):
     assert older(swift) == []
 
 
-def test_without_its_archive_nothing_is_replaced(swift, mode):
+def test_overwrite_fails_if_the_archive_container_is_missing(swift, mode):
     swift("PUT", "c", headers={f"X-{mode}-Location": "missing"})
     put(swift, b"1")
     assert swift("PUT", "c", "o", body=b"2").status == 412
     assert swift("GET", "c", "o").body == b"1"
 
 
-def test_what_a_condition_refuses_archives_nothing(swift, mode):
+def test_failed_precondition_archives_nothing(swift, mode):
     archived(swift, mode)
     put(swift, b"1")
     assert swift("PUT", "c", "o", body=b"2", headers={"If-None-Match": "*"}).status == 412
@@ -97,7 +97,7 @@ def test_what_a_condition_refuses_archives_nothing(swift, mode):
     assert older(swift) == []
 
 
-def test_a_body_that_was_refused_late_leaves_no_version_to_go_back_to(swift):
+def test_put_rejected_after_its_body_leaves_no_restorable_version(swift):
     archived(swift, "Versions")
     put(swift, b"1")
     assert swift("PUT", "c", "o", body=b"2", headers={"Etag": "0" * 32}).status == 422
@@ -106,7 +106,7 @@ def test_a_body_that_was_refused_late_leaves_no_version_to_go_back_to(swift):
     assert older(swift) == []
 
 
-def test_who_may_write_needs_no_right_on_the_archive(swift, site):
+def test_writer_needs_no_permission_on_the_archive(swift, site):
     archived(swift, "Versions")
     swift("POST", "c", headers={"X-Container-Write": "*:*", "X-Container-Read": "*:*"})
     put(swift, b"1")
@@ -125,7 +125,7 @@ def token(site, account):
     }
 
 
-def test_one_container_has_one_way_to_keep_versions(swift):
+def test_versioning_modes_are_mutually_exclusive(swift):
     swift("PUT", "c", headers={"X-Versions-Enabled": "true"})
     swift("PUT", "d", headers={"X-Versions-Location": "old"})
     both = {"X-Versions-Location": "old", "X-History-Location": "old"}
@@ -145,7 +145,7 @@ def test_one_container_has_one_way_to_keep_versions(swift):
     "headers",
     [{"X-Remove-Versions-Location": "x"}, {"X-Versions-Location": ""}, {"X-History-Location": ""}],
 )
-def test_an_archive_is_turned_off(swift, headers):
+def test_archiving_can_be_disabled(swift, headers):
     archived(swift, "Versions")
     assert swift("POST", "c", headers=headers).status == 204
     assert swift("HEAD", "c").header("x-versions-location") is None

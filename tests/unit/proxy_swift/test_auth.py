@@ -1,4 +1,4 @@
-"""Who gets in: log-in, tokens, owners, strangers, ACLs."""
+"""Tests of Swift authentication and authorization: login, tokens, owners and ACLs."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ LOGIN = {"X-Auth-User": "admin:admin", "X-Auth-Key": "correct horse"}
 
 @pytest.fixture
 def token_of(site):
-    """Tokens of any identity, as a second identity service would hand out."""
+    """Return a function that issues tokens for any identity."""
 
     def make(user, account, *, admin=False, life_s=1000):
         expires_s = site.env.wall_us() // 1_000_000 + life_s
@@ -21,15 +21,18 @@ def token_of(site):
 
 
 def test_log_in_gives_a_token_and_a_url(swift):
-    answer = swift.request("GET", "/auth/v1.0", LOGIN)
-    assert answer.status == 200
-    assert answer.header("x-storage-url") == f"http://127.0.0.1:{swift.port}/v1/AUTH_admin"
-    assert answer.header("x-auth-token") == answer.header("x-storage-token")
-    assert 86_398 <= int(answer.header("x-auth-token-expires")) <= 86_400
-    url = answer.header("x-storage-url").partition(str(swift.port))[2]
-    assert swift.request("GET", url, {"X-Auth-Token": answer.header("x-auth-token")}).status == 204
+    response = swift.request("GET", "/auth/v1.0", LOGIN)
+    assert response.status == 200
+    assert response.header("x-storage-url") == f"http://127.0.0.1:{swift.port}/v1/AUTH_admin"
+    assert response.header("x-auth-token") == response.header("x-storage-token")
+    assert 86_398 <= int(response.header("x-auth-token-expires")) <= 86_400
+    url = response.header("x-storage-url").partition(str(swift.port))[2]
     assert (
-        swift.request("GET", url, {"X-Storage-Token": answer.header("x-auth-token")}).status == 204
+        swift.request("GET", url, {"X-Auth-Token": response.header("x-auth-token")}).status == 204
+    )
+    assert (
+        swift.request("GET", url, {"X-Storage-Token": response.header("x-auth-token")}).status
+        == 204
     )
     old = {"X-Storage-User": LOGIN["X-Auth-User"], "X-Storage-Pass": LOGIN["X-Auth-Key"]}
     assert swift.request("GET", "/auth/v1", old).status == 200
@@ -39,7 +42,7 @@ def test_log_in_gives_a_token_and_a_url(swift):
     assert hosted.header("x-storage-url") == "http://store.example:99/v1/AUTH_admin"
 
 
-def test_an_unknown_user_and_a_wrong_key_get_the_same_answer(swift):
+def test_unknown_user_and_wrong_key_get_the_same_response(swift):
     cases = [
         {},
         {"X-Auth-User": "admin:admin"},
@@ -61,15 +64,15 @@ def test_no_token_or_a_bad_one_is_401_with_a_challenge(swift, token_of):
     bad = [None, "nonsense", swift.token + "x", token_of("u", "AUTH_u", life_s=-1)]
     for token in bad:
         headers = {"X-Auth-Token": token} if token else {}
-        answer = swift("GET", "c", headers=headers, token=False)
-        assert answer.status == 401
-        assert answer.header("www-authenticate") == f'Swift realm="{swift.account}"'
+        response = swift("GET", "c", headers=headers, token=False)
+        assert response.status == 401
+        assert response.header("www-authenticate") == f'Swift realm="{swift.account}"'
 
 
-def test_a_stranger_is_403_everywhere(swift, token_of):
+def test_user_of_another_account_is_403_everywhere(swift, token_of):
     swift("PUT", "c")
     swift("PUT", "c", "o", body=b"x")
-    stranger = {"X-Auth-Token": token_of("eve", "AUTH_eve")}
+    other_user = {"X-Auth-Token": token_of("eve", "AUTH_eve")}
     for method, *names in (
         ("GET",),
         ("POST",),
@@ -87,8 +90,8 @@ def test_a_stranger_is_403_everywhere(swift, token_of):
         ("GET", "nope", "o"),
         ("PATCH", "c"),
     ):
-        assert swift(method, *names, headers=stranger).status == 403, (method, names)
-    copy = {**stranger, "Destination": "c/p"}
+        assert swift(method, *names, headers=other_user).status == 403, (method, names)
+    copy = {**other_user, "Destination": "c/p"}
     assert swift("COPY", "c", "o", headers=copy).status == 403
     assert swift("GET", "c", "o").body == b"x"
 
@@ -113,7 +116,7 @@ def test_an_administrator_enters_only_accounts_of_the_prefix(swift, token_of):
         assert swift.request("GET", f"/v1/{account}", root).status == 403
 
 
-def test_public_containers(swift):
+def test_public_container_allows_anonymous_reads(swift):
     swift("PUT", "c")
     swift("PUT", "c", "o", body=b"x")
     swift("POST", "c", headers={"X-Container-Read": ".r:*"})
@@ -126,12 +129,12 @@ def test_public_containers(swift):
         "c",
         headers={"X-Container-Read": ".r:*,.rlistings", "X-Container-Meta-Temp-Url-Key": "k"},
     )
-    answer = swift("GET", "c", token=False)
-    assert answer.body == b"o\n"
-    assert answer.header("x-container-read") is None
-    assert answer.header("x-container-meta-temp-url-key") is None
+    response = swift("GET", "c", token=False)
+    assert response.body == b"o\n"
+    assert response.header("x-container-read") is None
+    assert response.header("x-container-meta-temp-url-key") is None
     assert swift("HEAD", "c").header("x-container-meta-temp-url-key") == "k"
-    # a token that does not hold is refused even where none is needed
+    # An invalid token is rejected even where no token is needed.
     assert swift("GET", "c", "o", headers={"X-Auth-Token": "bad"}).status == 401
 
 
@@ -149,7 +152,7 @@ def test_public_containers(swift):
         (".r:.example.com", "http://example.com.evil.org/", False),
     ],
 )
-def test_referrers(swift, acl, referer, allowed):
+def test_referrer_acls(swift, acl, referer, allowed):
     swift("PUT", "c")
     swift("PUT", "c", "o", body=b"x")
     assert swift("POST", "c", headers={"X-Container-Read": acl}).status == 204
@@ -219,8 +222,8 @@ def test_bulk_requests_are_authorised_name_by_name(swift, token_of):
         swift("PUT", name, "o", body=b"x")
     swift("POST", "open", headers={"X-Container-Write": "bob"})
     bob = {"X-Auth-Token": token_of("bob", "AUTH_bob"), "Accept": "application/json"}
-    answer = swift("POST", query="bulk-delete", body=b"/open/o\n/shut/o\n/open\n", headers=bob)
-    report = answer.json()
+    response = swift("POST", query="bulk-delete", body=b"/open/o\n/shut/o\n/open\n", headers=bob)
+    report = response.json()
     assert report["Number Deleted"] == 1
     assert sorted(report["Errors"]) == [["/open", "403 Forbidden"], ["/shut/o", "403 Forbidden"]]
     assert swift("POST", query="bulk-delete", body=b"/shut/o", token=False).status == 401
@@ -246,8 +249,8 @@ def test_account_acls(swift, token_of, level, reads, writes, administers):
     assert (swift("PUT", "c", "p", body=b"", headers=bob).status == 201) == writes
     assert (swift("PUT", "d", headers=bob).status == 201) == writes
     assert (swift("POST", headers={**bob, "X-Account-Meta-A": "1"}).status == 204) == administers
-    shown = swift("HEAD", headers=bob).header("x-account-access-control")
-    assert (shown is not None) == administers
+    acl_header = swift("HEAD", headers=bob).header("x-account-access-control")
+    assert (acl_header is not None) == administers
     assert swift("POST", headers={"X-Account-Access-Control": "{}"}).status == 204
     assert swift("GET", headers=bob).status == 403
 

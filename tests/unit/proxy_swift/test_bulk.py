@@ -1,4 +1,4 @@
-"""Bulk deletes and unpacked archives: reports, limits, one name at a time."""
+"""Tests of Swift bulk delete and archive extraction: reports, limits and errors."""
 
 from __future__ import annotations
 
@@ -28,11 +28,11 @@ def delete(box, *names, method="POST", **headers):
 
 @pytest.mark.parametrize("method", ["POST", "DELETE"])
 def test_objects_then_containers_are_deleted(box, method):
-    answer = delete(box, "/c", "/c/1", "c/ü/2", "", "/c/none", "/c/3", method=method)
-    assert answer.status == 200
-    assert answer.header("content-type") == "application/json"
-    assert answer.header("transfer-encoding") == "chunked"
-    assert answer.json() == {
+    response = delete(box, "/c", "/c/1", "c/ü/2", "", "/c/none", "/c/3", method=method)
+    assert response.status == 200
+    assert response.header("content-type") == "application/json"
+    assert response.header("transfer-encoding") == "chunked"
+    assert response.json() == {
         "Number Deleted": 4,
         "Number Not Found": 1,
         "Response Status": "200 OK",
@@ -42,10 +42,10 @@ def test_objects_then_containers_are_deleted(box, method):
     assert box("HEAD", "c").status == 404
 
 
-def test_failures_are_named(box):
+def test_bulk_delete_reports_each_failure(box):
     body = b"/c\n/c/1\n/c/%ff\n"
-    answer = box("POST", query="bulk-delete", body=body, headers=JSON)
-    report = answer.json()
+    response = box("POST", query="bulk-delete", body=body, headers=JSON)
+    report = response.json()
     assert report["Response Status"] == "400 Bad Request"
     assert report["Number Deleted"] == 1
     assert sorted(report["Errors"]) == [
@@ -54,7 +54,7 @@ def test_failures_are_named(box):
     ]
 
 
-def test_reports_in_every_form(box):
+def test_bulk_delete_report_in_text_and_xml(box):
     text = delete(box, "/c/1", Accept="text/plain").text
     assert text.splitlines()[0] == "Number Deleted: 1"
     assert text.endswith("Errors:\n")
@@ -70,8 +70,8 @@ def test_bad_requests_are_in_the_report(box):
         .json()["Response Status"]
         .startswith("406")
     )
-    answer = box("POST", query="bulk-delete", body=b"a" * 5000, headers=JSON)
-    assert answer.json()["Response Body"] == "Invalid File Name"
+    response = box("POST", query="bulk-delete", body=b"a" * 5000, headers=JSON)
+    assert response.json()["Response Body"] == "Invalid File Name"
     many = delete(box, *[f"/c/{i}" for i in range(10_001)])
     assert many.json()["Response Status"].startswith("413")
     assert box("GET", "c").body == b"1\n3\n\xc3\xbc/2\n"
@@ -100,9 +100,9 @@ FILES = [("./a.txt", b"alpha"), ("dir/b", b"b" * 100_000), ("dir/" + "long" * 60
 @pytest.mark.parametrize("form", ["tar", "tar.gz", "tar.bz2"])
 @pytest.mark.parametrize("layout", [tarfile.PAX_FORMAT, tarfile.GNU_FORMAT])
 def test_an_archive_becomes_objects(box, form, layout):
-    answer = extract(box, archive(FILES, form, format=layout), "x", "pre", form=form)
-    assert answer.status == 200
-    assert answer.json() == {
+    response = extract(box, archive(FILES, form, format=layout), "x", "pre", form=form)
+    assert response.status == 200
+    assert response.json() == {
         "Number Files Created": 4,
         "Response Status": "201 Created",
         "Response Body": "",
@@ -115,7 +115,7 @@ def test_an_archive_becomes_objects(box, form, layout):
     assert box("GET", "x", "pre/é").status == 200
 
 
-def test_the_first_directory_names_the_container_at_the_account(box):
+def test_account_level_extraction_uses_top_directories_as_containers(box):
     data = archive([("base", b"ignored"), ("one/x", b"1"), ("two/y/z", b"2")])
     assert extract(box, data).json()["Number Files Created"] == 2
     assert box("GET", "one", "x").body == b"1"
@@ -134,7 +134,7 @@ def test_type_and_metadata_come_from_headers_and_attributes(box):
     assert box("HEAD", "c", "y").header("content-type") == "z/z"
 
 
-def test_attributes_that_could_not_leave_as_headers_are_refused(box):
+def test_xattrs_that_are_invalid_as_headers_are_rejected(box):
     for key in ("meta.a\r\nX-Evil", "meta.a: b", "meta.ü", "meta."):
         data = archive([("x", b"1", {f"SCHILY.xattr.user.{key}": "v"})], format=tarfile.PAX_FORMAT)
         assert extract(box, data, "c").json()["Errors"] == [["c/x", "400 Bad Request"]]
@@ -143,16 +143,16 @@ def test_attributes_that_could_not_leave_as_headers_are_refused(box):
     assert extract(box, data, "c").json()["Errors"] == [["c/x", "400 Bad Request"]]
 
 
-def test_broken_archives_say_so(box):
-    whole = archive(FILES)
-    for data in (whole[:700], b"nonsense" * 100, whole[:1024] + b"\xff" * 512):
+def test_corrupt_archives_are_reported(box):
+    valid_tar = archive(FILES)
+    for data in (valid_tar[:700], b"nonsense" * 100, valid_tar[:1024] + b"\xff" * 512):
         report = extract(box, data, "c").json()
         assert report["Response Status"] == "400 Bad Request"
         assert report["Response Body"].startswith("Invalid Tar File")
-    report = extract(box, gzip.compress(whole)[:-20], "c", form="tar.gz").json()
+    report = extract(box, gzip.compress(valid_tar)[:-20], "c", form="tar.gz").json()
     assert report["Response Status"] == "400 Bad Request"
     assert extract(box, b"", "c").json()["Response Body"] == "Invalid Tar File: No Valid Files"
-    assert extract(box, whole, "c", form="zip").status == 400
+    assert extract(box, valid_tar, "c", form="zip").status == 400
 
 
 def test_one_bad_name_does_not_stop_the_others(box):
@@ -164,8 +164,8 @@ def test_one_bad_name_does_not_stop_the_others(box):
     assert box("GET", "c", "ok2").body == b"3"
 
 
-def test_dots_in_an_archive_lead_nowhere(box):
-    """A name with dots is a name: it stays in its container and account."""
+def test_dot_segments_in_an_archive_do_not_traverse(box):
+    """Dot segments are part of the object name, which stays in its container and account."""
     data = archive([("../../c/evil", b"1"), ("a/../../d", b"2")])
     assert extract(box, data, "box").json()["Number Files Created"] == 2
     assert box("GET", "box", "../../c/evil").body == b"1"
@@ -174,12 +174,12 @@ def test_dots_in_an_archive_lead_nowhere(box):
 
 
 @pytest.mark.parametrize("form", ["tar.gz", "tar.bz2"])
-def test_an_archive_that_was_compressed_in_parts_is_unpacked_whole(swift, form):
-    """pbzip2 and lbzip2 write a stream for each part, and `cat a.gz b.gz` is one file to gzip."""
+def test_archive_of_concatenated_streams_is_fully_extracted(swift, form):
+    """Both pbzip2 and lbzip2 write one stream per part. To gzip, `cat a.gz b.gz` is one file."""
     files = [(name, name.encode() * 2000) for name in "abc"]
-    whole = archive(files)
+    full_tar = archive(files)
     compress = {"tar.gz": gzip.compress, "tar.bz2": bz2.compress}[form]
-    parts = b"".join(compress(whole[at : at + 3584]) for at in range(0, len(whole), 3584))
+    parts = b"".join(compress(full_tar[at : at + 3584]) for at in range(0, len(full_tar), 3584))
     report = extract(swift, parts, "c", form=form).json()
     assert (report["Number Files Created"], report["Errors"]) == (3, [])
     assert swift("GET", "c", "c").body == b"c" * 2000

@@ -1,4 +1,4 @@
-"""python-swiftclient, the official client, against the front."""
+"""Tests of the Swift endpoint with the official client, python-swiftclient."""
 
 from __future__ import annotations
 
@@ -19,14 +19,14 @@ pytestmark = [
 
 @pytest.fixture
 def connection(site):
-    made = swiftclient.Connection(
+    client = swiftclient.Connection(
         authurl=f"{site.url}/auth/v1.0", user="admin:admin", key="correct horse", retries=0
     )
-    yield made
-    made.close()
+    yield client
+    client.close()
 
 
-def test_the_whole_life_of_objects(connection):
+def test_object_lifecycle(connection):
     connection.put_container("life", headers={"X-Storage-Policy": "silver"})
     etag = connection.put_object("life", "dir/ü", b"hello", headers={"X-Object-Meta-A": "b"})
     assert etag == hashlib.md5(b"hello").hexdigest()
@@ -48,7 +48,7 @@ def test_the_whole_life_of_objects(connection):
     assert caught.value.http_status == 404
 
 
-def test_listings_go_on_page_after_page(connection):
+def test_full_listing_spans_multiple_pages(connection):
     connection.put_container("pages")
     for index in range(25):
         connection.put_object("pages", f"{index:03}", b"")
@@ -60,7 +60,7 @@ def test_listings_go_on_page_after_page(connection):
 
 
 @pytest.mark.parametrize("use_slo", [True, False])
-def test_segmented_uploads_come_back_and_go_away(site, tmp_path, use_slo):
+def test_segmented_upload_can_be_downloaded_and_deleted(site, tmp_path, use_slo):
     data = os.urandom(1_000_003)
     path = tmp_path / "big"
     path.write_bytes(data)
@@ -86,7 +86,7 @@ def test_segmented_uploads_come_back_and_go_away(site, tmp_path, use_slo):
         assert list(service.list(container=f"{container}_segments")) == []
 
 
-def test_bulk_deletes_of_the_client(site, connection):
+def test_client_bulk_delete(site, connection):
     connection.put_container("many")
     for index in range(30):
         connection.put_object("many", f"ö {index}", b"x")

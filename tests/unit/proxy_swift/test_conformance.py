@@ -1,4 +1,4 @@
-"""The conformance page says what the routing table and /info say."""
+"""Tests that the Swift conformance page matches the routing table and /info."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ def rows():
             yield cells[0], cells[1]
 
 
-def test_every_operation_stands_in_the_page_as_it_is_built():
+def test_page_lists_exactly_the_routed_operations_as_implemented():
     listed = dict(rows())
     for level, table in TABLES.items():
         for method in table:
@@ -34,9 +34,9 @@ def test_every_operation_stands_in_the_page_as_it_is_built():
         assert listed[path] == "yes"
 
 
-def test_features_of_info_are_called_built(swift):
+def test_page_lists_info_features_as_implemented(swift):
     listed = dict(rows())
-    named = {
+    feature_titles = {
         "slo": "Static large objects",
         "dlo": "Dynamic large objects",
         "bulk_delete": "Bulk delete",
@@ -52,6 +52,6 @@ def test_features_of_info_are_called_built(swift):
         "versioned_writes": "Archives of older versions",
     }
     info = swift.request("GET", "/info").json()
-    assert set(info) == {"swift", *named}
-    for feature in named.values():
+    assert set(info) == {"swift", *feature_titles}
+    for feature in feature_titles.values():
         assert listed[feature] == "yes"

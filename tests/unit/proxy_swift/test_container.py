@@ -1,4 +1,4 @@
-"""Containers over HTTP: creation, policies, listings, metadata, what is refused."""
+"""HTTP tests of Swift containers: creation, policies, listings, metadata, errors."""
 
 from __future__ import annotations
 
@@ -22,11 +22,11 @@ def full(box):
     return box
 
 
-def names(answer):
-    return answer.text.splitlines()
+def names(response):
+    return response.text.splitlines()
 
 
-def test_create_again_is_202_and_delete_404s_then(box):
+def test_recreate_returns_202_and_deleted_container_returns_404(box):
     assert box("PUT", "c").status == 202
     assert box("DELETE", "c").status == 204
     assert box("DELETE", "c").status == 404
@@ -34,10 +34,10 @@ def test_create_again_is_202_and_delete_404s_then(box):
         assert box(method, "c").status == 404
 
 
-def test_a_full_container_is_not_deleted(full):
-    answer = full("DELETE", "c")
-    assert answer.status == 409
-    assert b"There was a conflict" in answer.body
+def test_non_empty_container_cannot_be_deleted(full):
+    response = full("DELETE", "c")
+    assert response.status == 409
+    assert b"There was a conflict" in response.body
 
 
 def test_policies(swift):
@@ -60,7 +60,7 @@ def test_statistics(full):
     assert head.header("last-modified").endswith("GMT")
 
 
-def test_listings_in_every_form(full):
+def test_listing_in_text_json_and_xml(full):
     assert names(full("GET", "c")) == list(NAMES)
     row = full("GET", "c", query="format=json").json()[0]
     assert row["name"] == "a"
@@ -94,7 +94,7 @@ def test_listings_in_every_form(full):
         ("path=nothing", []),
     ],
 )
-def test_what_is_listed(full, query, expected):
+def test_listing_query_parameters(full, query, expected):
     assert names(full("GET", "c", query=query)) == expected
 
 
@@ -105,7 +105,7 @@ def test_subdirs_in_json_and_xml(full):
     assert [s.get("name") for s in root.findall("subdir")] == ["b/", "d/"]
 
 
-def test_names_that_xml_cannot_carry_still_give_a_listing_that_parses(box):
+def test_xml_listing_parses_when_names_have_invalid_xml_characters(box):
     name = "a<b>&\"'\x01\ufffe\u2028c"
     box("PUT", "c", name, body=b"")
     root = ET.fromstring(box("GET", "c", query="format=xml").body)
@@ -155,16 +155,16 @@ def test_bad_headers_are_400_and_change_nothing(box, headers):
         "X-Container-Sync-Key",
     ],
 )
-def test_features_that_are_not_built_are_501_not_ignored(box, header):
+def test_unimplemented_features_return_501(box, header):
     assert box("PUT", "new", headers={header: "true"}).status == 501
     assert box("HEAD", "new").status == 404
     assert box("POST", "c", headers={header: "true"}).status == 501
 
 
 def test_unknown_methods_are_405(box):
-    answer = box("PATCH", "c")
-    assert answer.status == 405
-    assert answer.header("allow") == "GET, HEAD, PUT, POST, DELETE, OPTIONS"
+    response = box("PATCH", "c")
+    assert response.status == 405
+    assert response.header("allow") == "GET, HEAD, PUT, POST, DELETE, OPTIONS"
     assert "COPY" in box("PATCH", "c", "o").header("allow")
 
 
@@ -175,8 +175,8 @@ def test_quotas(box):
         headers={"X-Container-Meta-Quota-Bytes": "10", "X-Container-Meta-Quota-Count": "3"},
     )
     assert box("PUT", "c", "a", body=b"12345").status == 201
-    answer = box("PUT", "c", "b", body=b"123456")
-    assert (answer.status, answer.text) == (413, "Upload exceeds quota.")
+    response = box("PUT", "c", "b", body=b"123456")
+    assert (response.status, response.text) == (413, "Upload exceeds quota.")
     path = box.at("c", "b")
     chunked = box.request(
         "PUT", path, {"X-Auth-Token": box.token}, iter([b"123", b"456"]), encode_chunked=True
@@ -199,8 +199,8 @@ def test_account_quotas(box):
     assert box("PUT", "c", "a", body=b"12345").status == 201
     assert box("PUT", "c", "b", body=b"12345").status == 413
     box("POST", headers={"X-Account-Quota-Count": "", "X-Account-Quota-Bytes-Policy-Gold": "9"})
-    answer = box("PUT", "c", "b", body=b"12345")
-    assert (answer.status, answer.text) == (413, "Upload exceeds policy quota.")
+    response = box("PUT", "c", "b", body=b"12345")
+    assert (response.status, response.text) == (413, "Upload exceeds policy quota.")
     box("PUT", "s", headers={"X-Storage-Policy": "silver"})
     assert box("PUT", "s", "b", body=b"12345").status == 201
     box(

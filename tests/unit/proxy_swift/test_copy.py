@@ -1,4 +1,4 @@
-"""Copies of plain objects: both spellings, metadata, conditions, names."""
+"""Tests of copying plain objects: COPY and PUT forms, metadata, conditions, names."""
 
 from __future__ import annotations
 
@@ -27,19 +27,19 @@ COPY_FROM = {"X-Copy-From": "c/%C3%BC%201", "Content-Length": "0"}
 
 
 @pytest.mark.parametrize("spelling", ["COPY", "PUT", "COPY /", "PUT raw"])
-def test_a_copy_has_bytes_and_metadata(box, spelling):
+def test_copy_preserves_data_and_metadata(box, spelling):
     if spelling.startswith("COPY"):
         slash = "/" if spelling.endswith("/") else ""
-        answer = box("COPY", "c", "ü 1", headers={"Destination": f"{slash}d/o"})
+        response = box("COPY", "c", "ü 1", headers={"Destination": f"{slash}d/o"})
     else:
         source = "c/ü 1" if spelling.endswith("raw") else COPY_FROM["X-Copy-From"]
-        answer = box("PUT", "d", "o", headers={**COPY_FROM, "X-Copy-From": source})
-    assert answer.status == 201
-    assert answer.header("etag") == hashlib.md5(b"hello").hexdigest()
-    assert answer.header("x-copied-from") == "c/%C3%BC%201"
-    assert answer.header("x-copied-from-account") == box.account
-    assert answer.header("x-copied-from-last-modified").endswith("GMT")
-    assert answer.header("x-object-meta-a") == "1"
+        response = box("PUT", "d", "o", headers={**COPY_FROM, "X-Copy-From": source})
+    assert response.status == 201
+    assert response.header("etag") == hashlib.md5(b"hello").hexdigest()
+    assert response.header("x-copied-from") == "c/%C3%BC%201"
+    assert response.header("x-copied-from-account") == box.account
+    assert response.header("x-copied-from-last-modified").endswith("GMT")
+    assert response.header("x-object-meta-a") == "1"
     copied = box("GET", "d", "o")
     assert copied.body == b"hello"
     assert copied.header("content-type") == "t/x"
@@ -47,7 +47,7 @@ def test_a_copy_has_bytes_and_metadata(box, spelling):
     assert copied.header("content-encoding") == "gzip"
 
 
-def test_metadata_of_the_request_wins(box):
+def test_request_metadata_overrides_source_metadata(box):
     headers = {
         "Destination": "d/o",
         "X-Object-Meta-A": "2",
@@ -61,7 +61,7 @@ def test_metadata_of_the_request_wins(box):
     assert head.header("content-type") == "n/t"
 
 
-def test_fresh_metadata_forgets_the_sources(box):
+def test_fresh_metadata_drops_source_metadata(box):
     headers = {"Destination": "d/o", "X-Fresh-Metadata": "true", "X-Object-Meta-B": "3"}
     box("COPY", "c", "ü 1", headers=headers)
     head = box("HEAD", "d", "o")
@@ -72,19 +72,19 @@ def test_fresh_metadata_forgets_the_sources(box):
 
 def test_a_copy_onto_itself_changes_metadata(box):
     box("COPY", "c", "ü 1", headers={"Destination": "c/%C3%BC%201", "X-Object-Meta-A": "9"})
-    answer = box("GET", "c", "ü 1")
-    assert (answer.body, answer.header("x-object-meta-a")) == (b"hello", "9")
+    response = box("GET", "c", "ü 1")
+    assert (response.body, response.header("x-object-meta-a")) == (b"hello", "9")
 
 
-def test_across_accounts(box):
-    there = box.account + "x"
-    headers = {"Destination": "d/o", "Destination-Account": there}
+def test_copy_across_accounts(box):
+    other_account = box.account + "x"
+    headers = {"Destination": "d/o", "Destination-Account": other_account}
     assert box("COPY", "c", "ü 1", headers=headers).status == 404
     token = {"X-Auth-Token": box.token}
-    box.request("PUT", f"/v1/{there}/d", token)
+    box.request("PUT", f"/v1/{other_account}/d", token)
     assert box("COPY", "c", "ü 1", headers=headers).status == 201
-    assert box.request("GET", f"/v1/{there}/d/o", token).body == b"hello"
-    back = {"X-Copy-From": "d/o", "X-Copy-From-Account": there, "Content-Length": "0"}
+    assert box.request("GET", f"/v1/{other_account}/d/o", token).body == b"hello"
+    back = {"X-Copy-From": "d/o", "X-Copy-From-Account": other_account, "Content-Length": "0"}
     assert box("PUT", "c", "back", headers=back).status == 201
 
 
@@ -122,14 +122,14 @@ def test_missing_sources_and_bodies(box):
     assert box("PUT", "d", "o", headers={**COPY_FROM, "If-None-Match": "*"}).status == 412
 
 
-def test_a_copy_has_the_tags_and_the_checksum_that_s3_gave_the_source(box, site):
-    """Not the mark of the upload that it came from, and no tags when fresh metadata are wanted."""
-    kept = {
+def test_copy_preserves_s3_tags_and_checksum(box, site):
+    """The copy drops the source's upload ID, and with X-Fresh-Metadata it also drops the tags."""
+    preserved = {
         "s3:tags": "team=blue",
         "s3:checksum-crc32": "NhCmhg==",
         "s3:checksum-type": "FULL_OBJECT",
     }
-    plan = Draft("t/x", {**kept, "s3:upload-id": "0" * 32})
+    plan = Draft("t/x", {**preserved, "s3:upload-id": "0" * 32})
 
     async def body():
         yield b"hello"
@@ -139,8 +139,8 @@ def test_a_copy_has_the_tags_and_the_checksum_that_s3_gave_the_source(box, site)
 
     def copied(**headers):
         box("COPY", "c", "s3", headers={"Destination": "d/o", **headers})
-        found = site.run(site.store.get_object(ObjectName(box.account, "d", "o")))
-        return dict(found.record.attributes)
+        stored = site.run(site.store.get_object(ObjectName(box.account, "d", "o")))
+        return dict(stored.record.attributes)
 
-    assert copied() == kept
+    assert copied() == preserved
     assert "s3:tags" not in copied(**{"X-Fresh-Metadata": "true"})

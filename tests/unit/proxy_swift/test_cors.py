@@ -1,4 +1,4 @@
-"""Cross-origin requests and OPTIONS."""
+"""Tests of cross-origin (CORS) and OPTIONS requests."""
 
 from __future__ import annotations
 
@@ -19,28 +19,28 @@ def box(swift):
     return swift
 
 
-def test_options_without_an_origin_says_what_may_be_done(box):
-    answer = box("OPTIONS", "c", "o", token=False)
-    assert answer.status == 200
-    assert answer.header("allow") == "GET, HEAD, PUT, POST, DELETE, COPY, OPTIONS"
+def test_options_without_origin_lists_allowed_methods(box):
+    response = box("OPTIONS", "c", "o", token=False)
+    assert response.status == 200
+    assert response.header("allow") == "GET, HEAD, PUT, POST, DELETE, COPY, OPTIONS"
     assert box("OPTIONS", token=False).status == 200
 
 
 def test_preflights(box):
-    ask = {
+    preflight = {
         **ORIGIN,
         "Access-Control-Request-Method": "PUT",
         "Access-Control-Request-Headers": "x-auth-token",
     }
-    answer = box("OPTIONS", "c", "o", headers=ask, token=False)
-    assert answer.status == 200
-    assert answer.header("access-control-allow-origin") == "http://page.example"
-    assert "PUT" in answer.header("access-control-allow-methods")
-    assert answer.header("access-control-allow-headers") == "x-auth-token"
-    assert answer.header("access-control-max-age") == "60"
+    response = box("OPTIONS", "c", "o", headers=preflight, token=False)
+    assert response.status == 200
+    assert response.header("access-control-allow-origin") == "http://page.example"
+    assert "PUT" in response.header("access-control-allow-methods")
+    assert response.header("access-control-allow-headers") == "x-auth-token"
+    assert response.header("access-control-max-age") == "60"
     assert box("OPTIONS", "c", "o", headers=ORIGIN, token=False).status == 401
     assert (
-        box("OPTIONS", "c", "o", headers={**ask, "Origin": "http://evil"}, token=False).status
+        box("OPTIONS", "c", "o", headers={**preflight, "Origin": "http://evil"}, token=False).status
         == 401
     )
     assert (
@@ -48,18 +48,18 @@ def test_preflights(box):
             "OPTIONS",
             "c",
             "o",
-            headers={**ask, "Access-Control-Request-Method": "LICK"},
+            headers={**preflight, "Access-Control-Request-Method": "LICK"},
             token=False,
         ).status
         == 401
     )
-    assert box("OPTIONS", "nope", "o", headers=ask, token=False).status == 401
+    assert box("OPTIONS", "nope", "o", headers=preflight, token=False).status == 401
 
 
-def test_answers_to_an_allowed_origin_can_be_read(box):
-    answer = box("GET", "c", "o", headers=ORIGIN)
-    assert answer.header("access-control-allow-origin") == "http://page.example"
-    exposed = answer.header("access-control-expose-headers").split(", ")
+def test_responses_to_allowed_origin_have_cors_headers(box):
+    response = box("GET", "c", "o", headers=ORIGIN)
+    assert response.header("access-control-allow-origin") == "http://page.example"
+    exposed = response.header("access-control-expose-headers").split(", ")
     assert {"etag", "x-object-meta-a", "x-special", "x-trans-id"} <= set(exposed)
     assert box("GET", "c", "nope", headers=ORIGIN).header("access-control-allow-origin")
     assert box("GET", "c", "o", headers=ORIGIN, token=False).header("access-control-allow-origin")
@@ -67,6 +67,6 @@ def test_answers_to_an_allowed_origin_can_be_read(box):
     assert (evil.status, evil.header("access-control-allow-origin")) == (200, None)
 
 
-def test_any_origin(box):
+def test_wildcard_allows_any_origin(box):
     box("POST", "c", headers={"X-Container-Meta-Access-Control-Allow-Origin": "*"})
     assert box("GET", "c", "o", headers=ORIGIN).header("access-control-allow-origin") == "*"

@@ -1,4 +1,7 @@
-"""Encrypted objects through Swift: written by the container's default, read whichever dialect wrote them."""
+"""Tests of encrypted objects through the Swift API.
+
+Writes use the container's default encryption. Reads work for objects written through either API.
+"""
 
 from __future__ import annotations
 
@@ -21,7 +24,10 @@ MD5 = hashlib.md5(TEXT).hexdigest()
 
 @pytest.fixture(scope="module")
 def site():
-    """Overrides the package's: its store encrypts; `store` lies below."""
+    """Override the package fixture with an encrypting harness.
+
+    Its `store` attribute is the underlying store, below the encryption layer.
+    """
     running = Site(encrypted)
     yield running
     running.stop()
@@ -29,7 +35,7 @@ def site():
 
 @pytest.fixture(params=["AES256", "aws:kms"])
 def box(swift, site, request):
-    """A container `c` whose objects are encrypted by default."""
+    """Create a container `c` with default encryption."""
     assert swift("PUT", "c").status == 201
     change = {ATTRIBUTE: kept(BucketEncryption(request.param))}
     site.run(site.store.update_container(swift.account, "c", change))
@@ -37,7 +43,7 @@ def box(swift, site, request):
 
 
 def put_by_s3(site, account: str, method: Method) -> None:
-    """As the other dialect writes."""
+    """Write the encrypted object `c/o` in the same way as the S3 API."""
 
     async def body():
         yield TEXT
@@ -50,8 +56,8 @@ def put_by_s3(site, account: str, method: Method) -> None:
     site.run(view.put_object(where, body(), lambda _: Draft("text/plain", {})))
 
 
-def test_a_put_is_encrypted_by_the_containers_default(box, site) -> None:
-    """Answers, ranges and listings are those of the text; clients compare its MD5."""
+def test_put_uses_container_default_encryption(box, site) -> None:
+    """Responses, ranges and listings describe the plaintext, because clients compare its MD5."""
     assert box("PUT", "c", "o", body=TEXT).header("etag") == MD5
     assert site.run(site.store.get_object(ObjectName(box.account, "c", "o"))).inline != TEXT
     got = box("GET", "c", "o")
@@ -61,18 +67,18 @@ def test_a_put_is_encrypted_by_the_containers_default(box, site) -> None:
     assert (row["bytes"], row["hash"]) == (len(TEXT), MD5)
 
 
-def test_metadata_and_copies_keep_the_text(box) -> None:
-    """A POST, a copy and one onto itself."""
+def test_post_and_copy_preserve_plaintext(box) -> None:
+    """The object stays readable after a POST, a copy onto itself and a copy to a new name."""
     box("PUT", "c", "o", body=TEXT)
     assert box("POST", "c", "o", headers={"X-Object-Meta-A": "1"}).status == 202
     for name in ("o", "p"):
-        answer = box("COPY", "c", "o", headers={"Destination": f"c/{name}"})
-        assert answer.status == 201
+        response = box("COPY", "c", "o", headers={"Destination": f"c/{name}"})
+        assert response.status == 201
         assert box("GET", "c", name).body == TEXT
 
 
-def test_encrypted_segments_make_a_large_object(box) -> None:
-    """Segments and the manifest itself are encrypted."""
+def test_large_object_with_encrypted_segments_is_readable(box) -> None:
+    """Both the segments and the manifest are encrypted."""
     for name in ("s1", "s2"):
         box("PUT", "c", name, body=TEXT)
     segments = [{"path": f"c/{name}", "etag": MD5} for name in ("s1", "s2")]
@@ -82,19 +88,19 @@ def test_encrypted_segments_make_a_large_object(box) -> None:
     assert box("GET", "c", "big", headers={"Range": "bytes=8-11"}).body == (TEXT * 2)[8:12]
 
 
-def test_what_s3_encrypted_reads_with_the_md5_that_clients_compare(box, site) -> None:
-    """S3 itself shows another tag."""
+def test_s3_encrypted_object_has_plaintext_md5_as_etag(box, site) -> None:
+    """Swift clients compare the plaintext MD5, although S3 reports a different ETag."""
     put_by_s3(site, box.account, Method(KMS))
     got = box("GET", "c", "o")
     assert (got.body, got.header("etag")) == (TEXT, MD5)
     assert box("COPY", "c", "o", headers={"Destination": "c/o"}).status == 201
 
 
-def test_an_object_with_a_customers_key_is_described_and_deleted_only(box, site) -> None:
-    """Swift has no header for the key: reading and copying is 400."""
+def test_customer_key_object_allows_only_head_and_delete(box, site) -> None:
+    """Swift has no header for the customer key, so GET and COPY return 400."""
     put_by_s3(site, box.account, Method(CUSTOMER, customer_key=b"c" * 32))
     assert box("HEAD", "c", "o").header("content-length") == str(len(TEXT))
-    answer = box("GET", "c", "o")
-    assert (answer.status, TEXT in answer.body) == (400, False)
+    response = box("GET", "c", "o")
+    assert (response.status, TEXT in response.body) == (400, False)
     assert box("COPY", "c", "o", headers={"Destination": "c/p"}).status == 400
     assert box("DELETE", "c", "o").status == 204

@@ -1,4 +1,4 @@
-"""Uploads by HTML form: signatures, limits, redirects, framing."""
+"""Tests of HTML form uploads: signatures, limits, redirects and framing."""
 
 from __future__ import annotations
 
@@ -43,16 +43,16 @@ def send(box, path, fields, files, boundary="XyZ", **headers):
         extra = f"\r\nContent-Type: {kind[0]}" if kind else ""
         body += f"\r\n--{boundary}\r\n{head}{extra}\r\n\r\n".encode() + data
     body += f"\r\n--{boundary}--\r\n".encode()
-    given = {"Content-Type": f"multipart/form-data; boundary={boundary}", **headers}
-    return box.request("POST", path, given, body)
+    request_headers = {"Content-Type": f"multipart/form-data; boundary={boundary}", **headers}
+    return box.request("POST", path, request_headers, body)
 
 
 @pytest.mark.parametrize("digest", ["sha1", "sha256", "sha512"])
 def test_files_of_a_signed_form_are_stored(box, digest):
     path = box.at("c", "up/")
     files = [("a.txt", b"alpha", "text/plain"), ("ü b", b"\r\n--Xy not" * 3000)]
-    answer = send(box, path, signed(box, path, digest=digest), files)
-    assert (answer.status, answer.text) == (201, "201 Created")
+    response = send(box, path, signed(box, path, digest=digest), files)
+    assert (response.status, response.text) == (201, "201 Created")
     assert box("GET", "c", "up/a.txt").body == b"alpha"
     assert box("HEAD", "c", "up/a.txt").header("content-type") == "text/plain"
     assert box("GET", "c", "up/ü b").body == b"\r\n--Xy not" * 3000
@@ -69,20 +69,20 @@ def test_type_encoding_and_expiry_come_from_fields(box):
     assert int(head.header("x-delete-at")) > time.time()
 
 
-def test_a_redirect_tells_the_status(box):
+def test_redirect_includes_status(box):
     path = box.at("c")
     fields = signed(box, path, redirect="http://page.example/done?x=1")
-    answer = send(box, path, fields, [("f", b"1")])
-    assert answer.status == 303
-    assert answer.header("location") == "http://page.example/done?x=1&status=201&message="
+    response = send(box, path, fields, [("f", b"1")])
+    assert response.status == 303
+    assert response.header("location") == "http://page.example/done?x=1&status=201&message="
     fields = signed(box, path, redirect="http://page.example/", max_file_size=2)
-    answer = send(box, path, fields, [("g", b"123")])
-    assert answer.header("location").endswith("?status=413&message=max_file_size%20exceeded")
+    response = send(box, path, fields, [("g", b"123")])
+    assert response.header("location").endswith("?status=413&message=max_file_size%20exceeded")
     assert box("HEAD", "c", "g").status == 404
 
 
-def test_a_form_without_a_signature_is_on_nobodys_meter(box, site):
-    """Although it is answered with a redirect, as one that was stored."""
+def test_unsigned_form_is_not_metered(box, site):
+    """An unsigned form gets a redirect like a stored one, but no account is metered for it."""
     body = b'--b\r\nContent-Disposition: form-data; name="redirect"\r\n\r\nhttp://x/\r\n--b--\r\n'
     request = Request(
         "POST", box.at("c"), "", {b"content-type": b"multipart/form-data; boundary=b"}
@@ -93,7 +93,7 @@ def test_a_form_without_a_signature_is_on_nobodys_meter(box, site):
     assert PLACE not in request.context
 
 
-def test_what_is_refused(box):
+def test_invalid_forms_are_rejected(box):
     path = box.at("c", "p")
     file = [("f", b"123")]
 
@@ -118,7 +118,7 @@ def test_what_is_refused(box):
     assert box("GET", "c").body == b"pa\n"
 
 
-def test_broken_forms(box):
+def test_malformed_form_bodies_return_400(box):
     path = box.at("c", "p")
     kind = {"Content-Type": "multipart/form-data; boundary=b"}
     for body in (b"", b"nonsense", b"--b", b"--b\r\n" + b"x" * 20_000, b"--b\r\nX: y\r\n\r\nabc"):
@@ -127,7 +127,7 @@ def test_broken_forms(box):
     assert box.request("POST", path, kind, b"--b--").status == 400
 
 
-def test_a_container_key_signs_for_its_container(box):
+def test_container_key_is_valid_only_for_its_container(box):
     box("POST", "c", headers={"X-Container-Meta-Temp-Url-Key": "inner"})
     box("PUT", "d")
     path = box.at("c", "p")

@@ -1,4 +1,4 @@
-"""Static and dynamic large objects: manifests in, concatenated bytes out."""
+"""Tests of static and dynamic large objects, which read as concatenated segments."""
 
 from __future__ import annotations
 
@@ -40,12 +40,12 @@ WHOLE = b"".join(SEGMENTS.values())
 ETAG = md5("".join(md5(d) for d in SEGMENTS.values()).encode())
 
 
-def test_a_static_object_reads_as_its_segments(box):
-    answer = abe(box)
-    assert (answer.status, answer.header("etag")) == (201, f'"{ETAG}"')
-    answer = box("GET", "c", "big")
-    assert answer.status == 200
-    assert answer.body == WHOLE
+def test_static_large_object_concatenates_segments(box):
+    response = abe(box)
+    assert (response.status, response.header("etag")) == (201, f'"{ETAG}"')
+    response = box("GET", "c", "big")
+    assert response.status == 200
+    assert response.body == WHOLE
     head = box("HEAD", "c", "big")
     assert head.header("content-length") == str(len(WHOLE))
     assert head.header("etag") == f'"{ETAG}"'
@@ -80,19 +80,19 @@ def test_the_raw_manifest_can_be_put_again(box):
 )
 def test_ranges_cross_segments(box, span, start, end):
     abe(box)
-    answer = box("GET", "c", "big", headers={"Range": f"bytes={span}"})
-    assert answer.status == 206
-    assert answer.body == WHOLE[start:end]
-    assert answer.header("content-range") == f"bytes {start}-{end - 1}/{len(WHOLE)}"
+    response = box("GET", "c", "big", headers={"Range": f"bytes={span}"})
+    assert response.status == 206
+    assert response.body == WHOLE[start:end]
+    assert response.header("content-range") == f"bytes {start}-{end - 1}/{len(WHOLE)}"
 
 
-def test_several_ranges_of_a_static_object(box):
+def test_multiple_ranges_of_static_large_object(box):
     abe(box)
-    answer = box("GET", "c", "big", headers={"Range": "bytes=99999-100000,170000-170000"})
-    assert answer.status == 206
-    assert b"\r\n\r\nab\r\n" in answer.body
-    assert b"\r\n\r\ne\r\n" in answer.body
-    assert len(answer.body) == int(answer.header("content-length"))
+    response = box("GET", "c", "big", headers={"Range": "bytes=99999-100000,170000-170000"})
+    assert response.status == 206
+    assert b"\r\n\r\nab\r\n" in response.body
+    assert b"\r\n\r\ne\r\n" in response.body
+    assert len(response.body) == int(response.header("content-length"))
 
 
 def test_ranged_data_and_nested_segments(box):
@@ -104,8 +104,8 @@ def test_ranged_data_and_nested_segments(box):
         {"path": "c/big", "range": "-3"},
         {"data": base64.b64encode(b">>").decode()},
     ]
-    answer = put_manifest(box, "mixed", items)
-    assert answer.status == 201
+    response = put_manifest(box, "mixed", items)
+    assert response.status == 201
     assert box("GET", "c", "mixed").body == b"<<aabbebbe>>"
     assert box("GET", "c", "mixed", headers={"Range": "bytes=1-4"}).body == b"<aab"
     expected = md5(
@@ -113,7 +113,7 @@ def test_ranged_data_and_nested_segments(box):
             md5(b"<<") + f"{ETAG}:99998-100001;" + md5(b"e") + f"{ETAG}:169998-170000;" + md5(b">>")
         ).encode()
     )
-    assert answer.header("etag") == f'"{expected}"'
+    assert response.header("etag") == f'"{expected}"'
 
 
 @pytest.mark.parametrize(
@@ -142,21 +142,21 @@ def test_ranged_data_and_nested_segments(box):
         ([{"data": "eHg="}], "Inline data segments require at least one object-backed segment.\n"),
     ],
 )
-def test_bad_manifests_name_the_item(box, items, message):
-    answer = put_manifest(box, "big", items)
-    assert (answer.status, answer.text) == (400, message)
+def test_invalid_manifest_error_identifies_the_item(box, items, message):
+    response = put_manifest(box, "big", items)
+    assert (response.status, response.text) == (400, message)
 
 
-def test_segments_that_do_not_fit_are_reported_each(box):
+def test_each_mismatched_segment_is_reported(box):
     items = [
         {"path": "/s/none"},
         {"path": "/s/a", "etag": "not it"},
         {"path": "/s/b", "size_bytes": 1},
         {"path": "/s/b", "range": "70000-"},
     ]
-    answer = put_manifest(box, "big", items, Accept="application/json")
-    assert answer.status == 400
-    assert answer.json()["Errors"] == [
+    response = put_manifest(box, "big", items, Accept="application/json")
+    assert response.status == 400
+    assert response.json()["Errors"] == [
         ["/s/none", "404 Not Found"],
         ["/s/a", "Etag Mismatch"],
         ["/s/b", "Size Mismatch"],
@@ -173,17 +173,17 @@ def test_an_etag_on_the_manifest_is_verified(box):
     assert put_manifest(box, "big", items, ETag=f'"{md5(md5(b"e").encode())}"').status == 201
 
 
-def test_heartbeats_answer_202_with_a_report(box):
+def test_heartbeat_upload_returns_202_with_report(box):
     query = "multipart-manifest=put&heartbeat=on"
-    answer = put_manifest(box, "big", [{"path": "/s/e"}], query=query, Accept="application/json")
-    assert answer.status == 202
-    assert answer.json()["Response Status"] == "201 Created"
-    answer = put_manifest(box, "big", [{"path": "/s/x"}], query=query, Accept="application/json")
-    assert answer.status == 202
-    assert answer.json()["Response Status"] == "400 Bad Request"
+    response = put_manifest(box, "big", [{"path": "/s/e"}], query=query, Accept="application/json")
+    assert response.status == 202
+    assert response.json()["Response Status"] == "201 Created"
+    response = put_manifest(box, "big", [{"path": "/s/x"}], query=query, Accept="application/json")
+    assert response.status == 202
+    assert response.json()["Response Status"] == "400 Bad Request"
 
 
-def test_a_changed_segment_is_409_before_and_a_cut_connection_after_the_first_byte(box):
+def test_changed_segment_returns_409_or_aborts_a_started_response(box):
     abe(box)
     box("PUT", "s", "a", body=b"x" * 100_000)
     assert box("GET", "c", "big").status == 409
@@ -202,10 +202,10 @@ def test_conditions_use_the_static_objects_etag(box):
 
 def test_parts_can_be_read_by_number(box):
     abe(box)
-    answer = box("GET", "c", "big", query="part-number=2")
-    assert (answer.status, answer.body) == (206, SEGMENTS["b"])
-    assert answer.header("x-parts-count") == "3"
-    assert answer.header("content-range") == f"bytes 100000-169999/{len(WHOLE)}"
+    response = box("GET", "c", "big", query="part-number=2")
+    assert (response.status, response.body) == (206, SEGMENTS["b"])
+    assert response.header("x-parts-count") == "3"
+    assert response.header("content-range") == f"bytes 100000-169999/{len(WHOLE)}"
     head = box("HEAD", "c", "big", query="part-number=3")
     assert (head.status, head.header("content-length")) == (206, "1")
     assert box("GET", "c", "big", query="part-number=4").status == 416
@@ -218,15 +218,15 @@ def test_parts_can_be_read_by_number(box):
 def test_deleting_a_manifest_with_its_segments(box):
     abe(box)
     put_manifest(box, "outer", [{"path": "/c/big"}, {"path": "/s/e"}])
-    answer = box(
+    response = box(
         "DELETE",
         "c",
         "outer",
         query="multipart-manifest=delete",
         headers={"Accept": "application/json"},
     )
-    assert answer.status == 200
-    assert answer.json() == {
+    assert response.status == 200
+    assert response.json() == {
         "Number Deleted": 5,
         "Number Not Found": 0,
         "Response Body": "",
@@ -235,22 +235,22 @@ def test_deleting_a_manifest_with_its_segments(box):
     }
     assert box("GET", "s").body == box("GET", "c").body == b""
     box("PUT", "c", "plain", body=b"x")
-    answer = box(
+    response = box(
         "DELETE",
         "c",
         "plain",
         query="multipart-manifest=delete",
         headers={"Accept": "application/json"},
     )
-    assert answer.json()["Errors"] == [["/c/plain", "Not an SLO manifest"]]
-    answer = box(
+    assert response.json()["Errors"] == [["/c/plain", "Not an SLO manifest"]]
+    response = box(
         "DELETE",
         "c",
         "none",
         query="multipart-manifest=delete",
         headers={"Accept": "application/json"},
     )
-    assert answer.json()["Number Not Found"] == 1
+    assert response.json()["Number Not Found"] == 1
 
 
 def test_deleting_only_the_manifest_keeps_the_segments(box):
@@ -268,7 +268,7 @@ def test_a_post_keeps_a_static_manifest(box):
     assert box("GET", "c", "big").body == WHOLE
 
 
-def test_manifests_of_manifests_are_no_larger_than_can_be_counted(box):
+def test_nested_manifest_size_overflow_returns_413(box):
     path = "/s/a"
     for level in range(4):
         assert put_manifest(box, f"level{level}", [{"path": path}] * 1000).status == 201
@@ -277,27 +277,27 @@ def test_manifests_of_manifests_are_no_larger_than_can_be_counted(box):
     assert put_manifest(box, "most", [{"path": path}] * 92).status == 201
 
 
-def test_a_manifest_too_large_or_without_length_is_refused(box):
+def test_oversized_manifest_is_rejected(box):
     body = b"[" + b" " * (8 << 20) + b"]"
     assert box("PUT", "c", "big", query="multipart-manifest=put", body=body).status == 413
 
 
-# -- dynamic -----------------------------------------------------------------------------------
+# -- Dynamic large objects ------------------------------------------------------------------------
 
 
 def put_dynamic(box, name="dyn", target="s/", body=b"manifest"):
     return box("PUT", "c", name, body=body, headers={"X-Object-Manifest": target})
 
 
-def test_a_dynamic_object_is_what_is_listed_now(box):
+def test_dynamic_large_object_reflects_current_listing(box):
     assert put_dynamic(box, target="s/a").status == 201
     assert box("GET", "c", "dyn").body == SEGMENTS["a"]
     box("PUT", "s", "a2", body=b"more")
-    answer = box("GET", "c", "dyn")
-    assert answer.body == SEGMENTS["a"] + b"more"
+    response = box("GET", "c", "dyn")
+    assert response.body == SEGMENTS["a"] + b"more"
     etag = md5((md5(SEGMENTS["a"]) + md5(b"more")).encode())
-    assert answer.header("etag") == f'"{etag}"'
-    assert answer.header("x-object-manifest") == "s/a"
+    assert response.header("etag") == f'"{etag}"'
+    assert response.header("x-object-manifest") == "s/a"
     head = box("HEAD", "c", "dyn")
     assert head.header("content-length") == "100004"
     assert head.header("etag") == f'"{etag}"'
@@ -307,16 +307,16 @@ def test_a_dynamic_object_is_what_is_listed_now(box):
 def test_ranges_of_a_dynamic_object(box):
     put_dynamic(box, target="s/a")
     box("PUT", "s", "a2", body=b"more")
-    answer = box("GET", "c", "dyn", headers={"Range": "bytes=99999-100001"})
-    assert (answer.status, answer.body) == (206, b"amo")
+    response = box("GET", "c", "dyn", headers={"Range": "bytes=99999-100001"})
+    assert (response.status, response.body) == (206, b"amo")
     assert box("GET", "c", "dyn", headers={"Range": "bytes=-4"}).body == b"more"
-    answer = box("GET", "c", "dyn", headers={"Range": "bytes=200000-"})
-    assert (answer.status, answer.header("content-range")) == (416, "bytes */100004")
-    answer = box("GET", "c", "dyn", headers={"Range": "bytes=0-0,2-2"})
-    assert (answer.status, len(answer.body)) == (200, 100_004)
+    response = box("GET", "c", "dyn", headers={"Range": "bytes=200000-"})
+    assert (response.status, response.header("content-range")) == (416, "bytes */100004")
+    response = box("GET", "c", "dyn", headers={"Range": "bytes=0-0,2-2"})
+    assert (response.status, len(response.body)) == (200, 100_004)
 
 
-def test_the_dynamic_manifest_itself_and_posts(box):
+def test_dynamic_manifest_can_be_read_raw_and_changed_by_post(box):
     put_dynamic(box, target="s/e")
     assert box("GET", "c", "dyn", query="multipart-manifest=get").body == b"manifest"
     box("POST", "c", "dyn", headers={"X-Object-Manifest": "s/a"})
@@ -330,34 +330,34 @@ def test_bad_dynamic_manifests_are_400(box, value):
     assert put_dynamic(box, target=value).status == 400
 
 
-def test_large_objects_within_large_objects(box):
+def test_nested_large_objects(box):
     put_dynamic(box, target="s/a")
     abe(box)
-    answer = put_manifest(box, "outer", [{"path": "/c/dyn"}, {"path": "/c/big"}])
-    assert answer.status == 201
+    response = put_manifest(box, "outer", [{"path": "/c/dyn"}, {"path": "/c/big"}])
+    assert response.status == 201
     assert box("GET", "c", "outer").body == SEGMENTS["a"] + WHOLE
 
 
-def test_manifests_that_name_each_other_end_in_409(box):
+def test_cyclic_manifests_return_409(box):
     put_manifest(box, "x", [{"path": "/s/e"}])
     put_manifest(box, "y", [{"path": "/c/x"}])
     put_manifest(box, "x", [{"path": "/c/y"}])
     assert box("GET", "c", "x").status == 409
 
 
-def test_a_segment_read_through_a_missing_container_is_404(box):
+def test_missing_segment_container_returns_404(box):
     put_dynamic(box, target="nowhere/x")
     assert box("GET", "c", "dyn").status == 404
 
 
-# -- copies ------------------------------------------------------------------------------------
+# -- Copies ---------------------------------------------------------------------------------------
 
 
 def test_a_copy_of_a_large_object_is_plain(box):
     abe(box)
-    answer = box("COPY", "c", "big", headers={"Destination": "c/plain"})
-    assert answer.status == 201
-    assert answer.header("etag") == md5(WHOLE)
+    response = box("COPY", "c", "big", headers={"Destination": "c/plain"})
+    assert response.status == 201
+    assert response.header("etag") == md5(WHOLE)
     copied = box("GET", "c", "plain")
     assert copied.body == WHOLE
     assert copied.header("x-static-large-object") is None
@@ -390,8 +390,8 @@ def test_one_part_or_range_can_be_copied(box):
     assert box("GET", "c", "cut").body == b"ab"
 
 
-def test_a_link_among_the_segments_of_a_dynamic_object_counts_as_what_it_leads_to(swift):
-    """In a listing it has no bytes, and reading would break off where it stands."""
+def test_symlink_segment_of_dynamic_object_resolves_to_target(swift):
+    """A symlink is listed with zero bytes, so using the listed size would abort the read there."""
     for name in ("c", "s"):
         swift("PUT", name)
     for name in ("elsewhere", "v/1", "v/3"):
@@ -405,12 +405,15 @@ def test_a_link_among_the_segments_of_a_dynamic_object_counts_as_what_it_leads_t
     assert swift("GET", "c", "d").status == 409
 
 
-# -- versions ------------------------------------------------------------------------------------
+# -- Versions -------------------------------------------------------------------------------------
 
 
 @pytest.mark.parametrize("is_kept_from_the_start", [True, False])
-def test_an_old_version_reads_as_the_segments_that_it_had(box, is_kept_from_the_start):
-    """Where the container of the segments keeps versions, be they replaced or deleted since; also those from before it did."""
+def test_old_version_reads_its_original_segments(box, is_kept_from_the_start):
+    """A versioned segment container keeps replaced and deleted segments readable.
+
+    This includes segments written before versioning was enabled.
+    """
     if not is_kept_from_the_start:
         abe(box)
     for container in "cs":
@@ -430,15 +433,18 @@ def test_an_old_version_reads_as_the_segments_that_it_had(box, is_kept_from_the_
     assert box("GET", "c", "big").body == WHOLE
 
 
-def test_segments_that_are_not_kept_end_the_versions_that_had_them(box):
+def test_replacing_unversioned_segment_breaks_versioned_manifest(box):
     box("POST", "c", headers={"X-Versions-Enabled": "true"})
     abe(box)
     box("PUT", "s", "a", body=b"new")
     assert box("GET", "c", "big").status == 409
 
 
-def test_a_container_with_object_lock_takes_nothing_that_reads_as_other_objects(box, site):
-    """By no door, since a lock on a manifest or link would keep no bytes; a copy that is whole is as good as any."""
+def test_object_lock_container_rejects_manifests_and_symlinks(box, site):
+    """Locking a manifest or symlink would protect no data, so every write path rejects them.
+
+    A full copy of the data is accepted.
+    """
     abe(box)
     box("PUT", "c", "link", headers={"X-Symlink-Target": "s/a"})
     box("PUT", "c", "many", headers={"X-Object-Manifest": "s/a"})
@@ -456,8 +462,8 @@ def test_a_container_with_object_lock_takes_nothing_that_reads_as_other_objects(
         box("COPY", "c", "many", query="multipart-manifest=get", headers={"Destination": "l/o"}),
         box("COPY", "c", "link", query="symlink=get", headers={"Destination": "l/o"}),
     ]
-    assert {answer.status for answer in refused} == {409}
-    assert {answer.body.partition(b":")[0] for answer in refused} == {
+    assert {response.status for response in refused} == {409}
+    assert {response.body.partition(b":")[0] for response in refused} == {
         b"Segmented objects and links cannot be locked"
     }
     for name in ("big", "many", "link"):

@@ -1,4 +1,7 @@
-"""Objects over HTTP: the exact statuses, headers and bytes of PUT, GET, HEAD, POST and DELETE."""
+"""HTTP tests of Swift objects: exact statuses, headers and bodies.
+
+They cover PUT, GET, HEAD, POST and DELETE.
+"""
 
 from __future__ import annotations
 
@@ -12,7 +15,7 @@ from store.record import Draft, ObjectName
 
 @pytest.fixture
 def box(swift):
-    """A container named `c`."""
+    """Create a container named `c`."""
     assert swift("PUT", "c").status == 201
     return swift
 
@@ -21,12 +24,12 @@ def md5(data: bytes) -> str:
     return hashlib.md5(data).hexdigest()
 
 
-def test_a_put_answers_201_with_the_bodys_md5(box):
-    answer = box("PUT", "c", "o", body=b"hello")
-    assert (answer.status, answer.body) == (201, b"")
-    assert answer.header("etag") == md5(b"hello")
-    assert answer.header("last-modified").endswith("GMT")
-    assert answer.header("content-type") == "text/html; charset=UTF-8"
+def test_put_returns_201_with_body_md5(box):
+    response = box("PUT", "c", "o", body=b"hello")
+    assert (response.status, response.body) == (201, b"")
+    assert response.header("etag") == md5(b"hello")
+    assert response.header("last-modified").endswith("GMT")
+    assert response.header("content-type") == "text/html; charset=UTF-8"
 
 
 def test_a_get_returns_bytes_and_headers(box):
@@ -45,23 +48,23 @@ def test_a_get_returns_bytes_and_headers(box):
     )
     assert put.status == 201
     for method in ("GET", "HEAD"):
-        answer = box(method, "c", "o")
-        assert answer.status == 200
-        assert answer.body == (b"hello" if method == "GET" else b"")
-        assert answer.header("content-length") == "5"
-        assert answer.header("content-type") == "text/x-test"
-        assert answer.header("x-object-meta-colour") == "rötlich"
-        assert answer.header("content-encoding") == "identity"
-        assert answer.header("content-disposition") == "attachment"
-        assert answer.header("accept-ranges") == "bytes"
-        assert answer.header("etag") == md5(b"hello")
-        assert float(answer.header("x-timestamp")) > 1e9
-        assert int(answer.header("x-delete-at")) > time.time()
-        assert answer.header("x-trans-id") == answer.header("x-openstack-request-id")
+        response = box(method, "c", "o")
+        assert response.status == 200
+        assert response.body == (b"hello" if method == "GET" else b"")
+        assert response.header("content-length") == "5"
+        assert response.header("content-type") == "text/x-test"
+        assert response.header("x-object-meta-colour") == "rötlich"
+        assert response.header("content-encoding") == "identity"
+        assert response.header("content-disposition") == "attachment"
+        assert response.header("accept-ranges") == "bytes"
+        assert response.header("etag") == md5(b"hello")
+        assert float(response.header("x-timestamp")) > 1e9
+        assert int(response.header("x-delete-at")) > time.time()
+        assert response.header("x-trans-id") == response.header("x-openstack-request-id")
 
 
 @pytest.mark.parametrize("size", [0, 1, 65_536, 65_537, 3_000_000])
-def test_bodies_of_every_size_come_back(box, size):
+def test_bodies_of_various_sizes_round_trip(box, size):
     data = bytes(range(256)) * (size // 256 + 1)
     data = data[:size]
     assert box("PUT", "c", "o", body=data).status == 201
@@ -70,10 +73,10 @@ def test_bodies_of_every_size_come_back(box, size):
 
 def test_a_chunked_put_is_stored(box):
     path = box.at("c", "o")
-    answer = box.request(
+    response = box.request(
         "PUT", path, {"X-Auth-Token": box.token}, iter([b"ab", b"cde"]), encode_chunked=True
     )
-    assert answer.status == 201
+    assert response.status == 201
     assert box("GET", "c", "o").body == b"abcde"
 
 
@@ -90,7 +93,7 @@ def test_a_put_without_length_is_411(box):
     assert box._connection.getresponse().status == 411
 
 
-def test_missing_things_are_404(box):
+def test_missing_object_or_container_returns_404(box):
     assert box("GET", "c", "nope").status == 404
     assert box("DELETE", "c", "nope").status == 404
     assert box("POST", "c", "nope").status == 404
@@ -106,8 +109,8 @@ def test_a_post_replaces_metadata_and_keeps_the_type(box):
         body=b"x",
         headers={"X-Object-Meta-A": "1", "Content-Type": "a/b", "Content-Encoding": "gzip"},
     )
-    answer = box("POST", "c", "o", headers={"X-Object-Meta-B": "2"})
-    assert answer.status == 202
+    response = box("POST", "c", "o", headers={"X-Object-Meta-B": "2"})
+    assert response.status == 202
     head = box("HEAD", "c", "o")
     assert head.header("x-object-meta-a") is None
     assert head.header("x-object-meta-b") == "2"
@@ -116,7 +119,7 @@ def test_a_post_replaces_metadata_and_keeps_the_type(box):
     assert box("GET", "c", "o").body == b"x"
 
 
-def test_if_none_match_star_refuses_an_overwrite(box):
+def test_if_none_match_star_rejects_overwrite(box):
     star = {"If-None-Match": "*"}
     assert box("PUT", "c", "o", body=b"1", headers=star).status == 201
     assert box("PUT", "c", "o", body=b"2", headers=star).status == 412
@@ -142,24 +145,24 @@ def test_if_none_match_star_refuses_an_overwrite(box):
 )
 def test_ranges(box, value, status, body, content_range):
     box("PUT", "c", "o", body=b"0123456789")
-    answer = box("GET", "c", "o", headers={"Range": value})
-    assert answer.status == status
-    assert answer.header("content-range") == content_range
+    response = box("GET", "c", "o", headers={"Range": value})
+    assert response.status == status
+    assert response.header("content-range") == content_range
     if body is not None:
-        assert answer.body == body
+        assert response.body == body
 
 
-def test_several_ranges_come_as_multipart(box):
+def test_multiple_ranges_return_multipart_response(box):
     box("PUT", "c", "o", body=b"0123456789", headers={"Content-Type": "text/x"})
-    answer = box("GET", "c", "o", headers={"Range": "bytes=0-1,4-5"})
-    assert answer.status == 206
-    kind, _, boundary = answer.header("content-type").partition(";boundary=")
+    response = box("GET", "c", "o", headers={"Range": "bytes=0-1,4-5"})
+    assert response.status == 206
+    kind, _, boundary = response.header("content-type").partition(";boundary=")
     assert kind == "multipart/byteranges"
     expected = "".join(
         f"--{boundary}\r\nContent-Type: text/x\r\nContent-Range: bytes {span}/10\r\n\r\n{data}\r\n"
         for span, data in (("0-1", "01"), ("4-5", "45"))
     )
-    assert answer.text == f"{expected}--{boundary}--"
+    assert response.text == f"{expected}--{boundary}--"
 
 
 def test_conditions_on_get(box):
@@ -218,23 +221,23 @@ def test_names_are_opaque(box):
 
 def test_name_limits(box):
     assert box("PUT", "c", "o" * 1024, body=b"").status == 201
-    answer = box("PUT", "c", "o" * 1025, body=b"")
-    assert (answer.status, answer.text) == (400, "Object name length of 1025 longer than 1024")
+    response = box("PUT", "c", "o" * 1025, body=b"")
+    assert (response.status, response.text) == (400, "Object name length of 1025 longer than 1024")
     assert box("PUT", "c" * 256).status == 201
     assert box("PUT", "c" * 257).status == 400
 
 
 def test_bad_encodings_are_412(box):
     for path in ("/v1/AUTH_x/c/%00", "/v1/AUTH_x/c/%ff", "/v1/AUTH_x/%C0%80"):
-        answer = box.request("GET", path, {"X-Auth-Token": box.token})
-        assert answer.status == 412
-        assert answer.text == "Invalid UTF8 or contains NULL"
+        response = box.request("GET", path, {"X-Auth-Token": box.token})
+        assert response.status == 412
+        assert response.text == "Invalid UTF8 or contains NULL"
 
 
 def test_metadata_limits(box):
     def put(**headers):
-        named = {k.replace("_", "-"): v for k, v in headers.items()}
-        return box("PUT", "c", "o", body=b"", headers=named).status
+        request_headers = {k.replace("_", "-"): v for k, v in headers.items()}
+        return box("PUT", "c", "o", body=b"", headers=request_headers).status
 
     assert put(**{"X-Object-Meta-" + "a" * 128: "v"}) == 201
     assert put(**{"X-Object-Meta-" + "a" * 129: "v"}) == 400
@@ -247,7 +250,7 @@ def test_metadata_limits(box):
     assert put(X_Object_Meta_A=b"\xff") == 400
 
 
-def test_new_metadata_do_not_lift_a_legal_hold(site, swift):
+def test_metadata_update_does_not_remove_legal_hold(site, swift):
     """A version under legal hold rejects POST and keeps the hold."""
     swift("PUT", "c")
     site.run(site.store.update_container(swift.account, "c", {"versioning": "enabled"}))

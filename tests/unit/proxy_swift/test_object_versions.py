@@ -1,4 +1,4 @@
-"""Versions of objects through Swift: switched on, listed, read, brought back, removed."""
+"""Tests of Swift object versioning: enable, list, read, restore and delete."""
 
 from __future__ import annotations
 
@@ -12,15 +12,15 @@ MARKER = "application/x-deleted;swift_versions_deleted=1"
 
 @pytest.fixture
 def box(swift):
-    """A container that keeps versions."""
+    """Create a container `c` with versioning enabled."""
     assert swift("PUT", "c", headers={"X-Versions-Enabled": "true"}).status == 201
     return swift
 
 
 def put(box, body, name="o", **headers):
-    answer = box("PUT", "c", name, body=body, headers=headers)
-    assert answer.status == 201
-    return answer.header("x-object-version-id")
+    response = box("PUT", "c", name, body=body, headers=headers)
+    assert response.status == 201
+    return response.header("x-object-version-id")
 
 
 def versions(box, query=""):
@@ -31,17 +31,17 @@ def ids(box, query=""):
     return [row["version_id"] for row in versions(box, query)]
 
 
-def test_a_container_tells_whether_it_keeps_versions(swift):
+def test_container_reports_versioning_state(swift):
     swift("PUT", "c")
     assert swift("HEAD", "c").header("x-versions-enabled") is None
     assert "x-object-version-id" not in dict(swift("PUT", "c", "o", body=b"1").headers)
-    for given, shown in (("true", "True"), ("false", "False"), ("on", "True")):
-        assert swift("POST", "c", headers={"X-Versions-Enabled": given}).status == 204
-        assert swift("HEAD", "c").header("x-versions-enabled") == shown
+    for sent, expected in (("true", "True"), ("false", "False"), ("on", "True")):
+        assert swift("POST", "c", headers={"X-Versions-Enabled": sent}).status == 204
+        assert swift("HEAD", "c").header("x-versions-enabled") == expected
     assert swift("GET", "c", "o").header("x-object-version-id") == "null"
 
 
-def test_a_container_that_never_had_versions_has_none_to_suspend(swift):
+def test_disabling_versioning_on_unversioned_container_is_a_no_op(swift):
     assert swift("PUT", "c", headers={"X-Versions-Enabled": "false"}).status == 201
     assert swift("POST", "c", headers={"X-Versions-Enabled": "false"}).status == 204
     swift("PUT", "c", "o", body=b"1")
@@ -49,7 +49,7 @@ def test_a_container_that_never_had_versions_has_none_to_suspend(swift):
     assert swift("DELETE", "c").status == 204
 
 
-def test_every_put_makes_a_version_that_can_be_read(box):
+def test_every_put_creates_a_readable_version(box):
     first, second = put(box, b"one", **{"X-Object-Meta-A": "1"}), put(box, b"two")
     assert box("GET", "c", "o").header("x-object-version-id") == second
     old = box("GET", "c", "o", query=f"version-id={first}")
@@ -65,7 +65,7 @@ def test_every_put_makes_a_version_that_can_be_read(box):
     assert box("HEAD", "c").header("x-container-object-count") == "1"
 
 
-def test_a_deletion_is_a_marker_that_can_be_removed(box):
+def test_delete_creates_a_removable_delete_marker(box):
     first = put(box, b"one")
     deleted = box("DELETE", "c", "o")
     marker = deleted.header("x-object-version-id")
@@ -85,7 +85,7 @@ def test_a_deletion_is_a_marker_that_can_be_removed(box):
     assert box("GET", "c", "o").body == b"one"
 
 
-def test_a_version_is_removed_for_ever(box):
+def test_delete_by_version_id_is_permanent(box):
     first, second = put(box, b"one"), put(box, b"two")
     gone = box("DELETE", "c", "o", query=f"version-id={first}")
     assert (gone.status, gone.header("x-object-version-id")) == (204, first)
@@ -110,19 +110,19 @@ def test_a_version_is_restored_by_a_put_without_a_body(box):
     assert len(ids(box)) == 3
 
 
-def test_a_version_is_copied(box):
+def test_specific_version_can_be_copied(box):
     first = put(box, b"one")
     put(box, b"two")
-    query, there = f"version-id={first}", {"Destination": "c/p"}
-    assert box("COPY", "c", "o", query=query, headers=there).status == 201
+    query, destination = f"version-id={first}", {"Destination": "c/p"}
+    assert box("COPY", "c", "o", query=query, headers=destination).status == 201
     assert box("GET", "c", "p").body == b"one"
     here = {"X-Copy-From": "c/o"}
     assert box("PUT", "c", "q", query=query, headers=here, body=b"").status == 201
     assert box("GET", "c", "q").body == b"one"
 
 
-def test_a_version_is_back_for_good_though_its_name_had_an_end(box, site):
-    """What has expired is a version like others."""
+def test_expired_version_can_be_copied_and_restored(box, site):
+    """An expired object remains available as an ordinary version."""
     first = put(box, b"one", **{"X-Delete-After": "1000"})
     (where,) = [name for name in site.store._objects if name.account == box.account]
     entry = site.store._objects[where]
@@ -141,12 +141,12 @@ def test_versions_are_listed_in_pages(box):
         for body in (b"1", b"2", b"3"):
             put(box, body, name)
     everything = versions(box)
-    seen, query = [], "limit=2"
+    listed, query = [], "limit=2"
     while page := versions(box, query):
-        seen += page
+        listed += page
         last = page[-1]
         query = f"limit=2&marker={last['name']}&version_marker={last['version_id']}"
-    assert seen == everything
+    assert listed == everything
     assert {row["name"] for row in versions(box, "marker=a")} == {"b"}
     assert versions(box, "limit=0") == []
     put(box, b"1", "dir/x")
@@ -157,12 +157,12 @@ def test_versions_are_listed_in_pages(box):
     "query",
     ["version_marker=null", "marker=o&version_marker=yesterday", "path=a", "format=xml"],
 )
-def test_bad_questions_for_versions_are_refused(box, query):
+def test_invalid_version_listing_queries_are_rejected(box, query):
     status = box("GET", "c", query=f"versions&{query}").status
     assert status == (406 if "format" in query else 400)
 
 
-def test_requests_for_a_version_that_cannot_be_are_400(box):
+def test_invalid_version_requests_return_400(box):
     put(box, b"one")
     box("PUT", "plain")
     box("PUT", "plain", "o", body=b"1")
@@ -176,8 +176,8 @@ def test_requests_for_a_version_that_cannot_be_are_400(box):
     assert box("DELETE", "plain", "o", query="version-id=null").status == 204
 
 
-def test_a_version_is_not_had_by_what_does_not_name_it(box):
-    """A temporary URL signs the path alone; segments are those of the newest manifest."""
+def test_version_id_is_rejected_with_temp_url_or_segment_delete(box):
+    """A temporary URL signs only the path, and segment deletion uses only the newest manifest."""
     version = put(box, b"one")
     query = f"version-id={version}&multipart-manifest=delete"
     assert box("DELETE", "c", "o", query=query).status == 501
@@ -189,7 +189,7 @@ def test_a_version_is_not_had_by_what_does_not_name_it(box):
     assert box("GET", "c", "o", query=more, token=False).status == 400
 
 
-def test_suspended_versions_stay_and_new_ones_are_null(box):
+def test_suspending_keeps_old_versions_and_writes_null_versions(box):
     first = put(box, b"one")
     box("POST", "c", headers={"X-Versions-Enabled": "false"})
     assert put(box, b"two") == put(box, b"three") == "null"
@@ -201,29 +201,29 @@ def test_large_objects_have_versions(box):
     put(box, b"part", "s")
     for path in ("s", "s"):
         body = b'[{"path": "/c/%s"}]' % path.encode()
-        made = box("PUT", "c", "big", query="multipart-manifest=put", body=body)
-    assert made.header("x-object-version-id") == ids(box, "prefix=big")[0]
+        response = box("PUT", "c", "big", query="multipart-manifest=put", body=body)
+    assert response.header("x-object-version-id") == ids(box, "prefix=big")[0]
     old = ids(box, "prefix=big")[1]
     assert box("GET", "c", "big", query=f"version-id={old}").body == b"part"
     assert "slo_etag" in versions(box, "prefix=big")[1]
 
 
-def test_a_post_changes_metadata_and_neither_version_nor_lock(box, site):
+def test_post_changes_metadata_but_not_version_or_lock(box, site):
     version = put(box, b"one")
-    kept = {"s3:owner": "AUTH_x", "s3:acl": "", "s3:tags": "a=b"}
+    preserved = {"s3:owner": "AUTH_x", "s3:acl": "", "s3:tags": "a=b"}
     record = site.store._objects
     (where,) = [name for name in record if name.account == box.account]
-    record[where].record.attributes.update(kept)
+    record[where].record.attributes.update(preserved)
     assert box("POST", "c", "o", headers={"X-Object-Meta-New": "1"}).status == 202
     assert ids(box) == [version]
-    assert record[where].record.attributes == {**kept, "meta:new": "1"}
+    assert record[where].record.attributes == {**preserved, "meta:new": "1"}
     record[where].record.attributes["lock:hold"] = "ON"
     assert box("POST", "c", "o", headers={"X-Object-Meta-New": "2"}).status == 403
-    assert record[where].record.attributes == {**kept, "meta:new": "1", "lock:hold": "ON"}
+    assert record[where].record.attributes == {**preserved, "meta:new": "1", "lock:hold": "ON"}
     assert box("DELETE", "c", "o", query=f"version-id={version}").status == 403
 
 
-def test_new_versions_are_retained_where_the_bucket_locks(box, site):
+def test_new_versions_get_bucket_default_retention(box, site):
     lock = '{"mode":"COMPLIANCE","days":1}'
     site.run(site.store.update_container(box.account, "c", {"s3:object-lock": lock}))
     version = put(box, b"one", **{"X-Delete-After": "1000"})

@@ -1,4 +1,4 @@
-"""What a bucket's policy says holds for every way into a container through Swift."""
+"""Tests that a bucket policy applies to every Swift access path to a container."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from tests.support.static_authenticator import Claims, seal
 
 @pytest.fixture
 def box(swift):
-    """Two containers with an object each, and keys for temporary URLs."""
+    """Create two containers, each with one object and a temporary URL key."""
     for name in ("c", "open"):
         swift("PUT", name, headers={"X-Container-Meta-Temp-Url-Key": "k"})
         swift("PUT", name, "o", body=b"x")
@@ -23,7 +23,7 @@ def box(swift):
 
 @pytest.fixture
 def rule(box, site):
-    """Give the container `c` a policy of one statement."""
+    """Return a function that sets a one-statement policy on container `c`."""
 
     def put(effect, principal, *actions, resource="*", **more):
         statement = {
@@ -53,8 +53,8 @@ def signed(box, method, name="o", container="c"):
     return f"temp_url_sig={mac}&temp_url_expires={expires}"
 
 
-def test_a_denial_binds_temporary_urls(box, rule):
-    """They stand for who made the key, not for somebody above the policy."""
+def test_deny_applies_to_temporary_urls(box, rule):
+    """A temporary URL acts as the creator of the key and does not bypass the policy."""
     assert box("GET", "c", "o", query=signed(box, "GET"), token=False).body == b"x"
     rule("Deny", "*", "GetObject")
     assert box("GET", "c", "o", query=signed(box, "GET"), token=False).status == 401
@@ -63,7 +63,7 @@ def test_a_denial_binds_temporary_urls(box, rule):
     assert box("PUT", "c", "p", query=signed(box, "PUT", "p"), token=False, body=b"").status == 401
 
 
-def test_a_denial_binds_form_uploads(box, rule):
+def test_deny_applies_to_form_uploads(box, rule):
     fields = {"max_file_size": "9", "max_file_count": "1", "expires": str(int(time.time()) + 60)}
     text = "\n".join([f"/v1/{box.account}/c", "", *fields.values()])
     fields["signature"] = hmac.new(b"k", text.encode(), "sha256").hexdigest()
@@ -80,8 +80,8 @@ def test_a_denial_binds_form_uploads(box, rule):
     assert box("POST", "c", headers=kind, body=body, token=False).status == 401
 
 
-def test_a_denial_binds_copies_segments_links_and_bulk_deletions(box, rule):
-    """Whatever leads to the object asks for it."""
+def test_deny_applies_to_copies_segments_symlinks_and_bulk_deletes(box, rule):
+    """Every indirect access to an object is authorised against that object."""
     box("PUT", "open", "dynamic", body=b"", headers={"X-Object-Manifest": "c/o"})
     body = b'[{"path": "/c/o"}]'
     box("PUT", "open", "static", query="multipart-manifest=put", body=body)
@@ -99,8 +99,8 @@ def test_a_denial_binds_copies_segments_links_and_bulk_deletions(box, rule):
     assert box("GET", "c").body == b"o\n"
 
 
-def test_each_segment_of_a_new_manifest_is_asked_for(box, rule, bob):
-    """A policy may open one object of a container and not the next."""
+def test_each_segment_of_new_manifest_is_authorised(box, rule, bob):
+    """A policy may allow access to one object in a container but not to another."""
     box("PUT", "c", "public/o", body=b"x")
     box("POST", "open", headers={"X-Container-Write": "AUTH_bob"})
     rule("Allow", {"AWS": "AUTH_bob"}, "GetObject", resource="public/*")
@@ -111,19 +111,19 @@ def test_each_segment_of_a_new_manifest_is_asked_for(box, rule, bob):
         assert ("403 Forbidden" in put.text) == (status == 400)
 
 
-def test_a_denial_binds_whom_the_account_lets_in(box, rule, bob):
-    """By its own access control list, or as the administrator of all."""
+def test_deny_overrides_account_level_access(box, rule, bob):
+    """The denial applies to users in the account ACL and to the global administrator."""
     access = json.dumps({"admin": ["AUTH_bob"]})
     assert box("POST", headers={"X-Account-Access-Control": access}).status == 204
     assert box("GET", "c", "o", headers=bob).status == 200
     rule("Deny", "*", "GetObject")
-    assert [box("GET", "c", "o", headers=who).status for who in (bob, {})] == [403, 403]
+    assert [box("GET", "c", "o", headers=caller).status for caller in (bob, {})] == [403, 403]
     rule("Allow", {"AWS": "somebody"}, "GetObject")
     assert box("GET", "c", "o", headers=bob).status == 200
 
 
-def test_settings_of_a_container_are_changed_by_whom_the_policy_lets(box, rule, bob):
-    """Each header is an action of its own; keys for temporary URLs are the account's business."""
+def test_policy_controls_changes_to_container_settings(box, rule, bob):
+    """Each header is a separate action, and only the account may set temporary URL keys."""
     read, meta = {"X-Container-Read": ".r:*"}, {"X-Container-Meta-A": "1"}
     rule("Allow", {"AWS": "AUTH_bob"}, "PutBucketAcl")
     assert box("POST", "c", headers={**bob, **read}).status == 204
@@ -136,8 +136,8 @@ def test_settings_of_a_container_are_changed_by_whom_the_policy_lets(box, rule, 
     assert box("POST", "c", headers=meta).status == 204
 
 
-def test_older_versions_are_for_whom_a_policy_names(box, rule, bob):
-    """A list that lets somebody read gives the newest alone."""
+def test_older_versions_require_a_policy_grant(box, rule, bob):
+    """A read ACL grants access only to the newest version."""
     box("POST", "c", headers={"X-Versions-Enabled": "true", "X-Container-Read": "AUTH_bob"})
     box("PUT", "c", "o", body=b"new")
     assert box("GET", "c", "o", headers=bob).body == b"new"
@@ -148,8 +148,8 @@ def test_older_versions_are_for_whom_a_policy_names(box, rule, bob):
     assert len(box("GET", "c", query="versions", headers=bob).json()) == 2
 
 
-def test_a_public_access_block_refuses_public_lists(box, site):
-    """New ones; those that are there count until it ignores them as well."""
+def test_public_access_block_rejects_public_acls(box, site):
+    """New public ACLs are rejected; existing ones apply until the block also ignores them."""
     change = {"s3:public-access-block": "1000"}
     site.run(site.store.update_container(box.account, "c", change))
     for header in (".r:*", "*:*", "AUTH_bob,.r:example.com"):
@@ -157,8 +157,8 @@ def test_a_public_access_block_refuses_public_lists(box, site):
     assert box("POST", "c", headers={"X-Container-Read": "AUTH_bob,.r:-*"}).status == 204
 
 
-def test_a_grant_to_write_reaches_new_objects_alone(box, site, bob):
-    """What is written through Swift belongs to the container's account, whoever wrote it."""
+def test_write_grant_allows_only_new_objects(box, site, bob):
+    """An object written through Swift belongs to the container's account, not to the writer."""
     grant = {"s3:acl": f"WRITE={canonical_id('AUTH_bob')}"}
     site.run(site.store.update_container(box.account, "c", grant))
     assert box("PUT", "c", "o", body=b"y", headers=bob).status == 403
@@ -166,12 +166,12 @@ def test_a_grant_to_write_reaches_new_objects_alone(box, site, bob):
     assert box("PUT", "c", "new", body=b"z", headers=bob).status == 403
 
 
-def test_a_condition_on_versions_is_about_the_segment_not_its_manifest(box, site, bob):
-    """A policy denies one version, which a manifest still reads."""
+def test_version_condition_applies_to_segment_not_manifest(box, site, bob):
+    """A policy denies one version of a segment that a manifest still references."""
 
     def policy(container, *statements):
         about = [f"arn:aws:s3:::{container}", f"arn:aws:s3:::{container}/*"]
-        rules = [{"Principal": "*", "Resource": about, **one} for one in statements]
+        rules = [{"Principal": "*", "Resource": about, **statement} for statement in statements]
         text = json.dumps({"Version": "2012-10-17", "Statement": rules})
         site.run(site.store.update_container(box.account, container, {"s3:policy": text}))
 

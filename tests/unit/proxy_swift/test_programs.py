@@ -1,4 +1,4 @@
-"""Requests as programs and people really write them, and what becomes of odd ones: every request is answered."""
+"""Tests that unusual real-world Swift requests all receive a response."""
 
 from __future__ import annotations
 
@@ -25,8 +25,8 @@ def box(swift):
     return swift
 
 
-def test_a_client_that_pauses_for_too_long_is_told_to_try_again(box, site):
-    """python-swiftclient sends a segment again after 408, and gives up after 400."""
+def test_stalled_upload_returns_408(box, site):
+    """python-swiftclient retries a segment after 408 but gives up after 400."""
     connection = http.client.HTTPConnection("127.0.0.1", site.port, timeout=20)
     connection.putrequest("PUT", box.at("c", "slow"))
     connection.putheader("X-Auth-Token", box.token)
@@ -38,20 +38,20 @@ def test_a_client_that_pauses_for_too_long_is_told_to_try_again(box, site):
     assert box("GET", "c", "slow").status == 404
 
 
-def test_a_temporary_url_may_end_after_the_calendar(box):
-    """JavaScript counts milliseconds: such a URL is good for 50,000 years."""
+def test_temp_url_expiry_may_exceed_year_9999(box):
+    """A JavaScript timestamp in milliseconds gives a URL valid for 50,000 years."""
     box("PUT", "c", "o", body=b"hello")
     expires = int(time.time() * 1000)
     text = f"GET\n{expires}\n/v1/{box.account}/c/o"
     sig = hmac.new(KEY.encode(), text.encode(), "sha256").hexdigest()
     query = f"temp_url_sig={sig}&temp_url_expires={expires}"
-    answer = box("GET", "c", "o", query=query, token=False)
-    assert (answer.status, answer.body) == (200, b"hello")
-    assert answer.header("expires") == "Fri, 31 Dec 9999 23:59:59 GMT"
+    response = box("GET", "c", "o", query=query, token=False)
+    assert (response.status, response.body) == (200, b"hello")
+    assert response.header("expires") == "Fri, 31 Dec 9999 23:59:59 GMT"
 
 
-def test_a_form_gives_no_object_a_type_that_could_not_leave_as_a_header(box):
-    """Nobody could read it."""
+def test_form_post_rejects_content_type_invalid_as_header(box):
+    """An object with such a content type could never be downloaded."""
     path, expires = box.at("c", "p"), int(time.time()) + 60
     text = f"{path}\n\n9\n1\n{expires}"
     fields = {
@@ -71,16 +71,16 @@ def test_a_form_gives_no_object_a_type_that_could_not_leave_as_a_header(box):
     assert box("GET", "c", "pf").status == 404
 
 
-def test_a_container_that_is_put_again_and_again_keeps_within_its_metadata(box):
+def test_repeated_container_put_respects_metadata_limit(box):
     for start in (0, 50):
         headers = {f"X-Container-Meta-N{n}": "v" for n in range(start, start + 50)}
-        answer = box("PUT", "c", headers=headers)
-    assert answer.status == 400
+        response = box("PUT", "c", headers=headers)
+    assert response.status == 400
     assert box("HEAD", "c").header("x-container-meta-n0") == "v"
     assert box("PUT", "c", headers={"X-Container-Meta-N0": ""}).status == 202
 
 
-def test_a_part_of_an_object_that_s3_made_of_parts_can_be_copied(box, site):
+def test_part_of_s3_multipart_object_can_be_copied(box, site):
     marks = (PartMark(1, 2, "a" * 32), PartMark(2, 3, "b" * 32))
 
     async def body():
@@ -99,20 +99,20 @@ def test_a_part_of_an_object_that_s3_made_of_parts_can_be_copied(box, site):
     ("kind", "pax"),
     [(tarfile.GNUTYPE_SPARSE, {}), (tarfile.REGTYPE, {"GNU.sparse.major": "1"})],
 )
-def test_sparse_files_are_refused(box, kind, pax):
-    """What `tar --sparse` writes of a disk is a map of its holes, then the rest."""
+def test_archive_extraction_rejects_sparse_files(box, kind, pax):
+    """`tar --sparse` stores a map of the holes followed by the remaining data."""
     buffer = io.BytesIO()
     with tarfile.open(fileobj=buffer, mode="w", format=tarfile.PAX_FORMAT) as tar:
         info = tarfile.TarInfo("disk")
         info.type, info.size, info.pax_headers = kind, 4, pax
         tar.addfile(info, io.BytesIO(b"0\n0\n"))
-    answer = box("PUT", "c", query="extract-archive=tar", body=buffer.getvalue())
-    assert "sparse" in answer.text
+    response = box("PUT", "c", query="extract-archive=tar", body=buffer.getvalue())
+    assert "sparse" in response.text
     assert box("GET", "c").text == ""
 
 
-def test_a_quota_that_cannot_be_counted_is_refused():
-    """It was kept, and then no upload to the account was answered."""
+def test_unparsable_quota_is_rejected():
+    """Such a quota was once stored, after which uploads to the account got no response."""
     assert quota.number(b" 4096 ") == "4096"
     with pytest.raises(SwiftError, match="Invalid bytes quota"):
         quota.number(b"9" * 5000)

@@ -1,4 +1,4 @@
-"""Symbolic links: followed, shown, pinned, refused."""
+"""Tests for Swift symlinks: following, listing, static links and invalid targets."""
 
 from __future__ import annotations
 
@@ -19,27 +19,27 @@ def box(swift):
 
 
 def link(box, name, target, **headers):
-    named = {key.replace("_", "-"): value for key, value in headers.items()}
-    return box("PUT", "c", name, body=b"", headers={"X-Symlink-Target": target, **named})
+    http_headers = {key.replace("_", "-"): value for key, value in headers.items()}
+    return box("PUT", "c", name, body=b"", headers={"X-Symlink-Target": target, **http_headers})
 
 
-def test_a_link_reads_as_its_target(box):
+def test_symlink_reads_as_its_target(box):
     assert link(box, "l", "c/target").status == 201
     for method in ("GET", "HEAD"):
-        answer = box(method, "c", "l")
-        assert answer.status == 200
-        assert answer.header("content-type") == "t/x"
-        assert answer.header("x-object-meta-a") == "1"
-        assert answer.header("content-location") == box.at("c", "target")
+        response = box(method, "c", "l")
+        assert response.status == 200
+        assert response.header("content-type") == "t/x"
+        assert response.header("x-object-meta-a") == "1"
+        assert response.header("content-location") == box.at("c", "target")
     assert box("GET", "c", "l").body == b"hello"
     assert box("GET", "c", "l", headers={"Range": "bytes=1-2"}).body == b"el"
-    shown = box("GET", "c", "l", query="symlink=get")
-    assert (shown.body, shown.header("x-symlink-target")) == (b"", "c/target")
-    assert shown.header("content-type") == "application/symlink"
-    assert shown.header("etag") == EMPTY
+    link_response = box("GET", "c", "l", query="symlink=get")
+    assert (link_response.body, link_response.header("x-symlink-target")) == (b"", "c/target")
+    assert link_response.header("content-type") == "application/symlink"
+    assert link_response.header("etag") == EMPTY
 
 
-def test_links_in_listings(box):
+def test_listing_shows_symlink_fields(box):
     link(box, "l", "c/target")
     link(box, "s", "c/target", X_Symlink_Target_Etag=hashlib.md5(b"hello").hexdigest())
     rows = {row["name"]: row for row in box("GET", "c", query="format=json").json()}
@@ -51,7 +51,7 @@ def test_links_in_listings(box):
     assert "symlink_path" not in rows["target"]
 
 
-def test_chains_end(box):
+def test_long_cyclic_and_broken_symlink_chains_fail(box):
     link(box, "l1", "c/target")
     link(box, "l2", "c/l1")
     link(box, "l3", "c/l2")
@@ -61,11 +61,11 @@ def test_chains_end(box):
     link(box, "y", "c/x")
     assert box("GET", "c", "x").status == 409
     link(box, "broken", "c/none")
-    answer = box("GET", "c", "broken")
-    assert (answer.status, answer.header("content-location")) == (404, box.at("c", "none"))
+    response = box("GET", "c", "broken")
+    assert (response.status, response.header("content-location")) == (404, box.at("c", "none"))
 
 
-def test_static_links_are_pinned(box):
+def test_static_symlink_requires_matching_etag(box):
     etag = hashlib.md5(b"hello").hexdigest()
     assert link(box, "s", "c/target", X_Symlink_Target_Etag="bad").status == 409
     assert link(box, "s", "c/none", X_Symlink_Target_Etag=etag).status == 409
@@ -79,20 +79,20 @@ def test_static_links_are_pinned(box):
     ("target", "status"),
     [("c", 412), ("/c/o", 412), ("c/", 412), ("%ff/o", 412), ("c/l", 400), ("c/a%2Fb", 201)],
 )
-def test_what_a_link_may_name(box, target, status):
+def test_symlink_target_validation(box, target, status):
     assert link(box, "l", target).status == status
 
 
-def test_links_have_no_body_and_posts_go_elsewhere(box):
+def test_symlink_rejects_body_and_redirects_post(box):
     assert box("PUT", "c", "l", body=b"x", headers={"X-Symlink-Target": "c/target"}).status == 400
     link(box, "l", "c/target")
-    answer = box("POST", "c", "l", headers={"X-Object-Meta-B": "2"})
-    assert (answer.status, answer.header("location")) == (307, box.at("c", "target"))
+    response = box("POST", "c", "l", headers={"X-Object-Meta-B": "2"})
+    assert (response.status, response.header("location")) == (307, box.at("c", "target"))
     assert box("HEAD", "c", "l", query="symlink=get").header("x-object-meta-b") == "2"
     assert box("POST", "c", "target", headers={"X-Symlink-Target": "c/x"}).status == 400
 
 
-def test_copies_of_links(box):
+def test_copy_follows_symlink_unless_symlink_get_is_set(box):
     link(box, "l", "c/target")
     box("COPY", "c", "l", headers={"Destination": "c/plain"})
     assert box("HEAD", "c", "plain").header("content-location") is None

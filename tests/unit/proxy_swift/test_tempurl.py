@@ -1,4 +1,4 @@
-"""Temporary URLs: what opens, for how long, how wide, and what is not said."""
+"""Tests for temporary URLs: scope, expiry and hidden metadata."""
 
 from __future__ import annotations
 
@@ -63,17 +63,17 @@ def get(box, q, method="GET", name="dir/ü x", **options):
 
 
 @pytest.mark.parametrize("digest", ["sha1", "sha256", "sha512"])
-def test_a_signature_opens_one_object_for_one_method(box, digest):
+def test_signature_grants_one_method_on_one_object(box, digest):
     q = query(box, digest=digest)
-    answer = get(box, q)
-    assert (answer.status, answer.body) == (200, b"hello")
+    response = get(box, q)
+    assert (response.status, response.body) == (200, b"hello")
     assert (
-        answer.header("content-disposition")
+        response.header("content-disposition")
         == "attachment; filename=\"%C3%BC x\"; filename*=UTF-8''%C3%BC x"
     )
-    assert answer.header("expires").endswith("GMT")
-    assert answer.header("x-object-meta-a") is None
-    assert answer.header("x-object-meta-public-b") == "2"
+    assert response.header("expires").endswith("GMT")
+    assert response.header("x-object-meta-a") is None
+    assert response.header("x-object-meta-public-b") == "2"
     assert get(box, q, "HEAD").status == 200
     assert get(box, q, "PUT", body=b"x").status == 401
     assert get(box, q, "DELETE").status == 401
@@ -82,7 +82,7 @@ def test_a_signature_opens_one_object_for_one_method(box, digest):
     assert get(box, query(box, spell=base64.urlsafe_b64encode, digest=digest)).status == 200
 
 
-def test_what_does_not_open(box):
+def test_invalid_temp_urls_return_401(box):
     late = query(box, expires=int(time.time()) - 1)
     good = query(box)
     bad = [
@@ -97,15 +97,15 @@ def test_what_does_not_open(box):
         good + "9",
     ]
     for q in bad:
-        answer = get(box, q)
-        assert (answer.status, answer.text) == (401, "401 Unauthorized: Temp URL invalid\n"), q
+        response = get(box, q)
+        assert (response.status, response.text) == (401, "401 Unauthorized: Temp URL invalid\n"), q
     assert box("GET", "c", query=good, token=False).status == 401
     assert box("GET", query=good, token=False).status == 401
-    # a token beside a bad signature does not help
+    # A valid token does not compensate for a bad signature.
     assert box("GET", "c", "dir/ü x", query=late).status == 401
 
 
-def test_iso_times(box):
+def test_expiry_accepts_iso_8601(box):
     stamp = int(time.time()) + 3600
     text = time.strftime("%Y-%m-%dT%H:%M:%SZ", time.gmtime(stamp))
     q = query(box, expires=stamp).replace(
@@ -114,14 +114,14 @@ def test_iso_times(box):
     assert get(box, q).status == 200
 
 
-def test_prefixes(box):
+def test_prefix_signature_covers_matching_objects(box):
     q = query(box, prefix="dir/")
     assert get(box, q).body == b"hello"
     assert get(box, q, name="else").status == 401
     assert get(box, query(box, prefix="")).status == 200
 
 
-def test_address_ranges(box):
+def test_ip_range_restricts_clients(box):
     assert get(box, query(box, ip="127.0.0.0/8")).status == 200
     assert get(box, query(box, ip="127.0.0.1")).status == 200
     assert get(box, query(box, ip="10.0.0.0/8")).status == 401
@@ -130,19 +130,21 @@ def test_address_ranges(box):
     assert get(box, query(box, ip="10.0.0.0/8"), headers=forged).status == 401
 
 
-def test_names_to_save_under(box):
+def test_content_disposition_filename(box):
     q = query(box)
 
-    def shown(extra):
+    def disposition(extra):
         return get(box, q + extra).header("content-disposition")
 
-    assert shown("&filename=a%22b") == "attachment; filename=\"a%22b\"; filename*=UTF-8''a%22b"
-    assert shown("&inline") == "inline"
-    assert shown("&inline&filename=x") == "inline; filename=\"x\"; filename*=UTF-8''x"
-    assert "\n" not in shown("&filename=a%0d%0aX-Evil:%201")
+    assert (
+        disposition("&filename=a%22b") == "attachment; filename=\"a%22b\"; filename*=UTF-8''a%22b"
+    )
+    assert disposition("&inline") == "inline"
+    assert disposition("&inline&filename=x") == "inline; filename=\"x\"; filename*=UTF-8''x"
+    assert "\n" not in disposition("&filename=a%0d%0aX-Evil:%201")
 
 
-def test_uploads(box):
+def test_put_url_allows_only_plain_uploads(box):
     q = query(box, "PUT", "new")
     assert get(box, q, "PUT", "new", body=b"data").status == 201
     assert box("GET", "c", "new").body == b"data"
@@ -151,7 +153,7 @@ def test_uploads(box):
         assert get(box, q, "PUT", "new", body=b"", headers={header: "c/x"}).status == 400
 
 
-def test_a_container_key_opens_only_its_container(box):
+def test_container_key_grants_only_its_container(box):
     box("PUT", "d")
     box("PUT", "d", "s", body=b"there")
     box("PUT", "c", "dyn", body=b"", headers={"X-Object-Manifest": "d/s"})
@@ -167,7 +169,7 @@ def test_a_container_key_opens_only_its_container(box):
 
 
 def test_other_parameters_are_ignored(box):
-    """A signature cannot be widened by what is added to the query."""
+    """Extra query parameters cannot widen the scope of a signature."""
     box("PUT", "c", "slo", query="multipart-manifest=put", body=b'[{"path": "/c/dir/\xc3\xbc x"}]')
     q = query(box, "DELETE", "slo") + "&multipart-manifest=delete"
     assert get(box, q, "DELETE", "slo").status == 204

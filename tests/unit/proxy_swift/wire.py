@@ -1,4 +1,4 @@
-"""A small HTTP client that shows statuses, headers and bodies exactly as they came."""
+"""Minimal HTTP client that returns statuses, headers and bodies unmodified."""
 
 from __future__ import annotations
 
@@ -14,8 +14,8 @@ class Answer(NamedTuple):
     body: bytes
 
     def header(self, name: str, default: str | None = None) -> str | None:
-        for known, value in self.headers:
-            if known.lower() == name.lower():
+        for header_name, value in self.headers:
+            if header_name.lower() == name.lower():
                 return value
         return default
 
@@ -28,7 +28,7 @@ class Answer(NamedTuple):
 
 
 class Client:
-    """One connection; paths below an account are percent-encoded by `at`."""
+    """One HTTP connection. `at` builds percent-encoded paths below the account."""
 
     def __init__(self, port: int) -> None:
         self._connection = http.client.HTTPConnection("127.0.0.1", port, timeout=20)
@@ -47,11 +47,11 @@ class Client:
         return "/".join(["/v1", quote(self.account), *(quote(name) for name in names)])
 
     def __call__(self, method, *names, query="", headers=None, body=None, token=True) -> Answer:
-        given = {k: v if isinstance(v, bytes) else v.encode() for k, v in (headers or {}).items()}
-        if token and self.token and "X-Auth-Token" not in given:
-            given["X-Auth-Token"] = self.token.encode()
+        encoded = {k: v if isinstance(v, bytes) else v.encode() for k, v in (headers or {}).items()}
+        if token and self.token and "X-Auth-Token" not in encoded:
+            encoded["X-Auth-Token"] = self.token.encode()
         path = self.at(*names) + (f"?{query}" if query else "")
-        return self.request(method, path, given, body)
+        return self.request(method, path, encoded, body)
 
     def close(self) -> None:
         self._connection.close()

@@ -26,25 +26,25 @@ def least_moves(before: Epoch, after: Epoch, width: int) -> int:
     return sum(max(0, count - had[device_id]) for device_id, count in has.items())
 
 
-def test_a_width_needs_as_many_devices() -> None:
-    """The message says what is missing and what to do; weight 0 does not count."""
+def test_width_needs_as_many_devices() -> None:
+    """The error states the shortfall and the fix. Devices of weight 0 do not count."""
     devices = (*rings.devices(1, 2, 1), rings.device(9, weight=0.0))
     with pytest.raises(Refused, match=r"3 replicas need 3 devices.*there are 2.*Add devices"):
         build(rings.draft(devices), None)
 
 
-def test_lost_devices_that_have_come_back_are_not_enough() -> None:
-    """They must be emptied first, which takes others; of that the operator is told."""
+def test_returned_lost_devices_do_not_count_towards_width() -> None:
+    """Returned devices must first be emptied onto others, as the error explains."""
     draft = rings.draft(rings.devices(1, 3, 1))
     epoch = build(draft, None).epoch
-    alone = epoch.going_on_without({one.id for one in draft.devices[1:]})
+    alone = epoch.going_on_without({device.id for device in draft.devices[1:]})
     with pytest.raises(Refused, match=r"there are 1\..*come back.*ring replace"):
         build(draft, alone)
 
 
 @pytest.mark.parametrize("field", ["part_power", "seed", "index_replicas"])
-def test_what_would_move_everything_cannot_change(field: str) -> None:
-    """Part power and seed are fixed with the first epoch; index replicas never become fewer."""
+def test_settings_that_would_move_all_data_cannot_change(field: str) -> None:
+    """The first epoch fixes part power and seed, and index replicas never decrease."""
     draft = rings.draft(rings.devices(1, 4, 1))
     epoch = build(draft, None).epoch
     settings = dataclasses.replace(draft.settings, **{field: 2})
@@ -52,8 +52,8 @@ def test_what_would_move_everything_cannot_change(field: str) -> None:
         build(dataclasses.replace(draft, settings=settings), epoch)
 
 
-def test_one_device_in_a_new_node_receives_and_nobody_else_does() -> None:
-    """Exactly the least number of moves, all of them to the new device."""
+def test_added_device_is_the_only_move_target() -> None:
+    """The number of moves is exactly the minimum."""
     draft = rings.draft(rings.devices(4, 4, 4), part_power=12)
     epoch = build(draft, None).epoch
     change = build(with_devices(draft, *draft.devices, rings.device(500, zone=0, node=9)), epoch)
@@ -62,8 +62,8 @@ def test_one_device_in_a_new_node_receives_and_nobody_else_does() -> None:
     assert change.pending == 0
 
 
-def test_a_removed_device_is_emptied_and_nothing_else_moves() -> None:
-    """Its partitions go to the others; the epoch after that leaves it out of the list."""
+def test_removed_device_is_the_only_move_source() -> None:
+    """The device is emptied first, and the following epoch drops it from the list."""
     draft = rings.draft(rings.devices(4, 4, 4), part_power=12)
     epoch = build(draft, None).epoch
     change = build(draft.without_device(7), epoch)
@@ -77,8 +77,8 @@ def test_a_removed_device_is_emptied_and_nothing_else_moves() -> None:
     assert not last.epoch.sources
 
 
-def test_a_joint_epoch_has_both_replica_sets_and_the_stable_one_after_it_the_new_one() -> None:
-    """Partitions that move have a new config in both; the others keep theirs."""
+def test_joint_epoch_has_both_replica_sets_and_stable_only_the_new() -> None:
+    """Moving partitions get a new config in both epochs, and others keep theirs."""
     draft = rings.draft(rings.devices(2, 2, 2), part_power=6)
     first = build(draft, None).epoch
     change = build(draft.without_device(3), first)
@@ -92,20 +92,24 @@ def test_a_joint_epoch_has_both_replica_sets_and_the_stable_one_after_it_the_new
         sets = joint.index_sets(partition)
         assert stable.index_sets(partition) == sets[:1]
         if partition not in moved:
-            assert [one.id for one in sets[0]] == [one.id for one in old[0]]
+            assert [device.id for device in sets[0]] == [device.id for device in old[0]]
             assert len(sets) == 1
             assert joint.since[partition] == stable.since[partition] == 1
             continue
         move = moved[partition]
-        assert [[one.id for one in row] for row in sets[1:]] == [[one.id for one in old[0]]]
-        assert {one.id for one in sets[0]} - {one.id for one in sets[1]} == {move.target}
+        assert [[device.id for device in row] for row in sets[1:]] == [
+            [device.id for device in old[0]]
+        ]
+        assert {device.id for device in sets[0]} - {device.id for device in sets[1]} == {
+            move.target
+        }
         assert (joint.since[partition], stable.since[partition]) == (2, 3)
         assert next(stable.handoffs(partition, 3)).id == move.source
     back = joint.reverted()
     assert (back.number, back.joint, back.turned_back) == (3, False, True)
     for partition in range(first.part_count):
-        assert [one.id for one in back.primaries(partition, 3)] == [
-            one.id for one in first.primaries(partition, 3)
+        assert [device.id for device in back.primaries(partition, 3)] == [
+            device.id for device in first.primaries(partition, 3)
         ]
         assert back.since[partition] == (3 if partition in moved else 1)
         if partition in moved:
@@ -117,8 +121,8 @@ def test_a_joint_epoch_has_both_replica_sets_and_the_stable_one_after_it_the_new
             epoch.reverted()
 
 
-def test_who_goes_on_without_others_still_finds_what_was_about_to_move() -> None:
-    """It may lie nowhere else any more, on a device that is to be emptied."""
+def test_ring_without_lost_devices_keeps_pending_move_sources() -> None:
+    """The only remaining copy may be on a device that is being emptied."""
     draft = rings.draft(rings.devices(1, 5, 1))
     change = build(draft.without_device(0), build(draft, None).epoch)
     assert change.joint is not None
@@ -133,7 +137,7 @@ def test_who_goes_on_without_others_still_finds_what_was_about_to_move() -> None
 
 
 def test_weight_zero_empties_a_device_but_keeps_it_listed() -> None:
-    """So that it can come back."""
+    """The device stays listed so that it can be given weight again."""
     draft = rings.draft(rings.devices(4, 4, 4), part_power=10)
     epoch = build(draft, None).epoch
     change = build(draft.with_weight(7, 0), epoch)
@@ -142,38 +146,38 @@ def test_weight_zero_empties_a_device_but_keeps_it_listed() -> None:
     assert {move.source for move in change.moves} == {7}
 
 
-def test_draining_a_region_takes_two_epochs_and_never_two_replicas_at_once() -> None:
-    """A partition with two replicas there moves one, then the other."""
+def test_draining_a_region_moves_one_replica_per_epoch() -> None:
+    """A partition with two replicas in the region needs two epochs."""
     devices = tuple(
-        dataclasses.replace(one, region=1 + one.id % 2) for one in rings.devices(1, 8, 1)
+        dataclasses.replace(device, region=1 + device.id % 2) for device in rings.devices(1, 8, 1)
     )
     draft = rings.draft(devices, part_power=8)
     epoch = build(draft, None).epoch
-    kept = [one for one in devices if one.region == 1]
-    first, second, last = build_all(with_devices(draft, *kept), epoch)
+    remaining = [device for device in devices if device.region == 1]
+    first, second, last = build_all(with_devices(draft, *remaining), epoch)
     assert first.pending == len(second.moves) > 0
     assert max(Counter(move.partition for move in first.moves).values()) == 1
-    assert {one.weight for one in first.epoch.devices if one.region == 2} == {0.0}
-    assert {one.region for one in second.epoch.devices if one.weight} == {1}
+    assert {device.weight for device in first.epoch.devices if device.region == 2} == {0.0}
+    assert {device.region for device in second.epoch.devices if device.weight} == {1}
     assert second.pending == 0
-    assert {one.region for one in last.epoch.devices} == {1}
+    assert {device.region for device in last.epoch.devices} == {1}
 
 
 def test_a_third_node_takes_one_replica_of_every_partition() -> None:
-    """From two nodes to three: every partition ends on three nodes, with few moves too many."""
+    """Growing from two nodes to three needs at most 2% more moves than the minimum."""
     draft = rings.draft(rings.devices(1, 2, 4), part_power=10)
     epoch = build(draft, None).epoch
     third = tuple(rings.device(n, node=77) for n in range(100, 104))
     changes = build_all(with_devices(draft, *draft.devices, *third), epoch)
     last = changes[-1].epoch
-    node_of = {one.id: one.node for one in last.devices}
+    node_of = {device.id: device.node for device in last.devices}
     assert all(len({node_of[n] for n in row}) == 3 for row in rings.rows(last, 3))
     moved = sum(len(change.moves) for change in changes)
     assert moved <= 1.02 * least_moves(epoch, last, 3)
 
 
 def test_fragments_keep_their_position() -> None:
-    """In an erasure-coded table a device that stays holds the same fragment number."""
+    """In an erasure-coded table, a remaining device keeps its fragment number."""
     draft = rings.draft(rings.devices(1, 9, 1), widths=(3, 6), part_power=8)
     epoch = build(draft, None).epoch
     after = build(draft.without_device(4), epoch).epoch
@@ -183,8 +187,8 @@ def test_fragments_keep_their_position() -> None:
                 assert after_row[fragment] == device_id
 
 
-def test_a_new_policy_of_a_new_width_gets_a_table_and_moves_nothing() -> None:
-    """Policies of one width share a table; data of other widths stays."""
+def test_policy_with_new_width_adds_a_table_without_moves() -> None:
+    """Policies of the same width share a table, and other tables are unchanged."""
     draft = rings.draft(rings.devices(1, 6, 1))
     epoch = build(draft, None).epoch
     wider = dataclasses.replace(draft, policies=rings.policies(3, 5, 5))
@@ -195,42 +199,44 @@ def test_a_new_policy_of_a_new_width_gets_a_table_and_moves_nothing() -> None:
 
 
 @pytest.mark.parametrize(("few", "devices"), [(1, 3), (1, 7), (2, 3), (2, 7)])
-def test_copies_are_added_one_at_a_time_and_those_there_are_stay(few: int, devices: int) -> None:
-    """In each joint epoch the old set is the new one without its youngest member; at the end all is spread well."""
+def test_replicas_are_added_one_at_a_time_keeping_existing_ones(few: int, devices: int) -> None:
+    """Each joint epoch adds one member to the old set. The final ring is fully dispersed."""
     first = rings.devices(1, few, 1)
     begun = rings.draft(first, widths=(few,))
     more = (*first, *(rings.device(50 + n, zone=0, node=60 + n) for n in range(devices - few)))
     policies = (dataclasses.replace(begun.policies[0], name=f"replicated-{few}"),)
     begun = dataclasses.replace(begun, policies=policies)
-    wanted = with_devices(begun, *more).with_all_copies()
-    assert wanted.settings.index_replicas == wanted.policies[0].replicas == 3
-    assert (wanted.policies[0].name, wanted.policies[0].aliases) == (
+    target_draft = with_devices(begun, *more).with_all_copies()
+    assert target_draft.settings.index_replicas == target_draft.policies[0].replicas == 3
+    assert (target_draft.policies[0].name, target_draft.policies[0].aliases) == (
         "replicated-3",
         (f"replicated-{few}",),
     )
     epoch = build(begun, None).epoch
-    changes = build_all(wanted, epoch)
+    changes = build_all(target_draft, epoch)
     assert sum(len(change.moves) for change in changes) >= (3 - few) * epoch.part_count
     for width in range(few + 1, 4):
-        joint = next_epoch(wanted, epoch)
+        joint = next_epoch(target_draft, epoch)
         assert joint is not None
         assert (joint.joint, joint.index_replicas) == (True, width)
         for partition in range(epoch.part_count):
             new, old = joint.index_sets(partition)
-            assert [one.id for one in new[:-1]] == [one.id for one in old]
-            assert [one.id for one in old] == [one.id for one in epoch.index_sets(partition)[0]]
+            assert [device.id for device in new[:-1]] == [device.id for device in old]
+            assert [device.id for device in old] == [
+                device.id for device in epoch.index_sets(partition)[0]
+            ]
         back = joint.reverted()
         assert back.index_replicas == back.policies[0].replicas == width - 1
         assert rings.rows(back, width - 1) == rings.rows(epoch, width - 1)
         epoch = joint.settled()
-    while (following := next_epoch(wanted, epoch)) is not None:
+    while (following := next_epoch(target_draft, epoch)) is not None:
         epoch = following.settled() if following.joint else following
-    assert epoch.devices == wanted.devices
+    assert epoch.devices == target_draft.devices
     assert all(rings.is_farthest(row, more) for row in rings.rows(epoch, 3))
 
 
-def test_a_ring_has_all_copies_that_it_can_have() -> None:
-    """Neither more than three, nor any where the operator has named the policies and their widths."""
+def test_with_all_copies_raises_replicas_up_to_three() -> None:
+    """Policies whose names and widths the operator chose are left unchanged."""
     two = rings.draft(rings.devices(1, 2, 1), widths=(2,))
     assert two.with_all_copies() == two
     five = rings.draft(rings.devices(1, 6, 1), widths=(5,))
@@ -244,29 +250,28 @@ def test_a_ring_has_all_copies_that_it_can_have() -> None:
 @pytest.mark.parametrize(
     ("sizes", "critical"), [((3, 3), 0), ((4, 2), 0), ((1, 2), 1), ((2, 1), 0)]
 )
-def test_of_two_nodes_one_may_be_lost(sizes: tuple[int, int], critical: int) -> None:
-    """The first, wherever it has room, holds a majority of every partition."""
+def test_one_of_two_nodes_can_be_lost(sizes: tuple[int, int], critical: int) -> None:
+    """The first node holds a majority of every partition if it has enough devices."""
     devices = tuple(
         rings.device(10 * node + n, node=9 - node) for node in (0, 1) for n in range(sizes[node])
     )
     epoch = build(rings.draft(devices), None).epoch
     lost = [
-        epoch.without_majority({one.id for one in devices if one.id // 10 == node})
+        epoch.without_majority({device.id for device in devices if device.id // 10 == node})
         for node in (0, 1)
     ]
     assert [bool(count) for count in lost] == [node == critical for node in (0, 1)]
 
 
-def test_nothing_to_do_builds_nothing() -> None:
-    """An epoch that is what the draft asks for has no next one."""
+def test_unchanged_draft_builds_no_epoch() -> None:
     draft = rings.draft(rings.devices(2, 2, 2))
     epoch = build(draft, None).epoch
     assert build_all(draft, epoch) == []
     assert len(build_all(dataclasses.replace(draft, policies=rings.policies(3, 3)), epoch)) == 1
 
 
-def test_the_tables_of_a_ring_are_pinned() -> None:
-    """A change of this hash means that equal input no longer gives the rings of earlier versions."""
+def test_ring_tables_match_known_hashes() -> None:
+    """A changed hash means that the same input now gives a different ring."""
     draft = rings.draft(rings.devices(3, 3, 3), part_power=8, widths=(3, 6))
     first = build(draft, None).epoch
     second = build(with_devices(draft, *draft.devices[2:], rings.device(90, zone=1)), first).epoch
@@ -281,8 +286,11 @@ def test_the_tables_of_a_ring_are_pinned() -> None:
 
 
 @pytest.mark.slow
-def test_a_thousand_devices_are_balanced_spread_and_extended_at_the_least_cost() -> None:
-    """2^16 partitions, 1,000 devices: exact balance, no crowded partition, moves within 1 %."""
+def test_thousand_device_ring_is_balanced_and_grows_with_few_moves() -> None:
+    """With 2^16 partitions, balance and dispersion are exact.
+
+    Moves are within 1% of the minimum.
+    """
     devices = rings.devices(5, 20, 10)
     draft = Draft(Settings(16, 1), rings.policies(3), devices)
     epoch = build(draft, None).epoch

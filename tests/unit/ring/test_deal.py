@@ -14,14 +14,14 @@ from tests.model import rings
 
 def grid_for(devices: tuple[Device, ...], width: int, part_count: int) -> Grid:
     tree = grow(devices)
-    shares = device_shares(tree, [one.weight for one in devices], width, overload=None)
+    shares = device_shares(tree, [device.weight for device in devices], width, overload=None)
     return lay_out(tree, partition_goal(tree, shares, part_count, [0] * len(devices)))
 
 
 @pytest.mark.parametrize("width", [1, 2, 3, 5, 8])
 @pytest.mark.parametrize("shape", [(1, 1, 8), (1, 9, 1), (2, 2, 2), (3, 3, 1), (5, 2, 3)])
-def test_a_dealt_table_meets_every_total_and_bound(width: int, shape: tuple[int, int, int]) -> None:
-    """Exactly, for any mix of levels, also where a place takes several replicas."""
+def test_dealt_table_meets_every_total_and_bound(width: int, shape: tuple[int, int, int]) -> None:
+    """This holds for any topology, even where one domain takes several replicas."""
     grid = grid_for(rings.devices(*shape), width, 64)
     table = deal(grid, 64, width, Chance(5))
     assert np.bincount(table.ravel()).tolist() == grid.device_total.tolist()
@@ -29,10 +29,13 @@ def test_a_dealt_table_meets_every_total_and_bound(width: int, shape: tuple[int,
 
 
 def test_a_device_shares_partitions_with_nearly_all_others() -> None:
-    """A lost device must be rebuilt from many: dealing alone would pair it with two or three."""
+    """A lost device must be rebuilt from many peers.
+
+    Plain dealing would give it only two or three.
+    """
     table = deal(grid_for(rings.devices(1, 40, 1), 3, 1024), 1024, 3, Chance(5))
-    for one in range(40):
-        partners = set(table[:, (table == one).any(axis=0)].ravel().tolist())
+    for device_index in range(40):
+        partners = set(table[:, (table == device_index).any(axis=0)].ravel().tolist())
         assert len(partners) >= 36
 
 

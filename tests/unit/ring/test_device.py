@@ -44,8 +44,7 @@ GOOD = Device(1, "disk-1", 1, 2, "host-1", "tcp:127.0.0.1:7001", "/srv/1", 100)
         ("weight", True),
     ],
 )
-def test_a_field_out_of_range_is_refused_by_name(field: str, value: object) -> None:
-    """Every field has its bounds, and the error says which device and which value."""
+def test_invalid_field_is_rejected_with_its_value(field: str, value: object) -> None:
     with pytest.raises(Refused) as caught:
         dataclasses.replace(GOOD, **{field: value})
     assert caught.value.code == "InvalidDevice"
@@ -55,26 +54,26 @@ def test_a_field_out_of_range_is_refused_by_name(field: str, value: object) -> N
 @pytest.mark.parametrize(
     "address", ["unix:run/objectd-0.sock", "tcp:[::1]:7001", "tcp:host.lan:1", "tls:10.0.0.1:7101"]
 )
-def test_all_kinds_of_address_are_accepted(address: str) -> None:
-    """Of this machine and of others, with IPv6 in brackets."""
+def test_all_address_types_are_accepted(address: str) -> None:
+    """The cases cover local and remote addresses, with IPv6 in brackets."""
     assert dataclasses.replace(GOOD, address=address).address == address
 
 
-def test_a_whole_weight_becomes_a_float() -> None:
-    """So that equal devices encode to equal bytes."""
+def test_integer_weight_becomes_a_float() -> None:
+    """Equal devices must encode to equal bytes."""
     assert isinstance(GOOD.weight, float)
 
 
 def test_two_devices_may_not_share_an_id_or_a_name() -> None:
-    """Ids are how tables and moves name a device."""
+    """Tables and moves identify a device by its ID."""
     with pytest.raises(Refused, match="id 1"):
         check_devices((GOOD, dataclasses.replace(GOOD, name="other")))
     with pytest.raises(Refused, match="disk-1"):
         check_devices((GOOD, dataclasses.replace(GOOD, id=2)))
 
 
-def test_a_ring_has_at_most_as_many_devices_as_16_bits_can_name() -> None:
-    """The tables hold 16-bit positions."""
-    one = rings.device(0)
+def test_device_count_is_limited_to_16_bits() -> None:
+    """The tables store 16-bit device positions."""
+    device = rings.device(0)
     with pytest.raises(Refused, match="65536 devices"):
-        check_devices((one,) * (DEVICES_MAX + 1))
+        check_devices((device,) * (DEVICES_MAX + 1))

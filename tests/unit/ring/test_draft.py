@@ -11,29 +11,29 @@ from tests.model import rings
 DRAFT = rings.draft(rings.devices(1, 3, 1), widths=(3, 2), overload=0.1)
 
 
-def test_a_draft_survives_its_json() -> None:
-    """And the JSON is readable: one field a line."""
+def test_draft_round_trips_through_json() -> None:
+    """The JSON must also be readable, with one field per line."""
     data = encode_draft(DRAFT)
     assert decode_draft(data, "builder.json") == DRAFT
     assert data.count(b"\n") > 20
 
 
-def test_devices_are_kept_in_the_order_of_their_ids() -> None:
-    """So that equal drafts are equal bytes."""
+def test_devices_are_sorted_by_id() -> None:
+    """Equal drafts must encode to equal bytes."""
     assert Draft(DRAFT.settings, DRAFT.policies, DRAFT.devices[::-1]) == DRAFT
 
 
-def test_devices_join_change_weight_and_leave() -> None:
-    """Each gives a new draft; the old one stays."""
+def test_devices_can_be_added_reweighted_and_removed() -> None:
+    """Each edit returns a new draft and leaves the original unchanged."""
     joined = DRAFT.with_device(rings.device(9))
-    assert [one.id for one in joined.devices] == [0, 1, 2, 9]
+    assert [device.id for device in joined.devices] == [0, 1, 2, 9]
     assert joined.with_weight(9, 5).devices[-1].weight == 5.0
     assert joined.without_device(9) == DRAFT
     assert joined.widths == (2, 3)
 
 
-def test_lost_devices_that_are_wanted_again_come_back_once() -> None:
-    """A removal was staged and forgotten, or turned back, before their node returned."""
+def test_returned_lost_devices_are_not_duplicated() -> None:
+    """The removal was staged and then discarded or reverted before the node returned."""
     node = DRAFT.devices[0].node
     lost = DRAFT.without_node(node, lost=True)
     assert lost.with_returned({node}) == DRAFT
@@ -41,8 +41,8 @@ def test_lost_devices_that_are_wanted_again_come_back_once() -> None:
     assert again.with_returned({node}) == DRAFT
 
 
-def test_impossible_edits_are_refused() -> None:
-    """Ids and names are unique, and only known devices change."""
+def test_invalid_edits_are_rejected() -> None:
+    """IDs and names must be unique, and only existing devices can be changed."""
     with pytest.raises(Conflict):
         DRAFT.with_device(rings.device(1))
     with pytest.raises(NotFound):
@@ -64,8 +64,8 @@ def test_impossible_edits_are_refused() -> None:
         {"policies": []},
     ],
 )
-def test_a_draft_edited_into_nonsense_is_corrupt(changes: dict[str, object]) -> None:
-    """Missing keys and values out of range are errors that name the file."""
+def test_invalid_draft_file_raises_corrupt(changes: dict[str, object]) -> None:
+    """Missing keys and out-of-range values raise an error that names the file."""
     document = json.loads(encode_draft(DRAFT)) | changes
     with pytest.raises(Corrupt, match=r"builder\.json"):
         decode_draft(json.dumps(document).encode(), "builder.json")

@@ -18,30 +18,29 @@ from tests.model import rings
 EPOCH = build(rings.draft(rings.devices(3, 2, 2), widths=(3, 5)), None).epoch
 
 
-def test_a_key_falls_where_its_salted_hash_says() -> None:
-    """The top bits of xxh3-64; another seed is another placement."""
+def test_partition_is_top_bits_of_seeded_hash() -> None:
+    """The hash is xxh3-64, so a different seed gives a different placement."""
     key = bytes(range(16))
     assert EPOCH.partition(key) == xxhash.xxh3_64_intdigest(key, 7) >> (64 - 6)
     assert all(0 <= EPOCH.partition(bytes([n])) < 64 for n in range(256))
 
 
 def test_part_power_zero_has_one_partition() -> None:
-    """The smallest ring works."""
     epoch = build(rings.draft(rings.devices(1, 3, 1), part_power=0), None).epoch
     assert (epoch.part_count, epoch.partition(b"anything")) == (1, 0)
 
 
 def test_primaries_are_read_from_the_table_in_replica_order() -> None:
-    """The same objects each time, cached or not."""
+    """Repeated lookups return the same cached tuple."""
     for width in (3, 5):
         for partition, row in enumerate(rings.rows(EPOCH, width)):
             first = EPOCH.primaries(partition, width)
-            assert tuple(one.id for one in first) == row
+            assert tuple(device.id for device in first) == row
             assert EPOCH.primaries(partition, width) is first
 
 
-def test_what_the_ring_does_not_have_is_refused() -> None:
-    """Partitions out of range, other widths, unknown devices and policies."""
+def test_lookups_outside_the_ring_are_rejected() -> None:
+    """The cases cover partitions, widths, devices and policies."""
     for partition in (-1, 64):
         with pytest.raises(Refused, match="partition"):
             EPOCH.primaries(partition, 3)
@@ -75,10 +74,10 @@ def test_policies_are_found_by_name_and_alias_in_any_case() -> None:
         (1, (3,), 6, "width 3"),
     ],
 )
-def test_parts_that_do_not_fit_are_refused(
+def test_inconsistent_epoch_parts_are_rejected(
     number: int, widths: tuple[int, ...], entries: int, message: str
 ) -> None:
-    """A number from 1, a table for each width in use, each of the right size."""
+    """An epoch needs a number from 1 and a correctly sized table for each width."""
     tables = {width: memoryview(array("H", [0] * entries)) for width in widths}
     with pytest.raises(Refused, match=message):
         Epoch(
@@ -90,59 +89,62 @@ def test_parts_that_do_not_fit_are_refused(
         )
 
 
-def test_handoffs_avoid_domains_in_use_for_as_long_as_they_can() -> None:
-    """Three zones in use by the primaries: first the unused nodes of any zone, then the rest."""
+def test_handoffs_prefer_unused_failure_domains() -> None:
+    """The primaries use all three zones, so unused nodes come first, then the rest."""
     primaries = EPOCH.primaries(5, 3)
     order = list(EPOCH.handoffs(5, 3))
-    nodes = [one.node for one in (*primaries, *order[:3])]
+    nodes = [device.node for device in (*primaries, *order[:3])]
     assert len(set(nodes)) == 6
     assert len(order) == 9
 
 
 def test_handoffs_skip_devices_of_weight_zero() -> None:
-    """A device being emptied takes nothing new."""
+    """A device that is being emptied must receive no new data."""
     devices = (*rings.devices(1, 4, 1), rings.device(9, zone=7, weight=0.0))
     epoch = build(rings.draft(devices), None).epoch
-    assert all(9 not in {one.id for one in epoch.handoffs(n, 3)} for n in range(64))
+    assert all(9 not in {device.id for device in epoch.handoffs(n, 3)} for n in range(64))
 
 
 def test_handoffs_spread_over_the_other_devices() -> None:
-    """The work of a lost device goes to many, not to one neighbour."""
+    """The load of a lost device must go to many devices, not to one neighbour."""
     epoch = build(rings.draft(rings.devices(1, 20, 1), part_power=8), None).epoch
     first = [next(epoch.handoffs(n, 3)).id for n in range(256)]
     assert max(first.count(device_id) for device_id in range(20)) < 40
 
 
-def test_a_location_names_partition_primaries_and_as_many_handoffs() -> None:
-    """What `ringstack ring locate` shows."""
+def test_location_has_partition_primaries_and_handoffs() -> None:
+    """`ringstack ring locate` prints this result."""
     location = locate_key(EPOCH, b"key", 3)
     assert location.partition == EPOCH.partition(b"key")
     assert location.primaries == EPOCH.primaries(location.partition, 3)
     assert len(location.handoffs) == 3
 
 
-def test_an_account_is_placed_by_its_name() -> None:
-    """xxh3-128 of "account", a zero byte and the name in UTF-8."""
+def test_account_range_id_is_hash_of_its_name() -> None:
+    """The ID is the xxh3-128 of "account", a zero byte and the name in UTF-8."""
     assert account_range_id("AUTH_é") == xxhash.xxh3_128_digest(b"account\x00AUTH_\xc3\xa9")
 
 
 def test_the_data_path_does_not_import_numpy() -> None:
-    """Reading, locating, planning and reporting work without the builder's memory."""
+    """Reading, locating, planning and reporting must not pay for the builder's memory."""
     modules = "ring.epoch, ring.file, ring.store, ring.plan, ring.report, ring.moves, ring.draft"
     code = f"import sys, {modules}; sys.exit('numpy' in sys.modules)"
     assert subprocess.run([sys.executable, "-c", code], check=False).returncode == 0
 
 
-def test_who_began_before_copies_were_added_finds_those_that_were_there() -> None:
-    """The table of that width is gone; its replicas are the first of today's, and the others substitutes."""
+def test_lookup_with_old_width_finds_original_replicas() -> None:
+    """The old width's table is gone.
+
+    Its replicas are the first of the current ones, and the other devices are handoffs.
+    """
     begun = rings.draft(rings.devices(1, 4, 1), widths=(2,))
     first = build(begun, None).epoch
     settings = dataclasses.replace(begun.settings, index_replicas=3)
-    wanted = dataclasses.replace(begun, settings=settings, policies=rings.policies(3))
-    grown = build(wanted, first).epoch
+    target_draft = dataclasses.replace(begun, settings=settings, policies=rings.policies(3))
+    grown = build(target_draft, first).epoch
     for partition in range(first.part_count):
         before = first.primaries(partition, 2)
         assert grown.primaries(partition, 2) == before
-        assert {one.id for one in grown.handoffs(partition, 2)} == {0, 1, 2, 3} - {
-            one.id for one in before
+        assert {device.id for device in grown.handoffs(partition, 2)} == {0, 1, 2, 3} - {
+            device.id for device in before
         }

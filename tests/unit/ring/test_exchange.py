@@ -15,19 +15,19 @@ PART_COUNT = 512
 
 
 def grids(before: tuple[Device, ...], added: tuple[Device, ...]) -> tuple[Grid, Grid]:
-    """Grids over all devices, first with the added ones empty, then with all."""
+    """Return two grids over all devices: without and with weight on `added`."""
     devices = before + added
     tree = grow(devices)
-    made = []
+    result = []
     for usable in (len(before), len(devices)):
         weights = [1.0] * usable + [0.0] * (len(devices) - usable)
         shares = device_shares(tree, weights, 3, overload=None)
-        made.append(lay_out(tree, partition_goal(tree, shares, PART_COUNT, [0] * len(devices))))
-    return made[0], made[1]
+        result.append(lay_out(tree, partition_goal(tree, shares, PART_COUNT, [0] * len(devices))))
+    return result[0], result[1]
 
 
-def test_new_devices_are_filled_with_the_fewest_moves_and_one_per_partition() -> None:
-    """Every move goes from a device with too much to one with too little."""
+def test_new_devices_are_filled_with_fewest_moves_one_per_partition() -> None:
+    """Every move goes from an overfull device to an underfull one."""
     old, new = grids(rings.devices(4, 3, 2), rings.devices(4, 1, 1, first_id=100))
     before = deal(old, PART_COUNT, 3, Chance(1))
     exchange = Exchange(new, before.copy(), Chance(2))
@@ -40,8 +40,8 @@ def test_new_devices_are_filled_with_the_fewest_moves_and_one_per_partition() ->
     assert not new.violation(exchange.table).any()
 
 
-def test_a_partition_moves_twice_only_when_asked() -> None:
-    """Two of three full nodes replaced by empty ones: one replica each, then the other."""
+def test_partition_moves_twice_only_with_again() -> None:
+    """Empty nodes replace two of three full nodes, one replica per run."""
     nodes = [rings.device(n, node=n) for n in range(5)]
     old, new = grids(tuple(nodes[:3]), tuple(nodes[3:]))
     tree = grow(nodes)
@@ -53,4 +53,4 @@ def test_a_partition_moves_twice_only_when_asked() -> None:
     exchange.run(again=True)
     moved = exchange.moved.sum(axis=0)
     assert moved.max() == 2
-    assert np.count_nonzero(moved == 2) > 0.95 * PART_COUNT  # the rest is for `settle`
+    assert np.count_nonzero(moved == 2) > 0.95 * PART_COUNT  # `settle` handles the rest.

@@ -15,14 +15,14 @@ DATA = encode_epoch(EPOCH)
 
 
 def forge(position: int, patch: bytes) -> bytes:
-    """The file with other bytes and a checksum that matches them."""
+    """Return the ring file with `patch` applied and a matching checksum."""
     body = bytearray(DATA[:-16])
     body[position : position + len(patch)] = patch
     return bytes(body) + xxhash.xxh3_128_digest(bytes(body))
 
 
 def test_the_header_is_laid_out_as_documented() -> None:
-    """docs/reference/formats/ring.md, field by field."""
+    """The fields are those of docs/reference/formats/ring.md."""
     head = struct.unpack_from("<8sHBBHHQQQQ", DATA)
     assert head[:8] == (MAGIC, 2, 6, 3, 3, 0, 1, 7)
     assert head[9] == len(DATA)
@@ -65,14 +65,14 @@ def test_the_tables_are_views_and_not_copies() -> None:
 def test_each_field_is_checked_even_under_a_valid_checksum(
     position: int, patch: bytes, message: str
 ) -> None:
-    """The error names the file and says what is wrong."""
+    """The error names the file and the problem."""
     with pytest.raises(Corrupt, match=f"ring-7.*{message}") as caught:
         decode_epoch(forge(position, patch), "ring-7")
     assert caught.value.code == "CorruptRing"
 
 
-def test_what_moved_is_part_of_the_file() -> None:
-    """A joint epoch and its stable one come back with the sources and configs of their partitions."""
+def test_move_sources_round_trip_through_the_file() -> None:
+    """Joint and stable epochs keep the sources and configs of their partitions."""
     draft = rings.draft(rings.devices(1, 5, 1), widths=(3, 2))
     change = build(draft.without_device(2), build(draft, None).epoch)
     assert change.joint is not None
@@ -87,7 +87,7 @@ def test_what_moved_is_part_of_the_file() -> None:
             assert (source.replica, source.device.id) == (move.replica, move.source)
 
 
-def test_a_wrong_checksum_is_refused() -> None:
-    """Before any field behind the header is looked at."""
+def test_wrong_checksum_is_rejected() -> None:
+    """The checksum is verified before any field after the header is read."""
     with pytest.raises(Corrupt, match="checksum"):
         decode_epoch(DATA[:-1] + bytes([DATA[-1] ^ 1]), "ring")

@@ -9,7 +9,10 @@ from tests.model import rings
 
 
 def grid_of_two_zones() -> Grid:
-    """Zones of two nodes of one device; two replicas of four partitions."""
+    """Return a grid of two zones with two single-device nodes each.
+
+    It has two replicas and four partitions.
+    """
     tree = grow(rings.devices(2, 2, 1))
     return lay_out(tree, partition_goal(tree, weight_shares([1.0] * 4, 2), 4, [0] * 4))
 
@@ -19,13 +22,13 @@ def table(*rows: tuple[int, ...]) -> np.ndarray:
 
 
 def test_violation_counts_excess_and_lack_over_all_levels() -> None:
-    """One zone twice: one too many there, one missing in the other; one device twice: two more."""
+    """A repeated zone counts 2, one excess and one lack. A repeated device adds 2 more."""
     grid = grid_of_two_zones()
     assert grid.violation(table((0, 2), (0, 1), (0, 0))).tolist() == [0, 2, 4]
 
 
 def test_the_effect_of_a_move_is_the_difference_of_violations() -> None:
-    """Checked against counting twice, for every partition, source and target."""
+    """The result is compared with counting violations before and after each move."""
     grid = grid_of_two_zones()
     for row in ((0, 2), (0, 1), (0, 0), (3, 1)):
         for target in range(4):
@@ -37,7 +40,7 @@ def test_the_effect_of_a_move_is_the_difference_of_violations() -> None:
 
 
 def test_a_move_that_helps_one_bound_and_breaks_another_is_harmful() -> None:
-    """From a doubled device to a full zone: better at one end, no better at the other."""
+    """Moving a replica into a zone that already has one violates that zone's bounds."""
     grid = grid_of_two_zones()
     change, harmful = grid.effect(
         table((0, 2)), np.array([0], dtype=np.int32), np.array([3], dtype=np.int32)
@@ -46,7 +49,7 @@ def test_a_move_that_helps_one_bound_and_breaks_another_is_harmful() -> None:
 
 
 def test_occurrences_count_per_partition() -> None:
-    """One wanted place per column, or one for all."""
+    """The searched domain is either one per column or the same for all."""
     rows = table((0, 1, 1), (2, 2, 2))
     assert occurrences(rows, 1).tolist() == [2, 0]
     assert occurrences(rows, np.array([0, 2], dtype=np.int32)).tolist() == [1, 3]

@@ -12,8 +12,8 @@ EPOCH = build(rings.draft(rings.devices(1, 3, 1)), None).epoch
 
 
 @pytest.mark.parametrize("number", [1, 7, 999_999, 1_000_000, 2**24 - 1])
-def test_names_and_numbers_match(number: int) -> None:
-    """Six digits at least, more when needed."""
+def test_file_name_round_trips_epoch_number(number: int) -> None:
+    """Names have at least six digits, and more when needed."""
     assert epoch_number(file_name(number)) == number
 
 
@@ -31,19 +31,18 @@ def test_names_and_numbers_match(number: int) -> None:
         "builder.json",
     ],
 )
-def test_other_names_are_no_epochs(name: str) -> None:
-    """Temporary files, odd spellings and neighbours are left alone."""
+def test_other_file_names_are_not_epochs(name: str) -> None:
+    """Temporary files, non-canonical spellings and unrelated files are ignored."""
     assert epoch_number(name) is None
 
 
 def test_numbers_are_sorted() -> None:
-    """Whatever the order of the directory."""
+    """The result does not depend on directory order."""
     names = [file_name(10), "x", file_name(2), file_name(1_000_000)]
     assert epoch_numbers(names) == [2, 10, 1_000_000]
 
 
-def test_the_newest_whole_epoch_is_current_and_damage_is_told() -> None:
-    """A damaged newer file is skipped, not hidden."""
+def test_newest_intact_epoch_is_current_and_damage_is_reported() -> None:
 
     def load(number: int) -> Epoch:
         if number == 3:
@@ -51,7 +50,7 @@ def test_the_newest_whole_epoch_is_current_and_damage_is_told() -> None:
         assert number == 2
         return EPOCH
 
-    found = newest([1, 3, 2], load)
-    assert found.epoch is EPOCH
-    assert [error.message for error in found.damaged] == ["ring-000003.epoch: checksum mismatch"]
+    result = newest([1, 3, 2], load)
+    assert result.epoch is EPOCH
+    assert [error.message for error in result.damaged] == ["ring-000003.epoch: checksum mismatch"]
     assert newest([], load).epoch is None

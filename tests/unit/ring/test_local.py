@@ -1,4 +1,4 @@
-"""Which devices and processes of the ring are a machine's own."""
+"""Tests for selecting the ring's devices and processes on one machine."""
 
 from __future__ import annotations
 
@@ -27,13 +27,13 @@ DEVICES = tuple(
     ],
 )
 def test_a_process_is_named_after_its_address(address: str, name: str) -> None:
-    """So that everybody on the machine finds its socket."""
+    """Every program on the machine derives the socket name in the same way."""
     assert objectd_name(address) == name
 
 
 def test_devices_of_one_address_share_a_process() -> None:
-    """And those of another machine are not ours, whatever their port."""
-    assert [one.id for one in devices_of(DEVICES, "node-0")] == [0, 1, 2]
+    """Devices of another machine are excluded even if they use the same port."""
+    assert [device.id for device in devices_of(DEVICES, "node-0")] == [0, 1, 2]
     assert objectd_names(DEVICES, "node-0") == ("objectd-0", "objectd-7102")
-    assert [one.id for one in served_by(DEVICES, "node-0", "objectd-7102")] == [1, 2]
+    assert [device.id for device in served_by(DEVICES, "node-0", "objectd-7102")] == [1, 2]
     assert objectd_names(DEVICES, "node-9") == ()

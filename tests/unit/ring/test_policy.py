@@ -12,7 +12,7 @@ COLD = Policy(1, "cold", "erasure", data=4, parity=2, codec="zfec")
 
 
 def test_the_width_is_the_number_of_devices_that_hold_a_blob() -> None:
-    """Replicas, or all fragments."""
+    """The width counts the replicas, or the data and parity fragments."""
     assert (GOLD.width, COLD.width) == (3, 6)
 
 
@@ -36,17 +36,15 @@ def test_the_width_is_the_number_of_devices_that_hold_a_blob() -> None:
         (COLD, {"codec": ""}),
     ],
 )
-def test_a_policy_that_makes_no_sense_is_refused(
-    policy: Policy, changes: dict[str, object]
-) -> None:
-    """Each rule of the two kinds, broken one at a time."""
+def test_invalid_policy_is_rejected(policy: Policy, changes: dict[str, object]) -> None:
+    """Each case breaks one rule of a replicated or erasure-coded policy."""
     with pytest.raises(Refused) as caught:
         dataclasses.replace(policy, **changes)
     assert caught.value.code == "InvalidPolicy"
 
 
 def test_a_set_of_policies_has_unique_names_and_one_default() -> None:
-    """Names and aliases are compared without case, because clients send them in headers."""
+    """Names and aliases are case-insensitive, because clients send them in headers."""
     check_policies((GOLD, COLD))
     for broken in (
         (),

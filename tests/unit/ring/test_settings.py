@@ -9,7 +9,6 @@ from ring.settings import Settings
 
 
 def test_settings_count_the_partitions() -> None:
-    """Part power 12 is 4,096 partitions."""
     assert Settings(12, 7).part_count == 4096
 
 
@@ -26,10 +25,9 @@ def test_settings_count_the_partitions() -> None:
         (8, 0, 3, math.nan),
     ],
 )
-def test_settings_out_of_range_are_refused(
+def test_settings_out_of_range_are_rejected(
     part_power: int, seed: int, index_replicas: int, overload: float | None
 ) -> None:
-    """Each bound, broken one at a time."""
     with pytest.raises(Refused) as caught:
         Settings(part_power, seed, index_replicas, overload)
     assert caught.value.code == "InvalidSettings"

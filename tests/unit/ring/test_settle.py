@@ -15,14 +15,14 @@ from tests.model import rings
 
 def grid_for(devices: tuple[Device, ...], width: int, part_count: int) -> Grid:
     tree = grow(devices)
-    shares = device_shares(tree, [one.weight for one in devices], width, overload=None)
+    shares = device_shares(tree, [device.weight for device in devices], width, overload=None)
     return lay_out(tree, partition_goal(tree, shares, part_count, [0] * len(devices)))
 
 
 @pytest.mark.parametrize("width", [1, 2, 3, 4])
 @pytest.mark.parametrize("shape", [(1, 1, 6), (1, 5, 1), (2, 2, 2), (3, 2, 1)])
 def test_any_table_is_settled_exactly(width: int, shape: tuple[int, int, int]) -> None:
-    """From the worst start (all on the first devices) and from noise: all totals and bounds met."""
+    """All totals and bounds are met from the worst start and from a random one."""
     grid = grid_for(rings.devices(*shape), width, 16)
     device_count = len(grid.member[-1])
     crowded = np.repeat(np.arange(width, dtype=np.int32)[:, None], 16, axis=1)
@@ -36,8 +36,7 @@ def test_any_table_is_settled_exactly(width: int, shape: tuple[int, int, int]) -
         assert not grid.violation(goal).any()
 
 
-def test_a_settled_table_stays_as_it_is() -> None:
-    """Nothing to do moves nothing."""
+def test_settled_table_is_unchanged() -> None:
     grid = grid_for(rings.devices(3, 2, 1), 3, 16)
     start = np.zeros((3, 16), dtype=np.int32)
     unmoved = np.zeros(start.shape, dtype=np.bool_)
@@ -45,8 +44,8 @@ def test_a_settled_table_stays_as_it_is() -> None:
     assert (settle(grid, settled, unmoved, Chance(5)) == settled).all()
 
 
-def test_totals_are_met_through_the_only_partition_that_can() -> None:
-    """Partition 1 must give device 0 away for device 2, which partition 0 holds already."""
+def test_totals_are_met_through_the_only_eligible_partition() -> None:
+    """Partition 1 must swap device 0 for device 2, which partition 0 already has."""
     tree = grow(rings.devices(1, 1, 3))
     goal = Goal(
         total=((4,), (4,), (4,), (1, 1, 2)),
@@ -59,8 +58,8 @@ def test_totals_are_met_through_the_only_partition_that_can() -> None:
     assert [sorted(row) for row in result.T.tolist()] == [[0, 2], [1, 2]]
 
 
-def test_an_impossible_goal_is_a_bug_and_not_a_loop() -> None:
-    """Totals that the bounds forbid cannot come from `ring.target`; stop rather than spin."""
+def test_impossible_goal_raises_bug_instead_of_looping() -> None:
+    """`ring.target` never produces totals that its bounds forbid."""
     tree = grow(rings.devices(1, 1, 2))
     bad = Goal(
         total=((2,), (2,), (2,), (0, 2)),

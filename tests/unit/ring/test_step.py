@@ -14,7 +14,7 @@ GRID = lay_out(
     TREE,
     partition_goal(
         TREE,
-        device_shares(TREE, [one.weight for one in DEVICES], 3, overload=None),
+        device_shares(TREE, [device.weight for device in DEVICES], 3, overload=None),
         1,
         [0] * 7,
     ),
@@ -28,35 +28,34 @@ def step(before: list[int], goal: list[int]) -> tuple[list[int], int]:
     return table.T.tolist()[0], pending
 
 
-def test_a_single_move_is_made_at_once() -> None:
-    """Nothing is pending after it."""
+def test_single_move_completes_in_one_step() -> None:
     assert step([0, 2, 4], [0, 3, 4]) == ([0, 3, 4], 0)
 
 
-def test_the_same_devices_in_another_order_are_no_move() -> None:
-    """A fragment belongs to its position."""
+def test_reordering_devices_is_not_a_move() -> None:
+    """A fragment number is tied to its position."""
     assert step([0, 2, 4], [2, 4, 0]) == ([0, 2, 4], 0)
 
 
-def test_a_kept_device_keeps_its_position_when_another_moves() -> None:
-    """Only the replica that really moves gets the new device."""
+def test_remaining_device_keeps_its_position_when_another_moves() -> None:
+    """Only the replica that actually moves gets the new device."""
     assert step([0, 2, 4], [2, 5, 0]) == ([0, 2, 5], 0)
 
 
-def test_of_two_moves_one_waits() -> None:
-    """The other replicas stay where they are, and the move keeps the zones apart."""
+def test_second_move_of_a_partition_stays_pending() -> None:
+    """The other replicas stay in place, and the zones remain distinct."""
     table, pending = step([0, 2, 4], [1, 3, 4])
     assert pending == 1
     assert table in ([1, 2, 4], [0, 3, 4])
 
 
-def test_moves_across_are_paired_so_that_zones_stay_apart() -> None:
-    """Zone 0's replica goes to zone 1 and back in the goal; the step stays within a zone."""
+def test_crossing_moves_are_paired_to_keep_zones_distinct() -> None:
+    """The goal swaps positions between zones 0 and 1, but the step stays in one zone."""
     table, pending = step([0, 2, 4], [3, 1, 4])
     assert pending == 1
-    assert {place // 2 for place in table} == {0, 1, 2}
+    assert {device_index // 2 for device_index in table} == {0, 1, 2}
 
 
-def test_a_device_to_be_emptied_goes_first() -> None:
-    """Among equally good moves."""
+def test_device_being_emptied_moves_first() -> None:
+    """The preference applies among equally good moves."""
     assert step([6, 2, 4], [0, 3, 4]) == ([0, 2, 4], 1)

@@ -22,7 +22,7 @@ SECOND = build(DRAFT.with_weight(0, 50), FIRST).epoch
 
 
 def test_epochs_are_written_once_and_the_newest_is_current(tmp_path: Path) -> None:
-    """The directory is made when needed; older epochs stay."""
+    """The directory is created on demand, and older epochs are kept."""
     store = RingStore(tmp_path / "ring")
     assert (store.numbers(), store.current()) == ([], None)
     store.write(FIRST)
@@ -40,7 +40,7 @@ def test_epochs_are_written_once_and_the_newest_is_current(tmp_path: Path) -> No
 
 
 def test_a_written_epoch_never_changes(tmp_path: Path) -> None:
-    """The same bytes are fine, others are refused."""
+    """Rewriting identical bytes succeeds, but different bytes are rejected."""
     store = RingStore(tmp_path)
     store.write(FIRST)
     store.write(FIRST)
@@ -48,10 +48,10 @@ def test_a_written_epoch_never_changes(tmp_path: Path) -> None:
         store.write(build(rings.draft(DRAFT.devices, seed=8), None).epoch)
 
 
-def test_of_two_different_epochs_of_one_number_one_is_refused(
+def test_concurrent_different_epochs_with_one_number_conflict(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The conductor goes on at the moment at which an operator accepts a loss."""
+    """The conductor publishes an epoch just as an operator accepts a device loss."""
 
     def slow(path: Path, data: bytes, mode: int) -> None:
         time.sleep(0.2)
@@ -70,8 +70,8 @@ def test_of_two_different_epochs_of_one_number_one_is_refused(
         assert sorted(pool.map(write, others)) == [False, True]
 
 
-def test_a_long_change_can_be_turned_back(tmp_path: Path) -> None:
-    """The ring from before it stays until the end, of others only the last few."""
+def test_long_ring_change_can_be_reverted(tmp_path: Path) -> None:
+    """The starting epoch is kept until the change ends, along with the last few."""
     store = RingStore(tmp_path)
     store.write_draft(DRAFT)
     store.publish(FIRST)
@@ -86,24 +86,23 @@ def test_a_long_change_can_be_turned_back(tmp_path: Path) -> None:
     assert store.numbers() == [*range(7, 23)]
 
 
-def test_a_damaged_newest_file_is_passed_over_and_named(tmp_path: Path) -> None:
-    """Cut, empty, or holding another number."""
+def test_damaged_newest_file_is_skipped_and_reported(tmp_path: Path) -> None:
+    """The file is truncated, empty or holds another epoch number."""
     store = RingStore(tmp_path)
     store.write(FIRST)
     path = store.write(SECOND)
-    whole = path.read_bytes()
-    for damaged in (whole[:-5], b"", encode_epoch(FIRST)):
+    intact = path.read_bytes()
+    for damaged in (intact[:-5], b"", encode_epoch(FIRST)):
         path.write_bytes(damaged)
-        found = store.newest()
-        assert found.epoch is not None
-        assert found.epoch.number == 1
-        assert [str(path) in error.message for error in found.damaged] == [True]
+        result = store.newest()
+        assert result.epoch is not None
+        assert result.epoch.number == 1
+        assert [str(path) in error.message for error in result.damaged] == [True]
         with pytest.raises(Corrupt):
             store.load(3)
 
 
-def test_what_is_missing_is_not_found(tmp_path: Path) -> None:
-    """An epoch, a draft."""
+def test_missing_epoch_or_draft_raises_not_found(tmp_path: Path) -> None:
     store = RingStore(tmp_path)
     with pytest.raises(NotFound):
         load_epoch(tmp_path / "ring-000001.epoch")
@@ -113,7 +112,6 @@ def test_what_is_missing_is_not_found(tmp_path: Path) -> None:
 
 
 def test_the_draft_is_replaced(tmp_path: Path) -> None:
-    """And read back equal."""
     store = RingStore(tmp_path)
     store.write_draft(DRAFT)
     store.write_draft(DRAFT.with_weight(1, 3))
@@ -122,7 +120,7 @@ def test_the_draft_is_replaced(tmp_path: Path) -> None:
 
 
 def test_only_one_writer_works_at_a_time(tmp_path: Path) -> None:
-    """A second one is told to try again; the lock goes with its holder."""
+    """A second writer gets an error that suggests retrying, until the lock is released."""
     store = RingStore(tmp_path)
     with store.locked(), pytest.raises(Conflict, match="try again"), RingStore(tmp_path).locked():
         pass
@@ -130,8 +128,8 @@ def test_only_one_writer_works_at_a_time(tmp_path: Path) -> None:
         pass
 
 
-def test_a_directory_that_was_put_back_wants_what_the_ring_has_become(tmp_path: Path) -> None:
-    """What was staged and under way in the old copy would undo what has happened since."""
+def test_restored_directory_drops_stale_draft_and_goal(tmp_path: Path) -> None:
+    """The old copy's staged and active changes would undo later ring changes."""
     store = RingStore(tmp_path / "ring")
     store.write(FIRST)
     store.write_draft(DRAFT.with_weight(0, 50))
@@ -144,7 +142,7 @@ def test_a_directory_that_was_put_back_wants_what_the_ring_has_become(tmp_path: 
     store.publish(last)
     copy = RingStore(tmp_path / "copy")
     assert copy.goal() is not None
-    copy.keep(last)  # a device has brought it along
+    copy.keep(last)  # A device has supplied the newer ring.
     assert copy.goal() is None
     assert copy.draft() == store.draft()
     copy.write_draft(DRAFT)

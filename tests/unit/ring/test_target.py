@@ -10,12 +10,12 @@ from tests.model import rings
 
 
 def test_shares_follow_weight_and_stop_at_one() -> None:
-    """A device that is heavier than a whole replica gets one; the rest share what is left."""
+    """A device heavier than one replica gets exactly one, and the others share the rest."""
     assert weight_shares([10, 1, 1, 0], 2) == [1, Fraction(1, 2), Fraction(1, 2), 0]
 
 
-def test_distance_comes_before_weight_without_an_overload() -> None:
-    """Three zones and three replicas: one each, although one zone has most of the weight."""
+def test_dispersion_beats_weight_without_an_overload_limit() -> None:
+    """Each of three zones gets one replica, although one zone has more weight."""
     devices = [rings.device(n, zone=zone, node=n) for n, zone in enumerate((1, 2, 3, 3))]
     tree = grow(devices)
     shares = device_shares(tree, [1.0] * 4, 3, overload=None)
@@ -25,8 +25,8 @@ def test_distance_comes_before_weight_without_an_overload() -> None:
 @pytest.mark.parametrize(
     ("overload", "share"), [(0.0, Fraction(3, 4)), (0.25, Fraction(15, 16)), (1.0, Fraction(1))]
 )
-def test_overload_limits_what_distance_may_cost(overload: float, share: Fraction) -> None:
-    """A lone device in a zone may exceed its weight's share by so much and no more."""
+def test_overload_limits_excess_share_for_dispersion(overload: float, share: Fraction) -> None:
+    """A device alone in a zone may exceed its weighted share by at most the overload."""
     devices = [rings.device(n, zone=zone, node=n) for n, zone in enumerate((1, 2, 3, 3))]
     shares = device_shares(grow(devices), [1.0] * 4, 3, overload=overload)
     assert shares[0] == share
@@ -43,20 +43,20 @@ def test_overload_limits_what_distance_may_cost(overload: float, share: Fraction
         ([], 0, [], []),
     ],
 )
-def test_even_bounds_are_the_water_level(
+def test_even_bounds_use_water_filling(
     capacities: list[int], amount: int, lows: list[int], highs: list[int]
 ) -> None:
-    """Every place is filled to the same level or to its capacity."""
+    """Every domain is filled to the same level or to its capacity."""
     assert even_bounds(capacities, amount) == (lows, highs)
 
 
-def test_rounding_meets_every_sum_and_leans_to_what_is_held() -> None:
-    """Ten partitions over three equal devices: the one that holds four keeps four."""
+def test_rounding_meets_every_sum_and_prefers_current_holders() -> None:
+    """With ten partitions on three equal devices, the one holding four keeps four."""
     tree = grow(rings.devices(1, 3, 1))
     shares = weight_shares([1.0] * 3, 1)
-    for keeper in range(3):
+    for fullest in range(3):
         counts = [3, 3, 3]
-        counts[keeper] = 4
+        counts[fullest] = 4
         goal = partition_goal(tree, shares, 10, counts)
         assert goal.total[-1] == tuple(counts)
     assert goal.total[0] == (10,)

@@ -11,15 +11,15 @@ DEVICES = (
 )
 
 
-def test_places_are_numbered_by_name_on_each_level() -> None:
-    """The same zone or node name below another parent is another place."""
+def test_domains_are_numbered_by_name_on_each_level() -> None:
+    """The same zone or node name under another parent is a different domain."""
     tree = grow(DEVICES)
     assert tree.member == ((0, 0, 0, 1), (1, 0, 1, 2), (1, 0, 1, 2), (1, 0, 2, 3))
     assert tree.parent == ((0, 0), (0, 0, 1), (0, 1, 2), (0, 1, 1, 2))
 
 
-def test_numbers_of_devices_add_up_in_their_places() -> None:
-    """`gather` sums into any level, `children` inverts `parent`."""
+def test_device_values_sum_per_domain() -> None:
+    """`gather` sums into any level, and `children` inverts `parent`."""
     tree = grow(DEVICES)
     assert tree.gather(0, [1, 10, 100, 1000]) == [111, 1000]
     assert tree.gather(1, [1, 10, 100, 1000]) == [10, 101, 1000]

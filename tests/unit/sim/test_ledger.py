@@ -1,4 +1,4 @@
-"""What one writer may see of its own objects after writes that nobody answered."""
+"""Tests for the versions that a writer may read after unanswered writes."""
 
 from __future__ import annotations
 
@@ -8,8 +8,8 @@ from hypothesis import strategies as st
 from sim.ledger import ABSENT, SIZES, Entry, content, version_of
 
 
-def test_an_acknowledged_write_is_all_that_may_be_seen() -> None:
-    """Until the next one; a deletion is a write too."""
+def test_acknowledged_write_is_the_only_possible_version() -> None:
+    """This holds until the next write, and a deletion counts as a write."""
     entry = Entry()
     assert entry.possible() == {ABSENT}
     first = entry.next_version()
@@ -19,8 +19,8 @@ def test_an_acknowledged_write_is_all_that_may_be_seen() -> None:
     assert entry.possible() == {ABSENT}
 
 
-def test_an_open_write_may_show_until_its_time_is_over() -> None:
-    """Even after a later one was acknowledged: it may still be under way somewhere."""
+def test_unanswered_write_is_possible_until_its_deadline() -> None:
+    """It may still be in flight even after a later write was acknowledged."""
     entry = Entry()
     first, second = entry.next_version(), entry.next_version()
     entry.unanswered(first, until=10.0)
@@ -31,8 +31,8 @@ def test_an_open_write_may_show_until_its_time_is_over() -> None:
     assert entry.possible() == {second}
 
 
-def test_what_was_seen_has_happened() -> None:
-    """Older versions cannot show again, other open writes can."""
+def test_observed_version_rules_out_older_ones() -> None:
+    """Other unanswered writes remain possible."""
     entry = Entry()
     first, second = entry.next_version(), entry.next_version()
     entry.unanswered(first, until=10.0)
@@ -41,8 +41,8 @@ def test_what_was_seen_has_happened() -> None:
     assert entry.possible() == {first, second}
 
 
-def test_after_trouble_open_writes_come_to_an_end() -> None:
-    """While it lasts, nobody can say how long."""
+def test_unanswered_writes_expire_after_the_fault_ends() -> None:
+    """While the fault lasts, an unanswered write has no deadline."""
     entry = Entry()
     version = entry.next_version()
     entry.unanswered(version, until=float("inf"))
@@ -54,8 +54,8 @@ def test_after_trouble_open_writes_come_to_an_end() -> None:
 
 
 @given(st.integers(1, 50), st.integers(0, 10))
-def test_contents_name_their_version(version: int, number: int) -> None:
-    """A body of another object or version, or with any byte changed, is told apart."""
+def test_content_identifies_its_version(version: int, number: int) -> None:
+    """A body of another object, or one with any byte changed, is not recognised."""
     name = f"w1/{number}"
     body = content(name, version)
     assert version_of(name, body) == version
@@ -68,7 +68,7 @@ def test_contents_name_their_version(version: int, number: int) -> None:
 
 
 def test_sizes_are_mixed() -> None:
-    """Shares of one whole; some objects fit in a record, some are larger than a stripe."""
+    """The shares add up to 1, and the sizes fall on both sides of 8,000 bytes."""
     assert abs(sum(share for share, _, _ in SIZES) - 1) < 1e-9
     lengths = [len(content("x", version)) for version in range(200)]
     assert min(lengths) < 8000 < max(lengths)

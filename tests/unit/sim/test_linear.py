@@ -1,4 +1,4 @@
-"""The judge of histories accepts what one register could have done and nothing else."""
+"""Tests that the linearizability checker accepts exactly the valid histories."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from sim.history import Operation
 from sim.linearizability import apply, check_key
 
 
-def op(  # one operation in a line
+def op(  # Builds an operation concisely.
     kind: str,
     called: float,
     returned: float = float("inf"),
@@ -25,7 +25,6 @@ def op(  # one operation in a line
 
 
 def test_a_read_of_the_last_write_is_valid() -> None:
-    """Write, then read it."""
     assert check_key([op(h.PUT, 0, 1, value="a"), op(h.GET, 2, 3, value="a")]) is None
 
 
@@ -40,7 +39,7 @@ def test_a_stale_read_is_caught() -> None:
 
 
 def test_a_lost_write_is_caught() -> None:
-    """An acknowledged object that reads as absent was lost."""
+    """An acknowledged object that reads as absent has been lost."""
     history = [op(h.PUT, 0, 1, value="a"), op(h.GET, 2, 3, value=None)]
     assert check_key(history) is history[1]
 
@@ -51,8 +50,8 @@ def test_two_winners_of_one_create_are_caught() -> None:
     assert check_key(history) is not None
 
 
-def test_a_refusal_needs_a_reason() -> None:
-    """A condition that held at every possible instant may not be refused."""
+def test_unjustified_rejection_is_caught() -> None:
+    """A write whose condition held at every possible instant must not be rejected."""
     history = [
         op(h.PUT, 0, 1, value="a"),
         op(h.PUT_IF_MATCH, 2, 3, h.REFUSED, value="b", expected="a"),
@@ -71,8 +70,8 @@ def test_reads_that_go_back_in_time_are_caught() -> None:
     assert check_key(history) is history[3]
 
 
-def test_an_open_outcome_may_take_effect_late_or_never() -> None:
-    """A write without an answer may surface after other operations, or not at all."""
+def test_unknown_outcome_may_take_effect_late_or_never() -> None:
+    """An unanswered write may appear after other operations, or not at all."""
     late = [
         op(h.PUT, 0, 1, value="a"),
         op(h.PUT, 2, outcome=h.UNKNOWN, value="b"),
@@ -104,12 +103,12 @@ operations = st.builds(
 
 
 def brute_force(history: list[Operation]) -> bool:
-    """Try every order of every subset that includes all answered operations."""
-    answered = [o for o in history if o.outcome != h.UNKNOWN]
+    """Try every order of every subset that includes all completed operations."""
+    completed = [o for o in history if o.outcome != h.UNKNOWN]
     unanswered = [o for o in history if o.outcome == h.UNKNOWN and o.kind != h.GET]
     for size in range(len(unanswered) + 1):
         for chosen in itertools.combinations(unanswered, size):
-            for order in itertools.permutations([*answered, *chosen]):
+            for order in itertools.permutations([*completed, *chosen]):
                 if _in_time(order) and _replays(order):
                     return True
     return False
@@ -126,14 +125,14 @@ def _in_time(order: tuple[Operation, ...]) -> bool:
 def _replays(order: tuple[Operation, ...]) -> bool:
     value: str | None = None
     for operation in order:
-        fits, value = apply(operation, value)
-        if not fits:
+        is_valid, value = apply(operation, value)
+        if not is_valid:
             return False
     return True
 
 
 @given(st.lists(operations, max_size=5))
-def test_the_judge_agrees_with_trying_every_order(history: list[Operation]) -> None:
-    """Against brute force, on small random histories of every kind."""
+def test_checker_agrees_with_brute_force(history: list[Operation]) -> None:
+    """The histories are small and random, and use every kind of operation."""
     history = [o for o in history if not (o.outcome == h.REFUSED and o.kind in {h.GET, h.PUT})]
     assert (check_key(sorted(history, key=lambda o: o.called_at)) is None) == brute_force(history)

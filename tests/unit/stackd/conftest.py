@@ -1,4 +1,4 @@
-"""One site for all tests of stacks: after each, everything that it has made is deleted."""
+"""Shared harness for all stack tests, which is cleared after each test."""
 
 from __future__ import annotations
 
@@ -16,21 +16,21 @@ from tests.support.orchestration_harness import OrchestrationHarness
 
 @pytest.fixture(scope="session")
 def shared_site(tmp_path_factory: pytest.TempPathFactory) -> Iterator[OrchestrationHarness]:
-    made = OrchestrationHarness(tmp_path_factory.mktemp("stacks"))
-    yield made
-    made.close()
+    harness = OrchestrationHarness(tmp_path_factory.mktemp("stacks"))
+    yield harness
+    harness.close()
 
 
 @pytest.fixture
 def site(shared_site: OrchestrationHarness) -> Iterator[OrchestrationHarness]:
-    shared_site.pass_time(60)  # however long ago the last test was
+    shared_site.pass_time(60)  # Advance the clock regardless of when the last test ran.
     yield shared_site
     shared_site.clear()
 
 
 @pytest.fixture
 def identity(site: OrchestrationHarness, tmp_path: Path) -> OrchestrationHarness:
-    """The site with a real identity service beside the others."""
+    """Return the harness with a real identity service added."""
     if "/identity" not in site.service.apps._apps:
         plan = Plan(
             admin_name="root",

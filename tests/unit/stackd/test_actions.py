@@ -1,4 +1,4 @@
-"""What is done once with every resource of a stack: check, suspend, resume."""
+"""Tests for the stack actions check, suspend and resume."""
 
 from __future__ import annotations
 
@@ -12,35 +12,37 @@ from tests.support.orchestration_harness import (
 
 
 def act(site: OrchestrationHarness, action: str, name: str = "one") -> str:
-    """The stack's status after an action."""
+    """Run an action and return the stack's resulting status."""
     reply = site.stack("POST", f"{site.path(name)}/actions", {action: None})
     assert reply.status == 200, reply
     return str(site.made(name)["stack_status"])
 
 
 def test_servers_are_suspended_and_resumed(site: OrchestrationHarness) -> None:
-    """Those in groups, too. A stack that sleeps is not updated, and grows by no alarm."""
+    """Servers in groups are included, and a suspended stack rejects updates."""
     server = resource("OS::Nova::Server", flavor="f1", image=IMAGE, networks=[{"network": NETWORK}])
     group = resource("OS::Heat::ResourceGroup", count=1, resource_def=server)
     template = template_of(group=group, after=for_test("group"))
     site.make(template)
     assert act(site, "suspend") == "SUSPEND_COMPLETE"
-    (one,) = site.call("GET", "/servers/detail").body["servers"]
-    assert one["status"] == "SUSPENDED"
+    (server_detail,) = site.call("GET", "/servers/detail").body["servers"]
+    assert server_detail["status"] == "SUSPENDED"
     assert site.stack("PUT", site.path(), {"template": template}).status == 400
     assert act(site, "resume") == "RESUME_COMPLETE"
-    assert site.status(one["id"]) == "ACTIVE"
+    assert site.status(server_detail["id"]) == "ACTIVE"
     assert site.change(template)["stack_status"] == "UPDATE_COMPLETE"
-    assert [row["id"] for row in site.call("GET", "/servers").body["servers"]] == [one["id"]]
+    assert [row["id"] for row in site.call("GET", "/servers").body["servers"]] == [
+        server_detail["id"]
+    ]
 
 
-def test_a_stack_that_sleeps_is_not_restored(site: OrchestrationHarness) -> None:
-    """It would fail at its server, and then no resumption would wake that."""
+def test_suspended_stack_cannot_be_restored(site: OrchestrationHarness) -> None:
+    """The restore would fail at the server, which could then no longer be resumed."""
     server = resource("OS::Nova::Server", flavor="f1", image=IMAGE, networks=[{"network": NETWORK}])
     site.make(template_of(server=server))
-    taken = site.stack("POST", f"{site.path()}/snapshots", {"name": "first"}).body["id"]
+    snapshot_id = site.stack("POST", f"{site.path()}/snapshots", {"name": "first"}).body["id"]
     assert site.made()["stack_status"] == "SNAPSHOT_COMPLETE"
-    path = f"{site.path()}/snapshots/{taken}/restore"
+    path = f"{site.path()}/snapshots/{snapshot_id}/restore"
     assert act(site, "suspend") == "SUSPEND_COMPLETE"
     assert site.stack("POST", path).status == 400
     assert act(site, "resume") == "RESUME_COMPLETE"
@@ -48,15 +50,17 @@ def test_a_stack_that_sleeps_is_not_restored(site: OrchestrationHarness) -> None
     assert site.made()["stack_status"] == "RESTORE_COMPLETE"
 
 
-def test_in_a_group_only_what_is_not_well_is_replaced(site: OrchestrationHarness) -> None:
-    """Whether it has never been made, or has gone since; unless the whole group is marked."""
+def test_only_unhealthy_group_members_are_replaced(site: OrchestrationHarness) -> None:
+    """Failed or missing members are replaced. Marking the whole group replaces all."""
     group = resource("OS::Heat::ResourceGroup", count=3, resource_def=for_test(fail="%index%"))
     template = template_of(group=group)
     assert site.make(template)["stack_status"] == "CREATE_FAILED"
 
     def members() -> dict[str, str]:
-        held = site.stack("GET", f"{site.path()}/resources?nested_depth=1").body["resources"]
-        return {one["resource_name"]: one["physical_resource_id"] for one in held}
+        resource_rows = site.stack("GET", f"{site.path()}/resources?nested_depth=1").body[
+            "resources"
+        ]
+        return {row["resource_name"]: row["physical_resource_id"] for row in resource_rows}
 
     before = members()
     group["properties"]["resource_def"] = for_test()
@@ -69,7 +73,7 @@ def test_in_a_group_only_what_is_not_well_is_replaced(site: OrchestrationHarness
     assert not members().items() & after.items()
 
 
-def test_a_check_finds_what_has_gone_and_an_update_makes_it_again(
+def test_check_finds_deleted_resource_and_update_recreates_it(
     site: OrchestrationHarness,
 ) -> None:
     template = template_of(disk=resource("OS::Cinder::Volume", size=1), other=for_test())

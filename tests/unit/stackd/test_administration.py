@@ -1,4 +1,7 @@
-"""What only administrators make stands in their stacks, and in nobody else's: users, flavors, provider networks, types of volumes."""
+"""Tests for administrator-only resource types.
+
+These include users, flavors, provider networks and volume types.
+"""
 
 from __future__ import annotations
 
@@ -28,8 +31,9 @@ PEOPLE = {
 }
 
 
-def test_a_team_is_made_changed_and_removed(identity: OrchestrationHarness) -> None:
-    """A project, a user with a role in it, a group: all gone with their stack."""
+def test_project_user_and_group_are_created_updated_and_deleted(
+    identity: OrchestrationHarness,
+) -> None:
     site = identity
     stack = site.make(template_of(**PEOPLE), who=ADMIN)
     assert stack["stack_status"] == "CREATE_COMPLETE", stack["stack_status_reason"]
@@ -38,17 +42,23 @@ def test_a_team_is_made_changed_and_removed(identity: OrchestrationHarness) -> N
     staff = ask(site, "GET", "/identity/v3/groups?name=staff")["groups"][0]
     assert ada["default_project_id"] == team["id"]
 
-    def held(holder: dict[str, str], noun: str) -> list[str]:
+    def role_names(holder: dict[str, str], noun: str) -> list[str]:
         path = f"/identity/v3/role_assignments?{noun}.id={holder['id']}&include_names"
-        return [one["role"]["name"] for one in ask(site, "GET", path)["role_assignments"]]
+        return [
+            assignment["role"]["name"] for assignment in ask(site, "GET", path)["role_assignments"]
+        ]
 
     def members() -> list[str]:
         return [
-            one["name"]
-            for one in ask(site, "GET", f"/identity/v3/groups/{staff['id']}/users")["users"]
+            user["name"]
+            for user in ask(site, "GET", f"/identity/v3/groups/{staff['id']}/users")["users"]
         ]
 
-    assert (held(ada, "user"), held(staff, "group"), members()) == (["member"], ["reader"], ["ada"])
+    assert (role_names(ada, "user"), role_names(staff, "group"), members()) == (
+        ["member"],
+        ["reader"],
+        ["ada"],
+    )
     changed = {**PEOPLE["ada"]["properties"], "groups": [], "email": "ada@example.org"}
     changed["roles"] = [{"role": "reader", "project": {"get_resource": "team"}}]
     less = {**PEOPLE, "ada": resource("OS::Keystone::User", **changed)}
@@ -56,14 +66,14 @@ def test_a_team_is_made_changed_and_removed(identity: OrchestrationHarness) -> N
     stack = site.change(template_of(**less), who=ADMIN)
     assert stack["stack_status"] == "UPDATE_COMPLETE", stack["stack_status_reason"]
     assert ask(site, "GET", f"/identity/v3/users/{ada['id']}")["user"]["email"] == "ada@example.org"
-    assert (held(ada, "user"), held(staff, "group"), members()) == (["reader"], [], [])
+    assert (role_names(ada, "user"), role_names(staff, "group"), members()) == (["reader"], [], [])
     assert site.delete(who=ADMIN) == "DELETE_COMPLETE"
     for path in (f"users/{ada['id']}", f"projects/{team['id']}", f"groups/{staff['id']}"):
         assert ask(site, "GET", f"/identity/v3/{path}") == 404
 
 
-def test_who_administers_nothing_makes_nobody(identity: OrchestrationHarness) -> None:
-    """Not with a stack of his own, nor by changing an administrator's."""
+def test_member_cannot_create_users(identity: OrchestrationHarness) -> None:
+    """A member can neither use their own stack nor update an administrator's."""
     site = identity
     user = {"ada": resource("OS::Keystone::User", name="ada", password="secret-of-ada")}
     stack = site.make(template_of(**user))
@@ -81,8 +91,8 @@ def test_who_administers_nothing_makes_nobody(identity: OrchestrationHarness) ->
     assert site.delete("two", who=ADMIN) == "DELETE_COMPLETE"
 
 
-def test_an_administrator_who_is_none_any_more_has_no_say(identity: OrchestrationHarness) -> None:
-    """Rights are those of now, not of when the stack was made."""
+def test_demoted_administrator_loses_rights(identity: OrchestrationHarness) -> None:
+    """The current roles apply, not those at stack creation."""
     site = identity
     site.make(template_of(team=PEOPLE["team"]), who=ADMIN)
     site.demoted = {site.row()["user_id"]}
@@ -91,10 +101,9 @@ def test_an_administrator_who_is_none_any_more_has_no_say(identity: Orchestratio
     assert site.delete(who=ADMIN) == "DELETE_COMPLETE"
 
 
-def test_hardware_networks_and_types(identity: OrchestrationHarness) -> None:
-    """A flavor, an external network, a type of volumes that are encrypted."""
+def test_flavors_provider_networks_and_volume_types(identity: OrchestrationHarness) -> None:
     site = identity
-    made = {
+    definitions = {
         "small": resource("OS::Nova::Flavor", ram=64, vcpus=1, extra_specs={"hw:a": "1"}),
         "hidden": resource("OS::Nova::Flavor", ram=64, vcpus=1, is_public=False),
         "out": resource(
@@ -108,30 +117,32 @@ def test_hardware_networks_and_types(identity: OrchestrationHarness) -> None:
             key_size=512,
         ),
     }
-    stack = site.make(template_of(**made), who=ADMIN)
+    stack = site.make(template_of(**definitions), who=ADMIN)
     assert stack["stack_status"] == "CREATE_COMPLETE", stack["stack_status_reason"]
-    held = {name: one["physical_resource_id"] for name, one in site.resources().items()}
-    hidden = ask(site, "GET", f"/compute/v2.1/flavors/{held['hidden']}/os-flavor-access")
-    assert [one["tenant_id"] for one in hidden["flavor_access"]] == [HOME]
-    assert ask(site, "GET", f"/network/v2.0/networks/{held['out']}")["network"]["router:external"]
-    made["small"] = resource("OS::Nova::Flavor", ram=64, vcpus=1, extra_specs={"hw:b": "2"})
-    made["kind"] = resource("OS::Cinder::VolumeType", name="safe", metadata={"b": "3"})
-    made["seal"]["properties"]["key_size"] = 256
-    stack = site.change(template_of(**made), who=ADMIN)
+    physical_ids = {name: row["physical_resource_id"] for name, row in site.resources().items()}
+    hidden = ask(site, "GET", f"/compute/v2.1/flavors/{physical_ids['hidden']}/os-flavor-access")
+    assert [access["tenant_id"] for access in hidden["flavor_access"]] == [HOME]
+    assert ask(site, "GET", f"/network/v2.0/networks/{physical_ids['out']}")["network"][
+        "router:external"
+    ]
+    definitions["small"] = resource("OS::Nova::Flavor", ram=64, vcpus=1, extra_specs={"hw:b": "2"})
+    definitions["kind"] = resource("OS::Cinder::VolumeType", name="safe", metadata={"b": "3"})
+    definitions["seal"]["properties"]["key_size"] = 256
+    stack = site.change(template_of(**definitions), who=ADMIN)
     assert stack["stack_status"] == "UPDATE_COMPLETE", stack["stack_status_reason"]
-    specs = ask(site, "GET", f"/compute/v2.1/flavors/{held['small']}/os-extra_specs")
+    specs = ask(site, "GET", f"/compute/v2.1/flavors/{physical_ids['small']}/os-extra_specs")
     assert specs == {"extra_specs": {"hw:b": "2"}}
-    kind = f"/volume/v3/types/{held['kind']}"
+    kind = f"/volume/v3/types/{physical_ids['kind']}"
     assert ask(site, "GET", kind)["volume_type"]["extra_specs"] == {"b": "3"}
     assert ask(site, "GET", f"{kind}/encryption")["key_size"] == 256
     assert site.delete(who=ADMIN) == "DELETE_COMPLETE"
     assert ask(site, "GET", kind) == 404
 
 
-def test_what_members_may_not_change_is_changed_in_an_administrators_stack(
+def test_admin_stack_can_change_admin_only_properties(
     site: OrchestrationHarness,
 ) -> None:
-    """As with the address of a port's card, and a network for all."""
+    """The examples are a port's MAC address and a shared network."""
     net = {"get_resource": "net"}
 
     def template(mac: str) -> dict[str, Any]:
@@ -148,24 +159,26 @@ def test_what_members_may_not_change_is_changed_in_an_administrators_stack(
     assert ask(site, "GET", f"/network/v2.0/ports/{port}")["port"]["mac_address"] == macs[1]
 
 
-def test_a_network_that_others_see_is_an_administrators(identity: OrchestrationHarness) -> None:
-    """Also by further words for that API; nobody else has such a network."""
+def test_shared_and_external_networks_require_an_administrator(
+    identity: OrchestrationHarness,
+) -> None:
+    """The rule also applies to fields passed through `value_specs`."""
     site = identity
 
-    def template(**given: Any) -> dict[str, Any]:
-        return template_of(out=resource("OS::Neutron::Net", **given))
+    def template(**properties: Any) -> dict[str, Any]:
+        return template_of(out=resource("OS::Neutron::Net", **properties))
 
     outside = template(value_specs={"router:external": "True"})
     stack = site.make(outside, who=ADMIN)
     assert stack["stack_status"] == "CREATE_COMPLETE", stack["stack_status_reason"]
     stack = site.change(template(value_specs={"router:external": "True"}, shared=True), who=ADMIN)
     assert stack["stack_status"] == "UPDATE_COMPLETE", stack["stack_status_reason"]
-    for name, given in (("two", outside), ("three", template(shared=True))):
-        assert "only an administrator" in site.make(given, name)["stack_status_reason"]
+    for name, member_template in (("two", outside), ("three", template(shared=True))):
+        assert "only an administrator" in site.make(member_template, name)["stack_status_reason"]
 
 
-def test_a_project_has_what_its_quotas_say(identity: OrchestrationHarness) -> None:
-    """In three services; without them it has as much as everybody."""
+def test_quota_resources_set_project_quotas(identity: OrchestrationHarness) -> None:
+    """Nova, Cinder and Neutron quotas return to their defaults when removed."""
     site = identity
     paths = {
         "Nova": "/compute/v2.1/os-quota-sets/{}",
@@ -175,34 +188,37 @@ def test_a_project_has_what_its_quotas_say(identity: OrchestrationHarness) -> No
 
     def template(**limits: int) -> dict[str, Any]:
         team = {"get_resource": "team"}
-        found = {
+        quotas = {
             name: resource(f"OS::{name}::Quota", project=team, **{limit: most})
             for (limit, most), name in zip(limits.items(), paths, strict=True)
         }
-        return template_of(team=PEOPLE["team"], **found)
+        return template_of(team=PEOPLE["team"], **quotas)
 
-    def held(team: str, *limits: str) -> list[int]:
-        every = [ask(site, "GET", path.format(team)) for path in paths.values()]
-        return [next(iter(one.values()))[limit] for one, limit in zip(every, limits, strict=True)]
+    def current_limits(team: str, *limits: str) -> list[int]:
+        responses = [ask(site, "GET", path.format(team)) for path in paths.values()]
+        return [
+            next(iter(response.values()))[limit]
+            for response, limit in zip(responses, limits, strict=True)
+        ]
 
     stack = site.make(template(cores=3, volumes=4, router=5), who=ADMIN)
     assert stack["stack_status"] == "CREATE_COMPLETE", stack["stack_status_reason"]
     team = site.resources()["team"]["physical_resource_id"]
-    assert held(team, "cores", "volumes", "router") == [3, 4, 5]
+    assert current_limits(team, "cores", "volumes", "router") == [3, 4, 5]
     site.change(template(ram=512, volumes=6, router=7), who=ADMIN)
-    assert held(team, "ram", "volumes", "router") == [512, 6, 7]
-    usual = held(HOME, "cores", "volumes", "router")
-    assert held(team, "cores", "volumes", "router") == [usual[0], 6, 7]
+    assert current_limits(team, "ram", "volumes", "router") == [512, 6, 7]
+    usual = current_limits(HOME, "cores", "volumes", "router")
+    assert current_limits(team, "cores", "volumes", "router") == [usual[0], 6, 7]
     assert site.delete(who=ADMIN) == "DELETE_COMPLETE"
-    assert held(team, "cores", "volumes", "router") == usual
+    assert current_limits(team, "cores", "volumes", "router") == usual
 
 
-def test_the_catalog_and_regions_are_in_stacks(identity: OrchestrationHarness) -> None:
-    """Endpoints find their service and their region, whose id is its name."""
+def test_regions_services_and_endpoints_are_managed(identity: OrchestrationHarness) -> None:
+    """An endpoint references its service and its region, whose ID is its name."""
     site = identity
 
     def template(url: str) -> dict[str, Any]:
-        place = {"service": {"get_resource": "tea"}, "region": {"get_resource": "oslo"}}
+        references = {"service": {"get_resource": "tea"}, "region": {"get_resource": "oslo"}}
         return template_of(
             {"region": {"get_resource": "oslo"}},
             north=resource("OS::Keystone::Region", id="north"),
@@ -210,7 +226,7 @@ def test_the_catalog_and_regions_are_in_stacks(identity: OrchestrationHarness) -
                 "OS::Keystone::Region", id="oslo", parent_region={"get_resource": "north"}
             ),
             tea=resource("OS::Keystone::Service", name="tea", type="tea"),
-            inner=resource("OS::Keystone::Endpoint", **place, url=url, interface="internal"),
+            inner=resource("OS::Keystone::Endpoint", **references, url=url, interface="internal"),
         )
 
     stack = site.make(template("http://tea.test"), who=ADMIN)
@@ -218,27 +234,27 @@ def test_the_catalog_and_regions_are_in_stacks(identity: OrchestrationHarness) -
     assert site.told() == {"region": "oslo"}
     stack = site.change(template("http://tea.test/v2"), who=ADMIN)
     assert stack["stack_status"] == "UPDATE_COMPLETE", stack["stack_status_reason"]
-    (found,) = ask(site, "GET", "/identity/v3/endpoints?region_id=oslo")["endpoints"]
-    assert (found["url"], found["interface"]) == ("http://tea.test/v2", "internal")
+    (endpoint,) = ask(site, "GET", "/identity/v3/endpoints?region_id=oslo")["endpoints"]
+    assert (endpoint["url"], endpoint["interface"]) == ("http://tea.test/v2", "internal")
     assert site.delete(who=ADMIN) == "DELETE_COMPLETE"
     assert ask(site, "GET", "/identity/v3/regions/north") == 404
 
 
-def test_an_aggregate_has_the_hosts_of_its_template(identity: OrchestrationHarness) -> None:
-    """And its metadata; what its template does not say any more is taken back."""
+def test_aggregate_follows_template_hosts_and_metadata(identity: OrchestrationHarness) -> None:
+    """Hosts and metadata that the template drops are removed."""
     site = identity
 
     def template(*hosts: str, **metadata: Any) -> dict[str, Any]:
-        given = {"name": "fast", "hosts": list(hosts), "metadata": metadata}
-        return template_of(fast=resource("OS::Nova::HostAggregate", **given))
+        properties = {"name": "fast", "hosts": list(hosts), "metadata": metadata}
+        return template_of(fast=resource("OS::Nova::HostAggregate", **properties))
 
-    def held() -> tuple[list[str], dict[str, str]]:
-        (found,) = ask(site, "GET", "/compute/v2.1/os-aggregates")["aggregates"]
-        return found["hosts"], found["metadata"]
+    def hosts_and_metadata() -> tuple[list[str], dict[str, str]]:
+        (aggregate,) = ask(site, "GET", "/compute/v2.1/os-aggregates")["aggregates"]
+        return aggregate["hosts"], aggregate["metadata"]
 
     stack = site.make(template("host1", ssd=True), who=ADMIN)
     assert stack["stack_status"] == "CREATE_COMPLETE", stack["stack_status_reason"]
-    assert held() == (["host1"], {"ssd": "True"})
+    assert hosts_and_metadata() == (["host1"], {"ssd": "True"})
     site.change(template("host2", nvme="yes"), who=ADMIN)
-    assert held() == (["host2"], {"nvme": "yes"})
+    assert hosts_and_metadata() == (["host2"], {"nvme": "yes"})
     assert site.delete(who=ADMIN) == "DELETE_COMPLETE"

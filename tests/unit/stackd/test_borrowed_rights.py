@@ -1,4 +1,8 @@
-"""Nobody has an administrator's stack do what he could not do himself, nor an administrator's hand on a stack of his own."""
+"""Tests that a member cannot gain an administrator's rights through a stack.
+
+The member neither edits an administrator's stack nor has an administrator act on the member's stack
+to that effect.
+"""
 
 from __future__ import annotations
 
@@ -27,7 +31,7 @@ FIRM = "only an administrator"
 
 
 def sleeping() -> dict[str, Any]:
-    """A template with a user who is made when `wakes` says so."""
+    """Return a template that creates a user only if the parameter `wakes` is "yes"."""
     condition = {"equals": [{"get_param": "wakes"}, "yes"]}
     return template_of(ghost={**MALLORY, "condition": condition}) | {
         "parameters": {"wakes": {"type": "string", "default": "no"}}
@@ -35,29 +39,31 @@ def sleeping() -> dict[str, Any]:
 
 
 def is_there(site: OrchestrationHarness) -> bool:
-    """Whether the user was made."""
+    """Return True if the user "mallory" exists."""
     return bool(ask(site, "GET", "/identity/v3/users?name=mallory")["users"])
 
 
 def as_one(
     site: OrchestrationHarness, user_id: str, method: str, path: str, body: Any = None, *roles: str
 ) -> int:
-    """What a member's request comes to, who may have more roles."""
+    """Send a request as a member with extra `roles`, and return the status."""
     identity = msgspec.structs.replace(on_behalf(HOME, user_id), roles=("member", "reader", *roles))
     context = RequestContext(site.stackd.policy, identity)
-    asked = site.service.apps.ask(context, method, f"/orchestration/v1/{HOME}{path}", body)
-    return int(site.run(asked)[0])
+    request = site.service.apps.ask(context, method, f"/orchestration/v1/{HOME}{path}", body)
+    return int(site.run(request)[0])
 
 
-def test_who_changes_a_part_does_not_stand_for_the_rest(identity: OrchestrationHarness) -> None:
-    """An administrator's new value in a member's template; a template that is all his has his rights."""
+def test_admin_partial_update_does_not_elevate_member_template(
+    identity: OrchestrationHarness,
+) -> None:
+    """Only a template supplied entirely by an administrator has those rights."""
     site = identity
     site.make(sleeping())
-    asked: dict[str, Any] = {"parameters": {"wakes": "yes"}}
-    assert site.stack("PATCH", site.path(), asked, who=ADMIN).status == 202
+    body: dict[str, Any] = {"parameters": {"wakes": "yes"}}
+    assert site.stack("PATCH", site.path(), body, who=ADMIN).status == 202
     assert FIRM in site.made()["stack_status_reason"]
     assert not is_there(site)
-    site.change(sleeping(), who=ADMIN, **asked)
+    site.change(sleeping(), who=ADMIN, **body)
     assert is_there(site)
     site.stack("PATCH", site.path(), {"parameters": {"wakes": "no"}}, who=ADMIN)
     assert site.made()["stack_status"] == "UPDATE_COMPLETE"
@@ -65,13 +71,15 @@ def test_who_changes_a_part_does_not_stand_for_the_rest(identity: OrchestrationH
 
 
 @pytest.mark.parametrize("by", ["change set", "previous template", "previous value", "object"])
-def test_nor_by_cloudformations_door(identity: OrchestrationHarness, by: str) -> None:
-    """Who executes a change set has not written it; an object may be anybody's in its project."""
+def test_cloudformation_api_does_not_elevate_member_input(
+    identity: OrchestrationHarness, by: str
+) -> None:
+    """Executing a change set is not authorship, and any member can write an object."""
     site, wakes = identity, {"ParameterKey": "wakes", "ParameterValue": "yes"}
-    given: dict[str, Any] = {"TemplateBody": json.dumps(sleeping()), "Parameters": [wakes]}
+    arguments: dict[str, Any] = {"TemplateBody": json.dumps(sleeping()), "Parameters": [wakes]}
     site.make(sleeping(), parameters={"wakes": "no"})
     if by == "change set":
-        site.aws("CreateChangeSet", StackName="one", ChangeSetName="c", **given)
+        site.aws("CreateChangeSet", StackName="one", ChangeSetName="c", **arguments)
         site.aws("ExecuteChangeSet", ADMIN, StackName="one", ChangeSetName="c")
     elif by == "previous template":
         site.aws(
@@ -82,8 +90,8 @@ def test_nor_by_cloudformations_door(identity: OrchestrationHarness, by: str) ->
             template_of(one=for_test()) | {"parameters": sleeping()["parameters"]},
             parameters={"wakes": "yes"},
         )
-        given["Parameters"] = [{"ParameterKey": "wakes", "UsePreviousValue": True}]
-        site.aws("UpdateStack", ADMIN, StackName="one", **given)
+        arguments["Parameters"] = [{"ParameterKey": "wakes", "UsePreviousValue": True}]
+        site.aws("UpdateStack", ADMIN, StackName="one", **arguments)
     else:
         store_template(site, "demo", json.dumps(sleeping()).encode(), "t")
         url = "http://cloud.test:8080/demo-box/t"
@@ -94,54 +102,55 @@ def test_nor_by_cloudformations_door(identity: OrchestrationHarness, by: str) ->
     assert not is_there(site)
 
 
-def test_an_administrators_change_set_has_his_rights(identity: OrchestrationHarness) -> None:
-    """Also when another administrator executes it."""
+def test_admin_change_set_has_admin_rights(identity: OrchestrationHarness) -> None:
     site = identity
-    given = {"StackName": "one", "ChangeSetName": "c"}
+    arguments = {"StackName": "one", "ChangeSetName": "c"}
     body = json.dumps(template_of(ghost=MALLORY))
-    site.aws("CreateChangeSet", ADMIN, **given, ChangeSetType="CREATE", TemplateBody=body)
-    site.aws("ExecuteChangeSet", ADMIN, **given)
+    site.aws("CreateChangeSet", ADMIN, **arguments, ChangeSetType="CREATE", TemplateBody=body)
+    site.aws("ExecuteChangeSet", ADMIN, **arguments)
     assert site.made()["stack_status"] == "CREATE_COMPLETE"
     assert is_there(site)
 
 
-def test_what_was_taken_up_for_a_member_is_not_removed_for_him(site: OrchestrationHarness) -> None:
-    """He sees a network of another project; an administrator who deletes his stack does not delete that."""
-    theirs = {"network": {"name": "theirs", "shared": True}}
-    place: dict[str, Any] = {"who": "other:admin", "prefix": "/network"}
-    made = site.call("POST", "/v2.0/networks", theirs, **place).body["network"]["id"]
-    held = {"net": {"type": "OS::Neutron::Net", "resource_id": made, "resource_data": {}}}
+def test_admin_delete_spares_foreign_resource_adopted_by_member(site: OrchestrationHarness) -> None:
+    """The member adopts another project's shared network, which must survive."""
+    network_body = {"network": {"name": "theirs", "shared": True}}
+    as_other_admin: dict[str, Any] = {"who": "other:admin", "prefix": "/network"}
+    network_id = site.call("POST", "/v2.0/networks", network_body, **as_other_admin).body[
+        "network"
+    ]["id"]
+    adopted = {"net": {"type": "OS::Neutron::Net", "resource_id": network_id, "resource_data": {}}}
     template = template_of(net=resource("OS::Neutron::Net", name="theirs"))
-    data = {"template": template, "resources": held}
+    data = {"template": template, "resources": adopted}
     site.stack("POST", "/stacks", {"stack_name": "one", "adopt_stack_data": json.dumps(data)})
     assert site.made()["stack_status"] == "ADOPT_COMPLETE"
     assert site.delete(who=ADMIN) == "DELETE_FAILED"
-    assert site.call("GET", f"/v2.0/networks/{made}", **place).status == 200
-    site.call("DELETE", f"/v2.0/networks/{made}", **place)
+    assert site.call("GET", f"/v2.0/networks/{network_id}", **as_other_admin).status == 200
+    site.call("DELETE", f"/v2.0/networks/{network_id}", **as_other_admin)
 
 
-def test_a_snapshot_is_as_its_template_was_given(identity: OrchestrationHarness) -> None:
-    """An administrator who restores a member's has not written it."""
+def test_snapshot_keeps_the_rights_of_its_template_author(identity: OrchestrationHarness) -> None:
+    """An administrator restoring a member's snapshot does not become its author."""
     site = identity
-    for who, status in ((None, "RESTORE_FAILED"), (ADMIN, "RESTORE_COMPLETE")):
+    for author, status in ((None, "RESTORE_FAILED"), (ADMIN, "RESTORE_COMPLETE")):
         site.make(template_of(one=for_test()))
-        site.change(sleeping(), who=who or "demo", parameters={"wakes": "yes"})
-        for is_bad in (True, False):  # its user says that the user is well
-            asked = {"mark_unhealthy": is_bad}
-            site.stack("PATCH", f"{site.path()}/resources/ghost", asked, who=who or "demo")
+        site.change(sleeping(), who=author or "demo", parameters={"wakes": "yes"})
+        for is_bad in (True, False):  # The stack's user marks the resource as healthy again.
+            body = {"mark_unhealthy": is_bad}
+            site.stack("PATCH", f"{site.path()}/resources/ghost", body, who=author or "demo")
         path = f"{site.path()}/snapshots"
-        taken = site.stack("POST", path, {}).body["id"]
+        snapshot_id = site.stack("POST", path, {}).body["id"]
         site.finish()
         site.change(template_of(one=for_test()), who=ADMIN)
         assert not is_there(site)
-        assert site.stack("POST", f"{path}/{taken}/restore", who=ADMIN).status == 202
+        assert site.stack("POST", f"{path}/{snapshot_id}/restore", who=ADMIN).status == 202
         assert site.made()["stack_status"] == status
-        assert is_there(site) == (who is not None)
+        assert is_there(site) == (author is not None)
         site.delete(who=ADMIN)
 
 
-def test_going_back_is_done_for_who_asks_and_who_gave_it(identity: OrchestrationHarness) -> None:
-    """Neither for an administrator who is none any more, nor for a member who breaks an administrator's change off."""
+def test_rollback_needs_admin_author_and_admin_requester(identity: OrchestrationHarness) -> None:
+    """It has no admin rights if the author was demoted or a member cancelled the update."""
     site = identity
     first, second = ADMINS + "d", ADMINS + "2"
     for way, gone, is_back in (("fails", "", True), ("fails", first, False), ("cancel", "", False)):
@@ -149,7 +158,8 @@ def test_going_back_is_done_for_who_asks_and_who_gave_it(identity: Orchestration
         ghost = site.resources()["ghost"]["physical_resource_id"]
         ask(site, "DELETE", f"/identity/v3/users/{ghost}")
         mark = f"{site.path()}/resources/ghost", {"mark_unhealthy": True}
-        assert site.stack("PATCH", *mark).status == 403  # another would take its place
+        # Marking it would cause a replacement.
+        assert site.stack("PATCH", *mark).status == 403
         assert site.stack("PATCH", *mark, who=ADMIN).status == 200
         site.demoted = {gone}
         body: dict[str, Any] = {
@@ -159,8 +169,8 @@ def test_going_back_is_done_for_who_asks_and_who_gave_it(identity: Orchestration
         assert as_one(site, second, "PUT", site.path(), body, "admin") == 202
         site.look()
         if way == "cancel":
-            asked = {"cancel_update": None}
-            assert site.stack("POST", f"{site.path()}/actions", asked).status == 200
+            cancel_body = {"cancel_update": None}
+            assert site.stack("POST", f"{site.path()}/actions", cancel_body).status == 200
         status = site.made()["stack_status"]
         assert status == ("ROLLBACK_COMPLETE" if is_back else "ROLLBACK_FAILED"), way
         assert is_there(site) == is_back
@@ -168,8 +178,8 @@ def test_going_back_is_done_for_who_asks_and_who_gave_it(identity: Orchestration
         site.delete(who=ADMIN)
 
 
-def test_a_credential_without_the_role_deletes_as_a_member(identity: OrchestrationHarness) -> None:
-    """Although its user administers the project."""
+def test_credential_without_admin_role_deletes_as_a_member(identity: OrchestrationHarness) -> None:
+    """The credential's user is an administrator of the project."""
     site = identity
     site.make(template_of(ghost=MALLORY), who=ADMIN)
     assert as_one(site, site.row()["user_id"], "DELETE", site.path()) == 204
@@ -177,22 +187,22 @@ def test_a_credential_without_the_role_deletes_as_a_member(identity: Orchestrati
     assert is_there(site)
 
 
-def test_a_template_in_a_stores_object_is_anybodys(identity: OrchestrationHarness) -> None:
-    """Also of a stack within an administrator's."""
+def test_template_from_object_store_has_no_admin_rights(identity: OrchestrationHarness) -> None:
+    """This also holds for a nested stack of an administrator's stack."""
     site = identity
     store_template(site, "demo", json.dumps(template_of(ghost=MALLORY)).encode(), "t")
-    given = {"TemplateURL": "http://cloud.test:8080/demo-box/t"}
-    site.make(template_of(inner=resource("AWS::CloudFormation::Stack", **given)), who=ADMIN)
+    properties = {"TemplateURL": "http://cloud.test:8080/demo-box/t"}
+    site.make(template_of(inner=resource("AWS::CloudFormation::Stack", **properties)), who=ADMIN)
     for path in ("/demo-box/t", "/demo-box"):
         site.run(site.objects.ask(HOME, "DELETE", path))
     assert FIRM in site.seen_stack()["stack_status_reason"]
     assert not is_there(site)
 
 
-def test_a_member_does_not_say_when_an_administrators_resource_goes(
+def test_member_cannot_change_deletion_policy_of_admin_resource(
     identity: OrchestrationHarness,
 ) -> None:
-    """It stays when its stack is deleted, as the administrator's template has it."""
+    """The resource is retained, as the administrator's template specified."""
     site = identity
     site.make(template_of(ghost={**MALLORY, "deletion_policy": "Retain"}), who=ADMIN)
     ghost = site.resources()["ghost"]["physical_resource_id"]
@@ -203,8 +213,10 @@ def test_a_member_does_not_say_when_an_administrators_resource_goes(
     ask(site, "DELETE", f"/identity/v3/users/{ghost}")
 
 
-def test_what_a_member_may_not_look_at_is_not_broken(identity: OrchestrationHarness) -> None:
-    """He has an administrator's stack checked, and deleted, as his own: the next administrator's change replaces nothing."""
+def test_member_check_or_delete_does_not_break_admin_resource(
+    identity: OrchestrationHarness,
+) -> None:
+    """After a member's check or delete, the administrator's update replaces nothing."""
     site = identity
     template = template_of(ghost=MALLORY)
     site.make(template, who=ADMIN)
@@ -219,87 +231,91 @@ def test_what_a_member_may_not_look_at_is_not_broken(identity: OrchestrationHarn
         assert site.resources()["ghost"]["physical_resource_id"] == ghost
 
 
-def test_an_administrators_hidden_values_are_told_to_no_member(site: OrchestrationHarness) -> None:
-    """Not by a template of his own, in one step or two, nor by what he takes along; his other changes keep them."""
+def test_admin_hidden_values_are_not_revealed_to_members(site: OrchestrationHarness) -> None:
+    """No new template, export or abandon reveals them, and other updates keep them."""
     secret, hidden = "sekrit-word", {"word": {"type": "string", "hidden": True}}
     word = {"get_param": "word"}
     template = template_of(one=for_test(value=word)) | {"parameters": hidden}
-    telling = template_of({"told": {"get_param": "word"}}, one=for_test()) | {"parameters": hidden}
+    revealing = template_of({"told": {"get_param": "word"}}, one=for_test()) | {
+        "parameters": hidden
+    }
     site.make(template, who=ADMIN, parameters={"word": secret})
-    taken = site.stack("POST", f"{site.path()}/snapshots", {}, who=ADMIN).body["id"]
+    snapshot_id = site.stack("POST", f"{site.path()}/snapshots", {}, who=ADMIN).body["id"]
     site.finish()
     reused = {"ParameterKey": "word", "UsePreviousValue": True}
     for _ in range(2):
         path = site.path()
-        assert site.stack("PATCH", path, {"template": telling}).status == 400
+        assert site.stack("PATCH", path, {"template": revealing}).status == 400
         aws = site.aws(
-            "UpdateStack", StackName="one", TemplateBody=json.dumps(telling), Parameters=[reused]
+            "UpdateStack", StackName="one", TemplateBody=json.dumps(revealing), Parameters=[reused]
         )
         assert "Error" in aws
         for method, part, body in (
             ("PATCH", "/preview", {}),
             ("GET", "/export", None),
-            ("GET", f"/snapshots/{taken}", None),
+            ("GET", f"/snapshots/{snapshot_id}", None),
         ):
             reply = site.stack(method, path + part, body)
             assert reply.status == 200
             assert secret not in str(reply.body), part
         assert site.stack("PATCH", path, {"tags": "a"}).status == 202
         assert site.made()["stack_status"] == "UPDATE_COMPLETE"
-    site.stack("POST", f"{site.path()}/snapshots/{taken}/restore")
+    site.stack("POST", f"{site.path()}/snapshots/{snapshot_id}/restore")
     site.finish()
-    assert site.stack("PATCH", site.path(), {"template": telling}).status == 400
+    assert site.stack("PATCH", site.path(), {"template": revealing}).status == 400
     assert secret in str(site.stack("GET", f"{site.path()}/export", who=ADMIN).body)
     assert secret not in str(site.stack("DELETE", f"{site.path()}/abandon").body)
 
 
-def test_what_a_member_exports_is_his(identity: OrchestrationHarness) -> None:
-    """He may say what an administrator's stack finds under a name, but not whom that makes."""
+def test_member_export_does_not_get_admin_rights(identity: OrchestrationHarness) -> None:
+    """A member may set an imported value but must not thereby create a user."""
     site = identity
     name = {"Value": "mallory", "Export": {"Name": "who"}}
-    one = {"Type": "OS::Heat::TestResource"}
-    given = {"name": {"Fn::ImportValue": "who"}, "password": "secret-of-mallory"}
-    ghost = {"Resources": {"Ghost": {"Type": "OS::Keystone::User", "Properties": given}}}
-    for who, status in (("demo", "CREATE_FAILED"), (ADMIN, "CREATE_COMPLETE")):
-        site.make({"Resources": {"One": one}, "Outputs": {"Who": name}}, "first", who)
+    placeholder = {"Type": "OS::Heat::TestResource"}
+    properties = {"name": {"Fn::ImportValue": "who"}, "password": "secret-of-mallory"}
+    ghost = {"Resources": {"Ghost": {"Type": "OS::Keystone::User", "Properties": properties}}}
+    for exporter, status in (("demo", "CREATE_FAILED"), (ADMIN, "CREATE_COMPLETE")):
+        site.make({"Resources": {"One": placeholder}, "Outputs": {"Who": name}}, "first", exporter)
         assert site.make(ghost, "two", ADMIN)["stack_status"] == status
-        assert is_there(site) == (who == ADMIN)
+        assert is_there(site) == (exporter == ADMIN)
         for stack in ("two", "first"):
             assert site.delete(stack, who=ADMIN) == "DELETE_COMPLETE"
 
 
-def test_nor_those_in_a_stack_that_was_within_his(site: OrchestrationHarness) -> None:
-    """It is a stack of its own by then, and its template hides nothing."""
-    secret, given = "sekrit-word", {"given": {"type": "string"}}
-    inner = template_of(one=for_test()) | {"parameters": given}
-    telling = template_of({"told": {"get_param": "given"}}) | {"parameters": given}
-    held = {"type": "inner.yaml", "properties": {"given": {"get_param": "word"}}}
-    template = template_of(inner={**held, "deletion_policy": "Retain"})
+def test_hidden_values_stay_masked_in_retained_nested_stack(site: OrchestrationHarness) -> None:
+    """The stack is now independent, and its own template hides nothing."""
+    secret, parameters = "sekrit-word", {"given": {"type": "string"}}
+    inner = template_of(one=for_test()) | {"parameters": parameters}
+    revealing = template_of({"told": {"get_param": "given"}}) | {"parameters": parameters}
+    definition = {"type": "inner.yaml", "properties": {"given": {"get_param": "word"}}}
+    template = template_of(inner={**definition, "deletion_policy": "Retain"})
     template["parameters"] = {"word": {"type": "string", "hidden": True}}
     files = {"inner.yaml": json.dumps(inner)}
     site.make(template, who=ADMIN, files=files, parameters={"word": secret})
     (name,) = (
-        one["stack_name"]
-        for one in site.stack("GET", "/stacks?show_nested=1").body["stacks"]
-        if one["parent"]
+        stack["stack_name"]
+        for stack in site.stack("GET", "/stacks?show_nested=1").body["stacks"]
+        if stack["parent"]
     )
     assert secret not in str(site.stack("GET", f"{site.path(name)}/export").body)
     assert site.delete() == "DELETE_COMPLETE"
-    for body in ({"tags": "a"}, {"template": telling}):
+    for body in ({"tags": "a"}, {"template": revealing}):
         assert site.stack("PATCH", site.path(name), body).status == 202
         site.made(name)
     assert site.told(name) == {"told": "******"}
 
 
-def test_nor_those_of_a_change_set_that_he_executes(site: OrchestrationHarness) -> None:
-    """The values in it are the administrator's who made it."""
+def test_hidden_values_stay_masked_after_member_executes_change_set(
+    site: OrchestrationHarness,
+) -> None:
+    """The values belong to the administrator that created the change set."""
     hidden = {"parameters": {"word": {"type": "string", "hidden": True}}}
     template = template_of(one=for_test()) | hidden
-    telling = template_of({"told": {"get_param": "word"}}, one=for_test()) | hidden
+    revealing = template_of({"told": {"get_param": "word"}}, one=for_test()) | hidden
     about = {"StackName": "one", "ChangeSetName": "c"}
     word = {"ParameterKey": "word", "ParameterValue": "sekrit-word"}
-    given = {"TemplateBody": json.dumps(template), "Parameters": [word]}
-    site.aws("CreateChangeSet", ADMIN, **about, ChangeSetType="CREATE", **given)
+    arguments = {"TemplateBody": json.dumps(template), "Parameters": [word]}
+    site.aws("CreateChangeSet", ADMIN, **about, ChangeSetType="CREATE", **arguments)
     site.aws("ExecuteChangeSet", **about)
     assert site.made()["stack_status"] == "CREATE_COMPLETE"
-    assert site.stack("PATCH", site.path(), {"template": telling}).status == 400
+    assert site.stack("PATCH", site.path(), {"template": revealing}).status == 400

@@ -1,4 +1,4 @@
-"""Whatever is being done with a stack can be cancelled, and everything can be asked of it afterwards."""
+"""Tests that any stack operation can be cancelled and followed by any other."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ OTHER: dict[str, Any] = {"Resources": {"a": {"Type": "OS::Heat::None"}}}
 
 
 def ask(site: OrchestrationHarness, action: str) -> None:
-    """Have it begun."""
+    """Start an action without waiting for it to finish."""
     if action == "delete":
         reply = site.stack("DELETE", site.path())
     elif action == "snapshot":
@@ -37,7 +37,7 @@ def ask(site: OrchestrationHarness, action: str) -> None:
 
 
 def stop(site: OrchestrationHarness, action: str, how: str = WAYS[0]) -> None:
-    """It has failed at once, and no stack within is at anything."""
+    """Cancel an action, and assert that it failed with no nested stack in progress."""
     site.look()
     ask(site, how)
     assert site.seen_stack()["stack_status"] == f"{action.upper()}_FAILED"
@@ -45,14 +45,14 @@ def stop(site: OrchestrationHarness, action: str, how: str = WAYS[0]) -> None:
 
 
 def all_in(site: OrchestrationHarness, column: str) -> dict[str, str]:
-    """Something of each resource, by its name."""
-    held = site.stack("GET", f"{site.path()}/resources?nested_depth=2").body["resources"]
-    return {one["resource_name"]: one[column] for one in held}
+    """Return one field of every resource, including nested ones, by name."""
+    resource_rows = site.stack("GET", f"{site.path()}/resources?nested_depth=2").body["resources"]
+    return {row["resource_name"]: row[column] for row in resource_rows}
 
 
 @pytest.mark.parametrize("action", ["check", "suspend", "resume", "snapshot"])
 @pytest.mark.parametrize("then", ["check", "suspend", "resume", "update", "delete"])
-def test_a_round_leaves_all_as_well_as_it_was(
+def test_cancelled_action_leaves_resources_healthy(
     site: OrchestrationHarness, action: str, then: str
 ) -> None:
     waits = slow(5, action=action)
@@ -72,19 +72,19 @@ def test_a_round_leaves_all_as_well_as_it_was(
         assert set(all_in(site, "resource_status").values()) == {f"{then.upper()}_COMPLETE"}
 
 
-def test_a_mark_that_a_check_has_ended_does_not_come_back(site: OrchestrationHarness) -> None:
+def test_unhealthy_mark_cleared_by_check_does_not_return(site: OrchestrationHarness) -> None:
     template = template_of(it=around(disk=DISK, waits=slow(5, action="check")))
     site.make(template)
-    held = _write(site, "used")
+    contents = _write(site, "used")
     site.stack("PATCH", f"{site.path()}/resources/it", {"mark_unhealthy": True})
     assert act(site, "check") == "CHECK_COMPLETE"
     ask(site, "check")
     stop(site, "check")
-    assert (site.change(template)["stack_status"], _words(site)) == ("UPDATE_COMPLETE", held)
+    assert (site.change(template)["stack_status"], _words(site)) == ("UPDATE_COMPLETE", contents)
 
 
 @pytest.mark.parametrize("action", ["suspend", "snapshot"])
-def test_the_next_action_waits_for_what_a_service_is_still_at(
+def test_next_action_waits_for_operation_still_running_in_service(
     site: OrchestrationHarness, action: str
 ) -> None:
     site.make(template_of(server=SERVER, disk=DISK))
@@ -98,7 +98,7 @@ def test_the_next_action_waits_for_what_a_service_is_still_at(
 
 
 @pytest.mark.parametrize("then", ["resume", "update"])
-def test_a_guest_that_was_not_waited_for_has_not_failed(
+def test_cancelled_wait_for_guest_does_not_fail_the_deployment(
     site: OrchestrationHarness, then: str
 ) -> None:
     template = test_deployments.template(actions=["CREATE", "SUSPEND"])
@@ -111,52 +111,56 @@ def test_a_guest_that_was_not_waited_for_has_not_failed(
 
 
 @pytest.mark.parametrize("then", ["update", "delete"])
-def test_a_removal_leaves_what_it_has_not_come_to(site: OrchestrationHarness, then: str) -> None:
+def test_cancelled_delete_keeps_remaining_resources(site: OrchestrationHarness, then: str) -> None:
     waits = for_test("disk", action_wait_secs={"delete": 5})
     template = template_of(it=around(disk=DISK, waits=waits), other=resource("OS::Neutron::Net"))
     site.make(template)
-    held = _write(site, "used")
+    contents = _write(site, "used")
     ask(site, "delete")
     stop(site, "delete")
     site.pass_time(10)
     site.finish()
     if then == "update":
         assert "Error" in site.aws("UpdateStack", StackName="one", TemplateBody=json.dumps(OTHER))
-        assert (site.change(template)["stack_status"], _words(site)) == ("UPDATE_COMPLETE", held)
+        assert (site.change(template)["stack_status"], _words(site)) == (
+            "UPDATE_COMPLETE",
+            contents,
+        )
     assert (site.delete(), volumes_of(site)) == ("DELETE_COMPLETE", set())
 
 
 @everywhere
-def test_a_rollback_is_finished_by_an_update(site: OrchestrationHarness, is_within: bool) -> None:
+def test_update_completes_a_cancelled_rollback(site: OrchestrationHarness, is_within: bool) -> None:
     template = version(0, is_within, waits=slow(5, action="update", value="a"))
     site.make(template)
-    held, disks = _write(site, "used"), _disks(site)
+    contents, disks = _write(site, "used"), _disks(site)
     begin(site, version(1, is_within, waits=slow(5, action="update", value="b")))
     assert "Error" not in site.aws("CancelUpdateStack", StackName="one")
-    assert "Error" in site.aws("CancelUpdateStack", StackName="one")  # as at Amazon
+    # AWS also rejects a second cancellation.
+    assert "Error" in site.aws("CancelUpdateStack", StackName="one")
     stop(site, "rollback")
     assert site.change(template)["stack_status"] == "UPDATE_COMPLETE"
-    assert (_words(site), volumes_of(site)) == (held, disks)
+    assert (_words(site), volumes_of(site)) == (contents, disks)
 
 
 @everywhere
-def test_an_adoption_is_finished_by_an_update(site: OrchestrationHarness, is_within: bool) -> None:
-    """What it has not found yet is in no snapshot, and stays to be found."""
+def test_update_completes_a_cancelled_adoption(site: OrchestrationHarness, is_within: bool) -> None:
+    """Resources not yet adopted cannot be snapshotted and are adopted later."""
     template = version(0, is_within)
     site.make(template)
-    held, disks = _write(site, "used"), _disks(site)
-    told = json.dumps(site.stack("DELETE", f"{site.path()}/abandon").body)
+    contents, disks = _write(site, "used"), _disks(site)
+    abandon_data = json.dumps(site.stack("DELETE", f"{site.path()}/abandon").body)
     site.pass_time(1)
-    site.stack("POST", "/stacks", {"stack_name": "one", "adopt_stack_data": told})
+    site.stack("POST", "/stacks", {"stack_name": "one", "adopt_stack_data": abandon_data})
     assert cancel(site, "cancel_update") == "ADOPT_FAILED"
     assert act(site, "check") == "CHECK_FAILED"
     _taken(site, "first", "FAILED")
     assert site.change(template)["stack_status"] == "UPDATE_COMPLETE"
-    assert (_words(site), volumes_of(site)) == (held, disks)
+    assert (_words(site), volumes_of(site)) == (contents, disks)
 
 
-def test_a_stack_within_that_has_just_gone_is_made_anew(site: OrchestrationHarness) -> None:
-    """The one around it has not seen that yet."""
+def test_just_deleted_nested_stack_is_recreated(site: OrchestrationHarness) -> None:
+    """The parent stack has not yet observed the deletion."""
     template = template_of(it=around(waits=slow(5, action="delete")))
     site.make(template)
     inner = site.stack("GET", f"/stacks?owner_id={site.row()['id']}").body["stacks"][0]
@@ -170,22 +174,24 @@ def test_a_stack_within_that_has_just_gone_is_made_anew(site: OrchestrationHarne
 
 
 @everywhere
-def test_a_volume_whose_removal_was_refused_is_kept(
+def test_volume_whose_deletion_was_rejected_is_kept(
     site: OrchestrationHarness, is_within: bool
 ) -> None:
     site.make(version(0, is_within))
-    held, (disk,) = _write(site, "used"), _disks(site)
-    made = site.call("POST", "/snapshots", {"snapshot": {"volume_id": disk}}, prefix="/volume/v3")
+    contents, (disk,) = _write(site, "used"), _disks(site)
+    response = site.call(
+        "POST", "/snapshots", {"snapshot": {"volume_id": disk}}, prefix="/volume/v3"
+    )
     site.settle()
     assert site.delete() == "DELETE_FAILED"
-    site.call("DELETE", f"/snapshots/{made.body['snapshot']['id']}", prefix="/volume/v3")
+    site.call("DELETE", f"/snapshots/{response.body['snapshot']['id']}", prefix="/volume/v3")
     site.settle()
     status = site.change(version(0, is_within))["stack_status"]
-    assert (status, _words(site)) == ("UPDATE_COMPLETE", held)
+    assert (status, _words(site)) == ("UPDATE_COMPLETE", contents)
 
 
 @pytest.mark.parametrize("action", ["suspend", "resume"])
-def test_no_round_succeeds_beside_what_it_has_passed_over(
+def test_action_fails_if_it_skips_a_failed_resource(
     site: OrchestrationHarness, action: str
 ) -> None:
     site.make(template_of(it=around(server=SERVER)))
@@ -193,7 +199,7 @@ def test_no_round_succeeds_beside_what_it_has_passed_over(
     assert act(site, action) == f"{action.upper()}_FAILED"
 
 
-def test_what_has_gone_after_a_failed_update_is_made_again(site: OrchestrationHarness) -> None:
+def test_resource_deleted_after_failed_update_is_recreated(site: OrchestrationHarness) -> None:
     site.make(template_of(disk=DISK))
     (disk,) = _disks(site)
     too_large = template_of(disk=resource(DISK["type"], size=100_000))

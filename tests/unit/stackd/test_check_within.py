@@ -1,4 +1,7 @@
-"""What is wrong in groups and in templates within is refused before anything is made; what may yet be right is not."""
+"""Tests for validating groups and nested templates before creation.
+
+Definite errors are rejected, while templates that may still be valid are accepted.
+"""
 
 from __future__ import annotations
 
@@ -30,7 +33,7 @@ TEMPLATES = {
     "down.yaml": template_of(again=resource("down.yaml", n=LESS) | {"condition": MORE})
     | {"parameters": NUMBER},
 }
-FILES = {name: json.dumps(one) for name, one in TEMPLATES.items()}
+FILES = {name: json.dumps(template) for name, template in TEMPLATES.items()}
 IN_GROUP = "resources.it<nested_stack>.resources.0"
 
 
@@ -72,17 +75,19 @@ def body(it: Any) -> dict[str, Any]:
         (resource("down.yaml", n=5), "Recursion depth exceeds 5"),
     ],
 )
-def test_it_is_refused_with_its_place(site: OrchestrationHarness, it: Any, words: str) -> None:
+def test_nested_error_is_rejected_with_its_path(
+    site: OrchestrationHarness, it: Any, words: str
+) -> None:
     site.make(template_of())
-    asked = [("POST", path) for path in ("/stacks/preview", "/stacks")]
-    for method, path in (*asked, ("PUT", site.path()), ("PUT", f"{site.path()}/preview")):
+    requests = [("POST", path) for path in ("/stacks/preview", "/stacks")]
+    for method, path in (*requests, ("PUT", site.path()), ("PUT", f"{site.path()}/preview")):
         reply = site.stack(method, path, {"stack_name": "two", **body(it)})
         assert reply.status == 400, (path, reply)
         assert words in reply.body["explanation"]
     judged = site.stack("POST", "/validate", body(it)).body
     if it["type"] == "no.yaml":
         assert words in judged["explanation"]
-    else:  # Heat's validation does not look so far
+    else:  # Heat's validation does not go this deep.
         assert judged.keys() == {"Description", "Parameters", "Environment"}
 
 
@@ -94,7 +99,7 @@ def test_it_is_refused_with_its_place(site: OrchestrationHarness, it: Any, words
         (resource("a.yaml"), "{{", "neither YAML nor JSON"),
     ],
 )
-def test_a_validation_reads_the_templates_that_are_named(
+def test_validation_reads_referenced_templates(
     site: OrchestrationHarness, it: Any, text: str, words: str
 ) -> None:
     reply = site.stack("POST", "/validate", {**body(it), "files": {"a.yaml": text}})
@@ -121,11 +126,11 @@ def test_a_validation_reads_the_templates_that_are_named(
         resource("down.yaml", n=LATER),
     ],
 )
-def test_what_may_be_right_is_made(site: OrchestrationHarness, it: Any) -> None:
+def test_possibly_valid_template_is_created(site: OrchestrationHarness, it: Any) -> None:
     judged = site.stack("POST", "/validate", body(it))
     assert (judged.status, judged.body.get("Warnings")) == (200, None), judged
-    made = site.make(**body(it))
-    assert made["stack_status"] == "CREATE_COMPLETE", made["stack_status_reason"]
+    stack = site.make(**body(it))
+    assert stack["stack_status"] == "CREATE_COMPLETE", stack["stack_status_reason"]
 
 
 @pytest.mark.parametrize(
@@ -135,7 +140,7 @@ def test_what_may_be_right_is_made(site: OrchestrationHarness, it: Any) -> None:
         (group(resource("OS::Neutron::Pool")), IN_GROUP),
     ],
 )
-def test_what_heat_finds_valid_and_cannot_make(
+def test_template_passes_validation_but_fails_creation_as_in_heat(
     site: OrchestrationHarness, it: Any, words: str
 ) -> None:
     assert site.stack("POST", "/validate", body(it)).status == 200
@@ -144,44 +149,48 @@ def test_what_heat_finds_valid_and_cannot_make(
     assert words in refused.body["explanation"]
 
 
-def test_only_so_many_stacks_are_looked_into(site: OrchestrationHarness) -> None:
-    """Five small files stand for millions; a file that is missing is seen all the same."""
+def test_nested_validation_is_limited(site: OrchestrationHarness) -> None:
+    """Five small files expand to millions of stacks, but a missing file is still found."""
     files = {"4.yaml": json.dumps(template_of())} | FILES
     for level in range(4):
-        several = {f"r{at}": resource(f"{level + 1}.yaml") for at in range(50)}
-        files[f"{level}.yaml"] = json.dumps(template_of(**several))
+        definitions = {f"r{at}": resource(f"{level + 1}.yaml") for at in range(50)}
+        files[f"{level}.yaml"] = json.dumps(template_of(**definitions))
     assert nested.STACKS_MAX < 50**2
     for last, status in (("no.yaml", 400), ("typo.yaml", 201)):
         template = template_of(a=resource("0.yaml"), z=resource(last))
-        asked = {"stack_name": "one", "template": template, "files": files}
-        assert site.stack("POST", "/stacks", asked).status == status
+        request = {"stack_name": "one", "template": template, "files": files}
+        assert site.stack("POST", "/stacks", request).status == status
 
 
-def test_groups_that_are_known_later_may_be_none(site: OrchestrationHarness) -> None:
-    given: Any = {"security_groups": {"get_param": "groups"}}
-    given["networks"] = [{"port": {"get_resource": "port"}}]
+def test_unresolved_security_groups_may_be_empty(site: OrchestrationHarness) -> None:
+    properties: Any = {"security_groups": {"get_param": "groups"}}
+    properties["networks"] = [{"port": {"get_resource": "port"}}]
     inner = template_of(
         port=resource("OS::Neutron::Port", network=NETWORK),
-        server=resource("OS::Nova::Server", flavor="f1", image=IMAGE, **given),
+        server=resource("OS::Nova::Server", flavor="f1", image=IMAGE, **properties),
     ) | {"parameters": {"groups": {"type": "comma_delimited_list"}}}
     it = resource("in.yaml", groups={"get_attr": ["none", "value"]})
     template = template_of(none=resource("OS::Heat::Value", value=[]), it=it)
-    made = site.make(template, files={"in.yaml": json.dumps(inner)})
-    assert made["stack_status"] == "CREATE_COMPLETE"
+    stack = site.make(template, files={"in.yaml": json.dumps(inner)})
+    assert stack["stack_status"] == "CREATE_COMPLETE"
 
 
-def test_a_file_is_read_only_so_often_however_many_name_it(site: OrchestrationHarness) -> None:
+def test_file_is_parsed_a_bounded_number_of_times(site: OrchestrationHarness) -> None:
     files = {f"{at}.yaml": json.dumps(template_of({"own": at})) for at in range(10)}
-    several = {f"r{at}": resource(f"{at % 10}.yaml") for at in range(100)}
-    template = template_of({name: {"get_attr": [name, "own"]} for name in several}, **several)
+    definitions = {f"r{at}": resource(f"{at % 10}.yaml") for at in range(100)}
+    template = template_of(
+        {name: {"get_attr": [name, "own"]} for name in definitions}, **definitions
+    )
     before = loaded.cache_info().misses
     assert site.stack("POST", "/validate", {"template": template, "files": files}).status == 200
     assert loaded.cache_info().misses - before <= 2 * len(files)
 
 
-def around(inner: dict[str, Any], **given: Any) -> dict[str, Any]:
-    """A template that tells all outputs of one within."""
-    outer = template_of({"all": {"get_attr": ["it", "outputs"]}}, it=resource("in.yaml", **given))
+def around(inner: dict[str, Any], **properties: Any) -> dict[str, Any]:
+    """Return a request whose template outputs all outputs of the nested `inner`."""
+    outer = template_of(
+        {"all": {"get_attr": ["it", "outputs"]}}, it=resource("in.yaml", **properties)
+    )
     return {"template": outer, "files": {"in.yaml": json.dumps(inner), **FILES}}
 
 
@@ -198,7 +207,9 @@ RANDOM, NOT_TOLD = resource("OS::Heat::RandomString"), {"get_attr": ["a", "addre
         template_of({"o": NOT_TOLD}, a=resource("n.yaml", n=1)),
     ],
 )
-def test_attributes_that_heat_lets_pass(site: OrchestrationHarness, inner: dict[str, Any]) -> None:
+def test_unknown_attributes_that_heat_accepts(
+    site: OrchestrationHarness, inner: dict[str, Any]
+) -> None:
     assert site.make(**around(inner))["stack_status"] == "CREATE_COMPLETE"
 
 
@@ -210,7 +221,7 @@ def test_attributes_that_heat_lets_pass(site: OrchestrationHarness, inner: dict[
         template_of(a=resource("n.yaml", n=1), b=for_test(value=NOT_TOLD)),
     ],
 )
-def test_attributes_that_are_needed_and_not_told(
+def test_unknown_attributes_in_use_are_rejected(
     site: OrchestrationHarness, inner: dict[str, Any]
 ) -> None:
     reply = site.stack("POST", "/stacks", {"stack_name": "one", **around(inner)})
@@ -218,18 +229,18 @@ def test_attributes_that_are_needed_and_not_told(
 
 
 def telling(kind: str, **schema: Any) -> dict[str, Any]:
-    """A template that tells its one parameter."""
+    """Return a template that outputs its only parameter."""
     return template_of({"p": {"get_param": "p"}}) | {"parameters": {"p": {"type": kind, **schema}}}
 
 
-def test_a_default_of_the_environment_hides_a_wrong_one(site: OrchestrationHarness) -> None:
+def test_environment_default_overrides_invalid_template_default(site: OrchestrationHarness) -> None:
     inner = telling("string", default="", constraints=[{"length": {"min": 1}}])
     site.make(**around(inner), environment={"parameter_defaults": {"p": "key"}})
     assert site.told() == {"all": {"p": "key"}}
 
 
 @pytest.mark.parametrize("step", ["2", 2.0])
-def test_a_modulo_may_be_written_as_any_number(site: OrchestrationHarness, step: Any) -> None:
+def test_modulo_step_accepts_any_number_format(site: OrchestrationHarness, step: Any) -> None:
     inner = telling("number", constraints=[{"modulo": {"step": step, "offset": "1"}}])
     reply = site.stack("POST", "/stacks", {"stack_name": "one", **around(inner, p=4)})
     assert "4 is not a multiple" in reply.body["explanation"]
@@ -247,20 +258,20 @@ def test_a_modulo_may_be_written_as_any_number(site: OrchestrationHarness, step:
         (telling("string", default="usual"), "usual"),
     ],
 )
-def test_null_is_the_default_or_empty(
+def test_null_parameter_becomes_default_or_empty_value(
     site: OrchestrationHarness, inner: dict[str, Any], value: Any
 ) -> None:
-    asked = around(inner, p={"get_attr": ["none", "address"]})
-    asked["template"]["resources"]["none"] = resource("OS::Heat::None")
-    site.make(**asked)
+    request = around(inner, p={"get_attr": ["none", "address"]})
+    request["template"]["resources"]["none"] = resource("OS::Heat::None")
+    site.make(**request)
     assert site.told() == {"all": {"p": value}}
 
 
-def test_a_template_may_use_the_type_that_it_stands_for(site: OrchestrationHarness) -> None:
-    kind, asked = "OS::Heat::RandomString", {"value": {"get_attr": ["it", "value"]}}
+def test_template_may_use_the_type_that_it_implements(site: OrchestrationHarness) -> None:
+    kind, outputs = "OS::Heat::RandomString", {"value": {"get_attr": ["it", "value"]}}
     site.make(
-        template_of(asked, it=resource(kind)),
-        files={"short.yaml": json.dumps(template_of(asked, it=resource(kind, length=3)))},
+        template_of(outputs, it=resource(kind)),
+        files={"short.yaml": json.dumps(template_of(outputs, it=resource(kind, length=3)))},
         environment={"resource_registry": {kind: "short.yaml"}},
     )
     assert len(site.told()["value"]) == 3
@@ -278,12 +289,12 @@ PLACE: Any = {"security_groups": ["default"], "networks": [{"port": ASKS, "netwo
         ("string", "", resource("OS::Nova::Server", flavor="f1", image=IMAGE, **PLACE)),
     ],
 )
-def test_policies_and_ports_may_be_known_later(
+def test_policies_and_ports_may_be_unresolved(
     site: OrchestrationHarness, kind: str, value: Any, one: Any
 ) -> None:
     inner = template_of(one=one) | {"parameters": {"it": {"type": kind}}}
     it = resource("in.yaml", it={"get_attr": ["first", "value"]})
     template = template_of(first=resource("OS::Heat::Value", value=value), it=it)
-    asked = {"template": template, "files": {"in.yaml": json.dumps(inner)}}
-    assert site.stack("POST", "/stacks/preview", {"stack_name": "one", **asked}).status == 200
-    assert site.make(**asked)["stack_status"] == "CREATE_COMPLETE"
+    request = {"template": template, "files": {"in.yaml": json.dumps(inner)}}
+    assert site.stack("POST", "/stacks/preview", {"stack_name": "one", **request}).status == 200
+    assert site.make(**request)["stack_status"] == "CREATE_COMPLETE"

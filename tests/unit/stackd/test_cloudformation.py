@@ -1,4 +1,4 @@
-"""CloudFormation's templates and its query API, as botocore asks and reads it."""
+"""Tests for CloudFormation templates and the query API, driven by botocore."""
 
 from __future__ import annotations
 
@@ -95,13 +95,13 @@ Outputs:
 
 @pytest.fixture
 def site(tmp_path: Path) -> Iterator[OrchestrationHarness]:
-    made = OrchestrationHarness(tmp_path)
-    yield made
-    made.close()
+    harness = OrchestrationHarness(tmp_path)
+    yield harness
+    harness.close()
 
 
 def resolved(value: Any, **template: Any) -> Any:
-    """A value in a template of its own, which may be text in YAML."""
+    """Resolve a value, or a YAML string, in a minimal CloudFormation template."""
     if isinstance(value, str):
         value = loaded(f"value: {value}")["value"]
     raw = {"AWSTemplateFormatVersion": "2010-09-09", "Resources": ONE, **template}
@@ -131,7 +131,7 @@ def resolved(value: Any, **template: Any) -> Any:
         ("{Fn::ResourceFacade: UpdatePolicy}", None),
     ],
 )
-def test_functions_are_as_documented(value: str, answer: Any) -> None:
+def test_functions_match_aws_documentation(value: str, answer: Any) -> None:
     conditions = {
         "Yes": {"Fn::Equals": ["1", 1]},
         "No": {"Fn::Not": [{"Condition": "Yes"}]},
@@ -151,7 +151,7 @@ def test_functions_are_as_documented(value: str, answer: Any) -> None:
         ("!Joyn [a, [b]]", "Fn::Joyn"),
     ],
 )
-def test_what_cannot_be_is_refused(value: str, error: str) -> None:
+def test_invalid_function_calls_are_rejected(value: str, error: str) -> None:
     with pytest.raises(TemplateFault, match=error):
         resolved(value)
 
@@ -167,48 +167,48 @@ def test_what_cannot_be_is_refused(value: str, error: str) -> None:
         ({"Resources": {"A": {"Type": "x", "CreationPolicy": {"a": 1}}}}, "CreationPolicy"),
     ],
 )
-def test_a_template_that_is_none_says_why(template: dict[str, Any], error: str) -> None:
+def test_invalid_template_error_gives_the_reason(template: dict[str, Any], error: str) -> None:
     with pytest.raises(TemplateFault, match=error):
         ResolvedTemplate(StackDefinition(template), FACTS)
 
 
-def test_resources_of_openstack_have_names_as_in_heat() -> None:
-    """Amazon knows letters and digits alone."""
-    made = {"AWSTemplateFormatVersion": "2010-09-09"}
-    made |= {"Resources": {"the_net": {"Type": "OS::Neutron::Net"}}}
-    assert list(ResolvedTemplate(StackDefinition(made), FACTS).resources) == ["the_net"]
+def test_openstack_resources_accept_heat_style_names() -> None:
+    """AWS allows only letters and digits in resource names."""
+    template = {"AWSTemplateFormatVersion": "2010-09-09"}
+    template |= {"Resources": {"the_net": {"Type": "OS::Neutron::Net"}}}
+    assert list(ResolvedTemplate(StackDefinition(template), FACTS).resources) == ["the_net"]
 
 
-def test_a_server_with_all_that_it_needs(site: OrchestrationHarness) -> None:
-    """Made, grown and removed; nothing of it is left."""
+def test_instance_with_vpc_and_volume_lifecycle(site: OrchestrationHarness) -> None:
+    """The stack is created, updated and deleted, and leaves nothing behind."""
     outer = {"name": "outer", "router:external": True}
     network = site.admin("POST", "/networks", {"network": outer}, prefix="/network/v2.0").body
     subnet = {"network_id": network["network"]["id"], "cidr": "203.0.113.0/24", "ip_version": 4}
     site.admin("POST", "/subnets", {"subnet": subnet}, prefix="/network/v2.0")
-    made = site.aws("CreateStack", StackName="web", TemplateBody=CLOUD)
-    assert made["StackId"].startswith("arn:aws:cloudformation:"), made
+    created = site.aws("CreateStack", StackName="web", TemplateBody=CLOUD)
+    assert created["StackId"].startswith("arn:aws:cloudformation:"), created
     site.finish()
-    (shown,) = site.aws("DescribeStacks", StackName="web")["Stacks"]
-    assert shown["StackStatus"] == "CREATE_COMPLETE", shown["StackStatusReason"]
-    told = {one["OutputKey"]: one for one in shown["Outputs"]}
-    assert told["Inside"]["OutputValue"].startswith("10.30.1.")
-    assert told["Outside"]["ExportName"] == "web-address"
-    assert told["Outside"]["OutputValue"]
-    held = site.resources("web")
+    (stack,) = site.aws("DescribeStacks", StackName="web")["Stacks"]
+    assert stack["StackStatus"] == "CREATE_COMPLETE", stack["StackStatusReason"]
+    outputs = {output["OutputKey"]: output for output in stack["Outputs"]}
+    assert outputs["Inside"]["OutputValue"].startswith("10.30.1.")
+    assert outputs["Outside"]["ExportName"] == "web-address"
+    assert outputs["Outside"]["OutputValue"]
+    before = site.resources("web")
     grown = [{"ParameterKey": "Size", "ParameterValue": "2"}]
     site.aws("UpdateStack", StackName="web", UsePreviousTemplate=True, Parameters=grown)
     site.finish()
     now = site.resources("web")
-    assert {one["resource_status"] for one in now.values()} <= {
+    assert {row["resource_status"] for row in now.values()} <= {
         "CREATE_COMPLETE",
         "UPDATE_COMPLETE",
     }
-    assert now["Disk"]["physical_resource_id"] == held["Disk"]["physical_resource_id"]
+    assert now["Disk"]["physical_resource_id"] == before["Disk"]["physical_resource_id"]
     again = site.aws("UpdateStack", StackName="web", UsePreviousTemplate=True, Parameters=grown)
     assert again["Error"]["Message"] == "No updates are to be performed."
-    site.aws("DeleteStack", StackName=made["StackId"])
+    site.aws("DeleteStack", StackName=created["StackId"])
     site.finish()
-    (gone,) = site.aws("DescribeStacks", StackName=made["StackId"])["Stacks"]
+    (gone,) = site.aws("DescribeStacks", StackName=created["StackId"])["Stacks"]
     assert gone["StackStatus"] == "DELETE_COMPLETE", gone
     error = site.aws("DescribeStacks", StackName="web")["Error"]
     assert error["Message"] == "Stack with id web does not exist"
@@ -218,11 +218,11 @@ def test_a_server_with_all_that_it_needs(site: OrchestrationHarness) -> None:
         ("/floatingips", "floatingips"),
     ):
         left = site.call("GET", path, prefix="/network/v2.0").body[key]
-        assert [one for one in left if one["name" if key != "floatingips" else "id"] != ""] == []
+        assert [item for item in left if item["name" if key != "floatingips" else "id"] != ""] == []
 
 
-def test_a_group_of_instances_grows_by_its_policy(site: OrchestrationHarness) -> None:
-    """In the subnets of a VPC in turn; security groups are named by their ids."""
+def test_scaling_policy_grows_instance_group(site: OrchestrationHarness) -> None:
+    """Instances use the VPC's subnets in turn, and security groups are given by ID."""
     template = f"""
 Resources:
   Vpc: {{Type: AWS::EC2::VPC, Properties: {{CidrBlock: 10.30.0.0/16}}}}
@@ -248,42 +248,45 @@ Outputs:
 """
     site.aws("CreateStack", StackName="group", TemplateBody=template, DisableRollback=True)
     site.finish()
-    (shown,) = site.aws("DescribeStacks")["Stacks"]
-    assert shown["StackStatus"] == "CREATE_COMPLETE", shown["StackStatusReason"]
-    path = shown["Outputs"][0]["OutputValue"].removeprefix("http://169.254.169.254")
+    (stack,) = site.aws("DescribeStacks")["Stacks"]
+    assert stack["StackStatus"] == "CREATE_COMPLETE", stack["StackStatusReason"]
+    path = stack["Outputs"][0]["OutputValue"].removeprefix("http://169.254.169.254")
     assert site.call("POST", path, {}, who=None, prefix="/orchestration").status == 200
     site.finish()
     servers = site.call("GET", "/servers/detail").body["servers"]
-    found = sorted(
-        one["addr"] for row in servers for some in row["addresses"].values() for one in some
+    addresses = sorted(
+        entry["addr"]
+        for row in servers
+        for entries in row["addresses"].values()
+        for entry in entries
     )
-    assert [one.rpartition(".")[0] for one in found] == ["10.30.1", "10.30.2"]
+    assert [address.rpartition(".")[0] for address in addresses] == ["10.30.1", "10.30.2"]
     site.aws("DeleteStack", StackName="group")
     site.finish()
     assert site.aws("DescribeStacks")["Stacks"] == []
 
 
-def test_types_of_amazon_find_flavors() -> None:
-    """By name, or the smallest with as much memory."""
+def test_aws_instance_types_map_to_flavors() -> None:
+    """A type maps to the flavor of that name, or the smallest with enough memory."""
     flavors = [
         {"id": str(ram), "name": f"f{ram}", "ram": ram, "vcpus": 1, "disk": 1}
         for ram in (512, 2048, 4096, 65536)
     ]
-    wanted = {"f2048": "2048", "t2.micro": "2048", "m5.medium": "4096", "m5.4xlarge": "65536"}
-    assert {name: fitting(flavors, name) for name in wanted} == wanted
+    expected = {"f2048": "2048", "t2.micro": "2048", "m5.medium": "4096", "m5.4xlarge": "65536"}
+    assert {name: fitting(flavors, name) for name in expected} == expected
     for name in ("t2.gigantic", "micro", "m5.²xlarge", "m5.99xlarge"):
         with pytest.raises(Refused):
             fitting(flavors, name)
 
 
 def simple(value: str, **resources: Any) -> str:
-    """A template of one resource for tests."""
-    one = {"Type": "OS::Heat::TestResource", "Properties": {"value": value}}
-    return str({"Resources": {"One": one, **resources}}).replace("'", '"')
+    """Return a template with a single test resource."""
+    definition = {"Type": "OS::Heat::TestResource", "Properties": {"value": value}}
+    return str({"Resources": {"One": definition, **resources}}).replace("'", '"')
 
 
-def test_a_deployment_and_one_without_changes(site: OrchestrationHarness) -> None:
-    """As `aws cloudformation deploy` goes about it."""
+def test_deploy_with_and_without_changes(site: OrchestrationHarness) -> None:
+    """The calls are those of `aws cloudformation deploy`."""
 
     def deploy(kind: str, template: str) -> dict[str, Any]:
         site.aws(
@@ -299,8 +302,8 @@ def test_a_deployment_and_one_without_changes(site: OrchestrationHarness) -> Non
     first = deploy("CREATE", simple("a"))
     assert (first["Status"], first["ExecutionStatus"]) == ("CREATE_COMPLETE", "AVAILABLE")
     assert first["Changes"][0]["ResourceChange"]["Action"] == "Add"
-    (shown,) = site.aws("DescribeStacks")["Stacks"]
-    assert shown["StackStatus"] == "REVIEW_IN_PROGRESS"
+    (stack,) = site.aws("DescribeStacks")["Stacks"]
+    assert stack["StackStatus"] == "REVIEW_IN_PROGRESS"
     site.aws("ExecuteChangeSet", ChangeSetName=first["ChangeSetId"])
     site.finish()
     assert site.aws("DescribeStacks")["Stacks"][0]["StackStatus"] == "CREATE_COMPLETE"
@@ -318,8 +321,8 @@ def test_a_deployment_and_one_without_changes(site: OrchestrationHarness) -> Non
     assert events[0]["ResourceStatus"] == "UPDATE_COMPLETE"
 
 
-def test_stacks_import_what_others_export(site: OrchestrationHarness) -> None:
-    """A name has one owner, and stays as long as somebody uses it."""
+def test_stacks_import_exports_of_other_stacks(site: OrchestrationHarness) -> None:
+    """An export name has one owner and cannot be removed while it is imported."""
     export = """
 Resources: {One: {Type: "OS::Heat::TestResource", Properties: {value: x}}}
 Outputs: {Told: {Value: !GetAtt One.output, Export: {Name: shared}}}
@@ -333,10 +336,10 @@ Outputs: {Got: {Value: !GetAtt One.output}}
     for name, template in (("owner", export), ("user", use), ("rival", export)):
         site.aws("CreateStack", StackName=name, TemplateBody=template, DisableRollback=True)
         site.finish()
-    found = {one["StackName"]: one for one in site.aws("DescribeStacks")["Stacks"]}
-    assert found["user"]["Outputs"][0]["OutputValue"] == "x"
-    assert found["rival"]["StackStatus"] == "CREATE_FAILED"
-    assert "already exported" in found["rival"]["StackStatusReason"]
+    stacks_by_name = {stack["StackName"]: stack for stack in site.aws("DescribeStacks")["Stacks"]}
+    assert stacks_by_name["user"]["Outputs"][0]["OutputValue"] == "x"
+    assert stacks_by_name["rival"]["StackStatus"] == "CREATE_FAILED"
+    assert "already exported" in stacks_by_name["rival"]["StackStatusReason"]
     assert site.aws("ListExports")["Exports"][0]["Name"] == "shared"
     assert site.aws("ListImports", ExportName="shared")["Imports"] == ["user"]
     looked = {"StackName": "looked", "ChangeSetName": "set", "ChangeSetType": "CREATE"}
@@ -349,58 +352,59 @@ Outputs: {Got: {Value: !GetAtt One.output}}
     assert "Error" not in site.aws("DeleteStack", StackName="owner")
 
 
-LISTS = {"DescribeStacks", "ListExports", "ListStacks"}  # which have nothing for a stranger
+# These return nothing for another tenant.
+LISTS = {"DescribeStacks", "ListExports", "ListStacks"}
 OWN = {
     "CreateStack",
     "GetTemplateSummary",
     "ListImports",
     "ValidateTemplate",
-}  # about nobody else's
+}  # These refer to no other tenant's data.
 
 
-def test_strangers_find_nothing(site: OrchestrationHarness) -> None:
-    """Neither by name nor by an id that they know, whatever they ask for; readers change nothing."""
+def test_other_tenants_cannot_access_a_stack(site: OrchestrationHarness) -> None:
+    """No action finds the stack by name or ID, and readers cannot change it."""
     export = simple("a")[:-1] + ', "Outputs": {"O": {"Value": "x", "Export": {"Name": "e"}}}}'
-    made = site.aws("CreateStack", StackName="one", TemplateBody=export)["StackId"]
+    stack_id = site.aws("CreateStack", StackName="one", TemplateBody=export)["StackId"]
     site.finish()
     owned = site.resources()["One"]["physical_resource_id"]
     change = {"ChangeSetName": "set", "TemplateBody": simple("b")}
-    ours = site.aws("CreateChangeSet", StackName="one", **change)["Id"]
+    change_set_id = site.aws("CreateChangeSet", StackName="one", **change)["Id"]
     foreign: dict[str, dict[str, Any]] = {
-        "CancelUpdateStack": {"StackName": made},
-        "CreateChangeSet": {"StackName": made, **change},
-        "DeleteChangeSet": {"ChangeSetName": ours},
-        "DeleteStack": {"StackName": made},
-        "DescribeChangeSet": {"ChangeSetName": ours},
-        "DescribeStackEvents": {"StackName": made},
-        "DescribeStackResource": {"StackName": made, "LogicalResourceId": "One"},
+        "CancelUpdateStack": {"StackName": stack_id},
+        "CreateChangeSet": {"StackName": stack_id, **change},
+        "DeleteChangeSet": {"ChangeSetName": change_set_id},
+        "DeleteStack": {"StackName": stack_id},
+        "DescribeChangeSet": {"ChangeSetName": change_set_id},
+        "DescribeStackEvents": {"StackName": stack_id},
+        "DescribeStackResource": {"StackName": stack_id, "LogicalResourceId": "One"},
         "DescribeStackResources": {"PhysicalResourceId": owned},
-        "DescribeStacks": {"StackName": made},
-        "ExecuteChangeSet": {"ChangeSetName": ours},
-        "GetTemplate": {"ChangeSetName": ours},
-        "GetTemplateSummary": {"StackName": made},
-        "ListChangeSets": {"StackName": made},
-        "ListStackResources": {"StackName": made},
-        "UpdateStack": {"StackName": made, "TemplateBody": simple("c")},
+        "DescribeStacks": {"StackName": stack_id},
+        "ExecuteChangeSet": {"ChangeSetName": change_set_id},
+        "GetTemplate": {"ChangeSetName": change_set_id},
+        "GetTemplateSummary": {"StackName": stack_id},
+        "ListChangeSets": {"StackName": stack_id},
+        "ListStackResources": {"StackName": stack_id},
+        "UpdateStack": {"StackName": stack_id, "TemplateBody": simple("c")},
     }
     operations = CloudFormation(site.stackd).operations
     assert operations.keys() == foreign.keys() | LISTS | OWN
-    for action, given in foreign.items():
-        answer = site.aws(action, who="other", **given)
-        assert "Error" in answer or action == "DeleteStack", (
+    for action, arguments in foreign.items():
+        response = site.aws(action, who="other", **arguments)
+        assert "Error" in response or action == "DeleteStack", (
             action
-        )  # one that is not there has gone
+        )  # Deleting a stack that is not found succeeds.
     for action in LISTS:
-        answer = site.aws(action, who="other")
-        assert not any(answer.get(name) for name in ("Exports", "Stacks", "StackSummaries"))
+        response = site.aws(action, who="other")
+        assert not any(response.get(name) for name in ("Exports", "Stacks", "StackSummaries"))
     assert site.seen_stack()["stack_status"] == "CREATE_COMPLETE"
     secret = "http://169.254.169.254/signal/x/rsw1.c2VjcmV0"
     site.aws("CreateStack", StackName="two", TemplateBody=simple(secret))
-    for who, is_told in (("demo", True), ("demo:reader", False)):
-        assert (secret in str(site.aws("GetTemplate", who=who, StackName="two"))) == is_told
-    for action, given in foreign.items():
+    for caller, is_told in (("demo", True), ("demo:reader", False)):
+        assert (secret in str(site.aws("GetTemplate", who=caller, StackName="two"))) == is_told
+    for action, arguments in foreign.items():
         if action.startswith(("Cancel", "Create", "Delete", "Execute", "Update")):
-            refused = site.aws(action, who="demo:reader", **given)
+            refused = site.aws(action, who="demo:reader", **arguments)
             assert refused["Error"]["Code"] == "AccessDenied", action
 
 
@@ -413,21 +417,20 @@ def test_strangers_find_nothing(site: OrchestrationHarness) -> None:
         (f"A.member.{'9' * 5000}=x", {"A": {"member": {"9" * 5000: "x"}}}),
     ],
 )
-def test_parameters_become_objects(text: str, answer: dict[str, Any]) -> None:
+def test_query_parameters_are_parsed_into_objects(text: str, answer: dict[str, Any]) -> None:
     assert nested(fields(text)) == answer
 
 
 @pytest.mark.parametrize("text", ["A=%ff", "A.B=1&A=2", "A=1&A.B=2", ".".join("a" * 20) + "=1"])
-def test_odd_parameters_are_refused(text: str) -> None:
+def test_malformed_query_parameters_are_rejected(text: str) -> None:
     with pytest.raises(QueryFault):
         nested(fields(text))
 
 
 class SignedAt(SigV4Auth):
-    """Botocore's signature at the site's own time."""
+    """Botocore's SigV4 signer, using the harness's clock."""
 
     def add_auth(self, request: AWSRequest) -> None:
-        """See the base."""
         self._modify_request_before_signing(request)
         text = self.string_to_sign(request, self.canonical_request(request))
         self._inject_signature_to_request(request, self.signature(text, request))
@@ -436,44 +439,47 @@ class SignedAt(SigV4Auth):
 def signed(
     site: OrchestrationHarness, access: str, secret: str, body: bytes, query: str = ""
 ) -> int:
-    """The status of an answer to a request that botocore has signed."""
+    """Send a request signed by botocore and return the response status."""
     url = "http://cloud.test:5000/cloudformation/"
-    asked = AWSRequest("POST", url, {"Host": "cloud.test:5000"}, body)
+    aws_request = AWSRequest("POST", url, {"Host": "cloud.test:5000"}, body)
     now = dt.datetime.fromtimestamp(site.env.wall_us() // 1_000_000, dt.UTC)
-    asked.context["timestamp"] = now.strftime("%Y%m%dT%H%M%SZ")
-    SignedAt(Credentials(access, secret), "cloudformation", "here").add_auth(asked)
-    headers = {name.lower().encode(): str(one).encode() for name, one in asked.headers.items()}
+    aws_request.context["timestamp"] = now.strftime("%Y%m%dT%H%M%SZ")
+    SignedAt(Credentials(access, secret), "cloudformation", "here").add_auth(aws_request)
+    headers = {
+        name.lower().encode(): str(value).encode() for name, value in aws_request.headers.items()
+    }
     request = Request("POST", "/cloudformation/", query, headers)
     request.body.feed(body)
     request.body.finish()
     return site.run(site.apps["/cloudformation"].handle(request)).status
 
 
-def test_a_signature_opens_what_a_token_opens(site: OrchestrationHarness) -> None:
+def test_sigv4_signature_grants_the_same_access_as_a_token(site: OrchestrationHarness) -> None:
     project = PROJECTS["demo"]
     owner = Identity(user_id="u", project_id=project, roles=("member", "reader"))
     site.signers["KEY"] = ("secret", owner)
     site.signers["NARROW"] = ("secret", msgspec.structs.replace(owner, access_limited=True))
     body = b"Action=ListStacks&Version=2010-05-15"
     assert signed(site, "KEY", "secret", body) == 200
-    assert signed(site, "KEY", "secret", body, "NextToken=x") == 400  # nobody has signed that
+    # The query string is not signed.
+    assert signed(site, "KEY", "secret", body, "NextToken=x") == 400
     for access, secret in (("KEY", "other"), ("AWAY", "secret"), ("NARROW", "secret")):
         assert signed(site, access, secret, body) == 403
 
 
-def test_a_stack_within_has_a_template_of_its_own(site: OrchestrationHarness) -> None:
-    """At another address it has another one, and changes; what it tells is told by its name."""
+def test_nested_stack_loads_its_template_from_url(site: OrchestrationHarness) -> None:
+    """A new URL updates the nested stack in place, and its outputs are readable."""
 
     def inner(word: str) -> bytes:
-        told = {"Word": {"Value": {"Fn::Join": ["", [word, {"Ref": "More"}]]}}}
-        made = {"Parameters": {"More": {"Type": "String"}}, "Outputs": told}
-        made["Resources"] = {"One": {"Type": "OS::Heat::RandomString"}}
-        return json.dumps(made).encode()
+        inner_outputs = {"Word": {"Value": {"Fn::Join": ["", [word, {"Ref": "More"}]]}}}
+        template = {"Parameters": {"More": {"Type": "String"}}, "Outputs": inner_outputs}
+        template["Resources"] = {"One": {"Type": "OS::Heat::RandomString"}}
+        return json.dumps(template).encode()
 
     def outer(name: str) -> dict[str, Any]:
-        given = {"TemplateURL": f"http://cloud.test:8080/demo-box/{name}"}
-        within = {"Type": "AWS::CloudFormation::Stack", "Properties": given}
-        given |= {"Parameters": {"More": "!"}, "TimeoutInMinutes": 5}
+        properties = {"TemplateURL": f"http://cloud.test:8080/demo-box/{name}"}
+        within = {"Type": "AWS::CloudFormation::Stack", "Properties": properties}
+        properties |= {"Parameters": {"More": "!"}, "TimeoutInMinutes": 5}
         outputs = {"Told": {"Value": {"Fn::GetAtt": ["Inner", "Outputs.Word"]}}}
         return {"Resources": {"Inner": within}, "Outputs": outputs}
 
@@ -492,13 +498,13 @@ def test_a_stack_within_has_a_template_of_its_own(site: OrchestrationHarness) ->
         site.run(site.objects.ask(PROJECTS["demo"], "DELETE", path))
 
 
-def test_a_template_may_be_an_object_of_the_project(site: OrchestrationHarness) -> None:
-    """Long ones are; what is elsewhere, or another project's, is not read."""
+def test_template_url_must_be_an_object_of_the_project(site: OrchestrationHarness) -> None:
+    """Long templates need a URL. External URLs and other projects' objects are rejected."""
     store_template(site, "demo", simple("x").encode() + b"\n#" + b"x" * 60_000)
     store_template(site, "other", simple("x").encode())
     store = "http://cloud.test:8080"
-    made = site.aws("CreateStack", StackName="far", TemplateURL=f"{store}/demo-box/a%20b.yaml")
-    assert "StackId" in made, made
+    response = site.aws("CreateStack", StackName="far", TemplateURL=f"{store}/demo-box/a%20b.yaml")
+    assert "StackId" in response, response
     assert site.made("far")["stack_status"] == "CREATE_COMPLETE"
     for url in (
         f"{store}/other-box/a%20b.yaml",
@@ -511,6 +517,6 @@ def test_a_template_may_be_an_object_of_the_project(site: OrchestrationHarness) 
     ):
         refused = site.aws("ValidateTemplate", TemplateURL=url)
         assert refused["Error"]["Code"] == "ValidationError", url
-    for who, name in (("demo", "demo-box"), ("other", "other-box")):
-        site.run(site.objects.ask(PROJECTS[who], "DELETE", f"/{name}/a%20b.yaml"))
-        site.run(site.objects.ask(PROJECTS[who], "DELETE", f"/{name}"))
+    for project, name in (("demo", "demo-box"), ("other", "other-box")):
+        site.run(site.objects.ask(PROJECTS[project], "DELETE", f"/{name}/a%20b.yaml"))
+        site.run(site.objects.ask(PROJECTS[project], "DELETE", f"/{name}"))

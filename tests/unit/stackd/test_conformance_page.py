@@ -1,4 +1,4 @@
-"""docs/reference/conformance-orchestration.md lists what is served, with the rule that guards it, and all types."""
+"""Checks that docs/reference/conformance-orchestration.md lists all routes, rules and types."""
 
 from __future__ import annotations
 
@@ -14,11 +14,14 @@ ROW = re.compile(r"^\| `([A-Z]+ /[^`]*)` \| ([^|]+) \|$", re.MULTILINE)
 
 
 def test_the_page_lists_every_operation_and_type(tmp_path: Path) -> None:
-    """Compared with the routing table itself."""
+    """The page is compared with the routing table."""
     site, page = OrchestrationHarness(tmp_path), PAGE.read_text()
     expected = sorted(
-        (f"{one.method} {one.path}", "nobody: public" if one.rule == PUBLIC else f"`{one.rule}`")
-        for one in site.apps["/orchestration"].table.routes
+        (
+            f"{route.method} {route.path}",
+            "nobody: public" if route.rule == PUBLIC else f"`{route.rule}`",
+        )
+        for route in site.apps["/orchestration"].table.routes
     )
     site.close()
     assert sorted(ROW.findall(page)) == expected

@@ -1,4 +1,4 @@
-"""Containers and buckets of stacks, in the real front of the object store."""
+"""Tests for container and bucket resources against the real object store API."""
 
 from __future__ import annotations
 
@@ -22,11 +22,11 @@ def held(
     return reply.status, reply.headers
 
 
-def test_a_container_is_made_changed_and_removed(site: OrchestrationHarness) -> None:
-    given = {"X-Container-Read": ".r:*", "X-Container-Meta": {"Colour": "blå", "Size": 1}}
+def test_container_is_created_updated_and_deleted(site: OrchestrationHarness) -> None:
+    properties = {"X-Container-Read": ".r:*", "X-Container-Meta": {"Colour": "blå", "Size": 1}}
     root = {"get_attr": ["box", "RootURL"]}
-    made = site.make(template_of({"url": root}, box=resource(KIND, name="box", **given)))
-    assert made["stack_status"] == "CREATE_COMPLETE", made
+    stack = site.make(template_of({"url": root}, box=resource(KIND, name="box", **properties)))
+    assert stack["stack_status"] == "CREATE_COMPLETE", stack
     assert site.told() == {"url": f"http://cloud.test:8080/v1/AUTH_{DEMO}/box"}
     status, headers = held(site, "/box", "HEAD")
     assert (status, headers["x-container-read"]) == (204, ".r:*")
@@ -42,21 +42,21 @@ def test_a_container_is_made_changed_and_removed(site: OrchestrationHarness) -> 
     assert held(site, "/box")[0] == 404
 
 
-def test_what_was_there_before_is_neither_taken_nor_removed(site: OrchestrationHarness) -> None:
+def test_existing_container_is_neither_adopted_nor_deleted(site: OrchestrationHarness) -> None:
     held(site, "/mine", "PUT", X_Container_Meta_Of="me")
-    made = site.make(template_of(box=resource(KIND, name="mine", PurgeOnDelete=True)))
-    assert made["stack_status"] == "CREATE_FAILED"
-    assert "there is a container mine already" in made["stack_status_reason"]
+    stack = site.make(template_of(box=resource(KIND, name="mine", PurgeOnDelete=True)))
+    assert stack["stack_status"] == "CREATE_FAILED"
+    assert "there is a container mine already" in stack["stack_status_reason"]
     assert site.delete() == "DELETE_COMPLETE"
     assert held(site, "/mine", "HEAD")[1]["x-container-meta-of"] == "me"
     assert held(site, "/mine", "DELETE")[0] == 204
 
 
-def test_who_is_faster_keeps_what_he_made(
+def test_concurrently_created_container_is_left_unchanged(
     site: OrchestrationHarness, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Somebody makes the container after a stack has looked for it: nothing of it changes."""
-    ask = site.objects.call
+    """A client creates the container just after the stack has checked for it."""
+    real_call = site.objects.call
 
     async def interleaved(method: str, path: str, body: Any = None, **more: Any) -> Reply:
         if method == "PUT":
@@ -64,11 +64,13 @@ def test_who_is_faster_keeps_what_he_made(
             assert (
                 await site.objects.ask(DEMO, "PUT", "/fast", X_Container_Read="a:b")
             ).status == 201
-        return await ask(method, path, body, **more)
+        return await real_call(method, path, body, **more)
 
     monkeypatch.setattr(site.objects, "call", interleaved)
-    given = {"name": "fast", "X-Container-Read": ".r:*", "X-Container-Meta": {"Of": "stack"}}
-    assert site.make(template_of(box=resource(KIND, **given)))["stack_status"] == "CREATE_FAILED"
+    properties = {"name": "fast", "X-Container-Read": ".r:*", "X-Container-Meta": {"Of": "stack"}}
+    assert (
+        site.make(template_of(box=resource(KIND, **properties)))["stack_status"] == "CREATE_FAILED"
+    )
     _, headers = held(site, "/fast", "HEAD")
     assert headers["x-container-read"] == "a:b"
     assert not [name for name in headers if name.startswith("x-container-meta-")]
@@ -77,7 +79,9 @@ def test_who_is_faster_keeps_what_he_made(
 
 
 @pytest.mark.parametrize("purge", [False, True])
-def test_objects_go_only_when_the_template_says_so(site: OrchestrationHarness, purge: bool) -> None:
+def test_objects_are_deleted_only_with_purge_on_delete(
+    site: OrchestrationHarness, purge: bool
+) -> None:
     site.make(template_of(box=resource(KIND, name="full", PurgeOnDelete=purge)))
     assert held(site, "/full/a%0Ab%20%25", "PUT")[0] == 201
     assert site.delete() == ("DELETE_COMPLETE" if purge else "DELETE_FAILED")
@@ -88,7 +92,7 @@ def test_objects_go_only_when_the_template_says_so(site: OrchestrationHarness, p
     assert held(site, "/full")[0] == 404
 
 
-def test_a_container_that_somebody_removed_is_not_well(site: OrchestrationHarness) -> None:
+def test_check_fails_for_externally_deleted_container(site: OrchestrationHarness) -> None:
     for kind in (KIND, "AWS::S3::Bucket"):
         site.make(template_of({"name": {"get_resource": "box"}}, box=resource(kind)))
         held(site, f"/{site.told()['name']}", "DELETE")
@@ -108,14 +112,14 @@ def test_a_container_that_somebody_removed_is_not_well(site: OrchestrationHarnes
         {"X-Container-Meta": {"stack-resource": "another"}},
     ],
 )
-def test_what_no_header_holds_is_refused(
+def test_values_invalid_in_headers_are_rejected(
     site: OrchestrationHarness, properties: dict[str, object]
 ) -> None:
     body = {"stack_name": "one", "template": template_of(box=resource(KIND, **properties))}
     assert site.stack("POST", "/stacks", body).status == 400
 
 
-def test_a_bucket_is_a_container_with_a_name_for_s3(site: OrchestrationHarness) -> None:
+def test_bucket_is_a_container_with_an_s3_compatible_name(site: OrchestrationHarness) -> None:
     closed = {"PublicAccessBlockConfiguration": {"BlockPublicAcls": True}}
     arn = {"get_attr": ["Logs_1", "Arn"]}
     bucket = resource("AWS::S3::Bucket", **closed)
@@ -137,7 +141,7 @@ def test_a_bucket_is_a_container_with_a_name_for_s3(site: OrchestrationHarness) 
         {"Tags": []},
     ],
 )
-def test_what_a_bucket_cannot_be_is_refused(
+def test_unsupported_bucket_properties_are_rejected(
     site: OrchestrationHarness, properties: dict[str, object]
 ) -> None:
     body = {
@@ -147,12 +151,15 @@ def test_what_a_bucket_cannot_be_is_refused(
     assert site.stack("POST", "/stacks", body).status == 400
 
 
-def test_a_container_goes_with_its_mark_to_another_stack(site: OrchestrationHarness) -> None:
-    """Without it nobody can tell that a stack had made it: it is not taken, and stays."""
+def test_adopting_a_container_requires_its_ownership_mark(site: OrchestrationHarness) -> None:
+    """Without the mark, nothing shows that a stack created it, so it is left alone."""
     site.make(template_of(box=resource(KIND, name="moved")))
-    told = site.stack("DELETE", f"{site.path()}/abandon").body
-    unmarked = {**told, "resources": {"box": {**told["resources"]["box"], "resource_data": {}}}}
-    for data, status in ((unmarked, "ADOPT_FAILED"), (told, "ADOPT_COMPLETE")):
+    abandon_data = site.stack("DELETE", f"{site.path()}/abandon").body
+    unmarked = {
+        **abandon_data,
+        "resources": {"box": {**abandon_data["resources"]["box"], "resource_data": {}}},
+    }
+    for data, status in ((unmarked, "ADOPT_FAILED"), (abandon_data, "ADOPT_COMPLETE")):
         body = {"stack_name": "two", "adopt_stack_data": json.dumps(data)}
         assert site.stack("POST", "/stacks", body).status == 201
         assert site.made("two")["stack_status"] == status

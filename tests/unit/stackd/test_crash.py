@@ -1,4 +1,4 @@
-"""The process may die at any moment: the next one goes on, and nothing is made twice or left over."""
+"""Tests that stack operations resume after a crash without duplicates or leaks."""
 
 from __future__ import annotations
 
@@ -17,7 +17,10 @@ from tests.support.orchestration_harness import (
 
 
 def template(word: str) -> dict[str, Any]:
-    """A volume in a stack within, a network beside it, and something that is replaced when the word changes."""
+    """Return a template with a nested volume, a network and a replaceable resource.
+
+    Changing `word` forces the replacement.
+    """
     disk = resource("OS::Cinder::Volume", size=1)
     group = resource("OS::Heat::ResourceGroup", resource_def=disk)
     net = resource("OS::Neutron::Net", name=word)
@@ -25,18 +28,21 @@ def template(word: str) -> dict[str, Any]:
 
 
 def counted(site: OrchestrationHarness) -> tuple[int, int]:
-    """Volumes and networks that are there."""
+    """Return the numbers of existing volumes and networks."""
     volumes = site.call("GET", "/volumes", prefix="/volume/v3").body["volumes"]
     networks = site.call("GET", "/networks", prefix="/network/v2.0").body["networks"]
     return len(volumes), len(networks)
 
 
 def lives_through(site: OrchestrationHarness, step: int) -> bool:
-    """Go on until the process dies after its `step`-th write, inside a transaction or after one; whether it has not."""
+    """Run with a crash after write `step`; return True if the run finished first.
+
+    The crash may happen inside a transaction or after one.
+    """
     site.steps.count, site.steps.die_at = 0, step
     try:
         site.finish()
-    except (Killed, BaseExceptionGroup):  # several tasks die together
+    except (Killed, BaseExceptionGroup):  # Several tasks are killed together.
         site.begin_anew()
         return False
     finally:
@@ -45,30 +51,30 @@ def lives_through(site: OrchestrationHarness, step: int) -> bool:
 
 
 @pytest.mark.parametrize("first", range(1, 4))
-def test_a_stack_outlives_its_process(site: OrchestrationHarness, first: int) -> None:
-    """Made, changed and removed, with a death at every third write in each."""
+def test_stack_operations_survive_crashes(site: OrchestrationHarness, first: int) -> None:
+    """Create, update and delete each crash at every third write."""
     body = {"stack_name": "one", "template": template("a")}
     site.stack("POST", "/stacks", body)
     bare = counted(site)
-    for wanted, status in (("a", "CREATE"), ("b", "UPDATE"), (None, "DELETE")):
-        if wanted == "b":
+    for word, status in (("a", "CREATE"), ("b", "UPDATE"), (None, "DELETE")):
+        if word == "b":
             site.stack("PUT", site.path(), {"template": template("b")})
-        elif wanted is None:
+        elif word is None:
             site.stack("DELETE", site.path())
         step = first
         while not lives_through(site, step):
             step += 3
         assert site.seen_stack()["stack_status"] == f"{status}_COMPLETE"
-        more = 0 if wanted is None else 1
+        more = 0 if word is None else 1
         assert counted(site) == (bare[0] + more, bare[1] + more)
 
 
 @pytest.mark.long
 @pytest.mark.parametrize("seed", range(3))
-def test_a_stack_of_200_resources_outlives_deaths_at_random(
+def test_stack_of_200_resources_survives_random_crashes(
     site: OrchestrationHarness, seed: int
 ) -> None:
-    """Volumes, networks and what stands on them; nothing is stuck, nothing is left."""
+    """No operation gets stuck, and no volume or network is leaked."""
     random = Random(seed)
     bare = counted(site)
 
@@ -81,7 +87,7 @@ def test_a_stack_of_200_resources_outlives_deaths_at_random(
         }
         return template_of(**disks, **nets, **rest)
 
-    for action, wanted in (("CREATE", "a"), ("UPDATE", "b"), ("DELETE", None)):
+    for action, target_word in (("CREATE", "a"), ("UPDATE", "b"), ("DELETE", None)):
         if action == "CREATE":
             site.stack("POST", "/stacks", {"stack_name": "one", "template": large("a")})
         elif action == "UPDATE":
@@ -94,5 +100,5 @@ def test_a_stack_of_200_resources_outlives_deaths_at_random(
         site.finish()
         assert deaths
         assert site.seen_stack()["stack_status"] == f"{action}_COMPLETE"
-        more = 0 if wanted is None else 5
+        more = 0 if target_word is None else 5
         assert counted(site) == (bare[0] + more, bare[1] + more)

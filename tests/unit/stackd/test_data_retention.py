@@ -1,8 +1,8 @@
-"""Property test: no sequence of updates, failures, cancellations and rollbacks loses a volume.
+"""Property test that no sequence of stack operations loses a volume.
 
-A volume's name encodes its position in the stack tree and the property that forces replacement,
-so equal names mean equal definitions. A volume may disappear only after an update that does not
-request it has succeeded.
+The operations are updates, failures, cancellations and rollbacks. A volume's name encodes its
+position in the stack tree and the property that forces replacement, so equal names mean equal
+definitions. A volume may disappear only after an update that does not request it has succeeded.
 """
 
 from __future__ import annotations
@@ -164,7 +164,7 @@ def run_sequence(site: OrchestrationHarness, seed: int, steps: int) -> None:
 
 @pytest.fixture
 def roomy_site(site: OrchestrationHarness) -> Iterator[OrchestrationHarness]:
-    """The site without a volume quota: failed updates accumulate retired volumes."""
+    """Return the harness without a volume quota. Failed updates accumulate retired volumes."""
     path = f"/volume/v3/os-quota-sets/{PROJECTS['demo']}"
     assert ask(site, "PUT", path, {"quota_set": {"volumes": -1}})["quota_set"]["volumes"] == -1
     yield site

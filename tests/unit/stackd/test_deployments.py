@@ -1,4 +1,4 @@
-"""Configurations for servers: their agents fetch them, and a stack goes on when those say how it went."""
+"""Tests for software deployments, which guest agents fetch and report on."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ ADDRESS = re.compile(r"http://169\.254\.169\.254(/signal/[^\"\\ ]+)")
 
 
 def template(**more: Any) -> dict[str, Any]:
-    """A server with an agent, and a script for it."""
+    """Return a template with a server, its agent and a script deployment."""
     config = resource(
         "OS::Heat::SoftwareConfig",
         group="script",
@@ -21,44 +21,44 @@ def template(**more: Any) -> dict[str, Any]:
         inputs=[{"name": "word", "default": "a"}],
         outputs=[{"name": "result"}],
     )
-    given = {"flavor": "f1", "image": IMAGE, "networks": [{"network": NETWORK}]}
-    server = resource("OS::Nova::Server", user_data_format="SOFTWARE_CONFIG", **given)
+    properties = {"flavor": "f1", "image": IMAGE, "networks": [{"network": NETWORK}]}
+    server = resource("OS::Nova::Server", user_data_format="SOFTWARE_CONFIG", **properties)
     names = {"config": {"get_resource": "config"}, "server": {"get_resource": "server"}}
     deployment = resource("OS::Heat::SoftwareDeployment", **names, **more)
-    told = {"result": {"get_attr": ["deployment", "result"]}}
-    return template_of(told, config=config, server=server, deployment=deployment)
+    outputs = {"result": {"get_attr": ["deployment", "result"]}}
+    return template_of(outputs, config=config, server=server, deployment=deployment)
 
 
 class Agent:
-    """What runs in the guest: it knows its user data alone."""
+    """Simulated guest agent that knows only the server's user data."""
 
     def __init__(self, site: OrchestrationHarness, server_id: str) -> None:
         self._site = site
-        shown = site.show(server_id)["OS-EXT-SRV-ATTR:user_data"]
-        text = base64.b64decode(shown).decode()
-        found = ADDRESS.search(text)
-        assert found is not None, text
-        self._path = found[1]
+        encoded = site.show(server_id)["OS-EXT-SRV-ATTR:user_data"]
+        text = base64.b64decode(encoded).decode()
+        match = ADDRESS.search(text)
+        assert match is not None, text
+        self._path = match[1]
 
     def work(self) -> list[dict[str, Any]]:
-        """What it is to do, with inputs by name."""
-        told = self._site.call("GET", self._path, who=None, prefix="/orchestration").body
+        """Return the pending deployments, with their inputs keyed by name."""
+        response = self._site.call("GET", self._path, who=None, prefix="/orchestration").body
         return [
-            {**one, "inputs": {each["name"]: each["value"] for each in one["inputs"]}}
-            for one in told["deployments"]
+            {**deployment, "inputs": {each["name"]: each["value"] for each in deployment["inputs"]}}
+            for deployment in response["deployments"]
         ]
 
-    def answer(self, **said: Any) -> None:
-        """Say how the last one went, as `heat-config-notify` does."""
-        found = ADDRESS.fullmatch(self.work()[-1]["inputs"]["deploy_signal_id"])
-        assert found is not None
-        reply = self._site.call("POST", found[1], said, who=None, prefix="/orchestration")
+    def answer(self, **result: Any) -> None:
+        """Report the result of the last deployment, as `heat-config-notify` does."""
+        match = ADDRESS.fullmatch(self.work()[-1]["inputs"]["deploy_signal_id"])
+        assert match is not None
+        reply = self._site.call("POST", match[1], result, who=None, prefix="/orchestration")
         assert reply.status == 200
 
 
-def begun(site: OrchestrationHarness, made: dict[str, Any]) -> Agent:
-    """A stack whose server runs and has something to do."""
-    site.stack("POST", "/stacks", {"stack_name": "one", "template": made})
+def begun(site: OrchestrationHarness, stack_template: dict[str, Any]) -> Agent:
+    """Create a stack, and return its server's agent once a deployment is pending."""
+    site.stack("POST", "/stacks", {"stack_name": "one", "template": stack_template})
     for _ in range(50):
         site.look()
         site.settle()
@@ -69,8 +69,8 @@ def begun(site: OrchestrationHarness, made: dict[str, Any]) -> Agent:
     return Agent(site, server_id)
 
 
-def test_a_stack_waits_for_what_its_server_does(site: OrchestrationHarness) -> None:
-    """With its values; again when they change, and before it goes, if that is wanted."""
+def test_stack_waits_for_deployment_signal(site: OrchestrationHarness) -> None:
+    """The deployment also runs on update and delete if `actions` includes them."""
     always = {"actions": ["CREATE", "UPDATE", "DELETE"]}
     agent = begun(site, template(input_values={"word": "b", "more": "c"}, **always))
     (work,) = agent.work()
@@ -79,8 +79,8 @@ def test_a_stack_waits_for_what_its_server_does(site: OrchestrationHarness) -> N
     for path in (f"/software_deployments/metadata/{server}", f"/software_configs/{work['id']}"):
         assert "rsw1." in str(site.stack("GET", path).body)
         assert "rsw1." not in str(site.stack("GET", path, who="demo:reader").body)
-    wanted = {"word": "b", "more": "c", "deploy_action": "CREATE"}
-    assert wanted.items() <= work["inputs"].items()
+    expected = {"word": "b", "more": "c", "deploy_action": "CREATE"}
+    assert expected.items() <= work["inputs"].items()
     assert site.row()["status"] == "IN_PROGRESS"
     agent.answer(deploy_stdout="b", deploy_status_code=0, result="yes")
     assert site.made()["stack_status"] == "CREATE_COMPLETE"
@@ -99,54 +99,65 @@ def test_a_stack_waits_for_what_its_server_does(site: OrchestrationHarness) -> N
     assert site.stack("GET", "/software_configs").body["software_configs"] == []
 
 
-def test_a_preview_knows_that_a_server_answers_anew(site: OrchestrationHarness) -> None:
-    """What is made of its answer is not said to stay."""
+def test_preview_treats_rerun_deployment_outputs_as_unknown(site: OrchestrationHarness) -> None:
+    """A resource that uses such an output must not be reported as unchanged."""
 
-    def made(word: str) -> dict[str, Any]:
-        found = template(input_values={"word": word})
-        told = {"get_attr": ["deployment", "result"]}
-        found["resources"]["user"] = resource("OS::Heat::SoftwareConfig", config=told)
-        return found
+    def build(word: str) -> dict[str, Any]:
+        stack_template = template(input_values={"word": word})
+        result = {"get_attr": ["deployment", "result"]}
+        stack_template["resources"]["user"] = resource("OS::Heat::SoftwareConfig", config=result)
+        return stack_template
 
-    begun(site, made("a")).answer(result="a")
+    begun(site, build("a")).answer(result="a")
     site.finish()
-    told = site.stack("PUT", f"{site.path()}/preview", {"template": made("b")}).body
-    assert [one["resource_name"] for one in told["resource_changes"]["replaced"]] == ["user"]
+    preview = site.stack("PUT", f"{site.path()}/preview", {"template": build("b")}).body
+    assert [change["resource_name"] for change in preview["resource_changes"]["replaced"]] == [
+        "user"
+    ]
 
 
-def test_what_fails_in_a_server_fails_in_its_stack(site: OrchestrationHarness) -> None:
-    """With its exit status."""
+def test_failed_deployment_fails_the_stack(site: OrchestrationHarness) -> None:
+    """The reason includes the script's exit status."""
     agent = begun(site, template())
     agent.answer(deploy_status_code=3, deploy_stderr="no tea")
-    shown = site.made()
-    assert shown["stack_status"] == "CREATE_FAILED"
-    assert "non-zero status code: 3" in shown["stack_status_reason"]
+    stack = site.made()
+    assert stack["stack_status"] == "CREATE_FAILED"
+    assert "non-zero status code: 3" in stack["stack_status_reason"]
     assert site.delete() == "DELETE_COMPLETE"
 
 
-def test_a_component_is_given_to_its_server_for_what_it_has(site: OrchestrationHarness) -> None:
-    """The hook there finds the configuration of what is done. Two for one thing are refused."""
+def test_component_is_deployed_only_for_its_actions(site: OrchestrationHarness) -> None:
+    """The guest hook picks the action's config. Two configs for one action are rejected."""
 
-    def made(*actions: str, **more: Any) -> dict[str, Any]:
-        configs = [{"actions": [one], "config": f"echo {one}", "tool": "script"} for one in actions]
-        found = template(**more)
-        found["resources"]["config"] = resource("OS::Heat::SoftwareComponent", configs=configs)
-        return found
+    def build(*actions: str, **more: Any) -> dict[str, Any]:
+        configs = [
+            {"actions": [action], "config": f"echo {action}", "tool": "script"}
+            for action in actions
+        ]
+        stack_template = template(**more)
+        stack_template["resources"]["config"] = resource(
+            "OS::Heat::SoftwareComponent", configs=configs
+        )
+        return stack_template
 
-    agent = begun(site, made("CREATE", "SUSPEND"))
+    agent = begun(site, build("CREATE", "SUSPEND"))
     (work,) = agent.work()
     assert (work["group"], work["inputs"]["deploy_action"]) == ("component", "CREATE")
-    assert [one["config"] for one in work["config"]["configs"]] == ["echo CREATE", "echo SUSPEND"]
+    assert [entry["config"] for entry in work["config"]["configs"]] == [
+        "echo CREATE",
+        "echo SUSPEND",
+    ]
     agent.answer(deploy_status_code=0)
     assert site.made()["stack_status"] == "CREATE_COMPLETE"
-    given = made("CREATE", "SUSPEND", input_values={"a": "b"})
-    assert site.change(given)["stack_status"] == "UPDATE_COMPLETE"  # it has nothing for that
-    twice = {"stack_name": "two", "template": made("CREATE", "CREATE")}
+    updated = build("CREATE", "SUSPEND", input_values={"a": "b"})
+    # The component has no UPDATE config.
+    assert site.change(updated)["stack_status"] == "UPDATE_COMPLETE"
+    twice = {"stack_name": "two", "template": build("CREATE", "CREATE")}
     assert "one configuration" in str(site.stack("POST", "/stacks", twice).body)
 
 
-def test_structured_configurations_for_several_servers(site: OrchestrationHarness) -> None:
-    """Values stand where the configuration asks for them; nobody waits for who is to give no signal."""
+def test_structured_deployment_group_substitutes_inputs(site: OrchestrationHarness) -> None:
+    """`get_input` is replaced by the input value, and NO_SIGNAL does not wait."""
     config = {"greeting": {"get_input": "word"}, "list": [{"get_input": "none"}]}
     group = resource(
         "OS::Heat::StructuredDeploymentGroup",
@@ -155,18 +166,20 @@ def test_structured_configurations_for_several_servers(site: OrchestrationHarnes
         input_values={"word": "hello"},
         signal_transport="NO_SIGNAL",
     )
-    made = template_of(config=resource("OS::Heat::StructuredConfig", config=config), group=group)
-    assert site.make(made)["stack_status"] == "CREATE_COMPLETE"
+    stack_template = template_of(
+        config=resource("OS::Heat::StructuredConfig", config=config), group=group
+    )
+    assert site.make(stack_template)["stack_status"] == "CREATE_COMPLETE"
     for name in ("server-a", "server-b"):
         path = f"/software_deployments/metadata/{name}"
-        (told,) = site.stack("GET", path).body["metadata"]
-        assert told["config"] == {"greeting": "hello", "list": [None]}
+        (metadata,) = site.stack("GET", path).body["metadata"]
+        assert metadata["config"] == {"greeting": "hello", "list": [None]}
 
 
-def test_a_group_tells_by_name_also_the_outputs_that_nobody_has_given(
+def test_deployment_group_maps_missing_outputs_to_null(
     site: OrchestrationHarness,
 ) -> None:
-    """Who goes through them finds an object, whether or not the servers have answered."""
+    """The attribute is always a map by server name, even before any signal."""
     config = resource("OS::Heat::SoftwareConfig", config="true", outputs=[{"name": "result"}])
     group = resource(
         "OS::Heat::SoftwareDeploymentGroup",
@@ -178,11 +191,12 @@ def test_a_group_tells_by_name_also_the_outputs_that_nobody_has_given(
     assert site.told() == {"all": {"a": None, "b": None}}
 
 
-def test_nobody_waits_for_a_deployment_whose_stack_has_failed(site: OrchestrationHarness) -> None:
-    """It has failed, too. Until then the server's metadata have it, as its agent reads them."""
+def test_deployment_fails_when_its_stack_fails(site: OrchestrationHarness) -> None:
+    """Until then it appears in the server's metadata, which the agent reads."""
     begun(site, template())
-    told = site.stack("GET", f"{site.path()}/resources/server/metadata").body["metadata"]
-    assert [one["name"] for one in told["deployments"]]
-    assert site.made()["stack_status"] == "CREATE_FAILED"  # after an hour
+    metadata = site.stack("GET", f"{site.path()}/resources/server/metadata").body["metadata"]
+    assert [deployment["name"] for deployment in metadata["deployments"]]
+    # The stack times out after an hour.
+    assert site.made()["stack_status"] == "CREATE_FAILED"
     listed = site.stack("GET", "/software_deployments").body["software_deployments"]
-    assert [one["status"] for one in listed] == ["FAILED"]
+    assert [deployment["status"] for deployment in listed] == ["FAILED"]

@@ -1,4 +1,4 @@
-"""Values of parameters: merged from several files, looked up, and missing where a template is only validated."""
+"""Tests for parameter values: merging, custom constraints and validation without values."""
 
 from __future__ import annotations
 
@@ -19,14 +19,19 @@ from tests.support.orchestration_harness import (
 
 
 def merged(kind: str, how: str, *values: Any, later: str = "") -> Any:
-    """A parameter of a template within that has a value in each of some files; the client sends the last one beside them."""
-    every = [{"parameter_defaults": {"p": one}} for one in values]
-    every[0]["parameter_merge_strategies"] = {"default": how}
-    every[-1]["parameter_merge_strategies"] = {"p": later} if later else {}
-    files = {f"{number}.yaml": json.dumps(one) for number, one in enumerate(every)}
+    """Merge `values` of a nested template's parameter from one environment file each.
+
+    Like a real client, the request also sends the last environment inline.
+    """
+    environments = [{"parameter_defaults": {"p": value}} for value in values]
+    environments[0]["parameter_merge_strategies"] = {"default": how}
+    environments[-1]["parameter_merge_strategies"] = {"p": later} if later else {}
+    files = {
+        f"{number}.yaml": json.dumps(environment) for number, environment in enumerate(environments)
+    }
     inner = json.dumps(template_of() | {"parameters": {"p": {"type": kind}}})
     body = {"template": template_of(), "files": {**files, "i.yaml": inner, "guest.json": "[]"}}
-    body |= {"environment_files": list(files), "environment": every[-1]}
+    body |= {"environment_files": list(files), "environment": environments[-1]}
     return received(body).environment.parameter_defaults["p"]
 
 
@@ -50,7 +55,7 @@ def test_values_are_merged_by_their_strategy(kind: str, how: str, values: Any, w
     assert merged(kind, how, *values) == whole
 
 
-def test_strategies_that_cannot_be_followed() -> None:
+def test_invalid_merge_strategies_are_rejected() -> None:
     with pytest.raises(TemplateFault, match="Conflicting"):
         merged("string", "merge", "a", "b", later="overwrite")
     with pytest.raises(TemplateFault, match="Invalid merge strategy"):
@@ -60,7 +65,7 @@ def test_strategies_that_cannot_be_followed() -> None:
 
 
 def test_a_template_is_validated_without_values(site: OrchestrationHarness) -> None:
-    """Whatever constraints they would have to keep, and wherever they stand; a value that is given keeps them."""
+    """Missing values pass any constraint, but a supplied value is checked."""
     word, size = {"get_param": "word"}, {"get_param": "size"}
     template = template_of(
         disk=resource("OS::Cinder::Volume", size=size),
@@ -91,15 +96,15 @@ def test_a_template_is_validated_without_values(site: OrchestrationHarness) -> N
     assert site.stack("POST", "/validate", {"template": amazon}).status == 200
 
 
-def test_a_resource_whose_condition_does_not_hold_is_null(site: OrchestrationHarness) -> None:
+def test_resource_with_false_condition_resolves_to_null(site: OrchestrationHarness) -> None:
     asks = for_test(value={"list_join": ["-", ["a", {"get_resource": "off"}]]})
-    told = {"all": [{"get_attr": ["asks", "output"]}, {"get_attr": ["off", "output"]}]}
-    site.make(template_of(told, off=for_test() | {"condition": False}, asks=asks))
+    outputs = {"all": [{"get_attr": ["asks", "output"]}, {"get_attr": ["off", "output"]}]}
+    site.make(template_of(outputs, off=for_test() | {"condition": False}, asks=asks))
     assert site.told() == {"all": ["a-", None]}
 
 
 def constrained(kind: str, **more: Any) -> dict[str, Any]:
-    """A template with one parameter."""
+    """Return a template with one parameter that has a custom constraint."""
     schema = {"type": "string", "constraints": [{"custom_constraint": kind}], **more}
     return template_of() | {"parameters": {"p": schema}}
 
@@ -119,10 +124,10 @@ def constrained(kind: str, **more: Any) -> dict[str, Any]:
         ("trove.flavor", "", "small"),
     ],
 )
-def test_what_a_value_names_is_looked_up(
+def test_custom_constraint_looks_up_the_value(
     site: OrchestrationHarness, kind: str, good: str, bad: str
 ) -> None:
-    """Before anything is made or changed."""
+    """The lookup happens before any resource is created or updated."""
     body = {"stack_name": "one", "template": constrained(kind), "parameters": {"p": bad}}
     assert site.make(constrained(kind), parameters={"p": good})["stack_status"] == "CREATE_COMPLETE"
     for method, path in (("POST", "/validate"), ("POST", "/stacks"), ("PUT", site.path())):
@@ -131,18 +136,18 @@ def test_what_a_value_names_is_looked_up(
         assert kind in reply.body["error"]["message"]
 
 
-def test_a_default_is_looked_up_when_it_is_used(site: OrchestrationHarness) -> None:
-    """Not by a validation; also in a stack within. One that is hidden is not told."""
+def test_default_is_checked_only_when_used(site: OrchestrationHarness) -> None:
+    """Validation skips it, nested stacks check it, and a hidden value is not revealed."""
     inner = constrained("nova.flavor", default="secret-size", hidden=True)
     assert site.stack("POST", "/validate", {"template": inner}).status == 200
     stack = site.make(template_of(one={"type": "i.yaml"}), files={"i.yaml": json.dumps(inner)})
     assert stack["stack_status_reason"].endswith("it does not validate nova.flavor")
 
 
-def test_types_of_networks_have_their_older_names_too(site: OrchestrationHarness) -> None:
-    """What an environment says of the newer name holds for the older one."""
+def test_quantum_type_names_are_aliases_of_neutron(site: OrchestrationHarness) -> None:
+    """A registry entry for the Neutron name also applies to the Quantum name."""
     template = template_of(net=resource("OS::Quantum::Net"), port=resource("OS::Quantum::Port"))
     registry = {"OS::Neutron::Port": "OS::Heat::None"}
-    made = site.make(template, environment={"resource_registry": registry})
-    assert made["stack_status"] == "CREATE_COMPLETE"
+    stack = site.make(template, environment={"resource_registry": registry})
+    assert stack["stack_status"] == "CREATE_COMPLETE"
     assert site.resources()["net"]["resource_type"] == "OS::Quantum::Net"

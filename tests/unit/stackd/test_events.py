@@ -1,4 +1,4 @@
-"""Lists of events, of a stack alone and with those within it, as Heat's client pages and follows them."""
+"""Tests for listing, paging and following the events of a stack and nested stacks."""
 
 from __future__ import annotations
 
@@ -32,62 +32,64 @@ def events(site: OrchestrationHarness, query: str, path: str = "") -> list[dict[
 
 
 def link(event: dict[str, Any], rel: str) -> str:
-    """The path below the project's; empty when there is no such link."""
-    found = [one["href"] for one in event["links"] if one["rel"] == rel]
-    return "".join(f"/stacks/{one.partition('/stacks/')[2]}" for one in found)
+    """Return a link's path relative to the project, or "" if there is no such link."""
+    urls = [entry["href"] for entry in event["links"] if entry["rel"] == rel]
+    return "".join(f"/stacks/{url.partition('/stacks/')[2]}" for url in urls)
 
 
-def test_one_list_has_so_many_levels(site: OrchestrationHarness) -> None:
-    """Each event leads to its own stack and to the one that was asked; no other stack's are among them."""
+def test_nested_depth_selects_event_levels(site: OrchestrationHarness) -> None:
+    """Events link to their own and the root stack, and exclude unrelated stacks."""
     site.make(template(2), files=FILES)
     site.make(template(1), "two", files=FILES)
     for depth, count in ((0, 1), (1, 2), (2, 4), (99, 4)):
-        told = events(site, f"nested_depth={depth}")
-        assert len({link(one, "stack") for one in told}) == count
-        assert {link(one, "root_stack") for one in told} == {site.path() if depth else ""}
-        assert [one["event_time"] for one in told] == sorted(one["event_time"] for one in told)
+        listed = events(site, f"nested_depth={depth}")
+        assert len({link(event, "stack") for event in listed}) == count
+        assert {link(event, "root_stack") for event in listed} == {site.path() if depth else ""}
+        assert [event["event_time"] for event in listed] == sorted(
+            event["event_time"] for event in listed
+        )
     leaves = events(site, "nested_depth=2&resource_name=leaf&resource_status=COMPLETE")
-    assert [site.stack("GET", link(one, "self")).status for one in leaves] == [200, 200]
+    assert [site.stack("GET", link(event, "self")).status for event in leaves] == [200, 200]
     group = link(events(site, "nested_depth=1&resource_name=0")[0], "stack")
-    assert len({link(one, "stack") for one in events(site, "nested_depth=1", group)}) == 3
+    assert len({link(event, "stack") for event in events(site, "nested_depth=1", group)}) == 3
 
 
 @pytest.mark.parametrize("order", ["", "sort_dir=desc", "sort_keys=resource_type"])
 @pytest.mark.parametrize("depth", [0, 2])
-def test_pages_are_the_whole_list(site: OrchestrationHarness, order: str, depth: int) -> None:
+def test_pages_add_up_to_the_full_list(site: OrchestrationHarness, order: str, depth: int) -> None:
     site.make(template(2), files=FILES)
     query = f"nested_depth={depth}&{order}"
-    whole, paged = events(site, query), events(site, f"{query}&limit=4")
+    full_list, paged = events(site, query), events(site, f"{query}&limit=4")
     while page := events(site, f"{query}&limit=4&marker={paged[-1]['id']}"):
         assert len(page) <= 4
         paged += page
-    assert paged == whole
+    assert paged == full_list
     usual = events(site, f"nested_depth={depth}")
-    assert (whole == usual, whole == usual[::-1]) == (not order, "desc" in order)
+    assert (full_list == usual, full_list == usual[::-1]) == (not order, "desc" in order)
 
 
-def test_who_follows_misses_nothing(site: OrchestrationHarness) -> None:
-    """Also when his last event is not one of those that he asks for, is of a stack that has gone, or is forgotten."""
+def test_following_by_marker_misses_no_event(site: OrchestrationHarness) -> None:
+    """The marker may be filtered out, belong to a deleted stack or be unknown."""
     site.make(template(1), files=FILES)
     before = events(site, "nested_depth=2")
     site.pass_time(1)
     site.change(template(0), files=FILES)
-    whole, marker = events(site, "nested_depth=2"), f"marker={before[-1]['id']}"
-    assert before + events(site, f"nested_depth=2&{marker}") == whole
+    full_list, marker = events(site, "nested_depth=2"), f"marker={before[-1]['id']}"
+    assert before + events(site, f"nested_depth=2&{marker}") == full_list
     gone = events(site, f"nested_depth=2&{marker}&resource_name=leaf")
-    assert [one["resource_status"] for one in gone] == ["DELETE_IN_PROGRESS", "DELETE_COMPLETE"]
-    assert events(site, "nested_depth=2&marker=forgotten") == whole
+    assert [event["resource_status"] for event in gone] == ["DELETE_IN_PROGRESS", "DELETE_COMPLETE"]
+    assert events(site, "nested_depth=2&marker=forgotten") == full_list
     assert events(site, "nested_depth=2&marker=forgotten&sort_dir=desc") == []
 
 
 @pytest.mark.parametrize("query", ["nested_depth=x", "nested_depth=-1", "limit=x", "sort_dir=up"])
-def test_what_means_nothing_is_refused(site: OrchestrationHarness, query: str) -> None:
+def test_invalid_event_query_is_rejected(site: OrchestrationHarness, query: str) -> None:
     site.make(template_of())
     assert site.stack("GET", f"{site.path()}/events?{query}").status == 400
 
 
-def test_heats_client_tells_the_whole_path(site: OrchestrationHarness) -> None:
+def test_heatclient_builds_full_resource_paths(site: OrchestrationHarness) -> None:
     site.make(template(2), files=FILES)
-    log, told = EventLogContext(), events(site, "nested_depth=2")
-    paths = [log.build_resource_name(SimpleNamespace(**one)) for one in told]
+    log, listed = EventLogContext(), events(site, "nested_depth=2")
+    paths = [log.build_resource_name(SimpleNamespace(**event)) for event in listed]
     assert {"one.group.0.leaf", "one.group.1.leaf"} <= set(paths)

@@ -1,4 +1,4 @@
-"""What the templates ask for that people bring along: small ones of our own, each with one such construct."""
+"""Tests of constructs found in real-world templates, each in a small template."""
 
 from __future__ import annotations
 
@@ -15,20 +15,20 @@ from tests.support.orchestration_harness import (
 
 
 def test_a_resource_may_have_the_name_of_a_parameter(site: OrchestrationHarness) -> None:
-    """Who asks for the resource still waits for it."""
+    """A reference to the resource still creates a dependency."""
     net = resource("OS::Neutron::Net", name={"get_param": "net"})
     asks = for_test(value={"get_resource": "net"})
     outputs = {"id": {"get_attr": ["asks", "output"]}, "name": {"get_attr": ["net", "name"]}}
     template: dict[str, Any] = template_of(outputs, asks=asks, net=net)
     template["parameters"] = {"net": {"type": "string", "default": "inner"}}
-    shown = site.make(template)
-    assert shown["stack_status"] == "CREATE_COMPLETE", shown["stack_status_reason"]
+    stack = site.make(template)
+    assert stack["stack_status"] == "CREATE_COMPLETE", stack["stack_status_reason"]
     net_id = site.resources()["net"]["physical_resource_id"]
     assert site.told() == {"id": net_id, "name": "inner"}
 
 
-def test_a_group_tells_a_part_of_what_each_member_does(site: OrchestrationHarness) -> None:
-    """In all forms that templates have for it; what stands for a random string is the string."""
+def test_group_exposes_member_attribute_paths(site: OrchestrationHarness) -> None:
+    """All attribute forms work, and the reference of a random string is its value."""
     tells = for_test(attributes={"networks": {"inner": ["10.0.0.%index%"]}})
     sizes = {"min_size": 2, "max_size": 3, "desired_capacity": 2}
     part = ["networks", "inner", 0]
@@ -52,10 +52,10 @@ def test_a_group_tells_a_part_of_what_each_member_does(site: OrchestrationHarnes
             ),
         )
     )
-    told, addresses = site.told(), ["10.0.0.0", "10.0.0.1"]
+    values, addresses = site.told(), ["10.0.0.0", "10.0.0.1"]
     by_name = dict(zip("01", addresses, strict=True))
-    assert told.pop("ids") == told.pop("texts") != [None]
-    assert told == {
+    assert values.pop("ids") == values.pop("texts") != [None]
+    assert values == {
         "list": addresses,
         "map": by_name,
         "one": addresses[1],
@@ -65,17 +65,17 @@ def test_a_group_tells_a_part_of_what_each_member_does(site: OrchestrationHarnes
     }
 
 
-def test_members_of_a_group_go_for_good(site: OrchestrationHarness) -> None:
-    """Told by name, or by what stands for them: their names are not used again."""
+def test_removal_policies_remove_members_permanently(site: OrchestrationHarness) -> None:
+    """Members are selected by name or reference, and their names are not reused."""
 
     def template(*names: Any, mode: str = "append") -> dict[str, Any]:
         policies = [{"resource_list": list(names)}]
-        given = {"count": 2, "resource_def": {"type": "OS::Heat::RandomString"}}
-        given |= {"removal_policies": policies, "removal_policies_mode": mode}
+        properties = {"count": 2, "resource_def": {"type": "OS::Heat::RandomString"}}
+        properties |= {"removal_policies": policies, "removal_policies_mode": mode}
         outputs = {
             name: {"get_attr": ["group", name]} for name in ("refs_map", "removed_rsrc_list")
         }
-        return template_of(outputs, group=resource("OS::Heat::ResourceGroup", **given))
+        return template_of(outputs, group=resource("OS::Heat::ResourceGroup", **properties))
 
     def changed(*names: Any, **more: Any) -> list[str]:
         site.change(template(*names, **more))
@@ -89,8 +89,8 @@ def test_members_of_a_group_go_for_good(site: OrchestrationHarness) -> None:
     assert changed("0", mode="update") == ["1", "2"]
 
 
-def test_a_group_of_instances_is_as_large_as_its_template_says(site: OrchestrationHarness) -> None:
-    """Each is made by the launch configuration, and `cfn-init` in it finds that one's metadata."""
+def test_instance_group_size_follows_template(site: OrchestrationHarness) -> None:
+    """Each instance uses the launch configuration and gets its `cfn-init` metadata."""
 
     def template(size: int) -> dict[str, Any]:
         image = {"ImageId": IMAGE, "InstanceType": "f1", "UserData": "#!/bin/sh\ncfn-init"}
@@ -106,19 +106,19 @@ def test_a_group_of_instances_is_as_large_as_its_template_says(site: Orchestrati
     stack = site.change(template(2))
     assert stack["stack_status"] == "UPDATE_COMPLETE", stack["stack_status_reason"]
     servers = site.call("GET", "/servers/detail").body["servers"]
-    held = {one["addr"] for server in servers for one in server["addresses"]["private"]}
-    assert set(site.told()["addresses"].split(",")) == held
-    assert len(held) == 2
+    addresses = {entry["addr"] for server in servers for entry in server["addresses"]["private"]}
+    assert set(site.told()["addresses"].split(",")) == addresses
+    assert len(addresses) == 2
     text = base64.b64decode(site.show(servers[0]["id"])["OS-EXT-SRV-ATTR:user_data"]).decode()
     assert "cfn-init-data" in text
     assert "#!/bin/sh\ncfn-init" in text
 
 
-def test_outputs_have_what_came_after_a_server(site: OrchestrationHarness) -> None:
-    """Its outer address, which is given to its port when it runs already."""
+def test_outputs_include_addresses_added_after_server_creation(site: OrchestrationHarness) -> None:
+    """The floating IP is associated when the server is already running."""
     outer = {"name": "outer", "router:external": True}
-    made = site.admin("POST", "/networks", {"network": outer}, prefix="/network/v2.0")
-    outside = made.body["network"]["id"]
+    response = site.admin("POST", "/networks", {"network": outer}, prefix="/network/v2.0")
+    outside = response.body["network"]["id"]
     subnet = {"network_id": outside, "ip_version": 4, "cidr": "192.0.2.0/24"}
     site.admin("POST", "/subnets", {"subnet": subnet}, prefix="/network/v2.0")
     inside = {"get_resource": "inside"}
@@ -137,20 +137,20 @@ def test_outputs_have_what_came_after_a_server(site: OrchestrationHarness) -> No
             address=resource("OS::Neutron::FloatingIP", floating_network=outside, port_id=port),
         )
     )
-    assert [one.rpartition(".")[0] for one in site.told()["all"]] == ["10.9.0", "192.0.2"]
+    assert [address.rpartition(".")[0] for address in site.told()["all"]] == ["10.9.0", "192.0.2"]
 
 
-def test_subnets_have_addresses_of_a_pool(site: OrchestrationHarness) -> None:
-    """Which grows with its template; a pool for all projects is an administrator's."""
+def test_subnet_takes_its_range_from_a_pool(site: OrchestrationHarness) -> None:
+    """The pool can grow, and a shared pool requires an administrator."""
 
     def template(*prefixes: str, **more: Any) -> dict[str, Any]:
         pool = resource("OS::Neutron::SubnetPool", prefixes=list(prefixes), **more)
-        place = {"network": {"get_resource": "net"}, "subnetpool": {"get_resource": "pool"}}
+        references = {"network": {"get_resource": "net"}, "subnetpool": {"get_resource": "pool"}}
         return template_of(
             {"range": {"get_attr": ["subnet", "cidr"]}},
             pool=pool,
             net=resource("OS::Neutron::Net"),
-            subnet=resource("OS::Neutron::Subnet", prefixlen=24, **place),
+            subnet=resource("OS::Neutron::Subnet", prefixlen=24, **references),
         )
 
     site.make(template("10.40.0.0/16"))
@@ -161,8 +161,7 @@ def test_subnets_have_addresses_of_a_pool(site: OrchestrationHarness) -> None:
     assert "only an administrator" in stack["stack_status_reason"]
 
 
-def test_a_delay_takes_its_time(site: OrchestrationHarness) -> None:
-    """When it is made, and not when it goes."""
+def test_delay_waits_on_create_only(site: OrchestrationHarness) -> None:
     began_us = site.env.wall_us()
     site.make(template_of(delay=resource("OS::Heat::Delay", min_wait=100, max_jitter=10)))
     assert site.env.wall_us() - began_us >= 100_000_000
@@ -171,8 +170,10 @@ def test_a_delay_takes_its_time(site: OrchestrationHarness) -> None:
     assert site.seen_stack()["stack_status"] == "DELETE_COMPLETE"
 
 
-def test_each_update_waits_for_its_guests(site: OrchestrationHarness) -> None:
-    """At another address than the one before, also when nothing else has changed."""
+def test_update_wait_condition_handle_is_replaced_on_each_update(
+    site: OrchestrationHarness,
+) -> None:
+    """The handle gets a new URL even if nothing else changed."""
     handle = resource("OS::Heat::UpdateWaitConditionHandle")
     template = template_of({"where": {"get_resource": "handle"}}, handle=handle)
     site.make(template)
@@ -182,23 +183,23 @@ def test_each_update_waits_for_its_guests(site: OrchestrationHarness) -> None:
     assert site.told()["where"] != before
 
 
-def test_an_instance_without_a_subnet_is_not_on_the_network_of_a_stack(
+def test_instance_without_subnet_avoids_stack_networks(
     site: OrchestrationHarness,
 ) -> None:
-    """As in Amazon's default VPC: the Compute API alone would not know which of the two to take."""
+    """This mimics the default VPC. The Compute API alone could not choose a network."""
     subnet = resource("OS::Neutron::Subnet", network={"get_resource": "net"}, cidr="10.9.0.0/24")
     server = resource("AWS::EC2::Instance", ImageId=IMAGE, InstanceType="f1")
     server["depends_on"] = "subnet"
-    shown = site.make(template_of(net=resource("OS::Neutron::Net"), subnet=subnet, server=server))
-    assert shown["stack_status"] == "CREATE_COMPLETE", shown["stack_status_reason"]
-    made = site.show(site.resources()["server"]["physical_resource_id"])
-    assert list(made["addresses"]) == ["private"]
+    stack = site.make(template_of(net=resource("OS::Neutron::Net"), subnet=subnet, server=server))
+    assert stack["stack_status"] == "CREATE_COMPLETE", stack["stack_status_reason"]
+    server_detail = site.show(site.resources()["server"]["physical_resource_id"])
+    assert list(server_detail["addresses"]) == ["private"]
 
 
-def test_an_instance_without_a_subnet_says_between_which_networks_it_cannot_choose(
+def test_ambiguous_default_vpc_error_lists_the_networks(
     site: OrchestrationHarness,
 ) -> None:
-    """In words that a template can follow: it has no place for the "Network ID" that the Compute API asks for."""
+    """The Compute API's error requests a "Network ID", which a template cannot supply."""
     net = resource("OS::Neutron::Net", name="other")
     subnet = resource("OS::Neutron::Subnet", network={"get_resource": "net"}, cidr="10.9.0.0/24")
     site.make(template_of(net=net, subnet=subnet))

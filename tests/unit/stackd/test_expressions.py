@@ -1,4 +1,4 @@
-"""The function `yaql`: it works, and no expression holds this process or reaches into one."""
+"""Tests that `yaql` expressions work and cannot block or escape the process."""
 
 from __future__ import annotations
 
@@ -13,17 +13,17 @@ from tests.support.orchestration_harness import OrchestrationHarness, for_test, 
 
 
 def yaql(expression: str, data: Any = None) -> dict[str, Any]:
-    """The function."""
+    """Return a `yaql` function call."""
     return {"yaql": {"expression": expression, "data": data}}
 
 
 def test_expressions_in_properties_conditions_and_outputs(site: OrchestrationHarness) -> None:
-    """Also of what is known later; the library stays out of this process."""
-    told = {"get_attr": ["a", "output"]}
+    """Unresolved data works too, and this process never imports the yaql library."""
+    reference = {"get_attr": ["a", "output"]}
     template = template_of(
-        {"both": yaql("$.data.select($.toUpper())", [told, {"get_attr": ["b", "output"]}])},
+        {"both": yaql("$.data.select($.toUpper())", [reference, {"get_attr": ["b", "output"]}])},
         a=for_test(value="x"),
-        b=for_test(value=yaql("$.data.one * 2", {"one": told})),
+        b=for_test(value=yaql("$.data.one * 2", {"one": reference})),
         c=for_test() | {"condition": yaql("$.data.max() > 3", [1, 3])},
     )
     site.make(template)
@@ -32,7 +32,7 @@ def test_expressions_in_properties_conditions_and_outputs(site: OrchestrationHar
     assert "yaql" not in sys.modules
 
 
-def test_a_wrong_expression_is_refused_before_its_data_is_there(site: OrchestrationHarness) -> None:
+def test_invalid_expression_is_rejected_before_its_data_exists(site: OrchestrationHarness) -> None:
     template = template_of(a=for_test(), b=for_test(value=yaql("$.data.(", {"get_resource": "a"})))
     reply = site.stack("POST", "/validate", {"template": template})
     assert "resources.b.properties.value.yaql: Bad expression" in reply.body["error"]["message"]
@@ -51,7 +51,7 @@ def test_a_wrong_expression_is_refused_before_its_data_is_there(site: Orchestrat
         "float('inf')",
     ],
 )
-def test_too_much_and_pythons_own_are_refused(expression: str) -> None:
+def test_oversized_results_and_python_internals_are_rejected(expression: str) -> None:
     with pytest.raises(TemplateFault, match="Bad expression"):
         Expressions()(expression, "text", "here")
 
@@ -64,41 +64,43 @@ def test_too_much_and_pythons_own_are_refused(expression: str) -> None:
         "range(99).select(range(99).select(range(99).select(range(99).sum()).sum()).sum()).sum()",
     ],
 )
-def test_the_time_of_a_template_ends(expression: str) -> None:
-    """For all of its expressions; the next template has its own."""
-    several = Expressions(0.1)
-    for one in (expression, "1"):
+def test_expression_time_budget_is_enforced(expression: str) -> None:
+    """The budget covers all expressions of a template, and the next gets a new one."""
+    evaluator = Expressions(0.1)
+    for text in (expression, "1"):
         with pytest.raises(TemplateFault, match="too long"):
-            several(one, {}, "here")
+            evaluator(text, {}, "here")
     assert Expressions()("1 + 1", {}, "here") == 2
 
 
-def test_a_process_that_has_ended_is_started_again() -> None:
+def test_dead_yaql_process_is_restarted() -> None:
     assert Expressions()("datetime('2020-02-03').year", {}, "here") == 2020
     assert PROCESS._running is not None
     PROCESS._running.kill()
     assert Expressions()("$.data.len()", "é" * 2000, "here") == 2000
 
 
-def test_each_process_gives_the_same_answer() -> None:
-    """Else an update that changes nothing would replace what has the order of a set in it."""
-    found = []
+def test_set_order_is_the_same_in_every_process() -> None:
+    """Otherwise a no-op update would replace resources that depend on set order."""
+    results = []
     for _ in range(2):
         PROCESS.close()
-        found.append(Expressions()("$.data.toSet().toList()", list("abcdefghijklmnop"), "here"))
-    assert found[0] == found[1]
+        results.append(Expressions()("$.data.toSet().toList()", list("abcdefghijklmnop"), "here"))
+    assert results[0] == results[1]
 
 
-def test_texts_have_escapes() -> None:
-    """But for half a character, which nothing could keep or show."""
+def test_string_escapes_are_supported() -> None:
+    """A lone surrogate is rejected, because it cannot be stored or displayed."""
     assert Expressions()(r"'a\n\u00e9\N{BULLET}'", {}, "here") == "a\né•"
     with pytest.raises(TemplateFault, match="surrogates"):
         Expressions()(r"'\ud800'", {}, "here")
 
 
 @pytest.mark.parametrize(("kind", "value"), [("string", "sekrit"), ("json", {"a": ["sekrit"]})])
-def test_a_failure_tells_no_hidden_value(site: OrchestrationHarness, kind: str, value: Any) -> None:
-    """Nor a part of one: readers see why an output is not told."""
+def test_expression_error_does_not_reveal_hidden_values(
+    site: OrchestrationHarness, kind: str, value: Any
+) -> None:
+    """Readers can see output errors, so even parts of a value must stay hidden."""
     word = {"get_param": ["word", "a", 0] if kind == "json" else "word"}
     template = template_of({"number": yaql("int($.data)", word)})
     template["parameters"] = {"word": {"type": kind, "hidden": True}}

@@ -1,4 +1,4 @@
-"""Functions of templates: the same answers as Heat's own code gave, and none that grows without end."""
+"""Tests that template functions match Heat's results and have bounded output."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ CASES = json.loads(Path(__file__).with_name("functions.json").read_text())
 
 
 def resolved(value: Any, version: str = "2018-08-31", **template: Any) -> Any:
-    """A value in a template without anything else."""
+    """Resolve a value in an otherwise empty template."""
     design = ResolvedTemplate(
         StackDefinition({"heat_template_version": version, **template}),
         {"OS::stack_name": "s"},
@@ -27,7 +27,7 @@ def resolved(value: Any, version: str = "2018-08-31", **template: Any) -> Any:
 
 
 @pytest.mark.parametrize("case", CASES, ids=lambda case: f"{case['version']} {case['value']}"[:60])
-def test_it_is_what_heat_makes_of_it(case: dict[str, Any]) -> None:
+def test_function_result_matches_heat(case: dict[str, Any]) -> None:
     if "answer" in case:
         assert resolved(case["value"], case["version"]) == case["answer"]
     else:
@@ -35,8 +35,8 @@ def test_it_is_what_heat_makes_of_it(case: dict[str, Any]) -> None:
             resolved(case["value"], case["version"])
 
 
-def test_little_does_not_become_much() -> None:
-    """`repeat` in `repeat`, and text that is replaced by longer text."""
+def test_exponential_expansion_is_rejected() -> None:
+    """The cases are nested `repeat` and nested `str_replace` with long values."""
     tens = list(range(10))
     bomb: Any = "x"
     for level in range(9):
@@ -51,7 +51,7 @@ def test_little_does_not_become_much() -> None:
 
 
 def test_many_small_values_are_bounded_together() -> None:
-    """What one function makes of texts and lists counts, and so does what all of a template make."""
+    """The budget covers each function's work and the total for a template."""
     words = [f"w{number}" for number in range(3000)]
     texts: list[Any] = [
         {"filter": [words, words]},
@@ -67,7 +67,7 @@ def test_many_small_values_are_bounded_together() -> None:
         [design.value(joined, "here") for _ in range(100)]
 
 
-def test_what_a_resource_will_tell_is_known_later() -> None:
+def test_values_of_uncreated_resources_are_unknown() -> None:
     resources = {"r": {"type": "OS::Heat::None"}}
     for value in (
         {"get_resource": "r"},
@@ -83,7 +83,7 @@ def test_what_a_resource_will_tell_is_known_later() -> None:
         resolved({"get_resource": "rr"}, resources=resources)
 
 
-def test_conditions_choose() -> None:
+def test_if_selects_by_condition() -> None:
     conditions = {"yes": {"equals": ["a", "a"]}, "no": {"not": "yes"}, "loop": {"not": "loop"}}
     assert resolved({"if": ["yes", 1, 2]}, conditions=conditions) == 1
     assert resolved({"if": ["no", 1, 2]}, conditions=conditions) == 2
@@ -93,16 +93,16 @@ def test_conditions_choose() -> None:
         resolved({"if": ["loop", 1, 2]}, conditions=conditions)
 
 
-def test_many_names_are_replaced_in_one_text() -> None:
-    """However many there are: none of them is looked for in what has taken another's place."""
+def test_str_replace_handles_many_parameters() -> None:
+    """Substituted text is never searched for other parameters."""
     names = {f"<{number}>": f"<{number + 1}>" for number in range(500)}
     text = " ".join(names)
-    found = resolved({"str_replace": {"template": text, "params": names}})
-    assert found == " ".join(names.values())
+    result = resolved({"str_replace": {"template": text, "params": names}})
+    assert result == " ".join(names.values())
 
 
 @pytest.mark.parametrize("number", [-1, 1])
-def test_amazons_language_selects_nothing_beyond_a_list(number: int) -> None:
+def test_fn_select_rejects_out_of_range_index(number: int) -> None:
     template = {"Resources": {"One": {"Type": "OS::Heat::None"}}}
     facts = {"OS::stack_name": "s", "OS::stack_id": "i", "OS::project_id": "p"}
     design = ResolvedTemplate(StackDefinition(template), facts, evaluate=Expressions())

@@ -1,4 +1,7 @@
-"""Of several that have had one name, a rollback brings back the one that the stack had when its change began."""
+"""Tests that rollback restores the resource that a stack had before the update.
+
+Several resources may have had the same name.
+"""
 
 from __future__ import annotations
 
@@ -23,18 +26,18 @@ everywhere = pytest.mark.parametrize("is_within", [False, True])
 
 
 def around(**resources: Any) -> dict[str, Any]:
-    """A stack within."""
+    """Return a nested stack resource that contains `resources`."""
     return resource("OS::Heat::Stack", template=json.dumps(template_of(**resources)))
 
 
 def version(number: int, is_within: bool, **more: Any) -> dict[str, Any]:
-    """Each has a volume that cannot be that of another."""
-    held = {"disk": resource(DISK["type"], size=1, **SOURCES[number]), **more}
-    return template_of(it=around(**held)) if is_within else template_of(**held)
+    """Return a template whose volume must be replaced for each different `number`."""
+    definitions = {"disk": resource(DISK["type"], size=1, **SOURCES[number]), **more}
+    return template_of(it=around(**definitions)) if is_within else template_of(**definitions)
 
 
 def begin(site: OrchestrationHarness, template: Any) -> None:
-    """An update has come as far as it can without waiting."""
+    """Start an update and run it until it has to wait."""
     assert site.stack("PUT", site.path(), {"template": template}).status == 202
     for _ in range(2):
         site.look()
@@ -43,36 +46,38 @@ def begin(site: OrchestrationHarness, template: Any) -> None:
 
 @everywhere
 @pytest.mark.parametrize("last", [1, 2])
-def test_after_one_that_was_stopped(site: OrchestrationHarness, is_within: bool, last: int) -> None:
-    """Its volume has been in use since. The replaced volume stays until an update succeeds."""
+def test_rollback_after_a_cancelled_update(
+    site: OrchestrationHarness, is_within: bool, last: int
+) -> None:
+    """The cancelled update's volume is in use. The replaced one stays until a success."""
     site.make(version(0, is_within))
     original = volumes_of(site)
     begin(site, version(1, is_within, slow=slow(50)))
     assert cancel(site, "cancel_without_rollback") == "UPDATE_FAILED"
-    held, disks = _write(site, "used"), _disks(site)
+    contents, disks = _write(site, "used"), _disks(site)
     begin(site, version(last, is_within, slow=slow(50), more=slow(50)))
     assert cancel(site, "cancel_update") == "ROLLBACK_COMPLETE"
-    assert (_words(site), volumes_of(site)) == (held, disks | original)
+    assert (_words(site), volumes_of(site)) == (contents, disks | original)
 
 
 @everywhere
-def test_after_one_that_was_superseded(site: OrchestrationHarness, is_within: bool) -> None:
+def test_rollback_after_a_superseded_update(site: OrchestrationHarness, is_within: bool) -> None:
     site.make(version(0, is_within), disable_rollback=False)
-    held, disks = _write(site, "used"), _disks(site)
+    contents, disks = _write(site, "used"), _disks(site)
     begin(site, version(1, is_within, slow=slow(50)))
     failed = site.change(version(2, is_within, bad=for_test("disk", fail=True)))
     assert failed["stack_status"] == "ROLLBACK_COMPLETE"
-    assert (_words(site), volumes_of(site)) == (held, disks)
+    assert (_words(site), volumes_of(site)) == (contents, disks)
 
 
-def test_a_stack_within_does_not_go_on_with_what_is_cancelled(site: OrchestrationHarness) -> None:
-    """Also while its turn to go back has not come: it would remove its volume."""
+def test_nested_stack_stops_a_cancelled_update(site: OrchestrationHarness) -> None:
+    """If it continued while waiting for its rollback, it would delete its volume."""
     first = slow(50, action="update", value="a")
     site.make(template_of(first=first, it=around(disk=DISK) | {"depends_on": "first"}))
-    held = _write(site, "used")
+    contents = _write(site, "used")
     other = around(wait=slow(5), disk=resource(DISK["type"], "wait", size=1, image=IMAGE))
     begin(site, template_of(first=for_test(value="b"), it=other))
-    assert (cancel(site, "cancel_update"), _words(site)) == ("ROLLBACK_COMPLETE", held)
+    assert (cancel(site, "cancel_update"), _words(site)) == ("ROLLBACK_COMPLETE", contents)
 
 
 def test_rollback_restores_the_volume_of_a_completed_nested_stack(

@@ -1,4 +1,4 @@
-"""Stacks that are given up and taken up: nothing of what they stand for is touched."""
+"""Tests that abandoning and adopting a stack leave its physical resources intact."""
 
 from __future__ import annotations
 
@@ -14,66 +14,66 @@ from tests.support.orchestration_harness import (
 
 
 def test_a_stack_is_abandoned_and_adopted(site: OrchestrationHarness) -> None:
-    """With what is in stacks within it; the new one can remove it all."""
+    """Nested stacks are included, and the adopting stack can delete everything."""
     disk = resource("OS::Cinder::Volume", size=1)
     group = resource("OS::Heat::ResourceGroup", count=2, resource_def=disk)
     template = template_of(group=group, net=resource("OS::Neutron::Net", name="inner"))
     site.make(template, files={"long": "x" * 600_000})
 
-    def held() -> tuple[Any, Any]:
+    def physical_ids() -> tuple[Any, Any]:
         volumes = site.call("GET", "/volumes", prefix="/volume/v3").body["volumes"]
         networks = site.call("GET", "/networks?name=inner", prefix="/network/v2.0").body["networks"]
-        return [one["id"] for one in volumes], [one["id"] for one in networks]
+        return [volume["id"] for volume in volumes], [network["id"] for network in networks]
 
-    before = held()
+    before = physical_ids()
     exported = site.stack("GET", f"{site.path()}/export")
-    told = site.stack("DELETE", f"{site.path()}/abandon")
-    assert told.status == 200
-    assert told.body == exported.body
+    abandoned = site.stack("DELETE", f"{site.path()}/abandon")
+    assert abandoned.status == 200
+    assert abandoned.body == exported.body
     assert site.stack("GET", "/stacks?show_nested=1").body["stacks"] == []
-    body = {"stack_name": "two", "adopt_stack_data": json.dumps(told.body)}
+    body = {"stack_name": "two", "adopt_stack_data": json.dumps(abandoned.body)}
     assert site.stack("POST", "/stacks", body).status == 201
     assert site.made("two")["stack_status"] == "ADOPT_COMPLETE", site.made("two")
-    assert held() == before
+    assert physical_ids() == before
     assert site.resources("two")["net"]["physical_resource_id"] == before[1][0]
     assert site.delete("two") == "DELETE_COMPLETE"
-    assert held() == ([], [])
+    assert physical_ids() == ([], [])
 
 
-def test_what_is_somebody_else_s_is_used_and_stays(site: OrchestrationHarness) -> None:
-    """By `external_id`: it tells what its type tells, and outlives the stack; one that is not there is a failure."""
+def test_external_resource_is_used_but_not_deleted(site: OrchestrationHarness) -> None:
+    """An `external_id` resource has normal attributes. A missing one fails the stack."""
     body = {"network": {"name": "theirs"}}
-    made = site.call("POST", "/networks", body, prefix="/network/v2.0").body["network"]
-    net = {"type": "OS::Neutron::Net", "external_id": made["id"]}
+    network = site.call("POST", "/networks", body, prefix="/network/v2.0").body["network"]
+    net = {"type": "OS::Neutron::Net", "external_id": network["id"]}
     port = resource("OS::Neutron::Port", network={"get_resource": "net"})
     site.make(template_of({"name": {"get_attr": ["net", "name"]}}, net=net, port=port))
     assert site.told() == {"name": "theirs"}
     assert site.delete() == "DELETE_COMPLETE"
-    path = f"/networks/{made['id']}"
+    path = f"/networks/{network['id']}"
     assert site.call("DELETE", path, prefix="/network/v2.0").status == 204
     assert site.make(template_of(net=net), "two")["stack_status"] == "CREATE_FAILED"
 
 
-def test_nobody_adopts_what_is_not_theirs(site: OrchestrationHarness) -> None:
-    """Its service does not show it, so it is not found; and it stays."""
+def test_resource_of_another_project_cannot_be_adopted(site: OrchestrationHarness) -> None:
+    """Its service does not show it, so adoption fails and the resource stays intact."""
     body = {"volume": {"size": 1}}
-    made = site.call("POST", "/volumes", body, who="other", prefix="/volume/v3").body["volume"]
+    volume = site.call("POST", "/volumes", body, who="other", prefix="/volume/v3").body["volume"]
     site.settle()
     template = template_of(disk=resource("OS::Cinder::Volume", size=1))
-    resources = {"disk": {"type": "OS::Cinder::Volume", "resource_id": made["id"]}}
+    resources = {"disk": {"type": "OS::Cinder::Volume", "resource_id": volume["id"]}}
     data = json.dumps({"template": template, "resources": resources})
     site.stack("POST", "/stacks", {"stack_name": "one", "adopt_stack_data": data})
     assert site.made()["stack_status"] == "ADOPT_FAILED"
     assert site.delete() == "DELETE_COMPLETE"
-    path = f"/volumes/{made['id']}"
-    shown = site.call("GET", path, who="other", prefix="/volume/v3").body["volume"]
-    assert shown["status"] == "available"
+    path = f"/volumes/{volume['id']}"
+    volume_after = site.call("GET", path, who="other", prefix="/volume/v3").body["volume"]
+    assert volume_after["status"] == "available"
     site.call("DELETE", path, who="other", prefix="/volume/v3")
     site.settle()
 
 
-def test_what_a_stack_has_made_is_not_given_away(site: OrchestrationHarness) -> None:
-    """It would be removed as what was replaced."""
+def test_managed_resource_cannot_become_external(site: OrchestrationHarness) -> None:
+    """It would otherwise be deleted as a replaced resource."""
     site.make(template_of(one=for_test()))
     outside = {**for_test(), "external_id": "somewhere"}
     refused = site.stack("PUT", site.path(), {"template": template_of(one=outside)})

@@ -93,7 +93,8 @@ def test_administrator_addresses_another_projects_stack_by_name_and_id(
     body = {"template": template_of(a=for_test(value="b"))}
     assert site.stack("PUT", site.path(), body, who="admin").status == 202
     assert site.made()["stack_status"] == "UPDATE_COMPLETE"
-    assert not site.row()["wanted"]["admins"]  # Rights in another project are not lent.
+    # Administrator rights do not carry over to another project's stack.
+    assert not site.row()["wanted"]["admins"]
 
 
 def test_restricted_resource_keeps_its_status(site: OrchestrationHarness) -> None:

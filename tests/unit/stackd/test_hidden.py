@@ -1,4 +1,7 @@
-"""What an administrator's stack hides, against a member who may preview and update it, and against who reads it."""
+"""Tests that hidden parameters do not leak to members or readers.
+
+Members may preview and update an administrator's stack.
+"""
 
 from __future__ import annotations
 
@@ -23,33 +26,33 @@ INNER = template_of(it=for_test(value={"get_param": "url"})) | {"parameters": {"
 
 
 def make(site: OrchestrationHarness, it: Any, hidden: Any = SECRET, kind: str = "string") -> None:
-    """An administrator's stack of one resource."""
+    """Create an administrator's stack with one resource and a hidden parameter."""
     declared = {"parameters": {"user": OPEN, "secret": HIDDEN | {"type": kind}}}
-    given = {"files": {"in.yaml": json.dumps(INNER)}, "parameters": {"secret": hidden}}
-    made = site.make(template_of(it=it) | declared, "one", "demo:admin", **given)
-    assert made["stack_status"] == "CREATE_COMPLETE"
+    request = {"files": {"in.yaml": json.dumps(INNER)}, "parameters": {"secret": hidden}}
+    stack = site.make(template_of(it=it) | declared, "one", "demo:admin", **request)
+    assert stack["stack_status"] == "CREATE_COMPLETE"
 
 
-def test_a_stack_within_does_not_quote_it_when_it_refuses(site: OrchestrationHarness) -> None:
+def test_nested_stack_error_does_not_quote_hidden_value(site: OrchestrationHarness) -> None:
     url = {"list_join": [":", [{"get_param": "user"}, {"get_param": "secret"}]]}
     make(site, resource("in.yaml", url=url))
-    asked = {"parameters": {"user": "a b"}}
-    refused = site.stack("PATCH", f"{site.path()}/preview", asked)
+    body = {"parameters": {"user": "a b"}}
+    refused = site.stack("PATCH", f"{site.path()}/preview", body)
     assert (refused.status, SECRET.encode() in refused.raw) == (400, False)
-    assert b"pattern" in site.stack("PATCH", f"{site.path()}/preview", asked, "demo:admin").raw
-    refused = site.stack("PATCH", site.path(), asked)
+    assert b"pattern" in site.stack("PATCH", f"{site.path()}/preview", body, "demo:admin").raw
+    refused = site.stack("PATCH", site.path(), body)
     assert (refused.status, SECRET.encode() in refused.raw) == (400, False)
     later = resource("in.yaml", url={"get_attr": ["url", "value"]})
     template = template_of(url=resource("OS::Heat::Value", value=url), it=later)
     declared = {"parameters": {"user": OPEN, "secret": HIDDEN}}
     site.change(template | declared, who="demo:admin", existing=True)
-    assert site.stack("PATCH", site.path(), asked).status == 202
+    assert site.stack("PATCH", site.path(), body).status == 202
     assert site.made()["stack_status"] == "UPDATE_FAILED"
     assert SECRET not in str([site.seen_stack(), site.resources()["it"]["resource_status_reason"]])
 
 
 @pytest.mark.parametrize("end", ["", "/preview"])
-def test_a_refused_change_does_not_quote_it(site: OrchestrationHarness, end: str) -> None:
+def test_rejected_update_does_not_quote_hidden_value(site: OrchestrationHarness, end: str) -> None:
     length = {"if": [{"equals": [{"get_param": "user"}, "x"]}, {"get_param": "secret"}, 5]}
     make(site, resource("OS::Heat::RandomString", length=length))
     refused = site.stack("PATCH", site.path() + end, {"parameters": {"user": "x"}})
@@ -64,71 +67,74 @@ def test_a_refused_change_does_not_quote_it(site: OrchestrationHarness, end: str
         ("comma_delimited_list", f"a,{SECRET}", 1),
     ],
 )
-def test_its_parts_are_hidden_as_well(
+def test_parts_of_a_hidden_value_are_hidden_too(
     site: OrchestrationHarness, kind: str, value: Any, part: Any
 ) -> None:
     make(site, resource("in.yaml", url={"get_param": ["secret", part]}), value, kind)
     inner = site.resources()["it"]["physical_resource_id"]
-    for seen in (
+    for response in (
         site.stack("PATCH", f"{site.path()}/preview?show_nested=1", {}),
         site.stack("GET", f"/stacks/{inner}/{inner}"),
     ):
-        assert (seen.status, SECRET.encode() in seen.raw) == (200, False)
+        assert (response.status, SECRET.encode() in response.raw) == (200, False)
 
 
-def test_a_preview_keeps_its_form_whatever_is_hidden(site: OrchestrationHarness) -> None:
+def test_masking_does_not_alter_preview_structure(site: OrchestrationHarness) -> None:
     make(site, resource("in.yaml", url={"get_param": "user"}), "date")
-    asked = {"parameters": {"user": "another"}}
-    told = site.stack("PATCH", f"{site.path()}/preview?show_nested=1", asked).body
-    assert [one["resource_name"] for one in told["resource_changes"]["updated"]] == ["it", "it"]
+    body = {"parameters": {"user": "another"}}
+    preview = site.stack("PATCH", f"{site.path()}/preview?show_nested=1", body).body
+    assert [change["resource_name"] for change in preview["resource_changes"]["updated"]] == [
+        "it",
+        "it",
+    ]
 
 
-def test_a_stack_that_has_gone_has_no_preview(site: OrchestrationHarness) -> None:
+def test_deleted_stack_has_no_preview(site: OrchestrationHarness) -> None:
     make(site, for_test())
     site.delete()
     assert site.stack("PATCH", f"{site.path()}/preview", {}).status == 404
 
 
 def all_that_is_read(
-    site: OrchestrationHarness, who: str, *, configs: bool = True
+    site: OrchestrationHarness, caller: str, *, configs: bool = True
 ) -> dict[str, str]:
-    """Every answer about the project's stacks, by its question."""
-    paths, found = ["/stacks?show_nested=1"], {}
+    """Return the response to every read request about the stacks, by request."""
+    paths, responses = ["/stacks?show_nested=1"], {}
     for stack in site.stack("GET", paths[0]).body["stacks"]:
-        top, named = f"/stacks/{stack['stack_name']}/{stack['id']}", {"StackName": stack["id"]}
+        top, by_name = f"/stacks/{stack['stack_name']}/{stack['id']}", {"StackName": stack["id"]}
         parts = "template", "environment", "files", "export", "events?nested_depth=5"
         paths += [top, f"{top}/resources?with_detail=1&nested_depth=5"]
         paths += [f"{top}/{part}" for part in parts]
         snapshots = site.stack("GET", f"{top}/snapshots").body["snapshots"]
-        paths += [f"{top}/snapshots/{one['id']}" for one in snapshots]
-        paths += [f"{top}/outputs/{one['output_key']}" for one in seen(site, top, "outputs")]
+        paths += [f"{top}/snapshots/{snapshot['id']}" for snapshot in snapshots]
+        paths += [f"{top}/outputs/{output['output_key']}" for output in seen(site, top, "outputs")]
         for action in ("DescribeStacks", "GetTemplate", "DescribeStackEvents"):
-            found[f"{action} {top}"] = str(site.aws(action, who, **named))
-        for name in (one["resource_name"] for one in seen(site, top, "resources")):
+            responses[f"{action} {top}"] = str(site.aws(action, caller, **by_name))
+        for name in (row["resource_name"] for row in seen(site, top, "resources")):
             paths += [f"{top}/resources/{name}", f"{top}/resources/{name}/metadata"]
-            told = site.aws("DescribeStackResource", who, LogicalResourceId=name, **named)
-            found[f"DescribeStackResource {name}"] = str(told)
+            response = site.aws("DescribeStackResource", caller, LogicalResourceId=name, **by_name)
+            responses[f"DescribeStackResource {name}"] = str(response)
     for part in ("software_configs", "software_deployments") if configs else ():
-        paths += [f"/{part}", *(f"/{part}/{one['id']}" for one in seen(site, "", part))]
+        paths += [f"/{part}", *(f"/{part}/{item['id']}" for item in seen(site, "", part))]
         paths.append("/software_deployments/metadata/a-server")
     for path in paths:
-        reply = site.stack("GET", path, who=who)
+        reply = site.stack("GET", path, who=caller)
         assert reply.status in {200, 403}, reply
-        found[path] = reply.raw.decode()
-    return found
+        responses[path] = reply.raw.decode()
+    return responses
 
 
 def seen(site: OrchestrationHarness, top: str, part: str) -> list[Any]:
     return list(site.stack("GET", f"{top}/{part}").body[part])
 
 
-def leaks(site: OrchestrationHarness, who: str, *words: str, configs: bool = True) -> list[str]:
-    told = all_that_is_read(site, who, configs=configs)
-    return [asked for asked, text in told.items() if any(one in text for one in words)]
+def leaks(site: OrchestrationHarness, caller: str, *words: str, configs: bool = True) -> list[str]:
+    responses = all_that_is_read(site, caller, configs=configs)
+    return [request for request, text in responses.items() if any(word in text for word in words)]
 
 
 def made_of(value: Any) -> dict[str, Any]:
-    """Resources of all kinds that tell what they are given."""
+    """Return resources of several types that expose the given value."""
     deployment: Any = {"server": "a-server", "signal_transport": "NO_SIGNAL"}
     deployment |= {"config": {"get_resource": "config"}, "input_values": {"word": value}}
     inputs = [{"name": "other", "default": value}]
@@ -154,10 +160,10 @@ def made_of(value: Any) -> dict[str, Any]:
     ],
 )
 @pytest.mark.parametrize("maker", ["demo", "demo:admin"])
-def test_nothing_that_is_made_of_it_is_read(
+def test_values_derived_from_hidden_parameter_do_not_leak(
     site: OrchestrationHarness, maker: str, kind: str, given: Any, value: Any, word: str
 ) -> None:
-    """By a reader; nor by a member in an administrator's stack."""
+    """They reach neither a reader nor, in an administrator's stack, a member."""
     template = template_of(**made_of(value)) | {"parameters": {"secret": HIDDEN | {"type": kind}}}
     more = {"files": {"in.yaml": json.dumps(INNER)}, "parameters": {"secret": given}}
     assert site.make(template, "one", maker, **more)["stack_status"] == "CREATE_COMPLETE"
@@ -167,22 +173,22 @@ def test_nothing_that_is_made_of_it_is_read(
     assert word in str(site.stack("GET", f"{site.path()}/resources/value", who=maker).body)
 
 
-def test_defaults_and_what_only_a_stack_within_hides_are_not_read(
+def test_hidden_defaults_and_nested_hidden_values_do_not_leak(
     site: OrchestrationHarness,
 ) -> None:
     declared = {"own": HIDDEN | {"default": "in-the-file"}, "lent": HIDDEN}
     both = {"list_join": ["", [{"get_param": "own"}, {"get_param": "lent"}]]}
     inner = template_of(it=for_test(value=both)) | {"parameters": declared}
-    told = resource("OS::Heat::Value", value={"get_attr": ["it", "resource.it.output"]})
+    exposing = resource("OS::Heat::Value", value={"get_attr": ["it", "resource.it.output"]})
     more: Any = {"environment": {"parameter_defaults": {"lent": SECRET}}}
     files = {"in.yaml": json.dumps(inner)}
-    site.make(template_of(it=resource("in.yaml"), told=told), files=files, **more)
+    site.make(template_of(it=resource("in.yaml"), told=exposing), files=files, **more)
     site.make(template_of() | {"parameters": {"own": declared["own"]}}, "two")
     assert SECRET in site.resources()["told"]["attributes"]["value"]
     assert leaks(site, "demo:reader", SECRET, "in-the-file") == []
 
 
-def test_what_was_hidden_is_not_read_when_an_update_has_left_it(site: OrchestrationHarness) -> None:
+def test_hidden_value_dropped_by_an_update_does_not_leak(site: OrchestrationHarness) -> None:
     make(site, for_test(value={"get_param": "secret"}))
     for _ in range(2):
         failed = site.change(template_of(bad=for_test(fail=True), it=for_test("bad")))
@@ -190,23 +196,23 @@ def test_what_was_hidden_is_not_read_when_an_update_has_left_it(site: Orchestrat
     assert leaks(site, "demo:reader", SECRET) == []
 
 
-def test_what_a_guest_says_of_it_is_not_read(site: OrchestrationHarness) -> None:
+def test_hidden_value_in_a_guest_signal_does_not_leak(site: OrchestrationHarness) -> None:
     handle = resource("OS::Heat::WaitConditionHandle")
     wait = resource("OS::Heat::WaitCondition", handle={"get_resource": "handle"}, timeout=600)
     template = template_of(handle=handle, wait=wait) | {"parameters": {"secret": HIDDEN}}
     body = {"stack_name": "one", "template": template, "parameters": {"secret": SECRET}}
     site.stack("POST", "/stacks", body)
     site.look()
-    said = {"status": "FAILURE", "reason": f"no log-in with {SECRET}"}
-    assert site.stack("POST", f"{site.path()}/resources/handle/signal", said).status == 200
+    signal = {"status": "FAILURE", "reason": f"no log-in with {SECRET}"}
+    assert site.stack("POST", f"{site.path()}/resources/handle/signal", signal).status == 200
     assert "no log-in with ******" in site.made()["stack_status_reason"]
     assert leaks(site, "demo:reader", SECRET) == []
 
 
-def test_a_reader_has_outputs_and_all_of_a_stack_that_hides_nothing(
+def test_reader_sees_outputs_and_stacks_without_hidden_values(
     site: OrchestrationHarness,
 ) -> None:
-    """What a template within tells is for the one around it."""
+    """A nested stack's outputs are only for its parent stack."""
     inner = json.dumps(INNER | {"outputs": {"url": {"value": {"get_param": "url"}}}})
     it = resource("in.yaml", url={"get_param": "secret"})
     template = template_of({"asked": {"get_attr": ["it", "url"]}}, it=it)
@@ -216,34 +222,36 @@ def test_a_reader_has_outputs_and_all_of_a_stack_that_hides_nothing(
     expected = {top, f"{top}/outputs/asked", f"DescribeStacks {top}"}
     assert set(leaks(site, "demo:reader", SECRET)) == expected
     site.make(template_of(it=for_test(value="open")), "two")
-    told = site.stack("GET", f"{site.path('two')}/resources/it", who="demo:reader").body
-    assert told["resource"]["attributes"] == {"output": "open"}
+    response = site.stack("GET", f"{site.path('two')}/resources/it", who="demo:reader").body
+    assert response["resource"]["attributes"] == {"output": "open"}
 
 
-def test_a_preview_tells_a_member_no_part_of_it(site: OrchestrationHarness) -> None:
+def test_preview_reveals_no_part_of_hidden_value_to_member(site: OrchestrationHarness) -> None:
     make(
         site, resource("in.yaml", url={"str_split": [":", {"get_param": "secret"}, 1]}), "a:s3same"
     )
-    path, asked = f"{site.path()}/preview?show_nested=1", {"converge": True}
-    told = site.stack("PATCH", path, asked)
-    assert (told.status, b"s3same" in told.raw) == (200, False)
-    assert b"s3same" in site.stack("PATCH", path, asked, "demo:admin").raw
+    path, body = f"{site.path()}/preview?show_nested=1", {"converge": True}
+    response = site.stack("PATCH", path, body)
+    assert (response.status, b"s3same" in response.raw) == (200, False)
+    assert b"s3same" in site.stack("PATCH", path, body, "demo:admin").raw
 
 
-def test_a_stack_within_lends_it_to_no_change_set_and_no_summary(
+def test_nested_stack_leaks_nothing_via_change_set_or_summary(
     site: OrchestrationHarness,
 ) -> None:
     text = json.dumps(template_of() | {"parameters": {"url": OPEN}})
-    own = {"str_replace": {"template": text, "params": {"somebody": {"get_param": "secret"}}}}
-    make(site, resource("OS::Heat::Stack", template=own))
-    named = {"StackName": site.resources()["it"]["physical_resource_id"]}
-    asked = site.aws("CreateChangeSet", ChangeSetName="c", UsePreviousTemplate=True, **named)
-    assert "is within a stack" in asked["Error"]["Message"]
-    assert site.aws("GetTemplateSummary", **named)["Error"]["Code"] == "AccessDenied"
-    assert SECRET in str(site.aws("GetTemplateSummary", "demo:admin", **named))
+    inner_template = {
+        "str_replace": {"template": text, "params": {"somebody": {"get_param": "secret"}}}
+    }
+    make(site, resource("OS::Heat::Stack", template=inner_template))
+    by_name = {"StackName": site.resources()["it"]["physical_resource_id"]}
+    response = site.aws("CreateChangeSet", ChangeSetName="c", UsePreviousTemplate=True, **by_name)
+    assert "is within a stack" in response["Error"]["Message"]
+    assert site.aws("GetTemplateSummary", **by_name)["Error"]["Code"] == "AccessDenied"
+    assert SECRET in str(site.aws("GetTemplateSummary", "demo:admin", **by_name))
 
 
-def test_a_member_gets_no_default_that_only_a_stack_within_hides(
+def test_member_cannot_read_default_hidden_only_in_nested_stack(
     site: OrchestrationHarness,
 ) -> None:
     it = for_test() | {"metadata": {"word": {"get_param": "lent"}}}
@@ -253,12 +261,12 @@ def test_a_member_gets_no_default_that_only_a_stack_within_hides(
     site.stack("POST", f"{site.path()}/snapshots", {})
     site.finish()
     assert leaks(site, "demo", SECRET) == []
-    telling = template_of({"told": {"get_param": "lent"}}) | {"parameters": {"lent": OPEN}}
-    site.change(telling, existing=True)
+    revealing = template_of({"told": {"get_param": "lent"}}) | {"parameters": {"lent": OPEN}}
+    site.change(revealing, existing=True)
     assert site.told() == {"told": "somebody"}
 
 
-def test_a_stack_that_was_let_go_withholds_what_it_did(site: OrchestrationHarness) -> None:
+def test_retained_nested_stack_keeps_its_values_hidden(site: OrchestrationHarness) -> None:
     it = resource("in.yaml", url={"get_param": "secret"}) | {"deletion_policy": "Retain"}
     make(site, it, "q!z")
     site.delete(who="demo:admin")
@@ -269,10 +277,10 @@ def test_a_stack_that_was_let_go_withholds_what_it_did(site: OrchestrationHarnes
     ("method", "end", "body", "who"),
     [("POST", "resources/it/signal", {}, "demo"), ("GET", "resources", None, "demo:reader")],
 )
-def test_it_is_looked_for_beside_the_thread_that_answers(
+def test_masking_runs_off_the_event_loop(
     site: OrchestrationHarness, method: str, end: str, body: Any, who: str
 ) -> None:
-    """That takes seconds for some, in which nobody else would be answered."""
+    """Masking can take seconds, which would block all other requests."""
     make(site, resource("OS::Heat::WaitConditionHandle"))
     path = f"{site.path()}/{end}"
     site.env.meanwhile.append(asyncio.sleep(0))

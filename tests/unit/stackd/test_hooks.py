@@ -1,4 +1,4 @@
-"""Stacks that wait before something is done with a resource, until its user says that it may go on."""
+"""Tests for hooks, which pause a resource operation until a user clears them."""
 
 from __future__ import annotations
 
@@ -11,12 +11,12 @@ from tests.support.orchestration_harness import OrchestrationHarness, for_test, 
 
 
 def clear(site: OrchestrationHarness, path: str, hook: str) -> int:
-    """Say that a resource may go on; the answer's status."""
+    """Clear a hook on resource `a` and return the response status."""
     return site.stack("POST", f"{path}/resources/a/signal", {"unset_hook": hook}).status
 
 
-def test_each_hook_is_waited_for(site: OrchestrationHarness) -> None:
-    """Before a resource is made, changed and removed; the others go on."""
+def test_pre_hooks_pause_the_resource(site: OrchestrationHarness) -> None:
+    """The hooks pause create, update and delete, while other resources proceed."""
     hooks = ["pre-create", "pre-update", "pre-delete"]
     more: dict[str, Any] = {
         "environment": {"resource_registry": {"resources": {"a": {"hooks": hooks}}}}
@@ -26,8 +26,8 @@ def test_each_hook_is_waited_for(site: OrchestrationHarness) -> None:
     site.look()
     assert site.resources()["b"]["resource_status"] == "CREATE_COMPLETE"
     assert site.resources()["a"]["resource_status"] == "INIT_COMPLETE"
-    told = site.stack("GET", f"{site.path()}/resources/a/events").body["events"]
-    assert told[-1]["resource_status_reason"] == "CREATE paused until Hook pre-create is cleared"
+    events = site.stack("GET", f"{site.path()}/resources/a/events").body["events"]
+    assert events[-1]["resource_status_reason"] == "CREATE paused until Hook pre-create is cleared"
     assert clear(site, site.path(), "pre-update") == 400
     assert clear(site, site.path(), "pre-create") == 200
     assert site.made()["stack_status"] == "CREATE_COMPLETE"
@@ -45,22 +45,22 @@ def test_each_hook_is_waited_for(site: OrchestrationHarness) -> None:
     assert site.made()["stack_status"] == "DELETE_COMPLETE"
 
 
-def test_hooks_and_types_below_a_name_are_of_the_stack_within(site: OrchestrationHarness) -> None:
-    """Not of its namesakes elsewhere."""
+def test_nested_registry_entries_apply_only_to_the_nested_stack(site: OrchestrationHarness) -> None:
+    """A resource with the same name in the parent stack is not affected."""
     inner = json.dumps(template_of(a=for_test()))
     below = {"inner": {"a": {"hooks": "pre-create"}}}
     more = {"environment": {"resource_registry": {"resources": below}}, "files": {"i.yaml": inner}}
     template = template_of(a=for_test(), inner={"type": "i.yaml"})
     site.stack("POST", "/stacks", {"stack_name": "one", "template": template, **more})
     site.look()
-    held = site.resources()
-    assert held["a"]["resource_status"] == "CREATE_COMPLETE"
-    within = held["inner"]["physical_resource_id"]
+    resource_rows = site.resources()
+    assert resource_rows["a"]["resource_status"] == "CREATE_COMPLETE"
+    within = resource_rows["inner"]["physical_resource_id"]
     assert clear(site, f"/stacks/{within}/{within}", "pre-create") == 200
     assert site.made()["stack_status"] == "CREATE_COMPLETE"
 
 
-def test_hooks_that_are_none_are_refused_by_name(site: OrchestrationHarness) -> None:
+def test_unknown_hooks_and_restricted_actions_are_rejected(site: OrchestrationHarness) -> None:
     for odd in ({"hooks": "post-check"}, {"restricted_actions": "delete"}, {"x": {"hooks": "y"}}):
         environment = {"resource_registry": {"resources": {"a": odd}}}
         body = {"stack_name": "one", "template": template_of(a=for_test())}
@@ -68,12 +68,12 @@ def test_hooks_that_are_none_are_refused_by_name(site: OrchestrationHarness) -> 
 
 
 def said(**words: Any) -> dict[str, Any]:
-    """An environment that says something of the resource `a`."""
+    """Return an environment with registry settings for the resource `a`."""
     return {"resource_registry": {"resources": {"a": words}}}
 
 
-def test_what_comes_after_a_resource_waits_for_its_hooks(site: OrchestrationHarness) -> None:
-    """When it has been made, changed and removed; not when nothing was done with it."""
+def test_post_hooks_pause_dependent_resources(site: OrchestrationHarness) -> None:
+    """The hooks apply after create, update and delete, but not after a no-op update."""
 
     def body(value: str) -> dict[str, Any]:
         template = template_of(z=for_test(), a=for_test("z", value=value), b=for_test("a"))
@@ -101,10 +101,10 @@ def test_what_comes_after_a_resource_waits_for_its_hooks(site: OrchestrationHarn
 
 
 @pytest.mark.parametrize(("action", "other"), [("update", "replace"), ("replace", "update")])
-def test_a_restricted_action_is_not_done(
+def test_restricted_action_is_not_performed(
     site: OrchestrationHarness, action: str, other: str
 ) -> None:
-    """As the preview says; the other one is."""
+    """The preview reports the restriction. Restricting the other action has no effect."""
     site.make(template_of(a=for_test()), environment=said(restricted_actions=action))
     template = template_of(a=for_test(value="new", update_replace=action == "replace"))
     body = {"template": template, "environment": said(restricted_actions=action)}
@@ -116,7 +116,7 @@ def test_a_restricted_action_is_not_done(
     assert stack["stack_status"] == "UPDATE_COMPLETE"
 
 
-def test_a_hook_holds_a_removal_no_longer_than_its_stack_may_take(
+def test_hook_blocks_deletion_only_until_the_stack_timeout(
     site: OrchestrationHarness,
 ) -> None:
     site.make(template_of(a=for_test()), environment=said(hooks="pre-delete"), timeout_mins=1)

@@ -1,4 +1,7 @@
-"""Small texts that would end the process, fill its memory, or leave rows that nobody can read again."""
+"""Tests for small inputs that could crash the process or exhaust its memory.
+
+Others could store rows that cannot be read back.
+"""
 
 from __future__ import annotations
 
@@ -12,7 +15,7 @@ from tests.support.orchestration_harness import OrchestrationHarness, resource, 
 
 
 def doubling(first: str, line: str, times: int) -> str:
-    """YAML in which each line is made of the one before it."""
+    """Return YAML in which each line expands the previous one through aliases."""
     lines = (f"a{at + 1}: &a{at + 1} {line.replace('*', f'*a{at}')}" for at in range(times))
     return "\n".join((f"a0: &a0 {first}", *lines))
 
@@ -29,18 +32,18 @@ HOSTILE = {
 
 
 @pytest.mark.parametrize("name", HOSTILE)
-def test_yaml_is_measured_before_it_is_built(name: str) -> None:
+def test_yaml_limits_apply_before_construction(name: str) -> None:
     with pytest.raises(TemplateFault, match=r"too deep|a number"):
         loaded(HOSTILE[name])
 
 
-def test_aliases_and_merges_as_people_write_them_are_read() -> None:
-    found = loaded("a: &a {k: 0x10}\nb: {<<: *a, more: [*a]}")
-    assert found["b"] == {"k": 16, "more": [{"k": 16}]}
+def test_ordinary_aliases_and_merges_are_accepted() -> None:
+    document = loaded("a: &a {k: 0x10}\nb: {<<: *a, more: [*a]}")
+    assert document["b"] == {"k": 16, "more": [{"k": 16}]}
 
 
 @pytest.mark.parametrize("text", ["[NaN]", "[1e999]", '["\\ud800"]', "[" * 100 + "]" * 100])
-def test_nothing_is_selected_that_the_database_does_not_give_back(
+def test_fn_select_rejects_values_the_database_cannot_store(
     site: OrchestrationHarness, text: str
 ) -> None:
     it = resource("OS::Heat::None", value={"Fn::Select": [0, text]})
@@ -48,7 +51,7 @@ def test_nothing_is_selected_that_the_database_does_not_give_back(
     assert site.stack("POST", "/stacks", {"stack_name": "one", "template": template}).status == 400
 
 
-def test_merged_numbers_have_an_end(site: OrchestrationHarness) -> None:
+def test_merged_number_must_be_finite(site: OrchestrationHarness) -> None:
     text = "parameters: {n: 1.0e+308}\nparameter_merge_strategies: {n: merge}"
     template = template_of() | {"parameters": {"n": {"type": "number"}}}
     body: Any = {"files": {"a": text, "b": text}, "environment_files": ["a", "b"]}

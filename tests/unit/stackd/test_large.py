@@ -1,4 +1,4 @@
-"""Large stacks: what they cost does not grow with the length of their chains, and they can be changed up to the limit."""
+"""Tests that large stacks reconcile in few passes and can be updated at the limit."""
 
 from __future__ import annotations
 
@@ -16,14 +16,14 @@ GROUP = "OS::Heat::ResourceGroup"
 
 
 def chain(value: str, count: int = 30) -> dict[str, Any]:
-    """Each one needs the one before, and is replaced with another value."""
+    """Return a dependency chain whose resources are replaced when `value` changes."""
     before = [None, *(f"r{n}" for n in range(count - 1))]
-    several = [for_test(one, value=value, update_replace=True) for one in before]
-    return template_of(**{f"r{n}": one for n, one in enumerate(several)})
+    definitions = [for_test(previous, value=value, update_replace=True) for previous in before]
+    return template_of(**{f"r{n}": definition for n, definition in enumerate(definitions)})
 
 
 def looks(site: OrchestrationHarness) -> int:
-    """How many it takes until the stack rests."""
+    """Return the number of reconcile passes until the stack is complete."""
     root, count = site.row()["id"], 0
     while site.run(converge.reconcile_stack_tree(site.stackd, root)):
         count += 1
@@ -31,7 +31,7 @@ def looks(site: OrchestrationHarness) -> int:
     return count
 
 
-def test_a_chain_is_not_read_once_for_each_link(site: OrchestrationHarness) -> None:
+def test_dependency_chain_does_not_need_one_pass_per_link(site: OrchestrationHarness) -> None:
     site.stack("POST", "/stacks", {"stack_name": "one", "template": chain("a")})
     assert looks(site) <= 2
     for method, path, body in (
@@ -44,28 +44,28 @@ def test_a_chain_is_not_read_once_for_each_link(site: OrchestrationHarness) -> N
         assert looks(site) <= 2
 
 
-def test_no_chain_goes_on_beside_what_has_failed(site: OrchestrationHarness) -> None:
-    made = chain("a")
-    made["resources"]["bad"] = for_test("r0", fail=True)
-    assert site.make(made)["stack_status"] == "CREATE_FAILED"
+def test_chain_stops_after_another_resource_fails(site: OrchestrationHarness) -> None:
+    template = chain("a")
+    template["resources"]["bad"] = for_test("r0", fail=True)
+    assert site.make(template)["stack_status"] == "CREATE_FAILED"
     assert site.resources()["r1"]["physical_resource_id"]
     assert not site.resources().get("r2", {}).get("physical_resource_id")
 
 
-def test_a_group_that_is_too_large_makes_nothing(site: OrchestrationHarness) -> None:
-    """It counts itself."""
-    made = site.make(template_of(group=resource(GROUP, resource_def=for_test(), count=1000)))
-    assert "Maximum resources per stack exceeded" in made["stack_status_reason"]
+def test_oversized_group_creates_nothing(site: OrchestrationHarness) -> None:
+    """The group resource counts towards the limit too."""
+    stack = site.make(template_of(group=resource(GROUP, resource_def=for_test(), count=1000)))
+    assert "Maximum resources per stack exceeded" in stack["stack_status_reason"]
     listed = site.stack("GET", f"{site.path()}/resources?nested_depth=1").body["resources"]
     assert len(listed) == 1
 
 
-def test_a_full_stack_can_be_changed(site: OrchestrationHarness) -> None:
-    """What is replaced is there for a while beside what takes its place."""
+def test_stack_at_resource_limit_can_be_updated(site: OrchestrationHarness) -> None:
+    """A replaced resource briefly coexists with its replacement."""
 
-    def made(value: str) -> dict[str, Any]:
+    def build(value: str) -> dict[str, Any]:
         group = resource(GROUP, resource_def=resource("OS::Heat::None"), count=998)
         return template_of(group=group, one=for_test(value=value, update_replace=True))
 
-    assert site.make(made("a"))["stack_status"] == "CREATE_COMPLETE"
-    assert site.change(made("b"))["stack_status"] == "UPDATE_COMPLETE"
+    assert site.make(build("a"))["stack_status"] == "CREATE_COMPLETE"
+    assert site.change(build("b"))["stack_status"] == "UPDATE_COMPLETE"

@@ -1,4 +1,4 @@
-"""Lists of stacks: in pages, by tags and states, of one project or all; and what is forgotten."""
+"""Tests for stack listings (paging, filters, all projects) and for purging."""
 
 from __future__ import annotations
 
@@ -13,14 +13,14 @@ from tests.support.orchestration_harness import OrchestrationHarness, for_test, 
 
 
 def names(site: OrchestrationHarness, query: str, who: str = "demo") -> list[str]:
-    """Names of the stacks in a list."""
+    """Return the stack names that a list request yields."""
     reply = site.stack("GET", f"/stacks?{query}", who=who)
     assert reply.status == 200, reply
-    return [one["stack_name"] for one in reply.body["stacks"]]
+    return [stack["stack_name"] for stack in reply.body["stacks"]]
 
 
 def test_pages_and_filters(site: OrchestrationHarness) -> None:
-    """The newest first; what is asked of tags and states holds for the count, too."""
+    """The newest stack comes first, and filters also apply to the count."""
     for name, tags in (("a", "x"), ("b", "x,y"), ("c", "y")):
         site.env.advance(1)
         template = {**template_of(one=for_test(fail=name == "c")), "description": f"of {name}"}
@@ -32,41 +32,43 @@ def test_pages_and_filters(site: OrchestrationHarness) -> None:
     assert names(site, "tags=x,y") == ["b"]
     assert names(site, "not_tags=x") == ["c"]
     assert names(site, "status=FAILED") == names(site, "status=CREATE_FAILED") == ["c"]
-    shown = site.stack("GET", "/stacks?tags_any=x&limit=1&with_count=1").body
-    assert (shown["count"], shown["stacks"][0]["description"]) == (2, "of b")
+    body = site.stack("GET", "/stacks?tags_any=x&limit=1&with_count=1").body
+    assert (body["count"], body["stacks"][0]["description"]) == (2, "of b")
     assert site.stack("GET", "/stacks?marker=nobody").status == 400
 
 
-def test_lists_read_no_templates(site: OrchestrationHarness) -> None:
-    """There may be hundreds, of megabytes each, and one thread answers everybody."""
-    made = {"a": {"Type": "OS::Heat::None"}}
+def test_listings_do_not_read_templates(site: OrchestrationHarness) -> None:
+    """There may be hundreds of multi-megabyte templates, and one thread serves all."""
+    definitions = {"a": {"Type": "OS::Heat::None"}}
     exported = {"Value": "a", "Export": {"Name": "word"}}
-    site.make({"Resources": made, "Outputs": {"out": exported}})
+    site.make({"Resources": definitions, "Outputs": {"out": exported}})
     used = {"Value": {"Fn::ImportValue": "word"}}
-    site.make({"Description": "It is told", "Resources": made, "Outputs": {"out": used}}, "two")
+    site.make(
+        {"Description": "It is told", "Resources": definitions, "Outputs": {"out": used}}, "two"
+    )
     statements: list[str] = []
 
-    def note(*told: Any) -> None:
-        statements.append(told[2])
+    def note(*args: Any) -> None:
+        statements.append(args[2])
 
     engine = site.database.engine.sync_engine
     sa.event.listen(engine, "before_cursor_execute", note)
     try:
         assert len(site.aws("ListStacks")["StackSummaries"]) >= 2
-        assert [one["Name"] for one in site.aws("ListExports")["Exports"]] == ["word"]
+        assert [export["Name"] for export in site.aws("ListExports")["Exports"]] == ["word"]
         assert site.aws("ListImports", ExportName="word")["Imports"] == ["two"]
         listed = site.stack("GET", "/stacks").body["stacks"]
-        assert {one["description"] for one in listed} == {"", "It is told"}
+        assert {stack["description"] for stack in listed} == {"", "It is told"}
     finally:
         sa.event.remove(engine, "before_cursor_execute", note)
     assert statements
-    assert not [one for one in statements if "wanted" in one]
+    assert not [statement for statement in statements if "wanted" in statement]
     assert site.aws("DeleteStack", StackName="one")["Error"]["Code"] == "ValidationError"
-    site.delete("two")  # first who uses it
+    site.delete("two")  # The importing stack must be deleted first.
 
 
 def test_an_administrator_sees_the_stacks_of_all_projects(site: OrchestrationHarness) -> None:
-    """And deletes one without having a role there: it goes with the rights of who keeps it."""
+    """Deleting one needs no role in its project, as it uses the stack owner's rights."""
     site.make(template_of(one=for_test()))
     assert site.stack("GET", "/stacks?global_tenant=1", who="other").status == 403
     assert names(site, "", who="admin") == []
@@ -77,16 +79,16 @@ def test_an_administrator_sees_the_stacks_of_all_projects(site: OrchestrationHar
     led = site.stack("GET", f"/stacks/{row['id']}", who="admin")
     path = dict(led.headers)["location"].partition("/orchestration")[2]
     assert row["project_id"] in path
-    shown = site.call("GET", path, who="admin", prefix="/orchestration")
-    assert shown.body["stack"]["id"] == row["id"]
+    response = site.call("GET", path, who="admin", prefix="/orchestration")
+    assert response.body["stack"]["id"] == row["id"]
     assert site.call("GET", path, who="other", prefix="/orchestration").status == 403
     assert site.call("DELETE", path, who="admin", prefix="/orchestration").status == 204
     assert site.made()["stack_status"] == "DELETE_COMPLETE"
     assert site.row()["user_id"] == row["user_id"]
 
 
-def test_an_administrator_removes_what_nobody_keeps_any_more(site: OrchestrationHarness) -> None:
-    """As after a project has been deleted."""
+def test_administrator_deletes_stack_whose_owner_has_left(site: OrchestrationHarness) -> None:
+    """This is the situation after a project has been deleted."""
     site.make(template_of(one=for_test()))
     row = site.row()
     site.left.add(row["user_id"])
@@ -95,8 +97,8 @@ def test_an_administrator_removes_what_nobody_keeps_any_more(site: Orchestration
     assert site.made()["stack_status"] == "DELETE_COMPLETE"
 
 
-def test_deleted_stacks_are_forgotten_in_time(site: OrchestrationHarness) -> None:
-    """With their events; the last ones of a project stay for a month."""
+def test_deleted_stacks_are_purged_eventually(site: OrchestrationHarness) -> None:
+    """Their events are purged too. A project's latest ones are kept for a month."""
     for name in ("a", "b", "c"):
         site.make(template_of(one=for_test()), name)
         if name != "c":
@@ -117,7 +119,7 @@ def test_deleted_stacks_are_forgotten_in_time(site: OrchestrationHarness) -> Non
     assert site.run(after(now_us=now_us + 2 * KEPT_US)) == ["c"]
 
 
-def test_a_large_stack_is_remembered_by_its_name_and_events(site: OrchestrationHarness) -> None:
+def test_large_deleted_stack_keeps_only_name_and_events(site: OrchestrationHarness) -> None:
     environment = {"parameter_defaults": {"much": "x" * 300_000}}
     site.make(template_of(one=for_test()), environment=environment)
     path = site.path()
@@ -128,8 +130,8 @@ def test_a_large_stack_is_remembered_by_its_name_and_events(site: OrchestrationH
         assert (reply.status, len(str(reply.body)) < 10_000) == (200, True), part
 
 
-def test_a_deleted_stack_is_remembered_without_its_files(site: OrchestrationHarness) -> None:
-    """They may be megabytes, and a thousand deleted stacks are remembered; its template can still be read."""
+def test_deleted_stack_is_kept_without_its_files(site: OrchestrationHarness) -> None:
+    """Files may be megabytes and a thousand stacks are kept. The template stays."""
     site.make(template_of(one=for_test(value={"get_file": "a"})), files={"a": "b"})
     site.change(template_of(one=for_test(value={"get_file": "a"})), files={"a": "c"})
     assert site.delete() == "DELETE_COMPLETE"
@@ -138,7 +140,7 @@ def test_a_deleted_stack_is_remembered_without_its_files(site: OrchestrationHarn
     assert "one" in site.stack("GET", f"{site.path()}/template").body["resources"]
 
 
-def test_stacks_are_sorted_by_the_names_that_they_are_shown_with(
+def test_stacks_are_sorted_by_api_field_names(
     site: OrchestrationHarness,
 ) -> None:
     for name in "ab":
@@ -152,50 +154,50 @@ def test_stacks_are_sorted_by_the_names_that_they_are_shown_with(
 
 
 def test_resources_and_events_are_filtered(site: OrchestrationHarness) -> None:
-    """Of several values for one field any will do; the filter comes before the limit."""
+    """Repeated values of one field are alternatives, and filters precede the limit."""
     site.make(template_of(a=for_test(), b=for_test("a"), c=for_test("b", fail=True)))
 
-    def found(what: str, query: str) -> list[str]:
-        reply = site.stack("GET", f"{site.path()}/{what}?{query}")
-        return sorted(one["resource_name"] for one in reply.body[what])
+    def matching(collection: str, query: str) -> list[str]:
+        reply = site.stack("GET", f"{site.path()}/{collection}?{query}")
+        return sorted(item["resource_name"] for item in reply.body[collection])
 
-    assert found("resources", "name=a&name=c") == ["a", "c"]
-    made = site.resources()["b"]["physical_resource_id"]
-    assert found("resources", f"physical_resource_id={made}") == ["b"]
+    assert matching("resources", "name=a&name=c") == ["a", "c"]
+    physical_id = site.resources()["b"]["physical_resource_id"]
+    assert matching("resources", f"physical_resource_id={physical_id}") == ["b"]
     assert site.stack("GET", f"{site.path()}/resources?colour=red").status == 400
-    assert found("events", "resource_status=FAILED") == ["c", "one"]
-    assert found("events", "resource_status=FAILED&resource_type=OS::Heat::Stack") == ["one"]
-    assert found("events", "resource_name=b&resource_action=CREATE&limit=1") == ["b"]
-    assert found("events", "resource_action=DELETE") == []
+    assert matching("events", "resource_status=FAILED") == ["c", "one"]
+    assert matching("events", "resource_status=FAILED&resource_type=OS::Heat::Stack") == ["one"]
+    assert matching("events", "resource_name=b&resource_action=CREATE&limit=1") == ["b"]
+    assert matching("events", "resource_action=DELETE") == []
 
 
-def test_a_stack_that_has_gone_is_looked_at_by_its_id(site: OrchestrationHarness) -> None:
-    """As `openstack stack list --deleted` tells it; by its own project alone."""
-    made = site.make(template_of(one=for_test()))["id"]
+def test_deleted_stack_is_readable_by_id(site: OrchestrationHarness) -> None:
+    """`openstack stack list --deleted` shows the ID. Only its own project can read it."""
+    stack_id = site.make(template_of(one=for_test()))["id"]
     site.delete()
     for more in ("", "/events"):
-        assert site.stack("GET", f"/stacks/{made}{more}").status == 302
-        assert site.stack("GET", f"/stacks/{made}{more}", who="other").status == 404
+        assert site.stack("GET", f"/stacks/{stack_id}{more}").status == 302
+        assert site.stack("GET", f"/stacks/{stack_id}{more}", who="other").status == 404
         assert site.stack("GET", f"/stacks/one{more}").status == 404
-    assert site.stack("DELETE", f"/stacks/{made}").status == 404
+    assert site.stack("DELETE", f"/stacks/{stack_id}").status == 404
 
 
-def test_types_are_found_by_a_pattern(site: OrchestrationHarness) -> None:
-    def found(query: str) -> Any:
+def test_resource_types_are_filtered_by_pattern(site: OrchestrationHarness) -> None:
+    def matching(query: str) -> Any:
         return site.stack("GET", f"/resource_types?{query}").body.get("resource_types")
 
-    assert found("name=OS::Nova.*Pair") == found("name=nova::key") == ["OS::Nova::KeyPair"]
-    assert found("support_status=SUPPORTED") == found("")
-    assert found("support_status=DEPRECATED") == []
+    assert matching("name=OS::Nova.*Pair") == matching("name=nova::key") == ["OS::Nova::KeyPair"]
+    assert matching("support_status=SUPPORTED") == matching("")
+    assert matching("support_status=DEPRECATED") == []
     assert site.stack("GET", "/resource_types?name=(").status == 400
 
 
-def test_every_version_that_is_read_is_listed_with_its_functions(
+def test_every_template_version_is_listed_with_its_functions(
     site: OrchestrationHarness,
 ) -> None:
     listed = site.stack("GET", "/template_versions").body["template_versions"]
-    assert [one["type"] for one in listed] == ["hot"] * 11 + ["cfn"] * 2
-    for one in listed:
-        told = site.stack("GET", f"/template_versions/{one['version']}/functions").body
-        names = {each["functions"] for each in told["template_functions"]}
-        assert ("get_param" if one["type"] == "hot" else "Fn::Sub") in names
+    assert [version["type"] for version in listed] == ["hot"] * 11 + ["cfn"] * 2
+    for version in listed:
+        body = site.stack("GET", f"/template_versions/{version['version']}/functions").body
+        names = {each["functions"] for each in body["template_functions"]}
+        assert ("get_param" if version["type"] == "hot" else "Fn::Sub") in names

@@ -1,4 +1,4 @@
-"""What is taken out of what stacks tell."""
+"""Tests for masking secrets in stack responses."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ LONG = 9 * "a line of a script\n" + f"curl {ADDRESS}\n"
 
 
 def in_lines(text: str) -> str:
-    """As parts of MIME are."""
+    """Encode text as multi-line base64, as in a MIME part."""
     return base64.encodebytes(text.encode()).decode()
 
 
@@ -32,5 +32,5 @@ def in_lines(text: str) -> str:
         ([{ADDRESS: (ADDRESS, 1, None)}], [{ADDRESS[:32] + HIDDEN: [ADDRESS[:32] + HIDDEN, 1, None]}]),
     ],
 )  # fmt: skip
-def test_secrets_are_hidden_as_they_are_and_encoded(told: object, shown: object) -> None:
+def test_plain_and_encoded_secrets_are_masked(told: object, shown: object) -> None:
     assert masked(told, SECRET) == shown

@@ -1,4 +1,4 @@
-"""Other services that do not answer are waited for, as long as the stack's time allows."""
+"""Tests that unavailable services are retried until the stack's timeout."""
 
 from __future__ import annotations
 
@@ -13,27 +13,26 @@ BODY = b'{"message": "come back later"}'
 
 
 class Away:
-    """A service that says the same to everybody."""
+    """Fake service that returns the same error status for every request."""
 
     def __init__(self, prefix: str, status: int) -> None:
         self.prefix, self._status = prefix, status
 
     async def handle(self, request: Request) -> Response:
-        """Not now."""
         del request
         return Response(self._status, [("Content-Type", "application/json")], BODY)
 
 
-def test_a_service_that_is_away_for_half_an_hour_costs_half_an_hour(
+def test_stack_waits_out_a_half_hour_service_outage(
     site: OrchestrationHarness,
 ) -> None:
-    """While a stack is made, and while it is removed."""
+    """This holds for both creation and deletion."""
     real, away = site.apps["/volume"], Away("/volume", 503)
-    asked: Any = {"template": template_of(disk=resource("OS::Cinder::Volume", size=1))}
+    body: Any = {"template": template_of(disk=resource("OS::Cinder::Volume", size=1))}
     for status in ("CREATE", "DELETE"):
         site.service.apps.add(away)  # type: ignore[arg-type]
         if status == "CREATE":
-            site.stack("POST", "/stacks", {"stack_name": "one", **asked})
+            site.stack("POST", "/stacks", {"stack_name": "one", **body})
         else:
             site.stack("DELETE", site.path())
         for _ in range(6):
@@ -45,10 +44,10 @@ def test_a_service_that_is_away_for_half_an_hour_costs_half_an_hour(
 
 
 @pytest.mark.parametrize("status", [503, 409])
-def test_what_takes_too_long_fails_and_can_be_tried_again(
+def test_timed_out_operation_fails_and_can_be_retried(
     site: OrchestrationHarness, status: int
 ) -> None:
-    """With the service's own words."""
+    """The failure reason includes the service's error message."""
     real = site.apps["/volume"]
     site.make(template_of(disk=resource("OS::Cinder::Volume", size=1)), timeout_mins=5)
     site.service.apps.add(Away("/volume", status))  # type: ignore[arg-type]

@@ -1,4 +1,4 @@
-"""Stacks within stacks: groups, and templates by their files' names."""
+"""Tests for nested stacks: resource groups and template files used as types."""
 
 from __future__ import annotations
 
@@ -17,18 +17,18 @@ from tests.support.orchestration_harness import (
 )
 
 
-def test_who_is_within_is_changed_by_who_is_around_it(site: OrchestrationHarness) -> None:
+def test_nested_stack_can_only_be_changed_through_its_parent(site: OrchestrationHarness) -> None:
     site.make(template_of(group=resource("OS::Heat::ResourceGroup", resource_def=for_test())))
-    (link,) = [one for one in site.resources()["group"]["links"] if one["rel"] == "nested"]
+    (link,) = [entry for entry in site.resources()["group"]["links"] if entry["rel"] == "nested"]
     inner = link["href"].partition("/stacks/")[2]
-    shown = site.stack("GET", f"/stacks/{inner}").body["stack"]
-    assert (shown["parent"], f"{shown['stack_name']}/{shown['id']}") == (site.row()["id"], inner)
+    stack = site.stack("GET", f"/stacks/{inner}").body["stack"]
+    assert (stack["parent"], f"{stack['stack_name']}/{stack['id']}") == (site.row()["id"], inner)
     assert site.stack("DELETE", f"/stacks/{inner}").status == 409
     assert site.stack("GET", f"/stacks/{inner}").body["stack"]["stack_status"] == "CREATE_COMPLETE"
 
 
-def test_members_of_a_group_tell_by_their_numbers(site: OrchestrationHarness) -> None:
-    """In both forms that templates have for it."""
+def test_group_member_attributes_are_accessible_by_index(site: OrchestrationHarness) -> None:
+    """Both `get_attr` syntaxes are covered."""
     member = for_test(value="v%index%")
     group = resource("OS::Heat::ResourceGroup", count=2, resource_def=member)
     outputs = {
@@ -40,8 +40,8 @@ def test_members_of_a_group_tell_by_their_numbers(site: OrchestrationHarness) ->
     assert site.told() == {"one": "v1", "two": "v1", "all": ["v0", "v1"]}
 
 
-def test_a_resource_within_a_template_tells_who_is_around_it(site: OrchestrationHarness) -> None:
-    """Although its template has no output for that."""
+def test_parent_can_read_attributes_of_nested_resources(site: OrchestrationHarness) -> None:
+    """The nested template needs no output for this."""
     inner = template_of(thing=for_test(attributes={"a": ["b"]}), more=for_test())
     outputs = {
         "id": {"get_attr": ["inner", "resource.thing"]},
@@ -50,13 +50,13 @@ def test_a_resource_within_a_template_tells_who_is_around_it(site: Orchestration
     }
     files = {"inner.yaml": json.dumps(inner)}
     site.make(template_of(outputs, inner={"type": "inner.yaml"}), files=files)
-    told = site.told()
-    assert told.pop("id").startswith("one-inner-")
-    assert told == {"part": "b", "same": ["b"]}
+    values = site.told()
+    assert values.pop("id").startswith("one-inner-")
+    assert values == {"part": "b", "same": ["b"]}
 
 
-def test_files_are_kept_once(site: OrchestrationHarness) -> None:
-    """However many stacks within read them."""
+def test_files_are_stored_once(site: OrchestrationHarness) -> None:
+    """The number of nested stacks that read them does not matter."""
     text = "x" * 10_000
     inner = template_of({"text": {"get_attr": ["one", "output"]}}, one=for_test())
     inner["resources"]["one"]["properties"] = {"value": {"get_file": "text"}}
@@ -67,27 +67,29 @@ def test_files_are_kept_once(site: OrchestrationHarness) -> None:
 
     async def sizes() -> list[int]:
         async with site.database.read() as db:
-            found = (await db.execute(stacks.TABLE.select())).mappings()
-            return [len(json.dumps(row["wanted"])) for row in found]
+            stack_rows = (await db.execute(stacks.TABLE.select())).mappings()
+            return [len(json.dumps(row["wanted"])) for row in stack_rows]
 
     assert sum(size > len(text) for size in site.run(sizes())) == 1
 
 
-def test_a_stack_within_has_as_long_as_who_is_around_it(site: OrchestrationHarness) -> None:
-    """Or as it says itself."""
+def test_nested_stack_inherits_the_parent_timeout(site: OrchestrationHarness) -> None:
+    """Its own `timeout` property takes precedence."""
     inner = json.dumps(template_of(one=slow(90)))
     usual = resource("OS::Heat::Stack", template=inner)
     site.make(template_of(inner=usual), timeout_mins=300)
-    (path,) = (one["href"] for one in site.resources()["inner"]["links"] if one["rel"] == "nested")
-    shown = site.stack("GET", "/stacks/" + path.partition("/stacks/")[2]).body["stack"]
-    assert shown["timeout_mins"] == 300
+    (path,) = (
+        entry["href"] for entry in site.resources()["inner"]["links"] if entry["rel"] == "nested"
+    )
+    stack = site.stack("GET", "/stacks/" + path.partition("/stacks/")[2]).body["stack"]
+    assert stack["timeout_mins"] == 300
     hasty = resource("OS::Heat::Stack", template=inner, timeout=1)
-    shown = site.make(template_of(inner=hasty), "two", timeout_mins=300)
-    assert shown["stack_status_reason"].endswith("resources.inner: Create timed out")
+    stack = site.make(template_of(inner=hasty), "two", timeout_mins=300)
+    assert stack["stack_status_reason"].endswith("resources.inner: Create timed out")
 
 
-def test_groups_and_templates_within(site: OrchestrationHarness) -> None:
-    """A group of a template's file, whose resources say their numbers; it shrinks, and goes with its stack."""
+def test_group_of_template_files_is_created_shrunk_and_deleted(site: OrchestrationHarness) -> None:
+    """Each member receives its index as a parameter."""
     inner = template_of(thing=for_test(value={"get_param": "name"}))
     inner["parameters"] = {"name": {"type": "string"}}
     inner["outputs"] = {"told": {"value": {"get_attr": ["thing", "output"]}}}
@@ -105,12 +107,12 @@ def test_groups_and_templates_within(site: OrchestrationHarness) -> None:
             "outputs": {"all": {"value": {"get_attr": ["group", "told"]}}},
         }
 
-    shown = site.make(template(3), files={"inner.yaml": json.dumps(inner)})
-    assert shown["stack_status"] == "CREATE_COMPLETE", shown["stack_status_reason"]
-    assert shown["outputs"][0]["output_value"] == ["n0", "n1", "n2"]
-    path = f"/stacks/one/{shown['id']}"
-    every = site.stack("GET", f"{path}/resources?nested_depth=5").body["resources"]
-    assert len(every) == 1 + 3 + 3
+    stack = site.make(template(3), files={"inner.yaml": json.dumps(inner)})
+    assert stack["stack_status"] == "CREATE_COMPLETE", stack["stack_status_reason"]
+    assert stack["outputs"][0]["output_value"] == ["n0", "n1", "n2"]
+    path = f"/stacks/one/{stack['id']}"
+    all_resources = site.stack("GET", f"{path}/resources?nested_depth=5").body["resources"]
+    assert len(all_resources) == 1 + 3 + 3
     site.stack("PATCH", path, {"template": template(1)})
     assert site.made()["outputs"][0]["output_value"] == ["n0"]
     site.stack("DELETE", path)
@@ -118,8 +120,8 @@ def test_groups_and_templates_within(site: OrchestrationHarness) -> None:
     assert site.stack("GET", "/stacks?show_nested=1").body["stacks"] == []
 
 
-def test_a_stack_within_follows_its_template_s_file(site: OrchestrationHarness) -> None:
-    """Although nothing of it is in the outer template."""
+def test_nested_stack_is_updated_when_its_file_changes(site: OrchestrationHarness) -> None:
+    """The outer template itself is unchanged."""
 
     def files(word: str) -> dict[str, str]:
         inner = template_of(one=for_test(value=word))
@@ -131,18 +133,16 @@ def test_a_stack_within_follows_its_template_s_file(site: OrchestrationHarness) 
         "resources": {"inner": {"type": "inner.yaml"}},
         "outputs": {"word": {"value": {"get_attr": ["inner", "word"]}}},
     }
-    shown = site.make(template, files=files("a"))
-    assert shown["outputs"][0]["output_value"] == "a"
+    stack = site.make(template, files=files("a"))
+    assert stack["outputs"][0]["output_value"] == "a"
     body = {"template": template, "files": files("b")}
-    site.stack("PUT", f"/stacks/one/{shown['id']}", body)
+    site.stack("PUT", f"/stacks/one/{stack['id']}", body)
     assert site.made()["outputs"][0]["output_value"] == "b"
 
 
 @pytest.mark.parametrize("kind", ["ResourceGroup", "AutoScalingGroup"])
-def test_members_of_a_group_are_changed_a_few_at_a_time(
-    site: OrchestrationHarness, kind: str
-) -> None:
-    """So that the others are in service meanwhile; they are made all at once."""
+def test_rolling_update_changes_members_in_batches(site: OrchestrationHarness, kind: str) -> None:
+    """The other members stay in service. Creation is not batched."""
 
     def template(word: str) -> dict[str, Any]:
         member = for_test(value=word, action_wait_secs={"create": 5, "update": 5})
@@ -157,8 +157,8 @@ def test_members_of_a_group_are_changed_a_few_at_a_time(
 
     def busy() -> int:
         path = f"{site.path()}/resources?nested_depth=1&status=IN_PROGRESS"
-        held = site.stack("GET", path).body["resources"]
-        return sum(one["resource_type"] == "OS::Heat::TestResource" for one in held)
+        resource_rows = site.stack("GET", path).body["resources"]
+        return sum(row["resource_type"] == "OS::Heat::TestResource" for row in resource_rows)
 
     site.stack("POST", "/stacks", {"stack_name": "one", "template": template("a")})
     site.look()
@@ -170,13 +170,13 @@ def test_members_of_a_group_are_changed_a_few_at_a_time(
         assert busy() == 2
         site.env.advance(6)
     assert site.made()["stack_status"] == "UPDATE_COMPLETE"
-    told = site.stack("GET", f"{site.path()}/resources?nested_depth=1&with_detail=1").body
-    words = [one["attributes"].get("output") for one in told["resources"]]
+    body = site.stack("GET", f"{site.path()}/resources?nested_depth=1&with_detail=1").body
+    words = [row["attributes"].get("output") for row in body["resources"]]
     assert words.count("b") == 4
 
 
-def test_an_output_that_cannot_be_told_says_why(site: OrchestrationHarness) -> None:
-    """Also when it is that of a stack within."""
+def test_failed_output_reports_its_error(site: OrchestrationHarness) -> None:
+    """The error also propagates from a nested stack's output."""
     inner = template_of(
         {"good": {"get_attr": ["one", "output"]}, "bad": {"get_param": "foo"}},
         one=for_test(value="a"),
@@ -184,49 +184,49 @@ def test_an_output_that_cannot_be_told_says_why(site: OrchestrationHarness) -> N
     outputs = {name: {"get_attr": ["parent", name]} for name in ("good", "bad")}
     files = {"inner.yaml": json.dumps(inner)}
     stack = site.make(template_of(outputs, parent=resource("inner.yaml")), files=files)
-    told = {one["output_key"]: one for one in stack["outputs"]}
-    assert told["good"] == {
+    by_key = {output["output_key"]: output for output in stack["outputs"]}
+    assert by_key["good"] == {
         "output_key": "good",
         "output_value": "a",
-        "description": told["good"]["description"],
+        "description": by_key["good"]["description"],
     }
-    assert told["bad"]["output_value"] is None
+    assert by_key["bad"]["output_value"] is None
     assert (
-        told["bad"]["output_error"]
+        by_key["bad"]["output_error"]
         == "Error in parent output bad: The Parameter (foo) was not provided."
     )
 
 
-def test_a_stack_within_is_of_this_region_and_right(site: OrchestrationHarness) -> None:
-    """Or the one around it is not begun."""
+def test_nested_stack_needs_local_region_and_valid_template(site: OrchestrationHarness) -> None:
+    """Otherwise the parent stack is rejected."""
     inner = {"heat_template_version": "2013-05-23", "resources": {"one": for_test()}}
 
-    def made(region: str, template: Any) -> tuple[int, str]:
-        given = {"context": {"region_name": region}, "template": json.dumps(template)}
+    def try_create(region: str, template: Any) -> tuple[int, str]:
+        properties = {"context": {"region_name": region}, "template": json.dumps(template)}
         body = {
             "stack_name": "one",
-            "template": template_of(a=resource("OS::Heat::Stack", **given)),
+            "template": template_of(a=resource("OS::Heat::Stack", **properties)),
         }
         reply = site.stack("POST", "/stacks", body)
         return reply.status, str(reply.body.get("explanation"))
 
-    assert made("RegionOne", inner)[0] == 201
-    status, text = made("ELSEWHERE", inner)
+    assert try_create("RegionOne", inner)[0] == 201
+    status, text = try_create("ELSEWHERE", inner)
     assert (status, "orchestration service in ELSEWHERE region not found" in text) == (400, True)
-    status, text = made("RegionOne", {"heat_template_version": "2013-05-23", "resource": {}})
+    status, text = try_create("RegionOne", {"heat_template_version": "2013-05-23", "resource": {}})
     assert status == 400
     assert text.endswith(
         'at region "RegionOne" due to "ERROR: The template section is invalid: resource"'
     )
 
 
-def test_a_stack_that_is_to_stay_is_its_users(site: OrchestrationHarness) -> None:
-    """It is changed and deleted like any other, with all in it and the files that it needs."""
+def test_retained_nested_stack_becomes_independent(site: OrchestrationHarness) -> None:
+    """It keeps its resources and files, and can be updated and deleted normally."""
     group = resource("OS::Heat::ResourceGroup", count=2, resource_def={"type": "inner.yaml"})
     files = {"inner.yaml": json.dumps(template_of(one=for_test(value={"get_file": "word"})))}
-    kept = {**resource("OS::Heat::Stack", template=json.dumps(template_of(group=group)))}
-    kept["deletion_policy"] = "Retain"
-    site.make(template_of(kept=kept), files={**files, "word": "a"})
+    retained = {**resource("OS::Heat::Stack", template=json.dumps(template_of(group=group)))}
+    retained["deletion_policy"] = "Retain"
+    site.make(template_of(kept=retained), files={**files, "word": "a"})
     name = site.resources()["kept"]["physical_resource_id"]
     assert site.delete() == "DELETE_COMPLETE"
     (left,) = site.stack("GET", "/stacks").body["stacks"]
@@ -239,31 +239,34 @@ def test_a_stack_that_is_to_stay_is_its_users(site: OrchestrationHarness) -> Non
     assert site.stack("GET", "/stacks?show_nested=1").body["stacks"] == []
 
 
-def test_a_preview_looks_into_the_stacks_that_are_changed(site: OrchestrationHarness) -> None:
-    """Who leaves a group, who comes, and what becomes of all in those that stay; nothing hidden is told."""
+def test_preview_includes_updated_nested_stacks(site: OrchestrationHarness) -> None:
+    """It shows added, removed and changed members without revealing hidden values."""
     word = {"get_param": "word"}
     inner = template_of(kept=for_test(), other=for_test(value=word, update_replace=True))
     files = {"in.yaml": json.dumps(inner | {"parameters": {"word": {"type": "string"}}})}
 
-    def asked(value: str, **more: Any) -> dict[str, Any]:
+    def request_body(value: str, **more: Any) -> dict[str, Any]:
         member = resource("in.yaml", word=word)
         group = resource("OS::Heat::ResourceGroup", count=2, resource_def=member, **more)
         declared = {"parameters": {"word": {"type": "string", "hidden": True}}}
         template = template_of(group=group) | declared
         return {"template": template, "files": files, "parameters": {"word": value}}
 
-    def held() -> dict[str, str]:
+    def names_by_id() -> dict[str, str]:
         listed = site.stack("GET", f"{site.path()}/resources?nested_depth=2").body["resources"]
-        return {one["physical_resource_id"]: one["resource_name"] for one in listed}
+        return {row["physical_resource_id"]: row["resource_name"] for row in listed}
 
-    site.make(**asked("first"))
-    before, body = held(), asked("sesame", removal_policies=[{"resource_list": ["0"]}])
-    told = site.stack("PUT", f"{site.path()}/preview?show_nested=True", body).body
-    assert "sesame" not in str(told)
-    changes = told["resource_changes"]
+    site.make(**request_body("first"))
+    before, body = (
+        names_by_id(),
+        request_body("sesame", removal_policies=[{"resource_list": ["0"]}]),
+    )
+    preview = site.stack("PUT", f"{site.path()}/preview?show_nested=True", body).body
+    assert "sesame" not in str(preview)
+    changes = preview["resource_changes"]
     assert {
-        what: [(one.get("parent_resource"), one["resource_name"]) for one in several]
-        for what, several in changes.items()
+        kind: [(change.get("parent_resource"), change["resource_name"]) for change in entries]
+        for kind, entries in changes.items()
     } == {
         "updated": [(None, "group"), ("group", "1")],
         "added": [("group", "2")],
@@ -272,5 +275,5 @@ def test_a_preview_looks_into_the_stacks_that_are_changed(site: OrchestrationHar
         "unchanged": [("1", "kept")],
     }
     assert site.change(**body)["stack_status"] == "UPDATE_COMPLETE"
-    stays = {one["physical_resource_id"] for one in changes["updated"] + changes["unchanged"]}
-    assert before.keys() & held().keys() == stays
+    stays = {change["physical_resource_id"] for change in changes["updated"] + changes["unchanged"]}
+    assert before.keys() & names_by_id().keys() == stays

@@ -1,4 +1,4 @@
-"""Previews of new stacks and validations, in the form that Heat's clients read."""
+"""Tests that previews and validations have the format that Heat's clients read."""
 
 from __future__ import annotations
 
@@ -12,11 +12,15 @@ VERSION = "2018-08-31"
 
 
 def inner(**resource: Any) -> str:
-    """A template with a parameter and a resource that has its value."""
-    one = resource or for_test(value={"get_param": "word"})
+    """Return a template with one parameter and a resource that uses it."""
+    definition = resource or for_test(value={"get_param": "word"})
     parameters = {"word": {"type": "string", "default": "d"}}
     return json.dumps(
-        {"heat_template_version": VERSION, "parameters": parameters, "resources": {"deep": one}}
+        {
+            "heat_template_version": VERSION,
+            "parameters": parameters,
+            "resources": {"deep": definition},
+        }
     )
 
 
@@ -28,8 +32,8 @@ def outer(**resources: Any) -> dict[str, Any]:
     }
 
 
-def test_a_preview_has_what_is_within(site: OrchestrationHarness) -> None:
-    """Instead of a stack the list of its resources; each says whose it is and who needs it."""
+def test_preview_includes_nested_resources(site: OrchestrationHarness) -> None:
+    """A nested stack appears as a list of resources, with parents and dependents."""
     template = outer(
         one=for_test(),
         two={**for_test(), "depends_on": "one"},
@@ -42,36 +46,36 @@ def test_a_preview_has_what_is_within(site: OrchestrationHarness) -> None:
     body = {"stack_name": "app", "template": template, "files": {"inner.yaml": inner()}}
     reply = site.stack("POST", "/stacks/preview", body)
     assert reply.status == 200, reply
-    shown = reply.body["stack"]
-    assert (shown["id"], shown["parameters"]["OS::stack_id"]) == ("None", "None")
-    one, two, nested, group = shown["resources"]
-    assert (one["required_by"], two["required_by"]) == (["two"], [])
-    place = {"stack_name": "app", "stack_id": "None", "tenant": PROJECTS["demo"]}
-    assert one["resource_identity"] == {**place, "path": "/resources/one"}
+    stack = reply.body["stack"]
+    assert (stack["id"], stack["parameters"]["OS::stack_id"]) == ("None", "None")
+    first, two, nested, group = stack["resources"]
+    assert (first["required_by"], two["required_by"]) == (["two"], [])
+    identity = {"stack_name": "app", "stack_id": "None", "tenant": PROJECTS["demo"]}
+    assert first["resource_identity"] == {**identity, "path": "/resources/one"}
     assert nested[0]["properties"]["value"] == "w"
     assert (nested[0]["stack_name"], nested[0]["parent_resource"]) == ("app-nested", "nested")
     assert [member[0]["stack_name"] for member in group] == ["app-group-0", "app-group-1"]
 
 
-def test_a_validation_tells_parameters_and_what_they_have(site: OrchestrationHarness) -> None:
+def test_validation_reports_parameters_and_their_values(site: OrchestrationHarness) -> None:
     size = {"get_param": "size"}
     template = outer(nested={"type": "inner.yaml", "properties": {"word": size}})
     template["parameter_groups"] = [{"label": "all", "parameters": ["size"]}]
     template["parameters"]["size"] |= {"label": None, "constraints": [{"range": {"min": "1"}}]}
     files = {"inner.yaml": inner(type="last.yaml"), "last.yaml": inner()}
     body = {"template": template, "files": files, "environment": {"parameters": {"size": 7}}}
-    told = site.stack("POST", "/validate?show_nested=True", body).body
+    result = site.stack("POST", "/validate?show_nested=True", body).body
     size = {"Type": "Number", "Label": "size", "Description": "how large", "NoEcho": "false"}
-    assert told["Parameters"] == {"size": {**size, "Default": 5, "Value": 7, "MinValue": 1}}
-    assert told["ParameterGroups"] == template["parameter_groups"]
-    nested = told["NestedParameters"]["nested"]
+    assert result["Parameters"] == {"size": {**size, "Default": 5, "Value": 7, "MinValue": 1}}
+    assert result["ParameterGroups"] == template["parameter_groups"]
+    nested = result["NestedParameters"]["nested"]
     assert (nested["Type"], nested["Parameters"]["word"]["Value"]) == ("inner.yaml", 7)
     assert nested["NestedParameters"]["deep"]["Type"] == "last.yaml"
     registry = {"inner.yaml": "inner.yaml", "resources": {}}
-    assert told["Environment"]["resource_registry"] == registry
+    assert result["Environment"]["resource_registry"] == registry
 
 
-def test_a_parameter_that_is_none_is_named_with_its_place(site: OrchestrationHarness) -> None:
+def test_missing_parameter_error_includes_its_path(site: OrchestrationHarness) -> None:
     template = outer(two=for_test(value={"get_param": "missing"}))
     reply = site.stack("POST", "/stacks/preview", {"stack_name": "app", "template": template})
     assert reply.status == 400
@@ -81,25 +85,30 @@ def test_a_parameter_that_is_none_is_named_with_its_place(site: OrchestrationHar
     )
 
 
-def test_an_example_of_a_type_is_in_amazons_language_unless_asked_otherwise(
+def test_generated_type_template_defaults_to_cloudformation(
     site: OrchestrationHarness,
 ) -> None:
-    """It is valid as it is, also where a type has Amazon's words for its properties, and others inside."""
-    told = site.stack("GET", "/resource_types/AWS::AutoScaling::AutoScalingGroup/template").body
-    assert site.stack("POST", "/validate", {"template": told}).status == 200
+    """The template must validate, even for AWS types that rename their properties."""
+    generated = site.stack(
+        "GET", "/resource_types/AWS::AutoScaling::AutoScalingGroup/template"
+    ).body
+    assert site.stack("POST", "/validate", {"template": generated}).status == 200
     path = "/resource_types/OS::Nova::Server/template"
-    told = site.stack("GET", path).body
-    assert told["Resources"]["Server"]["Type"] == "OS::Nova::Server"
-    for template in (told, site.stack("GET", f"{path}?template_type=hot").body):
+    generated = site.stack("GET", path).body
+    assert generated["Resources"]["Server"]["Type"] == "OS::Nova::Server"
+    for template in (generated, site.stack("GET", f"{path}?template_type=hot").body):
         assert site.stack("POST", "/validate", {"template": template}).status == 200
 
 
-def test_a_validation_looks_into_templates_that_are_given_too_much(
+def test_validation_tolerates_unknown_parameters_of_deep_templates(
     site: OrchestrationHarness,
 ) -> None:
-    """By a template within, as Heat's does. What they do not know is refused by a creation."""
+    """Heat's validation does the same. Creation rejects the unknown parameters."""
     middle = template_of(more={"type": "in.yaml", "properties": {"word": "y", "unknown": "z"}})
     files = {"middle.yaml": json.dumps(middle), "in.yaml": inner()}
-    asked = {"template": template_of(middle={"type": "middle.yaml"}), "files": files}
-    shown = site.stack("POST", "/validate?show_nested=1", asked).body["NestedParameters"]
-    assert shown["middle"]["NestedParameters"]["more"]["Parameters"]["word"]["Value"] == "y"
+    body = {"template": template_of(middle={"type": "middle.yaml"}), "files": files}
+    nested_parameters = site.stack("POST", "/validate?show_nested=1", body).body["NestedParameters"]
+    assert (
+        nested_parameters["middle"]["NestedParameters"]["more"]["Parameters"]["word"]["Value"]
+        == "y"
+    )

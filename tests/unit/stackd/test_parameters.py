@@ -1,4 +1,4 @@
-"""Parameters: typed, constrained, and checked in no time whatever their templates say."""
+"""Tests for parameter types and constraints, including bounded matching time."""
 
 from __future__ import annotations
 
@@ -42,7 +42,9 @@ HOT = {"heat_template_version": "2018-08-31"}
         ),
     ],
 )
-def test_values_have_their_own_types(schema: dict[str, Any], given: Any, found: Any) -> None:
+def test_values_are_converted_to_their_types(
+    schema: dict[str, Any], given: Any, found: Any
+) -> None:
     assert converted(schema, given, "p") == found
 
 
@@ -58,13 +60,13 @@ def test_values_have_their_own_types(schema: dict[str, Any], given: Any, found: 
         ({"allowed_pattern": "(" * 50}, "b"),
     ],
 )
-def test_what_does_not_fit_is_refused(constraint: dict[str, Any], given: str) -> None:
+def test_values_violating_constraints_are_rejected(constraint: dict[str, Any], given: str) -> None:
     with pytest.raises(TemplateFault):
         converted({"type": "string", "constraints": [constraint]}, given, "p")
 
 
-def test_a_constraint_that_there_is_not_is_refused_by_name() -> None:
-    """So that nobody relies on one."""
+def test_unknown_constraint_is_rejected_by_name() -> None:
+    """A template author must not rely on a constraint that is ignored."""
     schema = {"type": "string", "constraints": [{"allowed_value": ["a"]}]}
     raw = {"heat_template_version": "2018-08-31", "parameters": {"p": schema}}
     with pytest.raises(TemplateFault, match="did you mean allowed_values"):
@@ -82,14 +84,14 @@ PASSWORD = r"(?=^.{6,255}$)((?=.*\d)(?=.*[A-Z])|(?=.*\d)(?=.*[^A-Za-z0-9]))(?!.*
         (PASSWORD, "passw0rd", False),
         (PASSWORD, "Passw0rd (", False),
         (PASSWORD, "P0", False),
-        (r"(?:(?=a)(?=.*b))?.*", "c", False),  # not built, and refused
+        (r"(?:(?=a)(?=.*b))?.*", "c", False),  # Unsupported, and therefore rejected.
         (r"(?=[)(|]).*|x", "x", True),
         (r"(?=[)(|]).*|x", "y", False),
         (r"[a-z]+(?=[.-][a-z])*\.[a-z]+", "cloud.local", True),
     ],
 )
-def test_a_pattern_looks_ahead(pattern: str, given: str, is_fit: bool) -> None:
-    """As those for passwords do."""
+def test_patterns_support_leading_lookahead(pattern: str, given: str, is_fit: bool) -> None:
+    """Password patterns commonly use lookahead."""
     schema = {"type": "string", "constraints": [{"allowed_pattern": pattern}]}
     with contextlib.nullcontext() if is_fit else pytest.raises(TemplateFault):
         assert converted(schema, given, "p") == given
@@ -99,8 +101,8 @@ LONG = ("(a+)+$", "(a|aa)+", "(a*)*b", "a{1,500}a{1,500}b", "(?=(a+)+$)" * 49, "
 
 
 @pytest.mark.parametrize("pattern", [*LONG, "(" * 240 + "(?=a)" + ")" * 240])
-def test_no_pattern_takes_long(pattern: str) -> None:
-    """Those that take for ever elsewhere."""
+def test_pattern_matching_is_fast(pattern: str) -> None:
+    """These patterns backtrack catastrophically in other engines."""
     began = time.process_time()
     schema = {"type": "string", "constraints": [{"allowed_pattern": pattern}]}
     with pytest.raises(TemplateFault):
@@ -109,14 +111,14 @@ def test_no_pattern_takes_long(pattern: str) -> None:
 
 
 @pytest.mark.parametrize("given", ["inf", "-inf", "nan", "1e999"])
-def test_numbers_have_an_end(given: str) -> None:
-    """No JSON can keep others."""
+def test_numbers_must_be_finite(given: str) -> None:
+    """JSON cannot store infinity or NaN."""
     with pytest.raises(TemplateFault):
         converted({"type": "number"}, given, "p")
 
 
 def declared(kind: str, constraint: Any) -> dict[str, Any]:
-    """A template with a parameter that has no value."""
+    """Return a template with one constrained parameter that has no value."""
     return {**HOT, "parameters": {"p": {"type": kind, "constraints": [constraint]}}}
 
 
@@ -142,7 +144,7 @@ def declared(kind: str, constraint: Any) -> dict[str, Any]:
         ("number", {"modulo": {"step": 2, "offset": -1}}),
     ],
 )
-def test_a_constraint_without_sense_is_refused_before_any_value(kind: str, constraint: Any) -> None:
+def test_invalid_constraint_is_rejected_without_a_value(kind: str, constraint: Any) -> None:
     with pytest.raises(TemplateFault, match=r"parameters\.p"):
         checked(parsed(declared(kind, constraint)))
 
@@ -158,7 +160,7 @@ def test_a_constraint_without_sense_is_refused_before_any_value(kind: str, const
         [{"parameters": ["p"]}, {"parameters": ["p"]}],
     ],
 )
-def test_groups_name_parameters_and_each_once(groups: Any) -> None:
+def test_parameter_groups_must_list_known_parameters_once(groups: Any) -> None:
     with pytest.raises(TemplateFault, match="parameter_groups"):
         parsed({**HOT, "parameters": {"p": {"type": "string"}}, "parameter_groups": groups})
 
@@ -170,7 +172,9 @@ def test_groups_name_parameters_and_each_once(groups: Any) -> None:
         ({"Type": "CommaDelimitedList", "AllowedPattern": "[a-z]+"}, "ab, c", "ab, 1"),
     ],
 )
-def test_amazons_limits_keep_fractions_and_hold_for_items(schema: Any, good: Any, bad: Any) -> None:
+def test_cfn_constraints_keep_fractions_and_apply_to_list_items(
+    schema: Any, good: Any, bad: Any
+) -> None:
     raw = {"Parameters": {"P": schema}, "Resources": {"One": {"Type": "OS::Heat::None"}}}
     template = parsed(raw)
     checked(template)
@@ -179,8 +183,8 @@ def test_amazons_limits_keep_fractions_and_hold_for_items(schema: Any, good: Any
         converted(template.parameters["P"], bad, "P")
 
 
-def test_an_empty_default_of_a_number_is_no_value() -> None:
-    """As in Heat: the template is valid, and a stack of it needs one."""
+def test_empty_default_of_a_number_means_no_value() -> None:
+    """As in Heat, the template is valid but a stack must supply a value."""
     raw = {**HOT, "parameters": {"n": {"type": "number", "default": ""}}}
     assert ResolvedTemplate(StackDefinition(raw, Environment({"n": 1})), {}).parameters == {"n": 1}
     with pytest.raises(TemplateFault, match="was not provided"):

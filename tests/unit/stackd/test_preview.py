@@ -1,4 +1,4 @@
-"""A preview is what an update does: random templates, each changed into the next, against what each resource became."""
+"""Tests that a preview predicts the update, including for random templates."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ VOLUME, TEST, TEXT = "OS::Cinder::Volume", "OS::Heat::TestResource", "OS::Heat::
 
 
 def template(random: Random) -> dict[str, Any]:
-    """Some resources of several types, each of which may name earlier ones."""
+    """Return a random template whose resources may reference earlier ones."""
     resources: dict[str, Any] = {}
     for name in NAMES:
         if random.random() < 0.3:
@@ -44,31 +44,35 @@ def template(random: Random) -> dict[str, Any]:
 
 
 def seen(site: OrchestrationHarness) -> dict[str, tuple[str, Any]]:
-    """What stands for each resource, and what it tells."""
-    held = site.resources()
+    """Return each resource's physical ID and `output` attribute."""
+    resource_rows = site.resources()
     return {
-        name: (one["physical_resource_id"], one["attributes"].get("output"))
-        for name, one in held.items()
+        name: (row["physical_resource_id"], row["attributes"].get("output"))
+        for name, row in resource_rows.items()
     }
 
 
 @pytest.mark.parametrize("seed", [1, pytest.param(2, marks=pytest.mark.long)])
-def test_an_update_does_what_was_said(tmp_path: Path, seed: int) -> None:
+def test_update_matches_its_preview(tmp_path: Path, seed: int) -> None:
     random, site = Random(seed), OrchestrationHarness(tmp_path)
     stack = site.make(template(random))["id"]
     for _ in range(UPDATES):
         body, before = {"template": template(random)}, seen(site)
-        told = site.stack("PUT", f"/stacks/one/{stack}/preview", body).body["resource_changes"]
-        said = {how: {one["resource_name"] for one in some} for how, some in told.items()}
+        changes = site.stack("PUT", f"/stacks/one/{stack}/preview", body).body["resource_changes"]
+        predicted = {
+            how: {change["resource_name"] for change in entries} for how, entries in changes.items()
+        }
         site.stack("PUT", f"/stacks/one/{stack}", body)
         assert site.made()["stack_status"] == "UPDATE_COMPLETE"
         after = seen(site)
-        kept = {name for name in before.keys() & after.keys() if before[name][0] == after[name][0]}
-        assert said["added"] == after.keys() - before.keys()
-        assert said["deleted"] == before.keys() - after.keys()
-        assert said["replaced"] == (before.keys() & after.keys()) - kept
-        assert said["unchanged"] | said["updated"] == kept
-        assert all(before[name] == after[name] for name in said["unchanged"])
+        surviving = {
+            name for name in before.keys() & after.keys() if before[name][0] == after[name][0]
+        }
+        assert predicted["added"] == after.keys() - before.keys()
+        assert predicted["deleted"] == before.keys() - after.keys()
+        assert predicted["replaced"] == (before.keys() & after.keys()) - surviving
+        assert predicted["unchanged"] | predicted["updated"] == surviving
+        assert all(before[name] == after[name] for name in predicted["unchanged"])
     site.close()
 
 
@@ -80,10 +84,10 @@ def test_an_update_does_what_was_said(tmp_path: Path, seed: int) -> None:
         (VOLUME, {"size": 1}, "name", "display_name"),
     ],
 )
-def test_what_is_changed_in_place_may_replace_another(
+def test_in_place_update_may_replace_a_dependent_resource(
     site: OrchestrationHarness, kind: str, given: dict[str, Any], name: str, attribute: str
 ) -> None:
-    """By what it tells afterwards; who only names it stays."""
+    """A user of the changed attribute is replaced, but a user of the ID is not."""
 
     def body(value: str) -> dict[str, Any]:
         return template_of(
@@ -94,26 +98,43 @@ def test_what_is_changed_in_place_may_replace_another(
 
     site.make(body("a"))
     before = seen(site)
-    told = site.stack("PUT", f"{site.path()}/preview", {"template": body("b")}).body
+    preview = site.stack("PUT", f"{site.path()}/preview", {"template": body("b")}).body
     site.change(body("b"))
-    replaced = [one for one, now in seen(site).items() if now[0] != before[one][0]]
-    assert [one["resource_name"] for one in told["resource_changes"]["replaced"]] == replaced
+    replaced = [
+        resource_name
+        for resource_name, now in seen(site).items()
+        if now[0] != before[resource_name][0]
+    ]
+    assert [
+        change["resource_name"] for change in preview["resource_changes"]["replaced"]
+    ] == replaced
     assert replaced == ["told"]
 
 
-def foretold(site: OrchestrationHarness, made: dict[str, Any], **more: Any) -> dict[str, str]:
-    """What a preview says of each resource, once the update has shown that it replaces just those."""
-    body, before = {"template": made, **more}, seen(site)
+def foretold(
+    site: OrchestrationHarness, new_template: dict[str, Any], **more: Any
+) -> dict[str, str]:
+    """Preview and run an update, and return the predicted change per resource.
+
+    It asserts that exactly the predicted resources were replaced.
+    """
+    body, before = {"template": new_template, **more}, seen(site)
     reply = site.stack("PUT", f"{site.path()}/preview", body)
     assert reply.status == 200, reply
-    told = reply.body["resource_changes"]
-    said = {one["resource_name"]: how for how, some in told.items() for one in some}
-    shown = site.change(made, **more)
-    assert shown["stack_status"] == "UPDATE_COMPLETE", shown["stack_status_reason"]
+    changes = reply.body["resource_changes"]
+    predicted = {
+        change["resource_name"]: how for how, entries in changes.items() for change in entries
+    }
+    stack = site.change(new_template, **more)
+    assert stack["stack_status"] == "UPDATE_COMPLETE", stack["stack_status_reason"]
     after = seen(site)
-    others = {name for name, (one, _) in before.items() if one and after[name][0] != one}
-    assert others == {name for name, how in said.items() if how == "replaced"}
-    return said
+    others = {
+        name
+        for name, (physical_id, _) in before.items()
+        if physical_id and after[name][0] != physical_id
+    }
+    assert others == {name for name, how in predicted.items() if how == "replaced"}
+    return predicted
 
 
 def within(**outputs: Any) -> str:
@@ -128,7 +149,7 @@ STACK, GROUP = "OS::Heat::Stack", "OS::Heat::ResourceGroup"
     ("before", "after", "path"),
     [
         (*(resource(GROUP, resource_def=for_test(), count=n) for n in (1, 2)), ["refs"]),
-        (*(resource(STACK, template=within(word=one)) for one in "ab"), ["outputs", "word"]),
+        (*(resource(STACK, template=within(word=word)) for word in "ab"), ["outputs", "word"]),
         (
             resource("OS::Nova::Server", **SERVER),
             resource("OS::Nova::Server", **SERVER | {"networks": [{"network": NETWORK}] * 2}),
@@ -137,45 +158,47 @@ STACK, GROUP = "OS::Heat::Stack", "OS::Heat::ResourceGroup"
     ],
     ids=["group", "stack", "server"],
 )
-def test_what_is_told_only_after_a_change_may_replace_another(
+def test_attribute_known_only_after_update_may_cause_replacement(
     site: OrchestrationHarness, before: Any, after: Any, path: list[str]
 ) -> None:
-    told = resource(TEXT, options={"all": {"get_attr": ["first", *path]}})
-    named = resource(TEXT, config={"get_resource": "first"})
-    site.make(template_of(first=before, told=told, named=named))
-    said = foretold(site, template_of(first=after, told=told, named=named))
-    assert said == {"first": "updated", "told": "replaced", "named": "unchanged"}
+    attribute_user = resource(TEXT, options={"all": {"get_attr": ["first", *path]}})
+    reference_user = resource(TEXT, config={"get_resource": "first"})
+    site.make(template_of(first=before, told=attribute_user, named=reference_user))
+    predicted = foretold(site, template_of(first=after, told=attribute_user, named=reference_user))
+    assert predicted == {"first": "updated", "told": "replaced", "named": "unchanged"}
 
 
-def test_who_asks_for_what_stays_within_stays(site: OrchestrationHarness) -> None:
-    """Although all stacks within are changed when any file is."""
-    told = {"OS::stack_id": {"get_resource": "inner"}, "word": {"get_attr": ["inner", "output"]}}
-    asked = {
+def test_users_of_unchanged_nested_values_stay_unchanged(site: OrchestrationHarness) -> None:
+    """Any file change updates all nested stacks, but their values may stay the same."""
+    outputs = {"OS::stack_id": {"get_resource": "inner"}, "word": {"get_attr": ["inner", "output"]}}
+    references = {
         "named": {"get_resource": "first"},
         "word": {"get_attr": ["first", "word"]},
         "member": {"get_attr": ["first", "resource.inner.output"]},
         "refs": {"get_attr": ["group", "refs"]},
         "words": {"get_attr": ["group", "word"]},
     }
-    users = {name: resource(TEXT, options={"all": one}) for name, one in asked.items()}
+    users = {
+        name: resource(TEXT, options={"all": reference}) for name, reference in references.items()
+    }
     group = resource(GROUP, resource_def=resource("a.yaml"), count=2)
-    made = template_of(first=resource("a.yaml"), group=group, **users)
-    site.make(made, files={"a.yaml": within(**told)})
-    said = foretold(site, made, files={"a.yaml": within(**told), "other": "text"})
-    assert {said[name] for name in asked} == {"unchanged"}
-    other = template_of(told, inner=for_test(value="y", update_replace=True))
-    said = foretold(site, made, files={"a.yaml": json.dumps(other)})
-    assert {said[name] for name in asked} == {"replaced"}
+    stack_template = template_of(first=resource("a.yaml"), group=group, **users)
+    site.make(stack_template, files={"a.yaml": within(**outputs)})
+    predicted = foretold(site, stack_template, files={"a.yaml": within(**outputs), "other": "text"})
+    assert {predicted[name] for name in references} == {"unchanged"}
+    other = template_of(outputs, inner=for_test(value="y", update_replace=True))
+    predicted = foretold(site, stack_template, files={"a.yaml": json.dumps(other)})
+    assert {predicted[name] for name in references} == {"replaced"}
 
 
-def test_an_output_that_is_new_within_may_be_needed_at_once(site: OrchestrationHarness) -> None:
+def test_new_nested_output_can_be_used_in_the_same_update(site: OrchestrationHarness) -> None:
     site.make(template_of(first=resource("a.yaml")), files={"a.yaml": within()})
     user = resource("OS::Heat::Value", value={"get_attr": ["first", "word"]})
-    made = template_of(first=resource("a.yaml"), user=user)
-    assert foretold(site, made, files={"a.yaml": within(word="a")})["user"] == "added"
+    stack_template = template_of(first=resource("a.yaml"), user=user)
+    assert foretold(site, stack_template, files={"a.yaml": within(word="a")})["user"] == "added"
 
 
-def test_a_resource_within_may_be_asked_for_later(site: OrchestrationHarness) -> None:
+def test_nested_resource_can_be_referenced_by_a_later_update(site: OrchestrationHarness) -> None:
     files = {"a.yaml": within()}
     site.make(template_of(first=resource("a.yaml")), files=files)
     user = resource("OS::Heat::Value", value={"get_attr": ["first", "resource.inner.output"]})
@@ -183,41 +206,45 @@ def test_a_resource_within_may_be_asked_for_later(site: OrchestrationHarness) ->
     assert site.resources()["user"]["attributes"]["value"] == "x"
 
 
-def test_who_names_what_has_failed_of_a_change_stays(site: OrchestrationHarness) -> None:
-    named = resource(TEXT, config={"get_resource": "first"})
-    site.make(template_of(first=for_test(), named=named))
-    site.change(template_of(first=for_test(fail=True), named=named))
-    said = foretold(site, template_of(first=for_test(), named=named))
-    assert said == {"first": "updated", "named": "unchanged"}
+def test_reference_to_resource_with_failed_update_stays_unchanged(
+    site: OrchestrationHarness,
+) -> None:
+    reference_user = resource(TEXT, config={"get_resource": "first"})
+    site.make(template_of(first=for_test(), named=reference_user))
+    site.change(template_of(first=for_test(fail=True), named=reference_user))
+    predicted = foretold(site, template_of(first=for_test(), named=reference_user))
+    assert predicted == {"first": "updated", "named": "unchanged"}
 
 
-def test_a_server_takes_the_place_of_another_type(site: OrchestrationHarness) -> None:
+def test_changing_type_to_a_server_is_a_replacement(site: OrchestrationHarness) -> None:
     site.make(template_of(first=resource("OS::Heat::None")))
-    made = template_of(first=resource("OS::Nova::Server", **SERVER))
-    assert foretold(site, made) == {"first": "replaced"}
+    stack_template = template_of(first=resource("OS::Nova::Server", **SERVER))
+    assert foretold(site, stack_template) == {"first": "replaced"}
 
 
-def test_what_a_hook_holds_is_still_to_be_added(site: OrchestrationHarness) -> None:
-    made = template_of(first=resource("OS::Nova::Server", **SERVER), second=for_test())
+def test_resource_paused_by_hook_is_previewed_as_added(site: OrchestrationHarness) -> None:
+    stack_template = template_of(first=resource("OS::Nova::Server", **SERVER), second=for_test())
     hooks = {"resource_registry": {"resources": {"*": {"hooks": "pre-create"}}}}
-    site.stack("POST", "/stacks", {"stack_name": "one", "template": made, "environment": hooks})
+    site.stack(
+        "POST", "/stacks", {"stack_name": "one", "template": stack_template, "environment": hooks}
+    )
     site.look()
-    assert foretold(site, made) == {"first": "added", "second": "added"}
+    assert foretold(site, stack_template) == {"first": "added", "second": "added"}
 
 
-def test_functions_that_were_not_too_much_are_not_in_an_update(site: OrchestrationHarness) -> None:
-    """Its template is worked out more than once."""
+def test_update_does_not_charge_the_function_budget_twice(site: OrchestrationHarness) -> None:
+    """An update resolves its template more than once."""
     large = resource("OS::Heat::None", text={"list_join": ["", [{"get_param": "text"}] * 12]})
-    made = template_of(first=large) | {"parameters": {"text": {"type": "string"}}}
-    given = {"text": "x" * 100_000}
-    assert site.make(made, parameters=given)["stack_status"] == "CREATE_COMPLETE"
-    assert foretold(site, made, parameters=given) == {"first": "unchanged"}
+    stack_template = template_of(first=large) | {"parameters": {"text": {"type": "string"}}}
+    values = {"text": "x" * 100_000}
+    assert site.make(stack_template, parameters=values)["stack_status"] == "CREATE_COMPLETE"
+    assert foretold(site, stack_template, parameters=values) == {"first": "unchanged"}
 
 
-def test_a_preview_that_converges_sees_what_was_done_by_hand(site: OrchestrationHarness) -> None:
-    """Also within. It changes nothing, and the update then does what it said."""
+def test_converge_preview_detects_external_changes(site: OrchestrationHarness) -> None:
+    """It covers nested stacks, changes nothing and matches the later update."""
     net = resource("OS::Neutron::Net", name="n")
-    made = template_of(
+    stack_template = template_of(
         renamed=net,
         gone=net,
         same=net,
@@ -225,44 +252,46 @@ def test_a_preview_that_converges_sees_what_was_done_by_hand(site: Orchestration
         group=resource(GROUP, count=2, resource_def=net),
     )
 
-    def held() -> dict[str, dict[str, Any]]:
+    def resources_by_name() -> dict[str, dict[str, Any]]:
         listed = site.stack("GET", f"{site.path()}/resources?nested_depth=1").body["resources"]
-        return {one["resource_name"]: one for one in listed}
+        return {row["resource_name"]: row for row in listed}
 
-    def said(**more: Any) -> dict[str, tuple[str, Any]]:
+    def preview_changes(**more: Any) -> dict[str, tuple[str, Any]]:
         path = f"{site.path()}/preview?show_nested=1"
-        told = site.stack("PUT", path, {"template": made, **more}).body["resource_changes"]
+        changes = site.stack("PUT", path, {"template": stack_template, **more}).body[
+            "resource_changes"
+        ]
         return {
-            one["resource_name"]: (how, one["because"])
-            for how, some in told.items()
-            for one in some
+            change["resource_name"]: (how, change["because"])
+            for how, entries in changes.items()
+            for change in entries
             if how != "unchanged"
         }
 
-    site.make(made)
-    before = held()
+    site.make(stack_template)
+    before = resources_by_name()
     for name, method in (("renamed", "PUT"), ("0", "PUT"), ("gone", "DELETE"), ("1", "DELETE")):
         path = f"/networks/{before[name]['physical_resource_id']}"
         body = {"network": {"name": "x"}} if method == "PUT" else None
         assert site.call(method, path, body, prefix="/network/v2.0").status < 300
-    assert said() == {}
-    told = said(converge=True)
-    assert told.pop("group")[0] == "updated"
-    assert told == {
+    assert preview_changes() == {}
+    predicted = preview_changes(converge=True)
+    assert predicted.pop("group")[0] == "updated"
+    assert predicted == {
         **dict.fromkeys(("renamed", "0"), ("updated", ["name"])),
         **dict.fromkeys(("gone", "1"), ("replaced", [])),
         "named": ("replaced", ["config"]),
     }
-    assert held() == before
-    assert site.change(made, converge=True)["stack_status"] == "UPDATE_COMPLETE"
+    assert resources_by_name() == before
+    assert site.change(stack_template, converge=True)["stack_status"] == "UPDATE_COMPLETE"
     done = {
-        name: "replaced" if one["physical_resource_id"] != before[name]["physical_resource_id"]
-        else one["resource_status"]
-        for name, one in held().items()
+        name: "replaced" if row["physical_resource_id"] != before[name]["physical_resource_id"]
+        else row["resource_status"]
+        for name, row in resources_by_name().items()
     }  # fmt: skip
     assert done == {
         **dict.fromkeys(("renamed", "0", "group"), "UPDATE_COMPLETE"),
         **dict.fromkeys(("gone", "1", "named"), "replaced"),
         "same": "CREATE_COMPLETE",
     }
-    assert said(converge=True).keys() == {"group"}
+    assert preview_changes(converge=True).keys() == {"group"}

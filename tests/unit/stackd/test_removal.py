@@ -1,4 +1,4 @@
-"""Whatever a stack is in the middle of, it can be deleted; what was asked last is what happens."""
+"""Tests that a stack can be deleted in any state, and that the last request wins."""
 
 from __future__ import annotations
 
@@ -17,17 +17,15 @@ from tests.support.orchestration_harness import (
 
 
 def begin(site: OrchestrationHarness, template: object, **body: object) -> None:
-    """Ask for a stack, and look at it for the first time."""
-    asked = {"stack_name": "one", "template": template, **body}
-    assert site.stack("POST", "/stacks", asked).status == 201
+    """Request a stack and run its first reconcile pass."""
+    request = {"stack_name": "one", "template": template, **body}
+    assert site.stack("POST", "/stacks", request).status == 201
     site.look()
 
 
 @pytest.mark.parametrize("after", [{"template": template_of(b=for_test())}, None])
-def test_a_look_that_began_before_changes_nothing(
-    site: OrchestrationHarness, after: object
-) -> None:
-    """Neither goes a failed stack back that has been deleted meanwhile, nor does a cancelled update take anything away."""
+def test_stale_reconcile_pass_changes_nothing(site: OrchestrationHarness, after: object) -> None:
+    """It neither rolls back a stack being deleted nor continues a cancelled update."""
     begin(site, template_of(a=slow(5, fail=True)), disable_rollback=False)
     if after is not None:
         site.finish()
@@ -39,14 +37,16 @@ def test_a_look_that_began_before_changes_nothing(
         site.stack("DELETE", site.path())
     else:
         site.stack("POST", f"{site.path()}/actions", {"cancel_update": None})
-    wanted = site.row()
+    expected = site.row()
     assert site.run(ConvergePass(site.stackd, old).at_all())
-    assert site.row() == wanted
+    assert site.row() == expected
     status = "DELETE_COMPLETE" if after is None else "ROLLBACK_COMPLETE"
     assert site.made()["stack_status"] == status
 
 
-def test_resources_that_need_each_other_by_two_templates_go(site: OrchestrationHarness) -> None:
+def test_resources_with_cyclic_dependencies_across_updates_are_deleted(
+    site: OrchestrationHarness,
+) -> None:
     site.make(template_of(a=for_test("b"), b=for_test()))
     worse = template_of(
         a=for_test(update_replace=True, value="n"), b=for_test("a", fail=True, value="n")
@@ -55,31 +55,31 @@ def test_resources_that_need_each_other_by_two_templates_go(site: OrchestrationH
     assert site.delete() == "DELETE_COMPLETE"
 
 
-def test_a_handle_that_is_none_keeps_nobody(site: OrchestrationHarness) -> None:
+def test_invalid_wait_handle_does_not_block_deletion(site: OrchestrationHarness) -> None:
     condition = resource("OS::Heat::WaitCondition", handle="a/b", timeout=5)
     assert site.make(template_of(w=condition))["stack_status"] == "CREATE_FAILED"
     assert site.delete() == "DELETE_COMPLETE"
 
 
-def test_a_failure_waits_for_nobody_who_only_waits(site: OrchestrationHarness) -> None:
-    """Not even in stacks within; what was being done there goes on when somebody asks for more."""
+def test_failure_does_not_wait_for_slow_resources(site: OrchestrationHarness) -> None:
+    """The stack and its nested stacks fail promptly."""
     wait = slow(3000)
     group = resource("OS::Heat::ResourceGroup", resource_def=wait)
     begun_us = site.env.wall_us()
-    shown = site.make(template_of(bad=for_test(fail=True), wait=wait, group=group))
-    assert shown["stack_status"] == "CREATE_FAILED"
-    assert "resources.bad" in shown["stack_status_reason"]
+    stack = site.make(template_of(bad=for_test(fail=True), wait=wait, group=group))
+    assert stack["stack_status"] == "CREATE_FAILED"
+    assert "resources.bad" in stack["stack_status_reason"]
     assert site.env.wall_us() - begun_us < 60_000_000
-    every = site.stack("GET", "/stacks?show_nested=1").body["stacks"]
-    assert {one["stack_status"] for one in every} == {"CREATE_FAILED"}
+    all_stacks = site.stack("GET", "/stacks?show_nested=1").body["stacks"]
+    assert {entry["stack_status"] for entry in all_stacks} == {"CREATE_FAILED"}
 
 
-def test_a_removal_that_does_not_end_is_a_failure_that_can_be_tried_again(
+def test_timed_out_deletion_fails_and_can_be_retried(
     site: OrchestrationHarness,
 ) -> None:
-    """A minute is all that this stack takes."""
-    one = slow(300, action="delete")
-    group = resource("OS::Heat::ResourceGroup", count=1, resource_def=one)
+    """The stack's timeout is one minute."""
+    member = slow(300, action="delete")
+    group = resource("OS::Heat::ResourceGroup", count=1, resource_def=member)
     site.make(template_of(group=group), timeout_mins=1)
     assert site.delete() == "DELETE_FAILED"
     assert "resources.group" in site.seen_stack()["stack_status_reason"]
@@ -87,16 +87,16 @@ def test_a_removal_that_does_not_end_is_a_failure_that_can_be_tried_again(
     assert site.delete() == "DELETE_COMPLETE"
 
 
-def test_what_is_in_a_group_has_its_own_time_to_go(site: OrchestrationHarness) -> None:
-    """However long ago it was made."""
-    one = slow(30, action="delete")
-    site.make(template_of(group=resource("OS::Heat::ResourceGroup", count=1, resource_def=one)))
+def test_group_deletion_timeout_starts_at_deletion(site: OrchestrationHarness) -> None:
+    """The age of the group does not matter."""
+    member = slow(30, action="delete")
+    site.make(template_of(group=resource("OS::Heat::ResourceGroup", count=1, resource_def=member)))
     site.env.advance(100_000)
     assert site.delete() == "DELETE_COMPLETE"
 
 
-def test_a_volume_that_is_still_being_made_is_waited_for(site: OrchestrationHarness) -> None:
-    """Its service refuses to delete it until it is there, which is no failure."""
+def test_deletion_waits_for_a_volume_being_created(site: OrchestrationHarness) -> None:
+    """Cinder rejects the deletion until the volume exists, which is not a failure."""
     begin(site, template_of(disk=resource("OS::Cinder::Volume", size=1)))
     site.stack("DELETE", site.path())
     site.look()
@@ -104,25 +104,25 @@ def test_a_volume_that_is_still_being_made_is_waited_for(site: OrchestrationHarn
     assert site.made()["stack_status"] == "DELETE_COMPLETE"
 
 
-def test_a_refusal_is_told_from_where_it_began(site: OrchestrationHarness) -> None:
-    """A volume with a snapshot stays, and so does the stack until the snapshot has gone."""
+def test_deletion_error_includes_the_nested_path(site: OrchestrationHarness) -> None:
+    """A volume with a snapshot blocks the deletion until the snapshot is deleted."""
     volumes = "/volume/v3"
     disk = resource("OS::Cinder::Volume", size=1)
     site.make(template_of(group=resource("OS::Heat::ResourceGroup", count=1, resource_def=disk)))
     (volume,) = site.call("GET", "/volumes", prefix=volumes).body["volumes"]
     body = {"snapshot": {"volume_id": volume["id"]}}
-    made = site.call("POST", "/snapshots", body, prefix=volumes).body["snapshot"]
+    snapshot = site.call("POST", "/snapshots", body, prefix=volumes).body["snapshot"]
     site.settle()
     assert site.delete() == "DELETE_FAILED"
     reason = site.seen_stack()["stack_status_reason"]
     assert "resources.group: Resource DELETE failed: resources.0: " in reason
-    site.call("DELETE", f"/snapshots/{made['id']}", prefix=volumes)
+    site.call("DELETE", f"/snapshots/{snapshot['id']}", prefix=volumes)
     site.settle()
     assert site.delete() == "DELETE_COMPLETE"
 
 
-def test_no_more_resources_than_a_stack_may_have(site: OrchestrationHarness) -> None:
-    """Those of all stacks within count."""
+def test_resource_limit_is_enforced_on_update(site: OrchestrationHarness) -> None:
+    """Resources of all nested stacks count towards the limit."""
     template = template_of(a=resource("OS::Heat::ResourceGroup", resource_def=for_test()))
     site.make(template)
 

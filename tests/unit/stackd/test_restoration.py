@@ -1,4 +1,7 @@
-"""A restoration is done once: volumes hold what they held, and what is asked of the stack afterwards knows nothing of it."""
+"""Tests that a restore brings volume contents back exactly once.
+
+Later stack operations must not be affected by it.
+"""
 
 from __future__ import annotations
 
@@ -35,66 +38,77 @@ OTHER = "11111111-0000-4000-8000-0000000000aa"
 places = pytest.mark.parametrize("place", ["top", "group", "text"])
 
 
-def placed(place: str, more: Any = None, image: str = IMAGE, size: int = 1) -> dict[str, Any]:
-    """A request for a server and two volumes: in the stack itself, in a template in a group, or in one that is a text."""
+def placed(location: str, more: Any = None, image: str = IMAGE, size: int = 1) -> dict[str, Any]:
+    """Return a request for a server and two volumes at the given nesting `location`.
+
+    They are in the root stack, in a group's template file or in an inline template.
+    """
     server = SERVER | {"properties": SERVER["properties"] | {"image": image}}
     disk = resource(DISK["type"], size=size)
     inner = template_of(server=server, a=disk, b=disk | {"depends_on": "a"})
-    held = {
+    definitions = {
         "top": inner["resources"],
         "group": {"it": resource("OS::Heat::ResourceGroup", resource_def=resource("in.yaml"))},
         "text": {"it": resource("OS::Heat::Stack", template=json.dumps(inner))},
-    }[place]
+    }[location]
     files = FILES | {"in.yaml": json.dumps(inner)}
-    return {"template": template_of(**held, **(more or {})), "files": files}
+    return {"template": template_of(**definitions, **(more or {})), "files": files}
 
 
-def used(site: OrchestrationHarness, place: str) -> tuple[str, list[bytes], list[bytes]]:
-    """A stack, its snapshot, what its volumes held then, and what they hold now."""
-    site.make(**placed(place))
+def used(site: OrchestrationHarness, location: str) -> tuple[str, list[bytes], list[bytes]]:
+    """Create and snapshot a stack; return the snapshot ID, old and new contents."""
+    site.make(**placed(location))
     root_of(site, b"then")
-    then, taken = _write(site, "then"), _taken(site, "first")
+    then, snapshot_id = _write(site, "then"), _taken(site, "first")
     root_of(site, b"late")
-    return taken, then, _write(site, "late")
+    return snapshot_id, then, _write(site, "late")
 
 
 def volumes_of(site: OrchestrationHarness) -> set[str]:
-    """All of the project."""
-    return {one["id"] for one in site.call("GET", "/volumes", prefix="/volume/v3").body["volumes"]}
+    """Return the IDs of all volumes of the project."""
+    return {
+        volume["id"] for volume in site.call("GET", "/volumes", prefix="/volume/v3").body["volumes"]
+    }
 
 
 def root_of(site: OrchestrationHarness, data: bytes = b"") -> bytes:
-    """What the server's own disk begins with, before this is written there."""
-    (root,) = (one for name, one in site.volumes.held.items() if name not in volumes_of(site))
+    """Return the first bytes of the server's root disk, then write `data` there."""
+    (root,) = (volume for name, volume in site.volumes.held.items() if name not in volumes_of(site))
     return _exchange(site, root.contents_id, data)
 
 
 def server_of(site: OrchestrationHarness) -> tuple[str, str, int]:
-    """Its id, its image, and how often it was rebuilt."""
-    (name,) = (one["physical_resource_id"] for one in _within(site, SERVER))
+    """Return the server's ID, image ID and number of rebuilds."""
+    (name,) = (row["physical_resource_id"] for row in _within(site, SERVER))
     done = site.call("GET", f"/servers/{name}/os-instance-actions").body["instanceActions"]
-    return name, site.show(name)["image"]["id"], [one["action"] for one in done].count("rebuild")
+    return (
+        name,
+        site.show(name)["image"]["id"],
+        [action["action"] for action in done].count("rebuild"),
+    )
 
 
 def updated(
     site: OrchestrationHarness, method: str, body: Any, status: str = "UPDATE_COMPLETE"
 ) -> set[str]:
-    """Have it updated; names of the volumes that its preview has said would be replaced, and of servers that get an image."""
-    told = site.stack(method, f"{site.path()}/preview?show_nested=1", body).body["resource_changes"]
+    """Run an update, and return the names that its preview would replace or rebuild."""
+    changes = site.stack(method, f"{site.path()}/preview?show_nested=1", body).body[
+        "resource_changes"
+    ]
     assert site.stack(method, site.path(), body).status == 202
-    made = site.made()
-    assert made["stack_status"] == status, made["stack_status_reason"]
-    rebuilt = [one for one in told["updated"] if "image" in one["because"]]
-    return {one["resource_name"] for one in told["replaced"] + rebuilt}
+    stack = site.made()
+    assert stack["stack_status"] == status, stack["stack_status_reason"]
+    rebuilt = [change for change in changes["updated"] if "image" in change["because"]]
+    return {change["resource_name"] for change in changes["replaced"] + rebuilt}
 
 
-def forget(site: OrchestrationHarness, taken: str) -> None:
-    assert site.stack("DELETE", f"{site.path()}/snapshots/{taken}").status == 204
+def forget(site: OrchestrationHarness, snapshot_id: str) -> None:
+    assert site.stack("DELETE", f"{site.path()}/snapshots/{snapshot_id}").status == 204
     site.settle()
 
 
-def begin(site: OrchestrationHarness, taken: str) -> None:
-    assert site.stack("POST", f"{site.path()}/snapshots/{taken}/restore").status == 202
+def begin(site: OrchestrationHarness, snapshot_id: str) -> None:
+    assert site.stack("POST", f"{site.path()}/snapshots/{snapshot_id}/restore").status == 202
 
 
 @contextlib.contextmanager
@@ -110,19 +124,19 @@ def room_for(site: OrchestrationHarness, volumes: int) -> Iterator[None]:
         allow(10)
 
 
-def fail(site: OrchestrationHarness, taken: str, volumes: int) -> None:
-    """A restoration that finds room for so many volumes."""
+def fail(site: OrchestrationHarness, snapshot_id: str, volumes: int) -> None:
+    """Run a restore that fails because the quota allows only `volumes` volumes."""
     with room_for(site, volumes):
-        begin(site, taken)
+        begin(site, snapshot_id)
         assert site.made()["stack_status"] == "RESTORE_FAILED"
 
 
 @places
-def test_it_brings_the_bytes_back_each_time(site: OrchestrationHarness, place: str) -> None:
-    taken, then, _ = used(site, place)
+def test_each_restore_brings_the_data_back(site: OrchestrationHarness, place: str) -> None:
+    snapshot_id, then, _ = used(site, place)
     name = server_of(site)[0]
     for count in (1, 2):
-        _restore(site, taken)
+        _restore(site, snapshot_id)
         assert (_words(site), root_of(site, b"late")) == (then, b"then")
         same, image, rebuilt = server_of(site)
         assert (same, image == IMAGE, rebuilt) == (name, False, count)
@@ -133,14 +147,14 @@ def test_it_brings_the_bytes_back_each_time(site: OrchestrationHarness, place: s
 
 @places
 @pytest.mark.parametrize("has_gone", [False, True])
-def test_updates_leave_alone_what_was_restored(
+def test_updates_leave_restored_resources_alone(
     site: OrchestrationHarness, place: str, has_gone: bool
 ) -> None:
-    taken, _, _ = used(site, place)
-    _restore(site, taken)
+    snapshot_id, _, _ = used(site, place)
+    _restore(site, snapshot_id)
     before = _write(site, "since"), _disks(site), server_of(site)
     if has_gone:
-        forget(site, taken)
+        forget(site, snapshot_id)
     failing = placed(place, {"bad": for_test(fail=True)}) | {"disable_rollback": False}
     for method, body, status in (
         ("PATCH", {}, "UPDATE"),
@@ -154,19 +168,21 @@ def test_updates_leave_alone_what_was_restored(
 
 
 @places
-def test_a_real_change_is_what_it_always_is(site: OrchestrationHarness, place: str) -> None:
+def test_real_change_after_restore_is_applied_normally(
+    site: OrchestrationHarness, place: str
+) -> None:
     if OTHER not in site.images.held:
         site.images.add(OTHER)
-    taken, then, _ = used(site, place)
-    _restore(site, taken)
-    forget(site, taken)
+    snapshot_id, then, _ = used(site, place)
+    _restore(site, snapshot_id)
+    forget(site, snapshot_id)
     assert updated(site, "PUT", placed(place, image=OTHER, size=2)) == {"server"}
     assert (_words(site), server_of(site)[1:]) == (then, (OTHER, 2))
-    assert [one["attributes"]["size"] for one in _within(site, DISK)] == [2, 2]
+    assert [row["attributes"]["size"] for row in _within(site, DISK)] == [2, 2]
 
 
 @places
-def test_a_restored_stack_has_snapshots(site: OrchestrationHarness, place: str) -> None:
+def test_restored_stack_can_be_snapshotted_again(site: OrchestrationHarness, place: str) -> None:
     first, then, _ = used(site, place)
     _restore(site, first)
     since, second = _write(site, "since"), _taken(site, "second")
@@ -179,13 +195,13 @@ def test_a_restored_stack_has_snapshots(site: OrchestrationHarness, place: str) 
 
 @places
 @pytest.mark.parametrize("is_repeated", [False, True])
-def test_one_that_has_failed_is_finished(
+def test_failed_restore_can_be_completed(
     site: OrchestrationHarness, place: str, is_repeated: bool
 ) -> None:
-    taken, then, _ = used(site, place)
-    fail(site, taken, 3)
+    snapshot_id, then, _ = used(site, place)
+    fail(site, snapshot_id, 3)
     if is_repeated:
-        _restore(site, taken)
+        _restore(site, snapshot_id)
     else:
         assert updated(site, "PATCH", {"files": {}, "environment": {}}) == {"b"}
     assert (_words(site), server_of(site)[2]) == (then, 1 + is_repeated)
@@ -193,62 +209,66 @@ def test_one_that_has_failed_is_finished(
 
 
 @places
-def test_another_update_overwrites_nothing_for_one_that_has_failed(
+def test_other_update_after_failed_restore_overwrites_nothing(
     site: OrchestrationHarness, place: str
 ) -> None:
-    taken, _, late = used(site, place)
-    fail(site, taken, 2)
+    snapshot_id, _, late = used(site, place)
+    fail(site, snapshot_id, 2)
     assert updated(site, "PUT", placed(place)) == set()
     assert updated(site, "PATCH", {}) == set()
     assert _words(site) == late
 
 
 @places
-def test_what_is_missing_after_one_that_has_failed_is_not_empty(
+def test_missing_volume_after_failed_restore_uses_its_backup(
     site: OrchestrationHarness, place: str
 ) -> None:
-    """Whatever else the update changes; but another image is another image."""
+    """This holds despite other changes, but a different image takes effect."""
     if OTHER not in site.images.held:
         site.images.add(OTHER)
-    taken, then, _ = used(site, place)
+    snapshot_id, then, _ = used(site, place)
     site.change(template_of())
-    fail(site, taken, 0)
+    fail(site, snapshot_id, 0)
     updated(site, "PUT", placed(place, image=OTHER, size=2))
     assert (_words(site), server_of(site)[1]) == (then, OTHER)
-    assert [one["attributes"]["size"] for one in _within(site, DISK)] == [2, 2]
+    assert [row["attributes"]["size"] for row in _within(site, DISK)] == [2, 2]
 
 
-def test_a_member_whose_turn_had_not_come_is_made_of_its_backup(site: OrchestrationHarness) -> None:
+def test_member_not_reached_by_restore_is_created_from_its_backup(
+    site: OrchestrationHarness,
+) -> None:
     group = resource("OS::Heat::ResourceGroup", count=2, resource_def=DISK)
     site.make(template_of(group=group | {"update_policy": {"batch_create": {}}}))
-    then, taken = _write(site, "then"), _taken(site, "first")
+    then, snapshot_id = _write(site, "then"), _taken(site, "first")
     site.change(template_of())
-    fail(site, taken, 0)
+    fail(site, snapshot_id, 0)
     updated(site, "PATCH", {})
     assert _words(site) == then
 
 
 @places
-def test_one_that_has_failed_goes_with_its_snapshot(site: OrchestrationHarness, place: str) -> None:
-    """A volume that has not come to be takes nobody's place then."""
-    taken, _, late = used(site, place)
+def test_failed_restore_is_dropped_with_its_snapshot(
+    site: OrchestrationHarness, place: str
+) -> None:
+    """A volume whose creation failed then replaces nothing."""
+    snapshot_id, _, late = used(site, place)
     disks = _disks(site)
-    begin(site, taken)
+    begin(site, snapshot_id)
     site.look()
-    for made in _disks(site) - disks:
-        path, body = f"/volumes/{made}/action", {"os-reset_status": {"status": "error"}}
+    for volume_id in _disks(site) - disks:
+        path, body = f"/volumes/{volume_id}/action", {"os-reset_status": {"status": "error"}}
         site.settle()
         assert site.call("POST", path, body, who="admin", prefix="/volume/v3").status == 202
     assert site.made()["stack_status"] == "RESTORE_FAILED"
-    forget(site, taken)
+    forget(site, snapshot_id)
     assert updated(site, "PATCH", {}) == set()
     assert (_words(site), volumes_of(site)) == (late, disks)
 
 
 @places
-def test_it_outlives_its_process(site: OrchestrationHarness, place: str) -> None:
-    taken, then, _ = used(site, place)
-    begin(site, taken)
+def test_restore_survives_crashes(site: OrchestrationHarness, place: str) -> None:
+    snapshot_id, then, _ = used(site, place)
+    begin(site, snapshot_id)
     deaths = 0
     while site.row()["status"] == "IN_PROGRESS":
         site.steps.count, site.steps.die_at = 0, 1 + deaths % 7
@@ -264,14 +284,14 @@ def test_it_outlives_its_process(site: OrchestrationHarness, place: str) -> None
 
 
 def cancel(site: OrchestrationHarness, how: str) -> str:
-    """Its status in the end."""
+    """Cancel the operation and return the stack's final status."""
     assert site.stack("POST", f"{site.path()}/actions", {how: None}).status == 200
     return str(site.made()["stack_status"])
 
 
-def half(site: OrchestrationHarness, taken: str) -> None:
-    """A restoration has made the first volume, and begun with the second."""
-    begin(site, taken)
+def half(site: OrchestrationHarness, snapshot_id: str) -> None:
+    """Run a restore until the first volume exists and the second is being created."""
+    begin(site, snapshot_id)
     site.look()
     site.settle()
     site.look()
@@ -279,39 +299,39 @@ def half(site: OrchestrationHarness, taken: str) -> None:
 
 
 @places
-def test_one_that_is_cancelled_goes_back(site: OrchestrationHarness, place: str) -> None:
-    taken, _, late = used(site, place)
+def test_cancelled_restore_rolls_back(site: OrchestrationHarness, place: str) -> None:
+    snapshot_id, _, late = used(site, place)
     disks = _disks(site)
-    half(site, taken)
+    half(site, snapshot_id)
     assert cancel(site, "cancel_update") == "ROLLBACK_COMPLETE"
     assert updated(site, "PATCH", {}) == set()
     assert (_words(site), volumes_of(site)) == (late, disks)
 
 
 @places
-def test_one_that_is_stopped_can_be_finished(site: OrchestrationHarness, place: str) -> None:
-    taken, then, _ = used(site, place)
-    half(site, taken)
+def test_stopped_restore_can_be_completed(site: OrchestrationHarness, place: str) -> None:
+    snapshot_id, then, _ = used(site, place)
+    half(site, snapshot_id)
     assert cancel(site, "cancel_without_rollback") == "RESTORE_FAILED"
     assert updated(site, "PATCH", {}) == set()
     assert (_words(site), root_of(site), len(volumes_of(site))) == (then, b"then", 2)
 
 
-def test_a_group_keeps_its_members_when_one_is_cancelled(site: OrchestrationHarness) -> None:
-    """Nor does an alarm go on with one that was stopped."""
+def test_cancelled_restore_keeps_group_members(site: OrchestrationHarness) -> None:
+    """A scaling signal must not resume a stopped restore either."""
     group = resource("OS::Heat::AutoScalingGroup", min_size=1, max_size=3, resource=DISK)
-    given: Any = {"auto_scaling_group_id": {"get_resource": "group"}, "scaling_adjustment": 1}
-    up = resource("OS::Heat::ScalingPolicy", adjustment_type="change_in_capacity", **given)
+    properties: Any = {"auto_scaling_group_id": {"get_resource": "group"}, "scaling_adjustment": 1}
+    up = resource("OS::Heat::ScalingPolicy", adjustment_type="change_in_capacity", **properties)
     site.make(template_of(group=group, up=up))
-    taken, signal = _taken(site, "first"), f"{site.path()}/resources/up/signal"
+    snapshot_id, signal = _taken(site, "first"), f"{site.path()}/resources/up/signal"
     site.stack("POST", signal, {})
     site.finish()
     late = _write(site, "late")
-    begin(site, taken)
+    begin(site, snapshot_id)
     site.look()
     assert cancel(site, "cancel_update") == "ROLLBACK_COMPLETE"
     assert (_words(site), len(late)) == (late, 2)
-    begin(site, taken)
+    begin(site, snapshot_id)
     assert cancel(site, "cancel_without_rollback") == "RESTORE_FAILED"
     site.stack("POST", signal, {})
     assert (site.made()["stack_status"], _words(site)) == ("RESTORE_FAILED", late)
@@ -320,21 +340,21 @@ def test_a_group_keeps_its_members_when_one_is_cancelled(site: OrchestrationHarn
 @places
 @pytest.mark.parametrize("how", ["cancel_update", "cancel_without_rollback"])
 def test_a_snapshot_can_be_cancelled(site: OrchestrationHarness, place: str, how: str) -> None:
-    """It goes with what it has made, and the next one asks all."""
+    """Deleting it removes its backups, and the next snapshot covers all resources."""
     site.make(**placed(place, {"slow": slow(50, action="snapshot")}))
-    made = site.stack("POST", f"{site.path()}/snapshots", {}).body["id"]
+    snapshot_id = site.stack("POST", f"{site.path()}/snapshots", {}).body["id"]
     site.look()
     assert cancel(site, how) == "SNAPSHOT_FAILED"
-    assert site.stack("POST", f"{site.path()}/snapshots/{made}/restore").status == 400
+    assert site.stack("POST", f"{site.path()}/snapshots/{snapshot_id}/restore").status == 400
     site.settle()
-    forget(site, made)
+    forget(site, snapshot_id)
     assert _backups(site) == []
     _taken(site, "second")
 
 
 @pytest.mark.parametrize("is_within", [False, True])
 @pytest.mark.parametrize("looks", range(1, 4))
-def test_a_server_has_its_volume_again_when_one_is_cancelled(
+def test_cancelled_restore_reattaches_the_original_volume(
     site: OrchestrationHarness, is_within: bool, looks: int
 ) -> None:
     ends: Any = {"instance_uuid": {"get_resource": "server"}, "volume_id": {"get_resource": "a"}}
@@ -343,18 +363,18 @@ def test_a_server_has_its_volume_again_when_one_is_cancelled(
     if is_within:
         template = template_of(it=resource("OS::Heat::Stack", template=json.dumps(template)))
     site.make(template)
-    taken, disks = _taken(site, "first"), _disks(site)
-    begin(site, taken)
+    snapshot_id, disks = _taken(site, "first"), _disks(site)
+    begin(site, snapshot_id)
     for _ in range(looks):
         site.settle()
         site.look()
     assert cancel(site, "cancel_update") == "ROLLBACK_COMPLETE"
     attached = site.show(server_of(site)[0])["os-extended-volumes:volumes_attached"]
-    assert {one["id"] for one in attached} == volumes_of(site) == disks
+    assert {volume["id"] for volume in attached} == volumes_of(site) == disks
 
 
 @pytest.mark.parametrize("is_cancelled", [False, True])
-def test_any_update_that_goes_back_gives_a_volume_within_back(
+def test_any_rollback_restores_a_nested_volume(
     site: OrchestrationHarness, is_cancelled: bool
 ) -> None:
     def around(**resources: Any) -> dict[str, Any]:
@@ -362,10 +382,10 @@ def test_any_update_that_goes_back_gives_a_volume_within_back(
         return template_of(it=resource("OS::Heat::Stack", template=text))
 
     site.make(around(disk=DISK))
-    held, disks = _write(site, "then"), _disks(site)
+    contents, disks = _write(site, "then"), _disks(site)
     last = slow(50) if is_cancelled else for_test("disk", fail=True)
     template = around(disk=resource(DISK["type"], size=1, image=IMAGE), last=last)
     site.stack("PUT", site.path(), {"template": template, "disable_rollback": False})
     site.look()
     status = cancel(site, "cancel_update") if is_cancelled else site.made()["stack_status"]
-    assert (status, _words(site), volumes_of(site)) == ("ROLLBACK_COMPLETE", held, disks)
+    assert (status, _words(site), volumes_of(site)) == ("ROLLBACK_COMPLETE", contents, disks)

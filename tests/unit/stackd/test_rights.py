@@ -1,4 +1,4 @@
-"""What stacks tell to whom, and with whose rights they act."""
+"""Tests for the visibility of stack data and the rights that stacks act with."""
 
 from __future__ import annotations
 
@@ -21,22 +21,22 @@ from tests.support.orchestration_harness import (
 )
 
 
-def test_who_may_only_read_gets_no_address_to_signal_at(site: OrchestrationHarness) -> None:
-    """Neither from outputs nor from attributes."""
+def test_reader_gets_no_signal_url_secret(site: OrchestrationHarness) -> None:
+    """The secret is masked in both outputs and attributes."""
     handle = resource("OS::Heat::WaitConditionHandle")
     site.make(template_of({"where": {"get_attr": ["handle", "endpoint"]}}, handle=handle))
     for path in ("", "/outputs/where", "/resources/handle", "/resources?with_detail=1"):
-        told = {
-            who: str(site.stack("GET", site.path() + path, who=who).body)
-            for who in ("demo", "demo:reader")
+        bodies = {
+            caller: str(site.stack("GET", site.path() + path, who=caller).body)
+            for caller in ("demo", "demo:reader")
         }
-        assert "rsw1." in told["demo"]
-        assert "/signal/" in told["demo:reader"]
-        assert "rsw1." not in told["demo:reader"]
+        assert "rsw1." in bodies["demo"]
+        assert "/signal/" in bodies["demo:reader"]
+        assert "rsw1." not in bodies["demo:reader"]
 
 
-def test_what_is_encoded_hides_no_address_from_the_search(site: OrchestrationHarness) -> None:
-    """User data is nearly always in base64, also of parts that are so themselves."""
+def test_signal_url_is_masked_inside_base64(site: OrchestrationHarness) -> None:
+    """User data is nearly always base64, and its parts may be encoded again."""
     script = {"Fn::Join": ["", ["#!/bin/sh\ncurl '", {"get_attr": ["handle", "endpoint"]}, "'\n"]]}
     once = {"Fn::Base64": script}
     template = template_of(
@@ -44,21 +44,21 @@ def test_what_is_encoded_hides_no_address_from_the_search(site: OrchestrationHar
         handle=resource("OS::Heat::WaitConditionHandle"),
     )
     site.make({**template, "heat_template_version": "2013-05-23"})
-    told = {
-        who: [
-            one["output_value"]
-            for one in site.stack("GET", site.path(), who=who).body["stack"]["outputs"]
+    values = {
+        caller: [
+            output["output_value"]
+            for output in site.stack("GET", site.path(), who=caller).body["stack"]["outputs"]
         ]
-        for who in ("demo", "demo:reader")
+        for caller in ("demo", "demo:reader")
     }
-    assert b"rsw1." in b64decode(told["demo"][0])
-    assert told["demo:reader"] == ["******", "******"]
+    assert b"rsw1." in b64decode(values["demo"][0])
+    assert values["demo:reader"] == ["******", "******"]
 
 
-def test_hidden_parameters_and_files_of_environments_stay_hidden(
+def test_hidden_parameters_and_environment_files_stay_hidden(
     site: OrchestrationHarness,
 ) -> None:
-    """Wherever their values came from."""
+    """The source of the value does not matter."""
     template = template_of(one=for_test())
     template["parameters"] = {
         name: {"type": "string", "hidden": True, "default": "d"} for name in ("a", "b", "c")
@@ -71,8 +71,8 @@ def test_hidden_parameters_and_files_of_environments_stay_hidden(
     assert site.stack("GET", f"{site.path()}/files").body == {"text": "kept"}
 
 
-def test_narrow_credentials_make_no_stack(site: OrchestrationHarness) -> None:
-    """A stack goes on with the rights of a member, which such a credential does not have."""
+def test_restricted_credentials_cannot_create_stacks(site: OrchestrationHarness) -> None:
+    """A stack acts with full member rights, which such a credential lacks."""
     body = {"stack_name": "one", "template": template_of(one=for_test())}
     usual = Identity(
         user_id="m" * 31 + "d",
@@ -88,63 +88,65 @@ def test_narrow_credentials_make_no_stack(site: OrchestrationHarness) -> None:
         path = f"/orchestration/v1/{PROJECTS['demo']}/stacks"
         assert site.run(site.service.apps.ask(context, "POST", path, body))[0] == status
     store_template(site, "demo", b"heat_template_version: rocky", "t")
-    named = {"template_url": "http://cloud.test:8080/demo-box/t"}
-    for identity, status in ((ruled, 400), (trusted, 400), (usual, 200)):  # nor to read an object
+    by_url = {"template_url": "http://cloud.test:8080/demo-box/t"}
+    # They cannot read a template object either.
+    for identity, status in ((ruled, 400), (trusted, 400), (usual, 200)):
         context = RequestContext(site.stackd.policy, identity)
         path = f"/orchestration/v1/{PROJECTS['demo']}/validate"
-        assert site.run(site.service.apps.ask(context, "POST", path, named))[0] == status
+        assert site.run(site.service.apps.ask(context, "POST", path, by_url))[0] == status
 
 
-def test_texts_of_other_projects_are_nobody_s(site: OrchestrationHarness) -> None:
-    """An id of theirs is text like any other."""
+def test_software_config_of_another_project_is_not_resolved(site: OrchestrationHarness) -> None:
+    """Its ID is treated as plain text."""
     config = {"name": "c", "config": "#!/bin/sh\nsecret", "group": "script"}
-    made = site.stack("POST", "/software_configs", config, who="other").body["software_config"]
-    mime = resource("OS::Heat::MultipartMime", parts=[{"config": made["id"]}])
+    foreign_config = site.stack("POST", "/software_configs", config, who="other").body[
+        "software_config"
+    ]
+    mime = resource("OS::Heat::MultipartMime", parts=[{"config": foreign_config["id"]}])
     site.make(template_of({"text": {"get_attr": ["mime", "config"]}}, mime=mime))
-    assert made["id"] in site.told()["text"]
+    assert foreign_config["id"] in site.told()["text"]
     assert "secret" not in site.told()["text"]
 
 
-def test_a_key_pair_of_somebody_else_stays(site: OrchestrationHarness) -> None:
-    """Names of key pairs are their users' own: who takes a stack over may have one of the same name."""
+def test_key_pair_of_another_user_is_not_deleted(site: OrchestrationHarness) -> None:
+    """Key pair names are per user, and a new stack owner may have the same name."""
     site.make(template_of(key=resource("OS::Nova::KeyPair", name="mine", save_private_key=True)))
-    shown = site.resources()["key"]["attributes"]
-    assert shown["private_key"].startswith("-----BEGIN")
-    (held,) = site.call("GET", "/os-keypairs").body["keypairs"]
-    assert held["keypair"]["public_key"] == shown["public_key"]
-    body = {"keypair": {"name": "mine", "public_key": shown["public_key"]}}
+    attributes = site.resources()["key"]["attributes"]
+    assert attributes["private_key"].startswith("-----BEGIN")
+    (listed,) = site.call("GET", "/os-keypairs").body["keypairs"]
+    assert listed["keypair"]["public_key"] == attributes["public_key"]
+    body = {"keypair": {"name": "mine", "public_key": attributes["public_key"]}}
     assert site.call("POST", "/os-keypairs", body, who="demo:admin").status == 201
     site.stack("DELETE", site.path(), who="demo:admin")
     assert site.made()["stack_status"] == "DELETE_COMPLETE"
-    for who in ("demo", "demo:admin"):
-        assert len(site.call("GET", "/os-keypairs", who=who).body["keypairs"]) == 1
-        site.call("DELETE", "/os-keypairs/mine", who=who)
+    for caller in ("demo", "demo:admin"):
+        assert len(site.call("GET", "/os-keypairs", who=caller).body["keypairs"]) == 1
+        site.call("DELETE", "/os-keypairs/mine", who=caller)
 
 
 def test_a_key_pair_may_be_a_certificate(site: OrchestrationHarness) -> None:
-    """Made here, when its template has none."""
-    given = {"name": "windows", "type": "x509"}
-    stack = site.make(template_of(key=resource("OS::Nova::KeyPair", **given)))
+    """The certificate is generated if the template supplies none."""
+    properties = {"name": "windows", "type": "x509"}
+    stack = site.make(template_of(key=resource("OS::Nova::KeyPair", **properties)))
     assert stack["stack_status"] == "CREATE_COMPLETE", stack["stack_status_reason"]
-    shown = site.call("GET", "/os-keypairs/windows").body["keypair"]
-    assert shown["type"] == "x509"
-    assert "BEGIN CERTIFICATE" in shown["public_key"]
+    key_pair = site.call("GET", "/os-keypairs/windows").body["keypair"]
+    assert key_pair["type"] == "x509"
+    assert "BEGIN CERTIFICATE" in key_pair["public_key"]
 
 
-def test_odd_templates_are_their_users_fault(site: OrchestrationHarness) -> None:
-    """Whatever has a form that nobody expects."""
-    one: dict[str, Any] = for_test()
+def test_malformed_templates_return_400(site: OrchestrationHarness) -> None:
+    definition: dict[str, Any] = for_test()
     deep: Any = "x"
     for _ in range(100):
         deep = [deep]
     odd: list[Any] = [
-        template_of(one={**one, "properties": {"value": {"str_split": [",", "a", {}]}}}),
-        template_of(one={**one, "properties": {"value": deep}}),
-        template_of(one={**one, "properties": {"value": {"map_replace": [1, 2]}}}),
+        template_of(one={**definition, "properties": {"value": {"str_split": [",", "a", {}]}}}),
+        template_of(one={**definition, "properties": {"value": deep}}),
+        template_of(one={**definition, "properties": {"value": {"map_replace": [1, 2]}}}),
         template_of(one=for_test(wait_secs=1e999)),
-        {**template_of(one=one), "parameters": {"p": {"type": "number", "default": "inf"}}},
-        {**template_of(one=one), "parameters": {"p": {"type": "string", "constraints": 5}}},
-        {**template_of(one=one), "outputs": {"o": 5}},
+        {**template_of(one=definition), "parameters": {"p": {"type": "number", "default": "inf"}}},
+        {**template_of(one=definition), "parameters": {"p": {"type": "string", "constraints": 5}}},
+        {**template_of(one=definition), "outputs": {"o": 5}},
         template_of(r=resource("OS::Heat::ResourceGroup", resource_def={}, count="nan")),
         template_of(one=resource("OS::Cinder::Volume", size=1, readonly=True)),
     ]
@@ -155,8 +157,8 @@ def test_odd_templates_are_their_users_fault(site: OrchestrationHarness) -> None
             assert reply.status == 400, (path, text[:200], reply)
 
 
-def test_what_may_not_change_does_not(site: OrchestrationHarness) -> None:
-    """A parameter that its template calls immutable; the others may."""
+def test_immutable_parameter_cannot_be_updated(site: OrchestrationHarness) -> None:
+    """Other parameters can still change."""
     template = template_of(one=for_test())
     template["parameters"] = {
         "a": {"type": "string", "immutable": True},
@@ -168,41 +170,45 @@ def test_what_may_not_change_does_not(site: OrchestrationHarness) -> None:
         assert site.stack("PATCH", site.path(), body).status == status
 
 
-def test_a_misspelt_attribute_is_refused_by_name(site: OrchestrationHarness) -> None:
-    """In outputs and properties; of a template within, its outputs are known."""
+def test_misspelt_attribute_is_rejected_with_a_suggestion(site: OrchestrationHarness) -> None:
+    """This covers outputs, properties and the outputs of nested templates."""
     server = resource("OS::Neutron::Net")
     inner = json.dumps(template_of({"word": "a"}, one=for_test()))
-    for asked, meant in ((["net", "statsu"], "status"), (["inner", "wrod"], "word")):
+    for attribute_path, suggestion in ((["net", "statsu"], "status"), (["inner", "wrod"], "word")):
         for template in (
-            template_of({"o": {"get_attr": asked}}, net=server, inner={"type": "inner.yaml"}),
             template_of(
-                net=server, inner={"type": "inner.yaml"}, two=for_test(value={"get_attr": asked})
+                {"o": {"get_attr": attribute_path}}, net=server, inner={"type": "inner.yaml"}
+            ),
+            template_of(
+                net=server,
+                inner={"type": "inner.yaml"},
+                two=for_test(value={"get_attr": attribute_path}),
             ),
         ):
             body = {"template": template, "files": {"inner.yaml": inner}}
             reply = site.stack("POST", "/stacks", {"stack_name": "one", **body})
             assert reply.status == 400
             assert reply.body["error"]["type"] == "InvalidTemplateAttribute"
-            assert f"did you mean {meant}?" in reply.body["explanation"]
+            assert f"did you mean {suggestion}?" in reply.body["explanation"]
 
 
-def test_a_stack_acts_for_who_has_restored_it(site: OrchestrationHarness) -> None:
-    """The template of a snapshot is another's by then: it is not worked on with the rights of who kept the stack."""
+def test_restore_makes_the_requester_the_stack_owner(site: OrchestrationHarness) -> None:
+    """The snapshot's template must not run with the previous owner's rights."""
     body = {"stack_name": "one", "template": template_of(one=for_test())}
     assert site.stack("POST", "/stacks", body, who="demo:admin").status == 201
     site.finish()
     path = f"{site.path()}/snapshots"
-    taken = site.stack("POST", path, {}, who="demo:admin").body["id"]
+    snapshot_id = site.stack("POST", path, {}, who="demo:admin").body["id"]
     site.finish()
     site.change(template_of(one=for_test(value="b")))
     assert site.seen_stack()["stack_owner"] == "demo"
-    assert site.stack("POST", f"{path}/{taken}/restore", who="demo:admin").status == 202
+    assert site.stack("POST", f"{path}/{snapshot_id}/restore", who="demo:admin").status == 202
     assert site.made()["stack_status"] == "RESTORE_COMPLETE"
     assert site.seen_stack()["stack_owner"] == "demo:admin"
 
 
-def test_stacks_within_hide_what_those_around_them_do(site: OrchestrationHarness) -> None:
-    """The value is in their templates and parameters by then, and in what a service says of it."""
+def test_nested_stacks_hide_the_parent_hidden_values(site: OrchestrationHarness) -> None:
+    """The value appears in their templates, parameters and service errors."""
     word, secret = {"get_param": "word"}, "sekrit-word"
     inner = template_of(one=for_test(value={"get_param": "given"}))
     inner["parameters"] = {"given": {"type": "string"}}
@@ -223,18 +229,18 @@ def test_stacks_within_hide_what_those_around_them_do(site: OrchestrationHarness
     template["parameters"] = {"word": {"type": "string", "hidden": True}}
     files = {"inner.yaml": json.dumps(inner)}
     site.make(template, files=files, parameters={"word": secret})
-    every = site.stack("GET", "/stacks?show_nested=1").body["stacks"]
-    assert len(every) == 6
-    for one in every:
-        path = f"/stacks/{one['stack_name']}/{one['id']}"
+    all_stacks = site.stack("GET", "/stacks?show_nested=1").body["stacks"]
+    assert len(all_stacks) == 6
+    for stack in all_stacks:
+        path = f"/stacks/{stack['stack_name']}/{stack['id']}"
         for part in ("", "/template", "/environment", "/events"):
-            assert secret not in str(site.stack("GET", path + part).body), (one, part)
+            assert secret not in str(site.stack("GET", path + part).body), (stack, part)
         for action in ("DescribeStacks", "GetTemplate", "DescribeStackEvents"):
-            assert secret not in str(site.aws(action, StackName=one["id"]))
+            assert secret not in str(site.aws(action, StackName=stack["id"]))
 
 
-def test_access_rules_are_not_passed_by_way_of_a_stack(site: OrchestrationHarness) -> None:
-    """Who may only ask this API opens no console, and learns nothing of what another one has."""
+def test_access_rules_cannot_be_bypassed_through_a_stack(site: OrchestrationHarness) -> None:
+    """A credential limited to this API gets no console or data from other services."""
     server = resource("OS::Nova::Server", flavor="f1", image=IMAGE, networks=[{"network": NETWORK}])
     site.make(template_of({"urls": {"get_attr": ["one", "console_urls"]}}, one=server))
     size = {
@@ -249,10 +255,12 @@ def test_access_rules_are_not_passed_by_way_of_a_stack(site: OrchestrationHarnes
             on_behalf(PROJECTS["demo"], "u"), access_limited=is_ruled
         )
         context = RequestContext(site.stackd.policy, identity)
-        _, shown = site.run(site.service.apps.ask(context, "GET", path))
-        assert ("token=" in str(shown)) != is_ruled
+        _, response = site.run(site.service.apps.ask(context, "GET", path))
+        assert ("token=" in str(response)) != is_ruled
         status, _ = site.run(site.service.apps.ask(context, "PUT", f"{path}/preview", body))
         assert status == (200 if is_ruled else 400)
-        asked = {"template": template_of(), "converge": True}
-        status, _ = site.run(site.service.apps.ask(context, "PUT", f"{path}/preview", asked))
+        converge_body = {"template": template_of(), "converge": True}
+        status, _ = site.run(
+            site.service.apps.ask(context, "PUT", f"{path}/preview", converge_body)
+        )
         assert status == (403 if is_ruled else 200)

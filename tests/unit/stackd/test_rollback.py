@@ -1,4 +1,4 @@
-"""A stack that goes back has what it had before, and not something like it."""
+"""Tests that a rollback restores the original resources rather than copies."""
 
 from __future__ import annotations
 
@@ -20,17 +20,19 @@ from tests.support.orchestration_harness import (
 
 
 def physical(site: OrchestrationHarness) -> dict[str, str]:
-    """What each resource stands for."""
-    return {name: one["physical_resource_id"] for name, one in site.resources().items()}
+    """Return the physical ID of each resource."""
+    return {name: row["physical_resource_id"] for name, row in site.resources().items()}
 
 
-def test_what_was_to_be_replaced_stays(site: OrchestrationHarness) -> None:
-    """A volume of another zone is another volume; the first is there until all has gone well."""
+def test_rollback_keeps_resources_that_were_to_be_replaced(site: OrchestrationHarness) -> None:
+    """The original resource is kept until the update has succeeded."""
 
     def template(description: str, *, fail: bool) -> dict[str, Any]:
         disk = resource("OS::Cinder::Volume", size=1, metadata={"a": description})
-        thing = for_test(value=description, update_replace=fail)
-        return template_of(disk=disk, thing=thing, last=for_test(["disk", "thing"], fail=fail))
+        replaceable = for_test(value=description, update_replace=fail)
+        return template_of(
+            disk=disk, thing=replaceable, last=for_test(["disk", "thing"], fail=fail)
+        )
 
     site.make(template("a", fail=False), disable_rollback=False)
     before = physical(site)
@@ -38,8 +40,8 @@ def test_what_was_to_be_replaced_stays(site: OrchestrationHarness) -> None:
     assert physical(site) == before
 
 
-def test_an_update_that_waits_can_be_cancelled_at_once(site: OrchestrationHarness) -> None:
-    """Also when it waits for a guest, in a stack within: nobody has to wait until that takes too long."""
+def test_waiting_update_can_be_cancelled_immediately(site: OrchestrationHarness) -> None:
+    """The cancellation does not wait for the wait condition's timeout."""
     handle = resource("OS::Heat::WaitConditionHandle")
     reference = {"get_resource": "handle"}
 
@@ -54,14 +56,14 @@ def test_an_update_that_waits_can_be_cancelled_at_once(site: OrchestrationHarnes
     site.stack("POST", f"{site.path()}/actions", {"cancel_update": None})
     assert site.made()["stack_status"] == "ROLLBACK_COMPLETE"
     assert site.env.wall_us() - begun_us < 60_000_000
-    assert {one["resource_status"] for one in site.resources().values()} <= {
+    assert {row["resource_status"] for row in site.resources().values()} <= {
         "CREATE_COMPLETE",
         "UPDATE_COMPLETE",
     }
 
 
-def test_the_last_of_several_updates_counts(site: OrchestrationHarness) -> None:
-    """One need not wait for the other; a failure goes back to what was whole before all of them."""
+def test_last_of_several_updates_wins(site: OrchestrationHarness) -> None:
+    """Updates do not wait for each other, and a failure rolls back past all of them."""
     site.make(template_of(a=for_test(value="1")), disable_rollback=False)
     for value, more in (("2", {"b": slow(3000)}), ("3", {"c": for_test()})):
         body = {"template": template_of(a=for_test(value=value), **more)}
@@ -73,9 +75,9 @@ def test_the_last_of_several_updates_counts(site: OrchestrationHarness) -> None:
         site.stack("PUT", site.path(), {"template": template_of(a=for_test(value="4"), **more)})
         site.look()
     assert site.made()["stack_status"] == "ROLLBACK_COMPLETE"
-    held = site.resources()
-    assert held.keys() == {"a", "c"}
-    assert held["a"]["attributes"]["output"] == "3"
+    resource_rows = site.resources()
+    assert resource_rows.keys() == {"a", "c"}
+    assert resource_rows["a"]["attributes"]["output"] == "3"
 
 
 def test_rollback_returns_the_port_to_the_original_server(site: OrchestrationHarness) -> None:
@@ -84,8 +86,8 @@ def test_rollback_returns_the_port_to_the_original_server(site: OrchestrationHar
     def template(user_data: str, *, fail: bool) -> dict[str, Any]:
         port = resource("OS::Neutron::Port", network=NETWORK)
         networks = [{"port": {"get_resource": "port"}}]
-        given = {"flavor": "f1", "image": IMAGE, "user_data": user_data, "networks": networks}
-        server = resource("OS::Nova::Server", **given)
+        properties = {"flavor": "f1", "image": IMAGE, "user_data": user_data, "networks": networks}
+        server = resource("OS::Nova::Server", **properties)
         return template_of(port=port, server=server, last=for_test("server", fail=fail))
 
     site.make(template("a", fail=False), disable_rollback=False)
@@ -95,13 +97,13 @@ def test_rollback_returns_the_port_to_the_original_server(site: OrchestrationHar
     after = physical(site)
     assert (after["port"], after["server"]) == (port, before["server"])
     path = f"/servers/{after['server']}/os-interface"
-    (held,) = site.call("GET", path).body["interfaceAttachments"]
-    assert held["port_id"] == port
+    (interface,) = site.call("GET", path).body["interfaceAttachments"]
+    assert interface["port_id"] == port
     assert len(site.call("GET", "/servers").body["servers"]) == 1
 
 
-def test_what_somebody_has_removed_by_hand_is_made_again(site: OrchestrationHarness) -> None:
-    """When an update finds out."""
+def test_externally_deleted_resource_is_recreated(site: OrchestrationHarness) -> None:
+    """This happens when an update finds the resource missing."""
 
     def template(name: str) -> dict[str, Any]:
         return template_of(net=resource("OS::Neutron::Net", name=name))
@@ -110,23 +112,24 @@ def test_what_somebody_has_removed_by_hand_is_made_again(site: OrchestrationHarn
     path = f"/networks/{physical(site)['net']}"
     assert site.call("DELETE", path, prefix="/network/v2.0").status == 204
     assert site.change(template("b"))["stack_status"] == "UPDATE_COMPLETE"
-    shown = site.call("GET", f"/networks/{physical(site)['net']}", prefix="/network/v2.0")
-    assert shown.body["network"]["name"] == "b"
+    response = site.call("GET", f"/networks/{physical(site)['net']}", prefix="/network/v2.0")
+    assert response.body["network"]["name"] == "b"
 
 
-def test_what_somebody_has_changed_by_hand_is_put_right(site: OrchestrationHarness) -> None:
-    """When an update is told to converge, also in stacks within; others leave it."""
+def test_converge_reverts_external_changes(site: OrchestrationHarness) -> None:
+    """This includes nested stacks. An update without `converge` keeps the changes."""
     inner = resource("OS::Neutron::Net", name="a%index%")
     group = resource("OS::Heat::ResourceGroup", resource_def=inner)
     template = template_of(net=resource("OS::Neutron::Net", name="b"), group=group)
 
     def names() -> set[str]:
-        shown = site.call("GET", "/networks", prefix="/network/v2.0").body["networks"]
-        return {one["name"] for one in shown} - {"private", "outer"}
+        networks = site.call("GET", "/networks", prefix="/network/v2.0").body["networks"]
+        return {network["name"] for network in networks} - {"private", "outer"}
 
     site.make(template)
     ids = [
-        one["id"] for one in site.call("GET", "/networks", prefix="/network/v2.0").body["networks"]
+        network["id"]
+        for network in site.call("GET", "/networks", prefix="/network/v2.0").body["networks"]
     ]
     for name in ids:
         site.call("PUT", f"/networks/{name}", {"network": {"name": "x"}}, prefix="/network/v2.0")
@@ -136,15 +139,15 @@ def test_what_somebody_has_changed_by_hand_is_put_right(site: OrchestrationHarne
     assert names() == {"a0", "b"}
 
 
-def test_a_quota_that_is_reached_half_way_leaves_nothing(site: OrchestrationHarness) -> None:
-    """Its service's own words are the reason."""
+def test_rollback_after_quota_error_leaves_nothing(site: OrchestrationHarness) -> None:
+    """The events include the service's own error message."""
     many = {f"d{number}": resource("OS::Cinder::Volume", size=1) for number in range(12)}
-    shown = site.make(template_of(**many), disable_rollback=False)
-    assert shown["stack_status"] == "ROLLBACK_COMPLETE"
+    stack = site.make(template_of(**many), disable_rollback=False)
+    assert stack["stack_status"] == "ROLLBACK_COMPLETE"
     assert site.call("GET", "/volumes", prefix="/volume/v3").body["volumes"] == []
     path = f"{site.path()}/events"
-    reasons = [one["resource_status_reason"] for one in site.stack("GET", path).body["events"]]
-    assert any("VolumeLimitExceeded" in one or "quota" in one.lower() for one in reasons)
+    reasons = [event["resource_status_reason"] for event in site.stack("GET", path).body["events"]]
+    assert any("VolumeLimitExceeded" in reason or "quota" in reason.lower() for reason in reasons)
     assert site.row()["action"] == stacks.ROLLBACK
 
 
@@ -158,15 +161,15 @@ CHAIN = {f"c{n}": {"not": f"c{n - 1}"} if n else {"equals": ["a", "a"]} for n in
         ({"conditions": CHAIN}, "RecursionError"),
     ],
 )
-def test_a_template_that_cannot_be_worked_with_is_a_failure(
+def test_unusable_stored_template_fails_the_stack(
     site: OrchestrationHarness, odd: dict[str, Any], reason: str
 ) -> None:
-    """An older version took it, or it just passed where it was checked: the stack ends, and goes back if it can."""
+    """An older release or a borderline check accepted it. The stack fails or rolls back."""
 
     async def store(row: Row) -> None:
-        wanted = {**row["wanted"], "template": {**row["wanted"]["template"], **odd}}
+        definition = {**row["wanted"], "template": {**row["wanted"]["template"], **odd}}
         async with site.database.write() as db:
-            await rows.update(db, stacks.TABLE, row["id"], {"wanted": wanted})
+            await rows.update(db, stacks.TABLE, row["id"], {"wanted": definition})
 
     template = template_of(one={**for_test(), "condition": "c1999"})
     template["conditions"] = {"c1999": {"equals": ["a", "a"]}}

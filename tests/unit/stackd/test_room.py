@@ -1,4 +1,4 @@
-"""One project's templates cannot fill the disk that all services write to."""
+"""Tests that one project's templates cannot fill the disk shared by all services."""
 
 from __future__ import annotations
 
@@ -15,10 +15,10 @@ from tests.support.orchestration_harness import (
 )
 
 
-def test_templates_have_so_much_room_and_no_more(
+def test_template_storage_is_limited_per_project(
     site: OrchestrationHarness, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """However they are kept: in stacks, changes, snapshots, change sets. What goes makes room."""
+    """Stacks, updates, snapshots and change sets all count, and deletion frees space."""
     monkeypatch.setattr(quota, "ROOM_BYTES", 20_000)
     template, files = template_of(one=for_test()), {"long": "x" * 6000}
     body = {"template": template, "files": files}
@@ -33,16 +33,16 @@ def test_templates_have_so_much_room_and_no_more(
     assert site.stack("POST", snapshots, {}).status == 200
     site.finish()
     assert site.stack("POST", snapshots, {}).status == 403
-    asked = {"StackName": "two", "ChangeSetName": "set", "ChangeSetType": "CREATE"}
+    change_set = {"StackName": "two", "ChangeSetName": "set", "ChangeSetType": "CREATE"}
     text = json.dumps({"Resources": {"One": {"Type": "OS::Heat::None"}}, "Description": "x" * 1000})
-    assert "Error" in site.aws("CreateChangeSet", **asked, TemplateBody=text)
+    assert "Error" in site.aws("CreateChangeSet", **change_set, TemplateBody=text)
     assert site.delete() == "DELETE_COMPLETE"
-    assert "Error" not in site.aws("CreateChangeSet", **asked, TemplateBody=text)
+    assert "Error" not in site.aws("CreateChangeSet", **change_set, TemplateBody=text)
     assert site.stack("POST", "/stacks", {"stack_name": "three", **body}).status == 201
 
 
 @pytest.mark.parametrize("is_later", [False, True])
-def test_stacks_within_take_room_for_what_each_gets_from_around_it(
+def test_inherited_environment_counts_for_each_nested_stack(
     site: OrchestrationHarness, monkeypatch: pytest.MonkeyPatch, *, is_later: bool
 ) -> None:
     monkeypatch.setattr(quota, "ROOM_BYTES", 200_000)
@@ -50,6 +50,6 @@ def test_stacks_within_take_room_for_what_each_gets_from_around_it(
     template, files = template_of(group=group), {"in.yaml": json.dumps(template_of())}
     if is_later:
         site.make(template, files=files)
-    ask = site.change if is_later else site.make
-    made = ask(template, files=files, environment={"parameter_defaults": {"a": "x" * 20_000}})
-    assert "at most: delete some" in made["stack_status_reason"]
+    submit = site.change if is_later else site.make
+    stack = submit(template, files=files, environment={"parameter_defaults": {"a": "x" * 20_000}})
+    assert "at most: delete some" in stack["stack_status_reason"]

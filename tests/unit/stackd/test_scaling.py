@@ -1,4 +1,4 @@
-"""Groups whose size policies change."""
+"""Tests for auto-scaling groups and scaling policies."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from tests.support.orchestration_harness import (
 
 
 def group_of(**more: Any) -> dict[str, Any]:
-    """A group, and a policy by which it grows by one."""
+    """Return a template with a group and a policy that grows it by one."""
     sizes = {"min_size": 1, "max_size": 3, "desired_capacity": 1}
     group = resource("OS::Heat::AutoScalingGroup", **sizes, resource=for_test(**more))
     policy = {"adjustment_type": "change_in_capacity", "scaling_adjustment": 1}
@@ -28,25 +28,25 @@ def group_of(**more: Any) -> dict[str, Any]:
 
 
 def signal(site: OrchestrationHarness, path: str) -> int:
-    """Ask a policy for more; the answer's status."""
+    """Signal the scaling policy and return the response status."""
     return site.stack("POST", f"{path}/resources/more/signal", {}).status
 
 
-def test_a_size_that_cannot_be_reached_is_given_up(site: OrchestrationHarness) -> None:
-    """Nothing else in the stack suffers; the next alarm begins where the group is."""
+def test_failed_scaling_reverts_to_the_previous_size(site: OrchestrationHarness) -> None:
+    """Other resources are unaffected, and the next signal starts from that size."""
     template = group_of(fail="%index%")
     template["resources"]["keep"] = for_test()
     site.make(template, disable_rollback=False)
-    kept = site.resources()["keep"]["physical_resource_id"]
+    original_id = site.resources()["keep"]["physical_resource_id"]
     for _ in range(2):
         assert signal(site, site.path()) == 200
         assert site.made()["stack_status"] == "ROLLBACK_COMPLETE"
         assert site.told() == {"size": 1}
-    assert site.resources()["keep"]["physical_resource_id"] == kept
+    assert site.resources()["keep"]["physical_resource_id"] == original_id
 
 
-def test_an_alarm_brings_nothing_back(site: OrchestrationHarness) -> None:
-    """Neither while the stack around it goes, nor after that has failed."""
+def test_signal_does_not_revive_a_stack_being_deleted(site: OrchestrationHarness) -> None:
+    """This holds during the parent's deletion and after that has failed."""
     inner = json.dumps(group_of())
     last = slow(120, action="delete", depends_on="inner")
     site.make(
@@ -55,7 +55,7 @@ def test_an_alarm_brings_nothing_back(site: OrchestrationHarness) -> None:
         timeout_mins=1,
     )
     path = site.stack("GET", "/stacks?show_nested=1").body["stacks"]
-    names = {one["id"]: one["stack_name"] for one in path}
+    names = {stack["id"]: stack["stack_name"] for stack in path}
     within = site.resources()["inner"]["physical_resource_id"]
     site.stack("DELETE", site.path())
     site.look()
@@ -67,7 +67,7 @@ def test_an_alarm_brings_nothing_back(site: OrchestrationHarness) -> None:
 
 
 def test_a_group_grows_and_shrinks_by_its_policies(site: OrchestrationHarness) -> None:
-    """Within its bounds; an update of the template leaves its size."""
+    """The size stays within its bounds and survives a template update."""
     policy = {
         "auto_scaling_group_id": {"get_resource": "group"},
         "adjustment_type": "change_in_capacity",
@@ -99,17 +99,17 @@ def test_a_group_grows_and_shrinks_by_its_policies(site: OrchestrationHarness) -
         },
     }
 
-    def told(shown: dict[str, Any]) -> dict[str, Any]:
-        return {one["output_key"]: one["output_value"] for one in shown["outputs"]}
+    def outputs_of(stack: dict[str, Any]) -> dict[str, Any]:
+        return {output["output_key"]: output["output_value"] for output in stack["outputs"]}
 
-    first = told(site.make(template))
+    first = outputs_of(site.make(template))
     assert first["size"] == 1
     for which, size in (("up", 3), ("up", 3), ("down", 2)):
         path = first[which].removeprefix("http://169.254.169.254")
         assert site.call("POST", path, {}, who=None, prefix="/orchestration").status == 200
-        assert told(site.made())["size"] == size
+        assert outputs_of(site.made())["size"] == size
     template["resources"]["more"] = {"type": "OS::Heat::TestResource"}
     path = f"/stacks/one/{site.seen_stack()['id']}"
     assert site.stack("PATCH", path, {"template": template}).status == 202
-    shown = site.made()
-    assert (shown["stack_status"], told(shown)["size"]) == ("UPDATE_COMPLETE", 2)
+    updated = site.made()
+    assert (updated["stack_status"], outputs_of(updated)["size"]) == ("UPDATE_COMPLETE", 2)

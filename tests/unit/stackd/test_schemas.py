@@ -1,4 +1,4 @@
-"""Properties as Heat's schemas have them: each does what it says, or is refused by its name."""
+"""Tests that each property in Heat's schemas either works or is rejected by name."""
 
 from __future__ import annotations
 
@@ -21,16 +21,16 @@ NETWORKS = "/network/v2.0"
 
 
 def server(**more: Any) -> dict[str, Any]:
-    """A small one."""
-    given = {"flavor": "f1", "image": IMAGE, "networks": [{"network": NETWORK}], **more}
-    return resource("OS::Nova::Server", **given)
+    """Return the definition of a small server."""
+    properties = {"flavor": "f1", "image": IMAGE, "networks": [{"network": NETWORK}], **more}
+    return resource("OS::Nova::Server", **properties)
 
 
 def ids(site: OrchestrationHarness, stack: dict[str, Any]) -> dict[str, str]:
-    """What each resource stands for, in a stack that is well."""
+    """Assert that the stack is complete, and return each resource's physical ID."""
     assert stack["stack_status"].endswith("_COMPLETE"), stack["stack_status_reason"]
-    held = site.resources(stack["stack_name"])
-    return {name: one["physical_resource_id"] for name, one in held.items()}
+    resource_rows = site.resources(stack["stack_name"])
+    return {name: row["physical_resource_id"] for name, row in resource_rows.items()}
 
 
 @pytest.mark.parametrize(
@@ -58,7 +58,7 @@ def ids(site: OrchestrationHarness, stack: dict[str, Any]) -> dict[str, str]:
         (server(block_device_mapping=[{"device_name": "vda", "volume": "v"}]), "mean volume_id"),
     ],
 )
-def test_what_would_be_left_out_is_refused(
+def test_properties_that_would_be_ignored_are_rejected(
     site: OrchestrationHarness, one: Any, words: str
 ) -> None:
     body = {"stack_name": "one", "template": template_of(one=one)}
@@ -71,41 +71,43 @@ def test_what_would_be_left_out_is_refused(
 
 
 @pytest.mark.parametrize("name", KINDS)
-def test_any_property_may_be_known_later(name: str) -> None:
-    """Whole, or an item or part of it: no type stumbles over that."""
+def test_any_property_may_be_unresolved(name: str) -> None:
+    """No type may crash on an UNKNOWN property, list item or map value."""
     kind = KINDS[name]
-    known = kind.words or kind.properties
-    needed = {key: UNKNOWN for key, one in known.items() if one.required}
-    for key, one in known.items():
-        inner = {"list": [UNKNOWN], "map": dict.fromkeys(one.parts or "a", UNKNOWN)}
-        for value in (UNKNOWN, inner.get(one.kind)):
+    schemas = kind.words or kind.properties
+    needed = {key: UNKNOWN for key, schema in schemas.items() if schema.required}
+    for key, schema in schemas.items():
+        inner = {"list": [UNKNOWN], "map": dict.fromkeys(schema.parts or "a", UNKNOWN)}
+        for value in (UNKNOWN, inner.get(schema.kind)):
             with contextlib.suppress(TemplateFault):
                 kind.checked({**needed, key: value}, "here")
 
 
-def test_a_rule_without_protocol_opens_tcp_alone(site: OrchestrationHarness) -> None:
-    """Amazon's -1 is still all of them."""
+def test_rule_without_protocol_allows_only_tcp(site: OrchestrationHarness) -> None:
+    """The AWS protocol -1 still allows all protocols."""
     group = {"get_resource": "group"}
     template = template_of(
         group=resource("OS::Neutron::SecurityGroup", stateful=False),
         rule=resource("OS::Neutron::SecurityGroupRule", security_group=group),
         every=resource("AWS::EC2::SecurityGroupIngress", GroupId=group, IpProtocol="-1"),
     )
-    made = ids(site, site.make(template))
-    seen = ask(site, "GET", f"{NETWORKS}/security-groups/{made['group']}")["security_group"]
-    protocols = {one["id"]: one["protocol"] for one in seen["security_group_rules"]}
-    assert (protocols[made["rule"]], protocols[made["every"]]) == ("tcp", None)
-    assert seen["stateful"] is False
+    physical_ids = ids(site, site.make(template))
+    security_group = ask(site, "GET", f"{NETWORKS}/security-groups/{physical_ids['group']}")[
+        "security_group"
+    ]
+    protocols = {rule["id"]: rule["protocol"] for rule in security_group["security_group_rules"]}
+    assert (protocols[physical_ids["rule"]], protocols[physical_ids["every"]]) == ("tcp", None)
+    assert security_group["stateful"] is False
 
 
-def test_values_have_the_type_that_is_named(site: OrchestrationHarness) -> None:
-    one = resource("OS::Heat::Value", value="a,b", type="comma_delimited_list")
-    site.make(template_of({"one": {"get_attr": ["one", "value"]}}, one=one))
+def test_value_resource_converts_to_its_declared_type(site: OrchestrationHarness) -> None:
+    definition = resource("OS::Heat::Value", value="a,b", type="comma_delimited_list")
+    site.make(template_of({"one": {"get_attr": ["one", "value"]}}, one=definition))
     assert site.told() == {"one": ["a", "b"]}
 
 
-def test_what_servers_may_be_given(site: OrchestrationHarness) -> None:
-    """Metadata that is no text, files, no network, tagged interfaces, disks of a type, a group with rules."""
+def test_optional_server_properties_are_applied(site: OrchestrationHarness) -> None:
+    """These include non-string metadata, files, tags, volume types and group rules."""
     disk = {"volume_size": "1", "volume_type": "__DEFAULT__", "delete_on_termination": "true"}
     template = template_of(
         plain=server(metadata={"n": 1, "l": ["a"]}, personality={"/etc/motd": "hello"}),
@@ -113,57 +115,57 @@ def test_what_servers_may_be_given(site: OrchestrationHarness) -> None:
         tagged=server(networks=[{"network": NETWORK, "tag": "in"}], block_device_mapping_v2=[disk]),
         group=resource("OS::Nova::ServerGroup", rules={"max_server_per_host": 2}),
     )
-    made = ids(site, site.make(template))
-    assert site.show(made["plain"])["metadata"] == {"n": "1", "l": '["a"]'}
-    assert site.show(made["alone"])["addresses"] == {}
-    (interface,) = site.call("GET", f"/servers/{made['tagged']}/os-interface").body[
+    physical_ids = ids(site, site.make(template))
+    assert site.show(physical_ids["plain"])["metadata"] == {"n": "1", "l": '["a"]'}
+    assert site.show(physical_ids["alone"])["addresses"] == {}
+    (interface,) = site.call("GET", f"/servers/{physical_ids['tagged']}/os-interface").body[
         "interfaceAttachments"
     ]
     assert interface["tag"] == "in"
-    group = site.call("GET", f"/os-server-groups/{made['group']}").body["server_group"]
+    group = site.call("GET", f"/os-server-groups/{physical_ids['group']}").body["server_group"]
     assert group["rules"] == {"max_server_per_host": 2}
 
 
-def test_swap_and_scratch_disks_are_the_flavors(identity: OrchestrationHarness) -> None:
-    """They go with their server."""
+def test_swap_and_ephemeral_disks_come_from_the_flavor(identity: OrchestrationHarness) -> None:
+    """They are local disks, which are deleted with the server."""
     site, sizes = identity, {"ram": 64, "vcpus": 1, "disk": 1, "swap": 1024, "ephemeral": 1}
     disks = [{"swap_size": 512}, {"ephemeral_size": 1}]
     template = template_of(
         size=resource("OS::Nova::Flavor", **sizes),
         one=server(flavor={"get_resource": "size"}, block_device_mapping_v2=disks),
     )
-    made = ids(site, site.make(template, who="demo:admin"))
-    assert site.show(made["one"])["os-extended-volumes:volumes_attached"] == []
+    physical_ids = ids(site, site.make(template, who="demo:admin"))
+    assert site.show(physical_ids["one"])["os-extended-volumes:volumes_attached"] == []
 
 
-def test_new_user_data_rebuilds_a_server_that_says_so(site: OrchestrationHarness) -> None:
+def test_new_user_data_rebuilds_server_with_rebuild_policy(site: OrchestrationHarness) -> None:
     def template(text: str) -> dict[str, Any]:
-        given = {"user_data_update_policy": "REBUILD", "user_data_format": "RAW"}
-        return template_of(one=server(user_data=text, **given))
+        properties = {"user_data_update_policy": "REBUILD", "user_data_format": "RAW"}
+        return template_of(one=server(user_data=text, **properties))
 
-    made = ids(site, site.make(template("a")))
-    assert ids(site, site.change(template("b"))) == made
-    assert base64.b64decode(site.show(made["one"])["OS-EXT-SRV-ATTR:user_data"]) == b"b"
+    physical_ids = ids(site, site.make(template("a")))
+    assert ids(site, site.change(template("b"))) == physical_ids
+    assert base64.b64decode(site.show(physical_ids["one"])["OS-EXT-SRV-ATTR:user_data"]) == b"b"
 
 
-def test_a_port_loses_its_addresses_and_gets_one_again(site: OrchestrationHarness) -> None:
+def test_port_fixed_ips_can_be_removed_and_restored(site: OrchestrationHarness) -> None:
     net = {"get_resource": "net"}
     subnet = resource("OS::Neutron::Subnet", network=net, cidr="10.9.0.0/24")
 
     def template(**more: Any) -> dict[str, Any]:
         port = resource("OS::Neutron::Port", network=net, **more)
-        told = {name: {"get_attr": ["port", name]} for name in ("fixed_ips", "network")}
-        return template_of(told, port=port, net=resource("OS::Neutron::Net"), subnet=subnet)
+        outputs = {name: {"get_attr": ["port", name]} for name in ("fixed_ips", "network")}
+        return template_of(outputs, port=port, net=resource("OS::Neutron::Net"), subnet=subnet)
 
-    made = ids(site, site.make(template()))
-    assert site.told()["network"]["id"] == made["net"]
+    physical_ids = ids(site, site.make(template()))
+    assert site.told()["network"]["id"] == physical_ids["net"]
     for more, count in (({"no_fixed_ips": True}, 0), ({}, 1)):
-        assert ids(site, site.change(template(**more))) == made
+        assert ids(site, site.change(template(**more))) == physical_ids
         assert len(site.told()["fixed_ips"]) == count
-    assert ids(site, site.change(template(replacement_policy="REPLACE_ALWAYS"))) != made
+    assert ids(site, site.change(template(replacement_policy="REPLACE_ALWAYS"))) != physical_ids
 
 
-def test_a_network_for_another_project_is_an_administrators(site: OrchestrationHarness) -> None:
+def test_network_for_another_project_requires_an_administrator(site: OrchestrationHarness) -> None:
     template = template_of(net=resource("OS::Neutron::Net", tenant_id=PROJECTS["other"]))
     assert "only an administrator" in site.make(template, "two")["stack_status_reason"]
     path = f"{NETWORKS}/networks/{ids(site, site.make(template, who='demo:admin'))['net']}"
@@ -173,7 +175,7 @@ def test_a_network_for_another_project_is_an_administrators(site: OrchestrationH
 
 
 def test_routes_and_forwarded_ports(site: OrchestrationHarness) -> None:
-    """Behind a gateway in a subnet that is named."""
+    """The router's gateway is in a subnet referenced by name."""
 
     def template(number: int) -> dict[str, Any]:
         outer, net, router = ({"get_resource": name} for name in ("outer", "net", "router"))
@@ -200,23 +202,25 @@ def test_routes_and_forwarded_ports(site: OrchestrationHarness) -> None:
             ),
         )
 
-    made = ids(site, site.make(template(80), who="demo:admin"))
-    assert ids(site, site.change(template(81), who="demo:admin")) == made
-    assert len(ask(site, "GET", f"{NETWORKS}/routers/{made['router']}")["router"]["routes"]) == 1
-    path = f"{NETWORKS}/floatingips/{made['address']}/port_forwardings"
-    (one,) = ask(site, "GET", path)["port_forwardings"]
-    assert (one["external_port"], one["internal_port"]) == (81, 81)
+    physical_ids = ids(site, site.make(template(80), who="demo:admin"))
+    assert ids(site, site.change(template(81), who="demo:admin")) == physical_ids
+    assert (
+        len(ask(site, "GET", f"{NETWORKS}/routers/{physical_ids['router']}")["router"]["routes"])
+        == 1
+    )
+    path = f"{NETWORKS}/floatingips/{physical_ids['address']}/port_forwardings"
+    (forwarding,) = ask(site, "GET", path)["port_forwardings"]
+    assert (forwarding["external_port"], forwarding["internal_port"]) == (81, 81)
 
 
-def test_a_template_says_what_stands_for_it(site: OrchestrationHarness) -> None:
-    """By its output OS::stack_id."""
+def test_stack_id_output_overrides_the_nested_stack_reference(site: OrchestrationHarness) -> None:
     files = {"i.yaml": "heat_template_version: rocky\noutputs: {'OS::stack_id': {value: mine}}"}
     site.make(template_of({"it": {"get_resource": "it"}}, it={"type": "i.yaml"}), files=files)
     assert site.told() == {"it": "mine"}
 
 
-def test_consoles_are_opened_for_who_asks(site: OrchestrationHarness) -> None:
-    """Anew each time, not for a reader, and never kept."""
+def test_console_urls_are_generated_per_request(site: OrchestrationHarness) -> None:
+    """They are never stored, and readers do not get them."""
     urls = {"get_attr": ["one", "console_urls"]}
     site.make(template_of({"all": urls}, one=server()))
     first, second = (site.told()["all"] for _ in range(2))
@@ -230,14 +234,14 @@ def test_consoles_are_opened_for_who_asks(site: OrchestrationHarness) -> None:
     assert site.stack("POST", "/validate", {"template": template}).status == 400
 
 
-def test_a_user_of_buckets_and_its_key(identity: OrchestrationHarness) -> None:
-    """The key signs while it is active, and no longer than its stack is there; a member has neither."""
+def test_iam_user_and_access_key(identity: OrchestrationHarness) -> None:
+    """The key works only while active and while its stack exists. Members cannot create one."""
     site = identity
 
     def template(**more: Any) -> dict[str, Any]:
         key = resource("AWS::IAM::AccessKey", UserName={"get_resource": "user"}, **more)
-        told = {"secret": {"get_attr": ["key", "SecretAccessKey"]}}
-        return template_of(told, user=resource("AWS::IAM::User"), key=key)
+        outputs = {"secret": {"get_attr": ["key", "SecretAccessKey"]}}
+        return template_of(outputs, user=resource("AWS::IAM::User"), key=key)
 
     def holder(key: str) -> Any:
         assert site.authority is not None
@@ -259,15 +263,15 @@ def test_a_user_of_buckets_and_its_key(identity: OrchestrationHarness) -> None:
     assert site.run(site.iam(PROJECTS["demo"], "someone", "ListUsers", {}))["Users"] == []
 
 
-def test_a_structured_configuration_may_be_a_list(site: OrchestrationHarness) -> None:
-    """Chef's are."""
+def test_structured_config_may_be_a_list(site: OrchestrationHarness) -> None:
+    """Chef configurations are lists."""
     config = resource("OS::Heat::StructuredConfig", config=["recipe[a]"])
     site.make(template_of({"it": {"get_attr": ["config", "config"]}}, config=config))
     assert site.told() == {"it": ["recipe[a]"]}
 
 
 def keep_as(site: OrchestrationHarness, name: str, data: Any = None, **properties: Any) -> None:
-    """Write a resource down as an earlier version did."""
+    """Rewrite a resource row as an earlier release stored it."""
 
     async def write() -> None:
         async with site.database.write() as db:
@@ -278,25 +282,25 @@ def keep_as(site: OrchestrationHarness, name: str, data: Any = None, **propertie
     site.run(write())
 
 
-def test_what_was_kept_as_it_was_written_is_the_same(site: OrchestrationHarness) -> None:
-    """A schema that has learnt the types of parts replaces no server for that."""
+def test_unconverted_stored_properties_are_not_a_change(site: OrchestrationHarness) -> None:
+    """Adding types for nested properties to a schema must not replace a server."""
     disks = [{"volume_size": "1", "delete_on_termination": "true"}]
     template = template_of(one=server(block_device_mapping_v2=disks))
-    made = ids(site, site.make(template))
+    physical_ids = ids(site, site.make(template))
     keep_as(site, "one", {"ports": []}, block_device_mapping_v2=disks)
-    assert ids(site, site.change(template)) == made
+    assert ids(site, site.change(template)) == physical_ids
 
 
-def test_a_flavor_is_taken_from_projects_that_nobody_has_noted(
+def test_flavor_access_is_revoked_from_unrecorded_projects(
     identity: OrchestrationHarness,
 ) -> None:
     def template(*tenants: str) -> dict[str, Any]:
-        given = {"ram": 64, "vcpus": 1, "is_public": False, "tenants": list(tenants)}
-        return template_of(size=resource("OS::Nova::Flavor", **given))
+        properties = {"ram": 64, "vcpus": 1, "is_public": False, "tenants": list(tenants)}
+        return template_of(size=resource("OS::Nova::Flavor", **properties))
 
     site = identity
-    made = ids(site, site.make(template("demo"), who="demo:admin"))
+    physical_ids = ids(site, site.make(template("demo"), who="demo:admin"))
     keep_as(site, "size")
-    assert ids(site, site.change(template("home"), who="demo:admin")) == made
-    held = ask(site, "GET", f"/compute/v2.1/flavors/{made['size']}/os-flavor-access")
-    assert [one["tenant_id"] for one in held["flavor_access"]] == [PROJECTS["demo"]]
+    assert ids(site, site.change(template("home"), who="demo:admin")) == physical_ids
+    access_list = ask(site, "GET", f"/compute/v2.1/flavors/{physical_ids['size']}/os-flavor-access")
+    assert [access["tenant_id"] for access in access_list["flavor_access"]] == [PROJECTS["demo"]]

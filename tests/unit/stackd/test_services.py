@@ -1,4 +1,4 @@
-"""Types that stand for things of other services: what a template says is what is there, also after it has changed."""
+"""Tests that resources in other services match the template, also after updates."""
 
 from __future__ import annotations
 
@@ -20,23 +20,23 @@ OTHER_IMAGE = "11111111-0000-4000-8000-000000000002"
 
 
 def ask(site: OrchestrationHarness, path: str) -> Any:
-    """What the Networking API has there."""
+    """Return the body of a GET request to the Networking API."""
     return site.call("GET", path, prefix="/network/v2.0").body
 
 
 def ids(site: OrchestrationHarness) -> dict[str, str]:
-    """What each resource stands for."""
-    return {name: one["physical_resource_id"] for name, one in site.resources().items()}
+    """Return the physical ID of each resource."""
+    return {name: row["physical_resource_id"] for name, row in site.resources().items()}
 
 
 def server(**more: Any) -> dict[str, Any]:
-    """A small one."""
-    given = {"flavor": "f1", "image": IMAGE, "networks": [{"network": NETWORK}], **more}
-    return resource("OS::Nova::Server", **given)
+    """Return the definition of a small server."""
+    properties = {"flavor": "f1", "image": IMAGE, "networks": [{"network": NETWORK}], **more}
+    return resource("OS::Nova::Server", **properties)
 
 
-def test_what_a_template_does_not_say_any_more_is_taken_back(site: OrchestrationHarness) -> None:
-    """Pairs, tags, groups, rules, names."""
+def test_properties_dropped_from_the_template_are_reset(site: OrchestrationHarness) -> None:
+    """This covers address pairs, tags, security groups, rules and names."""
 
     def template(group: Any, **port: Any) -> dict[str, Any]:
         return template_of(
@@ -51,51 +51,62 @@ def test_what_a_template_does_not_say_any_more_is_taken_back(site: Orchestration
     port = {"allowed_address_pairs": pairs, "tags": ["a"], "security_groups": groups, "name": "p"}
     site.make(template({"rules": [https]}, **port))
     before = ids(site)
-    shown = ask(site, f"/ports/{before['port']}")["port"]
-    assert shown["security_groups"] == [before["group"]]
+    port_detail = ask(site, f"/ports/{before['port']}")["port"]
+    assert port_detail["security_groups"] == [before["group"]]
     assert site.change(template({}))["stack_status"] == "UPDATE_COMPLETE"
     assert ids(site) == before
-    shown = ask(site, f"/ports/{before['port']}")["port"]
-    assert [shown[name] for name in ("allowed_address_pairs", "tags", "name")] == [[], [], ""]
+    port_detail = ask(site, f"/ports/{before['port']}")["port"]
+    assert [port_detail[name] for name in ("allowed_address_pairs", "tags", "name")] == [[], [], ""]
     (default,) = ask(site, "/security-groups?name=default")["security_groups"]
-    assert shown["security_groups"] == [default["id"]]
+    assert port_detail["security_groups"] == [default["id"]]
     group = ask(site, f"/security-groups/{before['group']}")["security_group"]
-    rules = {(one["direction"], one["ethertype"]) for one in group["security_group_rules"]}
+    rules = {(rule["direction"], rule["ethertype"]) for rule in group["security_group_rules"]}
     assert rules == {("egress", "IPv4"), ("egress", "IPv6")}
 
 
 def test_a_subnet_without_gateway(site: OrchestrationHarness) -> None:
-    """`null` says so; what is not there does not."""
+    """An explicit `null` disables the gateway, but omitting the property does not."""
     net = resource("OS::Neutron::Net")
     network = {"get_resource": "net"}
-    given = {"network": network, "gateway_ip": None}
-    without = resource("OS::Neutron::Subnet", cidr="10.10.0.0/24", **given)
+    properties = {"network": network, "gateway_ip": None}
+    without = resource("OS::Neutron::Subnet", cidr="10.10.0.0/24", **properties)
     usual = resource("OS::Neutron::Subnet", cidr="10.11.0.0/24", network=network)
     site.make(template_of(net=net, without=without, usual=usual))
-    found = {name: ask(site, f"/subnets/{one}") for name, one in ids(site).items() if name != "net"}
-    gateways = {name: one["subnet"]["gateway_ip"] for name, one in found.items()}
+    subnets = {
+        name: ask(site, f"/subnets/{subnet_id}")
+        for name, subnet_id in ids(site).items()
+        if name != "net"
+    }
+    gateways = {name: body["subnet"]["gateway_ip"] for name, body in subnets.items()}
     assert gateways == {"without": None, "usual": "10.11.0.1"}
 
 
-def test_a_server_gets_another_image_and_size_in_place(site: OrchestrationHarness) -> None:
-    """One after the other; or another server is made, if its template says so."""
+def test_server_image_and_flavor_change_in_place(site: OrchestrationHarness) -> None:
+    """The changes run in sequence. With the REPLACE policy, the server is replaced."""
     site.images.add(OTHER_IMAGE, name="other", min_disk=1)
     site.make(template_of(server=server()))
     first = ids(site)
     changed = {"image": OTHER_IMAGE, "flavor": "f2", "name": "new", "metadata": {"a": "b"}}
-    shown = site.change(template_of(server=server(**changed)))
-    assert shown["stack_status"] == "UPDATE_COMPLETE", shown["stack_status_reason"]
+    stack = site.change(template_of(server=server(**changed)))
+    assert stack["stack_status"] == "UPDATE_COMPLETE", stack["stack_status_reason"]
     assert ids(site) == first
-    found = site.show(first["server"])
-    assert (found["image"]["id"], found["flavor"]["original_name"]) == (OTHER_IMAGE, "f2")
-    assert (found["name"], found["metadata"], found["status"]) == ("new", {"a": "b"}, "ACTIVE")
+    server_detail = site.show(first["server"])
+    assert (server_detail["image"]["id"], server_detail["flavor"]["original_name"]) == (
+        OTHER_IMAGE,
+        "f2",
+    )
+    assert (server_detail["name"], server_detail["metadata"], server_detail["status"]) == (
+        "new",
+        {"a": "b"},
+        "ACTIVE",
+    )
     changed["image_update_policy"] = "REPLACE"
     site.change(template_of(server=server(**{**changed, "image": IMAGE})))
     assert ids(site) != first
 
 
-def test_a_server_that_is_replaced_hands_on_its_port_and_disk(site: OrchestrationHarness) -> None:
-    """Both can be in one server at a time."""
+def test_replaced_server_hands_over_its_port_and_volume(site: OrchestrationHarness) -> None:
+    """Each can be attached to only one server at a time."""
 
     def template(user_data: str) -> dict[str, Any]:
         networks = [{"port": {"get_resource": "port"}}]
@@ -120,28 +131,28 @@ def test_a_server_that_is_replaced_hands_on_its_port_and_disk(site: Orchestratio
 
 
 def test_a_server_boots_from_its_volume(site: OrchestrationHarness) -> None:
-    """The first one, without its saying so."""
+    """The first volume is the boot device even without a `boot_index`."""
     disk = resource("OS::Cinder::Volume", size=2, image=IMAGE)
     disks = [{"volume_id": {"get_resource": "disk"}}]
-    shown = site.make(
+    stack = site.make(
         template_of(disk=disk, server=server(image=None, block_device_mapping_v2=disks))
     )
-    assert shown["stack_status"] == "CREATE_COMPLETE", shown["stack_status_reason"]
+    assert stack["stack_status"] == "CREATE_COMPLETE", stack["stack_status_reason"]
 
 
-def test_a_server_has_its_outer_address_and_tags(site: OrchestrationHarness) -> None:
-    """And tells its addresses by the network's id as well. A guest reads its data once: other data may mean another server, or nothing."""
+def test_server_has_floating_ip_and_tags(site: OrchestrationHarness) -> None:
+    """Addresses are also keyed by network ID, and IGNORE keeps the server on new user data."""
     outer = {"name": "outer", "router:external": True}
-    made = site.admin("POST", "/networks", {"network": outer}, prefix="/network/v2.0")
-    outside = made.body["network"]["id"]
+    response = site.admin("POST", "/networks", {"network": outer}, prefix="/network/v2.0")
+    outside = response.body["network"]["id"]
     subnet = {"network_id": outside, "ip_version": 4, "cidr": "192.0.2.0/24"}
     site.admin("POST", "/subnets", {"subnet": subnet}, prefix="/network/v2.0")
     net = {"get_resource": "net"}
 
     def template(**more: Any) -> dict[str, Any]:
         extra = {"value_specs": {"description": "of the server"}, "port_security_enabled": False}
-        place = {"network": net, "floating_ip": {"get_resource": "outside"}}
-        more["networks"] = [{**place, "port_extra_properties": extra}]
+        network_spec = {"network": net, "floating_ip": {"get_resource": "outside"}}
+        more["networks"] = [{**network_spec, "port_extra_properties": extra}]
         outputs = {
             "port": {"get_attr": ["server", "addresses", net, 0, "port"]},
             "every": {"get_attr": ["server", "networks", "inner"]},
@@ -158,20 +169,20 @@ def test_a_server_has_its_outer_address_and_tags(site: OrchestrationHarness) -> 
             server=server(user_data_update_policy="IGNORE", diskConfig="MANUAL", **more),
         )
 
-    shown = site.make(template(tags=["a"], user_data="a"))
-    assert shown["stack_status"] == "CREATE_COMPLETE", shown["stack_status_reason"]
-    before, told = ids(site), site.told()
-    port = ask(site, f"/ports/{told['port']}")["port"]
+    stack = site.make(template(tags=["a"], user_data="a"))
+    assert stack["stack_status"] == "CREATE_COMPLETE", stack["stack_status_reason"]
+    before, values = ids(site), site.told()
+    port = ask(site, f"/ports/{values['port']}")["port"]
     assert (port["description"], port["port_security_enabled"]) == ("of the server", False)
-    (address,) = ask(site, f"/floatingips?port_id={told['port']}")["floatingips"]
-    assert address["floating_ip_address"] in told["every"]
+    (address,) = ask(site, f"/floatingips?port_id={values['port']}")["floatingips"]
+    assert address["floating_ip_address"] in values["every"]
     assert site.change(template(tags=["b"], user_data="b"))["stack_status"] == "UPDATE_COMPLETE"
     assert ids(site) == before
     path = f"/servers/{before['server']}/tags"
     assert site.call("GET", path, version="2.26").body == {"tags": ["b"]}
 
 
-def test_what_is_not_built_of_servers_is_refused_by_name(site: OrchestrationHarness) -> None:
+def test_unsupported_server_properties_are_rejected(site: OrchestrationHarness) -> None:
     odd = (
         {"networks": [{"network": NETWORK, "allocate_network": "auto"}]},
         {"block_device_mapping_v2": [{"no_device": True}]},
@@ -184,24 +195,24 @@ def test_what_is_not_built_of_servers_is_refused_by_name(site: OrchestrationHarn
         assert reply.status == 400, reply
 
 
-def test_a_text_is_run_whatever_its_first_line_is(site: OrchestrationHarness) -> None:
-    """The default format; with metadata, `cfn-init` finds it."""
+def test_user_data_without_shebang_runs_as_a_script(site: OrchestrationHarness) -> None:
+    """This is the default format, which also provides metadata for `cfn-init`."""
     plain = server(user_data="echo a")
     site.make(template_of(server=plain))
-    shown = site.show(ids(site)["server"])
-    assert base64.b64decode(shown["OS-EXT-SRV-ATTR:user_data"]) == b"#!/bin/sh\necho a"
+    server_detail = site.show(ids(site)["server"])
+    assert base64.b64decode(server_detail["OS-EXT-SRV-ATTR:user_data"]) == b"#!/bin/sh\necho a"
     assert as_script("#cloud-config\n{}", {}) == "#cloud-config\n{}"
     both = as_script("echo a", {"AWS::CloudFormation::Init": {"config": {}}})
     assert "cfn-init-data" in both
     assert "#!/bin/sh\necho a" in both
 
 
-def test_each_type_tells_the_attributes_that_it_has(site: OrchestrationHarness) -> None:
-    """So that none that may be asked for is null for ever. Consoles are never kept."""
+def test_each_type_provides_all_declared_attributes(site: OrchestrationHarness) -> None:
+    """No declared attribute may be permanently null. Console URLs are never stored."""
     network = {"get_resource": "net"}
     outer = {"name": "outer", "router:external": True}
-    made = site.admin("POST", "/networks", {"network": outer}, prefix="/network/v2.0")
-    outside = made.body["network"]["id"]
+    response = site.admin("POST", "/networks", {"network": outer}, prefix="/network/v2.0")
+    outside = response.body["network"]["id"]
     subnet = {"network_id": outside, "ip_version": 4, "cidr": "192.0.2.0/24"}
     site.admin("POST", "/subnets", {"subnet": subnet}, prefix="/network/v2.0")
     site.make(
@@ -217,14 +228,16 @@ def test_each_type_tells_the_attributes_that_it_has(site: OrchestrationHarness) 
         )
     )
     missing = {
-        name: set(KINDS[one["resource_type"]].attributes) - {*one["attributes"], CONSOLES}
-        for name, one in site.resources().items()
+        name: set(KINDS[row["resource_type"]].attributes) - {*row["attributes"], CONSOLES}
+        for name, row in site.resources().items()
     }
-    assert {name: one for name, one in missing.items() if one} == {}
+    assert {
+        name: attribute_names for name, attribute_names in missing.items() if attribute_names
+    } == {}
 
 
-def test_a_guest_gets_another_password_where_its_agent_can(site: OrchestrationHarness) -> None:
-    """Elsewhere the change fails, and the server stays."""
+def test_admin_password_change_needs_a_guest_agent(site: OrchestrationHarness) -> None:
+    """Without an agent, the update fails and the server is kept."""
     properties = {"hw_qemu_guest_agent": "yes"}
     with_agent = "11111111-0000-4000-8000-000000000003"
     site.images.add(with_agent, name="talking", min_disk=1, properties=properties)
@@ -237,34 +250,34 @@ def test_a_guest_gets_another_password_where_its_agent_can(site: OrchestrationHa
         stack = site.change(template_of(server=server(image=image, admin_pass="second")), name)
         assert stack["stack_status"] == status, stack["stack_status_reason"]
         assert site.resources(name)["server"]["physical_resource_id"] == before
-    machines = [one for fake in site.fakes.values() for one in fake.machines.values()]
-    assert [one.passwords for one in machines if one.passwords] == [{"root": "second"}]
+    machines = [machine for fake in site.fakes.values() for machine in fake.machines.values()]
+    assert [machine.passwords for machine in machines if machine.passwords] == [{"root": "second"}]
 
 
 def test_a_volume_keeps_its_data_when_its_type_changes(site: OrchestrationHarness) -> None:
-    """And when it is protected; the same type by another name is none."""
-    made = site.admin("POST", "/types", {"volume_type": {"name": "slow"}}, prefix="/volume/v3")
-    slow = made.body["volume_type"]["id"]
+    """The same holds for `read_only`, and naming the same type by ID changes nothing."""
+    response = site.admin("POST", "/types", {"volume_type": {"name": "slow"}}, prefix="/volume/v3")
+    slow = response.body["volume_type"]["id"]
 
     def template(**more: Any) -> dict[str, Any]:
         return template_of(disk=resource("OS::Cinder::Volume", size=1, **more))
 
-    def shown() -> tuple[str, str]:
+    def type_and_readonly() -> tuple[str, str]:
         path = f"/volumes/{ids(site)['disk']}"
-        found = site.call("GET", path, prefix="/volume/v3").body["volume"]
-        return found["volume_type"], found["metadata"].get("readonly", "")
+        volume = site.call("GET", path, prefix="/volume/v3").body["volume"]
+        return volume["volume_type"], volume["metadata"].get("readonly", "")
 
     site.make(template(read_only=True))
-    first, (usual, protected) = ids(site), shown()
+    first, (usual, protected) = ids(site), type_and_readonly()
     assert protected == "True"
-    for given, name in (("slow", "slow"), (slow, "slow"), (None, usual)):
-        stack = site.change(template(volume_type=given, read_only=False))
+    for type_reference, name in (("slow", "slow"), (slow, "slow"), (None, usual)):
+        stack = site.change(template(volume_type=type_reference, read_only=False))
         assert stack["stack_status"] == "UPDATE_COMPLETE", stack["stack_status_reason"]
-        assert (ids(site), shown()) == (first, (name, "False"))
+        assert (ids(site), type_and_readonly()) == (first, (name, "False"))
 
 
-def test_a_port_without_addresses_and_a_rule_that_is_said_twice(site: OrchestrationHarness) -> None:
-    """A group has each rule once."""
+def test_port_without_addresses_and_duplicate_rule(site: OrchestrationHarness) -> None:
+    """A security group stores each rule only once."""
     ping = {"protocol": "icmp"}
     stack = site.make(
         template_of(
@@ -279,17 +292,17 @@ def test_a_port_without_addresses_and_a_rule_that_is_said_twice(site: Orchestrat
     assert ask(site, f"/ports/{ids(site)['bare']}")["port"]["fixed_ips"] == []
 
 
-def test_a_way_out_and_addresses_by_their_older_names(site: OrchestrationHarness) -> None:
-    """A gateway that is a resource, and floating addresses of a server; a check finds them, and they go again."""
+def test_router_gateway_and_legacy_nova_floating_ips(site: OrchestrationHarness) -> None:
+    """The resources are created, pass a check and are deleted."""
     outer = {"name": "way out", "router:external": True}
-    made = site.admin("POST", "/networks", {"network": outer}, prefix="/network/v2.0")
-    outside = made.body["network"]["id"]
+    response = site.admin("POST", "/networks", {"network": outer}, prefix="/network/v2.0")
+    outside = response.body["network"]["id"]
     subnet = {"network_id": outside, "ip_version": 4, "cidr": "198.51.100.0/24"}
     site.admin("POST", "/subnets", {"subnet": subnet}, prefix="/network/v2.0")
     net, router = {"get_resource": "net"}, {"get_resource": "router"}
     names = {"floating_ip": {"get_resource": "address"}, "server_id": {"get_resource": "server"}}
     leg = {"router": router, "subnet": {"get_resource": "subnet"}}
-    shown = site.make(
+    stack = site.make(
         template_of(
             {"ip": {"get_attr": ["address", "ip"]}},
             net=resource("OS::Neutron::Net"),
@@ -302,7 +315,7 @@ def test_a_way_out_and_addresses_by_their_older_names(site: OrchestrationHarness
             plug=resource("OS::Nova::FloatingIPAssociation", "leg", **names),
         )
     )
-    assert shown["stack_status"] == "CREATE_COMPLETE", shown["stack_status_reason"]
+    assert stack["stack_status"] == "CREATE_COMPLETE", stack["stack_status_reason"]
     (address,) = ask(site, "/floatingips")["floatingips"]
     (port,) = ask(site, f"/ports?device_id={ids(site)['server']}")["ports"]
     assert (address["floating_ip_address"], address["port_id"]) == (site.told()["ip"], port["id"])
@@ -311,8 +324,8 @@ def test_a_way_out_and_addresses_by_their_older_names(site: OrchestrationHarness
     assert site.delete() == "DELETE_COMPLETE"
 
 
-def test_a_chain_of_resources_and_signals_by_put(site: OrchestrationHarness) -> None:
-    """One after the other; a signal of Swift's form is told at the same address as others."""
+def test_resource_chain_and_swift_signal(site: OrchestrationHarness) -> None:
+    """A Swift-style signal is sent with PUT to the same kind of URL as other signals."""
     handle = resource("OS::Heat::SwiftSignalHandle")
     signal = resource("OS::Heat::SwiftSignal", handle={"get_resource": "handle"}, timeout=600)
     kinds = ["OS::Heat::RandomString", "OS::Heat::RandomString"]
@@ -327,55 +340,59 @@ def test_a_chain_of_resources_and_signals_by_put(site: OrchestrationHarness) -> 
     path = site.told()["where"].removeprefix("http://169.254.169.254")
     assert site.call("PUT", path, {}, who=None, prefix="/orchestration").status == 200
     assert site.made()["stack_status"] == "CREATE_COMPLETE"
-    assert [len(one) for one in site.told()["all"]] == [8, 8]
+    assert [len(value) for value in site.told()["all"]] == [8, 8]
 
 
-def test_a_servers_interfaces_change_in_place(site: OrchestrationHarness) -> None:
-    """What fits stays; ports that were made for it go with their place, and with the server."""
+def test_server_interfaces_change_in_place(site: OrchestrationHarness) -> None:
+    """Matching ports are kept. Implicit ports are deleted with their entry or the server."""
     net = {"get_resource": "net"}
-    given = {
+    network_resources = {
         "net": resource("OS::Neutron::Net"),
         "one": resource("OS::Neutron::Subnet", network=net, cidr="10.12.0.0/24"),
         "two": resource("OS::Neutron::Subnet", network=net, cidr="10.13.0.0/24"),
     }
 
     def template(*networks: dict[str, Any]) -> dict[str, Any]:
-        one = server(networks=list(networks))
-        return template_of(**given, server={**one, "depends_on": ["one", "two"]})
+        definition = server(networks=list(networks))
+        return template_of(**network_resources, server={**definition, "depends_on": ["one", "two"]})
 
     def ports() -> dict[str, str]:
-        """Addresses of the server's ports, by their ids."""
-        found = ask(site, f"/ports?device_id={ids(site)['server']}")["ports"]
-        return {one["id"]: one["fixed_ips"][0]["ip_address"] for one in found}
+        """Return the addresses of the server's ports, by port ID."""
+        port_list = ask(site, f"/ports?device_id={ids(site)['server']}")["ports"]
+        return {entry["id"]: entry["fixed_ips"][0]["ip_address"] for entry in port_list}
 
     def change(*networks: dict[str, Any]) -> dict[str, str]:
-        shown = site.change(template(*networks))
-        assert shown["stack_status"] == "UPDATE_COMPLETE", shown["stack_status_reason"]
+        stack = site.change(template(*networks))
+        assert stack["stack_status"] == "UPDATE_COMPLETE", stack["stack_status_reason"]
         assert ids(site)["server"] == first
         return ports()
 
-    one, two = {"subnet": {"get_resource": "one"}}, {"subnet": {"get_resource": "two"}}
-    site.make(template(one))
-    first, held = ids(site)["server"], ports()
-    ((port, address),) = held.items()
+    first_subnet, two = {"subnet": {"get_resource": "one"}}, {"subnet": {"get_resource": "two"}}
+    site.make(template(first_subnet))
+    first, original_ports = ids(site)["server"], ports()
+    ((port, address),) = original_ports.items()
     assert address.startswith("10.12.0.")
-    for same in ({"network": net}, {**one, "network": net, "fixed_ip": address}, {"port": port}):
-        assert change(same) == held
+    for same in (
+        {"network": net},
+        {**first_subnet, "network": net, "fixed_ip": address},
+        {"port": port},
+    ):
+        assert change(same) == original_ports
     ((_, address),) = change(two).items()
     assert address.startswith("10.13.0.")
-    assert len(change(two, one)) == 2
-    assert change(one).keys().isdisjoint(held)
+    assert len(change(two, first_subnet)) == 2
+    assert change(first_subnet).keys().isdisjoint(original_ports)
     site.stack("DELETE", site.path())
     site.made()
     assert ask(site, f"/ports?network_id={NETWORK}")["ports"] == []
-    assert not any(one["name"].startswith("one-") for one in ask(site, "/ports")["ports"])
+    assert not any(entry["name"].startswith("one-") for entry in ask(site, "/ports")["ports"])
 
 
-def test_what_a_template_leaves_unsaid_comes_in_the_right_order(site: OrchestrationHarness) -> None:
-    """As people write them: a port beside its network's subnet, and an address beside the router that leads to it."""
+def test_implicit_dependencies_order_creation(site: OrchestrationHarness) -> None:
+    """The template omits that a port needs its subnet and a floating IP its router."""
     outer = {"name": "unsaid-out", "router:external": True}
-    made = site.admin("POST", "/networks", {"network": outer}, prefix="/network/v2.0")
-    outside = made.body["network"]["id"]
+    response = site.admin("POST", "/networks", {"network": outer}, prefix="/network/v2.0")
+    outside = response.body["network"]["id"]
     subnet = {"network_id": outside, "ip_version": 4, "cidr": "203.0.113.0/24"}
     site.admin("POST", "/subnets", {"subnet": subnet}, prefix="/network/v2.0")
     net, router = {"get_resource": "net"}, {"get_resource": "router"}
@@ -406,6 +423,6 @@ def test_what_a_template_leaves_unsaid_comes_in_the_right_order(site: Orchestrat
     site.admin("DELETE", f"/networks/{outside}", prefix="/network/v2.0")
 
 
-def test_an_empty_zone_or_key_is_none(site: OrchestrationHarness) -> None:
-    made = site.make(template_of(it=server(availability_zone="", key_name="")))
-    assert made["stack_status"] == "CREATE_COMPLETE", made["stack_status_reason"]
+def test_empty_zone_or_key_name_is_ignored(site: OrchestrationHarness) -> None:
+    stack = site.make(template_of(it=server(availability_zone="", key_name="")))
+    assert stack["stack_status"] == "CREATE_COMPLETE", stack["stack_status_reason"]

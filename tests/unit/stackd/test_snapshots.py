@@ -1,4 +1,4 @@
-"""Snapshots of stacks: images of their servers and backups of their volumes, and a stack that is what it was."""
+"""Tests for stack snapshots (server images and volume backups) and restores."""
 
 from __future__ import annotations
 
@@ -18,18 +18,21 @@ from tests.support.orchestration_harness import (
 from tests.unit.stackd.test_neighbours import Away
 
 
-def test_a_stack_is_what_it_was(site: OrchestrationHarness) -> None:
-    """Its server has the disk that it had then, its volume comes from its backup; what came later has gone."""
-    given = {"flavor": "f1", "image": IMAGE, "networks": [{"network": NETWORK}]}
-    server, disk = resource("OS::Nova::Server", **given), resource("OS::Cinder::Volume", size=1)
+def test_restore_returns_the_stack_to_its_snapshot(site: OrchestrationHarness) -> None:
+    """The server is rebuilt, the volume comes from its backup, and later additions go."""
+    properties = {"flavor": "f1", "image": IMAGE, "networks": [{"network": NETWORK}]}
+    server, disk = (
+        resource("OS::Nova::Server", **properties),
+        resource("OS::Cinder::Volume", size=1),
+    )
     site.make(template_of(server=server, disk=disk, word=for_test(value="a")))
     before = site.resources()
     reply = site.stack("POST", f"{site.path()}/snapshots", {"name": "first"})
     assert reply.status == 200, reply
     path = f"{site.path()}/snapshots/{reply.body['id']}"
     assert site.made()["stack_status"] == "SNAPSHOT_COMPLETE"
-    shown = site.stack("GET", path).body["snapshot"]
-    assert (shown["name"], shown["status"]) == ("first", "COMPLETE")
+    snapshot = site.stack("GET", path).body["snapshot"]
+    assert (snapshot["name"], snapshot["status"]) == ("first", "COMPLETE")
     site.change(template_of(server=server, word=for_test(value="b"), more=for_test()))
     assert site.stack("POST", f"{path}/restore").status == 202
     restored = site.made()
@@ -39,26 +42,26 @@ def test_a_stack_is_what_it_was(site: OrchestrationHarness) -> None:
     assert after["word"]["attributes"]["output"] == "a"
     name = after["server"]["physical_resource_id"]
     assert name == before["server"]["physical_resource_id"]
-    held: Any = shown["data"]["resources"]["server"]["resource_data"]["snapshot"]
-    assert site.show(name)["image"]["id"] == held["id"]
+    image_snapshot: Any = snapshot["data"]["resources"]["server"]["resource_data"]["snapshot"]
+    assert site.show(name)["image"]["id"] == image_snapshot["id"]
     assert site.delete() == "DELETE_COMPLETE"
     assert site.call("GET", "/backups", prefix="/volume/v3").body["backups"] == []
-    assert site.call("GET", f"/images/{held['id']}", prefix="/image/v2").status == 404
+    assert site.call("GET", f"/images/{image_snapshot['id']}", prefix="/image/v2").status == 404
 
 
 def _taken(site: OrchestrationHarness, name: str, status: str = "COMPLETE") -> str:
-    """A snapshot of the stack `one`; its id."""
-    made = site.stack("POST", f"{site.path()}/snapshots", {"name": name}).body["id"]
+    """Snapshot the stack `one` and return the snapshot ID."""
+    snapshot_id = site.stack("POST", f"{site.path()}/snapshots", {"name": name}).body["id"]
     assert site.made()["stack_status"] == f"SNAPSHOT_{status}"
-    return str(made)
+    return str(snapshot_id)
 
 
 def _backups(site: OrchestrationHarness) -> list[str]:
-    found = site.call("GET", "/backups", prefix="/volume/v3").body["backups"]
-    return [str(one["id"]) for one in found]
+    backups = site.call("GET", "/backups", prefix="/volume/v3").body["backups"]
+    return [str(backup["id"]) for backup in backups]
 
 
-def test_a_snapshot_that_fails_takes_nothing_from_the_one_before(
+def test_failed_snapshot_keeps_backups_of_the_previous_one(
     site: OrchestrationHarness,
 ) -> None:
     quota = f"/os-quota-sets/{PROJECTS['demo']}"
@@ -81,8 +84,8 @@ def test_a_snapshot_that_fails_takes_nothing_from_the_one_before(
     assert len(before) == 1
 
 
-def test_a_volume_of_which_there_is_no_backup_is_no_success(site: OrchestrationHarness) -> None:
-    """One that a change has failed of is there, with all that it holds, and was not asked."""
+def test_snapshot_fails_if_a_volume_was_not_backed_up(site: OrchestrationHarness) -> None:
+    """A volume whose update failed still holds data but is skipped by the snapshot."""
     site.make(template_of(disk=resource("OS::Cinder::Volume", size=1)))
     grown = site.change(template_of(disk=resource("OS::Cinder::Volume", size=100_000)))
     assert grown["stack_status"] == "UPDATE_FAILED"
@@ -90,20 +93,20 @@ def test_a_volume_of_which_there_is_no_backup_is_no_success(site: OrchestrationH
     assert _backups(site) == []
 
 
-def test_what_an_adopted_stack_is_said_to_have_made_is_not_removed(
+def test_snapshot_references_in_adopt_data_are_not_deleted(
     site: OrchestrationHarness,
 ) -> None:
-    """Whoever keeps a stack, others of the project may say what is in it: nothing is removed with that one's rights."""
+    """Adopt data is untrusted and must not cause deletions with the owner's rights."""
     path = "/compute/v2.1/os-keypairs"
     line = "ssh-ed25519 AAAAC3NzaC1lZDI1NTE5AAAAIHyaJHvS8GkyNLuKR0oj6b2dqTUV0pW1xWFKmFHbVn2a a@b"
     body = {"keypair": {"name": "mine", "public_key": line}}
     assert site.call("POST", "/os-keypairs", body).status == 201
-    held = {"path": path, "id": "mine", "property": "image", "instead_of": []}
+    forged = {"path": path, "id": "mine", "property": "image", "instead_of": []}
     kind = "OS::Heat::None"
-    one = {"type": kind, "resource_id": "x", "resource_data": {"snapshot": held}}
-    told = {"template": template_of(a=resource(kind)), "resources": {"a": one}}
-    asked = {"stack_name": "one", "adopt_stack_data": json.dumps(told)}
-    assert site.stack("POST", "/stacks", asked, who="demo:admin").status == 201
+    entry = {"type": kind, "resource_id": "x", "resource_data": {"snapshot": forged}}
+    adopt_data = {"template": template_of(a=resource(kind)), "resources": {"a": entry}}
+    request = {"stack_name": "one", "adopt_stack_data": json.dumps(adopt_data)}
+    assert site.stack("POST", "/stacks", request, who="demo:admin").status == 201
     assert site.made()["stack_status"] == "ADOPT_COMPLETE"
     _taken(site, "first")
     assert site.delete() == "DELETE_COMPLETE"
@@ -133,7 +136,9 @@ def test_what_an_adopted_stack_is_said_to_have_made_is_not_removed(
         ),
     ],
 )
-def test_what_could_not_be_had_back_is_not_taken(site: OrchestrationHarness, template: Any) -> None:
+def test_snapshot_is_rejected_if_it_could_not_be_restored(
+    site: OrchestrationHarness, template: Any
+) -> None:
     site.make(template)
     assert site.stack("POST", f"{site.path()}/snapshots", {}).status == 501
     assert _backups(site) == []
@@ -144,39 +149,39 @@ SERVER = resource("OS::Nova::Server", flavor="f1", image=IMAGE, networks=[{"netw
 
 
 def _within(site: OrchestrationHarness, kind: dict[str, Any]) -> list[dict[str, Any]]:
-    """Resources of a type, however deep."""
+    """Return all resources of a type, at any nesting depth."""
     path = f"{site.path()}/resources?nested_depth=5&with_detail=1&type={kind['type']}"
     return list(site.stack("GET", path).body["resources"])
 
 
 def _disks(site: OrchestrationHarness) -> set[str]:
-    return {one["physical_resource_id"] for one in _within(site, DISK)}
+    return {row["physical_resource_id"] for row in _within(site, DISK)}
 
 
 def _exchange(site: OrchestrationHarness, volume_id: str, data: bytes = b"") -> bytes:
-    """What a volume begins with, before this is written there."""
+    """Return the first bytes of a volume, then write `data` there."""
 
     async def exchange() -> bytes:
         disk = await site.volumes.engine.attach(volume_id, "test")
-        found = bytes(await disk.read(0, 16))
+        previous = bytes(await disk.read(0, 16))
         if data:
             await disk.write(0, data.ljust(16, b"\0"))
         await disk.close()
-        return found.rstrip(b"\0")
+        return previous.rstrip(b"\0")
 
-    found: bytes = site.run(exchange())
-    return found
+    result: bytes = site.run(exchange())
+    return result
 
 
 def _words(site: OrchestrationHarness) -> list[bytes]:
-    """What its volumes hold."""
-    return sorted(_exchange(site, one) for one in _disks(site))
+    """Return the sorted contents of the stack's volumes."""
+    return sorted(_exchange(site, volume_id) for volume_id in _disks(site))
 
 
 def _write(site: OrchestrationHarness, word: str) -> list[bytes]:
-    """Something else into each of its volumes; what they hold then."""
-    for number, one in enumerate(sorted(_disks(site))):
-        _exchange(site, one, f"{word} {number}".encode())
+    """Write distinct data to each of the stack's volumes and return the contents."""
+    for number, volume_id in enumerate(sorted(_disks(site))):
+        _exchange(site, volume_id, f"{word} {number}".encode())
     return _words(site)
 
 
@@ -187,8 +192,8 @@ def _restore(site: OrchestrationHarness, snapshot: str) -> None:
 
 
 @pytest.mark.parametrize("has_gone", [False, True])
-def test_all_within_is_what_it_was(site: OrchestrationHarness, has_gone: bool) -> None:
-    """Each member of one template has its own backup."""
+def test_restore_covers_nested_stacks(site: OrchestrationHarness, has_gone: bool) -> None:
+    """Each group member has its own backup, although they share a template."""
     group = resource("OS::Heat::ResourceGroup", count=2, resource_def=resource("in.yaml"))
     here = {"context": {"region_name": "RegionOne"}}
     text = resource("OS::Heat::Stack", template=json.dumps(template_of(server=SERVER)), **here)
@@ -216,13 +221,13 @@ def test_all_within_is_what_it_was(site: OrchestrationHarness, has_gone: bool) -
     assert site.call("GET", f"/images/{image}", prefix="/image/v2").status == 404
 
 
-def test_a_group_has_the_members_that_it_had(site: OrchestrationHarness) -> None:
-    """Whatever its policies did since; one that leaves afterwards and comes again needs no backup."""
+def test_restore_brings_back_group_membership(site: OrchestrationHarness) -> None:
+    """Later scaling is undone, and a member added after that needs no backup."""
     group = resource("OS::Heat::AutoScalingGroup", min_size=1, max_size=3, resource=DISK)
-    given: Any = {"auto_scaling_group_id": {"get_resource": "group"}}
-    given["adjustment_type"] = "change_in_capacity"
+    properties: Any = {"auto_scaling_group_id": {"get_resource": "group"}}
+    properties["adjustment_type"] = "change_in_capacity"
     policies = {
-        name: resource("OS::Heat::ScalingPolicy", scaling_adjustment=step, **given)
+        name: resource("OS::Heat::ScalingPolicy", scaling_adjustment=step, **properties)
         for name, step in (("up", 1), ("down", -1))
     }
 
@@ -245,8 +250,8 @@ def test_a_group_has_the_members_that_it_had(site: OrchestrationHarness) -> None
     assert _words(site)[0] == b""
 
 
-def test_a_snapshot_that_is_broken_off_leaves_no_backup(site: OrchestrationHarness) -> None:
-    """A stack within does not go on with it while that around it is being deleted."""
+def test_interrupted_snapshot_leaves_no_backup(site: OrchestrationHarness) -> None:
+    """A nested stack must not continue the snapshot while its parent is being deleted."""
     inner = template_of(first=slow(5, action="snapshot"), disk=DISK | {"depends_on": "first"})
     last = slow(60, action="delete", depends_on="inner")
     site.make(template_of(inner=resource("OS::Heat::Stack", template=json.dumps(inner)), last=last))
@@ -256,7 +261,7 @@ def test_a_snapshot_that_is_broken_off_leaves_no_backup(site: OrchestrationHarne
     assert _backups(site) == []
 
 
-def test_a_stack_within_has_no_snapshot_of_its_own(site: OrchestrationHarness) -> None:
+def test_nested_stack_cannot_be_snapshotted_directly(site: OrchestrationHarness) -> None:
     site.make(template_of(group=resource("OS::Heat::ResourceGroup", resource_def=DISK)))
     inner = site.resources()["group"]["physical_resource_id"]
     assert site.stack("POST", f"/stacks/{inner}/{inner}/snapshots", {}).status == 409
@@ -266,8 +271,10 @@ def test_a_stack_within_has_no_snapshot_of_its_own(site: OrchestrationHarness) -
 @pytest.mark.parametrize(
     "given", [{"size": 1, "imageRef": IMAGE}, {"if": [True, {"size": 1, "image": IMAGE}, {}]}]
 )
-def test_a_server_boots_from_its_volume_again(site: OrchestrationHarness, given: Any) -> None:
-    """However the template says what that is made of."""
+def test_restored_server_boots_from_the_restored_volume(
+    site: OrchestrationHarness, given: Any
+) -> None:
+    """The way that the template specifies the volume's source does not matter."""
     disks = [{"volume_id": {"get_resource": "disk"}}]
     server = resource(
         SERVER["type"], flavor="f1", networks=[{"network": NETWORK}], block_device_mapping_v2=disks
@@ -275,12 +282,12 @@ def test_a_server_boots_from_its_volume_again(site: OrchestrationHarness, given:
     site.make(template_of(server=server, disk=DISK | {"properties": given}))
     first, disks = _taken(site, "first"), _disks(site)
     _restore(site, first)
-    shown = site.show(site.resources()["server"]["physical_resource_id"])
-    attached = {one["id"] for one in shown["os-extended-volumes:volumes_attached"]}
+    server_detail = site.show(site.resources()["server"]["physical_resource_id"])
+    attached = {volume["id"] for volume in server_detail["os-extended-volumes:volumes_attached"]}
     assert disks != _disks(site) == attached
 
 
-def test_a_volume_that_was_grown_by_hand_comes_back(site: OrchestrationHarness) -> None:
+def test_externally_extended_volume_is_restored(site: OrchestrationHarness) -> None:
     site.make(template_of(disk=DISK))
     path, body = f"/volumes/{_disks(site).pop()}/action", {"os-extend": {"new_size": 2}}
     assert site.call("POST", path, body, prefix="/volume/v3").status == 202
@@ -289,7 +296,7 @@ def test_a_volume_that_was_grown_by_hand_comes_back(site: OrchestrationHarness) 
     assert site.resources()["disk"]["attributes"]["size"] == 2
 
 
-def test_a_snapshot_stays_while_it_is_restored(site: OrchestrationHarness) -> None:
+def test_snapshot_cannot_be_deleted_during_its_restore(site: OrchestrationHarness) -> None:
     site.make(template_of(disk=DISK))
     path = f"{site.path()}/snapshots/{_taken(site, 'first')}"
     assert site.stack("POST", f"{path}/restore").status == 202
@@ -297,7 +304,7 @@ def test_a_snapshot_stays_while_it_is_restored(site: OrchestrationHarness) -> No
     assert site.made()["stack_status"] == "RESTORE_COMPLETE"
 
 
-def test_a_snapshot_for_which_a_service_never_answered_has_failed(
+def test_snapshot_fails_if_a_service_never_responds(
     site: OrchestrationHarness,
 ) -> None:
     site.make(template_of(disk=DISK), timeout_mins=5)
@@ -308,14 +315,14 @@ def test_a_snapshot_for_which_a_service_never_answered_has_failed(
         site.service.apps.add(site.apps["/volume"])
 
 
-def test_a_snapshot_ends_when_who_keeps_its_stack_has_left(site: OrchestrationHarness) -> None:
-    """With the backups that it has made."""
+def test_snapshot_fails_if_the_stack_owner_has_left(site: OrchestrationHarness) -> None:
+    """Deleting the failed snapshot removes the backups that it created."""
     site.make(template_of(disk=DISK, last=slow(50, action="snapshot")))
-    made = site.stack("POST", f"{site.path()}/snapshots", {}).body["id"]
+    snapshot_id = site.stack("POST", f"{site.path()}/snapshots", {}).body["id"]
     site.look()
     site.left.add(site.row()["user_id"])
     assert site.made()["stack_status"] == "SNAPSHOT_FAILED"
     site.left.clear()
-    assert site.stack("DELETE", f"{site.path()}/snapshots/{made}").status == 204
+    assert site.stack("DELETE", f"{site.path()}/snapshots/{snapshot_id}").status == 204
     site.settle()
     assert _backups(site) == []

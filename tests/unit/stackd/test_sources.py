@@ -1,4 +1,4 @@
-"""Templates that a request only names: at addresses that may be asked, and in the project's own containers."""
+"""Tests for templates referenced by an allowed URL or by the project's container."""
 
 from __future__ import annotations
 
@@ -22,15 +22,15 @@ LEAF = json.dumps(template_of({"word": "leaf"}, a=for_test())).encode()
 
 @pytest.fixture
 def web() -> Iterator[WebServer]:
-    made = WebServer()
-    yield made
-    made.close()
+    web_server = WebServer()
+    yield web_server
+    web_server.close()
 
 
-def test_templates_come_from_their_addresses_once(
+def test_templates_are_fetched_from_their_urls_once(
     site: OrchestrationHarness, web: WebServer
 ) -> None:
-    """Also those that it names itself, in groups and by way of its environment."""
+    """This includes URLs in nested templates, groups and the environment."""
     group = resource("OS::Heat::ResourceGroup", count=2, resource_def={"type": "My::Leaf"})
     amazon = resource("AWS::CloudFormation::Stack", TemplateURL=f"{web.url}/leaf")
     middle = template_of({"words": {"get_attr": ["group", "word"]}}, group=group, amazon=amazon)
@@ -58,7 +58,7 @@ def test_templates_come_from_their_addresses_once(
         ("http://cloud.test:8080/other-box/t.yaml", "no object"),
     ],
 )
-def test_what_is_not_fetched(
+def test_forbidden_or_failing_urls_are_rejected(
     site: OrchestrationHarness, web: WebServer, url: str, words: str
 ) -> None:
     web.redirects["/inward.yaml"] = "http://10.0.0.1/"
@@ -71,12 +71,12 @@ def test_what_is_not_fetched(
         assert "secret" not in reply.body["error"]["message"]
 
 
-def test_files_come_from_a_container(site: OrchestrationHarness) -> None:
-    """Which any member may write: they do not act as an administrator."""
+def test_files_are_loaded_from_a_container(site: OrchestrationHarness) -> None:
+    """Any member can write such files, so they get no administrator rights."""
     store_template(site, "demo", LEAF, "leaf.yaml")
-    given: dict[str, Any] = {"who": "demo:admin", "files_container": "demo-box"}
+    request: dict[str, Any] = {"who": "demo:admin", "files_container": "demo-box"}
     size = resource("OS::Nova::Flavor", "leaf", ram=64, vcpus=1)
-    stack = site.make(template_of(leaf={"type": "leaf.yaml"}, size=size), **given)
+    stack = site.make(template_of(leaf={"type": "leaf.yaml"}, size=size), **request)
     assert site.resources()["leaf"]["attributes"]["word"] == "leaf"
     assert "only an administrator" in stack["stack_status_reason"]
     body = {"template": template_of(), "files_container": "nowhere"}
@@ -91,7 +91,7 @@ def test_a_container_may_have_folders_and_empty_files(site: OrchestrationHarness
     assert reply.status == 200, reply
 
 
-def test_an_empty_file_lends_no_rights_to_what_is_at_its_address(
+def test_empty_file_does_not_give_admin_rights_to_its_url(
     site: OrchestrationHarness, web: WebServer
 ) -> None:
     web.files["/leaf"], url = LEAF, f"{web.url}/leaf"
@@ -100,10 +100,10 @@ def test_an_empty_file_lends_no_rights_to_what_is_at_its_address(
     assert not web.asked
 
 
-def test_certificates_are_not_read_for_each_address(
+def test_ca_certificates_are_not_reloaded_per_url(
     site: OrchestrationHarness, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """That holds the thread that answers everybody for as long as twenty requests do."""
+    """Loading them blocks the event loop for as long as twenty requests."""
     body = {"template_url": "http://127.0.0.2/t.yaml"}
     site.stack("POST", "/validate", body)
     monkeypatch.delattr("ssl.create_default_context")

@@ -1,4 +1,4 @@
-"""The structure of a large template is worked out once, and is never that of another."""
+"""Tests that a large template's structure is cached and never shared wrongly."""
 
 from __future__ import annotations
 
@@ -21,12 +21,12 @@ def large(**more: Any) -> dict[str, Any]:
     )
 
 
-def test_it_is_worked_out_once() -> None:
+def test_structure_is_computed_once() -> None:
     first, second = (
         ResolvedTemplate(StackDefinition(large()), {"OS::stack_name": name}) for name in "ab"
     )
     assert first.template is second.template
-    assert [one.parameter("OS::stack_name") for one in (first, second)] == ["a", "b"]
+    assert [resolved.parameter("OS::stack_name") for resolved in (first, second)] == ["a", "b"]
 
 
 @pytest.mark.parametrize(
@@ -38,28 +38,32 @@ def test_templates_that_only_seem_equal_share_nothing(values: tuple[Any, Any]) -
         assert repr(design.resources["one"].properties["value"]) == repr(value)
 
 
-def test_needs_follow_the_registry() -> None:
-    made = large(port=resource("My::Port", network="n"), subnet=resource("My::Subnet", network="n"))
-    assert ResolvedTemplate(StackDefinition(made), {}).needs["port"] == set()
+def test_dependencies_follow_the_registry() -> None:
+    template = large(
+        port=resource("My::Port", network="n"), subnet=resource("My::Subnet", network="n")
+    )
+    assert ResolvedTemplate(StackDefinition(template), {}).needs["port"] == set()
     registry = Environment(resource_registry={"My::*": "OS::Neutron::*"})
-    assert ResolvedTemplate(StackDefinition(made, registry), {}).needs["port"] == {"subnet"}
+    assert ResolvedTemplate(StackDefinition(template, registry), {}).needs["port"] == {"subnet"}
 
 
-def test_needs_follow_the_parameters() -> None:
-    made = large(
+def test_dependencies_follow_the_parameters() -> None:
+    template = large(
         one={**resource(VALUE, value=1), "depends_on": "two"},
         two={**resource(VALUE, value=2), "condition": {"get_param": "both"}},
     )
-    made["parameters"] = {"both": {"type": "boolean"}}
+    template["parameters"] = {"both": {"type": "boolean"}}
     for both, needs in ((False, set()), (True, {"two"}), (False, set())):
         assert (
-            ResolvedTemplate(StackDefinition(made, Environment({"both": both})), {}).needs["one"]
+            ResolvedTemplate(StackDefinition(template, Environment({"both": both})), {}).needs[
+                "one"
+            ]
             == needs
         )
 
 
-def test_a_circle_is_refused_every_time() -> None:
-    made = large(one=resource(VALUE, value={"get_resource": "one"}))
+def test_cycle_is_rejected_every_time() -> None:
+    template = large(one=resource(VALUE, value={"get_resource": "one"}))
     for _ in range(2):
         with pytest.raises(TemplateFault, match="Circular"):
-            ResolvedTemplate(StackDefinition(made), {})
+            ResolvedTemplate(StackDefinition(template), {})

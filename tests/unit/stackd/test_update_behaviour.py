@@ -1,4 +1,4 @@
-"""Every property declares its update behaviour, and a different spelling is not a change."""
+"""Tests that all properties declare update behaviour and aliases change nothing."""
 
 from __future__ import annotations
 
@@ -121,7 +121,7 @@ def test_replacing_a_name_with_its_id_changes_nothing(site: OrchestrationHarness
         assert {row["resource_status"] for row in site.resources().values()} == {"CREATE_COMPLETE"}
 
 
-def test_a_name_stands_for_the_object_that_it_had_at_creation(site: OrchestrationHarness) -> None:
+def test_name_refers_to_the_object_it_named_at_creation(site: OrchestrationHarness) -> None:
     def template(network: str) -> dict[str, Any]:
         return template_of(port=resource("OS::Neutron::Port", network=network))
 
@@ -144,7 +144,7 @@ def test_unsupported_update_is_rejected_before_anything_changes(
     assert site.made()["stack_status"] == "CREATE_COMPLETE"
 
 
-def test_unsupported_value_that_is_known_late_leaves_the_resource_alone(
+def test_late_unsupported_value_leaves_the_resource_alone(
     site: OrchestrationHarness,
 ) -> None:
     site.make(template_of(disk=DISK))

@@ -1,4 +1,4 @@
-"""A validation ends as Heat's does in a cloud with our services, and tells what could not be made."""
+"""Tests that validation matches Heat's and warns about unsupported resources."""
 
 from __future__ import annotations
 
@@ -16,22 +16,23 @@ from tests.support.orchestration_harness import (
     template_of,
 )
 
-IGNORING = "/validate?ignore_errors=99001"  # as the examples of heat-templates are judged
+# The heat-templates examples are validated in this way.
+IGNORING = "/validate?ignore_errors=99001"
 
 
 def judged(site: OrchestrationHarness, path: str, template: Any, **more: Any) -> tuple[int, str]:
-    """The status, and what is said against a template."""
+    """Return the response status and the error or warnings for a template."""
     reply = site.stack("POST", path, {"stack_name": "one", "template": template, **more})
     return reply.status, reply.body.get("explanation") or " ".join(reply.body.get("Warnings", ()))
 
 
-def using(one: Any, **more: Any) -> dict[str, Any]:
-    """A template in which others ask a resource for something."""
-    asked = {"get_attr": ["one", "vip", "port_id"]}
-    return template_of({"port": asked}, one=one, user=for_test(value=asked), **more)
+def using(definition: Any, **more: Any) -> dict[str, Any]:
+    """Return a template in which a resource and an output read from `definition`."""
+    attribute = {"get_attr": ["one", "vip", "port_id"]}
+    return template_of({"port": attribute}, one=definition, user=for_test(value=attribute), **more)
 
 
-def test_a_type_of_a_missing_service_is_an_error_that_can_be_ignored(
+def test_missing_service_error_can_be_ignored(
     site: OrchestrationHarness,
 ) -> None:
     template = using(resource("OS::Octavia::LoadBalancer", vip_subnet="a"))
@@ -53,14 +54,16 @@ def test_a_type_of_a_missing_service_is_an_error_that_can_be_ignored(
         resource("OS::Heat::Stack", context={"region_name": "far"}, template="{}"),
     ],
 )
-def test_what_is_valid_and_cannot_be_made_is_told(site: OrchestrationHarness, one: Any) -> None:
+def test_valid_but_uncreatable_resource_gives_a_warning(
+    site: OrchestrationHarness, one: Any
+) -> None:
     status, text = judged(site, "/stacks/preview", using(one))
     assert status == 400
     assert judged(site, "/validate", using(one)) == (200, text)
 
 
-def test_everything_else_is_judged_all_the_same(site: OrchestrationHarness) -> None:
-    """Other resources, types that nobody has, and templates within."""
+def test_ignoring_errors_still_validates_everything_else(site: OrchestrationHarness) -> None:
+    """This covers other resources, unknown types and nested templates."""
     queue = resource("OS::Zaqar::Queue")
     for wrong, words in ((for_test(valeu=1), "mean value"), (resource("OS::Zaqar::Q"), "found")):
         status, text = judged(site, IGNORING, using(queue, wrong=wrong))
@@ -71,28 +74,33 @@ def test_everything_else_is_judged_all_the_same(site: OrchestrationHarness) -> N
     assert "Warnings" not in site.stack("POST", IGNORING, {"template": template_of()}).body
 
 
-def test_amazons_validation_has_no_warnings_and_refuses(site: OrchestrationHarness) -> None:
+def test_cloudformation_validation_rejects_instead_of_warning(site: OrchestrationHarness) -> None:
     template = json.dumps({"Resources": {"One": {"Type": "AWS::RDS::DBInstance"}}})
     assert "not built" in site.aws("ValidateTemplate", TemplateBody=template)["Error"]["Message"]
 
 
-def test_no_type_is_both_here_and_absent() -> None:
+def test_no_type_is_both_supported_and_unsupported() -> None:
     assert not KINDS.keys() & {*unsupported.SERVICES, *unsupported.OTHERS}
 
 
-def test_all_that_a_parameter_says_is_told(site: OrchestrationHarness) -> None:
-    """Forms are made of it."""
+def test_validation_reports_all_parameter_details(site: OrchestrationHarness) -> None:
+    """Clients build input forms from these fields."""
     even = {"modulo": {"step": 2, "offset": 0}, "description": "Even."}
     constraints = [even, {"range": {"min": 0}, "description": "Not below 0."}]
     declared = {"n": {"type": "number", "tags": ["x"], "constraints": constraints}}
     reply = site.stack("POST", "/validate", {"template": template_of() | {"parameters": declared}})
-    told = {"Step": 2, "Offset": 0, "Tags": ["x"], "ConstraintDescription": "Even. Not below 0."}
-    assert told.items() <= reply.body["Parameters"]["n"].items()
+    expected = {
+        "Step": 2,
+        "Offset": 0,
+        "Tags": ["x"],
+        "ConstraintDescription": "Even. Not below 0.",
+    }
+    assert expected.items() <= reply.body["Parameters"]["n"].items()
 
 
-def test_an_output_asks_resources_that_there_are(site: OrchestrationHarness) -> None:
-    asked = {"get_attr": ["frist", "output"]}
-    status, why = judged(site, "/stacks", template_of({"word": asked}, first=for_test()))
+def test_output_must_reference_an_existing_resource(site: OrchestrationHarness) -> None:
+    attribute = {"get_attr": ["frist", "output"]}
+    status, reason = judged(site, "/stacks", template_of({"word": attribute}, first=for_test()))
     assert status == 400
-    assert why.startswith("outputs.word")
-    assert "did you mean first" in why
+    assert reason.startswith("outputs.word")
+    assert "did you mean first" in reason

@@ -1,4 +1,4 @@
-"""What other services heed only from some version on is asked for in that version."""
+"""Tests that requests use the microversion that each feature requires."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ AMAZON: Any = {"ImageId": IMAGE, "InstanceType": "f1"}
 
 
 def having(way: str, name: str) -> dict[str, Any]:
-    """A server that has the volume."""
+    """Return a server that attaches the shared volume by the method `way`."""
     if way == "mapping":
         disks = [{"volume_id": DISK, "boot_index": -1}]
         return {name: resource("OS::Nova::Server", block_device_mapping_v2=disks, **NOVA)}
@@ -32,17 +32,22 @@ def having(way: str, name: str) -> dict[str, Any]:
 def test_two_servers_share_a_volume(site: OrchestrationHarness, way: str) -> None:
     disk = resource("OS::Cinder::Volume", size=1, volume_type={"get_resource": "kind"})
     template = template_of(kind=SHARED, disk=disk, **having(way, "a"), **having(way, "b"))
-    made = site.make(template, who="demo:admin")
-    assert made["stack_status"] == "CREATE_COMPLETE", made["stack_status_reason"]
-    held = {name: one["physical_resource_id"] for name, one in site.resources().items()}
-    seen = site.call("GET", f"/volumes/{held['disk']}", prefix="/volume/v3").body["volume"]
-    assert {one["server_id"] for one in seen["attachments"]} == {held["a"], held["b"]}
+    stack = site.make(template, who="demo:admin")
+    assert stack["stack_status"] == "CREATE_COMPLETE", stack["stack_status_reason"]
+    physical_ids = {name: row["physical_resource_id"] for name, row in site.resources().items()}
+    volume = site.call("GET", f"/volumes/{physical_ids['disk']}", prefix="/volume/v3").body[
+        "volume"
+    ]
+    assert {attachment["server_id"] for attachment in volume["attachments"]} == {
+        physical_ids["a"],
+        physical_ids["b"],
+    }
 
 
-def test_a_volume_of_an_instance_has_its_type(site: OrchestrationHarness) -> None:
+def test_instance_volume_has_its_volume_type(site: OrchestrationHarness) -> None:
     disks = [{"DeviceName": "/dev/vdb", "Ebs": {"VolumeSize": 1, "VolumeType": "shared"}}]
     instance = resource("AWS::EC2::Instance", "kind", BlockDeviceMappings=disks, **AMAZON)
-    made = site.make(template_of(kind=SHARED, instance=instance), who="demo:admin")
-    assert made["stack_status"] == "CREATE_COMPLETE", made["stack_status_reason"]
-    (seen,) = site.call("GET", "/volumes/detail", prefix="/volume/v3").body["volumes"]
-    assert seen["volume_type"] == "shared"
+    stack = site.make(template_of(kind=SHARED, instance=instance), who="demo:admin")
+    assert stack["stack_status"] == "CREATE_COMPLETE", stack["stack_status_reason"]
+    (volume,) = site.call("GET", "/volumes/detail", prefix="/volume/v3").body["volumes"]
+    assert volume["volume_type"] == "shared"

@@ -1,4 +1,4 @@
-"""Figures that docs/internals/volumes-engine.md states, at a size that a test can afford."""
+"""Checks of the figures in docs/internals/volumes-engine.md, at a scale that tests can afford."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ GIB_BLOCKS = (1 << 30) // BLOCK_BYTES
 
 
 def random_map(gib: int, granule: int) -> ExtentMap:
-    """A volume written once all over, in random order, in extents of `granule` blocks."""
+    """Return the map of a volume fully written in random order, `granule` blocks each."""
     extents = ExtentMap()
     order = np.random.default_rng(1).permutation(gib * GIB_BLOCKS // granule)
     per_object = 1008 // granule
@@ -35,30 +35,30 @@ def random_map(gib: int, granule: int) -> ExtentMap:
     return extents
 
 
-def test_a_tebibyte_of_64_kib_extents_takes_less_than_100_mb() -> None:
-    """Measured on 4 GiB; leaves are of a fixed span, so the whole is 256 times that."""
+def test_map_of_1_tib_in_64_kib_extents_takes_under_100_mb() -> None:
+    """It is measured on 4 GiB and multiplied by 256, as leaves have a fixed span."""
     extents = random_map(4, 16)
-    beside = 250 * len(extents.leaves)  # the objects around the numbers
+    beside = 250 * len(extents.leaves)  # Overhead of the Python objects around the arrays.
     assert (extents.memory_bytes + beside) * 256 <= 100_000_000
 
 
 def test_4_kib_extents_take_four_bytes_each() -> None:
-    """The finest there is."""
+    """This is the finest possible granularity."""
     extents = random_map(1, 1)
     assert extents.memory_bytes == GIB_BLOCKS * 4
 
 
 @pytest.mark.slow
-def test_the_collector_writes_less_than_two_and_a_half_times_what_was_written() -> None:
-    """Uniformly at random over a full volume, at the fill ratio that is kept by default."""
+def test_write_amplification_stays_below_2_5() -> None:
+    """The writes are uniformly random on a full volume, at the default fill ratio."""
     tuning = STANDARD._replace(batch_blocks=64, collect_min_blocks=64, look_every=1)
     figures = amplification(8192, 4, tuning=tuning)
     assert figures.fullness > tuning.full_ratio - 0.02
     assert figures.amplification <= 2.5
 
 
-def test_snapshots_and_clones_write_little_whatever_the_size() -> None:
-    """A state or two, not a byte of data."""
+def test_snapshot_and_clone_cost_is_independent_of_size() -> None:
+    """They write only state records and no data."""
 
     async def cost(gib: int) -> int:
         env = RealEnv()

@@ -1,4 +1,7 @@
-"""Whoever was frozen in the middle of overwriting or removing a volume does no harm when he wakes, wherever he was."""
+"""Tests that a stalled overwrite or deletion is harmless when it resumes.
+
+The stall may happen at any step.
+"""
 
 from __future__ import annotations
 
@@ -23,7 +26,7 @@ Late = Callable[[StoreVolumes, str], Awaitable[Any]]
 
 
 class Freezing(CrashObjects):
-    """Everything that one task asks of it after so many requests waits for `woken`."""
+    """Object store that blocks one task after `left` requests, until `woken` is set."""
 
     def __init__(self) -> None:
         super().__init__({}, random.Random(1))
@@ -38,25 +41,25 @@ class Freezing(CrashObjects):
                 self.frozen.set()
                 await self.woken.wait()
 
-    async def add(self, *what: Any) -> None:
+    async def add(self, *args: Any) -> None:
         await self._pass()
-        await super().add(*what)
+        await super().add(*args)
 
-    async def swap(self, *what: Any) -> None:
+    async def swap(self, *args: Any) -> None:
         await self._pass()
-        await super().swap(*what)
+        await super().swap(*args)
 
-    async def find(self, *what: Any) -> Any:
+    async def find(self, *args: Any) -> Any:
         await self._pass()
-        return await super().find(*what)
+        return await super().find(*args)
 
-    async def read_some(self, *what: Any) -> Any:
+    async def read_some(self, *args: Any) -> Any:
         await self._pass()
-        return await super().read_some(*what)
+        return await super().read_some(*args)
 
-    async def remove(self, *what: Any) -> None:
+    async def remove(self, *args: Any) -> None:
         await self._pass()
-        await super().remove(*what)
+        await super().remove(*args)
 
 
 async def revert(volumes: StoreVolumes, writer: str) -> None:
@@ -74,7 +77,7 @@ async def delete(volumes: StoreVolumes, writer: str) -> None:
 
 
 async def end(volumes: StoreVolumes) -> None:
-    """The next attempts, the first of which may find that the late one had half taken the volume."""
+    """Take the volume over, retrying once if the stalled task had partly taken it."""
     for last in (False, True):
         try:
             now = (await volumes.describe("v")).writer
@@ -104,7 +107,7 @@ async def freeze(env: SimEnv, late: Late, steps: int) -> bool:
         return False
     try:
         await end(volumes)
-    except NotFound:  # removed already: what is left to do is to tidy up
+    except NotFound:  # The volume is already deleted, and only cleanup remains.
         objects.woken.set()
         await first
         return True
@@ -113,9 +116,7 @@ async def freeze(env: SimEnv, late: Late, steps: int) -> bool:
     objects.woken.set()
     (outcome,) = await asyncio.gather(first, return_exceptions=True)
     assert outcome is None or isinstance(outcome, (Overtaken, Fenced)), outcome
-    await disk.write(
-        B, b"c" * B, durable=True
-    )  # the user's attachment is still the one that writes
+    await disk.write(B, b"c" * B, durable=True)  # The user's attachment is still the writer.
     assert await disk.read(0, 2 * B) == b"b" * B + b"c" * B
     await disk.close()
     disk = await volumes.attach("v", "user")
@@ -124,19 +125,22 @@ async def freeze(env: SimEnv, late: Late, steps: int) -> bool:
 
 
 def frozen_after(late: Late, steps: int) -> bool:
-    """Whoever is late freezes after so many requests; the next attempt ends, and the user writes. Whether it came to that."""
-    found: list[bool] = []
+    """Stall `late` after `steps` requests while a user takes over and writes.
+
+    Return False if it finished without stalling.
+    """
+    results: list[bool] = []
 
     async def keep(env: SimEnv) -> None:
-        found.append(await freeze(env, late, steps))
+        results.append(await freeze(env, late, steps))
 
     in_virtual_time(keep, 1)
-    return found[0]
+    return results[0]
 
 
 @pytest.mark.parametrize("late", [revert, overwrite, delete])
-def test_who_was_frozen_cannot_take_a_volume_from_its_user(late: Late) -> None:
-    """Frozen before each request in turn, until one attempt gets through."""
+def test_stalled_operation_cannot_take_a_volume_from_its_user(late: Late) -> None:
+    """The operation stalls before each request in turn, until it completes."""
     steps = 0
     while frozen_after(late, steps):
         steps += 1
@@ -144,8 +148,11 @@ def test_who_was_frozen_cannot_take_a_volume_from_its_user(late: Late) -> None:
 
 
 def owner_beside(steps: int) -> str:
-    """Whom a volume names when a snapshot was taken after so many requests of his attaching; "" if he was through before."""
-    found: list[str] = []
+    """Return the owner after a snapshot is taken `steps` requests into an attach.
+
+    Return "" if the attach finished first.
+    """
+    results: list[str] = []
 
     async def work(env: SimEnv) -> None:
         objects = Freezing()
@@ -158,22 +165,22 @@ def owner_beside(steps: int) -> str:
         await asyncio.wait((first, waiting), return_when=asyncio.FIRST_COMPLETED)
         if not objects.frozen.is_set():
             waiting.cancel()
-            found.append("")
+            results.append("")
             return
         await volumes.snapshot("v", "s")
         objects.woken.set()
         await first
-        found.append((await volumes.describe("v")).owner)
+        results.append((await volumes.describe("v")).owner)
 
     async def attach(volumes: StoreVolumes) -> None:
         await volumes.attach("v", "user", (await volumes.describe("v")).writer)
 
     in_virtual_time(work, 1)
-    return found[0]
+    return results[0]
 
 
-def test_a_snapshot_at_the_same_moment_does_not_hide_who_has_a_volume() -> None:
-    """A node that does not find its name there lets go of the volume, under its guest."""
+def test_concurrent_snapshot_does_not_lose_the_new_owner() -> None:
+    """A node that is not the recorded owner releases the volume under its guest."""
     steps = 0
     while (owner := owner_beside(steps)) == "user":
         steps += 1

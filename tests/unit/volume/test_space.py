@@ -1,4 +1,4 @@
-"""What volumes leave in the store: nothing that is not needed, and fsck and the sweep agree."""
+"""Tests that volumes leave no unneeded objects and pass fsck and the sweep."""
 
 from __future__ import annotations
 
@@ -46,7 +46,7 @@ def on_memory(work) -> None:
 
 
 async def churn(volumes: StoreVolumes, turns: int, name: str = "v") -> bytearray:
-    """Overwrite at random; returns what it holds."""
+    """Overwrite random ranges and return the volume's expected contents."""
     disk = await volumes.attach(name, "test")
     model = bytearray(await disk.read(0, disk.size))
     chance = random.Random(turns)
@@ -60,8 +60,8 @@ async def churn(volumes: StoreVolumes, turns: int, name: str = "v") -> bytearray
     return model
 
 
-def test_the_log_stays_in_proportion_to_what_lives() -> None:
-    """After much overwriting, only so much is left as the fill ratio allows."""
+def test_log_size_stays_proportional_to_live_data() -> None:
+    """After many overwrites, the remaining garbage is within the fill ratio."""
 
     async def work(store, volumes: StoreVolumes) -> None:
         await volumes.create("v", 128 * B)
@@ -79,8 +79,8 @@ def test_the_log_stays_in_proportion_to_what_lives() -> None:
     on_memory(work)
 
 
-def test_a_snapshot_keeps_its_data_and_gives_it_back() -> None:
-    """While it is there, overwriting everything doubles what is stored; then it goes down again."""
+def test_snapshot_retains_its_data_until_deleted() -> None:
+    """With a snapshot, a full overwrite doubles the stored size until it is deleted."""
 
     async def work(store, volumes: StoreVolumes) -> None:
         await volumes.create("v", 128 * B)
@@ -102,7 +102,7 @@ def test_a_snapshot_keeps_its_data_and_gives_it_back() -> None:
 
 
 def test_deleted_volumes_leave_nothing() -> None:
-    """Parents go when their last clone has, grandparents after them, and nothing before."""
+    """A deleted parent is purged with its last clone, and then its own parent."""
 
     async def work(store, volumes: StoreVolumes) -> None:
         await volumes.create("v", 128 * B)
@@ -125,8 +125,8 @@ def test_deleted_volumes_leave_nothing() -> None:
     on_memory(work)
 
 
-def test_a_flattened_clone_needs_no_map_of_its_parent() -> None:
-    """Not even of a part in which the parent had data once, and has none now."""
+def test_flattened_clone_needs_no_parent_checkpoint() -> None:
+    """This includes leaves where the parent once had data and now has only holes."""
 
     async def work(store, volumes: StoreVolumes) -> None:
         await volumes.create("v", 256 * B)
@@ -150,8 +150,8 @@ def test_a_flattened_clone_needs_no_map_of_its_parent() -> None:
     on_memory(work)
 
 
-def test_a_clone_is_not_made_of_what_has_been_given_up() -> None:
-    """Its maker hung for hours, and the parent was deleted: he is told, and no broken clone stays."""
+def test_stalled_clone_of_a_purged_parent_fails_cleanly() -> None:
+    """The clone stalls for hours while its parent is deleted, and leaves nothing."""
 
     async def work(store, volumes: StoreVolumes) -> None:
         await volumes.create("v", 128 * B)
@@ -186,15 +186,16 @@ def test_a_clone_is_not_made_of_what_has_been_given_up() -> None:
     on_memory(work)
 
 
-def test_moving_blocks_is_no_change() -> None:
-    """What the collector did between two snapshots is not listed as a difference."""
+def test_moved_blocks_are_not_reported_as_changed() -> None:
+    """Blocks that the garbage collector moved are not differences."""
 
     async def work(store, volumes: StoreVolumes) -> None:
         del store
         await volumes.create("v", 128 * B)
         await churn(volumes, 60)
         first = await volumes.snapshot("v", "s1")
-        await volumes.drop_snapshot("v", "s1")  # it would keep the collector from everything before
+        # The snapshot would stop the collector from moving earlier data.
+        await volumes.drop_snapshot("v", "s1")
         disk = await volumes.attach("v", "test")
         for block in range(0, 128, 2):
             await disk.write(block * B, b"y" * B)
@@ -202,8 +203,10 @@ def test_moving_blocks_is_no_change() -> None:
         moved = disk.upkeep.moved_blocks
         await disk.upkeep.collect_all()
         assert disk.upkeep.moved_blocks > moved
-        changed = [one for one in await disk.changed(first.position, 0, 128 * B) if one.data]
-        assert [(one.offset // B, one.length // B) for one in changed] == [
+        changed = [
+            extent for extent in await disk.changed(first.position, 0, 128 * B) if extent.data
+        ]
+        assert [(extent.offset // B, extent.length // B) for extent in changed] == [
             (block, 1) for block in range(0, 128, 2)
         ]
         await disk.close()
@@ -211,8 +214,8 @@ def test_moving_blocks_is_no_change() -> None:
     on_memory(work)
 
 
-def test_a_volume_is_seen_as_it_was_inside_its_window() -> None:
-    """By time; before the window it is refused."""
+def test_view_by_time_works_inside_the_retention_window() -> None:
+    """A time before the window is rejected."""
 
     async def work(store, volumes: StoreVolumes) -> None:
         del store
@@ -227,10 +230,10 @@ def test_a_volume_is_seen_as_it_was_inside_its_window() -> None:
         for turn in (3, 11, 20, 29):
             view = await volumes.view("v", time_us=stamps[turn])
             expected = [max(t for t in range(turn + 1) if t % 4 == b) + 1 for b in range(4)]
-            found = await view.read(0, 4 * B)
-            assert [found[block * B] for block in range(4)] == expected
+            data = await view.read(0, 4 * B)
+            assert [data[block * B] for block in range(4)] == expected
             await view.close()
-        assert not [one for one in (await volumes._load("v")).state.pins if one.kind == "view"]
+        assert not [pin for pin in (await volumes._load("v")).state.pins if pin.kind == "view"]
         with pytest.raises(Exception, match="retention"):
             await volumes.view("v", time_us=stamps[0] - 3601_000_000)
         await disk.close()
@@ -242,8 +245,8 @@ HOUR_S, YEARS_S = 3600, 10 * 365 * 86_400
 
 
 @pytest.mark.parametrize("leap_s", [YEARS_S, -YEARS_S])
-def test_a_clock_that_was_wrong_for_a_moment_costs_no_history(leap_s: int) -> None:
-    """What is inside the window by the right time stays, and goes once it is not."""
+def test_brief_clock_jump_loses_no_history(leap_s: int) -> None:
+    """History stays while it is inside the window by the correct time."""
 
     async def work(world: World) -> None:
         env = world.env()
@@ -261,11 +264,11 @@ def test_a_clock_that_was_wrong_for_a_moment_costs_no_history(leap_s: int) -> No
                 await asyncio.sleep(HOUR_S)
             return stamps
 
-        async def seen(time_us: int) -> int:
+        async def first_byte_at(time_us: int) -> int:
             view = await volumes.view("v", time_us=time_us)
-            found = await view.read(0, 1)
+            data = await view.read(0, 1)
             await view.close()
-            return found[0]
+            return data[0]
 
         before = await live(4, 1)
         env.skew_us = leap_s * 1_000_000
@@ -274,8 +277,8 @@ def test_a_clock_that_was_wrong_for_a_moment_costs_no_history(leap_s: int) -> No
             await asyncio.sleep(1)
         env.skew_us = 0
         after = await live(3, 11)
-        assert [await seen(stamp) for stamp in before[1:]] == [2, 3, 4]
-        assert await seen(after[1]) == 12
+        assert [await first_byte_at(stamp) for stamp in before[1:]] == [2, 3, 4]
+        assert await first_byte_at(after[1]) == 12
         await live(10, 21)
         state = (await volumes._load("v")).state
         assert state.checkpoints[0].time_us > before[-1]
@@ -285,8 +288,8 @@ def test_a_clock_that_was_wrong_for_a_moment_costs_no_history(leap_s: int) -> No
 
 
 @pytest.mark.parametrize("leap_s", [0, YEARS_S, -YEARS_S])
-def test_what_a_revert_took_back_is_not_seen_after_it(leap_s: int) -> None:
-    """However many checkpoints have been thinned out since, and whatever the clock said at the revert."""
+def test_reverted_data_is_not_visible_after_the_revert(leap_s: int) -> None:
+    """This holds despite checkpoint thinning and a wrong clock during the revert."""
 
     async def work(world: World) -> None:
         env = world.env()
@@ -312,18 +315,18 @@ def test_what_a_revert_took_back_is_not_seen_after_it(leap_s: int) -> None:
         await volumes.revert("v", "s")
         env.skew_us = 0
         after = await write(1, b"w", 60)
-        seen = []
+        first_bytes = []
         for time_us in (before[-1], *after[12::12]):
             view = await volumes.view("v", time_us=time_us)
-            seen.append(bytes(await view.read(0, 1)))
+            first_bytes.append(bytes(await view.read(0, 1)))
             await view.close()
-        assert seen == [b"b", b"a", b"a", b"a", b"a"]
+        assert first_bytes == [b"b", b"a", b"a", b"a", b"a"]
 
     run(work)
 
 
-def test_a_cut_over_several_volumes_is_one_instant() -> None:
-    """Held writers let the cut through, and go on afterwards."""
+def test_group_snapshot_captures_one_instant() -> None:
+    """Held writers allow the snapshot and resume afterwards."""
 
     async def work(store, volumes: StoreVolumes) -> None:
         del store
@@ -351,8 +354,8 @@ def test_a_cut_over_several_volumes_is_one_instant() -> None:
     on_memory(work)
 
 
-def test_fsck_and_the_orphan_sweep_take_volumes_for_any_account(tmp_path: Path) -> None:
-    """Nothing is missing, and a sweep takes nothing that a volume needs."""
+def test_fsck_and_orphan_sweep_handle_the_volume_account(tmp_path: Path) -> None:
+    """Fsck finds nothing missing, and the sweep deletes nothing that a volume needs."""
 
     async def work() -> None:
         async with LocalCluster(tmp_path) as local:
@@ -376,7 +379,7 @@ def test_fsck_and_the_orphan_sweep_take_volumes_for_any_account(tmp_path: Path) 
 
 
 def test_many_small_entries_are_merged() -> None:
-    """Each write was synced alone; nothing of it died, and yet few objects are left."""
+    """Each write is synced separately and stays live, yet few objects remain."""
 
     async def work(store, volumes: StoreVolumes) -> None:
         await volumes.create("v", 512 * B)
@@ -395,8 +398,8 @@ def test_many_small_entries_are_merged() -> None:
     on_memory(work)
 
 
-def test_dead_entries_of_single_blocks_wait_for_a_quiet_moment() -> None:
-    """Whoever makes one synced write after the other does not pay for removing them at once."""
+def test_dead_single_block_entries_are_deleted_when_idle() -> None:
+    """A client that syncs every write must not pay for their immediate deletion."""
 
     async def work(world: World) -> None:
         env = world.env()
@@ -418,8 +421,8 @@ def test_dead_entries_of_single_blocks_wait_for_a_quiet_moment() -> None:
     run(work)
 
 
-def test_small_entries_are_merged_while_nobody_writes() -> None:
-    """Long before there are so many that it would be done beside a writer; what they hold stays."""
+def test_small_entries_are_merged_when_idle() -> None:
+    """The idle threshold is far lower than the one that applies during writes."""
 
     async def work(world: World) -> None:
         env = world.env()
@@ -443,7 +446,7 @@ def test_small_entries_are_merged_while_nobody_writes() -> None:
 
 
 def test_a_volume_may_be_erasure_coded(tmp_path: Path) -> None:
-    """With its policy, its clones likewise; and it reads with a node away."""
+    """Clones inherit the policy, and reads work with one node down."""
 
     async def work() -> None:
         async with LocalCluster(tmp_path) as local:
@@ -461,8 +464,8 @@ def test_a_volume_may_be_erasure_coded(tmp_path: Path) -> None:
     asyncio.run(work())
 
 
-def test_what_a_clone_is_written_may_be_kept_otherwise() -> None:
-    """Than what it began as, which stays where it is."""
+def test_clone_may_use_a_different_policy() -> None:
+    """The data shared with the source stays in the source's policy."""
 
     async def work(store: MemoryStore, volumes: StoreVolumes) -> None:
         del store
@@ -475,14 +478,14 @@ def test_what_a_clone_is_written_may_be_kept_otherwise() -> None:
         disk = await volumes.attach("c", "test")
         await disk.write(B, b"c" * B, durable=True)
         assert await disk.read(0, 2 * B) == b"v" * B + b"c" * B
-        kept = [(await volumes.describe(name)).policy for name in "vc"]
-        assert (kept[0] != kept[1], kept[1]) == (True, "erasure-2-1")
+        policies = [(await volumes.describe(name)).policy for name in "vc"]
+        assert (policies[0] != policies[1], policies[1]) == (True, "erasure-2-1")
 
     on_memory(work)
 
 
 def test_zeros_in_an_import_are_not_stored() -> None:
-    """A mostly empty image takes what is in it, and reads as it was."""
+    """A mostly empty image uses space only for its data and reads back unchanged."""
 
     async def work(store, volumes: StoreVolumes) -> None:
         del store
@@ -496,7 +499,7 @@ def test_zeros_in_an_import_are_not_stored() -> None:
         assert await disk.read(0, len(image)) == image
         await disk.flush()
         assert await disk.read(0, len(image)) == image
-        data = sum(one.length for one in await disk.extents(0, len(image)) if one.data)
+        data = sum(extent.length for extent in await disk.extents(0, len(image)) if extent.data)
         assert data == 3 * 16 * B
         await disk.close()
 

@@ -1,4 +1,7 @@
-"""Trims and deleted snapshots free space without further writes, with the production tuning."""
+"""Tests that trims and snapshot deletions free space without further writes.
+
+They use the production tuning.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A store that is full, away or forgetful: writers wait, are told, and go on when it is well again."""
+"""Tests for writers on a full, unavailable or lossy store, including recovery."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ B = BLOCK_BYTES
 
 
 class Moody(CrashObjects):
-    """Raises `error` for what `concerns` says, as long as there is one."""
+    """Object store that raises `error`, if set, when adding names that match `concerns`."""
 
     def __init__(self) -> None:
         super().__init__({}, random.Random(1))
@@ -55,7 +55,7 @@ class Moody(CrashObjects):
         await super().add(volume, name, body, mark, stored)
 
     def near(self, piece: Piece) -> None:
-        """The store is on other machines."""
+        """Return None, as if the store were on other machines."""
         del piece
 
     async def read(self, piece: Piece, start: int, length: int) -> bytes | memoryview:
@@ -75,8 +75,8 @@ def on_moody(work: Callable[[Moody, StoreVolumes], Awaitable[None]], **tuning: A
     in_virtual_time(run, 1)
 
 
-def test_a_full_store_is_told_at_once_and_survived() -> None:
-    """What was gathered is stored when there is room again, in order."""
+def test_full_store_is_reported_immediately_and_survived() -> None:
+    """Buffered writes are stored in order once there is free space again."""
 
     async def work(objects: Moody, volumes: StoreVolumes) -> None:
         disk = await volumes.attach("v", "test")
@@ -95,8 +95,8 @@ def test_a_full_store_is_told_at_once_and_survived() -> None:
     on_moody(work)
 
 
-def test_each_flush_that_fails_raises_an_error_of_its_own() -> None:
-    """One that is raised again and again gathers the frames of all who met it, and so the data of every write."""
+def test_each_failed_flush_raises_a_new_exception() -> None:
+    """A reused exception would accumulate frames, and with them every write's data."""
 
     async def work(objects: Moody, volumes: StoreVolumes) -> None:
         disk = await volumes.attach("v", "test")
@@ -114,8 +114,8 @@ def test_each_flush_that_fails_raises_an_error_of_its_own() -> None:
     on_moody(work)
 
 
-def test_a_store_that_is_away_is_waited_for() -> None:
-    """Up to the limit; then the flush fails, and a later one succeeds."""
+def test_flush_waits_for_an_unavailable_store() -> None:
+    """After the timeout the flush fails, and a later flush succeeds."""
 
     async def work(objects: Moody, volumes: StoreVolumes) -> None:
         disk = await volumes.attach("v", "test")
@@ -137,23 +137,23 @@ def test_a_store_that_is_away_is_waited_for() -> None:
     on_moody(work, flush_timeout_s=5.0)
 
 
-def test_writers_wait_while_too_much_is_gathered() -> None:
-    """Memory is bounded: the window and a batch, no more."""
+def test_writers_wait_while_too_much_is_buffered() -> None:
+    """Memory is bounded by the window plus the queued and open batches."""
 
     async def work(objects: Moody, volumes: StoreVolumes) -> None:
         disk = await volumes.attach("v", "test")
         objects.error = Unavailable("NoMajority", "nobody answers")
-        taken = 0
+        accepted = 0
 
         async def pour() -> None:
-            nonlocal taken
+            nonlocal accepted
             for number in range(200):
                 await disk.write(number % 64 * B, bytes([number]) * B)
-                taken += 1
+                accepted += 1
 
         pouring = asyncio.create_task(pour())
         await asyncio.sleep(2)
-        assert taken <= (SMALL.window + 2) * SMALL.batch_blocks
+        assert accepted <= (SMALL.window + 2) * SMALL.batch_blocks
         objects.error = None
         await pouring
         await disk.flush()
@@ -162,8 +162,8 @@ def test_writers_wait_while_too_much_is_gathered() -> None:
     on_moody(work)
 
 
-def test_who_flushes_after_each_write_finds_it_on_its_way() -> None:
-    """Until two writes come without a flush between them: then they are gathered again."""
+def test_writes_are_sent_early_for_a_client_that_always_flushes() -> None:
+    """Batching resumes when two writes arrive without a flush between them."""
 
     async def work(objects: Moody, volumes: StoreVolumes) -> None:
         disk = await volumes.attach("v", "test")
@@ -187,37 +187,37 @@ def test_who_flushes_after_each_write_finds_it_on_its_way() -> None:
     on_moody(work)
 
 
-def test_who_flushes_after_each_write_hears_of_it_when_it_is_durable() -> None:
-    """Then the flush has nothing to wait for. In trouble he hears at once, and the flush tells."""
+def test_always_flushing_client_is_acknowledged_when_durable() -> None:
+    """The flush then need not wait. A failure is signalled early and raised by the flush."""
 
     async def work(objects: Moody, volumes: StoreVolumes) -> None:
         disk = await volumes.attach("v", "test")
-        told: list[bool] = []
+        outcomes: list[bool] = []
         for number in range(LONE_WRITES):
-            assert disk.take(number * B, b"a" * B, told.append) == Taken.YES
+            assert disk.take(number * B, b"a" * B, outcomes.append) == Taken.YES
             assert not disk.flushed()
             await disk.flush()
-        assert disk.take(0, b"b" * B, told.append) == Taken.TOLD_LATER
+        assert disk.take(0, b"b" * B, outcomes.append) == Taken.TOLD_LATER
         assert not disk.flushed()
-        assert not told
+        assert not outcomes
         await asyncio.sleep(1)
-        assert told == [True]
+        assert outcomes == [True]
         assert disk.flushed()
         objects.error = Full("InsufficientStorage", "no room")
-        assert disk.take(0, b"c" * B, told.append) == Taken.TOLD_LATER
+        assert disk.take(0, b"c" * B, outcomes.append) == Taken.TOLD_LATER
         await asyncio.sleep(1)
-        assert told == [True, False]
+        assert outcomes == [True, False]
         with pytest.raises(Full):
             await disk.flush()
-        assert disk.take(0, b"d" * B, told.append) == Taken.TOLD_LATER
+        assert disk.take(0, b"d" * B, outcomes.append) == Taken.TOLD_LATER
         disk.abandon()
-        assert told == [True, False, False]
+        assert outcomes == [True, False, False]
 
     on_moody(work)
 
 
-def test_an_entry_of_unknown_outcome_is_found_to_be_ours() -> None:
-    """It is not put twice, and nobody is fenced by himself."""
+def test_entry_with_unknown_outcome_is_recognised() -> None:
+    """The entry is not stored twice, and the attachment does not fence itself."""
 
     async def work(objects: Moody, volumes: StoreVolumes) -> None:
         disk = await volumes.attach("v", "test")
@@ -230,7 +230,7 @@ def test_an_entry_of_unknown_outcome_is_found_to_be_ours() -> None:
 
 
 class Short:
-    """A journal, when there is no memory left for the next entry."""
+    """Journal that raises MemoryError when the next entry is sent."""
 
     def change(self, offset: int, length: int, data: bytes | memoryview | None) -> int:
         return 0
@@ -240,8 +240,8 @@ class Short:
 
 
 @pytest.mark.parametrize("making", [True, False])
-def test_an_error_that_nobody_expects_ends_the_attachment(making: bool) -> None:
-    """No flush says that a write is safe which is in no entry, and none waits for ever; the next attachment goes on."""
+def test_unexpected_error_ends_the_attachment(making: bool) -> None:
+    """No flush hangs or confirms an unlogged write, and the next attachment works."""
 
     async def work(objects: Moody, volumes: StoreVolumes) -> None:
         disk = await volumes.attach("v", "test")
@@ -264,8 +264,7 @@ def test_an_error_that_nobody_expects_ends_the_attachment(making: bool) -> None:
     on_moody(work)
 
 
-def test_a_checkpoint_that_fails_is_made_up_for() -> None:
-    """The next one has what it would have had."""
+def test_failed_checkpoint_is_covered_by_the_next() -> None:
 
     async def work(objects: Moody, volumes: StoreVolumes) -> None:
         disk = await volumes.attach("v", "test")
@@ -285,8 +284,8 @@ def test_a_checkpoint_that_fails_is_made_up_for() -> None:
     on_moody(work)
 
 
-def test_a_hole_in_the_middle_of_a_log_is_corrupt() -> None:
-    """Never read over: what a snapshot needs and is not there is said."""
+def test_missing_entry_inside_a_log_raises_corrupt() -> None:
+    """A missing entry that a snapshot needs is reported and never skipped."""
 
     async def work(objects: Moody, volumes: StoreVolumes) -> None:
         disk = await volumes.attach("v", "test")
@@ -302,8 +301,8 @@ def test_a_hole_in_the_middle_of_a_log_is_corrupt() -> None:
     on_moody(work)
 
 
-def test_a_stale_attachment_is_fenced_even_if_it_only_now_writes() -> None:
-    """Also after its branch's end was long ago collected over."""
+def test_stale_attachment_is_fenced_on_a_much_later_write() -> None:
+    """This holds even after the collector has passed the end of its branch."""
 
     async def work(objects: Moody, volumes: StoreVolumes) -> None:
         old = await volumes.attach("v", "one")
@@ -321,8 +320,7 @@ def test_a_stale_attachment_is_fenced_even_if_it_only_now_writes() -> None:
     on_moody(work)
 
 
-def test_reading_in_order_reads_ahead_and_again_reads_nothing() -> None:
-    """A cached chunk costs the store nothing; a stream asks before it is asked."""
+def test_sequential_reads_prefetch_and_cached_reads_are_free() -> None:
 
     async def work(objects: Moody, volumes: StoreVolumes) -> None:
         await volumes.create("w", 1024 * B)
@@ -340,19 +338,20 @@ def test_reading_in_order_reads_ahead_and_again_reads_nothing() -> None:
     on_moody(work, batch_blocks=512, cache_bytes=4 << 20, leaf_blocks=256, ahead_bytes=1 << 20)
 
 
-def test_many_readers_of_one_chunk_ask_once_and_one_that_leaves_hinders_nobody() -> None:
-    """Whoever waits for somebody else's read asks itself when that one was cancelled."""
+def test_concurrent_readers_share_one_fetch_and_survive_cancellation() -> None:
+    """A waiting reader fetches the chunk itself if the first reader is cancelled."""
 
     async def work(objects: Moody, volumes: StoreVolumes) -> None:
         await volumes.create("w", 256 * B)
         disk = await volumes.attach("w", "test")
         await disk.write(0, b"d" * (256 * B))
         await disk.flush()
-        await asyncio.sleep(MOMENT_S)  # until then the batch is at hand
+        # Until then, reads are served from the batch in memory.
+        await asyncio.sleep(MOMENT_S)
         before = objects.reads
-        found = await asyncio.gather(*(disk.read(B, 2 * B) for _ in range(8)))
+        results = await asyncio.gather(*(disk.read(B, 2 * B) for _ in range(8)))
         assert objects.reads == before + 1
-        assert all(one == b"d" * 2 * B for one in found)
+        assert all(data == b"d" * 2 * B for data in results)
         leaving = asyncio.create_task(disk.read(64 * B, B))
         waiting = [asyncio.create_task(disk.read(64 * B, 40 * B)) for _ in range(3)]
         for _ in range(4):
@@ -364,15 +363,15 @@ def test_many_readers_of_one_chunk_ask_once_and_one_that_leaves_hinders_nobody()
 
 
 @pytest.mark.parametrize("seed", range(3))
-def test_writers_beside_each_other_never_lose_a_byte(seed: int) -> None:
-    """Parts of the same blocks, zeros and flushes, with the collector at work under them."""
+def test_concurrent_writers_lose_no_data(seed: int) -> None:
+    """They mix partial-block writes, zeroing and flushes while the collector runs."""
 
     async def work(objects: Moody, volumes: StoreVolumes) -> None:
         del objects
         disk = await volumes.attach("v", "test")
         model = bytearray(64 * B)
 
-        async def one(part: int) -> None:
+        async def write_part(part: int) -> None:
             chance = random.Random(seed * 100 + part)
             low, high = part * 512, (part + 1) * 512
             for _ in range(60):
@@ -389,7 +388,7 @@ def test_writers_beside_each_other_never_lose_a_byte(seed: int) -> None:
                     assert await disk.read(at, len(data)) == data
                 await asyncio.sleep(chance.random() * 0.01)
 
-        await asyncio.gather(*(one(part) for part in range(8)))
+        await asyncio.gather(*(write_part(part) for part in range(8)))
         assert await disk.read(0, 64 * B) == model
         await disk.close()
         disk = await volumes.attach("v", "test")
@@ -398,8 +397,8 @@ def test_writers_beside_each_other_never_lose_a_byte(seed: int) -> None:
     on_moody(work)
 
 
-def test_a_stale_attachment_that_reads_what_was_collected_is_fenced() -> None:
-    """It is not told that its volume is damaged."""
+def test_stale_attachment_reading_collected_data_is_fenced() -> None:
+    """It gets Fenced rather than Corrupt."""
 
     async def work(objects: Moody, volumes: StoreVolumes) -> None:
         del objects
@@ -418,8 +417,8 @@ def test_a_stale_attachment_that_reads_what_was_collected_is_fenced() -> None:
     on_moody(work)
 
 
-def test_what_a_revert_took_back_has_changed_since() -> None:
-    """Also where nothing was written before: who copies only changes would keep what was taken back."""
+def test_reverted_blocks_are_reported_as_changed() -> None:
+    """This includes blocks unwritten before, or an incremental copy would keep them."""
 
     async def work(objects: Moody, volumes: StoreVolumes) -> None:
         del objects
@@ -431,14 +430,14 @@ def test_what_a_revert_took_back_has_changed_since() -> None:
         await volumes.revert("v", "empty")
         disk = await volumes.attach("v", "test")
         changed = await disk.changed(copied.position, 0, B)
-        assert [one.data for one in changed] == [True]
+        assert [extent.data for extent in changed] == [True]
         assert await disk.read(0, B) == bytes(B)
 
     on_moody(work)
 
 
-def test_nothing_is_kept_for_a_clone_that_was_never_finished() -> None:
-    """Its source would else keep for ever all that is written over. What a real one needs stays."""
+def test_pin_of_an_unfinished_clone_is_dropped() -> None:
+    """The source would otherwise retain overwritten data forever. Real clones keep pins."""
 
     async def work(objects: Moody, volumes: StoreVolumes) -> None:
         await (await volumes.attach("v", "test")).close()
@@ -449,21 +448,21 @@ def test_nothing_is_kept_for_a_clone_that_was_never_finished() -> None:
             await volumes.clone("half", "v", "s")
         objects.error = None
 
-        def kept() -> set[str]:
+        def pin_ids() -> set[str]:
             state = decode_state(objects.world["v"]["state"].body)
             return {pin.id for pin in state.pins}
 
-        assert kept() == {"s", "real", "half"}
+        assert pin_ids() == {"s", "real", "half"}
         await asyncio.sleep(2 * UNFINISHED_S)
         disk = await volumes.attach("v", "test")
         await disk.upkeep.idle()
-        assert kept() == {"s", "real"}
+        assert pin_ids() == {"s", "real"}
 
     on_moody(work)
 
 
-def test_two_neighbours_are_no_stream() -> None:
-    """A database that reads two pages in a row does not fetch megabytes."""
+def test_two_adjacent_reads_do_not_trigger_read_ahead() -> None:
+    """A database that reads two consecutive pages must not fetch megabytes."""
 
     async def work(objects: Moody, volumes: StoreVolumes) -> None:
         await volumes.create("w", 1024 * B)
@@ -479,8 +478,8 @@ def test_two_neighbours_are_no_stream() -> None:
     on_moody(work, batch_blocks=512, cache_bytes=4 << 20, leaf_blocks=256, ahead_bytes=1 << 20)
 
 
-def test_the_collector_leaves_most_of_the_time_to_who_writes() -> None:
-    """It rests between two pieces of work, and does not when nobody writes."""
+def test_collector_yields_most_of_the_time_to_writers() -> None:
+    """It pauses between steps while a client writes, but not on an idle volume."""
 
     async def collection_s(objects: Moody, volumes: StoreVolumes, *, writing: bool) -> float:
         objects.read_s = 0.0
@@ -507,8 +506,8 @@ def test_the_collector_leaves_most_of_the_time_to_who_writes() -> None:
     on_moody(work, checkpoint_entries=10_000, checkpoint_blocks=10_000, small_count=10_000)
 
 
-def test_a_replaced_attachment_reads_nothing() -> None:
-    """Though it writes nothing, and all that it reads is in its memory. Those that read at once look once."""
+def test_replaced_attachment_cannot_read() -> None:
+    """It is fenced even if it never writes and reads only from memory."""
 
     async def work(objects: Moody, volumes: StoreVolumes) -> None:
         old = await volumes.attach("v", "one")
@@ -532,7 +531,7 @@ def test_a_replaced_attachment_reads_nothing() -> None:
             await new.read(0, B)
 
     async def read_on(disk: LogDisk) -> int:
-        """How often it could be read."""
+        """Read until fenced, and return the number of successful reads."""
         count = 0
         with suppress(Fenced):
             while await disk.read(0, B):
